@@ -153,10 +153,13 @@ typedef struct hk_config {
                                 algorithm and transport) */
     const char *wire; /* how sums of 64 KiB and more travel between hosts: "off" (default: as they
                          are), "auto" or a wire format (docs/slow-networks.md); HOCKET_WIRE */
+    /* Fail-fast: a rank that is stopped or unreachable for this long fails the operations that need
+     * it. UINT64_MAX: off, so only timeout_us ends them. Default off, HOCKET_HEARTBEAT_TIMEOUT. */
+    uint64_t heartbeat_timeout_us;
 } hk_config;
 #define HK_CONFIG_INIT                                                                             \
     {                                                                                              \
-        sizeof(hk_config), 0, 0, NULL, NULL, NULL, NULL, NULL                                      \
+        sizeof(hk_config), 0, 0, NULL, NULL, NULL, NULL, NULL, 0                                   \
     }
 
 /* Creates an id. One rank calls it and sends the id to the others by any means. Then all ranks call

@@ -21,12 +21,12 @@ static bool time_setting(const char *name, uint64_t given, uint64_t fallback, ui
     return false;
 }
 
-static bool silence_setting(uint64_t *out, char error[160])
+static bool silence_setting(uint64_t given, uint64_t *out, char error[160])
 {
     const char *text = hki_env("HOCKET_HEARTBEAT_TIMEOUT");
     *out = 0;
-    return (text && !strcmp(text, "off")) ||
-           time_setting("HOCKET_HEARTBEAT_TIMEOUT", 0, 3000000, out, error);
+    return given == UINT64_MAX || (!given && text && !strcmp(text, "off")) ||
+           time_setting("HOCKET_HEARTBEAT_TIMEOUT", given, 0, out, error);
 }
 
 /* One of a list of words; its index. */
@@ -113,7 +113,7 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
         !time_setting("HOCKET_INIT_TIMEOUT", c.init_timeout_us, 30000000, &s->init_timeout_us,
                       error) ||
         !time_setting("HOCKET_STALL", 0, 10000000, &s->stall_us, error) ||
-        !silence_setting(&s->silence_us, error) ||
+        !silence_setting(c.heartbeat_timeout_us, &s->silence_us, error) ||
         !word_setting("transport", "HOCKET_TRANSPORT", c.transport, transports, ntransports,
                       &transport, error) ||
         !word_setting("executor", "HOCKET_EXECUTOR", c.executor, executors, 3, &executor, error) ||

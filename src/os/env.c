@@ -18,9 +18,8 @@ static const hki_setting settings[] = {
      "a rank that waits this long prints a warning, again after twice and four times as long; "
      "default 10s"},
     {"HOCKET_HEARTBEAT_TIMEOUT", "seconds, or with unit; off",
-     "a rank that is stopped, or cannot be reached, for so long is lost; default 3s; off: never, "
-     "for "
-     "debuggers"},
+     "fail-fast: a rank that is stopped or unreachable for this long fails the operations that "
+     "need it; default off: a warning after 3 s, and only HOCKET_TIMEOUT ends them"},
     {"HOCKET_TRANSPORT", "auto or a transport",
      "auto: shared memory within a host, TCP between hosts"},
     {"HOCKET_ALGO", "ring, or all_reduce:ring,direct;broadcast:binomial, or ^ring",
