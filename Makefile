@@ -14,7 +14,7 @@ TESTS = $(if $(filter check bless,$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 
 .PHONY: all setup demo check python wheel torch-suite clients asan ubsan tsan sanitized bench \
 	faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz docs \
-	clean
+	lint clean
 
 all: setup
 	@cmake -S . -B $(BUILD) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD).log 2>&1 \
@@ -121,6 +121,11 @@ clients: all
 
 tidy: all
 	@scripts/tidy $(BUILD)
+
+# Checks every file that is not in .lint-exempt, then that each linter rejects a planted fault.
+lint:
+	@scripts/lint
+	@tests/lint_test.py
 
 fmt:
 	@scripts/format
