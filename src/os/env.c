@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The one table of all environment variables, and the parsers for the units of their values. */
+ * The one table of all environment variables. */
 #include "os/os.h"
 
 #include <stdlib.h>
@@ -128,43 +128,4 @@ bool hki_env_misspelt(char wrong[64], const char **right)
         return true;
     }
     return false;
-}
-
-typedef struct unit {
-    const char *name;
-    double factor;
-} unit;
-
-static bool scaled(const char *text, const unit *units, size_t n, double *out)
-{
-    char *end;
-    const double v = strtod(text, &end);
-    if (end == text || !(v >= 0) || v > 1e15) return false;
-    for (size_t i = 0; i < n; i++)
-        if (!strcmp(end, units[i].name)) {
-            *out = v * units[i].factor;
-            return true;
-        }
-    return false;
-}
-
-bool hki_parse_time(const char *text, uint64_t *us)
-{
-    static const unit units[] = {{"", 1e6},   {"us", 1},     {"ms", 1e3},  {"s", 1e6},
-                                 {"m", 60e6}, {"min", 60e6}, {"h", 3600e6}};
-    double v;
-    if (!scaled(text, units, HKI_COUNT(units), &v) || v >= 1e18) return false;
-    *us = (uint64_t)v;
-    return true;
-}
-
-bool hki_parse_rate(const char *text, uint64_t *rate)
-{
-    static const unit units[] = {
-        {"", 1},         {"K", 1e3},         {"M", 1e6},           {"G", 1e9},
-        {"kbit", 125.0}, {"mbit", 125000.0}, {"gbit", 125000000.0}};
-    double v;
-    if (!scaled(text, units, HKI_COUNT(units), &v) || v < 1 || v >= 1e18) return false;
-    *rate = (uint64_t)v;
-    return true;
 }

@@ -11,6 +11,7 @@
 #define HKI_OS_H
 
 #include "base/base.h"
+#include "os/env.h"
 
 #include <errno.h>
 #include <pthread.h>
@@ -43,20 +44,6 @@ size_t hki_cache_bytes(void);      /* of this CPU's last-level cache, or a guess
 uint32_t hki_cache_cpus(uint32_t *of); /* that share it; UINT32_MAX: not known. of: all CPUs */
 uint32_t hki_affinity(void *mask_out /* 16 u64 or NULL */);
 uint32_t hki_cpu_model(char name[64]); /* returns how many CPUs there are, whoever may use them */
-
-/* ---- Environment: every variable is in one table (os/env.c), which `hocket info env` prints. */
-typedef struct hki_setting {
-    const char *name, *values, *meaning;
-} hki_setting;
-const hki_setting *hki_settings_known(size_t *n);
-/* The value, NULL if unset or empty; it belongs to the environment. The table has the name. */
-const char *hki_env(const char *name);
-/* Is a variable set whose name is almost one of the table? Then which, and what it should be. */
-bool hki_env_misspelt(char wrong[64], const char **right);
-/* "5", "5s", "300ms", "2min" as microseconds (plain numbers are seconds); false if it is none. */
-bool hki_parse_time(const char *text, uint64_t *us);
-/* "1gbit", "100mbit", "125M" (bytes/s) as bytes per second; false if it is none. */
-bool hki_parse_rate(const char *text, uint64_t *bytes_per_s);
 
 /* ---- Who am I */
 void hki_hostname(char out[64]);

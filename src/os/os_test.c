@@ -24,68 +24,6 @@
 
 /* ---- Texts */
 
-typedef struct parse_case {
-    const char *text;
-    uint64_t value; /* 0: refused */
-} parse_case;
-
-static void check_texts(const parse_case *t, size_t n, bool (*parse)(const char *, uint64_t *))
-{
-    for (size_t k = 0; k < n; k++) {
-        uint64_t value = 0;
-        const bool good = parse(t[k].text, &value);
-        if (good != (t[k].value != 0) || value != t[k].value)
-            fail_msg("'%s' is %llu", t[k].text, (unsigned long long)value);
-    }
-}
-
-static void times(void **state)
-{
-    static const parse_case t[] = {
-        {"5", 5000000},
-        {"0.25", 250000},
-        {"5s", 5000000},
-        {"300ms", 300000},
-        {"7us", 7},
-        {"2min", 120000000},
-        {"2m", 120000000},
-        {"1h", 3600000000},
-        {"", 0},
-        {"s", 0},
-        {"-1", 0},
-        {"5 s", 0},
-        {"5sec", 0},
-        {"nan", 0},
-        {"inf", 0},
-        {"1e300", 0},
-        {"1000000000000h", 0},
-    };
-    check_texts(t, HKI_COUNT(t), hki_parse_time);
-    uint64_t us = 1;
-    assert_true(hki_parse_time("0", &us));
-    assert_int_equal(us, 0);
-}
-
-static void rates(void **state)
-{
-    static const parse_case t[] = {
-        {"1gbit", 125000000},
-        {"100mbit", 12500000},
-        {"8kbit", 1000},
-        {"125M", 125000000},
-        {"1.5K", 1500},
-        {"2G", 2000000000},
-        {"4096", 4096},
-        {"0", 0},
-        {"", 0},
-        {"gbit", 0},
-        {"1tbit", 0},
-        {"-5M", 0},
-        {"1 M", 0},
-    };
-    check_texts(t, HKI_COUNT(t), hki_parse_rate);
-}
-
 static void an_empty_variable_is_not_set(void **state)
 {
     setenv("HOCKET_JOB", "", 1);
@@ -498,8 +436,6 @@ static void a_machine_has_its_cpus(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(times),
-        cmocka_unit_test(rates),
         cmocka_unit_test(an_empty_variable_is_not_set),
         cmocka_unit_test(a_misspelt_variable_is_found),
         cmocka_unit_test(files_and_folders),
