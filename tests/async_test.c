@@ -5,6 +5,7 @@
 #include "built.h"
 #include "light.h"
 #include "values.h"
+#include "skip.h"
 
 #include <hocket/hocket.h>
 #include <pthread.h>
@@ -166,7 +167,7 @@ static void behind_long_ones_body(job *j)
 
 static void behind_long_ones(void **state)
 {
-    if (!built_with("tcp")) skip();
+    SKIP_IF(!built_with("tcp"), "built without TCP");
     setenv("HOCKET_SOCKETS", "4", 1);
     run(2, "tcp", behind_long_ones_body);
     unsetenv("HOCKET_SOCKETS");
@@ -229,7 +230,7 @@ static void back_to_back_body(job *j)
 
 static void back_to_back(void **state)
 {
-    if (!built_with("tcp")) skip();
+    SKIP_IF(!built_with("tcp"), "built without TCP");
     setenv("HOCKET_SOCKBUF", "4096", 1);
     run(3, "tcp", back_to_back_body);
     run(4, "tcp", back_to_back_body);

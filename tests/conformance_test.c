@@ -6,6 +6,7 @@
 #include "built.h"
 #include "light.h"
 #include "values.h"
+#include "skip.h"
 
 #include <pthread.h>
 #include <setjmp.h>
@@ -349,7 +350,7 @@ static long run(int ranks, const char *transport, const char *executor, bool len
 
 static void sweep(const char *transport, const char *executor, bool lends, const int *ranks)
 {
-    if (!built_with(transport)) skip();
+    SKIP_IF(!built_with(transport), "built without this transport");
     for (; *ranks; ranks++)
         print_message("%s/%s%s %d ranks: %ld calls\n", transport, executor, lends ? "/lending" : "",
                       *ranks, run(*ranks, transport, executor, lends, 0, false));
@@ -402,7 +403,7 @@ static void plain(void **state)
 
 static void tcp_again(void **state)
 {
-    if (!built_with("tcp")) skip();
+    SKIP_IF(!built_with("tcp"), "built without TCP");
     print_message("tcp/auto 5 ranks, again and again: %ld calls\n",
                   run(5, "tcp", "auto", false, LIGHT ? 3 : 24, false));
 }
@@ -414,7 +415,8 @@ static void network_sockets(void **state)
     unsetenv("HOCKET_SOCKETS");
 }
 
-int main(void)
+/* An argument selects tests by name, with the wildcards * and ?. */
+int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(shm_auto),        cmocka_unit_test(shm_event),
@@ -422,5 +424,6 @@ int main(void)
         cmocka_unit_test(lent_auto),       cmocka_unit_test(lent_event),
         cmocka_unit_test(network_auto),    cmocka_unit_test(network_event),
         cmocka_unit_test(network_sockets), cmocka_unit_test(tcp_again)};
+    if (argc > 1) cmocka_set_test_filter(argv[1]);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -3,6 +3,7 @@
  * What survivors say of a rank that is killed or stopped. */
 #include "processes.h"
 #include "rounds.h"
+#include "skip.h"
 
 #include <poll.h>
 #include <sched.h>
@@ -81,7 +82,7 @@ static void kill_one(const char *transport, size_t n, int signal, int victim, co
 
 static void killed_over_shm(void **state)
 {
-    if (!built_with("shm")) skip();
+    SKIP_IF(!built_with("shm"), "built without shared memory");
     for (int k = 0; k < 4; k++)
         kill_one("shm", k % 2 ? 1000000 : 10, SIGKILL, k, "HK_PEER_LOST");
     shared_buffers = true; /* the dead rank may have been storing into memory of others, and they
@@ -93,7 +94,7 @@ static void killed_over_shm(void **state)
 
 static void killed_over_tcp(void **state)
 {
-    if (!built_with("tcp")) skip();
+    SKIP_IF(!built_with("tcp"), "built without TCP");
     for (int k = 0; k < 4; k++)
         kill_one("tcp", k % 2 ? 1000000 : 10, SIGKILL, k, "HK_PEER_LOST");
 }
@@ -104,7 +105,7 @@ static void killed_in_containers(void **state)
     if (pid == 0) _exit(unshare(CLONE_NEWPID) != 0);
     int refused;
     waitpid(pid, &refused, 0);
-    if (refused) skip(); /* root may */
+    SKIP_IF(refused, "needs root and PID namespaces");
     each = loop_in_container;
     kill_one("auto", 10, SIGKILL, 2, "HK_PEER_LOST");
     if (built_with("tcp")) kill_one("tcp", 10, SIGKILL, 1, "HK_PEER_LOST");
@@ -152,7 +153,7 @@ static int computes(int rank, int ranks, int out)
 static void a_rank_that_computes_is_not_lost(void **state)
 {
     world w;
-    if (!built_with("tcp")) skip();
+    SKIP_IF(!built_with("tcp"), "built without TCP");
     setenv("HOCKET_HEARTBEAT_TIMEOUT", "1500ms", 1);
     setenv("HOCKET_TRANSPORT", "tcp", 1);
     start(&w, 3, computes);

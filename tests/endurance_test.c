@@ -6,6 +6,7 @@
 #include "built.h"
 #include "light.h"
 #include "rounds.h"
+#include "skip.h"
 
 #include <pthread.h>
 #include <setjmp.h>
@@ -100,7 +101,7 @@ static void gradients(member *s)
 
 static void bursts_of_gradients(void **state)
 {
-    if (LIGHT) skip();
+    SKIP_IF(LIGHT, "sanitized or emulated build");
     with(3, "tcp", gradients);
     with(4, "tcp", gradients);
 }

@@ -92,6 +92,7 @@ static void test_golden_plans(void **state)
     print_message("%u plans compared, %u differ, %u without a file\n", compared, differing,
                   missing);
     assert_int_equal(differing, 0);
+    assert_int_equal(missing, 0);
 }
 
 int main(void)

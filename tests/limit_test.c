@@ -5,6 +5,7 @@
  * operations wait at the same time, each on a communicator of its own. */
 #include "built.h"
 #include "os/os.h"
+#include "skip.h"
 
 #include <pthread.h>
 #include <setjmp.h>
@@ -177,7 +178,7 @@ static void each_operation(const char *transport)
 {
     static trial trials[2 * WHATS];
     int n = 0;
-    if (!built_with(transport)) skip();
+    SKIP_IF(!built_with(transport), "built without this transport");
     for (int what = 0; what < WHATS; what++)
         for (int in_time = 0; in_time <= (what < SPLIT); in_time++, n++) {
             trials[n] = (trial){.what = what, .transport = transport, .in_time = in_time};

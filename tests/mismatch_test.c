@@ -16,6 +16,7 @@
 #include "light.h"
 #include "os/os.h"
 #include "values.h"
+#include "skip.h"
 
 #include <pthread.h>
 #include <setjmp.h>
@@ -697,7 +698,7 @@ static void report(const char *transport)
 static void matrix(const char *transport, unsigned one_in)
 {
     const bool tcp = strcmp(transport, "shm") != 0;
-    if (LIGHT || (tcp && !built_with("tcp"))) skip();
+    SKIP_IF(LIGHT || (tcp && !built_with("tcp")), "sanitized or emulated build, or no TCP");
     setenv("HOCKET_TRANSPORT", strcmp(transport, "tcp") ? "auto" : "tcp", 1);
     memset(total, 0, sizeof *total);
     list_trials(one_in);

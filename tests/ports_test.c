@@ -4,6 +4,7 @@
  * ranks go on, with right sums and few descriptors more. Without libsodium the same acts succeed,
  * so they reach what they attack. Needs root, for a network of its own. */
 #include "processes.h"
+#include "skip.h"
 
 #include "net/frame.h"
 #include "os/os.h"
@@ -229,7 +230,7 @@ static int has_sodium(int rank, int ranks, int out) { return hki_sodium_get() ? 
 static void run(world *w, void (*what)(void), bool proofs)
 {
     char packet[1];
-    if (wire <= 0) skip();
+    SKIP_IF(wire <= 0, "needs root and network namespaces");
     if (!proofs) setenv("HOCKET_LIBSODIUM", "/nowhere", 1);
     while (recv(wire, packet, sizeof packet, MSG_DONTWAIT) > 0) {
     }
@@ -260,7 +261,7 @@ static void a_forged_failure(void **state)
     world w;
     start(&w, 1, has_sodium);
     finish(&w);
-    if (w.code[0]) skip();
+    SKIP_IF(w.code[0], "needs libsodium");
     run(&w, forge_a_failure, true);
     for (int r = 0; r < RANKS; r++)
         expect(&w, r, FINE, NULL);

@@ -4,6 +4,7 @@
  * not find it. Without it he does, so he looks in the right place. Needs root, for a network of its
  * own where he can listen. */
 #include "processes.h"
+#include "skip.h"
 
 #include "os/os.h"
 #include "secure/sodium.h"
@@ -63,7 +64,8 @@ static bool overheard(const char *security)
 
 static void a_reader_of_the_network(void **state)
 {
-    if (!hki_sodium_get() || geteuid() || unshare(CLONE_NEWNET)) skip();
+    SKIP_IF(!hki_sodium_get() || geteuid() || unshare(CLONE_NEWNET),
+            "needs libsodium, root and network namespaces");
     setenv("HOCKET_TRANSPORT", "tcp", 1);
     assert_true(overheard("default"));
     assert_false(overheard("private"));

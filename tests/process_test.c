@@ -3,6 +3,7 @@
  * Ranks as processes: what the others say of a rank that leaves, never comes or comes wrongly;
  * fork; exit without destroy. */
 #include "processes.h"
+#include "skip.h"
 
 #include <errno.h>
 #include <hocket/unstable/plan.h>
@@ -329,7 +330,7 @@ static int comes_late(int rank, int ranks, int out)
 static void early_destroy(void **state)
 {
     world w;
-    if (!can(HKI_ALL_REDUCE, "one_shot")) skip();
+    SKIP_IF(!can(HKI_ALL_REDUCE, "one_shot"), "built without one_shot");
     assert_int_equal(pipe(given_up), 0);
     for (int k = 0; k < 2; k++) {
         shared_buffers = k;
@@ -691,7 +692,7 @@ static int mixed(int rank, int ranks, int out)
 
 static void mixed_job(void **state)
 {
-    if (!built_with("tcp") || !built_with("shm")) skip();
+    SKIP_IF(!built_with("tcp") || !built_with("shm"), "built without TCP or shared memory");
     world w;
     for (int ranks = 2; ranks <= 7; ranks++) {
         start(&w, ranks, mixed);
@@ -843,7 +844,7 @@ static int registers(int rank, int ranks, int out)
 
 static void registered(void **state)
 {
-    if (!built_with("shm")) skip();
+    SKIP_IF(!built_with("shm"), "built without shared memory");
     world w;
     for (int ranks = 2; ranks <= 4; ranks++) {
         start(&w, ranks, registers);

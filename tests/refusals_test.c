@@ -14,6 +14,7 @@
  *     build/tests/refusals_test SCENE N ERROR one system call again; ERROR: which of its errors
  *     build/tests/refusals_test SCENE N       one allocation again */
 #include "processes.h"
+#include "skip.h"
 
 #include "base/base.h"
 
@@ -538,11 +539,11 @@ static void refuse_calls(const refusal_scene *s, const refusal_attempt *rehearsa
 static void every_system_call_may_fail(void **state)
 {
 #ifdef __SANITIZE_ADDRESS__
-    skip(); /* the sanitizer makes calls of its own, which must not fail */
+    SKIP_IF(true, "the sanitizer makes system calls of its own, which must not fail");
 #endif
     for (unsigned i = 0; i < HKI_COUNT(scenes); i++) {
         const refusal_attempt *rehearsal = rehearse(&scenes[i], false);
-        if (!rehearsal) skip();
+        SKIP_IF(!rehearsal, "needs seccomp user notification");
         refuse_calls(&scenes[i], rehearsal);
     }
     sum_up();

@@ -3,6 +3,7 @@
  * A rank that has proven that it knows the secret does not keep it: its memory, as a core dump
  * would have it, does not contain the secret any more. */
 #include "processes.h"
+#include "skip.h"
 
 #include "os/os.h"
 #include "secure/sodium.h"
@@ -76,7 +77,7 @@ static void it_is_forgotten(void **state)
     world w;
     char byte;
     uint16_t port = 0;
-    if (!hki_sodium_get()) skip();
+    SKIP_IF(!hki_sodium_get(), "needs libsodium");
     snprintf(file, sizeof file, "/tmp/hocket-secret-test-%d", (int)getpid());
     const int fd = open(file, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     assert_true(fd >= 0);

@@ -5,6 +5,7 @@
  * others' waiting for that rank, and not as transfer; no test asserts a time that a busy machine
  * could break by being slow elsewhere. Ranks are threads. */
 #include "built.h"
+#include "skip.h"
 
 #include "diag/trace_form.h"
 
@@ -98,7 +99,7 @@ static size_t events_of(int rank, hk_tool_event *out, size_t most)
 static int report(const char *arguments, char *out, size_t cap)
 {
     char command[600];
-    snprintf(command, sizeof command, "%s/bin/hocket trace %s %s 2>&1", BINARY_DIR, folder,
+    snprintf(command, sizeof command, "\"%s/bin/hocket\" trace %s %s 2>&1", BINARY_DIR, folder,
              arguments);
     FILE *p = popen(command, "r");
     assert_non_null(p);
@@ -219,7 +220,7 @@ static void a_late_rank_is_seen_over_tcp(void **state)
 {
     member members[RANKS];
     (void)state;
-    if (!built_with("tcp")) skip();
+    SKIP_IF(!built_with("tcp"), "built without TCP");
     watched(RANKS, "tcp", late_rank, members);
     late_rank_is_named("");
     assert_int_equal(members[0].stats.timed, 0); /* others' entries are not seen */

@@ -3,6 +3,7 @@
  * What another user of the same host can do to a job: nothing. The job's own user does each act
  * too, and succeeds, so the act reaches what it attacks. Only root can be another user. */
 #include "processes.h"
+#include "skip.h"
 
 #include "bootstrap/handshake.h"
 #include "bootstrap/launch.h"
@@ -120,7 +121,7 @@ static void run(world *w, act what, int user)
 static void refused(act what, const char *told)
 {
     world w;
-    if (geteuid()) skip();
+    SKIP_IF(geteuid(), "needs root");
     setenv("HOCKET_TRANSPORT", "shm", 1); /* if they cannot share memory, they fail */
     run(&w, what, OTHER_USER);
     expect(&w, STRANGER, FAILED, told);
@@ -249,10 +250,10 @@ static int try_namespace(int rank, int ranks, int out)
 static void comes_from_a_user_namespace(void **state)
 {
     world w;
-    if (geteuid()) skip();
+    SKIP_IF(geteuid(), "needs root");
     start(&w, 1, try_namespace);
     finish(&w);
-    if (w.code[0] != FINE) skip();
+    SKIP_IF(w.code[0] != FINE, "needs user namespaces");
     for (int user = UNMAPPED; user <= MAPPED; user++) {
         run(&w, take_the_place, user);
         expect(&w, STRANGER, FAILED, NULL);
@@ -264,7 +265,7 @@ static void comes_from_a_user_namespace(void **state)
 static void floods(void **state)
 {
     world w;
-    if (geteuid()) skip();
+    SKIP_IF(geteuid(), "needs root");
     run(&w, say_nothing, OTHER_USER);
     expect(&w, STRANGER, FAILED, NULL);
     for (int r = 0; r < RANKS; r++)

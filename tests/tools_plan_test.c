@@ -93,7 +93,7 @@ static void test_who_holds_what(void **state)
     hk_tool_call c = ring_of_4();
     uint32_t steps, blocks;
     hk_tool_plans *p = hk_tool_plans_build(&c, HK_TOOL_ALL_RANKS, error);
-    if (!p) skip(); /* there is no ring in this build */
+    if (!p) fail_msg("%s", error);
     hk_tool_plans_shape(p, &c, &steps, &blocks);
     assert_int_equal(blocks, 4);
     assert_int_equal(hk_tool_plans_hold(p, 0, sets), HK_OK);
@@ -115,7 +115,7 @@ static void test_who_holds_what(void **state)
 static int command(const char *args)
 {
     char line[1024];
-    snprintf(line, sizeof line, "%s/bin/hocket %s 2>&1", BINARY_DIR, args);
+    snprintf(line, sizeof line, "\"%s/bin/hocket\" %s 2>&1", BINARY_DIR, args);
     FILE *f = popen(line, "r");
     assert_non_null(f);
     const size_t n = fread(text, 1, sizeof text - 1, f);
@@ -135,7 +135,7 @@ static void test_command(void **state)
 {
     hk_tool_call c = ring_of_4();
     hk_tool_plans *p = hk_tool_plans_build(&c, 0, error);
-    if (!p) skip();
+    if (!p) fail_msg("%s", error);
     hk_tool_plans_free(p);
     expect(0, "plan all_reduce ring --ranks 4 --rank 1",
            "  1  out[3] = reduce(from 0, in[3]), send -> 2\n");
@@ -190,7 +190,7 @@ static void test_plans_broken_by_hand(void **state)
 {
     hk_tool_call c = ring_of_4();
     hk_tool_plans *p = hk_tool_plans_build(&c, 0, error);
-    if (!p) skip();
+    if (!p) fail_msg("%s", error);
     hk_tool_plans_free(p);
     break_ring(1, "  0  send in[0] -> 2\n", "", "messages: rank 2 step 6");
     break_ring(2, "  6  out[3] = from 1\n", "", "messages: rank 1 step 5");

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "bootstrap/stream.h"
+#include "skip.h"
 
 #include "os/os.h"
 
@@ -79,7 +80,8 @@ static void a_number_is_one_address(void **state)
     char text[HKI_RENDEZVOUS_TEXT], own[1][64];
     int listening[2];
     hki_rendezvous_address p, other;
-    if (!hki_own_addresses(own, 1, "") || hki_address_is_loopback(own[0])) skip(); /* no network */
+    SKIP_IF(!hki_own_addresses(own, 1, "") || hki_address_is_loopback(own[0]),
+            "needs a network interface");
     listen_as(&p, own[0], listening);
     expect_reached(&p);
     hki_rendezvous_at(&other, 5, "127.0.1.1", p.port);

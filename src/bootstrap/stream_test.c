@@ -2,6 +2,7 @@
  * Strangers at the port where ranks meet. This process is rank 0. A child does to its port what it
  * likes, and then comes as rank 1: the ranks meet all the same. */
 #include "bootstrap/stream.h"
+#include "skip.h"
 
 #include "base/wire.h"
 #include "bootstrap/handshake.h"
@@ -77,7 +78,7 @@ static void meet_in_spite_of(void (*attack)(void), bool secret)
     const uint8_t mine = 7;
     uint8_t all[2];
     int status;
-    if (secret && !sodium) skip();
+    SKIP_IF(secret && !sodium, "needs libsodium");
     const pid_t child = fork();
     if (child == 0) {
         attack();
@@ -216,7 +217,7 @@ static bool prove(passage *a)
 static void each_byte_counts(void **state)
 {
     passage a = {.change = SENT, .most = SENT};
-    if (!hki_sodium_get()) skip();
+    SKIP_IF(!hki_sodium_get(), "needs libsodium");
     assert_true(prove(&a));
     for (a.change = 0; a.change < SENT; a.change++)
         assert_false(prove(&a));
@@ -229,7 +230,7 @@ static void a_repetition_stays_out(void **state)
 {
     const hki_proof proof = {.sodium = hki_sodium_get(), .file = true, .known = true, .key = {1}};
     passage a = {.change = SENT, .most = SENT};
-    if (!proof.sodium) skip();
+    SKIP_IF(!proof.sodium, "needs libsodium");
     assert_true(prove(&a));
     for (int reflect = 0; reflect < 2; reflect++) {
         int fd[2];

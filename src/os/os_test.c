@@ -3,6 +3,7 @@
  * What the other rooms rely on of the system: texts of settings, files, memory files, the lock that
  * tells who lives, descriptors that travel, locks between threads. */
 #include "os/os.h"
+#include "skip.h"
 
 #include "os/lock.h"
 
@@ -411,7 +412,7 @@ static void unmapped_ids_prove_nothing(void **state)
         const pid_t child = fork();
         if (child == 0) _exit(sees_itself(maps));
         waitpid(child, &status, 0);
-        if (WEXITSTATUS(status) == 2) skip();
+        SKIP_IF(WEXITSTATUS(status) == 2, "needs user namespaces");
         assert_int_equal(WEXITSTATUS(status), maps);
     }
 }

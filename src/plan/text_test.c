@@ -161,7 +161,7 @@ static void test_print_reports_what_it_needs(void **state)
     char small[20];
     world_call w = {.call = {.op = HKI_BARRIER, .ranks = 3}};
     const hki_algo *a = hki_algo_find(HKI_BARRIER, "dissemination");
-    if (!a) skip();
+    assert_non_null(a);
     assert_int_equal(world_plans_build(&plans, a, &w), HK_OK);
     const size_t len = hki_plan_print(&plans.plan[0], text, sizeof text);
     assert_int_equal(hki_plan_print(&plans.plan[0], NULL, 0), len);
@@ -275,7 +275,7 @@ static void test_damaged_texts(void **state)
                              .count = 1000,
                              .red = sum_of(5, HKI_SCALE_AVG, true)}};
     const hki_algo *a = hki_algo_find(HKI_ALL_REDUCE, "circulant");
-    if (!a) skip();
+    assert_non_null(a);
     assert_int_equal(world_plans_build(&plans, a, &w), HK_OK);
     const size_t len = hki_plan_print(&plans.plan[2], good, sizeof good);
     assert_true(len < sizeof good);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * OpenSSL and libsodium give the same bytes, those of the standard, and refuse what was changed. */
 #include "secure/libcrypto.h"
+#include "skip.h"
 
 #include "os/os.h"
 
@@ -39,9 +40,7 @@ static int unload(void **state)
 
 static void needs_both(void)
 {
-    if (both[1].context) return;
-    print_message("skipped: no libsodium or no libcrypto here\n");
-    skip();
+    SKIP_IF(!both[1].context, "no libsodium or no libcrypto");
 }
 
 static void seal(int which, uint8_t *out, uint8_t tag[HKI_TAG], const uint8_t *in, size_t n,

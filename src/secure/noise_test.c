@@ -2,6 +2,7 @@
  * The proof gives the bytes of a published test vector, and whatever is changed on the way, nobody
  * is let in. */
 #include "secure/noise.h"
+#include "skip.h"
 
 #include "os/os.h"
 
@@ -28,9 +29,7 @@ static int load(void **state)
 
 static void needs_sodium(void)
 {
-    if (sodium) return;
-    print_message("skipped: no libsodium here\n");
-    skip();
+    SKIP_IF(!sodium, "no libsodium");
 }
 
 static size_t from_hex(const char *text, uint8_t *out)

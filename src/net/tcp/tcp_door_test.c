@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Who is let in by the port of a process whose job has a key. The test holds the other ends. */
 #include "net/tcp/tcp_door.h"
+#include "skip.h"
 
 #include "os/os.h"
 
@@ -130,7 +131,7 @@ static bool prove(const uint8_t key[HKI_KEY])
 static void who_knows_the_key_comes_in(void **state)
 {
     const uint8_t other[HKI_KEY] = {7, 1};
-    if (!w.job->sodium) skip();
+    SKIP_IF(!w.job->sodium, "needs libsodium");
     assert_false(prove(other));
     assert_null(w.tcp->links);
     assert_true(prove(w.job->key));
@@ -139,7 +140,7 @@ static void who_knows_the_key_comes_in(void **state)
 
 static void each_byte_counts(void **state)
 {
-    if (!w.job->sodium) skip();
+    SKIP_IF(!w.job->sodium, "needs libsodium");
     for (size_t k = 0; k < SENT; k++) {
         greeting changed = whole(), cut = whole();
         changed.change = k;
@@ -155,7 +156,7 @@ static void a_repetition_stays_out(void **state)
 {
     greeting a = whole();
     uint8_t two[HKI_NOISE_2];
-    if (!w.job->sodium) skip();
+    SKIP_IF(!w.job->sodium, "needs libsodium");
     assert_true(try(&a, w.job->key));
     hki_link_free(w.tcp->links);
     for (int reflect = 0; reflect < 2; reflect++) {
@@ -172,7 +173,7 @@ static void a_repetition_stays_out(void **state)
 static void who_means_another_rank_is_sent_away(void **state)
 {
     greeting a = whole();
-    if (!w.job->sodium) skip();
+    SKIP_IF(!w.job->sodium, "needs libsodium");
     a.token++;
     assert_false(try(&a, w.job->key)); /* although it knows the key */
     assert_null(w.tcp->links);
@@ -183,7 +184,7 @@ static void who_proves_nothing_hears_nothing(void **state)
 {
     const hki_hello hello = {.uid = 5, .token = TOKEN, .from = 1};
     uint8_t packed[HKI_HELLO], byte;
-    if (!w.job->sodium) skip();
+    SKIP_IF(!w.job->sodium, "needs libsodium");
     const int fd = dial();
     hki_hello_pack(&hello, packed);
     say(fd, packed, sizeof packed);
@@ -255,7 +256,7 @@ static void who_knows_the_key_keeps_its_place(void **state)
     int fd[2 * HKI_GUESTS];
     greeting a = whole();
     uint8_t two[HKI_NOISE_2];
-    if (!w.job->sodium) skip();
+    SKIP_IF(!w.job->sodium, "needs libsodium");
     assert_true(try(&a, w.job->key));
     const int rank = dial();
     say(rank, a.wire, HKI_NOISE_1);

@@ -2,6 +2,7 @@
  * What goes in at one end comes out at the other, and nothing else does, whatever somebody on the
  * way does to it. */
 #include "net/tcp/tcp_seal.h"
+#include "skip.h"
 
 #include "os/os.h"
 #include "secure/libcrypto.h"
@@ -80,7 +81,7 @@ static void carry(ends *e, size_t n, size_t piece)
 /* Two hosts may have different libraries for the same cipher. */
 static void all_ciphers(void (*run)(ciphers))
 {
-    if (!sodium) skip();
+    SKIP_IF(!sodium, "needs libsodium");
     const hki_cipher *slow = &sodium->chacha, *fast = hki_chacha(), *aegis = &sodium->aegis;
     run((ciphers){slow, slow});
     if (fast != slow) {

@@ -4,6 +4,7 @@
  * socket. Nothing waits: each end moves when it is asked to. */
 #include "net/lanes_test.h"
 #include "net/tcp/tcp_door.h"
+#include "skip.h"
 
 #include <errno.h>
 #include <netinet/in.h>
@@ -528,7 +529,7 @@ static void an_attempt_is_repeated_at_once_if_a_link_broke(void **state)
 static void a_changed_record_is_no_message(void **state)
 {
     hki_failure_report n;
-    if (!w.job->sodium) skip();
+    SKIP_IF(!w.job->sodium, "needs libsodium");
     assert_int_equal(send_message(w.port[0], 1, 0, 8), HKI_GO);
     UNTIL(take_message(w.port[1], 0, 0, 8) == HKI_GO);
     const hki_link *l = comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)];
@@ -603,7 +604,7 @@ static void who_asks_does_not_keep_the_last_descriptor(void **state)
 {
     const uint64_t begin = hki_now_us();
     const hki_tcp *asked = (const hki_tcp *)w.end[1];
-    if (!w.job->sodium) skip();
+    SKIP_IF(!w.job->sodium, "needs libsodium");
     w.board[0]->ops->gone(w.board[0], 1, begin);
     w.board[0]->ops->gone(w.board[0], 1, begin + 50000);
     const hki_link *l = comm(0)->out[hki_tcp_at(comm(0), 2, 1, 0)];
