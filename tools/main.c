@@ -2,6 +2,8 @@
  * The `hocket` command: finds the sub-command, or lists them by question. */
 #include "tool.h"
 
+#include "output.h"
+
 #include <stdio.h>
 #include <string.h>
 
@@ -97,6 +99,7 @@ static int unknown(const char *word)
 
 int main(int argc, char **argv)
 {
+    output_escape_stderr();
     if (argc < 2 || !strcmp(argv[1], "--help") || !strcmp(argv[1], "-h") ||
         !strcmp(argv[1], "help")) {
         list(stdout);

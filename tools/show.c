@@ -3,6 +3,8 @@
  * and of the plans as text. It reads the plans itself and draws what they do. */
 #include "plan.h"
 
+#include "output.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -28,28 +30,7 @@ typedef struct show_options {
 
 /* ---- Text in a page */
 
-static void put_escaped(const char *text)
-{
-    for (; *text; text++) {
-        if (strchr("<>&\"\\", *text))
-            printf("&#%d;", *text);
-        else
-            putchar(*text);
-    }
-}
-
-/* In JSON within <script>, where "</script" would end it. */
-static void put_json(const char *text)
-{
-    putchar('"');
-    for (; *text; text++) {
-        if (strchr("<\"\\", *text) || (unsigned char)*text < ' ')
-            printf("\\u%04x", *text);
-        else
-            putchar(*text);
-    }
-    putchar('"');
-}
+static void put_escaped(const char *text) { output_text(stdout, text, HK_TOOL_XML); }
 
 static void put_file(const tool_file *file) { fwrite(file->text, 1, file->len, stdout); }
 
@@ -94,7 +75,7 @@ static void put_call(const show_options *o)
     printf("\"model\": {\"alpha\": %g, \"issue\": %g, \"beta\": %g, \"remoteAlpha\": %g, "
            "\"remoteBeta\": %g}, \"finding\": ",
            m->alpha, m->issue, m->beta, m->remote_alpha, m->remote_beta);
-    put_json(o->finding);
+    output_json(stdout, o->finding);
     puts("}");
 }
 

@@ -4,6 +4,8 @@
  * Without hwloc it writes a shorter text of the same form from /sys. */
 #include "tool.h"
 
+#include "output.h"
+
 #include <dlfcn.h>
 #include <errno.h>
 #include <glob.h>
@@ -20,19 +22,19 @@ typedef enum { ROOT, GROUP, NETWORK, GPU, HOST, CPU, RANK } topo_kind; /* GROUP:
 typedef struct topo_node {
     topo_kind kind;
     int number;       /* of a CPU or a rank; of others what tells them apart */
-    char label[TEXT]; /* has nothing that XML or a terminal treats specially */
+    char label[TEXT]; /* escaped for a terminal */
     struct topo_node *child, *next;
 } topo_node;
 
 __attribute__((format(printf, 2, 3))) static void append(topo_node *o, const char *format, ...)
 {
     const size_t used = strlen(o->label);
+    char raw[TEXT];
     va_list args;
     va_start(args, format);
-    vsnprintf(o->label + used, TEXT - used, format, args);
+    vsnprintf(raw, sizeof raw, format, args);
     va_end(args);
-    for (char *c = o->label + used; *c; c++)
-        if (strchr("<>&", *c) || (unsigned char)*c < ' ' || *c == 127) *c = '?';
+    hk_tool_escape(o->label + used, TEXT - used, raw, strlen(raw), HK_TOOL_TERMINAL);
 }
 
 /* Returns the child that is equal, or a new one. */
@@ -64,6 +66,21 @@ static const struct {
 };
 enum { GROUPS = sizeof groups / sizeof *groups };
 
+/* Replaces XML's references to ASCII characters in place. */
+static void unescape(char *text)
+{
+    static const char *const entities[] = {"&lt;", "&gt;", "&amp;", "&quot;", "&apos;"};
+    for (char *at = text; (at = strchr(at, '&')); at++) {
+        const char *end = strchr(at, ';');
+        long code = at[1] == '#' ? strtol(at + 2, NULL, 10) : 0;
+        for (size_t i = 0; i < sizeof entities / sizeof *entities; i++)
+            if (!strncmp(at, entities[i], strlen(entities[i]))) code = "<>&\"'"[i];
+        if (!end || code < 1 || code > 127) continue;
+        *at = (char)code;
+        memmove(at + 1, end + 1, strlen(end));
+    }
+}
+
 /* "" if the tag does not have it. */
 static const char *attribute(const char *tag, const char *name, char out[TEXT])
 {
@@ -71,6 +88,7 @@ static const char *attribute(const char *tag, const char *name, char out[TEXT])
     const int n = snprintf(key, sizeof key, " %s=\"", name);
     const char *at = memmem(tag, strcspn(tag, ">"), key, (size_t)n);
     snprintf(out, TEXT, "%.*s", at ? (int)strcspn(at + n, "\"") : 0, at ? at + n : "");
+    unescape(out);
     return out;
 }
 
@@ -171,7 +189,9 @@ static char *ask_sys(void)
     if (!out) exit(TOOL_COMMUNICATOR);
     fputs("hocket topo: no hwloc 2 here (libhwloc.so.15), so GPUs are not shown\n", stderr);
     gethostname(name, sizeof name - 1);
-    fprintf(out, "<object type=\"Machine\">\n<info name=\"HostName\" value=\"%s\"/>\n", name);
+    fputs("<object type=\"Machine\">\n<info name=\"HostName\" value=\"", out);
+    output_text(out, name, HK_TOOL_XML);
+    fputs("\"/>\n", out);
     for (long cpu = 0; cpu < sysconf(_SC_NPROCESSORS_CONF); cpu++) {
         int depth = 0;
         snprintf(name, sizeof name, "cpu%ld", cpu);
@@ -190,7 +210,9 @@ static char *ask_sys(void)
     glob("/sys/class/net/*/device", 0, NULL, &found);
     for (size_t i = 0; i < found.gl_pathc; i++) {
         sscanf(found.gl_pathv[i], "/sys/class/net/%100[^/]", name);
-        fprintf(out, "<object type=\"OSDev\" name=\"%s\" osdev_type=\"2\" ", name);
+        fputs("<object type=\"OSDev\" name=\"", out);
+        output_text(out, name, HK_TOOL_XML);
+        fputs("\" osdev_type=\"2\" ", out);
         fprintf(out, "gp_index=\"%zu\"><info name=\"Speed\" ", i);
         fprintf(out, "value=\"%ld\"/></object>\n", speed_of(name));
     }
@@ -292,7 +314,9 @@ static void draw(const topo_node *o, int column, int row)
     printf("<svg x=\"%d\" y=\"%d\" width=\"%d\" height=\"%d\">", column * 160, row * 22,
            o->child || o->kind >= CPU ? 158 : 478, rows_of(o) * 22 - 2);
     printf("<rect width=\"100%%\" height=\"100%%\" fill=\"hsl(%d,60%%,80%%)\"/>", 50 * o->kind);
-    printf("<text x=\"6\" y=\"15\">%s</text></svg>\n", o->label);
+    fputs("<text x=\"6\" y=\"15\">", stdout);
+    output_text(stdout, o->label, HK_TOOL_XML);
+    puts("</text></svg>");
     for (const topo_node *c = o->child; c; row += rows_of(c), c = c->next)
         draw(c, column + 1, row);
 }

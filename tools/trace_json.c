@@ -6,6 +6,8 @@
  * the others, which waited for it. Times are microseconds. */
 #include "trace.h"
 
+#include "output.h"
+
 #include <stdlib.h>
 #include <string.h>
 
@@ -13,49 +15,21 @@ enum {
     OPERATIONS = 1,
     LANES = 64
 }; /* tracks 1 .. LANES: operations; a thread's are its number and, for spans, that and SPANS */
-#define SPANS 0x100000000ull
+#define SPANS 0x40000000u
+
+/* Perfetto needs a tid that fits 31 bits. Linux thread ids have at most 22. */
+static uint32_t track_of(uint32_t thread) { return thread % (SPANS / 2) + LANES + 1; }
 
 typedef struct json_writer {
     FILE *f;
     bool comma;
 } json_writer;
 
-/* Names are bytes of somebody's program: what is not UTF-8 becomes '?'. */
-static size_t sequence(const unsigned char *s)
-{
-    static const uint32_t least[] = {0, 0, 0x80, 0x800, 0x10000};
-    const size_t n = *s < 0x80 ? 1 : *s >> 5 == 6 ? 2 : *s >> 4 == 14 ? 3 : *s >> 3 == 30 ? 4 : 0;
-    uint32_t code = n > 1 ? *s & (0x7fu >> n) : *s;
-    for (size_t i = 1; i < n; i++) {
-        if ((s[i] & 0xc0) != 0x80) return 0;
-        code = code << 6 | (s[i] & 0x3f);
-    }
-    return n && code >= least[n] && code <= 0x10ffff && (code < 0xd800 || code > 0xdfff) ? n : 0;
-}
-
-static void text(FILE *f, const char *s)
-{
-    fputc('"', f);
-    for (const unsigned char *c = (const unsigned char *)s; *c;) {
-        const size_t n = sequence(c);
-        if (n == 1 && (*c == '"' || *c == '\\'))
-            fprintf(f, "\\%c", *c);
-        else if (n == 1 && (*c < 0x20 || *c == 0x7f))
-            fprintf(f, "\\u%04x", *c);
-        else if (n)
-            fwrite(c, 1, n, f);
-        else
-            fputc('?', f);
-        c += n ? n : 1;
-    }
-    fputc('"', f);
-}
-
 static void begin(json_writer *w, const char *phase, uint32_t pid, uint64_t tid, const char *name)
 {
     fprintf(w->f, "%s{\"ph\":\"%s\",\"pid\":%u,\"tid\":%llu,\"name\":", w->comma ? ",\n" : "",
             phase, pid, (unsigned long long)tid);
-    text(w->f, name);
+    output_json(w->f, name);
     w->comma = true;
 }
 
@@ -68,7 +42,7 @@ static void name_track(json_writer *w, uint32_t pid, uint64_t tid, const char *n
 {
     begin(w, "M", pid, tid, "thread_name");
     fputs(",\"args\":{\"name\":", w->f);
-    text(w->f, name);
+    output_json(w->f, name);
     fputs("}}", w->f);
     begin(w, "M", pid, tid, "thread_sort_index");
     fprintf(w->f, ",\"args\":{\"sort_index\":%llu}}", (unsigned long long)order);
@@ -80,7 +54,7 @@ static void name_process(json_writer *w, uint32_t pid, const trace_owner *o)
     snprintf(name, sizeof name, "rank %u (host %s, pid %d)", o->rank, o->host, o->pid);
     begin(w, "M", pid, 0, "process_name");
     fputs(",\"args\":{\"name\":", w->f);
-    text(w->f, name);
+    output_json(w->f, name);
     fputs("}}", w->f);
     begin(w, "M", pid, 0, "process_sort_index");
     fprintf(w->f, ",\"args\":{\"sort_index\":%u}}", pid);
@@ -134,7 +108,7 @@ static void write_operation(json_writer *w, uint32_t pid, uint64_t lane, const e
             "\"algorithm\":",
             (unsigned long long)e->seq, (unsigned long long)e->bytes,
             hk_dtype_name((hk_dtype)e->dtype));
-    text(w->f, e->name);
+    output_json(w->f, e->name);
     fprintf(w->f,
             ",\"root\":%d,\"communicator\":\"%016llx\",\"rank\":%u,\"ranks\":%u,\"status\":\"%s\"",
             e->root, (unsigned long long)o->head->uid, o->head->rank, o->head->ranks,
@@ -173,7 +147,7 @@ static void write_timed(json_writer *w, uint32_t pid, const hk_tool_event *e)
                                         [HK_EVENT_ISSUE] = "issue",
                                         [HK_EVENT_WAIT] = "wait"};
     const bool span = e->kind == HK_EVENT_SPAN;
-    begin(w, "X", pid, e->thread + LANES + 1 + (span ? SPANS : 0),
+    begin(w, "X", pid, track_of(e->thread) + (span ? SPANS : 0),
           e->kind == HK_EVENT_WAIT ? "waits" : e->name);
     stamp(w, "ts", e->begin_ns);
     stamp(w, "dur", e->end_ns - e->begin_ns);
@@ -202,9 +176,9 @@ static void write_threads(json_writer *w, const trace_job *j, uint32_t pid)
         char name[64];
         if (i && threads[i] == threads[i - 1]) continue;
         snprintf(name, sizeof name, "thread %u: spans", threads[i]);
-        name_track(w, pid, threads[i] + LANES + 1 + SPANS, name, order++);
+        name_track(w, pid, track_of(threads[i]) + SPANS, name, order++);
         snprintf(name, sizeof name, "thread %u: calls and waits", threads[i]);
-        name_track(w, pid, threads[i] + LANES + 1, name, order++);
+        name_track(w, pid, track_of(threads[i]), name, order++);
     }
     free(threads);
     free(all);
@@ -216,7 +190,7 @@ static void write_arrow(json_writer *w, const trace_job *j, const trace_use *u, 
                         uint64_t ns, size_t id)
 {
     const trace_file *f = &j->files[u->file];
-    begin(w, phase, f->owner, u->event->thread + LANES + 1, trace_op_name(u->event->op));
+    begin(w, phase, f->owner, track_of(u->event->thread), trace_op_name(u->event->op));
     stamp(w, "ts", ns);
     fprintf(w->f, ",\"cat\":\"last\",\"id\":%zu%s}", id, *phase == 'f' ? ",\"bp\":\"e\"" : "");
 }

@@ -2,6 +2,8 @@
  * Prints the report of hocket trace. docs/seeing.md explains each figure. */
 #include "trace.h"
 
+#include "output.h"
+
 #include <stdlib.h>
 #include <string.h>
 
@@ -280,9 +282,7 @@ static int by_total(const void *a, const void *b)
 
 static void print_name(const char *name, FILE *to)
 {
-    int n = 0;
-    for (; *name; name++, n++)
-        fputc((unsigned char)*name < 0x20 || *name == 0x7f ? '?' : *name, to);
+    const int n = output_text(to, name, HK_TOOL_TERMINAL);
     fprintf(to, "%*s", n < 40 ? 40 - n : 1, "");
 }
 
@@ -380,8 +380,8 @@ void trace_report(const trace_job *j, const trace_options *o, FILE *to)
     const size_t comms = communicators(j, &missing);
     for (size_t k = 0; k < j->nowners; k++)
         end = j->owners[k].to > end ? j->owners[k].to : end;
-    fprintf(to, "# %s: ranks %zu, communicators %zu, machines %zu, time %.3f s\n", o->folder,
-            j->nowners, comms, j->nclocks, (double)end / 1e9);
+    output_line(to, "# %s: ranks %zu, communicators %zu, machines %zu, time %.3f s", o->folder,
+                j->nowners, comms, j->nclocks, (double)end / 1e9);
     warn(j, missing, to);
     ranks(j, o, to);
     operations(j, to);

@@ -122,9 +122,10 @@ static void draw_progress(const tune_job *j, int done)
     const int width = (int)(sizeof full - 1);
     if (j->rank || !isatty(STDERR_FILENO)) return;
     if (done < CASES)
-        fprintf(stderr, "\r%d ranks [%-*.*s] ", j->ranks, width, done * width / CASES, full);
+        dprintf(STDERR_FILENO, "\r%d ranks [%-*.*s] ", j->ranks, width, done * width / CASES,
+                full);
     else
-        fprintf(stderr, "\r%*s\r", width + 16, "");
+        dprintf(STDERR_FILENO, "\r%*s\r", width + 16, "");
 }
 
 /* k: each operation is done by its algorithm of that number, if it has one. */

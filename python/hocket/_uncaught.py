@@ -51,8 +51,14 @@ def _line(
         if not frame.f_code.co_filename.startswith(installed)
         and "-packages" not in frame.f_code.co_filename
     ]
-    where = places[-1].encode() if places else b""
-    return what.encode(errors="replace")[: _LONGEST - len(where)] + where
+    where = _truncate(places[-1], _LONGEST // 2) if places else b""
+    return _truncate(what, _LONGEST - len(where)) + where
+
+
+def _truncate(text: str, limit: int) -> bytes:
+    """Encodes text as a C string of at most ``limit`` bytes, cut between characters."""
+    encoded = text.replace("\0", "\\x00").encode(errors="backslashreplace")
+    return encoded[:limit].decode(errors="ignore").encode()
 
 
 def _tell() -> None:

@@ -2,6 +2,7 @@
  * The public functions of a communicator's life: rank, size, errors, abort, destroy. */
 #include "api/check.h"
 
+#include "base/escape.h"
 #include "bootstrap/rendezvous.h"
 #include "os/os.h"
 
@@ -179,7 +180,7 @@ HK_API hk_status hk_fail(const char *reason)
 {
     if (!reason) return hki_error(NULL, HK_INVALID, "hk_fail: reason is NULL");
     hki_launcher_record *launcher = hki_launcher();
-    if (launcher) snprintf(launcher->reason, sizeof launcher->reason, "%s", reason);
+    if (launcher) hki_escape(launcher->reason, sizeof launcher->reason, reason);
     hki_engine *e = hki_engine_present();
     if (!e) return HK_OK;
     hki_lock_take(&e->lock);

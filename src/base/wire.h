@@ -5,6 +5,7 @@
 #define HKI_WIRE_H
 
 #include "base/base.h"
+#include "base/escape.h"
 
 #include <string.h>
 
@@ -36,14 +37,13 @@ static inline uint64_t hki_get64(const uint8_t *p)
 static inline void hki_put_text(uint8_t *p, const char *text, size_t n)
 {
     memset(p, 0, n);
-    memcpy(p, text, strnlen(text, n - 1));
+    memcpy(p, text, hki_utf8_prefix(text, n - 1));
 }
 static inline void hki_get_text(const uint8_t *p, char *text, size_t n)
 {
-    memcpy(text, p, n - 1);
-    text[n - 1] = 0;
-    for (char *c = text; *c; c++)
-        if ((unsigned char)*c < 0x20 || (unsigned char)*c > 0x7e) *c = '?'; /* it will be printed */
+    const char *in = (const char *)p; /* it will be printed */
+    memset(text, 0, n);
+    hk_tool_escape(text, n, in, hki_utf8_prefix(in, n - 1), HK_TOOL_TERMINAL);
 }
 
 #endif

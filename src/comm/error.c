@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "comm/comm.h"
 
+#include "base/escape.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
@@ -15,10 +17,12 @@ hk_status hki_error(hk_comm *comm, hk_status status, const char *format, ...)
 {
     char *text = comm ? complaint : thread_error;
     int n = comm ? snprintf(text, HKI_TEXT, "rank %u: ", comm->routes.shape.rank) : 0;
+    char raw[HKI_TEXT];
     va_list args;
     va_start(args, format);
-    vsnprintf(text + n, HKI_TEXT - (size_t)n, format, args);
+    vsnprintf(raw, sizeof raw, format, args);
     va_end(args);
+    hki_escape(text + n, HKI_TEXT - (size_t)n, raw);
     if (comm) complaint_of = comm;
     return status;
 }

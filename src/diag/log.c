@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "diag/log.h"
 
+#include "base/escape.h"
 #include "os/os.h"
 
 #include <pthread.h>
@@ -104,16 +105,16 @@ bool hki_log_on(int level, unsigned subsys)
 
 void hki_log_write(int level, int rank, const char *format, ...)
 {
-    char line[1024], host[64], who[16] = "";
+    char raw[1024], line[1024], host[64], who[16] = "";
     hki_hostname(host);
     if (rank >= 0) snprintf(who, sizeof who, " [%d]", rank);
-    int n = snprintf(line, sizeof line, "%s:%d:%ld%s hocket %s ", host, (int)getpid(),
+    int n = snprintf(raw, sizeof raw, "%s:%d:%ld%s hocket %s ", host, (int)getpid(),
                      (long)syscall(SYS_gettid), who, level_names[level]);
     va_list args;
     va_start(args, format);
-    n += vsnprintf(line + n, sizeof line - (size_t)n, format, args);
+    vsnprintf(raw + n, sizeof raw - (size_t)n, format, args);
     va_end(args);
-    if (n > (int)sizeof line - 2) n = (int)sizeof line - 2;
+    n = (int)hki_escape(line, sizeof line - 1, raw);
     line[n++] = '\n';
     if (write(out_fd, line, (size_t)n) < 0) {
     } /* a log that cannot be written must not stop the job */

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "diag/stats.h"
 
+#include "base/escape.h"
 #include "os/os.h"
 
 #include <stdio.h>
@@ -127,7 +128,7 @@ bool hki_stats_span_begin(hki_stats *s, const char *name)
     if (room) {
         hki_open_span *o = &s->spans[s->open++];
         *o = (hki_open_span){.thread = hki_thread_id(), .since_ns = hki_now_ns()};
-        memcpy(o->name, name, strnlen(name, sizeof o->name - 1));
+        memcpy(o->name, name, hki_utf8_prefix(name, sizeof o->name - 1));
     } else {
         s->no_room++;
     }

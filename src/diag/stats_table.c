@@ -3,6 +3,7 @@
  * not mix their lines. */
 #include "diag/stats.h"
 
+#include "base/escape.h"
 #include "os/os.h"
 
 #include <stdarg.h>
@@ -74,11 +75,13 @@ void hki_stats_print(const hki_stats *s, const hk_stats_t *t, const char *who, u
     page p;
     const double wall = (double)t->elapsed_ns / 1e9,
                  share = t->elapsed_ns ? 100.0 / (double)t->elapsed_ns : 0;
+    char name[256];
+    hki_escape(name, sizeof name, who);
     p.n = 0;
     say(&p,
         "hocket stats: %s of %u, %.3f s: %.1f %% in spans, %.1f %% inside hocket (%.1f %% "
         "waiting), %.3f s CPU there, %.3f s of the progress thread\n",
-        who, ranks, wall, share * (double)t->span_ns, share * (double)t->in_calls_ns,
+        name, ranks, wall, share * (double)t->span_ns, share * (double)t->in_calls_ns,
         share * (double)t->waited_ns, (double)t->cpu_ns / 1e9, (double)t->progress_cpu_ns / 1e9);
     rows(&p, s);
     for (const hk_link_stats *l = t->links; l < t->links + HKI_COUNT(t->links); l++)

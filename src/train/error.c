@@ -2,6 +2,8 @@
  * Keeps the message of the last error of a gradient bucket function, for each thread. */
 #include "train/train.h"
 
+#include "base/escape.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 
@@ -11,16 +13,17 @@ HK_API const char *hk_buckets_last_error(void) { return sentence; }
 
 hk_status hki_train_error(const hk_buckets *b, hk_status status, const char *format, ...)
 {
+    char raw[HKI_SENTENCE];
     va_list args;
     const int n = b ? snprintf(sentence, sizeof sentence, "rank %u: ", b->rank) : 0;
     va_start(args, format);
-    vsnprintf(sentence + n, sizeof sentence - (size_t)n, format, args);
+    vsnprintf(raw, sizeof raw, format, args);
     va_end(args);
+    hki_escape(sentence + n, sizeof sentence - (size_t)n, raw);
     return status;
 }
 
 hk_status hki_train_failed(const hk_buckets *b, hk_status status, const char *during)
 {
-    snprintf(sentence, sizeof sentence, "%s: %s", during, hk_last_error(b->comm));
-    return status;
+    return hki_train_error(NULL, status, "%s: %s", during, hk_last_error(b->comm));
 }

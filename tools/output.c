@@ -1,0 +1,64 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "output.h"
+
+#include <stdarg.h>
+#include <stdlib.h>
+#include <string.h>
+
+static int write_escaped(FILE *stream, const char *text, size_t bytes, hk_tool_syntax syntax)
+{
+    int characters = 0;
+    for (size_t done = 0; done < bytes;) {
+        char part[1024];
+        done += hk_tool_escape(part, sizeof part, text + done, bytes - done, syntax);
+        fputs(part, stream);
+        for (const char *c = part; *c; c++)
+            characters += (*c & 0xc0) != 0x80;
+    }
+    return characters;
+}
+
+int output_text(FILE *stream, const char *text, hk_tool_syntax syntax)
+{
+    return write_escaped(stream, text, strlen(text), syntax);
+}
+
+void output_json(FILE *stream, const char *text)
+{
+    fputc('"', stream);
+    output_text(stream, text, HK_TOOL_JSON);
+    fputc('"', stream);
+}
+
+void output_line(FILE *stream, const char *format, ...)
+{
+    char *line = NULL;
+    va_list args;
+    va_start(args, format);
+    if (vasprintf(&line, format, args) < 0) line = NULL;
+    va_end(args);
+    output_text(stream, line ? line : "hocket: out of memory", HK_TOOL_TERMINAL);
+    fputc('\n', stream);
+    free(line);
+}
+
+static ssize_t write_lines(void *stream, const char *text, size_t bytes)
+{
+    for (size_t done = 0; done < bytes;) {
+        const char *line = text + done, *newline = memchr(line, '\n', bytes - done);
+        const size_t length = newline ? (size_t)(newline - line) : bytes - done;
+        write_escaped(stream, line, length, HK_TOOL_TERMINAL);
+        if (newline) fputc('\n', stream);
+        done += length + 1;
+    }
+    return fflush(stream) ? 0 : (ssize_t)bytes;
+}
+
+void output_escape_stderr(void)
+{
+    FILE *filter = fopencookie(stderr, "w", (cookie_io_functions_t){.write = write_lines});
+    if (!filter) return;
+    setvbuf(stderr, NULL, _IOFBF, 0); /* one write a line, so that lines of ranks do not mix */
+    setvbuf(filter, NULL, _IOLBF, 0);
+    stderr = filter;
+}

@@ -1,0 +1,20 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Writes text from users and peers to streams, escaped. Callers own the streams. */
+#ifndef HOCKET_OUTPUT_H
+#define HOCKET_OUTPUT_H
+
+#include <hocket/unstable/escape.h>
+
+#include <stdio.h>
+
+/* Writes `text`, escaped for `syntax`. Returns the number of characters written. */
+int output_text(FILE *stream, const char *text, hk_tool_syntax syntax);
+/* Writes `text` as a JSON string, with the quotes. */
+void output_json(FILE *stream, const char *text);
+/* Formats one line, escapes it for a terminal and appends a newline. */
+__attribute__((format(printf, 2, 3))) void output_line(FILE *stream, const char *format, ...);
+/* Replaces stderr by a line-buffered stream that escapes everything but newlines. This covers the
+ * messages of argp and getopt too. The file descriptor, which ranks inherit, is not affected. */
+void output_escape_stderr(void);
+
+#endif
