@@ -2,6 +2,9 @@
  * The life of a job: one loop over signals, output and time limits. */
 #include "launch.h"
 
+#include "launch_clock.h"
+#include "output.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <netinet/in.h>
@@ -13,8 +16,6 @@
 #include <sys/socket.h>
 #include <sys/wait.h>
 #include <unistd.h>
-
-static uint64_t now_us(void) { return tool_now_ns() / 1000; }
 
 static void signal_groups(const launch_job *j, int sig)
 {
@@ -37,7 +38,7 @@ static void end_job(launch_job *j, int code, int sig)
     if (j->ending) return;
     j->ending = true;
     j->asked = sig;
-    j->kill_us = now_us() + LAUNCH_GRACE_US;
+    j->kill_us = launch_clock_us() + LAUNCH_GRACE_US;
     signal_groups(j, sig);
     signal_groups(j, SIGCONT);
 }
@@ -82,10 +83,10 @@ static int report_end(launch_job *j, int i)
 {
     launch_rank *r = &j->ranks[i];
     r->named = true;
-    const int sig = r->code > TOOL_SIGNAL ? r->code - TOOL_SIGNAL : 0;
+    const int sig = r->signal;
     int error;
     if (read(j->exec_error[0], &error, sizeof error) == (ssize_t)sizeof error) {
-        fprintf(stderr, "%s: cannot run '%s': %s\n", j->o->name, j->o->argv[0], strerror(error));
+        output_line(stderr, "%s: cannot run '%s': %s", j->o->name, j->o->argv[0], strerror(error));
         return error == ENOENT ? TOOL_NOT_FOUND : TOOL_CANNOT_RUN;
     }
     if (r->ended && report_leaver(j, i)) return r->code;
@@ -94,7 +95,7 @@ static int report_end(launch_job *j, int i)
         fprintf(stderr, "killed by signal %d (%s)\n", sig,
                 sig == SIGKILL ? "out of memory?" : strsignal(sig));
     else if (j->activity && j->activity[i].reason[0])
-        fprintf(stderr, "ended with %.*s\n", HK_TOOL_REASON, j->activity[i].reason);
+        output_line(stderr, "ended with %.*s", HK_TOOL_REASON, j->activity[i].reason);
     else
         fprintf(stderr, "exited with code %d\n", r->code);
     return r->ended ? r->code : 1;
@@ -117,6 +118,7 @@ static bool reap_one(launch_job *j)
     j->ranks[i].ended = true;
     const bool exited = info.si_code == CLD_EXITED;
     j->ranks[i].code = exited ? info.si_status : TOOL_SIGNAL + info.si_status;
+    j->ranks[i].signal = exited ? 0 : info.si_status;
     if (j->activity) j->activity[i].end = exited ? -1 - info.si_status : info.si_status;
     j->alive--;
     launch_output_close(j, i);
@@ -133,7 +135,7 @@ static int cause_of_end(const launch_job *j, int i)
     if (r->ended && r->code == 0) return NO_CAUSE;
     if (a->suffers) return r->ended ? SUFFERS : NO_CAUSE;
     if (!r->ended) return a->reason[0] ? ENDS_SOON : NO_CAUSE;
-    return r->code > TOOL_SIGNAL ? KILLED : EXITED;
+    return r->signal ? KILLED : EXITED;
 }
 
 /* Of ranks that die together each is named, but not those that end as they were asked to. */
@@ -154,8 +156,8 @@ static void blame(launch_job *j)
         if (cause_of_end(j, i) > cause_of_end(j, first)) first = i;
     const int cause = cause_of_end(j, first);
     if (cause > NO_CAUSE && !j->ending) {
-        if (cause < EXITED && j->alive && now_us() < j->blame_us) {
-            if (j->blame_us == UINT64_MAX) j->blame_us = now_us() + LAUNCH_BLAME_US;
+        if (cause < EXITED && j->alive && launch_clock_us() < j->blame_us) {
+            if (j->blame_us == UINT64_MAX) j->blame_us = launch_clock_us() + LAUNCH_BLAME_US;
             return;
         }
         end_job(j, report_end(j, first), SIGTERM);
@@ -196,7 +198,7 @@ static void on_signals(launch_job *j)
 
 static void on_time(launch_job *j)
 {
-    const uint64_t now = now_us();
+    const uint64_t now = launch_clock_us();
     if (now >= j->limit_us) {
         j->limit_us = UINT64_MAX;
         j->broken_off = true;
@@ -215,7 +217,7 @@ static void on_time(launch_job *j)
 
 static int poll_ms(const launch_job *j)
 {
-    const uint64_t now = now_us();
+    const uint64_t now = launch_clock_us();
     uint64_t next = j->limit_us < j->kill_us ? j->limit_us : j->kill_us;
     if (j->blame_us < next) next = j->blame_us;
     if (next == UINT64_MAX) return -1;
@@ -230,7 +232,7 @@ static void watch(launch_job *j)
         for (int k = 0; k < 2 * n; k++)
             j->polls[1 + k] = (struct pollfd){.fd = j->ranks[k / 2].out[k % 2].fd,
                                               .events = POLLIN};
-        if (poll(j->polls, (nfds_t)(j->o->prefix ? 1 + 2 * n : 1), poll_ms(j)) < 0 &&
+        if (launch_clock_poll(j->polls, (nfds_t)(j->o->prefix ? 1 + 2 * n : 1), poll_ms(j)) < 0 &&
             errno != EINTR)
             break;
         for (int i = 0; j->o->prefix && i < n; i++)
@@ -331,6 +333,7 @@ int launch(const launch_options *o)
     launch_activity_open(&j);
     say_settings(&j);
     take_signals(&j, &old);
+    launch_clock_start();
     if (j.signals < 0 || pipe2(j.exec_error, O_CLOEXEC | O_NONBLOCK) || !launch_keep(&j)) {
         fprintf(stderr, "%s: %s\n", o->name, strerror(errno));
         return TOOL_COMMUNICATOR;
@@ -342,7 +345,7 @@ int launch(const launch_options *o)
                 strerror(errno));
         end_job(&j, TOOL_COMMUNICATOR, SIGTERM);
     }
-    if (o->timeout_us) j.limit_us = now_us() + o->timeout_us;
+    if (o->timeout_us) j.limit_us = launch_clock_us() + o->timeout_us;
     watch(&j);
     launch_keep_end(&j);
     sigprocmask(SIG_SETMASK, &old, NULL);

@@ -49,6 +49,7 @@ typedef struct launch_rank {
     pid_t pid;
     bool ended, named;  /* named: its end has been reported */
     int code;           /* exit code, 128 + n for signal n */
+    int signal;         /* that killed it; 0: it exited */
     launch_line out[2]; /* --prefix: its standard output and error; fd -1 otherwise */
 } launch_rank;
 

@@ -63,6 +63,10 @@ static void print_row(const row *r, uint64_t now_us, FILE *to)
     hk_tool_op op = {.name = "?"};
     char what[48] = "-", count[24] = "", step[32] = "-", whom[16] = "-";
     fprintf(to, "  %4d %8d  ", r->rank, (int)r->process->pid);
+    if (r->process->signal) {
+        fprintf(to, "killed by signal %d\n", r->process->signal);
+        return;
+    }
     if (r->process->ended) {
         fprintf(to, "ended with exit code %d\n", r->process->code);
         return;

@@ -3,6 +3,8 @@
  * them. */
 #include "launch.h"
 
+#include <hocket/unstable/escape.h>
+
 #include <fcntl.h>
 #include <string.h>
 #include <unistd.h>
@@ -51,8 +53,8 @@ static bool pass_on(launch_line *l, int rank, int to)
              start = (size_t)(end - l->text) + 1)
             put_line(rank, to, l->text + start, (size_t)(end - l->text) - start);
         if (start == 0 && l->n == sizeof l->text) {
-            put_line(rank, to, l->text, l->n);
-            start = l->n;
+            start = hk_tool_utf8_boundary(l->text, l->n);
+            put_line(rank, to, l->text, start);
         }
         memmove(l->text, l->text + start, l->n - start);
         l->n -= start;
