@@ -26,9 +26,8 @@ include("${CMAKE_CURRENT_LIST_DIR}/hocket-targets.cmake")
 check_required_components(hocket)
 ]=])
 configure_package_config_file(${config}.cmake.in ${config}.cmake INSTALL_DESTINATION ${package_dir})
-# Until 1.0 a minor version may change the ABI.
 write_basic_package_version_file(${config}-version.cmake VERSION ${PROJECT_VERSION}
-                                 COMPATIBILITY SameMinorVersion)
+                                 COMPATIBILITY AnyNewerVersion)
 install(FILES ${config}.cmake ${config}-version.cmake DESTINATION ${package_dir})
 
 # pkg-config hocket; with --static for libhocket.a.

@@ -27,9 +27,8 @@ if(HOCKET_FAULTS)
 endif()
 add_library(hocket SHARED $<TARGET_OBJECTS:hocket_objects>)
 add_library(hocket_static STATIC $<TARGET_OBJECTS:hocket_objects>)
-# Until 1.0 a minor version may change the ABI, so it has a library name of its own.
-set_target_properties(hocket PROPERTIES VERSION ${PROJECT_VERSION}
-                      SOVERSION ${PROJECT_VERSION_MAJOR}.${PROJECT_VERSION_MINOR})
+# The soname is fixed: releases only add to the ABI.
+set_target_properties(hocket PROPERTIES VERSION ${PROJECT_VERSION} SOVERSION 0)
 set_target_properties(hocket_static PROPERTIES OUTPUT_NAME hocket)
 add_library(hocket::hocket ALIAS hocket) # the names that find_package(hocket) gives too
 add_library(hocket::static ALIAS hocket_static)

@@ -55,7 +55,7 @@ int main(void)
     CALL(hk_all_reduce(x, y, 4, (hk_dtype)-1, HK_SUM, comm, NULL, NULL));
     CALL(hk_all_reduce(x, y, 4, HK_F32, (hk_redop)99, comm, NULL, NULL));
     CALL(hk_all_reduce(x, y, 4, (hk_dtype)(uintptr_t)HK_SUM, (hk_redop)HK_F32, comm, NULL, NULL));
-    CALL(hk_all_reduce(x, y, 4, HK_F32, (hk_redop)HK_I32, comm, NULL, NULL));
+    CALL(hk_all_reduce(x, y, 4, HK_F32, (hk_redop)HK_F64, comm, NULL, NULL));
     CALL(hk_all_reduce(x, y, 4, HK_F32, HK_BXOR, comm, NULL, NULL));
     CALL(hk_broadcast(x, y, 4, HK_F32, 1, comm, NULL, NULL));
     CALL(hk_broadcast(x, y, 4, HK_F32, -1, comm, NULL, NULL));

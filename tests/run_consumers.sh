@@ -31,8 +31,8 @@ others=$(nm -D --defined-only "$library" | awk '$2 != "A" && $3 !~ /^hk_/ { prin
 [ "$(nm -D --defined-only "$library" | grep -c ' T hk_')" -ge 50 ] \
     || fail "fewer than 50 exported hk_* functions"
 version=$("$prefix/bin/hocket" info | awk '/^hocket/ { print $2 }')
-objdump -p "$library" | grep -q "SONAME *libhocket\.so\.${version%.*}\$" \
-    || fail "the SONAME is not libhocket.so.${version%.*}"
+objdump -p "$library" | grep -q "SONAME *libhocket\.so\.0\$" \
+    || fail "the SONAME is not libhocket.so.0"
 
 # Headers that stand alone, in C11 and C++17, warnings being errors.
 for lang in c:c11 c++:c++17; do

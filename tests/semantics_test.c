@@ -206,7 +206,7 @@ static void records(member *s)
             in[k] = 1000 * s->rank + k + round;
         const int stray = 100 * s->rank + round; /* in fields that are not the operation's */
         hk_call c = {sizeof c,      in,        out,     N,    HK_I32, HK_SUM, stray,
-                     HK_ALL_REDUCE, round % 3, s->comm, NULL, NULL};
+                     HK_ALL_REDUCE, {round % 3}, s->comm, NULL, NULL};
         OK(s, finish(hk_run(&c), &c));
         CHECK(s, !c.request);
         for (int k = 0; k < N; k++)
@@ -237,7 +237,7 @@ static void records(member *s)
         OK(s, finish(hk_run(&c), &c));
     }
     hk_call wrong = {sizeof wrong,  in, out,     N,    HK_I32, HK_SUM, 0,
-                     HK_OPERATIONS, 1,  s->comm, NULL, NULL};
+                     HK_OPERATIONS, {1},  s->comm, NULL, NULL};
     CHECK(s, hk_run(&wrong) == HK_INVALID && strstr(hk_last_error(s->comm), "operation 9"));
     wrong.size--;
     CHECK(s, hk_run(&wrong) == HK_INVALID && hk_run(NULL) == HK_INVALID);
@@ -251,7 +251,7 @@ static void record_under_way(member *s)
     int32_t x = 1, y = s->rank;
     for (int round = 0; round < 3; round++) {
         hk_call c = {sizeof c,      &x, &x,      1,    HK_I32, HK_PROD, 0,
-                     HK_ALL_REDUCE, 1,  s->comm, NULL, NULL};
+                     HK_ALL_REDUCE, {1},  s->comm, NULL, NULL};
         if (s->rank == 0) {
             CHECK(s, hk_run(&c) == HK_WAIT_EXPIRED && c.request);
             CHECK(s, hk_wait_for(&c.request, 0) == HK_WAIT_EXPIRED);
@@ -263,7 +263,7 @@ static void record_under_way(member *s)
         }
         CHECK(s, x == 1);
     }
-    hk_call c = {sizeof c, &y, &y, 1, HK_I32, HK_SUM, 0, HK_ALL_REDUCE, 1, s->comm, NULL, NULL};
+    hk_call c = {sizeof c, &y, &y, 1, HK_I32, HK_SUM, 0, HK_ALL_REDUCE, {1}, s->comm, NULL, NULL};
     OK(s, hk_group_start(s->comm));
     OK(s, hk_run(&c));
     CHECK(s, !c.request && y == s->rank);
@@ -709,6 +709,7 @@ static void bad_arguments(member *s)
             CHECK(s, hk_all_reduce(x, y, 4, dtype, (hk_redop)type, c, NULL, NULL) == HK_INVALID);
             CHECK(s, strstr(hk_last_error(c), hk_redop_name(HK_REDOP(op))) &&
                          strstr(hk_last_error(c), "the order is"));
+            if (type < 8) continue; /* the reductions of release 0.1 */
             CHECK(s, hk_all_reduce(x, y, 4, HK_F32, (hk_redop)type, c, NULL, NULL) == HK_INVALID);
         }
     CHECK(s, hk_all_reduce(x, y, 4, HK_F32, HK_BAND, c, NULL, NULL) == HK_UNSUPPORTED);

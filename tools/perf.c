@@ -130,7 +130,7 @@ static error_t take(int key, char *text, struct argp_state *state)
         o->registered = true;
         break;
     case OPT_ALGO:
-        o->algo = text;
+        o->algo = hk_tool_algo_current_name(text);
         break;
     case OPT_TRANSPORT:
         o->transport = tool_transport(state, text);

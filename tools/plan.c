@@ -16,6 +16,8 @@ enum {
     OPT_ROOT,
     OPT_IN_PLACE,
     OPT_HOSTS,
+    OPT_PER_HOST,
+    OPT_DEALT,
     OPT_RATES,
     OPT_WIRE,
     OPT_CHECK,
@@ -43,6 +45,8 @@ static const struct argp_option options[] = {
      "rank, "
      "such as \"0 1 0 2 1 0\"",
      1},
+    {"per-host", OPT_PER_HOST, "N", 0, "with --ranks: N consecutive ranks on every host", 1},
+    {"dealt", OPT_DEALT, NULL, 0, "with --per-host: round-robin placement", 1},
     {"rates", OPT_RATES, "RATES", 0,
      "how fast the link of each host is, in any unit, such as 1,1,1,0.1 (all alike)", 1},
     {"wire", OPT_WIRE, "FORMAT", 0,
@@ -56,6 +60,7 @@ static const struct argp_option options[] = {
     {"compare", OPT_COMPARE, NULL, 0, "compare all algorithms of the operation", 2},
     {"chunk", OPT_CHUNK, "BYTES", 0,
      "print into how many chunks of this width (bytes of a block) the data is divided", 3},
+    {"window", 0, NULL, OPTION_ALIAS, NULL, 3},
     {"depth", OPT_DEPTH, "D", 0, "chunks in progress at once, for --chunk (2)", 3},
     {0},
 };
@@ -89,8 +94,22 @@ static void take_name(struct argp_state *state, plan_options *o, const char *tex
         o->call.op = o->op.name;
     } else {
         const size_t n = tool_algos(o->op.name, names);
+        text = hk_tool_algo_current_name(text);
         o->call.algorithm = names[tool_word(state, "algorithm", text, names, n)];
     }
+}
+
+/* Turns --per-host and --dealt into the hosts of the call. */
+static void place_ranks(struct argp_state *state, plan_options *o)
+{
+    static char hosts[HK_TOOL_HOSTS_TEXT];
+    if (o->round_robin && !o->per_host) argp_error(state, "--dealt needs --per-host");
+    if (!o->per_host) return;
+    if (o->call.hosts) argp_error(state, "--hosts or --per-host, not both");
+    if (!hk_tool_uniform_hosts(o->ranks[0], o->per_host, o->round_robin, hosts) && !o->compare)
+        argp_error(state, "--ranks %u is not a multiple of --per-host %u", o->ranks[0],
+                   o->per_host);
+    o->call.hosts = hosts;
 }
 
 static void check(struct argp_state *state, plan_options *o, const char *const *words, unsigned n)
@@ -106,6 +125,7 @@ static void check(struct argp_state *state, plan_options *o, const char *const *
     }
     for (unsigned i = 0; i < n; i++)
         take_name(state, o, words[i]);
+    place_ranks(state, o);
     if (o->compare && (n > 1 || looks))
         argp_error(state, "--compare is for an operation alone: hocket plan OP --compare");
     if (!o->compare && n == 1)
@@ -123,9 +143,29 @@ static void check(struct argp_state *state, plan_options *o, const char *const *
     }
 }
 
-static error_t take(int key, char *text, struct argp_state *state)
+static error_t take_argument(int key, const char *text, struct argp_state *state)
 {
     static const char *words[2];
+    plan_options *o = state->input;
+    switch (key) {
+    case ARGP_KEY_INIT:
+        state->child_inputs[0] = &o->model;
+        return 0;
+    case ARGP_KEY_ARG:
+        if (state->arg_num == 2)
+            argp_error(state, "only an operation and an algorithm are possible: remove '%s'", text);
+        words[state->arg_num] = text;
+        return 0;
+    case ARGP_KEY_END:
+        check(state, o, words, state->arg_num);
+        return 0;
+    default:
+        return ARGP_ERR_UNKNOWN;
+    }
+}
+
+static error_t take(int key, char *text, struct argp_state *state)
+{
     plan_options *o = state->input;
     switch (key) {
     case OPT_RANKS:
@@ -155,6 +195,12 @@ static error_t take(int key, char *text, struct argp_state *state)
         o->ranks[0] = plan_hosts(state, text);
         o->nranks = 1;
         break;
+    case OPT_PER_HOST:
+        o->per_host = (uint32_t)tool_number(state, "--per-host", text, 1, 4096);
+        break;
+    case OPT_DEALT:
+        o->round_robin = true;
+        break;
     case OPT_RATES:
         o->call.rates = text;
         break;
@@ -183,19 +229,8 @@ static error_t take(int key, char *text, struct argp_state *state)
     case OPT_DEPTH:
         o->depth = (unsigned)tool_number(state, "--depth", text, 1, 64);
         break;
-    case ARGP_KEY_INIT:
-        state->child_inputs[0] = &o->model;
-        break;
-    case ARGP_KEY_ARG:
-        if (state->arg_num == 2)
-            argp_error(state, "only an operation and an algorithm are possible: remove '%s'", text);
-        words[state->arg_num] = text;
-        break;
-    case ARGP_KEY_END:
-        check(state, o, words, state->arg_num);
-        break;
     default:
-        return ARGP_ERR_UNKNOWN;
+        return take_argument(key, text, state);
     }
     return 0;
 }
@@ -222,6 +257,7 @@ static void print(const plan_options *o, const hk_tool_plans *plans, uint32_t ra
         if (r && o->rank == HK_TOOL_ALL_RANKS) puts("");
         plan_write(plans, r, chunk, o->depth, stdout);
     }
+    if (o->rank == HK_TOOL_ALL_RANKS) printf(HK_TOOL_PLAN_FORMAT_LINE "%d\n", HK_TOOL_PLAN_FORMAT);
 }
 
 static void print_proven(const hk_tool_call *call, const hk_tool_report *report, uint32_t steps)

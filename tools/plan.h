@@ -33,6 +33,8 @@ typedef struct plan_options {
     size_t nranks, nbytes, count, chunk;
     unsigned depth;
     uint32_t show;
+    uint32_t per_host; /* --per-host; 0: not given */
+    bool round_robin;  /* --dealt */
     bool counted, check, cost, showing, compare;
     plan_model model;
 } plan_options;

@@ -123,8 +123,9 @@ static void compare(const plan_options *o, uint32_t ranks, size_t bytes)
     hk_tool_call call = o->call;
     hk_tool_algo a;
     double least = -1;
-    char text[32];
+    char text[32], hosts[HK_TOOL_HOSTS_TEXT];
     call.ranks = ranks;
+    if (hk_tool_uniform_hosts(ranks, o->per_host, o->round_robin, hosts)) call.hosts = hosts;
     call.count = o->counted ? o->count : plan_count(&o->op, o->call.dtype, ranks, bytes);
     printf("%s, %u ranks, %zu %s a %s\n", o->op.name, ranks, call.count, hk_dtype_name(call.dtype),
            whole(&o->op) ? "vector" : "block");

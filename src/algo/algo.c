@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "algo/hosts.h"
+#include "compat/compat.h"
 
 #include <string.h>
 
 const hki_algo *hki_algo_find(hki_op op, const char *name)
 {
+    name = hki_compat_algorithm(name);
     for (const hki_algo *const *a = hki_algos; *a; a++)
         if (((*a)->ops & HKI_OP_BIT(op)) && !strcmp((*a)->name, name)) return *a;
     return NULL;

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The public functions that measure: statistics, and spans of a trace. */
 #include "comm/comm.h"
-
-#include <string.h>
+#include "compat/compat.h"
 
 HK_API hk_status hk_stats(hk_comm *comm, hk_stats_t *out)
 {
@@ -14,7 +13,7 @@ HK_API hk_status hk_stats(hk_comm *comm, hk_stats_t *out)
     hki_lock_take(&comm->engine->lock);
     hki_comm_stats(comm, &s);
     hki_lock_give(&comm->engine->lock);
-    memcpy(out, &s, s.size);
+    hki_compat_copy_stats(&s, out);
     return HK_OK;
 }
 

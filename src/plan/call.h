@@ -35,8 +35,8 @@ typedef struct hki_side {
 
 /* clang-format off */
 
-/* The collective operations: names, does it reduce, input, output. Numbers that ranks exchange and
- * trace files hold follow this order. */
+/* The collective operations: names, does it reduce, input, output. Numbers that ranks exchange
+ * follow this order. */
 #define HKI_OPERATIONS(ROW)                                                                        \
     ROW(ALL_REDUCE,       all_reduce,       1, {HKI_VECTOR}, {HKI_VECTOR})                         \
     ROW(ALL_GATHER,       all_gather,       0, {HKI_BLOCK}, {HKI_BLOCKS})                          \

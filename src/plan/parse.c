@@ -3,6 +3,8 @@
  * index or a size. */
 #include "plan/text.h"
 
+#include "compat/compat.h"
+
 #include <ctype.h>
 #include <locale.h>
 #include <stdarg.h>
@@ -85,6 +87,12 @@ static bool take(parser *c, const char *word)
     return true;
 }
 
+/* Takes a keyword in its current spelling or in that of release 0.1. */
+static bool take_keyword(parser *c, const char *keyword)
+{
+    return take(c, keyword) || take(c, hki_compat_keyword(keyword));
+}
+
 static bool expected(parser *c, const char *what)
 {
     char near[24];
@@ -165,13 +173,12 @@ static bool reduction(parser *c, hki_call *call)
 {
     hki_reduction *r = &call->red;
     *r = (hki_reduction){.divisor = call->ranks, .commutes = true};
+    call->redop = HK_REDOP(HK_REDOPS); /* not a constant */
     if (take(c, "premul")) {
         r->scaling = HKI_SCALE_FACTOR;
-        call->redop = NULL;
         if (!real(c, &r->factor)) return false;
     } else if (take(c, "user")) {
         r->op = HKI_USER;
-        call->redop = NULL;
     } else {
         unsigned i = 0;
         while (i < HK_REDOPS && !take(c, hki_redops[i].name))
@@ -237,6 +244,22 @@ static bool hosts(parser *c, hki_call *call)
     return true;
 }
 
+/* "per host 2" or "per host 2 dealt": the placement in a text of release 0.1. */
+static bool uniform_hosts(parser *c, hki_call *call)
+{
+    uint32_t per_host = 0, host[HKI_TEXT_RANKS];
+    if (!need(c, "host") || !number32(c, "the ranks of a host", call->ranks, &per_host))
+        return false;
+    if (!per_host || call->ranks % per_host)
+        return bad(c, "%u ranks are not a multiple of %u per host", call->ranks, per_host);
+    const bool round_robin = take(c, "dealt");
+    for (uint32_t r = 0; r < call->ranks; r++)
+        host[r] = hki_compat_host(r, call->ranks, per_host, round_robin);
+    hki_free(c->p->layout);
+    call->layout = c->p->layout = hki_layout_new(call->ranks, host);
+    return call->layout || no_memory(c);
+}
+
 static bool header(parser *c)
 {
     static const size_t nothing[1] = {0};
@@ -261,6 +284,8 @@ static bool header(parser *c)
             if (!number32(c, "the root", call.ranks - 1, &call.root)) return false;
         } else if (take(c, "hosts")) {
             if (!hosts(c, &call)) return false;
+        } else if (take(c, "per")) {
+            if (!uniform_hosts(c, &call)) return false;
         } else if (take(c, "rates")) {
             if (!rates(c, &call)) return false;
         } else if (take(c, "wire")) {
@@ -434,7 +459,7 @@ static bool value(parser *c, hki_step *s)
     if (take(c, "from")) {
         s->kind = HKI_STEP_RECV;
         if (!rank(c, &s->peer) || !format(c, s->peer)) return false;
-    } else if (take(c, "reduce")) {
+    } else if (take_keyword(c, "reduce")) {
         s->kind = HKI_STEP_REDUCE;
         if (!need(c, "(")) return false;
         do
@@ -446,7 +471,7 @@ static bool value(parser *c, hki_step *s)
         if (!source(c, s, false)) return false;
     }
     while (take(c, ",")) {
-        if (take(c, "scale"))
+        if (take_keyword(c, "scale"))
             s->scale = true;
         else
             return need(c, "send") && peers(c, s);
@@ -496,7 +521,7 @@ static bool line(parser *c)
     uint8_t buf;
     uint64_t ignored;
     const char *start = c->at;
-    if (take(c, "chunks")) return chunks(c);
+    if (take_keyword(c, "chunks")) return chunks(c);
     if (buffer(c, &buf) && digit_next(c)) return blocks(c, buf);
     c->at = start;
     if (digit_next(c) && !number(c, "the step's number", UINT32_MAX, &ignored)) return false;
@@ -516,6 +541,25 @@ static bool finish(parser *c)
     return true;
 }
 
+/* Checks the format version of the whole file, before any syntax that a newer one may have. */
+static bool known_version(parser c)
+{
+    static const char marker[] = HK_TOOL_PLAN_FORMAT_LINE;
+    const char *found = memmem(c.text, (size_t)(c.end - c.text), marker, sizeof marker - 1);
+    uint32_t version = 0;
+    if (!found) return true;
+    c.line = 1;
+    for (const char *t = c.text; t < found; t++)
+        c.line += *t == '\n';
+    c.at = found + sizeof marker - 1;
+    c.stop = c.end;
+    if (!digit_next(&c)) return true;
+    if (!number32(&c, "the format version", UINT32_MAX, &version)) return false;
+    return version <= HK_TOOL_PLAN_FORMAT ||
+           bad(&c, "plan format %u is newer than format %d of this release: upgrade hocket",
+               version, HK_TOOL_PLAN_FORMAT);
+}
+
 hk_status hki_plan_parse(const char *text, size_t len, size_t *used, hki_plan *out,
                          char error[HKI_TEXT_ERROR])
 {
@@ -528,7 +572,9 @@ hk_status hki_plan_parse(const char *text, size_t len, size_t *used, hki_plan *o
     *error = 0;
     for (const char *t = text; (t = memchr(t, '\n', (size_t)(c.next - t))); t++)
         c.line++;
-    bool more = next_line(&c), ok = more ? header(&c) : bad(&c, "there is no plan here");
+    if (!*used && !known_version(c)) c.status = HK_INVALID;
+    bool more = !c.status && next_line(&c),
+         ok = more ? header(&c) : bad(&c, "there is no plan here");
     while (ok && (more = next_line(&c))) {
         const char *start = c.at;
         if (take(&c, "plan")) {

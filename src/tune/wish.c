@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "tune/wish.h"
 
+#include <ctype.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -59,34 +60,65 @@ static bool take_name(hki_forced *f, hki_op only, const char *name, bool not, ch
     return any;
 }
 
+/* Removes the white space around a name and lowers its case, in place. */
+static char *normalize(char *name)
+{
+    while (isspace((unsigned char)*name))
+        name++;
+    for (size_t n = strlen(name); n && isspace((unsigned char)name[n - 1]); n--)
+        name[n - 1] = 0;
+    for (char *at = name; *at; at++)
+        if (*at >= 'A' && *at <= 'Z') *at += 'a' - 'A';
+    return name;
+}
+
+/* Parses one comma-separated list. Names after "OPERATION:" go to `specific`, others to `general`.
+ * So does a later name that the operation lacks, as in "broadcast:chain,ring". */
+static bool take_list(char *list, hki_forced *specific, hki_forced *general, char error[160])
+{
+    hki_op only = HKI_OPS;
+    bool exclude = false;
+    for (char *name; (name = strsep(&list, ","));) {
+        char *colon = strchr(name, ':');
+        if (colon) {
+            *colon = 0;
+            exclude = false;
+            name = normalize(name);
+            if (!hki_op_parse(name, &only) || only >= HKI_COLLECTIVES) {
+                snprintf(error, 160, "unknown operation '%.40s' in algorithm choice", name);
+                return false;
+            }
+            name = colon + 1;
+        }
+        name = normalize(name);
+        /* As of NCCL_ALGO, ^ stands before a list. */
+        exclude = exclude || *name == '^';
+        name = normalize(name + (*name == '^'));
+        if (!*name) continue;
+        if (only != HKI_OPS && !colon && !exclude && !hki_algo_find(only, name)) only = HKI_OPS;
+        if (!take_name(only == HKI_OPS ? general : specific, only, name, exclude, error))
+            return false;
+    }
+    return true;
+}
+
 bool hki_forced_parse(const char *text, hki_forced *f, char error[160])
 {
-    char copy[512], *rest = copy, *part;
+    char copy[512], *rest = copy;
+    hki_forced general = {0};
     memset(f, 0, sizeof *f);
     if (!text) return true;
     if (snprintf(copy, sizeof copy, "%s", text) >= (int)sizeof copy) {
         snprintf(error, 160, "the algorithm choice is too long");
         return false;
     }
-    while ((part = strsep(&rest, ";"))) {
-        hki_op only = HKI_OPS;
-        bool not = false;
-        for (char *name; (name = strsep(&part, ","));) {
-            char *colon = strchr(name, ':');
-            if (colon) {
-                *colon = 0;
-                not = false;
-                if (!hki_op_parse(name, &only) || only >= HKI_COLLECTIVES) {
-                    snprintf(error, 160, "unknown operation '%.40s' in algorithm choice", name);
-                    return false;
-                }
-                name = colon + 1;
-            }
-            /* As of NCCL_ALGO, ^ stands before a list. */
-            not = not || *name == '^';
-            name += *name == '^';
-            if (*name && !take_name(f, only, name, not, error)) return false;
-        }
+    while (rest)
+        if (!take_list(strsep(&rest, ";"), f, &general, error)) return false;
+    /* General names follow an operation's own, unless only one of the two lists has ^. */
+    for (unsigned op = 0; op < HKI_COLLECTIVES; op++) {
+        const hki_wish names = general.by_op[op];
+        for (unsigned k = 0; hki_wish_at(names, k); k++)
+            add(&f->by_op[op], hki_wish_at(names, k), names >= HKI_WISH_NOT);
     }
     return true;
 }

@@ -16,7 +16,8 @@ bool hki_wish_excludes(hki_wish, const hki_algo *);
 
 /* Wishes by operation, from text: names in the order in which they are tried, of every operation
  * that has them, or after the name of an operation for this one alone. "ring,direct",
- * "all_reduce:ring,direct;broadcast:binomial", "all_reduce:^ring". */
+ * "all_reduce:ring,direct;broadcast:binomial", "all_reduce:^ring". Names given for one operation
+ * are tried first. Letter case and spaces around names are ignored. */
 typedef struct hki_forced {
     hki_wish by_op[HKI_COLLECTIVES];
 } hki_forced;

@@ -20,7 +20,8 @@ extern "C" {
 typedef struct hk_tool_op {
     const char *name; /* "all_reduce" */
     int collective;   /* 0: send, recv, group */
-    int reduces, rooted, has_counts;
+    int reduces, rooted;
+    HK_ALIASES(int has_counts, uneven;);
     int in_place; /* send and recv can be the same memory */
     struct {
         int holds;   /* HK_TOOL_*, on a rank that has it */
@@ -52,8 +53,9 @@ typedef struct hk_tool_algo {
                          parts), "hosts", "rows", "share" */
     int rank_order;   /* 1: combines neighboring ranks from left to right, so it is right for
                          operators that do not commute */
-    int roundings;    /* 1: each result is one reduction over all ranks, and rounds once; 2: a
-                         reduction of reductions, twice; 0: not stated */
+    /* 1: each result is one reduction over all ranks, and rounds once; 2: a reduction of
+     * reductions, twice; 0: not stated */
+    HK_ALIASES(int roundings, folds;);
     int by_host;      /* 1: it is for several hosts */
 } hk_tool_algo;
 HK_API int hk_tool_algo_at(size_t i, hk_tool_algo *algo);
@@ -166,6 +168,9 @@ typedef struct hk_tool_plans hk_tool_plans;
  * the algorithm cannot do the call. */
 HK_API hk_tool_plans *hk_tool_plans_build(const hk_tool_call *call, uint32_t rank,
                                           char error[HK_TOOL_TEXT]);
+/* The line that states the format version of a plan file. A file without it has version 1. */
+#define HK_TOOL_PLAN_FORMAT_LINE "# hocket plan format "
+#define HK_TOOL_PLAN_FORMAT 1
 /* Reads plans from text (docs/plan.md) that has one plan for each rank, in any order. */
 HK_API hk_tool_plans *hk_tool_plans_read(const char *text, size_t len, char error[HK_TOOL_TEXT]);
 HK_API void hk_tool_plans_free(hk_tool_plans *plans);
@@ -198,8 +203,9 @@ typedef struct hk_tool_report {
     uint64_t proven;   /* bit i: property i */
     hk_tool_cost cost; /* measured */
     uint32_t slots;    /* that a walk in list order needs; 0: no number is enough */
-    int by_reference;  /* messages may be passed by reference */
-    int rank_order, reduced_once;
+    HK_ALIASES(int by_reference, rendezvous;); /* messages may be passed by reference */
+    int rank_order;
+    HK_ALIASES(int reduced_once, fold_once;);
 } hk_tool_report;
 HK_API void hk_tool_plans_check(hk_tool_plans *plans, hk_tool_report *report);
 
@@ -358,6 +364,18 @@ HK_API int hk_tool_trace_read(const void *bytes, size_t len, int partial, hk_too
                               char error[HK_TOOL_TEXT]);
 /* Returns event i of [0, trace->events) of a file that was read, or 0 if it does not exist. */
 HK_API int hk_tool_trace_event(const void *bytes, size_t len, size_t i, hk_tool_event *event);
+
+/* ---- Input of release 0.1 */
+
+/* The former name of hk_tool_setting_at. */
+HK_API int hk_tool_knob_at(size_t i, hk_tool_setting *setting);
+/* Returns the current name of an algorithm that was renamed, otherwise `name` itself. */
+HK_API const char *hk_tool_algo_current_name(const char *name);
+/* Writes hk_tool_call.hosts for `per_host` ranks on every host, in blocks or round-robin. Returns 0
+ * and an empty text unless `ranks` is a multiple of `per_host`, and at most 4096. */
+#define HK_TOOL_HOSTS_TEXT (5 * 4096 + 1)
+HK_API int hk_tool_uniform_hosts(uint32_t ranks, uint32_t per_host, int round_robin,
+                                 char text[HK_TOOL_HOSTS_TEXT]);
 
 #ifdef __cplusplus
 }
