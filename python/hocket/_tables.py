@@ -23,6 +23,11 @@ class Op(enum.IntEnum):
 
     SUM, PROD, MIN, MAX, AVG, BAND, BOR, BXOR = range(256, 264)  # HK_REDOP(0) ...
 
+    @classmethod
+    def _missing_(cls, value: object) -> Op | None:
+        """Accepts the values of release 0.1, 0 to 7, which its pickles also contain."""
+        return next((op for old, op in zip(range(8), cls) if old == value), None)
+
 
 SUM, PROD, MIN, MAX, AVG, BAND, BOR, BXOR = Op
 

@@ -28,10 +28,11 @@ static const char *stored_operation(uint8_t number, const char *algorithm)
 static void trace_numbers_are_frozen(void **state)
 {
     static const char *const collectives[] = {
-        "all_reduce", "all_gather", "reduce_scatter", "broadcast", "reduce", "gather", "scatter",
-        "all_to_all", "all_gather_v", "reduce_scatter_v", "all_to_all_v", "gather_v", "scatter_v"};
+        "all_reduce",   "all_gather", "reduce_scatter", "broadcast",    "reduce",
+        "gather",       "scatter",    "all_to_all",     "all_gather_v", "reduce_scatter_v",
+        "all_to_all_v", "gather_v",   "scatter_v"};
     static const unsigned kinds[] = {HK_EVENT_OPERATION, HK_EVENT_SPAN, HK_EVENT_CALL,
-                                     HK_EVENT_ISSUE, HK_EVENT_WAIT, HK_EVENT_SENT};
+                                     HK_EVENT_ISSUE,     HK_EVENT_WAIT, HK_EVENT_SENT};
     for (size_t i = 0; i < HKI_COUNT(collectives); i++)
         assert_string_equal(stored_operation((uint8_t)i, "direct"), collectives[i]);
     assert_string_equal(stored_operation(13, "dissemination"), "barrier");
@@ -50,10 +51,15 @@ static void trace_numbers_of_0_1(void **state)
 
 static void constants_are_frozen(void **state)
 {
-    static const char *const types[] = {"i8", "u8", "i16", "u16", "i32", "u32", "i64", "u64", "f16", "bf16", "f32", "f64"};
-    static const char *const reductions[] = {"sum", "prod", "min", "max", "avg", "band", "bor", "bxor"};
-    static const hk_status recoverable[] = {HK_OK, HK_INVALID, HK_UNSUPPORTED, HK_NO_MEMORY, HK_WAIT_EXPIRED, HK_FORKED, HK_SYSTEM, HK_BOOT};
-    static const hk_status fatal[] = {HK_TIMEOUT, HK_MISMATCH, HK_PEER_LOST, HK_PEER_LEFT, HK_ABORTED, HK_CORRUPT};
+    static const char *const types[] = {"i8",  "u8",  "i16", "u16",  "i32", "u32",
+                                        "i64", "u64", "f16", "bf16", "f32", "f64"};
+    static const char *const reductions[] = {"sum", "prod", "min", "max",
+                                             "avg", "band", "bor", "bxor"};
+    static const hk_status recoverable[] = {HK_OK,        HK_INVALID,      HK_UNSUPPORTED,
+                                            HK_NO_MEMORY, HK_WAIT_EXPIRED, HK_FORKED,
+                                            HK_SYSTEM,    HK_BOOT};
+    static const hk_status fatal[] = {HK_TIMEOUT,   HK_MISMATCH, HK_PEER_LOST,
+                                      HK_PEER_LEFT, HK_ABORTED,  HK_CORRUPT};
     for (size_t i = 0; i < HKI_COUNT(types); i++)
         assert_string_equal(hk_dtype_name((hk_dtype)i), types[i]);
     for (uintptr_t i = 0; i < HKI_COUNT(reductions); i++) {
@@ -78,14 +84,20 @@ static const char *plan_error(const char *rest)
 
 static void plan_versions(void **state)
 {
-    assert_string_equal(plan_error(", per host 1 dealt\nwindows 2 of 2, depth 2\nout = fold(in), finish"), "");
-    assert_string_equal(plan_error(", per host 0"), "line 1: 1 ranks are not a multiple of 0 per host");
+    assert_string_equal(
+        plan_error(", per host 1 dealt\nwindows 2 of 2, depth 2\nout = fold(in), finish"), "");
+    assert_string_equal(plan_error(", per host 0"),
+                        "line 1: 1 ranks are not a multiple of 0 per host");
     assert_string_equal(plan_error("\n# hocket plan format 1\n"), "");
-    assert_string_equal(plan_error("\nnew syntax\n# hocket plan format 2\n"), "line 3: plan format 2 is newer than format 1 of this release: upgrade hocket");
+    assert_string_equal(
+        plan_error("\nnew syntax\n# hocket plan format 2\n"),
+        "line 3: plan format 2 is newer than format 1 of this release: upgrade hocket");
 }
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(trace_numbers_are_frozen), cmocka_unit_test(trace_numbers_of_0_1), cmocka_unit_test(constants_are_frozen), cmocka_unit_test(plan_versions)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(trace_numbers_are_frozen), cmocka_unit_test(trace_numbers_of_0_1),
+        cmocka_unit_test(constants_are_frozen), cmocka_unit_test(plan_versions)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "tune/wish.h"
 
-#include <ctype.h>
+#include "base/value.h"
+
 #include <stdio.h>
 #include <string.h>
 
@@ -60,18 +61,6 @@ static bool take_name(hki_forced *f, hki_op only, const char *name, bool not, ch
     return any;
 }
 
-/* Removes the white space around a name and lowers its case, in place. */
-static char *normalize(char *name)
-{
-    while (isspace((unsigned char)*name))
-        name++;
-    for (size_t n = strlen(name); n && isspace((unsigned char)name[n - 1]); n--)
-        name[n - 1] = 0;
-    for (char *at = name; *at; at++)
-        if (*at >= 'A' && *at <= 'Z') *at += 'a' - 'A';
-    return name;
-}
-
 /* Parses one comma-separated list. Names after "OPERATION:" go to `specific`, others to `general`.
  * So does a later name that the operation lacks, as in "broadcast:chain,ring". */
 static bool take_list(char *list, hki_forced *specific, hki_forced *general, char error[160])
@@ -83,17 +72,20 @@ static bool take_list(char *list, hki_forced *specific, hki_forced *general, cha
         if (colon) {
             *colon = 0;
             exclude = false;
-            name = normalize(name);
-            if (!hki_op_parse(name, &only) || only >= HKI_COLLECTIVES) {
+            name = hki_strip(name);
+            only = 0;
+            while (only < HKI_COLLECTIVES && !hki_name_is(name, hki_op_name(only)))
+                only++;
+            if (only == HKI_COLLECTIVES) {
                 snprintf(error, 160, "unknown operation '%.40s' in algorithm choice", name);
                 return false;
             }
             name = colon + 1;
         }
-        name = normalize(name);
+        name = hki_strip(name);
         /* As of NCCL_ALGO, ^ stands before a list. */
         exclude = exclude || *name == '^';
-        name = normalize(name + (*name == '^'));
+        name = hki_strip(name + (*name == '^'));
         if (!*name) continue;
         if (only != HKI_OPS && !colon && !exclude && !hki_algo_find(only, name)) only = HKI_OPS;
         if (!take_name(only == HKI_OPS ? general : specific, only, name, exclude, error))

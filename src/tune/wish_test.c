@@ -50,6 +50,7 @@ static void test_chosen(void **state)
                 {"^ring;all_reduce:ring", HKI_ALL_REDUCE, "ring"},
                 {"broadcast:chain,ring", HKI_ALL_REDUCE, "ring"},
                 {"broadcast:chain,ring", HKI_BROADCAST, "chain"},
+                {"AllReduce:ring", HKI_ALL_REDUCE, "ring"},
                 {"Ring", HKI_ALL_REDUCE, "ring"},
                 {"ring, direct", HKI_REDUCE_SCATTER, "direct"},
                 {" ALL_REDUCE : ^ One_Shot ;\r\n", HKI_ALL_REDUCE, "recursive_doubling"},
@@ -69,7 +70,7 @@ static void test_refused(void **state)
     } want[] = {{"rink", "unknown algorithm 'rink'"},
                 {"ring,rink", "unknown algorithm 'rink'"},
                 {"all_reduce:binomial", "unknown algorithm 'binomial' for all_reduce"},
-                {"allreduce:ring", "unknown operation 'allreduce'"},
+                {"all_sum:ring", "unknown operation 'all_sum'"},
                 {"^rink", "unknown algorithm 'rink'"},
                 {"ring;^direct", "all with ^ or none"},
                 {"ring,ring,ring,ring,ring,ring,ring,ring", "up to 7"}};
