@@ -72,6 +72,25 @@ class _Tensor(ctypes.Structure):
     ]
 
 
+class _VersionedTensor(ctypes.Structure):
+    """DLManagedTensorVersioned of DLPack 1."""
+
+    READ_ONLY, IS_COPIED = 1, 2
+    _fields_ = [
+        ("major", ctypes.c_uint32),
+        ("minor", ctypes.c_uint32),
+        ("manager_ctx", c_void_p),
+        ("deleter", c_void_p),
+        ("flags", c_uint64),
+        ("tensor", _Tensor),
+    ]
+
+
+# The arrays of these packages are immutable, which DLPack before version 1 cannot express.
+_IMMUTABLE_PACKAGES = frozenset(("jax", "jaxlib", "tensorflow", "pyarrow"))
+
+_capsule_name = ctypes.pythonapi.PyCapsule_GetName
+_capsule_name.restype, _capsule_name.argtypes = ctypes.c_char_p, [ctypes.py_object]
 _capsule_pointer = ctypes.pythonapi.PyCapsule_GetPointer
 _capsule_pointer.restype, _capsule_pointer.argtypes = c_void_p, [ctypes.py_object, ctypes.c_char_p]
 _get_buffer = ctypes.pythonapi.PyObject_GetBuffer
@@ -129,11 +148,38 @@ def _made(
     )
 
 
+def _read_only(what: str, array: Any) -> _errors.Invalid:
+    return _errors.Invalid(
+        f"{what}: {type(array).__name__} is not writable: the array is read-only or exports only a "
+        "copy. Pass a writable one, such as numpy.array(x)"
+    )
+
+
+def _interface_data(array: Any, face: dict[str, Any]) -> tuple[int, bool, object]:
+    """Returns the address of an array interface, whether it is read-only, and its owner.
+
+    The owner includes the dictionary: a NumPy scalar exports a temporary that only it refers to.
+    """
+    data = face.get("data")
+    if isinstance(data, tuple):
+        return data[0], data[1], (array, face)
+    held = _Held(array if data is None else data, False)
+    return (held.view.buf or 0) + face.get("offset", 0), held.view.readonly, (array, face, held)
+
+
+def _exports_copy(array: Any, address: int) -> bool:
+    """Returns whether a second export lies elsewhere than the first, which the caller holds."""
+    kind = type(array)
+    if kind.__name__ == "ndarray" and kind.__module__ == "numpy":
+        return False
+    return _interface_data(array, array.__array_interface__)[0] != address
+
+
 def _of_interface(what: str, array: Any, face: dict[str, Any], write: bool) -> View:
     text = face["typestr"]
-    address, readonly = face["data"]
-    if write and readonly:
-        raise _errors.Invalid(f"{what}: the array is read-only")
+    address, readonly, owner = _interface_data(array, face)
+    if write and (readonly or _exports_copy(array, address)):
+        raise _read_only(what, array)
     order, kind = text[0], text[1]
     size = int(text[2:].partition("[")[0] or 0)  # "|O" has none, "<M8[D]" a unit behind it
     name = str(getattr(array, "dtype", text))
@@ -144,7 +190,7 @@ def _of_interface(what: str, array: Any, face: dict[str, Any], write: bool) -> V
             f"{what}: elements of type {name} are of the other byte order: "
             "pass x.astype(x.dtype.newbyteorder('='))"
         )
-    return _made(what, name, address, kind, size, tuple(face["shape"]), face.get("strides"), array)
+    return _made(what, name, address, kind, size, tuple(face["shape"]), face.get("strides"), owner)
 
 
 def _not_host(what: str, place: str) -> _errors.Unsupported:
@@ -154,18 +200,46 @@ def _not_host(what: str, place: str) -> _errors.Unsupported:
     )
 
 
+def _immutable(array: Any) -> bool:
+    """Returns whether the package or the buffer protocol says that the array is immutable."""
+    if any(c.__module__.partition(".")[0] in _IMMUTABLE_PACKAGES for c in type(array).__mro__):
+        return True
+    try:
+        return memoryview(array).readonly
+    except (BufferError, TypeError, ValueError):
+        return False
+
+
+def _export_dlpack(array: Any) -> object:
+    try:
+        return array.__dlpack__(max_version=(1, 0))
+    except (TypeError, NotImplementedError):  # a producer from before DLPack 1
+        return array.__dlpack__()
+
+
 def _of_dlpack(what: str, array: Any, write: bool) -> View:
     try:
-        capsule = array.__dlpack__()
+        capsule = _export_dlpack(array)
     except (BufferError, RuntimeError, TypeError) as e:
         raise _errors.Invalid(
             f"{what}: {type(array).__name__} gives no view of its memory: {e}"
         ) from None
-    t = _Tensor.from_address(_capsule_pointer(capsule, b"dltensor"))
+    if _capsule_name(capsule) == b"dltensor_versioned":
+        managed = _VersionedTensor.from_address(_capsule_pointer(capsule, b"dltensor_versioned"))
+        if managed.major != 1:
+            raise _errors.Unsupported(
+                f"{what}: {type(array).__name__} exports DLPack {managed.major}, but hocket reads "
+                "version 1: pass numpy.from_dlpack(x)"
+            )
+        t, readonly = managed.tensor, managed.flags & (managed.READ_ONLY | managed.IS_COPIED)
+    else:
+        t, readonly = _Tensor.from_address(_capsule_pointer(capsule, b"dltensor")), False
     if t.device not in (1, 3, 11):  # plain, pinned
         gpu = t.device in (2, 10, 13)  # CUDA, ROCm, managed: a GPU may still compute there
         place = f"GPU {t.device_id}" if gpu else f"a device (DLPack's kind {t.device})"
         raise _not_host(what, place)
+    if write and (readonly or _immutable(array)):
+        raise _read_only(what, array)
     kind = {0: "i", 1: "u", 2: "f", 4: "bf", 5: "c", 6: "b"}.get(t.code, "?")
     size = t.bits // 8
     shape = tuple(t.shape[i] for i in range(t.ndim))
@@ -198,6 +272,8 @@ def _of_buffer(what: str, array: Any, write: bool) -> View:
     try:
         held = _Held(array, write)
     except BufferError as e:
+        if write and _immutable(array):
+            raise _read_only(what, array) from None
         raise _errors.Invalid(f"{what}: {type(array).__name__}: {e}") from None
     v = held.view
     code = (v.format or b"B").decode().lstrip("@=<")

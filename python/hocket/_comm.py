@@ -21,12 +21,11 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from . import _arrays, _errors
-from ._handle import Handle, Request
+from ._handle import EXIT_SECONDS, Handle, Request
 from ._library import Config, Id, Options, library
 from ._tables import DTYPES, Op
 
 ANY_SOURCE = -1
-_EXIT_SECONDS = 2.0  # how long unfinished operations are waited for when the interpreter ends
 
 
 def _op(op: Op | str, v: _arrays.View, what: str) -> int:
@@ -85,7 +84,7 @@ _alive: weakref.WeakSet[Comm] = weakref.WeakSet()
 @atexit.register
 def _leave() -> None:
     for comm in list(_alive):
-        comm._handle.destroy(_EXIT_SECONDS)
+        comm._handle.destroy(EXIT_SECONDS)
 
 
 class Comm:
@@ -150,7 +149,7 @@ class Comm:
         self, array: Any, *, out: Any = None, async_op: bool = False, timeout: float | None = None
     ) -> Any:
         """Every rank's ``array`` in rank order: shape (ranks, *array.shape)."""
-        v = _arrays.view(array, "all_gather: array")
+        v = _arrays.view(array, "all_gather: array", out is array)
         out, o = self._out(
             "all_gather", out, array, v, (self.ranks, *v.shape), self.ranks * v.count
         )
@@ -171,7 +170,7 @@ class Comm:
         """This rank's part of the reduction over ranks of ``array``, which is split along its first
         axis: shape (n / ranks, ...). ``wire``: as in all_reduce.
         """
-        v = _arrays.view(array, "reduce_scatter: array")
+        v = _arrays.view(array, "reduce_scatter: array", out is array)
         shape = self._part("reduce_scatter", v)
         out, o = self._out("reduce_scatter", out, array, v, shape, v.count // self.ranks)
         call = (v.address, o.address, v.count // self.ranks, v.code, _op(op, v, "reduce_scatter"))
@@ -206,7 +205,7 @@ class Comm:
 
         ``out`` counts on the root only. ``wire``: as in all_reduce.
         """
-        v = _arrays.view(array, "reduce: array")
+        v = _arrays.view(array, "reduce: array", out is array and self.rank == root)
         o = None
         if self.rank == root:
             out, o = self._out("reduce", out, array, v, v.shape, v.count)
@@ -226,7 +225,7 @@ class Comm:
 
         ``out`` counts on the root only.
         """
-        v = _arrays.view(array, "gather: array")
+        v = _arrays.view(array, "gather: array", out is array and self.rank == root)
         o = None
         if self.rank == root:
             out, o = self._out(
@@ -250,7 +249,7 @@ class Comm:
         """
         v = None
         if self.rank == root:
-            v = _arrays.view(array, "scatter: array")
+            v = _arrays.view(array, "scatter: array", out is array)
             out, o = self._out(
                 "scatter", out, array, v, self._part("scatter", v), v.count // self.ranks
             )
@@ -275,7 +274,7 @@ class Comm:
         """Part q of ``array``, split along its first axis, goes to rank q; part q of the result is
         from rank q. Not in place.
         """
-        v = _arrays.view(array, "all_to_all: array")
+        v = _arrays.view(array, "all_to_all: array", out is array)
         self._part("all_to_all", v)
         out, o = self._out("all_to_all", out, array, v, v.shape, v.count)
         return self._go(

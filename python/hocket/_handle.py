@@ -14,6 +14,7 @@ raises Forked.
 
 from __future__ import annotations
 
+import atexit
 import ctypes
 import os
 import struct
@@ -29,6 +30,20 @@ from ._library import WAIT_EXPIRED, Frame, Library, library
 SLICE_US = 200_000
 _UNUSED = ctypes.c_int()
 _UNUSED_AT = ctypes.addressof(_UNUSED)
+_POLLED_IN_ORDER = 256  # up to this many requests, only the oldest is polled
+EXIT_SECONDS = 2.0  # how long unfinished operations are waited for when the interpreter ends
+
+# Handles that are not destroyed. They keep the buffers of their operations, even if the program
+# has dropped both the Work and the communicator.
+_handles: set[Handle] = set()
+
+
+@atexit.register
+def _finish_dropped() -> None:
+    """Ends the operations of dropped communicators before the interpreter frees their buffers."""
+    for handle in list(_handles):
+        if handle._pending and handle.pid == os.getpid():
+            handle.destroy(EXIT_SECONDS)
 
 
 class Handle:
@@ -53,6 +68,7 @@ class Handle:
         "_frames",
         "_all_frames",
         "_pending",
+        "_to_poll",
         "_lock",
         "__weakref__",
     )
@@ -71,8 +87,11 @@ class Handle:
         self._wait_free = self.lib.free.hk_wait_for
         self._frames: list[Frame] = []  # free ones, of
         self._all_frames: list[Frame] = []  # those that no request has
-        self._pending: deque[Request] = deque()
+        # Owns the unfinished requests. Only a request that has finished removes its entry.
+        self._pending: dict[Frame, Request] = {}
+        self._to_poll: deque[Request] = deque()  # the order in which _sweep visits them
         self._lock = threading.Lock()
+        _handles.add(self)
 
     def error(self, status: int, at: int | None = 0) -> _errors.Error:
         """The exception for a failed call on this communicator."""
@@ -147,7 +166,7 @@ class Handle:
 
     def _interrupted(self, frame: Frame, keep: object) -> None:
         """After Ctrl-C or a failure: what was issued goes on and owns its buffers."""
-        if frame.slot.value and not any(request._frame is frame for request in list(self._pending)):
+        if frame.slot.value and frame not in self._pending:
             self.track(frame, keep)
         self._drop(frame)
 
@@ -229,24 +248,31 @@ class Handle:
         ``sends``: a message to somebody.
         """
         request = Request(self, frame, keep, post, sends)
-        pending = self._pending
-        pending.append(request)
+        self._pending[frame] = request
         self._drop(frame)
-        if len(pending) > 1:
-            self._sweep()
+        self._sweep()
+        self._to_poll.append(request)
         return request
 
     def _sweep(self) -> None:
-        """Drops finished requests: those at the front, or everywhere once there are many."""
-        pending = self._pending
-        try:
-            while pending and pending[0].poll():
-                pending.popleft()
-            if len(pending) > 256:
-                for request in [r for r in pending if r.poll()]:
-                    pending.remove(request)
-        except (IndexError, ValueError, RuntimeError):
-            pass  # another thread swept meanwhile
+        """Releases the buffers of finished requests, in amortized constant time.
+
+        Stops at the first unfinished request. In a long queue that one moves to the back, so that
+        it cannot hold on to all later ones.
+        """
+        queue = self._to_poll
+        while queue:
+            try:
+                request = queue.popleft()
+            except IndexError:  # another thread took the last one
+                return
+            if request.poll():
+                continue
+            if len(queue) < _POLLED_IN_ORDER:
+                queue.appendleft(request)
+            else:
+                queue.append(request)
+            return
 
     def abort(self) -> None:
         """Ends every pending and later operation on all ranks with Aborted.
@@ -260,7 +286,7 @@ class Handle:
         """Waits up to ``seconds`` for all unfinished requests, first up to ``sends`` for those that
         send; their failures are left to those who hold them. True: none is left.
         """
-        begin, pending = time.monotonic(), list(self._pending)
+        begin, pending = time.monotonic(), list(self._pending.copy().values())
         for request in [r for r in pending if r.sends] + pending:
             limit = max(seconds, sends) if request.sends else seconds
             if not request.outlast(max(0.0, begin + limit - time.monotonic())):
@@ -285,6 +311,7 @@ class Handle:
             if last is not None:
                 last()
             at, self.at = self.at, 0
+            _handles.discard(self)
             _aside(lambda: self.lib.free.hk_comm_destroy(at))
 
     def _finish_or_abort(self, seconds: float, sends: float) -> bool:
@@ -381,6 +408,7 @@ class Request:
                 self._failure = e
         self.done = True
         self._keep = self._post = None
+        self._handle._pending.pop(self._frame, None)
 
     def poll(self) -> bool:
         """Is it finished? Moves things on, never waits, raises nothing of the operation's."""

@@ -40,6 +40,7 @@ from ._tensors import (
     sizes,
     source,
     spread,
+    storages,
     target,
     writable,
 )
@@ -66,6 +67,17 @@ def _block(caller: Any) -> Any:
     return generator if isinstance(generator, GeneratorType) else None
 
 
+class _OptionsAddress(int):
+    """The address of an hk_options that lives as long as this number does."""
+
+    def __new__(cls, timeout_us: int, tag: int = 0) -> _OptionsAddress:
+        options = Options(ctypes.sizeof(Options), timeout_us)
+        options.tag = tag
+        address = super().__new__(cls, ctypes.addressof(options))
+        address.options = options
+        return address
+
+
 class Collectives:
     """The operations. ``_begin`` must have been called. May be used from several threads."""
 
@@ -77,8 +89,8 @@ class Collectives:
         self._handle = handle
         self._rank, self._size = handle.rank, handle.ranks
         self._count = 0
-        self._limits: dict[int, Options] = {}
-        self._tags: dict[tuple[int, int], Options] = {}
+        self._limits: dict[int, _OptionsAddress] = {}
+        self._tags: dict[tuple[int, int], _OptionsAddress] = {}
         self._standing_us = 0
         self._standing: int | None = None
         self._local = threading.local()
@@ -98,11 +110,9 @@ class Collectives:
         o = self._limits.get(us)
         if o is None:
             if len(self._limits) > 1000:
-                self._limits = (
-                    {self._standing_us: self._limits[self._standing_us]} if self._standing else {}
-                )
-            o = self._limits[us] = Options(ctypes.sizeof(Options), us)
-        return ctypes.addressof(o)
+                self._limits = {}
+            o = self._limits[us] = _OptionsAddress(us)
+        return o
 
     def _options(self, opts: Any) -> int | None:
         """hk_options for a call, or None: those of the communicator."""
@@ -149,12 +159,12 @@ class Collectives:
         self._count += 1
         collected = self._collected() if self._collecting else None
         if collected is not None:
-            collected.append(((function, *call, options), (keep, result), post, result))
+            collected.append(((function, *call, options), storages(keep), post, result))
             return work(None, result, source)
         if getattr(opts, "asyncOp", True):
             return work(
                 self._handle.submit(
-                    function, *call, options=options, keep=(keep, result), post=post
+                    function, *call, options=options, keep=storages(keep), post=post
                 ),
                 result,
                 source,
@@ -192,7 +202,7 @@ class Collectives:
         if self._collecting or getattr(opts, "asyncOp", True) or _profiled():
             if self._buckets is not None:
                 self._buckets.see(t)
-            return self._go(opts, self._all_reduce, (at, at, t.numel(), code, op), tensors)
+            return self._go(opts, self._all_reduce, (at, at, t.numel(), code, op), tensors, t)
         # The commonest call, as short as it can be: a small all_reduce is mostly interpreter.
         limit = opts.timeout
         self._count += 1
@@ -262,7 +272,7 @@ class Collectives:
         collected = self._collected() if self._collecting else None
         if collected is not None:
             collected.extend((call, None, None, []) for call in calls[1:])
-            collected.append((calls[0], (keep, result), after if some else None, result))
+            collected.append((calls[0], storages((keep, result)), after if some else None, result))
             return work(None, result)
         with (
             event(f"{self._title}:{name.removeprefix('hk_')}", inputs)
@@ -270,7 +280,7 @@ class Collectives:
             else nullcontext()
         ):
             request = self._handle.submit_group(
-                calls, keep=(keep, result), post=after if some else None
+                calls, keep=storages((keep, result)), post=after if some else None
             )
             if not getattr(opts, "asyncOp", True):
                 request.wait()
@@ -668,10 +678,8 @@ class Collectives:
                 self._tags = {}
             if not -1 << 31 <= tag < 1 << 31:  # ctypes would cut it off
                 raise Invalid(f"rank {self._rank}: tag {tag} does not fit into 32 bits")
-            o = Options(ctypes.sizeof(Options), self._standing_us)
-            o.tag = tag
-            self._tags[tag, self._standing_us] = o
-        return ctypes.addressof(o)
+            o = self._tags[tag, self._standing_us] = _OptionsAddress(self._standing_us, tag)
+        return o
 
     # ---- Several operations as one
 

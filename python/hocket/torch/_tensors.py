@@ -187,6 +187,16 @@ def target(t: Tensor, filled: bool, what: str) -> tuple[Tensor, Post | None]:
     return fresh, back
 
 
+def storages(keep: Any) -> Any:
+    """Returns a copy of nested lists and tuples that has storages in place of tensors.
+
+    It keeps the memory even if the program clears a list or assigns to ``tensor.data``.
+    """
+    if type(keep) in (tuple, list):
+        return [storages(item) for item in keep]
+    return keep.untyped_storage() if isinstance(keep, Tensor) else keep
+
+
 def _adjacent(tensors: Sequence[Tensor]) -> bool:
     """Do these lie one after another, each contiguous?"""
     at = tensors[0].data_ptr()
@@ -218,6 +228,7 @@ def spread(tensors: Sequence[Tensor], what: str) -> tuple[int, Any, Post | None]
     """Address of room for the elements of all, one after another; what keeps it; and what brings
     them to their places. Raises Invalid.
     """
+    tensors = tuple(tensors)  # the program may reuse its list before the operation ends
     if _adjacent(tensors):
         return tensors[0].data_ptr(), tensors, None
     for t in tensors:
