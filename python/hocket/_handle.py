@@ -24,7 +24,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from . import _errors, _uncaught
+from . import _compat, _errors, _uncaught
 from ._library import WAIT_EXPIRED, Frame, Library, library
 
 SLICE_US = 200_000
@@ -96,7 +96,7 @@ class Handle:
     def error(self, status: int, at: int | None = 0) -> _errors.Error:
         """The exception for a failed call on this communicator."""
         text = self.lib.last_error(self.at or None) if at == 0 else self.lib.last_error(at)
-        return self.errors.get(status, _errors.Error)(text or self.lib.last_error())
+        return _compat.exception(self.errors, status, text or self.lib.last_error())
 
     def gone(self) -> _errors.Error:
         """The exception for a call after destroy()."""
