@@ -111,11 +111,14 @@ HK_API hk_status hk_buckets_no_sync(hk_buckets *b, int on);
 /* Checks that all ranks have the same gradients, bit for bit. This is so after a hk_buckets_finish
  * that reduced. HK_INVALID names a rank whose gradients differ. */
 HK_API hk_status hk_buckets_check(hk_buckets *b);
+/* Clears this rank's error feedback. Call it between steps if you discard a step's gradients.
+ * hk_buckets_finish does so itself if a gradient is not finite. */
+HK_API hk_status hk_buckets_reset_feedback(hk_buckets *b);
 
 /* The state for a checkpoint: what the wire format has lost on this rank and the next step will
  * add. Each rank saves and loads its own, between steps, with `bytes` from hk_buckets_state_bytes.
  * A program that loads it goes on as if there had been no break. HK_INVALID: it belongs to other
- * parameters, settings, sizes or another rank; nothing has changed. */
+ * parameters, settings, sizes or another rank, or has a newer format; nothing has changed. */
 HK_API size_t hk_buckets_state_bytes(const hk_buckets *b);
 HK_API hk_status hk_buckets_save(hk_buckets *b, void *state, size_t bytes);
 HK_API hk_status hk_buckets_load(hk_buckets *b, const void *state, size_t bytes);
@@ -200,11 +203,14 @@ HK_API hk_status hk_local_sgd_step(hk_local_sgd *l, int *met);
  * numbers of steps. In the average of a meeting, only ranks count that have made a step since the
  * last one. */
 HK_API hk_status hk_local_sgd_finish(hk_local_sgd *l);
+/* Restarts from rank 0's present parameters, without outer momentum. All ranks call it after the
+ * program has replaced the weights. Otherwise the jump may count as an outer gradient. */
+HK_API hk_status hk_local_sgd_reset(hk_local_sgd *l);
 
 /* The state for a checkpoint: this rank's parameters, what the outer optimizer knows, and the
  * number of steps. A rank that loads it goes on as if there had been no break. Load it after
  * hk_local_sgd_create, on all ranks. `bytes` is hk_local_sgd_state_bytes. HK_INVALID: the state
- * belongs to other parameters or is damaged; nothing has changed. */
+ * belongs to other parameters, is damaged or has a newer format; nothing has changed. */
 HK_API size_t hk_local_sgd_state_bytes(const hk_local_sgd *l);
 HK_API hk_status hk_local_sgd_save(const hk_local_sgd *l, void *state, size_t bytes);
 HK_API hk_status hk_local_sgd_load(hk_local_sgd *l, const void *state, size_t bytes);

@@ -114,14 +114,16 @@ static void lay_out(hki_bucket_layout *l, const hk_buckets *b)
     }
 }
 
-static bool find_memory(hki_bucket *u, hk_comm *comm, bool feedback)
+static bool find_memory(hki_bucket *u, const hk_buckets *b)
 {
     const size_t bytes = hki_max(u->elements * hk_dtype_size(u->dtype), 1);
     void *memory;
-    u->shared = hk_mem_alloc(comm, bytes, &memory) == HK_OK;
+    u->shared = hk_mem_alloc(b->comm, bytes, &memory) == HK_OK;
     u->memory = u->shared ? memory : hki_alloc(bytes);
-    if (feedback && !u->exact) u->residual = hki_alloc(u->elements * sizeof *u->residual);
-    return u->memory && (u->residual || !feedback || u->exact);
+    if (!b->feedback || u->exact) return u->memory != NULL;
+    u->residual = hki_alloc(u->elements * sizeof *u->residual);
+    if (b->allow_unused) u->backup = hki_alloc(u->elements * sizeof *u->backup);
+    return u->memory && u->residual && (u->backup || !b->allow_unused);
 }
 
 /* A float's average of 0 and 1 is not 0; an integer's is, or its sum wraps. A wire format may round
@@ -157,7 +159,7 @@ bool hki_bucket_layout_make(hki_bucket_layout *l, const hk_buckets *b, size_t bu
     last->exact |= flagged;
     last->elements += flagged;
     for (size_t k = 0; k < l->n; k++)
-        if (!find_memory(&l->buckets[k], b->comm, b->feedback)) {
+        if (!find_memory(&l->buckets[k], b)) {
             hki_bucket_layout_free(l, b->comm);
             return false;
         }
@@ -173,6 +175,7 @@ void hki_bucket_layout_free(hki_bucket_layout *l, hk_comm *comm)
         else
             hki_free(l->buckets[k].memory);
         hki_free(l->buckets[k].residual);
+        hki_free(l->buckets[k].backup);
     }
     hki_free(l->buckets);
     hki_free(l->slots);

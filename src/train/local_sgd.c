@@ -12,14 +12,16 @@
  * from the rounded ones, where the rank really began. So `start` adds up moves that are too small
  * for 16 bits. */
 #include "base/wire.h"
+#include "diag/log.h"
 #include "kern/elem.h"
+#include "train/replacement.h"
 #include "train/train.h"
 
 #include <inttypes.h>
 #include <math.h>
 
 enum { BLOCK = 256, HEAD = 32 };
-#define MAGIC 0x31646773636f6c68u /* "hlocsgd1" */
+#define MAGIC 0x31646773636f6c68u /* "hlocsgd1": the digit is the format version */
 
 typedef struct hki_outer {
     void *values; /* the program's */
@@ -30,7 +32,7 @@ typedef struct hki_outer {
 
 /* What ranks say to each other when they meet. */
 typedef struct hki_told {
-    uint64_t steps, since, ended;
+    uint64_t steps, since, ended, replaced;
 } hki_told;
 
 struct hk_local_sgd {
@@ -44,7 +46,9 @@ struct hk_local_sgd {
     size_t kept_bytes;         /* of each */
     hki_told *by_rank;
     uint64_t steps, since; /* until the last meeting, the same on all ranks; after it, here */
+    hki_replacement replacement;
     /* a meeting */
+    bool restart; /* weights were replaced: the buckets carry values, not differences */
     bool handed; /* the buckets have the differences */
     bool all_ended;
     uint64_t active, most; /* ranks that made steps; the most steps of one */
@@ -142,6 +146,74 @@ static void move(hk_local_sgd *l, const hki_outer *p, const void *sum)
     }
 }
 
+/* ---- Replaced weights */
+
+/* Samples the parameters, or their values at the last synchronization. Returns `s`. */
+static const hki_weight_sample *sample(const hk_local_sgd *l, bool of_start, hki_weight_sample *s)
+{
+    const size_t n = hki_min(l->n, HKI_SAMPLE_PARAMS);
+    s->n = 0;
+    for (size_t i = 0; i < n; i++) {
+        const hki_outer *p = &l->params[i * (l->n - 1) / hki_max(n - 1, 1)];
+        for (uint64_t k = 0; p->count && k < HKI_SAMPLE_PER_PARAM; k++) {
+            const size_t at = k * 2654435761u % p->count; /* spreads over rows and columns */
+            if (of_start)
+                get_begin(&s->values[s->n++], l, p, at, 1);
+            else
+                get(&s->values[s->n++], p->values, p->dtype, at, 1);
+        }
+    }
+    return s;
+}
+
+static void start_detection(hk_local_sgd *l)
+{
+    hki_weight_sample now;
+    hki_replacement_init(&l->replacement, sample(l, !l->since, &now));
+}
+
+/* Writes this rank's term of the average over the active ranks. */
+static void contribute(const hk_local_sgd *l, const hki_outer *p, void *term)
+{
+    double x[BLOCK] = {0};
+    for (size_t at = 0, n; at < p->count; at += n) {
+        n = hki_min(BLOCK, p->count - at);
+        if (l->since) get(x, p->values, p->dtype, at, n);
+        put(term, x, p->kept, at, n);
+    }
+}
+
+/* Sets the parameter to the average and clears its momentum. */
+static void restart(hk_local_sgd *l, const hki_outer *p, const void *sum)
+{
+    double x[BLOCK];
+    for (size_t at = 0, n; at < p->count; at += n) {
+        n = hki_min(BLOCK, p->count - at);
+        get(x, sum, p->kept, at, n);
+        for (size_t i = 0; i < n; i++)
+            x[i] /= (double)l->active;
+        put(l->start + p->offset, x, p->kept, at, n);
+        put(p->values, x, p->dtype, at, n);
+    }
+    if (l->velocity) memset(l->velocity + p->offset, 0, p->count * hk_dtype_size(p->kept));
+}
+
+/* Returns whether any rank has reported replaced weights. Rank 0 logs it. */
+static bool any_replaced(const hk_local_sgd *l)
+{
+    int count = 0, first = 0;
+    for (int r = 0; r < hk_comm_ranks(l->comm); r++)
+        if (l->by_rank[r].replaced && !count++) first = r;
+    if (count && !hk_comm_rank(l->comm))
+        HKI_LOG(WARN, COLL, 0,
+                "hk_local_sgd: the weights seem to have been replaced on %d of %d ranks (first: "
+                "rank %d). Training restarts from the average of all ranks, without outer "
+                "momentum. To restart from rank 0's weights, call hk_local_sgd_reset on all ranks "
+                "after loading them",
+                count, hk_comm_ranks(l->comm), first);
+    return count > 0;
+}
+
 /* ---- Meetings */
 
 /* If a rank is missing, the likely reason is that it made fewer steps. */
@@ -159,7 +231,7 @@ static hk_status failed(const hk_local_sgd *l, hk_status status)
 static hk_status compare(hk_local_sgd *l, bool ended)
 {
     hki_told *all = l->by_rank, *mine = &all[hk_comm_rank(l->comm)];
-    *mine = (hki_told){l->steps, l->since, ended};
+    *mine = (hki_told){l->steps, l->since, ended, hki_replacement_detected(&l->replacement)};
     const hk_status status = hk_all_gather(mine, all, sizeof *all / 8, HK_U64, l->comm, NULL, NULL);
     if (status) return failed(l, status);
     l->active = l->most = 0;
@@ -181,11 +253,13 @@ static hk_status compare(hk_local_sgd *l, bool ended)
 /* If the buckets cannot start for want of memory, the next call goes on with them. */
 static hk_status meet(hk_local_sgd *l, bool ended)
 {
+    hki_weight_sample now;
     if (!l->handed) {
         const hk_status status = compare(l, ended);
         if (status || !l->active) return status;
+        l->restart = l->buckets->uncompressed = any_replaced(l);
         for (size_t i = l->n; i-- > 0;) { /* the order in which buckets start */
-            subtract(l, &l->params[i], hk_buckets_gradient(l->buckets, i));
+            (l->restart ? contribute : subtract)(l, &l->params[i], hk_buckets_gradient(l->buckets, i));
             hk_buckets_ready(l->buckets, i); /* finish reports its failure */
         }
         l->handed = true;
@@ -194,9 +268,10 @@ static hk_status meet(hk_local_sgd *l, bool ended)
     l->handed = status && !hk_breaks(status);
     if (status) return failed(l, status);
     for (size_t i = 0; i < l->n; i++)
-        move(l, &l->params[i], hk_buckets_gradient(l->buckets, i));
+        (l->restart ? restart : move)(l, &l->params[i], hk_buckets_gradient(l->buckets, i));
     l->steps += l->most;
     l->since = 0;
+    hki_replacement_next_interval(&l->replacement, sample(l, false, &now));
     return HK_OK;
 }
 
@@ -205,7 +280,11 @@ HK_API hk_status hk_local_sgd_step(hk_local_sgd *l, int *met)
     if (met) *met = 0;
     if (!l) return hki_train_error(NULL, HK_INVALID, "hk_local_sgd_step: l is NULL");
     const uint64_t every = l->steps < l->config.warmup ? 1 : l->config.every;
-    if (l->since < every) l->since++; /* else a meeting has failed, and is still due */
+    if (l->since < every) { /* else a meeting has failed, and is still due */
+        hki_weight_sample now;
+        hki_replacement_step(&l->replacement, sample(l, false, &now));
+        l->since++;
+    }
     if (l->since < every) return HK_OK;
     const hk_status status = meet(l, false);
     if (met) *met = !status;
@@ -216,6 +295,10 @@ HK_API hk_status hk_local_sgd_step(hk_local_sgd *l, int *met)
 HK_API hk_status hk_local_sgd_finish(hk_local_sgd *l)
 {
     if (!l) return hki_train_error(NULL, HK_INVALID, "hk_local_sgd_finish: l is NULL");
+    hki_weight_sample now;
+    sample(l, false, &now);
+    if (memcmp(now.values, l->replacement.sample.values, now.n * sizeof *now.values))
+        hki_replacement_step(&l->replacement, &now);
     hk_status status;
     do {
         status = meet(l, true);
@@ -340,21 +423,34 @@ static hk_status make_buckets(hk_local_sgd *l)
     return status;
 }
 
-static hk_status begin_alike(hk_local_sgd *l)
+static hk_status begin_alike(hk_local_sgd *l, const char *call)
 {
     double x[BLOCK];
     for (size_t i = 0; i < l->n; i++) {
         const hki_outer *p = &l->params[i];
         const hk_status status = hk_broadcast(p->values, p->values, p->count, p->dtype, 0, l->comm,
                                               NULL, NULL);
-        if (status) return hki_train_failed(l->buckets, status, "hk_local_sgd_create");
+        if (status) return hki_train_failed(l->buckets, status, call);
         for (size_t at = 0, n; at < p->count; at += n) {
             n = hki_min(BLOCK, p->count - at);
             get(x, p->values, p->dtype, at, n);
             put(l->start + p->offset, x, p->kept, at, n);
         }
     }
+    if (l->velocity) memset(l->velocity, 0, l->kept_bytes);
+    l->since = 0;
+    start_detection(l);
     return HK_OK;
+}
+
+HK_API hk_status hk_local_sgd_reset(hk_local_sgd *l)
+{
+    if (!l) return hki_train_error(NULL, HK_INVALID, "hk_local_sgd_reset: l is NULL");
+    if (l->handed)
+        return hki_train_error(l->buckets, HK_INVALID,
+                               "hk_local_sgd_reset: a synchronization has begun: end it first, by "
+                               "calling hk_local_sgd_step again");
+    return begin_alike(l, "hk_local_sgd_reset");
 }
 
 HK_API hk_status hk_local_sgd_create(hk_comm *comm, const hk_param *params, void *const *values,
@@ -383,7 +479,7 @@ HK_API hk_status hk_local_sgd_create(hk_comm *comm, const hk_param *params, void
     static const hk_local_sgd_config none = HK_LOCAL_SGD_INIT;
     status = agree(&anyone, status ? &none : config, status);
     if (!status) status = make_buckets(made);
-    if (!status) status = begin_alike(made);
+    if (!status) status = begin_alike(made, "hk_local_sgd_create");
     if (status) {
         hk_local_sgd_free(made);
         return status;
@@ -446,6 +542,11 @@ HK_API hk_status hk_local_sgd_save(const hk_local_sgd *l, void *state, size_t by
 {
     const hk_status status = check_state(l, state, bytes, "hk_local_sgd_save");
     if (status) return status;
+    if (hki_replacement_detected(&l->replacement))
+        HKI_LOG(WARN, COLL, l->buckets->rank,
+                "hk_local_sgd_save: the weights seem to have been replaced since the last "
+                "synchronization, which a saved state does not record: call hk_local_sgd_reset "
+                "before saving");
     uint8_t *at = state;
     hki_put64(at, MAGIC);
     hki_put64(at + 8, kind(l));
@@ -460,7 +561,9 @@ HK_API hk_status hk_local_sgd_save(const hk_local_sgd *l, void *state, size_t by
 
 HK_API hk_status hk_local_sgd_load(hk_local_sgd *l, const void *state, size_t bytes)
 {
-    const hk_status status = check_state(l, state, bytes, "hk_local_sgd_load");
+    hk_status status = hki_state_version_check(l ? l->buckets : NULL, state, bytes, MAGIC,
+                                               "hk_local_sgd_load");
+    if (!status) status = check_state(l, state, bytes, "hk_local_sgd_load");
     if (status) return status;
     const uint8_t *at = state;
     if (l->handed)
@@ -477,5 +580,6 @@ HK_API hk_status hk_local_sgd_load(hk_local_sgd *l, const void *state, size_t by
     at += outer_bytes(l);
     for (size_t i = 0; i < l->n; at += value_bytes(&l->params[i++]))
         if (l->params[i].count) memcpy(l->params[i].values, at, value_bytes(&l->params[i]));
+    start_detection(l);
     return HK_OK;
 }

@@ -85,8 +85,10 @@ static bool zero_unused(hk_buckets *b)
     for (size_t i = 0; i < b->n; i++) {
         if (b->params[i].used) continue;
         const hki_grad_slot *p = &b->layout.slots[i];
-        if (p->bucket >= b->launched)
+        if (p->bucket >= b->launched) {
             memset(b->layout.buckets[p->bucket].memory + p->offset, 0, b->params[i].bytes);
+            hki_feedback_back_up(b, i);
+        }
         row[i / 64] |= (uint64_t)1 << i % 64;
         any = true;
     }
@@ -116,7 +118,7 @@ static bool lower_flag(hk_buckets *b)
 static hk_status conclude(hk_buckets *b, bool mine)
 {
     HKI_ASSERT(b->finishing && b->launched == b->layout.n);
-    hk_status status = HK_OK;
+    hk_status status = hki_feedback_end_step(b);
     bool any = b->layout.flag && lower_flag(b);
     if (!b->layout.flag && !b->allow_unused) status = hki_agree_any(b, mine, &any);
     if (!status && any) status = hki_agree_missing(b);

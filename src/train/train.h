@@ -39,6 +39,7 @@ typedef struct hki_bucket {
     hk_request *request;
     bool exact;      /* never in a wire format */
     float *residual; /* one for each element; NULL: what a wire format loses is lost */
+    float *backup;   /* with allow_unused: residuals of unused parameters, before the reduction */
 } hki_bucket;
 
 typedef struct hki_grad_slot {
@@ -67,6 +68,8 @@ struct hk_buckets {
     char wire[48];    /* "": the communicator's */
     double wire_bits; /* of a value */
     bool feedback;
+    bool compressed;   /* this rank has used a codec at least once */
+    bool uncompressed; /* overrides `wire` and the communicator's format */
     bool loaded; /* residuals, before the first step */
     hki_bucket_layout layout;
     /* the step */
@@ -110,6 +113,18 @@ bool hki_buckets_shorten(const hk_buckets *, hk_dtype);
 const hk_options *hki_buckets_options(const hk_buckets *, const hki_bucket *, hk_options *o);
 /* Collective: does the communicator take the format? */
 hk_status hki_buckets_check_wire(const hk_buckets *);
+
+/* ---- feedback.c */
+/* Saves the residual of parameter i, which this rank has not used, before its bucket starts. */
+void hki_feedback_back_up(hk_buckets *b, size_t i);
+/* Corrects the residuals after all buckets are reduced. Collective; the lock is not held. With
+ * allow_unused it overwrites this rank's row of b->missing. */
+hk_status hki_feedback_end_step(hk_buckets *b);
+
+/* ---- state_version.c */
+/* Returns HK_INVALID if `state` has a newer version of the format `magic`, else HK_OK. */
+hk_status hki_state_version_check(const hk_buckets *b, const void *state, size_t bytes,
+                                  uint64_t magic, const char *call);
 
 /* ---- agree.c: collective, so the lock is not held, and every rank makes the same calls */
 /* Do all ranks come with the same parameters, settings and sizes, and without a failure? `status`

@@ -11,7 +11,7 @@
 #include <stdio.h>
 
 enum { SMALL = 1024, HEAD = 16, PLAIN_BITS = 64 };
-#define MAGIC UINT64_C(0x31646975736572) /* the first bytes of a state */
+#define MAGIC UINT64_C(0x31646975736572) /* "resuid1": the digit is the format version */
 
 void hki_buckets_settle_wire(hk_buckets *b, const hk_buckets_config *c)
 {
@@ -59,7 +59,7 @@ static void clear_gaps(const hk_buckets *b, const hki_bucket *u)
 const hk_options *hki_buckets_options(const hk_buckets *b, const hki_bucket *u, hk_options *o)
 {
     *o = (hk_options)HK_OPTIONS_INIT;
-    o->wire = u->exact ? "off" : b->wire;
+    o->wire = u->exact || b->uncompressed ? "off" : b->wire;
     o->residual = u->residual;
     if (!u->exact) clear_gaps(b, u);
     return *o->wire ? o : NULL;
@@ -128,7 +128,8 @@ HK_API hk_status hk_buckets_save(hk_buckets *b, void *state, size_t bytes)
 
 HK_API hk_status hk_buckets_load(hk_buckets *b, const void *state, size_t bytes)
 {
-    hk_status status = begin(b, state, bytes, "hk_buckets_load");
+    hk_status status = hki_state_version_check(b, state, bytes, MAGIC, "hk_buckets_load");
+    if (!status) status = begin(b, state, bytes, "hk_buckets_load");
     if (status) return status;
     const uint8_t *at = state;
     if (hki_get64(at) != MAGIC || hki_get64(at + 8) != kind(b))
