@@ -9,17 +9,39 @@ the same in C, and says more.
 from __future__ import annotations
 
 import array
+import copy
 import math
+import warnings
 import zlib
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from . import _arrays, _errors
 from ._comm import Comm
+from ._replacement import ReplacementDetector, sampled_elements, sampled_parameters
+from ._state_version import check_version
+
+VERSION = 1  # of state_dict() and of pickles
+IDLE_STEPS = 8  # steps without any change of the parameters before a warning
 
 #: The outer optimizer of DiLoCo: ``LocalSGD(..., every=500, **DILOCO)``.
 DILOCO: dict[str, Any] = {"lr": 0.7, "momentum": 0.9, "nesterov": True}
+
+
+class _Report(NamedTuple):
+    """What each rank tells the others before a synchronization. Flags are 0 or 1."""
+
+    steps: float
+    since: float
+    ended: float
+    replaced: float
+    certainly_replaced: float
+    certainly_kept: float
+    reassigned: float
+    idle_steps: float
+    untrained_copy: float
+    loaded_hash: float
 
 
 class Meetings(ABC):
@@ -61,10 +83,38 @@ class Meetings(ABC):
                         "all ranks"
                     )
         self._share()
-        self._start = [self._wide(x) for x in values]
+        self._since = 0
+        self._restart([self._wide(x) for x in values])
+        self._start_detection()
+
+    def _restart(self, start: list[Any]) -> None:
+        """Starts the outer optimizer from ``start``, without momentum."""
+        self._start = start
         self._velocity = [self._copy(x) for x in self._start] if self.momentum else []
         for x in self._velocity:
             x[...] = 0
+
+    def _start_detection(self, copied: bool = False) -> None:
+        """Takes the present state as the reference for detecting replaced weights."""
+        parameters = self._parameters()
+        chosen = sampled_parameters(len(parameters))
+        start = self._take([self._like(self._start[i], parameters[i]) for i in chosen])
+        sample = self._sample() if self._since else start
+        self._detector = ReplacementDetector(sample, resumed=self._steps + self._since > 0)
+        self._copied = copied
+        # Identifies weights that were saved between two synchronizations, where ranks differ.
+        self._loaded_hash = 0 if sample == start else 1 + zlib.crc32(array.array("d", sample))
+
+    def _sample(self) -> list[float]:
+        parameters = self._parameters()
+        return self._take([parameters[i] for i in sampled_parameters(len(parameters))])
+
+    def reset(self) -> None:
+        """Restarts from rank 0's present parameters, without outer momentum.
+
+        Call it on all ranks after you have replaced the weights.
+        """
+        self._begin()
 
     def step(self) -> bool:
         """Call it after each step of the inner optimizer.
@@ -74,6 +124,7 @@ class Meetings(ABC):
         every = 1 if self._steps < self.warmup else self.every
         if self._since < every:  # else a meeting has failed, and is still due
             self._since += 1
+            self._detector.end_step(self._sample())
         if self._since < every:
             return False
         self._meet(False)
@@ -91,27 +142,124 @@ class Meetings(ABC):
     def _meet(self, ended: bool) -> bool:
         """Have all ranks ended?"""
         values = self._values()
+        mine = self._report(values, ended)
         try:
-            told = self._tell([float(self._steps), float(self._since), float(ended)])
+            told = [_Report(*row) for row in self._tell([float(x) for x in mine])]
+        except _errors.Invalid:
+            raise
         except RuntimeError as e:
             e.args = (
                 f"{e}. If ranks make different numbers of steps, call LocalSGD.finish() on every "
                 "rank after its last one",
             )
             raise
-        for rank, (steps, _, _) in enumerate(told):
+        for rank, (steps, *_) in enumerate(told):
             if steps != told[0][0]:
                 raise _errors.Invalid(
                     f"LocalSGD: rank {rank} goes on from step {steps:.0f}, rank 0 from step "
                     f"{told[0][0]:.0f}: load the states of one checkpoint on all ranks, or none"
                 )
-        active = sum(since > 0 for _, since, _ in told)
+        active = sum(report.since > 0 for report in told)
         if active:
-            for i, moved in self._moves(values):
-                self._update(i, values[i], moved / active)
-            self._steps += int(max(since for _, since, _ in told))
-            self._since = 0
-        return all(ended for _, _, ended in told)
+            self._check(told)
+            if any(report.replaced for report in told):
+                self._average(values, active)
+            else:
+                for i, moved in self._moves(values):
+                    self._update(i, values[i], moved / active)
+            self._steps += int(max(report.since for report in told))
+            self._since = self._loaded_hash = 0
+            self._detector.next_interval(self._sample())
+        return all(report.ended for report in told)
+
+    def _report(self, values: list[Any], ended: bool) -> _Report:
+        detector = self._detector
+        if (sample := self._sample()) != detector.sample:
+            detector.end_step(sample)
+        pairs = list(zip(self._start, values))
+        reassigned = self._reassigned() or any(x.shape != value.shape for x, value in pairs)
+        # Sparse updates can miss the sample, so all elements are compared.
+        idle = (
+            detector.idle_steps >= self.every
+            and not reassigned
+            and all((self._like(x, value) == value).all() for x, value in pairs)
+        )
+        if not idle and detector.idle_steps >= self.every:
+            detector.idle_steps, detector.saw_training = 0, True
+        return _Report(
+            steps=self._steps,
+            since=self._since,
+            ended=ended,
+            replaced=detector.replaced(),
+            certainly_replaced=detector.certainly_replaced(),
+            certainly_kept=detector.certainly_kept(),
+            reassigned=reassigned,
+            idle_steps=detector.idle_steps if idle else 0,
+            untrained_copy=idle and self._copied and not detector.saw_training,
+            loaded_hash=self._loaded_hash,
+        )
+
+    def _check(self, told: list[_Report]) -> None:
+        """Raises or warns, on all ranks alike, if the weights were changed from outside."""
+        kept = [rank for rank, report in enumerate(told) if report.certainly_kept]
+        for rank, report in enumerate(told):
+            if report.reassigned:
+                raise _errors.Invalid(
+                    f"LocalSGD: the model of rank {rank} has new parameter objects or shapes, as "
+                    "after load_state_dict(assign=True): create a new LocalSGD on all ranks"
+                )
+            if report.certainly_replaced and kept:
+                raise _errors.Invalid(
+                    f"LocalSGD: the weights were replaced on rank {rank} but not on rank "
+                    f"{kept[0]}: load them on rank 0, then call LocalSGD.reset() on all ranks"
+                )
+        if all(report.untrained_copy for report in told):
+            raise _errors.Invalid(
+                "LocalSGD: no rank trains the parameters of this copy: pickle or copy it in one "
+                "call with the model, or load its state_dict() into a new LocalSGD"
+            )
+        if all(report.idle_steps >= IDLE_STEPS for report in told):
+            warnings.warn(
+                "LocalSGD: its parameters do not change on any rank. If you train other arrays "
+                "than those you passed, update them in place or create a new LocalSGD",
+                stacklevel=4,
+            )
+        if len(told) > 1 and all(0 < r.loaded_hash == told[0].loaded_hash for r in told):
+            warnings.warn(
+                "LocalSGD: all ranks loaded the same state from between two synchronizations, so "
+                "the local steps of other ranks are lost: save under one key or file for each "
+                "rank, or when step() returns True",
+                stacklevel=4,
+            )
+        if replaced := [rank for rank, report in enumerate(told) if report.replaced]:
+            warnings.warn(
+                f"LocalSGD: the weights seem to have been replaced on {len(replaced)} of "
+                f"{len(told)} ranks (first: rank {replaced[0]}). Training restarts from the "
+                "average of all ranks, without outer momentum. To restart from rank 0's weights, "
+                "call LocalSGD.reset() on all ranks after loading them",
+                stacklevel=4,
+            )
+
+    def _average(self, values: list[Any], active: int) -> None:
+        """Restarts from the average of the active ranks. Sums in f64 are never compressed."""
+        start = []
+        for value, old in zip(values, self._start):
+            total = self._flat_f64(value)
+            if not self._since:
+                total[...] = 0
+            self._sum(total)
+            start.append(self._like((total / active).reshape(old.shape), old))
+        self._restart(start)
+        for value, x in zip(values, start):
+            value[...] = self._like(x, value)
+
+    def _warn_if_replaced(self) -> None:
+        if self._detector.replaced():
+            warnings.warn(
+                "LocalSGD: the weights seem to have been replaced since the last synchronization, "
+                "which a saved state does not record: call LocalSGD.reset() before saving",
+                stacklevel=3,
+            )
 
     def _moves(self, values: list[Any]) -> list[tuple[int, Any]]:
         """For each parameter, how far all ranks together have moved: one sum for each type.
@@ -149,7 +297,9 @@ class Meetings(ABC):
         """For a checkpoint of this rank: its parameters, what the outer optimizer knows, and the
         number of steps.
         """
+        self._warn_if_replaced()
         return {
+            "version": VERSION,
             "steps": self._steps,
             "since": self._since,
             "values": [self._copy(x) for x in self._values()],
@@ -162,6 +312,12 @@ class Meetings(ABC):
 
         Raises Invalid, with nothing changed, if the state belongs to other parameters.
         """
+        check_version("LocalSGD.load_state_dict", state, VERSION)
+        if "steps" not in state or "since" not in state:
+            raise _errors.Invalid(
+                "LocalSGD: this state has no step count: pass the result of LocalSGD.state_dict()"
+            )
+        steps, since = int(state["steps"]), int(state["since"])
         into = {"values": self._values(), "start": self._start, "velocity": self._velocity}
         for name, arrays in into.items():
             theirs = [tuple(x.shape) for x in state.get(name, [])]
@@ -173,9 +329,36 @@ class Meetings(ABC):
         for name, arrays in into.items():
             for x, saved in zip(arrays, state[name]):
                 x[...] = saved
-        self._steps, self._since = int(state["steps"]), int(state["since"])
+        self._steps, self._since = steps, since
+        self._start_detection(self._copied)
+
+    def __getstate__(self) -> dict[str, Any]:
+        self._warn_if_replaced()
+        transient = ("_detector", "_copied", "_loaded_hash")
+        return {"version": VERSION, **{k: v for k, v in vars(self).items() if k not in transient}}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        check_version("LocalSGD", state, VERSION)
+        vars(self).update({k: v for k, v in state.items() if k != "version"})
+        self._start_detection(copied=True)
 
     # ---- What differs between libraries
+
+    def _parameters(self) -> list[Any]:
+        """Returns the parameters for reading only, in constant time."""
+        return self._values()
+
+    def _reassigned(self) -> bool:
+        """Returns whether the model is known to have other parameter objects now."""
+        return False
+
+    @abstractmethod
+    def _take(self, arrays: list[Any]) -> list[float]:
+        """Returns the sampled elements of all these arrays."""
+
+    @abstractmethod
+    def _flat_f64(self, x: Any) -> Any:
+        """Returns a contiguous one-dimensional copy in f64."""
 
     @abstractmethod
     def _values(self) -> list[Any]:
@@ -247,8 +430,40 @@ class LocalSGD(Meetings):
                 )
         self._begin()
 
+    @property
+    def comm(self) -> Comm:
+        """The communicator. A pickle does not contain it: set it after loading."""
+        if not hasattr(self, "_comm"):
+            raise _errors.Invalid(
+                "LocalSGD: a pickle contains no communicator: set the attribute comm after loading"
+            )
+        return self._comm
+
+    @comm.setter
+    def comm(self, comm: Comm) -> None:
+        self._comm = comm
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {k: v for k, v in super().__getstate__().items() if k != "_comm"}
+
+    def __copy__(self) -> LocalSGD:
+        clone = object.__new__(type(self))
+        vars(clone).update(vars(self))
+        return clone
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> LocalSGD:
+        clone = memo[id(self)] = copy.copy(self)  # shares the communicator
+        clone.__setstate__(copy.deepcopy(self.__getstate__(), memo))
+        return clone
+
     def _values(self) -> list[Any]:
         return self._arrays
+
+    def _take(self, arrays: list[Any]) -> list[float]:
+        return [v for x in arrays for v in x.flat[sampled_elements(x.size)].ravel().tolist()]
+
+    def _flat_f64(self, x: Any) -> Any:
+        return x.astype("f8").ravel()
 
     def _wide(self, x: Any) -> Any:
         return x.astype("f8" if x.itemsize == 8 else "f4")
@@ -264,11 +479,11 @@ class LocalSGD(Meetings):
 
     def _share(self) -> None:
         for x in self._arrays:
-            x[...] = self._comm.broadcast(x.copy())
+            x[...] = self.comm.broadcast(x.copy())
 
     def _tell(self, mine: Sequence[float]) -> list[list[float]]:
-        told = self._comm.all_gather(array.array("d", mine))
+        told = self.comm.all_gather(array.array("d", mine))
         return [list(told[at : at + len(mine)]) for at in range(0, len(told), len(mine))]
 
     def _sum(self, x: Any) -> None:
-        self._comm.all_reduce(x, out=x)
+        self.comm.all_reduce(x, out=x)

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import functools
+from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -11,9 +13,18 @@ import torch.distributed as dist
 from torch import Tensor
 
 from .._local_sgd import Meetings
+from .._replacement import sampled_elements, sampled_parameters
 from ._errors import Invalid
+from ._reassignment import ReassignmentTracker
+from ._saved_group import resolve_group, save_group
+from ._usage import on_backward
 
 _TYPES = (torch.float16, torch.bfloat16, torch.float32, torch.float64)
+
+
+@functools.lru_cache(maxsize=256)
+def _sample_index(count: int, device: torch.device) -> Tensor:
+    return torch.tensor(sampled_elements(count), dtype=torch.int64, device=device)
 
 
 class LocalSGD(Meetings):
@@ -60,6 +71,46 @@ class LocalSGD(Meetings):
                     "can be averaged: leave it out"
                 )
         self._begin()
+        self._install_hooks()
+
+    def _install_hooks(self) -> None:
+        self._tracker = ReassignmentTracker(self._trained)
+        for i in sampled_parameters(len(self._trained)):
+            on_backward(self._trained[i], self, LocalSGD._on_backward)
+
+    def _on_backward(self, _gradient: Tensor | None) -> None:
+        if not self._detector.step_began:
+            self._detector.begin_step(self._sample())
+
+    def state_dict(self) -> dict[str, Any]:
+        """Returns this rank's parameters, outer optimizer and step count, for a checkpoint."""
+        # The version is in _metadata, as for a module: torch.distributed.checkpoint would refuse
+        # the checkpoints of hocket 0.2 for lack of an added key.
+        state = OrderedDict(super().state_dict())
+        vars(state)["_metadata"] = {"version": state.pop("version")}
+        return state
+
+    def __getstate__(self) -> dict[str, Any]:
+        state = super().__getstate__()
+        del state["_tracker"]
+        return {**state, "_group": save_group(self._group)}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        super().__setstate__(state)
+        self._install_hooks()
+
+    def _parameters(self) -> list[Any]:
+        return self._trained
+
+    def _reassigned(self) -> bool:
+        return self._tracker.reassigned()
+
+    def _take(self, arrays: list[Any]) -> list[float]:
+        parts = [x.detach().take(_sample_index(x.numel(), x.device)) for x in arrays]
+        return [value for part in parts for value in part.tolist()]
+
+    def _flat_f64(self, x: Tensor) -> Tensor:
+        return x.flatten().to(torch.float64, copy=True)
 
     def _values(self) -> list[Any]:
         for p in self._frozen:
@@ -90,6 +141,7 @@ class LocalSGD(Meetings):
             p.detach().copy_(x)
 
     def _tell(self, mine: Sequence[float]) -> list[list[float]]:
+        self._group = resolve_group(self._group, "LocalSGD")
         x = torch.tensor(mine, dtype=torch.float64, device=self._trained[0].device)
         told = [torch.empty_like(x) for _ in range(dist.get_world_size(self._group))]
         dist.all_gather(told, x, self._group)

@@ -6,11 +6,15 @@ Each bucket is two operations that start together: one has the gradients of larg
 encoded, the other has those of small ones, exactly. Gradients are divided before they are added up,
 not after. So what was lost is in the same unit on every rank and in every part of a bucket, and
 stays right when DDP puts the parameters into other buckets, as it does after its first step.
+
+A residual is valid only if the result of its reduction is applied. So all residuals are cleared
+after a step with a non-finite gradient, and that of a parameter which no rank has used is restored.
 """
 
 # Without `from __future__ import annotations`: DDP compares the types of a hook with its own.
 
 import ctypes
+import math
 import warnings
 from typing import Any
 
@@ -19,10 +23,14 @@ import torch.distributed as dist
 from torch import Tensor
 
 from .._library import Options
+from .._state_version import check_version
 from . import _memory
 from ._errors import Invalid
+from ._saved_group import resolve_group, save_group
 from ._tensors import NUMBERS, OPS, SUM
+from ._usage import Usage
 
+VERSION = 2  # of state_dict() and of pickles
 OTHER = (
     "the state is that of another model, or of other buckets: use the same bucket_cap_mb and "
     "find_unused_parameters as before, or start with a new WireState"
@@ -40,15 +48,28 @@ def _sizes(buckets: list[list[Tensor]]) -> list[list[int]]:
     return [[t.numel() for t in bucket] for bucket in buckets]
 
 
+def _rank_key() -> str:
+    return f"rank{dist.get_rank()}" if dist.is_initialized() else "lost"
+
+
+def _is_finite(t: Tensor) -> bool:
+    values = t._values() if t.is_sparse else t
+    # The sum is much faster than isfinite, but it may overflow.
+    return math.isfinite(abs(values.sum().item())) or bool(values.isfinite().all())
+
+
 class _Bucket:
     """A bucket of DDP, as long as it has the same parameters."""
 
     def __init__(self, parameters: list[Tensor]) -> None:
         self.parameters = parameters
+        self.large: list[tuple[Tensor, slice]] = []
         at, small = 0, []
         for p in parameters:
             if p.dim() < 2 or p.numel() < SMALL:
                 small.append(torch.arange(at, at + p.numel(), device="cpu"))
+            else:
+                self.large.append((p, slice(at, at + p.numel())))
             at += p.numel()
         self.count = at
         self.small = torch.cat(small) if small else _nothing(torch.int64)
@@ -76,13 +97,7 @@ class WireState:
         self, wire: str, *, feedback: bool = True, group: Any = None, optimizer: Any = None
     ) -> None:
         self.wire, self.feedback, self.group = wire, feedback, group
-        self._buckets: dict[int, _Bucket] = {}
-        self._lost: dict[Tensor, Tensor] = {}  # by parameter: views of the buckets' residuals
-        # The buckets in which DDP first showed the parameters. They are the same in a program that
-        # starts again with the same settings. Parameters have no names here, so a checkpoint knows
-        # them by their places in these buckets.
-        self._first: list[list[Tensor]] = []
-        self._loaded: list[list[Tensor]] = []  # what was lost, for buckets not shown yet
+        self._unbind()
         if feedback and any("betas" in g for g in getattr(optimizer, "param_groups", ())):
             warnings.warn(
                 f"WireState: {type(optimizer).__name__} divides by the size of earlier gradients, "
@@ -90,22 +105,77 @@ class WireState:
                 stacklevel=2,
             )
 
+    def _unbind(self) -> None:
+        """Sets all attributes that refer to a model to their initial values."""
+        self._buckets: dict[int, _Bucket] = {}
+        self._lost: dict[Tensor, Tensor] = {}  # by parameter: views of the buckets' residuals
+        # The buckets in which DDP first showed the parameters. They are the same in a program that
+        # starts again with the same settings. Parameters have no names here, so a checkpoint knows
+        # them by their places in these buckets.
+        self._first: list[list[Tensor]] = []
+        self._loaded: list[list[Tensor]] = []  # what was lost, for buckets not shown yet
+        self._usage: dict[Tensor, Usage] = {}
+        self._last_index = -1
+        self._overflow = False  # a result of the latest step was not finite
+
+    def reset(self) -> None:
+        """Clears the residuals. Call it between steps if you discard finite gradients."""
+        for residual in self._lost.values():
+            residual.zero_()
+        self._loaded = []
+        self._overflow = False
+
     def state_dict(self) -> dict[str, Any]:
         """For a checkpoint: what this rank's rounding has lost. Each rank saves its own."""
+        if self._overflow:
+            self.reset()
         first = [[self._lost[p] for p in bucket] for bucket in self._first]
-        return {"lost": [[t.clone() for t in bucket] for bucket in first + self._loaded]}
+        # torch.distributed.checkpoint stores a list of tuples as one item, so the keys do not
+        # depend on the buckets. It keeps only one copy of a key that several ranks have.
+        lost = [tuple(t.clone() for t in bucket) for bucket in first + self._loaded]
+        return {"version": VERSION, "lost": lost, _rank_key(): lost}
+
+    def __getstate__(self) -> dict[str, Any]:
+        unbound = object.__new__(WireState)
+        unbound._unbind()
+        state = {name: value for name, value in vars(self).items() if name not in vars(unbound)}
+        lost = self.state_dict()["lost"]
+        return {**state, "group": save_group(self.group), "version": VERSION, "lost": lost}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        check_version("WireState", state, VERSION)
+        state = dict(state)
+        if state.pop("version", 1) == 1:
+            first = [[state["_lost"][p] for p in bucket] for bucket in state["_first"]]
+            lost = first + state["_loaded"]
+        else:
+            lost = state.pop("lost")
+        vars(self).update(state)
+        self._unbind()
+        self._loaded = [list(bucket) for bucket in lost]
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
         """Goes on from a ``state_dict`` of this rank. If it is that of another model, or of other
         buckets, this raises Invalid, or the first backward does.
         """
-        lost = saved["lost"]
+        check_version("WireState.load_state_dict", saved, VERSION)
+        if "lost" not in saved:
+            raise Invalid(
+                "WireState.load_state_dict: the key 'lost' is missing: pass the result of "
+                "WireState.state_dict()"
+            )
+        if _rank_key() not in saved and any(key.startswith("rank") for key in saved):
+            warnings.warn(
+                f"WireState: rank {dist.get_rank()} loads the residuals of another rank: save and "
+                "load one state for each rank",
+                stacklevel=2,
+            )
+        lost = saved.get(_rank_key(), saved["lost"])
         known = lost[: len(self._first)]
         if lost and _sizes(known) != _sizes(self._first):  # one from before the first step is empty
             raise Invalid(f"WireState.load_state_dict: {OTHER}")
+        self.reset()
         self._loaded = [[t.clone() for t in bucket] for bucket in lost[len(known) :]]
-        for mine in self._lost.values():
-            mine.zero_()
         for bucket, pieces in zip(self._first, known):
             for p, piece in zip(bucket, pieces):
                 self._lost[p].copy_(piece)
@@ -123,6 +193,7 @@ class WireState:
                     if p in self._lost:
                         piece.copy_(self._lost[p])
                     self._lost[p] = piece
+                self._usage.update({p: Usage(p) for p, _ in bucket.large if p not in self._usage})
             self._buckets[index] = bucket
         return bucket
 
@@ -139,19 +210,41 @@ class WireState:
 
 def wire_hook(state: WireState, bucket: dist.GradBucket) -> torch.futures.Future[torch.Tensor]:
     """For ``DistributedDataParallel.register_comm_hook``: see WireState."""
+    state.group = resolve_group(state.group, "WireState")
     group = _memory.of(state.group, "hocket.torch.wire_hook")
-    buffer = bucket.buffer().div_(group.size())
+    # DDP reduces buckets in order. At the start of a step no reduction is writing a residual.
+    if bucket.index() <= state._last_index and state._overflow:
+        state.reset()
+    state._last_index = bucket.index()
+    buffer = bucket.buffer()
     if buffer.is_sparse or state.wire in SHORTENED.get(buffer.dtype, (state.wire,)):
-        work = group.allreduce([buffer])
+        work = group.allreduce([buffer.div_(group.size())])
     else:
         work = _reduce(group, state, state._bucket(bucket.index(), bucket.parameters()), buffer)
-    return work.get_future().then(lambda done: done.value()[0])
+
+    def result(done: Any) -> Tensor:
+        reduced = done.value()[0]
+        if state.feedback and not _is_finite(reduced):
+            state._overflow = True
+        return reduced
+
+    return work.get_future().then(result)
 
 
 def _reduce(group: Any, state: WireState, bucket: _Bucket, buffer: Tensor) -> Any:
-    """Adds up the buffer over all ranks, in place."""
+    """Averages the buffer over all ranks, in place."""
     small = bucket.small
-    exact = buffer.index_select(0, small)
+    tracked = bucket.large if state.feedback else []
+    used = [state._usage[p].take(buffer[part]) for p, part in tracked]
+    backups = [
+        (len(small) + i, part, buffer[part].clone(), bucket.residual[part].clone())
+        for i, (_, part) in enumerate(tracked)
+        if not used[i]
+    ]
+    buffer.div_(group.size())
+    # The uncompressed reduction also counts the ranks that have used each large parameter.
+    flags = torch.tensor(used, dtype=buffer.dtype, device="cpu")
+    exact = torch.cat([buffer.index_select(0, small), flags])
     calls = []
     keep = []
 
@@ -165,7 +258,10 @@ def _reduce(group: Any, state: WireState, bucket: _Bucket, buffer: Tensor) -> An
         keep.append((t, residual, options))
 
     def put_back() -> None:
-        buffer.index_copy_(0, small, exact)
+        buffer.index_copy_(0, small, exact[: len(small)])
+        for flag, part, gradient, residual in backups:
+            if not exact[flag]:
+                buffer[part], bucket.residual[part] = gradient, residual
         if state.feedback:
             bucket.residual.index_fill_(0, small, 0)  # onebit gives the zeros there a value
 
@@ -174,6 +270,6 @@ def _reduce(group: Any, state: WireState, bucket: _Bucket, buffer: Tensor) -> An
             group._buckets.see(buffer)
         buffer.index_fill_(0, small, 0)
         add(buffer, state.wire, bucket.residual)
-    if len(small):
+    if len(exact):
         add(exact, "off", _nothing(torch.float32))
     return group._together(None, calls, keep, [put_back], [buffer], [buffer], "hk_all_reduce")

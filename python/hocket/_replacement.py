@@ -1,0 +1,128 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Detects that the weights under local SGD were replaced, from a fixed sample of their elements.
+
+A change is *large* if half of the sample moves by more than 10 %. A large step that is RATIO times
+as long as every other recent step counts as a replacement, as in src/train/replacement.c. With
+PyTorch, the change between two steps is measured separately and needs less evidence.
+"""
+
+from __future__ import annotations
+
+import math
+
+MAX_PARAMETERS = 32
+PER_PARAMETER = 16
+RATIO = 10
+DECAY = 0.9  # of the reference distance, per synchronization
+UNKNOWN = -1.0
+
+
+def sampled_parameters(count: int) -> list[int]:
+    """Returns evenly spaced indices, including the first and the last."""
+    n = min(count, MAX_PARAMETERS)
+    return [k * (count - 1) // max(n - 1, 1) for k in range(n)]
+
+
+def sampled_elements(count: int) -> list[int]:
+    """Returns flat indices. The prime stride spreads them over rows and columns."""
+    return [k * 2654435761 % count for k in range(PER_PARAMETER)] if count else []
+
+
+def _distance(old: list[float], new: list[float]) -> float:
+    """Returns 0 if training has diverged, and infinity if finite weights are back."""
+    if len(old) != len(new):
+        return math.inf
+    distance = math.dist(old, new)
+    if math.isfinite(distance):
+        return distance
+    return math.inf if all(map(math.isfinite, new)) else 0.0
+
+
+def _is_large(old: list[float], new: list[float]) -> bool:
+    close = sum(math.isclose(a, b, rel_tol=0.1) for a, b in zip(old, new))
+    return 2 * close <= len(new) or not all(map(math.isfinite, old))
+
+
+class _Distances:
+    """The longest change since the last synchronization, and what to compare it with."""
+
+    def __init__(self, usual: float) -> None:
+        self.longest = UNKNOWN
+        self.usual = usual  # decaying maximum, without outliers
+        self._previous = UNKNOWN  # a change that recurs in each interval is part of training
+
+    def add(self, distance: float) -> None:
+        if math.isfinite(shorter := min(distance, self.longest)):
+            self.usual = max(self.usual, shorter)
+        self.longest = max(self.longest, distance)
+
+    def has_outlier(self) -> bool:
+        reference = max(self.usual, self._previous)
+        return self.longest == math.inf or 0 <= RATIO * reference < self.longest
+
+    def next_interval(self) -> None:
+        self.usual = max(self.usual * DECAY, UNKNOWN if self.has_outlier() else self.longest)
+        self._previous, self.longest = self.longest, UNKNOWN
+
+
+class ReplacementDetector:
+    """Follows the sample of one rank. ``resumed``: training began before this object existed."""
+
+    def __init__(self, sample: list[float], resumed: bool) -> None:
+        self.sample = sample
+        self.step_began = False
+        self.idle_steps = 0  # consecutive steps without a backward pass or a change
+        self.saw_training = False
+        self._steps = _Distances(UNKNOWN)
+        self._between = _Distances(UNKNOWN if resumed else 0.0)
+        self._before_step = sample
+        self._step_is_large = False
+        self._path = 0.0  # length of all steps of this interval
+        self._jump = 0.0  # the longest large change between two steps of this interval
+
+    def begin_step(self, sample: list[float]) -> None:
+        """Records the weights during backward, before the optimizer changes them."""
+        self._before_step, self.step_began = sample, True
+
+    def end_step(self, sample: list[float]) -> None:
+        """Records the weights after the optimizer has changed them."""
+        before = self._before_step if self.step_began else self.sample
+        step = _distance(before, sample)
+        if step > self._steps.longest:
+            self._step_is_large = _is_large(before, sample)
+        self._steps.add(step)
+        self._path += step
+        if self.step_began:
+            between = _distance(self.sample, before)
+            self._between.add(between)
+            # Weight noise and binarization are undone within the step, which is then as long.
+            if between > 2 * step and _is_large(self.sample, before):
+                self._jump = max(self._jump, between)
+        active = self.step_began or sample != self.sample
+        self.idle_steps = 0 if active else self.idle_steps + 1
+        self.saw_training |= active
+        self.sample, self.step_began = sample, False
+
+    def replaced(self) -> bool:
+        """Returns whether the weights were probably replaced in this interval."""
+        longest_step = max(self._steps.longest, self._steps.usual)
+        return (
+            self._jump > 0
+            or (self._step_is_large and self._steps.has_outlier())
+            or (self._between.has_outlier() and self._between.longest > 4 * longest_step)
+        )
+
+    def certainly_replaced(self) -> bool:
+        """Returns whether they moved between two steps, and further than ranks drift apart."""
+        return self._jump > 2 * self._path
+
+    def certainly_kept(self) -> bool:
+        """Returns whether they were seen to stay the same between steps."""
+        return self._between.longest == 0 and not self.replaced()
+
+    def next_interval(self, sample: list[float]) -> None:
+        """Records the weights after a synchronization."""
+        self._steps.next_interval()
+        self._between.next_interval()
+        self.sample, self.step_began = sample, False
+        self._path = self._jump = 0.0
