@@ -112,15 +112,6 @@ HK_API int hk_tool_wire_at(size_t i, hk_tool_wire *wire)
     return 0;
 }
 
-HK_API int hk_tool_setting_at(size_t i, hk_tool_setting *setting)
-{
-    size_t n;
-    const hki_setting *k = hki_settings_known(&n);
-    if (i >= n) return 0;
-    *setting = (hk_tool_setting){k[i].name, k[i].values, k[i].meaning, hki_env(k[i].name)};
-    return 1;
-}
-
 HK_API int hk_tool_status_at(size_t i, hk_tool_status *status)
 {
     size_t n;

@@ -2,10 +2,12 @@
  * Finds a codec by its name. */
 #include "codec/codec.h"
 
+#include "base/value.h"
+
 const hki_codec *hki_codec_find(const char *name)
 {
     for (const hki_codec *const *c = hki_codecs; *c; c++)
-        if (!strcmp((*c)->name, name)) return *c;
+        if (hki_name_is(name, (*c)->name)) return *c;
     return NULL;
 }
 

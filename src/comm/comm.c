@@ -176,6 +176,13 @@ static void warn_ignored_settings(void)
     if (hki_env_misspelt(wrong, &right))
         HKI_LOG(WARN, ENV, 0, "%s is ignored: do you mean %s?", wrong, right);
     if (hki_log_misset(text)) HKI_LOG(WARN, ENV, 0, "%s: ignored", text);
+    for (size_t i = 0; hki_setting_at(i); i++) {
+        const hki_setting *s = hki_setting_at(i);
+        const char *path = s->type == HKI_SETTING_PATH ? hki_env_path(s->name) : NULL;
+        if (hki_is_on(path))
+            HKI_LOG(WARN, ENV, 0, "%s=%s is taken as the path ./%s: write that, or another path",
+                    s->name, path, path);
+    }
 }
 
 hk_status hki_comm_make(hk_comm **out, hki_engine *e, const hki_settings *settings,

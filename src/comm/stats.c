@@ -29,7 +29,7 @@ static hk_tool_trace trace_head(const hk_comm *comm)
 void hki_comm_stats_open(hk_comm *comm)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&comm->engine->lock));
-    const char *folder = hki_env("HOCKET_TRACE");
+    const char *folder = hki_env_path("HOCKET_TRACE");
     if (comm->settings.unrecorded || (!folder && !comm->settings.stats)) return;
     const hk_tool_trace head = trace_head(comm);
     hki_stats *s = hki_stats_new(comm->settings.stats, folder, &head);

@@ -2,6 +2,7 @@
  * Which wire format a call uses: the one that it names, or that of its communicator. */
 #include "comm/comm.h"
 
+#include "base/value.h"
 #include "diag/log.h"
 
 #include <string.h>
@@ -17,9 +18,11 @@ enum {
 
 bool hki_wire_parse(const char *text, hki_wire *wire)
 {
-    *wire = (hki_wire){.automatic = text && !strcmp(text, "auto")};
-    if (!text || !strcmp(text, "off") || wire->automatic) return true;
-    return (wire->codec = hki_codec_find(text)) != NULL;
+    *wire = (hki_wire){0};
+    if (!text || hki_name_is(text, "off")) return true;
+    wire->codec = hki_codec_find(text);
+    wire->automatic = !wire->codec && hki_name_is(text, "auto");
+    return wire->codec || wire->automatic || hki_is_off(text);
 }
 
 const hki_codec *hki_wire_for_link(uint32_t mb_per_s)

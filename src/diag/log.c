@@ -12,19 +12,11 @@
 #include <unistd.h>
 
 static pthread_once_t once = PTHREAD_ONCE_INIT;
-static int max_level = HKI_LOG_WARN;
-static unsigned subsystems = HKI_LOG_INIT | HKI_LOG_BOOTSTRAP | HKI_LOG_ENV;
+static int max_level;
+static unsigned subsystems;
 static int out_fd = STDERR_FILENO;
 
 static const char *const level_names[] = {"", "VERSION", "WARN", "INFO", "TRACE"};
-
-/* 0: it has no such name. */
-static int level_of(const char *name)
-{
-    for (int i = HKI_LOG_VERSION; i <= HKI_LOG_TRACE; i++)
-        if (!strcmp(name, level_names[i])) return i;
-    return 0;
-}
 
 /* unknown: a word of the list that names no subsystem, or "". */
 static unsigned parse_subsystems(const char *list, char unknown[32])
@@ -36,11 +28,11 @@ static unsigned parse_subsystems(const char *list, char unknown[32])
     snprintf(copy, sizeof copy, "%s", list + inverted);
     unsigned set = 0;
     *unknown = 0;
-    for (char *t = strtok_r(copy, ",", &save); t; t = strtok_r(NULL, ",", &save)) {
-        unsigned one = strcmp(t, "ALL") ? 0 : HKI_LOG_ALL;
+    for (char *t = strtok_r(copy, ", \t", &save); t; t = strtok_r(NULL, ", \t", &save)) {
+        unsigned one = hki_name_is(t, "ALL") ? HKI_LOG_ALL : 0;
         for (unsigned i = 0; i < HKI_COUNT(names); i++)
-            if (!strcmp(t, names[i])) one = 1u << i;
-        if (!one) snprintf(unknown, 32, "%s", t);
+            if (hki_name_is(t, names[i])) one = 1u << i;
+        if (!one && !hki_is_off(t)) snprintf(unknown, 32, "%s", t);
         set |= one;
     }
     return inverted ? HKI_LOG_ALL & ~set : set;
@@ -68,27 +60,29 @@ static void open_file(const char *pattern)
 
 static void start(void)
 {
-    const char *level = hki_env("HOCKET_DEBUG"), *subsys = hki_env("HOCKET_DEBUG_SUBSYS"),
-               *file = hki_env("HOCKET_DEBUG_FILE");
+    const hki_setting *debug = hki_setting_find("HOCKET_DEBUG");
+    const char *level = hki_env(debug->name), *file = hki_env_path("HOCKET_DEBUG_FILE");
     char unknown[32];
-    if (level && level_of(level)) max_level = level_of(level);
-    if (subsys) subsystems = parse_subsystems(subsys, unknown);
+    uint64_t index;
+    const bool set = level && hki_setting_parse(debug, level, &index);
+    if (!set) hki_setting_parse(debug, debug->default_value, &index);
+    max_level = HKI_LOG_VERSION + (int)index;
+    subsystems = parse_subsystems(hki_env_text("HOCKET_DEBUG_SUBSYS", NULL), unknown);
     if (file) open_file(file);
-    if (level && level_of(level))
+    if (set && !hki_is_off(level))
         hki_log_write(HKI_LOG_VERSION, -1, "hocket %d.%d.%d", HK_VERSION_MAJOR, HK_VERSION_MINOR,
                       HK_VERSION_PATCH);
 }
 
 bool hki_log_misset(char text[160])
 {
-    const char *level = hki_env("HOCKET_DEBUG"), *subsys = hki_env("HOCKET_DEBUG_SUBSYS"),
-               *file = hki_env("HOCKET_DEBUG_FILE");
+    const char *subsys = hki_env("HOCKET_DEBUG_SUBSYS"), *file = hki_env_path("HOCKET_DEBUG_FILE");
+    uint64_t level;
     char unknown[32] = "";
     pthread_once(&once, start);
     if (subsys) parse_subsystems(subsys, unknown);
-    if (level && !level_of(level))
-        snprintf(text, 160, "HOCKET_DEBUG='%.40s' is not VERSION, WARN, INFO or TRACE", level);
-    else if (*unknown)
+    if (!hki_env_value("HOCKET_DEBUG", NULL, &level, text)) return true;
+    if (*unknown)
         snprintf(text, 160, "HOCKET_DEBUG_SUBSYS: there is no part '%s'", unknown);
     else if (file && out_fd == STDERR_FILENO)
         snprintf(text, 160, "HOCKET_DEBUG_FILE='%.80s' cannot be opened", file);

@@ -2,6 +2,8 @@
  * Chooses the instruction set of a fold or copy, and sets the floating-point environment for it. */
 #include "kern/kern.h"
 
+#include "base/value.h"
+
 #include <stdatomic.h>
 #include <string.h>
 #if defined(__x86_64__)
@@ -18,7 +20,7 @@ static const hki_isa *best(const char *force)
     const hki_isa *found = NULL;
     for (const hki_isa *const *p = hki_isas; *p; p++) {
         HKI_ASSERT((*p)->name && (*p)->usable);
-        if (force && strcmp(force, (*p)->name)) continue;
+        if (force && !hki_name_is(force, "auto") && !hki_name_is(force, (*p)->name)) continue;
         if ((!found || (*p)->rank > found->rank) && (*p)->usable()) found = *p;
     }
     return found;

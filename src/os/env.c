@@ -1,101 +1,113 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The one table of all environment variables. */
-#include "os/os.h"
+ * Reads and parses the environment variables of the settings table. */
+#include "os/env.h"
 
+#include <stdatomic.h>
+#include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 #include <unistd.h>
 
-static const hki_setting settings[] = {
-    {"HOCKET_DEBUG", "VERSION, WARN, INFO, TRACE", "how much to log; default WARN"},
-    {"HOCKET_DEBUG_SUBSYS", "INIT,COLL,P2P,SHM,NET,TUNING,ENV,BOOTSTRAP,ALL; leading ^ inverts",
-     "which parts log at INFO and TRACE; default INIT,BOOTSTRAP,ENV"},
-    {"HOCKET_DEBUG_FILE", "path, %h host, %p pid", "where the log goes; default standard error"},
-    {"HOCKET_TIMEOUT", "seconds, or 300ms, 5s, 2min", "time limit of each operation; default 5min"},
-    {"HOCKET_INIT_TIMEOUT", "seconds, or with unit",
-     "time limit for creating a communicator; default 30s"},
-    {"HOCKET_STALL", "seconds, or with unit",
-     "a rank that waits this long prints a warning, again after twice and four times as long; "
-     "default 10s"},
-    {"HOCKET_HEARTBEAT_TIMEOUT", "seconds, or with unit; off",
-     "fail-fast: a rank that is stopped or unreachable for this long fails the operations that "
-     "need it; default off: a warning after 3 s, and only HOCKET_TIMEOUT ends them"},
-    {"HOCKET_TRANSPORT", "auto or a transport",
-     "auto: shared memory within a host, TCP between hosts"},
-    {"HOCKET_ALGO", "ring, or all_reduce:ring,direct;broadcast:binomial, or ^ring",
-     "algorithms, tried in this order; ^: not these"},
-    {"HOCKET_WIRE", "off, auto, or a wire format",
-     "how sums of 64 KiB and more travel between hosts; default off; auto: int8 where the links "
-     "are "
-     "slow enough for it"},
-    {"HOCKET_EXECUTOR", "auto, inline, event", "how plans are run"},
-    {"HOCKET_DETERMINISM", "run, strict",
-     "strict: results do not depend on algorithm, chunking or transport"},
-    {"HOCKET_ISA", "ref, avx2, ...",
-     "instruction set of the payload kernels; default the best this CPU has"},
-    {"HOCKET_SLOT_BYTES", "bytes, 4096 to 4194304",
-     "largest message; default 64 KiB; when TCP is used 512 KiB, 256 KiB if ranks outnumber CPUs"},
-    {"HOCKET_SLOTS", "2 to 64", "messages in flight per channel; default 8"},
-    {"HOCKET_RANK", "number", "this rank; set by hocket run"},
-    {"HOCKET_RANKS", "number", "ranks in the job; set by hocket run"},
-    {"HOCKET_JOB", "name",
-     "name of the job, by which its ranks on one host meet; set by hocket run"},
-    {"HOCKET_ADDR", "host name or address", "where rank 0 listens while ranks meet"},
-    {"HOCKET_PORT", "port", "where rank 0 listens while ranks meet"},
-    {"HOCKET_PORT_RANGE", "first-last", "ports on which hocket may listen"},
-    {"HOCKET_SOCKET_IFNAME", "prefixes or CIDR, ^ excludes, = exact", "network interfaces to use"},
-    {"HOCKET_HOST_KEY", "any text",
-     "ranks with equal keys count as one host; hocket run --hosts-of sets it"},
-    {"HOCKET_SECURITY", "default, secret, private",
-     "secret: ranks on several hosts must know a secret; private: and all TCP traffic is "
-     "encrypted"},
-    {"HOCKET_SECRET_FILE", "path",
-     "the secret that ranks on several hosts share; default ~/.config/hocket/secret, if it exists"},
-    {"HOCKET_LIBCRYPTO", "path", "the libcrypto of OpenSSL that is loaded; default the system's"},
-    {"HOCKET_LIBSODIUM", "path", "the libsodium that is loaded; default the system's"},
-    {"HOCKET_PACE", "1gbit, 100mbit, 125M",
-     "limit of this rank's TCP rate; hocket run --pace sets it"},
-    {"HOCKET_SOCKETS", "1 to 4",
-     "TCP connections each way between two ranks for large messages; default 1; more for links "
-     "that one stream does not fill"},
-    {"HOCKET_SOCKBUF", "bytes", "socket buffer sizes; default the kernel's own tuning"},
-    {"HOCKET_TUNE", "off, or a file",
-     "the file of what was measured: choices of `hocket tune`, rates of links between hosts; "
-     "default hocket/tune in the cache folder, which only has choices; off: built-in choices, and "
-     "all links count as equally fast"},
-    {"HOCKET_SINGLE_COPY", "auto, off, on",
-     "ranks of a host read large messages from each other's memory; default auto: where that is "
-     "faster; on: always"},
-    {"HOCKET_TRACE", "folder",
-     "folder where each rank writes a trace, for hocket trace; created if it does not exist"},
-    {"HOCKET_STATS", "0, 1",
-     "1: each rank prints a table of operations, waits and bytes when it destroys a communicator"},
-    {"HOCKET_REPLACE", "gloo", "PyTorch programs that ask for gloo, or for no backend, use hocket"},
-    {"HOCKET_LIBRARY", "path", "the library that the Python package loads; default its own"},
-    {"HOCKET_ACTIVITY_FD", "descriptor",
-     "where each rank publishes what it is doing; set by hocket run"},
-    {"HOCKET_ACTIVITY_SLOT", "number", "this rank's record there; set by hocket run"},
-    {"HOCKET_HEADS_FD", "descriptor",
-     "where ranks of this host see whether the others live; set by hocket run"},
-    {"HOCKET_LAUNCH", "name", "marks the processes of a job; set by hocket run"},
-    {"HOCKET_FAULT", "flip:rank=R,op=N,byte=B", "causes a fault; test builds only"},
-    {"HOCKET_WIRE_VERSION", "number", "simulates another wire version; tests only"},
-};
+typedef struct interned_value {
+    struct interned_value *next;
+    char text[];
+} interned_value;
 
-const hki_setting *hki_settings_known(size_t *n)
+/* Returns a copy of text[0..len) that lives as long as the process; NULL without memory. */
+static const char *intern(const char *text, size_t len)
 {
-    *n = HKI_COUNT(settings);
-    return settings;
+    static interned_value *_Atomic values;
+    for (const interned_value *v = atomic_load(&values); v; v = v->next)
+        if (!strncmp(v->text, text, len) && !v->text[len]) return v->text;
+    interned_value *v = hki_alloc(sizeof *v + len + 1);
+    if (!v) return NULL;
+    memcpy(v->text, text, len);
+    while (!atomic_compare_exchange_weak(&values, &v->next, v))
+        continue;
+    return v->text;
+}
+
+static const hki_setting *row_of(const char *name)
+{
+    const hki_setting *s = hki_setting_find(name);
+    HKI_ASSERT(s);
+    return s;
 }
 
 const char *hki_env(const char *name)
 {
-    size_t i = 0;
-    while (i < HKI_COUNT(settings) && strcmp(settings[i].name, name))
-        i++;
-    HKI_ASSERT(i < HKI_COUNT(settings));
-    const char *v = getenv(name);
-    return v && *v ? v : NULL;
+    const bool path = row_of(name)->type == HKI_SETTING_PATH;
+    const char *raw = getenv(name);
+    if (!raw) return NULL;
+    size_t len = strlen(raw);
+    const char *text = hki_trim(raw, &len);
+    if (!len) return NULL;
+    if (!raw[len] || (path && !access(raw, F_OK))) return raw;
+    text = intern(text, len);
+    return text ? text : raw;
+}
+
+const char *hki_env_text(const char *name, const char *given)
+{
+    const char *text = given ? given : hki_env(name);
+    return text ? text : row_of(name)->default_value;
+}
+
+const char *hki_env_path(const char *name)
+{
+    const char *text = hki_env(name);
+    if (!text || hki_is_off(text)) return NULL;
+    const bool on = hki_is_on(text) || hki_name_is(text, "auto") || hki_name_is(text, "default");
+    return on && hki_is_on(row_of(name)->default_value) && access(text, F_OK) ? NULL : text;
+}
+
+/* Replaces a generic word by the value that it stands for in this row. */
+static const char *resolve(const hki_setting *s, const char *text)
+{
+    /* A timeout of 0 could mean "at once" as well as "never". */
+    if (s->type == HKI_SETTING_DURATION && hki_name_is(text, "0")) return text;
+    if (s->off && hki_is_off(text)) return s->off;
+    if (s->on && hki_is_on(text)) return s->on;
+    if (s->default_value && hki_name_is(text, "default")) return s->default_value;
+    return text;
+}
+
+bool hki_setting_parse(const hki_setting *s, const char *text, uint64_t *value)
+{
+    text = resolve(s, text);
+    *value = 0;
+    switch (s->type) {
+    case HKI_SETTING_CHOICE:
+        while (s->choices[*value] && !hki_name_is(text, s->choices[*value]))
+            ++*value;
+        return s->choices[*value] != NULL;
+    case HKI_SETTING_SWITCH:
+        *value = hki_is_on(text);
+        return *value || hki_is_off(text);
+    case HKI_SETTING_INTEGER:
+        return hki_parse_integer(text, s->low, s->high, value);
+    case HKI_SETTING_SIZE:
+        return hki_name_is(text, "auto") ||
+               (hki_parse_size(text, value) && *value >= s->low && *value <= s->high);
+    case HKI_SETTING_DURATION:
+        return hki_name_is(text, "off") || (hki_parse_time(text, value) && *value >= s->low);
+    case HKI_SETTING_RATE:
+        return hki_name_is(text, "off") || hki_parse_rate(text, value);
+    default:
+        return false;
+    }
+}
+
+bool hki_env_value(const char *name, const char *given, uint64_t *value, char error[160])
+{
+    const hki_setting *s = row_of(name);
+    const char *text = hki_env_text(name, given);
+    if (text && hki_setting_parse(s, text, value)) return true;
+    const char *verdict = s->type == HKI_SETTING_DURATION ? "is not a time: write"
+                          : s->type == HKI_SETTING_RATE   ? "is not a rate: write"
+                                                          : "must be";
+    snprintf(error, 160, "%s='%.40s' %s %s", given && s->field ? s->field : name, text ? text : "",
+             verdict, hki_setting_values(s));
+    return false;
 }
 
 /* How many letters differ between what two names have in common at their start and at their end. */
@@ -116,11 +128,12 @@ bool hki_env_misspelt(char wrong[64], const char **right)
         const size_t n = strcspn(*v, "=");
         size_t least = 3; /* two letters exchanged, or one letter wrong, missing or too much */
         if (strncmp(*v, "HOCKET_", 7) != 0 || n >= 64) continue;
-        for (size_t i = 0; i < HKI_COUNT(settings); i++) {
-            const size_t d = difference(*v, n, settings[i].name, strlen(settings[i].name));
+        for (size_t i = 0; hki_setting_at(i); i++) {
+            const char *known = hki_setting_at(i)->name;
+            const size_t d = difference(*v, n, known, strlen(known));
             if (d >= least) continue;
             least = d;
-            *right = settings[i].name;
+            *right = known;
         }
         if (least == 0 || least == 3) continue;
         memcpy(wrong, *v, n);

@@ -1,17 +1,25 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Environment variables. All of them are in one table, which `hocket info env` prints. */
+ * Reads environment variables as the settings table describes them. Every `name` must be in that
+ * table. Any thread may call these functions; strings stay valid until the variable changes. */
 #ifndef HKI_ENV_H
 #define HKI_ENV_H
 
 #include "base/value.h"
+#include "os/settings_table.h"
 
-typedef struct hki_setting {
-    const char *name, *values, *meaning;
-} hki_setting;
-const hki_setting *hki_settings_known(size_t *n);
-/* The value, NULL if unset or empty; it belongs to the environment. The table has the name. */
+/* Returns the value without surrounding white space, or NULL if it is unset or blank. A path that
+ * exists with such white space keeps it. */
 const char *hki_env(const char *name);
-/* Is a variable set whose name is almost one of the table? Then which, and what it should be. */
+/* Returns `given` unless it is NULL, else the value, else the default, which may be NULL. */
+const char *hki_env_text(const char *name, const char *given);
+/* Returns the path, or NULL if the variable is unset, off, or turns on the default location. */
+const char *hki_env_path(const char *name);
+/* Parses hki_env_text(name, given). On failure, `error` names the setting and what it accepts. */
+bool hki_env_value(const char *name, const char *given, uint64_t *value, char error[160]);
+/* Parses a value of a row that is neither text nor path. A choice yields its index. A size,
+ * duration or rate that is off or auto yields 0. */
+bool hki_setting_parse(const hki_setting *, const char *text, uint64_t *value);
+/* Finds a variable whose name is close to a known one, and returns both names. */
 bool hki_env_misspelt(char wrong[64], const char **right);
 
 #endif

@@ -53,8 +53,10 @@ bool hki_interface_passes(const char *list, const char *name, const uint8_t addr
     bool hit = false;
     snprintf(copy, sizeof copy, "%s", list + inverted);
     for (char *t = strtok_r(copy, ",", &save); t; t = strtok_r(NULL, ",", &save)) {
+        t = hki_strip(t);
+        if (!*t) continue;
         const bool whole = exact || *t == '=';
-        t += *t == '=';
+        t = hki_strip(t + (*t == '='));
         if (strchr(t, '/'))
             hit |= in_network(t, address);
         else

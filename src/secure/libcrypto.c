@@ -105,7 +105,7 @@ static void load(void)
     };
     library.sodium = hki_sodium_get();
     if (!library.sodium) return;
-    if (!hki_library(hki_env("HOCKET_LIBCRYPTO"), names, functions, HKI_COUNT(functions))) return;
+    if (!hki_library("HOCKET_LIBCRYPTO", names, functions, HKI_COUNT(functions))) return;
     /* Connections may last until the process ends, so the library must too. */
     if (!library.init(NO_ATEXIT, NULL)) return;
     /* One that allows only the ciphers of FIPS 140 refuses this one. */

@@ -12,8 +12,8 @@ typedef struct hki_function {
     bool optional;
 } hki_function;
 
-/* Loads the one that is wanted or, if that is NULL, the first that is there of `names`, which end
- * with NULL. It stays loaded. false: there is none, or it lacks a function. */
-bool hki_library(const char *wanted, const char *const *names, const hki_function *, size_t n);
+/* Loads the library that the variable names, or else the first available of the NULL-terminated
+ * `names`. It stays loaded. Returns false if it is off or missing, or lacks a function. */
+bool hki_library(const char *variable, const char *const *names, const hki_function *, size_t n);
 
 #endif

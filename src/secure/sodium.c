@@ -43,7 +43,7 @@ static void load(void)
         {&s->aegis.seal, "crypto_aead_aegis128l_encrypt_detached", true},
         {&s->aegis.open, "crypto_aead_aegis128l_decrypt_detached", true},
     };
-    if (!hki_library(hki_env("HOCKET_LIBSODIUM"), names, functions, HKI_COUNT(functions))) return;
+    if (!hki_library("HOCKET_LIBSODIUM", names, functions, HKI_COUNT(functions))) return;
     if (init() < 0) return;
     snprintf(s->version, sizeof s->version, "%s", version());
     s->chacha.name = "ChaCha20-Poly1305";

@@ -1,0 +1,39 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The library's value parsers and settings table, for tools and bindings. docs/settings.md gives
+ * the syntax. Parsers return 1, or 0 for invalid text. Returned strings are static. */
+#ifndef HOCKET_SETTINGS_H
+#define HOCKET_SETTINGS_H
+
+#include <hocket/unstable/plan.h>
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+/* Returns whether `text` spells `name`. */
+HK_API int hk_tool_name_is(const char *text, const char *name);
+HK_API int hk_tool_switch(const char *text, int *on);
+HK_API int hk_tool_integer(const char *text, uint64_t low, uint64_t high, uint64_t *value);
+HK_API int hk_tool_real(const char *text, double *value);
+HK_API int hk_tool_size(const char *text, uint64_t *bytes);
+/* A number without a unit is multiplied by the given one. */
+HK_API int hk_tool_duration(const char *text, double unit_us, double *us);
+HK_API int hk_tool_bandwidth(const char *text, double unit_bytes_per_s, double *bytes_per_s);
+/* Returns "off", "auto" or the name of the wire format that `text` spells; NULL if it is none. */
+HK_API const char *hk_tool_wire_name(const char *text);
+
+/* Completes entry i of hk_tool_setting_at. Returns 0 after the last one. */
+typedef struct hk_tool_setting_details {
+    const char *default_value; /* NULL: none */
+    const char *field;         /* of hk_config that overrides the variable; NULL: none */
+    int must_agree;            /* all ranks need the same value */
+} hk_tool_setting_details;
+HK_API int hk_tool_setting_details_at(size_t i, hk_tool_setting_details *details);
+/* Returns the choice that `text` spells for a variable with a fixed list of choices, or NULL. */
+HK_API const char *hk_tool_setting_choice(const char *variable, const char *text);
+
+#ifdef __cplusplus
+}
+#endif
+#endif

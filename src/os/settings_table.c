@@ -1,0 +1,171 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "os/settings_table.h"
+
+#include <hocket/unstable/plan.h>
+#include <inttypes.h>
+#include <pthread.h>
+#include <stdio.h>
+
+#define TEXT(values) .type = HKI_SETTING_TEXT, .syntax = (values)
+#define PATH(values) .type = HKI_SETTING_PATH, .syntax = (values)
+#define CHOICE(...)                                                                                \
+    .type = HKI_SETTING_CHOICE, .choices = ((const char *const[]){__VA_ARGS__, NULL})
+#define INTEGER(min, max) .type = HKI_SETTING_INTEGER, .low = (min), .high = (max)
+#define SIZE(min, max) .type = HKI_SETTING_SIZE, .low = (min), .high = (max)
+#define DURATION(min) .type = HKI_SETTING_DURATION, .low = (min), .off = "off"
+#define QUOTE(x) #x
+#define STRING(x) QUOTE(x)
+
+/* Choices are in the order of the enum that they select from. */
+static const hki_setting table[] = {
+    {"HOCKET_DEBUG", CHOICE("VERSION", "WARN", "INFO", "TRACE"), .default_value = "WARN",
+     .on = "INFO", .off = "WARN", .help = "Log level."},
+    {"HOCKET_DEBUG_SUBSYS",
+     TEXT("a list of INIT, COLL, P2P, SHM, NET, TUNING, ENV, BOOTSTRAP, ALL; ^ inverts it"),
+     .default_value = "INIT,BOOTSTRAP,ENV", .help = "Subsystems that log at INFO and TRACE."},
+    {"HOCKET_DEBUG_FILE", PATH("a file name, with %h for the host and %p for the pid, or off"),
+     .default_value = "off", .help = "Appends the log to a file instead of standard error."},
+    {"HOCKET_TIMEOUT", DURATION(1), .default_value = "5min", .field = "timeout_us",
+     .help = "Timeout of each operation."},
+    {"HOCKET_INIT_TIMEOUT", DURATION(1), .default_value = "30s", .field = "init_timeout_us",
+     .help = "Timeout for creating a communicator."},
+    {"HOCKET_STALL", DURATION(0), .default_value = "10s",
+     .help = "A rank that waits this long prints a warning, and again after twice and four times "
+             "as long."},
+    {"HOCKET_HEARTBEAT_TIMEOUT", DURATION(0), .default_value = "off",
+     .field = "heartbeat_timeout_us",
+     .help = "Fail-fast: a rank that is stopped or unreachable for this long fails the operations "
+             "that need it. When off, it is named in a warning after 3 s, and only HOCKET_TIMEOUT "
+             "ends them."},
+    {"HOCKET_TRANSPORT", TEXT("auto, or a name from `hocket info transports`"),
+     .default_value = "auto", .field = "transport", .must_agree = true,
+     .help = "Transport between ranks. auto is shared memory within a host and TCP between hosts."},
+    {"HOCKET_ALGO", TEXT("ring, or all_reduce:ring,direct;broadcast:binomial, or ^ring"),
+     .field = "algorithm", .must_agree = true,
+     .help = "Overrides the choice of algorithms. They are tried in this order; ^ excludes them."},
+    {"HOCKET_WIRE", TEXT("off, auto, or a name from `hocket info wire`"), .default_value = "off",
+     .field = "wire", .must_agree = true,
+     .help = "Lossy compression of sums and averages of 64 KiB and more between hosts. auto is "
+             "int8 on slow links. It also quantizes averaged weights, which can stop learning: to "
+             "compress gradients alone, set the format on the DDP hook or the gradient buckets."},
+    {"HOCKET_EXECUTOR", CHOICE("auto", "inline", "event"), .default_value = "auto",
+     .field = "executor",
+     .help = "Runs the steps of a plan in order (inline) or as they become ready (event)."},
+    {"HOCKET_DETERMINISM", CHOICE("run", "strict"), .default_value = "run", .on = "strict",
+     .off = "run", .field = "determinism", .must_agree = true,
+     .help = "With strict, results do not depend on algorithm, chunking or transport."},
+    {"HOCKET_ISA", TEXT("auto, or a name from `hocket info kernels`"), .default_value = "auto",
+     .help = "Instruction set of the reduction kernels. auto is the best that this CPU has."},
+    {"HOCKET_SLOT_BYTES", SIZE(4096, 4 << 20), .default_value = "auto", .must_agree = true,
+     .help = "Largest message. auto is 64 KiB; with TCP it is 512 KiB, or 256 KiB if the CPUs are "
+             "oversubscribed."},
+    {"HOCKET_SLOTS", INTEGER(2, 64), .default_value = STRING(HK_TOOL_USUAL_SLOTS),
+     .must_agree = true, .help = "Messages in flight per channel."},
+    {"HOCKET_RANK", TEXT("a number below HOCKET_RANKS"), .help = "This rank. Set by `hocket run`."},
+    {"HOCKET_RANKS", TEXT("a number"), .must_agree = true,
+     .help = "Number of ranks in the job. Set by `hocket run`."},
+    {"HOCKET_JOB", TEXT("any text"), .must_agree = true,
+     .help = "Job name, by which ranks on one host find each other. It is also the job identity "
+             "that bootstrap compares, and overrides the launcher's: set it to the same value on "
+             "all ranks of a job that spans allocations. Set by `hocket run`."},
+    {"HOCKET_ADDR", TEXT("a host name or address"), .help = "Where rank 0 listens for bootstrap."},
+    {"HOCKET_PORT", INTEGER(1, 65535), .must_agree = true, .help = "TCP port at HOCKET_ADDR."},
+    {"HOCKET_PORT_RANGE", TEXT("FIRST-LAST, or off"), .default_value = "off",
+     .help = "Restricts the TCP ports on which hocket listens."},
+    {"HOCKET_SOCKET_IFNAME",
+     TEXT("a list of name prefixes or CIDR networks; ^ excludes, = matches whole names"),
+     .help = "Network interfaces to use."},
+    {"HOCKET_HOST_KEY", TEXT("any text"),
+     .help = "Ranks with equal keys count as one host. Set by `hocket run --hosts-of`."},
+    {"HOCKET_SECURITY", CHOICE("default", "secret", "private"), .default_value = "default",
+     .must_agree = true,
+     .help = "With secret, multi-host jobs require a shared secret. private also encrypts all TCP "
+             "traffic."},
+    {"HOCKET_SECRET_FILE", PATH("a file name, or off"),
+     .help = "Shared secret of multi-host jobs. If unset, ~/.config/hocket/secret is used if it "
+             "exists."},
+    {"HOCKET_LIBCRYPTO", PATH("a file name, on or off"), .default_value = "on",
+     .help = "OpenSSL's libcrypto to load. on is the system's."},
+    {"HOCKET_LIBSODIUM", PATH("a file name, on or off"), .default_value = "on",
+     .help = "The libsodium to load. on is the system's."},
+    {"HOCKET_PACE", HKI_SETTING_RATE, .default_value = "off", .off = "off",
+     .help = "Rate limit of this rank's TCP traffic. Set by `hocket run --pace`."},
+    {"HOCKET_SOCKETS", INTEGER(1, 4), .default_value = "1",
+     .help = "TCP connections in each direction between two ranks for large messages. Use more on "
+             "links that one stream does not fill."},
+    {"HOCKET_SOCKBUF", SIZE(1024, 1 << 30), .default_value = "auto", .off = "auto",
+     .help = "Socket buffer size. auto leaves it to the kernel."},
+    {"HOCKET_TUNE", PATH("a file name, on or off"), .default_value = "on",
+     .help = "File with the choices of `hocket tune` and the link rates of hosts. on reads choices "
+             "from hocket/tune in the cache folder and measures links in each job. off uses the "
+             "built-in choices and treats all links as equally fast."},
+    {"HOCKET_SINGLE_COPY", CHOICE("auto", "off", "on"), .default_value = "auto", .on = "on",
+     .off = "off",
+     .help = "Ranks of a host read large messages from each other's memory (CMA). auto does so "
+             "where it is faster."},
+    {"HOCKET_TRACE", PATH("a folder name, or off"), .default_value = "off",
+     .help = "Folder where each rank writes a trace for `hocket trace`. It is created if needed."},
+    {"HOCKET_STATS", HKI_SETTING_SWITCH, .default_value = "off",
+     .help = "Each rank prints a table of operations, waits and bytes when it destroys a "
+             "communicator."},
+    {"HOCKET_REPLACE", CHOICE("off", "gloo"), .default_value = "off", .on = "gloo", .off = "off",
+     .must_agree = true,
+     .help = "PyTorch programs that ask for gloo, or for no backend, use hocket."},
+    {"HOCKET_LIBRARY", TEXT("a file name"),
+     .help = "The library that the Python package loads instead of its own."},
+    {"HOCKET_ACTIVITY_FD", TEXT("a file descriptor"),
+     .help = "Where each rank publishes its current operation. Set by `hocket run`."},
+    {"HOCKET_ACTIVITY_SLOT", TEXT("a number"),
+     .help = "This rank's record in HOCKET_ACTIVITY_FD. Set by `hocket run`."},
+    {"HOCKET_HEADS_FD", TEXT("a file descriptor"),
+     .help = "Where ranks of this host read each other's state. Set by `hocket run`."},
+    {"HOCKET_LAUNCH", TEXT("any text"),
+     .help = "Marks the processes of a job. Set by `hocket run`."},
+    {"HOCKET_FAULT", TEXT("flip:rank=R,op=N,byte=B"), .help = "Injects a fault. Test builds only."},
+    {"HOCKET_WIRE_VERSION", TEXT("a number"), .must_agree = true,
+     .help = "Simulates another protocol version. For tests only."},
+};
+
+const hki_setting *hki_setting_at(size_t i) { return i < HKI_COUNT(table) ? &table[i] : NULL; }
+
+const hki_setting *hki_setting_find(const char *name)
+{
+    for (size_t i = 0; i < HKI_COUNT(table); i++)
+        if (!strcmp(table[i].name, name)) return &table[i];
+    return NULL;
+}
+
+enum { DESCRIPTION = 96 };
+static char descriptions[HKI_COUNT(table)][DESCRIPTION];
+
+static void append(char text[DESCRIPTION], const char *separator, const char *word)
+{
+    const size_t n = strlen(text);
+    snprintf(text + n, DESCRIPTION - n, "%s%s", separator, word);
+}
+
+static void describe_all(void)
+{
+    for (size_t i = 0; i < HKI_COUNT(table); i++) {
+        const hki_setting *s = &table[i];
+        char *text = descriptions[i];
+        if (s->high)
+            snprintf(text, DESCRIPTION, "a number from %" PRIu64 " to %" PRIu64 "%s", s->low,
+                     s->high, s->type == HKI_SETTING_SIZE ? " (bytes, or a size such as 64K)" : "");
+        for (size_t k = 0; s->choices && s->choices[k]; k++)
+            append(text, !k ? "" : s->choices[k + 1] ? ", " : " or ", s->choices[k]);
+        if (s->on && strcmp(s->on, "on") != 0) append(text, "; on means ", s->on);
+        if (s->off && strcmp(s->off, "off") != 0) append(text, "; off means ", s->off);
+    }
+}
+
+const char *hki_setting_values(const hki_setting *s)
+{
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    if (s->syntax) return s->syntax;
+    if (s->type == HKI_SETTING_SWITCH) return "on or off";
+    if (s->type == HKI_SETTING_DURATION) return "seconds, or 300ms, 5s, 2min, or off";
+    if (s->type == HKI_SETTING_RATE) return "bytes per second, or 1gbit, 100mbit, 125M, or off";
+    pthread_once(&once, describe_all);
+    return descriptions[s - table];
+}
