@@ -4,8 +4,13 @@
 BUILD ?= build
 JOBS ?= $(shell nproc)
 CMAKE_FLAGS ?=
+CMAKE_TARGET = all
 PREFIX ?= /usr/local
 export CTEST_OUTPUT_ON_FAILURE = 1
+
+# Quotes a path for the shell. A leading ~/ still expands.
+quote = $(subst '~/,~/','$(subst ','\'',$(1))')
+BUILD_DIR = $(call quote,$(BUILD))
 
 MORE = $(filter-out all install,$(MAKECMDGOALS))
 SETUP = $(if $(MORE),scripts/setup,NO_INSTALL=1 scripts/setup build)
@@ -17,70 +22,73 @@ TESTS = $(if $(filter check bless,$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 	lint clean
 
 all: setup
-	@cmake -S . -B $(BUILD) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD).log 2>&1 \
-		|| { cat $(BUILD).log; exit 1; }
-	@rm -f $(BUILD).log
-	@cmake --build $(BUILD) -j $(JOBS)
+	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
+		|| { cat $(BUILD_DIR).log; exit 1; }
+	@rm -f $(BUILD_DIR).log
+	@cmake --build $(BUILD_DIR) -j $(JOBS) --target $(CMAKE_TARGET)
 
 setup:
 	@$(SETUP)
 
 demo: all
-	@scripts/demo $(BUILD)
+	@scripts/demo $(BUILD_DIR)
 
+# Python cannot load a sanitized library. The timeout only guards against hangs.
 check: all
-	@cd $(BUILD) && ctest -j $(JOBS) --timeout 170 $(CTEST_FLAGS)
+	@grep -q '^HOCKET_SANITIZE:STRING=.' $(BUILD_DIR)/CMakeCache.txt \
+		|| scripts/python $(BUILD_DIR) --if-needed
+	@scripts/check $(BUILD_DIR) -j $(JOBS) --timeout 900 $(CTEST_FLAGS)
 
 # Debug information and optimization as usual; the tests know from the compiler that they are
 # sanitized and take fewer combinations.
 sanitized:
 	@$(MAKE) --no-print-directory check BUILD=build-$(NAME) \
 		CMAKE_FLAGS="-DHOCKET_SANITIZE=$(SANITIZE)" \
-		CTEST_FLAGS="--timeout 600 -LE unsanitized $(CTEST_FLAGS)"
+		CTEST_FLAGS="-LE unsanitized $(CTEST_FLAGS)"
 
 asan ubsan:
 	@$(MAKE) --no-print-directory sanitized NAME=asan SANITIZE=address,undefined
 tsan:
-	@$(MAKE) --no-print-directory sanitized NAME=tsan SANITIZE=thread \
+	@$(MAKE) --no-print-directory sanitized NAME=tsan SANITIZE=thread CMAKE_TARGET=thread_tests \
 		CTEST_FLAGS="-L threads $(CTEST_FLAGS)"
 
 # make bench [BASE=rev] [ARGS="--op all_gather -n 4"]: beside Open MPI, MPICH and Intel MPI, or
 # another revision, and beside the machine's limits.
 bench: all
 	@$(if $(BASE),,scripts/setup bench || true) # what is missing is left out
-	@scripts/bench --build $(BUILD) $(if $(BASE),--base $(BASE)) $(ARGS)
+	@scripts/bench --build $(BUILD_DIR) $(if $(BASE),--base $(BASE)) $(ARGS)
 
 # make ladder [LADDER_ARGS="--rounds 2 --parts rungs,overlap"]: what each way of reducing gradients
 # gives, by wall clock (docs/train.md).
 ladder: all
-	@scripts/ladder --build $(BUILD) $(LADDER_ARGS)
+	@scripts/ladder --build $(BUILD_DIR) $(LADDER_ARGS)
 
 # A cluster of network namespaces with shaped links; needs root. lab-check: its checks alone, passed
 # over where there can be no lab.
 lab: all
 	@scripts/setup lab
-	@scripts/lab --build $(BUILD) $(ARGS)
+	@scripts/lab --build $(BUILD_DIR) $(ARGS)
 
 lab-check: all
 	@scripts/setup lab
-	@scripts/lab --build $(BUILD) --quick || [ $$? = 77 ]
+	@scripts/lab --build $(BUILD_DIR) --quick || [ $$? = 77 ]
 
 # make wire [ARGS=--quick]: trains two models over links of 100 Mbit/s, with and without what makes
 # that faster (docs/slow-networks.md). Needs root; passed over where there can be no lab.
 wire: all
 	@scripts/setup lab
-	@scripts/wire --build $(BUILD) $(ARGS) || [ $$? = 77 ]
+	@scripts/wire --build $(BUILD_DIR) $(ARGS) || [ $$? = 77 ]
 
 # make faults [ARGS=--quick]: kills, stops and cuts off ranks of running jobs, and checks what the
 # others report.
 faults: all
 	@scripts/setup faults
-	@scripts/faults --build $(BUILD) $(ARGS)
+	@scripts/faults --build $(BUILD_DIR) $(ARGS)
 
 # Plays the pages of `hocket show` in a browser, and compares what they count with the plans.
 show-check: all
 	@scripts/setup browser
-	@tests/run_show.py $(BUILD)
+	@tests/run_show.py $(BUILD_DIR)
 
 # The tests of what depends on the CPU, for aarch64, under qemu.
 aarch64:
@@ -95,32 +103,31 @@ model:
 # make install [PREFIX=/usr/local] [DESTDIR=/tmp/staged]. By ldconfig programs find the library at
 # once.
 install: all
-	@DESTDIR=$(DESTDIR) cmake --install $(BUILD) --prefix $(PREFIX)
-	-@[ -n "$(DESTDIR)" ] || [ "$$(id -u)" != 0 ] || ldconfig
+	@DESTDIR=$(call quote,$(DESTDIR)) cmake --install $(BUILD_DIR) --prefix $(call quote,$(PREFIX))
+	-@[ -n $(call quote,$(DESTDIR)) ] || [ "$$(id -u)" != 0 ] || ldconfig
 
-# build/venv: hocket for Python, and CPU torch if it can be had. From then on `make check` runs the
-# tests of the Python package too.
+# build/venv: hocket for Python, and CPU torch if it can be had. `make check` sets it up too.
 python: setup
-	@scripts/python $(BUILD)
+	@scripts/python $(BUILD_DIR)
 
 # build/dist: the source distribution and wheels for x86-64 and aarch64, each tried in an empty
 # environment.
 wheel:
 	@scripts/setup wheel
-	@scripts/wheel $(BUILD)
+	@scripts/wheel $(BUILD_DIR)
 
 # make torch-suite [ARGS="--quick"] [ARGS="--backend gloo"]: PyTorch's own tests of
 # torch.distributed (docs/torch.md, python/suite).
 torch-suite: all
-	@scripts/with_torch $(BUILD) python/suite/suite.py --log $(BUILD)/torch-suite $(ARGS)
+	@scripts/with_torch $(BUILD_DIR) python/suite/suite.py --log $(BUILD_DIR)/torch-suite $(ARGS)
 
 # make clients [ARGS="--quick"]: programs that know gloo only, on hocket in its place
 # (docs/clients.md).
 clients: all
-	@scripts/with_torch $(BUILD) python/clients/clients.py $(BUILD) $(ARGS)
+	@scripts/with_torch $(BUILD_DIR) python/clients/clients.py $(BUILD_DIR) $(ARGS)
 
 tidy: all
-	@scripts/tidy $(BUILD)
+	@scripts/tidy $(BUILD_DIR)
 
 # Checks every file that is not in .lint-exempt, then that each linter rejects a planted fault.
 lint:
@@ -132,14 +139,14 @@ fmt:
 
 # Rewrites golden files from what the code says now; the diff is the review.
 bless: all
-	@cd $(BUILD) && BLESS=1 ctest -L golden $(CTEST_FLAGS)
+	@cd $(BUILD_DIR) && BLESS=1 ctest -L golden $(CTEST_FLAGS)
 
 # make fuzz T=plan_text [SECONDS=60]
 fuzz:
 	@scripts/fuzz $(T) $(or $(SECONDS),60)
 
 docs: all
-	@scripts/docs $(BUILD)/bin/hocket
+	@scripts/docs $(BUILD_DIR)/bin/hocket
 
 clean:
 	@rm -rf build build-*

@@ -5,6 +5,17 @@ find_path(CMOCKA_INCLUDE cmocka.h)
 if(NOT CMOCKA_LIBRARY OR NOT CMOCKA_INCLUDE)
   message(FATAL_ERROR "HOCKET_TESTS needs cmocka (Debian: libcmocka-dev)")
 endif()
+
+# Adds tests/NAME.sh, with a folder as its argument. Exit code 77 means skipped.
+function(hocket_script_test name folder)
+  set(script ${PROJECT_SOURCE_DIR}/tests/${name}.sh)
+  if(NOT EXISTS ${script})
+    message(FATAL_ERROR "The test script ${script} is missing: update cmake/tests.cmake")
+  endif()
+  add_test(NAME ${name} COMMAND ${script} ${folder})
+  set_tests_properties(${name} PROPERTIES SKIP_RETURN_CODE 77)
+endfunction()
+
 file(GLOB_RECURSE UNIT_TESTS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/src/*_test.c
      ${PROJECT_SOURCE_DIR}/tests/*_test.c)
 # Labels: `threads` for ThreadSanitizer (ranks as threads), `golden` for those that `make bless`
@@ -24,12 +35,19 @@ foreach(f ${UNIT_TESTS})
                              BINARY_DIR="${PROJECT_BINARY_DIR}")
   target_link_libraries(${stem} PRIVATE hocket_static ${CMOCKA_LIBRARY})
   add_test(NAME ${stem} COMMAND ${stem})
+  # cmocka exits with 0 even if it skipped every case. It would list failures after the skips.
+  set_tests_properties(${stem} PROPERTIES
+                       SKIP_REGULAR_EXPRESSION "PASSED  . 0 test.* SKIPPED TEST.S.\n$")
   if(stem IN_LIST THREAD_TESTS)
     set_tests_properties(${stem} PROPERTIES LABELS threads)
   elseif(stem MATCHES "golden")
     set_tests_properties(${stem} PROPERTIES LABELS golden)
   endif()
 endforeach()
+
+# What `make tsan` builds. A name in THREAD_TESTS without a test is an error here.
+add_custom_target(thread_tests)
+add_dependencies(thread_tests hocket_command ${THREAD_TESTS})
 
 # The longest one has ranks on all CPUs: beside others it could run into its time limit.
 set_tests_properties(conformance_test PROPERTIES PROCESSORS 2)
@@ -65,9 +83,9 @@ foreach(pair "hocket_command:${TOOL_SOURCES}"
   target_compile_definitions(faulty_${stem} PRIVATE _GNU_SOURCE)
   target_link_libraries(faulty_${stem} PRIVATE hocket_faulty ${CMOCKA_LIBRARY})
 endforeach()
-add_test(NAME fault_test COMMAND ${PROJECT_SOURCE_DIR}/tests/fault_test.sh ${PROJECT_BINARY_DIR})
+hocket_script_test(fault_test ${PROJECT_BINARY_DIR})
 
-foreach(program bad_calls by_id denied ending) # what scripts below run
+foreach(program bad_calls by_id denied ending straggler) # what scripts below run
   add_executable(${program} ${PROJECT_SOURCE_DIR}/tests/${program}.c)
   target_compile_definitions(${program} PRIVATE _GNU_SOURCE)
   target_link_libraries(${program} PRIVATE hocket_static)
@@ -75,17 +93,8 @@ endforeach()
 
 # Multi-process tests: scripts over the command and the examples.
 foreach(script run_test run_examples run_tour run_bad_input run_limits run_containers run_trace
-        run_single_copy run_tune)
-  if(EXISTS ${PROJECT_SOURCE_DIR}/tests/${script}.sh)
-    add_test(NAME ${script}
-             COMMAND ${PROJECT_SOURCE_DIR}/tests/${script}.sh ${PROJECT_BINARY_DIR}/bin)
-  endif()
-endforeach()
-# Needs namespaces: passed over, with the reason, where there are none.
-foreach(script run_places run_secret)
-  add_test(NAME ${script}
-           COMMAND ${PROJECT_SOURCE_DIR}/tests/${script}.sh ${PROJECT_BINARY_DIR}/bin)
-  set_tests_properties(${script} PROPERTIES SKIP_RETURN_CODE 77)
+        run_single_copy run_tune run_places run_secret)
+  hocket_script_test(${script} ${PROJECT_BINARY_DIR}/bin)
 endforeach()
 # `make ladder` works, and its rungs agree.
 add_test(NAME ladder
@@ -94,15 +103,13 @@ add_test(NAME ladder
 set_tests_properties(run_tour PROPERTIES LABELS unsanitized)
 # Sanitizers need more address space, and more system calls, than they leave.
 set_tests_properties(run_limits run_containers PROPERTIES LABELS unsanitized)
-foreach(script run_consumers run_make)
-  if(EXISTS ${PROJECT_SOURCE_DIR}/tests/${script}.sh AND NOT HOCKET_SANITIZE)
-    add_test(NAME ${script} COMMAND ${PROJECT_SOURCE_DIR}/tests/${script}.sh ${PROJECT_BINARY_DIR})
-  endif()
-endforeach()
+if(NOT HOCKET_SANITIZE)
+  hocket_script_test(run_consumers ${PROJECT_BINARY_DIR})
+  hocket_script_test(run_make ${PROJECT_BINARY_DIR})
+endif()
 
-# The Python package: passed over, with the reason, without the interpreter of `make python`.
-add_test(NAME run_python COMMAND ${PROJECT_SOURCE_DIR}/tests/run_python.sh ${PROJECT_BINARY_DIR})
-set_tests_properties(run_python PROPERTIES SKIP_RETURN_CODE 77 PROCESSORS 2 LABELS unsanitized)
+hocket_script_test(run_python ${PROJECT_BINARY_DIR})
+set_tests_properties(run_python PROPERTIES PROCESSORS 2 LABELS unsanitized)
 
 # No test chooses by what was tuned on this machine.
 get_property(tests DIRECTORY PROPERTY TESTS)

@@ -96,7 +96,7 @@ for flavour in .openmpi .mpich ''; do
             "$run" $share -n $n "$work/mpi_bootstrap"
     done
 done
-[ $mpi -gt 0 ] || echo "mpi_bootstrap: left out (no mpicc and mpirun, or a sanitized build)"
+[ $mpi -gt 0 ] || echo "SKIP: mpi_bootstrap: needs mpicc, mpirun and a build without sanitizers"
 
 [ $failures = 0 ] && echo "$runs runs of examples, all right" || echo "$failures of $runs failed"
 exit $((failures > 0))

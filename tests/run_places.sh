@@ -9,10 +9,10 @@ set -u
 bin=$(cd "${1:?usage: run_places.sh BUILD/bin}" && pwd)
 if [ -z "${IN_PLACES:-}" ]; then
     as=$([ "$(id -u)" = 0 ] || echo --map-root-user)
-    command -v ip > /dev/null || { echo "skipped: needs iproute2"; exit 77; }
+    command -v ip > /dev/null || { echo "SKIP: needs iproute2"; exit 77; }
     # shellcheck disable=SC2086
     unshare $as -nmu true 2> /dev/null \
-        || { echo "skipped: no namespaces here (root has them)"; exit 77; }
+        || { echo "SKIP: no namespaces here (root has them)"; exit 77; }
     # shellcheck disable=SC2086
     exec env IN_PLACES=1 unshare $as -nmu "$0" "$@"
 fi
@@ -68,6 +68,8 @@ if [ -w $six ]; then
     rank hocket run -n 2 --transport tcp -- all_reduce
     ended "loopback only, without IPv6"
     echo 0 > $six
+else
+    echo "SKIP: loopback without IPv6: cannot write $six"
 fi
 for r in 0 1; do
     rank env RANK=$r WORLD_SIZE=2 LOCAL_WORLD_SIZE=2 MASTER_ADDR=no.such.host.invalid \
@@ -215,6 +217,8 @@ if [ -e /proc/net/if_inet6 ]; then
     on a by_id 0 2 "$work/six.id"
     on b by_id 1 2 "$work/six.id"
     ended "two hosts with IPv6 only, an id"
+else
+    echo "SKIP: two hosts with IPv6 only: the kernel has no IPv6"
 fi
 
 # ---- Ranks meet by a slow network, and use a fast one. The speeds are invented, in the files where

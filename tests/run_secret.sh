@@ -6,9 +6,9 @@
 set -u
 bin=$(cd "${1:?usage: run_secret.sh BUILD/bin}" && pwd)
 if [ -z "${IN_PLACES:-}" ]; then
-    command -v ip > /dev/null || { echo "skipped: needs iproute2"; exit 77; }
+    command -v ip > /dev/null || { echo "SKIP: needs iproute2"; exit 77; }
     [ "$(id -u)" = 0 ] && unshare -nm true 2> /dev/null \
-        || { echo "skipped: no namespaces here (root has them)"; exit 77; }
+        || { echo "SKIP: no namespaces here (root has them)"; exit 77; }
     exec env IN_PLACES=1 unshare -nm "$0" "$@"
 fi
 export PATH=$bin:$PATH HOCKET_INIT_TIMEOUT=20
