@@ -7,22 +7,23 @@ set -u
 export LC_ALL=C
 bin=$(cd "${1:?usage: run_containers.sh BUILD/bin}" && pwd)
 export PATH=$bin:$PATH
+cd "$bin" || exit 1 # stays reachable when a mount hides a build under /tmp
 unset HOCKET_RANK HOCKET_RANKS HOCKET_JOB RANK WORLD_SIZE MASTER_ADDR MASTER_PORT
 as=$([ "$(id -u)" = 0 ] || echo --map-root-user)
 failures=0
 
-# check NAME SENTENCE COMMAND: the command prints the sentence, and ends within its time.
+# check NAME SENTENCE COMMAND [CODE]: the command prints the sentence, and exits with CODE (0).
 check() {
     local name=$1 sentence=$2 out
     out=$(timeout 60 bash -c "$3" 2>&1 < /dev/null)
     local code=$?
-    [ $code != 124 ] && [[ $out == *"$sentence"* ]] && return
-    echo "FAIL: $name: exit code $code, without '$sentence':"
+    [ $code = "${4:-0}" ] && [[ $out == *"$sentence"* ]] && return
+    echo "FAIL: $name: exit code $code; expected ${4:-0} and '$sentence':"
     echo "$out"
     failures=$((failures + 1))
 }
 
-passed_over() { echo "passed over: $*"; }
+passed_over() { echo "SKIP: $*"; }
 
 # ---- System calls that fail, on all ranks or on one: there is another way without each of them
 perf="hocket perf all_reduce -b 8 -e 256K -f 64 --registered"
@@ -38,7 +39,7 @@ else
             exec $perf'"
     done
     check "no more threads" "cannot start the progress thread: check \`ulimit -u\`" \
-        "hocket run -n 2 -- denied clone,clone3 pipeline"
+        "hocket run -n 2 -- denied clone,clone3 pipeline" 3
 fi
 
 # ---- CPUs
@@ -53,6 +54,7 @@ if mkdir $group 2> /dev/null && [ -e $group/cpu.cfs_quota_us ]; then
         "echo \$\$ > $group/cgroup.procs; hocket run -n 4 -- $perf"
     rmdir $group
 else
+    rmdir $group 2> /dev/null
     passed_over "a quota of CPU time: no control groups here that this user can make"
 fi
 
@@ -62,14 +64,15 @@ if ! unshare $as -mpuf --mount-proc true 2> /dev/null; then
     passed_over "containers: no namespaces here (root has them)"
     exit $((failures > 0))
 fi
-check "a full /dev/shm" "$right" "unshare $as -m sh -c '
+check "a full /dev/shm" "$right" "unshare $as -m sh -ec '
     mount -t tmpfs -o size=64k none /dev/shm
     head -c 64k /dev/zero > /dev/shm/full
     hocket run -n 8 -- $perf'"
-check "a killed job" "nothing is left" "unshare $as -m sh -c '
-    mount -t tmpfs none /dev/shm; mount -t tmpfs none /tmp
-    hocket run -n 3 -- sh -c \"[ \\\$RANK = 1 ] && kill -9 \\\$\\\$; exec all_reduce\"
-    ls -A /dev/shm /tmp | grep -v : | grep . || echo nothing is left'"
+check "a killed job" "exit code 137, files left: 0" "unshare $as -m sh -c '
+    mount -t tmpfs none /dev/shm && mount -t tmpfs none /tmp || exit 1
+    ./hocket run -n 3 -- ./straggler --die
+    code=\$?
+    echo exit code \$code, files left: \$(find /dev/shm /tmp -mindepth 1 | wc -l)'"
 
 # A rank in a container has a host name, a /dev/shm and process numbers of its own: each is process
 # 1. They share the machine's memory all the same.
@@ -77,7 +80,8 @@ container="unshare $as -mpuf --kill-child --mount-proc sh -c '
     hostname rank-\$HOCKET_RANK; mount -t tmpfs none /dev/shm; exec \"\$@\"' sh"
 check "each rank in its container" "rank 3 of 4 on rank-3, shared memory" "
     export HOCKET_DEBUG=INFO HOCKET_JOB=containers-$$ HOCKET_RANKS=4
-    for r in 0 1 2 3; do HOCKET_RANK=\$r $container all_reduce & done; wait"
+    for r in 0 1 2 3; do HOCKET_RANK=\$r $container all_reduce & pids+=(\$!); done
+    for pid in \${pids[*]}; do wait \$pid || exit; done"
 
 [ $failures = 0 ] && echo "jobs run in containers"
 exit $((failures > 0))

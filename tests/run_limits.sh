@@ -10,13 +10,13 @@ export PATH=$bin:$PATH
 unset HOCKET_RANK HOCKET_RANKS HOCKET_JOB RANK WORLD_SIZE MASTER_ADDR MASTER_PORT
 failures=0
 
-# check NAME SENTENCE COMMAND: the command prints the sentence, and ends within its time.
+# check NAME SENTENCE COMMAND [CODE]: the command prints the sentence, and exits with CODE (0).
 check() {
     local name=$1 sentence=$2 out
     out=$(timeout 60 bash -c "$3" 2>&1 < /dev/null)
     local code=$?
-    [ $code != 124 ] && [[ $out == *"$sentence"* ]] && return
-    echo "FAIL: $name: exit code $code, without '$sentence':"
+    [ $code = "${4:-0}" ] && [[ $out == *"$sentence"* ]] && return
+    echo "FAIL: $name: exit code $code; expected ${4:-0} and '$sentence':"
     echo "$out"
     failures=$((failures + 1))
 }
@@ -39,12 +39,12 @@ check hard_descriptors "8 ranks blame rank 3: raise \`ulimit -n\` from 16 to 64"
 " awk -F ': ' '/^rank .: rank 3 /{n++} /^rank 3: /{why = \$NF}"\
 " END{print n \" ranks blame rank 3: \" why}'"
 check file_size "rank 0 of 2: sum 3, 0 wrong" "ulimit -f 1000000; hocket run -n 2 -- all_reduce"
-check small_file_size "raise \`ulimit -f\`" "ulimit -f 1000; hocket run -n 2 -- all_reduce"
+check small_file_size "raise \`ulimit -f\`" "ulimit -f 1000; hocket run -n 2 -- all_reduce" 3
 # A rank that has closed all that it inherited, as Python's subprocess does.
 check inherited "rank 0 of 2: sum 3, 0 wrong" \
     "exec 3< /dev/null; hocket run -n 2 --transport=shm -- bash -c '"\
 "[ \$HOCKET_RANK = 0 ] || for f in /proc/self/fd/*; do n=\${f##*/};"\
 " [ \$n -le 2 ] || eval \"exec \$n>&-\"; done; exec all_reduce'"
-check address_space "raise \`ulimit -v\`" "ulimit -v 150000; hocket run -n 2 -- all_reduce"
+check address_space "raise \`ulimit -v\`" "ulimit -v 150000; hocket run -n 2 -- all_reduce" 3
 
 exit $((failures > 0))

@@ -10,13 +10,31 @@ export PATH=$bin:$PATH
 unset HOCKET_RANK HOCKET_RANKS HOCKET_JOB RANK WORLD_SIZE MASTER_ADDR MASTER_PORT
 failures=0 runs=0
 
+if why=$(hocket info machine | grep 'single copy not allowed'); then
+    echo "SKIP: $why"
+    exit 77
+fi
+
+# The fallback gives the same results, so only the log tells it from CMA. As a control, a job that
+# is denied the system call must try it and log the fallback.
+export HOCKET_DEBUG=INFO HOCKET_DEBUG_SUBSYS=SHM
+fallback='may not read the memory'
+out=$(timeout 60 denied process_vm_readv hocket perf all_gather -n 3 -b 1200000 -e 1200000 2>&1)
+code=$?
+if [ $code = 77 ]; then
+    echo "SKIP: the control with CMA denied: needs seccomp"
+elif [ $code != 0 ] || [[ $out != *"$fallback"* ]]; then
+    echo "FAIL: with CMA denied: exit code $code; expected 0 and '$fallback': $out"
+    exit 1
+fi
+
 while read -r op algo; do
     out=$(timeout 60 hocket perf "$op" -n 3 --algo "$algo" -b 12000 -e 1200000 -f 10 2>&1 \
         < /dev/null)
     code=$?
     runs=$((runs + 1))
-    [ $code = 0 ] && continue
-    echo "FAIL: $op by $algo: exit code $code"
+    [ $code = 0 ] && [[ $out != *"$fallback"* ]] && continue
+    echo "FAIL: $op by $algo: exit code $code; expected 0 and no fallback"
     echo "$out"
     failures=$((failures + 1))
 done < <(hocket info algos |

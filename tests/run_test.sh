@@ -71,7 +71,7 @@ expect 137 'rank 1 (pid [0-9]*) killed by signal 9' 'two ranks are killed' \
 grep -q 'rank 2 (pid [0-9]*) killed by signal 9' "$work/out" || fail 'the second one is not named'
 expect 5 'rank 1 (pid [0-9]*) exited with code 5' 'the cause ends after its victim' \
     "$hocket" run -n 2 -- "$bin/ending"
-for transport in $("$hocket" info transports | grep -ow -e shm -e tcp); do
+for transport in shm tcp; do
     expect 3 'rank 1 (pid [0-9]*) exited with code 0, but other ranks still needed it$' \
         "the cause ends well over $transport" \
         "$hocket" run -n 3 --transport $transport -- "$bin/ending" --well
@@ -110,7 +110,7 @@ expect 0 '^10.0.0.9 29501$' 'second node, for others' \
     sh -c 'echo $MASTER_ADDR $MASTER_PORT'
 expect 0 '^127.0.0.1 [1-9][0-9]*$' 'a meeting place for others' \
     "$hocket" run -n 2 -- sh -c 'echo $MASTER_ADDR $MASTER_PORT'
-expect 0 '^line$' 'standard input' sh -c "echo line | '$hocket' run -n 2 -- cat"
+expect 0 '^line$' 'standard input' sh -c 'echo line | "$0" run -n 2 -- cat' "$hocket"
 
 # ---- Signals: each rank has children, one in a session of its own; all must end
 ranks='sleep 100 & setsid sleep 100 & echo up >> "$0"; wait'
@@ -141,6 +141,21 @@ kill -QUIT $launcher
 until_true 5 grep -q 'slowest first' "$work/out" || fail 'quit: no table'
 rm "$work/quit"
 ended quit 0
+
+# The status table of a blocked job: the straggler comes first, and the other rank waits for it.
+shows_straggler() {
+    local late=' 1 +[0-9]+ +in its own code +barrier #1 '
+    local blocked=' 0 +[0-9]+ +waiting +all_reduce #2 f32\[7\] +[0-9]+ of [0-9]+ +rank 1 '
+    grep -A 1 -E "^ *$late" "$work/out" | grep -qE "^ *$blocked" && return
+    kill -QUIT $launcher
+    return 1
+}
+start status -n 2 --timeout 60 -- \
+    sh -c 'echo $RANK $$ >> "$0"; exec "$1"' "$work/status" "$bin/straggler"
+until_true 10 lines_are "$work/status" 2 || fail 'status: ranks did not start'
+until_true 20 shows_straggler || fail "status: wrong table: $(tail -n 4 "$work/out")"
+kill -USR1 "$(awk '$1 == 1 { print $2 }' "$work/status")"
+ended status 0
 
 # ---- Wrong command lines: code 2, what is wrong, where to look
 expect 2 "no command 'prf'; did you mean 'hocket perf'" 'unknown command' "$hocket" prf
@@ -179,7 +194,7 @@ if python3 -c 'import ctypes; ctypes.CDLL("libhwloc.so.15")' 2> /dev/null; then
         && grep -q '<!DOCTYPE topology' "$work/by_hwloc.xml" || fail "topo: by hwloc: $said"
     expect 0 'core: CPUs 0' 'topo: by hwloc' "$hocket" topo
 else
-    echo 'topo: no hwloc here; `make setup` installs it'
+    echo 'SKIP: topo: no hwloc here; `make setup` installs it'
 fi
 : > "$work/libhwloc.so.15"
 expect 0 'no hwloc' 'topo: capture' \
@@ -195,9 +210,7 @@ expect 0 'Out of bounds values : 0 OK' 'perf, own ranks' \
     "$hocket" perf all_reduce -n 2 -b 8 -e 64K -f 16 --json "$work/perf.json"
 grep -q '"op": "all_reduce", "ranks": 2' "$work/perf.json" \
     || fail "perf: JSON: $(head -c 300 "$work/perf.json")"
-if command -v python3 > /dev/null; then
-    python3 -m json.tool "$work/perf.json" > /dev/null || fail 'perf: the JSON is not valid'
-fi
+python3 -m json.tool "$work/perf.json" > /dev/null || fail 'perf: the JSON is not valid'
 expect 0 ' 1250 .*0 OK' 'perf, fresh inputs' \
     sh -c '"$0" perf all_reduce -n 2 --fresh -b 1000 -e 1250 -f 1.25 | tr "\n" " "' "$hocket"
 expect 2 '--fresh is for collective' 'perf: fresh' "$hocket" perf send_recv -n 2 --fresh

@@ -3,6 +3,7 @@
  * Ranks read each other's ordinary memory, may not, or may no longer: results are right, and each
  * process says at most once that it may not. */
 #include "processes.h"
+#include "skip.h"
 #include "values.h"
 
 #include <errno.h>
@@ -11,6 +12,7 @@
 #include <linux/seccomp.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
+#include <sys/uio.h>
 
 #define RANKS 3
 #define CALLS 120
@@ -110,10 +112,27 @@ static int loop(int rank, int ranks, int out)
     return FINE;
 }
 
+/* Tries CMA on the parent process: Yama restricts that as it does a read of another rank. */
+static int read_parent(int rank, int ranks, int out)
+{
+    const struct iovec bytes = {&since, sizeof since};
+    return process_vm_readv(getppid(), &bytes, 1, &bytes, 1, 0) < 0 ? FAILED : FINE;
+}
+
+static void require_cma(void)
+{
+    world w;
+    assert_true(drop_capabilities());
+    start(&w, 1, read_parent);
+    finish(&w);
+    SKIP_IF(w.code[0] == FAILED, "this machine denies process_vm_readv");
+}
+
 static void killed(void **state)
 {
     world w;
     char line[64];
+    require_cma();
     setenv("HOCKET_SINGLE_COPY", "on", 1);
     for (int round = 0; round < 5; round++) {
         start(&w, RANKS, loop);
@@ -133,6 +152,7 @@ static void killed(void **state)
 static void all_right(int which, int from, const char *lines)
 {
     world w;
+    if (which == ALLOWED || from) require_cma();
     rule = which;
     since = from;
     setenv("HOCKET_SINGLE_COPY", "on", 1);
