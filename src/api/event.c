@@ -2,6 +2,7 @@
  * The public functions of events. */
 #include "comm/comm.h"
 
+#include "os/clock.h"
 #include "os/os.h"
 
 static hk_status created(hk_event *event, hk_event **out)
@@ -76,7 +77,8 @@ HK_API hk_status hk_event_wait(hk_event *event, uint64_t timeout_us)
     while (!atomic_load(&event->recorded)) {
         const uint64_t at = limit == UINT64_MAX ? 0 : hki_now_us();
         if (at >= limit) return HK_WAIT_EXPIRED;
-        hki_futex_wait(&event->recorded, 0, limit == UINT64_MAX ? UINT64_MAX : limit - at);
+        hki_futex_wait(&event->recorded, 0,
+                       limit == UINT64_MAX ? UINT64_MAX : hki_min(limit - at, HKI_CLOCK_SLICE_US));
     }
     return event->status;
 }

@@ -31,10 +31,10 @@ static uint64_t transfer(hk_comm *c, int to, int from, uint8_t *buffer, size_t b
 {
     hk_request *sent = NULL;
     if (hk_barrier(c, NULL, NULL)) return 0;
-    const uint64_t begin = hki_now_us();
+    const uint64_t begin = hki_now_ns();
     if (hk_send(buffer, bytes, HK_U8, to, c, NULL, &sent)) return 0;
     const hk_status received = hk_recv(buffer + bytes, bytes, HK_U8, from, c, NULL, NULL);
-    const uint64_t us = hki_now_us() - begin;
+    const uint64_t us = (hki_now_ns() - begin) / 1000;
     return hk_wait(&sent) || received ? 0 : hki_max(us, 1); /* the buffer is the caller's again */
 }
 

@@ -57,7 +57,7 @@ bool hki_process_stopped(int pid)
     close(fd);
     text[n > 0 ? n : 0] = 0;
     const char *end = strrchr(text, ')');
-    return end && !strncmp(end, ") T", 3);
+    return end && (!strncmp(end, ") T", 3) || !strncmp(end, ") t", 3));
 }
 
 bool hki_process_ended(int pid)

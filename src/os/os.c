@@ -17,13 +17,6 @@
 #include <time.h>
 #include <unistd.h>
 
-uint64_t hki_now_us(void)
-{
-    struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC, &t);
-    return (uint64_t)t.tv_sec * 1000000u + (uint64_t)t.tv_nsec / 1000u;
-}
-
 void hki_yield(void) { sched_yield(); }
 
 enum {

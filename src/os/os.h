@@ -20,8 +20,8 @@
 #include <sys/types.h>
 
 /* ---- Time, chance, processors */
-uint64_t hki_now_us(void);         /* monotonic */
-uint64_t hki_now_ns(void);         /* the same clock */
+uint64_t hki_now_us(void);         /* for timeouts: stands still in a suspension (os/clock.h) */
+uint64_t hki_now_ns(void);         /* CLOCK_MONOTONIC */
 uint64_t hki_thread_cpu_ns(void);  /* CPU time of the calling thread; a system call */
 uint64_t hki_cpu_ns_of(pthread_t); /* of another, which has not been joined */
 static inline void hki_pause(void)
@@ -106,7 +106,7 @@ int hki_life_lock(int fd);
 /* The process that holds the life lock of this file; 0: none, as the one that made it has ended;
  * -1: one that this process cannot name. Not for the file of our own process. */
 int hki_life_holder(int fd);
-/* Does a signal stop that process? One that a debugger holds does not count. */
+/* Does a signal or a debugger stop that process? */
 bool hki_process_stopped(int pid);
 /* Is it known to have ended? Also if nobody has waited for it. */
 bool hki_process_ended(int pid);

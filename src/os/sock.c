@@ -2,6 +2,8 @@
  * Sockets: local and TCP streams with time limits, passing of descriptors, epoll. */
 #include "os/os.h"
 
+#include "os/clock.h"
+
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -279,12 +281,14 @@ size_t hki_tcp_unsent(int fd)
 
 void hki_tcp_tune(int fd, uint64_t pace)
 {
-    const int one = 1, idle = 30, every = 10, tries = 3;
+    const int one = 1, idle = 30, every = 10, week_ms = 7 * 24 * 3600 * 1000;
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
     setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &one, sizeof one);
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle, sizeof idle);
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &every, sizeof every);
-    setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &tries, sizeof tries);
+    /* Overrides the kernel's limits on keepalive probes and retransmissions (tcp(7)), so that the
+     * operation's timeout decides how long an outage may last. */
+    setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &week_ms, sizeof week_ms);
     if (pace) setsockopt(fd, SOL_SOCKET, SO_MAX_PACING_RATE, &pace, sizeof pace);
 }
 
@@ -301,7 +305,9 @@ static bool numeric_text(const struct sockaddr *a, char out[64])
 int hki_resolve(const char *host, char out[][64], int max)
 {
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM}, *list = NULL;
-    if (getaddrinfo(host, NULL, &hints, &list)) return 0;
+    const int error = getaddrinfo(host, NULL, &hints, &list);
+    hki_clock_count_gap(); /* a silent name server takes seconds */
+    if (error) return 0;
     int n = 0;
     for (struct addrinfo *a = list; a && n < max; a = a->ai_next)
         n += numeric_text(a->ai_addr, out[n]);
@@ -406,8 +412,8 @@ int hki_poll_fd(int fd, bool write, uint64_t deadline_us)
     struct pollfd p = {.fd = fd, .events = write ? POLLOUT : POLLIN};
     for (;;) {
         const uint64_t now = hki_now_us();
-        const int ms = now >= deadline_us ? 0
-                                          : (int)hki_min((deadline_us - now + 999) / 1000, 1000);
+        const uint64_t left_us = now < deadline_us ? deadline_us - now : 0;
+        const int ms = (int)((hki_min(left_us, HKI_CLOCK_SLICE_US) + 999) / 1000);
         const int r = poll(&p, 1, ms); /* an error, of signals or little memory, passes */
         if (r > 0) return 1;
         if (now >= deadline_us) return 0;
@@ -479,6 +485,7 @@ static int control(int ep, int what, int fd, bool in, bool out, uint64_t data)
 {
     struct epoll_event e = {.events = (in ? EPOLLIN | EPOLLRDHUP : 0u) | (out ? EPOLLOUT : 0u),
                             .data.u64 = data};
+    if (!e.events) e.events = EPOLLET; /* errors are always reported: once is enough */
     return epoll_ctl(ep, what, fd, &e) ? -errno : 0;
 }
 
