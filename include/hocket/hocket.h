@@ -73,7 +73,7 @@ typedef enum hk_status {
     /* These errors break the communicator. Every later call on it returns the first cause. */
     HK_TIMEOUT = -20,   /* the operation's time limit passed */
     HK_MISMATCH = -21,  /* ranks called different operations */
-    HK_PEER_LOST = -22, /* a rank died, is stopped or cannot be reached */
+    HK_PEER_LOST = -22, /* a rank died, or was silent beyond the heartbeat timeout */
     HK_PEER_LEFT = -23, /* a rank destroyed its communicator while others still needed it */
     HK_ABORTED = -24,   /* hk_comm_abort was called, or an event failed */
     HK_CORRUPT = -25    /* another rank sent invalid data */
@@ -220,6 +220,10 @@ HK_API hk_status hk_comm_abort(hk_comm *comm);
  * `hocket run` give the reason. Waits up to a second for ranks on other hosts. End the process
  * afterwards: its communicators are broken. */
 HK_API hk_status hk_fail(const char *reason);
+/* Tells the other ranks that this process has finished its work and is about to end without
+ * hk_comm_destroy, so that they do not take its end for a crash. exit() does this by itself; call
+ * it before _exit() or exec. */
+HK_API void hk_announce_exit(void);
 
 HK_API int hk_comm_rank(const hk_comm *comm);
 HK_API int hk_comm_ranks(const hk_comm *comm);

@@ -57,6 +57,12 @@ static bool comes_last(const hki_routes *routes)
     return false;
 }
 
+static bool delivered(void *arg)
+{
+    const hk_comm *comm = arg;
+    return comm->tasks.broken || hki_routes_undelivered(&comm->routes) == UINT32_MAX;
+}
+
 /* Calls the last barrier. Ranks that come within a moment leave together, and learn if any of them
  * has made other calls or has sent a message that is not received. Otherwise this rank leaves
  * alone, and its memory tells the others what it has called. */
@@ -87,6 +93,10 @@ static void leave_together(hk_comm *comm)
     hki_tasks_fail(tasks, HK_PEER_LEFT);
     if (engine->left_alone <= 2 * LEFT_ALONE)
         atomic_store(&comm->routes.bulletin->state, HKI_RANK_LEFT);
+    /* A completed barrier proves delivery. Without it, wait for the acknowledgements: a closed
+     * socket answers the peer's next byte with a reset, which discards the data in flight. */
+    if (!hki_engine_wait(engine, delivered, comm, hki_now_us() + comm->settings.timeout_us))
+        hki_failure_not_drained(&comm->failure, tasks, hki_now_us());
 }
 
 /* Waits until the peers have received what this rank sent. If they cannot, this is a failure like
@@ -175,6 +185,8 @@ static bool all_heard_here(void *arg)
     }
     return heard;
 }
+
+HK_API void hk_announce_exit(void) { hki_engine_announce_exit(); }
 
 HK_API hk_status hk_fail(const char *reason)
 {

@@ -10,6 +10,7 @@
 #define HKI_COMM_H
 
 #include "failure/failure.h"
+#include "os/clock.h"
 #include "os/os.h"
 #include "secure/secret.h"
 
@@ -173,6 +174,7 @@ static inline void hki_comm_handle_fault(hk_comm *comm)
 /* Checks time limits, dead peers and failures that other ranks reported. */
 static inline void hki_comm_check(hk_comm *comm, uint64_t now_us)
 {
+    comm->failure.clock_offset_us = hki_clock_offset_us();
     hki_failure_check(&comm->failure, &comm->tasks, comm->poller.leaving, now_us);
 }
 /* HK_OK, or why it is broken. */

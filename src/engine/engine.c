@@ -24,16 +24,20 @@ static struct {
     uint64_t heads_id; /* of that file */
 } process = {.lock = PTHREAD_MUTEX_INITIALIZER, .once = PTHREAD_ONCE_INIT};
 
+/* Gives up after a moment: the calling thread may hold the lock itself, in a signal handler. */
+static bool try_lock(hki_engine *e)
+{
+    for (const uint64_t until = hki_now_us() + FORK_US; !hki_lock_try(&e->lock); hki_yield())
+        if (hki_now_us() >= until) return false;
+    return true;
+}
+
 /* The child gets a copy of the engine that is not in the middle of a change. If a thread does not
  * let go of it, which may be the one that forks, the child does without. */
 static void before_fork(void)
 {
     pthread_mutex_lock(&process.lock);
-    const uint64_t until = hki_now_us() + FORK_US;
-    process.still = false;
-    while (process.engine && !(process.still = hki_lock_try(&process.engine->lock)) &&
-           hki_now_us() < until)
-        hki_yield();
+    process.still = process.engine && try_lock(process.engine);
 }
 
 static void in_parent(void)
@@ -57,18 +61,23 @@ static void in_child(void)
 }
 
 /* A program that ends without hk_comm_destroy has not died: who does not need it goes on. */
-static void at_exit(void)
+void hki_engine_announce_exit(void)
 {
     if (pthread_mutex_trylock(&process.lock)) return;
-    if (process.engine)
-        atomic_store(&hki_segment_head_of(process.engine->segment->base)->exited, 1u);
+    hki_engine *e = process.engine;
+    if (e) atomic_store(&hki_segment_head_of(e->segment->base)->exited, 1u);
+    if (e && try_lock(e)) {
+        for (hki_end *end = e->ends; end; end = end->next)
+            if (end->transport->announce_exit) end->transport->announce_exit(end);
+        hki_lock_give(&e->lock);
+    }
     pthread_mutex_unlock(&process.lock);
 }
 
 static void watch_process(void)
 {
     pthread_atfork(before_fork, in_parent, in_child);
-    atexit(at_exit);
+    atexit(hki_engine_announce_exit);
 }
 
 static void thread_group_free(hki_thread_group *w)

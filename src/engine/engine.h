@@ -90,6 +90,7 @@ typedef struct hki_engine {
     char bell_name[32];
     hki_end *ends;       /* of transports between hosts, from when a communicator needs them */
     bool paced;          /* something waits for the rate limit */
+    bool recheck;        /* a peer is silent: check again when the wait ends, to log its return */
     bool told_open;      /* it was said that strangers could take part */
     hki_view *views[HKI_VIEWS]; /* segments mapped here, counted: lists, by token */
     uint32_t next_head;  /* where to look for the head of the next one */
@@ -133,6 +134,8 @@ bool hki_engine_thread_group(hki_engine **engines, uint32_t n, char error[160]);
 void hki_engine_put(hki_engine *);
 /* The process-wide engine if there is one, counted. */
 hki_engine *hki_engine_present(void);
+/* Tells all peers that this process is about to exit cleanly. No lock is held. */
+void hki_engine_announce_exit(void);
 /* This process's record in the launcher's file; NULL: there is none. */
 hki_launcher_record *hki_launcher(void);
 /* Which file has the heads of all segments whose processes the launcher has started; 0: there is

@@ -196,6 +196,10 @@ bool hki_engine_wait(hki_engine *e, bool (*done)(void *), void *arg, uint64_t gi
     const hki_stats_wait wait = hki_stats_wait_begin();
     if (e->waiting_callers++ == 0) hki_engine_wake(e);
     const bool came = drive(e, policy_of(e), done, arg, give_up_us);
+    if (HKI_UNLIKELY(e->recheck)) {
+        hki_engine_check(e, hki_now_us());
+        e->recheck = false;
+    }
     e->waiting_callers--;
     hki_stats_wait_end(wait);
     hki_progress_need(e);

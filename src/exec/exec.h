@@ -176,5 +176,8 @@ static inline bool hki_run_ends(const hki_run *r)
 void hki_run_hand_over(hki_run *);
 /* For a run that was handed over. BLOCKED: as above. */
 hki_run_state hki_run_event(hki_run *);
+/* Returns true if, in its chunks in flight, a blocked run has yet to send to `peer`, or to receive
+ * from it while no message of it is there. */
+bool hki_run_needs(const hki_run *, uint32_t peer);
 
 #endif

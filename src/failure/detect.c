@@ -12,12 +12,6 @@
  * nobody. */
 #define SAYS_AGAIN_US 250000
 
-static uint32_t waited_for(const hk_request *t)
-{
-    if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) return t->peer;
-    return t->started ? t->run.waiting_for : UINT32_MAX;
-}
-
 static void compare_histories(hki_tasks *tasks)
 {
     for (uint32_t r = 0; r < tasks->routes->shape.ranks; r++) {
@@ -26,10 +20,6 @@ static void compare_histories(hki_tasks *tasks)
         return;
     }
 }
-
-/* Who leaves does not wait for longer until a rank that stands still takes what it was sent. That
- * ends this communicator. In the others the rank is not lost yet. */
-#define LEAVING_US 500000
 
 /* Checks whether the rank for which a task waits is still there. false: the communicator broke. */
 static bool look_after(hki_failure *f, hki_tasks *tasks, const hk_request *t, uint32_t rank,
@@ -97,38 +87,16 @@ static uint32_t root_of(hki_tasks *tasks, uint64_t seq, uint32_t rank, uint64_t 
     return absent < ranks ? absent : silent;
 }
 
-/* Does an operation wait for that rank itself? A rank that has finished all its calls can be waited
- * for too, if the network has lost what it sent. */
-static bool is_waited_for(const hki_tasks *tasks, uint32_t rank)
-{
-    for (const hk_request *t = tasks->first; t; t = t->next)
-        if (t->kind != HKI_TASK_GROUP && waited_for(t) == rank) return true;
-    return false;
-}
-
-/* A rank that is stopped or unreachable concerns everybody who needs it, whomever they wait for. */
-static void look_for_silence(hki_failure *f, hki_tasks *tasks, uint32_t undrained, uint64_t now_us)
+/* Returns the rank to name in a timeout. If the chain of waiting ends at no rank, or at one that
+ * waits itself, a silent peer is the likelier cause. */
+static uint32_t timeout_cause(hki_tasks *tasks, uint32_t root, uint64_t now_us)
 {
     const hki_shape *shape = &tasks->routes->shape;
-    const uint64_t limit_us = undrained < shape->ranks ? hki_min(f->silence_us, LEAVING_US)
-                                                       : f->silence_us;
-    uint64_t unreachable = 0, since_us;
-    uint32_t lost = shape->ranks;
-    hk_status status = HK_PEER_LOST;
-    for (uint32_t r = 0; r < shape->ranks; r++) {
-        hki_board *b = hki_routes_board(tasks->routes, r);
-        if (r == shape->rank) continue;
-        const hki_presence presence = b->ops->presence(b, r, now_us, &since_us);
-        if (presence < HKI_STOPPED || now_us < since_us + limit_us / 2) continue;
-        if (presence == HKI_UNREACHABLE && r < 64) unreachable |= UINT64_C(1) << r;
-        if (lost == shape->ranks && now_us >= since_us + limit_us &&
-            (r == undrained || hki_failure_misses(tasks, r) || is_waited_for(tasks, r))) {
-            lost = r;
-            if (now_us < since_us + f->silence_us) status = HK_TIMEOUT;
-        }
-    }
-    atomic_store(&tasks->routes->activity->unreachable, unreachable);
-    if (lost < shape->ranks) hki_failure_break(f, tasks, status, lost, tasks->first, now_us);
+    uint32_t next;
+    if (root < shape->ranks && !waits_itself(tasks, root, now_us, &next)) return root;
+    for (uint32_t r = 0; r < shape->ranks; r++)
+        if (tasks->routes->peers[r]->suspected_us) return r;
+    return root < shape->ranks ? root : shape->rank;
 }
 
 static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t now_us)
@@ -151,14 +119,15 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
 
 /* Publishes, for the launcher and the other ranks, how far the operation is and for which rank it
  * waits. The operation is slow already, so this costs nothing that matters. */
-static void show(hki_tasks *tasks, const hk_request *t, uint32_t waiting, uint64_t now_us)
+static void show(hki_tasks *tasks, const hk_request *t, uint32_t waiting, uint64_t now_us,
+                 uint64_t offset_us)
 {
     hki_activity *activity = tasks->routes->activity,
                  *published = &tasks->routes->bulletin->activity;
     atomic_store_explicit(&activity->waiting_for, waiting, memory_order_relaxed);
     atomic_store_explicit(&activity->state, 2, memory_order_relaxed);
-    atomic_store_explicit(&activity->since_us, t->issued_us, memory_order_relaxed);
-    atomic_store_explicit(&activity->checked_us, now_us, memory_order_relaxed);
+    atomic_store_explicit(&activity->since_us, t->issued_us + offset_us, memory_order_relaxed);
+    atomic_store_explicit(&activity->checked_us, now_us + offset_us, memory_order_relaxed);
     atomic_store_explicit(&activity->op, t->signature->op, memory_order_relaxed);
     atomic_store_explicit(&activity->count, t->signature->count, memory_order_relaxed);
     atomic_store_explicit(&activity->bytes, hki_max(t->in_bytes, t->out_bytes),
@@ -190,11 +159,11 @@ static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_
         hki_task_begin_time(t, now_us);
     }
     const hki_routes *routes = tasks->routes;
-    const uint32_t rank = waited_for(t), ranks = routes->shape.ranks;
+    const uint32_t rank = hki_failure_waited_for(t), ranks = routes->shape.ranks;
     const uint64_t seq = t->kind == HKI_TASK_COLLECTIVE ? t->seq : tasks->seq;
     const uint32_t root = rank < ranks ? root_of(tasks, seq, rank, now_us) : rank;
     if (is_active(t)) {
-        if (is_first) show(tasks, t, rank, now_us);
+        if (is_first) show(tasks, t, rank, now_us, f->clock_offset_us);
         if (is_first && routes->remote && rank < ranks)
             routes->remote->ops->tell_wait(routes->remote, root, now_us);
         if (!look_after(f, tasks, t, rank, now_us)) return false;
@@ -206,8 +175,7 @@ static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_
     }
     if (now_us <= t->issued_us || now_us - t->issued_us < t->timeout_us) return true;
     if (!hki_failure_accept(f, tasks, now_us))
-        hki_failure_break(f, tasks, HK_TIMEOUT, root < ranks ? root : routes->shape.rank, t,
-                          now_us);
+        hki_failure_break(f, tasks, HK_TIMEOUT, timeout_cause(tasks, root, now_us), t, now_us);
     return false;
 }
 
@@ -242,12 +210,21 @@ static bool holds_up(hki_failure *f, hki_tasks *tasks, uint32_t rank, uint64_t n
 /* The last barrier does not wait for a rank that has gone. */
 static void part(hki_tasks *tasks, uint64_t now_us)
 {
-    const uint32_t rank = tasks->first ? waited_for(tasks->first) : UINT32_MAX;
+    const uint32_t rank = tasks->first ? hki_failure_waited_for(tasks->first) : UINT32_MAX;
     if (rank >= tasks->routes->shape.ranks) return;
     hki_board *b = hki_routes_board(tasks->routes, rank);
     if (!b->ops->gone(b, rank, now_us)) return;
     tasks->alone = true;
     hki_tasks_fail(tasks, HK_PEER_LEFT);
+}
+
+/* Monitors a rank that has yet to take data of operations that have finished here. */
+static void await_delivery(hki_failure *f, hki_tasks *tasks, uint32_t rank, uint64_t now_us)
+{
+    if (rank >= tasks->routes->shape.ranks) return;
+    hki_board *b = hki_routes_board(tasks->routes, rank);
+    b->ops->gone(b, rank, now_us); /* sends it heartbeats */
+    hki_heartbeat_check(f, tasks, rank, now_us);
 }
 
 void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t now_us)
@@ -258,7 +235,10 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
         hki_failure_break(f, tasks, HK_ABORTED, tasks->routes->shape.rank, tasks->first, now_us);
         return;
     }
+    if (!f->settling) f->lost_us = 0;
+    f->settling = false;
     if (hki_failure_accept(f, tasks, now_us)) return;
+    hki_heartbeat_recheck(tasks, now_us);
     compare_histories(tasks);
     if (leaving) hki_p2p_leave(tasks);
     if (tasks->fault.status) {
@@ -267,15 +247,21 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
     }
     if (tasks->parting) {
         part(tasks, now_us);
+        if (!tasks->first) await_delivery(f, tasks, hki_routes_undelivered(tasks->routes), now_us);
         return;
     }
     const uint32_t undrained = leaving ? hki_routes_undrained(tasks->routes) : UINT32_MAX;
     if (leaving && holds_up(f, tasks, undrained, now_us)) return;
-    if (f->silence_us && (leaving || tasks->first)) {
-        look_for_silence(f, tasks, undrained, now_us);
-        if (tasks->broken) return;
+    if (!tasks->first) {
+        const uint32_t reader = leaving ? undrained : hki_routes_queued_for(tasks->routes);
+        await_delivery(f, tasks, reader, now_us);
+        return;
     }
-    if (tasks->first) hki_failure_watch(f, tasks, now_us);
+    hki_heartbeat_check(f, tasks, undrained, now_us);
+    if (tasks->broken) return;
+    const uint32_t missing = hki_failure_missing_peer(f, tasks, now_us);
+    if (!look_after(f, tasks, tasks->first, missing, now_us)) return;
+    hki_failure_watch(f, tasks, now_us);
     bool is_first = true;
     for (hk_request *t = tasks->first; t; t = t->next) {
         if (t->kind == HKI_TASK_GROUP) continue;
@@ -286,7 +272,8 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
 
 void hki_failure_not_drained(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
 {
-    const uint32_t reader = hki_routes_undrained(tasks->routes);
+    const uint32_t reader = tasks->parting ? hki_routes_undelivered(tasks->routes)
+                                           : hki_routes_undrained(tasks->routes);
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     if (hki_failure_accept(f, tasks, now_us)) return;
     hki_failure_break(f, tasks, HK_TIMEOUT,

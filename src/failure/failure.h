@@ -19,7 +19,17 @@ typedef struct hki_failure {
     char text[HKI_TEXT];
     uint32_t watched;  /* how many ranks on other hosts this one watches at most, while it waits */
     uint64_t watch_us; /* when it does so next */
+    uint64_t scan_us;  /* when hki_failure_missing_peer scans next */
+    bool settling;     /* the last check saw a lost rank */
+    uint64_t clock_offset_us; /* added to times that other processes read (os/clock.h) */
 } hki_failure;
+
+/* Returns the rank that a task waits for, or UINT32_MAX. */
+static inline uint32_t hki_failure_waited_for(const hk_request *t)
+{
+    if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) return t->peer;
+    return t->started ? t->run.waiting_for : UINT32_MAX;
+}
 
 /* ---- detect.c */
 /* Looks after time limits, dead peers, reports of other ranks and calls that differ; warns of
@@ -46,6 +56,20 @@ bool hki_failure_misses(const hki_tasks *, uint32_t rank);
 /* Sets c->late: what rank `culprit` is doing, for which others have waited long. */
 void hki_failure_describe_delay(const hki_tasks *, uint32_t culprit, uint64_t now_us,
                                 hki_failure_detail *c);
+
+/* ---- heartbeat.c */
+/* Warns of needed peers that are silent, and breaks the communicator at the heartbeat timeout.
+ * `undrained`: a rank that has yet to take data of finished operations, or UINT32_MAX. */
+void hki_heartbeat_check(hki_failure *, hki_tasks *, uint32_t undrained, uint64_t now_us);
+/* Probes the peers that were warned of, and logs their return. */
+void hki_heartbeat_recheck(hki_tasks *, uint64_t now_us);
+
+/* ---- exits.c */
+/* Returns true if a rank that a transport has lost breaks the communicator, whoever needs it. */
+bool hki_failure_crashed(const hki_failure *, const hki_tasks *, uint32_t rank, uint64_t now_us);
+/* Returns a rank that is gone although a pending operation needs it, or UINT32_MAX. Sends and
+ * receives that name their peer are left to the caller. */
+uint32_t hki_failure_missing_peer(hki_failure *, const hki_tasks *, uint64_t now_us);
 
 /* ---- mismatch.c */
 /* The call `seq` of a rank, if it is known to have entered it. */

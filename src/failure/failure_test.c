@@ -270,8 +270,7 @@ static void a_rank_that_cannot_be_reached_is_lost(void **state)
 
 static uint32_t unread(hki_port *p, uint32_t rank) { return rank == 2; }
 
-/* In other communicators it may stand still for longer. */
-static void who_leaves_waits_less_for_a_stopped_rank(void **state)
+static void destroy_waits_for_the_heartbeat_timeout(void **state)
 {
     static const hki_port_ops port_ops = {.unread = unread};
     hki_port port = {.ops = &port_ops};
@@ -282,10 +281,11 @@ static void who_leaves_waits_less_for_a_stopped_rank(void **state)
     failure.silence_us = 3 * LIMIT_US;
     others.presence[2] = HKI_STOPPED;
     others.since_us = BEGIN_US;
-    hki_failure_check(&failure, &tasks, true, BEGIN_US + LIMIT_US / 2 - 1);
+    receive->timeout_us = 10 * LIMIT_US;
+    hki_failure_check(&failure, &tasks, true, BEGIN_US + failure.silence_us - 1);
     assert_false(tasks.broken);
-    hki_failure_check(&failure, &tasks, true, BEGIN_US + LIMIT_US / 2);
-    expect_broken(HK_TIMEOUT, 2, "for rank 2 (host c, pid 72), which is stopped");
+    hki_failure_check(&failure, &tasks, true, BEGIN_US + failure.silence_us);
+    expect_broken(HK_PEER_LOST, 2, "rank 2 (host c, pid 72) is stopped");
     tasks.routes = &routes;
 }
 
@@ -684,7 +684,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(a_dead_rank_is_noticed_before_the_limit, start, end),
         cmocka_unit_test_setup_teardown(a_stopped_rank_is_lost, start, end),
         cmocka_unit_test_setup_teardown(a_rank_that_cannot_be_reached_is_lost, start, end),
-        cmocka_unit_test_setup_teardown(who_leaves_waits_less_for_a_stopped_rank, start, end),
+        cmocka_unit_test_setup_teardown(destroy_waits_for_the_heartbeat_timeout, start, end),
         cmocka_unit_test_setup_teardown(a_rank_that_has_finished_can_be_missed, start, end),
         cmocka_unit_test_setup_teardown(a_later_call_finishes_first, start, end),
         cmocka_unit_test_setup_teardown(a_debugger_may_stop_a_rank, start, end),

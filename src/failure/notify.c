@@ -115,6 +115,7 @@ static void describe_loss(const hki_failure *f, const hki_tasks *tasks, uint32_t
 {
     const hki_routes *routes = tasks->routes;
     const hki_presence presence = presence_of(tasks, culprit, 0, now_us);
+    const uint64_t moment_us = f->silence_us ? f->silence_us / 2 : SILENT_US;
     c->lost.presence = presence;
     c->lost.end = hki_launcher_end(routes->peers[culprit]->pid);
     for (uint32_t r = 0; r < hki_min(routes->shape.ranks, 64); r++) {
@@ -123,7 +124,7 @@ static void describe_loss(const hki_failure *f, const hki_tasks *tasks, uint32_t
         if (its && culprit < 64 && atomic_load(&its->activity.unreachable) >> culprit & 1)
             c->lost.witnesses |= bit;
         if (presence && r != culprit && r != routes->shape.rank &&
-            presence_of(tasks, r, f->silence_us / 2, now_us) == presence)
+            presence_of(tasks, r, moment_us, now_us) == presence)
             c->lost.with_it |= bit;
     }
 }
@@ -222,6 +223,7 @@ bool hki_failure_misses(const hki_tasks *tasks, uint32_t rank)
 bool hki_failure_settled(hki_failure *f, uint64_t now_us)
 {
     if (!f->lost_us) f->lost_us = now_us;
+    f->settling = true;
     return now_us >= f->lost_us + SETTLE_US;
 }
 
@@ -256,13 +258,14 @@ bool hki_failure_accept(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
     hki_board *remote = tasks->routes->remote;
     hki_failure_report n;
     if (!hki_routes_failed(tasks->routes, &n, now_us)) return false;
+    if (is_unreported(&n) && !hki_failure_crashed(f, tasks, n.culprit, now_us)) {
+        if (!remote || !remote->ops->failed(remote, &n, now_us)) return false;
+        if (is_unreported(&n) && !hki_failure_crashed(f, tasks, n.culprit, now_us)) return false;
+    }
     if (n.status == HK_SYSTEM) {
         give_up_connecting(f, tasks);
         return true;
     }
-    if (is_unreported(&n) && !hki_failure_misses(tasks, n.culprit) &&
-        !(remote && remote->ops->failed(remote, &n, now_us)))
-        return false;
     if (is_unreported(&n) && !hki_failure_settled(f, now_us)) return false;
     if (is_bare(&n) && sees_more(tasks, &n, now_us))
         hki_failure_break(f, tasks, (hk_status)n.status, n.culprit, tasks->first, now_us);

@@ -249,6 +249,9 @@ static void loss_text(const hki_failure_detail *c, const char *who, hki_peer *co
     case HKI_DIED:
         snprintf(out, cap, "%s died", who);
         break;
+    case HKI_EXITED:
+        snprintf(out, cap, "%s has exited", who);
+        break;
     case HKI_REFUSES:
         snprintf(out, cap, "%s died, or a firewall refuses connections to it", who);
         break;

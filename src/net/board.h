@@ -27,6 +27,7 @@ typedef enum hki_presence {
     HKI_DIED,         /* its process has ended */
     HKI_REFUSES,      /* nobody listens at its port any more */
     HKI_DISCONNECTED, /* the connection to it broke, but its process lives */
+    HKI_EXITED,       /* its process has announced a clean exit */
     HKI_STOPPED,      /* its process stands still */
     HKI_UNREACHABLE   /* its host does not answer */
 } hki_presence;
@@ -78,7 +79,7 @@ void hki_bulletin_enter(hki_bulletin *, uint64_t seq, uint64_t fingerprint, cons
 /* The call `seq` of its rank, if that has entered it and it is not too long ago. */
 bool hki_bulletin_entered(hki_bulletin *, uint64_t uid, uint64_t seq, hki_call_record *);
 
-/* Every board has all functions. The engine's lock is held in all but `bulletin`. None waits, but
+/* Only `undelivered` is optional. The engine's lock is held in all but `bulletin`. None waits, but
  * `fail` and `leave` for a moment.
  * Calls and whom a rank waits for are what it said: they are not validated. */
 typedef struct hki_board hki_board;
@@ -115,6 +116,9 @@ typedef struct hki_board_ops {
     bool (*needed)(hki_board *);
     /* Says goodbye and frees the board, whose ports are closed. */
     void (*leave)(hki_board *);
+    /* Returns a rank for which `leave` could discard data in flight, or UINT32_MAX. NULL if the
+     * transport buffers nothing beyond its ports. */
+    uint32_t (*undelivered)(hki_board *);
 } hki_board_ops;
 struct hki_board {
     const hki_board_ops *ops;

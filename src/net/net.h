@@ -27,6 +27,8 @@ typedef struct hki_peer {
     uint32_t group; /* ranks of equal group share memory */
     uint32_t link;  /* of its host to others, in MB/s; 0: not known */
     hki_view *view; /* its segment as seen here; NULL: no shared memory with it */
+    uint64_t suspected_us; /* start of a silence that has been logged; 0: none */
+    int32_t exit_status;   /* as hki_exit_status, once known */
 } hki_peer;
 
 /* Why a communicator broke. */

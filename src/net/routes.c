@@ -130,13 +130,21 @@ uint32_t hki_routes_undrained(const hki_routes *r)
     return UINT32_MAX;
 }
 
-bool hki_routes_unsent(const hki_routes *r)
+uint32_t hki_routes_undelivered(const hki_routes *r)
 {
-    for (uint32_t c = 0; r->remote && c < r->shape.channels; c++)
-        for (uint32_t k = 0; k < r->shape.ranks; k++)
-            if (r->remote_port[c]->ops->unread(r->remote_port[c], k)) return true;
-    return false;
+    hki_board *b = r->remote;
+    return b && b->ops->undelivered ? b->ops->undelivered(b) : UINT32_MAX;
 }
+
+uint32_t hki_routes_queued_for(const hki_routes *r)
+{
+    for (uint32_t c = 0; r->remote && c < r->shape.channels && r->remote_port[c]; c++)
+        for (uint32_t k = 0; k < r->shape.ranks; k++)
+            if (r->remote_port[c]->ops->unread(r->remote_port[c], k)) return k;
+    return UINT32_MAX;
+}
+
+bool hki_routes_unsent(const hki_routes *r) { return hki_routes_queued_for(r) != UINT32_MAX; }
 
 static void add(hk_link_stats *to, const hk_link_stats *from)
 {

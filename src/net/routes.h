@@ -57,6 +57,10 @@ bool hki_routes_alarmed(const hki_routes *);
 
 /* A rank that has not taken all that this one sent it, or UINT32_MAX. */
 uint32_t hki_routes_undrained(const hki_routes *);
+/* Returns a rank whose host has not acknowledged all that this rank sent it, or UINT32_MAX. */
+uint32_t hki_routes_undelivered(const hki_routes *);
+/* Returns a remote rank for which messages are still queued in this process, or UINT32_MAX. */
+uint32_t hki_routes_queued_for(const hki_routes *);
 /* Does anything wait for room in the kernel's buffers? */
 bool hki_routes_unsent(const hki_routes *);
 /* Adds up what the ports have moved. */

@@ -426,9 +426,10 @@ hki_view *hki_view_of(const hki_segment *s, const char *bell)
 /* The owner's process as hki_life_holder names it; 0: it has ended. */
 static int owner(hki_view *v)
 {
-    if (v->died) return 0;
+    if (v->died || v->exited) return 0;
     const int pid = v->fd < 0 ? -1 : hki_life_holder(v->fd);
-    if (!pid) v->died = !atomic_load(&v->head->exited);
+    v->exited = !pid && atomic_load(&v->head->exited);
+    v->died = !pid && !v->exited;
     return pid;
 }
 

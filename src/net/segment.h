@@ -57,6 +57,7 @@ typedef struct hki_view {
     size_t bytes;
     int fd;              /* kept to see whether the owner lives; -1 in the same process */
     bool died;           /* the owner was seen to have died; not if its program ended by itself */
+    bool exited;         /* the owner was seen to have ended after announcing a clean exit */
     uint32_t looks;      /* of the owner, as last seen */
     uint64_t stopped_us; /* since when the owner has been seen to be stopped; 0: it runs */
     int pid;         /* of the owner, once it was read from */

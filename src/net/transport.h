@@ -60,6 +60,8 @@ struct hki_transport {
     /* In a forked child: closes its copies of the descriptors, which would hide the parent's death
      * from others. The end is not used any more. */
     void (*forked)(hki_end *);
+    /* Tells connected peers that this process is about to exit cleanly. Optional; never waits. */
+    void (*announce_exit)(hki_end *);
     /* Does what is possible now; true if anything moved. */
     bool (*progress)(hki_end *);
 

@@ -3,6 +3,7 @@
  * it too. */
 #include "net/shm/shm_area.h"
 
+#include "os/clock.h"
 #include "os/os.h"
 
 #define PUTTING_US 1000000 /* for a put into this rank's memory to end, when it fails */
@@ -33,7 +34,8 @@ static uint64_t waits(hki_board *b, uint32_t rank, uint64_t now_us, uint32_t *wa
     const hki_bulletin *its = hki_shm_area_of(area_of(b), rank);
     if (!its || hki_shm_area_left(area_of(b), rank)) return 0;
     *waiting_for = atomic_load(&its->activity.waiting_for);
-    const uint64_t said_us = atomic_load(&its->activity.checked_us);
+    const uint64_t checked_us = atomic_load(&its->activity.checked_us),
+                   said_us = checked_us - hki_min(checked_us, hki_clock_offset_us());
     return atomic_load(&its->activity.state) == 2 && said_us + SEEN_US >= now_us ? said_us : 0;
 }
 
@@ -72,6 +74,7 @@ static hki_presence presence(hki_board *b, uint32_t rank, uint64_t now_us, uint6
     const hki_view *v = area_of(b)->peers[rank]->view;
     if (!v || has_left(area_of(b), rank)) return HKI_PRESENT;
     *since_us = v->stopped_us;
+    if (v->exited && !atomic_load(&v->head->failed)) return HKI_EXITED;
     if (!v->died) return v->stopped_us ? HKI_STOPPED : HKI_PRESENT;
     return atomic_load(&v->head->failed) ? HKI_PRESENT : HKI_DIED;
 }
@@ -193,7 +196,7 @@ static void tell_wait(hki_board *b, uint32_t waiting_for, uint64_t now_us) {}
 static hki_port *port(hki_board *b, uint32_t channel) { return hki_shm_port(area_of(b), channel); }
 
 static const hki_board_ops ops = {port,    entered,  calls,     waits, gone,   presence, failed,
-                                  alarmed, bulletin, tell_wait, fail,  needed, leave};
+                                  alarmed, bulletin, tell_wait, fail,  needed, leave,    NULL};
 
 static hki_board *join(const hki_joining *j)
 {

@@ -112,8 +112,10 @@ static bool move(hki_link *l)
     return hki_link_read(l) || wrote;
 }
 
+/* An authenticated link has reached the right process, however long that one takes to answer. */
 static bool is_overdue(const hki_link *l, uint64_t now)
 {
+    if (l->state == HKI_GREETING && l->comm->job && l->comm->job->sodium) return false;
     return l->fd >= 0 && now > l->since_us + (l->state == HKI_DIALING ? TRY_US : ANSWER_US);
 }
 
@@ -134,7 +136,10 @@ static void sweep(hki_tcp *t, uint64_t now)
         if (!l->out || !l->comm || l->state == HKI_UP || l->state == HKI_CLOSED) continue;
         if (is_overdue(l, now)) move(l); /* the answer may have come while this rank computed */
         if (l->state == HKI_UP || l->state == HKI_CLOSED) continue;
-        if (is_overdue(l, now)) hki_link_broke(l);
+        if (is_overdue(l, now)) {
+            l->refused = 0; /* in an outage, only the addresses that lead elsewhere refuse */
+            hki_link_broke(l);
+        }
         if (l->fd < 0 && (l->q_used || l->comm->failed || now > l->since_us + REDIAL_US))
             hki_tcp_dial_next(l);
     }
@@ -224,7 +229,7 @@ static hki_tcp_comm *comm_of(hki_board *b) { return (hki_tcp_comm *)b; }
 static bool unsent(const hki_tcp_comm *c)
 {
     for (const hki_link *l = c->tcp->links; l; l = l->next)
-        if (l->comm == c && (l->state == HKI_UP || l->state == HKI_GREETING) &&
+        if (l->comm == c && (l->state == HKI_UP || l->state == HKI_GREETING) && !l->write_failed &&
             (l->q_used || l->notes_bytes || (l->seal && hki_seal_unsent(l->seal))))
             return true;
     return false;
@@ -289,16 +294,11 @@ static void leave(hki_board *b)
     hki_free(c);
 }
 
-/* Goodbye on one link may overtake messages on another: rank has left once every link from it has
- * said so, and a moment has passed for those not accepted yet. */
-static bool has_left(hki_tcp_comm *c, uint32_t rank)
+static void announce_exit(hki_end *end)
 {
-    if (!c->others[rank].left || hki_now_us() < c->others[rank].lost_us + GRACE_US) return false;
-    for (uint32_t k = 0; k < c->shape.channels * HKI_SOCKETS; k++) {
-        const hki_link *in = c->in[hki_tcp_at(c, k / HKI_SOCKETS, rank, k % HKI_SOCKETS)];
-        if (in && !in->goodbye && in->state != HKI_CLOSED) return false;
-    }
-    return true;
+    for (hki_link *l = tcp_of(end)->links; l; l = l->next)
+        if (l->comm && takes_notes(l))
+            hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_GOODBYE, .extra = 1}, NULL);
 }
 
 /* Has a link to the process of that rank broken, of this or another communicator? */
@@ -352,19 +352,26 @@ static void look(hki_tcp_comm *c, uint32_t rank, uint64_t now_us)
 static hk_status gone(hki_board *b, uint32_t rank, uint64_t now_us)
 {
     hki_tcp_comm *c = comm_of(b);
-    if (has_left(c, rank)) return HK_PEER_LEFT;
-    if (c->others[rank].refused_us && now_us > c->others[rank].refused_us + GRACE_US)
-        return HK_PEER_LOST;
+    const hki_tcp_other *k = &c->others[rank];
+    const uint64_t ended_us = k->lost_us ? k->lost_us : k->refused_us;
+    if (ended_us) {
+        const uint64_t at = now_us ? now_us : hki_now_us();
+        /* If it answers after a link broke, its other links stay open, and data may be lost. */
+        if (!k->left && k->answered_us > ended_us + GRACE_US) return HK_PEER_LOST;
+        if (at > hki_max(ended_us, hki_tcp_last_inbound_us(c, rank, at)) + GRACE_US)
+            return k->left ? HK_PEER_LEFT : HK_PEER_LOST;
+    }
     ask_after_broken(c);
     look(c, rank, now_us);
     return HK_OK;
 }
 
-/* A link to rank that is up, if possible the one without messages. */
+/* Returns a control link to rank that is up. A note on a data link would reset it if the rank has
+ * exited, and discard what its kernel has yet to deliver. */
 static hki_link *up(const hki_tcp_comm *c, uint32_t rank)
 {
-    for (uint32_t k = 0; k < 4; k++) {
-        const size_t at = hki_tcp_at(c, k < 2 ? hki_tcp_control(c) : 0, rank, 0);
+    const size_t at = hki_tcp_at(c, hki_tcp_control(c), rank, 0);
+    for (uint32_t k = 0; k < 2; k++) {
         hki_link *l = k % 2 ? c->in[at] : c->out[at];
         if (l && l->state == HKI_UP) return l;
     }
@@ -394,6 +401,8 @@ static bool calls(hki_board *b, uint32_t rank, uint64_t *entered, uint64_t *fini
     *finished = k->finished;
     for (uint32_t i = 0; i < HKI_KNOWN; i++)
         *entered = hki_max(*entered, c->known[rank * HKI_KNOWN + i].seq);
+    /* The last answer of a rank that has ended is stale, unless it has missed a message. */
+    if (k->lost_us || k->refused_us) return hki_tcp_dropped(c, rank);
     return k->answered_us > k->since_us;
 }
 
@@ -471,9 +480,10 @@ static hki_presence presence(hki_board *b, uint32_t rank, uint64_t now_us, uint6
     const hki_link *l = c->out[hki_tcp_at(c, hki_tcp_control(c), rank, 0)];
     if (c->others[rank].left || !l) return HKI_PRESENT;
     *since_us = lost_since(c, rank);
+    if (*since_us && c->others[rank].exits) return HKI_EXITED;
     if (*since_us && c->others[rank].refused_us) return HKI_REFUSES;
     if (*since_us) return l->state == HKI_DIALING ? HKI_UNREACHABLE : HKI_DISCONNECTED;
-    if (!s || hki_no_descriptor(l->fd)) return HKI_PRESENT;
+    if (!s || hki_no_descriptor(l->fd) || c->others[rank].refused_us) return HKI_PRESENT;
     *since_us = s->asked_us;
     return l->state != HKI_DIALING && !hki_tcp_unsent(l->fd) ? HKI_STOPPED : HKI_UNREACHABLE;
 }
@@ -495,7 +505,7 @@ static bool failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
     }
     for (uint32_t r = 0; r < c->shape.ranks; r++) {
         const uint64_t since = lost_since(c, r);
-        if (!since || now_us <= since + GRACE_US) continue;
+        if (!since || c->others[r].exits || now_us <= since + GRACE_US) continue;
         *n = (hki_failure_report){.status = HK_PEER_LOST, .culprit = r};
         return true;
     }
@@ -512,9 +522,11 @@ static bool alarmed(hki_board *b)
 static const hki_bulletin *bulletin(const hki_board *b, uint32_t rank) { return NULL; }
 static hki_port *port(hki_board *b, uint32_t channel) { return hki_tcp_port(comm_of(b), channel); }
 static bool needed(hki_board *b) { return false; }
+static uint32_t undelivered(hki_board *b) { return hki_tcp_undelivered(comm_of(b)); }
 
-static const hki_board_ops ops = {port,    entered,  calls,     waits, gone,   presence, failed,
-                                  alarmed, bulletin, tell_wait, fail,  needed, leave};
+static const hki_board_ops ops = {port,     entered, calls,   waits,      gone,
+                                  presence, failed,  alarmed, bulletin,   tell_wait,
+                                  fail,     needed,  leave,   undelivered};
 
 static hki_board *join(const hki_joining *j)
 {
@@ -561,6 +573,7 @@ const hki_transport hki_transport_tcp = {
     .open = open_end,
     .close = close_end,
     .forked = forked,
+    .announce_exit = announce_exit,
     .progress = progress,
     .join = join,
 };

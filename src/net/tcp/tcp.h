@@ -3,7 +3,7 @@
  * What a process and a communicator have of this transport. Internal to it.
  *
  * The files stand in one line, and each uses only those before it: tcp_silence.c, tcp_link.c,
- * tcp_dial.c, tcp_port.c, tcp.c. The engine's lock guards all of it. */
+ * tcp_dial.c, tcp_drain.c, tcp_port.c, tcp.c. The engine's lock guards all of it. */
 #ifndef HKI_TCP_H
 #define HKI_TCP_H
 
@@ -32,6 +32,7 @@ typedef struct hki_expected {
 /* What this rank knows of another. Times are 0 if it never happened. */
 typedef struct hki_tcp_other {
     bool left;           /* it said goodbye */
+    bool exits;          /* it announced a clean exit */
     uint64_t lost_us;    /* a link to it broke, or it left */
     uint64_t refused_us; /* nobody listens there any more. It has died or left, and only matters to
                             who needs it */
@@ -42,6 +43,8 @@ typedef struct hki_tcp_other {
     uint64_t sent_us, answered_us; /* it was asked whether it is alive, and has answered */
     uint64_t entered, finished; /* its last calls, by its last answer */
     uint32_t address;           /* hki_link.address of one that has reached it; 0: none has */
+    /* Arrivals and releases of its messages: now, and as hki_tcp_last_inbound_us saw last. */
+    uint64_t messages, messages_seen, draining_us;
 } hki_tcp_other;
 
 /* A process that was asked whether it is alive, and has not answered since. */
@@ -107,8 +110,7 @@ enum { HKI_READY_LINK, HKI_READY_LISTENER, HKI_READY_GUEST, HKI_READY_MASK };
 /* ---- tcp_silence.c */
 /* NULL: that process owes no answer, or nobody has looked at it for a while. */
 hki_silence *hki_silence_of(hki_tcp *, uint64_t token, uint64_t now_us);
-/* It is asked now, and was not before. NULL: too many others are silent, and one of them ends the
- * communicator. */
+/* It is asked now, and was not before. NULL: too many others are silent already. */
 hki_silence *hki_silence_begin(hki_tcp *, uint64_t token, uint64_t now_us);
 /* It has given a sign of life. */
 void hki_silence_end(hki_tcp *, uint64_t token);

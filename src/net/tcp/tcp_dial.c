@@ -166,6 +166,7 @@ bool hki_tcp_dialed(hki_link *l)
     hki_link_broke(l);
     const bool refused = r == -ECONNREFUSED, known = refused && dial_known(l);
     const uint32_t all = known ? 0 : 1 + addresses_of(l->comm->peers[l->peer]);
+    if (!refused) l->refused = 0;
     if (!refused || ++l->refused < hki_max(REFUSALS, all)) {
         hki_tcp_dial_next(l);
         return true;

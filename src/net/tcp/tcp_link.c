@@ -92,14 +92,22 @@ void hki_link_watch(hki_link *l)
     if (l->fd < 0 || l->state == HKI_PARKED) return;
     const bool full = l->complete == HKI_READ_AHEAD;
     const bool in = l->state != HKI_DIALING && !full;
-    const bool out = l->state == HKI_DIALING ||
-                     ((l->q_used || l->notes_bytes) && !l->tcp->end.paced && l->state == HKI_UP) ||
-                     (l->notes_bytes && l->state == HKI_GREETING) ||
-                     (l->seal && hki_seal_unsent(l->seal));
+    const bool pending =
+        ((l->q_used || l->notes_bytes) && !l->tcp->end.paced && l->state == HKI_UP) ||
+        (l->notes_bytes && l->state == HKI_GREETING) || (l->seal && hki_seal_unsent(l->seal));
+    const bool out = l->state == HKI_DIALING || (pending && !l->write_failed);
     if (in == l->want_in && out == l->want_out) return;
     l->want_in = in;
     l->want_out = out;
     hki_epoll_mod(l->tcp->epoll, l->fd, in, out, (uint64_t)(uintptr_t)l);
+}
+
+static void record_break(const hki_link *l)
+{
+    if (!l->comm || l->goodbye || l->comm->others[l->peer].left) return;
+    if ((l->out || l->used) && !l->comm->others[l->peer].lost_us)
+        l->comm->others[l->peer].lost_us = hki_now_us();
+    l->tcp->broken[l->tcp->nbroken++ % HKI_ENDED] = l->comm->peers[l->peer]->token;
 }
 
 /* Before it is up an outgoing link is only an attempt: it is made again (tcp.c, sweep). Who
@@ -111,10 +119,8 @@ void hki_link_broke(hki_link *l)
     unpark(l);
     const bool attempt = l->out && l->comm && l->state != HKI_UP;
     l->state = attempt ? HKI_DIALING : HKI_CLOSED;
-    if (attempt || !l->comm || l->goodbye || l->comm->others[l->peer].left) return;
-    if ((l->out || l->used) && !l->comm->others[l->peer].lost_us)
-        l->comm->others[l->peer].lost_us = hki_now_us();
-    l->tcp->broken[l->tcp->nbroken++ % HKI_ENDED] = l->comm->peers[l->peer]->token;
+    l->write_failed = false;
+    if (!attempt) record_break(l);
 }
 
 bool hki_link_attach(hki_link *l, hki_tcp_comm *c)
@@ -160,7 +166,7 @@ void hki_link_note(hki_link *l, const hki_frame *given, const hki_failure_report
 {
     hki_frame f = *given;
     f.bytes = payload ? sizeof *payload : 0;
-    if (l->state == HKI_CLOSED || l->notes_bytes + HKI_FRAME_HEAD + f.bytes > HKI_NOTES) return;
+    if (!hki_link_writable(l) || l->notes_bytes + HKI_FRAME_HEAD + f.bytes > HKI_NOTES) return;
     hki_frame_pack(&f, l->notes + l->notes_bytes);
     if (payload) memcpy(l->notes + l->notes_bytes + HKI_FRAME_HEAD, payload, f.bytes);
     l->notes_bytes += HKI_FRAME_HEAD + f.bytes;
@@ -201,7 +207,11 @@ static ssize_t get(hki_link *l, void *bytes, size_t n)
 static void cannot_write(hki_link *l)
 {
     hki_link_read(l);
-    hki_link_broke(l);
+    l->write_failed = l->state == HKI_UP && l->complete == HKI_READ_AHEAD;
+    if (l->write_failed)
+        record_break(l); /* more messages may wait in the socket */
+    else
+        hki_link_broke(l);
 }
 
 static bool write_notes(hki_link *l, bool *moved)
@@ -269,7 +279,7 @@ bool hki_link_write(hki_link *l)
     bool moved = false;
     if (l->state == HKI_GREETING || l->state == HKI_PARKED || l->state == HKI_UP) {
         if (l->seal) hki_seal_flush(l->seal, l->fd);
-        while (l->fd >= 0) {
+        while (l->fd >= 0 && !l->write_failed) {
             if (l->sent == 0 && !write_notes(l, &moved))
                 break; /* notes go between messages, never into one */
             if (l->state != HKI_UP || !l->q_used) break;
@@ -491,7 +501,8 @@ static bool note(hki_link *l, const hki_frame *f)
         c->others[l->peer].waits_us = hki_now_us();
         c->others[l->peer].waiting_for = f->extra;
     }
-    if (f->kind == HKI_FRAME_GOODBYE) {
+    if (f->kind == HKI_FRAME_GOODBYE && f->extra) c->others[l->peer].exits = true;
+    if (f->kind == HKI_FRAME_GOODBYE && !f->extra) {
         l->goodbye = c->others[l->peer].left = true;
         c->others[l->peer].lost_us = hki_now_us();
     }
@@ -548,6 +559,13 @@ void hki_tcp_let_go(hki_tcp_comm *c)
     }
 }
 
+static void end_message(hki_link *l)
+{
+    l->reading = false;
+    l->complete++;
+    l->comm->others[l->peer].messages++;
+}
+
 /* Moves what the inbox has of the message being read. */
 static void fill(hki_link *l)
 {
@@ -556,10 +574,7 @@ static void fill(hki_link *l)
     memcpy(payload_at(l, slot) + l->got, news(l), n);
     take_inbox(l, n);
     l->got += n;
-    if (l->got == l->frame[slot].bytes) {
-        l->reading = false;
-        l->complete++;
-    }
+    if (l->got == l->frame[slot].bytes) end_message(l);
 }
 
 /* Understands as much of the inbox as it can; false when more bytes (or room) are needed first. */
@@ -623,10 +638,7 @@ bool hki_link_read(hki_link *l)
             want = l->frame[slot].bytes - l->got;
             n = get(l, payload_at(l, slot) + l->got, want);
             if (n > 0) l->got += (size_t)n;
-            if (n > 0 && l->got == l->frame[slot].bytes) {
-                l->reading = false;
-                l->complete++;
-            }
+            if (n > 0 && l->got == l->frame[slot].bytes) end_message(l);
         } else {
             if (l->inbox_bytes == HKI_INBOX) break;
             memmove(l->inbox, news(l), l->inbox_bytes);

@@ -67,6 +67,7 @@ struct hki_link {
     bool told_end;                 /* our failure report went out on it */
     uint32_t refused;              /* out: attempts in a row that were refused */
     bool goodbye;                  /* the peer said it; what follows is no failure */
+    bool write_failed;             /* it stays UP until all that has arrived is read */
     uint32_t peer, channel, index; /* index: which of the sockets of its direction */
     uint64_t since_us;             /* of the current state */
     uint32_t address;              /* out: which of the peer's addresses is tried next */
@@ -100,6 +101,11 @@ struct hki_link {
     uint64_t
         asked; /* the other end wants to hear of this call once it is entered here; 0: of none */
 };
+
+static inline bool hki_link_writable(const hki_link *l)
+{
+    return l->state != HKI_CLOSED && !l->write_failed;
+}
 
 /* A link belongs to its process's end. Only
  * hki_link_free frees one: where it breaks it is closed, and a pointer to it stays good. */
@@ -150,6 +156,15 @@ bool hki_tcp_dialed(hki_link *);
 /* The socket of a link that is PROVING can be read. */
 bool hki_tcp_proven(hki_link *);
 void hki_key_proof_free(struct hki_key_proof *);
+
+/* ---- tcp_drain.c */
+/* Returns a rank whose host has not acknowledged all data, or UINT32_MAX. */
+uint32_t hki_tcp_undelivered(const hki_tcp_comm *);
+/* Returns true if a link to `rank` failed with messages still queued. */
+bool hki_tcp_dropped(const hki_tcp_comm *, uint32_t rank);
+/* Returns the time of the last call at which data of `rank` was in flight or being consumed. The
+ * end of one link can overtake the data on another by any time. */
+uint64_t hki_tcp_last_inbound_us(hki_tcp_comm *, uint32_t rank, uint64_t now_us);
 
 /* ---- tcp_port.c */
 /* NULL without memory. To be closed before the communicator's end is left. */

@@ -51,11 +51,12 @@ static hki_link *least_busy(hki_tcp_port_t *p, uint32_t peer, size_t bytes)
     return best;
 }
 
-/* The link that a message goes out on. */
+/* The link that a message goes out on. Until a message has come on an accepted link, its dialer may
+ * still abandon it, with all that was written to it. */
 static hki_link *route(hki_tcp_port_t *p, uint32_t peer, size_t bytes)
 {
     hki_link *in = p->port.rank > peer && bytes <= HKI_BACKWARD ? accepted(p, peer, 0) : NULL;
-    if (in && in->state == HKI_UP && bytes <= in->queue_room) return in;
+    if (in && in->used && in->state == HKI_UP && bytes <= in->queue_room) return in;
     return least_busy(p, peer, bytes);
 }
 
@@ -95,7 +96,7 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
         hki_link *l = route(p, o->peers[i], o->bytes);
         if (p->held && l && l->q_used == p->comm->shape.slots) hki_link_write(l);
         if (!l || l->q_used == p->comm->shape.slots ||
-            l->state == HKI_CLOSED) /* a broken link is reported by the check */
+            !hki_link_writable(l)) /* a broken link is reported by the check */
         {
             port->holder = o->peers[i];
             return HKI_NOT_YET;
@@ -148,7 +149,7 @@ static uint64_t commit(hki_port *port, const hki_outgoing *o)
 
 static uint32_t waiting_on(const hki_link *l)
 {
-    return l && l->state != HKI_CLOSED ? l->q_used : 0;
+    return l && hki_link_writable(l) ? l->q_used : 0;
 }
 
 static uint32_t unread(hki_port *port, uint32_t peer)
@@ -238,6 +239,7 @@ static void release(hki_port *port, uint32_t peer)
     HKI_DEBUG_ASSERT(l); /* there was a peek */
     hki_expected *e = &p->comm->expected[p->channel * port->ranks + peer];
     p->taken[peer]++;
+    p->comm->others[peer].messages++;
     /* If this is not the message that is stored at its place, another one of the same number is.
      * The memory there will soon be its owner's again. */
     if (HKI_UNLIKELY(e->taken && !l->place[l->first])) hki_port_break(port, HK_CORRUPT, peer);

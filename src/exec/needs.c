@@ -1,0 +1,49 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Finds out whether a blocked run still depends on a given peer. */
+#include "exec/operands.h"
+
+/* Steps on blocks that ended in an earlier chunk send and receive nothing. */
+static bool transfers(const hki_program *g, const hki_step *s, uint32_t chunk)
+{
+    if (s->kind >= HKI_STEP_POST) return chunk == 0;
+    for (uint32_t k = 0; k < s->slice.n; k++)
+        if (piece_elems(g, s->slice.buf, hki_slice_block(g->plan, s->slice, k), chunk)) return true;
+    return false;
+}
+
+static bool sends_to(const hki_plan *plan, const hki_step *s, uint32_t peer)
+{
+    for (uint32_t k = 0; k < s->nto; k++)
+        if (plan->peers[s->to + k] == peer) return true;
+    return false;
+}
+
+static bool receives_from(const hki_plan *plan, const hki_step *s, uint32_t peer)
+{
+    if (s->kind == HKI_STEP_RECV || s->kind == HKI_STEP_AWAIT) return s->peer == peer;
+    for (uint32_t k = 0; k < s->nsrc; k++) {
+        const hki_slice src = plan->srcs[s->src + k];
+        if (src.buf == HKI_MSG && src.first == peer) return true;
+    }
+    return false;
+}
+
+static bool is_done(const hki_run *r, uint32_t chunk, uint32_t step)
+{
+    return r->event ? r->done[chunk % HKI_DEPTH][step] : chunk == r->chunk && step < r->step;
+}
+
+bool hki_run_needs(const hki_run *r, uint32_t peer)
+{
+    const hki_program *g = r->program;
+    bool receives = false;
+    for (uint32_t c = r->chunk; c < g->chunks && c < r->chunk + HKI_DEPTH; c++)
+        for (uint32_t i = 0; i < g->plan->nsteps; i++) {
+            const hki_step *s = &g->plan->steps[i];
+            if (is_done(r, c, i)) continue;
+            if (sends_to(g->plan, s, peer) && transfers(g, s, c)) return true;
+            receives |= receives_from(g->plan, s, peer) && transfers(g, s, c);
+        }
+    hki_msg message;
+    return receives && r->port->ops->peek(r->port, peer, &message) != HKI_GO;
+}

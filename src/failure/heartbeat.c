@@ -1,0 +1,75 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Handles peers that are stopped or unreachable. Silence is no evidence of a failure: it causes a
+ * warning, and breaks the communicator only if the user has set a heartbeat timeout. */
+#include "failure/failure.h"
+
+#include "diag/log.h"
+
+#define SUSPECT_US 3000000
+
+/* A peer that has finished all its calls is still needed while its data is in flight. */
+static bool is_needed(const hki_tasks *tasks, uint32_t rank)
+{
+    if (hki_failure_misses(tasks, rank)) return true;
+    for (const hk_request *t = tasks->first; t; t = t->next)
+        if (t->kind != HKI_TASK_GROUP && hki_failure_waited_for(t) == rank) return true;
+    return false;
+}
+
+static void suspect(const hki_failure *f, hki_tasks *tasks, uint32_t rank, hki_presence state,
+                    uint64_t since_us, uint64_t now_us)
+{
+    const hki_routes *routes = tasks->routes;
+    char who[160];
+    routes->peers[rank]->suspected_us = since_us;
+    tasks->engine->recheck = true;
+    hki_rank_text(routes->peers, routes->shape.ranks, rank, who, sizeof who);
+    HKI_LOG(WARN, COLL, routes->shape.rank, "%s %s: silent for %.0f s. Waiting for it until the %s",
+            who, state == HKI_STOPPED ? "is stopped" : "is not reachable",
+            (double)(now_us - since_us) / 1e6,
+            f->silence_us ? "heartbeat timeout"
+                          : "operation's timeout; set HOCKET_HEARTBEAT_TIMEOUT to fail sooner");
+}
+
+void hki_heartbeat_recheck(hki_tasks *tasks, uint64_t now_us)
+{
+    const hki_routes *routes = tasks->routes;
+    for (uint32_t r = 0; r < routes->shape.ranks; r++) {
+        hki_peer *peer = routes->peers[r];
+        if (!peer->suspected_us) continue;
+        hki_board *b = hki_routes_board(routes, r);
+        uint64_t since_us = 0;
+        char who[160];
+        const hk_status gone = b->ops->gone(b, r, now_us); /* keeps probing it */
+        const hki_presence state = b->ops->presence(b, r, now_us, &since_us);
+        tasks->engine->recheck |= state >= HKI_STOPPED;
+        if (state != HKI_PRESENT && state != HKI_EXITED) continue;
+        hki_rank_text(routes->peers, routes->shape.ranks, r, who, sizeof who);
+        if (gone != HK_PEER_LOST || state == HKI_EXITED)
+            HKI_LOG(WARN, COLL, routes->shape.rank, "%s is back after %.1f s", who,
+                    (double)(now_us - peer->suspected_us) / 1e6);
+        peer->suspected_us = 0;
+    }
+}
+
+void hki_heartbeat_check(hki_failure *f, hki_tasks *tasks, uint32_t undrained, uint64_t now_us)
+{
+    const hki_routes *routes = tasks->routes;
+    const uint64_t first_us = f->silence_us ? hki_min(f->silence_us, SUSPECT_US) : SUSPECT_US;
+    uint64_t unreachable = 0, since_us = 0;
+    uint32_t lost = UINT32_MAX;
+    for (uint32_t r = 0; r < routes->shape.ranks; r++) {
+        if (r == routes->shape.rank) continue;
+        hki_board *b = hki_routes_board(routes, r);
+        const hki_presence state = b->ops->presence(b, r, now_us, &since_us);
+        if (state < HKI_STOPPED || now_us < since_us + first_us / 2) continue;
+        if (state == HKI_UNREACHABLE && r < 64) unreachable |= UINT64_C(1) << r;
+        if (r != undrained && (tasks->parting || !is_needed(tasks, r))) continue;
+        if (f->silence_us && now_us >= since_us + f->silence_us)
+            lost = (uint32_t)hki_min(lost, r);
+        else if (now_us >= since_us + SUSPECT_US && !routes->peers[r]->suspected_us)
+            suspect(f, tasks, r, state, since_us, now_us);
+    }
+    atomic_store(&routes->activity->unreachable, unreachable);
+    if (lost != UINT32_MAX) hki_failure_break(f, tasks, HK_PEER_LOST, lost, tasks->first, now_us);
+}
