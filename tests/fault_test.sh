@@ -7,22 +7,32 @@ set -u
 faulty=$1/faulty
 demo=$(dirname "$0")/../scripts/demo
 bad=0
-must() { # must fail|pass NAME COMMAND...
-    local want=$1 name=$2 got=pass
+unset HOCKET_FAULT
+
+# detects FAULT TEXT COMMAND...: the command passes without the fault. With it, the command exits
+# with code 1 and reports wrong values (TEXT, a basic regex). A crash is no detection.
+detects() {
+    local fault=$1 text=$2 problem
     shift 2
-    "$@" > "$faulty/log" 2>&1 || got=fail
-    echo "$name: $got"
-    [ $got = "$want" ] || { cat "$faulty/log"; bad=1; }
+    if ! "$@" > "$faulty/log" 2>&1 || grep -q -- "$text" "$faulty/log"; then
+        problem="fails without a fault"
+    else
+        HOCKET_FAULT=flip:rank=1,$fault "$@" > "$faulty/log" 2>&1
+        local code=$?
+        [ $code = 1 ] && grep -q -- "$text" "$faulty/log" && return
+        problem="exit code $code; expected 1 and '$text'"
+    fi
+    echo "FAIL: $*: $problem"
+    sed 's/^/    /' "$faulty/log"
+    bad=1
 }
-perf=("$faulty/bin/hocket" perf all_reduce -n 2 -b 64 -e 4K -f 4)
-must pass "perf without a fault" "${perf[@]}"
-export HOCKET_FAULT=flip:rank=1,op=1,byte=17
+
+wrong='Out of bounds values : [1-9][0-9]* FAILED'
 for op in all_gather_v reduce_scatter_v all_to_all_v; do
-    must fail "perf $op" "$faulty/bin/hocket" perf $op -n 2 -b 64 -e 64
+    detects op=1,byte=17 "$wrong" "$faulty/bin/hocket" perf $op -n 2 -b 64 -e 64
 done
-export HOCKET_FAULT=flip:rank=1,op=3,byte=17
-must fail "perf" "${perf[@]}"
-must fail "conformance" "$faulty/bin/conformance_test"
-export HOCKET_FAULT=flip:rank=1,op=3,byte=2
-must fail "demo" "$demo" "$faulty"
+detects op=3,byte=17 "$wrong" "$faulty/bin/hocket" perf all_reduce -n 2 -b 64 -e 4K -f 4
+detects op=3,byte=17 'wrong result' "$faulty/bin/conformance_test" plain
+# An exponent bit of a gradient that is not zero, so that the losses change.
+detects op=3,byte=9003 'NOT THE SAME' "$demo" "$faulty"
 exit $bad

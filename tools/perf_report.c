@@ -123,5 +123,9 @@ int perf_report_end(perf_run *r)
         fprintf(stderr, "hocket perf: cannot write '%s': %s\n", r->o->json, strerror(errno));
         return TOOL_USAGE;
     }
-    return wrong ? TOOL_WRONG_DATA : TOOL_OK;
+    if (!wrong) return TOOL_OK;
+    /* A launcher ends the job at the first failing rank, so rank 0 must finish its report first. */
+    fflush(stdout);
+    perf_must(r->comm, "hk_barrier", hk_barrier(r->comm, NULL, NULL));
+    return TOOL_WRONG_DATA;
 }
