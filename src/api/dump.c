@@ -68,6 +68,8 @@ HK_API hk_status hk_comm_dump(const hk_comm *comm, int fd)
         const hki_bulletin *its = comm->routes.local->ops->bulletin(comm->routes.local, r);
         if (its)
             say_rank(&b, &its->activity);
+        else if (hki_routes_local(&comm->routes, r))
+            say(&b, "on this host, no status yet\n");
         else
             say(&b, "on another host\n");
         if (write(fd, b.text, b.n) < 0) return HK_SYSTEM;
