@@ -71,7 +71,7 @@ if command -v pkg-config > /dev/null; then
         "-o \"\$work/consumer\" $flags" \
         && runs "$work/consumer" 'C consumer: rank 0 of 2, right'
 else
-    echo "pkg-config is missing: the C consumer is left out"
+    echo "SKIP: the C consumer: needs pkg-config"
 fi
 
 # C++17, by find_package; the shared one finds its library by the run path that CMake writes.
