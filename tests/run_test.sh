@@ -167,7 +167,7 @@ expect 2 'needs --node and --master' 'run: no master' "$hocket" run -n 2 --nodes
 expect 2 '--node 2 is not below --nodes 2' 'run: node too high' \
     "$hocket" run -n 2 --nodes 2 --node 2 --master h:1 -- true
 expect 2 'choose one of auto, shm, tcp' 'run: transport' "$hocket" run -n 2 --transport ib -- true
-expect 2 'choose one of all_reduce' 'perf: operation' "$hocket" perf allreduce -n 2
+expect 2 'choose one of all_reduce' 'perf: operation' "$hocket" perf all_reduc -n 2
 expect 2 'choose one of binary_tree' 'perf: algorithm' "$hocket" perf all_reduce -n 2 --algo rng
 expect 2 'a size such as' 'perf: size' "$hocket" perf all_reduce -n 2 -b 8X
 expect 2 'no job: give -n' 'perf: no job' "$hocket" perf all_reduce

@@ -60,6 +60,7 @@ static void take_links(struct argp_state *state, explain_options *o, const char 
     snprintf(copy, sizeof copy, "%s", text);
     while ((item = strsep(&rest, ","))) {
         uint64_t rate;
+        if (o->hosts == MOST_RANKS) argp_error(state, "--links: that list is too long");
         if (!hk_tool_rate(item, &rate) || rate < 1000000)
             argp_error(state, "--links %s: give rates such as 1gbit or 100mbit", item);
         if (!o->hosts++) o->rates.link_gb_per_s = (double)rate / 1e9;

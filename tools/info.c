@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket info: prints what this build can do and what this machine has, from the tables that the
  * library itself uses. */
+#include "output.h"
 #include "tool.h"
 
 #include <errno.h>
@@ -84,8 +85,13 @@ static void env(void)
 {
     hk_tool_setting k;
     for (size_t i = 0; hk_tool_setting_at(i, &k); i++) {
-        printf("%s%s%s\n", k.name, k.value ? "=" : "", k.value ? k.value : "");
+        output_line(stdout, "%s%s%s", k.name, k.value ? "=" : "", k.value ? k.value : "");
         printf("  %s\n  values: %s\n", k.meaning, k.values);
+        hk_tool_setting_details d;
+        hk_tool_setting_details_at(i, &d);
+        if (d.default_value) printf("  default: %s\n", d.default_value);
+        if (d.field) printf("  overridden by: hk_config.%s\n", d.field);
+        printf("  ranks must agree: %s\n", d.must_agree ? "yes" : "no");
     }
 }
 
@@ -95,14 +101,14 @@ static void tuned_choices(const char *path, const char *origin)
     char why[HK_TOOL_TEXT];
     size_t n = 0;
     for (; hk_tool_tuned_at(path, n, &c, why); n++) {
+        if (!n) output_line(stdout, "algorithms, %s", origin);
         if (!n)
-            printf("algorithms, %s\n  %-14s %5s  %-6s  %21s  algorithm\n", origin, "operation",
-                   "ranks", "CPUs", "bytes");
+            printf("  %-14s %5s  %-6s  %21s  algorithm\n", "operation", "ranks", "CPUs", "bytes");
         printf("  %-14s %5u  %-6s  %10" PRIu64 "-%-10" PRIu64 "  %s\n", c.op, c.ranks,
                c.oversubscribed ? "shared" : "own", c.from, c.to, c.algorithm);
     }
     if (*why)
-        printf("algorithms: built in, as %s %s\n", path, why);
+        output_line(stdout, "algorithms: built in, as %s %s", path, why);
     else
         printf(n ? "  all others: built in\n" : "algorithms: built in\n");
 }
@@ -195,7 +201,7 @@ static void machine(void)
     bool any = false;
     gethostname(host, sizeof host - 1);
     printf("hocket      %d.%d.%d\n", HK_VERSION_MAJOR, HK_VERSION_MINOR, HK_VERSION_PATCH);
-    printf("host        %s\n", host);
+    output_line(stdout, "host        %s", host);
     printf("CPUs        %d usable (affinity and quota)", hk_tool_cpus());
     if (!sched_getaffinity(0, sizeof set, &set)) printf(", %d allowed", CPU_COUNT(&set));
     printf(", %ld online\n", sysconf(_SC_NPROCESSORS_ONLN));
@@ -211,7 +217,7 @@ static void machine(void)
     puts("\nset in the environment");
     for (size_t i = 0; hk_tool_setting_at(i, &k); i++)
         if (k.value) {
-            printf("  %s=%s\n", k.name, k.value);
+            output_line(stdout, "  %s=%s", k.name, k.value);
             any = true;
         }
     if (!any) puts("  nothing; `hocket info env` lists all variables");

@@ -62,12 +62,12 @@ static void take_op(struct argp_state *state, perf_options *o, const char *text)
     names[n++] = "init";
     if (o->name) argp_error(state, "only one operation is possible: remove '%s'", text);
     const size_t i = tool_word(state, "operation", text, names, n);
-    o->name = text;
-    if (i < perf_ops_n && tool_op(text, &o->is)) o->op = &perf_ops[i];
+    o->name = names[i];
+    if (i < perf_ops_n && tool_op(o->name, &o->is)) o->op = &perf_ops[i];
 }
 
 /* The algorithms of an operation are what can be forced. */
-static void check_algo(struct argp_state *state, const perf_options *o)
+static void check_algo(struct argp_state *state, perf_options *o)
 {
     const char *names[64];
     size_t n = 0;
@@ -75,10 +75,10 @@ static void check_algo(struct argp_state *state, const perf_options *o)
     if (!o->op) argp_error(state, "--algo: %s has no algorithms", o->name);
     for (size_t i = 0; hk_tool_algo_at(i, &a); i++)
         if (!strcmp(a.op, o->name) && n < sizeof names / sizeof *names) names[n++] = a.name;
-    tool_word(state, "--algo", o->algo, names, n);
+    o->algo = names[tool_word(state, "--algo", o->algo, names, n)];
 }
 
-static void check(struct argp_state *state, const perf_options *o)
+static void check(struct argp_state *state, perf_options *o)
 {
     const bool pairs = o->name && !strcmp(o->name, "send_recv");
     if (!o->name) argp_error(state, "no operation: try `hocket perf all_reduce -n 2`");
@@ -98,7 +98,6 @@ static void check(struct argp_state *state, const perf_options *o)
 static error_t take(int key, char *text, struct argp_state *state)
 {
     perf_options *o = state->input;
-    char *end;
     switch (key) {
     case 'n':
         o->ranks = (int)tool_number(state, "-n", text, 1, 4096);
@@ -110,8 +109,7 @@ static error_t take(int key, char *text, struct argp_state *state)
         o->max = tool_size(state, "-e", text);
         break;
     case 'f':
-        o->factor = strtod(text, &end);
-        if (end == text || *end || !(o->factor > 1))
+        if (!hk_tool_real(text, &o->factor) || !(o->factor > 1))
             argp_error(state, "-f %s: give a number above 1, such as 2 or 1.25", text);
         break;
     case OPT_DTYPE:
@@ -140,6 +138,7 @@ static error_t take(int key, char *text, struct argp_state *state)
         break;
     case OPT_WIRE:
         o->options.wire = tool_wire(state, text);
+        if (!o->options.wire) unsetenv("HOCKET_WIRE");
         break;
     case OPT_MATRIX:
         o->matrix = true;

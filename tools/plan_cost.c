@@ -37,11 +37,11 @@ static error_t take_model(int key, char *text, struct argp_state *state)
     plan_model *m = state->input;
     double *const fields[] = {&m->alpha, &m->issue, &m->beta, &m->remote_alpha, &m->remote_beta};
     if (key < 1 || key > (int)(sizeof fields / sizeof *fields)) return ARGP_ERR_UNKNOWN;
-    char *end;
-    const double value = strtod(text, &end);
-    if (end == text || *end || !(value > 0) || value > 1e9)
-        argp_error(state, "--%s %s: give a number above 0", model_options[key].name, text);
-    *fields[key - 1] = value;
+    char option[32];
+    snprintf(option, sizeof option, "--%s", model_options[key].name);
+    double *field = fields[key - 1];
+    const bool rate = field == &m->beta || field == &m->remote_beta;
+    *field = rate ? tool_gb_per_s(state, option, text) : tool_microseconds(state, option, text);
     return 0;
 }
 

@@ -87,11 +87,12 @@ static error_t take(int key, char *text, struct argp_state *state)
         o->prefix = true;
         break;
     case OPT_TIMEOUT:
-        if (hk_tool_time(text, &o->timeout_us) && o->timeout_us) break;
+        o->timeout_us = 0;
+        if (hk_tool_time(text, &o->timeout_us) ? o->timeout_us > 0 : tool_is_off(text)) break;
         argp_error(state, "--timeout %s: give a time such as 30, 300ms or 5min", text);
         break;
     case OPT_BIND:
-        o->unbound = tool_word(state, "--bind", text, binds, 2) == 1;
+        o->unbound = tool_is_off(text) || tool_word(state, "--bind", text, binds, 2) == 1;
         break;
     case OPT_TRANSPORT:
         o->transport = tool_transport(state, text);
@@ -100,7 +101,7 @@ static error_t take(int key, char *text, struct argp_state *state)
         o->hosts_of = (int)tool_number(state, "--hosts-of", text, 1, 4096);
         break;
     case OPT_PACE:
-        if (!hk_tool_rate(text, &rate))
+        if (!tool_is_off(text) && !hk_tool_rate(text, &rate))
             argp_error(state, "--pace %s: give a rate such as 1gbit, 100mbit or 125M", text);
         o->pace = text;
         break;

@@ -52,37 +52,31 @@ static const struct argp_option options[] = {
 
 /* ---- Command line */
 
-static double number(struct argp_state *state, const char *option, const char *text)
-{
-    char *end;
-    const double v = strtod(text, &end);
-    if (end == text || *end || !(v > 0) || v > 1e9)
-        argp_error(state, "%s %s: give a number above 0", option, text);
-    return v;
-}
-
 /* "N:X" */
-static uint32_t some(struct argp_state *state, const char *option, char *text, double *x)
+static uint32_t some(struct argp_state *state, const char *option, char *text,
+                     double (*parse)(struct argp_state *, const char *, const char *), double *x)
 {
     char *colon = strchr(text, ':');
     if (!colon) argp_error(state, "%s %s: give two numbers, such as 4:100", option, text);
     *colon = 0;
-    *x = number(state, option, colon + 1);
+    *x = parse(state, option, colon + 1);
     return (uint32_t)tool_number(state, option, text, 1, 1 << 20);
 }
 
 static void take_network(struct argp_state *state, const char *text, hk_tool_cluster *c)
 {
-    unsigned hosts, uplinks;
-    char rest;
-    const int n = sscanf(text, "fat-tree:%u:%u%c", &hosts, &uplinks, &rest);
-    if (n == 1) uplinks = hosts;
+    char copy[128], *rest = copy;
+    uint64_t hosts = 0, uplinks = 0;
     c->hosts_per_switch = c->uplinks = 0;
-    if (!strcmp(text, "star")) return;
-    if (n < 1 || n > 2 || hosts < 2 || !uplinks || uplinks > hosts)
+    if (hk_tool_name_is(text, "star")) return;
+    snprintf(copy, sizeof copy, "%s", text);
+    const char *shape = strsep(&rest, ":"), *size = strsep(&rest, ":");
+    if (!hk_tool_name_is(shape, "fat-tree") || !size ||
+        !hk_tool_integer(size, 2, UINT32_MAX, &hosts) ||
+        !hk_tool_integer(rest && *rest ? rest : size, 1, hosts, &uplinks))
         argp_error(state, "--network %s: give star, fat-tree:32 or fat-tree:32:8", text);
-    c->hosts_per_switch = hosts;
-    c->uplinks = uplinks;
+    c->hosts_per_switch = (uint32_t)hosts;
+    c->uplinks = (uint32_t)uplinks;
 }
 
 /* Reads one list; returns how many there are. */
@@ -143,22 +137,22 @@ static error_t take(int key, char *text, struct argp_state *state)
         take_network(state, text, c);
         break;
     case OPT_LATENCY:
-        c->rates.far.latency_us = number(state, "--latency", text);
+        c->rates.far.latency_us = tool_microseconds(state, "--latency", text);
         break;
     case OPT_BANDWIDTH:
-        c->rates.link_gb_per_s = number(state, "--bandwidth", text);
+        c->rates.link_gb_per_s = tool_gb_per_s(state, "--bandwidth", text);
         break;
     case OPT_MESSAGE:
-        c->rates.far.message_us = number(state, "--message", text);
+        c->rates.far.message_us = tool_microseconds(state, "--message", text);
         break;
     case OPT_COPY:
-        c->rates.far.gb_per_s = number(state, "--copy", text);
+        c->rates.far.gb_per_s = tool_gb_per_s(state, "--copy", text);
         break;
     case OPT_SLOW:
-        c->slow_hosts = some(state, "--slow", text, &c->slow_gb_per_s);
+        c->slow_hosts = some(state, "--slow", text, tool_gb_per_s, &c->slow_gb_per_s);
         break;
     case OPT_LATE:
-        c->late_ranks = some(state, "--late", text, &c->late_us);
+        c->late_ranks = some(state, "--late", text, tool_microseconds, &c->late_us);
         break;
     case OPT_SVG:
         o->svg = true;

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "tool.h"
 
-#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
+#include <unistd.h>
 
 void tool_parse(const struct argp *argp, int argc, char **argv, unsigned flags, void *input)
 {
@@ -16,31 +16,43 @@ void tool_parse(const struct argp *argp, int argc, char **argv, unsigned flags, 
 long tool_number(struct argp_state *state, const char *option, const char *text, long low,
                  long high)
 {
-    char *end;
-    errno = 0;
-    const long v = strtol(text, &end, 10);
-    if (errno || end == text || *end || v < low || v > high)
+    uint64_t v = 0;
+    if (!hk_tool_integer(text, (uint64_t)low, (uint64_t)high, &v))
         argp_error(state, "%s %s: give a number from %ld to %ld", option, text, low, high);
-    return v;
+    return (long)v;
 }
 
 size_t tool_size(struct argp_state *state, const char *option, const char *text)
 {
-    static const char units[] = "KMGT";
-    char *end;
-    errno = 0;
-    const unsigned long long v = strtoull(text, &end, 10);
-    unsigned shift = 0;
-    const char *unit = *end ? strchr(units, *end & ~0x20) : NULL;
-    if (unit && *unit) {
-        shift = 10 * (unsigned)(unit - units + 1);
-        end++;
-    }
-    if (*end == 'B' && end != text) end++;
-    if (errno || end == text || *end || *text == '-' || (v << shift) >> shift != v ||
-        v << shift > SIZE_MAX / 4)
+    uint64_t v = 0;
+    if (!hk_tool_size(text, &v) || v > SIZE_MAX / 4)
         argp_error(state, "%s %s: give a size such as 64, 4K, 16M or 1G", option, text);
-    return (size_t)(v << shift);
+    return (size_t)v;
+}
+
+double tool_microseconds(struct argp_state *state, const char *option, const char *text)
+{
+    double us = 0;
+    if (!hk_tool_duration(text, 1, &us) || us <= 0 || us > 1e9)
+        argp_error(state, "%s %s: give a number above 0 (microseconds), or a time such as 2ms",
+                   option, text);
+    return us;
+}
+
+double tool_gb_per_s(struct argp_state *state, const char *option, const char *text)
+{
+    double rate = 0;
+    if (!hk_tool_real(text, &rate) && hk_tool_bandwidth(text, 1e9, &rate)) rate /= 1e9;
+    if (!(rate > 0) || rate > 1e9)
+        argp_error(state, "%s %s: give a number above 0 (GB/s), or a rate such as 10gbit", option,
+                   text);
+    return rate;
+}
+
+bool tool_is_off(const char *text)
+{
+    int on;
+    return hk_tool_switch(text, &on) && !on;
 }
 
 const char *tool_size_text(size_t bytes, char text[32])
@@ -59,7 +71,7 @@ size_t tool_word(struct argp_state *state, const char *option, const char *text,
     char list[400] = "";
     size_t used = 0;
     for (size_t i = 0; i < n; i++) {
-        if (!strcmp(text, words[i])) return i;
+        if (hk_tool_name_is(text, words[i])) return i;
         if (used < sizeof list)
             used += (size_t)snprintf(list + used, sizeof list - used, "%s%s", i ? ", " : "",
                                      words[i]);
@@ -71,7 +83,8 @@ size_t tool_word(struct argp_state *state, const char *option, const char *text,
 bool tool_op(const char *name, hk_tool_op *op)
 {
     for (size_t i = 0; hk_tool_op_at(i, op); i++)
-        if (op->collective && !strcmp(op->name, name)) return true;
+        if (op->collective && hk_tool_name_is(name, op->name))
+            return !strcmp(name, op->name) || access(name, F_OK);
     return false;
 }
 
@@ -81,8 +94,7 @@ void tool_take_op(struct argp_state *state, const char *text, hk_tool_op *op)
     size_t n = 0;
     for (size_t i = 0; n < 64 && hk_tool_op_at(i, op); i++)
         if (op->collective) names[n++] = op->name;
-    tool_word(state, "operation", text, names, n);
-    tool_op(text, op);
+    tool_op(names[tool_word(state, "operation", text, names, n)], op);
 }
 
 size_t tool_algos(const char *op, const char *names[64])
@@ -127,7 +139,7 @@ const char *tool_wire(struct argp_state *state, const char *text)
     size_t n = 0;
     for (; n < sizeof names / sizeof *names && hk_tool_wire_at(n, &w); n++)
         names[n] = w.name;
-    return names[tool_word(state, "--wire", text, names, n)];
+    return tool_is_off(text) ? NULL : names[tool_word(state, "--wire", text, names, n)];
 }
 
 static void put_operations(FILE *f)

@@ -8,6 +8,7 @@
 
 #include <hocket/hocket.h>
 #include <hocket/unstable/plan.h>
+#include <hocket/unstable/settings.h>
 
 #include <argp.h>
 #include <stdbool.h>
@@ -48,10 +49,14 @@ long tool_number(struct argp_state *, const char *option, const char *text, long
 /* "64", "4K", "16M", "1G": bytes in powers of 1024. */
 size_t tool_size(struct argp_state *, const char *option, const char *text);
 const char *tool_size_text(size_t bytes, char text[32]); /* 65536 as "64K" */
+/* Parse a positive duration or rate. A number without a unit is in the unit of the result. */
+double tool_microseconds(struct argp_state *, const char *option, const char *text);
+double tool_gb_per_s(struct argp_state *, const char *option, const char *text);
+bool tool_is_off(const char *text);
 /* Index of text in words[0..n). */
 size_t tool_word(struct argp_state *, const char *option, const char *text,
                  const char *const *words, size_t n);
-/* The collective of that name, or false. */
+/* The collective of that name, or false. An existing file wins over an inexact spelling. */
 bool tool_op(const char *name, hk_tool_op *);
 void tool_take_op(struct argp_state *, const char *text, hk_tool_op *);
 /* The algorithms of an operation; returns how many. */
@@ -62,7 +67,7 @@ hk_redop tool_redop(struct argp_state *, const char *text);
 hk_dtype tool_dtype(struct argp_state *, const char *text);
 /* "auto" or a transport that the library has. */
 const char *tool_transport(struct argp_state *, const char *text);
-/* The same for --wire. */
+/* The same for --wire; NULL for off. */
 const char *tool_wire(struct argp_state *, const char *text);
 /* For argp.help_filter: texts can have <operations>, <types> and <reductions> in them, which become
  * the names of those that the library has. */

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket tune: reads the command line, and starts a job for each number of ranks. */
 #include "launch.h"
+#include "output.h"
 #include "tune.h"
 
 #include <inttypes.h>
@@ -109,7 +110,7 @@ static int run(int argc, char **argv)
         const int code = start_ranks(&o, o.ranks[i], end_us > now_us ? end_us - now_us : 1);
         if (code) return code;
     }
-    printf("saved in %s\n", o.file);
+    output_line(stdout, "saved in %s", o.file);
     return TOOL_OK;
 }
 

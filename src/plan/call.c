@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "plan/call.h"
 
+#include "base/value.h"
+
 #include <string.h>
 
 #define ROW(NAME, name, ...) [HKI_##NAME] = {#name, __VA_ARGS__},
@@ -12,7 +14,7 @@ const char *hki_op_name(hki_op op) { return (unsigned)op < HKI_OPS ? hki_ops[op]
 bool hki_op_parse(const char *name, hki_op *op)
 {
     for (unsigned i = 0; i < HKI_OPS; i++)
-        if (!strcmp(name, hki_ops[i].name)) {
+        if (hki_name_is(name, hki_ops[i].name)) {
             *op = (hki_op)i;
             return true;
         }

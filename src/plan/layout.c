@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "plan/layout.h"
 
+#include "base/value.h"
+
 #include <ctype.h>
 #include <stdio.h>
 #include <string.h>
@@ -92,15 +94,15 @@ void hki_layout_set_rates(hki_layout *l, const uint32_t *rate)
 /* The next number of text[*at .. len), which is at most `most`. */
 static bool number(const char *text, size_t len, size_t *at, uint32_t most, uint32_t *v)
 {
-    while (*at < len && isblank((unsigned char)text[*at]))
-        ++*at;
+    for (size_t n; (n = hki_space_length(text + *at, len - *at));)
+        *at += n;
     if (*at == len || !isdigit((unsigned char)text[*at])) return false;
     for (*v = 0; *at < len && isdigit((unsigned char)text[*at]); ++*at) {
         *v = 10 * *v + (uint32_t)(text[*at] - '0');
         if (*v > most) return false;
     }
-    while (*at < len && isblank((unsigned char)text[*at]))
-        ++*at;
+    for (size_t n; (n = hki_space_length(text + *at, len - *at));)
+        *at += n;
     return true;
 }
 
@@ -139,14 +141,24 @@ hk_status hki_layout_read(const char *text, size_t len, hki_layout **l, const ch
     return *l ? HK_OK : HK_NO_MEMORY;
 }
 
-/* "0.25" as 250. */
-static bool thousandths(const char *text, size_t len, size_t *at, uint32_t *v)
+/* Reads the next rate of a list, in MB/s: "0.25" (GB/s) and "2 gbit" are 250. An item ends at a
+ * comma, or at a number that follows white space. */
+static bool next_rate(const char *text, size_t len, size_t *at, uint32_t *mb_per_s)
 {
-    if (!number(text, len, at, 1000, v)) return false;
-    *v *= 1000;
-    if (*at == len || text[*at] != '.') return true;
-    for (uint32_t worth = 100; ++*at < len && isdigit((unsigned char)text[*at]); worth /= 10)
-        *v += worth * (uint32_t)(text[*at] - '0');
+    char item[64];
+    size_t n = 0;
+    double rate;
+    for (bool gap = false; *at < len && text[*at] != ',';) {
+        const size_t space = hki_space_length(text + *at, len - *at);
+        if (gap && n && (isdigit((unsigned char)text[*at]) || text[*at] == '.')) break;
+        if (n + 1 == sizeof item || !text[*at]) return false;
+        if (!space) item[n++] = text[*at];
+        gap = space != 0;
+        *at += space ? space : 1;
+    }
+    item[n] = 0;
+    if (!hki_parse_bandwidth(item, 1e9, &rate) || rate + 0.5 >= 1001e9) return false;
+    *mb_per_s = (uint32_t)((rate + 0.5) / 1e6);
     return true;
 }
 
@@ -156,7 +168,7 @@ hk_status hki_layout_read_rates(const char *text, size_t len, hki_layout *l, con
     size_t at = 0;
     *error = "rates are numbers from 0.001 to 1000, one for each host";
     for (; at < len && n < l->hosts; n++) {
-        if (!thousandths(text, len, &at, &rate[n]) || !rate[n]) return HK_INVALID;
+        if (!next_rate(text, len, &at, &rate[n]) || !rate[n]) return HK_INVALID;
         while (at < len && (isblank((unsigned char)text[at]) || text[at] == ','))
             at++;
     }

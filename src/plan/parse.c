@@ -3,10 +3,10 @@
  * index or a size. */
 #include "plan/text.h"
 
+#include "base/value.h"
 #include "compat/compat.h"
 
 #include <ctype.h>
-#include <locale.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -17,6 +17,7 @@ typedef struct parser {
     const char *next;       /* the line after this one */
     const char *at, *stop;  /* what is left of this one */
     size_t line;
+    char newline; /* CR only in a text without any LF */
     hki_plan *p;
     char *error;
     hk_status status;
@@ -48,8 +49,8 @@ static bool no_memory(parser *c)
 
 static void skip_blanks(parser *c)
 {
-    while (c->at < c->stop && (*c->at == ' ' || *c->at == '\t' || *c->at == '\r'))
-        c->at++;
+    for (size_t n; (n = hki_space_length(c->at, (size_t)(c->stop - c->at)));)
+        c->at += n;
 }
 
 static bool at_end(parser *c)
@@ -62,7 +63,7 @@ static bool at_end(parser *c)
 static bool next_line(parser *c)
 {
     while (c->next < c->end) {
-        const char *newline = memchr(c->next, '\n', (size_t)(c->end - c->next));
+        const char *newline = memchr(c->next, c->newline, (size_t)(c->end - c->next));
         c->at = c->next;
         c->stop = newline ? newline : c->end;
         c->next = newline ? newline + 1 : c->end;
@@ -81,7 +82,7 @@ static bool take(parser *c, const char *word)
 {
     const size_t n = strlen(word);
     skip_blanks(c);
-    if ((size_t)(c->stop - c->at) < n || memcmp(c->at, word, n)) return false;
+    if ((size_t)(c->stop - c->at) < n || strncasecmp(c->at, word, n)) return false;
     if (isalpha((unsigned char)*word) && c->at + n < c->stop && word_char(c->at[n])) return false;
     c->at += n;
     return true;
@@ -154,17 +155,16 @@ static bool end_of_line(parser *c) { return at_end(c) || expected(c, "the end of
 
 static bool real(parser *c, double *v)
 {
-    char text[40], *end;
+    char text[40];
     size_t n = 0;
     skip_blanks(c);
     while (c->at + n < c->stop && n + 1 < sizeof text &&
            (word_char(c->at[n]) || c->at[n] == '.' || c->at[n] == '+')) {
-        text[n] = c->at[n] == '.' ? *localeconv()->decimal_point : c->at[n];
+        text[n] = c->at[n];
         n++;
     }
     text[n] = 0;
-    *v = strtod(text, &end);
-    if (n == 0 || *end) return expected(c, "the factor of premul");
+    if (!hki_parse_real(text, v)) return expected(c, "the factor of premul");
     c->at += n;
     return true;
 }
@@ -482,7 +482,8 @@ static bool value(parser *c, hki_step *s)
 static bool token(parser *c, hki_step *s)
 {
     skip_blanks(c);
-    if (c->at == c->stop || *c->at != 't') return expected(c, "a token such as t0");
+    if (c->at == c->stop || (*c->at != 't' && *c->at != 'T'))
+        return expected(c, "a token such as t0");
     c->at++;
     if (!number32(c, "the token", HKI_TEXT_TOKENS - 1, &s->token)) return false;
     if (s->token >= c->p->tokens) c->p->tokens = s->token + 1;
@@ -550,7 +551,7 @@ static bool known_version(parser c)
     if (!found) return true;
     c.line = 1;
     for (const char *t = c.text; t < found; t++)
-        c.line += *t == '\n';
+        c.line += *t == c.newline;
     c.at = found + sizeof marker - 1;
     c.stop = c.end;
     if (!digit_next(&c)) return true;
@@ -567,11 +568,14 @@ hk_status hki_plan_parse(const char *text, size_t len, size_t *used, hki_plan *o
     parser c = {.text = text,
                 .end = text + len,
                 .next = text + hki_min(*used, len),
+                .newline = memchr(text, '\n', len) ? '\n' : '\r',
                 .p = out,
                 .error = error};
     *error = 0;
-    for (const char *t = text; (t = memchr(t, '\n', (size_t)(c.next - t))); t++)
+    for (const char *t = text; (t = memchr(t, c.newline, (size_t)(c.next - t))); t++)
         c.line++;
+    if (len >= 2 && (!memcmp(text, "\xff\xfe", 2) || !memcmp(text, "\xfe\xff", 2)))
+        bad(&c, "the text is UTF-16: save it as UTF-8");
     if (!*used && !known_version(c)) c.status = HK_INVALID;
     bool more = !c.status && next_line(&c),
          ok = more ? header(&c) : bad(&c, "there is no plan here");

@@ -116,7 +116,7 @@ static void test_texts_are_for_reading(void **state)
     hki_plan *p = &plans.plan[0];
     hki_layout *layout = hki_layout_new(4, (const uint32_t[]){5, 7, 5, 5});
     const char *wrong;
-    assert_int_equal(hki_layout_read_rates("1.000,.05", 9, layout, &wrong), HK_INVALID);
+    assert_int_equal(hki_layout_read_rates("1.000,-05", 9, layout, &wrong), HK_INVALID);
     assert_int_equal(hki_layout_read_rates("1.000,0.0500", 12, layout, &wrong), HK_OK);
     hki_call c = {.op = HKI_REDUCE,
                   .ranks = 4,

@@ -7,7 +7,7 @@
 
 #include "base/wire.h"
 
-#include <hocket/unstable/plan.h>
+#include <hocket/unstable/settings.h>
 #include <stdio.h>
 
 enum { SMALL = 1024, HEAD = 16, PLAIN_BITS = 64 };
@@ -17,7 +17,8 @@ void hki_buckets_settle_wire(hk_buckets *b, const hk_buckets_config *c)
 {
     hk_tool_wire w;
     if (!c->wire) return;
-    snprintf(b->wire, sizeof b->wire, "%s", c->wire);
+    const char *name = hk_tool_wire_name(c->wire);
+    snprintf(b->wire, sizeof b->wire, "%s", name ? name : c->wire);
     b->feedback = !c->no_feedback;
     b->wire_bits = strcmp(b->wire, "off") ? 0 : PLAIN_BITS;
     for (size_t i = 0; hk_tool_wire_at(i, &w); i++)
