@@ -3,6 +3,7 @@
  * report, and the others accept the report that they read. */
 #include "failure/failure.h"
 
+#include "base/escape.h"
 #include "diag/log.h"
 #include "os/os.h"
 
@@ -54,8 +55,8 @@ static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report
     char text[HKI_TEXT];
     hki_failure_text(n, tasks->routes->peers, tasks->routes->shape.ranks, tasks->routes->shape.rank,
                      text);
-    snprintf(f->text, sizeof f->text, "rank %u: %.*s", tasks->routes->shape.rank, HKI_TEXT - 24,
-             text);
+    const int prefix = snprintf(f->text, sizeof f->text, "rank %u: ", tasks->routes->shape.rank);
+    hki_escape(f->text + prefix, sizeof f->text - (size_t)prefix, text);
     const bool suffers = n->culprit != tasks->routes->shape.rank;
     if (suffers || !hki_failure_reason(n, (char[HKI_REASON]){0})) /* it knows its own reason */
         HKI_LOG(WARN, COLL, tasks->routes->shape.rank, "%s", text);

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "failure/text.h"
 
+#include "base/wire.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
@@ -226,9 +228,7 @@ bool hki_failure_reason(const hki_failure_report *n, char out[HKI_REASON])
     hki_failure_farewell farewell;
     memcpy(&farewell, n->body, sizeof farewell);
     if (n->status != HK_PEER_LOST || farewell.reporter != n->culprit) return false;
-    snprintf(out, HKI_REASON, "%.*s", HKI_REASON - 1, farewell.reason);
-    for (char *c = out; *c; c++)
-        if ((unsigned char)*c < ' ') *c = ' ';
+    hki_get_text((const uint8_t *)farewell.reason, out, HKI_REASON);
     return *out;
 }
 
