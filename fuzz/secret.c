@@ -3,6 +3,8 @@
  * bytes are also its mode. */
 #include "secure/secret.h"
 
+#include "base/value.h"
+
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -12,6 +14,22 @@
 #include <unistd.h>
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+/* Hashes binary data as it is, and text without the white space that docs/wire.md names. */
+static void expected_hash(const hki_sodium *sodium, const uint8_t *data, size_t size, uint8_t *hash)
+{
+    uint8_t reduced[HKI_SECRET_MOST + 1], *end = reduced + sizeof reduced, *at = end;
+    size_t length = size;
+    const uint8_t *text = (const uint8_t *)hki_trim((const char *)data, &length);
+    bool binary = !length;
+    *--at = '\n';
+    while (length--) {
+        const bool space = memchr(" \t\n\v\f\r", text[length], 6);
+        binary |= !space && text[length] < ' ';
+        if (!space || *at != '\n') *--at = text[length];
+    }
+    sodium->sha256(hash, binary ? data : at, binary ? size : (size_t)(end - at));
+}
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
@@ -30,7 +48,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     const hk_status status = hki_secret_read(sodium, hash, &found, text);
     unsetenv("HOCKET_SECRET_FILE");
     close(fd);
-    if (good && sodium) sodium->sha256(expected, data, size);
+    if (good && sodium) expected_hash(sodium, data, size, expected);
     if (found != good || !status != good || !*text != good) abort();
     if (memcmp(hash, expected, sizeof hash) != 0 || !memchr(text, 0, sizeof text)) abort();
     return 0;

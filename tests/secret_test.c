@@ -6,7 +6,7 @@
 #include "skip.h"
 
 #include "os/os.h"
-#include "secure/sodium.h"
+#include "secure/secret.h"
 
 enum { LENGTH = 48, BUFFER = 1 << 20 };
 
@@ -96,8 +96,38 @@ static void it_is_forgotten(void **state)
         expect(&w, r, FINE, NULL);
 }
 
+static bool same_secret(const char *a, const char *b)
+{
+    uint8_t hash[2][HKI_KEY];
+    for (int i = 0; i < 2; i++) {
+        char path[] = "/tmp/hocket-secret-test-XXXXXX", text[HKI_SECRET_TEXT];
+        bool found;
+        const int fd = mkstemp(path);
+        assert_true(dprintf(fd, "%s", i ? b : a) > 0);
+        close(fd);
+        setenv("HOCKET_SECRET_FILE", path, 1);
+        const hk_status status = hki_secret_read(hki_sodium_get(), hash[i], &found, text);
+        unlink(path);
+        assert_int_equal(status, HK_OK);
+    }
+    return !memcmp(hash[0], hash[1], HKI_KEY);
+}
+
+static void pasting_does_not_change_it(void **state)
+{
+#define KEY "0123456789ABCDEF0123456789ABCDEF"
+    SKIP_IF(!hki_sodium_get(), "needs libsodium");
+    assert_true(same_secret(KEY "\n", KEY));
+    assert_true(same_secret(KEY "\n", "\xef\xbb\xbf " KEY " \r\n\r\n"));
+    assert_true(same_secret(KEY "\n" KEY "\n", KEY "\r\n" KEY));
+    assert_true(same_secret(&KEY "\n"[1], &KEY "\r\n"[1])); /* the line end counts for the length */
+    assert_false(same_secret(KEY "\na", KEY "\nb"));
+    assert_false(same_secret("\001" KEY "\n", "\001" KEY "\r")); /* binary */
+}
+
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(it_is_forgotten)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(it_is_forgotten),
+                                       cmocka_unit_test(pasting_does_not_change_it)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "secure/secret.h"
 
+#include "base/value.h"
 #include "base/wire.h"
 #include "os/os.h"
 
@@ -38,22 +39,43 @@ static bool absent(const char *path, ssize_t error)
     return error == -ENOENT || error == -ENOTDIR || (error == -EACCES && access(path, F_OK));
 }
 
+static bool is_space(uint8_t c) { return c == ' ' || (c >= '\t' && c <= '\r'); }
+
+/* Undoes what editors and pasting do to a text secret: drops a BOM and white space around the text
+ * and at line ends, and ends it with one LF. A file with control characters is binary and stays as
+ * it is. Returns the new length, at most n + 1. */
+static size_t normalize(uint8_t *bytes, size_t n)
+{
+    size_t length = n, kept = 0;
+    const uint8_t *text = (const uint8_t *)hki_trim((const char *)bytes, &length);
+    for (size_t i = 0; i < length; i++)
+        if (text[i] < ' ' && !is_space(text[i])) return n;
+    if (!length) return n;
+    for (size_t i = 0; i < length; i++) {
+        while (text[i] == '\n' && kept && is_space(bytes[kept - 1]))
+            kept--;
+        bytes[kept++] = text[i];
+    }
+    bytes[kept] = '\n';
+    return kept + 1;
+}
+
 hk_status hki_secret_read(const hki_sodium *sodium, uint8_t hash[HKI_KEY], bool *found,
                           char text[HKI_SECRET_TEXT])
 {
     const char *named = hki_env("HOCKET_SECRET_FILE"), *home = getenv("HOME");
     char usual[4096];
-    uint8_t bytes[HKI_SECRET_MOST];
+    uint8_t bytes[HKI_SECRET_MOST + 1];
     hki_file_facts facts;
     snprintf(usual, sizeof usual, "%s/.config/hocket/secret", home ? home : "");
     const char *path = named ? named : usual;
-    const ssize_t n = hki_file_read(path, bytes, sizeof bytes, &facts);
+    const ssize_t n = hki_file_read(path, bytes, HKI_SECRET_MOST, &facts);
     memset(hash, 0, HKI_KEY);
     *found = false;
     if (!named && absent(path, n)) return HK_OK;
     const char *why = n < 0 ? strerror((int)-n) : objection(&facts);
     *found = !why && (size_t)n == facts.bytes;
-    if (*found && sodium) sodium->sha256(hash, bytes, (size_t)n);
+    if (*found && sodium) sodium->sha256(hash, bytes, normalize(bytes, (size_t)n));
     explicit_bzero(bytes, sizeof bytes);
     if (*found) return HK_OK;
     snprintf(text, HKI_SECRET_TEXT, "the secret file %.100s%s %s", path, n < 0 ? ":" : "",
