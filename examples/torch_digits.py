@@ -6,9 +6,10 @@ and what is printed.
 from __future__ import annotations
 
 import argparse
-import csv
+import contextlib
 import gzip
 import statistics
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,10 +23,38 @@ SGD = {"lr": 0.1, "momentum": 0.9}
 NEAR = 1e-5
 
 
+def read_rows(path: Path) -> list[list[float]]:
+    """Reads a CSV file, plain or gzip. Raises ValueError with the line that is not a digit."""
+    data = path.read_bytes()
+    if data.startswith(b"\x1f\x8b"):
+        data = gzip.decompress(data)
+    encoding = "utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig"
+    rows: list[list[float]] = []
+    for number, line in enumerate(data.decode(encoding, "replace").splitlines(), 1):
+        separator = next((s for s in ";,\t|" if s in line), None)
+        cells = [cell.strip().strip("\"'") for cell in line.split(separator)]
+        while cells and not cells[-1]:
+            cells.pop()
+        if not cells or line.startswith("#"):
+            continue
+        row = []
+        for cell in cells:
+            with contextlib.suppress(ValueError):
+                row.append(float(cell.replace(",", ".")))
+        if not rows and (2 * len(row) <= len(cells) or row[:64] == list(range(64))):
+            if len(cells) > 64 and {"label", "target"} & {cell.lower() for cell in cells[:-1]}:
+                raise ValueError(f"{path}: line {number}: move the label to the last column")
+            print(f"{path}: line {number} is skipped as a header", file=sys.stderr)
+        elif len(cells) == len(row) == 65 and set(row) <= set(range(17)) and row[64] < 10:
+            rows.append(row)
+        else:
+            raise ValueError(f"{path}: line {number} is not 64 pixels (0-16) and a label (0-9)")
+    return rows
+
+
 def digits() -> tuple[Tensor, Tensor]:
     """Pixels (1797, 64) in 0..1, and labels (1797)."""
-    with gzip.open(Path(__file__).parent / "data" / "digits.csv.gz", "rt") as f:
-        rows = torch.tensor([[float(v) for v in row] for row in csv.reader(f)])
+    rows = torch.tensor(read_rows(Path(__file__).parent / "data" / "digits.csv.gz"))
     return rows[:, :64] / 16, rows[:, 64].long()
 
 

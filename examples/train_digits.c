@@ -24,7 +24,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { PIXELS = 64, CLASSES = 10, LAYERS_MAX = 3, ROWS_MAX = 4096 };
+enum { PIXELS = 64, CLASSES = 10, LAYERS_MAX = 3, BATCH_MAX = 4096, ROWS_MAX = 1 << 24 };
 
 typedef struct data {
     int rows, train;
@@ -97,33 +97,117 @@ static void shuffle(int *order, int n, uint64_t *seed)
 
 /* ---- Data */
 
+static void allocate_rows(data *d, size_t rows)
+{
+    d->x = take(sizeof(float) * (rows + 1) * PIXELS);
+    d->label = take(sizeof(int) * (rows + 1));
+}
+
+/* Copies a plain or gzip file to `out`, with LF line ends and without a BOM. Of UTF-16 it keeps the
+ * ASCII characters. Returns the reason for a failure, or NULL. */
+static const char *copy_text(const char *path, FILE *out)
+{
+    if (access(path, R_OK)) return strerror(errno);
+    setenv("DIGITS", path, 1); /* no quoting to get wrong */
+    FILE *f = popen("exec gzip -dcf < \"$DIGITS\"", "r");
+    if (!f) return strerror(errno);
+    int c = getc(f);
+    const int utf16 = c >= 0xfe;
+    for (int i = 0; i < 3 && c >= 0xbb; i++)
+        c = getc(f);
+    for (int previous = 0; c != EOF; c = getc(f)) {
+        if (!c && utf16) continue;
+        if (c != '\n' || previous != '\r') putc(c == '\r' ? '\n' : c ? c : '?', out);
+        previous = c;
+    }
+    return pclose(f) ? "it is damaged, or gzip is not installed" : NULL;
+}
+
+typedef struct csv_row {
+    int columns, numbers; /* columns: up to the last one that is not empty */
+    int label_column;     /* of a header that names it, from 1; else 0 */
+    double value[PIXELS + 1]; /* NAN: not a number */
+} csv_row;
+
+static csv_row split_row(char *line)
+{
+    static const char padding[] = " \t\"'\xc2\xa0";
+    const char *separator = strchr(line, ';') ? ";" : strchr(line, ',') ? "," : "\t|";
+    const int by_spaces = !strpbrk(line, separator);
+    csv_row row = {0};
+    int column = 0;
+    for (char *cell, *end; (cell = strsep(&line, by_spaces ? " " : separator));) {
+        cell += strspn(cell, padding);
+        if (by_spaces && !*cell) continue;
+        if ((end = strchr(cell, ','))) *end = '.'; /* a decimal comma */
+        const double value = strtod(cell, &end);
+        const int is_number = end != cell && !end[strspn(end, padding)];
+        if (column <= PIXELS) row.value[column] = is_number ? value : (double)NAN;
+        column++;
+        if (*cell) row.columns = column;
+        if (!strncasecmp(cell, "label", 5) || !strncasecmp(cell, "target", 6))
+            row.label_column = column;
+        row.numbers += is_number;
+    }
+    return row;
+}
+
+/* Recognizes a title, column names, and the column numbers that pandas writes without names. */
+static int is_header(const csv_row *row)
+{
+    int numbered = 0;
+    for (int i = 0; i < PIXELS; i++)
+        numbered += row->value[i] == i;
+    return numbered == PIXELS || 2 * row->numbers <= row->columns;
+}
+
+/* Appends the digit of one line, if it has one. Returns what is wrong with the line, or NULL. */
+static const char *add_line(data *d, char *line, long number)
+{
+    static char reason[128];
+    const csv_row row = split_row(line);
+    if (!row.columns || *line == '#') return NULL;
+    if (!d->rows && number <= 10 && is_header(&row)) {
+        if (row.columns > PIXELS && row.label_column && row.label_column != row.columns)
+            return "the header puts the label before a pixel: move it to the last column";
+        fprintf(stderr, "train_digits: line %ld is skipped as a header\n", number);
+        return NULL;
+    }
+    if (row.columns != PIXELS + 1) {
+        snprintf(reason, sizeof reason, "line %ld has %d columns, not 64 pixels and a label",
+                 number, row.columns);
+        return reason;
+    }
+    for (int i = 0; i <= PIXELS; i++) {
+        const int most = i < PIXELS ? 16 : CLASSES - 1;
+        const double v = row.value[i];
+        if (v >= 0 && v <= most && v == floor(v)) continue;
+        snprintf(reason, sizeof reason, "line %ld, column %d is not a whole number from 0 to %d",
+                 number, i + 1, most);
+        return reason;
+    }
+    if (d->rows == ROWS_MAX) return "more than 16777216 rows";
+    for (int i = 0; i < PIXELS; i++)
+        d->x[d->rows * PIXELS + i] = (float)row.value[i] / 16;
+    d->label[d->rows++] = (int)row.value[PIXELS];
+    return NULL;
+}
+
 /* The reason it cannot be read, or NULL. */
 static const char *read_file(const char *path, data *d)
 {
-    static char line[1024];
-    if (access(path, R_OK)) return strerror(errno);
-    setenv("DIGITS", path, 1); /* no quoting to get wrong */
-    FILE *f = popen("exec gzip -dc \"$DIGITS\"", "r");
-    if (!f) return strerror(errno);
-    while (d->rows < ROWS_MAX && fgets(line, sizeof line, f)) {
-        char *at = line;
-        for (int i = 0; i <= PIXELS; i++, at += *at == ',') {
-            char *end;
-            const long v = strtol(at, &end, 10);
-            if (end == at || v < 0 || v > 16 || (i == PIXELS && v >= CLASSES)) {
-                pclose(f);
-                return "a row is not 64 pixels and a label";
-            }
-            if (i < PIXELS)
-                d->x[d->rows * PIXELS + i] = (float)v / 16;
-            else
-                d->label[d->rows] = (int)v;
-            at = end;
-        }
-        d->rows++;
-    }
-    if (pclose(f)) return "it is no gzip file, or gzip is not installed";
-    return d->rows < 100 ? "too few rows" : NULL;
+    char *text = NULL;
+    size_t bytes = 0;
+    long number = 0;
+    FILE *out = open_memstream(&text, &bytes);
+    if (!out) return strerror(errno);
+    const char *reason = copy_text(path, out);
+    if (ferror(out) | fclose(out)) reason = "out of memory";
+    allocate_rows(d, bytes / (2 * PIXELS)); /* a pixel takes a digit and a separator */
+    for (char *rest = text; rest && !reason;)
+        reason = add_line(d, strsep(&rest, "\n"), ++number);
+    free(text);
+    return reason ? reason : d->rows < 100 ? "too few rows: 100 are needed" : NULL;
 }
 
 /* Beside the sources if not said otherwise: from the repository root, or from build/bin. */
@@ -142,8 +226,9 @@ static void find_file(char *path, size_t room)
  * read 97 % of a drawn fifth read 92 % of that one). */
 static void mix_rows(data *d)
 {
-    float *x = take(sizeof(float) * ROWS_MAX * PIXELS);
-    int *label = take(sizeof(int) * ROWS_MAX), from[ROWS_MAX];
+    const size_t rows = (size_t)d->rows;
+    float *x = take(sizeof(float) * rows * PIXELS);
+    int *label = take(sizeof(int) * rows), *from = take(sizeof(int) * rows);
     uint64_t seed = 1;
     for (int i = 0; i < d->rows; i++)
         from[i] = i;
@@ -154,6 +239,7 @@ static void mix_rows(data *d)
     }
     free(d->x);
     free(d->label);
+    free(from);
     d->x = x;
     d->label = label;
 }
@@ -163,9 +249,7 @@ static void mix_rows(data *d)
 static int load(hk_comm *comm, const char *given, data *d)
 {
     char path[4096];
-    d->x = take(sizeof(float) * ROWS_MAX * PIXELS);
-    d->label = take(sizeof(int) * ROWS_MAX);
-    d->rows = 0;
+    *d = (data){0};
     if (hk_comm_rank(comm) == 0) {
         if (given)
             snprintf(path, sizeof path, "%s", given);
@@ -180,8 +264,10 @@ static int load(hk_comm *comm, const char *given, data *d)
             d->rows = 0;
         }
     }
-    if (hk_broadcast(&d->rows, &d->rows, 1, HK_I32, 0, comm, NULL, NULL) ||
-        hk_broadcast(d->x, d->x, (size_t)d->rows * PIXELS, HK_F32, 0, comm, NULL, NULL) ||
+    if (hk_broadcast(&d->rows, &d->rows, 1, HK_I32, 0, comm, NULL, NULL))
+        fail(comm, "sharing the data");
+    if (!d->x) allocate_rows(d, (size_t)d->rows);
+    if (hk_broadcast(d->x, d->x, (size_t)d->rows * PIXELS, HK_F32, 0, comm, NULL, NULL) ||
         hk_broadcast(d->label, d->label, (size_t)d->rows, HK_I32, 0, comm, NULL, NULL))
         fail(comm, "sharing the data");
     d->train = d->rows - d->rows / 5;
@@ -395,7 +481,7 @@ static double epoch(net *w, const data *d, hk_comm *comm, const settings *s, con
                     float *scratch, double *in_comm)
 {
     double loss = 0;
-    int label[ROWS_MAX], right = 0;
+    int label[BATCH_MAX], right = 0;
     for (int at = 0; at < d->train; at += s->batch) {
         const int batch = d->train - at < s->batch ? d->train - at : s->batch;
         const slice all = slice_of(batch, hk_comm_rank(comm), hk_comm_ranks(comm));
@@ -440,7 +526,7 @@ static double train(net *w, const data *d, hk_comm *comm, const settings *s, FIL
     const size_t widest = s->wide ? 1024 : 64;
     float *scratch = take(sizeof(float) * widest *
                           (widest > (size_t)s->batch ? widest : (size_t)s->batch));
-    int order[ROWS_MAX];
+    int *order = take(sizeof(int) * (size_t)d->train);
     uint64_t seed = 2;
     double accuracy = 0;
     for (int i = 0; i < d->train; i++)
@@ -463,6 +549,7 @@ static double train(net *w, const data *d, hk_comm *comm, const settings *s, FIL
         fflush(stdout);
         if (losses) fprintf(losses, "%.17g\n", sums[0] / d->train);
     }
+    free(order);
     free(scratch);
     return accuracy;
 }
@@ -493,7 +580,7 @@ static const char usage[] =
     "  --rate X          learning rate (0.1; wide 0.02)\n"
     "  --overlap         gradients in buckets, sent while earlier layers are at work\n"
     "  --accumulate K    each step in K micro-batches, with the same result (1)\n"
-    "  --data FILE       gzip'ed rows of 64 pixels and a label\n"
+    "  --data FILE       CSV, plain or gzip: rows of 64 pixels (0-16) and a label (0-9)\n"
     "  --losses FILE     rank 0 writes the loss of each epoch, one a line\n"
     "  --need-accuracy P exit code 1 if the held-out accuracy ends below P percent\n"
     "exit codes: 0, 1 accuracy not met, 2 arguments or files, 3 communicator\n"
@@ -553,7 +640,7 @@ static int parse(int argc, char **argv, settings *s)
     }
     if (!s->epochs) s->epochs = s->wide ? 3 : 20;
     if (s->rate <= 0) s->rate = s->wide ? 0.02f : 0.1f;
-    return optind == argc && s->epochs > 0 && s->batch > 0 && s->batch <= ROWS_MAX && s->micro > 0;
+    return optind == argc && s->epochs > 0 && s->batch > 0 && s->batch <= BATCH_MAX && s->micro > 0;
 }
 
 int main(int argc, char **argv)
