@@ -40,7 +40,10 @@ static void text_is_safe_to_print(void **state)
     assert_string_equal(text, "xxxxxxx");
     hki_put_text(in, "a\033[2J\xff", sizeof in);
     hki_get_text(in, text, sizeof text);
-    assert_string_equal(text, "a?[2J?");
+    assert_string_equal(text, "a\\x1b[2");
+    hki_put_text(in, "é\xff", sizeof in);
+    hki_get_text(in, text, sizeof text);
+    assert_string_equal(text, "é\\xff");
     hki_put_text(in, "longer than that", sizeof in);
     hki_get_text(in, text, sizeof text);
     assert_string_equal(text, "longer ");
