@@ -2,6 +2,7 @@
  * What a rank is answered where ranks meet. The input comes from the host over a local socket, as
  * it is and after a head that is right, and as the answer to the proof over TCP. */
 #include "bootstrap/handshake.h"
+#include "bootstrap/identity_exchange.h"
 #include "bootstrap/stream.h"
 #include "os/os.h"
 
@@ -76,10 +77,34 @@ static void prove(const uint8_t *data, size_t size, const hki_sodium *sodium, bo
     hki_close(fd[1]);
 }
 
+/* Takes the input as the answer to an identity frame, or as the body of a well-formed answer. */
+static void identify(const uint8_t *data, size_t size, bool good_head)
+{
+    uint8_t own[HK_TOOL_IDENTITY_BYTES] = {0}, peer[HK_TOOL_IDENTITY_BYTES] = {0};
+    const hki_rendezvous_address address = {.identity = own};
+    char text[HKI_RENDEZVOUS_TEXT] = "";
+    int fd[2];
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd)) return;
+    memcpy(peer, data, hki_min(size, sizeof peer));
+    if (good_head) ensure(!hki_identity_send(&(hki_stream){.fd = fd[1]}, peer, UINT64_MAX));
+    hki_sock_write(fd[1], data, size);
+    shutdown(fd[1], SHUT_WR);
+    hki_stream stream = {.fd = fd[0]};
+    const int r = hki_identity_exchange(&stream, &address, idle, UINT64_MAX, text);
+    ensure((r == -EBUSY || r == -EPROTO) == (*text != 0));
+    for (const char *c = text; *c; c++)
+        ensure((uint8_t)*c >= ' ');
+    if (good_head) ensure((r == -EBUSY) == hk_tool_identity_conflict(peer, own, text));
+    hki_close(fd[0]);
+    hki_close(fd[1]);
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     const hki_sodium *sodium = hki_sodium_get();
     if (!size) return 0;
+    identify(data, size, false);
+    identify(data, size, true);
     meet(data, size, false);
     meet(data, size, true);
     prove(data, size, sodium, false);

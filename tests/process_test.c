@@ -108,7 +108,7 @@ static void settings_differ(void **state)
     start(&w, 2, other_version);
     finish(&w);
     for (int r = 0; r < 2; r++)
-        expect(&w, r, FAILED, "wire version differs: 1 on rank 0");
+        expect(&w, r, FAILED, "wire version differs: 2 on rank 0");
 }
 
 /* Ranks with other CPUs, kernels and executors than the rest choose the same algorithms. */

@@ -6,6 +6,7 @@
 #include <fcntl.h>
 #include <signal.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/prctl.h>
 #include <unistd.h>
 
@@ -40,9 +41,8 @@ static void bind_cpus(const launch_job *j, int i)
 
 static void set_rendezvous_address(const launch_job *j)
 {
-    static const char *const others[] = {"HOCKET_JOB",  "HOCKET_ADDR",
-                                         "HOCKET_PORT", "MASTER_ADDR",
-                                         "MASTER_PORT", "TORCHELASTIC_USE_AGENT_STORE"};
+    static const char *const others[] = {"HOCKET_ADDR", "HOCKET_PORT", "MASTER_ADDR", "MASTER_PORT",
+                                         "TORCHELASTIC_USE_AGENT_STORE"};
     for (unsigned i = 0; i < sizeof others / sizeof *others; i++)
         unsetenv(others[i]); /* an outer job's */
     if (j->o->nodes > 1) {
@@ -58,6 +58,9 @@ static void set_rendezvous_address(const launch_job *j)
 
 static void set_environment(const launch_job *j, int i)
 {
+    /* The user's HOCKET_JOB holds across machines, but not one that an outer launcher generated. */
+    const char *job = getenv("HOCKET_JOB"), *outer = getenv("HOCKET_LAUNCH");
+    if (job && outer && !strcmp(job, outer)) unsetenv("HOCKET_JOB");
     setenv("HOCKET_LAUNCH", j->id, 1);
     const launch_options *o = j->o;
     set_number("HOCKET_RANK", j->first_rank + i);

@@ -36,11 +36,19 @@ bool hki_handshake_read_head(const uint8_t p[HKI_HANDSHAKE_HEAD], hki_handshake_
     return hki_get32(p) == MAGIC;
 }
 
+void hki_handshake_version_text(unsigned joining, unsigned root, char reason[160])
+{
+    snprintf(reason, 160,
+             "rendezvous version %u on the joining rank, %u on the bootstrap root: use the same "
+             "release of hocket on all ranks",
+             joining, root);
+}
+
 hk_status hki_handshake_admit(const hki_handshake_head *join, const hki_handshake_head *host,
                               const char *address, char reason[160])
 {
     if (join->version != host->version)
-        snprintf(reason, 160, "rendezvous version %u there, %u here", join->version, host->version);
+        hki_handshake_version_text(join->version, host->version, reason);
     else if (join->job != host->job)
         snprintf(reason, 160,
                  "another job uses %.80s: choose another port, or wait until that job has started",

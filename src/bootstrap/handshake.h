@@ -12,7 +12,7 @@
 
 /* ---- The head of each frame */
 #define HKI_HANDSHAKE_HEAD 32
-#define HKI_HANDSHAKE_VERSION 2
+#define HKI_HANDSHAKE_VERSION 3
 /* PROVE and PLAIN: before the first frame (bootstrap/stream.h) */
 enum { HKI_JOIN = 1, HKI_TABLE, HKI_REFUSAL, HKI_PROVE, HKI_PLAIN };
 
@@ -27,6 +27,8 @@ typedef struct hki_handshake_head {
 void hki_handshake_pack_head(const hki_handshake_head *, uint8_t out[HKI_HANDSHAKE_HEAD]);
 /* false: these bytes do not come from hocket. */
 bool hki_handshake_read_head(const uint8_t in[HKI_HANDSHAKE_HEAD], hki_handshake_head *);
+/* Writes the refusal for a rank whose rendezvous version differs from the bootstrap root's. */
+void hki_handshake_version_text(unsigned joining, unsigned root, char reason[160]);
 /* May a rank join the host, whose own head is `host`? HK_INVALID with a reason: it may not. HK_BOOT
  * with a reason: nobody can, as the ranks were started with different numbers of ranks. */
 hk_status hki_handshake_admit(const hki_handshake_head *join, const hki_handshake_head *host,

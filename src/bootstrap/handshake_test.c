@@ -25,7 +25,10 @@ static void heads(void **state)
         const char *reason;
     } cases[] = {
         {{1, HKI_JOIN, 5, 3, 4, 8, 0}, HK_OK, ""},
-        {{2, HKI_JOIN, 5, 3, 4, 8, 0}, HK_INVALID, "rendezvous version 2 there, 1 here"},
+        {{2, HKI_JOIN, 5, 3, 4, 8, 0},
+         HK_INVALID,
+         "rendezvous version 2 on the joining rank, 1 on the bootstrap root: use the same release "
+         "of hocket on all ranks"},
         {{1, HKI_JOIN, 6, 3, 4, 8, 0},
          HK_INVALID,
          "another job uses HERE: choose another port, or wait until that job has started"},
@@ -117,7 +120,7 @@ static void settings_that_differ(void **state)
     expect_refused(h, "HOCKET_ALGO differs: 'all_reduce=ring' on rank 0 (host-a), "
                       "'all_reduce=tree' on rank 3 (host-b)");
     h[3].wire = 9;
-    expect_refused(h, "wire version differs: 1 on rank 0 (host-a), 9 on rank 3 (host-b)");
+    expect_refused(h, "wire version differs: 2 on rank 0 (host-a), 9 on rank 3 (host-b)");
     h[1].slots = 4;
     expect_refused(h, "HOCKET_SLOTS differs: 8 on rank 0 (host-a), 4 on rank 1 (host-a)");
 }

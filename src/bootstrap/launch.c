@@ -10,6 +10,8 @@
  *   - the first host of the Slurm step, with a port made of the job id */
 #include "bootstrap/launch.h"
 
+#include "base/value.h"
+#include "bootstrap/launcher_env.h"
 #include "os/os.h"
 
 #include <stdio.h>
@@ -31,11 +33,7 @@ static const source sources[] = {
     {"Slurm", "SLURM_PROCID", "SLURM_NTASKS", NULL},
 };
 
-static const char *get(const char *name)
-{
-    const char *v = name ? getenv(name) : NULL;
-    return v && *v ? v : NULL;
-}
+#define get(name) HKI_LAUNCHER_ENV(name)
 
 static bool number(const char *text, unsigned long max, uint32_t *out)
 {
@@ -85,7 +83,7 @@ static bool at_host(hki_rendezvous_address *p, const char *job, const char *host
         snprintf(text, 512, "%s: '%.40s' is not a port", what, port_text ? port_text : "(unset)");
         return false;
     }
-    hki_rendezvous_at(p, hki_hash_bytes(12, job, strlen(job)), host, (uint16_t)(port + plus));
+    hki_rendezvous_at(p, hki_rendezvous_job(job), host, (uint16_t)(port + plus));
     return true;
 }
 
@@ -97,11 +95,11 @@ static void job_name(const source *s, char *out, size_t cap)
     const char *pmix = get("PMIX_NAMESPACE"), *ompi = get("OMPI_MCA_ess_base_jobid");
     const char *step = get("SLURM_STEP_ID");
     if (job)
-        snprintf(out, cap, "job-%.80s", job);
+        snprintf(out, cap, "job-%s", job);
     else if (port)
         snprintf(out, cap, "port-%.20s", port);
     else if (pmix)
-        snprintf(out, cap, "pmix-%.80s", pmix);
+        snprintf(out, cap, "pmix-%s", pmix);
     else if (ompi)
         snprintf(out, cap, "ompi-%.40s-%d", ompi, (int)getppid());
     else if (slurm)
@@ -114,10 +112,15 @@ static void job_name(const source *s, char *out, size_t cap)
 static bool on_one_host(const hki_launch *l, const source *s)
 {
     uint32_t n;
-    if (get("HOCKET_JOB")) return true;
+    const char *master = get("MASTER_ADDR");
+    const bool named = get("HOCKET_JOB") && !get("HOCKET_ADDR");
+    if (named && hki_launcher_env_job_is_generated()) return true;
     if (s->here && number(get(s->here), 65536, &n)) return n == l->ranks;
     /* An allocation of one node can be a part of a job that was started by hand. */
-    if (get("MASTER_ADDR")) return false;
+    if (master) return named && (hki_address_is_loopback(master) || !get("MASTER_PORT"));
+    if (named && s == &sources[0]) return true;
+    /* The job may span allocations, or steps of one task. */
+    if (get("HOCKET_JOB") || l->ranks == 1) return false;
     return number(get("SLURM_NNODES"), 65536, &n) && n == 1;
 }
 
@@ -136,41 +139,51 @@ static void first_host(const char *list, char *out, size_t cap)
     out[n] = 0;
 }
 
+static bool at_local_socket(hki_rendezvous_address *p, const char *name)
+{
+    p->job = hki_hash_bytes(11, name, strlen(name));
+    snprintf(p->local, sizeof p->local, "hocket-%016llx", (unsigned long long)p->job);
+    snprintf(p->shown, sizeof p->shown, "this host (%.120s)", name);
+    return true;
+}
+
 static bool find_address(hki_launch *l, const source *s, char text[512])
 {
     hki_rendezvous_address *p = &l->address;
-    const char *addr = hki_env("HOCKET_ADDR"), *master = get("MASTER_ADDR");
-    const char *nodes = get("SLURM_STEP_NODELIST");
-    char name[160];
+    const char *addr = get("HOCKET_ADDR"), *master = get("MASTER_ADDR");
+    const char *nodes = get("SLURM_STEP_NODELIST"), *job = get("HOCKET_JOB");
+    char name[HKI_LAUNCHER_VALUE_BYTES + 8];
     uint32_t id;
     job_name(s, name, sizeof name);
     if (addr) {
-        const char *job = get("HOCKET_JOB");
-        return at_host(p, job ? job : "", addr, hki_env("HOCKET_PORT"), 0,
+        return at_host(p, job ? job : "", addr, get("HOCKET_PORT"), 0,
                        "HOCKET_ADDR and HOCKET_PORT", text);
     }
-    if (on_one_host(l, s)) {
-        p->job = hki_hash_bytes(11, name, strlen(name));
-        snprintf(p->local, sizeof p->local, "hocket-%016llx", (unsigned long long)p->job);
-        snprintf(p->shown, sizeof p->shown, "this host (%.120s)", name);
+    if (on_one_host(l, s)) return at_local_socket(p, name);
+    if (master) {
+        const char *run = job ? job : get("TORCHELASTIC_RUN_ID");
+        const bool agent = hki_is_on(get("TORCHELASTIC_USE_AGENT_STORE"));
+        if (!at_host(p, run ? run : "", master, get("MASTER_PORT"), agent,
+                     "MASTER_ADDR and MASTER_PORT", text))
+            return false;
+        p->tcp_optional = job; /* on one host, HOCKET_JOB is all that ranks need */
         return true;
     }
-    if (master) {
-        const char *run = get("TORCHELASTIC_RUN_ID"), *agent = get("TORCHELASTIC_USE_AGENT_STORE");
-        return at_host(p, run ? run : "", master, get("MASTER_PORT"),
-                       agent && !strcmp(agent, "True"), "MASTER_ADDR and MASTER_PORT", text);
-    }
+    const bool several_hosts = get(s->here) || (!strcmp(s->name, "Slurm") &&
+                                                hki_launcher_env_number("SLURM_NNODES", 1) > 1);
+    if (job && !several_hosts) return at_local_socket(p, name);
     if (number(get("PMI_FD"), 1 << 20, &id)) {
         l->pmi_fd = (int)id;
         return true;
     }
-    if (!nodes) nodes = get("SLURM_JOB_NODELIST");
+    nodes = nodes ? nodes : get("SLURM_JOB_NODELIST");
     if (nodes && number(get("SLURM_JOB_ID"), UINT32_MAX - 1, &id)) {
         char host[128], port[16];
         first_host(nodes, host, sizeof host);
         snprintf(port, sizeof port, "%u", 20000 + id % 20000);
         return at_host(p, name, host, port, 0, "first host of the Slurm step", text);
     }
+    if (job) return at_local_socket(p, name);
     snprintf(text, 512,
              "rank %u of %u (%s), but no address where the ranks can meet. Looked for HOCKET_ADDR "
              "and HOCKET_PORT, "
@@ -193,5 +206,10 @@ bool hki_launch_read(hki_launch *l, char text[512])
     const source *s;
     memset(l, 0, sizeof *l);
     l->pmi_fd = -1;
-    return read_rank(l, &s, text) && (l->ranks == 1 || find_address(l, s, text));
+    if (!read_rank(l, &s, text) || (l->ranks > 1 && !find_address(l, s, text))) return false;
+    hk_tool_identity_read(l->rank, l->ranks, l->identity);
+    /* No other job has an address that PMI distributes, or a socket named after HOCKET_JOB. */
+    const bool unique = l->pmi_fd >= 0 || (!l->address.port && get("HOCKET_JOB"));
+    if (!unique) l->address.identity = l->identity;
+    return true;
 }

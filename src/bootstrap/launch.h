@@ -5,10 +5,13 @@
 
 #include "bootstrap/rendezvous.h"
 
+#include <hocket/unstable/identity.h>
+
 typedef struct hki_launch {
     uint32_t rank, ranks;
     const char *from; /* which launcher's variables were used */
     hki_rendezvous_address address;
+    uint8_t identity[HK_TOOL_IDENTITY_BYTES]; /* `address` points here */
     int pmi_fd; /* >= 0: rank 0 makes the address and tells it by PMI-1 (hki_pmi_exchange) */
 } hki_launch;
 

@@ -48,7 +48,7 @@ static hk_status open_rendezvous(hki_handshake *h, hki_rendezvous_address *addre
     address->proof = h->proof;
     if (host) {
         if (listening[0] < 0 && listening[1] < 0 &&
-            hki_rendezvous_listen(address, listening, text) < 0)
+            hki_rendezvous_acquire(address, idle, h->deadline_us, listening, text) < 0)
             return HK_BOOT;
         h->rendezvous = hki_rendezvous_host(listening, address, h->ranks, h->rank, idle);
         return h->rendezvous ? HK_OK : no_memory(text);

@@ -4,6 +4,7 @@
 #include "base/wire.h"
 #include "bootstrap/stream.h"
 #include "bootstrap/handshake.h"
+#include "bootstrap/identity_exchange.h"
 #include "diag/log.h"
 #include "os/os.h"
 
@@ -28,6 +29,8 @@ typedef struct connection {
     bool has_head, complete; /* in this round */
     bool closed;             /* by the other end, after its blob had come */
     uint64_t since_us;
+    uint8_t identity[HK_TOOL_IDENTITY_BYTES];
+    bool identified; /* job identities have been exchanged */
 } connection;
 
 /* With the keys of its streams, so it is in a mapping for such. */
@@ -41,6 +44,7 @@ struct hki_rendezvous {
     hki_stream stream;                     /* others */
     bool warned;                           /* host: has said for whom it waits */
     bool objected;                         /* host: has said whom it refuses */
+    bool warned_other_job;
     uint32_t gone;                         /* host: ranks that have left, or will not come */
     char turned_away[HKI_RENDEZVOUS_TEXT]; /* host: why somebody is not a rank, for the last word */
     hki_idle idle;
@@ -153,6 +157,9 @@ static void refuse(hki_rendezvous *rdzv, connection *c, const char *why)
     uint8_t head[HEAD], text[HKI_RENDEZVOUS_TEXT];
     const uint64_t until = hki_now_us() + 200000;
     if (c->other_user || owes_proof(rdzv, c)) return;
+    /* The identity comes first, so that a rank of another job ignores this job's failure. */
+    if (rdzv->address.identity && !c->identified && (!c->has_head || hki_identity_follows(c->head)))
+        hki_identity_send(&c->stream, rdzv->address.identity, until);
     put_head(head, rdzv, HKI_REFUSAL, HKI_RENDEZVOUS_TEXT);
     hki_put_text(text, why, HKI_RENDEZVOUS_TEXT);
     if (!hki_stream_write(&c->stream, head, HEAD, until))
@@ -256,6 +263,22 @@ static void object(hki_rendezvous *rdzv, const connection *c)
     rdzv->objected = true;
 }
 
+/* Reads and answers an identity frame. Returns GONE for a rank of another job, else MORE. */
+static hki_reading read_identity(hki_rendezvous *rdzv, connection *c)
+{
+    const uint8_t *own = rdzv->address.identity;
+    const hki_reading r = hki_stream_read(&c->stream, c->identity, sizeof c->identity);
+    if (r != HKI_READ_ALL) return r;
+    if (!own || c->identified || hki_identity_send(&c->stream, own, 0)) return HKI_READ_GONE;
+    c->identified = true;
+    c->has_head = false;
+    if (!hk_tool_identity_conflict(own, c->identity, rdzv->turned_away)) return HKI_READ_MORE;
+    if (!rdzv->warned_other_job)
+        HKI_LOG(WARN, BOOTSTRAP, rdzv->rank, "refused a rank of %s", rdzv->turned_away);
+    rdzv->warned_other_job = true;
+    return HKI_READ_GONE;
+}
+
 /* Opens the stream, and reads what has arrived of a connection's frame of this round. */
 static hki_reading read_blob(hki_rendezvous *rdzv, connection *c, uint8_t *all, size_t bytes,
                              char *fatal)
@@ -273,6 +296,7 @@ static hki_reading read_blob(hki_rendezvous *rdzv, connection *c, uint8_t *all, 
     }
     if (!c->has_head && (r = hki_stream_read(ch, c->head, HEAD)) != HKI_READ_ALL) return r;
     c->has_head = true;
+    if (c->rank >= rdzv->ranks && hki_identity_follows(c->head)) return read_identity(rdzv, c);
     if (c->rank >= rdzv->ranks && !admit(rdzv, c, bytes, fatal)) return HKI_READ_GONE;
     HKI_ASSERT(c->rank < rdzv->ranks); /* else it writes beyond `all` */
     if ((r = hki_stream_read(ch, all + c->rank * bytes, bytes)) != HKI_READ_ALL) return r;
@@ -408,7 +432,7 @@ static hk_status collect(hki_rendezvous *rdzv, uint8_t *all, size_t bytes, uint6
             connection *c = &rdzv->connections[i];
             const uint32_t rank = c->rank;
             const hki_reading got = read_blob(rdzv, c, all, bytes, text);
-            const bool stranger = c->rank >= rdzv->ranks &&
+            const bool stranger = c->rank >= rdzv->ranks && !(c->identified && proven(rdzv, c)) &&
                                   hki_now_us() - c->since_us > PATIENCE_US;
             complete += got == HKI_READ_ALL;
             if (got == HKI_READ_GONE && rank < rdzv->ranks) {
@@ -505,7 +529,8 @@ static hk_status host_all_gather(hki_rendezvous *rdzv, const void *mine, uint8_t
 {
     memcpy(all + rdzv->rank * bytes, mine, bytes);
     for (uint32_t i = 0; i < rdzv->nconnections; i++)
-        rdzv->connections[i].has_head = rdzv->connections[i].complete = false;
+        if (rdzv->connections[i].rank < rdzv->ranks) /* others may be in the middle of a frame */
+            rdzv->connections[i].has_head = rdzv->connections[i].complete = false;
     const hk_status status = collect(rdzv, all, bytes, deadline_us, text);
     if (rdzv->round == 0 && knows_all(rdzv)) stop_listening(rdzv);
     uint8_t head[HEAD];

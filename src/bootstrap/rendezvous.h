@@ -40,6 +40,8 @@ typedef struct hki_rendezvous_address {
     uint8_t random[32];     /* of an id: known to those who have it. Otherwise zeros */
     char shown[300];        /* how messages call it */
     const hki_proof *proof; /* for TCP; NULL: nobody proves anything */
+    const uint8_t *identity; /* job identity; NULL: no other job can have this address */
+    bool tcp_optional;       /* ranks of one host meet even if `host` and `port` are unusable */
 } hki_rendezvous_address;
 
 /* Called again and again while a rendezvous waits; true: there is something to keep moving, call
@@ -52,10 +54,15 @@ typedef struct hki_idle {
 bool hki_idle_poll(hki_idle, int fd, bool write, uint64_t until_us);
 
 /* ---- rendezvous_address.c */
+/* Returns the `job` of a host and port for a job name, which may be empty. */
+uint64_t hki_rendezvous_job(const char *name);
 /* Sets the address: that port of a host that all ranks were told of. */
 void hki_rendezvous_at(hki_rendezvous_address *, uint64_t job, const char *host, uint16_t port);
 /* Listens at an address: its sockets in out[0..2), -1 for none. -errno with text on failure. */
 int hki_rendezvous_listen(hki_rendezvous_address *, int out[2], char text[HKI_RENDEZVOUS_TEXT]);
+/* Does the same, but waits until the deadline while another job bootstraps at the address. */
+int hki_rendezvous_acquire(hki_rendezvous_address *, hki_idle, uint64_t deadline_us, int out[2],
+                           char text[HKI_RENDEZVOUS_TEXT]);
 /* Makes an address of this host and listens there, also at any free port unless all ranks are here.
  * Other ranks need its job, port and IP addresses. -errno on failure. */
 int hki_rendezvous_listen_new(hki_rendezvous_address *, bool all_here, int out[2]);

@@ -2,6 +2,7 @@
  * Listens at a rendezvous address, or connects to it. */
 #include "bootstrap/rendezvous.h"
 
+#include "bootstrap/identity_exchange.h"
 #include "bootstrap/stream.h"
 #include "diag/log.h"
 #include "os/os.h"
@@ -16,6 +17,9 @@
 #define GONE_US 1000000    /* after refusals for this long, the creator of the id has ended */
 #define REFUSALS 3         /* in a row, until this rank believes them */
 #define NAMES 8            /* of a local socket: other users may have taken the first ones */
+#define BUSY_US 200000     /* between attempts while another job has the address */
+
+uint64_t hki_rendezvous_job(const char *name) { return hki_hash_bytes(12, name, strlen(name)); }
 
 void hki_rendezvous_at(hki_rendezvous_address *p, uint64_t job, const char *host, uint16_t port)
 {
@@ -49,7 +53,7 @@ static void number_name(const hki_rendezvous_address *p, int k, char out[80])
 static int connect_local(const hki_rendezvous_address *p, uint32_t *other)
 {
     int error = -ECONNREFUSED;
-    for (int k = 0; k < NAMES && *p->local && (p->here || !*p->host); k++) {
+    for (int k = 0; k < NAMES && *p->local && (p->here || !*p->host || p->tcp_optional); k++) {
         char name[80];
         uint32_t uid;
         number_name(p, k, name);
@@ -96,6 +100,12 @@ static int listen_at(hki_rendezvous_address *p, bool tcp, uint32_t *other, int o
      * than its own host does: Debian and Ubuntu write "127.0.1.1 HOSTNAME" into /etc/hosts. */
     out[1] = hki_tcp_listen(hki_address_is_numeric(p->host) ? p->host : "", &p->port, 256);
     if (out[1] >= 0) return 0;
+    if (p->tcp_optional) {
+        HKI_LOG(WARN, BOOTSTRAP, 0, "cannot listen at %s (%s): only ranks on this host can join",
+                p->shown, strerror(-out[1]));
+        out[1] = -1;
+        return 0;
+    }
     hki_close(out[0]);
     out[0] = -1;
     return out[1];
@@ -123,6 +133,35 @@ int hki_rendezvous_listen(hki_rendezvous_address *p, int out[2], char text[HKI_R
                  hki_no_descriptor(r) ? ": raise `ulimit -n`" : "");
     }
     return r;
+}
+
+/* Exchanges identities with the owner of the local socket. Returns as hki_identity_exchange. */
+static int query_owner(hki_rendezvous_address *p, hki_idle idle, uint64_t deadline_us,
+                       char text[HKI_RENDEZVOUS_TEXT])
+{
+    uint32_t other;
+    p->here = true;
+    hki_stream stream = {.fd = connect_local(p, &other), .stage = HKI_OPEN};
+    if (stream.fd < 0) return stream.fd;
+    const int r = hki_identity_exchange(&stream, p, idle, deadline_us, text);
+    hki_close(stream.fd);
+    return r;
+}
+
+int hki_rendezvous_acquire(hki_rendezvous_address *p, hki_idle idle, uint64_t deadline_us,
+                           int out[2], char text[HKI_RENDEZVOUS_TEXT])
+{
+    for (uint32_t unanswered = 0, busy = 0;;) {
+        const int r = hki_rendezvous_listen(p, out, text);
+        if (r != -EADDRINUSE || !p->identity) return r;
+        /* With equal identities the ranks of the two jobs cannot be told apart, so this one fails.
+         * An owner that does not answer may just have finished. */
+        const int owner = query_owner(p, idle, deadline_us + GONE_US, text);
+        unanswered = owner == -EBUSY ? 0 : unanswered + 1;
+        if (!owner || unanswered == REFUSALS || hki_now_us() >= deadline_us) return r;
+        if (owner == -EBUSY && !busy++) HKI_LOG(WARN, BOOTSTRAP, 0, "waiting: %s", text);
+        hki_idle_poll(idle, -1, false, hki_min(deadline_us, hki_now_us() + BUSY_US / 4));
+    }
 }
 
 int hki_rendezvous_listen_new(hki_rendezvous_address *p, bool all_here, int out[2])
@@ -178,6 +217,7 @@ typedef struct dialing {
     uint32_t other;                /* user who listens at the local socket */
     hki_stream *stream;
     char *text;
+    char conflict[HKI_RENDEZVOUS_TEXT]; /* the last other job seen at the address, or "" */
 } dialing;
 
 /* Opens the stream over a new TCP connection. */
@@ -217,6 +257,17 @@ static int attempt(const hki_rendezvous_address *p, dialing *d)
         if (fd != -ECONNREFUSED) error = fd;
     }
     return error;
+}
+
+/* Keeps the new stream only if it leads to this job. Returns as hki_identity_exchange. */
+static int check_identity(const hki_rendezvous_address *p, dialing *d, uint32_t rank)
+{
+    const int r = hki_identity_exchange(d->stream, p, d->idle, d->deadline_us + GONE_US, d->text);
+    if (r) hki_close(d->stream->fd);
+    if (r != -EBUSY) return r;
+    if (!*d->conflict) HKI_LOG(WARN, BOOTSTRAP, rank, "waiting: %s", d->text);
+    snprintf(d->conflict, sizeof d->conflict, "%s", d->text);
+    return r;
 }
 
 /* Why nobody has been met. */
@@ -302,7 +353,7 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
                            uint64_t deadline_us, hki_stream *stream, char text[HKI_RENDEZVOUS_TEXT])
 {
     const uint64_t begin = hki_now_us();
-    dialing d = {idle, FIRST_US, deadline_us, UINT32_MAX, stream, text};
+    dialing d = {idle, FIRST_US, deadline_us, UINT32_MAX, stream, text, ""};
     uint64_t pause_us = 500;
     uint32_t refusals = 0;
     hki_prng chance = {.state = begin ^ (uint64_t)rank << 40};
@@ -311,7 +362,8 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
     if (p->made) near_ones_first(p);
     for (bool told = false;;) {
         look_up_host(p, &names);
-        const int r = attempt(p, &d);
+        int r = attempt(p, &d);
+        if (!r && p->identity) r = check_identity(p, &d, rank);
         if (!r || r == -EPROTO || turned_away(p, r, &refusals, begin, text)) return r;
         const uint64_t now = hki_now_us();
         if (hki_absence_lasts(&absence, p, now, text)) return r;
@@ -326,6 +378,7 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
         const bool late = now >= deadline_us || hki_no_descriptor(r);
         if (late || (!told && now > begin + HKI_RENDEZVOUS_TELL_US)) {
             explain(p, r, d.other, text);
+            if (*d.conflict) snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", d.conflict);
             if (late) return r;
             HKI_LOG(WARN, BOOTSTRAP, rank, "still trying: %s", text);
             told = true;
@@ -333,7 +386,7 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
         /* Wait a random time, so that many ranks do not try again at the same moment. */
         const uint64_t until = now + pause_us / 2 + hki_prng_below(&chance, pause_us);
         hki_idle_poll(idle, -1, false, hki_min(deadline_us, until));
-        pause_us = hki_min(pause_us * 2, 50000);
+        pause_us = r == -EBUSY ? BUSY_US : hki_min(pause_us * 2, 50000);
         d.each_us = hki_min(d.each_us * 2, LONGEST_US);
     }
 }

@@ -20,8 +20,9 @@ hk_status hki_proof_read(hki_proof *p, const hki_rendezvous_address *address, hk
     const hk_status status = hki_secret_read(p->sodium, p->key, &p->file, text);
     if (status) return status;
     p->known = p->file || memcmp(address->random, none, sizeof none) != 0;
-    if (p->known && p->sodium)
-        hki_secret_key(p->sodium, p->key, address->job, address->random, p->key);
+    /* Identities are compared after authentication, where the error can name both jobs. */
+    const uint64_t job = address->identity ? hki_rendezvous_job("") : address->job;
+    if (p->known && p->sodium) hki_secret_key(p->sodium, p->key, job, address->random, p->key);
     if (p->known || security == HKI_DEFAULT) return HK_OK;
     snprintf(
         text, HKI_RENDEZVOUS_TEXT,
@@ -111,6 +112,8 @@ static bool hear(hki_stream *c, const hki_proof *p)
         c->objection = file == p->file ? file ? "it has another secret" : "it is of another job"
                        : file          ? "it has a secret file, and this host has none"
                                        : "it has no secret file";
+        if (hki_get16(c->first + 4) != HKI_HANDSHAKE_VERSION)
+            c->objection = "it uses another version of hocket";
         return false;
     }
     hki_random(secret, sizeof secret);

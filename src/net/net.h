@@ -12,7 +12,7 @@
 #include "net/segment.h"
 
 #define HKI_ADDRESSES 16
-#define HKI_WIRE_VERSION 1
+#define HKI_WIRE_VERSION 2
 
 /* What a rank tells the others of itself when they meet. */
 typedef struct hki_peer {

@@ -25,7 +25,8 @@ import torch
 import torch.distributed as dist
 from torch._C import _distributed_c10d as _c10d
 
-from .. import _comm
+from .. import _comm, _identity
+from .._errors import BootFailed
 from .._handle import Handle
 from .._memory import Memory
 from . import _memory, _rendezvous, _work
@@ -339,15 +340,24 @@ def _join(o: Any, pg_options: Any) -> Joined:
     )
     lib = library()
     made = _comm.create_id() if o.group_rank == 0 else b""
+    if o.global_ranks_in_group and dist.is_initialized():
+        identity = _identity.read(dist.get_rank(), dist.get_world_size())
+    else:
+        identity = _identity.read(o.group_rank, o.group_size)
 
     def meet(at: int) -> int:
         nonlocal made
-        made = made or _rendezvous.ask(o.store, o.group_rank, o.timeout)
+        made = made or _rendezvous.ask(o.store, o.group_rank, o.timeout, identity)
         held = Id.from_buffer_copy(made)
         return lib.free.hk_comm_create(
             at, o.group_size, o.group_rank, ctypes.addressof(held), ctypes.addressof(settings)
         )
 
-    answers = _rendezvous.Answers(o.store, o.group_size, made) if made else lambda: 0.2
-    handle = _comm.meet(meet, BY_STATUS, answers)
+    answers = _rendezvous.Answers(o.store, o.group_size, made, identity)
+    try:
+        handle = _comm.meet(meet, BY_STATUS, answers if made else lambda: 0.2)
+    except BootFailed as error:
+        if answers.refused:
+            raise type(error)(f"{error}. Refused: {answers.refused}") from None
+        raise
     return handle, hashlib.blake2b(made, digest_size=8).hexdigest()

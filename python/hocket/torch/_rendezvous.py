@@ -4,25 +4,46 @@
 The store outlives the group, and under torchrun the processes too. So it may hold keys of an
 earlier round, whose id leads nowhere. Hence each rank asks under a name that it draws anew, and
 reads only what was written for that name.
+
+Another job with the same MASTER_ADDR and MASTER_PORT reaches the same store. So a request carries
+the job identity, and rank 0 gives the id only to its own job. Requests are appended to a list:
+one of another job cannot overwrite them.
 """
 
 from __future__ import annotations
 
+import logging
 import os
+import time
 from datetime import timedelta
 from typing import Any
 
+from .. import _identity
+from .._errors import BootFailed
+from ._errors import BY_STATUS
+
+_REQUESTS = "hocket/requests"  # the names of all requests, in order
+_DONE = b"done"  # replaces a request that needs no more replies
+_REFUSED_SECONDS = 2.0  # how long a refused rank waits for its own rank 0 to use the same store
 _used: set[bytes] = set()  # ids at which this process has met others
 
 
-def ask(store: Any, rank: int, limit: timedelta) -> bytes:
-    """The id, for all ranks but 0. Raises what the store does when the limit passes."""
+def ask(store: Any, rank: int, limit: timedelta, identity: bytes = _identity.NONE) -> bytes:
+    """The id, for all ranks but 0. Raises what the store does when the limit passes, and
+    BootFailed if the store is another job's.
+    """
     while True:
         name = os.urandom(8).hex()
-        place = f"hocket/id/{name}"
-        store.set(f"hocket/asks/{rank}", name)
-        store.wait([place], limit)
+        request, reply, place = (f"hocket/{kind}/{name}" for kind in ("request", "reply", "id"))
+        store.set(request, identity)
+        store.append(_REQUESTS, f"{name} ")
+        store.wait([reply], limit)
+        conflict = _identity.conflict(identity, bytes(store.get(reply)))
+        if conflict and not _appears(store, place, min(_REFUSED_SECONDS, limit.total_seconds())):
+            raise BY_STATUS[BootFailed.status](f"rank {rank}: torch's store is in use by {conflict}")
         made = bytes(store.get(place))
+        store.set(request, _DONE)  # not deleted: reading a missing key would block rank 0
+        store.delete_key(reply)
         store.delete_key(place)
         if made not in _used:
             _used.add(made)
@@ -30,21 +51,48 @@ def ask(store: Any, rank: int, limit: timedelta) -> bytes:
         # Rank 0 has not yet noticed that the round is over which this rank has left already.
 
 
+def _appears(store: Any, key: str, seconds: float) -> bool:
+    deadline = time.monotonic() + seconds
+    try:
+        while not store.check([key]):
+            if time.monotonic() >= deadline:
+                return False
+            time.sleep(0.05)
+    except RuntimeError:  # the other job has ended, and its store with it
+        return False
+    return True
+
+
 class Answers:
     """Rank 0's part. To be called again and again until all ranks have come."""
 
-    def __init__(self, store: Any, ranks: int, made: bytes) -> None:
-        self._store, self._made = store, made
-        self._names = dict.fromkeys(range(1, ranks), b"")
+    def __init__(
+        self, store: Any, ranks: int, made: bytes, identity: bytes = _identity.NONE
+    ) -> None:
+        self._store, self._made, self._identity = store, made, identity
+        self._recent = 4 * ranks + 1024  # requests to read; older ones are of earlier rounds
+        self._answered = 0
         self._pause = 0.0005
+        self.refused = ""  # the last other job that asked
+
+    def _answer(self, name: str) -> None:
+        peer = bytes(self._store.get(f"hocket/request/{name}"))
+        if peer == _DONE:
+            return
+        conflict = _identity.conflict(self._identity, peer)
+        if not conflict:
+            self._store.set(f"hocket/id/{name}", self._made)
+        elif conflict != self.refused:
+            self.refused = conflict
+            logging.getLogger("hocket").warning("hocket: rank 0 refused a rank of %s", conflict)
+        self._store.set(f"hocket/reply/{name}", self._identity)
 
     def __call__(self) -> float:
         """Answers those who have asked since. Returns the seconds to wait until the next call."""
-        for rank, before in self._names.items():
-            key = f"hocket/asks/{rank}"
-            name = bytes(self._store.get(key)) if self._store.check([key]) else b""
-            if name != before:
-                self._store.set(f"hocket/id/{name.decode()}", self._made)
-                self._names[rank] = name
+        if self._store.check([_REQUESTS]):
+            names = bytes(self._store.get(_REQUESTS)).decode().split()
+            for name in names[self._answered :][-self._recent :]:
+                self._answer(name)
+            self._answered = len(names)
         self._pause = min(self._pause * 1.5, 0.05)
         return self._pause
