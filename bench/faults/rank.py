@@ -17,7 +17,7 @@ number, the time by the monotonic clock, a word, and what belongs to it.
 
 import array, ctypes, itertools, json, mmap, os, signal, sys, time
 
-PATIENCE = 90  # seconds after which a process ends itself, whatever happens
+PATIENCE = 180  # seconds after which a process ends itself, whatever happens
 MESSAGE = 1000
 
 
@@ -81,6 +81,17 @@ class Hocket:
         count = len(self.out)
         self.call("hk_all_reduce", self.out, self.sum, count, f32, add, comm, None, None, comm=comm)
         return self.sum[0], self.sum[count - 1]
+
+    def check_sum(self, comm, step, finish):
+        """Checks every element of a sum that differs from step to step. Returns whether it is
+        correct, and whether any rank has set `finish`.
+        """
+        f32, add, count = 10, 256, len(self.out)
+        x = array.array("f", [self.rank + step]) * count + array.array("f", [finish])
+        at = x.buffer_info()[0]
+        self.call("hk_all_reduce", at, at, count + 1, f32, add, comm, None, None, comm=comm)
+        finish, due = x.pop(), array.array("f", [sum(range(step, step + self.ranks))]) * count
+        return x.tobytes() == due.tobytes(), finish > 0
 
     def pass_on(self, comm):
         """To the next rank, and from the one before."""
@@ -241,6 +252,13 @@ class Rank:
             self.act(comms, k)
             if k == 3:
                 self.say("goes_on")
+            if self.task.get("finishes") and k % 4 == 3:
+                finish = os.path.exists(self.task["folder"] + "/finish")
+                correct, finish = self.library.check_sum(comms[0], k % 1000, finish)
+                if not correct:
+                    self.say("wrong", f"all_reduce in step {k}")
+                if finish:
+                    return
 
     def live(self):
         comms = []

@@ -11,9 +11,10 @@ ACTS = ["all_reduce", "barrier", "pass_on", "pause", "communicators", "meet"]
 JOINED = ["shared memory", "TCP", "both"]
 HOSTS = 3
 MEETING = 2.0  # how long ranks wait for one that never comes
-LIMIT = 3.0  # a rank that is silent for so long is given up
+LIMIT = 3.0  # the heartbeat timeout of the rounds that test fail-fast
 SLACK = 0.5
 PATIENCE = 15.0  # for all reports
+FAIL_FAST = {"HOCKET_INIT_TIMEOUT": MEETING, "HOCKET_HEARTBEAT_TIMEOUT": LIMIT}
 
 BEFORE = " before it met the others"
 
@@ -26,6 +27,7 @@ class Killed:
     bounds = 0.5, 1.0  # seconds from the fault to 99 % of all reports, and to the last
 
     hogs = 0  # processes that only take CPU time
+    timeouts = {"HOCKET_INIT_TIMEOUT": MEETING}
 
     def __init__(self, number, seed, library, network, **fixed):
         """fixed: what is not left to chance."""
@@ -63,7 +65,7 @@ class Killed:
             "HOCKET_RANK": rank,
             "HOCKET_RANKS": self.task["ranks"],
             "HOCKET_JOB": f"faults-{os.getppid()}-{self.name}",
-            "HOCKET_INIT_TIMEOUT": MEETING,
+            **self.timeouts,
             "HOCKET_TRANSPORT": "tcp" if self.joined == "TCP" else "auto",
             "GLOO_SOCKET_IFNAME": "lo",
             "OMP_NUM_THREADS": 1,
@@ -165,6 +167,7 @@ class Killed:
 class Stopped(Killed):
     """A rank is stopped, as by a debugger or a machine that hangs."""
 
+    timeouts = FAIL_FAST
     bounds = LIMIT + SLACK, LIMIT + SLACK
 
     def strike(self, j):
@@ -186,6 +189,7 @@ class Stopped(Killed):
 class Cut(Killed):
     """One of three simulated hosts is cut off."""
 
+    timeouts = FAIL_FAST
     bounds = LIMIT + SLACK, LIMIT + SLACK
 
     def __init__(self, number, *others, **fixed):
@@ -226,11 +230,20 @@ class Cut(Killed):
         return f"host of rank {self.victim} cut off ({self.how})"
 
 
+class Crashed(Cut):
+    """A rank on one of three emulated hosts is killed. The other hosts see no exit status."""
+
+    bounds, timeouts = Killed.bounds, Killed.timeouts
+    strike, silent, undo, right = Killed.strike, Killed.silent, Killed.undo, Killed.right
+    __str__ = Killed.__str__
+
+
 class Calm(Killed):
     """Nothing happens, but there are far too few CPUs, and a rank computes for long."""
 
     SECONDS = 15
     hogs = 16
+    timeouts = FAIL_FAST
 
     def __init__(self, number, *others):
         ranks = 4 * len(os.sched_getaffinity(0))
@@ -252,7 +265,8 @@ class Calm(Killed):
         return "nothing happened"
 
 
-FAULTS = {kind.kind(): kind for kind in (Killed, Stopped, Cut, Calm)}
+FAULTS = {kind.kind(): kind for kind in (Killed, Stopped, Cut, Crashed, Calm)}
 BOUNDS = {name: kind.bounds for name, kind in FAULTS.items()}
 BOUNDS |= {name + BEFORE: bounds for name, bounds in BOUNDS.items()}
 BOUNDS["killed" + BEFORE] = tuple(MEETING + bound for bound in Killed.bounds)
+BOUNDS["crashed" + BEFORE] = BOUNDS["killed" + BEFORE]

@@ -640,9 +640,13 @@ static void play(uint64_t seed, trouble t, size_t transcript_bytes)
         hki_sim_kill(world.sim, h.culprit, at_us);
     else if (t == DEATH)
         hki_sim_kill_after(world.sim, h.culprit, below(100));
-    if (t == PAUSE) stop(h.culprit, at_us, at_us + below(400000));
+    const bool defaults = seed % 2 && (t == DEATH || t == PAUSE); /* no heartbeat timeout */
+    for (uint32_t r = 0; defaults && r < h.ranks; r++)
+        world.rank[r].failure.silence_us = 0;
+    const uint64_t longer_us = defaults && t == PAUSE ? 3500000 : 0;
+    if (t == PAUSE) stop(h.culprit, at_us, at_us + longer_us + below(400000));
     if (t == STOP) stop(h.culprit, at_us, below(2) ? HKI_SIM_NEVER : 4000000 + below(4000000));
-    while (!all_have_ended() && hki_sim_now(world.sim) < rules[t].limit_us) {
+    while (!all_have_ended() && hki_sim_now(world.sim) < rules[t].limit_us + longer_us) {
         if (t == CUT && !h.island && hki_sim_now(world.sim) >= at_us) cut_network();
         go_on();
     }

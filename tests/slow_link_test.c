@@ -1,0 +1,63 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Data of a finished call arrives over a slow link, however its sender ends. The link is the
+ * loopback of a new network namespace, shaped by tc. */
+#include "processes.h"
+
+#include <sched.h>
+
+#include "skip.h"
+
+#define BYTES 400000 /* 1.6 s on the link, and few enough for a socket's buffer */
+
+static bool shaped, destroys;
+
+static bool succeeds(const char *command)
+{
+    int status;
+    const pid_t pid = fork();
+    if (pid == 0) _exit(execl("/bin/sh", "sh", "-c", command, NULL));
+    return waitpid(pid, &status, 0) == pid && status == 0;
+}
+
+static int last_broadcast(int rank, int ranks, int out)
+{
+    static uint8_t data[BYTES];
+    hk_comm *comm = join(out);
+    memset(data, rank == 0, sizeof data);
+    if (hk_barrier(comm, NULL, NULL) ||
+        hk_broadcast(data, data, BYTES, HK_U8, 0, comm, NULL, NULL)) {
+        say(out, "%s", hk_last_error(comm));
+        return FAILED;
+    }
+    if (destroys && hk_comm_destroy(comm)) {
+        say(out, "%s", hk_last_error(NULL));
+        return FAILED;
+    }
+    return memchr(data, 0, sizeof data) ? FAILED : FINE;
+}
+
+static void run(bool with_destroy)
+{
+    world w;
+    SKIP_IF(!shaped || !built_with("tcp"), "needs TCP, a network namespace (root) and tc");
+    destroys = with_destroy;
+    start(&w, 2, last_broadcast);
+    finish(&w);
+    expect(&w, 0, FINE, NULL);
+    expect(&w, 1, FINE, NULL);
+}
+
+static void sender_destroys(void **state) { run(true); }
+static void sender_exits(void **state) { run(false); }
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {cmocka_unit_test(sender_destroys),
+                                       cmocka_unit_test(sender_exits)};
+    shaped = !unshare(CLONE_NEWNET) &&
+             succeeds("ip link set lo mtu 1500 up && "
+                      "echo 4096 2000000 4000000 > /proc/sys/net/ipv4/tcp_wmem && "
+                      "tc qdisc add dev lo root tbf rate 2mbit burst 16kb latency 200ms");
+    setenv("HOCKET_TRANSPORT", "tcp", 1);
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
