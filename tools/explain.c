@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket explain: predicts how long each algorithm takes for a call, and says what the limit is. */
+#include "output.h"
 #include "plan.h"
 
 #include <stdio.h>
@@ -219,9 +220,9 @@ static int run(int argc, char **argv)
     o.call.count = plan_count(&o.op, o.call.dtype, o.call.ranks, o.bytes);
     const size_t n = predict_all(&o, candidates, sizeof candidates / sizeof *candidates);
     const char *chosen = hk_tool_choice(&o.call, o.rates.cpus);
-    printf("%s of %zu bytes (the full vector), %s, %u ranks%s%s\n", o.call.op, o.bytes,
-           hk_dtype_name(o.call.dtype), o.call.ranks, o.call.hosts ? ", hosts " : "",
-           o.call.hosts ? o.call.hosts : "");
+    output_line(stdout, "%s of %zu bytes (the full vector), %s, %u ranks%s%s", o.call.op, o.bytes,
+                hk_dtype_name(o.call.dtype), o.call.ranks, o.call.hosts ? ", hosts " : "",
+                o.call.hosts ? o.call.hosts : "");
     print(candidates, n, chosen);
     return n ? TOOL_OK : TOOL_WRONG_DATA;
 }

@@ -35,6 +35,19 @@ static void an_empty_variable_is_not_set(void **state)
     assert_null(hki_env("HOCKET_JOB"));
 }
 
+static void socket_buffer_size_takes_a_unit(void **state)
+{
+    uint16_t port = 0;
+    int bytes = 0;
+    socklen_t len = sizeof bytes;
+    setenv("HOCKET_SOCKBUF", "48 KiB", 1);
+    const int fd = hki_tcp_listen("127.0.0.1", &port, 1);
+    unsetenv("HOCKET_SOCKBUF");
+    assert_int_equal(getsockopt(fd, SOL_SOCKET, SO_SNDBUF, &bytes, &len), 0);
+    assert_int_equal(bytes, 2 * 48 * 1024); /* the kernel doubles it */
+    close(fd);
+}
+
 /* ---- Files */
 
 static void a_misspelt_variable_is_found(void **state)
@@ -438,6 +451,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(an_empty_variable_is_not_set),
+        cmocka_unit_test(socket_buffer_size_takes_a_unit),
         cmocka_unit_test(a_misspelt_variable_is_found),
         cmocka_unit_test(files_and_folders),
         cmocka_unit_test(a_machine_has_its_cpus),

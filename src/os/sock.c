@@ -196,9 +196,10 @@ static bool numeric(const char *addr, uint16_t port, struct sockaddr_storage *ou
  * segment crawls. */
 static void size_buffers(int fd)
 {
-    const char *text = hki_env("HOCKET_SOCKBUF");
-    const int n = text ? atoi(text) : 0;
-    if (n <= 0) return;
+    char error[160];
+    uint64_t bytes;
+    if (!hki_env_value("HOCKET_SOCKBUF", NULL, &bytes, error) || !bytes) return;
+    const int n = (int)bytes;
     setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &n, sizeof n);
     setsockopt(fd, SOL_SOCKET, SO_RCVBUF, &n, sizeof n);
 }
@@ -225,15 +226,24 @@ static int listen_on(const char *addr, uint16_t wanted, int backlog, uint16_t *p
     return fd;
 }
 
+/* Ignores what follows the range, as in "5000-5100/tcp". */
+static bool parse_ports(const char *text, uint64_t *first, uint64_t *last)
+{
+    char range[64];
+    size_t n = strcspn(text, "-:");
+    n += strspn(text + n, "-:+ \t");
+    n += strspn(text + n, "0123456789");
+    snprintf(range, sizeof range, "%.*s", (int)n, text);
+    return hki_parse_range(range, first, last) && *first && *last <= 65535;
+}
+
 int hki_tcp_listen(const char *addr, uint16_t *port, int backlog)
 {
-    unsigned first = *port, last = *port;
-    const char *range = *port ? NULL : hki_env("HOCKET_PORT_RANGE");
-    if (range &&
-        (sscanf(range, "%u-%u", &first, &last) != 2 || first == 0 || first > last || last > 65535))
-        return -EINVAL;
+    uint64_t first = *port, last = *port;
+    const char *range = hki_env_text("HOCKET_PORT_RANGE", NULL);
+    if (!*port && !hki_is_off(range) && !parse_ports(range, &first, &last)) return -EINVAL;
     int fd = -EADDRINUSE;
-    for (unsigned p = first; p <= last && fd == -EADDRINUSE; p++) {
+    for (uint64_t p = first; p <= last && fd == -EADDRINUSE; p++) {
         fd = listen_on(*addr ? addr : "::", (uint16_t)p, backlog, port); /* all: IPv4 too */
         const bool no_ipv6 = fd == -EAFNOSUPPORT || fd == -EADDRNOTAVAIL;
         if (!*addr && no_ipv6) fd = listen_on("0.0.0.0", (uint16_t)p, backlog, port);

@@ -67,11 +67,12 @@ hk_status hki_secret_read(const hki_sodium *sodium, uint8_t hash[HKI_KEY], bool 
     char usual[4096];
     uint8_t bytes[HKI_SECRET_MOST + 1];
     hki_file_facts facts;
+    memset(hash, 0, HKI_KEY);
+    *found = false;
+    if (hki_is_off(named)) return HK_OK;
     snprintf(usual, sizeof usual, "%s/.config/hocket/secret", home ? home : "");
     const char *path = named ? named : usual;
     const ssize_t n = hki_file_read(path, bytes, HKI_SECRET_MOST, &facts);
-    memset(hash, 0, HKI_KEY);
-    *found = false;
     if (!named && absent(path, n)) return HK_OK;
     const char *why = n < 0 ? strerror((int)-n) : objection(&facts);
     *found = !why && (size_t)n == facts.bytes;

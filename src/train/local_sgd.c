@@ -17,6 +17,7 @@
 #include "train/replacement.h"
 #include "train/train.h"
 
+#include <hocket/unstable/settings.h>
 #include <inttypes.h>
 #include <math.h>
 
@@ -378,8 +379,8 @@ static hk_status agree(const hk_buckets *b, const hk_local_sgd_config *c, hk_sta
 {
     static const char *const names[] = {"every", "warmup", "lr", "momentum", "nesterov", "wire"};
     enum { N = HKI_COUNT(names) };
-    const double wire = c->wire ? (double)(hki_hash_bytes(1, c->wire, strlen(c->wire)) >> 32) + 1
-                                : 0;
+    const char *known = hk_tool_wire_name(c->wire), *name = known ? known : c->wire;
+    const double wire = name ? (double)(hki_hash_bytes(1, name, strlen(name)) >> 32) + 1 : 0;
     const double mine[N] = {(double)c->every, (double)c->warmup, c->lr,
                             c->momentum,      c->nesterov != 0,  wire};
     double least[2 + 2 * N] = {status, status ? b->rank : b->ranks};
