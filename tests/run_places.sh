@@ -113,6 +113,16 @@ on() {
 on a env HOCKET_RANK=0 HOCKET_RANKS=2 HOCKET_ADDR=nodea HOCKET_PORT=29500 all_reduce
 on b env HOCKET_RANK=1 HOCKET_RANKS=2 HOCKET_ADDR=nodea HOCKET_PORT=29500 all_reduce
 ended "two hosts by hand"
+printf 'nodea 800 Mbit/s # given\nother 12\nnodeb fast\n' | tee "$work/before" > "$work/links"
+tuned=(HOCKET_TUNE="$work/links" HOCKET_DEBUG=INFO HOCKET_DEBUG_SUBSYS=TUNING HOCKET_RANKS=2
+    HOCKET_ADDR=nodea HOCKET_PORT=29500)
+on a env HOCKET_RANK=0 "${tuned[@]}" all_reduce
+on b env HOCKET_RANK=1 "${tuned[@]}" all_reduce
+ended "two hosts with an edited link file"
+said "nodea, whose link has 100 MB/s"
+said "links: line 3 is ignored"
+[[ $(< "$work/links") == "$(< "$work/before")"$'\n# hocket links 1\nnodeb '[1-9]* ]] \
+    || fail "link file: $(< "$work/links")"
 on a hocket run -n 2 --nodes 2 --node 0 --master nodea:29500 -- all_reduce
 on b hocket run -n 2 --nodes 2 --node 1 --master nodea:29500 -- all_reduce
 ended "two hosts by hocket run"

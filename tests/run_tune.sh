@@ -45,6 +45,7 @@ chosen 'a choice' ring 0 "${perf[@]}" -n 3
 chosen 'no file' '[a-z_]*' 0 env HOCKET_TUNE="$work/none" "${perf[@]}" -n 3
 usual=$(sed -n 's/^ *1000 .* //p' "$work/out")
 [ "$usual" != ring ] || fail 'the built-in choice is the tuned one: this test needs another'
+chosen on ring 0 env HOCKET_TUNE=on "${perf[@]}" -n 3
 chosen off "$usual" 0 env HOCKET_TUNE=off "${perf[@]}" -n 3
 chosen 'fewer ranks' one_shot 0 "${perf[@]}" -n 2
 chosen 'too many roundings' "$usual" 0 "${perf[@]}" -n 3 --dtype bf16
@@ -65,8 +66,11 @@ sed 's/CPUs: /&Another /' "$work/good" > "$HOCKET_TUNE"
 chosen 'other CPUs' "$usual" 1 "${perf[@]}" -n 3
 sed 's/tune 1/tune 2/' "$work/good" > "$HOCKET_TUNE"
 chosen 'another version' "$usual" 1 "${perf[@]}" -n 3
-head -c -20 "$work/good" > "$HOCKET_TUNE"
+head -n 2 "$work/good" | head -c -3 > "$HOCKET_TUNE"
 chosen 'half a file' "$usual" 1 "${perf[@]}" -n 3
+sed -e '1a all_reduce 3 own 0-4000 rnig' -e 's/$/ \r/' "$work/good" > "$HOCKET_TUNE"
+chosen 'one bad line' ring 1 "${perf[@]}" -n 3
+grep -q 'WARN.*line 2 .*unknown algorithm' "$work/out" || fail "no line number: $(cat "$work/out")"
 head -c 100000 /dev/urandom > "$HOCKET_TUNE"
 chosen 'no text' "$usual" 1 "${perf[@]}" -n 3
 timeout 60 hocket tune -n 2 --time 1 > "$work/out" 2>&1 < /dev/null

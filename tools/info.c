@@ -113,21 +113,13 @@ static void tuned_choices(const char *path, const char *origin)
         printf(n ? "  all others: built in\n" : "algorithms: built in\n");
 }
 
-/* They are kept only where HOCKET_TUNE says so. */
-static void link_rates(const char *path, const char *origin)
+/* `arg` points to the origin, which is printed once and then cleared. */
+static void link_rate(const char *host, uint32_t mb_per_s, void *arg)
 {
-    char line[256], host[128];
-    uint32_t rate;
-    bool any = false;
-    FILE *f = getenv("HOCKET_TUNE") ? fopen(path, "re") : NULL;
-    while (f && fgets(line, sizeof line, f)) {
-        if (!hk_tool_tuned_link(line, host, &rate)) continue;
-        if (!any) printf("links between hosts, %s\n", origin);
-        printf("  %-14s %u MB/s\n", host, rate);
-        any = true;
-    }
-    if (f) fclose(f);
-    if (!any) puts("links between hosts: measured when ranks meet");
+    char *origin = arg;
+    if (*origin) output_line(stdout, "links between hosts, %s", origin);
+    output_line(stdout, "  %-14s %u MB/s", host, mb_per_s);
+    *origin = 0;
 }
 
 static void tune(void)
@@ -143,7 +135,8 @@ static void tune(void)
     strftime(date, sizeof date, "%Y-%m-%d %H:%M", localtime(&s.st_mtime));
     snprintf(origin, sizeof origin, "from %s, %s", path, date);
     tuned_choices(path, origin);
-    link_rates(path, origin);
+    hk_tool_tuned_links(link_rate, origin);
+    if (*origin) puts("links between hosts: measured when ranks meet");
 }
 
 static void errors(void)

@@ -361,15 +361,9 @@ static int add_ranks(topo_node *root)
 }
 
 /* The rates that were measured when ranks met. */
-static void add_links(topo_node *root, const char *path)
+static void add_link(const char *host, uint32_t mb_per_s, void *root)
 {
-    char line[256], host[TEXT];
-    uint32_t rate;
-    FILE *f = path ? fopen(path, "re") : NULL;
-    while (f && fgets(line, sizeof line, f))
-        if (hk_tool_tuned_link(line, host, &rate))
-            append(add_host(root, host), ", link %u MB/s", rate);
-    if (f) fclose(f);
+    append(add_host(root, host), ", link %u MB/s", mb_per_s);
 }
 
 /* ---- Command line */
@@ -404,7 +398,7 @@ static int run(int argc, char **argv)
     size_t room = 0;
     tool_parse(&argp, argc, argv, 0, given);
     if (tool_in_job() && add_ranks(&root)) return TOOL_OK; /* rank 0 draws */
-    add_links(&root, getenv("HOCKET_TUNE"));
+    hk_tool_tuned_links(add_link, &root);
     FILE *f = given[FROM] ? fopen(given[FROM], "re") : NULL;
     if (!given[FROM])
         text = ask_hwloc();

@@ -332,7 +332,7 @@ static size_t add_choice(const tune_job *j, const tune_case *c, hk_tool_tuned *c
 /* Prints and saves what is faster now. false: it cannot be saved. */
 static bool report(const tune_job *j)
 {
-    hk_tool_tuned choices[CASES];
+    hk_tool_tuned choices[CASES], measured[CASES];
     size_t n = 0, gains = 0;
     char size[32], error[HK_TOOL_TEXT];
     for (size_t op = 0; op < OPS; op++)
@@ -347,7 +347,9 @@ static bool report(const tune_job *j)
         }
     printf("%5d  %zu of %zu cases are faster now%s\n", j->ranks, gains, j->n,
            j->n < CASES ? "; others were not measured" : "");
-    if (hk_tool_tuned_write(j->o->file, (uint32_t)j->ranks, choices, n, error)) return true;
+    for (size_t i = 0; i < j->n; i++)
+        add_choice(j, &j->cases[i], &measured[i], 0);
+    if (hk_tool_tuned_merge(j->o->file, measured, j->n, choices, n, error)) return true;
     fprintf(stderr, "hocket tune: %s\n", error);
     return false;
 }

@@ -98,34 +98,6 @@ static uint32_t measure_hosts(hk_comm *comm)
     return rate;
 }
 
-/* ---- A file with rates of hosts, one a line: NAME MB/s */
-
-static uint32_t read_rate(const char *path, const char *host)
-{
-    char line[256], name[128];
-    uint32_t rate, found = UNKNOWN;
-    FILE *f = hki_file_open(path);
-    while (f && fgets(line, sizeof line, f))
-        if (hki_tuned_link(line, name, &rate) && !strcmp(name, host) && rate < OFF) found = rate;
-    if (f) fclose(f);
-    return found;
-}
-
-static void write_rates(const hk_comm *comm, const char *path)
-{
-    enum { LINE = sizeof(hki_peer){0}.host + 16 };
-    const hki_layout *l = comm->layout;
-    char *lines = hki_alloc((size_t)l->hosts * LINE + 1), *end = lines;
-    for (uint32_t h = 0; lines && h < l->hosts; h++) {
-        const hki_peer *p = comm->routes.peers[l->member[l->first[h]]];
-        end += snprintf(end, LINE, "%s %u\n", p->host, p->link);
-    }
-    const bool written = lines && !hki_tuned_rewrite(path, true, lines);
-    hki_free(lines);
-    if (!written)
-        HKI_LOG(WARN, TUNING, 0, "HOCKET_TUNE=%s: cannot write the rates of links there", path);
-}
-
 /* ---- All together */
 
 /* Several hosts, and no two of them on one machine? Only then are there links. */
@@ -165,9 +137,11 @@ static hk_status no_memory(char text[HKI_RENDEZVOUS_TEXT])
 /* What this rank says of its host: how fast its link is. */
 static uint32_t own_rate(const hk_comm *comm, const char *tune)
 {
-    if (!tune) return UNKNOWN;
-    if (!strcmp(tune, "off")) return OFF;
-    return read_rate(tune, comm->routes.peers[comm->routes.shape.rank]->host);
+    const hki_layout *l = comm->layout;
+    const uint32_t me = comm->routes.shape.rank;
+    if (hki_is_off(hki_env("HOCKET_TUNE"))) return OFF;
+    if (!tune || l->member[l->first[l->host[me]]] != me) return UNKNOWN;
+    return hki_tuned_load_rate(tune, comm->routes.peers[me]->host);
 }
 
 /* Takes the choices over if every rank has the same, or frees them: ranks must not choose
@@ -192,7 +166,7 @@ static void take_choices(hk_comm *comm, hki_tuned *t, const uint32_t *all)
 
 hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_RENDEZVOUS_TEXT])
 {
-    const char *tune = hki_env("HOCKET_TUNE");
+    const char *tune = hki_env_path("HOCKET_TUNE");
     const bool local = comm->layout->hosts == 1;
     uint32_t *all = hki_alloc(h->ranks * sizeof *all);
     if (!all) return no_memory(text);
@@ -207,9 +181,11 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_RENDEZVO
     for (uint32_t r = 0; r < h->ranks; r++)
         measures = measures && all[r] != OFF;
     if (measures && !take_rates(comm, all)) {
-        mine = measure_hosts(comm);
+        const uint32_t measured = measure_hosts(comm);
+        if (mine == UNKNOWN) mine = measured;
         status = hki_peers_ready(h, mine, all, text);
-        if (!status && take_rates(comm, all) && tune && h->rank == 0) write_rates(comm, tune);
+        if (!status && take_rates(comm, all) && tune && h->rank == 0)
+            hki_tuned_save_rates(tune, comm);
     }
     hki_free(all);
     const bool learned = !status && comm->routes.peers[h->rank]->link;

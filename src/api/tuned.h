@@ -11,8 +11,9 @@
 hki_tuned *hki_tuned_load(bool says);
 /* What ranks compare: equal for equal choices. 0: none. */
 uint32_t hki_tuned_mark(const hki_tuned *);
-/* Replaces the lines of links in a file, or all others. Whoever reads it meanwhile sees the old
- * file or the new one. lines: NULL only finds out whether it can be written. 0 or -errno. */
-int hki_tuned_rewrite(const char *path, bool links, const char *lines);
+/* Returns a host's link rate in MB/s, or 0. Warns of each line that is not understood. */
+uint32_t hki_tuned_load_rate(const char *path, const char *host);
+/* Adds the link rates of the hosts that the file lacks, or warns. */
+void hki_tuned_save_rates(const char *path, hk_comm *);
 
 #endif

@@ -33,6 +33,14 @@ HK_API int hk_tool_setting_details_at(size_t i, hk_tool_setting_details *details
 /* Returns the choice that `text` spells for a variable with a fixed list of choices, or NULL. */
 HK_API const char *hk_tool_setting_choice(const char *variable, const char *text);
 
+/* Calls `visit` for each link rate in the file of HOCKET_TUNE; `host` is valid during the call.
+ * Logs a warning for each line of the tune file that is not understood. */
+typedef void hk_tool_link_fn(const char *host, uint32_t mb_per_s, void *arg);
+HK_API void hk_tool_tuned_links(hk_tool_link_fn *visit, void *arg);
+/* Works as hk_tool_tuned_write, but replaces only choices that overlap the `measured` cases. */
+HK_API int hk_tool_tuned_merge(const char *path, const hk_tool_tuned *measured, size_t n_measured,
+                               const hk_tool_tuned *choices, size_t n, char error[HK_TOOL_TEXT]);
+
 #ifdef __cplusplus
 }
 #endif
