@@ -93,7 +93,7 @@ endforeach()
 
 # Multi-process tests: scripts over the command and the examples.
 foreach(script run_test run_examples run_tour run_bad_input run_limits run_containers run_trace
-        run_single_copy run_tune run_places run_secret)
+        run_single_copy run_settings run_tune run_places run_secret)
   hocket_script_test(${script} ${PROJECT_BINARY_DIR}/bin)
 endforeach()
 # `make ladder` works, and its rungs agree.
