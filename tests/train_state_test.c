@@ -135,6 +135,21 @@ static void replaced_weights(member *s)
 
 static void replaced_weights_are_no_outer_gradient(void **state) { with(2, replaced_weights); }
 
+static void accumulation(member *s)
+{
+    float weights[COUNT];
+    hk_local_sgd *outer;
+    OK(s, create_diloco(s, weights, &outer));
+    for (int step = 1; step <= EVERY; step++) {
+        if (step == EVERY) fill(weights, 0, 2);
+        OK(s, hk_local_sgd_step(outer, NULL));
+    }
+    CHECK(s, near(weights, 0, 1 + 0.7F * 1.9F, 1e-5F));
+    OK(s, hk_local_sgd_free(outer));
+}
+
+static void accumulated_step_is_an_outer_gradient(void **state) { with(1, accumulation); }
+
 typedef struct stored_state {
     size_t bytes;
     char data[8192];
@@ -184,6 +199,7 @@ int main(void)
         cmocka_unit_test(skipped_step_leaves_no_residual),
         cmocka_unit_test(unused_parameter_keeps_its_residual),
         cmocka_unit_test(replaced_weights_are_no_outer_gradient),
+        cmocka_unit_test(accumulated_step_is_an_outer_gradient),
         cmocka_unit_test(older_states_load_and_newer_are_refused),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

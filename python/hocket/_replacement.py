@@ -14,6 +14,7 @@ MAX_PARAMETERS = 32
 PER_PARAMETER = 16
 RATIO = 10
 DECAY = 0.9  # of the reference distance, per synchronization
+MAX_OUTLIERS = 2  # later ones raise the reference, so that bursty training is left alone
 UNKNOWN = -1.0
 
 
@@ -43,6 +44,12 @@ def _is_large(old: list[float], new: list[float]) -> bool:
     return 2 * close <= len(new) or not all(map(math.isfinite, old))
 
 
+def _changes_whole_parameter(old: list[float], new: list[float]) -> bool:
+    """Clipping, pruning and the renormalization of embeddings change only some elements."""
+    changed = [a != b for a, b in zip(old, new)]
+    return any(all(changed[i : i + PER_PARAMETER]) for i in range(0, len(changed), PER_PARAMETER))
+
+
 class _Distances:
     """The longest change since the last synchronization, and what to compare it with."""
 
@@ -50,6 +57,7 @@ class _Distances:
         self.longest = UNKNOWN
         self.usual = usual  # decaying maximum, without outliers
         self._previous = UNKNOWN  # a change that recurs in each interval is part of training
+        self._outliers = 0
 
     def add(self, distance: float) -> None:
         if math.isfinite(shorter := min(distance, self.longest)):
@@ -61,7 +69,11 @@ class _Distances:
         return self.longest == math.inf or 0 <= RATIO * reference < self.longest
 
     def next_interval(self) -> None:
-        self.usual = max(self.usual * DECAY, UNKNOWN if self.has_outlier() else self.longest)
+        excluded = self.longest == math.inf or (
+            self.has_outlier() and self._outliers < MAX_OUTLIERS
+        )
+        self._outliers += excluded
+        self.usual = max(self.usual * DECAY, UNKNOWN if excluded else self.longest)
         self._previous, self.longest = self.longest, UNKNOWN
 
 
@@ -76,7 +88,8 @@ class ReplacementDetector:
         self._steps = _Distances(UNKNOWN)
         self._between = _Distances(UNKNOWN if resumed else 0.0)
         self._before_step = sample
-        self._step_is_large = False
+        self._first_step = UNKNOWN
+        self._step_is_large = self._between_is_whole = False
         self._path = 0.0  # length of all steps of this interval
         self._jump = 0.0  # the longest large change between two steps of this interval
 
@@ -90,10 +103,16 @@ class ReplacementDetector:
         step = _distance(before, sample)
         if step > self._steps.longest:
             self._step_is_large = _is_large(before, sample)
-        self._steps.add(step)
+        if self._first_step == UNKNOWN:
+            self._first_step = step
+        # A program that begins with an empty step accumulates gradients. Such steps say nothing.
+        if step or self._first_step:
+            self._steps.add(step)
         self._path += step
         if self.step_began:
             between = _distance(self.sample, before)
+            if between > self._between.longest:
+                self._between_is_whole = _changes_whole_parameter(self.sample, before)
             self._between.add(between)
             # Weight noise and binarization are undone within the step, which is then as long.
             if between > 2 * step and _is_large(self.sample, before):
@@ -109,7 +128,11 @@ class ReplacementDetector:
         return (
             self._jump > 0
             or (self._step_is_large and self._steps.has_outlier())
-            or (self._between.has_outlier() and self._between.longest > 4 * longest_step)
+            or (
+                self._between_is_whole
+                and self._between.has_outlier()
+                and self._between.longest > 4 * longest_step
+            )
         )
 
     def certainly_replaced(self) -> bool:

@@ -263,10 +263,11 @@ def rollback(_rank, _folder):
 
 
 def ordinary_changes(_rank, _folder):
-    """Clipping, evaluation with other weights and wrapping a layer are no replacement."""
+    """Pruning, clipping, evaluation with other weights and wrapping a layer are no replacement."""
     student = Student()
     student.model[0] = nn.Sequential(student.model[0])
     weight = next(student.model.parameters()).data
+    weight[:64] = 0
     for _ in range(20):
         student.train(1)
         weight.clamp_(-0.088, 0.088).neg_()

@@ -6,7 +6,11 @@
 
 #include <math.h>
 
-enum { RATIO = 10, UNKNOWN = -1 };
+enum {
+    RATIO = 10,
+    MAX_OUTLIERS = 2, /* later ones raise the reference, so that bursty training is left alone */
+    UNKNOWN = -1
+};
 static const double decay = 0.9; /* of the usual length, per synchronization */
 
 static double larger(double a, double b) { return a > b ? a : b; }
@@ -19,7 +23,7 @@ static bool has_outlier(const hki_replacement *r)
 
 void hki_replacement_init(hki_replacement *r, const hki_weight_sample *now)
 {
-    *r = (hki_replacement){*now, UNKNOWN, UNKNOWN, UNKNOWN, false};
+    *r = (hki_replacement){*now, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, 0, false};
 }
 
 void hki_replacement_step(hki_replacement *r, const hki_weight_sample *now)
@@ -35,18 +39,23 @@ void hki_replacement_step(hki_replacement *r, const hki_weight_sample *now)
     }
     /* Training can make finite weights non-finite, but not the reverse. */
     if (!isfinite(length)) length = finite ? HUGE_VAL : 0;
+    r->sample = *now;
+    if (r->first < 0) r->first = length;
+    /* A program that begins with an empty step accumulates gradients. Such steps say nothing. */
+    if (length <= 0 && r->first <= 0) return;
     const double shorter = length < r->longest ? length : r->longest;
     if (isfinite(shorter)) r->usual = larger(r->usual, shorter);
     if (length > r->longest) {
         r->longest = length;
         r->large = 2 * close <= now->n || isinf(length);
     }
-    r->sample = *now;
 }
 
 void hki_replacement_next_interval(hki_replacement *r, const hki_weight_sample *now)
 {
-    r->usual = larger(r->usual * decay * decay, has_outlier(r) ? UNKNOWN : r->longest);
+    const bool excluded = isinf(r->longest) || (has_outlier(r) && r->outliers < MAX_OUTLIERS);
+    r->outliers += excluded;
+    r->usual = larger(r->usual * decay * decay, excluded ? UNKNOWN : r->longest);
     r->previous = r->longest;
     r->longest = UNKNOWN;
     r->sample = *now;

@@ -19,6 +19,8 @@ typedef struct hki_replacement {
     double longest;  /* since the last synchronization */
     double previous; /* longest of the interval before: a jump that recurs is part of training */
     double usual;    /* decaying maximum of the other steps */
+    double first;    /* of the first step */
+    int outliers;    /* steps left out of `usual` */
     bool large;      /* the longest step moved half of the sample by more than 10 % */
 } hki_replacement;
 
