@@ -4,7 +4,9 @@
 
 #include "base/value.h"
 #include "diag/log.h"
+#include "os/os.h"
 
+#include <stdatomic.h>
 #include <string.h>
 
 enum {
@@ -36,9 +38,29 @@ const hki_codec *hki_wire_for_link(uint32_t mb_per_s)
     return saved > 2 * CODING_PS ? codec : NULL;
 }
 
+/* The variable changes the results of a program that knows nothing of it, so each process that is
+ * rank 0 of an affected communicator says so once. */
+static void warn_if_lossy(const hk_comm *comm, const hki_codec *automatic)
+{
+    static atomic_flag warned = ATOMIC_FLAG_INIT;
+    const hki_wire wire = comm->settings.wire;
+    const hki_codec *codec = wire.automatic ? automatic : wire.codec;
+    hki_wire variable;
+    if (!codec || comm->layout->hosts < 2 || comm->routes.shape.rank ||
+        !hki_wire_parse(hki_env("HOCKET_WIRE"), &variable) || variable.codec != wire.codec ||
+        variable.automatic != wire.automatic || atomic_flag_test_and_set(&warned))
+        return;
+    HKI_LOG(WARN, INIT, 0,
+            "HOCKET_WIRE turns on lossy %s compression of large sums between hosts. It also "
+            "quantizes averaged weights, which can stop learning: if this program averages "
+            "weights, unset it or use hocket's local SGD (docs/slow-networks.md)",
+            codec->name);
+}
+
 void hki_wire_log(const hk_comm *comm)
 {
     const hki_codec *codec = hki_wire_for_link(comm->tasks.cache.link);
+    warn_if_lossy(comm, codec);
     if (!comm->settings.wire.automatic || comm->routes.shape.rank) return;
     if (comm->layout->hosts < 2)
         HKI_LOG(INFO, TUNING, 0, "wire format auto: off, since all ranks share memory");

@@ -1,0 +1,121 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Local SGD with NumPy: replaced weights and copies. Also the notice about HOCKET_WIRE."""
+
+import copy
+import itertools
+import os
+import pickle
+import warnings
+
+import numpy as np
+import pytest
+from ranks import run
+
+import hocket
+
+START, GOAL = np.random.default_rng(0).normal(size=(2, 20, 30)).astype("f4")
+
+
+def create(comm):
+    weights = START.copy()
+    arrays = [weights, np.zeros(0)]
+    return weights, hocket.LocalSGD(comm, arrays, 4, **hocket.DILOCO)
+
+
+def descend(weights, outer, steps):
+    for _ in range(steps):
+        weights -= 0.01 * (1 + outer.comm.rank) * (weights - GOAL)
+        outer.step()
+    return weights
+
+
+def replaced(comm):
+    for before, diverged in itertools.product((0, 3, 4, 9), (False, True)):
+        weights, outer = create(comm)
+        if diverged:
+            weights[0] = np.nan
+        descend(weights, outer, before)[...] = GOAL
+        with pytest.warns(UserWarning, match="replaced on 2 of 2 ranks"):
+            assert (descend(weights, outer, 8) == GOAL).all()
+
+
+def replaced_on_one_rank(comm):
+    for resets in (False, True):
+        weights, outer = create(comm)
+        descend(weights, outer, 6)
+        if comm.rank == 0:
+            weights[...] = GOAL
+        if resets:
+            outer.reset()
+            assert (descend(weights, outer, 4) == GOAL).all()
+        else:
+            average = comm.all_reduce(weights) / 2
+            with pytest.warns(UserWarning, match=r"1 of 2 ranks \(first: rank 0\)"):
+                outer.finish()
+            assert (weights == average).all()
+
+
+def bursts(comm):
+    """Accumulation is no replacement, and jumps that recur stop counting as one."""
+    for quiet_step, expected in ((0, 0), (0.001, 3)):
+        weights, outer = create(comm)
+        with warnings.catch_warnings(record=True) as seen:
+            warnings.filterwarnings("always", "LocalSGD: the weights seem")
+            for step in range(1, 65):
+                weights += quiet_step if step % 8 else 10 * (-1) ** (step // 8)
+                outer.step()
+        assert len(seen) == expected
+
+
+def rebound(comm):
+    weights, outer = create(comm)
+    with pytest.warns(UserWarning, match="update them in place"):
+        descend(weights.copy(), outer, 8)
+
+
+def copies(comm):
+    pair = create(comm)
+    descend(*pair, 6)
+    copied, loaded = copy.deepcopy(pair), pickle.loads(pickle.dumps(pair))
+    with pytest.raises(hocket.Invalid, match="set the attribute comm after loading$"):
+        loaded[1].finish()
+    loaded[1].comm = comm
+    expected = descend(*pair, 7)
+    assert (descend(*copied, 7) == expected).all()
+    assert (descend(*loaded, 7) == expected).all()
+    state = pair[1].state_dict()
+    state["version"] += 1
+    with pytest.raises(hocket.Invalid, match="format version 2"):
+        pair[1].load_state_dict(state)
+
+
+def with_comm(_rank, _ranks, _place, case):
+    warnings.filterwarnings("error", "LocalSGD")
+    with hocket.init() as comm:
+        case(comm)
+
+
+@pytest.mark.parametrize("case", [replaced, replaced_on_one_rank, bursts, rebound, copies])
+def test_local_sgd_state(tmp_path, case):
+    run(2, tmp_path, with_comm, case)
+
+
+def two_communicators(rank, ranks, place, variable, options):
+    os.environ["HOCKET_WIRE"] = variable
+    for i in range(2):
+        with hocket.init(rank, ranks, f"{place}{i}", **options) as comm, comm.dup() as other:
+            other.all_reduce(np.ones(20000, "f4"))
+
+
+@pytest.mark.parametrize(
+    ("variable", "options", "notices"),
+    [
+        ("int8", {"transport": "tcp"}, 1),
+        ("int8", {"transport": "shm"}, 0),
+        ("int8", {"transport": "tcp", "wire": "off"}, 0),
+        ("off", {"transport": "tcp", "wire": "int8"}, 0),
+    ],
+)
+def test_lossy_format_notice(tmp_path, capfd, variable, options, notices):
+    run(2, tmp_path, two_communicators, variable, options)
+    assert capfd.readouterr().err.count("can stop learning") == notices
