@@ -50,7 +50,7 @@ struct hk_local_sgd {
     hki_replacement replacement;
     /* a meeting */
     bool restart; /* weights were replaced: the buckets carry values, not differences */
-    bool handed; /* the buckets have the differences */
+    bool handed;  /* the buckets have the differences */
     bool all_ended;
     uint64_t active, most; /* ranks that made steps; the most steps of one */
 };
@@ -260,7 +260,8 @@ static hk_status meet(hk_local_sgd *l, bool ended)
         if (status || !l->active) return status;
         l->restart = l->buckets->uncompressed = any_replaced(l);
         for (size_t i = l->n; i-- > 0;) { /* the order in which buckets start */
-            (l->restart ? contribute : subtract)(l, &l->params[i], hk_buckets_gradient(l->buckets, i));
+            (l->restart ? contribute : subtract)(l, &l->params[i],
+                                                 hk_buckets_gradient(l->buckets, i));
             hk_buckets_ready(l->buckets, i); /* finish reports its failure */
         }
         l->handed = true;

@@ -70,7 +70,7 @@ struct hk_buckets {
     bool feedback;
     bool compressed;   /* this rank has used a codec at least once */
     bool uncompressed; /* overrides `wire` and the communicator's format */
-    bool loaded; /* residuals, before the first step */
+    bool loaded;       /* residuals, before the first step */
     hki_bucket_layout layout;
     /* the step */
     bool no_sync, finishing;
