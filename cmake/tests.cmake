@@ -21,7 +21,7 @@ file(GLOB_RECURSE UNIT_TESTS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/src/*_test.
 # Labels: `threads` for ThreadSanitizer (ranks as threads), `golden` for those that `make bless`
 # rewrites.
 set(THREAD_TESTS async_test conformance_test endurance_test gpu_memory_test mismatch_test os_test
-    semantics_test stats_test train_test train_wire_test local_sgd_test wire_test)
+    semantics_test stats_test train_test train_wire_test local_sgd_test train_state_test wire_test)
 set(TEST_INCLUDES ${PROJECT_SOURCE_DIR}/src ${PROJECT_SOURCE_DIR}/tests ${CMOCKA_INCLUDE})
 if(CMAKE_CROSSCOMPILING_EMULATOR)
   add_compile_definitions(TEST_EMULATED)
