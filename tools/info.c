@@ -67,7 +67,8 @@ static void wire(void)
          "hk_options.residual, or "
          "the hooks of hocket.torch\n"
          "Choose one with --wire, HOCKET_WIRE, hk_config.wire or hk_options.wire. "
-         "docs/slow-networks.md helps to choose.");
+         "docs/slow-networks.md helps to choose.\n"
+         "HOCKET_WIRE and hk_config.wire also quantize averaged weights, which can stop learning.");
 }
 
 static void kernels(void)
