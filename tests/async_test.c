@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Operations that go on without their caller: the progress thread, several under way, a bounded
- * pool, callbacks, events. Ranks are threads. */
+ * Operations that go on without their caller: the progress thread, several under way, long
+ * queues, callbacks, events. Ranks are threads. */
 #include "built.h"
 #include "light.h"
 #include "values.h"
@@ -237,7 +237,7 @@ static void back_to_back(void **state)
     unsetenv("HOCKET_SOCKBUF");
 }
 
-/* ---- More outstanding than the pool holds: the caller is held, the engine is not. */
+/* ---- Many outstanding operations take little memory each. */
 static size_t resident_bytes(void)
 {
     unsigned long pages = 0, skipped;

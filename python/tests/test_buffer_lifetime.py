@@ -5,11 +5,12 @@ import gc
 import threading
 import weakref
 
-import hocket
 import numpy as np
 import pytest
-from hocket._handle import Request
 from ranks import run, say, wait_until
+
+import hocket
+from hocket._handle import Request
 
 
 class Temporary:

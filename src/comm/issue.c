@@ -71,12 +71,6 @@ hk_status hki_issue_with(hk_request *t, const hk_options *options)
     return status ? hki_refuse(t, status) : HK_OK;
 }
 
-static bool has_room(void *arg)
-{
-    const hk_comm *comm = arg;
-    return comm->tasks.broken || comm->tasks.unfinished < HKI_POOL;
-}
-
 /* Checks whether this call may run with a request, or may block its caller. */
 static hk_status admit(hk_comm *comm, hk_request *t, bool on_its_own)
 {
@@ -89,8 +83,6 @@ static hk_status admit(hk_comm *comm, hk_request *t, bool on_its_own)
     if (!hki_progress_start(comm->engine))
         return hki_refuse(
             t, hki_error(comm, HK_SYSTEM, "cannot start the progress thread: check `ulimit -u`"));
-    if (!has_room(comm) && !hki_in_callback())
-        hki_engine_wait(comm->engine, has_room, comm, UINT64_MAX);
     return comm->tasks.broken ? hki_refuse(t, hki_comm_status(comm)) : HK_OK;
 }
 

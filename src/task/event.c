@@ -61,6 +61,8 @@ hk_status hki_after_set(hki_after_list *l, hki_engine *e, hk_event *const *event
         *a = (hki_after){.event = hki_event_hold(events[i]), .engine = e};
         hki_lock_take(&a->event->lock);
         a->next = a->event->waiting;
+        a->link = &a->event->waiting;
+        if (a->next) a->next->link = &a->next;
         a->event->waiting = a;
         hki_lock_give(&a->event->lock);
     }
@@ -70,11 +72,10 @@ hk_status hki_after_set(hki_after_list *l, hki_engine *e, hk_event *const *event
 void hki_after_forget(hki_after_list *l)
 {
     for (uint32_t i = 0; i < l->count; i++) {
-        hki_after *a = &l->each[i], **at;
+        hki_after *a = &l->each[i];
         hki_lock_take(&a->event->lock);
-        for (at = &a->event->waiting; *at != a; at = &(*at)->next) {
-        }
-        *at = a->next;
+        *a->link = a->next;
+        if (a->next) a->next->link = a->link;
         hki_lock_give(&a->event->lock);
         hki_event_drop(a->event);
     }

@@ -15,7 +15,7 @@
 typedef struct hki_after {
     hk_event *event;
     hki_engine *engine;
-    struct hki_after *next;
+    struct hki_after *next, **link; /* link: what points to this one */
 } hki_after;
 #define HKI_AFTER_MAX 4096
 

@@ -25,7 +25,7 @@ bool hki_tasks_open(hki_tasks *tasks)
                                            .held = true,
                                            .timeout_us = tasks->timeout_us};
     }
-    tasks->p2p.waiting_end = &tasks->p2p.waiting;
+    if (!hki_p2p_open(&tasks->p2p, ranks)) return false;
     hki_ways_open(tasks);
     return true;
 }
@@ -61,7 +61,7 @@ hk_request *hki_task_new(hki_tasks *tasks, hki_task_kind kind)
     else if (!(t = hki_alloc(sizeof *t)))
         return NULL;
     t->tasks = tasks;
-    t->next = t->prev = t->queue = t->group = NULL;
+    t->next = t->prev = t->queue = t->group = t->blocked = NULL;
     t->pending = 0;
     t->kind = (uint8_t)kind;
     t->channel = 0;
@@ -129,6 +129,8 @@ static void enlist(hki_tasks *tasks, hk_request *t)
             ch->head = t;
         ch->tail = t;
     }
+    t->order = ++tasks->dependencies.submitted;
+    if (t->after.each && !tasks->dependencies.event_wait) tasks->dependencies.event_wait = t;
     t->prev = tasks->last;
     if (tasks->last)
         tasks->last->next = t;
@@ -154,48 +156,7 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
         tasks->p2p.open++;
     }
     enlist(tasks, t);
-}
-
-static bool ranges_overlap(const uint8_t *a, size_t an, const uint8_t *b, size_t bn)
-{
-    return an && bn && (uintptr_t)a < (uintptr_t)b + bn && (uintptr_t)b < (uintptr_t)a + an;
-}
-
-bool hki_tasks_use(const hki_tasks *tasks, const void *memory, size_t bytes)
-{
-    HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
-    for (const hk_request *t = tasks->first; t; t = t->next)
-        if (!t->finished && (ranges_overlap(t->in, t->in_bytes, memory, bytes) ||
-                             ranges_overlap(t->out, t->out_bytes, memory, bytes)))
-            return true;
-    return false;
-}
-
-/* Two reads may overlap, but a write may not overlap anything. Members of a group are one
- * operation, without an order among them. */
-static bool conflict(const hk_request *a, const hk_request *b)
-{
-    return ranges_overlap(a->out, a->out_bytes, b->out, b->out_bytes) ||
-           ranges_overlap(a->out, a->out_bytes, b->in, b->in_bytes) ||
-           ranges_overlap(a->in, a->in_bytes, b->out, b->out_bytes);
-}
-
-/* Have all events been recorded that it comes after? One that failed is a fault of the task. */
-static bool events_came(hk_request *t)
-{
-    if (hki_after_waits(&t->after)) return false;
-    const hk_status failed = hki_after_status(&t->after);
-    hki_after_forget(&t->after);
-    if (failed) hki_record_fault(t->tasks, HK_ABORTED, t->tasks->routes->shape.rank, t);
-    return !failed;
-}
-
-bool hki_task_clear(hk_request *t)
-{
-    if (HKI_UNLIKELY(t->after.each != NULL) && !events_came(t)) return false;
-    for (const hk_request *e = t->prev; e; e = e->prev)
-        if (!e->finished && (conflict(e, t) || hki_after_waits(&e->after))) return false;
-    return true;
+    if (t->channel == HKI_P2P) hki_p2p_submit(t);
 }
 
 static size_t temp_bytes(const hki_program *g)
@@ -293,6 +254,7 @@ static void begin_run(hki_tasks *tasks, hk_request *t)
     t->run.places = ch->places;
     t->run.marks = ch->marks;
     t->run.residual = t->residual;
+    t->run.fetched = false;
     t->run.coding = (hki_encoded){.now_ns = g->plan->call.codec ? hki_now_ns : NULL};
     if (HKI_UNLIKELY(tasks->stats != NULL)) t->started_ns = hki_now_ns();
     t->run.streams_from = streams_from(tasks, t);
@@ -399,6 +361,8 @@ void hki_task_finish(hk_request *t, hk_status status)
     t->status = status;
     if (HKI_UNLIKELY(tasks->stats != NULL)) hki_task_stats_finished(t, status);
     if (HKI_UNLIKELY(t->stalls) && !status) tell_that_it_went_on(t);
+    hki_dependency_remove(t);
+    if (t->blocked && !status) hki_p2p_unblock(t);
     if (t->prev)
         t->prev->next = t->next;
     else
@@ -433,6 +397,7 @@ void hki_tasks_fail(hki_tasks *tasks, hk_status status)
     }
     for (uint32_t c = 0; c < HKI_CHANNELS; c++)
         tasks->channels[c].head = tasks->channels[c].tail = tasks->channels[c].ahead = NULL;
+    hki_p2p_forget_tasks(tasks);
 }
 
 /* May this task, which waits for the channel, send first? Only if it needs none of the channel's

@@ -9,6 +9,7 @@
 #ifndef HKI_TASK_H
 #define HKI_TASK_H
 
+#include "task/dependency.h"
 #include "task/event.h"
 #include "task/send_recv.h"
 #include "task/plan_cache.h"
@@ -25,8 +26,6 @@
     8192 /* bytes of buffers up to which a task may send before its channel is free                \
           */
 #define HKI_P2P HKI_CHANNELS /* the channel of send and recv */
-/* Unfinished operations of a communicator from which a call waits for one to finish. */
-#define HKI_POOL 1024
 
 typedef enum hki_executor { HKI_AUTO, HKI_INLINE, HKI_EVENT } hki_executor;
 typedef enum hki_task_kind {
@@ -37,18 +36,13 @@ typedef enum hki_task_kind {
 } hki_task_kind;
 #define HKI_ANY_RANK UINT32_MAX /* the peer of a receive that takes a message from anybody */
 
-typedef enum hki_p2p_state {
-    HKI_P2P_NEW,
-    HKI_P2P_ANNOUNCED,
-    HKI_P2P_MATCHED,
-    HKI_P2P_MOVING
-} hki_p2p_state;
-
 struct hk_request {
     hki_tasks *tasks;
     struct hk_request *next,
         *prev;                /* unfinished tasks of the communicator in issue order; free list */
-    struct hk_request *queue; /* next in its channel */
+    struct hk_request *queue; /* next in its channel, send queue or `blocked` list */
+    struct hk_request *blocked; /* sends and receives that wait for its buffers */
+    uint64_t order;             /* of submission, among all tasks of the communicator */
     struct hk_request *group;
     uint32_t pending; /* a group's members that are not over: it is finished by the last */
     uint8_t kind, channel;
@@ -66,7 +60,12 @@ struct hk_request {
     hki_callback callback;
     hki_entry *entry;
     uint64_t built; /* hki_task_fast_path: of the entry that the run is ready for */
-    hki_run run;
+    union {
+        hki_run run; /* of a collective */
+        struct {
+            hki_tree_node match_node, ready_node; /* of a send or receive: see hki_p2p */
+        };
+    };
     const uint8_t *in;
     uint8_t *out;
     size_t in_bytes, out_bytes; /* extents of the buffers, for overlap */
@@ -81,6 +80,7 @@ struct hk_request {
     size_t moved;
     float *residual; /* as hk_options */
     int *source; /* of a receive: where the caller wants to read whom it matched, or NULL */
+    hki_tree_node in_node, out_node; /* see hki_dependencies */
 };
 
 typedef struct hki_store {
@@ -139,6 +139,7 @@ struct hki_tasks {
     hki_cache cache;
     hki_ways ways;
     hki_p2p p2p;
+    hki_dependencies dependencies;
     _Atomic bool aborted;
     bool parting; /* this rank has called the last barrier */
     bool alone;   /* another has gone before it came to that: it is not missed */

@@ -1,0 +1,98 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Orders tasks by their events and buffers. Short queues are scanned; long ones are indexed. */
+#include "task/task.h"
+
+#define SCAN_LIMIT 64 /* earlier tasks up to which a scan is cheaper than the index */
+
+static bool ranges_overlap(const uint8_t *a, size_t an, const uint8_t *b, size_t bn)
+{
+    return an && bn && (uintptr_t)a < (uintptr_t)b + bn && (uintptr_t)b < (uintptr_t)a + an;
+}
+
+bool hki_tasks_use(const hki_tasks *tasks, const void *memory, size_t bytes)
+{
+    HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
+    for (const hk_request *t = tasks->first; t; t = t->next)
+        if (!t->finished && (ranges_overlap(t->in, t->in_bytes, memory, bytes) ||
+                             ranges_overlap(t->out, t->out_bytes, memory, bytes)))
+            return true;
+    return false;
+}
+
+/* Two reads may overlap, but a write may not overlap anything. */
+static bool conflict(const hk_request *a, const hk_request *b)
+{
+    return ranges_overlap(a->out, a->out_bytes, b->out, b->out_bytes) ||
+           ranges_overlap(a->out, a->out_bytes, b->in, b->in_bytes) ||
+           ranges_overlap(a->in, a->in_bytes, b->out, b->out_bytes);
+}
+
+bool hki_dependency_events_done(hk_request *t)
+{
+    if (HKI_UNLIKELY(t->after.each != NULL)) {
+        if (hki_after_waits(&t->after)) return false;
+        const hk_status failed = hki_after_status(&t->after);
+        hki_after_forget(&t->after);
+        if (failed) {
+            hki_record_fault(t->tasks, HK_ABORTED, t->tasks->routes->shape.rank, t);
+            return false;
+        }
+    }
+    hki_dependencies *d = &t->tasks->dependencies;
+    while (d->event_wait && !hki_after_waits(&d->event_wait->after))
+        d->event_wait = d->event_wait->next;
+    return !d->event_wait || t->order < d->event_wait->order;
+}
+
+static void index_tasks_before(hki_dependencies *d, const hk_request *t)
+{
+    hk_request *e = d->last_indexed ? d->last_indexed->next : t->tasks->first;
+    for (; e && e->order < t->order; e = e->next) {
+        if (e->in_bytes)
+            hki_tree_insert(&d->reads, &e->in_node, (uintptr_t)e->in, e->order, e->in_bytes);
+        if (e->out_bytes)
+            hki_tree_insert(&d->writes, &e->out_node, (uintptr_t)e->out, e->order, e->out_bytes);
+        d->last_indexed = e;
+    }
+}
+
+static hki_tree_node *overlap(hki_tree_node *tree, const void *at, size_t bytes, uint64_t before)
+{
+    return bytes ? hki_tree_overlap(tree, (uintptr_t)at, (uintptr_t)at + bytes, before) : NULL;
+}
+
+static hk_request *indexed_blocker(const hk_request *t)
+{
+    hki_dependencies *d = &t->tasks->dependencies;
+    index_tasks_before(d, t);
+    hki_tree_node *writer = overlap(d->writes, t->out, t->out_bytes, t->order);
+    if (!writer) writer = overlap(d->writes, t->in, t->in_bytes, t->order);
+    if (writer) return hki_tree_owner(writer, offsetof(hk_request, out_node));
+    hki_tree_node *reader = overlap(d->reads, t->out, t->out_bytes, t->order);
+    return hki_tree_owner(reader, offsetof(hk_request, in_node));
+}
+
+hk_request *hki_dependency_blocker(const hk_request *t)
+{
+    uint32_t scanned = 0;
+    for (hk_request *e = t->prev; e; e = e->prev) {
+        if (conflict(e, t)) return e;
+        if (++scanned > SCAN_LIMIT) return indexed_blocker(t);
+    }
+    return NULL;
+}
+
+void hki_dependency_remove(const hk_request *t)
+{
+    hki_dependencies *d = &t->tasks->dependencies;
+    if (d->event_wait == t) d->event_wait = t->next;
+    if (!d->last_indexed || t->order > d->last_indexed->order) return;
+    if (t->in_bytes) hki_tree_remove(&d->reads, &t->in_node);
+    if (t->out_bytes) hki_tree_remove(&d->writes, &t->out_node);
+    if (d->last_indexed == t) d->last_indexed = t->prev;
+}
+
+bool hki_task_clear(hk_request *t)
+{
+    return hki_dependency_events_done(t) && !hki_dependency_blocker(t);
+}

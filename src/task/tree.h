@@ -1,0 +1,48 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * An intrusive search tree, sorted by key and then by order. It is a treap (Seidel and Aragon,
+ * "Randomized Search Trees", 1996) that doubles as an interval tree. Operations take expected
+ * logarithmic time and never allocate. The caller owns the nodes; an empty tree is NULL. */
+#ifndef HKI_TREE_H
+#define HKI_TREE_H
+
+#include "base/base.h"
+
+typedef struct hki_tree_node {
+    struct hki_tree_node *left, *right;
+    uint64_t key, order;         /* order is unique within a tree */
+    uint64_t end;                /* of the interval [key, end) */
+    uint64_t max_end, min_order; /* of the subtree */
+} hki_tree_node;
+
+/* `length` is that of the interval, or 0 if the tree is not searched for overlaps. */
+void hki_tree_insert(hki_tree_node **root, hki_tree_node *node, uint64_t key, uint64_t order,
+                     uint64_t length);
+/* The node must be in the tree. */
+void hki_tree_remove(hki_tree_node **root, const hki_tree_node *node);
+/* Returns the last node with an order below `before` that overlaps [start, end), or NULL. */
+hki_tree_node *hki_tree_overlap(hki_tree_node *root, uint64_t start, uint64_t end, uint64_t before);
+
+/* Returns the first node with at least this key, or NULL. */
+static inline hki_tree_node *hki_tree_lower_bound(hki_tree_node *root, uint64_t key)
+{
+    hki_tree_node *found = NULL;
+    for (; root; root = root->key < key ? root->right : root->left)
+        if (root->key >= key) found = root;
+    return found;
+}
+
+/* Returns the first node with this key, or NULL. */
+static inline hki_tree_node *hki_tree_find(hki_tree_node *root, uint64_t key)
+{
+    hki_tree_node *found = hki_tree_lower_bound(root, key);
+    return found && found->key == key ? found : NULL;
+}
+
+/* Returns the struct that has `node` at this offset, or NULL for NULL. */
+static inline void *hki_tree_owner(hki_tree_node *node, size_t offset)
+{
+    return node ? (uint8_t *)node - offset : NULL;
+}
+
+#endif
