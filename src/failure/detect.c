@@ -11,6 +11,8 @@
 /* Who waits for longer says so again every 200 to 250 ms. Who does not may compute, and watch
  * nobody. */
 #define SAYS_AGAIN_US 250000
+#define LONG_QUEUE 16 /* unfinished tasks above which the cost of a check is limited */
+#define LONG_QUEUE_MAX_US 150000 /* between two checks of such a queue */
 
 static void compare_histories(hki_tasks *tasks)
 {
@@ -179,6 +181,34 @@ static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_
     return false;
 }
 
+/* Checking a peer takes system calls, so in a long queue one task stands for all that wait for the
+ * same peer. Each task's own timeout still counts. */
+static void check_tasks(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
+{
+    uint64_t checked[256] = {0}; /* a direct-mapped cache of rank + 1 */
+    bool is_first = true;
+    for (hk_request *t = tasks->first; t; t = t->next) {
+        if (t->kind == HKI_TASK_GROUP) continue;
+        const uint64_t peer = (uint64_t)hki_failure_waited_for(t) + 1;
+        uint64_t *entry = &checked[peer % HKI_COUNT(checked)];
+        const bool in_time = t->issued_us && now_us < t->issued_us + t->timeout_us;
+        if (tasks->unfinished > LONG_QUEUE && *entry == peer && in_time) continue;
+        if (!check_task(f, tasks, t, is_first, now_us)) return;
+        if (is_active(t)) *entry = peer;
+        is_first &= !is_active(t);
+    }
+}
+
+/* A check visits every task, and hk_test asks for one each time. So a long queue is checked at
+ * intervals that grow with its length, unless a failure is known. */
+static bool check_is_due(hki_failure *f, const hki_tasks *tasks, uint64_t now_us)
+{
+    if (tasks->unfinished <= LONG_QUEUE || tasks->fault.status) return true;
+    if (now_us < f->next_check_us && !hki_failure_alarmed(tasks)) return false;
+    f->next_check_us = now_us + hki_min(1000 + 2 * tasks->unfinished, LONG_QUEUE_MAX_US);
+    return true;
+}
+
 /* It takes a moment to hear who waits, so the number of ranks that are watched grows slowly. */
 void hki_failure_watch(hki_failure *f, const hki_tasks *tasks, uint64_t now_us)
 {
@@ -230,7 +260,7 @@ static void await_delivery(hki_failure *f, hki_tasks *tasks, uint32_t rank, uint
 void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t now_us)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
-    if (tasks->broken) return;
+    if (tasks->broken || !check_is_due(f, tasks, now_us)) return;
     if (atomic_load(&tasks->aborted)) {
         hki_failure_break(f, tasks, HK_ABORTED, tasks->routes->shape.rank, tasks->first, now_us);
         return;
@@ -262,12 +292,7 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
     const uint32_t missing = hki_failure_missing_peer(f, tasks, now_us);
     if (!look_after(f, tasks, tasks->first, missing, now_us)) return;
     hki_failure_watch(f, tasks, now_us);
-    bool is_first = true;
-    for (hk_request *t = tasks->first; t; t = t->next) {
-        if (t->kind == HKI_TASK_GROUP) continue;
-        if (!check_task(f, tasks, t, is_first, now_us)) return;
-        is_first &= !is_active(t);
-    }
+    check_tasks(f, tasks, now_us);
 }
 
 void hki_failure_not_drained(hki_failure *f, hki_tasks *tasks, uint64_t now_us)

@@ -22,6 +22,7 @@ typedef struct hki_failure {
     uint64_t scan_us;  /* when hki_failure_missing_peer scans next */
     bool settling;     /* the last check saw a lost rank */
     uint64_t clock_offset_us; /* added to times that other processes read (os/clock.h) */
+    uint64_t next_check_us; /* of a long queue of tasks */
 } hki_failure;
 
 /* Returns the rank that a task waits for, or UINT32_MAX. */

@@ -12,7 +12,7 @@ enum { NODES = 300, KEYS = 400 };
 
 static void searches_agree_with_a_scan(void **state)
 {
-    hki_tree_node nodes[NODES], *root = NULL;
+    hki_tree_node nodes[NODES] = {0}, *root = NULL;
     bool present[NODES] = {false};
     hki_prng prng = {1};
     for (int step = 0; step < 20000; step++) {
