@@ -389,8 +389,8 @@ HK_API hk_status hk_group_end(hk_comm *comm, hk_request **request);
  * sleeps while no operation is in progress.
  *
  * Operations of one communicator start in the order of their calls, and several can be in progress
- * at once. You may wait for them in any order. A communicator can have 1024 unfinished operations;
- * the next call waits until one has finished.
+ * at once. You may wait for them in any order. Only memory limits the number of unfinished
+ * operations: a call with a request never waits for an earlier one.
  *
  * The thread that makes progress calls options.done. This callback may start operations with
  * requests. Waiting in it, or a call without a request, returns HK_INVALID. */
@@ -433,7 +433,7 @@ HK_API void hk_event_destroy(hk_event *event);
 
 /* Allocates memory that the ranks of this host share, aligned to 64 bytes and zeroed. Operations on
  * it copy less data, for large vectors about half. Not all ranks have to use it. A child of fork()
- * shares it with its parent. */
+ * shares it with its parent, and keeps it until exit or exec even if the parent frees it. */
 HK_API hk_status hk_mem_alloc(hk_comm *comm, size_t bytes, void **ptr);
 HK_API hk_status hk_mem_free(hk_comm *comm, void *ptr);
 /* Makes existing memory shared, for example from malloc. It moves the whole pages in
@@ -443,10 +443,13 @@ HK_API hk_status hk_mem_free(hk_comm *comm, void *ptr);
  *
  * hk_mem_deregister reverses this, under the same rules. Call it before free: otherwise the system
  * gets the pages back only when the process ends. If you free the memory without it, hocket detects
- * this. New memory at the same address is not treated as registered. A child of fork() shares the
- * pages with its parent. */
+ * this. New memory at the same address is not treated as registered. A child of fork() gets a
+ * private copy, which fork() makes at once. */
 HK_API hk_status hk_mem_register(hk_comm *comm, void *ptr, size_t bytes);
 HK_API hk_status hk_mem_deregister(hk_comm *comm, void *ptr);
+/* Lets later children of fork() share the pages registered at `ptr`, like those of hk_mem_alloc.
+ * A child must not pass them to free(): its next malloc would overwrite the parent's data. */
+HK_API hk_status hk_mem_share_on_fork(hk_comm *comm, void *ptr);
 
 /* ---- Statistics and traces */
 

@@ -114,6 +114,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_comm_destroy": (_I, [_P]),
     "hk_comm_abort": (_I, [_P]),
     "hk_fail": (_I, [c_char_p]),
+    "hk_mem_share_on_fork": (_I, [_P, _P]),
     "hk_mem_register": (_I, [_P, _P, _N]),
     "hk_mem_deregister": (_I, [_P, _P]),
     "hk_comm_rank": (_I, [_P]),

@@ -21,6 +21,7 @@ from ._handle import Handle
 
 # address -> bytes, of all that this process has registered: its communicators share it
 _shown: dict[int, int] = {}
+_fork_epoch = 0  # changes before and after each fork
 _serials = itertools.count(1)
 _memories: weakref.WeakSet[Memory] = weakref.WeakSet()
 
@@ -28,12 +29,13 @@ _memories: weakref.WeakSet[Memory] = weakref.WeakSet()
 class _Block:
     """Whole pages of plain memory."""
 
-    __slots__ = ("pages", "at", "size")
+    __slots__ = ("pages", "at", "size", "epoch")
 
     def __init__(self, size: int) -> None:
         self.size = (size + mmap.PAGESIZE - 1) // mmap.PAGESIZE * mmap.PAGESIZE
         self.pages = mmap.mmap(-1, self.size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         self.at = ctypes.addressof(ctypes.c_char.from_buffer(self.pages))
+        self.epoch = _fork_epoch  # when it was last handed out
 
 
 class Memory:
@@ -60,7 +62,10 @@ class Memory:
             while self._back:
                 back = self._back.popleft()
                 self._live -= back.size
-                self._idle.append(back)
+                if back.epoch == _fork_epoch:
+                    self._idle.append(back)
+                else:  # a child may use it: the library keeps the pages until that has ended
+                    self._hide(back.at, self._mine.get(back.at, 0))
             block = min(
                 (b for b in self._idle if size <= b.size <= size + size // 4 + mmap.PAGESIZE),
                 key=lambda b: b.size,
@@ -76,6 +81,8 @@ class Memory:
                     return None
                 if self._show(block.at, block.size) is not None:
                     return None
+                self._handle.lib.hold.hk_mem_share_on_fork(self._handle.at, block.at)
+            block.epoch = _fork_epoch
             self._live += block.size
             self._most = max(self._most, self._live)
             self._trim()
@@ -157,12 +164,18 @@ class Memory:
             handle.lib.hold.hk_mem_deregister(handle.at, at)
 
 
+def _next_epoch() -> None:
+    global _fork_epoch
+    _fork_epoch += 1
+
+
 def _before_fork() -> None:
     """What is the heap's again must not be shared with a child, whose heap would write into this
     one.
     """
+    _next_epoch()
     for memory in list(_memories):
         memory.look_after()
 
 
-os.register_at_fork(before=_before_fork)
+os.register_at_fork(before=_before_fork, after_in_parent=_next_epoch, after_in_child=_shown.clear)

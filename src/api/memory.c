@@ -8,7 +8,7 @@ HK_API hk_status hk_mem_alloc(hk_comm *comm, size_t bytes, void **ptr)
     if (status) return status;
     if (!ptr) return hki_error(comm, HK_INVALID, "hk_mem_alloc: ptr is NULL");
     hki_lock_take(&comm->engine->lock);
-    *ptr = hki_segment_alloc(comm->engine->segment, bytes);
+    *ptr = hki_segment_alloc_user(comm->engine->segment, bytes);
     comm->engine->shares_memory |= *ptr != NULL;
     hki_lock_give(&comm->engine->lock);
     if (*ptr) return HK_OK;
@@ -70,6 +70,18 @@ HK_API hk_status hk_mem_register(hk_comm *comm, void *ptr, size_t bytes)
     return why ? hki_error(comm, HK_UNSUPPORTED, "hk_mem_register: %zu bytes at %p: %s", bytes, ptr,
                            why)
                : status;
+}
+
+HK_API hk_status hk_mem_share_on_fork(hk_comm *comm, void *ptr)
+{
+    const hk_status status = hki_comm_usable(comm);
+    if (status) return status;
+    hki_lock_take(&comm->engine->lock);
+    const bool found = hki_segment_share_on_fork(comm->engine->segment, ptr);
+    hki_lock_give(&comm->engine->lock);
+    if (found) return HK_OK;
+    return hki_error(comm, HK_INVALID,
+                     "hk_mem_share_on_fork: ptr is not registered: call hk_mem_register first");
 }
 
 HK_API hk_status hk_mem_deregister(hk_comm *comm, void *ptr)

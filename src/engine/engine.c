@@ -2,6 +2,7 @@
 #include "engine/engine.h"
 
 #include "diag/log.h"
+#include "os/fork_memory.h"
 #include "os/os.h"
 
 #include <stdio.h>
@@ -38,10 +39,15 @@ static void before_fork(void)
 {
     pthread_mutex_lock(&process.lock);
     process.still = process.engine && try_lock(process.engine);
+    if (!hki_fork_memory_prepare())
+        HKI_LOG(WARN, SHM, -1,
+                "fork: cannot copy registered memory for the child, which must not use or free it: "
+                "check `ulimit -v` and `ulimit -n`, or deregister it before the fork");
 }
 
 static void in_parent(void)
 {
+    hki_fork_memory_parent();
     if (process.still) hki_lock_give(&process.engine->lock);
     pthread_mutex_unlock(&process.lock);
 }
@@ -50,6 +56,7 @@ static void in_parent(void)
  * others see that the parent lives. */
 static void in_child(void)
 {
+    hki_fork_memory_child();
     if (process.still) {
         hki_close(process.engine->fd_listener);
         for (hki_end *end = process.engine->ends; end; end = end->next)

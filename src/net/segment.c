@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "net/segment.h"
 
+#include "os/fork_memory.h"
 #include "os/os.h"
 #include "os/process.h"
 
@@ -39,6 +40,8 @@ int hki_segment_open(hki_segment *s, size_t bytes, bool shared)
         s->fd = -1;
         return -ENOMEM;
     }
+    /* A core dump would allocate and write every page of the sparse file. */
+    hki_advise_dump(s->base, s->bytes, false);
     /* Sandboxes such as gVisor refuse to punch, and qemu-user only says that it did. */
     s->base[0] = 1;
     s->punches = hki_punch(s->base, hki_page()) && s->base[0] == 0;
@@ -73,6 +76,7 @@ static void drop(hki_piece *r)
 {
     while (r) {
         hki_piece *next = r->next;
+        if (r->inherited_from) hki_fork_untrack();
         hki_free(r);
         r = next;
     }
@@ -91,11 +95,42 @@ void hki_segment_close(hki_segment *s)
     hki_close(s->fd);
     drop(s->holes);
     drop(s->taken);
+    drop(s->deferred);
     while (s->aliases)
         forget(&s->aliases);
     if (s->asked) hki_close(s->maps);
     memset(s, 0, sizeof *s);
     s->fd = -1;
+}
+
+/* Holes are used again oldest first, so that a late reader of a former area finds zeros rather than
+ * a successor for long. */
+static void release(hki_segment *s, hki_piece *r)
+{
+    uint8_t *ptr = s->base + r->offset;
+    if (!s->punches || !hki_punch(ptr, r->bytes)) memset(ptr, 0, r->bytes);
+    r->next = NULL;
+    hki_piece **tail = &s->holes;
+    while (*tail)
+        tail = &(*tail)->next;
+    *tail = r;
+}
+
+/* Releases the freed pieces that no child can access any more. */
+static void release_deferred(hki_segment *s)
+{
+    if (s->deferred) hki_fork_poll_children();
+    for (hki_piece **at = &s->deferred; *at;) {
+        hki_piece *r = *at;
+        if (hki_fork_child_alive(r->inherited_from, r->inherited_to)) {
+            at = &r->next;
+            continue;
+        }
+        *at = r->next;
+        r->inherited_from = 0;
+        hki_fork_untrack();
+        release(s, r);
+    }
 }
 
 /* First hole that is large enough, cut to size; else fresh memory. */
@@ -107,6 +142,7 @@ void *hki_segment_alloc(hki_segment *s, size_t bytes)
     hki_piece *r = hki_alloc(sizeof *r);
     if (!r) return NULL;
     r->bytes = bytes;
+    release_deferred(s);
     hki_piece **at = &s->holes;
     while (*at && (*at)->bytes < bytes)
         at = &(*at)->next;
@@ -140,20 +176,31 @@ void hki_segment_full_text(const hki_segment *s, size_t bytes, char error[160])
              s->bytes >> 20, remedy);
 }
 
-/* Holes are used again oldest first, so that a late reader of a former area finds zeros rather than
- * a successor for long. */
+void *hki_segment_alloc_user(hki_segment *s, size_t bytes)
+{
+    void *ptr = hki_segment_alloc(s, bytes);
+    if (!ptr) return NULL;
+    hki_piece *r = s->taken;
+    r->inherited_from = hki_fork_track();
+    hki_advise_dump(ptr, r->bytes, true);
+    return ptr;
+}
+
 bool hki_segment_free(hki_segment *s, void *ptr)
 {
     for (hki_piece **at = &s->taken; *at; at = &(*at)->next) {
         hki_piece *r = *at;
         if (s->base + r->offset != ptr) continue;
         *at = r->next;
-        if (!s->punches || !hki_punch(ptr, r->bytes)) memset(ptr, 0, r->bytes);
-        r->next = NULL;
-        hki_piece **tail = &s->holes;
-        while (*tail)
-            tail = &(*tail)->next;
-        *tail = r;
+        if (r->inherited_from) {
+            hki_advise_dump(ptr, r->bytes, false);
+            r->inherited_to = hki_fork_epoch();
+            r->next = s->deferred;
+            s->deferred = r;
+        } else {
+            release(s, r);
+        }
+        release_deferred(s);
         return true;
     }
     return false;
@@ -243,7 +290,7 @@ const char *hki_segment_register(hki_segment *s, void *ptr, size_t bytes)
         return "the segment is full";
     }
     memcpy(copy, at, n);
-    if (!hki_map_over(at, n, s->fd, (uint64_t)(copy - s->base))) {
+    if (!hki_fork_map_copied(at, n, s->fd, (uint64_t)(copy - s->base), s->base)) {
         hki_segment_free(s, copy);
         hki_free(a);
         return "the kernel refuses to map it";
@@ -269,6 +316,16 @@ size_t hki_segment_registered(hki_segment *s, const void *ptr)
     return a ? a->bytes : 0;
 }
 
+bool hki_segment_share_on_fork(hki_segment *s, const void *ptr)
+{
+    const hki_alias *a = *alias_of(s, ptr);
+    if (!a || !holds(s, a)) return false;
+    for (hki_piece *r = s->taken; r; r = r->next)
+        if (r->offset == a->offset && !r->inherited_from) r->inherited_from = hki_fork_track();
+    hki_fork_stop_copying(s->fd, a->offset);
+    return true;
+}
+
 bool hki_segment_disown(hki_segment *s, void *ptr)
 {
     hki_alias **at = alias_of(s, ptr);
@@ -278,7 +335,7 @@ bool hki_segment_disown(hki_segment *s, void *ptr)
     forget(at);
     if (!ours) return true; /* it was unmapped: nothing to move */
     if (hki_map_private_over(a.at, a.bytes)) {
-        memcpy(a.at, s->base + a.offset, a.bytes);
+        hki_fork_stop_copying(s->fd, a.offset);
         hki_segment_free(s, s->base + a.offset);
     }
     return true;
@@ -356,7 +413,10 @@ static bool map_all(hki_view *v)
     size_t bytes = 0;
     if (v->base) return true;
     v->base = hki_map_shared_if_sealed(v->fd, v->bytes, &bytes);
-    if (v->base && bytes >= v->bytes) return true;
+    if (v->base && bytes >= v->bytes) {
+        hki_advise_dump(v->base, v->bytes, false);
+        return true;
+    }
     hki_unmap(v->base, bytes);
     v->base = NULL;
     return false;

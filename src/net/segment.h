@@ -68,6 +68,8 @@ typedef struct hki_view {
 
 typedef struct hki_piece {
     size_t offset, bytes;
+    /* The fork epochs in which children inherit it (os/fork_memory.h). From 0: none. */
+    uint64_t inherited_from, inherited_to;
     struct hki_piece *next;
 } hki_piece;
 
@@ -85,6 +87,7 @@ typedef struct hki_segment {
     int fd;             /* -1: private to this process */
     uint64_t token;
     hki_piece *holes, *taken;
+    hki_piece *deferred; /* freed, but a forked child may still use them */
     hki_alias *aliases;
     int maps;     /* hki_maps_open, on first use */
     bool asked;   /* there was a first use */
@@ -102,9 +105,11 @@ bool hki_segment_move_head(hki_segment *, hki_segment_head *page);
 void hki_segment_close(hki_segment *);
 /* Page-aligned zeroed memory; NULL when the segment is full. */
 void *hki_segment_alloc(hki_segment *, size_t bytes);
+/* The same for the program's data: it is in core dumps, and forked children inherit it. */
+void *hki_segment_alloc_user(hki_segment *, size_t bytes);
 /* Says that these bytes were too many, and what to do. */
 void hki_segment_full_text(const hki_segment *, size_t bytes, char error[160]);
-/* false if ptr is none of ours. */
+/* false if ptr is none of ours. Pages that a live child has inherited are released later. */
 bool hki_segment_free(hki_segment *, void *ptr);
 
 /* Where in the segment [ptr, ptr + bytes) is, if all of it was handed out or moved here; false: it
@@ -119,6 +124,8 @@ bool hki_segment_has(hki_segment *, const void *ptr, size_t bytes);
 const char *hki_segment_register(hki_segment *, void *ptr, size_t bytes);
 /* How many bytes a call with that ptr moved; 0: there was none. */
 size_t hki_segment_registered(hki_segment *, const void *ptr);
+/* Lets later children inherit these pages instead of a copy. false: ptr is not registered. */
+bool hki_segment_share_on_fork(hki_segment *, const void *ptr);
 /* Moves them back; false: there was no call with that ptr. */
 bool hki_segment_disown(hki_segment *, void *ptr);
 

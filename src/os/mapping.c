@@ -30,7 +30,11 @@ static bool ask(int maps, uintptr_t address, hki_mapping *m)
                   .address = address,
                   .name_bytes = sizeof name,
                   .name = (uintptr_t)name};
-    if (ioctl(maps, ASK, &q)) return false;
+    if (ioctl(maps, ASK, &q)) {
+        if (errno != ENAMETOOLONG) return false;
+        q.name = q.name_bytes = 0; /* only the name of a stack matters, which is short */
+        if (ioctl(maps, ASK, &q)) return false;
+    }
     *m = (hki_mapping){.start = q.start,
                        .end = q.end,
                        .offset = q.offset,
@@ -109,8 +113,12 @@ bool hki_map_again(void *at, void *shared, size_t bytes)
 bool hki_map_private_over(void *at, size_t bytes)
 {
     HKI_ASSERT(whole_pages(at, bytes, 0));
-    return mmap(at, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_FIXED, -1,
-                0) != MAP_FAILED;
+    void *copy = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    if (copy == MAP_FAILED) return false;
+    memcpy(copy, at, bytes);
+    if (mremap(copy, bytes, bytes, MREMAP_MAYMOVE | MREMAP_FIXED, at) == at) return true;
+    munmap(copy, bytes);
+    return false;
 }
 
 /* Linux 5.14; before, the pages come one by one. */
@@ -121,3 +129,8 @@ void hki_populate(void *at, size_t bytes, bool write)
 }
 
 void hki_advise_huge(void *at, size_t bytes) { madvise(at, bytes, MADV_HUGEPAGE); }
+
+void hki_advise_dump(void *at, size_t bytes, bool include)
+{
+    madvise(at, bytes, include ? MADV_DODUMP : MADV_DONTDUMP);
+}
