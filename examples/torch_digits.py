@@ -35,12 +35,12 @@ def read_rows(path: Path) -> list[list[float]]:
         cells = [cell.strip().strip("\"'") for cell in line.split(separator)]
         while cells and not cells[-1]:
             cells.pop()
-        if not cells or line.startswith("#"):
-            continue
         row = []
         for cell in cells:
             with contextlib.suppress(ValueError):
                 row.append(float(cell.replace(",", ".")))
+        if not cells or (line.startswith("#") and len(row) < 64):  # not "#N/A,..."
+            continue
         if not rows and (2 * len(row) <= len(cells) or row[:64] == list(range(64))):
             if len(cells) > 64 and {"label", "target"} & {cell.lower() for cell in cells[:-1]}:
                 raise ValueError(f"{path}: line {number}: move the label to the last column")

@@ -166,7 +166,7 @@ static const char *add_line(data *d, char *line, long number)
 {
     static char reason[128];
     const csv_row row = split_row(line);
-    if (!row.columns || *line == '#') return NULL;
+    if (!row.columns || (*line == '#' && row.numbers < PIXELS)) return NULL; /* not "#N/A,..." */
     if (!d->rows && number <= 10 && is_header(&row)) {
         if (row.columns > PIXELS && row.label_column && row.label_column != row.columns)
             return "the header puts the label before a pixel: move it to the last column";
