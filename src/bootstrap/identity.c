@@ -3,7 +3,7 @@
  * Reads and compares job identities; docs/launch.md#job-identity gives the rules. Launchers nest,
  * and the ranks of one job need not all see the same ones. So an identity has a field for each kind
  * of launcher, and two ranks compare the fields that both have. */
-#include <hocket/unstable/identity.h>
+#include "bootstrap/identity.h"
 
 #include "base/wire.h"
 #include "bootstrap/launcher_env.h"
@@ -99,8 +99,7 @@ static void read_mpi_job(uint8_t *identity, uint32_t rank, uint32_t ranks)
     }
 }
 
-HK_API void hk_tool_identity_read(uint32_t rank, uint32_t ranks,
-                                  uint8_t identity[HK_TOOL_IDENTITY_BYTES])
+void hki_identity_read(uint32_t rank, uint32_t ranks, uint8_t identity[HK_TOOL_IDENTITY_BYTES])
 {
     memset(identity, 0, HK_TOOL_IDENTITY_BYTES);
     if (!hki_launcher_env_job_is_generated() || hki_launcher_env_number("HOCKET_RANKS", 0) == ranks)
@@ -147,17 +146,17 @@ static void describe(const uint8_t *identity, size_t field, char label[LABEL_BYT
         snprintf(label, LABEL_BYTES, "no job id");
 }
 
-HK_API int hk_tool_identity_conflict(const uint8_t own[HK_TOOL_IDENTITY_BYTES],
-                                     const uint8_t peer[HK_TOOL_IDENTITY_BYTES],
-                                     char conflict[HK_TOOL_CONFLICT_BYTES])
+bool hki_identity_conflict(const uint8_t own[HK_TOOL_IDENTITY_BYTES],
+                           const uint8_t peer[HK_TOOL_IDENTITY_BYTES],
+                           char conflict[HK_TOOL_CONFLICT_BYTES])
 {
     char here[LABEL_BYTES], there[LABEL_BYTES];
     const size_t field = conflicting_field(own, peer);
-    if (field == FIELDS) return 0;
+    if (field == FIELDS) return false;
     describe(own, field, here);
     describe(peer, field, there);
     snprintf(conflict, HK_TOOL_CONFLICT_BYTES,
              "another job (%s; this is %s): use another port, or share a HOCKET_JOB to be one job",
              there, here);
-    return 1;
+    return true;
 }

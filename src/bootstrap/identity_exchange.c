@@ -57,7 +57,7 @@ int hki_identity_exchange(hki_stream *stream, const hki_rendezvous_address *addr
     if (error) return error;
     if (!hki_identity_follows(header)) return explain_other_protocol(header, address->shown, text);
     error = hki_stream_read_full(stream, peer, sizeof peer, deadline_us);
-    if (error || !hk_tool_identity_conflict(address->identity, peer, conflict)) return error;
+    if (error || !hki_identity_conflict(address->identity, peer, conflict)) return error;
     snprintf(text, HKI_RENDEZVOUS_TEXT, "%.50s is in use by %s", address->shown, conflict);
     return -EBUSY;
 }

@@ -6,9 +6,8 @@
 #define HKI_IDENTITY_EXCHANGE_H
 
 #include "bootstrap/handshake.h"
+#include "bootstrap/identity.h"
 #include "bootstrap/stream.h"
-
-#include <hocket/unstable/identity.h>
 
 /* Sends an identity frame. Returns 0 or -errno. */
 int hki_identity_send(hki_stream *stream, const uint8_t *identity, uint64_t deadline_us);

@@ -207,7 +207,7 @@ bool hki_launch_read(hki_launch *l, char text[512])
     memset(l, 0, sizeof *l);
     l->pmi_fd = -1;
     if (!read_rank(l, &s, text) || (l->ranks > 1 && !find_address(l, s, text))) return false;
-    hk_tool_identity_read(l->rank, l->ranks, l->identity);
+    hki_identity_read(l->rank, l->ranks, l->identity);
     /* No other job has an address that PMI distributes, or a socket named after HOCKET_JOB. */
     const bool unique = l->pmi_fd >= 0 || (!l->address.port && get("HOCKET_JOB"));
     if (!unique) l->address.identity = l->identity;

@@ -3,9 +3,8 @@
 #ifndef HKI_LAUNCH_H
 #define HKI_LAUNCH_H
 
+#include "bootstrap/identity.h"
 #include "bootstrap/rendezvous.h"
-
-#include <hocket/unstable/identity.h>
 
 typedef struct hki_launch {
     uint32_t rank, ranks;

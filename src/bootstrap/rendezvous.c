@@ -272,7 +272,7 @@ static hki_reading read_identity(hki_rendezvous *rdzv, connection *c)
     if (!own || c->identified || hki_identity_send(&c->stream, own, 0)) return HKI_READ_GONE;
     c->identified = true;
     c->has_head = false;
-    if (!hk_tool_identity_conflict(own, c->identity, rdzv->turned_away)) return HKI_READ_MORE;
+    if (!hki_identity_conflict(own, c->identity, rdzv->turned_away)) return HKI_READ_MORE;
     if (!rdzv->warned_other_job)
         HKI_LOG(WARN, BOOTSTRAP, rdzv->rank, "refused a rank of %s", rdzv->turned_away);
     rdzv->warned_other_job = true;

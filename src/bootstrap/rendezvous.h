@@ -15,6 +15,8 @@
 
 #include "base/base.h"
 
+#include <string.h>
+
 #define HKI_RENDEZVOUS_TEXT 256
 #define HKI_RENDEZVOUS_TELL_US 5000000 /* who waits for so long says for whom, once */
 #define HKI_RENDEZVOUS_IPS 20
@@ -55,7 +57,10 @@ bool hki_idle_poll(hki_idle, int fd, bool write, uint64_t until_us);
 
 /* ---- rendezvous_address.c */
 /* Returns the `job` of a host and port for a job name, which may be empty. */
-uint64_t hki_rendezvous_job(const char *name);
+static inline uint64_t hki_rendezvous_job(const char *name)
+{
+    return hki_hash_bytes(12, name, strlen(name));
+}
 /* Sets the address: that port of a host that all ranks were told of. */
 void hki_rendezvous_at(hki_rendezvous_address *, uint64_t job, const char *host, uint16_t port);
 /* Listens at an address: its sockets in out[0..2), -1 for none. -errno with text on failure. */

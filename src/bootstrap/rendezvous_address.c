@@ -19,8 +19,6 @@
 #define NAMES 8            /* of a local socket: other users may have taken the first ones */
 #define BUSY_US 200000     /* between attempts while another job has the address */
 
-uint64_t hki_rendezvous_job(const char *name) { return hki_hash_bytes(12, name, strlen(name)); }
-
 void hki_rendezvous_at(hki_rendezvous_address *p, uint64_t job, const char *host, uint16_t port)
 {
     const uint64_t name = hki_mix(job, port); /* the host can have several names, even here */
@@ -190,15 +188,6 @@ bool hki_rendezvous_elsewhere(const hki_rendezvous_address *p, char text[HKI_REN
 }
 
 /* ---- The way there */
-
-bool hki_idle_poll(hki_idle idle, int fd, bool write, uint64_t until_us)
-{
-    for (;;) {
-        const uint64_t now = hki_now_us(), slice = idle.call(idle.arg) ? 2000 : 100000;
-        if (hki_poll_fd(fd, write, hki_min(until_us, now + slice))) return true;
-        if (now >= until_us) return false;
-    }
-}
 
 /* Connects to one address. Returns the descriptor or the error. */
 static int reach(const char *address, uint16_t port, hki_idle idle, uint64_t until_us)

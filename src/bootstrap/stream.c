@@ -31,6 +31,15 @@ hk_status hki_proof_read(hki_proof *p, const hki_rendezvous_address *address, hk
     return HK_INVALID;
 }
 
+bool hki_idle_poll(hki_idle idle, int fd, bool write, uint64_t until_us)
+{
+    for (;;) {
+        const uint64_t now = hki_now_us(), slice = idle.call(idle.arg) ? 2000 : 100000;
+        if (hki_poll_fd(fd, write, hki_min(until_us, now + slice))) return true;
+        if (now >= until_us) return false;
+    }
+}
+
 /* ---- Parts */
 
 /* Piece number n of one direction. Message 3 of the proof has used number 0. */

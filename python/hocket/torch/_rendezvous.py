@@ -40,7 +40,8 @@ def ask(store: Any, rank: int, limit: timedelta, identity: bytes = _identity.NON
         store.wait([reply], limit)
         conflict = _identity.conflict(identity, bytes(store.get(reply)))
         if conflict and not _appears(store, place, min(_REFUSED_SECONDS, limit.total_seconds())):
-            raise BY_STATUS[BootFailed.status](f"rank {rank}: torch's store is in use by {conflict}")
+            error = BY_STATUS[BootFailed.status]
+            raise error(f"rank {rank}: torch's store is in use by {conflict}")
         made = bytes(store.get(place))
         store.set(request, _DONE)  # not deleted: reading a missing key would block rank 0
         store.delete_key(reply)
