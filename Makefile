@@ -19,7 +19,7 @@ TESTS = $(if $(filter check bless,$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 
 .PHONY: all setup demo check python wheel torch-suite clients asan ubsan tsan sanitized bench \
 	faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz docs \
-	lint clean
+	lint clean compat
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -94,6 +94,12 @@ show-check: all
 aarch64:
 	@scripts/setup aarch64
 	@scripts/aarch64 build-aarch64
+
+# make compat [ARGS="-k trace"]: programs, binaries and files of earlier releases, against this
+# build (docs/compatibility.md). Needs the git history.
+compat: all
+	@scripts/setup compat
+	@scripts/with_torch $(BUILD_DIR) tests/compat/main.py $(ARGS)
 
 # How ranks share memory, on a machine that reorders loads and stores (tests/models).
 model:

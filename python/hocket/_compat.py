@@ -19,7 +19,7 @@ def exception(errors: dict[int, type[Error]], status: int, text: str) -> Error:
     return errors.get(status, Error)(text)
 
 
-def _peer_failed(left: type[Error], lost: type[Error], *args: object) -> Error:
+def _peer_failed(left: type, lost: type, *args: object) -> Error:
     return _combined_class(left, lost)(*args)
 
 

@@ -1,0 +1,116 @@
+# SPDX-License-Identifier: Apache-2.0
+"""C and Python programs of earlier releases, and jobs that mix releases."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from releases import HERE, Release, run
+
+
+def test_c_examples(old: Release, new: Release) -> None:
+    examples = [e for e in (old.source / "examples").glob("*.c") if e.stem != "mpi_bootstrap"]
+    assert len(examples) >= 6
+    training = ["--epochs", 1, "--data", old.source / "examples/data/digits.csv.gz"]
+    for example in sorted(examples):
+        arguments = training if example.stem == "train_digits" else []
+        new.launch(old.compile(f"{example.stem}-binary", "-O1", example), *arguments)
+        new.launch(new.compile(f"{example.stem}-rebuilt", "-O1", example), *arguments)
+
+
+def test_results_and_statistics(old: Release, new: Release) -> None:
+    source = [HERE / "operations.c", f"-DNAMES_OF_0_1={int(old.version == '0.1')}"]
+    binary = old.compile("binary", *source)
+    rebuilt = [new.compile("default", *source), new.compile("selected", *source, old.api_flag)]
+    for per_host in 1, 2:
+        expected = old.launch(binary, per_host=per_host, HOCKET_STATS=1)
+        for program in binary, *rebuilt:
+            assert new.launch(program, per_host=per_host, HOCKET_STATS=1) == expected
+
+
+def test_reductions_as_integer_constants(new: Release) -> None:
+    Path("user.c").write_text(
+        "#include <hocket/plan.h>\n#include <hocket/train.h>\n"
+        "int f(hk_redop op) { switch (op) { case HK_SUM: return 1; } return 0; }\n"
+        "int table[HK_BXOR + 1];\n"
+        "hk_call call = {sizeof call, 0, 0, 0, HK_F32, 0, 0, HK_ALL_REDUCE, 1, 0, 0, 0};\n"
+    )
+    for language in "c", "c++":
+        new.compile("user.o", "-c", "-Wpedantic", "-DHK_API_VERSION=100", "-x", language, "user.c")
+
+
+def test_tool_header(old: Release, new: Release) -> None:
+    """Rebuilds the old `hocket` command, which uses all of plan.h."""
+    generated = [*old.build.glob("gen/tool_*.c"), *old.build.glob("gen/show_*.c")]
+    sources = [*old.source.glob("tools/*.c"), *generated, f"-I{old.source}/tools"]
+    command = new.compile("hocket", *sources, old.api_flag, "-Wno-format-truncation", "-ldl")
+    hosts = ["--per-host", 2, "--dealt"] if old.version == "0.1" else ["--hosts", "0 1 0 1"]
+    plan = ["plan", "all_reduce", "ring", *hosts]
+    assert "hosts 0 1 0 1" in run(command, *plan, **new.env)
+    assert run(command, *plan, "--cost", **new.env) == old.hocket(*plan, "--cost")
+    run(command, "perf", "all_reduce", "-n", 2, "-b", "1K", "-e", "1K", **new.env)
+
+
+def test_launchers(old: Release, new: Release) -> None:
+    binary = old.compile("binary", old.source / "examples/all_reduce.c")
+    old.launch(binary, LD_LIBRARY_PATH=new.build)
+    new.launch(binary, LD_LIBRARY_PATH=old.build)
+
+
+@pytest.mark.parametrize("new_rank", [0, 1])
+def test_mixed_job_works_or_is_refused(old: Release, new: Release, new_rank: int) -> None:
+    binary = old.compile("binary", old.source / "examples/all_reduce.c")
+    job = {"HOCKET_JOB": f"mixed{os.getpid()}", "HOCKET_RANKS": "2", "HOCKET_INIT_TIMEOUT": "2"}
+    ranks = []
+    for rank in range(2):
+        build = (new if rank == new_rank else old).build
+        env = {**os.environ, **job, "HOCKET_RANK": str(rank), "LD_LIBRARY_PATH": str(build)}
+        ranks.append(subprocess.Popen([binary], env=env, stderr=subprocess.PIPE, text=True))
+    errors = [process.communicate(timeout=60)[1] for process in ranks]
+    codes = [process.returncode for process in ranks]
+    assert codes == [0, 0] or (codes == [3, 3] and "version" in errors[new_rank]), errors
+
+
+def test_python_api(old: Release, new: Release) -> None:
+    before, after = (run(sys.executable, HERE / "python_api.py", **r.env) for r in (old, new))
+    missing = set(before.splitlines()) - set(after.splitlines())
+    renumbered = re.compile(r"hocket\.(SUM|PROD|MIN|MAX|AVG|BAND|BOR|BXOR) == [0-7]")
+    assert "hocket.Comm.all_reduce(op) at position 2" in before
+    assert not {line for line in missing if not renumbered.fullmatch(line)}
+
+
+def test_python_program(old: Release, new: Release) -> None:
+    """Passes reductions as stored numbers, and catches the class that the old release raised."""
+    first_op, error = (0, "PeerLeft") if old.version == "0.1" else (256, "PeerLost")
+    Path("user.py").write_text(
+        f"""
+import pickle, numpy, hocket
+comm = hocket.init()
+ops = range({first_op}, {first_op} + 8)
+results = [int(comm.all_reduce(numpy.array([6 + 4 * comm.rank]), op)[0]) for op in ops]
+if comm.rank:
+    comm.recv(numpy.zeros(1), 0)
+    raise KeyError
+try:
+    comm.send(numpy.zeros(1), 1)
+    comm.barrier()
+except hocket.{error} as error:
+    print(results, type(pickle.loads(pickle.dumps(error))) is type(error))
+"""
+    )
+    for release in old, new:
+        output = release.launch("sh", "-c", '"$0" user.py || [ $HOCKET_RANK = 1 ]', sys.executable)
+        assert output == "[16, 60, 6, 10, 8, 2, 14, 12] True\n"
+
+
+def test_torch_examples(old: Release, new: Release) -> None:
+    pattern = os.environ.get("TORCH_EXAMPLES", "fsdp" if old.version == "0.1" else "ddp")
+    examples = sorted((old.source / "examples").glob(f"torch_{pattern}.py"))
+    assert examples
+    for example in examples:
+        new.launch(sys.executable, example)

@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An earlier release writes each kind of file, and this build reads it."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from pathlib import Path
+
+from releases import HERE, Release
+
+
+def test_plans(old: Release, new: Release) -> None:
+    variants = ["--ranks 4", "--ranks 4 --redop avg --count 7"]
+    if old.version == "0.1":
+        variants += ["--per-host 2 --window 64", "--ranks 8 --per-host 2 --dealt", "--per-host 4"]
+    else:
+        variants += ["--hosts 2+2 --chunk 64", "--hosts 5+2+1 --rates 1,1,0.5"]
+    pattern = r"(all_to_all|all_[a-z]+|reduce_scatter|[a-z]+)_(?!test)(\w+)"
+    names = [re.fullmatch(pattern, file.stem) for file in old.source.glob("src/algo/*.c")]
+    algorithms = [name.groups() for name in names if name]
+    assert len(algorithms) >= 32
+    for op, algorithm in algorithms:
+        for variant in variants:
+            call = ["plan", op, algorithm, *variant.split()]
+            Path("plan.txt").write_text(old.hocket(*call))
+            before, after = (r.hocket("plan", "plan.txt", "--check") for r in (old, new))
+            assert before.splitlines()[0] == after.splitlines()[0], call
+            new.hocket("plan", "plan.txt", "--cost")
+            assert new.hocket(*call).endswith("# hocket plan format 1\n")
+
+
+def timeline(release: Release) -> list[tuple[object, ...]]:
+    release.hocket("trace", "trace", "-o", "trace.json")
+    events = json.loads(Path("trace.json").read_text())["traceEvents"]
+    return sorted((e["name"], e["pid"], e["ts"], e["dur"]) for e in events if e["ph"] == "X")
+
+
+def test_trace(old: Release, new: Release) -> None:
+    names = f"-DNAMES_OF_0_1={int(old.version == '0.1')}"
+    old.launch(old.compile("binary", HERE / "operations.c", names), HOCKET_TRACE="trace")
+    expected = timeline(old)
+    assert {"barrier", "send", "recv", "all_reduce"} <= {event[0] for event in expected}
+    assert timeline(new) == expected
+
+
+def test_tune_file(since_0_2: Release, new: Release) -> None:
+    since_0_2.hocket("tune", "-n", 3, "--time", 1)
+    with Path("hocket/tune").open("a") as file:
+        file.write("all_reduce 2 own 0-4000 ring\nall_reduce 2 shared 0-4000 ring\nhost0 117\n")
+    rows = []
+    for release in since_0_2, new:
+        assert " ring\n" in release.hocket("perf", "all_reduce", "-n", 2, "-b", 1000, "-e", 1000)
+        listing = release.hocket("info", "tune", HOCKET_TUNE="hocket/tune").splitlines()
+        rows.append([line.split() for line in listing if line.startswith("  ")])
+    assert len(rows[0]) >= 3 and rows[0] == rows[1]
+
+
+def test_link_file(since_0_2: Release, new: Release) -> None:
+    """Only a job on several machines writes one, so this is a text that the old release reads."""
+    Path("links").write_text("node-a 117\nnode-b.example 1170\n")
+    for release in since_0_2, new:
+        rates = re.findall(
+            r"(\S+) +(\d+) MB/s", release.hocket("info", "tune", HOCKET_TUNE="links")
+        )
+        assert rates == [("node-a", "117"), ("node-b.example", "1170")]
+
+
+def test_secret_file(since_0_2: Release, new: Release) -> None:
+    binary = since_0_2.compile("binary", since_0_2.source / "examples/all_reduce.c")
+    file = Path("secret")
+    file.touch(0o600)
+    for secret in bytes(range(32)), b"x" * 31 + b"\n", b"y" * 4096:
+        file.write_bytes(secret)
+        for release in since_0_2, new:
+            release.launch(binary, per_host=1, HOCKET_SECRET_FILE=file, HOCKET_SECURITY="private")
+
+
+def test_topology_capture(since_0_2: Release, new: Release) -> None:
+    since_0_2.hocket("topo", "--capture", "host.xml")
+    assert new.hocket("topo", "--from", "host.xml") == since_0_2.hocket(
+        "topo", "--from", "host.xml"
+    )
+
+
+def check_resume(old: Release, new: Release, *program: object) -> None:
+    """A run that resumes from the old release's checkpoint ends like the run that wrote it."""
+    expected = old.launch(*program, "save", per_host=1)
+    assert expected
+    assert new.launch(*program, "load", per_host=1) == expected
+
+
+def test_c_checkpoints(since_0_2: Release, new: Release) -> None:
+    check_resume(since_0_2, new, since_0_2.compile("binary", HERE / "checkpoint.c"))
+
+
+def test_python_checkpoints(since_0_2: Release, new: Release) -> None:
+    check_resume(since_0_2, new, sys.executable, HERE / "checkpoint.py")
