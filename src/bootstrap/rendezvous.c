@@ -45,6 +45,8 @@ struct hki_rendezvous {
     bool warned;                           /* host: has said for whom it waits */
     bool objected;                         /* host: has said whom it refuses */
     bool warned_other_job;
+    uint64_t dialed_ns;                    /* others: before the connection was made */
+    bool unanswered;                       /* others: it was closed without an answer */
     uint32_t gone;                         /* host: ranks that have left, or will not come */
     char turned_away[HKI_RENDEZVOUS_TEXT]; /* host: why somebody is not a rank, for the last word */
     hki_idle idle;
@@ -102,6 +104,7 @@ hki_rendezvous *hki_rendezvous_join(hki_rendezvous_address *p, uint32_t ranks, u
     hki_rendezvous *rdzv = hki_map_keys(sizeof *rdzv);
     *error = -ENOMEM;
     if (!rdzv) return NULL;
+    rdzv->dialed_ns = hki_now_ns();
     *error = hki_rendezvous_connect(p, rank, idle, deadline_us, &rdzv->stream, text);
     rdzv->ranks = ranks;
     rdzv->rank = rank;
@@ -432,7 +435,7 @@ static hk_status collect(hki_rendezvous *rdzv, uint8_t *all, size_t bytes, uint6
             connection *c = &rdzv->connections[i];
             const uint32_t rank = c->rank;
             const hki_reading got = read_blob(rdzv, c, all, bytes, text);
-            const bool stranger = c->rank >= rdzv->ranks && !(c->identified && proven(rdzv, c)) &&
+            const bool stranger = c->rank >= rdzv->ranks &&
                                   hki_now_us() - c->since_us > PATIENCE_US;
             complete += got == HKI_READ_ALL;
             if (got == HKI_READ_GONE && rank < rdzv->ranks) {
@@ -593,6 +596,7 @@ static hk_status other_all_gather(hki_rendezvous *rdzv, const void *mine, uint8_
     r = -ETIMEDOUT;
     if (hki_idle_poll(rdzv->idle, c->fd, false, until))
         r = hki_stream_read_full(c, head, HEAD, until);
+    rdzv->unanswered = r == -EPIPE;
     if (r) return explain_silence(rdzv, sent, r, text);
     hki_handshake_head answer;
     const bool valid = hki_handshake_read_head(head, &answer);
@@ -618,9 +622,24 @@ static hk_status other_all_gather(hki_rendezvous *rdzv, const void *mine, uint8_
     return r ? explain_silence(rdzv, 0, r, text) : HK_OK;
 }
 
+/* The root drops a connection that has not joined after PATIENCE_US, which happens to a rank that
+ * was paused or cut off. A root that has died refuses the new connection at once. */
+static bool reconnect_if_dropped(hki_rendezvous *rdzv, uint64_t deadline_us)
+{
+    const uint64_t now_ns = hki_now_ns(); /* includes time in which this rank was suspended */
+    const uint64_t age_us = (now_ns - rdzv->dialed_ns) / 1000;
+    if (rdzv->round || !rdzv->unanswered || age_us < PATIENCE_US) return false;
+    rdzv->dialed_ns = now_ns;
+    return hki_rendezvous_reconnect(&rdzv->address, rdzv->rank, rdzv->idle, deadline_us,
+                                    &rdzv->stream);
+}
+
 hk_status hki_rendezvous_all_gather(hki_rendezvous *rdzv, const void *mine, void *all, size_t bytes,
                                     uint64_t deadline_us, char text[HKI_RENDEZVOUS_TEXT])
 {
-    return rdzv->stream.fd < 0 ? host_all_gather(rdzv, mine, all, bytes, deadline_us, text)
-                               : other_all_gather(rdzv, mine, all, bytes, deadline_us, text);
+    if (rdzv->stream.fd < 0) return host_all_gather(rdzv, mine, all, bytes, deadline_us, text);
+    for (;;) {
+        const hk_status status = other_all_gather(rdzv, mine, all, bytes, deadline_us, text);
+        if (!status || !reconnect_if_dropped(rdzv, deadline_us)) return status;
+    }
 }

@@ -79,6 +79,10 @@ bool hki_rendezvous_elsewhere(const hki_rendezvous_address *, char text[HKI_REND
  * -ESRCH if the maker of the address has ended, else why nobody was met. */
 int hki_rendezvous_connect(hki_rendezvous_address *, uint32_t rank, hki_idle idle,
                            uint64_t deadline_us, hki_stream *, char text[HKI_RENDEZVOUS_TEXT]);
+/* Makes one more attempt at an address that hki_rendezvous_connect has reached. Replaces and closes
+ * the old stream if it succeeds. */
+bool hki_rendezvous_reconnect(const hki_rendezvous_address *, uint32_t rank, hki_idle idle,
+                              uint64_t deadline_us, hki_stream *);
 
 /* ---- id.c: an address that the user passes on */
 /* Makes an id, and listens for those who will have it. -errno on failure. */

@@ -259,6 +259,20 @@ static int check_identity(const hki_rendezvous_address *p, dialing *d, uint32_t 
     return r;
 }
 
+bool hki_rendezvous_reconnect(const hki_rendezvous_address *p, uint32_t rank, hki_idle idle,
+                              uint64_t deadline_us, hki_stream *stream)
+{
+    char ignored[HKI_RENDEZVOUS_TEXT];
+    dialing d = {idle, FIRST_US, deadline_us, UINT32_MAX, stream, ignored, ""};
+    const int old = stream->fd;
+    const bool connected = !attempt(p, &d) && !(p->identity && check_identity(p, &d, rank));
+    if (connected)
+        hki_close(old);
+    else
+        stream->fd = old;
+    return connected;
+}
+
 /* Why nobody has been met. */
 static void explain(const hki_rendezvous_address *p, int error, uint32_t other,
                     char text[HKI_RENDEZVOUS_TEXT])
