@@ -37,9 +37,8 @@ static const source sources[] = {
 
 static bool number(const char *text, unsigned long max, uint32_t *out)
 {
-    char *end;
-    const unsigned long v = text ? strtoul(text, &end, 10) : 0;
-    if (!text || *end || end == text || v > max) return false;
+    uint64_t v;
+    if (!text || !hki_parse_integer(text, 0, max, &v)) return false;
     *out = (uint32_t)v;
     return true;
 }
