@@ -153,7 +153,7 @@ static int worker_exits(int rank, int ranks, int out)
 
 static body inner;
 
-/* Reaps the rank at once, which hides its exit status as another host would. */
+/* Reaps the rank at once, which hides its exit status. */
 static int reaped(int rank, int ranks, int out)
 {
     int status;

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Decides which operations fail when a peer's process ends without hk_comm_destroy:
- *   - crash (a signal, or an unannounced exit with an error): all that are pending;
+ *   - crash: all of them;
  *   - clean exit (announced, or status 0): those that need the peer;
- *   - unknown status: those that need the peer, and receives from any source. To another host,
- *     SIGKILL and _exit(0) look the same. With a heartbeat timeout this counts as a crash. */
+ *   - unknown: those that need the peer, and receives from any source. */
 #include "failure/failure.h"
 
+#include "diag/log.h"
 #include "os/exit_status.h"
 
 #define SCAN_US 50000
@@ -15,11 +15,16 @@
 
 typedef enum exit_kind { CLEAN, UNKNOWN, CRASH } exit_kind;
 
-/* Returns how the process of a rank ended, as hki_exit_status. Known only on the same machine. */
+static bool same_machine(const hki_routes *routes, uint32_t rank)
+{
+    return routes->peers[rank]->machine == routes->peers[routes->shape.rank]->machine;
+}
+
+/* Returns how the process of a rank ended, as hki_exit_status. */
 static int32_t exit_status(const hki_routes *routes, uint32_t rank)
 {
     hki_peer *peer = routes->peers[rank];
-    if (!peer->machine || peer->machine != routes->peers[routes->shape.rank]->machine) return 0;
+    if (!peer->machine || !same_machine(routes, rank)) return 0;
     if (!peer->exit_status) peer->exit_status = hki_launcher_end(peer->pid);
     if (!peer->exit_status) peer->exit_status = hki_exit_status(peer->pid);
     return peer->exit_status;
@@ -32,22 +37,33 @@ static hki_presence peer_state(const hki_tasks *tasks, uint32_t rank, uint64_t n
     return b->ops->presence(b, rank, now_us, &since_us);
 }
 
+static bool is_gone(const hki_tasks *tasks, uint32_t rank, uint64_t now_us)
+{
+    hki_board *b = hki_routes_board(tasks->routes, rank);
+    return b->ops->gone(b, rank, now_us) != HK_OK;
+}
+
 static exit_kind classify(const hki_failure *f, const hki_tasks *tasks, uint32_t rank,
-                          hki_presence state)
+                          hki_presence state, uint64_t now_us)
 {
     if (state == HKI_EXITED) return CLEAN;
     /* Shared memory shows this state for a peer that ended after a communicator of its broke. */
     if (state == HKI_PRESENT && hki_routes_local(tasks->routes, rank)) return CRASH;
     const int32_t status = exit_status(tasks->routes, rank);
     if (status) return status == -1 ? CLEAN : CRASH;
-    return f->silence_us ? CRASH : UNKNOWN;
+    if (tasks->parting) return UNKNOWN; /* its goodbye may have been lost */
+    /* Another machine sees no exit status. There a process has crashed if its streams end without
+     * an announcement. In fail-fast mode that holds for any lost peer. */
+    const bool must_announce =
+        f->silence_us || (state == HKI_REFUSES && !same_machine(tasks->routes, rank));
+    return must_announce && is_gone(tasks, rank, now_us) ? CRASH : UNKNOWN;
 }
 
 bool hki_failure_crashed(const hki_failure *f, const hki_tasks *tasks, uint32_t rank,
                          uint64_t now_us)
 {
     return (!hki_routes_local(tasks->routes, rank) || hki_failure_misses(tasks, rank)) &&
-           classify(f, tasks, rank, peer_state(tasks, rank, now_us)) == CRASH;
+           classify(f, tasks, rank, peer_state(tasks, rank, now_us), now_us) == CRASH;
 }
 
 static bool ended_before(const hki_tasks *tasks, uint32_t rank, uint64_t seq)
@@ -58,6 +74,11 @@ static bool ended_before(const hki_tasks *tasks, uint32_t rank, uint64_t seq)
     return hki_routes_local(tasks->routes, rank); /* it never joined this communicator */
 }
 
+static bool waits_long(const hk_request *t, uint64_t now_us)
+{
+    return t->issued_us && now_us >= t->issued_us + PROBE_US;
+}
+
 /* A run names only one of the peers that block it, so two survivors may name each other. */
 static bool collective_needs(const hki_tasks *tasks, uint32_t rank, bool ended, uint64_t now_us)
 {
@@ -66,7 +87,7 @@ static bool collective_needs(const hki_tasks *tasks, uint32_t rank, bool ended, 
         const hk_request *t = tasks->channels[c].head;
         if (!t) continue;
         if (ended && ended_before(tasks, rank, t->seq)) return true;
-        const bool probe = ended || (t->issued_us && now_us >= t->issued_us + PROBE_US);
+        const bool probe = ended || waits_long(t, now_us);
         if (remote && probe && t->started && hki_run_needs(&t->run, rank)) return true;
     }
     return false;
@@ -79,17 +100,23 @@ static bool receives_from_any(const hki_tasks *tasks)
     return false;
 }
 
-static bool is_gone(const hki_tasks *tasks, uint32_t rank, uint64_t now_us)
-{
-    hki_board *b = hki_routes_board(tasks->routes, rank);
-    return b->ops->gone(b, rank, now_us) != HK_OK;
-}
-
 static bool all_peers_gone(const hki_tasks *tasks, uint64_t now_us)
 {
     for (uint32_t r = 0; r < tasks->routes->shape.ranks; r++)
         if (r != tasks->routes->shape.rank && !is_gone(tasks, r, now_us)) return false;
     return true;
+}
+
+static void warn_unknown_exit(const hki_routes *routes, uint32_t rank)
+{
+    char who[160];
+    if (routes->peers[rank]->exit_logged) return;
+    routes->peers[rank]->exit_logged = true;
+    hki_rank_text(routes->peers, routes->shape.ranks, rank, who, sizeof who);
+    HKI_LOG(WARN, COLL, routes->shape.rank,
+            "%s is gone without hk_comm_destroy, and may have crashed: operations that need it "
+            "will fail",
+            who);
 }
 
 static bool is_needed(const hki_failure *f, const hki_tasks *tasks, uint32_t rank, uint64_t now_us)
@@ -98,9 +125,14 @@ static bool is_needed(const hki_failure *f, const hki_tasks *tasks, uint32_t ran
     const bool ended = state != HKI_PRESENT && state < HKI_STOPPED;
     if (collective_needs(tasks, rank, ended, now_us)) return true;
     if (!ended) return false;
-    const exit_kind kind = classify(f, tasks, rank, state);
+    const exit_kind kind = classify(f, tasks, rank, state, now_us);
     if (kind == CRASH) return hki_failure_misses(tasks, rank);
-    return receives_from_any(tasks) && (kind == UNKNOWN || all_peers_gone(tasks, now_us));
+    if (receives_from_any(tasks)) return kind == UNKNOWN || all_peers_gone(tasks, now_us);
+    const hk_request *t = tasks->first;
+    if (kind == UNKNOWN && waits_long(t, now_us) && hki_failure_waited_for(t) != rank &&
+        is_gone(tasks, rank, now_us))
+        warn_unknown_exit(tasks->routes, rank);
+    return false;
 }
 
 uint32_t hki_failure_missing_peer(hki_failure *f, const hki_tasks *tasks, uint64_t now_us)

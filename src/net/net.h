@@ -29,6 +29,8 @@ typedef struct hki_peer {
     hki_view *view; /* its segment as seen here; NULL: no shared memory with it */
     uint64_t suspected_us; /* start of a silence that has been logged; 0: none */
     int32_t exit_status;   /* as hki_exit_status, once known */
+    bool exits;            /* it has announced a clean exit over the network */
+    bool exit_logged;
 } hki_peer;
 
 /* Why a communicator broke. */

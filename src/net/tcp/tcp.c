@@ -296,9 +296,9 @@ static void leave(hki_board *b)
 
 static void announce_exit(hki_end *end)
 {
+    tcp_of(end)->exits = true;
     for (hki_link *l = tcp_of(end)->links; l; l = l->next)
-        if (l->comm && takes_notes(l))
-            hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_GOODBYE, .extra = 1}, NULL);
+        if (l->comm) hki_link_tell_end(l);
 }
 
 /* Has a link to the process of that rank broken, of this or another communicator? */
@@ -480,7 +480,7 @@ static hki_presence presence(hki_board *b, uint32_t rank, uint64_t now_us, uint6
     const hki_link *l = c->out[hki_tcp_at(c, hki_tcp_control(c), rank, 0)];
     if (c->others[rank].left || !l) return HKI_PRESENT;
     *since_us = lost_since(c, rank);
-    if (*since_us && c->others[rank].exits) return HKI_EXITED;
+    if (*since_us && c->peers[rank]->exits) return HKI_EXITED;
     if (*since_us && c->others[rank].refused_us) return HKI_REFUSES;
     if (*since_us) return l->state == HKI_DIALING ? HKI_UNREACHABLE : HKI_DISCONNECTED;
     if (!s || hki_no_descriptor(l->fd) || c->others[rank].refused_us) return HKI_PRESENT;
@@ -505,7 +505,8 @@ static bool failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
     }
     for (uint32_t r = 0; r < c->shape.ranks; r++) {
         const uint64_t since = lost_since(c, r);
-        if (!since || c->others[r].exits || now_us <= since + GRACE_US) continue;
+        if (since && now_us) hki_tcp_last_inbound_us(c, r, hki_now_us()); /* starts its grace */
+        if (!since || c->peers[r]->exits || now_us <= since + GRACE_US) continue;
         *n = (hki_failure_report){.status = HK_PEER_LOST, .culprit = r};
         return true;
     }

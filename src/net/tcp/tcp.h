@@ -32,7 +32,6 @@ typedef struct hki_expected {
 /* What this rank knows of another. Times are 0 if it never happened. */
 typedef struct hki_tcp_other {
     bool left;           /* it said goodbye */
-    bool exits;          /* it announced a clean exit */
     uint64_t lost_us;    /* a link to it broke, or it left */
     uint64_t refused_us; /* nobody listens there any more. It has died or left, and only matters to
                             who needs it */
@@ -86,6 +85,7 @@ struct hki_tcp {
     uint64_t token; /* of this process's segment: who is meant by a hello */
     hki_tcp_comm *comms;
     hki_link *links;
+    bool exits; /* this process has announced its exit */
     bool asked; /* is any link's `asked` set? */
     /* Communicators that have ended here, latest HKI_ENDED: who still asks is told how. */
     struct {

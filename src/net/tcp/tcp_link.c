@@ -157,6 +157,8 @@ void hki_link_tell_end(hki_link *l)
     const bool greeted = l->state == HKI_UP ||
                          (l->out &&
                           l->state == HKI_GREETING); /* right behind our hello is soon enough */
+    if (greeted && l->tcp->exits)
+        hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_GOODBYE, .extra = 1}, NULL);
     if (!l->comm->failed || l->told_end || !greeted) return;
     l->told_end = true;
     hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_FAIL}, &l->comm->told);
@@ -481,6 +483,14 @@ static void alive(hki_link *l, const hki_frame *f)
     hear_of(l, f->seq, f->fingerprint);
 }
 
+/* An exit also concerns the communicators that have no link to that process. */
+static void record_exit(const hki_tcp *t, uint64_t token)
+{
+    for (const hki_tcp_comm *c = t->comms; c; c = c->next)
+        for (uint32_t r = 0; r < c->shape.ranks; r++)
+            c->peers[r]->exits |= c->peers[r]->token == token;
+}
+
 /* A note is complete in the inbox, or not yet. */
 static bool note(hki_link *l, const hki_frame *f)
 {
@@ -501,7 +511,7 @@ static bool note(hki_link *l, const hki_frame *f)
         c->others[l->peer].waits_us = hki_now_us();
         c->others[l->peer].waiting_for = f->extra;
     }
-    if (f->kind == HKI_FRAME_GOODBYE && f->extra) c->others[l->peer].exits = true;
+    if (f->kind == HKI_FRAME_GOODBYE && f->extra) record_exit(l->tcp, c->peers[l->peer]->token);
     if (f->kind == HKI_FRAME_GOODBYE && !f->extra) {
         l->goodbye = c->others[l->peer].left = true;
         c->others[l->peer].lost_us = hki_now_us();

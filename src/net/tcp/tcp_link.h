@@ -123,7 +123,7 @@ bool hki_link_write(hki_link *);
 /* Sends a frame of our own between two messages; payload: a failure report, or NULL. Dropped if
  * there is no room: notes repeat what the peer can ask again. */
 void hki_link_note(hki_link *, const hki_frame *, const hki_failure_report *payload);
-/* Once: why the communicator broke here, if it did. */
+/* Once: why the communicator broke here, if it did. Also announces the exit of this process. */
 void hki_link_tell_end(hki_link *);
 /* To be called when what the link waits for may have changed. */
 void hki_link_watch(hki_link *);
