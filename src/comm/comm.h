@@ -190,9 +190,9 @@ bool hki_wait(hki_engine *, hk_request *const *requests, size_t n, bool all, uin
 /* Does anything that can still be sent wait for room in the kernel's buffers? */
 bool hki_comm_unsent(const hk_comm *);
 /* Before a call that waited returns: what it sent has left for the kernel, as nobody may be in the
- * library for long to send it later. Gives up after timeout_us; the links then go on when somebody
- * is. */
-void hki_flush(hk_comm *, uint64_t timeout_us);
+ * library for long to send it later. At the request's timeout the progress thread takes over.
+ * Returns false if `give_up_us` passes first. */
+bool hki_flush(hk_comm *, hk_request *, uint64_t give_up_us);
 
 /* ---- issue.c; the lock is held */
 /* The status of a request that is over; the request is NULL then. */

@@ -30,7 +30,7 @@ hk_status hki_request_wait(hk_request **request, uint64_t give_up_us)
 {
     hk_comm *comm = hki_comm_of_request(*request);
     if (!hki_wait(comm->engine, request, 1, true, give_up_us)) return HK_WAIT_EXPIRED;
-    hki_flush(comm, (*request)->timeout_us);
+    if (!hki_flush(comm, *request, give_up_us)) return HK_WAIT_EXPIRED;
     return hki_request_collect(request);
 }
 

@@ -11,10 +11,13 @@ bool hki_comm_unsent(const hk_comm *comm)
 
 static bool flushed(void *arg) { return !hki_comm_unsent(arg); }
 
-void hki_flush(hk_comm *comm, uint64_t timeout_us)
+bool hki_flush(hk_comm *comm, hk_request *t, uint64_t give_up_us)
 {
-    if (hki_comm_unsent(comm))
-        hki_engine_wait(comm->engine, flushed, comm, hki_now_us() + timeout_us);
+    if (!hki_comm_unsent(comm)) return true;
+    if (!t->issued_us) hki_task_begin_time(t, hki_now_us());
+    const uint64_t deadline_us = t->issued_us + hki_min(t->timeout_us, HKI_NO_LIMIT_US);
+    return hki_engine_wait(comm->engine, flushed, comm, hki_min(deadline_us, give_up_us)) ||
+           deadline_us <= give_up_us;
 }
 
 typedef struct set {
