@@ -214,6 +214,9 @@ HK_API hk_status hk_comm_destroy(hk_comm *comm);
 /* Ends all pending and later operations with HK_ABORTED, on all ranks. Any thread may call it. It
  * never blocks. Destroy the communicator afterwards. */
 HK_API hk_status hk_comm_abort(hk_comm *comm);
+/* Returns 1 if a pending operation waits only for data in flight or for a silent rank, and 0 if all
+ * wait for calls that other ranks have not made. A hint for choosing between waiting and abort. */
+HK_API int hk_comm_in_flight(hk_comm *comm);
 
 /* Says why this process is about to end, in a few words such as "out of data (train.c:31)". The
  * calls of the other ranks fail with HK_PEER_LOST at once, and their messages and the last line of

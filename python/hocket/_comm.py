@@ -12,6 +12,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import ctypes
+import math
 import os
 import tempfile
 import threading
@@ -20,7 +21,7 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from . import _arrays, _errors
+from . import _arrays, _clock, _errors
 from ._handle import EXIT_SECONDS, Handle, Request
 from ._library import Config, Id, Options, library
 from ._tables import DTYPES, Op
@@ -110,7 +111,7 @@ class Comm:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self.destroy(0.0 if kind else 30.0)
+        self.destroy(0.0 if kind else None)
 
     # ---- Collectives
 
@@ -388,12 +389,13 @@ class Comm:
         """
         self._handle.abort()
 
-    def destroy(self, timeout: float = 30.0) -> None:
+    def destroy(self, timeout: float | None = None) -> None:
         """Waits up to ``timeout`` seconds for unfinished operations, aborts the rest, and frees.
 
-        Any state is accepted; idempotent.
+        By default it waits 30 s, and longer while data is in flight. Any state is accepted;
+        idempotent.
         """
-        self._handle.destroy(timeout)
+        self._handle.destroy(30.0 if timeout is None else timeout, deliver=timeout is None)
 
     # ---- Inside
 
@@ -488,6 +490,7 @@ def config(
     algorithm: str | None,
     determinism: str | None,
     wire: str | None = None,
+    heartbeat_timeout: float | None = None,
 ) -> Config:
     """hk_config; times in seconds, None: the default."""
 
@@ -495,7 +498,7 @@ def config(
         return None if s is None else s.encode()
 
     def us(s: float | None) -> int:
-        return 0 if s is None else max(int(s * 1e6), 1)
+        return 0 if s is None else max(int(min(s * 1e6, 2**64 - 1)), 1)
 
     return Config(
         ctypes.sizeof(Config),
@@ -506,6 +509,7 @@ def config(
         None,
         text(determinism),
         text(wire),
+        us(math.inf if heartbeat_timeout == 0 else heartbeat_timeout),
     )
 
 
@@ -602,7 +606,7 @@ def _join(rank: int, ranks: int, store: Any, settings: Config, seconds: float) -
 
     One whose maker has ended is of an earlier job.
     """
-    end = time.monotonic() + seconds
+    end = _clock.now() + seconds
     old = b""
     while True:
         made = bytes(store.get("hocket/id"))
@@ -611,7 +615,7 @@ def _join(rank: int, ranks: int, store: Any, settings: Config, seconds: float) -
                 return create(rank, ranks, made, settings)
             except _errors.PeerLost:
                 old = made
-        if time.monotonic() > end:
+        if _clock.now() > end:
             where = store.path if isinstance(store, _File) else "the store"
             left = "; an earlier job left what is there: give each job a new one" if made else ""
             why = f"rank 0 has not written to {where} within {seconds:g} s{left}"
@@ -630,6 +634,7 @@ def init(
     algorithm: str | None = None,
     determinism: str | None = None,
     wire: str | None = None,
+    heartbeat_timeout: float | None = None,
 ) -> Comm:
     """Meets the other ranks and returns when all are there.
 
@@ -639,10 +644,12 @@ def init(
     ``set(key, bytes)`` and a ``get(key)`` that waits for the key (a torch.distributed store).
 
     ``timeout``: seconds, the limit of each operation (default 300); ``init_timeout``: of the
-    rendezvous (30). The others: hk_config in hocket.h. Raises BootFailed, naming who is missing;
-    Invalid.
+    rendezvous (30); ``heartbeat_timeout``: after which a silent rank fails its peers (0: off).
+    The others: hk_config in hocket.h. Raises BootFailed, naming who is missing; Invalid.
     """
-    settings = config(timeout, init_timeout, transport, algorithm, determinism, wire)
+    settings = config(
+        timeout, init_timeout, transport, algorithm, determinism, wire, heartbeat_timeout
+    )
     if rank is None and ranks is None and store is None:
         lib = library()
         return Comm(meet(lambda at: lib.free.hk_comm_create_env(at, ctypes.addressof(settings))))

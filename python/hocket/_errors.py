@@ -76,7 +76,7 @@ class Mismatch(Broken):
 
 
 class PeerLost(Broken):
-    """A rank died, is stopped or cannot be reached."""
+    """A rank died, or was silent beyond the heartbeat timeout."""
 
     status = -22
 

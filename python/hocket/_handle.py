@@ -24,7 +24,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from . import _compat, _errors, _uncaught
+from . import _clock, _compat, _errors, _exit, _uncaught
 from ._library import WAIT_EXPIRED, Frame, Library, library
 
 SLICE_US = 200_000
@@ -77,6 +77,7 @@ class Handle:
         """Takes over the hk_comm at address ``at``. ``errors``: status -> class to raise."""
         self.lib: Library = library()
         _uncaught.watch()
+        _exit.install()
         self.at, self.open, self.errors, self.pid = at, True, errors, os.getpid()
         self.rank: int = self.lib.hold.hk_comm_rank(at)
         self.ranks: int = self.lib.hold.hk_comm_ranks(at)
@@ -286,27 +287,31 @@ class Handle:
         """Waits up to ``seconds`` for all unfinished requests, first up to ``sends`` for those that
         send; their failures are left to those who hold them. True: none is left.
         """
-        begin, pending = time.monotonic(), list(self._pending.copy().values())
+        begin, pending = _clock.now(), list(self._pending.copy().values())
         for request in [r for r in pending if r.sends] + pending:
             limit = max(seconds, sends) if request.sends else seconds
-            if not request.outlast(max(0.0, begin + limit - time.monotonic())):
+            if not request.outlast(max(0.0, begin + limit - _clock.now())):
                 return False
         self._sweep()
         return True
 
     def destroy(
-        self, seconds: float, sends: float = 0.0, last: Callable[[], None] | None = None
+        self,
+        seconds: float,
+        sends: float = 0.0,
+        last: Callable[[], None] | None = None,
+        deliver: bool = True,
     ) -> None:
         """Waits like finish() for unfinished operations, aborts those that are left, runs ``last``
-        and frees. Idempotent.
+        and frees. Idempotent. With ``deliver``, data in flight has until its operation's timeout.
 
         Any state is accepted. Other threads that wait for operations get their ends.
         """
         with self._lock:
-            if not self.at or not self._finish_or_abort(seconds, sends):
+            if not self.at or not self._finish_or_abort(seconds, sends, deliver):
                 return
             self.open = False
-            if not self._frames_back() or not self._finish_or_abort(seconds, sends):
+            if not self._frames_back() or not self._finish_or_abort(seconds, sends, deliver):
                 return
             if last is not None:
                 last()
@@ -314,11 +319,16 @@ class Handle:
             _handles.discard(self)
             _aside(lambda: self.lib.free.hk_comm_destroy(at))
 
-    def _finish_or_abort(self, seconds: float, sends: float) -> bool:
+    def _finish_or_abort(self, seconds: float, sends: float, deliver: bool) -> bool:
         """False: not even then, as in a child of fork, or because something else waits on it:
         better leaked than freed under it.
         """
         if self.finish(seconds, sends):
+            return True
+        while deliver and self.lib.free.hk_comm_in_flight(self.at):
+            if self.finish(SLICE_US / 1e6):
+                return True
+        if self.finish(0.0):
             return True
         self.abort()
         return self.finish(5.0)
@@ -328,8 +338,8 @@ class Handle:
 
         Each needs nothing but its turn with the interpreter to end or to become a request.
         """
-        end = time.monotonic() + 5.0
-        while len(self._frames) < len(self._all_frames) and time.monotonic() < end:
+        end = _clock.now() + 5.0
+        while len(self._frames) < len(self._all_frames) and _clock.now() < end:
             time.sleep(0)
         return len(self._frames) >= len(self._all_frames)
 
@@ -431,12 +441,14 @@ class Request:
         """Waits until it is finished, or for ``seconds``. True: finished."""
         if self.done:
             return True
-        end = None if seconds is None else time.monotonic() + seconds
+        end = None if seconds is None else _clock.now() + seconds
         held: list[bool] = [False]
         try:
-            held[:] = map(
-                self._lock.acquire, (True,), (-1 if seconds is None else max(0.0, seconds),)
-            )
+            while not held[0]:
+                left = -1 if end is None else min(max(0.0, end - _clock.now()), SLICE_US / 1e6)
+                held[:] = map(self._lock.acquire, (True,), (left,))
+                if not left:
+                    break
             if held[0]:
                 self._outlast(end)
         finally:
@@ -453,7 +465,7 @@ class Request:
             if self._frame.slot.value is None:
                 self._settle()
                 break
-            left = SLICE_US if end is None else min(SLICE_US, int((end - time.monotonic()) * 1e6))
+            left = SLICE_US if end is None else min(SLICE_US, int((end - _clock.now()) * 1e6))
             if left <= 0 or status not in (0, WAIT_EXPIRED):
                 break
             status = self._ask(handle._wait_free, left)

@@ -34,6 +34,7 @@ class Config(ctypes.Structure):
         ("executor", c_char_p),
         ("determinism", c_char_p),
         ("wire", c_char_p),
+        ("heartbeat_timeout_us", c_uint64),
     ]
 
 
@@ -113,6 +114,8 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_comm_create_group": (_I, [_P, _P, _I, _I, _P]),
     "hk_comm_destroy": (_I, [_P]),
     "hk_comm_abort": (_I, [_P]),
+    "hk_announce_exit": (None, []),
+    "hk_comm_in_flight": (_I, [ctypes.c_void_p]),
     "hk_fail": (_I, [c_char_p]),
     "hk_mem_share_on_fork": (_I, [_P, _P]),
     "hk_mem_register": (_I, [_P, _P, _N]),

@@ -31,7 +31,7 @@ class WaitExpired(base.WaitExpired, dist.DistBackendError):
 
 
 class PeerLost(base.PeerLost, dist.DistBackendError, _Network):  # type: ignore[misc]
-    """A rank died, is stopped or cannot be reached."""
+    """A rank died, or was silent beyond the heartbeat timeout."""
 
 
 class PeerLeft(base.PeerLeft, dist.DistBackendError, _Network):  # type: ignore[misc]

@@ -49,9 +49,10 @@ class Options:
         algorithm: str | None = None,
         determinism: str | None = None,
         wire: str | None = None,
+        heartbeat_timeout: float | None = None,
     ) -> None:
         self.transport, self.algorithm, self.determinism = transport, algorithm, determinism
-        self.wire = wire
+        self.wire, self.heartbeat_timeout = wire, heartbeat_timeout
         self._timeout: timedelta | None = None
 
 
@@ -108,7 +109,7 @@ class Group(Collectives):
     def shutdown(self) -> None:
         """Waits for what is under way, at most CLOSE_SECONDS, for sends SEND_SECONDS, and frees.
 
-        Idempotent; nothing in a child of fork.
+        Data in flight has until the timeout. Idempotent; nothing in a child of fork.
         """
         if os.getpid() == self._pid:
             limit = self._timeout.total_seconds()
@@ -336,7 +337,13 @@ def _join(o: Any, pg_options: Any) -> Joined:
     seconds = o.timeout.total_seconds()
     given = pg_options if isinstance(pg_options, Options) else Options()
     settings = _comm.config(
-        seconds, seconds, given.transport, given.algorithm, given.determinism, given.wire
+        seconds,
+        seconds,
+        given.transport,
+        given.algorithm,
+        given.determinism,
+        given.wire,
+        given.heartbeat_timeout,
     )
     lib = library()
     made = _comm.create_id() if o.group_rank == 0 else b""

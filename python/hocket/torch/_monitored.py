@@ -9,6 +9,8 @@ import time
 from datetime import timedelta
 from typing import Any
 
+from .. import _clock
+
 
 def barrier(
     store: Any, rank: int, ranks: int, name: str, limit: timedelta, wait_all_ranks: bool
@@ -17,7 +19,7 @@ def barrier(
 
     Raises RuntimeError with the missing, everywhere.
     """
-    end, ms = time.monotonic() + limit.total_seconds(), int(limit.total_seconds() * 1000)
+    end, ms = _clock.now() + limit.total_seconds(), int(limit.total_seconds() * 1000)
     place = f"hocket/monitored/{name}"
     store.set(f"{place}/{rank}", b"here")
     if rank:
@@ -33,7 +35,7 @@ def barrier(
             )
         return
     for r in range(1, ranks):
-        over = time.monotonic() >= end
+        over = _clock.now() >= end
         if _comes(store, f"{place}/{r}", end):
             continue
         who = _named((wait_all_ranks and _missing(store, place, ranks)) or [r])
@@ -62,7 +64,7 @@ def _comes(store: Any, key: str, end: float) -> bool:
     """
     pause = 0.001
     while not store.check([key]):
-        left = end - time.monotonic()
+        left = end - _clock.now()
         if left <= 0:
             return False
         time.sleep(min(pause, left))
