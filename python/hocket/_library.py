@@ -102,6 +102,10 @@ _OP = _N  # hk_redop
 _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_status_name": (c_char_p, [_I]),
     "hk_version": (_I, []),
+    "hk_tool_name_is": (_I, [c_char_p, c_char_p]),
+    "hk_tool_size": (_I, [c_char_p, _P]),
+    "hk_tool_setting_choice": (c_char_p, [c_char_p, c_char_p]),
+    "hk_tool_wire_name": (c_char_p, [c_char_p]),
     "hk_last_error": (c_char_p, [_P]),
     "hk_op_premul_sum": (_I, [ctypes.c_double, _P]),
     "hk_op_free": (_I, [_OP]),
@@ -181,7 +185,9 @@ _lock = threading.Lock()
 
 def find() -> Path:
     """Where the library is: ``HOCKET_LIBRARY`` if set, else beside this file. It need not exist."""
-    given = os.environ.get("HOCKET_LIBRARY")
+    given = os.environ.get("HOCKET_LIBRARY", "")
+    if not os.path.exists(given):
+        given = given.strip()
     return Path(given) if given else Path(__file__).parent / "lib" / "libhocket.so"
 
 

@@ -28,15 +28,15 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-UNITS = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
+from hocket import _values
+
 OPS = ("all_reduce", "all_gather", "reduce_scatter", "broadcast")
 TRAIN = ("ddp-mlp", "ddp-transformer", "fsdp-mlp", "ddp-mlp-shared", "fsdp-mlp-shared")
 
 
 def bytes_of(text: str) -> int:
     """64K -> 65536. Raises ValueError."""
-    text = text.strip().upper()
-    return int(float(text[:-1]) * UNITS[text[-1]]) if text[-1:] in UNITS else int(text)
+    return _values.size(text.replace("_", ""))
 
 
 def _calls(n: int) -> int:
@@ -179,11 +179,14 @@ def main() -> int:
     p.add_argument(
         "--against", metavar="BACKEND", help="of torch.distributed, for instance gloo; needs torch"
     )
-    p.add_argument("--op", choices=OPS, default="all_reduce")
+    p.add_argument(
+        "--op", type=lambda text: _values.name_among(text, OPS), choices=OPS, default="all_reduce"
+    )
     p.add_argument("--sizes", default="8,512,4K,64K,1M,16M", help="bytes (8,512,4K,64K,1M,16M)")
     p.add_argument(
         "--train",
         nargs="+",
+        type=lambda text: _values.name_among(text, TRAIN),
         choices=TRAIN,
         help="steps of training instead of operations; needs torch",
     )
@@ -209,6 +212,11 @@ def main() -> int:
     for hidden in ("--rank", "--meet", "--out"):
         p.add_argument(hidden, type=int if hidden == "--rank" else str, help=argparse.SUPPRESS)
     a = p.parse_args()
+    try:
+        for size in a.sizes.split(","):
+            bytes_of(size)
+    except ValueError as e:
+        p.error(f"--sizes: {e}")
     if a.rank is not None:
         worker(a)
         return 0

@@ -19,6 +19,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
+from .. import _values
 from . import _group
 from ._errors import Invalid
 
@@ -36,7 +37,7 @@ def replace(name: str) -> None:
     it sets HOCKET_REPLACE, which does the same from outside. Raises Invalid for another name.
     """
     _check(name)
-    os.environ[VARIABLE] = name
+    os.environ[VARIABLE] = "gloo"
     install()
 
 
@@ -52,7 +53,7 @@ def original() -> Iterator[None]:
 
 
 def _check(name: str) -> None:
-    if name != "gloo":
+    if name != "gloo" and _values.choice(VARIABLE, str(name)) != "gloo":
         raise Invalid(
             f"{VARIABLE}={name}: hocket can take the place of gloo only: "
             f"set {VARIABLE}=gloo, or unset it"
@@ -66,6 +67,8 @@ def _wanted(backends: dict[str, str]) -> bool:
     """
     name = os.environ.get(VARIABLE)
     if _original or not name or backends.get("cpu") != "gloo":
+        return False
+    if _values.choice(VARIABLE) == "off":
         return False
     _check(name)
     return True
@@ -100,7 +103,7 @@ def _create(o: Any, options: Any) -> Any:
 
 def _say(text: str) -> None:
     """A line of the log's level INFO."""
-    if os.environ.get("HOCKET_DEBUG") in ("INFO", "TRACE"):
+    if _values.choice("HOCKET_DEBUG") in ("INFO", "TRACE"):
         print(
             f"{os.uname().nodename}:{os.getpid()} [0] hocket INFO {text}",
             file=sys.stderr,

@@ -24,6 +24,7 @@ from torch import Tensor
 
 from .._library import Options
 from .._state_version import check_version
+from .._values import wire_name
 from . import _memory
 from ._errors import Invalid
 from ._saved_group import resolve_group, save_group
@@ -217,7 +218,8 @@ def wire_hook(state: WireState, bucket: dist.GradBucket) -> torch.futures.Future
         state.reset()
     state._last_index = bucket.index()
     buffer = bucket.buffer()
-    if buffer.is_sparse or state.wire in SHORTENED.get(buffer.dtype, (state.wire,)):
+    name = wire_name(state.wire)
+    if buffer.is_sparse or name in SHORTENED.get(buffer.dtype, (name,)):
         work = group.allreduce([buffer.div_(group.size())])
     else:
         work = _reduce(group, state, state._bucket(bucket.index(), bucket.parameters()), buffer)

@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Parses what users type with the library's parsers, so that C and Python accept the same."""
+
+from __future__ import annotations
+
+import ctypes
+import functools
+import os
+from collections.abc import Iterable
+
+from ._library import library
+
+
+def _encode(text: str) -> bytes:
+    return text.replace("\0", "?").encode(errors="replace")
+
+
+def name_among(text: str, names: Iterable[str]) -> str:
+    """Returns the name that ``text`` spells, or else ``text``."""
+    spells = library().hold.hk_tool_name_is
+    return next((name for name in names if spells(_encode(text), name.encode())), text)
+
+
+def size(text: str) -> int:
+    """Returns the bytes of a size such as "1.5 MiB". Raises ValueError."""
+    value = ctypes.c_uint64()
+    if not library().hold.hk_tool_size(_encode(text), ctypes.byref(value)):
+        raise ValueError(f"{text!r} is not a size such as 64, 4K, 16M or 1G")
+    return value.value
+
+
+def choice(variable: str, text: str | None = None) -> str | None:
+    """Returns the choice that ``text``, or else the environment, makes; None if it is invalid."""
+    if text is None:
+        text = os.environ.get(variable, "").strip() or "default"
+    found: bytes | None = library().hold.hk_tool_setting_choice(variable.encode(), _encode(text))
+    return found.decode() if found else None
+
+
+@functools.lru_cache
+def wire_name(text: str) -> str:
+    """Returns the canonical name of a wire format, or else ``text``."""
+    found: bytes | None = library().hold.hk_tool_wire_name(_encode(text))
+    return found.decode() if found else text
