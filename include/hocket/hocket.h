@@ -170,7 +170,8 @@ typedef struct hk_config {
     const char *determinism; /* "run" (default: same calls, same bits) or "strict" (independent of
                                 algorithm and transport) */
     const char *wire; /* how sums of 64 KiB and more travel between hosts: "off" (default: as they
-                         are), "auto" or a wire format (docs/slow-networks.md); HOCKET_WIRE */
+                         are), "auto" or a wire format (docs/slow-networks.md); HOCKET_WIRE.
+                         It also quantizes averaged weights, which can stop learning */
     /* Fail-fast: a rank that is stopped or unreachable for this long fails the operations that need
      * it. UINT64_MAX: off, so only timeout_us ends them. Default off, HOCKET_HEARTBEAT_TIMEOUT. */
     uint64_t heartbeat_timeout_us;
@@ -255,7 +256,7 @@ typedef struct hk_options {
     int *source; /* recv: the rank whose message it is, written before the operation finishes */
     float *residual; /* all_reduce with a wire format: count elements, zeroed before the first call.
                         What a call loses is kept there, and added to what the next one sends. For
-                        one operation at a time */
+                        one operation at a time. Zero it again if you discard a result */
 } hk_options;
 #define HK_OPTIONS_INIT                                                                            \
     {                                                                                              \
