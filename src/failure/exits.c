@@ -54,8 +54,8 @@ static exit_kind classify(const hki_failure *f, const hki_tasks *tasks, uint32_t
     if (tasks->parting) return UNKNOWN; /* its goodbye may have been lost */
     /* Another machine sees no exit status. There a process has crashed if its streams end without
      * an announcement. In fail-fast mode that holds for any lost peer. */
-    const bool must_announce =
-        f->silence_us || (state == HKI_REFUSES && !same_machine(tasks->routes, rank));
+    const bool must_announce = f->silence_us ||
+                               (state == HKI_REFUSES && !same_machine(tasks->routes, rank));
     return must_announce && is_gone(tasks, rank, now_us) ? CRASH : UNKNOWN;
 }
 

@@ -2,8 +2,7 @@
  *
  * Lanes over TCP between two ranks of one thread, over loopback; and what strangers can say on a
  * socket. Nothing waits: each end moves when it is asked to. */
-#include "net/lanes_test.h"
-#include "net/tcp/tcp_door.h"
+#include "net/tcp/pair_test.h"
 #include "skip.h"
 
 #include <errno.h>
@@ -13,109 +12,6 @@
 
 #include <sys/resource.h>
 #include <sys/socket.h>
-
-#define SLOT ((size_t)256 << 10)
-
-enum { UID = 78, TOKEN = 1000 };
-
-static struct two {
-    int epoll[2];
-    hki_end *end[2];
-    hki_bulletin bulletin[2];
-    hki_board *board[2];
-    hki_port *port[2];
-    hki_peer peer[2], *peers[2];
-    hki_job *job;
-} w;
-
-static void join(uint32_t r, uint64_t uid)
-{
-    const hki_shape shape =
-        {.uid = uid, .ranks = 2, .rank = r, .channels = 2, .slots = 8, .slot_bytes = SLOT};
-    const hki_joining with = {.end = w.end[r],
-                              .job = w.job,
-                              .shape = &shape,
-                              .peers = w.peers,
-                              .bulletin = &w.bulletin[r]};
-    w.bulletin[r] = (hki_bulletin){0};
-    hki_bulletin_open(&w.bulletin[r], uid);
-    w.board[r] = w.end[r]->transport->join(&with);
-    w.port[r] = w.board[r]->ops->port(w.board[r], 0);
-    assert_non_null(w.port[r]);
-}
-
-static int open_with(hki_job *job)
-{
-    const hki_transport *tcp = hki_transport_of(HKI_BETWEEN_HOSTS, 0);
-    memset(&w, 0, sizeof w);
-    w.job = job;
-    for (uint32_t r = 0; r < 2; r++) {
-        char error[160];
-        w.peers[r] = &w.peer[r];
-        w.peer[r].token = TOKEN + r;
-        w.peer[r].group = r;
-        w.epoll[r] = hki_epoll();
-        w.end[r] = tcp->open(w.epoll[r], TOKEN + r, true, error);
-        if (!w.end[r]) fail_msg("%s", error);
-        w.end[r]->transport = tcp;
-        w.end[r]->jobs = job;
-        w.end[r]->threads = !job;
-        w.peer[r].port = w.end[r]->port;
-    }
-    for (uint32_t r = 0; r < 2; r++)
-        join(r, UID);
-    return 0;
-}
-
-static int open_two(void **state) { return open_with(NULL); }
-
-/* All that they send is encrypted; without libsodium it is not. */
-static int open_private(void **state)
-{
-    const hki_sodium *sodium = hki_sodium_get();
-    const uint8_t key[HKI_KEY] = {7};
-    return open_with(hki_job_new(sodium, sodium ? &sodium->chacha : NULL, key, true));
-}
-
-static void leave(uint32_t r)
-{
-    w.port[r]->ops->close(w.port[r]);
-    w.board[r]->ops->leave(w.board[r]);
-    w.board[r] = NULL;
-}
-
-static int close_two(void **state)
-{
-    for (uint32_t r = 0; r < 2; r++) {
-        if (w.board[r]) leave(r);
-        if (w.end[r]) w.end[r]->transport->close(w.end[r]);
-        hki_close(w.epoll[r]);
-    }
-    hki_job_free(w.job);
-    return 0;
-}
-
-static hki_tcp_comm *comm(uint32_t r) { return (hki_tcp_comm *)w.board[r]; }
-
-static bool break_rank(uint32_t r, const hki_failure_report *why)
-{
-    return (w.board[r]->ops->fail)(w.board[r], why);
-}
-
-static bool hears(uint32_t r, hki_failure_report *n, uint64_t now_us)
-{
-    return w.board[r]->ops->failed(w.board[r], n, now_us);
-}
-
-static void move(void)
-{
-    for (uint32_t r = 0; r < 2; r++)
-        if (w.end[r]) w.end[r]->transport->progress(w.end[r]);
-}
-
-#define UNTIL(condition)                                                                           \
-    while (!(condition))                                                                           \
-    move()
 
 /* ---- Lanes */
 
