@@ -17,6 +17,7 @@ PATIENCE = 15.0  # for all reports
 FAIL_FAST = {"HOCKET_INIT_TIMEOUT": MEETING, "HOCKET_HEARTBEAT_TIMEOUT": LIMIT}
 
 BEFORE = " before it met the others"
+DESTROY = " while destroy delivers"
 
 Report = collections.namedtuple("Report", "fault joined doing seconds right")
 
@@ -130,14 +131,17 @@ class Killed:
                 complaints.append(f"rank {r} reported nothing")
                 continue
             since = max(begin, calls[r].at if r in calls else 0)
-            one = self.report(told[r], told[r].at - since)
+            first = told[r]
+            if self.timeouts is FAIL_FAST:
+                first = min(first, j.said("not_freed").get(r, first), key=lambda line: line.at)
+            one = self.report(first, first.at - since)
             reports.append(one)
             if one.seconds < 0:
                 complaints.append(f"rank {r} reported before the fault")
             if one.seconds > BOUNDS[one.fault][1]:
                 complaints.append(f"rank {r} reported after {one.seconds:.2f} s")
             if not one.right:
-                complaints.append(f"rank {r} did not name the culprit: {told[r].text}")
+                complaints.append(f"rank {r} did not name the culprit: {first.text}")
             if r not in left or left[r].at - told[r].at > 1 + self.task["communicators"]:
                 complaints.append(f"rank {r} took longer than 1 s to free a communicator")
         return reports, complaints
@@ -146,6 +150,8 @@ class Killed:
         fault = self.kind()
         if re.search("did not arrive in time|no answer from", line.text):
             fault += BEFORE
+        if line.word == "not_freed":
+            fault += DESTROY
         culprit = re.search(r"(?<!^)rank (\d+)", line.text)  # the first one is who speaks
         noticed_by = re.search(r"noticed by rank (\d+)", line.text)
         ranks = [int(m[1]) if m else line.rank for m in (culprit, noticed_by)]
@@ -237,6 +243,11 @@ class Crashed(Cut):
     strike, silent, undo, right = Killed.strike, Killed.silent, Killed.undo, Killed.right
     __str__ = Killed.__str__
 
+    def report(self, line, seconds):
+        """The victim's neighbors learn of its death at once, so the bootstrap misses them too."""
+        one, missing = super().report(line, seconds), re.search(r"time: rank ([\d ]+)", line.text)
+        return one._replace(right=str(self.victim) in missing[1].split()) if missing else one
+
 
 class Calm(Killed):
     """Nothing happens, but there are far too few CPUs, and a rank computes for long."""
@@ -268,5 +279,7 @@ class Calm(Killed):
 FAULTS = {kind.kind(): kind for kind in (Killed, Stopped, Cut, Crashed, Calm)}
 BOUNDS = {name: kind.bounds for name, kind in FAULTS.items()}
 BOUNDS |= {name + BEFORE: bounds for name, bounds in BOUNDS.items()}
+# Destroy then takes up to 1 s to tell the other ranks, before it returns the error.
+BOUNDS |= {name + DESTROY: (LIMIT + SLACK + 1,) * 2 for name in ("stopped", "cut")}
 BOUNDS["killed" + BEFORE] = tuple(MEETING + bound for bound in Killed.bounds)
 BOUNDS["crashed" + BEFORE] = BOUNDS["killed" + BEFORE]

@@ -51,7 +51,7 @@ def exits_early(rank, ranks, place):
             time.sleep(0.7)
             comm.send(np.ones(1), 0)
         else:
-            assert comm.recv(np.zeros(1), hocket.ANY_SOURCE)[0] == 1
+            assert comm.recv(np.zeros(1)) == 2
 
 
 def destroys_during_transfer(rank, ranks, place):

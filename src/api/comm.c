@@ -78,6 +78,7 @@ static void leave_together(hk_comm *comm)
     hki_entry *e = hki_cache_get(&tasks->cache, &c, 0, 0, &status, error);
     hk_request *t = e ? hki_collective_new(tasks, e, NULL, NULL, 0, 0) : NULL;
     if (!t) return; /* without memory it leaves at once */
+    const bool was_delivered = delivered(comm); /* the barrier's own messages need not arrive */
     tasks->parting = true;
     tasks->alone = comes_last(&comm->routes);
     hki_task_submit(tasks, t);
@@ -93,6 +94,7 @@ static void leave_together(hk_comm *comm)
     hki_tasks_fail(tasks, HK_PEER_LEFT);
     if (engine->left_alone <= 2 * LEFT_ALONE)
         atomic_store(&comm->routes.bulletin->state, HKI_RANK_LEFT);
+    if (was_delivered) return;
     /* A completed barrier proves delivery. Without it, wait for the acknowledgements: a closed
      * socket answers the peer's next byte with a reset, which discards the data in flight. */
     if (!hki_engine_wait(engine, delivered, comm, hki_now_us() + comm->settings.timeout_us))

@@ -248,13 +248,19 @@ static void part(hki_tasks *tasks, uint64_t now_us)
     hki_tasks_fail(tasks, HK_PEER_LEFT);
 }
 
+static void check_heartbeats(hki_failure *f, hki_tasks *tasks, uint32_t undrained, uint64_t now_us)
+{
+    const uint32_t lost = hki_heartbeat_check(f, tasks, undrained, now_us);
+    if (lost != UINT32_MAX) hki_failure_break(f, tasks, HK_PEER_LOST, lost, tasks->first, now_us);
+}
+
 /* Monitors a rank that has yet to take data of operations that have finished here. */
 static void await_delivery(hki_failure *f, hki_tasks *tasks, uint32_t rank, uint64_t now_us)
 {
     if (rank >= tasks->routes->shape.ranks) return;
     hki_board *b = hki_routes_board(tasks->routes, rank);
     b->ops->gone(b, rank, now_us); /* sends it heartbeats */
-    hki_heartbeat_check(f, tasks, rank, now_us);
+    check_heartbeats(f, tasks, rank, now_us);
 }
 
 void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t now_us)
@@ -277,7 +283,7 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
     }
     if (tasks->parting) {
         part(tasks, now_us);
-        if (!tasks->first) await_delivery(f, tasks, hki_routes_undelivered(tasks->routes), now_us);
+        await_delivery(f, tasks, hki_routes_undelivered(tasks->routes), now_us);
         return;
     }
     const uint32_t undrained = leaving ? hki_routes_undrained(tasks->routes) : UINT32_MAX;
@@ -287,7 +293,7 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
         await_delivery(f, tasks, reader, now_us);
         return;
     }
-    hki_heartbeat_check(f, tasks, undrained, now_us);
+    check_heartbeats(f, tasks, undrained, now_us);
     if (tasks->broken) return;
     const uint32_t missing = hki_failure_missing_peer(f, tasks, now_us);
     if (!look_after(f, tasks, tasks->first, missing, now_us)) return;

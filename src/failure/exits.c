@@ -52,11 +52,18 @@ static exit_kind classify(const hki_failure *f, const hki_tasks *tasks, uint32_t
     const int32_t status = exit_status(tasks->routes, rank);
     if (status) return status == -1 ? CLEAN : CRASH;
     if (tasks->parting) return UNKNOWN; /* its goodbye may have been lost */
+    if (f->silence_us) return CRASH;    /* fail-fast */
     /* Another machine sees no exit status. There a process has crashed if its streams end without
-     * an announcement. In fail-fast mode that holds for any lost peer. */
-    const bool must_announce = f->silence_us ||
-                               (state == HKI_REFUSES && !same_machine(tasks->routes, rank));
+     * an announcement. */
+    const bool must_announce = state == HKI_REFUSES && !same_machine(tasks->routes, rank);
     return must_announce && is_gone(tasks, rank, now_us) ? CRASH : UNKNOWN;
+}
+
+bool hki_failure_misses(const hki_tasks *tasks, uint32_t rank)
+{
+    hki_board *b = hki_routes_board(tasks->routes, rank);
+    uint64_t entered, finished;
+    return tasks->p2p.open || !b->ops->calls(b, rank, &entered, &finished) || finished < tasks->seq;
 }
 
 bool hki_failure_crashed(const hki_failure *f, const hki_tasks *tasks, uint32_t rank,

@@ -50,22 +50,22 @@ bool hki_failure_alarmed(const hki_tasks *);
 /* Has this rank waited for long enough, after it noticed that another one was lost, to see which
  * others are and how they ended? To be called from then on until it says so. */
 bool hki_failure_settled(hki_failure *, uint64_t now_us);
-/* Is that rank needed for a call that is not finished here? One that ended after it had done its
- * part in all of them is not. */
-bool hki_failure_misses(const hki_tasks *, uint32_t rank);
 
 /* Sets c->late: what rank `culprit` is doing, for which others have waited long. */
 void hki_failure_describe_delay(const hki_tasks *, uint32_t culprit, uint64_t now_us,
                                 hki_failure_detail *c);
 
 /* ---- heartbeat.c */
-/* Warns of needed peers that are silent, and breaks the communicator at the heartbeat timeout.
+/* Warns of needed peers that are silent. Returns one beyond the heartbeat timeout, or UINT32_MAX.
  * `undrained`: a rank that has yet to take data of finished operations, or UINT32_MAX. */
-void hki_heartbeat_check(hki_failure *, hki_tasks *, uint32_t undrained, uint64_t now_us);
+uint32_t hki_heartbeat_check(const hki_failure *, hki_tasks *, uint32_t undrained, uint64_t now_us);
 /* Probes the peers that were warned of, and logs their return. */
 void hki_heartbeat_recheck(hki_tasks *, uint64_t now_us);
 
 /* ---- exits.c */
+/* Is that rank needed for a call that is not finished here? One that ended after it had done its
+ * part in all of them is not. */
+bool hki_failure_misses(const hki_tasks *, uint32_t rank);
 /* Returns true if a rank that a transport has lost breaks the communicator, whoever needs it. */
 bool hki_failure_crashed(const hki_failure *, const hki_tasks *, uint32_t rank, uint64_t now_us);
 /* Returns a rank that is gone although a pending operation needs it, or UINT32_MAX. Sends and

@@ -52,7 +52,8 @@ void hki_heartbeat_recheck(hki_tasks *tasks, uint64_t now_us)
     }
 }
 
-void hki_heartbeat_check(hki_failure *f, hki_tasks *tasks, uint32_t undrained, uint64_t now_us)
+uint32_t hki_heartbeat_check(const hki_failure *f, hki_tasks *tasks, uint32_t undrained,
+                             uint64_t now_us)
 {
     const hki_routes *routes = tasks->routes;
     const uint64_t first_us = f->silence_us ? hki_min(f->silence_us, SUSPECT_US) : SUSPECT_US;
@@ -71,5 +72,5 @@ void hki_heartbeat_check(hki_failure *f, hki_tasks *tasks, uint32_t undrained, u
             suspect(f, tasks, r, state, since_us, now_us);
     }
     atomic_store(&routes->activity->unreachable, unreachable);
-    if (lost != UINT32_MAX) hki_failure_break(f, tasks, HK_PEER_LOST, lost, tasks->first, now_us);
+    return lost;
 }

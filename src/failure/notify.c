@@ -214,13 +214,6 @@ static void give_up_connecting(hki_failure *f, hki_tasks *tasks)
     give_up(f, tasks, "has too few descriptors to connect to other ranks:", remedy);
 }
 
-bool hki_failure_misses(const hki_tasks *tasks, uint32_t rank)
-{
-    hki_board *b = hki_routes_board(tasks->routes, rank);
-    uint64_t entered, finished;
-    return tasks->p2p.open || !b->ops->calls(b, rank, &entered, &finished) || finished < tasks->seq;
-}
-
 bool hki_failure_settled(hki_failure *f, uint64_t now_us)
 {
     if (!f->lost_us) f->lost_us = now_us;

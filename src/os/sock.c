@@ -289,6 +289,13 @@ size_t hki_tcp_unsent(int fd)
     return ioctl(fd, SIOCOUTQ, &n) || n < 0 ? 0 : (size_t)n;
 }
 
+void hki_tcp_probe(int fd)
+{
+    const int second = 1;
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &second, sizeof second);
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &second, sizeof second);
+}
+
 void hki_tcp_tune(int fd, uint64_t pace)
 {
     const int one = 1, idle = 30, every = 10, week_ms = 7 * 24 * 3600 * 1000;

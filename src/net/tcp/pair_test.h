@@ -11,9 +11,9 @@
 enum { UID = 78, TOKEN = 1000 };
 
 static struct two {
+    hki_bulletin bulletin[2];
     int epoll[2];
     hki_end *end[2];
-    hki_bulletin bulletin[2];
     hki_board *board[2];
     hki_port *port[2];
     hki_peer peer[2], *peers[2];
@@ -48,7 +48,10 @@ static inline int open_with(hki_job *job)
         w.peer[r].group = r;
         w.epoll[r] = hki_epoll();
         w.end[r] = tcp->open(w.epoll[r], TOKEN + r, true, error);
-        if (!w.end[r]) fail_msg("%s", error);
+        if (!w.end[r]) {
+            print_error("%s\n", error);
+            return 1;
+        }
         w.end[r]->transport = tcp;
         w.end[r]->jobs = job;
         w.end[r]->threads = !job;

@@ -483,7 +483,7 @@ static hki_presence presence(hki_board *b, uint32_t rank, uint64_t now_us, uint6
     if (*since_us && c->peers[rank]->exits) return HKI_EXITED;
     if (*since_us && c->others[rank].refused_us) return HKI_REFUSES;
     if (*since_us) return l->state == HKI_DIALING ? HKI_UNREACHABLE : HKI_DISCONNECTED;
-    if (!s || hki_no_descriptor(l->fd) || c->others[rank].refused_us) return HKI_PRESENT;
+    if (!s || hki_no_descriptor(l->fd)) return HKI_PRESENT;
     *since_us = s->asked_us;
     return l->state != HKI_DIALING && !hki_tcp_unsent(l->fd) ? HKI_STOPPED : HKI_UNREACHABLE;
 }

@@ -41,10 +41,20 @@ static bool receiving(const hki_link *l)
     return l->state == HKI_UP && !l->goodbye && l->complete < HKI_READ_AHEAD;
 }
 
+/* After a reboot or a firewall's reset, an idle link looks open until something is sent on it.
+ * Unlike data, a keepalive probe does not reset a closed socket that is still delivering. */
+static void probe_links(const hki_tcp_comm *c, uint32_t rank)
+{
+    for (const hki_link *l = c->tcp->links; l; l = l->next)
+        if (l->comm == c && l->peer == rank && receiving(l)) hki_tcp_probe(l->fd);
+}
+
 uint64_t hki_tcp_last_inbound_us(hki_tcp_comm *c, uint32_t rank, uint64_t now_us)
 {
     hki_tcp_other *peer = &c->others[rank];
-    if (peer->messages != peer->messages_seen || any_data_link(c, rank, receiving))
+    if (!peer->draining_us) probe_links(c, rank);
+    if (!peer->draining_us || peer->messages != peer->messages_seen ||
+        any_data_link(c, rank, receiving))
         peer->draining_us = now_us;
     peer->messages_seen = peer->messages;
     return peer->draining_us;
