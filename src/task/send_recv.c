@@ -424,7 +424,7 @@ void hki_p2p_pump(hki_tasks *tasks)
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     for (uint32_t r = 0; r < tasks->routes->shape.ranks && !hki_stopped(tasks); r++)
         if (!is_silent(tasks, r)) take(tasks, r);
-    while (advance_ready(tasks)) {
+    while (tasks->p2p.ready && advance_ready(tasks)) {
     }
 }
 

@@ -49,11 +49,8 @@ static hki_tree_node *merge(hki_tree_node *left, hki_tree_node *right)
     return update(right);
 }
 
-void hki_tree_insert(hki_tree_node **root, hki_tree_node *node, uint64_t key, uint64_t order,
-                     uint64_t length)
+void hki_tree_link(hki_tree_node **root, hki_tree_node *node)
 {
-    *node = (hki_tree_node){.key = key, .order = order, .end = key + length};
-    update(node);
     while (*root && priority(*root) > priority(node)) {
         include(*root, node);
         root = precedes(node, *root) ? &(*root)->left : &(*root)->right;
@@ -62,7 +59,7 @@ void hki_tree_insert(hki_tree_node **root, hki_tree_node *node, uint64_t key, ui
     *root = update(node);
 }
 
-void hki_tree_remove(hki_tree_node **root, const hki_tree_node *node)
+void hki_tree_unlink(hki_tree_node **root, const hki_tree_node *node)
 {
     hki_tree_node *top = *root;
     HKI_ASSERT(top);
@@ -70,7 +67,7 @@ void hki_tree_remove(hki_tree_node **root, const hki_tree_node *node)
         *root = merge(top->left, top->right);
         return;
     }
-    hki_tree_remove(precedes(node, top) ? &top->left : &top->right, node);
+    hki_tree_unlink(precedes(node, top) ? &top->left : &top->right, node);
     update(top);
 }
 

@@ -15,11 +15,33 @@ typedef struct hki_tree_node {
     uint64_t max_end, min_order; /* of the subtree */
 } hki_tree_node;
 
+/* The general cases of the next two functions. Most trees hold at most one node. */
+void hki_tree_link(hki_tree_node **root, hki_tree_node *node);
+void hki_tree_unlink(hki_tree_node **root, const hki_tree_node *node);
+
 /* `length` is that of the interval, or 0 if the tree is not searched for overlaps. */
-void hki_tree_insert(hki_tree_node **root, hki_tree_node *node, uint64_t key, uint64_t order,
-                     uint64_t length);
+static inline void hki_tree_insert(hki_tree_node **root, hki_tree_node *node, uint64_t key,
+                                   uint64_t order, uint64_t length)
+{
+    node->left = node->right = NULL;
+    node->key = key;
+    node->order = node->min_order = order;
+    node->end = node->max_end = key + length;
+    if (*root)
+        hki_tree_link(root, node);
+    else
+        *root = node;
+}
+
 /* The node must be in the tree. */
-void hki_tree_remove(hki_tree_node **root, const hki_tree_node *node);
+static inline void hki_tree_remove(hki_tree_node **root, const hki_tree_node *node)
+{
+    if (*root == node && !node->left)
+        *root = node->right;
+    else
+        hki_tree_unlink(root, node);
+}
+
 /* Returns the last node with an order below `before` that overlaps [start, end), or NULL. */
 hki_tree_node *hki_tree_overlap(hki_tree_node *root, uint64_t start, uint64_t end, uint64_t before);
 
