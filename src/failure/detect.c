@@ -11,6 +11,7 @@
 /* Who waits for longer says so again every 200 to 250 ms. Who does not may compute, and watch
  * nobody. */
 #define SAYS_AGAIN_US 250000
+#define BACKLOG_FROM 1024 /* unfinished tasks ahead of one that counts as backlog */
 #define LONG_QUEUE 16 /* unfinished tasks above which the cost of a check is limited */
 #define LONG_QUEUE_MAX_US 150000 /* between two checks of such a queue */
 
@@ -181,6 +182,17 @@ static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_
     return false;
 }
 
+/* A program may post more work at once than fits into a timeout. While the queue advances, the time
+ * that a task spends far from its head does not count. */
+static void restart_backlog(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
+{
+    if (tasks->unfinished <= BACKLOG_FROM || tasks->first->order == f->oldest_order) return;
+    f->oldest_order = tasks->first->order;
+    hk_request *t = tasks->last;
+    for (uint64_t n = tasks->unfinished; n > BACKLOG_FROM; n--, t = t->prev)
+        hki_task_begin_time(t, now_us);
+}
+
 /* Checking a peer takes system calls, so in a long queue one task stands for all that wait for the
  * same peer. Each task's own timeout still counts. */
 static void check_tasks(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
@@ -298,6 +310,7 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
     const uint32_t missing = hki_failure_missing_peer(f, tasks, now_us);
     if (!look_after(f, tasks, tasks->first, missing, now_us)) return;
     hki_failure_watch(f, tasks, now_us);
+    restart_backlog(f, tasks, now_us);
     check_tasks(f, tasks, now_us);
 }
 

@@ -23,6 +23,7 @@ typedef struct hki_failure {
     bool settling;     /* the last check saw a lost rank */
     uint64_t clock_offset_us; /* added to times that other processes read (os/clock.h) */
     uint64_t next_check_us; /* of a long queue of tasks */
+    uint64_t oldest_order;  /* of the first task, when the backlog was last restarted */
 } hki_failure;
 
 /* Returns the rank that a task waits for, or UINT32_MAX. */

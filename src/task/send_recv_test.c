@@ -337,6 +337,25 @@ static void without_memory_an_announcement_stays_where_it_is(void **state)
     assert_true(out[1] == in);
 }
 
+/* The queue takes 15 s and the timeout is 10 s. The last receive gets no message. */
+static void a_backlog_times_out_only_when_it_stops(void **state)
+{
+    enum { BATCH = 1000, BATCHES = 5 };
+    const hki_signature send = {.op = HKI_SEND, .dtype = HK_F32, .root = 1};
+    const hki_signature receive = {.op = HKI_RECV, .dtype = HK_F32, .root = 0};
+    const hki_world_call *last = NULL;
+    for (int i = 0; i <= BATCH * BATCHES; i++)
+        last = hki_world_issue(&world, 1, receive, NULL, NULL);
+    for (int i = 0; i < BATCH * BATCHES; i++) {
+        if (i % BATCH == 0) hki_world_run(&world, 3000000);
+        hki_world_issue(&world, 0, send, NULL, NULL);
+    }
+    hki_world_run(&world, 1000000);
+    assert_int_equal(world.rank[1].tasks.unfinished, 1);
+    hki_world_run(&world, 10000000);
+    assert_int_equal(last->status, HK_TIMEOUT);
+}
+
 /* ---- What a false or broken rank may send */
 
 /* See docs/wire.md, section 4. */
@@ -580,6 +599,7 @@ int main(int argc, char **argv)
         cmocka_unit_test_setup_teardown(a_dead_rank_is_noticed, start, end),
         cmocka_unit_test_setup_teardown(without_memory_an_announcement_stays_where_it_is, start,
                                         end),
+        cmocka_unit_test_setup_teardown(a_backlog_times_out_only_when_it_stops, start, end),
         cmocka_unit_test(a_false_message_breaks_the_communicator),
         cmocka_unit_test(a_seed_is_one_history),
         cmocka_unit_test(random_calls_match_by_the_rules),
