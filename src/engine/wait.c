@@ -162,7 +162,11 @@ static bool drive(hki_engine *e, const policy most, bool (*done)(void *), void *
         } else if (idle < p.spins + p.yields) {
             yield_cpu(e);
             const uint64_t now = hki_now_us();
-            if (now >= e->check_us) hki_engine_check(e, now);
+            if (now >= e->check_us) {
+                /* A peer may have finished this operation, and then failed, during the yield. */
+                hki_engine_pump(e);
+                hki_engine_check(e, now);
+            }
         } else if (p.in_background && calls != calls_of(e)) {
             calls = calls_of(e);
             sleep_on_futex(e);
