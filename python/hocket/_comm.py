@@ -26,6 +26,7 @@ from ._handle import EXIT_SECONDS, Handle, Request
 from ._library import Config, Id, Options, library
 from ._tables import DTYPES, Op
 
+_DESTROY_SECONDS = 30.0  # compared by identity: a caller's own 30.0 is a hard limit
 ANY_SOURCE = -1
 
 
@@ -111,7 +112,7 @@ class Comm:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self.destroy(0.0 if kind else None)
+        self.destroy(0.0 if kind else _DESTROY_SECONDS)
 
     # ---- Collectives
 
@@ -389,13 +390,13 @@ class Comm:
         """
         self._handle.abort()
 
-    def destroy(self, timeout: float | None = None) -> None:
+    def destroy(self, timeout: float = _DESTROY_SECONDS) -> None:
         """Waits up to ``timeout`` seconds for unfinished operations, aborts the rest, and frees.
 
         By default it waits 30 s, and longer while data is in flight. Any state is accepted;
         idempotent.
         """
-        self._handle.destroy(30.0 if timeout is None else timeout, deliver=timeout is None)
+        self._handle.destroy(timeout, deliver=timeout is _DESTROY_SECONDS)
 
     # ---- Inside
 

@@ -80,8 +80,10 @@ def build_release(version: str, cache: Path) -> Release:
     except AssertionError as error:
         raise RuntimeError(f"commit {commit} is missing: run `git fetch --unshallow`") from error
     run("tar", "-C", source, "-xf", source / "source.tar")
-    options = ["-DBUILD_TESTING=OFF", "-DCMAKE_BUILD_TYPE=Debug", "-DCMAKE_C_FLAGS_DEBUG=-Og"]
+    options = ["-DBUILD_TESTING=OFF", "-DCMAKE_BUILD_TYPE=Debug", "-DCMAKE_C_FLAGS_DEBUG=-O0"]
     run("cmake", "-S", source, "-B", release.build, "-G", "Ninja", *options)
+    rules = release.build / "build.ninja"  # 0.1 compiles its kernels with -O3 even here
+    rules.write_text(rules.read_text().replace(" -O3", ""))
     run("ninja", "-C", release.build, "libhocket.so", "hocket_command")
     (source / "built").touch()
     return release
