@@ -150,6 +150,26 @@ static void accumulation(member *s)
 
 static void accumulated_step_is_an_outer_gradient(void **state) { with(1, accumulation); }
 
+/* Every other weight starts at zero, like a bias. The learning rate rises in the last step. */
+static void warmup(member *s)
+{
+    float weights[COUNT];
+    hk_local_sgd *outer;
+    OK(s, create_diloco(s, weights, &outer));
+    for (int i = 0; i < COUNT; i++)
+        weights[i] = (float)(i % 2);
+    OK(s, hk_local_sgd_reset(outer));
+    for (int step = 1; step <= EVERY; step++) {
+        for (int i = 0; i < COUNT; i++)
+            weights[i] += step < EVERY ? 1e-6F : 1e-2F;
+        OK(s, hk_local_sgd_step(outer, NULL));
+    }
+    CHECK(s, fabsf(weights[0] - 0.7F * 1.9F * 1e-2F) < 1e-4F);
+    OK(s, hk_local_sgd_free(outer));
+}
+
+static void warmup_step_is_an_outer_gradient(void **state) { with(1, warmup); }
+
 typedef struct stored_state {
     size_t bytes;
     char data[8192];
@@ -200,6 +220,7 @@ int main(void)
         cmocka_unit_test(unused_parameter_keeps_its_residual),
         cmocka_unit_test(replaced_weights_are_no_outer_gradient),
         cmocka_unit_test(accumulated_step_is_an_outer_gradient),
+        cmocka_unit_test(warmup_step_is_an_outer_gradient),
         cmocka_unit_test(older_states_load_and_newer_are_refused),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

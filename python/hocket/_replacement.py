@@ -13,6 +13,7 @@ import math
 MAX_PARAMETERS = 32
 PER_PARAMETER = 16
 RATIO = 10
+NEAR_ZERO = 0.03  # of the mean magnitude of the sample
 DECAY = 0.9  # of the reference distance, per synchronization
 MAX_OUTLIERS = 2  # later ones raise the reference, so that bursty training is left alone
 UNKNOWN = -1.0
@@ -40,8 +41,13 @@ def _distance(old: list[float], new: list[float]) -> float:
 
 
 def _is_large(old: list[float], new: list[float]) -> bool:
-    close = sum(math.isclose(a, b, rel_tol=0.1) for a, b in zip(old, new))
-    return 2 * close <= len(new) or not all(map(math.isfinite, old))
+    """Any step changes a bias near zero by 10 %, so half of the other weights must move too."""
+    if not all(map(math.isfinite, old)):
+        return True
+    floor = NEAR_ZERO * sum(map(abs, old)) / max(len(old), 1)
+    close = [math.isclose(a, b, rel_tol=0.1) for a, b in zip(old, new)]
+    above_floor = [same for same, a in zip(close, old) if abs(a) >= floor]
+    return 2 * sum(close) <= len(close) and 2 * sum(above_floor) <= len(above_floor)
 
 
 def _changes_whole_parameter(old: list[float], new: list[float]) -> bool:
@@ -101,6 +107,9 @@ class ReplacementDetector:
         """Records the weights after the optimizer has changed them."""
         before = self._before_step if self.step_began else self.sample
         step = _distance(before, sample)
+        # Backward saw temporary weights, such as noisy or averaged ones, which are gone again.
+        if before != self.sample and 2 * (net := _distance(self.sample, sample)) < step:
+            before, step = self.sample, net
         if step > self._steps.longest:
             self._step_is_large = _is_large(before, sample)
         if self._first_step == UNKNOWN:
@@ -114,7 +123,6 @@ class ReplacementDetector:
             if between > self._between.longest:
                 self._between_is_whole = _changes_whole_parameter(self.sample, before)
             self._between.add(between)
-            # Weight noise and binarization are undone within the step, which is then as long.
             if between > 2 * step and _is_large(self.sample, before):
                 self._jump = max(self._jump, between)
         active = self.step_began or sample != self.sample

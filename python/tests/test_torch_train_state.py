@@ -22,6 +22,8 @@ import training_scenario as scenario
 from torch import nn
 from torch.distributed import checkpoint
 from torch.distributed.checkpoint.format_utils import dcp_to_torch_save
+from torch.distributed.device_mesh import init_device_mesh
+from torch.distributed.tensor import DTensor, Shard
 from training_scenario import gradients, hooked, local_sgd, reduce, train
 
 import hocket
@@ -276,6 +278,32 @@ def ordinary_changes(_rank, _folder):
     assert student.outer.state_dict()["velocity"][0].any()
 
 
+def backward_with_other_weights(rank, _folder):
+    """One rank evaluates other weights with gradients, and restores its own."""
+    plain = Student()
+    plain.train(12)
+    student = Student()
+    student.train(6)
+    if rank == 0:
+        own = copy.deepcopy(student.model.state_dict())
+        student.load()
+        student.model(torch.ones(128)).sum().backward()
+        student.model.load_state_dict(own)
+    student.train(6)
+    assert all(map(torch.equal, student.model.parameters(), plain.model.parameters()))
+
+
+def local_shards(rank, _folder):
+    """The shards of FSDP2 are views, whose autograd state is invalid after an in-place update."""
+    mesh = init_device_mesh("cpu", (2,))
+    parameter = nn.Parameter(DTensor.from_local(torch.ones(4), mesh, [Shard(0)]))
+    outer = LocalSGD([parameter.to_local()], 1)
+    with torch.no_grad():
+        parameter.to_local().add_(rank)
+    assert outer.step()
+    assert parameter.to_local().tolist() == [1.5] * 4
+
+
 def in_group(rank, ranks, place, case):
     warnings.filterwarnings("error", "LocalSGD|WireState|backward hook")
     scenario.init(rank, ranks, place)
@@ -297,6 +325,8 @@ def in_group(rank, ranks, place, case):
         replaced_on_one_rank,
         rollback,
         ordinary_changes,
+        backward_with_other_weights,
+        local_shards,
     ],
 )
 def test_train_state(tmp_path, case):

@@ -67,6 +67,17 @@ def bursts(comm):
         assert len(seen) == expected
 
 
+def warmup(comm):
+    """A rising learning rate multiplies a bias that started at zero, which is no replacement."""
+    weights, bias = START.copy(), np.zeros(30)
+    outer = hocket.LocalSGD(comm, [weights, bias], 2, **hocket.DILOCO)
+    for rate in (1e-6, 1e-3):
+        weights += rate
+        bias += rate
+        outer.step()
+    assert bias == pytest.approx(0.7 * 1.9 * 1.001e-3)
+
+
 def rebound(comm):
     weights, outer = create(comm)
     with pytest.warns(UserWarning, match="update them in place"):
@@ -95,7 +106,7 @@ def with_comm(_rank, _ranks, _place, case):
         case(comm)
 
 
-@pytest.mark.parametrize("case", [replaced, replaced_on_one_rank, bursts, rebound, copies])
+@pytest.mark.parametrize("case", [replaced, replaced_on_one_rank, bursts, warmup, rebound, copies])
 def test_local_sgd_state(tmp_path, case):
     run(2, tmp_path, with_comm, case)
 

@@ -11,7 +11,8 @@ enum {
     MAX_OUTLIERS = 2, /* later ones raise the reference, so that bursty training is left alone */
     UNKNOWN = -1
 };
-static const double decay = 0.9; /* of the usual length, per synchronization */
+static const double decay = 0.9;      /* of the usual length, per synchronization */
+static const double near_zero = 0.03; /* of the mean magnitude of the sample */
 
 static double larger(double a, double b) { return a > b ? a : b; }
 
@@ -19,6 +20,28 @@ static bool has_outlier(const hki_replacement *r)
 {
     const double reference = larger(r->usual, r->previous);
     return isinf(r->longest) || (reference >= 0 && r->longest > RATIO * RATIO * reference);
+}
+
+/* Returns whether half of the weights of at least this magnitude moved by more than 10 %. */
+static bool half_moved(const hki_weight_sample *old, const hki_weight_sample *now, double magnitude)
+{
+    size_t counted = 0, close = 0;
+    for (size_t i = 0; i < now->n; i++) {
+        const double a = old->values[i], b = now->values[i];
+        if (fabs(a) < magnitude) continue;
+        counted++;
+        close += fabs(a - b) <= 0.1 * larger(fabs(a), fabs(b));
+    }
+    return 2 * close <= counted;
+}
+
+/* Any step changes a bias near zero by 10 %, so half of the other weights must move too. */
+static bool is_large(const hki_weight_sample *old, const hki_weight_sample *now)
+{
+    double mean = 0;
+    for (size_t i = 0; i < old->n; i++)
+        mean += fabs(old->values[i]) / (double)old->n;
+    return half_moved(old, now, 0) && half_moved(old, now, near_zero * mean);
 }
 
 void hki_replacement_init(hki_replacement *r, const hki_weight_sample *now)
@@ -29,26 +52,22 @@ void hki_replacement_init(hki_replacement *r, const hki_weight_sample *now)
 void hki_replacement_step(hki_replacement *r, const hki_weight_sample *now)
 {
     double length = 0;
-    size_t close = 0;
     bool finite = true;
     for (size_t i = 0; i < now->n; i++) {
         const double a = r->sample.values[i], b = now->values[i];
         length += (a - b) * (a - b);
-        close += fabs(a - b) <= 0.1 * larger(fabs(a), fabs(b));
         finite = finite && isfinite(b);
     }
     /* Training can make finite weights non-finite, but not the reverse. */
     if (!isfinite(length)) length = finite ? HUGE_VAL : 0;
+    if (length > r->longest) r->large = isinf(length) || is_large(&r->sample, now);
     r->sample = *now;
     if (r->first < 0) r->first = length;
     /* A program that begins with an empty step accumulates gradients. Such steps say nothing. */
     if (length <= 0 && r->first <= 0) return;
     const double shorter = length < r->longest ? length : r->longest;
     if (isfinite(shorter)) r->usual = larger(r->usual, shorter);
-    if (length > r->longest) {
-        r->longest = length;
-        r->large = 2 * close <= now->n || isinf(length);
-    }
+    r->longest = larger(r->longest, length);
 }
 
 void hki_replacement_next_interval(hki_replacement *r, const hki_weight_sample *now)

@@ -20,7 +20,8 @@ def on_backward(parameter: Any, owner: Any, call: Callable[[Any, Tensor | None],
 
     # Without this attribute, torch.save warns that it drops the hook.
     vars(hook)["__torch_unserializable__"] = True
-    if parameter.requires_grad:
+    # A view, such as DTensor.to_local(), may refuse hooks once it has been written to.
+    if parameter.requires_grad and not parameter._is_view():
         weakref.finalize(owner, parameter.register_hook(hook).remove)
 
 
