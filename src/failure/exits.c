@@ -47,8 +47,12 @@ static exit_kind classify(const hki_failure *f, const hki_tasks *tasks, uint32_t
                           hki_presence state, uint64_t now_us)
 {
     if (state == HKI_EXITED) return CLEAN;
-    /* Shared memory shows this state for a peer that ended after a communicator of its broke. */
-    if (state == HKI_PRESENT && hki_routes_local(tasks->routes, rank)) return CRASH;
+    /* A lost peer looks present if it ended after a failure of its own (shared memory), if another
+     * rank has reported it, or if its goodbye has just arrived. */
+    if (state == HKI_PRESENT) {
+        const hki_routes *routes = tasks->routes;
+        return hki_routes_local(routes, rank) || hki_routes_alarmed(routes) ? CRASH : UNKNOWN;
+    }
     const int32_t status = exit_status(tasks->routes, rank);
     if (status) return status == -1 ? CLEAN : CRASH;
     if (tasks->parting) return UNKNOWN; /* its goodbye may have been lost */
