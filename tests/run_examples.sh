@@ -82,6 +82,8 @@ for flavour in .openmpi .mpich ''; do
     cc=mpicc$flavour run=mpirun$flavour
     [ -z "$flavour" ] && [ $mpi -gt 0 ] && continue # the plain names are one of the two above
     command -v "$cc" "$run" > /dev/null || continue
+    # Debian ships the compiler wrappers without the headers.
+    echo '#include <mpi.h>' | "$cc" -E -x c - > /dev/null 2>&1 || continue
     { [ -n "$library" ] && ! grep -q -e __asan_init -e __tsan_init "$library"; } || continue
     mpi=$((mpi + 1))
     "$cc" -O2 -I"$source/include" "$source/examples/mpi_bootstrap.c" -L"$bin/.." \
@@ -96,7 +98,7 @@ for flavour in .openmpi .mpich ''; do
             "$run" $share -n $n "$work/mpi_bootstrap"
     done
 done
-[ $mpi -gt 0 ] || echo "SKIP: mpi_bootstrap: needs mpicc, mpirun and a build without sanitizers"
+[ $mpi -gt 0 ] || echo "SKIP: mpi_bootstrap: needs MPI with headers, and a build without sanitizers"
 
 [ $failures = 0 ] && echo "$runs runs of examples, all right" || echo "$failures of $runs failed"
 exit $((failures > 0))
