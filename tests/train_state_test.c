@@ -135,6 +135,24 @@ static void replaced_weights(member *s)
 
 static void replaced_weights_are_no_outer_gradient(void **state) { with(2, replaced_weights); }
 
+static void detection_switch(member *s)
+{
+    float weights[COUNT];
+    for (int on = 0; on < 2; on++) {
+        hk_local_sgd *outer;
+        OK(s, create_diloco(s, weights, &outer));
+        OK(s, hk_local_sgd_detect_replacement(outer, on));
+        OK(s, descend(outer, weights, EVERY - 1));
+        fill(weights, 0, 2);
+        OK(s, hk_local_sgd_step(outer, NULL));
+        CHECK(s, near(weights, 0, on ? 2 : 1 + 0.7F * 1.9F, 1e-5F));
+        OK(s, hk_local_sgd_free(outer));
+    }
+    REFUSED(s, hk_local_sgd_detect_replacement(NULL, 0), "l is NULL");
+}
+
+static void detection_can_be_turned_off(void **state) { with(1, detection_switch); }
+
 static void accumulation(member *s)
 {
     float weights[COUNT];
@@ -219,6 +237,7 @@ int main(void)
         cmocka_unit_test(skipped_step_leaves_no_residual),
         cmocka_unit_test(unused_parameter_keeps_its_residual),
         cmocka_unit_test(replaced_weights_are_no_outer_gradient),
+        cmocka_unit_test(detection_can_be_turned_off),
         cmocka_unit_test(accumulated_step_is_an_outer_gradient),
         cmocka_unit_test(warmup_step_is_an_outer_gradient),
         cmocka_unit_test(older_states_load_and_newer_are_refused),

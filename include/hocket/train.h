@@ -206,6 +206,9 @@ HK_API hk_status hk_local_sgd_finish(hk_local_sgd *l);
 /* Restarts from rank 0's present parameters, without outer momentum. All ranks call it after the
  * program has replaced the weights. Otherwise the jump may count as an outer gradient. */
 HK_API hk_status hk_local_sgd_reset(hk_local_sgd *l);
+/* Turns this rank's detection of replaced weights on (the default) or off. If it is off on all
+ * ranks, every change of the weights counts as training. A saved state does not record it. */
+HK_API hk_status hk_local_sgd_detect_replacement(hk_local_sgd *l, int on);
 
 /* The state for a checkpoint: this rank's parameters, what the outer optimizer knows, and the
  * number of steps. A rank that loads it goes on as if there had been no break. Load it after

@@ -47,6 +47,8 @@ class _Report(NamedTuple):
 class Meetings(ABC):
     """Counts steps and runs the outer optimizer. Subclasses know the arrays and the group."""
 
+    _detect_replacement = True  # pickles of 0.2 lack it
+
     def __init__(self, every: int, lr: float, momentum: float, nesterov: bool, warmup: int) -> None:
         if every < 1:
             raise _errors.Invalid(f"LocalSGD: every is {every}: it must be at least 1 step")
@@ -71,6 +73,7 @@ class Meetings(ABC):
             "momentum": self.momentum,
             "nesterov": self.nesterov,
             "warmup": self.warmup,
+            "detect_replacement": self._detect_replacement,
             "the number of parameters": len(values),
             "the shapes of the parameters": shapes,
         }
@@ -161,8 +164,9 @@ class Meetings(ABC):
                 )
         active = sum(report.since > 0 for report in told)
         if active:
-            self._check(told)
-            if any(report.replaced for report in told):
+            if self._detect_replacement:
+                self._check(told)
+            if self._detect_replacement and any(report.replaced for report in told):
                 self._average(values, active)
             else:
                 for i, moved in self._moves(values):
@@ -211,7 +215,8 @@ class Meetings(ABC):
             if report.certainly_replaced and kept:
                 raise _errors.Invalid(
                     f"LocalSGD: the weights were replaced on rank {rank} but not on rank "
-                    f"{kept[0]}: load them on rank 0, then call LocalSGD.reset() on all ranks"
+                    f"{kept[0]}: load them on rank 0, then call LocalSGD.reset() on all ranks. "
+                    "If this is part of training, pass detect_replacement=False"
                 )
         if all(report.untrained_copy for report in told):
             raise _errors.Invalid(
@@ -236,7 +241,8 @@ class Meetings(ABC):
                 f"LocalSGD: the weights seem to have been replaced on {len(replaced)} of "
                 f"{len(told)} ranks (first: rank {replaced[0]}). Training restarts from the "
                 "average of all ranks, without outer momentum. To restart from rank 0's weights, "
-                "call LocalSGD.reset() on all ranks after loading them",
+                "call LocalSGD.reset() on all ranks after loading them. If this is part of "
+                "training, pass detect_replacement=False",
                 stacklevel=4,
             )
 
@@ -254,7 +260,7 @@ class Meetings(ABC):
             value[...] = self._like(x, value)
 
     def _warn_if_replaced(self) -> None:
-        if self._detector.replaced():
+        if self._detect_replacement and self._detector.replaced():
             warnings.warn(
                 "LocalSGD: the weights seem to have been replaced since the last synchronization, "
                 "which a saved state does not record: call LocalSGD.reset() before saving",
@@ -404,6 +410,7 @@ class LocalSGD(Meetings):
     ``lr``, ``momentum`` and ``nesterov`` belong to the outer optimizer: as they are, it averages,
     and ``**hocket.DILOCO`` makes it DiLoCo. The first ``warmup`` steps are each followed by a plain
     average. docs/train.md says when this helps.
+    ``detect_replacement=False`` counts every change of the weights as training.
     """
 
     def __init__(
@@ -416,8 +423,10 @@ class LocalSGD(Meetings):
         momentum: float = 0.0,
         nesterov: bool = False,
         warmup: int = 0,
+        detect_replacement: bool = True,
     ) -> None:
         super().__init__(every, lr, momentum, nesterov, warmup)
+        self._detect_replacement = bool(detect_replacement)
         self._comm, self._arrays = comm, list(arrays)
         if not self._arrays:
             raise _errors.Invalid("LocalSGD: arrays is empty: pass the parameters")

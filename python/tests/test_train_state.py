@@ -35,7 +35,7 @@ def replaced(comm):
         if diverged:
             weights[0] = np.nan
         descend(weights, outer, before)[...] = GOAL
-        with pytest.warns(UserWarning, match="replaced on 2 of 2 ranks"):
+        with pytest.warns(UserWarning, match="replaced on 2 of 2 ranks.*detect_replacement=False"):
             assert (descend(weights, outer, 8) == GOAL).all()
 
 
@@ -53,6 +53,19 @@ def replaced_on_one_rank(comm):
             with pytest.warns(UserWarning, match=r"1 of 2 ranks \(first: rank 0\)"):
                 outer.finish()
             assert (weights == average).all()
+
+
+def detection_off(comm):
+    weights = np.ones(8)
+    outer = hocket.LocalSGD(comm, [weights], 3, lr=0.5, detect_replacement=False)
+    weights, outer = copy.deepcopy((weights, outer))
+    for value in (1.001, 9, 9):
+        weights[...] = value
+        outer.step()
+        outer.state_dict()
+    assert (weights == 5).all()
+    with pytest.raises(hocket.Invalid, match="differs from rank 0 in detect_replacement"):
+        hocket.LocalSGD(comm, [weights], 3, detect_replacement=comm.rank == 0)
 
 
 def bursts(comm):
@@ -106,7 +119,9 @@ def with_comm(_rank, _ranks, _place, case):
         case(comm)
 
 
-@pytest.mark.parametrize("case", [replaced, replaced_on_one_rank, bursts, warmup, rebound, copies])
+@pytest.mark.parametrize(
+    "case", [replaced, replaced_on_one_rank, detection_off, bursts, warmup, rebound, copies]
+)
 def test_local_sgd_state(tmp_path, case):
     run(2, tmp_path, with_comm, case)
 

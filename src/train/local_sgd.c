@@ -49,6 +49,7 @@ struct hk_local_sgd {
     uint64_t steps, since; /* until the last meeting, the same on all ranks; after it, here */
     hki_replacement replacement;
     /* a meeting */
+    bool detection_off;
     bool restart; /* weights were replaced: the buckets carry values, not differences */
     bool handed;  /* the buckets have the differences */
     bool all_ended;
@@ -173,6 +174,18 @@ static void start_detection(hk_local_sgd *l)
     hki_replacement_init(&l->replacement, sample(l, !l->since, &now));
 }
 
+static bool replaced_here(const hk_local_sgd *l)
+{
+    return !l->detection_off && hki_replacement_detected(&l->replacement);
+}
+
+HK_API hk_status hk_local_sgd_detect_replacement(hk_local_sgd *l, int on)
+{
+    if (!l) return hki_train_error(NULL, HK_INVALID, "hk_local_sgd_detect_replacement: l is NULL");
+    l->detection_off = !on;
+    return HK_OK;
+}
+
 /* Writes this rank's term of the average over the active ranks. */
 static void contribute(const hk_local_sgd *l, const hki_outer *p, void *term)
 {
@@ -210,7 +223,8 @@ static bool any_replaced(const hk_local_sgd *l)
                 "hk_local_sgd: the weights seem to have been replaced on %d of %d ranks (first: "
                 "rank %d). Training restarts from the average of all ranks, without outer "
                 "momentum. To restart from rank 0's weights, call hk_local_sgd_reset on all ranks "
-                "after loading them",
+                "after loading them. If this is part of training, call "
+                "hk_local_sgd_detect_replacement(l, 0) on all ranks",
                 count, hk_comm_ranks(l->comm), first);
     return count > 0;
 }
@@ -232,7 +246,7 @@ static hk_status failed(const hk_local_sgd *l, hk_status status)
 static hk_status compare(hk_local_sgd *l, bool ended)
 {
     hki_told *all = l->by_rank, *mine = &all[hk_comm_rank(l->comm)];
-    *mine = (hki_told){l->steps, l->since, ended, hki_replacement_detected(&l->replacement)};
+    *mine = (hki_told){l->steps, l->since, ended, replaced_here(l)};
     const hk_status status = hk_all_gather(mine, all, sizeof *all / 8, HK_U64, l->comm, NULL, NULL);
     if (status) return failed(l, status);
     l->active = l->most = 0;
@@ -544,7 +558,7 @@ HK_API hk_status hk_local_sgd_save(const hk_local_sgd *l, void *state, size_t by
 {
     const hk_status status = check_state(l, state, bytes, "hk_local_sgd_save");
     if (status) return status;
-    if (hki_replacement_detected(&l->replacement))
+    if (replaced_here(l))
         HKI_LOG(WARN, COLL, l->buckets->rank,
                 "hk_local_sgd_save: the weights seem to have been replaced since the last "
                 "synchronization, which a saved state does not record: call hk_local_sgd_reset "

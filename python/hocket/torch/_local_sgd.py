@@ -41,6 +41,7 @@ class LocalSGD(Meetings):
     ``lr``, ``momentum`` and ``nesterov`` belong to the outer optimizer: as they are, it averages,
     and ``**hocket.DILOCO`` makes it DiLoCo. The first ``warmup`` steps are each followed by a plain
     average. docs/torch.md says what to do about buffers, docs/train.md when this helps.
+    ``detect_replacement=False`` counts every change of the weights as training.
     """
 
     def __init__(
@@ -53,8 +54,10 @@ class LocalSGD(Meetings):
         nesterov: bool = False,
         warmup: int = 0,
         group: Any = None,
+        detect_replacement: bool = True,
     ) -> None:
         super().__init__(every, lr, momentum, nesterov, warmup)
+        self._detect_replacement = bool(detect_replacement)
         self._group = group
         self._all = list(parameters)
         for i, p in enumerate(self._all):
