@@ -140,6 +140,40 @@ def distributed_checkpoints(rank, folder):
         loaded.load_state_dict(states[1 - rank])
 
 
+def edited_residuals(rank, folder):
+    def replace_entry(saved):
+        saved["lost"] = [[2 * t for t in bucket] for bucket in saved["lost"]]
+
+    def replace_buckets(saved):
+        for i, bucket in enumerate(saved["lost"]):
+            saved["lost"][i] = [2 * t for t in bucket]
+
+    def replace_tensors(saved):
+        for bucket in saved.get("lost"):
+            bucket[:] = [2 * t for t in bucket]
+
+    def through_checkpoint(saved):
+        path, loaded = folder / str(next(numbers)), WireState("int4").state_dict()
+        checkpoint.save({"wire": saved}, checkpoint_id=path)
+        checkpoint.load({"wire": loaded}, checkpoint_id=path)
+        return loaded
+
+    def flat(state):
+        return torch.cat([t for bucket in state.state_dict()["lost"] for t in bucket])
+
+    state, loaded, numbers = WireState("int4"), WireState("int4"), itertools.count()
+    reduce(hooked(state))
+    assert flat(state).any()
+    stores = (lambda s: s, copy.deepcopy, lambda s: through_file(s, True), through_checkpoint)
+    for edit, store in itertools.product((replace_entry, replace_buckets, replace_tensors), stores):
+        saved = store(state.state_dict())
+        edit(saved)
+        loaded.load_state_dict(store(saved))
+        assert torch.equal(flat(loaded), 2 * flat(state)), (rank, edit, store)
+    state.load_state_dict({**state.state_dict(), "lost": []})
+    assert not flat(state).any()
+
+
 def newer_versions(_rank, _folder):
     state, (_, outer) = WireState("int4"), local_sgd()
     of_state, of_outer = state.state_dict(), outer.state_dict()
@@ -250,6 +284,16 @@ def replaced_on_one_rank(rank, _folder):
             student.train(4)
 
 
+def detection_off(rank, _folder):
+    p = nn.Parameter(torch.ones(8))
+    outer = LocalSGD([p], 1, lr=0.5, detect_replacement=False)
+    if rank == 0:
+        p.data.fill_(9)
+    p.sum().backward()
+    outer.step()
+    assert p.tolist() == [3] * 8
+
+
 def rollback(_rank, _folder):
     """The jump is small beside the weights, but much longer than a step."""
     student = Student(every=16)
@@ -319,10 +363,12 @@ def in_group(rank, ranks, place, case):
         accumulation_and_join,
         copies,
         distributed_checkpoints,
+        edited_residuals,
         newer_versions,
         states_of_0_2,
         replaced_on_all_ranks,
         replaced_on_one_rank,
+        detection_off,
         rollback,
         ordinary_changes,
         backward_with_other_weights,

@@ -30,6 +30,7 @@ from ._errors import Invalid
 from ._saved_group import resolve_group, save_group
 from ._tensors import NUMBERS, OPS, SUM
 from ._usage import Usage
+from ._wire_state_dict import WireStateDict, rank_key, residuals
 
 VERSION = 2  # of state_dict() and of pickles
 OTHER = (
@@ -47,10 +48,6 @@ def _nothing(dtype: torch.dtype) -> Tensor:
 
 def _sizes(buckets: list[list[Tensor]]) -> list[list[int]]:
     return [[t.numel() for t in bucket] for bucket in buckets]
-
-
-def _rank_key() -> str:
-    return f"rank{dist.get_rank()}" if dist.is_initialized() else "lost"
 
 
 def _is_finite(t: Tensor) -> bool:
@@ -131,10 +128,8 @@ class WireState:
         if self._overflow:
             self.reset()
         first = [[self._lost[p] for p in bucket] for bucket in self._first]
-        # torch.distributed.checkpoint stores a list of tuples as one item, so the keys do not
-        # depend on the buckets. It keeps only one copy of a key that several ranks have.
-        lost = [tuple(t.clone() for t in bucket) for bucket in first + self._loaded]
-        return {"version": VERSION, "lost": lost, _rank_key(): lost}
+        lost = tuple([t.clone() for t in bucket] for bucket in first + self._loaded)
+        return WireStateDict({"version": VERSION, "lost": lost, rank_key(): lost})
 
     def __getstate__(self) -> dict[str, Any]:
         unbound = object.__new__(WireState)
@@ -165,13 +160,13 @@ class WireState:
                 "WireState.load_state_dict: the key 'lost' is missing: pass the result of "
                 "WireState.state_dict()"
             )
-        if _rank_key() not in saved and any(key.startswith("rank") for key in saved):
+        if rank_key() not in saved and any(key.startswith("rank") for key in saved):
             warnings.warn(
                 f"WireState: rank {dist.get_rank()} loads the residuals of another rank: save and "
                 "load one state for each rank",
                 stacklevel=2,
             )
-        lost = saved.get(_rank_key(), saved["lost"])
+        lost = residuals(saved)
         known = lost[: len(self._first)]
         if lost and _sizes(known) != _sizes(self._first):  # one from before the first step is empty
             raise Invalid(f"WireState.load_state_dict: {OTHER}")
