@@ -11,8 +11,8 @@
 
 #include <stdio.h>
 
-/* A field from SLURM_STEP on is set only if that launcher started all ranks of the job. */
-enum { JOB_NAME, ALLOCATION, SLURM_STEP, MPI_JOB, TORCHRUN, FIELDS };
+/* A field from JOB_STEP on is set only if that launcher started all ranks of the job. */
+enum { JOB_NAME, ALLOCATION, JOB_STEP, MPI_JOB, TORCHRUN, FIELDS };
 enum { HASH_BYTES = 8, LABEL_BYTES = 48, FIELD_BYTES = HASH_BYTES + LABEL_BYTES };
 _Static_assert(HK_TOOL_IDENTITY_BYTES == FIELDS * FIELD_BYTES, "see docs/wire.md");
 
@@ -46,21 +46,29 @@ static bool spans_job(const char *task_name, const char *tasks_name, uint32_t ra
     return per_task && tasks * per_task == ranks && task == rank / per_task;
 }
 
+/* Sets the allocation for a scheduler whose array elements share their job id. */
+static bool set_array_element(uint8_t *identity, const char *job_name, const char *index_name)
+{
+    const char *job = HKI_LAUNCHER_ENV(job_name);
+    const uint32_t index = hki_launcher_env_number(index_name, 0);
+    char element[64];
+    if (!job) return false;
+    snprintf(element, sizeof element, "%.40s[%u]", job, index);
+    return set_field(identity, ALLOCATION, job_name, index ? element : job);
+}
+
 static void read_allocation(uint8_t *identity)
 {
     if (set_field(identity, ALLOCATION, "SLURM_JOB_ID",
                   HKI_LAUNCHER_ENV("SLURM_JOB_ID_HET_GROUP_0")) ||
         set_variable(identity, ALLOCATION, "SLURM_JOB_ID") ||
         set_field(identity, ALLOCATION, "SLURM_JOB_ID", HKI_LAUNCHER_ENV("SLURM_JOBID")) ||
-        set_variable(identity, ALLOCATION, "PBS_JOBID"))
+        set_variable(identity, ALLOCATION, "PBS_JOBID") ||
+        set_array_element(identity, "LSB_JOBID", "LSB_JOBINDEX"))
         return;
-    /* Unlike in Slurm and PBS, the elements of an LSF job array share their job id. */
-    const char *job = HKI_LAUNCHER_ENV("LSB_JOBID");
-    const uint32_t index = hki_launcher_env_number("LSB_JOBINDEX", 0);
-    char element[64];
-    if (!job) return;
-    snprintf(element, sizeof element, "%.40s[%u]", job, index);
-    set_field(identity, ALLOCATION, "LSB_JOBID", index ? element : job);
+    /* Other programs set JOB_ID too. Outside an array, SGE_TASK_ID is "undefined". */
+    if (HKI_LAUNCHER_ENV("SGE_TASK_ID") || HKI_LAUNCHER_ENV("SGE_JOB_SPOOL_DIR"))
+        set_array_element(identity, "JOB_ID", "SGE_TASK_ID");
 }
 
 static void read_slurm_step(uint8_t *identity, uint32_t rank, uint32_t ranks)
@@ -70,7 +78,7 @@ static void read_slurm_step(uint8_t *identity, uint32_t rank, uint32_t ranks)
     const bool shell = HKI_LAUNCHER_ENV("SLURM_PTY_PORT") ||
                        hki_launcher_env_number("SLURM_STEP_ID", 0) > SLURM_MAX_NORMAL_STEP;
     if (!shell && spans_job("SLURM_PROCID", tasks, rank, ranks))
-        set_variable(identity, SLURM_STEP, "SLURM_STEP_ID");
+        set_variable(identity, JOB_STEP, "SLURM_STEP_ID");
 }
 
 /* MPICH's Hydra exports no job id, and a PMI request would disturb the program's own MPI library.
@@ -106,6 +114,9 @@ void hki_identity_read(uint32_t rank, uint32_t ranks, uint8_t identity[HK_TOOL_I
         set_variable(identity, JOB_NAME, "HOCKET_JOB");
     read_allocation(identity);
     read_slurm_step(identity, rank, ranks);
+    /* Each `flux run` has its own id, like a Slurm step. Batch scripts have none. */
+    if (spans_job("FLUX_TASK_RANK", "FLUX_JOB_SIZE", rank, ranks))
+        set_variable(identity, JOB_STEP, "FLUX_JOB_ID");
     read_mpi_job(identity, rank, ranks);
     /* An inner launcher overwrites WORLD_SIZE, but not ROLE_WORLD_SIZE. The restart count is left
      * out because each agent counts for itself. */
@@ -129,7 +140,7 @@ static size_t conflicting_field(const uint8_t *a, const uint8_t *b)
         const uint64_t x = hash_of(a, field), y = hash_of(b, field);
         if (x && y && x != y) return field;
         related |= x && y;
-        spanning |= field >= SLURM_STEP && (x || y);
+        spanning |= field >= JOB_STEP && (x || y);
     }
     /* If one launcher started all ranks, any two of them have a field in common. */
     return spanning && !related ? ALLOCATION : FIELDS;

@@ -50,6 +50,9 @@ static void different_jobs_are_named(void **state)
         {SRUN MPIRUN, "PMIX_NAMESPACE=1", "PMIX_NAMESPACE=2"},
         {"", "PBS_JOBID=7[1].server", "PBS_JOBID=7[2].server"},
         {"", "LSB_JOBID=7", "PBS_JOBID=7"},
+        {"SGE_TASK_ID=undefined", "JOB_ID=7", "JOB_ID=8"},
+        {"SGE_JOB_SPOOL_DIR=spool", "JOB_ID=7", "JOB_ID=8"},
+        {"LSB_JOBID=7,FLUX_JOB_SIZE=2,FLUX_TASK_RANK=@", "FLUX_JOB_ID=ƒ2", "FLUX_JOB_ID=ƒ3"},
         {"WORLD_SIZE=2", "TORCHELASTIC_RUN_ID=a", "TORCHELASTIC_RUN_ID=b"},
         {"WORLD_SIZE=2,TORCHELASTIC_RUN_ID=none", "SLURM_JOB_ID=7", "SLURM_JOB_ID=8"},
     };
@@ -59,6 +62,7 @@ static void different_jobs_are_named(void **state)
             fail_msg("case %zu: '%s'", i, conflict);
     }
     assert_non_null(strstr(compare(2, "LSB_JOBID=7", "LSB_JOBINDEX=1", "LSB_JOBINDEX=2"), "7[2]"));
+    assert_non_null(strstr(compare(2, "JOB_ID=7", "SGE_TASK_ID=1", "SGE_TASK_ID=2"), "7[2]"));
     assert_non_null(strstr(compare(2, "", SRUN, ""), "no job id"));
     assert_non_null(strstr(compare(8, SRUN "LOCAL_WORLD_SIZE=4", "", "SLURM_STEP_ID=1"), "STEP"));
     char a[400], b[400];
@@ -74,7 +78,9 @@ static void one_job_is_accepted(void **state)
         {SRUN, "", "SLURM_JOB_ID= 7\r"},
         {SRUN "HOCKET_JOB=a", "", "SLURM_JOB_ID=8"},
         {"SLURM_JOB_ID_HET_GROUP_0=7", "SLURM_JOB_ID=7", "SLURM_JOB_ID=8"},
+        {"SGE_ROOT=sge", "JOB_ID=7", "JOB_ID=8"}, /* a login shell */
         /* one launcher per node */
+        {"FLUX_JOB_SIZE=1,FLUX_TASK_RANK=0", "FLUX_JOB_ID=ƒ2", "FLUX_JOB_ID=ƒ3"},
         {SRUN "SLURM_STEP_NUM_TASKS=1,SLURM_PROCID=0", "", "SLURM_STEP_ID=1"},
         {"OMPI_COMM_WORLD_SIZE=1,OMPI_COMM_WORLD_RANK=0", "PMIX_NAMESPACE=1", "PMIX_NAMESPACE=2"},
         {"WORLD_SIZE=2,ROLE_WORLD_SIZE=1", "TORCHELASTIC_RUN_ID=a", "TORCHELASTIC_RUN_ID=b"},
