@@ -41,8 +41,11 @@ for word in off 0 False $'no\r'; do
     HOCKET_TUNE=$word hocket info tune | grep -q 'equally fast' || fail "HOCKET_TUNE=$word"
     HOCKET_LIBSODIUM=$word hocket info | grep -q '^libsodium *not' || fail "HOCKET_LIBSODIUM=$word"
 done
-job HOCKET_TRACE=1
-[[ -d 1 && $log == *'taken as the path ./1'* ]] || fail "HOCKET_TRACE=1: $log"
+for word in 1 default auto; do
+    job HOCKET_TRACE=$word
+    [[ -d $word && $log == *"taken as the path ./$word"* ]] || fail "HOCKET_TRACE=$word: $log"
+    rm -r "$word"
+done
 job HOCKET_TRACE=$'./off \r'
 [ -d off ] || fail 'HOCKET_TRACE=./off'
 mkdir 'space '

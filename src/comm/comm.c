@@ -179,7 +179,7 @@ static void warn_ignored_settings(void)
     for (size_t i = 0; hki_setting_at(i); i++) {
         const hki_setting *s = hki_setting_at(i);
         const char *path = s->type == HKI_SETTING_PATH ? hki_env_path(s->name) : NULL;
-        if (hki_is_on(path))
+        if (path && (hki_is_on(path) || hki_name_is(path, "default") || hki_name_is(path, "auto")))
             HKI_LOG(WARN, ENV, 0, "%s=%s is taken as the path ./%s: write that, or another path",
                     s->name, path, path);
     }
