@@ -15,8 +15,10 @@
 
 enum {
     ROUNDS = 12,
-    FIRST = 64 << 10, /* bytes of the first transfer, and at most */
+    PROBE = 4 << 10, /* bytes of the first transfer. On a very slow link, LEAST takes seconds */
+    LEAST = 64 << 10,
     MOST = 64 << 20,
+    VERY_SLOW_US = 300000,
     ENOUGH_US = 10000,   /* for the fastest host */
     TOO_LONG_US = 100000 /* for the slowest */
 };
@@ -43,7 +45,7 @@ static uint64_t transfer(hk_comm *c, int to, int from, uint8_t *buffer, size_t b
 static uint32_t measure_round(hk_comm *c, int to, int from)
 {
     bool connected = false, again = false; /* the first transfer takes longer */
-    for (size_t bytes = FIRST;;) {
+    for (size_t bytes = PROBE;;) {
         uint8_t *buffer = hki_alloc(2 * bytes);
         const uint64_t us = buffer ? transfer(c, to, from, buffer, bytes) : 0;
         hki_free(buffer);
@@ -51,8 +53,9 @@ static uint32_t measure_round(hk_comm *c, int to, int from)
         uint64_t ends[2] = {us, UINT64_MAX - us};
         if (hk_all_reduce(ends, ends, 2, HK_U64, HK_MIN, c, NULL, NULL) || !ends[0]) return 0;
         if (again) return (uint32_t)hki_max(bytes / us, 1);
-        again = connected &&
-                (ends[0] >= ENOUGH_US || UINT64_MAX - ends[1] >= TOO_LONG_US || bytes == MOST);
+        const uint64_t longest = UINT64_MAX - ends[1];
+        const bool enough = ends[0] >= ENOUGH_US || longest >= TOO_LONG_US || bytes == MOST;
+        again = connected && (bytes < LEAST ? longest >= VERY_SLOW_US : enough);
         if (connected && !again) bytes *= 2;
         connected = true;
     }
@@ -181,7 +184,9 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_RENDEZVO
     for (uint32_t r = 0; r < h->ranks; r++)
         measures = measures && all[r] != OFF;
     if (measures && !take_rates(comm, all)) {
+        const uint64_t begin_us = hki_now_us();
         const uint32_t measured = measure_hosts(comm);
+        if (measured != UNKNOWN) h->deadline_us += hki_now_us() - begin_us;
         if (mine == UNKNOWN) mine = measured;
         status = hki_peers_ready(h, mine, all, text);
         if (!status && take_rates(comm, all) && tune && h->rank == 0)
