@@ -4,12 +4,24 @@
 #include "processes.h"
 
 #include <sched.h>
+#include <sys/socket.h>
 
 #include "skip.h"
 
 #define BYTES 400000 /* 1.6 s on the link, and few enough for a socket's buffer */
 
-static bool shaped, destroys;
+typedef enum ending { DESTROY, SILENT_EXIT, ANNOUNCED_EXIT } ending;
+
+static bool shaped;
+static ending end;
+
+/* Drops the unsent data of all sockets at exit, as Linux does with orphans after some minutes. */
+static void reset_at_exit(void)
+{
+    const struct linger reset = {.l_onoff = 1};
+    for (int fd = 3; fd < 256; fd++)
+        setsockopt(fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset);
+}
 
 static bool succeeds(const char *command)
 {
@@ -29,31 +41,35 @@ static int last_broadcast(int rank, int ranks, int out)
         say(out, "%s", hk_last_error(comm));
         return FAILED;
     }
-    if (destroys && hk_comm_destroy(comm)) {
+    if (end == ANNOUNCED_EXIT) hk_announce_exit();
+    if (end != SILENT_EXIT) reset_at_exit();
+    if (end == DESTROY && hk_comm_destroy(comm)) {
         say(out, "%s", hk_last_error(NULL));
         return FAILED;
     }
     return memchr(data, 0, sizeof data) ? FAILED : FINE;
 }
 
-static void run(bool with_destroy)
+static void run(ending how)
 {
     world w;
     SKIP_IF(!shaped || !built_with("tcp"), "needs TCP, a network namespace (root) and tc");
-    destroys = with_destroy;
+    end = how;
     start(&w, 2, last_broadcast);
     finish(&w);
     expect(&w, 0, FINE, NULL);
     expect(&w, 1, FINE, NULL);
 }
 
-static void sender_destroys(void **state) { run(true); }
-static void sender_exits(void **state) { run(false); }
+static void sender_destroys(void **state) { run(DESTROY); }
+static void sender_exits(void **state) { run(SILENT_EXIT); }
+static void sender_announces_exit(void **state) { run(ANNOUNCED_EXIT); }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(sender_destroys),
-                                       cmocka_unit_test(sender_exits)};
+                                       cmocka_unit_test(sender_exits),
+                                       cmocka_unit_test(sender_announces_exit)};
     shaped = !unshare(CLONE_NEWNET) &&
              succeeds("ip link set lo mtu 1500 up && "
                       "echo 4096 2000000 4000000 > /proc/sys/net/ipv4/tcp_wmem && "

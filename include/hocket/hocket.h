@@ -226,7 +226,7 @@ HK_API int hk_comm_in_flight(hk_comm *comm);
 HK_API hk_status hk_fail(const char *reason);
 /* Tells the other ranks that this process has finished its work and is about to end without
  * hk_comm_destroy, so that they do not take its end for a crash. exit() does this by itself; call
- * it before _exit() or exec. */
+ * it before _exit() or exec. It first waits, within the timeout, until sent data is delivered. */
 HK_API void hk_announce_exit(void);
 
 HK_API int hk_comm_rank(const hk_comm *comm);

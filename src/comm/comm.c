@@ -166,8 +166,16 @@ static void lost(hki_poller *p, const hki_loss *loss)
 /* Retired, or the engine ends. */
 static void free_retired(hki_poller *p) { free_last(hki_comm_of(p)); }
 
-static const hki_poller_ops poller_ops = {progress, check,  unsent,      calls,
-                                          lost,     needed, free_retired};
+static uint64_t linger_us(hki_poller *p)
+{
+    const hk_comm *comm = hki_comm_of(p);
+    if (comm->tasks.broken) return 0;
+    const bool in_flight = unsent(p) || hki_routes_undelivered(&comm->routes) != UINT32_MAX;
+    return in_flight ? comm->settings.timeout_us : 0;
+}
+
+static const hki_poller_ops poller_ops = {progress, check,  unsent,       calls,
+                                          lost,     needed, free_retired, linger_us};
 
 static void warn_ignored_settings(void)
 {

@@ -67,18 +67,40 @@ static void in_child(void)
     pthread_mutex_init(&process.lock, NULL);
 }
 
+static uint64_t linger_us(const hki_engine *e)
+{
+    uint64_t most = 0;
+    for (hki_poller *p = e->pollers; p; p = p->next)
+        if (p->ops->linger_us) most = hki_max(most, p->ops->linger_us(p));
+    return most;
+}
+
+static bool delivered(void *arg) { return !linger_us(arg); }
+
+/* Linux drops an orphaned socket after a few minutes, with its data. A process that exits in the
+ * middle of an operation has not finished its work, and does not wait. */
+static void linger(hki_engine *e)
+{
+    const uint64_t us = e->unfinished || e->waiting_callers || e->calling ? 0 : linger_us(e);
+    if (us) hki_engine_wait(e, delivered, e, hki_now_us() + us);
+}
+
 /* A program that ends without hk_comm_destroy has not died: who does not need it goes on. */
 void hki_engine_announce_exit(void)
 {
     if (pthread_mutex_trylock(&process.lock)) return;
     hki_engine *e = process.engine;
-    if (e) atomic_store(&hki_segment_head_of(e->segment->base)->exited, 1u);
-    if (e && try_lock(e)) {
+    if (e) e->users++;
+    pthread_mutex_unlock(&process.lock);
+    if (!e) return;
+    atomic_store(&hki_segment_head_of(e->segment->base)->exited, 1u);
+    if (try_lock(e)) {
+        linger(e);
         for (hki_end *end = e->ends; end; end = end->next)
             if (end->transport->announce_exit) end->transport->announce_exit(end);
         hki_lock_give(&e->lock);
     }
-    pthread_mutex_unlock(&process.lock);
+    hki_engine_put(e);
 }
 
 static void watch_process(void)

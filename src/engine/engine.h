@@ -47,6 +47,9 @@ typedef struct hki_poller_ops {
     void (*lost)(hki_poller *, const hki_loss *); /* another poller has reported it */
     bool (*needed)(hki_poller *);          /* retired: do other ranks still read its memory? */
     void (*free)(hki_poller *);            /* retired: gone after this */
+    /* Returns how long an exit may wait for data of finished operations; 0: none is in flight.
+     * Optional. */
+    uint64_t (*linger_us)(hki_poller *);
 } hki_poller_ops;
 struct hki_poller {
     const hki_poller_ops *ops;
@@ -134,7 +137,7 @@ bool hki_engine_thread_group(hki_engine **engines, uint32_t n, char error[160]);
 void hki_engine_put(hki_engine *);
 /* The process-wide engine if there is one, counted. */
 hki_engine *hki_engine_present(void);
-/* Tells all peers that this process is about to exit cleanly. No lock is held. */
+/* Delivers what was sent, and tells all peers that this process exits cleanly. No lock is held. */
 void hki_engine_announce_exit(void);
 /* This process's record in the launcher's file; NULL: there is none. */
 hki_launcher_record *hki_launcher(void);

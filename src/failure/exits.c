@@ -12,6 +12,8 @@
 #define SCAN_US 50000
 /* A collective that has waited this long probes all remote peers that it needs. */
 #define PROBE_US 200000
+/* An unexplained exit is logged if no operation has failed of it by then. */
+#define WARN_US 500000
 
 typedef enum exit_kind { CLEAN, UNKNOWN, CRASH } exit_kind;
 
@@ -57,10 +59,11 @@ static exit_kind classify(const hki_failure *f, const hki_tasks *tasks, uint32_t
     if (status) return status == -1 ? CLEAN : CRASH;
     if (tasks->parting) return UNKNOWN; /* its goodbye may have been lost */
     if (f->silence_us) return CRASH;    /* fail-fast */
-    /* Another machine sees no exit status. There a process has crashed if its streams end without
-     * an announcement. */
-    const bool must_announce = state == HKI_REFUSES && !same_machine(tasks->routes, rank);
-    return must_announce && is_gone(tasks, rank, now_us) ? CRASH : UNKNOWN;
+    /* Another machine sees no exit status. There a process has crashed if a stream ends without
+     * an announcement. A reset proves nothing: after an outage it discards the announcement. */
+    const bool unannounced = state == HKI_REFUSES && tasks->routes->peers[rank]->unannounced &&
+                             !same_machine(tasks->routes, rank);
+    return unannounced && is_gone(tasks, rank, now_us) ? CRASH : UNKNOWN;
 }
 
 bool hki_failure_misses(const hki_tasks *tasks, uint32_t rank)
@@ -118,32 +121,28 @@ static bool all_peers_gone(const hki_tasks *tasks, uint64_t now_us)
     return true;
 }
 
-static void warn_unknown_exit(const hki_routes *routes, uint32_t rank)
+static void warn_unknown_exit(const hki_routes *routes, uint32_t rank, uint64_t now_us)
 {
     char who[160];
-    if (routes->peers[rank]->exit_logged) return;
-    routes->peers[rank]->exit_logged = true;
+    hki_peer *peer = routes->peers[rank];
+    if (!peer->warn_exit_us) peer->warn_exit_us = now_us + WARN_US;
+    if (now_us < peer->warn_exit_us) return;
+    peer->warn_exit_us = UINT64_MAX;
     hki_rank_text(routes->peers, routes->shape.ranks, rank, who, sizeof who);
     HKI_LOG(WARN, COLL, routes->shape.rank,
-            "%s is gone without hk_comm_destroy, and may have crashed: operations that need it "
-            "will fail",
-            who);
+            "%s is gone and may have crashed: operations that need it will fail", who);
 }
 
 static bool is_needed(const hki_failure *f, const hki_tasks *tasks, uint32_t rank, uint64_t now_us)
 {
     const hki_presence state = peer_state(tasks, rank, now_us);
     const bool ended = state != HKI_PRESENT && state < HKI_STOPPED;
-    if (collective_needs(tasks, rank, ended, now_us)) return true;
-    if (!ended) return false;
+    if (!ended) return collective_needs(tasks, rank, false, now_us);
     const exit_kind kind = classify(f, tasks, rank, state, now_us);
+    if (kind == UNKNOWN) warn_unknown_exit(tasks->routes, rank, now_us);
+    if (collective_needs(tasks, rank, true, now_us)) return true;
     if (kind == CRASH) return hki_failure_misses(tasks, rank);
-    if (receives_from_any(tasks)) return kind == UNKNOWN || all_peers_gone(tasks, now_us);
-    const hk_request *t = tasks->first;
-    if (kind == UNKNOWN && waits_long(t, now_us) && hki_failure_waited_for(t) != rank &&
-        is_gone(tasks, rank, now_us))
-        warn_unknown_exit(tasks->routes, rank);
-    return false;
+    return receives_from_any(tasks) && (kind == UNKNOWN || all_peers_gone(tasks, now_us));
 }
 
 uint32_t hki_failure_missing_peer(hki_failure *f, const hki_tasks *tasks, uint64_t now_us)

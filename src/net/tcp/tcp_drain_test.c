@@ -83,14 +83,36 @@ static void refusals_between_timeouts_do_not_add_up(void **state)
     assert_int_equal(dialed()->refused, 0);
 }
 
+static void end_of_stream_proves_a_missing_goodbye(void **state)
+{
+    connect_pair();
+    hki_link_broke(dialed());
+    UNTIL(accepted()->state == HKI_CLOSED);
+    assert_true(w.peer[0].unannounced);
+}
+
+static void reset_may_have_discarded_the_goodbye(void **state)
+{
+    const struct linger reset = {.l_onoff = 1};
+    connect_pair();
+    setsockopt(dialed()->fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset);
+    hki_link_broke(dialed());
+    while (accepted()->state != HKI_CLOSED)
+        hki_link_note(accepted(), &(hki_frame){.kind = HKI_FRAME_WAIT}, NULL);
+    assert_false(w.peer[0].unannounced);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, open_two, close_two)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {
-        TEST(kernel_outlasts_an_outage), TEST(abandoned_connection_carries_no_reply),
-        TEST(failed_write_keeps_received_data), TEST(peer_is_gone_only_after_its_data),
-        TEST(refusals_between_timeouts_do_not_add_up)};
+    const struct CMUnitTest tests[] = {TEST(kernel_outlasts_an_outage),
+                                       TEST(end_of_stream_proves_a_missing_goodbye),
+                                       TEST(reset_may_have_discarded_the_goodbye),
+                                       TEST(abandoned_connection_carries_no_reply),
+                                       TEST(failed_write_keeps_received_data),
+                                       TEST(peer_is_gone_only_after_its_data),
+                                       TEST(refusals_between_timeouts_do_not_add_up)};
     alarm(60); /* a lost message would be awaited forever */
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

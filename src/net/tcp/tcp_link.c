@@ -119,7 +119,7 @@ void hki_link_broke(hki_link *l)
     unpark(l);
     const bool attempt = l->out && l->comm && l->state != HKI_UP;
     l->state = attempt ? HKI_DIALING : HKI_CLOSED;
-    l->write_failed = false;
+    l->write_failed = l->reset = false;
     if (!attempt) record_break(l);
 }
 
@@ -206,8 +206,9 @@ static ssize_t get(hki_link *l, void *bytes, size_t n)
 }
 
 /* The peer has closed; what it said before, perhaps why, can still be read. */
-static void cannot_write(hki_link *l)
+static void cannot_write(hki_link *l, ssize_t error)
 {
+    l->reset |= error != -EPIPE;
     hki_link_read(l);
     l->write_failed = l->state == HKI_UP && l->complete == HKI_READ_AHEAD;
     if (l->write_failed)
@@ -221,7 +222,7 @@ static bool write_notes(hki_link *l, bool *moved)
     while (l->notes_sent < l->notes_bytes) {
         const ssize_t n = put(l, l->notes + l->notes_sent, l->notes_bytes - l->notes_sent, NULL, 0);
         if (n < 0) {
-            cannot_write(l);
+            cannot_write(l, n);
             return false;
         }
         if (n == 0) return false;
@@ -292,7 +293,7 @@ bool hki_link_write(hki_link *l)
             if (!allowed) break;
             const ssize_t n = several ? put(l, joined, allowed, NULL, 0)
                                       : write_some(l, c, allowed);
-            if (n < 0) cannot_write(l);
+            if (n < 0) cannot_write(l, n);
             if (n <= 0) break;
             if (l->tcp->rate) l->tcp->bucket -= (uint64_t)n;
             moved = true;
@@ -484,11 +485,15 @@ static void alive(hki_link *l, const hki_frame *f)
 }
 
 /* An exit also concerns the communicators that have no link to that process. */
-static void record_exit(const hki_tcp *t, uint64_t token)
+static void record_exit(const hki_link *l, bool announced)
 {
-    for (const hki_tcp_comm *c = t->comms; c; c = c->next)
-        for (uint32_t r = 0; r < c->shape.ranks; r++)
-            c->peers[r]->exits |= c->peers[r]->token == token;
+    const uint64_t token = l->comm->peers[l->peer]->token;
+    for (const hki_tcp_comm *c = l->tcp->comms; c; c = c->next)
+        for (uint32_t r = 0; r < c->shape.ranks; r++) {
+            if (c->peers[r]->token != token) continue;
+            c->peers[r]->exits |= announced;
+            c->peers[r]->unannounced |= !announced;
+        }
 }
 
 /* A note is complete in the inbox, or not yet. */
@@ -511,7 +516,7 @@ static bool note(hki_link *l, const hki_frame *f)
         c->others[l->peer].waits_us = hki_now_us();
         c->others[l->peer].waiting_for = f->extra;
     }
-    if (f->kind == HKI_FRAME_GOODBYE && f->extra) record_exit(l->tcp, c->peers[l->peer]->token);
+    if (f->kind == HKI_FRAME_GOODBYE && f->extra) record_exit(l, true);
     if (f->kind == HKI_FRAME_GOODBYE && !f->extra) {
         l->goodbye = c->others[l->peer].left = true;
         c->others[l->peer].lost_us = hki_now_us();
@@ -658,6 +663,8 @@ bool hki_link_read(hki_link *l)
             if (n > 0) l->inbox_bytes += (size_t)n;
         }
         if (n == -EBADMSG) corrupt(l);
+        if (n == -EPIPE && !l->reset && l->state == HKI_UP && !l->comm->others[l->peer].left)
+            record_exit(l, false);
         if (n < 0) hki_link_broke(l);
         if (n <= 0) break;
         moved = true;

@@ -67,6 +67,7 @@ struct hki_link {
     bool told_end;                 /* our failure report went out on it */
     uint32_t refused;              /* out: attempts in a row that were refused */
     bool goodbye;                  /* the peer said it; what follows is no failure */
+    bool reset;                    /* a write took the error, so reads see a plain end of file */
     bool write_failed;             /* it stays UP until all that has arrived is read */
     uint32_t peer, channel, index; /* index: which of the sockets of its direction */
     uint64_t since_us;             /* of the current state */
