@@ -4,13 +4,21 @@
 
 #include "os/os.h"
 
+static hki_group *new_group(hk_comm *comm)
+{
+    hki_group *g = comm->spare_group ? comm->spare_group : hki_alloc(sizeof *g);
+    comm->spare_group = NULL;
+    if (g) *g = (hki_group){.owner = pthread_self()};
+    return g;
+}
+
 HK_API hk_status hk_group_start(hk_comm *comm)
 {
     hk_status status = hki_comm_usable(comm);
     if (status) return status;
     hki_lock_take(&comm->engine->lock);
     hki_group **at = hki_group_at(comm);
-    if (!*at && (*at = hki_alloc(sizeof **at))) (*at)->owner = pthread_self();
+    if (!*at) *at = new_group(comm);
     if (*at)
         (*at)->depth++;
     else
@@ -73,7 +81,8 @@ HK_API hk_status hk_group_end(hk_comm *comm, hk_request **request)
     } else if (--g->depth == 0) {
         *at = g->next;
         status = launch(comm, g, request);
-        hki_free(g);
+        hki_free(comm->spare_group);
+        comm->spare_group = g;
     }
     HKI_STATS_LEAVE(comm->tasks.stats, since, "group", comm->tasks.seq, !request);
     hki_lock_give(&comm->engine->lock);

@@ -280,6 +280,7 @@ void hki_comm_free(hk_comm *comm)
         comm->uses = u->next;
         hki_free(u);
     }
+    hki_free(comm->spare_group);
     hki_error_forget(comm);
     comm->magic = 0;
     if (!hki_routes_needed(&comm->routes)) {

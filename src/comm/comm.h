@@ -67,6 +67,7 @@ struct hk_comm {
     hki_tasks tasks;
     hki_failure failure;
     hki_group *groups;
+    hki_group *spare_group; /* for the next hk_group_start, or NULL */
     hki_memo memo[HKI_COLLECTIVES];
     /* derived communicators */
     uint64_t splits;
