@@ -70,6 +70,7 @@ hk_request *hki_p2p_new(hki_tasks *tasks, const hki_signature *call, const void 
     t->peer = call->root == HK_ANY_SOURCE ? HKI_ANY_RANK : (uint32_t)call->root;
     t->tag = call->tag;
     t->timeout_us = tasks->timeout_us;
+    t->moved = 0;
     t->own_signature = *call;
     t->signature = &t->own_signature;
     t->seq = tasks->p2p.next_id + 1;

@@ -52,7 +52,6 @@ struct hk_request {
     hk_status status;
     uint64_t seq, fingerprint;
     const hki_signature *signature;
-    hki_signature own_signature; /* point-to-point */
     hki_after_list after;
     hk_event *event; /* recorded when it is over, or NULL */
     void (*done)(void *arg, hk_status status);
@@ -64,6 +63,9 @@ struct hk_request {
         hki_run run; /* of a collective */
         struct {
             hki_tree_node match_node, ready_node; /* of a send or receive: see hki_p2p */
+            hki_signature own_signature;
+            size_t moved;
+            uint32_t matched_id;
         };
     };
     const uint8_t *in;
@@ -75,9 +77,8 @@ struct hk_request {
     uint32_t stalls;
     /* point-to-point */
     hki_p2p_state p2p;
-    uint32_t peer, id, matched_id;
+    uint32_t peer, id;
     int32_t tag;
-    size_t moved;
     float *residual; /* as hk_options */
     int *source; /* of a receive: where the caller wants to read whom it matched, or NULL */
     hki_tree_node in_node, out_node; /* see hki_dependencies */
