@@ -15,7 +15,8 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* Hashes binary data as it is, and text without the white space that docs/wire.md names. */
+/* Hashes binary data as it is, and text without the white space that docs/internals/protocol.md
+ * names. */
 static void expected_hash(const hki_sodium *sodium, const uint8_t *data, size_t size, uint8_t *hash)
 {
     uint8_t reduced[HKI_SECRET_MOST + 1], *end = reduced + sizeof reduced, *at = end;

@@ -381,7 +381,7 @@ static int look(plan_options *o, hk_tool_plans *plans)
 
 static const char doc[] =
     "Prints what each rank does in an algorithm, proves that it is right, and counts what it costs."
-    "\vWithout --check, --cost or --show it prints the plans as text, which docs/plan.md explains. "
+    "\vWithout --check, --cost or --show it prints the plans as text (docs/internals/plan.md). "
     "These three options also accept a FILE with the plans of all ranks (or - for standard input) "
     "instead of OP and ALGO.\n\n"
     "Examples:\n"

@@ -329,7 +329,7 @@ static void print_cluster(const sim_options *o)
 static const char doc[] =
     "Simulates one operation of very many ranks, with the plans that its algorithms write."
     "\vWithout ALGO it compares all algorithms, and < marks the fastest. With several numbers of "
-    "ranks it prints only the fastest. docs/at-scale.md says what the simulation leaves out.\n\n"
+    "ranks it prints only the fastest. docs/reference/simulator.md says what it leaves out.\n\n"
     "Examples:\n"
     "  hocket sim all_reduce --ranks 4096\n"
     "  hocket sim all_reduce --ranks 8,64,512,4096 --bytes 4K,1M,256M\n"

@@ -56,7 +56,7 @@ static const char doc[] =
     "\vThe report shows for each rank the time in operations and inside hocket, the overlap and "
     "the bandwidth. For each operation it shows the duration, divided into waiting for the last "
     "rank and transfer. Then it lists which rank was last how often, sizes and spans. "
-    "docs/seeing.md explains each figure.\n\n"
+    "docs/troubleshooting.md explains each figure.\n\n"
     "Example:\n"
     "  HOCKET_TRACE=t hocket run -n 4 -- ./train\n"
     "  hocket trace t -o t.json";

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Prints the report of hocket trace. docs/seeing.md explains each figure. */
+ * Prints the report of hocket trace. docs/troubleshooting.md explains each figure. */
 #include "trace.h"
 
 #include "output.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * hocket: collective communication on CPUs. docs/api.md explains each call.
+ * hocket: collective communication on CPUs. docs/reference/api.md explains each call.
  *
  * A *communicator* joins several *ranks*. A rank is one process, or one thread
  * (hk_comm_create_local). In an operation such as all_reduce, the ranks exchange or combine
@@ -478,7 +478,7 @@ typedef struct hk_stats_t {
     /* part of links[0].bytes_sent: read or written in place by the other rank or this one, without
      * a copy */
     HK_ALIASES(uint64_t zero_copy_bytes, bytes_lent;);
-    /* The rest is 0 without HOCKET_STATS=1 or HOCKET_TRACE. docs/seeing.md explains each
+    /* The rest is 0 without HOCKET_STATS=1 or HOCKET_TRACE. docs/troubleshooting.md explains each
      * figure. */
     HK_ALIASES(uint64_t elapsed_ns, seen_ns;); /* since the communicator was created */
     uint64_t span_ns;            /* time of the program's threads in spans */

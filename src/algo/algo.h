@@ -9,7 +9,8 @@
  * conformance tests test it.
  *
  * `emit` works with blocks, and knows nothing of bytes, addresses or errors. It is never called for
- * one rank: the builder writes that plan. docs/adding.md shows how to write an algorithm. */
+ * one rank: the builder writes that plan. docs/internals/extending.md shows how to write an
+ * algorithm. */
 #ifndef HKI_ALGO_H
 #define HKI_ALGO_H
 

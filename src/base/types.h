@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The tables of element types and of reductions. Names, sizes, kernels, tools and Python take what
- * they need from here. docs/adding.md says what else a new row needs.
+ * they need from here. docs/internals/extending.md says what else a new row needs.
  *
  * A table is a macro that takes other macros as arguments, one for each kind of row. It expands to
  * one call of them for each row. HKI_NOT leaves out a kind. */

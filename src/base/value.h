@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Parsers for values that users type in variables, flags, API strings and files; docs/settings.md
- * gives the syntax. All of them ignore letter case and surrounding white space, do not depend on
- * the locale, and keep no pointer. A parser that returns false leaves its output unchanged. */
+ * Parsers for values that users type in variables, flags, API strings and files;
+ * docs/reference/environment.md gives the syntax. All of them ignore letter case and surrounding
+ * white space, do not depend on the locale, and keep no pointer. A parser that returns false leaves
+ * its output unchanged. */
 #ifndef HKI_VALUE_H
 #define HKI_VALUE_H
 

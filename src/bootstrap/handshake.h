@@ -4,7 +4,7 @@
  * environment, only memory.
  *
  * Every rank gets the same tables, with one row for each rank, and draws the same conclusions from
- * them, errors included. docs/wire.md is the standard for the bytes. */
+ * them, errors included. docs/internals/protocol.md is the standard for the bytes. */
 #ifndef HKI_HANDSHAKE_H
 #define HKI_HANDSHAKE_H
 

@@ -14,7 +14,7 @@
 /* A field from JOB_STEP on is set only if that launcher started all ranks of the job. */
 enum { JOB_NAME, ALLOCATION, JOB_STEP, MPI_JOB, TORCHRUN, FIELDS };
 enum { HASH_BYTES = 8, LABEL_BYTES = 48, FIELD_BYTES = HASH_BYTES + LABEL_BYTES };
-_Static_assert(HK_TOOL_IDENTITY_BYTES == FIELDS * FIELD_BYTES, "see docs/wire.md");
+_Static_assert(HK_TOOL_IDENTITY_BYTES == FIELDS * FIELD_BYTES, "see docs/internals/protocol.md");
 
 #define SLURM_MAX_NORMAL_STEP 0xfffffff0U /* above: batch script, salloc shell, ssh session */
 

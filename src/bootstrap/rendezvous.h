@@ -7,7 +7,7 @@
  * Strangers can do no harm. Over a local socket only this user is heard. Over TCP a connection must
  * prove within 5 s that it knows the secret of the job, if there is one (bootstrap/stream.h). No
  * allocation has a size that a peer sent, and at most 64 connections wait for their proof.
- * docs/wire.md is the standard for the bytes.
+ * docs/internals/protocol.md is the standard for the bytes.
  *
  * Most of these functions wait for others, so no lock is held. Addresses are copied. */
 #ifndef HKI_RENDEZVOUS_H

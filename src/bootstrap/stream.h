@@ -4,8 +4,8 @@
  * end, frames travel as they are. Over TCP both ends first prove that they know the key of the
  * meeting (secure/noise.h), and seal everything that they send after it.
  *
- * Streams and proofs contain keys: allocate them by hki_map_keys. docs/wire.md is the standard for
- * the bytes. */
+ * Streams and proofs contain keys: allocate them by hki_map_keys. docs/internals/protocol.md is the
+ * standard for the bytes. */
 #ifndef HKI_STREAM_H
 #define HKI_STREAM_H
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads and writes the bytes on a TCP lane, with pure functions that accept any input. docs/wire.md
- * is the standard.
+ * Reads and writes the bytes on a TCP lane, with pure functions that accept any input.
+ * docs/internals/protocol.md is the standard.
  *
  * A connection begins with a hello from the side that has connected, and a welcome from the other
  * side. Then frames follow: a head of 64 bytes and `bytes` of payload. Every head ends in a CRC32C

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The table of all settings. Parsing, defaults, `hocket info env` and docs/settings.md follow it;
- * run `make docs` after a change. Rows and returned strings are static. */
+ * The table of all settings. Parsing, defaults, `hocket info env` and docs/reference/environment.md
+ * follow it; run `make docs` after a change. Rows and returned strings are static. */
 #ifndef HKI_SETTINGS_TABLE_H
 #define HKI_SETTINGS_TABLE_H
 

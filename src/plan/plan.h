@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * A plan is what one rank does for one call: a list of steps over slices of named buffers.
- * docs/plan.md is the standard.
+ * docs/internals/plan.md is the standard.
  *
  * Algorithms write the steps in plain sequential order, and this order is the meaning. Two steps
  * may overlap in time if their slices do not conflict and the order of messages allows it.

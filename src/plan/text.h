@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Writes plans as text and reads them back: parse(print(p)) equals p. docs/plan.md has the grammar.
+ * Writes plans as text and reads them back: parse(print(p)) equals p. docs/internals/plan.md has
+ * the grammar.
  *
  *     plan all_reduce ring, rank 1 of 4, 1000 f32 sum, span 1
  *     in   4 blocks of 250

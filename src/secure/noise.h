@@ -8,8 +8,8 @@
  * 16 listener -> dialer    key 32 | answer 8 | tag 16 dialer -> listener    tag 16
  *
  * Message 1 shows whether the dialer knows the key, before anything is stored or computed for it
- * but a few hashes. Message 3 shows that message 1 was not a repetition. docs/wire.md is the
- * standard. */
+ * but a few hashes. Message 3 shows that message 1 was not a repetition. docs/internals/protocol.md
+ * is the standard. */
 #ifndef HKI_NOISE_H
 #define HKI_NOISE_H
 

@@ -35,7 +35,7 @@ static void say(hki_world *w, const char *format, ...)
     va_end(args);
 }
 
-/* Of sends and receives, the messages of docs/wire.md, section 4. */
+/* Of sends and receives, the messages of docs/internals/protocol.md, section 4. */
 static void sent(void *arg, const hki_sim_message *message)
 {
     hki_world *w = arg;

@@ -358,7 +358,7 @@ static void a_backlog_times_out_only_when_it_stops(void **state)
 
 /* ---- What a false or broken rank may send */
 
-/* See docs/wire.md, section 4. */
+/* See docs/internals/protocol.md, section 4. */
 typedef struct forgery {
     size_t bytes; /* with the head of 24 */
     uint8_t kind, dtype;

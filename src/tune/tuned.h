@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Parses and merges the tune file, which users may edit (docs/settings.md):
+ * Parses and merges the tune file, which users may edit (docs/reference/environment.md):
  *
  *     hocket tune 1, 2 CPUs: AMD EPYC
  *     all_reduce 4 shared 2049-32768 direct

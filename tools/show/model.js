@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * How long an algorithm takes: the model of `hocket plan --cost`, which docs/plan.md explains.
- * `model` has its figures: microseconds, GB/s (1000 bytes a microsecond), and the bytes of the full
- * vector. */
+ * How long an algorithm takes: the model of `hocket plan --cost`, which docs/internals/plan.md
+ * explains. `model` has its figures: microseconds, GB/s (1000 bytes a microsecond), and the bytes
+ * of the full vector. */
 
 function costOf(play, model, size = model.size)
 {

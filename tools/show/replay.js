@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * From the plans of all ranks, as `hocket plan` prints them, to rounds: what moves in each, and who
- * holds what after it. docs/plan.md explains plans. */
+ * holds what after it. docs/internals/plan.md explains plans. */
 
 /* 'out[5..0]' of 8 blocks: out5 out6 out7 out0 */
 function placesOf(slice, blocks)

@@ -171,7 +171,7 @@ HK_API hk_tool_plans *hk_tool_plans_build(const hk_tool_call *call, uint32_t ran
 /* The line that states the format version of a plan file. A file without it has version 1. */
 #define HK_TOOL_PLAN_FORMAT_LINE "# hocket plan format "
 #define HK_TOOL_PLAN_FORMAT 1
-/* Reads plans from text (docs/plan.md) that has one plan for each rank, in any order. */
+/* Reads plans from text (docs/internals/plan.md) that has one plan for each rank, in any order. */
 HK_API hk_tool_plans *hk_tool_plans_read(const char *text, size_t len, char error[HK_TOOL_TEXT]);
 HK_API void hk_tool_plans_free(hk_tool_plans *plans);
 /* Returns the call, whose strings are valid as long as the plans; the number of steps of the
@@ -246,7 +246,7 @@ HK_API int hk_tool_cost_of(const hk_tool_call *call, hk_tool_cost *cost);
  * its first `steps` steps. Up to 64 ranks. */
 HK_API hk_status hk_tool_plans_hold(const hk_tool_plans *plans, uint32_t steps, uint64_t *sets);
 
-/* ---- Simulation of many ranks (docs/at-scale.md) */
+/* ---- Simulation of many ranks (docs/reference/simulator.md) */
 
 /* Hosts of consecutive ranks, and what connects them. Each link has two directions. */
 typedef struct hk_tool_cluster {

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The library's value parsers and settings table, for tools and bindings. docs/settings.md gives
- * the syntax. Parsers return 1, or 0 for invalid text. Returned strings are static. */
+ * The library's value parsers and settings table, for tools and bindings.
+ * docs/reference/environment.md gives the syntax. Parsers return 1, or 0 for invalid text. Returned
+ * strings are static. */
 #ifndef HOCKET_SETTINGS_H
 #define HOCKET_SETTINGS_H
 

@@ -2,7 +2,7 @@
  *
  * Encrypts what a link sends and receives, if the user wants that (HOCKET_SECURITY=private). It
  * stands between the link and its socket: bytes go in and come out as they do there, and travel in
- * sealed records. docs/wire.md is the standard for the bytes.
+ * sealed records. docs/internals/protocol.md is the standard for the bytes.
  *
  * A seal has buffers like those of the kernel. So bytes may still wait here when the link has none
  * left to send, or when the socket has none left to read. */
