@@ -1,20 +1,20 @@
-# The `hocket` command: one file per sub-command over the public headers only.
-file(GLOB TOOL_SOURCES CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/tools/*.c)
+# The `hocket` command: one folder per sub-command over the public headers only.
+file(GLOB_RECURSE TOOL_SOURCES CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/tools/*.c)
 list(APPEND TOOL_SOURCES ${PROJECT_BINARY_DIR}/gen/tool_commands.c)
 
 # The parts of the page that `hocket show` writes, as `const tool_file NAME`.
 function(hocket_embed name)
   set(bytes "")
   foreach(f ${ARGN})
-    file(READ ${PROJECT_SOURCE_DIR}/tools/show/${f} hex HEX)
+    file(READ ${PROJECT_SOURCE_DIR}/tools/show/page/${f} hex HEX)
     string(APPEND bytes "${hex}")
     set_property(DIRECTORY ${PROJECT_SOURCE_DIR} APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS
-                 ${PROJECT_SOURCE_DIR}/tools/show/${f})
+                 ${PROJECT_SOURCE_DIR}/tools/show/page/${f})
   endforeach()
   string(REGEX REPLACE "(..)" "0x\\1," bytes "${bytes}")
   file(CONFIGURE OUTPUT ${PROJECT_BINARY_DIR}/gen/${name}.c CONTENT
-"/* Generated from ${ARGN} in tools/show. */
-#include \"${PROJECT_SOURCE_DIR}/tools/tool.h\"
+"/* Generated from ${ARGN} in tools/show/page. */
+#include \"${PROJECT_SOURCE_DIR}/tools/common/tool.h\"
 
 extern const tool_file ${name};
 static const unsigned char text[] = {${bytes}};
@@ -32,6 +32,7 @@ if(HOCKET_COMMAND)
   add_executable(hocket_command ${TOOL_SOURCES})
   set_target_properties(hocket_command PROPERTIES OUTPUT_NAME hocket)
   target_compile_definitions(hocket_command PRIVATE _GNU_SOURCE)
+  target_include_directories(hocket_command PRIVATE ${PROJECT_SOURCE_DIR}/tools)
   target_link_libraries(hocket_command PRIVATE hocket_static)
 endif()
 

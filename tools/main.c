@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The `hocket` command: finds the sub-command, or lists them by question. */
-#include "tool.h"
+#include "common/tool.h"
 
-#include "output.h"
+#include "common/output.h"
 
 #include <stdio.h>
 #include <string.h>

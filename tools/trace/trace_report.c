@@ -2,7 +2,7 @@
  * Prints the report of hocket trace. docs/troubleshooting.md explains each figure. */
 #include "trace.h"
 
-#include "output.h"
+#include "common/output.h"
 
 #include <stdlib.h>
 #include <string.h>

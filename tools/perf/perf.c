@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket perf: reads the command line, and starts or joins the ranks. */
-#include "launch.h"
+#include "run/launch.h"
 #include "perf.h"
 
 #include <stdlib.h>

@@ -6,7 +6,7 @@
  * the others, which waited for it. Times are microseconds. */
 #include "trace.h"
 
-#include "output.h"
+#include "common/output.h"
 
 #include <stdlib.h>
 #include <string.h>

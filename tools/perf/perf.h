@@ -5,7 +5,7 @@
 #ifndef HOCKET_PERF_H
 #define HOCKET_PERF_H
 
-#include "tool.h"
+#include "common/tool.h"
 
 typedef struct perf_op perf_op;
 

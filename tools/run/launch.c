@@ -3,7 +3,7 @@
 #include "launch.h"
 
 #include "launch_clock.h"
-#include "output.h"
+#include "common/output.h"
 
 #include <errno.h>
 #include <fcntl.h>

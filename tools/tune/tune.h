@@ -5,7 +5,7 @@
 #ifndef HOCKET_TUNE_H
 #define HOCKET_TUNE_H
 
-#include "tool.h"
+#include "common/tool.h"
 
 enum { TUNE_COUNTS = 16 };
 

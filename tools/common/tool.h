@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What the sub-commands of `hocket` share. A sub-command is one file that defines
+ * What the sub-commands of `hocket` share. A sub-command is one folder that defines
  * `const tool_command tool_command_NAME`, and the build finds it. Tools use the public headers and
  * libc only. */
 #ifndef HOCKET_TOOL_H

@@ -9,7 +9,7 @@
 #ifndef HOCKET_TRACE_TOOL_H
 #define HOCKET_TRACE_TOOL_H
 
-#include "tool.h"
+#include "common/tool.h"
 
 #include <stdio.h>
 

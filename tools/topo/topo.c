@@ -2,9 +2,9 @@
  *
  * hocket topo: draws this machine, and the hosts of a job. It reads what hwloc writes as XML.
  * Without hwloc it writes a shorter text of the same form from /sys. */
-#include "tool.h"
+#include "common/tool.h"
 
-#include "output.h"
+#include "common/output.h"
 
 #include <dlfcn.h>
 #include <errno.h>

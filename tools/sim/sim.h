@@ -4,7 +4,7 @@
 #ifndef HOCKET_TOOL_SIM_H
 #define HOCKET_TOOL_SIM_H
 
-#include "tool.h"
+#include "common/tool.h"
 
 enum { SIM_LIST = 16 };
 

@@ -4,7 +4,7 @@
 #ifndef HOCKET_TOOL_PLAN_H
 #define HOCKET_TOOL_PLAN_H
 
-#include "tool.h"
+#include "common/tool.h"
 
 #include <stdio.h>
 

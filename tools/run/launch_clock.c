@@ -5,7 +5,7 @@
  * The latter covers the cgroup freezer and debuggers, which send no signal. */
 #include "launch_clock.h"
 
-#include "tool.h"
+#include "common/tool.h"
 
 #include <signal.h>
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket explain: predicts how long each algorithm takes for a call, and says what the limit is. */
-#include "output.h"
-#include "plan.h"
+#include "common/output.h"
+#include "plan/plan.h"
 
 #include <stdio.h>
 #include <stdlib.h>

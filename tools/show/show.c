@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket show: writes a page that plays algorithms. The page consists of the files in tools/show/
  * and of the plans as text. It reads the plans itself and draws what they do. */
-#include "plan.h"
+#include "plan/plan.h"
 
-#include "output.h"
+#include "common/output.h"
 
 #include <stdio.h>
 #include <stdlib.h>

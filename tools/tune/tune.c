@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket tune: reads the command line, and starts a job for each number of ranks. */
-#include "launch.h"
-#include "output.h"
+#include "run/launch.h"
+#include "common/output.h"
 #include "tune.h"
 
 #include <inttypes.h>

@@ -8,7 +8,7 @@
 #ifndef HOCKET_LAUNCH_H
 #define HOCKET_LAUNCH_H
 
-#include "tool.h"
+#include "common/tool.h"
 
 #include <poll.h>
 #include <sched.h>

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket sim: simulates one operation of very many ranks. */
-#include "plan.h"
+#include "plan/plan.h"
 #include "sim.h"
 
 #include <stdio.h>

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket info: prints what this build can do and what this machine has, from the tables that the
  * library itself uses. */
-#include "output.h"
-#include "tool.h"
+#include "common/output.h"
+#include "common/tool.h"
 
 #include <errno.h>
 #include <inttypes.h>
