@@ -2,8 +2,8 @@
  * Any bytes are a plan or an error; a plan that was read prints to what reads as the same plan; and
  * whatever was read, the passes and the checker can take. */
 #include "plan/check.h"
-#include "plan/holds.h"
-#include "plan/text.h"
+#include "inspect/holds.h"
+#include "inspect/text.h"
 
 #include <stdlib.h>
 

@@ -5,7 +5,7 @@
  * BLESS=1 writes the files anew: the diff is the review. An algorithm without a file is only
  * reported, a file without its algorithm is not looked at. */
 #include "algo/plans_test.h"
-#include "plan/text.h"
+#include "inspect/text.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

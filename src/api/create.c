@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Creates communicators whose ranks are processes. They meet by an id, or at an address that the
  * launcher gives. */
-#include "api/links.h"
+#include "comm/links.h"
 #include "bootstrap/launch.h"
 #include "diag/log.h"
 #include "os/os.h"

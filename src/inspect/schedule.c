@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "scale/schedule.h"
+#include "inspect/schedule.h"
 
 #include <stdlib.h>
 

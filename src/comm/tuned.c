@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "api/tuned.h"
+#include "comm/tuned.h"
 
 #include "diag/log.h"
 #include "os/os.h"

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Parses plans, line by line. Every number is checked against its limit before it is used as an
  * index or a size. */
-#include "plan/text.h"
+#include "inspect/text.h"
 
 #include "base/value.h"
 #include "compat/compat.h"

@@ -3,9 +3,9 @@
  * One rank of each host takes part. In round k host h sends to host h + 2^k and receives from host
  * h - 2^k, all at the same time, more and more until it takes long enough to tell the rate. The
  * rate of a host is the best of its rounds, so one slow partner does not count against it. */
-#include "api/links.h"
+#include "comm/links.h"
 
-#include "api/tuned.h"
+#include "comm/tuned.h"
 #include "diag/log.h"
 
 #include <limits.h>

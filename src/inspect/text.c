@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Prints plans, and compares them. */
-#include "plan/text.h"
+#include "inspect/text.h"
 
 #include <stdarg.h>
 #include <stdio.h>

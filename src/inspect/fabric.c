@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "scale/fabric.h"
+#include "inspect/fabric.h"
 
 void hki_fabric_init(hki_fabric *n, uint32_t hosts, const hk_tool_cluster *c)
 {

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The functions of hocket/unstable/plan.h that build, read, print and check plans. */
-#include "api/tool_plans.h"
+#include "inspect/tool_plans.h"
 #include "plan/reduction.h"
 #include "plan/check.h"
-#include "plan/holds.h"
-#include "plan/text.h"
+#include "inspect/holds.h"
+#include "inspect/text.h"
 
 #include <hocket/unstable/plan.h>
 #include <stdio.h>

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "scale/simulate.h"
+#include "inspect/simulate.h"
 
-#include "scale/fabric.h"
+#include "inspect/fabric.h"
 
 #include <float.h>
 

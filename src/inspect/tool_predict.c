@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The functions of hocket/unstable/plan.h that predict times and tell choices. */
-#include "api/tool_plans.h"
+#include "inspect/tool_plans.h"
 #include "tune/choose.h"
 #include "tune/predict.h"
 

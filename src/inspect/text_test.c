@@ -4,7 +4,7 @@
  * line. */
 #include "algo/plans_test.h"
 #include "plan/check.h"
-#include "plan/text.h"
+#include "inspect/text.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The function of hocket/unstable/plan.h that simulates many ranks. */
-#include "api/tool_plans.h"
-#include "scale/simulate.h"
+#include "inspect/tool_plans.h"
+#include "inspect/simulate.h"
 #include "tune/choose.h"
 
 #include <stdio.h>

@@ -6,7 +6,7 @@
 #ifndef HKI_SIMULATE_H
 #define HKI_SIMULATE_H
 
-#include "scale/schedule.h"
+#include "inspect/schedule.h"
 
 #include <hocket/unstable/plan.h>
 

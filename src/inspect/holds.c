@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "plan/holds.h"
+#include "inspect/holds.h"
 
 #include <string.h>
 
