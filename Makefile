@@ -31,13 +31,13 @@ setup:
 	@$(SETUP)
 
 demo: all
-	@scripts/demo $(BUILD_DIR)
+	@examples/demo $(BUILD_DIR)
 
 # Python cannot load a sanitized library. The timeout only guards against hangs.
 check: all
 	@grep -q '^HOCKET_SANITIZE:STRING=.' $(BUILD_DIR)/CMakeCache.txt \
 		|| scripts/python $(BUILD_DIR) --if-needed
-	@scripts/check $(BUILD_DIR) -j $(JOBS) --timeout 900 $(CTEST_FLAGS)
+	@tests/run $(BUILD_DIR) -j $(JOBS) --timeout 900 $(CTEST_FLAGS)
 
 # Debug information and optimization as usual; the tests know from the compiler that they are
 # sanitized and take fewer combinations.
@@ -56,44 +56,44 @@ tsan:
 # another revision, and beside the machine's limits.
 bench: all
 	@$(if $(BASE),,scripts/setup bench || true) # what is missing is left out
-	@scripts/bench --build $(BUILD_DIR) $(if $(BASE),--base $(BASE)) $(ARGS)
+	@bench/collectives/run --build $(BUILD_DIR) $(if $(BASE),--base $(BASE)) $(ARGS)
 
 # make ladder [LADDER_ARGS="--rounds 2 --parts rungs,overlap"]: what each way of reducing gradients
 # gives, by wall clock (docs/train.md).
 ladder: all
-	@scripts/ladder --build $(BUILD_DIR) $(LADDER_ARGS)
+	@bench/training/ladder --build $(BUILD_DIR) $(LADDER_ARGS)
 
 # A cluster of network namespaces with shaped links; needs root. lab-check: its checks alone, passed
 # over where there can be no lab.
 lab: all
 	@scripts/setup lab
-	@scripts/lab --build $(BUILD_DIR) $(ARGS)
+	@bench/collectives/lab --build $(BUILD_DIR) $(ARGS)
 
 lab-check: all
 	@scripts/setup lab
-	@scripts/lab --build $(BUILD_DIR) --quick || [ $$? = 77 ]
+	@bench/collectives/lab --build $(BUILD_DIR) --quick || [ $$? = 77 ]
 
 # make wire [ARGS=--quick]: trains two models over links of 100 Mbit/s, with and without what makes
 # that faster (docs/slow-networks.md). Needs root; passed over where there can be no lab.
 wire: all
 	@scripts/setup lab
-	@scripts/wire --build $(BUILD_DIR) $(ARGS) || [ $$? = 77 ]
+	@bench/training/wire --build $(BUILD_DIR) $(ARGS) || [ $$? = 77 ]
 
 # make faults [ARGS=--quick]: kills, stops and cuts off ranks of running jobs, and checks what the
 # others report.
 faults: all
 	@scripts/setup faults
-	@scripts/faults --build $(BUILD_DIR) $(ARGS)
+	@bench/faults/run --build $(BUILD_DIR) $(ARGS)
 
 # Plays the pages of `hocket show` in a browser, and compares what they count with the plans.
 show-check: all
 	@scripts/setup browser
-	@tests/run_show.py $(BUILD_DIR)
+	@tests/cli/run_show.py $(BUILD_DIR)
 
 # The tests of what depends on the CPU, for aarch64, under qemu.
 aarch64:
 	@scripts/setup aarch64
-	@scripts/aarch64 build-aarch64
+	@tests/packaging/aarch64 build-aarch64
 
 # make compat [ARGS="-k trace"]: programs, binaries and files of earlier releases, against this
 # build (docs/compatibility.md). Needs the git history.
@@ -104,7 +104,7 @@ compat: all
 # How ranks share memory, on a machine that reorders loads and stores (tests/models).
 model:
 	@scripts/setup model
-	@scripts/model
+	@tests/models/run
 
 # make install [PREFIX=/usr/local] [DESTDIR=/tmp/staged]. By ldconfig programs find the library at
 # once.
@@ -138,7 +138,7 @@ tidy: all
 # Checks every file that is not in .lint-exempt, then that each linter rejects a planted fault.
 lint:
 	@scripts/lint
-	@tests/lint_test.py
+	@tests/packaging/lint_test.py
 
 fmt:
 	@scripts/format

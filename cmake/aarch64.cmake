@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # The toolchain of `make aarch64`: Debian's cross compiler, and qemu, by which CTest runs the tests.
-# scripts/aarch64 sets ARM64, a folder with Debian's cmocka and C library for this CPU.
+# tests/packaging/aarch64 sets ARM64, a folder with Debian's cmocka and C library for this CPU.
 set(CMAKE_SYSTEM_NAME Linux)
 set(CMAKE_SYSTEM_PROCESSOR aarch64)
 set(CMAKE_C_COMPILER aarch64-linux-gnu-gcc)

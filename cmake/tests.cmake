@@ -6,9 +6,10 @@ if(NOT CMOCKA_LIBRARY OR NOT CMOCKA_INCLUDE)
   message(FATAL_ERROR "HOCKET_TESTS needs cmocka (Debian: libcmocka-dev)")
 endif()
 
-# Adds tests/NAME.sh, with a folder as its argument. Exit code 77 means skipped.
-function(hocket_script_test name folder)
-  set(script ${PROJECT_SOURCE_DIR}/tests/${name}.sh)
+# Adds tests/PATH.sh under its base name, with a folder as its argument. Exit code 77 means skipped.
+function(hocket_script_test path folder)
+  get_filename_component(name ${path} NAME)
+  set(script ${PROJECT_SOURCE_DIR}/tests/${path}.sh)
   if(NOT EXISTS ${script})
     message(FATAL_ERROR "The test script ${script} is missing: update cmake/tests.cmake")
   endif()
@@ -22,18 +23,22 @@ file(GLOB_RECURSE UNIT_TESTS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/src/*_test.
 # rewrites.
 set(THREAD_TESTS async_test conformance_test endurance_test gpu_memory_test mismatch_test os_test
     semantics_test stats_test train_test train_wire_test local_sgd_test train_state_test wire_test)
-set(TEST_INCLUDES ${PROJECT_SOURCE_DIR}/src ${PROJECT_SOURCE_DIR}/tests ${CMOCKA_INCLUDE})
+set(TEST_INCLUDES ${PROJECT_SOURCE_DIR}/src ${PROJECT_SOURCE_DIR}/tests/support ${CMOCKA_INCLUDE})
 if(CMAKE_CROSSCOMPILING_EMULATOR)
   add_compile_definitions(TEST_EMULATED)
 endif()
+# The simulated network and ranks.
+add_library(test_support STATIC tests/support/sim/sim.c tests/support/sim/world.c)
+target_include_directories(test_support PUBLIC ${TEST_INCLUDES})
+target_compile_definitions(test_support PUBLIC _GNU_SOURCE)
+target_link_libraries(test_support PUBLIC hocket_static ${CMOCKA_LIBRARY})
 foreach(f ${UNIT_TESTS})
   get_filename_component(stem ${f} NAME_WE)
   add_executable(${stem} ${f})
   set_target_properties(${stem} PROPERTIES RUNTIME_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/tests)
-  target_include_directories(${stem} PRIVATE ${TEST_INCLUDES})
-  target_compile_definitions(${stem} PRIVATE _GNU_SOURCE SOURCE_DIR="${PROJECT_SOURCE_DIR}"
+  target_compile_definitions(${stem} PRIVATE SOURCE_DIR="${PROJECT_SOURCE_DIR}"
                              BINARY_DIR="${PROJECT_BINARY_DIR}")
-  target_link_libraries(${stem} PRIVATE hocket_static ${CMOCKA_LIBRARY})
+  target_link_libraries(${stem} PRIVATE test_support)
   add_test(NAME ${stem} COMMAND ${stem})
   # cmocka exits with 0 even if it skipped every case. It would list failures after the skips.
   set_tests_properties(${stem} PROPERTIES
@@ -53,7 +58,7 @@ add_dependencies(thread_tests hocket_command ${THREAD_TESTS})
 set_tests_properties(conformance_test PROPERTIES PROCESSORS 2)
 
 # A CUDA driver without a GPU. In a folder of its own, where nothing finds it by chance.
-add_library(false_cuda SHARED ${PROJECT_SOURCE_DIR}/tests/false_cuda.c)
+add_library(false_cuda SHARED ${PROJECT_SOURCE_DIR}/tests/support/false_cuda.c)
 set_target_properties(false_cuda PROPERTIES OUTPUT_NAME cuda SOVERSION 1
                       LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/false_cuda)
 target_compile_definitions(false_cuda PRIVATE _GNU_SOURCE)
@@ -72,7 +77,7 @@ target_compile_definitions(hocket_faulty PRIVATE _GNU_SOURCE HOCKET_BUILD HOCKET
 target_link_libraries(hocket_faulty PUBLIC Threads::Threads m)
 foreach(pair "hocket_command:${TOOL_SOURCES}"
              "train_digits:${PROJECT_SOURCE_DIR}/examples/train_digits.c"
-             "conformance_test:${PROJECT_SOURCE_DIR}/tests/conformance_test.c")
+             "conformance_test:${PROJECT_SOURCE_DIR}/tests/api/conformance_test.c")
   string(REGEX REPLACE ":.*" "" stem "${pair}")
   string(REGEX REPLACE "^[^:]*:" "" sources "${pair}")
   add_executable(faulty_${stem} ${sources})
@@ -83,29 +88,32 @@ foreach(pair "hocket_command:${TOOL_SOURCES}"
   target_compile_definitions(faulty_${stem} PRIVATE _GNU_SOURCE)
   target_link_libraries(faulty_${stem} PRIVATE hocket_faulty ${CMOCKA_LIBRARY})
 endforeach()
-hocket_script_test(fault_test ${PROJECT_BINARY_DIR})
+hocket_script_test(fault/fault_test ${PROJECT_BINARY_DIR})
 
-foreach(program bad_calls by_id denied ending straggler) # what scripts below run
-  add_executable(${program} ${PROJECT_SOURCE_DIR}/tests/${program}.c)
+# What the scripts below run.
+foreach(path cli/bad_calls cli/ending cli/straggler deployment/denied support/by_id)
+  get_filename_component(program ${path} NAME)
+  add_executable(${program} ${PROJECT_SOURCE_DIR}/tests/${path}.c)
   target_compile_definitions(${program} PRIVATE _GNU_SOURCE)
   target_link_libraries(${program} PRIVATE hocket_static)
 endforeach()
 
 # Multi-process tests: scripts over the command and the examples.
-foreach(script run_test run_examples run_tour run_bad_input run_limits run_containers run_trace
-        run_single_copy run_settings run_tune run_places run_secret)
+foreach(script api/run_single_copy security/run_secret
+        cli/run_bad_input cli/run_examples cli/run_settings cli/run_test cli/run_tour cli/run_trace
+        cli/run_tune deployment/run_containers deployment/run_limits deployment/run_places)
   hocket_script_test(${script} ${PROJECT_BINARY_DIR}/bin)
 endforeach()
 # `make ladder` works, and its rungs agree.
 add_test(NAME ladder
-         COMMAND ${PROJECT_SOURCE_DIR}/scripts/ladder --quick --build ${PROJECT_BINARY_DIR})
+         COMMAND ${PROJECT_SOURCE_DIR}/bench/training/ladder --quick --build ${PROJECT_BINARY_DIR})
 # The seconds in docs/tour.md are those of an ordinary build.
 set_tests_properties(run_tour PROPERTIES LABELS unsanitized)
 # Sanitizers need more address space, and more system calls, than they leave.
 set_tests_properties(run_limits run_containers PROPERTIES LABELS unsanitized)
 if(NOT HOCKET_SANITIZE)
-  hocket_script_test(run_consumers ${PROJECT_BINARY_DIR})
-  hocket_script_test(run_make ${PROJECT_BINARY_DIR})
+  hocket_script_test(packaging/run_consumers ${PROJECT_BINARY_DIR})
+  hocket_script_test(packaging/run_make ${PROJECT_BINARY_DIR})
 endif()
 
 hocket_script_test(run_python ${PROJECT_BINARY_DIR})

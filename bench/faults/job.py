@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A job that scripts/faults hurts: starts its ranks, hears what they say, and ends them."""
+"""A job that bench/faults/run hurts: starts its ranks, hears what they say, and ends them."""
 
 import collections, ctypes, json, os, select, shutil, signal, subprocess, sys, tempfile, time
 

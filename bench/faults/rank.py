@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A rank of a job that scripts/faults hurts. It does the same on every library.
+"""A rank of a job that ./run hurts. It does the same on every library.
 
-scripts/faults calls live() in a process of its own. Other libraries need another interpreter or an
+./run calls live() in a process of its own. Other libraries need another interpreter or an
 MPI launcher, which run this file with the task as JSON. The rank writes lines to a named pipe: its
 number, the time by the monotonic clock, a word, and what belongs to it.
 

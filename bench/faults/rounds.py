@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The rounds of scripts/faults: in each a job runs, something happens to it at a random moment, and
+"""The rounds of ./run: in each a job runs, something happens to it at a random moment, and
 what its ranks report is judged.
 """
 

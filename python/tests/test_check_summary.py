@@ -44,7 +44,7 @@ enable_testing()
 find_library(CMOCKA cmocka)
 find_path(CMOCKA_INCLUDE cmocka.h)
 add_executable(unit unit.c)
-target_include_directories(unit PRIVATE ${ROOT}/tests ${CMOCKA_INCLUDE})
+target_include_directories(unit PRIVATE ${ROOT}/tests/support ${CMOCKA_INCLUDE})
 target_link_libraries(unit ${CMOCKA})
 add_test(cmocka_mixed unit good*)
 add_test(cmocka_skip unit good_skip)
@@ -73,7 +73,7 @@ def build(tmp_path_factory):
 
 
 def check(build, name):
-    command = [sys.executable, ROOT / "scripts/check", build, "-R", name]
+    command = [sys.executable, ROOT / "tests/run", build, "-R", name]
     return subprocess.run(command, capture_output=True, text=True)
 
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Small training runs with prescribed gradients, for tests of stored state.
 
-Run as a program with hocket 0.2 (13db3b5), it wrote tests/train_state_0.2/python.tar.gz.
+Run as a program with hocket 0.2 (13db3b5), it wrote tests/training/train_state_0.2/python.tar.gz.
 """
 
 import os
@@ -19,7 +19,7 @@ from torch.distributed import checkpoint
 
 import hocket.torch
 
-ARCHIVE = Path(__file__).resolve().parents[2] / "tests" / "train_state_0.2" / "python.tar.gz"
+ARCHIVE = Path(__file__).resolve().parents[2] / "tests/training/train_state_0.2/python.tar.gz"
 OUTER = {"every": 3, "lr": 0.5, "momentum": 0.5, "nesterov": True}
 
 

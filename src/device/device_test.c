@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Whose memory is at an address, before and after the program has loaded a driver. The driver is a
- * false one (tests/false_cuda.c). It stays loaded, so the order of the tests matters. */
+ * false one (tests/support/false_cuda.c). It stays loaded, so the order of the tests matters. */
 #include "device/device.h"
 
 #include "false_cuda.h"

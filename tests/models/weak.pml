@@ -11,7 +11,7 @@
  *
  * KEPT(n, order) is `order`, unless the model is built with -DMISSING=n: then that barrier is
  * missing, and the model must fail. A comment `src/FILE: TEXT` names the place in the code for
- * which the next statement stands. scripts/model checks both. */
+ * which the next statement stands. tests/models/run checks both. */
 #define QUEUE 4
 #define PLACES 8
 

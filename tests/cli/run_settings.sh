@@ -1,0 +1,79 @@
+#!/bin/bash
+# SPDX-License-Identifier: Apache-2.0
+# Values as people type them in variables, flags and plan files, and the generated manual page.
+# Usage: run_settings.sh BUILD/bin
+set -u
+bin=$(cd "${1:?usage: run_settings.sh BUILD/bin}" && pwd)
+root=$(cd "$(dirname "$0")/../.." && pwd)
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+cd "$work" || exit 1
+export PATH=$bin:$PATH XDG_CACHE_HOME=$work/cache
+failures=0
+
+fail() { echo "FAIL: $*"; failures=$((failures + 1)); }
+
+# job VARIABLE=VALUE...: runs a job, and leaves its output in $log
+job() { log=$(env "$@" hocket run -n 2 --timeout 1min -- all_reduce 2>&1) || fail "$*: $log"; }
+
+# same 'CANONICAL ARGUMENTS' TYPED ARGUMENTS...: both print the same
+same() {
+    local words want
+    read -ra words <<< "$1"
+    shift
+    want=$(hocket "${words[@]}") || fail "${words[*]}"
+    [ "$(hocket "$@")" = "$want" ] || fail "$*"
+}
+
+"$root/scripts/settings_page" --check "$bin/hocket" || fail 'the manual is out of date'
+
+# Every documented default is a valid value, also in upper case and from a CRLF file.
+mapfile -t defaults < <(hocket info env \
+    | awk '/^HOCKET/ { sub(/=.*/, ""); name = $0 }
+           /^  default:/ { print name "=" toupper($2) "\r" }')
+[ "${#defaults[@]}" -gt 20 ] || fail 'hocket info env lists no defaults'
+job "${defaults[@]}"
+[[ $log != *WARN* && -z $(ls) ]] || fail "defaults: $log $(ls)"
+
+for word in off 0 False $'no\r'; do
+    job HOCKET_{TRACE,TUNE,DEBUG,DEBUG_FILE,STATS,WIRE,ALGO,PACE,SECRET_FILE}="$word"
+    [[ $log != *hocket* && -z $(ls) ]] || fail "$word: $log $(ls)"
+    HOCKET_TUNE=$word hocket info tune | grep -q 'equally fast' || fail "HOCKET_TUNE=$word"
+    HOCKET_LIBSODIUM=$word hocket info | grep -q '^libsodium *not' || fail "HOCKET_LIBSODIUM=$word"
+done
+for word in 1 default auto; do
+    job HOCKET_TRACE=$word
+    [[ -d $word && $log == *"taken as the path ./$word"* ]] || fail "HOCKET_TRACE=$word: $log"
+    rm -r "$word"
+done
+job HOCKET_TRACE=$'./off \r'
+[ -d off ] || fail 'HOCKET_TRACE=./off'
+mkdir 'space '
+job HOCKET_TRACE='space '
+[ ! -e space ] || fail 'an existing path lost its trailing space'
+job HOCKET_TRANSPORT=TCP HOCKET_SOCKET_IFNAME='nosuch, lo' HOCKET_PORT_RANGE='21000 - 22000' \
+    HOCKET_DEBUG=info HOCKET_DEBUG_SUBSYS='init, net'
+[[ $log == *INFO* && $log != *ignored* ]] || fail "lists: $log"
+
+same 'explain all_reduce 1536K --hosts 2+2 --links 1gbit --dtype f16' \
+    Explain AllReduce '1.5 MiB' --hosts 2+2 --links '1 Gb/s' --dtype F16 --wire off
+same 'sim all_reduce --ranks 8 --bandwidth 1.25 --latency 2000 --network fat-tree:4 --slow 1:0.1' \
+    sim all-reduce --ranks '8 ' --bandwidth 10gbit --latency 2ms --network Fat-Tree:4 --slow 1:100M
+same 'plan all_reduce ring --hosts 1+1 --rates 0.125,1.25' \
+    plan ALL_REDUCE Ring --hosts $'1 + 1\r' --rates '1 gbit, 10gbit'
+same 'plan all_reduce ring --cost --alpha 1000 --beta 0.5' \
+    plan all_reduce ring --cost --alpha 1ms --beta '500 MB/s'
+hocket show All_Reduce RING --compare-with 'Direct ' > page.html
+grep -q 'plan all_reduce direct' page.html || fail show
+hocket perf AllReduce -n 2 -b 1KiB -e 1kb --algo RING > perf.txt
+grep -q '^ *1024 .* ring$' perf.txt || fail perf
+
+hocket plan all_reduce ring --hosts 2+1 --rates 1,0.5 | sed 's/, \(span\|inline\).*//' > plan.txt
+for edit in '1s/^/\xef\xbb\xbf/' 's/$/\r/' 's/$/ # note/' 's/ /\xc2\xa0/g' 's/send/SEND/'; do
+    printf %s "$(sed "$edit" plan.txt)" > edited.txt
+    same 'plan plan.txt --cost' plan edited.txt --cost
+done
+tr '\n' '\r' < plan.txt > AllReduce
+same 'plan plan.txt --cost' plan AllReduce --cost
+
+exit $((failures > 0))

@@ -1,0 +1,237 @@
+#!/bin/bash
+# SPDX-License-Identifier: Apache-2.0
+# hocket run and hocket perf as a shell sees them: exit codes, signals, limits, text, leftovers.
+# Usage: run_test.sh BUILD/bin
+set -u
+bin=${1:?usage: run_test.sh BUILD/bin}
+hocket=$bin/hocket
+work=$(mktemp -d)
+mark=run-test-$$
+failures=0
+
+fail() { echo "FAIL: $*"; failures=$((failures + 1)); }
+
+# until SECONDS COMMAND...: polls until the command succeeds
+until_true() {
+    local deadline=$(($(date +%s%N) / 1000000 + $1 * 1000)); shift
+    until "$@"; do
+        [ $(($(date +%s%N) / 1000000)) -lt $deadline ] || return 1
+        read -rt 0.02 <> <(:) || true
+    done
+}
+
+# Processes started by expect and start (the mark is in their environment only) that are still
+# there.
+marked() {
+    grep -l "HOCKET_RUN_TEST_RANK=$mark" /proc/[0-9]*/environ 2> /dev/null | tr -dc '0-9\n'
+}
+nothing_left() { [ -z "$(marked)" ]; }
+lines_are() { [ "$(wc -l < "$1" 2> /dev/null || echo 0)" -ge "$2" ]; }
+
+# expect CODE TEXT NAME COMMAND...: exit code, and text (a basic regex) in the output
+expect() {
+    local code=$1 text=$2 name=$3 got; shift 3
+    HOCKET_RUN_TEST_RANK=$mark timeout 60 "$@" > "$work/out" 2>&1 < /dev/null
+    got=$?
+    [ $got = "$code" ] || fail "$name: exit code $got, not $code: $(tail -n 3 "$work/out")"
+    [ -z "$text" ] || grep -q -- "$text" "$work/out" \
+        || fail "$name: no '$text' in: $(head -n 5 "$work/out")"
+    until_true 5 nothing_left || fail "$name: left behind: $(marked)"
+}
+
+# start NAME ARGS...: hocket run in the background with ranks that tell in $work/NAME that they are
+# up; sets launcher
+start() {
+    local name=$1; shift
+    : > "$work/$name"
+    HOCKET_RUN_TEST_RANK=$mark "$hocket" run "$@" > "$work/out" 2>&1 < /dev/null &
+    launcher=$!
+}
+
+# ended NAME CODE: the launcher ends with that code, and nothing is left
+ended() {
+    local got
+    wait $launcher 2> /dev/null
+    got=$?
+    [ $got = "$2" ] || fail "$1: exit code $got, not $2: $(tail -n 3 "$work/out")"
+    until_true 6 nothing_left || fail "$1: left behind: $(marked)"
+}
+
+# ---- Exit codes
+expect 0 '' 'all ranks well' "$hocket" run -n 3 -- true
+expect 0 '' 'many ranks start' "$hocket" run -n 128 -- "$bin/all_reduce"
+expect 3 'rank 1 (pid [0-9]*) exited with code 3' 'one rank exits 3' \
+    "$hocket" run -n 3 -- sh -c '[ "$HOCKET_RANK" = 1 ] && exit 3; exec sleep 100'
+expect 137 'rank 1 (pid [0-9]*) killed by signal 9 (out of memory?)' 'one rank is killed' \
+    "$hocket" run -n 3 -- sh -c '[ "$HOCKET_RANK" = 1 ] && kill -9 $$; exec sleep 100'
+expect 137 'rank 1 (pid [0-9]*) killed by signal 9' 'two ranks are killed' \
+    "$hocket" run -n 3 -- sh -c 'trap "" TERM; echo up >> "$0"
+        while [ $(wc -l < "$0") -lt 3 ]; do sleep 0.02; done
+        [ $RANK = 0 ] || kill -9 $$' "$work/two"
+grep -q 'rank 2 (pid [0-9]*) killed by signal 9' "$work/out" || fail 'the second one is not named'
+expect 5 'rank 1 (pid [0-9]*) exited with code 5' 'the cause ends after its victim' \
+    "$hocket" run -n 2 -- "$bin/ending"
+for transport in shm tcp; do
+    expect 3 'rank 1 (pid [0-9]*) exited with code 0, but other ranks still needed it$' \
+        "the cause ends well over $transport" \
+        "$hocket" run -n 3 --transport $transport -- "$bin/ending" --well
+    grep -q '\[0\] .* rank 1 (host.*) exited with code 0; ' "$work/out" \
+        || fail "rank 0 does not hear of it over $transport: $(cat "$work/out")"
+    expect 5 'rank 1 (pid [0-9]*) ended with no data (a.c:7)$' "a reason over $transport" \
+        "$hocket" run -n 3 --transport $transport -- "$bin/ending" 'no data (a.c:7)'
+    grep -q '\[0\] .* rank 1 (host.*) ended with no data (a.c:7)$' "$work/out" \
+        || fail "rank 0 does not hear the reason over $transport: $(cat "$work/out")"
+    expect 5 'ended with a!*$' "a long reason over $transport" \
+        "$hocket" run -n 2 --transport $transport -- "$bin/ending" "a$(printf '!%.0s' {1..300})"
+done
+expect 134 'killed by signal 6' 'one rank aborts' \
+    "$hocket" run -n 2 -- sh -c '[ "$RANK" = 1 ] && kill -ABRT $$; exec sleep 100'
+expect 3 'exited with code 3' 'stopped ranks end too' \
+    "$hocket" run -n 2 -- sh -c '[ "$HOCKET_RANK" = 1 ] && kill -STOP $$; exit 3'
+expect 3 'did not end within 5 s: killed' 'deaf ranks are killed' \
+    "$hocket" run -n 2 -- sh -c \
+    'if [ $HOCKET_RANK = 0 ]; then while [ ! -e "$0" ]; do sleep 0.02; done; exit 3; fi
+        trap "" TERM; echo > "$0"; while :; do sleep 100; done' "$work/deaf"
+expect 124 'time limit of 0.3 s passed' 'time limit' "$hocket" run -n 2 --timeout 300ms -- sleep 100
+expect 127 "cannot run 'no-such-program-here'" 'no such program' \
+    "$hocket" run -n 2 -- no-such-program-here
+expect 126 "cannot run '/etc/passwd'" 'not executable' "$hocket" run -n 2 -- /etc/passwd
+
+# ---- Environment and output
+expect 0 '^2 3 2 3 fake-0.1$' 'environment' \
+    "$hocket" run -n 3 --hosts-of 2 \
+    -- sh -c 'echo $HOCKET_RANK $HOCKET_RANKS $RANK $WORLD_SIZE $HOCKET_HOST_KEY'
+expect 0 '^\[1\] hello$' 'prefix' "$hocket" run -n 2 --prefix -- sh -c 'printf hel; echo lo'
+expect 0 '^5 6 10.0.0.9 29500 -$' 'second node' \
+    "$hocket" run -n 3 --nodes 2 --node 1 --master 10.0.0.9:29500 -- \
+    sh -c 'echo $HOCKET_RANK $HOCKET_RANKS $HOCKET_ADDR $HOCKET_PORT ${HOCKET_JOB--}'
+expect 0 '^10.0.0.9 29501$' 'second node, for others' \
+    "$hocket" run -n 3 --nodes 2 --node 1 --master 10.0.0.9:29500 -- \
+    sh -c 'echo $MASTER_ADDR $MASTER_PORT'
+expect 0 '^127.0.0.1 [1-9][0-9]*$' 'a meeting place for others' \
+    "$hocket" run -n 2 -- sh -c 'echo $MASTER_ADDR $MASTER_PORT'
+expect 0 '^line$' 'standard input' sh -c 'echo line | "$0" run -n 2 -- cat' "$hocket"
+
+# ---- Signals: each rank has children, one in a session of its own; all must end
+ranks='sleep 100 & setsid sleep 100 & echo up >> "$0"; wait'
+for sig in INT:130 TERM:143; do
+    start $sig -n 3 -- sh -c "$ranks" "$work/$sig"
+    until_true 10 lines_are "$work/$sig" 3 || fail "$sig: ranks did not start"
+    kill -${sig%:*} $launcher
+    ended $sig ${sig#*:}
+done
+
+start twice -n 2 -- sh -c 'trap "" TERM; echo up >> "$0"; while :; do sleep 100; done' "$work/twice"
+until_true 10 lines_are "$work/twice" 2 || fail 'twice: ranks did not start'
+begun=$SECONDS
+kill -TERM $launcher
+until_true 5 grep -q 'ending the ranks' "$work/out" || fail 'twice: the first signal is not told'
+kill -TERM $launcher
+ended twice 143
+[ $((SECONDS - begun)) -lt 5 ] || fail 'twice: the second signal did not kill at once'
+
+start gone -n 3 -- sh -c "$ranks" "$work/gone"
+until_true 10 lines_are "$work/gone" 3 || fail 'gone: ranks did not start'
+kill -KILL $launcher
+ended gone 137
+
+start quit -n 2 -- sh -c 'echo up >> "$0"; while [ -e "$0" ]; do sleep 0.05; done' "$work/quit"
+until_true 10 lines_are "$work/quit" 2 || fail 'quit: ranks did not start'
+kill -QUIT $launcher
+until_true 5 grep -q 'slowest first' "$work/out" || fail 'quit: no table'
+rm "$work/quit"
+ended quit 0
+
+# The status table of a blocked job: the straggler comes first, and the other rank waits for it.
+shows_straggler() {
+    local late=' 1 +[0-9]+ +in its own code +barrier #1 '
+    local blocked=' 0 +[0-9]+ +waiting +all_reduce #2 f32\[7\] +[0-9]+ of [0-9]+ +rank 1 '
+    grep -A 1 -E "^ *$late" "$work/out" | grep -qE "^ *$blocked" && return
+    kill -QUIT $launcher
+    return 1
+}
+start status -n 2 --timeout 60 -- \
+    sh -c 'echo $RANK $$ >> "$0"; exec "$1"' "$work/status" "$bin/straggler"
+until_true 10 lines_are "$work/status" 2 || fail 'status: ranks did not start'
+until_true 20 shows_straggler || fail "status: wrong table: $(tail -n 4 "$work/out")"
+kill -USR1 "$(awk '$1 == 1 { print $2 }' "$work/status")"
+ended status 0
+
+# ---- Wrong command lines: code 2, what is wrong, where to look
+expect 2 "no command 'prf'; did you mean 'hocket perf'" 'unknown command' "$hocket" prf
+expect 2 "hocket run --help" 'run: unknown option' "$hocket" run -n 2 --tiemout 3 -- true
+expect 2 'give -n' 'run: no -n' "$hocket" run -- true
+expect 2 'no program: give it' 'run: no program' "$hocket" run -n 2
+expect 2 'number from 1' 'run: negative' "$hocket" run -n -2 -- true
+expect 2 'needs --node and --master' 'run: no master' "$hocket" run -n 2 --nodes 2 -- true
+expect 2 '--node 2 is not below --nodes 2' 'run: node too high' \
+    "$hocket" run -n 2 --nodes 2 --node 2 --master h:1 -- true
+expect 2 'choose one of auto, shm, tcp' 'run: transport' "$hocket" run -n 2 --transport ib -- true
+expect 2 'choose one of all_reduce' 'perf: operation' "$hocket" perf all_reduc -n 2
+expect 2 'choose one of binary_tree' 'perf: algorithm' "$hocket" perf all_reduce -n 2 --algo rng
+expect 2 'a size such as' 'perf: size' "$hocket" perf all_reduce -n 2 -b 8X
+expect 2 'no job: give -n' 'perf: no job' "$hocket" perf all_reduce
+expect 2 'is for integer types' 'perf: band of floats' "$hocket" perf all_reduce -n 2 --redop band
+expect 2 'choose one of machine' 'info: part' "$hocket" info nonsense
+expect 0 'Start a job' 'commands by question' "$hocket"
+for c in run perf info explain; do expect 0 'Example' "$c --help" "$hocket" $c --help; done
+
+# ---- explain: the slow link is the limit, and the choice is among those that are listed
+expect 0 ' hierarchical_circulant .* chosen; the link of host 0 is busy' 'explain' \
+    "$hocket" explain all_reduce 16M --hosts 3+2+1
+expect 0 ' hierarchical_direct .* chosen; the link of host 3 is busy' 'explain: a slow link' \
+    "$hocket" explain all_reduce 16M --hosts 1+1+1+1 --links 1gbit,1gbit,1gbit,100mbit
+expect 2 'has 2 rates, but there are 3 hosts' 'explain: rates' \
+    "$hocket" explain all_reduce 4M --hosts 1+1+1 --links 1gbit,1gbit
+
+# ---- topo: two packages with GPUs, as hwloc describes them; this machine by hwloc, and without; a
+# job
+machine=$(dirname "$0")/../golden/topo/two_packages
+"$hocket" topo --from "$machine.xml" 2>&1 | diff "$machine.txt" - || fail 'topo: another drawing'
+expect 0 '>CPU 31</text>' 'topo: picture' "$hocket" topo --from "$machine.xml" --svg
+if python3 -c 'import ctypes; ctypes.CDLL("libhwloc.so.15")' 2> /dev/null; then
+    said=$("$hocket" topo --capture "$work/by_hwloc.xml" 2>&1) && [ -z "$said" ] \
+        && grep -q '<!DOCTYPE topology' "$work/by_hwloc.xml" || fail "topo: by hwloc: $said"
+    expect 0 'core: CPUs 0' 'topo: by hwloc' "$hocket" topo
+else
+    echo 'SKIP: topo: no hwloc here; `make setup` installs it'
+fi
+: > "$work/libhwloc.so.15"
+expect 0 'no hwloc' 'topo: capture' \
+    env LD_LIBRARY_PATH="$work" "$hocket" topo --capture "$work/here.xml"
+expect 0 'core: CPUs 0' 'topo: this machine' "$hocket" topo --from "$work/here.xml"
+echo "$(hostname) 117" > "$work/links"
+expect 0 "host $(hostname), link 117 MB/s: ranks 0-2" 'topo: hosts' env HOCKET_TUNE="$work/links" \
+    "$hocket" run -n 3 -- "$hocket" topo --from "$machine.xml"
+expect 2 "no topology in $machine.txt" 'topo: no XML' "$hocket" topo --from "$machine.txt"
+
+# ---- perf
+expect 0 'Out of bounds values : 0 OK' 'perf, own ranks' \
+    "$hocket" perf all_reduce -n 2 -b 8 -e 64K -f 16 --json "$work/perf.json"
+grep -q '"op": "all_reduce", "ranks": 2' "$work/perf.json" \
+    || fail "perf: JSON: $(head -c 300 "$work/perf.json")"
+python3 -m json.tool "$work/perf.json" > /dev/null || fail 'perf: the JSON is not valid'
+expect 0 ' 1250 .*0 OK' 'perf, fresh inputs' \
+    sh -c '"$0" perf all_reduce -n 2 --fresh -b 1000 -e 1250 -f 1.25 | tr "\n" " "' "$hocket"
+expect 2 '--fresh is for collective' 'perf: fresh' "$hocket" perf send_recv -n 2 --fresh
+expect 2 'a number above 1' 'perf: factor' "$hocket" perf all_reduce -n 2 -f 1
+expect 0 '0 OK' 'perf in a job' "$hocket" run -n 3 -- "$hocket" perf all_gather -b 1 -e 4K
+for op in all_gather_v reduce_scatter_v all_to_all_v gather_v scatter_v; do
+    expect 0 ' 1000 .* [a-z]*$' "perf $op" "$hocket" perf $op -n 3 --dtype i16 -b 1 -e 2000 -f 2000
+done
+# Both rates are defined in the header, with the factors of nccl-tests.
+for op in all_reduce:1.5 all_gather:0.75 reduce_scatter:0.75 all_to_all:0.75 broadcast:1; do
+    expect 0 "algbw = full vector / p50, busbw = algbw \* ${op#*:}\$" "perf: busbw of ${op%:*}" \
+        "$hocket" perf "${op%:*}" -n 4 -b 8K -e 8K
+done
+# A size is that of the full vector, whatever the operation.
+expect 0 'all_gather of 8192 bytes (the full vector)' 'explain: size' \
+    "$hocket" explain all_gather 8K --hosts 2+2
+expect 2 'all_to_all_v cannot be in place' 'perf: in place' "$hocket" perf all_to_all_v --in-place
+expect 0 '0 OK' 'perf send_recv' "$hocket" perf send_recv -n 3 --matrix -b 8 -e 8
+expect 0 'create_env' 'perf init' "$hocket" perf init -n 2
+expect 2 'cannot write' 'perf: JSON file' "$hocket" perf barrier -n 2 --json /no/such/folder/x
+
+rm -rf "$work"
+[ $failures = 0 ] && echo "hocket run and perf: all well"
+exit $((failures > 0))
