@@ -3,7 +3,7 @@
  * that reads the same. Each input is tried as it is and with its checksum put right, which chance
  * would not find. */
 #include "base/wire.h"
-#include "net/frame.h"
+#include "net/tcp/frame.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -11,7 +11,7 @@
 #define HKI_ENGINE_H
 
 #include "device/device.h"
-#include "net/board.h"
+#include "net/bulletin.h"
 #include "net/transport.h"
 #include "os/lock.h"
 

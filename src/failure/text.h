@@ -6,7 +6,7 @@
 #ifndef HKI_FAILURE_TEXT_H
 #define HKI_FAILURE_TEXT_H
 
-#include "net/board.h"
+#include "net/control/board.h"
 #include "plan/signature.h"
 
 #define HKI_TEXT 1024

@@ -4,12 +4,12 @@
  * entry of this type. Nothing outside that folder names it.
  *
  * A process has one *end* of a transport: a listener and connections. A communicator has a board
- * (net/board.h) with ports (net/lane.h). The engine's lock is held in all functions, and none of
+ * (net/control/board.h) with ports (net/lane.h). The engine's lock is held in all functions, and none of
  * them waits. */
 #ifndef HKI_TRANSPORT_H
 #define HKI_TRANSPORT_H
 
-#include "net/board.h"
+#include "net/control/board.h"
 #include "secure/job.h"
 
 typedef enum hki_reach {

@@ -18,7 +18,7 @@
 #ifndef HKI_WAYS_H
 #define HKI_WAYS_H
 
-#include "net/board.h"
+#include "net/bulletin.h"
 #include "plan/call.h"
 
 typedef enum hki_way {

@@ -6,7 +6,7 @@
 #include "processes.h"
 #include "skip.h"
 
-#include "net/frame.h"
+#include "net/tcp/frame.h"
 #include "os/os.h"
 #include "secure/noise.h"
 

@@ -50,14 +50,14 @@ static void open_bulletin(hki_shm_area *a)
 {
     const hki_shape *s = &a->shape;
     uint8_t *front = hki_segment_front(a->segment);
-    a->board.bulletin = (hki_bulletin *)(front ? front : a->base);
-    hki_bulletin_open(a->board.bulletin, s->uid);
+    a->board.bulletin = a->bulletin = (hki_bulletin *)(front ? front : a->base);
+    hki_bulletin_open(a->bulletin, s->uid);
     if (front) hki_segment_show_front(a->segment, key(s, s->rank));
 }
 
 static void free_memory(hki_shm_area *a)
 {
-    if ((uint8_t *)a->board.bulletin != a->base) hki_segment_free_front(a->segment);
+    if ((uint8_t *)a->bulletin != a->base) hki_segment_free_front(a->segment);
     hki_segment_free(a->segment, a->base);
 }
 
@@ -86,7 +86,7 @@ bool hki_shm_area_open(hki_shm_area *a, const hki_joining *j)
         return false;
     }
     open_bulletin(a);
-    a->there[s->rank] = a->board.bulletin;
+    a->there[s->rank] = a->bulletin;
     if (!hki_segment_publish(a->segment, key(s, s->rank), a->base)) return true;
     snprintf(j->error, 160, "this process has %d communicators: destroy those that are not needed",
              HKI_DIRECTORY);
@@ -99,8 +99,8 @@ void hki_shm_area_close(hki_shm_area *a, bool needed)
 {
     HKI_ASSERT(a->base);
     if (!needed) {
-        atomic_store(&a->board.bulletin->uid, (uint64_t)0);
-        atomic_store(&a->board.bulletin->state, 0u);
+        atomic_store(&a->bulletin->uid, (uint64_t)0);
+        atomic_store(&a->bulletin->state, 0u);
         hki_segment_withdraw(a->segment, key(&a->shape, a->shape.rank));
         free_memory(a);
     }

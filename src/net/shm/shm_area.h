@@ -2,7 +2,7 @@
  *
  * Lanes in shared memory. Each rank has one *area* for each communicator, in its own segment. All
  * ranks lay it out in the same way:
- *     head      what this rank publishes about itself (net/board.h), unless that is in the front of
+ *     head      what this rank publishes about itself (hki_bulletin), unless that is in the front of
  *               its segment
  *     acks      [channel][source]       how far this rank has read the source's lane
  *     lanes     [channel][destination]  a ring of 16 cells
@@ -90,6 +90,7 @@ typedef struct hki_shm_ack {
 
 typedef struct hki_shm_area {
     hki_board board; /* first: the board of this transport is its area */
+    hki_bulletin *bulletin; /* of this rank */
     hki_shape shape;
     hki_segment *segment;
     uint8_t *base;                              /* ours */

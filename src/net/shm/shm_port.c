@@ -335,7 +335,7 @@ static uint64_t posted_by(shm_port *p, uint32_t peer, const hki_outgoing *o, uin
 static uint32_t find_posted(shm_port *p, const hki_outgoing *o, void **at)
 {
     uint32_t n = 0;
-    _Atomic uint32_t *putting = &p->area->board.bulletin->putting;
+    _Atomic uint32_t *putting = &p->area->bulletin->putting;
     for (uint32_t i = 0; i < o->n; i++) {
         p->put_at[i] = o->ordinal && o->bytes >= HKI_SHM_LENT
                            ? posted_by(p, o->peers[i], o, o->ordinal[i])
@@ -508,7 +508,7 @@ static __attribute__((noinline)) uint64_t commit_outside(shm_port *p, const hki_
             r[readers++] = (reader){o->peers[i], seq};
         PUBLISH(p, q, &c->word, seq | o->fingerprint << 32);
     }
-    if (put) atomic_store_explicit(&p->area->board.bulletin->putting, 0u, memory_order_release);
+    if (put) atomic_store_explicit(&p->area->bulletin->putting, 0u, memory_order_release);
     p->port.lent += o->bytes * (p->lent_at ? o->n : put);
     if (!readers) return 0;
     HKI_DEBUG_ASSERT(p->last - p->first < PARCELS);
@@ -642,7 +642,7 @@ static int read_from(shm_port *p, uint32_t peer, uint64_t at, void *place, size_
     if (v->fd >= 0) return hki_view_read(v, at, place, bytes);
     /* A thread of this process frees its buffer when it has failed: as for puts, it waits for who
      * says that he uses it, and he looks first whether it has. */
-    _Atomic uint32_t *using = &p->area->board.bulletin->putting;
+    _Atomic uint32_t *using = &p->area->bulletin->putting;
     atomic_store(using, 1u);
     const hki_bulletin *its = hki_shm_area_of(p->area, peer);
     const bool live = its && atomic_load(&its->state) == HKI_RANK_LIVE;

@@ -25,7 +25,7 @@
 #ifndef HKI_TCP_LINK_H
 #define HKI_TCP_LINK_H
 
-#include "net/frame.h"
+#include "net/tcp/frame.h"
 #include "net/tcp/tcp.h"
 #include "net/tcp/tcp_seal.h"
 

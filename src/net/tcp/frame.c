@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "net/frame.h"
+#include "net/tcp/frame.h"
 
 #include "base/wire.h"
 

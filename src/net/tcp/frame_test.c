@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The bytes on a TCP lane are those of docs/internals/protocol.md, and any others are refused. */
-#include "net/frame.h"
+#include "net/tcp/frame.h"
 
 #include "base/wire.h"
 

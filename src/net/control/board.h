@@ -1,25 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What ranks publish about themselves: the calls that they entered, a failure, for whom they wait.
+ * The interface of the control plane (hki_board): heartbeats, call records and failure reports.
  *
- * Each rank of a communicator has one *bulletin* in memory. Only its owner writes there, with the
- * engine's lock held. Others read it without a lock: it may be in the middle of a change, or false.
- *
- * A *board* is what a communicator has of a transport (net/transport.h). On it a rank reads what
- * the others publish: within a host in their memory, between hosts as they send it. */
+ * Within a host it reads the peers' status blocks in shared memory (local.c). Between hosts it
+ * exchanges frames over TCP (remote.h), whichever transport moves the data. */
 #ifndef HKI_BOARD_H
 #define HKI_BOARD_H
 
-#include "net/net.h"
-
-#include <stdatomic.h>
-
-#define HKI_RECORDS 32
-#define HKI_TRIED 128
-#define HKI_KNOWN 8 /* calls of a rank, the last ones, that reach ranks on other hosts */
-
-/* LEFT: it has left while others stay. Its memory remains for them. */
-enum { HKI_RANK_LIVE = 1, HKI_RANK_FAILED, HKI_RANK_LEFT };
+#include "net/bulletin.h"
 
 /* What has become of a rank. */
 typedef enum hki_presence {
@@ -31,53 +19,6 @@ typedef enum hki_presence {
     HKI_STOPPED,      /* its process stands still */
     HKI_UNREACHABLE   /* its host does not answer */
 } hki_presence;
-
-/* What a rank is doing, for reports about it: a hint. Laid out as the beginning of
- * hk_tool_activity. */
-typedef struct hki_activity {
-    _Atomic uint64_t seq, finished; /* operations entered, finished */
-    _Atomic uint64_t count, bytes;  /* of the operation */
-    _Atomic uint32_t op, dtype;
-    _Atomic uint32_t step, steps;
-    _Atomic uint32_t waiting_for; /* a rank, UINT32_MAX none */
-    _Atomic uint32_t state;       /* 0 outside the library, 1 running, 2 waiting */
-    _Atomic uint64_t since_us;    /* CLOCK_MONOTONIC when this operation was entered */
-    _Atomic uint64_t checked_us;  /* when a wait was last looked after */
-    _Atomic uint64_t unreachable; /* bit r: rank r, of the first 64, does not answer this one */
-    _Atomic uint16_t ways[24];    /* by operation: how payload is to travel (task/ways.c) */
-} hki_activity;
-_Static_assert(sizeof(hki_activity) == 128, "fixed size");
-
-/* Of a failure report that another rank wrote: can it be true? */
-static inline bool hki_failure_report_valid(const hki_failure_report *n, uint32_t ranks)
-{
-    return n->status >= HK_CORRUPT && n->status <= HK_TIMEOUT && n->culprit < ranks;
-}
-
-typedef struct hki_bulletin {
-    _Atomic uint64_t uid; /* of the communicator; anything else: the owner has left, and the memory
-                             is another's */
-    _Atomic uint32_t
-        state; /* on a line that rarely changes: others look at it before each operation */
-    _Atomic uint32_t sends; /* the owner has used hk_send or hk_recv: there may be messages */
-    _Alignas(HKI_LINE) _Atomic uint32_t putting;          /* the owner is using memory of another */
-    _Alignas(HKI_LINE) hki_failure_report failure_report; /* valid once state is HKI_RANK_FAILED */
-    _Alignas(HKI_LINE) hki_activity activity;
-    _Atomic uint64_t tried[HKI_TRIED];           /* how long payload took each way (task/ways.c) */
-    _Alignas(HKI_LINE) _Atomic uint64_t entered; /* last sequence in records[] */
-    _Alignas(HKI_LINE) hki_call_record
-        records[HKI_RECORDS]; /* records[seq % HKI_RECORDS], valid up to `entered` */
-} hki_bulletin;
-
-/* Only the owner calls the first two. Zeroed memory becomes the bulletin of a rank of that
- * communicator. */
-void hki_bulletin_open(hki_bulletin *, uint64_t uid);
-/* This rank has entered call `seq`, later than any before: a record of it, of which the first
- * `words` of its body. */
-void hki_bulletin_enter(hki_bulletin *, uint64_t seq, uint64_t fingerprint, const uint64_t *body,
-                        size_t words);
-/* The call `seq` of its rank, if that has entered it and it is not too long ago. */
-bool hki_bulletin_entered(hki_bulletin *, uint64_t uid, uint64_t seq, hki_call_record *);
 
 /* Only `undelivered` is optional. The engine's lock is held in all but `bulletin`. None waits, but
  * `fail` and `leave` for a moment.

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "net/board.h"
+#include "net/bulletin.h"
 
 void hki_bulletin_open(hki_bulletin *b, uint64_t uid)
 {
