@@ -5,7 +5,7 @@ when, and whether they are told the cause.
 
 import re, statistics, sys, time
 
-import hosts, job, rounds
+import job, rounds, testbed
 
 # What happens: the kind of round, its number, and what is fixed in it.
 FAULTS = {
@@ -13,7 +13,7 @@ FAULTS = {
     "the same, and its forked child lives on": (rounds.Killed, 0, {"has_child": True}),
     "the same, while another rank computes": (rounds.Killed, 0, {"one_computes": True}),
     "a rank is stopped": (rounds.Stopped, 0, {}),
-    **{f"a host is cut off: {how}": (rounds.Cut, k, {}) for k, how in enumerate(hosts.CUTS)},
+    **{f"a host is cut off: {how}": (rounds.Cut, k, {}) for k, how in enumerate(testbed.CUTS)},
 }
 JOB = {"ranks": 4, "act": "all_reduce", "count": 1000, "communicators": 1, "compute_seconds": 60}
 CHANCE = {"has_child": False, "one_computes": False}
@@ -54,11 +54,11 @@ def hear(r):
         return found + [None] * (len(waiting) - len(found))
 
 
-def cell(library, network, fault):
+def cell(library, fault):
     kind, number, fixed = FAULTS[fault]
     found = []
     for k in range(ROUNDS):
-        r = kind(number + k * len(hosts.CUTS), "", library, network, **{**JOB, **CHANCE, **fixed})
+        r = kind(number + k * len(testbed.CUTS), "", library, **{**JOB, **CHANCE, **fixed})
         found += hear(r)
         if None in found:  # one long wait is enough
             break
@@ -77,13 +77,13 @@ def cell(library, network, fault):
     return f"{part}{statistics.median(times):.2f} s, at most {max(times):.2f}; {cause}"
 
 
-def table(libraries, network):
+def table(libraries):
     """A row for each fault, in Markdown."""
     rows = [["", *libraries], ["---"] * (1 + len(libraries))]
     for fault in FAULTS:
         row = [fault]
         for name, library in libraries.items():
-            row.append(cell(library, network, fault))
+            row.append(cell(library, fault))
             print(f"faults: {fault}: {name}: {row[-1]}", file=sys.stderr)
         rows.append(row)
     return "\n".join("| " + " | ".join(row) + " |" for row in rows)

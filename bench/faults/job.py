@@ -1,12 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """A job that bench/faults/run hurts: starts its ranks, hears what they say, and ends them."""
 
-import collections, ctypes, json, os, select, shutil, signal, subprocess, sys, tempfile, time
+import collections, ctypes, json, os, select, shutil, signal, sys, tempfile, time
 
-import hosts
 import rank as rank_program
-
-CLONE_NEWNS = 0x00020000
+import testbed
 
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
 libc = ctypes.CDLL(None, use_errno=True)
@@ -60,7 +58,7 @@ class Job:
             os.dup2(log, 1)
             os.dup2(log, 2)
             if launcher:
-                own_shared_memory()
+                testbed.mount_private_tmpfs("/dev/shm")  # a killed MPI job leaves files there
             self.round.enter(rank)
             variables = {"TMPDIR": self.folder, **self.round.environment(rank)}
             os.environ.update({name: str(value) for name, value in variables.items()})
@@ -137,13 +135,6 @@ def fork(function):
     end_with_parent()
     function()
     os._exit(0)
-
-
-def own_shared_memory():
-    """MPI libraries leave files there when they are killed. Needs root."""
-    hosts.check(libc.unshare(CLONE_NEWNS))
-    subprocess.run(["mount", "--make-rprivate", "/"], check=True)
-    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/dev/shm"], check=True)
 
 
 def end_with_parent():

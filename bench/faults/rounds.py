@@ -5,7 +5,7 @@ what its ranks report is judged.
 
 import collections, os, random, re, signal, time
 
-import hosts, job
+import job, testbed
 
 ACTS = ["all_reduce", "barrier", "pass_on", "pause", "communicators", "meet"]
 JOINED = ["shared memory", "TCP", "both"]
@@ -30,9 +30,9 @@ class Killed:
     hogs = 0  # processes that only take CPU time
     timeouts = {"HOCKET_INIT_TIMEOUT": MEETING}
 
-    def __init__(self, number, seed, library, network, **fixed):
+    def __init__(self, number, seed, library, **fixed):
         """fixed: what is not left to chance."""
-        self.name, self.library, self.network = f"{self.kind()}:{number}", library, network
+        self.name, self.library = f"{self.kind()}:{number}", library
         r = random.Random(f"{seed} {self.name}")
         self.joined = JOINED[(number + number // len(ACTS)) % len(JOINED)]
         chance = {
@@ -201,29 +201,29 @@ class Cut(Killed):
     def __init__(self, number, *others, **fixed):
         super().__init__(number, *others, **fixed)
         self.joined = "both"
-        self.how = list(hosts.CUTS)[number % len(hosts.CUTS)]
+        self.how = list(testbed.CUTS)[number % len(testbed.CUTS)]
 
     def environment(self, rank):
         found = super().environment(rank)
         del found["HOCKET_HOST_KEY"]
-        found |= {"HOCKET_ADDR": self.network.address(0), "HOCKET_PORT": 6000}
-        return {**found, "GLOO_SOCKET_IFNAME": "eth0", **self.network.variables()}
+        found |= {"HOCKET_ADDR": testbed.address(0), "HOCKET_PORT": 6000}
+        return {**found, "GLOO_SOCKET_IFNAME": "eth0"}
 
     def places(self):
         ranks = collections.Counter(self.host(rank) for rank in range(self.task["ranks"]))
-        return {self.network.address(host): n for host, n in ranks.items()}
+        return {testbed.address(host): n for host, n in ranks.items()}
 
     def enter(self, rank):
-        self.network.enter(self.host(rank))
+        testbed.enter(self.host(rank))
 
     def strike(self, j):
-        self.network.cut(self.host(self.victim), self.how)
+        testbed.cut(self.host(self.victim), self.how)
 
     def silent(self):
         return set()
 
     def undo(self, j):
-        self.network.heal(self.host(self.victim))
+        testbed.restore(self.host(self.victim))
 
     def right(self, culprit, noticed_by):
         """The ranks on both sides have lost each other."""

@@ -1,0 +1,130 @@
+#!/usr/bin/env python3
+# SPDX-License-Identifier: Apache-2.0
+"""Emulated hosts on one switch: network namespace hostN has 10.77.0.(N + 1) on eth0.
+
+    testbed.py run HOSTS COMMAND...    exit code 77 without root or iproute2
+    testbed.py shape HOST RATE | cut HOST [HOW] | restore HOST    from within COMMAND
+
+The names exist only in the mount namespace of the creator and its descendants. So testbeds can run
+concurrently, and the kernel removes one when its last process ends, even by SIGKILL.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import socket
+import subprocess
+import sys
+
+CLONE_NEWNS, CLONE_NEWUTS, CLONE_NEWNET = 0x00020000, 0x04000000, 0x40000000
+libc = ctypes.CDLL(None, use_errno=True)
+
+# The iptables rules of a host that is cut off.
+CUTS = {
+    "both directions": ["INPUT -i eth0 -j DROP", "OUTPUT -o eth0 -j DROP"],
+    "to it": ["INPUT -i eth0 -j DROP"],
+    "from it": ["OUTPUT -o eth0 -j DROP"],
+    "reset": [
+        "INPUT -i eth0 -p tcp -j REJECT --reject-with tcp-reset",
+        "OUTPUT -o eth0 -p tcp -j REJECT --reject-with tcp-reset",
+    ],
+}
+
+
+def _check(result: int) -> None:
+    if result:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def _run(command: str) -> None:
+    subprocess.run(command.split(), check=True)
+
+
+def mount_private_tmpfs(folder: str) -> None:
+    """Mounts an empty folder that only this process and its descendants see."""
+    _check(libc.unshare(CLONE_NEWNS))
+    _run("mount --make-rprivate /")
+    _run(f"mount -t tmpfs tmpfs {folder}")
+
+
+def create(hosts: int, rate: str | None = None) -> None:
+    """Creates the hosts, or exits with 77. The caller stays in its own network."""
+    try:
+        # Root of a user namespace cannot write to /run.
+        if os.access("/run", os.W_OK):
+            os.makedirs("/run/netns", exist_ok=True)
+        mount_private_tmpfs("/run/netns" if os.path.isdir("/run/netns") else "/run")
+        _run("ip netns add switch")
+        _run("ip -n switch link add br0 up type bridge")
+        for host in range(hosts):
+            _run(f"ip netns add host{host}")
+            _run(f"ip -n host{host} link add eth0 up type veth peer name port{host} netns switch")
+            _run(f"ip -n host{host} addr add {address(host)}/24 dev eth0")
+            _run(f"ip -n host{host} link set lo up")
+            _run(f"ip -n switch link set port{host} master br0 up")
+            if rate:
+                shape(host, rate)
+    except (OSError, subprocess.CalledProcessError) as error:
+        print(f"SKIP: emulated hosts need root and iproute2: {error}")
+        sys.exit(77)
+
+
+def address(host: int) -> str:
+    return f"10.77.0.{host + 1}"
+
+
+def on(host: int | str, *command: str) -> list[str]:
+    """Returns the command line that runs `command` on a host. A host of "{}" gives a template."""
+    return ["ip", "netns", "exec", f"host{host}", *command]
+
+
+def enter(host: int) -> None:
+    """Moves the calling process to a host, and sets its host name."""
+    with open(f"/run/netns/host{host}") as namespace:
+        _check(libc.setns(namespace.fileno(), CLONE_NEWNET))
+    _check(libc.unshare(CLONE_NEWUTS))
+    socket.sethostname(f"host{host}")
+
+
+def shape(host: int, rate: str, burst: str = "256k") -> None:
+    """Limits a host's link in both directions. The units are those of tc, such as 100mbit."""
+    limit = f"root tbf rate {rate} burst {burst} latency 20ms"
+    _run(f"tc -n host{host} qdisc replace dev eth0 {limit}")
+    _run(f"tc -n switch qdisc replace dev port{host} {limit}")
+
+
+def sent_bytes(host: int) -> int:
+    return int(subprocess.check_output(on(host, "cat", "/sys/class/net/eth0/statistics/tx_bytes")))
+
+
+def cut(host: int, how: str = "both directions") -> None:
+    """Applies all rules atomically. Avoids on(), whose mounts would delay a timed fault."""
+    rules = "".join(f"-A {rule}\n" for rule in CUTS[how])
+    table = f"*filter\n{rules}COMMIT\n".encode()
+    subprocess.run(["iptables-restore"], input=table, check=True, preexec_fn=lambda: enter(host))
+
+
+def restore(host: int) -> None:
+    subprocess.run(on(host, "iptables", "-F"), check=True)
+
+
+def main(action: str = "", number: str = "", *rest: str) -> int | str | None:
+    if not number.isdigit():
+        return __doc__
+    if action == "run" and rest:
+        create(int(number))
+        return subprocess.call(rest)
+    if action == "shape" and rest:
+        shape(int(number), *rest)
+    elif action == "cut":
+        cut(int(number), *rest)
+    elif action == "restore":
+        restore(int(number))
+    else:
+        return __doc__
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))
