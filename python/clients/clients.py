@@ -27,7 +27,6 @@ import struct
 import subprocess
 import sys
 import sysconfig
-import time
 import tomllib
 import venv
 from collections import Counter
@@ -37,7 +36,7 @@ from typing import NamedTuple
 from xml.etree import ElementTree
 
 HERE = Path(__file__).parent
-PAGE = HERE.parent.parent / "docs" / "clients.md"
+PAGE = HERE.parent.parent / "docs" / "torch.md"
 TORCH = f"torch=={version('torch')}"
 BLOCK = r"^# /// script\n((?:#.*\n)+?)# ///\n"
 LIMIT_S = 3600  # of one command
@@ -93,12 +92,11 @@ class Result(NamedTuple):
 
     passed: Counter[str]  # by name: a test that several processes run has several results
     failed: Counter[str]
-    seconds: float
     collectives: int  # served by hocket, summed over ranks
 
     def __str__(self) -> str:
         many = self.passed.total() + self.failed.total()
-        return f"{self.passed.total()} of {many} in {self.seconds:.0f} s"
+        return f"{self.passed.total()} of {many}"
 
 
 def log_of(client: Client, name: str, backend: str) -> Path:
@@ -120,7 +118,6 @@ def run(client: Client, name: str, backend: str, command: str) -> Result:
         "HOCKET_TRACE": str(trace),
     }
     folder = next((client.place / "source").iterdir()) if client.source else client.place
-    begin = time.monotonic()
     with log.open("w") as out:
         process = subprocess.Popen(
             ["bash", "-c", command],
@@ -138,12 +135,11 @@ def run(client: Client, name: str, backend: str, command: str) -> Result:
             out.write(f"\nended after {LIMIT_S} s\n")
         finally:
             end_group(process)
-    seconds = time.monotonic() - begin
     if report.exists():
         passed, failed = tests(report)
     else:
         passed, failed = Counter([name] * good), Counter([name] * (not good))
-    return Result(passed, failed, seconds, collectives(trace))
+    return Result(passed, failed, collectives(trace))
 
 
 def end_group(process: subprocess.Popen[bytes]) -> None:
@@ -216,7 +212,7 @@ def main() -> int:
     p.add_argument("--only", default="", help="names of clients, as lightning_digits")
     either = p.add_mutually_exclusive_group()
     either.add_argument("--quick", action="store_true", help="a few minutes, on hocket alone")
-    either.add_argument("--write", action="store_true", help="results go into docs/clients.md")
+    either.add_argument("--write", action="store_true", help="results go into docs/torch.md")
     a = p.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that end_group is called
 
