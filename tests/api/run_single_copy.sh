@@ -2,13 +2,9 @@
 # SPDX-License-Identifier: Apache-2.0
 # Every operation by every algorithm between processes that fetch all large messages from each
 # other's memory. `hocket perf` checks each element.
-# Usage: run_single_copy.sh BUILD/bin
-set -u
-export LC_ALL=C HOCKET_SINGLE_COPY=on
-bin=$(cd "${1:?usage: run_single_copy.sh BUILD/bin}" && pwd)
-export PATH=$bin:$PATH
-unset HOCKET_RANK HOCKET_RANKS HOCKET_JOB RANK WORLD_SIZE MASTER_ADDR MASTER_PORT
-failures=0 runs=0
+. "$(dirname "$0")/../support/common.sh"
+export HOCKET_SINGLE_COPY=on
+runs=0
 
 if why=$(hocket info machine | grep 'single copy not allowed'); then
     echo "SKIP: $why"
@@ -34,11 +30,8 @@ while read -r op algo; do
     code=$?
     runs=$((runs + 1))
     [ $code = 0 ] && [[ $out != *"$fallback"* ]] && continue
-    echo "FAIL: $op by $algo: exit code $code; expected 0 and no fallback"
-    echo "$out"
-    failures=$((failures + 1))
+    fail "$op by $algo: exit code $code; expected 0 and no fallback: $out"
 done < <(hocket info algos |
     awk '/^[a-z_]+$/ {op = $1} /^  [a-z]/ && op != "barrier" {print op, $1}')
 
-[ $runs -gt 20 ] || { echo "FAIL: only $runs algorithms"; exit 1; }
-exit $((failures > 0))
+[ $runs -gt 20 ] || fail "only $runs algorithms"

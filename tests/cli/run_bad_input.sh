@@ -2,17 +2,9 @@
 # SPDX-License-Identifier: Apache-2.0
 # Bad input, each case a golden in bad_input/: command, exit code, text (hosts, pids, ports
 # and times masked). BLESS=1 rewrites.
-# Usage: run_bad_input.sh BUILD/bin
-set -u
-export LC_ALL=C
-bin=$(cd "${1:?usage: run_bad_input.sh BUILD/bin}" && pwd)
+. "$(dirname "$0")/../support/common.sh"
 here=$(cd "$(dirname "$0")" && pwd)/bad_input
-work=$(mktemp -d)
-trap 'rm -rf "$work"; [ -z "${holder:-}" ] || kill "$holder" 2> /dev/null' EXIT
-export PATH=$bin:$PATH
-unset HOCKET_RANK HOCKET_RANKS HOCKET_JOB RANK WORLD_SIZE MASTER_ADDR MASTER_PORT
-failures=0
-cases=0
+trap '[ -z "${holder:-}" ] || kill "$holder" 2> /dev/null; finish' EXIT
 
 mask() {
     sed -E -e "s#$work#WORK#g; s#$bin/##g" \
@@ -26,7 +18,6 @@ mask() {
 
 check() { # check NAME COMMAND: runs it in a shell
     local name=$1
-    cases=$((cases + 1))
     (cd "$work" && timeout 20 bash -c "$2") > "$work/out" 2>&1 < /dev/null
     local code=$?
     {
@@ -35,10 +26,7 @@ check() { # check NAME COMMAND: runs it in a shell
         mask < "$work/out"
     } > "$work/got"
     if [ -n "${BLESS:-}" ]; then cp "$work/got" "$here/$name.txt"; return; fi
-    cmp -s "$work/got" "$here/$name.txt" && return
-    echo "FAIL: $name"
-    diff "$here/$name.txt" "$work/got"
-    failures=$((failures + 1))
+    diff "$here/$name.txt" "$work/got" || fail "$name"
 }
 
 check no_command "hocket frobnicate"
@@ -100,7 +88,3 @@ time.sleep(60)" > "$work/ready" &
 holder=$!
 read -r port < "$work/ready"
 check busy_port "RANK=0 WORLD_SIZE=2 MASTER_ADDR=localhost MASTER_PORT=$port all_reduce"
-
-[ $failures = 0 ] && echo "$cases cases of bad input, all as told" \
-    || echo "$failures of $cases cases differ"
-exit $((failures > 0))

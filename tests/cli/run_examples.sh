@@ -2,37 +2,18 @@
 # SPDX-License-Identifier: Apache-2.0
 # Every example, with several numbers of ranks, over shared memory, TCP and both. Each checks
 # itself: exit code 0 and one line a rank or a job.
-# Usage: run_examples.sh BUILD/bin
-set -u
-bin=${1:?usage: run_examples.sh BUILD/bin}
+. "$(dirname "$0")/../support/common.sh"
 hocket=$bin/hocket
-source=$(cd "$(dirname "$0")/../.." && pwd)
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
-failures=0
-runs=0
-
-fail() { echo "FAIL: $*"; failures=$((failures + 1)); }
-
-# holds TEXT NAME COMMAND...: exit code 0 and TEXT (a basic regex) in what it says
-holds() {
-    local text=$1 name=$2 code; shift 2
-    timeout 40 "$@" > "$work/out" 2>&1 < /dev/null
-    code=$?
-    runs=$((runs + 1))
-    [ $code = 0 ] || { fail "$name: exit code $code: $(tail -n 3 "$work/out")"; return; }
-    grep -q -- "$text" "$work/out" || fail "$name: no '$text' in: $(head -n 3 "$work/out")"
-}
 
 # example NAME TEXT RANKS...: over shared memory, TCP and both (two ranks a pretended host)
 example() {
     local name=$1 text=$2 n; shift 2
     for n; do
-        holds "$text" "$name, $n ranks, shm" \
+        expect 0 "$text" "$name, $n ranks, shm" \
             "$hocket" run -n "$n" --timeout 30 --transport shm -- "$bin/$name"
-        holds "$text" "$name, $n ranks, tcp" \
+        expect 0 "$text" "$name, $n ranks, tcp" \
             "$hocket" run -n "$n" --timeout 30 --transport tcp -- "$bin/$name"
-        [ "$n" -gt 2 ] && holds "$text" "$name, $n ranks, mixed" \
+        [ "$n" -gt 2 ] && expect 0 "$text" "$name, $n ranks, mixed" \
             "$hocket" run -n "$n" --timeout 30 --hosts-of 2 -- "$bin/$name"
     done
 }
@@ -42,7 +23,7 @@ example tensor_parallel 'whole layer: 0, gradients: 0$' 1 2 3 4 8
 example sharded_optimizer ' 0 of 10007 parameters differ' 1 2 3 4 8
 example solver_cg 'steps (1[0-9]* on one rank), residuals within' 1 2 3 4 8
 example local_sgd ' met 100 times in 5000 steps, 0 weights differ' 1 2 3 4 8
-holds ' 0 weights differ' "local_sgd int8, 4 ranks" \
+expect 0 ' 0 weights differ' "local_sgd int8, 4 ranks" \
     "$hocket" run -n 4 --timeout 30 --hosts-of 2 -- "$bin/local_sgd" int8
 example pipeline 'bubble (S-1)/(M+S-1) = 11.1 %' 2 4 6 8
 
@@ -50,7 +31,7 @@ example pipeline 'bubble (S-1)/(M+S-1) = 11.1 %' 2 4 6 8
 # blocking way to 1e-5.
 training() {
     local name=$1 n=$2; shift 2
-    holds 'held-out accuracy' "train_digits $*, $n ranks" \
+    expect 0 'held-out accuracy' "train_digits $*, $n ranks" \
         "$hocket" run -n "$n" --timeout 30 --hosts-of 2 -- "$bin/train_digits" --epochs 4 \
         --data "$source/examples/data/digits.csv.gz" --losses "$work/$name" "$@"
 }
@@ -94,11 +75,8 @@ for flavour in .openmpi .mpich ''; do
     "$run" --version 2> /dev/null | grep -q 'Open MPI\|OpenRTE' && share=--oversubscribe
     for n in 1 2 4; do
         # shellcheck disable=SC2086
-        holds ' 0 of [0-9]* sums differ' "mpi_bootstrap, $run, $n ranks" \
+        expect 0 ' 0 of [0-9]* sums differ' "mpi_bootstrap, $run, $n ranks" \
             "$run" $share -n $n "$work/mpi_bootstrap"
     done
 done
 [ $mpi -gt 0 ] || echo "SKIP: mpi_bootstrap: needs MPI with headers, and a build without sanitizers"
-
-[ $failures = 0 ] && echo "$runs runs of examples, all right" || echo "$failures of $runs failed"
-exit $((failures > 0))

@@ -1,17 +1,9 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
 # Values as people type them in variables, flags and plan files, and the generated manual page.
-# Usage: run_settings.sh BUILD/bin
-set -u
-bin=$(cd "${1:?usage: run_settings.sh BUILD/bin}" && pwd)
-root=$(cd "$(dirname "$0")/../.." && pwd)
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
+. "$(dirname "$0")/../support/common.sh"
 cd "$work" || exit 1
-export PATH=$bin:$PATH XDG_CACHE_HOME=$work/cache
-failures=0
-
-fail() { echo "FAIL: $*"; failures=$((failures + 1)); }
+export XDG_CACHE_HOME=$work/cache
 
 # job VARIABLE=VALUE...: runs a job, and leaves its output in $log
 job() { log=$(env "$@" hocket run -n 2 --timeout 1min -- all_reduce 2>&1) || fail "$*: $log"; }
@@ -25,7 +17,7 @@ same() {
     [ "$(hocket "$@")" = "$want" ] || fail "$*"
 }
 
-"$root/scripts/settings_page" --check "$bin/hocket" || fail 'the manual is out of date'
+"$source/scripts/settings_page" --check "$bin/hocket" || fail 'the manual is out of date'
 
 # Every documented default is a valid value, also in upper case and from a CRLF file.
 mapfile -t defaults < <(hocket info env \
@@ -75,5 +67,3 @@ for edit in '1s/^/\xef\xbb\xbf/' 's/$/\r/' 's/$/ # note/' 's/ /\xc2\xa0/g' 's/se
 done
 tr '\n' '\r' < plan.txt > AllReduce
 same 'plan plan.txt --cost' plan AllReduce --cost
-
-exit $((failures > 0))

@@ -1,15 +1,9 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
 # hocket run and hocket perf as a shell sees them: exit codes, signals, limits, text, leftovers.
-# Usage: run_test.sh BUILD/bin
-set -u
-bin=${1:?usage: run_test.sh BUILD/bin}
+. "$(dirname "$0")/../support/common.sh"
 hocket=$bin/hocket
-work=$(mktemp -d)
 mark=run-test-$$
-failures=0
-
-fail() { echo "FAIL: $*"; failures=$((failures + 1)); }
 
 # until SECONDS COMMAND...: polls until the command succeeds
 until_true() {
@@ -28,15 +22,10 @@ marked() {
 nothing_left() { [ -z "$(marked)" ]; }
 lines_are() { [ "$(wc -l < "$1" 2> /dev/null || echo 0)" -ge "$2" ]; }
 
-# expect CODE TEXT NAME COMMAND...: exit code, and text (a basic regex) in the output
+# Like the common one, and no process may be left.
 expect() {
-    local code=$1 text=$2 name=$3 got; shift 3
-    HOCKET_RUN_TEST_RANK=$mark timeout 60 "$@" > "$work/out" 2>&1 < /dev/null
-    got=$?
-    [ $got = "$code" ] || fail "$name: exit code $got, not $code: $(tail -n 3 "$work/out")"
-    [ -z "$text" ] || grep -q -- "$text" "$work/out" \
-        || fail "$name: no '$text' in: $(head -n 5 "$work/out")"
-    until_true 5 nothing_left || fail "$name: left behind: $(marked)"
+    expect_output "${@:1:3}" env HOCKET_RUN_TEST_RANK=$mark "${@:4}"
+    until_true 5 nothing_left || fail "$3: left behind: $(marked)"
 }
 
 # start NAME ARGS...: hocket run in the background with ranks that tell in $work/NAME that they are
@@ -231,7 +220,3 @@ expect 2 'all_to_all_v cannot be in place' 'perf: in place' "$hocket" perf all_t
 expect 0 '0 OK' 'perf send_recv' "$hocket" perf send_recv -n 3 --matrix -b 8 -e 8
 expect 0 'create_env' 'perf init' "$hocket" perf init -n 2
 expect 2 'cannot write' 'perf: JSON file' "$hocket" perf barrier -n 2 --json /no/such/folder/x
-
-rm -rf "$work"
-[ $failures = 0 ] && echo "hocket run and perf: all well"
-exit $((failures > 0))

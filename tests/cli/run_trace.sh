@@ -3,25 +3,9 @@
 # Traces of a job of processes: a file a rank, a report, a picture that parses, several jobs told
 # apart; files that are cut or damaged are refused with a sentence, never worse. And the table of
 # HOCKET_STATS=1.
-# Usage: run_trace.sh BUILD/bin
-set -u
-bin=${1:?usage: run_trace.sh BUILD/bin}
+. "$(dirname "$0")/../support/common.sh"
 hocket=$bin/hocket
-data=$(cd "$(dirname "$0")/../.." && pwd)/examples/data/digits.csv.gz
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
-failures=0
-
-fail() { echo "FAIL: $*"; failures=$((failures + 1)); }
-
-# expect CODE TEXT NAME COMMAND...: exit code, and text (a basic regex) in the output
-expect() {
-    local code=$1 text=$2 name=$3 got; shift 3
-    timeout 60 "$@" > "$work/out" 2>&1 < /dev/null
-    got=$?
-    [ $got = "$code" ] || fail "$name: exit code $got, not $code: $(tail -n 3 "$work/out")"
-    grep -q -- "$text" "$work/out" || fail "$name: no '$text' in: $(head -n 5 "$work/out")"
-}
+data=$source/examples/data/digits.csv.gz
 
 train=("$hocket" run -n 3 --timeout 60 -- "$bin/train_digits" --epochs 1 --data "$data")
 expect 0 'accuracy' 'a traced run' env HOCKET_TRACE="$work/t" "${train[@]}"
@@ -134,7 +118,4 @@ grep -q '^  all_reduce  *[1-9]' "$work/out" && grep -q '^  shm: sent [1-9]' "$wo
 expect 0 '  lo (all of the machine): sent [1-9]' 'interfaces' \
     env HOCKET_STATS=1 HOCKET_TRANSPORT=tcp "$hocket" run -n 2 -- "$bin/all_reduce"
 expect 0 '^rank 0' 'HOCKET_STATS=0' env HOCKET_STATS=0 "$hocket" run -n 1 -- "$bin/all_reduce"
-grep -q 'hocket stats' "$work/out" && fail "a table that nobody wanted"
-
-[ $failures = 0 ] && echo "run_trace: as it should be"
-exit $((failures > 0))
+! grep -q 'hocket stats' "$work/out" || fail "a table that nobody wanted"

@@ -1,24 +1,15 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
 # hocket tune, and what jobs make of its file: all ranks choose by it, or none does.
-# Usage: run_tune.sh BUILD/bin
-set -u
-export LC_ALL=C
-bin=$(cd "${1:?usage: run_tune.sh BUILD/bin}" && pwd)
-work=$(mktemp -d)
-export PATH=$bin:$PATH XDG_CACHE_HOME=$work/cache HOCKET_DEBUG=INFO HOCKET_DEBUG_SUBSYS=TUNING
-unset HOCKET_RANK HOCKET_RANKS HOCKET_JOB HOCKET_TUNE RANK WORLD_SIZE MASTER_ADDR MASTER_PORT
-failures=0
-
-fail() { echo "FAIL: $*"; failures=$((failures + 1)); }
+. "$(dirname "$0")/../support/common.sh"
+export XDG_CACHE_HOME=$work/cache HOCKET_DEBUG=INFO HOCKET_DEBUG_SUBSYS=TUNING
+unset HOCKET_TUNE
 
 # chosen NAME ALGORITHM LINES COMMAND...: an all_reduce of 1000 bytes uses it, and the log has so
 # many lines about files
 chosen() {
     local name=$1 algorithm=$2 lines=$3; shift 3
-    timeout 60 "$@" > "$work/out" 2>&1 < /dev/null || fail "$name: exit code $?"
-    grep -q "^ *1000 .* $algorithm\$" "$work/out" \
-        || fail "$name: not $algorithm: $(cat "$work/out")"
+    expect 0 "^ *1000 .* $algorithm\$" "$name" "$@"
     [ "$(grep -c ignored "$work/out")" = "$lines" ] || fail "$name: log: $(cat "$work/out")"
 }
 perf=(hocket perf all_reduce -b 1000 -e 1000)
@@ -87,7 +78,3 @@ rm "$work/good2"
 # shellcheck disable=SC2016
 chosen 'a file is missing' "$usual" 1 hocket run -n 3 -- \
     sh -c "HOCKET_TUNE=$work/good\$HOCKET_RANK exec ${perf[*]}"
-
-rm -rf "$work"
-[ $failures = 0 ] && echo "hocket tune: all well"
-exit $((failures > 0))

@@ -2,26 +2,9 @@
 # SPDX-License-Identifier: Apache-2.0
 # Jobs in containers: next to no /dev/shm, system calls that fail, fewer CPUs than the machine has,
 # and ranks in containers of their own. What this machine does not allow is passed over.
-# Usage: run_containers.sh BUILD/bin
-set -u
-export LC_ALL=C
-bin=$(cd "${1:?usage: run_containers.sh BUILD/bin}" && pwd)
-export PATH=$bin:$PATH
+. "$(dirname "$0")/../support/common.sh"
 cd "$bin" || exit 1 # stays reachable when a mount hides a build under /tmp
-unset HOCKET_RANK HOCKET_RANKS HOCKET_JOB RANK WORLD_SIZE MASTER_ADDR MASTER_PORT
 as=$([ "$(id -u)" = 0 ] || echo --map-root-user)
-failures=0
-
-# check NAME SENTENCE COMMAND [CODE]: the command prints the sentence, and exits with CODE (0).
-check() {
-    local name=$1 sentence=$2 out
-    out=$(timeout 60 bash -c "$3" 2>&1 < /dev/null)
-    local code=$?
-    [ $code = "${4:-0}" ] && [[ $out == *"$sentence"* ]] && return
-    echo "FAIL: $name: exit code $code; expected ${4:-0} and '$sentence':"
-    echo "$out"
-    failures=$((failures + 1))
-}
 
 passed_over() { echo "SKIP: $*"; }
 
@@ -62,7 +45,7 @@ fi
 # shellcheck disable=SC2086
 if ! unshare $as -mpuf --mount-proc true 2> /dev/null; then
     passed_over "containers: no namespaces here (root has them)"
-    exit $((failures > 0))
+    exit 0
 fi
 check "a full /dev/shm" "$right" "unshare $as -m sh -ec '
     mount -t tmpfs -o size=64k none /dev/shm
@@ -82,6 +65,3 @@ check "each rank in its container" "rank 3 of 4 on rank-3, shared memory" "
     export HOCKET_DEBUG=INFO HOCKET_JOB=containers-$$ HOCKET_RANKS=4
     for r in 0 1 2 3; do HOCKET_RANK=\$r $container all_reduce & pids+=(\$!); done
     for pid in \${pids[*]}; do wait \$pid || exit; done"
-
-[ $failures = 0 ] && echo "jobs run in containers"
-exit $((failures > 0))

@@ -69,6 +69,7 @@ printf '127.0.0.1 localhost\n127.0.1.1 nodeb\n10.9.0.1 nodea\n' > "$work/hosts.1
 # on HOST COMMAND...: a rank there
 names=(nodea nodeb)
 on() {
+    # shellcheck disable=SC2016
     rank ip netns exec "host$1" unshare -u sh \
         -c 'hostname $1; mount --bind "$2" /etc/hosts; shift 2; exec "$@"' \
         sh "${names[$1]}" "$work/hosts.$1" "${@:2}"
@@ -192,8 +193,7 @@ slow=$(came eth1) fast=$(came eth2)
 over_speeds
 ended "a slow network and a fast one"
 slow=$(($(came eth1) - slow)) fast=$(($(came eth2) - fast))
-[ $slow -lt 100000 ] && [ $fast -gt 1000000 ] \
-    || fail "$slow bytes by the slow one, $fast by the other"
+((slow < 100000 && fast > 1000000)) || fail "$slow bytes by the slow one, $fast by the other"
 
 for n in 0 1; do
     ip -n host$n neigh replace 10.7.0.$((2 - n)) lladdr 02:00:00:00:00:01 \

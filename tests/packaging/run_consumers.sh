@@ -4,15 +4,10 @@
 # against it: C by pkg-config, C++17 by find_package, shared and static. Looks at what the shared
 # library exports. Then builds a project that has hocket as a part, by add_subdirectory and by
 # FetchContent.
-# Usage: run_consumers.sh BUILD
-set -u
-build=${1:?usage: run_consumers.sh BUILD}
+. "$(dirname "$0")/../support/common.sh"
+build=$bin # the argument is BUILD here
 here=$(cd "$(dirname "$0")" && pwd)
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
-failures=0
 
-fail() { echo "FAIL: $*"; failures=$((failures + 1)); }
 quietly() { "$@" > "$work/log" 2>&1 || { fail "$*: $(tail -n 12 "$work/log")"; return 1; }; }
 
 quietly cmake --install "$build" --prefix "$work/first" || exit 1
@@ -99,7 +94,3 @@ for from in part part.tar.gz; do
         || fail "hocket installs itself with its parent: $(ls "$parent/prefix")"
     [ -z "$(find "$parent" -name hocket -type f)" ] || fail "the parent builds the command"
 done
-
-[ $failures = 0 ] && echo "installed, moved, used from C and C++: all right" \
-    || echo "$failures failed"
-exit $((failures > 0))

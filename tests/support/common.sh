@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Sourced first by a test script whose argument is BUILD/bin. Sets $bin, $source and the temporary
-# folder $work. The script fails at its exit if it has called `fail`.
+# folder $work. The script fails at its exit if it has called `fail`, so any other EXIT trap must
+# end with `finish`.
 # shellcheck shell=bash
 set -u
 bin=$(cd "${1:?usage: $0 BUILD/bin}" && pwd) || exit 2
@@ -20,7 +21,8 @@ fail() { echo "FAIL: $*"; failures=$((failures + 1)); }
 
 # expect CODE TEXT NAME COMMAND...: checks the exit code, and that the output, which stays in
 # $work/out, matches the basic regex TEXT.
-expect() {
+expect() { expect_output "$@"; } # a script may redefine it to check more
+expect_output() {
     timeout 60 "${@:4}" > "$work/out" 2>&1 < /dev/null
     local code=$?
     [ $code = "$1" ] || fail "$3: exit code $code, not $1: $(tail "$work/out")"
