@@ -81,6 +81,13 @@ void hki_alloc_fail_at(uint64_t n);
 uint64_t hki_alloc_count(void);
 uint64_t hki_alloc_live(void); /* allocations that were not freed */
 
+/* Writes the text of a failed allocation and returns its status. */
+static inline hk_status hki_no_memory(char error[160])
+{
+    __builtin_memcpy(error, "out of memory", sizeof "out of memory");
+    return HK_NO_MEMORY;
+}
+
 unsigned hki_redop_number(hk_redop op); /* n of HK_REDOP(n); HK_REDOPS for a handle */
 
 /* How a reduction combines two elements, once a handle is resolved. */

@@ -1,25 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Creates communicators whose ranks are processes. They meet by an id, or at an address that the
  * launcher gives. */
-#include "comm/links.h"
+#include "comm/lifecycle.h"
+
 #include "bootstrap/launch.h"
+#include "comm/links.h"
 #include "diag/log.h"
 #include "os/os.h"
 
-#include <errno.h>
 #include <stdio.h>
 #include <string.h>
-
-HK_API hk_status hk_id_create(hk_id *id)
-{
-    if (!id) return hki_error(NULL, HK_INVALID, "hk_id_create: id is NULL");
-    const int r = hki_id_create(id);
-    if (r == -ENOMEM) return hki_error(NULL, HK_NO_MEMORY, "out of memory");
-    if (r < 0)
-        return hki_error(NULL, HK_SYSTEM, "hk_id_create: cannot listen on a port: %s",
-                         strerror(-r));
-    return HK_OK;
-}
 
 /* What other ranks must know of the settings. */
 static hki_handshake_hello hello_of(const hki_settings *s, const hk_config *config)
@@ -35,25 +25,27 @@ static hki_handshake_hello hello_of(const hki_settings *s, const hk_config *conf
     return hello;
 }
 
-/* Creates a communicator from ranks that have met. It owns the peers and the engine from then
- * on. */
+/* Moves the peers and the job of a handshake into a peer block, and creates their communicator. */
 static hk_status make_comm(hk_comm **comm, hki_handshake *h, const hki_settings *s, char error[160])
 {
-    const hki_peers met = {.n = h->ranks,
-                           .peer = h->peers,
-                           .job = h->job,
-                           .oversubscribed = hki_handshake_oversubscribed(h->hellos, h->ranks)};
-    const hk_status status = hki_comm_make_first(comm, h->engine, s, &met, h->rank,
-                                                 hki_mix(h->hellos[0].nonce, h->ranks), error);
-    if (status) return status;
-    /* From now on the death of any rank is seen, also if it comes before the first call. */
-    hki_lock_take(&h->engine->lock);
-    hki_failure_watch(&(*comm)->failure, &(*comm)->tasks, hki_now_us());
-    hki_lock_give(&h->engine->lock);
+    hki_peers *block = hki_alloc(sizeof *block);
+    if (!block) return hki_no_memory(error);
+    *block = (hki_peers){.users = 1,
+                         .n = h->ranks,
+                         .peer = h->peers,
+                         .job = h->job,
+                         .oversubscribed = hki_handshake_oversubscribed(h->hellos, h->ranks)};
     h->peers = NULL;
     h->job = NULL;
-    h->engine = NULL;
-    return HK_OK;
+    const uint64_t uid = hki_mix(h->hellos[0].nonce, h->ranks);
+    const hki_members all = {.block = block, .ranks = h->ranks, .rank = h->rank, .uid = uid};
+    const hk_status status = hki_comm_create(comm, h->engine, s, &all, error);
+    hki_lock_take(&h->engine->lock);
+    hki_peer_block_put(h->engine, block);
+    /* From now on the death of any rank is seen, also if it comes before the first call. */
+    if (!status) hki_failure_watch(&(*comm)->failure, &(*comm)->tasks, hki_now_us());
+    hki_lock_give(&h->engine->lock);
+    return status;
 }
 
 /* host: this rank listens at the address (listening[]: already open, or both -1). */
@@ -74,7 +66,7 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
     if (!status) status = make_comm(comm, &h, &s, error);
     if (!status) status = hki_links_find(*comm, &h, error);
     if (status) {
-        if (*comm) hk_comm_destroy(*comm);
+        if (*comm) hki_comm_destroy(*comm);
         *comm = NULL;
         hki_error(NULL, status, "rank %u of %u: %s", rank, ranks, error);
         if (h.rendezvous) HKI_LOG(WARN, BOOTSTRAP, rank, "%s", error);
@@ -90,36 +82,23 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
         hki_close(listening[1]);
     }
     hki_last_meeting_keep(address, status ? NULL : h.hellos, rank);
-    hki_engine *e = h.engine;
     hki_peers_free(&h);
-    if (e) hki_engine_put(e);
+    if (h.engine) hki_engine_put(h.engine);
     return status;
 }
 
-HK_API hk_status hk_comm_create(hk_comm **comm, int ranks, int rank, const hk_id *id,
-                                const hk_config *config)
+hk_status hki_comm_create_id(hk_comm **comm, hki_rendezvous_address *address, uint32_t ranks,
+                             uint32_t rank, const hk_config *config)
 {
-    hki_rendezvous_address address;
-    if (!comm || !id)
-        return hki_error(NULL, HK_INVALID, "hk_comm_create: %s is NULL", comm ? "id" : "comm");
-    *comm = NULL;
-    if (ranks < 1 || ranks > 65536 || rank < 0 || rank >= ranks)
-        return hki_error(NULL, HK_INVALID,
-                         "hk_comm_create: rank %d of %d ranks: ranks count from 0 to ranks - 1",
-                         rank, ranks);
-    if (!hki_id_read(id, &address))
-        return hki_error(NULL, HK_INVALID, "hk_comm_create: id does not come from hk_id_create");
     int listening[2] = {-1, -1};
-    const bool host = hki_id_claim(address.job, listening);
-    return create_at(comm, &address, host, listening, (uint32_t)ranks, (uint32_t)rank, config);
+    const bool host = hki_id_claim(address->job, listening);
+    return create_at(comm, address, host, listening, ranks, rank, config);
 }
 
-HK_API hk_status hk_comm_create_env(hk_comm **comm, const hk_config *config)
+hk_status hki_comm_create_env(hk_comm **comm, const hk_config *config)
 {
     char text[512];
     hki_launch l;
-    if (!comm) return hki_error(NULL, HK_INVALID, "hk_comm_create_env: comm is NULL");
-    *comm = NULL;
     if (!hki_launch_read(&l, text)) return hki_error(NULL, HK_BOOT, "%s", text);
     int listening[2] = {-1, -1};
     if (l.pmi_fd >= 0) {

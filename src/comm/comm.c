@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Creates and frees communicators. Their ranks meet in src/api: create.c, create_local.c and
- * split.c. */
+ * Creates and frees communicators. The constructors of lifecycle.h determine their members. */
 #include "comm/comm.h"
 
 #include "diag/log.h"
@@ -108,17 +107,14 @@ static bool open_tasks(hk_comm *comm, bool leaves_host)
     return hki_tasks_open(tasks);
 }
 
-static void drop_peers(hk_comm *comm)
+void hki_peer_block_put(hki_engine *e, hki_peers *b)
 {
-    hki_peers *b = comm->peer_block;
-    hki_free(comm->routes.peers);
-    if (!b) return;
     const uint32_t users = atomic_fetch_sub(&b->users, 1);
     HKI_ASSERT(users);
     if (users > 1) return;
     for (uint32_t i = 0; i < b->n; i++)
-        if (b->peer[i].view) hki_engine_unview(comm->engine, b->peer[i].view);
-    hki_engine_forget_job(comm->engine, b->job);
+        if (b->peer[i].view) hki_engine_unview(e, b->peer[i].view);
+    hki_engine_forget_job(e, b->job);
     hki_free(b->peer);
     hki_free(b->tuned);
     hki_free(b);
@@ -127,7 +123,8 @@ static void drop_peers(hk_comm *comm)
 static void free_last(hk_comm *comm)
 {
     hki_routes_free(&comm->routes);
-    drop_peers(comm);
+    hki_free(comm->routes.peers);
+    hki_peer_block_put(comm->engine, comm->peer_block);
     hki_free(comm->layout);
     hki_free(comm);
 }
@@ -193,21 +190,36 @@ static void warn_ignored_settings(void)
     }
 }
 
-hk_status hki_comm_make(hk_comm **out, hki_engine *e, const hki_settings *settings,
-                        hki_peers *block, hki_peer **peers, uint32_t ranks, uint32_t rank,
-                        uint64_t uid, char error[160])
+/* Adds a reference to an engine to which the caller holds one. */
+static void take_engine(hki_engine *e)
 {
+    if (e->thread_group)
+        atomic_fetch_add(&e->thread_group_users, 1);
+    else
+        hki_engine_present();
+}
+
+hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *settings,
+                          const hki_members *members, char error[160])
+{
+    const uint32_t ranks = members->ranks, rank = members->rank;
+    hki_peers *block = members->block;
     HKI_ASSERT(rank < ranks && atomic_load(&block->users));
     hk_comm *comm = hki_alloc(sizeof *comm);
-    if (!comm) {
-        snprintf(error, 160, "out of memory");
+    hki_peer **peers = comm ? hki_alloc(ranks * sizeof *peers) : NULL;
+    snprintf(error, 160, "out of memory");
+    if (!peers) {
+        hki_free(comm);
         return HK_NO_MEMORY;
     }
+    for (uint32_t r = 0; r < ranks; r++)
+        peers[r] = &block->peer[members->list ? members->list[r] : r];
+    atomic_fetch_add(&block->users, 1);
     comm->magic = HKI_COMM_MAGIC;
     comm->engine = e;
     comm->poller.ops = &poller_ops;
     comm->settings = *settings;
-    comm->routes.shape.uid = uid;
+    comm->routes.shape.uid = members->uid;
     comm->routes.shape.ranks = ranks;
     comm->routes.shape.rank = rank;
     comm->routes.peers = peers;
@@ -227,11 +239,8 @@ hk_status hki_comm_make(hk_comm **out, hki_engine *e, const hki_settings *settin
     if (block->oversubscribed && !e->pollers)
         atomic_store(&hki_segment_head_of(e->segment->base)->fences, 0u);
     if (rank == 0 && !e->pollers) warn_ignored_settings(); /* once in a process */
-    snprintf(error, 160, "out of memory");
     if (!hki_comm_know_hosts(comm) || !open_tasks(comm, leaves_host) ||
         !open_routes(comm, leaves_host, error)) {
-        comm->routes.peers = NULL; /* they stay the caller's */
-        comm->peer_block = NULL;
         hki_comm_free(comm);
         hki_lock_give(&e->lock);
         return HK_NO_MEMORY;
@@ -240,31 +249,9 @@ hk_status hki_comm_make(hk_comm **out, hki_engine *e, const hki_settings *settin
     hki_set_spins(e);
     hki_poller_add(e, &comm->poller);
     hki_lock_give(&e->lock);
+    take_engine(e);
     *out = comm;
     return HK_OK;
-}
-
-hk_status hki_comm_make_first(hk_comm **out, hki_engine *e, const hki_settings *settings,
-                              const hki_peers *met, uint32_t rank, uint64_t uid, char error[160])
-{
-    hki_peers *block = hki_alloc(sizeof *block);
-    hki_peer **peers = hki_alloc(met->n * sizeof *peers);
-    hk_status status = HK_NO_MEMORY;
-    snprintf(error, 160, "out of memory");
-    if (block && peers) {
-        for (uint32_t r = 0; r < met->n; r++)
-            peers[r] = &met->peer[r];
-        block->users = 1;
-        block->n = met->n;
-        block->peer = met->peer;
-        block->job = met->job;
-        block->oversubscribed = met->oversubscribed;
-        status = hki_comm_make(out, e, settings, block, peers, met->n, rank, uid, error);
-    }
-    if (!status) return HK_OK;
-    hki_free(block);
-    hki_free(peers);
-    return status;
 }
 
 /* The lock is held, the communicator is in no list. A broken one's area stays while another rank

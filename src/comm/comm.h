@@ -88,6 +88,14 @@ typedef struct hki_peers {
                             it */
 } hki_peers;
 
+/* The members of a new communicator. All of them pass the same list and uid. */
+typedef struct hki_members {
+    hki_peers *block;
+    const uint32_t *list; /* by rank: the index into block->peer. NULL: all peers, in order */
+    uint32_t ranks, rank;
+    uint64_t uid;
+} hki_members;
+
 static inline hk_comm *hki_comm_of(const hki_poller *p)
 {
     return (hk_comm *)((uintptr_t)p - offsetof(hk_comm, poller));
@@ -102,16 +110,13 @@ static inline hk_comm *hki_comm_of_request(const hk_request *t)
 /* ---- comm.c */
 /* Also reads the environment. Keeps no pointer. HK_INVALID with text. */
 hk_status hki_settings_read(hki_settings *, const hk_config *, char error[160]);
-/* Makes a communicator of an engine whose ranks and their views are known; uid is equal on all of
- * its ranks. The lock is not held. It takes over one use of the engine and of `block`, and `peers`;
- * not on failure: HK_NO_MEMORY with text. */
-hk_status hki_comm_make(hk_comm **, hki_engine *, const hki_settings *, hki_peers *block,
-                        hki_peer **peers, uint32_t ranks, uint32_t rank, uint64_t uid,
-                        char error[160]);
-/* The same for ranks that have just met: it takes over the peers, by rank, and their job; not on
- * failure. */
-hk_status hki_comm_make_first(hk_comm **, hki_engine *, const hki_settings *, const hki_peers *met,
-                              uint32_t rank, uint64_t uid, char error[160]);
+/* Creates this rank's communicator, without communication; every constructor ends here. It takes
+ * its own references to the engine and the peer block. Returns HK_OK, or HK_NO_MEMORY with text.
+ * The lock is not held. */
+hk_status hki_comm_create(hk_comm **, hki_engine *, const hki_settings *, const hki_members *,
+                          char error[160]);
+/* Drops a reference. The last one frees the peers, their mappings and the job. The lock is held. */
+void hki_peer_block_put(hki_engine *, hki_peers *);
 /* Learns which ranks share a host, that is, reach each other through memory, and what the peers say
  * of links. Nothing has been called yet. false: no memory, and it is as before. */
 bool hki_comm_know_hosts(hk_comm *);
@@ -183,24 +188,21 @@ static inline hk_status hki_comm_status(const hk_comm *comm)
 {
     return HKI_UNLIKELY(comm->tasks.broken) ? (hk_status)comm->failure.report.status : HK_OK;
 }
+/* Does anything that can still be sent wait for room in the kernel's buffers? */
+static inline bool hki_comm_unsent(const hk_comm *comm)
+{
+    return !comm->tasks.broken && hki_routes_unsent(&comm->routes);
+}
+/* Implements hk_comm_in_flight. */
+bool hki_comm_in_flight(const hk_comm *);
 
 /* ---- wait.c; the lock is held before and after, but not all the time between */
-/* Waits until all (or any) of n requests are finished; give_up_us: absolute, UINT64_MAX = never.
- * false: gave up. */
-bool hki_wait(hki_engine *, hk_request *const *requests, size_t n, bool all, uint64_t give_up_us);
-/* Does anything that can still be sent wait for room in the kernel's buffers? */
-bool hki_comm_unsent(const hk_comm *);
-/* Before a call that waited returns: what it sent has left for the kernel, as nobody may be in the
- * library for long to send it later. At the request's timeout the progress thread takes over.
- * Returns false if `give_up_us` passes first. */
-bool hki_flush(hk_comm *, hk_request *, uint64_t give_up_us);
-
-/* ---- issue.c; the lock is held */
 /* The status of a request that is over; the request is NULL then. */
 hk_status hki_request_collect(hk_request **);
 /* hk_wait_for: the request's status, or HK_WAIT_EXPIRED. */
 hk_status hki_request_wait(hk_request **, uint64_t give_up_us);
 
+/* ---- issue.c and group.c; the lock is held */
 /* Where the open group of the calling thread is kept; NULL is kept there if it has none. */
 hki_group **hki_group_at(hk_comm *);
 /* A task that is not to be: nothing of it was sent, and it is gone. Returns status. */
@@ -210,5 +212,15 @@ hk_status hki_issue_with(hk_request *, const hk_options *);
 /* Common end of every public operation: into the open group, or submitted and, without a place for
  * the request, waited for. On failure the task is gone. */
 hk_status hki_issue(hk_comm *, hk_request *, hk_request **);
+/* Issues a send or receive whose arguments are valid. */
+hk_status hki_issue_p2p(hk_comm *, hki_signature *, const void *in, void *out, const hk_options *,
+                        hk_request **);
+/* Implement hk_group_start and hk_group_end. */
+hk_status hki_group_start(hk_comm *);
+hk_status hki_group_end(hk_comm *, hk_request **);
+
+/* Runs a blocking, unrooted, out-of-place collective for the library itself. Takes the lock. */
+hk_status hki_comm_collective(hk_comm *, hki_op, const void *in, void *out, size_t count, hk_dtype,
+                              hk_redop);
 
 #endif

@@ -2,48 +2,28 @@
  * Creates communicators from another one, with the same engine and without a rendezvous. All ranks
  * compute the same identity for the new communicator. They find each other's shared memory through
  * the directories of the segments, and open sockets on first use. */
-#include "api/check.h"
+#include "comm/lifecycle.h"
 
-#include "os/os.h"
-
-#include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
-static void take_engine(hki_engine *e)
+hk_status hki_comm_derive(hk_comm *parent, const hki_settings *settings, const int *ranks,
+                          uint32_t n, uint64_t uid, hk_comm **out)
 {
-    if (!e->thread_group) {
-        char error[160];
-        hk_status status;
-        const hki_engine *again = hki_engine_get(&status, error);
-        HKI_ASSERT(again == e); /* the parent is a user of it */
-        return;
+    char error[160];
+    uint32_t *list = hki_alloc(n * sizeof *list);
+    if (!list) return hki_error(parent, HK_NO_MEMORY, "out of memory");
+    hki_members members = {.block = parent->peer_block, .list = list, .ranks = n, .uid = uid};
+    for (uint32_t i = 0; i < n; i++) {
+        list[i] = (uint32_t)(parent->routes.peers[ranks[i]] - members.block->peer);
+        if (ranks[i] == (int)parent->routes.shape.rank) members.rank = i;
     }
-    atomic_fetch_add(&e->thread_group_users, 1);
-}
-
-static hk_status make(hk_comm *parent, hk_comm **out, const uint32_t *members, uint32_t n,
-                      uint32_t rank, uint64_t uid)
-{
-    char error[160] = "out of memory";
-    hki_peer **peers = hki_alloc(n * sizeof *peers);
-    if (!peers) return hki_error(parent, HK_NO_MEMORY, "%s", error);
-    for (uint32_t i = 0; i < n; i++)
-        peers[i] = parent->routes.peers[members[i]];
-    take_engine(parent->engine);
-    atomic_fetch_add(&parent->peer_block->users, 1);
-    const hk_status status = hki_comm_make(out, parent->engine, &parent->settings,
-                                           parent->peer_block, peers, n, rank, uid, error);
-    if (!status) {
-        hki_lock_take(&parent->engine->lock);
-        hki_failure_inherit(&(*out)->failure, &(*out)->tasks, &parent->failure, &parent->tasks);
-        hki_lock_give(&parent->engine->lock);
-        return HK_OK;
-    }
-    hki_free(peers);
-    atomic_fetch_sub(&parent->peer_block->users, 1);
-    hki_engine_put(parent->engine);
-    return hki_error(parent, status, "%s", error);
+    const hk_status status = hki_comm_create(out, parent->engine, settings, &members, error);
+    hki_free(list);
+    if (status) return hki_error(parent, status, "%s", error);
+    hki_lock_take(&parent->engine->lock);
+    hki_failure_inherit(&(*out)->failure, &(*out)->tasks, &parent->failure, &parent->tasks);
+    hki_lock_give(&parent->engine->lock);
+    return HK_OK;
 }
 
 typedef struct claim {
@@ -66,51 +46,36 @@ static hk_status form(hk_comm *parent, const claim *all, uint64_t round, hk_comm
 {
     const uint32_t P = parent->routes.shape.ranks, me = parent->routes.shape.rank;
     member *m = hki_alloc(P * sizeof *m);
-    uint32_t *members = hki_alloc(P * sizeof *members), n = 0, rank = 0;
-    hk_status status = m && members ? HK_OK
-                                    : hki_error(parent, HK_NO_MEMORY,
-                                                "out of memory for a split of %u ranks", P);
-    for (uint32_t r = 0; !status && r < P; r++)
-        if (all[r].color == all[me].color) m[n++] = (member){all[r].key, r};
-    if (!status) {
+    int *members = hki_alloc(P * sizeof *members);
+    hk_status status;
+    if (m && members) {
+        uint32_t n = 0;
+        for (uint32_t r = 0; r < P; r++)
+            if (all[r].color == all[me].color) m[n++] = (member){all[r].key, r};
         qsort(m, n, sizeof *m, by_key);
-        for (uint32_t i = 0; i < n; i++) {
-            members[i] = m[i].rank;
-            if (m[i].rank == me) rank = i;
-        }
-        status = make(
-            parent, out, members, n, rank,
-            hki_mix(hki_mix(parent->routes.shape.uid, round << 1), (uint64_t)all[me].color));
+        for (uint32_t i = 0; i < n; i++)
+            members[i] = (int)m[i].rank;
+        const uint64_t uid = hki_mix(hki_mix(parent->routes.shape.uid, round << 1),
+                                     (uint64_t)all[me].color);
+        status = hki_comm_derive(parent, &parent->settings, members, n, uid, out);
+    } else {
+        status = hki_error(parent, HK_NO_MEMORY, "out of memory for a split of %u ranks", P);
     }
     hki_free(m);
     hki_free(members);
     return status;
 }
 
-HK_API hk_status hk_comm_split(hk_comm *parent, int color, int key, hk_comm **comm)
+hk_status hki_comm_split(hk_comm *parent, int color, int key, hk_comm **comm)
 {
-    hk_status status = hki_comm_usable(parent);
-    if (status) return status;
-    if (!comm) return hki_error(parent, HK_INVALID, "hk_comm_split: comm is NULL");
-    *comm = NULL;
-    if ((status = hki_outside_group(parent, "hk_comm_split"))) return status;
-    if (color < -1)
-        return hki_error(parent, HK_INVALID,
-                         "hk_comm_split: color %d: use a number >= 0, or -1 to take no part",
-                         color);
     const claim mine = {color, key};
     claim *all = hki_alloc(parent->routes.shape.ranks * sizeof *all);
     if (!all) return hki_error(parent, HK_NO_MEMORY, "out of memory for a split");
-    status = hk_all_gather(&mine, all, 2, HK_I64, parent, NULL, NULL);
+    hk_status status = hki_comm_collective(parent, HKI_ALL_GATHER, &mine, all, 2, HK_I64, NULL);
     if (!status) parent->splits++;
     if (!status && color >= 0) status = form(parent, all, parent->splits, comm);
     hki_free(all);
     return status;
-}
-
-HK_API hk_status hk_comm_dup(hk_comm *parent, hk_comm **comm)
-{
-    return hk_comm_split(parent, 0, parent ? hk_comm_rank(parent) : 0, comm);
 }
 
 /* Counts how often this process has created a group with that key from that parent. NULL: no
@@ -129,55 +94,22 @@ static uint64_t *uses_of(hk_comm *parent, uint64_t key)
     return &u->uses;
 }
 
-HK_API hk_status hk_comm_create_group(hk_comm *parent, const int *ranks, int n, int tag,
-                                      hk_comm **comm)
+hk_status hki_comm_create_group(hk_comm *parent, const int *ranks, uint32_t n, int tag,
+                                hk_comm **comm)
 {
-    hk_status status = hki_comm_usable(parent);
-    if (status) return status;
-    if (!comm || !ranks)
-        return hki_error(parent, HK_INVALID, "hk_comm_create_group: %s is NULL",
-                         comm ? "ranks" : "comm");
-    *comm = NULL;
-    const int P = (int)parent->routes.shape.ranks, me = (int)parent->routes.shape.rank;
-    if (n < 1 || n > P)
-        return hki_error(parent, HK_INVALID,
-                         "hk_comm_create_group: n is %d, the parent has %d ranks", n, P);
-    uint32_t *members = hki_alloc((size_t)n * sizeof *members), rank = UINT32_MAX;
-    if (!members) return hki_error(parent, HK_NO_MEMORY, "out of memory for a group");
-    uint64_t key = hki_mix(parent->routes.shape.uid, (uint64_t)(uint32_t)tag << 32 | (uint32_t)n);
-    for (int i = 0; i < n && !status; i++) {
-        for (int j = 0; j < i; j++)
-            if (ranks[j] == ranks[i])
-                status = hki_error(parent, HK_INVALID,
-                                   "hk_comm_create_group: rank %d appears twice", ranks[i]);
-        if (ranks[i] < 0 || ranks[i] >= P)
-            status = hki_error(parent, HK_INVALID,
-                               "hk_comm_create_group: rank %d does not exist in the parent",
-                               ranks[i]);
-        else
-            members[i] = (uint32_t)ranks[i];
-        if (ranks[i] == me) rank = (uint32_t)i;
+    uint64_t key = hki_mix(parent->routes.shape.uid, (uint64_t)(uint32_t)tag << 32 | n);
+    for (uint32_t i = 0; i < n; i++)
         key = hki_mix(key, (uint64_t)ranks[i]);
-    }
-    if (!status && rank == UINT32_MAX)
-        status = hki_error(
-            parent, HK_INVALID,
-            "hk_comm_create_group: this rank (%d) is not in the list: only members may call it",
-            me);
-    if (!status) {
-        hki_lock_take(&parent->engine->lock);
-        uint64_t *uses = uses_of(parent, key);
-        const uint64_t use = uses ? ++*uses : 0;
-        hki_lock_give(&parent->engine->lock);
-        status = use ? make(parent, comm, members, (uint32_t)n, rank, hki_mix(key, use))
-                     : hki_error(parent, HK_NO_MEMORY, "out of memory for a group");
-        if (status && use) {
-            /* Not created: the next attempt must have the same number as on the other members. */
-            hki_lock_take(&parent->engine->lock);
-            --*uses;
-            hki_lock_give(&parent->engine->lock);
-        }
-    }
-    hki_free(members);
+    hki_lock_take(&parent->engine->lock);
+    uint64_t *uses = uses_of(parent, key);
+    const uint64_t uid = uses ? hki_mix(key, ++*uses) : 0;
+    hki_lock_give(&parent->engine->lock);
+    if (!uses) return hki_error(parent, HK_NO_MEMORY, "out of memory for a group");
+    const hk_status status = hki_comm_derive(parent, &parent->settings, ranks, n, uid, comm);
+    if (!status) return HK_OK;
+    /* Not created: the next attempt must have the same number as on the other members. */
+    hki_lock_take(&parent->engine->lock);
+    --*uses;
+    hki_lock_give(&parent->engine->lock);
     return status;
 }

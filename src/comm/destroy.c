@@ -1,23 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The public functions of a communicator's life: rank, size, errors, abort, destroy. */
-#include "api/check.h"
+ * Ends communicators: the orderly teardown, abort, and the failure of a whole process. */
+#include "comm/lifecycle.h"
 
 #include "base/escape.h"
-#include "bootstrap/rendezvous.h"
-#include "os/os.h"
-
-#include <stdio.h>
 
 #define LEAVE_US 500000u        /* for the other ranks to leave too; less if they often do not */
 #define LEAVE_THREADS_US 60000u /* of threads: one may destroy the communicators of all */
 #define LEFT_ALONE 8            /* communicators, until their memory is given back at once */
-#define TELL_US 800000u /* for ranks on other hosts to hear why a communicator broke */
-#define HEAR_US 200000u /* for those of this one: a launcher ends them once this rank has */
-
-HK_API int hk_comm_rank(const hk_comm *comm) { return comm ? (int)comm->routes.shape.rank : -1; }
-HK_API int hk_comm_ranks(const hk_comm *comm) { return comm ? (int)comm->routes.shape.ranks : -1; }
-
-HK_API const char *hk_last_error(const hk_comm *comm) { return hki_last_error(comm); }
+#define TELL_US 800000u         /* for ranks on other hosts to hear why a communicator broke */
+#define HEAR_US 200000u         /* for those of this one: a launcher ends them once this rank has */
 
 /* ---- The end: what it has sent is taken, what it has called back has returned */
 
@@ -77,7 +68,7 @@ static void leave_together(hk_comm *comm)
     c.count = HKI_LEAVING;
     hki_entry *e = hki_cache_get(&tasks->cache, &c, 0, 0, &status, error);
     hk_request *t = e ? hki_collective_new(tasks, e, NULL, NULL, 0, 0) : NULL;
-    if (!t) return; /* without memory it leaves at once */
+    if (!t) return;                             /* without memory it leaves at once */
     const bool was_delivered = delivered(comm); /* the barrier's own messages need not arrive */
     tasks->parting = true;
     tasks->alone = comes_last(&comm->routes);
@@ -131,21 +122,13 @@ static void remember_who_was_lost(const hki_routes *routes)
     if (lost != me && lost->machine == me->machine) hki_last_meeting_lost(lost->pid);
 }
 
-HK_API hk_status hk_comm_destroy(hk_comm *comm)
+hk_status hki_comm_destroy(hk_comm *comm)
 {
-    if (!comm) return HK_OK;
-    hk_status status = hki_comm_usable(comm);
-    if (status) return status;
-    if ((status = hki_outside_group(comm, "hk_comm_destroy"))) return status;
-    if (hki_in_callback())
-        return hki_error(
-            comm, HK_INVALID,
-            "hk_comm_destroy cannot be called in a callback: destroy the communicator later");
     hki_engine *e = comm->engine;
     hki_lock_take(&e->lock);
     drain(comm);
     remember_who_was_lost(&comm->routes);
-    status = hki_comm_status(comm);
+    const hk_status status = hki_comm_status(comm);
     if (status) hki_error(NULL, status, "%s", comm->failure.text);
     hki_poller_remove(e, &comm->poller);
     hki_engine_free_retired(e, false);
@@ -155,18 +138,15 @@ HK_API hk_status hk_comm_destroy(hk_comm *comm)
     return status;
 }
 
-HK_API hk_status hk_comm_abort(hk_comm *comm)
+void hki_comm_abort(hk_comm *comm)
 {
-    const hk_status status = hki_comm_usable(comm); /* a forked child must not end its parent's */
-    if (status) return status;
     /* This takes no lock, because the thread that holds it may be stuck. Waiting threads check the
      * flag when their sleep ends or the bell rings. */
     atomic_store(&comm->tasks.aborted, true);
     hki_bell_ring(comm->engine->bell, comm->engine->bell_name);
-    if (!hki_lock_try(&comm->engine->lock)) return HK_OK;
+    if (!hki_lock_try(&comm->engine->lock)) return;
     hki_comm_check(comm, hki_now_us());
     hki_lock_give(&comm->engine->lock);
-    return HK_OK;
 }
 
 static bool all_told_everywhere(void *arg)
@@ -188,15 +168,12 @@ static bool all_heard_here(void *arg)
     return heard;
 }
 
-HK_API void hk_announce_exit(void) { hki_engine_announce_exit(); }
-
-HK_API hk_status hk_fail(const char *reason)
+void hki_fail(const char *reason)
 {
-    if (!reason) return hki_error(NULL, HK_INVALID, "hk_fail: reason is NULL");
     hki_launcher_record *launcher = hki_launcher();
     if (launcher) hki_escape(launcher->reason, sizeof launcher->reason, reason);
     hki_engine *e = hki_engine_present();
-    if (!e) return HK_OK;
+    if (!e) return;
     hki_lock_take(&e->lock);
     for (hki_poller *p = e->pollers; p; p = p->next)
         hki_failure_end(&hki_comm_of(p)->failure, &hki_comm_of(p)->tasks, reason);
@@ -204,5 +181,4 @@ HK_API hk_status hk_fail(const char *reason)
     hki_engine_wait(e, all_heard_here, e, hki_now_us() + HEAR_US);
     hki_lock_give(&e->lock);
     hki_engine_put(e);
-    return HK_OK;
 }

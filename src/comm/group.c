@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The public functions of groups: operations that stand behind one request. */
+ * Groups: operations that stand behind one request. */
 #include "comm/comm.h"
-
-#include "os/os.h"
 
 static hki_group *new_group(hk_comm *comm)
 {
@@ -12,19 +10,13 @@ static hki_group *new_group(hk_comm *comm)
     return g;
 }
 
-HK_API hk_status hk_group_start(hk_comm *comm)
+hk_status hki_group_start(hk_comm *comm)
 {
-    hk_status status = hki_comm_usable(comm);
-    if (status) return status;
-    hki_lock_take(&comm->engine->lock);
     hki_group **at = hki_group_at(comm);
     if (!*at) *at = new_group(comm);
-    if (*at)
-        (*at)->depth++;
-    else
-        status = hki_error(comm, HK_NO_MEMORY, "out of memory for a group");
-    hki_lock_give(&comm->engine->lock);
-    return status;
+    if (!*at) return hki_error(comm, HK_NO_MEMORY, "out of memory for a group");
+    (*at)->depth++;
+    return HK_OK;
 }
 
 /* All collected calls become members of one group task, and are submitted together. */
@@ -64,27 +56,15 @@ static hk_status launch(hk_comm *comm, hki_group *g, hk_request **request)
     return hki_request_wait(&group, UINT64_MAX);
 }
 
-HK_API hk_status hk_group_end(hk_comm *comm, hk_request **request)
+hk_status hki_group_end(hk_comm *comm, hk_request **request)
 {
-    if (request) *request = NULL;
-    hk_status status = hki_comm_usable(comm);
-    if (status) return status;
-    if (!request && hki_in_callback())
-        return hki_error(
-            comm, HK_INVALID,
-            "hk_group_end in a callback needs a request: without one it would block progress");
-    const uint64_t since = HKI_STATS_ENTER(comm->tasks.stats);
-    hki_lock_take(&comm->engine->lock);
     hki_group **at = hki_group_at(comm), *g = *at;
-    if (!g) {
-        status = hki_error(comm, HK_INVALID, "hk_group_end without hk_group_start in this thread");
-    } else if (--g->depth == 0) {
-        *at = g->next;
-        status = launch(comm, g, request);
-        hki_free(comm->spare_group);
-        comm->spare_group = g;
-    }
-    HKI_STATS_LEAVE(comm->tasks.stats, since, "group", comm->tasks.seq, !request);
-    hki_lock_give(&comm->engine->lock);
+    if (!g)
+        return hki_error(comm, HK_INVALID, "hk_group_end without hk_group_start in this thread");
+    if (--g->depth) return HK_OK;
+    *at = g->next;
+    const hk_status status = launch(comm, g, request);
+    hki_free(comm->spare_group);
+    comm->spare_group = g;
     return status;
 }

@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Tells operations that wait for the network from those that wait for a peer's call. */
-#include "api/check.h"
-
-#include "os/os.h"
+#include "comm/comm.h"
 
 static bool is_silent(const hki_routes *routes, uint32_t rank, uint64_t now_us)
 {
@@ -32,14 +30,11 @@ static bool in_flight(const hki_routes *routes, const hk_request *t, uint64_t no
            (t->kind == HKI_TASK_SEND && is_silent(routes, t->peer, now_us));
 }
 
-HK_API int hk_comm_in_flight(hk_comm *comm)
+bool hki_comm_in_flight(const hk_comm *comm)
 {
-    if (hki_comm_usable(comm)) return 0;
-    hki_lock_take(&comm->engine->lock);
     const uint64_t now_us = hki_now_us();
     const hk_request *t = comm->tasks.first;
     while (t && !in_flight(&comm->routes, t, now_us))
         t = t->next;
-    hki_lock_give(&comm->engine->lock);
     return t != NULL;
 }

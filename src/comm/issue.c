@@ -3,7 +3,7 @@
  * it is submitted, and a blocking call waits for it. */
 #include "comm/comm.h"
 
-#include "os/os.h"
+#include "plan/reduction.h"
 
 #include <string.h>
 
@@ -14,24 +14,6 @@ hki_group **hki_group_at(hk_comm *comm)
     while (*at && !pthread_equal((*at)->owner, pthread_self()))
         at = &(*at)->next;
     return at;
-}
-
-hk_status hki_request_collect(hk_request **request)
-{
-    hk_request *t = *request;
-    HKI_DEBUG_ASSERT(hki_task_over(t) && t->held);
-    const hk_status status = t->status;
-    *request = NULL;
-    hki_task_recycle(t);
-    return status;
-}
-
-hk_status hki_request_wait(hk_request **request, uint64_t give_up_us)
-{
-    hk_comm *comm = hki_comm_of_request(*request);
-    if (!hki_wait(comm->engine, request, 1, true, give_up_us)) return HK_WAIT_EXPIRED;
-    if (!hki_flush(comm, *request, give_up_us)) return HK_WAIT_EXPIRED;
-    return hki_request_collect(request);
 }
 
 hk_status hki_refuse(hk_request *t, hk_status status)
@@ -114,4 +96,69 @@ hk_status hki_issue(hk_comm *comm, hk_request *t, hk_request **request)
         return HK_OK;
     }
     return hki_request_wait(&t, UINT64_MAX);
+}
+
+/* Returns whether this rank has an unfinished call that a blocking call to itself could match. */
+static bool waiting_for_self(const hk_comm *comm)
+{
+    for (const hk_request *t = comm->tasks.first; t; t = t->next)
+        if ((t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) &&
+            (t->peer == comm->routes.shape.rank || t->peer == HKI_ANY_RANK))
+            return true;
+    return false;
+}
+
+hk_status hki_issue_p2p(hk_comm *comm, hki_signature *call, const void *in, void *out,
+                        const hk_options *o, hk_request **request)
+{
+    if (!comm->tasks.broken && hki_failure_alarmed(&comm->tasks))
+        hki_comm_check(comm, hki_now_us());
+    if (comm->tasks.broken) return hki_comm_status(comm);
+    if (!request && call->root == (int)comm->routes.shape.rank && !comm->groups &&
+        !waiting_for_self(comm))
+        return hki_error(comm, HK_INVALID,
+                         "a blocking %s to the same rank would never end: use a request or a group",
+                         hki_op_name((hki_op)call->op));
+    const bool has = o && o->size >= offsetof(hk_options, priority);
+    call->tag = has ? o->tag : 0;
+    hk_request *t = hki_p2p_new(&comm->tasks, call, in, out);
+    if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
+    if (has && o->timeout_us) t->timeout_us = hki_min(o->timeout_us, HKI_NO_LIMIT_US);
+    const hk_status status = hki_issue_with(t, o);
+    return status ? status : hki_issue(comm, t, request);
+}
+
+static hk_status run_collective(hk_comm *comm, const hki_call *c, const void *in, void *out)
+{
+    char error[160];
+    if (!comm->tasks.broken && hki_failure_alarmed(&comm->tasks))
+        hki_comm_check(comm, hki_now_us());
+    hk_status status = hki_comm_status(comm);
+    if (status) return status;
+    hki_entry *e = hki_cache_get(&comm->tasks.cache, c, comm->settings.forced.by_op[c->op], 0,
+                                 &status, error);
+    if (!e)
+        return hki_error(comm, status, "%s",
+                         status == HK_NO_MEMORY ? "out of memory for a plan" : error);
+    hk_request *t = hki_collective_new(&comm->tasks, e, in, out, hki_in_bytes(c), hki_out_bytes(c));
+    if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
+    return hki_issue(comm, t, NULL);
+}
+
+hk_status hki_comm_collective(hk_comm *comm, hki_op op, const void *in, void *out, size_t count,
+                              hk_dtype dtype, hk_redop redop)
+{
+    hki_call c = hki_comm_call(comm);
+    c.op = op;
+    c.count = count;
+    c.dtype = dtype;
+    c.redop = redop;
+    c.red.commutes = true;
+    if (hki_op_reduces(op)) hki_redop_resolve(redop, c.ranks, &c.red);
+    const uint64_t since = HKI_STATS_ENTER(comm->tasks.stats);
+    hki_lock_take(&comm->engine->lock);
+    const hk_status status = run_collective(comm, &c, in, out);
+    HKI_STATS_LEAVE(comm->tasks.stats, since, hki_op_name(op), comm->tasks.seq, true);
+    hki_lock_give(&comm->engine->lock);
+    return status;
 }

@@ -5,13 +5,9 @@
  * rate of a host is the best of its rounds, so one slow partner does not count against it. */
 #include "comm/links.h"
 
+#include "comm/lifecycle.h"
 #include "comm/tuned.h"
 #include "diag/log.h"
-
-#include <limits.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 
 enum {
     ROUNDS = 12,
@@ -32,12 +28,23 @@ enum { UNKNOWN = 0, OFF = UINT32_MAX };
 static uint64_t transfer(hk_comm *c, int to, int from, uint8_t *buffer, size_t bytes)
 {
     hk_request *sent = NULL;
-    if (hk_barrier(c, NULL, NULL)) return 0;
+    hki_signature send = {.op = HKI_SEND,
+                          .dtype = HK_U8,
+                          .redop = HKI_NO_REDUCTION,
+                          .root = to,
+                          .count = bytes};
+    hki_signature recv = send;
+    recv.op = HKI_RECV;
+    recv.root = from;
+    if (hki_comm_collective(c, HKI_BARRIER, NULL, NULL, 0, 0, NULL)) return 0;
     const uint64_t begin = hki_now_ns();
-    if (hk_send(buffer, bytes, HK_U8, to, c, NULL, &sent)) return 0;
-    const hk_status received = hk_recv(buffer + bytes, bytes, HK_U8, from, c, NULL, NULL);
+    hki_lock_take(&c->engine->lock);
+    bool ok = !hki_issue_p2p(c, &send, buffer, NULL, NULL, &sent) &&
+              !hki_issue_p2p(c, &recv, NULL, buffer + bytes, NULL, NULL);
     const uint64_t us = (hki_now_ns() - begin) / 1000;
-    return hk_wait(&sent) || received ? 0 : hki_max(us, 1); /* the buffer is the caller's again */
+    if (sent) ok &= !hki_request_wait(&sent, UINT64_MAX); /* the buffer is the caller's again */
+    hki_lock_give(&c->engine->lock);
+    return ok ? hki_max(us, 1) : 0;
 }
 
 /* MB/s at which data comes from that host; 0: a failure, which all hosts see. The longest transfer
@@ -50,8 +57,8 @@ static uint32_t measure_round(hk_comm *c, int to, int from)
         const uint64_t us = buffer ? transfer(c, to, from, buffer, bytes) : 0;
         hki_free(buffer);
         /* The least time, and the longest as the least of what is left of it. */
-        uint64_t ends[2] = {us, UINT64_MAX - us};
-        if (hk_all_reduce(ends, ends, 2, HK_U64, HK_MIN, c, NULL, NULL) || !ends[0]) return 0;
+        uint64_t own[2] = {us, UINT64_MAX - us}, ends[2];
+        if (hki_comm_collective(c, HKI_ALL_REDUCE, own, ends, 2, HK_U64, HK_MIN) || !ends[0]) return 0;
         if (again) return (uint32_t)hki_max(bytes / us, 1);
         const uint64_t longest = UINT64_MAX - ends[1];
         const bool enough = ends[0] >= ENOUGH_US || longest >= TOO_LONG_US || bytes == MOST;
@@ -64,12 +71,12 @@ static uint32_t measure_round(hk_comm *c, int to, int from)
 /* The rate of this host's link in MB/s; 0: not known. */
 static uint32_t measure(hk_comm *c)
 {
-    const int hosts = hk_comm_ranks(c), me = hk_comm_rank(c);
+    const int hosts = (int)c->routes.shape.ranks, me = (int)c->routes.shape.rank;
     uint32_t mine[ROUNDS] = {0}, best = 0;
     for (int k = 0; 1 << k < hosts && k < ROUNDS; k++)
         mine[k] = measure_round(c, (me + (1 << k)) % hosts, (me + hosts - (1 << k)) % hosts);
     uint32_t *all = hki_alloc((size_t)hosts * sizeof mine);
-    if (all && !hk_all_gather(mine, all, ROUNDS, HK_U32, c, NULL, NULL))
+    if (all && !hki_comm_collective(c, HKI_ALL_GATHER, mine, all, ROUNDS, HK_U32, NULL))
         for (int k = 0; 1 << k < hosts && k < ROUNDS; k++) {
             const uint32_t sent = all[(me + (1 << k)) % hosts * ROUNDS + k];
             best = (uint32_t)hki_max(best, hki_max(mine[k], sent));
@@ -89,14 +96,14 @@ static uint32_t measure_hosts(hk_comm *comm)
     int *first = hki_alloc(l->hosts * sizeof *first);
     for (uint32_t h = 0; first && h < l->hosts; h++)
         first[h] = (int)l->member[l->first[h]];
-    const hki_settings own = comm->settings;
-    comm->settings.unrecorded = true;
-    comm->settings.timeout_us = own.init_timeout_us;
-    if (first && !hk_comm_create_group(comm, first, (int)l->hosts, INT_MIN, &c)) {
+    hki_settings settings = comm->settings;
+    settings.unrecorded = true;
+    settings.timeout_us = settings.init_timeout_us;
+    const uint64_t uid = hki_mix(comm->routes.shape.uid, UINT64_MAX); /* no split or group has it */
+    if (first && !hki_comm_derive(comm, &settings, first, l->hosts, uid, &c)) {
         rate = measure(c);
-        hk_comm_destroy(c);
+        hki_comm_destroy(c);
     }
-    comm->settings = own;
     hki_free(first);
     return rate;
 }
@@ -129,12 +136,6 @@ static bool take_rates(hk_comm *comm, const uint32_t *rate)
                     p->link);
     }
     return true;
-}
-
-static hk_status no_memory(char text[HKI_RENDEZVOUS_TEXT])
-{
-    snprintf(text, HKI_RENDEZVOUS_TEXT, "out of memory");
-    return HK_NO_MEMORY;
 }
 
 /* What this rank says of its host: how fast its link is. */
@@ -172,7 +173,7 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_RENDEZVO
     const char *tune = hki_env_path("HOCKET_TUNE");
     const bool local = comm->layout->hosts == 1;
     uint32_t *all = hki_alloc(h->ranks * sizeof *all);
-    if (!all) return no_memory(text);
+    if (!all) return hki_no_memory(text);
     hki_tuned *tuned = local && h->ranks > 1 ? hki_tuned_load(h->rank == 0) : NULL;
     uint32_t mine = local ? hki_tuned_mark(tuned) : own_rate(comm, tune);
     hk_status status = hki_peers_ready(h, mine, all, text);
@@ -194,7 +195,7 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_RENDEZVO
     }
     hki_free(all);
     const bool learned = !status && comm->routes.peers[h->rank]->link;
-    if (learned && !hki_comm_know_hosts(comm)) status = no_memory(text);
+    if (learned && !hki_comm_know_hosts(comm)) status = hki_no_memory(text);
     if (!status) hki_wire_log(comm);
     return status;
 }

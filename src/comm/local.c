@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Creates communicators whose ranks are threads. Each rank has its own engine, and the engines see
  * each other's memory directly. */
-#include "comm/comm.h"
+#include "comm/lifecycle.h"
 
 #include "os/os.h"
 
@@ -31,63 +31,55 @@ static hk_status make_one(hk_comm **comm, hki_engine **engines, uint32_t n, uint
                           const hki_settings *s, uint64_t uid, char error[160])
 {
     hki_engine *e = engines[rank];
+    hki_peers *block = hki_alloc(sizeof *block);
+    if (!block) return hki_no_memory(error);
     hki_peer *peer = hki_alloc(n * sizeof *peer);
+    *block =
+        (hki_peers){.users = 1, .n = peer ? n : 0, .peer = peer, .oversubscribed = n > hki_cpus()};
     const bool apart = !hki_transport_allowed(HKI_WITHIN_HOST, s->transport);
     bool ok = peer != NULL;
     for (uint32_t r = 0; ok && r < n; r++)
         ok = introduce(&peer[r], e, engines[r], r, apart);
     hk_status status = HK_NO_MEMORY;
-    const hki_peers met = {.n = n, .peer = peer, .oversubscribed = n > hki_cpus()};
+    const hki_members all = {.block = block, .ranks = n, .rank = rank, .uid = uid};
     if (ok)
-        status = hki_comm_make_first(comm, e, s, &met, rank, uid, error);
+        status = hki_comm_create(comm, e, s, &all, error);
     else
         snprintf(error, 160, "out of memory for %u ranks", n);
-    if (status) hki_free(peer);
+    hki_lock_take(&e->lock);
+    hki_peer_block_put(e, block);
+    hki_lock_give(&e->lock);
     return status;
 }
 
-HK_API hk_status hk_comm_create_local_config(hk_comm **comms, int n, const hk_config *config)
+hk_status hki_comm_create_local(hk_comm **comms, uint32_t n, const hk_config *config)
 {
     char error[160];
     hki_settings s;
-    if (!comms || n < 1 || n > 4096)
-        return hki_error(NULL, HK_INVALID, "hk_comm_create_local: %s",
-                         comms ? "n must be from 1 to 4096" : "comms is NULL");
-    memset(comms, 0, (size_t)n * sizeof *comms);
     hk_status status = hki_settings_read(&s, config, error);
     if (status) return hki_error(NULL, status, "%s", error);
-    hki_engine **engines = hki_alloc((size_t)n * sizeof *engines);
-    if (!engines || !hki_engine_thread_group(engines, (uint32_t)n, error)) {
+    hki_engine **engines = hki_alloc(n * sizeof(hki_engine *));
+    if (!engines || !hki_engine_thread_group(engines, n, error)) {
         hki_free(engines);
         return hki_error(NULL, HK_NO_MEMORY, "%s", engines ? error : "out of memory");
     }
     uint64_t uid;
     hki_random(&uid, sizeof uid);
     const bool apart = !hki_transport_allowed(HKI_WITHIN_HOST, s.transport);
-    for (int r = 0; apart && r < n && !status; r++)
+    for (uint32_t r = 0; apart && r < n && !status; r++)
         if (!hki_engine_end(engines[r], s.transport, true, error)) status = HK_SYSTEM;
-    int made = 0;
-    while (!status && made < n) {
-        status = make_one(&comms[made], engines, (uint32_t)n, (uint32_t)made, &s, uid, error);
-        if (!status) made++;
+    for (uint32_t r = 0; r < n && !status; r++)
+        status = make_one(&comms[r], engines, n, r, &s, uid, error);
+    for (uint32_t r = 0; status && r < n && comms[r]; r++) {
+        hki_lock_take(&engines[r]->lock);
+        hki_poller_remove(engines[r], &comms[r]->poller);
+        hki_comm_free(comms[r]);
+        hki_lock_give(&engines[r]->lock);
+        hki_engine_put(engines[r]); /* the communicator's reference */
+        comms[r] = NULL;
     }
-    if (status) {
-        for (int r = 0; r < made; r++) {
-            hki_lock_take(&engines[r]->lock);
-            hki_poller_remove(engines[r], &comms[r]->poller);
-            hki_comm_free(comms[r]);
-            hki_lock_give(&engines[r]->lock);
-            comms[r] = NULL;
-        }
-        for (int r = 0; r < n; r++)
-            hki_engine_put(engines[r]);
-        hki_error(NULL, status, "%s", error);
-    }
+    for (uint32_t r = 0; r < n; r++)
+        hki_engine_put(engines[r]);
     hki_free(engines);
-    return status;
-}
-
-HK_API hk_status hk_comm_create_local(hk_comm **comms, int n)
-{
-    return hk_comm_create_local_config(comms, n, NULL);
+    return status ? hki_error(NULL, status, "%s", error) : HK_OK;
 }

@@ -2,16 +2,12 @@
  * Waits until operations have finished, or until messages have left this process. */
 #include "comm/comm.h"
 
-#include "os/os.h"
-
-bool hki_comm_unsent(const hk_comm *comm)
-{
-    return !comm->tasks.broken && hki_routes_unsent(&comm->routes);
-}
-
 static bool flushed(void *arg) { return !hki_comm_unsent(arg); }
 
-bool hki_flush(hk_comm *comm, hk_request *t, uint64_t give_up_us)
+/* Before a call that waited returns: what it sent has left for the kernel, as nobody may be in the
+ * library for long to send it later. At the request's timeout the progress thread takes over.
+ * Returns false if `give_up_us` passes first. */
+static bool flush(hk_comm *comm, hk_request *t, uint64_t give_up_us)
 {
     if (!hki_comm_unsent(comm)) return true;
     if (!t->issued_us) hki_task_begin_time(t, hki_now_us());
@@ -20,24 +16,23 @@ bool hki_flush(hk_comm *comm, hk_request *t, uint64_t give_up_us)
            deadline_us <= give_up_us;
 }
 
-typedef struct set {
-    hk_request *const *requests;
-    size_t n;
-    bool all;
-} set;
-
-static bool set_done(void *arg)
+hk_status hki_request_collect(hk_request **request)
 {
-    const set *s = arg;
-    for (size_t i = 0; i < s->n; i++) {
-        const bool finished = !s->requests[i] || hki_task_over(s->requests[i]);
-        if (finished != s->all) return !s->all;
-    }
-    return s->all;
+    hk_request *t = *request;
+    HKI_DEBUG_ASSERT(hki_task_over(t) && t->held);
+    const hk_status status = t->status;
+    *request = NULL;
+    hki_task_recycle(t);
+    return status;
 }
 
-bool hki_wait(hki_engine *e, hk_request *const *requests, size_t n, bool all, uint64_t give_up_us)
+static bool finished(void *arg) { return hki_task_over(arg); }
+
+hk_status hki_request_wait(hk_request **request, uint64_t give_up_us)
 {
-    set s = {requests, n, all};
-    return set_done(&s) || hki_engine_wait(e, set_done, &s, give_up_us);
+    hk_comm *comm = hki_comm_of_request(*request);
+    if (!finished(*request) && !hki_engine_wait(comm->engine, finished, *request, give_up_us))
+        return HK_WAIT_EXPIRED;
+    if (!flush(comm, *request, give_up_us)) return HK_WAIT_EXPIRED;
+    return hki_request_collect(request);
 }

@@ -1,0 +1,29 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The constructors and the teardown of a communicator. Each constructor determines the members and
+ * calls hki_comm_create. Arguments are valid and stay the caller's, *comm is NULL on entry, and the
+ * engine's lock is not held. A failure sets the text of hk_last_error. */
+#ifndef HKI_LIFECYCLE_H
+#define HKI_LIFECYCLE_H
+
+#include "bootstrap/rendezvous.h"
+#include "comm/comm.h"
+
+/* Bootstraps at the address that an hk_id holds. */
+hk_status hki_comm_create_id(hk_comm **, hki_rendezvous_address *, uint32_t ranks, uint32_t rank,
+                             const hk_config *);
+/* Creates a communicator of these ranks of `parent`, which include the caller's. All of them pass
+ * the same, unused uid. It sends nothing, so the parent may have failed. */
+hk_status hki_comm_derive(hk_comm *parent, const hki_settings *, const int *ranks, uint32_t n,
+                          uint64_t uid, hk_comm **);
+
+/* These implement the public functions of the same names. */
+hk_status hki_comm_create_env(hk_comm **, const hk_config *);
+hk_status hki_comm_create_local(hk_comm **, uint32_t n, const hk_config *);
+hk_status hki_comm_split(hk_comm *parent, int color, int key, hk_comm **);
+hk_status hki_comm_create_group(hk_comm *parent, const int *ranks, uint32_t n, int tag, hk_comm **);
+hk_status hki_comm_destroy(hk_comm *);
+void hki_comm_abort(hk_comm *);
+void hki_fail(const char *reason);
+
+#endif
