@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-cmake_minimum_required(VERSION 3.16)
+cmake_minimum_required(VERSION 3.18)
 if(DEFINED SKBUILD AND (CMAKE_HOST_APPLE OR NOT CMAKE_HOST_UNIX)) # before a compiler is looked for
   message(FATAL_ERROR "hocket runs on Linux x86-64 and aarch64 with glibc.")
 endif()

@@ -19,7 +19,7 @@ TESTS = $(if $(filter check bless,$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 
 .PHONY: all setup demo check python wheel torch-suite clients asan ubsan tsan sanitized bench \
 	faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz docs \
-	lint clean compat
+	docs-check lint clean compat
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -128,7 +128,7 @@ torch-suite: all
 	@scripts/with_torch $(BUILD_DIR) python/suite/suite.py --log $(BUILD_DIR)/torch-suite $(ARGS)
 
 # make clients [ARGS="--quick"]: programs that know gloo only, on hocket in its place
-# (docs/clients.md).
+# (docs/torch.md#tested-frameworks).
 clients: all
 	@scripts/with_torch $(BUILD_DIR) python/clients/clients.py $(BUILD_DIR) $(ARGS)
 
@@ -153,6 +153,12 @@ fuzz:
 
 docs: all
 	@scripts/docs $(BUILD_DIR)/bin/hocket
+
+# Fails on a stale generated page or a broken link, then checks that planted faults are found.
+docs-check: all
+	@scripts/docs --check $(BUILD_DIR)/bin/hocket
+	@scripts/check_links
+	@tests/packaging/docs_test.py $(BUILD_DIR)/bin/hocket
 
 clean:
 	@rm -rf build build-*

@@ -17,7 +17,7 @@ same() {
     [ "$(hocket "$@")" = "$want" ] || fail "$*"
 }
 
-"$source/scripts/settings_page" --check "$bin/hocket" || fail 'the manual is out of date'
+"$source/scripts/docs" --check "$bin/hocket" || fail 'the manual is out of date'
 
 # Every documented default is a valid value, also in upper case and from a CRLF file.
 mapfile -t defaults < <(hocket info env \

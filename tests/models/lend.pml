@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Lent memory (docs/decisions/0010-lending-is-the-transports-business.md): a reader takes a message
+ * Lent memory (docs/internals/design.md#zero-copy): a reader takes a message
  * from the memory of its sender. The lender writes there again when the reader has acknowledged it,
  * or at once if the communicator fails. What the reader then keeps must be the message. */
 #include "weak.pml"

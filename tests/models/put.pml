@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * A rank puts a message into the memory of its reader, who has posted the place
- * (docs/decisions/0010-lending-is-the-transports-business.md). If the reader's communicator fails,
+ * (docs/internals/design.md#zero-copy). If the reader's communicator fails,
  * its program gets the memory back when nobody is putting. From then on nobody else may write. */
 #include "weak.pml"
 

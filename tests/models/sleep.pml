@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A rank that sleeps until its doorbell rings (docs/decisions/0009-the-sleeper-fences.md). In the
+ * A rank that sleeps until its doorbell rings (docs/internals/design.md#sleeping). In the
  * code every sleep ends after a while. Here it does not, so a message that nobody rings for is a
  * deadlock. Both kinds of pairs: the sleeper fences for both sides, or each side for itself. */
 #include "weak.pml"
