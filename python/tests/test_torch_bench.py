@@ -10,11 +10,12 @@ from ranks import run
 
 torch = pytest.importorskip("torch")
 
-from hocket import _bench_train, bench  # noqa: E402
+from hocket import bench  # noqa: E402
+from hocket.bench import _train  # noqa: E402
 
 
 def worker(rank, ranks, place, settings):
-    return _bench_train.worker(argparse.Namespace(rank=rank, meet=place, **settings))
+    return _train.worker(argparse.Namespace(rank=rank, meet=place, **settings))
 
 
 def test_train(tmp_path, capsys):
@@ -35,7 +36,7 @@ def test_train(tmp_path, capsys):
     }
     found = run(2, tmp_path, worker, settings)[0]
     a = argparse.Namespace(**settings)
-    assert set(bench.TRAIN) == set(_bench_train.KINDS)
+    assert set(bench.TRAIN) == set(_train.KINDS)
     assert bench.report(found, a)
     lines = capsys.readouterr().out.splitlines()[1:]
     assert [line.split()[0] for line in lines] == kinds and all("ratio" in line for line in lines)

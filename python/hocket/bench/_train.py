@@ -16,7 +16,7 @@ import torch.distributed as dist
 from torch import Tensor, nn
 from torch.nn.parallel import DistributedDataParallel
 
-from .torch import register_ddp_buckets
+from ..torch import register_ddp_buckets
 
 NEAR = 1e-6  # losses
 BATCHES = 4  # different ones, again and again

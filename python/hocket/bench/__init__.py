@@ -128,9 +128,9 @@ def _comm_calls(
 def worker(a: argparse.Namespace) -> None:
     """One rank. Rank 0 leaves what it found in a.out."""
     if a.train:
-        from . import _bench_train
+        from . import _train
 
-        found: list[Any] = _bench_train.worker(a)
+        found: list[Any] = _train.worker(a)
     else:
         found = _sweep(a)
     if a.rank == 0:
@@ -155,9 +155,9 @@ def _sweep(a: argparse.Namespace) -> list[Any]:
 def report(found: list[Any], a: argparse.Namespace) -> bool:
     """The table; False if something in it is wrong."""
     if a.train:
-        from . import _bench_train
+        from . import _train
 
-        return _bench_train.report(found, a)
+        return _train.report(found, a)
     print(
         f"{a.op} of f32, {a.n} ranks, best p50 of {a.rounds} rounds, us"
         + (f"; ratio: {a.against} / hocket" if a.against else "")
@@ -246,7 +246,3 @@ def main() -> int:
             return 3
         with open(out) as f:
             return 0 if report(json.load(f), a) else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())
