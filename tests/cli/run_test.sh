@@ -200,6 +200,13 @@ expect 0 'Out of bounds values : 0 OK' 'perf, own ranks' \
 grep -q '"op": "all_reduce", "ranks": 2' "$work/perf.json" \
     || fail "perf: JSON: $(head -c 300 "$work/perf.json")"
 python3 -m json.tool "$work/perf.json" > /dev/null || fail 'perf: the JSON is not valid'
+python3 - "$work/perf.json" "$work/out" <<'END' || fail 'perf: the means'
+import json, re, sys
+printed = dict(re.findall(r"^# +(\d+) +(\S+)", open(sys.argv[2]).read(), re.M))
+for r in json.load(open(sys.argv[1]))["results"]:
+    assert r["mean_us"] >= max(r["min_us"], r["p50_us"] / 2) > 0, r
+    assert abs(float(printed[str(r["bytes"])]) - r["mean_us"]) < 0.01, r
+END
 expect 0 ' 1250 .*0 OK' 'perf, fresh inputs' \
     sh -c '"$0" perf all_reduce -n 2 --fresh -b 1000 -e 1250 -f 1.25 | tr "\n" " "' "$hocket"
 expect 2 '--fresh is for collective' 'perf: fresh' "$hocket" perf send_recv -n 2 --fresh

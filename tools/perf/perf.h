@@ -26,7 +26,7 @@ typedef struct perf_options {
 typedef struct perf_result {
     size_t bytes, count; /* as asked; elements of a call */
     double moved;        /* bytes that algbw counts */
-    double p50_us, p99_us, min_us;
+    double p50_us, p99_us, min_us, mean_us;
     uint64_t wrong;
     size_t calls;          /* made in all: verified, to warm up, timed */
     const char *algorithm; /* for init: what was timed */
@@ -84,11 +84,11 @@ void *perf_memory(const perf_run *, size_t bytes);
 void perf_memory_free(const perf_run *, void *);
 /* The size after this one. */
 size_t perf_next(const perf_options *, size_t bytes);
-/* Calls again and again, a clock reading before and after each call; fills p50, p99 and min of the
- * slowest rank. divide: of a call that is several messages long. Ranks with a NULL call only take
- * part in the agreement. */
+/* Times a batch of calls after a warm-up and a barrier; fills p50, p99, min and mean of the slowest
+ * rank. divide: of a call that is several messages long. Ranks with a NULL call only take part in
+ * the agreement. */
 void perf_time(const perf_run *, perf_call, perf_case *, double divide, perf_result *);
-/* Order statistics of us[0..n), of the slowest rank. */
+/* Mean and order statistics of us[0..n), of the slowest rank. */
 void perf_statistics(const perf_run *, double *us, size_t n, perf_result *);
 uint64_t perf_sum(const perf_run *, uint64_t mine);
 /* Ends the process with TOOL_COMMUNICATOR if status is a failure. */

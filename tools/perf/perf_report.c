@@ -76,6 +76,7 @@ static void write_result(FILE *f, const perf_run *r, const perf_result *x)
             "\"predicted_us\": %.3f, \"algorithm\": \"%s\"",
             bw, bw * r->bus_factor, (unsigned long long)x->wrong, x->calls, x->predicted_us,
             x->algorithm ? x->algorithm : "");
+    fprintf(f, ", \"mean_us\": %.3f", x->mean_us);
     if (x->pair[0] >= 0) fprintf(f, ", \"pair\": [%d, %d]", x->pair[0], x->pair[1]);
     fputs("}", f);
 }
@@ -100,6 +101,17 @@ static bool write_json(const perf_run *r)
     return !fclose(f);
 }
 
+/* Prints the means as comment lines: scripts count the columns of the main table from both ends. */
+static void print_means(const perf_run *r)
+{
+    puts("#\n# mean over the batch on the slowest rank; unlike p50 it counts the calls that block");
+    printf("# %10s  %10s  %11s  %11s\n", "size(B)", "mean(us)", "algbw(GB/s)", "busbw(GB/s)");
+    for (const perf_result *x = r->results; x < r->results + r->n; x++) {
+        const double bw = x->mean_us > 0 ? x->moved / x->mean_us / 1e3 : 0;
+        printf("# %10zu  %10.2f  %11.3f  %11.3f\n", x->bytes, x->mean_us, bw, bw * r->bus_factor);
+    }
+}
+
 int perf_report_end(perf_run *r)
 {
     uint64_t wrong = 0;
@@ -109,6 +121,7 @@ int perf_report_end(perf_run *r)
         sum += perf_algbw(&r->results[i]) * r->bus_factor;
     }
     if (r->rank == 0 && !is_init(r)) {
+        if (!r->o->matrix) print_means(r);
         printf("# Out of bounds values : %llu %s\n", (unsigned long long)wrong,
                wrong ? "FAILED" : "OK");
         printf("# Avg bus bandwidth    : %g\n", r->n ? sum / (double)r->n : 0.0);

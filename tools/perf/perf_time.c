@@ -3,6 +3,8 @@
 
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
 
 void perf_must(const hk_comm *comm, const char *what, hk_status status)
 {
@@ -14,7 +16,14 @@ void perf_must(const hk_comm *comm, const char *what, hk_status status)
 void *perf_memory(const perf_run *r, size_t bytes)
 {
     void *p = NULL;
-    if (!r->o->registered) return tool_alloc(bytes);
+    if (!r->o->registered) {
+        /* Page-aligned, so that times do not depend on what was allocated before. */
+        if (posix_memalign(&p, (size_t)getpagesize(), bytes ? bytes : 1)) {
+            fprintf(stderr, "hocket: out of memory for %zu bytes\n", bytes);
+            exit(TOOL_COMMUNICATOR);
+        }
+        return memset(p, 0, bytes);
+    }
     perf_must(r->comm, "hk_mem_alloc", hk_mem_alloc(r->comm, bytes ? bytes : 1, &p));
     return p;
 }
@@ -42,18 +51,21 @@ static int ascending(const void *a, const void *b)
 
 void perf_statistics(const perf_run *r, double *us, size_t n, perf_result *result)
 {
-    double s[3] = {0, 0, 0};
+    double s[4] = {0};
     if (n) {
         qsort(us, n, sizeof *us, ascending);
         s[0] = us[n / 2];
         s[1] = us[(size_t)((double)n * 0.99)];
         s[2] = us[0];
+        for (size_t k = 0; k < n; k++)
+            s[3] += us[k] / (double)n;
     }
     perf_must(r->comm, "agreeing on times",
-              hk_all_reduce(s, s, 3, HK_F64, HK_MAX, r->comm, NULL, NULL));
+              hk_all_reduce(s, s, 4, HK_F64, HK_MAX, r->comm, NULL, NULL));
     result->p50_us = s[0];
     result->p99_us = s[1];
     result->min_us = s[2];
+    result->mean_us = s[3];
 }
 
 size_t perf_next(const perf_options *o, size_t bytes)
@@ -85,11 +97,15 @@ void perf_time(const perf_run *r, perf_call call, perf_case *c, double divide, p
     hk_status status = HK_OK;
     for (size_t k = 0; call && k < warm_up && !status; k++)
         status = call(c);
+    if (!status) status = hk_barrier(r->comm, NULL, NULL);
+    /* One clock reading ends a call and begins the next, so the times sum to that of the batch. */
+    uint64_t now = tool_now_ns();
     for (size_t k = 0; k < rounds && !status; k++) {
         if (c->refresh) c->refresh(c);
-        const uint64_t before = tool_now_ns();
+        const uint64_t before = c->refresh ? tool_now_ns() : now;
         status = call(c);
-        us[k] = (double)(tool_now_ns() - before) / 1e3 / divide;
+        now = tool_now_ns();
+        us[k] = (double)(now - before) / 1e3 / divide;
     }
     result->calls += warm_up + rounds;
     perf_must(r->comm, r->o->name, status);
