@@ -19,7 +19,7 @@ TESTS = $(if $(filter check bless,$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 
 .PHONY: all setup demo check python wheel torch-suite clients asan ubsan tsan sanitized bench \
 	faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz docs \
-	docs-check lint clean compat
+	docs-check lint clean compat benchmarks
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -55,8 +55,14 @@ tsan:
 # make bench [BASE=rev] [ARGS="--op all_gather -n 4"]: beside Open MPI, MPICH and Intel MPI, or
 # another revision, and beside the machine's limits.
 bench: all
-	@$(if $(BASE),,scripts/setup bench || true) # what is missing is left out
+	@$(if $(BASE),,scripts/setup python || true) # what is missing is left out
 	@bench/collectives/run --build $(BUILD_DIR) $(if $(BASE),--base $(BASE)) $(ARGS)
+
+# make benchmarks [ARGS="tcp pytorch"]: measures again, and rewrites the figures of
+# docs/benchmarks.md and the README. Needs root and an idle machine.
+benchmarks: all
+	@scripts/setup bench
+	@bench/regenerate --build $(BUILD_DIR) $(ARGS)
 
 # make ladder [LADDER_ARGS="--rounds 2 --parts rungs,overlap"]: what each way of reducing gradients
 # gives, by wall clock (docs/train.md).

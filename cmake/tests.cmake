@@ -107,6 +107,11 @@ endforeach()
 # `make ladder` works, and its rungs agree.
 add_test(NAME ladder
          COMMAND ${PROJECT_SOURCE_DIR}/bench/training/ladder --quick --build ${PROJECT_BINARY_DIR})
+# `make bench` works, and shared memory and TCP give it the same checksums.
+add_test(NAME bench
+         COMMAND ${PROJECT_SOURCE_DIR}/bench/collectives/run --build ${PROJECT_BINARY_DIR} --brief
+                 -b 4K -e 4K --rounds 1 --settings HOCKET_TRANSPORT=tcp)
+set_tests_properties(bench PROPERTIES PROCESSORS 2 LABELS unsanitized)
 # The seconds in docs/tour.md are those of an ordinary build.
 set_tests_properties(run_tour PROPERTIES LABELS unsanitized)
 # Sanitizers need more address space, and more system calls, than they leave.

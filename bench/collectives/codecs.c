@@ -62,14 +62,10 @@ int main(void)
             measure(&decodes[k], decode, hki_codecs[k]);
         }
     }
-    printf("# wire formats, %d values in cache, kernels for %s; GB/s of f32 in one thread; the sum "
-           "of two vectors: %.1f\n",
-           COUNT, hki_kern_isa(), sums);
-    printf("%10s%12s%12s%8s%12s%8s\n", "format", "bits/value", "encode", "of sum", "decode",
-           "of sum");
+    printf("GB/s of f32 on one core, in cache, %s, best round; a sum of two vectors reaches %.1f\n",
+           hki_kern_isa(), sums);
     for (int k = 0; k < CODECS && hki_codecs[k]; k++)
-        printf("%10s%12.2f%12.1f%8.2f%12.1f%8.2f\n", hki_codecs[k]->name,
-               8.0 * (double)hki_codecs[k]->bytes(COUNT) / COUNT, encodes[k], encodes[k] / sums,
-               decodes[k], decodes[k] / sums);
+        printf("%s %.2f %.1f %.1f\n", hki_codecs[k]->name,
+               8.0 * (double)hki_codecs[k]->bytes(COUNT) / COUNT, encodes[k], decodes[k]);
     return 0;
 }

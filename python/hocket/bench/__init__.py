@@ -3,8 +3,8 @@
 torch.distributed in the same processes.
 
 Each round takes all sizes, with both in turn, so that slow moments of the machine hit all alike. A
-figure is the best round's p50 of the slower rank, in microseconds; the ratio is the median of the
-rounds' ratios: above 1, hocket is faster. Without --against, and without torch, it measures
+figure is the mean over a batch of calls on the slowest rank, in microseconds, and the median of the
+rounds. With a ratio above 1, hocket is faster. Without --against, and without torch, it measures
 hocket.Comm on byte arrays.
 
 --train measures steps of training instead, by DDP and FSDP2 from random numbers: a perceptron with
@@ -43,14 +43,11 @@ def _calls(n: int) -> int:
     return 300 if n <= 65536 else 60 if n <= 4 << 20 else 12
 
 
-def _p50(call: Callable[[], Any], rounds: int) -> float:
-    times = []
-    for k in range(-3, rounds):
-        begin = time.perf_counter()
+def _mean_us(call: Callable[[], Any], calls: int) -> float:
+    begin = time.perf_counter()
+    for _ in range(calls):
         call()
-        if k >= 0:
-            times.append(time.perf_counter() - begin)
-    return statistics.median(times) * 1e6
+    return (time.perf_counter() - begin) / calls * 1e6
 
 
 def _torch_calls(
@@ -139,15 +136,16 @@ def worker(a: argparse.Namespace) -> None:
 
 
 def _sweep(a: argparse.Namespace) -> list[Any]:
-    """[[bytes, {backend: [p50 of each round]}], ...]"""
+    """[[bytes, {backend: [mean of each round]}], ...]"""
     backends, slowest, end = _torch_calls(a) if a.against else _comm_calls(a)
     sizes = [bytes_of(s) for s in a.sizes.split(",")]
     calls = [{name: of(n) for name, of in backends.items()} for n in sizes]
     found = [[n, {name: [] for name in backends}] for n in sizes]
     for _ in range(a.rounds):
-        for call, (n, p50s) in zip(calls, found):
+        for call, (n, means) in zip(calls, found):
             for name in backends:
-                p50s[name] += slowest([_p50(call[name], _calls(n))])
+                slowest([_mean_us(call[name], 3)])  # warm-up and barrier
+                means[name] += slowest([_mean_us(call[name], _calls(n))])
     end()
     return found
 
@@ -159,15 +157,15 @@ def report(found: list[Any], a: argparse.Namespace) -> bool:
 
         return _train.report(found, a)
     print(
-        f"{a.op} of f32, {a.n} ranks, best p50 of {a.rounds} rounds, us"
+        f"{a.op} of f32, {a.n} ranks, mean of a batch, median of {a.rounds} rounds, us"
         + (f"; ratio: {a.against} / hocket" if a.against else "")
     )
     print(f"{'bytes':>10} {'hocket':>10}" + (f" {a.against:>10} {'ratio':>7}" if a.against else ""))
-    for n, p50s in found:
-        line = f"{n:>10} {min(p50s['hocket']):>10.1f}"
+    for n, means in found:
+        us = {name: statistics.median(rounds) for name, rounds in means.items()}
+        line = f"{n:>10} {us['hocket']:>10.1f}"
         if a.against:
-            ratios = [b / h for h, b in zip(p50s["hocket"], p50s[a.against])]
-            line += f" {min(p50s[a.against]):>10.1f} {statistics.median(ratios):>7.2f}"
+            line += f" {us[a.against]:>10.1f} {us[a.against] / us['hocket']:>7.2f}"
         print(line)
     return True
 
@@ -221,7 +219,7 @@ def main() -> int:
         worker(a)
         return 0
     with tempfile.TemporaryDirectory() as place:
-        out = os.path.join(place, "out")
+        out = a.out or os.path.join(place, "out")
         env = {**os.environ, "OMP_NUM_THREADS": "1"}
         ranks = [
             subprocess.Popen(

@@ -121,17 +121,10 @@ def _losses(step: Step, batches: list[tuple[Tensor, Tensor]], steps: int) -> Ten
 
 
 def _times(step: Step, batches: list[tuple[Tensor, Tensor]], steps: int) -> tuple[float, float]:
-    """Seconds of a step on the slower rank: median by the clock, mean of CPU (all threads of a
-    rank).
-    """
-    times, cpu = [], time.process_time()
-    for k in range(steps):
-        begin = time.perf_counter()
-        step(*batches[k % BATCHES])
-        times.append(time.perf_counter() - begin)
-    found = torch.tensor(
-        [statistics.median(times), (time.process_time() - cpu) / steps], dtype=torch.float64
-    )
+    """Returns the mean wall and CPU seconds of a step on the slowest rank."""
+    begin, cpu = time.perf_counter(), time.process_time()
+    _losses(step, batches, steps)
+    found = torch.tensor([time.perf_counter() - begin, time.process_time() - cpu]) / steps
     dist.all_reduce(found, dist.ReduceOp.MAX)
     return found[0].item(), found[1].item()
 
@@ -180,19 +173,18 @@ def report(found: list[tuple[str, dict[str, Any]]], a: argparse.Namespace) -> bo
     print(
         (
             f"a step of {a.batch} rows a rank, {a.n} ranks, the slower one, ms: "
-            f"the best of {a.rounds} rounds' medians of {a.steps} steps, (least CPU)"
+            f"mean of {a.steps} steps (CPU time), median of {a.rounds} rounds"
         )
-        + (f"; ratio: {a.against} / hocket, median (range) of the rounds" if a.against else "")
+        + (f"; ratio: {a.against} / hocket (range of the rounds)" if a.against else "")
     )
     for kind, of_kind in found:
         times, away = of_kind["times"], of_kind["away"]
-        line = f"{kind:>16} " + "".join(
-            f" {name} {min(t for t, _ in of) * 1e3:.1f} ({min(c for _, c in of) * 1e3:.1f})"
-            for name, of in times.items()
-        )
+        ms = {name: [statistics.median(x) * 1e3 for x in zip(*of)] for name, of in times.items()}
+        line = f"{kind:>16} " + "".join(f" {n} {t:.1f} ({cpu:.1f})" for n, (t, cpu) in ms.items())
         if a.against:
             ratios = sorted(b[0] / h[0] for h, b in zip(times["hocket"], times[a.against]))
-            line += f"  ratio {statistics.median(ratios):.2f} ({ratios[0]:.2f}-{ratios[-1]:.2f})"
+            ratio = ms[a.against][0] / ms["hocket"][0]
+            line += f"  ratio {ratio:.2f} ({ratios[0]:.2f}-{ratios[-1]:.2f})"
         print(
             line
             + "  losses away from "

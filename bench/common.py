@@ -1,0 +1,143 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Interleaved rounds, statistics, Markdown tables and plots for the benchmark drivers."""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+import shlex
+import statistics
+import subprocess
+import sys
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+
+ROOT = Path(__file__).resolve().parent.parent
+NOISE = 1.05  # code and memory layout alone change a time by this factor
+Key = TypeVar("Key")
+Result = TypeVar("Result")
+
+
+def output(command: Iterable[object], **env: str) -> str:
+    """Returns what the command prints, or exits with its messages if it fails."""
+    words = [str(word) for word in command]
+    done = subprocess.run(words, env=os.environ | env, capture_output=True, text=True)
+    if done.returncode:
+        messages = done.stdout[-400:] + done.stderr[-1200:]
+        sys.exit(f"{shlex.join(words)}: exit code {done.returncode}\n{messages}")
+    return done.stdout
+
+
+def virtualenv(folder: Path, *packages: str) -> Path:
+    """Installs the packages into a virtual environment, once."""
+    if not (folder / "complete").exists():
+        if os.environ.get("NO_INSTALL"):
+            sys.exit(f"bench: needs {' '.join(packages)}: run once without NO_INSTALL")
+        print(f"bench: installing {' '.join(packages)} in {folder}", file=sys.stderr)
+        output([sys.executable, "-m", "venv", "--clear", folder])
+        output([folder / "bin/pip", "install", "-q", *packages])
+        (folder / "complete").touch()
+    return folder
+
+
+def torch_python(build: Path) -> list[str]:
+    """Returns the command of a Python that has torch, and hocket from this checkout and build."""
+    if not any(Path(build).glob("venv/lib/*/site-packages/torch")):
+        output([ROOT / "scripts/python", build])
+    script = '. "$source/scripts/python_env.sh" && exec "$build/venv/bin/python" "$@"'
+    return ["env", f"source={ROOT}", f"build={Path(build).resolve()}", "sh", "-c", script, "python"]
+
+
+def cpu() -> str:
+    info = dict(re.findall(r"(.+?)\t+: (.*)", Path("/proc/cpuinfo").read_text()))
+    name = info.get("model name", os.uname().machine)
+    if "cpu family" in info:
+        name += f" (family {info['cpu family']}, model {info['model']})"
+    kind = "virtual CPUs" if "hypervisor" in info.get("flags", "") else "CPUs"
+    return f"{name}, {len(os.sched_getaffinity(0))} {kind}"
+
+
+def interleave(
+    keys: Iterable[Key], rounds: int, run: Callable[[Key], Result]
+) -> dict[Key, list[Result]]:
+    """Runs each variant once per round, in rotating order, so that noise affects all alike."""
+    order = list(keys)
+    results: dict[Key, list[Result]] = {key: [] for key in order}
+    for _ in range(rounds):
+        for key in order:
+            results[key].append(run(key))
+        order.append(order.pop(0))
+    return results
+
+
+class Speedup(NamedTuple):
+    """A ratio of median times, and the confidence interval of the ratios within rounds."""
+
+    ratio: float
+    low: float
+    high: float
+    beyond_noise: bool
+
+    def __str__(self) -> str:
+        text = ("" if self.beyond_noise else "~") + number(self.ratio)
+        return f"**{text}**" if self.ratio < 1 and self.beyond_noise else text
+
+
+def speedup(baseline: Sequence[float], ours: Sequence[float]) -> Speedup:
+    """Compares times round by round.
+
+    The interval is the sign test's at 95 %. Up to 8 rounds, that is the range of all rounds.
+    """
+    ratios = sorted(baseline[i] / time for i, time in enumerate(ours))
+    n, outliers = len(ratios), 0
+    while sum(math.comb(n, k) for k in range(outliers + 2)) / 2**n <= 0.025:
+        outliers += 1
+    low, high = ratios[outliers], ratios[-1 - outliers]
+    ratio = statistics.median(baseline) / statistics.median(ours)
+    differs = (low > 1 and ratio > NOISE) or (high < 1 and ratio < 1 / NOISE)
+    return Speedup(ratio, low, high, n >= 3 and differs)
+
+
+def number(value: float) -> str:
+    return f"{value:.{0 if value >= 100 else 1 if value >= 10 else 2 if value >= 0.1 else 3}f}"
+
+
+def size_text(size: int) -> str:
+    for unit, shift in ("GiB", 30), ("MiB", 20), ("KiB", 10):
+        if size % (1 << shift) == 0:
+            return f"{size >> shift} {unit}"
+    return f"{size} B"
+
+
+def table(caption: str, header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    """Formats a Markdown table, aligned so that it is also readable in a terminal."""
+    cells = [[number(c) if isinstance(c, float) else str(c) for c in r] for r in [header, *rows]]
+    widths = [max(3, *(len(row[i]) for row in cells)) for i in range(len(header))]
+    cells.insert(1, ["-" * widths[0], *("-" * (width - 1) + ":" for width in widths[1:])])
+    lines = (
+        " | ".join(f"{c:{'>' if i else '<'}{widths[i]}}" for i, c in enumerate(r)) for r in cells
+    )
+    return f"{caption}:\n\n" + "".join(f"| {line} |\n" for line in lines)
+
+
+def plot(path: Path, panels: dict[str, dict[str, dict[float, float]]], **axis: str) -> None:
+    """Draws {title: {label: {x: y}}} as SVG. `axis` holds matplotlib's properties of an axis."""
+    try:
+        import matplotlib.figure
+    except ImportError:
+        print("bench: no plot: matplotlib is missing", file=sys.stderr)
+        return
+    matplotlib.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "hocket"})
+    columns = min(len(panels), 3)
+    rows = math.ceil(len(panels) / columns)
+    figure = matplotlib.figure.Figure((4 + 2.5 * columns, 1.5 + 2.5 * rows), layout="constrained")
+    for index, (title, curves) in enumerate(panels.items(), 1):
+        panel = figure.add_subplot(rows, columns, index, title=title, xscale="log", **axis)
+        for label, points in curves.items():
+            panel.plot(list(points), list(points.values()), label=label)
+        panel.minorticks_off()
+        panel.grid(alpha=0.3)
+    figure.axes[0].legend(fontsize=8)
+    figure.savefig(path, metadata={"Date": None})
