@@ -11,7 +11,8 @@ explain both.
 """
 
 from . import _library, _tables
-from ._comm import ANY_SOURCE, Comm, Work, create_id, init
+from ._bootstrap import create_id, init
+from ._comm import ANY_SOURCE, Comm, Work
 from ._errors import (
     Aborted,
     BootFailed,

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Communicators for arrays: :class:`Comm`, the ways to make one, and :class:`Work` for operations
-that go on by themselves.
+"""Communicators for arrays: :class:`Comm`, and :class:`Work` for asynchronous operations.
 
 All ranks make the same collective calls in the same order. Without ``async_op`` a call returns the
 result when it is there; with it, a Work, and until that is finished the arrays belong to the
@@ -10,20 +9,14 @@ operation: do not write what is sent, do not touch what is received.
 from __future__ import annotations
 
 import atexit
-import contextlib
 import ctypes
-import math
-import os
-import tempfile
-import threading
-import time
 import weakref
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from . import _arrays, _clock, _errors
+from . import _arrays, _errors
 from ._handle import EXIT_SECONDS, Handle, Request
-from ._library import Config, Id, Options, library
+from ._library import Options
 from ._tables import DTYPES, Op
 
 _DESTROY_SECONDS = 30.0  # compared by identity: a caller's own 30.0 is a hard limit
@@ -479,196 +472,3 @@ class Comm:
             return Work(handle.submit(function, *call, options=options, keep=keep), result)
         handle.call(function, *call, options=options, keep=keep)
         return result
-
-
-# ---- Making the first one
-
-
-def config(
-    timeout: float | None,
-    init_timeout: float | None,
-    transport: str | None,
-    algorithm: str | None,
-    determinism: str | None,
-    wire: str | None = None,
-    heartbeat_timeout: float | None = None,
-) -> Config:
-    """hk_config; times in seconds, None: the default."""
-
-    def text(s: str | None) -> bytes | None:
-        return None if s is None else s.encode()
-
-    def us(s: float | None) -> int:
-        return 0 if s is None else max(int(min(s * 1e6, 2**64 - 1)), 1)
-
-    return Config(
-        ctypes.sizeof(Config),
-        us(timeout),
-        us(init_timeout),
-        text(transport),
-        text(algorithm),
-        None,
-        text(determinism),
-        text(wire),
-        us(math.inf if heartbeat_timeout == 0 else heartbeat_timeout),
-    )
-
-
-def create_id() -> bytes:
-    """128 bytes that one rank makes, gives to the others by any means, and uses itself: the others
-    meet at it, once.
-    """
-    made, lib = Id(), library()
-    status = lib.hold.hk_id_create(ctypes.addressof(made))
-    if status:
-        raise _errors.BY_STATUS.get(status, _errors.Error)(lib.last_error())
-    return ctypes.string_at(ctypes.addressof(made), 128)
-
-
-def meet(
-    create: Callable[[int], int],
-    errors: dict[int, type[_errors.Error]] = _errors.BY_STATUS,
-    meanwhile: Callable[[], float] = lambda: 0.2,
-) -> Handle:
-    """Runs ``create(address of an hk_comm *)``, which blocks until all ranks are there.
-
-    It does so in a thread, so that Ctrl-C works. ``meanwhile`` is called again and again until
-    then, each time after the seconds that it returned.
-    """
-    at, lib = ctypes.c_void_p(), library()
-    outcome: list[tuple[int, str]] = []
-    raised: list[BaseException] = []
-
-    def body() -> None:
-        try:
-            status = create(ctypes.addressof(at))
-            outcome.append((status, lib.last_error() if status else ""))
-        except BaseException as e:  # raised again by the caller
-            raised.append(e)
-
-    thread = threading.Thread(target=body, name="hocket-meet", daemon=True)
-    thread.start()
-    while thread.is_alive():
-        thread.join(meanwhile())
-    if raised:
-        raise raised[0]
-    status, text = outcome[0]
-    if status:
-        raise errors.get(status, _errors.Error)(text)
-    assert at.value is not None
-    return Handle(at.value, errors)
-
-
-def create(
-    rank: int,
-    ranks: int,
-    made: bytes,
-    settings: Config,
-    errors: dict[int, type[_errors.Error]] = _errors.BY_STATUS,
-) -> Handle:
-    """Meets the other ranks at an id of create_id(). Raises BootFailed, naming who is missing."""
-    held = Id.from_buffer_copy(made)
-    lib = library()
-    return meet(
-        lambda at: lib.free.hk_comm_create(
-            at, ranks, rank, ctypes.addressof(held), ctypes.addressof(settings)
-        ),
-        errors,
-    )
-
-
-class _File:
-    """A store of one value: a file that rank 0 writes and the others read.
-
-    Only this user can read it: an id contains a secret.
-    """
-
-    def __init__(self, path: str) -> None:
-        self.path = path
-
-    def set(self, key: str, value: bytes) -> None:
-        folder, name = os.path.split(self.path)
-        # Nobody can have put a link there, as its name is new.
-        made, draft = tempfile.mkstemp(prefix=f"{name}.", dir=folder or ".")
-        with open(made, "wb") as f:
-            f.write(value)
-        os.replace(draft, self.path)  # others never see a part of it
-
-    def get(self, key: str) -> bytes:
-        try:
-            with open(self.path, "rb") as f:
-                return f.read()
-        except FileNotFoundError:
-            return b""
-
-
-def _join(rank: int, ranks: int, store: Any, settings: Config, seconds: float) -> Handle:
-    """Meets rank 0 at the id that it puts into the store.
-
-    One whose maker has ended is of an earlier job.
-    """
-    end = _clock.now() + seconds
-    old = b""
-    while True:
-        made = bytes(store.get("hocket/id"))
-        if made != old and len(made) == ctypes.sizeof(Id):
-            try:
-                return create(rank, ranks, made, settings)
-            except _errors.PeerLost:
-                old = made
-        if _clock.now() > end:
-            where = store.path if isinstance(store, _File) else "the store"
-            left = "; an earlier job left what is there: give each job a new one" if made else ""
-            why = f"rank 0 has not written to {where} within {seconds:g} s{left}"
-            raise _errors.BootFailed(f"rank {rank}: {why}")
-        time.sleep(0.01)
-
-
-def init(
-    rank: int | None = None,
-    ranks: int | None = None,
-    store: Any = None,
-    *,
-    timeout: float | None = None,
-    init_timeout: float | None = None,
-    transport: str | None = None,
-    algorithm: str | None = None,
-    determinism: str | None = None,
-    wire: str | None = None,
-    heartbeat_timeout: float | None = None,
-) -> Comm:
-    """Meets the other ranks and returns when all are there.
-
-    Without arguments rank, ranks and rendezvous address come from the environment: hocket run,
-    torchrun, mpirun, srun. Otherwise give all of ``rank``, ``ranks`` and, for more than one rank,
-    ``store``: a path that all ranks see, best a new one for each job, or an object with
-    ``set(key, bytes)`` and a ``get(key)`` that waits for the key (a torch.distributed store).
-
-    ``timeout``: seconds, the limit of each operation (default 300); ``init_timeout``: of the
-    rendezvous (30); ``heartbeat_timeout``: after which a silent rank fails its peers (0: off).
-    The others: hk_config in hocket.h. Raises BootFailed, naming who is missing; Invalid.
-    """
-    settings = config(
-        timeout, init_timeout, transport, algorithm, determinism, wire, heartbeat_timeout
-    )
-    if rank is None and ranks is None and store is None:
-        lib = library()
-        return Comm(meet(lambda at: lib.free.hk_comm_create_env(at, ctypes.addressof(settings))))
-    if rank is None or ranks is None or (store is None and ranks > 1):
-        raise _errors.Invalid(
-            "init: give rank, ranks and store together, "
-            "or none of them to take them from the environment"
-        )
-    if isinstance(store, (str, os.PathLike)):
-        store = _File(os.fspath(store))
-    if rank and store is not None:
-        return Comm(_join(rank, ranks, store, settings, init_timeout or 30.0))
-    made = create_id()
-    if store is not None:
-        store.set("hocket/id", made)
-    try:
-        return Comm(create(rank, ranks, made, settings))
-    finally:
-        if isinstance(store, _File):
-            with contextlib.suppress(FileNotFoundError):
-                os.unlink(store.path)

@@ -19,7 +19,7 @@ import pytest
 from ranks import run, say, wait_until
 
 import hocket
-from hocket import _arrays, _comm, _library, _tables
+from hocket import _arrays, _bootstrap, _library, _tables
 
 DTYPES = [
     np.int8,
@@ -41,7 +41,7 @@ def test_the_file_of_an_id(tmp_path):
     precious, path = tmp_path / "precious", tmp_path / "id"
     precious.write_bytes(b"precious")
     (tmp_path / f"id.{os.getpid()}").symlink_to(precious)
-    store = _comm._File(str(path))
+    store = _bootstrap._File(str(path))
     store.set("hocket/id", b"made")
     assert store.get("hocket/id") == b"made"
     assert precious.read_bytes() == b"precious"
@@ -237,8 +237,8 @@ def left_behind(rank, ranks, place):
     if rank == 0:
         wait_until(place)
     else:
-        create = _comm.create
-        _comm.create = lambda *given: (say(place), create(*given))[1]
+        create = _bootstrap.create
+        _bootstrap.create = lambda *given: (say(place), create(*given))[1]
     comm = hocket.init(rank, ranks, path, init_timeout=20)
     assert comm.all_reduce(np.array([rank + 1])).tolist() == [ranks * (ranks + 1) // 2]
     comm.destroy()
@@ -442,7 +442,7 @@ def test_uncaught_exception(tmp_path):
 
 def ended_job(path):
     """A file with the id of a process that is no more."""
-    code = "import sys; from hocket import _comm; open(sys.argv[1], 'wb').write(_comm.create_id())"
+    code = "import sys, hocket; open(sys.argv[1], 'wb').write(hocket.create_id())"
     subprocess.run([sys.executable, "-c", code, path], check=True)
 
 

@@ -18,7 +18,7 @@ dist = pytest.importorskip("torch.distributed")
 
 import hocket  # noqa: E402
 import hocket.torch  # noqa: E402
-from hocket import _comm  # noqa: E402
+from hocket import _bootstrap  # noqa: E402
 from hocket.torch import _rendezvous  # noqa: E402
 
 LIMIT = timedelta(seconds=20)
@@ -97,8 +97,8 @@ def anew(rank, ranks, place, port):
     if rank == 0:
         wait_until(place)
     if rank == 1:
-        meet = _comm.meet
-        _comm.meet = lambda *given: (say(place), meet(*given))[1]
+        meet = _bootstrap.meet
+        _bootstrap.meet = lambda *given: (say(place), meet(*given))[1]
     begin(rank, ranks, port)
     works(rank, ranks)
     dist.destroy_process_group()

@@ -25,7 +25,7 @@ import torch
 import torch.distributed as dist
 from torch._C import _distributed_c10d as _c10d
 
-from .. import _comm, _identity
+from .. import _bootstrap, _identity
 from .._errors import BootFailed
 from .._handle import Handle
 from .._memory import Memory
@@ -336,7 +336,7 @@ def _join(o: Any, pg_options: Any) -> Joined:
 
     seconds = o.timeout.total_seconds()
     given = pg_options if isinstance(pg_options, Options) else Options()
-    settings = _comm.config(
+    settings = _bootstrap.config(
         seconds,
         seconds,
         given.transport,
@@ -346,7 +346,7 @@ def _join(o: Any, pg_options: Any) -> Joined:
         given.heartbeat_timeout,
     )
     lib = library()
-    made = _comm.create_id() if o.group_rank == 0 else b""
+    made = _bootstrap.create_id() if o.group_rank == 0 else b""
     if o.global_ranks_in_group and dist.is_initialized():
         identity = _identity.read(dist.get_rank(), dist.get_world_size())
     else:
@@ -362,7 +362,7 @@ def _join(o: Any, pg_options: Any) -> Joined:
 
     answers = _rendezvous.Answers(o.store, o.group_size, made, identity)
     try:
-        handle = _comm.meet(meet, BY_STATUS, answers if made else lambda: 0.2)
+        handle = _bootstrap.meet(meet, BY_STATUS, answers if made else lambda: 0.2)
     except BootFailed as error:
         if answers.refused:
             raise type(error)(f"{error}. Refused: {answers.refused}") from None
