@@ -2,70 +2,27 @@
  *
  * Operations that go on without their caller: the progress thread, several under way, long
  * queues, callbacks, events. Ranks are threads. */
-#include "built.h"
-#include "light.h"
+#include "members.h"
 #include "values.h"
-#include "skip.h"
 
 #include <hocket/hocket.h>
 #include <pthread.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include <cmocka.h>
-
-/* Said by rank threads, who must not longjmp into cmocka. */
-#define MUST(x)                                                                                    \
-    do {                                                                                           \
-        if (!(x)) fprintf(stderr, "%s:%d: %s\n", __FILE__, __LINE__, #x), abort();                 \
-    } while (0)
-
-typedef struct job {
-    int rank, ranks;
-    hk_comm *comm;
-    void (*body)(struct job *);
-} job;
-
-static void *start(void *arg)
-{
-    job *j = arg;
-    j->body(j);
-    hk_comm_destroy(j->comm);
-    return NULL;
-}
-
-static void run(int ranks, const char *transport, void (*body)(job *))
-{
-    hk_comm *comms[16];
-    pthread_t threads[16];
-    job jobs[16];
-    hk_config config = HK_CONFIG_INIT;
-    config.transport = transport;
-    config.timeout_us = 60000000;
-    assert_int_equal(hk_comm_create_local_config(comms, ranks, &config), HK_OK);
-    for (int r = 0; r < ranks; r++) {
-        jobs[r] = (job){r, ranks, comms[r], body};
-        assert_int_equal(pthread_create(&threads[r], NULL, start, &jobs[r]), 0);
-    }
-    for (int r = 0; r < ranks; r++)
-        pthread_join(threads[r], NULL);
-}
-
-static void everywhere(void (*body)(job *))
+static void everywhere(void (*body)(member *))
 {
     for (int ranks = 1; ranks <= 4; ranks++)
-        run(ranks, "auto", body);
+        with_transport(ranks, "auto", body);
     if (!built_with("tcp")) return;
-    run(2, "tcp", body);
-    run(3, "tcp", body);
+    with_transport(2, "tcp", body);
+    with_transport(3, "tcp", body);
 }
 
-static float summed(const job *j, size_t i, int salt)
+static float summed(const member *j, size_t i, int salt)
 {
     float v = 0;
     for (int r = 0; r < j->ranks; r++)
@@ -73,13 +30,13 @@ static float summed(const job *j, size_t i, int salt)
     return v;
 }
 
-static void fill(const job *j, float *at, size_t n, int salt)
+static void fill(const member *j, float *at, size_t n, int salt)
 {
     for (size_t i = 0; i < n; i++)
         at[i] = (float)value_at(j->rank, i + (size_t)salt * 977, HK_SUM);
 }
 
-static void check(const job *j, const float *at, size_t n, int salt)
+static void check(const member *j, const float *at, size_t n, int salt)
 {
     for (size_t i = 0; i < n; i++)
         MUST(at[i] == summed(j, i, salt));
@@ -87,7 +44,7 @@ static void check(const job *j, const float *at, size_t n, int salt)
 
 /* ---- Progress without the caller: nobody but the thread drives, as hk_event_wait sleeps outside
  * the library. */
-static void unattended_body(job *j)
+static void unattended_body(member *j)
 {
     static const size_t sizes[] = {1, 1000, 300000};
     for (int k = 0; k < 3; k++) {
@@ -113,7 +70,7 @@ static void unattended(void **state) { everywhere(unattended_body); }
  * before it. */
 enum { SMALL = 150 };
 
-static void small_body(job *j)
+static void small_body(member *j)
 {
     static const size_t most = 3 * SMALL;
     float *v = calloc(SMALL * most, sizeof *v);
@@ -146,7 +103,7 @@ static void small_body(job *j)
 static void small(void **state) { everywhere(small_body); }
 
 /* Small ones behind long ones, for which there are more sockets: they go by any of these. */
-static void behind_long_ones_body(job *j)
+static void behind_long_ones_body(member *j)
 {
     enum { LONG = 3, ALL = 60, MOST = 1 << 19 };
     float *v = malloc(LONG * (size_t)MOST * sizeof *v), few[ALL][8];
@@ -169,14 +126,14 @@ static void behind_long_ones(void **state)
 {
     SKIP_IF(!built_with("tcp"), "built without TCP");
     setenv("HOCKET_SOCKETS", "4", 1);
-    run(2, "tcp", behind_long_ones_body);
+    with_transport(2, "tcp", behind_long_ones_body);
     unsetenv("HOCKET_SOCKETS");
 }
 
 /* ---- Several under way, waited for in another order on each rank, blocking calls between them. */
 enum { MANY = 24 };
 
-static void orders_body(job *j)
+static void orders_body(member *j)
 {
     float *v[MANY];
     hk_request *request[MANY];
@@ -204,7 +161,7 @@ static void orders(void **state) { everywhere(orders_body); }
 
 /* ---- Three at once, round after round, over sockets with small buffers, ranks out of step:
  * results must not meet one another. */
-static void back_to_back_body(job *j)
+static void back_to_back_body(member *j)
 {
     enum { AT_ONCE = 3, MOST = 6000 };
     float *v = malloc(sizeof(float) * AT_ONCE * MOST);
@@ -232,8 +189,8 @@ static void back_to_back(void **state)
 {
     SKIP_IF(!built_with("tcp"), "built without TCP");
     setenv("HOCKET_SOCKBUF", "4096", 1);
-    run(3, "tcp", back_to_back_body);
-    run(4, "tcp", back_to_back_body);
+    with_transport(3, "tcp", back_to_back_body);
+    with_transport(4, "tcp", back_to_back_body);
     unsetenv("HOCKET_SOCKBUF");
 }
 
@@ -247,7 +204,7 @@ static size_t resident_bytes(void)
     return pages * (size_t)sysconf(_SC_PAGESIZE);
 }
 
-static void pool_body(job *j)
+static void pool_body(member *j)
 {
     enum { N = 20000, ELEMS = 16 };
     float *v = malloc(sizeof(float) * ELEMS * N);
@@ -276,8 +233,8 @@ static void pool_body(job *j)
 
 static void pool(void **state)
 {
-    run(2, "auto", pool_body);
-    if (!LIGHT) run(3, "auto", pool_body);
+    with_transport(2, "auto", pool_body);
+    if (!LIGHT) with_transport(3, "auto", pool_body);
 }
 
 /* ---- Threads: each with a communicator of its own; all on one. */
@@ -298,7 +255,7 @@ static void *count_up(void *arg)
     return NULL;
 }
 
-static void workers(job *j, int n, int calls, bool own)
+static void workers(member *j, int n, int calls, bool own)
 {
     worker w[10];
     for (int k = 0; k < n; k++) {
@@ -313,14 +270,14 @@ static void workers(job *j, int n, int calls, bool own)
         MUST(hk_comm_destroy(w[k].comm) == HK_OK);
 }
 
-static void own_body(job *j) { workers(j, 10, LIGHT ? 100 : 3000, true); }
-static void shared_body(job *j) { workers(j, 4, LIGHT ? 100 : 1000, false); }
-static void threads_own(void **state) { run(2, "auto", own_body); }
-static void threads_shared(void **state) { run(2, "auto", shared_body); }
+static void own_body(member *j) { workers(j, 10, LIGHT ? 100 : 3000, true); }
+static void shared_body(member *j) { workers(j, 4, LIGHT ? 100 : 1000, false); }
+static void threads_own(void **state) { with_transport(2, "auto", own_body); }
+static void threads_shared(void **state) { with_transport(2, "auto", shared_body); }
 
 /* ---- Callbacks */
 typedef struct caller {
-    const job *j;
+    const member *j;
     hk_request *next;
     _Atomic int called;
     float v, w;
@@ -343,7 +300,7 @@ static void submit_more(void *arg, hk_status status)
     atomic_fetch_add(&c->called, 1);
 }
 
-static void callbacks_body(job *j)
+static void callbacks_body(member *j)
 {
     for (int k = 0; k < 20; k++) {
         caller c = {.j = j, .v = (float)(j->rank + 1), .w = 1};
@@ -370,7 +327,7 @@ static void note(void *arg, hk_status status)
 }
 
 /* What never finishes is called back when the communicator ends it; destroy waits for that. */
-static void aborted_body(job *j)
+static void aborted_body(member *j)
 {
     caller c = {.j = j};
     hk_options o = HK_OPTIONS_INIT;
@@ -385,12 +342,12 @@ static void aborted_body(job *j)
     }
 }
 
-static void callback_aborted(void **state) { run(2, "auto", aborted_body); }
+static void callback_aborted(void **state) { with_transport(2, "auto", aborted_body); }
 
 /* ---- Events */
 enum { CHUNKS = 64, CHUNK = 500 };
 typedef struct chain {
-    job *j;
+    member *j;
     float *v;
     hk_event *ready[CHUNKS], *reduced[CHUNKS];
     _Atomic int order;
@@ -419,7 +376,7 @@ static void *consume(void *arg)
 
 /* Compute, all_reduce, compute: three stages over 64 chunks, issued at once, and nobody waits in
  * between. */
-static void chain_body(job *j)
+static void chain_body(member *j)
 {
     chain c = {.j = j, .v = malloc(sizeof(float) * CHUNKS * CHUNK)};
     hk_request *request[CHUNKS];
@@ -467,7 +424,7 @@ static void held_up(void *arg, hk_status status)
 static pthread_barrier_t both;
 
 /* An operation after one that failed fails; handles may go before what they stand for. */
-static void failed_event_body(job *j)
+static void failed_event_body(member *j)
 {
     hk_comm *other = NULL;
     float v = 1;
@@ -496,7 +453,7 @@ static void failed_event_body(job *j)
 static void failed_event(void **state)
 {
     pthread_barrier_init(&both, NULL, 2);
-    run(2, "auto", failed_event_body);
+    with_transport(2, "auto", failed_event_body);
     pthread_barrier_destroy(&both);
 }
 
@@ -601,7 +558,7 @@ static void event_gone(void **state)
 }
 
 typedef struct late {
-    job *j;
+    member *j;
     float v;
     _Atomic int inside;
     hk_status ended;
@@ -624,7 +581,7 @@ static void issue_late(void *arg, hk_status status)
 }
 
 /* hk_comm_destroy waits for what a callback issues meanwhile. */
-static void late_body(job *j)
+static void late_body(member *j)
 {
     late l = {.j = j, .v = 1, .ended = HK_INVALID};
     float v = 1;
@@ -741,7 +698,7 @@ static void release_it(void *arg, hk_status status)
 }
 
 /* While a caller that waits runs a callback, the progress thread moves the rest. */
-static void beside_body(job *j)
+static void beside_body(member *j)
 {
     _Atomic int other = 0;
     hk_request *request[2];
@@ -756,7 +713,7 @@ static void beside_body(job *j)
     free(v);
 }
 
-static void beside_a_callback(void **state) { run(2, "auto", beside_body); }
+static void beside_a_callback(void **state) { with_transport(2, "auto", beside_body); }
 
 /* In a forked child the parent's communicator is none. */
 static void abort_in_child(void **state)
@@ -771,7 +728,7 @@ static void abort_in_child(void **state)
     hk_comm_destroy(comm);
 }
 
-static void bad_body(job *j)
+static void bad_body(member *j)
 {
     hk_event *event = NULL, *list[2] = {NULL, NULL};
     float v = 1;
@@ -795,7 +752,7 @@ static void bad_body(job *j)
     hk_event_destroy(event);
 }
 
-static void bad_events(void **state) { run(2, "auto", bad_body); }
+static void bad_events(void **state) { with_transport(2, "auto", bad_body); }
 
 typedef struct beside {
     hk_comm *comm;

@@ -3,71 +3,13 @@
  * Buffers as programs have them: none if there is nothing to send, overlapping ones, odd addresses,
  * and more than 2^31 elements. Ranks are threads; every case runs over shared memory and over TCP.
  */
-#include "built.h"
-#include "light.h"
+#include "members.h"
 
 #include <pthread.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <unistd.h>
-
-#include <cmocka.h>
-
-enum { RANKS_MAX = 4 };
-
-typedef struct member member;
-struct member {
-    int rank, ranks;
-    hk_comm *comm;
-    const char *transport;
-    void (*run)(member *);
-    char failure[400];
-};
-
-#define CHECK(s, x)                                                                                \
-    do {                                                                                           \
-        if (!(x)) {                                                                                \
-            if (!*(s)->failure)                                                                    \
-                snprintf((s)->failure, sizeof(s)->failure, "line %d rank %d of %d: %s (%s)",       \
-                         __LINE__, (s)->rank, (s)->ranks, #x, hk_last_error((s)->comm));           \
-            return;                                                                                \
-        }                                                                                          \
-    } while (0)
-#define OK(s, call) CHECK(s, (call) == HK_OK)
-
-static void *thread_body(void *arg)
-{
-    member *s = arg;
-    s->run(s);
-    hk_comm_destroy(s->comm);
-    return NULL;
-}
-
-static void with(int ranks, void (*run)(member *))
-{
-    static const char *const transports[] = {"auto", "tcp"};
-    for (int t = 0; t < 2 && built_with(transports[t]); t++) {
-        hk_comm *comms[RANKS_MAX];
-        member members[RANKS_MAX];
-        pthread_t threads[RANKS_MAX];
-        hk_config config = HK_CONFIG_INIT;
-        config.timeout_us = 100000000;
-        config.transport = transports[t];
-        assert_int_equal(hk_comm_create_local_config(comms, ranks, &config), HK_OK);
-        for (int r = 0; r < ranks; r++) {
-            members[r] = (member){r, ranks, comms[r], transports[t], run, ""};
-            pthread_create(&threads[r], NULL, thread_body, &members[r]);
-        }
-        for (int r = 0; r < ranks; r++)
-            pthread_join(threads[r], NULL);
-        for (int r = 0; r < ranks; r++)
-            if (*members[r].failure) fail_msg("%s: %s", transports[t], members[r].failure);
-    }
-}
 
 /* An operation on i32 or, of one byte, u8. Vector variants: each rank's block has `count`. */
 static hk_status call(hk_comm *comm, hki_op op, const void *in, void *out, size_t count,
@@ -124,12 +66,7 @@ static void no_buffers(member *s)
     CHECK(s, x == s->ranks);
 }
 
-static void nothing_needs_no_buffer(void **state)
-{
-    with(1, no_buffers);
-    with(2, no_buffers);
-    with(4, no_buffers);
-}
+CASE(nothing_needs_no_buffer, no_buffers, 1, 2, 4)
 
 /* ---- Where buffers may be */
 
@@ -148,7 +85,7 @@ static void odd_addresses(member *s)
     CHECK(s, hk_recv(in + 2, N, HK_I32, 0, s->comm, NULL, NULL) == HK_INVALID);
 }
 
-static void addresses(void **state) { with(2, odd_addresses); }
+CASE(addresses, odd_addresses, 2)
 
 /* In place is one place. Elsewhere the buffers may not overlap, not by one element either. */
 static void overlaps(member *s)

@@ -4,17 +4,12 @@
  * reductions, counts round the edges, in and out of place, every root. Ranks are threads. Each
  * buffer stands between guard bytes; send buffers are compared afterwards. */
 #include "built.h"
-#include "light.h"
 #include "values.h"
-#include "skip.h"
+#include "test.h"
 
 #include <pthread.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 #define GUARD 64
 

@@ -3,32 +3,15 @@
  * Floating-point numbers whose sum depends on the order, overflows on the way or is none: all ranks
  * get the same bits by every algorithm, the same call gives them again, and averages of halves are
  * right. Ranks are threads, so each looks at the results of the others. */
-#include "built.h"
-#include "light.h"
+#include "members.h"
 
 #include <math.h>
 #include <pthread.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include <cmocka.h>
-
-enum { RANKS_MAX = 8, MOST = 20011 };
-
-typedef struct member member;
-struct member {
-    int rank, ranks;
-    hk_comm *comm;
-    const char *transport;
-    void (*run)(member *);
-    pthread_barrier_t *barrier; /* of the test itself: not a hocket operation */
-    const member *all;
-    uint64_t in[MOST], out[MOST]; /* room for any type */
-    char failure[400];
-};
+enum { MOST_RANKS = 8, MOST = 20011 };
+static uint64_t inputs[MOST_RANKS][MOST], outputs[MOST_RANKS][MOST]; /* room for any type */
 
 /* Keeps what is wrong first: a thread must not leave its function for cmocka's. */
 __attribute__((format(printf, 3, 4))) static void check(member *s, bool good, const char *format,
@@ -40,50 +23,8 @@ __attribute__((format(printf, 3, 4))) static void check(member *s, bool good, co
     va_start(args, format);
     vsnprintf(what, sizeof what, format, args);
     va_end(args);
-    snprintf(s->failure, sizeof s->failure, "%s, rank %d of %d: %s: %s", s->transport, s->rank,
-             s->ranks, what, hk_last_error(s->comm));
-}
-
-static void *thread_body(void *arg)
-{
-    member *s = arg;
-    s->run(s);
-    hk_comm_destroy(s->comm);
-    return NULL;
-}
-
-static void with(int ranks, const char *determinism, void (*run)(member *))
-{
-    static const char *const transports[] = {"auto", "tcp"};
-    for (int t = 0; t < 2 && built_with(transports[t]); t++) {
-        hk_comm *comms[RANKS_MAX];
-        pthread_t threads[RANKS_MAX];
-        pthread_barrier_t barrier;
-        member *members = calloc((size_t)ranks, sizeof *members);
-        hk_config config = HK_CONFIG_INIT;
-        config.timeout_us = 30000000;
-        config.transport = transports[t];
-        config.determinism = determinism;
-        pthread_barrier_init(&barrier, NULL, (unsigned)ranks);
-        assert_int_equal(hk_comm_create_local_config(comms, ranks, &config), HK_OK);
-        for (int r = 0; r < ranks; r++) {
-            member *s = &members[r];
-            s->rank = r;
-            s->ranks = ranks;
-            s->comm = comms[r];
-            s->transport = transports[t];
-            s->run = run;
-            s->barrier = &barrier;
-            s->all = members;
-            pthread_create(&threads[r], NULL, thread_body, s);
-        }
-        for (int r = 0; r < ranks; r++)
-            pthread_join(threads[r], NULL);
-        pthread_barrier_destroy(&barrier);
-        for (int r = 0; r < ranks; r++)
-            if (*members[r].failure) fail_msg("%s", members[r].failure);
-        free(members);
-    }
+    snprintf(s->failure, sizeof s->failure, "rank %d of %d: %s: %s", s->rank, s->ranks, what,
+             hk_last_error(s->comm));
 }
 
 /* ---- The same bits */
@@ -121,17 +62,19 @@ static void draw(member *s, hk_dtype t, size_t n, int salt)
     for (size_t i = 0; i < n; i++) {
         chance = chance * 6364136223846793005u + 1442695040888963407u;
         const uint64_t bits = chance >> 8;
-        memcpy((char *)s->in + i * e, (const char *)&bits + 5 - (e < 5 ? e : 5), e < 5 ? e : 5);
-        if (e == 8) ((double *)s->in)[i] = ldexp((double)(int32_t)bits, (int)(chance >> 58));
+        memcpy((char *)inputs[s->rank] + i * e, (const char *)&bits + 5 - (e < 5 ? e : 5),
+               e < 5 ? e : 5);
+        if (e == 8)
+            ((double *)inputs[s->rank])[i] = ldexp((double)(int32_t)bits, (int)(chance >> 58));
     }
 }
 
 /* Of element i, by its definition. NaN: one of them is. */
 static double extreme(const member *s, hk_dtype t, size_t i, bool least)
 {
-    double v = get(t, s->all[0].in, i);
+    double v = get(t, inputs[0], i);
     for (int r = 1; r < s->ranks; r++) {
-        const double x = get(t, s->all[r].in, i);
+        const double x = get(t, inputs[r], i);
         if (isnan(v) || isnan(x)) return (double)NAN;
         if (least ? x < v : x > v) v = x;
     }
@@ -143,10 +86,10 @@ static double extreme(const member *s, hk_dtype t, size_t i, bool least)
 static void compare(member *s, const char *algorithm, hk_dtype t, hk_redop op, size_t n)
 {
     pthread_barrier_wait(s->barrier);
-    check(s, !memcmp(s->out, s->all[0].out, n * hk_dtype_size(t)), "%s %s %s of %zu differs",
+    check(s, !memcmp(outputs[s->rank], outputs[0], n * hk_dtype_size(t)), "%s %s %s of %zu differs",
           algorithm, hk_dtype_name(t), hk_redop_name(op), n);
     for (size_t i = 0; (op == HK_MIN || op == HK_MAX) && i < n; i++) {
-        const double got = get(t, s->out, i), want = extreme(s, t, i, op == HK_MIN);
+        const double got = get(t, outputs[s->rank], i), want = extreme(s, t, i, op == HK_MIN);
         check(s, got == want || (isnan(got) && isnan(want)), "%s %s %s of %zu, element %zu",
               algorithm, hk_dtype_name(t), hk_redop_name(op), n, i);
     }
@@ -158,6 +101,8 @@ static void by_every_algorithm(member *s)
     static const hk_redop ops[] = {HK_SUM, HK_AVG, HK_PROD, HK_MIN, HK_MAX};
     static const size_t counts[] = {1, 7, 1001, MOST};
     hk_options o = HK_OPTIONS_INIT;
+    void *in = inputs[s->rank], *out = outputs[s->rank];
+    memset(out, 0, sizeof *outputs);
     int salt = 0;
     for (const hki_algo *const *a = hki_algos; *a; a++)
         for (hk_dtype t = HK_F16; t <= HK_F64; t++)
@@ -169,7 +114,7 @@ static void by_every_algorithm(member *s)
                     if (!strcmp(s->transport, "tcp") && c != 2) continue; /* the plans are equal */
                     draw(s, t, n, ++salt);
                     o.algorithm = (*a)->name;
-                    const hk_status status = hk_all_reduce(s->in, s->out, n, t, ops[k], s->comm, &o,
+                    const hk_status status = hk_all_reduce(in, out, n, t, ops[k], s->comm, &o,
                                                            NULL);
                     check(s, status == HK_OK, "%s", (*a)->name);
                     if (status) return;
@@ -181,7 +126,7 @@ static void all_ranks_get_the_same_bits(void **state)
 {
     static const int ranks[] = {3, 4, 5, 8};
     for (size_t i = 0; i < sizeof ranks / sizeof *ranks; i++)
-        with(ranks[i], NULL, by_every_algorithm);
+        with(ranks[i], by_every_algorithm);
 }
 
 /* ---- The same call, the same bits; "strict": any call */
@@ -222,9 +167,11 @@ static void of_any_length(member *s)
 
 static void the_same_call_gives_the_same_bits(void **state)
 {
-    with(4, NULL, again);
+    with(4, again);
     strict_sum = NAN;
-    with(4, "strict", of_any_length);
+    hk_config strict = member_config();
+    strict.determinism = "strict";
+    with_config(4, of_any_length, strict);
 }
 
 /* ---- Averages of halves: their sums leave the type where they themselves do not */
@@ -233,7 +180,7 @@ enum { H10000 = 0x70e2, H30000 = 0x7753, LEAST = 2, INFINITE = 0x7c00 }; /* LEAS
 
 static void expect_halves(member *s, const char *what, hk_status status, size_t n, uint16_t want)
 {
-    const uint16_t *out = (const uint16_t *)s->out;
+    const uint16_t *out = (const uint16_t *)outputs[s->rank];
     check(s, status == HK_OK, "%s", what);
     for (size_t i = 0; i < n; i++)
         check(s, out[i] == want, "%s, element %zu of %zu: %u, not %u", what, i, n, (unsigned)out[i],
@@ -243,41 +190,38 @@ static void expect_halves(member *s, const char *what, hk_status status, size_t 
 static void halves(member *s)
 {
     static const uint16_t values[] = {H10000, H30000, LEAST};
-    static const size_t counts[] = {1, 33, 4 * (MOST / RANKS_MAX)};
+    static const size_t counts[] = {1, 33, 4 * (MOST / MOST_RANKS)};
     hk_redop half;
+    void *in = inputs[s->rank], *out = outputs[s->rank];
+    memset(out, 0, sizeof *outputs);
     hk_op_premul_sum(1.0 / s->ranks, &half);
     for (int k = 0; k < 12; k++) {
         const size_t n = counts[k % 3];
         const uint16_t v = values[k % 4 % 3];
         const hk_redop op = k < 6 ? HK_AVG : half;
-        size_t blocks[RANKS_MAX];
+        size_t blocks[MOST_RANKS];
         for (int r = 0; r < s->ranks; r++)
             blocks[r] = n;
         for (size_t i = 0; i < n * (size_t)s->ranks; i++)
-            ((uint16_t *)s->in)[i] = v;
-        expect_halves(s, "all_reduce",
-                      hk_all_reduce(s->in, s->out, n, HK_F16, op, s->comm, NULL, NULL), n, v);
+            ((uint16_t *)in)[i] = v;
+        expect_halves(s, "all_reduce", hk_all_reduce(in, out, n, HK_F16, op, s->comm, NULL, NULL),
+                      n, v);
         expect_halves(s, "reduce_scatter",
-                      hk_reduce_scatter(s->in, s->out, n, HK_F16, op, s->comm, NULL, NULL), n, v);
-        expect_halves(
-            s, "reduce_scatter_v",
-            hk_reduce_scatter_v(s->in, s->out, blocks, NULL, HK_F16, op, s->comm, NULL, NULL), n,
-            v);
+                      hk_reduce_scatter(in, out, n, HK_F16, op, s->comm, NULL, NULL), n, v);
+        expect_halves(s, "reduce_scatter_v",
+                      hk_reduce_scatter_v(in, out, blocks, NULL, HK_F16, op, s->comm, NULL, NULL),
+                      n, v);
         const int root = k % s->ranks;
-        const hk_status status = hk_reduce(s->in, s->out, n, HK_F16, op, root, s->comm, NULL, NULL);
+        const hk_status status = hk_reduce(in, out, n, HK_F16, op, root, s->comm, NULL, NULL);
         if (s->rank == root) expect_halves(s, "reduce", status, n, v);
-        const hk_status sum = hk_all_reduce(s->in, s->out, n, HK_F16, HK_SUM, s->comm, NULL, NULL);
+        const hk_status sum = hk_all_reduce(in, out, n, HK_F16, HK_SUM, s->comm, NULL, NULL);
         if (v == H30000 || s->ranks > 6)
             expect_halves(s, "sum", sum, n, v == LEAST ? LEAST * s->ranks : INFINITE);
     }
     hk_op_free(half);
 }
 
-static void averages_of_halves_do_not_overflow(void **state)
-{
-    with(4, NULL, halves);
-    with(8, NULL, halves);
-}
+CASE(averages_of_halves_do_not_overflow, halves, 4, 8)
 
 int main(void)
 {

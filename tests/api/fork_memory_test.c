@@ -11,14 +11,6 @@
 
 enum { BYTES = 1 << 20 };
 
-#define REQUIRE(x) require(x, #x, __LINE__)
-static void require(bool holds, const char *what, int line)
-{
-    if (holds) return;
-    fprintf(stderr, "%s:%d: %s\n", __FILE__, line, what);
-    _exit(FAILED);
-}
-
 static bool filled(const uint8_t *x, uint8_t value)
 {
     return x[0] == value && memcmp(x, x + 1, BYTES - 1) == 0;
@@ -27,14 +19,14 @@ static bool filled(const uint8_t *x, uint8_t value)
 static uint8_t *allocated(hk_comm *comm, uint8_t value)
 {
     void *x = NULL;
-    REQUIRE(hk_mem_alloc(comm, BYTES, &x) == HK_OK && filled(x, 0));
+    MUST(hk_mem_alloc(comm, BYTES, &x) == HK_OK && filled(x, 0));
     return memset(x, value, BYTES);
 }
 
 static uint8_t *registered(hk_comm *comm, uint8_t value)
 {
     void *x = mmap(NULL, BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-    REQUIRE(x != MAP_FAILED && hk_mem_register(comm, x, BYTES) == HK_OK);
+    MUST(x != MAP_FAILED && hk_mem_register(comm, x, BYTES) == HK_OK);
     return memset(x, value, BYTES);
 }
 
@@ -49,18 +41,18 @@ static paused_child fork_paused(uint8_t *x, uint8_t expected)
 {
     int pair[2];
     char byte = 0;
-    REQUIRE(socketpair(AF_UNIX, SOCK_STREAM, 0, pair) == 0);
+    MUST(socketpair(AF_UNIX, SOCK_STREAM, 0, pair) == 0);
     const pid_t pid = fork();
     if (pid == 0) {
         for (int fd = 3; fd < 512; fd++)
             if (fd != pair[1]) close(fd);
-        REQUIRE(write(pair[1], &byte, 1) == 1 && read(pair[1], &byte, 1) == 0);
-        REQUIRE(filled(x, expected));
+        MUST(write(pair[1], &byte, 1) == 1 && read(pair[1], &byte, 1) == 0);
+        MUST(filled(x, expected));
         memset(x, 99, BYTES);
         _exit(FINE);
     }
     close(pair[1]);
-    REQUIRE(read(pair[0], &byte, 1) == 1);
+    MUST(read(pair[0], &byte, 1) == 1);
     return (paused_child){pid, pair[0]};
 }
 
@@ -68,7 +60,7 @@ static void resume(paused_child child)
 {
     int status = -1;
     close(child.socket);
-    REQUIRE(waitpid(child.pid, &status, 0) == child.pid && status == 0);
+    MUST(waitpid(child.pid, &status, 0) == child.pid && status == 0);
 }
 
 static int registered_memory_is_copied(int rank, int ranks, int out)
@@ -76,19 +68,19 @@ static int registered_memory_is_copied(int rank, int ranks, int out)
     hk_comm *comm = join(out);
     uint8_t *x = registered(comm, 1);
     paused_child child = fork_paused(x, 1);
-    REQUIRE(hk_all_reduce(x, x, BYTES, HK_U8, HK_SUM, comm, NULL, NULL) == HK_OK);
+    MUST(hk_all_reduce(x, x, BYTES, HK_U8, HK_SUM, comm, NULL, NULL) == HK_OK);
     resume(child);
-    REQUIRE(filled(x, 2));
+    MUST(filled(x, 2));
 
     child = fork_paused(x, 2);
-    REQUIRE(hk_mem_deregister(comm, x) == HK_OK);
+    MUST(hk_mem_deregister(comm, x) == HK_OK);
     uint8_t *y = registered(comm, 3);
     resume(child);
-    REQUIRE(filled(x, 2) && filled(y, 3));
+    MUST(filled(x, 2) && filled(y, 3));
 
     /* Never deregistered, and moved as by realloc. */
     hk_comm_destroy(comm);
-    REQUIRE(mremap(y, BYTES, BYTES, MREMAP_MAYMOVE | MREMAP_FIXED, x) == x);
+    MUST(mremap(y, BYTES, BYTES, MREMAP_MAYMOVE | MREMAP_FIXED, x) == x);
     resume(fork_paused(x, 3));
     return filled(x, 3) ? FINE : FAILED;
 }
@@ -98,15 +90,15 @@ static int allocated_memory_stays_with_a_child(int rank, int ranks, int out)
     hk_comm *comm = join(out);
     uint8_t *x = allocated(comm, 1);
     resume(fork_paused(x, 1));
-    REQUIRE(filled(x, 99));
+    MUST(filled(x, 99));
 
     const paused_child first = fork_paused(memset(x, 1, BYTES), 1);
-    REQUIRE(hk_mem_free(comm, x) == HK_OK);
+    MUST(hk_mem_free(comm, x) == HK_OK);
     uint8_t *y = allocated(comm, 2);
     const paused_child second = fork_paused(y, 2);
     resume(first);
-    REQUIRE(allocated(comm, 3) == x); /* the second child has never had it */
-    REQUIRE(hk_mem_free(comm, y) == HK_OK);
+    MUST(allocated(comm, 3) == x); /* the second child has never had it */
+    MUST(hk_mem_free(comm, y) == HK_OK);
     hk_comm_destroy(comm);
     resume(second);
     return FINE;
@@ -119,11 +111,11 @@ static int many_children_are_tracked(int rank, int ranks, int out)
     for (size_t i = 0; rank == 0 && i < HKI_COUNT(children); i++) {
         uint8_t *x = allocated(comm, (uint8_t)(i + 1));
         children[i] = fork_paused(x, x[0]);
-        REQUIRE(hk_mem_free(comm, x) == HK_OK);
+        MUST(hk_mem_free(comm, x) == HK_OK);
     }
     for (size_t i = 0; rank == 0 && i < HKI_COUNT(children); i++) {
         resume(children[i]);
-        REQUIRE(hk_mem_free(comm, allocated(comm, 0)) == HK_OK);
+        MUST(hk_mem_free(comm, allocated(comm, 0)) == HK_OK);
     }
     hk_comm_destroy(comm);
     return FINE;
@@ -133,13 +125,13 @@ static int registered_memory_is_shared_on_request(int rank, int ranks, int out)
 {
     hk_comm *comm = join(out);
     uint8_t *x = registered(comm, 1);
-    REQUIRE(hk_mem_share_on_fork(comm, NULL) == HK_INVALID);
-    REQUIRE(hk_mem_share_on_fork(comm, x) == HK_OK);
+    MUST(hk_mem_share_on_fork(comm, NULL) == HK_INVALID);
+    MUST(hk_mem_share_on_fork(comm, x) == HK_OK);
     const paused_child child = fork_paused(x, 2);
-    REQUIRE(hk_mem_deregister(comm, memset(x, 2, BYTES)) == HK_OK);
+    MUST(hk_mem_deregister(comm, memset(x, 2, BYTES)) == HK_OK);
     const uint8_t *y = allocated(comm, 3);
     resume(child);
-    REQUIRE(filled(x, 2) && filled(y, 3));
+    MUST(filled(x, 2) && filled(y, 3));
     hk_comm_destroy(comm);
     return FINE;
 }
@@ -149,7 +141,7 @@ static atomic_bool reading = true;
 static void *read_last_byte(void *x)
 {
     while (reading)
-        REQUIRE(((volatile uint8_t *)x)[BYTES - 1] == 1);
+        MUST(((volatile uint8_t *)x)[BYTES - 1] == 1);
     return NULL;
 }
 
@@ -158,9 +150,9 @@ static int a_thread_reads_during_deregistration(int rank, int ranks, int out)
     hk_comm *comm = join(out);
     uint8_t *x = registered(comm, 1);
     pthread_t reader;
-    REQUIRE(pthread_create(&reader, NULL, read_last_byte, x) == 0);
+    MUST(pthread_create(&reader, NULL, read_last_byte, x) == 0);
     for (int i = 0; i < 50; i++)
-        REQUIRE(hk_mem_deregister(comm, x) == HK_OK && hk_mem_register(comm, x, BYTES) == HK_OK);
+        MUST(hk_mem_deregister(comm, x) == HK_OK && hk_mem_register(comm, x, BYTES) == HK_OK);
     reading = false;
     pthread_join(reader, NULL);
     hk_comm_destroy(comm);
@@ -171,7 +163,7 @@ static int a_thread_reads_during_deregistration(int rank, int ranks, int out)
 static size_t dumped_bytes(void)
 {
     FILE *smaps = fopen("/proc/self/smaps", "re");
-    REQUIRE(smaps != NULL);
+    MUST(smaps != NULL);
     size_t total = 0, size = 0;
     bool ours = false;
     for (char line[512]; fgets(line, sizeof line, smaps);) {
@@ -189,9 +181,9 @@ static int a_core_dump_has_only_user_data(int rank, int ranks, int out)
 {
     hk_comm *comm = join(out);
     uint8_t *x = allocated(comm, 1), *y = registered(comm, 0);
-    REQUIRE(hk_all_reduce(x, y, BYTES, HK_U8, HK_SUM, comm, NULL, NULL) == HK_OK);
-    REQUIRE(dumped_bytes() / BYTES == 2);
-    REQUIRE(hk_mem_free(comm, x) == HK_OK && dumped_bytes() / BYTES == 1);
+    MUST(hk_all_reduce(x, y, BYTES, HK_U8, HK_SUM, comm, NULL, NULL) == HK_OK);
+    MUST(dumped_bytes() / BYTES == 2);
+    MUST(hk_mem_free(comm, x) == HK_OK && dumped_bytes() / BYTES == 1);
     hk_comm_destroy(comm);
     return FINE;
 }
@@ -209,14 +201,7 @@ static void a_mapping_may_have_a_long_name(void **state)
     hki_close(maps);
 }
 
-static void run_ranks(void **state)
-{
-    world w;
-    start(&w, 2, *(body *)*state);
-    finish(&w);
-    for (int rank = 0; rank < w.ranks; rank++)
-        expect(&w, rank, FINE, NULL);
-}
+static void run_ranks(void **state) { expect_job(2, *(body *)*state, FINE, NULL); }
 
 #define ON_TWO_RANKS(f)                                                                            \
     {                                                                                              \

@@ -4,30 +4,19 @@
  * memory ends a process that touches it, so each case runs in a child. Ranks are threads. */
 #include "false_cuda.h"
 #include "values.h"
+#include "test.h"
 
 #include <hocket/hocket.h>
 #include <pthread.h>
-#include <setjmp.h>
 #include <signal.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include <cmocka.h>
-
 enum { RANKS = 2, N = 6, BYTES = 1 << 20 };
 #define DRIVER BINARY_DIR "/false_cuda/libcuda.so.1"
-
-#define MUST(x)                                                                                    \
-    do {                                                                                           \
-        if (!(x)) {                                                                                \
-            fprintf(stderr, "%s:%d: %s\n", __FILE__, __LINE__, #x);                                \
-            _exit(1);                                                                              \
-        }                                                                                          \
-    } while (0)
 
 static void in_child(void (*body)(void))
 {
@@ -151,17 +140,13 @@ static void *use(void *arg)
 static void every_call(void)
 {
     hk_comm *comms[RANKS];
-    pthread_t threads[RANKS];
     pthread_barrier_t barrier;
     pthread_barrier_init(&barrier, NULL, RANKS);
     MUST(hk_comm_create_local(comms, RANKS) == HK_OK);
     member members[RANKS];
-    for (int r = 0; r < RANKS; r++) {
-        members[r] = (member){comms[r], &barrier};
-        MUST(!pthread_create(&threads[r], NULL, use, &members[r]));
-    }
     for (int r = 0; r < RANKS; r++)
-        pthread_join(threads[r], NULL);
+        members[r] = (member){comms[r], &barrier};
+    run_in_threads(use, members, sizeof *members, RANKS);
 }
 
 /* ---- Other memory */

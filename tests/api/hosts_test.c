@@ -6,14 +6,10 @@
 #include "algo/plans_test.h"
 #include "plan/check.h"
 #include "tune/choose.h"
-#include "light.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 enum { LAYOUTS = LIGHT ? 100 : 2000 };
 enum { MOST = 64, SLOTS = 8 };

@@ -111,12 +111,8 @@ static int post_many(int rank, int ranks, int out)
 
 static void run_ranks(const char *transport)
 {
-    world w;
     setenv("HOCKET_TRANSPORT", transport, 1);
-    start(&w, 2, post_many);
-    finish(&w);
-    for (int rank = 0; rank < w.ranks; rank++)
-        expect(&w, rank, FINE, NULL);
+    expect_job(2, post_many, FINE, NULL);
 }
 
 static void over_shared_memory(void **state) { run_ranks("auto"); }

@@ -31,14 +31,7 @@ static int talks_to_few(int rank, int ranks, int out)
 }
 
 /* A rank maps the memory of those with whom it exchanges messages, but of the others one page. */
-static void few_are_mapped(void **state)
-{
-    world w;
-    start(&w, 16, talks_to_few);
-    finish(&w);
-    for (int r = 0; r < 16; r++)
-        expect(&w, r, FINE, NULL);
-}
+static void few_are_mapped(void **state) { expect_job(16, talks_to_few, FINE, NULL); }
 
 int main(void)
 {

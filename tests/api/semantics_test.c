@@ -4,90 +4,14 @@
  * tags and any source, overlapping buffers in issue order, split, dup and groups by members, user
  * operators, in-place and overlap rules, errors that break nothing and errors that break
  * everything. Ranks are threads; every case runs over shared memory and over TCP. */
-#include "built.h"
+#include "members.h"
 #include "values.h"
 
 #include "os/os.h"
 
 #include <pthread.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
-
-#define MAX 9
-
-typedef struct member member;
-typedef void (*body)(member *);
-struct member {
-    int rank, ranks;
-    hk_comm *comm;
-    body run;
-    pthread_barrier_t *barrier; /* of the test itself: not a hocket operation */
-    int32_t kept[4], want; /* a dropped request's buffer, in use until destroy, and what is in it
-                              then (0: unused) */
-    char failure[600];
-};
-
-#define CHECK(s, x)                                                                                \
-    do {                                                                                           \
-        if (!(x)) {                                                                                \
-            if (!*(s)->failure)                                                                    \
-                snprintf((s)->failure, sizeof(s)->failure,                                         \
-                         "line %d rank %d of %d: %s (last error: %s)", __LINE__, (s)->rank,        \
-                         (s)->ranks, #x,                                                           \
-                         (s)->comm ? hk_last_error((s)->comm) : hk_last_error(NULL));              \
-            return;                                                                                \
-        }                                                                                          \
-    } while (0)
-#define OK(s, call) CHECK(s, (call) == HK_OK)
-
-static void *thread_body(void *arg)
-{
-    member *s = arg;
-    s->run(s);
-    hk_comm_destroy(s->comm);
-    if (s->want && s->kept[0] != s->want && !*s->failure)
-        snprintf(s->failure, sizeof s->failure, "a dropped request was not carried out");
-    return NULL;
-}
-
-static const char *transports[] = {"auto", "tcp"};
-
-static void with_config(int ranks, body run, hk_config config)
-{
-    for (int t = 0; t < 2 && built_with(transports[t]); t++) {
-        hk_comm *comms[MAX];
-        member members[MAX] = {0};
-        pthread_t threads[MAX];
-        pthread_barrier_t barrier;
-        pthread_barrier_init(&barrier, NULL, (unsigned)ranks);
-        config.transport = transports[t];
-        assert_int_equal(hk_comm_create_local_config(comms, ranks, &config), HK_OK);
-        for (int r = 0; r < ranks; r++) {
-            members[r] = (member){.rank = r,
-                                  .ranks = ranks,
-                                  .comm = comms[r],
-                                  .run = run,
-                                  .barrier = &barrier};
-            pthread_create(&threads[r], NULL, thread_body, &members[r]);
-        }
-        for (int r = 0; r < ranks; r++)
-            pthread_join(threads[r], NULL);
-        pthread_barrier_destroy(&barrier);
-        for (int r = 0; r < ranks; r++)
-            if (*members[r].failure) fail_msg("%s: %s", transports[t], members[r].failure);
-    }
-}
-
-static void with(int ranks, body run)
-{
-    hk_config config = HK_CONFIG_INIT;
-    config.timeout_us = 20000000;
-    with_config(ranks, run, config);
-}
 
 /* ---- Requests */
 
@@ -165,12 +89,14 @@ static void test_and_any(member *s)
     OK(s, hk_test(&q[0], &done));
     CHECK(s, done);
     CHECK(s, a[1] == s->ranks && b[0] == 1);
-    s->kept[0] = 1;
-    s->want = s->ranks;
-    OK(s, hk_all_reduce(s->kept, s->kept, 4, HK_I32, HK_SUM, s->comm, NULL, &q[0]));
+    static _Thread_local int32_t kept[4] = {1};
+    OK(s, hk_all_reduce(kept, kept, 4, HK_I32, HK_SUM, s->comm, NULL, &q[0]));
     hk_request_free(&q[0]); /* goes on: destroy waits for it */
     CHECK(s, q[0] == NULL);
     OK(s, hk_barrier(s->comm, NULL, NULL));
+    hk_comm_destroy(s->comm);
+    s->comm = NULL;
+    CHECK(s, kept[0] == s->ranks);
 }
 
 /* An expired wait leaves everything as it was. */
@@ -836,13 +762,6 @@ static void memory(member *s)
     CHECK(s, hk_mem_alloc(s->comm, SIZE_MAX / 2, &q) == HK_NO_MEMORY && q == NULL);
 }
 
-#define CASE(name, body, ...)                                                                      \
-    static void name(void **state)                                                                 \
-    {                                                                                              \
-        static const int ranks[] = {__VA_ARGS__};                                                  \
-        for (size_t i = 0; i < sizeof ranks / sizeof *ranks; i++)                                  \
-            with(ranks[i], body);                                                                  \
-    }
 CASE(test_many, many_all_reduces, 2, 3, 4)
 CASE(test_opposite, opposite, 2)
 CASE(test_test_and_any, test_and_any, 1, 2, 4)

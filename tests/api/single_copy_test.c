@@ -3,7 +3,6 @@
  * Ranks read each other's ordinary memory, may not, or may no longer: results are right, and each
  * process says at most once that it may not. */
 #include "processes.h"
-#include "skip.h"
 #include "values.h"
 
 #include <errno.h>
@@ -123,8 +122,7 @@ static void require_cma(void)
 {
     world w;
     assert_true(drop_capabilities());
-    start(&w, 1, read_parent);
-    finish(&w);
+    run_world(&w, 1, read_parent);
     SKIP_IF(w.code[0] == FAILED, "this machine denies process_vm_readv");
 }
 
@@ -156,11 +154,9 @@ static void all_right(int which, int from, const char *lines)
     rule = which;
     since = from;
     setenv("HOCKET_SINGLE_COPY", "on", 1);
-    start(&w, RANKS, exchange);
-    finish(&w);
+    run_world(&w, RANKS, exchange);
     unsetenv("HOCKET_SINGLE_COPY");
-    for (int r = 0; r < RANKS; r++)
-        expect(&w, r, FINE, lines);
+    expect_all(&w, FINE, lines);
 }
 
 static void allowed(void **state) { all_right(ALLOWED, 0, "0 wrong, 0 lines"); }

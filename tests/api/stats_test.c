@@ -4,15 +4,12 @@
  * is planted: one rank does something else for 30 ms before each call. It must be found as the
  * others' waiting for that rank, and not as transfer; no test asserts a time that a busy machine
  * could break by being slow elsewhere. Ranks are threads. */
-#include "built.h"
-#include "skip.h"
+#include "members.h"
 
 #include "diag/trace_form.h"
 
 #include <dirent.h>
 #include <pthread.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -20,27 +17,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include <cmocka.h>
-
 enum { RANKS = 4, LATE = 2, CALLS = 9, COUNT = 1000 };
-
-typedef struct member {
-    int rank;
-    hk_comm *comm;
-    void (*run)(struct member *);
-    hk_stats_t stats;
-    char failure[300];
-} member;
-
-#define CHECK(s, x)                                                                                \
-    do {                                                                                           \
-        if (!(x)) {                                                                                \
-            snprintf((s)->failure, sizeof(s)->failure, "line %d rank %d: %s (last error: %s)",     \
-                     __LINE__, (s)->rank, #x, hk_last_error((s)->comm));                           \
-            return;                                                                                \
-        }                                                                                          \
-    } while (0)
-#define OK(s, call) CHECK(s, (call) == HK_OK)
 
 static char folder[64];
 
@@ -126,41 +103,27 @@ static double field(const char *text, const char *line, int number)
 
 /* ---- Ranks */
 
-static void *thread_body(void *arg)
+static void (*workload)(member *);
+static hk_stats_t final_stats[RANKS];
+
+static void keep_stats(member *s)
 {
-    member *s = arg;
-    s->run(s);
-    if (!*s->failure) {
-        s->stats.size = sizeof s->stats;
-        hk_stats(s->comm, &s->stats);
-    }
-    hk_comm_destroy(s->comm);
-    return NULL;
+    workload(s);
+    final_stats[s->rank] = (hk_stats_t){.size = sizeof(hk_stats_t)};
+    OK(s, hk_stats(s->comm, &final_stats[s->rank]));
 }
 
-static void with(int ranks, const char *transport, void (*run)(member *), member *members)
+static void measured(int ranks, const char *transport, void (*run)(member *))
 {
-    hk_comm *comms[RANKS];
-    pthread_t threads[RANKS];
-    hk_config config = HK_CONFIG_INIT;
-    config.transport = transport;
-    config.timeout_us = 60000000;
-    assert_int_equal(hk_comm_create_local_config(comms, ranks, &config), HK_OK);
-    for (int r = 0; r < ranks; r++) {
-        members[r] = (member){.rank = r, .comm = comms[r], .run = run};
-        pthread_create(&threads[r], NULL, thread_body, &members[r]);
-    }
-    for (int r = 0; r < ranks; r++)
-        pthread_join(threads[r], NULL);
-    for (int r = 0; r < ranks; r++)
-        if (*members[r].failure) fail_msg("%s", members[r].failure);
+    workload = run;
+    with_transport(ranks, transport, keep_stats);
 }
 
-static void watched(int ranks, const char *transport, void (*run)(member *), member *members)
+static void watched(int ranks, const char *transport, void (*run)(member *))
 {
     empty_folder();
     setenv("HOCKET_TRACE", folder, 1);
-    with(ranks, transport, run, members);
+    measured(ranks, transport, run);
     unsetenv("HOCKET_TRACE");
 }
 
@@ -198,12 +161,11 @@ static void late_rank_is_named(const char *arguments)
 
 static void a_late_rank_is_seen(void **state)
 {
-    member members[RANKS];
     (void)state;
-    watched(RANKS, "auto", late_rank, members);
+    watched(RANKS, "auto", late_rank);
     late_rank_is_named("");
     for (int r = 0; r < RANKS; r++) {
-        const hk_stats_t *s = &members[r].stats;
+        const hk_stats_t *s = &final_stats[r];
         assert_true(s->timed >= CALLS && s->calls == CALLS + 1 && s->operations == CALLS + 1);
         assert_true(s->elapsed_ns > s->in_calls_ns && s->in_calls_ns >= s->waited_ns &&
                     s->operation_ns >= s->skew_ns + s->transfer_ns);
@@ -218,12 +180,11 @@ static void a_late_rank_is_seen(void **state)
 
 static void a_late_rank_is_seen_over_tcp(void **state)
 {
-    member members[RANKS];
     (void)state;
     SKIP_IF(!built_with("tcp"), "built without TCP");
-    watched(RANKS, "tcp", late_rank, members);
+    watched(RANKS, "tcp", late_rank);
     late_rank_is_named("");
-    assert_int_equal(members[0].stats.timed, 0); /* others' entries are not seen */
+    assert_int_equal(final_stats[0].timed, 0); /* others' entries are not seen */
 }
 
 /* The clocks of ranks 1 and 3 are set off by hours, in both directions. */
@@ -256,12 +217,11 @@ static void set_off(int rank, int64_t by_ns)
 
 static void clocks_are_aligned(void **state)
 {
-    member members[RANKS];
     char text[16384];
     (void)state;
-    watched(RANKS, "auto", late_rank, members);
+    watched(RANKS, "auto", late_rank);
     set_off(1, 7200000000000);
-    set_off(3, members[3].stats.elapsed_ns > 1000
+    set_off(3, final_stats[3].elapsed_ns > 1000
                    ? -1000
                    : 1); /* into the past only a little: the machine may have just started */
     late_rank_is_named("");
@@ -313,9 +273,8 @@ static bool encloses(const hk_tool_event *a, const hk_tool_event *b)
 
 static void events_are_as_they_were(void **state)
 {
-    member members[RANKS];
     (void)state;
-    watched(RANKS, "auto", all_kinds, members);
+    watched(RANKS, "auto", all_kinds);
     for (int r = 0; r < RANKS; r++) {
         hk_tool_event e[100];
         const size_t n = events_of(r, e, 100);
@@ -335,8 +294,7 @@ static void events_are_as_they_were(void **state)
         assert_true(cast->seq == 2 && cast->bytes == 12 && cast->root == 1);
         if (r == 0) assert_true(find(e, n, HK_EVENT_OPERATION, "send")->bytes == 20);
         if (r == 1) assert_true(find(e, n, HK_EVENT_OPERATION, "recv")->bytes == 20);
-        assert_true(find(e, n, HK_EVENT_SENT, "shm")->bytes ==
-                    members[r].stats.links[0].bytes_sent);
+        assert_true(find(e, n, HK_EVENT_SENT, "shm")->bytes == final_stats[r].links[0].bytes_sent);
         assert_true(find(e, n, HK_EVENT_SPAN, "never ended")->end_ns >=
                     find(e, n, HK_EVENT_OPERATION, "barrier")->end_ns);
     }
@@ -351,11 +309,10 @@ static void failing(member *s)
 
 static void failures_are_events(void **state)
 {
-    member members[RANKS];
     hk_tool_event e[20];
     char text[16384];
     (void)state;
-    watched(2, "auto", failing, members);
+    watched(2, "auto", failing);
     size_t n = events_of(0, e, 20);
     for (size_t i = 0; i < n; i++)
         if (e[i].kind == HK_EVENT_OPERATION) assert_int_equal(e[i].status, HK_ABORTED);
@@ -375,9 +332,8 @@ static void many(member *s)
 static void nothing_is_lost(void **state)
 {
     static hk_tool_event e[30000];
-    member members[RANKS];
     (void)state;
-    watched(2, "auto", many, members);
+    watched(2, "auto", many);
     for (int r = 0; r < 2; r++) {
         size_t spans = 0, operations = 0, calls = 0;
         const size_t n = events_of(r, e, HKI_COUNT(e));
@@ -388,7 +344,7 @@ static void nothing_is_lost(void **state)
             if (e[i].kind == HK_EVENT_OPERATION) assert_int_equal(e[i].seq, operations);
         }
         assert_true(spans == 3000 && operations == 3000 && calls == 3000);
-        assert_true(members[r].stats.trace_events + 2 >= n && members[r].stats.trace_dropped == 0);
+        assert_true(final_stats[r].trace_events + 2 >= n && final_stats[r].trace_dropped == 0);
     }
 }
 
@@ -402,11 +358,10 @@ static void unseen(member *s)
 
 static void off_costs_and_counts_nothing(void **state)
 {
-    member members[RANKS];
     (void)state;
     empty_folder();
-    with(2, "auto", unseen, members);
-    const hk_stats_t *s = &members[0].stats;
+    measured(2, "auto", unseen);
+    const hk_stats_t *s = &final_stats[0];
     assert_true(s->operations == 1 && !s->elapsed_ns && !s->span_ns && !s->calls &&
                 !s->in_calls_ns && !s->operation_ns && !s->timed && !s->trace_events);
     DIR *d = opendir(folder);
@@ -445,11 +400,10 @@ static void old_callers_are_given_what_they_know(void **state)
 
 static void lost_spans_are_counted(void **state)
 {
-    member members[RANKS];
     char text[16384];
     (void)state;
-    watched(1, "auto", too_many_spans, members);
-    assert_int_equal(members[0].stats.trace_dropped, 1);
+    watched(1, "auto", too_many_spans);
+    assert_int_equal(final_stats[0].trace_dropped, 1);
     assert_int_equal(report("", text, sizeof text), 0);
     assert_non_null(strstr(text, "1 events could not be written"));
 }

@@ -41,7 +41,6 @@ static void run_as(int ranks, const hk_config *config, const rank *like, void *(
 {
     hk_comm *comms[MOST];
     rank each[MOST];
-    pthread_t threads[MOST];
     hk_config c = config ? *config : (hk_config)HK_CONFIG_INIT;
     c.transport = "tcp";
     if (hk_comm_create_local_config(comms, ranks, &c)) fail_msg("%s", hk_last_error(NULL));
@@ -50,10 +49,8 @@ static void run_as(int ranks, const hk_config *config, const rank *like, void *(
         each[r].comm = comms[r];
         each[r].ranks = ranks;
         each[r].rank = r;
-        assert_int_equal(pthread_create(&threads[r], NULL, run, &each[r]), 0);
     }
-    for (int r = 0; r < ranks; r++)
-        pthread_join(threads[r], NULL);
+    run_in_threads(run, each, sizeof *each, ranks);
     for (int r = 0; r < ranks; r++)
         if (*each[r].wrong) fail_msg("%s", each[r].wrong);
 }
@@ -146,12 +143,8 @@ static int on_two_hosts(int me, int ranks, int out)
 
 static void nothing_is_lost_between_two_hosts(void **state)
 {
-    world w;
     for (int ranks = 3; ranks <= 5; ranks += 2) {
-        start(&w, ranks, on_two_hosts);
-        finish(&w);
-        for (int r = 0; r < ranks; r++)
-            expect(&w, r, FINE, NULL);
+        expect_job(ranks, on_two_hosts, FINE, NULL);
     }
 }
 

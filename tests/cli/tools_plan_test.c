@@ -2,16 +2,14 @@
  *
  * Plans as tools see them, and `hocket plan` as a shell sees it: what it proves, what it finds in
  * plans broken by hand, exit codes. */
+#include "test.h"
+
 #include <hocket/unstable/plan.h>
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
-
-#include <cmocka.h>
 
 static char error[HK_TOOL_TEXT];
 static char text[1 << 18], broken[1 << 18];

@@ -3,7 +3,6 @@
  * What survivors say of a rank that is killed or stopped. */
 #include "processes.h"
 #include "rounds.h"
-#include "skip.h"
 
 #include <poll.h>
 #include <sched.h>
@@ -152,14 +151,10 @@ static int computes(int rank, int ranks, int out)
 
 static void a_rank_that_computes_is_not_lost(void **state)
 {
-    world w;
     SKIP_IF(!built_with("tcp"), "built without TCP");
     setenv("HOCKET_HEARTBEAT_TIMEOUT", "1500ms", 1);
     setenv("HOCKET_TRANSPORT", "tcp", 1);
-    start(&w, 3, computes);
-    finish(&w);
-    for (int r = 0; r < 3; r++)
-        expect(&w, r, FINE, "");
+    expect_job(3, computes, FINE, "");
     unsetenv("HOCKET_TRANSPORT");
     unsetenv("HOCKET_HEARTBEAT_TIMEOUT");
 }
@@ -231,8 +226,7 @@ static void a_rank_that_computes_hides_no_death(void **state)
     assert_int_equal(pipe2(heard, O_CLOEXEC), 0);
     for (int k = 0; k < 1 + built_with("tcp"); k++) {
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
-        start(&w, 4, waits_for_another);
-        finish(&w);
+        run_world(&w, 4, waits_for_another);
         for (int r = 0; r < 4; r++)
             if (r != 2) expect(&w, r, FINE, "rank 2 (host");
     }
@@ -318,8 +312,7 @@ static void who_ends_because_of_a_death_is_not_blamed(void **state)
     world w;
     for (int k = 0; k < 1 + built_with("tcp"); k++) {
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
-        start(&w, 3, ends_because_of_another);
-        finish(&w);
+        run_world(&w, 3, ends_because_of_another);
         expect(&w, 0, FINE, "rank 2 (host");
         expect(&w, 1, FINE, "rank 2 (host");
     }
@@ -357,8 +350,7 @@ static void who_died_before_is_not_waited_for(void **state)
     for (int k = 0; k < 2 + 2 * built_with("tcp"); k++) {
         early = k % 2 * 2;
         setenv("HOCKET_TRANSPORT", k / 2 ? "tcp" : "auto", 1);
-        start(&w, 4, meets_again);
-        finish(&w);
+        run_world(&w, 4, meets_again);
         snprintf(text, sizeof text, "of 4: rank %d (host", early);
         for (int r = 0; r < 4; r++)
             if (r != early) expect(&w, r, FINE, text);
@@ -388,8 +380,7 @@ static void who_ends_early_is_not_lost(void **state)
     world w;
     for (int k = 0; k < 1 + built_with("tcp"); k++) {
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
-        start(&w, 2, ends_early);
-        finish(&w);
+        run_world(&w, 2, ends_early);
         expect(&w, 0, FINE, "fine");
         expect(&w, 1, FINE, "fine");
     }
@@ -401,8 +392,7 @@ static void a_group_is_used_after_a_death(void **state)
     world w;
     for (int k = 0; k < 1 + built_with("tcp"); k++) {
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
-        start(&w, 3, uses_a_group_late);
-        finish(&w);
+        run_world(&w, 3, uses_a_group_late);
         expect(&w, 0, 86, NULL);
         expect(&w, 1, FINE, "rank 0 (host");
         expect(&w, 2, FINE, "rank 0 (host");

@@ -3,17 +3,12 @@
  * Time limits: every operation waits as long as its own limit says, whatever the communicator's is,
  * and no longer. Rank 0 calls each operation, and rank 1 comes late. Ranks are threads; all
  * operations wait at the same time, each on a communicator of its own. */
-#include "built.h"
+#include "members.h"
 #include "os/os.h"
-#include "skip.h"
 
 #include <pthread.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 enum { SHORT_US = 400000, LONG_US = 60000000, COUNT = 1000 };
 
@@ -189,36 +184,18 @@ static void each_operation(const char *transport)
 }
 
 /* Both ranks send, and neither receives: without a limit they would wait for ever. */
-static void *sends(void *arg)
+static void sends(member *s)
 {
     hk_options o = HK_OPTIONS_INIT;
     float x[COUNT] = {0};
     o.timeout_us = SHORT_US;
-    const hk_status status = hk_send(x, COUNT, HK_F32, 1 - hk_comm_rank(arg), arg, &o, NULL);
-    return status == HK_TIMEOUT && strstr(hk_last_error(arg), "send #1 f32[1000] to rank") ? arg
-                                                                                           : NULL;
+    const hk_status status = hk_send(x, COUNT, HK_F32, 1 - s->rank, s->comm, &o, NULL);
+    pthread_barrier_wait(s->barrier); /* neither leaves while the other waits */
+    CHECK(s, status == HK_TIMEOUT);
+    CHECK(s, strstr(hk_last_error(s->comm), "send #1 f32[1000] to rank"));
 }
 
-static void two_sends(void **state)
-{
-    static const char *const transports[] = {"auto", "tcp"};
-    for (int t = 0; t < 2 && built_with(transports[t]); t++) {
-        hk_config config = HK_CONFIG_INIT;
-        hk_comm *comms[2];
-        pthread_t threads[2];
-        config.transport = transports[t];
-        assert_int_equal(hk_comm_create_local_config(comms, 2, &config), HK_OK);
-        for (int r = 0; r < 2; r++)
-            assert_int_equal(pthread_create(&threads[r], NULL, sends, comms[r]), 0);
-        for (int r = 0; r < 2; r++) {
-            void *good;
-            pthread_join(threads[r], &good);
-            if (!good) fail_msg("%s, rank %d: %s", transports[t], r, hk_last_error(comms[r]));
-        }
-        for (int r = 0; r < 2; r++)
-            hk_comm_destroy(comms[r]);
-    }
-}
+static void two_sends(void **state) { with_config(2, sends, (hk_config)HK_CONFIG_INIT); }
 
 static void in_memory(void **state) { each_operation("auto"); }
 static void over_tcp(void **state) { each_operation("tcp"); }

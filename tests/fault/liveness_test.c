@@ -4,8 +4,6 @@
 
 #include <sys/ptrace.h>
 
-#include "skip.h"
-
 #define CHECK(comm, call)                                                                          \
     do {                                                                                           \
         if (call) {                                                                                \

@@ -13,22 +13,17 @@
  *     mismatch_test all          everything
  *     mismatch_test all tcp      the same over one transport: shm, tcp, both, threads */
 #include "built.h"
-#include "light.h"
 #include "os/os.h"
 #include "values.h"
-#include "skip.h"
+#include "test.h"
 
 #include <pthread.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/wait.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 enum { RANKS = 5, WORLDS = 16, SLOT_BYTES = 16384, SECONDS = 20 };
 
@@ -162,10 +157,9 @@ static void check(const member *m, const shot *s)
     for (int b = from; b < to; b++)
         for (size_t i = 0, n = length(s, m->rank, ranks, b, true); i < n; i++, at++) {
             uint8_t want[8];
-            const int64_t v =
-                s->op == HKI_SEND
-                    ? given_at((m->rank + ranks - 1) % ranks, b, i, 0, s->values)
-                    : expected_at(s->op, ranks, m->rank, s->root, b, i, 0, s->values);
+            const int64_t v = s->op == HKI_SEND
+                                  ? given_at((m->rank + ranks - 1) % ranks, b, i, 0, s->values)
+                                  : expected_at(s->op, ranks, m->rank, s->root, b, i, 0, s->values);
             store(want, s->dtype, v, 0);
             if (s->factor) memcpy(want, &(float){(float)v * (float)s->factor}, sizeof(float));
             if (!memcmp(m->out + at * e, want, e) || *m->said->wrong) continue;
@@ -566,7 +560,6 @@ static void *worker(void *arg)
     for (size_t k; (k = taken++) < listed;) {
         const trial *t = &list[k];
         hk_comm *comms[RANKS];
-        pthread_t threads[RANKS];
         hk_config config = HK_CONFIG_INIT;
         config.transport = k % 2 && built_with("tcp") ? "tcp" : "auto";
         if (hk_comm_create_local_config(comms, t->ranks, &config)) abort();
@@ -575,10 +568,8 @@ static void *worker(void *arg)
             m[r].comm = comms[r];
             m[r].rank = r;
             m[r].said = &said[r];
-            pthread_create(&threads[r], NULL, thread_rank, &m[r]);
         }
-        for (int r = 0; r < t->ranks; r++)
-            pthread_join(threads[r], NULL);
+        run_in_threads(thread_rank, m, sizeof *m, t->ranks);
         judge(t, config.transport, said);
     }
     for (int r = 0; r < RANKS; r++) {

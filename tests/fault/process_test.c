@@ -3,12 +3,10 @@
  * Ranks as processes: what the others say of a rank that leaves, never comes or comes wrongly;
  * fork; exit without destroy. */
 #include "processes.h"
-#include "skip.h"
 
 #include <errno.h>
 #include <hocket/unstable/plan.h>
 #include <sched.h>
-#include <stdint.h>
 #include <sys/mman.h>
 #include <sys/socket.h>
 #include <netinet/in.h>
@@ -16,13 +14,9 @@
 /* All ranks do that and end well, over each transport there is. */
 static void all_fine(int ranks, body run)
 {
-    world w;
     for (int k = 0; k < 1 + built_with("tcp"); k++) {
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
-        start(&w, ranks, run);
-        finish(&w);
-        for (int r = 0; r < ranks; r++)
-            expect(&w, r, FINE, NULL);
+        expect_job(ranks, run, FINE, NULL);
     }
     unsetenv("HOCKET_TRANSPORT");
 }
@@ -41,8 +35,7 @@ static void missing(void **state)
 {
     world w;
     setenv("HOCKET_INIT_TIMEOUT", "500ms", 1);
-    start(&w, 4, never_comes);
-    finish(&w);
+    run_world(&w, 4, never_comes);
     unsetenv("HOCKET_INIT_TIMEOUT");
     for (int r = 0; r < 4; r++)
         if (r != 2) expect(&w, r, FAILED, "did not arrive in time: rank 2");
@@ -58,11 +51,9 @@ static void wrong_number(void **state)
 {
     world w;
     setenv("HOCKET_INIT_TIMEOUT", "2", 1);
-    start(&w, 3, told_wrongly);
-    finish(&w);
+    run_world(&w, 3, told_wrongly);
     unsetenv("HOCKET_INIT_TIMEOUT");
-    for (int r = 0; r < 3; r++)
-        expect(&w, r, FAILED, "rank 1 was started as one of 5 ranks");
+    expect_all(&w, FAILED, "rank 1 was started as one of 5 ranks");
 }
 
 static int told_twice(int rank, int ranks, int out)
@@ -75,11 +66,9 @@ static void same_number(void **state)
 {
     world w;
     setenv("HOCKET_INIT_TIMEOUT", "500ms", 1);
-    start(&w, 3, told_twice);
-    finish(&w);
+    run_world(&w, 3, told_twice);
     unsetenv("HOCKET_INIT_TIMEOUT");
-    for (int r = 0; r < 3; r++)
-        expect(&w, r, FAILED, "rank 1 has already arrived: two processes have the same rank");
+    expect_all(&w, FAILED, "rank 1 has already arrived: two processes have the same rank");
     expect(&w, 0, FAILED, "did not arrive in time: rank 2");
 }
 
@@ -100,15 +89,12 @@ static void settings_differ(void **state)
     world w;
     const bool both = can(HKI_ALL_REDUCE, "ring") && can(HKI_ALL_REDUCE, "circulant");
     if (both) {
-        start(&w, 3, other_algorithm);
-        finish(&w);
+        run_world(&w, 3, other_algorithm);
     }
     for (int r = 0; both && r < 3; r++)
         expect(&w, r, FAILED, "HOCKET_ALGO differs: 'all_reduce:ring' on rank 0");
-    start(&w, 2, other_version);
-    finish(&w);
-    for (int r = 0; r < 2; r++)
-        expect(&w, r, FAILED, "wire version differs: 2 on rank 0");
+    run_world(&w, 2, other_version);
+    expect_all(&w, FAILED, "wire version differs: 2 on rank 0");
 }
 
 /* Ranks with other CPUs, kernels and executors than the rest choose the same algorithms. */
@@ -195,14 +181,11 @@ static void disagreed(void **state)
     char text[120];
     for (int k = 0; k < 1 + built_with("tcp"); k++) {
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
-        start(&w, 3, other_function);
-        finish(&w);
-        for (int r = 0; r < 3; r++)
-            expect(&w, r, FINE, "user op 0x2");
+        run_world(&w, 3, other_function);
+        expect_all(&w, FINE, "user op 0x2");
         for (size_t n = 0; n < sizeof blocks / sizeof *blocks; n++) {
             block = blocks[n];
-            start(&w, 3, one_too_many);
-            finish(&w);
+            run_world(&w, 3, one_too_many);
             snprintf(text, sizeof text, "rank 2 sends %zu elements to rank 0, which expects %zu.",
                      block + 1, block);
             for (int r = 0; r < 3; r += 2)
@@ -256,8 +239,7 @@ static void late(void **state)
         close(warnings[1]);
         finish(&w);
         close(warnings[0]);
-        for (int r = 0; r < 4; r++)
-            expect(&w, r, FINE, NULL);
+        expect_all(&w, FINE, NULL);
     }
     setenv("HOCKET_DEBUG", "VERSION", 1);
     unsetenv("HOCKET_TRANSPORT");
@@ -329,24 +311,17 @@ static int comes_late(int rank, int ranks, int out)
 
 static void early_destroy(void **state)
 {
-    world w;
     SKIP_IF(!can(HKI_ALL_REDUCE, "one_shot"), "built without one_shot");
     assert_int_equal(pipe(given_up), 0);
     for (int k = 0; k < 2; k++) {
         shared_buffers = k;
-        start(&w, 2, leaves_early);
-        finish(&w);
-        for (int r = 0; r < 2; r++)
-            expect(&w, r, FINE, NULL);
+        expect_job(2, leaves_early, FINE, NULL);
     }
     shared_buffers = false;
     close(given_up[0]); /* there may be a byte that nobody has read */
     close(given_up[1]);
     assert_int_equal(pipe(given_up), 0);
-    start(&w, 2, comes_late);
-    finish(&w);
-    for (int r = 0; r < 2; r++)
-        expect(&w, r, FINE, "HK_ABORTED");
+    expect_job(2, comes_late, FINE, "HK_ABORTED");
     close(given_up[0]);
     close(given_up[1]);
 }
@@ -429,8 +404,7 @@ static int just_exits(int rank, int ranks, int out)
 static void no_destroy(void **state)
 {
     world w;
-    start(&w, 4, just_exits);
-    finish(&w);
+    run_world(&w, 4, just_exits);
     for (int r = 0; r < 4; r++)
         expect(&w, r, r, NULL);
 }
@@ -473,8 +447,7 @@ static int destroys_in_another_order(int rank, int ranks, int out)
 static void another_order(void **state)
 {
     world w;
-    start(&w, 2, destroys_in_another_order);
-    finish(&w);
+    run_world(&w, 2, destroys_in_another_order);
     expect(&w, 0, FINE, NULL);
     expect(&w, 1, FINE, NULL);
 }
@@ -541,12 +514,8 @@ static int by_id(int rank, int ranks, int out)
 
 static void ids(void **state)
 {
-    world w;
     assert_int_equal(pipe2(id_pipe, O_CLOEXEC), 0);
-    start(&w, 4, by_id);
-    finish(&w);
-    for (int r = 0; r < 4; r++)
-        expect(&w, r, FINE, NULL);
+    expect_job(4, by_id, FINE, NULL);
     close(id_pipe[0]);
     close(id_pipe[1]);
 }
@@ -585,17 +554,14 @@ static void ports(void **state)
     getsockname(s, (struct sockaddr *)&a, &n);
     busy_port = ntohs(a.sin_port);
     setenv("HOCKET_INIT_TIMEOUT", "1", 1);
-    start(&w, 2, at_port);
-    finish(&w);
+    run_world(&w, 2, at_port);
     expect(&w, 0, FAILED, "is in use");
     expect(&w, 1, FAILED, NULL);
     unsetenv("HOCKET_INIT_TIMEOUT");
     close(s);
     for (int k = 0; k < 3; k++) { /* the port of a job that has just ended */
-        start(&w, 3, k < 2 ? at_port : again_at_port);
-        finish(&w);
-        for (int r = 0; r < 3; r++)
-            expect(&w, r, FINE, NULL);
+        run_world(&w, 3, k < 2 ? at_port : again_at_port);
+        expect_all(&w, FINE, NULL);
     }
 }
 
@@ -693,12 +659,8 @@ static int mixed(int rank, int ranks, int out)
 static void mixed_job(void **state)
 {
     SKIP_IF(!built_with("tcp") || !built_with("shm"), "built without TCP or shared memory");
-    world w;
     for (int ranks = 2; ranks <= 7; ranks++) {
-        start(&w, ranks, mixed);
-        finish(&w);
-        for (int r = 0; r < ranks; r++)
-            expect(&w, r, FINE, NULL);
+        expect_job(ranks, mixed, FINE, NULL);
     }
 }
 
@@ -728,15 +690,11 @@ static int sleeps(int rank, int ranks, int out)
 static void woken(void **state)
 {
     static const char *const transports[] = {"shm", "tcp"};
-    world w;
     for (int t = 0; t < 2; t++) {
         if (!built_with(transports[t])) continue;
         setenv("HOCKET_TRANSPORT", transports[t], 1);
         for (int ranks = 2; ranks <= 5; ranks++) {
-            start(&w, ranks, sleeps);
-            finish(&w);
-            for (int r = 0; r < ranks; r++)
-                expect(&w, r, FINE, NULL);
+            expect_job(ranks, sleeps, FINE, NULL);
         }
         unsetenv("HOCKET_TRANSPORT");
     }
@@ -845,12 +803,8 @@ static int registers(int rank, int ranks, int out)
 static void registered(void **state)
 {
     SKIP_IF(!built_with("shm"), "built without shared memory");
-    world w;
     for (int ranks = 2; ranks <= 4; ranks++) {
-        start(&w, ranks, registers);
-        finish(&w);
-        for (int r = 0; r < ranks; r++)
-            expect(&w, r, FINE, NULL);
+        expect_job(ranks, registers, FINE, NULL);
     }
 }
 

@@ -14,11 +14,9 @@
  *     build/tests/refusals_test SCENE N ERROR one system call again; ERROR: which of its errors
  *     build/tests/refusals_test SCENE N       one allocation again */
 #include "processes.h"
-#include "skip.h"
 
 #include "base/base.h"
 
-#include <dirent.h>
 #include <errno.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
@@ -310,16 +308,6 @@ static void with_processes(int rank, int ranks, end *e)
         note(e, hk_comm_create(&comm, ranks, rank, &id, NULL), NULL);
     }
     if (comm) use(comm, e);
-}
-
-static unsigned open_descriptors(void)
-{
-    unsigned n = 0;
-    DIR *d = opendir("/proc/self/fd");
-    while (d && readdir(d))
-        n++;
-    if (d) closedir(d);
-    return n;
 }
 
 static int take_part(int rank, int ranks, int out)

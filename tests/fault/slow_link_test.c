@@ -6,8 +6,6 @@
 #include <sched.h>
 #include <sys/socket.h>
 
-#include "skip.h"
-
 #define BYTES 400000 /* 1.6 s on the link, and few enough for a socket's buffer */
 
 typedef enum ending { DESTROY, SILENT_EXIT, ANNOUNCED_EXIT } ending;
@@ -55,8 +53,7 @@ static void run(ending how)
     world w;
     SKIP_IF(!shaped || !built_with("tcp"), "needs TCP, a network namespace (root) and tc");
     end = how;
-    start(&w, 2, last_broadcast);
-    finish(&w);
+    run_world(&w, 2, last_broadcast);
     expect(&w, 0, FINE, NULL);
     expect(&w, 1, FINE, NULL);
 }

@@ -5,17 +5,12 @@
  * again. Once a shape was used its calls allocate nothing. */
 #include "algo/plans_test.h"
 #include "base/base.h"
-#include "light.h"
+#include "test.h"
 
-#include <dirent.h>
 #include <pthread.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-
-#include <cmocka.h>
 
 /* ---- One allocation after the other */
 
@@ -35,17 +30,6 @@ static void complain(const char *name, uint64_t k, const char *what)
 {
     print_error("%s, allocation %llu fails: %s\n", name, (unsigned long long)k, what);
     complaints++;
-}
-
-static unsigned open_descriptors(void)
-{
-    unsigned n = 0;
-    DIR *d = opendir("/proc/self/fd");
-    assert_non_null(d);
-    while (readdir(d))
-        n++;
-    closedir(d);
-    return n;
 }
 
 /* MiB of address space: a lost segment is gigabytes. */
@@ -427,18 +411,14 @@ static void run_ranks(int n, hk_status (*body)(two *), uint64_t timeout_us)
 {
     hk_comm *c[2];
     two t[2];
-    pthread_t thread[2];
     pthread_barrier_t meet;
     hk_config config = HK_CONFIG_INIT;
     config.timeout_us = timeout_us;
     assert_int_equal(hk_comm_create_local_config(c, n, &config), HK_OK);
     pthread_barrier_init(&meet, NULL, (unsigned)n);
-    for (int r = 0; r < n; r++) {
-        t[r] = (two){.rank = r, .comm = c[r], .body = body, .meet = &meet};
-        assert_int_equal(pthread_create(&thread[r], NULL, two_body, &t[r]), 0);
-    }
     for (int r = 0; r < n; r++)
-        pthread_join(thread[r], NULL);
+        t[r] = (two){.rank = r, .comm = c[r], .body = body, .meet = &meet};
+    run_in_threads(two_body, t, sizeof *t, n);
     pthread_barrier_destroy(&meet);
     for (int r = 0; r < n; r++)
         if (t[r].status) {

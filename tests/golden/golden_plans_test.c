@@ -6,14 +6,11 @@
  * reported, a file without its algorithm is not looked at. */
 #include "algo/plans_test.h"
 #include "inspect/text.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-
-#include <cmocka.h>
 
 static world_plans plans;
 static char now[1 << 18], golden[1 << 18];

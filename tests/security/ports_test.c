@@ -4,14 +4,12 @@
  * ranks go on, with right sums and few descriptors more. Without libsodium the same acts succeed,
  * so they reach what they attack. Needs root, for a network of its own. */
 #include "processes.h"
-#include "skip.h"
 
 #include "net/tcp/frame.h"
 #include "os/os.h"
 #include "secure/noise.h"
 
 #include <arpa/inet.h>
-#include <dirent.h>
 #include <errno.h>
 #include <net/if.h>
 #include <sched.h>
@@ -26,31 +24,15 @@ static int to_stranger[2], to_ranks[2], wire;
 
 static uint64_t soon(void) { return hki_now_us() + LIMIT_US; }
 
-static void must(bool done)
-{
-    if (!done) _exit(97);
-}
-
-static void tell(const int ends[2]) { must(write(ends[1], "", 1) == 1); }
+static void tell(const int ends[2]) { MUST(write(ends[1], "", 1) == 1); }
 
 static void wait_for(const int ends[2])
 {
     char byte;
-    must(!hki_pipe_read(ends[0], &byte, 1, soon()));
+    MUST(!hki_pipe_read(ends[0], &byte, 1, soon()));
 }
 
 /* ---- The ranks */
-
-static int open_files(void)
-{
-    int n = 0;
-    DIR *d = opendir("/proc/self/fd");
-    must(d);
-    while (readdir(d))
-        n++;
-    closedir(d);
-    return n;
-}
 
 /* Adds up the ranks' numbers and `more`. */
 static int add(hk_comm *comm, float more, float *all, int out)
@@ -82,7 +64,7 @@ static int go_on(hk_comm *comm, int out)
         }
         bad = add(other, 0, &(float){0}, out);
         int *files = k < CALM ? &usual : &most;
-        *files = hki_max(*files, open_files());
+        *files = hki_max(*files, (int)open_descriptors());
         hk_comm_destroy(other);
     }
     if (!bad) say(out, "%d more", hki_max(most, usual) - usual);
@@ -117,7 +99,7 @@ static int with_strangers(int rank, int ranks, int out)
 static int dial(uint16_t port)
 {
     const int fd = hki_tcp_dial("127.0.0.1", port);
-    must(fd >= 0 && hki_poll_fd(fd, true, soon()));
+    MUST(fd >= 0 && hki_poll_fd(fd, true, soon()));
     return fd;
 }
 
@@ -134,7 +116,7 @@ static void flood(void)
     }
     for (int r = 0; r < RANKS; r++) {
         const int end = hki_read_full(fd[r], junk, 1, soon());
-        must(end && end != -ETIMEDOUT);
+        MUST(end && end != -ETIMEDOUT);
     }
 }
 
@@ -158,7 +140,7 @@ static void pose(uint16_t port, const uint8_t said[HKI_NOISE_1], const void *mor
     hki_hello hello;
     char byte;
     const int fd = dial(port);
-    must(hki_hello_parse(said, &hello));
+    MUST(hki_hello_parse(said, &hello));
     hki_write_full(fd, said, hello.key ? HKI_NOISE_1 : HKI_HELLO, soon());
     hki_write_full(fd, more, n, soon());
     const uint64_t until = soon(); /* it may take him for that rank and go on */
@@ -236,8 +218,7 @@ static void run(world *w, void (*what)(void), bool proofs)
     }
     attack = what;
     assert_int_equal(pipe(to_stranger) | pipe(to_ranks), 0);
-    start(w, RANKS + 1, with_strangers);
-    finish(w);
+    run_world(w, RANKS + 1, with_strangers);
     for (int k = 0; k < 2; k++) {
         close(to_stranger[k]);
         close(to_ranks[k]);
@@ -259,8 +240,7 @@ static void a_flood(void **state)
 static void a_forged_failure(void **state)
 {
     world w;
-    start(&w, 1, has_sodium);
-    finish(&w);
+    run_world(&w, 1, has_sodium);
     SKIP_IF(w.code[0], "needs libsodium");
     run(&w, forge_a_failure, true);
     for (int r = 0; r < RANKS; r++)

@@ -4,7 +4,6 @@
  * not find it. Without it he does, so he looks in the right place. Needs root, for a network of its
  * own where he can listen. */
 #include "processes.h"
-#include "skip.h"
 
 #include "os/os.h"
 #include "secure/sodium.h"
@@ -50,11 +49,9 @@ static bool overheard(const char *security)
     const int wire = listen_to_all();
     assert_true(wire >= 0);
     setenv("HOCKET_SECURITY", security, 1);
-    start(&w, 2, send_the_text);
-    finish(&w);
+    run_world(&w, 2, send_the_text);
     unsetenv("HOCKET_SECURITY");
-    for (int r = 0; r < 2; r++)
-        expect(&w, r, FINE, NULL);
+    expect_all(&w, FINE, NULL);
     for (ssize_t n; (n = recv(wire, packet, sizeof packet, MSG_DONTWAIT)) > 0; packets++)
         found |= memmem(packet, (size_t)n, TEXT, sizeof TEXT - 1) != NULL;
     hki_close(wire);

@@ -3,7 +3,6 @@
  * A rank that has proven that it knows the secret does not keep it: its memory, as a core dump
  * would have it, does not contain the secret any more. */
 #include "processes.h"
-#include "skip.h"
 
 #include "os/os.h"
 #include "secure/secret.h"
@@ -89,11 +88,9 @@ static void it_is_forgotten(void **state)
     hki_close(hki_tcp_listen("", &port, 1)); /* one that is free */
     set("HOCKET_PORT", port);
     setenv("HOCKET_SECRET_FILE", file, 1);
-    start(&w, 2, proves);
-    finish(&w);
+    run_world(&w, 2, proves);
     unlink(file);
-    for (int r = 0; r < 2; r++)
-        expect(&w, r, FINE, NULL);
+    expect_all(&w, FINE, NULL);
 }
 
 static bool same_secret(const char *a, const char *b)

@@ -3,7 +3,6 @@
  * What another user of the same host can do to a job: nothing. The job's own user does each act
  * too, and succeeds, so the act reaches what it attacks. Only root can be another user. */
 #include "processes.h"
-#include "skip.h"
 
 #include "bootstrap/handshake.h"
 #include "bootstrap/launch.h"
@@ -25,19 +24,14 @@ static bool at_memory; /* the place is where rank 0 gives memory away, not where
 static bool before;    /* the stranger is there before rank 0 */
 static int to_stranger[2], to_ranks[2];
 
-static void must(bool done)
-{
-    if (!done) _exit(97);
-}
-
 static void tell(const int pipe_ends[2], const void *bytes, size_t n)
 {
-    must(write(pipe_ends[1], bytes, n) == (ssize_t)n);
+    MUST(write(pipe_ends[1], bytes, n) == (ssize_t)n);
 }
 
 static void hear_of(const int pipe_ends[2], void *bytes, size_t n)
 {
-    must(!hki_pipe_read(pipe_ends[0], bytes, n, hki_now_us() + LIMIT_US));
+    MUST(!hki_pipe_read(pipe_ends[0], bytes, n, hki_now_us() + LIMIT_US));
 }
 
 /* Where the ranks of this job meet. */
@@ -45,7 +39,7 @@ static hki_rendezvous_address meeting(void)
 {
     char text[512];
     hki_launch l;
-    must(hki_launch_read(&l, text));
+    MUST(hki_launch_read(&l, text));
     return l.address;
 }
 
@@ -61,12 +55,12 @@ static int take_part(int out)
 static void become_other(void)
 {
     static const char map[] = "0 65534 1";
-    must(!setgroups(0, NULL) && !setgid(NOBODY) && !setuid(NOBODY));
+    MUST(!setgroups(0, NULL) && !setgid(NOBODY) && !setuid(NOBODY));
     if (who == OTHER_USER) return;
-    must(!prctl(PR_SET_DUMPABLE, 1) && !unshare(CLONE_NEWUSER));
+    MUST(!prctl(PR_SET_DUMPABLE, 1) && !unshare(CLONE_NEWUSER));
     if (who == UNMAPPED) return;
     const int fd = hki_file_create("/proc/self/uid_map");
-    must(fd >= 0 && !hki_file_write(fd, map, sizeof map - 1) && !geteuid());
+    MUST(fd >= 0 && !hki_file_write(fd, map, sizeof map - 1) && !geteuid());
 }
 
 static int be_a_stranger(int out)
@@ -92,7 +86,7 @@ static int with_a_stranger(int rank, int ranks, int out)
     if (rank == 0 && !before) {
         hk_status status;
         hki_engine *e = hki_engine_get(&status, error);
-        must(e);
+        MUST(e);
         snprintf(place, sizeof place, "%s-0", meeting().local);
         if (at_memory)
             snprintf(place, sizeof place, "hocket-fd-%016llx",
@@ -109,8 +103,7 @@ static void run(world *w, act what, int user)
     who = user;
     assert_int_equal(pipe(to_stranger), 0);
     assert_int_equal(pipe(to_ranks), 0);
-    start(w, RANKS + 1, with_a_stranger);
-    finish(w);
+    run_world(w, RANKS + 1, with_a_stranger);
     for (int k = 0; k < 2; k++) {
         close(to_stranger[k]);
         close(to_ranks[k]);
@@ -142,7 +135,7 @@ static int reach(const char *name)
     int fd;
     while ((fd = hki_unix_connect(name)) < 0 && hki_now_us() < until)
         hki_poll_fd(-1, false, hki_now_us() + 1000);
-    must(fd >= 0);
+    MUST(fd >= 0);
     return fd;
 }
 
@@ -199,7 +192,7 @@ static bool ask_for_memory(const char *place, int out)
     uint32_t rank = 1;
     int fd = -1;
     const int memory = hki_memfd(1 << 20), s = reach(place);
-    must(memory >= 0);
+    MUST(memory >= 0);
     tell(to_ranks, "", 1); /* they may meet now: only then is memory passed on */
     hki_send_fds(s, &memory, 1, &rank, sizeof rank);
     hki_recv_fds(s, &fd, 1, &rank, sizeof rank, hki_now_us() + LIMIT_US);
@@ -215,13 +208,13 @@ static bool take_the_names(const char *place, int out)
         char name[90];
         snprintf(name, sizeof name, "%s-%d", place, k);
         fd[k] = hki_unix_listen(name, 16);
-        must(fd[k] >= 0);
+        MUST(fd[k] >= 0);
     }
     tell(to_ranks, "...", RANKS);
     for (int r = 0; r < RANKS && !heard; r++) {
         char byte;
         const uint64_t until = hki_now_us() + LIMIT_US;
-        must(hki_poll_fd(fd[0], false, until));
+        MUST(hki_poll_fd(fd[0], false, until));
         const int s = hki_accept(fd[0]);
         heard = !hki_read_full(s, &byte, 1, until);
         hki_close(s);
@@ -251,8 +244,7 @@ static void comes_from_a_user_namespace(void **state)
 {
     world w;
     SKIP_IF(geteuid(), "needs root");
-    start(&w, 1, try_namespace);
-    finish(&w);
+    run_world(&w, 1, try_namespace);
     SKIP_IF(w.code[0] != FINE, "needs user namespaces");
     for (int user = UNMAPPED; user <= MAPPED; user++) {
         run(&w, take_the_place, user);

@@ -1,26 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Ranks as threads, for tests of train.h: each case runs over shared memory and over TCP, and says
- * which rank saw what. */
+ * Ranks as threads. A failed check ends its rank, and fails the test once all ranks have ended. */
 #ifndef TEST_MEMBERS_H
 #define TEST_MEMBERS_H
 
 #include "built.h"
+#include "test.h"
 
 #include <hocket/train.h>
 
-#include <pthread.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stdio.h>
-
-#include <cmocka.h>
-
-enum { RANKS_MAX = 4 };
+enum { RANKS_MAX = 4 }; /* in most tests */
 
 typedef struct member member;
 struct member {
     int rank, ranks;
     hk_comm *comm;
+    const char *transport;
     void (*run)(member *);
     pthread_barrier_t *barrier; /* of the test itself: not a hocket operation */
     char failure[1600];
@@ -44,7 +38,7 @@ struct member {
         CHECK(s, strstr(hk_buckets_last_error(), text));                                           \
     } while (0)
 
-static void *thread_body(void *arg)
+static inline void *thread_body(void *arg)
 {
     member *s = arg;
     s->run(s);
@@ -59,34 +53,58 @@ static inline bool encodes(const member *s)
     return !hk_stats(s->comm, &stats) && !stats.encoded_bytes == !stats.links[1].bytes_sent;
 }
 
-static const char *const transports[] = {"auto", "tcp"};
-
-static void with(int ranks, void (*run)(member *))
+/* Destroys each rank's communicator after `run`, unless `run` has set it to NULL. */
+static inline void run_members(int ranks, const hk_config *config, void (*run)(member *))
 {
-    for (int t = 0; t < 2 && built_with(transports[t]); t++) {
-        hk_comm *comms[RANKS_MAX];
-        member members[RANKS_MAX];
-        pthread_t threads[RANKS_MAX];
-        pthread_barrier_t barrier;
-        hk_config config = HK_CONFIG_INIT;
-        config.timeout_us = 30000000;
-        config.transport = transports[t];
-        pthread_barrier_init(&barrier, NULL, (unsigned)ranks);
-        assert_int_equal(hk_comm_create_local_config(comms, ranks, &config), HK_OK);
-        for (int r = 0; r < ranks; r++) {
-            members[r] = (member){.rank = r,
-                                  .ranks = ranks,
-                                  .comm = comms[r],
-                                  .run = run,
-                                  .barrier = &barrier};
-            pthread_create(&threads[r], NULL, thread_body, &members[r]);
-        }
-        for (int r = 0; r < ranks; r++)
-            pthread_join(threads[r], NULL);
-        pthread_barrier_destroy(&barrier);
-        for (int r = 0; r < ranks; r++)
-            if (*members[r].failure) fail_msg("%s: %s", transports[t], members[r].failure);
-    }
+    hk_comm *comms[ranks];
+    member members[ranks];
+    pthread_barrier_t barrier;
+    if (hk_comm_create_local_config(comms, ranks, config)) fail_msg("%s", hk_last_error(NULL));
+    pthread_barrier_init(&barrier, NULL, (unsigned)ranks);
+    for (int r = 0; r < ranks; r++)
+        members[r] = (member){r, ranks, comms[r], config->transport, run, &barrier, ""};
+    run_in_threads(thread_body, members, sizeof *members, ranks);
+    pthread_barrier_destroy(&barrier);
+    for (int r = 0; r < ranks; r++)
+        if (*members[r].failure) fail_msg("%s: %s", config->transport, members[r].failure);
 }
+
+/* Its timeout only guards against hangs. */
+static inline hk_config member_config(void)
+{
+    hk_config config = HK_CONFIG_INIT;
+    config.timeout_us = 100000000;
+    return config;
+}
+
+static inline void with_transport(int ranks, const char *transport, void (*run)(member *))
+{
+    hk_config config = member_config();
+    config.transport = transport;
+    run_members(ranks, &config, run);
+}
+
+/* Runs over shared memory, then over TCP. */
+static inline void with_config(int ranks, void (*run)(member *), hk_config config)
+{
+    config.transport = "auto";
+    run_members(ranks, &config, run);
+    config.transport = "tcp";
+    if (built_with("tcp")) run_members(ranks, &config, run);
+}
+
+static inline void with(int ranks, void (*run)(member *))
+{
+    with_config(ranks, run, member_config());
+}
+
+/* Defines the cmocka test `name`, which runs `body` with each of the given numbers of ranks. */
+#define CASE(name, body, ...)                                                                      \
+    static void name(void **state)                                                                 \
+    {                                                                                              \
+        static const int ranks[] = {__VA_ARGS__};                                                  \
+        for (size_t i = 0; i < sizeof ranks / sizeof *ranks; i++)                                  \
+            with(ranks[i], body);                                                                  \
+    }
 
 #endif

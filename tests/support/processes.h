@@ -6,22 +6,18 @@
 #define TEST_PROCESSES_H
 
 #include "built.h"
+#include "test.h"
 
 #include <fcntl.h>
 #include <hocket/hocket.h>
-#include <setjmp.h>
 #include <signal.h>
-#include <stdarg.h>
 #include <stdbool.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 #define MAX 16
 enum { FINE = 0, FAILED = 9 };
@@ -111,6 +107,26 @@ static inline void expect(const world *w, int rank, int code, const char *text)
     if (w->code[rank] != code || (text && !strstr(w->said[rank], text)))
         fail_msg("rank %d of %d ended with %d (wanted %d) and said '%s' (wanted '%s')", rank,
                  w->ranks, w->code[rank], code, w->said[rank], text ? text : "");
+}
+
+static inline void expect_all(const world *w, int code, const char *text)
+{
+    for (int r = 0; r < w->ranks; r++)
+        expect(w, r, code, text);
+}
+
+static inline void run_world(world *w, int ranks, body run)
+{
+    start(w, ranks, run);
+    finish(w);
+}
+
+/* Runs a job in which every rank must end with `code`, and say `text` unless that is NULL. */
+static inline void expect_job(int ranks, body run, int code, const char *text)
+{
+    world w;
+    run_world(&w, ranks, run);
+    expect_all(&w, code, text);
 }
 
 static inline hk_comm *join(int out)

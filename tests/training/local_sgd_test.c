@@ -93,11 +93,7 @@ static void trajectories(member *s)
     trajectory(s, &heavy);
 }
 
-static void test_trajectories(void **state)
-{
-    for (int n = 1; n <= RANKS_MAX; n++)
-        with(n, trajectories);
-}
+CASE(test_trajectories, trajectories, 1, 2, 3, 4)
 
 /* ---- Bits */
 
@@ -128,12 +124,7 @@ static void synchronous(member *s)
     OK(s, hk_local_sgd_free(l));
 }
 
-static void test_synchronous(void **state)
-{
-    with(1, synchronous);
-    with(2, synchronous);
-    with(4, synchronous);
-}
+CASE(test_synchronous, synchronous, 1, 2, 4)
 
 /* One of four ranks moves by the last place of a 16-bit number. A quarter of that is lost to 16
  * bits, but not to the f32 that the outer optimizer keeps. */
@@ -159,7 +150,7 @@ static void small_moves(member *s)
     OK(s, hk_local_sgd_free(l));
 }
 
-static void test_small_moves(void **state) { with(4, small_moves); }
+CASE(test_small_moves, small_moves, 4)
 
 /* ---- Numbers of steps */
 
@@ -196,11 +187,7 @@ static void uneven(member *s)
     OK(s, hk_local_sgd_free(l));
 }
 
-static void test_uneven(void **state)
-{
-    for (int n = 1; n <= RANKS_MAX; n++)
-        with(n, uneven);
-}
+CASE(test_uneven, uneven, 1, 2, 3, 4)
 
 /* Without hk_local_sgd_finish the others learn what is missing, and keep what they have. */
 static void too_few(member *s)
@@ -226,11 +213,7 @@ static void too_few(member *s)
     hk_local_sgd_free(l);
 }
 
-static void test_too_few(void **state)
-{
-    with(2, too_few);
-    with(3, too_few);
-}
+CASE(test_too_few, too_few, 2, 3)
 
 /* The first steps are plain averages whatever the outer optimizer does later. */
 static void warm_up(member *s)
@@ -256,11 +239,7 @@ static void warm_up(member *s)
     OK(s, hk_local_sgd_free(l));
 }
 
-static void test_warm_up(void **state)
-{
-    with(2, warm_up);
-    with(3, warm_up);
-}
+CASE(test_warm_up, warm_up, 2, 3)
 
 /* ---- Checkpoints */
 
@@ -328,11 +307,7 @@ static void resumed(member *s)
     free(saved);
 }
 
-static void test_resumed(void **state)
-{
-    for (int n = 1; n <= RANKS_MAX; n++)
-        with(n, resumed);
-}
+CASE(test_resumed, resumed, 1, 2, 3, 4)
 
 /* ---- In fewer bytes */
 
@@ -423,11 +398,7 @@ static void refused(member *s)
     OK(s, hk_barrier(s->comm, NULL, NULL));
 }
 
-static void test_refused(void **state)
-{
-    with(2, refused);
-    with(3, refused);
-}
+CASE(test_refused, refused, 2, 3)
 
 /* Whichever allocation fails, nothing is lost, and a step can be called again. */
 static void test_no_memory(void **state)

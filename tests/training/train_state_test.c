@@ -63,7 +63,7 @@ static void skipped_step(member *s)
     OK(s, hk_buckets_free(b));
 }
 
-static void skipped_step_leaves_no_residual(void **state) { with(3, skipped_step); }
+CASE(skipped_step_leaves_no_residual, skipped_step, 3)
 
 /* Parameter 0 is used by all ranks, by none, by rank 1, and by none, in turn. */
 static void unused_parameter(member *s)
@@ -90,7 +90,7 @@ static void unused_parameter(member *s)
     OK(s, hk_buckets_free(b));
 }
 
-static void unused_parameter_keeps_its_residual(void **state) { with(2, unused_parameter); }
+CASE(unused_parameter_keeps_its_residual, unused_parameter, 2)
 
 static hk_status create_diloco(member *s, void *weights, hk_local_sgd **outer)
 {
@@ -133,7 +133,7 @@ static void replaced_weights(member *s)
     REFUSED(s, hk_local_sgd_reset(NULL), "l is NULL");
 }
 
-static void replaced_weights_are_no_outer_gradient(void **state) { with(2, replaced_weights); }
+CASE(replaced_weights_are_no_outer_gradient, replaced_weights, 2)
 
 static void detection_switch(member *s)
 {
@@ -151,7 +151,7 @@ static void detection_switch(member *s)
     REFUSED(s, hk_local_sgd_detect_replacement(NULL, 0), "l is NULL");
 }
 
-static void detection_can_be_turned_off(void **state) { with(1, detection_switch); }
+CASE(detection_can_be_turned_off, detection_switch, 1)
 
 static void accumulation(member *s)
 {
@@ -166,7 +166,7 @@ static void accumulation(member *s)
     OK(s, hk_local_sgd_free(outer));
 }
 
-static void accumulated_step_is_an_outer_gradient(void **state) { with(1, accumulation); }
+CASE(accumulated_step_is_an_outer_gradient, accumulation, 1)
 
 /* Every other weight starts at zero, like a bias. The learning rate rises in the last step. */
 static void warmup(member *s)
@@ -186,7 +186,7 @@ static void warmup(member *s)
     OK(s, hk_local_sgd_free(outer));
 }
 
-static void warmup_step_is_an_outer_gradient(void **state) { with(1, warmup); }
+CASE(warmup_step_is_an_outer_gradient, warmup, 1)
 
 typedef struct stored_state {
     size_t bytes;
@@ -229,7 +229,7 @@ static void stored_states(member *s)
     scenario_free(&resumed);
 }
 
-static void older_states_load_and_newer_are_refused(void **state) { with(2, stored_states); }
+CASE(older_states_load_and_newer_are_refused, stored_states, 2)
 
 int main(void)
 {

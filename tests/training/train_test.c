@@ -56,7 +56,7 @@ static void opposite_orders(member *s)
     }
 }
 
-static void test_opposite_orders(void **state) { with(2, opposite_orders); }
+CASE(test_opposite_orders, opposite_orders, 2)
 
 enum { MIXED = 61, WORKERS = 3 };
 
@@ -129,15 +129,11 @@ static void any_order(member *s)
         if (!b) return;
         for (int step = 0; step < 6 && !*s->failure; step++) {
             size_t order[MIXED];
-            pthread_t threads[WORKERS];
             worker workers[WORKERS];
             shuffled(order, MIXED, &g);
-            for (size_t k = 0; k < WORKERS; k++) {
-                workers[k] = (worker){b, order, k, s, step};
-                pthread_create(&threads[k], NULL, work, &workers[k]);
-            }
             for (size_t k = 0; k < WORKERS; k++)
-                pthread_join(threads[k], NULL);
+                workers[k] = (worker){b, order, k, s, step};
+            run_in_threads(work, workers, sizeof *workers, WORKERS);
             OK(s, hk_buckets_finish(b));
             check_sums(s, b, step);
         }
@@ -145,11 +141,7 @@ static void any_order(member *s)
     }
 }
 
-static void test_any_order(void **state)
-{
-    for (int n = 1; n <= RANKS_MAX; n++)
-        with(n, any_order);
-}
+CASE(test_any_order, any_order, 1, 2, 3, 4)
 
 /* Rank 0 marks everything before the others have begun: marking waits for nobody. */
 static void early(member *s)
@@ -175,11 +167,7 @@ static void early(member *s)
     OK(s, hk_buckets_free(b));
 }
 
-static void test_early(void **state)
-{
-    with(2, early);
-    with(4, early);
-}
+CASE(test_early, early, 2, 4)
 
 /* ---- Layout */
 
@@ -218,11 +206,7 @@ static void fused(member *s)
     OK(s, hk_buckets_free(b));
 }
 
-static void test_fused(void **state)
-{
-    with(1, fused);
-    with(2, fused);
-}
+CASE(test_fused, fused, 1, 2)
 
 /* Every parameter is in one bucket, of its type, which is full once; the one launched last holds
  * the first parameters. */
@@ -271,11 +255,7 @@ static void sizes(member *s)
     OK(s, hk_buckets_free(b));
 }
 
-static void test_sizes(void **state)
-{
-    with(1, sizes);
-    with(2, sizes);
-}
+CASE(test_sizes, sizes, 1, 2)
 
 /* ---- Unused parameters */
 
@@ -347,11 +327,7 @@ static void unused(member *s)
     }
 }
 
-static void test_unused(void **state)
-{
-    for (int n = 1; n <= RANKS_MAX; n++)
-        with(n, unused);
-}
+CASE(test_unused, unused, 1, 2, 3, 4)
 
 /* ---- Accumulation */
 
@@ -399,7 +375,7 @@ static void micro_batches(member *s)
     OK(s, hk_buckets_free(b));
 }
 
-static void test_micro_batches(void **state) { with(2, micro_batches); }
+CASE(test_micro_batches, micro_batches, 2)
 
 enum { LAYERS = 9, LAYER = 5000 };
 
@@ -452,11 +428,7 @@ static void accumulate(member *s)
     OK(s, hk_buckets_free(b));
 }
 
-static void test_accumulate(void **state)
-{
-    with(2, accumulate);
-    with(3, accumulate);
-}
+CASE(test_accumulate, accumulate, 2, 3)
 
 /* ---- Bad input, failures, resources */
 
@@ -614,12 +586,7 @@ static void steady(member *s)
     CHECK(s, allocated == 0 || stats.links[1].bytes_sent);
 }
 
-static void test_steady(void **state)
-{
-    with(1, steady);
-    with(2, steady);
-    with(4, steady);
-}
+CASE(test_steady, steady, 1, 2, 4)
 
 /* Whichever allocation fails, creation either says so or does without memory that peers see, and
  * loses nothing. */

@@ -96,11 +96,7 @@ static void follow(member *s)
     }
 }
 
-static void what_is_lost_comes_later(void **state)
-{
-    with(1, follow);
-    with(3, follow);
-}
+CASE(what_is_lost_comes_later, follow, 1, 3)
 
 /* ---- Checkpoints */
 
@@ -149,7 +145,7 @@ static void resume(member *s)
     }
 }
 
-static void a_loaded_state_changes_no_bit(void **state) { with(3, resume); }
+CASE(a_loaded_state_changes_no_bit, resume, 3)
 
 /* ---- Values that formats do not keep */
 
@@ -174,7 +170,7 @@ static void odd_values(member *s)
     }
 }
 
-static void nothing_odd_stays(void **state) { with(3, odd_values); }
+CASE(nothing_odd_stays, odd_values, 3)
 
 /* A gradient that is missing on one rank is named on all, however large the others are. */
 static void missing(member *s)
@@ -262,7 +258,7 @@ static void refuse(member *s)
     OK(s, hk_buckets_free(b));
 }
 
-static void wrong_settings_are_named(void **state) { with(2, refuse); }
+CASE(wrong_settings_are_named, refuse, 2)
 
 int main(void)
 {
