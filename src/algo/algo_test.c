@@ -4,16 +4,12 @@
  * what it claims to cost and to keep is what the checker measures. */
 #include "algo/plans_test.h"
 #include "plan/check.h"
-#include "light.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
-
-#include <cmocka.h>
 
 enum { RANKS = LIGHT ? 17 : MOST_RANKS, THOROUGH = !LIGHT };
 enum { SHAPES = 5, SLOTS = 8 };

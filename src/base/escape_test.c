@@ -1,13 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Escaping for each syntax, and truncation between characters. */
 #include "base/escape.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stdint.h>
 #include <string.h>
-
-#include <cmocka.h>
 
 static void each_syntax_is_escaped(void **state)
 {

@@ -1,12 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Tests the parsers of typed values: what each spelling means, and what is rejected. */
 #include "base/value.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
-
-#include <cmocka.h>
 
 #define REJECTED 424242 /* the output is left as it was */
 

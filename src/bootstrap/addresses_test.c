@@ -2,13 +2,10 @@
 #include "bootstrap/peers.h"
 
 #include "os/os.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
-
-#include <cmocka.h>
 
 #define MBIT UINT64_C(125000)
 

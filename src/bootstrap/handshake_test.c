@@ -2,13 +2,9 @@
 #include "bootstrap/handshake.h"
 
 #include "base/wire.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
-
-#include <cmocka.h>
 
 enum { RANKS = 4, ME = 2, ROW = HKI_HANDSHAKE_HELLO };
 

@@ -1,14 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Which launcher environments count as one job, and which rendezvous address they select. */
 #include "bootstrap/launch.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-
-#include <cmocka.h>
 
 /* Replaces the environment by "NAME=value,...". The value '@' stands for `task`. */
 static void set_environment(const char *common, const char *own, const char *task)

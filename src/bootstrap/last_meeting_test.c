@@ -3,17 +3,13 @@
 #include "bootstrap/rendezvous.h"
 
 #include "bootstrap/handshake.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
 
 #include <sys/wait.h>
-
-#include <cmocka.h>
 
 enum { RANKS = 4, MINE = 3, NOW_US = 5000000, LATER_US = 150000 };
 

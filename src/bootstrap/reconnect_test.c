@@ -4,15 +4,11 @@
 #include "bootstrap/identity.h"
 #include "bootstrap/stream.h"
 #include "os/os.h"
-#include "skip.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <sys/wait.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 enum { PAUSE_US = 5600000, TIMEOUT_US = 30000000 };
 enum { LOCAL, TCP_PLAIN, TCP_NO_SECRET, TCP_SECRET, TRANSPORTS };

@@ -4,18 +4,14 @@
 
 #include "bootstrap/handshake.h"
 #include "os/os.h"
+#include "test.h"
 
-#include <setjmp.h>
 #include <signal.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <string.h>
 #include <unistd.h>
 
 #include <sys/resource.h>
 #include <sys/wait.h>
-
-#include <cmocka.h>
 
 enum { RANKS = 3, LIMIT_US = 20000000, IN_A_ROW = 64 /* accepted at once */ };
 

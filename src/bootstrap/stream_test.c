@@ -2,22 +2,17 @@
  * Strangers at the port where ranks meet. This process is rank 0. A child does to its port what it
  * likes, and then comes as rank 1: the ranks meet all the same. */
 #include "bootstrap/stream.h"
-#include "skip.h"
 
 #include "base/wire.h"
 #include "bootstrap/handshake.h"
 #include "os/os.h"
+#include "test.h"
 
 #include <errno.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdlib.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 enum { LIMIT_US = 20000000, JOB = 0x5eed };
 

@@ -5,16 +5,12 @@
 
 #include "kern/kern.h"
 #include "environment.h"
-#include "light.h"
+#include "test.h"
 
 #include <float.h>
 #include <math.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 enum { LARGE = LIGHT ? 10007 : 1000003, SLACK = 64, GUARD = 0xa5 };
 

@@ -1,13 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "comm/comm.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdlib.h>
 #include <string.h>
-
-#include <cmocka.h>
 
 static const char *const variables[] = {"HOCKET_TIMEOUT",    "HOCKET_TRANSPORT", "HOCKET_EXECUTOR",
                                         "HOCKET_SLOT_BYTES", "HOCKET_ALGO",      "HOCKET_PACE"};

@@ -2,13 +2,10 @@
  * Pins the numbers that files and binaries of released versions contain. Never change an expected
  * value here. `make compat` checks against the releases themselves. */
 #include "diag/trace_form.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
-
-#include <cmocka.h>
 
 /* Returns the name of the operation that a trace file stores as `number`. */
 static const char *stored_operation(uint8_t number, const char *algorithm)

@@ -5,13 +5,10 @@
 #include "device/device.h"
 
 #include "false_cuda.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <sys/mman.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 enum { BYTES = 1 << 20, GPU = 1 /* the number of the false one */ };
 

@@ -5,17 +5,14 @@
 #include "diag/trace.h"
 
 #include "os/os.h"
+#include "test.h"
 
-#include <setjmp.h>
 #include <signal.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 enum { OPS = 15, FEW = 7 };
 

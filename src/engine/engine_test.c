@@ -3,13 +3,9 @@
 #include "engine/engine.h"
 
 #include "os/os.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 typedef struct counter {
     hki_poller poller; /* first: a poller is its counter */

@@ -3,13 +3,10 @@
  * Simulates thousands of ranks. Small clusters do not show everything: ranks that wait for each
  * other in a row, one after another, cost little among 8 and very much among 4096. */
 #include "tune/choose.h"
+#include "test.h"
 
 #include <hocket/unstable/plan.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
-
-#include <cmocka.h>
 
 static char error[HK_TOOL_TEXT];
 

@@ -5,14 +5,11 @@
 #include "algo/plans_test.h"
 #include "plan/check.h"
 #include "inspect/text.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-
-#include <cmocka.h>
 
 static world_plans plans;
 static hki_plan parsed;

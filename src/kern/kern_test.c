@@ -4,18 +4,15 @@
  * bits for f64, 128-bit integers). */
 #include "kern/kern.h"
 #include "environment.h"
-#include "light.h"
+#include "test.h"
 
 #include <float.h>
 #include <math.h>
 #include <pthread.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include <cmocka.h>
 #if defined(__x86_64__)
 __extension__ typedef __float128 quad;
 #else

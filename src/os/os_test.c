@@ -3,16 +3,13 @@
  * What the other rooms rely on of the system: texts of settings, files, memory files, the lock that
  * tells who lives, descriptors that travel, locks between threads. */
 #include "os/os.h"
-#include "skip.h"
 
 #include "os/lock.h"
+#include "test.h"
 
 #include <errno.h>
 #include <fcntl.h>
 #include <sched.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -20,8 +17,6 @@
 #include <sys/socket.h>
 #include <sys/wait.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 /* ---- Texts */
 

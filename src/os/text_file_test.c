@@ -1,17 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Tests that updates of a text file keep its links and mode, and the lines of other writers. */
 #include "os/text_file.h"
+#include "test.h"
 
 #include <errno.h>
 #include <pthread.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <unistd.h>
-
-#include <cmocka.h>
 
 enum { WRITERS = 4, UPDATES = 10 };
 

@@ -5,16 +5,12 @@
  * no code with it, cannot tell from the original. */
 #include "plan/check.h"
 #include "algo/plans_test.h"
-#include "light.h"
+#include "test.h"
 
 #include <math.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-
-#include <cmocka.h>
 
 enum { SLOTS = 2, MUTANT_RANKS = 5, MUTANTS = LIGHT ? 150 : 1500 };
 

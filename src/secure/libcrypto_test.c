@@ -1,15 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  * OpenSSL and libsodium give the same bytes, those of the standard, and refuse what was changed. */
 #include "secure/libcrypto.h"
-#include "skip.h"
 
 #include "os/os.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 enum { MOST = 131072 };
 

@@ -2,16 +2,12 @@
  * The proof gives the bytes of a published test vector, and whatever is changed on the way, nobody
  * is let in. */
 #include "secure/noise.h"
-#include "skip.h"
 
 #include "os/os.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 enum { ONE = HKI_NOISE_1, TWO = HKI_NOISE_2, THREE = HKI_NOISE_3, ALL = ONE + TWO + THREE };
 

@@ -4,15 +4,11 @@
 #include "sim/world.h"
 
 #include "base/wire.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-
-#include <cmocka.h>
 
 enum { SLOT_BYTES = 64, TRANSCRIPT_BYTES = 1 << 16, SEEDS = 1000 };
 

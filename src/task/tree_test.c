@@ -1,12 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Compares the tree with a linear search, and checks that it stays shallow. */
 #include "task/tree.h"
-
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-
-#include <cmocka.h>
+#include "test.h"
 
 enum { NODES = 300, KEYS = 400 };
 

@@ -3,12 +3,7 @@
  * Which way payload travels is found by trying: from made-up times the fastest way must come out,
  * soon and for good, and a new one when the machine has changed. */
 #include "task/ways.h"
-
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-
-#include <cmocka.h>
+#include "test.h"
 
 #define ALL (1u << HKI_WAY_RING | 1u << HKI_WAY_STREAMED | 1u << HKI_WAY_FETCHED)
 

@@ -3,12 +3,7 @@
  * How parameters are cut into buckets, for models that are easy to follow and for models by chance.
  */
 #include "train/train.h"
-
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-
-#include <cmocka.h>
+#include "test.h"
 
 enum { MOST = 200 };
 

@@ -3,14 +3,11 @@
  * The default choice: there is one for every call, it can do the call, and it is what the rules are
  * meant to say where that is easily lost. */
 #include "tune/choose.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-
-#include <cmocka.h>
 
 static const hki_algo *chosen(hki_op op, hki_where where, const hki_layout *l, hk_dtype dtype,
                               size_t bytes, bool strict, bool commutes)

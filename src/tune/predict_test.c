@@ -3,12 +3,9 @@
  * Predicted times are those that can be computed by hand, and name what holds a call up. */
 #include "algo/plans_test.h"
 #include "tune/predict.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
-
-#include <cmocka.h>
 
 enum { SLOT = 512 << 10 };
 

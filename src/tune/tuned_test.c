@@ -4,12 +4,9 @@
 #include "tune/tuned.h"
 
 #include "tune/choose.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdlib.h>
-
-#include <cmocka.h>
 
 #define HEAD "hocket tune 1, 2 CPUs: A CPU @ 2 GHz\n"
 

@@ -2,12 +2,9 @@
  *
  * Texts that name algorithms: what is wished of each operation, and what is refused. */
 #include "tune/choose.h"
+#include "test.h"
 
-#include <setjmp.h>
-#include <stdarg.h>
 #include <string.h>
-
-#include <cmocka.h>
 
 static const char *chosen(const char *text, hki_op op)
 {

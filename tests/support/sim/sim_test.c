@@ -6,17 +6,13 @@
 
 #include "algo/plans_test.h"
 #include "plan/check.h"
-#include "light.h"
 #include "values.h"
+#include "test.h"
 
 #include <math.h>
-#include <setjmp.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
-
-#include <cmocka.h>
 
 enum { RANKS = 33, FILL = 0xa5, BEHIND = 256 }; /* BEHIND: bytes that are watched there */
 
