@@ -76,6 +76,17 @@ void *hki_grow(void *old, size_t old_bytes, size_t new_bytes)
     return p;
 }
 
+bool hki_reserve(void **array, uint32_t used, uint32_t more, uint32_t *capacity, size_t elem_bytes)
+{
+    if (used + more <= *capacity) return true;
+    const uint32_t want = (uint32_t)hki_max(hki_max(16, used + more), 2 * (size_t)*capacity);
+    void *grown = hki_grow(*array, used * elem_bytes, want * elem_bytes);
+    if (!grown) return false;
+    *array = grown;
+    *capacity = want;
+    return true;
+}
+
 void hki_free(void *p)
 {
     if (p) atomic_fetch_sub_explicit(&live, 1, memory_order_relaxed);

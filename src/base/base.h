@@ -76,6 +76,11 @@ void *hki_alloc(size_t bytes);                                 /* zeroed, 64-byt
 void *hki_alloc_unset(size_t bytes);                           /* not zeroed: for large tables */
 void *hki_grow(void *old, size_t old_bytes, size_t new_bytes); /* frees old, but not on NULL */
 void hki_free(void *);
+/* Grows *array, of which `used` elements are valid, to hold `more` further ones. Returns false
+ * without memory, and leaves it unchanged. */
+bool hki_reserve(void **array, uint32_t used, uint32_t more, uint32_t *capacity, size_t elem_bytes);
+#define HKI_RESERVE(array, used, more, capacity)                                                   \
+    hki_reserve((void **)&(array), used, more, &(capacity), sizeof *(array))
 /* Test hook: the n-th allocation from now fails (0 = never). */
 void hki_alloc_fail_at(uint64_t n);
 uint64_t hki_alloc_count(void);

@@ -314,24 +314,7 @@ static bool grow(parser *c, void **v, uint32_t used, uint32_t *room, size_t entr
 {
     if (used < *room) return true;
     if (used >= most) return bad(c, "more than %u steps, or sources or peers of all steps", most);
-    const uint32_t want = *room ? 2 * *room : 16;
-    void *grown = hki_grow(*v, used * entry, want * entry);
-    if (!grown) return no_memory(c);
-    *v = grown;
-    *room = want;
-    return true;
-}
-
-static bool blocks_room(parser *c, hki_blocks *b, uint32_t n)
-{
-    if (n <= b->room) return true;
-    size_t *off = hki_grow(b->off, b->n * sizeof *off, n * sizeof *off);
-    if (off) b->off = off;
-    size_t *len = hki_grow(b->len, b->n * sizeof *len, n * sizeof *len);
-    if (len) b->len = len;
-    if (!off || !len) return no_memory(c);
-    b->room = n;
-    return true;
+    return hki_reserve(v, used, 1, room, entry) || no_memory(c);
 }
 
 /* "4 blocks of 250" or "4 blocks: 250 250@300 ...", packed where no offset is given. */
@@ -347,7 +330,7 @@ static bool blocks(parser *c, int buf)
     if (!take(c, "blocks") && !need(c, "block")) return false;
     const bool equal = take(c, "of");
     if (equal ? !number(c, "a length", HKI_TEXT_ELEMS, &len) : !need(c, ":")) return false;
-    if (!blocks_room(c, b, n)) return false;
+    if (!hki_blocks_reserve(b, n)) return no_memory(c);
     for (uint32_t i = 0; i < n; i++) {
         if (!equal && !number(c, "a length", HKI_TEXT_ELEMS, &len)) return false;
         off = end;

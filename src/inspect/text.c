@@ -245,20 +245,15 @@ static bool same_blocks(const hki_plan *a, const hki_plan *b, int buf)
     return true;
 }
 
-static bool same_slice(hki_slice a, hki_slice b)
-{
-    return a.buf == b.buf && a.first == b.first && a.n == b.n;
-}
-
 static bool same_step(const hki_plan *a, const hki_step *x, const hki_plan *b, const hki_step *y)
 {
     const bool token = x->kind == HKI_STEP_POST || x->kind == HKI_STEP_AWAIT;
     if (x->kind != y->kind || x->scale != y->scale || x->nsrc != y->nsrc || x->nto != y->nto)
         return false;
-    if (token ? x->token != y->token : !same_slice(x->slice, y->slice)) return false;
+    if (token ? x->token != y->token : !hki_slice_equal(x->slice, y->slice)) return false;
     if ((x->kind == HKI_STEP_RECV || x->kind == HKI_STEP_AWAIT) && x->peer != y->peer) return false;
     for (uint32_t k = 0; k < x->nsrc; k++)
-        if (!same_slice(a->srcs[x->src + k], b->srcs[y->src + k])) return false;
+        if (!hki_slice_equal(a->srcs[x->src + k], b->srcs[y->src + k])) return false;
     for (uint32_t k = 0; k < x->nto; k++)
         if (a->peers[x->to + k] != b->peers[y->to + k]) return false;
     return true;

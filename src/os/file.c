@@ -87,20 +87,6 @@ int hki_file_write(int fd, const void *bytes, size_t n)
     return 0;
 }
 
-FILE *hki_file_open(const char *path)
-{
-    struct stat s = {0};
-    const int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK | O_NOCTTY);
-    if (fd < 0) return NULL;
-    int error = fstat(fd, &s) ? errno : !S_ISREG(s.st_mode) ? EINVAL : s.st_size >> 20 ? EFBIG : 0;
-    FILE *f = error ? NULL : fdopen(fd, "r");
-    if (f) return f;
-    if (!error) error = errno;
-    close(fd);
-    errno = error;
-    return NULL;
-}
-
 ssize_t hki_file_read(const char *path, void *bytes, size_t most, hki_file_facts *facts)
 {
     struct stat s = {0};

@@ -75,8 +75,6 @@ typedef struct hki_file_facts {
     bool regular;         /* no folder, device or pipe */
     size_t bytes;
 } hki_file_facts;
-/* Text that people may have written: a regular file of at most 1 MiB, or NULL with errno. */
-FILE *hki_file_open(const char *path);
 /* The first `most` bytes of a file, if it is a regular one: how many there are, or -errno. */
 ssize_t hki_file_read(const char *path, void *bytes, size_t most, hki_file_facts *);
 

@@ -34,21 +34,6 @@ typedef struct value_space {
 
 /* ---- Trees */
 
-static bool grow(value_space *w, void **v, uint32_t used, uint32_t more, uint32_t *room,
-                 size_t entry)
-{
-    if (used + more <= *room) return true;
-    const uint32_t want = (uint32_t)hki_max(used + more, 2 * (size_t)*room);
-    void *grown = hki_grow(*v, used * entry, want * entry);
-    if (!grown) {
-        w->g->status = HK_NO_MEMORY;
-        return false;
-    }
-    *v = grown;
-    *room = want;
-    return true;
-}
-
 static bool rehash(value_space *w)
 {
     const uint32_t size = 2 * w->table_size;
@@ -81,8 +66,11 @@ static value intern(value_space *w, const tree *t, const value *kid)
             !memcmp(w->kids + old->child, kid, t->n * sizeof *kid))
             return w->table[at];
     }
-    if (!grow(w, (void **)&w->trees, w->ntrees, 1, &w->trees_room, sizeof *w->trees)) return 0;
-    if (!grow(w, (void **)&w->kids, w->nkids, t->n, &w->kids_room, sizeof *w->kids)) return 0;
+    if (!HKI_RESERVE(w->trees, w->ntrees, 1, w->trees_room) ||
+        !HKI_RESERVE(w->kids, w->nkids, t->n, w->kids_room)) {
+        w->g->status = HK_NO_MEMORY;
+        return 0;
+    }
     const value v = w->table[at] = w->ntrees++;
     w->trees[v] = *t;
     w->trees[v].child = w->nkids;

@@ -35,15 +35,10 @@ static void part_steps(hki_plan *p)
         more += is_mixed(p, &p->steps[i]);
     if (!more) return;
     const uint32_t all = p->nsteps + more;
-    if (all > p->steps_room) {
-        hki_step *grown = hki_grow(p->steps, p->nsteps * sizeof *grown, all * sizeof *grown);
-        if (!grown) {
-            p->status = HK_NO_MEMORY;
-            p->error = "no memory for the plan";
-            return;
-        }
-        p->steps = grown;
-        p->steps_room = all;
+    if (!HKI_RESERVE(p->steps, p->nsteps, more, p->steps_room)) {
+        p->status = HK_NO_MEMORY;
+        p->error = "no memory for the plan";
+        return;
     }
     for (uint32_t i = p->nsteps, at = all; i-- > 0;) {
         hki_step s = p->steps[i];
@@ -68,13 +63,7 @@ static void round_results(hki_plan *p)
     const uint32_t n = p->blocks[HKI_OUT].n;
     if (!hki_has_out(&p->call)) return;
     bool *later = hki_alloc(n * sizeof *later); /* is the block written by a later step? */
-    hki_slice *srcs = hki_grow(p->srcs, p->nsrcs * sizeof *srcs,
-                               (p->nsrcs + p->nsteps) * sizeof *srcs);
-    if (srcs) {
-        p->srcs = srcs;
-        p->srcs_room = p->nsrcs + p->nsteps;
-    }
-    if (!later || !srcs) {
+    if (!later || !HKI_RESERVE(p->srcs, p->nsrcs, p->nsteps, p->srcs_room)) {
         p->status = HK_NO_MEMORY;
         p->error = "no memory for the plan";
     }

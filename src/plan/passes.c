@@ -29,18 +29,13 @@ static void rewrite_in_place(hki_plan *p)
         p->steps[i].slice = place(p, p->steps[i].slice);
 }
 
-static bool same_slice(hki_slice a, hki_slice b)
-{
-    return a.buf == b.buf && a.first == b.first && a.n == b.n;
-}
-
 static void drop_idle_copies(hki_plan *p)
 {
     uint32_t kept = 0;
     for (uint32_t i = 0; i < p->nsteps; i++) {
         const hki_step *s = &p->steps[i];
         const bool idle = s->kind == HKI_STEP_COPY && !s->scale &&
-                          same_slice(s->slice, p->srcs[s->src]);
+                          hki_slice_equal(s->slice, p->srcs[s->src]);
         if (!idle) p->steps[kept++] = *s;
     }
     p->nsteps = kept;
@@ -96,7 +91,7 @@ void hki_plan_fuse(hki_plan *p)
         const hki_step s = p->steps[i];
         hki_step *last = kept ? &p->steps[kept - 1] : NULL;
         const bool joins = s.kind == HKI_STEP_SEND && last && last->nto == 0 &&
-                           last->kind != HKI_STEP_AWAIT && same_slice(s.slice, last->slice);
+                           last->kind != HKI_STEP_AWAIT && hki_slice_equal(s.slice, last->slice);
         if (joins) {
             last->to = s.to;
             last->nto = s.nto;
@@ -124,13 +119,7 @@ static bool add_pred(hki_plan *p, uint32_t first, uint32_t step)
     hki_hazards *h = &p->hazards;
     for (uint32_t i = first; i < h->npred; i++)
         if (h->pred[i] == step) return true;
-    if (h->npred == h->room) {
-        const uint32_t want = h->room ? 2 * h->room : 64;
-        uint32_t *grown = hki_grow(h->pred, h->npred * sizeof *grown, want * sizeof *grown);
-        if (!grown) return false;
-        h->pred = grown;
-        h->room = want;
-    }
+    if (!HKI_RESERVE(h->pred, h->npred, 1, h->room)) return false;
     h->pred[h->npred++] = step;
     return true;
 }
@@ -150,13 +139,7 @@ static bool access_cell(hki_plan *p, track *t, uint32_t first, uint32_t i, uint3
         t->writer[cell] = i + 1;
         return true;
     }
-    if (t->nodes == t->room) {
-        const uint32_t want = t->room ? 2 * t->room : 256;
-        void *grown = hki_grow(t->node, t->nodes * sizeof *t->node, want * sizeof *t->node);
-        if (!grown) return false;
-        t->node = grown;
-        t->room = want;
-    }
+    if (!HKI_RESERVE(t->node, t->nodes, 1, t->room)) return false;
     t->node[t->nodes].step = i;
     t->node[t->nodes].next = t->reader[cell];
     t->reader[cell] = ++t->nodes;

@@ -28,39 +28,26 @@ static void fail(hki_plan *p, hk_status status, const char *error)
     p->error = error;
 }
 
-/* Makes room for n more entries of a vector; false (and a parked error) without memory. */
-static bool room(hki_plan *p, void **v, uint32_t used, uint32_t n, uint32_t *have, size_t entry)
+/* Records a failed allocation in the plan. Returns false. */
+static bool no_memory(hki_plan *p)
 {
-    if (p->status) return false;
-    if (used + n <= *have) return true;
-    const uint32_t want = (uint32_t)hki_max(hki_max(16, used + n), 2 * (size_t)*have);
-    void *grown = hki_grow(*v, used * entry, want * entry);
-    if (!grown) {
-        fail(p, HK_NO_MEMORY, "no memory for the plan");
-        return false;
-    }
-    *v = grown;
-    *have = want;
-    return true;
+    fail(p, HK_NO_MEMORY, "no memory for the plan");
+    return false;
 }
+
+/* Makes room for more entries of a vector; false (and a parked error) without memory. */
 #define ROOM(p, vec, more)                                                                         \
-    room(p, (void **)&(p)->vec, (p)->n##vec, more, &(p)->vec##_room, sizeof *(p)->vec)
+    (!(p)->status && (HKI_RESERVE((p)->vec, (p)->n##vec, more, (p)->vec##_room) || no_memory(p)))
+
+bool hki_blocks_reserve(hki_blocks *b, uint32_t more)
+{
+    uint32_t capacity = b->room; /* changes only once both arrays have grown */
+    return HKI_RESERVE(b->off, b->n, more, capacity) && HKI_RESERVE(b->len, b->n, more, b->room);
+}
 
 static bool blocks_room(hki_plan *p, hki_blocks *b, uint32_t n)
 {
-    if (p->status) return false;
-    if (b->n + n <= b->room) return true;
-    const uint32_t want = (uint32_t)hki_max(b->n + n, 2 * (size_t)b->room);
-    size_t *off = hki_grow(b->off, b->n * sizeof *off, want * sizeof *off);
-    if (off) b->off = off;
-    size_t *len = off ? hki_grow(b->len, b->n * sizeof *len, want * sizeof *len) : NULL;
-    if (!len) {
-        fail(p, HK_NO_MEMORY, "no memory for the plan");
-        return false;
-    }
-    b->len = len;
-    b->room = want;
-    return true;
+    return !p->status && (hki_blocks_reserve(b, n) || no_memory(p));
 }
 
 void hki_plan_begin(hki_plan *p, const hki_call *call, const char *algorithm, uint32_t span)

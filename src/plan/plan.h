@@ -61,6 +61,7 @@ typedef struct hki_blocks {
     uint32_t n, room;
     size_t *off, *len;
 } hki_blocks; /* elements; room: entries allocated */
+bool hki_blocks_reserve(hki_blocks *, uint32_t more); /* as hki_reserve */
 
 /* Steps that must precede step i: pred[at[i] .. at[i + 1]). Filled by hki_plan_hazards. */
 typedef struct hki_hazards {
@@ -201,6 +202,10 @@ static inline uint32_t hki_slice_block(const hki_plan *p, hki_slice s, uint32_t 
 {
     const uint32_t b = s.first + i, n = p->blocks[s.buf].n;
     return b < n ? b : b - n;
+}
+static inline bool hki_slice_equal(hki_slice a, hki_slice b)
+{
+    return a.buf == b.buf && a.first == b.first && a.n == b.n;
 }
 /* Elements of a block in the widest chunk such that no message exceeds slot_bytes; 64-byte
  * multiples, at least one line. */
