@@ -2,9 +2,6 @@
  * The public functions of events. */
 #include "comm/comm.h"
 
-#include "os/clock.h"
-#include "os/os.h"
-
 static hk_status created(hk_event *event, hk_event **out)
 {
     *out = event;
@@ -28,14 +25,10 @@ HK_API hk_status hk_event_record(hk_event *event)
 HK_API hk_status hk_event_reset(hk_event *event)
 {
     if (!event) return hki_error(NULL, HK_INVALID, "hk_event_reset: event is NULL");
-    hki_lock_take(&event->lock);
-    const bool used = event->waiting != NULL;
-    if (!used) atomic_store(&event->recorded, 0);
-    hki_lock_give(&event->lock);
-    return used ? hki_error(NULL, HK_INVALID,
-                            "hk_event_reset: operations wait for this event: reset it once they "
-                            "have started")
-                : HK_OK;
+    if (hki_event_reset(event)) return HK_OK;
+    return hki_error(
+        NULL, HK_INVALID,
+        "hk_event_reset: operations wait for this event: reset it once they have started");
 }
 
 HK_API hk_status hk_request_event(hk_request *request, hk_event **event)
@@ -72,15 +65,7 @@ HK_API hk_status hk_event_wait(hk_event *event, uint64_t timeout_us)
     if (hki_in_callback())
         return hki_error(NULL, HK_INVALID,
                          "hk_event_wait cannot be called in a callback: it would block progress");
-    const uint64_t now = hki_now_us(),
-                   limit = timeout_us > UINT64_MAX - now ? UINT64_MAX : now + timeout_us;
-    while (!atomic_load(&event->recorded)) {
-        const uint64_t at = limit == UINT64_MAX ? 0 : hki_now_us();
-        if (at >= limit) return HK_WAIT_EXPIRED;
-        hki_futex_wait(&event->recorded, 0,
-                       limit == UINT64_MAX ? UINT64_MAX : hki_min(limit - at, HKI_CLOCK_SLICE_US));
-    }
-    return event->status;
+    return hki_event_wait(event, timeout_us);
 }
 
 HK_API void hk_event_destroy(hk_event *event)

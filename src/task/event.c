@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "task/event.h"
 
+#include "os/clock.h"
 #include "os/os.h"
 
 hk_event *hki_event_new(void)
@@ -37,6 +38,28 @@ void hki_event_record(hk_event *event, hk_status status)
             hki_progress_poke(a->engine);
     }
     hki_lock_give(&event->lock);
+}
+
+bool hki_event_reset(hk_event *event)
+{
+    hki_lock_take(&event->lock);
+    const bool used = event->waiting != NULL;
+    if (!used) atomic_store(&event->recorded, 0);
+    hki_lock_give(&event->lock);
+    return !used;
+}
+
+hk_status hki_event_wait(hk_event *event, uint64_t timeout_us)
+{
+    const uint64_t now = hki_now_us(),
+                   limit = timeout_us > UINT64_MAX - now ? UINT64_MAX : now + timeout_us;
+    while (!atomic_load(&event->recorded)) {
+        const uint64_t at = limit == UINT64_MAX ? 0 : hki_now_us();
+        if (at >= limit) return HK_WAIT_EXPIRED;
+        hki_futex_wait(&event->recorded, 0,
+                       limit == UINT64_MAX ? UINT64_MAX : hki_min(limit - at, HKI_CLOCK_SLICE_US));
+    }
+    return event->status;
 }
 
 void hki_event_finish(hk_event **event, hk_status status)

@@ -37,6 +37,10 @@ hk_event *hki_event_hold(hk_event *); /* one user more; returns it */
 void hki_event_drop(hk_event *);      /* the last user frees it */
 /* Only the first record counts. Others may drop the event as soon as it is recorded: hold it. */
 void hki_event_record(hk_event *, hk_status);
+/* Clears the event. Returns false, and leaves it unchanged, if tasks wait for it. */
+bool hki_event_reset(hk_event *);
+/* Returns the recorded status, or HK_WAIT_EXPIRED. No engine's lock may be held. */
+hk_status hki_event_wait(hk_event *, uint64_t timeout_us);
 
 /* Records the event of a task, if it has one, and gives up the use. */
 void hki_event_finish(hk_event **, hk_status);
