@@ -1,11 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The file of tuned choices and of rates of links, and how ranks agree on the choices in it. */
-#ifndef HKI_API_TUNED_H
-#define HKI_API_TUNED_H
+#ifndef HKI_COMM_TUNED_H
+#define HKI_COMM_TUNED_H
 
 #include "comm/comm.h"
 
+/* Finds the file: that of HOCKET_TUNE, or one in the cache folder. Returns false without one. */
+bool hki_tuned_path(char path[4096]);
+/* Returns the text, which the caller frees, or NULL. `warn` logs what cannot be understood. */
+char *hki_tuned_text(const char *path, bool warn);
+hki_tuned_machine hki_this_machine(void);
 /* The choices that ranks of one host can use here. NULL: none, or no memory; a warning says if a
  * file was passed over, if this rank is to say it. The caller frees them. */
 hki_tuned *hki_tuned_load(bool says);
