@@ -198,7 +198,7 @@ const hki_network *hki_network_of(const hki_network *, size_t n, const uint8_t a
  * pass: `first` if it is one of them, those that probably lead here, all others, loopback. If the
  * system does not list them, `first` and loopback. */
 int hki_own_addresses(char out[][64], int max, const char *first);
-/* Is the interface, or its address, in a list as of HOCKET_SOCKET_IFNAME (docs/launch.md)? */
+/* Is the interface, or its address, in a list as of HOCKET_SOCKET_IFNAME (docs/transports.md)? */
 bool hki_interface_passes(const char *list, const char *name, const uint8_t address[16]);
 
 /* ---- Streams */

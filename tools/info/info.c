@@ -183,8 +183,9 @@ static void single_copy(void)
         printf("single copy not allowed: kernel.yama.ptrace_scope is %d, and would have to be 0\n",
                scope);
     else
-        printf("single copy not allowed (process_vm_readv: %s): see docs/launch.md#single-copy\n",
-               strerror(error));
+        printf(
+            "single copy not allowed (process_vm_readv: %s): see docs/transports.md#single-copy\n",
+            strerror(error));
 }
 
 static void machine(void)
