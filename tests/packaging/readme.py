@@ -1,0 +1,80 @@
+#!/usr/bin/env python3
+# SPDX-License-Identifier: Apache-2.0
+"""Runs the code blocks of README.md in a copy of the sources, after `make` and `make python`.
+
+A C or Python block is saved under the name in its first line, and a later command must use it.
+Each line of a shell block must succeed, and print TEXT if it ends in "# prints TEXT". A make
+command is not run again, but must be a stage of .ci/run. Any other block is an error.
+
+usage: readme.py BUILD [PAGE]
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import venv
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def run(line: str, work: Path) -> None:
+    """Checks one shell line, and exits if it fails."""
+    print(f"$ {line}", flush=True)
+    command, _, comment = (part.strip() for part in line.partition(" #"))
+    if command.split()[0] == "make":
+        if command not in re.findall(r"^stage \S+ \d+ (.*)", (ROOT / ".ci/run").read_text(), re.M):
+            sys.exit("FAIL: no stage of .ci/run has this command")
+        return
+    result = subprocess.run(
+        ["bash", "-eo", "pipefail", "-c", command], cwd=work, stdout=subprocess.PIPE, text=True
+    )
+    expected = comment.partition("prints ")[2]
+    if result.returncode or expected not in result.stdout:
+        sys.exit(f"FAIL: exit code {result.returncode}, output:\n{result.stdout}")
+
+
+def check(page: str, work: Path) -> None:
+    """Saves the programs and runs the commands, in page order."""
+    blocks = re.findall(r"^ *```(.*)\n((?:.*\n)*?) *```", page, re.M)
+    if not blocks:
+        sys.exit("FAIL: the page has no code blocks")
+    unused: set[str] = set()
+    for language, code in blocks:
+        if language == "sh":
+            for line in filter(str.strip, code.splitlines()):
+                run(line, work)
+                unused -= set(line.split())
+        elif name := re.match(r"(?://|#) (\w+\.(?:c|py))\n", code):
+            (work / name[1]).write_text(code)
+            unused.add(name[1])
+        else:
+            sys.exit(f"FAIL: neither shell commands nor a named program:\n{code}")
+    if unused:
+        sys.exit(f"FAIL: no command uses {', '.join(sorted(unused))}")
+
+
+def main() -> None:
+    if len(sys.argv) < 2:
+        sys.exit(__doc__)
+    build = Path(sys.argv[1]).resolve()
+    page = Path(sys.argv[2]) if len(sys.argv) > 2 else ROOT / "README.md"
+    os.environ["RES_OPTIONS"] = "timeout:1 attempts:1"  # see scripts/python_env.sh
+    os.environ["SKBUILD_CMAKE_BUILD_TYPE"] = "None"  # unoptimized, so that pip compiles quickly
+    os.environ.pop("HOCKET_LIBRARY", None)
+    with tempfile.TemporaryDirectory() as folder:
+        # pip installs into a new environment, from which the torchrun of BUILD imports hocket.
+        venv.create(folder, with_pip=True)
+        os.environ["PATH"] = f"{folder}/bin:{build}/venv/bin:{os.environ['PATH']}"
+        os.environ["PYTHONPATH"] = str(next(Path(folder).glob("lib/*/site-packages")))
+        work = Path(folder) / "hocket"
+        shutil.copytree(ROOT, work, ignore=shutil.ignore_patterns(".*", "build", "build-*"))
+        (work / "build").symlink_to(build)
+        check(page.read_text(), work)
+
+
+if __name__ == "__main__":
+    main()
