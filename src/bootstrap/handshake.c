@@ -87,8 +87,9 @@ void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSH
         hki_put64(p + 488 + 8 * i, h->mask[i]);
     hki_put64(p + 616, h->forced_hash);
     memcpy(p + 624, h->key, sizeof h->key);
-    hki_put32(p + 656, h->can);
-    hki_put32(p + 660, h->security);
+    hki_put16(p + 656, h->can);
+    hki_put16(p + 658, h->security);
+    hki_put32(p + 660, h->job_rank);
     hki_put64(p + 664, h->pids);
     hki_put64(p + 672, h->heads);
 }
@@ -110,8 +111,9 @@ static void unpack(const uint8_t p[HKI_HANDSHAKE_HELLO], hki_handshake_hello *h)
         h->mask[i] = hki_get64(p + 488 + 8 * i);
     h->forced_hash = hki_get64(p + 616);
     memcpy(h->key, p + 624, sizeof h->key);
-    h->can = hki_get32(p + 656);
-    h->security = hki_get32(p + 660);
+    h->can = hki_get16(p + 656);
+    h->security = hki_get16(p + 658);
+    h->job_rank = hki_get32(p + 660);
     h->pids = hki_get64(p + 664);
     h->heads = hki_get64(p + 672);
 }

@@ -100,6 +100,7 @@ static void fill_hello(const hki_handshake *h, const char *address, hki_handshak
     mine->shares = e->segment->fd >= 0 && e->fd_listener >= 0 && !hki_life_lock(e->segment->fd);
     mine->host_key = hki_host_key();
     mine->machine = hki_machine_key();
+    mine->job_rank = hki_status_job_rank();
     mine->pids = hki_pid_namespace();
     mine->token = e->segment->token;
     mine->heads = hki_engine_heads(e);
@@ -138,6 +139,7 @@ static void fill_peer(const hki_handshake_hello *h, hki_peer *p)
     memcpy(p->bell, h->bell, sizeof p->bell);
     memcpy(p->address, h->address, sizeof p->address);
     p->pid = h->pid;
+    p->job_rank = h->job_rank;
     p->host_key = h->host_key;
     p->machine = h->machine;
     p->token = h->token;

@@ -117,8 +117,5 @@ hk_status hki_comm_create_env(hk_comm **comm, const hk_config *config)
             return hki_error(NULL, HK_BOOT, "rank %u of %u: %s", l.rank, l.ranks, error);
         }
     }
-    const hk_status status = create_at(comm, &l.address, l.rank == 0, listening, l.ranks, l.rank,
-                                       config);
-    if (!status) hki_comm_show_launcher(*comm);
-    return status;
+    return create_at(comm, &l.address, l.rank == 0, listening, l.ranks, l.rank, config);
 }

@@ -4,6 +4,7 @@
 
 #include "diag/log.h"
 #include "os/os.h"
+#include "task/task_status.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -245,6 +246,7 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
         hki_lock_give(&e->lock);
         return HK_NO_MEMORY;
     }
+    hki_task_status_open(&comm->tasks);
     hki_comm_stats_open(comm);
     hki_set_spins(e);
     hki_poller_add(e, &comm->poller);
@@ -275,12 +277,4 @@ void hki_comm_free(hk_comm *comm)
         return;
     }
     hki_poller_retire(comm->engine, &comm->poller);
-}
-
-void hki_comm_show_launcher(hk_comm *comm)
-{
-    hki_launcher_record *record = hki_launcher();
-    if (!record) return;
-    comm->routes.activity = &record->activity;
-    atomic_store(&record->activity.waiting_for, UINT32_MAX);
 }

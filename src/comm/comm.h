@@ -123,7 +123,6 @@ bool hki_comm_know_hosts(hk_comm *);
 /* The lock is held, and the communicator is no poller of its engine any more. Its use of the
  * engine is the caller's again. */
 void hki_comm_free(hk_comm *);
-void hki_comm_show_launcher(hk_comm *); /* from now on the launcher sees what this rank does */
 /* A call of this communicator: ranks, hosts, slots; the rest is to be filled in. */
 static inline hki_call hki_comm_call(const hk_comm *comm)
 {

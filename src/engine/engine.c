@@ -21,6 +21,7 @@ static struct {
     bool still; /* before a fork: the engine's lock is taken for it */
     hki_launcher_record *launcher, *records; /* of this process, of all */
     size_t nrecords;
+    hki_status_location record_location;
     uint8_t *heads; /* a page for the segment of each of these processes; NULL: there are none */
     uint64_t heads_id; /* of that file */
 } process = {.lock = PTHREAD_MUTEX_INITIALIZER, .once = PTHREAD_ONCE_INIT};
@@ -57,6 +58,7 @@ static void in_parent(void)
 static void in_child(void)
 {
     hki_fork_memory_child();
+    hki_status_after_fork();
     if (process.still) {
         hki_close(process.engine->fd_listener);
         for (hki_end *end = process.engine->ends; end; end = end->next)
@@ -288,6 +290,9 @@ static void map_launcher(void)
     process.records = records;
     process.nrecords = n;
     process.launcher = &records[at];
+    process.record_location = (hki_status_location){hki_inode(activity), at * sizeof *records,
+                                                    activity, 1};
+    HKI_STATUS_SET(&records[at].status, open, 0); /* an earlier program may have left it set */
     if (heads < 0) return;
     process.heads = hki_map_shared_if_sealed(heads, SIZE_MAX, &bytes);
     process.heads_id = hki_inode(heads);
@@ -306,6 +311,14 @@ hki_launcher_record *hki_launcher(void)
     hki_launcher_record *record = process.launcher;
     pthread_mutex_unlock(&process.lock);
     return record;
+}
+
+bool hki_launcher_record_table(uint32_t ranks, hki_status_ref *table)
+{
+    hki_launcher_record *record = hki_launcher();
+    if (!record || record->status.open || ranks < process.nrecords) return false;
+    *table = (hki_status_ref){&record->status, process.record_location};
+    return true;
 }
 
 int32_t hki_launcher_end(int32_t pid)

@@ -73,7 +73,7 @@ typedef struct hki_progress {
 
 /* What `hocket run` reads of this process: laid out as hk_tool_activity. */
 typedef struct hki_launcher_record {
-    hki_activity activity;
+    hk_status_entry status;   /* used if the launcher has no file for status tables */
     _Atomic uint32_t suffers; /* the process because of which an operation failed; 0: none;
                                  UINT32_MAX: of another machine */
     _Atomic int32_t pid, end; /* written by the launcher: see hk_tool_activity */
@@ -122,6 +122,8 @@ typedef struct hki_engine {
     uint32_t cpus;       /* of this machine */
     bool oversubscribed; /* more ranks on this host than CPUs */
     uint64_t progress;   /* grows whenever something moved */
+    uint64_t status_order;         /* the last `order` of a status entry */
+    hki_status_ref status_table;   /* in the segment; unused if the launcher provides one */
     uint64_t waits, sleeps;
     uint32_t left_alone; /* 2 for each communicator left alone, less 1 for each left together */
     hki_device device; /* which memory is a GPU's */
@@ -141,6 +143,9 @@ hki_engine *hki_engine_present(void);
 void hki_engine_announce_exit(void);
 /* This process's record in the launcher's file; NULL: there is none. */
 hki_launcher_record *hki_launcher(void);
+/* Presents that record as a status table of one entry. Returns false if it is in use, or if a
+ * communicator of so many ranks cannot span the job. */
+bool hki_launcher_record_table(uint32_t ranks, hki_status_ref *);
 /* Which file has the heads of all segments whose processes the launcher has started; 0: there is
  * none, or this process is not in it. */
 uint64_t hki_engine_heads(const hki_engine *);

@@ -5,6 +5,7 @@
 
 #include "diag/log.h"
 #include "os/os.h"
+#include "task/task_status.h"
 
 #define WATCH_US 50000 /* between two looks at ranks on other hosts that nobody here waits for */
 #define WATCHED 64     /* such ranks at most: each takes a connection */
@@ -120,34 +121,6 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
     t->next_stall_us = t->stalls < 3 ? t->issued_us + (tasks->stall_us << t->stalls) : UINT64_MAX;
 }
 
-/* Publishes, for the launcher and the other ranks, how far the operation is and for which rank it
- * waits. The operation is slow already, so this costs nothing that matters. */
-static void show(hki_tasks *tasks, const hk_request *t, uint32_t waiting, uint64_t now_us,
-                 uint64_t offset_us)
-{
-    hki_activity *activity = tasks->routes->activity,
-                 *published = &tasks->routes->bulletin->activity;
-    atomic_store_explicit(&activity->waiting_for, waiting, memory_order_relaxed);
-    atomic_store_explicit(&activity->state, 2, memory_order_relaxed);
-    atomic_store_explicit(&activity->since_us, t->issued_us + offset_us, memory_order_relaxed);
-    atomic_store_explicit(&activity->checked_us, now_us + offset_us, memory_order_relaxed);
-    atomic_store_explicit(&activity->op, t->signature->op, memory_order_relaxed);
-    atomic_store_explicit(&activity->count, t->signature->count, memory_order_relaxed);
-    atomic_store_explicit(&activity->bytes, hki_max(t->in_bytes, t->out_bytes),
-                          memory_order_relaxed);
-    if (t->kind == HKI_TASK_COLLECTIVE) {
-        atomic_store_explicit(&activity->step, t->run.steps_done, memory_order_relaxed);
-        atomic_store_explicit(&activity->steps, t->entry->program.chunks * t->entry->plan.nsteps,
-                              memory_order_relaxed);
-    }
-    if (activity == published) return;
-    const _Atomic uint64_t *from = (const _Atomic uint64_t *)activity;
-    _Atomic uint64_t *to = (_Atomic uint64_t *)published;
-    for (size_t i = 0; i < offsetof(hki_activity, ways) / 8; i++)
-        atomic_store_explicit(&to[i], atomic_load_explicit(&from[i], memory_order_relaxed),
-                              memory_order_relaxed);
-}
-
 static bool is_active(const hk_request *t)
 {
     return t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV || t->started;
@@ -166,7 +139,7 @@ static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_
     const uint64_t seq = t->kind == HKI_TASK_COLLECTIVE ? t->seq : tasks->seq;
     const uint32_t root = rank < ranks ? root_of(tasks, seq, rank, now_us) : rank;
     if (is_active(t)) {
-        if (is_first) show(tasks, t, rank, now_us, f->clock_offset_us);
+        if (is_first) hki_task_status_waiting(t, rank, now_us, f->clock_offset_us);
         if (is_first && routes->remote && rank < ranks)
             routes->remote->ops->tell_wait(routes->remote, root, now_us);
         if (!look_after(f, tasks, t, rank, now_us)) return false;

@@ -8,6 +8,7 @@
 #ifndef HKI_BULLETIN_H
 #define HKI_BULLETIN_H
 
+#include "diag/status.h"
 #include "net/net.h"
 
 #include <stdatomic.h>
@@ -19,19 +20,17 @@
 /* LEFT: it has left while others stay. Its memory remains for them. */
 enum { HKI_RANK_LIVE = 1, HKI_RANK_FAILED, HKI_RANK_LEFT };
 
-/* What a rank is doing, for reports about it: a hint. Laid out as the beginning of
- * hk_tool_activity. */
+/* What peers need to find the cause of a wait, and to agree on copy protocols. */
 typedef struct hki_activity {
-    _Atomic uint64_t seq, finished; /* operations entered, finished */
-    _Atomic uint64_t count, bytes;  /* of the operation */
-    _Atomic uint32_t op, dtype;
-    _Atomic uint32_t step, steps;
+    _Atomic uint64_t finished;    /* collectives */
     _Atomic uint32_t waiting_for; /* a rank, UINT32_MAX none */
-    _Atomic uint32_t state;       /* 0 outside the library, 1 running, 2 waiting */
-    _Atomic uint64_t since_us;    /* CLOCK_MONOTONIC when this operation was entered */
+    _Atomic uint32_t state;       /* HK_STATUS_WAITING or HK_STATUS_IDLE */
     _Atomic uint64_t checked_us;  /* when a wait was last looked after */
     _Atomic uint64_t unreachable; /* bit r: rank r, of the first 64, does not answer this one */
-    _Atomic uint16_t ways[24];    /* by operation: how payload is to travel (task/ways.c) */
+    hki_status_location status;   /* valid once has_status is set */
+    _Atomic uint32_t has_status;
+    /* By operation: how payload is to travel (task/ways.c). Off the cache line of `finished`. */
+    _Alignas(64) _Atomic uint16_t ways[24];
 } hki_activity;
 _Static_assert(sizeof(hki_activity) == 128, "fixed size");
 

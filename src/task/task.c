@@ -5,6 +5,7 @@
 
 #include "diag/log.h"
 #include "os/os.h"
+#include "task/task_status.h"
 
 #include <string.h>
 
@@ -13,6 +14,7 @@
 bool hki_tasks_open(hki_tasks *tasks)
 {
     const uint32_t ranks = tasks->routes->shape.ranks;
+    tasks->status = &tasks->private_status;
     for (uint8_t c = 0; c < HKI_CHANNELS; c++) {
         hki_channel *ch = &tasks->channels[c];
         ch->sources = hki_alloc(2 * ranks * sizeof(void *));
@@ -43,6 +45,7 @@ void hki_tasks_close(hki_tasks *tasks)
         hki_free(ch->places);
         hki_free(ch->marks);
     }
+    hki_task_status_close(tasks);
     hki_cache_free(&tasks->cache);
     hki_p2p_free(&tasks->p2p);
     while (tasks->free) {
@@ -94,17 +97,11 @@ void hki_task_recycle(hk_request *t)
 
 static void publish(hki_tasks *tasks, const hk_request *t)
 {
-    hki_activity *activity = tasks->routes->activity;
     if (HKI_UNLIKELY(tasks->stats != NULL))
         hki_task_stats_enter(t);
     else
         hki_bulletin_enter(tasks->routes->bulletin, t->seq, t->fingerprint,
                            (const uint64_t *)(const void *)t->signature, sizeof *t->signature / 8);
-    atomic_store_explicit(&activity->op, t->signature->op, memory_order_relaxed);
-    atomic_store_explicit(&activity->dtype, t->signature->dtype, memory_order_relaxed);
-    atomic_store_explicit(&activity->count, t->signature->count, memory_order_relaxed);
-    atomic_store_explicit(&activity->seq, t->seq, memory_order_relaxed);
-    atomic_store_explicit(&activity->state, 1, memory_order_relaxed);
 }
 
 /* The sequence of a collective, and with it its channel, is fixed here. Fingerprints are chained:
@@ -127,6 +124,10 @@ static void enlist(hki_tasks *tasks, hk_request *t)
         else
             ch->head = t;
         ch->tail = t;
+    }
+    if (!tasks->shown && t->kind != HKI_TASK_GROUP) {
+        tasks->shown = t;
+        hki_task_status_running(tasks, t);
     }
     t->order = ++tasks->dependencies.submitted;
     if (t->after.each && !tasks->dependencies.event_wait) tasks->dependencies.event_wait = t;
@@ -282,12 +283,9 @@ static uint64_t finished_so_far(const hki_tasks *tasks)
 
 static void show_finished(hki_tasks *tasks, uint64_t seq)
 {
-    hki_activity *activity = tasks->routes->activity;
     hki_bulletin *bulletin = tasks->routes->bulletin; /* there others look if this rank has died */
     atomic_store_explicit(&bulletin->activity.finished, seq, memory_order_relaxed);
-    atomic_store_explicit(&activity->finished, seq, memory_order_relaxed);
-    atomic_store_explicit(&activity->state, tasks->unfinished ? 1 : 0, memory_order_relaxed);
-    atomic_store_explicit(&activity->waiting_for, UINT32_MAX, memory_order_relaxed);
+    HKI_STATUS_SET(tasks->status, finished, seq);
 }
 
 static void count(hki_tasks *tasks, const hk_request *t)
@@ -378,6 +376,7 @@ void hki_task_finish(hk_request *t, hk_status status)
         hki_cache_unpin(t->entry);
         show_finished(tasks, finished_so_far(tasks));
     }
+    if (tasks->shown == t) hki_task_status_advance(tasks);
     if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) tasks->p2p.open--;
     if (t->kind != HKI_TASK_GROUP && !status) count(tasks, t);
     if (t->group && status && !t->group->status) t->group->status = status;
@@ -515,6 +514,7 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     /* Send first what can be sent. There is time for the rest while it travels. */
     hki_run_state state = hki_run_inline(&t->run);
     if (HKI_LIKELY(!tasks->stats)) publish(tasks, t);
+    hki_task_status_running(tasks, t);
     for (uint32_t spin = tasks->engine->spins; state == HKI_RUN_BLOCKED && spin; spin--) {
         state = hki_run_await(&t->run, 8);
         if (state == HKI_RUN_BLOCKED) hki_pause();
@@ -526,6 +526,7 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     if (HKI_LIKELY(state == HKI_RUN_DONE)) {
         if (HKI_UNLIKELY(tasks->stats != NULL)) hki_task_stats_finished(t, HK_OK);
         show_finished(tasks, t->seq);
+        HKI_STATUS_SET(tasks->status, state, HK_STATUS_IDLE);
         count(tasks, t);
         return true;
     }

@@ -127,6 +127,8 @@ struct hki_tasks {
     uint64_t stall_us;          /* after which a task that waits gets a warning */
     hki_stats *stats;           /* NULL unless statistics or a trace are wanted */
     uint64_t seq, history_hash; /* collectives issued; the fingerprint of all of them */
+    hk_status_entry *status;    /* in the status table, or else `private_status` */
+    const hk_request *shown;    /* the unfinished task that `status` describes, or NULL */
     hki_channel channels[HKI_CHANNELS];
     hk_request *first, *last; /* unfinished, in issue order */
     hk_request *free;
@@ -146,6 +148,7 @@ struct hki_tasks {
     bool alone;   /* another has gone before it came to that: it is not missed */
     bool broken;
     hki_fault fault;
+    hk_status_entry private_status;
 };
 
 /* To be called once `engine`, `routes`, `executor`, `timeout_us` and the cache's settings are set;

@@ -2,6 +2,8 @@
  * hk_comm_dump: a blocked rank, a rank on another host, and bad arguments. */
 #include "processes.h"
 
+#include <hocket/unstable/status.h>
+
 #include <sched.h>
 
 enum { DUMP_BYTES = 512, HANG_S = 30 };
@@ -47,6 +49,57 @@ static void shows_who_waits_for_whom(void **state)
     expect(&w, 1, FINE, ", waits for rank 1\nrank 1: ");
 }
 
+static bool dump_shows(const hk_comm *comm, const char *expected, int out)
+{
+    char text[DUMP_BYTES] = "";
+    for (const double deadline = now() + HANG_S; now() < deadline; sched_yield())
+        if (dump(comm, text) && strstr(text, expected)) return true;
+    say(out, "%s", text);
+    return false;
+}
+
+/* Rank 1 sends only after its dumps have shown rank 0 waiting in the receive. */
+static int dump_around_receive(int rank, int ranks, int out)
+{
+    float value = 0;
+    hk_comm *comm = join(out), *reversed;
+    if (hk_comm_split(comm, 0, -rank, &reversed) || hk_barrier(reversed, NULL, NULL)) return FAILED;
+    if (rank == 0) {
+        if (hk_recv(&value, 1, HK_F32, 0, reversed, NULL, NULL) ||
+            !dump_shows(reversed, "rank 1: outside hocket, last operation #1\n", out))
+            return FAILED;
+    } else if (!dump_shows(reversed, "rank 1: recv #1 f32[1] step 0 of 1, waits for rank 0", out) ||
+               !dump_shows(comm, "rank 0: on another communicator, recv #1 f32[1]", out) ||
+               hk_send(&value, 1, HK_F32, 1, reversed, NULL, NULL)) {
+        return FAILED;
+    }
+    return hk_comm_destroy(reversed) || hk_comm_destroy(comm) ? FAILED : FINE;
+}
+
+static void follows_a_receive_on_a_split_communicator(void **state)
+{
+    world w;
+    start(&w, 2, dump_around_receive);
+    finish(&w);
+    expect(&w, 1, FINE, NULL);
+    expect(&w, 0, FINE, NULL);
+}
+
+static void reuses_entries_of_destroyed_communicators(void **state)
+{
+    hk_comm *comm, *copy;
+    char text[DUMP_BYTES];
+    assert_int_equal(hk_comm_create_local(&comm, 1), HK_OK);
+    for (int i = 0; i <= HK_STATUS_ENTRIES; i++) {
+        assert_int_equal(hk_comm_dup(comm, &copy), HK_OK);
+        assert_true(dump(copy, text));
+        assert_string_equal(text, "rank 0: outside hocket, last operation #0\n");
+        assert_int_equal(hk_barrier(copy, NULL, NULL), HK_OK);
+        assert_int_equal(hk_comm_destroy(copy), HK_OK);
+    }
+    assert_int_equal(hk_comm_destroy(comm), HK_OK);
+}
+
 static int dump_on_own_host(int rank, int ranks, int out)
 {
     set("HOCKET_HOST_KEY", rank);
@@ -84,6 +137,8 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(shows_who_waits_for_whom),
+        cmocka_unit_test(follows_a_receive_on_a_split_communicator),
+        cmocka_unit_test(reuses_entries_of_destroyed_communicators),
         cmocka_unit_test(lists_ranks_of_other_hosts),
         cmocka_unit_test(rejects_bad_arguments),
     };

@@ -184,7 +184,7 @@ static void on_signals(launch_job *j)
             reap(j);
             break;
         case SIGQUIT:
-            launch_activity_print(j, stderr);
+            launch_status_print(j, stderr);
             break;
         case SIGTSTP:
             on_pause(j);
@@ -204,7 +204,7 @@ static void on_time(launch_job *j)
         j->broken_off = true;
         fprintf(stderr, "%s: time limit of %g s passed\n", j->o->name,
                 (double)j->o->timeout_us / 1e6);
-        launch_activity_print(j, stderr);
+        launch_status_print(j, stderr);
         end_job(j, TOOL_TIME_LIMIT, SIGTERM);
     }
     if (now >= j->blame_us) blame(j);

@@ -66,6 +66,7 @@ typedef struct launch_job {
     int exec_error[2];          /* pipe: errno of a rank that could not run the program */
     struct pollfd *polls;
     int activity_fd, heads_fd;        /* heads_fd: a page for each rank; -1 if the kernel refuses */
+    int status_fd;                    /* the status tables; -1 if the kernel refuses */
     hk_tool_activity *activity;       /* one a rank; NULL if the kernel refuses */
     cpu_set_t cpus;                   /* allowed; empty if unknown */
     int threads;                      /* OMP_NUM_THREADS of a rank */
@@ -87,6 +88,7 @@ void launch_output_drain(launch_job *, int i);
 void launch_output_close(launch_job *, int i);
 /* launch_activity.c */
 void launch_activity_open(launch_job *);
-void launch_activity_print(const launch_job *, FILE *);
+/* launch_status.c */
+void launch_status_print(const launch_job *, FILE *);
 
 #endif

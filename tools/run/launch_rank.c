@@ -78,6 +78,10 @@ static void set_environment(const launch_job *j, int i)
         snprintf(key, sizeof key, "fake-%d.%d", o->node, i / o->hosts_of);
         setenv("HOCKET_HOST_KEY", key, 1);
     }
+    char status[40];
+    snprintf(status, sizeof status, "%d:%d:%d", (int)getppid(), j->status_fd, j->first_rank + i);
+    unsetenv("HOCKET_STATUS_FILE");
+    if (j->status_fd >= 0) setenv("HOCKET_STATUS_FILE", status, 1);
     if (j->activity) {
         set_number("HOCKET_ACTIVITY_FD", j->activity_fd);
         set_number("HOCKET_ACTIVITY_SLOT", i);

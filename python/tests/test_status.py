@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `hocket run` and hk_comm_dump report about blocked jobs."""
+
+import re
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+from ranks import LIMIT_S, free_port
+
+from hocket._library import find
+
+RANK = [sys.executable, Path(__file__).with_name("blocked_job.py")]
+WRAPPERS = {
+    "shell": ["sh", "-c", '"$@"; exit', "sh"],
+    "python": [sys.executable, "-c", "import subprocess, sys; subprocess.run(sys.argv[1:])"],
+    "launcher_without_tables": ["env", "-u", "HOCKET_STATUS_FILE"],
+}
+ALL_REDUCE = r"all_reduce #\d+ f32\[7\]"
+
+
+class Job:
+    def __init__(self, log, arguments):
+        self.log = log
+        announce = ["sh", "-c", 'echo started; exec "$@"', "sh"]
+        options, program = arguments[0].split(), arguments[1:]
+        command = [find().parent / "bin/hocket", "run", *options, "--", *announce, *program]
+        with log.open("w") as out:
+            self.launcher = subprocess.Popen(command, stdout=out, stderr=out, cwd=log.parent)
+
+    def expect(self, *lines):
+        """Asks for the table until the output has these consecutive lines."""
+        deadline = time.monotonic() + LIMIT_S
+        while not (match := re.search(".*\n".join(lines), text := self.log.read_text())):
+            assert self.launcher.poll() is None and time.monotonic() < deadline, text[-800:]
+            if "started" in text:
+                self.launcher.send_signal(signal.SIGQUIT)
+            time.sleep(0.1)
+        return match
+
+
+@pytest.fixture
+def launch(tmp_path):
+    jobs = []
+
+    def start(*arguments):
+        jobs.append(Job(tmp_path / f"log{len(jobs)}", arguments))
+        return jobs[-1]
+
+    yield start
+    for job in jobs:
+        job.launcher.terminate()
+        job.launcher.wait()
+
+
+def idle(rank, operation="barrier #1"):
+    return rf" +{rank} +\d+ +in its own code +{operation}.* (\S+) s"
+
+
+def waiting(rank, peer, operation=ALL_REDUCE):
+    return rf" +{rank} +\d+ +waiting +{operation} +\d+ of \d+ +{peer} +(\S+) s"
+
+
+@pytest.mark.parametrize("scenario", ["from_env", "from_id", "recreated", "forked"])
+def test_straggler_delay_is_the_wait_for_it(launch, scenario):
+    delay, wait = launch("-n 2", *RANK, scenario).expect(idle(1), waiting(0, "rank 1")).groups()
+    assert delay == wait
+
+
+@pytest.mark.parametrize("wrapper", WRAPPERS)
+def test_wrapped_ranks(launch, wrapper):
+    launch("-n 2", *WRAPPERS[wrapper], *RANK, "from_id").expect(idle(1), waiting(0, "rank 1"))
+
+
+def test_split_communicator_shows_job_ranks(launch):
+    job = launch("-n 4", *RANK, "split")
+    for late, early in (0, 2), (1, 3):
+        job.expect(idle(late) + r" +\w+ as 1 of 2")
+        job.expect(waiting(early, f"rank {late}") + r" +\w+ as 0 of 2")
+
+
+def test_pytorch_job(launch):
+    pytest.importorskip("torch")
+    job = launch("-n 3", *RANK, "pytorch")
+    job.expect("waits for", idle(2, "barrier"))
+    job.expect(waiting(0, "rank [12]"))
+    job.expect(waiting(1, "rank 2"))
+
+
+def test_requests_on_two_communicators(launch):
+    job = launch("-n 2", *RANK, "requests")
+    job.expect(idle(1, "send #1"), *[waiting(0, "rank 1", ".*")] * 2)
+    job.expect(waiting(0, "rank 1", r"recv #2 f64\[1\]"))
+    job.expect(waiting(0, "rank 1", r"all_reduce #1 f32\[7\]"))
+
+
+def test_thread_ranks(launch):
+    launch("-n 1", *RANK, "threads").expect(waiting(0, "peer 1", "barrier #1 .*"))
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_dump_drops_a_wait_that_has_ended(launch, tmp_path, nodes):
+    two_nodes = f"-n 1 --nodes 2 --master 127.0.0.1:{free_port()} --node"
+    for node in range(nodes):
+        job = launch(f"{two_nodes} {node}" if nodes > 1 else "-n 2", *RANK, "dump")
+    job.expect("rank 0: barrier #2 .* waits for rank 1")
+    (tmp_path / "go").touch()
+    job.expect("rank 0: outside hocket, last operation #2")
