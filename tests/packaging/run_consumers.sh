@@ -25,6 +25,8 @@ others=$(nm -D --defined-only "$library" | awk '$2 != "A" && $3 !~ /^hk_/ { prin
 [ -z "$others" ] || fail "exported, but not hk_*: $(echo $others | head -c 300)"
 [ "$(nm -D --defined-only "$library" | grep -c ' T hk_')" -ge 50 ] \
     || fail "fewer than 50 exported hk_* functions"
+quietly nm "$library" "${library%.so}.a" && grep -E 'hki_(sim|world)_|cmocka' "$work/log" \
+    && fail "the libraries contain test code"
 version=$("$prefix/bin/hocket" info | awk '/^hocket/ { print $2 }')
 objdump -p "$library" | grep -q "SONAME *libhocket\.so\.0\$" \
     || fail "the SONAME is not libhocket.so.0"
