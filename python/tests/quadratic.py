@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Quadratic losses, another on each rank: where local SGD on them leads has a formula."""
 
+from pathlib import Path
+
 import numpy as np
 
 import hocket
@@ -37,3 +39,18 @@ def after(meetings, x, ranks, lr=1.0, momentum=0.0, nesterov=False):
     push = ahead if nesterov else lr
     once[..., 0, 0], once[..., 0, 1] = 1 - direct - push * a, -push * momentum
     return goal + np.linalg.matrix_power(once, meetings)[..., 0, 0] * (x - goal)
+
+
+def check_vectors(rank, x, create):
+    """Checks create([x], **settings) against the vectors of the C test. x holds one f64."""
+    vectors = np.loadtxt(Path(__file__).parents[2] / "tests/training/local_sgd_vectors.txt")
+    assert len(vectors)
+    for every, warmup, lr, momentum, nesterov, *steps, expected in vectors.tolist():
+        x[0] = 20
+        schedule = {"every": int(every), "warmup": int(warmup)}
+        outer = create([x], lr=lr, momentum=momentum, nesterov=bool(nesterov), **schedule)
+        for _ in range(int(steps[rank])):
+            x -= (rank + 1) / 16 * (x - rank)
+            outer.step()
+        outer.finish()
+        assert abs(x.item() - expected) < 1e-12, (x, expected)

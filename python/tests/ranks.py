@@ -13,6 +13,7 @@ import sys
 import time
 import traceback
 from collections.abc import Callable
+from datetime import timedelta
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
@@ -92,6 +93,31 @@ def run(
             problems.append(f"rank {rank}: exit code {child.exitcode}")
     assert not problems, "\n".join(problems)
     return results
+
+
+def start(rank, ranks, place, seconds=30.0, name="hocket", transport=None):
+    """Initializes the default process group with the backend `name`."""
+    import torch
+
+    import hocket.torch
+
+    torch.set_num_threads(1)
+    torch.distributed.init_process_group(
+        name,
+        init_method=f"file://{place}",
+        rank=rank,
+        world_size=ranks,
+        timeout=timedelta(seconds=seconds),
+        pg_options=hocket.torch.Options(transport=transport) if transport else None,
+    )
+
+
+def stop():
+    """Destroys the default process group when all ranks are done with it."""
+    import torch
+
+    torch.distributed.barrier()
+    torch.distributed.destroy_process_group()
 
 
 def say(place: str) -> None:

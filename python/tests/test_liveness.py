@@ -8,7 +8,7 @@ import time
 
 import numpy as np
 import pytest
-from ranks import run, say, wait_until
+from ranks import run, say, start, wait_until
 
 import hocket
 
@@ -57,7 +57,6 @@ def exits_early(rank, ranks, place):
 def destroys_during_transfer(rank, ranks, place):
     import torch
     import torch.distributed as dist
-    from test_torch_life import start
 
     os.environ.update(HOCKET_TRANSPORT="tcp", HOCKET_PACE="8mbit")
     start(rank, ranks, place, 60)

@@ -5,9 +5,11 @@ steps, what is refused.
 
 from __future__ import annotations
 
+from functools import partial
+
 import numpy as np
 import pytest
-from quadratic import EVERY, OUTER, PLACES, RATE, after, best, steep
+from quadratic import EVERY, OUTER, PLACES, RATE, after, best, check_vectors, steep
 from ranks import run
 
 import hocket
@@ -33,6 +35,15 @@ def of_numpy(rank, ranks, place, transport):
 @pytest.mark.parametrize("ranks", [2, 3, 4])
 def test_numpy(tmp_path, ranks, transport):
     run(ranks, tmp_path, of_numpy, transport)
+
+
+def shared_vectors(rank, ranks, place):
+    with hocket.init() as comm:
+        check_vectors(rank, np.zeros(1), partial(hocket.LocalSGD, comm))
+
+
+def test_shared_vectors(tmp_path):
+    run(3, tmp_path, shared_vectors)
 
 
 def uneven(rank, ranks, place):

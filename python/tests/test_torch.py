@@ -9,7 +9,7 @@ import functools
 from datetime import timedelta
 
 import pytest
-from ranks import run
+from ranks import run, start, stop
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -30,17 +30,9 @@ def group(body):
 
     @functools.wraps(body)
     def inside(rank, ranks, place):
-        torch.set_num_threads(1)
-        dist.init_process_group(
-            "hocket",
-            init_method=f"file://{place}",
-            rank=rank,
-            world_size=ranks,
-            timeout=timedelta(seconds=30),
-        )
+        start(rank, ranks, place)
         body(rank, ranks)
-        dist.barrier()
-        dist.destroy_process_group()
+        stop()
 
     return inside
 

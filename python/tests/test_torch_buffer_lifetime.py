@@ -4,8 +4,7 @@
 import weakref
 
 import pytest
-from ranks import run, say, wait_until
-from test_torch_life import start
+from ranks import run, say, start, wait_until
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")

@@ -6,10 +6,9 @@ worker processes.
 from __future__ import annotations
 
 from contextlib import nullcontext
-from datetime import timedelta
 
 import pytest
-from ranks import run
+from ranks import run, start, stop
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -64,17 +63,9 @@ def losses(rank, ranks, name, more):
 
 
 def all_modes(rank, ranks, place, backend):
-    torch.set_num_threads(1)
-    dist.init_process_group(
-        backend,
-        init_method=f"file://{place}.{backend}",
-        rank=rank,
-        world_size=ranks,
-        timeout=timedelta(seconds=30),
-    )
+    start(rank, ranks, f"{place}.{backend}", name=backend)
     found = {name: losses(rank, ranks, name, more) for name, more in MODES.items()}
-    dist.barrier()
-    dist.destroy_process_group()
+    stop()
     return found
 
 
@@ -87,14 +78,7 @@ def test_losses(tmp_path):
 
 
 def hooked(rank, ranks, place):
-    torch.set_num_threads(1)
-    dist.init_process_group(
-        "hocket",
-        init_method=f"file://{place}",
-        rank=rank,
-        world_size=ranks,
-        timeout=timedelta(seconds=30),
-    )
+    start(rank, ranks, place)
     from torch.distributed.algorithms.ddp_comm_hooks import default_hooks, powerSGD_hook
 
     # PowerSGD's continuations communicate while later buckets are issued, in an order that is
@@ -145,14 +129,7 @@ def test_hooks(tmp_path):
 
 def accumulated(rank, ranks, place):
     """Gradients of micro-batches under no_sync come into the mean once, with the last one."""
-    torch.set_num_threads(1)
-    dist.init_process_group(
-        "hocket",
-        init_method=f"file://{place}",
-        rank=rank,
-        world_size=ranks,
-        timeout=timedelta(seconds=30),
-    )
+    start(rank, ranks, place)
     model = DDP(nn.Linear(1, 1, bias=False))
     micro = ((1.0, 3.0), (3.0, 4.0))[rank]
     with model.no_sync():
@@ -167,8 +144,7 @@ def accumulated(rank, ranks, place):
         RuntimeError, match=r"Parameter indices which did not receive grad for rank \d: 2 3"
     ):
         model(torch.ones(1, 2)).sum().backward()
-    dist.barrier()
-    dist.destroy_process_group()
+    stop()
 
 
 class Half(nn.Module):
@@ -186,14 +162,7 @@ def uneven(rank, ranks, place):
     """5, 6 and 7 batches: with join() the mean is over all ranks, the ended ones with nothing;
     without, those that go on are told.
     """
-    torch.set_num_threads(1)
-    dist.init_process_group(
-        "hocket",
-        init_method=f"file://{place}",
-        rank=rank,
-        world_size=ranks,
-        timeout=timedelta(seconds=30),
-    )
+    start(rank, ranks, place)
     model = DDP(nn.Linear(1, 1, bias=False))
     steps = []
     with model.join(divide_by_initial_world_size=True):
@@ -239,14 +208,7 @@ def loaded(rank, ranks, place):
 
     # Otherwise ranks of tests may not have children.
     multiprocessing.current_process()._config["daemon"] = False
-    torch.set_num_threads(1)
-    dist.init_process_group(
-        "hocket",
-        init_method=f"file://{place}",
-        rank=rank,
-        world_size=ranks,
-        timeout=timedelta(seconds=30),
-    )
+    start(rank, ranks, place)
     total = torch.zeros(1)
     for batch in torch.utils.data.DataLoader(
         Squares(), batch_size=8, num_workers=2, multiprocessing_context="fork"
@@ -265,14 +227,7 @@ def test_loader_workers(tmp_path):
 
 
 def sharded(rank, ranks, place):
-    torch.set_num_threads(1)
-    dist.init_process_group(
-        "hocket",
-        init_method=f"file://{place}",
-        rank=rank,
-        world_size=ranks,
-        timeout=timedelta(seconds=30),
-    )
+    start(rank, ranks, place)
     from torch.distributed.fsdp import fully_shard
 
     def train(shard):
@@ -299,8 +254,7 @@ def sharded(rank, ranks, place):
         return found
 
     assert train(True) == pytest.approx(train(False), abs=1e-5)
-    dist.barrier()
-    dist.destroy_process_group()
+    stop()
 
 
 def test_fsdp2(tmp_path):

@@ -17,8 +17,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from ranks import LIMIT_S, run, say, wait_until
-from test_torch_life import start
+from ranks import LIMIT_S, run, say, start, wait_until
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")

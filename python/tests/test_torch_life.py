@@ -13,24 +13,13 @@ import time
 from datetime import timedelta
 
 import pytest
-from ranks import run, say, wait_until
+from ranks import run, say, start, wait_until
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
 import hocket  # noqa: E402
 import hocket.torch  # noqa: E402
-
-
-def start(rank, ranks, place, seconds=20.0, name="hocket"):
-    torch.set_num_threads(1)
-    dist.init_process_group(
-        name,
-        init_method=f"file://{place}",
-        rank=rank,
-        world_size=ranks,
-        timeout=timedelta(seconds=seconds),
-    )
 
 
 def works(rank, ranks, place):
@@ -239,7 +228,7 @@ def missing(rank, ranks, place):
             hocket.torch.monitored_barrier(timeout=short, wait_all_ranks=True)
     elif rank == 3:
         # Rank 0 reports it, long before their own limit.
-        with pytest.raises(RuntimeError, match="from rank 0 in 20000 ms. Ranks 1, 2 failed"):
+        with pytest.raises(RuntimeError, match="from rank 0 in 30000 ms. Ranks 1, 2 failed"):
             hocket.torch.monitored_barrier(wait_all_ranks=True)
     dist.barrier()
     if rank in (1, 2):

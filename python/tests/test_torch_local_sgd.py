@@ -9,8 +9,8 @@ import io
 
 import numpy as np
 import pytest
-from quadratic import EVERY, OUTER, PLACES, RATE, after, best, steep
-from ranks import run
+from quadratic import EVERY, OUTER, PLACES, RATE, after, best, check_vectors, steep
+from ranks import run, start, stop
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -18,16 +18,8 @@ dist = pytest.importorskip("torch.distributed")
 import hocket.torch  # noqa: E402
 
 
-def begin(rank, ranks, place, backend="hocket", transport=None):
-    torch.set_num_threads(1)
-    options = {"pg_options": hocket.torch.Options(transport=transport)} if transport else {}
-    dist.init_process_group(
-        backend, init_method=f"file://{place}", rank=rank, world_size=ranks, **options
-    )
-
-
 def of_torch(rank, ranks, place, backend, transport):
-    begin(rank, ranks, place, backend, transport)
+    start(rank, ranks, place, name=backend, transport=transport)
     a, c = torch.tensor(steep(rank)), torch.tensor(best(rank))
     for settings in OUTER.values():
         w = torch.nn.Parameter(torch.tensor(PLACES + 20 * (rank + 1)))
@@ -48,8 +40,7 @@ def of_torch(rank, ranks, place, backend, transport):
         frozen.requires_grad_()
         with pytest.raises(hocket.Invalid, match="was frozen before"):
             outer.finish()
-    dist.barrier()
-    dist.destroy_process_group()
+    stop()
 
 
 @pytest.mark.parametrize(
@@ -60,11 +51,22 @@ def test_torch(tmp_path, ranks, backend, transport):
     run(ranks, tmp_path, of_torch, backend, transport)
 
 
+def shared_vectors(rank, ranks, place):
+    start(rank, ranks, place)
+    with torch.no_grad():
+        check_vectors(rank, torch.nn.Parameter(torch.zeros(1).double()), hocket.torch.LocalSGD)
+    stop()
+
+
+def test_shared_vectors(tmp_path):
+    run(3, tmp_path, shared_vectors)
+
+
 def small_moves(rank, ranks, place):
     """One rank of four moves by the last place of a 16-bit number: the f32 behind it adds that
     up.
     """
-    begin(rank, ranks, place)
+    start(rank, ranks, place)
     for dtype, last in ((torch.bfloat16, 2**-7), (torch.float16, 2**-10)):
         w = torch.nn.Parameter(torch.full((3,), 1.5, dtype=dtype))
         outer = hocket.torch.LocalSGD([w], every=1)
@@ -73,8 +75,7 @@ def small_moves(rank, ranks, place):
                 w.data -= last
             outer.step()
         assert (w == 1.5 - 10 * last).all()
-    dist.barrier()
-    dist.destroy_process_group()
+    stop()
 
 
 def test_small_moves(tmp_path):
@@ -83,7 +84,7 @@ def test_small_moves(tmp_path):
 
 def resumed(rank, ranks, place):
     """Adam and DiLoCo, saved between two meetings: the same bits as without the break."""
-    begin(rank, ranks, place)
+    start(rank, ranks, place)
 
     def fresh():
         model = torch.nn.Sequential(torch.nn.Linear(4, 8), torch.nn.Tanh(), torch.nn.Linear(8, 2))
@@ -109,8 +110,7 @@ def resumed(rank, ranks, place):
     train(*again, range(13, 32))
     for a, b in zip(whole[0].parameters(), again[0].parameters()):
         assert torch.equal(a, b)
-    dist.barrier()
-    dist.destroy_process_group()
+    stop()
 
 
 def test_resumed(tmp_path):

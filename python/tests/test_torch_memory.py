@@ -12,8 +12,7 @@ import time
 
 import numpy
 import pytest
-from ranks import run
-from test_torch_life import start
+from ranks import run, start, stop
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -115,8 +114,7 @@ def fresh(rank, ranks, place):
         assert seen(t)
         dist.all_reduce(t.fill_(1), group=group)
         assert (t == len({0, ranks - 1})).all()
-    dist.barrier()
-    dist.destroy_process_group()
+    stop()
     assert not seen(part) and (part == 0).all()
     part += 1
     assert (part == 1).all()

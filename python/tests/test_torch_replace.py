@@ -10,7 +10,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from ranks import free_port, run
+from ranks import free_port, run, start
 from served import served
 
 torch = pytest.importorskip("torch")
@@ -26,13 +26,7 @@ FINDS_PLUGINS = hasattr(dist.Backend, "_ensure_backend_registered")  # torch 2.1
 
 def begin(rank, ranks, place, backend):
     hocket.torch.replace("gloo")
-    dist.init_process_group(
-        backend,
-        init_method=f"file://{place}",
-        rank=rank,
-        world_size=ranks,
-        timeout=timedelta(seconds=30),
-    )
+    start(rank, ranks, place, name=backend)
 
 
 def ours(group=None):

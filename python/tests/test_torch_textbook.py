@@ -5,10 +5,8 @@ gloo.
 
 from __future__ import annotations
 
-from datetime import timedelta
-
 import pytest
-from ranks import run
+from ranks import run, start, stop
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -24,17 +22,6 @@ from torch.nn.parallel import DistributedDataParallel as DDP  # noqa: E402
 import hocket.torch  # noqa: E402,F401
 
 EACH, STEPS = 4, 5  # rows of a rank
-
-
-def begin(backend, rank, ranks, place):
-    torch.set_num_threads(1)
-    dist.init_process_group(
-        backend,
-        init_method=f"file://{place}.{backend}",
-        rank=rank,
-        world_size=ranks,
-        timeout=timedelta(seconds=30),
-    )
 
 
 def network():
@@ -94,7 +81,7 @@ def rounded_shares(model, step, ranks):
 
 
 def by_hand(rank, ranks, place):
-    begin("hocket", rank, ranks, place)
+    start(rank, ranks, place)
     whole = network()
     train(whole, ranks)  # the reference: one process, all rows
 
@@ -126,8 +113,7 @@ def by_hand(rank, ranks, place):
     everyone = [torch.empty_like(flat(model)) for _ in range(ranks)]
     dist.all_gather(everyone, flat(model))
     assert all(torch.equal(one, everyone[0]) for one in everyone)
-    dist.barrier()
-    dist.destroy_process_group()
+    stop()
 
 
 def test_by_hand(tmp_path):
@@ -172,14 +158,13 @@ HOOKS = {  # state, hook, MiB of a bucket: one bucket for PowerSGD, whose contin
 
 
 def hooked(rank, ranks, place, backend):
-    begin(backend, rank, ranks, place)
+    start(rank, ranks, f"{place}.{backend}", name=backend)
     found = {}
     for name, (state, hook, bucket) in HOOKS.items():
         model = DDP(network(), bucket_cap_mb=bucket)
         model.register_comm_hook(state(), hook)
         found[name] = train(model, ranks, rank, lr=SMALL_STEP)
-    dist.barrier()
-    dist.destroy_process_group()
+    stop()
     return found
 
 

@@ -4,8 +4,7 @@
 from __future__ import annotations
 
 import pytest
-from ranks import run
-from test_torch_life import start
+from ranks import run, start
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")

@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import io
 import warnings
-from datetime import timedelta
 
 import pytest
-from ranks import run
+from ranks import run, start, stop
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -25,23 +24,6 @@ RANKS = 3
 STEPS = 20
 # By how much 20 steps move the parameters elsewhere than plain DDP does, of all they move.
 FORMATS = {"off": 1e-5, "f16": 1e-4, "bf16": 1e-3, "int8": 5e-3, "int4": 0.05, "onebit": 0.4}
-
-
-def begin(rank, ranks, place, transport="tcp"):
-    torch.set_num_threads(1)
-    dist.init_process_group(
-        "hocket",
-        init_method=f"file://{place}",
-        rank=rank,
-        world_size=ranks,
-        timeout=timedelta(seconds=30),
-        pg_options=hocket.torch.Options(transport=transport),
-    )
-
-
-def end():
-    dist.barrier()
-    dist.destroy_process_group()
 
 
 def same_everywhere(t):
@@ -88,15 +70,15 @@ def trained(state, steps=range(STEPS), hook=wire_hook, **more):
 
 
 def formats(rank, ranks, place):
-    begin(rank, ranks, place)
-    start, plain = flat(network()), trained(None)
+    start(rank, ranks, place, transport="tcp")
+    initial, plain = flat(network()), trained(None)
     found = {}
     for wire in FORMATS:
         for feedback in (True, False):
             result = trained(WireState(wire, feedback=feedback))
             assert same_everywhere(result), wire
-            found[wire, feedback] = ((result - plain).norm() / (plain - start).norm()).item()
-    end()
+            found[wire, feedback] = ((result - plain).norm() / (plain - initial).norm()).item()
+    stop()
     return found
 
 
@@ -120,13 +102,13 @@ def elsewhere(state, bucket):
 
 
 def defaults(rank, ranks, place):
-    begin(rank, ranks, place)
+    start(rank, ranks, place, transport="tcp")
     for wire in FORMATS:
         state = WireState(wire)
         result = trained(state, hook=elsewhere)
         assert all(t.dtype == torch.float32 for t in state._lost.values())
         assert torch.equal(result, trained(WireState(wire))), wire
-    end()
+    stop()
 
 
 def test_defaults(tmp_path):
@@ -137,7 +119,7 @@ def resumed(rank, ranks, place):
     """With find_unused_parameters DDP keeps its buckets; otherwise those of its first step differ,
     here also after the break.
     """
-    begin(rank, ranks, place)
+    start(rank, ranks, place, transport="tcp")
     for wire in FORMATS:
         whole = trained(WireState(wire), find_unused_parameters=True)
 
@@ -159,7 +141,7 @@ def resumed(rank, ranks, place):
         optimizer.load_state_dict(of_optimizer)
         train(model, optimizer, range(STEPS // 2, STEPS))
         assert torch.equal(flat(model), whole), wire
-    end()
+    stop()
 
 
 def test_resumed(tmp_path):
@@ -196,7 +178,7 @@ def conserved(rank, ranks, place):
     """What was applied and what is left is all there was, also when DDP has made other buckets, and
     after a break.
     """
-    begin(rank, ranks, place)
+    start(rank, ranks, place, transport="tcp")
     for wire in FORMATS:
         for more in ({}, {"gradient_as_bucket_view": True}, {"find_unused_parameters": True}):
             model, state = None, WireState(wire)
@@ -221,7 +203,7 @@ def conserved(rank, ranks, place):
                 assert torch.allclose(total, exact[i], atol=1e-3), (wire, more, i)
                 assert not is_small(p) or not lost[p].any()
                 assert wire == "off" or is_small(p) or lost[p].any(), (wire, i)
-    end()
+    stop()
 
 
 def test_conserved(tmp_path):
@@ -233,7 +215,7 @@ class Alike(Given):
 
 
 def checkpoints(rank, ranks, place):
-    begin(rank, ranks, place)
+    start(rank, ranks, place, transport="tcp")
 
     def step(state, cap, **more):
         model = DDP(Alike(), bucket_cap_mb=cap, **more)
@@ -266,7 +248,7 @@ def checkpoints(rank, ranks, place):
     step(other, 0.02, find_unused_parameters=True)
     with pytest.raises(hocket.Invalid, match="other buckets: use the same bucket_cap_mb"):
         other.load_state_dict(saved)
-    end()
+    stop()
 
 
 def test_checkpoints(tmp_path):
@@ -274,7 +256,7 @@ def test_checkpoints(tmp_path):
 
 
 def odd_values(rank, ranks, place):
-    begin(rank, ranks, place)
+    start(rank, ranks, place, transport="tcp")
     for wire in FORMATS:
         model, state = DDP(Given()), WireState(wire)
         model.register_comm_hook(state, wire_hook)
@@ -318,7 +300,7 @@ def odd_values(rank, ranks, place):
         expected[r] += 1 / ranks
         expected[9] += 1 / ranks
     assert torch.allclose(model.module.weight.grad.to_dense(), expected)
-    end()
+    stop()
 
 
 def test_odd_values(tmp_path):
@@ -327,7 +309,7 @@ def test_odd_values(tmp_path):
 
 def shared(rank, ranks, place):
     """On one host nothing is encoded, and buckets can be in memory that ranks share."""
-    begin(rank, ranks, place, "auto")
+    start(rank, ranks, place, transport="auto")
     model = DDP(Given())
     model.register_comm_hook(WireState("onebit"), wire_hook)
     hocket.torch.register_ddp_buckets(model)
@@ -338,7 +320,7 @@ def shared(rank, ranks, place):
             mean = sum(Given.gradients(r, step)[i] for r in range(ranks)) / ranks
             assert torch.allclose(p.grad, mean, atol=1e-4)
     assert hocket.torch._memory.of(None, "a test").memory._mine
-    end()
+    stop()
 
 
 def test_shared(tmp_path):
@@ -349,7 +331,7 @@ def test_shared(tmp_path):
 
 
 def wrong(rank, ranks, place):
-    begin(rank, ranks, place)
+    start(rank, ranks, place, transport="tcp")
     model = DDP(Given())
     model.register_comm_hook(WireState("int7"), wire_hook)
     with pytest.raises(RuntimeError, match="no wire format 'int7'"):
@@ -367,7 +349,7 @@ def wrong(rank, ranks, place):
     model.register_comm_hook(late, wire_hook)
     with pytest.raises(RuntimeError, match="another model"):
         model(Given.gradients(rank, 0)).backward()
-    end()
+    stop()
 
 
 def test_wrong(tmp_path):

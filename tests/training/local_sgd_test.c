@@ -95,6 +95,42 @@ static void trajectories(member *s)
 
 CASE(test_trajectories, trajectories, 1, 2, 3, 4)
 
+/* ---- The vectors that python/tests/quadratic.py reads too */
+
+static char vector_line[200];
+
+static void follow_vector(member *s)
+{
+    hk_local_sgd_config c = HK_LOCAL_SGD_INIT;
+    int steps[3];
+    double x = 20, want;
+    CHECK(s, sscanf(vector_line, "%lu %lu %lf %lf %d %d %d %d %lf", &c.every, &c.warmup, &c.lr,
+                    &c.momentum, &c.nesterov, &steps[0], &steps[1], &steps[2], &want) == 9);
+    hk_local_sgd *l = local_of(s, &(hk_param){1, HK_F64, "x"}, (void *[]){&x}, 1, &c);
+    if (!l) return;
+    for (int step = 0; step < steps[s->rank]; step++) {
+        x -= (s->rank + 1) / 16.0 * (x - s->rank);
+        OK(s, hk_local_sgd_step(l, NULL));
+    }
+    OK(s, hk_local_sgd_finish(l));
+    OK(s, hk_local_sgd_free(l));
+    CHECK(s, fabs(x - want) < 1e-12);
+}
+
+static void test_shared_vectors(void **state)
+{
+    int vectors = 0;
+    FILE *file = fopen(SOURCE_DIR "/tests/training/local_sgd_vectors.txt", "r");
+    assert_non_null(file);
+    while (fgets(vector_line, sizeof vector_line, file)) {
+        if (*vector_line == '#') continue;
+        with(3, follow_vector);
+        vectors++;
+    }
+    fclose(file);
+    assert_true(vectors);
+}
+
 /* ---- Bits */
 
 /* With H = 1 the parameters are those of averaged gradients. All numbers here are exact. */
@@ -443,11 +479,12 @@ static void test_no_memory(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_trajectories), cmocka_unit_test(test_synchronous),
-        cmocka_unit_test(test_small_moves),  cmocka_unit_test(test_uneven),
-        cmocka_unit_test(test_too_few),      cmocka_unit_test(test_warm_up),
-        cmocka_unit_test(test_resumed),      cmocka_unit_test(test_encoded),
-        cmocka_unit_test(test_refused),      cmocka_unit_test(test_no_memory),
+        cmocka_unit_test(test_trajectories),   cmocka_unit_test(test_synchronous),
+        cmocka_unit_test(test_small_moves),    cmocka_unit_test(test_uneven),
+        cmocka_unit_test(test_too_few),        cmocka_unit_test(test_warm_up),
+        cmocka_unit_test(test_resumed),        cmocka_unit_test(test_encoded),
+        cmocka_unit_test(test_refused),        cmocka_unit_test(test_no_memory),
+        cmocka_unit_test(test_shared_vectors),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
