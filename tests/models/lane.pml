@@ -19,12 +19,12 @@ active proctype writer()
     do
     :: seq > MESSAGES -> break
     :: seq <= MESSAGES && seq - acked > 2 ->
-        /* src/net/shm/shm_port.c: const uint32_t now = atomic_load(&q->acks->seq); */
+        /* src/net/shm/shm_fifo.c: const uint32_t now = atomic_load(&q->acks->seq); */
         look(WRITER, ACK, acked, SEQ)
     :: seq <= MESSAGES && seq - acked <= 2 ->
         if :: seq % 2 == 0 -> store(WRITER, RING, seq, PLAIN) :: else fi;
         store(WRITER, CELL(seq), seq, PLAIN);
-        /* src/net/shm/shm_port.c: atomic_store_explicit(at, value, memory_order_release); */
+        /* src/net/shm/shm_port.h: atomic_store_explicit(at, value, memory_order_release); */
         store(WRITER, WORD(seq), seq, KEPT(1, RELEASE));
         seq++
     od
@@ -36,12 +36,12 @@ active proctype reader()
     do
     :: seq > MESSAGES -> break
     :: else ->
-        /* src/net/shm/shm_port.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
-        /* src/net/shm/shm_port.c: atomic_load_explicit(&c->word, memory_order_acquire) == */
+        /* src/net/shm/shm_fifo.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
+        /* src/net/shm/shm_fifo.c: atomic_load_explicit(&c->word, memory_order_acquire) == */
         await(READER, WORD(seq), seq, KEPT(2, ACQUIRE));
         load(READER, CELL(seq));
         if :: seq % 2 == 0 -> load(READER, RING) :: else fi;
-        /* src/net/shm/shm_port.c: atomic_store_explicit(&q->ack->seq, seq, memory_order_release); */
+        /* src/net/shm/shm_fifo.c: atomic_store_explicit(&q->ack->seq, seq, memory_order_release); */
         store(READER, ACK, seq, KEPT(3, RELEASE));
         use(READER, CELL(seq), payload);
         assert(payload == seq);

@@ -17,10 +17,10 @@ active proctype lender()
 {
     byte asleep;
     store(LENDER, LENT, 1, PLAIN);
-    /* src/net/shm/shm_port.c: atomic_store_explicit(at, value, memory_order_release); */
+    /* src/net/shm/shm_port.h: atomic_store_explicit(at, value, memory_order_release); */
     store(LENDER, WORD, 1, KEPT(1, RELEASE));
     if
-    :: /* src/net/shm/shm_port.c: const uint32_t now = atomic_load(&q->acks->seq); */
+    :: /* src/net/shm/shm_fifo.c: const uint32_t now = atomic_load(&q->acks->seq); */
         await(LENDER, ACK, 1, SEQ)
     :: /* src/net/shm/shm.c: atomic_store(&b->bulletin->state, (uint32_t)HKI_RANK_FAILED); */
         store(LENDER, FAILED, 1, SEQ);
@@ -33,14 +33,14 @@ active proctype lender()
 active proctype reader()
 {
     byte failed, payload;
-    /* src/net/shm/shm_port.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
+    /* src/net/shm/shm_fifo.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
     await(READER, WORD, 1, KEPT(3, ACQUIRE));
     load(READER, LENT);
-    /* src/net/shm/shm_port.c: atomic_thread_fence(memory_order_acquire); */
+    /* src/net/shm/shm_fifo.c: atomic_thread_fence(memory_order_acquire); */
     fence(READER, KEPT(4, ACQUIRE));
-    /* src/net/shm/shm_port.c: if (h && atomic_load(&h->state) == HKI_RANK_FAILED) */
+    /* src/net/shm/shm_fifo.c: if (h && atomic_load(&h->state) == HKI_RANK_FAILED) */
     look(READER, FAILED, failed, SEQ);
-    /* src/net/shm/shm_port.c: atomic_store_explicit(at, value, memory_order_release); */
+    /* src/net/shm/shm_port.h: atomic_store_explicit(at, value, memory_order_release); */
     store(READER, ACK, 1, RELEASE);
     use(READER, LENT, payload);
     assert(failed || payload == 1)

@@ -15,18 +15,18 @@
 active proctype writer()
 {
     byte failed;
-    /* src/net/shm/shm_port.c: atomic_store(putting, 1u); */
+    /* src/net/shm/shm_zero_copy.c: atomic_store(putting, 1u); */
     store(WRITER, PUTTING, 1, KEPT(1, SEQ));
-    /* src/net/shm/shm_port.c: if (atomic_load(&hki_shm_area_of(p->area, o->peers[i])->state) == */
+    /* src/net/shm/shm_zero_copy.c: if (atomic_load(&hki_shm_area_of(p->area, o->peers[i])->state) == */
     look(WRITER, FAILED, failed, SEQ);
     if
     :: !failed ->
         store(WRITER, POSTED, 1, PLAIN);
-        /* src/net/shm/shm_port.c: atomic_store_explicit(at, value, memory_order_release); */
+        /* src/net/shm/shm_port.h: atomic_store_explicit(at, value, memory_order_release); */
         store(WRITER, WORD, 1, KEPT(2, RELEASE))
     :: else
     fi;
-    /* src/net/shm/shm_port.c: atomic_store_explicit(putting, 0u, memory_order_release); */
+    /* src/net/shm/shm_zero_copy.c: atomic_store_explicit(putting, 0u, memory_order_release); */
     store(WRITER, PUTTING, 0, KEPT(3, RELEASE))
 }
 
@@ -34,7 +34,7 @@ active proctype reader()
 {
     byte payload;
     if
-    :: /* src/net/shm/shm_port.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
+    :: /* src/net/shm/shm_fifo.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
         await(READER, WORD, 1, KEPT(4, ACQUIRE));
         load(READER, POSTED);
         use(READER, POSTED, payload);

@@ -19,13 +19,13 @@ proctype writer()
     for (seq : 1 .. MESSAGES) {
         if
         :: sleeper_fences ->
-            /* src/net/shm/shm_port.c: atomic_store_explicit(at, value, memory_order_release); */
+            /* src/net/shm/shm_port.h: atomic_store_explicit(at, value, memory_order_release); */
             store(WRITER, WORD(seq), seq, RELEASE)
         :: else ->
-            /* src/net/shm/shm_port.c: atomic_store(at, value); */
+            /* src/net/shm/shm_port.h: atomic_store(at, value); */
             store(WRITER, WORD(seq), seq, KEPT(1, SEQ))
         fi;
-        /* src/net/shm/shm_port.c: if (HKI_UNLIKELY(atomic_load(q->asleep)) && q->view) */
+        /* src/net/shm/shm_port.h: if (HKI_UNLIKELY(atomic_load(q->asleep)) && q->view) */
         look(WRITER, ASLEEP, asleep, SEQ);
         if
         :: asleep -> /* the kernel's locks order what was stored before */
@@ -52,7 +52,7 @@ proctype sleeper()
             /* src/engine/wait.c: atomic_thread_fence(memory_order_seq_cst); */
             fence(SLEEPER, KEPT(4, SEQ))
         fi;
-        /* src/net/shm/shm_port.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
+        /* src/net/shm/shm_fifo.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
         look(SLEEPER, WORD(seq), word, ACQUIRE);
         if
         :: word != seq -> d_step { bell -> bell = false; see_all(SLEEPER) }

@@ -1,104 +1,15 @@
-/* SPDX-License-Identifier: Apache-2.0 */
-#include "net/shm/shm_area.h"
+/* SPDX-License-Identifier: Apache-2.0
+ * The shared-memory endpoint and its copy-in/copy-out FIFO. The whole small-message path is in this
+ * file and its header, so that it is inlined. */
+#include "net/shm/shm_port.h"
 
-#include "diag/log.h"
 #include "kern/kern.h"
-#include "os/os.h"
 
 #include <string.h>
-
-/* Where the payload of a cell is, if not in the ring, at `place` counted in lines: in the cell or
- * its overflow cell; in its sender's segment; at a place that its reader posted; elsewhere in its
- * sender's memory. */
-enum { INLINE = UINT32_MAX, LENT = UINT32_MAX - 1, PUT = UINT32_MAX - 2, FETCHED = UINT32_MAX - 3 };
-
-/* Of the ring. */
-static inline uint64_t lines_for(size_t bytes) { return (bytes + HKI_LINE - 1) / HKI_LINE; }
-
-/* Both directions between this rank and one peer. */
-typedef struct pair {
-    uint32_t sent, acked; /* sequence of the last message to it; acknowledged as last seen */
-    uint32_t taken;       /* sequence of the last message from it that was released */
-    uint32_t answered;    /* what `sent` was then */
-    bool sleeper_fences;  /* its area was found, and its sleepers fence for both sides
-                    (hki_fence_all): stores need  no fence of their own */
-    hki_shm_cell *out, *in; /* rings of cells; `in` is NULL until its area was found */
-    hki_shm_overflow *overflow_out, *overflow_in; /* one for each cell */
-    hki_shm_ack *ack, *acks;        /* where this rank acknowledges; where the peer does */
-    const _Atomic uint32_t *asleep; /* does anybody there sleep? */
-    hki_view *view;
-    const uint8_t *ring; /* its ring of payload */
-    uint64_t touched;    /* lines of it that are mapped here */
-} pair;
-
-typedef struct reader {
-    uint32_t peer, seq;
-} reader;
-
-/* A place that one end posted for a message of the other; per pair one for chunks of even, one for
- * chunks of odd number. (A rank is done with a chunk only when it has all messages of it, so none
- * of these is overwritten while it is good.) */
-typedef struct posted {
-    uint64_t fingerprint, at, bytes;
-    uint32_t chunk, ordinal;
-    uint32_t seq; /* of the message that told of it */
-} posted;
-#define POSTED 2
-
-#define AHEAD ((size_t)1 << 20) /* bytes that are fetched at a time, at most */
-
-/* Where the oldest message of a peer belongs, if it has to be fetched. */
-typedef struct expected {
-    uint8_t *place;
-    size_t bytes, ahead; /* ahead: free for later messages */
-    uint64_t fingerprint;
-    uint32_t seq; /* of the message; 0: none */
-    bool here;    /* it was fetched */
-} expected;
-
-/* What was fetched of a peer with earlier messages: so many bytes of its memory, from `at` on, are
- * at `place`. They are good for message seq. */
-typedef struct run_ahead {
-    uint64_t at;
-    uint8_t *place;
-    size_t bytes;
-    uint32_t seq;
-} run_ahead;
 
 #define CLAIMED 256        /* bytes of payload beside a cell whose lines are claimed early */
 #define FETCHED_EARLY 1024 /* the same for lines that are fetched while the cell is polled */
 #define EACH 1024          /* bytes up to which a small message is written for each reader */
-#define PARCELS 64 /* messages in the ring at most, to all readers together */
-
-typedef struct shm_port {
-    hki_port port;
-    hki_shm_area *area;
-    uint32_t channel;
-    pair *pairs; /* by rank */
-    /* The ring of payload: positions in lines that only grow. Messages lie one behind the other,
-     * none wraps. */
-    uint8_t *ring;
-    uint64_t ring_lines;
-    uint64_t touched;     /* lines that have memory behind them */
-    uint64_t head;        /* where the next one goes */
-    uint64_t first, last; /* messages not yet reclaimed: parcels[first % PARCELS ...) */
-    struct parcel {
-        uint64_t begin;
-        uint32_t readers;
-        uint32_t bytes;
-        const void *lent; /* what its readers fetch; NULL: nothing, or it is in the ring */
-    } parcels[PARCELS];
-    uint64_t fetched;      /* one more than the last parcel that readers fetch */
-    reader *readers;       /* per parcel `ranks` entries */
-    posted *theirs, *ours; /* POSTED per peer; kept by who may put, and by who posts */
-    uint64_t *put_at; /* what the last reserve found: per peer of the message, where to put it; 0:
-                         not by put */
-    uint64_t lent_at; /* the same: where in this segment the payload is lent; 0: not lent */
-    uint32_t lent_by; /* LENT, or FETCHED: lent_at is its address */
-    expected *expected; /* by rank */
-    run_ahead *ahead;   /* by rank */
-    _Alignas(HKI_LINE) uint8_t scratch[HKI_SHM_INLINE];
-} shm_port;
 
 static hki_shm_cell *cells_of(const hki_shm_area *a, uint8_t *base, uint32_t channel,
                               uint32_t destination)
@@ -112,12 +23,6 @@ static hki_shm_overflow *overflow_of(const hki_shm_area *a, uint8_t *base, uint3
 {
     return (hki_shm_overflow *)(base + a->overflow) +
            ((size_t)channel * a->shape.ranks + destination) * HKI_SHM_CELLS;
-}
-
-/* Of a message from another rank, which may change it once, from FETCHED to a place in the ring. */
-static inline uint32_t place_of(const hki_shm_cell *c)
-{
-    return __atomic_load_n(&c->place, __ATOMIC_RELAXED);
 }
 
 /* The payload of message seq, whose cell is c. */
@@ -138,7 +43,7 @@ static uint8_t *ring_of(const hki_shm_area *a, uint8_t *base, uint32_t channel)
 }
 
 /* The peer's side of a pair, once its area is there. */
-static __attribute__((noinline)) bool find_peer_area(shm_port *p, uint32_t peer)
+__attribute__((noinline)) bool hki_shm_find_peer_area(shm_port *p, uint32_t peer)
 {
     pair *q = &p->pairs[peer];
     if (!hki_shm_area_of(p->area, peer)) return false;
@@ -158,30 +63,6 @@ static __attribute__((noinline)) bool find_peer_area(shm_port *p, uint32_t peer)
     return true;
 }
 
-static inline bool has_peer_area(shm_port *p, uint32_t peer)
-{
-    return p->pairs[peer].in || find_peer_area(p, peer);
-}
-
-static inline void wake(const shm_port *p, const pair *q)
-{
-    if (HKI_UNLIKELY(atomic_load(q->asleep)) && q->view)
-        hki_bell_ring(p->area->bell, q->view->bell);
-}
-
-/* Stores what the peer looks for, a word or an ack, and wakes it if it sleeps. One of the two sees
- * the other: see shm_area.h. */
-#define PUBLISH(p, q, at, value)                                                                   \
-    do {                                                                                           \
-        if ((q)->sleeper_fences) {                                                                 \
-            atomic_store_explicit(at, value, memory_order_release);                                \
-            atomic_signal_fence(memory_order_seq_cst);                                             \
-        } else {                                                                                   \
-            atomic_store(at, value);                                                               \
-        }                                                                                          \
-        wake(p, q);                                                                                \
-    } while (0)
-
 /* Has peer acknowledged message seq? Looks at the peer's memory only when what was seen last does
  * not settle it. */
 static __attribute__((noinline)) bool passed(shm_port *p, uint32_t peer, uint32_t seq)
@@ -197,31 +78,10 @@ static __attribute__((noinline)) bool passed(shm_port *p, uint32_t peer, uint32_
     return (int32_t)(q->acked - seq) >= 0;
 }
 
-/* Copies fetched messages to the ring whose readers have asked for it. */
-static __attribute__((noinline)) void copy_what_is_asked(shm_port *p)
-{
-    for (uint64_t i = p->first; i < p->last; i++) {
-        struct parcel *c = &p->parcels[i % PARCELS];
-        const reader *r = p->readers + (i % PARCELS) * p->port.ranks;
-        for (uint32_t k = 0; c->lent && k < c->readers; k++) {
-            pair *q = &p->pairs[r[k].peer];
-            hki_shm_cell *cell = &q->out[r[k].seq % HKI_SHM_CELLS];
-            const uint64_t word = atomic_load_explicit(&cell->word, memory_order_relaxed);
-            if (!q->in || atomic_load(&q->acks->asked) != r[k].seq || (uint32_t)word != r[k].seq ||
-                cell->place != FETCHED)
-                continue;
-            const uint64_t at = c->begin & (p->ring_lines - 1);
-            memcpy(p->ring + at * HKI_LINE, c->lent, c->bytes);
-            __atomic_store_n(&cell->place, (uint32_t)at, __ATOMIC_RELEASE);
-            PUBLISH(p, q, &cell->word, word); /* the same: it wakes the reader */
-        }
-    }
-}
-
 /* To be called whenever this rank has to wait for another. */
 static inline void serve(shm_port *p)
 {
-    if (HKI_UNLIKELY(p->fetched > p->first)) copy_what_is_asked(p);
+    if (HKI_UNLIKELY(p->fetched > p->first)) hki_shm_copy_what_is_asked(p);
 }
 
 /* Have all readers of a message passed it? */
@@ -270,7 +130,7 @@ static uint64_t touch_ring(const shm_port *p, const uint8_t *ring, uint64_t touc
 
 /* Room for n lines in one piece, at the head or, if they would wrap, at the ring's beginning.
  * false: readers have to go on first. */
-static bool make_room(shm_port *p, uint64_t n)
+bool hki_shm_make_room(shm_port *p, uint64_t n)
 {
     const uint64_t size = p->ring_lines;
     HKI_DEBUG_ASSERT(n <= size);
@@ -292,108 +152,6 @@ static bool make_room(shm_port *p, uint64_t n)
     return true;
 }
 
-static uint8_t *head_of(shm_port *p)
-{
-    return p->ring + (p->head & (p->ring_lines - 1)) * HKI_LINE;
-}
-
-/* ---- Putting: into memory of a peer, which may fail and go its way at any moment. Who puts says
- * so first and then looks whether the peer has failed; a peer that fails says so first and then
- * waits for those who put (shm.c, fail). */
-
-static bool ranges_overlap(uint64_t a, uint64_t an, uint64_t b, uint64_t bn)
-{
-    return a < b + bn && b < a + an;
-}
-
-/* The place that peer posted for this message, or 0. The message that told it must be read, or be
- * about to be by the very step that sends this one; memory that it lends must then be no other than
- * the posted place, or apart from it: a step reads an element before it writes it. */
-static uint64_t posted_by(shm_port *p, uint32_t peer, const hki_outgoing *o, uint32_t ordinal)
-{
-    const pair *q = &p->pairs[peer];
-    const posted *w = &p->theirs[peer * POSTED + o->chunk % POSTED];
-    if (!w->at || w->fingerprint != o->fingerprint || w->chunk != o->chunk ||
-        w->ordinal != ordinal || w->bytes != o->bytes)
-        return 0;
-    if (w->seq == q->taken + 1) {
-        const hki_shm_cell *c = &q->in[w->seq % HKI_SHM_CELLS];
-        if (!o->holds || (place_of(c) == LENT && c->at != w->at &&
-                          ranges_overlap(c->at, c->bytes, w->at, w->bytes)))
-            return 0;
-    } else if ((int32_t)(q->taken - w->seq) < 0) {
-        return 0;
-    }
-    return q->view && w->at >= sizeof(hki_segment_head) && w->at <= q->view->bytes &&
-                   o->bytes <= q->view->bytes - w->at
-               ? w->at
-               : 0;
-}
-
-/* Fills places with the memory of those peers who posted a place for the message; returns how many.
- */
-static uint32_t find_posted(shm_port *p, const hki_outgoing *o, void **at)
-{
-    uint32_t n = 0;
-    _Atomic uint32_t *putting = &p->area->bulletin->putting;
-    for (uint32_t i = 0; i < o->n; i++) {
-        p->put_at[i] = o->ordinal && o->bytes >= HKI_SHM_LENT
-                           ? posted_by(p, o->peers[i], o, o->ordinal[i])
-                           : 0;
-        if (!p->put_at[i]) continue;
-        atomic_store(putting, 1u);
-        if (atomic_load(&hki_shm_area_of(p->area, o->peers[i])->state) == HKI_RANK_LIVE)
-            at[n++] = p->pairs[o->peers[i]].view->base + p->put_at[i];
-        else
-            p->put_at[i] = 0;
-    }
-    if (!n && o->ordinal) atomic_store_explicit(putting, 0u, memory_order_release);
-    return n;
-}
-
-/* Can all of its readers fetch the message, as far as is known? */
-static bool is_fetchable(shm_port *p, const hki_outgoing *o)
-{
-    for (uint32_t i = 0; i < o->n; i++) {
-        const pair *q = &p->pairs[o->peers[i]];
-        if (!q->view || !has_peer_area(p, o->peers[i]) || atomic_load(&q->acks->refuses) ||
-            !q->view->head->address)
-            return false;
-    }
-    return true;
-}
-
-/* Where the payload is lent, if it is. */
-static void lend(shm_port *p, const hki_outgoing *o)
-{
-    p->lent_by = LENT;
-    if (hki_segment_find(p->area->segment, o->lent, o->bytes, &p->lent_at) || !o->fetched ||
-        o->bytes < HKI_SHM_FETCHED || !is_fetchable(p, o))
-        return;
-    p->lent_by = FETCHED;
-    p->lent_at = (uintptr_t)o->lent;
-}
-
-static __attribute__((noinline)) hki_go reserve_outside(shm_port *p, const hki_outgoing *o,
-                                                        hki_places *places)
-{
-    if (o->lent && o->bytes >= HKI_SHM_LENT) lend(p, o);
-    /* Even what is lent or put takes its turn among the parcels. */
-    const bool needs_no_room = p->lent_at && p->lent_by == LENT;
-    if (!make_room(p, needs_no_room ? 0 : lines_for(o->bytes))) return HKI_NOT_YET;
-    const uint32_t put = find_posted(p, o, places->at + 1);
-    if (put == o->n || p->lent_at) { /* no copy of ours */
-        memmove(places->at, places->at + 1, put * sizeof *places->at);
-        places->n = put;
-        places->cached = o->bypasses ? 0 : put;
-        return HKI_GO;
-    }
-    places->at[0] = head_of(p);
-    places->n = 1 + put;
-    places->cached = p->port.streams ? 0 : o->bypasses ? 1 : places->n;
-    return HKI_GO;
-}
-
 /* Does it travel in its cell or overflow cell? What has several readers and is too long for their
  * cells is written once, to the ring. */
 static inline bool travels_beside(const hki_outgoing *o)
@@ -411,8 +169,8 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
     places->n = places->cached = 1;
     p->lent_at = 0;
     if (!travels_beside(o)) {
-        if (o->lent || o->ordinal) return reserve_outside(p, o, places);
-        if (!make_room(p, lines_for(o->bytes))) return HKI_NOT_YET;
+        if (o->lent || o->ordinal) return hki_shm_reserve_outside(p, o, places);
+        if (!hki_shm_make_room(p, lines_for(o->bytes))) return HKI_NOT_YET;
         places->at[0] = head_of(p);
         places->cached = !port->streams;
         return HKI_GO;
@@ -430,21 +188,6 @@ static void copy_words(uint8_t *to, const uint8_t *from, size_t bytes)
 {
     for (size_t at = 0; at < bytes; at += 8)
         memcpy(to + at, from + at, 8);
-}
-
-/* What a message tells of a place that this rank posts. */
-static void tell_posted(shm_port *p, const hki_outgoing *o, uint32_t seq, hki_shm_cell *c)
-{
-    uint64_t at = 0;
-    if (o->posted && o->n == 1 && o->posted_bytes >= HKI_SHM_LENT &&
-        hki_segment_find(p->area->segment, o->posted, o->posted_bytes, &at)) {
-        p->ours[o->peers[0] * POSTED + o->chunk % POSTED] = (posted){
-            o->fingerprint, at, o->posted_bytes, o->chunk, o->posted_ordinal, seq};
-        c->posted_bytes = o->posted_bytes;
-        c->chunk = o->chunk;
-        c->posted_ordinal = o->posted_ordinal;
-    }
-    c->posted = at;
 }
 
 static void commit_beside(shm_port *p, const hki_outgoing *o)
@@ -485,41 +228,6 @@ static inline void send_one(shm_port *p, uint32_t peer, const void *payload, siz
         hki_claim(q->overflow_out[later % HKI_SHM_CELLS].payload, bytes);
 }
 
-static __attribute__((noinline)) uint64_t commit_outside(shm_port *p, const hki_outgoing *o)
-{
-    const uint32_t place = p->lent_at ? p->lent_by : (uint32_t)(p->head & (p->ring_lines - 1));
-    reader *r = p->readers + (p->last % PARCELS) * p->port.ranks;
-    uint32_t readers = 0, put = 0;
-    for (uint32_t i = 0; i < o->n; i++) {
-        pair *q = &p->pairs[o->peers[i]];
-        const uint32_t seq = ++q->sent;
-        hki_shm_cell *c = &q->out[seq % HKI_SHM_CELLS];
-        c->bytes = (uint32_t)o->bytes;
-        c->place = place;
-        c->fingerprint = o->fingerprint;
-        c->at = p->lent_at;
-        c->ahead = p->lent_at ? o->ahead : 0;
-        tell_posted(p, o, seq, c);
-        if (p->put_at[i]) {
-            c->place = PUT;
-            c->at = p->put_at[i];
-            put++;
-        } else
-            r[readers++] = (reader){o->peers[i], seq};
-        PUBLISH(p, q, &c->word, seq | o->fingerprint << 32);
-    }
-    if (put) atomic_store_explicit(&p->area->bulletin->putting, 0u, memory_order_release);
-    p->port.lent += o->bytes * (p->lent_at ? o->n : put);
-    if (!readers) return 0;
-    HKI_DEBUG_ASSERT(p->last - p->first < PARCELS);
-    const bool fetched = p->lent_at && p->lent_by == FETCHED;
-    p->parcels[p->last++ % PARCELS] = (struct parcel){p->head, readers, (uint32_t)o->bytes,
-                                                      fetched ? o->lent : NULL};
-    if (fetched) p->fetched = p->last;
-    if (fetched || !p->lent_at) p->head += lines_for(o->bytes);
-    return p->lent_at ? p->last : 0;
-}
-
 /* Through the ring, with nothing lent, put or posted. */
 static void commit_ring(shm_port *p, const hki_outgoing *o)
 {
@@ -546,7 +254,7 @@ static __attribute__((noinline)) bool send_by_ring(shm_port *p, const uint32_t *
                                                    const void *payload, size_t bytes,
                                                    uint64_t fingerprint)
 {
-    if (!make_room(p, lines_for(bytes))) return false;
+    if (!hki_shm_make_room(p, lines_for(bytes))) return false;
     (p->port.streams ? hki_copy_streaming : hki_copy)(head_of(p), payload, bytes);
     commit_ring(
         p, &(hki_outgoing){.peers = peers, .n = n, .bytes = bytes, .fingerprint = fingerprint});
@@ -588,7 +296,7 @@ static uint64_t commit(hki_port *port, const hki_outgoing *o)
     if (travels_beside(o))
         commit_beside(p, o);
     else if (o->lent || o->ordinal)
-        return commit_outside(p, o);
+        return hki_shm_commit_outside(p, o);
     else
         commit_ring(p, o);
     return 0;
@@ -609,122 +317,6 @@ static bool lendable(hki_port *port, const void *memory, size_t bytes, bool fetc
            hki_segment_has(((shm_port *)port)->area->segment, memory, bytes);
 }
 
-static void expect(hki_port *port, uint32_t peer, void *place, size_t bytes, size_t ahead,
-                   uint64_t fingerprint)
-{
-    shm_port *p = (shm_port *)port;
-    expected *e = &p->expected[peer];
-    const uint32_t seq = p->pairs[peer].taken + 1;
-    if (e->seq == seq && e->place == place && e->bytes == bytes && e->fingerprint == fingerprint)
-        return;
-    *e = (expected){place, bytes, ahead, fingerprint, seq, false};
-}
-
-/* Once, for the first of the processes that this one may not read. */
-static void tell_why(const shm_port *p, uint32_t peer, int error)
-{
-    char why[HKI_WHY];
-    for (uint32_t r = 0; r < p->port.ranks; r++) {
-        const hki_view *v = p->pairs[r].view;
-        if (v && v != p->pairs[peer].view && v->unreadable) return;
-    }
-    hki_why_text(error, why);
-    HKI_LOG(INFO, SHM, p->port.rank,
-            "rank %u may not read the memory of rank %u (%s): large messages are copied twice. See "
-            "docs/launch.md#single-copy",
-            p->port.rank, peer, why);
-}
-
-/* 0, or an error as of hki_view_read. */
-static int read_from(shm_port *p, uint32_t peer, uint64_t at, void *place, size_t bytes)
-{
-    hki_view *v = p->pairs[peer].view;
-    if (v->fd >= 0) return hki_view_read(v, at, place, bytes);
-    /* A thread of this process frees its buffer when it has failed: as for puts, it waits for who
-     * says that he uses it, and he looks first whether it has. */
-    _Atomic uint32_t *using = &p->area->bulletin->putting;
-    atomic_store(using, 1u);
-    const hki_bulletin *its = hki_shm_area_of(p->area, peer);
-    const bool live = its && atomic_load(&its->state) == HKI_RANK_LIVE;
-    if (live) memcpy(place, (const void *)(uintptr_t)at, bytes);
-    atomic_store_explicit(using, 0u, memory_order_release);
-    return live ? 0 : -ESRCH;
-}
-
-/* Fetches the message, and as much of the next ones as both ends allow. 0, or an error as of
- * hki_view_read. */
-static int fetch_from(shm_port *p, uint32_t peer, const hki_shm_cell *c, const expected *e)
-{
-    run_ahead *f = &p->ahead[peer];
-    const uint64_t at = c->at;
-    if (f->seq != e->seq || f->at != at || f->place != e->place || f->bytes < e->bytes) {
-        const size_t most = hki_min(e->ahead, AHEAD - hki_min(AHEAD, e->bytes));
-        *f = (run_ahead){at, e->place, e->bytes + hki_min(most, c->ahead), e->seq};
-        const int error = read_from(p, peer, at, f->place, f->bytes);
-        if (error) {
-            f->seq = 0;
-            return error;
-        }
-    }
-    *f = (run_ahead){at + e->bytes, e->place + e->bytes, f->bytes - e->bytes, e->seq + 1};
-    return 0;
-}
-
-/* Fetches the oldest message of peer to where it belongs, or asks for it. */
-static void fetch(shm_port *p, uint32_t peer, const hki_shm_cell *c, hki_msg *m)
-{
-    pair *q = &p->pairs[peer];
-    const uint32_t seq = q->taken + 1;
-    expected *e = &p->expected[peer];
-    const bool known = e->seq == seq && e->bytes == m->bytes && e->fingerprint == m->fingerprint,
-               could = !q->view->unreadable;
-    if (known && !e->here) {
-        const int error = fetch_from(p, peer, c, e);
-        e->here = !error;
-        if (could && q->view->unreadable) tell_why(p, peer, error);
-    }
-    m->placed = known && e->here;
-    if (m->placed || atomic_load_explicit(&q->ack->asked, memory_order_relaxed) == seq) return;
-    if (q->view->unreadable) atomic_store(&q->ack->refuses, 1u);
-    PUBLISH(p, q, &q->ack->asked, seq);
-}
-
-/* The message is outside its cell and the ring. false: nothing that a peer could have sent in good
- * faith. Neither data nor placed: it is not there yet. */
-static __attribute__((noinline)) bool locate(shm_port *p, uint32_t peer, const hki_shm_cell *c,
-                                             uint32_t place, hki_msg *m)
-{
-    const pair *q = &p->pairs[peer];
-    const uint64_t at = c->at;
-    if (c->posted) {
-        posted *w = &p->theirs[peer * POSTED + c->chunk % POSTED];
-        *w = (posted){c->fingerprint, c->posted,         c->posted_bytes,
-                      c->chunk,       c->posted_ordinal, q->taken + 1};
-    }
-    if (place == PUT) {
-        const posted *w = &p->ours[peer * POSTED];
-        if (at != w[0].at && at != w[1].at) return false;
-        m->data = NULL;
-        m->placed = true;
-        return true;
-    }
-    if (place == FETCHED && q->view) {
-        m->data = NULL;
-        fetch(p, peer, c, m);
-        return true;
-    }
-    if (place == LENT) {
-        if (!q->view || at < sizeof(hki_segment_head) || at > q->view->bytes ||
-            m->bytes > q->view->bytes - at)
-            return false;
-        m->data = q->view->base + at;
-        return true;
-    }
-    if ((uint64_t)place * HKI_LINE + m->bytes > p->ring_lines * HKI_LINE) return false;
-    m->data = q->ring + (size_t)place * HKI_LINE;
-    return true;
-}
-
 static __attribute__((noinline)) hki_go peek_outside(shm_port *p, uint32_t peer,
                                                      const hki_shm_cell *c, hki_msg *m)
 {
@@ -740,7 +332,7 @@ static __attribute__((noinline)) hki_go peek_outside(shm_port *p, uint32_t peer,
         if (HKI_UNLIKELY(end > q->touched))
             q->touched = touch_ring(p, q->ring, q->touched, end, false);
         m->data = q->ring + (size_t)place * HKI_LINE;
-    } else if (bytes > p->port.slot_bytes || !locate(p, peer, c, place, m)) {
+    } else if (bytes > p->port.slot_bytes || !hki_shm_locate(p, peer, c, place, m)) {
         if (hki_shm_area_left(p->area, peer)) return HKI_NOT_YET; /* its memory is another's */
         hki_port_break(&p->port, HK_CORRUPT, peer);
         return HKI_BROKEN;
@@ -755,7 +347,7 @@ static hki_go peek(hki_port *port, uint32_t peer, hki_msg *m)
 {
     shm_port *p = (shm_port *)port;
     pair *q = &p->pairs[peer];
-    if (HKI_UNLIKELY(!q->in) && !find_peer_area(p, peer)) return HKI_NOT_YET;
+    if (HKI_UNLIKELY(!q->in) && !hki_shm_find_peer_area(p, peer)) return HKI_NOT_YET;
     const uint32_t seq = q->taken + 1;
     hki_shm_cell *c = &q->in[seq % HKI_SHM_CELLS];
     const uint64_t word = atomic_load_explicit(&c->word, memory_order_acquire);
@@ -860,7 +452,7 @@ static void close_port(hki_port *port)
 }
 
 static const hki_port_ops ops = {reserve, send_small, commit,  settled, lendable,   peek,
-                                 glance,  expect,     release, unread,  close_port, NULL};
+                                 glance,  hki_shm_expect, release, unread,  close_port, NULL};
 
 hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
 {

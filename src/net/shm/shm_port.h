@@ -1,0 +1,149 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * The state of a shared-memory endpoint, private to the files of its three protocols. The engine's
+ * lock guards it. shm_area.h describes the memory layout. */
+#ifndef HKI_SHM_PORT_H
+#define HKI_SHM_PORT_H
+
+#include "net/shm/shm_area.h"
+#include "os/os.h"
+
+/* Where the payload of a cell is, if not in the ring, at `place` counted in lines: in the cell or
+ * its overflow cell; in its sender's segment; at a place that its reader posted; elsewhere in its
+ * sender's memory. */
+enum { INLINE = UINT32_MAX, LENT = UINT32_MAX - 1, PUT = UINT32_MAX - 2, FETCHED = UINT32_MAX - 3 };
+
+/* Of the ring. */
+static inline uint64_t lines_for(size_t bytes) { return (bytes + HKI_LINE - 1) / HKI_LINE; }
+
+/* Both directions between this rank and one peer. */
+typedef struct pair {
+    uint32_t sent, acked;   /* sequence of the last message to it; acknowledged as last seen */
+    uint32_t taken;         /* sequence of the last message from it that was released */
+    uint32_t answered;      /* what `sent` was then */
+    bool sleeper_fences;    /* its area was found, and its sleepers fence for both sides
+                      (hki_fence_all): stores need  no fence of their own */
+    hki_shm_cell *out, *in; /* rings of cells; `in` is NULL until its area was found */
+    hki_shm_overflow *overflow_out, *overflow_in; /* one for each cell */
+    hki_shm_ack *ack, *acks;        /* where this rank acknowledges; where the peer does */
+    const _Atomic uint32_t *asleep; /* does anybody there sleep? */
+    hki_view *view;
+    const uint8_t *ring; /* its ring of payload */
+    uint64_t touched;    /* lines of it that are mapped here */
+} pair;
+
+typedef struct reader {
+    uint32_t peer, seq;
+} reader;
+
+/* A place that one end posted for a message of the other; per pair one for chunks of even, one for
+ * chunks of odd number. (A rank is done with a chunk only when it has all messages of it, so none
+ * of these is overwritten while it is good.) */
+typedef struct posted {
+    uint64_t fingerprint, at, bytes;
+    uint32_t chunk, ordinal;
+    uint32_t seq; /* of the message that told of it */
+} posted;
+#define POSTED 2
+
+/* Where the oldest message of a peer belongs, if it has to be fetched. */
+typedef struct expected {
+    uint8_t *place;
+    size_t bytes, ahead; /* ahead: free for later messages */
+    uint64_t fingerprint;
+    uint32_t seq; /* of the message; 0: none */
+    bool here;    /* it was fetched */
+} expected;
+
+/* What was fetched of a peer with earlier messages: so many bytes of its memory, from `at` on, are
+ * at `place`. They are good for message seq. */
+typedef struct run_ahead {
+    uint64_t at;
+    uint8_t *place;
+    size_t bytes;
+    uint32_t seq;
+} run_ahead;
+
+#define PARCELS 64 /* messages in the ring at most, to all readers together */
+
+typedef struct shm_port {
+    hki_port port;
+    hki_shm_area *area;
+    uint32_t channel;
+    pair *pairs; /* by rank */
+    /* The ring of payload: positions in lines that only grow. Messages lie one behind the other,
+     * none wraps. */
+    uint8_t *ring;
+    uint64_t ring_lines;
+    uint64_t touched;     /* lines that have memory behind them */
+    uint64_t head;        /* where the next one goes */
+    uint64_t first, last; /* messages not yet reclaimed: parcels[first % PARCELS ...) */
+    struct parcel {
+        uint64_t begin;
+        uint32_t readers;
+        uint32_t bytes;
+        const void *lent; /* what its readers fetch; NULL: nothing, or it is in the ring */
+    } parcels[PARCELS];
+    uint64_t fetched;      /* one more than the last parcel that readers fetch */
+    reader *readers;       /* per parcel `ranks` entries */
+    posted *theirs, *ours; /* POSTED per peer; kept by who may put, and by who posts */
+    uint64_t *put_at;   /* what the last reserve found: per peer of the message, where to put it; 0:
+                           not by put */
+    uint64_t lent_at;   /* the same: where in this segment the payload is lent; 0: not lent */
+    uint32_t lent_by;   /* LENT, or FETCHED: lent_at is its address */
+    expected *expected; /* by rank */
+    run_ahead *ahead;   /* by rank */
+    _Alignas(HKI_LINE) uint8_t scratch[HKI_SHM_INLINE];
+} shm_port;
+
+/* ---- shm_fifo.c */
+bool hki_shm_find_peer_area(shm_port *, uint32_t peer);
+bool hki_shm_make_room(shm_port *, uint64_t n);
+
+/* ---- shm_zero_copy.c */
+hki_go hki_shm_reserve_outside(shm_port *, const hki_outgoing *, hki_places *);
+uint64_t hki_shm_commit_outside(shm_port *, const hki_outgoing *);
+bool hki_shm_locate(shm_port *, uint32_t peer, const hki_shm_cell *, uint32_t place, hki_msg *);
+
+/* ---- shm_cma.c */
+bool hki_shm_is_fetchable(shm_port *, const hki_outgoing *);
+void hki_shm_copy_what_is_asked(shm_port *);
+void hki_shm_expect(hki_port *, uint32_t peer, void *place, size_t bytes, size_t ahead,
+                    uint64_t fingerprint);
+void hki_shm_fetch(shm_port *, uint32_t peer, const hki_shm_cell *, hki_msg *);
+
+/* Of a message from another rank, which may change it once, from FETCHED to a place in the ring. */
+static inline uint32_t place_of(const hki_shm_cell *c)
+{
+    return __atomic_load_n(&c->place, __ATOMIC_RELAXED);
+}
+
+static inline uint8_t *head_of(shm_port *p)
+{
+    return p->ring + (p->head & (p->ring_lines - 1)) * HKI_LINE;
+}
+
+static inline bool has_peer_area(shm_port *p, uint32_t peer)
+{
+    return p->pairs[peer].in || hki_shm_find_peer_area(p, peer);
+}
+
+static inline void wake(const shm_port *p, const pair *q)
+{
+    if (HKI_UNLIKELY(atomic_load(q->asleep)) && q->view)
+        hki_bell_ring(p->area->bell, q->view->bell);
+}
+
+/* Stores what the peer looks for, a word or an ack, and wakes it if it sleeps. One of the two sees
+ * the other: see shm_area.h. */
+#define PUBLISH(p, q, at, value)                                                                   \
+    do {                                                                                           \
+        if ((q)->sleeper_fences) {                                                                 \
+            atomic_store_explicit(at, value, memory_order_release);                                \
+            atomic_signal_fence(memory_order_seq_cst);                                             \
+        } else {                                                                                   \
+            atomic_store(at, value);                                                               \
+        }                                                                                          \
+        wake(p, q);                                                                                \
+    } while (0)
+
+#endif
