@@ -182,6 +182,9 @@ if python3 -c 'import ctypes; ctypes.CDLL("libhwloc.so.15")' 2> /dev/null; then
     said=$("$hocket" topo --capture "$work/by_hwloc.xml" 2>&1) && [ -z "$said" ] \
         && grep -q '<!DOCTYPE topology' "$work/by_hwloc.xml" || fail "topo: by hwloc: $said"
     expect 0 'core: CPUs 0' 'topo: by hwloc' "$hocket" topo
+    # The speed of a real eth0 would follow that in the file.
+    HWLOC_XMLFILE=$machine.xml "$hocket" topo 2>&1 | sed 's,\(Gbit/s\).*,\1,' \
+        | diff "$machine.txt" - || fail "topo: hwloc's objects"
 else
     echo 'SKIP: topo: no hwloc here; `make setup` installs it'
 fi

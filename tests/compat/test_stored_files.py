@@ -78,10 +78,13 @@ def test_secret_file(since_0_2: Release, new: Release) -> None:
 
 
 def test_topology_capture(since_0_2: Release, new: Release) -> None:
-    since_0_2.hocket("topo", "--capture", "host.xml")
-    assert new.hocket("topo", "--from", "host.xml") == since_0_2.hocket(
-        "topo", "--from", "host.xml"
-    )
+    Path("libhwloc.so.15").touch()
+    with_and_without_hwloc = {}, {"LD_LIBRARY_PATH": Path.cwd()}
+    for writer in with_and_without_hwloc:
+        since_0_2.hocket("topo", "--capture", "host.xml", **writer)
+        expected = since_0_2.hocket("topo", "--from", "host.xml")
+        for reader in with_and_without_hwloc:
+            assert new.hocket("topo", "--from", "host.xml", **reader) == expected
 
 
 def check_resume(old: Release, new: Release, *program: object) -> None:

@@ -1,249 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * hocket topo: draws this machine, and the hosts of a job. It reads what hwloc writes as XML.
- * Without hwloc it writes a shorter text of the same form from /sys. */
-#include "common/tool.h"
+ * hocket topo: draws this machine, and the hosts of a job. */
+#include "topo.h"
 
-#include "common/output.h"
-
-#include <dlfcn.h>
 #include <errno.h>
-#include <glob.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
-
-enum { MOST = 8192 /* CPUs or ranks */, TEXT = 128, DEPTH = 64, LINE = DEPTH * (TEXT + 2) };
-
-typedef enum { ROOT, GROUP, NETWORK, GPU, HOST, CPU, RANK } topo_kind; /* GROUP: of CPUs */
-
-typedef struct topo_node {
-    topo_kind kind;
-    int number;       /* of a CPU or a rank; of others what tells them apart */
-    char label[TEXT]; /* escaped for a terminal */
-    struct topo_node *child, *next;
-} topo_node;
-
-__attribute__((format(printf, 2, 3))) static void append(topo_node *o, const char *format, ...)
-{
-    const size_t used = strlen(o->label);
-    char raw[TEXT];
-    va_list args;
-    va_start(args, format);
-    vsnprintf(raw, sizeof raw, format, args);
-    va_end(args);
-    hk_tool_escape(o->label + used, TEXT - used, raw, strlen(raw), HK_TOOL_TERMINAL);
-}
-
-/* Returns the child that is equal, or a new one. */
-static topo_node *add(topo_node *parent, topo_node child)
-{
-    topo_node **o = &parent->child;
-    while (*o && ((*o)->number != child.number || strcmp((*o)->label, child.label)))
-        o = &(*o)->next;
-    if (!*o) *o = memcpy(tool_alloc(sizeof child), &child, sizeof child);
-    return *o;
-}
-
-/* What CPUs can share, from the outermost to the innermost, and the files of a CPU that say it. The
- * first or second number in `about` is a size in KiB, or 0. */
-static const struct {
-    const char *type, *label; /* a number follows a space */
-    const char *shared_by, *about;
-    int size;
-} groups[] = {
-    {"Machine", "machine", NULL, NULL, 0},
-    {"Package", "package ", "topology/package_cpus_list", "topology/physical_package_id", 1},
-    {"Group", "group", NULL, NULL, 0},
-    {"NUMANode", "NUMA node ", "node*/cpulist", "node*/meminfo", 1},
-    {"L3Cache", "L3", "cache/index3/shared_cpu_list", "cache/index3/size", 0},
-    {"L2Cache", "L2", "cache/index2/shared_cpu_list", "cache/index2/size", 0},
-    {"L1Cache", "L1", "cache/index0/shared_cpu_list", "cache/index0/size", 0},
-    {"Core", "core", "topology/core_cpus_list", "topology/core_id", 1},
-    {"PU", "CPU ", NULL, NULL, 0},
-};
-enum { GROUPS = sizeof groups / sizeof *groups };
-
-/* Replaces XML's references to ASCII characters in place. */
-static void unescape(char *text)
-{
-    static const char *const entities[] = {"&lt;", "&gt;", "&amp;", "&quot;", "&apos;"};
-    for (char *at = text; (at = strchr(at, '&')); at++) {
-        const char *end = strchr(at, ';');
-        long code = at[1] == '#' ? strtol(at + 2, NULL, 10) : 0;
-        for (size_t i = 0; i < sizeof entities / sizeof *entities; i++)
-            if (!strncmp(at, entities[i], strlen(entities[i]))) code = "<>&\"'"[i];
-        if (!end || code < 1 || code > 127) continue;
-        *at = (char)code;
-        memmove(at + 1, end + 1, strlen(end));
-    }
-}
-
-/* "" if the tag does not have it. */
-static const char *attribute(const char *tag, const char *name, char out[TEXT])
-{
-    char key[32];
-    const int n = snprintf(key, sizeof key, " %s=\"", name);
-    const char *at = memmem(tag, strcspn(tag, ">"), key, (size_t)n);
-    snprintf(out, TEXT, "%.*s", at ? (int)strcspn(at + n, "\"") : 0, at ? at + n : "");
-    unescape(out);
-    return out;
-}
-
-static long number(const char *tag, const char *name)
-{
-    char text[TEXT];
-    return strtol(attribute(tag, name, text), NULL, 10);
-}
-
-/* Returns the parent if this object is not drawn. */
-static topo_node *add_object(topo_node *parent, const char *tag)
-{
-    const int index = (int)number(tag, "os_index");
-    const long size = number(tag, "local_memory") | number(tag, "cache_size"); /* one of them */
-    const int unit = size >= 1 << 30 ? 2 : size >= 1 << 20;
-    topo_node o = {.number = (int)number(tag, "gp_index")};
-    char text[TEXT];
-    attribute(tag, "type", text);
-    for (size_t i = 0; i < GROUPS; i++) {
-        if (strcmp(text, groups[i].type)) continue;
-        o.kind = i == GROUPS - 1 ? CPU : GROUP;
-        if (o.kind == CPU) o.number = index;
-        append(&o, "%s", groups[i].label);
-        if (strchr(o.label, ' ')) append(&o, size > 0 ? "%d," : "%d", index);
-        if (size > 0) append(&o, " %.5g %ciB", (double)size / (1024 << 10 * unit), "KMG"[unit]);
-        return add(parent, o);
-    }
-    const bool named = *attribute(tag, "osdev_type", text) == '2' || *text == '3'; /* a network */
-    const bool gpu = !strncmp(attribute(tag, "pci_type", text), "03", 2);
-    if (gpu || !strncmp(text, "02", 2) || (named && parent->kind != NETWORK)) {
-        const double rate = strtod(attribute(tag, "pci_link_speed", text), NULL);
-        o.kind = gpu ? GPU : NETWORK;
-        if (rate > 0) append(&o, "PCI %.3g GB/s, ", rate);
-        append(&o, gpu ? "GPU" : "network");
-        parent = add(parent, o);
-    }
-    if (named) append(parent, " %s", attribute(tag, "name", text));
-    return parent;
-}
-
-static void read_machine(topo_node *root, const char *text)
-{
-    topo_node *inside[DEPTH] = {root};
-    char name[TEXT], value[TEXT];
-    int depth = 0;
-    for (const char *tag = text; (tag = strchr(tag, '<')); tag++) {
-        topo_node *o = inside[depth];
-        if (!strncmp(tag, "</object", 8) && depth) depth--;
-        if (!strncmp(tag, "<info ", 6)) {
-            attribute(tag, "value", value);
-            if (!strcmp(attribute(tag, "name", name), "HostName") ||
-                (o->kind == GPU && !strcmp(name, "PCIDevice")))
-                append(o, " %s", value);
-            if (o->kind == NETWORK && !strcmp(name, "Speed") && *value != '-')
-                append(o, " %g Gbit/s", strtod(value, NULL) / 1000);
-        }
-        if (strncmp(tag, "<object ", 8) || depth + 1 == DEPTH) continue;
-        inside[depth + 1] = add_object(o, tag);
-        if (tag[strcspn(tag, ">") - 1] != '/') depth++;
-    }
-}
-
-/* ---- The text of this machine */
-
-/* Reads the first two numbers of a file, whose name may be a pattern. */
-static bool read_numbers(long value[2], const char *folder, const char *name, const char *file)
-{
-    char text[TEXT], *at = text;
-    glob_t found;
-    snprintf(text, sizeof text, "/sys/%s/%s/%s", folder, name, file);
-    FILE *f = glob(text, 0, NULL, &found) ? NULL : fopen(found.gl_pathv[0], "re");
-    globfree(&found);
-    const bool read = f && fgets(text, sizeof text, f);
-    for (int i = 0; read && i < 2; i++) {
-        at += strcspn(at, "-0123456789");
-        value[i] = strtol(at, &at, 10);
-    }
-    if (f) fclose(f);
-    return read;
-}
-
-/* In Mbit/s; -1: not known. */
-static long speed_of(const char *network)
-{
-    long value[2];
-    return read_numbers(value, "class/net", network, "speed") ? value[0] : -1;
-}
-
-/* In the form of hwloc, but the way to each CPU is written in full: `add` joins them. */
-static char *ask_sys(void)
-{
-    static const char cpus[] = "devices/system/cpu";
-    char name[TEXT] = "", *text = NULL;
-    size_t len;
-    long shared_by[2], about[2];
-    glob_t found;
-    FILE *out = open_memstream(&text, &len);
-    if (!out) exit(TOOL_COMMUNICATOR);
-    fputs("hocket topo: no hwloc 2 here (libhwloc.so.15), so GPUs are not shown\n", stderr);
-    gethostname(name, sizeof name - 1);
-    fputs("<object type=\"Machine\">\n<info name=\"HostName\" value=\"", out);
-    output_text(out, name, HK_TOOL_XML);
-    fputs("\"/>\n", out);
-    for (long cpu = 0; cpu < sysconf(_SC_NPROCESSORS_CONF); cpu++) {
-        int depth = 0;
-        snprintf(name, sizeof name, "cpu%ld", cpu);
-        for (size_t i = 0; i < GROUPS; i++)
-            if (groups[i].about && read_numbers(shared_by, cpus, name, groups[i].shared_by) &&
-                read_numbers(about, cpus, name, groups[i].about)) {
-                fprintf(out, "<object type=\"%s\" gp_index=\"%ld\" os_index=\"%ld\" ",
-                        groups[i].type, shared_by[0], about[0]);
-                fprintf(out, "cache_size=\"%ld\">\n", about[groups[i].size] << 10);
-                depth++;
-            }
-        if (depth) fprintf(out, "<object type=\"PU\" os_index=\"%ld\"/>\n", cpu);
-        while (depth--)
-            fputs("</object>\n", out);
-    }
-    glob("/sys/class/net/*/device", 0, NULL, &found);
-    for (size_t i = 0; i < found.gl_pathc; i++) {
-        sscanf(found.gl_pathv[i], "/sys/class/net/%100[^/]", name);
-        fputs("<object type=\"OSDev\" name=\"", out);
-        output_text(out, name, HK_TOOL_XML);
-        fputs("\" osdev_type=\"2\" ", out);
-        fprintf(out, "gp_index=\"%zu\"><info name=\"Speed\" ", i);
-        fprintf(out, "value=\"%ld\"/></object>\n", speed_of(name));
-    }
-    globfree(&found);
-    fputs("</object>\n", out);
-    fclose(out);
-    return text;
-}
-
-/* NULL: this host has no hwloc 2. The text is static, as is all that hwloc knows. hwloc 1
- * (libhwloc.so.5) would not do: its functions have other arguments, and its XML is another one. */
-static char *ask_hwloc(void)
-{
-    static void *topology, *xml;
-    char **o, speed[24]; /* an object begins with type, subtype, number, name */
-    void *hwloc = dlopen("libhwloc.so.15", RTLD_NOW | RTLD_LOCAL);
-    if (!hwloc) return NULL;
-    int (*init)(void **) = dlsym(hwloc, "hwloc_topology_init"), bytes;
-    int (*filter)(void *, int) = dlsym(hwloc, "hwloc_topology_set_io_types_filter");
-    int (*load)(void *) = dlsym(hwloc, "hwloc_topology_load");
-    char **(*object)(void *, int, unsigned) = dlsym(hwloc, "hwloc_get_obj_by_depth");
-    int (*add_info)(char **, const char *, const char *) = dlsym(hwloc, "hwloc_obj_add_info");
-    int (*write)(void *, void *, int *, long) = dlsym(hwloc, "hwloc_topology_export_xmlbuffer");
-    /* 3: HWLOC_TYPE_FILTER_KEEP_IMPORTANT; -6: HWLOC_TYPE_DEPTH_OS_DEVICE */
-    if (init(&topology) || filter(topology, 3) || load(topology)) return NULL;
-    for (unsigned i = 0; (o = object(topology, -6, i)); i++) {
-        snprintf(speed, sizeof speed, "%ld", speed_of(o[3]));
-        if (*speed != '-') add_info(o, "Speed", speed);
-    }
-    return write(topology, &xml, &bytes, 0) ? NULL : xml;
-}
 
 /* ---- Drawings */
 
@@ -401,14 +165,18 @@ static int run(int argc, char **argv)
     hk_tool_tuned_links(add_link, &root);
     FILE *f = given[FROM] ? fopen(given[FROM], "re") : NULL;
     if (!given[FROM])
-        text = ask_hwloc();
+        text = ask_hwloc(&root);
     else if (!f || getdelim(&text, &room, 0, f) < 0 || fclose(f) || !strstr(text, "<object "))
         argp_failure(NULL, TOOL_USAGE, errno, "no topology in %s", given[FROM]);
-    if (!text) text = ask_sys();
+    else
+        read_machine(&root, text);
+    if (!text) {
+        text = ask_sys();
+        read_machine(&root, text);
+    }
     f = given[CAPTURE] ? fopen(given[CAPTURE], "we") : NULL;
     if (given[CAPTURE] && (!f || fputs(text, f) < 0 || fclose(f)))
         argp_failure(NULL, TOOL_USAGE, errno, "cannot write %s", given[CAPTURE]);
-    read_machine(&root, text);
     if (given[SVG])
         print_picture(&root);
     else if (!given[CAPTURE])

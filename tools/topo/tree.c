@@ -1,0 +1,157 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Builds the tree that `hocket topo` draws, and describes its levels from /sys without hwloc. */
+#include "topo.h"
+
+#include <glob.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+void append(topo_node *o, const char *format, ...)
+{
+    const size_t used = strlen(o->label);
+    char raw[TEXT];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(raw, sizeof raw, format, args);
+    va_end(args);
+    hk_tool_escape(o->label + used, TEXT - used, raw, strlen(raw), HK_TOOL_TERMINAL);
+}
+
+topo_node *add(topo_node *parent, topo_node child)
+{
+    topo_node **o = &parent->child;
+    while (*o && ((*o)->number != child.number || strcmp((*o)->label, child.label)))
+        o = &(*o)->next;
+    if (!*o) *o = memcpy(tool_alloc(sizeof child), &child, sizeof child);
+    return *o;
+}
+
+/* What CPUs can share, from the outermost to the innermost, and the files of a CPU that say it. The
+ * first or second number in `about` is a size in KiB, or 0. */
+static const struct {
+    const char *type, *label; /* a number follows a space */
+    const char *shared_by, *about;
+    int size;
+} groups[] = {
+    {"Machine", "machine", NULL, NULL, 0},
+    {"Package", "package ", "topology/package_cpus_list", "topology/physical_package_id", 1},
+    {"Group", "group", NULL, NULL, 0},
+    {"NUMANode", "NUMA node ", "node*/cpulist", "node*/meminfo", 1},
+    {"L3Cache", "L3", "cache/index3/shared_cpu_list", "cache/index3/size", 0},
+    {"L2Cache", "L2", "cache/index2/shared_cpu_list", "cache/index2/size", 0},
+    {"L1Cache", "L1", "cache/index0/shared_cpu_list", "cache/index0/size", 0},
+    {"Core", "core", "topology/core_cpus_list", "topology/core_id", 1},
+    {"PU", "CPU ", NULL, NULL, 0},
+};
+enum { GROUPS = sizeof groups / sizeof *groups };
+
+topo_node *add_object(topo_node *parent, const topo_object *object)
+{
+    const int index = object->index;
+    const long size = object->bytes;
+    const int unit = size >= 1 << 30 ? 2 : size >= 1 << 20;
+    topo_node o = {.number = object->id};
+    for (size_t i = 0; i < GROUPS; i++) {
+        if (strcmp(object->type, groups[i].type)) continue;
+        o.kind = i == GROUPS - 1 ? CPU : GROUP;
+        if (o.kind == CPU) o.number = index;
+        append(&o, "%s", groups[i].label);
+        if (strchr(o.label, ' ')) append(&o, size > 0 ? "%d," : "%d", index);
+        if (size > 0) append(&o, " %.5g %ciB", (double)size / (1024 << 10 * unit), "KMG"[unit]);
+        return add(parent, o);
+    }
+    const bool named = object->os_device == OSDEV_NETWORK || object->os_device == OSDEV_OPENFABRICS;
+    const bool gpu = object->pci_class >> 8 == PCI_DISPLAY;
+    if (gpu || object->pci_class >> 8 == PCI_NETWORK || (named && parent->kind != NETWORK)) {
+        const double rate = object->pci_gb_per_s;
+        o.kind = gpu ? GPU : NETWORK;
+        if (rate > 0) append(&o, "PCI %.3g GB/s, ", rate);
+        append(&o, gpu ? "GPU" : "network");
+        parent = add(parent, o);
+    }
+    if (named) append(parent, " %s", object->name);
+    return parent;
+}
+
+void add_info(topo_node *o, const char *name, const char *value)
+{
+    if (!strcmp(name, "HostName") || (o->kind == GPU && !strcmp(name, "PCIDevice")))
+        append(o, " %s", value);
+    if (o->kind == NETWORK && !strcmp(name, "Speed") && *value != '-')
+        append(o, " %g Gbit/s", strtod(value, NULL) / 1000);
+}
+
+/* ---- The text of this machine */
+
+/* Reads the first two numbers of a file, whose name may be a pattern. */
+static bool read_numbers(long value[2], const char *folder, const char *name, const char *file)
+{
+    char text[TEXT], *at = text;
+    glob_t found;
+    snprintf(text, sizeof text, "/sys/%s/%s/%s", folder, name, file);
+    FILE *f = glob(text, 0, NULL, &found) ? NULL : fopen(found.gl_pathv[0], "re");
+    globfree(&found);
+    const bool read = f && fgets(text, sizeof text, f);
+    for (int i = 0; read && i < 2; i++) {
+        at += strcspn(at, "-0123456789");
+        value[i] = strtol(at, &at, 10);
+    }
+    if (f) fclose(f);
+    return read;
+}
+
+long speed_of(const char *network)
+{
+    long value[2];
+    return read_numbers(value, "class/net", network, "speed") ? value[0] : -1;
+}
+
+/* In the form of hwloc, but the way to each CPU is written in full: `add` joins them. */
+char *ask_sys(void)
+{
+    static const char cpus[] = "devices/system/cpu";
+    char name[TEXT] = "", *text = NULL;
+    size_t len;
+    long shared_by[2], about[2];
+    glob_t found;
+    FILE *out = open_memstream(&text, &len);
+    if (!out) exit(TOOL_COMMUNICATOR);
+    fputs("hocket topo: no hwloc 2 here (libhwloc.so.15), so GPUs are not shown; "
+          "install it (Debian: libhwloc15)\n",
+          stderr);
+    gethostname(name, sizeof name - 1);
+    fputs("<object type=\"Machine\">\n<info name=\"HostName\" value=\"", out);
+    output_text(out, name, HK_TOOL_XML);
+    fputs("\"/>\n", out);
+    for (long cpu = 0; cpu < sysconf(_SC_NPROCESSORS_CONF); cpu++) {
+        int depth = 0;
+        snprintf(name, sizeof name, "cpu%ld", cpu);
+        for (size_t i = 0; i < GROUPS; i++)
+            if (groups[i].about && read_numbers(shared_by, cpus, name, groups[i].shared_by) &&
+                read_numbers(about, cpus, name, groups[i].about)) {
+                fprintf(out, "<object type=\"%s\" gp_index=\"%ld\" os_index=\"%ld\" ",
+                        groups[i].type, shared_by[0], about[0]);
+                fprintf(out, "cache_size=\"%ld\">\n", about[groups[i].size] << 10);
+                depth++;
+            }
+        if (depth) fprintf(out, "<object type=\"PU\" os_index=\"%ld\"/>\n", cpu);
+        while (depth--)
+            fputs("</object>\n", out);
+    }
+    glob("/sys/class/net/*/device", 0, NULL, &found);
+    for (size_t i = 0; i < found.gl_pathc; i++) {
+        sscanf(found.gl_pathv[i], "/sys/class/net/%100[^/]", name);
+        fputs("<object type=\"OSDev\" name=\"", out);
+        output_text(out, name, HK_TOOL_XML);
+        fputs("\" osdev_type=\"2\" ", out);
+        fprintf(out, "gp_index=\"%zu\"><info name=\"Speed\" ", i);
+        fprintf(out, "value=\"%ld\"/></object>\n", speed_of(name));
+    }
+    globfree(&found);
+    fputs("</object>\n", out);
+    fclose(out);
+    return text;
+}
