@@ -23,7 +23,7 @@ const tool_file ${name} = {text, sizeof text};
 endfunction()
 hocket_embed(show_page page.html)
 hocket_embed(show_style style.css)
-hocket_embed(show_program replay.js facts.js model.js words_en.js words_zh.js draw.js view.js)
+hocket_embed(show_program replay.js facts.js times.js words_en.js words_zh.js draw.js view.js)
 foreach(part page style program)
   list(APPEND TOOL_SOURCES ${PROJECT_BINARY_DIR}/gen/show_${part}.c)
 endforeach()

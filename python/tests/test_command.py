@@ -4,6 +4,7 @@
 import gzip
 import json
 import os
+import re
 import runpy
 import signal
 import subprocess
@@ -143,3 +144,31 @@ def test_digits_csv(tmp_path, language):
             read(rows + bad)
     long = read(whole * 3)
     assert "4313 rows" in long if language == "C" else len(long) == 5391
+
+
+def printed_time(arguments, row="estimated time"):
+    text = command(*arguments.split())
+    value, unit = re.search(rf"^  {row} .*?([\d.]+) (us|ms|s)\b", text, re.M).groups()
+    return float(value) * {"us": 1, "ms": 1e3, "s": 1e6}[unit]
+
+
+@pytest.mark.parametrize("ranks", ["--ranks 8", "--hosts 2+2"])
+def test_commands_share_one_time_model(tmp_path, ranks):
+    expected = printed_time(f"explain all_reduce 16M {ranks}", "ring")
+    assert printed_time(f"plan all_reduce ring --bytes 16M {ranks} --cost") == expected
+    assert printed_time(f"plan all_reduce --bytes 16M {ranks} --compare", "ring") == expected
+    (tmp_path / "plan").write_text(command("plan", "all_reduce", "ring", *ranks.split()))
+    rows = json.loads(re.search('data-times="(.*?)"', command("show", tmp_path / "plan"))[1])
+    assert {row[0]: row[1] for row in rows}[16 << 20] == pytest.approx(expected, rel=1e-3)
+
+
+def test_each_time_option_has_an_effect():
+    call = "plan all_reduce ring --hosts 2+2 --rates 10,5 --cost"
+    for slow in "alpha 5s", "issue 5ms", "beta 0.001", "remote-alpha 5ms", "remote-beta 0.01":
+        assert printed_time(f"{call} --{slow}") > 5 * printed_time(call), slow
+
+
+def test_compare_extrapolates_to_many_ranks():
+    exact = printed_time("plan all_gather ring --ranks 192 --count 256 --cost")
+    compared = printed_time("plan all_gather --ranks 192 --count 256 --compare", "ring")
+    assert compared == pytest.approx(exact, rel=0.05)

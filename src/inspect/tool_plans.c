@@ -323,6 +323,7 @@ HK_API void hk_tool_plans_check(hk_tool_plans *t, hk_tool_report *report)
     memset(report, 0, sizeof *report);
     const uint32_t slots = t->at[0]->call.slots;
     report->status = hki_check(t->at, t->ranks, (uint32_t)hki_max(slots, PAYLOAD_SLOTS), &m);
+    t->deadlock_free = !report->status || m.property > HKI_CHECK_DEADLOCK;
     if (report->status) {
         snprintf(report->finding, sizeof report->finding, "%s",
                  report->status == HK_NO_MEMORY ? "out of memory for the check" : m.text);

@@ -4,7 +4,7 @@
 #ifndef HKI_TOOL_PLANS_H
 #define HKI_TOOL_PLANS_H
 
-#include "algo/algo.h"
+#include "tune/predict.h"
 
 #include <hocket/unstable/plan.h>
 
@@ -13,11 +13,16 @@ struct hk_tool_plans {
     hki_plan *plans, **at; /* at[r]: rank r's; those not built are empty */
     hki_layout *layout;    /* of plans that were built; NULL: not known */
     char *hosts, *rates;   /* the layout as text */
+    bool deadlock_free;    /* set by hk_tool_plans_check */
 };
 
 /* Fills the call for which algorithms write plans, of up to `most` ranks. The caller adds the count
  * arrays of vector variants, and frees the layout, also on failure. Returns what is wrong with it,
  * or NULL. */
 const char *hki_tool_call(const hk_tool_call *, uint32_t most, hki_call *, hki_layout **);
+
+/* Derive the predictor's arguments from a tool's. */
+hki_rates hki_tool_rates(const hk_tool_rates *);
+size_t hki_tool_message_bytes(const hki_call *, const hki_rates *);
 
 #endif

@@ -25,7 +25,10 @@ static uint32_t ps_of(double gb_per_s)
     return ps < 4e9 ? (uint32_t)(ps + 0.5) : UINT32_MAX;
 }
 
-static uint32_t ns_of(double us) { return us > 0 && us < 4e6 ? (uint32_t)(us * 1000 + 0.5) : 0; }
+static uint32_t ns_of(double us)
+{
+    return us >= 4e6 ? UINT32_MAX : us > 0 ? (uint32_t)(us * 1000 + 0.5) : 0;
+}
 
 static hki_path path_of(const hk_tool_path *p)
 {
@@ -39,22 +42,29 @@ static hki_where where_of(const hki_layout *l, uint32_t ranks, int cpus)
     return hki_where_of(l && l->hosts > 1, cpus > 0 && most > (uint32_t)cpus);
 }
 
+hki_rates hki_tool_rates(const hk_tool_rates *rates)
+{
+    return (hki_rates){.near = path_of(&rates->near),
+                       .far = path_of(&rates->far),
+                       .reduce_ps = ps_of(rates->reduce_gb_per_s),
+                       .cpus = rates->cpus > 0 ? (uint32_t)rates->cpus : 0,
+                       .one_machine = rates->one_machine != 0,
+                       .link_ps = ps_of(rates->link_gb_per_s)};
+}
+
+size_t hki_tool_message_bytes(const hki_call *call, const hki_rates *v)
+{
+    const size_t slot = hki_usual_slot_bytes(where_of(call->layout, call->ranks, (int)v->cpus));
+    return hki_message_bytes(call, v->link_ps ? 1000000 / v->link_ps : 0, slot);
+}
+
 HK_API int hk_tool_plans_predict(hk_tool_plans *t, const hk_tool_rates *rates,
                                  hk_tool_prediction *prediction)
 {
     static const char *const limits[] = {"CPU", "link, sending", "link, receiving"};
-    const hki_layout *l = t->at[0]->call.layout;
-    const hki_rates v = {.near = path_of(&rates->near),
-                         .far = path_of(&rates->far),
-                         .reduce_ps = ps_of(rates->reduce_gb_per_s),
-                         .cpus = rates->cpus > 0 ? (uint32_t)rates->cpus : 0,
-                         .one_machine = rates->one_machine != 0,
-                         .link_ps = ps_of(rates->link_gb_per_s)};
-    const size_t slot = hki_usual_slot_bytes(where_of(l, t->ranks, rates->cpus));
+    const hki_rates v = hki_tool_rates(rates);
     hki_prediction p;
-    if (!hki_predict(t->at, t->ranks,
-                     hki_message_bytes(&t->at[0]->call, v.link_ps ? 1000000 / v.link_ps : 0, slot),
-                     &v, &p))
+    if (!hki_predict(t->at, t->ranks, hki_tool_message_bytes(&t->at[0]->call, &v), &v, &p))
         return 0;
     *prediction = (hk_tool_prediction){(double)p.ns / 1000, limits[p.limit], p.which,
                                        (int)p.percent};

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Plans from files and to streams, for the commands that show plans. */
-#include "plan/plan.h"
+ * Options, input and output of the commands that work on plans. */
+#include "plans.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -53,6 +53,19 @@ hk_tool_plans *plan_read(const char *command, const char *path)
     exit(TOOL_USAGE);
 }
 
+hk_tool_plans *plan_build_checked(const hk_tool_call *call, hk_tool_cost *measured)
+{
+    char error[HK_TOOL_TEXT];
+    hk_tool_report report;
+    hk_tool_plans *plans = hk_tool_plans_build(call, HK_TOOL_ALL_RANKS, error);
+    if (!plans) return NULL;
+    hk_tool_plans_check(plans, &report);
+    *measured = report.cost;
+    if (!report.status) return plans;
+    hk_tool_plans_free(plans);
+    return NULL;
+}
+
 void plan_write(const hk_tool_plans *plans, uint32_t rank, size_t chunk, unsigned depth, FILE *to)
 {
     const size_t room = 1 + hk_tool_plans_print(plans, rank, chunk, depth, NULL, 0);
@@ -60,4 +73,44 @@ void plan_write(const hk_tool_plans *plans, uint32_t rank, size_t chunk, unsigne
     hk_tool_plans_print(plans, rank, chunk, depth, text, room);
     fputs(text, to);
     free(text);
+}
+
+size_t plan_count(const hk_tool_op *op, hk_dtype dtype, uint32_t ranks, size_t bytes)
+{
+    const size_t blocks = op->in.holds == HK_TOOL_VECTOR ? 1 : ranks;
+    const size_t fits = bytes / blocks / hk_dtype_size(dtype);
+    return op->in.holds == HK_TOOL_NOTHING ? 0 : fits ? fits : 1;
+}
+
+const char *plan_time_text(double us, char text[32])
+{
+    if (us < 0)
+        snprintf(text, 32, "-");
+    else if (us < 1e3)
+        snprintf(text, 32, "%.1f us", us);
+    else if (us < 1e6)
+        snprintf(text, 32, "%.2f ms", us / 1e3);
+    else
+        snprintf(text, 32, "%.2f s", us / 1e6);
+    return text;
+}
+
+size_t plan_rank_list(struct argp_state *state, char *text, long low, long high, uint32_t *ranks)
+{
+    size_t n = 0;
+    for (char *item; (item = strsep(&text, ",")); n++) {
+        if (n == PLAN_LIST) argp_error(state, "--ranks: %d entries at most", PLAN_LIST);
+        ranks[n] = (uint32_t)tool_number(state, "--ranks", item, low, high);
+    }
+    return n;
+}
+
+size_t plan_size_list(struct argp_state *state, char *text, size_t *bytes)
+{
+    size_t n = 0;
+    for (char *item; (item = strsep(&text, ",")); n++) {
+        if (n == PLAN_LIST) argp_error(state, "--bytes: %d entries at most", PLAN_LIST);
+        bytes[n] = tool_size(state, "--bytes", item);
+    }
+    return n;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket explain: predicts how long each algorithm takes for a call, and says what the limit is. */
 #include "common/output.h"
-#include "plan/plan.h"
+#include "common/plans.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -36,10 +36,7 @@ typedef struct candidate {
 static const struct argp_option options[] = {
     {"ranks", OPT_RANKS, "N", 0, "number of ranks on one host (4)", 1},
     {"wire", OPT_WIRE, "FORMAT", 0, "encode what hosts send each other (`hocket info wire`)", 1},
-    {"hosts", OPT_HOSTS, "HOSTS", 0,
-     "instead of --ranks: how many ranks are on each host, such as 3+2+1, or the host of each "
-     "rank, such as \"0 1 0 2 1 0\"",
-     1},
+    {"hosts", OPT_HOSTS, "HOSTS", 0, PLAN_HOSTS_HELP, 1},
     {"links", OPT_LINKS, "RATES", 0,
      "rate of the hosts' links (1gbit), or a list with one for each host, such as "
      "1gbit,1gbit,100mbit",
@@ -139,15 +136,13 @@ static error_t take(int key, char *text, struct argp_state *state)
 /* false: the algorithm cannot do the call. */
 static bool predict(explain_options *o, const char *name, candidate *c)
 {
-    char error[HK_TOOL_TEXT];
-    hk_tool_report report;
+    hk_tool_cost cost;
     o->call.algorithm = name;
-    hk_tool_plans *plans = hk_tool_plans_build(&o->call, HK_TOOL_ALL_RANKS, error);
+    hk_tool_plans *plans = plan_build_checked(&o->call, &cost);
     if (!plans) return false;
-    hk_tool_plans_check(plans, &report);
-    const bool good = !report.status && hk_tool_plans_predict(plans, &o->rates, &c->time);
+    const bool good = hk_tool_plans_predict(plans, &o->rates, &c->time);
     c->name = name;
-    c->remote = report.cost.remote;
+    c->remote = cost.remote;
     hk_tool_plans_free(plans);
     return good;
 }

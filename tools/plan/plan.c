@@ -40,11 +40,7 @@ static const struct argp_option options[] = {
     {"dtype", OPT_DTYPE, "TYPE", 0, "<types> (f32)", 1},
     {"redop", OPT_REDOP, "OP", 0, "<reductions> (sum)", 1},
     {"root", OPT_ROOT, "R", 0, "root of rooted operations (0)", 1},
-    {"hosts", OPT_HOSTS, "HOSTS", 0,
-     "instead of --ranks: how many ranks are on each host, such as 3+2+1, or the host of each "
-     "rank, "
-     "such as \"0 1 0 2 1 0\"",
-     1},
+    {"hosts", OPT_HOSTS, "HOSTS", 0, PLAN_HOSTS_HELP, 1},
     {"per-host", OPT_PER_HOST, "N", 0, "with --ranks: N consecutive ranks on every host", 1},
     {"dealt", OPT_DEALT, NULL, 0, "with --per-host: round-robin placement", 1},
     {"rates", OPT_RATES, "RATES", 0,
@@ -66,24 +62,6 @@ static const struct argp_option options[] = {
 };
 
 /* ---- Command line */
-
-/* A comma-separated list into one of the two arrays; returns how many. */
-static size_t take_list(struct argp_state *state, const char *option, const char *text,
-                        uint32_t *ranks, size_t *bytes)
-{
-    char copy[512], *rest = copy, *item;
-    size_t n = 0;
-    if (strlen(text) >= sizeof copy) argp_error(state, "%s: that list is too long", option);
-    snprintf(copy, sizeof copy, "%s", text);
-    while ((item = strsep(&rest, ","))) {
-        if (n == PLAN_LIST) argp_error(state, "%s %s: %d entries at most", option, text, PLAN_LIST);
-        if (ranks)
-            ranks[n++] = (uint32_t)tool_number(state, option, item, 1, 4096);
-        else
-            bytes[n++] = tool_size(state, option, item);
-    }
-    return n;
-}
 
 /* Ends the process with the list of names if text is none of them. */
 static void take_name(struct argp_state *state, plan_options *o, const char *text)
@@ -149,7 +127,7 @@ static error_t take_argument(int key, const char *text, struct argp_state *state
     plan_options *o = state->input;
     switch (key) {
     case ARGP_KEY_INIT:
-        state->child_inputs[0] = &o->model;
+        state->child_inputs[0] = &o->rates;
         return 0;
     case ARGP_KEY_ARG:
         if (state->arg_num == 2)
@@ -169,7 +147,7 @@ static error_t take(int key, char *text, struct argp_state *state)
     plan_options *o = state->input;
     switch (key) {
     case OPT_RANKS:
-        o->nranks = take_list(state, "--ranks", text, o->ranks, NULL);
+        o->nranks = plan_rank_list(state, text, 1, 4096, o->ranks);
         break;
     case OPT_RANK:
         o->rank = (uint32_t)tool_number(state, "--rank", text, 0, 4095);
@@ -179,7 +157,7 @@ static error_t take(int key, char *text, struct argp_state *state)
         o->counted = true;
         break;
     case OPT_BYTES:
-        o->nbytes = take_list(state, "--bytes", text, NULL, o->bytes);
+        o->nbytes = plan_size_list(state, text, o->bytes);
         break;
     case OPT_DTYPE:
         o->call.dtype = tool_dtype(state, text);
@@ -372,7 +350,7 @@ static int look(plan_options *o, hk_tool_plans *plans)
         }
         if (o->check) print_proven(&call, &report, steps);
         if (o->check && o->cost) puts("");
-        if (o->cost) plan_print_cost(o, &call, &report.cost);
+        if (o->cost) plan_print_cost(o, plans, &call, &report.cost);
     }
     if (o->showing && (o->check || o->cost)) puts("");
     if (o->showing) code = show(o, plans, &call, steps, blocks);
@@ -393,17 +371,15 @@ static const char doc[] =
 
 static int run(int argc, char **argv)
 {
-    static const struct argp_child children[] = {{&plan_model_argp, 0, NULL, 0}, {0}};
     static const struct argp argp = {.options = options,
-                                     .children = children,
+                                     .children = plan_rate_options,
                                      .parser = take,
                                      .args_doc = "OP ALGO\nOP --compare\nFILE --check",
                                      .doc = doc,
                                      .help_filter = tool_help};
     plan_options o = {.call = {.dtype = HK_F32, .redop = HK_SUM},
                       .rank = HK_TOOL_ALL_RANKS,
-                      .depth = 2,
-                      .model = plan_model_usual};
+                      .depth = 2};
     tool_parse(&argp, argc, argv, 0, &o);
     if (o.compare) {
         plan_compare(&o);

@@ -1,70 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
- * hocket plan: computes the cost of algorithms by their formulas, from their plans, and as an
- * estimated time. */
+ * hocket plan: prints the cost of algorithms by formula and from their plans, and the predicted
+ * time. */
 #include "plan.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
+/* The plans of all ranks grow quadratically, so --compare extrapolates from this many. */
+enum { PREDICTED_RANKS = 128 };
+
 /* Is the call's count that of the full vector, not of one block? */
 static bool whole(const hk_tool_op *op) { return op->in.holds == HK_TOOL_VECTOR; }
-
-size_t plan_count(const hk_tool_op *op, hk_dtype dtype, uint32_t ranks, size_t bytes)
-{
-    const size_t blocks = whole(op) ? 1 : ranks, fits = bytes / blocks / hk_dtype_size(dtype);
-    return op->in.holds == HK_TOOL_NOTHING ? 0 : fits ? fits : 1;
-}
-
-/* ---- The model */
-
-const plan_model plan_model_usual = {15, 20, 2.9, 50, 0.12};
-
-/* The keys are the places of the fields below, from 1. */
-static const struct argp_option model_options[] = {
-    {NULL, 0, NULL, 0, "Estimated time:", 4},
-    {"alpha", 1, "US", 0, "latency: microseconds for each round (15)", 4},
-    {"issue", 2, "US", 0, "microseconds for each message of the busiest rank (20)", 4},
-    {"beta", 3, "GB/S", 0, "bandwidth of a rank (2.9)", 4},
-    {"remote-alpha", 4, "US", 0, "with --hosts: latency between hosts (50)", 4},
-    {"remote-beta", 5, "GB/S", 0,
-     "with --hosts: bandwidth between hosts, which the ranks of a host share (0.12)", 4},
-    {0},
-};
-
-static error_t take_model(int key, char *text, struct argp_state *state)
-{
-    plan_model *m = state->input;
-    double *const fields[] = {&m->alpha, &m->issue, &m->beta, &m->remote_alpha, &m->remote_beta};
-    if (key < 1 || key > (int)(sizeof fields / sizeof *fields)) return ARGP_ERR_UNKNOWN;
-    char option[32];
-    snprintf(option, sizeof option, "--%s", model_options[key].name);
-    double *field = fields[key - 1];
-    const bool rate = field == &m->beta || field == &m->remote_beta;
-    *field = rate ? tool_gb_per_s(state, option, text) : tool_microseconds(state, option, text);
-    return 0;
-}
-
-const struct argp plan_model_argp = {.options = model_options, .parser = take_model};
-
-static double model_us(const plan_model *m, const hk_tool_cost *c, size_t elem)
-{
-    return (double)(c->rounds - c->remote_rounds) * m->alpha +
-           (double)c->remote_rounds * m->remote_alpha + (double)c->messages * m->issue +
-           (double)(c->busiest * elem) / (1e3 * m->beta) +
-           (double)(c->remote * elem) / (1e3 * m->remote_beta);
-}
-
-const char *plan_time_text(double us, char text[32])
-{
-    if (us < 1e3)
-        snprintf(text, 32, "%.1f us", us);
-    else if (us < 1e6)
-        snprintf(text, 32, "%.2f ms", us / 1e3);
-    else
-        snprintf(text, 32, "%.2f s", us / 1e6);
-    return text;
-}
 
 static void row(const char *what, bool stated, uint64_t formula, uint64_t measured)
 {
@@ -77,7 +24,8 @@ static void row(const char *what, bool stated, uint64_t formula, uint64_t measur
            stated && formula != measured ? "  (differs)" : "");
 }
 
-void plan_print_cost(const plan_options *o, const hk_tool_call *call, const hk_tool_cost *m)
+void plan_print_cost(const plan_options *o, const hk_tool_plans *plans, const hk_tool_call *call,
+                     const hk_tool_cost *m)
 {
     hk_tool_cost f = {0};
     char text[32];
@@ -99,21 +47,41 @@ void plan_print_cost(const plan_options *o, const hk_tool_call *call, const hk_t
             call->ranks, call->count);
     if (o->op.has_counts && stated)
         puts("  the formula stands for blocks that are all as long as the longest");
-    printf("  estimated time  %s\n", plan_time_text(model_us(&o->model, m, elem), text));
+    printf("  estimated time  %s\n",
+           plan_time_text(hk_tool_plans_estimate(plans, &o->rates, 0, HK_TERM_ALL), text));
 }
 
-/* By formula. No formula knows hosts, so with them the plans are measured. */
-static bool cost_of(const hk_tool_call *call, hk_tool_cost *cost)
+/* Scales the prediction for PREDICTED_RANKS and the same full vector by the growth of `cost`. */
+static double extrapolate(const plan_options *o, hk_tool_call call, const hk_tool_cost *cost)
 {
-    char error[HK_TOOL_TEXT];
-    hk_tool_report report;
-    if (!call->hosts) return hk_tool_cost_of(call, cost);
-    hk_tool_plans *plans = hk_tool_plans_build(call, HK_TOOL_ALL_RANKS, error);
-    if (!plans) return false;
-    hk_tool_plans_check(plans, &report);
+    hk_tool_cost base;
+    if (!whole(&o->op)) call.count = call.count * call.ranks / PREDICTED_RANKS;
+    call.ranks = PREDICTED_RANKS;
+    call.root = 0;
+    hk_tool_plans *plans = plan_build_checked(&call, &base);
+    if (!plans) return -1;
+    const double latency = hk_tool_plans_estimate(plans, &o->rates, 1, HK_TERM_LATENCY),
+                 smallest = hk_tool_plans_estimate(plans, &o->rates, 1, HK_TERM_ALL),
+                 full = hk_tool_plans_estimate(plans, &o->rates, 0, HK_TERM_ALL);
     hk_tool_plans_free(plans);
-    *cost = report.cost;
-    return !report.status;
+    if (latency < 0 || smallest < 0 || full < 0 || !hk_tool_cost_of(&call, &base)) return -1;
+    return latency * (double)cost->rounds / (double)base.rounds +
+           (smallest - latency) * (double)cost->messages / (double)base.messages +
+           (base.busiest ? (full - smallest) * (double)cost->busiest / (double)base.busiest : 0);
+}
+
+/* Returns the time, or -1. The cost is by formula. No formula knows hosts, so with them the plans
+ * are measured. */
+static double cost_of(const plan_options *o, const hk_tool_call *call, hk_tool_cost *cost)
+{
+    hk_tool_cost measured;
+    if (!call->hosts && !hk_tool_cost_of(call, cost)) return -1;
+    if (!call->hosts && call->ranks > PREDICTED_RANKS) return extrapolate(o, *call, cost);
+    hk_tool_plans *plans = plan_build_checked(call, call->hosts ? cost : &measured);
+    if (!plans) return -1;
+    const double us = hk_tool_plans_estimate(plans, &o->rates, 0, HK_TERM_ALL);
+    hk_tool_plans_free(plans);
+    return us;
 }
 
 /* One line an algorithm; the cheapest by the model is marked. */
@@ -121,8 +89,10 @@ static void compare(const plan_options *o, uint32_t ranks, size_t bytes)
 {
     const size_t elem = hk_dtype_size(o->call.dtype);
     hk_tool_call call = o->call;
-    hk_tool_algo a;
-    double least = -1;
+    const char *names[64];
+    const size_t n = tool_algos(o->op.name, names);
+    hk_tool_cost costs[64];
+    double us[64], least = -1;
     char text[32], hosts[HK_TOOL_HOSTS_TEXT];
     call.ranks = ranks;
     if (hk_tool_uniform_hosts(ranks, o->per_host, o->round_robin, hosts)) call.hosts = hosts;
@@ -131,25 +101,23 @@ static void compare(const plan_options *o, uint32_t ranks, size_t bytes)
            whole(&o->op) ? "vector" : "block");
     printf("  %-20s %6s %8s %15s %15s %14s\n", "algorithm", "rounds", "messages", "busiest, bytes",
            "total, bytes", "estimated time");
-    for (int pass = 0; pass < 2; pass++) {
-        for (size_t i = 0; hk_tool_algo_at(i, &a); i++) {
-            hk_tool_cost c;
-            if (strcmp(a.op, o->op.name)) continue;
-            call.algorithm = a.name;
-            const bool stated = cost_of(&call, &c);
-            const double us = stated ? model_us(&o->model, &c, elem) : -1;
-            if (pass == 0) {
-                if (stated && (least < 0 || us < least)) least = us;
-            } else if (stated) {
-                printf("  %-20s %6llu %8llu %15llu %15llu %14s%s\n", a.name,
-                       (unsigned long long)c.rounds, (unsigned long long)c.messages,
-                       (unsigned long long)(c.busiest * elem), (unsigned long long)(c.total * elem),
-                       plan_time_text(us, text), us <= least ? "  <" : "");
-            } else {
-                printf("  %-20s      - no formula, or not for this call\n", a.name);
-            }
-        }
+    for (size_t i = 0; i < n; i++) {
+        call.algorithm = names[i];
+        us[i] = cost_of(o, &call, &costs[i]);
+        if (us[i] >= 0 && (least < 0 || us[i] < least)) least = us[i];
     }
+    for (size_t i = 0; i < n; i++) {
+        const hk_tool_cost *c = &costs[i];
+        if (us[i] < 0)
+            printf("  %-20s      - no formula, or not for this call\n", names[i]);
+        else
+            printf("  %-20s %6llu %8llu %15llu %15llu %14s%s\n", names[i],
+                   (unsigned long long)c->rounds, (unsigned long long)c->messages,
+                   (unsigned long long)c->busiest * elem, (unsigned long long)c->total * elem,
+                   plan_time_text(us[i], text), us[i] <= least ? "  <" : "");
+    }
+    if (!call.hosts && ranks > PREDICTED_RANKS)
+        printf("  times are extrapolated from %d ranks\n", PREDICTED_RANKS);
 }
 
 void plan_compare(const plan_options *o)
@@ -159,9 +127,11 @@ void plan_compare(const plan_options *o)
             if (r || b) puts("");
             compare(o, o->ranks[r], o->nbytes ? o->bytes[b] : 0);
         }
-    const plan_model *m = &o->model;
-    printf("\nestimated time = rounds * %g us + messages * %g us + busiest / %g GB/s", m->alpha,
-           m->issue, m->beta);
-    if (o->call.hosts) printf("; between hosts %g us and %g GB/s", m->remote_alpha, m->remote_beta);
+    const hk_tool_path *near = &o->rates.near, *far = &o->rates.far;
+    printf("\nestimated time: latency %g us, %g us a message, %g GB/s", near->latency_us,
+           2 * near->message_us, near->gb_per_s);
+    if (o->call.hosts)
+        printf("; between hosts %g us, %g us, %.3g GB/s", far->latency_us, 2 * far->message_us,
+               o->rates.link_gb_per_s);
     puts("; <: the least");
 }

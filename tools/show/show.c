@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
- * hocket show: writes a page that plays algorithms. The page consists of the files in tools/show/
- * and of the plans as text. It reads the plans itself and draws what they do. */
-#include "plan/plan.h"
+ * hocket show: writes a page that plays algorithms. The page consists of the files in page/, the
+ * plans as text and their predicted times. It reads the plans itself and draws what they do. */
+#include "common/plans.h"
 
 #include "common/output.h"
 
@@ -12,14 +12,15 @@
 
 extern const tool_file show_page, show_style, show_program;
 
-enum { MOST_RANKS = 32, MOST_ALGORITHMS = 64 };
+enum { MOST_RANKS = 32, MOST_ALGORITHMS = 64, BLOCK_COUNT = 250 };
+enum { MIN_BYTES = 256, MAX_BYTES = 1 << 30 }; /* the range of the size slider */
 
 typedef struct show_options {
     hk_tool_call call;
     const char *words[2]; /* OP and ALGO, or FILE */
     const char *other;    /* --compare-with */
     const char *language;
-    plan_model model;
+    hk_tool_rates rates;
     int argc;
     char **argv;
     /* What is on the page */
@@ -69,12 +70,13 @@ static void put_hosts(const hk_tool_call *call)
 static void put_call(const show_options *o)
 {
     const hk_tool_call call = call_of(o->plans[0]);
-    const plan_model *m = &o->model;
+    const hk_tool_rates *r = &o->rates;
     printf("{\"op\": \"%s\", \"ranks\": %u, \"root\": %u, ", call.op, call.ranks, call.root);
     put_hosts(&call);
     printf("\"model\": {\"alpha\": %g, \"issue\": %g, \"beta\": %g, \"remoteAlpha\": %g, "
-           "\"remoteBeta\": %g}, \"finding\": ",
-           m->alpha, m->issue, m->beta, m->remote_alpha, m->remote_beta);
+           "\"remoteBeta\": %g}, \"far\": {\"issue\": %g, \"beta\": %g}, \"finding\": ",
+           r->near.latency_us, 2 * r->near.message_us, r->near.gb_per_s, r->far.latency_us,
+           r->link_gb_per_s, 2 * r->far.message_us, r->far.gb_per_s);
     output_json(stdout, o->finding);
     puts("}");
 }
@@ -87,6 +89,29 @@ static const char *summary_of(const hk_tool_call *call)
     return "";
 }
 
+static void put_prediction(const show_options *o, const hk_tool_plans *plans, size_t bytes)
+{
+    printf("%s[%zu", bytes > MIN_BYTES ? "," : "", bytes);
+    for (hk_tool_term term = HK_TERM_ALL; term < HK_TERMS; term++) {
+        const double us = hk_tool_plans_estimate(plans, &o->rates, bytes, term);
+        if (us < 0) argp_failure(NULL, TOOL_COMMUNICATOR, 0, "out of memory");
+        printf(",%g", us);
+    }
+    putchar(']');
+}
+
+/* Writes the rows that page/times.js reads: one for each position of the size slider, and one for
+ * the size of built plans. Plans from a file come first, and may never finish or do nothing. */
+static void put_times(const show_options *o, const hk_tool_plans *plans)
+{
+    const size_t own = sizeof(float) * BLOCK_COUNT * o->call.ranks;
+    if (hk_tool_plans_estimate(o->plans[0], &o->rates, MIN_BYTES, HK_TERM_ALL) <= 0) return;
+    for (size_t bytes = MIN_BYTES; bytes <= MAX_BYTES; bytes *= 2) {
+        put_prediction(o, plans, bytes);
+        if (bytes < own && own < 2 * bytes) put_prediction(o, plans, own);
+    }
+}
+
 static void put_plans(const show_options *o)
 {
     for (size_t i = 0; i < o->n; i++) {
@@ -94,7 +119,9 @@ static void put_plans(const show_options *o)
         printf("<script type=\"text/plain\" class=\"plans\" data-name=\"%s\" data-about=\"",
                call.algorithm);
         put_escaped(summary_of(&call));
-        puts("\">");
+        fputs("\" data-times=\"[", stdout);
+        put_times(o, o->plans[i]);
+        puts("]\">");
         for (uint32_t rank = 0; rank < call.ranks; rank++)
             plan_write(o->plans[i], rank, 0, 0, stdout);
         puts("</script>");
@@ -147,9 +174,11 @@ static void fail(const char *text)
 static void add(show_options *o, const char *algorithm, bool must)
 {
     char error[HK_TOOL_TEXT];
+    hk_tool_report report;
     hk_tool_call call = o->call;
     call.algorithm = algorithm;
     hk_tool_plans *plans = hk_tool_plans_build(&call, HK_TOOL_ALL_RANKS, error);
+    if (plans) hk_tool_plans_check(plans, &report); /* the predictor requires it */
     if (plans && o->n < MOST_ALGORITHMS) o->plans[o->n++] = plans;
     if (!plans && must) fail(error);
 }
@@ -183,7 +212,7 @@ static void collect(show_options *o)
     if (tool_op(o->words[0], &op)) {
         const size_t blocks = op.in.holds == HK_TOOL_VECTOR ? o->call.ranks : 1;
         o->call.op = op.name;
-        o->call.count = op.in.holds == HK_TOOL_NOTHING ? 0 : 250 * blocks;
+        o->call.count = op.in.holds == HK_TOOL_NOTHING ? 0 : BLOCK_COUNT * blocks;
     } else {
         read_file(o);
     }
@@ -203,11 +232,7 @@ static const struct argp_option options[] = {
     {"ranks", OPT_RANKS, "N", 0, "number of ranks, 2 to 32 (8)", 1},
     {"compare-with", OPT_COMPARE, "ALGO", 0, "show this algorithm beside the first one", 1},
     {"root", OPT_ROOT, "R", 0, "root of rooted operations (0)", 1},
-    {"hosts", OPT_HOSTS, "HOSTS", 0,
-     "instead of --ranks: how many ranks are on each host, such as 3+2+1, or the host of each "
-     "rank, "
-     "such as \"0 1 0 2 1 0\"",
-     1},
+    {"hosts", OPT_HOSTS, "HOSTS", 0, PLAN_HOSTS_HELP, 1},
     {"lang", OPT_LANG, "LANG", 0, "language when the page opens: en or zh (en)", 1},
     {0},
 };
@@ -234,7 +259,7 @@ static error_t take(int key, char *text, struct argp_state *state)
         o->language = languages[tool_word(state, "--lang", text, languages, 2)];
         break;
     case ARGP_KEY_INIT:
-        state->child_inputs[0] = &o->model;
+        state->child_inputs[0] = &o->rates;
         break;
     case ARGP_KEY_ARG:
         if (state->arg_num == 2)
@@ -263,15 +288,13 @@ static const char doc[] =
 
 static int run(int argc, char **argv)
 {
-    static const struct argp_child children[] = {{&plan_model_argp, 0, NULL, 0}, {0}};
     static const struct argp argp = {.options = options,
                                      .parser = take,
                                      .args_doc = "OP [ALGO]\nFILE",
                                      .doc = doc,
-                                     .children = children};
+                                     .children = plan_rate_options};
     show_options o = {.call = {.ranks = 8, .dtype = HK_F32, .redop = HK_SUM},
                       .language = "en",
-                      .model = plan_model_usual,
                       .argc = argc,
                       .argv = argv};
     tool_parse(&argp, argc, argv, ARGP_IN_ORDER, &o); /* the page repeats the command */

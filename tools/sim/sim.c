@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket sim: simulates one operation of very many ranks. */
-#include "plan/plan.h"
 #include "sim.h"
 
 #include <stdio.h>
@@ -24,8 +23,8 @@ enum {
 typedef struct sim_options {
     hk_tool_op op;
     const char *algorithm; /* NULL: all */
-    uint32_t ranks[SIM_LIST];
-    size_t bytes[SIM_LIST], nranks, nbytes;
+    uint32_t ranks[PLAN_LIST];
+    size_t bytes[PLAN_LIST], nranks, nbytes;
     hk_tool_cluster cluster;
     bool svg;
 } sim_options;
@@ -79,20 +78,6 @@ static void take_network(struct argp_state *state, const char *text, hk_tool_clu
     c->uplinks = (uint32_t)uplinks;
 }
 
-/* Reads one list; returns how many there are. */
-static size_t take_list(struct argp_state *state, char *text, uint32_t *ranks, size_t *bytes)
-{
-    size_t n = 0;
-    for (char *item; (item = strsep(&text, ",")); n++) {
-        if (n == SIM_LIST) argp_error(state, "%d entries at most", SIM_LIST);
-        if (ranks)
-            ranks[n] = (uint32_t)tool_number(state, "--ranks", item, 2, 1 << 20);
-        else
-            bytes[n] = tool_size(state, "--bytes", item);
-    }
-    return n;
-}
-
 static void take_word(struct argp_state *state, sim_options *o, const char *text)
 {
     const char *names[64];
@@ -125,13 +110,13 @@ static error_t take(int key, char *text, struct argp_state *state)
     hk_tool_cluster *c = &o->cluster;
     switch (key) {
     case OPT_RANKS:
-        o->nranks = take_list(state, text, o->ranks, NULL);
+        o->nranks = plan_rank_list(state, text, 2, 1 << 20, o->ranks);
         break;
     case OPT_PER_HOST:
         c->ranks_per_host = (uint32_t)tool_number(state, "--ranks-per-host", text, 1, 1024);
         break;
     case OPT_BYTES:
-        o->nbytes = take_list(state, text, NULL, o->bytes);
+        o->nbytes = plan_size_list(state, text, o->bytes);
         break;
     case OPT_NETWORK:
         take_network(state, text, c);

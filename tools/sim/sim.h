@@ -4,14 +4,12 @@
 #ifndef HOCKET_TOOL_SIM_H
 #define HOCKET_TOOL_SIM_H
 
-#include "common/tool.h"
-
-enum { SIM_LIST = 16 };
+#include "common/plans.h"
 
 typedef struct sim_row {
     const char *algorithm;
-    hk_tool_simulation at[SIM_LIST]; /* by size; us is 0 where it is not possible */
-    char error[HK_TOOL_TEXT];        /* the first reason */
+    hk_tool_simulation at[PLAN_LIST]; /* by size; us is 0 where it is not possible */
+    char error[HK_TOOL_TEXT];         /* the first reason */
 } sim_row;
 
 /* All algorithms for one number of ranks. */

@@ -8,9 +8,11 @@ const model = {size: 65536, ...call.model};
 const languages = {en: english, zh: chinese};
 const lessMotion = matchMedia('(prefers-reduced-motion: reduce)');
 const known = [...document.querySelectorAll('script.plans')];
-const load = element => Object.assign(replay(call, element.dataset.name, element.textContent),
-                                      {about: element.dataset.about});
+const load = ({dataset, textContent}) => Object.assign(
+    replay(call, dataset.name, textContent),
+    {about: dataset.about, times: JSON.parse(dataset.times)});
 const plays = known.slice(0, 2).map(load);
+const timed = plays[0].times.length > 0; /* otherwise the clock counts rounds */
 let words = languages[document.documentElement.lang];
 let colors;
 let now = 0;          /* microseconds on the clock */
@@ -28,6 +30,7 @@ const nice = value => value >= 1000 ? Math.round(value).toLocaleString('en')
 
 function timeText(us)
 {
+    if (!timed) return '–';
     if (us < 1e3) return `${nice(us)} µs`;
     return us < 1e6 ? `${nice(us / 1e3)} ms` : `${nice(us / 1e6)} s`;
 }
@@ -366,9 +369,12 @@ function reckon()
         const input = $(`#${name}`);
         if (!input) continue;
         input.value = Math.log(model[name]) / Math.log(base);
-        input.previousElementSibling.textContent = text(model[name]);
+        const far = call.hosts && call.far[name] * model[name] / call.model[name];
+        input.previousElementSibling.textContent =
+            text(model[name]) + (far ? words.betweenHosts(text(far)) : '');
     }
     drawLanes();
+    if (!timed) return;
     drawChart();
     const attempt = log => `<button value="${log}">${bytesText(2 ** log)}</button>`;
     const sent = play => bytesText(play.busiest / play.columns * model.size);
@@ -533,6 +539,7 @@ const size = /^(\d+)([KMG]?)$/.exec(wish.get('size'));
 if (size) model.size = Math.min(2 ** 30, size[1] * 1024 ** ' KMG'.indexOf(size[2] || ' '));
 for (let rank = 0; rank < call.ranks; rank++)
     $('#who').add(new Option(rank));
+if (!timed) $('.what').style.display = 'none';
 buildKnobs();
 listen();
 build();

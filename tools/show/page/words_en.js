@@ -181,6 +181,7 @@ const english = (() => {
                 bytes: winner.busiest / winner.columns < loser.busiest / loser.columns
                            ? most(sent(winner), sent(loser))
                            : 'it sends less data between the hosts',
+                path: 'its ranks copy less, or wait less for each other',
             }[reason];
             const times = nice(+factor.toFixed(1));
             const result = factor < 1.03 ? 'there is <b>no difference</b> to speak of'
@@ -189,6 +190,7 @@ const english = (() => {
                               : `${capital(title(never))} is not faster at any size.`;
             return `With ${size}, ${result}. ${turn}`;
         },
+        betweenHosts: value => ` (between hosts ${value})`,
         attempt: (small, large) => `Try ${small} or ${large}.`,
 
         play: 'Play',
@@ -211,7 +213,7 @@ const english = (() => {
             moving: 'sending bytes',
             size: 'Size of the vector',
             alpha: 'Latency: how long the smallest message takes',
-            issue: 'What each message costs the rank that sends it',
+            issue: 'What each message costs its sender and receiver',
             beta: 'Bandwidth: how fast a rank sends',
             remoteAlpha: 'Latency between hosts',
             remoteBeta: 'Bandwidth between hosts, which the ranks of a host share',

@@ -180,6 +180,7 @@ const chinese = (() => {
                 bytes: winner.busiest / winner.columns < loser.busiest / loser.columns
                            ? `它的每个进程最多发 ${sent(winner)}，另一种要 ${sent(loser)}`
                            : '它跨主机传的数据更少',
+                path: '它的进程复制更少，或互相等待更少',
             }[reason];
             const times = nice(+factor.toFixed(1));
             const result = factor < 1.03 ? '两者<b>不相上下</b>'
@@ -188,6 +189,7 @@ const chinese = (() => {
                               : `无论向量多长，${title(never)}都不会更快。`;
             return `向量为 ${size} 时，${result}。${turn}`;
         },
+        betweenHosts: value => `（主机之间 ${value}）`,
         attempt: (small, large) => `试试：${small}、${large}`,
 
         play: '播放',
@@ -209,7 +211,7 @@ const chinese = (() => {
             moving: '传输',
             size: '向量大小',
             alpha: '延迟：最短的消息要多久才到',
-            issue: '每发一条消息，进程自己要花的时间',
+            issue: '每条消息，收发双方一共要花的时间',
             beta: '带宽：一个进程发送数据的速度',
             remoteAlpha: '主机之间的延迟',
             remoteBeta: '主机之间的带宽（同一主机的进程共用）',

@@ -1,0 +1,38 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Options, input and output of the commands that work on plans: explain, plan, show and sim. */
+#ifndef HOCKET_TOOL_PLANS_H
+#define HOCKET_TOOL_PLANS_H
+
+#include "tool.h"
+
+#include <hocket/unstable/estimate.h>
+
+#include <stdio.h>
+
+enum { PLAN_LIST = 16 };
+
+#define PLAN_HOSTS_HELP                                                                            \
+    "instead of --ranks: how many ranks are on each host, such as 3+2+1, or the host of each "     \
+    "rank, such as \"0 1 0 2 1 0\""
+
+/* The predictor's options. The child's input is a hk_tool_rates, which it initializes. */
+extern const struct argp_child plan_rate_options[];
+
+/* Parse up to PLAN_LIST comma-separated values, splitting `text` in place. Return how many. */
+size_t plan_rank_list(struct argp_state *, char *text, long low, long high, uint32_t *ranks);
+size_t plan_size_list(struct argp_state *, char *text, size_t *bytes);
+
+/* Elements of a call whose full vector has so many bytes, as in `hocket perf`. */
+size_t plan_count(const hk_tool_op *, hk_dtype, uint32_t ranks, size_t bytes);
+
+/* 1234567 us as "1.23 s"; a negative time as "-". */
+const char *plan_time_text(double us, char text[32]);
+/* How many ranks the value of --hosts has. */
+uint32_t plan_hosts(struct argp_state *, const char *text);
+/* Plans of all ranks from a file, or - for standard input. Ends the process if there are none. */
+hk_tool_plans *plan_read(const char *command, const char *path);
+/* Builds and checks the plans of all ranks. Returns NULL if the algorithm cannot do the call. */
+hk_tool_plans *plan_build_checked(const hk_tool_call *, hk_tool_cost *measured);
+void plan_write(const hk_tool_plans *, uint32_t rank, size_t chunk, unsigned depth, FILE *to);
+
+#endif
