@@ -19,7 +19,7 @@ TESTS = $(if $(filter check bless,$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 
 .PHONY: all setup demo check python wheel torch-suite clients asan ubsan tsan sanitized bench \
 	faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz docs \
-	docs-check lint clean compat benchmarks
+	docs-check pictures lint clean compat benchmarks
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -93,8 +93,7 @@ faults: all
 
 # Plays the pages of `hocket show` in a browser, and compares what they count with the plans.
 show-check: all
-	@scripts/setup browser
-	@tests/cli/run_show.py $(BUILD_DIR)
+	@scripts/with_browser $(BUILD_DIR) tests/cli/run_show.py $(BUILD_DIR)
 
 # The tests of what depends on the CPU, for aarch64, under qemu.
 aarch64:
@@ -165,6 +164,10 @@ docs-check: all
 	@scripts/docs --check $(BUILD_DIR)/bin/hocket
 	@scripts/check_links
 	@tests/packaging/docs_test.py $(BUILD_DIR)/bin/hocket
+
+# Redraws the algorithms in docs/pictures.
+pictures: all
+	@scripts/with_browser $(BUILD_DIR) scripts/pictures $(BUILD_DIR)/bin/hocket
 
 clean:
 	@rm -rf build build-*

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Pictures of algorithms as SVG, for pages that run no program. scripts/docs has them drawn in a
- * page of `hocket show`, which knows what the ranks hold. */
+ * Pictures of algorithms as SVG, for pages that run no program. scripts/pictures has them drawn in
+ * a page of `hocket show`, which knows what the ranks hold. */
 
 /* '#e98478': what a color of the page is called in any program. */
 function plainColor(color)

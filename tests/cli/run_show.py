@@ -3,14 +3,17 @@
 """Plays the pages of `hocket show` in a browser, and compares what they count with the numbers of
 `hocket plan --cost`.
 
-usage: run_show.py BUILD (after `scripts/setup browser`)
+usage: scripts/with_browser BUILD tests/cli/run_show.py BUILD
 """
 
-import json, re, subprocess, sys, tempfile
+import os
+import re
+import subprocess
+import sys
+import tempfile
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
-from browser import Browser
+from playwright.sync_api import Error, sync_playwright
 
 HOCKET = str(Path(sys.argv[1]).resolve() / "bin/hocket")
 
@@ -29,6 +32,7 @@ COUNT = """(text => {
     const call = JSON.parse(page.querySelector('#call').textContent);
     return Object.fromEntries([...page.querySelectorAll('script.plans')].map(plans => {
         const play = replay(call, plans.dataset.name, plans.textContent);
+        play.times = JSON.parse(plans.dataset.times);
         const held = play.states[play.count].flat().filter(cell => cell && cell.needed);
         if (play.adds && held.some(cell => cell.set !== play.everyone)) return [play.name, null];
         const {count, messages, busiest, total, remoteRounds, remote} = play;
@@ -68,11 +72,12 @@ def cost(*call):
 def same(one, other):
     """Give or take 2 %, which of rounds and messages is nothing.
 
-    Times are printed with three digits, and a page takes all parts of a vector as equally long.
+    Times are printed to 0.1 us, and a page takes all parts of a vector as equally long.
     """
     if not one or not other:
         return one == other
-    return all(abs(a - b) <= b / 50 for a, b in zip([*one[0], one[1]], [*other[0], other[1]]))
+    pairs = zip([*one[0], one[1]], [*other[0], other[1]])
+    return all(abs(a - b) <= max(b / 50, 0.051) for a, b in pairs)
 
 
 def compare_counts(tab):
@@ -81,7 +86,7 @@ def compare_counts(tab):
     cases = wrong = 0
     for op, names in algorithms().items():
         for call in calls:
-            counted = tab.ask(f"{COUNT}({json.dumps(hocket('show', op, *call))})")
+            counted = tab.evaluate(COUNT, hocket("show", op, *call))
             for name in names:
                 mine, theirs = counted.get(name), cost(op, name, *call)
                 cases += 1
@@ -96,10 +101,6 @@ def compare_counts(tab):
 
 NEXT_FRAMES = "new Promise(go => requestAnimationFrame(() => requestAnimationFrame(() => go(now))))"
 FITS = "document.documentElement.scrollWidth <= innerWidth"
-WHEN = """new Promise(go => {
-    const look = () => %s ? go(true) : requestAnimationFrame(look);
-    look();
-})"""
 AT_END_OF_ROUND = "plays.some(play => play.schedule.some(({end}) => isNear(end, now)))"
 FINISHED = """plays.every(play => {
     const cells = play.states[whereIs(play, now)[0]].flat();
@@ -109,43 +110,67 @@ FINISHED = """plays.every(play => {
 
 def use(tab):
     """Yields what a reader expects, and whether it is so."""
-    yield "fits into the window", tab.ask(FITS)
-    yield "begins at the start", tab.ask("now === 0")
-    tab.press("Space")
-    yield "space plays", tab.ask(WHEN % "now > 0")
-    tab.press("Space")
-    yield "space pauses", tab.ask("now") == tab.ask(NEXT_FRAMES)
-    tab.ask("speed = 10")
-    tab.press("ArrowRight")
-    tab.ask(WHEN % "!playing")
-    yield "the right arrow goes to the end of a round", tab.ask(AT_END_OF_ROUND)
-    reached = tab.ask("now")
-    tab.press("ArrowLeft")
-    yield "the left arrow goes back", tab.ask("now") < reached
-    tab.press("End")
-    yield "in the end all is finished", tab.ask(FINISHED)
-    tab.press("Home")
-    yield "Home goes to the start", tab.ask("now === 0")
+    yield "fits into the window", tab.evaluate(FITS)
+    yield "begins at the start", tab.evaluate("now === 0")
+    tab.keyboard.press("Space")
+    yield "space plays", tab.wait_for_function("now > 0")
+    tab.keyboard.press("Space")
+    yield "space pauses", tab.evaluate("now") == tab.evaluate(NEXT_FRAMES)
+    tab.evaluate("speed = 10")
+    tab.keyboard.press("ArrowRight")
+    tab.wait_for_function("!playing")
+    yield "the right arrow goes to the end of a round", tab.evaluate(AT_END_OF_ROUND)
+    reached = tab.evaluate("now")
+    tab.keyboard.press("ArrowLeft")
+    yield "the left arrow goes back", tab.evaluate("now") < reached
+    tab.keyboard.press("End")
+    yield "in the end all is finished", tab.evaluate(FINISHED)
+    tab.keyboard.press("Home")
+    yield "Home goes to the start", tab.evaluate("now === 0")
     for size in (10, 26):
-        tab.ask(f"document.querySelector('#verdict button[value=\"{size}\"]').click()")
-        yield "a click changes the size", tab.ask(f"model.size === 2 ** {size}")
+        tab.click(f"#verdict button[value='{size}']")
+        yield "a click changes the size", tab.evaluate(f"model.size === 2 ** {size}")
+    for slider in tab.locator("#knobs input").all():
+        tab.evaluate("Object.assign(model, call.model, {size: 1024})")
+        times = []
+        for key in ("Home", "End"):
+            slider.press(key)
+            times.append(tab.evaluate("horizon()"))
+        name = slider.get_attribute("id")
+        short, long = reversed(times) if "beta" in name.lower() else times
+        yield f"{name} changes the time", 0 < short < long
     for language in ("zh", "en"):
-        tab.ask("document.querySelector('#language').click()")
-        yield "a click changes the language", tab.ask("words.tag") == language
-        yield "fits in every language", tab.ask(FITS)
-        text = tab.ask("document.querySelector('main').innerText")
+        tab.click("#language")
+        yield "a click changes the language", tab.evaluate("words.tag") == language
+        yield "fits in every language", tab.evaluate(FITS)
+        text = tab.inner_text("main")
         yield "has all words", not re.search("undefined|NaN|null", text)
 
 
+def open_page(browser, page, width=1200, dark=False):
+    """Returns the tab, and a list that collects its errors and its requests for other files."""
+    tab = browser.new_page(
+        viewport={"width": width, "height": 800},
+        is_mobile=width < 600,
+        color_scheme="dark" if dark else "light",
+    )
+    errors, url = [], page.as_uri()
+    tab.on("pageerror", lambda error: errors.append(str(error)))
+    tab.on("console", lambda message: errors.append(message.text))
+    tab.on("request", lambda sent: sent.url == url or errors.append(f"asks for {sent.url}"))
+    tab.goto(url)
+    return tab, errors
+
+
 def problems(browser, page, width, dark):
-    tab = browser.open(page, width=width, dark=dark)
-    found = []
+    tab, found = open_page(browser, page, width, dark)
     try:
-        found += [f"not so: {what}" for what, true in use(tab) if not true]
-    except RuntimeError as error:
+        if not found:
+            found += [f"not so: {what}" for what, true in use(tab) if not true]
+    except Error as error:
         found.append(str(error))
     tab.close()
-    return found + tab.errors + [f"asks for {address}" for address in tab.requests[1:]]
+    return found
 
 
 PAGES = (
@@ -165,11 +190,10 @@ def show_wrong_plans(browser, folder):
     text = hocket("plan", "all_reduce", "ring", "--ranks", 4)
     plans.write_text(text.replace("\n  0  send in[3] -> 1", "", 1))
     page.write_text(hocket("show", plans))
-    tab = browser.open(page)
-    tab.press("End")
-    said = tab.ask("document.querySelector('#finding').innerText")
-    moved = tab.ask("whereIs(plays[0], now)[0]")
-    errors = tab.errors
+    tab, errors = open_page(browser, page)
+    tab.keyboard.press("End")
+    said = tab.inner_text("#finding")
+    moved = tab.evaluate("whereIs(plays[0], now)[0]")
     tab.close()
     print(f"show: plans that are wrong: {said!r}, {moved} rounds, errors: {errors}")
     return bool(said) and moved > 0 and not errors
@@ -178,7 +202,7 @@ def show_wrong_plans(browser, folder):
 # What is wrong with a page; the text, and what takes its place.
 BROKEN = (
     ("a program that fails", r"\nbuild\(\);", "\nbuilt();"),
-    ("a picture from elsewhere", "<h1>", "<img src='http://127.0.0.1:9/x.png'><h1>"),
+    ("a picture from elsewhere", "<h1>", "<img src='x.png'><h1>"),
     ("a key that does nothing", "ArrowRight:", "ArrowWrong:"),
     ("a headline that is too wide", "<h1>", "<h1 style='width: 3000px'>"),
 )
@@ -205,10 +229,11 @@ def play_pages(browser, folder):
 
 def main():
     sys.stdout.reconfigure(line_buffering=True)
-    with tempfile.TemporaryDirectory() as folder, Browser() as browser:
+    with tempfile.TemporaryDirectory() as folder, sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=os.environ["CHROMIUM"])
         page = Path(folder) / "page.html"
         page.write_text(hocket("show", "all_reduce", "ring"))
-        counted = compare_counts(browser.open(page))
+        counted = compare_counts(open_page(browser, page)[0])
         played = play_pages(browser, Path(folder))
         return 0 if show_wrong_plans(browser, Path(folder)) and played and counted else 1
 
