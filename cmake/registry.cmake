@@ -21,7 +21,7 @@ ${externs}
 const ${type} *const ${table}[] = {
 ${entries}    NULL,
 };
-")
+" NEWLINE_STYLE UNIX) # CMake 3.18.0 drops the newlines by default
 endfunction()
 
 hocket_registry(hki_isa hki_isas src/kern kern.h)

@@ -19,7 +19,7 @@ function(hocket_embed name)
 extern const tool_file ${name};
 static const unsigned char text[] = {${bytes}};
 const tool_file ${name} = {text, sizeof text};
-")
+" NEWLINE_STYLE UNIX) # CMake 3.18.0 drops the newlines by default
 endfunction()
 hocket_embed(show_page page.html)
 hocket_embed(show_style style.css)
