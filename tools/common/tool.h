@@ -79,5 +79,7 @@ bool tool_in_job(void);
 void *tool_alloc(size_t bytes);
 
 uint64_t tool_now_ns(void); /* monotonic */
+/* Compares doubles, for qsort. */
+int tool_ascending(const void *a, const void *b);
 
 #endif

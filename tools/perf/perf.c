@@ -70,11 +70,8 @@ static void take_op(struct argp_state *state, perf_options *o, const char *text)
 static void check_algo(struct argp_state *state, perf_options *o)
 {
     const char *names[64];
-    size_t n = 0;
-    hk_tool_algo a;
     if (!o->op) argp_error(state, "--algo: %s has no algorithms", o->name);
-    for (size_t i = 0; hk_tool_algo_at(i, &a); i++)
-        if (!strcmp(a.op, o->name) && n < sizeof names / sizeof *names) names[n++] = a.name;
+    const size_t n = tool_algos(o->name, names);
     o->algo = names[tool_word(state, "--algo", o->algo, names, n)];
 }
 

@@ -43,17 +43,11 @@ uint64_t perf_sum(const perf_run *r, uint64_t mine)
     return mine;
 }
 
-static int ascending(const void *a, const void *b)
-{
-    const double x = *(const double *)a, y = *(const double *)b;
-    return (x > y) - (x < y);
-}
-
 void perf_statistics(const perf_run *r, double *us, size_t n, perf_result *result)
 {
     double s[4] = {0};
     if (n) {
-        qsort(us, n, sizeof *us, ascending);
+        qsort(us, n, sizeof *us, tool_ascending);
         s[0] = us[n / 2];
         s[1] = us[(size_t)((double)n * 0.99)];
         s[2] = us[0];

@@ -210,9 +210,9 @@ static void collect(show_options *o)
 {
     hk_tool_op op;
     if (tool_op(o->words[0], &op)) {
-        const size_t blocks = op.in.holds == HK_TOOL_VECTOR ? o->call.ranks : 1;
+        const size_t bytes = sizeof(float) * BLOCK_COUNT * o->call.ranks;
         o->call.op = op.name;
-        o->call.count = op.in.holds == HK_TOOL_NOTHING ? 0 : BLOCK_COUNT * blocks;
+        o->call.count = plan_count(&op, HK_F32, o->call.ranks, bytes);
     } else {
         read_file(o);
     }

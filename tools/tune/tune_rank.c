@@ -149,12 +149,6 @@ static hk_comm *meet(const tune_job *j, size_t k)
 
 /* ---- Measuring */
 
-static int ascending(const void *a, const void *b)
-{
-    const double x = *(const double *)a, y = *(const double *)b;
-    return (x > y) - (x < y);
-}
-
 /* As the call has it. */
 static size_t count_of(const tune_job *j, const tune_case *c)
 {
@@ -179,7 +173,7 @@ static void time_in_turn(const tune_job *j, const tune_case *c, const size_t *wh
             times[a][k] = (double)(tool_now_ns() - begin) / 1e3 / (double)calls;
         }
     for (size_t a = 0; a < n; a++) {
-        qsort(times[a], rounds, sizeof **times, ascending);
+        qsort(times[a], rounds, sizeof **times, tool_ascending);
         us[a] = times[a][rounds / 2];
     }
     agree(j, us, n);
