@@ -67,6 +67,10 @@ add_dependencies(gpu_memory_test false_cuda)
 set_tests_properties(device_test gpu_memory_test PROPERTIES
                      ENVIRONMENT LD_LIBRARY_PATH=${PROJECT_BINARY_DIR}/false_cuda)
 
+# Only this test's own copy of the handshake reads HOCKET_WIRE_VERSION.
+target_sources(process_test PRIVATE ${PROJECT_SOURCE_DIR}/src/bootstrap/peers.c)
+target_compile_definitions(process_test PRIVATE HOCKET_FAULTS)
+
 # A build with planted faults must be caught by perf, the training example and the conformance
 # suite.
 add_library(hocket_faulty STATIC ${PROJECT_SOURCE_DIR}/src/exec/step.c

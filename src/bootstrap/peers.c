@@ -13,12 +13,6 @@
 #include <string.h>
 #include <unistd.h>
 
-static hk_status no_memory(char text[HKI_RENDEZVOUS_TEXT])
-{
-    snprintf(text, HKI_RENDEZVOUS_TEXT, "out of memory");
-    return HK_NO_MEMORY;
-}
-
 /* ---- The way to the others */
 
 /* While ranks meet, this rank makes progress on its other communicators. A peer may have to finish
@@ -41,7 +35,7 @@ static hk_status open_rendezvous(hki_handshake *h, hki_rendezvous_address *addre
                                  char text[HKI_RENDEZVOUS_TEXT])
 {
     const hki_idle idle = {make_progress, h->engine};
-    if (!(h->proof = hki_map_keys(sizeof *h->proof))) return no_memory(text);
+    if (!(h->proof = hki_map_keys(sizeof *h->proof))) return hki_no_memory(text);
     const hk_status status = h->ranks > 1 ? hki_proof_read(h->proof, address, security, text)
                                           : HK_OK;
     if (status) return status;
@@ -51,12 +45,12 @@ static hk_status open_rendezvous(hki_handshake *h, hki_rendezvous_address *addre
             hki_rendezvous_acquire(address, idle, h->deadline_us, listening, text) < 0)
             return HK_BOOT;
         h->rendezvous = hki_rendezvous_host(listening, address, h->ranks, h->rank, idle);
-        return h->rendezvous ? HK_OK : no_memory(text);
+        return h->rendezvous ? HK_OK : hki_no_memory(text);
     }
     int error;
     h->rendezvous = hki_rendezvous_join(address, h->ranks, h->rank, idle, h->deadline_us, &error,
                                         text);
-    if (error == -ENOMEM) return no_memory(text);
+    if (error == -ENOMEM) return hki_no_memory(text);
     return !error ? HK_OK : error == -ESRCH ? HK_PEER_LOST : HK_BOOT;
 }
 
@@ -91,9 +85,12 @@ static void warn_open(const hki_handshake *h, uint16_t port)
 static void fill_hello(const hki_handshake *h, const char *address, hki_handshake_hello *mine)
 {
     const hki_engine *e = h->engine;
-    const char *wire = hki_env("HOCKET_WIRE_VERSION");
     mine->version = HK_VERSION;
-    mine->wire = wire ? (uint32_t)strtoul(wire, NULL, 10) : HKI_WIRE_VERSION;
+    mine->wire = HKI_WIRE_VERSION;
+#ifdef HOCKET_FAULTS
+    const char *wire = hki_env("HOCKET_WIRE_VERSION");
+    if (wire) mine->wire = (uint32_t)strtoul(wire, NULL, 10);
+#endif
     mine->pid = (int32_t)getpid();
     mine->cpus = hki_cpus();
     /* Others look at the lock to see whether this process lives. */
@@ -159,7 +156,7 @@ static hk_status agree_on_job(hki_handshake *h, char text[HKI_RENDEZVOUS_TEXT])
     h->job = hki_job_new(sodium, cipher, h->hellos[0].key, here);
     for (uint32_t r = 0; r < h->ranks; r++)
         explicit_bzero(h->hellos[r].key, sizeof h->hellos[r].key);
-    return h->job ? HK_OK : no_memory(text);
+    return h->job ? HK_OK : hki_no_memory(text);
 }
 
 static hk_status exchange_hellos(hki_handshake *h, hki_handshake_hello *mine,
@@ -304,7 +301,7 @@ hk_status hki_peers_meet(hki_handshake *h, hki_rendezvous_address *address, bool
     h->descriptors = hki_alloc(2 * h->ranks * sizeof *h->descriptors);
     hki_handshake_outcome outcome = {.ok = 1}, *all = hki_alloc_unset(h->ranks * sizeof *all);
     status = h->hellos && h->peers && h->descriptors && all ? exchange_hellos(h, mine, text)
-                                                            : no_memory(text);
+                                                            : hki_no_memory(text);
     if (!status) {
         warn_open(h, address->port);
         outcome.shares = hki_share_memory(h);
