@@ -25,3 +25,19 @@ const char *hki_codec_name(uint8_t number)
         if (n == number) return hki_codecs[n - 1]->name;
     return "?";
 }
+
+bool hki_wire_parse(const char *text, hki_wire *wire)
+{
+    *wire = (hki_wire){0};
+    if (!text || hki_name_is(text, "off")) return true;
+    wire->codec = hki_codec_find(text);
+    wire->automatic = !wire->codec && hki_name_is(text, "auto");
+    return wire->codec || wire->automatic || hki_is_off(text);
+}
+
+const char *hki_wire_name(const char *text)
+{
+    hki_wire wire;
+    if (!text || !hki_wire_parse(text, &wire)) return NULL;
+    return wire.codec ? wire.codec->name : wire.automatic ? "auto" : "off";
+}

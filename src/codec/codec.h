@@ -38,4 +38,15 @@ const hki_codec *hki_codec_find(const char *name); /* NULL: there is none */
 uint8_t hki_codec_number(const hki_codec *);
 const char *hki_codec_name(uint8_t number);
 
+/* A wire format as settings name it. */
+typedef struct hki_wire {
+    const hki_codec *codec; /* NULL: values travel as they are */
+    bool automatic;         /* as the links are */
+} hki_wire;
+
+/* "off", "auto" or a codec; NULL: off. false: there is none of that name. */
+bool hki_wire_parse(const char *, hki_wire *);
+/* Returns the canonical spelling of such a text, or NULL if it is NULL or unknown. */
+const char *hki_wire_name(const char *);
+
 #endif

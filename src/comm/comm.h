@@ -17,12 +17,6 @@
 /* Longer limits count as this: sums with the time of day must not wrap. */
 #define HKI_NO_LIMIT_US (UINT64_MAX / 16)
 
-/* A wire format as settings name it. */
-typedef struct hki_wire {
-    const hki_codec *codec; /* NULL: values travel as they are */
-    bool automatic;         /* as the links are */
-} hki_wire;
-
 /* hk_config and the environment, resolved. */
 typedef struct hki_settings {
     uint64_t timeout_us, init_timeout_us, stall_us, pace;
@@ -133,8 +127,6 @@ static inline hki_call hki_comm_call(const hk_comm *comm)
 }
 
 /* ---- wire.c */
-/* "off", "auto" or a codec; NULL: off. false: there is none of that name. */
-bool hki_wire_parse(const char *, hki_wire *);
 /* What `auto` is between hosts with such links; 0: they were not measured. NULL: no codec pays. */
 const hki_codec *hki_wire_for_link(uint32_t mb_per_s);
 void hki_wire_log(const hk_comm *); /* on rank 0: what `auto` has come to */

@@ -58,7 +58,8 @@ static uint32_t measure_round(hk_comm *c, int to, int from)
         hki_free(buffer);
         /* The least time, and the longest as the least of what is left of it. */
         uint64_t own[2] = {us, UINT64_MAX - us}, ends[2];
-        if (hki_comm_collective(c, HKI_ALL_REDUCE, own, ends, 2, HK_U64, HK_MIN) || !ends[0]) return 0;
+        if (hki_comm_collective(c, HKI_ALL_REDUCE, own, ends, 2, HK_U64, HK_MIN) || !ends[0])
+            return 0;
         if (again) return (uint32_t)hki_max(bytes / us, 1);
         const uint64_t longest = UINT64_MAX - ends[1];
         const bool enough = ends[0] >= ENOUGH_US || longest >= TOO_LONG_US || bytes == MOST;

@@ -2,7 +2,6 @@
  * Which wire format a call uses: the one that it names, or that of its communicator. */
 #include "comm/comm.h"
 
-#include "base/value.h"
 #include "diag/log.h"
 #include "os/os.h"
 
@@ -17,15 +16,6 @@ enum {
 };
 /* What `auto` chooses: the smallest that is right without a residual. */
 #define AUTOMATIC "int8"
-
-bool hki_wire_parse(const char *text, hki_wire *wire)
-{
-    *wire = (hki_wire){0};
-    if (!text || hki_name_is(text, "off")) return true;
-    wire->codec = hki_codec_find(text);
-    wire->automatic = !wire->codec && hki_name_is(text, "auto");
-    return wire->codec || wire->automatic || hki_is_off(text);
-}
 
 const hki_codec *hki_wire_for_link(uint32_t mb_per_s)
 {

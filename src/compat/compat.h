@@ -5,7 +5,7 @@
 #ifndef HKI_COMPAT_H
 #define HKI_COMPAT_H
 
-#include <hocket/unstable/plan.h>
+#include <hocket/unstable/records.h>
 
 /* Maps the reduction constants of 0.1, 0 to 7, to the current ones. Returns others unchanged. */
 hk_redop hki_compat_redop(hk_redop op);

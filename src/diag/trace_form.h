@@ -11,7 +11,7 @@
 
 #include "base/base.h"
 
-#include <hocket/unstable/plan.h>
+#include <hocket/unstable/records.h>
 
 #define HKI_TRACE_HEAD 128
 #define HKI_TRACE_EVENT 96

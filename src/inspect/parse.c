@@ -7,6 +7,7 @@
 #include "compat/compat.h"
 
 #include <ctype.h>
+#include <hocket/unstable/plan.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -3,6 +3,7 @@
 #include "compat/compat.h"
 #include "plan/layout.h"
 
+#include <hocket/unstable/plan.h>
 #include <stdio.h>
 
 HK_API int hk_tool_knob_at(size_t i, hk_tool_setting *setting)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Exports the value parsers and the settings table to tools. */
-#include "comm/comm.h"
+#include "codec/codec.h"
 #include "os/env.h"
 
 #include <hocket/unstable/settings.h>
@@ -32,12 +32,7 @@ HK_API int hk_tool_bandwidth(const char *text, double unit_bytes_per_s, double *
     return hki_parse_bandwidth(text, unit_bytes_per_s, bytes_per_s);
 }
 
-HK_API const char *hk_tool_wire_name(const char *text)
-{
-    hki_wire wire;
-    if (!text || !hki_wire_parse(text, &wire)) return NULL;
-    return wire.codec ? wire.codec->name : wire.automatic ? "auto" : "off";
-}
+HK_API const char *hk_tool_wire_name(const char *text) { return hki_wire_name(text); }
 
 HK_API int hk_tool_setting_at(size_t i, hk_tool_setting *setting)
 {

@@ -3,6 +3,8 @@
 #include "diag/trace_form.h"
 #include "plan/call.h"
 
+#include <hocket/unstable/plan.h>
+
 HK_API int hk_tool_trace_read(const void *bytes, size_t len, int partial, hk_tool_trace *trace,
                               char error[HK_TOOL_TEXT])
 {

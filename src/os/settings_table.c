@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "os/settings_table.h"
 
-#include <hocket/unstable/plan.h>
+#include <hocket/unstable/records.h>
 #include <inttypes.h>
 #include <pthread.h>
 #include <stdio.h>
@@ -126,7 +126,7 @@ static const hki_setting table[] = {
      .help = "Marks the processes of a job. Set by `hocket run`."},
     {"HOCKET_FAULT", TEXT("flip:rank=R,op=N,byte=B"), .help = "Injects a fault. Test builds only."},
     {"HOCKET_WIRE_VERSION", TEXT("a number"), .must_agree = true,
-     .help = "Simulates another protocol version. For tests only."},
+     .help = "Simulates another protocol version. Test builds only."},
 };
 
 const hki_setting *hki_setting_at(size_t i) { return i < HKI_COUNT(table) ? &table[i] : NULL; }

@@ -12,12 +12,12 @@
  * from the rounded ones, where the rank really began. So `start` adds up moves that are too small
  * for 16 bits. */
 #include "base/wire.h"
+#include "codec/codec.h"
 #include "diag/log.h"
 #include "kern/elem.h"
 #include "train/replacement.h"
 #include "train/train.h"
 
-#include <hocket/unstable/settings.h>
 #include <inttypes.h>
 #include <math.h>
 
@@ -394,7 +394,7 @@ static hk_status agree(const hk_buckets *b, const hk_local_sgd_config *c, hk_sta
 {
     static const char *const names[] = {"every", "warmup", "lr", "momentum", "nesterov", "wire"};
     enum { N = HKI_COUNT(names) };
-    const char *known = hk_tool_wire_name(c->wire), *name = known ? known : c->wire;
+    const char *known = hki_wire_name(c->wire), *name = known ? known : c->wire;
     const double wire = name ? (double)(hki_hash_bytes(1, name, strlen(name)) >> 32) + 1 : 0;
     const double mine[N] = {(double)c->every, (double)c->warmup, c->lr,
                             c->momentum,      c->nesterov != 0,  wire};

@@ -6,8 +6,8 @@
 #include "train/train.h"
 
 #include "base/wire.h"
+#include "codec/codec.h"
 
-#include <hocket/unstable/settings.h>
 #include <stdio.h>
 
 enum { SMALL = 1024, HEAD = 16, PLAIN_BITS = 64 };
@@ -15,14 +15,13 @@ enum { SMALL = 1024, HEAD = 16, PLAIN_BITS = 64 };
 
 void hki_buckets_settle_wire(hk_buckets *b, const hk_buckets_config *c)
 {
-    hk_tool_wire w;
     if (!c->wire) return;
-    const char *name = hk_tool_wire_name(c->wire);
+    const char *name = hki_wire_name(c->wire);
     snprintf(b->wire, sizeof b->wire, "%s", name ? name : c->wire);
     b->feedback = !c->no_feedback;
     b->wire_bits = strcmp(b->wire, "off") ? 0 : PLAIN_BITS;
-    for (size_t i = 0; hk_tool_wire_at(i, &w); i++)
-        if (!strcmp(w.name, b->wire)) b->wire_bits = w.bits;
+    const hki_codec *codec = hki_codec_find(b->wire);
+    if (codec) b->wire_bits = 8.0 * (double)codec->bytes(HKI_CODEC_PIECE) / HKI_CODEC_PIECE;
     for (size_t i = 0; i < b->n; i++)
         b->params[i].small = b->params[i].count < SMALL &&
                              hki_buckets_shorten(b, b->params[i].dtype);

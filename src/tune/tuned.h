@@ -14,7 +14,7 @@
 
 #include "base/base.h"
 
-#include <hocket/unstable/plan.h>
+#include <hocket/unstable/records.h>
 #include <stdio.h>
 
 #define HKI_TUNED_VERSION 1

@@ -8,7 +8,7 @@
 #ifndef HOCKET_PLAN_H
 #define HOCKET_PLAN_H
 
-#include <hocket/hocket.h>
+#include <hocket/unstable/records.h>
 
 #ifdef __cplusplus
 extern "C" {
@@ -100,8 +100,6 @@ HK_API int hk_tool_status_at(size_t i, hk_tool_status *status);
 
 /* ---- Choices */
 
-#define HK_TOOL_TEXT 256
-
 /* Returns the algorithm that a call of `op` with these arguments uses on this communicator, or
  * NULL. That of a vector variant does not depend on `count`. wire: as in hk_options. */
 HK_API const char *hk_tool_algorithm(hk_comm *comm, const char *op, size_t count, hk_dtype dtype,
@@ -112,16 +110,7 @@ HK_API const char *hk_tool_algorithm(hk_comm *comm, const char *op, size_t count
 HK_API double hk_tool_predicted(hk_comm *comm, const char *op, size_t count, hk_dtype dtype,
                                 hk_redop redop, const char *wire);
 
-/* A choice that `hocket tune` has measured: which algorithm is the fastest for calls of `op` by so
- * many ranks of one host. It comes before the built-in choice. */
-typedef struct hk_tool_tuned {
-    char op[24], algorithm[32];
-    uint32_t ranks;
-    int oversubscribed; /* they outnumber the CPUs */
-    uint64_t from, to;  /* bytes of the full vector, both included */
-} hk_tool_tuned;
-
-/* Finds the file of such choices that jobs of this process use: that of HOCKET_TUNE, or one in the
+/* Finds the file of choices that jobs of this process use: that of HOCKET_TUNE, or one in the
  * user's cache folder. Returns 0 if they use none. */
 HK_API int hk_tool_tuned_file(char path[4096]);
 /* Reads choice i of a file. Returns 0 if it does not exist. Then `why` says why jobs on this
@@ -155,7 +144,6 @@ typedef struct hk_tool_call {
     const char *wire;  /* the format in which values travel between hosts. NULL: as they are */
     uint32_t slots;    /* messages of a rank in flight that plans may count on; 0: 2 */
 } hk_tool_call;
-#define HK_TOOL_USUAL_SLOTS 8 /* of a communicator, unless HOCKET_SLOTS is set */
 
 /* Reads such a text: fills host[r] for the first `room` ranks and returns how many there are. 0 and
  * the reason in `error` if it is wrong. */
@@ -320,44 +308,6 @@ typedef struct hk_tool_activity {
 } hk_tool_activity;
 
 /* ---- Traces */
-
-/* A trace file of one rank of one communicator: who wrote it, and its events in the order in which
- * they ended. */
-typedef struct hk_tool_trace {
-    uint64_t uid;   /* the communicator, equal on its ranks */
-    uint64_t owner; /* the process (or thread) that is this rank, equal in its files of other
-                       communicators */
-    uint64_t clock; /* ranks with equal values read the same clock */
-    uint64_t from_ns, to_ns; /* CLOCK_MONOTONIC: communicator created and destroyed */
-    uint32_t rank, ranks;
-    int32_t pid;
-    char host[48];
-    size_t events;
-    uint64_t dropped; /* events that could not be written */
-    int whole;        /* 0: the end is missing; to_ns and dropped are 0 */
-} hk_tool_trace;
-
-enum {
-    HK_EVENT_OPERATION = 1,
-    HK_EVENT_SPAN,
-    HK_EVENT_CALL,
-    HK_EVENT_ISSUE,
-    HK_EVENT_WAIT,
-    HK_EVENT_SENT
-};
-typedef struct hk_tool_event {
-    uint32_t kind; /* HK_EVENT_*: an operation, a user's span, a call that blocked, a call that did
-                      not, a wait in a call, a link's total */
-    uint32_t thread; /* of the caller */
-    uint64_t begin_ns, end_ns;
-    uint64_t started_ns; /* operation: its turn came; begin_ns: issued */
-    uint64_t seq;        /* of an operation, or a call's; sent: messages */
-    uint64_t bytes;      /* of an operation; sent: bytes */
-    uint32_t op, dtype;  /* operation: as hk_tool_op_at */
-    int32_t root, status;
-    char name[40]; /* span: the user's; call: which; operation: algorithm; sent: transport. UTF-8 is
-                      not checked */
-} hk_tool_event;
 
 /* Reads the head and checks every event. Returns 0 and the reason in `error` if the file is
  * invalid. partial: if the end is missing or damaged, accepts what comes before. */
