@@ -77,19 +77,11 @@ void hki_task_status_waiting(const hk_request *t, uint32_t rank, uint64_t now_us
     atomic_store_explicit(&activity->state, HK_STATUS_WAITING, memory_order_relaxed);
 }
 
-void hki_task_status_advance(hki_tasks *tasks)
+void hki_task_status_end_wait(hki_tasks *tasks)
 {
     hk_status_entry *status = tasks->status;
-    if (status->state == HK_STATUS_WAITING) {
-        atomic_store(&tasks->routes->bulletin->activity.state, HK_STATUS_IDLE);
-        HKI_STATUS_SET(status, waiting_for, HK_STATUS_NO_RANK);
-        HKI_STATUS_SET(status, step, 0);
-        HKI_STATUS_SET(status, steps, 0);
-    }
-    const hk_request *next = tasks->first;
-    tasks->shown = next && next->kind == HKI_TASK_GROUP ? hki_task_next(next) : next;
-    if (tasks->shown)
-        hki_task_status_running(tasks, tasks->shown);
-    else
-        HKI_STATUS_SET(status, state, HK_STATUS_IDLE);
+    atomic_store(&tasks->routes->bulletin->activity.state, HK_STATUS_IDLE);
+    HKI_STATUS_SET(status, waiting_for, HK_STATUS_NO_RANK);
+    HKI_STATUS_SET(status, step, 0);
+    HKI_STATUS_SET(status, steps, 0);
 }

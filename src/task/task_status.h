@@ -28,7 +28,18 @@ static inline void hki_task_status_running(hki_tasks *tasks, const hk_request *t
  * converts the timeout clock to CLOCK_MONOTONIC. */
 void hki_task_status_waiting(const hk_request *, uint32_t rank, uint64_t now_us,
                              uint64_t offset_us);
+void hki_task_status_end_wait(hki_tasks *);
+
 /* Shows the next task, if any, after `tasks->shown` has finished and left the list. */
-void hki_task_status_advance(hki_tasks *);
+static inline void hki_task_status_advance(hki_tasks *tasks)
+{
+    if (HKI_UNLIKELY(tasks->status->state == HK_STATUS_WAITING)) hki_task_status_end_wait(tasks);
+    const hk_request *next = tasks->first;
+    tasks->shown = next && next->kind == HKI_TASK_GROUP ? hki_task_next(next) : next;
+    if (tasks->shown)
+        hki_task_status_running(tasks, tasks->shown);
+    else
+        HKI_STATUS_SET(tasks->status, state, HK_STATUS_IDLE);
+}
 
 #endif
