@@ -36,7 +36,7 @@ active proctype reader()
     do
     :: seq > MESSAGES -> break
     :: else ->
-        /* src/net/shm/shm_fifo.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
+        /* src/net/shm/shm_port.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
         /* src/net/shm/shm_fifo.c: atomic_load_explicit(&c->word, memory_order_acquire) == */
         await(READER, WORD(seq), seq, KEPT(2, ACQUIRE));
         load(READER, CELL(seq));

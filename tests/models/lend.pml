@@ -33,7 +33,7 @@ active proctype lender()
 active proctype reader()
 {
     byte failed, payload;
-    /* src/net/shm/shm_fifo.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
+    /* src/net/shm/shm_port.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
     await(READER, WORD, 1, KEPT(3, ACQUIRE));
     load(READER, LENT);
     /* src/net/shm/shm_fifo.c: atomic_thread_fence(memory_order_acquire); */

@@ -34,7 +34,7 @@ active proctype reader()
 {
     byte payload;
     if
-    :: /* src/net/shm/shm_fifo.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
+    :: /* src/net/shm/shm_port.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
         await(READER, WORD, 1, KEPT(4, ACQUIRE));
         load(READER, POSTED);
         use(READER, POSTED, payload);

@@ -52,7 +52,7 @@ proctype sleeper()
             /* src/engine/wait.c: atomic_thread_fence(memory_order_seq_cst); */
             fence(SLEEPER, KEPT(4, SEQ))
         fi;
-        /* src/net/shm/shm_fifo.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
+        /* src/net/shm/shm_port.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
         look(SLEEPER, WORD(seq), word, ACQUIRE);
         if
         :: word != seq -> d_step { bell -> bell = false; see_all(SLEEPER) }

@@ -9,18 +9,6 @@
 
 #define AHEAD ((size_t)1 << 20) /* bytes that are fetched at a time, at most */
 
-/* Can all of its readers fetch the message, as far as is known? */
-bool hki_shm_is_fetchable(shm_port *p, const hki_outgoing *o)
-{
-    for (uint32_t i = 0; i < o->n; i++) {
-        const pair *q = &p->pairs[o->peers[i]];
-        if (!q->view || !has_peer_area(p, o->peers[i]) || atomic_load(&q->acks->refuses) ||
-            !q->view->head->address)
-            return false;
-    }
-    return true;
-}
-
 /* Copies fetched messages to the ring whose readers have asked for it. */
 void hki_shm_copy_what_is_asked(shm_port *p)
 {

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The shared-memory endpoint and its copy-in/copy-out FIFO. The whole small-message path is in this
- * file and its header, so that it is inlined. */
+ * The copy-in/copy-out FIFO: flow control, the payload ring and the small-message fast path. */
 #include "net/shm/shm_port.h"
 
 #include "kern/kern.h"
@@ -10,37 +9,6 @@
 #define CLAIMED 256        /* bytes of payload beside a cell whose lines are claimed early */
 #define FETCHED_EARLY 1024 /* the same for lines that are fetched while the cell is polled */
 #define EACH 1024          /* bytes up to which a small message is written for each reader */
-
-static hki_shm_cell *cells_of(const hki_shm_area *a, uint8_t *base, uint32_t channel,
-                              uint32_t destination)
-{
-    return (hki_shm_cell *)(base + a->lanes) +
-           ((size_t)channel * a->shape.ranks + destination) * HKI_SHM_CELLS;
-}
-
-static hki_shm_overflow *overflow_of(const hki_shm_area *a, uint8_t *base, uint32_t channel,
-                                     uint32_t destination)
-{
-    return (hki_shm_overflow *)(base + a->overflow) +
-           ((size_t)channel * a->shape.ranks + destination) * HKI_SHM_CELLS;
-}
-
-/* The payload of message seq, whose cell is c. */
-static inline uint8_t *beside(hki_shm_cell *c, hki_shm_overflow *overflow, uint32_t seq,
-                              size_t bytes)
-{
-    return bytes <= HKI_SHM_INLINE ? c->payload : overflow[seq % HKI_SHM_CELLS].payload;
-}
-
-static hki_shm_ack *ack_at(const hki_shm_area *a, uint8_t *base, uint32_t channel, uint32_t source)
-{
-    return &((hki_shm_ack *)(base + a->acks))[(size_t)channel * a->shape.ranks + source];
-}
-
-static uint8_t *ring_of(const hki_shm_area *a, uint8_t *base, uint32_t channel)
-{
-    return base + a->slots + channel * a->ring_bytes;
-}
 
 /* The peer's side of a pair, once its area is there. */
 __attribute__((noinline)) bool hki_shm_find_peer_area(shm_port *p, uint32_t peer)
@@ -65,7 +33,7 @@ __attribute__((noinline)) bool hki_shm_find_peer_area(shm_port *p, uint32_t peer
 
 /* Has peer acknowledged message seq? Looks at the peer's memory only when what was seen last does
  * not settle it. */
-static __attribute__((noinline)) bool passed(shm_port *p, uint32_t peer, uint32_t seq)
+__attribute__((noinline)) bool hki_shm_passed(shm_port *p, uint32_t peer, uint32_t seq)
 {
     pair *q = &p->pairs[peer];
     HKI_DEBUG_ASSERT((int32_t)(q->sent - seq) >= 0);
@@ -78,12 +46,6 @@ static __attribute__((noinline)) bool passed(shm_port *p, uint32_t peer, uint32_
     return (int32_t)(q->acked - seq) >= 0;
 }
 
-/* To be called whenever this rank has to wait for another. */
-static inline void serve(shm_port *p)
-{
-    if (HKI_UNLIKELY(p->fetched > p->first)) hki_shm_copy_what_is_asked(p);
-}
-
 /* Have all readers of a message passed it? */
 static bool all_passed(shm_port *p, uint64_t parcel)
 {
@@ -91,7 +53,7 @@ static bool all_passed(shm_port *p, uint64_t parcel)
     HKI_DEBUG_ASSERT(p->first <= parcel && parcel < p->last);
     const reader *r = p->readers + (parcel % PARCELS) * p->port.ranks;
     for (; c->readers; c->readers--)
-        if (!passed(p, r[c->readers - 1].peer, r[c->readers - 1].seq)) {
+        if (!hki_shm_passed(p, r[c->readers - 1].peer, r[c->readers - 1].seq)) {
             p->port.holder = r[c->readers - 1].peer;
             serve(p);
             return false;
@@ -107,21 +69,9 @@ static bool reclaim(shm_port *p)
     return true;
 }
 
-/* No cell is left for another message to peer, which has to go on first. */
-static inline bool is_full(shm_port *p, uint32_t peer)
-{
-    const pair *q = &p->pairs[peer];
-    if (HKI_LIKELY(q->sent - q->acked < HKI_SHM_CELLS) ||
-        passed(p, peer, q->sent + 1 - HKI_SHM_CELLS))
-        return false;
-    p->port.holder = peer;
-    serve(p);
-    return true;
-}
-
 /* The ring's first turn takes memory from the system, in larger portions than pages. */
-static uint64_t touch_ring(const shm_port *p, const uint8_t *ring, uint64_t touched, uint64_t end,
-                           bool write)
+uint64_t hki_shm_touch_ring(const shm_port *p, const uint8_t *ring, uint64_t touched, uint64_t end,
+                            bool write)
 {
     const uint64_t to = hki_min(p->ring_lines, hki_round_up(end, HKI_SHM_RING / 4 / HKI_LINE));
     hki_populate((uint8_t *)(uintptr_t)ring + touched * HKI_LINE, (to - touched) * HKI_LINE, write);
@@ -148,59 +98,9 @@ bool hki_shm_make_room(shm_port *p, uint64_t n)
     p->head = begin;
     const uint64_t end = (begin & (size - 1)) + n;
     HKI_DEBUG_ASSERT(end <= size);
-    if (HKI_UNLIKELY(end > p->touched)) p->touched = touch_ring(p, p->ring, p->touched, end, true);
+    if (HKI_UNLIKELY(end > p->touched))
+        p->touched = hki_shm_touch_ring(p, p->ring, p->touched, end, true);
     return true;
-}
-
-/* Does it travel in its cell or overflow cell? What has several readers and is too long for their
- * cells is written once, to the ring. */
-static inline bool travels_beside(const hki_outgoing *o)
-{
-    return o->bytes <= HKI_SHM_INLINE ||
-           (o->bytes <= HKI_SHM_OVERFLOW && o->n == 1 && !o->lent && !o->ordinal);
-}
-
-static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
-{
-    shm_port *p = (shm_port *)port;
-    HKI_ASSERT(o->bytes <= port->slot_bytes);
-    for (uint32_t i = 0; i < o->n; i++)
-        if (is_full(p, o->peers[i])) return HKI_NOT_YET;
-    places->n = places->cached = 1;
-    p->lent_at = 0;
-    if (!travels_beside(o)) {
-        if (o->lent || o->ordinal) return hki_shm_reserve_outside(p, o, places);
-        if (!hki_shm_make_room(p, lines_for(o->bytes))) return HKI_NOT_YET;
-        places->at[0] = head_of(p);
-        places->cached = !port->streams;
-        return HKI_GO;
-    }
-    const pair *q = &p->pairs[o->peers[0]];
-    const uint32_t seq = q->sent + 1;
-    places->at[0] = o->n == 1 ? beside(&q->out[seq % HKI_SHM_CELLS], q->overflow_out, seq, o->bytes)
-                              : p->scratch;
-    return HKI_GO;
-}
-
-/* Word by word, as the scratch was written: a wider load would wait for the narrower stores before
- * it. */
-static void copy_words(uint8_t *to, const uint8_t *from, size_t bytes)
-{
-    for (size_t at = 0; at < bytes; at += 8)
-        memcpy(to + at, from + at, 8);
-}
-
-static void commit_beside(shm_port *p, const hki_outgoing *o)
-{
-    for (uint32_t i = 0; i < o->n; i++) {
-        pair *q = &p->pairs[o->peers[i]];
-        const uint32_t seq = ++q->sent;
-        hki_shm_cell *c = &q->out[seq % HKI_SHM_CELLS];
-        if (o->n > 1) copy_words(c->payload, p->scratch, o->bytes);
-        c->bytes = (uint32_t)o->bytes;
-        c->place = INLINE;
-        PUBLISH(p, q, &c->word, seq | o->fingerprint << 32);
-    }
 }
 
 static inline void send_one(shm_port *p, uint32_t peer, const void *payload, size_t bytes,
@@ -229,7 +129,7 @@ static inline void send_one(shm_port *p, uint32_t peer, const void *payload, siz
 }
 
 /* Through the ring, with nothing lent, put or posted. */
-static void commit_ring(shm_port *p, const hki_outgoing *o)
+void hki_shm_commit_ring(shm_port *p, const hki_outgoing *o)
 {
     const uint32_t place = (uint32_t)(p->head & (p->ring_lines - 1));
     reader *r = p->readers + (p->last % PARCELS) * p->port.ranks;
@@ -256,13 +156,13 @@ static __attribute__((noinline)) bool send_by_ring(shm_port *p, const uint32_t *
 {
     if (!hki_shm_make_room(p, lines_for(bytes))) return false;
     (p->port.streams ? hki_copy_streaming : hki_copy)(head_of(p), payload, bytes);
-    commit_ring(
+    hki_shm_commit_ring(
         p, &(hki_outgoing){.peers = peers, .n = n, .bytes = bytes, .fingerprint = fingerprint});
     return true;
 }
 
-static hki_go send_small(hki_port *port, const uint32_t *peers, uint32_t n, const void *payload,
-                         size_t bytes, uint64_t fingerprint)
+hki_go hki_shm_send_small(hki_port *port, const uint32_t *peers, uint32_t n, const void *payload,
+                          size_t bytes, uint64_t fingerprint)
 {
     shm_port *p = (shm_port *)port;
     HKI_DEBUG_ASSERT(n && bytes <= port->small_bytes && !port->status);
@@ -279,30 +179,7 @@ static hki_go send_small(hki_port *port, const uint32_t *peers, uint32_t n, cons
     return HKI_GO;
 }
 
-/* Has every destination a cell left, as after a reserve? */
-static inline bool has_cells(const shm_port *p, const hki_outgoing *o)
-{
-    for (uint32_t i = 0; i < o->n; i++)
-        if (p->pairs[o->peers[i]].sent - p->pairs[o->peers[i]].acked >= HKI_SHM_CELLS) return false;
-    return true;
-}
-
-static uint64_t commit(hki_port *port, const hki_outgoing *o)
-{
-    shm_port *p = (shm_port *)port;
-    HKI_DEBUG_ASSERT(!port->status && has_cells(p, o)); /* there was a reserve */
-    port->stats.messages_sent += o->n;
-    port->stats.bytes_sent += o->n * o->bytes;
-    if (travels_beside(o))
-        commit_beside(p, o);
-    else if (o->lent || o->ordinal)
-        return hki_shm_commit_outside(p, o);
-    else
-        commit_ring(p, o);
-    return 0;
-}
-
-static bool settled(hki_port *port, uint64_t mark, bool up_to)
+bool hki_shm_settled(hki_port *port, uint64_t mark, bool up_to)
 {
     shm_port *p = (shm_port *)port;
     HKI_DEBUG_ASSERT(mark && mark <= p->last);
@@ -311,62 +188,7 @@ static bool settled(hki_port *port, uint64_t mark, bool up_to)
     return p->first >= mark || all_passed(p, mark - 1);
 }
 
-static bool lendable(hki_port *port, const void *memory, size_t bytes, bool fetched)
-{
-    return (fetched && bytes >= HKI_SHM_FETCHED) ||
-           hki_segment_has(((shm_port *)port)->area->segment, memory, bytes);
-}
-
-static __attribute__((noinline)) hki_go peek_outside(shm_port *p, uint32_t peer,
-                                                     const hki_shm_cell *c, hki_msg *m)
-{
-    pair *q = &p->pairs[peer];
-    const uint32_t bytes = c->bytes, place = __atomic_load_n(&c->place, __ATOMIC_ACQUIRE);
-    m->bytes = bytes;
-    m->placed = false;
-    m->fingerprint = c->fingerprint;
-    m->mask = UINT64_MAX;
-    if (HKI_LIKELY(!c->posted && place < p->ring_lines && bytes <= p->port.slot_bytes &&
-                   (p->ring_lines - place) * HKI_LINE >= bytes)) {
-        const uint64_t end = place + lines_for(bytes);
-        if (HKI_UNLIKELY(end > q->touched))
-            q->touched = touch_ring(p, q->ring, q->touched, end, false);
-        m->data = q->ring + (size_t)place * HKI_LINE;
-    } else if (bytes > p->port.slot_bytes || !hki_shm_locate(p, peer, c, place, m)) {
-        if (hki_shm_area_left(p->area, peer)) return HKI_NOT_YET; /* its memory is another's */
-        hki_port_break(&p->port, HK_CORRUPT, peer);
-        return HKI_BROKEN;
-    } else if (!m->data && !m->placed) {
-        serve(p); /* both may have asked each other */
-        return HKI_NOT_YET;
-    }
-    return HKI_GO;
-}
-
-static hki_go peek(hki_port *port, uint32_t peer, hki_msg *m)
-{
-    shm_port *p = (shm_port *)port;
-    pair *q = &p->pairs[peer];
-    if (HKI_UNLIKELY(!q->in) && !hki_shm_find_peer_area(p, peer)) return HKI_NOT_YET;
-    const uint32_t seq = q->taken + 1;
-    hki_shm_cell *c = &q->in[seq % HKI_SHM_CELLS];
-    const uint64_t word = atomic_load_explicit(&c->word, memory_order_acquire);
-    if ((uint32_t)word != seq) {
-        serve(p);
-        return HKI_NOT_YET;
-    }
-    const uint32_t bytes = c->bytes;
-    if (HKI_UNLIKELY(place_of(c) != INLINE || bytes > HKI_SHM_OVERFLOW))
-        return peek_outside(p, peer, c, m);
-    m->bytes = bytes;
-    m->placed = false;
-    m->data = beside(c, q->overflow_in, seq, bytes);
-    m->fingerprint = word >> 32;
-    m->mask = UINT32_MAX;
-    return HKI_GO;
-}
-
-/* The same of one that is in the ring, if that part was read before. */
+/* The payload of a message in the ring, if that part was read before. */
 static const void *glance_at_ring(const pair *q, const hki_shm_cell *c, size_t bytes,
                                   uint64_t fingerprint)
 {
@@ -376,7 +198,7 @@ static const void *glance_at_ring(const pair *q, const hki_shm_cell *c, size_t b
     return known ? q->ring + (size_t)place * HKI_LINE : NULL;
 }
 
-static const void *glance(hki_port *port, uint32_t peer, size_t bytes, uint64_t fingerprint)
+const void *hki_shm_glance(hki_port *port, uint32_t peer, size_t bytes, uint64_t fingerprint)
 {
     const shm_port *p = (const shm_port *)port;
     const pair *q = &p->pairs[peer];
@@ -405,7 +227,7 @@ static void check_lender(shm_port *p, uint32_t peer)
     if (h && atomic_load(&h->state) == HKI_RANK_FAILED) hki_port_break(&p->port, HK_ABORTED, peer);
 }
 
-static void release(hki_port *port, uint32_t peer)
+void hki_shm_release(hki_port *port, uint32_t peer)
 {
     shm_port *p = (shm_port *)port;
     pair *q = &p->pairs[peer];
@@ -430,63 +252,4 @@ static void release(hki_port *port, uint32_t peer)
     }
     if (HKI_UNLIKELY(place == LENT || place == FETCHED)) check_lender(p, peer);
     PUBLISH(p, q, &q->ack->seq, seq);
-}
-
-static uint32_t unread(hki_port *port, uint32_t peer)
-{
-    shm_port *p = (shm_port *)port;
-    const pair *q = &p->pairs[peer];
-    return passed(p, peer, q->sent) ? 0 : q->sent - q->acked;
-}
-
-static void close_port(hki_port *port)
-{
-    shm_port *p = (shm_port *)port;
-    hki_free(p->pairs);
-    hki_free(p->readers);
-    hki_free(p->theirs);
-    hki_free(p->put_at);
-    hki_free(p->expected);
-    hki_free(p->ahead);
-    hki_free(p);
-}
-
-static const hki_port_ops ops = {reserve, send_small, commit,  settled, lendable,   peek,
-                                 glance,  hki_shm_expect, release, unread,  close_port, NULL};
-
-hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
-{
-    const hki_shape *s = &a->shape;
-    HKI_ASSERT(a->base && channel < s->channels);
-    shm_port *p = hki_alloc(sizeof *p);
-    if (!p) return NULL;
-    p->port =
-        (hki_port){.ops = &ops, .ranks = s->ranks, .rank = s->rank, .slot_bytes = s->slot_bytes};
-    p->port.small_bytes = hki_min(s->slot_bytes, HKI_SHM_SMALL);
-    p->area = a;
-    p->channel = channel;
-    p->ring = ring_of(a, a->base, channel);
-    p->ring_lines = a->ring_bytes / HKI_LINE;
-    p->pairs = hki_alloc(s->ranks * sizeof *p->pairs);
-    p->readers = hki_alloc_unset((size_t)PARCELS * s->ranks * sizeof *p->readers);
-    p->theirs = hki_alloc(2 * POSTED * s->ranks * sizeof *p->theirs);
-    p->put_at = hki_alloc(s->ranks * sizeof *p->put_at);
-    p->expected = hki_alloc(s->ranks * sizeof *p->expected);
-    p->ahead = hki_alloc(s->ranks * sizeof *p->ahead);
-    if (!p->pairs || !p->readers || !p->theirs || !p->put_at || !p->expected || !p->ahead) {
-        close_port(&p->port);
-        return NULL;
-    }
-    p->ours = p->theirs + POSTED * s->ranks;
-    for (uint32_t r = 0; r < s->ranks; r++) {
-        hki_view *v = a->peers[r]->view;
-        p->pairs[r] = (pair){.out = cells_of(a, a->base, channel, r),
-                             .overflow_out = overflow_of(a, a->base, channel, r),
-                             .ack = ack_at(a, a->base, channel, r),
-                             .view = v};
-        /* Known before its area is: a rank may sleep before it has heard of this communicator, or
-         * be sent to and never heard. */
-        p->pairs[r].asleep = &(v ? v->head : hki_segment_head_of(a->segment->base))->asleep;
-    }
-    return &p->port;
 }

@@ -98,6 +98,15 @@ typedef struct shm_port {
 /* ---- shm_fifo.c */
 bool hki_shm_find_peer_area(shm_port *, uint32_t peer);
 bool hki_shm_make_room(shm_port *, uint64_t n);
+bool hki_shm_passed(shm_port *p, uint32_t peer, uint32_t seq);
+uint64_t hki_shm_touch_ring(const shm_port *p, const uint8_t *ring, uint64_t touched, uint64_t end,
+                            bool write);
+void hki_shm_commit_ring(shm_port *p, const hki_outgoing *o);
+hki_go hki_shm_send_small(hki_port *port, const uint32_t *peers, uint32_t n, const void *payload,
+                          size_t bytes, uint64_t fingerprint);
+bool hki_shm_settled(hki_port *port, uint64_t mark, bool up_to);
+const void *hki_shm_glance(hki_port *port, uint32_t peer, size_t bytes, uint64_t fingerprint);
+void hki_shm_release(hki_port *port, uint32_t peer);
 
 /* ---- shm_zero_copy.c */
 hki_go hki_shm_reserve_outside(shm_port *, const hki_outgoing *, hki_places *);
@@ -105,7 +114,6 @@ uint64_t hki_shm_commit_outside(shm_port *, const hki_outgoing *);
 bool hki_shm_locate(shm_port *, uint32_t peer, const hki_shm_cell *, uint32_t place, hki_msg *);
 
 /* ---- shm_cma.c */
-bool hki_shm_is_fetchable(shm_port *, const hki_outgoing *);
 void hki_shm_copy_what_is_asked(shm_port *);
 void hki_shm_expect(hki_port *, uint32_t peer, void *place, size_t bytes, size_t ahead,
                     uint64_t fingerprint);
@@ -145,5 +153,55 @@ static inline void wake(const shm_port *p, const pair *q)
         }                                                                                          \
         wake(p, q);                                                                                \
     } while (0)
+
+static inline hki_shm_cell *cells_of(const hki_shm_area *a, uint8_t *base, uint32_t channel,
+                                     uint32_t destination)
+{
+    return (hki_shm_cell *)(base + a->lanes) +
+           ((size_t)channel * a->shape.ranks + destination) * HKI_SHM_CELLS;
+}
+
+static inline hki_shm_overflow *overflow_of(const hki_shm_area *a, uint8_t *base, uint32_t channel,
+                                            uint32_t destination)
+{
+    return (hki_shm_overflow *)(base + a->overflow) +
+           ((size_t)channel * a->shape.ranks + destination) * HKI_SHM_CELLS;
+}
+
+/* The payload of message seq, whose cell is c. */
+static inline uint8_t *beside(hki_shm_cell *c, hki_shm_overflow *overflow, uint32_t seq,
+                              size_t bytes)
+{
+    return bytes <= HKI_SHM_INLINE ? c->payload : overflow[seq % HKI_SHM_CELLS].payload;
+}
+
+static inline hki_shm_ack *ack_at(const hki_shm_area *a, uint8_t *base, uint32_t channel,
+                                  uint32_t source)
+{
+    return &((hki_shm_ack *)(base + a->acks))[(size_t)channel * a->shape.ranks + source];
+}
+
+static inline uint8_t *ring_of(const hki_shm_area *a, uint8_t *base, uint32_t channel)
+{
+    return base + a->slots + channel * a->ring_bytes;
+}
+
+/* To be called whenever this rank has to wait for another. */
+static inline void serve(shm_port *p)
+{
+    if (HKI_UNLIKELY(p->fetched > p->first)) hki_shm_copy_what_is_asked(p);
+}
+
+/* No cell is left for another message to peer, which has to go on first. */
+static inline bool is_full(shm_port *p, uint32_t peer)
+{
+    const pair *q = &p->pairs[peer];
+    if (HKI_LIKELY(q->sent - q->acked < HKI_SHM_CELLS) ||
+        hki_shm_passed(p, peer, q->sent + 1 - HKI_SHM_CELLS))
+        return false;
+    p->port.holder = peer;
+    serve(p);
+    return true;
+}
 
 #endif

@@ -59,12 +59,24 @@ static uint32_t find_posted(shm_port *p, const hki_outgoing *o, void **at)
     return n;
 }
 
+/* Can all of its readers fetch the message, as far as is known? */
+static bool is_fetchable(shm_port *p, const hki_outgoing *o)
+{
+    for (uint32_t i = 0; i < o->n; i++) {
+        const pair *q = &p->pairs[o->peers[i]];
+        if (!q->view || !has_peer_area(p, o->peers[i]) || atomic_load(&q->acks->refuses) ||
+            !q->view->head->address)
+            return false;
+    }
+    return true;
+}
+
 /* Where the payload is lent, if it is. */
 static void lend(shm_port *p, const hki_outgoing *o)
 {
     p->lent_by = LENT;
     if (hki_segment_find(p->area->segment, o->lent, o->bytes, &p->lent_at) || !o->fetched ||
-        o->bytes < HKI_SHM_FETCHED || !hki_shm_is_fetchable(p, o))
+        o->bytes < HKI_SHM_FETCHED || !is_fetchable(p, o))
         return;
     p->lent_by = FETCHED;
     p->lent_at = (uintptr_t)o->lent;

@@ -1,0 +1,202 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * The shared-memory endpoint: passes each message to its protocol. */
+#include "net/shm/shm_port.h"
+
+#include <string.h>
+
+/* Does it travel in its cell or overflow cell? What has several readers and is too long for their
+ * cells is written once, to the ring. */
+static inline bool travels_beside(const hki_outgoing *o)
+{
+    return o->bytes <= HKI_SHM_INLINE ||
+           (o->bytes <= HKI_SHM_OVERFLOW && o->n == 1 && !o->lent && !o->ordinal);
+}
+
+static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
+{
+    shm_port *p = (shm_port *)port;
+    HKI_ASSERT(o->bytes <= port->slot_bytes);
+    for (uint32_t i = 0; i < o->n; i++)
+        if (is_full(p, o->peers[i])) return HKI_NOT_YET;
+    places->n = places->cached = 1;
+    p->lent_at = 0;
+    if (!travels_beside(o)) {
+        if (o->lent || o->ordinal) return hki_shm_reserve_outside(p, o, places);
+        if (!hki_shm_make_room(p, lines_for(o->bytes))) return HKI_NOT_YET;
+        places->at[0] = head_of(p);
+        places->cached = !port->streams;
+        return HKI_GO;
+    }
+    const pair *q = &p->pairs[o->peers[0]];
+    const uint32_t seq = q->sent + 1;
+    places->at[0] = o->n == 1 ? beside(&q->out[seq % HKI_SHM_CELLS], q->overflow_out, seq, o->bytes)
+                              : p->scratch;
+    return HKI_GO;
+}
+
+/* Word by word, as the scratch was written: a wider load would wait for the narrower stores before
+ * it. */
+static void copy_words(uint8_t *to, const uint8_t *from, size_t bytes)
+{
+    for (size_t at = 0; at < bytes; at += 8)
+        memcpy(to + at, from + at, 8);
+}
+
+static void commit_beside(shm_port *p, const hki_outgoing *o)
+{
+    for (uint32_t i = 0; i < o->n; i++) {
+        pair *q = &p->pairs[o->peers[i]];
+        const uint32_t seq = ++q->sent;
+        hki_shm_cell *c = &q->out[seq % HKI_SHM_CELLS];
+        if (o->n > 1) copy_words(c->payload, p->scratch, o->bytes);
+        c->bytes = (uint32_t)o->bytes;
+        c->place = INLINE;
+        PUBLISH(p, q, &c->word, seq | o->fingerprint << 32);
+    }
+}
+
+/* Has every destination a cell left, as after a reserve? */
+static inline bool has_cells(const shm_port *p, const hki_outgoing *o)
+{
+    for (uint32_t i = 0; i < o->n; i++)
+        if (p->pairs[o->peers[i]].sent - p->pairs[o->peers[i]].acked >= HKI_SHM_CELLS) return false;
+    return true;
+}
+
+static uint64_t commit(hki_port *port, const hki_outgoing *o)
+{
+    shm_port *p = (shm_port *)port;
+    HKI_DEBUG_ASSERT(!port->status && has_cells(p, o)); /* there was a reserve */
+    port->stats.messages_sent += o->n;
+    port->stats.bytes_sent += o->n * o->bytes;
+    if (travels_beside(o))
+        commit_beside(p, o);
+    else if (o->lent || o->ordinal)
+        return hki_shm_commit_outside(p, o);
+    else
+        hki_shm_commit_ring(p, o);
+    return 0;
+}
+
+static bool lendable(hki_port *port, const void *memory, size_t bytes, bool fetched)
+{
+    return (fetched && bytes >= HKI_SHM_FETCHED) ||
+           hki_segment_has(((shm_port *)port)->area->segment, memory, bytes);
+}
+
+static __attribute__((noinline)) hki_go peek_outside(shm_port *p, uint32_t peer,
+                                                     const hki_shm_cell *c, hki_msg *m)
+{
+    pair *q = &p->pairs[peer];
+    const uint32_t bytes = c->bytes, place = __atomic_load_n(&c->place, __ATOMIC_ACQUIRE);
+    m->bytes = bytes;
+    m->placed = false;
+    m->fingerprint = c->fingerprint;
+    m->mask = UINT64_MAX;
+    if (HKI_LIKELY(!c->posted && place < p->ring_lines && bytes <= p->port.slot_bytes &&
+                   (p->ring_lines - place) * HKI_LINE >= bytes)) {
+        const uint64_t end = place + lines_for(bytes);
+        if (HKI_UNLIKELY(end > q->touched))
+            q->touched = hki_shm_touch_ring(p, q->ring, q->touched, end, false);
+        m->data = q->ring + (size_t)place * HKI_LINE;
+    } else if (bytes > p->port.slot_bytes || !hki_shm_locate(p, peer, c, place, m)) {
+        if (hki_shm_area_left(p->area, peer)) return HKI_NOT_YET; /* its memory is another's */
+        hki_port_break(&p->port, HK_CORRUPT, peer);
+        return HKI_BROKEN;
+    } else if (!m->data && !m->placed) {
+        serve(p); /* both may have asked each other */
+        return HKI_NOT_YET;
+    }
+    return HKI_GO;
+}
+
+static hki_go peek(hki_port *port, uint32_t peer, hki_msg *m)
+{
+    shm_port *p = (shm_port *)port;
+    pair *q = &p->pairs[peer];
+    if (HKI_UNLIKELY(!q->in) && !hki_shm_find_peer_area(p, peer)) return HKI_NOT_YET;
+    const uint32_t seq = q->taken + 1;
+    hki_shm_cell *c = &q->in[seq % HKI_SHM_CELLS];
+    const uint64_t word = atomic_load_explicit(&c->word, memory_order_acquire);
+    if ((uint32_t)word != seq) {
+        serve(p);
+        return HKI_NOT_YET;
+    }
+    const uint32_t bytes = c->bytes;
+    if (HKI_UNLIKELY(place_of(c) != INLINE || bytes > HKI_SHM_OVERFLOW))
+        return peek_outside(p, peer, c, m);
+    m->bytes = bytes;
+    m->placed = false;
+    m->data = beside(c, q->overflow_in, seq, bytes);
+    m->fingerprint = word >> 32;
+    m->mask = UINT32_MAX;
+    return HKI_GO;
+}
+
+static uint32_t unread(hki_port *port, uint32_t peer)
+{
+    shm_port *p = (shm_port *)port;
+    const pair *q = &p->pairs[peer];
+    return hki_shm_passed(p, peer, q->sent) ? 0 : q->sent - q->acked;
+}
+
+static void close_port(hki_port *port)
+{
+    shm_port *p = (shm_port *)port;
+    hki_free(p->pairs);
+    hki_free(p->readers);
+    hki_free(p->theirs);
+    hki_free(p->put_at);
+    hki_free(p->expected);
+    hki_free(p->ahead);
+    hki_free(p);
+}
+
+static const hki_port_ops ops = {.reserve = reserve,
+                                 .send = hki_shm_send_small,
+                                 .commit = commit,
+                                 .settled = hki_shm_settled,
+                                 .lendable = lendable,
+                                 .peek = peek,
+                                 .glance = hki_shm_glance,
+                                 .expect = hki_shm_expect,
+                                 .release = hki_shm_release,
+                                 .unread = unread,
+                                 .close = close_port};
+
+hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
+{
+    const hki_shape *s = &a->shape;
+    HKI_ASSERT(a->base && channel < s->channels);
+    shm_port *p = hki_alloc(sizeof *p);
+    if (!p) return NULL;
+    p->port =
+        (hki_port){.ops = &ops, .ranks = s->ranks, .rank = s->rank, .slot_bytes = s->slot_bytes};
+    p->port.small_bytes = hki_min(s->slot_bytes, HKI_SHM_SMALL);
+    p->area = a;
+    p->channel = channel;
+    p->ring = ring_of(a, a->base, channel);
+    p->ring_lines = a->ring_bytes / HKI_LINE;
+    p->pairs = hki_alloc(s->ranks * sizeof *p->pairs);
+    p->readers = hki_alloc_unset((size_t)PARCELS * s->ranks * sizeof *p->readers);
+    p->theirs = hki_alloc(2 * POSTED * s->ranks * sizeof *p->theirs);
+    p->put_at = hki_alloc(s->ranks * sizeof *p->put_at);
+    p->expected = hki_alloc(s->ranks * sizeof *p->expected);
+    p->ahead = hki_alloc(s->ranks * sizeof *p->ahead);
+    if (!p->pairs || !p->readers || !p->theirs || !p->put_at || !p->expected || !p->ahead) {
+        close_port(&p->port);
+        return NULL;
+    }
+    p->ours = p->theirs + POSTED * s->ranks;
+    for (uint32_t r = 0; r < s->ranks; r++) {
+        hki_view *v = a->peers[r]->view;
+        p->pairs[r] = (pair){.out = cells_of(a, a->base, channel, r),
+                             .overflow_out = overflow_of(a, a->base, channel, r),
+                             .ack = ack_at(a, a->base, channel, r),
+                             .view = v};
+        /* Known before its area is: a rank may sleep before it has heard of this communicator, or
+         * be sent to and never heard. */
+        p->pairs[r].asleep = &(v ? v->head : hki_segment_head_of(a->segment->base))->asleep;
+    }
+    return &p->port;
+}
