@@ -4,6 +4,7 @@
 #include "diag/trace_form.h"
 #include "test.h"
 
+#include <hocket/unstable/plan.h>
 #include <stdio.h>
 #include <string.h>
 

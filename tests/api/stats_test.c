@@ -8,6 +8,7 @@
 
 #include "diag/trace_form.h"
 
+#include <hocket/unstable/plan.h>
 #include <dirent.h>
 #include <pthread.h>
 #include <stdio.h>
