@@ -52,8 +52,8 @@ class Peer:
                 f"I_MPI_ROOT={self.root}",
                 f"LD_LIBRARY_PATH={lib}:{lib}/libfabric",
                 f"FI_PROVIDER_PATH={lib}",
-                f"FI_PROVIDER={'tcp' if tcp else 'shm'}",
-                f"I_MPI_FABRICS={'ofi' if tcp else 'shm'}",
+                "FI_PROVIDER=shm",
+                "I_MPI_FABRICS=shm",
                 f"I_MPI_PIN={int(bind)}",
             ]
         return ["env", *env, *command, "-n", str(ranks)]

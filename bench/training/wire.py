@@ -12,11 +12,7 @@ from __future__ import annotations
 import argparse
 import gzip
 import json
-import os
-import shlex
-import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -30,6 +26,7 @@ from torch.nn.functional import cross_entropy, gelu, scaled_dot_product_attentio
 from torch.nn.parallel import DistributedDataParallel
 
 import hocket.torch
+from hocket.bench import _run_ranks
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "examples"))
@@ -280,13 +277,7 @@ def main() -> int:
     if a.rank is not None:
         rank_main(a)
         return 0
-    with tempfile.TemporaryDirectory() as place:
-        command = [sys.executable, __file__, *sys.argv[1:], "--meet", os.path.join(place, "meet")]
-        ranks = [
-            subprocess.Popen([*shlex.split(a.via.format(r)), *command, "--rank", str(r)])
-            for r in range(a.n)
-        ]
-        return 3 if any([r.wait() for r in ranks]) else 0
+    return 0 if _run_ranks([__file__], a.n, a.via) else 3
 
 
 if __name__ == "__main__":

@@ -32,6 +32,9 @@ from hocket import _values
 
 OPS = ("all_reduce", "all_gather", "reduce_scatter", "broadcast")
 TRAIN = ("ddp-mlp", "ddp-transformer", "fsdp-mlp", "ddp-mlp-shared", "fsdp-mlp-shared")
+_Backends = tuple[
+    dict[str, Callable[[int], Callable[[], Any]]], Callable[[list[float]], list[float]], Any
+]
 
 
 def bytes_of(text: str) -> int:
@@ -50,11 +53,7 @@ def _mean_us(call: Callable[[], Any], calls: int) -> float:
     return (time.perf_counter() - begin) / calls * 1e6
 
 
-def _torch_calls(
-    a: argparse.Namespace,
-) -> tuple[
-    dict[str, Callable[[int], Callable[[], Any]]], Callable[[list[float]], list[float]], Any
-]:
+def _torch_calls(a: argparse.Namespace) -> _Backends:
     """By backend: from a number of bytes to a call; the maximum over ranks of numbers; what ends
     it.
     """
@@ -94,11 +93,7 @@ def _torch_calls(
     return {name: make(g) for name, g in groups.items()}, slowest, dist.destroy_process_group
 
 
-def _comm_calls(
-    a: argparse.Namespace,
-) -> tuple[
-    dict[str, Callable[[int], Callable[[], Any]]], Callable[[list[float]], list[float]], Any
-]:
+def _comm_calls(a: argparse.Namespace) -> _Backends:
     """The same for hocket.Comm."""
     import hocket
 
@@ -170,6 +165,17 @@ def report(found: list[Any], a: argparse.Namespace) -> bool:
     return True
 
 
+def _run_ranks(program: list[str], n: int, via: str, per_host: int = 1) -> bool:
+    """Reruns this command line as n ranks, with --rank and --meet. True if all succeed."""
+    env, ranks = {**os.environ, "OMP_NUM_THREADS": "1"}, []
+    with tempfile.TemporaryDirectory() as place:
+        command = [sys.executable, *program, *sys.argv[1:], "--meet", os.path.join(place, "meet")]
+        for rank in range(n):
+            prefix = shlex.split(via.format(rank // per_host))
+            ranks.append(subprocess.Popen([*prefix, *command, "--rank", str(rank)], env=env))
+        return not any([rank.wait() for rank in ranks])
+
+
 def main() -> int:
     """Exit code 0; 1 if losses of --train differ; 3 if a rank failed."""
     p = argparse.ArgumentParser(prog="python -m hocket.bench", description=__doc__.splitlines()[0])
@@ -220,27 +226,7 @@ def main() -> int:
         return 0
     with tempfile.TemporaryDirectory() as place:
         out = a.out or os.path.join(place, "out")
-        env = {**os.environ, "OMP_NUM_THREADS": "1"}
-        ranks = [
-            subprocess.Popen(
-                [
-                    *shlex.split(a.via.format(r // a.per_host)),
-                    sys.executable,
-                    "-m",
-                    "hocket.bench",
-                    *sys.argv[1:],
-                    "--rank",
-                    str(r),
-                    "--meet",
-                    os.path.join(place, "meet"),
-                    "--out",
-                    out,
-                ],
-                env=env,
-            )
-            for r in range(a.n)
-        ]
-        if any([p.wait() for p in ranks]):
+        if not _run_ranks(["-m", "hocket.bench", "--out", out], a.n, a.via, a.per_host):
             return 3
         with open(out) as f:
             return 0 if report(json.load(f), a) else 1
