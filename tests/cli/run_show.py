@@ -131,7 +131,7 @@ def use(tab):
         tab.click(f"#verdict button[value='{size}']")
         yield "a click changes the size", tab.evaluate(f"model.size === 2 ** {size}")
     for slider in tab.locator("#knobs input").all():
-        tab.evaluate("Object.assign(model, call.model, {size: 1024})")
+        tab.evaluate("Object.assign(model, call.model); change('size', 1024)")
         times = []
         for key in ("Home", "End"):
             slider.press(key)
