@@ -3,6 +3,7 @@
  * Nobody who does not know the key gets beyond the door. A rank may say anything, and does no more
  * than end the communicator. Checksums are put right, which chance would not find. */
 #include "base/wire.h"
+#include "net/control/board.h"
 #include "net/tcp/tcp_door.h"
 #include "os/os.h"
 
@@ -10,8 +11,6 @@
 #include <string.h>
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
-
-extern const hki_transport hki_transport_tcp;
 
 enum { COMM = 5, PROCESS = 1000, SLOT_BYTES = 4096, ROOM = 8192 };
 
@@ -50,31 +49,26 @@ static void serve(const uint8_t *bytes, size_t n, const hki_sodium *sodium)
                              .slot_bytes = SLOT_BYTES};
     const int epoll = hki_epoll();
     hki_job *job = hki_job_new(sodium, NULL, job_key, true);
-    hki_end *end = hki_transport_tcp.open(epoll, PROCESS, true, error);
+    hki_end *end = hki_control_plane.open(epoll, PROCESS, true, error);
     require(job && end);
-    end->transport = &hki_transport_tcp;
     end->jobs = job;
     memset(&bulletin, 0, sizeof bulletin);
     hki_bulletin_open(&bulletin, COMM);
-    const hki_joining with = {.end = end,
-                              .job = job,
-                              .shape = &shape,
-                              .peers = peers,
-                              .bulletin = &bulletin};
-    hki_board *board = hki_transport_tcp.join(&with);
+    const hki_joining with = {.job = job, .shape = &shape, .peers = peers};
+    hki_board *board = hki_control_join_remote(&with, end, &bulletin);
     require(board);
     hki_tcp *t = (hki_tcp *)end;
     const int fd = connect_to(t);
     hki_sock_write(fd, bytes, n);
     for (int k = 0; k < 4; k++)
-        hki_transport_tcp.progress(end);
+        hki_control_plane.progress(end);
     require(!sodium || !t->links);
     hki_failure_report report;
     if (board->ops->failed(board, &report, hki_now_us()))
         require(hki_failure_report_valid(&report, shape.ranks));
     hki_close(fd); /* so nobody waits for it when the communicator is left */
     board->ops->leave(board);
-    end->transport->close(end);
+    end->ops->close(end);
     hki_job_free(job);
     hki_close(epoll);
 }

@@ -223,9 +223,9 @@ static void open_port(hki_handshake *h, hki_handshake_outcome *mine)
 {
     char error[160] = "";
     hki_lock_take(&h->engine->lock);
-    hki_end *end = reachable(h, error) ? hki_engine_end(h->engine, h->hellos[h->rank].transport,
-                                                        h->job->here, error)
-                                       : NULL;
+    hki_end *end = NULL;
+    if (reachable(h, error))
+        end = hki_engine_end(h->engine, &hki_control_plane, h->job->here, error);
     if (end) {
         hki_engine_know_job(end, h->job);
         hki_put16(mine->port, end->port);
@@ -264,8 +264,7 @@ static hk_status exchange_outcomes(hki_handshake *h, hki_handshake_outcome *mine
                  hki_transport_name(wanted));
         return HK_UNSUPPORTED;
     }
-    const hki_transport *t = hki_transport_of(HKI_BETWEEN_HOSTS, wanted);
-    const char *network = t ? t->title : "the network";
+    const char *network = hki_transport_of(HKI_BETWEEN_HOSTS, wanted)->title;
     if (!mine->shares)
         HKI_LOG(INFO, SHM, h->rank, "the ranks of this host cannot share memory, so they use %s",
                 network);

@@ -18,9 +18,13 @@ static bool open_routes(hk_comm *comm, bool leaves_host, char error[160])
                         .bell = e->bell,
                         .rate = comm->settings.pace,
                         .error = error};
-    if (!leaves_host) return hki_routes_open(&comm->routes, with);
-    with.end = hki_engine_end(e, comm->settings.transport, !job || job->here, error);
-    if (!with.end || !hki_routes_open(&comm->routes, with)) return false;
+    const uint32_t wanted = comm->settings.transport;
+    if (!leaves_host) return hki_routes_open(&comm->routes, with, NULL, wanted);
+    const bool here = !job || job->here;
+    const hki_end_ops *data = hki_transport_of(HKI_BETWEEN_HOSTS, wanted)->end;
+    hki_end *control = hki_engine_end(e, &hki_control_plane, here, error);
+    if (!control || (data && !(with.end = hki_engine_end(e, data, here, error)))) return false;
+    if (!hki_routes_open(&comm->routes, with, control, wanted)) return false;
     const bool started = hki_progress_start(e);
     if (!started) snprintf(error, 160, "cannot start the progress thread: check `ulimit -u`");
     return started;

@@ -67,7 +67,7 @@ hk_status hki_comm_create_local(hk_comm **comms, uint32_t n, const hk_config *co
     hki_random(&uid, sizeof uid);
     const bool apart = !hki_transport_allowed(HKI_WITHIN_HOST, s.transport);
     for (uint32_t r = 0; apart && r < n && !status; r++)
-        if (!hki_engine_end(engines[r], s.transport, true, error)) status = HK_SYSTEM;
+        if (!hki_engine_end(engines[r], &hki_control_plane, true, error)) status = HK_SYSTEM;
     for (uint32_t r = 0; r < n && !status; r++)
         status = make_one(&comms[r], engines, n, r, &s, uid, error);
     for (uint32_t r = 0; status && r < n && comms[r]; r++) {

@@ -20,11 +20,13 @@ static bool time_setting(const char *name, uint64_t given, uint64_t *out, char e
 static bool transport_setting(const char *given, uint32_t *out, char error[160])
 {
     const char *text = hki_env_text("HOCKET_TRANSPORT", given);
-    for (*out = 0; hki_transport_name(*out); ++*out)
-        if (hki_name_is(text, hki_transport_name(*out))) return true;
-    int n = snprintf(error, 160, "transport '%.40s' is not one of", text);
-    for (uint32_t i = 0; hki_transport_name(i) && n < 160; i++)
-        n += snprintf(error + n, (size_t)(160 - n), "%s %s", i ? "," : "", hki_transport_name(i));
+    *out = HKI_TRANSPORT_AUTO;
+    for (const hki_transport *const *t = hki_transports; *t; t++)
+        if (hki_name_is(text, (*t)->name)) *out = (*t)->id;
+    if (*out || hki_name_is(text, "auto")) return true;
+    int n = snprintf(error, 160, "transport '%.40s' is not one of auto", text);
+    for (const hki_transport *const *t = hki_transports; *t && n < 160; t++)
+        n += snprintf(error + n, (size_t)(160 - n), ", %s", (*t)->name);
     return false;
 }
 

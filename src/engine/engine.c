@@ -62,7 +62,7 @@ static void in_child(void)
     if (process.still) {
         hki_close(process.engine->fd_listener);
         for (hki_end *end = process.engine->ends; end; end = end->next)
-            if (end->transport->forked) end->transport->forked(end);
+            if (end->ops->forked) end->ops->forked(end);
     }
     atomic_fetch_add(&hki_forks, 1);
     process.engine = NULL;
@@ -99,7 +99,7 @@ void hki_engine_announce_exit(void)
     if (try_lock(e)) {
         linger(e);
         for (hki_end *end = e->ends; end; end = end->next)
-            if (end->transport->announce_exit) end->transport->announce_exit(end);
+            if (end->ops->announce_exit) end->ops->announce_exit(end);
         hki_lock_give(&e->lock);
     }
     hki_engine_put(e);
@@ -131,7 +131,7 @@ static void engine_free(hki_engine *e)
     while (e->ends) {
         hki_end *end = e->ends;
         e->ends = end->next;
-        end->transport->close(end);
+        end->ops->close(end);
     }
     for (uint32_t k = 0; k < HKI_VIEWS; k++)
         while (e->views[k]) {
@@ -442,18 +442,13 @@ void hki_engine_unview(hki_engine *e, hki_view *v)
     hki_view_close(v);
 }
 
-hki_end *hki_engine_end(hki_engine *e, uint32_t wanted, bool here, char error[160])
+hki_end *hki_engine_end(hki_engine *e, const hki_end_ops *ops, bool here, char error[160])
 {
-    const hki_transport *t = hki_transport_of(HKI_BETWEEN_HOSTS, wanted);
-    if (!t) {
-        snprintf(error, 160, "this build has no transport between hosts");
-        return NULL;
-    }
     hki_end *end = e->ends;
-    while (end && (end->transport != t || end->here != here))
+    while (end && (end->ops != ops || end->here != here))
         end = end->next;
-    if (end || !(end = t->open(e->epoll, e->segment->token, here, error))) return end;
-    end->transport = t;
+    if (end || !(end = ops->open(e->epoll, e->segment->token, here, error))) return end;
+    end->ops = ops;
     end->here = here;
     end->threads = e->thread_group;
     end->next = e->ends;

@@ -11,8 +11,7 @@
 #define HKI_ENGINE_H
 
 #include "device/device.h"
-#include "net/bulletin.h"
-#include "net/transport.h"
+#include "net/control/board.h"
 #include "os/lock.h"
 
 #include <pthread.h>
@@ -91,7 +90,7 @@ typedef struct hki_engine {
     _Atomic uint32_t thread_group_users; /* of a thread group: communicators beyond the first */
     int bell, epoll, fd_listener;
     char bell_name[32];
-    hki_end *ends;       /* of transports between hosts, from when a communicator needs them */
+    hki_end *ends;       /* of the control plane and transports, once a peer is remote */
     bool paced;          /* something waits for the rate limit */
     bool recheck;        /* a peer is silent: check again when the wait ends, to log its return */
     bool told_open;      /* it was said that strangers could take part */
@@ -208,10 +207,10 @@ hki_view *hki_engine_view(hki_engine *, int fd, uint64_t token, const char *bell
 hki_view *hki_engine_view_own(hki_engine *, const hki_segment *, const char *bell);
 /* Gives up one use; the last one unmaps it. */
 void hki_engine_unview(hki_engine *, hki_view *);
-/* This process's end of the transport between hosts, opened on first use; it stays the engine's.
- * NULL with text. wanted: see hki_transport_name. here: the one for ranks on this machine alone.
+/* This process's context of the control plane or a transport, opened on first use; it stays the
+ * engine's. NULL with text. here: the one for ranks on this machine alone.
  * Without the lock if nobody else knows the engine yet. */
-hki_end *hki_engine_end(hki_engine *, uint32_t wanted, bool here, char error[160]);
+hki_end *hki_engine_end(hki_engine *, const hki_end_ops *, bool here, char error[160]);
 /* Ranks of that job may connect to the end, until the job is forgotten, which frees it. */
 void hki_engine_know_job(hki_end *, hki_job *);
 void hki_engine_forget_job(hki_engine *, hki_job *);

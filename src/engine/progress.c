@@ -28,7 +28,7 @@ void hki_engine_pump(hki_engine *e)
     bool news = false;
     e->paced = false;
     for (hki_end *end = e->ends; end; end = end->next) {
-        if (end->transport->progress(end)) e->progress++;
+        if (end->ops->progress(end)) e->progress++;
         e->paced |= end->paced;
         news |= end->news;
         end->news = false;

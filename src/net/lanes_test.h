@@ -5,7 +5,7 @@
 #ifndef HKI_LANES_TEST_H
 #define HKI_LANES_TEST_H
 
-#include "net/transport.h"
+#include "net/control/board.h"
 #include "os/os.h"
 
 #include <setjmp.h>
@@ -95,7 +95,6 @@ static inline void lanes_open(lanes *l, uint32_t ranks, size_t slot_bytes)
         l->peer[r].view = hki_view_of(&l->segment[r], name);
         l->peers[r] = &l->peer[r];
     }
-    const hki_transport *t = hki_transport_of(HKI_WITHIN_HOST, 0);
     for (uint32_t r = 0; r < ranks; r++) {
         l->shape.rank = r;
         char error[160];
@@ -104,10 +103,10 @@ static inline void lanes_open(lanes *l, uint32_t ranks, size_t slot_bytes)
                                   .peers = l->peers,
                                   .segment = &l->segment[r],
                                   .bell = l->bell};
-        hki_board *b = l->board[r] = t->join(&with);
+        hki_board *b = l->board[r] = hki_control_join_local(&with);
         assert_non_null(b);
-        l->port[r] = b->ops->port(b, 0);
-        l->other[r] = b->ops->port(b, 1);
+        l->port[r] = b->transport->port(b->context, 0);
+        l->other[r] = b->transport->port(b->context, 1);
         assert_true(l->port[r] && l->other[r]);
     }
 }

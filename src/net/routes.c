@@ -15,7 +15,7 @@ bool hki_routes_leave_host(const hki_routes *r)
 /* A port of a board; NULL without memory. */
 static hki_port *new_port(hki_board *b, uint32_t channel)
 {
-    hki_port *p = b->ops->port(b, channel);
+    hki_port *p = b->transport->port(b->context, channel);
     if (!p) return NULL;
     const hki_port_ops *ops = p->ops;
     HKI_ASSERT(ops->reserve && ops->commit && ops->settled && ops->peek && ops->release &&
@@ -35,32 +35,39 @@ static bool open_port(hki_routes *r, uint32_t channel)
     return r->port[channel];
 }
 
-static hki_board *join(const hki_transport *t, const hki_joining *with)
+static bool join(hki_board *b, const hki_transport *t, const hki_joining *with)
 {
-    hki_board *b = t->join(with);
-    if (!b) return NULL;
-    const hki_board_ops *ops = b->ops;
-    HKI_ASSERT(ops->port && ops->entered && ops->waits && ops->gone && ops->failed && ops->alarmed);
-    HKI_ASSERT(ops->calls && ops->presence);
-    HKI_ASSERT(ops->bulletin && ops->tell_wait && ops->fail && ops->needed && ops->leave);
-    HKI_ASSERT(b->bulletin);
+    HKI_ASSERT(t->join || t == b->transport);
+    void *context = t->join ? t->join(with) : b->context;
+    if (!context) return false;
     b->transport = t;
-    return b;
+    b->context = context;
+    return true;
 }
 
-bool hki_routes_open(hki_routes *r, hki_joining with)
+static void leave(hki_board *b)
+{
+    if (!b) return;
+    if (b->transport->leave) b->transport->leave(b->context);
+    b->ops->leave(b);
+}
+
+bool hki_routes_open(hki_routes *r, hki_joining with, hki_end *control, uint32_t wanted)
 {
     HKI_ASSERT(r->shape.channels <= HKI_PORTS && r->shape.rank < r->shape.ranks);
-    HKI_ASSERT(!r->local && !r->remote && !with.end == !hki_routes_leave_host(r));
+    HKI_ASSERT(!r->local && !r->remote && !control == !hki_routes_leave_host(r));
     with.shape = &r->shape;
     with.peers = r->peers;
-    const hki_transport *within = hki_transport_of(HKI_WITHIN_HOST, 0);
-    HKI_ASSERT(within); /* every build has one: a rank reaches itself by it */
-    r->local = join(within, &with);
-    if (!r->local) return false;
-    with.bulletin = r->bulletin = r->local->bulletin;
+    r->local = hki_control_join_local(&with);
+    if (!r->local || !join(r->local, hki_transport_of(HKI_WITHIN_HOST, wanted), &with))
+        return false;
+    r->bulletin = r->local->bulletin;
     r->activity = &r->bulletin->activity;
-    if (with.end && !(r->remote = join(with.end->transport, &with))) return false;
+    if (control) {
+        r->remote = hki_control_join_remote(&with, control, r->bulletin);
+        if (!r->remote || !join(r->remote, hki_transport_of(HKI_BETWEEN_HOSTS, wanted), &with))
+            return false;
+    }
     for (uint32_t c = 0; c < r->shape.channels; c++)
         if (!open_port(r, c)) return false;
     return true;
@@ -91,7 +98,7 @@ void hki_routes_close(hki_routes *r)
         close_port(r->local_port[c]);
         close_port(r->remote_port[c]);
     }
-    if (r->remote) r->remote->ops->leave(r->remote);
+    leave(r->remote);
     r->remote = NULL;
 }
 
@@ -100,7 +107,7 @@ bool hki_routes_needed(const hki_routes *r) { return r->local && r->local->ops->
 void hki_routes_free(hki_routes *r)
 {
     HKI_ASSERT(!r->remote); /* they are closed */
-    if (r->local) r->local->ops->leave(r->local);
+    leave(r->local);
     r->local = NULL;
 }
 

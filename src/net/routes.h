@@ -8,7 +8,7 @@
 #ifndef HKI_ROUTES_H
 #define HKI_ROUTES_H
 
-#include "net/transport.h"
+#include "net/control/board.h"
 
 #define HKI_PORTS 3 /* the most channels of a communicator */
 
@@ -25,10 +25,10 @@ typedef struct hki_routes {
 
 /* Is any rank not local? Equal on all ranks; needs `shape` and `peers` alone. */
 bool hki_routes_leave_host(const hki_routes *);
-/* Opens the routes to peers; shape and peers are set, the rest is zero. with: what `shape`, `peers`
- * and `bulletin` do not say; its `end` is of the transport between hosts, or NULL if all ranks are
- * local. false without memory: close and free them all the same. */
-bool hki_routes_open(hki_routes *, hki_joining with);
+/* Opens the routes to peers; shape and peers are set, the rest is zero. `control` is the process's
+ * control plane, or NULL if all ranks are local. `wanted` is a transport id. false without memory:
+ * close and free them all the same. */
+bool hki_routes_open(hki_routes *, hki_joining with, hki_end *control, uint32_t wanted);
 /* The transports that reach others, in words: "shared memory and TCP". */
 void hki_routes_text(const hki_routes *, char out[64]);
 /* Closes the ports, and leaves the ranks on other hosts. May wait a moment for the goodbyes to

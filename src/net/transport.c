@@ -5,7 +5,7 @@
 static const hki_transport *numbered(uint32_t wanted)
 {
     for (uint32_t i = 0; wanted && hki_transports[i]; i++)
-        if (i + 1 == wanted) return hki_transports[i];
+        if (hki_transports[i]->id == wanted) return hki_transports[i];
     return NULL;
 }
 
@@ -15,12 +15,6 @@ const char *hki_transport_name(uint32_t wanted)
     return t ? t->name : wanted ? NULL : "auto";
 }
 
-static bool is_complete(const hki_transport *t)
-{
-    const bool has_end = t->open && t->close && t->progress;
-    return t->name && t->summary && t->title && t->join && (has_end || t->reach == HKI_WITHIN_HOST);
-}
-
 const hki_transport *hki_transport_of(hki_reach reach, uint32_t wanted)
 {
     const hki_transport *best = numbered(wanted);
@@ -28,7 +22,7 @@ const hki_transport *hki_transport_of(hki_reach reach, uint32_t wanted)
     best = NULL;
     for (const hki_transport *const *t = hki_transports; *t; t++)
         if ((*t)->reach == reach && (!best || (*t)->preference > best->preference)) best = *t;
-    HKI_ASSERT(!best || is_complete(best));
+    HKI_ASSERT(best);
     return best;
 }
 

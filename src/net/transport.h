@@ -1,15 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A transport is a way for ranks to reach each other. It is one folder, src/net/NAME, with one
- * entry of this type. Nothing outside that folder names it.
+ * A transport moves data between ranks through endpoints (net/lane.h). It is one folder,
+ * src/net/NAME, that defines one hki_transport. Failure detection is not its job: see net/control.
  *
- * A process has one *end* of a transport: a listener and connections. A communicator has a board
- * (net/control/board.h) with ports (net/lane.h). The engine's lock is held in all functions, and none of
- * them waits. */
+ * The engine's lock is held in all functions, and only `revoke` may wait. */
 #ifndef HKI_TRANSPORT_H
 #define HKI_TRANSPORT_H
 
-#include "net/control/board.h"
+#include "net/bulletin.h"
 #include "secure/job.h"
 
 typedef enum hki_reach {
@@ -17,11 +15,12 @@ typedef enum hki_reach {
     HKI_BETWEEN_HOSTS /* all ranks, also those of one host */
 } hki_reach;
 
-typedef struct hki_transport hki_transport;
+/* Ranks exchange these numbers during bootstrap: never change or reuse one. */
+enum { HKI_TRANSPORT_AUTO = 0, HKI_TRANSPORT_SHM = 1, HKI_TRANSPORT_TCP = 2 };
 
-/* What a process has of a transport. The first five are set by the engine. */
+/* The per-process context of the control plane or a transport. The engine sets `next` to `jobs`. */
 typedef struct hki_end {
-    const hki_transport *transport;
+    const struct hki_end_ops *ops;
     struct hki_end *next;
     bool here;     /* only for ranks on this machine */
     bool threads;  /* its ranks are threads of this process, which have no job */
@@ -31,29 +30,10 @@ typedef struct hki_end {
     bool news;     /* a rank has told its calls, or why it has failed: who reads this looks at it */
 } hki_end;
 
-/* What a transport may use for a communicator. All of it, but this struct itself, stays where it is
- * until the rank leaves. */
-typedef struct hki_joining {
-    hki_end *end; /* NULL if the transport has none */
-    const hki_job *job; /* by which its ranks know each other; NULL: they are threads */
-    const hki_shape *shape;
-    hki_peer *const *peers;
-    hki_segment *segment;   /* of this process */
-    int bell;               /* to ring others with */
-    hki_bulletin *bulletin; /* of this rank; a transport within a host has it in its own memory */
-    uint64_t rate;          /* bytes per second that this process may send; 0: no limit */
-    char *error;            /* 160 bytes: says "out of memory", unless `join` says more */
-} hki_joining;
-
-struct hki_transport {
-    const char *name, *summary;
-    const char *title; /* in a sentence: "shared memory" */
-    hki_reach reach;
-    int preference; /* the highest of a reach is used if HOCKET_TRANSPORT names none */
-
-    /* ---- The end of a process; NULL: it needs none, which only a transport within a host can */
-    /* Opens it; NULL with text. epoll: where descriptors are registered (data: a pointer to what
-     * belongs to the end). token: names this process. here: for ranks on this machine alone. */
+typedef struct hki_end_ops {
+    /* Opens it; NULL with text. epoll: descriptors in this set wake a sleeping rank; a transport
+     * registers them with data 0. token: names this process. here: for ranks on this machine alone.
+     */
     hki_end *(*open)(int epoll, uint64_t token, bool here, char error[160]);
     /* Once every communicator has left. */
     void (*close)(hki_end *);
@@ -64,16 +44,50 @@ struct hki_transport {
     void (*announce_exit)(hki_end *);
     /* Does what is possible now; true if anything moved. */
     bool (*progress)(hki_end *);
+} hki_end_ops;
 
-    /* What a communicator has of it. NULL without memory. */
-    hki_board *(*join)(const hki_joining *);
-};
+/* What a transport may use for a communicator. All of it, but this struct itself, stays where it is
+ * until the rank leaves. */
+typedef struct hki_joining {
+    hki_end *end; /* NULL if the transport has none */
+    const hki_job *job; /* by which its ranks know each other; NULL: they are threads */
+    const hki_shape *shape;
+    hki_peer *const *peers;
+    hki_segment *segment;   /* of this process */
+    int bell;               /* to ring others with */
+    uint64_t rate;          /* bytes per second that this process may send; 0: no limit */
+    char *error;            /* 160 bytes: says "out of memory", unless `join` says more */
+} hki_joining;
+
+typedef struct hki_transport {
+    uint32_t id;
+    const char *name, *summary;
+    const char *title; /* in a sentence: "shared memory" */
+    hki_reach reach;
+    int preference; /* the highest of a reach is used if HOCKET_TRANSPORT names none */
+
+    /* Returns this rank's endpoint of a channel, or NULL without memory. All below is optional. */
+    hki_port *(*port)(void *context, uint32_t channel);
+    const hki_end_ops *end; /* of a transport between hosts that has per-process state */
+    /* Returns the per-communicator context, or NULL on failure. Shared memory and TCP have no
+     * `join`: their context is the region or the connections that the control plane has opened. */
+    void *(*join)(const hki_joining *);
+    /* Frees the context, whose endpoints are closed. */
+    void (*leave)(void *context);
+    /* Ends all access to the callers' buffers, also by peers, once the communicator has failed. */
+    void (*revoke)(void *context);
+
+    /* Between hosts a goodbye can overtake data. These return true if: */
+    bool (*undelivered)(void *context, uint32_t rank); /* `leave` could discard data for rank */
+    bool (*dropped)(void *context, uint32_t rank);     /* data for rank was discarded */
+    /* data from rank is in flight, or was consumed since the last call */
+    bool (*receiving)(void *context, uint32_t rank);
+} hki_transport;
 extern const hki_transport *const hki_transports[]; /* NULL-terminated, generated */
 
-/* HOCKET_TRANSPORT as a number: 0 is any, else the place in that list, from 1. Ranks compare it, so
- * their builds must have the same transports. */
+/* `wanted` is HOCKET_TRANSPORT as a transport id. */
 const char *hki_transport_name(uint32_t wanted); /* "auto" for 0; NULL: none has that number */
-/* The transport of that reach: the wanted one, or else the preferred. NULL: this build has none. */
+/* The transport of that reach: the wanted one, or else the preferred. */
 const hki_transport *hki_transport_of(hki_reach, uint32_t wanted);
 /* Do ranks use transports of that reach if they want this one? */
 bool hki_transport_allowed(hki_reach, uint32_t wanted);

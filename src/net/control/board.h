@@ -7,7 +7,7 @@
 #ifndef HKI_BOARD_H
 #define HKI_BOARD_H
 
-#include "net/bulletin.h"
+#include "net/transport.h"
 
 /* What has become of a rank. */
 typedef enum hki_presence {
@@ -20,13 +20,11 @@ typedef enum hki_presence {
     HKI_UNREACHABLE   /* its host does not answer */
 } hki_presence;
 
-/* Only `undelivered` is optional. The engine's lock is held in all but `bulletin`. None waits, but
- * `fail` and `leave` for a moment.
+/* Only the local side has `needed`, and only the remote one `tell_wait` and `undelivered`. The
+ * engine's lock is held in all but `bulletin`. None waits, but `fail` and `leave` for a moment.
  * Calls and whom a rank waits for are what it said: they are not validated. */
 typedef struct hki_board hki_board;
 typedef struct hki_board_ops {
-    /* This rank's end of a channel. NULL without memory. To be closed before the rank leaves. */
-    hki_port *(*port)(hki_board *, uint32_t channel);
     /* Call `seq` of rank, if it is known to have entered it and it is not too long ago. */
     bool (*entered)(hki_board *, uint32_t rank, uint64_t seq, hki_call_record *);
     /* The last calls that rank has entered and finished; 0: none. false: this is not known. */
@@ -57,14 +55,22 @@ typedef struct hki_board_ops {
     bool (*needed)(hki_board *);
     /* Says goodbye and frees the board, whose ports are closed. */
     void (*leave)(hki_board *);
-    /* Returns a rank for which `leave` could discard data in flight, or UINT32_MAX. NULL if the
-     * transport buffers nothing beyond its ports. */
+    /* Returns a rank for which `leave` could discard data in flight, or UINT32_MAX. */
     uint32_t (*undelivered)(hki_board *);
 } hki_board_ops;
 struct hki_board {
     const hki_board_ops *ops;
-    hki_bulletin *bulletin;                /* of this rank */
-    const struct hki_transport *transport; /* set by who joined (net/routes.c) */
+    hki_bulletin *bulletin;         /* of this rank */
+    const hki_transport *transport; /* moves the data to the same ranks */
+    void *context;                  /* of that transport */
 };
+
+/* The listener and connections of a process, shared by its communicators. */
+extern const hki_end_ops hki_control_plane;
+
+/* Return the two sides of a communicator's control plane, or NULL on failure. Their transports are
+ * shared memory and TCP until the caller sets others. `own` is the local side's status block. */
+hki_board *hki_control_join_local(const hki_joining *);
+hki_board *hki_control_join_remote(const hki_joining *, hki_end *control, hki_bulletin *own);
 
 #endif

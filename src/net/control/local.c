@@ -1,15 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The transport within a host: ranks map each other's segments. The lane of a rank to itself uses
- * it too. */
-#include "net/shm/shm_area.h"
+ * The control plane within a host: reads the peers' status blocks and process states. */
+#include "net/control/board.h"
 
+#include "net/shm/shm_area.h"
 #include "os/clock.h"
 #include "os/os.h"
 
-#define PUTTING_US 1000000 /* for a put into this rank's memory to end, when it fails */
-#define SEEN_US 250000     /* how old the news may be that a rank waits */
+#define SEEN_US 250000 /* how old the news may be that a rank waits */
 
-static hki_shm_area *area_of(const hki_board *b) { return (hki_shm_area *)(uintptr_t)b; }
+typedef struct local_board {
+    hki_board board; /* first */
+    hki_shm_area area;
+} local_board;
+
+static hki_shm_area *area_of(const hki_board *b) { return &((local_board *)(uintptr_t)b)->area; }
 
 /* ---- What the others publish */
 
@@ -143,13 +147,6 @@ static void ring(const hki_shm_area *a)
     }
 }
 
-/* A dead rank puts nothing any more, whatever it was about. */
-static bool is_putting(const hki_shm_area *a, uint32_t rank)
-{
-    const hki_bulletin *its = a->there[rank];
-    return its && atomic_load(&its->putting) && !is_dead(a, rank);
-}
-
 static bool fail(hki_board *b, const hki_failure_report *n)
 {
     const hki_shm_area *a = area_of(b);
@@ -158,11 +155,7 @@ static bool fail(hki_board *b, const hki_failure_report *n)
     atomic_store(&b->bulletin->state, (uint32_t)HKI_RANK_FAILED);
     atomic_store(&hki_segment_head_of(a->segment->base)->failed, 1u);
     ring(a);
-    /* Who puts into our buffers has not seen this yet; a moment later none does. */
-    const uint64_t until = hki_now_us() + PUTTING_US;
-    for (uint32_t r = 0; r < a->shape.ranks; r++)
-        while (r != a->shape.rank && is_putting(a, r) && hki_now_us() < until)
-            hki_yield();
+    if (b->transport->revoke) b->transport->revoke(b->context);
     return true;
 }
 
@@ -188,31 +181,16 @@ static void leave(hki_board *b)
     hki_free(b);
 }
 
-/* ---- The transport */
+static const hki_board_ops ops = {entered,  calls, waits, gone,   presence, failed, alarmed,
+                                  bulletin, NULL,  fail,  needed, leave,    NULL};
 
-/* Others see for whom this rank waits. */
-static void tell_wait(hki_board *b, uint32_t waiting_for, uint64_t now_us) {}
-
-static hki_port *port(hki_board *b, uint32_t channel) { return hki_shm_port(area_of(b), channel); }
-
-static const hki_board_ops ops = {port,    entered,  calls,     waits, gone,   presence, failed,
-                                  alarmed, bulletin, tell_wait, fail,  needed, leave,    NULL};
-
-static hki_board *join(const hki_joining *j)
+hki_board *hki_control_join_local(const hki_joining *j)
 {
-    hki_shm_area *a = hki_alloc(sizeof *a);
-    if (!a) return NULL;
-    a->board.ops = &ops;
-    if (hki_shm_area_open(a, j)) return &a->board;
-    hki_free(a);
-    return NULL;
+    local_board *b = hki_alloc(sizeof *b);
+    if (!b || !hki_shm_area_open(&b->area, j)) {
+        hki_free(b);
+        return NULL;
+    }
+    b->board = (hki_board){&ops, b->area.bulletin, &hki_transport_shm, &b->area};
+    return &b->board;
 }
-
-const hki_transport hki_transport_shm = {
-    .name = "shm",
-    .summary = "memory that the ranks of a host share",
-    .title = "shared memory",
-    .reach = HKI_WITHIN_HOST,
-    .preference = 1,
-    .join = join,
-};

@@ -50,7 +50,7 @@ static void open_bulletin(hki_shm_area *a)
 {
     const hki_shape *s = &a->shape;
     uint8_t *front = hki_segment_front(a->segment);
-    a->board.bulletin = a->bulletin = (hki_bulletin *)(front ? front : a->base);
+    a->bulletin = (hki_bulletin *)(front ? front : a->base);
     hki_bulletin_open(a->bulletin, s->uid);
     if (front) hki_segment_show_front(a->segment, key(s, s->rank));
 }

@@ -2,8 +2,8 @@
  *
  * Lanes in shared memory. Each rank has one *area* for each communicator, in its own segment. All
  * ranks lay it out in the same way:
- *     head      what this rank publishes about itself (hki_bulletin), unless that is in the front of
- *               its segment
+ *     head      what this rank publishes about itself (hki_bulletin), unless that is in the front
+ *               of its segment
  *     acks      [channel][source]       how far this rank has read the source's lane
  *     lanes     [channel][destination]  a ring of 16 cells
  *     overflow  [channel][destination]  an overflow cell for each cell
@@ -70,7 +70,7 @@ typedef struct hki_shm_cell {
             uint64_t ahead; /* of fetched payload: bytes behind it that may be fetched with it */
         };
     };
-    uint32_t bytes, place; /* place: see shm_port.c. Of a fetched message it changes once, if the
+    uint32_t bytes, place; /* place: see shm_port.h. Of a fetched message it changes once, if the
                               reader has asked */
     _Atomic uint64_t word; /* sequence | fingerprint << 32 */
     uint8_t unused[HKI_LINE];
@@ -89,7 +89,6 @@ typedef struct hki_shm_ack {
 } hki_shm_ack;
 
 typedef struct hki_shm_area {
-    hki_board board; /* first: the board of this transport is its area */
     hki_bulletin *bulletin; /* of this rank */
     hki_shape shape;
     hki_segment *segment;
@@ -102,6 +101,8 @@ typedef struct hki_shm_area {
     bool *left; /* by rank: it had withdrawn its area before this rank looked */
     int bell;   /* descriptor to ring others with */
 } hki_shm_area;
+
+extern const hki_transport hki_transport_shm;
 
 /* Makes and publishes this rank's area; false without memory, and nothing was kept. */
 bool hki_shm_area_open(hki_shm_area *, const hki_joining *);

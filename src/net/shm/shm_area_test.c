@@ -28,7 +28,7 @@ static int close_all(void **state)
     return 0;
 }
 
-static hki_shm_area *area_of(uint32_t rank) { return (hki_shm_area *)w.board[rank]; }
+static hki_shm_area *area_of(uint32_t rank) { return w.board[rank]->context; }
 static void break_rank(uint32_t rank, const hki_failure_report *why)
 {
     assert_true((w.board[rank]->ops->fail)(w.board[rank], why));
@@ -185,12 +185,11 @@ static hki_board *join_another(uint64_t uid, char error[160])
     shape = w.shape;
     shape.uid = uid;
     shape.rank = 0;
-    return hki_transport_of(HKI_WITHIN_HOST, 0)
-        ->join(&(hki_joining){.error = error,
-                              .shape = &shape,
-                              .peers = w.peers,
-                              .segment = &w.segment[0],
-                              .bell = w.bell});
+    return hki_control_join_local(&(hki_joining){.error = error,
+                                                 .shape = &shape,
+                                                 .peers = w.peers,
+                                                 .segment = &w.segment[0],
+                                                 .bell = w.bell});
 }
 
 static void a_rank_alone_on_its_host_takes_less_memory(void **state)
@@ -199,8 +198,8 @@ static void a_rank_alone_on_its_host_takes_less_memory(void **state)
     w.peer[1].group = 1;
     hki_board *b = join_another(78, error);
     assert_non_null(b);
-    assert_true(2 * ((const hki_shm_area *)b)->ring_bytes <= area_of(0)->ring_bytes);
-    hki_port *p = b->ops->port(b, 0);
+    assert_true(2 * ((const hki_shm_area *)b->context)->ring_bytes <= area_of(0)->ring_bytes);
+    hki_port *p = hki_shm_port(b->context, 0);
     for (uint32_t k = 0; k < 20; k++) {
         assert_int_equal(send_message(p, 0, k, SLOT), HKI_GO);
         assert_int_equal(take_message(p, 0, k, SLOT), HKI_GO);

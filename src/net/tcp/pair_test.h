@@ -3,6 +3,7 @@
 #ifndef HKI_TCP_PAIR_TEST_H
 #define HKI_TCP_PAIR_TEST_H
 
+#include "net/control/remote.h"
 #include "net/lanes_test.h"
 #include "net/tcp/tcp_door.h"
 
@@ -24,21 +25,16 @@ static inline void join(uint32_t r, uint64_t uid)
 {
     const hki_shape shape =
         {.uid = uid, .ranks = 2, .rank = r, .channels = 2, .slots = 8, .slot_bytes = SLOT};
-    const hki_joining with = {.end = w.end[r],
-                              .job = w.job,
-                              .shape = &shape,
-                              .peers = w.peers,
-                              .bulletin = &w.bulletin[r]};
+    const hki_joining with = {.job = w.job, .shape = &shape, .peers = w.peers};
     w.bulletin[r] = (hki_bulletin){0};
     hki_bulletin_open(&w.bulletin[r], uid);
-    w.board[r] = w.end[r]->transport->join(&with);
-    w.port[r] = w.board[r]->ops->port(w.board[r], 0);
+    w.board[r] = hki_control_join_remote(&with, w.end[r], &w.bulletin[r]);
+    w.port[r] = hki_tcp_port(w.board[r]->context, 0);
     assert_non_null(w.port[r]);
 }
 
 static inline int open_with(hki_job *job)
 {
-    const hki_transport *tcp = hki_transport_of(HKI_BETWEEN_HOSTS, 0);
     memset(&w, 0, sizeof w);
     w.job = job;
     for (uint32_t r = 0; r < 2; r++) {
@@ -47,12 +43,11 @@ static inline int open_with(hki_job *job)
         w.peer[r].token = TOKEN + r;
         w.peer[r].group = r;
         w.epoll[r] = hki_epoll();
-        w.end[r] = tcp->open(w.epoll[r], TOKEN + r, true, error);
+        w.end[r] = hki_control_plane.open(w.epoll[r], TOKEN + r, true, error);
         if (!w.end[r]) {
             print_error("%s\n", error);
             return 1;
         }
-        w.end[r]->transport = tcp;
         w.end[r]->jobs = job;
         w.end[r]->threads = !job;
         w.peer[r].port = w.end[r]->port;
@@ -83,14 +78,15 @@ static inline int close_two(void **state)
 {
     for (uint32_t r = 0; r < 2; r++) {
         if (w.board[r]) leave(r);
-        if (w.end[r]) w.end[r]->transport->close(w.end[r]);
+        if (w.end[r]) w.end[r]->ops->close(w.end[r]);
         hki_close(w.epoll[r]);
     }
     hki_job_free(w.job);
     return 0;
 }
 
-static inline hki_tcp_comm *comm(uint32_t r) { return (hki_tcp_comm *)w.board[r]; }
+static inline hki_tcp_comm *comm(uint32_t r) { return w.board[r]->context; }
+static inline hki_remote *remote(uint32_t r) { return hki_remote_of(w.board[r]); }
 
 static inline bool break_rank(uint32_t r, const hki_failure_report *why)
 {
@@ -105,7 +101,7 @@ static inline bool hears(uint32_t r, hki_failure_report *n, uint64_t now_us)
 static inline void move(void)
 {
     for (uint32_t r = 0; r < 2; r++)
-        if (w.end[r]) w.end[r]->transport->progress(w.end[r]);
+        if (w.end[r]) w.end[r]->ops->progress(w.end[r]);
 }
 
 #define UNTIL(condition)                                                                           \

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What a process and a communicator have of this transport. Internal to it.
+ * Authenticated TCP connections, and the data path over them. The control plane (net/control) owns
+ * the structs below and gets connection events and control frames through callbacks.
  *
- * The files stand in one line, and each uses only those before it: tcp_silence.c, tcp_link.c,
- * tcp_dial.c, tcp_drain.c, tcp_port.c, tcp.c. The engine's lock guards all of it. */
+ * The engine's lock guards all of it. */
 #ifndef HKI_TCP_H
 #define HKI_TCP_H
 
+#include "net/tcp/frame.h"
 #include "net/transport.h"
 
 typedef struct hki_link hki_link;         /* one socket: tcp_link.h */
@@ -15,10 +16,6 @@ typedef struct hki_tcp_comm hki_tcp_comm; /* of a communicator */
 typedef struct hki_door hki_door;         /* tcp_door.h */
 
 #define HKI_SOCKETS 4 /* most sockets of a lane's direction */
-#define HKI_ENDED 64
-#define HKI_SILENT 64 /* processes that are asked at a time, at most */
-/* Nobody has waited for a process for so long: the next wait and its question begin anew. */
-#define HKI_REST_US 1000000
 
 /* Where a rank wants the message of that number: hki_port_ops.expect. */
 typedef struct hki_expected {
@@ -29,31 +26,36 @@ typedef struct hki_expected {
     bool taken; /* a message of that number is being stored there, or has been; place: NULL */
 } hki_expected;
 
-/* What this rank knows of another. Times are 0 if it never happened. */
 typedef struct hki_tcp_other {
-    bool left;           /* it said goodbye */
-    uint64_t lost_us;    /* a link to it broke, or it left */
-    uint64_t refused_us; /* nobody listens there any more. It has died or left, and only matters to
-                            who needs it */
-    uint64_t waits_us;   /* its last WAIT came, which named this rank: */
-    uint32_t waiting_for;
-    /* This rank waits for it since `since_us`, in its own call number `call`. */
-    uint64_t call, since_us, looked_us;
-    uint64_t sent_us, answered_us; /* it was asked whether it is alive, and has answered */
-    uint64_t entered, finished; /* its last calls, by its last answer */
-    uint32_t address;           /* hki_link.address of one that has reached it; 0: none has */
-    /* Arrivals and releases of its messages: now, and as hki_tcp_last_inbound_us saw last. */
-    uint64_t messages, messages_seen, draining_us;
+    uint32_t address; /* hki_link.address of one that has reached it; 0: none has */
+    bool moved;       /* a message arrived or was released since the last hki_tcp_receiving */
+    bool probed;      /* its idle links got keepalive probes */
 } hki_tcp_other;
 
-/* A process that was asked whether it is alive, and has not answered since. */
-typedef struct hki_silence {
-    uint64_t token; /* 0: none */
-    uint64_t asked_us, looked_us; /* first, and last that somebody here waited for it */
-} hki_silence;
+typedef enum hki_link_event {
+    HKI_LINK_GREETED,  /* it can now carry control frames */
+    HKI_LINK_ANSWERED, /* the process that was dialed has sent something */
+    HKI_LINK_DEFERRED, /* that process cannot accept the link yet */
+    HKI_LINK_REFUSED,  /* nobody listens at its port */
+    HKI_LINK_EOF,      /* the stream has ended without a reset */
+    HKI_LINK_CORRUPT,
+    HKI_LINK_BROKEN
+} hki_link_event;
+
+/* Callbacks may write to the link, but not free it. */
+typedef struct hki_tcp_callbacks {
+    /* The link may have no communicator for ANSWERED and BROKEN. */
+    void (*on_event)(hki_link *, hki_link_event);
+    /* Gets each control frame and the header of each DATA frame. The report is that of FAIL. */
+    void (*on_frame)(hki_link *, const hki_frame *, const hki_failure_report *);
+    /* Adds the call record to the header of an outgoing DATA frame. */
+    void (*describe)(const hki_tcp_comm *, hki_frame *);
+    /* Answers a hello for `failed` or, if that is NULL, for a communicator that was destroyed.
+     * Returns false if the communicator is unknown. */
+    bool (*reply_ended)(hki_link *, const hki_tcp_comm *failed);
+} hki_tcp_callbacks;
 
 struct hki_tcp_comm {
-    hki_board board; /* first */
     hki_tcp_comm *next;
     hki_tcp *tcp;
     hki_shape shape;
@@ -62,21 +64,16 @@ struct hki_tcp_comm {
     hki_link **out, **in;   /* by hki_tcp_at */
     uint32_t sockets;       /* each way, for large messages */
     hki_expected *expected; /* [channel * ranks + peer] */
-    hki_call_record *known; /* [peer * HKI_KNOWN + seq % HKI_KNOWN] */
     hki_tcp_other *others;  /* by peer */
-    uint64_t told_wait_us;  /* when this rank last told that it waits, and for whom */
-    uint32_t told_wait_for;
     /* When no descriptor was left for a connection that messages wait for, and since when that
      * happens again and again. */
     uint64_t starved_us, starving_us;
-    bool heard; /* a failure report came */
-    hki_failure_report failure_report;
-    hki_failure_report told; /* our own failure report, for links that come up later */
-    bool failed;
+    bool failed; /* a failure report waits for links that come up */
 };
 
 struct hki_tcp {
     hki_end end; /* first; paced: something waits for the bucket */
+    hki_tcp_callbacks callbacks;
     int epoll, listener;
     uint64_t turns; /* how often it has looked at all its connections */
     int spare; /* a descriptor kept back, to learn who connects when no other is left; -1: in use,
@@ -85,21 +82,7 @@ struct hki_tcp {
     uint64_t token; /* of this process's segment: who is meant by a hello */
     hki_tcp_comm *comms;
     hki_link *links;
-    bool exits; /* this process has announced its exit */
-    bool asked; /* is any link's `asked` set? */
-    /* Communicators that have ended here, latest HKI_ENDED: who still asks is told how. */
-    struct {
-        uint64_t uid;
-        uint32_t rank;
-        hki_failure_report failure_report;
-    } ended[HKI_ENDED];
-    uint32_t nended;
     uint32_t parked;
-    uint64_t reassured_us; /* when their other ends last heard that this process lives */
-    /* Tokens of processes with which a link broke without a goodbye, latest HKI_ENDED. */
-    uint64_t broken[HKI_ENDED];
-    uint32_t nbroken;
-    hki_silence silent[HKI_SILENT];
     /* A token bucket for all that leaves: rate 0 = no limit. */
     uint64_t rate, bucket, filled_us;
 };
@@ -107,13 +90,23 @@ struct hki_tcp {
 /* What epoll says is ready: a link, the listener of an end, or a guest, by the lowest bits. */
 enum { HKI_READY_LINK, HKI_READY_LISTENER, HKI_READY_GUEST, HKI_READY_MASK };
 
-/* ---- tcp_silence.c */
-/* NULL: that process owes no answer, or nobody has looked at it for a while. */
-hki_silence *hki_silence_of(hki_tcp *, uint64_t token, uint64_t now_us);
-/* It is asked now, and was not before. NULL: too many others are silent already. */
-hki_silence *hki_silence_begin(hki_tcp *, uint64_t token, uint64_t now_us);
-/* It has given a sign of life. */
-void hki_silence_end(hki_tcp *, uint64_t token);
+/* These four do what hki_end_ops says, on zeroed memory of the caller with `callbacks` set. */
+bool hki_tcp_open(hki_tcp *, int epoll, uint64_t token, bool here, char error[160]);
+void hki_tcp_close(hki_tcp *);
+void hki_tcp_forked(hki_tcp *);
+bool hki_tcp_progress(hki_tcp *);
+/* Expires or redials connections that are not up. To be called periodically. */
+void hki_tcp_sweep(hki_tcp *, uint64_t now);
+
+/* Accepts connections for a communicator whose `tcp` and `shape` are set. Returns false without
+ * memory; call hki_tcp_leave in either case. */
+bool hki_tcp_join(hki_tcp_comm *, const hki_joining *);
+/* Waits briefly until all queued frames are in the kernel. */
+void hki_tcp_flush(hki_tcp_comm *);
+/* Closes its connections, except those that `keep` detaches and returns true for. */
+void hki_tcp_leave(hki_tcp_comm *, bool (*keep)(hki_link *));
+
+extern const hki_transport hki_transport_tcp;
 
 /* The channel without messages. */
 static inline uint32_t hki_tcp_control(const hki_tcp_comm *c) { return c->shape.channels; }

@@ -4,21 +4,10 @@
 #include "net/tcp/tcp_link.h"
 
 #include "os/os.h"
-#include "secure/noise.h"
 
 #include <errno.h>
 
 #define REFUSALS 5 /* in a row, until this rank believes them */
-
-/* What a link needs while it proves that it belongs to the job. In a mapping for keys. */
-typedef struct hki_key_proof {
-    hki_noise noise;
-    hki_noise_keys keys;
-    size_t got;
-    uint8_t answer[HKI_NOISE_2];
-} hki_key_proof;
-
-void hki_key_proof_free(hki_key_proof *p) { hki_unmap_keys(p, sizeof *p); }
 
 /* Sends message 1, which begins with the hello. false: no memory, or the socket has failed. */
 static bool prove(hki_link *l, const hki_job *job)
@@ -44,7 +33,7 @@ static void begin(hki_link *l)
     } else {
         l->state = HKI_GREETING;
         hki_link_greet(l, 0);
-        hki_link_tell_end(l);
+        hki_link_notify(l, HKI_LINK_GREETED);
     }
     hki_link_watch(l);
 }
@@ -57,7 +46,7 @@ bool hki_tcp_proven(hki_link *l)
     if (n > 0) p->got += (size_t)n;
     if (n >= 0 && p->got < sizeof p->answer) return n > 0;
     const bool meant = n >= 0 && hki_noise_finish(&p->noise, p->answer, version, three, &p->keys);
-    if (meant) hki_silence_end(l->tcp, l->hello.token);
+    if (meant) hki_link_notify(l, HKI_LINK_ANSWERED);
     if (!meant || hki_sock_write(l->fd, three, sizeof three) != sizeof three) {
         hki_link_broke(l); /* somebody else, or it had no time: it is dialed again */
         return true;
@@ -67,10 +56,10 @@ bool hki_tcp_proven(hki_link *l)
         hki_link_broke(l);
         return true;
     }
-    hki_key_proof_free(p);
+    hki_unmap_keys(p, sizeof *p);
     l->proof = NULL;
     l->state = HKI_GREETING;
-    hki_link_tell_end(l);
+    hki_link_notify(l, HKI_LINK_GREETED);
     hki_link_watch(l);
     return true;
 }
@@ -172,6 +161,6 @@ bool hki_tcp_dialed(hki_link *l)
         return true;
     }
     l->state = HKI_CLOSED;
-    if (!l->comm->others[l->peer].refused_us) l->comm->others[l->peer].refused_us = hki_now_us();
+    hki_link_notify(l, HKI_LINK_REFUSED);
     return true;
 }

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Who is let in by the port of a process whose job has a key. The test holds the other ends. */
+#include "net/control/board.h"
 #include "net/tcp/tcp_door.h"
 #include "skip.h"
 
@@ -26,14 +27,12 @@ static struct {
 
 static int open_end(void **state)
 {
-    const hki_transport *tcp = hki_transport_of(HKI_BETWEEN_HOSTS, 0);
     const uint8_t key[HKI_KEY] = {7};
     char error[160];
     w.epoll = hki_epoll();
-    w.end = tcp->open(w.epoll, TOKEN, true, error);
+    w.end = hki_control_plane.open(w.epoll, TOKEN, true, error);
     w.job = hki_job_new(hki_sodium_get(), NULL, key, true);
     if (!w.end || !w.job) return 1;
-    w.end->transport = tcp;
     w.end->jobs = w.job;
     w.tcp = (hki_tcp *)w.end;
     return 0;
@@ -41,7 +40,7 @@ static int open_end(void **state)
 
 static int close_end(void **state)
 {
-    w.end->transport->close(w.end);
+    w.end->ops->close(w.end);
     hki_job_free(w.job);
     hki_close(w.epoll);
     return 0;
@@ -69,7 +68,7 @@ static bool hear(int fd, void *bytes, size_t n)
         const ssize_t r = hki_sock_read(fd, (uint8_t *)bytes + got, n - got);
         if (r < 0) return false;
         got += (size_t)r;
-        w.end->transport->progress(w.end);
+        w.end->ops->progress(w.end);
         assert_true(hki_now_us() < until);
     }
     return true;
@@ -80,7 +79,7 @@ static bool let_in(void)
 {
     const uint64_t until = hki_now_us() + LIMIT_US;
     while (!w.tcp->links && w.tcp->door->n) {
-        w.end->transport->progress(w.end);
+        w.end->ops->progress(w.end);
         assert_true(hki_now_us() < until);
     }
     return w.tcp->links;
@@ -189,7 +188,7 @@ static void who_proves_nothing_hears_nothing(void **state)
     hki_hello_pack(&hello, packed);
     say(fd, packed, sizeof packed);
     while (!w.tcp->door->guests[0].ignored)
-        w.end->transport->progress(w.end);
+        w.end->ops->progress(w.end);
     assert_int_equal(hki_sock_read(fd, &byte, 1), 0);
     hki_door_sweep(w.tcp, hki_now_us() + LIMIT_US);
     assert_false(hear(fd, &byte, 1));
@@ -207,7 +206,7 @@ static void who_comes_after_the_job_is_not_let_in(void **state)
     hki_hello_pack(&hello, packed);
     say(fd, packed, sizeof packed);
     while (!w.tcp->links && !w.tcp->door->guests[0].ignored)
-        w.end->transport->progress(w.end);
+        w.end->ops->progress(w.end);
     assert_null(w.tcp->links);
     hki_close(fd);
 }
@@ -225,7 +224,7 @@ static void who_guesses_the_token_is_sent_away(void **state)
         hki_hello_pack(&hello, packed);
         say(fd, packed, sizeof packed);
         while (!w.tcp->door->n && !w.tcp->links && hki_sock_read(fd, packed, 1) == 0)
-            w.end->transport->progress(w.end);
+            w.end->ops->progress(w.end);
         assert_true(!w.tcp->links == (token != TOKEN));
         hki_close(fd);
     }
@@ -239,7 +238,7 @@ static void few_wait_at_the_door(void **state)
     for (size_t i = 0; i < HKI_COUNT(fd); i++) {
         fd[i] = dial();
         say(fd[i], "x", 1);
-        w.end->transport->progress(w.end);
+        w.end->ops->progress(w.end);
         most = hki_max(most, w.tcp->door->n);
     }
     assert_int_equal(most, HKI_GUESTS);
@@ -264,7 +263,7 @@ static void who_knows_the_key_keeps_its_place(void **state)
     for (size_t i = 0; i < HKI_COUNT(fd); i++) {
         fd[i] = dial();
         say(fd[i], "x", 1);
-        w.end->transport->progress(w.end);
+        w.end->ops->progress(w.end);
     }
     uint32_t heard = 0;
     for (int i = 0; i < HKI_GUESTS; i++)
@@ -302,11 +301,11 @@ static void a_forked_child_closes_its_copies(void **state)
     const int fd = dial();
     say(fd, "x", 1);
     while (!w.tcp->door->n)
-        w.end->transport->progress(w.end);
+        w.end->ops->progress(w.end);
     const bool had_input = fcntl(STDIN_FILENO, F_GETFD) >= 0;
     const pid_t child = fork();
     if (child == 0) {
-        w.end->transport->forked(w.end);
+        w.end->ops->forked(w.end);
         const bool has_input = fcntl(STDIN_FILENO, F_GETFD) >= 0;
         _exit(has_input != had_input || fcntl(w.tcp->door->guests[0].fd, F_GETFD) >= 0);
     }

@@ -19,21 +19,11 @@ static bool unacknowledged(const hki_link *l)
            (l->q_used || (l->seal && hki_seal_unsent(l->seal)) || hki_tcp_unsent(l->fd));
 }
 
-uint32_t hki_tcp_undelivered(const hki_tcp_comm *c)
-{
-    for (uint32_t r = 0; r < c->shape.ranks; r++) {
-        const hki_tcp_other *peer = &c->others[r];
-        if (!peer->lost_us && !peer->refused_us && any_data_link(c, r, unacknowledged)) return r;
-    }
-    return UINT32_MAX;
-}
+bool hki_tcp_undelivered(void *c, uint32_t rank) { return any_data_link(c, rank, unacknowledged); }
 
 static bool dropped(const hki_link *l) { return l->q_used && !hki_link_writable(l); }
 
-bool hki_tcp_dropped(const hki_tcp_comm *c, uint32_t rank)
-{
-    return any_data_link(c, rank, dropped);
-}
+bool hki_tcp_dropped(void *c, uint32_t rank) { return any_data_link(c, rank, dropped); }
 
 /* A link with a full read-ahead ring makes no progress until its messages are consumed. */
 static bool receiving(const hki_link *l)
@@ -49,13 +39,13 @@ static void probe_links(const hki_tcp_comm *c, uint32_t rank)
         if (l->comm == c && l->peer == rank && receiving(l)) hki_tcp_probe(l->fd);
 }
 
-uint64_t hki_tcp_last_inbound_us(hki_tcp_comm *c, uint32_t rank, uint64_t now_us)
+bool hki_tcp_receiving(void *context, uint32_t rank)
 {
+    const hki_tcp_comm *c = context;
     hki_tcp_other *peer = &c->others[rank];
-    if (!peer->draining_us) probe_links(c, rank);
-    if (!peer->draining_us || peer->messages != peer->messages_seen ||
-        any_data_link(c, rank, receiving))
-        peer->draining_us = now_us;
-    peer->messages_seen = peer->messages;
-    return peer->draining_us;
+    const bool moved = peer->moved;
+    if (!peer->probed) probe_links(c, rank);
+    peer->probed = true;
+    peer->moved = false;
+    return moved || any_data_link(c, rank, receiving);
 }

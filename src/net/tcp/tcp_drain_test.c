@@ -33,9 +33,9 @@ static void abandoned_connection_carries_no_reply(void **state)
     hki_failure_report report;
     assert_int_equal(send_message(w.port[0], 1, 0, 8), HKI_GO);
     while (dialed()->state == HKI_DIALING)
-        w.end[0]->transport->progress(w.end[0]);
+        w.end[0]->ops->progress(w.end[0]);
     while (!accepted())
-        w.end[1]->transport->progress(w.end[1]);
+        w.end[1]->ops->progress(w.end[1]);
     assert_int_equal(send_message(w.port[1], 0, 1, 8), HKI_GO);
     hki_link_broke(dialed());
     assert_false(hears(0, &report, hki_now_us())); /* dials again */
@@ -48,7 +48,7 @@ static void failed_write_keeps_received_data(void **state)
     connect_pair();
     for (uint32_t k = 1; k <= MESSAGES; k++)
         assert_int_equal(send_message(w.port[0], 1, k, BYTES), HKI_GO);
-    UNTIL(hki_tcp_undelivered(comm(0)) == UINT32_MAX);
+    UNTIL(w.board[0]->ops->undelivered(w.board[0]) == UINT32_MAX);
     leave(0);
     while (hki_link_writable(accepted()))
         hki_link_note(accepted(), &(hki_frame){.kind = HKI_FRAME_WAIT}, NULL);
@@ -64,7 +64,7 @@ static void peer_is_gone_only_after_its_data(void **state)
     hki_link *control = hki_tcp_dial_rank(comm(1), 0, hki_tcp_control(comm(1)), 0);
     UNTIL(control->state == HKI_UP);
     hki_link_note(control, &(hki_frame){.kind = HKI_FRAME_GOODBYE}, NULL);
-    UNTIL(comm(0)->others[1].left);
+    UNTIL(remote(0)->others[1].left);
     assert_int_equal(b->ops->gone(b, 1, hki_now_us() + SECOND_US), HK_OK);
     leave(1);
     UNTIL(dialed()->goodbye);
@@ -77,7 +77,7 @@ static void refusals_between_timeouts_do_not_add_up(void **state)
     hki_failure_report report;
     assert_int_equal(send_message(w.port[0], 1, 0, 8), HKI_GO);
     while (dialed()->state == HKI_DIALING)
-        w.end[0]->transport->progress(w.end[0]);
+        w.end[0]->ops->progress(w.end[0]);
     dialed()->refused = 1;
     assert_false(hears(0, &report, hki_now_us() + 60 * SECOND_US));
     assert_int_equal(dialed()->refused, 0);

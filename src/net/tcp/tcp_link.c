@@ -78,7 +78,7 @@ void hki_link_free(hki_link *l)
     *at = l->next;
     unpark(l);
     close_socket(l);
-    hki_key_proof_free(l->proof);
+    hki_unmap_keys(l->proof, sizeof *l->proof);
     hki_free(l->read_ahead);
     hki_free(l->queue);
     hki_free(l->parcels);
@@ -102,14 +102,6 @@ void hki_link_watch(hki_link *l)
     hki_epoll_mod(l->tcp->epoll, l->fd, in, out, (uint64_t)(uintptr_t)l);
 }
 
-static void record_break(const hki_link *l)
-{
-    if (!l->comm || l->goodbye || l->comm->others[l->peer].left) return;
-    if ((l->out || l->used) && !l->comm->others[l->peer].lost_us)
-        l->comm->others[l->peer].lost_us = hki_now_us();
-    l->tcp->broken[l->tcp->nbroken++ % HKI_ENDED] = l->comm->peers[l->peer]->token;
-}
-
 /* Before it is up an outgoing link is only an attempt: it is made again (tcp.c, sweep). Who
  * accepted it cannot tell until a message has come. So its end alone does not mean a lost rank. */
 void hki_link_broke(hki_link *l)
@@ -120,7 +112,7 @@ void hki_link_broke(hki_link *l)
     const bool attempt = l->out && l->comm && l->state != HKI_UP;
     l->state = attempt ? HKI_DIALING : HKI_CLOSED;
     l->write_failed = l->reset = false;
-    if (!attempt) record_break(l);
+    if (!attempt) hki_link_notify(l, HKI_LINK_BROKEN);
 }
 
 bool hki_link_attach(hki_link *l, hki_tcp_comm *c)
@@ -150,18 +142,6 @@ void hki_link_greet(hki_link *l, uint32_t welcome)
     hki_hello_pack(&h, l->notes + l->notes_bytes);
     l->notes_bytes += HKI_HELLO;
     hki_link_write(l);
-}
-
-void hki_link_tell_end(hki_link *l)
-{
-    const bool greeted = l->state == HKI_UP ||
-                         (l->out &&
-                          l->state == HKI_GREETING); /* right behind our hello is soon enough */
-    if (greeted && l->tcp->exits)
-        hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_GOODBYE, .extra = 1}, NULL);
-    if (!l->comm->failed || l->told_end || !greeted) return;
-    l->told_end = true;
-    hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_FAIL}, &l->comm->told);
 }
 
 void hki_link_note(hki_link *l, const hki_frame *given, const hki_failure_report *payload)
@@ -212,7 +192,7 @@ static void cannot_write(hki_link *l, ssize_t error)
     hki_link_read(l);
     l->write_failed = l->state == HKI_UP && l->complete == HKI_READ_AHEAD;
     if (l->write_failed)
-        record_break(l); /* more messages may wait in the socket */
+        hki_link_notify(l, HKI_LINK_BROKEN); /* more messages may wait in the socket */
     else
         hki_link_broke(l);
 }
@@ -347,37 +327,18 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
     hki_link_greet(l, 1);
     if (l->state == HKI_CLOSED) return;
     l->state = HKI_UP;
-    hki_link_tell_end(l);
-}
-
-/* A late comer to a communicator that has ended here: welcome, and goodbye or the reason. */
-static bool tell_the_end(hki_link *l)
-{
-    hki_tcp *t = l->tcp;
-    for (uint32_t i = 0; i < t->nended && i < HKI_ENDED; i++) {
-        if (t->ended[i].uid != l->hello.uid || t->ended[i].rank != l->hello.to) continue;
-        hki_link_greet(l, 1);
-        if (t->ended[i].failure_report.status)
-            hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_FAIL}, &t->ended[i].failure_report);
-        else
-            hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_GOODBYE}, NULL);
-        return true; /* left in GREETING: swept, and closed by then at the other end */
-    }
-    return false;
+    hki_link_notify(l, HKI_LINK_GREETED);
 }
 
 /* The next one that connects needs the descriptor of this link. Its rank hears that this process
  * lives, and will try again, unless the communicator has ended here. */
 static void turn_away(hki_link *l, hki_tcp_comm *c)
 {
-    if (c && c->failed) {
-        hki_link_greet(l, 1);
-        hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_FAIL}, &c->told);
-    } else if (c) {
+    if (c && !c->failed) {
         if (l->hello.waiting) hki_tcp_starved(c);
         hki_link_greet(l, 3);
     } else {
-        tell_the_end(l);
+        l->tcp->callbacks.reply_ended(l, c);
     }
     hki_link_broke(l);
 }
@@ -390,7 +351,7 @@ static void greeted(hki_link *l)
         turn_away(l, c);
     } else if (c) {
         hki_link_welcome(l, c);
-    } else if (!tell_the_end(l) && t->parked < PARKED) {
+    } else if (!t->callbacks.reply_ended(l, NULL) && t->parked < PARKED) {
         l->state = HKI_PARKED;
         l->since_us = hki_now_us();
         t->parked++;
@@ -403,21 +364,8 @@ static void greeted(hki_link *l)
 
 static void corrupt(hki_link *l)
 {
-    if (l->comm && !l->comm->heard) {
-        l->comm->failure_report = (hki_failure_report){.status = HK_CORRUPT, .culprit = l->peer};
-        l->comm->heard = true;
-    }
+    if (l->comm) hki_link_notify(l, HKI_LINK_CORRUPT);
     hki_link_broke(l);
-}
-
-static void learn(hki_tcp_comm *c, uint32_t peer, const hki_frame *f)
-{
-    if (!f->seq) return;
-    hki_call_record *r = &c->known[peer * HKI_KNOWN + f->seq % HKI_KNOWN];
-    if (r->seq > f->seq) return;
-    r->seq = f->seq;
-    r->fingerprint = f->fingerprint;
-    memcpy(r->body, f->signature, sizeof f->signature);
 }
 
 static const uint8_t *news(const hki_link *l) { return l->inbox + l->inbox_first; }
@@ -429,22 +377,6 @@ static void take_inbox(hki_link *l, size_t n)
     l->inbox_first = l->inbox_bytes ? l->inbox_first + n : 0;
 }
 
-/* What comes on the channel without messages is read at once, so its sender lives. */
-static void hear_life(const hki_link *l)
-{
-    if (l->channel == hki_tcp_control(l->comm))
-        hki_silence_end(l->tcp, l->comm->peers[l->peer]->token);
-}
-
-/* The other rank has answered. */
-static void hear_of(const hki_link *l, uint64_t entered, uint64_t finished)
-{
-    hki_tcp_other *k = &l->comm->others[l->peer];
-    k->entered = entered;
-    k->finished = finished;
-    k->answered_us = hki_now_us();
-}
-
 /* The answer to our hello. */
 static bool answered(hki_link *l)
 {
@@ -453,9 +385,10 @@ static bool answered(hki_link *l)
     const bool meant = hki_hello_parse(news(l), &h) && h.uid == l->hello.uid &&
                        h.from == l->hello.from && h.to == l->hello.to;
     take_inbox(l, HKI_HELLO);
-    if (meant) hear_life(l); /* also if it refuses: no other process answers (tcp_door.c) */
+    /* also if it refuses: no other process answers (tcp_door.c) */
+    if (meant && l->channel == hki_tcp_control(l->comm)) hki_link_notify(l, HKI_LINK_ANSWERED);
     if (meant && h.welcome == 3) {
-        hear_of(l, 0, 0);
+        hki_link_notify(l, HKI_LINK_DEFERRED);
         return true;
     }
     if (!meant || h.welcome != 1) {
@@ -465,64 +398,18 @@ static bool answered(hki_link *l)
     l->state = HKI_UP;
     l->since_us = hki_now_us();
     l->comm->others[l->peer].address = l->address;
-    hki_link_tell_end(l);
+    hki_link_notify(l, HKI_LINK_GREETED);
     return true;
-}
-
-/* The peer asks whether this rank is alive, or answers. If our answer meets a broken socket, what
- * is left there is read at once: the question must have left the inbox. */
-static void alive(hki_link *l, const hki_frame *f)
-{
-    hki_bulletin *own = l->comm->board.bulletin;
-    if (f->extra) {
-        const hki_frame answer = {.kind = HKI_FRAME_ALIVE,
-                                  .seq = atomic_load(&own->entered),
-                                  .fingerprint = atomic_load(&own->activity.finished)};
-        hki_link_note(l, &answer, NULL);
-        return;
-    }
-    hear_of(l, f->seq, f->fingerprint);
-}
-
-/* An exit also concerns the communicators that have no link to that process. */
-static void record_exit(const hki_link *l, bool announced)
-{
-    const uint64_t token = l->comm->peers[l->peer]->token;
-    for (const hki_tcp_comm *c = l->tcp->comms; c; c = c->next)
-        for (uint32_t r = 0; r < c->shape.ranks; r++) {
-            if (c->peers[r]->token != token) continue;
-            c->peers[r]->exits |= announced;
-            c->peers[r]->unannounced |= !announced;
-        }
 }
 
 /* A note is complete in the inbox, or not yet. */
 static bool note(hki_link *l, const hki_frame *f)
 {
     if (l->inbox_bytes < HKI_FRAME_HEAD + f->bytes) return false;
-    hki_tcp_comm *c = l->comm;
-    hear_life(l);
-    l->tcp->end.news |= f->kind == HKI_FRAME_FAIL || f->kind == HKI_FRAME_CALL;
-    if (f->kind == HKI_FRAME_FAIL && !c->heard) {
-        memcpy(&c->failure_report, news(l) + HKI_FRAME_HEAD, sizeof c->failure_report);
-        c->heard = true;
-    }
-    if (f->kind == HKI_FRAME_CALL) {
-        learn(c, l->peer, f);
-        if (f->extra) l->asked = f->seq;
-        if (f->extra) l->tcp->asked = true;
-    }
-    if (f->kind == HKI_FRAME_WAIT) {
-        c->others[l->peer].waits_us = hki_now_us();
-        c->others[l->peer].waiting_for = f->extra;
-    }
-    if (f->kind == HKI_FRAME_GOODBYE && f->extra) record_exit(l, true);
-    if (f->kind == HKI_FRAME_GOODBYE && !f->extra) {
-        l->goodbye = c->others[l->peer].left = true;
-        c->others[l->peer].lost_us = hki_now_us();
-    }
-    take_inbox(l, HKI_FRAME_HEAD + f->bytes);
-    if (f->kind == HKI_FRAME_ALIVE) alive(l, f);
+    hki_failure_report report;
+    if (f->kind == HKI_FRAME_FAIL) memcpy(&report, news(l) + HKI_FRAME_HEAD, sizeof report);
+    take_inbox(l, HKI_FRAME_HEAD + f->bytes); /* first: a failed reply reads the link again */
+    l->tcp->callbacks.on_frame(l, f, f->kind == HKI_FRAME_FAIL ? &report : NULL);
     return true;
 }
 
@@ -563,8 +450,9 @@ static void keep_lent(hki_link *l, uint32_t slot)
     c->unsent = NULL;
 }
 
-void hki_tcp_let_go(hki_tcp_comm *c)
+void hki_tcp_let_go(void *context)
 {
+    hki_tcp_comm *c = context;
     memset(c->expected, 0, (size_t)c->shape.channels * c->shape.ranks * sizeof *c->expected);
     for (hki_link *l = c->tcp->links; l; l = l->next) {
         if (l->comm != c) continue;
@@ -578,7 +466,7 @@ static void end_message(hki_link *l)
 {
     l->reading = false;
     l->complete++;
-    l->comm->others[l->peer].messages++;
+    l->comm->others[l->peer].moved = true;
 }
 
 /* Moves what the inbox has of the message being read. */
@@ -621,7 +509,7 @@ static bool understand(hki_link *l)
     }
     if (f.kind != HKI_FRAME_DATA) return note(l, &f);
     if (l->complete == HKI_READ_AHEAD) return false;
-    learn(l->comm, l->peer, &f);
+    l->tcp->callbacks.on_frame(l, &f, NULL);
     begin_message(l, &f);
     take_inbox(l, HKI_FRAME_HEAD);
     fill(l);
@@ -663,8 +551,7 @@ bool hki_link_read(hki_link *l)
             if (n > 0) l->inbox_bytes += (size_t)n;
         }
         if (n == -EBADMSG) corrupt(l);
-        if (n == -EPIPE && !l->reset && l->state == HKI_UP && !l->comm->others[l->peer].left)
-            record_exit(l, false);
+        if (n == -EPIPE && !l->reset && l->state == HKI_UP) hki_link_notify(l, HKI_LINK_EOF);
         if (n < 0) hki_link_broke(l);
         if (n <= 0) break;
         moved = true;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A link is one socket of a TCP lane, at either end. Internal to the transport.
+ * A link is one socket of a TCP lane, at either end.
  *
  * The sender of a lane connects a socket when it first needs one, and sends messages of any size on
  * it. Small messages also travel in the other direction, from the higher to the lower of the two
@@ -25,9 +25,9 @@
 #ifndef HKI_TCP_LINK_H
 #define HKI_TCP_LINK_H
 
-#include "net/tcp/frame.h"
 #include "net/tcp/tcp.h"
 #include "net/tcp/tcp_seal.h"
+#include "secure/noise.h"
 
 #define HKI_INBOX 32768
 #define HKI_NOTES 2560
@@ -53,6 +53,14 @@ typedef struct hki_parcel {
     const void *lent;
     uint32_t *unsent;
 } hki_parcel;
+
+/* What a link needs while it proves that it belongs to the job. In a mapping for keys. */
+typedef struct hki_key_proof {
+    hki_noise noise;
+    hki_noise_keys keys;
+    size_t got;
+    uint8_t answer[HKI_NOISE_2];
+} hki_key_proof;
 
 struct hki_link {
     struct hki_link *next; /* of the process */
@@ -88,7 +96,6 @@ struct hki_link {
     size_t got;                 /* payload bytes of the message being read */
     uint32_t first, complete;   /* oldest; complete ones */
     bool reading;               /* the one after the complete ones has begun */
-    hki_failure_report failure_report; /* FAIL payload being read */
     /* A ring of messages to be sent: a head each, and queue_room for the payload unless it is lent.
      */
     uint8_t *queue;
@@ -108,6 +115,11 @@ static inline bool hki_link_writable(const hki_link *l)
     return l->state != HKI_CLOSED && !l->write_failed;
 }
 
+static inline void hki_link_notify(hki_link *l, hki_link_event event)
+{
+    l->tcp->callbacks.on_event(l, event);
+}
+
 /* A link belongs to its process's end. Only
  * hki_link_free frees one: where it breaks it is closed, and a pointer to it stays good. */
 
@@ -124,8 +136,6 @@ bool hki_link_write(hki_link *);
 /* Sends a frame of our own between two messages; payload: a failure report, or NULL. Dropped if
  * there is no room: notes repeat what the peer can ask again. */
 void hki_link_note(hki_link *, const hki_frame *, const hki_failure_report *payload);
-/* Once: why the communicator broke here, if it did. Also announces the exit of this process. */
-void hki_link_tell_end(hki_link *);
 /* To be called when what the link waits for may have changed. */
 void hki_link_watch(hki_link *);
 /* Closes the socket. An outgoing link that was not up yet is DIALING again, without a socket. */
@@ -141,9 +151,6 @@ void hki_tcp_listen_on(hki_tcp *);
 /* No descriptor was left for a connection that this communicator needs. It waits: some may come
  * free. */
 void hki_tcp_starved(hki_tcp_comm *);
-/* The memory of calls is their callers' again: nothing is stored there or read from there any more.
- */
-void hki_tcp_let_go(hki_tcp_comm *);
 
 /* ---- tcp_dial.c */
 /* The link to that rank, dialed if there was none; it may be long in coming up. NULL without
@@ -156,19 +163,12 @@ void hki_tcp_dial_next(hki_link *);
 bool hki_tcp_dialed(hki_link *);
 /* The socket of a link that is PROVING can be read. */
 bool hki_tcp_proven(hki_link *);
-void hki_key_proof_free(struct hki_key_proof *);
 
-/* ---- tcp_drain.c */
-/* Returns a rank whose host has not acknowledged all data, or UINT32_MAX. */
-uint32_t hki_tcp_undelivered(const hki_tcp_comm *);
-/* Returns true if a link to `rank` failed with messages still queued. */
-bool hki_tcp_dropped(const hki_tcp_comm *, uint32_t rank);
-/* Returns the time of the last call at which data of `rank` was in flight or being consumed. The
- * end of one link can overtake the data on another by any time. */
-uint64_t hki_tcp_last_inbound_us(hki_tcp_comm *, uint32_t rank, uint64_t now_us);
-
-/* ---- tcp_port.c */
-/* NULL without memory. To be closed before the communicator's end is left. */
-hki_port *hki_tcp_port(hki_tcp_comm *, uint32_t channel);
+/* ---- The functions of hki_transport; the context is an hki_tcp_comm */
+hki_port *hki_tcp_port(void *, uint32_t channel);
+void hki_tcp_let_go(void *);
+bool hki_tcp_undelivered(void *, uint32_t rank);
+bool hki_tcp_dropped(void *, uint32_t rank);
+bool hki_tcp_receiving(void *, uint32_t rank);
 
 #endif

@@ -107,20 +107,6 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
     return HKI_GO;
 }
 
-/* The call a message belongs to, for reports at the other end. */
-static void describe(const hki_tcp_comm *c, uint64_t fingerprint, hki_frame *f)
-{
-    const hki_bulletin *own = c->board.bulletin;
-    const uint64_t entered = atomic_load_explicit(&own->entered, memory_order_relaxed);
-    for (uint64_t k = 0; k < HKI_KNOWN && k < entered; k++) {
-        const hki_call_record *r = &own->records[(entered - k) % HKI_RECORDS];
-        if (r->fingerprint != fingerprint) continue;
-        f->seq = r->seq;
-        memcpy(f->signature, r->body, sizeof f->signature);
-        return;
-    }
-}
-
 static uint64_t commit(hki_port *port, const hki_outgoing *o)
 {
     hki_tcp_port_t *p = (hki_tcp_port_t *)port;
@@ -131,7 +117,7 @@ static uint64_t commit(hki_port *port, const hki_outgoing *o)
     const bool lent = lends(p, o);
     uint32_t *unsent = lent ? &p->unsent[++p->mark % LENDS] : NULL;
     if (lent) *unsent = o->n;
-    describe(p->comm, o->fingerprint, &f);
+    p->comm->tcp->callbacks.describe(p->comm, &f);
     for (uint32_t i = 0; i < o->n; i++) {
         hki_link *l = route(p, o->peers[i], o->bytes);
         HKI_DEBUG_ASSERT(l && l->q_used < p->comm->shape.slots); /* there was a reserve */
@@ -239,7 +225,7 @@ static void release(hki_port *port, uint32_t peer)
     HKI_DEBUG_ASSERT(l); /* there was a peek */
     hki_expected *e = &p->comm->expected[p->channel * port->ranks + peer];
     p->taken[peer]++;
-    p->comm->others[peer].messages++;
+    p->comm->others[peer].moved = true;
     /* If this is not the message that is stored at its place, another one of the same number is.
      * The memory there will soon be its owner's again. */
     if (HKI_UNLIKELY(e->taken && !l->place[l->first])) hki_port_break(port, HK_CORRUPT, peer);
@@ -275,8 +261,9 @@ static void close_port(hki_port *port)
 static const hki_port_ops ops = {reserve, NULL,   commit,  settled, lendable,  peek,
                                  NULL,    expect, release, unread,  close_port, hold};
 
-hki_port *hki_tcp_port(hki_tcp_comm *c, uint32_t channel)
+hki_port *hki_tcp_port(void *context, uint32_t channel)
 {
+    hki_tcp_comm *c = context;
     HKI_ASSERT(channel < c->shape.channels);
     hki_tcp_port_t *p = hki_alloc(sizeof *p);
     if (!p) return NULL;

@@ -36,7 +36,7 @@ static void others_have_their_turn(void **state)
     uint32_t sent = 0, taken = 0, tries = 0;
     while (tries < TRIES && (size_t)taken * SLOT < 3 * (size_t)TURN) {
         if (send_message(w.port[0], 1, sent, SLOT) == HKI_GO) sent++;
-        w.end[0]->transport->progress(w.end[0]);
+        w.end[0]->ops->progress(w.end[0]);
         if (!taken) move(); /* they have not met yet */
         const bool came = take_message(w.port[1], 0, taken, SLOT) == HKI_GO;
         taken += came;
@@ -221,7 +221,7 @@ static void who_asks_too_early_hears_that_the_process_lives(void **state)
     hki_board *b = w.board[0];
     uint64_t since;
     comm(1)->shape.uid++; /* ours does not exist there yet */
-    for (; !comm(0)->others[1].answered_us; move())
+    for (; !remote(0)->others[1].answered_us; move())
         b->ops->gone(b, 1, hki_now_us());
     assert_int_equal(b->ops->presence(b, 1, hki_now_us(), &since), HKI_PRESENT);
     assert_int_equal(comm(0)->out[hki_tcp_at(comm(0), 2, 1, 0)]->state, HKI_GREETING);
@@ -256,9 +256,9 @@ static void an_answer_is_read_before_anybody_is_lost(void **state)
     uint64_t since_us;
     const uint64_t asked = ask(&l);
     while (l->state == HKI_DIALING)
-        w.end[0]->transport->progress(w.end[0]);
+        w.end[0]->ops->progress(w.end[0]);
     while (!hki_poll_fd(l->fd, false, 0))
-        w.end[1]->transport->progress(w.end[1]);
+        w.end[1]->ops->progress(w.end[1]);
     assert_int_equal(b->ops->presence(b, 1, asked + 100000, &since_us), HKI_PRESENT);
 }
 
@@ -268,9 +268,9 @@ static void another_process_does_not_answer_for_it(void **state)
     const hki_link *l;
     const uint64_t token = ++w.peer[1].token, asked = ask(&l);
     while (l->state == HKI_DIALING)
-        w.end[0]->transport->progress(w.end[0]);
+        w.end[0]->ops->progress(w.end[0]);
     UNTIL(l->fd < 0);
-    assert_non_null(hki_silence_of(comm(0)->tcp, token, asked));
+    assert_non_null(hki_silence_of(remote(0)->control, token, asked));
 }
 
 /* Rank 0 asks rank 1, which does not answer, and leaves. Returns when it has asked. */
@@ -279,7 +279,7 @@ static uint64_t ask_and_leave(void)
     const hki_link *l;
     const uint64_t asked = ask(&l);
     while (l->state == HKI_DIALING)
-        w.end[0]->transport->progress(w.end[0]);
+        w.end[0]->ops->progress(w.end[0]);
     leave(0);
     return asked;
 }
@@ -299,7 +299,7 @@ static void silence_goes_on_in_the_next_communicator(void **state)
 static void an_answer_may_come_after_the_end(void **state)
 {
     const uint64_t asked = ask_and_leave();
-    while (hki_silence_of((hki_tcp *)w.end[0], TOKEN + 1, asked))
+    while (hki_silence_of((hki_control *)w.end[0], TOKEN + 1, asked))
         move();
     join(0, UID + 1);
     w.board[0]->ops->gone(w.board[0], 1, asked + 100000);
@@ -311,14 +311,14 @@ static void check_still_silent(uint64_t token, uint64_t asked)
     hki_tcp *t = (hki_tcp *)w.end[0];
     assert_int_equal(t->links->state, HKI_LISTENING);
     UNTIL(t->links->state == HKI_CLOSED);
-    assert_non_null(hki_silence_of(t, token, asked));
+    assert_non_null(hki_silence_of((hki_control *)t, token, asked));
 }
 
 static void a_reset_after_the_end_is_no_answer(void **state)
 {
     const uint64_t asked = ask_and_leave();
     leave(1);
-    w.end[1]->transport->close(w.end[1]);
+    w.end[1]->ops->close(w.end[1]);
     w.end[1] = NULL;
     check_still_silent(TOKEN + 1, asked);
 }
@@ -347,8 +347,8 @@ static void a_link_that_breaks_is_a_lost_peer(void **state)
     assert_int_equal(send_message(w.port[0], 1, 1, 100), HKI_GO);
     UNTIL(take_message(w.port[1], 0, 1, 100) == HKI_GO);
     hki_link_broke(comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)]);
-    UNTIL(comm(1)->others[0].lost_us);
-    assert_false(hears(1, &n, comm(1)->others[0].lost_us)); /* who knows why may say */
+    UNTIL(remote(1)->others[0].lost_us);
+    assert_false(hears(1, &n, remote(1)->others[0].lost_us)); /* who knows why may say */
     assert_true(hears(1, &n, UINT64_MAX));
     assert_int_equal(n.status, HK_PEER_LOST);
     assert_int_equal(n.culprit, 0);
@@ -360,9 +360,9 @@ static hki_link *greet_one(void)
     assert_int_equal(send_message(w.port[0], 1, 1, 100), HKI_GO);
     hki_link *l = comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)];
     while (l->state == HKI_DIALING)
-        w.end[0]->transport->progress(w.end[0]);
+        w.end[0]->ops->progress(w.end[0]);
     while (!comm(1)->in[hki_tcp_at(comm(1), 0, 0, 0)])
-        w.end[1]->transport->progress(w.end[1]);
+        w.end[1]->ops->progress(w.end[1]);
     assert_int_equal(l->state, HKI_GREETING);
     return l;
 }
@@ -385,7 +385,7 @@ static void who_dials_again_is_not_lost(void **state)
     hki_failure_report n;
     hki_link_broke(greet_one());
     for (hki_link *in = comm(1)->in[hki_tcp_at(comm(1), 0, 0, 0)]; in->state != HKI_CLOSED;)
-        w.end[1]->transport->progress(w.end[1]);
+        w.end[1]->ops->progress(w.end[1]);
     assert_false(hears(1, &n, UINT64_MAX));
     assert_false(hears(0, &n, hki_now_us())); /* dials */
     UNTIL(take_message(w.port[1], 0, 1, 100) == HKI_GO);
@@ -398,12 +398,13 @@ static void nobody_listens_there_any_more(void **state)
     hki_failure_report n;
     hki_board *b = w.board[0];
     leave(1);
-    w.end[1]->transport->close(w.end[1]);
+    w.end[1]->ops->close(w.end[1]);
     w.end[1] = NULL;
     while (b->ops->gone(b, 1, hki_now_us()) != HK_PEER_LOST)
         move();
     assert_false(hears(0, &n, UINT64_MAX));
-    comm(0)->tcp->broken[comm(0)->tcp->nbroken++] = w.peer[1].token; /* of another communicator */
+    hki_control *t = remote(0)->control;
+    t->broken[t->nbroken++] = w.peer[1].token; /* of another communicator */
     assert_true(hears(0, &n, UINT64_MAX));
     assert_int_equal(n.culprit, 1);
 }
@@ -416,7 +417,7 @@ static void an_attempt_is_repeated_at_once_if_a_link_broke(void **state)
     hki_link_broke(l);
     assert_int_equal(w.board[0]->ops->gone(w.board[0], 1, hki_now_us()), HK_OK);
     assert_true(l->fd < 0);
-    c->tcp->broken[c->tcp->nbroken++] = w.peer[1].token;
+    remote(0)->control->broken[remote(0)->control->nbroken++] = w.peer[1].token;
     assert_int_equal(w.board[0]->ops->gone(w.board[0], 1, hki_now_us()), HK_OK);
     assert_true(l->fd >= 0);
 }
@@ -490,7 +491,7 @@ static void no_descriptor_to_accept(void **state)
     assert_int_equal(send_message(w.port[0], 1, 1, SLOT), HKI_GO);
     const struct rlimit usual = use_up_descriptors();
     UNTIL(comm(1)->starved_us);
-    UNTIL(comm(0)->others[1].answered_us); /* it is neither stopped nor lost */
+    UNTIL(remote(0)->others[1].answered_us); /* it is neither stopped nor lost */
     check_gives_up(1);
     check_arrives(&usual);
 }
@@ -506,13 +507,13 @@ static void who_asks_does_not_keep_the_last_descriptor(void **state)
     const hki_link *l = comm(0)->out[hki_tcp_at(comm(0), 2, 1, 0)];
     const struct rlimit usual = use_up_descriptors();
     while (l->state == HKI_DIALING)
-        w.end[0]->transport->progress(w.end[0]);
+        w.end[0]->ops->progress(w.end[0]);
     while (!hki_poll_fd(l->fd, false, 0))
-        w.end[1]->transport->progress(w.end[1]);
+        w.end[1]->ops->progress(w.end[1]);
     assert_int_equal(asked->door->n, 0);
     assert_true(asked->spare >= 0);
-    while (hki_silence_of((hki_tcp *)w.end[0], TOKEN + 1, begin + 50000))
-        w.end[0]->transport->progress(w.end[0]);
+    while (hki_silence_of((hki_control *)w.end[0], TOKEN + 1, begin + 50000))
+        w.end[0]->ops->progress(w.end[0]);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &usual), 0);
 }
 
@@ -635,7 +636,7 @@ static void bytes_that_are_no_frame(void **state)
         assert_true(hears(0, &n, hki_now_us()));
         assert_int_equal(n.status, HK_CORRUPT);
         assert_int_equal(n.culprit, 1);
-        comm(0)->heard = false;
+        remote(0)->heard = false;
         hki_close(stranger);
     }
 }

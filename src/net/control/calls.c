@@ -1,0 +1,121 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Exchanges call records and wait states with ranks on other hosts. */
+#include "net/control/remote.h"
+
+#include "os/os.h"
+
+/* Between two times that a rank tells that it still waits for the same one. */
+#define TELL_US 200000
+
+/* Tells the other end of a link which calls this rank has entered since it was last told. ask: it
+ * shall tell its own, once it has entered the same. */
+void hki_remote_send_calls(hki_link *l, bool ask)
+{
+    hki_bulletin *own = hki_link_remote(l)->board.bulletin;
+    const uint64_t entered = atomic_load(&own->entered);
+    HKI_DEBUG_ASSERT(l->told <= entered);
+    if (entered - l->told > HKI_KNOWN) l->told = entered - HKI_KNOWN;
+    while (l->told < entered) {
+        hki_call_record r;
+        if (!hki_bulletin_entered(own, l->comm->shape.uid, ++l->told, &r)) continue;
+        hki_frame f = {.kind = HKI_FRAME_CALL,
+                       .seq = r.seq,
+                       .fingerprint = r.fingerprint,
+                       .extra = ask};
+        memcpy(f.signature, r.body, sizeof f.signature);
+        hki_link_note(l, &f, NULL);
+    }
+}
+
+/* Who asks hears at once what it has not been told yet, and again until this rank has entered the
+ * call in question. */
+void hki_remote_answer_calls(hki_control *t)
+{
+    t->asked = false;
+    for (hki_link *l = t->tcp.links; l; l = l->next) {
+        if (!l->asked || !l->comm || l->state != HKI_UP) continue;
+        hki_remote_send_calls(l, false);
+        if (l->told >= l->asked)
+            l->asked = 0;
+        else
+            t->asked = true;
+    }
+}
+
+/* The call a message belongs to, for reports at the other end. */
+void hki_remote_describe_call(const hki_tcp_comm *c, hki_frame *f)
+{
+    const hki_bulletin *own = hki_tcp_remote(c)->board.bulletin;
+    const uint64_t entered = atomic_load_explicit(&own->entered, memory_order_relaxed);
+    for (uint64_t k = 0; k < HKI_KNOWN && k < entered; k++) {
+        const hki_call_record *r = &own->records[(entered - k) % HKI_RECORDS];
+        if (r->fingerprint != f->fingerprint) continue;
+        f->seq = r->seq;
+        memcpy(f->signature, r->body, sizeof f->signature);
+        return;
+    }
+}
+
+void hki_remote_record_call(hki_remote *c, uint32_t peer, const hki_frame *f)
+{
+    if (!f->seq) return;
+    hki_call_record *r = &c->others[peer].known[f->seq % HKI_KNOWN];
+    if (r->seq > f->seq) return;
+    r->seq = f->seq;
+    r->fingerprint = f->fingerprint;
+    memcpy(r->body, f->signature, sizeof f->signature);
+}
+
+bool hki_remote_entered(hki_board *b, uint32_t rank, uint64_t seq, hki_call_record *r)
+{
+    *r = hki_remote_of(b)->others[rank].known[seq % HKI_KNOWN];
+    return r->seq == seq;
+}
+
+bool hki_remote_calls(hki_board *b, uint32_t rank, uint64_t *entered, uint64_t *finished)
+{
+    const hki_remote *c = hki_remote_of(b);
+    const hki_remote_peer *k = &c->others[rank];
+    *entered = k->entered;
+    *finished = k->finished;
+    for (uint32_t i = 0; i < HKI_KNOWN; i++)
+        *entered = hki_max(*entered, c->others[rank].known[i].seq);
+    /* The last answer of a rank that has ended is stale, unless it has missed a message. */
+    if (k->lost_us || k->refused_us)
+        return b->transport->dropped && b->transport->dropped(b->context, rank);
+    return k->answered_us > k->since_us;
+}
+
+/* Returns a control link to rank that is up. A note on a data link would reset it if the rank has
+ * exited, and discard what its kernel has yet to deliver. */
+static hki_link *up(const hki_remote *c, uint32_t rank)
+{
+    const size_t at = hki_tcp_at(&c->tcp, hki_tcp_control(&c->tcp), rank, 0);
+    for (uint32_t k = 0; k < 2; k++) {
+        hki_link *l = k % 2 ? c->tcp.in[at] : c->tcp.out[at];
+        if (l && l->state == HKI_UP) return l;
+    }
+    return NULL;
+}
+
+void hki_remote_send_wait(hki_board *b, uint32_t waiting_for, uint64_t now_us)
+{
+    hki_remote *c = hki_remote_of(b);
+    if (waiting_for == c->told_wait_for && now_us - c->told_wait_us < TELL_US) return;
+    c->told_wait_us = now_us;
+    c->told_wait_for = waiting_for;
+    const hki_frame f = {.kind = HKI_FRAME_WAIT,
+                         .seq = atomic_load(&b->bulletin->entered),
+                         .extra = waiting_for};
+    for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {
+        hki_link *l = up(c, r);
+        if (l) hki_link_note(l, &f, NULL);
+    }
+}
+
+uint64_t hki_remote_waits(hki_board *b, uint32_t rank, uint64_t now_us, uint32_t *waiting_for)
+{
+    const hki_remote_peer *k = &hki_remote_of(b)->others[rank];
+    *waiting_for = k->waiting_for;
+    return now_us < k->waits_us + 3 * TELL_US ? k->waits_us : 0;
+}

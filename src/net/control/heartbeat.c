@@ -1,0 +1,218 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Sends heartbeats to ranks on other hosts and derives their state. Silence is timed per process,
+ * so it keeps counting when one communicator ends and the next waits for the same process. */
+#include "net/control/remote.h"
+
+#include "os/os.h"
+
+/* Who has waited for another rank for LOOK_US connects to it, and asks every ASK_US whether it is
+ * alive, or every ASK_AGAIN_US while there is no answer. After a pause of HKI_REST_US it waits
+ * anew. */
+#define LOOK_US 20000
+#define ASK_US 250000
+#define ASK_AGAIN_US 1000000
+
+hki_silence *hki_silence_of(hki_control *t, uint64_t token, uint64_t now_us)
+{
+    for (uint32_t i = 0; i < HKI_SILENT; i++) {
+        hki_silence *s = &t->silent[i];
+        if (s->token != token) continue;
+        if (now_us <= s->looked_us + HKI_REST_US) return s;
+        s->token = 0;
+    }
+    return NULL;
+}
+
+/* It is asked now, and was not before. NULL: too many others are silent already. */
+static hki_silence *hki_silence_begin(hki_control *t, uint64_t token, uint64_t now_us)
+{
+    HKI_ASSERT(token && !hki_silence_of(t, token, now_us));
+    for (uint32_t i = 0; i < HKI_SILENT; i++) {
+        hki_silence *s = &t->silent[i];
+        if (s->token && now_us <= s->looked_us + HKI_REST_US) continue;
+        *s = (hki_silence){.token = token, .asked_us = now_us, .looked_us = now_us};
+        return s;
+    }
+    return NULL;
+}
+
+void hki_silence_end(hki_control *t, uint64_t token)
+{
+    for (uint32_t i = 0; i < HKI_SILENT; i++)
+        if (t->silent[i].token == token) t->silent[i].token = 0;
+}
+
+/* The other rank has answered. */
+void hki_remote_record_reply(const hki_link *l, uint64_t entered, uint64_t finished)
+{
+    hki_remote_peer *k = &hki_link_remote(l)->others[l->peer];
+    k->entered = entered;
+    k->finished = finished;
+    k->answered_us = hki_now_us();
+}
+
+/* The peer asks whether this rank is alive, or answers. If our answer meets a broken socket, what
+ * is left there is read at once: the question must have left the inbox. */
+void hki_remote_on_heartbeat(hki_link *l, const hki_frame *f)
+{
+    hki_bulletin *own = hki_link_remote(l)->board.bulletin;
+    if (f->extra) {
+        const hki_frame answer = {.kind = HKI_FRAME_ALIVE,
+                                  .seq = atomic_load(&own->entered),
+                                  .fingerprint = atomic_load(&own->activity.finished)};
+        hki_link_note(l, &answer, NULL);
+        return;
+    }
+    hki_remote_record_reply(l, f->seq, f->fingerprint);
+}
+
+/* Who asks for a communicator that does not exist here yet learns that this process lives. */
+void hki_remote_greet_parked(hki_control *t, uint64_t now_us)
+{
+    if (now_us < t->reassured_us + ASK_US / 2) return;
+    t->reassured_us = now_us;
+    for (hki_link *l = t->tcp.links; l; l = l->next)
+        if (l->state == HKI_PARKED) hki_link_greet(l, 3);
+}
+
+/* The answer to a question is a sign of life for every communicator, also after the end of the one
+ * that has asked. One link to a process is enough for that. false: nobody needs this one. */
+bool hki_remote_keep_listening(hki_link *l)
+{
+    hki_control *t = hki_link_control(l);
+    const uint64_t token = l->hello.token, now_us = hki_now_us();
+    const bool asks = l->out && l->channel == hki_tcp_control(l->comm);
+    if (!asks || l->fd < 0 || l->state == HKI_DIALING || !hki_silence_of(t, token, now_us))
+        return false;
+    for (const hki_link *o = t->tcp.links; o; o = o->next)
+        if (o->state == HKI_LISTENING && o->hello.token == token) return false;
+    l->comm = NULL;
+    l->state = HKI_LISTENING;
+    l->since_us = now_us;
+    hki_epoll_mod(t->tcp.epoll, l->fd, true, false, (uint64_t)(uintptr_t)l);
+    return true;
+}
+
+void hki_remote_record_break(const hki_link *l)
+{
+    if (!l->comm || l->goodbye) return;
+    hki_control *t = hki_link_control(l);
+    hki_remote_peer *peer = &hki_link_remote(l)->others[l->peer];
+    if (peer->left) return;
+    if ((l->out || l->used) && !peer->lost_us) peer->lost_us = hki_now_us();
+    t->broken[t->nbroken++ % HKI_ENDED] = l->comm->peers[l->peer]->token;
+}
+
+/* Has a link to the process of that rank broken, of this or another communicator? */
+static bool has_broken(const hki_remote *c, uint32_t rank)
+{
+    const hki_control *t = c->control;
+    for (uint32_t i = 0; i < t->nbroken && i < HKI_ENDED; i++)
+        if (t->broken[i] == c->tcp.peers[rank]->token) return true;
+    return false;
+}
+
+/* The link without messages; dialed again if it broke, unless nobody listens there any more. An
+ * attempt to connect that failed is repeated after a while (sweep), and at once if its process may
+ * have died. NULL without memory. */
+hki_link *hki_remote_link(hki_remote *c, uint32_t rank)
+{
+    hki_link *l = hki_tcp_dial_rank(&c->tcp, rank, hki_tcp_control(&c->tcp), 0);
+    if (!l || l->fd >= 0 || l->goodbye || c->others[rank].refused_us) return l;
+    if (l->state == HKI_CLOSED || has_broken(c, rank)) hki_tcp_dial_next(l);
+    return l;
+}
+
+/* Is the process still there with which a link broke? */
+void hki_remote_probe_broken(hki_remote *c)
+{
+    for (uint32_t r = 0; c->control->nbroken && r < c->tcp.shape.ranks; r++)
+        if (!c->others[r].left && (c->others[r].lost_us || has_broken(c, r))) hki_remote_link(c, r);
+}
+
+/* Tells rank which calls this one has entered, and asks for its own; asks whether it is alive. */
+static void look(hki_remote *c, uint32_t rank, uint64_t now_us)
+{
+    hki_remote_peer *k = &c->others[rank];
+    const uint64_t call = atomic_load(&c->board.bulletin->entered),
+                   token = c->tcp.peers[rank]->token;
+    hki_silence *s = hki_silence_of(c->control, token, now_us);
+    if (s) s->looked_us = now_us;
+    if (now_us > k->looked_us + HKI_REST_US || call != k->call) k->since_us = now_us;
+    k->call = call;
+    k->looked_us = now_us;
+    if (!s && now_us < k->since_us + LOOK_US) return;
+    hki_link *l = hki_remote_link(c, rank);
+    if (!l) return;
+    if (!s && now_us >= k->answered_us + ASK_US) s = hki_silence_begin(c->control, token, now_us);
+    if (l->state != HKI_UP) return;
+    hki_remote_send_calls(l, true);
+    if (!s || (k->sent_us >= s->asked_us && now_us < k->sent_us + ASK_AGAIN_US)) return;
+    k->sent_us = now_us;
+    hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_ALIVE, .extra = 1}, NULL);
+}
+
+uint64_t hki_remote_last_inbound_us(hki_remote *c, uint32_t rank, uint64_t now_us)
+{
+    const hki_transport *data = c->board.transport;
+    hki_remote_peer *peer = &c->others[rank];
+    const bool receiving = data->receiving && data->receiving(c->board.context, rank);
+    if (receiving || !peer->draining_us) peer->draining_us = now_us;
+    return peer->draining_us;
+}
+
+hk_status hki_remote_gone(hki_board *b, uint32_t rank, uint64_t now_us)
+{
+    hki_remote *c = hki_remote_of(b);
+    const hki_remote_peer *k = &c->others[rank];
+    const uint64_t ended_us = k->lost_us ? k->lost_us : k->refused_us;
+    if (ended_us) {
+        const uint64_t at = now_us ? now_us : hki_now_us();
+        /* If it answers after a link broke, its other links stay open, and data may be lost. */
+        if (!k->left && k->answered_us > ended_us + HKI_GRACE_US) return HK_PEER_LOST;
+        if (at > hki_max(ended_us, hki_remote_last_inbound_us(c, rank, at)) + HKI_GRACE_US)
+            return k->left ? HK_PEER_LEFT : HK_PEER_LOST;
+    }
+    hki_remote_probe_broken(c);
+    look(c, rank, now_us);
+    return HK_OK;
+}
+
+/* Since when that rank has been lost; 0: it is not, as far as is known. Nobody listens at its port
+ * any more after it has left, too. */
+uint64_t hki_remote_lost_since(const hki_remote *c, uint32_t rank)
+{
+    if (c->others[rank].left) return 0;
+    if (c->others[rank].lost_us || !c->others[rank].refused_us) return c->others[rank].lost_us;
+    return has_broken(c, rank) ? c->others[rank].refused_us : 0;
+}
+
+/* Since when a process does not answer. The answer may have come while this one had no CPU, and any
+ * silence may be too long for the caller. */
+static const hki_silence *silence_of(hki_control *t, uint64_t token, uint64_t now_us)
+{
+    if (!hki_silence_of(t, token, now_us)) return NULL;
+    t->tcp.end.ops->progress(&t->tcp.end);
+    return hki_silence_of(t, token, now_us);
+}
+
+/* Who asks for a rank and gets no answer sees whether its host has taken the question: the kernel
+ * does so for a process that stands still. */
+hki_presence hki_remote_presence(hki_board *b, uint32_t rank, uint64_t now_us, uint64_t *since_us)
+{
+    const hki_remote *c = hki_remote_of(b);
+    const hki_silence *s = silence_of(c->control, c->tcp.peers[rank]->token, now_us);
+    const hki_link *l = c->tcp.out[hki_tcp_at(&c->tcp, hki_tcp_control(&c->tcp), rank, 0)];
+    if (c->others[rank].left || !l) return HKI_PRESENT;
+    *since_us = hki_remote_lost_since(c, rank);
+    if (*since_us && c->tcp.peers[rank]->exits) return HKI_EXITED;
+    if (*since_us && c->others[rank].refused_us) return HKI_REFUSES;
+    if (*since_us) return l->state == HKI_DIALING ? HKI_UNREACHABLE : HKI_DISCONNECTED;
+    /* A peer that was never connected and now refuses has died or left. It is not stopped. */
+    const hki_remote_peer *k = &c->others[rank];
+    if (k->refused_us && now_us > hki_max(k->refused_us, k->draining_us) + HKI_GRACE_US)
+        return HKI_PRESENT;
+    if (!s || hki_no_descriptor(l->fd)) return HKI_PRESENT;
+    *since_us = s->asked_us;
+    return l->state != HKI_DIALING && !hki_tcp_unsent(l->fd) ? HKI_STOPPED : HKI_UNREACHABLE;
+}

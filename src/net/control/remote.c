@@ -1,0 +1,189 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Opens and closes the control plane between hosts, and dispatches what its connections deliver. */
+#include "net/control/remote.h"
+
+#include "os/os.h"
+
+#include <stdio.h>
+
+static void record_report(hki_remote *c, const hki_failure_report *report)
+{
+    if (!c->heard) c->failure_report = *report;
+    c->heard = true;
+}
+
+static hki_remote_peer *peer_of(const hki_link *l) { return &hki_link_remote(l)->others[l->peer]; }
+
+static void on_event(hki_link *l, hki_link_event event)
+{
+    switch (event) {
+    case HKI_LINK_GREETED:
+        hki_remote_send_end(l);
+        break;
+    case HKI_LINK_ANSWERED:
+        hki_silence_end(hki_link_control(l), l->hello.token);
+        break;
+    case HKI_LINK_DEFERRED:
+        hki_remote_record_reply(l, 0, 0);
+        break;
+    case HKI_LINK_BROKEN:
+        hki_remote_record_break(l);
+        break;
+    case HKI_LINK_REFUSED:
+        if (!peer_of(l)->refused_us) peer_of(l)->refused_us = hki_now_us();
+        break;
+    case HKI_LINK_EOF:
+        if (!peer_of(l)->left) hki_remote_record_exit(l, false);
+        break;
+    case HKI_LINK_CORRUPT:
+        record_report(hki_link_remote(l), &(hki_failure_report){HK_CORRUPT, l->peer, {0}});
+        break;
+    }
+}
+
+static void on_frame(hki_link *l, const hki_frame *f, const hki_failure_report *report)
+{
+    hki_remote *c = hki_link_remote(l);
+    /* What comes on the channel without messages is read at once, so its sender lives. */
+    if (l->channel == hki_tcp_control(l->comm))
+        hki_silence_end(c->control, l->comm->peers[l->peer]->token);
+    l->tcp->end.news |= f->kind == HKI_FRAME_FAIL || f->kind == HKI_FRAME_CALL;
+    switch ((hki_frame_kind)f->kind) {
+    case HKI_FRAME_DATA:
+        hki_remote_record_call(c, l->peer, f);
+        break;
+    case HKI_FRAME_FAIL:
+        record_report(c, report);
+        break;
+    case HKI_FRAME_ALIVE:
+        hki_remote_on_heartbeat(l, f);
+        break;
+    case HKI_FRAME_CALL:
+        hki_remote_record_call(c, l->peer, f);
+        if (f->extra) l->asked = f->seq;
+        if (f->extra) c->control->asked = true;
+        break;
+    case HKI_FRAME_WAIT:
+        peer_of(l)->waits_us = hki_now_us();
+        peer_of(l)->waiting_for = f->extra;
+        break;
+    case HKI_FRAME_GOODBYE:
+        if (f->extra) {
+            hki_remote_record_exit(l, true);
+        } else {
+            l->goodbye = peer_of(l)->left = true;
+            peer_of(l)->lost_us = hki_now_us();
+        }
+        break;
+    }
+}
+
+/* ---- Per process */
+
+static hki_end *open_end(int epoll, uint64_t token, bool here, char error[160])
+{
+    hki_control *t = hki_alloc(sizeof *t);
+    if (!t) {
+        snprintf(error, 160, "out of memory");
+        return NULL;
+    }
+    t->tcp.end.ops = &hki_control_plane;
+    t->tcp.callbacks = (hki_tcp_callbacks){on_event, on_frame, hki_remote_describe_call,
+                                           hki_remote_reply_ended};
+    if (hki_tcp_open(&t->tcp, epoll, token, here, error)) return &t->tcp.end;
+    hki_free(t);
+    return NULL;
+}
+
+static void close_end(hki_end *end)
+{
+    hki_tcp_close((hki_tcp *)end);
+    hki_free(end);
+}
+
+static void forked(hki_end *end) { hki_tcp_forked((hki_tcp *)end); }
+
+static void announce_exit(hki_end *end)
+{
+    hki_control *t = (hki_control *)end;
+    t->exits = true;
+    for (hki_link *l = t->tcp.links; l; l = l->next)
+        if (l->comm) hki_remote_send_end(l);
+}
+
+static bool progress(hki_end *end)
+{
+    hki_control *t = (hki_control *)end;
+    const bool moved = hki_tcp_progress(&t->tcp);
+    if (HKI_UNLIKELY(t->asked)) hki_remote_answer_calls(t);
+    if (HKI_UNLIKELY(t->tcp.parked)) hki_remote_greet_parked(t, hki_now_us());
+    return moved;
+}
+
+const hki_end_ops hki_control_plane = {open_end, close_end, forked, announce_exit, progress};
+
+/* ---- Per communicator */
+
+static void leave(hki_board *b)
+{
+    hki_remote *c = hki_remote_of(b);
+    hki_control *t = c->control;
+    for (hki_link *l = t->tcp.links; l; l = l->next) {
+        if (l->comm != &c->tcp || !hki_link_takes_notes(l)) continue;
+        hki_remote_send_calls(l, false); /* a straggler learns which call was the last */
+        hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_GOODBYE}, NULL);
+    }
+    hki_tcp_flush(&c->tcp);
+    const uint32_t e = t->nended++ % HKI_ENDED;
+    t->ended[e].uid = c->tcp.shape.uid;
+    t->ended[e].rank = c->tcp.shape.rank;
+    t->ended[e].failure_report = c->told;
+    hki_tcp_leave(&c->tcp, hki_remote_keep_listening);
+    hki_free(c->others);
+    hki_free(c);
+}
+
+static bool alarmed(hki_board *b)
+{
+    hki_failure_report n;
+    progress(&hki_remote_of(b)->control->tcp.end);
+    return hki_remote_failed(b, &n, 0);
+}
+
+static uint32_t undelivered(hki_board *b)
+{
+    const hki_remote *c = hki_remote_of(b);
+    for (uint32_t r = 0; b->transport->undelivered && r < c->tcp.shape.ranks; r++) {
+        const bool ended = c->others[r].lost_us || c->others[r].refused_us;
+        if (!ended && b->transport->undelivered(b->context, r)) return r;
+    }
+    return UINT32_MAX;
+}
+
+static const hki_bulletin *bulletin(const hki_board *b, uint32_t rank) { return NULL; }
+
+static const hki_board_ops ops = {.entered = hki_remote_entered,
+                                  .calls = hki_remote_calls,
+                                  .waits = hki_remote_waits,
+                                  .gone = hki_remote_gone,
+                                  .presence = hki_remote_presence,
+                                  .failed = hki_remote_failed,
+                                  .alarmed = alarmed,
+                                  .bulletin = bulletin,
+                                  .tell_wait = hki_remote_send_wait,
+                                  .fail = hki_remote_fail,
+                                  .leave = leave,
+                                  .undelivered = undelivered};
+
+hki_board *hki_control_join_remote(const hki_joining *j, hki_end *control, hki_bulletin *own)
+{
+    hki_remote *c = hki_alloc(sizeof *c);
+    if (!c) return NULL;
+    c->board = (hki_board){&ops, own, &hki_transport_tcp, &c->tcp};
+    c->control = (hki_control *)control;
+    c->tcp = (hki_tcp_comm){.tcp = &c->control->tcp, .shape = *j->shape};
+    c->others = hki_alloc(j->shape->ranks * sizeof *c->others);
+    if (c->others && hki_tcp_join(&c->tcp, j)) return &c->board;
+    leave(&c->board);
+    return NULL;
+}

@@ -1,0 +1,105 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Exchanges failure reports and exit notices with ranks on other hosts. */
+#include "net/control/remote.h"
+
+#include "os/os.h"
+
+/* For descriptors to come free. */
+#define STARVED_US 1000000
+
+void hki_remote_send_end(hki_link *l)
+{
+    if (!hki_link_takes_notes(l)) return;
+    if (hki_link_control(l)->exits)
+        hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_GOODBYE, .extra = 1}, NULL);
+    if (!l->comm->failed || l->told_end) return;
+    l->told_end = true;
+    hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_FAIL}, &hki_link_remote(l)->told);
+}
+
+bool hki_remote_reply_ended(hki_link *l, const hki_tcp_comm *failed)
+{
+    const hki_control *t = hki_link_control(l);
+    const hki_failure_report *report = failed ? &hki_tcp_remote(failed)->told : NULL;
+    for (uint32_t i = 0; !report && i < t->nended && i < HKI_ENDED; i++)
+        if (t->ended[i].uid == l->hello.uid && t->ended[i].rank == l->hello.to)
+            report = &t->ended[i].failure_report;
+    if (!report) return false;
+    hki_link_greet(l, 1);
+    if (report->status)
+        hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_FAIL}, report);
+    else
+        hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_GOODBYE}, NULL);
+    return true; /* left in GREETING: swept, and closed by then at the other end */
+}
+
+/* An exit also concerns the communicators that have no link to that process. */
+void hki_remote_record_exit(const hki_link *l, bool announced)
+{
+    const uint64_t token = l->comm->peers[l->peer]->token;
+    for (const hki_tcp_comm *c = l->tcp->comms; c; c = c->next)
+        for (uint32_t r = 0; r < c->shape.ranks; r++) {
+            if (c->peers[r]->token != token) continue;
+            c->peers[r]->exits |= announced;
+            c->peers[r]->unannounced |= !announced;
+        }
+}
+
+/* The failure report has left for rank on some link. */
+static bool has_been_told(const hki_remote *c, uint32_t r)
+{
+    for (uint32_t k = 0; k <= hki_tcp_control(&c->tcp); k++) {
+        const hki_link *out = c->tcp.out[hki_tcp_at(&c->tcp, k, r, 0)],
+                       *in = c->tcp.in[hki_tcp_at(&c->tcp, k, r, 0)];
+        if ((out && out->told_end && !out->notes_bytes) || (in && in->told_end && !in->notes_bytes))
+            return true;
+    }
+    return false;
+}
+
+bool hki_remote_fail(hki_board *b, const hki_failure_report *n)
+{
+    hki_remote *c = hki_remote_of(b);
+    const bool again = c->tcp.failed;
+    bool all = true;
+    if (!again) c->told = *n;
+    c->tcp.failed = true;
+    if (b->transport->revoke) b->transport->revoke(b->context);
+    for (hki_link *l = c->control->tcp.links; l; l = l->next)
+        if (l->comm == &c->tcp) hki_remote_send_end(l);
+    for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {
+        /* a group's ranks see each other's memory */
+        const bool sees = c->tcp.peers[r]->group == c->tcp.peers[c->tcp.shape.rank]->group;
+        if (sees || c->others[r].left || c->others[r].lost_us || c->others[r].refused_us ||
+            has_been_told(c, r))
+            continue;
+        if (again) hki_remote_link(c, r); /* a link in the middle of a message may not carry it */
+        all = false;
+    }
+    return all;
+}
+
+bool hki_remote_failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
+{
+    hki_remote *c = hki_remote_of(b);
+    if (now_us) {
+        hki_tcp_sweep(&c->control->tcp, now_us);
+        hki_remote_probe_broken(c);
+    }
+    if (c->heard && hki_failure_report_valid(&c->failure_report, c->tcp.shape.ranks)) {
+        *n = c->failure_report;
+        return true;
+    }
+    if (c->tcp.starved_us > c->tcp.starving_us + STARVED_US) {
+        *n = (hki_failure_report){.status = HK_SYSTEM, .culprit = c->tcp.shape.rank};
+        return true;
+    }
+    for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {
+        const uint64_t since = hki_remote_lost_since(c, r);
+        if (since && now_us) hki_remote_last_inbound_us(c, r, hki_now_us()); /* starts its grace */
+        if (!since || c->tcp.peers[r]->exits || now_us <= since + HKI_GRACE_US) continue;
+        *n = (hki_failure_report){.status = HK_PEER_LOST, .culprit = r};
+        return true;
+    }
+    return false;
+}
