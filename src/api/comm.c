@@ -25,7 +25,7 @@ HK_API hk_status hk_comm_create(hk_comm **comm, int ranks, int rank, const hk_id
     if (!comm || !id)
         return hki_error(NULL, HK_INVALID, "hk_comm_create: %s is NULL", comm ? "id" : "comm");
     *comm = NULL;
-    if (ranks < 1 || ranks > 65536 || rank < 0 || rank >= ranks)
+    if (ranks < 1 || ranks > HKI_MAX_RANKS || rank < 0 || rank >= ranks)
         return hki_error(NULL, HK_INVALID,
                          "hk_comm_create: rank %d of %d ranks: ranks count from 0 to ranks - 1",
                          rank, ranks);

@@ -13,16 +13,16 @@
 
 #include <cmocka.h>
 
-enum { RANKS = 3, LIMIT_US = 1000000, BEGIN_US = 5000000, SETTLE_US = 50000 };
+enum { RANKS = 3, MANY = 1000, LIMIT_US = 1000000, BEGIN_US = 5000000, SETTLE_US = 50000 };
 
 static struct {
     uint32_t waits_for[RANKS]; /* UINT32_MAX: it does not wait */
     uint64_t silent_us[RANKS]; /* since it said so */
     hk_status gone[RANKS];
-    hki_presence presence[RANKS];
+    hki_presence presence[MANY];
     uint64_t since_us;         /* the beginning of that */
     uint32_t watched[RANKS];   /* how often it was asked whether that rank has gone */
-    uint64_t calls[RANKS];     /* that each has entered */
+    uint64_t calls[MANY];      /* that each has entered */
     uint64_t known;            /* of these, the last ones that are known of ranks 1 and 2 */
     uint64_t differs;          /* the first call in which rank 1 differs; 0: none */
     uint64_t differs_again;    /* in which rank 2 calls neither the one nor the other */
@@ -39,7 +39,7 @@ static hki_signature call_of(uint32_t rank, uint64_t seq)
     if (rank == 1 && seq == others.leaves)
         return (hki_signature){.op = HKI_BARRIER, .count = HKI_LEAVING};
     return (hki_signature){.op = HKI_ALL_REDUCE,
-                           .dtype = rank == 1 && seq == others.differs         ? HK_F64
+                           .dtype = rank % 400 == 1 && seq == others.differs   ? HK_F64
                                     : rank == 2 && seq == others.differs_again ? HK_I32
                                                                                : HK_F32,
                            .count = 10};
@@ -122,20 +122,19 @@ static hki_peer *peers[RANKS] = {&peer[0], &peer[1], &peer[2]};
 static const hki_routes routes = {.shape = {.ranks = RANKS},
                                   .peers = peers,
                                   .local = &board,
-                                  .bulletin = &bulletin,
-                                  .activity = &bulletin.activity};
+                                  .bulletin = &bulletin};
 static hki_tasks tasks;
 static hki_failure failure;
 static hk_request *receive; /* from rank 1 */
 
-static int start(void **state)
+static int start_with(const hki_routes *given)
 {
     hk_status status;
     char error[160];
     memset(&others, 0, sizeof others);
     memset(others.waits_for, 0xff, sizeof others.waits_for);
     failure = (hki_failure){0};
-    tasks = (hki_tasks){.routes = &routes, .stall_us = UINT32_MAX};
+    tasks = (hki_tasks){.routes = given, .stall_us = UINT32_MAX};
     tasks.engine = hki_engine_get(&status, error);
     if (!tasks.engine || !hki_tasks_open(&tasks)) return 1;
     hki_lock_take(&tasks.engine->lock);
@@ -154,6 +153,8 @@ static int start(void **state)
     hki_failure_check(&failure, &tasks, false, BEGIN_US);
     return tasks.broken;
 }
+
+static int start(void **state) { return start_with(&routes); }
 
 static int end(void **state)
 {
@@ -593,20 +594,26 @@ static void a_report_does_not_wait_for_long(void **state)
     expect_broken(HK_MISMATCH, 1, "rank 0 (host a, pid 70): all_reduce #7 f32[10] sum; rank 1 (");
 }
 
+/* Stores the ranks of `mask`, and ranks from 64 on until there are `count`. */
+static void put_set(hki_failure_detail *c, uint32_t which, uint64_t mask, uint32_t count)
+{
+    hki_rank_set set = {0};
+    for (uint32_t r = 0; set.count < count; r++)
+        if (r >= 64 || mask >> r & 1) hki_rank_set_add(&set, r);
+    hki_failure_put_set(c, which, &set);
+}
+
 /* The report of a mismatch in which most ranks call f32[1000] sum and rank 1 calls `odd`. */
 static void expect_text(hki_signature odd, uint64_t most, uint32_t most_ranks, const char *text)
 {
     char said[HKI_TEXT];
-    const hki_failure_detail c = {
+    hki_failure_detail c = {
         .seq = 4,
         .their_seq = 4,
         .mine = {.op = HKI_ALL_REDUCE, .dtype = HK_F32, .count = 1000},
         .theirs = odd,
-        .with_mine = most,
-        .with_theirs = 2,
-        .mine_ranks = most_ranks,
-        .their_ranks = 1,
     };
+    put_set(&c, HKI_SET_MINE, most, most_ranks);
     hki_failure_report n = {.status = HK_MISMATCH, .culprit = 1};
     memcpy(n.body, &c, sizeof c);
     hki_failure_text(&n, peers, RANKS, 0, said);
@@ -643,23 +650,21 @@ static void all_groups_are_named(void **state)
         .their_seq = 4,
         .mine = usual,
         .theirs = usual,
-        .with_mine = 0x5,
-        .with_theirs = 0x2,
-        .mine_ranks = 2,
-        .their_ranks = 1,
-        .more = {{.first = 3, .members = 0x28, .ranks = 3, .call = usual},
-                 {.first = 4, .members = 0x50, .ranks = 2, .call = {.op = HKI_BARRIER}},
-                 {.first = 70, .ranks = 2, .call = {.op = HKI_UNKNOWN_OP}}},
+        .more_groups = 3,
+        .more = {usual, {.op = HKI_BARRIER}, {.op = HKI_UNKNOWN_OP}},
     };
+    const uint32_t masks[] = {0x5, 0x2, 0x28, 0x50, 0}, counts[] = {2, 1, 3, 2, 2};
+    for (uint32_t k = 0; k < HKI_COUNT(masks); k++)
+        put_set(&c, k, masks[k], counts[k]);
     c.theirs.dtype = HK_F64;
-    c.more[0].call.count = 5;
+    c.more[0].count = 5;
     hki_failure_report n = {.status = HK_MISMATCH, .culprit = 1};
     memcpy(n.body, &c, sizeof c);
     hki_failure_text(&n, peers, RANKS, 0, said);
     assert_string_equal(said,
                         "ranks called different operations: ranks 0, 2: all_reduce #4 "
-                        "f32[1000] sum; rank 1 (host b, pid 71): f64[1000] sum; ranks 3, 5 "
-                        "and 1 more: f32[5] sum; ranks 4, 6: barrier #4; ranks 70 and 1 more: "
+                        "f32[1000] sum; rank 1 (host b, pid 71): f64[1000] sum; ranks 3, 5, "
+                        "64: f32[5] sum; ranks 4, 6: barrier #4; ranks 64, 65: "
                         "something else. They differ in operation, type and count. Make every "
                         "rank call the same operations in the same order");
 }
@@ -670,13 +675,49 @@ static void a_mismatch_names_the_ranks_that_agree(void **state)
     expect_text(odd, 0x1, 1, ": rank 0 (host a, pid 70): all_reduce #4 f32[1000] sum; rank 1 (");
     expect_text(odd, 0x5, 2, ": ranks 0, 2: all_reduce");
     expect_text(odd, 0xdd, 6, ": ranks 0, 2-4, 6, 7: all_reduce");
-    expect_text(odd, ~2ull, 99, ": ranks 0, 2-63 and 36 more: all_reduce");
+    expect_text(odd, ~2ull, 99, ": ranks 0, 2-99: all_reduce");
     expect_text(odd, 0x5555555555555555, 32, " 56, 58, 60, 62: all_reduce");
+}
+
+static int start_many(void **state)
+{
+    static hki_peer *all[MANY];
+    static hki_routes large;
+    for (uint32_t r = 0; r < MANY; r++)
+        all[r] = &peer[r % RANKS];
+    large = routes;
+    large.shape.ranks = MANY;
+    large.peers = all;
+    return start_with(&large);
+}
+
+static void a_loss_lists_ranks_beyond_64(void **state)
+{
+    for (uint32_t r = 900; r < 908; r++)
+        others.presence[r] = HKI_UNREACHABLE;
+    failure.silence_us = LIMIT_US;
+    assert_int_equal(hki_heartbeat_check(&failure, &tasks, UINT32_MAX, BEGIN_US), 900);
+    memcpy(&others.bulletin, &bulletin, sizeof bulletin); /* all ranks see the same */
+    hki_failure_break(&failure, &tasks, HK_PEER_LOST, 900, receive, BEGIN_US);
+    expect_broken(HK_PEER_LOST, 900, "is not reachable from ranks 0-999;");
+    expect_broken(HK_PEER_LOST, 900, "Lost in the same way: ranks 901-907");
+}
+
+static void a_mismatch_lists_ranks_beyond_64(void **state)
+{
+    for (uint32_t r = 0; r < MANY; r++)
+        others.calls[r] = 7;
+    tasks.seq = others.known = others.differs = 7;
+    hki_failure_break(&failure, &tasks, HK_MISMATCH, 1, NULL, BEGIN_US);
+    expect_broken(HK_MISMATCH, 1, "ranks 0, 2-400, 402-800, 802-999: all_reduce #7 f32[10] sum; "
+                                  "ranks 1, 401, 801: f64[10] sum.");
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup_teardown(a_loss_lists_ranks_beyond_64, start_many, end),
+        cmocka_unit_test_setup_teardown(a_mismatch_lists_ranks_beyond_64, start_many, end),
         cmocka_unit_test_setup_teardown(a_time_limit_blames_who_does_not_wait, start, end),
         cmocka_unit_test_setup_teardown(a_circle_of_waiting_blames_who_is_absent, start, end),
         cmocka_unit_test_setup_teardown(a_circle_of_waiting_blames_who_is_silent, start, end),

@@ -5,6 +5,8 @@
 
 #include "diag/log.h"
 
+#include <string.h>
+
 #define SUSPECT_US 3000000
 
 /* A peer that has finished all its calls is still needed while its data is in flight. */
@@ -57,20 +59,24 @@ uint32_t hki_heartbeat_check(const hki_failure *f, hki_tasks *tasks, uint32_t un
 {
     const hki_routes *routes = tasks->routes;
     const uint64_t first_us = f->silence_us ? hki_min(f->silence_us, SUSPECT_US) : SUSPECT_US;
-    uint64_t unreachable = 0, since_us = 0;
+    hki_rank_set storage, *unreachable = NULL; /* cleared on first use: hk_test comes here */
+    uint64_t since_us = 0;
     uint32_t lost = UINT32_MAX;
     for (uint32_t r = 0; r < routes->shape.ranks; r++) {
         if (r == routes->shape.rank) continue;
         hki_board *b = hki_routes_board(routes, r);
         const hki_presence state = b->ops->presence(b, r, now_us, &since_us);
         if (state < HKI_STOPPED || now_us < since_us + first_us / 2) continue;
-        if (state == HKI_UNREACHABLE && r < 64) unreachable |= UINT64_C(1) << r;
+        if (state == HKI_UNREACHABLE) {
+            if (!unreachable) unreachable = memset(&storage, 0, sizeof storage);
+            hki_rank_set_add(unreachable, r);
+        }
         if (r != undrained && (tasks->parting || !is_needed(tasks, r))) continue;
         if (f->silence_us && now_us >= since_us + f->silence_us)
             lost = (uint32_t)hki_min(lost, r);
         else if (now_us >= since_us + SUSPECT_US && !routes->peers[r]->suspected_us)
             suspect(f, tasks, r, state, since_us, now_us);
     }
-    atomic_store(&routes->activity->unreachable, unreachable);
+    hki_bulletin_set_unreachable(routes->bulletin, unreachable);
     return lost;
 }

@@ -119,27 +119,47 @@ static uint64_t most_common(hki_tasks *tasks, uint64_t seq)
 /* Ranks with the same history. */
 typedef struct group {
     uint64_t history;
-    hki_callers callers;
+    uint32_t first, ranks;
+    hki_signature call;
 } group;
 
-static void join(hki_callers *g, uint32_t rank, const view *v)
+enum { GROUPS = HKI_SET_MORE + HKI_COUNT(((hki_failure_detail *)0)->more) };
+
+static void join(group *g, uint32_t rank, const view *v)
 {
     if (!g->ranks++) g->first = rank;
     if (g->ranks == 1 || g->call.op == HKI_UNKNOWN_OP) g->call = v->call;
-    if (rank < 64) g->members |= UINT64_C(1) << rank;
 }
 
-static void describe(hki_failure_detail *c, const hki_callers *mine, const hki_callers *theirs,
+/* Returns the index of the group with that history, or n. */
+static uint32_t group_of(const group *found, uint32_t n, uint64_t history)
+{
+    uint32_t k = 0;
+    while (k < n && found[k].history != history)
+        k++;
+    return k;
+}
+
+static void describe(hki_tasks *tasks, const group *found, uint32_t n, hki_failure_detail *c,
                      uint32_t *culprit)
 {
-    c->reporter = mine->first;
-    c->mine = mine->call;
-    c->with_mine = mine->members;
-    c->mine_ranks = mine->ranks;
-    *culprit = theirs->first;
-    c->theirs = theirs->call;
-    c->with_theirs = theirs->members;
-    c->their_ranks = theirs->ranks;
+    const bool left = hki_signature_leaves(&found[0].call);
+    c->reporter = found[left].first;
+    c->mine = found[left].call;
+    *culprit = found[!left].first;
+    c->theirs = found[!left].call;
+    c->more_groups = n - (uint32_t)hki_min(n, HKI_SET_MORE);
+    for (uint32_t k = 0; k < n; k++) {
+        hki_rank_set members = {0};
+        hki_rank_set_add(&members, found[k].first);
+        for (uint32_t r = 0; r < tasks->routes->shape.ranks; r++) {
+            const view v = view_of(tasks, r, c->seq);
+            if (v.known && hki_min(group_of(found, n, v.history), GROUPS - 1) == k)
+                hki_rank_set_add(&members, r);
+        }
+        if (k >= HKI_SET_MORE) c->more[k - HKI_SET_MORE] = found[k].call;
+        hki_failure_put_set(c, k < HKI_SET_MORE ? k ^ left : k, &members);
+    }
 }
 
 bool hki_mismatch_agrees(hki_tasks *tasks, uint32_t rank, uint64_t seq)
@@ -163,27 +183,21 @@ bool hki_mismatch_find(hki_tasks *tasks, hki_failure_detail *c, uint32_t *culpri
         complete = exact;
     }
     if (!seq) return complete;
-    enum { GROUPS = 2 + HKI_COUNT(c->more) };
     group found[GROUPS] = {{.history = most_common(tasks, seq)}};
     uint32_t n = 1, others = 0;
     for (uint32_t r = 0; r < shape->ranks; r++) {
         const view v = view_of(tasks, r, seq);
-        uint32_t k = 0;
         complete &= v.known;
         if (!v.known) continue;
-        while (k < n && found[k].history != v.history)
-            k++;
+        const uint32_t k = group_of(found, n, v.history);
         others += k == GROUPS;
         if (k == n && n < GROUPS) found[n++].history = v.history;
-        join(&found[hki_min(k, GROUPS - 1)].callers, r, &v);
+        join(&found[hki_min(k, GROUPS - 1)], r, &v);
     }
     for (uint32_t k = 0; k < n; k++)
-        complete &= found[k].callers.call.op != HKI_UNKNOWN_OP;
-    if (others) found[GROUPS - 1].callers.call = (hki_signature){.op = HKI_UNKNOWN_OP};
-    const bool left = hki_signature_leaves(&found[0].callers.call);
+        complete &= found[k].call.op != HKI_UNKNOWN_OP;
+    if (others) found[GROUPS - 1].call = (hki_signature){.op = HKI_UNKNOWN_OP};
     c->seq = c->their_seq = seq;
-    describe(c, &found[left].callers, &found[!left].callers, culprit);
-    for (uint32_t k = 2; k < GROUPS; k++)
-        c->more[k - 2] = found[k].callers;
+    describe(tasks, found, n, c, culprit);
     return complete;
 }

@@ -119,15 +119,16 @@ static void describe_loss(const hki_failure *f, const hki_tasks *tasks, uint32_t
     const uint64_t moment_us = f->silence_us ? f->silence_us / 2 : SILENT_US;
     c->lost.presence = presence;
     c->lost.end = hki_launcher_end(routes->peers[culprit]->pid);
-    for (uint32_t r = 0; r < hki_min(routes->shape.ranks, 64); r++) {
-        const uint64_t bit = UINT64_C(1) << r;
+    hki_rank_set lost = {0}, witnesses = {0};
+    for (uint32_t r = 0; r < routes->shape.ranks; r++) {
         const hki_bulletin *its = routes->local->ops->bulletin(routes->local, r);
-        if (its && culprit < 64 && atomic_load(&its->activity.unreachable) >> culprit & 1)
-            c->lost.witnesses |= bit;
+        if (its && hki_bulletin_cannot_reach(its, culprit)) hki_rank_set_add(&witnesses, r);
         if (presence && r != culprit && r != routes->shape.rank &&
             presence_of(tasks, r, moment_us, now_us) == presence)
-            c->lost.with_it |= bit;
+            hki_rank_set_add(&lost, r);
     }
+    hki_failure_put_set(c, HKI_SET_LOST, &lost);
+    hki_failure_put_set(c, HKI_SET_WITNESSES, &witnesses);
 }
 
 void hki_failure_describe_delay(const hki_tasks *tasks, uint32_t culprit, uint64_t now_us,

@@ -81,32 +81,45 @@ static void counts_text(const hki_failure_detail *c, uint32_t culprit, uint64_t 
                  from, to);
 }
 
-/* "rank 5 (host b, pid 77)", "ranks 0-4, 6, 7", "ranks 0-63 and 36 more". first: one of them. */
-static void group_text(hki_peer *const *peers, uint32_t ranks, uint32_t first, uint64_t members,
-                       uint32_t n, char *out, size_t cap)
+static uint32_t more_groups(const hki_failure_detail *c)
 {
-    if (n <= 1) {
-        hki_rank_text(peers, ranks, first, out, cap);
-        return;
-    }
-    size_t k = (size_t)snprintf(out, cap, "ranks");
-    uint32_t listed = 0;
-    if (!members) {
-        k += (size_t)snprintf(out + k, cap - k, " %u", first);
-        listed = 1;
-    }
-    for (uint32_t r = 0; r < 64 && k + 32 < cap; r++) {
-        if (!(members >> r & 1)) continue;
-        uint32_t last = r;
-        while (last < 63 && members >> (last + 1) & 1)
-            last++;
-        if (last - r < 2) last = r; /* two are listed one by one */
-        k += (size_t)snprintf(out + k, cap - k, "%s %u", listed ? "," : "", r);
-        if (last > r) k += (size_t)snprintf(out + k, cap - k, "-%u", last);
-        listed += last - r + 1;
-        r = last;
-    }
-    if (n > listed) snprintf(out + k, cap - k, " and %u more", n - listed);
+    return c->their_seq ? (uint32_t)hki_min(c->more_groups, HKI_COUNT(c->more)) : 0;
+}
+
+static size_t set_offset(const hki_failure_detail *c, uint32_t which, size_t *bytes)
+{
+    const size_t first = more_groups(c) * sizeof *c->more;
+    *bytes = (sizeof c->sets - first) / (HKI_SET_MORE + more_groups(c));
+    return first + which * *bytes;
+}
+
+void hki_failure_put_set(hki_failure_detail *c, uint32_t which, const hki_rank_set *set)
+{
+    size_t bytes;
+    const size_t at = set_offset(c, which, &bytes);
+    hki_rank_set_pack(set, c->sets + at, bytes);
+}
+
+void hki_failure_get_set(const hki_failure_detail *c, uint32_t which, hki_rank_set *set)
+{
+    size_t bytes;
+    const size_t at = set_offset(c, which, &bytes);
+    hki_rank_set_unpack(c->sets + at, bytes, set);
+}
+
+/* Writes "rank 5 (host b, pid 77)" or "ranks 0-4, 6, 7", and returns the size of the set.
+ * `single`, if it is a rank, is named in place of a set with fewer than two members. */
+static uint32_t group_text(const hki_failure_detail *c, uint32_t which, uint32_t single,
+                           hki_peer *const *peers, uint32_t ranks, char out[200])
+{
+    hki_rank_set set;
+    const size_t k = (size_t)snprintf(out, 200, "ranks ");
+    hki_failure_get_set(c, which, &set);
+    if (set.count > 1)
+        hki_rank_set_text(&set, out + k, 200 - k);
+    else
+        hki_rank_text(peers, ranks, single < ranks ? single : hki_rank_set_next(&set, 0), out, 200);
+    return set.count;
 }
 
 /* In what calls differ: a bit for each. */
@@ -156,65 +169,46 @@ static void append_differences(char out[HKI_TEXT], uint32_t bits)
 }
 
 /* "; rank 1 (host b, pid 71): f64[1000] sum". like: a call that was named before. */
-static void append_callers(char out[HKI_TEXT], const hki_callers *g, uint64_t seq,
-                           const hki_signature *like, hki_peer *const *peers, uint32_t ranks)
+static void append_callers(char out[HKI_TEXT], const char *who, const hki_signature *called,
+                           uint64_t seq, const hki_signature *like)
 {
-    char who[200], call[112] = "something else";
-    group_text(peers, ranks, g->first, g->members, g->ranks, who, sizeof who);
-    if (g->call.op < HKI_OPS) hki_signature_text(&g->call, seq, call, sizeof call);
+    char call[112] = "something else";
+    if (called->op < HKI_OPS) hki_signature_text(called, seq, call, sizeof call);
     /* The same operation is not named again, if more is to be said. */
-    const char *number = like && g->call.op == like->op ? strchr(call, ' ') : NULL,
+    const char *number = like && called->op == like->op ? strchr(call, ' ') : NULL,
                *rest = number ? strchr(number + 1, ' ') : NULL;
     append(out, "%s%s: %s", like ? "; " : "", who, rest ? rest + 1 : call);
-}
-
-/* The ranks on either side of a difference. */
-static hki_callers reporters(const hki_failure_detail *c)
-{
-    const bool groups = c->their_seq;
-    return (hki_callers){.first = c->reporter,
-                         .members = groups ? c->with_mine : 0,
-                         .ranks = groups ? c->mine_ranks : 1,
-                         .call = c->mine};
-}
-
-static hki_callers culprits(const hki_failure_detail *c, uint32_t culprit)
-{
-    const bool groups = c->their_seq;
-    return (hki_callers){.first = culprit,
-                         .members = groups ? c->with_theirs : 0,
-                         .ranks = groups ? c->their_ranks : 1,
-                         .call = c->theirs};
 }
 
 static void left_text(const hki_failure_detail *c, uint32_t culprit, hki_peer *const *peers,
                       uint32_t ranks, char out[HKI_TEXT])
 {
-    const hki_callers stay = reporters(c), left = culprits(c, culprit);
-    const bool one = left.ranks <= 1;
     char us[200], them[200], call[112] = "no operation";
-    group_text(peers, ranks, stay.first, stay.members, stay.ranks, us, sizeof us);
-    group_text(peers, ranks, left.first, left.members, left.ranks, them, sizeof them);
+    const uint32_t staying = group_text(c, HKI_SET_MINE, c->reporter, peers, ranks, us);
+    const bool one = group_text(c, HKI_SET_THEIRS, culprit, peers, ranks, them) <= 1;
     if (c->seq) hki_signature_text(&c->mine, c->seq, call, sizeof call);
     snprintf(out, HKI_TEXT, "%s %s (destroyed %s); %s still need%s %s in %s", them,
              one ? "has left" : "have left", one ? "its communicator" : "their communicators", us,
-             stay.ranks > 1 ? "" : "s", one ? "it" : "them", call);
+             staying > 1 ? "" : "s", one ? "it" : "them", call);
 }
 
 static void mismatch_text(const hki_failure_detail *c, uint32_t culprit, hki_peer *const *peers,
                           uint32_t ranks, char out[HKI_TEXT])
 {
     const bool p2p = c->mine.op >= HKI_COLLECTIVES && c->mine.op < HKI_OPS;
-    const hki_callers us = reporters(c), them = culprits(c, culprit);
-    uint32_t differ = differences(&us.call, &them.call);
+    char who[200];
+    uint32_t differ = differences(&c->mine, &c->theirs);
     snprintf(out, HKI_TEXT, "ranks called different operations: ");
-    append_callers(out, &us, c->seq, NULL, peers, ranks);
-    append_callers(out, &them, c->their_seq, &us.call, peers, ranks);
-    for (unsigned i = 0; i < HKI_COUNT(c->more) && c->more[i].ranks; i++) {
-        append_callers(out, &c->more[i], c->their_seq, &us.call, peers, ranks);
-        differ |= differences(&us.call, &c->more[i].call);
+    group_text(c, HKI_SET_MINE, c->reporter, peers, ranks, who);
+    append_callers(out, who, &c->mine, c->seq, NULL);
+    group_text(c, HKI_SET_THEIRS, culprit, peers, ranks, who);
+    append_callers(out, who, &c->theirs, c->their_seq, &c->mine);
+    for (uint32_t i = 0; i < more_groups(c); i++) {
+        group_text(c, HKI_SET_MORE + i, UINT32_MAX, peers, ranks, who);
+        append_callers(out, who, &c->more[i], c->their_seq, &c->mine);
+        differ |= differences(&c->mine, &c->more[i]);
     }
-    if (us.call.op < HKI_OPS && them.call.op < HKI_OPS && c->their_seq) {
+    if (c->mine.op < HKI_OPS && c->theirs.op < HKI_OPS && c->their_seq) {
         append(out, ". They differ in ");
         append_differences(out, differ);
     }
@@ -269,8 +263,7 @@ static void loss_text(const hki_failure_detail *c, const char *who, hki_peer *co
             snprintf(out, cap, "%s is not reachable", who);
             break;
         }
-        group_text(peers, ranks, c->reporter, c->lost.witnesses,
-                   (uint32_t)__builtin_popcountll(c->lost.witnesses), from, sizeof from);
+        group_text(c, HKI_SET_WITNESSES, c->reporter, peers, ranks, from);
         snprintf(out, cap, "%s is not reachable from %s", who, from);
         break;
     default:
@@ -283,16 +276,12 @@ static void lost_text(const hki_failure_detail *c, const char *who, const char *
                       hki_peer *const *peers, uint32_t ranks, char out[HKI_TEXT])
 {
     char loss[420], others[200], reporter[32] = "another communicator";
-    const uint64_t with_it = c->lost.with_it;
     loss_text(c, who, peers, ranks, loss, sizeof loss);
     if (c->reporter < ranks) snprintf(reporter, sizeof reporter, "rank %u", c->reporter);
-    size_t k = (size_t)snprintf(out, HKI_TEXT, "%s; noticed by %s%s%s", loss, reporter,
-                                c->seq ? " in " : "", c->seq ? what : "");
-    if (!with_it || k >= HKI_TEXT) return;
-    const uint32_t first = (uint32_t)__builtin_ctzll(with_it);
-    group_text(peers, ranks, first, with_it, (uint32_t)__builtin_popcountll(with_it), others,
-               sizeof others);
-    snprintf(out + k, HKI_TEXT - k, ". Lost in the same way: %s", others);
+    snprintf(out, HKI_TEXT, "%s; noticed by %s%s%s", loss, reporter, c->seq ? " in " : "",
+             c->seq ? what : "");
+    if (group_text(c, HKI_SET_LOST, UINT32_MAX, peers, ranks, others))
+        append(out, ". Lost in the same way: %s", others);
 }
 
 void hki_late_text(const hki_failure_detail *c, char *out, size_t cap)

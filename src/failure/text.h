@@ -6,18 +6,17 @@
 #ifndef HKI_FAILURE_TEXT_H
 #define HKI_FAILURE_TEXT_H
 
+#include "base/rank_set.h"
 #include "net/control/board.h"
 #include "plan/signature.h"
 
 #define HKI_TEXT 1024
 #define HKI_UNKNOWN_OP 0xff /* hki_signature.op of a call that is not known */
 
-/* Ranks that made the same call. */
-typedef struct hki_callers {
-    uint64_t members; /* bit r: rank r, of the first 64 */
-    uint32_t first, ranks;
-    hki_signature call;
-} hki_callers;
+/* The rank sets in a report. Mismatch: the ranks that made the reporter's call, the culprit's, and
+ * each of `more`. Lost rank: those lost in the same way, and those that cannot reach it either. */
+enum { HKI_SET_MINE, HKI_SET_THEIRS, HKI_SET_MORE };
+enum { HKI_SET_LOST, HKI_SET_WITNESSES };
 
 /* The body of a failure report. */
 typedef struct hki_failure_detail {
@@ -27,30 +26,28 @@ typedef struct hki_failure_detail {
     uint64_t seq, their_seq; /* the operation; for a mismatch, the culprit's too (0 = unknown) */
     hki_signature mine, theirs;
     union {
-        struct { /* their_seq is set: which ranks called the same as the reporter, as the culprit */
-            uint64_t with_mine, with_theirs; /* bit r: rank r, of the first 64 */
-            uint32_t mine_ranks, their_ranks;
-        };
+        uint32_t more_groups;        /* their_seq is set: entries of `more` */
         struct {                     /* otherwise all_to_all_v, if they differ: */
             uint64_t sent, expected; /* elements that go between reporter and culprit, as each end
                                         gave them */
             uint32_t to_culprit;     /* they go from the reporter to the culprit */
             uint8_t room[4];
         };
-        struct {                         /* HK_PEER_LOST */
-            uint64_t with_it, witnesses; /* bit r: rank r, of the first 64, was lost in the same
-                                            way; cannot reach the culprit either */
-            int32_t end;                 /* of its process: see hk_tool_activity */
-            uint8_t presence;            /* hki_presence */
+        struct {              /* HK_PEER_LOST */
+            int32_t end;      /* of its process: see hk_tool_activity */
+            uint8_t presence; /* hki_presence */
         } lost;
         struct { /* HK_TIMEOUT: what the culprit was doing */
             uint64_t entered, finished;
             uint8_t presence;
         } late;
     };
-    /* Calls differ: those who called neither the same as the reporter nor as the culprit. The rest
-     * has 0 ranks. If there are more groups than places, the last one is all others together. */
-    hki_callers more[8];
+    union {
+        /* Calls differ: those that are neither the reporter's nor the culprit's. If there are more
+         * groups than places, the last one is all others together. */
+        hki_signature more[8];
+        uint8_t sets[384]; /* packed rank sets of equal size, after the used entries of `more` */
+    };
 } hki_failure_detail;
 _Static_assert(sizeof(hki_failure_detail) == sizeof(((hki_failure_report *)0)->body),
                "fills a failure report");
@@ -64,6 +61,9 @@ typedef struct hki_failure_farewell {
 } hki_failure_farewell;
 _Static_assert(sizeof(hki_failure_farewell) <= sizeof(hki_failure_detail), "another body");
 
+/* Stores a rank set in a report whose `their_seq` and `more_groups` are final. */
+void hki_failure_put_set(hki_failure_detail *, uint32_t which, const hki_rank_set *);
+void hki_failure_get_set(const hki_failure_detail *, uint32_t which, hki_rank_set *);
 /* Why a rank cannot go on, if it said so itself. */
 bool hki_failure_reason(const hki_failure_report *, char out[HKI_REASON]);
 /* "all_reduce #812 f32[1000] sum", "broadcast #3 f32[5] root 1"; without the number if seq is 0 */

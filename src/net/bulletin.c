@@ -41,3 +41,21 @@ bool hki_bulletin_entered(hki_bulletin *b, uint64_t uid, uint64_t seq, hki_call_
            atomic_load(&b->uid) ==
                uid; /* else the owner has left and another communicator lives there */
 }
+
+void hki_bulletin_set_unreachable(hki_bulletin *b, const hki_rank_set *set)
+{
+    uint64_t words[HKI_COUNT(b->unreachable)] = {0};
+    if (set) hki_rank_set_pack(set, (uint8_t *)words, sizeof words);
+    for (size_t i = 0; i < HKI_COUNT(words); i++) /* peers poll this cache line */
+        if (atomic_load(&b->unreachable[i]) != words[i]) atomic_store(&b->unreachable[i], words[i]);
+}
+
+bool hki_bulletin_cannot_reach(const hki_bulletin *b, uint32_t rank)
+{
+    uint64_t words[HKI_COUNT(b->unreachable)];
+    hki_rank_set set;
+    for (size_t i = 0; i < HKI_COUNT(words); i++)
+        words[i] = atomic_load(&b->unreachable[i]);
+    hki_rank_set_unpack((uint8_t *)words, sizeof words, &set);
+    return hki_rank_set_has(&set, rank);
+}

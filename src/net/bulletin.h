@@ -8,6 +8,7 @@
 #ifndef HKI_BULLETIN_H
 #define HKI_BULLETIN_H
 
+#include "base/rank_set.h"
 #include "diag/status.h"
 #include "net/net.h"
 
@@ -26,7 +27,6 @@ typedef struct hki_activity {
     _Atomic uint32_t waiting_for; /* a rank, UINT32_MAX none */
     _Atomic uint32_t state;       /* HK_STATUS_WAITING or HK_STATUS_IDLE */
     _Atomic uint64_t checked_us;  /* when a wait was last looked after */
-    _Atomic uint64_t unreachable; /* bit r: rank r, of the first 64, does not answer this one */
     hki_status_location status;   /* valid once has_status is set */
     _Atomic uint32_t has_status;
     /* By operation: how payload is to travel (task/ways.c). Off the cache line of `finished`. */
@@ -46,6 +46,7 @@ typedef struct hki_bulletin {
     _Atomic uint32_t
         state; /* on a line that rarely changes: others look at it before each operation */
     _Atomic uint32_t sends; /* the owner has used hk_send or hk_recv: there may be messages */
+    _Atomic uint64_t unreachable[6]; /* a packed rank set: peers that do not answer the owner */
     _Alignas(HKI_LINE) _Atomic uint32_t putting;          /* the owner is using memory of another */
     _Alignas(HKI_LINE) hki_failure_report failure_report; /* valid once state is HKI_RANK_FAILED */
     _Alignas(HKI_LINE) hki_activity activity;
@@ -64,5 +65,8 @@ void hki_bulletin_enter(hki_bulletin *, uint64_t seq, uint64_t fingerprint, cons
                         size_t words);
 /* The call `seq` of its rank, if that has entered it and it is not too long ago. */
 bool hki_bulletin_entered(hki_bulletin *, uint64_t uid, uint64_t seq, hki_call_record *);
+/* Publishes the peers that the owner cannot reach; NULL: none. Readers may see a torn set. */
+void hki_bulletin_set_unreachable(hki_bulletin *, const hki_rank_set *);
+bool hki_bulletin_cannot_reach(const hki_bulletin *, uint32_t rank);
 
 #endif

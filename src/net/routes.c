@@ -62,7 +62,6 @@ bool hki_routes_open(hki_routes *r, hki_joining with, hki_end *control, uint32_t
     if (!r->local || !join(r->local, hki_transport_of(HKI_WITHIN_HOST, wanted), &with))
         return false;
     r->bulletin = r->local->bulletin;
-    r->activity = &r->bulletin->activity;
     if (control) {
         r->remote = hki_control_join_remote(&with, control, r->bulletin);
         if (!r->remote || !join(r->remote, hki_transport_of(HKI_BETWEEN_HOSTS, wanted), &with))

@@ -18,7 +18,6 @@ typedef struct hki_routes {
     hki_board *local;          /* reaches this rank too */
     hki_board *remote;         /* NULL: all ranks are local */
     hki_bulletin *bulletin;    /* where this rank publishes what it does */
-    hki_activity *activity;    /* in its bulletin, or where `hocket run` reads it */
     hki_port *port[HKI_PORTS]; /* by channel, to all ranks */
     hki_port *local_port[HKI_PORTS], *remote_port[HKI_PORTS];
 } hki_routes;

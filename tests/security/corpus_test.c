@@ -41,6 +41,9 @@
 #define LLVMFuzzerTestOneInput fuzz_tuned
 #include "../../fuzz/tuned.c"
 #undef LLVMFuzzerTestOneInput
+#define LLVMFuzzerTestOneInput fuzz_report
+#include "../../fuzz/report.c"
+#undef LLVMFuzzerTestOneInput
 #define LLVMFuzzerTestOneInput fuzz_value
 #include "../../fuzz/value.c"
 #undef LLVMFuzzerTestOneInput
@@ -53,7 +56,7 @@ static const struct {
     {"handshake", fuzz_handshake}, {"secure", fuzz_secure},   {"link", fuzz_link},
     {"launcher", fuzz_launcher},   {"meeting", fuzz_meeting}, {"secret", fuzz_secret},
     {"segment", fuzz_segment},     {"codec", fuzz_codec},     {"tuned", fuzz_tuned},
-    {"value", fuzz_value},
+    {"value", fuzz_value},         {"report", fuzz_report},
 };
 
 static bool replay(const char *path, int (*target)(const uint8_t *, size_t))

@@ -451,8 +451,7 @@ static bool open_rank(hki_world *w, uint32_t r)
         .shape = {.uid = UID, .ranks = w->ranks, .rank = r, .channels = HKI_P2P + 1},
         .peers = w->peers,
         .local = &k->board,
-        .bulletin = &k->bulletin,
-        .activity = &k->bulletin.activity};
+        .bulletin = &k->bulletin};
     for (uint32_t c = 0; c <= HKI_P2P; c++)
         k->routes.port[c] = hki_sim_port(w->sim, r, c);
     k->failure.silence_us = 3000000;

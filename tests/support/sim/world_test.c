@@ -568,7 +568,10 @@ static bool is_right(uint32_t rank, const hki_failure_report *n)
     memcpy(&d, n->body, sizeof d);
     /* Of calls that differ both are named. If as many ranks are known to have made one as the
      * other, or if it is their counts that differ, either may be the culprit's. */
-    const bool tie = n->status == HK_MISMATCH && (!d.their_seq || d.mine_ranks == d.their_ranks);
+    hki_rank_set mine, theirs;
+    hki_failure_get_set(&d, HKI_SET_MINE, &mine);
+    hki_failure_get_set(&d, HKI_SET_THEIRS, &theirs);
+    const bool tie = n->status == HK_MISMATCH && (!d.their_seq || mine.count == theirs.count);
     /* A rank that waits elsewhere than the others makes a circle: none in it is right. */
     const bool circle = h.trouble == MISSED_CALL && n->status == HK_TIMEOUT;
     /* Each side of a cut misses a rank of the other side. */

@@ -1,0 +1,21 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Any body of a failure report, rank sets included, gives a terminated message. */
+#include "failure/text.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
+{
+    hki_peer peer = {.host = "a"}, *peers[] = {&peer, &peer, &peer};
+    hki_failure_report report = {.culprit = 1};
+    if (size) memcpy(report.body, data, hki_min(size, sizeof report.body));
+    for (report.status = HK_CORRUPT; report.status <= HK_TIMEOUT; report.status++) {
+        char text[HKI_TEXT];
+        hki_failure_text(&report, peers, HKI_COUNT(peers), 0, text);
+        if (!*text || !memchr(text, 0, sizeof text)) abort();
+    }
+    return 0;
+}
