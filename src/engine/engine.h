@@ -199,7 +199,7 @@ void hki_callbacks_run(hki_engine *, bool caller);
 /* Is this thread in a callback? The lock need not be held. */
 bool hki_in_callback(void);
 
-/* ---- engine/engine.c; the lock is held */
+/* ---- engine/peer_map.c and engine.c; the lock is held */
 /* The counted view of a segment: one that is mapped already, or else of a descriptor that others
  * sent (-1: none). The descriptor is taken over, but not on NULL: it cannot be shared. */
 hki_view *hki_engine_view(hki_engine *, int fd, uint64_t token, const char *bell);

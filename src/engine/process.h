@@ -1,0 +1,18 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Process-wide state, private to the engine's files. */
+#ifndef HKI_ENGINE_PROCESS_H
+#define HKI_ENGINE_PROCESS_H
+
+#include "engine/engine.h"
+
+typedef struct hki_process_state {
+    pthread_mutex_t lock; /* held across fork(); also guards the mapping of the launcher's files */
+    hki_engine *engine;
+} hki_process_state;
+extern hki_process_state hki_process;
+
+void hki_fork_install_handlers(void);
+/* Gives up after a moment: the calling thread may hold the lock itself, in a signal handler. */
+bool hki_engine_try_lock(hki_engine *);
+
+#endif
