@@ -154,7 +154,7 @@ bless: all
 
 # make fuzz T=plan_text [SECONDS=60]
 fuzz:
-	@scripts/fuzz $(T) $(or $(SECONDS),60)
+	@fuzz/run $(T) $(or $(SECONDS),60)
 
 docs: all
 	@scripts/docs $(BUILD_DIR)/bin/hocket
