@@ -88,7 +88,7 @@ foreach(pair "hocket_command:${TOOL_SOURCES}"
   string(REPLACE "hocket_command" "hocket" name ${stem})
   set_target_properties(faulty_${stem} PROPERTIES OUTPUT_NAME ${name}
                         RUNTIME_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/faulty/bin)
-  target_include_directories(faulty_${stem} PRIVATE ${TEST_INCLUDES})
+  target_include_directories(faulty_${stem} PRIVATE ${TEST_INCLUDES} ${PROJECT_SOURCE_DIR}/tools)
   target_compile_definitions(faulty_${stem} PRIVATE _GNU_SOURCE)
   target_link_libraries(faulty_${stem} PRIVATE hocket_faulty ${CMOCKA_LIBRARY})
 endforeach()
