@@ -245,12 +245,11 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
         atomic_store(&hki_segment_head_of(e->segment->base)->fences, 0u);
     if (rank == 0 && !e->pollers) warn_ignored_settings(); /* once in a process */
     if (!hki_comm_know_hosts(comm) || !open_tasks(comm, leaves_host) ||
-        !open_routes(comm, leaves_host, error)) {
+        !open_routes(comm, leaves_host, error) || !hki_task_status_open(&comm->tasks)) {
         hki_comm_free(comm);
         hki_lock_give(&e->lock);
         return HK_NO_MEMORY;
     }
-    hki_task_status_open(&comm->tasks);
     hki_comm_stats_open(comm);
     hki_set_spins(e);
     hki_poller_add(e, &comm->poller);

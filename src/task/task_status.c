@@ -24,12 +24,12 @@ static hki_status_ref choose_table(hki_engine *e, uint32_t ranks)
     return e->status_table;
 }
 
-void hki_task_status_open(hki_tasks *tasks)
+bool hki_task_status_open(hki_tasks *tasks)
 {
     const hki_shape *shape = &tasks->routes->shape;
     const hki_status_ref table = choose_table(tasks->engine, shape->ranks);
     hk_status_entry *entry = hki_status_claim(&table);
-    if (!entry) return;
+    if (!entry) return table.entries != NULL;
     /* An operation takes more than a nanosecond, so this is beyond the count of earlier engines. */
     tasks->engine->status_order = hki_now_ns();
     HKI_STATUS_SET(entry, waiting_for, HK_STATUS_NO_RANK);
@@ -43,6 +43,7 @@ void hki_task_status_open(hki_tasks *tasks)
     hki_activity *activity = &tasks->routes->bulletin->activity;
     activity->status = table.location;
     atomic_store(&activity->has_status, 1U);
+    return true;
 }
 
 void hki_task_status_close(hki_tasks *tasks)

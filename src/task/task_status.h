@@ -7,8 +7,9 @@
 
 #include "task/task.h"
 
-/* Claims an entry, once the routes are open. If there is no room, the status stays private. */
-void hki_task_status_open(hki_tasks *);
+/* Claims an entry, once the routes are open. If the table is full, the status stays private.
+ * Returns false without memory for the table. */
+bool hki_task_status_open(hki_tasks *);
 void hki_task_status_close(hki_tasks *);
 
 /* Shows the task as running. This is on the hot path, so it reads no clock. */
