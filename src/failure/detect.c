@@ -30,19 +30,10 @@ static bool look_after(hki_failure *f, hki_tasks *tasks, const hk_request *t, ui
                        uint64_t now_us)
 {
     if (rank >= tasks->routes->shape.ranks || rank == tasks->routes->shape.rank) return true;
-    hki_board *b = hki_routes_board(tasks->routes, rank);
-    const hk_status gone = b->ops->gone(b, rank, now_us);
+    const hk_status gone = hki_peer_gone(tasks->routes, rank, now_us);
     if (!gone || (gone == HK_PEER_LOST && !hki_failure_settled(f, now_us))) return true;
     if (!hki_failure_accept(f, tasks, now_us)) hki_failure_break(f, tasks, gone, rank, t, now_us);
     return false;
-}
-
-/* When rank last said that it waits itself, and for whom; 0: it does not. */
-static uint64_t waits_itself(hki_tasks *tasks, uint32_t rank, uint64_t now_us,
-                             uint32_t *waiting_for)
-{
-    hki_board *b = hki_routes_board(tasks->routes, rank);
-    return b->ops->waits(b, rank, now_us, waiting_for);
 }
 
 /* Is it known that a rank, which is still there, has not made that call? On another host it tells
@@ -51,8 +42,8 @@ static bool has_not_entered(hki_tasks *tasks, uint32_t rank, uint64_t seq, uint6
 {
     hki_call_record r;
     if (hki_rank_entered(tasks, rank, seq, &r)) return false; /* no need to ask the kernel */
-    hki_board *b = hki_routes_board(tasks->routes, rank);
-    bool told = hki_routes_local(tasks->routes, rank) && !b->ops->gone(b, rank, now_us);
+    bool told = hki_routes_local(tasks->routes, rank) &&
+                !hki_peer_gone(tasks->routes, rank, now_us);
     for (uint64_t k = 1; k < hki_min(seq, HKI_KNOWN) && !told; k++)
         told = hki_rank_entered(tasks, rank, seq - k, &r);
     return told;
@@ -63,7 +54,8 @@ static uint32_t absent_from(hki_tasks *tasks, uint64_t seq, uint64_t now_us)
 {
     uint32_t next;
     for (uint32_t r = 0; r < tasks->routes->shape.ranks; r++)
-        if (!waits_itself(tasks, r, now_us, &next) && has_not_entered(tasks, r, seq, now_us))
+        if (!hki_peer_waits(tasks->routes, r, now_us, &next) &&
+            has_not_entered(tasks, r, seq, now_us))
             return r;
     return UINT32_MAX;
 }
@@ -78,7 +70,7 @@ static uint32_t root_of(hki_tasks *tasks, uint64_t seq, uint32_t rank, uint64_t 
     uint32_t at = rank, next, silent = rank;
     uint64_t silent_us = UINT64_MAX;
     for (uint32_t k = 0; k < ranks; k++) {
-        const uint64_t said_us = waits_itself(tasks, at, now_us, &next);
+        const uint64_t said_us = hki_peer_waits(tasks->routes, at, now_us, &next);
         if (!said_us) return at;
         if (said_us < silent_us) {
             silent = at;
@@ -97,7 +89,7 @@ static uint32_t timeout_cause(hki_tasks *tasks, uint32_t root, uint64_t now_us)
 {
     const hki_shape *shape = &tasks->routes->shape;
     uint32_t next;
-    if (root < shape->ranks && !waits_itself(tasks, root, now_us, &next)) return root;
+    if (root < shape->ranks && !hki_peer_waits(tasks->routes, root, now_us, &next)) return root;
     for (uint32_t r = 0; r < shape->ranks; r++)
         if (tasks->routes->peers[r]->suspected_us) return r;
     return root < shape->ranks ? root : shape->rank;
@@ -143,10 +135,7 @@ static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_
         if (is_first && routes->remote && rank < ranks)
             routes->remote->ops->tell_wait(routes->remote, root, now_us);
         if (!look_after(f, tasks, t, rank, now_us)) return false;
-        if (root != rank) { /* what is it doing? */
-            hki_board *b = hki_routes_board(routes, root);
-            b->ops->gone(b, root, now_us);
-        }
+        if (root != rank) hki_peer_gone(routes, root, now_us); /* what is it doing? */
         if (now_us >= t->next_stall_us) stall_line(tasks, t, root, now_us);
     }
     if (now_us <= t->issued_us || now_us - t->issued_us < t->timeout_us) return true;
@@ -216,9 +205,9 @@ void hki_failure_watch(hki_failure *f, const hki_tasks *tasks, uint64_t now_us)
 static bool holds_up(hki_failure *f, hki_tasks *tasks, uint32_t rank, uint64_t now_us)
 {
     if (rank >= tasks->routes->shape.ranks) return false;
-    hki_board *b = hki_routes_board(tasks->routes, rank);
     /* It may have taken the last message just before it left. */
-    if (!b->ops->gone(b, rank, now_us) || hki_routes_undrained(tasks->routes) != rank) return false;
+    if (!hki_peer_gone(tasks->routes, rank, now_us) || hki_routes_undrained(tasks->routes) != rank)
+        return false;
     return !look_after(f, tasks, tasks->first, rank, now_us);
 }
 
@@ -227,8 +216,7 @@ static void part(hki_tasks *tasks, uint64_t now_us)
 {
     const uint32_t rank = tasks->first ? hki_failure_waited_for(tasks->first) : UINT32_MAX;
     if (rank >= tasks->routes->shape.ranks) return;
-    hki_board *b = hki_routes_board(tasks->routes, rank);
-    if (!b->ops->gone(b, rank, now_us)) return;
+    if (!hki_peer_gone(tasks->routes, rank, now_us)) return;
     tasks->alone = true;
     hki_tasks_fail(tasks, HK_PEER_LEFT);
 }
@@ -243,8 +231,7 @@ static void check_heartbeats(hki_failure *f, hki_tasks *tasks, uint32_t undraine
 static void await_delivery(hki_failure *f, hki_tasks *tasks, uint32_t rank, uint64_t now_us)
 {
     if (rank >= tasks->routes->shape.ranks) return;
-    hki_board *b = hki_routes_board(tasks->routes, rank);
-    b->ops->gone(b, rank, now_us); /* sends it heartbeats */
+    hki_peer_gone(tasks->routes, rank, now_us); /* sends it heartbeats */
     check_heartbeats(f, tasks, rank, now_us);
 }
 

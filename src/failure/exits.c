@@ -32,19 +32,6 @@ static int32_t exit_status(const hki_routes *routes, uint32_t rank)
     return peer->exit_status;
 }
 
-static hki_presence peer_state(const hki_tasks *tasks, uint32_t rank, uint64_t now_us)
-{
-    uint64_t since_us;
-    hki_board *b = hki_routes_board(tasks->routes, rank);
-    return b->ops->presence(b, rank, now_us, &since_us);
-}
-
-static bool is_gone(const hki_tasks *tasks, uint32_t rank, uint64_t now_us)
-{
-    hki_board *b = hki_routes_board(tasks->routes, rank);
-    return b->ops->gone(b, rank, now_us) != HK_OK;
-}
-
 static exit_kind classify(const hki_failure *f, const hki_tasks *tasks, uint32_t rank,
                           hki_presence state, uint64_t now_us)
 {
@@ -63,28 +50,28 @@ static exit_kind classify(const hki_failure *f, const hki_tasks *tasks, uint32_t
      * an announcement. A reset proves nothing: after an outage it discards the announcement. */
     const bool unannounced = state == HKI_REFUSES && tasks->routes->peers[rank]->unannounced &&
                              !same_machine(tasks->routes, rank);
-    return unannounced && is_gone(tasks, rank, now_us) ? CRASH : UNKNOWN;
+    return unannounced && hki_peer_gone(tasks->routes, rank, now_us) ? CRASH : UNKNOWN;
 }
 
 bool hki_failure_misses(const hki_tasks *tasks, uint32_t rank)
 {
-    hki_board *b = hki_routes_board(tasks->routes, rank);
     uint64_t entered, finished;
-    return tasks->p2p.open || !b->ops->calls(b, rank, &entered, &finished) || finished < tasks->seq;
+    return tasks->p2p.open || !hki_peer_calls(tasks->routes, rank, &entered, &finished) ||
+           finished < tasks->seq;
 }
 
 bool hki_failure_crashed(const hki_failure *f, const hki_tasks *tasks, uint32_t rank,
                          uint64_t now_us)
 {
     return (!hki_routes_local(tasks->routes, rank) || hki_failure_misses(tasks, rank)) &&
-           classify(f, tasks, rank, peer_state(tasks, rank, now_us), now_us) == CRASH;
+           classify(f, tasks, rank, hki_peer_state(tasks->routes, rank, now_us, NULL), now_us) ==
+               CRASH;
 }
 
 static bool ended_before(const hki_tasks *tasks, uint32_t rank, uint64_t seq)
 {
-    hki_board *b = hki_routes_board(tasks->routes, rank);
     uint64_t entered, finished;
-    if (b->ops->calls(b, rank, &entered, &finished)) return finished < seq;
+    if (hki_peer_calls(tasks->routes, rank, &entered, &finished)) return finished < seq;
     return hki_routes_local(tasks->routes, rank); /* it never joined this communicator */
 }
 
@@ -117,7 +104,8 @@ static bool receives_from_any(const hki_tasks *tasks)
 static bool all_peers_gone(const hki_tasks *tasks, uint64_t now_us)
 {
     for (uint32_t r = 0; r < tasks->routes->shape.ranks; r++)
-        if (r != tasks->routes->shape.rank && !is_gone(tasks, r, now_us)) return false;
+        if (r != tasks->routes->shape.rank && !hki_peer_gone(tasks->routes, r, now_us))
+            return false;
     return true;
 }
 
@@ -135,7 +123,7 @@ static void warn_unknown_exit(const hki_routes *routes, uint32_t rank, uint64_t 
 
 static bool is_needed(const hki_failure *f, const hki_tasks *tasks, uint32_t rank, uint64_t now_us)
 {
-    const hki_presence state = peer_state(tasks, rank, now_us);
+    const hki_presence state = hki_peer_state(tasks->routes, rank, now_us, NULL);
     const bool ended = state != HKI_PRESENT && state < HKI_STOPPED;
     if (!ended) return collective_needs(tasks, rank, false, now_us);
     const exit_kind kind = classify(f, tasks, rank, state, now_us);
@@ -152,7 +140,8 @@ uint32_t hki_failure_missing_peer(hki_failure *f, const hki_tasks *tasks, uint64
     /* Polls the sockets. An endpoint hides its messages while the others' turn is due. */
     if (routes->remote && tasks->unfinished > tasks->p2p.open) hki_routes_alarmed(routes);
     for (uint32_t r = 0; r < routes->shape.ranks; r++)
-        if (r != routes->shape.rank && is_needed(f, tasks, r, now_us) && is_gone(tasks, r, now_us))
+        if (r != routes->shape.rank && is_needed(f, tasks, r, now_us) &&
+            hki_peer_gone(tasks->routes, r, now_us))
             return r;
     f->scan_us = now_us + SCAN_US;
     return UINT32_MAX;

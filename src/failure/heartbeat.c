@@ -39,11 +39,10 @@ void hki_heartbeat_recheck(hki_tasks *tasks, uint64_t now_us)
     for (uint32_t r = 0; r < routes->shape.ranks; r++) {
         hki_peer *peer = routes->peers[r];
         if (!peer->suspected_us) continue;
-        hki_board *b = hki_routes_board(routes, r);
         uint64_t since_us = 0;
         char who[160];
-        const hk_status gone = b->ops->gone(b, r, now_us); /* keeps probing it */
-        const hki_presence state = b->ops->presence(b, r, now_us, &since_us);
+        const hk_status gone = hki_peer_gone(routes, r, now_us); /* keeps probing it */
+        const hki_presence state = hki_peer_state(routes, r, now_us, &since_us);
         tasks->engine->recheck |= state >= HKI_STOPPED;
         if (state != HKI_PRESENT && state != HKI_EXITED) continue;
         hki_rank_text(routes->peers, routes->shape.ranks, r, who, sizeof who);
@@ -64,8 +63,7 @@ uint32_t hki_heartbeat_check(const hki_failure *f, hki_tasks *tasks, uint32_t un
     uint32_t lost = UINT32_MAX;
     for (uint32_t r = 0; r < routes->shape.ranks; r++) {
         if (r == routes->shape.rank) continue;
-        hki_board *b = hki_routes_board(routes, r);
-        const hki_presence state = b->ops->presence(b, r, now_us, &since_us);
+        const hki_presence state = hki_peer_state(routes, r, now_us, &since_us);
         if (state < HKI_STOPPED || now_us < since_us + first_us / 2) continue;
         if (state == HKI_UNREACHABLE) {
             if (!unreachable) unreachable = memset(&storage, 0, sizeof storage);

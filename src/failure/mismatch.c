@@ -55,10 +55,9 @@ static view view_of(hki_tasks *tasks, uint32_t rank, uint64_t seq)
 /* The last call that both have entered, as far as this rank knows. */
 static uint64_t last_of_both(hki_tasks *tasks, uint32_t rank)
 {
-    hki_board *b = hki_routes_board(tasks->routes, rank);
     uint64_t entered, finished;
     const bool known = rank != tasks->routes->shape.rank &&
-                       b->ops->calls(b, rank, &entered, &finished);
+                       hki_peer_calls(tasks->routes, rank, &entered, &finished);
     return known && entered ? hki_min(tasks->seq, entered) : tasks->seq;
 }
 

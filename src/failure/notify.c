@@ -105,8 +105,7 @@ static hki_presence presence_of(const hki_tasks *tasks, uint32_t rank, uint64_t 
                                 uint64_t now_us)
 {
     uint64_t since_us;
-    hki_board *b = hki_routes_board(tasks->routes, rank);
-    const hki_presence presence = b->ops->presence(b, rank, now_us, &since_us);
+    const hki_presence presence = hki_peer_state(tasks->routes, rank, now_us, &since_us);
     return presence < HKI_STOPPED || now_us >= since_us + moment_us ? presence : HKI_PRESENT;
 }
 
@@ -134,9 +133,8 @@ static void describe_loss(const hki_failure *f, const hki_tasks *tasks, uint32_t
 void hki_failure_describe_delay(const hki_tasks *tasks, uint32_t culprit, uint64_t now_us,
                                 hki_failure_detail *c)
 {
-    hki_board *b = hki_routes_board(tasks->routes, culprit);
     c->late.presence = (uint8_t)presence_of(tasks, culprit, SILENT_US, now_us);
-    if (!b->ops->calls(b, culprit, &c->late.entered, &c->late.finished))
+    if (!hki_peer_calls(tasks->routes, culprit, &c->late.entered, &c->late.finished))
         c->late.entered = UINT64_MAX;
 }
 

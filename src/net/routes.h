@@ -49,6 +49,31 @@ static inline hki_board *hki_routes_board(const hki_routes *r, uint32_t rank)
     return hki_routes_local(r, rank) ? r->local : r->remote;
 }
 
+/* These query the control plane about one rank, as hki_board_ops says. since_us may be NULL. */
+static inline hk_status hki_peer_gone(const hki_routes *r, uint32_t rank, uint64_t now_us)
+{
+    hki_board *b = hki_routes_board(r, rank);
+    return b->ops->gone(b, rank, now_us);
+}
+static inline hki_presence hki_peer_state(const hki_routes *r, uint32_t rank, uint64_t now_us,
+                                          uint64_t *since_us)
+{
+    hki_board *b = hki_routes_board(r, rank);
+    return b->ops->presence(b, rank, now_us, since_us ? since_us : &(uint64_t){0});
+}
+static inline bool hki_peer_calls(const hki_routes *r, uint32_t rank, uint64_t *entered,
+                                  uint64_t *finished)
+{
+    hki_board *b = hki_routes_board(r, rank);
+    return b->ops->calls(b, rank, entered, finished);
+}
+static inline uint64_t hki_peer_waits(const hki_routes *r, uint32_t rank, uint64_t now_us,
+                                      uint32_t *waiting_for)
+{
+    hki_board *b = hki_routes_board(r, rank);
+    return b->ops->waits(b, rank, now_us, waiting_for);
+}
+
 /* These ask all boards, as hki_board_ops says. */
 bool hki_routes_fail(const hki_routes *, const hki_failure_report *);
 bool hki_routes_failed(const hki_routes *, hki_failure_report *, uint64_t now_us);
