@@ -44,7 +44,6 @@ bool hki_task_status_open(hki_tasks *tasks)
     activity->status = table.location;
     atomic_store(&activity->has_status, 1U);
     return true;
-    return true;
 }
 
 void hki_task_status_close(hki_tasks *tasks)
