@@ -22,9 +22,9 @@ active proctype lender()
     if
     :: /* src/net/shm/shm_fifo.c: const uint32_t now = atomic_load(&q->acks->seq); */
         await(LENDER, ACK, 1, SEQ)
-    :: /* src/net/shm/shm.c: atomic_store(&b->bulletin->state, (uint32_t)HKI_RANK_FAILED); */
+    :: /* src/net/control/local.c: atomic_store(&b->bulletin->state, (uint32_t)HKI_RANK_FAILED); */
         store(LENDER, FAILED, 1, SEQ);
-        /* src/net/shm/shm.c: atomic_load(&v->head->asleep) */
+        /* src/net/control/local.c: atomic_load(&v->head->asleep) */
         look(LENDER, ASLEEP, asleep, KEPT(2, SEQ))
     fi;
     store(LENDER, LENT, 2, PLAIN)
