@@ -153,7 +153,7 @@ bless: all
 	@cd $(BUILD_DIR) && BLESS=1 ctest -L golden $(CTEST_FLAGS)
 
 # make fuzz T=plan_text [SECONDS=60]
-fuzz:
+fuzz: setup
 	@fuzz/run $(T) $(or $(SECONDS),60)
 
 docs: all

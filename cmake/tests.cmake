@@ -50,6 +50,26 @@ foreach(f ${UNIT_TESTS})
   endif()
 endforeach()
 
+# corpus_test has all fuzz targets under their own names. fuzz/run builds one with libFuzzer.
+add_library(fuzzed_tools STATIC tools/topo/capture.c tools/topo/tree.c tools/common/output.c
+            tools/common/tool.c)
+target_include_directories(fuzzed_tools PUBLIC tools)
+target_link_libraries(fuzzed_tools PUBLIC test_support)
+file(GLOB FUZZ_SOURCES CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/fuzz/*.c)
+foreach(f ${FUZZ_SOURCES})
+  get_filename_component(stem ${f} NAME_WE)
+  string(APPEND FUZZ_TARGETS "TARGET(${stem})")
+  if(HOCKET_SANITIZE MATCHES fuzzer)
+    add_executable(fuzz_${stem} ${f})
+    target_link_libraries(fuzz_${stem} PRIVATE fuzzed_tools -fsanitize=fuzzer)
+  else()
+    set_property(SOURCE ${f} PROPERTY COMPILE_DEFINITIONS LLVMFuzzerTestOneInput=fuzz_${stem})
+  endif()
+endforeach()
+target_sources(corpus_test PRIVATE ${FUZZ_SOURCES})
+target_compile_definitions(corpus_test PRIVATE "FUZZ_TARGETS=${FUZZ_TARGETS}")
+target_link_libraries(corpus_test PRIVATE fuzzed_tools)
+
 # What `make tsan` builds. A name in THREAD_TESTS without a test is an error here.
 add_custom_target(thread_tests)
 add_dependencies(thread_tests hocket_command ${THREAD_TESTS})

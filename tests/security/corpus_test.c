@@ -2,62 +2,23 @@
  *
  * Replays fuzz/corpus/<target>/ through the fuzz targets, without a fuzzer: what was found once
  * stays fixed. */
+#include "base/base.h"
+
 #include <dirent.h>
 #include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
 
-#define LLVMFuzzerTestOneInput fuzz_plan_text
-#include "../../fuzz/plan_text.c"
-#undef LLVMFuzzerTestOneInput
-#define LLVMFuzzerTestOneInput fuzz_frame
-#include "../../fuzz/frame.c"
-#undef LLVMFuzzerTestOneInput
-#define LLVMFuzzerTestOneInput fuzz_trace
-#include "../../fuzz/trace.c"
-#undef LLVMFuzzerTestOneInput
-#define LLVMFuzzerTestOneInput fuzz_secure
-#include "../../fuzz/secure.c"
-#undef LLVMFuzzerTestOneInput
-#define LLVMFuzzerTestOneInput fuzz_handshake
-#include "../../fuzz/handshake.c"
-#undef LLVMFuzzerTestOneInput
-#define LLVMFuzzerTestOneInput fuzz_link
-#include "../../fuzz/link.c"
-#undef LLVMFuzzerTestOneInput
-#define LLVMFuzzerTestOneInput fuzz_launcher
-#include "../../fuzz/launcher.c"
-#undef LLVMFuzzerTestOneInput
-#define LLVMFuzzerTestOneInput fuzz_meeting
-#include "../../fuzz/meeting.c"
-#undef LLVMFuzzerTestOneInput
-#define LLVMFuzzerTestOneInput fuzz_secret
-#include "../../fuzz/secret.c"
-#undef LLVMFuzzerTestOneInput
-#define LLVMFuzzerTestOneInput fuzz_segment
-#include "../../fuzz/segment.c"
-#undef LLVMFuzzerTestOneInput
-#define LLVMFuzzerTestOneInput fuzz_codec
-#include "../../fuzz/codec.c"
-#undef LLVMFuzzerTestOneInput
-#define LLVMFuzzerTestOneInput fuzz_tuned
-#include "../../fuzz/tuned.c"
-#undef LLVMFuzzerTestOneInput
-#define LLVMFuzzerTestOneInput fuzz_report
-#include "../../fuzz/report.c"
-#undef LLVMFuzzerTestOneInput
-#define LLVMFuzzerTestOneInput fuzz_value
-#include "../../fuzz/value.c"
-#undef LLVMFuzzerTestOneInput
+/* cmake/tests.cmake defines FUZZ_TARGETS as TARGET(NAME) for each fuzz/NAME.c. */
+#define TARGET(name) int fuzz_##name(const uint8_t *, size_t);
+FUZZ_TARGETS
+#undef TARGET
+#define TARGET(name) {#name, fuzz_##name},
 
 static const struct {
     const char *name;
     int (*run)(const uint8_t *, size_t);
-} targets[] = {
-    {"plan_text", fuzz_plan_text}, {"frame", fuzz_frame},     {"trace", fuzz_trace},
-    {"handshake", fuzz_handshake}, {"secure", fuzz_secure},   {"link", fuzz_link},
-    {"launcher", fuzz_launcher},   {"meeting", fuzz_meeting}, {"secret", fuzz_secret},
-    {"segment", fuzz_segment},     {"codec", fuzz_codec},     {"tuned", fuzz_tuned},
-    {"value", fuzz_value},         {"report", fuzz_report},
-};
+} targets[] = {FUZZ_TARGETS};
 
 static bool replay(const char *path, int (*target)(const uint8_t *, size_t))
 {
