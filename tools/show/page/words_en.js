@@ -217,6 +217,7 @@ const english = (() => {
             beta: 'Bandwidth: how fast a rank sends',
             remoteAlpha: 'Latency between hosts',
             remoteBeta: 'Bandwidth between hosts, which the ranks of a host share',
+            approximate: 'Times are approximate once a slider other than the size has moved.',
             glance: 'All rounds at a glance',
             planOf: 'What the library does on rank',
             planAbout:

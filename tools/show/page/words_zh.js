@@ -215,6 +215,7 @@ const chinese = (() => {
             beta: '带宽：一个进程发送数据的速度',
             remoteAlpha: '主机之间的延迟',
             remoteBeta: '主机之间的带宽（同一主机的进程共用）',
+            approximate: '移动大小以外的滑块后，时间为近似值。',
             glance: '各轮一览',
             planOf: '实际执行的步骤：进程',
             planAbout: '上面的图就是照这些步骤画的，hocket 运行时执行的也是它们。' +
