@@ -20,7 +20,8 @@ static bool introduce(hki_peer *p, hki_engine *e, const hki_engine *other, uint3
     memcpy(p->bell, other->bell_name, sizeof p->bell);
     if (apart) {
         hki_address_pack("127.0.0.1", p->address[0]);
-        p->port = other->ends->port;
+        for (const hki_end *end = other->ends; end; end = end->next)
+            if (end->ops == &hki_control_plane) p->port = end->port;
         p->group = rank; /* each a group of its own */
     }
     p->view = hki_engine_view_own(e, other->segment, other->bell_name);

@@ -3,7 +3,7 @@
  * replaces the transport registry with one that has such a mock in front. */
 #include "processes.h"
 
-#include "net/routes.h"
+#include "comm/comm.h"
 #include "net/shm/shm_area.h"
 #include "net/tcp/tcp.h"
 #include "os/os.h"
@@ -144,9 +144,6 @@ static void expect_report(enum mock_fault injected, const char *text)
 {
     world w;
     fault = injected;
-    network = mmap(NULL, HKI_PORTS * sizeof *network, PROT_READ | PROT_WRITE,
-                   MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
-    assert_ptr_not_equal(network, MAP_FAILED);
     start(&w, RANKS, run_rank);
     for (int r = 0; r < RANKS - 1; r++)
         waitid(P_PID, w.pid[r], &(siginfo_t){0}, WEXITED | WNOWAIT);
@@ -157,7 +154,7 @@ static void expect_report(enum mock_fault injected, const char *text)
         if (fault) expect(&w, r, FINE, "rank 2 (host");
     }
     assert_true(network[0][0][1].taken + network[1][0][1].taken > 0);
-    munmap(network, HKI_PORTS * sizeof *network);
+    assert_int_equal(madvise(network, HKI_PORTS * sizeof *network, MADV_REMOVE), 0); /* resets */
 }
 
 static void data_goes_through_the_transport(void **state) { expect_report(NONE, "correct"); }
@@ -166,6 +163,20 @@ static void stopped_rank_is_named(void **state) { expect_report(STOP, "is stoppe
 static void abort_is_reported(void **state) { expect_report(ABORT, "aborted by"); }
 static void early_destroy_is_reported(void **state) { expect_report(DESTROY, "has left"); }
 static void mismatch_is_explained(void **state) { expect_report(MISMATCH, "differ in count"); }
+
+/* The transport's context must not hide the control plane's port. */
+static void thread_ranks_find_the_control_plane(void **state)
+{
+    hk_comm *comms[RANKS];
+    hk_config config = HK_CONFIG_INIT;
+    config.transport = "mock";
+    assert_int_equal(hk_comm_create_local_config(comms, RANKS, &config), HK_OK);
+    assert_int_not_equal(comms[RANKS - 1]->routes.peers[0]->port, 0);
+    for (int r = 0; r < RANKS; r++) {
+        hk_comm_abort(comms[r]);
+        hk_comm_destroy(comms[r]);
+    }
+}
 
 static void ids_do_not_depend_on_the_registry(void **state)
 {
@@ -183,9 +194,13 @@ int main(void)
         cmocka_unit_test(abort_is_reported),
         cmocka_unit_test(early_destroy_is_reported),
         cmocka_unit_test(mismatch_is_explained),
+        cmocka_unit_test(thread_ranks_find_the_control_plane),
         cmocka_unit_test(ids_do_not_depend_on_the_registry),
     };
     for (int r = 0; r < RANKS; r++)
         wakeups[r] = eventfd(0, EFD_NONBLOCK);
+    network = mmap(NULL, HKI_PORTS * sizeof *network, PROT_READ | PROT_WRITE,
+                   MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+    MUST(network != MAP_FAILED);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
