@@ -297,10 +297,13 @@ static hk_status collective_try_now(const call_args *g, hk_comm *comm, const hk_
     return status;
 }
 
-static hk_status collective(const call_args *g, hk_comm *comm, const hk_options *options,
-                            hk_request **request)
+/* Arguments that the operation does not have are 0. */
+static inline hk_status collective(hki_op op, const void *send, void *recv, size_t count,
+                                   hk_dtype dtype, hk_redop redop, int root, const vector_args *v,
+                                   hk_comm *comm, const hk_options *options, hk_request **request)
 {
-    return collective_try_now(g, comm, options, request, false);
+    const call_args g = {op, send, recv, count, dtype, redop, root, v};
+    return collective_try_now(&g, comm, options, request, false);
 }
 
 /* ---- The public calls */
@@ -309,97 +312,57 @@ HK_API hk_status hk_all_reduce(const void *send, void *recv, size_t count, hk_dt
                                hk_redop op, hk_comm *comm, const hk_options *options,
                                hk_request **request)
 {
-    return collective(&(call_args){.op = HKI_ALL_REDUCE,
-                                   .send = send,
-                                   .recv = recv,
-                                   .count = count,
-                                   .dtype = dtype,
-                                   .redop = op},
-                      comm, options, request);
+    return collective(HKI_ALL_REDUCE, send, recv, count, dtype, op, 0, NULL, comm, options,
+                      request);
 }
 
 HK_API hk_status hk_all_gather(const void *send, void *recv, size_t count, hk_dtype dtype,
                                hk_comm *comm, const hk_options *options, hk_request **request)
 {
-    return collective(&(call_args){.op = HKI_ALL_GATHER,
-                                   .send = send,
-                                   .recv = recv,
-                                   .count = count,
-                                   .dtype = dtype},
-                      comm, options, request);
+    return collective(HKI_ALL_GATHER, send, recv, count, dtype, NULL, 0, NULL, comm, options,
+                      request);
 }
 
 HK_API hk_status hk_reduce_scatter(const void *send, void *recv, size_t count, hk_dtype dtype,
                                    hk_redop op, hk_comm *comm, const hk_options *options,
                                    hk_request **request)
 {
-    return collective(&(call_args){.op = HKI_REDUCE_SCATTER,
-                                   .send = send,
-                                   .recv = recv,
-                                   .count = count,
-                                   .dtype = dtype,
-                                   .redop = op},
-                      comm, options, request);
+    return collective(HKI_REDUCE_SCATTER, send, recv, count, dtype, op, 0, NULL, comm, options,
+                      request);
 }
 
 HK_API hk_status hk_broadcast(const void *send, void *recv, size_t count, hk_dtype dtype, int root,
                               hk_comm *comm, const hk_options *options, hk_request **request)
 {
-    return collective(&(call_args){.op = HKI_BROADCAST,
-                                   .send = send,
-                                   .recv = recv,
-                                   .count = count,
-                                   .dtype = dtype,
-                                   .root = root},
-                      comm, options, request);
+    return collective(HKI_BROADCAST, send, recv, count, dtype, NULL, root, NULL, comm, options,
+                      request);
 }
 
 HK_API hk_status hk_reduce(const void *send, void *recv, size_t count, hk_dtype dtype, hk_redop op,
                            int root, hk_comm *comm, const hk_options *options, hk_request **request)
 {
-    return collective(&(call_args){.op = HKI_REDUCE,
-                                   .send = send,
-                                   .recv = recv,
-                                   .count = count,
-                                   .dtype = dtype,
-                                   .redop = op,
-                                   .root = root},
-                      comm, options, request);
+    return collective(HKI_REDUCE, send, recv, count, dtype, op, root, NULL, comm, options, request);
 }
 
 HK_API hk_status hk_gather(const void *send, void *recv, size_t count, hk_dtype dtype, int root,
                            hk_comm *comm, const hk_options *options, hk_request **request)
 {
-    return collective(&(call_args){.op = HKI_GATHER,
-                                   .send = send,
-                                   .recv = recv,
-                                   .count = count,
-                                   .dtype = dtype,
-                                   .root = root},
-                      comm, options, request);
+    return collective(HKI_GATHER, send, recv, count, dtype, NULL, root, NULL, comm, options,
+                      request);
 }
 
 HK_API hk_status hk_scatter(const void *send, void *recv, size_t count, hk_dtype dtype, int root,
                             hk_comm *comm, const hk_options *options, hk_request **request)
 {
-    return collective(&(call_args){.op = HKI_SCATTER,
-                                   .send = send,
-                                   .recv = recv,
-                                   .count = count,
-                                   .dtype = dtype,
-                                   .root = root},
-                      comm, options, request);
+    return collective(HKI_SCATTER, send, recv, count, dtype, NULL, root, NULL, comm, options,
+                      request);
 }
 
 HK_API hk_status hk_all_to_all(const void *send, void *recv, size_t count, hk_dtype dtype,
                                hk_comm *comm, const hk_options *options, hk_request **request)
 {
-    return collective(&(call_args){.op = HKI_ALL_TO_ALL,
-                                   .send = send,
-                                   .recv = recv,
-                                   .count = count,
-                                   .dtype = dtype},
-                      comm, options, request);
+    return collective(HKI_ALL_TO_ALL, send, recv, count, dtype, NULL, 0, NULL, comm, options,
+                      request);
 }
 
 HK_API hk_status hk_all_gather_v(const void *send, void *recv, const size_t *counts,
@@ -407,9 +370,7 @@ HK_API hk_status hk_all_gather_v(const void *send, void *recv, const size_t *cou
                                  const hk_options *options, hk_request **request)
 {
     const vector_args v = {.out_counts = counts, .out_displs = displacements};
-    return collective(
-        &(call_args){.op = HKI_ALL_GATHER_V, .send = send, .recv = recv, .dtype = dtype, .v = &v},
-        comm, options, request);
+    return collective(HKI_ALL_GATHER_V, send, recv, 0, dtype, NULL, 0, &v, comm, options, request);
 }
 
 HK_API hk_status hk_reduce_scatter_v(const void *send, void *recv, const size_t *counts,
@@ -417,13 +378,8 @@ HK_API hk_status hk_reduce_scatter_v(const void *send, void *recv, const size_t 
                                      hk_comm *comm, const hk_options *options, hk_request **request)
 {
     const vector_args v = {.in_counts = counts, .in_displs = displacements};
-    return collective(&(call_args){.op = HKI_REDUCE_SCATTER_V,
-                                   .send = send,
-                                   .recv = recv,
-                                   .dtype = dtype,
-                                   .redop = op,
-                                   .v = &v},
-                      comm, options, request);
+    return collective(HKI_REDUCE_SCATTER_V, send, recv, 0, dtype, op, 0, &v, comm, options,
+                      request);
 }
 
 HK_API hk_status hk_all_to_all_v(const void *send, const size_t *sendcounts,
@@ -432,9 +388,7 @@ HK_API hk_status hk_all_to_all_v(const void *send, const size_t *sendcounts,
                                  const hk_options *options, hk_request **request)
 {
     const vector_args v = {sendcounts, senddispls, recvcounts, recvdispls};
-    return collective(
-        &(call_args){.op = HKI_ALL_TO_ALL_V, .send = send, .recv = recv, .dtype = dtype, .v = &v},
-        comm, options, request);
+    return collective(HKI_ALL_TO_ALL_V, send, recv, 0, dtype, NULL, 0, &v, comm, options, request);
 }
 
 HK_API hk_status hk_gather_v(const void *send, size_t count, void *recv, const size_t *counts,
@@ -442,14 +396,8 @@ HK_API hk_status hk_gather_v(const void *send, size_t count, void *recv, const s
                              const hk_options *options, hk_request **request)
 {
     const vector_args v = {.out_counts = counts, .out_displs = displacements};
-    return collective(&(call_args){.op = HKI_GATHER_V,
-                                   .send = send,
-                                   .recv = recv,
-                                   .count = count,
-                                   .dtype = dtype,
-                                   .root = root,
-                                   .v = &v},
-                      comm, options, request);
+    return collective(HKI_GATHER_V, send, recv, count, dtype, NULL, root, &v, comm, options,
+                      request);
 }
 
 HK_API hk_status hk_scatter_v(const void *send, const size_t *counts, const size_t *displacements,
@@ -457,19 +405,13 @@ HK_API hk_status hk_scatter_v(const void *send, const size_t *counts, const size
                               const hk_options *options, hk_request **request)
 {
     const vector_args v = {.in_counts = counts, .in_displs = displacements};
-    return collective(&(call_args){.op = HKI_SCATTER_V,
-                                   .send = send,
-                                   .recv = recv,
-                                   .count = count,
-                                   .dtype = dtype,
-                                   .root = root,
-                                   .v = &v},
-                      comm, options, request);
+    return collective(HKI_SCATTER_V, send, recv, count, dtype, NULL, root, &v, comm, options,
+                      request);
 }
 
 HK_API hk_status hk_barrier(hk_comm *comm, const hk_options *options, hk_request **request)
 {
-    return collective(&(call_args){.op = HKI_BARRIER}, comm, options, request);
+    return collective(HKI_BARRIER, NULL, NULL, 0, 0, NULL, 0, NULL, comm, options, request);
 }
 
 /* hk_operation has the values of hki_op, without the vector variants. */
