@@ -90,3 +90,17 @@ hk_status hki_algo_plan(const hki_algo *a, const hki_call *c, hki_plan *p)
     hki_plan_fuse(p);
     return hki_plan_encode(p);
 }
+
+hki_cost hki_cost_exchange(const hki_call *c, uint64_t rounds, uint64_t messages)
+{
+    const uint64_t P = c->ranks, n = c->count;
+    return (hki_cost){rounds, messages, .busiest = (P - 1) * n, .total = P * (P - 1) * n};
+}
+
+hki_cost hki_cost_direct(const hki_call *c) { return hki_cost_exchange(c, 1, c->ranks - 1); }
+
+hki_cost hki_cost_all_reduce(const hki_call *c, uint64_t rounds, uint64_t messages)
+{
+    const uint64_t P = c->ranks, n = c->count;
+    return (hki_cost){rounds, messages, .busiest = 2 * (P - 1) * (n / P), .total = 2 * (P - 1) * n};
+}

@@ -48,6 +48,13 @@ typedef struct hki_cost {
     uint64_t rounds, messages, busiest, total;
 } hki_cost;
 
+/* Returns the cost if every rank sends `count` elements ranks - 1 times. */
+hki_cost hki_cost_exchange(const hki_call *, uint64_t rounds, uint64_t messages);
+/* Does the same for one round, with a message to each peer. */
+hki_cost hki_cost_direct(const hki_call *);
+/* Returns the cost of a bandwidth-optimal all-reduce. */
+hki_cost hki_cost_all_reduce(const hki_call *, uint64_t rounds, uint64_t messages);
+
 typedef struct hki_algo {
     const char *name;    /* "ring": unique per operation */
     const char *summary; /* one line for `hocket info algos` */

@@ -23,12 +23,9 @@ static hki_cost cost(const hki_call *c)
 {
     /* A last round that passes on no more than was there some rounds ago need not wait for those
      * between. */
-    const uint64_t P = c->ranks, n = c->count;
     const uint32_t full = hki_log2_floor(c->ranks), rest = c->ranks - (1u << full);
-    return (hki_cost){.rounds = hki_max(full, rest ? 1 + hki_log2_ceil(rest) : 0),
-                      .messages = hki_log2_ceil(c->ranks),
-                      .busiest = (P - 1) * n,
-                      .total = P * (P - 1) * n};
+    return hki_cost_exchange(c, hki_max(full, rest ? 1 + hki_log2_ceil(rest) : 0),
+                             hki_log2_ceil(c->ranks));
 }
 
 const hki_algo hki_algo_all_gather_bruck = {

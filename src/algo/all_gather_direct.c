@@ -11,18 +11,11 @@ static void emit(hki_plan *p, const hki_call *c)
     hki_hosts_spread(p, &k);
 }
 
-static hki_cost cost(const hki_call *c)
-{
-    const uint64_t P = c->ranks, n = c->count;
-    return (
-        hki_cost){.rounds = 1, .messages = P - 1, .busiest = (P - 1) * n, .total = P * (P - 1) * n};
-}
-
 const hki_algo hki_algo_all_gather_direct = {
     .name = "direct",
     .summary = "every rank sends to every other: one round",
     .ops = HKI_OP_BIT(HKI_ALL_GATHER) | HKI_OP_BIT(HKI_ALL_GATHER_V),
     .span = HKI_SPAN_ONE,
     .emit = emit,
-    .cost = cost,
+    .cost = hki_cost_direct,
 };

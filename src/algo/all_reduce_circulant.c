@@ -16,11 +16,7 @@ static void emit(hki_plan *p, const hki_call *c)
 
 static hki_cost cost(const hki_call *c)
 {
-    const uint64_t P = c->ranks, n = c->count;
-    return (hki_cost){.rounds = 2 * hki_circulant_rounds(c->ranks),
-                      .messages = 2 * hki_log2_ceil(c->ranks),
-                      .busiest = 2 * (P - 1) * (n / P),
-                      .total = 2 * (P - 1) * n};
+    return hki_cost_all_reduce(c, 2 * hki_circulant_rounds(c->ranks), 2 * hki_log2_ceil(c->ranks));
 }
 
 const hki_algo hki_algo_all_reduce_circulant = {

@@ -18,14 +18,7 @@ static void emit(hki_plan *p, const hki_call *c)
     hki_plan_lend_safe(p); /* an owner sends its part after reducing it */
 }
 
-static hki_cost cost(const hki_call *c)
-{
-    const uint64_t P = c->ranks, n = c->count;
-    return (hki_cost){.rounds = 2,
-                      .messages = 2 * (P - 1),
-                      .busiest = 2 * (P - 1) * (n / P),
-                      .total = 2 * (P - 1) * n};
-}
+static hki_cost cost(const hki_call *c) { return hki_cost_all_reduce(c, 2, 2 * (c->ranks - 1)); }
 
 const hki_algo hki_algo_all_reduce_direct = {
     .name = "direct",

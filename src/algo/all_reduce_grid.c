@@ -20,12 +20,8 @@ static void emit(hki_plan *p, const hki_call *c)
 static hki_cost cost(const hki_call *c)
 {
     const hki_hosts k = hki_hosts_rows(c);
-    const uint64_t P = c->ranks, n = c->count;
-    if (k.n * k.size != P) return (hki_cost){0};
-    return (hki_cost){.rounds = 2 * ((k.size > 1) + (k.n > 1)),
-                      .messages = 2 * (k.size + k.n - 2),
-                      .busiest = 2 * (P - 1) * (n / P),
-                      .total = 2 * (P - 1) * n};
+    if (k.n * k.size != c->ranks) return (hki_cost){0};
+    return hki_cost_all_reduce(c, 2 * ((k.size > 1) + (k.n > 1)), 2 * (k.size + k.n - 2));
 }
 
 const hki_algo hki_algo_all_reduce_grid = {

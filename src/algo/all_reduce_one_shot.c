@@ -11,13 +11,6 @@ static void emit(hki_plan *p, const hki_call *c)
     hki_reduce_all(p, c, hki_out(c), hki_in(c));
 }
 
-static hki_cost cost(const hki_call *c)
-{
-    const uint64_t P = c->ranks, n = c->count;
-    return (
-        hki_cost){.rounds = 1, .messages = P - 1, .busiest = (P - 1) * n, .total = P * (P - 1) * n};
-}
-
 const hki_algo hki_algo_all_reduce_one_shot = {
     .name = "one_shot",
     .summary = "every rank sends to all, and all reduce: one round, for tiny vectors",
@@ -25,5 +18,5 @@ const hki_algo hki_algo_all_reduce_one_shot = {
     .span = HKI_SPAN_VECTOR,
     .traits = HKI_RANK_ORDER | HKI_REDUCES_ONCE,
     .emit = emit,
-    .cost = cost,
+    .cost = hki_cost_direct,
 };

@@ -18,18 +18,11 @@ static void emit(hki_plan *p, const hki_call *c)
     }
 }
 
-static hki_cost cost(const hki_call *c)
-{
-    const uint64_t P = c->ranks, n = c->count;
-    return (
-        hki_cost){.rounds = 1, .messages = P - 1, .busiest = (P - 1) * n, .total = P * (P - 1) * n};
-}
-
 const hki_algo hki_algo_all_to_all_pairwise = {
     .name = "pairwise",
     .summary = "one partner at a time: few messages in flight",
     .ops = HKI_OP_BIT(HKI_ALL_TO_ALL) | HKI_OP_BIT(HKI_ALL_TO_ALL_V),
     .span = HKI_SPAN_ONE,
     .emit = emit,
-    .cost = cost,
+    .cost = hki_cost_direct,
 };

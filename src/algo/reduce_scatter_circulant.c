@@ -14,11 +14,7 @@ static void emit(hki_plan *p, const hki_call *c)
 
 static hki_cost cost(const hki_call *c)
 {
-    const uint64_t P = c->ranks, n = c->count;
-    return (hki_cost){.rounds = hki_circulant_rounds(c->ranks),
-                      .messages = hki_log2_ceil(c->ranks),
-                      .busiest = (P - 1) * n,
-                      .total = P * (P - 1) * n};
+    return hki_cost_exchange(c, hki_circulant_rounds(c->ranks), hki_log2_ceil(c->ranks));
 }
 
 const hki_algo hki_algo_reduce_scatter_circulant = {

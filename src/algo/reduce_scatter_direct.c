@@ -14,13 +14,6 @@ static void emit(hki_plan *p, const hki_call *c)
     hki_hosts_reduce_directly(p, &k);
 }
 
-static hki_cost cost(const hki_call *c)
-{
-    const uint64_t P = c->ranks, n = c->count;
-    return (
-        hki_cost){.rounds = 1, .messages = P - 1, .busiest = (P - 1) * n, .total = P * (P - 1) * n};
-}
-
 const hki_algo hki_algo_reduce_scatter_direct = {
     .name = "direct",
     .summary = "each rank reduces its own block: one round, one rounding",
@@ -28,5 +21,5 @@ const hki_algo hki_algo_reduce_scatter_direct = {
     .span = HKI_SPAN_ONE,
     .traits = HKI_RANK_ORDER | HKI_REDUCES_ONCE | HKI_ENCODES,
     .emit = emit,
-    .cost = cost,
+    .cost = hki_cost_direct,
 };

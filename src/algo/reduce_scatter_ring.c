@@ -13,14 +13,7 @@ static void emit(hki_plan *p, const hki_call *c)
     hki_hosts_reduce_by_ring(p, &k);
 }
 
-static hki_cost cost(const hki_call *c)
-{
-    const uint64_t P = c->ranks, n = c->count;
-    return (hki_cost){.rounds = P - 1,
-                      .messages = P - 1,
-                      .busiest = (P - 1) * n,
-                      .total = P * (P - 1) * n};
-}
+static hki_cost cost(const hki_call *c) { return hki_cost_exchange(c, c->ranks - 1, c->ranks - 1); }
 
 const hki_algo hki_algo_reduce_scatter_ring = {
     .name = "ring",
