@@ -92,3 +92,18 @@ void hki_free(void *p)
     if (p) atomic_fetch_sub_explicit(&live, 1, memory_order_relaxed);
     free(p);
 }
+
+void hki_vappend(hki_writer *w, const char *format, va_list args)
+{
+    const size_t left = w->len < w->cap ? w->cap - w->len : 0;
+    const int n = vsnprintf(left ? w->buf + w->len : NULL, left, format, args);
+    if (n > 0) w->len += (size_t)n;
+}
+
+void hki_append(hki_writer *w, const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    hki_vappend(w, format, args);
+    va_end(args);
+}

@@ -8,6 +8,7 @@
 #include "base/types.h"
 
 #include <hocket/hocket.h>
+#include <stdarg.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -85,6 +86,14 @@ bool hki_reserve(void **array, uint32_t used, uint32_t more, uint32_t *capacity,
 void hki_alloc_fail_at(uint64_t n);
 uint64_t hki_alloc_count(void);
 uint64_t hki_alloc_live(void); /* allocations that were not freed */
+
+/* Builds a string in the caller's buffer. As with snprintf, `len` includes what did not fit. */
+typedef struct hki_writer {
+    char *buf;
+    size_t cap, len;
+} hki_writer;
+void hki_append(hki_writer *, const char *format, ...) __attribute__((format(printf, 2, 3)));
+void hki_vappend(hki_writer *, const char *format, va_list) __attribute__((format(printf, 2, 0)));
 
 /* Writes the text of a failed allocation and returns its status. */
 static inline hk_status hki_no_memory(char error[160])

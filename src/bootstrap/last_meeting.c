@@ -62,14 +62,12 @@ void hki_last_meeting_lost(int pid)
 static void name_others(const hki_absence *a, const hki_rendezvous_address *p,
                         char text[HKI_RENDEZVOUS_TEXT])
 {
-    size_t n = strlen(text);
+    hki_writer w = {text, HKI_RENDEZVOUS_TEXT, strlen(text)};
     pthread_mutex_lock(&last.lock);
     const uint32_t known = last.place == place_of(p) ? hki_min(p->ranks, RANKS) : 0;
     for (uint32_t r = 0, named = 0; r < known && named < AT_ONCE; r++) {
         if (r == a->rank || !last.pids[r] || !hki_process_ended(last.pids[r])) continue;
-        n += (size_t)snprintf(text + n, HKI_RENDEZVOUS_TEXT - n, "%s rank %u (pid %d)",
-                              named++ ? "," : "; so has", r, last.pids[r]);
-        if (n >= HKI_RENDEZVOUS_TEXT) break;
+        hki_append(&w, "%s rank %u (pid %d)", named++ ? "," : "; so has", r, last.pids[r]);
     }
     pthread_mutex_unlock(&last.lock);
 }

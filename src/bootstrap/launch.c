@@ -64,11 +64,12 @@ static bool read_rank(hki_launch *l, const source **from, char text[512])
         *from = s;
         return true;
     }
-    int n = snprintf(text, 512, "no rank in the environment. Looked for");
+    hki_writer w = {text, 512, 0};
+    hki_append(&w, "no rank in the environment. Looked for");
     for (size_t i = 0; i < HKI_COUNT(sources); i++)
-        n += snprintf(text + n, (size_t)(512 - n), "%s %s and %s (%s)", i ? "," : "",
-                      sources[i].rank, sources[i].ranks, sources[i].name);
-    snprintf(text + n, (size_t)(512 - n), ". Start the program with `hocket run -n 4 -- PROGRAM`");
+        hki_append(&w, "%s %s and %s (%s)", i ? "," : "", sources[i].rank, sources[i].ranks,
+                   sources[i].name);
+    hki_append(&w, ". Start the program with `hocket run -n 4 -- PROGRAM`");
     return false;
 }
 

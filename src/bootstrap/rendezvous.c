@@ -206,20 +206,18 @@ static void missing_text(const hki_rendezvous *rdzv, const char *late,
         absent += !present(rdzv, r);
     for (uint32_t i = 0; i < rdzv->nconnections; i++)
         stopped += is_stopped(&rdzv->connections[i]);
-    int n = snprintf(text, HKI_RENDEZVOUS_TEXT, "at %.80s: %s: rank", rdzv->address.shown,
-                     absent ? late : "arrived, but does not respond (stopped?)");
+    hki_writer w = {text, HKI_RENDEZVOUS_TEXT, 0};
+    hki_append(&w, "at %.80s: %s: rank", rdzv->address.shown,
+               absent ? late : "arrived, but does not respond (stopped?)");
     for (uint32_t r = 0; r < rdzv->ranks && absent; r++)
-        if (!present(rdzv, r) && ++named <= 8)
-            n += snprintf(text + n, (size_t)(HKI_RENDEZVOUS_TEXT - n), " %u", r);
+        if (!present(rdzv, r) && ++named <= 8) hki_append(&w, " %u", r);
     for (uint32_t i = 0; i < rdzv->nconnections && !absent; i++)
         if (!rdzv->connections[i].complete && (!stopped || is_stopped(&rdzv->connections[i])) &&
             ++named <= 8)
-            n += snprintf(text + n, (size_t)(HKI_RENDEZVOUS_TEXT - n), " %u",
-                          rdzv->connections[i].rank);
-    n += snprintf(text + n, (size_t)(HKI_RENDEZVOUS_TEXT - n), "%s (%u of %u are here)",
-                  named > 8 ? " ..." : "", rdzv->ranks - absent, rdzv->ranks);
-    if (absent && *rdzv->turned_away)
-        snprintf(text + n, (size_t)(HKI_RENDEZVOUS_TEXT - n), ". Refused: %s", rdzv->turned_away);
+            hki_append(&w, " %u", rdzv->connections[i].rank);
+    hki_append(&w, "%s (%u of %u are here)", named > 8 ? " ..." : "", rdzv->ranks - absent,
+               rdzv->ranks);
+    if (absent && *rdzv->turned_away) hki_append(&w, ". Refused: %s", rdzv->turned_away);
 }
 
 /* Checks the complete head of a new connection. false: refused, so close the connection. `fatal`

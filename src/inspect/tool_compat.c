@@ -26,9 +26,9 @@ HK_API int hk_tool_uniform_hosts(uint32_t ranks, uint32_t per_host, int round_ro
         snprintf(text, HK_TOOL_HOSTS_TEXT, "%u", ranks);
         return 1;
     }
-    size_t used = 0;
+    hki_writer w = {text, HK_TOOL_HOSTS_TEXT, 0};
     for (uint32_t rank = 0; rank < ranks; rank++)
-        used += (size_t)snprintf(text + used, HK_TOOL_HOSTS_TEXT - used, "%s%u", rank ? " " : "",
-                                 hki_compat_host(rank, ranks, per_host, round_robin));
+        hki_append(&w, "%s%u", rank ? " " : "",
+                   hki_compat_host(rank, ranks, per_host, round_robin));
     return 1;
 }

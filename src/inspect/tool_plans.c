@@ -59,11 +59,12 @@ HK_API uint32_t hk_tool_hosts(const char *text, uint32_t *host, uint32_t room,
     return ranks;
 }
 
-static char *text_of(const hki_layout *l, size_t (*print)(const hki_layout *, char *, size_t))
+static char *text_of(const hki_layout *l, void (*print)(const hki_layout *, hki_writer *))
 {
-    const size_t room = print(l, NULL, 0) + 1;
-    char *text = hki_alloc(room);
-    if (text) print(l, text, room);
+    hki_writer measured = {0};
+    print(l, &measured);
+    char *text = hki_alloc(measured.len + 1);
+    if (text) print(l, &(hki_writer){text, measured.len + 1, 0});
     return text;
 }
 

@@ -33,7 +33,7 @@ const char *hki_slice_text(hki_slice s, char text[48])
     return text;
 }
 
-static int step_text(const hki_plan *p, const hki_step *s, char *text, size_t room)
+static void step_text(const hki_plan *p, const hki_step *s, hki_writer *w)
 {
     static const char *const kinds[] = {"send", "recv", "reduce", "copy", "post", "await"};
     char slice[48];
@@ -43,11 +43,10 @@ static int step_text(const hki_plan *p, const hki_step *s, char *text, size_t ro
         snprintf(slice, sizeof slice, "token %u", s->token);
     else
         hki_slice_text(s->slice, slice);
-    int n = snprintf(text, room, "%s %s", s->kind <= HKI_STEP_AWAIT ? kinds[s->kind] : "?", slice);
-    if (hears) n += snprintf(text + n, room - n, " from %u", s->peer);
+    hki_append(w, "%s %s", s->kind <= HKI_STEP_AWAIT ? kinds[s->kind] : "?", slice);
+    if (hears) hki_append(w, " from %u", s->peer);
     if (s->nto && s->to < p->npeers)
-        n += snprintf(text + n, room - n, " to %u%s", p->peers[s->to], s->nto > 1 ? ".." : "");
-    return n;
+        hki_append(w, " to %u%s", p->peers[s->to], s->nto > 1 ? ".." : "");
 }
 
 const char *hki_property_name(hki_property p)
@@ -68,17 +67,17 @@ bool hki_graph_blame(hki_graph *g, hki_property property, uint32_t rank, uint32_
     r->property = property;
     r->rank = rank;
     r->step = step;
-    int n = snprintf(r->text, sizeof r->text, "%s: rank %u", hki_property_name(property), rank);
+    hki_writer w = {r->text, sizeof r->text, 0};
+    hki_append(&w, "%s: rank %u", hki_property_name(property), rank);
     if (step != HKI_NOBODY) {
-        n += snprintf(r->text + n, sizeof r->text - n, " step %u (", step);
-        n += step_text(g->plans[rank], &g->plans[rank]->steps[step], r->text + n,
-                       sizeof r->text - n);
-        n += snprintf(r->text + n, sizeof r->text - n, ")");
+        hki_append(&w, " step %u (", step);
+        step_text(g->plans[rank], &g->plans[rank]->steps[step], &w);
+        hki_append(&w, ")");
     }
-    n += snprintf(r->text + n, sizeof r->text - n, ": ");
+    hki_append(&w, ": ");
     va_list args;
     va_start(args, format);
-    vsnprintf(r->text + n, sizeof r->text - n, format, args);
+    hki_vappend(&w, format, args);
     va_end(args);
     return false;
 }

@@ -177,31 +177,25 @@ hk_status hki_layout_read_rates(const char *text, size_t len, hki_layout *l, con
     return HK_OK;
 }
 
-size_t hki_layout_print(const hki_layout *l, char *buf, size_t cap)
+void hki_layout_print(const hki_layout *l, hki_writer *w)
 {
     const uint32_t n = l->consecutive ? l->hosts : l->ranks;
-    size_t len = 0;
     for (uint32_t i = 0; i < n; i++) {
         const uint32_t v = l->consecutive ? l->first[i + 1] - l->first[i] : l->host[i];
         const char *between = !i ? "" : l->consecutive ? "+" : " ";
-        len += (size_t)snprintf(len < cap ? buf + len : NULL, len < cap ? cap - len : 0, "%s%u",
-                                between, v);
+        hki_append(w, "%s%u", between, v);
     }
-    return len;
 }
 
-size_t hki_layout_print_rates(const hki_layout *l, char *buf, size_t cap)
+void hki_layout_print_rates(const hki_layout *l, hki_writer *w)
 {
-    size_t len = 0;
     for (uint32_t h = 0; h < l->hosts; h++) {
         uint32_t digits = 3, fraction = l->rate[h] % 1000;
         for (; digits && fraction % 10 == 0; digits--)
             fraction /= 10;
-        len += (size_t)snprintf(len < cap ? buf + len : NULL, len < cap ? cap - len : 0,
-                                digits ? "%s%u.%0*u" : "%s%u", h ? " " : "", l->rate[h] / 1000,
-                                (int)digits, fraction);
+        hki_append(w, digits ? "%s%u.%0*u" : "%s%u", h ? " " : "", l->rate[h] / 1000, (int)digits,
+                   fraction);
     }
-    return len;
 }
 
 bool hki_layout_same(const hki_layout *a, const hki_layout *b)

@@ -40,9 +40,9 @@ hk_status hki_layout_read(const char *text, size_t len, hki_layout **, const cha
 /* Reads the rates of a layout, separated by blanks or commas. HK_INVALID: *error is a static text,
  * and the layout is as it was. */
 hk_status hki_layout_read_rates(const char *text, size_t len, hki_layout *, const char **error);
-/* Return the length of the whole text, as snprintf. */
-size_t hki_layout_print(const hki_layout *, char *buf, size_t cap);
-size_t hki_layout_print_rates(const hki_layout *, char *buf, size_t cap);
+/* Append the text that the two functions above read. */
+void hki_layout_print(const hki_layout *, hki_writer *);
+void hki_layout_print_rates(const hki_layout *, hki_writer *);
 /* NULL equals only NULL. */
 bool hki_layout_same(const hki_layout *, const hki_layout *);
 

@@ -108,40 +108,21 @@ static bool missed(const hk_buckets *b, uint32_t rank, size_t i)
     return b->missing[rank * b->words + i / 64] >> i % 64 & 1;
 }
 
-typedef struct text {
-    char at[HKI_SENTENCE - 200];
-    size_t n;
-} text;
-
-static void add(text *t, const char *s)
-{
-    const size_t n = hki_min(strlen(s), sizeof t->at - 1 - t->n);
-    memcpy(t->at + t->n, s, n);
-    t->at[t->n += n] = 0;
-}
-
 /* "'w2' (parameter 3) on ranks 1, 2" */
-static void add_param(text *t, const hk_buckets *b, size_t i)
+static void add_param(hki_writer *t, const hk_buckets *b, size_t i)
 {
-    char word[140];
     uint32_t on = 0, shown = 0;
     for (uint32_t r = 0; r < b->ranks; r++)
         on += missed(b, r, i);
     if (b->params[i].name)
-        snprintf(word, sizeof word, "'%.80s' (parameter %zu)", b->params[i].name, i);
+        hki_append(t, "'%.80s' (parameter %zu)", b->params[i].name, i);
     else
-        snprintf(word, sizeof word, "parameter %zu", i);
-    add(t, word);
-    if (on == b->ranks && on > 1) return add(t, " on all ranks");
-    add(t, on > 1 ? " on ranks" : " on rank");
-    for (uint32_t r = 0; r < b->ranks && shown < SHOWN; r++) {
-        if (!missed(b, r, i)) continue;
-        snprintf(word, sizeof word, "%s %u", shown++ ? "," : "", r);
-        add(t, word);
-    }
-    if (on <= shown) return;
-    snprintf(word, sizeof word, " and %u more", on - shown);
-    add(t, word);
+        hki_append(t, "parameter %zu", i);
+    if (on == b->ranks && on > 1) return hki_append(t, " on all ranks");
+    hki_append(t, on > 1 ? " on ranks" : " on rank");
+    for (uint32_t r = 0; r < b->ranks && shown < SHOWN; r++)
+        if (missed(b, r, i)) hki_append(t, "%s %u", shown++ ? "," : "", r);
+    if (on > shown) hki_append(t, " and %u more", on - shown);
 }
 
 hk_status hki_agree_missing(hk_buckets *b)
@@ -149,26 +130,23 @@ hk_status hki_agree_missing(hk_buckets *b)
     const hk_status status = hk_all_gather(b->missing + b->rank * b->words, b->missing, b->words,
                                            HK_U64, b->comm, NULL, NULL);
     if (status) return hki_train_failed(b, status, "telling unused parameters");
-    text t = {.n = 0};
+    char list[HKI_SENTENCE - 200] = "";
+    hki_writer t = {list, sizeof list, 0};
     size_t missing = 0;
     for (size_t i = 0; i < b->n; i++) {
         bool any = false;
         for (uint32_t r = 0; r < b->ranks && !any; r++)
             any = missed(b, r, i);
         if (!any || ++missing > SHOWN) continue;
-        if (missing > 1) add(&t, "; ");
+        if (missing > 1) hki_append(&t, "; ");
         add_param(&t, b, i);
     }
-    if (missing > SHOWN) {
-        char more[40];
-        snprintf(more, sizeof more, "; and %zu more", missing - SHOWN);
-        add(&t, more);
-    }
+    if (missing > SHOWN) hki_append(&t, "; and %zu more", missing - SHOWN);
     return hki_train_error(
         b, HK_INVALID,
         "step %" PRIu64 ": never marked ready: %s. Counted as zeros; mark every parameter, or set "
         "allow_unused",
-        b->steps, t.at);
+        b->steps, list);
 }
 
 hk_status hki_agree_any(hk_buckets *b, bool mine, bool *any)

@@ -63,7 +63,7 @@ static void prove(const hki_algo *a, const world_call *w)
                         : m.remote > link_bound(a, c) ? "a host sends too much"
                                                       : NULL;
     if (!wrong) return;
-    hki_layout_print(c->layout, hosts, sizeof hosts);
+    hki_layout_print(c->layout, &(hki_writer){hosts, sizeof hosts, 0});
     fail_msg("%s by %s, hosts %s, root %u, count %zu, slots %u%s: %s", hki_op_name(c->op), a->name,
              hosts, c->root, c->count, c->slots, c->in_place ? ", in place" : "", wrong);
 }
