@@ -7,7 +7,7 @@
 #include "failure/failure.h"
 
 #include "diag/log.h"
-#include "os/exit_status.h"
+#include "os/os.h"
 
 #define SCAN_US 50000
 /* A collective that has waited this long probes all remote peers that it needs. */

@@ -6,11 +6,12 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/auxv.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
-#include <time.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 uint32_t hki_thread_id(void)
@@ -30,18 +31,40 @@ uint64_t hki_process_key(void)
     return hki_mix(h, (uint64_t)getpid());
 }
 
-/* "77 (name) T ...": the name may contain anything, also parentheses. */
-bool hki_process_stopped(int pid)
+enum { STAT_BYTES = 2048, STATE_FIELD = 3, EXIT_CODE_FIELD = 52 }; /* proc_pid_stat(5) */
+
+/* Reads "77 (name) T ..." and returns it from the state on, or "". The name may contain anything,
+ * also parentheses. */
+static const char *read_stat(int pid, char text[STAT_BYTES])
 {
-    char path[32], text[256];
+    char path[32];
     snprintf(path, sizeof path, "/proc/%d/stat", pid);
     const int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0) return false;
-    const ssize_t n = read(fd, text, sizeof text - 1);
+    if (fd < 0) return "";
+    const ssize_t n = read(fd, text, STAT_BYTES - 1);
     close(fd);
     text[n > 0 ? n : 0] = 0;
     const char *end = strrchr(text, ')');
-    return end && (!strncmp(end, ") T", 3) || !strncmp(end, ") t", 3));
+    return end && end[1] == ' ' ? end + 2 : "";
+}
+
+bool hki_process_stopped(int pid)
+{
+    char text[STAT_BYTES];
+    const char state = *read_stat(pid, text);
+    return state == 'T' || state == 't';
+}
+
+int32_t hki_exit_status(int pid)
+{
+    char text[STAT_BYTES];
+    const char *at = read_stat(pid, text);
+    if (*at != 'Z') return 0;
+    for (int field = STATE_FIELD; at && field < EXIT_CODE_FIELD; field++)
+        at = strchr(at + 1, ' ');
+    if (!at) return 0;
+    const int status = (int)strtol(at, NULL, 10);
+    return WIFSIGNALED(status) ? WTERMSIG(status) : -1 - WEXITSTATUS(status);
 }
 
 bool hki_process_ended(int pid)
@@ -107,4 +130,16 @@ ssize_t hki_file_read(const char *path, void *bytes, size_t most, hki_file_facts
     }
     close(fd);
     return error ? -error : (ssize_t)got;
+}
+
+int hki_file_scan(const char *path, const char *format, ...)
+{
+    FILE *f = fopen(path, "re");
+    if (!f) return EOF;
+    va_list args;
+    va_start(args, format);
+    const int n = vfscanf(f, format, args);
+    va_end(args);
+    fclose(f);
+    return n;
 }

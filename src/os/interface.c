@@ -10,11 +10,7 @@ uint64_t hki_link_rate(const char *name)
     char path[64];
     long mbit = 0;
     snprintf(path, sizeof path, "/sys/class/net/%s/speed", name);
-    FILE *f = fopen(path, "re");
-    if (!f) return 0;
-    if (fscanf(f, "%ld", &mbit) != 1 || mbit < 0) mbit = 0;
-    fclose(f);
-    return (uint64_t)mbit * 125000;
+    return hki_file_scan(path, "%ld", &mbit) == 1 && mbit > 0 ? (uint64_t)mbit * 125000 : 0;
 }
 
 size_t hki_interfaces(hki_interface *out, size_t max)

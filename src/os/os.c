@@ -39,21 +39,6 @@ void hki_random(void *buf, size_t n)
     }
 }
 
-/* Two numbers of a file, or of two files; false: not there, or no numbers ("max"). */
-static bool read_pair(const char *one, const char *two, long long *a, long long *b)
-{
-    FILE *f = fopen(one, "re");
-    if (!f) return false;
-    bool ok = fscanf(f, "%lld", a) == 1;
-    if (!two) ok = ok && fscanf(f, "%lld", b) == 1;
-    fclose(f);
-    if (!ok || !two) return ok;
-    if (!(f = fopen(two, "re"))) return false;
-    ok = fscanf(f, "%lld", b) == 1;
-    fclose(f);
-    return ok;
-}
-
 /* The tightest quota of a group and of those it is in, in CPUs rounded up; 0 = none. at: where
  * groups are; path: "/a/b", cut up. */
 static uint32_t quota_of(const char *at, char *path, bool v2)
@@ -61,10 +46,12 @@ static uint32_t quota_of(const char *at, char *path, bool v2)
     uint32_t least = 0;
     for (;;) {
         char one[640], two[640];
-        long long most, period;
+        long long most = 0, period = 0; /* stay 0 without the file, or if it says "max" */
         snprintf(one, sizeof one, "%s%s/%s", at, path, v2 ? "cpu.max" : "cpu.cfs_quota_us");
         snprintf(two, sizeof two, "%s%s/cpu.cfs_period_us", at, path);
-        if (read_pair(one, v2 ? NULL : two, &most, &period) && most > 0 && period > 0) {
+        hki_file_scan(one, "%lld %lld", &most, &period);
+        if (!v2) hki_file_scan(two, "%lld", &period);
+        if (most > 0 && period > 0) {
             const uint32_t n = (uint32_t)((most + period - 1) / period);
             least = least && least < n ? least : n;
         }
@@ -191,11 +178,7 @@ uint64_t hki_host_key(void)
 uint64_t hki_machine_key(void)
 {
     char id[128] = "";
-    FILE *f = fopen("/proc/sys/kernel/random/boot_id", "re");
-    if (f) {
-        if (!fgets(id, 64, f)) id[0] = 0;
-        fclose(f);
-    }
+    hki_file_scan("/proc/sys/kernel/random/boot_id", "%63[^ ]", id); /* with its newline */
     struct stat ns;
     const uint64_t net = stat("/proc/self/ns/net", &ns) ? 0 : ns.st_ino;
     return hki_mix(hki_hash_bytes(2, id, strlen(id)), net);

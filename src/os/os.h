@@ -77,6 +77,8 @@ typedef struct hki_file_facts {
 } hki_file_facts;
 /* The first `most` bytes of a file, if it is a regular one: how many there are, or -errno. */
 ssize_t hki_file_read(const char *path, void *bytes, size_t most, hki_file_facts *);
+/* Applies fscanf to the start of a file. Returns EOF if the file cannot be opened. */
+int hki_file_scan(const char *path, const char *format, ...) __attribute__((format(scanf, 2, 3)));
 
 /* ---- Shared memory files */
 /* A sealed memory file of that size (sparse); -errno if the kernel refuses. */
@@ -108,6 +110,9 @@ int hki_life_holder(int fd);
 bool hki_process_stopped(int pid);
 /* Is it known to have ended? Also if nobody has waited for it. */
 bool hki_process_ended(int pid);
+/* Returns the signal that killed a process, which need not be a child, or -1 - code if it exited.
+ * Returns 0 if it is still running, or if its parent has already reaped it. */
+int32_t hki_exit_status(int pid);
 /* Processes of a machine with equal numbers know each other by the same pids; 0: not known. */
 uint64_t hki_pid_namespace(void);
 

@@ -70,15 +70,10 @@ int hki_unix_connect(const char *name)
 static bool is_anybody(uint32_t uid)
 {
     unsigned overflow = 65534, first = 1, there = 0, count = 0;
-    FILE *f = fopen("/proc/sys/kernel/overflowuid", "re");
-    if (f && fscanf(f, "%u", &overflow) != 1) overflow = 65534;
-    if (f) fclose(f);
+    hki_file_scan("/proc/sys/kernel/overflowuid", "%u", &overflow);
     if (uid != overflow) return false;
-    f = fopen("/proc/self/uid_map", "re");
-    const bool all = f && fscanf(f, "%u %u %u", &first, &there, &count) == 3 && first == 0 &&
-                     count == UINT32_MAX;
-    if (f) fclose(f);
-    return !all;
+    hki_file_scan("/proc/self/uid_map", "%u %u %u", &first, &there, &count);
+    return first != 0 || count != UINT32_MAX;
 }
 
 bool hki_same_user(int sock, uint32_t *uid)
