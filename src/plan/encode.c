@@ -36,8 +36,7 @@ static void part_steps(hki_plan *p)
     if (!more) return;
     const uint32_t all = p->nsteps + more;
     if (!HKI_RESERVE(p->steps, p->nsteps, more, p->steps_room)) {
-        p->status = HK_NO_MEMORY;
-        p->error = "no memory for the plan";
+        hki_plan_no_memory(p);
         return;
     }
     for (uint32_t i = p->nsteps, at = all; i-- > 0;) {
@@ -63,10 +62,7 @@ static void round_results(hki_plan *p)
     const uint32_t n = p->blocks[HKI_OUT].n;
     if (!hki_has_out(&p->call)) return;
     bool *later = hki_alloc(n * sizeof *later); /* is the block written by a later step? */
-    if (!later || !HKI_RESERVE(p->srcs, p->nsrcs, p->nsteps, p->srcs_room)) {
-        p->status = HK_NO_MEMORY;
-        p->error = "no memory for the plan";
-    }
+    if (!later || !HKI_RESERVE(p->srcs, p->nsrcs, p->nsteps, p->srcs_room)) hki_plan_no_memory(p);
     for (uint32_t i = p->nsteps; i-- > 0 && !p->status;) {
         hki_step *s = &p->steps[i];
         if (s->kind >= HKI_STEP_POST || s->slice.buf != HKI_OUT) continue;

@@ -20,24 +20,28 @@ void hki_plan_fini(hki_plan *p)
     hki_plan_init(p);
 }
 
-static void fail(hki_plan *p, hk_status status, const char *error)
+/* Records an error in the plan, unless it has one. Returns false. */
+static bool fail(hki_plan *p, hk_status status, const char *error)
 {
     HKI_ASSERT(status && error);
-    if (p->status) return;
+    if (p->status) return false;
     p->status = status;
     p->error = error;
-}
-
-/* Records a failed allocation in the plan. Returns false. */
-static bool no_memory(hki_plan *p)
-{
-    fail(p, HK_NO_MEMORY, "no memory for the plan");
     return false;
 }
 
+/* Returns `holds`. If it is false, records that the algorithm is wrong. */
+static bool require(hki_plan *p, bool holds, const char *error)
+{
+    return holds || fail(p, HK_INVALID, error);
+}
+
+bool hki_plan_no_memory(hki_plan *p) { return fail(p, HK_NO_MEMORY, "no memory for the plan"); }
+
 /* Makes room for more entries of a vector; false (and a parked error) without memory. */
 #define ROOM(p, vec, more)                                                                         \
-    (!(p)->status && (HKI_RESERVE((p)->vec, (p)->n##vec, more, (p)->vec##_room) || no_memory(p)))
+    (!(p)->status &&                                                                               \
+     (HKI_RESERVE((p)->vec, (p)->n##vec, more, (p)->vec##_room) || hki_plan_no_memory(p)))
 
 bool hki_blocks_reserve(hki_blocks *b, uint32_t more)
 {
@@ -47,7 +51,7 @@ bool hki_blocks_reserve(hki_blocks *b, uint32_t more)
 
 static bool blocks_room(hki_plan *p, hki_blocks *b, uint32_t n)
 {
-    return !p->status && (hki_blocks_reserve(b, n) || no_memory(p));
+    return !p->status && (hki_blocks_reserve(b, n) || hki_plan_no_memory(p));
 }
 
 void hki_plan_begin(hki_plan *p, const hki_call *call, const char *algorithm, uint32_t span)
@@ -81,32 +85,24 @@ void hki_plan_begin(hki_plan *p, const hki_call *call, const char *algorithm, ui
 static bool good(hki_plan *p, hki_slice s)
 {
     if (p->status) return false;
-    if (s.buf == HKI_MSG ? s.first >= p->call.ranks : s.buf > HKI_MSG) {
-        fail(p, HK_INVALID, "no such buffer or rank in a slice");
-        return false;
-    }
+    if (s.buf == HKI_MSG ? s.first >= p->call.ranks : s.buf > HKI_MSG)
+        return fail(p, HK_INVALID, "no such buffer or rank in a slice");
     if (s.buf == HKI_MSG || s.n == 0) return true;
     const uint32_t n = p->blocks[s.buf].n;
-    if (s.n > n || s.first >= n || (s.buf == HKI_TEMP && s.first + s.n > n)) {
-        fail(p, HK_INVALID, "a slice reaches beyond its buffer's blocks");
-        return false;
-    }
+    if (s.n > n || s.first >= n || (s.buf == HKI_TEMP && s.first + s.n > n))
+        return fail(p, HK_INVALID, "a slice reaches beyond its buffer's blocks");
     return true;
 }
 
 static bool same_shape(hki_plan *p, hki_slice a, hki_slice b)
 {
     if (a.buf == HKI_MSG || b.buf == HKI_MSG) return true;
-    if (a.n != b.n) {
-        fail(p, HK_INVALID, "operands of a step have different numbers of blocks");
-        return false;
-    }
+    if (a.n != b.n)
+        return fail(p, HK_INVALID, "operands of a step have different numbers of blocks");
     for (uint32_t i = 0; i < a.n; i++)
         if (p->blocks[a.buf].len[hki_slice_block(p, a, i)] !=
-            p->blocks[b.buf].len[hki_slice_block(p, b, i)]) {
-            fail(p, HK_INVALID, "operands of a step have blocks of different lengths");
-            return false;
-        }
+            p->blocks[b.buf].len[hki_slice_block(p, b, i)])
+            return fail(p, HK_INVALID, "operands of a step have blocks of different lengths");
     return true;
 }
 
@@ -131,10 +127,8 @@ static hki_step *push(hki_plan *p, hki_step_kind kind, hki_slice slice)
 static bool good_peer(hki_plan *p, uint32_t peer)
 {
     if (p->status) return false;
-    if (peer >= p->call.ranks || peer == p->call.rank) {
-        fail(p, HK_INVALID, "a step names itself or no rank as its peer");
-        return false;
-    }
+    if (peer >= p->call.ranks || peer == p->call.rank)
+        return fail(p, HK_INVALID, "a step names itself or no rank as its peer");
     return true;
 }
 
@@ -163,26 +157,27 @@ static bool nothing(hki_plan *p, hki_slice slice, hki_step_kind kind, uint32_t p
     return true;
 }
 
+/* Adds a send. Returns where the caller writes its n peers, or NULL on failure. */
+static uint32_t *push_send(hki_plan *p, hki_slice slice, uint32_t n)
+{
+    if (!require(p, slice.n <= p->span, "a transfer has more blocks than the algorithm's span"))
+        return NULL;
+    hki_step *s = ROOM(p, peers, n) ? push(p, HKI_STEP_SEND, slice) : NULL;
+    if (!s) return NULL;
+    s->nto = n;
+    p->npeers += n;
+    return p->peers + s->to;
+}
+
 void hki_plan_multicast(hki_plan *p, const uint32_t *peers, uint32_t n, hki_slice slice)
 {
     p->wrote = false;
     for (uint32_t i = 0; i < n; i++)
         if (!good_peer(p, peers[i])) return;
     if (!good(p, slice) || n == 0 || nothing(p, slice, HKI_STEP_POST, peers[0])) return;
-    if (slice.buf == HKI_MSG) {
-        fail(p, HK_INVALID, "a message cannot be sent on");
-        return;
-    }
-    if (slice.n > p->span) {
-        fail(p, HK_INVALID, "a transfer has more blocks than the algorithm's span");
-        return;
-    }
-    if (!ROOM(p, peers, n)) return;
-    hki_step *s = push(p, HKI_STEP_SEND, slice);
-    if (!s) return;
-    s->nto = n;
-    memcpy(p->peers + p->npeers, peers, n * sizeof *peers);
-    p->npeers += n;
+    if (!require(p, slice.buf != HKI_MSG, "a message cannot be sent on")) return;
+    uint32_t *to = push_send(p, slice, n);
+    if (to) memcpy(to, peers, n * sizeof *peers);
 }
 
 void hki_plan_send(hki_plan *p, uint32_t peer, hki_slice slice)
@@ -195,26 +190,17 @@ void hki_plan_send_all(hki_plan *p, hki_slice slice)
     const uint32_t P = p->call.ranks, me = p->call.rank;
     p->wrote = false;
     if (!good(p, slice) || hki_slice_elems(p, slice) == 0 || P < 2) return;
-    if (slice.n > p->span) {
-        fail(p, HK_INVALID, "a transfer has more blocks than the algorithm's span");
-        return;
-    }
-    if (!ROOM(p, peers, P - 1)) return;
-    hki_step *s = push(p, HKI_STEP_SEND, slice);
-    if (!s) return;
-    s->nto = P - 1;
-    for (uint32_t k = 1; k < P; k++)
-        p->peers[p->npeers++] = (me + k) % P;
+    uint32_t *to = push_send(p, slice, P - 1);
+    for (uint32_t k = 1; to && k < P; k++)
+        to[k - 1] = (me + k) % P;
 }
 
 void hki_plan_recv(hki_plan *p, uint32_t peer, hki_slice slice)
 {
     p->wrote = false;
     if (!good_peer(p, peer) || !good(p, slice) || nothing(p, slice, HKI_STEP_AWAIT, peer)) return;
-    if (slice.buf == HKI_MSG) {
-        fail(p, HK_INVALID, "a message can be received only into in, out or temp");
+    if (!require(p, slice.buf != HKI_MSG, "a message can be received only into in, out or temp"))
         return;
-    }
     hki_step *s = push(p, HKI_STEP_RECV, slice);
     if (s) s->peer = peer;
 }
@@ -235,10 +221,8 @@ void hki_plan_reduce(hki_plan *p, hki_slice dst, const hki_slice *src, uint32_t 
 {
     p->wrote = false;
     if (!good(p, dst) || hki_slice_elems(p, dst) == 0) return;
-    if (dst.buf == HKI_MSG || n == 0) {
-        fail(p, HK_INVALID, "a reduction needs a destination and a source");
+    if (!require(p, dst.buf != HKI_MSG && n, "a reduction needs a destination and a source"))
         return;
-    }
     for (uint32_t i = 0; i < n; i++) {
         if (!good(p, src[i]) || !same_shape(p, dst, src[i])) return;
         if (src[i].buf == HKI_MSG && !good_peer(p, src[i].first)) return;
@@ -266,10 +250,9 @@ void hki_plan_scale(hki_plan *p)
     if (p->status || !p->wrote) return;
     HKI_ASSERT(p->nsteps);
     hki_step *s = &p->steps[p->nsteps - 1];
-    if (s->kind != HKI_STEP_REDUCE && s->kind != HKI_STEP_COPY) {
-        fail(p, HK_INVALID, "only a reduction or a copy can scale a value");
+    if (!require(p, s->kind == HKI_STEP_REDUCE || s->kind == HKI_STEP_COPY,
+                 "only a reduction or a copy can scale a value"))
         return;
-    }
     s->scale = true;
 }
 

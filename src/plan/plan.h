@@ -103,6 +103,8 @@ void hki_plan_begin(hki_plan *, const hki_call *call, const char *algorithm, uin
 /* Ends building: drops copies onto themselves, rewrites for in place, marks where to scale. Returns
  * plan->status. */
 hk_status hki_plan_end(hki_plan *);
+/* Records a failed allocation in the plan. Returns false. */
+bool hki_plan_no_memory(hki_plan *);
 
 /* ---- Slices */
 static inline hki_slice hki_blocks_of(uint8_t buf, uint32_t first, uint32_t n)
