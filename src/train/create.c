@@ -194,19 +194,14 @@ HK_API void *hk_buckets_gradient(hk_buckets *b, size_t i)
 
 HK_API hk_status hk_buckets_zero(hk_buckets *b)
 {
-    if (!b) return hki_train_error(NULL, HK_INVALID, "hk_buckets_zero: b is NULL");
-    pthread_mutex_lock(&b->lock);
-    const bool between = !b->marked && !b->finishing;
-    for (size_t k = 0; between && k < b->layout.n; k++) {
+    const hk_status status = hki_buckets_lock_idle(b, "hk_buckets_zero");
+    if (status) return status;
+    for (size_t k = 0; k < b->layout.n; k++) {
         const hki_bucket *u = &b->layout.buckets[k];
         memset(u->memory, 0, u->elements * hk_dtype_size(u->dtype));
     }
     pthread_mutex_unlock(&b->lock);
-    return between
-               ? HK_OK
-               : hki_train_error(
-                     b, HK_INVALID,
-                     "hk_buckets_zero: in the middle of a step: call it after hk_buckets_finish");
+    return HK_OK;
 }
 
 HK_API hk_status hk_buckets_info(hk_buckets *b, hk_buckets_info_t *info)

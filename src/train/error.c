@@ -27,3 +27,13 @@ hk_status hki_train_failed(const hk_buckets *b, hk_status status, const char *du
 {
     return hki_train_error(NULL, status, "%s: %s", during, hk_last_error(b->comm));
 }
+
+hk_status hki_buckets_lock_idle(hk_buckets *b, const char *call)
+{
+    if (!b) return hki_train_error(NULL, HK_INVALID, "%s: b is NULL", call);
+    pthread_mutex_lock(&b->lock);
+    if (!b->marked && !b->finishing) return HK_OK;
+    pthread_mutex_unlock(&b->lock);
+    return hki_train_error(b, HK_INVALID,
+                           "%s: in the middle of a step: call it after hk_buckets_finish", call);
+}

@@ -98,13 +98,9 @@ hk_status hki_feedback_end_step(hk_buckets *b)
 
 HK_API hk_status hk_buckets_reset_feedback(hk_buckets *b)
 {
-    if (!b) return hki_train_error(NULL, HK_INVALID, "hk_buckets_reset_feedback: b is NULL");
-    pthread_mutex_lock(&b->lock);
-    const bool between_steps = !b->marked && !b->finishing;
-    if (between_steps) clear_residuals(b);
+    const hk_status status = hki_buckets_lock_idle(b, "hk_buckets_reset_feedback");
+    if (status) return status;
+    clear_residuals(b);
     pthread_mutex_unlock(&b->lock);
-    if (between_steps) return HK_OK;
-    return hki_train_error(b, HK_INVALID,
-                           "hk_buckets_reset_feedback: in the middle of a step: call it after "
-                           "hk_buckets_finish");
+    return HK_OK;
 }

@@ -221,17 +221,11 @@ HK_API hk_status hk_buckets_no_sync(hk_buckets *b, int on)
 
 HK_API hk_status hk_buckets_check(hk_buckets *b)
 {
-    if (!b) return hki_train_error(NULL, HK_INVALID, "hk_buckets_check: b is NULL");
-    pthread_mutex_lock(&b->lock);
-    const bool between = !b->marked && !b->finishing;
-    if (between)
-        b->finishing = true; /* keeps others out of the step, and of the order of operations */
+    hk_status status = hki_buckets_lock_idle(b, "hk_buckets_check");
+    if (status) return status;
+    b->finishing = true; /* keeps others out of the step, and of the order of operations */
     pthread_mutex_unlock(&b->lock);
-    if (!between)
-        return hki_train_error(
-            b, HK_INVALID,
-            "hk_buckets_check: in the middle of a step: call it after hk_buckets_finish");
-    const hk_status status = hki_agree_gradients(b);
+    status = hki_agree_gradients(b);
     pthread_mutex_lock(&b->lock);
     b->finishing = false;
     pthread_mutex_unlock(&b->lock);

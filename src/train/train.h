@@ -93,6 +93,8 @@ hk_status hki_train_error(const hk_buckets *b, hk_status, const char *format, ..
     __attribute__((format(printf, 3, 4)));
 /* The same with the sentence of the hocket call that has just failed. */
 hk_status hki_train_failed(const hk_buckets *b, hk_status, const char *during);
+/* Takes the lock between steps. During a step, returns HK_INVALID without the lock. */
+hk_status hki_buckets_lock_idle(hk_buckets *, const char *call);
 
 /* ---- step.c */
 hk_status hki_buckets_wait(hk_buckets *); /* for all that is launched; the lock is not held */

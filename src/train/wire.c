@@ -102,11 +102,7 @@ static hk_status begin(hk_buckets *b, const void *state, size_t bytes, const cha
                                "%s: bytes is %zu, but the state of these buckets has %zu: see "
                                "hk_buckets_state_bytes",
                                call, bytes, wanted);
-    pthread_mutex_lock(&b->lock);
-    if (!b->marked && !b->finishing) return HK_OK;
-    pthread_mutex_unlock(&b->lock);
-    return hki_train_error(b, HK_INVALID,
-                           "%s: in the middle of a step: call it after hk_buckets_finish", call);
+    return hki_buckets_lock_idle(b, call);
 }
 
 HK_API hk_status hk_buckets_save(hk_buckets *b, void *state, size_t bytes)
