@@ -107,3 +107,12 @@ void hki_append(hki_writer *w, const char *format, ...)
     hki_vappend(w, format, args);
     va_end(args);
 }
+
+bool hki_reject(char *error, size_t cap, const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    vsnprintf(error, cap, format, args);
+    va_end(args);
+    return false;
+}

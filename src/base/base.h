@@ -95,6 +95,9 @@ typedef struct hki_writer {
 void hki_append(hki_writer *, const char *format, ...) __attribute__((format(printf, 2, 3)));
 void hki_vappend(hki_writer *, const char *format, va_list) __attribute__((format(printf, 2, 0)));
 
+/* Writes an error message as snprintf does, and returns false. */
+bool hki_reject(char *error, size_t cap, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
 /* Writes the text of a failed allocation and returns its status. */
 static inline hk_status hki_no_memory(char error[160])
 {

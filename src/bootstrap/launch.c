@@ -50,16 +50,13 @@ static bool read_rank(hki_launch *l, const source **from, char text[512])
         const char *rank = get(s->rank), *ranks = get(s->ranks);
         if (!rank || !ranks) continue;
         if (!number(rank, UINT32_MAX - 1, &l->rank) || !number(ranks, 65536, &l->ranks) ||
-            l->ranks == 0) {
-            snprintf(text, 512, "%s='%.20s' and %s='%.20s' are not a rank and a number of ranks",
-                     s->rank, rank, s->ranks, ranks);
-            return false;
-        }
-        if (l->rank >= l->ranks) {
-            snprintf(text, 512, "%s=%u is not below %s=%u: ranks count from 0", s->rank, l->rank,
-                     s->ranks, l->ranks);
-            return false;
-        }
+            l->ranks == 0)
+            return hki_reject(text, 512,
+                              "%s='%.20s' and %s='%.20s' are not a rank and a number of ranks",
+                              s->rank, rank, s->ranks, ranks);
+        if (l->rank >= l->ranks)
+            return hki_reject(text, 512, "%s=%u is not below %s=%u: ranks count from 0", s->rank,
+                              l->rank, s->ranks, l->ranks);
         l->from = s->name;
         *from = s;
         return true;
@@ -79,10 +76,9 @@ static bool at_host(hki_rendezvous_address *p, const char *job, const char *host
                     const char *port_text, uint32_t plus, const char *what, char text[512])
 {
     uint32_t port;
-    if (!number(port_text, 65535 - plus, &port) || port + plus == 0) {
-        snprintf(text, 512, "%s: '%.40s' is not a port", what, port_text ? port_text : "(unset)");
-        return false;
-    }
+    if (!number(port_text, 65535 - plus, &port) || port + plus == 0)
+        return hki_reject(text, 512, "%s: '%.40s' is not a port", what,
+                          port_text ? port_text : "(unset)");
     hki_rendezvous_at(p, hki_rendezvous_job(job), host, (uint16_t)(port + plus));
     return true;
 }
@@ -184,13 +180,13 @@ static bool find_address(hki_launch *l, const source *s, char text[512])
         return at_host(p, name, host, port, 0, "first host of the Slurm step", text);
     }
     if (job) return at_local_socket(p, name);
-    snprintf(text, 512,
-             "rank %u of %u (%s), but no address where the ranks can meet. Looked for HOCKET_ADDR "
-             "and HOCKET_PORT, "
-             "MASTER_ADDR and MASTER_PORT, a job on one host, PMI_FD, SLURM_JOB_NODELIST. Add "
-             "HOCKET_ADDR=<host of rank 0> HOCKET_PORT=<free port> to the environment of all ranks",
-             l->rank, l->ranks, l->from);
-    return false;
+    return hki_reject(
+        text, 512,
+        "rank %u of %u (%s), but no address where the ranks can meet. Looked for HOCKET_ADDR "
+        "and HOCKET_PORT, "
+        "MASTER_ADDR and MASTER_PORT, a job on one host, PMI_FD, SLURM_JOB_NODELIST. Add "
+        "HOCKET_ADDR=<host of rank 0> HOCKET_PORT=<free port> to the environment of all ranks",
+        l->rank, l->ranks, l->from);
 }
 
 bool hki_launch_on_one_host(void)

@@ -418,11 +418,7 @@ static hk_status collect(hki_rendezvous *rdzv, uint8_t *all, size_t bytes, uint6
                          char *text)
 {
     struct pollfd *p = hki_alloc((most_connections(rdzv->ranks) + 2) * sizeof *p);
-    if (!p) {
-        snprintf(text, HKI_RENDEZVOUS_TEXT, "out of memory");
-        return HK_NO_MEMORY;
-    }
-    hk_status status = HK_OK;
+    if (!p) return hki_no_memory(text);
     hki_absence absence = {0};
     const uint64_t tell_us = hki_now_us() + HKI_RENDEZVOUS_TELL_US;
     *text = 0;
@@ -456,9 +452,8 @@ static hk_status collect(hki_rendezvous *rdzv, uint8_t *all, size_t bytes, uint6
                      (int)hki_min(rdzv->idle.call(rdzv->idle.arg) ? 2 : 100,
                                   (deadline_us - hki_now_us()) / 1000 + 1));
     }
-    if (*text) status = HK_BOOT;
     hki_free(p);
-    return status;
+    return *text ? HK_BOOT : HK_OK;
 }
 
 /* The rendezvous has failed early. Ranks that arrive soon are told the reason, and so are those

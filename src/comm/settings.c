@@ -41,10 +41,9 @@ static bool forced_settings(hki_settings *s, const hk_config *c, bool strict, ch
     s->forced_hash = hki_hash_bytes(3, s->forced.by_op, sizeof s->forced.by_op);
     const bool known = hki_wire_parse(wire, &s->wire);
     if (known && !(strict && (s->wire.codec || s->wire.automatic))) return true;
-    snprintf(error, 160, "wire format '%.40s' %s", wire,
-             known ? "rounds values between hosts, which strict determinism excludes"
-                   : "is unknown: write off, auto, or one that `hocket info wire` lists");
-    return false;
+    return hki_reject(error, 160, "wire format '%.40s' %s", wire,
+                      known ? "rounds values between hosts, which strict determinism excludes"
+                            : "is unknown: write off, auto, or one that `hocket info wire` lists");
 }
 
 hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[160])

@@ -144,10 +144,7 @@ bool hki_trace_read(const uint8_t *bytes, size_t len, uint32_t ops, bool partial
                     char error[HK_TOOL_TEXT])
 {
     const char *bad = head_of(bytes, len, t);
-    if (bad) {
-        snprintf(error, HK_TOOL_TEXT, "%s", bad);
-        return false;
-    }
+    if (bad) return hki_reject(error, HK_TOOL_TEXT, "%s", bad);
     const size_t slots = (len - HKI_TRACE_HEAD) / HKI_TRACE_EVENT,
                  over = (len - HKI_TRACE_HEAD) % HKI_TRACE_EVENT;
     for (size_t i = 0; i < slots; i++) {
@@ -166,11 +163,11 @@ bool hki_trace_read(const uint8_t *bytes, size_t len, uint32_t ops, bool partial
         return true;
     }
     if (partial) return true;
-    snprintf(error, HK_TOOL_TEXT,
-             "its end is missing after %zu events: the rank was killed, still runs, or did not "
-             "call hk_comm_destroy",
-             slots);
-    return false;
+    return hki_reject(
+        error, HK_TOOL_TEXT,
+        "its end is missing after %zu events: the rank was killed, still runs, or did not "
+        "call hk_comm_destroy",
+        slots);
 }
 
 bool hki_trace_event(const uint8_t *bytes, size_t len, uint32_t ops, size_t i, hk_tool_event *e)

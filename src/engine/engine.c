@@ -113,8 +113,7 @@ static bool refused(const char *what, int error, char text[160])
 {
     char why[HKI_WHY];
     hki_why_text(error, why);
-    snprintf(text, 160, "cannot %s: %s", what, why);
-    return false;
+    return hki_reject(text, 160, "cannot %s: %s", what, why);
 }
 
 /* Opens what the engine waits with: all but its bell, which threads of this process may know. */
@@ -131,8 +130,7 @@ static bool open_process_engine(hki_engine *e, hk_status *status, char error[160
 {
     e->segment = hki_alloc(sizeof *e->segment);
     if (!e->segment) {
-        *status = HK_NO_MEMORY;
-        snprintf(error, 160, "out of memory");
+        *status = hki_no_memory(error);
         return false;
     }
     e->segment->fd = -1;
@@ -146,12 +144,10 @@ static bool open_process_engine(hki_engine *e, hk_status *status, char error[160
                 strerror(-r));
         r = hki_segment_open(e->segment, hki_min(bytes, (size_t)1 << 30), false);
     }
-    if (r < 0) {
-        snprintf(error, 160,
-                 "no memory for a segment of %zu KiB: check `ulimit -v` and `ulimit -f`",
-                 bytes >> 10);
-        return false;
-    }
+    if (r < 0)
+        return hki_reject(error, 160,
+                          "no memory for a segment of %zu KiB: check `ulimit -v` and `ulimit -f`",
+                          bytes >> 10);
     if (e->segment->fd < 0) return true;
     char name[64];
     snprintf(name, sizeof name, "hocket-fd-%016llx", (unsigned long long)e->segment->token);
@@ -166,10 +162,9 @@ hki_engine *hki_engine_get(hk_status *status, char error[160])
     pthread_mutex_lock(&hki_process.lock);
     if (!hki_process.engine) {
         hki_engine *e = engine_new();
-        if (!e) {
-            *status = HK_NO_MEMORY;
-            snprintf(error, 160, "out of memory");
-        } else if (open_process_engine(e, status, error))
+        if (!e)
+            *status = hki_no_memory(error);
+        else if (open_process_engine(e, status, error))
             hki_process.engine = e;
         else
             engine_free(e);
@@ -239,10 +234,7 @@ bool hki_engine_thread_group(hki_engine **engines, uint32_t n, char error[160])
     pthread_once(&once, watch_process);
     memset(engines, 0, n * sizeof *engines);
     hki_thread_group *w = hki_alloc(sizeof *w);
-    if (!w) {
-        snprintf(error, 160, "out of memory");
-        return false;
-    }
+    if (!w) return hki_reject(error, 160, "out of memory");
     atomic_fetch_add(&w->users, 1); /* ours, until it stands */
     snprintf(error, 160, "out of memory for %u ranks in one process", n);
     const bool ok = open_thread_group(w, engines, n, error);

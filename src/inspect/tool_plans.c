@@ -74,8 +74,7 @@ static bool name_hosts(hk_tool_plans *t, const hki_layout *l, char error[HK_TOOL
     t->hosts = text_of(l, hki_layout_print);
     if (l->rate) t->rates = text_of(l, hki_layout_print_rates);
     if (t->hosts && (t->rates || !l->rate)) return true;
-    snprintf(error, HK_TOOL_TEXT, "out of memory for plans");
-    return false;
+    return hki_reject(error, HK_TOOL_TEXT, "out of memory for plans");
 }
 
 /* ---- Building */
@@ -181,15 +180,11 @@ static bool place(hk_tool_plans **t, hki_plan *p, char error[HK_TOOL_TEXT])
 {
     const hki_call *c = &p->call;
     if (!*t && !(*t = new_plans(c->ranks, error))) return false;
-    if (c->ranks != (*t)->ranks) {
-        snprintf(error, HK_TOOL_TEXT, "plans of %u and of %u ranks", (*t)->ranks, c->ranks);
-        return false;
-    }
+    if (c->ranks != (*t)->ranks)
+        return hki_reject(error, HK_TOOL_TEXT, "plans of %u and of %u ranks", (*t)->ranks,
+                          c->ranks);
     hki_plan *to = &(*t)->plans[c->rank];
-    if (to->algorithm) {
-        snprintf(error, HK_TOOL_TEXT, "two plans of rank %u", c->rank);
-        return false;
-    }
+    if (to->algorithm) return hki_reject(error, HK_TOOL_TEXT, "two plans of rank %u", c->rank);
     *to = *p;
     to->algorithm = to->name;
     hki_plan_init(p);
@@ -201,17 +196,14 @@ static bool one_call(const hk_tool_plans *t, char error[HK_TOOL_TEXT])
     const hki_call *a = &t->plans->call;
     for (uint32_t r = 0; r < t->ranks; r++) {
         const hki_call *b = &t->plans[r].call;
-        if (!t->plans[r].algorithm) {
-            snprintf(error, HK_TOOL_TEXT, "no plan of rank %u", r);
-            return false;
-        }
+        if (!t->plans[r].algorithm) return hki_reject(error, HK_TOOL_TEXT, "no plan of rank %u", r);
         if (a->op == b->op && a->dtype == b->dtype && a->count == b->count && a->root == b->root &&
             hki_layout_same(a->layout, b->layout) && a->codec == b->codec &&
             a->red.op == b->red.op && a->red.scaling == b->red.scaling &&
             a->red.commutes == b->red.commutes)
             continue;
-        snprintf(error, HK_TOOL_TEXT, "the plans of ranks 0 and %u are of different calls", r);
-        return false;
+        return hki_reject(error, HK_TOOL_TEXT, "the plans of ranks 0 and %u are of different calls",
+                          r);
     }
     return true;
 }

@@ -105,9 +105,8 @@ bool hki_env_value(const char *name, const char *given, uint64_t *value, char er
     const char *verdict = s->type == HKI_SETTING_DURATION ? "is not a time: write"
                           : s->type == HKI_SETTING_RATE   ? "is not a rate: write"
                                                           : "must be";
-    snprintf(error, 160, "%s='%.40s' %s %s", given && s->field ? s->field : name, text ? text : "",
-             verdict, hki_setting_values(s));
-    return false;
+    return hki_reject(error, 160, "%s='%.40s' %s %s", given && s->field ? s->field : name,
+                      text ? text : "", verdict, hki_setting_values(s));
 }
 
 /* How many letters differ between what two names have in common at their start and at their end. */

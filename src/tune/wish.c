@@ -51,9 +51,8 @@ static bool take_name(hki_forced *f, hki_op only, const char *name, bool not, ch
         if (!a) continue;
         any = true;
         if (add(&f->by_op[op], a, not )) continue;
-        snprintf(error, 160, "up to 7 algorithms of %s are possible, all with ^ or none",
-                 hki_op_name((hki_op)op));
-        return false;
+        return hki_reject(error, 160, "up to 7 algorithms of %s are possible, all with ^ or none",
+                          hki_op_name((hki_op)op));
     }
     if (!any)
         snprintf(error, 160, "unknown algorithm '%.40s'%s%.20s; `hocket info algos` lists them",
@@ -76,10 +75,9 @@ static bool take_list(char *list, hki_forced *specific, hki_forced *general, cha
             only = 0;
             while (only < HKI_COLLECTIVES && !hki_name_is(name, hki_op_name(only)))
                 only++;
-            if (only == HKI_COLLECTIVES) {
-                snprintf(error, 160, "unknown operation '%.40s' in algorithm choice", name);
-                return false;
-            }
+            if (only == HKI_COLLECTIVES)
+                return hki_reject(error, 160, "unknown operation '%.40s' in algorithm choice",
+                                  name);
             name = colon + 1;
         }
         name = hki_strip(name);
@@ -100,10 +98,8 @@ bool hki_forced_parse(const char *text, hki_forced *f, char error[160])
     hki_forced general = {0};
     memset(f, 0, sizeof *f);
     if (!text) return true;
-    if (snprintf(copy, sizeof copy, "%s", text) >= (int)sizeof copy) {
-        snprintf(error, 160, "the algorithm choice is too long");
-        return false;
-    }
+    if (snprintf(copy, sizeof copy, "%s", text) >= (int)sizeof copy)
+        return hki_reject(error, 160, "the algorithm choice is too long");
     while (rest)
         if (!take_list(strsep(&rest, ";"), f, &general, error)) return false;
     /* General names follow an operation's own, unless only one of the two lists has ^. */
