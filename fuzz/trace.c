@@ -4,13 +4,12 @@
  * would not find. */
 #include "base/wire.h"
 #include "diag/trace_form.h"
+#include "plan/call.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
-
-enum { OPS = 15 };
 
 static void must(bool holds)
 {
@@ -24,15 +23,15 @@ static void events(const uint8_t *file, size_t size, const hk_tool_trace *t)
     must(memchr(t->host, 0, sizeof t->host));
     for (size_t i = 0; i < t->events; i++) {
         uint8_t again[HKI_TRACE_EVENT];
-        must(hki_trace_event(file, size, OPS, i, &e));
-        must(e.begin_ns <= e.started_ns && e.started_ns <= e.end_ns && e.op < OPS &&
+        must(hki_trace_event(file, size, i, &e));
+        must(e.begin_ns <= e.started_ns && e.started_ns <= e.end_ns && e.op < HKI_OPS &&
              e.dtype < HK_DTYPES);
         must(e.kind >= HK_EVENT_OPERATION && e.kind <= HK_EVENT_SENT &&
              memchr(e.name, 0, sizeof e.name));
         hki_trace_pack_event(&e, again);
         hki_trace_seal(again);
     }
-    must(!hki_trace_event(file, size, OPS, SIZE_MAX / HKI_TRACE_EVENT, &e));
+    must(!hki_trace_event(file, size, SIZE_MAX / HKI_TRACE_EVENT, &e));
 }
 
 static void try(const uint8_t *file, size_t size)
@@ -40,7 +39,7 @@ static void try(const uint8_t *file, size_t size)
     for (int partial = 0; partial < 2; partial++) {
         hk_tool_trace t;
         char error[HK_TOOL_TEXT] = "";
-        if (hki_trace_read(file, size, OPS, partial != 0, &t, error))
+        if (hki_trace_read(file, size, partial != 0, &t, error))
             events(file, size, &t);
         else
             must(*error && memchr(error, 0, sizeof error));

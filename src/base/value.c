@@ -91,13 +91,6 @@ bool hki_is_off(const char *text)
     return is_any(text, words);
 }
 
-bool hki_parse_switch(const char *text, bool *on)
-{
-    if (!hki_is_on(text) && !hki_is_off(text)) return false;
-    *on = hki_is_on(text);
-    return true;
-}
-
 /* ---- Numbers */
 
 bool hki_parse_integer(const char *text, uint64_t low, uint64_t high, uint64_t *value)

@@ -19,9 +19,8 @@ char *hki_strip(char *text);
 
 /* Returns whether `text` spells `name`. A '_' or '-' of the name may be either, or be left out. */
 bool hki_name_is(const char *text, const char *name);
-/* Parses on, true, yes, y, 1, enable(d), or off, false, no, n, 0, none, disable(d). */
-bool hki_parse_switch(const char *text, bool *on);
-/* Return whether `text`, which may be NULL, is such a word. */
+/* Return whether `text`, which may be NULL, is one of on, true, yes, y, 1, enable(d), or one of
+ * off, false, no, n, 0, none, disable(d). */
 bool hki_is_on(const char *text);
 bool hki_is_off(const char *text);
 

@@ -3,6 +3,7 @@
 #include "base/value.h"
 #include "test.h"
 
+#include <hocket/unstable/settings.h>
 #include <stdio.h>
 
 #define REJECTED 424242 /* the output is left as it was */
@@ -82,8 +83,8 @@ static void ranges(void **state)
 
 static bool parse_flag(const char *text, uint64_t *flag)
 {
-    bool on;
-    if (!hki_parse_switch(text, &on)) return false;
+    int on;
+    if (!hk_tool_switch(text, &on)) return false;
     *flag = on;
     return true;
 }

@@ -109,7 +109,7 @@ static const char *head_of(const uint8_t *i, size_t len, hk_tool_trace *t)
 }
 
 /* Everything but the end. */
-static bool parse(const uint8_t i[HKI_TRACE_EVENT], uint32_t ops, hk_tool_event *e)
+static bool parse(const uint8_t i[HKI_TRACE_EVENT], hk_tool_event *e)
 {
     if (hki_get32(i + 92) != checksum(i, 92)) return false;
     memset(e, 0, sizeof *e);
@@ -131,7 +131,7 @@ static bool parse(const uint8_t i[HKI_TRACE_EVENT], uint32_t ops, hk_tool_event 
         (e->end_ns | e->bytes) >> HKI_TRACE_BITS)
         return false;
     return e->kind == END || (e->kind >= HK_EVENT_OPERATION && e->kind <= HK_EVENT_SENT &&
-                              e->op < ops && e->dtype < HK_DTYPES);
+                              e->op < HKI_OPS && e->dtype < HK_DTYPES);
 }
 
 static bool refuse(char error[HK_TOOL_TEXT], size_t event, const char *what)
@@ -140,7 +140,7 @@ static bool refuse(char error[HK_TOOL_TEXT], size_t event, const char *what)
     return false;
 }
 
-bool hki_trace_read(const uint8_t *bytes, size_t len, uint32_t ops, bool partial, hk_tool_trace *t,
+bool hki_trace_read(const uint8_t *bytes, size_t len, bool partial, hk_tool_trace *t,
                     char error[HK_TOOL_TEXT])
 {
     const char *bad = head_of(bytes, len, t);
@@ -149,7 +149,7 @@ bool hki_trace_read(const uint8_t *bytes, size_t len, uint32_t ops, bool partial
                  over = (len - HKI_TRACE_HEAD) % HKI_TRACE_EVENT;
     for (size_t i = 0; i < slots; i++) {
         hk_tool_event e;
-        if (!parse(bytes + HKI_TRACE_HEAD + i * HKI_TRACE_EVENT, ops, &e))
+        if (!parse(bytes + HKI_TRACE_HEAD + i * HKI_TRACE_EVENT, &e))
             return partial || refuse(error, i, "is damaged");
         if (e.kind != END) {
             t->events++;
@@ -170,8 +170,8 @@ bool hki_trace_read(const uint8_t *bytes, size_t len, uint32_t ops, bool partial
         slots);
 }
 
-bool hki_trace_event(const uint8_t *bytes, size_t len, uint32_t ops, size_t i, hk_tool_event *e)
+bool hki_trace_event(const uint8_t *bytes, size_t len, size_t i, hk_tool_event *e)
 {
     if (len < HKI_TRACE_HEAD || i >= (len - HKI_TRACE_HEAD) / HKI_TRACE_EVENT) return false;
-    return parse(bytes + HKI_TRACE_HEAD + i * HKI_TRACE_EVENT, ops, e) && e->kind != END;
+    return parse(bytes + HKI_TRACE_HEAD + i * HKI_TRACE_EVENT, e) && e->kind != END;
 }

@@ -28,11 +28,11 @@ void hki_trace_pack_end(uint64_t from_ns, uint64_t to_ns, uint64_t events, uint6
                         uint8_t out[HKI_TRACE_EVENT]);
 void hki_trace_seal(uint8_t event[HKI_TRACE_EVENT]);
 
-/* A whole file; ops: how many operations there are. partial: up to where it is bad or ends. false
+/* A whole file. partial: up to where it is bad or ends. false
  * with the error: these bytes are no trace. */
-bool hki_trace_read(const uint8_t *bytes, size_t len, uint32_t ops, bool partial, hk_tool_trace *,
+bool hki_trace_read(const uint8_t *bytes, size_t len, bool partial, hk_tool_trace *,
                     char error[HK_TOOL_TEXT]);
 /* Event i, from 0. false: it is bad, or there is none. */
-bool hki_trace_event(const uint8_t *bytes, size_t len, uint32_t ops, size_t i, hk_tool_event *);
+bool hki_trace_event(const uint8_t *bytes, size_t len, size_t i, hk_tool_event *);
 
 #endif

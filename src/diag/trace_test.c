@@ -86,7 +86,7 @@ static void reads_what_was_written(void **state)
         hk_tool_event got;
         char error[HK_TOOL_TEXT];
         assert_int_equal(len, HKI_TRACE_HEAD + (counts[k] + 1) * HKI_TRACE_EVENT);
-        assert_true(hki_trace_read(bytes, len, OPS, false, &t, error));
+        assert_true(hki_trace_read(bytes, len, false, &t, error));
         assert_true(t.whole && t.uid == 0xabcdef && t.owner == 5 && t.clock == 6 &&
                     t.from_ns == 99 && t.to_ns == 123456);
         assert_true(t.rank == 2 && t.ranks == 3 && t.pid == 77 && t.dropped == 0 &&
@@ -94,10 +94,10 @@ static void reads_what_was_written(void **state)
         assert_string_equal(t.host, "somewhere");
         for (uint64_t i = 0; i < counts[k]; i++) {
             const hk_tool_event want = event(i);
-            assert_true(hki_trace_event(bytes, len, OPS, i, &got));
+            assert_true(hki_trace_event(bytes, len, i, &got));
             assert_memory_equal(&got, &want, sizeof got);
         }
-        assert_false(hki_trace_event(bytes, len, OPS, counts[k], &got)); /* the end is no event */
+        assert_false(hki_trace_event(bytes, len, counts[k], &got)); /* the end is no event */
         free(bytes);
     }
 }
@@ -112,9 +112,9 @@ static void every_cut_is_refused(void **state)
         char error[HK_TOOL_TEXT] = "";
         uint8_t *exact = malloc(n ? n : 1); /* so that a sanitizer sees what reads beyond it */
         memcpy(exact, bytes, n);
-        assert_false(hki_trace_read(exact, n, OPS, false, &t, error));
+        assert_false(hki_trace_read(exact, n, false, &t, error));
         assert_true(*error);
-        assert_int_equal(hki_trace_read(exact, n, OPS, true, &t, error), n >= HKI_TRACE_HEAD);
+        assert_int_equal(hki_trace_read(exact, n, true, &t, error), n >= HKI_TRACE_HEAD);
         if (n >= HKI_TRACE_HEAD)
             assert_true(!t.whole && t.events == (n - HKI_TRACE_HEAD) / HKI_TRACE_EVENT);
         free(exact);
@@ -132,7 +132,7 @@ static void every_changed_byte_is_refused(void **state)
             hk_tool_trace t;
             char error[HK_TOOL_TEXT] = "";
             bytes[i] ^= (uint8_t)(1 << bit);
-            if (hki_trace_read(bytes, len, OPS, false, &t, error) || !*error)
+            if (hki_trace_read(bytes, len, false, &t, error) || !*error)
                 fail_msg("byte %zu bit %d", i, bit);
             bytes[i] ^= (uint8_t)(1 << bit);
         }

@@ -11,9 +11,8 @@ HK_API int hk_tool_size(const char *text, uint64_t *bytes) { return hki_parse_si
 
 HK_API int hk_tool_switch(const char *text, int *on)
 {
-    bool value;
-    if (!hki_parse_switch(text, &value)) return 0;
-    *on = value;
+    if (!hki_is_on(text) && !hki_is_off(text)) return 0;
+    *on = hki_is_on(text);
     return 1;
 }
 

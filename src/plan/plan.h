@@ -95,7 +95,7 @@ typedef struct hki_plan {
 
 /* ---- Life: storage is recycled, so a plan can be built again in the same memory without
  * allocating. hki_plan_fini frees it, and leaves a plan as after hki_plan_init. */
-void hki_plan_init(hki_plan *);
+void hki_plan_init(hki_plan *); /* zeroed memory needs none */
 void hki_plan_fini(hki_plan *);
 /* Starts building for `call`; its arrays are read now and not kept, but `algorithm` must outlive
  * the plan. */

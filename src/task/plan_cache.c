@@ -64,13 +64,6 @@ static void describe(hki_cache *cache, hki_entry *e, const hki_call *c, int tag)
     e->fingerprint = hki_signature_fingerprint(cache->uid, &e->signature);
 }
 
-static hki_entry *entry_new(void)
-{
-    hki_entry *e = hki_alloc(sizeof *e);
-    if (e) hki_plan_init(&e->plan);
-    return e;
-}
-
 static void entry_free(hki_entry *e)
 {
     if (!e) return;
@@ -116,7 +109,7 @@ hki_entry *hki_cache_get(hki_cache *cache, const hki_call *c, hki_wish wish, int
     *status = HK_OK;
     if (!e) {
         hki_entry **at = victim(set);
-        e = at && *at ? *at : entry_new();
+        e = at && *at ? *at : hki_alloc(sizeof *e);
         if (!e) {
             *status = HK_NO_MEMORY;
             return NULL;

@@ -54,8 +54,7 @@ static hk_status tell_difference(const hk_buckets *b, common mine, bool same_n)
         while (at < b->n && theirs[at] == hash_of_param(&b->params[at]))
             at++;
     }
-    common culprit = mine;
-    uint64_t told[4] = {culprit.n, culprit.params, culprit.settings, at};
+    uint64_t told[4] = {mine.n, mine.params, mine.settings, at};
     if (!status) status = hk_broadcast(told, told, 4, HK_U64, (int)who, b->comm, NULL, NULL);
     if (status) return hki_train_failed(b, status, "comparing the parameters of ranks");
     if (told[0] != first.n)

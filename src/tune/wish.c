@@ -6,16 +6,15 @@
 #include <stdio.h>
 #include <string.h>
 
-static hki_wish number_of(const hki_algo *a)
+hki_wish hki_wish_for(const hki_algo *a)
 {
+    if (!a) return 0;
     hki_wish n = 0;
     while (hki_algos[n] != a)
         n++;
     HKI_ASSERT(n < 254);
     return n + 1;
 }
-
-hki_wish hki_wish_for(const hki_algo *a) { return a ? number_of(a) : 0; }
 
 const hki_algo *hki_wish_at(hki_wish w, unsigned k)
 {
@@ -38,7 +37,7 @@ static bool add(hki_wish *w, const hki_algo *a, bool not )
     while (hki_wish_at(*w, k))
         k++;
     if (k == 7 || (k && (*w >= HKI_WISH_NOT) != not )) return false;
-    *w |= number_of(a) << 8 * k | (not ? HKI_WISH_NOT : 0);
+    *w |= hki_wish_for(a) << 8 * k | (not ? HKI_WISH_NOT : 0);
     return true;
 }
 
@@ -72,10 +71,7 @@ static bool take_list(char *list, hki_forced *specific, hki_forced *general, cha
             *colon = 0;
             exclude = false;
             name = hki_strip(name);
-            only = 0;
-            while (only < HKI_COLLECTIVES && !hki_name_is(name, hki_op_name(only)))
-                only++;
-            if (only == HKI_COLLECTIVES)
+            if (!hki_op_parse(name, &only) || only >= HKI_COLLECTIVES)
                 return hki_reject(error, 160, "unknown operation '%.40s' in algorithm choice",
                                   name);
             name = colon + 1;
