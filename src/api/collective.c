@@ -8,7 +8,6 @@
 #include "kern/kern.h"
 #include "os/os.h"
 
-#include <stdio.h>
 #include <string.h>
 
 /* What a vector variant has besides. */

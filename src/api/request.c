@@ -4,8 +4,6 @@
 
 #include "os/os.h"
 
-#include <string.h>
-
 static hk_status usable(hk_request **request, const char *call)
 {
     if (!request) return hki_error(NULL, HK_INVALID, "%s: request is NULL", call);

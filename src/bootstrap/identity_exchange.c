@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "bootstrap/identity_exchange.h"
 
-#include "base/wire.h"
-
 #include <errno.h>
 #include <stdio.h>
 

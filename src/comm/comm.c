@@ -3,11 +3,9 @@
 #include "comm/comm.h"
 
 #include "diag/log.h"
-#include "os/os.h"
 #include "task/task_status.h"
 
 #include <stdio.h>
-#include <string.h>
 
 static bool open_routes(hk_comm *comm, bool leaves_host, char error[160])
 {

@@ -5,7 +5,6 @@
 
 #include <stdarg.h>
 #include <stdio.h>
-#include <string.h>
 
 /* Errors without a usable communicator belong to the calling thread, like errno. */
 static _Thread_local char thread_error[HKI_TEXT];

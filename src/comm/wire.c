@@ -3,10 +3,8 @@
 #include "comm/comm.h"
 
 #include "diag/log.h"
-#include "os/os.h"
 
 #include <stdatomic.h>
-#include <string.h>
 
 enum {
     SMALL =

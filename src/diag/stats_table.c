@@ -6,8 +6,6 @@
 #include "base/escape.h"
 #include "os/os.h"
 
-#include <stdarg.h>
-#include <stdio.h>
 #include <string.h>
 
 static double us(uint64_t ns) { return (double)ns / 1e3; }

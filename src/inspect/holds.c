@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "inspect/holds.h"
 
-#include <string.h>
-
 /* A message on its lane; a value a block that is not empty. */
 typedef struct message {
     uint64_t *sets;

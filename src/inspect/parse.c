@@ -10,7 +10,6 @@
 #include <hocket/unstable/plan.h>
 #include <stdarg.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 typedef struct parser {

@@ -2,7 +2,6 @@
  * Prints plans, and compares them. */
 #include "inspect/text.h"
 
-#include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 

@@ -7,7 +7,6 @@
 
 #include "base/status.h"
 #include "kern/kern.h"
-#include "net/net.h"
 #include "os/os.h"
 #include "secure/sodium.h"
 

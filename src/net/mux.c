@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "net/mux.h"
 
-#include <string.h>
-
 typedef struct mux_port {
     hki_port port;
     hki_port *local, *remote;

@@ -3,7 +3,6 @@
 #include "os/env.h"
 
 #include <stdatomic.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 

@@ -3,7 +3,6 @@
 #include "os/os.h"
 
 #include <stdio.h>
-#include <string.h>
 
 uint64_t hki_link_rate(const char *name)
 {

@@ -3,8 +3,6 @@
 
 #include "base/value.h"
 
-#include <string.h>
-
 #define ROW(NAME, name, ...) [HKI_##NAME] = {#name, __VA_ARGS__},
 const hki_op_row hki_ops[HKI_OPS] = {
     [HKI_SEND] = {"send"}, [HKI_RECV] = {"recv"}, [HKI_GROUP] = {"group"}, HKI_OPERATIONS(ROW)};

@@ -4,7 +4,6 @@
 #include "base/value.h"
 
 #include <ctype.h>
-#include <stdio.h>
 #include <string.h>
 
 /* Fills host[] and returns the number of hosts. lowest: room for the lowest rank of each host. */

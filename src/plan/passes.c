@@ -3,8 +3,6 @@
  * hazards. */
 #include "plan/plan.h"
 
-#include <string.h>
-
 /* In place, this rank's own block stands in the larger buffer: one side's slices become the
  * other's, at NCCL's offsets. */
 static hki_slice place(const hki_plan *p, hki_slice s)

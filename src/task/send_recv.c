@@ -12,7 +12,6 @@
 #include "task/task.h"
 
 #include "kern/kern.h"
-#include "os/os.h"
 
 #include <string.h>
 

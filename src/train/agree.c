@@ -5,7 +5,6 @@
 #include "train/train.h"
 
 #include <inttypes.h>
-#include <stdio.h>
 
 enum { SHOWN = 4 }; /* parameters, and ranks, that a sentence names */
 
