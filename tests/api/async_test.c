@@ -17,7 +17,6 @@ static void everywhere(void (*body)(member *))
 {
     for (int ranks = 1; ranks <= 4; ranks++)
         with_transport(ranks, "auto", body);
-    if (!built_with("tcp")) return;
     with_transport(2, "tcp", body);
     with_transport(3, "tcp", body);
 }
@@ -124,7 +123,6 @@ static void behind_long_ones_body(member *j)
 
 static void behind_long_ones(void **state)
 {
-    SKIP_IF(!built_with("tcp"), "built without TCP");
     setenv("HOCKET_SOCKETS", "4", 1);
     with_transport(2, "tcp", behind_long_ones_body);
     unsetenv("HOCKET_SOCKETS");
@@ -187,7 +185,6 @@ static void back_to_back_body(member *j)
 
 static void back_to_back(void **state)
 {
-    SKIP_IF(!built_with("tcp"), "built without TCP");
     setenv("HOCKET_SOCKBUF", "4096", 1);
     with_transport(3, "tcp", back_to_back_body);
     with_transport(4, "tcp", back_to_back_body);

@@ -3,7 +3,8 @@
  * Every operation by every registered algorithm, over every transport and executor: types,
  * reductions, counts round the edges, in and out of place, every root. Ranks are threads. Each
  * buffer stands between guard bytes; send buffers are compared afterwards. */
-#include "built.h"
+#include "algo/algo.h"
+#include "net/transport.h"
 #include "values.h"
 #include "test.h"
 
@@ -345,7 +346,6 @@ static long run(int ranks, const char *transport, const char *executor, bool len
 
 static void sweep(const char *transport, const char *executor, bool lends, const int *ranks)
 {
-    SKIP_IF(!built_with(transport), "built without this transport");
     for (; *ranks; ranks++)
         print_message("%s/%s%s %d ranks: %ld calls\n", transport, executor, lends ? "/lending" : "",
                       *ranks, run(*ranks, transport, executor, lends, 0, false));
@@ -398,7 +398,6 @@ static void plain(void **state)
 
 static void tcp_again(void **state)
 {
-    SKIP_IF(!built_with("tcp"), "built without TCP");
     print_message("tcp/auto 5 ranks, again and again: %ld calls\n",
                   run(5, "tcp", "auto", false, LIGHT ? 3 : 24, false));
 }

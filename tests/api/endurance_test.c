@@ -80,11 +80,7 @@ static void ring_of_messages(member *s)
     }
 }
 
-static void messages_of_any_length(void **state)
-{
-    with_transport(4, "auto", ring_of_messages);
-    if (built_with("tcp")) with_transport(4, "tcp", ring_of_messages);
-}
+static void messages_of_any_length(void **state) { with(4, ring_of_messages); }
 
 int main(int argc, char **argv)
 {

@@ -482,7 +482,7 @@ static void ordered_operator(member *s)
         }
     hk_options o = HK_OPTIONS_INIT;
     o.algorithm = "ring";
-    if (s->ranks > 1 && can(HKI_ALL_REDUCE, "ring")) {
+    if (s->ranks > 1) {
         CHECK(s, hk_all_reduce(x, y, 1, HK_U32, op, s->comm, &o, NULL) == HK_UNSUPPORTED);
         CHECK(s, strstr(hk_last_error(s->comm), "; use ")); /* names one that can */
     }
@@ -593,9 +593,9 @@ static void halves_communicate(member *s)
         {"hierarchical_ring", "hierarchical_ring", "hierarchical_ring"},
         {"hierarchical_direct", "hierarchical_direct", "hierarchical_ring"}};
     for (size_t f = 0; f < HKI_COUNT(families); f++) {
-        CHECK(s, can(HKI_ALL_REDUCE, families[f][0]));
-        CHECK(s, can(HKI_REDUCE_SCATTER, families[f][1]));
-        CHECK(s, can(HKI_ALL_GATHER, families[f][2]));
+        CHECK(s, hki_algo_find(HKI_ALL_REDUCE, families[f][0]));
+        CHECK(s, hki_algo_find(HKI_REDUCE_SCATTER, families[f][1]));
+        CHECK(s, hki_algo_find(HKI_ALL_GATHER, families[f][2]));
         for (size_t each = 1; each < 4000; each = each * 7 + 3) {
             const size_t n = each * (size_t)s->ranks;
             float *x = malloc(n * 4), *a = malloc(n * 4), *b = malloc(n * 4);
@@ -721,7 +721,6 @@ static void leaver(member *s)
  * rounds. */
 static void counted(member *s)
 {
-    if (!can(HKI_ALL_REDUCE, "ring") || !can(HKI_ALL_GATHER, "bruck")) return;
     const size_t n = (size_t)64 * (size_t)s->ranks * 10;
     float *x = calloc(n, 4), *y = calloc(n, 4);
     hk_options o = HK_OPTIONS_INIT;

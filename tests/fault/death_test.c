@@ -81,7 +81,6 @@ static void kill_one(const char *transport, size_t n, int signal, int victim, co
 
 static void killed_over_shm(void **state)
 {
-    SKIP_IF(!built_with("shm"), "built without shared memory");
     for (int k = 0; k < 4; k++)
         kill_one("shm", k % 2 ? 1000000 : 10, SIGKILL, k, "HK_PEER_LOST");
     shared_buffers = true; /* the dead rank may have been storing into memory of others, and they
@@ -93,7 +92,6 @@ static void killed_over_shm(void **state)
 
 static void killed_over_tcp(void **state)
 {
-    SKIP_IF(!built_with("tcp"), "built without TCP");
     for (int k = 0; k < 4; k++)
         kill_one("tcp", k % 2 ? 1000000 : 10, SIGKILL, k, "HK_PEER_LOST");
 }
@@ -107,7 +105,7 @@ static void killed_in_containers(void **state)
     SKIP_IF(refused, "needs root and PID namespaces");
     each = loop_in_container;
     kill_one("auto", 10, SIGKILL, 2, "HK_PEER_LOST");
-    if (built_with("tcp")) kill_one("tcp", 10, SIGKILL, 1, "HK_PEER_LOST");
+    kill_one("tcp", 10, SIGKILL, 1, "HK_PEER_LOST");
     each = loop;
 }
 
@@ -116,8 +114,8 @@ static void stopped(void **state)
     setenv("HOCKET_TIMEOUT", "1", 1);
     setenv("HOCKET_ALGO", "ring", 1); /* where most ranks wait for one that waits itself */
     for (int k = 0; k < 4; k++) {
-        if (built_with("tcp")) kill_one("tcp", 1000, SIGSTOP, k, "HK_TIMEOUT");
-        if (built_with("shm")) kill_one("shm", 1000, SIGSTOP, k, "HK_TIMEOUT");
+        kill_one("tcp", 1000, SIGSTOP, k, "HK_TIMEOUT");
+        kill_one("shm", 1000, SIGSTOP, k, "HK_TIMEOUT");
     }
     unsetenv("HOCKET_ALGO");
     unsetenv("HOCKET_TIMEOUT");
@@ -127,8 +125,8 @@ static void stopped_for_too_long(void **state)
 {
     setenv("HOCKET_HEARTBEAT_TIMEOUT", "300ms", 1);
     for (int k = 0; k < 2; k++) {
-        if (built_with("tcp")) kill_one("tcp", 1000, SIGSTOP, k, "is stopped");
-        if (built_with("shm")) kill_one("shm", 1000, SIGSTOP, 2 + k, "is stopped");
+        kill_one("tcp", 1000, SIGSTOP, k, "is stopped");
+        kill_one("shm", 1000, SIGSTOP, 2 + k, "is stopped");
     }
     unsetenv("HOCKET_HEARTBEAT_TIMEOUT");
 }
@@ -151,7 +149,6 @@ static int computes(int rank, int ranks, int out)
 
 static void a_rank_that_computes_is_not_lost(void **state)
 {
-    SKIP_IF(!built_with("tcp"), "built without TCP");
     setenv("HOCKET_HEARTBEAT_TIMEOUT", "1500ms", 1);
     setenv("HOCKET_TRANSPORT", "tcp", 1);
     expect_job(3, computes, FINE, "");
@@ -184,7 +181,7 @@ static int dies_with_a_child(int rank, int ranks, int out)
 static void child_holds_descriptors(void **state)
 {
     world w;
-    for (int k = 0; k < 1 + built_with("tcp"); k++) {
+    for (int k = 0; k < 2; k++) {
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
         assert_int_equal(pipe2(test_ends, O_CLOEXEC), 0);
         start(&w, 3, dies_with_a_child);
@@ -224,7 +221,7 @@ static void a_rank_that_computes_hides_no_death(void **state)
 {
     world w;
     assert_int_equal(pipe2(heard, O_CLOEXEC), 0);
-    for (int k = 0; k < 1 + built_with("tcp"); k++) {
+    for (int k = 0; k < 2; k++) {
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
         run_world(&w, 4, waits_for_another);
         for (int r = 0; r < 4; r++)
@@ -263,7 +260,7 @@ static void killed_at_any_time(void **state)
     char line[64], text[32];
     for (int k = 0; k < rounds(10); k++) {
         const int ranks = k % 2 ? 6 : 4, victim = k * 7 % ranks;
-        setenv("HOCKET_TRANSPORT", k % 2 && built_with("tcp") ? "tcp" : "auto", 1);
+        setenv("HOCKET_TRANSPORT", k % 2 ? "tcp" : "auto", 1);
         start(&w, ranks, different_calls);
         for (int r = 0; r < ranks; r++)
             hear(r, line, sizeof line);
@@ -310,7 +307,7 @@ static int ends_because_of_another(int rank, int ranks, int out)
 static void who_ends_because_of_a_death_is_not_blamed(void **state)
 {
     world w;
-    for (int k = 0; k < 1 + built_with("tcp"); k++) {
+    for (int k = 0; k < 2; k++) {
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
         run_world(&w, 3, ends_because_of_another);
         expect(&w, 0, FINE, "rank 2 (host");
@@ -347,7 +344,7 @@ static void who_died_before_is_not_waited_for(void **state)
     world w;
     char text[32];
     assert_int_equal(pipe2(heard, O_CLOEXEC), 0);
-    for (int k = 0; k < 2 + 2 * built_with("tcp"); k++) {
+    for (int k = 0; k < 4; k++) {
         early = k % 2 * 2;
         setenv("HOCKET_TRANSPORT", k / 2 ? "tcp" : "auto", 1);
         run_world(&w, 4, meets_again);
@@ -378,7 +375,7 @@ static int ends_early(int rank, int ranks, int out)
 static void who_ends_early_is_not_lost(void **state)
 {
     world w;
-    for (int k = 0; k < 1 + built_with("tcp"); k++) {
+    for (int k = 0; k < 2; k++) {
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
         run_world(&w, 2, ends_early);
         expect(&w, 0, FINE, "fine");
@@ -390,7 +387,7 @@ static void who_ends_early_is_not_lost(void **state)
 static void a_group_is_used_after_a_death(void **state)
 {
     world w;
-    for (int k = 0; k < 1 + built_with("tcp"); k++) {
+    for (int k = 0; k < 2; k++) {
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
         run_world(&w, 3, uses_a_group_late);
         expect(&w, 0, 86, NULL);

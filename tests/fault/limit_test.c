@@ -173,7 +173,6 @@ static void each_operation(const char *transport)
 {
     static trial trials[2 * WHATS];
     int n = 0;
-    SKIP_IF(!built_with(transport), "built without this transport");
     for (int what = 0; what < WHATS; what++)
         for (int in_time = 0; in_time <= (what < SPLIT); in_time++, n++) {
             trials[n] = (trial){.what = what, .transport = transport, .in_time = in_time};

@@ -246,5 +246,5 @@ int main(int argc, char **argv)
     int failures = cmocka_run_group_tests(both, NULL, NULL);
     failures += cmocka_run_group_tests(shm, NULL, NULL);
     setenv("HOCKET_TRANSPORT", "tcp", 1);
-    return failures + (built_with("tcp") ? cmocka_run_group_tests(both, NULL, NULL) : 0);
+    return failures + cmocka_run_group_tests(both, NULL, NULL);
 }

@@ -12,7 +12,7 @@
  *     mismatch_test SEED         another sample
  *     mismatch_test all          everything
  *     mismatch_test all tcp      the same over one transport: shm, tcp, both, threads */
-#include "built.h"
+#include "algo/algo.h"
 #include "os/os.h"
 #include "values.h"
 #include "test.h"
@@ -561,7 +561,7 @@ static void *worker(void *arg)
         const trial *t = &list[k];
         hk_comm *comms[RANKS];
         hk_config config = HK_CONFIG_INIT;
-        config.transport = k % 2 && built_with("tcp") ? "tcp" : "auto";
+        config.transport = k % 2 ? "tcp" : "auto";
         if (hk_comm_create_local_config(comms, t->ranks, &config)) abort();
         for (int r = 0; r < t->ranks; r++) {
             m[r].t = t;
@@ -688,8 +688,7 @@ static void report(const char *transport)
 
 static void matrix(const char *transport, unsigned one_in)
 {
-    const bool tcp = strcmp(transport, "shm") != 0;
-    SKIP_IF(LIGHT || (tcp && !built_with("tcp")), "sanitized or emulated build, or no TCP");
+    SKIP_IF(LIGHT, "sanitized or emulated build");
     setenv("HOCKET_TRANSPORT", strcmp(transport, "tcp") ? "auto" : "tcp", 1);
     memset(total, 0, sizeof *total);
     list_trials(one_in);

@@ -14,7 +14,7 @@
 /* All ranks do that and end well, over each transport there is. */
 static void all_fine(int ranks, body run)
 {
-    for (int k = 0; k < 1 + built_with("tcp"); k++) {
+    for (int k = 0; k < 2; k++) {
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
         expect_job(ranks, run, FINE, NULL);
     }
@@ -86,15 +86,8 @@ static int other_version(int rank, int ranks, int out)
 
 static void settings_differ(void **state)
 {
-    world w;
-    const bool both = can(HKI_ALL_REDUCE, "ring") && can(HKI_ALL_REDUCE, "circulant");
-    if (both) {
-        run_world(&w, 3, other_algorithm);
-    }
-    for (int r = 0; both && r < 3; r++)
-        expect(&w, r, FAILED, "HOCKET_ALGO differs: 'all_reduce:ring' on rank 0");
-    run_world(&w, 2, other_version);
-    expect_all(&w, FAILED, "wire version differs: 2 on rank 0");
+    expect_job(3, other_algorithm, FAILED, "HOCKET_ALGO differs: 'all_reduce:ring' on rank 0");
+    expect_job(2, other_version, FAILED, "wire version differs: 2 on rank 0");
 }
 
 /* Ranks with other CPUs, kernels and executors than the rest choose the same algorithms. */
@@ -179,7 +172,7 @@ static void disagreed(void **state)
     static const size_t blocks[] = {0, 1, 12, 256, 16384, 32768, 262144};
     world w;
     char text[120];
-    for (int k = 0; k < 1 + built_with("tcp"); k++) {
+    for (int k = 0; k < 2; k++) {
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
         run_world(&w, 3, other_function);
         expect_all(&w, FINE, "user op 0x2");
@@ -232,7 +225,7 @@ static void late(void **state)
     world w;
     setenv("HOCKET_STALL", "100ms", 1);
     setenv("HOCKET_DEBUG", "WARN", 1);
-    for (int k = 0; k < 1 + built_with("tcp"); k++) {
+    for (int k = 0; k < 2; k++) {
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
         assert_int_equal(pipe(warnings), 0);
         start(&w, 4, waited_for);
@@ -311,7 +304,6 @@ static int comes_late(int rank, int ranks, int out)
 
 static void early_destroy(void **state)
 {
-    SKIP_IF(!can(HKI_ALL_REDUCE, "one_shot"), "built without one_shot");
     assert_int_equal(pipe(given_up), 0);
     for (int k = 0; k < 2; k++) {
         shared_buffers = k;
@@ -658,7 +650,6 @@ static int mixed(int rank, int ranks, int out)
 
 static void mixed_job(void **state)
 {
-    SKIP_IF(!built_with("tcp") || !built_with("shm"), "built without TCP or shared memory");
     for (int ranks = 2; ranks <= 7; ranks++) {
         expect_job(ranks, mixed, FINE, NULL);
     }
@@ -691,7 +682,6 @@ static void woken(void **state)
 {
     static const char *const transports[] = {"shm", "tcp"};
     for (int t = 0; t < 2; t++) {
-        if (!built_with(transports[t])) continue;
         setenv("HOCKET_TRANSPORT", transports[t], 1);
         for (int ranks = 2; ranks <= 5; ranks++) {
             expect_job(ranks, sleeps, FINE, NULL);
@@ -802,7 +792,6 @@ static int registers(int rank, int ranks, int out)
 
 static void registered(void **state)
 {
-    SKIP_IF(!built_with("shm"), "built without shared memory");
     for (int ranks = 2; ranks <= 4; ranks++) {
         expect_job(ranks, registers, FINE, NULL);
     }

@@ -51,7 +51,7 @@ static int last_broadcast(int rank, int ranks, int out)
 static void run(ending how)
 {
     world w;
-    SKIP_IF(!shaped || !built_with("tcp"), "needs TCP, a network namespace (root) and tc");
+    SKIP_IF(!shaped, "needs a network namespace (root) and tc");
     end = how;
     run_world(&w, 2, last_broadcast);
     expect(&w, 0, FINE, NULL);

@@ -3,7 +3,7 @@
 #ifndef TEST_MEMBERS_H
 #define TEST_MEMBERS_H
 
-#include "built.h"
+#include "algo/algo.h"
 #include "test.h"
 
 #include <hocket/train.h>
@@ -90,7 +90,7 @@ static inline void with_config(int ranks, void (*run)(member *), hk_config confi
     config.transport = "auto";
     run_members(ranks, &config, run);
     config.transport = "tcp";
-    if (built_with("tcp")) run_members(ranks, &config, run);
+    run_members(ranks, &config, run);
 }
 
 static inline void with(int ranks, void (*run)(member *))

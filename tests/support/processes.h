@@ -5,7 +5,7 @@
 #ifndef TEST_PROCESSES_H
 #define TEST_PROCESSES_H
 
-#include "built.h"
+#include "algo/algo.h"
 #include "test.h"
 
 #include <fcntl.h>
