@@ -10,13 +10,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 
 CMOCKA = """
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-#include <unistd.h>
-#include <cmocka.h>
-#include "skip.h"
+#include "test.h"
 static void good(void **state) {}
 static void good_skip(void **state) { SKIP_IF(1, "needs root"); }
 static void bad(void **state) { fail(); }

@@ -6,9 +6,6 @@
 #include "plan/check.h"
 #include "test.h"
 
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 #include <time.h>
 
 enum { RANKS = LIGHT ? 17 : MOST_RANKS, THOROUGH = !LIGHT };

@@ -3,8 +3,6 @@
 #include "base/escape.h"
 #include "test.h"
 
-#include <string.h>
-
 static void each_syntax_is_escaped(void **state)
 {
     static const char *const cases[][4] = {

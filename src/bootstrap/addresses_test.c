@@ -4,9 +4,6 @@
 #include "os/os.h"
 #include "test.h"
 
-#include <stdio.h>
-#include <string.h>
-
 #define MBIT UINT64_C(125000)
 
 /* This machine: a management network, a fast one, one of unknown speed, Docker's bridge. */

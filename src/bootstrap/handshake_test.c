@@ -4,8 +4,6 @@
 #include "base/wire.h"
 #include "test.h"
 
-#include <stdio.h>
-
 enum { RANKS = 4, ME = 2, ROW = HKI_HANDSHAKE_HELLO };
 
 static void heads(void **state)

@@ -3,10 +3,6 @@
 #include "bootstrap/launch.h"
 #include "test.h"
 
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-
 /* Replaces the environment by "NAME=value,...". The value '@' stands for `task`. */
 static void set_environment(const char *common, const char *own, const char *task)
 {

@@ -5,12 +5,6 @@
 #include "bootstrap/handshake.h"
 #include "test.h"
 
-#include <stdio.h>
-#include <string.h>
-#include <unistd.h>
-
-#include <sys/wait.h>
-
 enum { RANKS = 4, MINE = 3, NOW_US = 5000000, LATER_US = 150000 };
 
 static const hki_rendezvous_address place = {.job = 77, .port = 6000, .ranks = RANKS};

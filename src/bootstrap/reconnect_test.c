@@ -6,10 +6,6 @@
 #include "os/os.h"
 #include "test.h"
 
-#include <stdio.h>
-#include <sys/wait.h>
-#include <unistd.h>
-
 enum { PAUSE_US = 5600000, TIMEOUT_US = 30000000 };
 enum { LOCAL, TCP_PLAIN, TCP_NO_SECRET, TCP_SECRET, TRANSPORTS };
 /* Points 0 to 2 are the rank's waits: for the connection, the authentication and the identity. */

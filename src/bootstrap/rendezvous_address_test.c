@@ -5,8 +5,6 @@
 #include "test.h"
 
 #include <errno.h>
-#include <stdio.h>
-#include <string.h>
 #include <sys/resource.h>
 
 static bool no_work(void *arg) { return false; }

@@ -7,11 +7,8 @@
 #include "test.h"
 
 #include <signal.h>
-#include <string.h>
-#include <unistd.h>
 
 #include <sys/resource.h>
-#include <sys/wait.h>
 
 enum { RANKS = 3, LIMIT_US = 20000000, IN_A_ROW = 64 /* accepted at once */ };
 

@@ -9,10 +9,7 @@
 #include "test.h"
 
 #include <errno.h>
-#include <stdlib.h>
 #include <sys/socket.h>
-#include <sys/wait.h>
-#include <unistd.h>
 
 enum { LIMIT_US = 20000000, JOB = 0x5eed };
 

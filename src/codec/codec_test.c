@@ -9,8 +9,6 @@
 
 #include <float.h>
 #include <math.h>
-#include <stdio.h>
-#include <stdlib.h>
 
 enum { LARGE = LIGHT ? 10007 : 1000003, SLACK = 64, GUARD = 0xa5 };
 

@@ -2,9 +2,6 @@
 #include "comm/comm.h"
 #include "test.h"
 
-#include <stdlib.h>
-#include <string.h>
-
 static const char *const variables[] = {"HOCKET_TIMEOUT",    "HOCKET_TRANSPORT", "HOCKET_EXECUTOR",
                                         "HOCKET_SLOT_BYTES", "HOCKET_ALGO",      "HOCKET_PACE"};
 

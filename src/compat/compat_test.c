@@ -5,8 +5,6 @@
 #include "test.h"
 
 #include <hocket/unstable/plan.h>
-#include <stdio.h>
-#include <string.h>
 
 /* Returns the name of the operation that a trace file stores as `number`. */
 static const char *stored_operation(uint8_t number, const char *algorithm)

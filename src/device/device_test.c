@@ -8,7 +8,6 @@
 #include "test.h"
 
 #include <sys/mman.h>
-#include <unistd.h>
 
 enum { BYTES = 1 << 20, GPU = 1 /* the number of the false one */ };
 

@@ -8,11 +8,7 @@
 #include "test.h"
 
 #include <signal.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 #include <sys/resource.h>
-#include <unistd.h>
 
 enum { OPS = 15, FEW = 7 };
 
@@ -78,7 +74,6 @@ static uint8_t *written(uint64_t n, size_t *len)
 static void reads_what_was_written(void **state)
 {
     const uint64_t counts[] = {0, 1, FEW, HKI_TRACE_ROOM, HKI_TRACE_ROOM + 1, 3 * HKI_TRACE_ROOM};
-    (void)state;
     for (unsigned k = 0; k < HKI_COUNT(counts); k++) {
         size_t len;
         uint8_t *bytes = written(counts[k], &len);
@@ -106,7 +101,6 @@ static void every_cut_is_refused(void **state)
 {
     size_t len;
     uint8_t *bytes = written(FEW, &len);
-    (void)state;
     for (size_t n = 0; n < len; n++) {
         hk_tool_trace t;
         char error[HK_TOOL_TEXT] = "";
@@ -126,7 +120,6 @@ static void every_changed_byte_is_refused(void **state)
 {
     size_t len;
     uint8_t *bytes = written(FEW, &len);
-    (void)state;
     for (size_t i = 0; i < len; i++)
         for (int bit = 0; bit < 8; bit++) {
             hk_tool_trace t;
@@ -144,7 +137,6 @@ static void what_cannot_be_written_is_counted(void **state)
     const hk_tool_trace head = {.uid = 1, .ranks = 1};
     const hk_tool_event e = event(0);
     struct rlimit old, tight;
-    (void)state;
     getrlimit(RLIMIT_FSIZE, &old);
     tight = old;
     tight.rlim_cur = HKI_TRACE_HEAD + HKI_TRACE_ROOM * HKI_TRACE_EVENT + 1000;
@@ -170,7 +162,6 @@ static void what_cannot_be_written_is_counted(void **state)
 static void quantiles_are_right_within_a_bin(void **state)
 {
     static hki_histogram h;
-    (void)state;
     assert_int_equal(hki_histogram_at(&h, 0.5), 0);
     for (uint64_t v = 1; v < (uint64_t)1 << 41; v = v + v / 5 + 1) {
         memset(&h, 0, sizeof h);

@@ -5,8 +5,6 @@
 #include "os/os.h"
 #include "test.h"
 
-#include <unistd.h>
-
 typedef struct counter {
     hki_poller poller; /* first: a poller is its counter */
     int left;          /* steps to go */

@@ -3,15 +3,7 @@
  * Failures as rank 0 of three detects them, at times that the test gives. What the other ranks
  * publish is on a board that the test makes. */
 #include "failure/failure.h"
-
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdio.h>
-#include <string.h>
-#include <unistd.h>
-
-#include <cmocka.h>
+#include "test.h"
 
 enum { RANKS = 3, MANY = 1000, LIMIT_US = 1000000, BEGIN_US = 5000000, SETTLE_US = 50000 };
 

@@ -6,7 +6,6 @@
 #include "test.h"
 
 #include <hocket/unstable/plan.h>
-#include <stdio.h>
 
 static char error[HK_TOOL_TEXT];
 

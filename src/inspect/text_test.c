@@ -7,10 +7,6 @@
 #include "inspect/text.h"
 #include "test.h"
 
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-
 static world_plans plans;
 static hki_plan parsed;
 static char text[1 << 20], error[HKI_TEXT_ERROR];

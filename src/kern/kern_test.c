@@ -8,10 +8,6 @@
 
 #include <float.h>
 #include <math.h>
-#include <pthread.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 
 #if defined(__x86_64__)
 __extension__ typedef __float128 quad;

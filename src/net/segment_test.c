@@ -4,21 +4,15 @@
 #include "net/segment.h"
 
 #include "os/os.h"
+#include "test.h"
 
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <string.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
-#include <unistd.h>
-
-#include <cmocka.h>
 
 /* From now on madvise(MADV_REMOVE) does nothing in this process and returns `error`; 0: it claims
  * success. */
@@ -55,7 +49,6 @@ static void use_again(void)
 
 static void test_reuse(void **state)
 {
-    (void)state;
     use_again();
     refuse_to_remove(0);
     use_again();

@@ -4,11 +4,7 @@
 #include "test.h"
 
 #include <errno.h>
-#include <pthread.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <sys/stat.h>
-#include <unistd.h>
 
 enum { WRITERS = 4, UPDATES = 10 };
 

@@ -8,9 +8,6 @@
 #include "test.h"
 
 #include <math.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 
 enum { SLOTS = 2, MUTANT_RANKS = 5, MUTANTS = LIGHT ? 150 : 1500 };
 

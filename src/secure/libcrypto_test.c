@@ -5,8 +5,6 @@
 #include "os/os.h"
 #include "test.h"
 
-#include <stdlib.h>
-
 enum { MOST = 131072 };
 
 typedef struct library {

@@ -6,9 +6,6 @@
 #include "os/os.h"
 #include "test.h"
 
-#include <stdio.h>
-#include <stdlib.h>
-
 enum { ONE = HKI_NOISE_1, TWO = HKI_NOISE_2, THREE = HKI_NOISE_3, ALL = ONE + TWO + THREE };
 
 static const hki_sodium *sodium;

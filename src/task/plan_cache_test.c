@@ -2,8 +2,6 @@
 #include "task/plan_cache.h"
 #include "test.h"
 
-#include <string.h>
-
 enum { PLACES = HKI_CACHE_SETS * HKI_CACHE_WAYS };
 
 static hki_cache cache;

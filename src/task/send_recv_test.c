@@ -6,10 +6,6 @@
 #include "base/wire.h"
 #include "test.h"
 
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-
 enum { SLOT_BYTES = 64, TRANSCRIPT_BYTES = 1 << 16, SEEDS = 1000 };
 
 static hki_world world;

@@ -5,10 +5,6 @@
 #include "tune/choose.h"
 #include "test.h"
 
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-
 static const hki_algo *chosen(hki_op op, hki_where where, const hki_layout *l, hk_dtype dtype,
                               size_t bytes, bool strict, bool commutes)
 {

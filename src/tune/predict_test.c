@@ -5,8 +5,6 @@
 #include "tune/predict.h"
 #include "test.h"
 
-#include <stdio.h>
-
 enum { SLOT = 512 << 10 };
 
 static world_plans plans;

@@ -6,8 +6,6 @@
 #include "tune/choose.h"
 #include "test.h"
 
-#include <stdlib.h>
-
 #define HEAD "hocket tune 1, 2 CPUs: A CPU @ 2 GHz\n"
 
 static const hki_tuned_machine machine = {2, "A CPU  @ 2 GHz "};

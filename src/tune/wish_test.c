@@ -4,8 +4,6 @@
 #include "tune/choose.h"
 #include "test.h"
 
-#include <string.h>
-
 static const char *chosen(const char *text, hki_op op)
 {
     hki_forced f;

@@ -6,12 +6,7 @@
 #include "values.h"
 
 #include <hocket/hocket.h>
-#include <pthread.h>
 #include <stdatomic.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <sys/wait.h>
-#include <unistd.h>
 
 static void everywhere(void (*body)(member *))
 {

@@ -5,11 +5,7 @@
  */
 #include "members.h"
 
-#include <pthread.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <sys/mman.h>
-#include <unistd.h>
 
 /* An operation on i32 or, of one byte, u8. Vector variants: each rank's block has `count`. */
 static hk_status call(hk_comm *comm, hki_op op, const void *in, void *out, size_t count,

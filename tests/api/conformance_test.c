@@ -8,10 +8,6 @@
 #include "values.h"
 #include "test.h"
 
-#include <pthread.h>
-#include <stdio.h>
-#include <stdlib.h>
-
 #define GUARD 64
 
 typedef struct job {

@@ -4,11 +4,6 @@
  * of all lengths. A fault that needs chance shows after many rounds (ROUNDS=1000). Ranks are
  * threads. */
 #include "members.h"
-#include "rounds.h"
-
-#include <pthread.h>
-#include <stdio.h>
-#include <unistd.h>
 
 static uint32_t draw(uint64_t *chance, uint32_t below)
 {

@@ -6,9 +6,6 @@
 #include "members.h"
 
 #include <math.h>
-#include <pthread.h>
-#include <stdio.h>
-#include <stdlib.h>
 
 enum { MOST_RANKS = 8, MOST = 20011 };
 static uint64_t inputs[MOST_RANKS][MOST], outputs[MOST_RANKS][MOST]; /* room for any type */

@@ -4,7 +4,6 @@
 
 #include "os/os.h"
 
-#include <pthread.h>
 #include <stdatomic.h>
 #include <sys/mman.h>
 #include <sys/socket.h>

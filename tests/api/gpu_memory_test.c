@@ -7,13 +7,8 @@
 #include "test.h"
 
 #include <hocket/hocket.h>
-#include <pthread.h>
 #include <signal.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <sys/mman.h>
-#include <sys/wait.h>
-#include <unistd.h>
 
 enum { RANKS = 2, N = 6, BYTES = 1 << 20 };
 #define DRIVER BINARY_DIR "/false_cuda/libcuda.so.1"

@@ -8,9 +8,6 @@
 #include "tune/choose.h"
 #include "test.h"
 
-#include <stdio.h>
-#include <stdlib.h>
-
 enum { LAYOUTS = LIGHT ? 100 : 2000 };
 enum { MOST = 64, SLOTS = 8 };
 

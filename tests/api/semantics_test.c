@@ -9,10 +9,6 @@
 
 #include "os/os.h"
 
-#include <pthread.h>
-#include <stdio.h>
-#include <stdlib.h>
-
 /* ---- Requests */
 
 enum { MANY = 64, BIG = 2500000 };

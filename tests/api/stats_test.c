@@ -9,14 +9,8 @@
 #include "diag/trace_form.h"
 
 #include <hocket/unstable/plan.h>
-#include <dirent.h>
-#include <pthread.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 #include <sys/stat.h>
 #include <time.h>
-#include <unistd.h>
 
 enum { RANKS = 4, LATE = 2, CALLS = 9, COUNT = 1000 };
 
@@ -162,7 +156,6 @@ static void late_rank_is_named(const char *arguments)
 
 static void a_late_rank_is_seen(void **state)
 {
-    (void)state;
     watched(RANKS, "auto", late_rank);
     late_rank_is_named("");
     for (int r = 0; r < RANKS; r++) {
@@ -181,7 +174,6 @@ static void a_late_rank_is_seen(void **state)
 
 static void a_late_rank_is_seen_over_tcp(void **state)
 {
-    (void)state;
     watched(RANKS, "tcp", late_rank);
     late_rank_is_named("");
     assert_int_equal(final_stats[0].timed, 0); /* others' entries are not seen */
@@ -218,7 +210,6 @@ static void set_off(int rank, int64_t by_ns)
 static void clocks_are_aligned(void **state)
 {
     char text[16384];
-    (void)state;
     watched(RANKS, "auto", late_rank);
     set_off(1, 7200000000000);
     set_off(3, final_stats[3].elapsed_ns > 1000
@@ -273,7 +264,6 @@ static bool encloses(const hk_tool_event *a, const hk_tool_event *b)
 
 static void events_are_as_they_were(void **state)
 {
-    (void)state;
     watched(RANKS, "auto", all_kinds);
     for (int r = 0; r < RANKS; r++) {
         hk_tool_event e[100];
@@ -311,7 +301,6 @@ static void failures_are_events(void **state)
 {
     hk_tool_event e[20];
     char text[16384];
-    (void)state;
     watched(2, "auto", failing);
     size_t n = events_of(0, e, 20);
     for (size_t i = 0; i < n; i++)
@@ -332,7 +321,6 @@ static void many(member *s)
 static void nothing_is_lost(void **state)
 {
     static hk_tool_event e[30000];
-    (void)state;
     watched(2, "auto", many);
     for (int r = 0; r < 2; r++) {
         size_t spans = 0, operations = 0, calls = 0;
@@ -358,7 +346,6 @@ static void unseen(member *s)
 
 static void off_costs_and_counts_nothing(void **state)
 {
-    (void)state;
     empty_folder();
     measured(2, "auto", unseen);
     const hk_stats_t *s = &final_stats[0];
@@ -385,7 +372,6 @@ static void old_callers_are_given_what_they_know(void **state)
     struct {
         hk_stats_t s;
     } room;
-    (void)state;
     setenv("HOCKET_TRACE", folder, 1);
     assert_int_equal(hk_comm_create_local(&comm, 1), HK_OK);
     unsetenv("HOCKET_TRACE");
@@ -401,7 +387,6 @@ static void old_callers_are_given_what_they_know(void **state)
 static void lost_spans_are_counted(void **state)
 {
     char text[16384];
-    (void)state;
     watched(1, "auto", too_many_spans);
     assert_int_equal(final_stats[0].trace_dropped, 1);
     assert_int_equal(report("", text, sizeof text), 0);

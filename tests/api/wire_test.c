@@ -6,7 +6,6 @@
 #include "processes.h"
 
 #include <math.h>
-#include <pthread.h>
 
 #if defined __SANITIZE_THREAD__
 enum { LONG = 10007, MANY = 50 };

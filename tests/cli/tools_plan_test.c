@@ -6,11 +6,6 @@
 
 #include <hocket/unstable/plan.h>
 
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-#include <sys/wait.h>
-
 static char error[HK_TOOL_TEXT];
 static char text[1 << 18], broken[1 << 18];
 

@@ -2,7 +2,6 @@
  *
  * What survivors say of a rank that is killed or stopped. */
 #include "processes.h"
-#include "rounds.h"
 
 #include <poll.h>
 #include <sched.h>

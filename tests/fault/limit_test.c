@@ -6,10 +6,6 @@
 #include "members.h"
 #include "os/os.h"
 
-#include <pthread.h>
-#include <stdio.h>
-#include <stdlib.h>
-
 enum { SHORT_US = 400000, LONG_US = 60000000, COUNT = 1000 };
 
 /* What has a limit: collectives, and what follows here. Creating a communicator has that of its

@@ -17,13 +17,7 @@
 #include "values.h"
 #include "test.h"
 
-#include <pthread.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 #include <sys/mman.h>
-#include <sys/wait.h>
-#include <unistd.h>
 
 enum { RANKS = 5, WORLDS = 16, SLOT_BYTES = 16384, SECONDS = 20 };
 

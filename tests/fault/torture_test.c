@@ -7,11 +7,6 @@
 #include "base/base.h"
 #include "test.h"
 
-#include <pthread.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-
 /* ---- One allocation after the other */
 
 /* A scene is set up before each try and torn down after it. */
@@ -311,7 +306,7 @@ static hk_status use_child(hk_status status)
 }
 
 static hk_status split(void) { return use_child(hk_comm_split(comms[0], 0, 0, &child)); }
-static hk_status dup(void) { return use_child(hk_comm_dup(comms[0], &child)); }
+static hk_status dup_comm(void) { return use_child(hk_comm_dup(comms[0], &child)); }
 static hk_status create_group(void)
 {
     return use_child(hk_comm_create_group(comms[0], (int[]){0}, 1, 5, &child));
@@ -328,7 +323,7 @@ static hk_status allocate(void)
 static void test_derived(void **state)
 {
     torture(&(scene){"hk_comm_split", one_rank, split, no_ranks, HK_NO_MEMORY});
-    torture(&(scene){"hk_comm_dup", one_rank, dup, no_ranks, HK_NO_MEMORY});
+    torture(&(scene){"hk_comm_dup", one_rank, dup_comm, no_ranks, HK_NO_MEMORY});
     torture(&(scene){"hk_comm_create_group", one_rank, create_group, no_ranks, HK_NO_MEMORY});
     torture(&(scene){"hk_mem_alloc", one_rank, allocate, no_ranks, HK_NO_MEMORY});
 }

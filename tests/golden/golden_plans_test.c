@@ -8,10 +8,6 @@
 #include "inspect/text.h"
 #include "test.h"
 
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-
 static world_plans plans;
 static char now[1 << 18], golden[1 << 18];
 static unsigned compared, differing, missing;

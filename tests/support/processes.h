@@ -11,13 +11,7 @@
 #include <fcntl.h>
 #include <hocket/hocket.h>
 #include <signal.h>
-#include <stdbool.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-#include <sys/wait.h>
 #include <time.h>
-#include <unistd.h>
 
 #define MAX 16
 enum { FINE = 0, FAILED = 9 };

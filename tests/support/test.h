@@ -1,24 +1,51 @@
 /* SPDX-License-Identifier: Apache-2.0
- * cmocka with the headers that it needs, and helpers for any test. */
+ * cmocka with the common system headers, and helpers for any test. */
 #ifndef TEST_TEST_H
 #define TEST_TEST_H
-
-#include "light.h"
-#include "skip.h"
 
 #include <dirent.h>
 #include <pthread.h>
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
+#include <sys/wait.h>
+#include <unistd.h>
 
 #include <cmocka.h>
 
+/* A sanitizer or an emulator makes the code many times slower, so tests try fewer combinations. */
+#if defined __SANITIZE_THREAD__ || defined __SANITIZE_ADDRESS__ || defined TEST_EMULATED
+enum { LIGHT = 1 };
+#else
+enum { LIGHT = 0 };
+#endif
+
+/* Skips a cmocka test with a reason, which `make check` prints in its summary.
+ * Only for something that the machine or the build lacks, never for a failure of hocket. */
+#define SKIP_IF(condition, reason)                                                                 \
+    do {                                                                                           \
+        if (condition) {                                                                           \
+            print_message("SKIP: %s\n", reason);                                                   \
+            skip();                                                                                \
+        }                                                                                          \
+    } while (0)
+
 /* An assertion for other threads and child processes, which must not longjmp into cmocka. */
 #define MUST(x) ((x) ? (void)0 : (fprintf(stderr, "%s:%d: %s\n", __FILE__, __LINE__, #x), abort()))
+
+/* How often a test repeats what depends on chance. ROUNDS=1000 build/tests/NAME_test repeats it
+ * more often. */
+static inline int rounds(int usual)
+{
+    const char *given = getenv("ROUNDS");
+    const int n = given ? atoi(given) : 0;
+    return n > 0 ? n : usual;
+}
 
 /* Calls `run` on each of `count` items of `size` bytes, in a thread each, and joins them. */
 static inline void run_in_threads(void *(*run)(void *), void *items, size_t size, int count)

@@ -7,7 +7,6 @@
 #include "members.h"
 
 #include <math.h>
-#include <stdlib.h>
 
 static hk_local_sgd *local_of(member *s, const hk_param *params, void *const *values, size_t n,
                               const hk_local_sgd_config *config)

@@ -5,7 +5,6 @@
 #include "train_state_0.2/scenario.h"
 
 #include <math.h>
-#include <string.h>
 
 enum { COUNT = 1500, PARAMS = 6, EVERY = 4 };
 

@@ -6,8 +6,6 @@
 #include "members.h"
 #include "values.h"
 
-#include <stdlib.h>
-
 static hk_buckets *buckets_of(member *s, const hk_param *params, size_t n,
                               const hk_buckets_config *config)
 {
@@ -656,7 +654,6 @@ static void end_inside(void *arg, hk_status status)
 /* A callback cannot wait: to end a step there loses nothing of it. */
 static void test_ended_in_callback(void **state)
 {
-    (void)state;
     hk_comm *comm = NULL;
     hk_buckets *b = NULL;
     hk_request *request = NULL;

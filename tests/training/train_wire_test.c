@@ -6,8 +6,6 @@
 #include "members.h"
 
 #include <math.h>
-#include <stdlib.h>
-#include <string.h>
 
 enum { N = 5, STEPS = 20, MOST = 5003, STATE_HEAD = 16 };
 

@@ -4,12 +4,7 @@
 #include "net/tcp/frame.h"
 
 #include "base/wire.h"
-
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-
-#include <cmocka.h>
+#include "test.h"
 
 static const hki_frame data = {.kind = HKI_FRAME_DATA,
                                .bytes = 70000,

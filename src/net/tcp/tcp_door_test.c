@@ -2,19 +2,12 @@
  * Who is let in by the port of a process whose job has a key. The test holds the other ends. */
 #include "net/control/board.h"
 #include "net/tcp/tcp_door.h"
-#include "skip.h"
+#include "test.h"
 
 #include "os/os.h"
 
 #include <fcntl.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stdlib.h>
 #include <sys/socket.h>
-#include <sys/wait.h>
-#include <unistd.h>
-
-#include <cmocka.h>
 
 enum { TOKEN = 1000, LIMIT_US = 20000000, SENT = HKI_NOISE_1 + HKI_NOISE_3 };
 

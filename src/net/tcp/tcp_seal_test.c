@@ -2,17 +2,12 @@
  * What goes in at one end comes out at the other, and nothing else does, whatever somebody on the
  * way does to it. */
 #include "net/tcp/tcp_seal.h"
-#include "skip.h"
+#include "test.h"
 
 #include "os/os.h"
 #include "secure/libcrypto.h"
 
 #include <errno.h>
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stdlib.h>
-
-#include <cmocka.h>
 
 enum { MOST = 300000, WIRE = 2 * MOST };
 

@@ -3,12 +3,11 @@
  * Lanes over TCP between two ranks of one thread, over loopback; and what strangers can say on a
  * socket. Nothing waits: each end moves when it is asked to. */
 #include "net/tcp/pair_test.h"
-#include "skip.h"
+#include "test.h"
 
 #include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
-#include <stdio.h>
 
 #include <sys/resource.h>
 #include <sys/socket.h>

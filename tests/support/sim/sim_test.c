@@ -10,8 +10,6 @@
 #include "test.h"
 
 #include <math.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <time.h>
 
 enum { RANKS = 33, FILL = 0xa5, BEHIND = 256 }; /* BEHIND: bytes that are watched there */

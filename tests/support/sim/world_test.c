@@ -12,12 +12,7 @@
 #include "sim/world.h"
 
 #include "plan/reduction.h"
-#include "rounds.h"
 #include "test.h"
-
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 
 enum { SEEDS = LIGHT ? 200 : 1000 };
 enum { STEPS = 24, ARENA = 1 << 22, TRANSCRIPT_BYTES = 1 << 19, ELEM = 4 };
