@@ -3,6 +3,7 @@
  * Buffers as programs have them: none if there is nothing to send, overlapping ones, odd addresses,
  * and more than 2^31 elements. Ranks are threads; every case runs over shared memory and over TCP.
  */
+#include "collectives.h"
 #include "members.h"
 
 #include <sys/mman.h>
@@ -12,36 +13,14 @@ static hk_status call(hk_comm *comm, hki_op op, const void *in, void *out, size_
                       hk_dtype dtype, int root)
 {
     const size_t counts[RANKS_MAX] = {count, count, count, count};
-    switch (op) {
-    case HKI_ALL_REDUCE:
-        return hk_all_reduce(in, out, count, dtype, HK_SUM, comm, NULL, NULL);
-    case HKI_ALL_GATHER:
-        return hk_all_gather(in, out, count, dtype, comm, NULL, NULL);
-    case HKI_REDUCE_SCATTER:
-        return hk_reduce_scatter(in, out, count, dtype, HK_SUM, comm, NULL, NULL);
-    case HKI_BROADCAST:
-        return hk_broadcast(in, out, count, dtype, root, comm, NULL, NULL);
-    case HKI_REDUCE:
-        return hk_reduce(in, out, count, dtype, HK_SUM, root, comm, NULL, NULL);
-    case HKI_GATHER:
-        return hk_gather(in, out, count, dtype, root, comm, NULL, NULL);
-    case HKI_SCATTER:
-        return hk_scatter(in, out, count, dtype, root, comm, NULL, NULL);
-    case HKI_ALL_TO_ALL:
-        return hk_all_to_all(in, out, count, dtype, comm, NULL, NULL);
-    case HKI_ALL_GATHER_V:
-        return hk_all_gather_v(in, out, counts, NULL, dtype, comm, NULL, NULL);
-    case HKI_REDUCE_SCATTER_V:
-        return hk_reduce_scatter_v(in, out, counts, NULL, dtype, HK_SUM, comm, NULL, NULL);
-    case HKI_ALL_TO_ALL_V:
-        return hk_all_to_all_v(in, counts, NULL, out, counts, NULL, dtype, comm, NULL, NULL);
-    case HKI_GATHER_V:
-        return hk_gather_v(in, count, out, counts, NULL, dtype, root, comm, NULL, NULL);
-    case HKI_SCATTER_V:
-        return hk_scatter_v(in, counts, NULL, out, count, dtype, root, comm, NULL, NULL);
-    default:
-        return hk_barrier(comm, NULL, NULL);
-    }
+    const hki_call c = {.op = op,
+                        .root = (uint32_t)root,
+                        .dtype = dtype,
+                        .redop = HK_SUM,
+                        .count = count,
+                        .in_counts = counts,
+                        .out_counts = counts};
+    return call_collective(&c, in, out, comm, NULL, NULL);
 }
 
 /* ---- Nothing to send */

@@ -6,6 +6,7 @@
 #include "algo/algo.h"
 #include "net/transport.h"
 #include "values.h"
+#include "collectives.h"
 #include "test.h"
 
 #define GUARD 64
@@ -95,44 +96,21 @@ static void expect(const job *j, const shot *s, uint8_t *want)
 
 static hk_status call(const job *j, const shot *s, const void *in, void *out)
 {
-    const bool root = j->rank == s->root; /* only it needs all counts of gather_v and scatter_v */
-    const size_t *counts = root ? s->counts : NULL, *displs = root ? s->displs : NULL;
+    /* Only the root needs all counts of gather_v and scatter_v. */
+    const bool all = !hki_op_rooted(s->op) || j->rank == s->root;
+    const size_t *counts = all ? s->counts : NULL, *displs = all ? s->displs : NULL;
     hk_options options = HK_OPTIONS_INIT, *o = s->algo ? &options : NULL;
     if (o) o->algorithm = s->algo->name;
-    switch (s->op) {
-    case HKI_ALL_REDUCE:
-        return hk_all_reduce(in, out, s->count, s->dtype, s->redop, j->comm, o, NULL);
-    case HKI_ALL_GATHER:
-        return hk_all_gather(in, out, s->count, s->dtype, j->comm, o, NULL);
-    case HKI_REDUCE_SCATTER:
-        return hk_reduce_scatter(in, out, s->count, s->dtype, s->redop, j->comm, o, NULL);
-    case HKI_BROADCAST:
-        return hk_broadcast(in, out, s->count, s->dtype, s->root, j->comm, o, NULL);
-    case HKI_REDUCE:
-        return hk_reduce(in, out, s->count, s->dtype, s->redop, s->root, j->comm, o, NULL);
-    case HKI_GATHER:
-        return hk_gather(in, out, s->count, s->dtype, s->root, j->comm, o, NULL);
-    case HKI_SCATTER:
-        return hk_scatter(in, out, s->count, s->dtype, s->root, j->comm, o, NULL);
-    case HKI_ALL_TO_ALL:
-        return hk_all_to_all(in, out, s->count, s->dtype, j->comm, o, NULL);
-    case HKI_ALL_GATHER_V:
-        return hk_all_gather_v(in, out, s->counts, s->displs, s->dtype, j->comm, o, NULL);
-    case HKI_REDUCE_SCATTER_V:
-        return hk_reduce_scatter_v(in, out, s->counts, s->displs, s->dtype, s->redop, j->comm, o,
-                                   NULL);
-    case HKI_ALL_TO_ALL_V:
-        return hk_all_to_all_v(in, s->counts, s->displs, out, s->counts2, s->displs2, s->dtype,
-                               j->comm, o, NULL);
-    case HKI_GATHER_V:
-        return hk_gather_v(in, s->counts[j->rank], out, counts, displs, s->dtype, s->root, j->comm,
-                           o, NULL);
-    case HKI_SCATTER_V:
-        return hk_scatter_v(in, counts, displs, out, s->counts[j->rank], s->dtype, s->root, j->comm,
-                            o, NULL);
-    default:
-        return hk_barrier(j->comm, o, NULL);
-    }
+    const hki_call c = {.op = s->op,
+                        .root = (uint32_t)s->root,
+                        .dtype = s->dtype,
+                        .redop = s->redop,
+                        .count = block_count(s, j->rank),
+                        .in_counts = counts,
+                        .in_displs = displs,
+                        .out_counts = s->op == HKI_ALL_TO_ALL_V ? s->counts2 : counts,
+                        .out_displs = s->op == HKI_ALL_TO_ALL_V ? s->displs2 : displs};
+    return call_collective(&c, in, out, j->comm, o, NULL);
 }
 
 static void lay_out(const job *j, shot *s)

@@ -3,6 +3,7 @@
  * Time limits: every operation waits as long as its own limit says, whatever the communicator's is,
  * and no longer. Rank 0 calls each operation, and rank 1 comes late. Ranks are threads; all
  * operations wait at the same time, each on a communicator of its own. */
+#include "collectives.h"
 #include "members.h"
 #include "os/os.h"
 
@@ -58,35 +59,17 @@ static hk_status call(trial *t, int rank, const hk_options *o, hk_request **requ
     static const size_t counts[] = {COUNT, COUNT};
     hk_comm *comm = t->comms[rank];
     float *out = t->out[rank];
+    if (t->what < HKI_COLLECTIVES) {
+        const hki_call c = {.op = (hki_op)t->what,
+                            .root = hki_ops[t->what].in.on_root ? 1 : 0,
+                            .dtype = HK_F32,
+                            .redop = HK_SUM,
+                            .count = COUNT,
+                            .in_counts = counts,
+                            .out_counts = counts};
+        return call_collective(&c, in, out, comm, o, request);
+    }
     switch (t->what) {
-    case HKI_ALL_REDUCE:
-        return hk_all_reduce(in, out, COUNT, HK_F32, HK_SUM, comm, o, request);
-    case HKI_ALL_GATHER:
-        return hk_all_gather(in, out, COUNT, HK_F32, comm, o, request);
-    case HKI_REDUCE_SCATTER:
-        return hk_reduce_scatter(in, out, COUNT, HK_F32, HK_SUM, comm, o, request);
-    case HKI_BROADCAST:
-        return hk_broadcast(in, out, COUNT, HK_F32, 1, comm, o, request);
-    case HKI_REDUCE:
-        return hk_reduce(in, out, COUNT, HK_F32, HK_SUM, 0, comm, o, request);
-    case HKI_GATHER:
-        return hk_gather(in, out, COUNT, HK_F32, 0, comm, o, request);
-    case HKI_SCATTER:
-        return hk_scatter(in, out, COUNT, HK_F32, 1, comm, o, request);
-    case HKI_ALL_TO_ALL:
-        return hk_all_to_all(in, out, COUNT, HK_F32, comm, o, request);
-    case HKI_ALL_GATHER_V:
-        return hk_all_gather_v(in, out, counts, NULL, HK_F32, comm, o, request);
-    case HKI_REDUCE_SCATTER_V:
-        return hk_reduce_scatter_v(in, out, counts, NULL, HK_F32, HK_SUM, comm, o, request);
-    case HKI_ALL_TO_ALL_V:
-        return hk_all_to_all_v(in, counts, NULL, out, counts, NULL, HK_F32, comm, o, request);
-    case HKI_GATHER_V:
-        return hk_gather_v(in, COUNT, out, counts, NULL, HK_F32, 0, comm, o, request);
-    case HKI_SCATTER_V:
-        return hk_scatter_v(in, counts, NULL, out, COUNT, HK_F32, 1, comm, o, request);
-    case HKI_BARRIER:
-        return hk_barrier(comm, o, request);
     case SEND:
     case RECV:
         return (t->what == SEND) == (rank == 0)

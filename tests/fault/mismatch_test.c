@@ -15,6 +15,7 @@
 #include "algo/algo.h"
 #include "os/os.h"
 #include "values.h"
+#include "collectives.h"
 #include "test.h"
 
 #include <sys/mman.h>
@@ -163,29 +164,6 @@ static void check(const member *m, const shot *s)
         }
 }
 
-static hk_status call_vector(const member *m, const shot *s, const hk_options *o)
-{
-    size_t in[RANKS], out[RANKS];
-    for (int b = 0; b < m->t->ranks; b++) {
-        in[b] = length(s, m->rank, m->t->ranks, b, false);
-        out[b] = length(s, m->rank, m->t->ranks, b, true);
-    }
-    const int rank = m->rank;
-    switch (s->op) {
-    case HKI_GATHER_V:
-        return hk_gather_v(m->in, in[rank], m->out, out, NULL, s->dtype, s->root, m->comm, o, NULL);
-    case HKI_SCATTER_V:
-        return hk_scatter_v(m->in, in, NULL, m->out, out[rank], s->dtype, s->root, m->comm, o,
-                            NULL);
-    case HKI_ALL_GATHER_V:
-        return hk_all_gather_v(m->in, m->out, out, NULL, s->dtype, m->comm, o, NULL);
-    case HKI_REDUCE_SCATTER_V:
-        return hk_reduce_scatter_v(m->in, m->out, in, NULL, s->dtype, s->redop, m->comm, o, NULL);
-    default:
-        return hk_all_to_all_v(m->in, in, NULL, m->out, out, NULL, s->dtype, m->comm, o, NULL);
-    }
-}
-
 /* Each rank sends to the next one. Nobody waits for a send that nobody receives. */
 static hk_status shift(const member *m, const shot *s, const hk_options *o)
 {
@@ -207,36 +185,23 @@ static hk_status shift(const member *m, const shot *s, const hk_options *o)
 
 static hk_status call(const member *m, const shot *s)
 {
-    const void *in = m->in;
-    void *out = m->out;
-    hk_comm *c = m->comm;
+    size_t in[RANKS], out[RANKS];
     hk_options o = HK_OPTIONS_INIT;
     o.algorithm = s->algo;
     o.tag = s->tag;
-    switch (s->op) {
-    case HKI_ALL_REDUCE:
-        return hk_all_reduce(in, out, s->count, s->dtype, s->redop, c, &o, NULL);
-    case HKI_ALL_GATHER:
-        return hk_all_gather(in, out, s->count, s->dtype, c, &o, NULL);
-    case HKI_REDUCE_SCATTER:
-        return hk_reduce_scatter(in, out, s->count, s->dtype, s->redop, c, &o, NULL);
-    case HKI_BROADCAST:
-        return hk_broadcast(in, out, s->count, s->dtype, s->root, c, &o, NULL);
-    case HKI_REDUCE:
-        return hk_reduce(in, out, s->count, s->dtype, s->redop, s->root, c, &o, NULL);
-    case HKI_GATHER:
-        return hk_gather(in, out, s->count, s->dtype, s->root, c, &o, NULL);
-    case HKI_SCATTER:
-        return hk_scatter(in, out, s->count, s->dtype, s->root, c, &o, NULL);
-    case HKI_ALL_TO_ALL:
-        return hk_all_to_all(in, out, s->count, s->dtype, c, &o, NULL);
-    case HKI_BARRIER:
-        return hk_barrier(c, &o, NULL);
-    case HKI_SEND:
-        return shift(m, s, &o);
-    default:
-        return call_vector(m, s, &o);
+    if (s->op == HKI_SEND) return shift(m, s, &o);
+    for (int b = 0; b < m->t->ranks; b++) {
+        in[b] = length(s, m->rank, m->t->ranks, b, false);
+        out[b] = length(s, m->rank, m->t->ranks, b, true);
     }
+    const hki_call c = {.op = s->op,
+                        .root = (uint32_t)s->root,
+                        .dtype = s->dtype,
+                        .redop = s->redop,
+                        .count = s->op == HKI_SCATTER_V ? out[m->rank] : in[m->rank],
+                        .in_counts = in,
+                        .out_counts = out};
+    return call_collective(&c, m->in, m->out, m->comm, &o, NULL);
 }
 
 static const char *other_algorithm(const trial *t)

@@ -1,0 +1,51 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Calls the public function of any collective. */
+#ifndef TEST_COLLECTIVES_H
+#define TEST_COLLECTIVES_H
+
+#include "plan/call.h"
+
+#include <hocket/hocket.h>
+
+/* Ignores the fields of `c` that its operation has no argument for. */
+static inline hk_status call_collective(const hki_call *c, const void *in, void *out, hk_comm *comm,
+                                        const hk_options *o, hk_request **request)
+{
+    const int root = (int)c->root;
+    switch (c->op) {
+    case HKI_ALL_REDUCE:
+        return hk_all_reduce(in, out, c->count, c->dtype, c->redop, comm, o, request);
+    case HKI_ALL_GATHER:
+        return hk_all_gather(in, out, c->count, c->dtype, comm, o, request);
+    case HKI_REDUCE_SCATTER:
+        return hk_reduce_scatter(in, out, c->count, c->dtype, c->redop, comm, o, request);
+    case HKI_BROADCAST:
+        return hk_broadcast(in, out, c->count, c->dtype, root, comm, o, request);
+    case HKI_REDUCE:
+        return hk_reduce(in, out, c->count, c->dtype, c->redop, root, comm, o, request);
+    case HKI_GATHER:
+        return hk_gather(in, out, c->count, c->dtype, root, comm, o, request);
+    case HKI_SCATTER:
+        return hk_scatter(in, out, c->count, c->dtype, root, comm, o, request);
+    case HKI_ALL_TO_ALL:
+        return hk_all_to_all(in, out, c->count, c->dtype, comm, o, request);
+    case HKI_ALL_GATHER_V:
+        return hk_all_gather_v(in, out, c->out_counts, c->out_displs, c->dtype, comm, o, request);
+    case HKI_REDUCE_SCATTER_V:
+        return hk_reduce_scatter_v(in, out, c->in_counts, c->in_displs, c->dtype, c->redop, comm, o,
+                                   request);
+    case HKI_ALL_TO_ALL_V:
+        return hk_all_to_all_v(in, c->in_counts, c->in_displs, out, c->out_counts, c->out_displs,
+                               c->dtype, comm, o, request);
+    case HKI_GATHER_V:
+        return hk_gather_v(in, c->count, out, c->out_counts, c->out_displs, c->dtype, root, comm, o,
+                           request);
+    case HKI_SCATTER_V:
+        return hk_scatter_v(in, c->in_counts, c->in_displs, out, c->count, c->dtype, root, comm, o,
+                            request);
+    default:
+        return hk_barrier(comm, o, request);
+    }
+}
+
+#endif
