@@ -56,8 +56,7 @@ static void start_case(int transport, int point, bool with_identity)
     address.identity = with_identity ? identity : NULL;
     address.proof = &proof;
     if (!fork()) run_rank(&address, listening, 0, point);
-    hki_close(listening[0]);
-    hki_close(listening[1]);
+    close_pair(listening);
     dialer.known = true; /* otherwise it does not use TCP on the loopback interface */
     address.proof = &dialer;
     if (!fork()) run_rank(&address, NULL, 1, point);

@@ -34,12 +34,6 @@ static void expect_reached(const hki_rendezvous_address *p)
     hki_close(fd);
 }
 
-static void close_both(int fd[2])
-{
-    hki_close(fd[0]);
-    hki_close(fd[1]);
-}
-
 /* Listens at that host's name or address, at a port that was free a moment ago. */
 static void listen_as(hki_rendezvous_address *p, const char *host, int listening[2])
 {
@@ -47,7 +41,7 @@ static void listen_as(hki_rendezvous_address *p, const char *host, int listening
     int r;
     do {
         assert_int_equal(hki_rendezvous_listen_new(p, false, listening), 0);
-        close_both(listening);
+        close_pair(listening);
         hki_rendezvous_at(p, 5, host, p->port);
         r = hki_rendezvous_listen(p, listening, text);
     } while (r == -EADDRINUSE);
@@ -65,7 +59,7 @@ static void a_name_is_all_addresses(void **state)
         hki_rendezvous_at(&other, 5, known_as[i], p.port);
         expect_reached(&other);
     }
-    close_both(listening);
+    close_pair(listening);
 }
 
 static void a_number_is_one_address(void **state)
@@ -80,7 +74,7 @@ static void a_number_is_one_address(void **state)
     hki_rendezvous_at(&other, 5, "127.0.1.1", p.port);
     assert_int_equal(reach(other, 1000, text), -ECONNREFUSED);
     assert_non_null(strstr(text, "no answer from 127.0.1.1"));
-    close_both(listening);
+    close_pair(listening);
 }
 
 /* All who know it are on this host, where the kernel says who they are. */
@@ -96,7 +90,7 @@ static void loopback_needs_no_port(void **state)
     const int fd = connect_to(&p, 10000000, text);
     assert_true(fd >= 0);
     hki_close(fd);
-    close_both(listening);
+    close_pair(listening);
 }
 
 static void a_maker_that_has_ended(void **state)
@@ -105,7 +99,7 @@ static void a_maker_that_has_ended(void **state)
     int listening[2];
     hki_rendezvous_address p;
     assert_int_equal(hki_rendezvous_listen_new(&p, false, listening), 0);
-    close_both(listening);
+    close_pair(listening);
     assert_int_equal(reach(p, 60000000, text), -ESRCH);
     assert_non_null(strstr(text, "has ended"));
 }
@@ -143,7 +137,7 @@ static void an_id_is_an_address_for_one_use(void **state)
     hki_close(fd);
     assert_true(hki_id_claim(p.job, listening));
     assert_false(hki_id_claim(p.job, listening));
-    close_both(listening);
+    close_pair(listening);
     id.bytes[0]++;
     assert_false(hki_id_read(&id, &p));
 }

@@ -26,8 +26,7 @@ static int open_place(void **state)
     int r;
     do {
         if (hki_rendezvous_listen_new(&place, false, listening)) return 1;
-        hki_close(listening[0]);
-        hki_close(listening[1]);
+        close_pair(listening);
         hki_rendezvous_at(&place, JOB, "localhost", place.port);
         r = hki_rendezvous_listen(&place, listening, text);
     } while (r == -EADDRINUSE);
@@ -69,7 +68,6 @@ static void meet_in_spite_of(void (*attack)(void), bool secret)
     char text[HKI_RENDEZVOUS_TEXT] = "";
     const uint8_t mine = 7;
     uint8_t all[2];
-    int status;
     SKIP_IF(secret && !sodium, "needs libsodium");
     const pid_t child = fork();
     if (child == 0) {
@@ -81,8 +79,7 @@ static void meet_in_spite_of(void (*attack)(void), bool secret)
     hki_rendezvous *rdzv = hki_rendezvous_host(listening, &place, 2, 0, idle);
     if (hki_rendezvous_all_gather(rdzv, &mine, all, 1, soon(), text)) fail_msg("%s", text);
     hki_rendezvous_close(rdzv);
-    waitpid(child, &status, 0);
-    assert_int_equal(status, 0);
+    assert_int_equal(exit_code(child), 0);
     assert_int_equal(all[1], 1);
 }
 
@@ -201,8 +198,7 @@ static bool prove(passage *a)
     in = in && hki_noise_finish(&noise, a->wire + ONE, answer, a->wire + ONE + TWO, &keys);
     if (a->change >= ONE + TWO && a->change < SENT) a->wire[a->change] ^= 1;
     if (in) r = carry(a, fd[0], &host, &proof, ONE + TWO, SENT);
-    hki_close(fd[0]);
-    hki_close(fd[1]);
+    close_pair(fd);
     return in && r == HKI_READ_ALL;
 }
 
@@ -233,8 +229,7 @@ static void a_repetition_stays_out(void **state)
         assert_int_equal(hki_sock_read(fd[0], two, TWO), TWO);
         if (reflect) memcpy(a.wire + ONE + TWO, two + TWO - HKI_NOISE_3, HKI_NOISE_3);
         assert_int_equal(carry(&a, fd[0], &host, &proof, ONE + TWO, SENT), HKI_READ_GONE);
-        hki_close(fd[0]);
-        hki_close(fd[1]);
+        close_pair(fd);
     }
 }
 
@@ -254,8 +249,7 @@ static void who_does_not_listen_is_sent_away(void **state)
     assert_int_equal(hki_sock_read(fd[0], answer, sizeof answer), sizeof answer);
     assert_int_equal(hki_sock_write(fd[0], one, sizeof one), sizeof one);
     assert_int_equal(hki_stream_let_in(&host, &proof), HKI_READ_GONE);
-    hki_close(fd[0]);
-    hki_close(fd[1]);
+    close_pair(fd);
 }
 
 /* ---- The tests */

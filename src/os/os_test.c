@@ -154,8 +154,7 @@ static void who_lives_holds_the_lock(void **state)
     assert_true(hki_process_ended(child));
     assert_int_equal(hki_life_holder(fd), 0);
     hki_close(fd);
-    hki_close(ready[0]);
-    hki_close(ready[1]);
+    close_pair(ready);
 }
 
 /* ---- Sockets */
@@ -190,8 +189,7 @@ static void a_descriptor_travels_with_a_note(void **state)
     assert_int_equal(note, 43);
     assert_int_equal(got, -1);
     hki_close(fd);
-    hki_close(pair[0]);
-    hki_close(pair[1]);
+    close_pair(pair);
 }
 
 static void descriptors_travel_together(void **state)
@@ -213,8 +211,7 @@ static void descriptors_travel_together(void **state)
     }
     for (int i = 0; i < HKI_FDS; i++)
         hki_close(sent[i]);
-    hki_close(pair[0]);
-    hki_close(pair[1]);
+    close_pair(pair);
 }
 
 /* The kernel hands over as many as there is room for. None may stay open unseen. */
@@ -242,8 +239,7 @@ static void a_descriptor_too_many_is_closed(void **state)
     const int after = hki_memfd(hki_page());
     assert_int_equal(after, next);
     hki_close(after);
-    hki_close(pair[0]);
-    hki_close(pair[1]);
+    close_pair(pair);
 }
 
 static void a_stream_says_nothing_yet_or_the_end(void **state)
@@ -352,14 +348,12 @@ static void keys_have_no_copies(void **state)
     char line[512], flags[512] = "";
     unsigned long from, to;
     bool there = false;
-    int status;
     uint8_t *keys = hki_map_keys(100);
     assert_non_null(keys);
     keys[0] = 7;
     const pid_t child = fork();
     if (child == 0) _exit(keys[0]);
-    waitpid(child, &status, 0);
-    assert_int_equal(status, 0);
+    assert_int_equal(exit_code(child), 0);
     FILE *maps = fopen("/proc/self/smaps", "re");
     while (maps && !*flags && fgets(line, sizeof line, maps)) {
         if (sscanf(line, "%lx-%lx ", &from, &to) == 2)
@@ -411,12 +405,11 @@ static void the_kernel_says_who_it_is(void **state)
 static void unmapped_ids_prove_nothing(void **state)
 {
     for (int maps = 0; maps < 2; maps++) {
-        int status;
         const pid_t child = fork();
         if (child == 0) _exit(sees_itself(maps));
-        waitpid(child, &status, 0);
-        SKIP_IF(WEXITSTATUS(status) == 2, "needs user namespaces");
-        assert_int_equal(WEXITSTATUS(status), maps);
+        const int code = exit_code(child);
+        SKIP_IF(code == 2, "needs user namespaces");
+        assert_int_equal(code, maps);
     }
 }
 

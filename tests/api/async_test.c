@@ -711,12 +711,10 @@ static void beside_a_callback(void **state) { with_transport(2, "auto", beside_b
 static void abort_in_child(void **state)
 {
     hk_comm *comm = NULL;
-    int how = 0;
     assert_int_equal(hk_comm_create_local(&comm, 1), HK_OK);
     const pid_t child = fork();
     if (child == 0) _exit(hk_comm_abort(comm) == HK_FORKED ? 0 : 1);
-    assert_int_equal(waitpid(child, &how, 0), child);
-    assert_int_equal(how, 0);
+    assert_int_equal(exit_code(child), 0);
     hk_comm_destroy(comm);
 }
 

@@ -57,9 +57,8 @@ static paused_child fork_paused(uint8_t *x, uint8_t expected)
 
 static void resume(paused_child child)
 {
-    int status = -1;
     close(child.socket);
-    MUST(waitpid(child.pid, &status, 0) == child.pid && status == 0);
+    MUST(exit_code(child.pid) == 0);
 }
 
 static int registered_memory_is_copied(int rank, int ranks, int out)

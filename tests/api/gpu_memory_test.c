@@ -21,10 +21,7 @@ static void in_child(void (*body)(void))
         body();
         _exit(0);
     }
-    int status;
-    assert_int_equal(waitpid(child, &status, 0), child);
-    if (WIFSIGNALED(status)) fail_msg("ended by signal %d", WTERMSIG(status));
-    assert_int_equal(WEXITSTATUS(status), 0);
+    assert_int_equal(exit_code(child), 0);
 }
 
 static void *gpu_memory(void)

@@ -78,10 +78,7 @@ static int exchange(int rank, int ranks, int out)
         for (int i = 0; i < COUNT * ranks; i++)
             in[i] = element(rank, i / COUNT, call, i % COUNT);
         memset(got, 0xff, sizeof *got * COUNT * RANKS);
-        if (hk_all_to_all(in, got, COUNT, HK_I32, comm, NULL, NULL)) {
-            say(out, "%s", hk_last_error(comm));
-            return FAILED;
-        }
+        if (hk_all_to_all(in, got, COUNT, HK_I32, comm, NULL, NULL)) return say_error(out, comm);
         wrong += wrong_in(got, rank, ranks, call);
     }
     hk_comm_destroy(comm);
@@ -129,19 +126,14 @@ static void require_cma(void)
 static void killed(void **state)
 {
     world w;
-    char line[64];
     require_cma();
     setenv("HOCKET_SINGLE_COPY", "on", 1);
     for (int round = 0; round < 5; round++) {
-        start(&w, RANKS, loop);
-        for (int r = 0; r < RANKS; r++)
-            hear(r, line, sizeof line);
+        start_and_hear(&w, RANKS, loop);
         kill(w.pid[1], SIGKILL);
         finish(&w);
-        for (int r = 0; r < RANKS; r += 2) {
-            expect(&w, r, FINE, "HK_PEER_LOST");
-            expect(&w, r, FINE, "rank 1 (host");
-        }
+        expect_others(&w, 1, FINE, "HK_PEER_LOST");
+        expect_others(&w, 1, FINE, "rank 1 (host");
     }
     unsetenv("HOCKET_SINGLE_COPY");
 }

@@ -142,9 +142,8 @@ static int on_two_hosts(int me, int ranks, int out)
 
 static void nothing_is_lost_between_two_hosts(void **state)
 {
-    for (int ranks = 3; ranks <= 5; ranks += 2) {
+    for (int ranks = 3; ranks <= 5; ranks += 2)
         expect_job(ranks, on_two_hosts, FINE, NULL);
-    }
 }
 
 /* A residual that is saved and loaded in the middle changes no bit; zeros stay zeros. */

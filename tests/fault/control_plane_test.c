@@ -149,10 +149,8 @@ static void expect_report(enum mock_fault injected, const char *text)
         waitid(P_PID, w.pid[r], &(siginfo_t){0}, WEXITED | WNOWAIT);
     kill(w.pid[RANKS - 1], SIGCONT);
     finish(&w);
-    for (int r = 0; r < RANKS - 1; r++) {
-        expect(&w, r, FINE, text);
-        if (fault) expect(&w, r, FINE, "rank 2 (host");
-    }
+    expect_others(&w, RANKS - 1, FINE, text);
+    if (fault) expect_others(&w, RANKS - 1, FINE, "rank 2 (host");
     assert_true(network[0][0][1].taken + network[1][0][1].taken > 0);
     assert_int_equal(madvise(network, HKI_PORTS * sizeof *network, MADV_REMOVE), 0); /* resets */
 }

@@ -34,15 +34,13 @@ static int loop(int rank, int ranks, int out)
 /* The rank is process 1 of a container, and dies with the process that started it. */
 static int loop_in_container(int rank, int ranks, int out)
 {
-    int status;
     if (unshare(CLONE_NEWPID)) return FAILED;
     const pid_t pid = fork();
     if (pid == 0) {
         prctl(PR_SET_PDEATHSIG, SIGKILL);
         _exit(getpid() == 1 ? loop(rank, ranks, out) : FAILED);
     }
-    waitpid(pid, &status, 0);
-    return WIFEXITED(status) ? WEXITSTATUS(status) : FAILED;
+    return exit_code(pid);
 }
 
 static body each = loop; /* what each rank does */
@@ -50,12 +48,10 @@ static body each = loop; /* what each rank does */
 static void kill_one(const char *transport, size_t n, int signal, int victim, const char *name)
 {
     world w;
-    char line[64], text[32];
+    char text[32];
     elements = n;
     setenv("HOCKET_TRANSPORT", transport, 1);
-    start(&w, 4, each);
-    for (int r = 0; r < 4; r++)
-        hear(r, line, sizeof line);
+    start_and_hear(&w, 4, each);
     kill(w.pid[victim], signal);
     const double begin = now();
     if (signal == SIGSTOP) {
@@ -69,11 +65,8 @@ static void kill_one(const char *transport, size_t n, int signal, int victim, co
     finish(&w);
     unsetenv("HOCKET_TRANSPORT");
     snprintf(text, sizeof text, "rank %d (host", victim);
-    for (int r = 0; r < 4; r++) {
-        if (r == victim) continue;
-        expect(&w, r, FINE, name);
-        expect(&w, r, FINE, text);
-    }
+    expect_others(&w, victim, FINE, name);
+    expect_others(&w, victim, FINE, text);
     print_message("%s, %zu elements: all said %s after %.2f s\n", transport, n, name,
                   now() - begin);
 }
@@ -99,9 +92,7 @@ static void killed_in_containers(void **state)
 {
     const pid_t pid = fork();
     if (pid == 0) _exit(unshare(CLONE_NEWPID) != 0);
-    int refused;
-    waitpid(pid, &refused, 0);
-    SKIP_IF(refused, "needs root and PID namespaces");
+    SKIP_IF(exit_code(pid), "needs root and PID namespaces");
     each = loop_in_container;
     kill_one("auto", 10, SIGKILL, 2, "HK_PEER_LOST");
     kill_one("tcp", 10, SIGKILL, 1, "HK_PEER_LOST");
@@ -138,10 +129,8 @@ static int computes(int rank, int ranks, int out)
     const hk_status status = hk_barrier(comm, NULL, NULL);
     for (const double begin = now(); rank == 1 && now() < begin + 3;) {
     }
-    if (status || hk_all_reduce(&x, &x, 1, HK_I32, HK_SUM, comm, NULL, NULL)) {
-        say(out, "%s", hk_last_error(comm));
-        return FAILED;
-    }
+    if (status || hk_all_reduce(&x, &x, 1, HK_I32, HK_SUM, comm, NULL, NULL))
+        return say_error(out, comm);
     hk_comm_destroy(comm);
     return x == ranks ? FINE : FAILED;
 }
@@ -187,10 +176,8 @@ static void child_holds_descriptors(void **state)
         close(pipes[1]); /* its child holds the other end */
         pipes[1] = open("/dev/null", O_RDONLY | O_CLOEXEC);
         finish(&w);
-        expect(&w, 0, FINE, "rank 1 (host");
-        expect(&w, 2, FINE, "rank 1 (host");
-        close(test_ends[0]);
-        close(test_ends[1]);
+        expect_others(&w, 1, FINE, "rank 1 (host");
+        close_pair(test_ends);
     }
     unsetenv("HOCKET_TRANSPORT");
 }
@@ -218,17 +205,9 @@ static int waits_for_another(int rank, int ranks, int out)
 
 static void a_rank_that_computes_hides_no_death(void **state)
 {
-    world w;
     assert_int_equal(pipe2(heard, O_CLOEXEC), 0);
-    for (int k = 0; k < 2; k++) {
-        setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
-        run_world(&w, 4, waits_for_another);
-        for (int r = 0; r < 4; r++)
-            if (r != 2) expect(&w, r, FINE, "rank 2 (host");
-    }
-    unsetenv("HOCKET_TRANSPORT");
-    close(heard[0]);
-    close(heard[1]);
+    expect_survivors(4, waits_for_another, 2, "rank 2 (host");
+    close_pair(heard);
 }
 
 /* Calls of every kind and length, and pauses between them. */
@@ -256,19 +235,16 @@ static int different_calls(int rank, int ranks, int out)
 static void killed_at_any_time(void **state)
 {
     world w;
-    char line[64], text[32];
+    char text[32];
     for (int k = 0; k < rounds(10); k++) {
         const int ranks = k % 2 ? 6 : 4, victim = k * 7 % ranks;
         setenv("HOCKET_TRANSPORT", k % 2 ? "tcp" : "auto", 1);
-        start(&w, ranks, different_calls);
-        for (int r = 0; r < ranks; r++)
-            hear(r, line, sizeof line);
+        start_and_hear(&w, ranks, different_calls);
         usleep((useconds_t)(k * 7919 % 5000)); /* any time */
         kill(w.pid[victim], SIGKILL);
         finish(&w);
         snprintf(text, sizeof text, "rank %d (host", victim);
-        for (int r = 0; r < ranks; r++)
-            if (r != victim) expect(&w, r, FINE, text);
+        expect_others(&w, victim, FINE, text);
     }
     unsetenv("HOCKET_TRANSPORT");
 }
@@ -305,14 +281,7 @@ static int ends_because_of_another(int rank, int ranks, int out)
 
 static void who_ends_because_of_a_death_is_not_blamed(void **state)
 {
-    world w;
-    for (int k = 0; k < 2; k++) {
-        setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
-        run_world(&w, 3, ends_because_of_another);
-        expect(&w, 0, FINE, "rank 2 (host");
-        expect(&w, 1, FINE, "rank 2 (host");
-    }
-    unsetenv("HOCKET_TRANSPORT");
+    expect_survivors(3, ends_because_of_another, 2, "rank 2 (host");
 }
 
 static int early; /* the rank that dies */
@@ -340,20 +309,13 @@ static int meets_again(int rank, int ranks, int out)
 
 static void who_died_before_is_not_waited_for(void **state)
 {
-    world w;
     char text[32];
     assert_int_equal(pipe2(heard, O_CLOEXEC), 0);
-    for (int k = 0; k < 4; k++) {
-        early = k % 2 * 2;
-        setenv("HOCKET_TRANSPORT", k / 2 ? "tcp" : "auto", 1);
-        run_world(&w, 4, meets_again);
+    for (early = 0; early <= 2; early += 2) {
         snprintf(text, sizeof text, "of 4: rank %d (host", early);
-        for (int r = 0; r < 4; r++)
-            if (r != early) expect(&w, r, FINE, text);
+        expect_survivors(4, meets_again, early, text);
     }
-    unsetenv("HOCKET_TRANSPORT");
-    close(heard[0]);
-    close(heard[1]);
+    close_pair(heard);
 }
 
 /* Rank 1 destroys its communicator and ends. Only then does rank 0 destroy its own. */
@@ -373,14 +335,7 @@ static int ends_early(int rank, int ranks, int out)
 
 static void who_ends_early_is_not_lost(void **state)
 {
-    world w;
-    for (int k = 0; k < 2; k++) {
-        setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
-        run_world(&w, 2, ends_early);
-        expect(&w, 0, FINE, "fine");
-        expect(&w, 1, FINE, "fine");
-    }
-    unsetenv("HOCKET_TRANSPORT");
+    expect_survivors(2, ends_early, -1, "fine");
 }
 
 static void a_group_is_used_after_a_death(void **state)
@@ -390,8 +345,7 @@ static void a_group_is_used_after_a_death(void **state)
         setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
         run_world(&w, 3, uses_a_group_late);
         expect(&w, 0, 86, NULL);
-        expect(&w, 1, FINE, "rank 0 (host");
-        expect(&w, 2, FINE, "rank 0 (host");
+        expect_others(&w, 0, FINE, "rank 0 (host");
     }
     unsetenv("HOCKET_TRANSPORT");
 }

@@ -32,8 +32,7 @@ static void await_text(int rank, const char *text)
 static void expect_success(world *w)
 {
     finish(w);
-    for (int r = 0; r < w->ranks; r++)
-        expect(w, r, FINE, NULL);
+    expect_all(w, FINE, NULL);
 }
 
 /* ---- Pauses */
@@ -154,22 +153,18 @@ static body inner;
 /* Reaps the rank at once, which hides its exit status. */
 static int reaped(int rank, int ranks, int out)
 {
-    int status;
     const pid_t pid = fork();
     alarm(60);
     if (pid == 0) _exit(inner(rank, ranks, out));
-    waitpid(pid, &status, 0);
-    return WIFEXITED(status) ? WEXITSTATUS(status) : FAILED;
+    return exit_code(pid);
 }
 
 static void run_worker_exits(body run, bool announced, int from)
 {
-    world w;
     inner = worker_exits;
     announces = announced;
     source = from;
-    start(&w, 3, run);
-    expect_success(&w);
+    expect_job(3, run, FINE, NULL);
 }
 
 static void exit_status_0_is_clean(void **state)
@@ -224,10 +219,8 @@ static int late_receiver(int rank, int ranks, int out)
 
 static void data_outlives_its_sender(void **state)
 {
-    world w;
     inner = late_receiver;
-    start(&w, 2, reaped);
-    expect_success(&w);
+    expect_job(2, reaped, FINE, NULL);
 }
 
 int main(int argc, char **argv)

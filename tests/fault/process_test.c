@@ -12,14 +12,7 @@
 #include <netinet/in.h>
 
 /* All ranks do that and end well, over each transport there is. */
-static void all_fine(int ranks, body run)
-{
-    for (int k = 0; k < 2; k++) {
-        setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
-        expect_job(ranks, run, FINE, NULL);
-    }
-    unsetenv("HOCKET_TRANSPORT");
-}
+static void all_fine(int ranks, body run) { expect_survivors(ranks, run, -1, NULL); }
 
 /* ---- Bodies */
 
@@ -37,8 +30,7 @@ static void missing(void **state)
     setenv("HOCKET_INIT_TIMEOUT", "500ms", 1);
     run_world(&w, 4, never_comes);
     unsetenv("HOCKET_INIT_TIMEOUT");
-    for (int r = 0; r < 4; r++)
-        if (r != 2) expect(&w, r, FAILED, "did not arrive in time: rank 2");
+    expect_others(&w, 2, FAILED, "did not arrive in time: rank 2");
 }
 
 static int told_wrongly(int rank, int ranks, int out)
@@ -170,22 +162,14 @@ static int one_too_many(int rank, int ranks, int out)
 static void disagreed(void **state)
 {
     static const size_t blocks[] = {0, 1, 12, 256, 16384, 32768, 262144};
-    world w;
     char text[120];
-    for (int k = 0; k < 2; k++) {
-        setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
-        run_world(&w, 3, other_function);
-        expect_all(&w, FINE, "user op 0x2");
-        for (size_t n = 0; n < sizeof blocks / sizeof *blocks; n++) {
-            block = blocks[n];
-            run_world(&w, 3, one_too_many);
-            snprintf(text, sizeof text, "rank 2 sends %zu elements to rank 0, which expects %zu.",
-                     block + 1, block);
-            for (int r = 0; r < 3; r += 2)
-                expect(&w, r, FINE, text); /* rank 1 may have finished before */
-        }
+    expect_survivors(3, other_function, -1, "user op 0x2");
+    for (size_t n = 0; n < sizeof blocks / sizeof *blocks; n++) {
+        block = blocks[n];
+        snprintf(text, sizeof text, "rank 2 sends %zu elements to rank 0, which expects %zu.",
+                 block + 1, block);
+        expect_survivors(3, one_too_many, 1, text); /* rank 1 may have finished before */
     }
-    unsetenv("HOCKET_TRANSPORT");
 }
 
 /* ---- A rank is late, not lost */
@@ -310,12 +294,10 @@ static void early_destroy(void **state)
         expect_job(2, leaves_early, FINE, NULL);
     }
     shared_buffers = false;
-    close(given_up[0]); /* there may be a byte that nobody has read */
-    close(given_up[1]);
+    close_pair(given_up); /* there may be a byte that nobody has read */
     assert_int_equal(pipe(given_up), 0);
     expect_job(2, comes_late, FINE, "HK_ABORTED");
-    close(given_up[0]);
-    close(given_up[1]);
+    close_pair(given_up);
 }
 
 static int forks(int rank, int ranks, int out)
@@ -339,9 +321,7 @@ static int forks(int rank, int ranks, int out)
             execl("/bin/true", "true", (char *)NULL);
             _exit(1);
         }
-        int status;
-        waitpid(child, &status, 0);
-        if (status || hk_wait(&under_way) || y != ranks) return FAILED;
+        if (exit_code(child) || hk_wait(&under_way) || y != ranks) return FAILED;
         for (int i = 0; i < 100; i++) {
             x = 1;
             if (hk_all_reduce(&x, &x, 1, HK_I32, HK_SUM, comm, NULL, NULL) || x != ranks)
@@ -436,13 +416,7 @@ static int destroys_in_another_order(int rank, int ranks, int out)
     return status || hk_comm_destroy(comm) ? FAILED : FINE;
 }
 
-static void another_order(void **state)
-{
-    world w;
-    run_world(&w, 2, destroys_in_another_order);
-    expect(&w, 0, FINE, NULL);
-    expect(&w, 1, FINE, NULL);
-}
+static void another_order(void **state) { expect_job(2, destroys_in_another_order, FINE, NULL); }
 
 /* One rank makes another call, for which the others wait that have issued hundreds more. */
 static int issues_far_ahead(int rank, int ranks, int out)
@@ -495,10 +469,7 @@ static int by_id(int rank, int ranks, int out)
     } else if (read(id_pipe[0], &id, sizeof id) != sizeof id) {
         return FAILED;
     }
-    if (hk_comm_create(&comm, ranks, rank, &id, NULL)) {
-        say(out, "%s", hk_last_error(NULL));
-        return FAILED;
-    }
+    if (hk_comm_create(&comm, ranks, rank, &id, NULL)) return say_error(out, NULL);
     int32_t x = 1;
     if (hk_all_reduce(&x, &x, 1, HK_I32, HK_SUM, comm, NULL, NULL) || x != ranks) return FAILED;
     return hk_comm_destroy(comm) ? FAILED : FINE;
@@ -508,8 +479,7 @@ static void ids(void **state)
 {
     assert_int_equal(pipe2(id_pipe, O_CLOEXEC), 0);
     expect_job(4, by_id, FINE, NULL);
-    close(id_pipe[0]);
-    close(id_pipe[1]);
+    close_pair(id_pipe);
 }
 
 static int busy_port;
@@ -551,10 +521,8 @@ static void ports(void **state)
     expect(&w, 1, FAILED, NULL);
     unsetenv("HOCKET_INIT_TIMEOUT");
     close(s);
-    for (int k = 0; k < 3; k++) { /* the port of a job that has just ended */
-        run_world(&w, 3, k < 2 ? at_port : again_at_port);
-        expect_all(&w, FINE, NULL);
-    }
+    for (int k = 0; k < 3; k++) /* the port of a job that has just ended */
+        expect_job(3, k < 2 ? at_port : again_at_port, FINE, NULL);
 }
 
 /* Every all_reduce that knows hosts. */
@@ -650,9 +618,8 @@ static int mixed(int rank, int ranks, int out)
 
 static void mixed_job(void **state)
 {
-    for (int ranks = 2; ranks <= 7; ranks++) {
+    for (int ranks = 2; ranks <= 7; ranks++)
         expect_job(ranks, mixed, FINE, NULL);
-    }
 }
 
 /* ---- Sleepers */
@@ -683,9 +650,8 @@ static void woken(void **state)
     static const char *const transports[] = {"shm", "tcp"};
     for (int t = 0; t < 2; t++) {
         setenv("HOCKET_TRANSPORT", transports[t], 1);
-        for (int ranks = 2; ranks <= 5; ranks++) {
+        for (int ranks = 2; ranks <= 5; ranks++)
             expect_job(ranks, sleeps, FINE, NULL);
-        }
         unsetenv("HOCKET_TRANSPORT");
     }
 }
@@ -792,9 +758,8 @@ static int registers(int rank, int ranks, int out)
 
 static void registered(void **state)
 {
-    for (int ranks = 2; ranks <= 4; ranks++) {
+    for (int ranks = 2; ranks <= 4; ranks++)
         expect_job(ranks, registers, FINE, NULL);
-    }
 }
 
 int main(int argc, char **argv)

@@ -361,8 +361,7 @@ static void conduct(refusal_attempt *t)
     setenv("HOCKET_TRANSPORT", t->scene->transport, 1);
     if (pipe(id_pipe)) _exit(1);
     start(&w, t->scene->ranks ? t->scene->ranks : 1, take_part);
-    close(id_pipe[0]);
-    close(id_pipe[1]);
+    close_pair(id_pipe);
     finish(&w);
     for (int r = 0; r < w.ranks; r++) {
         t->code[r] = w.code[r];

@@ -23,10 +23,9 @@ static void reset_at_exit(void)
 
 static bool succeeds(const char *command)
 {
-    int status;
     const pid_t pid = fork();
     if (pid == 0) _exit(execl("/bin/sh", "sh", "-c", command, NULL));
-    return waitpid(pid, &status, 0) == pid && status == 0;
+    return exit_code(pid) == 0;
 }
 
 static int last_broadcast(int rank, int ranks, int out)
@@ -34,28 +33,19 @@ static int last_broadcast(int rank, int ranks, int out)
     static uint8_t data[BYTES];
     hk_comm *comm = join(out);
     memset(data, rank == 0, sizeof data);
-    if (hk_barrier(comm, NULL, NULL) ||
-        hk_broadcast(data, data, BYTES, HK_U8, 0, comm, NULL, NULL)) {
-        say(out, "%s", hk_last_error(comm));
-        return FAILED;
-    }
+    if (hk_barrier(comm, NULL, NULL) || hk_broadcast(data, data, BYTES, HK_U8, 0, comm, NULL, NULL))
+        return say_error(out, comm);
     if (end == ANNOUNCED_EXIT) hk_announce_exit();
     if (end != SILENT_EXIT) reset_at_exit();
-    if (end == DESTROY && hk_comm_destroy(comm)) {
-        say(out, "%s", hk_last_error(NULL));
-        return FAILED;
-    }
+    if (end == DESTROY && hk_comm_destroy(comm)) return say_error(out, NULL);
     return memchr(data, 0, sizeof data) ? FAILED : FINE;
 }
 
 static void run(ending how)
 {
-    world w;
     SKIP_IF(!shaped, "needs a network namespace (root) and tc");
     end = how;
-    run_world(&w, 2, last_broadcast);
-    expect(&w, 0, FINE, NULL);
-    expect(&w, 1, FINE, NULL);
+    expect_job(2, last_broadcast, FINE, NULL);
 }
 
 static void sender_destroys(void **state) { run(DESTROY); }

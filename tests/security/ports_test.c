@@ -39,10 +39,7 @@ static int add(hk_comm *comm, float more, float *all, int out)
 {
     const float x[2] = {(float)hk_comm_rank(comm), more};
     float sum[2];
-    if (hk_all_reduce(x, sum, 2, HK_F32, HK_SUM, comm, NULL, NULL)) {
-        say(out, "%s", hk_last_error(comm));
-        return FAILED;
-    }
+    if (hk_all_reduce(x, sum, 2, HK_F32, HK_SUM, comm, NULL, NULL)) return say_error(out, comm);
     *all = sum[1];
     return sum[0] == 0 + 1 + 2 ? FINE : WRONG;
 }
@@ -58,10 +55,7 @@ static int go_on(hk_comm *comm, int out)
         const bool last = k > CALM && rank == 0 && hki_poll_fd(to_ranks[0], false, 0);
         if (k == CALM && rank == 0) tell(to_stranger);
         if ((bad = add(comm, last, &done, out))) break;
-        if (hk_comm_dup(comm, &other)) {
-            say(out, "%s", hk_last_error(comm));
-            return FAILED;
-        }
+        if (hk_comm_dup(comm, &other)) return say_error(out, comm);
         bad = add(other, 0, &(float){0}, out);
         int *files = k < CALM ? &usual : &most;
         *files = hki_max(*files, (int)open_descriptors());
@@ -219,10 +213,8 @@ static void run(world *w, void (*what)(void), bool proofs)
     attack = what;
     assert_int_equal(pipe(to_stranger) | pipe(to_ranks), 0);
     run_world(w, RANKS + 1, with_strangers);
-    for (int k = 0; k < 2; k++) {
-        close(to_stranger[k]);
-        close(to_ranks[k]);
-    }
+    close_pair(to_stranger);
+    close_pair(to_ranks);
     unsetenv("HOCKET_LIBSODIUM");
     expect(w, STRANGER, FINE, NULL);
 }
@@ -243,11 +235,9 @@ static void a_forged_failure(void **state)
     run_world(&w, 1, has_sodium);
     SKIP_IF(w.code[0], "needs libsodium");
     run(&w, forge_a_failure, true);
-    for (int r = 0; r < RANKS; r++)
-        expect(&w, r, FINE, NULL);
+    expect_others(&w, STRANGER, FINE, NULL);
     run(&w, forge_a_failure, false);
-    for (int r = 0; r < RANKS; r++)
-        expect(&w, r, FAILED, "rank 1");
+    expect_others(&w, STRANGER, FAILED, "rank 1");
 }
 
 /* Who is let in can end the job, but crashes no rank, and changes no sum by chance. */

@@ -104,10 +104,8 @@ static void run(world *w, act what, int user)
     assert_int_equal(pipe(to_stranger), 0);
     assert_int_equal(pipe(to_ranks), 0);
     run_world(w, RANKS + 1, with_a_stranger);
-    for (int k = 0; k < 2; k++) {
-        close(to_stranger[k]);
-        close(to_ranks[k]);
-    }
+    close_pair(to_stranger);
+    close_pair(to_ranks);
 }
 
 /* Another user does not succeed, and the job takes no notice. The job's own user does. */
@@ -118,8 +116,7 @@ static void refused(act what, const char *told)
     setenv("HOCKET_TRANSPORT", "shm", 1); /* if they cannot share memory, they fail */
     run(&w, what, OTHER_USER);
     expect(&w, STRANGER, FAILED, told);
-    for (int r = 0; r < RANKS; r++)
-        expect(&w, r, FINE, NULL);
+    expect_others(&w, STRANGER, FINE, NULL);
     setenv("HOCKET_INIT_TIMEOUT", "2", 1);
     run(&w, what, OWN_USER);
     expect(&w, STRANGER, FINE, NULL);
@@ -249,8 +246,7 @@ static void comes_from_a_user_namespace(void **state)
     for (int user = UNMAPPED; user <= MAPPED; user++) {
         run(&w, take_the_place, user);
         expect(&w, STRANGER, FAILED, NULL);
-        for (int r = 0; r < RANKS; r++)
-            expect(&w, r, FINE, NULL);
+        expect_others(&w, STRANGER, FINE, NULL);
     }
 }
 
@@ -260,8 +256,7 @@ static void floods(void **state)
     SKIP_IF(geteuid(), "needs root");
     run(&w, say_nothing, OTHER_USER);
     expect(&w, STRANGER, FAILED, NULL);
-    for (int r = 0; r < RANKS; r++)
-        expect(&w, r, FINE, NULL);
+    expect_others(&w, STRANGER, FINE, NULL);
 }
 
 static void steals_memory(void **state)

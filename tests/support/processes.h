@@ -79,9 +79,7 @@ static inline void start(world *w, int ranks, body run)
 static inline void finish(world *w)
 {
     for (int r = 0; r < w->ranks; r++) {
-        int status;
-        waitpid(w->pid[r], &status, 0);
-        w->code[r] = WIFEXITED(status) ? WEXITSTATUS(status) : -WTERMSIG(status);
+        w->code[r] = exit_code(w->pid[r]);
         for (ssize_t n, at = 0;
              (n = read(pipes[r], w->said[r] + at, sizeof w->said[r] - 1 - (size_t)at)) > 0;)
             at += n;
@@ -96,6 +94,15 @@ static inline void hear(int rank, char *line, size_t n) /* the next thing rank s
     line[got > 0 ? got : 0] = 0;
 }
 
+/* Starts a job, and returns when each rank has said its first line. */
+static inline void start_and_hear(world *w, int ranks, body run)
+{
+    char line[64];
+    start(w, ranks, run);
+    for (int r = 0; r < ranks; r++)
+        hear(r, line, sizeof line);
+}
+
 static inline void expect(const world *w, int rank, int code, const char *text)
 {
     if (w->code[rank] != code || (text && !strstr(w->said[rank], text)))
@@ -103,10 +110,15 @@ static inline void expect(const world *w, int rank, int code, const char *text)
                  w->ranks, w->code[rank], code, w->said[rank], text ? text : "");
 }
 
-static inline void expect_all(const world *w, int code, const char *text)
+static inline void expect_others(const world *w, int except, int code, const char *text)
 {
     for (int r = 0; r < w->ranks; r++)
-        expect(w, r, code, text);
+        if (r != except) expect(w, r, code, text);
+}
+
+static inline void expect_all(const world *w, int code, const char *text)
+{
+    expect_others(w, -1, code, text);
 }
 
 static inline void run_world(world *w, int ranks, body run)
@@ -123,13 +135,30 @@ static inline void expect_job(int ranks, body run, int code, const char *text)
     expect_all(&w, code, text);
 }
 
+/* Runs a job over shared memory, then over TCP. All ranks but `victim` (-1: none) must end with
+ * FINE, and say `text` unless that is NULL. */
+static inline void expect_survivors(int ranks, body run, int victim, const char *text)
+{
+    world w;
+    for (int tcp = 0; tcp < 2; tcp++) {
+        setenv("HOCKET_TRANSPORT", tcp ? "tcp" : "auto", 1);
+        run_world(&w, ranks, run);
+        unsetenv("HOCKET_TRANSPORT");
+        expect_others(&w, victim, FINE, text);
+    }
+}
+
+/* Says the last error of `comm`, which may be NULL. Returns FAILED. */
+static inline int say_error(int out, const hk_comm *comm)
+{
+    say(out, "%s", hk_last_error(comm));
+    return FAILED;
+}
+
 static inline hk_comm *join(int out)
 {
     hk_comm *comm;
-    if (hk_comm_create_env(&comm, NULL)) {
-        say(out, "%s", hk_last_error(NULL));
-        _exit(FAILED);
-    }
+    if (hk_comm_create_env(&comm, NULL)) _exit(say_error(out, NULL));
     return comm;
 }
 

@@ -57,6 +57,20 @@ static inline void run_in_threads(void *(*run)(void *), void *items, size_t size
         pthread_join(threads[i], NULL);
 }
 
+/* Waits for a child. Returns its exit code, or minus the signal that ended it. */
+static inline int exit_code(pid_t child)
+{
+    int status;
+    MUST(waitpid(child, &status, 0) == child);
+    return WIFEXITED(status) ? WEXITSTATUS(status) : -WTERMSIG(status);
+}
+
+static inline void close_pair(const int fd[2])
+{
+    close(fd[0]);
+    close(fd[1]);
+}
+
 static inline unsigned open_descriptors(void)
 {
     unsigned count = 0;

@@ -290,7 +290,6 @@ static void nonsense_is_not_answered(void **state)
  * else. */
 static void a_forked_child_closes_its_copies(void **state)
 {
-    int status;
     const int fd = dial();
     say(fd, "x", 1);
     while (!w.tcp->door->n)
@@ -302,8 +301,7 @@ static void a_forked_child_closes_its_copies(void **state)
         const bool has_input = fcntl(STDIN_FILENO, F_GETFD) >= 0;
         _exit(has_input != had_input || fcntl(w.tcp->door->guests[0].fd, F_GETFD) >= 0);
     }
-    assert_int_equal(waitpid(child, &status, 0), child);
-    assert_int_equal(status, 0);
+    assert_int_equal(exit_code(child), 0);
     hki_close(fd);
 }
 

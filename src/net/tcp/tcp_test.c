@@ -727,8 +727,7 @@ static void no_memory_for_who_dials_again(void **state)
     assert_int_equal(first->state, HKI_CLOSED);
     assert_int_equal(second->state, HKI_CLOSED);
     assert_null(*at);
-    hki_close(stranger[0]);
-    hki_close(stranger[1]);
+    close_pair(stranger);
 }
 
 #define TEST(f) cmocka_unit_test_setup_teardown(f, open_two, close_two)
