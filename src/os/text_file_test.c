@@ -40,20 +40,16 @@ static void links_and_mode_stay(void **state)
     assert_false(unlink("soft") || unlink("hard") || unlink("file"));
 }
 
-static void *writer(void *arg)
+static void *writer(void *path)
 {
     for (int i = 0; i < UPDATES; i++)
-        update("shared");
+        update(path);
     return NULL;
 }
 
 static void concurrent_writers_lose_nothing(void **state)
 {
-    pthread_t threads[WRITERS];
-    for (int i = 0; i < WRITERS; i++)
-        assert_int_equal(pthread_create(&threads[i], NULL, writer, NULL), 0);
-    for (int i = 0; i < WRITERS; i++)
-        pthread_join(threads[i], NULL);
+    run_in_threads(writer, "shared", 0, WRITERS);
     expect_length("shared", (size_t)WRITERS * UPDATES);
     assert_int_equal(unlink("shared"), 0);
 }

@@ -231,7 +231,6 @@ static void pool(void **state)
 
 /* ---- Threads: each with a communicator of its own; all on one. */
 typedef struct worker {
-    pthread_t id;
     hk_comm *comm;
     int ranks, calls;
 } worker;
@@ -254,10 +253,7 @@ static void workers(member *j, int n, int calls, bool own)
         w[k] = (worker){.comm = j->comm, .ranks = j->ranks, .calls = calls};
         if (own) MUST(hk_comm_dup(j->comm, &w[k].comm) == HK_OK);
     }
-    for (int k = 0; k < n; k++)
-        MUST(pthread_create(&w[k].id, NULL, count_up, &w[k]) == 0);
-    for (int k = 0; k < n; k++)
-        pthread_join(w[k].id, NULL);
+    run_in_threads(count_up, w, sizeof *w, n);
     for (int k = 0; own && k < n; k++)
         MUST(hk_comm_destroy(w[k].comm) == HK_OK);
 }
@@ -413,8 +409,6 @@ static void held_up(void *arg, hk_status status)
     atomic_fetch_add(&called, 1);
 }
 
-static pthread_barrier_t both;
-
 /* An operation after one that failed fails; handles may go before what they stand for. */
 static void failed_event_body(member *j)
 {
@@ -431,23 +425,18 @@ static void failed_event_body(member *j)
         o.after_count = 1;
         MUST(hk_all_reduce(&v, &v, 1, HK_F32, HK_SUM, other, &o, &after) == HK_OK);
         hk_event_destroy(event);
-        pthread_barrier_wait(&both);
+        pthread_barrier_wait(j->barrier);
         MUST(hk_comm_abort(j->comm) == HK_OK);
         MUST(hk_wait(&lost) == HK_ABORTED);
     } else {
         MUST(hk_all_reduce(&v, &v, 1, HK_F32, HK_SUM, other, NULL, &after) == HK_OK);
-        pthread_barrier_wait(&both); /* from here on both communicators end */
+        pthread_barrier_wait(j->barrier); /* from here on both communicators end */
     }
     MUST(hk_wait(&after) == HK_ABORTED);
     hk_comm_destroy(other);
 }
 
-static void failed_event(void **state)
-{
-    pthread_barrier_init(&both, NULL, 2);
-    with_transport(2, "auto", failed_event_body);
-    pthread_barrier_destroy(&both);
-}
+static void failed_event(void **state) { with_transport(2, "auto", failed_event_body); }
 
 /* A group is over when the callbacks of its members have returned, whoever runs them. */
 static void group_callbacks(void **state)

@@ -290,7 +290,6 @@ static long run(int ranks, const char *transport, const char *executor, bool len
                 bool plain)
 {
     hk_comm *comms[64];
-    pthread_t threads[64];
     job jobs[64] = {0};
     hk_config config = HK_CONFIG_INIT;
     config.transport = transport;
@@ -306,15 +305,13 @@ static long run(int ranks, const char *transport, const char *executor, bool len
         jobs[r].comm = comms[r];
         jobs[r].transport = transport;
         jobs[r].executor = executor;
-        assert_int_equal(pthread_create(&threads[r], NULL, rank_body, &jobs[r]), 0);
     }
+    run_in_threads(rank_body, jobs, sizeof *jobs, ranks);
     long calls = 0;
     for (int r = 0; r < ranks; r++) {
-        pthread_join(threads[r], NULL);
+        if (jobs[r].wrong) fail_msg("%ld wrong; first: %s", jobs[r].wrong, jobs[r].first);
         calls += jobs[r].calls;
     }
-    for (int r = 0; r < ranks; r++)
-        if (jobs[r].wrong) fail_msg("%ld wrong; first: %s", jobs[r].wrong, jobs[r].first);
     return calls;
 }
 

@@ -119,12 +119,7 @@ static void by_every_algorithm(member *s)
                 }
 }
 
-static void all_ranks_get_the_same_bits(void **state)
-{
-    static const int ranks[] = {3, 4, 5, 8};
-    for (size_t i = 0; i < sizeof ranks / sizeof *ranks; i++)
-        with(ranks[i], by_every_algorithm);
-}
+CASE(all_ranks_get_the_same_bits, by_every_algorithm, 3, 4, 5, 8)
 
 /* ---- The same call, the same bits; "strict": any call */
 

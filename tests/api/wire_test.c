@@ -20,6 +20,7 @@ typedef struct rank {
     const char *wire;
     size_t count;
     int steps;
+    void (*run)(struct rank *);
     char wrong[300]; /* the first complaint */
 } rank;
 
@@ -35,21 +36,24 @@ static void complain(rank *r, const char *format, ...)
     va_end(values);
 }
 
+static void *rank_thread(void *arg)
+{
+    rank *r = arg;
+    r->run(r);
+    return NULL;
+}
+
 /* Every rank is a thread. */
-static void run_as(int ranks, const hk_config *config, const rank *like, void *(*run)(void *))
+static void run_as(int ranks, const hk_config *config, const char *wire, void (*run)(rank *))
 {
     hk_comm *comms[MOST];
     rank each[MOST];
     hk_config c = config ? *config : (hk_config)HK_CONFIG_INIT;
     c.transport = "tcp";
     if (hk_comm_create_local_config(comms, ranks, &c)) fail_msg("%s", hk_last_error(NULL));
-    for (int r = 0; r < ranks; r++) {
-        each[r] = *like;
-        each[r].comm = comms[r];
-        each[r].ranks = ranks;
-        each[r].rank = r;
-    }
-    run_in_threads(run, each, sizeof *each, ranks);
+    for (int r = 0; r < ranks; r++)
+        each[r] = (rank){.comm = comms[r], .ranks = ranks, .rank = r, .wire = wire, .run = run};
+    run_in_threads(rank_thread, each, sizeof *each, ranks);
     for (int r = 0; r < ranks; r++)
         if (*each[r].wrong) fail_msg("%s", each[r].wrong);
 }
@@ -108,11 +112,10 @@ static void follow(rank *r)
     free(exact);
 }
 
-static void *follow_all(void *arg)
+static void follow_all(rank *r)
 {
     static const size_t counts[] = {1, 7, 8, 9, 63, 64, 65, 127, 129, LONG};
     static const char *const formats[] = {"int4", "onebit"};
-    rank *r = arg;
     for (size_t f = 0; f < HKI_COUNT(formats); f++)
         for (size_t c = 0; c < HKI_COUNT(counts); c++) {
             r->wire = formats[f];
@@ -121,13 +124,12 @@ static void *follow_all(void *arg)
             follow(r);
         }
     leave(r);
-    return NULL;
 }
 
 static void nothing_is_lost_over_many_steps(void **state)
 {
-    run_as(3, NULL, &(rank){0}, follow_all);
-    run_as(5, NULL, &(rank){0}, follow_all);
+    run_as(3, NULL, NULL, follow_all);
+    run_as(5, NULL, NULL, follow_all);
 }
 
 /* Shared memory inside, where nothing is encoded, and TCP between. */
@@ -147,9 +149,8 @@ static void nothing_is_lost_between_two_hosts(void **state)
 }
 
 /* A residual that is saved and loaded in the middle changes no bit; zeros stay zeros. */
-static void *resume(void *arg)
+static void resume(rank *r)
 {
-    rank *r = arg;
     enum { N = 1000, STEPS = 20 };
     static _Thread_local float once[N], twice[N], residual[N], saved[N], zeros[N];
     hk_options o = HK_OPTIONS_INIT;
@@ -179,20 +180,18 @@ static void *resume(void *arg)
     for (size_t i = 0; i < N; i++)
         if (zeros[i] != 0 || residual[i] != 0) complain(r, "zero %zu became %g", i, zeros[i]);
     leave(r);
-    return NULL;
 }
 
 static void a_residual_can_be_saved(void **state)
 {
     for (const hki_codec *const *c = hki_codecs; *c; c++)
-        run_as(3, NULL, &(rank){.wire = (*c)->name}, resume);
+        run_as(3, NULL, (*c)->name, resume);
 }
 
 /* ---- Single values */
 
-static void *known(void *arg)
+static void known(rank *r)
 {
-    rank *r = arg;
     hk_options o = HK_OPTIONS_INIT;
     float v = 10000, w = r->rank ? 1 : 256;
     r->count = 1;
@@ -210,13 +209,11 @@ static void *known(void *arg)
         fabsf(mean - exact) > quantum)
         complain(r, "int8: the average is %g, not %g", mean, exact);
     leave(r);
-    return NULL;
 }
 
 /* What has no gradient gets no noise. */
-static void *stay_zero(void *arg)
+static void stay_zero(rank *r)
 {
-    rank *r = arg;
     float v[65], residual[65] = {0};
     hk_options o = HK_OPTIONS_INIT;
     r->count = 65;
@@ -230,22 +227,20 @@ static void *stay_zero(void *arg)
             if (v[i] != 0 || residual[i] != 0) complain(r, "step %d: %g instead of 0", step, v[i]);
     }
     leave(r);
-    return NULL;
 }
 
-static void zeros_stay_zeros(void **state) { run_as(3, NULL, &(rank){0}, stay_zero); }
+static void zeros_stay_zeros(void **state) { run_as(3, NULL, NULL, stay_zero); }
 
 static void sums_are_rounded_once(void **state)
 {
-    run_as(8, NULL, &(rank){0}, known);
-    run_as(5, NULL, &(rank){0}, known);
+    run_as(8, NULL, NULL, known);
+    run_as(5, NULL, NULL, known);
 }
 
 /* ---- Settings */
 
-static void *refuse(void *arg)
+static void refuse(rank *r)
 {
-    rank *r = arg;
     double d[4] = {1, 2, 3, 4};
     float f[4] = {1, 2, 3, 4}, residual[4] = {0};
     const struct {
@@ -276,14 +271,12 @@ static void *refuse(void *arg)
             complain(r, "case %zu: %s: %s", i, hk_status_string(status), text);
     }
     leave(r);
-    return NULL;
 }
 
-static void what_cannot_be_encoded_is_refused(void **state) { run_as(3, NULL, &(rank){0}, refuse); }
+static void what_cannot_be_encoded_is_refused(void **state) { run_as(3, NULL, NULL, refuse); }
 
-static void *differ(void *arg)
+static void differ(rank *r)
 {
-    rank *r = arg;
     float v[300] = {0};
     hk_options o = HK_OPTIONS_INIT;
     o.wire = r->rank == 1 ? "int8" : "bf16";
@@ -292,18 +285,16 @@ static void *differ(void *arg)
         !strstr(hk_last_error(r->comm), "sum as int8. They differ in wire format"))
         complain(r, "%s: %s", hk_status_string(status), hk_last_error(r->comm));
     hk_comm_destroy(r->comm);
-    return NULL;
 }
 
 static void ranks_that_use_different_formats_find_out(void **state)
 {
-    run_as(3, NULL, &(rank){0}, differ);
+    run_as(3, NULL, NULL, differ);
 }
 
 /* A request of an earlier call, whose residual is gone, serves this one. */
-static void *reuse(void *arg)
+static void reuse(rank *r)
 {
-    rank *r = arg;
     enum { N = 50000 };
     static _Thread_local float first[N], v[N];
     float *residual = calloc(N, sizeof *residual), *old = malloc(N * sizeof *old);
@@ -322,21 +313,19 @@ static void *reuse(void *arg)
     free(old);
     free(residual);
     leave(r);
-    return NULL;
 }
 
 static void a_residual_belongs_to_one_call(void **state)
 {
     hk_config c = HK_CONFIG_INIT;
     c.wire = "int8";
-    run_as(3, &c, &(rank){.wire = "int8"}, reuse);
+    run_as(3, &c, "int8", reuse);
 }
 
 /* The communicator's format is for long sums of numbers that can be rounded, and its figures are
  * true. */
-static void *look(void *arg)
+static void look(rank *r)
 {
-    rank *r = arg;
     enum { N = 100000 };
     static _Thread_local float v[N];
     static _Thread_local int32_t n[N];
@@ -369,14 +358,13 @@ static void *look(void *arg)
         complain(r, "%llu ns, relative error %g", (unsigned long long)after.encoding_ns,
                  after.encoding_error);
     leave(r);
-    return NULL;
 }
 
 static void a_communicators_format_is_for_long_sums(void **state)
 {
     hk_config c = HK_CONFIG_INIT;
     c.wire = "int8";
-    run_as(4, &c, &(rank){.wire = "int8"}, look);
+    run_as(4, &c, "int8", look);
 }
 
 int main(void)

@@ -502,8 +502,6 @@ static void run_worlds(const char *transport)
 
 /* ---- Ranks that are threads */
 
-static _Atomic size_t taken;
-
 static void *thread_rank(void *arg)
 {
     take_part(arg);
@@ -512,11 +510,12 @@ static void *thread_rank(void *arg)
 
 static void *worker(void *arg)
 {
+    _Atomic size_t *taken = arg;
     outcome said[RANKS];
     member m[RANKS] = {0};
     for (int r = 0; r < RANKS; r++)
         equip(&m[r]);
-    for (size_t k; (k = taken++) < listed;) {
+    for (size_t k; (k = (*taken)++) < listed;) {
         const trial *t = &list[k];
         hk_comm *comms[RANKS];
         hk_config config = HK_CONFIG_INIT;
@@ -536,16 +535,6 @@ static void *worker(void *arg)
         free(m[r].out);
     }
     return NULL;
-}
-
-static void run_threads(void)
-{
-    pthread_t threads[WORLDS];
-    taken = 0;
-    for (int w = 0; w < WORLDS; w++)
-        pthread_create(&threads[w], NULL, worker, NULL);
-    for (int w = 0; w < WORLDS; w++)
-        pthread_join(threads[w], NULL);
 }
 
 /* ---- The trials */
@@ -664,7 +653,8 @@ static void threads(void **state)
 {
     memset(total, 0, sizeof *total);
     list_trials(LIGHT ? 160 : 40);
-    run_threads();
+    _Atomic size_t taken = 0;
+    run_in_threads(worker, (void *)&taken, 0, WORLDS);
     report("threads");
 }
 

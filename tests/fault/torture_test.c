@@ -5,7 +5,7 @@
  * again. Once a shape was used its calls allocate nothing. */
 #include "algo/plans_test.h"
 #include "base/base.h"
-#include "test.h"
+#include "members.h"
 
 /* ---- One allocation after the other */
 
@@ -158,9 +158,8 @@ static void no_ranks(void)
     comms[0] = NULL;
 }
 
-static hk_status create_three(void)
+static hk_status destroy_three(hk_status status)
 {
-    const hk_status status = hk_comm_create_local(comms, 3);
     for (int r = 0; r < 3; r++) {
         if (!comms[r] != !!status) return HK_SYSTEM;
         if (hk_comm_destroy(comms[r])) return HK_ABORTED;
@@ -169,17 +168,13 @@ static hk_status create_three(void)
     return status;
 }
 
+static hk_status create_three(void) { return destroy_three(hk_comm_create_local(comms, 3)); }
+
 static hk_status create_three_tcp(void)
 {
     hk_config config = HK_CONFIG_INIT;
     config.transport = "tcp";
-    const hk_status status = hk_comm_create_local_config(comms, 3, &config);
-    for (int r = 0; r < 3; r++) {
-        if (!comms[r] != !!status) return HK_SYSTEM;
-        if (hk_comm_destroy(comms[r])) return HK_ABORTED;
-        comms[r] = NULL;
-    }
-    return status;
+    return destroy_three(hk_comm_create_local_config(comms, 3, &config));
 }
 
 static void test_create_local(void **state)
@@ -386,57 +381,31 @@ static void test_handles(void **state)
 
 /* ---- Two ranks */
 
-typedef struct two {
-    int rank;
-    hk_comm *comm;
-    hk_status (*body)(struct two *);
-    hk_status status;
-    pthread_barrier_t *meet;
-} two;
-
-static void *two_body(void *arg)
-{
-    two *t = arg;
-    t->status = t->body(t);
-    return NULL;
-}
-
 /* Runs body on n ranks as threads of one process. */
-static void run_ranks(int n, hk_status (*body)(two *), uint64_t timeout_us)
+static void run_ranks(int n, void (*body)(member *), uint64_t timeout_us)
 {
-    hk_comm *c[2];
-    two t[2];
-    pthread_barrier_t meet;
     hk_config config = HK_CONFIG_INIT;
+    config.transport = "auto";
     config.timeout_us = timeout_us;
-    assert_int_equal(hk_comm_create_local_config(c, n, &config), HK_OK);
-    pthread_barrier_init(&meet, NULL, (unsigned)n);
-    for (int r = 0; r < n; r++)
-        t[r] = (two){.rank = r, .comm = c[r], .body = body, .meet = &meet};
-    run_in_threads(two_body, t, sizeof *t, n);
-    pthread_barrier_destroy(&meet);
-    for (int r = 0; r < n; r++)
-        if (t[r].status) {
-            print_error("rank %d: %s\n", r, hk_status_name(t[r].status));
-            complaints++;
-        }
+    run_members(n, &config, body);
 }
 
 /* Rank 0 runs out of memory before anything was sent, and tries again: both ranks must mean the
  * same communicator. */
 static uint64_t fail_at;
 
-static hk_status use_and_end(two *t, hk_status status, hk_comm *made)
+static void use_and_end(member *t, hk_status status, hk_comm *made)
 {
     float x = 1, sum = 0;
     if (!status) status = hk_all_reduce(&x, &sum, 1, HK_F32, HK_SUM, made, NULL, NULL);
     if (!status && sum != 2) status = HK_CORRUPT;
     const hk_status ended = made ? hk_comm_destroy(made) : HK_OK;
     const hk_status parent = hk_comm_destroy(t->comm);
-    return status ? status : ended ? ended : parent;
+    t->comm = NULL;
+    CHECK(t, !status && !ended && !parent);
 }
 
-static hk_status split_after_failure(two *t)
+static void split_after_failure(member *t)
 {
     hk_comm *made = NULL;
     if (t->rank == 0) {
@@ -446,12 +415,12 @@ static hk_status split_after_failure(two *t)
         if (status != HK_NO_MEMORY)
             complain("hk_comm_split on 2 ranks", fail_at, hk_status_name(status));
     }
-    pthread_barrier_wait(t->meet);
+    pthread_barrier_wait(t->barrier);
     const hk_status status = hk_comm_split(t->comm, 0, t->rank, &made);
-    return use_and_end(t, status, made);
+    use_and_end(t, status, made);
 }
 
-static hk_status group_after_failure(two *t)
+static void group_after_failure(member *t)
 {
     hk_comm *made = NULL;
     const int members[] = {0, 1};
@@ -462,9 +431,9 @@ static hk_status group_after_failure(two *t)
         if (status != HK_NO_MEMORY)
             complain("hk_comm_create_group on 2 ranks", fail_at, hk_status_name(status));
     }
-    pthread_barrier_wait(t->meet);
+    pthread_barrier_wait(t->barrier);
     const hk_status status = hk_comm_create_group(t->comm, members, 2, 0, &made);
-    return use_and_end(t, status, made);
+    use_and_end(t, status, made);
 }
 
 static void test_two_ranks_mean_the_same(void **state)
@@ -493,7 +462,7 @@ static hk_status finish(hk_status status, hk_request **r)
     return status || !r ? status : hk_wait(r);
 }
 
-static hk_status operation(two *t, float *a, float *b)
+static hk_status operation(member *t, float *a, float *b)
 {
     const shape *s = shape_now;
     const int n = hk_comm_ranks(t->comm), other = (t->rank + 1) % n;
@@ -515,17 +484,17 @@ static hk_status operation(two *t, float *a, float *b)
     return status ? status : first ? first : second;
 }
 
-static hk_status repeat(two *t)
+static void repeat(member *t)
 {
     float *a = hki_alloc(COUNT * sizeof *a), *b = hki_alloc(2 * COUNT * sizeof *b);
     hk_status status = a && b ? HK_OK : HK_NO_MEMORY;
     if (!status) status = operation(t, a, b);
-    pthread_barrier_wait(t->meet);
+    pthread_barrier_wait(t->barrier);
     const uint64_t before = hki_alloc_count();
-    pthread_barrier_wait(t->meet);
+    pthread_barrier_wait(t->barrier);
     for (int i = 0; i < (LIGHT ? 20 : 200) && !status; i++)
         status = operation(t, a, b);
-    pthread_barrier_wait(t->meet);
+    pthread_barrier_wait(t->barrier);
     const uint64_t allocated = hki_alloc_count() - before;
     /* A send may come before its receive for the first time at any time: each rank keeps room for
      * one. */
@@ -535,11 +504,12 @@ static hk_status repeat(two *t)
                     hk_comm_ranks(t->comm), (unsigned long long)allocated);
         complaints++;
     }
-    pthread_barrier_wait(t->meet);
+    pthread_barrier_wait(t->barrier);
     hki_free(a);
     hki_free(b);
     const hk_status ended = hk_comm_destroy(t->comm);
-    return status ? status : ended;
+    t->comm = NULL;
+    CHECK(t, !status && !ended);
 }
 
 static void test_no_allocations(void **state)

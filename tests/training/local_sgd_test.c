@@ -8,16 +8,6 @@
 
 #include <math.h>
 
-static hk_local_sgd *local_of(member *s, const hk_param *params, void *const *values, size_t n,
-                              const hk_local_sgd_config *config)
-{
-    hk_local_sgd *l = NULL;
-    if (hk_local_sgd_create(s->comm, params, values, n, config, &l) && !*s->failure)
-        snprintf(s->failure, sizeof s->failure, "rank %d: create: %s", s->rank,
-                 hk_buckets_last_error());
-    return l;
-}
-
 /* ---- Quadratic losses: rank r has steep(r, i) / 2 * (x[i] - best(r, i))^2 */
 
 enum { EVERY = 7, N64 = 50, N32 = 700 };
@@ -61,8 +51,8 @@ static void trajectory(member *s, const hk_local_sgd_config *c)
         w[i] = s->rank ? 1e9 : 20 + (double)i; /* all get rank 0's */
     for (size_t i = 0; i < N32; i++)
         v[i] = s->rank ? -1 : (float)(i % 17);
-    hk_local_sgd *l = local_of(s, params, values, 3, c);
-    if (!l) return;
+    hk_local_sgd *l;
+    OK(s, hk_local_sgd_create(s->comm, params, values, 3, c, &l));
     for (int k = 1; k <= 15; k++) {
         for (uint64_t h = 1; h <= c->every; h++) {
             int met = -1;
@@ -105,8 +95,8 @@ static void follow_vector(member *s)
     double x = 20, want;
     CHECK(s, sscanf(vector_line, "%lu %lu %lf %lf %d %d %d %d %lf", &c.every, &c.warmup, &c.lr,
                     &c.momentum, &c.nesterov, &steps[0], &steps[1], &steps[2], &want) == 9);
-    hk_local_sgd *l = local_of(s, &(hk_param){1, HK_F64, "x"}, (void *[]){&x}, 1, &c);
-    if (!l) return;
+    hk_local_sgd *l;
+    OK(s, hk_local_sgd_create(s->comm, &(hk_param){1, HK_F64, "x"}, (void *[]){&x}, 1, &c, &l));
     for (int step = 0; step < steps[s->rank]; step++) {
         x -= (s->rank + 1) / 16.0 * (x - s->rank);
         OK(s, hk_local_sgd_step(l, NULL));
@@ -143,8 +133,8 @@ static void synchronous(member *s)
     c.every = 1;
     for (size_t i = 0; i < N; i++)
         local[i] = together[i] = (double)(i % 31);
-    hk_local_sgd *l = local_of(s, &param, &value, 1, &c);
-    if (!l) return;
+    hk_local_sgd *l;
+    OK(s, hk_local_sgd_create(s->comm, &param, &value, 1, &c, &l));
     for (int step = 0; step < 5; step++) {
         for (size_t i = 0; i < N; i++) {
             local[i] -= 0.125 * steep(s->rank, i) * (local[i] - best(s->rank, i));
@@ -171,8 +161,8 @@ static void small_moves(member *s)
     void *const values[] = {&b, &h};
     hk_local_sgd_config c = HK_LOCAL_SGD_INIT;
     c.every = 1;
-    hk_local_sgd *l = local_of(s, params, values, 2, &c);
-    if (!l) return;
+    hk_local_sgd *l;
+    OK(s, hk_local_sgd_create(s->comm, params, values, 2, &c, &l));
     for (int k = 1; k <= 40; k++) {
         if (s->rank == 2) {
             b--;
@@ -197,8 +187,8 @@ static void uneven(member *s)
     void *const value = &x;
     hk_local_sgd_config c = HK_LOCAL_SGD_INIT;
     c.every = 4;
-    hk_local_sgd *l = local_of(s, &param, &value, 1, &c);
-    if (!l) return;
+    hk_local_sgd *l;
+    OK(s, hk_local_sgd_create(s->comm, &param, &value, 1, &c, &l));
     for (int epoch = 0; epoch < 3; epoch++) {
         for (int step = 0; step < 10 + 3 * s->rank; step++) {
             x += s->rank + 1;
@@ -232,8 +222,8 @@ static void too_few(member *s)
     void *const value = &x;
     hk_local_sgd_config c = HK_LOCAL_SGD_INIT;
     c.every = 3;
-    hk_local_sgd *l = local_of(s, &param, &value, 1, &c);
-    if (!l) return;
+    hk_local_sgd *l;
+    OK(s, hk_local_sgd_create(s->comm, &param, &value, 1, &c, &l));
     for (int step = 0; step < 2; step++) {
         x += (float)(s->rank + 1);
         OK(s, hk_local_sgd_step(l, NULL));
@@ -259,8 +249,8 @@ static void warm_up(member *s)
     hk_local_sgd_config c = HK_DILOCO_INIT;
     c.every = 4;
     c.warmup = 3;
-    hk_local_sgd *l = local_of(s, &param, &value, 1, &c);
-    if (!l) return;
+    hk_local_sgd *l;
+    OK(s, hk_local_sgd_create(s->comm, &param, &value, 1, &c, &l));
     for (int step = 1; step <= 11; step++) {
         int met;
         x += s->rank;
@@ -310,8 +300,8 @@ static void resumed(member *s)
     hk_local_sgd_config c = HK_DILOCO_INIT;
     c.every = 5;
     memset(&m, 0, sizeof m);
-    hk_local_sgd *l = local_of(s, model_params, values, 3, &c);
-    if (!l) return;
+    hk_local_sgd *l;
+    OK(s, hk_local_sgd_create(s->comm, model_params, values, 3, &c, &l));
     const size_t bytes = hk_local_sgd_state_bytes(l);
     uint8_t *saved = malloc(bytes);
     OK(s, train(s, l, &m, 13));
@@ -321,8 +311,7 @@ static void resumed(member *s)
     OK(s, hk_local_sgd_free(l));
 
     memset(&m, 0, sizeof m);
-    l = local_of(s, model_params, values, 3, &c);
-    if (!l) return;
+    OK(s, hk_local_sgd_create(s->comm, model_params, values, 3, &c, &l));
     /* One rank has not loaded it: all say so, and can mend it. */
     if (s->rank != 1) OK(s, hk_local_sgd_load(l, saved, bytes));
     if (s->ranks > 1) {
@@ -355,8 +344,8 @@ static void encoded(member *s)
     void *const value = x;
     hk_local_sgd_config c = HK_LOCAL_SGD_INIT;
     c.every = 1;
-    hk_local_sgd *l = local_of(s, &param, &value, 1, &c);
-    if (!l) return;
+    hk_local_sgd *l;
+    OK(s, hk_local_sgd_create(s->comm, &param, &value, 1, &c, &l));
     for (size_t i = 0; i < N; i++)
         x[i] = (float)((i + (size_t)s->rank) % 5);
     OK(s, hk_local_sgd_step(l, NULL));

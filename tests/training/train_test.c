@@ -6,16 +6,6 @@
 #include "members.h"
 #include "values.h"
 
-static hk_buckets *buckets_of(member *s, const hk_param *params, size_t n,
-                              const hk_buckets_config *config)
-{
-    hk_buckets *b = NULL;
-    if (hk_buckets_create(s->comm, params, n, config, &b) && !*s->failure)
-        snprintf(s->failure, sizeof s->failure, "rank %d: create: %s", s->rank,
-                 hk_buckets_last_error());
-    return b;
-}
-
 static hk_buckets_info_t info_of(hk_buckets *b)
 {
     hk_buckets_info_t i = {.size = sizeof i};
@@ -32,8 +22,8 @@ static void opposite_orders(member *s)
     for (int k = 0; k < 2; k++) {
         hk_buckets_config c = HK_BUCKETS_INIT;
         c.bucket_bytes = sizes[k];
-        hk_buckets *b = buckets_of(s, params, 2, &c);
-        if (!b) return;
+        hk_buckets *b;
+        OK(s, hk_buckets_create(s->comm, params, 2, &c, &b));
         CHECK(s, info_of(b).buckets == (k ? 1 : 2));
         float *A = hk_buckets_gradient(b, 0), *B = hk_buckets_gradient(b, 1);
         for (int i = 0; i < 4; i++)
@@ -123,8 +113,8 @@ static void any_order(member *s)
         c.bucket_bytes = small ? 3000 : 20000;
         c.op = HK_SUM;
         c.check_hash = small;
-        hk_buckets *b = buckets_of(s, params, MIXED, &c);
-        if (!b) return;
+        hk_buckets *b;
+        OK(s, hk_buckets_create(s->comm, params, MIXED, &c, &b));
         for (int step = 0; step < 6 && !*s->failure; step++) {
             size_t order[MIXED];
             worker workers[WORKERS];
@@ -147,8 +137,8 @@ static void early(member *s)
     hk_param params[6];
     for (size_t i = 0; i < 6; i++)
         params[i] = (hk_param){300000, HK_F32, NULL};
-    hk_buckets *b = buckets_of(s, params, 6, NULL);
-    if (!b) return;
+    hk_buckets *b;
+    OK(s, hk_buckets_create(s->comm, params, 6, NULL, &b));
     for (int step = 0; step < 3; step++) {
         if (s->rank) pthread_barrier_wait(s->barrier);
         for (size_t i = 6; i-- > 0;) {
@@ -186,8 +176,8 @@ static void fused(member *s)
             }
             hk_buckets_config c = HK_BUCKETS_INIT;
             c.bucket_bytes = caps[k];
-            hk_buckets *b = buckets_of(s, params, N, &c);
-            if (!b) return;
+            hk_buckets *b;
+            OK(s, hk_buckets_create(s->comm, params, N, &c, &b));
             for (size_t i = N; i-- > 0;)
                 OK(s, hk_buckets_ready(b, i));
             OK(s, hk_buckets_finish(b));
@@ -196,8 +186,8 @@ static void fused(member *s)
             OK(s, hk_buckets_free(b));
         }
     }
-    hk_buckets *b = buckets_of(s, (hk_param[]){{1, HK_F32, "lone"}}, 1, NULL);
-    if (!b) return;
+    hk_buckets *b;
+    OK(s, hk_buckets_create(s->comm, (hk_param[]){{1, HK_F32, "lone"}}, 1, NULL, &b));
     OK(s, hk_buckets_ready(b, 0));
     CHECK(s, info_of(b).launched == 1);
     OK(s, hk_buckets_finish(b));
@@ -216,8 +206,8 @@ static void sizes(member *s)
     hk_buckets_config c = HK_BUCKETS_INIT;
     c.bucket_bytes = 100;
     c.first_bytes = 64;
-    hk_buckets *b = buckets_of(s, params, HKI_COUNT(params), &c);
-    if (!b) return;
+    hk_buckets *b;
+    OK(s, hk_buckets_create(s->comm, params, HKI_COUNT(params), &c, &b));
     /* g f e (28 + 32 + 36), no: 96 < 100, so c too: closed at c. big is alone, done when it is
      * reached. d is over 100 bytes. */
     static const size_t want[][5] = {{6}, {3}, {7, 5, 4, 2}, {1, 0}}, n[] = {1, 1, 4, 2};
@@ -287,8 +277,8 @@ static void unused(member *s)
         hk_buckets_config c = HK_BUCKETS_INIT;
         c.bucket_bytes = f % 2 ? 64 : 0;
         c.first_bytes = 1;
-        hk_buckets *b = buckets_of(s, params, N, &c);
-        if (!b) return;
+        hk_buckets *b;
+        OK(s, hk_buckets_create(s->comm, params, N, &c, &b));
         const float *two = hk_buckets_gradient(b, 2), *five = hk_buckets_gradient(b, 5);
         /* on one rank only, in the first step */
         snprintf(text, sizeof text, "step 0: never marked ready: 'two' (parameter 2) on rank %d.",
@@ -314,8 +304,7 @@ static void unused(member *s)
         CHECK(s, info_of(b).steps == 6 && info_of(b).launched == 6 * info_of(b).buckets);
         OK(s, hk_buckets_free(b));
         c.allow_unused = 1;
-        b = buckets_of(s, params, N, &c);
-        if (!b) return;
+        OK(s, hk_buckets_create(s->comm, params, N, &c, &b));
         two = hk_buckets_gradient(b, 2);
         OK(s, step_without(b, s, N, s->rank == other ? 1 << 2 : 0));
         if (s->ranks > 1) CHECK(s, two[7] > without_1 - 1e-5f && two[7] < without_1 + 1e-5f);
@@ -345,8 +334,8 @@ static void micro_batches(member *s)
 {
     static const float gradients[2][2] = {{1, 3}, {2, 5}};
     const float *mine = gradients[s->rank];
-    hk_buckets *b = buckets_of(s, weight, 1, NULL);
-    if (!b) return;
+    hk_buckets *b;
+    OK(s, hk_buckets_create(s->comm, weight, 1, NULL, &b));
     const float *g = hk_buckets_gradient(b, 0);
     OK(s, hk_buckets_no_sync(b, 1));
     OK(s, micro(b, mine[0]));
@@ -411,11 +400,11 @@ static void accumulate(member *s)
     hk_buckets_config c = HK_BUCKETS_INIT;
     c.bucket_bytes = 50000;
     c.check_hash = 0;
-    hk_buckets *b = buckets_of(s, params, LAYERS, &c);
+    hk_buckets *b;
+    OK(s, hk_buckets_create(s->comm, params, LAYERS, &c, &b));
     float *one = malloc(LAYERS * LAYER * sizeof *one),
           *four = malloc(LAYERS * LAYER * sizeof *four);
     uint64_t bytes[2], operations[2];
-    if (!b) return;
     optimizer_step(s, b, 1, &bytes[0], &operations[0], one);
     optimizer_step(s, b, 4, &bytes[1], &operations[1], four);
     CHECK(s, bytes[0] == bytes[1] && bytes[0] > 0 && operations[0] == operations[1] &&
@@ -470,8 +459,8 @@ static void refused_calls(member *s)
 {
     static const hk_param params[] = {{4, HK_F32, "w"}, {4, HK_F32, "bias"}, {4, HK_F32, NULL}};
     char text[80];
-    hk_buckets *b = buckets_of(s, params, 3, NULL);
-    if (!b) return;
+    hk_buckets *b;
+    OK(s, hk_buckets_create(s->comm, params, 3, NULL, &b));
     for (size_t i = 0; i < 3; i++)
         for (int e = 0; e < 4; e++)
             ((float *)hk_buckets_gradient(b, i))[e] = (float)((i + 1) * (size_t)(s->rank + 1));
@@ -517,8 +506,8 @@ static void aborted(member *s)
     hk_param params[] = {{100000, HK_F32, "w"}, {100000, HK_F32, "v"}};
     hk_buckets_config c = HK_BUCKETS_INIT;
     c.bucket_bytes = 1000;
-    hk_buckets *b = buckets_of(s, params, 2, &c);
-    if (!b) return;
+    hk_buckets *b;
+    OK(s, hk_buckets_create(s->comm, params, 2, &c, &b));
     pthread_barrier_wait(s->barrier);
     if (s->rank == 0) {
         CHECK(s, hk_comm_abort(s->comm) == HK_OK);
@@ -535,8 +524,8 @@ static void aborted(member *s)
 /* Freed with a step under way. */
 static void freed_early(member *s)
 {
-    hk_buckets *b = buckets_of(s, weight, 1, NULL);
-    if (!b) return;
+    hk_buckets *b;
+    OK(s, hk_buckets_create(s->comm, weight, 1, NULL, &b));
     OK(s, hk_buckets_ready(b, 0));
     OK(s, hk_buckets_free(b));
 }
@@ -561,9 +550,9 @@ static void steady(member *s)
     hk_buckets_config c = HK_BUCKETS_INIT;
     c.bucket_bytes = 20000;
     c.check_hash = 1;
-    hk_buckets *b = buckets_of(s, params, N, &c);
+    hk_buckets *b;
+    OK(s, hk_buckets_create(s->comm, params, N, &c, &b));
     uint64_t before = 0;
-    if (!b) return;
     for (int step = 0; step < 50; step++) {
         size_t order[N];
         shuffled(order, N, &g);
