@@ -11,7 +11,6 @@
 enum { RANKS = LIGHT ? 17 : MOST_RANKS, THOROUGH = !LIGHT };
 enum { SHAPES = 5, SLOTS = 8 };
 
-static world_plans plans;
 static uint64_t checked;
 
 static void complain(const hki_algo *a, const world_call *w, const char *what)
@@ -102,11 +101,8 @@ static void check_op(const hki_algo *a, hki_op op, uint32_t P)
 {
     const size_t counts[] = {64 * P, 0, 1, P, 1009, 2, P - 1, P + 1};
     const bool has_counts = hki_op_has_counts(op);
-    world_call w = {.call = {.op = op,
-                             .ranks = P,
-                             .dtype = HK_F32,
-                             .red = sum_of(P, HKI_SCALE_AVG, true),
-                             .redop = HK_AVG}};
+    world_call w = f32_call(op, P, 0, HKI_SCALE_AVG);
+    w.call.redop = HK_AVG;
     const size_t n = op == HKI_BARRIER ? 1 : has_counts ? SHAPES : THOROUGH ? HKI_COUNT(counts) : 5;
     for (size_t i = 0; i < n; i++) {
         w.call.count = has_counts ? 0 : counts[i];
@@ -143,9 +139,6 @@ static void test_every_algorithm(void **state)
 
 int main(void)
 {
-    world_plans_init(&plans);
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_every_algorithm)};
-    const int failed = cmocka_run_group_tests(tests, NULL, NULL);
-    world_plans_fini(&plans);
-    return failed;
+    return cmocka_run_group_tests(tests, open_plans, close_plans);
 }

@@ -28,6 +28,14 @@ static inline hki_reduction sum_of(uint32_t ranks, hki_scaling scaling, bool com
                            .commutes = commutes};
 }
 
+/* A call on f32 whose reduction is a sum that commutes. */
+static inline world_call f32_call(hki_op op, uint32_t ranks, size_t count, hki_scaling scaling)
+{
+    const hki_reduction red = sum_of(ranks, scaling, true);
+    return (world_call){
+        .call = {.op = op, .ranks = ranks, .dtype = HK_F32, .count = count, .red = red}};
+}
+
 /* Elements that `from` has for `to`; all_gather_v, gather_v: from's block; reduce_scatter_v,
  * scatter_v: to's block. */
 static inline size_t block_length(const world_call *w, uint32_t from, uint32_t to)
@@ -81,6 +89,21 @@ static inline hk_status world_plans_build(world_plans *w, const hki_algo *a, con
         status = hki_algo_plan(a, &c, &w->plan[r]);
     }
     return status;
+}
+
+/* A fixture for a group of tests. */
+static world_plans plans;
+
+static inline int open_plans(void **state)
+{
+    world_plans_init(&plans);
+    return 0;
+}
+
+static inline int close_plans(void **state)
+{
+    world_plans_fini(&plans);
+    return 0;
 }
 
 #endif

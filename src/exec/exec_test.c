@@ -54,6 +54,14 @@ static void make_program(const char *algorithm, hki_call call, uint32_t rank)
     assert_true(hki_program_init(&programs[rank], &plans[rank], SLOT));
 }
 
+static void make_all_reduce(const char *algorithm, const hki_codec *codec)
+{
+    const hki_reduction sum = {.op = HKI_SUM, .commutes = true};
+    const hki_call call = {.op = HKI_ALL_REDUCE, .count = COUNT, .codec = codec, .red = sum};
+    for (uint32_t r = 0; r < RANKS; r++)
+        make_program(algorithm, call, r);
+}
+
 /* Runs all ranks until none gets any further. Each is handed over when it was blocked so many
  * times: 0 is event-driven from the start, INLINE never. */
 static void run_all(uint32_t blocks, bool lend, const uint64_t fingerprint[RANKS])
@@ -116,12 +124,7 @@ static void every_way_to_run_gives_the_same_bits(void **state)
     static const uint64_t fingerprint[RANKS] = {5, 5, 5};
     static float first[COUNT];
     for (size_t a = 0; a < HKI_COUNT(algorithms); a++) {
-        for (uint32_t r = 0; r < RANKS; r++)
-            make_program(algorithms[a],
-                         (hki_call){.op = HKI_ALL_REDUCE,
-                                    .count = COUNT,
-                                    .red = {.op = HKI_SUM, .commutes = true}},
-                         r);
+        make_all_reduce(algorithms[a], NULL);
         assert_true(programs[0].chunks > 2);
         for (uint32_t k = 0; k < 40; k++) {
             for (uint32_t r = 0; r < RANKS; r++)
@@ -147,13 +150,7 @@ static void encoded_sums_are_alike_and_near(void **state)
     static const uint64_t fingerprint[RANKS] = {5, 5, 5};
     static float first[COUNT];
     for (const hki_codec *const *codec = hki_codecs; *codec; codec++) {
-        for (uint32_t r = 0; r < RANKS; r++)
-            make_program("direct",
-                         (hki_call){.op = HKI_ALL_REDUCE,
-                                    .count = COUNT,
-                                    .codec = *codec,
-                                    .red = {.op = HKI_SUM, .commutes = true}},
-                         r);
+        make_all_reduce("direct", *codec);
         for (uint32_t k = 0; k < 12; k++) {
             double lost = 0, all = 0;
             for (uint32_t r = 0; r < RANKS; r++)
@@ -182,12 +179,7 @@ static void encoded_sums_are_alike_and_near(void **state)
 
 static void another_call_is_a_mismatch(void **state)
 {
-    for (uint32_t r = 0; r < RANKS; r++)
-        make_program("direct",
-                     (hki_call){.op = HKI_ALL_REDUCE,
-                                .count = COUNT,
-                                .red = {.op = HKI_SUM, .commutes = true}},
-                     r);
+    make_all_reduce("direct", NULL);
     run_all(1, false, (const uint64_t[]){5, 6, 5});
     for (uint32_t r = 0; r < RANKS; r++)
         assert_int_equal(runs[r].status, HK_MISMATCH);

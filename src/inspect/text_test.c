@@ -7,7 +7,6 @@
 #include "inspect/text.h"
 #include "test.h"
 
-static world_plans plans;
 static hki_plan parsed;
 static char text[1 << 20], error[HKI_TEXT_ERROR];
 static unsigned long compared;
@@ -262,11 +261,7 @@ static void test_damaged_texts(void **state)
 {
     hki_prng chance = {7};
     static char good[1024];
-    world_call w = {.call = {.op = HKI_ALL_REDUCE,
-                             .ranks = 5,
-                             .dtype = HK_F32,
-                             .count = 1000,
-                             .red = sum_of(5, HKI_SCALE_AVG, true)}};
+    world_call w = f32_call(HKI_ALL_REDUCE, 5, 1000, HKI_SCALE_AVG);
     const hki_algo *a = hki_algo_find(HKI_ALL_REDUCE, "circulant");
     assert_non_null(a);
     assert_int_equal(world_plans_build(&plans, a, &w), HK_OK);
@@ -309,12 +304,8 @@ static void test_no_memory(void **state)
 static void test_scale_of_a_dropped_step(void **state)
 {
     hki_plan *p = &plans.plan[0];
-    hki_call c = {.op = HKI_ALL_REDUCE,
-                  .ranks = 4,
-                  .rank = 1,
-                  .dtype = HK_F32,
-                  .count = 3,
-                  .red = sum_of(4, HKI_SCALE_AVG, true)};
+    hki_call c = f32_call(HKI_ALL_REDUCE, 4, 3, HKI_SCALE_AVG).call;
+    c.rank = 1;
     hki_plan_begin(p, &c, "by_hand", 4);
     hki_plan_reduce_recv(p, 0, hki_out_part(&c, 4, 3),
                          hki_in_part(&c, 4, 3)); /* all three elements */
@@ -331,7 +322,6 @@ static void test_scale_of_a_dropped_step(void **state)
 
 int main(void)
 {
-    world_plans_init(&plans);
     hki_plan_init(&parsed);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_every_algorithm_reads_back),
@@ -344,8 +334,7 @@ int main(void)
         cmocka_unit_test(test_no_memory),
         cmocka_unit_test(test_scale_of_a_dropped_step),
     };
-    const int failed = cmocka_run_group_tests(tests, NULL, NULL);
-    world_plans_fini(&plans);
+    const int failed = cmocka_run_group_tests(tests, open_plans, close_plans);
     hki_plan_fini(&parsed);
     return failed;
 }

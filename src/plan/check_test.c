@@ -11,7 +11,6 @@
 
 enum { SLOTS = 2, MUTANT_RANKS = 5, MUTANTS = LIGHT ? 150 : 1500 };
 
-static world_plans plans;
 static hki_check_report report;
 
 /* ---- Spoilt by hand */
@@ -113,12 +112,8 @@ static void test_encoded(void **state)
                  {"circulant", HKI_CHECK_ENCODING},
                  {"one_shot", HKI_CHECK_ASSOCIATION}};
     for (size_t i = 0; i < HKI_COUNT(tried); i++) {
-        const world_call w = {.call = {.op = HKI_ALL_REDUCE,
-                                       .ranks = 4,
-                                       .dtype = HK_F32,
-                                       .count = 64,
-                                       .codec = hki_codecs[0],
-                                       .red = sum_of(4, HKI_SCALE_AVG, true)}};
+        world_call w = f32_call(HKI_ALL_REDUCE, 4, 64, HKI_SCALE_AVG);
+        w.call.codec = hki_codecs[0];
         const hki_algo *a = hki_algo_find(HKI_ALL_REDUCE, tried[i].algo);
         assert_int_equal(!hki_algo_objection(a, &w.call), tried[i].property == HKI_CHECK_NONE);
         assert_int_equal(world_plans_build(&plans, a, &w), HK_OK);
@@ -175,12 +170,8 @@ static void test_broken_by_hand(void **state)
         const hki_algo *a = b->algo                ? hki_algo_find(b->op, b->algo)
                             : b->op == HKI_BARRIER ? &flood
                                                    : &two_parts;
-        world_call w = {.call = {.op = b->op,
-                                 .ranks = b->ranks,
-                                 .dtype = HK_F32,
-                                 .count = 16 * b->ranks,
-                                 .in_place = b->in_place,
-                                 .red = sum_of(b->ranks, HKI_SCALE_AVG, true)}};
+        world_call w = f32_call(b->op, b->ranks, 16 * b->ranks, HKI_SCALE_AVG);
+        w.call.in_place = b->in_place;
         char where[64];
         assert_non_null(a);
         assert_int_equal(world_plans_build(&plans, a, &w), HK_OK);
@@ -210,11 +201,8 @@ static void test_barrier_that_lets_one_slip(void **state)
 
 static void test_order_for_operators_that_do_not_commute(void **state)
 {
-    world_call w = {.call = {.op = HKI_ALL_REDUCE,
-                             .ranks = 4,
-                             .count = 64,
-                             .dtype = HK_F32,
-                             .red = sum_of(4, HKI_SCALE_NONE, false)}};
+    world_call w = f32_call(HKI_ALL_REDUCE, 4, 64, HKI_SCALE_NONE);
+    w.call.red.commutes = false;
     assert_int_equal(world_plans_build(&plans, hki_algo_find(HKI_ALL_REDUCE, "ring"), &w), HK_OK);
     assert_int_equal(hki_check(plans.at, 4, SLOTS, &report), HK_INVALID);
     assert_int_equal(report.property, HKI_CHECK_ASSOCIATION);
@@ -223,11 +211,7 @@ static void test_order_for_operators_that_do_not_commute(void **state)
 /* Any allocation may fail: the checker says so, and leaks nothing (sanitizers look). */
 static void test_no_memory(void **state)
 {
-    world_call w = {.call = {.op = HKI_ALL_REDUCE,
-                             .ranks = 5,
-                             .count = 64,
-                             .dtype = HK_F32,
-                             .red = sum_of(5, HKI_SCALE_AVG, true)}};
+    world_call w = f32_call(HKI_ALL_REDUCE, 5, 64, HKI_SCALE_AVG);
     hk_status status = HK_NO_MEMORY;
     for (uint64_t k = 1; status == HK_NO_MEMORY; k++) {
         assert_int_equal(world_plans_build(&plans, hki_algo_find(HKI_ALL_REDUCE, "direct"), &w),
@@ -704,7 +688,6 @@ static void test_mutants(void **state)
 
 int main(void)
 {
-    world_plans_init(&plans);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_encoded),
         cmocka_unit_test(test_broken_by_hand),
@@ -713,7 +696,5 @@ int main(void)
         cmocka_unit_test(test_no_memory),
         cmocka_unit_test(test_mutants),
     };
-    const int failed = cmocka_run_group_tests(tests, NULL, NULL);
-    world_plans_fini(&plans);
-    return failed;
+    return cmocka_run_group_tests(tests, open_plans, close_plans);
 }

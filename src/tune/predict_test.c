@@ -7,8 +7,6 @@
 
 enum { SLOT = 512 << 10 };
 
-static world_plans plans;
-
 static hki_prediction predict_with(hki_op op, const char *name, const char *hosts,
                                    const char *rates, size_t count, const hki_rates *v)
 {
@@ -17,14 +15,10 @@ static hki_prediction predict_with(hki_op op, const char *name, const char *host
     hki_prediction p;
     assert_int_equal(hki_layout_read(hosts, strlen(hosts), &l, &error), HK_OK);
     if (rates) assert_int_equal(hki_layout_read_rates(rates, strlen(rates), l, &error), HK_OK);
-    const world_call w = {.call = {.op = op,
-                                   .ranks = l->ranks,
-                                   .dtype = HK_F32,
-                                   .count = count,
-                                   .red = sum_of(l->ranks, HKI_SCALE_NONE, true),
-                                   .redop = HK_SUM,
-                                   .layout = l,
-                                   .slots = 8}};
+    world_call w = f32_call(op, l->ranks, count, HKI_SCALE_NONE);
+    w.call.redop = HK_SUM;
+    w.call.layout = l;
+    w.call.slots = 8;
     const hki_algo *a = hki_algo_find(op, name);
     assert_non_null(a);
     assert_int_equal(world_plans_build(&plans, a, &w), HK_OK);
@@ -113,12 +107,9 @@ static void test_extended(void **state)
 
 int main(void)
 {
-    world_plans_init(&plans);
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_links),
                                        cmocka_unit_test(test_slow_link),
                                        cmocka_unit_test(test_latency), cmocka_unit_test(test_cpus),
                                        cmocka_unit_test(test_extended)};
-    const int failed = cmocka_run_group_tests(tests, NULL, NULL);
-    world_plans_fini(&plans);
-    return failed;
+    return cmocka_run_group_tests(tests, open_plans, close_plans);
 }

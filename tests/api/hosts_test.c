@@ -11,7 +11,6 @@
 enum { LAYOUTS = LIGHT ? 100 : 2000 };
 enum { MOST = 64, SLOTS = 8 };
 
-static world_plans plans;
 static hki_prng chance;
 static unsigned long checked;
 
@@ -149,12 +148,8 @@ static void test_links_that_differ(void **state)
         chance.state = i;
         hki_layout *l = layout_by_chance();
         rates_by_chance(l);
-        const world_call w = {.call = {.op = HKI_ALL_REDUCE,
-                                       .ranks = l->ranks,
-                                       .layout = l,
-                                       .dtype = HK_F32,
-                                       .count = (size_t)n,
-                                       .red = sum_of(l->ranks, HKI_SCALE_NONE, true)}};
+        world_call w = f32_call(HKI_ALL_REDUCE, l->ranks, (size_t)n, HKI_SCALE_NONE);
+        w.call.layout = l;
         prove(a, &w);
         count_traffic(l, sent, got);
         for (uint32_t h = 0; h < l->hosts; h++) {
@@ -174,10 +169,7 @@ static void test_links_that_differ(void **state)
 
 int main(void)
 {
-    world_plans_init(&plans);
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_layouts),
                                        cmocka_unit_test(test_links_that_differ)};
-    const int failed = cmocka_run_group_tests(tests, NULL, NULL);
-    world_plans_fini(&plans);
-    return failed;
+    return cmocka_run_group_tests(tests, open_plans, close_plans);
 }

@@ -8,7 +8,6 @@
 #include "inspect/text.h"
 #include "test.h"
 
-static world_plans plans;
 static char now[1 << 18], golden[1 << 18];
 static unsigned compared, differing, missing;
 
@@ -90,9 +89,6 @@ static void test_golden_plans(void **state)
 
 int main(void)
 {
-    world_plans_init(&plans);
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_golden_plans)};
-    const int failed = cmocka_run_group_tests(tests, NULL, NULL);
-    world_plans_fini(&plans);
-    return failed;
+    return cmocka_run_group_tests(tests, open_plans, close_plans);
 }

@@ -26,7 +26,6 @@ typedef struct scene {
     size_t in_bytes[RANKS], out_bytes[RANKS], in_room[RANKS], out_room[RANKS];
 } scene;
 
-static world_plans plans;
 static scene sc;
 static hki_sim_executor running;
 static uint64_t seed_now;
@@ -732,7 +731,6 @@ static void test_golden_transcripts(void **state)
 
 int main(int argc, char **argv)
 {
-    world_plans_init(&plans);
     if (argc > 1) cmocka_set_test_filter(argv[1]);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_every_algorithm), cmocka_unit_test(test_long_blocks_in_one_chunk),
@@ -742,8 +740,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_mismatch),        cmocka_unit_test(test_other_length),
         cmocka_unit_test(test_corrupt),         cmocka_unit_test(test_golden_transcripts),
     };
-    const int failed = cmocka_run_group_tests(tests, NULL, NULL);
-    world_plans_fini(&plans);
+    const int failed = cmocka_run_group_tests(tests, open_plans, close_plans);
     for (uint32_t r = 0; r < RANKS; r++) {
         hki_program_fini(&sc.programs[r]);
         hki_free(sc.in[r]);
