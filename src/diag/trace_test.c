@@ -5,6 +5,7 @@
 #include "diag/trace.h"
 
 #include "os/os.h"
+#include "files.h"
 #include "test.h"
 
 #include <signal.h>
@@ -13,19 +14,6 @@
 enum { OPS = 15, FEW = 7 };
 
 static char folder[64];
-
-static uint8_t *file(const char *path, size_t *len)
-{
-    FILE *f = fopen(path, "rb");
-    assert_non_null(f);
-    fseek(f, 0, SEEK_END);
-    *len = (size_t)ftell(f);
-    rewind(f);
-    uint8_t *bytes = malloc(*len + 1);
-    assert_int_equal(fread(bytes, 1, *len, f), *len);
-    fclose(f);
-    return bytes;
-}
 
 static hk_tool_event event(uint64_t i)
 {
@@ -66,7 +54,7 @@ static uint8_t *written(uint64_t n, size_t *len)
     assert_int_equal(t->error, 0);
     memcpy(path, t->path, sizeof path);
     hki_trace_free(t);
-    uint8_t *bytes = file(path, len);
+    uint8_t *bytes = read_file(path, len);
     unlink(path);
     return bytes;
 }

@@ -4,12 +4,12 @@
  * is planted: one rank does something else for 30 ms before each call. It must be found as the
  * others' waiting for that rank, and not as transfer; no test asserts a time that a busy machine
  * could break by being slow elsewhere. Ranks are threads. */
+#include "files.h"
 #include "members.h"
 
 #include "diag/trace_form.h"
 
 #include <hocket/unstable/plan.h>
-#include <sys/stat.h>
 #include <time.h>
 
 enum { RANKS = 4, LATE = 2, CALLS = 9, COUNT = 1000 };
@@ -43,14 +43,7 @@ static uint8_t *file_of(int rank, char path[512], size_t *len)
             snprintf(path, 512, "%s/%s", folder, e->d_name);
         }
     closedir(d);
-    FILE *f = fopen(path, "rb");
-    assert_non_null(f);
-    struct stat s;
-    fstat(fileno(f), &s);
-    uint8_t *bytes = malloc((size_t)s.st_size);
-    *len = fread(bytes, 1, (size_t)s.st_size, f);
-    fclose(f);
-    return bytes;
+    return read_file(path, len);
 }
 
 static size_t events_of(int rank, hk_tool_event *out, size_t most)
@@ -201,9 +194,7 @@ static void set_off(int rank, int64_t by_ns)
     t.clock = (uint64_t)by_ns;
     hki_trace_pack_head(&t, bytes);
     hki_trace_pack_end(t.from_ns, t.to_ns, t.events, 0, bytes + len - HKI_TRACE_EVENT);
-    FILE *f = fopen(path, "wb");
-    assert_int_equal(fwrite(bytes, 1, len, f), len);
-    fclose(f);
+    write_file(path, bytes, len);
     free(bytes);
 }
 

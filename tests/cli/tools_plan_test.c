@@ -2,6 +2,7 @@
  *
  * Plans as tools see them, and `hocket plan` as a shell sees it: what it proves, what it finds in
  * plans broken by hand, exit codes. */
+#include "files.h"
 #include "test.h"
 
 #include <hocket/unstable/plan.h>
@@ -169,11 +170,8 @@ static void break_ring(uint32_t rank, const char *from, const char *to, const ch
     if (at) at = strstr(at, from);
     assert_non_null(at);
     snprintf(broken, sizeof broken, "%.*s%s%s", (int)(at - text), text, to, at + strlen(from));
-    const int fd = mkstemp(path);
-    FILE *f = fdopen(fd, "w");
-    assert_non_null(f);
-    fputs(broken, f);
-    fclose(f);
+    assert_int_equal(close(mkstemp(path)), 0);
+    write_file(path, broken, strlen(broken));
     snprintf(args, sizeof args, "plan --check %s", path);
     expect(1, args, finding);
     remove(path);

@@ -2,17 +2,18 @@
  *
  * The plans of every algorithm as text, against tests/golden/plans/OPERATION_ALGORITHM_RANKS.txt.
  * Those that depend on the layout have two hosts, with 2+2 ranks and with 3+1 (..._3+1.txt).
- * BLESS=1 writes the files anew: the diff is the review. An algorithm without a file is only
- * reported, a file without its algorithm is not looked at. */
+ * BLESS=1 writes the files anew: the diff is the review. An algorithm without a file fails the
+ * test, a file without its algorithm is not looked at. */
 #include "algo/plans_test.h"
 #include "inspect/text.h"
+#include "files.h"
 #include "test.h"
 
-static char now[1 << 18], golden[1 << 18];
-static unsigned compared, differing, missing;
+static char now[1 << 18];
+static unsigned compared, differing;
 
 /* first: ranks of the first of two hosts; 0: hosts do not matter. */
-static size_t print_all(const hki_algo *a, hki_op op, uint32_t ranks, uint32_t first)
+static void print_all(const hki_algo *a, hki_op op, uint32_t ranks, uint32_t first)
 {
     hki_layout *l = first ? hki_layout_new(4, (uint32_t[]){0, first < 2, first < 3, 1}) : NULL;
     world_call w = {
@@ -29,40 +30,19 @@ static size_t print_all(const hki_algo *a, hki_op op, uint32_t ranks, uint32_t f
         assert_true(len + 2 < sizeof now);
     }
     hki_free(l);
-    return len;
-}
-
-static void write_file(const char *path, size_t len)
-{
-    FILE *f = fopen(path, "w");
-    if (!f || fwrite(now, 1, len, f) != len || fclose(f)) fail_msg("%s cannot be written", path);
 }
 
 static void compare(const hki_algo *a, hki_op op, uint32_t ranks, uint32_t first)
 {
     char path[512];
-    const size_t len = print_all(a, op, ranks, first);
+    print_all(a, op, ranks, first);
     snprintf(path, sizeof path, "%s/tests/golden/plans/%s_%s_%s.txt", SOURCE_DIR, hki_op_name(op),
              a->name,
              first == 3   ? "3+1"
              : ranks == 4 ? "4"
                           : "5");
-    if (getenv("BLESS")) write_file(path, len);
-    FILE *f = fopen(path, "r");
-    if (!f) {
-        print_message("no golden file %s; BLESS=1 writes it\n", path);
-        missing++;
-        return;
-    }
-    const size_t had = fread(golden, 1, sizeof golden, f);
-    fclose(f);
     compared++;
-    if (had == len && !memcmp(golden, now, len)) return;
-    size_t line = 1;
-    for (size_t i = 0; i < had && i < len && golden[i] == now[i]; i++)
-        line += now[i] == '\n';
-    print_error("%s:%zu: the plan has changed; BLESS=1 accepts it\n", path, line);
-    differing++;
+    differing += !matches_golden(path, now);
 }
 
 static bool also_at_5(const char *name)
@@ -81,10 +61,8 @@ static void test_golden_plans(void **state)
             if (by_host) compare(*a, (hki_op)op, 4, 3);
             if (also_at_5((*a)->name)) compare(*a, (hki_op)op, 5, 0);
         }
-    print_message("%u plans compared, %u differ, %u without a file\n", compared, differing,
-                  missing);
+    print_message("%u plans compared, %u differ\n", compared, differing);
     assert_int_equal(differing, 0);
-    assert_int_equal(missing, 0);
 }
 
 int main(void)

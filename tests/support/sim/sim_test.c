@@ -7,6 +7,7 @@
 #include "algo/plans_test.h"
 #include "plan/check.h"
 #include "values.h"
+#include "files.h"
 #include "test.h"
 
 #include <math.h>
@@ -669,24 +670,9 @@ static unsigned differing;
 
 static void golden(hki_sim *s, const char *name)
 {
-    static char had[1 << 16];
     char path[512];
-    const char *now = hki_sim_transcript(s);
     snprintf(path, sizeof path, "%s/tests/golden/sim/%s.txt", SOURCE_DIR, name);
-    if (getenv("BLESS")) {
-        FILE *f = fopen(path, "w");
-        if (!f || fputs(now, f) < 0 || fclose(f)) fail_msg("%s cannot be written", path);
-    }
-    FILE *f = fopen(path, "r");
-    if (!f) fail_msg("no golden file %s; BLESS=1 writes it", path);
-    had[fread(had, 1, sizeof had - 1, f)] = 0;
-    fclose(f);
-    if (!strcmp(had, now)) return;
-    size_t line = 1;
-    for (size_t i = 0; had[i] && had[i] == now[i]; i++)
-        line += now[i] == '\n';
-    print_error("%s:%zu: the history has changed; BLESS=1 accepts it\n", path, line);
-    differing++;
+    differing += !matches_golden(path, hki_sim_transcript(s));
 }
 
 static hki_sim *small_world(hki_op op, const char *algo, uint32_t P, size_t count)
