@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import random
 import signal
-import socket
 import subprocess
 import sys
 import threading
@@ -17,7 +16,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from ranks import LIMIT_S, run, say, start, wait_until
+from ranks import LIMIT_S, free_port, run, say, start, wait_until
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -132,10 +131,7 @@ def test(body, ranks, tmp_path):
 
 
 def test_again(tmp_path):
-    with socket.socket() as s:
-        s.bind(("127.0.0.1", 0))
-        port = s.getsockname()[1]
-    run(2, tmp_path, again, port)
+    run(2, tmp_path, again, free_port())
 
 
 # Real interpreters and real ends of them, forked from one that has imported torch. For each form

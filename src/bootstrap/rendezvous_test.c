@@ -86,35 +86,36 @@ static hk_status meet(char text[HKI_RENDEZVOUS_TEXT])
     return hki_rendezvous_all_gather(host, &mine, all, 1, hki_now_us() + LIMIT_US, text);
 }
 
+static void expect_round(hk_status status, const char *reason)
+{
+    char text[HKI_RENDEZVOUS_TEXT] = "";
+    assert_int_equal(meet(text), status);
+    assert_non_null(strstr(text, reason));
+}
+
 static void a_rank_that_goes_is_named_before_all_have_come(void **state)
 {
-    char text[HKI_RENDEZVOUS_TEXT];
     hki_close(come(2)); /* and rank 1 never comes */
-    assert_int_equal(meet(text), HK_BOOT);
-    assert_non_null(strstr(text, "rank 2 left while the ranks were meeting"));
+    expect_round(HK_BOOT, "rank 2 left while the ranks were meeting");
 }
 
 static void who_goes_between_two_rounds_is_missed(void **state)
 {
-    char text[HKI_RENDEZVOUS_TEXT];
     const int first = come(1), second = come(2);
-    assert_int_equal(meet(text), HK_OK);
+    expect_round(HK_OK, "");
     assert_false(hki_rendezvous_interrupted(host));
     hki_close(first);
     assert_true(hki_rendezvous_interrupted(host));
-    assert_int_equal(meet(text), HK_BOOT);
-    assert_non_null(strstr(text, "rank 1 left while the ranks were meeting"));
+    expect_round(HK_BOOT, "rank 1 left while the ranks were meeting");
     hki_close(second);
 }
 
 static void who_goes_before_its_answer_is_missed_later(void **state)
 {
-    char text[HKI_RENDEZVOUS_TEXT];
     const int first = come(1);
     hki_close(come(2));
-    assert_int_equal(meet(text), HK_OK); /* rank 1 has its answer */
-    assert_int_equal(meet(text), HK_BOOT);
-    assert_non_null(strstr(text, "rank 2 left while the ranks were meeting"));
+    expect_round(HK_OK, ""); /* rank 1 has its answer */
+    expect_round(HK_BOOT, "rank 2 left while the ranks were meeting");
     hki_close(first);
 }
 
@@ -143,10 +144,9 @@ static void the_one_that_is_stopped_is_named(void **state)
  * the host needs seconds for the answers to many ranks. */
 static void the_host_works_between_answers(void **state)
 {
-    char text[HKI_RENDEZVOUS_TEXT];
     answered = come(1);
     const int second = come(2);
-    assert_int_equal(meet(text), HK_OK);
+    expect_round(HK_OK, "");
     assert_true(works_meanwhile);
     hki_close(answered);
     hki_close(second);
@@ -158,7 +158,7 @@ static void nobody_listens_once_all_are_here(void **state)
     char text[HKI_RENDEZVOUS_TEXT];
     hki_stream stream;
     const int first = come(1), second = come(2);
-    assert_int_equal(meet(text), HK_OK);
+    expect_round(HK_OK, "");
     assert_true(hki_rendezvous_connect(&address, 1, idle, hki_now_us(), &stream, text) < 0);
     hki_close(first);
     hki_close(second);
@@ -183,7 +183,6 @@ static int come_as_a_stranger(void)
 /* Rank 2 is behind as many strangers as are accepted at once. */
 static void a_late_rank_hears_why_beside_strangers(void **state)
 {
-    char text[HKI_RENDEZVOUS_TEXT];
     int stranger[IN_A_ROW];
     const int wrong = reach(1);
     say(wrong, 1, 99, 1);
@@ -191,8 +190,7 @@ static void a_late_rank_hears_why_beside_strangers(void **state)
         stranger[k] = come_as_a_stranger();
     const int late = come_by_tcp();
     say(late, 2, RANKS, 1);
-    assert_int_equal(meet(text), HK_BOOT);
-    assert_non_null(strstr(text, "one of 99 ranks"));
+    expect_round(HK_BOOT, "one of 99 ranks");
     uint8_t answer[HKI_HANDSHAKE_HEAD];
     assert_int_equal(hki_read_full(late, answer, sizeof answer, hki_now_us()), 0);
     for (int k = 0; k < IN_A_ROW; k++)

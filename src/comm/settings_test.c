@@ -12,11 +12,17 @@ static int forget(void **state)
     return 0;
 }
 
-static void defaults(void **state)
+static hki_settings read_from(const hk_config *config)
 {
     hki_settings s;
     char error[160];
-    assert_int_equal(hki_settings_read(&s, NULL, error), HK_OK);
+    if (hki_settings_read(&s, config, error)) fail_msg("%s", error);
+    return s;
+}
+
+static void defaults(void **state)
+{
+    hki_settings s = read_from(NULL);
     assert_int_equal(s.timeout_us, 300000000);
     assert_int_equal(s.transport, 0);
     assert_int_equal(s.executor, HKI_AUTO);
@@ -26,18 +32,16 @@ static void defaults(void **state)
 /* config, then environment, then default */
 static void order(void **state)
 {
-    hki_settings s;
-    char error[160];
     hk_config c = HK_CONFIG_INIT;
     setenv("HOCKET_TIMEOUT", "7s", 1);
     setenv("HOCKET_EXECUTOR", "event", 1);
-    assert_int_equal(hki_settings_read(&s, NULL, error), HK_OK);
+    hki_settings s = read_from(NULL);
     assert_int_equal(s.timeout_us, 7000000);
     assert_int_equal(s.executor, HKI_EVENT);
     c.timeout_us = 250;
     c.executor = "inline";
     c.determinism = "strict";
-    assert_int_equal(hki_settings_read(&s, &c, error), HK_OK);
+    s = read_from(&c);
     assert_int_equal(s.timeout_us, 250);
     assert_int_equal(s.executor, HKI_INLINE);
     assert_true(s.strict);
@@ -46,21 +50,16 @@ static void order(void **state)
 /* Sums with the time of day must not wrap. */
 static void endless(void **state)
 {
-    hki_settings s;
-    char error[160];
     hk_config c = HK_CONFIG_INIT;
     c.timeout_us = UINT64_MAX;
-    assert_int_equal(hki_settings_read(&s, &c, error), HK_OK);
-    assert_int_equal(s.timeout_us, HKI_NO_LIMIT_US);
+    assert_int_equal(read_from(&c).timeout_us, HKI_NO_LIMIT_US);
 }
 
 /* Reads the settings with one variable set. */
 static hki_settings read_with(const char *name, const char *value)
 {
-    hki_settings s;
-    char error[160];
     setenv(name, value, 1);
-    if (hki_settings_read(&s, NULL, error)) fail_msg("%s", error);
+    const hki_settings s = read_from(NULL);
     unsetenv(name);
     return s;
 }

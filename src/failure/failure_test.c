@@ -158,6 +158,12 @@ static int end(void **state)
     return 0;
 }
 
+static void expect_intact_at(uint64_t now_us)
+{
+    hki_failure_check(&failure, &tasks, false, now_us);
+    assert_false(tasks.broken);
+}
+
 /* The receive has ended with that status. The other ranks are told why, and the caller in a
  * sentence that has `text` in it. */
 static void expect_broken(hk_status status, uint32_t culprit, const char *text)
@@ -173,8 +179,7 @@ static void expect_broken(hk_status status, uint32_t culprit, const char *text)
 static void a_time_limit_blames_who_does_not_wait(void **state)
 {
     others.waits_for[1] = 2;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + LIMIT_US - 1);
-    assert_false(tasks.broken);
+    expect_intact_at(BEGIN_US + LIMIT_US - 1);
     hki_failure_check(&failure, &tasks, false, BEGIN_US + LIMIT_US);
     expect_broken(HK_TIMEOUT, 2, "recv #1 f32[10] from rank 1 has waited 1.0 s for rank 2");
 }
@@ -224,12 +229,10 @@ static void a_stall_names_who_does_not_wait(void **state)
 static void a_dead_rank_is_noticed_before_the_limit(void **state)
 {
     others.gone[2] = HK_PEER_LOST; /* nobody waits for it */
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
-    assert_false(tasks.broken);
+    expect_intact_at(BEGIN_US + 1);
     others.gone[1] = HK_PEER_LOST;
     others.presence[1] = HKI_DIED;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 2);
-    assert_false(tasks.broken); /* others may have died with it */
+    expect_intact_at(BEGIN_US + 2); /* others may have died with it */
     others.presence[2] = HKI_DIED;
     hki_failure_check(&failure, &tasks, false, BEGIN_US + 2 + SETTLE_US);
     expect_broken(HK_PEER_LOST, 1,
@@ -244,8 +247,7 @@ static void silent(hki_presence presence, const char *text)
     receive->timeout_us = 10 * LIMIT_US;
     others.presence[2] = presence;
     others.since_us = BEGIN_US;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + failure.silence_us - 1);
-    assert_false(tasks.broken);
+    expect_intact_at(BEGIN_US + failure.silence_us - 1);
     hki_failure_check(&failure, &tasks, false, BEGIN_US + failure.silence_us);
     expect_broken(HK_PEER_LOST, 2, text);
 }
@@ -296,8 +298,7 @@ static void a_rank_that_has_finished_can_be_missed(void **state)
     failure.silence_us = LIMIT_US / 2;
     others.since_us = BEGIN_US;
     others.presence[2] = HKI_UNREACHABLE;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + failure.silence_us);
-    assert_false(tasks.broken);
+    expect_intact_at(BEGIN_US + failure.silence_us);
     others.presence[1] = HKI_UNREACHABLE;
     hki_failure_check(&failure, &tasks, false, BEGIN_US + failure.silence_us);
     expect_broken(HK_PEER_LOST, 1, "rank 1 (host b, pid 71) is not reachable from rank 0");
@@ -327,8 +328,7 @@ static void a_debugger_may_stop_a_rank(void **state)
 {
     others.presence[1] = HKI_STOPPED;
     others.since_us = BEGIN_US;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + LIMIT_US - 1);
-    assert_false(tasks.broken);
+    expect_intact_at(BEGIN_US + LIMIT_US - 1);
     hki_failure_check(&failure, &tasks, false, BEGIN_US + LIMIT_US);
     expect_broken(HK_TIMEOUT, 1, "for rank 1 (host b, pid 71), which is stopped");
 }
@@ -442,8 +442,7 @@ static void a_death_concerns_who_waits_for_another(void **state)
 {
     others.failed = (hki_failure_report){.status = HK_PEER_LOST, .culprit = 2};
     finish_all_calls();
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
-    assert_false(tasks.broken);
+    expect_intact_at(BEGIN_US + 1);
     tasks.p2p.open = 1;
     hki_failure_check(&failure, &tasks, false, BEGIN_US + 2);
     hki_failure_check(&failure, &tasks, false, BEGIN_US + 2 + SETTLE_US);
@@ -473,8 +472,9 @@ static void others_learn_what_the_first_operation_waits_for(void **state)
     hki_tasks_fail(&tasks, HK_ABORTED);
 }
 
-static void all_enter(uint64_t calls)
+static void all_enter(uint64_t calls, uint64_t known)
 {
+    others.known = known;
     tasks.seq = calls;
     for (uint32_t r = 0; r < RANKS; r++)
         others.calls[r] = calls;
@@ -486,10 +486,8 @@ static void all_enter(uint64_t calls)
 
 static void the_first_call_that_differs_is_named(void **state)
 {
-    all_enter(9);
-    others.known = 9;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
-    assert_false(tasks.broken);
+    all_enter(9, 9);
+    expect_intact_at(BEGIN_US + 1);
     others.differs = 7;
     hki_failure_check(&failure, &tasks, false, BEGIN_US + 2);
     expect_broken(HK_MISMATCH, 1, BOTH_CALLS);
@@ -497,8 +495,7 @@ static void the_first_call_that_differs_is_named(void **state)
 
 static void a_third_call_is_named_too(void **state)
 {
-    all_enter(7);
-    others.known = 7;
+    all_enter(7, 7);
     others.differs = others.differs_again = 7;
     hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
     expect_broken(HK_MISMATCH, 1,
@@ -509,8 +506,7 @@ static void a_third_call_is_named_too(void **state)
 /* Who leaves calls nothing more. That is known even to who does not wait for it. */
 static void who_leaves_before_a_call_is_named(void **state)
 {
-    all_enter(7);
-    others.known = 7;
+    all_enter(7, 7);
     others.leaves = 7;
     hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
     expect_broken(HK_PEER_LEFT, 1,
@@ -521,12 +517,10 @@ static void who_leaves_before_a_call_is_named(void **state)
 /* Of rank 1 only the call after this one is known. */
 static void a_later_call_shows_a_difference(void **state)
 {
-    all_enter(7);
+    all_enter(7, 1);
     others.calls[1] = 8;
-    others.known = 1;
     others.differs = 7;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
-    assert_false(tasks.broken);
+    expect_intact_at(BEGIN_US + 1);
     others.known = 2;
     hki_failure_check(&failure, &tasks, false, BEGIN_US + 2);
     expect_broken(HK_MISMATCH, 1, BOTH_CALLS);
@@ -535,8 +529,7 @@ static void a_later_call_shows_a_difference(void **state)
 /* Nothing is known of the barrier before it, which all have called. */
 static void one_known_call_is_enough(void **state)
 {
-    all_enter(7);
-    others.known = 1;
+    all_enter(7, 1);
     others.differs = 7;
     hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
     expect_broken(HK_MISMATCH, 1, BOTH_CALLS);
@@ -544,12 +537,10 @@ static void one_known_call_is_enough(void **state)
 
 static void a_report_waits_for_the_calls_of_all_ranks(void **state)
 {
-    all_enter(7);
-    others.known = 7;
+    all_enter(7, 7);
     others.differs = 7;
     others.calls[2] = 6;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
-    assert_false(tasks.broken);
+    expect_intact_at(BEGIN_US + 1);
     others.calls[2] = 7;
     hki_failure_check(&failure, &tasks, false, BEGIN_US + 2);
     expect_broken(HK_MISMATCH, 1, BOTH_CALLS);
@@ -563,12 +554,10 @@ static void counts_differ_only_in_the_same_call(void **state)
                           .seq = 7,
                           .signature = &call,
                           .run = {.sent = 5, .expected = 6}};
-    all_enter(7);
-    others.known = 7;
+    all_enter(7, 7);
     others.calls[2] = 6;
     tasks.fault = (hki_fault){.status = HK_MISMATCH, .culprit = 2, .task = &t};
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
-    assert_false(tasks.broken);
+    expect_intact_at(BEGIN_US + 1);
     others.calls[2] = 7;
     hki_failure_check(&failure, &tasks, false, BEGIN_US + 2);
     expect_broken(HK_MISMATCH, 2, "rank 2 sends 5 elements to rank 0, which expects 6");
@@ -576,12 +565,10 @@ static void counts_differ_only_in_the_same_call(void **state)
 
 static void a_report_does_not_wait_for_long(void **state)
 {
-    all_enter(7);
-    others.known = 7;
+    all_enter(7, 7);
     others.differs = 7;
     others.calls[2] = 6;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
-    assert_false(tasks.broken);
+    expect_intact_at(BEGIN_US + 1);
     hki_failure_check(&failure, &tasks, false, BEGIN_US + 1000001);
     expect_broken(HK_MISMATCH, 1, "rank 0 (host a, pid 70): all_reduce #7 f32[10] sum; rank 1 (");
 }

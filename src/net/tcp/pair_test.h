@@ -108,4 +108,11 @@ static inline void move(void)
     while (!(condition))                                                                           \
     move()
 
+/* Sends a message from rank 0, and moves both ends until rank 1 has it. */
+static inline void deliver(uint32_t number, size_t bytes)
+{
+    assert_int_equal(send_message(w.port[0], 1, number, bytes), HKI_GO);
+    UNTIL(take_message(w.port[1], 0, number, bytes) == HKI_GO);
+}
+
 #endif

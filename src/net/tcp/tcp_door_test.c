@@ -53,6 +53,15 @@ static void say(int fd, const void *bytes, size_t n)
     assert_int_equal(hki_write_full(fd, bytes, n, hki_now_us() + LIMIT_US), 0);
 }
 
+static int dial_with_hello(uint64_t token)
+{
+    uint8_t packed[HKI_HELLO];
+    const int fd = dial();
+    hki_hello_pack(&(hki_hello){.uid = 5, .token = token, .from = 1}, packed);
+    say(fd, packed, sizeof packed);
+    return fd;
+}
+
 /* Reads what the end answers: true if all of it comes before the end hangs up. */
 static bool hear(int fd, void *bytes, size_t n)
 {
@@ -174,12 +183,9 @@ static void who_means_another_rank_is_sent_away(void **state)
 /* A hello without a proof, as ranks send it whose hosts have no libsodium. */
 static void who_proves_nothing_hears_nothing(void **state)
 {
-    const hki_hello hello = {.uid = 5, .token = TOKEN, .from = 1};
-    uint8_t packed[HKI_HELLO], byte;
+    uint8_t byte;
     SKIP_IF(!w.job->sodium, "needs libsodium");
-    const int fd = dial();
-    hki_hello_pack(&hello, packed);
-    say(fd, packed, sizeof packed);
+    const int fd = dial_with_hello(TOKEN);
     while (!w.tcp->door->guests[0].ignored)
         w.end->ops->progress(w.end);
     assert_int_equal(hki_sock_read(fd, &byte, 1), 0);
@@ -192,12 +198,8 @@ static void who_proves_nothing_hears_nothing(void **state)
 /* The job is over, and the process goes on with communicators that do not need this port. */
 static void who_comes_after_the_job_is_not_let_in(void **state)
 {
-    const hki_hello hello = {.uid = 5, .token = TOKEN, .from = 1};
-    uint8_t packed[HKI_HELLO];
-    const int fd = dial();
     w.end->jobs = NULL;
-    hki_hello_pack(&hello, packed);
-    say(fd, packed, sizeof packed);
+    const int fd = dial_with_hello(TOKEN);
     while (!w.tcp->links && !w.tcp->door->guests[0].ignored)
         w.end->ops->progress(w.end);
     assert_null(w.tcp->links);
@@ -211,12 +213,9 @@ static void who_guesses_the_token_is_sent_away(void **state)
     w.job->sodium = NULL;
     w.job->name = 0;
     for (uint64_t token = TOKEN - 1; token <= TOKEN; token++) {
-        const hki_hello hello = {.uid = 5, .token = token, .from = 1};
-        uint8_t packed[HKI_HELLO];
-        const int fd = dial();
-        hki_hello_pack(&hello, packed);
-        say(fd, packed, sizeof packed);
-        while (!w.tcp->door->n && !w.tcp->links && hki_sock_read(fd, packed, 1) == 0)
+        uint8_t byte;
+        const int fd = dial_with_hello(token);
+        while (!w.tcp->door->n && !w.tcp->links && hki_sock_read(fd, &byte, 1) == 0)
             w.end->ops->progress(w.end);
         assert_true(!w.tcp->links == (token != TOKEN));
         hki_close(fd);

@@ -11,15 +11,9 @@
 static hki_link *dialed(void) { return comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)]; }
 static hki_link *accepted(void) { return comm(1)->in[hki_tcp_at(comm(1), 0, 0, 0)]; }
 
-static void connect_pair(void)
-{
-    assert_int_equal(send_message(w.port[0], 1, 0, 8), HKI_GO);
-    UNTIL(take_message(w.port[1], 0, 0, 8) == HKI_GO);
-}
-
 static void kernel_outlasts_an_outage(void **state)
 {
-    connect_pair();
+    deliver(0, 8);
     for (int k = 0; k < 2; k++) {
         int ms = 0;
         socklen_t size = sizeof ms;
@@ -45,7 +39,7 @@ static void abandoned_connection_carries_no_reply(void **state)
 static void failed_write_keeps_received_data(void **state)
 {
     enum { MESSAGES = 2 * HKI_READ_AHEAD, BYTES = 2000 };
-    connect_pair();
+    deliver(0, 8);
     for (uint32_t k = 1; k <= MESSAGES; k++)
         assert_int_equal(send_message(w.port[0], 1, k, BYTES), HKI_GO);
     UNTIL(w.board[0]->ops->undelivered(w.board[0]) == UINT32_MAX);
@@ -60,7 +54,7 @@ static void failed_write_keeps_received_data(void **state)
 static void peer_is_gone_only_after_its_data(void **state)
 {
     hki_board *b = w.board[0];
-    connect_pair();
+    deliver(0, 8);
     hki_link *control = hki_tcp_dial_rank(comm(1), 0, hki_tcp_control(comm(1)), 0);
     UNTIL(control->state == HKI_UP);
     hki_link_note(control, &(hki_frame){.kind = HKI_FRAME_GOODBYE}, NULL);
@@ -85,7 +79,7 @@ static void refusals_between_timeouts_do_not_add_up(void **state)
 
 static void end_of_stream_proves_a_missing_goodbye(void **state)
 {
-    connect_pair();
+    deliver(0, 8);
     hki_link_broke(dialed());
     UNTIL(accepted()->state == HKI_CLOSED);
     assert_true(w.peer[0].unannounced);
@@ -94,7 +88,7 @@ static void end_of_stream_proves_a_missing_goodbye(void **state)
 static void reset_may_have_discarded_the_goodbye(void **state)
 {
     const struct linger reset = {.l_onoff = 1};
-    connect_pair();
+    deliver(0, 8);
     setsockopt(dialed()->fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset);
     hki_link_broke(dialed());
     while (accepted()->state != HKI_CLOSED)

@@ -56,8 +56,7 @@ static int option(int fd, int level, int name)
 /* Small messages leave at once, and no firewall takes an idle connection for a dead one. */
 static void sockets_neither_hold_back_nor_fall_silent(void **state)
 {
-    assert_int_equal(send_message(w.port[0], 1, 0, 8), HKI_GO);
-    UNTIL(take_message(w.port[1], 0, 0, 8) == HKI_GO);
+    deliver(0, 8);
     for (uint32_t r = 0; r < 2; r++) {
         const hki_link *l = comm(r)->tcp->links;
         assert_true(l && l->state == HKI_UP);
@@ -72,8 +71,7 @@ static void an_address_that_works_is_kept(void **state)
     w.peer[0].machine = 1; /* two machines */
     hki_address_pack("127.0.0.9", w.peer[1].address[0]);
     hki_address_pack("127.0.0.1", w.peer[1].address[1]);
-    assert_int_equal(send_message(w.port[0], 1, 0, 8), HKI_GO);
-    UNTIL(take_message(w.port[1], 0, 0, 8) == HKI_GO);
+    deliver(0, 8);
     assert_int_equal(comm(0)->others[1].address, 2);
     assert_int_equal(hki_tcp_dial_rank(comm(0), 1, 1, 0)->address, 2);
 }
@@ -244,6 +242,8 @@ static uint64_t ask(const hki_link **l)
     w.board[0]->ops->gone(w.board[0], 1, begin);
     assert_int_equal(silent_since(asked), asked);
     *l = comm(0)->out[hki_tcp_at(comm(0), 2, 1, 0)];
+    while ((*l)->state == HKI_DIALING)
+        w.end[0]->ops->progress(w.end[0]);
     return asked;
 }
 
@@ -254,8 +254,6 @@ static void an_answer_is_read_before_anybody_is_lost(void **state)
     const hki_link *l;
     uint64_t since_us;
     const uint64_t asked = ask(&l);
-    while (l->state == HKI_DIALING)
-        w.end[0]->ops->progress(w.end[0]);
     while (!hki_poll_fd(l->fd, false, 0))
         w.end[1]->ops->progress(w.end[1]);
     assert_int_equal(b->ops->presence(b, 1, asked + 100000, &since_us), HKI_PRESENT);
@@ -266,8 +264,6 @@ static void another_process_does_not_answer_for_it(void **state)
 {
     const hki_link *l;
     const uint64_t token = ++w.peer[1].token, asked = ask(&l);
-    while (l->state == HKI_DIALING)
-        w.end[0]->ops->progress(w.end[0]);
     UNTIL(l->fd < 0);
     assert_non_null(hki_silence_of(remote(0)->control, token, asked));
 }
@@ -277,8 +273,6 @@ static uint64_t ask_and_leave(void)
 {
     const hki_link *l;
     const uint64_t asked = ask(&l);
-    while (l->state == HKI_DIALING)
-        w.end[0]->ops->progress(w.end[0]);
     leave(0);
     return asked;
 }
@@ -331,8 +325,7 @@ static void another_process_does_not_answer_after_the_end(void **state)
 static void goodbye_is_no_failure(void **state)
 {
     hki_failure_report n;
-    assert_int_equal(send_message(w.port[0], 1, 1, 100), HKI_GO);
-    UNTIL(take_message(w.port[1], 0, 1, 100) == HKI_GO);
+    deliver(1, 100);
     assert_int_equal(send_message(w.port[0], 1, 2, SLOT), HKI_GO);
     leave(0);
     UNTIL(w.board[1]->ops->gone(w.board[1], 0, hki_now_us()) == HK_PEER_LEFT);
@@ -343,8 +336,7 @@ static void goodbye_is_no_failure(void **state)
 static void a_link_that_breaks_is_a_lost_peer(void **state)
 {
     hki_failure_report n;
-    assert_int_equal(send_message(w.port[0], 1, 1, 100), HKI_GO);
-    UNTIL(take_message(w.port[1], 0, 1, 100) == HKI_GO);
+    deliver(1, 100);
     hki_link_broke(comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)]);
     UNTIL(remote(1)->others[0].lost_us);
     assert_false(hears(1, &n, remote(1)->others[0].lost_us)); /* who knows why may say */
@@ -426,8 +418,7 @@ static void a_changed_record_is_no_message(void **state)
 {
     hki_failure_report n;
     SKIP_IF(!w.job->sodium, "needs libsodium");
-    assert_int_equal(send_message(w.port[0], 1, 0, 8), HKI_GO);
-    UNTIL(take_message(w.port[1], 0, 0, 8) == HKI_GO);
+    deliver(0, 8);
     const hki_link *l = comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)];
     const uint8_t record[100] = {8};
     assert_int_equal(hki_write_full(l->fd, record, sizeof record, UINT64_MAX), 0);
