@@ -141,3 +141,10 @@ def free_port() -> int:
     with socket.socket() as s:
         s.bind(("127.0.0.1", 0))
         return int(s.getsockname()[1])
+
+
+def hocket_command() -> Path:
+    """The command that was built with the library."""
+    from hocket._library import find
+
+    return find().parent / "bin" / "hocket"

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from ranks import run, say, wait_until
+from ranks import hocket_command, run, say, wait_until
 
 import hocket
 from hocket import _arrays, _bootstrap, _library, _tables
@@ -421,9 +421,7 @@ for batch in range(3):
 
 def test_uncaught_exception(tmp_path):
     """The other ranks and the launcher say which exception ended the job."""
-    command = Path(os.environ.get("HOCKET_LIBRARY", "")).parent / "bin" / "hocket"
-    if not command.is_file():
-        pytest.skip("no hocket command beside HOCKET_LIBRARY")
+    command = hocket_command()
     program = tmp_path / "train.py"
     program.write_text(TRAIN)
     done = subprocess.run(

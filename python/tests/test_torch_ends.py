@@ -16,7 +16,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from ranks import LIMIT_S, free_port, run, say, start, wait_until
+from ranks import LIMIT_S, free_port, hocket_command, run, say, start, wait_until
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -264,9 +264,7 @@ def test_stopped_launcher(tmp_path, sign):
     """`hocket run`: one Ctrl-C ends ranks that are in an operation, the shells around them, and
     their children.
     """
-    command = Path(os.environ.get("HOCKET_LIBRARY", "")).parent / "bin" / "hocket"
-    if not command.is_file():
-        pytest.skip("no hocket command beside HOCKET_LIBRARY")
+    command = hocket_command()
     (tmp_path / "loop.py").write_text(LOOP)
     launcher = subprocess.Popen(
         [

@@ -11,12 +11,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from ranks import free_port, run
+from ranks import free_port, hocket_command, run
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
-
-from hocket._library import find  # noqa: E402
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 SMALL = ["--epochs", "1", "--hidden", "64", "--check"]
@@ -74,16 +72,7 @@ def test_check_notices(tmp_path):
 
 def test_under_launcher():
     """torch's default way to meet works in a job of `hocket run`."""
-    command = next(
-        (
-            p
-            for p in (find().parent / "bin" / "hocket", find().parent.parent / "bin" / "hocket")
-            if p.exists()
-        ),
-        None,
-    )
-    if command is None:
-        pytest.skip("no hocket command beside the library")
+    command = hocket_command()
     r = subprocess.run(
         [command, "run", "-n", "2", "--", sys.executable, EXAMPLES / "torch_objects.py", "--check"],
         capture_output=True,

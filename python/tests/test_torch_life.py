@@ -13,7 +13,7 @@ import time
 from datetime import timedelta
 
 import pytest
-from ranks import run, say, start, wait_until
+from ranks import run, say, start, stop, wait_until
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -186,8 +186,7 @@ def at_its_end(rank, ranks, place):
             work.wait()
         thread.join()
         assert work.wait() and (x == k).all()
-    dist.barrier()
-    dist.destroy_process_group()
+    stop()
 
 
 def at_its_beginning(rank, ranks, place):
@@ -269,8 +268,7 @@ def forked(rank, ranks, place):
             os._exit(7)
         os._exit(1)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
-    dist.barrier()
-    dist.destroy_process_group()
+    stop()
 
 
 def mixed(rank, ranks, place):
