@@ -9,12 +9,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    hki_peer peer = {.host = "a"}, *peers[] = {&peer, &peer, &peer};
+    hki_peer peer = {.host = "a"}, *peers[3] = {&peer, &peer, &peer};
     hki_failure_report report = {.culprit = 1};
     if (size) memcpy(report.body, data, hki_min(size, sizeof report.body));
     for (report.status = HK_CORRUPT; report.status <= HK_TIMEOUT; report.status++) {
         char text[HKI_TEXT];
-        hki_failure_text(&report, peers, HKI_COUNT(peers), 0, text);
+        hki_failure_text(&report, peers, 3, 0, text);
         if (!*text || !memchr(text, 0, sizeof text)) abort();
     }
     return 0;
