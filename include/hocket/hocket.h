@@ -231,8 +231,8 @@ HK_API void hk_announce_exit(void);
 
 HK_API int hk_comm_rank(const hk_comm *comm);
 HK_API int hk_comm_ranks(const hk_comm *comm);
-/* Returns the message of the last error of this communicator. With NULL: the last error of the
- * calling thread that belongs to no communicator. Valid until the next error. */
+/* Returns why this communicator broke, or else the calling thread's last error on it. With NULL:
+ * that thread's last error that belongs to no communicator. Valid until the next error. */
 HK_API const char *hk_last_error(const hk_comm *comm);
 
 /* ---- Operations */

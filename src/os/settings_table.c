@@ -57,8 +57,8 @@ static const hki_setting table[] = {
     {"HOCKET_ISA", TEXT("auto, or a name from `hocket info kernels`"), .default_value = "auto",
      .help = "Instruction set of the reduction kernels. auto is the best that this CPU has."},
     {"HOCKET_SLOT_BYTES", SIZE(4096, 4 << 20), .default_value = "auto", .must_agree = true,
-     .help = "Largest message. auto is 64 KiB; with TCP it is 512 KiB, or 256 KiB if the CPUs are "
-             "oversubscribed."},
+     .help = "Larger transfers are split into messages of this size. auto is 64 KiB; with TCP it "
+             "is 512 KiB, or 256 KiB if the CPUs are oversubscribed."},
     {"HOCKET_SLOTS", INTEGER(2, 64), .default_value = STRING(HK_TOOL_USUAL_SLOTS),
      .must_agree = true, .help = "Messages in flight per channel."},
     {"HOCKET_RANK", TEXT("a number below HOCKET_RANKS"), .help = "This rank. Set by `hocket run`."},
