@@ -106,7 +106,7 @@ size_t tool_algos(const char *op, const char *names[64])
     return n;
 }
 
-hk_redop tool_redop(struct argp_state *state, const char *text)
+static hk_redop tool_redop(struct argp_state *state, const char *text)
 {
     const char *names[HK_REDOPS];
     for (size_t i = 0; i < HK_REDOPS; i++)
@@ -114,7 +114,7 @@ hk_redop tool_redop(struct argp_state *state, const char *text)
     return HK_REDOP(tool_word(state, "--redop", text, names, HK_REDOPS));
 }
 
-const char *tool_transport(struct argp_state *state, const char *text)
+static const char *tool_transport(struct argp_state *state, const char *text)
 {
     const char *names[16] = {"auto"};
     hk_tool_transport t;
@@ -124,7 +124,7 @@ const char *tool_transport(struct argp_state *state, const char *text)
     return names[tool_word(state, "--transport", text, names, n)];
 }
 
-hk_dtype tool_dtype(struct argp_state *state, const char *text)
+static hk_dtype tool_dtype(struct argp_state *state, const char *text)
 {
     const char *names[HK_DTYPES];
     for (int t = 0; t < HK_DTYPES; t++)
@@ -159,7 +159,7 @@ static void put_reductions(FILE *f)
         fprintf(f, "%s%s", i ? " " : "", hk_redop_name(HK_REDOP(i)));
 }
 
-char *tool_help(int key, const char *text, void *input)
+static char *tool_help(int key, const char *text, void *input)
 {
     static const struct {
         const char *mark;
@@ -167,8 +167,6 @@ char *tool_help(int key, const char *text, void *input)
     } lists[] = {{"<operations>", put_operations},
                  {"<types>", put_types},
                  {"<reductions>", put_reductions}};
-    (void)key;
-    (void)input;
     for (size_t i = 0; text && i < sizeof lists / sizeof *lists; i++) {
         const char *at = strstr(text, lists[i].mark);
         char *out = NULL;
@@ -182,6 +180,64 @@ char *tool_help(int key, const char *text, void *input)
         return out;
     }
     return (char *)text;
+}
+
+static void store(struct argp_state *state, const tool_option *o, char *text)
+{
+    char name[64] = {'-', o->letter};
+    if (!o->letter) snprintf(name, sizeof name, "--%s", o->name);
+    if (o->flag) *o->flag = true;
+    if (o->text) *o->text = text;
+    if (o->transport) *o->transport = tool_transport(state, text);
+    if (o->wire) *o->wire = tool_wire(state, text);
+    if (o->size) *o->size = tool_size(state, name, text);
+    if (o->dtype) *o->dtype = tool_dtype(state, text);
+    if (o->redop) *o->redop = tool_redop(state, text);
+    if (o->microseconds) *o->microseconds = tool_microseconds(state, name, text);
+    if (o->gb_per_s) *o->gb_per_s = tool_gb_per_s(state, name, text);
+    if (o->integer) *o->integer = (int)tool_number(state, name, text, o->low, o->high);
+    if (o->number) *o->number = (uint32_t)tool_number(state, name, text, o->low, o->high);
+    if (o->parse) o->parse(state, text);
+}
+
+/* argp's key of option i. An alias has none, and keys above 255 have no short form. */
+static int key_of(const tool_option *options, int i)
+{
+    return options[i].flags & OPTION_ALIAS ? 0 : options[i].letter ? options[i].letter : 256 + i;
+}
+
+static error_t dispatch(int key, char *text, struct argp_state *state)
+{
+    const tool_syntax *s = state->input;
+    if (key == ARGP_KEY_INIT && s->children) state->child_inputs[0] = s->child_input;
+    if (key == ARGP_KEY_END && s->check) s->check(state);
+    if (key == ARGP_KEY_ARG && s->argument) {
+        s->argument(state, text);
+        return 0;
+    }
+    for (int i = 0; key != ARGP_KEY_ARG && s->options && s->options[i].name; i++) {
+        if (key != key_of(s->options, i)) continue;
+        store(state, &s->options[i], text);
+        return 0;
+    }
+    return ARGP_ERR_UNKNOWN;
+}
+
+void tool_parse_syntax(tool_syntax *s, int argc, char **argv, unsigned flags)
+{
+    int n = 0;
+    while (s->options && s->options[n].name)
+        n++;
+    struct argp_option rows[n + 1];
+    rows[n] = (struct argp_option){0};
+    for (int i = 0; i < n; i++) {
+        const tool_option *o = &s->options[i];
+        const int key = key_of(s->options, i);
+        rows[i] = (struct argp_option){o->name, key, o->arg, o->flags, o->doc, o->group};
+    }
+    const struct argp argp = {n ? rows : NULL, dispatch,    s->args_doc,
+                              s->doc,          s->children, .help_filter = tool_help};
+    tool_parse(&argp, argc, argv, flags, s);
 }
 
 bool tool_in_job(void)

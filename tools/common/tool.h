@@ -43,8 +43,39 @@ extern const tool_command *const tool_commands[]; /* by name, NULL-terminated, g
 /* ---- Arguments: the functions that take a state end the process with TOOL_USAGE when the text is
  * wrong */
 
+/* An option, and where its value goes. The destination that is set selects the parser. */
+typedef struct tool_option {
+    const char *name, *arg; /* arg is NULL for an option without a value */
+    int group;              /* the paragraph of --help */
+    const char *doc;
+    char letter; /* the short form, if there is one */
+    int flags;   /* OPTION_HIDDEN or OPTION_ALIAS */
+    bool *flag;  /* becomes true if the option is given, with or without a value */
+    const char **text, **transport, **wire;
+    size_t *size;
+    hk_dtype *dtype;
+    hk_redop *redop;
+    double *microseconds, *gb_per_s;
+    int *integer;
+    uint32_t *number;
+    long low, high;                                 /* the range of an integer or a number */
+    void (*parse)(struct argp_state *, char *text); /* for any other kind of value */
+} tool_option;
+
+/* A command line. Help texts can have <operations>, <types> and <reductions> in them, which become
+ * the names of those that the library has. */
+typedef struct tool_syntax {
+    const tool_option *options; /* up to one without a name; NULL: none */
+    const char *args_doc, *doc;
+    void (*argument)(struct argp_state *, char *text); /* takes each positional argument */
+    void (*check)(struct argp_state *);                /* runs at the end */
+    const struct argp_child *children;                 /* one set of shared options */
+    void *child_input;
+} tool_syntax;
+
 /* argp_parse with exit code 2 for a wrong command line. */
 void tool_parse(const struct argp *, int argc, char **argv, unsigned flags, void *input);
+void tool_parse_syntax(tool_syntax *, int argc, char **argv, unsigned flags);
 long tool_number(struct argp_state *, const char *option, const char *text, long low, long high);
 /* "64", "4K", "16M", "1G": bytes in powers of 1024. */
 size_t tool_size(struct argp_state *, const char *option, const char *text);
@@ -61,17 +92,8 @@ bool tool_op(const char *name, hk_tool_op *);
 void tool_take_op(struct argp_state *, const char *text, hk_tool_op *);
 /* The algorithms of an operation; returns how many. */
 size_t tool_algos(const char *op, const char *names[64]);
-/* One of the reductions that every build has. */
-hk_redop tool_redop(struct argp_state *, const char *text);
-/* The type that --dtype names. */
-hk_dtype tool_dtype(struct argp_state *, const char *text);
-/* "auto" or a transport that the library has. */
-const char *tool_transport(struct argp_state *, const char *text);
-/* The same for --wire; NULL for off. */
+/* A wire format that the library has; NULL for off. */
 const char *tool_wire(struct argp_state *, const char *text);
-/* For argp.help_filter: texts can have <operations>, <types> and <reductions> in them, which become
- * the names of those that the library has. */
-char *tool_help(int key, const char *text, void *input);
 
 /* Did a launcher start this process as a rank? */
 bool tool_in_job(void);

@@ -7,16 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum {
-    OPT_RANKS = 256,
-    OPT_HOSTS,
-    OPT_WIRE,
-    OPT_LINKS,
-    OPT_CPUS,
-    OPT_ONE_MACHINE,
-    OPT_DTYPE,
-    MOST_RANKS = 128
-};
+enum { MOST_RANKS = 128 };
 
 typedef struct explain_options {
     hk_tool_call call;
@@ -33,25 +24,14 @@ typedef struct candidate {
     uint64_t remote; /* elements of the host that sends most to others */
 } candidate;
 
-static const struct argp_option options[] = {
-    {"ranks", OPT_RANKS, "N", 0, "number of ranks on one host (4)", 1},
-    {"wire", OPT_WIRE, "FORMAT", 0, "encode what hosts send each other (`hocket info wire`)", 1},
-    {"hosts", OPT_HOSTS, "HOSTS", 0, PLAN_HOSTS_HELP, 1},
-    {"links", OPT_LINKS, "RATES", 0,
-     "rate of the hosts' links (1gbit), or a list with one for each host, such as "
-     "1gbit,1gbit,100mbit",
-     1},
-    {"cpus", OPT_CPUS, "N", 0, "CPUs of each host (one for each rank)", 1},
-    {"one-machine", OPT_ONE_MACHINE, NULL, 0,
-     "with --cpus: all hosts share these CPUs, as network namespaces do", 1},
-    {"dtype", OPT_DTYPE, "TYPE", 0, "<types> (f32)", 1},
-    {0},
-};
+static explain_options given = {
+    .call = {.ranks = 4, .dtype = HK_F32, .redop = HK_SUM, .slots = HK_TOOL_USUAL_SLOTS}};
 
 /* ---- Command line */
 
-static void take_links(struct argp_state *state, explain_options *o, const char *text)
+static void take_links(struct argp_state *state, char *text)
 {
+    explain_options *o = &given;
     char copy[1024], *rest = copy, *item;
     size_t n = 0;
     if (strlen(text) >= sizeof copy) argp_error(state, "--links: that list is too long");
@@ -67,20 +47,21 @@ static void take_links(struct argp_state *state, explain_options *o, const char 
     if (o->hosts > 1) o->call.rates = o->links;
 }
 
-static void take_word(struct argp_state *state, explain_options *o, const char *text)
+static void take_word(struct argp_state *state, char *text)
 {
     if (state->arg_num == 1) {
-        o->bytes = tool_size(state, "SIZE", text);
+        given.bytes = tool_size(state, "SIZE", text);
         return;
     }
     if (state->arg_num > 1)
         argp_error(state, "an operation and a size are enough: remove '%s'", text);
-    tool_take_op(state, text, &o->op);
-    o->call.op = o->op.name;
+    tool_take_op(state, text, &given.op);
+    given.call.op = given.op.name;
 }
 
-static void check(struct argp_state *state, const explain_options *o)
+static void check(struct argp_state *state)
 {
+    const explain_options *o = &given;
     uint32_t host[MOST_RANKS], last = 0;
     char error[HK_TOOL_TEXT];
     if (state->arg_num < 2)
@@ -93,43 +74,31 @@ static void check(struct argp_state *state, const explain_options *o)
         argp_error(state, "--links has %u rates, but there are %u hosts", o->hosts, last + 1);
 }
 
-static error_t take(int key, char *text, struct argp_state *state)
+static void take_hosts(struct argp_state *state, char *text)
 {
-    explain_options *o = state->input;
-    switch (key) {
-    case OPT_RANKS:
-        o->call.ranks = (uint32_t)tool_number(state, "--ranks", text, 1, MOST_RANKS);
-        break;
-    case OPT_WIRE:
-        o->call.wire = tool_wire(state, text);
-        break;
-    case OPT_HOSTS:
-        o->call.hosts = text;
-        o->call.ranks = plan_hosts(state, text);
-        break;
-    case OPT_LINKS:
-        take_links(state, o, text);
-        break;
-    case OPT_CPUS:
-        o->rates.cpus = (int)tool_number(state, "--cpus", text, 1, 4096);
-        break;
-    case OPT_ONE_MACHINE:
-        o->rates.one_machine = 1;
-        break;
-    case OPT_DTYPE:
-        o->call.dtype = tool_dtype(state, text);
-        break;
-    case ARGP_KEY_ARG:
-        take_word(state, o, text);
-        break;
-    case ARGP_KEY_END:
-        check(state, o);
-        break;
-    default:
-        return ARGP_ERR_UNKNOWN;
-    }
-    return 0;
+    given.call.hosts = text;
+    given.call.ranks = plan_hosts(state, text);
 }
+
+static void take_one_machine(struct argp_state *state, char *text) { given.rates.one_machine = 1; }
+
+static const tool_option options[] = {
+    {"ranks", "N", 1, "number of ranks on one host (4)", .number = &given.call.ranks, .low = 1,
+     .high = MOST_RANKS},
+    {"wire", "FORMAT", 1, "encode what hosts send each other (`hocket info wire`)",
+     .wire = &given.call.wire},
+    {"hosts", "HOSTS", 1, PLAN_HOSTS_HELP, .parse = take_hosts},
+    {"links", "RATES", 1,
+     "rate of the hosts' links (1gbit), or a list with one for each host, such as "
+     "1gbit,1gbit,100mbit",
+     .parse = take_links},
+    {"cpus", "N", 1, "CPUs of each host (one for each rank)", .integer = &given.rates.cpus,
+     .low = 1, .high = 4096},
+    {"one-machine", NULL, 1, "with --cpus: all hosts share these CPUs, as network namespaces do",
+     .parse = take_one_machine},
+    {"dtype", "TYPE", 1, "<types> (f32)", .dtype = &given.call.dtype},
+    {0},
+};
 
 /* ---- Candidates */
 
@@ -202,22 +171,20 @@ static const char doc[] =
 
 static int run(int argc, char **argv)
 {
-    static const struct argp argp = {.options = options,
-                                     .parser = take,
-                                     .args_doc = "OPERATION SIZE",
-                                     .doc = doc,
-                                     .help_filter = tool_help};
-    explain_options o = {
-        .call = {.ranks = 4, .dtype = HK_F32, .redop = HK_SUM, .slots = HK_TOOL_USUAL_SLOTS}};
+    tool_syntax syntax = {.options = options,
+                          .argument = take_word,
+                          .check = check,
+                          .args_doc = "OPERATION SIZE",
+                          .doc = doc};
     candidate candidates[64];
-    hk_tool_rates_usual(&o.rates);
-    tool_parse(&argp, argc, argv, 0, &o);
-    o.call.count = plan_count(&o.op, o.call.dtype, o.call.ranks, o.bytes);
-    const size_t n = predict_all(&o, candidates, sizeof candidates / sizeof *candidates);
-    const char *chosen = hk_tool_choice(&o.call, o.rates.cpus);
-    output_line(stdout, "%s of %zu bytes (the full vector), %s, %u ranks%s%s", o.call.op, o.bytes,
-                hk_dtype_name(o.call.dtype), o.call.ranks, o.call.hosts ? ", hosts " : "",
-                o.call.hosts ? o.call.hosts : "");
+    hk_tool_rates_usual(&given.rates);
+    tool_parse_syntax(&syntax, argc, argv, 0);
+    given.call.count = plan_count(&given.op, given.call.dtype, given.call.ranks, given.bytes);
+    const size_t n = predict_all(&given, candidates, sizeof candidates / sizeof *candidates);
+    const char *chosen = hk_tool_choice(&given.call, given.rates.cpus);
+    output_line(stdout, "%s of %zu bytes (the full vector), %s, %u ranks%s%s", given.call.op,
+                given.bytes, hk_dtype_name(given.call.dtype), given.call.ranks,
+                given.call.hosts ? ", hosts " : "", given.call.hosts ? given.call.hosts : "");
     print(candidates, n, chosen);
     return n ? TOOL_OK : TOOL_WRONG_DATA;
 }

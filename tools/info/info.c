@@ -227,16 +227,15 @@ static const struct {
     {"errors", errors},
 };
 enum { PARTS = sizeof parts / sizeof *parts };
+static size_t part;
 
-static error_t take(int key, char *text, struct argp_state *state)
+static void take(struct argp_state *state, char *text)
 {
     const char *names[PARTS];
     for (unsigned i = 0; i < PARTS; i++)
         names[i] = parts[i].name;
-    if (key != ARGP_KEY_ARG) return ARGP_ERR_UNKNOWN;
     if (state->arg_num) argp_error(state, "only one part is possible: remove '%s'", text);
-    *(size_t *)state->input = tool_word(state, "part", text, names, PARTS);
-    return 0;
+    part = tool_word(state, "part", text, names, PARTS);
 }
 
 static const char doc[] =
@@ -248,12 +247,10 @@ static const char doc[] =
 
 static int run(int argc, char **argv)
 {
-    static const struct argp argp = {
-        .parser = take,
-        .args_doc = "[algos|types|transports|wire|kernels|tune|env|errors]",
-        .doc = doc};
-    size_t part = 0;
-    tool_parse(&argp, argc, argv, 0, &part);
+    tool_syntax syntax = {.argument = take,
+                          .args_doc = "[algos|types|transports|wire|kernels|tune|env|errors]",
+                          .doc = doc};
+    tool_parse_syntax(&syntax, argc, argv, 0);
     parts[part].print();
     return TOOL_OK;
 }

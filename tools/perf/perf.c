@@ -6,54 +6,16 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum {
-    OPT_ALGO = 256,
-    OPT_TRANSPORT,
-    OPT_DTYPE,
-    OPT_REDOP,
-    OPT_REGISTERED,
-    OPT_IN_PLACE,
-    OPT_FRESH,
-    OPT_EXECUTOR,
-    OPT_WIRE,
-    OPT_JSON,
-    OPT_MATRIX,
-    OPT_JOINED
-};
+static perf_options given = {.min = 8,
+                             .max = 4 << 20,
+                             .factor = 4,
+                             .dtype = HK_F32,
+                             .redop = HK_SUM,
+                             .options = HK_OPTIONS_INIT};
 
-static const struct argp_option options[] = {
-    {"ranks", 'n', "N", 0,
-     "start N ranks. Without -n, perf is a rank of the job that started it (hocket run, torchrun, "
-     "srun, mpirun)",
-     1},
-    {"begin", 'b', "BYTES", 0, "smallest size of the full vector (8), such as 4K, 16M, 1G", 2},
-    {"end", 'e', "BYTES", 0, "largest size (4M)", 2},
-    {"factor", 'f', "F", 0, "multiply the size by F each time (4), such as 1.25", 2},
-    {"dtype", OPT_DTYPE, "TYPE", 0, "<types> (f32)", 3},
-    {"redop", OPT_REDOP, "OP", 0, "<reductions> (sum)", 3},
-    {"in-place", OPT_IN_PLACE, NULL, 0, "send and receive buffers are the same", 3},
-    {"fresh", OPT_FRESH, NULL, 0,
-     "write the inputs anew before each call, outside of the timed part. Inputs that never change "
-     "stay in the caches of who reads them",
-     3},
-    {"registered", OPT_REGISTERED, NULL, 0, "use buffers from hk_mem_alloc instead of malloc", 3},
-    {"algo", OPT_ALGO, "NAME", 0, "force an algorithm (`hocket info algos`)", 4},
-    {"transport", OPT_TRANSPORT, "NAME", 0,
-     "how ranks exchange data: auto, or one of `hocket info transports`", 4},
-    {"executor", OPT_EXECUTOR, "auto|inline|event", 0, "how plans are run", 4},
-    {"wire", OPT_WIRE, "FORMAT", 0,
-     "encode what hosts send each other (`hocket info wire`): all_reduce, reduce_scatter, reduce",
-     4},
-    {"matrix", OPT_MATRIX, NULL, 0, "send_recv: every pair of ranks, one after the other", 5},
-    {"json", OPT_JSON, "FILE", 0, "also write the results to FILE", 5},
-    {"joined", OPT_JOINED, NULL, OPTION_HIDDEN, NULL, 5},
-    {0},
-};
-
-static const char *const executors[] = {"auto", "inline", "event"};
-
-static void take_op(struct argp_state *state, perf_options *o, const char *text)
+static void take_op(struct argp_state *state, char *text)
 {
+    perf_options *o = &given;
     const char *names[32];
     size_t n = 0;
     for (; n < perf_ops_n; n++)
@@ -72,13 +34,15 @@ static void check_algo(struct argp_state *state, perf_options *o)
     const char *names[64];
     if (!o->op) argp_error(state, "--algo: %s has no algorithms", o->name);
     const size_t n = tool_algos(o->name, names);
-    o->algo = names[tool_word(state, "--algo", o->algo, names, n)];
+    o->algo = names[tool_word(state, "--algo", hk_tool_algo_current_name(o->algo), names, n)];
 }
 
-static void check(struct argp_state *state, perf_options *o)
+static void check(struct argp_state *state)
 {
+    perf_options *o = &given;
     const bool pairs = o->name && !strcmp(o->name, "send_recv");
     if (!o->name) argp_error(state, "no operation: try `hocket perf all_reduce -n 2`");
+    if (o->min == 0) o->min = 1;
     if (o->min > o->max) argp_error(state, "-b %zu is above -e %zu", o->min, o->max);
     if (o->matrix && !pairs) argp_error(state, "--matrix is for send_recv");
     if (o->in_place && !o->is.in_place)
@@ -92,72 +56,56 @@ static void check(struct argp_state *state, perf_options *o)
     if (pairs && o->ranks == 1) argp_error(state, "send_recv needs two ranks: -n 2");
 }
 
-static error_t take(int key, char *text, struct argp_state *state)
+static void take_factor(struct argp_state *state, char *text)
 {
-    perf_options *o = state->input;
-    switch (key) {
-    case 'n':
-        o->ranks = (int)tool_number(state, "-n", text, 1, 4096);
-        break;
-    case 'b':
-        o->min = tool_size(state, "-b", text);
-        break;
-    case 'e':
-        o->max = tool_size(state, "-e", text);
-        break;
-    case 'f':
-        if (!hk_tool_real(text, &o->factor) || !(o->factor > 1))
-            argp_error(state, "-f %s: give a number above 1, such as 2 or 1.25", text);
-        break;
-    case OPT_DTYPE:
-        o->dtype = tool_dtype(state, text);
-        break;
-    case OPT_REDOP:
-        o->redop = tool_redop(state, text);
-        break;
-    case OPT_IN_PLACE:
-        o->in_place = true;
-        break;
-    case OPT_FRESH:
-        o->fresh = true;
-        break;
-    case OPT_REGISTERED:
-        o->registered = true;
-        break;
-    case OPT_ALGO:
-        o->algo = hk_tool_algo_current_name(text);
-        break;
-    case OPT_TRANSPORT:
-        o->transport = tool_transport(state, text);
-        break;
-    case OPT_EXECUTOR:
-        o->executor = executors[tool_word(state, "--executor", text, executors, 3)];
-        break;
-    case OPT_WIRE:
-        o->options.wire = tool_wire(state, text);
-        if (!o->options.wire) unsetenv("HOCKET_WIRE");
-        break;
-    case OPT_MATRIX:
-        o->matrix = true;
-        break;
-    case OPT_JSON:
-        o->json = text;
-        break;
-    case OPT_JOINED:
-        o->joined = true;
-        break;
-    case ARGP_KEY_ARG:
-        take_op(state, o, text);
-        break;
-    case ARGP_KEY_END:
-        if (o->min == 0) o->min = 1;
-        check(state, o);
-        break;
-    default:
-        return ARGP_ERR_UNKNOWN;
-    }
-    return 0;
+    if (!hk_tool_real(text, &given.factor) || !(given.factor > 1))
+        argp_error(state, "-f %s: give a number above 1, such as 2 or 1.25", text);
 }
+
+static void take_executor(struct argp_state *state, char *text)
+{
+    static const char *const executors[] = {"auto", "inline", "event"};
+    given.executor = executors[tool_word(state, "--executor", text, executors, 3)];
+}
+
+static void take_wire(struct argp_state *state, char *text)
+{
+    given.options.wire = tool_wire(state, text);
+    if (!given.options.wire) unsetenv("HOCKET_WIRE");
+}
+
+static const tool_option options[] = {
+    {"ranks", "N", 1,
+     "start N ranks. Without -n, perf is a rank of the job that started it (hocket run, torchrun, "
+     "srun, mpirun)",
+     'n', .integer = &given.ranks, .low = 1, .high = 4096},
+    {"begin", "BYTES", 2, "smallest size of the full vector (8), such as 4K, 16M, 1G", 'b',
+     .size = &given.min},
+    {"end", "BYTES", 2, "largest size (4M)", 'e', .size = &given.max},
+    {"factor", "F", 2, "multiply the size by F each time (4), such as 1.25", 'f',
+     .parse = take_factor},
+    {"dtype", "TYPE", 3, "<types> (f32)", .dtype = &given.dtype},
+    {"redop", "OP", 3, "<reductions> (sum)", .redop = &given.redop},
+    {"in-place", NULL, 3, "send and receive buffers are the same", .flag = &given.in_place},
+    {"fresh", NULL, 3,
+     "write the inputs anew before each call, outside of the timed part. Inputs that never change "
+     "stay in the caches of who reads them",
+     .flag = &given.fresh},
+    {"registered", NULL, 3, "use buffers from hk_mem_alloc instead of malloc",
+     .flag = &given.registered},
+    {"algo", "NAME", 4, "force an algorithm (`hocket info algos`)", .text = &given.algo},
+    {"transport", "NAME", 4, "how ranks exchange data: auto, or one of `hocket info transports`",
+     .transport = &given.transport},
+    {"executor", "auto|inline|event", 4, "how plans are run", .parse = take_executor},
+    {"wire", "FORMAT", 4,
+     "encode what hosts send each other (`hocket info wire`): all_reduce, reduce_scatter, reduce",
+     .parse = take_wire},
+    {"matrix", NULL, 5, "send_recv: every pair of ranks, one after the other",
+     .flag = &given.matrix},
+    {"json", "FILE", 5, "also write the results to FILE", .text = &given.json},
+    {"joined", .group = 5, .flags = OPTION_HIDDEN, .flag = &given.joined},
+    {0},
+};
 
 static const char doc[] =
     "Measures a collective operation, send_recv (messages between neighboring ranks) or init "
@@ -207,38 +155,32 @@ static void meet(perf_run *r)
 
 static int run(int argc, char **argv)
 {
-    static const struct argp argp = {.options = options,
-                                     .parser = take,
-                                     .args_doc = "OPERATION",
-                                     .doc = doc,
-                                     .help_filter = tool_help};
-    perf_options o = {.min = 8,
-                      .max = 4 << 20,
-                      .factor = 4,
-                      .dtype = HK_F32,
-                      .redop = HK_SUM,
-                      .options = HK_OPTIONS_INIT};
-    tool_parse(&argp, argc, argv, 0, &o);
-    if (o.ranks && !o.joined) return start_ranks(&o, argc, argv);
+    tool_syntax syntax = {.options = options,
+                          .argument = take_op,
+                          .check = check,
+                          .args_doc = "OPERATION",
+                          .doc = doc};
+    tool_parse_syntax(&syntax, argc, argv, 0);
+    if (given.ranks && !given.joined) return start_ranks(&given, argc, argv);
     if (!tool_in_job()) {
         fprintf(
             stderr,
             "hocket perf: no job: give -n (`hocket perf %s -n 2`), or start it with `hocket run`\n",
-            o.name);
+            given.name);
         return TOOL_USAGE;
     }
-    perf_run r = {.o = &o};
+    perf_run r = {.o = &given};
     meet(&r);
-    if (o.op)
+    if (given.op)
         perf_collective(&r);
-    else if (!strcmp(o.name, "init"))
+    else if (!strcmp(given.name, "init"))
         perf_init(&r);
     else if (r.ranks > 1)
         perf_send_recv(&r);
     else
         fprintf(stderr, "hocket perf: send_recv needs two ranks\n");
-    const int code = o.op || r.ranks > 1 || !strcmp(o.name, "init") ? perf_report_end(&r)
-                                                                    : TOOL_USAGE;
+    const int code = given.op || r.ranks > 1 || !strcmp(given.name, "init") ? perf_report_end(&r)
+                                                                            : TOOL_USAGE;
     perf_must(NULL, "hk_comm_destroy", hk_comm_destroy(r.comm));
     free(r.results);
     return code;

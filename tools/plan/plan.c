@@ -6,60 +6,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum {
-    OPT_RANKS = 256,
-    OPT_RANK,
-    OPT_COUNT,
-    OPT_BYTES,
-    OPT_DTYPE,
-    OPT_REDOP,
-    OPT_ROOT,
-    OPT_IN_PLACE,
-    OPT_HOSTS,
-    OPT_PER_HOST,
-    OPT_DEALT,
-    OPT_RATES,
-    OPT_WIRE,
-    OPT_CHECK,
-    OPT_COST,
-    OPT_SHOW,
-    OPT_COMPARE,
-    OPT_CHUNK,
-    OPT_DEPTH
-};
-
-static const struct argp_option options[] = {
-    {"ranks", OPT_RANKS, "N", 0, "number of ranks (4); with --compare a list such as 8,64,512", 1},
-    {"rank", OPT_RANK, "R", 0, "print the plan of this rank only", 1},
-    {"count", OPT_COUNT, "N", 0,
-     "elements, as in the call (250 for each block); for vector variants the elements of every "
-     "block",
-     1},
-    {"bytes", OPT_BYTES, "B", 0,
-     "bytes of the full vector instead of --count, such as 64K; with --compare a list", 1},
-    {"dtype", OPT_DTYPE, "TYPE", 0, "<types> (f32)", 1},
-    {"redop", OPT_REDOP, "OP", 0, "<reductions> (sum)", 1},
-    {"root", OPT_ROOT, "R", 0, "root of rooted operations (0)", 1},
-    {"hosts", OPT_HOSTS, "HOSTS", 0, PLAN_HOSTS_HELP, 1},
-    {"per-host", OPT_PER_HOST, "N", 0, "with --ranks: N consecutive ranks on every host", 1},
-    {"dealt", OPT_DEALT, NULL, 0, "with --per-host: round-robin placement", 1},
-    {"rates", OPT_RATES, "RATES", 0,
-     "how fast the link of each host is, in any unit, such as 1,1,1,0.1 (all alike)", 1},
-    {"wire", OPT_WIRE, "FORMAT", 0,
-     "encode what hosts send each other (`hocket info wire`); without --hosts each rank is one", 1},
-    {"in-place", OPT_IN_PLACE, NULL, 0, "send and receive buffers are the same", 1},
-    {"check", OPT_CHECK, NULL, 0,
-     "prove that the plans of all ranks are right, or print what is wrong (exit code 1)", 2},
-    {"cost", OPT_COST, NULL, 0, "count rounds, messages and bytes, by formula and in the plan", 2},
-    {"show", OPT_SHOW, "K", 0,
-     "print what each rank holds after its first K steps (up to 64 ranks)", 2},
-    {"compare", OPT_COMPARE, NULL, 0, "compare all algorithms of the operation", 2},
-    {"chunk", OPT_CHUNK, "BYTES", 0,
-     "print into how many chunks of this width (bytes of a block) the data is divided", 3},
-    {"window", 0, NULL, OPTION_ALIAS, NULL, 3},
-    {"depth", OPT_DEPTH, "D", 0, "chunks in progress at once, for --chunk (2)", 3},
-    {0},
-};
+static plan_options given = {
+    .call = {.dtype = HK_F32, .redop = HK_SUM}, .rank = HK_TOOL_ALL_RANKS, .depth = 2};
+static const char *words[2]; /* OP and ALGO, or FILE */
 
 /* ---- Command line */
 
@@ -90,8 +39,10 @@ static void place_ranks(struct argp_state *state, plan_options *o)
     o->call.hosts = hosts;
 }
 
-static void check(struct argp_state *state, plan_options *o, const char *const *words, unsigned n)
+static void check(struct argp_state *state)
 {
+    plan_options *o = &given;
+    const unsigned n = state->arg_num;
     const char *names[64];
     const bool looks = o->check || o->cost || o->showing;
     hk_tool_op op;
@@ -121,97 +72,73 @@ static void check(struct argp_state *state, plan_options *o, const char *const *
     }
 }
 
-static error_t take_argument(int key, const char *text, struct argp_state *state)
+static void take_word(struct argp_state *state, char *text)
 {
-    static const char *words[2];
-    plan_options *o = state->input;
-    switch (key) {
-    case ARGP_KEY_INIT:
-        state->child_inputs[0] = &o->rates;
-        return 0;
-    case ARGP_KEY_ARG:
-        if (state->arg_num == 2)
-            argp_error(state, "only an operation and an algorithm are possible: remove '%s'", text);
-        words[state->arg_num] = text;
-        return 0;
-    case ARGP_KEY_END:
-        check(state, o, words, state->arg_num);
-        return 0;
-    default:
-        return ARGP_ERR_UNKNOWN;
-    }
+    if (state->arg_num == 2)
+        argp_error(state, "only an operation and an algorithm are possible: remove '%s'", text);
+    words[state->arg_num] = text;
 }
 
-static error_t take(int key, char *text, struct argp_state *state)
+static void take_ranks(struct argp_state *state, char *text)
 {
-    plan_options *o = state->input;
-    switch (key) {
-    case OPT_RANKS:
-        o->nranks = plan_rank_list(state, text, 1, 4096, o->ranks);
-        break;
-    case OPT_RANK:
-        o->rank = (uint32_t)tool_number(state, "--rank", text, 0, 4095);
-        break;
-    case OPT_COUNT:
-        o->count = tool_size(state, "--count", text);
-        o->counted = true;
-        break;
-    case OPT_BYTES:
-        o->nbytes = plan_size_list(state, text, o->bytes);
-        break;
-    case OPT_DTYPE:
-        o->call.dtype = tool_dtype(state, text);
-        break;
-    case OPT_REDOP:
-        o->call.redop = tool_redop(state, text);
-        break;
-    case OPT_ROOT:
-        o->call.root = (uint32_t)tool_number(state, "--root", text, 0, 4095);
-        break;
-    case OPT_HOSTS:
-        o->call.hosts = text;
-        o->ranks[0] = plan_hosts(state, text);
-        o->nranks = 1;
-        break;
-    case OPT_PER_HOST:
-        o->per_host = (uint32_t)tool_number(state, "--per-host", text, 1, 4096);
-        break;
-    case OPT_DEALT:
-        o->round_robin = true;
-        break;
-    case OPT_RATES:
-        o->call.rates = text;
-        break;
-    case OPT_WIRE:
-        o->call.wire = tool_wire(state, text);
-        break;
-    case OPT_IN_PLACE:
-        o->call.in_place = 1;
-        break;
-    case OPT_CHECK:
-        o->check = true;
-        break;
-    case OPT_COST:
-        o->cost = true;
-        break;
-    case OPT_SHOW:
-        o->show = (uint32_t)tool_number(state, "--show", text, 0, 1 << 30);
-        o->showing = true;
-        break;
-    case OPT_COMPARE:
-        o->compare = true;
-        break;
-    case OPT_CHUNK:
-        o->chunk = tool_size(state, "--chunk", text);
-        break;
-    case OPT_DEPTH:
-        o->depth = (unsigned)tool_number(state, "--depth", text, 1, 64);
-        break;
-    default:
-        return take_argument(key, text, state);
-    }
-    return 0;
+    given.nranks = plan_rank_list(state, text, 1, 4096, given.ranks);
 }
+
+static void take_bytes(struct argp_state *state, char *text)
+{
+    given.nbytes = plan_size_list(state, text, given.bytes);
+}
+
+static void take_hosts(struct argp_state *state, char *text)
+{
+    given.call.hosts = text;
+    given.ranks[0] = plan_hosts(state, text);
+    given.nranks = 1;
+}
+
+static void take_in_place(struct argp_state *state, char *text) { given.call.in_place = 1; }
+
+static const tool_option options[] = {
+    {"ranks", "N", 1, "number of ranks (4); with --compare a list such as 8,64,512",
+     .parse = take_ranks},
+    {"rank", "R", 1, "print the plan of this rank only", .number = &given.rank, .high = 4095},
+    {"count", "N", 1,
+     "elements, as in the call (250 for each block); for vector variants the elements of every "
+     "block",
+     .size = &given.count, .flag = &given.counted},
+    {"bytes", "B", 1,
+     "bytes of the full vector instead of --count, such as 64K; with --compare a list",
+     .parse = take_bytes},
+    {"dtype", "TYPE", 1, "<types> (f32)", .dtype = &given.call.dtype},
+    {"redop", "OP", 1, "<reductions> (sum)", .redop = &given.call.redop},
+    {"root", "R", 1, "root of rooted operations (0)", .number = &given.call.root, .high = 4095},
+    {"hosts", "HOSTS", 1, PLAN_HOSTS_HELP, .parse = take_hosts},
+    {"per-host", "N", 1, "with --ranks: N consecutive ranks on every host",
+     .number = &given.per_host, .low = 1, .high = 4096},
+    {"dealt", NULL, 1, "with --per-host: round-robin placement", .flag = &given.round_robin},
+    {"rates", "RATES", 1,
+     "how fast the link of each host is, in any unit, such as 1,1,1,0.1 (all alike)",
+     .text = &given.call.rates},
+    {"wire", "FORMAT", 1,
+     "encode what hosts send each other (`hocket info wire`); without --hosts each rank is one",
+     .wire = &given.call.wire},
+    {"in-place", NULL, 1, "send and receive buffers are the same", .parse = take_in_place},
+    {"check", NULL, 2,
+     "prove that the plans of all ranks are right, or print what is wrong (exit code 1)",
+     .flag = &given.check},
+    {"cost", NULL, 2, "count rounds, messages and bytes, by formula and in the plan",
+     .flag = &given.cost},
+    {"show", "K", 2, "print what each rank holds after its first K steps (up to 64 ranks)",
+     .number = &given.show, .high = 1 << 30, .flag = &given.showing},
+    {"compare", NULL, 2, "compare all algorithms of the operation", .flag = &given.compare},
+    {"chunk", "BYTES", 3,
+     "print into how many chunks of this width (bytes of a block) the data is divided",
+     .size = &given.chunk},
+    {"window", .group = 3, .flags = OPTION_ALIAS},
+    {"depth", "D", 3, "chunks in progress at once, for --chunk (2)", .number = &given.depth,
+     .low = 1, .high = 64},
+    {0},
+};
 
 /* ---- Plans */
 
@@ -371,33 +298,32 @@ static const char doc[] =
 
 static int run(int argc, char **argv)
 {
-    static const struct argp argp = {.options = options,
-                                     .children = plan_rate_options,
-                                     .parser = take,
-                                     .args_doc = "OP ALGO\nOP --compare\nFILE --check",
-                                     .doc = doc,
-                                     .help_filter = tool_help};
-    plan_options o = {.call = {.dtype = HK_F32, .redop = HK_SUM},
-                      .rank = HK_TOOL_ALL_RANKS,
-                      .depth = 2};
-    tool_parse(&argp, argc, argv, 0, &o);
-    if (o.compare) {
-        plan_compare(&o);
+    tool_syntax syntax = {.options = options,
+                          .children = plan_rate_options,
+                          .child_input = &given.rates,
+                          .argument = take_word,
+                          .check = check,
+                          .args_doc = "OP ALGO\nOP --compare\nFILE --check",
+                          .doc = doc};
+    tool_parse_syntax(&syntax, argc, argv, 0);
+    if (given.compare) {
+        plan_compare(&given);
         return TOOL_OK;
     }
-    o.call.ranks = o.ranks[0];
-    if (!o.file) {
-        const size_t each = 250 * hk_dtype_size(o.call.dtype);
-        o.call.count = o.counted ? o.count
-                                 : plan_count(&o.op, o.call.dtype, o.ranks[0],
-                                              o.nbytes ? o.bytes[0] : each * o.ranks[0]);
+    given.call.ranks = given.ranks[0];
+    if (!given.file) {
+        const size_t each = 250 * hk_dtype_size(given.call.dtype);
+        given.call.count = given.counted
+                               ? given.count
+                               : plan_count(&given.op, given.call.dtype, given.ranks[0],
+                                            given.nbytes ? given.bytes[0] : each * given.ranks[0]);
     }
-    hk_tool_plans *plans = plans_of(&o);
+    hk_tool_plans *plans = plans_of(&given);
     int code = TOOL_OK;
-    if (o.check || o.cost || o.showing)
-        code = look(&o, plans);
+    if (given.check || given.cost || given.showing)
+        code = look(&given, plans);
     else
-        print(&o, plans, o.call.ranks);
+        print(&given, plans, given.call.ranks);
     hk_tool_plans_free(plans);
     return code;
 }

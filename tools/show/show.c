@@ -21,7 +21,6 @@ typedef struct show_options {
     const char *other;    /* --compare-with */
     const char *language;
     hk_tool_rates rates;
-    int argc;
     char **argv;
     /* What is on the page */
     hk_tool_plans *plans[MOST_ALGORITHMS];
@@ -131,7 +130,7 @@ static void put_plans(const show_options *o)
 static void put_command(const show_options *o)
 {
     fputs("hocket show", stdout);
-    for (int i = 1; i < o->argc; i++) {
+    for (int i = 1; o->argv[i]; i++) {
         const char *quote = strchr(o->argv[i], ' ') ? "&#34;" : "";
         printf(" %s", quote);
         put_escaped(o->argv[i]);
@@ -226,54 +225,43 @@ static void collect(show_options *o)
 
 /* ---- Command line */
 
-enum { OPT_RANKS = 256, OPT_COMPARE, OPT_ROOT, OPT_HOSTS, OPT_LANG };
+static show_options given = {.call = {.ranks = 8, .dtype = HK_F32, .redop = HK_SUM},
+                             .language = "en"};
 
-static const struct argp_option options[] = {
-    {"ranks", OPT_RANKS, "N", 0, "number of ranks, 2 to 32 (8)", 1},
-    {"compare-with", OPT_COMPARE, "ALGO", 0, "show this algorithm beside the first one", 1},
-    {"root", OPT_ROOT, "R", 0, "root of rooted operations (0)", 1},
-    {"hosts", OPT_HOSTS, "HOSTS", 0, PLAN_HOSTS_HELP, 1},
-    {"lang", OPT_LANG, "LANG", 0, "language when the page opens: en or zh (en)", 1},
-    {0},
-};
+static void take_hosts(struct argp_state *state, char *text)
+{
+    given.call.hosts = text;
+    given.call.ranks = plan_hosts(state, text);
+}
 
-static error_t take(int key, char *text, struct argp_state *state)
+static void take_language(struct argp_state *state, char *text)
 {
     static const char *const languages[] = {"en", "zh"};
-    show_options *o = state->input;
-    switch (key) {
-    case OPT_RANKS:
-        o->call.ranks = (uint32_t)tool_number(state, "--ranks", text, 2, MOST_RANKS);
-        break;
-    case OPT_COMPARE:
-        o->other = text;
-        break;
-    case OPT_ROOT:
-        o->call.root = (uint32_t)tool_number(state, "--root", text, 0, MOST_RANKS - 1);
-        break;
-    case OPT_HOSTS:
-        o->call.hosts = text;
-        o->call.ranks = plan_hosts(state, text);
-        break;
-    case OPT_LANG:
-        o->language = languages[tool_word(state, "--lang", text, languages, 2)];
-        break;
-    case ARGP_KEY_INIT:
-        state->child_inputs[0] = &o->rates;
-        break;
-    case ARGP_KEY_ARG:
-        if (state->arg_num == 2)
-            argp_error(state, "only an operation and an algorithm are possible: remove '%s'", text);
-        o->words[state->arg_num] = text;
-        break;
-    case ARGP_KEY_END:
-        if (!o->words[0]) argp_error(state, "no operation: try `hocket show all_reduce > a.html`");
-        break;
-    default:
-        return ARGP_ERR_UNKNOWN;
-    }
-    return 0;
+    given.language = languages[tool_word(state, "--lang", text, languages, 2)];
 }
+
+static void take_word(struct argp_state *state, char *text)
+{
+    if (state->arg_num == 2)
+        argp_error(state, "only an operation and an algorithm are possible: remove '%s'", text);
+    given.words[state->arg_num] = text;
+}
+
+static void check(struct argp_state *state)
+{
+    if (!given.words[0]) argp_error(state, "no operation: try `hocket show all_reduce > a.html`");
+}
+
+static const tool_option options[] = {
+    {"ranks", "N", 1, "number of ranks, 2 to 32 (8)", .number = &given.call.ranks, .low = 2,
+     .high = MOST_RANKS},
+    {"compare-with", "ALGO", 1, "show this algorithm beside the first one", .text = &given.other},
+    {"root", "R", 1, "root of rooted operations (0)", .number = &given.call.root,
+     .high = MOST_RANKS - 1},
+    {"hosts", "HOSTS", 1, PLAN_HOSTS_HELP, .parse = take_hosts},
+    {"lang", "LANG", 1, "language when the page opens: en or zh (en)", .parse = take_language},
+    {0},
+};
 
 static const char doc[] =
     "Writes a page that plays an algorithm: which rank sends what to whom, and what each rank "
@@ -288,21 +276,20 @@ static const char doc[] =
 
 static int run(int argc, char **argv)
 {
-    static const struct argp argp = {.options = options,
-                                     .parser = take,
-                                     .args_doc = "OP [ALGO]\nFILE",
-                                     .doc = doc,
-                                     .children = plan_rate_options};
-    show_options o = {.call = {.ranks = 8, .dtype = HK_F32, .redop = HK_SUM},
-                      .language = "en",
-                      .argc = argc,
-                      .argv = argv};
-    tool_parse(&argp, argc, argv, ARGP_IN_ORDER, &o); /* the page repeats the command */
+    tool_syntax syntax = {.options = options,
+                          .argument = take_word,
+                          .check = check,
+                          .args_doc = "OP [ALGO]\nFILE",
+                          .doc = doc,
+                          .children = plan_rate_options,
+                          .child_input = &given.rates};
+    given.argv = argv;
+    tool_parse_syntax(&syntax, argc, argv, ARGP_IN_ORDER); /* the page repeats the command */
     if (isatty(STDOUT_FILENO)) fail("this is a page for a browser: add > page.html");
-    collect(&o);
-    put_page(&o);
-    for (size_t i = 0; i < o.n; i++)
-        hk_tool_plans_free(o.plans[i]);
+    collect(&given);
+    put_page(&given);
+    for (size_t i = 0; i < given.n; i++)
+        hk_tool_plans_free(given.plans[i]);
     return TOOL_OK;
 }
 

@@ -6,20 +6,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum {
-    OPT_RANKS = 256,
-    OPT_PER_HOST,
-    OPT_BYTES,
-    OPT_NETWORK,
-    OPT_LATENCY,
-    OPT_BANDWIDTH,
-    OPT_MESSAGE,
-    OPT_COPY,
-    OPT_SLOW,
-    OPT_LATE,
-    OPT_SVG
-};
-
 typedef struct sim_options {
     hk_tool_op op;
     const char *algorithm; /* NULL: all */
@@ -29,25 +15,11 @@ typedef struct sim_options {
     bool svg;
 } sim_options;
 
-static const struct argp_option options[] = {
-    {"ranks", OPT_RANKS, "N,...", 0, "numbers of ranks, up to 1048576 (1024)", 1},
-    {"ranks-per-host", OPT_PER_HOST, "N", 0, "consecutive ranks on each host (1)", 1},
-    {"bytes", OPT_BYTES, "B,...", 0, "sizes of the full vector (1K,64K,1M,64M)", 1},
-    {"network", OPT_NETWORK, "SHAPE", 0,
-     "star: one switch for all hosts (the default). fat-tree:32 has 32 hosts on each switch, and "
-     "as "
-     "many links up; fat-tree:32:8 has 8 links up",
-     2},
-    {"latency", OPT_LATENCY, "US", 0, "microseconds of a message between hosts (20)", 2},
-    {"bandwidth", OPT_BANDWIDTH, "GB/S", 0, "bandwidth of a link (12.5)", 2},
-    {"message", OPT_MESSAGE, "US", 0,
-     "CPU time to send a message to another host, and to read one (10)", 2},
-    {"copy", OPT_COPY, "GB/S", 0, "how fast a CPU copies to the network (3.3)", 2},
-    {"slow", OPT_SLOW, "N:GB/S", 0, "the links of N hosts have another bandwidth", 3},
-    {"late", OPT_LATE, "N:US", 0, "N ranks make the call so much later than the others", 3},
-    {"svg", OPT_SVG, NULL, 0, "print a picture of the times instead", 4},
-    {0},
-};
+static sim_options given = {.ranks = {1024},
+                            .nranks = 1,
+                            .bytes = {1 << 10, 64 << 10, 1 << 20, 64 << 20},
+                            .nbytes = 4,
+                            .cluster = {.ranks_per_host = 1}};
 
 /* ---- Command line */
 
@@ -62,8 +34,9 @@ static uint32_t some(struct argp_state *state, const char *option, char *text,
     return (uint32_t)tool_number(state, option, text, 1, 1 << 20);
 }
 
-static void take_network(struct argp_state *state, const char *text, hk_tool_cluster *c)
+static void take_network(struct argp_state *state, char *text)
 {
+    hk_tool_cluster *c = &given.cluster;
     char copy[128], *rest = copy;
     uint64_t hosts = 0, uplinks = 0;
     c->hosts_per_switch = c->uplinks = 0;
@@ -78,8 +51,9 @@ static void take_network(struct argp_state *state, const char *text, hk_tool_clu
     c->uplinks = (uint32_t)uplinks;
 }
 
-static void take_word(struct argp_state *state, sim_options *o, const char *text)
+static void take_word(struct argp_state *state, char *text)
 {
+    sim_options *o = &given;
     const char *names[64];
     hk_tool_op op;
     size_t n = 0;
@@ -94,8 +68,9 @@ static void take_word(struct argp_state *state, sim_options *o, const char *text
     o->algorithm = names[tool_word(state, "algorithm", text, names, n)];
 }
 
-static void check(struct argp_state *state, const sim_options *o)
+static void check(struct argp_state *state)
 {
+    const sim_options *o = &given;
     const uint32_t q = o->cluster.ranks_per_host;
     if (!o->op.name) argp_error(state, "no operation: try `hocket sim all_reduce --ranks 4096`");
     if (o->svg && o->nranks > 1) argp_error(state, "--svg is for one number of ranks");
@@ -104,55 +79,50 @@ static void check(struct argp_state *state, const sim_options *o)
             argp_error(state, "%u ranks cannot be divided into hosts of %u", o->ranks[i], q);
 }
 
-static error_t take(int key, char *text, struct argp_state *state)
+static void take_ranks(struct argp_state *state, char *text)
 {
-    sim_options *o = state->input;
-    hk_tool_cluster *c = &o->cluster;
-    switch (key) {
-    case OPT_RANKS:
-        o->nranks = plan_rank_list(state, text, 2, 1 << 20, o->ranks);
-        break;
-    case OPT_PER_HOST:
-        c->ranks_per_host = (uint32_t)tool_number(state, "--ranks-per-host", text, 1, 1024);
-        break;
-    case OPT_BYTES:
-        o->nbytes = plan_size_list(state, text, o->bytes);
-        break;
-    case OPT_NETWORK:
-        take_network(state, text, c);
-        break;
-    case OPT_LATENCY:
-        c->rates.far.latency_us = tool_microseconds(state, "--latency", text);
-        break;
-    case OPT_BANDWIDTH:
-        c->rates.link_gb_per_s = tool_gb_per_s(state, "--bandwidth", text);
-        break;
-    case OPT_MESSAGE:
-        c->rates.far.message_us = tool_microseconds(state, "--message", text);
-        break;
-    case OPT_COPY:
-        c->rates.far.gb_per_s = tool_gb_per_s(state, "--copy", text);
-        break;
-    case OPT_SLOW:
-        c->slow_hosts = some(state, "--slow", text, tool_gb_per_s, &c->slow_gb_per_s);
-        break;
-    case OPT_LATE:
-        c->late_ranks = some(state, "--late", text, tool_microseconds, &c->late_us);
-        break;
-    case OPT_SVG:
-        o->svg = true;
-        break;
-    case ARGP_KEY_ARG:
-        take_word(state, o, text);
-        break;
-    case ARGP_KEY_END:
-        check(state, o);
-        break;
-    default:
-        return ARGP_ERR_UNKNOWN;
-    }
-    return 0;
+    given.nranks = plan_rank_list(state, text, 2, 1 << 20, given.ranks);
 }
+
+static void take_bytes(struct argp_state *state, char *text)
+{
+    given.nbytes = plan_size_list(state, text, given.bytes);
+}
+
+static void take_slow(struct argp_state *state, char *text)
+{
+    hk_tool_cluster *c = &given.cluster;
+    c->slow_hosts = some(state, "--slow", text, tool_gb_per_s, &c->slow_gb_per_s);
+}
+
+static void take_late(struct argp_state *state, char *text)
+{
+    hk_tool_cluster *c = &given.cluster;
+    c->late_ranks = some(state, "--late", text, tool_microseconds, &c->late_us);
+}
+
+static const tool_option options[] = {
+    {"ranks", "N,...", 1, "numbers of ranks, up to 1048576 (1024)", .parse = take_ranks},
+    {"ranks-per-host", "N", 1, "consecutive ranks on each host (1)",
+     .number = &given.cluster.ranks_per_host, .low = 1, .high = 1024},
+    {"bytes", "B,...", 1, "sizes of the full vector (1K,64K,1M,64M)", .parse = take_bytes},
+    {"network", "SHAPE", 2,
+     "star: one switch for all hosts (the default). fat-tree:32 has 32 hosts on each switch, and "
+     "as many links up; fat-tree:32:8 has 8 links up",
+     .parse = take_network},
+    {"latency", "US", 2, "microseconds of a message between hosts (20)",
+     .microseconds = &given.cluster.rates.far.latency_us},
+    {"bandwidth", "GB/S", 2, "bandwidth of a link (12.5)",
+     .gb_per_s = &given.cluster.rates.link_gb_per_s},
+    {"message", "US", 2, "CPU time to send a message to another host, and to read one (10)",
+     .microseconds = &given.cluster.rates.far.message_us},
+    {"copy", "GB/S", 2, "how fast a CPU copies to the network (3.3)",
+     .gb_per_s = &given.cluster.rates.far.gb_per_s},
+    {"slow", "N:GB/S", 3, "the links of N hosts have another bandwidth", .parse = take_slow},
+    {"late", "N:US", 3, "N ranks make the call so much later than the others", .parse = take_late},
+    {"svg", NULL, 4, "print a picture of the times instead", .flag = &given.svg},
+    {0},
+};
 
 /* ---- Simulations */
 
@@ -324,33 +294,29 @@ static const char doc[] =
 
 static int run(int argc, char **argv)
 {
-    static const struct argp argp = {.options = options,
-                                     .parser = take,
-                                     .args_doc = "OP [ALGO]",
-                                     .doc = doc};
-    sim_options o = {.ranks = {1024},
-                     .nranks = 1,
-                     .bytes = {1 << 10, 64 << 10, 1 << 20, 64 << 20},
-                     .nbytes = 4,
-                     .cluster = {.ranks_per_host = 1}};
-    hk_tool_rates_usual(&o.cluster.rates);
-    o.cluster.rates.link_gb_per_s = 12.5;
+    tool_syntax syntax = {.options = options,
+                          .argument = take_word,
+                          .check = check,
+                          .args_doc = "OP [ALGO]",
+                          .doc = doc};
+    hk_tool_rates_usual(&given.cluster.rates);
+    given.cluster.rates.link_gb_per_s = 12.5;
     int code = TOOL_OK;
-    tool_parse(&argp, argc, argv, 0, &o);
+    tool_parse_syntax(&syntax, argc, argv, 0);
     sim_table *t = tool_alloc(sizeof *t);
-    if (!o.svg) print_cluster(&o);
-    if (o.nranks > 1) print_sizes("  ranks", 23, &o);
-    for (size_t i = 0; i < o.nranks; i++) {
-        fill(&o, o.ranks[i], t);
+    if (!given.svg) print_cluster(&given);
+    if (given.nranks > 1) print_sizes("  ranks", 23, &given);
+    for (size_t i = 0; i < given.nranks; i++) {
+        fill(&given, given.ranks[i], t);
         if (!possible(t)) {
             fprintf(stderr, "hocket sim: %s\n", t->rows[0].error);
             code = TOOL_USAGE;
-        } else if (o.svg)
+        } else if (given.svg)
             sim_draw(t);
-        else if (o.nranks > 1)
+        else if (given.nranks > 1)
             print_winners(t);
         else
-            print_table(&o, t);
+            print_table(&given, t);
     }
     free(t);
     return code;

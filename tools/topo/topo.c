@@ -132,54 +132,48 @@ static void add_link(const char *host, uint32_t mb_per_s, void *root)
 
 /* ---- Command line */
 
-enum { SVG = 1, CAPTURE, FROM, OPTIONS };
-static const struct argp_option options[] = {
-    {"svg", SVG, 0, 0, "print a picture", 0},
-    {"capture", CAPTURE, "FILE", 0, "write what was found to FILE, as XML of hwloc", 0},
-    {"from", FROM, "FILE", 0, "draw the machine of such a file", 0},
+static struct {
+    bool svg;
+    const char *capture, *from;
+} given;
+
+static const tool_option options[] = {
+    {"svg", NULL, 0, "print a picture", .flag = &given.svg},
+    {"capture", "FILE", 0, "write what was found to FILE, as XML of hwloc", .text = &given.capture},
+    {"from", "FILE", 0, "draw the machine of such a file", .text = &given.from},
     {0},
 };
 
-static error_t take(int key, char *text, struct argp_state *state)
-{
-    const char **given = state->input;
-    if (key < SVG || key >= OPTIONS) return ARGP_ERR_UNKNOWN;
-    given[key] = text ? text : "";
-    return 0;
-}
-
 static int run(int argc, char **argv)
 {
-    static const struct argp argp = {
+    tool_syntax syntax = {
         .options = options,
-        .parser = take,
         .doc = "Draws this machine. In a job it also lists the hosts with their ranks, and if "
                "HOCKET_TUNE names a file, the rates of their links."
                "\vExamples:\n  hocket topo --svg > machine.svg\n  hocket run -n 4 -- hocket topo"};
     static topo_node root; /* static, as what it points to is not freed */
     static char *text;
-    const char *given[OPTIONS] = {NULL};
     size_t room = 0;
-    tool_parse(&argp, argc, argv, 0, given);
+    tool_parse_syntax(&syntax, argc, argv, 0);
     if (tool_in_job() && add_ranks(&root)) return TOOL_OK; /* rank 0 draws */
     hk_tool_tuned_links(add_link, &root);
-    FILE *f = given[FROM] ? fopen(given[FROM], "re") : NULL;
-    if (!given[FROM])
+    FILE *f = given.from ? fopen(given.from, "re") : NULL;
+    if (!given.from)
         text = ask_hwloc(&root);
     else if (!f || getdelim(&text, &room, 0, f) < 0 || fclose(f) || !strstr(text, "<object "))
-        argp_failure(NULL, TOOL_USAGE, errno, "no topology in %s", given[FROM]);
+        argp_failure(NULL, TOOL_USAGE, errno, "no topology in %s", given.from);
     else
         read_machine(&root, text);
     if (!text) {
         text = ask_sys();
         read_machine(&root, text);
     }
-    f = given[CAPTURE] ? fopen(given[CAPTURE], "we") : NULL;
-    if (given[CAPTURE] && (!f || fputs(text, f) < 0 || fclose(f)))
-        argp_failure(NULL, TOOL_USAGE, errno, "cannot write %s", given[CAPTURE]);
-    if (given[SVG])
+    f = given.capture ? fopen(given.capture, "we") : NULL;
+    if (given.capture && (!f || fputs(text, f) < 0 || fclose(f)))
+        argp_failure(NULL, TOOL_USAGE, errno, "cannot write %s", given.capture);
+    if (given.svg)
         print_picture(&root);
-    else if (!given[CAPTURE])
+    else if (!given.capture)
         print_inside(&root, 0);
     return TOOL_OK;
 }

@@ -5,50 +5,39 @@
 #include <errno.h>
 #include <string.h>
 
-enum { OPT_LINK = 256, OPT_JOB, OPT_PARTIAL };
+static trace_options given;
 
-static const struct argp_option options[] = {
-    {"output", 'o', "FILE", 0,
-     "write the picture there as JSON: open it in ui.perfetto.dev or chrome://tracing", 1},
-    {"link", OPT_LINK, "RATE", 0,
+static void take_link(struct argp_state *state, char *text)
+{
+    if (!hk_tool_rate(text, &given.link))
+        argp_error(state, "--link %s: give a rate such as 10gbit, 100mbit or 125M", text);
+}
+
+static void take_folder(struct argp_state *state, char *text)
+{
+    if (given.folder) argp_error(state, "only one folder is possible: remove '%s'", text);
+    given.folder = text;
+}
+
+static void check(struct argp_state *state)
+{
+    if (!given.folder) argp_error(state, "no folder: give the one that HOCKET_TRACE named");
+}
+
+static const tool_option options[] = {
+    {"output", "FILE", 1,
+     "write the picture there as JSON: open it in ui.perfetto.dev or chrome://tracing", 'o',
+     .text = &given.json},
+    {"link", "RATE", 1,
      "rate of each rank's link (10gbit, or bytes a second): bandwidth is also given in percent of "
      "it",
-     1},
-    {"job", OPT_JOB, "K", 0, "choose a job, if the folder has files of several", 1},
-    {"partial", OPT_PARTIAL, NULL, 0,
-     "read files without an end, or with a damaged one, as far as possible", 1},
+     .parse = take_link},
+    {"job", "K", 1, "choose a job, if the folder has files of several", .integer = &given.job,
+     .low = 1, .high = 1000000},
+    {"partial", NULL, 1, "read files without an end, or with a damaged one, as far as possible",
+     .flag = &given.partial},
     {0},
 };
-
-static error_t take(int key, char *text, struct argp_state *state)
-{
-    trace_options *o = state->input;
-    switch (key) {
-    case 'o':
-        o->json = text;
-        break;
-    case OPT_LINK:
-        if (!hk_tool_rate(text, &o->link))
-            argp_error(state, "--link %s: give a rate such as 10gbit, 100mbit or 125M", text);
-        break;
-    case OPT_JOB:
-        o->job = tool_number(state, "--job", text, 1, 1000000);
-        break;
-    case OPT_PARTIAL:
-        o->partial = true;
-        break;
-    case ARGP_KEY_ARG:
-        if (o->folder) argp_error(state, "only one folder is possible: remove '%s'", text);
-        o->folder = text;
-        break;
-    case ARGP_KEY_END:
-        if (!o->folder) argp_error(state, "no folder: give the one that HOCKET_TRACE named");
-        break;
-    default:
-        return ARGP_ERR_UNKNOWN;
-    }
-    return 0;
-}
 
 static const char doc[] =
     "Reports what a run did and where its time went. It reads the files that the ranks wrote to "
@@ -63,19 +52,19 @@ static const char doc[] =
 
 static int run(int argc, char **argv)
 {
-    static const struct argp argp = {.options = options,
-                                     .parser = take,
-                                     .args_doc = "FOLDER",
-                                     .doc = doc};
-    trace_options o = {0};
+    tool_syntax syntax = {.options = options,
+                          .argument = take_folder,
+                          .check = check,
+                          .args_doc = "FOLDER",
+                          .doc = doc};
     trace_job job = {0};
     int code = TOOL_OK;
-    tool_parse(&argp, argc, argv, 0, &o);
-    trace_load(&job, &o);
+    tool_parse_syntax(&syntax, argc, argv, 0);
+    trace_load(&job, &given);
     trace_align(&job);
-    trace_report(&job, &o, stdout);
-    if (o.json && !trace_write_json(&job, o.json)) {
-        fprintf(stderr, "hocket trace: cannot write '%s': %s\n", o.json, strerror(errno));
+    trace_report(&job, &given, stdout);
+    if (given.json && !trace_write_json(&job, given.json)) {
+        fprintf(stderr, "hocket trace: cannot write '%s': %s\n", given.json, strerror(errno));
         code = TOOL_USAGE;
     }
     trace_free(&job);

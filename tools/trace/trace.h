@@ -16,7 +16,7 @@
 typedef struct trace_options {
     const char *folder, *json; /* json NULL: none */
     uint64_t link;             /* bytes a second, 0: not given */
-    long job;                  /* 0: there must be one only */
+    int job;                   /* 0: there must be one only */
     bool partial;
 } trace_options;
 

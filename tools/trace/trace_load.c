@@ -185,7 +185,7 @@ static uint32_t choose_job(const trace_job *j, const trace_options *o)
         if (any && (++njobs == o->job || !o->job)) chosen = id;
     }
     if (!o->job && njobs > 1) list_jobs(j, o, njobs);
-    if (chosen == UINT32_MAX) refuse(o->folder, "there is no job %ld: it has %ld", o->job, njobs);
+    if (chosen == UINT32_MAX) refuse(o->folder, "there is no job %d: it has %ld", o->job, njobs);
     return chosen;
 }
 
