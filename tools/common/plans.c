@@ -2,33 +2,24 @@
  * Options, input and output of the commands that work on plans. */
 #include "plans.h"
 
+#include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 
-static char *read_all(const char *command, const char *path, size_t *len)
+static char *read_all(const char *path, size_t *len)
 {
     FILE *f = strcmp(path, "-") ? fopen(path, "r") : stdin;
     size_t room = 1 << 16, got;
     char *text = tool_alloc(room);
     *len = 0;
-    if (!f) {
-        fprintf(stderr, "%s: %s: neither an operation nor a file: %m\n", command, path);
-        exit(TOOL_USAGE);
-    }
+    if (!f) tool_fail(TOOL_USAGE, "%s: neither an operation nor a file: %s", path, strerror(errno));
     while ((got = fread(text + *len, 1, room - *len, f)) > 0) {
         *len += got;
         if (*len < room) continue;
-        char *grown = realloc(text, room *= 2);
-        if (!grown) {
-            fprintf(stderr, "%s: out of memory\n", command);
-            exit(TOOL_COMMUNICATOR);
-        }
-        text = grown;
+        text = realloc(text, room *= 2);
+        if (!text) tool_fail(TOOL_COMMUNICATOR, "out of memory");
     }
-    if (ferror(f)) {
-        fprintf(stderr, "%s: %s: %m\n", command, path);
-        exit(TOOL_USAGE);
-    }
+    if (ferror(f)) tool_fail(TOOL_USAGE, "%s: %s", path, strerror(errno));
     if (f != stdin) fclose(f);
     return text;
 }
@@ -41,16 +32,15 @@ uint32_t plan_hosts(struct argp_state *state, const char *text)
     return ranks;
 }
 
-hk_tool_plans *plan_read(const char *command, const char *path)
+hk_tool_plans *plan_read(const char *path)
 {
     char error[HK_TOOL_TEXT];
     size_t len;
-    char *text = read_all(command, path, &len);
+    char *text = read_all(path, &len);
     hk_tool_plans *plans = hk_tool_plans_read(text, len, error);
     free(text);
-    if (plans) return plans;
-    fprintf(stderr, "%s: %s: %s\n", command, path, error);
-    exit(TOOL_USAGE);
+    if (!plans) tool_fail(TOOL_USAGE, "%s: %s", path, error);
+    return plans;
 }
 
 hk_tool_plans *plan_build_checked(const hk_tool_call *call, hk_tool_cost *measured)

@@ -30,7 +30,7 @@ const char *plan_time_text(double us, char text[32]);
 /* How many ranks the value of --hosts has. */
 uint32_t plan_hosts(struct argp_state *, const char *text);
 /* Plans of all ranks from a file, or - for standard input. Ends the process if there are none. */
-hk_tool_plans *plan_read(const char *command, const char *path);
+hk_tool_plans *plan_read(const char *path);
 /* Builds and checks the plans of all ranks. Returns NULL if the algorithm cannot do the call. */
 hk_tool_plans *plan_build_checked(const hk_tool_call *, hk_tool_cost *measured);
 void plan_write(const hk_tool_plans *, uint32_t rank, size_t chunk, unsigned depth, FILE *to);

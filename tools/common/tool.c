@@ -1,14 +1,29 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "tool.h"
 
+#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
 #include <unistd.h>
 
+static const char *command = "hocket";
+
+void tool_fail(int code, const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    fprintf(stderr, "%s: ", command);
+    vfprintf(stderr, format, args);
+    va_end(args);
+    fputc('\n', stderr);
+    exit(code);
+}
+
 void tool_parse(const struct argp *argp, int argc, char **argv, unsigned flags, void *input)
 {
+    command = argv[0];
     argp_err_exit_status = TOOL_USAGE;
     if (argp_parse(argp, argc, argv, flags, NULL, input)) exit(TOOL_USAGE);
 }

@@ -122,10 +122,8 @@ static const char doc[] =
 /* Runs itself as the ranks of a job; the arguments are the same. */
 static int start_ranks(const perf_options *o, int argc, char **argv)
 {
-    char self[4096];
-    if (!launch_self("hocket perf", self)) return TOOL_COMMUNICATOR;
     char **args = tool_alloc((size_t)(argc + 3) * sizeof *args);
-    args[0] = self;
+    args[0] = launch_self();
     args[1] = (char *)"perf";
     args[2] = (char *)"--joined";
     memcpy(args + 3, argv + 1, (size_t)(argc - 1) * sizeof *args);
@@ -162,13 +160,10 @@ static int run(int argc, char **argv)
                           .doc = doc};
     tool_parse_syntax(&syntax, argc, argv, 0);
     if (given.ranks && !given.joined) return start_ranks(&given, argc, argv);
-    if (!tool_in_job()) {
-        fprintf(
-            stderr,
-            "hocket perf: no job: give -n (`hocket perf %s -n 2`), or start it with `hocket run`\n",
-            given.name);
-        return TOOL_USAGE;
-    }
+    if (!tool_in_job())
+        tool_fail(TOOL_USAGE,
+                  "no job: give -n (`hocket perf %s -n 2`), or start it with `hocket run`",
+                  given.name);
     perf_run r = {.o = &given};
     meet(&r);
     if (given.op)

@@ -8,9 +8,9 @@
 
 void perf_must(const hk_comm *comm, const char *what, hk_status status)
 {
-    if (status == HK_OK) return;
-    fprintf(stderr, "hocket perf: %s: %s: %s\n", what, hk_status_name(status), hk_last_error(comm));
-    exit(TOOL_COMMUNICATOR);
+    if (status)
+        tool_fail(TOOL_COMMUNICATOR, "%s: %s: %s", what, hk_status_name(status),
+                  hk_last_error(comm));
 }
 
 void *perf_memory(const perf_run *r, size_t bytes)

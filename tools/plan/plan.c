@@ -145,12 +145,11 @@ static const tool_option options[] = {
 static hk_tool_plans *plans_of(plan_options *o)
 {
     char error[HK_TOOL_TEXT];
-    if (o->file) return plan_read("hocket plan", o->file);
+    if (o->file) return plan_read(o->file);
     const bool look = o->check || o->cost || o->showing;
     hk_tool_plans *plans = hk_tool_plans_build(&o->call, look ? HK_TOOL_ALL_RANKS : o->rank, error);
-    if (plans) return plans;
-    fprintf(stderr, "hocket plan: %s\n", error);
-    exit(TOOL_USAGE);
+    if (!plans) tool_fail(TOOL_USAGE, "%s", error);
+    return plans;
 }
 
 static void print(const plan_options *o, const hk_tool_plans *plans, uint32_t ranks)

@@ -301,15 +301,12 @@ static void say_settings(const launch_job *j)
             o->nodes > 1 ? "meeting at" : "job", o->nodes > 1 ? o->addr : j->id);
 }
 
-bool launch_self(const char *name, char self[4096])
+char *launch_self(void)
 {
-    const ssize_t n = readlink("/proc/self/exe", self, 4095);
-    if (n <= 0) {
-        fprintf(stderr, "%s: /proc/self/exe: %s\n", name, strerror(errno));
-        return false;
-    }
-    self[n] = 0;
-    return true;
+    static char self[4096];
+    if (readlink("/proc/self/exe", self, sizeof self - 1) <= 0)
+        tool_fail(TOOL_COMMUNICATOR, "/proc/self/exe: %s", strerror(errno));
+    return self;
 }
 
 int launch(const launch_options *o)

@@ -34,8 +34,8 @@ typedef struct launch_options {
 
 /* Starts the ranks, waits for all, leaves nothing behind. Returns the exit code. */
 int launch(const launch_options *);
-/* The path of this program, which starts itself as ranks; false after a message. */
-bool launch_self(const char *name, char self[4096]);
+/* The path of this program, which starts itself as ranks. Exits if it is unknown. */
+char *launch_self(void);
 
 /* ---- Between the parts of the launcher */
 

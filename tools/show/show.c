@@ -163,12 +163,6 @@ static void put_page(const show_options *o)
 
 /* ---- Which plans */
 
-static void fail(const char *text)
-{
-    fprintf(stderr, "hocket show: %s\n", text);
-    exit(TOOL_USAGE);
-}
-
 /* Adds the plans of an algorithm; ends the process if it must have some. */
 static void add(show_options *o, const char *algorithm, bool must)
 {
@@ -179,7 +173,7 @@ static void add(show_options *o, const char *algorithm, bool must)
     hk_tool_plans *plans = hk_tool_plans_build(&call, HK_TOOL_ALL_RANKS, error);
     if (plans) hk_tool_plans_check(plans, &report); /* the predictor requires it */
     if (plans && o->n < MOST_ALGORITHMS) o->plans[o->n++] = plans;
-    if (!plans && must) fail(error);
+    if (!plans && must) tool_fail(TOOL_USAGE, "%s", error);
 }
 
 /* All algorithms that can do this call. The two that teach most are shown first. */
@@ -199,7 +193,7 @@ static void add_all(show_options *o)
 static void read_file(show_options *o)
 {
     hk_tool_report report;
-    o->plans[o->n++] = plan_read("hocket show", o->words[0]);
+    o->plans[o->n++] = plan_read(o->words[0]);
     hk_tool_plans_check(o->plans[0], &report);
     if (report.status) snprintf(o->finding, sizeof o->finding, "%s", report.finding);
     o->call = call_of(o->plans[0]);
@@ -215,12 +209,14 @@ static void collect(show_options *o)
     } else {
         read_file(o);
     }
-    if (!strcmp(o->call.op, "barrier")) fail("a barrier moves no data: there is nothing to show");
-    if (o->call.ranks < 2 || o->call.ranks > MOST_RANKS) fail("give plans for 2 to 32 ranks");
+    if (!strcmp(o->call.op, "barrier"))
+        tool_fail(TOOL_USAGE, "a barrier moves no data: there is nothing to show");
+    if (o->call.ranks < 2 || o->call.ranks > MOST_RANKS)
+        tool_fail(TOOL_USAGE, "give plans for 2 to 32 ranks");
     if (o->words[1]) add(o, o->words[1], true);
     if (o->other) add(o, o->other, true);
     if (!o->n) add_all(o);
-    if (!o->n) fail("no algorithm can do this call");
+    if (!o->n) tool_fail(TOOL_USAGE, "no algorithm can do this call");
 }
 
 /* ---- Command line */
@@ -285,7 +281,8 @@ static int run(int argc, char **argv)
                           .child_input = &given.rates};
     given.argv = argv;
     tool_parse_syntax(&syntax, argc, argv, ARGP_IN_ORDER); /* the page repeats the command */
-    if (isatty(STDOUT_FILENO)) fail("this is a page for a browser: add > page.html");
+    if (isatty(STDOUT_FILENO))
+        tool_fail(TOOL_USAGE, "this is a page for a browser: add > page.html");
     collect(&given);
     put_page(&given);
     for (size_t i = 0; i < given.n; i++)

@@ -64,10 +64,9 @@ static const char doc[] =
 /* Runs itself as the ranks of a job. */
 static int start_ranks(const tune_options *o, int ranks, uint64_t limit_us)
 {
-    char self[4096], time[24];
-    if (!launch_self("hocket tune", self)) return TOOL_COMMUNICATOR;
+    char time[24];
     snprintf(time, sizeof time, "%" PRIu64 "us", o->time_us / (unsigned)o->counts);
-    char *argv[] = {self,
+    char *argv[] = {launch_self(),
                     (char *)"tune",
                     (char *)"--file",
                     (char *)o->file,
@@ -90,10 +89,8 @@ static int run(int argc, char **argv)
     tool_parse_syntax(&syntax, argc, argv, 0);
     if (given.joined) return tune_rank(&given);
     const uint64_t end_us = tool_now_ns() / 1000 + given.time_us + MORE_S * 1000000;
-    if (!hk_tool_tuned_write(given.file, 0, NULL, 0, error)) { /* better now than after a minute */
-        fprintf(stderr, "hocket tune: %s\n", error);
-        return TOOL_USAGE;
-    }
+    if (!hk_tool_tuned_write(given.file, 0, NULL, 0, error)) /* better now than after a minute */
+        tool_fail(TOOL_USAGE, "%s", error);
     tune_print_head();
     for (int i = 0; i < given.counts; i++) {
         const uint64_t now_us = tool_now_ns() / 1000;

@@ -98,9 +98,7 @@ typedef struct tune_job {
 
 static void must(const hk_comm *comm, hk_status status)
 {
-    if (status == HK_OK) return;
-    fprintf(stderr, "hocket tune: %s: %s\n", hk_status_name(status), hk_last_error(comm));
-    exit(TOOL_COMMUNICATOR);
+    if (status) tool_fail(TOOL_COMMUNICATOR, "%s: %s", hk_status_name(status), hk_last_error(comm));
 }
 
 static void agree(const tune_job *j, double *most, size_t n)
