@@ -25,7 +25,7 @@ typedef struct trace_owner {
     uint32_t rank, ranks; /* in its largest communicator */
     int32_t pid;
     char host[48];
-    uint32_t job;
+    uint32_t job; /* while loading: the index of its job's first owner */
     uint64_t from, to;
 } trace_owner;
 
@@ -59,6 +59,8 @@ typedef struct trace_job {
     size_t partial; /* files without an end */
 } trace_job;
 
+/* Returns an owner's events of the kinds `first` to `last`, by start time. The caller frees. */
+trace_use *trace_events(const trace_job *, uint32_t owner, int first, int last, size_t *n);
 /* Those uses from `at` that are of one operation; 0 at the end. */
 size_t trace_instance(const trace_job *, size_t at);
 /* When the last rank of an instance entered, and which of its uses that is. */

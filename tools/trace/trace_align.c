@@ -26,23 +26,21 @@ static bool joins_all(const hk_tool_event *e)
            (e->bytes || op.in.holds == HK_TOOL_NOTHING);
 }
 
+static size_t clock_of(const trace_job *j, uint64_t key)
+{
+    size_t c = 0;
+    while (c < j->nclocks && j->clocks[c].key != key)
+        c++;
+    return c;
+}
+
 static void find_clocks(trace_job *j)
 {
     j->clocks = tool_alloc(j->nowners * sizeof *j->clocks);
     for (size_t k = 0; k < j->nowners; k++) {
-        size_t c = 0;
-        while (c < j->nclocks && j->clocks[c].key != j->owners[k].clock)
-            c++;
+        const size_t c = clock_of(j, j->owners[k].clock);
         if (c == j->nclocks) j->clocks[j->nclocks++] = (trace_clock){.key = j->owners[k].clock};
     }
-}
-
-static size_t clock_of(const trace_job *j, const trace_use *u)
-{
-    size_t c = 0;
-    while (j->clocks[c].key != j->files[u->file].head.clock)
-        c++;
-    return c;
 }
 
 /* least[a * n + b]: shift(b) - shift(a) is at least that. */
@@ -56,7 +54,7 @@ static void bound(const trace_job *j, int64_t *least, size_t at, size_t ranks)
     }
     for (size_t i = at; i < at + ranks; i++) {
         const hk_tool_event *e = j->uses[i].event;
-        const size_t c = clock_of(j, &j->uses[i]);
+        const size_t c = clock_of(j, j->files[j->uses[i].file].head.clock);
         if ((int64_t)e->begin_ns > entry[c]) entry[c] = (int64_t)e->begin_ns;
         if ((int64_t)e->end_ns < done[c]) done[c] = (int64_t)e->end_ns;
     }
@@ -73,7 +71,6 @@ static void tie(trace_job *j, const int64_t *least)
 {
     const size_t n = j->nclocks;
     bool *used = tool_alloc(n * sizeof *used);
-    j->clocks[0].tied = true;
     for (size_t round = 0; round < n; round++) {
         size_t a = n;
         for (size_t c = 0; c < n; c++)
@@ -99,10 +96,8 @@ static void tie(trace_job *j, const int64_t *least)
 static void find_shifts(trace_job *j)
 {
     const size_t n = j->nclocks;
-    if (n == 1) {
-        j->clocks[0].tied = true;
-        return;
-    }
+    j->clocks[0].tied = true;
+    if (n == 1) return;
     int64_t *least = tool_alloc(n * n * sizeof *least);
     for (size_t i = 0; i < n * n; i++)
         least[i] = NO_BOUND;
@@ -123,8 +118,7 @@ static void shift(trace_job *j)
     int64_t first = INT64_MAX;
     int64_t *by = tool_alloc(j->nowners * sizeof *by);
     for (size_t k = 0; k < j->nowners; k++) {
-        for (size_t c = 0; c < j->nclocks; c++)
-            if (j->clocks[c].key == j->owners[k].clock) by[k] = j->clocks[c].shift;
+        by[k] = j->clocks[clock_of(j, j->owners[k].clock)].shift;
         const int64_t from = (int64_t)(j->owners[k].from & INT64_MAX) + by[k];
         if (from < first) first = from;
     }

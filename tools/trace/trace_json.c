@@ -38,13 +38,14 @@ static void stamp(json_writer *w, const char *key, uint64_t ns)
     fprintf(w->f, ",\"%s\":%llu.%03u", key, (unsigned long long)(ns / 1000), (unsigned)(ns % 1000));
 }
 
+/* Track 0 stands for the process. */
 static void name_track(json_writer *w, uint32_t pid, uint64_t tid, const char *name, uint64_t order)
 {
-    begin(w, "M", pid, tid, "thread_name");
+    begin(w, "M", pid, tid, tid ? "thread_name" : "process_name");
     fputs(",\"args\":{\"name\":", w->f);
     output_json(w->f, name);
     fputs("}}", w->f);
-    begin(w, "M", pid, tid, "thread_sort_index");
+    begin(w, "M", pid, tid, tid ? "thread_sort_index" : "process_sort_index");
     fprintf(w->f, ",\"args\":{\"sort_index\":%llu}}", (unsigned long long)order);
 }
 
@@ -52,54 +53,14 @@ static void name_process(json_writer *w, uint32_t pid, const trace_owner *o)
 {
     char name[128];
     snprintf(name, sizeof name, "rank %u (host %s, pid %d)", o->rank, o->host, o->pid);
-    begin(w, "M", pid, 0, "process_name");
-    fputs(",\"args\":{\"name\":", w->f);
-    output_json(w->f, name);
-    fputs("}}", w->f);
-    begin(w, "M", pid, 0, "process_sort_index");
-    fprintf(w->f, ",\"args\":{\"sort_index\":%u}}", pid);
+    name_track(w, pid, 0, name, pid);
 }
 
 /* ---- Operations */
 
-typedef struct entry {
-    const hk_tool_event *e;
-    const hk_tool_trace *head;
-} entry;
-
-static int by_begin(const void *a, const void *b)
+static void write_operation(json_writer *w, uint32_t pid, uint64_t lane, const hk_tool_event *e,
+                            const hk_tool_trace *head)
 {
-    const entry *x = a, *y = b;
-    if (x->e->begin_ns != y->e->begin_ns) return x->e->begin_ns < y->e->begin_ns ? -1 : 1;
-    return x->e->end_ns > y->e->end_ns ? -1 : x->e->end_ns < y->e->end_ns;
-}
-
-/* The events of one owner that are wanted, by their beginning. */
-static entry *collect(const trace_job *j, uint32_t owner, bool (*wanted)(const hk_tool_event *),
-                      size_t *n)
-{
-    size_t room = 0;
-    for (size_t i = 0; i < j->nfiles; i++)
-        room += j->files[i].owner == owner ? j->files[i].head.events : 0;
-    entry *all = tool_alloc(room * sizeof *all);
-    *n = 0;
-    for (size_t i = 0; i < j->nfiles; i++)
-        for (size_t k = 0; j->files[i].owner == owner && k < j->files[i].head.events; k++)
-            if (wanted(&j->files[i].events[k]))
-                all[(*n)++] = (entry){&j->files[i].events[k], &j->files[i].head};
-    qsort(all, *n, sizeof *all, by_begin);
-    return all;
-}
-
-static bool is_operation(const hk_tool_event *e) { return e->kind == HK_EVENT_OPERATION; }
-static bool is_timed(const hk_tool_event *e)
-{
-    return e->kind >= HK_EVENT_SPAN && e->kind <= HK_EVENT_WAIT;
-}
-
-static void write_operation(json_writer *w, uint32_t pid, uint64_t lane, const entry *o)
-{
-    const hk_tool_event *e = o->e;
     begin(w, "X", pid, lane, trace_op_name(e->op));
     stamp(w, "ts", e->begin_ns);
     stamp(w, "dur", e->end_ns - e->begin_ns);
@@ -111,7 +72,7 @@ static void write_operation(json_writer *w, uint32_t pid, uint64_t lane, const e
     output_json(w->f, e->name);
     fprintf(w->f,
             ",\"root\":%d,\"communicator\":\"%016llx\",\"rank\":%u,\"ranks\":%u,\"status\":\"%s\"",
-            e->root, (unsigned long long)o->head->uid, o->head->rank, o->head->ranks,
+            e->root, (unsigned long long)head->uid, head->rank, head->ranks,
             hk_status_name((hk_status)e->status));
     stamp(w, "queued_us", e->started_ns - e->begin_ns);
     fputs("}}", w->f);
@@ -124,14 +85,14 @@ static void write_operations(json_writer *w, const trace_job *j, uint32_t pid)
     uint64_t until[LANES] = {0};
     unsigned used = 0;
     size_t n;
-    entry *all = collect(j, pid, is_operation, &n);
+    trace_use *all = trace_events(j, pid, HK_EVENT_OPERATION, HK_EVENT_OPERATION, &n);
     for (size_t i = 0; i < n; i++) {
         unsigned lane = 0;
-        while (lane + 1 < LANES && until[lane] > all[i].e->begin_ns)
+        while (lane + 1 < LANES && until[lane] > all[i].event->begin_ns)
             lane++;
-        if (all[i].e->end_ns > until[lane]) until[lane] = all[i].e->end_ns;
+        if (all[i].event->end_ns > until[lane]) until[lane] = all[i].event->end_ns;
         if (lane >= used) used = lane + 1;
-        write_operation(w, pid, OPERATIONS + lane, &all[i]);
+        write_operation(w, pid, OPERATIONS + lane, all[i].event, &j->files[all[i].file].head);
     }
     for (unsigned lane = 0; lane < used; lane++)
         name_track(w, pid, OPERATIONS + lane, "operations", 1000000 + lane);
@@ -165,11 +126,11 @@ static int by_number(const void *a, const void *b)
 static void write_threads(json_writer *w, const trace_job *j, uint32_t pid)
 {
     size_t n;
-    entry *all = collect(j, pid, is_timed, &n);
+    trace_use *all = trace_events(j, pid, HK_EVENT_SPAN, HK_EVENT_WAIT, &n);
     uint32_t *threads = tool_alloc(n * sizeof *threads);
     for (size_t i = 0; i < n; i++) {
-        threads[i] = all[i].e->thread;
-        write_timed(w, pid, all[i].e);
+        threads[i] = all[i].event->thread;
+        write_timed(w, pid, all[i].event);
     }
     qsort(threads, n, sizeof *threads, by_number);
     for (size_t i = 0, order = 1; i < n; i++) {

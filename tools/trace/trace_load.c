@@ -5,6 +5,7 @@
 
 #include <dirent.h>
 #include <errno.h>
+#include <fnmatch.h>
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
@@ -56,35 +57,25 @@ static void read_file(trace_file *file, bool partial)
     free(bytes);
 }
 
-static int by_path(const void *a, const void *b)
-{
-    return strcmp(((const trace_file *)a)->path, ((const trace_file *)b)->path);
-}
+static int is_trace(const struct dirent *e) { return !fnmatch("*.hktrace", e->d_name, 0); }
 
 static void read_folder(trace_job *j, const trace_options *o)
 {
-    DIR *d = opendir(o->folder);
-    size_t room = 0;
-    if (!d) refuse(o->folder, "%s", strerror(errno));
-    for (struct dirent *e; (e = readdir(d));) {
-        const size_t n = strlen(e->d_name);
-        if (n < 8 || strcmp(e->d_name + n - 8, ".hktrace")) continue;
-        if (j->nfiles == room) {
-            room = room ? 2 * room : 16;
-            j->files = realloc(j->files, room * sizeof *j->files);
-            if (!j->files) refuse(o->folder, "out of memory");
-        }
+    struct dirent **names;
+    const int n = scandir(o->folder, &names, is_trace, alphasort);
+    if (n < 0) refuse(o->folder, "%s", strerror(errno));
+    j->files = tool_alloc((size_t)n * sizeof *j->files);
+    for (int i = 0; i < n; i++) {
         trace_file *f = &j->files[j->nfiles++];
-        memset(f, 0, sizeof *f);
-        if (snprintf(f->path, sizeof f->path, "%s/%s", o->folder, e->d_name) >= (int)sizeof f->path)
-            refuse(o->folder, "its name is too long");
+        const int length = snprintf(f->path, sizeof f->path, "%s/%s", o->folder, names[i]->d_name);
+        if (length >= (int)sizeof f->path) refuse(o->folder, "its name is too long");
+        free(names[i]);
     }
-    closedir(d);
+    free(names);
     if (!j->nfiles)
         refuse(o->folder,
                "no trace files (*.hktrace): to write some, run a job with HOCKET_TRACE=%s",
                o->folder);
-    qsort(j->files, j->nfiles, sizeof *j->files, by_path);
     for (size_t i = 0; i < j->nfiles; i++)
         read_file(&j->files[i], o->partial);
 }
@@ -159,13 +150,10 @@ static void list_jobs(const trace_job *j, const trace_options *o, long njobs)
             o->folder, njobs);
     long n = 0;
     for (uint32_t id = 0; id < j->nowners; id++) {
-        size_t owners = 0, first = 0;
-        for (size_t k = j->nowners; k-- > 0;)
-            if (j->owners[k].job == id) {
-                owners++;
-                first = k;
-            }
-        const trace_owner *w = &j->owners[first];
+        size_t owners = 0;
+        for (size_t k = 0; k < j->nowners; k++)
+            owners += j->owners[k].job == id;
+        const trace_owner *w = &j->owners[id];
         if (owners)
             fprintf(stderr, "  --job %ld: %zu ranks, one of them pid %d on %s, %.3f s\n", ++n,
                     owners, w->pid, w->host, (double)(w->to - w->from) / 1e9);
@@ -178,12 +166,8 @@ static uint32_t choose_job(const trace_job *j, const trace_options *o)
 {
     long njobs = 0;
     uint32_t chosen = UINT32_MAX;
-    for (uint32_t id = 0; id < j->nowners; id++) {
-        bool any = false;
-        for (size_t k = 0; k < j->nowners; k++)
-            any |= j->owners[k].job == id;
-        if (any && (++njobs == o->job || !o->job)) chosen = id;
-    }
+    for (uint32_t id = 0; id < j->nowners; id++)
+        if (j->owners[id].job == id && (++njobs == o->job || !o->job)) chosen = id;
     if (!o->job && njobs > 1) list_jobs(j, o, njobs);
     if (chosen == UINT32_MAX) refuse(o->folder, "there is no job %d: it has %ld", o->job, njobs);
     return chosen;
@@ -223,12 +207,11 @@ static void keep_job(trace_job *j, uint32_t id)
 
 /* ---- Operations */
 
-static const trace_job *sorting; /* qsort has no argument for its comparison */
-
-static int by_instance(const void *a, const void *b)
+static int by_instance(const void *a, const void *b, void *files)
 {
+    const trace_file *all = files;
     const trace_use *x = a, *y = b;
-    const hk_tool_trace *f = &sorting->files[x->file].head, *g = &sorting->files[y->file].head;
+    const hk_tool_trace *f = &all[x->file].head, *g = &all[y->file].head;
     if (f->uid != g->uid) return f->uid < g->uid ? -1 : 1;
     if (x->event->seq != y->event->seq) return x->event->seq < y->event->seq ? -1 : 1;
     return f->rank < g->rank ? -1 : f->rank > g->rank;
@@ -252,8 +235,30 @@ static void match(trace_job *j)
         for (size_t k = 0; k < j->files[i].head.events; k++)
             if (collective(&j->files[i].events[k]))
                 j->uses[j->nuses++] = (trace_use){(uint32_t)i, &j->files[i].events[k]};
-    sorting = j;
-    qsort(j->uses, n, sizeof *j->uses, by_instance);
+    qsort_r(j->uses, n, sizeof *j->uses, by_instance, j->files);
+}
+
+static int by_begin(const void *a, const void *b)
+{
+    const hk_tool_event *x = ((const trace_use *)a)->event, *y = ((const trace_use *)b)->event;
+    if (x->begin_ns != y->begin_ns) return x->begin_ns < y->begin_ns ? -1 : 1;
+    return x->end_ns > y->end_ns ? -1 : x->end_ns < y->end_ns;
+}
+
+trace_use *trace_events(const trace_job *j, uint32_t owner, int first, int last, size_t *n)
+{
+    size_t room = 0;
+    for (size_t i = 0; i < j->nfiles; i++)
+        room += j->files[i].owner == owner ? j->files[i].head.events : 0;
+    trace_use *all = tool_alloc(room * sizeof *all);
+    *n = 0;
+    for (uint32_t i = 0; i < j->nfiles; i++)
+        for (size_t k = 0; j->files[i].owner == owner && k < j->files[i].head.events; k++) {
+            const hk_tool_event *e = &j->files[i].events[k];
+            if ((int)e->kind >= first && (int)e->kind <= last) all[(*n)++] = (trace_use){i, e};
+        }
+    qsort(all, *n, sizeof *all, by_begin);
+    return all;
 }
 
 size_t trace_instance(const trace_job *j, size_t at)

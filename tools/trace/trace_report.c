@@ -23,17 +23,11 @@ static void keep(samples *s, uint64_t ns)
     s->v[s->n++] = (double)ns / 1e3;
 }
 
-static int by_value(const void *a, const void *b)
-{
-    const double x = *(const double *)a, y = *(const double *)b;
-    return x < y ? -1 : x > y;
-}
-
 /* Sorts; 0 of nothing. */
 static double quantile(samples *s, double q)
 {
     if (!s->n) return 0;
-    qsort(s->v, s->n, sizeof *s->v, by_value);
+    qsort(s->v, s->n, sizeof *s->v, tool_ascending);
     const size_t i = (size_t)(q * (double)s->n);
     return s->v[i < s->n ? i : s->n - 1];
 }
@@ -42,27 +36,16 @@ static double percent(double part, double whole) { return whole > 0 ? 100 * part
 
 /* ---- Ranks */
 
-typedef struct interval {
-    uint64_t from, to;
-} interval;
+/* The time in at least one of some events, which are added by start time. */
+typedef struct coverage {
+    uint64_t ns, end;
+} coverage;
 
-static int by_from(const void *a, const void *b)
+static void cover(coverage *c, const hk_tool_event *e)
 {
-    const interval *x = a, *y = b;
-    return x->from < y->from ? -1 : x->from > y->from;
-}
-
-/* Time in at least one of them; sorts. */
-static uint64_t covered(interval *v, size_t n)
-{
-    uint64_t sum = 0, end = 0;
-    qsort(v, n, sizeof *v, by_from);
-    for (size_t i = 0; i < n; i++) {
-        const uint64_t from = v[i].from > end ? v[i].from : end;
-        if (v[i].to > from) sum += v[i].to - from;
-        if (v[i].to > end) end = v[i].to;
-    }
-    return sum;
+    const uint64_t from = e->begin_ns > c->end ? e->begin_ns : c->end;
+    if (e->end_ns > from) c->ns += e->end_ns - from;
+    if (e->end_ns > c->end) c->end = e->end_ns;
 }
 
 typedef struct shares {
@@ -73,35 +56,29 @@ typedef struct shares {
 static shares shares_of(const trace_job *j, uint32_t owner)
 {
     shares s = {0};
-    size_t room = 0, operations = 0, spans = 0, calls = 0;
-    for (size_t i = 0; i < j->nfiles; i++)
-        room += j->files[i].owner == owner ? j->files[i].head.events : 0;
-    interval *op = tool_alloc(room * sizeof *op), *span = tool_alloc(room * sizeof *span),
-             *call = tool_alloc(room * sizeof *call);
-    for (size_t i = 0; i < j->nfiles; i++)
-        for (size_t k = 0; j->files[i].owner == owner && k < j->files[i].head.events; k++) {
-            const hk_tool_event *e = &j->files[i].events[k];
-            const interval when = {e->begin_ns, e->end_ns};
-            if (e->kind == HK_EVENT_OPERATION)
-                op[operations++] = when;
-            else if (e->kind == HK_EVENT_SPAN)
-                span[spans++] = when;
-            else if (e->kind == HK_EVENT_CALL || e->kind == HK_EVENT_ISSUE) {
-                call[calls++] = when;
-                s.inside += when.to - when.from;
-            } else if (e->kind == HK_EVENT_SENT) {
-                s.sent += e->bytes;
-                s.sent_tcp += strcmp(e->name, "tcp") ? 0 : e->bytes;
-            }
+    coverage operations = {0}, spans = {0}, calls = {0}, either = {0};
+    size_t n;
+    trace_use *all = trace_events(j, owner, HK_EVENT_OPERATION, HK_EVENT_SENT, &n);
+    for (size_t i = 0; i < n; i++) {
+        const hk_tool_event *e = all[i].event;
+        if (e->kind == HK_EVENT_OPERATION) {
+            cover(&operations, e);
+            cover(&either, e);
+        } else if (e->kind == HK_EVENT_SPAN) {
+            cover(&spans, e);
+        } else if (e->kind == HK_EVENT_CALL || e->kind == HK_EVENT_ISSUE) {
+            cover(&calls, e);
+            cover(&either, e);
+            s.inside += e->end_ns - e->begin_ns;
+        } else if (e->kind == HK_EVENT_SENT) {
+            s.sent += e->bytes;
+            s.sent_tcp += strcmp(e->name, "tcp") ? 0 : e->bytes;
         }
-    s.operating = covered(op, operations);
-    s.in_spans = covered(span, spans);
-    const uint64_t called = covered(call, calls);
-    memcpy(op + operations, call, calls * sizeof *op); /* of one event each, so there is room */
-    s.hidden = covered(op, operations + calls) - called;
-    free(op);
-    free(span);
-    free(call);
+    }
+    free(all);
+    s.operating = operations.ns;
+    s.in_spans = spans.ns;
+    s.hidden = either.ns - calls.ns;
     return s;
 }
 
