@@ -47,11 +47,11 @@ typedef struct perf_run {
 /* ---- perf_ops.c: the operations */
 typedef struct perf_case {
     const perf_run *run;
-    const perf_op *op;
     size_t count;   /* as the call has it; of the whole vector if it has one for each rank */
     size_t *counts; /* those */
     void *send, *recv;
     void *memory[2];
+    int peer;    /* of send_recv */
     size_t room; /* bytes of each of memory[] in use */
     void (*refresh)(struct perf_case *); /* --fresh: writes the inputs anew; else NULL */
 } perf_case;
@@ -66,7 +66,6 @@ struct perf_op {
 
 extern const perf_op perf_ops[];
 extern const size_t perf_ops_n;
-double perf_bus_factor(const hk_tool_op *, int ranks);
 /* Times and verifies o->op at every size. */
 void perf_collective(perf_run *);
 

@@ -34,27 +34,8 @@ static double float_value(uint64_t b, int bits, int mantissa)
     return b >> (bits - 1) & 1 ? -v : v;
 }
 
-/* The low bytes: integers wrap. */
-static void store_bits(hk_dtype t, void *at, uint64_t v)
-{
-    const uint8_t u8 = (uint8_t)v;
-    const uint16_t u16 = (uint16_t)v;
-    const uint32_t u32 = (uint32_t)v;
-    switch (hk_dtype_size(t)) {
-    case 1:
-        memcpy(at, &u8, 1);
-        break;
-    case 2:
-        memcpy(at, &u16, 2);
-        break;
-    case 4:
-        memcpy(at, &u32, 4);
-        break;
-    default:
-        memcpy(at, &v, 8);
-        break;
-    }
-}
+/* The low bytes: integers wrap. All supported machines are little-endian. */
+static void store_bits(hk_dtype t, void *at, uint64_t v) { memcpy(at, &v, hk_dtype_size(t)); }
 
 /* ---- What a rank's vector holds */
 

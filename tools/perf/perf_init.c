@@ -14,12 +14,10 @@ static hk_status create(const perf_run *r, const hk_id *id, hk_comm **comm)
 }
 static hk_status dup(const perf_run *r, const hk_id *id, hk_comm **comm)
 {
-    (void)id;
     return hk_comm_dup(r->comm, comm);
 }
 static hk_status split(const perf_run *r, const hk_id *id, hk_comm **comm)
 {
-    (void)id;
     return hk_comm_split(r->comm, r->rank % 2, r->rank, comm);
 }
 

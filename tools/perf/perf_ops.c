@@ -63,7 +63,7 @@ static bool split(const hk_tool_op *op)
 }
 
 /* nccl-tests' factors: what makes busbw comparable over operations and ranks. */
-double perf_bus_factor(const hk_tool_op *op, int ranks)
+static double perf_bus_factor(const hk_tool_op *op, int ranks)
 {
     const double others = (double)(ranks - 1) / ranks;
     if (moves_nothing(op)) return 0;
@@ -166,7 +166,7 @@ static uint64_t wrong_here(const perf_case *c)
 static uint64_t verify(perf_case *c)
 {
     fill(c);
-    perf_must(c->run->comm, c->op->name, c->op->call(c));
+    perf_must(c->run->comm, c->run->o->op->name, c->run->o->op->call(c));
     return wrong_here(c);
 }
 
@@ -179,7 +179,6 @@ static void one_size(perf_run *r, size_t bytes)
                  blocks = split(&r->o->is) && !r->o->is.has_counts ? (size_t)r->ranks : 1,
                  fits = bytes / blocks / size;
     perf_case c = {.run = r,
-                   .op = op,
                    .count = moves_nothing(&r->o->is) ? 0
                             : fits                   ? fits
                                                      : 1,

@@ -6,30 +6,23 @@
 #include <stdlib.h>
 #include <string.h>
 
-typedef struct pair_case {
-    perf_case base;
-    int peer;
-} pair_case; /* base first: perf_call gets that */
-
-static hk_status ping_pong(perf_case *base)
+/* The lower rank sends first. */
+static hk_status ping_pong(perf_case *c)
 {
-    const pair_case *c = (const pair_case *)base;
-    const perf_run *r = base->run;
+    const perf_run *r = c->run;
     const bool first = r->rank < c->peer;
-    hk_status status = first ? hk_send(base->send, base->count, r->o->dtype, c->peer, r->comm, NULL,
-                                       NULL)
-                             : hk_recv(base->recv, base->count, r->o->dtype, c->peer, r->comm, NULL,
-                                       NULL);
-    if (status) return status;
-    return first ? hk_recv(base->recv, base->count, r->o->dtype, c->peer, r->comm, NULL, NULL)
-                 : hk_send(base->send, base->count, r->o->dtype, c->peer, r->comm, NULL, NULL);
+    hk_status status = HK_OK;
+    if (first) status = hk_send(c->send, c->count, r->o->dtype, c->peer, r->comm, NULL, NULL);
+    if (!status) status = hk_recv(c->recv, c->count, r->o->dtype, c->peer, r->comm, NULL, NULL);
+    if (status || first) return status;
+    return hk_send(c->send, c->count, r->o->dtype, c->peer, r->comm, NULL, NULL);
 }
 
 /* One size between this rank and peer; peer -1: this rank waits for the others. */
 static perf_result measure(perf_run *r, size_t bytes, int peer)
 {
     const size_t size = hk_dtype_size(r->o->dtype), count = bytes / size ? bytes / size : 1;
-    pair_case c = {.base = {.run = r, .count = count, .room = count * size}, .peer = peer};
+    perf_case c = {.run = r, .count = count, .room = count * size, .peer = peer};
     perf_result result = {.bytes = bytes,
                           .count = count,
                           .moved = (double)(count * size),
@@ -37,20 +30,18 @@ static perf_result measure(perf_run *r, size_t bytes, int peer)
     uint64_t wrong = 0;
     result.algorithm = "ping_pong";
     if (peer >= 0) {
-        for (int k = 0; k < 2; k++)
-            c.base.memory[k] = perf_memory(r, c.base.room);
-        c.base.send = c.base.memory[0];
-        c.base.recv = c.base.memory[1];
-        perf_fill(r, c.base.send, r->rank, 0, count);
+        c.send = perf_memory(r, c.room);
+        c.recv = perf_memory(r, c.room);
+        perf_fill(r, c.send, r->rank, 0, count);
     }
-    perf_time(r, peer >= 0 ? ping_pong : NULL, &c.base, 2, &result);
+    perf_time(r, peer >= 0 ? ping_pong : NULL, &c, 2, &result);
     if (peer >= 0) {
-        wrong = perf_wrong(r, c.base.recv, peer, 0, count);
-        memset(c.base.recv, 0xa5, c.base.room);
-        perf_must(r->comm, "send_recv", ping_pong(&c.base));
-        wrong += perf_wrong(r, c.base.recv, peer, 0, count);
-        for (int k = 0; k < 2; k++)
-            perf_memory_free(r, c.base.memory[k]);
+        wrong = perf_wrong(r, c.recv, peer, 0, count);
+        memset(c.recv, 0xa5, c.room);
+        perf_must(r->comm, "send_recv", ping_pong(&c));
+        wrong += perf_wrong(r, c.recv, peer, 0, count);
+        perf_memory_free(r, c.send);
+        perf_memory_free(r, c.recv);
     }
     result.wrong = perf_sum(r, wrong);
     return result;
