@@ -94,22 +94,15 @@ def meet(
     return Handle(at.value, errors)
 
 
-def create(
-    rank: int,
-    ranks: int,
-    made: bytes,
-    settings: Config,
-    errors: dict[int, type[_errors.Error]] = _errors.BY_STATUS,
-) -> Handle:
+def create_at(at: int, rank: int, ranks: int, made: bytes, settings: Config) -> int:
+    """Calls hk_comm_create, for meet(). Returns its status."""
+    held = ctypes.byref(Id.from_buffer_copy(made))
+    return int(library().free.hk_comm_create(at, ranks, rank, held, ctypes.byref(settings)))
+
+
+def create(rank: int, ranks: int, made: bytes, settings: Config) -> Handle:
     """Meets the other ranks at an id of create_id(). Raises BootFailed, naming who is missing."""
-    held = Id.from_buffer_copy(made)
-    lib = library()
-    return meet(
-        lambda at: lib.free.hk_comm_create(
-            at, ranks, rank, ctypes.addressof(held), ctypes.addressof(settings)
-        ),
-        errors,
-    )
+    return meet(lambda at: create_at(at, rank, ranks, made, settings))
 
 
 class _File:

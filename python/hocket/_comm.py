@@ -320,28 +320,9 @@ class Comm:
         """
         v = _arrays.view(array, "recv: array", True)
         source = ctypes.c_int(-1)
-        options = self._options(timeout, tag, source)
-        if not async_op:
-            self._handle.call(
-                self._handle.lib.hold.hk_recv,
-                v.address,
-                v.count,
-                v.code,
-                peer,
-                options=ctypes.addressof(options),
-                keep=(v, source),
-            )
-            return source.value
-        request = self._handle.submit(
-            self._handle.lib.hold.hk_recv,
-            v.address,
-            v.count,
-            v.code,
-            peer,
-            options=ctypes.addressof(options),
-            keep=(v, source),
-        )
-        return Work(request, array, source)
+        call = (v.address, v.count, v.code, peer)
+        work = self._go("hk_recv", call, (v, source), array, async_op, timeout, tag, source=source)
+        return work if async_op else source.value
 
     # ---- Other communicators
 
@@ -351,11 +332,8 @@ class Comm:
         Ranks of one color (>= 0) form a communicator, ordered by (key, rank); color -1 takes no
         part and gets None.
         """
-        at = ctypes.c_void_p()
-        self._check(
-            self._handle.lib.free.hk_comm_split(self._at(), color, key, ctypes.addressof(at))
-        )
-        return Comm(Handle(at.value)) if at.value else None
+        made = self._handle.derive(self._handle.lib.free.hk_comm_split, color, key)
+        return Comm(made) if made else None
 
     def dup(self) -> Comm:
         """Collective. Another communicator of the same ranks, with its own order and time limit."""
@@ -367,14 +345,7 @@ class Comm:
         """A communicator of these ranks in this order, made by them alone, without a word between
         them. ``tag`` tells groups apart.
         """
-        at, numbers = ctypes.c_void_p(), (ctypes.c_int * len(ranks))(*ranks)
-        self._check(
-            self._handle.lib.hold.hk_comm_create_group(
-                self._at(), numbers, len(ranks), tag, ctypes.addressof(at)
-            )
-        )
-        assert at.value is not None
-        return Comm(Handle(at.value))
+        return Comm(self._handle.group(ranks, tag))
 
     def abort(self) -> None:
         """Ends every pending and later operation on all ranks with Aborted.
@@ -392,15 +363,6 @@ class Comm:
         self._handle.destroy(timeout, deliver=timeout is _DESTROY_SECONDS)
 
     # ---- Inside
-
-    def _at(self) -> int:
-        if not self._handle.at:
-            raise self._handle.gone()
-        return self._handle.at
-
-    def _check(self, status: int) -> None:
-        if status:
-            raise self._handle.error(status)
 
     def _part(self, what: str, v: _arrays.View) -> tuple[int, ...]:
         """The shape of one rank's part of an array that is split along its first axis."""
@@ -440,14 +402,6 @@ class Comm:
             )
         return lost
 
-    def _options(
-        self, timeout: float | None, tag: int, source: ctypes.c_int | None = None
-    ) -> Options:
-        o = Options(ctypes.sizeof(Options), 0 if timeout is None else max(int(timeout * 1e6), 1))
-        o.tag = tag
-        o.source = ctypes.addressof(source) if source is not None else None
-        return o
-
     def _go(
         self,
         name: str,
@@ -459,16 +413,19 @@ class Comm:
         tag: int = 0,
         wire: str | None = None,
         residual: _arrays.View | None = None,
+        source: ctypes.c_int | None = None,
     ) -> Any:
         handle = self._handle
         function: Callable[..., int] = getattr(handle.lib.hold, name)
         o = None
-        if timeout is not None or tag or wire is not None or residual is not None:
-            o = self._options(timeout, tag)
+        if timeout is not None or tag or wire is not None or residual or source is not None:
+            us = 0 if timeout is None else max(int(timeout * 1e6), 1)
+            o = Options(ctypes.sizeof(Options), us, None, tag)
+            o.source = None if source is None else ctypes.addressof(source)
             o.wire = None if wire is None else wire.encode()
             o.residual = None if residual is None else residual.address
         options = None if o is None else ctypes.addressof(o)
         if async_op:
-            return Work(handle.submit(function, *call, options=options, keep=keep), result)
+            return Work(handle.submit(function, *call, options=options, keep=keep), result, source)
         handle.call(function, *call, options=options, keep=keep)
         return result

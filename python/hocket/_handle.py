@@ -21,7 +21,7 @@ import struct
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from . import _clock, _compat, _errors, _exit, _uncaught
@@ -94,9 +94,9 @@ class Handle:
         self._lock = threading.Lock()
         _handles.add(self)
 
-    def error(self, status: int, at: int | None = 0) -> _errors.Error:
+    def error(self, status: int) -> _errors.Error:
         """The exception for a failed call on this communicator."""
-        text = self.lib.last_error(self.at or None) if at == 0 else self.lib.last_error(at)
+        text = self.lib.last_error(self.at or None)
         return _compat.exception(self.errors, status, text or self.lib.last_error())
 
     def gone(self) -> _errors.Error:
@@ -104,6 +104,22 @@ class Handle:
         return self.errors[_errors.Invalid.status](
             f"rank {self.rank}: this communicator has been destroyed"
         )
+
+    def derive(self, function: Callable[..., int], *arguments: object) -> Handle | None:
+        """Returns the communicator, if any, that ``function(comm, *arguments, &new)`` creates."""
+        if not self.at:
+            raise self.gone()
+        new = ctypes.c_void_p()
+        if status := function(self.at, *arguments, ctypes.addressof(new)):
+            raise self.error(status)
+        return Handle(new.value, self.errors) if new.value else None
+
+    def group(self, ranks: Sequence[int], tag: int = 0) -> Handle:
+        """Returns a communicator of these ranks, without any message."""
+        numbers = (ctypes.c_int * len(ranks))(*ranks)
+        made = self.derive(self.lib.hold.hk_comm_create_group, numbers, len(ranks), tag)
+        assert made is not None
+        return made
 
     def call(
         self, function: Any, *arguments: object, options: int | None = None, keep: object = None

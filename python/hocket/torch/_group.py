@@ -312,28 +312,14 @@ def create(o: Any, pg_options: Any = None, called: str = "hocket") -> Any:
 
 def _derived(parent: Group, members: list[int]) -> Joined:
     """Without the store."""
-    import ctypes
-
-    at, numbers = ctypes.c_void_p(), (ctypes.c_int * len(members))(*members)
-    handle = parent._handle
     # No tag: groups of the same ranks are told apart by how many there were before. torch's names
     # would not do, since those of groups made with use_local_synchronization depend on what else
     # this process has made.
-    status = handle.lib.hold.hk_comm_create_group(
-        handle.at, numbers, len(members), 0, ctypes.addressof(at)
-    )
-    if status:
-        raise handle.error(status)
-    assert at.value is not None
-    return Handle(at.value, BY_STATUS), parent._rendezvous_name
+    return parent._handle.group(members), parent._rendezvous_name
 
 
 def _join(o: Any, pg_options: Any) -> Joined:
     """By an id of rank 0's, through the store."""
-    import ctypes
-
-    from .._library import Id, library
-
     seconds = o.timeout.total_seconds()
     given = pg_options if isinstance(pg_options, Options) else Options()
     settings = _bootstrap.config(
@@ -345,7 +331,6 @@ def _join(o: Any, pg_options: Any) -> Joined:
         given.wire,
         given.heartbeat_timeout,
     )
-    lib = library()
     made = _bootstrap.create_id() if o.group_rank == 0 else b""
     if o.global_ranks_in_group and dist.is_initialized():
         identity = _identity.read(dist.get_rank(), dist.get_world_size())
@@ -355,10 +340,7 @@ def _join(o: Any, pg_options: Any) -> Joined:
     def meet(at: int) -> int:
         nonlocal made
         made = made or _rendezvous.ask(o.store, o.group_rank, o.timeout, identity)
-        held = Id.from_buffer_copy(made)
-        return lib.free.hk_comm_create(
-            at, o.group_size, o.group_rank, ctypes.addressof(held), ctypes.addressof(settings)
-        )
+        return _bootstrap.create_at(at, o.group_rank, o.group_size, made, settings)
 
     answers = _rendezvous.Answers(o.store, o.group_size, made, identity)
     try:
