@@ -89,6 +89,10 @@ class _VersionedTensor(ctypes.Structure):
 # The arrays of these packages are immutable, which DLPack before version 1 cannot express.
 _IMMUTABLE_PACKAGES = frozenset(("jax", "jaxlib", "tensorflow", "pyarrow"))
 
+# The kind of element (see View) of each format character of the buffer protocol.
+_FORMATS = {"b": "?", "f": "efd", "i": "bhilqn", "u": "BHILQNc"}
+_FORMAT_KINDS = {code: kind for kind, codes in _FORMATS.items() for code in codes}
+
 _capsule_name = ctypes.pythonapi.PyCapsule_GetName
 _capsule_name.restype, _capsule_name.argtypes = ctypes.c_char_p, [ctypes.py_object]
 _capsule_pointer = ctypes.pythonapi.PyCapsule_GetPointer
@@ -277,17 +281,7 @@ def _of_buffer(what: str, array: Any, write: bool) -> View:
         raise _errors.Invalid(f"{what}: {type(array).__name__}: {e}") from None
     v = held.view
     code = (v.format or b"B").decode().lstrip("@=<")
-    kind = (
-        "b"
-        if code == "?"
-        else "f"
-        if code in ("e", "f", "d")
-        else "i"
-        if code in tuple("bhilqn")
-        else "u"
-        if code in tuple("BHILQNc")
-        else "?"
-    )
+    kind = _FORMAT_KINDS.get(code, "?")
     shape = (
         tuple((c_ssize_t * v.ndim).from_address(v.shape))
         if v.ndim and v.shape

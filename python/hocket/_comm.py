@@ -17,7 +17,7 @@ from typing import Any
 from . import _arrays, _errors
 from ._handle import EXIT_SECONDS, Handle, Request
 from ._library import Options
-from ._tables import DTYPES, Op
+from ._tables import BOOLEAN_OPS, DTYPES, Op
 
 _DESTROY_SECONDS = 30.0  # compared by identity: a caller's own 30.0 is a hard limit
 ANY_SOURCE = -1
@@ -37,9 +37,7 @@ def _op(op: Op | str, v: _arrays.View, what: str) -> int:
     if v.kind == "b":
         if number is Op.AVG:
             raise _errors.Unsupported(f"{what}: avg is not defined for booleans")
-        return {Op.SUM: Op.MAX, Op.BOR: Op.MAX, Op.PROD: Op.MIN, Op.BAND: Op.MIN}.get(
-            number, number
-        )
+        return BOOLEAN_OPS[number]
     if v.kind == "c" and number not in (Op.SUM, Op.AVG):
         raise _errors.Unsupported(
             f"{what}: {number.name.lower()} is not defined for complex numbers"

@@ -100,20 +100,5 @@ class Corrupt(Broken):
 
 
 BY_STATUS: dict[int, type[Error]] = {
-    c.status: c
-    for c in (
-        Invalid,
-        Unsupported,
-        OutOfMemory,
-        WaitExpired,
-        Forked,
-        SystemFailure,
-        BootFailed,
-        Timeout,
-        Mismatch,
-        PeerLost,
-        PeerLeft,
-        Aborted,
-        Corrupt,
-    )
+    c.status: c for base in (Error, Broken, PeerLost) for c in base.__subclasses__() if c.status
 }

@@ -31,4 +31,7 @@ class Op(enum.IntEnum):
 
 SUM, PROD, MIN, MAX, AVG, BAND, BOR, BXOR = Op
 
+# The reductions of booleans, which are stored as u8. AVG is not defined.
+BOOLEAN_OPS = {SUM: MAX, MAX: MAX, BOR: MAX, PROD: MIN, MIN: MIN, BAND: MIN, BXOR: BXOR}
+
 __all__ = ["AVG", "BAND", "BOR", "BXOR", "MAX", "MIN", "Op", "PROD", "SUM"]

@@ -177,6 +177,15 @@ class Collectives:
     def _call(self, name: str) -> Callable[..., int]:
         return getattr(self._handle.lib.hold, name)
 
+    def _by_blocks(self, name: str, counts: list[int], parts: int) -> tuple[Any, Any, Any]:
+        """Returns the function, or its vector variant if the counts differ, its count arguments,
+        and the array that these point to.
+        """
+        if len(set(counts)) == 1:
+            return self._call(name), (counts[0] * parts,), None
+        array, place = sizes(counts, parts)
+        return self._call(name + "_v"), (place, None), array
+
     # ---- Reductions
 
     def allreduce(self, tensors: LT | Tensor, opts: Any = None) -> HocketWork:
@@ -320,26 +329,9 @@ class Collectives:
         code, of, op = reduction(opts.reduceOp, out, "reduce_scatter")
         at, held = joined(parts)
         y, post = target(out, False, "reduce_scatter")
-        if len(set(counts)) == 1:
-            return self._go(
-                opts,
-                self._call("hk_reduce_scatter"),
-                (at, y.data_ptr(), counts[0] * of, code, op),
-                outs,
-                (held, y),
-                post,
-                inputs=parts,
-            )
-        array, place = sizes(counts, of)
-        return self._go(
-            opts,
-            self._call("hk_reduce_scatter_v"),
-            (at, y.data_ptr(), place, None, code, op),
-            outs,
-            (held, y, array),
-            post,
-            inputs=parts,
-        )
+        function, blocks, array = self._by_blocks("hk_reduce_scatter", counts, of)
+        call = (at, y.data_ptr(), *blocks, code, op)
+        return self._go(opts, function, call, outs, (held, y, array), post, inputs=parts)
 
     def reduce_scatter_single(self, out: Tensor, in_: Tensor, opts: Any = None) -> HocketWork:
         """out becomes chunk ``rank`` of the reduction of in_, both taken as flat."""
@@ -443,21 +435,9 @@ class Collectives:
         code, parts = movable(t)
         x = source(t)
         at, held, post = spread(into, "all_gather")
-        if len(set(counts)) == 1:
-            call = (x.data_ptr(), at, counts[0] * parts, code)
-            return self._go(
-                opts, self._call("hk_all_gather"), call, into, (x, held), post, inputs=ins
-            )
-        array, place = sizes(counts, parts)
-        return self._go(
-            opts,
-            self._call("hk_all_gather_v"),
-            (x.data_ptr(), at, place, None, code),
-            into,
-            (x, held, array),
-            post,
-            inputs=ins,
-        )
+        function, blocks, array = self._by_blocks("hk_all_gather", counts, parts)
+        call = (x.data_ptr(), at, *blocks, code)
+        return self._go(opts, function, call, into, (x, held, array), post, inputs=ins)
 
     def allgather_coalesced(self, outs: LLT, ins: LT, opts: Any = None) -> HocketWork:
         """outs[r][i] becomes rank r's ins[i]."""

@@ -16,7 +16,7 @@ import torch
 from torch import Tensor
 
 from .._library import library
-from .._tables import CODES, SIZES, Op
+from .._tables import BOOLEAN_OPS, CODES, SIZES, Op
 from ._errors import BY_STATUS, Invalid, Unsupported
 
 Post = Callable[[], None]
@@ -50,15 +50,7 @@ OPS = {
     BXOR: int(Op.BXOR),
 }
 _NAMES = ("SUM", "AVG", "PRODUCT", "MIN", "MAX", "BAND", "BOR", "BXOR", "PREMUL_SUM")
-_OF_BOOLS = {
-    SUM: OPS[MAX],
-    MAX: OPS[MAX],
-    BOR: OPS[MAX],
-    PRODUCT: OPS[MIN],
-    MIN: OPS[MIN],
-    BAND: OPS[MIN],
-    BXOR: OPS[BXOR],
-}
+_OF_BOOLS = {torchs: int(BOOLEAN_OPS[Op(ours)]) for torchs, ours in OPS.items() if torchs != AVG}
 
 
 def check(t: Tensor, what: str) -> None:
