@@ -149,7 +149,7 @@ static hk_dtype tool_dtype(struct argp_state *state, const char *text)
 
 const char *tool_wire(struct argp_state *state, const char *text)
 {
-    const char *names[32];
+    const char *names[32] = {NULL};
     hk_tool_wire w;
     size_t n = 0;
     for (; n < sizeof names / sizeof *names && hk_tool_wire_at(n, &w); n++)

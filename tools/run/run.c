@@ -13,8 +13,10 @@ static void take_master(struct argp_state *state, char *text)
     static char room[512];
     snprintf(room, sizeof room, "%s", text);
     char *copy = room, *colon = strrchr(copy, ':');
-    if (!colon || colon == copy || !colon[1])
+    if (!colon || colon == copy || !colon[1]) {
         argp_error(state, "--master %s: give ADDR:PORT, such as 10.0.0.1:29500", text);
+        return;
+    }
     tool_number(state, "--master: port", colon + 1, 1, 65535);
     *colon = 0;
     if (*copy == '[' && colon[-1] == ']') {
