@@ -646,6 +646,10 @@ static void all_groups_are_named(void **state)
                         "64: f32[5] sum; ranks 4, 6: barrier #4; ranks 64, 65: "
                         "something else. They differ in operation, type and count. Make every "
                         "rank call the same operations in the same order");
+    c.more[1] = c.more[0]; /* an unknown call is no evidence of another operation */
+    memcpy(n.body, &c, sizeof c);
+    hki_failure_text(&n, peers, RANKS, 0, said);
+    assert_non_null(strstr(said, "They differ in type and count."));
 }
 
 static void a_mismatch_names_the_ranks_that_agree(void **state)

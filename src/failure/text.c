@@ -206,7 +206,7 @@ static void mismatch_text(const hki_failure_detail *c, uint32_t culprit, hki_pee
     for (uint32_t i = 0; i < more_groups(c); i++) {
         group_text(c, HKI_SET_MORE + i, UINT32_MAX, peers, ranks, who);
         append_callers(out, who, &c->more[i], c->their_seq, &c->mine);
-        differ |= differences(&c->mine, &c->more[i]);
+        if (c->more[i].op < HKI_OPS) differ |= differences(&c->mine, &c->more[i]);
     }
     if (c->mine.op < HKI_OPS && c->theirs.op < HKI_OPS && c->their_seq) {
         append(out, ". They differ in ");
