@@ -250,8 +250,6 @@ static void test_operations(void **state)
     torture(&(scene){"group of send and recv", one_rank, in_group, no_ranks, HK_NO_MEMORY});
     torture(
         &(scene){"send and recv, requests", one_rank, requests_to_self, no_ranks, HK_NO_MEMORY});
-    /* KNOWN TO FAIL until an announcement for which there is no memory stays on its lane
-     * (src/comm/p2p.c). */
     torture(&(scene){"send before recv", one_rank, unexpected, no_ranks, HK_OK});
 }
 

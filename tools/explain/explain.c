@@ -85,7 +85,7 @@ static void take_one_machine(struct argp_state *state, char *text) { given.rates
 static const tool_option options[] = {
     {"ranks", "N", 1, "number of ranks on one host (4)", .number = &given.call.ranks, .low = 1,
      .high = MOST_RANKS},
-    {"wire", "FORMAT", 1, "encode what hosts send each other (`hocket info wire`)",
+    {"wire", "FORMAT", 1, "compress inter-host traffic (`hocket info wire`)",
      .wire = &given.call.wire},
     {"hosts", "HOSTS", 1, PLAN_HOSTS_HELP, .parse = take_hosts},
     {"links", "RATES", 1,
@@ -163,7 +163,7 @@ static void print(const candidate *c, size_t n, const char *chosen)
 static const char doc[] =
     "Predicts how long each algorithm takes for a call, says which one the library chooses, and "
     "what the limit is."
-    "\vThe prediction plays the steps of all ranks in the order of time. SIZE is that of the full "
+    "\vThe prediction simulates the steps of all ranks in time order. SIZE is that of the full "
     "vector, as in hocket perf.\n\n"
     "Examples:\n"
     "  hocket explain all_reduce 16M --hosts 3+2+1\n"

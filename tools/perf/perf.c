@@ -89,7 +89,7 @@ static const tool_option options[] = {
     {"in-place", NULL, 3, "send and receive buffers are the same", .flag = &given.in_place},
     {"fresh", NULL, 3,
      "write the inputs anew before each call, outside of the timed part. Inputs that never change "
-     "stay in the caches of who reads them",
+     "stay in the readers' caches",
      .flag = &given.fresh},
     {"registered", NULL, 3, "use buffers from hk_mem_alloc instead of malloc",
      .flag = &given.registered},
@@ -98,7 +98,7 @@ static const tool_option options[] = {
      .transport = &given.transport},
     {"executor", "auto|inline|event", 4, "how plans are run", .parse = take_executor},
     {"wire", "FORMAT", 4,
-     "encode what hosts send each other (`hocket info wire`): all_reduce, reduce_scatter, reduce",
+     "compress inter-host traffic (`hocket info wire`): all_reduce, reduce_scatter, reduce",
      .parse = take_wire},
     {"matrix", NULL, 5, "send_recv: every pair of ranks, one after the other",
      .flag = &given.matrix},

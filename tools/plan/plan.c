@@ -120,7 +120,7 @@ static const tool_option options[] = {
      "how fast the link of each host is, in any unit, such as 1,1,1,0.1 (all alike)",
      .text = &given.call.rates},
     {"wire", "FORMAT", 1,
-     "encode what hosts send each other (`hocket info wire`); without --hosts each rank is one",
+     "compress inter-host traffic (`hocket info wire`); without --hosts each rank is one",
      .wire = &given.call.wire},
     {"in-place", NULL, 1, "send and receive buffers are the same", .parse = take_in_place},
     {"check", NULL, 2,

@@ -128,7 +128,7 @@ void plan_compare(const plan_options *o)
             compare(o, o->ranks[r], o->nbytes ? o->bytes[b] : 0);
         }
     const hk_tool_path *near = &o->rates.near, *far = &o->rates.far;
-    printf("\nestimated time: latency %g us, %g us a message, %g GB/s", near->latency_us,
+    printf("\nestimated time: within a host %g us, %g us a message, %g GB/s", near->latency_us,
            2 * near->message_us, near->gb_per_s);
     if (o->call.hosts)
         printf("; between hosts %g us, %g us, %.3g GB/s", far->latency_us, 2 * far->message_us,

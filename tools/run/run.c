@@ -81,7 +81,7 @@ static const tool_option options[] = {
      .parse = take_bind},
     {"transport", "NAME", 2, "how ranks exchange data: auto, or one of `hocket info transports`",
      .transport = &given.transport},
-    {"hosts-of", "K", 2, "simulate hosts of K ranks each: TCP between them, shared memory inside",
+    {"hosts-of", "K", 2, "emulate hosts of K ranks each: TCP between them, shared memory inside",
      .integer = &given.hosts_of, .low = 1, .high = 4096},
     {"pace", "RATE", 2, "limit the TCP rate of each rank: 1gbit, 100mbit, or bytes per second",
      .parse = take_pace},
@@ -95,7 +95,7 @@ static const tool_option options[] = {
 
 static const char doc[] =
     "Starts N ranks of a program on this machine, and waits until all have ended. Each rank finds "
-    "its number, the number of ranks and the address where they meet in its environment."
+    "its number, the number of ranks and the bootstrap address in its environment."
     "\vWhen a rank fails, hocket run ends the others (SIGTERM, after 5 s SIGKILL) and returns the "
     "exit code of that rank. It passes INT, TERM and HUP on to the ranks; a second one kills them. "
     "Ctrl-\\ prints what each rank is doing. Ranks and their child processes never survive the "
@@ -104,7 +104,7 @@ static const char doc[] =
     "  hocket run -n 4 -- ./train --epochs 3\n"
     "  hocket run -n 4 --hosts-of 2 --pace 1gbit -- ./train\n"
     "  hocket run -n 8 --nodes 2 --node 0 --master 10.0.0.1:29500 -- ./train\n"
-    "The second example simulates two hosts with a slow network between them. The third runs on "
+    "The second example emulates two hosts with a slow network between them. The third runs on "
     "two machines; give --node 1 on the other one.";
 
 static int run(int argc, char **argv)

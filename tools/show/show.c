@@ -260,7 +260,7 @@ static const tool_option options[] = {
 };
 
 static const char doc[] =
-    "Writes a page that plays an algorithm: which rank sends what to whom, and what each rank "
+    "Writes a page that animates an algorithm: which rank sends what to whom, and what each rank "
     "holds. "
     "Open it in a browser."
     "\vWithout ALGO the page has all algorithms of the operation, and you choose two. FILE has the "
@@ -290,4 +290,4 @@ static int run(int argc, char **argv)
     return TOOL_OK;
 }
 
-const tool_command tool_command_show = {"show", "writes a page that plays an algorithm", run};
+const tool_command tool_command_show = {"show", "writes a page that animates an algorithm", run};

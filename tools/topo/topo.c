@@ -148,7 +148,7 @@ static int run(int argc, char **argv)
 {
     tool_syntax syntax = {
         .options = options,
-        .doc = "Draws this machine. In a job it also lists the hosts with their ranks, and if "
+        .doc = "Prints the topology. In a job it also lists the hosts with their ranks, and if "
                "HOCKET_TUNE names a file, the rates of their links."
                "\vExamples:\n  hocket topo --svg > machine.svg\n  hocket run -n 4 -- hocket topo"};
     static topo_node root; /* static, as what it points to is not freed */

@@ -26,7 +26,7 @@ static void check(struct argp_state *state)
 
 static const tool_option options[] = {
     {"output", "FILE", 1,
-     "write the picture there as JSON: open it in ui.perfetto.dev or chrome://tracing", 'o',
+     "write the timeline there as JSON: open it in ui.perfetto.dev or chrome://tracing", 'o',
      .text = &given.json},
     {"link", "RATE", 1,
      "rate of each rank's link (10gbit, or bytes a second): bandwidth is also given in percent of "
