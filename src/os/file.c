@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Reads and writes whole files, names the process and the thread that writes them, and reads what
  * the kernel says of other processes. */
+#include "os/clock.h"
 #include "os/os.h"
 
 #include <errno.h>
 #include <fcntl.h>
+#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -142,4 +144,17 @@ int hki_file_scan(const char *path, const char *format, ...)
     va_end(args);
     fclose(f);
     return n;
+}
+
+int hki_poll_fd(int fd, bool write, uint64_t deadline_us)
+{
+    struct pollfd p = {.fd = fd, .events = write ? POLLOUT : POLLIN};
+    for (;;) {
+        const uint64_t now = hki_now_us();
+        const uint64_t left_us = now < deadline_us ? deadline_us - now : 0;
+        const int ms = (int)((hki_min(left_us, HKI_CLOCK_SLICE_US) + 999) / 1000);
+        const int r = poll(&p, 1, ms); /* an error, of signals or little memory, passes */
+        if (r > 0) return 1;
+        if (now >= deadline_us) return 0;
+    }
 }

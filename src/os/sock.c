@@ -417,19 +417,6 @@ ssize_t hki_sock_write2(int fd, const void *a, size_t an, const void *b, size_t 
     return moved(r);
 }
 
-int hki_poll_fd(int fd, bool write, uint64_t deadline_us)
-{
-    struct pollfd p = {.fd = fd, .events = write ? POLLOUT : POLLIN};
-    for (;;) {
-        const uint64_t now = hki_now_us();
-        const uint64_t left_us = now < deadline_us ? deadline_us - now : 0;
-        const int ms = (int)((hki_min(left_us, HKI_CLOCK_SLICE_US) + 999) / 1000);
-        const int r = poll(&p, 1, ms); /* an error, of signals or little memory, passes */
-        if (r > 0) return 1;
-        if (now >= deadline_us) return 0;
-    }
-}
-
 int hki_read_full(int fd, void *buf, size_t n, uint64_t deadline_us)
 {
     for (char *p = buf; n;) {
