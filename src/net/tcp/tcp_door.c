@@ -153,7 +153,7 @@ static void let_in(hki_guest *g)
     hki_seal *seal = sealed ? hki_seal_new(job->sodium, job->cipher, &g->proof->keys) : NULL;
     memcpy(hello, g->first, sizeof hello);
     leave(g, true);
-    hki_link *l = !sealed || seal ? hki_link_new(t, fd, false, HKI_GREETING) : NULL;
+    hki_link *l = !sealed || seal ? hki_link_new(t, fd) : NULL;
     if (!l) {
         hki_seal_free(seal);
         hki_close(fd);

@@ -29,18 +29,16 @@ void hki_tcp_starved(hki_tcp_comm *c)
     c->starved_us = now;
 }
 
-hki_link *hki_link_new(hki_tcp *t, int fd, bool out, hki_link_state state)
+hki_link *hki_link_new(hki_tcp *t, int fd)
 {
     HKI_ASSERT(fd >= 0);
     hki_link *l = hki_alloc(sizeof *l);
     if (!l) return NULL;
     l->tcp = t;
     l->fd = fd;
-    l->out = out;
-    l->state = state;
+    l->state = HKI_GREETING;
     l->since_us = hki_now_us();
-    l->want_in = state != HKI_DIALING;
-    l->want_out = state == HKI_DIALING;
+    l->want_in = true;
     if (hki_epoll_add(t->epoll, fd, l->want_in, l->want_out, (uint64_t)(uintptr_t)l)) {
         hki_free(l);
         return NULL;

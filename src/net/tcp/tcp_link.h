@@ -126,7 +126,7 @@ static inline void hki_link_notify(hki_link *l, hki_link_event event)
 /* ---- tcp_link.c */
 /* Watches fd, which is the link's from here on. NULL without memory or if it cannot be watched: fd
  * is still the caller's. */
-hki_link *hki_link_new(hki_tcp *, int fd, bool out, hki_link_state);
+hki_link *hki_link_new(hki_tcp *, int fd);
 /* Closes its socket too. The communicator's table of links keeps its pointer. */
 void hki_link_free(hki_link *);
 /* Reads and writes what is possible; true if bytes moved. A broken socket closes the link and tells

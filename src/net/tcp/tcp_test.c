@@ -540,7 +540,7 @@ static hki_link *accepted(int *stranger)
     int fd[2];
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd), 0);
     *stranger = fd[1];
-    hki_link *l = hki_link_new((hki_tcp *)w.end[0], fd[0], false, HKI_GREETING);
+    hki_link *l = hki_link_new((hki_tcp *)w.end[0], fd[0]);
     assert_non_null(l);
     return l;
 }
