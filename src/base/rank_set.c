@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "base/rank_set.h"
 
-#include <stdio.h>
 #include <string.h>
 
 bool hki_rank_set_has(const hki_rank_set *set, uint32_t rank)
@@ -32,17 +31,14 @@ static bool next_range(const hki_rank_set *set, uint32_t *first, uint32_t *end)
     return *end > *first;
 }
 
-void hki_rank_set_text(const hki_rank_set *set, char *out, size_t cap)
+void hki_rank_set_text(const hki_rank_set *set, hki_writer *out)
 {
     uint32_t listed = 0, first, end = 0;
-    size_t k = 0;
-    *out = 0;
-    for (; k + 32 < cap && next_range(set, &first, &end); listed += end - first) {
-        k += (size_t)snprintf(out + k, cap - k, "%s%u", listed ? ", " : "", first);
-        if (end - first > 1)
-            k += (size_t)snprintf(out + k, cap - k, "%s%u", end - first > 2 ? "-" : ", ", end - 1);
+    for (; out->len + 32 < out->cap && next_range(set, &first, &end); listed += end - first) {
+        hki_append(out, "%s%u", listed ? ", " : "", first);
+        if (end - first > 1) hki_append(out, "%s%u", end - first > 2 ? "-" : ", ", end - 1);
     }
-    if (set->count > listed) snprintf(out + k, cap - k, " and %u more", set->count - listed);
+    if (set->count > listed) hki_append(out, " and %u more", set->count - listed);
 }
 
 /* Appends a positive value at bit *at, as log2(value) zeros and its binary digits, if it fits. */

@@ -17,8 +17,8 @@ void hki_rank_set_add(hki_rank_set *, uint32_t rank);
 bool hki_rank_set_has(const hki_rank_set *, uint32_t rank);
 /* Returns the lowest member at or above `from`, or HKI_MAX_RANKS. */
 uint32_t hki_rank_set_next(const hki_rank_set *, uint32_t from);
-/* Writes "0-4, 6, 7", followed by " and 36 more" if not all members fit. */
-void hki_rank_set_text(const hki_rank_set *, char *out, size_t cap);
+/* Appends "0-4, 6, 7", followed by " and 36 more" if not all members fit. */
+void hki_rank_set_text(const hki_rank_set *, hki_writer *out);
 
 /* Writes the count, then the gap before and the length of each range, as Elias gamma codes. Keeps
  * the lowest ranges if `bytes` is too small; 6 bytes plus 1.5 bits per rank always suffice. */

@@ -3,7 +3,6 @@
 
 #include "base/wire.h"
 
-#include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -61,24 +60,21 @@ void hki_rank_text(hki_peer *const *peers, uint32_t ranks, uint32_t rank, char *
 
 /* The counts that two ranks gave for the elements between them. */
 static void counts_text(const hki_failure_detail *c, uint32_t culprit, uint64_t seq,
-                        char out[HKI_TEXT])
+                        hki_writer *out)
 {
     const uint32_t from = c->to_culprit ? c->reporter : culprit,
                    to = c->to_culprit ? culprit : c->reporter;
     const hki_op op = (hki_op)c->mine.op;
-    const int n = snprintf(out, HKI_TEXT,
-                           "%s #%llu: rank %u sends %llu elements to rank %u, which expects %llu. ",
-                           hki_op_name(op), (unsigned long long)seq, from,
-                           (unsigned long long)c->sent, to, (unsigned long long)c->expected);
+    hki_append(out, "%s #%llu: rank %u sends %llu elements to rank %u, which expects %llu. ",
+               hki_op_name(op), (unsigned long long)seq, from, (unsigned long long)c->sent, to,
+               (unsigned long long)c->expected);
     if (op == HKI_GATHER_V || op == HKI_SCATTER_V)
-        snprintf(out + n, HKI_TEXT - (size_t)n,
-                 "Make count of rank %u and counts[%u] of rank %u, the root, equal",
-                 op == HKI_GATHER_V ? from : to, op == HKI_GATHER_V ? from : to,
-                 op == HKI_GATHER_V ? to : from);
+        hki_append(out, "Make count of rank %u and counts[%u] of rank %u, the root, equal",
+                   op == HKI_GATHER_V ? from : to, op == HKI_GATHER_V ? from : to,
+                   op == HKI_GATHER_V ? to : from);
     else
-        snprintf(out + n, HKI_TEXT - (size_t)n,
-                 "Make sendcounts[%u] of rank %u and recvcounts[%u] of rank %u equal", to, from,
-                 from, to);
+        hki_append(out, "Make sendcounts[%u] of rank %u and recvcounts[%u] of rank %u equal", to,
+                   from, from, to);
 }
 
 static uint32_t more_groups(const hki_failure_detail *c)
@@ -116,7 +112,7 @@ static uint32_t group_text(const hki_failure_detail *c, uint32_t which, uint32_t
     const size_t k = (size_t)snprintf(out, 200, "ranks ");
     hki_failure_get_set(c, which, &set);
     if (set.count > 1)
-        hki_rank_set_text(&set, out + k, 200 - k);
+        hki_rank_set_text(&set, &(hki_writer){out, 200, k});
     else
         hki_rank_text(peers, ranks, single < ranks ? single : hki_rank_set_next(&set, 0), out, 200);
     return set.count;
@@ -148,28 +144,18 @@ static uint32_t differences(const hki_signature *a, const hki_signature *b)
     return bits;
 }
 
-/* Appends as far as there is room. */
-static void append(char out[HKI_TEXT], const char *format, ...)
-{
-    const size_t k = strlen(out);
-    va_list values;
-    va_start(values, format);
-    vsnprintf(out + k, HKI_TEXT - k, format, values);
-    va_end(values);
-}
-
 /* "type and count" */
-static void append_differences(char out[HKI_TEXT], uint32_t bits)
+static void append_differences(hki_writer *out, uint32_t bits)
 {
-    if (!bits) append(out, "earlier calls");
+    if (!bits) hki_append(out, "earlier calls");
     for (; bits; bits &= bits - 1) {
         const int left = __builtin_popcount(bits) - 1;
-        append(out, "%s%s", fields[__builtin_ctz(bits)], left > 1 ? ", " : left ? " and " : "");
+        hki_append(out, "%s%s", fields[__builtin_ctz(bits)], left > 1 ? ", " : left ? " and " : "");
     }
 }
 
 /* "; rank 1 (host b, pid 71): f64[1000] sum". like: a call that was named before. */
-static void append_callers(char out[HKI_TEXT], const char *who, const hki_signature *called,
+static void append_callers(hki_writer *out, const char *who, const hki_signature *called,
                            uint64_t seq, const hki_signature *like)
 {
     char call[112] = "something else";
@@ -177,28 +163,28 @@ static void append_callers(char out[HKI_TEXT], const char *who, const hki_signat
     /* The same operation is not named again, if more is to be said. */
     const char *number = like && called->op == like->op ? strchr(call, ' ') : NULL,
                *rest = number ? strchr(number + 1, ' ') : NULL;
-    append(out, "%s%s: %s", like ? "; " : "", who, rest ? rest + 1 : call);
+    hki_append(out, "%s%s: %s", like ? "; " : "", who, rest ? rest + 1 : call);
 }
 
 static void left_text(const hki_failure_detail *c, uint32_t culprit, hki_peer *const *peers,
-                      uint32_t ranks, char out[HKI_TEXT])
+                      uint32_t ranks, hki_writer *out)
 {
     char us[200], them[200], call[112] = "no operation";
     const uint32_t staying = group_text(c, HKI_SET_MINE, c->reporter, peers, ranks, us);
     const bool one = group_text(c, HKI_SET_THEIRS, culprit, peers, ranks, them) <= 1;
     if (c->seq) hki_signature_text(&c->mine, c->seq, call, sizeof call);
-    snprintf(out, HKI_TEXT, "%s %s (destroyed %s); %s still need%s %s in %s", them,
-             one ? "has left" : "have left", one ? "its communicator" : "their communicators", us,
-             staying > 1 ? "" : "s", one ? "it" : "them", call);
+    hki_append(out, "%s %s (destroyed %s); %s still need%s %s in %s", them,
+               one ? "has left" : "have left", one ? "its communicator" : "their communicators", us,
+               staying > 1 ? "" : "s", one ? "it" : "them", call);
 }
 
 static void mismatch_text(const hki_failure_detail *c, uint32_t culprit, hki_peer *const *peers,
-                          uint32_t ranks, char out[HKI_TEXT])
+                          uint32_t ranks, hki_writer *out)
 {
     const bool p2p = c->mine.op >= HKI_COLLECTIVES && c->mine.op < HKI_OPS;
     char who[200];
     uint32_t differ = differences(&c->mine, &c->theirs);
-    snprintf(out, HKI_TEXT, "ranks called different operations: ");
+    hki_append(out, "ranks called different operations: ");
     group_text(c, HKI_SET_MINE, c->reporter, peers, ranks, who);
     append_callers(out, who, &c->mine, c->seq, NULL);
     group_text(c, HKI_SET_THEIRS, culprit, peers, ranks, who);
@@ -209,12 +195,12 @@ static void mismatch_text(const hki_failure_detail *c, uint32_t culprit, hki_pee
         if (c->more[i].op < HKI_OPS) differ |= differences(&c->mine, &c->more[i]);
     }
     if (c->mine.op < HKI_OPS && c->theirs.op < HKI_OPS && c->their_seq) {
-        append(out, ". They differ in ");
+        hki_append(out, ". They differ in ");
         append_differences(out, differ);
     }
-    append(out, ". %s",
-           p2p ? "A send and its receive must agree in type and count"
-               : "Make every rank call the same operations in the same order");
+    hki_append(out, ". %s",
+               p2p ? "A send and its receive must agree in type and count"
+                   : "Make every rank call the same operations in the same order");
 }
 
 bool hki_failure_reason(const hki_failure_report *n, char out[HKI_REASON])
@@ -228,60 +214,60 @@ bool hki_failure_reason(const hki_failure_report *n, char out[HKI_REASON])
 
 /* What has become of a rank that is lost. */
 static void loss_text(const hki_failure_detail *c, const char *who, hki_peer *const *peers,
-                      uint32_t ranks, char *out, size_t cap)
+                      uint32_t ranks, hki_writer *out)
 {
     char from[200];
     if (c->lost.end > 0) {
-        snprintf(out, cap, "%s was killed by signal %d", who, c->lost.end);
+        hki_append(out, "%s was killed by signal %d", who, c->lost.end);
         return;
     }
     if (c->lost.end < 0) {
-        snprintf(out, cap, "%s exited with code %d", who, -1 - c->lost.end);
+        hki_append(out, "%s exited with code %d", who, -1 - c->lost.end);
         return;
     }
     switch (c->lost.presence) {
     case HKI_DIED:
-        snprintf(out, cap, "%s died", who);
+        hki_append(out, "%s died", who);
         break;
     case HKI_EXITED:
-        snprintf(out, cap, "%s has exited", who);
+        hki_append(out, "%s has exited", who);
         break;
     case HKI_REFUSES:
-        snprintf(out, cap, "%s died, or a firewall refuses connections to it", who);
+        hki_append(out, "%s died, or a firewall refuses connections to it", who);
         break;
     case HKI_DISCONNECTED:
-        snprintf(out, cap, "the connection to %s broke, but its process lives", who);
+        hki_append(out, "the connection to %s broke, but its process lives", who);
         break;
     case HKI_STOPPED:
-        snprintf(out, cap,
-                 "%s is stopped (by a signal or a debugger: HOCKET_HEARTBEAT_TIMEOUT=off waits for "
-                 "it)",
-                 who);
+        hki_append(
+            out,
+            "%s is stopped (by a signal or a debugger: HOCKET_HEARTBEAT_TIMEOUT=off waits for "
+            "it)",
+            who);
         break;
     case HKI_UNREACHABLE:
         if (c->reporter >= ranks) {
-            snprintf(out, cap, "%s is not reachable", who);
+            hki_append(out, "%s is not reachable", who);
             break;
         }
         group_text(c, HKI_SET_WITNESSES, c->reporter, peers, ranks, from);
-        snprintf(out, cap, "%s is not reachable from %s", who, from);
+        hki_append(out, "%s is not reachable from %s", who, from);
         break;
     default:
-        snprintf(out, cap, "%s died or its link broke", who);
+        hki_append(out, "%s died or its link broke", who);
         break;
     }
 }
 
 static void lost_text(const hki_failure_detail *c, const char *who, const char *what,
-                      hki_peer *const *peers, uint32_t ranks, char out[HKI_TEXT])
+                      hki_peer *const *peers, uint32_t ranks, hki_writer *out)
 {
-    char loss[420], others[200], reporter[32] = "another communicator";
-    loss_text(c, who, peers, ranks, loss, sizeof loss);
+    char others[200], reporter[32] = "another communicator";
+    loss_text(c, who, peers, ranks, out);
     if (c->reporter < ranks) snprintf(reporter, sizeof reporter, "rank %u", c->reporter);
-    snprintf(out, HKI_TEXT, "%s; noticed by %s%s%s", loss, reporter, c->seq ? " in " : "",
-             c->seq ? what : "");
+    hki_append(out, "; noticed by %s%s%s", reporter, c->seq ? " in " : "", c->seq ? what : "");
     if (group_text(c, HKI_SET_LOST, UINT32_MAX, peers, ranks, others))
-        append(out, ". Lost in the same way: %s", others);
+        hki_append(out, ". Lost in the same way: %s", others);
 }
 
 void hki_late_text(const hki_failure_detail *c, char *out, size_t cap)
@@ -305,6 +291,7 @@ void hki_failure_text(const hki_failure_report *n, hki_peer *const *peers, uint3
                       uint32_t me, char out[HKI_TEXT])
 {
     hki_failure_detail c;
+    hki_writer text = {out, HKI_TEXT, 0};
     char who[160], what[112] = "no operation", reporter[32], late[112], reason[HKI_REASON];
     memcpy(&c, n->body, sizeof c);
     hki_rank_text(peers, ranks, n->culprit, who, sizeof who);
@@ -324,18 +311,18 @@ void hki_failure_text(const hki_failure_report *n, hki_peer *const *peers, uint3
         break;
     case HK_MISMATCH:
         if (!c.their_seq && c.sent != c.expected)
-            counts_text(&c, n->culprit, c.seq, out);
+            counts_text(&c, n->culprit, c.seq, &text);
         else
-            mismatch_text(&c, n->culprit, peers, ranks, out);
+            mismatch_text(&c, n->culprit, peers, ranks, &text);
         break;
     case HK_PEER_LOST:
         if (hki_failure_reason(n, reason))
             snprintf(out, HKI_TEXT, "%s %s", who, reason);
         else
-            lost_text(&c, who, what, peers, ranks, out);
+            lost_text(&c, who, what, peers, ranks, &text);
         break;
     case HK_PEER_LEFT:
-        left_text(&c, n->culprit, peers, ranks, out);
+        left_text(&c, n->culprit, peers, ranks, &text);
         break;
     case HK_ABORTED:
         snprintf(out, HKI_TEXT, "aborted by %s", who);
