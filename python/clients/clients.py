@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Programs that know gloo only: each runs on gloo, and then unchanged on hocket in its place.
 
-    python clients.py BUILD [--quick] [--only lightning_digits,ignite_tests] [--write]
+    python clients.py BUILD [--quick] [--only lightning_digits,ignite_tests] [--write] [--install]
 
 A client is a file beside this one with a block `# /// script`, written in TOML:
 
@@ -199,11 +199,10 @@ def compare(client: Client, name: str, command: str, quick: bool) -> tuple[bool,
 
 
 def write(rows: list[str]) -> None:
-    """Into the table that ends the page, in place of all rows of the same programs."""
+    """Into the table that ends the page, in place of rows of the same program and workload."""
     text, line, table = PAGE.read_text().partition("|--:|\n")
-    new = {row.split()[1] for row in rows}
-    rows = rows + [row for row in table.splitlines() if row.split()[1] not in new]
-    PAGE.write_text(text + line + "\n".join(sorted(rows)) + "\n")
+    latest = {(row.split()[1], row.split("|")[2]): row for row in table.splitlines() + rows}
+    PAGE.write_text(text + line + "\n".join(sorted(latest.values())) + "\n")
 
 
 def main() -> int:
@@ -213,6 +212,7 @@ def main() -> int:
     either = p.add_mutually_exclusive_group()
     either.add_argument("--quick", action="store_true", help="a few minutes, on hocket alone")
     either.add_argument("--write", action="store_true", help="results go into docs/torch.md")
+    either.add_argument("--install", action="store_true", help="only create the environments")
     a = p.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that end_group is called
 
@@ -225,7 +225,11 @@ def main() -> int:
         commands = client.quick if a.quick else client.run
         if commands:
             client.install()
+        if a.install:
+            continue
         results += [compare(client, name, command, a.quick) for name, command in commands.items()]
+    if a.install:
+        return 0
     if a.write:
         write([row for _, row in results])
     passed = sum(good for good, _ in results)
