@@ -51,7 +51,7 @@ def _ddp_shared(model: nn.Module, group: Any, bucket_mb: float) -> nn.Module:
 
 
 def _is_ours(group: Any) -> bool:
-    return hasattr(group._get_backend(torch.device("cpu")), "watch_buckets")
+    return dist.get_backend(group) == "hocket"
 
 
 def _fsdp(model: nn.Module, group: Any, _: float) -> nn.Module:
