@@ -42,11 +42,11 @@ def virtualenv(folder: Path, *packages: str) -> Path:
     return folder
 
 
-def torch_python(build: Path) -> list[str]:
+def torch_python(build: Path, venv: str = "venv") -> list[str]:
     """Returns the command of a Python that has torch, and hocket from this checkout and build."""
     if not any(Path(build).glob("venv/lib/*/site-packages/torch")):
         output([ROOT / "scripts/python", build])
-    script = '. "$source/scripts/python_env.sh" && exec "$build/venv/bin/python" "$@"'
+    script = f'. "$source/scripts/python_env.sh" && exec "$build/{venv}/bin/python" "$@"'
     return ["env", f"source={ROOT}", f"build={Path(build).resolve()}", "sh", "-c", script, "python"]
 
 
