@@ -1,0 +1,128 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Rank processes of one backend. They stay alive across programs, until one fails."""
+
+from __future__ import annotations
+
+import contextlib
+import multiprocessing
+import os
+import tempfile
+import time
+import traceback
+import warnings
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import timedelta
+from multiprocessing.connection import Connection, wait
+from typing import Any
+
+import torch
+import torch._dynamo  # functional collectives import it, which would take each rank seconds
+import torch.distributed as dist
+
+import hocket.torch
+from differential.interpreter import Interpreter, Observations
+from differential.program import Program
+
+STARTUP_TIMEOUT_S = 600.0  # includes building the native backend
+
+
+@dataclass(frozen=True)
+class Backend:
+    name: str
+    reference: bool = False
+    setup: Callable[[], None] | None = None  # runs in each rank, for example to plant a fault
+    timeout_s: float = 20.0
+
+
+class RankFailure(Exception):
+    """A rank raised an exception, died or hung."""
+
+
+def _serve(pipe: Connection, backend: Backend, rank: int, ranks: int, store: str) -> None:
+    os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+    warnings.simplefilter("ignore")
+    torch.set_num_threads(1)
+    timeout = timedelta(seconds=backend.timeout_s)
+    parent: Any = multiprocessing.parent_process()
+    try:
+        with hocket.torch.original():  # even with HOCKET_REPLACE, "gloo" is Gloo
+            dist.init_process_group(backend.name, f"file://{store}", timeout, ranks, rank)
+            if backend.setup:
+                backend.setup()
+            interpreter = Interpreter(backend.reference, timeout)
+            pipe.send(type(dist.group.WORLD) is dist.ProcessGroup)
+            while pipe in wait([pipe, parent.sentinel]):
+                pipe.send(interpreter.run(pipe.recv()))
+    except Exception:
+        pipe.send(RankFailure(f"rank {rank}: {traceback.format_exc()}"))
+        parent.join()  # if this rank exited, its peers' errors could hide the cause
+
+
+class Cluster:
+    """Forks the ranks on demand. The calling process itself must never communicate."""
+
+    def __init__(self, backend: Backend, ranks: int) -> None:
+        self._backend = backend
+        self._ranks = ranks
+        self._pipes: list[Connection] = []
+        self._processes: list[Any] = []
+        self._cleanup = contextlib.ExitStack()
+        self.native = False  # whether the backend is a C++ c10d::Backend; set by start()
+
+    def start(self) -> None:
+        if self._processes:
+            return
+        folder = self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="differential-"))
+        context = multiprocessing.get_context("fork")
+        for rank in range(self._ranks):
+            here, there = context.Pipe()
+            arguments = (there, self._backend, rank, self._ranks, f"{folder}/store")
+            process = context.Process(target=_serve, args=arguments, daemon=True)
+            process.start()
+            there.close()
+            self._pipes.append(here)
+            self._processes.append(process)
+        self.native = all(self._receive(STARTUP_TIMEOUT_S))
+
+    def stop(self) -> None:
+        for process in self._processes:
+            process.kill()
+        for process in self._processes:
+            process.join()
+        for pipe in self._pipes:
+            pipe.close()
+        self._processes, self._pipes = [], []
+        self._cleanup.close()
+
+    def run(self, program: Program) -> list[Observations]:
+        """Returns each rank's observations. Stops the ranks and raises RankFailure on an error."""
+        self.start()
+        for pipe in self._pipes:
+            with contextlib.suppress(BrokenPipeError):  # _receive reports the dead rank
+                pipe.send(program)
+        return self._receive(1.5 * self._backend.timeout_s)
+
+    def _receive(self, timeout_s: float) -> list[Any]:
+        replies: dict[int, Any] = {}
+        deadline = time.monotonic() + timeout_s
+        try:
+            while missing := [rank for rank in range(self._ranks) if rank not in replies]:
+                ready = wait([self._pipes[r] for r in missing], deadline - time.monotonic())
+                if not ready:
+                    raise RankFailure(f"ranks {missing}: no result after {timeout_s:g} s")
+                replies.update({r: self._reply(r) for r in missing if self._pipes[r] in ready})
+        except BaseException:
+            self.stop()
+            raise
+        return [replies[rank] for rank in range(self._ranks)]
+
+    def _reply(self, rank: int) -> Any:
+        try:
+            reply = self._pipes[rank].recv()
+        except (EOFError, ConnectionError):
+            self._processes[rank].join(5)
+            raise RankFailure(f"rank {rank}: exit code {self._processes[rank].exitcode}") from None
+        if isinstance(reply, RankFailure):
+            raise reply
+        return reply

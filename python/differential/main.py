@@ -1,0 +1,56 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs random torch.distributed programs on Gloo and on hocket, and compares the results."""
+
+from __future__ import annotations
+
+import argparse
+import fnmatch
+import sys
+import time
+
+from differential.campaign import Campaign, Difference
+from differential.cluster import Backend
+from differential.operations import OPERATIONS
+from differential.program import Program
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--programs", type=int, default=2000, help="at least; default: %(default)s")
+    parser.add_argument("--seed", type=int, default=0, help="default: %(default)s")
+    parser.add_argument("--only", default="*", metavar="GLOB", help="operations, such as 'all_*'")
+    parser.add_argument("--no-shrink", action="store_true", help="report a difference as found")
+    parser.add_argument("--replay", type=Program.from_json, metavar="JSON", help="run one program")
+    parser.add_argument(
+        "--backend", choices=["hocket", "gloo"], default="hocket", help="gloo tests these tests"
+    )
+    args = parser.parse_args()
+    operations = fnmatch.filter(OPERATIONS, args.only)
+    if not operations:
+        parser.error(f"--only matches none of: {' '.join(OPERATIONS)}")
+
+    start = time.monotonic()
+    with Campaign(Backend(args.backend, reference=args.backend == "gloo"), operations) as campaign:
+        implementation = "C++" if campaign.candidate_is_native() else "Python"
+        print(f"Gloo against {args.backend} ({implementation}), seed {args.seed}", flush=True)
+        try:
+            if args.replay:
+                campaign.compare(args.replay)
+            else:
+                campaign.run(args.programs, args.seed)
+        except Difference as difference:
+            print(f"FAILED after {len(campaign.tally.programs)} programs: {difference}", flush=True)
+            if not args.no_shrink:
+                print(f"\nShrunk: {campaign.shrink(difference)}")
+            return 1
+    print(f"{campaign.tally.report()}; {time.monotonic() - start:.0f} s")
+    if args.replay:
+        return 0 if campaign.tally.programs else 1
+    gaps = campaign.tally.gaps(args.programs)
+    for gap in gaps:
+        print(f"FAILED: {gap}")
+    return 1 if gaps else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A sample of the differential tests, and planted faults that they must find."""
+
+import os
+
+import pytest
+
+pytest.importorskip("torch")
+pytest.importorskip("hypothesis")
+
+import torch.distributed as dist
+from differential.campaign import Campaign, Difference
+from differential.cluster import Backend
+from differential.program import Program, Step
+
+SAMPLE_PROGRAMS = 100
+
+
+def test_random_programs_give_the_results_of_gloo():
+    reason = "the Python backend lacks some overloads and tensor subclasses"
+    if os.environ.get("HOCKET_TORCH_BACKEND") == "python":
+        pytest.skip(reason)
+    with Campaign(Backend("hocket")) as campaign:
+        if not campaign.candidate_is_native():
+            pytest.skip(reason)
+        try:
+            campaign.run(SAMPLE_PROGRAMS, seed=0)
+        except Difference as difference:
+            raise campaign.shrink(difference) from difference
+    assert not campaign.tally.gaps(SAMPLE_PROGRAMS), campaign.tally.report()
+
+
+def faulty_gloo(fault):
+    """Returns Gloo with an all_reduce that is replaced by fault(all_reduce, tensor, op)."""
+
+    def setup():
+        correct = dist.all_reduce
+
+        def all_reduce(tensor, op, **keywords):
+            return fault(lambda op: correct(tensor, op, **keywords), tensor, op)
+
+        dist.all_reduce = all_reduce
+
+    return Backend("gloo", reference=True, setup=setup)
+
+
+def test_a_planted_fault_is_found_shrunk_and_replayed():
+    def max_is_min(all_reduce, tensor, op):
+        return all_reduce(dist.ReduceOp.MIN if op == dist.ReduceOp.MAX else op)
+
+    with Campaign(faulty_gloo(max_is_min), ["broadcast.dist", "all_reduce.dist"]) as campaign:
+        with pytest.raises(Difference, match="--replay") as found:
+            campaign.run(SAMPLE_PROGRAMS, seed=0)
+        program = campaign.shrink(found.value).program
+        assert [(step.operation, step.op) for step in program.steps] == [("all_reduce.dist", "MAX")]
+        with pytest.raises(Difference, match="step 0, results"):
+            campaign.compare(Program.from_json(program.to_json()))
+
+
+def write_past_the_end(all_reduce, tensor, op):
+    tensor.as_strided([1], [1], tensor.storage_offset() + tensor.numel()).fill_(1)
+    return all_reduce(op)
+
+
+def reject(all_reduce, tensor, op):
+    raise RuntimeError("unsupported")
+
+
+def crash(all_reduce, tensor, op):
+    os._exit(3)
+
+
+@pytest.mark.parametrize(
+    "fault, message",
+    [(write_past_the_end, "final base tensors"), (reject, "unsupported"), (crash, "exit code 3")],
+)
+def test_a_fault_outside_the_results_is_a_difference(fault, message):
+    with Campaign(faulty_gloo(fault)) as campaign, pytest.raises(Difference, match=message):
+        campaign.compare(Program(2, (Step("all_reduce.dist", layouts=("offset",)),)))
+
+
+def test_a_program_that_gloo_rejects_does_not_count():
+    with Campaign(Backend("gloo")) as campaign:
+        campaign.compare(Program(2, (Step("all_reduce.dist", dtype="int16"),)))
+    assert {
+        "never compared: operation all_reduce.dist",
+        "compared only 0 of 1 programs",
+        "Gloo failed on 1 programs",
+    } <= set(campaign.tally.gaps(1))
