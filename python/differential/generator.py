@@ -121,6 +121,9 @@ def generate(
     """Passes up to `limit` programs of the named operations to `check`, until it returns True."""
     previous, count = Program(0, ()), 0
 
+    def draw_program(draw: Any) -> Program:
+        return _Generator(draw, operations).program()
+
     def example(program: Program) -> None:
         nonlocal previous, count
         if _similar(program, previous):
@@ -139,9 +142,7 @@ def generate(
         deadline=None,
         suppress_health_check=list(hypothesis.HealthCheck),
     )
-    programs = hypothesis.strategies.composite(
-        lambda draw: _Generator(draw, operations).program()
-    )()
+    programs = hypothesis.strategies.composite(draw_program)()
     test = hypothesis.seed(seed)(settings(hypothesis.given(programs)(example)))
     with tempfile.TemporaryDirectory(prefix="hypothesis-") as home:
         hypothesis.configuration.set_hypothesis_home_dir(home)  # not the working directory

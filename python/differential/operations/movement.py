@@ -95,8 +95,12 @@ def gather(c: Call) -> Any:
 
 @operation("dist method short")
 def scatter(c: Call) -> Any:
+    # The output comes first, so that it takes an earlier result. The dispatcher does not unwrap an
+    # AsyncCollectiveTensor that occurs only in the input list, and Gloo then crashes.
+    output = c.output(c.shape)
     inputs = c.inputs(c.size) if c.rank == c.root else []
-    output = inputs[c.rank] if inputs and c.aliases() else c.output(c.shape)
+    if inputs and c.aliases():
+        inputs[c.rank] = output
     if c.form == "dist":
         return dist.scatter(output, inputs or None, c.global_root, **c.keywords)
     if c.form == "short":
