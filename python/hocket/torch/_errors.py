@@ -15,19 +15,24 @@ from .. import _errors as base
 _Network = getattr(dist, "DistNetworkError", dist.DistBackendError)
 
 
+def _prefixed(prefix: str, text: str) -> str:
+    """Adds the prefix once: pickle and copy pass the full text to the constructor again."""
+    return prefix + str(text).removeprefix(prefix)
+
+
 class Timeout(base.Timeout, dist.DistBackendError):
     """The time limit of an operation passed."""
 
     def __init__(self, text: str) -> None:
         # Callers of other backends look for these words.
-        super().__init__(f"Operation Timed out - {text}")
+        super().__init__(_prefixed("Operation Timed out - ", text))
 
 
 class WaitExpired(base.WaitExpired, dist.DistBackendError):
     """The limit given to ``wait`` passed; the operation goes on."""
 
     def __init__(self, text: str) -> None:
-        super().__init__(f"Wait Timed out - {text}")
+        super().__init__(_prefixed("Wait Timed out - ", text))
 
 
 class PeerLost(base.PeerLost, dist.DistBackendError, _Network):  # type: ignore[misc]
@@ -50,6 +55,8 @@ BY_STATUS: dict[int, type[base.Error]] = {
 }
 for _cls in (Timeout, WaitExpired, PeerLost, PeerLeft):
     BY_STATUS[_cls.status] = _cls
+# pickle finds a class by its module and name.
+globals().update({cls.__name__: cls for cls in BY_STATUS.values()})
 Invalid = BY_STATUS[base.Invalid.status]
 Unsupported = BY_STATUS[base.Unsupported.status]
 Aborted = BY_STATUS[base.Aborted.status]
