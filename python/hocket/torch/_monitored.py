@@ -11,6 +11,8 @@ from typing import Any
 
 from .. import _clock
 
+_ACK_SECONDS = 10.0  # how long rank 0 waits for a rank that arrived and then died or stopped
+
 
 def barrier(
     store: Any, rank: int, ranks: int, name: str, limit: timedelta, wait_all_ranks: bool
@@ -27,6 +29,7 @@ def barrier(
             who = bytes(store.get(f"{place}/word")).decode()
         else:
             who = _named(_missing(store, place, ranks) or [0])  # all are there now: rank 0 was late
+        store.set(f"{place}/ack/{rank}", b"")
         if who:
             raise RuntimeError(
                 f"Rank {rank} successfully reached monitoredBarrier, "
@@ -39,7 +42,7 @@ def barrier(
         if _comes(store, f"{place}/{r}", end):
             continue
         who = _named((wait_all_ranks and _missing(store, place, ranks)) or [r])
-        store.set(f"{place}/word", who.encode())
+        _publish(store, place, ranks, who)
         if over and not wait_all_ranks:
             raise RuntimeError(
                 f"Rank {rank} timed out in monitoredBarrier after {ms} ms. "
@@ -47,7 +50,20 @@ def barrier(
                 f"{', '.join(map(str, range(1, r))) or 'none'}. {who} had not come"
             )
         raise RuntimeError(f"{who} failed to pass monitoredBarrier in {ms} ms")
-    store.set(f"{place}/word", b"")
+    _publish(store, place, ranks, "")
+
+
+def _publish(store: Any, place: str, ranks: int, missing: str) -> None:
+    """Publishes the outcome, and waits until the ranks that have arrived have read it.
+
+    Rank 0 usually hosts the store, and may exit right after the barrier.
+    """
+    store.set(f"{place}/word", missing.encode())
+    absent = {0, *(_missing(store, place, ranks) if missing else ())}
+    end = _clock.now() + _ACK_SECONDS
+    for r in range(ranks):
+        if r not in absent:
+            _comes(store, f"{place}/ack/{r}", end)
 
 
 def _missing(store: Any, place: str, ranks: int) -> list[int]:
