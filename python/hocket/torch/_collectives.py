@@ -13,19 +13,21 @@ from __future__ import annotations
 import ctypes
 import sys
 import threading
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from datetime import timedelta
 from types import GeneratorType
-from typing import Any
+from typing import Any, NoReturn
 
 import torch
 from torch import Tensor
 from torch._C import _distributed_c10d as _c10d
 
-from .._handle import Handle
+from .._handle import Handle, Request
 from .._library import Options
 from ._errors import Invalid
+from ._guards import Form, guarded, unsupported
 from ._tensors import (
     MAX,
     NUMBERS,
@@ -44,7 +46,7 @@ from ._tensors import (
     target,
     writable,
 )
-from ._work import DONE, HocketWork, event, work
+from ._work import DONE, HocketWork, event, for_reducer, register_in_flight, work
 
 LT = list[Tensor]
 LLT = list[list[Tensor]]
@@ -65,6 +67,19 @@ def _block(caller: Any) -> Any:
     enter = caller.f_back if caller is not None else None
     generator = getattr(enter.f_locals.get("self"), "gen", None) if enter is not None else None
     return generator if isinstance(generator, GeneratorType) else None
+
+
+def _counts_joined_ranks() -> bool:
+    """Returns whether DDP's join made this all_reduce call to get the divisor of the gradients."""
+    frame: Any = sys._getframe(1)
+    for _ in range(8):  # a few decorators lie between
+        frame = frame.f_back
+        if frame is None:
+            break
+        if frame.f_code.co_name == "notify_join_context":
+            joinable = frame.f_locals.get("joinable")
+            return not getattr(joinable, "_divide_by_initial_world_size", True)
+    return False
 
 
 class _OptionsAddress(int):
@@ -96,7 +111,10 @@ class Collectives:
         self._local = threading.local()
         self._buckets: Any = None  # _memory.Buckets where DDP's are to be registered
         self._collecting = 0  # threads between start_coalescing and end_coalescing
+        self._in_flight: deque[Request] = deque()  # asynchronous collectives, for barrier
+        self._in_flight_lock = threading.Lock()
         hold = handle.lib.hold
+        self._point_to_point = (hold.hk_send, hold.hk_recv)
         self._all_reduce = hold.hk_all_reduce
         if timeout is not None:
             self._set_limit(timeout)
@@ -116,7 +134,7 @@ class Collectives:
 
     def _options(self, opts: Any) -> int | None:
         """hk_options for a call, or None: those of the communicator."""
-        limit = getattr(opts, "timeout", None)
+        limit = opts if isinstance(opts, timedelta) else getattr(opts, "timeout", None)
         return self._standing if limit is None or limit.days < 0 else self._limited(_us(limit))
 
     def _go(
@@ -162,17 +180,24 @@ class Collectives:
             collected.append(((function, *call, options), storages(keep), post, result))
             return work(None, result, source)
         if getattr(opts, "asyncOp", True):
-            return work(
-                self._handle.submit(
-                    function, *call, options=options, keep=storages(keep), post=post
-                ),
-                result,
-                source,
+            request = self._handle.submit(
+                function, *call, options=options, keep=storages(keep), post=post
             )
+            self._track(request, result, function not in self._point_to_point)
+            return work(request, result, source)
         self._handle.call(function, *call, options=options, keep=(keep, result))
         if post is not None:
             post()
         return work(None, result, source)
+
+    def _track(self, request: Request, result: LT, collective: bool) -> None:
+        """Makes an asynchronous operation known to wait_tensor, and a collective to barrier."""
+        register_in_flight(request, result)
+        if collective:
+            with self._in_flight_lock:
+                while self._in_flight and self._in_flight[0].done:
+                    self._in_flight.popleft()
+                self._in_flight.append(request)
 
     def _call(self, name: str) -> Callable[..., int]:
         return getattr(self._handle.lib.hold, name)
@@ -188,6 +213,7 @@ class Collectives:
 
     # ---- Reductions
 
+    @guarded("all_reduce", tensors=Form.SINGLE)
     def allreduce(self, tensors: LT | Tensor, opts: Any = None) -> HocketWork:
         """In place."""
         if type(tensors) is not list:
@@ -200,7 +226,6 @@ class Collectives:
         if (
             code is None
             or op is None
-            or len(tensors) != 1
             or not t.is_cpu
             or t.layout is not _STRIDED
             or not t.is_contiguous()
@@ -211,7 +236,9 @@ class Collectives:
         if self._collecting or getattr(opts, "asyncOp", True) or _profiled():
             if self._buckets is not None:
                 self._buckets.see(t)
-            return self._go(opts, self._all_reduce, (at, at, t.numel(), code, op), tensors, t)
+            count = t.numel()
+            issued = self._go(opts, self._all_reduce, (at, at, count, code, op), tensors, t)
+            return for_reducer(issued) if count == 1 and _counts_joined_ranks() else issued
         # The commonest call, as short as it can be: a small all_reduce is mostly interpreter.
         limit = opts.timeout
         self._count += 1
@@ -228,8 +255,6 @@ class Collectives:
         return DONE
 
     def _allreduce_any(self, tensors: LT, opts: Any) -> HocketWork:
-        if len(tensors) != 1:
-            return self.allreduce_coalesced(tensors, opts)
         t = tensors[0]
         if t.is_sparse:
             from ._sparse import all_reduce
@@ -245,6 +270,7 @@ class Collectives:
         x, post = target(t, True, what)
         return (x.data_ptr(), x.data_ptr(), x.numel() * parts, code, op), x, post
 
+    @guarded("all_reduce_coalesced", tensors=Form.LIST)
     def allreduce_coalesced(self, tensors: LT, opts: Any = None) -> HocketWork:
         """Each in place, all at once."""
         opts = opts if opts is not None else _c10d.AllreduceCoalescedOptions()
@@ -293,8 +319,11 @@ class Collectives:
             )
             if not getattr(opts, "asyncOp", True):
                 request.wait()
+            else:
+                self._track(request, result, all(c[0] not in self._point_to_point for c in calls))
         return work(request, result)
 
+    @guarded("reduce", tensors=Form.SINGLE)
     def reduce(self, tensors: LT | Tensor, opts: Any = None) -> HocketWork:
         """In place on the root; the others' tensors stay as they are."""
         t = tensors if isinstance(tensors, Tensor) else tensors[0]
@@ -314,6 +343,7 @@ class Collectives:
         )
         return self._go(opts, self._call("hk_reduce"), call, [t], x, post)
 
+    @guarded("reduce_scatter", output_tensors=Form.LIST_OF_ONE, input_tensors=Form.ONE_LIST)
     def reduce_scatter(self, outs: LT, ins: LLT, opts: Any = None) -> HocketWork:
         """outs[0] becomes the reduction of ins[0][this rank]; the parts may differ in size."""
         opts = opts if opts is not None else _c10d.ReduceScatterOptions()
@@ -333,6 +363,7 @@ class Collectives:
         call = (at, y.data_ptr(), *blocks, code, op)
         return self._go(opts, function, call, outs, (held, y, array), post, inputs=parts)
 
+    @guarded("reduce_scatter_tensor", output=Form.TENSOR, input=Form.TENSOR)
     def reduce_scatter_single(self, out: Tensor, in_: Tensor, opts: Any = None) -> HocketWork:
         """out becomes chunk ``rank`` of the reduction of in_, both taken as flat."""
         opts = opts if opts is not None else _c10d.ReduceScatterOptions()
@@ -351,6 +382,7 @@ class Collectives:
         y, post = target(out, False, "reduce_scatter_tensor")
         return (x.data_ptr(), y.data_ptr(), y.numel() * of, code, op), (x, y), post
 
+    @guarded("reduce_scatter_tensor", outputs=Form.LIST, inputs=Form.LIST)
     def reduce_scatter_single_coalesced(self, outs: LT, ins: LT, opts: Any = None) -> HocketWork:
         """Pairwise."""
         opts = opts if opts is not None else _c10d.ReduceScatterOptions()
@@ -370,6 +402,11 @@ class Collectives:
         ins: LT,
         opts: Any,
     ) -> HocketWork:
+        if len(outs) != len(ins):
+            raise Invalid(
+                f"rank {self._rank}: {name.removeprefix('hk_')}: "
+                f"{len(outs)} outputs for {len(ins)} inputs"
+            )
         options, function = self._options(opts), self._call(name)
         if len(issued) == 1:
             call, keep, post = issued[0]
@@ -408,6 +445,7 @@ class Collectives:
                 f"this rank's {other} {of_all[self._rank].numel()}"
             )
 
+    @guarded("broadcast", tensors=Form.SINGLE)
     def broadcast(self, tensors: LT | Tensor, opts: Any = None) -> HocketWork:
         """In place."""
         t = tensors if isinstance(tensors, Tensor) else tensors[0]
@@ -425,6 +463,7 @@ class Collectives:
             opts, self._call("hk_broadcast"), (at, at, x.numel() * parts, code, root), [t], x, post
         )
 
+    @guarded("all_gather", output_tensors=Form.ONE_LIST, input_tensors=Form.LIST_OF_ONE)
     def allgather(self, outs: LLT, ins: LT, opts: Any = None) -> HocketWork:
         """outs[0][r] becomes rank r's ins[0]; sizes may differ between ranks."""
         into, t = outs[0], ins[0]
@@ -439,6 +478,7 @@ class Collectives:
         call = (x.data_ptr(), at, *blocks, code)
         return self._go(opts, function, call, into, (x, held, array), post, inputs=ins)
 
+    @guarded("all_gather_coalesced", output_lists=Form.LISTS, input_list=Form.LIST)
     def allgather_coalesced(self, outs: LLT, ins: LT, opts: Any = None) -> HocketWork:
         """outs[r][i] becomes rank r's ins[i]."""
         flat = [t for of_rank in outs for t in of_rank]
@@ -461,6 +501,7 @@ class Collectives:
             posts.append(post)
         return self._together(opts, calls, keep, posts, flat, ins, "hk_all_gather")
 
+    @guarded("all_gather_into_tensor", output=Form.TENSOR, input=Form.TENSOR)
     def all_gather_single(self, out: Tensor, in_: Tensor, opts: Any = None) -> HocketWork:
         """out becomes every rank's in_ in rank order, both taken as flat."""
         call, keep, post = self._gathered(out, in_)
@@ -474,12 +515,14 @@ class Collectives:
         y, post = target(out, False, "all_gather_into_tensor")
         return (x.data_ptr(), y.data_ptr(), x.numel() * parts, code), (x, y), post
 
+    @guarded("all_gather_into_tensor", outputs=Form.LIST, inputs=Form.LIST)
     def all_gather_single_coalesced(self, outs: LT, ins: LT, opts: Any = None) -> HocketWork:
         """Pairwise."""
         return self._pairs(
             "hk_all_gather", [self._gathered(o, i) for o, i in zip(outs, ins)], outs, ins, opts
         )
 
+    @guarded("gather", output_tensors=Form.ONE_LIST, input_tensors=Form.LIST_OF_ONE)
     def gather(self, outs: LLT, ins: LT, opts: Any = None) -> HocketWork:
         """On the root outs[0][r] becomes rank r's ins[0]; outs is empty elsewhere. Sizes may differ
         between ranks.
@@ -507,6 +550,7 @@ class Collectives:
             inputs=ins,
         )
 
+    @guarded("scatter", output_tensors=Form.LIST_OF_ONE, input_tensors=Form.ONE_LIST)
     def scatter(self, outs: LT, ins: LLT, opts: Any = None) -> HocketWork:
         """outs[0] becomes the root's ins[0][this rank]; ins is empty elsewhere. Sizes may differ
         between ranks.
@@ -533,6 +577,7 @@ class Collectives:
             inputs=[t for of_root in ins for t in of_root],
         )
 
+    @guarded("all_to_all_single", output=Form.TENSOR, input=Form.TENSOR)
     def all_to_all_single(
         self,
         out: Tensor,
@@ -578,6 +623,7 @@ class Collectives:
             )
         return [s * (t.numel() // rows if rows else 0) for s in splits]
 
+    @guarded("all_to_all", output_tensors=Form.LIST, input_tensors=Form.LIST)
     def alltoall(self, outs: LT, ins: LT, opts: Any = None) -> HocketWork:
         """ins[q] goes to rank q, outs[q] is from it; sizes may differ."""
         self._parts(outs, "all_to_all")
@@ -599,12 +645,24 @@ class Collectives:
             inputs=ins,
         )
 
-    def barrier(self, opts: Any = None) -> HocketWork:
-        """Finished when every rank has entered."""
-        return self._go(opts, self._call("hk_barrier"), (), [])
+    @guarded("barrier")
+    def barrier(self, opts: Any = None, timeout: timedelta | None = None) -> HocketWork:
+        """Finished when every rank has entered, and this rank's earlier collectives are."""
+        with self._in_flight_lock:
+            earlier = [request for request in self._in_flight if not request.done]
+
+        def complete_earlier() -> None:
+            # Every rank has called these by now, so only their data is outstanding.
+            for request in earlier:
+                request.wait()
+
+        opts = opts if opts is not None else timeout
+        post = complete_earlier if earlier else None
+        return self._go(opts, self._call("hk_barrier"), (), [], post=post)
 
     # ---- Point to point
 
+    @guarded("send", tensors=Form.SINGLE)
     def send(self, tensors: LT | Tensor, dst: int, tag: int = 0) -> HocketWork:
         """Matched in order by (source, tag)."""
         t = tensors if isinstance(tensors, Tensor) else tensors[0]
@@ -614,6 +672,7 @@ class Collectives:
         call = (x.data_ptr(), x.numel() * parts, code, dst)
         return self._go(None, self._call("hk_send"), call, [t], x, options=self._tagged(tag))
 
+    @guarded("recv", tensors=Form.SINGLE)
     def recv(self, tensors: LT | Tensor, src: int, tag: int = 0) -> HocketWork:
         """Fills the tensor."""
         t = tensors if isinstance(tensors, Tensor) else tensors[0]
@@ -625,6 +684,7 @@ class Collectives:
             None, self._call("hk_recv"), call, [t], y, post, options=self._tagged(tag), source=src
         )
 
+    @guarded("recv", tensors=Form.SINGLE)
     def recv_anysource(self, tensors: LT | Tensor, tag: int = 0) -> HocketWork:
         """From whoever is first; the Work's source_rank() tells."""
         t = tensors if isinstance(tensors, Tensor) else tensors[0]
@@ -706,6 +766,18 @@ class Collectives:
             result,
             [],
         )
+
+    # ---- Methods that would crash in torch's base class, which has no store and no backends
+
+    def split_group(self, *args: Any, **kwargs: Any) -> NoReturn:
+        raise unsupported(self._rank, "split_group", "splitting a group", "call dist.new_group")
+
+    def merge_remote_group(self, *args: Any, **kwargs: Any) -> NoReturn:
+        raise unsupported(
+            self._rank, "merge_remote_group", "merging groups", "start all ranks in one job"
+        )
+
+    splitGroup, mergeRemoteGroup = split_group, merge_remote_group  # as C++ calls them
 
     # Names of other versions of torch.
     _allgather_base = all_gather_single

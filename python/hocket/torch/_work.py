@@ -21,6 +21,7 @@ from queue import SimpleQueue
 from typing import Any
 
 import torch
+from torch._C import _distributed_c10d as _c10d
 from torch._C._distributed_c10d import Work as _Base
 from torch.futures import Future
 
@@ -136,6 +137,27 @@ def work(request: Any, result: list[torch.Tensor], source: Any = None) -> Hocket
     if _OLD:
         _keep(w)
     return w
+
+
+def for_reducer(w: HocketWork) -> Any:
+    """Waits for ``w`` and returns a C++ Work with its result.
+
+    DDP's reducer does not keep a Python Work alive, and cannot call its result().
+    """
+    w.wait()
+    return _c10d._create_work_from_future(w.get_future())
+
+
+_in_flight_allowed = getattr(_c10d, "_allow_inflight_collective_as_graph_input", lambda: False)
+
+
+def register_in_flight(request: Request, result: list[torch.Tensor]) -> None:
+    """Lets wait_tensor find the operation, in allow_inflight_collective_as_graph_input_ctx."""
+    if _in_flight_allowed():
+        # Only wait_tensor removes an entry, so the entry must not keep the tensors alive.
+        w = work(request, [])
+        for t in result:
+            _c10d._register_work(t, w)
 
 
 def _keep(w: HocketWork) -> None:
