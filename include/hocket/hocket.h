@@ -219,6 +219,16 @@ HK_API hk_status hk_comm_abort(hk_comm *comm);
  * wait for calls that other ranks have not made. A hint for choosing between waiting and abort. */
 HK_API int hk_comm_in_flight(hk_comm *comm);
 
+/* When the timeout of a collective starts. */
+typedef enum hk_timeout_from {
+    HK_FROM_CALL, /* the default */
+    HK_FROM_START /* when it no longer queues behind earlier collectives, as in Gloo. In this mode,
+                     operations without a timeout cause no stall warnings */
+} hk_timeout_from;
+/* Sets this rank's timeout for later operations on `comm`, and on communicators derived from it
+ * later. UINT64_MAX: none. */
+HK_API hk_status hk_comm_set_timeout(hk_comm *comm, uint64_t timeout_us, hk_timeout_from from);
+
 /* Says why this process is about to end, in a few words such as "out of data (train.c:31)". The
  * calls of the other ranks fail with HK_PEER_LOST at once, and their messages and the last line of
  * `hocket run` give the reason. Waits up to a second for ranks on other hosts. End the process
@@ -410,6 +420,9 @@ HK_API hk_status hk_wait_for(hk_request **request, uint64_t timeout_us);
  * (n if all were NULL). */
 HK_API hk_status hk_wait_all(hk_request **requests, size_t n);
 HK_API hk_status hk_wait_any(hk_request **requests, size_t n, size_t *index);
+/* Replaces the timeout of an unfinished operation, or of all in a group, and restarts it from now.
+ * UINT64_MAX: none. Unlike the limit of hk_wait_for, its expiry breaks the communicator. */
+HK_API hk_status hk_request_set_timeout(hk_request *request, uint64_t timeout_us);
 /* Frees the handle without waiting. The operation continues, and owns its buffers until
  * hk_comm_destroy. */
 HK_API void hk_request_free(hk_request **request);

@@ -119,6 +119,24 @@ HK_API int hk_comm_in_flight(hk_comm *comm)
     return in_flight;
 }
 
+HK_API hk_status hk_comm_set_timeout(hk_comm *comm, uint64_t timeout_us, hk_timeout_from from)
+{
+    const hk_status status = hki_comm_usable(comm);
+    if (status) return status;
+    if (!timeout_us)
+        return hki_error(comm, HK_INVALID,
+                         "hk_comm_set_timeout: timeout_us is 0: use UINT64_MAX for no timeout");
+    if (from != HK_FROM_CALL && from != HK_FROM_START)
+        return hki_error(comm, HK_INVALID,
+                         "hk_comm_set_timeout: from is %d: use HK_FROM_CALL or HK_FROM_START",
+                         (int)from);
+    hki_lock_take(&comm->engine->lock);
+    comm->settings.timeout_us = comm->tasks.timeout_us = hki_min(timeout_us, HKI_NO_LIMIT_US);
+    comm->settings.timeout_from = comm->tasks.timeout_from = from;
+    hki_lock_give(&comm->engine->lock);
+    return HK_OK;
+}
+
 HK_API hk_status hk_comm_destroy(hk_comm *comm)
 {
     if (!comm) return HK_OK;

@@ -117,6 +117,20 @@ HK_API hk_status hk_wait_any(hk_request **requests, size_t n, size_t *index)
     return status;
 }
 
+HK_API hk_status hk_request_set_timeout(hk_request *request, uint64_t timeout_us)
+{
+    const hk_status status = usable(&request, "hk_request_set_timeout");
+    if (status || !request) return status;
+    if (!timeout_us)
+        return hki_error(hki_comm_of_request(request), HK_INVALID,
+                         "hk_request_set_timeout: timeout_us is 0: use UINT64_MAX for no timeout");
+    hki_engine *e = request->tasks->engine;
+    hki_lock_take(&e->lock);
+    hki_task_set_timeout(request, hki_min(timeout_us, HKI_NO_LIMIT_US), hki_now_us());
+    hki_lock_give(&e->lock);
+    return HK_OK;
+}
+
 HK_API void hk_request_free(hk_request **request)
 {
     if (usable(request, "hk_request_free") || !*request) return;

@@ -100,6 +100,7 @@ static bool open_tasks(hk_comm *comm, bool leaves_host)
     tasks->routes = &comm->routes;
     tasks->executor = comm->settings.executor;
     tasks->timeout_us = comm->settings.timeout_us;
+    tasks->timeout_from = comm->settings.timeout_from;
     tasks->stall_us = comm->settings.stall_us;
     tasks->ways.mode = comm->settings.copies;
     tasks->cache.uid = comm->routes.shape.uid;

@@ -14,12 +14,10 @@
 #include "os/os.h"
 #include "secure/secret.h"
 
-/* Longer limits count as this: sums with the time of day must not wrap. */
-#define HKI_NO_LIMIT_US (UINT64_MAX / 16)
-
 /* hk_config and the environment, resolved. */
 typedef struct hki_settings {
     uint64_t timeout_us, init_timeout_us, stall_us, pace;
+    hk_timeout_from timeout_from;
     uint64_t silence_us; /* 0: none */
     uint32_t transport; /* see hki_transport_name */
     hki_executor executor;

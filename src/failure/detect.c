@@ -118,6 +118,18 @@ static bool is_active(const hk_request *t)
     return t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV || t->started;
 }
 
+static bool may_stall(const hk_request *t)
+{
+    return t->tasks->timeout_from == HK_FROM_START && t->timeout_us == HKI_NO_LIMIT_US;
+}
+
+/* Returns whether the task's timeout has yet to start. */
+static bool is_untimed(const hki_tasks *tasks, const hk_request *t)
+{
+    return tasks->timeout_from == HK_FROM_START && t->kind == HKI_TASK_COLLECTIVE &&
+           tasks->channels[t->channel].head != t;
+}
+
 /* is_first: no earlier task is active, so the others may know what this one waits for. A later one
  * may wait for a rank that has only to finish an earlier one. false: the communicator broke. */
 static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_first,
@@ -136,7 +148,7 @@ static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_
             routes->remote->ops->tell_wait(routes->remote, root, now_us);
         if (!look_after(f, tasks, t, rank, now_us)) return false;
         if (root != rank) hki_peer_gone(routes, root, now_us); /* what is it doing? */
-        if (now_us >= t->next_stall_us) stall_line(tasks, t, root, now_us);
+        if (now_us >= t->next_stall_us && !may_stall(t)) stall_line(tasks, t, root, now_us);
     }
     if (now_us <= t->issued_us || now_us - t->issued_us < t->timeout_us) return true;
     if (!hki_failure_accept(f, tasks, now_us))
@@ -163,6 +175,10 @@ static void check_tasks(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
     bool is_first = true;
     for (hk_request *t = tasks->first; t; t = t->next) {
         if (t->kind == HKI_TASK_GROUP) continue;
+        if (is_untimed(tasks, t)) {
+            t->issued_us = 0; /* its first check starts the clock */
+            continue;
+        }
         const uint64_t peer = (uint64_t)hki_failure_waited_for(t) + 1;
         uint64_t *entry = &checked[peer % HKI_COUNT(checked)];
         const bool in_time = t->issued_us && now_us < t->issued_us + t->timeout_us;

@@ -159,6 +159,15 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
     if (t->channel == HKI_P2P) hki_p2p_submit(t);
 }
 
+void hki_task_set_timeout(hk_request *t, uint64_t timeout_us, uint64_t now_us)
+{
+    t->timeout_us = timeout_us;
+    hki_task_begin_time(t, now_us);
+    if (t->kind != HKI_TASK_GROUP) return;
+    for (hk_request *member = t->tasks->first; member; member = member->next)
+        if (member->group == t) hki_task_set_timeout(member, timeout_us, now_us);
+}
+
 static size_t temp_bytes(const hki_program *g)
 {
     return (g->chunks < HKI_DEPTH ? 1 : HKI_DEPTH) * g->temp_bytes;

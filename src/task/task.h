@@ -20,6 +20,8 @@
 
 #include <pthread.h>
 
+/* Longer limits count as this: sums with the time of day must not wrap. */
+#define HKI_NO_LIMIT_US (UINT64_MAX / 16)
 #define HKI_CHANNELS 2
 #define HKI_LEND 2048 /* bytes of a buffer from which it is worth asking whether it can be lent */
 #define HKI_AHEAD                                                                                  \
@@ -124,6 +126,7 @@ struct hki_tasks {
     const hki_routes *routes;
     hki_executor executor;
     uint64_t timeout_us;        /* of a task that has no limit of its own */
+    hk_timeout_from timeout_from;
     uint64_t stall_us;          /* after which a task that waits gets a warning */
     hki_stats *stats;           /* NULL unless statistics or a trace are wanted */
     uint64_t seq, history_hash; /* collectives issued; the fingerprint of all of them */
@@ -169,6 +172,8 @@ static inline void hki_task_begin_time(hk_request *t, uint64_t now_us)
     t->issued_us = now_us;
     t->next_stall_us = now_us + t->tasks->stall_us;
 }
+/* Restarts the timeout of a task, and of a group's unfinished members, with a new value. */
+void hki_task_set_timeout(hk_request *, uint64_t timeout_us, uint64_t now_us);
 /* Puts a task in its queues: sequence, fingerprint and record are fixed here. A collective has its
  * entry, pinned and prepared. */
 void hki_task_submit(hki_tasks *, hk_request *);
