@@ -263,7 +263,8 @@ static hk_status fast_path(hk_comm *comm, const call_args *g, hki_entry *e, cons
     hki_comm_handle_fault(comm);
     if (!request) return hki_request_wait(&t, UINT64_MAX);
     *request = t;
-    hki_progress_need(comm->engine);
+    /* Otherwise a wait follows, which hands over what it leaves unfinished. */
+    if (hki_in_callback()) hki_progress_need_now(comm->engine);
     return HK_OK;
 }
 

@@ -49,7 +49,7 @@ static hk_status launch(hk_comm *comm, hki_group *g, hk_request **request)
     if (!members) hki_task_finish(group, HK_OK);
     hki_comm_pump(comm);
     if (request) {
-        hki_progress_need(comm->engine);
+        hki_progress_need_now(comm->engine);
         *request = group;
         return HK_OK;
     }

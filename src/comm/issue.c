@@ -7,6 +7,8 @@
 
 #include <string.h>
 
+#define LAZY_HANDOVER_BYTES (64 << 10) /* larger operations are worth a wakeup */
+
 hki_group **hki_group_at(hk_comm *comm)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&comm->engine->lock));
@@ -92,7 +94,8 @@ hk_status hki_issue(hk_comm *comm, hk_request *t, hk_request **request)
     hki_comm_handle_fault(comm);
     if (request) {
         *request = t;
-        hki_progress_need(comm->engine);
+        const bool small = hki_max(t->in_bytes, t->out_bytes) <= LAZY_HANDOVER_BYTES;
+        (small && !t->done ? hki_progress_need : hki_progress_need_now)(comm->engine);
         return HK_OK;
     }
     return hki_request_wait(&t, UINT64_MAX);

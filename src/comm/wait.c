@@ -31,6 +31,7 @@ static bool finished(void *arg) { return hki_task_over(arg); }
 hk_status hki_request_wait(hk_request **request, uint64_t give_up_us)
 {
     hk_comm *comm = hki_comm_of_request(*request);
+    hki_progress_awaited(comm->engine);
     if (!finished(*request) && !hki_engine_wait(comm->engine, finished, *request, give_up_us))
         return HK_WAIT_EXPIRED;
     if (!flush(comm, *request, give_up_us)) return HK_WAIT_EXPIRED;

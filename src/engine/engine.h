@@ -11,6 +11,7 @@
 #define HKI_ENGINE_H
 
 #include "device/device.h"
+#include "engine/thread.h"
 #include "net/control/board.h"
 #include "os/lock.h"
 
@@ -62,13 +63,6 @@ typedef struct hki_callback {
     void (*run)(struct hki_callback *);    /* without the lock */
     void (*settle)(struct hki_callback *); /* after it, with the lock; may free the callback */
 } hki_callback;
-
-/* The progress thread (engine/thread.c). */
-typedef struct hki_progress {
-    pthread_t id;
-    bool started, resting, stop;
-    _Atomic uint32_t work; /* grows when there may be something to do: it rests on this word */
-} hki_progress;
 
 /* What `hocket run` reads of this process: laid out as hk_tool_activity. */
 typedef struct hki_launcher_record {
@@ -178,12 +172,6 @@ void hki_engine_lost(hki_engine *, const hki_loss *);
 bool hki_engine_unsent(hki_engine *);
 /* Wakes threads of this engine that sleep. */
 void hki_engine_wake(hki_engine *);
-/* Something is unfinished: if nobody makes progress on it, the progress thread must. */
-void hki_progress_need(hki_engine *);
-/* The same from anywhere, without the lock. */
-void hki_progress_poke(hki_engine *);
-/* Has the progress thread nothing to do? arg: the engine. */
-bool hki_progress_relieved(void *arg);
 /* Adds and removes a poller, which stays its owner's. */
 void hki_poller_add(hki_engine *, hki_poller *);
 void hki_poller_remove(hki_engine *, hki_poller *);

@@ -12,6 +12,7 @@
 #define CHECK_US 50000 /* between two checks of those who wait, if nothing calls for one */
 #define LIVES_TURNS 4
 #define LIVES_AT_ONCE 8
+#define PROMPT_US 50 /* a caller that waits within this time has not left to compute */
 
 /* ---- Pollers */
 
@@ -149,7 +150,31 @@ static void rouse_thread(hki_engine *e)
 void hki_progress_need(hki_engine *e)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
-    if (e->thread.resting && !hki_progress_relieved(e)) rouse_thread(e);
+    hki_progress *thread = &e->thread;
+    if (!thread->started || hki_progress_relieved(e)) return;
+    thread->handovers++;
+    thread->left_us = hki_now_us();
+    if (thread->resting && !(thread->lazy && thread->polling)) rouse_thread(e);
+}
+
+void hki_progress_need_now(hki_engine *e)
+{
+    e->thread.lazy = false;
+    hki_progress_need(e);
+}
+
+void hki_progress_awaited(hki_engine *e)
+{
+    hki_progress *thread = &e->thread;
+    if (HKI_LIKELY(!thread->left_us)) return;
+    const bool prompt = hki_now_us() - thread->left_us < PROMPT_US;
+    thread->lazy = prompt && (thread->lazy || e->unfinished <= 1);
+    thread->left_us = 0;
+}
+
+bool hki_progress_caller_returns(const hki_engine *e)
+{
+    return e->thread.lazy && e->thread.left_us && hki_now_us() - e->thread.left_us < PROMPT_US;
 }
 
 void hki_progress_poke(hki_engine *e)
@@ -171,7 +196,7 @@ void hki_callback_queue(hki_engine *e, hki_callback *c)
     c->next = NULL;
     *e->called_end = c;
     e->called_end = &c->next;
-    hki_progress_need(e);
+    hki_progress_need_now(e);
 }
 
 void hki_callbacks_run(hki_engine *e, bool caller)

@@ -11,24 +11,39 @@
 #include <signal.h>
 
 #define ANSWER_US 200000
+/* Waking the thread costs more than a small operation, and on a bound core it then competes with a
+ * caller that waits anyway. So while the program waits right after each request, the thread polls
+ * at this interval instead. The first request that it finds abandoned ends that. */
+#define POLL_US 500
+
+static bool stands_by(void *arg)
+{
+    return hki_progress_relieved(arg) || hki_progress_caller_returns(arg);
+}
 
 static void *body(void *arg)
 {
     hki_engine *e = arg;
+    uint32_t handovers = 0;
     hki_lock_take(&e->lock);
     while (!e->thread.stop) {
-        if (!hki_progress_relieved(e)) {
-            hki_engine_wait_idle(e, hki_progress_relieved);
+        if (!stands_by(e)) {
+            e->thread.lazy = false;
+            hki_engine_wait_idle(e, stands_by);
             continue;
         }
+        e->thread.polling = e->thread.lazy &&
+                            (handovers != e->thread.handovers || !hki_progress_relieved(e));
+        handovers = e->thread.handovers;
         const uint32_t seen = atomic_load(&e->thread.work);
-        const uint64_t rest_us = e->ends ? ANSWER_US : UINT64_MAX;
+        const uint64_t rest_us = e->thread.polling ? POLL_US : e->ends ? ANSWER_US : UINT64_MAX;
         e->thread.resting = true;
         hki_lock_give(&e->lock);
         hki_futex_wait(&e->thread.work, seen, rest_us);
         hki_lock_take(&e->lock);
         e->thread.resting = false;
         if (!e->ends || e->waiting_callers) continue;
+        if (e->thread.polling && hki_now_us() < e->check_us) continue;
         hki_engine_pump(e);
         hki_engine_check(e, hki_now_us());
     }

@@ -62,7 +62,10 @@ static void from_start_body(member *m)
     CHECK(m, running == HK_TIMEOUT);
 }
 
-static void queued_time_counts_by_default(void **state) { with_transport(2, "auto", from_call_body); }
+static void queued_time_counts_by_default(void **state)
+{
+    with_transport(2, "auto", from_call_body);
+}
 
 static void queued_time_can_be_excluded(void **state)
 {
@@ -88,7 +91,10 @@ static void restart_body(member *m)
     CHECK(m, before == HK_WAIT_EXPIRED && after == HK_TIMEOUT);
 }
 
-static void request_timeout_reaches_a_group(void **state) { with_transport(2, "auto", restart_body); }
+static void request_timeout_reaches_a_group(void **state)
+{
+    with_transport(2, "auto", restart_body);
+}
 
 static void arguments_body(member *m)
 {
