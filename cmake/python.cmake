@@ -11,4 +11,6 @@ foreach(t hocket hocket_command)
   target_link_options(${t} PRIVATE -s)
 endforeach()
 install(PROGRAMS $<TARGET_FILE:hocket> DESTINATION hocket/lib RENAME libhocket.so)
+# The native PyTorch backend is compiled against this header when it is first used.
+install(FILES include/hocket/hocket.h DESTINATION hocket/include/hocket)
 install(PROGRAMS $<TARGET_FILE:hocket_command> DESTINATION hocket/bin RENAME hocket)

@@ -25,7 +25,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from . import _clock, _compat, _errors, _exit, _uncaught
-from ._library import WAIT_EXPIRED, Frame, Library, library
+from ._library import FROM_START, WAIT_EXPIRED, Frame, Library, library
 
 SLICE_US = 200_000
 _UNUSED = ctypes.c_int()
@@ -62,6 +62,7 @@ class Handle:
         "pid",
         "spins",
         "lib",
+        "backend",
         "_run",
         "_wait_now",
         "_wait_free",
@@ -92,6 +93,7 @@ class Handle:
         self._pending: dict[Frame, Request] = {}
         self._to_poll: deque[Request] = deque()  # the order in which _sweep visits them
         self._lock = threading.Lock()
+        self.backend: Any = None  # native code that issues operations, with finish() and close()
         _handles.add(self)
 
     def error(self, status: int) -> _errors.Error:
@@ -291,6 +293,14 @@ class Handle:
                 queue.append(request)
             return
 
+    def set_timeout(self, seconds: float) -> None:
+        """Sets the timeout of later operations. That of a collective starts when it runs."""
+        if not self.at:
+            raise self.gone()
+        microseconds = max(int(min(seconds * 1e6, 2**64 - 1)), 1)
+        if status := self.lib.hold.hk_comm_set_timeout(self.at, microseconds, FROM_START):
+            raise self.error(status)
+
     def abort(self) -> None:
         """Ends every pending and later operation on all ranks with Aborted.
 
@@ -303,6 +313,8 @@ class Handle:
         """Waits up to ``seconds`` for all unfinished requests, first up to ``sends`` for those that
         send; their failures are left to those who hold them. True: none is left.
         """
+        if self.backend is not None:
+            return bool(self.backend.finish(seconds, sends))
         begin, pending = _clock.now(), list(self._pending.copy().values())
         for request in [r for r in pending if r.sends] + pending:
             limit = max(seconds, sends) if request.sends else seconds
@@ -331,7 +343,7 @@ class Handle:
                 return
             if last is not None:
                 last()
-            at, self.at = self.at, 0
+            at, self.at, self.backend = self.at, 0, None
             _handles.discard(self)
             _aside(lambda: self.lib.free.hk_comm_destroy(at))
 
@@ -354,6 +366,8 @@ class Handle:
 
         Each needs nothing but its turn with the interpreter to end or to become a request.
         """
+        if self.backend is not None:
+            return bool(self.backend.close())
         end = _clock.now() + 5.0
         while len(self._frames) < len(self._all_frames) and _clock.now() < end:
             time.sleep(0)

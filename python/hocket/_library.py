@@ -20,6 +20,7 @@ from pathlib import Path
 from . import _errors
 
 WAIT_EXPIRED = _errors.WaitExpired.status
+FROM_START = 1  # hk_timeout_from
 
 
 class Config(ctypes.Structure):
@@ -118,6 +119,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_comm_create_group": (_I, [_P, _P, _I, _I, _P]),
     "hk_comm_destroy": (_I, [_P]),
     "hk_comm_abort": (_I, [_P]),
+    "hk_comm_set_timeout": (_I, [_P, c_uint64, _I]),
     "hk_announce_exit": (None, []),
     "hk_comm_in_flight": (_I, [ctypes.c_void_p]),
     "hk_fail": (_I, [c_char_p]),

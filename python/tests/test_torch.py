@@ -118,6 +118,8 @@ def reductions(rank, ranks):
         lambda t: dist.send(t, (rank + 1) % ranks),
         dist.recv,
     ):
+        if backend.is_native:  # torch's dispatcher takes meta tensors, as it does for Gloo
+            call = lambda t: backend.allreduce([t])
         with pytest.raises(ValueError, match="on the CPU: pass t.cpu()"):
             call(elsewhere)
     i, v = torch.tensor([[rank, 5]]), torch.tensor([[1.0, 2.0], [float(rank), 1.0]])
@@ -178,7 +180,8 @@ def movement(rank, ranks):
             right, left = (rank + 1) % ranks, (rank - 1) % ranks
             got = lay(torch.zeros(shape, dtype=dtype))
             for call in (dist.isend, dist.irecv):
-                with pytest.raises(ValueError, match="does not fit"):
+                # Before the native backend is called, torch converts the tag.
+                with pytest.raises((ValueError, TypeError), match="does not fit|incompatible"):
                     call(mine, right, tag=1 << 32)
             works = [dist.isend(mine, right, tag=3), dist.irecv(got, left, tag=3)]
             for w in works:

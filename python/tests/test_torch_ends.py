@@ -61,7 +61,8 @@ def inside(rank, ranks, place):
 
         thread = threading.Thread(target=body)
         thread.start()
-        while not hocket.torch._memory.of(None, "a test")._handle._pending:
+        backend = hocket.torch._memory.of(None, "a test")
+        while not (backend if backend.is_native else backend._handle)._pending:
             time.sleep(0.001)
         begin = time.monotonic()
         dist.destroy_process_group()

@@ -162,6 +162,7 @@ def at_its_end(rank, ranks, place):
     """Ctrl-C in the very wait that sees the end of an operation: how it ended is not lost, and what
     is not contiguous gets its values.
     """
+    os.environ["HOCKET_TORCH_BACKEND"] = "python"  # whose bookkeeping Ctrl-C can interrupt
     start(rank, ranks, place)
     handle = dist.group.WORLD._handle
     for k in range(4):
@@ -193,6 +194,7 @@ def at_its_beginning(rank, ranks, place):
     """Ctrl-C just when something has been issued: it is known and keeps its memory; what was to
     start together is issued.
     """
+    os.environ["HOCKET_TORCH_BACKEND"] = "python"  # whose bookkeeping Ctrl-C can interrupt
     start(rank, ranks, place)
     handle = dist.group.WORLD._handle
 
@@ -275,7 +277,10 @@ def mixed(rank, ranks, place):
     start(rank, ranks, place, name="cpu:hocket,cuda:gloo")
     cpu = dist.group.WORLD._get_backend(torch.device("cpu"))
     beside = hocket.torch._group._Beside
-    assert isinstance(cpu, beside if beside is not None else hocket.torch._group.ProcessGroup)
+    if cpu.is_native:
+        assert dist.group.WORLD._get_backend(torch.device("cuda")).name() == "gloo"
+    else:
+        assert isinstance(cpu, beside if beside is not None else hocket.torch._group.ProcessGroup)
     x = torch.ones(5)
     dist.all_reduce(x)
     work = dist.all_reduce(x, async_op=True)

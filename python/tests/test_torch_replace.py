@@ -18,10 +18,9 @@ dist = pytest.importorskip("torch.distributed")
 
 import hocket  # noqa: E402
 import hocket.torch  # noqa: E402
-from hocket.torch._group import Group  # noqa: E402
+from hocket.torch._group import Group, backend_of  # noqa: E402
 
 HERE = Path(__file__).parent
-FINDS_PLUGINS = hasattr(dist.Backend, "_ensure_backend_registered")  # torch 2.14
 
 
 def begin(rank, ranks, place, backend):
@@ -48,9 +47,9 @@ def names(rank, ranks, place, backend):
     assert ours() and dist.get_backend() == (backend or "undefined")
     assert dist.is_gloo_available() and dist.is_backend_available("gloo")
     assert dist.Backend.default_device_backend_map["cpu"] == "gloo"
-    assert dist.group.WORLD._get_backend_name() == (
-        "gloo" if type(dist.group.WORLD) is not dist.ProcessGroup else "custom"
-    )
+    is_plain = type(dist.group.WORLD) is dist.ProcessGroup
+    is_named = backend_of(dist.group.WORLD).is_native or not is_plain
+    assert dist.group.WORLD._get_backend_name() == ("gloo" if is_named else "custom")
     assert summed() == [1.0, 3.0, 5.0]
     group = dist.new_group(backend="gloo")
     dist.monitored_barrier(group, timedelta(seconds=20))  # by name: not with "cpu:gloo"
@@ -59,7 +58,7 @@ def names(rank, ranks, place, backend):
     getattr(dist, "set_timeout", dist.distributed_c10d._set_pg_timeout)(
         timedelta(seconds=17), group
     )
-    assert group._timeout == timedelta(seconds=17)
+    assert backend_of(group)._timeout == timedelta(seconds=17)
     objects = [None] * ranks
     dist.all_gather_object(objects, {"rank": rank})
     assert objects == [{"rank": 0}, {"rank": 1}]
@@ -72,8 +71,6 @@ def names(rank, ranks, place, backend):
 def test_names(tmp_path, backend):
     if backend is None and torch.cuda.is_available():
         pytest.skip("torch takes nccl")
-    if "nccl" in str(backend) and (FINDS_PLUGINS or dist.is_nccl_available()):
-        pytest.skip("this torch makes nccl's group too, for which there is no GPU")
     run(2, tmp_path, names, backend)
 
 

@@ -111,6 +111,12 @@ static const hki_setting table[] = {
     {"HOCKET_REPLACE", CHOICE("off", "gloo"), .default_value = "off", .on = "gloo", .off = "off",
      .must_agree = true,
      .help = "PyTorch programs that ask for gloo, or for no backend, use hocket."},
+    {"HOCKET_TORCH_BACKEND", CHOICE("auto", "native", "python"), .default_value = "auto",
+     .help = "Implementation of the PyTorch backend. auto is native if every rank has it or can "
+             "compile it, and otherwise python, with a warning."},
+    {"HOCKET_TORCH_CACHE", TEXT("a folder"),
+     .help = "Where the native PyTorch backend is cached. Unset: share/hocket/torch in the Python "
+             "environment, hocket/torch in the user's cache, then a folder in TMPDIR."},
     {"HOCKET_LIBRARY", TEXT("a file name"),
      .help = "The library that the Python package loads instead of its own."},
     {"HOCKET_STATUS_FILE", TEXT("PID:FD:RANK"),

@@ -17,9 +17,11 @@ from typing import Any
 import torch.distributed as dist
 
 from ._compile import leave_alone
-from ._group import Options, create
+from ._create import create
+from ._group import Options, backend_of
 from ._local_sgd import LocalSGD
 from ._memory import empty, empty_like, register_, register_ddp_buckets, zeros
+from ._registry import register
 from ._replace import VARIABLE, install, original, replace
 from ._wire import WireState, wire_hook
 
@@ -41,8 +43,7 @@ __all__ = [
 
 
 def _register() -> None:
-    if "HOCKET" not in dist.Backend._plugins:
-        dist.Backend.register_backend("hocket", create, extended_api=True, devices=["cpu"])
+    register("hocket", create)
 
 
 def set_default() -> None:
@@ -62,7 +63,7 @@ def monitored_barrier(
     all that are missing, not just the first. Raises RuntimeError.
     """
     group = group if group is not None else dist.distributed_c10d._get_default_group()
-    group.monitored_barrier(timeout, wait_all_ranks)
+    (backend_of(group) or group).monitored_barrier(timeout, wait_all_ranks)
 
 
 leave_alone("hocket")

@@ -1,23 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The group as torch sees it, in two shapes, and how it comes to be.
+"""What the native and the Python backend share, and the two shapes of the Python one.
 
 A backend in Python is a ProcessGroup, which then is the group, whatever other devices were named
 beside; from torch 2.14 on it can be a Backend inside torch's own group instead. There C++ stands
 between the program and its Work, and knows neither is_completed nor source_rank of it. So it is a
 Backend only in a group that has other devices too.
-
-A group is made by hk_comm_create_group from the default group if that is hocket's, which takes no
-message and no order between groups; otherwise by an id through torch's store.
 """
 
 from __future__ import annotations
 
 import atexit
-import hashlib
+import ctypes
 import os
-import sys
 import weakref
 from collections import Counter
+from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any
 
@@ -25,13 +22,13 @@ import torch
 import torch.distributed as dist
 from torch._C import _distributed_c10d as _c10d
 
-from .. import _bootstrap, _identity
-from .._errors import BootFailed
+from .. import _library
 from .._handle import Handle
 from .._memory import Memory
-from . import _memory, _rendezvous, _work
+from . import _memory, _work
 from ._collectives import Collectives
-from ._errors import BY_STATUS, Invalid
+from ._errors import Invalid
+from ._tensors import NUMBERS, OPS, SUM
 
 CLOSE_SECONDS = 0.5  # how long shutdown() waits for unfinished operations before it aborts them
 SEND_SECONDS = 10.0  # the same for messages to others, who may be late but count on them
@@ -56,55 +53,36 @@ class Options:
         self._timeout: timedelta | None = None
 
 
-class Group(Collectives):
-    """Life and properties, common to both shapes."""
+class Group:
+    """Life and properties, common to all backends."""
 
-    def _settle(self, o: Any, joined: Joined, limit: timedelta | None, called: str) -> None:
+    is_native = False
+    _timeout: timedelta
+
+    def _settle(self, o: Any, joined: Joined, called: str) -> None:
         """``called``: the backend's name as Python hears it."""
-        handle, self._rendezvous_name = joined
-        self._begin(handle, limit)
-        self._title = self._called = called
+        self._handle, self._rendezvous_name = joined
+        self._rank, self._size = self._handle.rank, self._handle.ranks
+        self._called = called
         self._pid = os.getpid()
-        self._name, self._desc = str(o.group_id), "undefined"
-        self._store, self._timeout = o.store, o.timeout
-        self.memory = Memory(handle)
+        self._key, self._store = str(o.group_id), o.store
+        self._buckets: Any = None
+        self.memory = Memory(self._handle)
         _groups.add(self)
-
-    def getBackendName(self) -> str:
-        """For C++, which takes a group that says gloo for one of gloo's class."""
-        return "hocket"
 
     def name(self) -> str:
         return self._called
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:
-        """In gloo's place it passes for one of gloo's class: torch asks before it sets a limit."""
-        gloo = getattr(dist, "ProcessGroupGloo", type(self))
-        return gloo if self._called == "gloo" else type(self)
+        """It passes for one of gloo's class: torch 2.13 asks before it sets a timeout."""
+        return getattr(dist, "ProcessGroupGloo", type(self))
 
-    def rank(self) -> int:
-        return self._rank
-
-    def size(self) -> int:
-        return self._size
-
-    getRank, getSize = rank, size
-
-    def set_timeout(self, timeout: timedelta) -> None:
-        """The limit of each later operation that has none of its own."""
-        self._timeout = timeout
-        self._set_limit(timeout)
-
-    _set_default_timeout = setTimeout = set_timeout
+    def get_backend(self, device: Any) -> Group:
+        return self
 
     def get_group_store(self) -> Any:
         return self._store
-
-    def abort(self) -> None:
-        """Ends what is under way, on all ranks, with Aborted. From any thread; never blocks."""
-        if os.getpid() == self._pid:
-            self._handle.abort()
 
     def shutdown(self) -> None:
         """Waits for what is under way, at most CLOSE_SECONDS, for sends SEND_SECONDS, and frees.
@@ -143,10 +121,84 @@ class Group(Collectives):
             limit = timedelta(seconds=limit)
         limit = self._timeout if limit is None or limit.days < 0 else limit
         # The store may still have the keys of an earlier group of this name.
-        place = f"{self._rendezvous_name}/{self._name}"
+        place = f"{self._rendezvous_name}/{self._key}"
         _barriers[place] += 1
         name = f"{place}/{_barriers[place]}"
         barrier(self._store, self._rank, self._size, name, limit, wait_all_ranks)
+
+    def __repr__(self) -> str:
+        return f"<hocket group '{self._key}': rank {self._rank} of {self._size}>"
+
+
+_groups: weakref.WeakSet[Group] = weakref.WeakSet()
+_barriers: Counter[str] = Counter()  # monitored ones, by rendezvous and name of the group
+
+
+def backend_of(group: Any) -> Group | None:
+    """Returns hocket's backend of one of torch's process groups, if it has one."""
+    try:
+        backend = group._get_backend(torch.device("cpu"))
+    except RuntimeError:  # it has none for the CPU
+        return None
+    backend = getattr(backend, "wrapped_pg", backend)  # under TORCH_DISTRIBUTED_DEBUG=DETAIL
+    return backend if isinstance(backend, Group) else None
+
+
+@atexit.register
+def _leave() -> None:
+    for group in list(_groups):
+        if group._pid == os.getpid():
+            group._handle.destroy(EXIT_SECONDS)
+    _work.stop()
+
+
+class PythonGroup(Group, Collectives):
+    """The Python backend, common to both shapes."""
+
+    def _settle(self, o: Any, joined: Joined, called: str) -> None:
+        super()._settle(o, joined, called)
+        self._begin(self._handle, None)
+        self._title, self._name, self._desc = called, self._key, "undefined"
+        self.set_timeout(o.timeout)
+
+    def getBackendName(self) -> str:
+        """For C++, which takes a group that says gloo for one of gloo's class."""
+        return "hocket"
+
+    def rank(self) -> int:
+        return self._rank
+
+    def size(self) -> int:
+        return self._size
+
+    getRank, getSize = rank, size
+
+    def set_timeout(self, timeout: timedelta) -> None:
+        """The limit of each later operation that has none of its own."""
+        self._timeout = timeout
+        self._handle.set_timeout(timeout.total_seconds())
+
+    _set_default_timeout = setTimeout = set_timeout
+
+    def abort(self) -> None:
+        """Ends what is under way, on all ranks, with Aborted. From any thread; never blocks."""
+        if os.getpid() == self._pid:
+            self._handle.abort()
+
+    def all_reduce_encoded(
+        self, parts: Sequence[tuple[torch.Tensor, str, torch.Tensor]], result: torch.Tensor
+    ) -> Any:
+        """Sums each (tensor, wire format, residual) in place, behind one Work."""
+        calls, keep = [], []
+        for t, wire, residual in parts:
+            options = _library.Options(ctypes.sizeof(_library.Options))
+            options.wire = wire.encode()
+            options.residual = residual.data_ptr() or None
+            at = t.data_ptr()
+            call = (self._all_reduce, at, at, t.numel(), NUMBERS[t.dtype], OPS[SUM])
+            calls.append((*call, ctypes.addressof(options)))
+            keep.append((t, residual, options))
+        return self._together(None, calls, keep, [], [result], [result], "hk_all_reduce")
 
     def _set_sequence_number_for_group(self) -> None:
         self._count = 0
@@ -160,23 +212,8 @@ class Group(Collectives):
     def _enable_collectives_timing(self) -> None:
         return None
 
-    def __repr__(self) -> str:
-        return f"<hocket group '{self._name}': rank {self._rank} of {self._size}>"
 
-
-_groups: weakref.WeakSet[Group] = weakref.WeakSet()
-_barriers: Counter[str] = Counter()  # monitored ones, by rendezvous and name of the group
-
-
-@atexit.register
-def _leave() -> None:
-    for group in list(_groups):
-        if group._pid == os.getpid():
-            group._handle.destroy(EXIT_SECONDS)
-    _work.stop()
-
-
-class ProcessGroup(Group, _c10d.ProcessGroup):
+class ProcessGroup(PythonGroup, _c10d.ProcessGroup):
     """The shape of a group for the CPU alone, and of every group until torch 2.13."""
 
     bound_device_id = None
@@ -185,9 +222,9 @@ class ProcessGroup(Group, _c10d.ProcessGroup):
     ) = False
     supports_coalescing = True
 
-    def __init__(self, o: Any, joined: Joined, limit: timedelta | None, called: str) -> None:
+    def __init__(self, o: Any, joined: Joined, called: str) -> None:
         _c10d.ProcessGroup.__init__(self, o.group_rank, o.group_size)
-        self._settle(o, joined, limit, called)
+        self._settle(o, joined, called)
 
     def getGroupName(self) -> str:
         return self._name
@@ -218,8 +255,6 @@ class ProcessGroup(Group, _c10d.ProcessGroup):
     def _get_backend(self, device: Any) -> ProcessGroup:
         return self
 
-    get_backend = _get_backend
-
     def _get_backend_name(self) -> str:
         return self._called
 
@@ -239,114 +274,18 @@ def _takes_backends() -> bool:
 _Beside: Any = None
 if _takes_backends():
 
-    class Backend(Group, _c10d.Backend):
+    class Backend(PythonGroup, _c10d.Backend):
         """The shape in a group that has other devices too."""
 
         supports_splitting = supports_time_estimate = supports_shrinking = False
         supports_coalescing = True
 
-        def __init__(self, o: Any, joined: Joined, limit: timedelta | None, called: str) -> None:
+        def __init__(self, o: Any, joined: Joined, called: str) -> None:
             _c10d.Backend.__init__(self, o.group_rank, o.group_size)
-            self._settle(o, joined, limit, called)
+            self._settle(o, joined, called)
 
         @property
         def options(self) -> Any:
             return _c10d.Backend.Options("hocket", self._timeout)
 
     _Beside = Backend
-
-
-def backends() -> dict[str, str]:
-    """By device, of the group that torch is making.
-
-    It tells its plugins nothing of them, so its own variable is asked.
-    """
-    frame: Any = sys._getframe(1)
-    while frame is not None and "backend_config" not in frame.f_locals:
-        frame = frame.f_back
-    return frame.f_locals["backend_config"].get_device_backend_map() if frame is not None else {}
-
-
-# ---- Making one
-
-_world: weakref.ref[Group] | None = None
-
-
-def _parent(members: list[int]) -> Group | None:
-    """The default group, if it is hocket's and usable and has all of these ranks."""
-    group = _world() if _world is not None else None
-    if (
-        not members
-        or group is None
-        or not group._handle.at
-        or group._pid != os.getpid()
-        or not dist.is_initialized()
-    ):
-        return None
-    return group if max(members) < group._size and group._rank == members_rank() else None
-
-
-def members_rank() -> int:
-    """This process's rank in torch's default group."""
-    return int(dist.distributed_c10d._get_default_group().rank())
-
-
-def create(o: Any, pg_options: Any = None, called: str = "hocket") -> Any:
-    """What torch calls on the members of a new group.
-
-    Raises BootFailed, naming who is missing; Invalid.
-    """
-    global _world
-    members = list(o.global_ranks_in_group)
-    mixed = _Beside is not None and len(set(backends().values())) > 1
-    shape: Any = _Beside if mixed else ProcessGroup
-    parent = _parent(members)
-    if parent is not None and pg_options is None:
-        limit = o.timeout if o.timeout != parent._timeout else None
-        return shape(o, _derived(parent, members), limit, called)
-    group = shape(o, _join(o, pg_options), None, called)
-    if not members:
-        _world = weakref.ref(group)
-    return group
-
-
-def _derived(parent: Group, members: list[int]) -> Joined:
-    """Without the store."""
-    # No tag: groups of the same ranks are told apart by how many there were before. torch's names
-    # would not do, since those of groups made with use_local_synchronization depend on what else
-    # this process has made.
-    return parent._handle.group(members), parent._rendezvous_name
-
-
-def _join(o: Any, pg_options: Any) -> Joined:
-    """By an id of rank 0's, through the store."""
-    seconds = o.timeout.total_seconds()
-    given = pg_options if isinstance(pg_options, Options) else Options()
-    settings = _bootstrap.config(
-        seconds,
-        seconds,
-        given.transport,
-        given.algorithm,
-        given.determinism,
-        given.wire,
-        given.heartbeat_timeout,
-    )
-    made = _bootstrap.create_id() if o.group_rank == 0 else b""
-    if o.global_ranks_in_group and dist.is_initialized():
-        identity = _identity.read(dist.get_rank(), dist.get_world_size())
-    else:
-        identity = _identity.read(o.group_rank, o.group_size)
-
-    def meet(at: int) -> int:
-        nonlocal made
-        made = made or _rendezvous.ask(o.store, o.group_rank, o.timeout, identity)
-        return _bootstrap.create_at(at, o.group_rank, o.group_size, made, settings)
-
-    answers = _rendezvous.Answers(o.store, o.group_size, made, identity)
-    try:
-        handle = _bootstrap.meet(meet, BY_STATUS, answers if made else lambda: 0.2)
-    except BootFailed as error:
-        if answers.refused:
-            raise type(error)(f"{error}. Refused: {answers.refused}") from None
-        raise
-    return handle, hashlib.blake2b(made, digest_size=8).hexdigest()

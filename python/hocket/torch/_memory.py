@@ -26,9 +26,11 @@ WORTH_BYTES = 16384  # of less, operations copy anyway
 
 def of(group: Any, what: str) -> Any:
     """hocket's group behind a torch.distributed one, None meaning the default."""
+    from ._group import backend_of
+
     group = group if group is not None else dist.distributed_c10d._get_default_group()
-    ours = group._get_backend(torch.device("cpu"))
-    if not hasattr(ours, "memory"):
+    ours = backend_of(group)
+    if ours is None:
         raise Invalid(f"{what}: the group's backend is {dist.get_backend(group)}, not hocket")
     return ours
 

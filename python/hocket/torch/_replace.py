@@ -4,8 +4,8 @@
 To Python the group is called gloo, since programs compare the name. C++ hears hocket: DDP treats a
 group that says gloo there as an object of gloo's own class.
 
-From torch 2.14 on gloo is a plugin like all others, and is exchanged for ours. Before, torch asks a
-BackendConfig which backend serves a device; ours answers with a plugin that stands in for gloo.
+torch asks a BackendConfig which backend serves a device; ours answers with a plugin that stands in
+for gloo.
 """
 
 from __future__ import annotations
@@ -20,11 +20,12 @@ import torch
 import torch.distributed as dist
 
 from .. import _values
-from . import _group
+from ._create import create, is_idle_nccl
 from ._errors import Invalid
+from ._registry import register
 
 VARIABLE = "HOCKET_REPLACE"
-_STAND_IN = "hocket-as-gloo"  # the plugin's name until torch 2.13
+_STAND_IN = "hocket-as-gloo"  # the plugin's name
 _c10d: Any = dist.distributed_c10d
 _original = False  # inside original()
 _installed = False
@@ -80,22 +81,12 @@ def install() -> None:
     if _installed:
         return
     _installed = True
-    backend: Any = dist.Backend
-    if hasattr(backend, "_ensure_backend_registered"):
-        backend._ensure_backend_registered("gloo")
-        gloo = backend._plugins["GLOO"].creator_fn
-
-        def create(o: Any, options: Any) -> Any:
-            return _create(o, options) if _wanted(_group.backends()) else gloo(o, options)
-
-        backend._plugins["GLOO"] = backend._BackendPlugin(create, True)
-    else:
-        backend.register_backend(_STAND_IN, _create, extended_api=True, devices=["cpu"])
-        _c10d.BackendConfig = _Config
+    register(_STAND_IN, _create)
+    _c10d.BackendConfig = _Config
 
 
 def _create(o: Any, options: Any) -> Any:
-    group = _group.create(o, options, "gloo")
+    group = create(o, options, "gloo")
     if o.group_rank == 0 and not o.global_ranks_in_group:
         _say(f"hocket is in gloo's place for {o.group_size} ranks ({VARIABLE}=gloo)")
     return group
@@ -112,10 +103,13 @@ def _say(text: str) -> None:
 
 
 class _Config(_c10d.BackendConfig):  # type: ignore[misc]
-    """Which backend serves which device, until torch 2.13."""
+    """Which backend serves which device."""
 
     def get_device_backend_map(self) -> Any:
         backends = super().get_device_backend_map()
-        # With a GPU our group would be that of all devices: see _group.
-        mixed = len(set(backends.values())) > 1 and torch.cuda.is_available()
-        return {**backends, "cpu": _STAND_IN} if _wanted(backends) and not mixed else backends
+        if not _wanted(backends):
+            return backends
+        # Gloo keeps the GPUs that it would have served. Without any, no Gloo group is created.
+        if torch.cuda.is_available():
+            return {**backends, "cpu": _STAND_IN}
+        return {d: _STAND_IN if b == "gloo" or is_idle_nccl(b) else b for d, b in backends.items()}

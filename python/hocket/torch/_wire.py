@@ -13,22 +13,20 @@ after a step with a non-finite gradient, and that of a parameter which no rank h
 
 # Without `from __future__ import annotations`: DDP compares the types of a hook with its own.
 
-import ctypes
 import math
 import warnings
+from collections.abc import Callable
 from typing import Any
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from .._library import Options
 from .._state_version import check_version
 from .._values import wire_name
 from . import _memory
 from ._errors import Invalid
 from ._saved_group import resolve_group, save_group
-from ._tensors import NUMBERS, OPS, SUM
 from ._usage import Usage
 from ._wire_state_dict import WireStateDict, rank_key, residuals
 
@@ -215,12 +213,15 @@ def wire_hook(state: WireState, bucket: dist.GradBucket) -> torch.futures.Future
     buffer = bucket.buffer()
     name = wire_name(state.wire)
     if buffer.is_sparse or name in SHORTENED.get(buffer.dtype, (name,)):
-        work = group.allreduce([buffer.div_(group.size())])
+        work, put_back = group.allreduce([buffer.div_(group.size())]), None
     else:
-        work = _reduce(group, state, state._bucket(bucket.index(), bucket.parameters()), buffer)
+        known = state._bucket(bucket.index(), bucket.parameters())
+        work, put_back = _reduce(group, state, known, buffer)
 
     def result(done: Any) -> Tensor:
         reduced = done.value()[0]
+        if put_back is not None:
+            put_back()
         if state.feedback and not _is_finite(reduced):
             state._overflow = True
         return reduced
@@ -228,8 +229,10 @@ def wire_hook(state: WireState, bucket: dist.GradBucket) -> torch.futures.Future
     return work.get_future().then(result)
 
 
-def _reduce(group: Any, state: WireState, bucket: _Bucket, buffer: Tensor) -> Any:
-    """Averages the buffer over all ranks, in place."""
+def _reduce(
+    group: Any, state: WireState, bucket: _Bucket, buffer: Tensor
+) -> tuple[Any, Callable[[], None]]:
+    """Averages the buffer over all ranks, in place. Returns the Work, and what to call after it."""
     small = bucket.small
     tracked = bucket.large if state.feedback else []
     used = [state._usage[p].take(buffer[part]) for p, part in tracked]
@@ -242,17 +245,7 @@ def _reduce(group: Any, state: WireState, bucket: _Bucket, buffer: Tensor) -> An
     # The uncompressed reduction also counts the ranks that have used each large parameter.
     flags = torch.tensor(used, dtype=buffer.dtype, device="cpu")
     exact = torch.cat([buffer.index_select(0, small), flags])
-    calls = []
-    keep = []
-
-    def add(t: Tensor, wire: str, residual: Tensor) -> None:
-        options = Options(ctypes.sizeof(Options), group._standing_us)
-        options.wire = wire.encode()
-        options.residual = residual.data_ptr() or None
-        at = t.data_ptr()
-        call = (group._all_reduce, at, at, t.numel(), NUMBERS[t.dtype], OPS[SUM])
-        calls.append((*call, ctypes.addressof(options)))
-        keep.append((t, residual, options))
+    parts = []
 
     def put_back() -> None:
         buffer.index_copy_(0, small, exact[: len(small)])
@@ -266,7 +259,7 @@ def _reduce(group: Any, state: WireState, bucket: _Bucket, buffer: Tensor) -> An
         if group._buckets is not None:
             group._buckets.see(buffer)
         buffer.index_fill_(0, small, 0)
-        add(buffer, state.wire, bucket.residual)
+        parts.append((buffer, state.wire, bucket.residual))
     if len(exact):
-        add(exact, "off", _nothing(torch.float32))
-    return group._together(None, calls, keep, [put_back], [buffer], [buffer], "hk_all_reduce")
+        parts.append((exact, "off", _nothing(torch.float32)))
+    return group.all_reduce_encoded(parts, buffer), put_back

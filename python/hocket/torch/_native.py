@@ -1,0 +1,178 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The native backend: a c10d::Backend in C++ (native/), with its rare calls in Python.
+
+Import it only after the extension has been built.
+"""
+
+from __future__ import annotations
+
+import atexit
+import math
+import sys
+import threading
+from collections.abc import Sequence
+from datetime import timedelta
+from types import SimpleNamespace
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch._C._distributed_c10d import AllgatherOptions
+
+from .. import _compat, _errors
+from . import _build, _create, _flight_recorder, _group, _process_group, _sparse
+from ._collectives import _block
+from ._errors import BY_STATUS, Invalid
+from ._group import Group, Joined
+
+extension: Any = _build.load_cached()
+# C++ calls the methods of these objects, so they must live as long as it refers to them.
+_backends: set[NativeBackend] = set()
+
+
+def exception(status: int, message: bytes) -> _errors.Error:
+    """Returns the Python exception for a C++ one."""
+    return _compat.exception(BY_STATUS, status, message.decode(errors="replace"))
+
+
+def _release_unused() -> None:
+    _backends.difference_update([b for b in _backends if not b._handle.at and b._references == 1])
+
+
+class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
+    """The CPU backend inside one of torch's own process groups."""
+
+    is_native = True
+
+    def __init__(self, o: Any, joined: Joined, called: str) -> None:
+        handle = joined[0]
+        extension.Backend.__init__(self, handle.at, handle.spins, called, o.timeout)
+        self._settle(o, joined, called)
+        self._global_ranks = list(o.global_ranks_in_group) or list(range(handle.ranks))
+        self._local = threading.local()
+        self._collective_seconds = 0.0
+        handle.backend = self
+        _release_unused()
+        _backends.add(self)
+        _flight_recorder.add_group(self)
+
+    # ---- For Handle.destroy
+
+    def finish(self, seconds: float, send_seconds: float) -> bool:
+        return bool(self._finish(seconds, send_seconds, self._collective_seconds))
+
+    def close(self) -> bool:
+        return bool(self._close())
+
+    def shutdown(self) -> None:
+        """In Gloo's place, first waits for collectives as Gloo does, unless an exception is being
+        handled.
+        """
+        if self._called == "gloo" and sys.exc_info()[1] is None:
+            self._collective_seconds = math.inf
+        try:
+            super().shutdown()
+        finally:
+            self._collective_seconds = 0.0
+        _release_unused()
+
+    # ---- Memory and compression
+
+    def watch_buckets(self) -> None:
+        super().watch_buckets()
+        self._watch_buckets()
+
+    def _watch_bucket(self, tensor: Tensor) -> None:
+        if tensor.is_cpu and tensor.layout is torch.strided:
+            self._buckets.see(tensor)
+
+    def all_reduce_encoded(
+        self, parts: Sequence[tuple[Tensor, str, Tensor]], result: Tensor
+    ) -> Any:
+        return self._allreduce_encoded(parts, result)
+
+    # ---- Sparse tensors
+
+    def all_gather_single(self, output: Tensor, tensor: Tensor, opts: Any = None) -> Any:
+        return self._allgather_base(output, tensor, opts or AllgatherOptions())
+
+    def _allreduce_sparse(self, tensors: list[Tensor], options: Any) -> None:
+        with torch.no_grad():
+            total = sum(tensors[1:], tensors[0])
+            _sparse.all_reduce(self, total, options)
+            for tensor in tensors if len(tensors) > 1 else ():
+                tensor.copy_(total)
+
+    # ---- Groups from this one
+
+    def _split(self, store: Any, ranks: list[int], options: Any) -> NativeBackend | None:
+        if not all(0 <= rank < self._size for rank in ranks):
+            raise Invalid(
+                f"rank {self._rank}: split_group: ranks {ranks}: use 0 to {self._size - 1}"
+            )
+        if self._rank not in ranks:
+            return None
+        o = _describe(store, options, ranks.index(self._rank), len(ranks))
+        o.global_ranks_in_group = [self._global_ranks[rank] for rank in ranks]
+        return NativeBackend(o, (self._handle.group(ranks), self._rendezvous_name), self._called)
+
+    def _merge(self, store: Any, options: Any, rank: int, size: int) -> NativeBackend:
+        o = _describe(store, options, rank, size)
+        joined, is_native = _create.connect(o, None, self._called)
+        if not is_native:
+            joined[0].destroy(0.0)
+            raise Invalid(f"rank {rank}: merge_remote_group: all ranks need the native backend")
+        return NativeBackend(o, joined, self._called)
+
+    # ---- Coalescing. Operations start at once, but their Works do not wait.
+
+    def _is_coalescing(self) -> bool:
+        """After an exception, torch's ``with`` block ends without calling end_coalescing."""
+        if getattr(self._local, "works", None) is None:
+            return False
+        if self._local.block is not None and self._local.block.gi_frame is None:
+            self._stop_coalescing()
+            return False
+        return True
+
+    def _stop_coalescing(self) -> None:
+        self._local.works = self._local.block = None
+        self._count_coalescing(-1)
+
+    def _coalesce(self, work: Any) -> None:
+        self._local.works.append(work)
+
+    def start_coalescing(self, device: Any = None) -> None:
+        if not self._is_coalescing():
+            self._count_coalescing(1)
+        self._local.works, self._local.block = [], _block(sys._getframe().f_back)
+
+    def end_coalescing(self, device: Any = None) -> Any:
+        if not self._is_coalescing():
+            raise Invalid(f"rank {self._rank}: end_coalescing without start_coalescing")
+        works = self._local.works
+        self._stop_coalescing()
+        return self._join(works, [tensor for work in works for tensor in work.result()])
+
+
+def _describe(store: Any, options: Any, rank: int, size: int) -> SimpleNamespace:
+    """Returns the equivalent of what torch passes for a new group."""
+    timeout: timedelta = options._timeout
+    return SimpleNamespace(
+        store=store,
+        timeout=timeout,
+        group_id=options.group_name,
+        group_rank=rank,
+        group_size=size,
+        global_ranks_in_group=[],
+    )
+
+
+@atexit.register
+def _stop_threads() -> None:
+    _group._leave()
+    extension.stop_future_threads(_group.EXIT_SECONDS)
+
+
+_flight_recorder.install(extension)
+_process_group.install()

@@ -1,0 +1,69 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Lets torch's ProcessGroup answer for a native backend inside it.
+
+torch derives a group's name from a fixed list of types, in which hocket is "custom", and programs
+compare that name. Release 0.2 also offered some methods of the backend on the group itself. Groups
+of other backends behave as before.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import torch.distributed as dist
+
+from ._group import backend_of
+
+# torch's method -> the backend's, used where the group's type is "custom"
+_OVERRIDDEN = {
+    "name": "name",
+    "_get_backend_name": "name",
+    "_get_sequence_number_for_group": "_get_sequence_number_for_group",
+    "_set_sequence_number_for_group": "_set_sequence_number_for_group",
+}
+_ADDED = (
+    "allocate_tensor",
+    "end_coalescing",
+    "get_backend",
+    "memory",
+    "start_coalescing",
+    "supports_coalescing",
+    "supports_splitting",
+    "supports_tensor_alloc",
+    "watch_buckets",
+    "_set_default_timeout",
+)
+_type_name = dist.ProcessGroup._get_backend_name
+
+
+def _overridden(original: Callable[[Any], Any], name: str) -> Callable[[Any], Any]:
+    def method(group: Any) -> Any:
+        backend = backend_of(group) if _type_name(group) == "custom" else None
+        return original(group) if backend is None else getattr(backend, name)()
+
+    return method
+
+
+class _Added:
+    """An attribute that only groups with a hocket backend have."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __get__(self, group: Any, owner: type | None = None) -> Any:
+        if group is None:
+            return self
+        backend = backend_of(group)
+        if backend is None or backend is group:
+            raise AttributeError(f"{type(group).__name__!r} object has no attribute {self._name!r}")
+        return getattr(backend, self._name)
+
+
+def install() -> None:
+    """Call it once, with the first native backend."""
+    for name, own in _OVERRIDDEN.items():
+        setattr(dist.ProcessGroup, name, _overridden(getattr(dist.ProcessGroup, name), own))
+    for name in _ADDED:
+        if not hasattr(dist.ProcessGroup, name):
+            setattr(dist.ProcessGroup, name, _Added(name))

@@ -1,0 +1,32 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Registers backends with torch.distributed, without changing anything for other backends."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import torch.distributed as dist
+
+_registered: set[str] = set()
+
+
+class _Plugins(dict[str, Any]):
+    """torch's table of backends, whose keys() leaves out hocket's.
+
+    Up to 2.13, torch gives a group such as "cpu:gloo" its default backend only if keys() is empty.
+    """
+
+    def keys(self) -> Any:
+        return {name: None for name in self if name not in _registered}.keys()
+
+
+def register(name: str, create: Callable[..., Any]) -> None:
+    """Registers a CPU backend, once."""
+    backend = dist.Backend
+    if name.upper() in backend._plugins:
+        return
+    if not _registered and not hasattr(backend, "_ensure_backend_registered"):
+        backend._plugins = _Plugins(backend._plugins)
+    _registered.add(name.upper())
+    backend.register_backend(name, create, extended_api=True, devices=["cpu"])

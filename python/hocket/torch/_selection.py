@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Chooses the native or the Python backend, the same one on all ranks of a group.
+
+It runs on the new communicator, after the bootstrap. So a build counts toward no timeout, and a
+rank that dies during one is still reported.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import logging
+import os
+from typing import Any
+
+from .. import _values
+from .._handle import Handle
+from .._library import Options
+from .._tables import CODES
+from . import _build
+from ._errors import Invalid, Unsupported
+
+VARIABLE = "HOCKET_TORCH_BACKEND"
+_CHOICES = ("auto", "native", "python")
+_FACTS = (*_CHOICES, "unbuilt", "unavailable")
+_NO_TIMEOUT = 2**64 - 1
+_failure = ""  # why this process has no native backend; it does not try twice
+_warned = False
+
+
+def requested() -> str:
+    """Returns this process's choice. Raises Invalid for an unknown one."""
+    choice = _values.choice(VARIABLE)
+    if choice is None:
+        raise Invalid(f"{VARIABLE}={os.environ[VARIABLE]}: use {', '.join(_CHOICES)}, or unset it")
+    return choice
+
+
+def _first_ranks(handle: Handle, facts: set[str], timeout_us: int = 0) -> dict[str, int]:
+    """Collective. Returns, for each fact that holds on some rank, the lowest such rank.
+
+    It uses sends and receives in a binary tree, so that the program's first collective is number 1.
+    """
+    array = ctypes.c_int32 * len(_FACTS)
+    first = array(*(handle.rank if fact in facts else handle.ranks for fact in _FACTS))
+    options = Options(ctypes.sizeof(Options), timeout_us)
+
+    def transfer(function: Any, data: Any, peer: int) -> None:
+        arguments = ctypes.addressof(data), len(data), CODES["i32"], peer
+        handle.call(function, *arguments, options=ctypes.addressof(options), keep=data)
+
+    send, recv = handle.lib.hold.hk_send, handle.lib.hold.hk_recv
+    children = range(2 * handle.rank + 1, min(2 * handle.rank + 3, handle.ranks))
+    for child in children:
+        transfer(recv, theirs := array(), child)
+        first = array(*map(min, first, theirs))
+    if handle.rank:
+        transfer(send, first, (handle.rank - 1) // 2)
+        transfer(recv, first, (handle.rank - 1) // 2)
+    for child in children:
+        transfer(send, first, child)
+    return {fact: rank for fact, rank in zip(_FACTS, first) if rank < handle.ranks}
+
+
+def _state(*, build: bool) -> str:
+    global _failure
+    if _failure:
+        return "unavailable"
+    try:
+        if _build.load_cached() or (build and _build.build()):
+            return "ready"
+        _build.check_prerequisites()
+        return "unbuilt"
+    except _build.BuildError as error:
+        _failure = str(error)
+        return "unavailable"
+
+
+def _warn_once(text: str) -> None:
+    global _warned
+    if not _warned:
+        logging.getLogger("hocket").warning("hocket: %s", text)
+    _warned = True
+
+
+def use_native(handle: Handle) -> bool:
+    """Collective. Builds the native backend if all ranks want it and can.
+
+    Raises on all ranks if it is required but unavailable, or if ranks require different backends.
+    """
+    choice = requested()
+    first = _first_ranks(handle, {choice} if choice == "python" else {choice, _state(build=False)})
+    if "native" in first and "python" in first:
+        raise Invalid(
+            f"rank {handle.rank}: {VARIABLE} is native on rank {first['native']} and python on "
+            f"rank {first['python']}: give all ranks the same value"
+        )
+    if "python" in first:
+        if handle.rank == first.get("auto"):
+            _warn_once(
+                f"all ranks use the Python backend, because rank {first['python']} has "
+                f"{VARIABLE}=python"
+            )
+        return False
+    if "unbuilt" in first and "unavailable" not in first:
+        first.update(_first_ranks(handle, {_state(build=True)}, _NO_TIMEOUT))
+    if "unavailable" not in first:
+        return True
+    rank = first["unavailable"]
+    if "native" in first:
+        cause = f"this rank: {_failure}" if _failure else f"rank {rank}, whose error says why"
+        raise Unsupported(
+            f"rank {handle.rank}: {VARIABLE}=native, but it is unavailable on {cause}"
+        )
+    if handle.rank == rank:
+        _warn_once(
+            f"all ranks use the slower Python backend, because rank {rank} has no native one: "
+            f"{_failure}. {VARIABLE}=python turns this warning off"
+        )
+    return False

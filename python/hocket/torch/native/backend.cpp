@@ -1,0 +1,134 @@
+// SPDX-License-Identifier: Apache-2.0
+// A Backend's settings, its barrier, and send and receive.
+#include "backend.h"
+
+#include "operation.h"
+#include "types.h"
+
+namespace hocket {
+namespace {
+
+std::atomic<int64_t> backends_created{0};
+
+hk_options untimed(int tag)
+{
+    hk_options options = HK_OPTIONS_INIT;
+    options.timeout_us = UINT64_MAX; // until Work::wait
+    options.tag = tag;
+    return options;
+}
+
+} // namespace
+
+uint64_t to_timeout_us(std::chrono::milliseconds timeout)
+{
+    return std::clamp<int64_t>(timeout.count(), 1, INT64_MAX / 1000) * 1000;
+}
+
+Backend::Backend(hk_comm *comm, bool has_own_cpu, std::string name,
+                 std::chrono::milliseconds timeout)
+    : c10d::Backend(hk_comm_rank(comm), hk_comm_ranks(comm)),
+      communicator(std::make_shared<Communicator>(comm, has_own_cpu)), name(std::move(name)),
+      number(backends_created++)
+{
+    Backend::setTimeout(timeout);
+}
+
+std::chrono::milliseconds Backend::timeout() const
+{
+    return std::chrono::milliseconds(communicator->timeout_us / 1000);
+}
+
+void Backend::setTimeout(std::chrono::milliseconds timeout)
+{
+    const Communicator::Use use(*communicator);
+    communicator->timeout_us = to_timeout_us(timeout);
+    hk_comm_set_timeout(communicator->comm, communicator->timeout_us, HK_FROM_START);
+}
+
+// Returns a copy, because ProcessGroup::splitGroup overwrites it.
+c10::intrusive_ptr<c10d::Backend::Options> Backend::getBackendOptions()
+{
+    auto options = c10::make_intrusive<Options>(name, timeout());
+    options->group_name = getGroupUid();
+    options->group_desc = getGroupDesc();
+    return options;
+}
+
+void Backend::waitForPendingWorks()
+{
+    communicator->finish(std::chrono::duration<double>(timeout()).count(), 0, 0);
+}
+
+void Backend::abort()
+{
+    try {
+        const Communicator::Use use(*communicator);
+        hk_comm_abort(communicator->comm);
+    } catch (const Error &) { // destroyed, or inherited through fork()
+    }
+}
+
+BaseWorkPtr Backend::join(std::vector<WorkPtr> works, Tensors outputs)
+{
+    communicator->check_process();
+    auto work = c10::make_intrusive<Work>(communicator, c10d::OpType::COALESCED,
+                                          std::move(outputs));
+    work->predecessors = std::move(works);
+    work->start();
+    return work;
+}
+
+// As in Gloo, it completes the collectives that were issued before it.
+BaseWorkPtr Backend::barrier(const c10d::BarrierOptions &options)
+{
+    communicator->check_process();
+    Operation op(*this, "barrier", c10d::OpType::BARRIER, {}, {}, options);
+    for (WorkPtr &earlier : communicator->pending())
+        if (!earlier->is_point_to_point() && earlier->retrieveOpType() != c10d::OpType::COALESCED)
+            op.work().predecessors.push_back(std::move(earlier));
+    return op.issue({.operation = HK_BARRIER});
+}
+
+BaseWorkPtr Backend::send(Tensors &tensors, int destination, int tag)
+{
+    Operation op(*this, "send", c10d::OpType::SEND, tensors, tensors, {});
+    op.check_single(tensors, "inputs");
+    check_tensors(op, tensors, tensors[0]);
+    const ElementType type = element_type(tensors[0].scalar_type());
+    const void *data = op.buffers().input(tensors);
+    const hk_options options = untimed(tag);
+    return op.issue([&](hk_comm *comm, const hk_options *, hk_request **request) {
+        return hk_send(data, type.count(tensors[0]), type.dtype, destination, comm, &options,
+                       request);
+    });
+}
+
+BaseWorkPtr Backend::receive(const char *name, c10d::OpType op_type, Tensors &tensors, int source,
+                             int tag)
+{
+    Operation op(*this, name, op_type, tensors, tensors, {});
+    op.check_single(tensors, "outputs");
+    check_tensors(op, tensors, tensors[0]);
+    const ElementType type = element_type(tensors[0].scalar_type());
+    void *data = op.buffers().output(op, tensors);
+    hk_options options = untimed(tag);
+    op.work().source = source;
+    if (source == HK_ANY_SOURCE) options.source = &op.work().source;
+    return op.issue([&](hk_comm *comm, const hk_options *, hk_request **request) {
+        return hk_recv(data, type.count(tensors[0]), type.dtype, source, comm, &options, request);
+    });
+}
+
+BaseWorkPtr Backend::recv(Tensors &tensors, int source, int tag)
+{
+    if (source == HK_ANY_SOURCE) return recvAnysource(tensors, tag);
+    return receive("recv", c10d::OpType::RECV, tensors, source, tag);
+}
+
+BaseWorkPtr Backend::recvAnysource(Tensors &tensors, int tag)
+{
+    return receive("recvAnySource", c10d::OpType::RECVANYSOURCE, tensors, HK_ANY_SOURCE, tag);
+}
+
+} // namespace hocket

@@ -1,0 +1,93 @@
+// SPDX-License-Identifier: Apache-2.0
+// hocket as a c10d::Backend. reductions.cpp and transfers.cpp have the operations. What is not
+// time-critical is left to a subclass in module.cpp, which calls _native.py.
+#pragma once
+
+#include "communicator.h"
+
+#include <torch/csrc/distributed/c10d/Backend.hpp>
+#include <torch/version.h>
+
+namespace hocket {
+
+using BaseWorkPtr = c10::intrusive_ptr<c10d::Work>;
+using Tensors = std::vector<at::Tensor>;
+using TensorLists = std::vector<Tensors>;
+
+uint64_t to_timeout_us(std::chrono::milliseconds);
+
+class Backend : public c10d::Backend {
+  public:
+    // One part of allreduce_encoded(). An empty residual turns error feedback off.
+    using EncodedPart = std::tuple<at::Tensor, std::string, at::Tensor>;
+
+    Backend(hk_comm *, bool has_own_cpu, std::string name, std::chrono::milliseconds timeout);
+
+    const std::shared_ptr<Communicator> communicator;
+    const std::string name; // "hocket", or "gloo" as its replacement
+    const int64_t number;   // unique in this process
+    std::atomic<uint64_t> sequence_number{0}, collective_number{0};
+    std::atomic<int> coalescing_threads{0};
+    std::atomic<bool> watches_buckets{false};
+
+    // Returns whether the calling thread is between startCoalescing() and endCoalescing().
+    virtual bool is_coalescing() = 0;
+    // Adds the Work to that of endCoalescing(), and returns a completed one in its place.
+    virtual BaseWorkPtr coalesce(WorkPtr) = 0;
+    // Lets hocket.torch.register_ddp_buckets see a tensor that is about to be reduced.
+    virtual void watch_bucket(const at::Tensor &) = 0;
+
+    // Returns a Work that is complete when all of these are.
+    BaseWorkPtr join(std::vector<WorkPtr>, Tensors outputs);
+    std::chrono::milliseconds timeout() const;
+
+    // Never "gloo": DDP would cast this object to ProcessGroupGloo.
+    const std::string getBackendName() const override { return "hocket"; }
+    c10::intrusive_ptr<Options> getBackendOptions() override;
+    bool supportsSplitting() const override { return true; }
+    void setTimeout(std::chrono::milliseconds) override;
+    void setSequenceNumberForGroup() override {}
+    uint64_t getSequenceNumberForGroup() override { return sequence_number; }
+    void enableCollectivesTiming() override {}
+    void waitForPendingWorks() override;
+    void abort() override;
+
+    BaseWorkPtr allreduce(Tensors &, const c10d::AllreduceOptions &) override;
+    BaseWorkPtr allreduce_coalesced(Tensors &, const c10d::AllreduceCoalescedOptions &) override;
+    // Sums each part in place, in its own wire format.
+    BaseWorkPtr allreduce_encoded(const std::vector<EncodedPart> &, const at::Tensor &result);
+    BaseWorkPtr reduce(Tensors &, const c10d::ReduceOptions &) override;
+    BaseWorkPtr reduce_scatter(Tensors &, TensorLists &,
+                               const c10d::ReduceScatterOptions &) override;
+    BaseWorkPtr _reduce_scatter_base(at::Tensor &, at::Tensor &,
+                                     const c10d::ReduceScatterOptions &) override;
+    BaseWorkPtr reduce_scatter_tensor_coalesced(Tensors &, Tensors &,
+                                                const c10d::ReduceScatterOptions &) override;
+
+    BaseWorkPtr broadcast(Tensors &, const c10d::BroadcastOptions &) override;
+    BaseWorkPtr allgather(TensorLists &, Tensors &, const c10d::AllgatherOptions &) override;
+    BaseWorkPtr allgather_coalesced(TensorLists &, Tensors &,
+                                    const c10d::AllgatherOptions &) override;
+    BaseWorkPtr _allgather_base(at::Tensor &, at::Tensor &,
+                                const c10d::AllgatherOptions &) override;
+    BaseWorkPtr allgather_into_tensor_coalesced(Tensors &, Tensors &,
+                                                const c10d::AllgatherOptions &) override;
+    BaseWorkPtr gather(TensorLists &, Tensors &, const c10d::GatherOptions &) override;
+#if TORCH_VERSION_MAJOR > 2 || TORCH_VERSION_MINOR >= 14
+    BaseWorkPtr gather_single(at::Tensor &, at::Tensor &, const c10d::GatherOptions &) override;
+#endif
+    BaseWorkPtr scatter(Tensors &, TensorLists &, const c10d::ScatterOptions &) override;
+    BaseWorkPtr alltoall_base(at::Tensor &, at::Tensor &, std::vector<int64_t> &,
+                              std::vector<int64_t> &, const c10d::AllToAllOptions &) override;
+    BaseWorkPtr alltoall(Tensors &, Tensors &, const c10d::AllToAllOptions &) override;
+
+    BaseWorkPtr send(Tensors &, int destination, int tag) override;
+    BaseWorkPtr recv(Tensors &, int source, int tag) override;
+    BaseWorkPtr recvAnysource(Tensors &, int tag) override;
+    BaseWorkPtr barrier(const c10d::BarrierOptions &) override;
+
+  private:
+    BaseWorkPtr receive(const char *name, c10d::OpType, Tensors &, int source, int tag);
+};
+
+} // namespace hocket

@@ -1,0 +1,114 @@
+// SPDX-License-Identifier: Apache-2.0
+// Checks and counts for arguments that hold one block per rank.
+#pragma once
+
+#include "operation.h"
+#include "types.h"
+
+namespace hocket {
+
+// Throws unless `whole` has `ranks` times the elements of `block`.
+inline void check_whole(const Operation &op, const at::Tensor &whole, const char *whole_name,
+                        const at::Tensor &block, const char *block_name, int ranks)
+{
+    check_tensors(op, whole, whole);
+    check_tensors(op, block, whole);
+    if (whole.numel() != block.numel() * ranks)
+        op.fail(HK_INVALID, "the ", whole_name, " has ", whole.numel(), " elements, it needs ",
+                ranks, " times the ", block.numel(), " of the ", block_name);
+}
+
+// Throws unless there is one block per rank, and this rank's has the size of `own`.
+inline void check_blocks(const Operation &op, at::TensorList blocks, const char *blocks_name,
+                         const at::Tensor &own, const char *own_name)
+{
+    op.check_one_per_rank(blocks);
+    check_tensors(op, own, own);
+    check_tensors(op, blocks, own);
+    if (own.numel() != blocks[op.rank].numel())
+        op.fail(HK_INVALID, "the ", own_name, " has ", own.numel(), " elements, this rank's ",
+                blocks_name, " ", blocks[op.rank].numel(), ": make them equal");
+}
+
+// Returns the only list of a list of lists.
+inline const Tensors &single_list(const Caller &caller, const TensorLists &lists)
+{
+    if (lists.size() != 1)
+        caller.fail(HK_INVALID, lists.size(), " lists of tensors: pass one list");
+    return lists[0];
+}
+
+// The sizes of a list of blocks, in hocket's elements.
+struct Blocks {
+    size_t total = 0;
+    size_t before_own = 0; // the offset of this rank's block
+    bool are_equal = true;
+
+    Blocks(at::TensorList blocks, const ElementType &type, int rank)
+    {
+        for (size_t r = 0; r < blocks.size(); r++) {
+            if (r == static_cast<size_t>(rank)) before_own = total;
+            total += type.count(blocks[r]);
+            are_equal &= blocks[r].numel() == blocks[0].numel();
+        }
+    }
+};
+
+// Returns the count array of a vector operation.
+inline const size_t *counts_of(Operation &op, at::TensorList blocks, const ElementType &type)
+{
+    size_t *counts = op.buffers().counts(blocks.size());
+    for (size_t r = 0; r < blocks.size(); r++)
+        counts[r] = type.count(blocks[r]);
+    return counts;
+}
+
+// The buffers of an operation between a whole and this rank's block of it. In place, the block is
+// at `offset` in the whole. Any other overlap is resolved by a copy. Sizes are in bytes.
+struct Transfer {
+    const void *send;
+    void *recv;
+
+    static Transfer to_whole(Operation &op, at::TensorList block, size_t block_bytes,
+                             at::TensorList whole, size_t whole_bytes, size_t offset)
+    {
+        char *recv = static_cast<char *>(op.buffers().output(op, whole));
+        const void *send = op.buffers().input(block);
+        return {op.buffers().without_overlap(send, block_bytes, recv, whole_bytes, recv + offset),
+                recv};
+    }
+
+    static Transfer to_block(Operation &op, at::TensorList whole, size_t whole_bytes,
+                             at::TensorList block, size_t block_bytes, size_t offset)
+    {
+        char *recv = static_cast<char *>(op.buffers().output(op, block));
+        const void *send = op.buffers().input(whole);
+        const auto *in_place = reinterpret_cast<const void *>(reinterpret_cast<uintptr_t>(recv) -
+                                                              offset);
+        return {op.buffers().without_overlap(send, whole_bytes, recv, block_bytes, in_place), recv};
+    }
+};
+
+// Issues one operation, or several as a group.
+inline BaseWorkPtr issue_all(Operation &op, c10::ArrayRef<hk_call> calls)
+{
+    if (calls.size() == 1) return op.issue(calls[0]);
+    return op.issue_group([&](hk_comm *comm, const hk_options *options, hk_request **) {
+        for (hk_call call : calls) {
+            call.size = sizeof call;
+            call.comm = comm;
+            call.options = options;
+            if (const hk_status status = hk_run(&call)) return status;
+        }
+        return HK_OK;
+    });
+}
+
+inline void check_pairs(const Operation &op, at::TensorList outputs, at::TensorList inputs)
+{
+    if (outputs.size() != inputs.size())
+        op.fail(HK_INVALID, outputs.size(), " outputs for ", inputs.size(),
+                " inputs: pass as many of each");
+}
+
+} // namespace hocket

@@ -1,0 +1,175 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "buffers.h"
+
+#include "types.h"
+
+#include <ATen/ops/from_blob.h>
+#include <c10/core/CPUAllocator.h>
+
+#include <cstring>
+
+namespace hocket {
+namespace {
+
+// Returns whether the tensor's memory holds its values in order, aligned as hocket needs them.
+bool is_plain(const at::Tensor &tensor)
+{
+    const size_t alignment = c10::elementSize(c10::toRealValueType(tensor.scalar_type()));
+    return tensor.is_contiguous() && !tensor.is_neg() && !tensor.is_conj() &&
+           reinterpret_cast<uintptr_t>(tensor.const_data_ptr()) % alignment == 0;
+}
+
+bool are_adjacent(at::TensorList tensors)
+{
+    const char *next = static_cast<const char *>(tensors[0].const_data_ptr());
+    for (const at::Tensor &tensor : tensors) {
+        if (tensor.const_data_ptr() != next || !is_plain(tensor)) return false;
+        next += tensor.nbytes();
+    }
+    return true;
+}
+
+size_t total_bytes(at::TensorList tensors)
+{
+    size_t bytes = 0;
+    for (const at::Tensor &tensor : tensors)
+        bytes += tensor.nbytes();
+    return bytes;
+}
+
+at::Tensor view_like(const void *memory, const at::Tensor &like)
+{
+    return at::from_blob(const_cast<void *>(memory), like.sizes(), like.options());
+}
+
+} // namespace
+
+void check_tensors(const Caller &caller, at::TensorList tensors, const at::Tensor &like)
+{
+    for (const at::Tensor &tensor : tensors) {
+        if (!tensor.is_cpu())
+            caller.fail(HK_INVALID, "a tensor on ", tensor.device(),
+                        ": hocket takes dense tensors on the CPU: pass t.cpu(), or give its "
+                        "device a backend too, as in 'cpu:hocket,cuda:nccl'");
+        if (tensor.layout() != at::kStrided || tensor.is_nested())
+            caller.fail(HK_INVALID, "a sparse or nested tensor: hocket takes dense tensors on "
+                                    "the CPU: pass t.to_dense()");
+        if (tensor.numel() && (!tensor.has_storage() || !tensor.storage().data()))
+            caller.fail(HK_INVALID, "a tensor has no memory, as after its storage was resized "
+                                    "to 0: allocate it first");
+        if (tensor.scalar_type() != like.scalar_type())
+            caller.fail(HK_INVALID, "tensors of one call are of ", type_name(like.scalar_type()),
+                        " and ", type_name(tensor.scalar_type()), ": convert them to one type");
+    }
+}
+
+void check_writable(const Caller &caller, const at::Tensor &tensor)
+{
+    if (tensor.is_contiguous()) return;
+    for (int64_t d = 0; d < tensor.dim(); d++)
+        if (tensor.stride(d) == 0 && tensor.size(d) > 1)
+            caller.fail(HK_INVALID, "an output is expanded (shape ", tensor.sizes(), ", strides ",
+                        tensor.strides(), "), so its elements share memory: clone it");
+}
+
+void *Buffers::stage(size_t bytes)
+{
+    return staging_.emplace_back(c10::GetDefaultCPUAllocator()->allocate(bytes)).get();
+}
+
+void *Buffers::pack(at::TensorList tensors)
+{
+    char *const packed = static_cast<char *>(stage(total_bytes(tensors)));
+    char *next = packed;
+    for (const at::Tensor &tensor : tensors) {
+        if (!tensor.numel()) continue;
+        if (tensor.is_contiguous() && !tensor.is_neg() && !tensor.is_conj()) {
+            std::memcpy(next, tensor.const_data_ptr(), tensor.nbytes());
+        } else {
+            const InternalDispatch guard;
+            view_like(next, tensor).copy_(tensor);
+        }
+        next += tensor.nbytes();
+    }
+    return packed;
+}
+
+void Buffers::keep(at::TensorList tensors)
+{
+    for (const at::Tensor &tensor : tensors)
+        if (tensor.numel()) storages_.push_back(tensor.storage());
+}
+
+const void *Buffers::input(at::TensorList tensors)
+{
+    if (!are_adjacent(tensors)) return pack(tensors);
+    keep(tensors);
+    return tensors[0].const_data_ptr();
+}
+
+void *Buffers::output(const Caller &caller, at::TensorList tensors)
+{
+    // Asking for a mutable pointer makes a copy-on-write storage private, which may move it.
+    for (const at::Tensor &tensor : tensors)
+        tensor.mutable_data_ptr();
+    if (are_adjacent(tensors)) {
+        keep(tensors);
+        return tensors[0].mutable_data_ptr();
+    }
+    void *staged = stage(total_bytes(tensors));
+    copy_later(caller, staged, tensors);
+    return staged;
+}
+
+void *Buffers::input_output(const Caller &caller, const at::Tensor &tensor)
+{
+    if (is_plain(tensor)) {
+        keep(tensor);
+        return tensor.mutable_data_ptr();
+    }
+    void *staged = pack(tensor);
+    copy_later(caller, staged, tensor);
+    return staged;
+}
+
+void Buffers::copy_later(const Caller &caller, const void *source, at::TensorList tensors)
+{
+    keep(tensors);
+    const char *next = static_cast<const char *>(source);
+    for (const at::Tensor &tensor : tensors) {
+        if (!tensor.numel()) continue;
+        Copy copy{next, tensor.mutable_data_ptr(), tensor.nbytes(), {}};
+        if (!tensor.is_contiguous() || tensor.is_neg() || tensor.is_conj()) {
+            check_writable(caller, tensor);
+            const InternalDispatch guard;
+            copy.strided = at::from_blob(copy.target, tensor.sizes(), tensor.strides(),
+                                         tensor.options());
+            copy.strided._set_neg(tensor.is_neg());
+            copy.strided._set_conj(tensor.is_conj());
+        }
+        next += copy.bytes;
+        copies_.push_back(std::move(copy));
+    }
+}
+
+const void *Buffers::without_overlap(const void *send, size_t send_bytes, const void *recv,
+                                     size_t recv_bytes, const void *in_place)
+{
+    const auto s = reinterpret_cast<uintptr_t>(send), r = reinterpret_cast<uintptr_t>(recv);
+    if (!send_bytes || send == in_place || s >= r + recv_bytes || r >= s + send_bytes) return send;
+    return std::memcpy(stage(send_bytes), send, send_bytes);
+}
+
+void Buffers::copy_back()
+{
+    for (const Copy &copy : copies_) {
+        if (copy.strided.defined()) {
+            const InternalDispatch guard;
+            copy.strided.copy_(view_like(copy.source, copy.strided));
+        } else {
+            std::memmove(copy.target, copy.source, copy.bytes);
+        }
+    }
+}
+
+} // namespace hocket

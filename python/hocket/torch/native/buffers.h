@@ -1,0 +1,60 @@
+// SPDX-License-Identifier: Apache-2.0
+// The memory of one operation. Contiguous tensors are used in place. Other tensors, and lists that
+// are not adjacent in memory, go through a staging buffer.
+#pragma once
+
+#include "error.h"
+
+#include <ATen/core/Tensor.h>
+
+namespace hocket {
+
+// Throws unless all are dense CPU tensors with the element type of `like`.
+void check_tensors(const Caller &, at::TensorList, const at::Tensor &like);
+// Throws for an expanded tensor, whose elements share memory.
+void check_writable(const Caller &, const at::Tensor &);
+
+// Hides the backend's own tensor operations from autograd and from Python dispatch modes.
+class InternalDispatch {
+    c10::impl::ExcludeDispatchKeyGuard guard_{c10::autograd_dispatch_keyset_with_ADInplaceOrView |
+                                              c10::python_ks | c10::autocast_dispatch_keyset};
+};
+
+// Keeps storages, not tensors: the program may assign to `tensor.data` while data is in flight.
+// All tensors must have passed check_tensors.
+class Buffers {
+  public:
+    // Returns the elements of all tensors, one after another.
+    const void *input(at::TensorList);
+    // Returns room for the elements of all tensors, which copy_back() brings to them.
+    void *output(const Caller &, at::TensorList);
+    // Does both, for an operation in place.
+    void *input_output(const Caller &, const at::Tensor &);
+    // Lets copy_back() fill these tensors too, from the consecutive elements at `source`.
+    void copy_later(const Caller &, const void *source, at::TensorList);
+    // Returns `send`, or a copy if it overlaps `recv` other than by being equal to `in_place`.
+    const void *without_overlap(const void *send, size_t send_bytes, const void *recv,
+                                size_t recv_bytes, const void *in_place);
+    // Returns an uninitialized array that lives as long as the operation.
+    size_t *counts(size_t n) { return static_cast<size_t *>(stage(n * sizeof(size_t))); }
+    // Call it once, after the operation has succeeded.
+    void copy_back();
+
+  private:
+    struct Copy {
+        const void *source;
+        void *target;
+        size_t bytes;
+        at::Tensor strided; // defined if the target is not contiguous
+    };
+
+    void *stage(size_t bytes);
+    void *pack(at::TensorList);
+    void keep(at::TensorList);
+
+    c10::SmallVector<c10::Storage, 4> storages_;
+    c10::SmallVector<c10::DataPtr, 2> staging_;
+    c10::SmallVector<Copy, 2> copies_;
+};
+
+} // namespace hocket

@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+// An hk_comm and its pending operations, shared by a Backend and its Works. Python owns the
+// hk_comm, and destroys it only after close() and finish() have succeeded.
+#pragma once
+
+#include "error.h"
+
+#include <c10/util/intrusive_ptr.h>
+
+#include <atomic>
+#include <chrono>
+#include <list>
+#include <mutex>
+#include <vector>
+
+namespace hocket {
+
+class Work;
+using WorkPtr = c10::intrusive_ptr<Work>;
+
+// Changes in a child of fork(), where inherited threads are gone and their locks may be held.
+unsigned fork_generation();
+
+class Communicator {
+  public:
+    using Position = std::list<WorkPtr>::iterator;
+
+    // Keeps the hk_comm alive for one call. Throws after close(), and in a child of fork().
+    class Use {
+      public:
+        explicit Use(Communicator &);
+        ~Use() { communicator_.users_--; }
+        Use(const Use &) = delete;
+        Use &operator=(const Use &) = delete;
+
+      private:
+        Communicator &communicator_;
+    };
+
+    Communicator(hk_comm *, bool has_own_cpu);
+
+    hk_comm *const comm;
+    const int rank;
+    const bool has_own_cpu; // otherwise polling would take CPU time from another rank
+    std::atomic<uint64_t> timeout_us{0};
+
+    bool is_inherited() const { return generation_ != fork_generation(); }
+    void check_process() const;
+    bool is_closed() const { return closed_; }
+    Error error(hk_status) const;
+
+    // The list of pending operations owns them, so the program may drop a Work at any time.
+    Position add(WorkPtr);
+    void remove(Position);
+    std::vector<WorkPtr> pending();
+    // Releases the buffers of operations that have finished, in amortized constant time.
+    void release_finished();
+
+    // Waits for pending operations: up to `seconds`, or the larger limit for their kind. Their
+    // errors stay in their Works. Returns whether all have finished.
+    bool finish(double seconds, double send_seconds, double collective_seconds);
+    // Refuses later calls. Returns whether the calls of other threads have left the library.
+    bool close();
+
+  private:
+    const unsigned generation_ = fork_generation();
+    std::atomic<int> users_{0};
+    std::atomic<bool> closed_{false};
+    std::atomic<size_t> pending_count_{0};
+
+    std::mutex mutex_; // never held while a Work is destroyed, which may take the GIL
+    std::list<WorkPtr> pending_;
+    size_t release_at_count_ = 0;
+    std::chrono::steady_clock::time_point release_at_time_;
+};
+
+} // namespace hocket

@@ -1,0 +1,35 @@
+// SPDX-License-Identifier: Apache-2.0
+// The threads that complete futures. They are separate from hocket's progress thread, and there is
+// one per pending future, because a callback may wait for another operation (PowerSGD's does).
+#pragma once
+
+#include "communicator.h"
+
+#include <condition_variable>
+#include <deque>
+
+namespace hocket {
+
+class FutureThreads {
+  public:
+    // A child of fork() gets a new instance.
+    static FutureThreads &instance();
+
+    // Completes the Work's future once its operation has finished.
+    void add(WorkPtr);
+    // Ends the threads before the interpreter does. Call it without the GIL.
+    void stop(double seconds);
+
+  private:
+    void run();
+
+    const unsigned generation_ = fork_generation();
+    std::mutex mutex_;
+    std::condition_variable queued_, exited_;
+    std::deque<WorkPtr> queue_;
+    size_t threads_ = 0;
+    size_t idle_ = 0;
+    bool stopping_ = false;
+};
+
+} // namespace hocket

@@ -1,0 +1,68 @@
+// SPDX-License-Identifier: Apache-2.0
+// Lets tensors with a negative or conjugate bit reach the backend. torch's fallback passes on a
+// resolved copy instead, and the schemas of c10d do not tell it to copy results back.
+#include "math_bits.h"
+
+#include <torch/csrc/distributed/c10d/ProcessGroup.hpp>
+#include <torch/library.h>
+
+namespace hocket {
+namespace {
+
+bool is_for_hocket(const c10::OperatorHandle &op, const torch::jit::Stack &stack)
+{
+    const auto group_type = c10::getCustomClassType<c10::intrusive_ptr<c10d::ProcessGroup>>();
+    bool is_hocket = false, is_cpu = true;
+    for (const c10::IValue &argument : torch::jit::last(stack, op.schema().arguments().size())) {
+        if (argument.isCustomClass() && argument.type() == group_type) {
+            const auto group = argument.toCustomClass<c10d::ProcessGroup>();
+            is_hocket = group->hasBackendForDeviceType(at::kCPU) &&
+                        group->getBackend(at::kCPU)->getBackendName() == "hocket";
+        }
+        argument.visit([&](const c10::IValue &value) {
+            is_cpu &= !value.isTensor() || value.toTensor().is_cpu();
+            return false;
+        });
+    }
+    return is_hocket && is_cpu;
+}
+
+class Kernel final : public c10::OperatorKernel {
+  public:
+    Kernel(c10::DispatchKey key, c10::SafeKernelFunction fallback)
+        : key_(key), fallback_(std::move(fallback))
+    {}
+
+    void operator()(const c10::OperatorHandle &op, c10::DispatchKeySet keys,
+                    torch::jit::Stack *stack)
+    {
+        if (is_for_hocket(op, *stack))
+            op.redispatchBoxed(keys.remove(key_), stack);
+        else
+            fallback_.callBoxed(op, keys, stack);
+    }
+
+  private:
+    const c10::DispatchKey key_;
+    const c10::SafeKernelFunction fallback_;
+};
+
+} // namespace
+
+void register_math_bit_kernels()
+{
+    c10::Dispatcher &dispatcher = c10::Dispatcher::singleton();
+    for (const c10::DispatchKey key : {c10::DispatchKey::Negative, c10::DispatchKey::Conjugate}) {
+        // Never destroyed, which would remove the kernels.
+        auto *library = new torch::Library(torch::Library::IMPL, "c10d", key, __FILE__, __LINE__);
+        for (const c10::OperatorName &name : dispatcher.getAllOpNames()) {
+            const std::optional<c10::OperatorHandle> op = dispatcher.findSchema(name);
+            if (name.getNamespace() != "c10d" || !op || op->hasKernelForDispatchKey(key)) continue;
+            auto kernel = std::make_unique<Kernel>(key, op->getComputedKernelForDispatchKey(key));
+            library->impl(c10::toString(name).c_str(),
+                          torch::CppFunction::makeFromBoxedFunctor(std::move(kernel)));
+        }
+    }
+}
+
+} // namespace hocket

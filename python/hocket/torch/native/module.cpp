@@ -1,0 +1,226 @@
+// SPDX-License-Identifier: Apache-2.0
+// The Python module. No other file uses Python or takes the GIL.
+#include "backend.h"
+#include "flight_recorder.h"
+#include "future_threads.h"
+#include "math_bits.h"
+#include "work.h"
+
+#include <torch/csrc/utils/pybind.h>
+
+#include <pybind11/chrono.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+namespace hocket {
+namespace {
+
+using WithoutGil = py::call_guard<py::gil_scoped_release>;
+using BackendPtr = c10::intrusive_ptr<c10d::Backend>;
+using StorePtr = c10::intrusive_ptr<c10d::Store>;
+
+// The base class of NativeBackend in _native.py, whose methods it calls.
+class PythonBackend final : public Backend {
+  public:
+    using Backend::Backend;
+
+    bool is_coalescing() override { return call<bool>("_is_coalescing"); }
+    BaseWorkPtr coalesce(WorkPtr work) override
+    {
+        BaseWorkPtr placeholder = join({}, work->result());
+        call("_coalesce", work);
+        return placeholder;
+    }
+    void watch_bucket(const at::Tensor &tensor) override { call("_watch_bucket", tensor); }
+
+    void startCoalescing() override { call("start_coalescing"); }
+    BaseWorkPtr endCoalescing() override { return call<WorkPtr>("end_coalescing"); }
+    BaseWorkPtr allreduce_sparse(Tensors &tensors, const c10d::AllreduceOptions &options) override
+    {
+        call("_allreduce_sparse", tensors, options);
+        return join({}, tensors);
+    }
+    void monitoredBarrier(const c10d::BarrierOptions &options, bool wait_all_ranks) override
+    {
+        call("monitored_barrier", options.timeout, wait_all_ranks);
+    }
+    BackendPtr split(const StorePtr &store, const std::vector<int> &ranks,
+                     const c10::intrusive_ptr<Options> &options) override
+    {
+        return call<std::optional<BackendPtr>>("_split", store, ranks, options).value_or(nullptr);
+    }
+    BackendPtr merge(const StorePtr &store, const c10::intrusive_ptr<Options> &options,
+                     const int &rank, const int &size) override
+    {
+        return call<BackendPtr>("_merge", store, options, rank, size);
+    }
+    void shutdown() override
+    {
+        if (!communicator->is_closed()) call("shutdown");
+    }
+
+  private:
+    // _native.py keeps the Python object alive as long as anything else refers to this one.
+    template <class Result = void, class... Arguments>
+    Result call(const char *method, const Arguments &...arguments)
+    {
+        const py::gil_scoped_acquire gil;
+        const py::object self = py::cast(this, py::return_value_policy::reference);
+        return self.attr(method)(arguments...).template cast<Result>();
+    }
+};
+
+py::object to_python(const Error &error)
+{
+    const py::bytes message(error.what());
+    return py::module_::import("hocket.torch._native")
+        .attr("exception")(static_cast<int>(error.status()), message);
+}
+
+void translate(std::exception_ptr exception)
+{
+    try {
+        std::rethrow_exception(exception);
+    } catch (const Error &error) {
+        const py::object raised = to_python(error);
+        PyErr_SetObject(py::type::handle_of(raised).ptr(), raised.ptr());
+    }
+}
+
+py::object exception_of(const Work &work)
+{
+    try {
+        if (work.exception()) std::rethrow_exception(work.exception());
+        return py::none();
+    } catch (const Error &error) {
+        return to_python(error);
+    } catch (const std::exception &error) {
+        return py::handle(PyExc_RuntimeError)(error.what());
+    }
+}
+
+// Takes None, seconds or a timedelta.
+bool wait_for(Work &work, const py::object &timeout)
+{
+    std::chrono::milliseconds limit = kNoTimeout;
+    if (py::bool_(timeout)) {
+        const double seconds = py::float_(
+            py::hasattr(timeout, "total_seconds") ? timeout.attr("total_seconds")() : timeout);
+        limit = std::chrono::milliseconds(
+            seconds < 0 ? -1 : static_cast<int64_t>(std::ceil(std::min(seconds, 1e12) * 1e3)));
+    }
+    const py::gil_scoped_release release;
+    return work.wait(limit);
+}
+
+py::list shapes_of(const FlightRecorder::Shapes &shapes)
+{
+    py::list tensors;
+    const int64_t *next = shapes.sizes.data();
+    for (const at::ScalarType dtype : shapes.dtypes) {
+        const std::vector<int64_t> sizes(next + 1, next + 1 + *next);
+        tensors.append(py::make_tuple(sizes, c10::toString(dtype)));
+        next += 1 + sizes.size();
+    }
+    return tensors;
+}
+
+py::list frames_of(torch::CapturedTraceback *traceback)
+{
+    using namespace py::literals;
+    py::list frames;
+    if (!traceback) return frames;
+    const torch::SymbolizedTracebacks symbols = torch::symbolize({traceback});
+    for (const uint64_t index : symbols.tracebacks.at(0)) {
+        const auto &frame = symbols.all_frames.at(index);
+        frames.append(py::dict("name"_a = frame.funcname, "filename"_a = frame.filename,
+                               "line"_a = frame.lineno));
+    }
+    return frames;
+}
+
+py::list flight_records()
+{
+    using namespace py::literals;
+    py::list records;
+    for (const FlightRecorder::Record &r : FlightRecorder::instance().records())
+        records.append(py::dict(
+            "id"_a = r.id, "group_id"_a = r.group_id, "operation"_a = r.operation,
+            "collective_number"_a = r.collective_number, "sequence_number"_a = r.sequence_number,
+            "timeout_us"_a = r.timeout_us, "created_ns"_a = r.created_ns,
+            "thread_id"_a = r.thread_id, "inputs"_a = shapes_of(r.inputs),
+            "outputs"_a = shapes_of(r.outputs), "retired"_a = r.retired,
+            "succeeded"_a = r.succeeded, "frames"_a = frames_of(r.traceback.get())));
+    return records;
+}
+
+void bind_work(py::module_ &module)
+{
+    // torch's own bindings of these methods are deprecated, or cannot return an exception.
+    py::class_<Work, c10d::Work, WorkPtr>(module, "Work")
+        .def("wait", wait_for, py::arg("timeout") = py::none())
+        .def("synchronize", &Work::synchronize, WithoutGil())
+        .def("is_success", [](Work &work) { return work.isCompleted() && work.isSuccess(); })
+        .def("exception", exception_of)
+        .def("result", &Work::result)
+        .def("source_rank", &Work::sourceRank);
+}
+
+void bind_backend(py::module_ &module)
+{
+    using Self = PythonBackend;
+    py::class_<Self, c10d::Backend, c10::intrusive_ptr<Self>>(module, "Backend")
+        .def(py::init([](uintptr_t comm, bool has_own_cpu, const std::string &name,
+                         std::chrono::milliseconds timeout) {
+            return c10::make_intrusive<Self>(reinterpret_cast<hk_comm *>(comm), has_own_cpu, name,
+                                             timeout);
+        }))
+        .def_readonly("_number", &Self::number)
+        .def_property_readonly("_desc", &Self::getGroupDesc)
+        .def_property_readonly("_timeout", &Self::timeout)
+        .def_property_readonly("options", &Self::getBackendOptions)
+        .def_property_readonly("_references",
+                               [](Self &self) { return c10::raw::intrusive_ptr::use_count(&self); })
+        .def_property_readonly("_pending",
+                               [](Self &self) { return self.communicator->pending().size(); })
+        .def("_set_default_timeout", &Self::setTimeout)
+        .def("_count_coalescing", [](Self &self, int change) { self.coalescing_threads += change; })
+        .def("_watch_buckets", [](Self &self) { self.watches_buckets = true; })
+        .def("_join", &Self::join)
+        .def("_allreduce_encoded", &Self::allreduce_encoded, WithoutGil())
+        .def(
+            "_finish",
+            [](Self &self, double seconds, double send_seconds, double collective_seconds) {
+                return self.communicator->finish(seconds, send_seconds, collective_seconds);
+            },
+            WithoutGil())
+        .def(
+            "_close", [](Self &self) { return self.communicator->close(); }, WithoutGil());
+}
+
+} // namespace
+
+void check_signals()
+{
+    if (syscall(SYS_gettid) != getpid() || !Py_IsInitialized()) return;
+    const py::gil_scoped_acquire gil;
+    if (PyErr_CheckSignals()) throw py::error_already_set();
+}
+
+} // namespace hocket
+
+PYBIND11_MODULE(hocket_torch_native, module)
+{
+    using namespace hocket;
+    py::register_exception_translator(translate);
+    register_math_bit_kernels();
+    bind_work(module);
+    bind_backend(module);
+    module.def("configure_flight_recorder", [](size_t capacity, bool tracebacks) {
+        FlightRecorder::instance().configure(capacity, tracebacks);
+    });
+    module.def("flight_records", flight_records);
+    module.def(
+        "stop_future_threads", [](double seconds) { FutureThreads::instance().stop(seconds); },
+        WithoutGil());
+}

@@ -1,0 +1,94 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "operation.h"
+
+#include "flight_recorder.h"
+
+namespace hocket {
+
+Operation::Operation(Backend &backend, const char *name, c10d::OpType type, at::TensorList inputs,
+                     at::TensorList outputs, Mode mode)
+    : Caller{backend.getRank(), name}, backend_(backend), inputs_(inputs), outputs_(outputs),
+      mode_(mode), is_coalesced_(backend.coalescing_threads && backend.is_coalescing()),
+      event_(backend.name, name, inputs),
+      work_(c10::make_intrusive<Work>(backend.communicator, type, outputs.vec()))
+{}
+
+void Operation::check_single(at::TensorList tensors, const char *argument) const
+{
+    if (tensors.size() != 1)
+        fail(HK_INVALID, "the list of ", argument, " has ", tensors.size(), " tensors: pass one");
+}
+
+void Operation::check_one_per_rank(at::TensorList tensors) const
+{
+    if (tensors.size() != static_cast<size_t>(backend_.getSize()))
+        fail(HK_INVALID, "a list of ", tensors.size(), " tensors for ", backend_.getSize(),
+             " ranks: pass one per rank");
+}
+
+int Operation::checked_root(int64_t root) const
+{
+    if (root < 0 || root >= backend_.getSize())
+        fail(HK_INVALID, "root ", root, " is not a rank of this group (0 to ",
+             backend_.getSize() - 1, ")");
+    return static_cast<int>(root);
+}
+
+BaseWorkPtr Operation::issue(Issue call)
+{
+    Communicator &communicator = *backend_.communicator;
+    Work &work = *work_;
+    {
+        const Communicator::Use use(communicator);
+        communicator.release_finished();
+        hk_options options = HK_OPTIONS_INIT;
+        if (mode_.timeout.count() >= 0) options.timeout_us = to_timeout_us(mode_.timeout);
+        for (const at::Tensor &tensor : inputs_)
+            work.bytes += tensor.nbytes();
+        work.sequence_number = ++backend_.sequence_number;
+        if (!work.is_point_to_point())
+            work.record_id = FlightRecorder::instance().record(
+                backend_.number, operation, ++backend_.collective_number, work.sequence_number,
+                options.timeout_us ? options.timeout_us : communicator.timeout_us.load(), inputs_,
+                outputs_);
+        const hk_status status = call(communicator.comm, options.timeout_us ? &options : nullptr,
+                                      &work.request);
+        if (status && !work.request) {
+            if (work.record_id) FlightRecorder::instance().retire(work.record_id, false);
+            throw communicator.error(status);
+        }
+        work.start();
+    }
+    if (is_coalesced_) return backend_.coalesce(std::move(work_));
+    if (!mode_.async) work.wait(kNoTimeout);
+    return std::move(work_);
+}
+
+BaseWorkPtr Operation::issue(hk_call call)
+{
+    return issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
+        call.size = sizeof call;
+        call.try_now = !mode_.async && !is_coalesced_;
+        call.comm = comm;
+        call.options = options;
+        const hk_status status = hk_run(&call);
+        *request = call.request;
+        return status;
+    });
+}
+
+BaseWorkPtr Operation::issue_group(Issue calls)
+{
+    // The operations before a refused one are in flight, so their Work must start in any case.
+    std::optional<Error> refusal;
+    BaseWorkPtr work = issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
+        if (const hk_status status = hk_group_start(comm)) return status;
+        if (const hk_status status = calls(comm, options, nullptr))
+            refusal = backend_.communicator->error(status);
+        return hk_group_end(comm, request);
+    });
+    if (refusal) throw *refusal;
+    return work;
+}
+
+} // namespace hocket

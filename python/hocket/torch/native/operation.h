@@ -1,0 +1,52 @@
+// SPDX-License-Identifier: Apache-2.0
+// The steps that every operation of a Backend takes, from the call to its Work.
+#pragma once
+
+#include "backend.h"
+#include "profiler.h"
+#include "work.h"
+
+namespace hocket {
+
+// Create it, check the arguments, take the memory from `buffers`, then call one of the issuing
+// functions. Until then an exception leaves the group as it was.
+class Operation : public Caller {
+  public:
+    struct Mode {
+        std::chrono::milliseconds timeout = c10d::kUnsetTimeout;
+        bool async = true;
+
+        Mode() = default;
+        template <class Options>
+        Mode(const Options &options) : timeout(options.timeout), async(options.asyncOp)
+        {}
+    };
+    // Calls the library, and returns its status.
+    using Issue = c10::function_ref<hk_status(hk_comm *, const hk_options *, hk_request **)>;
+
+    // `name` is a static string. The lists must outlive this object.
+    Operation(Backend &, const char *name, c10d::OpType, at::TensorList inputs,
+              at::TensorList outputs, Mode);
+
+    Work &work() { return *work_; }
+    Buffers &buffers() { return work_->buffers; }
+    void check_single(at::TensorList, const char *argument) const;
+    void check_one_per_rank(at::TensorList) const;
+    int checked_root(int64_t root) const;
+
+    BaseWorkPtr issue(Issue);
+    // Issues one of hk_run's operations, which lets a repeated blocking call take the fast path.
+    BaseWorkPtr issue(hk_call);
+    // Issues several operations that start together. They must ignore the request.
+    BaseWorkPtr issue_group(Issue);
+
+  private:
+    Backend &backend_;
+    const at::TensorList inputs_, outputs_;
+    const Mode mode_;
+    const bool is_coalesced_;
+    const ProfilerEvent event_;
+    WorkPtr work_;
+};
+
+} // namespace hocket

@@ -1,0 +1,26 @@
+// SPDX-License-Identifier: Apache-2.0
+// Events for torch's profiler.
+#pragma once
+
+#include <ATen/record_function.h>
+
+namespace hocket {
+
+// Records "BACKEND:OPERATION" for its own lifetime. An event must not outlive its call: one that
+// ends after its profiler writes to freed memory.
+class ProfilerEvent {
+  public:
+    ProfilerEvent(std::string_view backend, const char *operation, at::TensorList inputs)
+    {
+        if (!record_.isActive()) return;
+        const std::vector<c10::IValue> values(inputs.begin(), inputs.end());
+        record_._setAsync(); // as Gloo's events are
+        record_.before(c10::str(backend, ":", operation),
+                       c10::ArrayRef<const c10::IValue>(values.data(), values.size()));
+    }
+
+  private:
+    at::RecordFunction record_{at::RecordScope::USER_SCOPE};
+};
+
+} // namespace hocket

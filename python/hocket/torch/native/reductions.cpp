@@ -1,0 +1,180 @@
+// SPDX-License-Identifier: Apache-2.0
+// A Backend's reducing collectives.
+#include "blocks.h"
+
+#include <ATen/ops/maximum.h>
+#include <ATen/ops/minimum.h>
+
+namespace hocket {
+namespace {
+
+hk_call all_reduce_call(Operation &op, const at::Tensor &tensor, const c10d::ReduceOp &reduce_op)
+{
+    check_tensors(op, tensor, tensor);
+    const Reduction type = reduction(op, tensor.scalar_type(), reduce_op);
+    void *data = op.buffers().input_output(op, tensor);
+    return {.send = data,
+            .recv = data,
+            .count = type.count(tensor),
+            .dtype = type.dtype,
+            .op = type.op,
+            .operation = HK_ALL_REDUCE};
+}
+
+hk_call reduce_scatter_call(Operation &op, const at::Tensor &output, const at::Tensor &input,
+                            int ranks, const c10d::ReduceOp &reduce_op)
+{
+    check_whole(op, input, "input", output, "output", ranks);
+    const Reduction type = reduction(op, output.scalar_type(), reduce_op);
+    const auto [send, recv] = Transfer::to_block(op, input, input.nbytes(), output, output.nbytes(),
+                                                 op.rank * output.nbytes());
+    return {.send = send,
+            .recv = recv,
+            .count = type.count(output),
+            .dtype = type.dtype,
+            .op = type.op,
+            .operation = HK_REDUCE_SCATTER};
+}
+
+// Returns the reduction of this rank's tensors. For AVG that is their sum, as in Gloo.
+at::Tensor reduce_locally(at::TensorList tensors, c10d::ReduceOp::RedOpType op)
+{
+    using Op = c10d::ReduceOp;
+    const InternalDispatch guard;
+    at::Tensor result = tensors[0];
+    for (const at::Tensor &next : tensors.slice(1))
+        result = op == Op::PRODUCT ? result.mul(next)
+                 : op == Op::MIN   ? at::minimum(result, next)
+                 : op == Op::MAX   ? at::maximum(result, next)
+                 : op == Op::BAND  ? result.bitwise_and(next)
+                 : op == Op::BOR   ? result.bitwise_or(next)
+                 : op == Op::BXOR  ? result.bitwise_xor(next)
+                                   : result.add(next);
+    return result;
+}
+
+bool are_alike(at::TensorList tensors)
+{
+    return std::all_of(tensors.begin(), tensors.end(), [&](const at::Tensor &tensor) {
+        return tensor.scalar_type() == tensors[0].scalar_type() &&
+               tensor.sizes() == tensors[0].sizes();
+    });
+}
+
+} // namespace
+
+BaseWorkPtr Backend::allreduce(Tensors &tensors, const c10d::AllreduceOptions &options)
+{
+    if (tensors.size() == 1 && tensors[0].is_sparse()) return allreduce_sparse(tensors, options);
+    // Gloo refuses such lists. Release 0.2 reduced each tensor by itself.
+    if (tensors.empty() || !are_alike(tensors)) return allreduce_coalesced(tensors, {options});
+    if (watches_buckets && options.asyncOp) watch_bucket(tensors[0]);
+    Operation op(*this, "all_reduce", c10d::OpType::ALLREDUCE, tensors, tensors, options);
+    if (tensors.size() == 1) return op.issue(all_reduce_call(op, tensors[0], options.reduceOp));
+    // As in Gloo, each tensor receives the reduction of all tensors of all ranks.
+    check_tensors(op, tensors, tensors[0]);
+    reduction(op, tensors[0].scalar_type(), options.reduceOp);
+    const at::Tensor local = reduce_locally(tensors, options.reduceOp);
+    const hk_call call = all_reduce_call(op, local, options.reduceOp);
+    for (const at::Tensor &tensor : tensors)
+        op.buffers().copy_later(op, call.recv, tensor);
+    return op.issue(call);
+}
+
+BaseWorkPtr Backend::allreduce_coalesced(Tensors &tensors,
+                                         const c10d::AllreduceCoalescedOptions &options)
+{
+    Operation op(*this, "all_reduce", c10d::OpType::ALLREDUCE_COALESCED, tensors, tensors, options);
+    c10::SmallVector<hk_call, 4> calls;
+    for (const at::Tensor &tensor : tensors)
+        calls.push_back(all_reduce_call(op, tensor, options.reduceOp));
+    return issue_all(op, calls);
+}
+
+BaseWorkPtr Backend::allreduce_encoded(const std::vector<EncodedPart> &parts,
+                                       const at::Tensor &result)
+{
+    Operation op(*this, "all_reduce", c10d::OpType::ALLREDUCE, result, result, {});
+    c10::SmallVector<std::pair<hk_call, hk_options>, 2> calls;
+    for (const auto &[tensor, wire, residual] : parts) {
+        hk_options options = HK_OPTIONS_INIT;
+        options.wire = wire.c_str();
+        if (residual.numel())
+            options.residual = static_cast<float *>(op.buffers().input_output(op, residual));
+        calls.emplace_back(all_reduce_call(op, tensor, c10d::ReduceOp::SUM), options);
+    }
+    return op.issue_group([&](hk_comm *comm, const hk_options *, hk_request **) {
+        for (const auto &[call, options] : calls)
+            if (const hk_status status = hk_all_reduce(call.send, call.recv, call.count, call.dtype,
+                                                       call.op, comm, &options, nullptr))
+                return status;
+        return HK_OK;
+    });
+}
+
+BaseWorkPtr Backend::reduce(Tensors &tensors, const c10d::ReduceOptions &options)
+{
+    Operation op(*this, "reduce", c10d::OpType::REDUCE, tensors, tensors, options);
+    op.check_single(tensors, "tensors");
+    const at::Tensor &tensor = tensors[0];
+    check_tensors(op, tensor, tensor);
+    check_writable(op, tensor); // on every rank, so that all refuse the call
+    const Reduction type = reduction(op, tensor.scalar_type(), options.reduceOp);
+    const int root = op.checked_root(options.rootRank);
+    void *recv = root == rank_ ? op.buffers().input_output(op, tensor) : nullptr;
+    return op.issue({.send = root == rank_ ? recv : op.buffers().input(tensor),
+                     .recv = recv,
+                     .count = type.count(tensor),
+                     .dtype = type.dtype,
+                     .op = type.op,
+                     .root = root,
+                     .operation = HK_REDUCE});
+}
+
+BaseWorkPtr Backend::reduce_scatter(Tensors &outputs, TensorLists &input_lists,
+                                    const c10d::ReduceScatterOptions &options)
+{
+    const Tensors &inputs = single_list({rank_, "reduce_scatter"}, input_lists);
+    Operation op(*this, "reduce_scatter", c10d::OpType::REDUCE_SCATTER, inputs, outputs, options);
+    op.check_single(outputs, "outputs");
+    const at::Tensor &output = outputs[0];
+    check_blocks(op, inputs, "part", output, "output");
+    const Reduction type = reduction(op, output.scalar_type(), options.reduceOp);
+    const Blocks blocks(inputs, type, rank_);
+    const Transfer data = Transfer::to_block(op, inputs, type.bytes(blocks.total), output,
+                                             output.nbytes(), type.bytes(blocks.before_own));
+    if (blocks.are_equal)
+        return op.issue({.send = data.send,
+                         .recv = data.recv,
+                         .count = type.count(output),
+                         .dtype = type.dtype,
+                         .op = type.op,
+                         .operation = HK_REDUCE_SCATTER});
+    const size_t *counts = counts_of(op, inputs, type);
+    return op.issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
+        return hk_reduce_scatter_v(data.send, data.recv, counts, nullptr, type.dtype, type.op, comm,
+                                   options, request);
+    });
+}
+
+BaseWorkPtr Backend::_reduce_scatter_base(at::Tensor &output, at::Tensor &input,
+                                          const c10d::ReduceScatterOptions &options)
+{
+    Operation op(*this, "reduce_scatter", c10d::OpType::_REDUCE_SCATTER_BASE, input, output,
+                 options);
+    return op.issue(reduce_scatter_call(op, output, input, size_, options.reduceOp));
+}
+
+BaseWorkPtr Backend::reduce_scatter_tensor_coalesced(Tensors &outputs, Tensors &inputs,
+                                                     const c10d::ReduceScatterOptions &options)
+{
+    Operation op(*this, "reduce_scatter", c10d::OpType::REDUCE_SCATTER_TENSOR_COALESCED, inputs,
+                 outputs, options);
+    check_pairs(op, outputs, inputs);
+    c10::SmallVector<hk_call, 4> calls;
+    for (size_t i = 0; i < inputs.size(); i++)
+        calls.push_back(reduce_scatter_call(op, outputs[i], inputs[i], size_, options.reduceOp));
+    return issue_all(op, calls);
+}
+
+} // namespace hocket

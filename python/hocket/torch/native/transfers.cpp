@@ -1,0 +1,300 @@
+// SPDX-License-Identifier: Apache-2.0
+// A Backend's collectives that move data without reducing it.
+#include "blocks.h"
+
+namespace hocket {
+namespace {
+
+Tensors flatten(const TensorLists &lists)
+{
+    Tensors flat;
+    for (const Tensors &list : lists)
+        flat.insert(flat.end(), list.begin(), list.end());
+    return flat;
+}
+
+// Gathers `inputs`, taken as one block, from every rank into `outputs`.
+hk_call all_gather_call(Operation &op, at::TensorList outputs, at::TensorList inputs, int ranks)
+{
+    const ElementType type = element_type(inputs[0].scalar_type());
+    const size_t count = Blocks(inputs, type, 0).total, bytes = type.bytes(count);
+    const auto [send, recv] = Transfer::to_whole(op, inputs, bytes, outputs, ranks * bytes,
+                                                 op.rank * bytes);
+    return {.send = send,
+            .recv = recv,
+            .count = count,
+            .dtype = type.dtype,
+            .operation = HK_ALL_GATHER};
+}
+
+// Throws unless all of `tensors` have the type and the number of elements of `like`.
+void check_like(const Operation &op, at::TensorList tensors, const at::Tensor &like)
+{
+    check_tensors(op, tensors, like);
+    for (const at::Tensor &tensor : tensors)
+        if (tensor.numel() != like.numel())
+            op.fail(HK_INVALID, "tensors of ", like.numel(), " and ", tensor.numel(),
+                    " elements: make them equal");
+}
+
+// Returns the elements for each rank: rows of dimension 0, split evenly or as given.
+const size_t *split_counts(Operation &op, const at::Tensor &tensor, const char *side,
+                           c10::IntArrayRef splits, const ElementType &type, int ranks)
+{
+    const int64_t rows = tensor.dim() ? tensor.size(0) : 1;
+    const bool in_range = std::all_of(splits.begin(), splits.end(),
+                                      [&](int64_t split) { return split >= 0 && split <= rows; });
+    if (splits.empty() && rows % ranks)
+        op.fail(HK_INVALID, rows, " rows of the ", side, " are not split evenly by ", ranks,
+                " ranks: pass split sizes");
+    if (!splits.empty() && (splits.size() != static_cast<size_t>(ranks) || !in_range ||
+                            c10::sum_integers(splits) != rows))
+        op.fail(HK_INVALID, "the ", side, "'s splits ", splits, " are to be ", ranks,
+                " numbers with sum ", rows);
+    size_t *counts = op.buffers().counts(ranks);
+    const size_t per_row = rows ? type.count(tensor) / rows : 0;
+    for (int r = 0; r < ranks; r++)
+        counts[r] = (splits.empty() ? rows / ranks : splits[r]) * per_row;
+    return counts;
+}
+
+// all_to_all cannot be in place.
+Transfer exchange_buffers(Operation &op, at::TensorList outputs, at::TensorList inputs,
+                          const ElementType &type)
+{
+    void *recv = op.buffers().output(op, outputs);
+    return {op.buffers().without_overlap(op.buffers().input(inputs),
+                                         type.bytes(Blocks(inputs, type, 0).total), recv,
+                                         type.bytes(Blocks(outputs, type, 0).total), nullptr),
+            recv};
+}
+
+BaseWorkPtr issue_all_to_all_v(Operation &op, const Transfer &data, const size_t *send_counts,
+                               const size_t *recv_counts, hk_dtype dtype)
+{
+    return op.issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
+        return hk_all_to_all_v(data.send, send_counts, nullptr, data.recv, recv_counts, nullptr,
+                               dtype, comm, options, request);
+    });
+}
+
+} // namespace
+
+BaseWorkPtr Backend::broadcast(Tensors &tensors, const c10d::BroadcastOptions &options)
+{
+    Operation op(*this, "broadcast", c10d::OpType::BROADCAST, tensors, tensors, options);
+    if (options.rootTensor < 0 || static_cast<size_t>(options.rootTensor) >= tensors.size())
+        op.fail(HK_INVALID, "rootTensor is ", options.rootTensor, ", but the list has ",
+                tensors.size(), " tensors");
+    const at::Tensor &tensor = tensors[options.rootTensor];
+    check_like(op, tensors, tensor);
+    check_writable(op, tensor); // on every rank, so that all refuse the call
+    const ElementType type = element_type(tensor.scalar_type());
+    const int root = op.checked_root(options.rootRank);
+    // In place, the root's buffer is only read.
+    void *data = root == rank_ ? const_cast<void *>(op.buffers().input(tensor))
+                               : op.buffers().output(op, tensor);
+    for (const at::Tensor &other : tensors)
+        if (&other != &tensor) op.buffers().copy_later(op, data, other);
+    return op.issue({.send = data,
+                     .recv = data,
+                     .count = type.count(tensor),
+                     .dtype = type.dtype,
+                     .root = root,
+                     .operation = HK_BROADCAST});
+}
+
+BaseWorkPtr Backend::allgather(TensorLists &output_lists, Tensors &inputs,
+                               const c10d::AllgatherOptions &options)
+{
+    const Tensors outputs = flatten(output_lists);
+    Operation op(*this, "all_gather", c10d::OpType::ALLGATHER, inputs, outputs, options);
+    if (inputs.empty() || output_lists.size() != inputs.size())
+        op.fail(HK_INVALID, output_lists.size(), " output lists for ", inputs.size(),
+                " inputs: pass one list per input");
+    if (inputs.size() > 1) {
+        // As in Gloo, each list receives all inputs of all ranks.
+        op.work().row_length = inputs.size() * size_;
+        for (const Tensors &list : output_lists)
+            if (list.size() != op.work().row_length)
+                op.fail(HK_INVALID, "a list of ", list.size(), " outputs: pass ",
+                        op.work().row_length, ", one per rank and input");
+        check_like(op, inputs, inputs[0]);
+        check_like(op, outputs, inputs[0]);
+        const hk_call call = all_gather_call(op, output_lists[0], inputs, size_);
+        for (size_t i = 1; i < output_lists.size(); i++)
+            op.buffers().copy_later(op, call.recv, output_lists[i]);
+        return op.issue(call);
+    }
+    const at::Tensor &input = inputs[0];
+    check_blocks(op, outputs, "output", input, "input");
+    const ElementType type = element_type(input.scalar_type());
+    const Blocks blocks(outputs, type, rank_);
+    if (blocks.are_equal) return op.issue(all_gather_call(op, outputs, input, size_));
+    const Transfer data = Transfer::to_whole(op, input, input.nbytes(), outputs,
+                                             type.bytes(blocks.total),
+                                             type.bytes(blocks.before_own));
+    const size_t *counts = counts_of(op, outputs, type);
+    return op.issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
+        return hk_all_gather_v(data.send, data.recv, counts, nullptr, type.dtype, comm, options,
+                               request);
+    });
+}
+
+// output_lists[r][i] receives inputs[i] of rank r.
+BaseWorkPtr Backend::allgather_coalesced(TensorLists &output_lists, Tensors &inputs,
+                                         const c10d::AllgatherOptions &options)
+{
+    const Tensors outputs = flatten(output_lists);
+    Operation op(*this, "all_gather", c10d::OpType::ALLGATHER_COALESCED, inputs, outputs, options);
+    for (const Tensors &list : output_lists)
+        check_pairs(op, list, inputs);
+    if (size_ > 1) op.work().row_length = inputs.size();
+    c10::SmallVector<hk_call, 4> calls;
+    for (size_t i = 0; i < inputs.size(); i++) {
+        Tensors column;
+        for (const Tensors &list : output_lists)
+            column.push_back(list[i]);
+        check_blocks(op, column, "output", inputs[i], "input");
+        check_like(op, column, inputs[i]);
+        calls.push_back(all_gather_call(op, column, inputs[i], size_));
+    }
+    return issue_all(op, calls);
+}
+
+BaseWorkPtr Backend::_allgather_base(at::Tensor &output, at::Tensor &input,
+                                     const c10d::AllgatherOptions &options)
+{
+    Operation op(*this, "all_gather", c10d::OpType::_ALLGATHER_BASE, input, output, options);
+    check_whole(op, output, "output", input, "input", size_);
+    return op.issue(all_gather_call(op, output, input, size_));
+}
+
+BaseWorkPtr Backend::allgather_into_tensor_coalesced(Tensors &outputs, Tensors &inputs,
+                                                     const c10d::AllgatherOptions &options)
+{
+    Operation op(*this, "all_gather", c10d::OpType::ALLGATHER_COALESCED, inputs, outputs, options);
+    check_pairs(op, outputs, inputs);
+    c10::SmallVector<hk_call, 4> calls;
+    for (size_t i = 0; i < inputs.size(); i++) {
+        check_whole(op, outputs[i], "output", inputs[i], "input", size_);
+        calls.push_back(all_gather_call(op, outputs[i], inputs[i], size_));
+    }
+    return issue_all(op, calls);
+}
+
+BaseWorkPtr Backend::gather(TensorLists &output_lists, Tensors &inputs,
+                            const c10d::GatherOptions &options)
+{
+    const Tensors outputs = options.rootRank == rank_ ? flatten(output_lists) : Tensors();
+    Operation op(*this, "gather", c10d::OpType::GATHER, inputs, outputs, options);
+    op.check_single(inputs, "inputs");
+    const at::Tensor &input = inputs[0];
+    check_tensors(op, input, input);
+    const ElementType type = element_type(input.scalar_type());
+    const int root = op.checked_root(options.rootRank);
+    Transfer data{};
+    const size_t *counts = nullptr;
+    if (root == rank_) {
+        check_blocks(op, outputs, "output", input, "input");
+        const Blocks blocks(outputs, type, rank_);
+        data = Transfer::to_whole(op, input, input.nbytes(), outputs, type.bytes(blocks.total),
+                                  type.bytes(blocks.before_own));
+        counts = counts_of(op, outputs, type);
+    } else {
+        data.send = op.buffers().input(input);
+    }
+    return op.issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
+        return hk_gather_v(data.send, type.count(input), data.recv, counts, nullptr, type.dtype,
+                           root, comm, options, request);
+    });
+}
+
+#if TORCH_VERSION_MAJOR > 2 || TORCH_VERSION_MINOR >= 14
+BaseWorkPtr Backend::gather_single(at::Tensor &output, at::Tensor &input,
+                                   const c10d::GatherOptions &options)
+{
+    Operation op(*this, "gather", c10d::OpType::GATHER, input, output, options);
+    check_tensors(op, input, input);
+    const ElementType type = element_type(input.scalar_type());
+    const int root = op.checked_root(options.rootRank);
+    Transfer data{};
+    if (root == rank_) {
+        check_whole(op, output, "output", input, "input", size_);
+        data = Transfer::to_whole(op, input, input.nbytes(), output, output.nbytes(),
+                                  rank_ * input.nbytes());
+    } else {
+        data.send = op.buffers().input(input);
+    }
+    return op.issue({.send = data.send,
+                     .recv = data.recv,
+                     .count = type.count(input),
+                     .dtype = type.dtype,
+                     .root = root,
+                     .operation = HK_GATHER});
+}
+#endif
+
+BaseWorkPtr Backend::scatter(Tensors &outputs, TensorLists &input_lists,
+                             const c10d::ScatterOptions &options)
+{
+    const Tensors inputs = options.rootRank == rank_ ? flatten(input_lists) : Tensors();
+    Operation op(*this, "scatter", c10d::OpType::SCATTER, inputs, outputs, options);
+    op.check_single(outputs, "outputs");
+    const at::Tensor &output = outputs[0];
+    check_tensors(op, output, output);
+    const ElementType type = element_type(output.scalar_type());
+    const int root = op.checked_root(options.rootRank);
+    Transfer data{};
+    const size_t *counts = nullptr;
+    if (root == rank_) {
+        check_blocks(op, inputs, "input", output, "output");
+        const Blocks blocks(inputs, type, rank_);
+        data = Transfer::to_block(op, inputs, type.bytes(blocks.total), output, output.nbytes(),
+                                  type.bytes(blocks.before_own));
+        counts = counts_of(op, inputs, type);
+    } else {
+        data.recv = op.buffers().output(op, output);
+    }
+    return op.issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
+        return hk_scatter_v(data.send, counts, nullptr, data.recv, type.count(output), type.dtype,
+                            root, comm, options, request);
+    });
+}
+
+BaseWorkPtr Backend::alltoall_base(at::Tensor &output, at::Tensor &input,
+                                   std::vector<int64_t> &output_splits,
+                                   std::vector<int64_t> &input_splits,
+                                   const c10d::AllToAllOptions &options)
+{
+    Operation op(*this, "all_to_all", c10d::OpType::ALLTOALL_BASE, input, output, options);
+    check_tensors(op, output, output);
+    check_tensors(op, input, output);
+    const ElementType type = element_type(input.scalar_type());
+    const size_t *send_counts = split_counts(op, input, "input", input_splits, type, size_);
+    const Transfer data = exchange_buffers(op, output, input, type);
+    if (output_splits.empty() && input_splits.empty() && input.numel() == output.numel())
+        return op.issue({.send = data.send,
+                         .recv = data.recv,
+                         .count = send_counts[0],
+                         .dtype = type.dtype,
+                         .operation = HK_ALL_TO_ALL});
+    const size_t *recv_counts = split_counts(op, output, "output", output_splits, type, size_);
+    return issue_all_to_all_v(op, data, send_counts, recv_counts, type.dtype);
+}
+
+BaseWorkPtr Backend::alltoall(Tensors &outputs, Tensors &inputs,
+                              const c10d::AllToAllOptions &options)
+{
+    Operation op(*this, "all_to_all", c10d::OpType::ALLTOALL, inputs, outputs, options);
+    op.check_one_per_rank(outputs);
+    op.check_one_per_rank(inputs);
+    check_tensors(op, outputs, outputs[0]);
+    check_tensors(op, inputs, outputs[0]);
+    const ElementType type = element_type(outputs[0].scalar_type());
+    return issue_all_to_all_v(op, exchange_buffers(op, outputs, inputs, type),
+                              counts_of(op, inputs, type), counts_of(op, outputs, type),
+                              type.dtype);
+}
+
+} // namespace hocket

@@ -1,0 +1,182 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "work.h"
+
+#include "flight_recorder.h"
+#include "future_threads.h"
+#include "profiler.h"
+
+#include <torch/csrc/distributed/c10d/ProcessGroup.hpp>
+
+namespace hocket {
+namespace {
+
+constexpr double slice_seconds = 0.1; // between two checks for Ctrl-C
+constexpr double forever = std::numeric_limits<double>::infinity();
+// Waking a thread takes longer than an operation of this size, if the other ranks are there.
+constexpr size_t small_bytes = 64 << 10;
+
+} // namespace
+
+double Stopwatch::seconds()
+{
+    const auto now = std::chrono::steady_clock::now();
+    if (last_ != decltype(last_){})
+        seconds_ += std::min(std::chrono::duration<double>(now - last_).count(), 0.25);
+    last_ = now;
+    return seconds_;
+}
+
+Work::Work(std::shared_ptr<Communicator> communicator, c10d::OpType type,
+           std::vector<at::Tensor> outputs)
+    : c10d::Work(communicator->rank, type), communicator_(std::move(communicator)),
+      outputs_(std::move(outputs))
+{}
+
+void Work::start()
+{
+    if (!request && predecessors.empty()) {
+        settle(HK_OK);
+        buffers = {};
+        return;
+    }
+    const std::lock_guard lock(request_mutex_);
+    position_ = communicator_->add(self());
+}
+
+void Work::settle(hk_status status)
+{
+    if (status) error_ = std::make_exception_ptr(communicator_->error(status));
+    for (const WorkPtr &predecessor : predecessors)
+        if (!error_) error_ = predecessor->error_;
+    try {
+        if (!error_) buffers.copy_back();
+    } catch (...) {
+        error_ = std::current_exception();
+    }
+    if (record_id) FlightRecorder::instance().retire(record_id, !error_);
+    done_ = true;
+}
+
+bool Work::advance(int64_t wait_us)
+{
+    if (done_) return true;
+    for (const WorkPtr &predecessor : predecessors)
+        if (!predecessor->advance(wait_us)) return false;
+    std::unique_lock lock(request_mutex_, std::try_to_lock);
+    if (!lock && (wait_us <= 0 || !lock.try_lock_for(std::chrono::microseconds(wait_us))))
+        return done_;
+    if (done_) return true;
+    int finished;
+    const hk_status status = wait_us == poll ? hk_test(&request, &finished)
+                                             : hk_wait_for(&request, wait_us);
+    if (request) return false;
+    settle(status);
+    lock.unlock();
+    // Dropping a storage may take the GIL.
+    buffers = {};
+    communicator_->remove(*position_);
+    return true;
+}
+
+bool Work::wait_until(Stopwatch &stopwatch, double seconds)
+{
+    for (;;) {
+        const double left = seconds - stopwatch.seconds();
+        if (left <= 0) return test();
+        if (advance(static_cast<int64_t>(std::min(left, slice_seconds) * 1e6))) return true;
+        check_signals();
+    }
+}
+
+void Work::set_timeout(uint64_t timeout_us)
+{
+    // If another thread is waiting, the timeout of its wait applies.
+    const std::unique_lock lock(request_mutex_, std::try_to_lock);
+    if (lock) hk_request_set_timeout(request, timeout_us);
+}
+
+// As in Gloo, a send or receive has no timeout until it is waited for, and a timeout given to the
+// wait replaces the group's.
+void Work::block(std::chrono::milliseconds timeout)
+{
+    communicator_->check_process();
+    const ProfilerEvent event("hocket", "wait", {});
+    const double seconds = timeout == kNoTimeout ? forever : timeout.count() / 1e3;
+    const bool starts_timeout = is_point_to_point() && timeout == kNoTimeout;
+    if (starts_timeout) set_timeout(communicator_->timeout_us);
+    try {
+        if (Stopwatch stopwatch; wait_until(stopwatch, seconds)) return;
+    } catch (...) {
+        if (starts_timeout) set_timeout(UINT64_MAX);
+        throw;
+    }
+    throw Error(HK_WAIT_EXPIRED, c10::str("rank ", rank_, ": the operation was not finished after ",
+                                          seconds, " s; it continues"));
+}
+
+bool Work::wait(std::chrono::milliseconds timeout)
+{
+    if (!done_) block(timeout);
+    complete_future();
+    if (c10d::allow_inflight_collective_as_graph_input()) c10d::unregister_work(self());
+    if (error_) std::rethrow_exception(error_);
+    return true;
+}
+
+int Work::sourceRank() const
+{
+    TORCH_CHECK(opType_ == c10d::OpType::RECV || opType_ == c10d::OpType::RECVANYSOURCE,
+                "source_rank: this is not a receive");
+    return done_ || opType_ == c10d::OpType::RECV ? source : -1;
+}
+
+c10::intrusive_ptr<c10::ivalue::Future> Work::getFuture()
+{
+    if (!done_) communicator_->check_process();
+    {
+        const std::lock_guard lock(mutex_);
+        if (future_) return future_;
+        const c10::TypePtr list = c10::ListType::ofTensors();
+        future_ = c10::make_intrusive<c10::ivalue::Future>(row_length ? c10::ListType::create(list)
+                                                                      : list);
+    }
+    const bool is_quick = bytes <= small_bytes && communicator_->has_own_cpu;
+    if (done_ || (is_quick && advance(0))) {
+        complete_future();
+    } else {
+        if (is_point_to_point()) set_timeout(communicator_->timeout_us);
+        FutureThreads::instance().add(self());
+    }
+    return future_;
+}
+
+bool Work::complete_future_within(uint64_t timeout_us)
+{
+    hk_event *event = nullptr;
+    if (const std::lock_guard lock(request_mutex_); request) hk_request_event(request, &event);
+    const bool expired = event && hk_event_wait(event, timeout_us) == HK_WAIT_EXPIRED;
+    hk_event_destroy(event);
+    if (expired || !advance(static_cast<int64_t>(timeout_us))) return false;
+    complete_future();
+    return true;
+}
+
+// The first thread to get here runs the future's callbacks. The others wait only for its value.
+void Work::complete_future()
+{
+    if (const std::lock_guard lock(mutex_); !future_) return;
+    if (future_claimed_.exchange(true)) {
+        future_->wait();
+    } else if (error_) {
+        future_->setError(error_);
+    } else if (row_length) {
+        std::vector<std::vector<at::Tensor>> rows;
+        for (auto row = outputs_.begin(); row != outputs_.end(); row += row_length)
+            rows.emplace_back(row, row + row_length);
+        future_->markCompleted(rows);
+    } else {
+        future_->markCompleted(outputs_);
+    }
+}
+
+} // namespace hocket

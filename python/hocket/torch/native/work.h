@@ -1,0 +1,83 @@
+// SPDX-License-Identifier: Apache-2.0
+// One operation of a process group. Any thread may wait for it, any number of times.
+#pragma once
+
+#include "buffers.h"
+#include "communicator.h"
+
+#include <torch/csrc/distributed/c10d/Work.hpp>
+
+namespace hocket {
+
+// Measures a wait. Time during which the process is suspended does not count, so read it at least
+// every 250 ms.
+class Stopwatch {
+  public:
+    double seconds();
+
+  private:
+    std::chrono::steady_clock::time_point last_{};
+    double seconds_ = 0;
+};
+
+// Runs Python's signal handlers if this is the main thread, and throws what they raise.
+void check_signals();
+
+class Work final : public c10d::Work {
+  public:
+    Work(std::shared_ptr<Communicator>, c10d::OpType, std::vector<at::Tensor> outputs);
+
+    // The issuing thread fills these in before start().
+    Buffers buffers;
+    hk_request *request = nullptr;
+    std::vector<WorkPtr> predecessors; // it is complete only when these are
+    int source = -1;                   // of a receive
+    size_t row_length = 0;             // if not 0, the future's value is a list of such lists
+    size_t bytes = 0;
+    uint64_t sequence_number = 0;
+    uint64_t record_id = 0; // in the flight recorder; 0: none
+
+    // Call it once `request` has been issued, or has already succeeded and is NULL.
+    void start();
+    bool is_point_to_point() const { return c10d::isP2POp(opType_); }
+    // Makes progress without waiting. Returns whether it is complete.
+    bool test() { return advance(poll); }
+    // Returns whether it completed before `stopwatch` reached `seconds`. Ctrl-C interrupts it.
+    bool wait_until(Stopwatch &stopwatch, double seconds);
+    // For the future threads: sleeps up to `timeout_us`, and leaves progress to other threads.
+    // Returns whether it is complete, after completing its future.
+    bool complete_future_within(uint64_t timeout_us);
+
+    bool isCompleted() override { return done_ || (!communicator_->is_inherited() && test()); }
+    bool isSuccess() const override { return done_ && !error_; }
+    std::exception_ptr exception() const override { return done_ ? error_ : nullptr; }
+    int sourceRank() const override;
+    std::vector<at::Tensor> result() override { return outputs_; }
+    // The expiry of `timeout` leaves the operation and its group intact.
+    bool wait(std::chrono::milliseconds timeout) override;
+    void synchronize() override { wait(kNoTimeout); }
+    c10::intrusive_ptr<c10::ivalue::Future> getFuture() override;
+    uint64_t getSequencenumber() const override { return sequence_number; }
+
+  private:
+    static constexpr int64_t poll = -1;
+
+    WorkPtr self() { return WorkPtr::reclaim_copy(this); }
+    bool advance(int64_t wait_us);
+    void settle(hk_status);
+    void set_timeout(uint64_t timeout_us);
+    void block(std::chrono::milliseconds timeout);
+    void complete_future();
+
+    const std::shared_ptr<Communicator> communicator_;
+    const std::vector<at::Tensor> outputs_;
+    // Guards `request`, and is held while waiting. So a thread that has the GIL only tries it.
+    std::timed_mutex request_mutex_;
+    std::optional<Communicator::Position> position_;
+    std::exception_ptr error_; // constant once done_ is set
+    std::atomic<bool> done_{false};
+    c10::intrusive_ptr<c10::ivalue::Future> future_; // created on demand, under mutex_
+    std::atomic<bool> future_claimed_{false};
+};
+
+} // namespace hocket
