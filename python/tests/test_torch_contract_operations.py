@@ -112,8 +112,6 @@ def invalid_lists(rank, ranks, place):
     g = start(rank, ranks, place)
     a, b = tensors(1, 2)
     for call in (
-        lambda: g.allreduce([a, torch.ones(2)]),
-        lambda: g.allreduce([a, b.double()]),
         lambda: g.broadcast([a, torch.ones(2)]),
         lambda: g.broadcast([a], options("Broadcast", rootTensor=1)),
         lambda: g.broadcast(a, 2),
@@ -134,6 +132,23 @@ def invalid_lists(rank, ranks, place):
 
 def test_invalid_lists_raise_and_leave_the_group_usable(tmp_path):
     run(2, tmp_path, invalid_lists)
+
+
+def unlike_tensors(rank, ranks, place):
+    g = start(rank, ranks, place)
+    for other in torch.ones(2), torch.ones(1, dtype=torch.float64):
+        both = [torch.ones(1), other]
+        if ON_GLOO:
+            with pytest.raises(RuntimeError):
+                g.allreduce(both)
+        else:
+            g.allreduce(both).wait()
+            assert all((t == 2).all() for t in both)
+    stop()
+
+
+def test_all_reduce_of_unlike_tensors_reduces_each_as_in_0_2(tmp_path):
+    run(2, tmp_path, unlike_tensors)
 
 
 def properties(rank, ranks, place, name):

@@ -176,6 +176,9 @@ def overloads(rank, ranks, place):
     b += rank
     g.broadcast(b, 1).wait()
     assert a.tolist() == b.tolist() == [2, 2]
+    unlike = [torch.ones(1), torch.ones(2)]  # as in 0.2, each is reduced by itself
+    g.allreduce(unlike).wait()
+    assert torch.cat(unlike).tolist() == [2, 2, 2]
     g.barrier(timeout=limit).wait()
     finish()
 

@@ -213,7 +213,7 @@ class Collectives:
 
     # ---- Reductions
 
-    @guarded("all_reduce", tensors=Form.SINGLE)
+    @guarded("all_reduce", tensors=Form.SINGLE_OR_LIST)
     def allreduce(self, tensors: LT | Tensor, opts: Any = None) -> HocketWork:
         """In place."""
         if type(tensors) is not list:
@@ -226,6 +226,7 @@ class Collectives:
         if (
             code is None
             or op is None
+            or len(tensors) != 1
             or not t.is_cpu
             or t.layout is not _STRIDED
             or not t.is_contiguous()
@@ -256,6 +257,13 @@ class Collectives:
 
     def _allreduce_any(self, tensors: LT, opts: Any) -> HocketWork:
         t = tensors[0]
+        if len(tensors) != 1:
+            # Gloo also reduces across a list of like tensors, and rejects any other list.
+            if all(u.dtype is t.dtype and u.shape == t.shape for u in tensors):
+                feature = f"{len(tensors)} entries in 'tensors'"
+                remedy = "call allreduce_coalesced to reduce each by itself"
+                raise unsupported(self._rank, "all_reduce", feature, remedy)
+            return self.allreduce_coalesced(tensors, opts)
         if t.is_sparse:
             from ._sparse import all_reduce
 

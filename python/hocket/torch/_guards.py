@@ -33,6 +33,7 @@ class Form(Enum):
 
     TENSOR = "a tensor"
     SINGLE = "a tensor or a list of one tensor"
+    SINGLE_OR_LIST = "a tensor or a list of tensors"
     LIST_OF_ONE = "a list of one tensor"
     LIST = "a list of tensors"
     ONE_LIST = "a list of one list of tensors"  # or empty, on the ranks other than the root
@@ -117,7 +118,7 @@ def _check_overload(
 def _argument(rank: int, what: str, name: str, form: Form, value: Any) -> Any:
     """Returns ``value`` with its tensors unwrapped, if it has the expected form."""
     if isinstance(value, Tensor):
-        if form is Form.TENSOR or form is Form.SINGLE:
+        if form in (Form.TENSOR, Form.SINGLE, Form.SINGLE_OR_LIST):
             return _unwrapped(rank, what, name, value)
         # Indexing would succeed, and take the tensor's rows for the list.
         feature = f"a tensor in '{name}' in place of {form.value}"
@@ -125,10 +126,10 @@ def _argument(rank: int, what: str, name: str, form: Form, value: Any) -> Any:
     if form is Form.TENSOR:
         raise Invalid(f"rank {rank}: {what}: '{name}' has a {type(value).__name__}, not a tensor")
     items = list(value)
-    if len(items) > 1 and form is not Form.LIST and form is not Form.LISTS:
+    if len(items) > 1 and form in (Form.SINGLE, Form.LIST_OF_ONE, Form.ONE_LIST):
         feature = f"{len(items)} entries in '{name}'"
         raise unsupported(rank, what, feature, "make one call for each")
-    if not items and (form is Form.SINGLE or form is Form.LIST_OF_ONE):
+    if not items and form in (Form.SINGLE, Form.SINGLE_OR_LIST, Form.LIST_OF_ONE):
         raise Invalid(f"rank {rank}: {what}: '{name}' is empty: pass {form.value}")
     inner = Form.LIST if form is Form.ONE_LIST or form is Form.LISTS else Form.TENSOR
     return [_argument(rank, what, name, inner, item) for item in items]
