@@ -68,7 +68,8 @@ def profiler(rank, ranks, place, name):
         dist.all_gather([torch.ones(5), torch.ones(5)], torch.ones(5))
         dist.recv(torch.ones(6), 0) if rank else dist.send(torch.ones(6), 1)
         dist.barrier()
-    events = profile.function_events
+    # Gloo has no event for the time spent in wait().
+    events = [event for event in profile.function_events if event.name != "hocket:wait"]
     assert "c10d::allreduce_" in {event.name for event in events}
     ours = sorted((e.name, e.input_shapes) for e in events if e.name.startswith(f"{name}:"))
     assert ours == [
