@@ -12,3 +12,9 @@ try:
     import torch.distributed.fsdp  # noqa: F401  and which DDP does
 except ImportError:
     pass
+else:
+    # Here no test's time limit covers the build, and a failure cannot hide behind the fallback.
+    from hocket.torch import _build, _selection
+
+    if _selection.requested() != "python":
+        _build.load_cached() or _build.build(for_environment=True)

@@ -107,19 +107,19 @@ def reductions(rank, ranks):
     with pytest.raises(RuntimeError, match="Cannot use ReduceOp.BAND with non-integral dtype"):
         dist.all_reduce(torch.zeros(1), OP.BAND)
     here, elsewhere = torch.zeros(ranks), torch.zeros(ranks, device="meta")
+    # Without torch's dispatcher, which handles meta tensors itself.
+    backend, c10d = dist.group.WORLD._get_backend(torch.device("cpu")), torch._C._distributed_c10d
     for call in (
-        dist.all_reduce,
-        lambda t: dist.broadcast(t, 0),
-        lambda t: dist.reduce(t, 0),
-        lambda t: dist.all_gather([here] * ranks, t),
-        lambda t: dist.all_to_all_single(t, here),
-        lambda t: dist.all_gather_into_tensor(t, here[:1]),
-        lambda t: dist.reduce_scatter_tensor(here[:1], t),
-        lambda t: dist.send(t, (rank + 1) % ranks),
-        dist.recv,
+        lambda t: backend.allreduce([t]),
+        lambda t: backend.broadcast([t]),
+        lambda t: backend.reduce([t]),
+        lambda t: backend.allgather([[here] * ranks], [t]),
+        lambda t: backend.alltoall_base(t, here, [], []),
+        lambda t: backend._allgather_base(t, here[:1], c10d.AllgatherOptions()),
+        lambda t: backend._reduce_scatter_base(here[:1], t, c10d.ReduceScatterOptions()),
+        lambda t: backend.send([t], (rank + 1) % ranks, 0),
+        lambda t: backend.recv_anysource([t], 0),
     ):
-        if backend.is_native:  # torch's dispatcher takes meta tensors, as it does for Gloo
-            call = lambda t: backend.allreduce([t])
         with pytest.raises(ValueError, match="on the CPU: pass t.cpu()"):
             call(elsewhere)
     i, v = torch.tensor([[rank, 5]]), torch.tensor([[1.0, 2.0], [float(rank), 1.0]])

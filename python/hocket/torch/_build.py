@@ -54,7 +54,7 @@ def _key() -> str:
     versions = (torch.version.git_version, _flags(), os.confstr("CS_GNU_LIBC_VERSION"))
     digest = hashlib.sha256(repr(versions).encode())
     for file in files:
-        if file.suffix in (".cpp", ".h"):
+        if file.suffix in (".cpp", ".hpp", ".h"):
             digest.update(file.read_bytes())
     return (
         f"torch-{torch.__version__}-{sysconfig.get_config_var('SOABI')}-{digest.hexdigest()[:16]}"

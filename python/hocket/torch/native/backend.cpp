@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // A Backend's settings, its barrier, and send and receive.
-#include "backend.h"
+#include "backend.hpp"
 
-#include "operation.h"
-#include "types.h"
+#include "operation.hpp"
+#include "types.hpp"
 
 namespace hocket {
 namespace {

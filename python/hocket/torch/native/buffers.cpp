@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "buffers.h"
+#include "buffers.hpp"
 
-#include "types.h"
+#include "types.hpp"
 
 #include <ATen/ops/from_blob.h>
 #include <c10/core/CPUAllocator.h>

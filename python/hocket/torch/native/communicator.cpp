@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "communicator.h"
+#include "communicator.hpp"
 
-#include "work.h"
+#include "work.hpp"
 
 #include <pthread.h>
 #include <thread>

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "flight_recorder.h"
+#include "flight_recorder.hpp"
 
 #include <pthread.h>
 

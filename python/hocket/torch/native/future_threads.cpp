@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "future_threads.h"
+#include "future_threads.hpp"
 
-#include "work.h"
+#include "work.hpp"
 
 #include <csignal>
 #include <pthread.h>

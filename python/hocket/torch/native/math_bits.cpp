@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Lets tensors with a negative or conjugate bit reach the backend. torch's fallback passes on a
 // resolved copy instead, and the schemas of c10d do not tell it to copy results back.
-#include "math_bits.h"
+#include "math_bits.hpp"
 
 #include <torch/csrc/distributed/c10d/ProcessGroup.hpp>
 #include <torch/library.h>

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // The Python module. No other file uses Python or takes the GIL.
-#include "backend.h"
-#include "flight_recorder.h"
-#include "future_threads.h"
-#include "math_bits.h"
-#include "work.h"
+#include "backend.hpp"
+#include "flight_recorder.hpp"
+#include "future_threads.hpp"
+#include "math_bits.hpp"
+#include "work.hpp"
 
 #include <torch/csrc/utils/pybind.h>
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "operation.h"
+#include "operation.hpp"
 
-#include "flight_recorder.h"
+#include "flight_recorder.hpp"
 
 namespace hocket {
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // A Backend's reducing collectives.
-#include "blocks.h"
+#include "blocks.hpp"
 
 #include <ATen/ops/maximum.h>
 #include <ATen/ops/minimum.h>

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // A Backend's collectives that move data without reducing it.
-#include "blocks.h"
+#include "blocks.hpp"
 
 namespace hocket {
 namespace {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "types.h"
+#include "types.hpp"
 
 #include <cmath>
 #include <map>

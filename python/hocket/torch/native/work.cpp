@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "work.h"
+#include "work.hpp"
 
-#include "flight_recorder.h"
-#include "future_threads.h"
-#include "profiler.h"
+#include "flight_recorder.hpp"
+#include "future_threads.hpp"
+#include "profiler.hpp"
 
 #include <torch/csrc/distributed/c10d/ProcessGroup.hpp>
 

@@ -3,7 +3,7 @@
 // hk_comm, and destroys it only after close() and finish() have succeeded.
 #pragma once
 
-#include "error.h"
+#include "error.hpp"
 
 #include <c10/util/intrusive_ptr.h>
 

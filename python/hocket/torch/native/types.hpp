@@ -2,7 +2,7 @@
 // Maps torch's element types and reductions to hocket's.
 #pragma once
 
-#include "error.h"
+#include "error.hpp"
 
 #include <torch/csrc/distributed/c10d/Types.hpp>
 

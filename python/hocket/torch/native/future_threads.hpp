@@ -3,7 +3,7 @@
 // one per pending future, because a callback may wait for another operation (PowerSGD's does).
 #pragma once
 
-#include "communicator.h"
+#include "communicator.hpp"
 
 #include <condition_variable>
 #include <deque>

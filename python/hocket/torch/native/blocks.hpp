@@ -2,8 +2,8 @@
 // Checks and counts for arguments that hold one block per rank.
 #pragma once
 
-#include "operation.h"
-#include "types.h"
+#include "operation.hpp"
+#include "types.hpp"
 
 namespace hocket {
 

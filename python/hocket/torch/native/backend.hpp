@@ -3,7 +3,7 @@
 // time-critical is left to a subclass in module.cpp, which calls _native.py.
 #pragma once
 
-#include "communicator.h"
+#include "communicator.hpp"
 
 #include <torch/csrc/distributed/c10d/Backend.hpp>
 #include <torch/version.h>

@@ -2,9 +2,9 @@
 // The steps that every operation of a Backend takes, from the call to its Work.
 #pragma once
 
-#include "backend.h"
-#include "profiler.h"
-#include "work.h"
+#include "backend.hpp"
+#include "profiler.hpp"
+#include "work.hpp"
 
 namespace hocket {
 

@@ -2,8 +2,8 @@
 // One operation of a process group. Any thread may wait for it, any number of times.
 #pragma once
 
-#include "buffers.h"
-#include "communicator.h"
+#include "buffers.hpp"
+#include "communicator.hpp"
 
 #include <torch/csrc/distributed/c10d/Work.hpp>
 

@@ -3,7 +3,7 @@
 // are not adjacent in memory, go through a staging buffer.
 #pragma once
 
-#include "error.h"
+#include "error.hpp"
 
 #include <ATen/core/Tensor.h>
 

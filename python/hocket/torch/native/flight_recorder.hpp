@@ -3,7 +3,7 @@
 // does not export its own recorder to extensions.
 #pragma once
 
-#include "communicator.h"
+#include "communicator.hpp"
 
 #include <ATen/core/Tensor.h>
 #include <torch/csrc/profiler/combined_traceback.h>
