@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Where Gloo fails or is silently wrong, as found by experiment with PyTorch 2.13.
 
-Two more cases are in the operations: the non-root tensors of reduce are undefined, and so is the
-order in which any-source receives match.
+More cases have a comment in their operation: the non-root tensors of reduce, AVG of several tensors
+per rank, wrapper tensors in the list of scatter, and the order in which any-source receives match.
 """
 
 from __future__ import annotations

@@ -15,6 +15,8 @@ from differential.registry import operation
 @operation("dist method short short_list multi", reduces=True)
 def all_reduce(c: Call) -> Any:
     tensors = c.outputs(2) if c.form == "multi" else [c.output(c.shape)]
+    if c.form == "multi" and c.step.op == "AVG":
+        c.discard(tensors[1])  # Gloo divides only the first tensor and leaves the sum in the others
     if c.form == "dist":
         return dist.all_reduce(tensors[0], c.op, **c.keywords)
     if c.form == "short":
