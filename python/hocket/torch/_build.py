@@ -34,6 +34,7 @@ OLDEST_TORCH = (2, 13)
 _MODULE = "hocket_torch_native"
 _SOURCES = Path(__file__).parent / "native"
 _loaded: ModuleType | None = None
+FailedBuilds = dict[Path, int]
 
 
 class BuildError(Exception):
@@ -82,7 +83,10 @@ def _compiler() -> list[str]:
     if version < OLDEST_TORCH:
         oldest = ".".join(map(str, OLDEST_TORCH))
         raise BuildError(f"torch {torch.__version__} is too old: install {oldest} or later")
-    given = shlex.split(os.environ.get("CXX", ""))
+    try:
+        given = shlex.split(os.environ.get("CXX", ""))
+    except ValueError as error:
+        raise BuildError(f"CXX={os.environ['CXX']}: {error}: correct or unset CXX") from None
     choices = [given] if given else [["c++"], ["g++"], ["clang++"]]
     command = next((choice for choice in choices if shutil.which(choice[0])), None)
     if command is None:
@@ -185,9 +189,17 @@ def _locked(path: Path) -> Iterator[bool]:
         yield locked
 
 
-def _compile(target: Path, log: Path) -> None:
-    """Builds in a folder of its own, so that the compiler of a killed rank harms nothing."""
-    with tempfile.TemporaryDirectory(prefix=f"{_key()}.build-", dir=target.parent) as folder:
+def _work_prefix() -> str:
+    """Names the host, since on some network file systems a lock excludes only local processes."""
+    return f"{_key()}.build-{os.uname().nodename}+"
+
+
+def _compile(target: Path) -> None:
+    """Builds in a folder of its own, so that the compiler of a killed rank harms nothing.
+
+    Raises BuildError with the compiler's command and output.
+    """
+    with tempfile.TemporaryDirectory(prefix=_work_prefix(), dir=target.parent) as folder:
         source, binary = Path(folder, "all.cpp"), Path(folder, "all.so")
         # One translation unit, since most of the time goes into torch's headers.
         names = sorted(file.name for file in _SOURCES.glob("*.cpp"))
@@ -204,51 +216,63 @@ def _compile(target: Path, log: Path) -> None:
             command, stdin=subprocess.DEVNULL, capture_output=True, env=environment
         )
         if done.returncode:
-            log.write_bytes(shlex.join(command).encode() + b"\n" + done.stdout + done.stderr)
-            raise _failure(log)
+            output = (done.stdout + done.stderr).decode(errors="replace")
+            raise BuildError(f"{shlex.join(command)}\n{output}exit code {done.returncode}")
         with binary.open("r+b") as file:
             file.write(hashlib.sha256(file.read()).digest())
         binary.chmod(0o755)
         binary.replace(target)
 
 
-def _failure(log: Path) -> BuildError:
-    return BuildError(
-        f"it does not compile against torch {torch.__version__}: see {log}; "
-        "it needs g++ 11 or clang++ 14, or later"
+def failed_builds() -> FailedBuilds:
+    """Returns the logs of failed builds, each with its modification time."""
+    logs = {}
+    for cache in _caches():
+        with contextlib.suppress(OSError):
+            log = cache / f"{_key()}.log"
+            logs[log] = log.stat().st_mtime_ns
+    return logs
+
+
+def _build_once(cache: Path, retry: FailedBuilds) -> ModuleType:
+    log = cache / f"{_key()}.log"
+    failure = BuildError(
+        f"the build for torch {torch.__version__} failed: see {log}, or set CXX to another "
+        "compiler (g++ 11 and 12 and clang++ 14 are known to work)"
     )
+    with _locked(cache / f"{_key()}.lock") as locked:
+        if module := _load_from(cache):
+            return module
+        if failed_builds().get(log) not in (None, retry.get(log)):
+            raise failure
+        for leftover in cache.glob(f"{_work_prefix()}*") if locked else ():
+            shutil.rmtree(leftover, ignore_errors=True)
+        # One write, so that the output of other ranks cannot split the line.
+        line = f"hocket: compiling the PyTorch backend into {cache} (once; about a minute)\n"
+        print(line, end="", file=sys.stderr, flush=True)
+        try:
+            _compile(target := cache / f"{_key()}.so")
+            return _loaded or _import(target)
+        except (BuildError, OSError, ImportError) as error:
+            log.write_text(f"{error}\n", "utf-8", errors="replace")
+            raise failure from None
 
 
-def _modified(path: Path) -> int:
-    return path.stat().st_mtime_ns if path.exists() else 0
-
-
-def build(*, for_environment: bool = False) -> ModuleType:
+def build(*, for_environment: bool = False, retry: FailedBuilds | None = None) -> ModuleType:
     """Builds and loads the extension, unless another process does it first. Raises BuildError.
 
     ``for_environment`` prefers the Python environment's folder, which all of its users share.
+    ``retry`` is an earlier result of failed_builds(). A build that failed since is not repeated.
     """
+    retry = failed_builds() if retry is None else retry
     caches = _caches(with_environment=for_environment)
     if for_environment and (module := _load_from(caches[0])):
         return module
-    check_prerequisites()
     cache = _writable(caches)
-    target, log = cache / f"{_key()}.so", cache / f"{_key()}.log"
+    if module := _load_from(cache):
+        return module
+    check_prerequisites()
     try:
-        logged = _modified(log)
-        with _locked(cache / f"{_key()}.lock") as locked:
-            if module := _load_from(cache):
-                return module
-            if _modified(log) != logged:  # the build that this process has waited for failed
-                raise _failure(log)
-            for leftover in cache.glob(f"{_key()}.build-*") if locked else ():
-                shutil.rmtree(leftover, ignore_errors=True)
-            print(
-                f"hocket: compiling the PyTorch backend into {cache} (once; about a minute)",
-                file=sys.stderr,
-                flush=True,
-            )
-            _compile(target, log)
-        return _loaded or _import(target)
-    except (OSError, ImportError) as error:
-        raise BuildError(f"{error}: set {CACHE_VARIABLE} or CXX differently") from error
+        return _build_once(cache, retry)
+    except OSError as error:
+        raise BuildError(f"{error}: set {CACHE_VARIABLE} to another folder") from error

@@ -61,12 +61,12 @@ def _first_ranks(handle: Handle, facts: set[str], timeout_us: int = 0) -> dict[s
     return {fact: rank for fact, rank in zip(_FACTS, first) if rank < handle.ranks}
 
 
-def _state(*, build: bool) -> str:
+def _state(*, build: bool, retry: _build.FailedBuilds | None = None) -> str:
     global _failure
     if _failure:
         return "unavailable"
     try:
-        if _build.load_cached() or (build and _build.build()):
+        if _build.load_cached() or (build and _build.build(retry=retry)):
             return "ready"
         _build.check_prerequisites()
         return "unbuilt"
@@ -88,6 +88,8 @@ def use_native(handle: Handle) -> bool:
     Raises on all ranks if it is required but unavailable, or if ranks require different backends.
     """
     choice = requested()
+    # Read before any rank can build, so that a straggler does not repeat a build that failed.
+    retry = _build.failed_builds()
     first = _first_ranks(handle, {choice} if choice == "python" else {choice, _state(build=False)})
     if "native" in first and "python" in first:
         raise Invalid(
@@ -102,7 +104,7 @@ def use_native(handle: Handle) -> bool:
             )
         return False
     if "unbuilt" in first and "unavailable" not in first:
-        first.update(_first_ranks(handle, {_state(build=True)}, _NO_TIMEOUT))
+        first.update(_first_ranks(handle, {_state(build=True, retry=retry)}, _NO_TIMEOUT))
     if "unavailable" not in first:
         return True
     rank = first["unavailable"]

@@ -1,0 +1,520 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Building and caching the native backend, and the ranks' choice between it and the fallback.
+
+A real build is too slow here, so CXX is a stand-in: a script that counts its runs, does what the
+test asks, and copies the extension that conftest.py has built. scripts/wheel uses a real compiler.
+
+A child of pytest would inherit the loaded extension. So ranks are forked from a server process that
+has imported only torch and hocket.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import pickle
+import runpy
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import sysconfig
+import time
+from pathlib import Path
+
+import contract
+import pytest
+import ranks as launcher
+import torch
+import torch.distributed as dist
+
+import hocket
+import hocket.torch
+from hocket.torch import _build, _selection
+from hocket.torch._group import backend_of
+
+BACKEND, CACHE = "HOCKET_TORCH_BACKEND", "HOCKET_TORCH_CACHE"
+COMPILING = "hocket: compiling the PyTorch backend"
+FALLBACK = "hocket: all ranks use the slower Python backend"
+NO_COMPILER = {"CXX": "", "PATH": "/dev/null"}
+UNWRITABLE = "/proc/no-such-folder"  # even for root
+DEFAULT_CACHES = {CACHE: "", "XDG_CACHE_HOME": ""}
+
+
+def serve():
+    """Runs the jobs that arrive on standard input."""
+    answers = os.fdopen(os.dup(1), "wb", buffering=0)
+    os.dup2(2, 1)
+    while sys.stdin.buffer.peek():
+        arguments, lost = pickle.load(sys.stdin.buffer)
+        try:
+            answer = launcher.run(*arguments, lost=lost)
+        except AssertionError as error:
+            answer = error
+        answers.write(pickle.dumps(answer))
+
+
+@pytest.fixture(scope="module")
+def server():
+    contract.require_native()
+    folder = str(Path(__file__).parent)
+    code = f"import sys; sys.path.insert(0, {folder!r}); import {__name__}; {__name__}.serve()"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", code], **pipes) as process:
+        yield process
+
+
+def as_rank(rank, ranks, place, folder, environments, body):
+    os.environ.update(environments[rank])
+    os.dup2(os.open(Path(place).with_name("stderr"), os.O_WRONLY | os.O_APPEND), 2)
+    # The real Python environment has the extension already.
+    paths = {**sysconfig.get_paths(), "data": os.environ.get("PREFIX", str(folder / "prefix"))}
+    sysconfig.get_path = paths.__getitem__
+    assert _build._loaded is None
+    try:
+        return body(rank, ranks, place)
+    except hocket.Error as error:
+        return f"{type(error).__name__}: {error}"
+
+
+class Machine:
+    """A stand-in compiler, a home and caches that the jobs of one test share."""
+
+    def __init__(self, server, folder):
+        self.server, self.folder, self.cache = server, folder, folder / "cache"
+        self.jobs, self.lines = 0, []
+        (folder / "runs").touch()
+        self.compiler_does("")
+
+    def compiler_does(self, commands):
+        """``commands`` run before the copy, in the test's folder. The output file is "$2"."""
+        script = self.folder / "c++"
+        script.write_text(
+            f'#!/bin/sh\ncd {shlex.quote(str(self.folder))}\necho "$PPID" >> runs\n'
+            f'while [ "$1" != -o ]; do shift; done\n{commands}\n'
+            f'cp {shlex.quote(_build.load_cached().__file__)} "$2"\n'
+        )
+        script.chmod(0o755)
+
+    @property
+    def compiles(self):
+        return len((self.folder / "runs").read_text().split())
+
+    def run(self, body, *environments, lost=()):
+        """Runs one rank per environment. Returns each result, or the text of a hocket.Error."""
+        self.jobs += 1
+        job = self.folder / f"job{self.jobs}"
+        job.mkdir()
+        (job / "stderr").touch()
+        common = {
+            BACKEND: "",
+            CACHE: str(self.cache),
+            "CXX": shlex.quote(str(self.folder / "c++")),
+            "HOME": str(self.folder / "home"),
+            "TMPDIR": str(self.folder / "tmp"),
+        }
+        complete = [{**common, **own} for own in environments]
+        arguments = len(complete), job, as_rank, self.folder, complete, body
+        self.server.stdin.write(pickle.dumps((arguments, lost)))
+        self.server.stdin.flush()
+        answer = pickle.load(self.server.stdout)
+        text = (job / "stderr").read_text()
+        self.lines = [line for line in text.splitlines() if "hocket" in line]
+        assert isinstance(answer, list), f"{answer}\n{text}"
+        return answer
+
+    def assert_printed(self, *beginnings):
+        assert len(self.lines) == len(beginnings), self.lines
+        assert all(map(str.startswith, self.lines, beginnings)), self.lines
+
+
+@pytest.fixture
+def machine(server, tmp_path):
+    return Machine(server, tmp_path)
+
+
+def used(group):
+    """Checks a collective, and returns which backend ran it."""
+    tensor = torch.ones(3)
+    dist.all_reduce(tensor, group=group)
+    assert tensor.tolist() == [group.size()] * 3
+    return "native" if backend_of(group).is_native else "python"
+
+
+def job(rank, ranks, place):
+    launcher.start(rank, ranks, place)
+    backend = used(dist.group.WORLD)
+    launcher.stop()
+    return backend
+
+
+def two_jobs(rank, ranks, place):
+    return job(rank, ranks, place), job(rank, ranks, place + "2")
+
+
+def said(name):
+    """Returns shell commands that wait until a rank of the latest job has said ``name``."""
+    return f"for i in $(seq 800); do [ -e job*/meet{name}.said ] && break; sleep 0.05; done"
+
+
+# ---- The cache
+
+
+def test_many_ranks_compile_once(machine):
+    machine.compiler_does("sleep 0.3")  # so that others reach the lock meanwhile
+    assert machine.run(job, *[{}] * 6) == ["native"] * 6
+    machine.assert_printed(f"{COMPILING} into {machine.cache}")
+    assert machine.run(job, NO_COMPILER, NO_COMPILER) == ["native"] * 2
+    machine.assert_printed()
+    assert machine.compiles == 1
+
+
+def separate_job(rank, ranks, place):
+    os.environ.update(RANK="0", WORLD_SIZE="1")
+    return job(0, 1, f"{place}{rank}")
+
+
+def test_separate_jobs_compile_once(machine):
+    machine.compiler_does("sleep 0.3")
+    assert machine.run(separate_job, {}, {}, {}) == ["native"] * 3
+    assert machine.compiles == 1
+
+
+def test_a_killed_build_is_redone_while_its_compiler_still_runs(machine):
+    machine.compiler_does(f'echo half > "$2"; kill -KILL $PPID; {said("done")}; exit')
+    assert machine.run(job, {}, lost=(0,)) == [None]
+    assert list(machine.cache.glob("*.build-*")) and not list(machine.cache.glob("*.so"))
+    (machine.folder / "c++").unlink()  # the shell is still reading it
+    machine.compiler_does("")
+    try:
+        assert machine.run(job, {}, {}) == ["native"] * 2
+    finally:
+        launcher.say(str(machine.folder / "job1" / "meetdone"))
+    assert machine.compiles == 2 and not list(machine.cache.glob("*.build-*"))
+
+
+def job_on_another_host(rank, ranks, place):
+    real = os.uname()
+    os.uname = lambda: os.uname_result((real[0], "another", *real[2:]))
+    return job(rank, ranks, place)
+
+
+def test_the_build_of_another_host_is_left_alone(machine):
+    """It may be running: on some network file systems, a lock excludes only local processes."""
+    machine.compiler_does("kill -KILL $PPID; exit")
+    machine.run(job_on_another_host, {}, lost=(0,))
+    (theirs,) = machine.cache.glob("*.build-*")
+    machine.compiler_does("")
+    assert machine.run(job, {}) == ["native"]
+    assert theirs.exists()
+
+
+def interrupted_job(rank, ranks, place):
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    with pytest.raises(KeyboardInterrupt):
+        launcher.start(rank, ranks, place)
+    assert not dist.is_initialized() and not list(Path(os.environ[CACHE]).glob("*.build-*"))
+    return job(rank, ranks, place + "2")
+
+
+def test_ctrl_c_ends_a_build_and_the_next_one_works(machine):
+    machine.compiler_does("[ -e once ] || { touch once; kill -INT $PPID; exec sleep 60; }")
+    assert machine.run(interrupted_job, {}) == ["native"]
+    machine.assert_printed(COMPILING, COMPILING)
+
+
+@pytest.mark.parametrize("damage", ["empty", "truncated", "overwritten"])
+def test_a_damaged_extension_is_rebuilt(machine, damage):
+    machine.run(job, {})
+    (file,) = machine.cache.glob("*.so")
+    good = file.read_bytes()
+    damaged = {
+        "empty": b"",
+        "truncated": good[: len(good) // 2],
+        "overwritten": good[:4096] + bytes(len(good) - 8192) + good[-4096:],
+    }
+    file.write_bytes(damaged[damage])
+    assert machine.run(job, {}, {}) == ["native"] * 2
+    assert machine.compiles == 2 and file.read_bytes() == good
+
+
+@pytest.mark.parametrize(
+    "environment, cache",
+    [
+        ({}, "home/.cache/hocket/torch"),
+        ({"HOME": UNWRITABLE}, f"tmp/hocket-torch-{os.getuid()}"),
+        ({"XDG_CACHE_HOME": UNWRITABLE}, f"tmp/hocket-torch-{os.getuid()}"),
+    ],
+)
+def test_the_first_writable_cache_is_used(machine, environment, cache):
+    for _ in range(2):
+        assert machine.run(job, *[{**DEFAULT_CACHES, **environment}] * 2) == ["native"] * 2
+    assert [file.parent for file in machine.folder.rglob("*.so")] == [machine.folder / cache]
+    assert machine.compiles == 1
+
+
+@pytest.mark.parametrize(
+    "environment",
+    [{CACHE: UNWRITABLE}, {**DEFAULT_CACHES, "HOME": UNWRITABLE, "TMPDIR": UNWRITABLE}],
+)
+def test_without_a_writable_cache_the_fallback_runs(machine, environment):
+    assert machine.run(job, environment, environment) == ["python"] * 2
+    machine.assert_printed(FALLBACK)
+    assert UNWRITABLE in machine.lines[0] and f"set {CACHE}" in machine.lines[0]
+    assert machine.compiles == 0
+
+
+@pytest.mark.parametrize("flaw", ["writable by all", "a link", "of another user"])
+def test_an_untrusted_temporary_cache_is_neither_read_nor_written(machine, flaw):
+    if flaw == "of another user" and os.geteuid():
+        pytest.skip("only root can give a folder away")
+    homeless = {**DEFAULT_CACHES, "HOME": UNWRITABLE}
+    assert machine.run(job, homeless) == ["native"]
+    (cache,) = (machine.folder / "tmp").iterdir()
+    if flaw == "writable by all":
+        cache.chmod(0o777)
+    elif flaw == "a link":
+        cache.symlink_to(cache.rename(machine.folder / "elsewhere"))
+    else:
+        os.chown(cache, 12345, -1)
+    assert machine.run(job, homeless) == ["python"]
+    machine.assert_printed(FALLBACK)
+    assert str(cache) in machine.lines[0] and machine.compiles == 1
+
+
+def test_the_key_depends_on_sources_and_versions(tmp_path, monkeypatch):
+    key = _build._key.__wrapped__
+    original = key()
+    sources = shutil.copytree(_build._SOURCES, tmp_path / "native")
+    header = shutil.copytree(_build._include_folder(), tmp_path / "include") / "hocket/hocket.h"
+    monkeypatch.setattr(_build, "_SOURCES", sources)
+    monkeypatch.setattr(_build, "_include_folder", lambda: tmp_path / "include")
+    monkeypatch.setenv("CXX", "another-compiler")
+    (sources / "module.cpp.orig").write_text("a backup")
+    assert key() == original
+
+    keys = [original]
+    for file in (sources / "module.cpp", sources / "backend.hpp", header):
+        file.write_text(file.read_text() + "\n")
+        keys.append(key())
+    abi = torch.compiled_with_cxx11_abi()
+    for change in (
+        (torch, "__version__", "2.99.0"),
+        (torch.version, "git_version", "another commit"),
+        (torch.version, "debug", not torch.version.debug),
+        (torch, "compiled_with_cxx11_abi", lambda: not abi),
+        (sysconfig, "get_config_var", lambda name: "cpython-399-x86_64-linux-gnu"),
+        (os, "confstr", lambda name: "glibc 2.99"),
+    ):
+        with monkeypatch.context() as patch:
+            patch.setattr(*change)
+            keys.append(key())
+    assert len(set(keys)) == len(keys)
+
+
+# ---- Waiting for a build
+
+SHORT_S = 2.0
+
+
+def job_with_a_short_timeout(rank, ranks, place):
+    """Shortens the timeout after the bootstrap, which a loaded machine could not finish in time."""
+    select = _selection.use_native
+
+    def use_native(handle):
+        launcher.say(f"{place}{rank}")
+        for other in range(ranks):
+            launcher.wait_until(f"{place}{other}")
+        handle.set_timeout(SHORT_S)
+        native = select(handle)
+        handle.set_timeout(launcher.LIMIT_S)
+        return native
+
+    _build.load_cached()
+    _selection.use_native = use_native
+    return job(rank, ranks, place)
+
+
+def test_a_build_counts_toward_no_timeout(machine):
+    machine.run(job, {})
+    machine.compiler_does(f"sleep {1.5 * SHORT_S}")
+    warm = {"HOCKET_STALL": f"{SHORT_S}s"}
+    cold = {**warm, CACHE: str(machine.folder / "cold")}
+    assert machine.run(job_with_a_short_timeout, warm, cold, warm) == ["native"] * 3
+    machine.assert_printed(COMPILING)
+
+
+@pytest.mark.parametrize("transport", ["shm", "tcp"])
+def test_a_rank_that_dies_during_its_build_is_reported(machine, transport):
+    machine.run(job, {})
+    machine.compiler_does("kill -KILL $PPID; exit")
+    warm = {"HOCKET_TRANSPORT": transport}
+    cold = {**warm, CACHE: str(machine.folder / "cold")}
+    first, _, last = machine.run(job, warm, cold, warm, lost=(1,))
+    for error in (first, last):
+        assert error.startswith("PeerLost") and "rank 1" in error
+
+
+# ---- The fallback
+
+
+@pytest.mark.parametrize(
+    "environment, cause",
+    [
+        (NO_COMPILER, "there is no C++ compiler"),
+        ({"CXX": "no-such-compiler -O1"}, "CXX=no-such-compiler is not a program"),
+        ({"CXX": "g++ '-O1"}, "CXX=g++ '-O1"),
+    ],
+)
+def test_without_a_compiler_the_fallback_warns_once(machine, environment, cause):
+    assert machine.run(two_jobs, *[environment] * 3) == [("python", "python")] * 3
+    machine.assert_printed(FALLBACK)
+    assert cause in machine.lines[0]
+
+
+def job_on_an_old_torch(rank, ranks, place):
+    torch.__version__ = type(torch.__version__)("2.9.1+cpu")
+    return job(rank, ranks, place)
+
+
+def test_with_an_old_torch_the_fallback_warns_once(machine):
+    assert machine.run(job_on_an_old_torch, {}, {}) == ["python"] * 2
+    machine.assert_printed(FALLBACK)
+    assert "torch 2.9.1+cpu is too old" in machine.lines[0] and machine.compiles == 0
+
+
+def job_with_a_straggler(rank, ranks, place):
+    """The last rank turns to the build only when it has failed."""
+    build = _build.build
+
+    def late_build(**arguments):
+        end = time.monotonic() + launcher.LIMIT_S / 4
+        while not list(Path(os.environ[CACHE]).glob("*.log")) and time.monotonic() < end:
+            time.sleep(0.01)
+        return build(**arguments)
+
+    if rank == ranks - 1:
+        _build.build = late_build
+    return two_jobs(rank, ranks, place)
+
+
+@pytest.mark.parametrize(
+    "commands, logged",
+    [
+        ("echo out of memory >&2; exit 1", "out of memory"),
+        ('echo no library > "$2"; exit', "file too short"),
+        ("exit", "No such file"),
+    ],
+)
+def test_a_failing_build_is_tried_once_per_job(machine, commands, logged):
+    machine.compiler_does(commands)
+    assert machine.run(job_with_a_straggler, *[{}] * 4) == [("python", "python")] * 4
+    machine.assert_printed(COMPILING, FALLBACK)
+    (log,) = machine.cache.glob("*.log")
+    assert str(log) in machine.lines[1] and logged in log.read_text()
+    assert machine.compiles == 1
+    machine.compiler_does("")
+    assert machine.run(job, {}, {}) == ["native"] * 2
+
+
+@pytest.mark.parametrize("warm", [False, True])
+def test_one_rank_without_a_compiler_makes_all_fall_back(machine, warm):
+    if warm:
+        machine.run(job, {})
+    lacking = {**NO_COMPILER, CACHE: str(machine.folder / "cold")}
+    assert machine.run(job, {}, {}, {}, lacking) == ["python"] * 4
+    machine.assert_printed(f"{FALLBACK}, because rank 3")
+    assert machine.compiles == warm
+
+
+# ---- HOCKET_TORCH_BACKEND
+
+
+def choose(*choices):
+    return [{BACKEND: choice} for choice in choices]
+
+
+@pytest.mark.parametrize(
+    "choices, backend, printed",
+    [
+        (("native", "native"), "native", [COMPILING]),
+        (("auto", "native", ""), "native", [COMPILING]),
+        (("python", "python"), "python", []),
+        (("", "", "python"), "python", ["hocket: all ranks use the Python backend"]),
+    ],
+)
+def test_the_variable_selects_the_backend(machine, choices, backend, printed):
+    assert machine.run(job, *choose(*choices)) == [backend] * len(choices)
+    machine.assert_printed(*printed)
+
+
+@pytest.mark.parametrize("transport", ["shm", "tcp"])
+def test_conflicting_choices_fail_on_all_ranks(machine, transport):
+    choices = choose("", "native", "", "", "python")
+    for error in machine.run(job, *({**one, "HOCKET_TRANSPORT": transport} for one in choices)):
+        assert error.startswith("Invalid") and "native on rank 1 and python on rank 4" in error
+    assert machine.compiles == 0
+
+
+def test_a_required_native_backend_never_falls_back(machine):
+    errors = machine.run(job, {BACKEND: "native"}, {}, NO_COMPILER, {})
+    assert all(error.startswith("Unsupported") for error in errors), errors
+    assert "no C++ compiler" in errors.pop(2)
+    assert all("unavailable on rank 2" in error for error in errors)
+
+
+def test_a_misspelled_choice_fails(machine):
+    for error in machine.run(job, *choose("natve", "natve")):
+        assert error.startswith("Invalid") and f"{BACKEND}=natve: use auto, native, python" in error
+
+
+def job_with_a_subgroup(rank, ranks, place):
+    launcher.start(rank, ranks, place)
+    os.environ[BACKEND] = "python" if backend_of(dist.group.WORLD).is_native else "native"
+    group = dist.new_group([0, 1])
+    backend = used(group) if rank < 2 else None
+    launcher.stop()
+    return backend
+
+
+@pytest.mark.parametrize("outsider, backend", [({}, "native"), (NO_COMPILER, "python")])
+def test_a_subgroup_follows_its_parent(machine, outsider, backend):
+    assert machine.run(job_with_a_subgroup, {}, {}, outsider) == [backend, backend, None]
+    assert len(machine.lines) == 1
+
+
+# ---- python -m hocket.torch build
+
+
+def command(rank, ranks, place):
+    sys.argv[1:] = ["build"]
+    with pytest.raises(SystemExit) as ended, contextlib.redirect_stdout(io.StringIO()) as output:
+        runpy.run_module("hocket.torch", run_name="__main__")
+    return ended.value.code, output.getvalue().strip()
+
+
+@pytest.mark.parametrize(
+    "environment, cache",
+    [
+        ({}, "cache"),
+        (DEFAULT_CACHES, "prefix/share/hocket/torch"),
+        ({**DEFAULT_CACHES, "PREFIX": UNWRITABLE}, "home/.cache/hocket/torch"),
+    ],
+)
+def test_after_the_build_command_no_compiler_is_needed(machine, environment, cache):
+    ((code, path),) = machine.run(command, environment)
+    assert code == 0 and [Path(path)] == list((machine.folder / cache).glob("*.so"))
+    bare = {**environment, **NO_COMPILER}
+    assert machine.run(command, bare) == [(0, path)]
+    if not cache.startswith("home"):
+        bare["HOME"] = UNWRITABLE  # as for another user of an image
+    assert machine.run(job, bare, bare) == ["native"] * 2
+    machine.assert_printed()
+    assert machine.compiles == 1
+
+
+def test_the_build_command_fails_without_a_compiler(machine):
+    assert machine.run(command, NO_COMPILER) == [(1, "")]
+    machine.assert_printed("hocket: the native backend is unavailable: there is no C++ compiler")
