@@ -42,7 +42,8 @@ static const hki_setting table[] = {
      .help = "Transport between ranks. auto is shared memory within a host and TCP between hosts."},
     {"HOCKET_ALGO", TEXT("ring, or all_reduce:ring,direct;broadcast:binomial, or ^ring"),
      .field = "algorithm", .must_agree = true,
-     .help = "Overrides the choice of algorithms. They are tried in this order; ^ excludes them."},
+     .help = "Overrides the choice of algorithms. They are tried in this order; ^ excludes them. "
+             "Unset: hocket chooses by size, ranks and hosts."},
     {"HOCKET_WIRE", TEXT("off, auto, or a name from `hocket info wire`"), .default_value = "off",
      .field = "wire", .must_agree = true,
      .help = "Lossy compression of sums and averages of 64 KiB and more between hosts. auto is "
@@ -68,15 +69,20 @@ static const hki_setting table[] = {
      .help = "Job name, by which ranks on one host find each other. It is also the job identity "
              "that bootstrap compares, and overrides the launcher's: set it to the same value on "
              "all ranks of a job that spans allocations. Set by `hocket run`."},
-    {"HOCKET_ADDR", TEXT("a host name or address"), .help = "Where rank 0 listens for bootstrap."},
-    {"HOCKET_PORT", INTEGER(1, 65535), .must_agree = true, .help = "TCP port at HOCKET_ADDR."},
+    {"HOCKET_ADDR", TEXT("a host name or address"),
+     .help = "Where rank 0 listens for bootstrap. Unset: a Unix socket on one host, and otherwise "
+             "the address that the launcher gives."},
+    {"HOCKET_PORT", INTEGER(1, 65535), .must_agree = true,
+     .help = "TCP port at HOCKET_ADDR. Unset: it follows from the launcher's variables."},
     {"HOCKET_PORT_RANGE", TEXT("FIRST-LAST, or off"), .default_value = "off",
      .help = "Restricts the TCP ports on which hocket listens."},
     {"HOCKET_SOCKET_IFNAME",
      TEXT("a list of name prefixes or CIDR networks; ^ excludes, = matches whole names"),
-     .help = "Network interfaces to use."},
+     .help = "Network interfaces to use. Unset: all, or those of GLOO_SOCKET_IFNAME when hocket "
+             "replaces Gloo."},
     {"HOCKET_HOST_KEY", TEXT("any text"),
-     .help = "Ranks with equal keys count as one host. Set by `hocket run --hosts-of`."},
+     .help = "Ranks with equal keys count as one host. Set by `hocket run --hosts-of`. "
+             "Unset: each machine is one host."},
     {"HOCKET_SECURITY", CHOICE("default", "secret", "private"), .default_value = "default",
      .must_agree = true,
      .help = "With secret, multi-host jobs require a shared secret. private also encrypts all TCP "

@@ -90,7 +90,7 @@ static void env(void)
         printf("  %s\n  values: %s\n", k.meaning, k.values);
         hk_tool_setting_details d;
         hk_tool_setting_details_at(i, &d);
-        if (d.default_value) printf("  default: %s\n", d.default_value);
+        printf("  default: %s\n", d.default_value ? d.default_value : "unset");
         if (d.field) printf("  overridden by: hk_config.%s\n", d.field);
         printf("  ranks must agree: %s\n", d.must_agree ? "yes" : "no");
     }
