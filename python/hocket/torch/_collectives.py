@@ -97,31 +97,22 @@ class Collectives:
     """The operations. ``_begin`` must have been called. May be used from several threads."""
 
     _handle: Handle
+    _buckets: Any  # _memory.Buckets where DDP's are to be registered
     _title = "hocket"  # of events under a profiler
 
-    def _begin(self, handle: Handle, timeout: timedelta | None) -> None:
-        """``timeout``: limit of each operation where it is not the communicator's own."""
+    def _begin(self, handle: Handle) -> None:
         self._handle = handle
         self._rank, self._size = handle.rank, handle.ranks
         self._count = 0
         self._limits: dict[int, _OptionsAddress] = {}
-        self._tags: dict[tuple[int, int], _OptionsAddress] = {}
-        self._standing_us = 0
-        self._standing: int | None = None
+        self._tags: dict[int, _OptionsAddress] = {}
         self._local = threading.local()
-        self._buckets: Any = None  # _memory.Buckets where DDP's are to be registered
         self._collecting = 0  # threads between start_coalescing and end_coalescing
         self._in_flight: deque[Request] = deque()  # asynchronous collectives, for barrier
         self._in_flight_lock = threading.Lock()
         hold = handle.lib.hold
         self._point_to_point = (hold.hk_send, hold.hk_recv)
         self._all_reduce = hold.hk_all_reduce
-        if timeout is not None:
-            self._set_limit(timeout)
-
-    def _set_limit(self, timeout: timedelta) -> None:
-        self._standing_us = _us(timeout)
-        self._standing = self._limited(self._standing_us)
 
     def _limited(self, us: int) -> int:
         """The address of hk_options with that time limit and nothing else."""
@@ -135,7 +126,7 @@ class Collectives:
     def _options(self, opts: Any) -> int | None:
         """hk_options for a call, or None: those of the communicator."""
         limit = opts if isinstance(opts, timedelta) else getattr(opts, "timeout", None)
-        return self._standing if limit is None or limit.days < 0 else self._limited(_us(limit))
+        return None if limit is None or limit.days < 0 else self._limited(_us(limit))
 
     def _go(
         self,
@@ -250,7 +241,7 @@ class Collectives:
             t.numel(),
             code,
             op,
-            options=self._standing if limit.days < 0 else self._limited(_us(limit)),
+            options=None if limit.days < 0 else self._limited(_us(limit)),
             keep=t,
         )
         return DONE
@@ -701,7 +692,7 @@ class Collectives:
         y, post = target(t, False, "recv")
         found = ctypes.c_int(-1)
         self._tagged(tag)  # is it one?
-        options = Options(ctypes.sizeof(Options), self._standing_us)
+        options = Options(ctypes.sizeof(Options))
         options.tag, options.source = tag, ctypes.addressof(found)
         call = (y.data_ptr(), y.numel() * parts, code, ANY_SOURCE)
         return self._go(
@@ -717,16 +708,16 @@ class Collectives:
         )
 
     def _tagged(self, tag: int) -> int | None:
-        """hk_options with a tag, the standing limit beside."""
+        """hk_options with a tag."""
         if not tag:
-            return self._standing
-        o = self._tags.get((tag, self._standing_us))
+            return None
+        o = self._tags.get(tag)
         if o is None:
             if len(self._tags) > 4096:
                 self._tags = {}
             if not -1 << 31 <= tag < 1 << 31:  # ctypes would cut it off
                 raise Invalid(f"rank {self._rank}: tag {tag} does not fit into 32 bits")
-            o = self._tags[tag, self._standing_us] = _OptionsAddress(self._standing_us, tag)
+            o = self._tags[tag] = _OptionsAddress(0, tag)
         return o
 
     # ---- Several operations as one

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
+import socket
 import sys
 from collections.abc import Iterator
 from typing import Any
@@ -20,7 +21,7 @@ import torch.distributed as dist
 from .. import _bootstrap, _identity
 from .._errors import BootFailed, Error
 from . import _group, _rendezvous, _selection
-from ._errors import BY_STATUS
+from ._errors import BY_STATUS, Invalid
 from ._group import Group, Joined, Options
 
 _IFNAME, _GLOO_IFNAME = "HOCKET_SOCKET_IFNAME", "GLOO_SOCKET_IFNAME"
@@ -55,12 +56,18 @@ def _job_identity(o: Any) -> bytes:
 
 
 @contextlib.contextmanager
-def _gloo_interfaces(called: str) -> Iterator[None]:
+def _gloo_interfaces(rank: int, called: str) -> Iterator[None]:
     """In Gloo's place, lets its variable select the network interfaces."""
     names = os.environ.get(_GLOO_IFNAME, "").strip()
     if called != "gloo" or len(names) < 2 or os.environ.get(_IFNAME):  # Gloo ignores short ones
         yield
         return
+    known = [name for _, name in socket.if_nameindex()]
+    if missing := [name for name in names.split(",") if name.partition(":")[0] not in known]:
+        raise Invalid(
+            f"rank {rank}: {_GLOO_IFNAME}={names}: there is no interface {missing[0]}: "
+            f"choose from {', '.join(known)}, or unset it"
+        )
     os.environ[_IFNAME] = f"={names}"
     try:
         yield
@@ -110,7 +117,7 @@ def connect(o: Any, pg_options: Any, called: str) -> tuple[Joined, bool]:
         return (parent._handle.group(members), parent._rendezvous_name), parent.is_native
     _selection.requested()  # a wrong value fails before any rank waits
     given = pg_options if isinstance(pg_options, Options) else Options()
-    with _gloo_interfaces(called):
+    with _gloo_interfaces(o.group_rank, called):
         handle, name = _bootstrap_through_store(o, given)
     try:
         handle.set_timeout(o.timeout.total_seconds())

@@ -157,7 +157,7 @@ class PythonGroup(Group, Collectives):
 
     def _settle(self, o: Any, joined: Joined, called: str) -> None:
         super()._settle(o, joined, called)
-        self._begin(self._handle, None)
+        self._begin(self._handle)
         self._title, self._name, self._desc = called, self._key, "undefined"
         self.set_timeout(o.timeout)
 
