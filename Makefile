@@ -19,7 +19,7 @@ TESTS = $(if $(filter check bless,$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 
 .PHONY: all setup demo check python wheel torch-suite clients asan ubsan tsan sanitized bench \
 	faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz docs \
-	docs-check pictures lint clean compat benchmarks
+	docs-check pictures lint lint-extension clean compat benchmarks torch-differential
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -132,6 +132,10 @@ wheel:
 torch-suite: all
 	@scripts/with_torch $(BUILD_DIR) python/suite/suite.py --log $(BUILD_DIR)/torch-suite $(ARGS)
 
+# make torch-differential [ARGS="--programs 200 --seed 7"]: random programs on Gloo and on hocket.
+torch-differential: all
+	@scripts/with_torch $(BUILD_DIR) python/differential/main.py $(ARGS)
+
 # make clients [ARGS="--quick"]: programs that know gloo only, on hocket in its place
 # (docs/torch.md#tested-frameworks).
 clients: all
@@ -144,6 +148,10 @@ tidy: all
 lint:
 	@scripts/lint
 	@tests/packaging/lint_test.py
+
+lint-extension: all
+	@scripts/setup lint
+	@scripts/with_torch $(BUILD_DIR) scripts/lint_extension.py
 
 fmt:
 	@scripts/format

@@ -52,6 +52,7 @@ class LintTest(unittest.TestCase):
     def test_each_linter_rejects_a_fault(self):
         for linter, name, text, finding in [
             ("clang-format", "src/new.c", "int  one;\n", "clang-format-violations"),
+            ("clang-format", "python/new.cpp", "int  one;\n", "clang-format-violations"),
             ("clang-tidy", "tests/new_test.c", NULL_READ, "NullDereference"),
             ("clang-tidy", "src/new.h", NULL_READ, "NullDereference"),
             ("ruff check", "tests/new.py", "import os\n", "`os` imported but unused"),

@@ -77,7 +77,8 @@ std::vector<FlightRecorder::Record> FlightRecorder::records()
     const std::lock_guard lock(mutex_);
     std::vector<Record> records = ring_;
     if (last_id_ > capacity_)
-        std::rotate(records.begin(), records.begin() + last_id_ % capacity_, records.end());
+        std::rotate(records.begin(), records.begin() + static_cast<ptrdiff_t>(last_id_ % capacity_),
+                    records.end());
     return records;
 }
 

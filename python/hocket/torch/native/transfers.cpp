@@ -114,11 +114,12 @@ BaseWorkPtr Backend::allgather(TensorLists &output_lists, Tensors &inputs,
                 " inputs: pass one list per input");
     if (inputs.size() > 1) {
         // As in Gloo, each list receives all inputs of all ranks.
-        op.work().row_length = inputs.size() * size_;
+        const size_t length = inputs.size() * size_;
+        op.work().row_length = static_cast<int64_t>(length);
         for (const Tensors &list : output_lists)
-            if (list.size() != op.work().row_length)
-                op.fail(HK_INVALID, "a list of ", list.size(), " outputs: pass ",
-                        op.work().row_length, ", one per rank and input");
+            if (list.size() != length)
+                op.fail(HK_INVALID, "a list of ", list.size(), " outputs: pass ", length,
+                        ", one per rank and input");
         check_like(op, inputs, inputs[0]);
         check_like(op, outputs, inputs[0]);
         const hk_call call = all_gather_call(op, output_lists[0], inputs, size_);
@@ -149,7 +150,7 @@ BaseWorkPtr Backend::allgather_coalesced(TensorLists &output_lists, Tensors &inp
     Operation op(*this, "all_gather", c10d::OpType::ALLGATHER_COALESCED, inputs, outputs, options);
     for (const Tensors &list : output_lists)
         check_pairs(op, list, inputs);
-    if (size_ > 1) op.work().row_length = inputs.size();
+    if (size_ > 1) op.work().row_length = static_cast<int64_t>(inputs.size());
     c10::SmallVector<hk_call, 4> calls;
     for (size_t i = 0; i < inputs.size(); i++) {
         Tensors column;

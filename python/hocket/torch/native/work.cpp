@@ -101,7 +101,8 @@ void Work::block(std::chrono::milliseconds timeout)
 {
     communicator_->check_process();
     const ProfilerEvent event("hocket", "wait", {});
-    const double seconds = timeout == kNoTimeout ? forever : timeout.count() / 1e3;
+    const double seconds = timeout == kNoTimeout ? forever
+                                                 : std::chrono::duration<double>(timeout).count();
     const bool starts_timeout = is_point_to_point() && timeout == kNoTimeout;
     if (starts_timeout) set_timeout(communicator_->timeout_us);
     try {

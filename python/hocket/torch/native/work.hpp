@@ -32,7 +32,7 @@ class Work final : public c10d::Work {
     hk_request *request = nullptr;
     std::vector<WorkPtr> predecessors; // it is complete only when these are
     int source = -1;                   // of a receive
-    size_t row_length = 0;             // if not 0, the future's value is a list of such lists
+    int64_t row_length = 0;            // if not 0, the future's value is a list of such lists
     size_t bytes = 0;
     uint64_t sequence_number = 0;
     uint64_t record_id = 0; // in the flight recorder; 0: none
