@@ -474,7 +474,9 @@ def job_with_a_subgroup(rank, ranks, place):
     launcher.start(rank, ranks, place)
     os.environ[BACKEND] = "python" if backend_of(dist.group.WORLD).is_native else "native"
     group = dist.new_group([0, 1])
+    with_options = dist.new_group([0, 1], pg_options=hocket.torch.Options(transport="tcp"))
     backend = used(group) if rank < 2 else None
+    assert rank >= 2 or used(with_options) == backend
     launcher.stop()
     return backend
 

@@ -121,7 +121,7 @@ def connect(o: Any, pg_options: Any, called: str) -> tuple[Joined, bool]:
         handle, name = _bootstrap_through_store(o, given)
     try:
         handle.set_timeout(o.timeout.total_seconds())
-        return (handle, name), _selection.use_native(handle)
+        return (handle, name), parent.is_native if parent else _selection.use_native(handle)
     except BaseException:
         handle.destroy(0.0)
         raise
