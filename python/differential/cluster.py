@@ -23,6 +23,7 @@ import torch.distributed as dist
 import hocket.torch
 from differential.interpreter import Interpreter, Observations
 from differential.program import Program
+from hocket.torch._group import backend_of
 
 STARTUP_TIMEOUT_S = 600.0  # includes building the native backend
 
@@ -46,8 +47,12 @@ def _serve(pipe: Connection, backend: Backend, rank: int, ranks: int, store: str
     timeout = timedelta(seconds=backend.timeout_s)
     parent: Any = multiprocessing.parent_process()
     try:
-        with hocket.torch.original():  # even with HOCKET_REPLACE, "gloo" is Gloo
-            dist.init_process_group(backend.name, f"file://{store}", timeout, ranks, rank)
+        # Only as Gloo's replacement does hocket give the values of futures Gloo's form.
+        hocket.torch.replace("gloo")
+        is_gloo = backend.name == "gloo"
+        with hocket.torch.original() if is_gloo else contextlib.nullcontext():
+            dist.init_process_group("gloo", f"file://{store}", timeout, ranks, rank)
+            assert is_gloo == (backend_of(dist.group.WORLD) is None)
             if backend.setup:
                 backend.setup()
             interpreter = Interpreter(backend.reference, timeout)

@@ -223,20 +223,23 @@ def test_barrier_completes_earlier_collectives(tmp_path):
     run(2, tmp_path, barrier_order)
 
 
-def future_values(rank, ranks, place):
-    g = start(rank, ranks, place)
+def future_values(rank, ranks, place, name):
+    g = start(rank, ranks, place, name)
 
     def mine():
         return tensors(rank + 1)
 
     both = [[1], [2]]
+    by_rank = [[[1]], [[2]]] if name == "gloo" else None  # by its own name, hocket's are as in 0.2
     for call, expected in [
         (lambda: g.allreduce(mine()), [[3]]),
         (lambda: g.allreduce_coalesced(mine() + mine()), [[3], [3]]),
         (lambda: g.broadcast(mine()), [[1]]),
         (lambda: g.allgather([tensors(0, 0)], mine()), both),
         (lambda: g.allgather([tensors(0, 0, 0, 0) for _ in both], mine() * 2), None),
-        (lambda: g.allgather_coalesced([tensors(0), tensors(0)], mine()), [[[1]], [[2]]]),
+        (lambda: g.allgather_coalesced([tensors(0), tensors(0)], mine()), by_rank or both),
+        (lambda: g._allgather_base(torch.zeros(2), mine()[0]), both if by_rank else [[1, 2]]),
+        (lambda: g.allgather_into_tensor_coalesced([torch.zeros(2)], mine()), by_rank or [[1, 2]]),
         (lambda: g.gather([] if rank else [tensors(0, 0)], mine()), [] if rank else both),
         (lambda: g.scatter(tensors(0), [] if rank else [tensors(1, 2)]), [both[rank]]),
         (lambda: g.alltoall_base(torch.zeros(2), torch.ones(2) + rank, [], []), [[1, 2]]),
@@ -251,8 +254,9 @@ def future_values(rank, ranks, place):
     stop()
 
 
-def test_values_of_futures(tmp_path):
-    run(2, tmp_path, future_values)
+@both_names
+def test_values_of_futures(tmp_path, name):
+    run(2, tmp_path, future_values, name)
 
 
 def done_after_wait(rank, ranks, place):

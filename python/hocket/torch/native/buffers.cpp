@@ -11,20 +11,37 @@
 namespace hocket {
 namespace {
 
-// Returns whether the tensor's memory holds its values in order, aligned as hocket needs them.
+// Returns whether this is a Python subclass that implements its own operations, and may have no
+// memory. The dispatcher does not unwrap those in lists of lists.
+bool is_wrapper(const at::Tensor &tensor) { return tensor.key_set().has(c10::DispatchKey::Python); }
+
+// Returns whether the tensor's memory holds its values in order.
+bool is_in_order(const at::Tensor &tensor)
+{
+    return !is_wrapper(tensor) && tensor.is_contiguous() && !tensor.is_neg() && !tensor.is_conj();
+}
+
+// Returns whether hocket can use the tensor's memory.
 bool is_plain(const at::Tensor &tensor)
 {
     const size_t alignment = c10::elementSize(c10::toRealValueType(tensor.scalar_type()));
-    return tensor.is_contiguous() && !tensor.is_neg() && !tensor.is_conj() &&
+    return is_in_order(tensor) &&
            reinterpret_cast<uintptr_t>(tensor.const_data_ptr()) % alignment == 0;
+}
+
+void copy_values(const at::Tensor &target, const at::Tensor &source)
+{
+    const InternalDispatch guard(is_wrapper(target) || is_wrapper(source));
+    target.copy_(source);
 }
 
 bool are_adjacent(at::TensorList tensors)
 {
-    const char *next = static_cast<const char *>(tensors[0].const_data_ptr());
+    const char *next = nullptr;
     for (const at::Tensor &tensor : tensors) {
-        if (tensor.const_data_ptr() != next || !is_plain(tensor)) return false;
-        next += tensor.nbytes();
+        if (!is_plain(tensor) || (&tensor != tensors.begin() && tensor.const_data_ptr() != next))
+            return false;
+        next = static_cast<const char *>(tensor.const_data_ptr()) + tensor.nbytes();
     }
     return true;
 }
@@ -39,7 +56,19 @@ size_t total_bytes(at::TensorList tensors)
 
 at::Tensor view_like(const void *memory, const at::Tensor &like)
 {
+    const InternalDispatch guard;
     return at::from_blob(const_cast<void *>(memory), like.sizes(), like.options());
+}
+
+// Returns a tensor for the same memory, which an assignment to `tensor.data` does not change.
+at::Tensor stable_view(const at::Tensor &tensor)
+{
+    const InternalDispatch guard;
+    at::Tensor view = at::from_blob(tensor.mutable_data_ptr(), tensor.sizes(), tensor.strides(),
+                                    tensor.options());
+    view._set_neg(tensor.is_neg());
+    view._set_conj(tensor.is_conj());
+    return view;
 }
 
 } // namespace
@@ -54,7 +83,8 @@ void check_tensors(const Caller &caller, at::TensorList tensors, const at::Tenso
         if (tensor.layout() != at::kStrided || tensor.is_nested())
             caller.fail(HK_INVALID, "a sparse or nested tensor: hocket takes dense tensors on "
                                     "the CPU: pass t.to_dense()");
-        if (tensor.numel() && (!tensor.has_storage() || !tensor.storage().data()))
+        if (tensor.numel() && !is_wrapper(tensor) &&
+            (!tensor.has_storage() || !tensor.storage().data()))
             caller.fail(HK_INVALID, "a tensor has no memory, as after its storage was resized "
                                     "to 0: allocate it first");
         if (tensor.scalar_type() != like.scalar_type())
@@ -83,12 +113,10 @@ void *Buffers::pack(at::TensorList tensors)
     char *next = packed;
     for (const at::Tensor &tensor : tensors) {
         if (!tensor.numel()) continue;
-        if (tensor.is_contiguous() && !tensor.is_neg() && !tensor.is_conj()) {
+        if (is_in_order(tensor))
             std::memcpy(next, tensor.const_data_ptr(), tensor.nbytes());
-        } else {
-            const InternalDispatch guard;
-            view_like(next, tensor).copy_(tensor);
-        }
+        else
+            copy_values(view_like(next, tensor), tensor);
         next += tensor.nbytes();
     }
     return packed;
@@ -97,7 +125,7 @@ void *Buffers::pack(at::TensorList tensors)
 void Buffers::keep(at::TensorList tensors)
 {
     for (const at::Tensor &tensor : tensors)
-        if (tensor.numel()) storages_.push_back(tensor.storage());
+        if (tensor.numel() && !is_wrapper(tensor)) storages_.push_back(tensor.storage());
 }
 
 const void *Buffers::input(at::TensorList tensors)
@@ -111,7 +139,7 @@ void *Buffers::output(const Caller &caller, at::TensorList tensors)
 {
     // Asking for a mutable pointer makes a copy-on-write storage private, which may move it.
     for (const at::Tensor &tensor : tensors)
-        tensor.mutable_data_ptr();
+        if (!is_wrapper(tensor)) tensor.mutable_data_ptr();
     if (are_adjacent(tensors)) {
         keep(tensors);
         return tensors[0].mutable_data_ptr();
@@ -138,17 +166,13 @@ void Buffers::copy_later(const Caller &caller, const void *source, at::TensorLis
     const char *next = static_cast<const char *>(source);
     for (const at::Tensor &tensor : tensors) {
         if (!tensor.numel()) continue;
-        Copy copy{next, tensor.mutable_data_ptr(), tensor.nbytes(), {}};
-        if (!tensor.is_contiguous() || tensor.is_neg() || tensor.is_conj()) {
-            check_writable(caller, tensor);
-            const InternalDispatch guard;
-            copy.strided = at::from_blob(copy.target, tensor.sizes(), tensor.strides(),
-                                         tensor.options());
-            copy.strided._set_neg(tensor.is_neg());
-            copy.strided._set_conj(tensor.is_conj());
-        }
-        next += copy.bytes;
-        copies_.push_back(std::move(copy));
+        check_writable(caller, tensor);
+        Copy &entry = copies_.emplace_back(Copy{next, nullptr, tensor.nbytes(), {}});
+        if (is_in_order(tensor))
+            entry.target = tensor.mutable_data_ptr();
+        else
+            entry.tensor = is_wrapper(tensor) ? tensor : stable_view(tensor);
+        next += entry.bytes;
     }
 }
 
@@ -162,13 +186,11 @@ const void *Buffers::without_overlap(const void *send, size_t send_bytes, const 
 
 void Buffers::copy_back()
 {
-    for (const Copy &copy : copies_) {
-        if (copy.strided.defined()) {
-            const InternalDispatch guard;
-            copy.strided.copy_(view_like(copy.source, copy.strided));
-        } else {
-            std::memmove(copy.target, copy.source, copy.bytes);
-        }
+    for (const Copy &entry : copies_) {
+        if (entry.target)
+            std::memmove(entry.target, entry.source, entry.bytes);
+        else
+            copy_values(entry.tensor, view_like(entry.source, entry.tensor));
     }
 }
 

@@ -14,10 +14,17 @@ void check_tensors(const Caller &, at::TensorList, const at::Tensor &like);
 // Throws for an expanded tensor, whose elements share memory.
 void check_writable(const Caller &, const at::Tensor &);
 
-// Hides the backend's own tensor operations from autograd and from Python dispatch modes.
+// Hides the backend's own tensor operations from autograd, and from Python unless `with_python`.
 class InternalDispatch {
-    c10::impl::ExcludeDispatchKeyGuard guard_{c10::autograd_dispatch_keyset_with_ADInplaceOrView |
-                                              c10::python_ks | c10::autocast_dispatch_keyset};
+  public:
+    explicit InternalDispatch(bool with_python = false)
+        : guard_(c10::autograd_dispatch_keyset_with_ADInplaceOrView |
+                 c10::autocast_dispatch_keyset |
+                 (with_python ? c10::DispatchKeySet() : c10::python_ks))
+    {}
+
+  private:
+    c10::impl::ExcludeDispatchKeyGuard guard_;
 };
 
 // Keeps storages, not tensors: the program may assign to `tensor.data` while data is in flight.
@@ -43,9 +50,9 @@ class Buffers {
   private:
     struct Copy {
         const void *source;
-        void *target;
+        void *target; // NULL if the copy needs torch
         size_t bytes;
-        at::Tensor strided; // defined if the target is not contiguous
+        at::Tensor tensor; // the target in that case
     };
 
     void *stage(size_t bytes);

@@ -65,7 +65,7 @@ bool are_alike(at::TensorList tensors)
 
 BaseWorkPtr Backend::allreduce(Tensors &tensors, const c10d::AllreduceOptions &options)
 {
-    if (tensors.size() == 1 && tensors[0].is_sparse()) return allreduce_sparse(tensors, options);
+    if (!tensors.empty() && tensors[0].is_sparse()) return allreduce_sparse(tensors, options);
     // Gloo refuses such lists. Release 0.2 reduced each tensor by itself.
     if (tensors.empty() || !are_alike(tensors)) return allreduce_coalesced(tensors, {options});
     if (watches_buckets && options.asyncOp) watch_bucket(tensors[0]);

@@ -27,6 +27,14 @@ hk_call all_gather_call(Operation &op, at::TensorList outputs, at::TensorList in
             .operation = HK_ALL_GATHER};
 }
 
+// Returns whether dimension 0 of each tensor splits evenly among the ranks, as Gloo requires.
+bool have_whole_rows(at::TensorList tensors, int ranks)
+{
+    return std::all_of(tensors.begin(), tensors.end(), [&](const at::Tensor &tensor) {
+        return tensor.dim() && tensor.size(0) % ranks == 0;
+    });
+}
+
 // Throws unless all of `tensors` have the type and the number of elements of `like`.
 void check_like(const Operation &op, at::TensorList tensors, const at::Tensor &like)
 {
@@ -150,7 +158,7 @@ BaseWorkPtr Backend::allgather_coalesced(TensorLists &output_lists, Tensors &inp
     Operation op(*this, "all_gather", c10d::OpType::ALLGATHER_COALESCED, inputs, outputs, options);
     for (const Tensors &list : output_lists)
         check_pairs(op, list, inputs);
-    if (size_ > 1) op.work().row_length = static_cast<int64_t>(inputs.size());
+    if (replaces_gloo() && size_ > 1) op.work().row_length = static_cast<int64_t>(inputs.size());
     c10::SmallVector<hk_call, 4> calls;
     for (size_t i = 0; i < inputs.size(); i++) {
         Tensors column;
@@ -168,6 +176,7 @@ BaseWorkPtr Backend::_allgather_base(at::Tensor &output, at::Tensor &input,
 {
     Operation op(*this, "all_gather", c10d::OpType::_ALLGATHER_BASE, input, output, options);
     check_whole(op, output, "output", input, "input", size_);
+    if (replaces_gloo() && have_whole_rows(output, size_)) op.work().chunks = size_;
     return op.issue(all_gather_call(op, output, input, size_));
 }
 
@@ -176,6 +185,10 @@ BaseWorkPtr Backend::allgather_into_tensor_coalesced(Tensors &outputs, Tensors &
 {
     Operation op(*this, "all_gather", c10d::OpType::ALLGATHER_COALESCED, inputs, outputs, options);
     check_pairs(op, outputs, inputs);
+    if (replaces_gloo() && size_ > 1 && have_whole_rows(outputs, size_)) {
+        op.work().chunks = size_;
+        op.work().row_length = static_cast<int64_t>(outputs.size());
+    }
     c10::SmallVector<hk_call, 4> calls;
     for (size_t i = 0; i < inputs.size(); i++) {
         check_whole(op, outputs[i], "output", inputs[i], "input", size_);

@@ -124,6 +124,18 @@ bool Work::wait(std::chrono::milliseconds timeout)
     return true;
 }
 
+std::vector<at::Tensor> Work::result()
+{
+    if (!chunks) return outputs_;
+    const c10::impl::ExcludeDispatchKeyGuard guard(c10::python_ks);
+    std::vector<at::Tensor> pieces;
+    for (int i = 0; i < chunks; i++)
+        for (const at::Tensor &output : outputs_)
+            pieces.push_back(
+                output.narrow(0, i * (output.size(0) / chunks), output.size(0) / chunks));
+    return pieces;
+}
+
 int Work::sourceRank() const
 {
     TORCH_CHECK(opType_ == c10d::OpType::RECV || opType_ == c10d::OpType::RECVANYSOURCE,
@@ -171,12 +183,13 @@ void Work::complete_future()
     } else if (error_) {
         future_->setError(error_);
     } else if (row_length) {
+        const std::vector<at::Tensor> all = result();
         std::vector<std::vector<at::Tensor>> rows;
-        for (auto row = outputs_.begin(); row != outputs_.end(); row += row_length)
+        for (auto row = all.begin(); row != all.end(); row += row_length)
             rows.emplace_back(row, row + row_length);
         future_->markCompleted(rows);
     } else {
-        future_->markCompleted(outputs_);
+        future_->markCompleted(result());
     }
 }
 

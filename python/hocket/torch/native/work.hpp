@@ -32,7 +32,9 @@ class Work final : public c10d::Work {
     hk_request *request = nullptr;
     std::vector<WorkPtr> predecessors; // it is complete only when these are
     int source = -1;                   // of a receive
-    int64_t row_length = 0;            // if not 0, the future's value is a list of such lists
+    // The form of the future's value. Gloo's differs from a plain list of the outputs.
+    int chunks = 0; // if not 0, the outputs are split into this many: all first chunks, and so on
+    int64_t row_length = 0; // if not 0, the value is a list of lists of this length
     size_t bytes = 0;
     uint64_t sequence_number = 0;
     uint64_t record_id = 0; // in the flight recorder; 0: none
@@ -52,7 +54,7 @@ class Work final : public c10d::Work {
     bool isSuccess() const override { return done_ && !error_; }
     std::exception_ptr exception() const override { return done_ ? error_ : nullptr; }
     int sourceRank() const override;
-    std::vector<at::Tensor> result() override { return outputs_; }
+    std::vector<at::Tensor> result() override;
     // The expiry of `timeout` leaves the operation and its group intact.
     bool wait(std::chrono::milliseconds timeout) override;
     void synchronize() override { wait(kNoTimeout); }
