@@ -46,7 +46,7 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
 
     def __init__(self, o: Any, joined: Joined, called: str) -> None:
         handle = joined[0]
-        extension.Backend.__init__(self, handle.at, handle.spins, called, o.timeout)
+        extension.Backend.__init__(self, handle.at, called, o.timeout)
         self._settle(o, joined, called)
         self._global_ranks = list(o.global_ranks_in_group) or list(range(handle.ranks))
         self._local = threading.local()

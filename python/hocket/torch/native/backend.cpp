@@ -25,10 +25,9 @@ uint64_t to_timeout_us(std::chrono::milliseconds timeout)
     return std::clamp<int64_t>(timeout.count(), 1, INT64_MAX / 1000) * 1000;
 }
 
-Backend::Backend(hk_comm *comm, bool has_own_cpu, std::string name,
-                 std::chrono::milliseconds timeout)
+Backend::Backend(hk_comm *comm, std::string name, std::chrono::milliseconds timeout)
     : c10d::Backend(hk_comm_rank(comm), hk_comm_ranks(comm)),
-      communicator(std::make_shared<Communicator>(comm, has_own_cpu)), name(std::move(name)),
+      communicator(std::make_shared<Communicator>(comm)), name(std::move(name)),
       number(backends_created++)
 {
     Backend::setTimeout(timeout);

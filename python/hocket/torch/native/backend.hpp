@@ -21,7 +21,7 @@ class Backend : public c10d::Backend {
     // One part of allreduce_encoded(). An empty residual turns error feedback off.
     using EncodedPart = std::tuple<at::Tensor, std::string, at::Tensor>;
 
-    Backend(hk_comm *, bool has_own_cpu, std::string name, std::chrono::milliseconds timeout);
+    Backend(hk_comm *, std::string name, std::chrono::milliseconds timeout);
 
     const std::shared_ptr<Communicator> communicator;
     const std::string name; // "hocket", or "gloo" as its replacement

@@ -26,9 +26,7 @@ Communicator::Use::Use(Communicator &communicator) : communicator_(communicator)
                 c10::str("rank ", communicator.rank, ": this communicator has been destroyed"));
 }
 
-Communicator::Communicator(hk_comm *comm, bool has_own_cpu)
-    : comm(comm), rank(hk_comm_rank(comm)), has_own_cpu(has_own_cpu)
-{}
+Communicator::Communicator(hk_comm *comm) : comm(comm), rank(hk_comm_rank(comm)) {}
 
 void Communicator::check_process() const
 {

@@ -37,11 +37,10 @@ class Communicator {
         Communicator &communicator_;
     };
 
-    Communicator(hk_comm *, bool has_own_cpu);
+    Communicator(hk_comm *);
 
     hk_comm *const comm;
     const int rank;
-    const bool has_own_cpu; // otherwise polling would take CPU time from another rank
     std::atomic<uint64_t> timeout_us{0};
 
     bool is_inherited() const { return generation_ != fork_generation(); }
@@ -53,6 +52,7 @@ class Communicator {
     Position add(WorkPtr);
     void remove(Position);
     std::vector<WorkPtr> pending();
+    size_t pending_count() const { return pending_count_; }
     // Releases the buffers of operations that have finished, in amortized constant time.
     void release_finished();
 

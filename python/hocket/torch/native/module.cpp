@@ -170,11 +170,10 @@ void bind_backend(py::module_ &module)
 {
     using Self = PythonBackend;
     py::class_<Self, c10d::Backend, c10::intrusive_ptr<Self>>(module, "Backend")
-        .def(py::init([](uintptr_t comm, bool has_own_cpu, const std::string &name,
-                         std::chrono::milliseconds timeout) {
-            return c10::make_intrusive<Self>(reinterpret_cast<hk_comm *>(comm), has_own_cpu, name,
-                                             timeout);
-        }))
+        .def(py::init(
+            [](uintptr_t comm, const std::string &name, std::chrono::milliseconds timeout) {
+                return c10::make_intrusive<Self>(reinterpret_cast<hk_comm *>(comm), name, timeout);
+            }))
         .def_readonly("_number", &Self::number)
         .def_property_readonly("_desc", &Self::getGroupDesc)
         .def_property_readonly("_timeout", &Self::timeout)
@@ -182,7 +181,7 @@ void bind_backend(py::module_ &module)
         .def_property_readonly("_references",
                                [](Self &self) { return c10::raw::intrusive_ptr::use_count(&self); })
         .def_property_readonly("_pending",
-                               [](Self &self) { return self.communicator->pending().size(); })
+                               [](Self &self) { return self.communicator->pending_count(); })
         .def("_set_default_timeout", &Self::setTimeout)
         .def("_count_coalescing", [](Self &self, int change) { self.coalescing_threads += change; })
         .def("_watch_buckets", [](Self &self) { self.watches_buckets = true; })

@@ -12,7 +12,9 @@ namespace {
 
 constexpr double slice_seconds = 0.1; // between two checks for Ctrl-C
 constexpr double forever = std::numeric_limits<double>::infinity();
-// Waking a thread takes longer than an operation of this size, if the other ranks are there.
+// Completing a future in another thread takes about spin_seconds: longer than an operation of
+// small_bytes, if the other ranks are there.
+constexpr double spin_seconds = 100e-6;
 constexpr size_t small_bytes = 64 << 10;
 
 } // namespace
@@ -143,6 +145,15 @@ int Work::sourceRank() const
     return done_ || opType_ == c10d::OpType::RECV ? source : -1;
 }
 
+// Tries to finish a small operation in the calling thread. Behind others it tries only once.
+bool Work::spin()
+{
+    if (bytes > small_bytes) return false;
+    for (Stopwatch stopwatch; !advance(0);)
+        if (communicator_->pending_count() > 1 || stopwatch.seconds() > spin_seconds) return false;
+    return true;
+}
+
 c10::intrusive_ptr<c10::ivalue::Future> Work::getFuture()
 {
     if (!done_) communicator_->check_process();
@@ -153,8 +164,7 @@ c10::intrusive_ptr<c10::ivalue::Future> Work::getFuture()
         future_ = c10::make_intrusive<c10::ivalue::Future>(row_length ? c10::ListType::create(list)
                                                                       : list);
     }
-    const bool is_quick = bytes <= small_bytes && communicator_->has_own_cpu;
-    if (done_ || (is_quick && advance(0))) {
+    if (done_ || spin()) {
         complete_future();
     } else {
         if (is_point_to_point()) set_timeout(communicator_->timeout_us);

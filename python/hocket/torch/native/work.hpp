@@ -66,6 +66,7 @@ class Work final : public c10d::Work {
 
     WorkPtr self() { return WorkPtr::reclaim_copy(this); }
     bool advance(int64_t wait_us);
+    bool spin();
     void settle(hk_status);
     void set_timeout(uint64_t timeout_us);
     void block(std::chrono::milliseconds timeout);
