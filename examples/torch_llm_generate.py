@@ -1,13 +1,14 @@
 #!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
-"""Tensor-parallel text generation with a pretrained language model, using DTensor.
+"""Tensor-parallel text generation with a pretrained language model.
 
     pip install transformers
     torchrun --nproc-per-node 2 examples/torch_llm_generate.py
     torchrun --nproc-per-node 2 examples/torch_llm_generate.py --backend gloo
 
-Each sharded MLP or attention block costs one all_reduce per token. The model must have Llama's
-module names. Exits with 1 unless a single process generates the same tokens.
+Each MLP and attention block costs one all_reduce per token. The weights are split directly: for a
+model this small, DTensor's dispatch would take longer than the split saves. The model must have
+Llama's module names. Exits with 1 unless a single process generates the same tokens.
 """
 
 from __future__ import annotations
@@ -18,27 +19,49 @@ import time
 
 import torch
 import torch.distributed as dist
-from torch.distributed.device_mesh import init_device_mesh
-from torch.distributed.tensor import Replicate
-from torch.distributed.tensor.parallel import ColwiseParallel, RowwiseParallel, parallelize_module
+from torch import nn
 from transformers import AutoModelForCausalLM, AutoTokenizer, PreTrainedModel
 
 import hocket.torch  # noqa: F401  registers the backend
 
 
+def split(linear: nn.Linear, dim: int, blocks: int) -> None:
+    """Keeps this rank's share of `blocks` equal blocks of the outputs (dim 0) or inputs (dim 1)."""
+    rank, ranks = dist.get_rank(), dist.get_world_size()
+    size = linear.weight.size(dim) // blocks
+    own = slice(blocks * rank // ranks * size, blocks * (rank + 1) // ranks * size)
+    linear.weight = nn.Parameter((linear.weight[:, own] if dim else linear.weight[own]).clone())
+    if linear.bias is not None:  # a sum over ranks must count it once
+        linear.bias = nn.Parameter(linear.bias / ranks if dim else linear.bias[own].clone())
+
+
+def all_reduce(_module: nn.Module, _inputs: object, partial: torch.Tensor) -> None:
+    dist.all_reduce(partial)
+
+
+def all_gather(_module: nn.Module, _inputs: object, logits: torch.Tensor) -> torch.Tensor:
+    parts = [torch.empty_like(logits) for _ in range(dist.get_world_size())]
+    dist.all_gather(parts, logits)
+    return torch.cat(parts, dim=-1)
+
+
 def shard(model: PreTrainedModel, ranks: int) -> None:
-    """Shards the MLPs, the attention heads and the output layer, each if its size divides."""
-    plan = {}
-    if model.config.intermediate_size % ranks == 0:
-        plan["model.layers.*.mlp.gate_proj"] = ColwiseParallel()
-        plan["model.layers.*.mlp.up_proj"] = ColwiseParallel()
-        plan["model.layers.*.mlp.down_proj"] = RowwiseParallel()
-    if model.config.num_key_value_heads % ranks == 0:  # SmolLM2-135M has 3
-        plan["model.layers.*.self_attn.[qkv]_proj"] = ColwiseParallel()
-        plan["model.layers.*.self_attn.o_proj"] = RowwiseParallel()
-    if model.config.vocab_size % ranks == 0:
-        plan["lm_head"] = ColwiseParallel(output_layouts=Replicate())
-    parallelize_module(model, init_device_mesh("cpu", (ranks,)), plan)
+    """Splits the MLPs and the attention heads as in Megatron-LM, and the output layer."""
+    config = model.config
+    for layer in model.model.layers:
+        mlp, attention = layer.mlp, layer.self_attn
+        blocks = [([mlp.gate_proj, mlp.up_proj], mlp.down_proj, config.intermediate_size)]
+        if config.num_key_value_heads >= ranks:
+            first = [attention.q_proj, attention.k_proj, attention.v_proj]
+            blocks.append((first, attention.o_proj, config.num_key_value_heads))
+        for first, last, count in blocks:
+            for linear in first:
+                split(linear, 0, count)
+            split(last, 1, count)
+            last.register_forward_hook(all_reduce)
+    if config.vocab_size % ranks == 0:
+        split(model.lm_head, 0, ranks)
+        model.lm_head.register_forward_hook(all_gather)
 
 
 def generate(model: PreTrainedModel, prompt: torch.Tensor, count: int) -> tuple[list[int], float]:
