@@ -22,7 +22,11 @@
 typedef struct policy {
     uint32_t spins, yields;
     bool in_background;
+    uint32_t yield_us; /* it goes on yielding until nothing has moved for this long */
 } policy;
+/* Ranks that compute between their calls arrive up to about this far apart. One that sleeps wakes
+ * late, and then makes the others sleep at the next call. */
+#define YIELD_US 1000
 #define FUTEX_US 100
 #define FUTEX_SLEEPS 8 /* until it waits for the lock after all */
 
@@ -31,9 +35,9 @@ typedef struct policy {
  * adapts. */
 static policy policy_of(const hki_engine *e)
 {
-    return e->oversubscribed ? (policy){1, 50, false}
-           : e->ends         ? (policy){150, 20, false}
-                             : (policy){200, 20, false};
+    return e->oversubscribed ? (policy){1, 50, false, 0}
+           : e->ends         ? (policy){150, 20, false, 0}
+                             : (policy){200, 20, false, YIELD_US};
 }
 
 void hki_set_spins(hki_engine *e)
@@ -147,7 +151,7 @@ static bool drive(hki_engine *e, const policy most, bool (*done)(void *), void *
                   uint64_t give_up_us)
 {
     policy p = most;
-    uint64_t calls = 0;
+    uint64_t calls = 0, yield_until_us = 0;
     uint32_t idle = 0, busy = 0;
     uint64_t seen = e->progress;
     hki_engine_pump(e);
@@ -167,6 +171,8 @@ static bool drive(hki_engine *e, const policy most, bool (*done)(void *), void *
                 hki_engine_pump(e);
                 hki_engine_check(e, now);
             }
+            if (idle == p.spins) yield_until_us = hki_min(now + p.yield_us, give_up_us);
+            if (idle > p.spins && now < yield_until_us) idle--;
         } else if (p.in_background && calls != calls_of(e)) {
             calls = calls_of(e);
             sleep_on_futex(e);
@@ -217,5 +223,5 @@ bool hki_engine_wait(hki_engine *e, bool (*done)(void *), void *arg, uint64_t gi
  * avoid this. */
 void hki_engine_wait_idle(hki_engine *e, bool (*done)(void *))
 {
-    drive(e, (policy){1, e->ends ? 0 : 10, true}, done, e, UINT64_MAX);
+    drive(e, (policy){1, e->ends ? 0 : 10, true, 0}, done, e, UINT64_MAX);
 }
