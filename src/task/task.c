@@ -21,11 +21,8 @@ bool hki_tasks_open(hki_tasks *tasks)
         ch->places = hki_alloc((ranks + 1) * sizeof(void *));
         ch->marks = hki_alloc((ranks + 1) * sizeof(uint32_t));
         if (!ch->sources || !ch->places || !ch->marks) return false;
-        tasks->fast_path[c] = (hk_request){.tasks = tasks,
-                                           .kind = HKI_TASK_COLLECTIVE,
-                                           .channel = c,
-                                           .held = true,
-                                           .timeout_us = tasks->timeout_us};
+        tasks->fast_path[c] =
+            (hk_request){.tasks = tasks, .kind = HKI_TASK_COLLECTIVE, .channel = c, .held = true};
     }
     if (!hki_p2p_open(&tasks->p2p, ranks)) return false;
     hki_ways_open(tasks);
@@ -542,6 +539,7 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     e->pins++;
     *task = hki_task_new(tasks, HKI_TASK_COLLECTIVE);
     **task = *t;
+    (*task)->timeout_us = tasks->timeout_us;
     enlist(tasks, *task);
     if (state == HKI_RUN_FAILED) hki_record_fault(tasks, t->run.status, t->run.culprit, *task);
     return false;

@@ -27,6 +27,22 @@ static void derived_body(member *m)
 
 static void applies_to_later_operations(void **state) { with_transport(2, "auto", derived_body); }
 
+static void repeated_body(member *m)
+{
+    float x = 0;
+    for (int i = 0; i < 8; i++)
+        OK(m, hk_all_reduce(&x, &x, 1, HK_F32, HK_SUM, m->comm, NULL, NULL));
+    pthread_barrier_wait(m->barrier);
+    hk_comm_set_timeout(m->comm, SHORT_US, HK_FROM_CALL);
+    if (!m->rank) hk_all_reduce(&x, &x, 1, HK_F32, HK_SUM, m->comm, NULL, NULL);
+    pthread_barrier_wait(m->barrier);
+    const char *waited = m->rank ? NULL : strstr(hk_last_error(m->comm), "has waited ");
+    CHECK(m, m->rank || (waited && strtod(waited + strlen("has waited "), NULL) < 50));
+}
+
+/* The communicator starts with a timeout of 100 s. */
+static void applies_to_the_fast_path(void **state) { with_transport(2, "auto", repeated_body); }
+
 /* Rank 0 queues a collective with a short timeout behind several without one. Returns its status
  * after three times that timeout, during which rank 1 calls nothing. */
 static hk_status queue_behind_others(member *m, hk_timeout_from from)
@@ -115,6 +131,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(applies_to_later_operations),
+        cmocka_unit_test(applies_to_the_fast_path),
         cmocka_unit_test(queued_time_counts_by_default),
         cmocka_unit_test(queued_time_can_be_excluded),
         cmocka_unit_test(request_timeout_reaches_a_group),
