@@ -37,10 +37,19 @@ EXIT_SECONDS = 2.0  # how long unfinished operations are waited for when the int
 # has dropped both the Work and the communicator.
 _handles: set[Handle] = set()
 
+# Run at exit, in order. Registering here and not with atexit lets a program's own exit handlers use
+# a backend that was imported after they were registered.
+exit_hooks: list[Callable[[], None]] = []
+exiting = False
+
 
 @atexit.register
 def _finish_dropped() -> None:
     """Ends the operations of dropped communicators before the interpreter frees their buffers."""
+    global exiting
+    exiting = True
+    for hook in exit_hooks:
+        hook()
     for handle in list(_handles):
         if handle._pending and handle.pid == os.getpid():
             handle.destroy(EXIT_SECONDS)

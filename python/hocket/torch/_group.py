@@ -9,7 +9,6 @@ Backend only in a group that has other devices too.
 
 from __future__ import annotations
 
-import atexit
 import ctypes
 import os
 import weakref
@@ -23,7 +22,7 @@ import torch.distributed as dist
 from torch._C import _distributed_c10d as _c10d
 
 from .. import _library
-from .._handle import Handle
+from .._handle import Handle, exit_hooks
 from .._memory import Memory
 from . import _memory, _work
 from ._collectives import Collectives
@@ -144,12 +143,14 @@ def backend_of(group: Any) -> Group | None:
     return backend if isinstance(backend, Group) else None
 
 
-@atexit.register
 def _leave() -> None:
     for group in list(_groups):
         if group._pid == os.getpid():
             group._handle.destroy(EXIT_SECONDS)
     _work.stop()
+
+
+exit_hooks.append(_leave)
 
 
 class PythonGroup(Group, Collectives):

@@ -6,7 +6,6 @@ Import it only after the extension has been built.
 
 from __future__ import annotations
 
-import atexit
 import math
 import sys
 import threading
@@ -20,6 +19,7 @@ from torch import Tensor
 from torch._C._distributed_c10d import AllgatherOptions
 
 from .. import _compat, _errors
+from .. import _handle as _handles
 from . import _build, _create, _flight_recorder, _group, _process_group, _sparse
 from ._collectives import _block
 from ._errors import BY_STATUS, Invalid
@@ -32,6 +32,9 @@ _backends: set[NativeBackend] = set()
 
 def exception(status: int, message: bytes) -> _errors.Error:
     """Returns the Python exception for a C++ one."""
+    if _handles.exiting and threading.current_thread().daemon:
+        # If it retried, Python would end it inside C++, which aborts the process.
+        threading.Event().wait()
     return _compat.exception(BY_STATUS, status, message.decode(errors="replace"))
 
 
@@ -97,11 +100,16 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
         return self._allgather_base(output, tensor, opts or AllgatherOptions())
 
     def _allreduce_sparse(self, tensors: list[Tensor], options: Any) -> None:
-        with torch.no_grad():
-            total = sum(tensors[1:], tensors[0])
-            _sparse.all_reduce(self, total, options)
-            for tensor in tensors if len(tensors) > 1 else ():
-                tensor.copy_(total)
+        # Its all_gathers must really complete, also while this thread is coalescing.
+        works, self._local.works = getattr(self._local, "works", None), None
+        try:
+            with torch.no_grad():
+                total = sum(tensors[1:], tensors[0])
+                _sparse.all_reduce(self, total, options)
+                for tensor in tensors if len(tensors) > 1 else ():
+                    tensor.copy_(total)
+        finally:
+            self._local.works = works
 
     # ---- Groups from this one
 
@@ -168,11 +176,10 @@ def _describe(store: Any, options: Any, rank: int, size: int) -> SimpleNamespace
     )
 
 
-@atexit.register
 def _stop_threads() -> None:
-    _group._leave()
     extension.stop_future_threads(_group.EXIT_SECONDS)
 
 
+_handles.exit_hooks.append(_stop_threads)
 _flight_recorder.install(extension)
 _process_group.install()

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 import torch.distributed as dist
+from torch.nn.parallel import DistributedDataParallel
 
 from ._group import backend_of
 
@@ -60,10 +61,24 @@ class _Added:
         return getattr(backend, self._name)
 
 
+def _name_in_ddp_logging_data() -> None:
+    original = DistributedDataParallel._get_ddp_logging_data
+
+    def _get_ddp_logging_data(model: Any) -> Any:
+        data = original(model)
+        if data.get("backend_name") == "custom":
+            data["backend_name"] = model.process_group._get_backend_name()
+        return data
+
+    DistributedDataParallel._get_ddp_logging_data = _get_ddp_logging_data
+
+
 def install() -> None:
     """Call it once, with the first native backend."""
     for name, own in _OVERRIDDEN.items():
-        setattr(dist.ProcessGroup, name, _overridden(getattr(dist.ProcessGroup, name), own))
+        if original := getattr(dist.ProcessGroup, name, None):
+            setattr(dist.ProcessGroup, name, _overridden(original, own))
     for name in _ADDED:
         if not hasattr(dist.ProcessGroup, name):
             setattr(dist.ProcessGroup, name, _Added(name))
+    _name_in_ddp_logging_data()

@@ -44,6 +44,7 @@ def all_reduce(group: Collectives, t: Tensor, opts: Any) -> None:
             torch.cat([every_index[r, : n[r]] for r in range(ranks)]).t(),
             torch.cat([every_value[r, : n[r]] for r in range(ranks)]),
             t.shape,
+            check_invariants=True,  # the indices come from other ranks
         ).coalesce()
         # Not to t.detach(): that would get the new indices, and t would keep its own.
         t.copy_(total)

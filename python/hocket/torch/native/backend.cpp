@@ -27,7 +27,7 @@ uint64_t to_timeout_us(std::chrono::milliseconds timeout)
 
 Backend::Backend(hk_comm *comm, std::string name, std::chrono::milliseconds timeout)
     : c10d::Backend(hk_comm_rank(comm), hk_comm_ranks(comm)),
-      communicator(std::make_shared<Communicator>(comm)), name(std::move(name)),
+      communicator(std::make_shared<Communicator>(comm, name == "gloo")), name(std::move(name)),
       number(backends_created++)
 {
     Backend::setTimeout(timeout);
@@ -73,7 +73,7 @@ BaseWorkPtr Backend::join(std::vector<WorkPtr> works, Tensors outputs)
     communicator->check_process();
     auto work = c10::make_intrusive<Work>(communicator, c10d::OpType::COALESCED,
                                           std::move(outputs));
-    work->predecessors = std::move(works);
+    work->follow(std::move(works));
     work->start();
     return work;
 }
@@ -83,9 +83,9 @@ BaseWorkPtr Backend::barrier(const c10d::BarrierOptions &options)
 {
     communicator->check_process();
     Operation op(*this, "barrier", c10d::OpType::BARRIER, {}, {}, options);
-    for (WorkPtr &earlier : communicator->pending())
-        if (!earlier->is_point_to_point() && earlier->retrieveOpType() != c10d::OpType::COALESCED)
-            op.work().predecessors.push_back(std::move(earlier));
+    std::vector<WorkPtr> earlier = communicator->pending();
+    std::erase_if(earlier, [](const WorkPtr &work) { return !work->is_collective(); });
+    op.work().follow(std::move(earlier));
     return op.issue({.operation = HK_BARRIER});
 }
 

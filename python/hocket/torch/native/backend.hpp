@@ -40,7 +40,7 @@ class Backend : public c10d::Backend {
     // Returns a Work that is complete when all of these are.
     BaseWorkPtr join(std::vector<WorkPtr>, Tensors outputs);
     std::chrono::milliseconds timeout() const;
-    bool replaces_gloo() const { return name == "gloo"; }
+    bool replaces_gloo() const { return communicator->replaces_gloo; }
 
     // Never "gloo": DDP would cast this object to ProcessGroupGloo.
     const std::string getBackendName() const override { return "hocket"; }

@@ -26,7 +26,9 @@ Communicator::Use::Use(Communicator &communicator) : communicator_(communicator)
                 c10::str("rank ", communicator.rank, ": this communicator has been destroyed"));
 }
 
-Communicator::Communicator(hk_comm *comm) : comm(comm), rank(hk_comm_rank(comm)) {}
+Communicator::Communicator(hk_comm *comm, bool replaces_gloo)
+    : comm(comm), rank(hk_comm_rank(comm)), replaces_gloo(replaces_gloo)
+{}
 
 void Communicator::check_process() const
 {
@@ -90,8 +92,8 @@ bool Communicator::finish(double seconds, double send_seconds, double collective
     for (auto works = pending(); finished && !works.empty(); works = pending()) {
         for (const WorkPtr &work : works) {
             const double own = work->retrieveOpType() == c10d::OpType::SEND ? send_seconds
-                               : work->is_point_to_point()                  ? 0
-                                                                            : collective_seconds;
+                               : work->is_collective()                      ? collective_seconds
+                                                                            : 0;
             finished &= work->wait_until(stopwatch, std::max(seconds, own));
         }
     }

@@ -37,10 +37,11 @@ class Communicator {
         Communicator &communicator_;
     };
 
-    Communicator(hk_comm *);
+    Communicator(hk_comm *, bool replaces_gloo);
 
     hk_comm *const comm;
     const int rank;
+    const bool replaces_gloo;
     std::atomic<uint64_t> timeout_us{0};
 
     bool is_inherited() const { return generation_ != fork_generation(); }

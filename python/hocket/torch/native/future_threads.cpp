@@ -13,6 +13,20 @@ namespace {
 // Beyond this many pending futures, the threads rotate through them.
 constexpr size_t max_threads = 64;
 constexpr uint64_t rotation_us = 10000;
+// If all of them are in callbacks, these may wait for a queued future, or merely for the GIL. So
+// further threads start, but slowly.
+constexpr std::chrono::milliseconds extra_thread_delay{5};
+
+thread_local bool is_future_thread = false;
+
+void block_signals()
+{
+    sigset_t asynchronous;
+    sigfillset(&asynchronous);
+    for (const int fault : {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT})
+        sigdelset(&asynchronous, fault);
+    pthread_sigmask(SIG_BLOCK, &asynchronous, nullptr);
+}
 
 } // namespace
 
@@ -26,44 +40,63 @@ FutureThreads &FutureThreads::instance()
     return *current;
 }
 
-void FutureThreads::add(WorkPtr work)
+bool FutureThreads::is_current() { return is_future_thread; }
+
+void FutureThreads::grow_if_needed()
 {
-    std::unique_lock lock(mutex_);
-    queue_.push_back(std::move(work));
-    if (queue_.size() <= idle_ || threads_ == max_threads) {
-        lock.unlock();
-        queued_.notify_one();
-        return;
+    const bool is_extra = threads_ >= max_threads;
+    if (queue_.size() <= idle_ || (is_extra && in_callbacks_ < threads_)) return;
+    try {
+        std::thread([this, is_extra] { run(is_extra); }).detach();
+        threads_++;
+    } catch (const std::system_error &) {
+        if (!threads_)
+            throw Error(HK_SYSTEM, "cannot start a thread for futures: check `ulimit -u`");
     }
-    std::thread([this] { run(); }).detach();
-    threads_++;
 }
 
-void FutureThreads::run()
+void FutureThreads::add(WorkPtr work)
 {
-    sigset_t asynchronous;
-    sigfillset(&asynchronous);
-    for (const int fault : {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT})
-        sigdelset(&asynchronous, fault);
-    pthread_sigmask(SIG_BLOCK, &asynchronous, nullptr);
+    {
+        const std::lock_guard lock(mutex_);
+        queue_.push_back(std::move(work));
+        grow_if_needed();
+    }
+    queued_.notify_one();
+}
+
+void FutureThreads::run(bool is_extra)
+{
+    block_signals();
     pthread_setname_np(pthread_self(), "hocket-futures");
+    is_future_thread = true;
+    if (is_extra) std::this_thread::sleep_for(extra_thread_delay);
     std::unique_lock lock(mutex_);
     for (;;) {
         idle_++;
-        queued_.wait(lock, [this] { return stopping_ || !queue_.empty(); });
+        queued_.wait(lock, [&] { return is_extra || stopping_ || !queue_.empty(); });
         idle_--;
         if (queue_.empty()) break;
         WorkPtr work = std::move(queue_.front());
         queue_.pop_front();
         lock.unlock();
+        const bool is_complete = work->sleep_until_complete(rotation_us);
+        lock.lock();
+        if (!is_complete) {
+            queue_.push_back(std::move(work));
+            continue;
+        }
+        in_callbacks_++;
+        grow_if_needed();
+        lock.unlock();
         try {
-            if (work->complete_future_within(rotation_us)) work.reset();
+            work->complete_future();
         } catch (const std::exception &error) {
             TORCH_WARN("hocket: the callback of a future failed: ", error.what());
-            work.reset();
         }
+        work.reset(); // which may take the GIL
         lock.lock();
-        if (work) queue_.push_back(std::move(work));
+        in_callbacks_--;
     }
     threads_--;
     exited_.notify_all();

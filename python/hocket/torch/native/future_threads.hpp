@@ -15,13 +15,17 @@ class FutureThreads {
     // A child of fork() gets a new instance.
     static FutureThreads &instance();
 
+    // Returns whether the calling thread is one of them.
+    static bool is_current();
+
     // Completes the Work's future once its operation has finished.
     void add(WorkPtr);
     // Ends the threads before the interpreter does. Call it without the GIL.
     void stop(double seconds);
 
   private:
-    void run();
+    void grow_if_needed(); // mutex_ is held
+    void run(bool is_extra);
 
     const unsigned generation_ = fork_generation();
     std::mutex mutex_;
@@ -29,6 +33,7 @@ class FutureThreads {
     std::deque<WorkPtr> queue_;
     size_t threads_ = 0;
     size_t idle_ = 0;
+    size_t in_callbacks_ = 0;
     bool stopping_ = false;
 };
 

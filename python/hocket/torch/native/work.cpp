@@ -5,6 +5,7 @@
 #include "future_threads.hpp"
 #include "profiler.hpp"
 
+#include <c10/util/ScopeExit.h>
 #include <torch/csrc/distributed/c10d/ProcessGroup.hpp>
 
 namespace hocket {
@@ -16,6 +17,11 @@ constexpr double forever = std::numeric_limits<double>::infinity();
 // small_bytes, if the other ranks are there.
 constexpr double spin_seconds = 100e-6;
 constexpr size_t small_bytes = 64 << 10;
+
+double to_seconds(std::chrono::milliseconds timeout)
+{
+    return timeout == kNoTimeout ? forever : std::chrono::duration<double>(timeout).count();
+}
 
 } // namespace
 
@@ -34,9 +40,16 @@ Work::Work(std::shared_ptr<Communicator> communicator, c10d::OpType type,
       outputs_(std::move(outputs))
 {}
 
+void Work::follow(std::vector<WorkPtr> works)
+{
+    std::reverse(works.begin(), works.end());
+    predecessors_ = std::move(works);
+    has_predecessors_ = !predecessors_.empty();
+}
+
 void Work::start()
 {
-    if (!request && predecessors.empty()) {
+    if (!request && !has_predecessors_) {
         settle(HK_OK);
         buffers = {};
         return;
@@ -48,8 +61,7 @@ void Work::start()
 void Work::settle(hk_status status)
 {
     if (status) error_ = std::make_exception_ptr(communicator_->error(status));
-    for (const WorkPtr &predecessor : predecessors)
-        if (!error_) error_ = predecessor->error_;
+    if (!error_) error_ = predecessor_error_;
     try {
         if (!error_) buffers.copy_back();
     } catch (...) {
@@ -59,15 +71,32 @@ void Work::settle(hk_status status)
     done_ = true;
 }
 
+// Drops each predecessor once it is complete, so that a chain of barriers keeps nothing alive.
+bool Work::advance_predecessors(int64_t wait_us)
+{
+    for (Stopwatch stopwatch;;) {
+        WorkPtr oldest;
+        if (const std::lock_guard lock(mutex_); !predecessors_.empty())
+            oldest = predecessors_.back();
+        if (!oldest) return true;
+        const int64_t left_us = wait_us - static_cast<int64_t>(stopwatch.seconds() * 1e6);
+        if (!oldest->advance(std::max(left_us, poll))) return false;
+        const std::lock_guard lock(mutex_);
+        if (predecessors_.empty() || predecessors_.back() != oldest) continue;
+        if (!predecessor_error_) predecessor_error_ = oldest->error_;
+        predecessors_.pop_back();
+    }
+}
+
 bool Work::advance(int64_t wait_us)
 {
     if (done_) return true;
-    for (const WorkPtr &predecessor : predecessors)
-        if (!predecessor->advance(wait_us)) return false;
+    if (has_predecessors_ && !advance_predecessors(wait_us)) return false;
     std::unique_lock lock(request_mutex_, std::try_to_lock);
     if (!lock && (wait_us <= 0 || !lock.try_lock_for(std::chrono::microseconds(wait_us))))
         return done_;
     if (done_) return true;
+    apply_timeout();
     int finished;
     const hk_status status = wait_us == poll ? hk_test(&request, &finished)
                                              : hk_wait_for(&request, wait_us);
@@ -90,11 +119,23 @@ bool Work::wait_until(Stopwatch &stopwatch, double seconds)
     }
 }
 
+// Sets the timeout of a send or receive, or of those that this Work stands for. If another thread
+// has the request, the next one to get it applies the timeout.
 void Work::set_timeout(uint64_t timeout_us)
 {
-    // If another thread is waiting, the timeout of its wait applies.
-    const std::unique_lock lock(request_mutex_, std::try_to_lock);
-    if (lock) hk_request_set_timeout(request, timeout_us);
+    if (is_point_to_point()) {
+        new_timeout_us_ = timeout_us;
+        if (const std::unique_lock lock(request_mutex_, std::try_to_lock); lock) apply_timeout();
+    } else if (opType_ == c10d::OpType::COALESCED) {
+        const std::lock_guard lock(mutex_);
+        for (const WorkPtr &member : predecessors_)
+            member->set_timeout(timeout_us);
+    }
+}
+
+void Work::apply_timeout()
+{
+    if (new_timeout_us_) hk_request_set_timeout(request, new_timeout_us_.exchange(0));
 }
 
 // As in Gloo, a send or receive has no timeout until it is waited for, and a timeout given to the
@@ -103,9 +144,8 @@ void Work::block(std::chrono::milliseconds timeout)
 {
     communicator_->check_process();
     const ProfilerEvent event("hocket", "wait", {});
-    const double seconds = timeout == kNoTimeout ? forever
-                                                 : std::chrono::duration<double>(timeout).count();
-    const bool starts_timeout = is_point_to_point() && timeout == kNoTimeout;
+    const double seconds = to_seconds(timeout);
+    const bool starts_timeout = timeout == kNoTimeout;
     if (starts_timeout) set_timeout(communicator_->timeout_us);
     try {
         if (Stopwatch stopwatch; wait_until(stopwatch, seconds)) return;
@@ -117,10 +157,25 @@ void Work::block(std::chrono::milliseconds timeout)
                                           seconds, " s; it continues"));
 }
 
+// After a wait, the future has its value. With Gloo its callbacks have run, too. A callback never
+// waits for them, since they may include itself.
+void Work::wait_for_future(double seconds)
+{
+    if (!has_future_ || communicator_->is_inherited()) return;
+    const bool with_callbacks = communicator_->replaces_gloo && !FutureThreads::is_current();
+    const auto is_ready = [&] { return with_callbacks ? callbacks_done_ : future_->completed(); };
+    for (Stopwatch stopwatch; stopwatch.seconds() < seconds; check_signals()) {
+        std::unique_lock lock(mutex_);
+        // Nothing signals the moment between the value and the callbacks, so this polls.
+        if (cv_.wait_for(lock, std::chrono::milliseconds(with_callbacks ? 100 : 1), is_ready))
+            return;
+    }
+}
+
 bool Work::wait(std::chrono::milliseconds timeout)
 {
     if (!done_) block(timeout);
-    complete_future();
+    wait_for_future(to_seconds(timeout));
     if (c10d::allow_inflight_collective_as_graph_input()) c10d::unregister_work(self());
     if (error_) std::rethrow_exception(error_);
     return true;
@@ -163,44 +218,55 @@ c10::intrusive_ptr<c10::ivalue::Future> Work::getFuture()
         const c10::TypePtr list = c10::ListType::ofTensors();
         future_ = c10::make_intrusive<c10::ivalue::Future>(row_length ? c10::ListType::create(list)
                                                                       : list);
+        has_future_ = true;
     }
     if (done_ || spin()) {
-        complete_future();
+        complete_future(); // it has no callbacks yet
     } else {
-        if (is_point_to_point()) set_timeout(communicator_->timeout_us);
+        set_timeout(communicator_->timeout_us);
         FutureThreads::instance().add(self());
     }
     return future_;
 }
 
-bool Work::complete_future_within(uint64_t timeout_us)
+bool Work::sleep_until_complete(uint64_t timeout_us)
 {
     hk_event *event = nullptr;
-    if (const std::lock_guard lock(request_mutex_); request) hk_request_event(request, &event);
+    if (const std::lock_guard lock(request_mutex_); request) {
+        apply_timeout();
+        hk_request_event(request, &event);
+    }
     const bool expired = event && hk_event_wait(event, timeout_us) == HK_WAIT_EXPIRED;
     hk_event_destroy(event);
-    if (expired || !advance(static_cast<int64_t>(timeout_us))) return false;
-    complete_future();
-    return true;
+    return !expired && advance(static_cast<int64_t>(timeout_us));
 }
 
-// The first thread to get here runs the future's callbacks. The others wait only for its value.
+c10::IValue Work::future_value()
+{
+    if (error_) std::rethrow_exception(error_);
+    const std::vector<at::Tensor> all = result();
+    if (!row_length) return all;
+    std::vector<std::vector<at::Tensor>> rows;
+    for (auto row = all.begin(); row != all.end(); row += row_length)
+        rows.emplace_back(row, row + row_length);
+    return rows;
+}
+
 void Work::complete_future()
 {
-    if (const std::lock_guard lock(mutex_); !future_) return;
-    if (future_claimed_.exchange(true)) {
-        future_->wait();
-    } else if (error_) {
-        future_->setError(error_);
-    } else if (row_length) {
-        const std::vector<at::Tensor> all = result();
-        std::vector<std::vector<at::Tensor>> rows;
-        for (auto row = all.begin(); row != all.end(); row += row_length)
-            rows.emplace_back(row, row + row_length);
-        future_->markCompleted(rows);
-    } else {
-        future_->markCompleted(result());
+    const auto signal = c10::make_scope_exit([this] {
+        const std::lock_guard lock(mutex_);
+        callbacks_done_ = true;
+        cv_.notify_all();
+    });
+    c10::IValue value;
+    try {
+        value = future_value();
+    } catch (...) {
+        future_->setError(std::current_exception());
+        return;
     }
+    future_->markCompleted(std::move(value));
 }
 
 } // namespace hocket

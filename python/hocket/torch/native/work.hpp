@@ -30,8 +30,7 @@ class Work final : public c10d::Work {
     // The issuing thread fills these in before start().
     Buffers buffers;
     hk_request *request = nullptr;
-    std::vector<WorkPtr> predecessors; // it is complete only when these are
-    int source = -1;                   // of a receive
+    int source = -1; // of a receive
     // The form of the future's value. Gloo's differs from a plain list of the outputs.
     int chunks = 0; // if not 0, the outputs are split into this many: all first chunks, and so on
     int64_t row_length = 0; // if not 0, the value is a list of lists of this length
@@ -39,16 +38,23 @@ class Work final : public c10d::Work {
     uint64_t sequence_number = 0;
     uint64_t record_id = 0; // in the flight recorder; 0: none
 
+    // Makes it complete only when these are, the oldest of which is first. Call it before start().
+    void follow(std::vector<WorkPtr>);
     // Call it once `request` has been issued, or has already succeeded and is NULL.
     void start();
     bool is_point_to_point() const { return c10d::isP2POp(opType_); }
+    bool is_collective() const
+    {
+        return !is_point_to_point() && opType_ != c10d::OpType::COALESCED;
+    }
     // Makes progress without waiting. Returns whether it is complete.
     bool test() { return advance(poll); }
     // Returns whether it completed before `stopwatch` reached `seconds`. Ctrl-C interrupts it.
     bool wait_until(Stopwatch &stopwatch, double seconds);
     // For the future threads: sleeps up to `timeout_us`, and leaves progress to other threads.
-    // Returns whether it is complete, after completing its future.
-    bool complete_future_within(uint64_t timeout_us);
+    bool sleep_until_complete(uint64_t timeout_us);
+    // Sets the future's value or error, and runs its callbacks. Call it once, when complete.
+    void complete_future();
 
     bool isCompleted() override { return done_ || (!communicator_->is_inherited() && test()); }
     bool isSuccess() const override { return done_ && !error_; }
@@ -66,11 +72,14 @@ class Work final : public c10d::Work {
 
     WorkPtr self() { return WorkPtr::reclaim_copy(this); }
     bool advance(int64_t wait_us);
+    bool advance_predecessors(int64_t wait_us);
     bool spin();
     void settle(hk_status);
     void set_timeout(uint64_t timeout_us);
+    void apply_timeout(); // request_mutex_ is held
     void block(std::chrono::milliseconds timeout);
-    void complete_future();
+    void wait_for_future(double seconds);
+    c10::IValue future_value();
 
     const std::shared_ptr<Communicator> communicator_;
     const std::vector<at::Tensor> outputs_;
@@ -79,8 +88,15 @@ class Work final : public c10d::Work {
     std::optional<Communicator::Position> position_;
     std::exception_ptr error_; // constant once done_ is set
     std::atomic<bool> done_{false};
-    c10::intrusive_ptr<c10::ivalue::Future> future_; // created on demand, under mutex_
-    std::atomic<bool> future_claimed_{false};
+    std::atomic<uint64_t> new_timeout_us_{0}; // not yet applied to `request`; 0: none
+    bool has_predecessors_ = false;
+    std::atomic<bool> has_future_{false};
+
+    // Under mutex_.
+    std::vector<WorkPtr> predecessors_; // the oldest is last
+    std::exception_ptr predecessor_error_;
+    c10::intrusive_ptr<c10::ivalue::Future> future_; // constant once created
+    bool callbacks_done_ = false;
 };
 
 } // namespace hocket
