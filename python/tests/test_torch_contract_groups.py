@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 import subprocess
 import sys
 import time
@@ -284,3 +285,16 @@ def test_installing_and_importing_hocket_changes_no_other_backend():
     before, installed, imported = json.loads(done.stdout.splitlines()[-1])
     assert installed == before
     assert imported == before
+
+
+def store_after_destroy(rank, ranks, place, name):
+    port = free_port()
+    dist.init_process_group(select(name), f"tcp://127.0.0.1:{port}", rank=0, world_size=1)
+    dist.destroy_process_group()
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(("127.0.0.1", port))
+
+
+@both_names
+def test_destroy_closes_the_store(tmp_path, name):
+    run(1, tmp_path, store_after_destroy, name)

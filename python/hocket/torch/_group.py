@@ -115,6 +115,8 @@ class Group:
         """
         from ._monitored import barrier
 
+        if not self._handle.at:
+            raise self._handle.gone()
         limit = getattr(timeout, "timeout", timeout)  # torch may give options that have it
         if isinstance(limit, (int, float)):
             limit = timedelta(seconds=limit)

@@ -77,6 +77,9 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
             super().shutdown()
         finally:
             self._collective_seconds = 0.0
+        if not self._handle.at:
+            # This object may live on. A TCPStore would keep its port, and hang a forked child.
+            self._store = None
         _release_unused()
 
     # ---- Memory and compression
