@@ -16,7 +16,17 @@ from ranks import say, stop, wait_until
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
-from contract import CPU, LONG, ON_GLOO, after_rank_0, both_names, run, start, times_out, total  # noqa: E402
+from contract import (  # noqa: E402
+    CPU,
+    LONG,
+    ON_GLOO,
+    after_rank_0,
+    both_names,
+    run,
+    start,
+    times_out,
+    total,
+)
 
 SHORT = timedelta(seconds=1 if ON_GLOO else 0.2)  # Gloo must also connect a new group in time
 
