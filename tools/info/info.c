@@ -90,7 +90,8 @@ static void env(void)
         printf("  %s\n  values: %s\n", k.meaning, k.values);
         hk_tool_setting_details d;
         hk_tool_setting_details_at(i, &d);
-        printf("  default: %s\n", d.default_value ? d.default_value : "unset");
+        if (d.default_value) printf("  default: %s\n", d.default_value);
+        if (!d.default_value) printf("  by default: unset\n");
         if (d.field) printf("  overridden by: hk_config.%s\n", d.field);
         printf("  ranks must agree: %s\n", d.must_agree ? "yes" : "no");
     }
