@@ -76,6 +76,7 @@ def main() -> int:
     losses, mean_ms = train(model, batches[:, rank::ranks])
     dist.all_reduce(losses)
     losses /= ranks
+    dist.barrier()  # a backend thread that still holds a tensor at exit would abort the process
     dist.destroy_process_group()
     if rank != 0:
         return 0
