@@ -24,8 +24,8 @@ class Peer:
         (info,) = self.root.glob(f"lib/*/site-packages/{packages[0]}-*.dist-info")
         self.name = f"{name} {info.stem.partition('-')[2]}"
 
-    def build(self, source: Path, program: Path) -> None:
-        flags, lib = ["-O2", "-DUSE_MPI", source, "-o", program], self.root / "lib"
+    def build(self, source: Path, program: Path, cflags: list[str]) -> None:
+        flags, lib = [*cflags, "-DUSE_MPI", source, "-o", program], self.root / "lib"
         if self.kind == "intel":  # its wrappers need Intel's compilers
             output(
                 ["cc", f"-I{self.root}/include", *flags, f"-L{lib}", "-lmpi", f"-Wl,-rpath,{lib}"]

@@ -5,13 +5,9 @@
  * The same source is built against any release of hocket or, with -DUSE_MPI, any MPI library, so
  * all get the same buffers, inputs and timing loop (docs/benchmarks.md#method). For each size,
  * rank 0 prints the bytes, the mean time of a call in microseconds and a checksum of the output. */
-#include <stdbool.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-#include <time.h>
+#include "harness.h"
 
-enum { PAGE_BYTES = 4096, WARM_UP_US = 3000, BATCH_US = 25000, MIN_CALLS = 8 };
+enum { WARM_UP_US = 3000, BATCH_US = 25000, MIN_CALLS = 8 };
 enum {
     ALL_REDUCE,
     BROADCAST,
@@ -26,28 +22,11 @@ static const char *const op_names[OPS] = {"all_reduce", "broadcast",      "broad
                                           "all_gather", "reduce_scatter", "reduce",
                                           "all_to_all"};
 
-static int rank, ranks, op;
+static int op;
 static int count, block; /* elements of the full vector, and of one rank's part */
 static float *in, *out;
 
-static void require(bool ok, const char *what)
-{
-    if (ok) return;
-    fprintf(stderr, "timing: rank %d: %s\n", rank, what);
-    exit(1);
-}
-
 #ifdef USE_MPI
-#include <mpi.h>
-#define WORLD MPI_COMM_WORLD
-
-static void init(void)
-{
-    MPI_Init(NULL, NULL);
-    MPI_Comm_rank(WORLD, &rank);
-    MPI_Comm_size(WORLD, &ranks);
-}
-
 static int collective(void)
 {
     if (op == ALL_REDUCE) return MPI_Allreduce(in, out, count, MPI_FLOAT, MPI_SUM, WORLD);
@@ -60,28 +39,7 @@ static int collective(void)
     if (op == REDUCE) return MPI_Reduce(in, out, count, MPI_FLOAT, MPI_SUM, 0, WORLD);
     return MPI_Alltoall(in, block, MPI_FLOAT, out, block, MPI_FLOAT, WORLD);
 }
-
-static int maximum(double *x)
-{
-    return MPI_Allreduce(MPI_IN_PLACE, x, 1, MPI_DOUBLE, MPI_MAX, WORLD);
-}
-static int allocate_registered(size_t bytes, void **p)
-{
-    return MPI_Alloc_mem(bytes, MPI_INFO_NULL, p);
-}
-static int finalize(void) { return MPI_Finalize(); }
 #else
-#include <hocket/hocket.h>
-#define WORLD comm, NULL, NULL
-static hk_comm *comm;
-
-static void init(void)
-{
-    if (hk_comm_create_env(&comm, NULL)) require(false, hk_last_error(NULL));
-    rank = hk_comm_rank(comm);
-    ranks = hk_comm_ranks(comm);
-}
-
 static int collective(void)
 {
     if (op == ALL_REDUCE) return hk_all_reduce(in, out, count, HK_F32, HK_SUM, WORLD);
@@ -91,34 +49,7 @@ static int collective(void)
     if (op == REDUCE) return hk_reduce(in, out, count, HK_F32, HK_SUM, 0, WORLD);
     return hk_all_to_all(in, out, block, HK_F32, WORLD);
 }
-
-static int maximum(double *x) { return hk_all_reduce(x, x, 1, HK_F64, HK_MAX, WORLD); }
-static int allocate_registered(size_t bytes, void **p) { return hk_mem_alloc(comm, bytes, p); }
-static int finalize(void) { return hk_comm_destroy(comm); }
 #endif
-
-/* Returns the maximum over the ranks. Also serves as a barrier. */
-static double max_of_ranks(double value)
-{
-    require(!maximum(&value), "all_reduce failed");
-    return value;
-}
-
-static float *allocate(size_t bytes, bool registered)
-{
-    void *p = NULL;
-    const int error = registered ? allocate_registered(bytes, &p)
-                                 : posix_memalign(&p, PAGE_BYTES, bytes);
-    require(!error, "out of memory");
-    return memset(p, 0, bytes);
-}
-
-static double now_us(void)
-{
-    struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC, &t);
-    return (double)t.tv_sec * 1e6 + (double)t.tv_nsec / 1e3;
-}
 
 /* Writes small integers, whose sums are exact in any order. Returns the time taken. */
 static double write_input(void)
