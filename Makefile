@@ -52,8 +52,8 @@ tsan:
 	@$(MAKE) --no-print-directory sanitized NAME=tsan SANITIZE=thread CMAKE_TARGET=thread_tests \
 		CTEST_FLAGS="-L threads $(CTEST_FLAGS)"
 
-# make bench [BASE=rev] [ARGS="--op all_gather -n 4"]: beside Open MPI, MPICH and Intel MPI, or
-# another revision, and beside the machine's limits.
+# make bench [BASE=rev] [ARGS="--op all_gather -n 4"] [ARGS="--only patterns --tcp"]: compares
+# collectives and call patterns with Open MPI, MPICH and Intel MPI, or with another revision.
 bench: all
 	@$(if $(BASE),,scripts/setup python || true) # what is missing is left out
 	@bench/collectives/run --build $(BUILD_DIR) $(if $(BASE),--base $(BASE)) $(ARGS)

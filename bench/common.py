@@ -100,6 +100,16 @@ def speedup(baseline: Sequence[float], ours: Sequence[float]) -> Speedup:
     return Speedup(ratio, low, high, n >= 3 and differs)
 
 
+def tally(cases: Sequence[Speedup]) -> str:
+    faster = [case.ratio > 1 for case in cases if case.beyond_noise]
+    mean = statistics.geometric_mean(case.ratio for case in cases)
+    return (
+        f"hocket is faster in {faster.count(True)} of {len(cases)} cases, slower in "
+        f"{faster.count(False)} and within noise in {len(cases) - len(faster)}.\n"
+        f"The geometric mean speedup is {mean:.2f}, and the worst {min(cases).ratio:.2f}.\n"
+    )
+
+
 def number(value: float) -> str:
     return f"{value:.{0 if value >= 100 else 1 if value >= 10 else 2 if value >= 0.1 else 3}f}"
 
