@@ -135,7 +135,8 @@ add_test(NAME ladder
 add_test(NAME bench
          COMMAND ${PROJECT_SOURCE_DIR}/bench/collectives/run --build ${PROJECT_BINARY_DIR} --brief
                  -b 4K -e 4K --rounds 1 --settings HOCKET_TRANSPORT=tcp)
-set_tests_properties(bench PROPERTIES PROCESSORS 2 LABELS unsanitized)
+hocket_script_test(cli/run_bench_patterns ${PROJECT_BINARY_DIR}/bin)
+set_tests_properties(bench run_bench_patterns PROPERTIES PROCESSORS 2 LABELS unsanitized)
 # The seconds in docs/tour.md are those of an ordinary build.
 set_tests_properties(run_tour PROPERTIES LABELS unsanitized)
 # Sanitizers need more address space, and more system calls, than they leave.
