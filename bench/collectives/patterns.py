@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from statistics import geometric_mean, median
 
-from bounds import MAX_TRIES, interleave_at_stable_latency
+from bounds import interleave_at_stable_latency
 from common import Speedup, cpu, number, output, size_text, speedup, table, tally
 from programs import launch_commands
 
@@ -91,8 +91,8 @@ def measure(args: Namespace) -> Results:
         return times
 
     print("bench: call patterns", file=sys.stderr)
-    # Oversubscribed runs are long, and depend on scheduling more than on core-to-core latency.
-    tries = MAX_TRIES if args.n <= len(os.sched_getaffinity(0)) else 1
+    # Runs take seconds, so retry once at most. Oversubscribed, scheduling outweighs the latency.
+    tries = 2 if args.n <= len(os.sched_getaffinity(0)) else 1
     rounds = interleave_at_stable_latency(names, run, args, tries)
 
     def samples(case: Case) -> Samples:
