@@ -175,10 +175,13 @@ typedef struct hk_config {
     /* Fail-fast: a rank that is stopped or unreachable for this long fails the operations that need
      * it. UINT64_MAX: off, so only timeout_us ends them. Default off, HOCKET_HEARTBEAT_TIMEOUT. */
     uint64_t heartbeat_timeout_us;
+    /* A send of up to this many bytes (at most 1 MiB) completes once it is buffered: see hk_send.
+     * The same on all ranks. Default off, HOCKET_EAGER_LIMIT. */
+    size_t eager_limit;
 } hk_config;
 #define HK_CONFIG_INIT                                                                             \
     {                                                                                              \
-        sizeof(hk_config), 0, 0, NULL, NULL, NULL, NULL, NULL, 0                                   \
+        sizeof(hk_config), 0, 0, NULL, NULL, NULL, NULL, NULL, 0, 0                                \
     }
 
 /* Creates an id. One rank calls it and sends the id to the others by any means. Then all ranks call
@@ -377,7 +380,11 @@ HK_API hk_status hk_scatter_v(const void *send, const size_t *counts, const size
 /* Send to one rank, and receive from one rank. Messages with the same source and tag arrive in the
  * order in which they were sent. A send finishes when the matching receive was called and the data
  * was sent. Both must have the same count and dtype. HK_ANY_SOURCE receives the first matching
- * message from any rank, which options.source returns. */
+ * message from any rank, which options.source returns.
+ *
+ * With hk_config.eager_limit, a send of up to that size to another rank finishes once it is
+ * buffered, and a later call reports a mismatch. A rank stores at most 4 MiB from each peer; beyond
+ * that, sends wait for their receives again. */
 #define HK_ANY_SOURCE (-1)
 HK_API hk_status hk_send(const void *buf, size_t count, hk_dtype dtype, int peer, hk_comm *comm,
                          const hk_options *options, hk_request **request);

@@ -168,14 +168,9 @@ static hk_status wished_algorithm(hk_comm *comm, hki_op op, const hk_options *o,
                      hki_op_name(op), o->algorithm);
 }
 
-/* Others are looked at every now and then: that costs a load or two a rank. */
 static inline hk_status broken_already(hk_comm *comm)
 {
-    const bool look = comm->tasks.seq % 16 == 0 ||
-                      atomic_load_explicit(&comm->tasks.aborted, memory_order_relaxed);
-    if (HKI_UNLIKELY(look && !comm->tasks.broken && hki_failure_alarmed(&comm->tasks)))
-        hki_comm_check(comm, hki_now_us());
-    return hki_comm_status(comm);
+    return hki_comm_poll_failure(comm, comm->tasks.seq);
 }
 
 /* The entry is pinned. */

@@ -29,10 +29,12 @@ HK_API hk_status hk_test(hk_request **request, int *done)
     if (!*request) return HK_OK;
     hki_engine *e = (*request)->tasks->engine;
     hki_lock_take(&e->lock);
+    hki_progress_enter(e);
     if (!hki_task_over(*request)) hki_engine_pump(e);
     if (!hki_task_over(*request)) hki_comm_check(hki_comm_of_request(*request), hki_now_us());
     *done = hki_task_over(*request);
     if (*done) status = hki_request_collect(request);
+    hki_progress_need(e);
     hki_lock_give(&e->lock);
     return status;
 }
@@ -108,6 +110,7 @@ HK_API hk_status hk_wait_any(hk_request **requests, size_t n, size_t *index)
     any a = {requests, n, 0};
     const uint64_t since = HKI_STATS_ENTER(comm->tasks.stats);
     hki_lock_take(&e->lock);
+    hki_progress_enter(e);
     if (any_done(&a) || hki_engine_wait(e, any_done, &a, UINT64_MAX)) {
         *index = a.at;
         status = hki_request_collect(&requests[a.at]);

@@ -14,7 +14,7 @@ static hk_status check(hk_comm *comm, const char *name, const void *buf, size_t 
         return hki_error(comm, HK_INVALID,
                          "%s: peer %d is not a rank of this communicator (0 to %u)", name, peer,
                          comm->routes.shape.ranks - 1);
-    if (__builtin_mul_overflow(count, elem, &bytes) || bytes > SIZE_MAX / 2)
+    if (__builtin_mul_overflow(count, elem, &bytes) || bytes > HKI_P2P_MAX_BYTES)
         return hki_error(comm, HK_INVALID, "%s: count exceeds the address space", name);
     if (bytes && !buf)
         return hki_error(comm, HK_INVALID, "%s: buf is NULL, but the call moves %zu bytes", name,

@@ -72,13 +72,16 @@ void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSH
 {
     const uint32_t words[] = {h->version,   h->wire,   (uint32_t)h->pid, h->cpus,
                               h->transport, h->strict, h->slots,         h->shares};
-    const uint64_t longs[] = {h->host_key, h->token, h->nonce, h->slot_bytes, h->machine};
+    const uint64_t longs[] = {h->host_key, h->token, h->nonce};
     _Static_assert(232 + sizeof h->address == 488, "the mask follows the addresses");
     memset(p, 0, HKI_HANDSHAKE_HELLO);
     for (size_t i = 0; i < HKI_COUNT(words); i++)
         hki_put32(p + 4 * i, words[i]);
     for (size_t i = 0; i < HKI_COUNT(longs); i++)
         hki_put64(p + 32 + 8 * i, longs[i]);
+    hki_put32(p + 56, h->slot_bytes);
+    hki_put32(p + 60, h->eager_limit);
+    hki_put64(p + 64, h->machine);
     hki_put_text(p + 72, h->host, 64);
     hki_put_text(p + 136, h->bell, 32);
     hki_put_text(p + 168, h->forced, 64);
@@ -98,11 +101,14 @@ static void unpack(const uint8_t p[HKI_HANDSHAKE_HELLO], hki_handshake_hello *h)
 {
     uint32_t *const words[] = {&h->version,   &h->wire,   (uint32_t *)&h->pid, &h->cpus,
                                &h->transport, &h->strict, &h->slots,           &h->shares};
-    uint64_t *const longs[] = {&h->host_key, &h->token, &h->nonce, &h->slot_bytes, &h->machine};
+    uint64_t *const longs[] = {&h->host_key, &h->token, &h->nonce};
     for (size_t i = 0; i < HKI_COUNT(words); i++)
         *words[i] = hki_get32(p + 4 * i);
     for (size_t i = 0; i < HKI_COUNT(longs); i++)
         *longs[i] = hki_get64(p + 32 + 8 * i);
+    h->slot_bytes = hki_get32(p + 56);
+    h->eager_limit = hki_get32(p + 60);
+    h->machine = hki_get64(p + 64);
     hki_get_text(p + 72, h->host, 64);
     hki_get_text(p + 136, h->bell, 32);
     hki_get_text(p + 168, h->forced, 64);
@@ -153,6 +159,11 @@ static const char *difference(const hki_handshake_hello *x, const hki_handshake_
         snprintf(a, 40, "%llu", (unsigned long long)x->slot_bytes);
         snprintf(b, 40, "%llu", (unsigned long long)y->slot_bytes);
         return "HOCKET_SLOT_BYTES";
+    }
+    if (x->eager_limit != y->eager_limit) {
+        snprintf(a, 40, "%u", x->eager_limit);
+        snprintf(b, 40, "%u", y->eager_limit);
+        return "HOCKET_EAGER_LIMIT";
     }
     if (x->security != y->security) {
         snprintf(a, 40, "%s", hki_security_name(x->security));

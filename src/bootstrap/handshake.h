@@ -49,7 +49,8 @@ typedef struct hki_handshake_hello {
     int32_t pid;
     uint32_t cpus, transport, strict, slots;
     uint32_t shares; /* has a memory file that others can map */
-    uint64_t host_key, token, nonce, slot_bytes, machine, forced_hash;
+    uint32_t slot_bytes, eager_limit;
+    uint64_t host_key, token, nonce, machine, forced_hash;
     char host[64], bell[32], forced[64];
     uint8_t address[HKI_ADDRESSES][16];
     uint64_t mask[16]; /* CPUs it may run on */

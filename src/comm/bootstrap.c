@@ -18,7 +18,8 @@ static hki_handshake_hello hello_of(const hki_settings *s, const hk_config *conf
     hki_handshake_hello hello = {.transport = s->transport,
                                  .strict = s->strict,
                                  .slots = s->slots,
-                                 .slot_bytes = s->slot_bytes,
+                                 .slot_bytes = (uint32_t)s->slot_bytes,
+                                 .eager_limit = (uint32_t)s->eager_limit,
                                  .security = s->security,
                                  .forced_hash = s->forced_hash};
     snprintf(hello.forced, sizeof hello.forced, "%s", algo ? algo : "");

@@ -22,10 +22,21 @@ static bool open_routes(hk_comm *comm, bool leaves_host, char error[160])
     const hki_end_ops *data = hki_transport_of(HKI_BETWEEN_HOSTS, wanted)->end;
     hki_end *control = hki_engine_end(e, &hki_control_plane, here, error);
     if (!control || (data && !(with.end = hki_engine_end(e, data, here, error)))) return false;
-    if (!hki_routes_open(&comm->routes, with, control, wanted)) return false;
-    const bool started = hki_progress_start(e);
-    if (!started) snprintf(error, 160, "cannot start the progress thread: check `ulimit -u`");
-    return started;
+    return hki_routes_open(&comm->routes, with, control, wanted);
+}
+
+/* The thread answers heartbeats and takes buffered sends while the program computes. */
+static bool start_thread(hk_comm *comm, char error[160])
+{
+    hki_engine *e = comm->engine;
+    if (!comm->routes.remote && !comm->settings.eager_limit) return true;
+    if (!hki_progress_start(e))
+        return hki_reject(error, 160, "cannot start the progress thread: check `ulimit -u`");
+    if (comm->settings.eager_limit && !e->buffered_sends) {
+        e->buffered_sends = true;
+        hki_progress_poke(e);
+    }
+    return true;
 }
 
 /* A rank's part of the last-level cache: ranks on all CPUs that share it fill it, several on each
@@ -102,6 +113,7 @@ static bool open_tasks(hk_comm *comm, bool leaves_host)
     tasks->timeout_us = comm->settings.timeout_us;
     tasks->timeout_from = comm->settings.timeout_from;
     tasks->stall_us = comm->settings.stall_us;
+    tasks->p2p.eager_limit = comm->settings.eager_limit;
     tasks->ways.mode = comm->settings.copies;
     tasks->cache.uid = comm->routes.shape.uid;
     tasks->cache.where = hki_where_of(leaves_host, comm->routes.shape.oversubscribed);
@@ -142,7 +154,8 @@ bool hki_comm_pump(hk_comm *comm)
     if ((!comm->tasks.unfinished && !leaving) || comm->tasks.broken) return false;
     const uint64_t before = comm->engine->progress;
     hki_task_pump(&comm->tasks);
-    if ((comm->tasks.p2p.open || leaving) && !hki_stopped(&comm->tasks)) hki_p2p_pump(&comm->tasks);
+    if (comm->tasks.p2p.open && !hki_stopped(&comm->tasks)) hki_p2p_pump(&comm->tasks);
+    if (leaving) hki_p2p_drain(&comm->tasks);
     hki_comm_handle_fault(comm);
     return comm->engine->progress != before;
 }
@@ -175,8 +188,16 @@ static uint64_t linger_us(hki_poller *p)
     return in_flight ? comm->settings.timeout_us : 0;
 }
 
-static const hki_poller_ops poller_ops = {progress, check,  unsent,       calls,
-                                          lost,     needed, free_retired, linger_us};
+static void drain(hki_poller *p)
+{
+    hk_comm *comm = hki_comm_of(p);
+    if (!comm->settings.eager_limit || comm->tasks.broken) return;
+    hki_p2p_drain(&comm->tasks);
+    hki_comm_handle_fault(comm);
+}
+
+static const hki_poller_ops poller_ops = {progress, check,        unsent,    calls, lost,
+                                          needed,   free_retired, linger_us, drain};
 
 static void warn_ignored_settings(void)
 {
@@ -244,7 +265,8 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
         atomic_store(&hki_segment_head_of(e->segment->base)->fences, 0u);
     if (rank == 0 && !e->pollers) warn_ignored_settings(); /* once in a process */
     if (!hki_comm_know_hosts(comm) || !open_tasks(comm, leaves_host) ||
-        !open_routes(comm, leaves_host, error) || !hki_task_status_open(&comm->tasks)) {
+        !open_routes(comm, leaves_host, error) || !start_thread(comm, error) ||
+        !hki_task_status_open(&comm->tasks)) {
         hki_comm_free(comm);
         hki_lock_give(&e->lock);
         return HK_NO_MEMORY;

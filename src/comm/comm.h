@@ -26,7 +26,8 @@ typedef struct hki_settings {
     hki_forced forced;
     hki_wire wire;
     uint64_t forced_hash;
-    size_t slot_bytes; /* 0: chosen */
+    size_t slot_bytes;  /* 0: chosen */
+    size_t eager_limit; /* 0: off */
     uint32_t slots;
     uint32_t sockets;
     hki_security security;
@@ -176,6 +177,16 @@ static inline void hki_comm_check(hk_comm *comm, uint64_t now_us)
 static inline hk_status hki_comm_status(const hk_comm *comm)
 {
     return HKI_UNLIKELY(comm->tasks.broken) ? (hk_status)comm->failure.report.status : HK_OK;
+}
+/* The same before a call. Every 16th also looks at the other ranks, which costs a load or two for
+ * each, and a system call with TCP. */
+static inline hk_status hki_comm_poll_failure(hk_comm *comm, uint64_t calls)
+{
+    const bool look = calls % 16 == 0 ||
+                      atomic_load_explicit(&comm->tasks.aborted, memory_order_relaxed);
+    if (HKI_UNLIKELY(look && !comm->tasks.broken && hki_failure_alarmed(&comm->tasks)))
+        hki_comm_check(comm, hki_now_us());
+    return hki_comm_status(comm);
 }
 /* Does anything that can still be sent wait for room in the kernel's buffers? */
 static inline bool hki_comm_unsent(const hk_comm *comm)

@@ -24,7 +24,7 @@ static bool drained(void *arg)
 {
     hk_comm *comm = arg;
     return comm->tasks.broken ||
-           (!comm->tasks.unfinished && hki_routes_undrained(&comm->routes) == UINT32_MAX);
+           (!comm->tasks.unfinished && hki_p2p_undrained(&comm->tasks) == UINT32_MAX);
 }
 
 /* Is no report of calls that differ under way? */

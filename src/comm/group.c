@@ -26,6 +26,14 @@ static hk_status launch(hk_comm *comm, hki_group *g, hk_request **request)
     hk_request *group = able ? hki_task_new(&comm->tasks, HKI_TASK_GROUP) : NULL;
     const uint64_t now = hki_now_us();
     uint32_t members = 0;
+    bool callbacks = false;
+    size_t bytes = 0;
+    for (const hk_request *t = g->first; t; t = t->queue) {
+        callbacks |= t->done != NULL;
+        bytes = hki_max(bytes, hki_max(t->in_bytes, t->out_bytes));
+    }
+    hki_progress_enter(comm->engine);
+    if (request) hki_progress_request(comm->engine, bytes);
     for (hk_request *t = g->first, *next; t; t = next) {
         next = t->queue;
         t->queue = NULL;
@@ -49,7 +57,7 @@ static hk_status launch(hk_comm *comm, hki_group *g, hk_request **request)
     if (!members) hki_task_finish(group, HK_OK);
     hki_comm_pump(comm);
     if (request) {
-        hki_progress_need_now(comm->engine);
+        (callbacks ? hki_progress_need_now : hki_progress_need)(comm->engine);
         *request = group;
         return HK_OK;
     }

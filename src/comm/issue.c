@@ -7,7 +7,8 @@
 
 #include <string.h>
 
-#define LAZY_HANDOVER_BYTES (64 << 10) /* larger operations are worth a wakeup */
+/* A longer timeout may start at the first check, which saves reading the clock. */
+#define COARSE_TIMEOUT_US 10000000
 
 hki_group **hki_group_at(hk_comm *comm)
 {
@@ -70,6 +71,15 @@ static hk_status admit(hk_comm *comm, hk_request *t, bool on_its_own)
     return comm->tasks.broken ? hki_refuse(t, hki_comm_status(comm)) : HK_OK;
 }
 
+/* If a wait is about to follow, a receive sends nothing yet: its grant can then travel with a send
+ * that is issued in between. */
+static void start(hk_comm *comm, hk_request *t, bool wait_follows)
+{
+    if (t->kind == HKI_TASK_COLLECTIVE) return hki_task_run_channel(&comm->tasks, t->channel);
+    if (t->kind == HKI_TASK_SEND) hki_p2p_start_send(t);
+    if (!wait_follows || comm->engine->sleepers) hki_p2p_pump(&comm->tasks);
+}
+
 hk_status hki_issue(hk_comm *comm, hk_request *t, hk_request **request)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&comm->engine->lock));
@@ -84,18 +94,19 @@ hk_status hki_issue(hk_comm *comm, hk_request *t, hk_request **request)
     }
     const hk_status status = admit(comm, t, request != NULL);
     if (status) return status;
-    if (request) hki_task_begin_time(t, hki_now_us());
+    hki_progress_enter(comm->engine);
+    if (request) {
+        hki_progress_request(comm->engine, hki_max(t->in_bytes, t->out_bytes));
+        if (!comm->engine->thread.lazy || t->timeout_us < COARSE_TIMEOUT_US)
+            hki_task_begin_time(t, hki_now_us());
+    }
     t->held = true;
     hki_task_submit(&comm->tasks, t);
-    if (t->kind == HKI_TASK_COLLECTIVE)
-        hki_task_run_channel(&comm->tasks, t->channel);
-    else
-        hki_p2p_pump(&comm->tasks);
+    start(comm, t, !request || (comm->engine->thread.lazy && !t->done));
     hki_comm_handle_fault(comm);
     if (request) {
         *request = t;
-        const bool small = hki_max(t->in_bytes, t->out_bytes) <= LAZY_HANDOVER_BYTES;
-        (small && !t->done ? hki_progress_need : hki_progress_need_now)(comm->engine);
+        (t->done ? hki_progress_need_now : hki_progress_need)(comm->engine);
         return HK_OK;
     }
     return hki_request_wait(&t, UINT64_MAX);
@@ -114,9 +125,7 @@ static bool waiting_for_self(const hk_comm *comm)
 hk_status hki_issue_p2p(hk_comm *comm, hki_signature *call, const void *in, void *out,
                         const hk_options *o, hk_request **request)
 {
-    if (!comm->tasks.broken && hki_failure_alarmed(&comm->tasks))
-        hki_comm_check(comm, hki_now_us());
-    if (comm->tasks.broken) return hki_comm_status(comm);
+    if (hki_comm_poll_failure(comm, comm->tasks.p2p.next_id)) return hki_comm_status(comm);
     if (!request && call->root == (int)comm->routes.shape.rank && !comm->groups &&
         !waiting_for_self(comm))
         return hki_error(comm, HK_INVALID,

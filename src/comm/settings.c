@@ -5,6 +5,7 @@
 
 #include "kern/kern.h"
 #include "os/os.h"
+#include "os/settings_table.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -15,6 +16,16 @@ static bool time_setting(const char *name, uint64_t given, uint64_t *out, char e
     if (!given && !hki_env_value(name, NULL, &given, error)) return false;
     *out = given ? hki_min(given, HKI_NO_LIMIT_US) : HKI_NO_LIMIT_US;
     return true;
+}
+
+static bool eager_setting(size_t given, size_t *out, char error[160])
+{
+    const uint64_t most = hki_setting_find("HOCKET_EAGER_LIMIT")->high;
+    uint64_t limit = given;
+    if (!given && !hki_env_value("HOCKET_EAGER_LIMIT", NULL, &limit, error)) return false;
+    *out = limit;
+    return limit <= most || hki_reject(error, 160, "config.eager_limit is %zu: use at most %llu bytes",
+                                       given, (unsigned long long)most);
 }
 
 static bool transport_setting(const char *given, uint32_t *out, char error[160])
@@ -63,6 +74,7 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
         !time_setting("HOCKET_INIT_TIMEOUT", c.init_timeout_us, &s->init_timeout_us, error) ||
         !time_setting("HOCKET_STALL", 0, &s->stall_us, error) ||
         !time_setting("HOCKET_HEARTBEAT_TIMEOUT", c.heartbeat_timeout_us, &s->silence_us, error) ||
+        !eager_setting(c.eager_limit, &s->eager_limit, error) ||
         !transport_setting(c.transport, &s->transport, error) ||
         !hki_env_value("HOCKET_EXECUTOR", c.executor, &executor, error) ||
         !hki_env_value("HOCKET_DETERMINISM", c.determinism, &level, error) ||

@@ -6,10 +6,11 @@ static bool flushed(void *arg) { return !hki_comm_unsent(arg); }
 
 /* Before a call that waited returns: what it sent has left for the kernel, as nobody may be in the
  * library for long to send it later. At the request's timeout the progress thread takes over.
- * Returns false if `give_up_us` passes first. */
+ * Returns false if `give_up_us` passes first. Unfinished sends keep that thread active anyway, and
+ * their payload may stay queued until the peer posts a receive. */
 static bool flush(hk_comm *comm, hk_request *t, uint64_t give_up_us)
 {
-    if (!hki_comm_unsent(comm)) return true;
+    if (!comm->routes.remote || comm->tasks.p2p.open || !hki_comm_unsent(comm)) return true;
     if (!t->issued_us) hki_task_begin_time(t, hki_now_us());
     const uint64_t deadline_us = t->issued_us + hki_min(t->timeout_us, HKI_NO_LIMIT_US);
     return hki_engine_wait(comm->engine, flushed, comm, hki_min(deadline_us, give_up_us)) ||
@@ -31,7 +32,7 @@ static bool finished(void *arg) { return hki_task_over(arg); }
 hk_status hki_request_wait(hk_request **request, uint64_t give_up_us)
 {
     hk_comm *comm = hki_comm_of_request(*request);
-    hki_progress_awaited(comm->engine);
+    hki_progress_enter(comm->engine);
     if (!finished(*request) && !hki_engine_wait(comm->engine, finished, *request, give_up_us))
         return HK_WAIT_EXPIRED;
     if (!flush(comm, *request, give_up_us)) return HK_WAIT_EXPIRED;

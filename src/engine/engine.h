@@ -50,6 +50,7 @@ typedef struct hki_poller_ops {
     /* Returns how long an exit may wait for data of finished operations; 0: none is in flight.
      * Optional. */
     uint64_t (*linger_us)(hki_poller *);
+    void (*drain)(hki_poller *); /* takes buffered sends; needed if `buffered_sends` is set */
 } hki_poller_ops;
 struct hki_poller {
     const hki_poller_ops *ops;
@@ -87,6 +88,7 @@ typedef struct hki_engine {
     hki_end *ends;       /* of the control plane and transports, once a peer is remote */
     bool paced;          /* something waits for the rate limit */
     bool recheck;        /* a peer is silent: check again when the wait ends, to log its return */
+    bool buffered_sends; /* peers may wait for this rank to take messages that it has not asked for */
     bool told_open;      /* it was said that strangers could take part */
     hki_view *views[HKI_VIEWS]; /* segments mapped here, counted: lists, by token */
     uint32_t next_head;  /* where to look for the head of the next one */
@@ -163,6 +165,8 @@ static inline uint64_t hki_fork_generation(void)
 void hki_engine_pump(hki_engine *);
 /* The same without asking which sockets are ready: awaited ones may be looked at all the same. */
 void hki_engine_pump_pollers(hki_engine *);
+/* Takes the buffered sends that have arrived, so that their senders can go on. */
+void hki_engine_drain(hki_engine *);
 /* Looks after deadlines, dead peers, failure reports and stall lines. Of all processes that share
  * memory with this one it sees within half a second that they have died. */
 void hki_engine_check(hki_engine *, uint64_t now_us);

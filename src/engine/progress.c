@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Makes progress on all pollers of an engine, runs the callbacks of finished operations, and wakes
- * threads of this process: waiting callers and the progress thread. */
+ * waiting threads of this process. */
 #include "engine/engine.h"
 
 #include "os/os.h"
@@ -12,7 +12,6 @@
 #define CHECK_US 50000 /* between two checks of those who wait, if nothing calls for one */
 #define LIVES_TURNS 4
 #define LIVES_AT_ONCE 8
-#define PROMPT_US 50 /* a caller that waits within this time has not left to compute */
 
 /* ---- Pollers */
 
@@ -36,6 +35,13 @@ void hki_engine_pump(hki_engine *e)
     }
     hki_engine_pump_pollers(e);
     if (HKI_UNLIKELY(news)) hki_engine_check(e, hki_now_us());
+}
+
+void hki_engine_drain(hki_engine *e)
+{
+    HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
+    for (hki_poller *p = e->pollers; p && e->buffered_sends; p = p->next)
+        p->ops->drain(p);
 }
 
 /* Whoever waits looks after every process in turn, whomever it waits for. It asks the kernel, a few
@@ -131,55 +137,6 @@ void hki_engine_wake(hki_engine *e)
     if (!e->sleepers) return;
     e->wake_round++;
     e->not_woken = e->sleepers;
-    hki_bell_ring(e->bell, e->bell_name);
-}
-
-bool hki_progress_relieved(void *arg)
-{
-    hki_engine *e = arg;
-    return e->thread.stop || e->waiting_callers ||
-           (!e->unfinished && !e->called && !hki_engine_unsent(e));
-}
-
-static void rouse_thread(hki_engine *e)
-{
-    atomic_fetch_add(&e->thread.work, 1);
-    hki_futex_wake(&e->thread.work, false);
-}
-
-void hki_progress_need(hki_engine *e)
-{
-    HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
-    hki_progress *thread = &e->thread;
-    if (!thread->started || hki_progress_relieved(e)) return;
-    thread->handovers++;
-    thread->left_us = hki_now_us();
-    if (thread->resting && !(thread->lazy && thread->polling)) rouse_thread(e);
-}
-
-void hki_progress_need_now(hki_engine *e)
-{
-    e->thread.lazy = false;
-    hki_progress_need(e);
-}
-
-void hki_progress_awaited(hki_engine *e)
-{
-    hki_progress *thread = &e->thread;
-    if (HKI_LIKELY(!thread->left_us)) return;
-    const bool prompt = hki_now_us() - thread->left_us < PROMPT_US;
-    thread->lazy = prompt && (thread->lazy || e->unfinished <= 1);
-    thread->left_us = 0;
-}
-
-bool hki_progress_caller_returns(const hki_engine *e)
-{
-    return e->thread.lazy && e->thread.left_us && hki_now_us() - e->thread.left_us < PROMPT_US;
-}
-
-void hki_progress_poke(hki_engine *e)
-{
-    rouse_thread(e);
     hki_bell_ring(e->bell, e->bell_name);
 }
 

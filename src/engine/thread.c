@@ -11,41 +11,69 @@
 #include <signal.h>
 
 #define ANSWER_US 200000
-/* Waking the thread costs more than a small operation, and on a bound core it then competes with a
- * caller that waits anyway. So while the program waits right after each request, the thread polls
- * at this interval instead. The first request that it finds abandoned ends that. */
-#define POLL_US 500
+#define POLL_US 500    /* between two looks for abandoned requests, while handovers are lazy */
+#define RECHECK_US 20  /* for a caller that has just left to come back */
+#define BUSY_POLLS 8   /* polls that may pass while a caller holds the lock */
+#define DRAIN_US 20000 /* between two looks for buffered sends, unless some have just arrived */
 
 static bool stands_by(void *arg)
 {
     return hki_progress_relieved(arg) || hki_progress_caller_returns(arg);
 }
 
+static uint64_t rest_us(hki_engine *e, bool drained)
+{
+    if (drained || (e->thread.polling && !hki_progress_relieved(e))) return RECHECK_US;
+    if (e->thread.polling) return POLL_US;
+    if (e->buffered_sends) return DRAIN_US;
+    return e->ends ? ANSWER_US : UINT64_MAX;
+}
+
+/* A caller that holds the lock makes progress itself, and would have to wake this thread. */
+static void rest(hki_engine *e, uint64_t us)
+{
+    const uint32_t seen = atomic_load(&e->thread.work);
+    const int polls = e->thread.polling ? BUSY_POLLS : 1;
+    bool locked = false;
+    e->thread.resting = true;
+    hki_lock_give(&e->lock);
+    for (int k = 0; k < polls && !locked; k++, us = POLL_US) {
+        hki_futex_wait(&e->thread.work, seen, us);
+        locked = hki_lock_try(&e->lock);
+    }
+    if (!locked) hki_lock_take(&e->lock);
+    e->thread.resting = false;
+}
+
+/* Returns whether any buffered send was taken. */
+static bool serve_peers(hki_engine *e)
+{
+    if (e->waiting_callers || (e->thread.polling && hki_now_us() < e->check_us)) return false;
+    if (e->ends) {
+        hki_engine_pump(e);
+        hki_engine_check(e, hki_now_us());
+    }
+    const uint64_t before = e->progress;
+    hki_engine_drain(e);
+    return e->progress != before;
+}
+
 static void *body(void *arg)
 {
     hki_engine *e = arg;
     uint32_t handovers = 0;
+    bool drained = false;
     hki_lock_take(&e->lock);
     while (!e->thread.stop) {
         if (!stands_by(e)) {
-            e->thread.lazy = false;
             hki_engine_wait_idle(e, stands_by);
             continue;
         }
         e->thread.polling = e->thread.lazy &&
                             (handovers != e->thread.handovers || !hki_progress_relieved(e));
         handovers = e->thread.handovers;
-        const uint32_t seen = atomic_load(&e->thread.work);
-        const uint64_t rest_us = e->thread.polling ? POLL_US : e->ends ? ANSWER_US : UINT64_MAX;
-        e->thread.resting = true;
-        hki_lock_give(&e->lock);
-        hki_futex_wait(&e->thread.work, seen, rest_us);
-        hki_lock_take(&e->lock);
-        e->thread.resting = false;
-        if (!e->ends || e->waiting_callers) continue;
-        if (e->thread.polling && hki_now_us() < e->check_us) continue;
-        hki_engine_pump(e);
-        hki_engine_check(e, hki_now_us());
+        rest(e, rest_us(e, drained));
+        drained = (e->ends || e->buffered_sends) && serve_peers(e);
     }
     hki_lock_give(&e->lock);
     return NULL;

@@ -7,30 +7,49 @@
 
 #include <pthread.h>
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
 struct hki_engine;
 
+/* Predicts whether a caller returns promptly for requests of one size class. */
+typedef struct hki_predictor {
+    uint32_t streak;  /* consecutive batches for which it did */
+    uint32_t backoff; /* doubles the streak that is required */
+} hki_predictor;
+
+/* A batch lasts from a request until no operation is unfinished. */
+typedef struct hki_handover {
+    hki_predictor predictors[2]; /* for batches without and with a large request */
+    bool open, large, late;      /* of the current batch */
+    uint32_t returns;            /* consecutive prompt ones within it */
+    uint64_t left_us;            /* when a caller last left, if that is timed; 0 once it is back */
+    uint64_t thread_cpu_ns;      /* the progress thread's CPU time by then, unless it was lazy */
+} hki_handover;
+
 typedef struct hki_progress {
     pthread_t id;
     bool started, resting, stop;
-    bool lazy;             /* the program tends to wait for a request right after issuing it */
-    bool polling;          /* it rests only briefly, so a lazy handover need not wake it */
-    uint32_t handovers;    /* counts the calls that left unfinished work behind */
-    uint64_t left_us;      /* when the last of them returned; 0 once a caller has waited */
+    bool lazy;          /* the caller is expected back before a wakeup would pay */
+    bool polling;       /* it rests only briefly, so a lazy handover need not wake it */
+    uint32_t handovers; /* counts the calls that left unfinished work behind */
+    hki_handover handover;
     _Atomic uint32_t work; /* grows when there may be something to do: it rests on this word */
 } hki_progress;
 
+/* ---- handover.c */
+/* Tells the policy that a caller is about to issue, test or wait for an operation. */
+void hki_progress_enter(struct hki_engine *);
+/* Tells it that the caller issues a request of this size. Sets `lazy`. */
+void hki_progress_request(struct hki_engine *, size_t bytes);
 /* Something is unfinished: if nobody makes progress on it, the progress thread must. */
 void hki_progress_need(struct hki_engine *);
+/* Wakes the thread at once, for work that no caller may wait for. */
+void hki_progress_need_now(struct hki_engine *);
 /* The same from anywhere, without the lock. */
 void hki_progress_poke(struct hki_engine *);
-/* Wakes the thread at once, for work that is large or that no caller will wait for. */
-void hki_progress_need_now(struct hki_engine *);
-/* Tells the handover policy that a caller begins to wait for a request. */
-void hki_progress_awaited(struct hki_engine *);
-/* Returns whether a caller that has left unfinished work is expected back in a moment. */
-bool hki_progress_caller_returns(const struct hki_engine *);
+/* For the thread: returns whether the caller that left unfinished work is still expected back. */
+bool hki_progress_caller_returns(struct hki_engine *);
 /* Has the progress thread nothing to do? arg: the engine. */
 bool hki_progress_relieved(void *arg);
 

@@ -27,6 +27,7 @@ typedef struct policy {
 /* Ranks that compute between their calls arrive up to about this far apart. One that sleeps wakes
  * late, and then makes the others sleep at the next call. */
 #define YIELD_US 1000
+#define DRAIN_AFTER 4 /* yields: a buffered send that stays in its FIFO until then saves a copy */
 #define FUTEX_US 100
 #define FUTEX_SLEEPS 8 /* until it waits for the lock after all */
 
@@ -79,6 +80,7 @@ static void sleep_in_epoll(hki_engine *e, bool (*done)(void *), void *arg, uint3
     const uint64_t before = e->progress;
     bool news = e->ends;
     hki_engine_pump(e);
+    hki_engine_drain(e);
     if (!done(arg) && e->progress == before) {
         e->sleeps++;
         e->sleepers++;
@@ -187,6 +189,7 @@ static bool drive(hki_engine *e, const policy most, bool (*done)(void *), void *
             hki_engine_pump(e);
         if (HKI_UNLIKELY(e->called != NULL)) hki_callbacks_run(e, !p.in_background);
         if (done(arg)) return true;
+        if (HKI_UNLIKELY(e->buffered_sends) && idle >= p.spins + DRAIN_AFTER) hki_engine_drain(e);
         idle++;
         if (e->progress != seen) {
             if (e->ends && !e->oversubscribed) learn(&p, &most, idle > p.spins + p.yields);

@@ -222,7 +222,7 @@ static bool holds_up(hki_failure *f, hki_tasks *tasks, uint32_t rank, uint64_t n
 {
     if (rank >= tasks->routes->shape.ranks) return false;
     /* It may have taken the last message just before it left. */
-    if (!hki_peer_gone(tasks->routes, rank, now_us) || hki_routes_undrained(tasks->routes) != rank)
+    if (!hki_peer_gone(tasks->routes, rank, now_us) || hki_p2p_undrained(tasks) != rank)
         return false;
     return !look_after(f, tasks, tasks->first, rank, now_us);
 }
@@ -274,7 +274,7 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
         await_delivery(f, tasks, hki_routes_undelivered(tasks->routes), now_us);
         return;
     }
-    const uint32_t undrained = leaving ? hki_routes_undrained(tasks->routes) : UINT32_MAX;
+    const uint32_t undrained = leaving ? hki_p2p_undrained(tasks) : UINT32_MAX;
     if (leaving && holds_up(f, tasks, undrained, now_us)) return;
     if (!tasks->first) {
         const uint32_t reader = leaving ? undrained : hki_routes_queued_for(tasks->routes);
@@ -293,7 +293,7 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
 void hki_failure_not_drained(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
 {
     const uint32_t reader = tasks->parting ? hki_routes_undelivered(tasks->routes)
-                                           : hki_routes_undrained(tasks->routes);
+                                           : hki_p2p_undrained(tasks);
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     if (hki_failure_accept(f, tasks, now_us)) return;
     hki_failure_break(f, tasks, HK_TIMEOUT,

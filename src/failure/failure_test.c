@@ -379,7 +379,7 @@ static void no_free(hki_poller *p) {}
 static void who_is_lost_is_so_in_all_its_communicators(void **state)
 {
     static const hki_poller_ops listens = {no_progress, no_check,    no_progress, no_calls,
-                                           hear,        no_progress, no_free,     NULL};
+                                           hear,        no_progress, no_free,     NULL, NULL};
     hki_poller another = {.ops = &listens};
     hki_poller_add(tasks.engine, &another);
     others.failed = not_reached();

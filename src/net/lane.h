@@ -116,6 +116,7 @@ struct hki_port {
     const hki_port_ops *ops;
     uint32_t ranks, rank;
     size_t slot_bytes, small_bytes;
+    size_t per_peer_bytes; /* the longest message that, unread, delays none to another rank */
     bool streams; /* its user has found that streaming stores suit payload for which this rank has
                      the memory; what is put besides is then stored likewise */
     hk_status status; /* after HKI_BROKEN */

@@ -128,14 +128,6 @@ bool hki_routes_alarmed(const hki_routes *r)
     return r->local->ops->alarmed(r->local) || (r->remote && r->remote->ops->alarmed(r->remote));
 }
 
-uint32_t hki_routes_undrained(const hki_routes *r)
-{
-    for (uint32_t c = 0; c < r->shape.channels; c++)
-        for (uint32_t k = 0; k < r->shape.ranks; k++)
-            if (k != r->shape.rank && r->port[c]->ops->unread(r->port[c], k)) return k;
-    return UINT32_MAX;
-}
-
 uint32_t hki_routes_undelivered(const hki_routes *r)
 {
     hki_board *b = r->remote;

@@ -79,8 +79,6 @@ bool hki_routes_fail(const hki_routes *, const hki_failure_report *);
 bool hki_routes_failed(const hki_routes *, hki_failure_report *, uint64_t now_us);
 bool hki_routes_alarmed(const hki_routes *);
 
-/* A rank that has not taken all that this one sent it, or UINT32_MAX. */
-uint32_t hki_routes_undrained(const hki_routes *);
 /* Returns a rank whose host has not acknowledged all that this rank sent it, or UINT32_MAX. */
 uint32_t hki_routes_undelivered(const hki_routes *);
 /* Returns a remote rank for which messages are still queued in this process, or UINT32_MAX. */

@@ -49,6 +49,11 @@ static const hki_setting table[] = {
      .help = "Lossy compression of sums and averages of 64 KiB and more between hosts. auto is "
              "int8 on slow links. It also quantizes averaged weights, which can stop learning: to "
              "compress gradients alone, set the format on the DDP hook or the gradient buckets."},
+    {"HOCKET_EAGER_LIMIT", SIZE(0, 1 << 20), .default_value = "0", .off = "0",
+     .field = "eager_limit", .must_agree = true,
+     .help = "A send of up to this size completes once it is buffered, without waiting for its "
+             "receive. A rank stores at most 4 MiB of such messages from each peer. With 0, every "
+             "send waits for its receive."},
     {"HOCKET_EXECUTOR", CHOICE("auto", "inline", "event"), .default_value = "auto",
      .field = "executor",
      .help = "Runs the steps of a plan in order (inline) or as they become ready (event)."},

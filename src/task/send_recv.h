@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Matches sends and receives. send_recv.c describes the protocol. The engine's lock is held. */
+ * Sends and receives. p2p.h describes the protocol. The engine's lock is held. */
 #ifndef HKI_SEND_RECV_H
 #define HKI_SEND_RECV_H
 
@@ -8,6 +8,9 @@
 #include "task/tree.h"
 
 typedef struct hki_tasks hki_tasks; /* task.h */
+
+#define HKI_P2P_MAX_BYTES ((UINT64_C(1) << 48) - 1) /* what an announcement can state */
+#define HKI_P2P_SIZE_CLASSES 21                     /* powers of two up to the largest eager limit */
 
 typedef enum hki_p2p_state {
     HKI_P2P_NEW,   /* waits for events or for its buffer */
@@ -17,41 +20,41 @@ typedef enum hki_p2p_state {
     HKI_P2P_MOVING
 } hki_p2p_state;
 
-typedef struct hki_announcement {
-    hki_tree_node node;
-    struct hki_announcement *next; /* in the free list */
-    uint32_t from, id;
-    int32_t tag;
-    uint32_t dtype;
-    uint64_t bytes;
-    uint8_t payload[24];
-} hki_announcement;
-
-/* Tasks that have a message for one peer, linked by `queue`. */
-typedef struct hki_send_queue {
-    struct hk_request *head, *tail;
-} hki_send_queue;
+/* The protocol state of one send or receive. */
+typedef struct hki_transfer {
+    size_t moved;     /* bytes */
+    uint64_t mark;    /* of the last piece that the peer reads from the send's buffer; 0: none */
+    uint32_t ordinal; /* of its announcement, among those from the sender to the receiver */
+    uint8_t kind;     /* of that announcement */
+    uint8_t way;      /* the copy protocol, an hki_way; 0: not chosen yet */
+    bool zero_copy;
+    uint64_t timed_ns; /* when the payload began to move, if this send is timed */
+} hki_transfer;
 
 /* Where sends and receives meet. */
 typedef struct hki_p2p {
-    uint32_t next_id;
-    /* A task's match_node is in one of these, except while the task is in a send queue. */
+    uint32_t ranks, next_id;
+    size_t eager_limit; /* HOCKET_EAGER_LIMIT; 0: off */
+    uint64_t fingerprint;
+    /* A task's match_node is in at most one of these. */
     hki_tree_node *receives;  /* unmatched, by tag and peer */
     hki_tree_node *sends;     /* not yet clear, or behind such a send, by tag and peer */
-    hki_tree_node *announced; /* sends that wait for their grant, by id and peer */
-    hki_tree_node *granted;   /* receives that wait for data, by the sender's id and peer */
-    /* By ready_node, in the order of submission: the heads of the send queues, and new tasks whose
-     * dependencies are to be checked. Progress visits no others. */
-    hki_tree_node *ready;
-    hki_send_queue *queues; /* two for each peer, so that no grant waits behind data */
-    hki_tree_node *waiting; /* announcements without a receive, by tag and peer */
-    uint64_t arrivals;      /* their order */
-    hki_announcement *free;
+    hki_tree_node *announced; /* sends that wait for their grant, by peer and ordinal */
+    hki_tree_node *granted;   /* matched receives that wait for data, by peer and ordinal */
+    hki_tree_node *ready;     /* by ready_node: new tasks whose dependencies are to be checked */
+    hki_tree_node *waiting;   /* unexpected messages, by tag and peer */
+    uint64_t arrivals;        /* their order */
+    struct hki_p2p_peer *peers;
+    uint64_t *active;    /* a bit for each peer that may have unfinished tasks */
+    uint64_t any_source; /* unmatched receives from any rank */
+    /* Recycled unexpected messages, by the size class of their payload. */
+    struct hki_unexpected *free[HKI_P2P_SIZE_CLASSES];
+    size_t free_bytes;
     uint64_t open; /* unfinished tasks */
 } hki_p2p;
 
-/* Returns false without memory. */
-bool hki_p2p_open(hki_p2p *, uint32_t ranks);
+/* To be called with eager_limit set. Returns false without memory. */
+bool hki_p2p_open(hki_tasks *);
 /* A task for a send of `in` or a receive into `out`, as the signature says. To be submitted. NULL
  * without memory. */
 struct hk_request *hki_p2p_new(hki_tasks *, const hki_signature *, const void *in, void *out);
@@ -61,11 +64,17 @@ void hki_p2p_submit(struct hk_request *);
 void hki_p2p_unblock(struct hk_request *);
 /* Drops all references to tasks, after all of them have failed. */
 void hki_p2p_forget_tasks(hki_tasks *);
-/* Makes progress on all unfinished sends and receives. May finish and recycle them, and record a
- * fault. */
+/* Makes progress on all unfinished sends and receives. This and the next two may finish and recycle
+ * tasks, and record a fault. */
 void hki_p2p_pump(hki_tasks *);
+/* Announces a send that was just submitted, if it can, without polling other ranks. */
+void hki_p2p_start_send(struct hk_request *);
+/* Takes the messages of all ranks, also those that no receive waits for. */
+void hki_p2p_drain(hki_tasks *);
 /* This rank calls nothing more. Records a fault if a message has come that nobody takes. */
 void hki_p2p_leave(hki_tasks *);
+/* Returns a rank that has yet to take a message that it needs, on any channel, or UINT32_MAX. */
+uint32_t hki_p2p_undrained(const hki_tasks *);
 void hki_p2p_free(hki_p2p *); /* no task is open */
 
 #endif

@@ -24,7 +24,7 @@ bool hki_tasks_open(hki_tasks *tasks)
         tasks->fast_path[c] =
             (hk_request){.tasks = tasks, .kind = HKI_TASK_COLLECTIVE, .channel = c, .held = true};
     }
-    if (!hki_p2p_open(&tasks->p2p, ranks)) return false;
+    if (!hki_p2p_open(tasks)) return false;
     hki_ways_open(tasks);
     return true;
 }

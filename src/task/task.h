@@ -66,8 +66,7 @@ struct hk_request {
         struct {
             hki_tree_node match_node, ready_node; /* of a send or receive: see hki_p2p */
             hki_signature own_signature;
-            size_t moved;
-            uint32_t matched_id;
+            hki_transfer transfer;
         };
     };
     const uint8_t *in;

@@ -86,6 +86,7 @@ static hki_port *open_port(void *context, uint32_t channel)
     HKI_ASSERT(s->slots <= SLOTS && s->slot_bytes <= SLOT_BYTES);
     mock_port *p = malloc(sizeof *p);
     p->port = (hki_port){.ops = &ops, .ranks = RANKS, .rank = s->rank, .slot_bytes = s->slot_bytes};
+    p->port.per_peer_bytes = s->slot_bytes;
     p->fifos = network[channel];
     return &p->port;
 }

@@ -173,6 +173,7 @@ hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
     p->port =
         (hki_port){.ops = &ops, .ranks = s->ranks, .rank = s->rank, .slot_bytes = s->slot_bytes};
     p->port.small_bytes = hki_min(s->slot_bytes, HKI_SHM_SMALL);
+    p->port.per_peer_bytes = hki_min(s->slot_bytes, HKI_SHM_OVERFLOW);
     p->area = a;
     p->channel = channel;
     p->ring = ring_of(a, a->base, channel);

@@ -270,7 +270,8 @@ hki_port *hki_tcp_port(void *context, uint32_t channel)
     p->port = (hki_port){.ops = &ops,
                          .ranks = c->shape.ranks,
                          .rank = c->shape.rank,
-                         .slot_bytes = c->shape.slot_bytes};
+                         .slot_bytes = c->shape.slot_bytes,
+                         .per_peer_bytes = c->shape.slot_bytes};
     p->comm = c;
     p->channel = channel;
     p->eager = c->shape.ranks <= 4 && !c->shape.oversubscribed;

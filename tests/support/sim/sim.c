@@ -648,7 +648,8 @@ static void reset_port(sim_port *p)
     p->port = (hki_port){.ops = &ops,
                          .ranks = w->ranks,
                          .rank = p->owner->number,
-                         .slot_bytes = w->slot_bytes};
+                         .slot_bytes = w->slot_bytes,
+                         .per_peer_bytes = CELL};
     p->mark = p->slot = 0;
     memset(p->expected, 0, w->ranks * sizeof *p->expected);
     memset(p->read_ahead, 0, w->ranks * sizeof *p->read_ahead);

@@ -283,7 +283,7 @@ static void check(hki_world_rank *k, uint64_t now_us)
 static void leave(hki_world_rank *k, uint64_t now_us)
 {
     hki_tasks *tasks = &k->tasks;
-    if (!tasks->broken && (tasks->unfinished || hki_routes_undrained(&k->routes) != UINT32_MAX)) {
+    if (!tasks->broken && (tasks->unfinished || hki_p2p_undrained(tasks) != UINT32_MAX)) {
         if (now_us >= k->leave_by_us)
             hki_failure_not_drained(&k->failure, tasks, BEGIN_US + now_us);
         return;
@@ -453,7 +453,8 @@ static bool open_rank(hki_world *w, uint32_t r)
         .local = &k->board,
         .bulletin = &k->bulletin};
     for (uint32_t c = 0; c <= HKI_P2P; c++)
-        k->routes.port[c] = hki_sim_port(w->sim, r, c);
+        k->routes.port[c] = k->routes.local_port[c] = k->routes.remote_port[c] =
+            hki_sim_port(w->sim, r, c);
     k->failure.silence_us = 3000000;
     k->tasks.engine = &k->engine;
     k->tasks.routes = &k->routes;

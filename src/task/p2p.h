@@ -1,0 +1,230 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The point-to-point protocol, private to its files. docs/internals/protocol.md has the bytes.
+ *
+ * The sender announces each send, in the order of the calls. The receiver matches announcements by
+ * source and tag, and grants them. Payload follows its announcement at once (eager) or after the
+ * grant (rendezvous). A send finishes when it is granted and its bytes have left; a buffered send
+ * needs no grant.
+ *
+ * A receive that is posted first can grant the peer's next announcement in advance. Both ranks
+ * count announcements and compare the same envelopes, so they agree on whether that grant applies.
+ *
+ * A message is either up to a few records, of which an announcement comes last, or a piece of
+ * payload without a header, which transports can move without a copy. Pieces are told by their
+ * fingerprint.
+ *
+ * A rank takes every message from a peer with which it has an unfinished task, so an unexpected
+ * message never blocks another. Credits bound the payload that it stores for them. */
+#ifndef HKI_P2P_H
+#define HKI_P2P_H
+
+#include "task/task.h"
+
+#include <endian.h>
+
+enum {
+    HKI_RECORD_ANNOUNCE = 1, /* payload follows the grant */
+    HKI_RECORD_GRANT,
+    HKI_RECORD_EAGER,    /* payload follows at once */
+    HKI_RECORD_BUFFERED, /* likewise, and no grant is wanted */
+    HKI_RECORD_ADVANCE,  /* grants the announcement of this ordinal if it has this envelope */
+    HKI_RECORD_CREDIT    /* returns the credit of buffered messages */
+};
+
+#define HKI_RECORD_BYTES ((size_t)16)
+#define HKI_ORDINAL_MASK 0x7fffffffU
+/* The most that a receiver stores for one sender's unmatched payloads, as hki_p2p_cost counts. */
+#define HKI_CREDIT_BYTES ((size_t)4 << 20)
+#define HKI_CREDIT_BATCH (HKI_CREDIT_BYTES / 4)
+
+typedef struct hki_record {
+    uint8_t kind, dtype;
+    uint64_t bytes;
+    uint32_t number; /* of an announcement the send's id, for reports; otherwise an ordinal */
+    int32_t tag;
+} hki_record;
+
+/* An announcement that no receive has matched. Its eager payload follows it in memory. */
+typedef struct hki_unexpected {
+    hki_tree_node node;
+    struct hki_unexpected *next; /* in a free list */
+    hki_record record;
+    uint32_t from, ordinal;
+    size_t filled; /* bytes of payload that have arrived */
+    _Alignas(HKI_LINE) uint8_t payload[];
+} hki_unexpected;
+
+/* Tasks linked by `queue`. */
+typedef struct hki_task_queue {
+    hk_request *head, *tail;
+} hki_task_queue;
+
+typedef struct hki_p2p_peer {
+    hki_port *port; /* NULL until it is first used */
+    uint32_t rank;
+    bool local;
+    uint64_t open; /* unfinished tasks with it */
+    /* As a sender. Separate queues keep grants from waiting behind data. */
+    hki_task_queue announcements, data;
+    uint32_t announced; /* the ordinal of the last announcement to it */
+    hki_record advance; /* its grant for the next one; kind 0: none */
+    size_t credit_used;
+    uint32_t credits_last; /* how many of the last messages to it held only credit */
+    hki_trial *trials;     /* of copy protocols; NULL before the first large send */
+    /* As a receiver. */
+    hki_task_queue grants;
+    uint32_t arrived;        /* the ordinal of the last announcement from it */
+    uint32_t parsed;         /* bytes of its oldest message that were handled */
+    hk_request *candidate;   /* the receive to grant in advance */
+    hk_request *advanced;    /* the receive that was granted in advance */
+    hk_request *receiving;   /* the receive that got the last piece */
+    hki_unexpected *filling; /* an unexpected message whose payload is still arriving */
+    size_t stored, credit_due;
+} hki_p2p_peer;
+
+/* ---- p2p_in.c */
+/* Takes a peer's messages while a task may need them or, with `all`, until there are none. */
+void hki_p2p_poll(hki_tasks *, hki_p2p_peer *, bool all);
+/* Lets the transport store the peer's next piece of payload directly in its receive's buffer. */
+void hki_p2p_expect(hki_tasks *, hki_p2p_peer *);
+
+/* ---- p2p_out.c */
+/* Sends what is queued for a peer, as far as there is room. */
+void hki_p2p_flush(hki_tasks *, hki_p2p_peer *);
+/* Handle the records that answer this rank's sends. They return false for an impossible one. */
+bool hki_p2p_on_grant(hki_tasks *, hki_p2p_peer *, uint32_t ordinal);
+bool hki_p2p_on_advance(hki_tasks *, hki_p2p_peer *, const hki_record *);
+
+/* ---- p2p_copy.c */
+/* Chooses a send's copy protocol, before its first piece. */
+void hki_p2p_copy_begin(hki_p2p_peer *, hk_request *);
+/* Records the time of a timed send, once its buffer is free. */
+void hki_p2p_copy_end(hki_p2p_peer *, const hk_request *);
+
+/* ---- p2p_match.c */
+/* Returns the receive that takes the next message of this source and tag, or NULL if there is none
+ * or it still waits for its buffer. */
+hk_request *hki_p2p_receiver(const hki_p2p *, uint32_t from, int32_t tag);
+/* Matches a receive with an announcement, and copies the n bytes of payload that have arrived. */
+void hki_p2p_match(hk_request *, hki_p2p_peer *, const hki_record *, uint32_t ordinal,
+                   const uint8_t *payload, size_t n);
+/* Stores the peer's next announcement, which has no receiver. Returns false without memory. */
+bool hki_p2p_store(hki_p2p *, hki_p2p_peer *, const hki_record *, const uint8_t *payload, size_t n);
+/* Matches the unexpected messages of a tag that now have a receiver. */
+void hki_p2p_match_waiting(hki_tasks *, int32_t tag);
+void hki_p2p_free_unexpected(hki_p2p *);
+
+/* ---- send_recv.c */
+void hki_p2p_connect(const hki_tasks *, hki_p2p_peer *, uint32_t rank);
+
+static inline hki_p2p_peer *hki_p2p_peer_of(const hki_tasks *tasks, uint32_t rank)
+{
+    hki_p2p_peer *peer = &tasks->p2p.peers[rank];
+    if (HKI_UNLIKELY(!peer->port)) hki_p2p_connect(tasks, peer, rank);
+    return peer;
+}
+
+/* Counts one more unfinished task with the peer. */
+static inline void hki_p2p_activate(hki_p2p *p2p, hki_p2p_peer *peer)
+{
+    peer->open++;
+    p2p->active[peer->rank / 64] |= UINT64_C(1) << peer->rank % 64;
+}
+
+static inline void hki_p2p_finish(hk_request *t, hki_p2p_peer *peer)
+{
+    peer->open--;
+    hki_task_finish(t, HK_OK);
+}
+
+static inline void hki_record_put(uint8_t *to, hki_record r)
+{
+    const uint64_t first = htole64(r.kind | (uint64_t)r.dtype << 8 | r.bytes << 16);
+    const uint64_t second = htole64(r.number | (uint64_t)(uint32_t)r.tag << 32);
+    memcpy(to, &first, sizeof first);
+    memcpy(to + sizeof first, &second, sizeof second);
+}
+
+static inline hki_record hki_record_get(const uint8_t *from)
+{
+    uint64_t first;
+    uint64_t second;
+    memcpy(&first, from, sizeof first);
+    memcpy(&second, from + sizeof first, sizeof second);
+    first = le64toh(first);
+    second = le64toh(second);
+    return (hki_record){(uint8_t)first, (uint8_t)(first >> 8), first >> 16, (uint32_t)second,
+                        (int32_t)(second >> 32)};
+}
+
+/* Returns a record with the task's envelope: its type, length and tag. */
+static inline hki_record hki_record_of(const hk_request *t, uint8_t kind, uint32_t number)
+{
+    return (hki_record){kind, t->own_signature.dtype, t->in_bytes + t->out_bytes, number, t->tag};
+}
+
+static inline bool hki_record_fits(const hki_record *r, const hk_request *t)
+{
+    return r->tag == t->tag && r->dtype == t->own_signature.dtype &&
+           r->bytes == t->in_bytes + t->out_bytes;
+}
+
+static inline uint32_t hki_next_ordinal(uint32_t n) { return (n + 1) & HKI_ORDINAL_MASK; }
+
+static inline uint64_t hki_piece_fingerprint(const hki_p2p *p2p, uint32_t ordinal)
+{
+    return p2p->fingerprint ^ (ordinal << 1 | 1);
+}
+
+/* Returns the binary logarithm of the memory that holds an eager payload. */
+static inline uint32_t hki_p2p_size_class(size_t bytes)
+{
+    return hki_log2_ceil((uint32_t)hki_max(bytes, HKI_LINE));
+}
+
+/* Returns the credit that an eager message takes: the memory that stores it if it is unexpected. */
+static inline size_t hki_p2p_cost(size_t bytes)
+{
+    _Static_assert(sizeof(hki_unexpected) == 128, "the protocol states this size");
+    return sizeof(hki_unexpected) + ((size_t)1 << hki_p2p_size_class(bytes));
+}
+
+/* Returns whether sends of this size to the peer, and from it, may complete before their match. */
+static inline bool hki_p2p_buffers(const hki_tasks *tasks, const hki_p2p_peer *peer, size_t bytes)
+{
+    const size_t limit = tasks->p2p.eager_limit;
+    return limit && bytes <= limit && peer->rank != tasks->routes->shape.rank;
+}
+
+static inline uint64_t hki_tag_key(int32_t tag, uint32_t peer)
+{
+    return (uint64_t)(uint32_t)tag << 32 | peer;
+}
+
+static inline uint64_t hki_ordinal_key(uint32_t peer, uint32_t ordinal)
+{
+    return (uint64_t)peer << 32 | ordinal;
+}
+
+static inline hk_request *hki_p2p_task(hki_tree_node *node)
+{
+    return hki_tree_owner(node, offsetof(hk_request, match_node));
+}
+
+static inline void hki_queue_push(hki_task_queue *q, hk_request *t)
+{
+    t->queue = NULL;
+    *(q->head ? &q->tail->queue : &q->head) = t;
+    q->tail = t;
+}
+
+static inline void hki_p2p_copy(uint8_t *to, const uint8_t *from, size_t bytes)
+{
+    if (bytes <= HKI_LINE)
+        hki_copy_small(to, from, bytes);
+    else
+        hki_copy(to, from, bytes);
+}
+
+#endif

@@ -1,0 +1,53 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Chooses the copy protocol of a large send within a host. As for collectives (ways.h), a few calls
+ * of each size periodically time every protocol. The sender decides alone, for each peer, because
+ * the cost depends on which caches the two share. */
+#include "task/p2p.h"
+
+#include "os/os.h"
+
+#define MIN_BYTES ((size_t)16 << 10)
+#define CMA_BYTES ((size_t)64 << 10)
+#define COLD_BYTES ((size_t)2 << 20) /* the first pass through a ring has page faults */
+#define SIZES 4                      /* from MIN_BYTES, by powers of 8 */
+
+static hki_trial *trial_of(hki_p2p_peer *peer, const hk_request *t)
+{
+    if (!peer->trials) peer->trials = hki_alloc(sizeof *peer->trials * 2 * SIZES);
+    if (!peer->trials) return NULL;
+    const int doublings = __builtin_clzll(MIN_BYTES) - __builtin_clzll(t->in_bytes);
+    const bool buffered = t->transfer.kind == HKI_RECORD_BUFFERED;
+    return &peer->trials[2 * hki_min((size_t)doublings / 3, SIZES - 1) + buffered];
+}
+
+void hki_p2p_copy_begin(hki_p2p_peer *peer, hk_request *t)
+{
+    const hki_tasks *tasks = t->tasks;
+    const hki_copy_mode mode = tasks->ways.mode;
+    hki_transfer *x = &t->transfer;
+    hki_port *port = peer->port;
+    /* In shared memory a zero-copy send waits for its receiver, which an eager one must not. */
+    const bool may_wait = !peer->local || x->kind == HKI_RECORD_ANNOUNCE;
+    const bool may_lend = may_wait && port->ops->lendable;
+    x->way = mode == HKI_COPY_ONCE && may_wait ? HKI_WAY_FETCHED : HKI_WAY_RING;
+    x->zero_copy = may_lend && (!peer->local || tasks->engine->shares_memory || mode == HKI_COPY_ONCE) &&
+                   port->ops->lendable(port, t->in, t->in_bytes, mode == HKI_COPY_ONCE);
+    if (x->zero_copy || !peer->local || t->in_bytes < MIN_BYTES || mode == HKI_COPY_BY_RING) return;
+    hki_trial *trial = trial_of(peer, t);
+    if (!trial) return;
+    if (!trial->calls) trial->bout = 1 + COLD_BYTES / t->in_bytes;
+    const bool cma = may_lend && mode == HKI_COPY_MEASURED && t->in_bytes >= CMA_BYTES;
+    const unsigned ways = 1U << HKI_WAY_RING | (unsigned)hki_copy_streams() << HKI_WAY_STREAMED |
+                          (unsigned)cma << HKI_WAY_FETCHED;
+    const hki_way tried = hki_trial_next(trial, ways);
+    if (tried) x->timed_ns = hki_now_ns();
+    x->way = tried ? tried : ways >> trial->best & 1 ? trial->best : HKI_WAY_RING;
+    x->zero_copy = x->way == HKI_WAY_FETCHED;
+}
+
+void hki_p2p_copy_end(hki_p2p_peer *peer, const hk_request *t)
+{
+    const uint64_t ns = hki_now_ns() - t->transfer.timed_ns;
+    hki_trial_end(trial_of(peer, t), t->transfer.way, (ns << 20) / t->in_bytes);
+}

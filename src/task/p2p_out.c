@@ -1,0 +1,293 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Sends point-to-point messages: chooses each send's protocol, and piggybacks grants and credits on
+ * announcements. */
+#include "task/p2p.h"
+
+/* A send that waits for its match is eager up to this size, or this many per-peer buffers of the
+ * transport, and while so much credit is in use. */
+#define EAGER_BYTES ((size_t)64 << 10)
+#define EAGER_PIECES 4
+#define EAGER_CREDIT_BYTES ((size_t)256 << 10)
+/* In shared memory the receiver copies one piece while the sender copies the next. */
+#define PIPELINE_PIECES 4
+#define MIN_PIECE_BYTES ((size_t)16 << 10)
+#define POLL_FIRST_BYTES ((size_t)16 << 10) /* from which an advance grant is worth a look */
+#define MAX_ANSWERS 8                       /* records before an announcement */
+
+/* Records that answer the peer's sends. They take effect when their message is committed. */
+typedef struct answers {
+    uint32_t grants;
+    bool advance, credit;
+} answers;
+
+static size_t bytes_of(answers a) { return (a.grants + a.advance + a.credit) * HKI_RECORD_BYTES; }
+
+static bool can_advance(const hki_tasks *tasks, const hki_p2p_peer *peer)
+{
+    const hk_request *r = peer->candidate;
+    return r && !peer->advanced && !hki_p2p_buffers(tasks, peer, r->out_bytes) &&
+           hki_p2p_receiver(&tasks->p2p, peer->rank, r->tag) == r;
+}
+
+static answers pending_answers(const hki_tasks *tasks, const hki_p2p_peer *peer, size_t room)
+{
+    answers a = {0};
+    const size_t most = hki_min(room / HKI_RECORD_BYTES, MAX_ANSWERS);
+    for (const hk_request *r = peer->grants.head; r && a.grants < most; r = r->queue)
+        a.grants++;
+    a.advance = a.grants < most && can_advance(tasks, peer);
+    a.credit = a.grants + a.advance < most && peer->credit_due >= HKI_CREDIT_BATCH;
+    return a;
+}
+
+static uint8_t *write_answers(const hki_p2p_peer *peer, answers a, uint8_t *to)
+{
+    const hk_request *r = peer->grants.head;
+    for (uint32_t k = 0; k < a.grants; k++, r = r->queue, to += HKI_RECORD_BYTES)
+        hki_record_put(to, (hki_record){.kind = HKI_RECORD_GRANT, .number = r->transfer.ordinal});
+    if (a.advance) {
+        hki_record_put(
+            to, hki_record_of(peer->candidate, HKI_RECORD_ADVANCE, hki_next_ordinal(peer->arrived)));
+        to += HKI_RECORD_BYTES;
+    }
+    if (!a.credit) return to;
+    hki_record_put(to, (hki_record){.kind = HKI_RECORD_CREDIT, .bytes = peer->credit_due});
+    return to + HKI_RECORD_BYTES;
+}
+
+static void answered(hki_tasks *tasks, hki_p2p_peer *peer, answers a)
+{
+    for (uint32_t k = 0; k < a.grants; k++) {
+        hk_request *r = peer->grants.head;
+        peer->grants.head = r->queue;
+        r->p2p = HKI_P2P_MOVING;
+        if (r->transfer.moved == r->out_bytes) hki_p2p_finish(r, peer);
+    }
+    if (a.advance) {
+        peer->advanced = peer->candidate;
+        peer->candidate = NULL;
+    }
+    if (a.credit) peer->credit_due = 0;
+    if (a.grants || a.advance) hki_p2p_expect(tasks, peer);
+}
+
+static uint64_t commit(hki_tasks *tasks, hki_p2p_peer *peer, const hki_outgoing *o)
+{
+    _Atomic uint32_t *sends = &tasks->routes->bulletin->sends;
+    if (HKI_UNLIKELY(!atomic_load_explicit(sends, memory_order_relaxed))) atomic_store(sends, 1U);
+    peer->credits_last = 0;
+    tasks->engine->progress++;
+    return peer->port->ops->commit(peer->port, o);
+}
+
+/* Sends the answers and, unless t is NULL, t's announcement with n bytes of its payload. Returns
+ * false if there is no room. */
+static bool put_records(hki_tasks *tasks, hki_p2p_peer *peer, answers a, const hk_request *t,
+                        size_t n)
+{
+    const hki_outgoing o = {.peers = &peer->rank,
+                            .n = 1,
+                            .bytes = bytes_of(a) + (t ? HKI_RECORD_BYTES + n : 0),
+                            .fingerprint = tasks->p2p.fingerprint};
+    void *at[2];
+    hki_places places = {.at = at};
+    if (peer->port->ops->reserve(peer->port, &o, &places) != HKI_GO) return false;
+    uint8_t *to = write_answers(peer, a, at[0]);
+    if (t) {
+        hki_record_put(to, hki_record_of(t, t->transfer.kind, t->id));
+        hki_p2p_copy(to + HKI_RECORD_BYTES, t->in, n);
+    }
+    const uint32_t credits = !t && !a.grants && !a.advance ? peer->credits_last + 1 : 0;
+    commit(tasks, peer, &o);
+    peer->credits_last = credits;
+    answered(tasks, peer, a);
+    return true;
+}
+
+/* ---- Payload */
+
+/* Returns the size of a send's messages. Unless the receiver is known to take them, they must not
+ * use buffers that messages to other ranks need. */
+static size_t piece_bytes(const hki_p2p_peer *peer, const hk_request *t)
+{
+    const hki_port *port = peer->port;
+    if (t->transfer.kind == HKI_RECORD_EAGER) return port->per_peer_bytes;
+    if (!peer->local) return port->slot_bytes;
+    const size_t part = hki_round_up(t->in_bytes / PIPELINE_PIECES, HKI_LINE);
+    return hki_min(port->slot_bytes, hki_max(part, MIN_PIECE_BYTES));
+}
+
+/* Sends the next piece of payload. Returns false if there is no room. */
+static bool put_piece(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
+{
+    hki_port *port = peer->port;
+    hki_transfer *x = &t->transfer;
+    const size_t left = t->in_bytes - x->moved;
+    hki_outgoing o = {.peers = &peer->rank,
+                      .n = 1,
+                      .bytes = hki_min(left, piece_bytes(peer, t)),
+                      .fingerprint = hki_piece_fingerprint(&tasks->p2p, x->ordinal)};
+    if (!x->way) hki_p2p_copy_begin(peer, t);
+    port->streams = x->way == HKI_WAY_STREAMED;
+    if (x->zero_copy) {
+        o.lent = t->in + x->moved;
+        o.bytes = hki_min(left, port->slot_bytes);
+        o.ahead = left - o.bytes;
+        o.fetched = x->way == HKI_WAY_FETCHED;
+    }
+    void *at[2];
+    hki_places places = {.at = at};
+    if (port->ops->reserve(port, &o, &places) != HKI_GO) return false;
+    if (places.n) (places.cached ? hki_copy : hki_copy_streaming)(at[0], t->in + x->moved, o.bytes);
+    const uint64_t mark = commit(tasks, peer, &o);
+    if (mark) x->mark = mark;
+    x->moved += o.bytes;
+    return true;
+}
+
+/* Sends the rest of the payload. Returns true once the send's buffer is no longer needed. */
+static bool put_payload(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
+{
+    while (t->transfer.moved < t->in_bytes)
+        if (!put_piece(tasks, peer, t)) return false;
+    const uint64_t mark = t->transfer.mark;
+    if (mark && !peer->port->ops->settled(peer->port, mark, true)) return false;
+    if (HKI_UNLIKELY(t->transfer.timed_ns)) hki_p2p_copy_end(peer, t);
+    return true;
+}
+
+/* ---- Announcements */
+
+static bool has_credit(hki_tasks *tasks, hki_p2p_peer *peer, size_t bytes)
+{
+    if (HKI_LIKELY(peer->credit_used + hki_p2p_cost(bytes) <= HKI_CREDIT_BYTES)) return true;
+    hki_p2p_poll(tasks, peer, true);
+    return peer->credit_used + hki_p2p_cost(bytes) <= HKI_CREDIT_BYTES;
+}
+
+static bool is_granted(const hki_p2p_peer *peer, const hk_request *t)
+{
+    return peer->advance.kind && hki_record_fits(&peer->advance, t);
+}
+
+/* Returns the kind of a send's announcement, or 0 if its first piece of payload replaces it. */
+static uint8_t choose_protocol(hki_tasks *tasks, hki_p2p_peer *peer, const hk_request *t)
+{
+    const size_t bytes = t->in_bytes;
+    const size_t per_peer = peer->port->per_peer_bytes;
+    if (hki_p2p_buffers(tasks, peer, bytes))
+        return has_credit(tasks, peer, bytes) ? HKI_RECORD_BUFFERED : HKI_RECORD_ANNOUNCE;
+    const bool is_small = bytes <= hki_min(EAGER_BYTES, EAGER_PIECES * per_peer);
+    /* Only an announcement can carry answers, and a separate message costs more than its copies. */
+    const bool piggybacks = is_small && (peer->grants.head || peer->candidate);
+    if (bytes >= POLL_FIRST_BYTES && !piggybacks && !peer->advance.kind)
+        hki_p2p_poll(tasks, peer, false);
+    if (is_granted(peer, t)) {
+        const bool fits = bytes + HKI_RECORD_BYTES <= per_peer;
+        return fits && is_small && (piggybacks || bytes < POLL_FIRST_BYTES) ? HKI_RECORD_EAGER : 0;
+    }
+    return is_small && peer->credit_used + hki_p2p_cost(bytes) <= EAGER_CREDIT_BYTES
+               ? HKI_RECORD_EAGER
+               : HKI_RECORD_ANNOUNCE;
+}
+
+/* Returns false if there is no room. */
+static bool announce(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
+{
+    hki_transfer *x = &t->transfer;
+    const uint8_t kind = choose_protocol(tasks, peer, t);
+    if (hki_stopped(tasks)) return false;
+    const bool granted = kind == HKI_RECORD_BUFFERED || is_granted(peer, t);
+    const uint8_t announced_as = kind ? kind : HKI_RECORD_ANNOUNCE;
+    if (x->kind != announced_as)
+        *x = (hki_transfer){.kind = announced_as, .ordinal = hki_next_ordinal(peer->announced)};
+    if (kind) {
+        const size_t room = piece_bytes(peer, t) - HKI_RECORD_BYTES;
+        const size_t n = kind != HKI_RECORD_ANNOUNCE && t->in_bytes <= room ? t->in_bytes : 0;
+        const size_t spare = kind == HKI_RECORD_ANNOUNCE
+                                 ? peer->port->per_peer_bytes - HKI_RECORD_BYTES
+                                 : room - n;
+        if (!put_records(tasks, peer, pending_answers(tasks, peer, spare), t, n)) return false;
+        x->moved = n;
+    } else if (!put_piece(tasks, peer, t)) {
+        return false;
+    }
+    peer->announced = x->ordinal;
+    peer->advance.kind = 0;
+    if (kind == HKI_RECORD_BUFFERED || (kind == HKI_RECORD_EAGER && !granted))
+        peer->credit_used += hki_p2p_cost(t->in_bytes);
+    t->p2p = granted ? HKI_P2P_MOVING : HKI_P2P_ANNOUNCED;
+    if (!granted)
+        hki_tree_insert(&tasks->p2p.announced, &t->match_node, hki_ordinal_key(t->peer, x->ordinal),
+                        t->order, 0);
+    return true;
+}
+
+/* A send leaves the queue after its announcement and its eager payload. */
+static void put_announcements(hki_tasks *tasks, hki_p2p_peer *peer)
+{
+    for (hk_request *t = peer->announcements.head; t; t = peer->announcements.head) {
+        if (t->p2p == HKI_P2P_CLEAR && !announce(tasks, peer, t)) return;
+        const bool eager = t->transfer.kind != HKI_RECORD_ANNOUNCE;
+        if (eager && !put_payload(tasks, peer, t)) return;
+        peer->announcements.head = t->queue;
+        if (t->p2p != HKI_P2P_MOVING) continue;
+        if (eager)
+            hki_p2p_finish(t, peer);
+        else
+            hki_queue_push(&peer->data, t);
+    }
+}
+
+static void put_answers(hki_tasks *tasks, hki_p2p_peer *peer)
+{
+    for (;;) {
+        const answers a = pending_answers(tasks, peer, peer->port->per_peer_bytes);
+        if (!bytes_of(a) || !put_records(tasks, peer, a, NULL, 0)) return;
+    }
+}
+
+void hki_p2p_flush(hki_tasks *tasks, hki_p2p_peer *peer)
+{
+    if (peer->announcements.head) put_announcements(tasks, peer);
+    if (hki_stopped(tasks)) return;
+    if (peer->grants.head || peer->candidate || peer->credit_due >= HKI_CREDIT_BATCH)
+        put_answers(tasks, peer);
+    for (hk_request *t = peer->data.head; t && put_payload(tasks, peer, t); t = peer->data.head) {
+        peer->data.head = t->queue;
+        hki_p2p_finish(t, peer);
+    }
+}
+
+/* ---- Grants */
+
+static hk_request *announced_send(const hki_p2p *p2p, const hki_p2p_peer *peer, uint32_t ordinal)
+{
+    return hki_p2p_task(hki_tree_find(p2p->announced, hki_ordinal_key(peer->rank, ordinal)));
+}
+
+static void grant(hki_p2p *p2p, hki_p2p_peer *peer, hk_request *t)
+{
+    hki_tree_remove(&p2p->announced, &t->match_node);
+    t->p2p = HKI_P2P_MOVING;
+    if (t->transfer.kind == HKI_RECORD_ANNOUNCE) return hki_queue_push(&peer->data, t);
+    peer->credit_used -= hki_min(peer->credit_used, hki_p2p_cost(t->in_bytes));
+    if (t != peer->announcements.head) hki_p2p_finish(t, peer);
+}
+
+bool hki_p2p_on_grant(hki_tasks *tasks, hki_p2p_peer *peer, uint32_t ordinal)
+{
+    hk_request *t = announced_send(&tasks->p2p, peer, ordinal);
+    if (t) grant(&tasks->p2p, peer, t);
+    return t != NULL;
+}
+
+bool hki_p2p_on_advance(hki_tasks *tasks, hki_p2p_peer *peer, const hki_record *r)
+{
+    const uint32_t behind = (hki_next_ordinal(peer->announced) - r->number) & HKI_ORDINAL_MASK;
+    if (r->number > HKI_ORDINAL_MASK || behind > HKI_ORDINAL_MASK / 2) return false;
+    if (!behind) peer->advance = *r;
+    hk_request *t = announced_send(&tasks->p2p, peer, r->number);
+    if (t && hki_record_fits(r, t)) grant(&tasks->p2p, peer, t);
+    return true;
+}
