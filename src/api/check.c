@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "api/check.h"
 
-hk_status hki_host_only(hk_comm *comm, const char *call, const char *argument, const void *at)
+hk_status hki_check_device(hk_comm *comm, const char *call, const char *argument, const void *at)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&comm->engine->lock));
     const int gpu = hki_device_of(&comm->engine->device, at);

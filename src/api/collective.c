@@ -25,6 +25,7 @@ typedef struct call_args {
     hk_redop redop;
     int root;
     const vector_args *v; /* vector variants only */
+    bool try_now;         /* see hk_call */
 } call_args;
 
 static hk_status options_of(hk_comm *comm, hki_op op, const hk_options *given_options,
@@ -51,7 +52,7 @@ static hk_status placement(hk_comm *comm, const call_args *g, size_t in, size_t 
                            bool *in_place)
 {
     const uint8_t *s = g->send, *r = g->recv;
-    const char *name = hki_op_name(g->op);
+    const char *name = hki_ops[g->op].name;
     *in_place = false;
     if (in == SIZE_MAX || out == SIZE_MAX)
         return hki_error(comm, HK_INVALID, "%s: counts and displacements exceed the address space",
@@ -62,8 +63,8 @@ static hk_status placement(hk_comm *comm, const call_args *g, size_t in, size_t 
     if (out && !r)
         return hki_error(comm, HK_INVALID, "%s: recv is NULL, but the call writes %zu bytes to it",
                          name, out);
-    const size_t elem = hk_dtype_size(g->dtype);
-    if ((in && (uintptr_t)s % elem) || (out && (uintptr_t)r % elem))
+    const size_t elem = hki_dtype_size(g->dtype);
+    if ((in && (uintptr_t)s & (elem - 1)) || (out && (uintptr_t)r & (elem - 1)))
         return hki_error(comm, HK_INVALID, "%s: %s is not aligned to its %zu-byte elements", name,
                          in && (uintptr_t)s % elem ? "send" : "recv", elem);
     if (!in || !out || (uintptr_t)s >= (uintptr_t)r + out || (uintptr_t)r >= (uintptr_t)s + in)
@@ -130,8 +131,8 @@ static hk_status check_counts(hk_comm *comm, const call_args *g, hki_call *c)
 
 static hk_status check(hk_comm *comm, const call_args *g, hki_call *c, size_t *in, size_t *out)
 {
-    const char *name = hki_op_name(g->op);
-    if (hk_dtype_size(g->dtype) == 0) return not_a_type(comm, name, g->dtype);
+    const char *name = hki_ops[g->op].name;
+    if (hki_dtype_size(g->dtype) == 0) return not_a_type(comm, name, g->dtype);
     if (hki_op_rooted(g->op) && (g->root < 0 || g->root >= (int)comm->routes.shape.ranks))
         return hki_error(comm, HK_INVALID,
                          "%s: root %d is not a rank of this communicator (0 to %u)", name, g->root,
@@ -194,15 +195,39 @@ static hki_entry *repeated(hk_comm *comm, const call_args *g, hki_memo *m)
         m->root != g->root || e->built != m->built)
         return NULL;
     const uintptr_t s = (uintptr_t)g->send, r = (uintptr_t)g->recv, odd = e->program.elem_bytes - 1;
-    if (!s || !r || ((s | r) & odd)) return NULL;
+    if (m->in_bytes && (!s || s & odd)) return NULL;
+    if (m->out_bytes && (!r || r & odd)) return NULL;
     const bool apart = s >= r + m->out_bytes || r >= s + m->in_bytes;
     if (m->in_place ? (m->in_bytes < m->out_bytes ? s != r + m->own : r != s + m->own) : !apart)
         return NULL;
     hki_device *d = &comm->engine->device;
-    if (hki_device_of(d, g->send) != HKI_HOST) return NULL;
-    if (g->recv != g->send && hki_device_of(d, g->recv) != HKI_HOST) return NULL;
+    if (m->in_bytes && hki_device_of(d, g->send) != HKI_HOST) return NULL;
+    if (m->out_bytes && hki_device_of(d, g->recv) != HKI_HOST) return NULL;
     e->used = ++comm->tasks.cache.clock;
     return e;
+}
+
+/* Returns whether the call can run without a task: nothing is in progress that it must not
+ * overtake. */
+static bool fast_path_ok(hk_comm *comm, const call_args *g, hki_entry *e, hk_request **request)
+{
+    return comm->fast_path && !comm->tasks.unfinished && !comm->groups && !comm->engine->calling &&
+           comm->tasks.free && (e->prepared || hki_task_prepare(&comm->tasks, e)) &&
+           (!request || (g->try_now && hki_progress_start(comm->engine)));
+}
+
+static hk_status fast_path(hk_comm *comm, const call_args *g, hki_entry *e, size_t in, size_t out,
+                           hk_request **request)
+{
+    hk_request *t;
+    if (hki_task_fast_path(&comm->tasks, e, g->send, g->recv, in, out, &t))
+        return HK_OK;
+    hki_comm_handle_fault(comm);
+    if (!request) return hki_request_wait(&t, UINT64_MAX);
+    *request = t;
+    /* Otherwise a wait follows, which hands over what it leaves unfinished. */
+    if (hki_in_callback()) hki_progress_need_now(comm->engine);
+    return HK_OK;
 }
 
 static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options *options,
@@ -239,35 +264,18 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
                         .dtype = g->dtype,
                         .in_place = c.in_place};
     }
-    return launch(comm, g, e, in, out, &o, request);
-}
-
-/* Returns whether nothing is in progress that this call must not overtake. */
-static bool fast_path_ok(const hk_comm *comm, const hki_entry *e)
-{
-    return comm->fast_path && !comm->tasks.unfinished && !comm->groups && !comm->engine->calling &&
-           comm->tasks.free && e->prepared;
-}
-
-static hk_status fast_path(hk_comm *comm, const call_args *g, hki_entry *e, const hki_memo *m,
-                           hk_request **request)
-{
-    hk_request *t;
-    if (hki_task_fast_path(&comm->tasks, e, g->send, g->recv, m->in_bytes, m->out_bytes, &t))
-        return HK_OK;
-    hki_comm_handle_fault(comm);
-    if (!request) return hki_request_wait(&t, UINT64_MAX);
-    *request = t;
-    /* Otherwise a wait follows, which hands over what it leaves unfinished. */
-    if (hki_in_callback()) hki_progress_need_now(comm->engine);
-    return HK_OK;
+    if (options || e->stray || !fast_path_ok(comm, g, e, request))
+        return launch(comm, g, e, in, out, options ? &o : NULL, request);
+    hki_cache_unpin(e);
+    return fast_path(comm, g, e, in, out, request);
 }
 
 /* `try_now`, for a call with a request: a wait with a limit of 0 comes with it, and HK_WAIT_EXPIRED
  * tells that it is under way. */
 static hk_status collective_try_now(const call_args *g, hk_comm *comm, const hk_options *options,
-                                    hk_request **request, bool try_now)
+                                    hk_request **request)
 {
+    const bool try_now = g->try_now;
     if (request) *request = NULL;
     hk_status status = hki_comm_usable(comm);
     if (HKI_UNLIKELY(status)) return status;
@@ -278,8 +286,8 @@ static hk_status collective_try_now(const call_args *g, hk_comm *comm, const hk_
     if (!e)
         status = first_time(comm, g, options, request);
     else if ((status = broken_already(comm))) {
-    } else if (fast_path_ok(comm, e) && (!request || (try_now && hki_progress_start(comm->engine))))
-        status = fast_path(comm, g, e, m, request);
+    } else if (fast_path_ok(comm, g, e, request))
+        status = fast_path(comm, g, e, m->in_bytes, m->out_bytes, request);
     else {
         e->pins++;
         status = launch(comm, g, e, m->in_bytes, m->out_bytes, NULL, request);
@@ -297,8 +305,8 @@ static inline hk_status collective(hki_op op, const void *send, void *recv, size
                                    hk_dtype dtype, hk_redop redop, int root, const vector_args *v,
                                    hk_comm *comm, const hk_options *options, hk_request **request)
 {
-    const call_args g = {op, send, recv, count, dtype, redop, root, v};
-    return collective_try_now(&g, comm, options, request, false);
+    const call_args g = {op, send, recv, count, dtype, redop, root, v, false};
+    return collective_try_now(&g, comm, options, request);
 }
 
 /* ---- The public calls */
@@ -439,7 +447,8 @@ HK_API hk_status hk_run(hk_call *c)
     if (status) return status;
     if ((unsigned)c->operation >= HK_OPERATIONS)
         return hki_error(c->comm, HK_INVALID, "hk_run: operation %d is none", (int)c->operation);
-    const call_args g = of_record(c);
-    status = collective_try_now(&g, c->comm, c->options, &c->request, c->try_now);
+    call_args g = of_record(c);
+    g.try_now = c->try_now;
+    status = collective_try_now(&g, c->comm, c->options, &c->request);
     return !status && c->request ? HK_WAIT_EXPIRED : status;
 }

@@ -5,7 +5,7 @@
 static hk_status check(hk_comm *comm, const char *name, const void *buf, size_t count,
                        hk_dtype dtype, int peer, bool any)
 {
-    const size_t elem = hk_dtype_size(dtype);
+    const size_t elem = hki_dtype_size(dtype);
     size_t bytes;
     if (!elem)
         return hki_error(comm, HK_INVALID, "%s: dtype %d is not an element type: see hk_dtype",
@@ -19,7 +19,7 @@ static hk_status check(hk_comm *comm, const char *name, const void *buf, size_t 
     if (bytes && !buf)
         return hki_error(comm, HK_INVALID, "%s: buf is NULL, but the call moves %zu bytes", name,
                          bytes);
-    if (bytes && (uintptr_t)buf % elem)
+    if (bytes && (uintptr_t)buf & (elem - 1))
         return hki_error(comm, HK_INVALID, "%s: buf is not aligned to its %zu-byte elements", name,
                          elem);
     return bytes ? hki_host_only(comm, name, "buf", buf) : HK_OK;
@@ -28,7 +28,7 @@ static hk_status check(hk_comm *comm, const char *name, const void *buf, size_t 
 static hk_status p2p(hki_op op, const void *in, void *out, size_t count, hk_dtype dtype, int peer,
                      hk_comm *comm, const hk_options *options, hk_request **request)
 {
-    const char *name = hki_op_name(op);
+    const char *name = hki_ops[op].name;
     if (request) *request = NULL;
     hk_status status = hki_comm_usable(comm);
     if (status) return status;

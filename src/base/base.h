@@ -33,13 +33,25 @@ _Noreturn void hki_assert_fail(const char *what, const char *file, int line);
 static inline size_t hki_min(size_t a, size_t b) { return a < b ? a : b; }
 static inline size_t hki_max(size_t a, size_t b) { return a > b ? a : b; }
 static inline size_t hki_round_up(size_t n, size_t to) { return (n + to - 1) / to * to; }
-/* For so few bytes that a call of memcpy would cost more than the copy. */
+/* For so few bytes that a call of memcpy would cost more than the copy. Overlapping moves keep the
+ * branches predictable when sizes vary. */
 static inline void hki_copy_small(uint8_t *to, const uint8_t *from, size_t bytes)
 {
-    for (; bytes >= 8; to += 8, from += 8, bytes -= 8)
-        memcpy(to, from, 8);
-    for (; bytes; bytes--)
-        *to++ = *from++;
+#define HKI_MOVE_ENDS(n) (memcpy(to, from, n), memcpy(to + bytes - (n), from + bytes - (n), n))
+    if (bytes > 64)
+        memcpy(to, from, bytes);
+    else if (bytes > 32)
+        HKI_MOVE_ENDS(32);
+    else if (bytes > 16)
+        HKI_MOVE_ENDS(16);
+    else if (bytes >= 8)
+        HKI_MOVE_ENDS(8);
+    else if (bytes >= 4)
+        HKI_MOVE_ENDS(4);
+    else
+        for (size_t k = 0; k < bytes; k++)
+            to[k] = from[k];
+#undef HKI_MOVE_ENDS
 }
 /* ceil(log2(n)), 0 for n <= 1. */
 static inline uint32_t hki_log2_ceil(uint32_t n)
@@ -137,6 +149,14 @@ extern const hki_redop_row hki_redops[];
 enum { HKI_FLOATS = 0 HKI_TYPES(HKI_NOT, HKI_BIT) };
 #undef HKI_BIT
 static inline bool hki_dtype_is_float(hk_dtype t) { return HKI_FLOATS >> t & 1; }
+/* hk_dtype_size for hot paths. */
+static inline size_t hki_dtype_size(hk_dtype t)
+{
+#define HKI_SIZE(NAME, name, bits, ...) [HK_##NAME] = (bits) / 8,
+    static const uint8_t sizes[] = {HKI_TYPES(HKI_SIZE, HKI_SIZE)};
+#undef HKI_SIZE
+    return (unsigned)t < HK_DTYPES ? sizes[t] : 0;
+}
 /* How many bits of a floating-point type are mantissa; 0 of integers. */
 unsigned hki_dtype_mantissa(hk_dtype);
 

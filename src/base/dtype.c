@@ -4,15 +4,15 @@
 
 #include "compat/compat.h"
 
-#define INTEGER(NAME, name, bits) [HK_##NAME] = {#name, (bits) / 8, 0},
-#define FLOAT(NAME, name, bits, mantissa) [HK_##NAME] = {#name, (bits) / 8, mantissa},
+#define INTEGER(NAME, name, bits) [HK_##NAME] = {#name, 0},
+#define FLOAT(NAME, name, bits, mantissa) [HK_##NAME] = {#name, mantissa},
 static const struct {
     const char *name;
-    uint8_t size, mantissa;
+    uint8_t mantissa;
 } types[] = {HKI_TYPES(INTEGER, FLOAT)};
 _Static_assert(HKI_COUNT(types) == HK_DTYPES, "every hk_dtype has a row");
 
-HK_API size_t hk_dtype_size(hk_dtype t) { return (unsigned)t < HK_DTYPES ? types[t].size : 0; }
+HK_API size_t hk_dtype_size(hk_dtype t) { return hki_dtype_size(t); }
 HK_API const char *hk_dtype_name(hk_dtype t)
 {
     return (unsigned)t < HK_DTYPES ? types[t].name : "?";

@@ -122,6 +122,27 @@ static bool waiting_for_self(const hk_comm *comm)
     return false;
 }
 
+static bool is_plain(const hk_options *o)
+{
+    return !o || (o->size >= sizeof *o && !o->priority && !o->done && !o->after_count && !o->source);
+}
+
+/* Returns true if the fast path has completed the call. */
+static bool try_fast_path(hk_comm *comm, const hki_signature *call, const void *in, void *out,
+                          hk_request **request)
+{
+    hki_tasks *tasks = &comm->tasks;
+    if (comm->groups || comm->engine->calling || !tasks->free) return false;
+    if (call->op == HKI_RECV) return !request && hki_p2p_try_recv(tasks, call, out);
+    if (!hki_p2p_try_send(tasks, call, in)) return false;
+    if (request) {
+        hk_request *t = *request = hki_task_new(tasks, HKI_TASK_SEND);
+        t->seq = tasks->p2p.next_id;
+        t->finished = t->held = true;
+    }
+    return true;
+}
+
 hk_status hki_issue_p2p(hk_comm *comm, hki_signature *call, const void *in, void *out,
                         const hk_options *o, hk_request **request)
 {
@@ -133,10 +154,12 @@ hk_status hki_issue_p2p(hk_comm *comm, hki_signature *call, const void *in, void
                          hki_op_name((hki_op)call->op));
     const bool has = o && o->size >= offsetof(hk_options, priority);
     call->tag = has ? o->tag : 0;
+    if (comm->settings.eager_limit && is_plain(o) && try_fast_path(comm, call, in, out, request))
+        return HK_OK;
     hk_request *t = hki_p2p_new(&comm->tasks, call, in, out);
     if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
     if (has && o->timeout_us) t->timeout_us = hki_min(o->timeout_us, HKI_NO_LIMIT_US);
-    const hk_status status = hki_issue_with(t, o);
+    const hk_status status = o ? hki_issue_with(t, o) : HK_OK;
     return status ? status : hki_issue(comm, t, request);
 }
 

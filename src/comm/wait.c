@@ -29,10 +29,28 @@ hk_status hki_request_collect(hk_request **request)
 
 static bool finished(void *arg) { return hki_task_over(arg); }
 
+static bool is_only_p2p(const hk_comm *comm)
+{
+    const hki_engine *e = comm->engine;
+    return comm->fast_path && e->unfinished == comm->tasks.p2p.open && !e->sleepers && !e->called &&
+           !comm->tasks.stats;
+}
+
+/* A message within a host arrives sooner than a general wait begins and ends. */
+static void spin(hk_comm *comm, const hk_request *t)
+{
+    hki_tasks *tasks = &comm->tasks;
+    for (uint32_t k = 0; k < comm->engine->spins && !t->finished && !hki_stopped(tasks); k++)
+        hki_p2p_pump(tasks);
+    hki_comm_handle_fault(comm);
+    if (tasks->unfinished && hki_task_over(t)) hki_progress_need(comm->engine);
+}
+
 hk_status hki_request_wait(hk_request **request, uint64_t give_up_us)
 {
     hk_comm *comm = hki_comm_of_request(*request);
     hki_progress_enter(comm->engine);
+    if (give_up_us == UINT64_MAX && is_only_p2p(comm)) spin(comm, *request);
     if (!finished(*request) && !hki_engine_wait(comm->engine, finished, *request, give_up_us))
         return HK_WAIT_EXPIRED;
     if (!flush(comm, *request, give_up_us)) return HK_WAIT_EXPIRED;

@@ -61,7 +61,7 @@ typedef struct hki_ready {
  * one to the next. */
 typedef struct hki_program {
     const hki_plan *plan;
-    size_t elem_bytes, w; /* w: elements of a chunk */
+    size_t elem_bytes, slot_bytes, w; /* w: elements of a chunk */
     uint32_t chunks;
     size_t temp_bytes; /* of one chunk */
     bool one_piece;    /* a single chunk: contiguous blocks are one piece */
@@ -131,6 +131,8 @@ typedef struct hki_run {
 /* Lays out temporary blocks for width w and derives what steps need. The plan, whose hazards are
  * ready, belongs to the program from here on. false: no memory. */
 bool hki_program_init(hki_program *, hki_plan *, size_t slot_bytes);
+/* The same after hki_plan_resize, for the program of that plan. */
+bool hki_program_resize(hki_program *, hki_plan *, size_t slot_bytes);
 void hki_program_fini(hki_program *);
 /* Bytes of `done` that a run wants. */
 size_t hki_program_done_bytes(const hki_program *);

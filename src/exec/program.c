@@ -53,7 +53,7 @@ static void lay_out_temp(hki_program *g, hki_plan *p)
 
 /* In one piece in every chunk: a single block, or, if there is but one chunk, blocks one behind the
  * other. */
-static bool in_one_piece(const hki_program *g, hki_slice s)
+static inline bool in_one_piece(const hki_program *g, hki_slice s)
 {
     const hki_blocks *t = &g->plan->blocks[s.buf];
     if (s.buf == HKI_MSG || s.n == 1) return true;
@@ -64,7 +64,7 @@ static bool in_one_piece(const hki_program *g, hki_slice s)
     return true;
 }
 
-static size_t start_of(const hki_program *g, hki_slice s)
+static inline size_t start_of(const hki_program *g, hki_slice s)
 {
     return s.buf == HKI_MSG || !s.n
                ? 0
@@ -86,7 +86,7 @@ static uint8_t kind_of_small(const hki_plan *p, const hki_step *s)
  * counts agree. So what a rank sends to another says, with its fingerprint, how many elements it
  * expects from there and, if they need several messages, how many it sends. Both ends then find a
  * difference before anything is left unread. Counts are compared modulo 2^32. */
-static uint64_t counts_told(const hki_program *g, const hki_step *s)
+static inline uint64_t counts_told(const hki_program *g, const hki_step *s)
 {
     const hki_plan *p = g->plan;
     const bool sends = s->kind == HKI_STEP_SEND || s->kind == HKI_STEP_POST,
@@ -112,27 +112,36 @@ static bool is_encoded(const hki_plan *p, const hki_step *s)
     return false;
 }
 
-static void place(hki_program *g, uint32_t i)
+/* Sets what depends on the lengths of blocks. Returns whether every operand is one piece. */
+static inline bool size_step(hki_program *g, uint32_t i)
 {
     const hki_plan *p = g->plan;
     const hki_step *s = &p->steps[i];
     hki_ready *y = &g->steps[i];
-    *y = (hki_ready){.last = true, .lends = true, .counts = counts_told(g, s)};
-    y->encoded = is_encoded(p, s);
+    y->counts = counts_told(g, s);
     bool single = s->kind < HKI_STEP_POST && !y->encoded && in_one_piece(g, s->slice);
     for (uint32_t k = 0; k < s->nsrc; k++) {
         const hki_slice src = p->srcs[s->src + k];
         single = single && in_one_piece(g, src);
         g->src_at[s->src + k] = start_of(g, src);
     }
-    if (!single) {
-        g->fast_path = false;
-        return;
-    }
-    y->elems = hki_slice_elems(p, s->slice);
+    if (!single) return false;
+    y->elems = s->slice.n == 1 ? p->blocks[s->slice.buf].len[s->slice.first]
+                               : hki_slice_elems(p, s->slice);
     y->bytes = y->elems * g->elem_bytes;
     y->at = start_of(g, s->slice);
-    y->small = kind_of_small(p, s);
+    return true;
+}
+
+static void place(hki_program *g, uint32_t i)
+{
+    const hki_plan *p = g->plan;
+    hki_ready *y = &g->steps[i];
+    *y = (hki_ready){.last = true, .lends = true, .encoded = is_encoded(p, &p->steps[i])};
+    if (size_step(g, i))
+        y->small = kind_of_small(p, &p->steps[i]);
+    else
+        g->fast_path = false;
 }
 
 /* Per rank: messages sent to it, received from it, index + 1 of the first SEND to it, and of the
@@ -248,6 +257,12 @@ static void find_sends(hki_program *g)
         if (p->steps[i].nto) g->last_send = i + 1;
 }
 
+static uint32_t chunks_of(const hki_plan *p, size_t w)
+{
+    if (p->longest > w) return (uint32_t)((p->longest + w - 1) / w);
+    return p->longest || p->tokens;
+}
+
 bool hki_program_init(hki_program *g, hki_plan *p, size_t slot_bytes)
 {
     const uint32_t P = p->call.ranks;
@@ -255,7 +270,8 @@ bool hki_program_init(hki_program *g, hki_plan *p, size_t slot_bytes)
     g->plan = p;
     g->elem_bytes = hk_dtype_size(p->call.dtype);
     g->w = hki_plan_chunk(p, slot_bytes);
-    g->chunks = p->longest ? (uint32_t)((p->longest + g->w - 1) / g->w) : p->tokens ? 1 : 0;
+    g->slot_bytes = slot_bytes;
+    g->chunks = chunks_of(p, g->w);
     g->one_piece = g->fast_path = g->chunks <= 1;
     g->fold = hki_op_reduces(p->call.op) ? hki_fold_find(p->call.dtype, &p->call.red)
                                          : (hki_folder){0};
@@ -277,4 +293,17 @@ bool hki_program_init(hki_program *g, hki_plan *p, size_t slot_bytes)
         if (p->steps[i].kind == HKI_STEP_RECV) g->steps[i].ahead &= c.got[p->steps[i].peer] == 1;
     find_sends(g);
     return true;
+}
+
+bool hki_program_resize(hki_program *g, hki_plan *p, size_t slot_bytes)
+{
+    HKI_DEBUG_ASSERT(g->plan == p);
+    g->chunks = chunks_of(p, g->w);
+    bool same = slot_bytes == g->slot_bytes && g->one_piece == (g->chunks <= 1);
+    if (same && p->blocks[HKI_TEMP].n) lay_out_temp(g, p);
+    for (uint32_t i = 0; same && i < p->nsteps; i++) {
+        const bool was_single = g->steps[i].elems;
+        same = size_step(g, i) == was_single;
+    }
+    return same || hki_program_init(g, p, slot_bytes);
 }

@@ -50,7 +50,7 @@ static size_t extent(const hki_call *c, uint32_t n, const size_t *counts, const 
             return SIZE_MAX;
         if (len) end = hki_max(end, stop);
     }
-    return __builtin_mul_overflow(end, hk_dtype_size(c->dtype), &bytes) || bytes > SIZE_MAX / 2
+    return __builtin_mul_overflow(end, hki_dtype_size(c->dtype), &bytes) || bytes > SIZE_MAX / 2
                ? SIZE_MAX
                : bytes;
 }
@@ -77,7 +77,7 @@ size_t hki_own_offset(const hki_call *c)
     const hki_extent in = hki_ops[c->op].in.is, out = hki_ops[c->op].out.is;
     const size_t *displs = in == HKI_BLOCKS ? c->in_displs : c->out_displs;
     if (in == out) return 0;
-    if (displs) return displs[c->rank] * hk_dtype_size(c->dtype);
+    if (displs) return displs[c->rank] * hki_dtype_size(c->dtype);
     return extent(c, c->rank, in == HKI_BLOCKS ? c->in_counts : c->out_counts, NULL);
 }
 
@@ -97,35 +97,39 @@ void hki_part(size_t count, uint32_t P, size_t elem_bytes, uint32_t i, size_t *o
     *len = i + 1 < P ? (each + (i < more)) * unit : count - *off;
 }
 
-static void layout(const hki_call *c, hki_side side, const size_t *counts, const size_t *displs,
-                   size_t *off, size_t *len)
+static inline size_t layout(const hki_call *c, hki_side side, const size_t *counts,
+                            const size_t *displs, uint32_t n, size_t *off, size_t *len)
 {
-    const size_t *const agreed = hki_agreed_counts(c);
-    size_t packed = 0;
-    if (side.is == HKI_BLOCK) { /* at the start of its buffer */
+    size_t packed = 0, longest = 0;
+    if (n == 1 && side.is != HKI_BLOCKS) { /* at the start of its buffer */
+        const size_t *const agreed = hki_agreed_counts(c);
         off[0] = 0;
-        len[0] = agreed ? agreed[c->rank] : c->count;
+        return len[0] = agreed ? agreed[c->rank] : c->count;
     }
-    for (uint32_t b = 0; side.is == HKI_VECTOR && b < blocks(c, side); b++)
-        hki_part(c->count, blocks(c, side), hk_dtype_size(c->dtype), b, &off[b], &len[b]);
-    for (uint32_t b = 0; side.is == HKI_BLOCKS && b < c->ranks; b++) {
-        len[b] = counts ? counts[b] : side.counted ? 0 : c->count; /* 0: only the root knows them */
-        off[b] = displs ? displs[b] : packed;
-        packed += len[b];
+    for (uint32_t b = 0; b < n; b++) {
+        if (side.is == HKI_VECTOR) {
+            hki_part(c->count, n, hki_dtype_size(c->dtype), b, &off[b], &len[b]);
+        } else {
+            len[b] = counts ? counts[b] : side.counted ? 0 : c->count; /* 0: only the root knows */
+            off[b] = displs ? displs[b] : packed;
+            packed += len[b];
+        }
+        longest = hki_max(longest, len[b]);
     }
+    return longest;
 }
-void hki_in_layout(const hki_call *c, size_t *off, size_t *len)
+size_t hki_in_layout(const hki_call *c, uint32_t n, size_t *off, size_t *len)
 {
-    layout(c, hki_ops[c->op].in, c->in_counts, c->in_displs, off, len);
+    return layout(c, hki_ops[c->op].in, c->in_counts, c->in_displs, n, off, len);
 }
-void hki_out_layout(const hki_call *c, size_t *off, size_t *len)
+size_t hki_out_layout(const hki_call *c, uint32_t n, size_t *off, size_t *len)
 {
-    layout(c, hki_ops[c->op].out, c->out_counts, c->out_displs, off, len);
+    return layout(c, hki_ops[c->op].out, c->out_counts, c->out_displs, n, off, len);
 }
 
 const char *hki_call_codec_objection(const hki_call *c, const hki_codec *codec)
 {
-    const size_t elem = hk_dtype_size(c->dtype);
+    const size_t elem = hki_dtype_size(c->dtype);
     if (c->op != HKI_ALL_REDUCE && c->op != HKI_REDUCE_SCATTER && c->op != HKI_REDUCE)
         return "only all_reduce, reduce_scatter and reduce can use one";
     if (c->red.op != HKI_SUM) return "only sums and averages can use one";

@@ -148,9 +148,9 @@ size_t hki_in_bytes(const hki_call *);
 size_t hki_out_bytes(const hki_call *);
 /* Where hki_own_block begins, in bytes; 0 if both sides have as many blocks. */
 size_t hki_own_offset(const hki_call *);
-/* Fills off[b] and len[b] (elements) of the input's or output's blocks. */
-void hki_in_layout(const hki_call *, size_t *off, size_t *len);
-void hki_out_layout(const hki_call *, size_t *off, size_t *len);
+/* Fill off[b] and len[b] (elements) of the n blocks of the input or output. Return the longest. */
+size_t hki_in_layout(const hki_call *, uint32_t n, size_t *off, size_t *len);
+size_t hki_out_layout(const hki_call *, uint32_t n, size_t *off, size_t *len);
 /* Part i of `count` elements cut in P parts. */
 void hki_part(size_t count, uint32_t P, size_t elem_bytes, uint32_t i, size_t *off, size_t *len);
 

@@ -14,6 +14,7 @@ void hki_plan_fini(hki_plan *p)
     hki_free(p->steps);
     hki_free(p->srcs);
     hki_free(p->peers);
+    hki_free(p->origins);
     hki_free(p->hazards.at);
     hki_free(p->hazards.pred);
     hki_free(p->layout);
@@ -54,6 +55,13 @@ static bool blocks_room(hki_plan *p, hki_blocks *b, uint32_t n)
     return !p->status && (hki_blocks_reserve(b, n) || hki_plan_no_memory(p));
 }
 
+void hki_plan_lay_out(hki_plan *p, const hki_call *c)
+{
+    const hki_blocks *in = &p->blocks[HKI_IN], *out = &p->blocks[HKI_OUT];
+    p->longest = hki_max(hki_in_layout(c, in->n, in->off, in->len),
+                         hki_out_layout(c, out->n, out->off, out->len));
+}
+
 void hki_plan_begin(hki_plan *p, const hki_call *call, const char *algorithm, uint32_t span)
 {
     HKI_ASSERT(call->op < HKI_COLLECTIVES && call->rank < call->ranks && call->root < call->ranks);
@@ -70,14 +78,9 @@ void hki_plan_begin(hki_plan *p, const hki_call *call, const char *algorithm, ui
     const uint32_t in = hki_in_blocks(call), out = hki_out_blocks(call);
     if (!blocks_room(p, &p->blocks[HKI_IN], in) || !blocks_room(p, &p->blocks[HKI_OUT], out))
         return;
-    hki_in_layout(call, p->blocks[HKI_IN].off, p->blocks[HKI_IN].len);
-    hki_out_layout(call, p->blocks[HKI_OUT].off, p->blocks[HKI_OUT].len);
     p->blocks[HKI_IN].n = in;
     p->blocks[HKI_OUT].n = out;
-    for (uint32_t i = 0; i < in; i++)
-        p->longest = hki_max(p->longest, p->blocks[HKI_IN].len[i]);
-    for (uint32_t i = 0; i < out; i++)
-        p->longest = hki_max(p->longest, p->blocks[HKI_OUT].len[i]);
+    hki_plan_lay_out(p, call);
     p->call.in_counts = p->call.in_displs = p->call.out_counts = p->call.out_displs = NULL;
 }
 
@@ -266,9 +269,14 @@ hki_slice hki_plan_temp(hki_plan *p, hki_slice like)
     hki_blocks *t = &p->blocks[HKI_TEMP];
     const hki_slice none = hki_blocks_of(HKI_TEMP, 0, 0);
     if (!good(p, like) || like.buf == HKI_MSG || !blocks_room(p, t, like.n)) return none;
+    if (!HKI_RESERVE(p->origins, t->n, like.n, p->origins_room) && !hki_plan_no_memory(p))
+        return none;
     const uint32_t first = t->n;
-    for (uint32_t i = 0; i < like.n; i++)
-        t->len[t->n++] = p->blocks[like.buf].len[hki_slice_block(p, like, i)];
+    for (uint32_t i = 0; i < like.n; i++) {
+        const uint32_t block = hki_slice_block(p, like, i);
+        p->origins[t->n] = hki_blocks_of(like.buf, block, 1);
+        t->len[t->n++] = p->blocks[like.buf].len[block];
+    }
     return hki_blocks_of(HKI_TEMP, first, like.n);
 }
 

@@ -84,6 +84,8 @@ typedef struct hki_plan {
     uint32_t npeers, peers_room;
     uint32_t tokens;
     hki_blocks blocks[HKI_BUFS]; /* IN, OUT, TEMP; TEMP offsets are those of chunk width temp_w */
+    hki_slice *origins;          /* by TEMP block: the block whose length it has */
+    uint32_t origins_room;
     size_t longest;              /* elements of the longest block: K = ceil(longest / w) */
     uint32_t inline_slots;       /* slots an in-order walk needs; 0 = unknown */
     bool wrote;                  /* the last builder call added a step */
@@ -100,6 +102,8 @@ void hki_plan_fini(hki_plan *);
 /* Starts building for `call`; its arrays are read now and not kept, but `algorithm` must outlive
  * the plan. */
 void hki_plan_begin(hki_plan *, const hki_call *call, const char *algorithm, uint32_t span);
+/* Fills the tables of IN and OUT from the call's counts, and sets `longest`. */
+void hki_plan_lay_out(hki_plan *, const hki_call *);
 /* Ends building: drops copies onto themselves, rewrites for in place, marks where to scale. Returns
  * plan->status. */
 hk_status hki_plan_end(hki_plan *);

@@ -32,7 +32,14 @@ void hki_signature_of(const hki_call *c, int tag, uint64_t count, uint64_t reduc
                          .reduction = reduction};
 }
 
+uint64_t hki_signature_seed(uint64_t uid, const hki_signature *d)
+{
+    hki_signature uncounted = *d;
+    uncounted.count = 0;
+    return hki_hash_bytes(uid, &uncounted, sizeof uncounted);
+}
+
 uint64_t hki_signature_fingerprint(uint64_t uid, const hki_signature *d)
 {
-    return hki_hash_bytes(uid, d, sizeof *d);
+    return hki_mix(hki_signature_seed(uid, d), d->count);
 }

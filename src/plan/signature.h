@@ -38,6 +38,8 @@ void hki_signature_of(const hki_call *, int tag, uint64_t count, uint64_t reduct
                       uint32_t algorithm, hki_signature *);
 /* 64 bits over everything that must agree, without the sequence. */
 uint64_t hki_signature_fingerprint(uint64_t uid, const hki_signature *);
+/* The part of it that does not depend on the count, which hki_mix adds. */
+uint64_t hki_signature_seed(uint64_t uid, const hki_signature *);
 
 /* The history of a rank: one word over the fingerprints of all its calls so far, 0 before the
  * first. They are well mixed, so a polynomial of them will do: it differs wherever one of them

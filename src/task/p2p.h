@@ -125,11 +125,23 @@ static inline hki_p2p_peer *hki_p2p_peer_of(const hki_tasks *tasks, uint32_t ran
     return peer;
 }
 
+static inline void hki_p2p_mark_active(hki_p2p *p2p, const hki_p2p_peer *peer)
+{
+    p2p->active[peer->rank / 64] |= UINT64_C(1) << peer->rank % 64;
+}
+
 /* Counts one more unfinished task with the peer. */
 static inline void hki_p2p_activate(hki_p2p *p2p, hki_p2p_peer *peer)
 {
     peer->open++;
-    p2p->active[peer->rank / 64] |= UINT64_C(1) << peer->rank % 64;
+    hki_p2p_mark_active(p2p, peer);
+}
+
+/* Returns whether hki_p2p_flush has anything to do. */
+static inline bool hki_p2p_has_output(const hki_p2p_peer *peer)
+{
+    return peer->announcements.head || peer->data.head || peer->grants.head || peer->candidate ||
+           peer->credit_due >= HKI_CREDIT_BATCH;
 }
 
 static inline void hki_p2p_finish(hk_request *t, hki_p2p_peer *peer)
@@ -197,6 +209,12 @@ static inline bool hki_p2p_buffers(const hki_tasks *tasks, const hki_p2p_peer *p
     return limit && bytes <= limit && peer->rank != tasks->routes->shape.rank;
 }
 
+/* Offers a receive for the advance grant, which buffered messages do not need. */
+static inline void hki_p2p_set_candidate(hki_p2p_peer *peer, hk_request *r)
+{
+    peer->candidate = r && !hki_p2p_buffers(r->tasks, peer, r->out_bytes) ? r : NULL;
+}
+
 static inline uint64_t hki_tag_key(int32_t tag, uint32_t peer)
 {
     return (uint64_t)(uint32_t)tag << 32 | peer;
@@ -217,14 +235,6 @@ static inline void hki_queue_push(hki_task_queue *q, hk_request *t)
     t->queue = NULL;
     *(q->head ? &q->tail->queue : &q->head) = t;
     q->tail = t;
-}
-
-static inline void hki_p2p_copy(uint8_t *to, const uint8_t *from, size_t bytes)
-{
-    if (bytes <= HKI_LINE)
-        hki_copy_small(to, from, bytes);
-    else
-        hki_copy(to, from, bytes);
 }
 
 #endif

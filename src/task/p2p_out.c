@@ -25,8 +25,7 @@ static size_t bytes_of(answers a) { return (a.grants + a.advance + a.credit) * H
 static bool can_advance(const hki_tasks *tasks, const hki_p2p_peer *peer)
 {
     const hk_request *r = peer->candidate;
-    return r && !peer->advanced && !hki_p2p_buffers(tasks, peer, r->out_bytes) &&
-           hki_p2p_receiver(&tasks->p2p, peer->rank, r->tag) == r;
+    return r && !peer->advanced && hki_p2p_receiver(&tasks->p2p, peer->rank, r->tag) == r;
 }
 
 static answers pending_answers(const hki_tasks *tasks, const hki_p2p_peer *peer, size_t room)
@@ -95,7 +94,7 @@ static bool put_records(hki_tasks *tasks, hki_p2p_peer *peer, answers a, const h
     uint8_t *to = write_answers(peer, a, at[0]);
     if (t) {
         hki_record_put(to, hki_record_of(t, t->transfer.kind, t->id));
-        hki_p2p_copy(to + HKI_RECORD_BYTES, t->in, n);
+        hki_copy_small(to + HKI_RECORD_BYTES, t->in, n);
     }
     const uint32_t credits = !t && !a.grants && !a.advance ? peer->credits_last + 1 : 0;
     commit(tasks, peer, &o);

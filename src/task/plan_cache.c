@@ -1,20 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "task/plan_cache.h"
 
+#include "plan/resize.h"
+
 #include <stdio.h>
 #include <string.h>
 
-/* Two independent hashes of the count vectors of this rank. */
-static void hash_vectors(const hki_call *c, uint64_t out[2])
+static uint64_t hash_counts(uint64_t h, const hki_call *c)
 {
     const size_t *const vectors[] = {c->in_counts, c->in_displs, c->out_counts, c->out_displs};
-    for (unsigned k = 0; k < 2; k++) {
-        out[k] = 0;
-        for (unsigned i = 0; hki_op_has_counts(c->op) && i < HKI_COUNT(vectors); i++)
-            out[k] = vectors[i] ? hki_hash_bytes(out[k] + k * 977 + i, vectors[i],
-                                                 c->ranks * sizeof(size_t))
-                                : hki_mix(out[k], i);
-    }
+    for (unsigned i = 0; i < HKI_COUNT(vectors); i++)
+        if (vectors[i]) h = hki_hash_bytes(h, vectors[i], c->ranks * sizeof(size_t));
+    return hki_mix(h, c->count);
 }
 
 /* What of the count vectors must agree; of counts that are each rank's own the lengths of messages
@@ -48,20 +45,47 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
                           hki_message_bytes(c, cache->link, cache->slot_bytes)))
         return HK_NO_MEMORY;
     e->key = *key;
-    e->built = ++cache->builds;
+    e->algo = algo;
+    e->sizes = hki_choice_range(c, cache->where, cache->tuned);
+    e->built = ++cache->builds + cache->resizes;
     return HK_OK;
+}
+
+static void describe_counts(hki_entry *e, const hki_call *c)
+{
+    e->signature.count = hki_op_has_counts(c->op) ? agreed_vector(c) : c->count;
+    e->fingerprint = hki_mix(e->seed, e->signature.count);
 }
 
 static void describe(hki_cache *cache, hki_entry *e, const hki_call *c, int tag)
 {
-    const uint64_t count = hki_op_has_counts(c->op) ? agreed_vector(c) : c->count;
     const uint64_t reduction = hki_op_reduces(c->op)
                                    ? hki_reduction_mark(&c->red, cache->ranks_are_threads)
                                    : 0;
     const char *name = e->plan.algorithm;
-    hki_signature_of(c, tag, count, reduction, (uint32_t)hki_hash_bytes(0, name, strlen(name)),
+    hki_signature_of(c, tag, 0, reduction, (uint32_t)hki_hash_bytes(0, name, strlen(name)),
                      &e->signature);
-    e->fingerprint = hki_signature_fingerprint(cache->uid, &e->signature);
+    e->seed = hki_signature_seed(cache->uid, &e->signature);
+    describe_counts(e, c);
+}
+
+bool hki_cache_resize(hki_cache *cache, hki_entry *e, const hki_call *c)
+{
+    const size_t bytes = hki_choice_bytes(c);
+    if (e->pins || bytes < e->sizes.first || bytes > e->sizes.last ||
+        (e->algo->parts && c->ranks > 1 && e->algo->parts(c) != e->plan.call.parts) ||
+        !hki_plan_resizable(&e->plan, c))
+        return false;
+    e->prepared = false;
+    if (!hki_plan_resize(&e->plan, c) ||
+        !hki_program_resize(&e->program, &e->plan,
+                            hki_message_bytes(c, cache->link, cache->slot_bytes))) {
+        e->used = e->built = 0;
+        return false;
+    }
+    e->built = cache->builds + ++cache->resizes;
+    describe_counts(e, c);
+    return true;
 }
 
 static void entry_free(hki_entry *e)
@@ -84,46 +108,72 @@ static hki_entry **victim(hki_entry **set)
     return best;
 }
 
+static bool has_key(const hki_entry *e, const hki_key *key)
+{
+    return e && e->used && !memcmp(&e->key, key, sizeof *key);
+}
+
+/* Returns the entry of a set that has the call's counts, or else was resized to them, or NULL. */
+static hki_entry *find(hki_cache *cache, hki_entry **set, const hki_key *key, const hki_call *c)
+{
+    unsigned similar = 0;
+    for (unsigned w = 0; w < HKI_CACHE_WAYS; w++) {
+        if (!has_key(set[w], key)) continue;
+        if (hki_plan_has_counts(&set[w]->plan, c)) return set[w];
+        similar |= 1u << w;
+    }
+    for (unsigned w = 0; similar >> w; w++)
+        if (similar >> w & 1 && hki_cache_resize(cache, set[w], c)) return set[w];
+    return NULL;
+}
+
+/* Builds the plan in the entry `at`, or in a stray one if that is NULL. */
+static hki_entry *add(hki_cache *cache, hki_entry **at, const hki_key *key, const hki_call *c,
+                      hk_status *status, char error[160])
+{
+    hki_entry *e = at && *at ? *at : hki_alloc(sizeof *e);
+    *status = e ? build(cache, e, key, c, error) : HK_NO_MEMORY;
+    if (at) *at = e;
+    if (*status) {
+        if (!at) entry_free(e);
+        return NULL;
+    }
+    e->stray = !at;
+    describe(cache, e, c, (int)key->tag);
+    return e;
+}
+
+/* Calls of one key share a set. Those that it cannot hold, because they are in flight together or
+ * cannot be resized into each other, spread over all sets by their counts. */
 hki_entry *hki_cache_get(hki_cache *cache, const hki_call *c, hki_wish wish, int tag,
                          hk_status *status, char error[160])
 {
+    const size_t bytes = hki_choice_bytes(c);
     hki_key key;
     memset(&key, 0, sizeof key); /* compared whole, padding included */
-    key.op = c->op;
-    key.dtype = c->dtype;
-    key.root = c->root;
+    key.op = (uint8_t)c->op;
+    key.dtype = (uint8_t)c->dtype;
     key.in_place = c->in_place;
-    key.count = c->count;
+    key.size_class = bytes > 1 ? (uint8_t)(64 - __builtin_clzll(bytes - 1)) : 0;
+    key.root = c->root;
     key.redop = (uintptr_t)c->redop;
     key.codec = c->codec;
     key.wish = wish;
     key.tag = tag;
-    if (hki_op_has_counts(c->op)) hash_vectors(c, key.vector);
-    uint64_t h = hki_mix(key.count,
-                         key.op | key.dtype << 8 | key.in_place << 16 | (uint64_t)key.root << 32);
-    h = hki_mix(h,
-                key.redop ^ (uintptr_t)key.codec ^ wish ^ key.vector[0] ^ (uint64_t)key.tag << 48);
-    hki_entry **set = cache->entries[h % HKI_CACHE_SETS], *e = NULL;
-    for (unsigned w = 0; w < HKI_CACHE_WAYS && !e; w++)
-        if (set[w] && set[w]->used && !memcmp(&set[w]->key, &key, sizeof key)) e = set[w];
+    const uint64_t h = hki_mix(key.redop ^ (uintptr_t)key.codec ^ wish ^ (uint64_t)key.tag << 32,
+                               key.op | key.dtype << 8 | key.in_place << 16 | key.size_class << 24 |
+                                   (uint64_t)key.root << 32);
+    hki_entry **set = cache->entries[h % HKI_CACHE_SETS];
+    hki_entry *e = find(cache, set, &key, c);
     *status = HK_OK;
     if (!e) {
         hki_entry **at = victim(set);
-        e = at && *at ? *at : hki_alloc(sizeof *e);
-        if (!e) {
-            *status = HK_NO_MEMORY;
-            return NULL;
+        if (!at || has_key(*at, &key)) {
+            set = cache->entries[hash_counts(h, c) % HKI_CACHE_SETS];
+            e = find(cache, set, &key, c);
+            at = victim(set);
         }
-        *status = build(cache, e, &key, c, error);
-        if (at)
-            *at = e;
-        else
-            e->stray = true;
-        if (*status) {
-            if (e->stray) entry_free(e);
-            return NULL;
-        }
-        describe(cache, e, c, tag);
+        if (!e && !(e = add(cache, at, &key, c, status, error))) return NULL;
     }
     e->used = ++cache->clock;
     e->pins++;

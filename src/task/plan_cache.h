@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Keeps the plans of earlier calls, found by the arguments of the calls. It is a set-associative
- * cache that replaces the least recently used entry. A new plan is built in the memory of the entry
- * that it replaces. So calls that repeat their arguments allocate nothing. The engine's lock is
- * held. */
+ * cache that replaces the least recently used entry. A call with other counts of a similar size
+ * resizes an entry that is not in use (plan/resize.h). A new plan is built in the memory of the
+ * entry that it replaces. The engine's lock is held. */
 #ifndef HKI_PLAN_CACHE_H
 #define HKI_PLAN_CACHE_H
 
@@ -12,9 +12,10 @@
 #include "plan/signature.h"
 #include "tune/choose.h"
 
+/* The arguments of a call, without its counts. */
 typedef struct hki_key {
-    uint32_t op, dtype, root, in_place;
-    uint64_t count, vector[2]; /* two hashes of the count arrays */
+    uint8_t op, dtype, in_place, size_class;
+    uint32_t root;
     uintptr_t redop;
     int64_t tag;
     const hki_codec *codec;
@@ -25,12 +26,14 @@ typedef struct hki_entry {
     hki_key key;
     uint64_t used; /* clock of last use, 0 = empty */
     uint32_t pins;
+    const hki_algo *algo;
+    hki_size_range sizes; /* for which that algorithm is chosen */
     hki_plan plan;
     hki_program program;
     hki_signature signature;
-    uint64_t fingerprint; /* without sequence */
-    uint64_t built; /* which build of the communicator's this is: tells a rebuilt entry from the one
-                       that was remembered */
+    uint64_t seed, fingerprint; /* of the signature; without sequence */
+    uint64_t built; /* unique in the communicator, and new after each build or resize: tells a changed
+                       entry from the one that was remembered */
     bool prepared;  /* working memory for it was provided */
     bool stray;     /* not in the cache: freed after use */
 } hki_entry;
@@ -48,13 +51,16 @@ typedef struct hki_cache {
     bool strict; /* results must not depend on the choice of an algorithm */
     bool ranks_are_threads;
     hki_entry *entries[HKI_CACHE_SETS][HKI_CACHE_WAYS];
-    uint64_t clock, builds;
+    uint64_t clock, builds, resizes;
 } hki_cache;
 
 /* The plan for a call, by an algorithm that is wished. It is pinned: it stays
  * until hki_cache_unpin. NULL with status: HK_NO_MEMORY, or HK_UNSUPPORTED with text. */
 hki_entry *hki_cache_get(hki_cache *, const hki_call *, hki_wish wish, int tag, hk_status *,
                          char error[160]);
+/* Resizes an entry for a call that differs from its own only in counts. Returns false if it cannot;
+ * then the entry may be empty. */
+bool hki_cache_resize(hki_cache *, hki_entry *, const hki_call *);
 /* Gives up one pin. The entry may be gone after this, or another call's. */
 void hki_cache_unpin(hki_entry *);
 void hki_cache_free(hki_cache *); /* nothing is pinned */

@@ -10,7 +10,7 @@ hk_request *hki_p2p_new(hki_tasks *tasks, const hki_signature *call, const void 
     const bool sends = call->op == HKI_SEND;
     hk_request *t = hki_task_new(tasks, sends ? HKI_TASK_SEND : HKI_TASK_RECV);
     if (!t) return NULL;
-    const size_t bytes = call->count * hk_dtype_size((hk_dtype)call->dtype);
+    const size_t bytes = call->count * hki_dtype_size((hk_dtype)call->dtype);
     t->in = in;
     t->out = out;
     t->in_bytes = sends ? bytes : 0;
@@ -70,7 +70,7 @@ static void start_or_block(hk_request *t)
     t->p2p = HKI_P2P_CLEAR;
     if (t->kind == HKI_TASK_SEND) return enqueue_clear_sends(p2p, t->peer, t->tag);
     if (t->peer != HKI_ANY_RANK && !p2p->peers[t->peer].candidate)
-        p2p->peers[t->peer].candidate = t;
+        hki_p2p_set_candidate(&p2p->peers[t->peer], t);
     if (p2p->waiting) hki_p2p_match_waiting(t->tasks, t->tag);
 }
 
@@ -83,7 +83,8 @@ void hki_p2p_submit(hk_request *t)
         hki_p2p_activate(p2p, hki_p2p_peer_of(t->tasks, t->peer));
     insert_by_tag(t->kind == HKI_TASK_RECV ? &p2p->receives : &p2p->sends, t);
     /* An unexpected message could finish a receive. */
-    if (hki_dependency_events_done(t) && !(t->kind == HKI_TASK_RECV && p2p->waiting))
+    const bool has_events = t->tasks->dependencies.event_wait;
+    if ((!has_events || hki_dependency_events_done(t)) && !(t->kind == HKI_TASK_RECV && p2p->waiting))
         start_or_block(t);
     else
         make_ready(t);
@@ -134,7 +135,7 @@ static void pump_active(hki_tasks *tasks, bool poll)
         for (uint64_t bits = p2p->active[word]; bits && !hki_stopped(tasks); bits &= bits - 1) {
             hki_p2p_peer *peer = &p2p->peers[word * 64 + (uint32_t)__builtin_ctzll(bits)];
             if (poll && peer->open) hki_p2p_poll(tasks, peer, false);
-            hki_p2p_flush(tasks, peer);
+            if (hki_p2p_has_output(peer)) hki_p2p_flush(tasks, peer);
             if (!peer->open && peer->credit_due < HKI_CREDIT_BATCH)
                 p2p->active[word] &= ~(bits & -bits);
         }

@@ -71,6 +71,10 @@ void hki_p2p_pump(hki_tasks *);
 void hki_p2p_start_send(struct hk_request *);
 /* Takes the messages of all ranks, also those that no receive waits for. */
 void hki_p2p_drain(hki_tasks *);
+/* The fast path: these do a whole send or blocking receive that has no events, callback or group,
+ * if it is simple enough. Otherwise they return false and change nothing. */
+bool hki_p2p_try_send(hki_tasks *, const hki_signature *, const void *in);
+bool hki_p2p_try_recv(hki_tasks *, const hki_signature *, void *out);
 /* This rank calls nothing more. Records a fault if a message has come that nobody takes. */
 void hki_p2p_leave(hki_tasks *);
 /* Returns a rank that has yet to take a message that it needs, on any channel, or UINT32_MAX. */

@@ -18,6 +18,7 @@ typedef struct rule {
 #define LONG_CHAIN 32 /* hosts along which 16-bit sums are not passed on */
 #define KIB(n) ((size_t)(n) << 10)
 #define MIB(n) ((size_t)(n) << 20)
+#define PREDICTED_BYTES KIB(256) /* from which unequal links choose by predicted time */
 enum {
     /* Whether or not there is a CPU for each rank. */
     LOCAL = HKI_LOCAL | HKI_LOCAL_OVERSUBSCRIBED,
@@ -137,7 +138,7 @@ static size_t suits_links(const hki_layout *l, uint32_t link)
  * the last one waits for one message from each before it. */
 static size_t suits_chains(const hki_call *c, size_t bytes)
 {
-    while (bytes > KIB(32) && 4 * c->layout->hosts * bytes > c->count * hk_dtype_size(c->dtype))
+    while (bytes > KIB(32) && 4 * c->layout->hosts * bytes > c->count * hki_dtype_size(c->dtype))
         bytes /= 2;
     return bytes;
 }
@@ -152,18 +153,17 @@ size_t hki_message_bytes(const hki_call *c, uint32_t link, size_t slot_bytes)
      * also travel as they are. */
     if (c->codec)
         bytes = bytes / c->codec->bytes(HKI_CODEC_PIECE) * HKI_CODEC_PIECE *
-                hk_dtype_size(c->dtype);
+                hki_dtype_size(c->dtype);
     return hki_min(bytes, slot_bytes);
 }
 
-/* Of the full vector: count * element size, times ranks if the count is for each rank. */
-static size_t bytes_of(const hki_call *c)
+size_t hki_choice_bytes(const hki_call *c)
 {
     const size_t *const counts = hki_agreed_counts(c);
     size_t elems = c->count * (hki_ops[c->op].in.is == HKI_VECTOR ? 1 : c->ranks);
     for (uint32_t r = 0; counts && r < c->ranks; r++)
         elems += counts[r];
-    return elems * hk_dtype_size(c->dtype);
+    return elems * hki_dtype_size(c->dtype);
 }
 
 /* Sums of f16 and bf16 that all ranks get are to be rounded once, or, where that halves what links
@@ -174,7 +174,7 @@ static bool rounds_too_often(const hki_algo *a, const hki_call *c)
     /* A chain rounds on each host: a sum of ones in bf16 would never exceed 256. */
     const bool chain = c->op == HKI_REDUCE && !strcmp(a->name, "hierarchical_chain");
     const bool shared = !hki_op_rooted(c->op);
-    const bool narrow = hki_dtype_is_float(c->dtype) && hk_dtype_size(c->dtype) < sizeof(float);
+    const bool narrow = hki_dtype_is_float(c->dtype) && hki_dtype_size(c->dtype) < sizeof(float);
     if (!hki_op_reduces(c->op) || c->ranks <= 2 || !narrow) return false;
     if (c->dtype == HK_F16 && c->red.scaling) return !(a->traits & HKI_REDUCES_ONCE);
     if (chain) return (c->layout ? c->layout->hosts : c->ranks) > LONG_CHAIN;
@@ -197,23 +197,24 @@ static bool suits(const hki_algo *a, const hki_call *c, hki_wish wish, bool stri
            !rounds_too_often(a, c);
 }
 
-static bool fits(const rule *r, const hki_call *c, hki_where where, size_t bytes)
+/* Returns the largest size that a rule covers; 0: it is not for this call at any size. */
+static size_t limit_of(const rule *r, const hki_call *c, hki_where where)
 {
     const hki_layout *l = c->layout;
     const uint32_t hosts = l ? l->hosts : c->ranks;
-    if (r->op != c->op || !(r->where & where)) return false;
-    if ((r->where & HOSTS) && !hki_layout_hierarchical(l)) return false;
-    if ((r->where & POWERS) && (c->ranks & (c->ranks - 1))) return false;
-    if ((r->where & HOSTS ? hosts : c->ranks) > r->max_ranks) return false;
-    if (r->where & PER_HOST) return bytes / hosts <= r->max_bytes;
-    return bytes <= (r->where & PER_LINK ? r->max_bytes / (hosts - 1) : r->max_bytes);
+    if (r->op != c->op || !(r->where & where)) return 0;
+    if ((r->where & HOSTS) && !hki_layout_hierarchical(l)) return 0;
+    if ((r->where & POWERS) && (c->ranks & (c->ranks - 1))) return 0;
+    if ((r->where & HOSTS ? hosts : c->ranks) > r->max_ranks) return 0;
+    if (r->where & PER_HOST) return (r->max_bytes + 1) * hosts - 1;
+    return r->where & PER_LINK ? r->max_bytes / (hosts - 1) : r->max_bytes;
 }
 
 /* Ranks of one host only: nothing else is measured. */
 static const hki_algo *by_measurement(const hki_tuned *t, const hki_call *c, hki_where where,
                                       hki_wish wish, bool strict)
 {
-    const size_t bytes = bytes_of(c);
+    const size_t bytes = hki_choice_bytes(c);
     for (uint32_t i = 0; t && i < t->n; i++) {
         const hk_tool_tuned *k = &t->choice[i];
         if (k->ranks != c->ranks || bytes < k->from || bytes > k->to ||
@@ -227,10 +228,10 @@ static const hki_algo *by_measurement(const hki_tuned *t, const hki_call *c, hki
 
 static const hki_algo *by_rules(const hki_call *c, hki_where where, hki_wish wish, bool strict)
 {
-    const size_t bytes = bytes_of(c);
+    const size_t bytes = hki_choice_bytes(c);
     for (size_t i = 0; i < HKI_COUNT(rules); i++) {
         const rule *r = &rules[i];
-        if (!fits(r, c, where, bytes)) continue;
+        if (hki_max(bytes, 1) > limit_of(r, c, where)) continue;
         const hki_algo *a = hki_algo_find(c->op, r->name);
         if (a && suits(a, c, wish, strict)) return a;
     }
@@ -278,7 +279,7 @@ hk_status hki_choose(const hki_call *c, hki_where where, const hki_tuned *tuned,
     if (!a) a = by_rules(c, where, wish, strict);
     if (!a) a = first_able(c, wish, strict);
     *algo = forced ? NULL : a;
-    if (*algo && c->layout && c->layout->rate && bytes_of(c) >= KIB(256)) {
+    if (*algo && c->layout && c->layout->rate && hki_choice_bytes(c) >= PREDICTED_BYTES) {
         *algo = by_time(c, where, a, wish, strict);
         if (!*algo) return HK_NO_MEMORY;
     }
@@ -290,4 +291,32 @@ hk_status hki_choose(const hki_call *c, hki_where where, const hki_tuned *tuned,
         why ? why : "it depends on the ranks' order of arrival, which strict determinism excludes",
         a ? "; use " : "", a ? a->name : "");
     return HK_UNSUPPORTED;
+}
+
+/* Narrows the range around `bytes` to one side of the boundary after `last`. */
+static void split_at(hki_size_range *range, size_t bytes, size_t last)
+{
+    if (bytes <= last)
+        range->last = hki_min(range->last, last);
+    else
+        range->first = hki_max(range->first, last + 1);
+}
+
+hki_size_range hki_choice_range(const hki_call *c, hki_where where, const hki_tuned *tuned)
+{
+    const size_t bytes = hki_choice_bytes(c);
+    const bool predicts = c->layout && c->layout->rate && !hki_op_has_counts(c->op);
+    if (predicts && bytes >= PREDICTED_BYTES) return (hki_size_range){bytes, bytes};
+    hki_size_range range = {0, predicts ? PREDICTED_BYTES - 1 : SIZE_MAX};
+    for (size_t i = 0; i < HKI_COUNT(rules); i++) {
+        const size_t limit = limit_of(&rules[i], c, where);
+        if (limit) split_at(&range, bytes, limit);
+    }
+    for (uint32_t i = 0; tuned && i < tuned->n; i++) {
+        const hk_tool_tuned *k = &tuned->choice[i];
+        if (k->ranks != c->ranks || strcmp(k->op, hki_op_name(c->op))) continue;
+        if (k->from) split_at(&range, bytes, k->from - 1);
+        split_at(&range, bytes, k->to);
+    }
+    return range;
 }

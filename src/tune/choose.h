@@ -31,4 +31,12 @@ size_t hki_message_bytes(const hki_call *, uint32_t link, size_t slot_bytes);
 hk_status hki_choose(const hki_call *, hki_where, const hki_tuned *tuned, hki_wish, bool strict,
                      const hki_algo **, char error[160]);
 
+/* Returns the size by which hki_choose decides: that of the full vector. */
+size_t hki_choice_bytes(const hki_call *);
+typedef struct hki_size_range {
+    size_t first, last;
+} hki_size_range;
+/* Returns sizes, among them the call's, for all of which hki_choose decides alike. */
+hki_size_range hki_choice_range(const hki_call *, hki_where, const hki_tuned *tuned);
+
 #endif

@@ -2,12 +2,8 @@
  * The copy-in/copy-out FIFO: flow control, the payload ring and the small-message fast path. */
 #include "net/shm/shm_port.h"
 
-#include "kern/kern.h"
-
 #include <string.h>
 
-#define CLAIMED 256        /* bytes of payload beside a cell whose lines are claimed early */
-#define FETCHED_EARLY 1024 /* the same for lines that are fetched while the cell is polled */
 #define EACH 1024          /* bytes up to which a small message is written for each reader */
 
 /* The peer's side of a pair, once its area is there. */
@@ -110,22 +106,8 @@ static inline void send_one(shm_port *p, uint32_t peer, const void *payload, siz
     const uint32_t seq = ++q->sent;
     hki_shm_cell *c = &q->out[seq % HKI_SHM_CELLS];
     uint8_t *to = beside(c, q->overflow_out, seq, bytes);
-    if (bytes == 8)
-        memcpy(to, payload, 8);
-    else if (bytes <= 2 * HKI_LINE)
-        hki_copy_small(to, payload, bytes);
-    else
-        memcpy(to, payload, bytes);
-    c->bytes = (uint32_t)bytes;
-    c->place = INLINE;
-    PUBLISH(p, q, &c->word, seq | fingerprint << 32);
-    /* The next but one will be like this one, and its lines may come now, if they were read. */
-    const uint32_t later = seq + 2;
-    if (later - q->acked > HKI_SHM_CELLS) return;
-    hki_claim(&q->out[later % HKI_SHM_CELLS], 1);
-    const bool is_ahead = q->answered != seq - 1; /* no answer came: long payload pays too */
-    if (bytes > HKI_SHM_INLINE && (bytes <= CLAIMED || (is_ahead && bytes > FETCHED_EARLY)))
-        hki_claim(q->overflow_out[later % HKI_SHM_CELLS].payload, bytes);
+    hki_copy_small(to, payload, bytes);
+    publish_beside(p, q, seq, bytes, fingerprint);
 }
 
 /* Through the ring, with nothing lent, put or posted. */
@@ -245,6 +227,7 @@ void hki_shm_release(hki_port *port, uint32_t peer)
             hki_fetch(q->overflow_in[next].payload, bytes);
     }
     q->answered = q->sent;
+    q->prefetch = place == INLINE && bytes > HKI_SHM_INLINE && bytes <= CLAIMED ? bytes : 0;
     /* Only a writer short of room or cells waits for an ack; it runs out of cells after 16. */
     if (HKI_LIKELY(place == INLINE && seq % (HKI_SHM_CELLS / 4))) {
         atomic_store_explicit(&q->ack->seq, seq, memory_order_release);

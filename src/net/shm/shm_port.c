@@ -49,9 +49,7 @@ static void commit_beside(shm_port *p, const hki_outgoing *o)
         const uint32_t seq = ++q->sent;
         hki_shm_cell *c = &q->out[seq % HKI_SHM_CELLS];
         if (o->n > 1) copy_words(c->payload, p->scratch, o->bytes);
-        c->bytes = (uint32_t)o->bytes;
-        c->place = INLINE;
-        PUBLISH(p, q, &c->word, seq | o->fingerprint << 32);
+        publish_beside(p, q, seq, o->bytes, o->fingerprint);
     }
 }
 
@@ -118,6 +116,7 @@ static hki_go peek(hki_port *port, uint32_t peer, hki_msg *m)
     const uint32_t seq = q->taken + 1;
     hki_shm_cell *c = &q->in[seq % HKI_SHM_CELLS];
     const uint64_t word = atomic_load_explicit(&c->word, memory_order_acquire);
+    if (q->prefetch) hki_fetch(q->overflow_in[seq % HKI_SHM_CELLS].payload, q->prefetch);
     if ((uint32_t)word != seq) {
         serve(p);
         return HKI_NOT_YET;

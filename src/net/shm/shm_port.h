@@ -4,6 +4,7 @@
 #ifndef HKI_SHM_PORT_H
 #define HKI_SHM_PORT_H
 
+#include "kern/kern.h"
 #include "net/shm/shm_area.h"
 #include "os/os.h"
 
@@ -11,6 +12,9 @@
  * its overflow cell; in its sender's segment; at a place that its reader posted; elsewhere in its
  * sender's memory. */
 enum { INLINE = UINT32_MAX, LENT = UINT32_MAX - 1, PUT = UINT32_MAX - 2, FETCHED = UINT32_MAX - 3 };
+
+#define CLAIMED 256        /* bytes of payload beside a cell whose lines are claimed early */
+#define FETCHED_EARLY 1024 /* the same for lines that are fetched while the cell is polled */
 
 /* Of the ring. */
 static inline uint64_t lines_for(size_t bytes) { return (bytes + HKI_LINE - 1) / HKI_LINE; }
@@ -20,6 +24,7 @@ typedef struct pair {
     uint32_t sent, acked;   /* sequence of the last message to it; acknowledged as last seen */
     uint32_t taken;         /* sequence of the last message from it that was released */
     uint32_t answered;      /* what `sent` was then */
+    uint32_t prefetch;      /* bytes of the eager buffer that its next message probably fills */
     bool sleeper_fences;    /* its area was found, and its sleepers fence for both sides
                       (hki_fence_all): stores need  no fence of their own */
     hki_shm_cell *out, *in; /* rings of cells; `in` is NULL until its area was found */
@@ -173,6 +178,23 @@ static inline uint8_t *beside(hki_shm_cell *c, hki_shm_overflow *overflow, uint3
                               size_t bytes)
 {
     return bytes <= HKI_SHM_INLINE ? c->payload : overflow[seq % HKI_SHM_CELLS].payload;
+}
+
+/* Publishes message seq, whose payload is in its cell or overflow cell. */
+static inline void publish_beside(shm_port *p, pair *q, uint32_t seq, size_t bytes,
+                                  uint64_t fingerprint)
+{
+    hki_shm_cell *c = &q->out[seq % HKI_SHM_CELLS];
+    c->bytes = (uint32_t)bytes;
+    c->place = INLINE;
+    PUBLISH(p, q, &c->word, seq | fingerprint << 32);
+    /* The next but one will be like this one, and its lines may come now, if they were read. */
+    const uint32_t later = seq + 2;
+    if (later - q->acked > HKI_SHM_CELLS) return;
+    hki_claim(&q->out[later % HKI_SHM_CELLS], 1);
+    const bool is_ahead = q->answered != seq - 1; /* no answer came: long payload pays too */
+    if (bytes > HKI_SHM_INLINE && (bytes <= CLAIMED || (is_ahead && bytes > FETCHED_EARLY)))
+        hki_claim(q->overflow_out[later % HKI_SHM_CELLS].payload, bytes);
 }
 
 static inline hki_shm_ack *ack_at(const hki_shm_area *a, uint8_t *base, uint32_t channel,

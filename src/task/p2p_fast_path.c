@@ -1,0 +1,102 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Sends and receives small buffered messages within a host without a task, whose bookkeeping would
+ * take longer than the message. Anything else is left to the general path. */
+#include "task/p2p.h"
+
+#include "os/os.h"
+
+#define SCANNED_TASKS 4
+
+static hki_p2p_peer *eligible_peer(hki_tasks *tasks, uint32_t rank, size_t bytes)
+{
+    if (rank == HKI_ANY_RANK || tasks->stats || hki_stopped(tasks)) return NULL;
+    hki_p2p_peer *peer = hki_p2p_peer_of(tasks, rank);
+    const bool eligible = peer->local && hki_p2p_buffers(tasks, peer, bytes) &&
+                          HKI_RECORD_BYTES + bytes <= peer->port->per_peer_bytes &&
+                          peer->credit_due < HKI_CREDIT_BATCH;
+    return eligible ? peer : NULL;
+}
+
+static void count(hki_tasks *tasks, size_t bytes)
+{
+    tasks->p2p.next_id++;
+    tasks->operations++;
+    tasks->operation_bytes += bytes;
+}
+
+/* Returns whether no unfinished task has to go first. */
+static bool may_overtake(const hki_tasks *tasks, const uint8_t *in, size_t bytes)
+{
+    if (tasks->unfinished > SCANNED_TASKS || tasks->dependencies.event_wait) return false;
+    for (const hk_request *t = tasks->first; t; t = t->next)
+        if (t->kind == HKI_TASK_SEND || ((uintptr_t)t->out < (uintptr_t)in + bytes &&
+                                         (uintptr_t)in < (uintptr_t)t->out + t->out_bytes))
+            return false;
+    return true;
+}
+
+bool hki_p2p_try_send(hki_tasks *tasks, const hki_signature *call, const void *in)
+{
+    const size_t bytes = call->count * hki_dtype_size((hk_dtype)call->dtype);
+    hki_p2p_peer *peer = eligible_peer(tasks, (uint32_t)call->root, bytes);
+    /* The general path sends a peer's first message, which publishes that there are any. */
+    if (!peer || !peer->announced || !may_overtake(tasks, in, bytes) ||
+        peer->credit_used + hki_p2p_cost(bytes) > HKI_CREDIT_BYTES)
+        return false;
+    hki_port *port = peer->port;
+    const hki_outgoing o = {.peers = &peer->rank,
+                            .n = 1,
+                            .bytes = HKI_RECORD_BYTES + bytes,
+                            .fingerprint = tasks->p2p.fingerprint};
+    void *at[2];
+    hki_places places = {.at = at};
+    if (port->ops->reserve(port, &o, &places) != HKI_GO) return false;
+    hki_record_put(at[0], (hki_record){HKI_RECORD_BUFFERED, call->dtype, bytes,
+                                       tasks->p2p.next_id + 1, call->tag});
+    hki_copy_small((uint8_t *)at[0] + HKI_RECORD_BYTES, in, bytes);
+    port->ops->commit(port, &o);
+    peer->announced = hki_next_ordinal(peer->announced);
+    peer->advance.kind = 0;
+    peer->credits_last = 0;
+    peer->credit_used += hki_p2p_cost(bytes);
+    count(tasks, bytes);
+    return true;
+}
+
+/* Polls for as long as a message may take. */
+static bool await_message(const hki_engine *e, hki_p2p_peer *peer, hki_msg *m)
+{
+    hki_port *port = peer->port;
+    for (uint32_t k = 0; k < 4 * e->spins + e->yields; k++) {
+        if (k >= 4 * e->spins) hki_yield();
+        const hki_go go = port->ops->peek(port, peer->rank, m);
+        if (go != HKI_NOT_YET) return go == HKI_GO;
+        if (k % 4 == 3) hki_pause();
+    }
+    return false;
+}
+
+bool hki_p2p_try_recv(hki_tasks *tasks, const hki_signature *call, void *out)
+{
+    const size_t bytes = call->count * hki_dtype_size((hk_dtype)call->dtype);
+    hki_p2p_peer *peer = eligible_peer(tasks, (uint32_t)call->root, bytes);
+    hki_msg m;
+    if (!peer || !peer->arrived || peer->parsed || tasks->unfinished || tasks->p2p.waiting ||
+        !await_message(tasks->engine, peer, &m) || m.bytes != HKI_RECORD_BYTES + bytes ||
+        m.placed || ((m.fingerprint ^ tasks->p2p.fingerprint) & m.mask))
+        return false;
+    const hki_record r = hki_record_get(m.data);
+    if (r.kind != HKI_RECORD_BUFFERED || r.bytes != bytes || r.dtype != call->dtype ||
+        r.tag != call->tag)
+        return false;
+    hki_copy_small(out, (const uint8_t *)m.data + HKI_RECORD_BYTES, bytes);
+    peer->port->ops->release(peer->port, peer->rank);
+    peer->arrived = hki_next_ordinal(peer->arrived);
+    peer->credit_due += hki_p2p_cost(bytes);
+    if (peer->credit_due >= HKI_CREDIT_BATCH) {
+        hki_p2p_mark_active(&tasks->p2p, peer);
+        hki_p2p_flush(tasks, peer);
+    }
+    count(tasks, bytes);
+    return true;
+}
