@@ -9,6 +9,7 @@
 
 /* A longer timeout may start at the first check, which saves reading the clock. */
 #define COARSE_TIMEOUT_US 10000000
+#define LAZY_P2P_TASKS 8 /* with more, each call makes progress on them */
 
 hki_group **hki_group_at(hk_comm *comm)
 {
@@ -71,13 +72,17 @@ static hk_status admit(hk_comm *comm, hk_request *t, bool on_its_own)
     return comm->tasks.broken ? hki_refuse(t, hki_comm_status(comm)) : HK_OK;
 }
 
-/* If a wait is about to follow, a receive sends nothing yet: its grant can then travel with a send
- * that is issued in between. */
-static void start(hk_comm *comm, hk_request *t, bool wait_follows)
+/* If a wait is about to follow, messages are left to it so that they can travel together: a
+ * receive's grant with a send that is issued in between, for example. */
+static void start(hk_comm *comm, hk_request *t, bool blocking)
 {
-    if (t->kind == HKI_TASK_COLLECTIVE) return hki_task_run_channel(&comm->tasks, t->channel);
+    hki_tasks *tasks = &comm->tasks;
+    const bool lazy = !blocking && comm->engine->thread.lazy && !t->done && !comm->engine->sleepers;
+    if (t->kind == HKI_TASK_COLLECTIVE)
+        return lazy ? hki_task_post(tasks, t) : hki_task_run_channel(tasks, t->channel);
     if (t->kind == HKI_TASK_SEND) hki_p2p_start_send(t);
-    if (!wait_follows || comm->engine->sleepers) hki_p2p_pump(&comm->tasks);
+    if (blocking ? comm->engine->sleepers : !lazy || tasks->p2p.open > LAZY_P2P_TASKS)
+        hki_p2p_pump(tasks);
 }
 
 hk_status hki_issue(hk_comm *comm, hk_request *t, hk_request **request)
@@ -102,7 +107,7 @@ hk_status hki_issue(hk_comm *comm, hk_request *t, hk_request **request)
     }
     t->held = true;
     hki_task_submit(&comm->tasks, t);
-    start(comm, t, !request || (comm->engine->thread.lazy && !t->done));
+    start(comm, t, !request);
     hki_comm_handle_fault(comm);
     if (request) {
         *request = t;

@@ -156,7 +156,8 @@ static bool drive(hki_engine *e, const policy most, bool (*done)(void *), void *
     uint64_t calls = 0, yield_until_us = 0;
     uint32_t idle = 0, busy = 0;
     uint64_t seen = e->progress;
-    hki_engine_pump(e);
+    /* Endpoints of a few ranks read the awaited socket without asking which ones are ready. */
+    (e->oversubscribed || give_up_us != UINT64_MAX ? hki_engine_pump : hki_engine_pump_pollers)(e);
     if (e->called) hki_callbacks_run(e, !p.in_background);
     if (done(arg)) return true;
     e->waits++;

@@ -209,6 +209,7 @@ bool hki_interface_passes(const char *list, const char *name, const uint8_t addr
 /* ---- Streams */
 /* Bytes moved, 0 if it would block, -errno (-EPIPE at end of file). */
 ssize_t hki_sock_read(int fd, void *buf, size_t n);
+ssize_t hki_sock_read2(int fd, void *a, size_t an, void *b, size_t bn);
 ssize_t hki_sock_write(int fd, const void *buf, size_t n);
 ssize_t hki_sock_write2(int fd, const void *a, size_t an, const void *b, size_t bn);
 /* All n bytes by the deadline: 0, -ETIMEDOUT, -EPIPE or another error. */

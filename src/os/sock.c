@@ -401,6 +401,17 @@ ssize_t hki_sock_read(int fd, void *buf, size_t n)
     return moved(r);
 }
 
+ssize_t hki_sock_read2(int fd, void *a, size_t an, void *b, size_t bn)
+{
+    struct iovec io[2] = {{a, an}, {b, bn}};
+    struct msghdr m = {.msg_iov = io, .msg_iovlen = 2};
+    ssize_t r;
+    do
+        r = recvmsg(fd, &m, MSG_DONTWAIT);
+    while (r < 0 && errno == EINTR);
+    return moved(r);
+}
+
 ssize_t hki_sock_write(int fd, const void *buf, size_t n)
 {
     return hki_sock_write2(fd, buf, n, NULL, 0);
@@ -409,10 +420,11 @@ ssize_t hki_sock_write(int fd, const void *buf, size_t n)
 ssize_t hki_sock_write2(int fd, const void *a, size_t an, const void *b, size_t bn)
 {
     struct iovec io[2] = {{(void *)(uintptr_t)a, an}, {(void *)(uintptr_t)b, bn}};
-    struct msghdr m = {.msg_iov = io, .msg_iovlen = bn ? 2 : 1};
+    struct msghdr m = {.msg_iov = io, .msg_iovlen = 2};
+    const int flags = MSG_DONTWAIT | MSG_NOSIGNAL;
     ssize_t r;
     do
-        r = sendmsg(fd, &m, MSG_DONTWAIT | MSG_NOSIGNAL);
+        r = bn ? sendmsg(fd, &m, flags) : send(fd, a, an, flags);
     while (r < 0 && errno == EINTR);
     return moved(r);
 }

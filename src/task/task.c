@@ -10,6 +10,7 @@
 #include <string.h>
 
 #define AHEAD 32 /* tasks of a channel that may send before it is theirs */
+#define BATCH 8  /* and that may wait to send together */
 
 bool hki_tasks_open(hki_tasks *tasks)
 {
@@ -409,10 +410,11 @@ void hki_tasks_fail(hki_tasks *tasks, hk_status status)
 static bool may_send_first(const hki_channel *ch, hk_request *t)
 {
     const hki_program *g = &t->entry->program;
+    const size_t most = t->tasks->routes->port[t->channel]->ops->hold ? HKI_AHEAD : HKI_LEND - 1;
     return t->sends_first ||
            (g->first_sends && t->tasks->executor != HKI_EVENT &&
             t->seq - ch->head->seq <= (uint64_t)AHEAD * HKI_CHANNELS &&
-            hki_max(t->in_bytes, t->out_bytes) <= HKI_AHEAD && temp_bytes(g) <= ch->temp.bytes &&
+            hki_max(t->in_bytes, t->out_bytes) <= most && temp_bytes(g) <= ch->temp.bytes &&
             hki_program_done_bytes(g) <= ch->done.bytes && hki_task_clear(t));
 }
 
@@ -438,12 +440,12 @@ static void send_ahead(hki_tasks *tasks, hki_channel *ch)
     if (t->seq - ch->head->seq > AHEAD / 2 * HKI_CHANNELS || !t->queue ||
         !may_send_first(ch, t->queue))
         return;
-    port->ops->hold(port, true);
+    if (port->ops->hold) port->ops->hold(port, true);
     while (send_first(tasks, t) && t->queue && may_send_first(ch, t->queue)) {
         ch->ahead = t = t->queue;
         tasks->engine->progress++;
     }
-    port->ops->hold(port, false);
+    if (port->ops->hold) port->ops->hold(port, false);
 }
 
 /* Runs the tasks of a channel in order, as far as possible. */
@@ -458,7 +460,7 @@ void hki_task_run_channel(hki_tasks *tasks, uint32_t channel)
             start(tasks, t);
         }
         const uint32_t before = t->run.steps_done;
-        if (t->queue && tasks->routes->port[channel]->ops->hold) send_ahead(tasks, ch);
+        if (t->queue) send_ahead(tasks, ch);
         const hki_run_state state = t->run.event ? hki_run_event(&t->run) : hki_run_inline(&t->run);
         if (t->run.steps_done != before) tasks->engine->progress++;
         if (state == HKI_RUN_BLOCKED) return;
@@ -477,6 +479,18 @@ void hki_task_run_channel(hki_tasks *tasks, uint32_t channel)
         tasks->engine->progress++;
         hki_task_finish(t, HK_OK);
     }
+}
+
+void hki_task_post(hki_tasks *tasks, hk_request *t)
+{
+    hki_channel *ch = &tasks->channels[t->channel];
+    if (hki_stopped(tasks) || tasks->executor == HKI_EVENT ||
+        t->seq - ch->head->seq > BATCH * HKI_CHANNELS || !t->entry->program.first_sends ||
+        hki_max(t->in_bytes, t->out_bytes) > HKI_AHEAD)
+        return hki_task_run_channel(tasks, t->channel);
+    if (ch->head != t || !hki_task_clear(t)) return;
+    start(tasks, t);
+    send_first(tasks, t);
 }
 
 /* Repeats the last run on that channel if the call is the same and its working memory has not

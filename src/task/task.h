@@ -184,6 +184,9 @@ bool hki_task_fast_path(hki_tasks *, hki_entry *, const void *in, void *out, siz
                         size_t out_bytes, hk_request **task);
 /* Runs the channel's tasks in order as far as they go. May record a fault. */
 void hki_task_run_channel(hki_tasks *, uint32_t channel);
+/* The same after a submit, if a wait is about to follow: a small task only sends, and those behind
+ * it wait to send together. */
+void hki_task_post(hki_tasks *, hk_request *);
 /* Takes a submitted task out of its lists and unpins its entry. Its callback is queued; without one
  * the task is settled at once. Nothing if it is finished already. */
 void hki_task_finish(hk_request *, hk_status);

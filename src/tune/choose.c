@@ -146,7 +146,8 @@ static size_t suits_chains(const hki_call *c, size_t bytes)
 size_t hki_message_bytes(const hki_call *c, uint32_t link, size_t slot_bytes)
 {
     size_t bytes = suits_links(c->layout, link);
-    if ((c->op == HKI_BROADCAST || c->op == HKI_REDUCE) && c->layout && c->layout->hosts > 1)
+    if ((c->op == HKI_BROADCAST || c->op == HKI_REDUCE) && c->layout && c->layout->hosts > 1 &&
+        c->ranks > 2)
         bytes = suits_chains(c, bytes ? bytes : slot_bytes);
     if (!bytes) return slot_bytes;
     /* An encoded message may stand for more elements. But where hosts have several ranks, these

@@ -8,8 +8,8 @@
 
 /* Links that wait for their communicator to come into being. */
 #define PARKED 1024
-/* A message of up to 1 KiB, and a sign of the next one. */
-#define FIRST (2 * HKI_FRAME_HEAD + 1024)
+/* A small message, and a sign of the next one. Copying it costs less than a second read. */
+#define FIRST (2 * HKI_FRAME_HEAD + HKI_BACKWARD)
 #define JOINED 32768 /* bytes of small messages that leave by one write */
 /* Without descriptors for longer than this, a communicator waits for them anew. */
 #define FORGET_US 5000000
@@ -187,7 +187,9 @@ static ssize_t get(hki_link *l, void *bytes, size_t n)
 static void cannot_write(hki_link *l, ssize_t error)
 {
     l->reset |= error != -EPIPE;
-    hki_link_read(l);
+    do
+        hki_link_read(l);
+    while (l->deferred);
     l->write_failed = l->state == HKI_UP && l->complete == HKI_READ_AHEAD;
     if (l->write_failed)
         hki_link_notify(l, HKI_LINK_BROKEN); /* more messages may wait in the socket */
@@ -416,14 +418,24 @@ static uint8_t *payload_at(hki_link *l, uint32_t slot)
     return l->place[slot] ? l->place[slot] : l->read_ahead + slot * l->ahead_room;
 }
 
+static hki_expected *expected_of(const hki_link *l)
+{
+    return &l->comm->expected[l->channel * l->comm->shape.ranks + l->peer];
+}
+
+static bool is_expected(const hki_expected *e, const hki_frame *f)
+{
+    return e->place && e->number == f->extra && e->bytes == f->bytes &&
+           e->fingerprint == f->fingerprint;
+}
+
 /* A message begins: is it one whose place is known? */
 static void begin_message(hki_link *l, const hki_frame *f)
 {
     HKI_DEBUG_ASSERT(!l->reading && l->complete < HKI_READ_AHEAD);
     const uint32_t slot = (l->first + l->complete) % HKI_READ_AHEAD;
-    hki_expected *e = &l->comm->expected[l->channel * l->comm->shape.ranks + l->peer];
-    const bool known = e->place && e->number == f->extra && e->bytes == f->bytes &&
-                       e->fingerprint == f->fingerprint;
+    hki_expected *e = expected_of(l);
+    const bool known = is_expected(e, f);
     l->frame[slot] = *f;
     l->place[slot] = known ? e->place : NULL;
     if (known) {
@@ -463,6 +475,7 @@ void hki_tcp_let_go(void *context)
 static void end_message(hki_link *l)
 {
     l->reading = false;
+    l->fresh = true;
     l->complete++;
     l->comm->others[l->peer].moved = true;
 }
@@ -507,6 +520,11 @@ static bool understand(hki_link *l)
     }
     if (f.kind != HKI_FRAME_DATA) return note(l, &f);
     if (l->complete == HKI_READ_AHEAD) return false;
+    /* Once its reader has taken the message before, it can say where this one belongs. The rest of
+     * this one is still in the socket, so the link is read again. */
+    l->deferred = l->fresh && !l->seal && HKI_FRAME_HEAD + f.bytes > l->inbox_bytes &&
+                  f.bytes > HKI_BACKWARD;
+    if (l->deferred) return false;
     l->tcp->callbacks.on_frame(l, &f, NULL);
     begin_message(l, &f);
     take_inbox(l, HKI_FRAME_HEAD);
@@ -522,24 +540,36 @@ static size_t room_for_more(const hki_link *l)
     return l->crowded ? room : hki_min(room, FIRST);
 }
 
+/* Reads the rest of a message straight to where it belongs. Room for the next frame's header saves
+ * a further read, whether or not one follows. */
+static ssize_t read_payload(hki_link *l, size_t *want)
+{
+    const uint32_t slot = (l->first + l->complete) % HKI_READ_AHEAD;
+    const size_t rest = l->frame[slot].bytes - l->got, beyond = l->seal ? 0 : 4 * HKI_FRAME_HEAD;
+    uint8_t *to = payload_at(l, slot) + l->got;
+    const ssize_t n = beyond ? hki_sock_read2(l->fd, to, rest, l->inbox, beyond) : get(l, to, rest);
+    *want = rest + beyond;
+    if (n <= 0) return n;
+    l->got += hki_min((size_t)n, rest);
+    l->inbox_bytes = (size_t)n - hki_min((size_t)n, rest);
+    if (l->got == l->frame[slot].bytes) end_message(l);
+    return n;
+}
+
 bool hki_link_read(hki_link *l)
 {
     bool moved = false;
+    l->fresh = l->deferred = false;
     while (l->state == HKI_GREETING || l->state == HKI_UP) {
         while (l->inbox_bytes && understand(l))
             moved = true;
-        if ((l->state != HKI_GREETING && l->state != HKI_UP) ||
+        if ((l->state != HKI_GREETING && l->state != HKI_UP) || l->deferred ||
             (l->inbox_bytes && !l->reading && l->complete == HKI_READ_AHEAD))
             break;
         ssize_t n;
         size_t want;
         if (l->reading && l->inbox_bytes == 0 && !l->crowded) {
-            /* The rest of a message goes straight where it belongs. */
-            const uint32_t slot = (l->first + l->complete) % HKI_READ_AHEAD;
-            want = l->frame[slot].bytes - l->got;
-            n = get(l, payload_at(l, slot) + l->got, want);
-            if (n > 0) l->got += (size_t)n;
-            if (n > 0 && l->got == l->frame[slot].bytes) end_message(l);
+            n = read_payload(l, &want);
         } else {
             if (l->inbox_bytes == HKI_INBOX) break;
             memmove(l->inbox, news(l), l->inbox_bytes);

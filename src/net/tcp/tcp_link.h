@@ -44,7 +44,7 @@ typedef enum hki_link_state {
 } hki_link_state;
 
 /* Bytes of the largest message that goes on a socket the other end has dialed. */
-#define HKI_BACKWARD 4096
+#define HKI_BACKWARD (8192 + 128)
 
 /* A message on its way out: payload copied, or lent by its sender until it has left for the kernel;
  * *unsent counts such. */
@@ -72,6 +72,7 @@ struct hki_link {
     bool greeted;                  /* in: a hello has come; there is one */
     bool spared;                   /* in: has the descriptor that was kept back */
     bool used;                     /* in: a message has come */
+    bool had_last;                 /* out: the last message from the peer came on it */
     bool told_end;                 /* our failure report went out on it */
     uint32_t refused;              /* out: attempts in a row that were refused */
     bool goodbye;                  /* the peer said it; what follows is no failure */
@@ -96,6 +97,8 @@ struct hki_link {
     size_t got;                 /* payload bytes of the message being read */
     uint32_t first, complete;   /* oldest; complete ones */
     bool reading;               /* the one after the complete ones has begun */
+    bool fresh;                 /* the current hki_link_read has completed one */
+    bool deferred;              /* the next one begins in a later hki_link_read */
     /* A ring of messages to be sent: a head each, and queue_room for the payload unless it is lent.
      */
     uint8_t *queue;

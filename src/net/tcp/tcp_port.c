@@ -181,16 +181,21 @@ static hki_link *holding(const hki_tcp_port_t *p, uint32_t peer)
     return next_on(p, peer, dialed(p, peer, 0)) ? dialed(p, peer, 0) : NULL;
 }
 
-static void read_some(hki_link *l)
+static bool read_some(hki_link *l)
 {
-    if (l && l->state == HKI_UP && l->complete < HKI_READ_AHEAD) hki_link_read(l);
+    return l && l->state == HKI_UP && l->complete < HKI_READ_AHEAD && hki_link_read(l);
 }
 
+/* A higher rank's messages come on either socket: the one that had the last is read first. */
 static hki_link *look(const hki_tcp_port_t *p, uint32_t peer)
 {
+    hki_link *back = peer > p->port.rank ? dialed(p, peer, 0) : NULL;
+    const bool back_first = back && back->had_last;
+    if (back_first && read_some(back) && next_on(p, peer, back)) return back;
     for (uint32_t k = 0; k < HKI_SOCKETS; k++)
-        read_some(accepted(p, peer, k));
-    if (peer > p->port.rank) read_some(dialed(p, peer, 0));
+        if (read_some(accepted(p, peer, k)) && next_on(p, peer, accepted(p, peer, k)))
+            return accepted(p, peer, k);
+    if (!back_first) read_some(back);
     return holding(p, peer);
 }
 
@@ -225,6 +230,7 @@ static void release(hki_port *port, uint32_t peer)
     HKI_DEBUG_ASSERT(l); /* there was a peek */
     hki_expected *e = &p->comm->expected[p->channel * port->ranks + peer];
     p->taken[peer]++;
+    if (dialed(p, peer, 0)) dialed(p, peer, 0)->had_last = l->out;
     p->comm->others[peer].moved = true;
     /* If this is not the message that is stored at its place, another one of the same number is.
      * The memory there will soon be its owner's again. */
