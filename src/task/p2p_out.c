@@ -103,6 +103,14 @@ static bool put_records(hki_tasks *tasks, hki_p2p_peer *peer, answers a, const h
     return true;
 }
 
+static void put_answers(hki_tasks *tasks, hki_p2p_peer *peer)
+{
+    for (;;) {
+        const answers a = pending_answers(tasks, peer, peer->port->per_peer_bytes);
+        if (!bytes_of(a) || !put_records(tasks, peer, a, NULL, 0)) return;
+    }
+}
+
 /* ---- Payload */
 
 /* Returns the size of a send's messages. Unless the receiver is known to take them, they must not
@@ -110,7 +118,8 @@ static bool put_records(hki_tasks *tasks, hki_p2p_peer *peer, answers a, const h
 static size_t piece_bytes(const hki_p2p_peer *peer, const hk_request *t)
 {
     const hki_port *port = peer->port;
-    if (t->transfer.kind == HKI_RECORD_EAGER) return port->per_peer_bytes;
+    if (t->transfer.kind != HKI_RECORD_ANNOUNCE && t->in_bytes <= EAGER_PIECES * port->per_peer_bytes)
+        return port->per_peer_bytes;
     if (!peer->local) return port->slot_bytes;
     const size_t part = hki_round_up(t->in_bytes / PIPELINE_PIECES, HKI_LINE);
     return hki_min(port->slot_bytes, hki_max(part, MIN_PIECE_BYTES));
@@ -208,8 +217,9 @@ static bool announce(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
                                  : room - n;
         if (!put_records(tasks, peer, pending_answers(tasks, peer, spare), t, n)) return false;
         x->moved = n;
-    } else if (!put_piece(tasks, peer, t)) {
-        return false;
+    } else {
+        put_answers(tasks, peer); /* the peer's payload need not wait for this one */
+        if (!put_piece(tasks, peer, t)) return false;
     }
     peer->announced = x->ordinal;
     peer->advance.kind = 0;
@@ -235,14 +245,6 @@ static void put_announcements(hki_tasks *tasks, hki_p2p_peer *peer)
             hki_p2p_finish(t, peer);
         else
             hki_queue_push(&peer->data, t);
-    }
-}
-
-static void put_answers(hki_tasks *tasks, hki_p2p_peer *peer)
-{
-    for (;;) {
-        const answers a = pending_answers(tasks, peer, peer->port->per_peer_bytes);
-        if (!bytes_of(a) || !put_records(tasks, peer, a, NULL, 0)) return;
     }
 }
 
