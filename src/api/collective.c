@@ -4,6 +4,7 @@
  * communicator and the other ranks as they were. */
 #include "api/check.h"
 #include "plan/reduction.h"
+#include "plan/resize.h"
 
 #include "kern/kern.h"
 #include "os/os.h"
@@ -186,13 +187,33 @@ static hk_status launch(hk_comm *comm, const call_args *g, hki_entry *e, size_t 
     return status ? status : hki_issue(comm, t, request);
 }
 
-/* If this call repeats the last call of its operation, with valid pointers, returns that call's
- * entry, not pinned. NULL: check all arguments. */
+/* Gives the remembered plan this call's counts. Between hosts the size also decides on compression,
+ * so that is left to first_time. */
+static bool resize(hk_comm *comm, const call_args *g, hki_memo *m)
+{
+    hki_entry *e = m->entry;
+    hki_call c = e->plan.call;
+    c.count = g->count;
+    if (!comm->fast_path || (g->v && check_counts(comm, g, &c))) return false;
+    const size_t in = hki_in_bytes(&c), out = hki_out_bytes(&c);
+    if (in == SIZE_MAX || out == SIZE_MAX) return false;
+    if (!(g->v && hki_plan_has_counts(&e->plan, &c)) && !hki_cache_resize(&comm->tasks.cache, e, &c))
+        return false;
+    m->built = e->built;
+    m->count = g->count;
+    m->in_bytes = in;
+    m->out_bytes = out;
+    if (m->in_place) m->own = hki_own_offset(&c);
+    return true;
+}
+
+/* If this call repeats the last call of its operation, apart from its counts and with valid
+ * pointers, returns the entry for it, not pinned. NULL: check all arguments. */
 static hki_entry *repeated(hk_comm *comm, const call_args *g, hki_memo *m)
 {
     hki_entry *e = m->entry;
-    if (!e || m->count != g->count || m->dtype != g->dtype || m->redop != g->redop ||
-        m->root != g->root || e->built != m->built)
+    if (!e || m->dtype != g->dtype || m->redop != g->redop || m->root != g->root ||
+        e->built != m->built || ((m->count != g->count || g->v) && !resize(comm, g, m)))
         return NULL;
     const uintptr_t s = (uintptr_t)g->send, r = (uintptr_t)g->recv, odd = e->program.elem_bytes - 1;
     if (m->in_bytes && (!s || s & odd)) return NULL;
@@ -209,7 +230,7 @@ static hki_entry *repeated(hk_comm *comm, const call_args *g, hki_memo *m)
 
 /* Returns whether the call can run without a task: nothing is in progress that it must not
  * overtake. */
-static bool fast_path_ok(hk_comm *comm, const call_args *g, hki_entry *e, hk_request **request)
+static inline bool fast_path_ok(hk_comm *comm, const call_args *g, hki_entry *e, hk_request **request)
 {
     return comm->fast_path && !comm->tasks.unfinished && !comm->groups && !comm->engine->calling &&
            comm->tasks.free && (e->prepared || hki_task_prepare(&comm->tasks, e)) &&
@@ -250,8 +271,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
     if (!e)
         return hki_error(comm, status, "%s",
                          status == HK_NO_MEMORY ? "out of memory for a plan" : error);
-    if (!options && !e->stray && !hki_op_has_counts(g->op) &&
-        (!g->redop || hki_redop_number(g->redop) < HK_REDOPS)) {
+    if (!options && !e->stray && (!g->redop || hki_redop_number(g->redop) < HK_REDOPS)) {
         hki_memo *m = &comm->memo[g->op];
         *m = (hki_memo){.entry = e,
                         .built = e->built,
@@ -282,7 +302,7 @@ static hk_status collective_try_now(const call_args *g, hk_comm *comm, const hk_
     const uint64_t since = HKI_STATS_ENTER(comm->tasks.stats);
     hki_lock_take(&comm->engine->lock);
     hki_memo *m = &comm->memo[g->op];
-    hki_entry *e = options || g->v ? NULL : repeated(comm, g, m);
+    hki_entry *e = options ? NULL : repeated(comm, g, m);
     if (!e)
         status = first_time(comm, g, options, request);
     else if ((status = broken_already(comm))) {

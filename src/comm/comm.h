@@ -36,8 +36,8 @@ typedef struct hki_settings {
 
 #define HKI_COMM_MAGIC 0x686b636f6d6d3031u
 
-/* The last plain call of an operation: a call that repeats it, other pointers apart, needs no
- * second look at its arguments. */
+/* The last plain call of an operation: a call that repeats it, apart from pointers and counts,
+ * needs no second look at its other arguments. */
 typedef struct hki_memo {
     hki_entry *entry; /* NULL: none */
     uint64_t built;

@@ -76,8 +76,8 @@ static uint8_t kind_of_small(const hki_plan *p, const hki_step *s)
 {
     if (!hki_slice_elems(p, s->slice)) return HKI_NOT_SMALL;
     if (s->kind == HKI_STEP_SEND) return HKI_SMALL_SEND;
-    if (s->kind == HKI_STEP_COPY && s->nto && !s->scale && p->srcs[s->src].buf != HKI_MSG)
-        return HKI_SMALL_SEND;
+    if (s->kind == HKI_STEP_COPY && !s->scale && p->srcs[s->src].buf != HKI_MSG)
+        return s->nto ? HKI_SMALL_SEND : HKI_SMALL_COPY;
     if (s->kind == HKI_STEP_REDUCE && !s->nto && s->nsrc > 1) return HKI_SMALL_REDUCE;
     return s->kind == HKI_STEP_RECV && !s->nto ? HKI_SMALL_RECV : HKI_NOT_SMALL;
 }
@@ -113,7 +113,7 @@ static bool is_encoded(const hki_plan *p, const hki_step *s)
 }
 
 /* Sets what depends on the lengths of blocks. Returns whether every operand is one piece. */
-static inline bool size_step(hki_program *g, uint32_t i)
+static bool size_step(hki_program *g, uint32_t i)
 {
     const hki_plan *p = g->plan;
     const hki_step *s = &p->steps[i];
@@ -126,11 +126,27 @@ static inline bool size_step(hki_program *g, uint32_t i)
         g->src_at[s->src + k] = start_of(g, src);
     }
     if (!single) return false;
-    y->elems = s->slice.n == 1 ? p->blocks[s->slice.buf].len[s->slice.first]
-                               : hki_slice_elems(p, s->slice);
+    y->elems = hki_slice_elems(p, s->slice);
     y->bytes = y->elems * g->elem_bytes;
     y->at = start_of(g, s->slice);
     return true;
+}
+
+/* The same for the usual step, whose operands are one block each. */
+static inline void size_block_step(hki_program *g, uint32_t i)
+{
+    const hki_plan *p = g->plan;
+    const hki_step *s = &p->steps[i];
+    const hki_blocks *t = &p->blocks[s->slice.buf];
+    const size_t elem_bytes = g->elem_bytes;
+    hki_ready *y = &g->steps[i];
+    y->counts = counts_told(g, s);
+    y->elems = t->len[s->slice.first];
+    y->bytes = y->elems * elem_bytes;
+    y->at = t->off[s->slice.first] * elem_bytes;
+    for (uint32_t k = s->src; k < s->src + s->nsrc; k++)
+        if (p->srcs[k].buf != HKI_MSG)
+            g->src_at[k] = p->blocks[p->srcs[k].buf].off[p->srcs[k].first] * elem_bytes;
 }
 
 static void place(hki_program *g, uint32_t i)
@@ -303,7 +319,10 @@ bool hki_program_resize(hki_program *g, hki_plan *p, size_t slot_bytes)
     if (same && p->blocks[HKI_TEMP].n) lay_out_temp(g, p);
     for (uint32_t i = 0; same && i < p->nsteps; i++) {
         const bool was_single = g->steps[i].elems;
-        same = size_step(g, i) == was_single;
+        if (was_single && p->steps[i].slice.n == 1)
+            size_block_step(g, i);
+        else
+            same = size_step(g, i) == was_single;
     }
     return same || hki_program_init(g, p, slot_bytes);
 }

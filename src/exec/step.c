@@ -231,6 +231,14 @@ static __attribute__((noinline)) hki_go small_send(hki_run *r, const hki_step *s
     return HKI_GO;
 }
 
+static inline hki_go small_copy(hki_run *r, const hki_step *s, const hki_ready *y)
+{
+    const hki_program *g = r->program;
+    move(r->base[s->slice.buf] + y->at, r->base[g->plan->srcs[s->src].buf] + g->src_at[s->src],
+         y->bytes);
+    return HKI_GO;
+}
+
 /* The payload of the message from peer, which is looked for up to `looks` times, or NULL. */
 static inline const void *look(hki_run *r, uint32_t peer, const hki_ready *y, uint32_t looks)
 {
@@ -336,6 +344,7 @@ hki_go hki_steps_fast_path(hki_run *r)
         const hki_go go = small == HKI_SMALL_SEND     ? small_send(r, s + i, y + i)
                           : small == HKI_SMALL_REDUCE ? small_reduce(r, s + i, y + i)
                           : small == HKI_SMALL_RECV   ? small_recv(r, s + i, y + i)
+                          : small == HKI_SMALL_COPY   ? small_copy(r, s + i, y + i)
                                                       : hki_step_try(r, s + i, 0);
         if (HKI_UNLIKELY(go != HKI_GO)) {
             r->step = r->steps_done = i;

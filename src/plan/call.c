@@ -25,12 +25,6 @@ bool hki_has_out(const hki_call *c) { return has(c, hki_ops[c->op].out); }
 
 uint32_t hki_own_block(const hki_call *c) { return hki_op_rooted(c->op) ? c->root : c->rank; }
 
-const size_t *hki_agreed_counts(const hki_call *c)
-{
-    if (hki_op_own_counts(c->op)) return NULL;
-    return hki_ops[c->op].in.counted ? c->in_counts : c->out_counts;
-}
-
 static uint32_t blocks(const hki_call *c, hki_side side)
 {
     if (side.is == HKI_VECTOR && c->parts) return c->parts;
@@ -40,7 +34,7 @@ uint32_t hki_in_blocks(const hki_call *c) { return blocks(c, hki_ops[c->op].in);
 uint32_t hki_out_blocks(const hki_call *c) { return blocks(c, hki_ops[c->op].out); }
 
 /* Bytes up to the end of the last of n blocks. */
-static size_t extent(const hki_call *c, uint32_t n, const size_t *counts, const size_t *displs)
+static inline size_t extent(const hki_call *c, uint32_t n, const size_t *counts, const size_t *displs)
 {
     size_t end = 0, packed = 0, bytes;
     for (uint32_t b = 0; b < n; b++) {
@@ -55,7 +49,7 @@ static size_t extent(const hki_call *c, uint32_t n, const size_t *counts, const 
                : bytes;
 }
 
-static size_t side_bytes(const hki_call *c, hki_side side, const size_t *counts,
+static inline size_t side_bytes(const hki_call *c, hki_side side, const size_t *counts,
                          const size_t *displs)
 {
     const size_t *const agreed = hki_agreed_counts(c);

@@ -138,7 +138,11 @@ bool hki_has_out(const hki_call *);
 /* In place, the side of one block is this block of the side that has all. */
 uint32_t hki_own_block(const hki_call *);
 /* The counts that all ranks give alike, or NULL. */
-const size_t *hki_agreed_counts(const hki_call *);
+static inline const size_t *hki_agreed_counts(const hki_call *c)
+{
+    if (hki_op_own_counts(c->op)) return NULL;
+    return hki_ops[c->op].in.counted ? c->in_counts : c->out_counts;
+}
 
 uint32_t hki_in_blocks(const hki_call *);
 uint32_t hki_out_blocks(const hki_call *);

@@ -57,6 +57,7 @@ bool hki_plan_resize(hki_plan *p, const hki_call *c)
     const hki_blocks *temp = &p->blocks[HKI_TEMP];
     for (uint32_t b = 0; b < temp->n; b++)
         temp->len[b] = p->blocks[p->origins[b].buf].len[p->origins[b].first];
+    if (!hki_op_has_counts(c->op)) return true; /* then all lengths follow from one count */
     for (const hki_step *s = p->steps; s < p->steps + p->nsteps; s++)
         for (uint32_t k = 0; k < s->nsrc; k++)
             if (!same_lengths(p, s->slice, p->srcs[s->src + k])) return false;

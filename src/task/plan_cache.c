@@ -47,7 +47,7 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
     e->key = *key;
     e->algo = algo;
     e->sizes = hki_choice_range(c, cache->where, cache->tuned);
-    e->built = ++cache->builds + cache->resizes;
+    e->built = e->first_built = ++cache->builds + cache->resizes;
     return HK_OK;
 }
 
@@ -76,10 +76,11 @@ bool hki_cache_resize(hki_cache *cache, hki_entry *e, const hki_call *c)
         (e->algo->parts && c->ranks > 1 && e->algo->parts(c) != e->plan.call.parts) ||
         !hki_plan_resizable(&e->plan, c))
         return false;
-    e->prepared = false;
-    if (!hki_plan_resize(&e->plan, c) ||
-        !hki_program_resize(&e->program, &e->plan,
-                            hki_message_bytes(c, cache->link, cache->slot_bytes))) {
+    if (e->plan.blocks[HKI_TEMP].n) e->prepared = false;
+    const size_t slot_bytes = c->layout && c->layout->hosts > 1
+                                  ? hki_message_bytes(c, cache->link, cache->slot_bytes)
+                                  : e->program.slot_bytes;
+    if (!hki_plan_resize(&e->plan, c) || !hki_program_resize(&e->program, &e->plan, slot_bytes)) {
         e->used = e->built = 0;
         return false;
     }

@@ -493,16 +493,21 @@ void hki_task_post(hki_tasks *tasks, hk_request *t)
     send_first(tasks, t);
 }
 
-/* Repeats the last run on that channel if the call is the same and its working memory has not
- * moved. Otherwise starts a new run. */
+/* Repeats the last run on that channel if its plan has the same steps and needs no other working
+ * memory. Otherwise starts a new run. */
 static inline void begin(hki_tasks *tasks, hk_request *t, hki_entry *e, const void *in, void *out,
                          size_t in_bytes, size_t out_bytes)
 {
     const hki_channel *ch = &tasks->channels[t->channel];
-    if (HKI_LIKELY(t->built == e->built && t->run.base[HKI_TEMP] == ch->temp.at &&
-                   t->run.lent[0] == ch->done.at)) {
+    const bool only_resized = t->built >= e->first_built && t->entry == e && t->run.fast_path &&
+                              e->program.fast_path && !e->program.temp_bytes;
+    if (HKI_LIKELY((t->built == e->built || only_resized) &&
+                   t->run.base[HKI_TEMP] == ch->temp.at && t->run.lent[0] == ch->done.at)) {
         t->in = in;
         t->out = out;
+        t->in_bytes = in_bytes;
+        t->out_bytes = out_bytes;
+        t->built = e->built;
         hki_run_restart(&t->run, in, out, t->fingerprint);
         lend(tasks, t);
         return;
