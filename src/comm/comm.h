@@ -201,6 +201,8 @@ bool hki_comm_in_flight(const hk_comm *);
 hk_status hki_request_collect(hk_request **);
 /* hk_wait_for: the request's status, or HK_WAIT_EXPIRED. */
 hk_status hki_request_wait(hk_request **, uint64_t give_up_us);
+/* Waits for the task of a blocking call, and returns its status. */
+hk_status hki_request_block(hk_request *);
 
 /* ---- issue.c and group.c; the lock is held */
 /* Where the open group of the calling thread is kept; NULL is kept there if it has none. */

@@ -114,7 +114,7 @@ hk_status hki_issue(hk_comm *comm, hk_request *t, hk_request **request)
         (t->done ? hki_progress_need_now : hki_progress_need)(comm->engine);
         return HK_OK;
     }
-    return hki_request_wait(&t, UINT64_MAX);
+    return hki_request_block(t);
 }
 
 /* Returns whether this rank has an unfinished call that a blocking call to itself could match. */

@@ -2,6 +2,10 @@
  * Waits until operations have finished, or until messages have left this process. */
 #include "comm/comm.h"
 
+#include "engine/spin.h"
+
+#define PING_PONG_BYTES 8192
+
 static bool flushed(void *arg) { return !hki_comm_unsent(arg); }
 
 /* Before a call that waited returns: what it sent has left for the kernel, as nobody may be in the
@@ -29,30 +33,37 @@ hk_status hki_request_collect(hk_request **request)
 
 static bool finished(void *arg) { return hki_task_over(arg); }
 
-static bool is_only_p2p(const hk_comm *comm)
-{
-    const hki_engine *e = comm->engine;
-    return comm->fast_path && e->unfinished == comm->tasks.p2p.open && !e->sleepers && !e->called &&
-           !comm->tasks.stats;
-}
-
 /* A message within a host arrives sooner than a general wait begins and ends. */
-static void spin(hk_comm *comm, const hk_request *t)
+static void await_message(hk_comm *comm, const hk_request *t, bool blocking)
 {
+    hki_engine *e = comm->engine;
     hki_tasks *tasks = &comm->tasks;
-    for (uint32_t k = 0; k < comm->engine->spins && !t->finished && !hki_stopped(tasks); k++)
+    if (!comm->fast_path || e->unfinished != tasks->p2p.open || e->sleepers || e->called ||
+        tasks->stats)
+        return;
+    hki_spin spin = hki_spin_begin(e, blocking && t->in_bytes + t->out_bytes <= PING_PONG_BYTES);
+    do
         hki_p2p_pump(tasks);
+    while (!t->finished && !hki_stopped(tasks) && hki_spin_again(e, &spin));
+    hki_spin_end(e, &spin);
     hki_comm_handle_fault(comm);
-    if (tasks->unfinished && hki_task_over(t)) hki_progress_need(comm->engine);
+    if (tasks->unfinished && hki_task_over(t)) hki_progress_need(e);
 }
 
-hk_status hki_request_wait(hk_request **request, uint64_t give_up_us)
+static hk_status wait_for(hk_request **request, uint64_t give_up_us, bool blocking)
 {
     hk_comm *comm = hki_comm_of_request(*request);
-    hki_progress_enter(comm->engine);
-    if (give_up_us == UINT64_MAX && is_only_p2p(comm)) spin(comm, *request);
+    if (give_up_us == UINT64_MAX && !finished(*request)) await_message(comm, *request, blocking);
     if (!finished(*request) && !hki_engine_wait(comm->engine, finished, *request, give_up_us))
         return HK_WAIT_EXPIRED;
     if (!flush(comm, *request, give_up_us)) return HK_WAIT_EXPIRED;
     return hki_request_collect(request);
 }
+
+hk_status hki_request_wait(hk_request **request, uint64_t give_up_us)
+{
+    hki_progress_enter((*request)->tasks->engine);
+    return wait_for(request, give_up_us, false);
+}
+
+hk_status hki_request_block(hk_request *t) { return wait_for(&t, UINT64_MAX, true); }

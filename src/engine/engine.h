@@ -111,6 +111,7 @@ typedef struct hki_engine {
     uint32_t calling;                   /* callbacks that run now */
     uint32_t spins;                     /* how often to look before letting others have the CPU */
     uint32_t yields;                    /* how often to let them have it on the fast path */
+    uint32_t failed_spins;              /* in a row, if oversubscribed: see spin.h */
     bool shares_memory;  /* the user has memory that peers can map: hk_mem_alloc, hk_mem_register */
     size_t cache_bytes;  /* of the last-level cache */
     uint32_t cache_cpus; /* that share it */

@@ -3,9 +3,10 @@
  * take longer than the message. Anything else is left to the general path. */
 #include "task/p2p.h"
 
-#include "os/os.h"
+#include "engine/spin.h"
 
 #define SCANNED_TASKS 4
+#define LOOKS 6 /* take about as long as one round of general progress */
 
 static hki_p2p_peer *eligible_peer(hki_tasks *tasks, uint32_t rank, size_t bytes)
 {
@@ -63,17 +64,16 @@ bool hki_p2p_try_send(hki_tasks *tasks, const hki_signature *call, const void *i
     return true;
 }
 
-/* Polls for as long as a message may take. */
-static bool await_message(const hki_engine *e, hki_p2p_peer *peer, hki_msg *m)
+static bool await_message(hki_engine *e, hki_p2p_peer *peer, hki_msg *m)
 {
-    hki_port *port = peer->port;
-    for (uint32_t k = 0; k < 4 * e->spins + e->yields; k++) {
-        if (k >= 4 * e->spins) hki_yield();
-        const hki_go go = port->ops->peek(port, peer->rank, m);
-        if (go != HKI_NOT_YET) return go == HKI_GO;
-        if (k % 4 == 3) hki_pause();
-    }
-    return false;
+    hki_spin spin = hki_spin_begin(e, true);
+    hki_go go = HKI_NOT_YET;
+    do {
+        for (int k = 0; k < LOOKS && go == HKI_NOT_YET; k++)
+            go = peer->port->ops->peek(peer->port, peer->rank, m);
+    } while (go == HKI_NOT_YET && hki_spin_again(e, &spin));
+    hki_spin_end(e, &spin);
+    return go == HKI_GO;
 }
 
 bool hki_p2p_try_recv(hki_tasks *tasks, const hki_signature *call, void *out)
