@@ -1,63 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The matching of sends and receives, in a simulated world whose transcripts are compared whole. */
-#include "sim/world.h"
+#include "sim/transcript.h"
 
-#include "base/wire.h"
-#include "test.h"
-
-enum { SLOT_BYTES = 64, TRANSCRIPT_BYTES = 1 << 16, SEEDS = 1000 };
-
-static hki_world world;
-
-static int start(void **state)
-{
-    const hki_sim_params params = {.ranks = 3,
-                                   .slots = 64,
-                                   .slot_bytes = SLOT_BYTES,
-                                   .delay_us = 1,
-                                   .transcript_bytes = TRANSCRIPT_BYTES};
-    return !hki_world_open(&world, &params);
-}
-
-static int end(void **state)
-{
-    hki_world_close(&world);
-    return 0;
-}
-
-/* ---- Calls of n f32 elements; time passes until they have gone as far as they can. */
-
-static const hki_world_call *sends(uint32_t rank, int to, int32_t tag, const float *in, size_t n)
-{
-    const hki_signature s = {.op = HKI_SEND, .dtype = HK_F32, .root = to, .tag = tag, .count = n};
-    const hki_world_call *c = hki_world_issue(&world, rank, s, in, NULL);
-    assert_non_null(c);
-    hki_world_run(&world, 100);
-    return c;
-}
-
-static const hki_world_call *receives(uint32_t rank, int from, int32_t tag, float *out, size_t n)
-{
-    const hki_signature s = {.op = HKI_RECV, .dtype = HK_F32, .root = from, .tag = tag, .count = n};
-    const hki_world_call *c = hki_world_issue(&world, rank, s, NULL, out);
-    assert_non_null(c);
-    hki_world_run(&world, 100);
-    return c;
-}
-
-static void clear(void)
-{
-    world.transcript_bytes = 0;
-    world.transcript[0] = 0;
-}
-
-/* The transcript since it was last cleared. */
-static void expect(const char *text)
-{
-    assert_string_equal(world.transcript, text);
-    clear();
-}
+enum { SEEDS = LIGHT ? 200 : 1000 };
 
 static void a_short_message_goes_with_its_announcement(void **state)
 {
@@ -66,9 +12,9 @@ static void a_short_message_goes_with_its_announcement(void **state)
     sends(0, 1, 7, in, 2);
     receives(1, 0, 7, out, 2);
     expect("0       send #1 f32[2] to rank 1 tag 7\n"
-           "0 -> 1  announce #1 tag 7 f32[2], 8 bytes with it\n"
+           "0 -> 1  eager #1 tag 7 f32[2], 8 bytes with it\n"
            "1       recv #1 f32[2] from rank 0 tag 7\n"
-           "1 -> 0  grant #1\n"
+           "1 -> 0  grant @1\n"
            "1       recv #1: HK_OK\n"
            "0       send #1: HK_OK\n");
     assert_memory_equal(in, out, sizeof in);
@@ -76,17 +22,18 @@ static void a_short_message_goes_with_its_announcement(void **state)
 
 static void a_long_message_waits_for_its_receive(void **state)
 {
-    const float in[25] = {[0] = 1, [24] = 2};
-    float out[25] = {0};
-    sends(0, 1, 0, in, 25);
-    receives(1, 0, 0, out, 25);
-    expect("0       send #1 f32[25] to rank 1\n"
-           "0 -> 1  announce #1 tag 0 f32[25]\n"
-           "1       recv #1 f32[25] from rank 0\n"
-           "1 -> 0  grant #1\n"
-           "0 -> 1  data #1, 40 bytes with it\n"
-           "0 -> 1  data #1, 40 bytes with it\n"
-           "0 -> 1  data #1, 20 bytes with it\n"
+    const float in[49] = {[0] = 1, [48] = 2};
+    float out[49] = {0};
+    sends(0, 1, 0, in, 49);
+    receives(1, 0, 0, out, 49);
+    expect("0       send #1 f32[49] to rank 1\n"
+           "0 -> 1  announce #1 tag 0 f32[49]\n"
+           "1       recv #1 f32[49] from rank 0\n"
+           "1 -> 0  grant @1\n"
+           "0 -> 1  data @1, 64 bytes\n"
+           "0 -> 1  data @1, 64 bytes\n"
+           "0 -> 1  data @1, 64 bytes\n"
+           "0 -> 1  data @1, 4 bytes\n"
            "0       send #1: HK_OK\n"
            "1       recv #1: HK_OK\n");
     assert_memory_equal(in, out, sizeof in);
@@ -99,11 +46,11 @@ static void a_receive_may_come_first(void **state)
     receives(1, 0, 0, out, 2);
     sends(0, 1, 0, in, 2);
     expect("1       recv #1 f32[2] from rank 0\n"
+           "1 -> 0  advance @1 tag 0 f32[2]\n"
            "0       send #1 f32[2] to rank 1\n"
-           "0 -> 1  announce #1 tag 0 f32[2], 8 bytes with it\n"
-           "1 -> 0  grant #1\n"
-           "1       recv #1: HK_OK\n"
-           "0       send #1: HK_OK\n");
+           "0 -> 1  eager #1 tag 0 f32[2], 8 bytes with it\n"
+           "0       send #1: HK_OK\n"
+           "1       recv #1: HK_OK\n");
     assert_memory_equal(in, out, sizeof in);
 }
 
@@ -118,13 +65,13 @@ static void a_receive_from_any_rank_takes_the_first_message(void **state)
     expect("1       recv #1 f32[1] from any rank\n"
            "1       recv #2 f32[1] from any rank\n"
            "2       send #1 f32[1] to rank 1\n"
-           "2 -> 1  announce #1 tag 0 f32[1], 4 bytes with it\n"
-           "1 -> 2  grant #1\n"
+           "2 -> 1  eager #1 tag 0 f32[1], 4 bytes with it\n"
+           "1 -> 2  grant @1\n"
            "1       recv #1: HK_OK\n"
            "2       send #1: HK_OK\n"
            "0       send #1 f32[1] to rank 1\n"
-           "0 -> 1  announce #1 tag 0 f32[1], 4 bytes with it\n"
-           "1 -> 0  grant #1\n"
+           "0 -> 1  eager #1 tag 0 f32[1], 4 bytes with it\n"
+           "1 -> 0  grant @1\n"
            "1       recv #2: HK_OK\n"
            "0       send #1: HK_OK\n");
     assert_memory_equal(in, out, sizeof in);
@@ -140,10 +87,11 @@ static void a_receive_from_a_silent_rank_holds_up_no_other(void **state)
     receives(1, 2, 0, &out[0], 1);
     receives(1, HK_ANY_SOURCE, 0, &out[1], 1);
     expect("0       send #1 f32[1] to rank 1\n"
-           "0 -> 1  announce #1 tag 0 f32[1], 4 bytes with it\n"
+           "0 -> 1  eager #1 tag 0 f32[1], 4 bytes with it\n"
            "1       recv #1 f32[1] from rank 2\n"
+           "1 -> 2  advance @1 tag 0 f32[1]\n"
            "1       recv #2 f32[1] from any rank\n"
-           "1 -> 0  grant #1\n"
+           "1 -> 0  grant @1\n"
            "1       recv #2: HK_OK\n"
            "0       send #1: HK_OK\n");
     assert_true(out[1] == in);
@@ -158,15 +106,15 @@ static void tags_may_be_received_in_any_order(void **state)
     receives(1, 0, 2, &out[1], 1);
     receives(1, 0, 1, &out[0], 1);
     expect("0       send #1 f32[1] to rank 1 tag 1\n"
-           "0 -> 1  announce #1 tag 1 f32[1], 4 bytes with it\n"
+           "0 -> 1  eager #1 tag 1 f32[1], 4 bytes with it\n"
            "0       send #2 f32[1] to rank 1 tag 2\n"
-           "0 -> 1  announce #2 tag 2 f32[1], 4 bytes with it\n"
+           "0 -> 1  eager #2 tag 2 f32[1], 4 bytes with it\n"
            "1       recv #1 f32[1] from rank 0 tag 2\n"
-           "1 -> 0  grant #2\n"
+           "1 -> 0  grant @2\n"
            "1       recv #1: HK_OK\n"
            "0       send #2: HK_OK\n"
            "1       recv #2 f32[1] from rank 0 tag 1\n"
-           "1 -> 0  grant #1\n"
+           "1 -> 0  grant @1\n"
            "1       recv #2: HK_OK\n"
            "0       send #1: HK_OK\n");
     assert_memory_equal(in, out, sizeof in);
@@ -181,15 +129,15 @@ static void messages_of_one_tag_keep_their_order(void **state)
     receives(1, 0, 0, &out[0], 1);
     receives(1, 0, 0, &out[1], 1);
     expect("0       send #1 f32[1] to rank 1\n"
-           "0 -> 1  announce #1 tag 0 f32[1], 4 bytes with it\n"
+           "0 -> 1  eager #1 tag 0 f32[1], 4 bytes with it\n"
            "0       send #2 f32[1] to rank 1\n"
-           "0 -> 1  announce #2 tag 0 f32[1], 4 bytes with it\n"
+           "0 -> 1  eager #2 tag 0 f32[1], 4 bytes with it\n"
            "1       recv #1 f32[1] from rank 0\n"
-           "1 -> 0  grant #1\n"
+           "1 -> 0  grant @1\n"
            "1       recv #1: HK_OK\n"
            "0       send #1: HK_OK\n"
            "1       recv #2 f32[1] from rank 0\n"
-           "1 -> 0  grant #2\n"
+           "1 -> 0  grant @2\n"
            "1       recv #2: HK_OK\n"
            "0       send #2: HK_OK\n");
     assert_memory_equal(in, out, sizeof in);
@@ -210,13 +158,14 @@ static void a_full_lane_delays_announcements(void **state)
     expect("0       send #17 f32[1] to rank 1 tag 16\n"
            "0       send #18 f32[1] to rank 1 tag 17\n"
            "1       recv #1 f32[1] from rank 0 tag 17\n"
-           "0 -> 1  announce #17 tag 16 f32[1], 4 bytes with it\n"
-           "0 -> 1  announce #18 tag 17 f32[1], 4 bytes with it\n"
-           "1 -> 0  grant #18\n"
+           "1 -> 0  advance @17 tag 17 f32[1]\n"
+           "0 -> 1  eager #17 tag 16 f32[1], 4 bytes with it\n"
+           "0 -> 1  eager #18 tag 17 f32[1], 4 bytes with it\n"
+           "1 -> 0  grant @18\n"
            "1       recv #1: HK_OK\n"
            "0       send #18: HK_OK\n"
            "1       recv #2 f32[1] from rank 0\n"
-           "1 -> 0  grant #1\n"
+           "1 -> 0  grant @1\n"
            "1       recv #2: HK_OK\n"
            "0       send #1: HK_OK\n");
     assert_true(out[0] == in[0] && out[1] == in[17]);
@@ -224,16 +173,18 @@ static void a_full_lane_delays_announcements(void **state)
 
 static void a_rank_may_send_to_itself(void **state)
 {
-    const float in[12] = {[0] = 14, [11] = 15};
-    float out[12] = {0};
-    sends(0, 0, 0, in, 12);
-    receives(0, 0, 0, out, 12);
-    expect("0       send #1 f32[12] to rank 0\n"
-           "0 -> 0  announce #1 tag 0 f32[12]\n"
-           "0       recv #2 f32[12] from rank 0\n"
-           "0 -> 0  grant #1\n"
-           "0 -> 0  data #1, 40 bytes with it\n"
-           "0 -> 0  data #1, 8 bytes with it\n"
+    const float in[49] = {[0] = 14, [48] = 15};
+    float out[49] = {0};
+    sends(0, 0, 0, in, 49);
+    receives(0, 0, 0, out, 49);
+    expect("0       send #1 f32[49] to rank 0\n"
+           "0 -> 0  announce #1 tag 0 f32[49]\n"
+           "0       recv #2 f32[49] from rank 0\n"
+           "0 -> 0  grant @1\n"
+           "0 -> 0  data @1, 64 bytes\n"
+           "0 -> 0  data @1, 64 bytes\n"
+           "0 -> 0  data @1, 64 bytes\n"
+           "0 -> 0  data @1, 4 bytes\n"
            "0       send #1: HK_OK\n"
            "0       recv #2: HK_OK\n");
     assert_memory_equal(in, out, sizeof in);
@@ -248,17 +199,17 @@ static void a_send_waits_for_a_receive_into_its_memory(void **state)
     receives(2, 1, 2, &out, 1);
     sends(0, 1, 1, &in[0], 1);
     expect("1       recv #1 f32[1] from rank 0 tag 1\n"
+           "1 -> 0  advance @1 tag 1 f32[1]\n"
            "1       send #2 f32[1] to rank 2 tag 2\n"
            "2       recv #1 f32[1] from rank 1 tag 2\n"
+           "2 -> 1  advance @1 tag 2 f32[1]\n"
            "0       send #1 f32[1] to rank 1 tag 1\n"
-           "0 -> 1  announce #1 tag 1 f32[1], 4 bytes with it\n"
-           "1 -> 0  grant #1\n"
-           "1 -> 2  announce #2 tag 2 f32[1], 4 bytes with it\n"
-           "1       recv #1: HK_OK\n"
+           "0 -> 1  eager #1 tag 1 f32[1], 4 bytes with it\n"
            "0       send #1: HK_OK\n"
-           "2 -> 1  grant #2\n"
-           "2       recv #1: HK_OK\n"
-           "1       send #2: HK_OK\n");
+           "1 -> 2  eager #2 tag 2 f32[1], 4 bytes with it\n"
+           "1       recv #1: HK_OK\n"
+           "1       send #2: HK_OK\n"
+           "2       recv #1: HK_OK\n");
     assert_true(out == in[0]);
 }
 
@@ -271,7 +222,7 @@ static void a_send_and_its_receive_must_agree(void **state)
     hki_world_run(&world, 50000);
     expect(
         "0       send #1 f32[3] to rank 1 tag 7\n"
-        "0 -> 1  announce #1 tag 7 f32[3], 12 bytes with it\n"
+        "0 -> 1  eager #1 tag 7 f32[3], 12 bytes with it\n"
         "1       recv #1 f32[2] from rank 0 tag 7\n"
         "1       broken: ranks called different operations: rank 1 (host sim, pid 1): "
         "recv #1 f32[2] from rank 0 tag 7; rank 0 (host sim, pid 0): send #1 f32[3] to rank 1 tag "
@@ -305,6 +256,7 @@ static void a_dead_rank_is_noticed(void **state)
     hki_sim_kill(world.sim, 0, 60000);
     hki_world_run(&world, 200000);
     expect("1       recv #1 f32[1] from rank 0\n"
+           "1 -> 0  advance @1 tag 0 f32[1]\n"
            "1       broken: rank 0 (host sim, pid 0) died; noticed by "
            "rank 1 in recv #1 f32[1] from rank 0\n"
            "1       recv #1: HK_PEER_LOST\n");
@@ -314,16 +266,17 @@ static void without_memory_an_announcement_stays_where_it_is(void **state)
 {
     const float in = 18;
     float out[2] = {0};
-    receives(1, 2, 0, &out[0], 1);
+    receives(1, 0, 1, &out[0], 1);
     hki_alloc_fail_at(3); /* after two for the call */
     sends(0, 1, 0, &in, 1);
     assert_int_equal(hki_sim_taken(world.sim, 0, 1), 0);
     receives(1, 0, 0, &out[1], 1);
-    expect("1       recv #1 f32[1] from rank 2\n"
+    expect("1       recv #1 f32[1] from rank 0 tag 1\n"
+           "1 -> 0  advance @1 tag 1 f32[1]\n"
            "0       send #1 f32[1] to rank 1\n"
-           "0 -> 1  announce #1 tag 0 f32[1], 4 bytes with it\n"
+           "0 -> 1  eager #1 tag 0 f32[1], 4 bytes with it\n"
            "1       recv #2 f32[1] from rank 0\n"
-           "1 -> 0  grant #1\n"
+           "1 -> 0  grant @1\n"
            "1       recv #2: HK_OK\n"
            "0       send #1: HK_OK\n");
     assert_true(out[1] == in);
@@ -348,93 +301,100 @@ static void a_backlog_times_out_only_when_it_stops(void **state)
     assert_int_equal(last->status, HK_TIMEOUT);
 }
 
-/* ---- What a false or broken rank may send */
-
-/* See docs/internals/protocol.md, section 4. */
-typedef struct forgery {
-    size_t bytes; /* with the head of 24 */
-    uint8_t kind, dtype;
-    uint32_t id;
-    uint64_t size; /* of the payload that it announces */
-    bool foreign;  /* of another communicator */
-} forgery;
-
-/* Rank 2 sends it to rank 0. */
-static void forge(forgery f)
-{
-    hki_port *p = world.rank[2].routes.port[HKI_P2P];
-    const uint32_t to = 0;
-    const uint64_t fingerprint = hki_mix(world.rank[2].routes.shape.uid, 0x703270);
-    const hki_outgoing o = {.peers = &to,
-                            .n = 1,
-                            .bytes = f.bytes,
-                            .fingerprint = fingerprint + f.foreign};
-    uint8_t message[SLOT_BYTES] = {f.kind, f.dtype};
-    void *at[2];
-    hki_places places = {.at = at};
-    atomic_store(&world.rank[2].bulletin.sends, 1u);
-    hki_put32(message + 4, f.id);
-    hki_put64(message + 16, f.size);
-    memset(message + 24, 0xff, sizeof message - 24);
-    assert_int_equal(p->ops->reserve(p, &o, &places), HKI_GO);
-    memcpy(at[0], message, f.bytes);
-    p->ops->commit(p, &o);
-    hki_world_run(&world, 100);
-}
-
-/* Rank 0 has received 160 of the 180 bytes of message 9, and its send #2 waits for rank 1. */
+/* Rank 0 has received 192 of the 212 bytes of rank 2's first message, and its send #2 waits for
+ * rank 1. p2p_test.c forges messages in other states. */
 static void a_false_message_breaks_the_communicator(void **state)
 {
-    enum { ANNOUNCE = 1, GRANT, DATA };
+    enum { ANNOUNCE = HKI_RECORD_ANNOUNCE, GRANT = HKI_RECORD_GRANT, EAGER = HKI_RECORD_EAGER };
     const forgery forgeries[] = {
-        {.kind = 0, .bytes = 24},
-        {.kind = 4, .bytes = 24},
-        {.kind = ANNOUNCE, .bytes = 8},
-        {.kind = ANNOUNCE, .bytes = 24 + 4, .size = 8},
-        {.kind = ANNOUNCE, .bytes = 24 + 12, .size = 8},
-        {.kind = ANNOUNCE, .bytes = 24 + 24, .size = 100},
-        {.kind = ANNOUNCE, .bytes = 24 + 40, .size = 40},
-        {.kind = ANNOUNCE, .bytes = 24 + 8, .size = 8, .dtype = 200},
-        {.kind = ANNOUNCE, .bytes = 24 + 8, .size = 8, .foreign = true},
-        {.kind = GRANT, .bytes = 24, .id = 1},
-        {.kind = GRANT, .bytes = 24, .id = 2},
-        {.kind = GRANT, .bytes = 24, .id = 3},
-        {.kind = DATA, .bytes = 24, .id = 9},
-        {.kind = DATA, .bytes = 24 + 4, .id = 1},
-        {.kind = DATA, .bytes = 24 + 24, .id = 9},
-        {.kind = DATA, .bytes = 24 + 40, .id = 9},
+        {.bytes = 0},
+        {.bytes = 16, .records = {{.kind = 0}}},
+        {.bytes = 16, .records = {{.kind = HKI_RECORD_CREDIT + 1}}},
+        {.bytes = 8, .records = {{.kind = ANNOUNCE}}},
+        {.bytes = 16 + 8, .records = {{.kind = ANNOUNCE, .bytes = 8}}},
+        {.bytes = 16, .records = {{.kind = ANNOUNCE, .bytes = 8, .dtype = 200}}},
+        {.bytes = 16 + 4, .records = {{.kind = EAGER, .bytes = 8}}},
+        {.bytes = 16 + 12, .records = {{.kind = EAGER, .bytes = 8}}},
+        {.bytes = 16 + 24, .records = {{.kind = EAGER, .bytes = 100}}},
+        {.bytes = 16, .records = {{.kind = EAGER, .bytes = (1 << 20) + 1}}},
+        {.bytes = 16 + 8, .records = {{.kind = EAGER, .bytes = 8, .dtype = 200}}},
+        {.bytes = 16 + 8, .records = {{.kind = EAGER, .bytes = 8}}, .foreign = 2},
+        {.bytes = 16 + 8, .records = {{.kind = HKI_RECORD_BUFFERED, .bytes = 8}}},
+        {.bytes = 16, .records = {{.kind = GRANT, .number = 1}}},
+        {.bytes = 16, .records = {{.kind = GRANT, .number = 2}}},
+        {.bytes = 16, .records = {{.kind = GRANT, .number = 3}}},
+        {.bytes = 0, .piece_of = 1},
+        {.bytes = 4, .piece_of = 2},
+        {.bytes = 24, .piece_of = 1},
+        {.bytes = 64, .piece_of = 1},
+        {.bytes = 20, .piece_of = 1, .foreign = 1},
     };
     for (unsigned i = 0; i < HKI_COUNT(forgeries); i++) {
-        const float in[12] = {0}, nothing[10] = {0};
-        float out[55] = {0};
+        const float in[12] = {0}, nothing[12] = {0};
+        float out[65] = {0};
         assert_int_equal(start(state), 0);
-        const hki_world_call *receive = receives(0, 2, 0, out, 45), *send = sends(0, 1, 0, in, 12);
-        forge((forgery){.kind = ANNOUNCE, .bytes = 24, .id = 9, .dtype = HK_F32, .size = 180});
-        for (int piece = 0; piece < 4; piece++)
-            forge((forgery){.kind = DATA, .bytes = 24 + 40, .id = 9});
+        const hki_world_call *receive = receives(0, 2, 0, out, 53), *send = sends(0, 1, 0, in, 12);
+        forge((forgery){.bytes = 16, .records = {{ANNOUNCE, HK_F32, .bytes = 212, .number = 9}}});
+        for (int piece = 0; piece < 3; piece++)
+            forge((forgery){.bytes = 64, .piece_of = 1});
         assert_false(receive->over);
         forge(forgeries[i]);
         if (receive->status != HK_CORRUPT || send->status != HK_CORRUPT)
             fail_msg("forgery %u was accepted:\n%s", i, world.transcript);
         assert_int_equal(world.rank[0].failure.report.culprit, 2);
-        assert_memory_equal(out + 45, nothing, sizeof nothing);
+        assert_memory_equal(out + 53, nothing, sizeof nothing);
         end(state);
     }
 }
 
 /* ---- Many calls in random order. HOCKET_TEST_SEED=N runs one history and prints it. */
 
-enum { CALLS = 80, TAGS = 3, MOST = 30 };
-static const size_t counts[TAGS] = {1, 6, MOST}; /* by tag: both ends must agree */
+enum { CALLS = 120, TAGS = 3, MOST = 4200 };
+/* With the announcement, eager in pieces, rendezvous, and long enough to be stored in place. */
+static const size_t sizes[] = {1, 6, 8, 9, 30, 48, 49, 100, 1100, MOST};
+static size_t counts[TAGS]; /* by tag: both ends must agree */
+static size_t eager_limit;
 
 /* The i-th call of a history. */
 typedef struct random_call {
     const hki_world_call *call;
     int match;        /* the call at the other end, or -1 */
+    int ended_at;     /* how many calls had been issued when it ended */
     float data[MOST]; /* sent or received: i, i + 1, i + 2, ... */
 } random_call;
 
 static bool is_send(const random_call *c) { return c->call->signature.op == HKI_SEND; }
+
+static random_call *history;
+static int issued;
+
+static void note_end(const hki_world_call *call)
+{
+    for (int i = 0; i < issued; i++)
+        if (history[i].call == call) history[i].ended_at = issued;
+}
+
+static bool may_be_buffered(const random_call *c)
+{
+    const hki_signature *s = &c->call->signature;
+    return is_send(c) && s->count * sizeof(float) <= eager_limit && s->root != (int)c->call->rank;
+}
+
+/* Chooses the sizes and the eager limit. Some histories begin with little credit left. */
+static void choose_protocols(hki_prng *chance)
+{
+    static const size_t limits[] = {0, 0, 0, 32, 400, 1 << 20};
+    for (int tag = 0; tag < TAGS; tag++)
+        counts[tag] = sizes[hki_prng_below(chance, HKI_COUNT(sizes))];
+    eager_limit = limits[hki_prng_below(chance, HKI_COUNT(limits))];
+    hki_world_set_eager_limit(&world, eager_limit);
+    if (!eager_limit || hki_prng_below(chance, 2)) return;
+    for (uint32_t from = 0; from < world.ranks; from++)
+        for (uint32_t to = 0; to < world.ranks; to++) {
+            peer_state(from, to)->credit_used = HKI_CREDIT_BYTES - hki_prng_below(chance, 1000);
+            peer_state(to, from)->credit_due = HKI_CREDIT_BATCH - 1 - hki_prng_below(chance, 500);
+        }
+}
 
 static void issue(random_call *c, int i, hki_prng *chance)
 {
@@ -446,11 +406,12 @@ static void issue(random_call *c, int i, hki_prng *chance)
                        .tag = (int32_t)hki_prng_below(chance, TAGS)};
     s.count = counts[s.tag];
     if (!sends && hki_prng_below(chance, 3) == 0) s.root = HK_ANY_SOURCE;
-    for (int k = 0; k < MOST; k++)
+    for (size_t k = 0; k < s.count; k++)
         c->data[k] = sends ? (float)(i + k) : -1;
     c->match = -1;
     c->call = hki_world_issue(&world, rank, s, c->data, c->data);
     assert_non_null(c->call);
+    issued = i + 1;
 }
 
 /* dies: rank 0 does, at some time. */
@@ -459,13 +420,20 @@ static void play(random_call *calls, uint64_t seed, bool dies)
     hki_prng chance = {hki_mix(seed, 1)};
     const hki_sim_params params = {.ranks = 2 + (uint32_t)hki_prng_below(&chance, 4),
                                    .slots = 2 + (uint32_t)hki_prng_below(&chance, 30),
-                                   .slot_bytes = SLOT_BYTES,
+                                   .slot_bytes = SLOT_BYTES << hki_prng_below(&chance, 7),
                                    .seed = seed,
                                    .delay_us = hki_prng_below(&chance, 10),
                                    .jitter_us = hki_prng_below(&chance, 100),
                                    .hesitate = 2 * (uint32_t)hki_prng_below(&chance, 4),
+                                   .lends = hki_prng_below(&chance, 2),
                                    .transcript_bytes = TRANSCRIPT_BYTES};
     assert_true(hki_world_open(&world, &params));
+    for (uint32_t r = 0; r < world.ranks; r++)
+        world.rank[r].engine.shares_memory = params.lends;
+    choose_protocols(&chance);
+    history = calls;
+    issued = 0;
+    world.over = note_end;
     if (dies) hki_sim_kill(world.sim, 0, hki_prng_below(&chance, 2000));
     for (int i = 0; i < CALLS; i++) {
         issue(&calls[i], i, &chance);
@@ -499,8 +467,13 @@ static const char *find_matches(random_call *calls)
             return "a receive got a wrong message";
         s->match = i;
     }
-    for (int i = 0; i < CALLS; i++)
-        if (calls[i].call->over != (calls[i].match >= 0)) return "a message is lost";
+    for (int i = 0; i < CALLS; i++) {
+        const random_call *c = &calls[i];
+        if (c->match >= 0 && !c->call->over) return "a send does not end";
+        if (may_be_buffered(c) || !c->call->over) continue;
+        if (c->match < 0) return "a message is lost";
+        if (c->ended_at <= c->match) return "a send has ended before its receive was posted";
+    }
     return NULL;
 }
 

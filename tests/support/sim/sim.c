@@ -338,8 +338,8 @@ static bool store_expected(sim_port *p, uint32_t peer, const hki_outgoing *o, ui
         memcpy(e->place, payload_of(p, o), o->bytes + ahead);
         *a = (struct read_ahead){o->lent, e->place, o->bytes + ahead, number};
     }
-    *a = (struct read_ahead){a->from + o->bytes, a->place + o->bytes, a->bytes - o->bytes,
-                             number + 1};
+    *a = (struct read_ahead){a->from ? a->from + o->bytes : NULL, a->place + o->bytes,
+                             a->bytes - o->bytes, number + 1};
     return true;
 }
 
@@ -395,7 +395,7 @@ static uint64_t commit(hki_port *port, const hki_outgoing *o)
         payload_of(p, o)[k->corrupt_byte % o->bytes] ^= 0x10;
     for (uint32_t i = 0; s->listen && i < o->n; i++)
         s->listen(s->listen_arg, &(hki_sim_message){p->channel, port->rank, o->peers[i],
-                                                    payload_of(p, o), o->bytes});
+                                                    payload_of(p, o), o->bytes, o->fingerprint});
     if (readers) {
         p->slot_readers[p->slot] = readers;
         p->slot = (p->slot + 1) % s->params.slots;

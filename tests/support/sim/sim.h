@@ -91,6 +91,7 @@ typedef struct hki_sim_message {
     uint32_t channel, from, to;
     const void *payload;
     size_t bytes;
+    uint64_t fingerprint;
 } hki_sim_message;
 typedef void (*hki_sim_listener)(void *arg, const hki_sim_message *);
 void hki_sim_listen(hki_sim *, hki_sim_listener, void *arg);

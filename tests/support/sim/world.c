@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "sim/world.h"
 
-#include "base/wire.h"
+#include "task/p2p.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -35,33 +35,69 @@ static void say(hki_world *w, const char *format, ...)
     va_end(args);
 }
 
-/* Of sends and receives, the messages of docs/internals/protocol.md, section 4. */
-static void sent(void *arg, const hki_sim_message *message)
+static void say_envelope(hki_world *w, const hki_record *r)
+{
+    const hk_dtype dtype = (hk_dtype)r->dtype;
+    say(w, " tag %d %s[%llu]", r->tag, hk_dtype_name(dtype),
+        (unsigned long long)(r->bytes / hki_max(1, hk_dtype_size(dtype))));
+}
+
+/* Returns whether the record is an announcement, which only payload can follow. */
+static bool say_record(hki_world *w, const hki_record *r)
+{
+    switch (r->kind) {
+    case HKI_RECORD_ANNOUNCE:
+        say(w, "announce #%u", r->number);
+        break;
+    case HKI_RECORD_EAGER:
+        say(w, "eager #%u", r->number);
+        break;
+    case HKI_RECORD_BUFFERED:
+        say(w, "buffered #%u", r->number);
+        break;
+    case HKI_RECORD_ADVANCE:
+        say(w, "advance @%u", r->number);
+        say_envelope(w, r);
+        return false;
+    case HKI_RECORD_GRANT:
+        say(w, "grant @%u", r->number);
+        return false;
+    case HKI_RECORD_CREDIT:
+        say(w, "credit %llu", (unsigned long long)r->bytes);
+        return false;
+    default:
+        say(w, "kind %u", r->kind);
+        return false;
+    }
+    say_envelope(w, r);
+    return true;
+}
+
+static void say_records(hki_world *w, const uint8_t *data, size_t bytes)
+{
+    size_t at = 0;
+    for (bool last = false; !last && at + HKI_RECORD_BYTES <= bytes; at += HKI_RECORD_BYTES) {
+        const hki_record r = hki_record_get(data + at);
+        if (at) say(w, " + ");
+        last = say_record(w, &r);
+    }
+    if (at < bytes) say(w, ", %zu bytes with it", bytes - at);
+    say(w, "\n");
+}
+
+/* Decodes the point-to-point messages of task/p2p.h. */
+static void sent(void *arg, const hki_sim_message *m)
 {
     hki_world *w = arg;
-    const uint8_t *m = message->payload;
+    const uint64_t label = m->fingerprint ^ w->rank[m->from].tasks.p2p.fingerprint;
     if (!w->transcript_room) return;
-    say(w, "%u -> %u  ", message->from, message->to);
-    if (message->channel != HKI_P2P || message->bytes < 24) {
-        say(w, "%zu bytes\n", message->bytes);
-        return;
-    }
-    const uint32_t id = hki_get32(m + 4);
-    const size_t with_it = message->bytes - 24;
-    if (m[0] == 1) {
-        const hk_dtype dtype = (hk_dtype)m[1];
-        const size_t elem = hki_max(1, hk_dtype_size(dtype));
-        say(w, "announce #%u tag %d %s[%llu]", id, (int)hki_get32(m + 8), hk_dtype_name(dtype),
-            (unsigned long long)(hki_get64(m + 16) / elem));
-    } else if (m[0] == 2) {
-        say(w, "grant #%u", id);
-    } else if (m[0] == 3) {
-        say(w, "data #%u", id);
-    } else {
-        say(w, "kind %u #%u", m[0], id);
-    }
-    if (with_it) say(w, ", %zu bytes with it", with_it);
-    say(w, "\n");
+    say(w, "%u -> %u  ", m->from, m->to);
+    if (m->channel == HKI_P2P && !label)
+        say_records(w, m->payload, m->bytes);
+    else if (m->channel == HKI_P2P && label & 1 && label <= UINT32_MAX)
+        say(w, "data @%u, %zu bytes\n", (uint32_t)label >> 1, m->bytes);
+    else
+        say(w, "%zu bytes\n", m->bytes);
 }
 
 /* ---- What the others publish: within a host read in their memory, between hosts as they tell it
@@ -254,6 +290,12 @@ bool hki_world_spread(hki_world *w, const uint32_t *host)
     return w->layout;
 }
 
+void hki_world_set_eager_limit(hki_world *w, size_t bytes)
+{
+    for (uint32_t r = 0; r < w->ranks; r++)
+        w->rank[r].tasks.p2p.eager_limit = bytes;
+}
+
 void hki_world_cut(hki_world *w, uint64_t island)
 {
     HKI_ASSERT(!w->island);
@@ -309,6 +351,7 @@ static uint64_t act(void *arg, uint64_t now_us)
         before = k->engine.progress;
         if (!tasks->broken) hki_task_pump(tasks);
         if (tasks->p2p.open && !hki_stopped(tasks)) hki_p2p_pump(tasks);
+        if ((tasks->p2p.eager_limit || k->leaving) && !hki_stopped(tasks)) hki_p2p_drain(tasks);
         if (hki_sim_killed(k->world->sim, k->routes.shape.rank)) return HKI_SIM_NEVER;
         if (tasks->fault.status) hki_failure_handle(&k->failure, tasks, BEGIN_US + now_us);
         if ((tasks->unfinished || k->leaving) && now_us >= k->next_check_us) check(k, now_us);

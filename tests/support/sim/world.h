@@ -5,11 +5,13 @@
  * with `world->sim`. One seed is one history, whose transcript reads like the protocol:
  *
  *     0       send #1 f32[2] to rank 1 tag 7
- *     0 -> 1  announce #1 tag 7 f32[2], 8 bytes with it
+ *     0 -> 1  eager #1 tag 7 f32[2], 8 bytes with it
  *     1       recv #1 f32[2] from rank 0 tag 7
- *     1 -> 0  grant #1
+ *     1 -> 0  grant @1
  *     1       recv #1: ok
- *     0       send #1: ok */
+ *     0       send #1: ok
+ *
+ * #n is a rank's n-th send or receive, and @n the ordinal of an announcement between two ranks. */
 #ifndef HKI_WORLD_H
 #define HKI_WORLD_H
 
@@ -78,6 +80,8 @@ void hki_world_close(hki_world *);
 /* As long as nothing has been called: each rank is on the host of that number. Before, all are on
  * one. false without memory. */
 bool hki_world_spread(hki_world *, const uint32_t *host);
+/* Sets HOCKET_EAGER_LIMIT on all ranks, before their first call. */
+void hki_world_set_eager_limit(hki_world *, size_t bytes);
 /* Cuts the network between those hosts, one bit for each of their ranks, and the others; once. */
 void hki_world_cut(hki_world *, uint64_t island);
 
