@@ -66,6 +66,8 @@ foreach(f ${FUZZ_SOURCES})
     set_property(SOURCE ${f} PROPERTY COMPILE_DEFINITIONS LLVMFuzzerTestOneInput=fuzz_${stem})
   endif()
 endforeach()
+# tools/ has headers with the same paths as some that this target needs, and would come first.
+set_property(SOURCE ${PROJECT_SOURCE_DIR}/fuzz/p2p.c PROPERTY INCLUDE_DIRECTORIES ${TEST_INCLUDES})
 target_sources(corpus_test PRIVATE ${FUZZ_SOURCES})
 target_compile_definitions(corpus_test PRIVATE "FUZZ_TARGETS=${FUZZ_TARGETS}")
 target_link_libraries(corpus_test PRIVATE fuzzed_tools)
