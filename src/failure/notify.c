@@ -291,6 +291,7 @@ static bool is_void(hki_tasks *tasks, const hki_fault *fault, uint64_t now_us)
 {
     const hki_routes *routes = tasks->routes;
     if (fault->status != HK_MISMATCH && fault->status != HK_CORRUPT) return false;
+    if (fault->their_seq) return false; /* a valid announcement, which may outlive its sender */
     if (fault->culprit >= routes->shape.ranks || !hki_routes_local(routes, fault->culprit))
         return false;
     return routes->local->ops->gone(routes->local, fault->culprit, now_us) == HK_PEER_LEFT;

@@ -317,6 +317,12 @@ static int outlived_mistake(int rank, int ranks, int out)
     return status == HK_PEER_LEFT ? FINE : FAILED;
 }
 
+static void a_mismatch_is_reported_after_the_sender_has_left(void **state)
+{
+    receives_wrongly = true;
+    run_and_outlive_rank_0(outlived_mistake, "They differ in count");
+}
+
 static void an_unreceived_message_is_reported_at_destroy(void **state)
 {
     receives_wrongly = false;
@@ -482,6 +488,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(unread_credit_loses_no_message),
         cmocka_unit_test(a_killed_receiver_fails_the_sender),
         cmocka_unit_test(a_mismatch_is_reported_on_all_ranks),
+        cmocka_unit_test(a_mismatch_is_reported_after_the_sender_has_left),
         cmocka_unit_test(an_unreceived_message_is_reported_at_destroy),
         cmocka_unit_test(sends_to_an_idle_rank_block_none_to_another),
         cmocka_unit_test(unmatched_sends_stall_no_barrier),
