@@ -195,6 +195,9 @@ static uint8_t choose_protocol(hki_tasks *tasks, hki_p2p_peer *peer, const hk_re
 static bool announce(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
 {
     hki_transfer *x = &t->transfer;
+    /* Ordinals in use must stay distinct, so they get at most 2^30 ahead of an unmatched send. */
+    const uint32_t lapped = hki_next_ordinal(peer->announced) ^ (HKI_ORDINAL_MASK / 2 + 1);
+    if (hki_tree_find(tasks->p2p.announced, hki_ordinal_key(peer->rank, lapped))) return false;
     const uint8_t kind = choose_protocol(tasks, peer, t);
     if (hki_stopped(tasks)) return false;
     const bool granted = kind == HKI_RECORD_BUFFERED || is_granted(peer, t);

@@ -398,6 +398,24 @@ static void ordinals_wrap_around(void **state)
         }
 }
 
+/* If the ordinals went full circle, a grant for a later send would move the old one's payload. The
+ * test skips the messages in between. */
+static void ordinals_do_not_lap_an_unmatched_send(void **state)
+{
+    const uint32_t half = HKI_ORDINAL_MASK / 2 + 1;
+    const hki_world_call *old = sends(0, 1, 1, in, LONG);
+    sends(0, 1, 9, in, 0);
+    receives(1, 0, 9, out, 0);
+    peer_state(0, 1)->announced = peer_state(1, 0)->arrived = half;
+    const hki_world_call *later = sends(0, 1, 2, in + LONG, LONG);
+    receives(1, 0, 2, out + LONG, LONG);
+    assert_int_equal(peer_state(0, 1)->announced, half);
+    receives(1, 0, 1, out, LONG);
+    assert_done(old);
+    assert_done(later);
+    assert_received(2 * (size_t)LONG);
+}
+
 /* A second grant for the same send would be HK_CORRUPT. */
 static void without_memory_earlier_records_are_handled_once(void **state)
 {
@@ -517,6 +535,7 @@ int main(int argc, char **argv)
         BUFFERED(unread_credit_does_not_delay_destroy),
         cmocka_unit_test(every_protocol_reports_a_mismatch),
         cmocka_unit_test(ordinals_wrap_around),
+        UNBUFFERED(ordinals_do_not_lap_an_unmatched_send),
         UNBUFFERED(without_memory_earlier_records_are_handled_once),
         cmocka_unit_test(forged_records_break_the_communicator),
         cmocka_unit_test(a_sender_that_exceeds_its_credit_breaks_the_communicator),
