@@ -51,6 +51,7 @@ class Killed:
         one_computes = self.task.pop("one_computes") and self.task["act"] != "meet"
         self.task["computes"] = computes if one_computes else -1
         self.delay = r.uniform(0, 0.1)
+        self.eager_limit = r.choice([0, 65536])  # with it, the sends of pass_on are buffered
         self.doing = ""  # what the victim did when it happened
 
     @classmethod
@@ -68,6 +69,7 @@ class Killed:
             "HOCKET_JOB": f"faults-{os.getppid()}-{self.name}",
             **self.timeouts,
             "HOCKET_TRANSPORT": "tcp" if self.joined == "TCP" else "auto",
+            "HOCKET_EAGER_LIMIT": self.eager_limit,
             "GLOO_SOCKET_IFNAME": "lo",
             "OMP_NUM_THREADS": 1,
             "OMPI_ALLOW_RUN_AS_ROOT": 1,

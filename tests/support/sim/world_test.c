@@ -355,7 +355,8 @@ static void differ(world_part *p)
 
 static void make_message(world_step *s, uint32_t number)
 {
-    static const size_t counts[] = {1, 6, 30, 700};
+    /* With the announcement, eager in pieces, rendezvous, and long enough to be stored in place. */
+    static const size_t counts[] = {1, 6, 30, 700, 1100, 4200};
     s->is_message = true;
     s->call = (hki_call){.root = below(h.ranks), .count = counts[below(HKI_COUNT(counts))]};
     s->to = (s->call.root + 1 + below(h.ranks - 1)) % h.ranks;
@@ -494,6 +495,8 @@ static void open_history(uint64_t seed, trouble t, size_t transcript_bytes)
     for (uint32_t r = 0; r < h.ranks; r++)
         host[r] = r < hosts ? r : below(hosts);
     assert_true(hki_world_spread(&world, host));
+    static const size_t eager_limits[] = {0, 0, 128, 8192};
+    hki_world_set_eager_limit(&world, eager_limits[below(HKI_COUNT(eager_limits))]);
     world.over = over;
     world.timed = true;
     for (uint32_t r = 0; r < h.ranks; r++) {
