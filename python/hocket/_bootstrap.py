@@ -27,6 +27,7 @@ def config(
     determinism: str | None,
     wire: str | None = None,
     heartbeat_timeout: float | None = None,
+    eager_limit: int | None = None,
 ) -> Config:
     """hk_config; times in seconds, None: the default."""
 
@@ -36,6 +37,8 @@ def config(
     def us(s: float | None) -> int:
         return 0 if s is None else max(int(min(s * 1e6, 2**64 - 1)), 1)
 
+    if eager_limit is not None and not 0 <= eager_limit < 2**63:
+        raise _errors.Invalid(f"eager_limit is {eager_limit}: use 0 to 1048576 bytes")
     return Config(
         ctypes.sizeof(Config),
         us(timeout),
@@ -46,6 +49,7 @@ def config(
         text(determinism),
         text(wire),
         us(math.inf if heartbeat_timeout == 0 else heartbeat_timeout),
+        eager_limit or 0,
     )
 
 
@@ -164,6 +168,7 @@ def init(
     determinism: str | None = None,
     wire: str | None = None,
     heartbeat_timeout: float | None = None,
+    eager_limit: int | None = None,
 ) -> Comm:
     """Meets the other ranks and returns when all are there.
 
@@ -174,10 +179,18 @@ def init(
 
     ``timeout``: seconds, the limit of each operation (default 300); ``init_timeout``: of the
     rendezvous (30); ``heartbeat_timeout``: after which a silent rank fails its peers (0: off).
+    ``eager_limit``: bytes up to which a send completes once it is buffered; all ranks must agree.
     The others: hk_config in hocket.h. Raises BootFailed, naming who is missing; Invalid.
     """
     settings = config(
-        timeout, init_timeout, transport, algorithm, determinism, wire, heartbeat_timeout
+        timeout,
+        init_timeout,
+        transport,
+        algorithm,
+        determinism,
+        wire,
+        heartbeat_timeout,
+        eager_limit,
     )
     if rank is None and ranks is None and store is None:
         lib = library()

@@ -36,6 +36,7 @@ class Config(ctypes.Structure):
         ("determinism", c_char_p),
         ("wire", c_char_p),
         ("heartbeat_timeout_us", c_uint64),
+        ("eager_limit", c_size_t),
     ]
 
 
