@@ -33,7 +33,7 @@ def core_latency(args: Namespace) -> float:
 
 
 def interleave_at_stable_latency(
-    names: Collection[str], run: Callable[[str], Result], args: Namespace, tries: int = MAX_TRIES
+    names: Collection[str], run: Callable[[str], Result], args: Namespace
 ) -> dict[str, list[Result]]:
     """Repeats a run if the core-to-core latency is not that of the start of its round."""
     latency, round_latency, runs = core_latency(args), 0.0, 0
@@ -43,7 +43,7 @@ def interleave_at_stable_latency(
         if runs % len(names) == 0:
             round_latency = latency
         runs += 1
-        for _ in range(tries):
+        for _ in range(MAX_TRIES):
             result = run(name)
             seen = [round_latency, latency, latency := core_latency(args)]
             if max(seen) <= MAX_LATENCY_CHANGE * min(seen):

@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Times and checks the call patterns of applications: patterns [PATTERN BYTES]...
+ * Times and checks the call patterns of applications: patterns [--latency] [PATTERN BYTES]...
  *
  * Like timing.c, it is built against hocket or MPI (docs/benchmarks.md#call-patterns). For each
- * case, rank 0 prints the pattern, the bytes and the mean time of a step in microseconds. A wrong
- * result ends the program with exit code 1. All ranks must be on one host. */
+ * case, rank 0 prints the pattern, the bytes and the mean time of a step in microseconds, then the
+ * core-to-core latency before and after the batch (1 without --latency). A wrong result ends
+ * the program with exit code 1. All ranks must be on one host. */
 #include <unistd.h>
 
+#include "core_latency.h"
 #include "pattern_calls.h"
 #include "plain_socket.h"
 
@@ -291,12 +293,14 @@ static void check(int bytes)
 
 /* Returns the mean time of a step, without busy work. Checks the last timed step, and then steps
  * with new inputs, which expose stale data. */
-static double measure(int bytes)
+static double measure(int bytes, double latency_us[2])
 {
     count = bytes / (int)(pattern->bf16 ? sizeof(uint16_t) : sizeof *in);
     renew_buffers();
+    latency_us[0] = core_latency_us();
     const int steps = calibrate();
     const double us = pattern->step == straggler ? beyond_delay_us(steps) : batch_us(steps) / steps;
+    latency_us[1] = core_latency_us();
     check(bytes);
     for (int i = 0; i < CHECKED_STEPS; i++) {
         renew_buffers();
@@ -315,19 +319,24 @@ static const call_pattern *find_pattern(const char *name)
 
 int main(int argc, char **argv)
 {
-    require(argc % 2, "usage: patterns [PATTERN BYTES]...");
+    const bool probes = argc > 1 && !strcmp(argv[1], "--latency");
+    require((argc - probes) % 2, "usage: patterns [--latency] [PATTERN BYTES]...");
     init();
+    if (probes) core_latency_open();
     require(ranks >= 2 && ranks <= MAX_RANKS, "the patterns need 2 to 256 ranks");
     const size_t capacity = (size_t)(ranks > MAX_REQUESTS ? ranks : MAX_REQUESTS) * MAX_BYTES;
     in = allocate(capacity, false);
     out = allocate(capacity, false);
-    for (int i = 1; i < argc; i += 2) {
+    for (int i = 1 + probes; i < argc; i += 2) {
         const long bytes = strtol(argv[i + 1], NULL, 10);
         pattern = find_pattern(argv[i]);
         require(pattern, "unknown pattern");
         require(bytes >= MIN_BYTES && bytes <= MAX_BYTES, "sizes range from 8 B to 1 MiB");
-        const double us = measure((int)bytes);
-        if (rank == 0) printf("result %s %ld %.4f\n", pattern->name, bytes, us);
+        double latency_us[2];
+        const double us = measure((int)bytes, latency_us);
+        if (rank == 0)
+            printf("result %s %ld %.4f %.4f %.4f\n", pattern->name, bytes, us, latency_us[0],
+                   latency_us[1]);
     }
     max_of_ranks(0); /* every rank has passed its checks */
     return finalize();

@@ -11,8 +11,8 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from statistics import geometric_mean, median
 
-from bounds import interleave_at_stable_latency
 from common import Speedup, cpu, number, output, size_text, speedup, table, tally
+from latency_match import Case, Sample, collect
 from programs import launch_commands
 
 PATTERNS = """all_reduce changing_sizes bf16 straggler one_request eight_requests broadcast
@@ -28,8 +28,7 @@ BASELINES = {  # the plain-socket version of each send/receive pattern
 # No strict aliasing: the buffers hold f32 or bf16. The rest vectorizes MPI's bf16 operation.
 CFLAGS = ["-O3", "-march=native", "-fno-strict-aliasing"]
 
-Case = tuple[str, int]  # pattern and bytes
-Run = dict[Case, float]  # microseconds in one round
+Run = dict[Case, Sample]  # one round
 Samples = dict[str, list[float]]  # microseconds by library and round
 Results = dict[str, dict[int, Samples]]  # by pattern and bytes
 
@@ -47,7 +46,7 @@ def launch(command: list[str], cases: list[Case]) -> Run:
     words = [word for case in cases for word in case]
     text = output(["timeout", 600, *command, *words]) if cases else ""
     rows = (line.split()[1:] for line in text.splitlines() if line.startswith("result "))
-    return {(name, int(size)): float(us) for name, size, us in rows}
+    return {(name, int(size)): Sample(*map(float, rest)) for name, size, *rest in rows}
 
 
 def launch_hocket(command: list[str], cases: list[Case]) -> Run:
@@ -68,37 +67,38 @@ def launch_sockets(command: list[str], cases: list[Case]) -> Run:
 def outclassed(times: Run, all_mpis: Collection[Run]) -> Run:
     """Returns the cases of one MPI that are slow to measure and cannot be the fastest."""
     return {
-        case: us
-        for case, us in times.items()
-        if us > SLOW_US and us > OUTCLASSED_FACTOR * min(other[case] for other in all_mpis)
+        case: sample
+        for case, sample in times.items()
+        if sample.us > max(SLOW_US, OUTCLASSED_FACTOR * min(other[case].us for other in all_mpis))
     }
 
 
-def measure(args: Namespace) -> Results:
+def measure(args: Namespace) -> tuple[Results, str]:
+    """Returns the times, and a sentence on the core-to-core latency."""
     commands = launch_commands(Path(__file__).with_name("patterns.c"), CFLAGS, [], args)
-    names = [*commands, SOCKET] if args.tcp and args.n == 2 else [*commands]
-    cases = cases_of(args.pattern)
+    # Oversubscribed, scheduling outweighs the latency.
+    probes = args.rounds > 1 and args.n <= len(os.sched_getaffinity(0))
+    commands = {name: [*words, *["--latency"] * probes] for name, words in commands.items()}
+    cases = dict.fromkeys(commands, cases_of(args.pattern))
+    if args.tcp and args.n == 2:
+        cases[SOCKET] = [case for case in cases["hocket"] if case[0] in BASELINES]
     first_runs: dict[str, Run] = {}  # of the MPIs
 
-    def run(name: str) -> Run:
+    def run(name: str, wanted: list[Case]) -> Run:
         if name == SOCKET:  # under hocket's launcher, which binds the ranks
-            return launch_sockets(commands["hocket"], cases)
+            return launch_sockets(commands["hocket"], wanted)
         if name in ("hocket", args.base, *args.settings):
-            return launch_hocket(commands[name], cases)
+            return launch_hocket(commands[name], wanted)
         kept = outclassed(first_runs.get(name, {}), first_runs.values())
-        times = kept | launch(commands[name], [case for case in cases if case not in kept])
+        times = kept | launch(commands[name], [case for case in wanted if case not in kept])
         first_runs.setdefault(name, times)
         return times
 
     print("bench: call patterns", file=sys.stderr)
-    # Runs take seconds, so retry once at most. Oversubscribed, scheduling outweighs the latency.
-    tries = 2 if args.n <= len(os.sched_getaffinity(0)) else 1
-    rounds = interleave_at_stable_latency(names, run, args, tries)
-
-    def samples(case: Case) -> Samples:
-        return {name: [us[case] for us in runs] for name, runs in rounds.items() if case in runs[0]}
-
-    return {name: {size: samples((name, size)) for size in sizes_of(name)} for name in args.pattern}
+    times, latency_us = collect(cases, run, args.rounds, args.latency)
+    results = {name: {size: times[name, size] for size in sizes_of(name)} for name in args.pattern}
+    note = f"A cache line's round trip between the two CPUs took {1000 * latency_us:.0f} ns.\n"
+    return results, note if probes else ""
 
 
 def versus_best(samples: Samples) -> Speedup:
@@ -155,13 +155,14 @@ def socket_table(results: Results) -> str:
 
 def run_patterns(args: Namespace) -> None:
     """Prints the tables, and writes patterns.txt and patterns.json."""
-    results = measure(args)
+    results, latency_note = measure(args)
     libraries = [name for name in results[args.pattern[0]][SIZES[0]] if name != SOCKET]
     compare = len(libraries) > 1 and not args.settings
     tables = [
         "" if args.brief and compare else times_table(results, libraries, compare, args),
         speedup_table(results, libraries, args) if compare else "",
         socket_table(results),
+        latency_note,
     ]
     report = "\n".join(filter(None, tables))
     print(report)
