@@ -141,7 +141,8 @@ static void reduce(const hki_run *r, const hki_step *s, uint8_t *mine, size_t el
     }
     uint32_t n = 0;
     dst[n++] = mine;
-    for (uint32_t k = 0; k < places->n && n < HKI_FOLD_MAX_DST; k++)
+    const bool copies = places->n && hki_copy_skips_fetch(bytes);
+    for (uint32_t k = 0; !copies && k < places->n && n < HKI_FOLD_MAX_DST; k++)
         dst[n++] = places->at[k];
     hki_fold_by(g->fold, dst, n, r->sources, s->nsrc, elems, &g->plan->call.red, s->scale);
     for (uint32_t k = n - 1; k < places->n; k++)

@@ -7,6 +7,7 @@
 #include <stdatomic.h>
 #include <string.h>
 #if defined(__x86_64__)
+#include <cpuid.h>
 #include <xmmintrin.h>
 #endif
 
@@ -14,6 +15,8 @@ extern const hki_few_fn hki_few[HK_DTYPES][HKI_ROPS];
 extern const hki_isa hki_isa_ref; /* fills every entry that another lacks */
 
 static const hki_isa *_Atomic chosen; /* NULL until first use */
+#define STRING_COPY_BYTES 1024
+static _Atomic size_t string_copy_from = SIZE_MAX;
 
 static const hki_isa *best(const char *force)
 {
@@ -26,10 +29,27 @@ static const hki_isa *best(const char *force)
     return found;
 }
 
+/* On Zen 5, `rep movsb` writes whole cache lines without first fetching them from the core that
+ * has read them. Earlier AMD CPUs run it very slowly at some alignments. Sanitizers cannot see it. */
+static bool has_fast_string_copy(void)
+{
+#if defined(__x86_64__) && !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)
+    unsigned a, b, c, d;
+    __builtin_cpu_init();
+    return __builtin_cpu_is("amd") && __get_cpuid(1, &a, &b, &c, &d) &&
+           (a >> 8 & 0xf) + (a >> 20 & 0xff) >= 0x1a;
+#else
+    return false;
+#endif
+}
+
 const char *hki_kern_init(const char *force)
 {
     const hki_isa *const isa = best(force);
     if (!isa) return NULL;
+    const bool strings = isa != &hki_isa_ref && has_fast_string_copy();
+    atomic_store_explicit(&string_copy_from, strings ? STRING_COPY_BYTES : SIZE_MAX,
+                          memory_order_relaxed);
     atomic_store_explicit(&chosen, isa, memory_order_release);
     return isa->name;
 }
@@ -126,8 +146,19 @@ void hki_convert(hki_convert_fn plain, hki_convert_fn vectors, void *to, const v
     if (HKI_UNLIKELY(differs)) fp_set(fp);
 }
 
+bool hki_copy_skips_fetch(size_t bytes)
+{
+    return bytes >= atomic_load_explicit(&string_copy_from, memory_order_relaxed);
+}
+
 void hki_copy(void *dst, const void *src, size_t bytes)
 {
+#if defined(__x86_64__)
+    if (hki_copy_skips_fetch(bytes)) {
+        __asm__ volatile("rep movsb" : "+D"(dst), "+S"(src), "+c"(bytes) : : "memory");
+        return;
+    }
+#endif
     const hki_copy_fn fn = current()->copy;
     (fn ? fn : hki_isa_ref.copy)(dst, src, bytes);
 }

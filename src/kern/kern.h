@@ -95,6 +95,15 @@ void hki_fold_by(hki_folder, void *const *dst, unsigned ndst, const void *const 
 void hki_fold(hk_dtype dtype, void *const *dst, unsigned ndst, const void *const *src,
               unsigned nsrc, size_t count, const hki_reduction *r, bool apply_scaling);
 void hki_copy(void *dst, const void *src, size_t bytes);
+static inline void hki_copy_any(void *dst, const void *src, size_t bytes)
+{
+    if (bytes <= HKI_LINE)
+        hki_copy_small(dst, src, bytes);
+    else
+        hki_copy(dst, src, bytes);
+}
+/* Returns whether such a copy overwrites cache lines without fetching them, unlike a fold. */
+bool hki_copy_skips_fetch(size_t bytes);
 
 /* The same for destinations that nobody reads soon: their old lines are not fetched and their new
  * ones push nothing out of the caches. Slower than the plain forms unless they are larger than the

@@ -54,7 +54,7 @@ bool hki_p2p_try_send(hki_tasks *tasks, const hki_signature *call, const void *i
     if (port->ops->reserve(port, &o, &places) != HKI_GO) return false;
     hki_record_put(at[0], (hki_record){HKI_RECORD_BUFFERED, call->dtype, bytes,
                                        tasks->p2p.next_id + 1, call->tag});
-    hki_copy_small((uint8_t *)at[0] + HKI_RECORD_BYTES, in, bytes);
+    hki_copy_any((uint8_t *)at[0] + HKI_RECORD_BYTES, in, bytes);
     port->ops->commit(port, &o);
     peer->announced = hki_next_ordinal(peer->announced);
     peer->advance.kind = 0;
@@ -89,7 +89,7 @@ bool hki_p2p_try_recv(hki_tasks *tasks, const hki_signature *call, void *out)
     if (r.kind != HKI_RECORD_BUFFERED || r.bytes != bytes || r.dtype != call->dtype ||
         r.tag != call->tag)
         return false;
-    hki_copy_small(out, (const uint8_t *)m.data + HKI_RECORD_BYTES, bytes);
+    hki_copy_any(out, (const uint8_t *)m.data + HKI_RECORD_BYTES, bytes);
     peer->port->ops->release(peer->port, peer->rank);
     peer->arrived = hki_next_ordinal(peer->arrived);
     peer->credit_due += hki_p2p_cost(bytes);

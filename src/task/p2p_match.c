@@ -48,7 +48,7 @@ void hki_p2p_match(hk_request *r, hki_p2p_peer *peer, const hki_record *a, uint3
     if (!hki_record_fits(a, r)) return refuse(tasks, HK_MISMATCH, r, peer->rank, a);
     if (r->source) *r->source = (int)peer->rank;
     hki_tree_remove(&p2p->receives, &r->match_node);
-    hki_copy_small(r->out, payload, n);
+    hki_copy_any(r->out, payload, n);
     r->transfer = (hki_transfer){.moved = n, .ordinal = ordinal, .kind = a->kind};
     if (n < r->out_bytes)
         hki_tree_insert(&p2p->granted, &r->match_node, hki_ordinal_key(r->peer, ordinal), r->order,
@@ -103,7 +103,7 @@ bool hki_p2p_store(hki_p2p *p2p, hki_p2p_peer *peer, const hki_record *a, const 
     u->from = peer->rank;
     u->ordinal = hki_next_ordinal(peer->arrived);
     u->filled = n;
-    hki_copy_small(u->payload, payload, n);
+    hki_copy_any(u->payload, payload, n);
     if (a->kind != HKI_RECORD_ANNOUNCE) peer->stored += hki_p2p_cost(a->bytes);
     if (n < eager_bytes(a)) peer->filling = u;
     hki_tree_insert(&p2p->waiting, &u->node, hki_tag_key(a->tag, u->from), ++p2p->arrivals, 0);

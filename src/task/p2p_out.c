@@ -94,7 +94,7 @@ static bool put_records(hki_tasks *tasks, hki_p2p_peer *peer, answers a, const h
     uint8_t *to = write_answers(peer, a, at[0]);
     if (t) {
         hki_record_put(to, hki_record_of(t, t->transfer.kind, t->id));
-        hki_copy_small(to + HKI_RECORD_BYTES, t->in, n);
+        hki_copy_any(to + HKI_RECORD_BYTES, t->in, n);
     }
     const uint32_t credits = !t && !a.grants && !a.advance ? peer->credits_last + 1 : 0;
     commit(tasks, peer, &o);

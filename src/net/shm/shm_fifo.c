@@ -106,7 +106,7 @@ static inline void send_one(shm_port *p, uint32_t peer, const void *payload, siz
     const uint32_t seq = ++q->sent;
     hki_shm_cell *c = &q->out[seq % HKI_SHM_CELLS];
     uint8_t *to = beside(c, q->overflow_out, seq, bytes);
-    hki_copy_small(to, payload, bytes);
+    hki_copy_any(to, payload, bytes);
     publish_beside(p, q, seq, bytes, fingerprint);
 }
 
