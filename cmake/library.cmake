@@ -13,6 +13,8 @@ set_source_files_properties(${KERN_SOURCES} PROPERTIES COMPILE_OPTIONS "${vector
 if(CMAKE_SYSTEM_PROCESSOR MATCHES "x86_64|AMD64")
   set_source_files_properties(${PROJECT_SOURCE_DIR}/src/kern/isa_avx2.c
                               PROPERTIES COMPILE_OPTIONS "${vectorize};-mavx2;-mf16c")
+  set_source_files_properties(${PROJECT_SOURCE_DIR}/src/kern/isa_avx512.c
+                              PROPERTIES COMPILE_OPTIONS "${vectorize};-mavx512f;-mavx512bw")
 endif()
 
 find_package(Threads REQUIRED)

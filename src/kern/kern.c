@@ -69,6 +69,12 @@ static inline const hki_isa *current(void)
     return HKI_LIKELY(isa != NULL) ? isa : first_use();
 }
 
+static inline const hki_isa *base(void)
+{
+    const hki_isa *const isa = current();
+    return isa->base ? isa->base : isa;
+}
+
 const char *hki_kern_isa(void) { return current()->name; }
 
 /* Round to nearest, subnormals kept, exceptions masked: the state a thread starts with. */
@@ -111,7 +117,8 @@ bool hki_fold_supported(hk_dtype dtype, const hki_reduction *r)
 hki_folder hki_fold_find(hk_dtype dtype, const hki_reduction *r)
 {
     HKI_ASSERT(hki_fold_supported(dtype, r));
-    const hki_fold_fn fn = current()->fold[dtype][r->op];
+    const hki_fold_fn own = current()->fold[dtype][r->op];
+    const hki_fold_fn fn = own ? own : base()->fold[dtype][r->op];
     const bool floats = hki_dtype_is_float(dtype),
                averages = !floats && r->scaling == HKI_SCALE_AVG;
     return (hki_folder){fn ? fn : hki_isa_ref.fold[dtype][r->op],
@@ -142,7 +149,7 @@ void hki_convert(hki_convert_fn plain, hki_convert_fn vectors, void *to, const v
     const __auto_type fp = fp_get();
     const bool differs = fp_differs(fp);
     if (HKI_UNLIKELY(differs)) fp_set(FP_DEFAULT);
-    (current()->converts ? vectors : plain)(to, from, count);
+    (base()->converts ? vectors : plain)(to, from, count);
     if (HKI_UNLIKELY(differs)) fp_set(fp);
 }
 
@@ -159,7 +166,7 @@ void hki_copy(void *dst, const void *src, size_t bytes)
         return;
     }
 #endif
-    const hki_copy_fn fn = current()->copy;
+    const hki_copy_fn fn = base()->copy;
     (fn ? fn : hki_isa_ref.copy)(dst, src, bytes);
 }
 
@@ -173,11 +180,11 @@ static void drain(void)
 
 static hki_copy_fn streaming(void)
 {
-    const hki_isa *isa = current();
+    const hki_isa *isa = base();
     return isa->stream ? isa->stream : isa->copy ? isa->copy : hki_isa_ref.copy;
 }
 
-bool hki_copy_streams(void) { return current()->stream; }
+bool hki_copy_streams(void) { return base()->stream; }
 
 void hki_copy_streaming(void *dst, const void *src, size_t bytes)
 {

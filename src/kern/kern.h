@@ -47,6 +47,7 @@ typedef struct hki_isa {
     hki_copy_fn copy;                      /* NULL: the reference's */
     hki_copy_fn stream; /* a copy that leaves no line of dst in the caches; NULL: copy */
     bool converts;      /* hki_convert takes the form for this instruction set */
+    const struct hki_isa *base; /* if not NULL, it has the copies, conversions and missing folds */
 } hki_isa;
 
 /* Every registered instruction set, NULL-terminated (generated at build time). */
