@@ -169,7 +169,7 @@ static void append_callers(hki_writer *out, const char *who, const hki_signature
 static void left_text(const hki_failure_detail *c, uint32_t culprit, hki_peer *const *peers,
                       uint32_t ranks, hki_writer *out)
 {
-    char us[200], them[200], call[112] = "no operation";
+    char us[200], them[200], call[112] = "a message that was sent but never received";
     const uint32_t staying = group_text(c, HKI_SET_MINE, c->reporter, peers, ranks, us);
     const bool one = group_text(c, HKI_SET_THEIRS, culprit, peers, ranks, them) <= 1;
     if (c->seq) hki_signature_text(&c->mine, c->seq, call, sizeof call);

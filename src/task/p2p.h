@@ -37,6 +37,7 @@ enum {
 /* The most that a receiver stores for one sender's unmatched payloads, as hki_p2p_cost counts. */
 #define HKI_CREDIT_BYTES ((size_t)4 << 20)
 #define HKI_CREDIT_BATCH (HKI_CREDIT_BYTES / 4)
+#define HKI_MESSAGE_OVERHEAD 272 /* an hki_unexpected, and what the allocator adds to align it */
 
 typedef struct hki_record {
     uint8_t kind, dtype;
@@ -69,7 +70,7 @@ typedef struct hki_p2p_peer {
     hki_task_queue announcements, data;
     uint32_t announced; /* the ordinal of the last announcement to it */
     hki_record advance; /* its grant for the next one; kind 0: none */
-    size_t credit_used;
+    size_t credit_used, eager_credit; /* the latter: its part for sends that wait for a grant */
     uint32_t credits_last; /* how many of the last messages to it held only credit */
     hki_trial *trials;     /* of copy protocols; NULL before the first large send */
     /* As a receiver. */
@@ -198,8 +199,7 @@ static inline uint32_t hki_p2p_size_class(size_t bytes)
 /* Returns the credit that an eager message takes: the memory that stores it if it is unexpected. */
 static inline size_t hki_p2p_cost(size_t bytes)
 {
-    _Static_assert(sizeof(hki_unexpected) == 128, "the protocol states this size");
-    return sizeof(hki_unexpected) + ((size_t)1 << hki_p2p_size_class(bytes));
+    return HKI_MESSAGE_OVERHEAD + ((size_t)1 << hki_p2p_size_class(bytes));
 }
 
 /* Returns whether sends of this size to the peer, and from it, may complete before their match. */

@@ -78,7 +78,7 @@ static hki_unexpected *allocate(hki_p2p *p2p, size_t bytes)
 {
     hki_unexpected **list = &p2p->free[hki_p2p_size_class(bytes)];
     hki_unexpected *u = *list;
-    if (!u) return hki_alloc_unset(hki_p2p_cost(bytes));
+    if (!u) return hki_alloc_unset(sizeof *u + ((size_t)1 << hki_p2p_size_class(bytes)));
     *list = u->next;
     p2p->free_bytes -= hki_p2p_cost(bytes);
     return u;

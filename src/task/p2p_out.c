@@ -194,9 +194,9 @@ static uint8_t choose_protocol(hki_tasks *tasks, hki_p2p_peer *peer, const hk_re
         const bool fits = bytes + HKI_RECORD_BYTES <= per_peer;
         return fits && is_small && (piggybacks || bytes < POLL_FIRST_BYTES) ? HKI_RECORD_EAGER : 0;
     }
-    return is_small && peer->credit_used + hki_p2p_cost(bytes) <= EAGER_CREDIT_BYTES
-               ? HKI_RECORD_EAGER
-               : HKI_RECORD_ANNOUNCE;
+    const bool eager = is_small && peer->eager_credit + hki_p2p_cost(bytes) <= EAGER_CREDIT_BYTES &&
+                       peer->credit_used + hki_p2p_cost(bytes) <= HKI_CREDIT_BYTES;
+    return eager ? HKI_RECORD_EAGER : HKI_RECORD_ANNOUNCE;
 }
 
 /* Returns false if there is no room. */
@@ -226,8 +226,9 @@ static bool announce(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
     }
     peer->announced = x->ordinal;
     peer->advance.kind = 0;
-    if (kind == HKI_RECORD_BUFFERED || (kind == HKI_RECORD_EAGER && !granted))
-        peer->credit_used += hki_p2p_cost(t->in_bytes);
+    const bool unsolicited = kind == HKI_RECORD_EAGER && !granted;
+    if (unsolicited) peer->eager_credit += hki_p2p_cost(t->in_bytes);
+    if (unsolicited || kind == HKI_RECORD_BUFFERED) peer->credit_used += hki_p2p_cost(t->in_bytes);
     t->p2p = granted ? HKI_P2P_MOVING : HKI_P2P_ANNOUNCED;
     if (!granted)
         hki_tree_insert(&tasks->p2p.announced, &t->match_node, hki_ordinal_key(t->peer, x->ordinal),
@@ -275,6 +276,7 @@ static void grant(hki_p2p *p2p, hki_p2p_peer *peer, hk_request *t)
     hki_tree_remove(&p2p->announced, &t->match_node);
     t->p2p = HKI_P2P_MOVING;
     if (t->transfer.kind == HKI_RECORD_ANNOUNCE) return hki_queue_push(&peer->data, t);
+    peer->eager_credit -= hki_p2p_cost(t->in_bytes);
     peer->credit_used -= hki_min(peer->credit_used, hki_p2p_cost(t->in_bytes));
     if (t != peer->announcements.head) hki_p2p_finish(t, peer);
 }

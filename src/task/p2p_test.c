@@ -270,8 +270,9 @@ static void a_buffered_send_needs_no_grant(void **state)
            "1       recv #2 f32[30] from rank 0 tag 7\n"
            "0       send #2 f32[30] to rank 1 tag 7\n"
            "0 -> 1  buffered #2 tag 7 f32[30]\n"
-           "0 -> 1  data @2, 64 bytes\n"
-           "0 -> 1  data @2, 56 bytes\n"
+           "0 -> 1  data @2, 48 bytes\n"
+           "0 -> 1  data @2, 48 bytes\n"
+           "0 -> 1  data @2, 24 bytes\n"
            "0       send #2: HK_OK\n"
            "1       recv #2: HK_OK\n");
     assert_received(SHORT + PIECES);

@@ -23,7 +23,7 @@ static int end(void **state)
     return 0;
 }
 
-/* The pinned plan of an all_reduce. */
+/* The pinned plan of an all_reduce. Its tag keeps it from being resized for another count. */
 static hki_entry *get(size_t count)
 {
     const hki_call call = {.op = HKI_ALL_REDUCE,
@@ -33,7 +33,7 @@ static hki_entry *get(size_t count)
                            .red = {.op = HKI_SUM, .commutes = true}};
     char error[160];
     hk_status status;
-    hki_entry *e = hki_cache_get(&cache, &call, 0, 0, &status, error);
+    hki_entry *e = hki_cache_get(&cache, &call, 0, (int)count, &status, error);
     assert_non_null(e);
     assert_int_equal(status, HK_OK);
     assert_int_equal(e->plan.call.count, count);

@@ -157,7 +157,7 @@ static int run_ahead(int rank, int ranks, int out)
     }
     const long grown_kib = memory_kib("VmHWM:") - before_kib;
     say(out, "%ld KiB", grown_kib);
-    const long most_kib = (long)(rank ? 2 * HKI_CREDIT_BYTES : HKI_CREDIT_BYTES / 4) / 1024;
+    const long most_kib = (long)(rank ? HKI_CREDIT_BYTES * 17 / 16 : HKI_CREDIT_BYTES / 4) / 1024;
     return !LIGHT && grown_kib > most_kib ? FAILED : destroy(comm, out);
 }
 
