@@ -55,7 +55,9 @@ def collect(
                 samples[name][case].append(sample)
         order.append(order.pop(0))
         if number == rounds:
-            seen = sorted(s.latency_after_us for its in samples.values() for f in its.values() for s in f)
+            seen = sorted(
+                s.latency_after_us for its in samples.values() for f in its.values() for s in f
+            )
             reference_us = seen[int(QUANTILES[latency] * len(seen))]
 
     times: dict[Case, dict[str, list[float]]] = {}

@@ -224,6 +224,5 @@ void hki_engine_wait_idle(hki_engine *, bool (*done)(void *));
 bool hki_progress_start(hki_engine *);
 /* Before the engine is freed, without the lock. */
 void hki_progress_stop(hki_engine *);
-uint64_t hki_progress_cpu_ns(const hki_engine *); /* CPU time of the thread so far */
 
 #endif

@@ -43,6 +43,11 @@ static void end_batch(hki_handover *h)
     h->returns = 0;
 }
 
+uint64_t hki_progress_cpu_ns(const hki_engine *e)
+{
+    return e->thread.started ? hki_cpu_ns_of(e->thread.id) : 0;
+}
+
 /* Returns how long the caller was away, less the time in which the thread may have preempted it. */
 static uint64_t away_us(const hki_engine *e)
 {

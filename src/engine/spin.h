@@ -3,7 +3,8 @@
  * A short wait for one local peer, which keeps the engine's lock and precedes a general wait.
  *
  * An oversubscribed rank normally yields at once. But while its peer runs on another CPU, a message
- * takes less than a context switch. So it spins if that has just paid, and otherwise now and then. */
+ * takes less than a context switch. So it spins if that has just paid, and otherwise now and then.
+ */
 #ifndef HKI_ENGINE_SPIN_H
 #define HKI_ENGINE_SPIN_H
 

@@ -102,8 +102,3 @@ void hki_progress_stop(hki_engine *e)
     pthread_join(e->thread.id, NULL);
     e->thread.started = false;
 }
-
-uint64_t hki_progress_cpu_ns(const hki_engine *e)
-{
-    return e->thread.started ? hki_cpu_ns_of(e->thread.id) : 0;
-}

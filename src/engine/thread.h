@@ -50,6 +50,7 @@ void hki_progress_need_now(struct hki_engine *);
 void hki_progress_poke(struct hki_engine *);
 /* For the thread: returns whether the caller that left unfinished work is still expected back. */
 bool hki_progress_caller_returns(struct hki_engine *);
+uint64_t hki_progress_cpu_ns(const struct hki_engine *); /* CPU time of the thread so far */
 /* Has the progress thread nothing to do? arg: the engine. */
 bool hki_progress_relieved(void *arg);
 

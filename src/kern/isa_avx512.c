@@ -15,9 +15,10 @@ typedef struct __attribute__((aligned(2), may_alias)) bf16_elem {
     uint16_t half[bf16_step];
 } bf16_elem;
 /* Elements of even and of odd index, which need no shuffle to widen. */
-typedef struct bf16_acc {
+typedef struct vector_pair {
     __m512 even, odd;
-} bf16_acc;
+} vector_pair;
+#define bf16_acc vector_pair
 
 static inline bf16_acc bf16_factor(const hki_reduction *r, bool scale)
 {
@@ -37,8 +38,9 @@ static inline __m512i rounded(__m512 v)
 {
     const __m512i bits = _mm512_castps_si512(v);
     const __m512i odd = _mm512_and_si512(_mm512_srli_epi32(bits, 16), _mm512_set1_epi32(1));
-    return _mm512_mask_add_epi32(_mm512_set1_epi32(HKI_QNAN32), _mm512_cmp_ps_mask(v, v, _CMP_ORD_Q),
-                                 bits, _mm512_add_epi32(odd, _mm512_set1_epi32(0x7fff)));
+    return _mm512_mask_add_epi32(_mm512_set1_epi32(HKI_QNAN32),
+                                 _mm512_cmp_ps_mask(v, v, _CMP_ORD_Q), bits,
+                                 _mm512_add_epi32(odd, _mm512_set1_epi32(0x7fff)));
 }
 
 static inline void bf16_put(bf16_elem *p, bf16_acc v, bf16_acc m)

@@ -19,32 +19,8 @@
 #ifndef HKI_P2P_H
 #define HKI_P2P_H
 
+#include "task/p2p_record.h"
 #include "task/task.h"
-
-#include <endian.h>
-
-enum {
-    HKI_RECORD_ANNOUNCE = 1, /* payload follows the grant */
-    HKI_RECORD_GRANT,
-    HKI_RECORD_EAGER,    /* payload follows at once */
-    HKI_RECORD_BUFFERED, /* likewise, and no grant is wanted */
-    HKI_RECORD_ADVANCE,  /* grants the announcement of this ordinal if it has this envelope */
-    HKI_RECORD_CREDIT    /* returns the credit of buffered messages */
-};
-
-#define HKI_RECORD_BYTES ((size_t)16)
-#define HKI_ORDINAL_MASK 0x7fffffffU
-/* The most that a receiver stores for one sender's unmatched payloads, as hki_p2p_cost counts. */
-#define HKI_CREDIT_BYTES ((size_t)4 << 20)
-#define HKI_CREDIT_BATCH (HKI_CREDIT_BYTES / 4)
-#define HKI_MESSAGE_OVERHEAD 272 /* an hki_unexpected, and what the allocator adds to align it */
-
-typedef struct hki_record {
-    uint8_t kind, dtype;
-    uint64_t bytes;
-    uint32_t number; /* of an announcement the send's id, for reports; otherwise an ordinal */
-    int32_t tag;
-} hki_record;
 
 /* An announcement that no receive has matched. Its eager payload follows it in memory. */
 typedef struct hki_unexpected {
@@ -68,11 +44,11 @@ typedef struct hki_p2p_peer {
     uint64_t open; /* unfinished tasks with it */
     /* As a sender. Separate queues keep grants from waiting behind data. */
     hki_task_queue announcements, data;
-    uint32_t announced; /* the ordinal of the last announcement to it */
-    hki_record advance; /* its grant for the next one; kind 0: none */
+    uint32_t announced;               /* the ordinal of the last announcement to it */
+    hki_record advance;               /* its grant for the next one; kind 0: none */
     size_t credit_used, eager_credit; /* the latter: its part for sends that wait for a grant */
-    uint32_t credits_last; /* how many of the last messages to it held only credit */
-    hki_trial *trials;     /* of copy protocols; NULL before the first large send */
+    uint32_t credits_last;            /* how many of the last messages to it held only credit */
+    hki_trial *trials;                /* of copy protocols; NULL before the first large send */
     /* As a receiver. */
     hki_task_queue grants;
     uint32_t arrived;        /* the ordinal of the last announcement from it */
@@ -110,13 +86,18 @@ hk_request *hki_p2p_receiver(const hki_p2p *, uint32_t from, int32_t tag);
 /* Matches a receive with an announcement, and copies the n bytes of payload that have arrived. */
 void hki_p2p_match(hk_request *, hki_p2p_peer *, const hki_record *, uint32_t ordinal,
                    const uint8_t *payload, size_t n);
-/* Stores the peer's next announcement, which has no receiver. Returns false without memory. */
-bool hki_p2p_store(hki_p2p *, hki_p2p_peer *, const hki_record *, const uint8_t *payload, size_t n);
 /* Matches the unexpected messages of a tag that now have a receiver. */
 void hki_p2p_match_waiting(hki_tasks *, int32_t tag);
+
+/* ---- p2p_unexpected.c */
+/* Stores the peer's next announcement, which has no receiver. Returns false without memory. */
+bool hki_p2p_store(hki_p2p *, hki_p2p_peer *, const hki_record *, const uint8_t *payload, size_t n);
+void hki_p2p_recycle(hki_p2p *, hki_unexpected *);
 void hki_p2p_free_unexpected(hki_p2p *);
 
-/* ---- send_recv.c */
+/* ---- p2p_queue.c */
+/* Clears a task whose events are recorded, or lets it wait for a task that uses its buffer. */
+void hki_p2p_start_or_block(hk_request *);
 void hki_p2p_connect(const hki_tasks *, hki_p2p_peer *, uint32_t rank);
 
 static inline hki_p2p_peer *hki_p2p_peer_of(const hki_tasks *tasks, uint32_t rank)
@@ -151,26 +132,6 @@ static inline void hki_p2p_finish(hk_request *t, hki_p2p_peer *peer)
     hki_task_finish(t, HK_OK);
 }
 
-static inline void hki_record_put(uint8_t *to, hki_record r)
-{
-    const uint64_t first = htole64(r.kind | (uint64_t)r.dtype << 8 | r.bytes << 16);
-    const uint64_t second = htole64(r.number | (uint64_t)(uint32_t)r.tag << 32);
-    memcpy(to, &first, sizeof first);
-    memcpy(to + sizeof first, &second, sizeof second);
-}
-
-static inline hki_record hki_record_get(const uint8_t *from)
-{
-    uint64_t first;
-    uint64_t second;
-    memcpy(&first, from, sizeof first);
-    memcpy(&second, from + sizeof first, sizeof second);
-    first = le64toh(first);
-    second = le64toh(second);
-    return (hki_record){(uint8_t)first, (uint8_t)(first >> 8), first >> 16, (uint32_t)second,
-                        (int32_t)(second >> 32)};
-}
-
 /* Returns a record with the task's envelope: its type, length and tag. */
 static inline hki_record hki_record_of(const hk_request *t, uint8_t kind, uint32_t number)
 {
@@ -183,23 +144,9 @@ static inline bool hki_record_fits(const hki_record *r, const hk_request *t)
            r->bytes == t->in_bytes + t->out_bytes;
 }
 
-static inline uint32_t hki_next_ordinal(uint32_t n) { return (n + 1) & HKI_ORDINAL_MASK; }
-
 static inline uint64_t hki_piece_fingerprint(const hki_p2p *p2p, uint32_t ordinal)
 {
     return p2p->fingerprint ^ (ordinal << 1 | 1);
-}
-
-/* Returns the binary logarithm of the memory that holds an eager payload. */
-static inline uint32_t hki_p2p_size_class(size_t bytes)
-{
-    return hki_log2_ceil((uint32_t)hki_max(bytes, HKI_LINE));
-}
-
-/* Returns the credit that an eager message takes: the memory that stores it if it is unexpected. */
-static inline size_t hki_p2p_cost(size_t bytes)
-{
-    return HKI_MESSAGE_OVERHEAD + ((size_t)1 << hki_p2p_size_class(bytes));
 }
 
 /* Returns whether sends of this size to the peer, and from it, may complete before their match. */
@@ -228,6 +175,11 @@ static inline uint64_t hki_ordinal_key(uint32_t peer, uint32_t ordinal)
 static inline hk_request *hki_p2p_task(hki_tree_node *node)
 {
     return hki_tree_owner(node, offsetof(hk_request, match_node));
+}
+
+static inline hki_unexpected *hki_unexpected_of(hki_tree_node *node)
+{
+    return hki_tree_owner(node, offsetof(hki_unexpected, node));
 }
 
 static inline void hki_queue_push(hki_task_queue *q, hk_request *t)

@@ -31,7 +31,8 @@ void hki_p2p_copy_begin(hki_p2p_peer *peer, hk_request *t)
     const bool may_wait = !peer->local || x->kind == HKI_RECORD_ANNOUNCE;
     const bool may_lend = may_wait && port->ops->lendable;
     x->way = mode == HKI_COPY_ONCE && may_wait ? HKI_WAY_FETCHED : HKI_WAY_RING;
-    x->zero_copy = may_lend && (!peer->local || tasks->engine->shares_memory || mode == HKI_COPY_ONCE) &&
+    x->zero_copy = may_lend &&
+                   (!peer->local || tasks->engine->shares_memory || mode == HKI_COPY_ONCE) &&
                    port->ops->lendable(port, t->in, t->in_bytes, mode == HKI_COPY_ONCE);
     if (x->zero_copy || !peer->local || t->in_bytes < MIN_BYTES || mode == HKI_COPY_BY_RING) return;
     hki_trial *trial = trial_of(peer, t);

@@ -161,8 +161,8 @@ static bool take(hki_tasks *tasks, hki_p2p_peer *peer)
 }
 
 /* A message that stays in the FIFO until its receive is posted saves a copy, and over TCP a look at
- * the empty socket saves a system call. Payload that was granted goes first, so that both directions
- * of an exchange move at once. */
+ * the empty socket saves a system call. Payload that was granted goes first, so that both
+ * directions of an exchange move at once. */
 static bool needs_more(const hki_p2p *p2p, const hki_p2p_peer *peer)
 {
     if (peer->data.head && !peer->data.head->transfer.moved) return false;

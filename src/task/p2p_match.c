@@ -1,12 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Matches announcements with receives, by source and tag and in order, and stores unexpected
- * messages until their receive is posted. */
+ * Matches announcements with receives, by source and tag and in order. */
 #include "task/p2p.h"
-
-static hki_unexpected *unexpected_of(hki_tree_node *node)
-{
-    return hki_tree_owner(node, offsetof(hki_unexpected, node));
-}
 
 /* No receive of this rank takes that message as it is. */
 static void refuse(hki_tasks *tasks, hk_status status, const hk_request *r, uint32_t from,
@@ -14,13 +8,13 @@ static void refuse(hki_tasks *tasks, hk_status status, const hk_request *r, uint
 {
     hki_record_fault(tasks, status, from, r);
     tasks->fault.their_seq = a->number;
-    tasks->fault.theirs = (hki_signature){
-        .op = HKI_SEND,
-        .dtype = a->dtype,
-        .redop = HKI_NO_REDUCTION,
-        .root = (int32_t)tasks->routes->shape.rank,
-        .tag = a->tag,
-        .count = a->bytes / hki_max(1, hk_dtype_size((hk_dtype)a->dtype))};
+    tasks->fault.theirs = (hki_signature){.op = HKI_SEND,
+                                          .dtype = a->dtype,
+                                          .redop = HKI_NO_REDUCTION,
+                                          .root = (int32_t)tasks->routes->shape.rank,
+                                          .tag = a->tag,
+                                          .count = a->bytes /
+                                                   hki_max(1, hk_dtype_size((hk_dtype)a->dtype))};
 }
 
 hk_request *hki_p2p_receiver(const hki_p2p *p2p, uint32_t from, int32_t tag)
@@ -67,56 +61,13 @@ void hki_p2p_match(hk_request *r, hki_p2p_peer *peer, const hki_record *a, uint3
     if (n == r->out_bytes) hki_p2p_finish(r, peer);
 }
 
-/* ---- Unexpected messages */
-
-static size_t eager_bytes(const hki_record *a)
-{
-    return a->kind == HKI_RECORD_ANNOUNCE ? 0 : a->bytes;
-}
-
-static hki_unexpected *allocate(hki_p2p *p2p, size_t bytes)
-{
-    hki_unexpected **list = &p2p->free[hki_p2p_size_class(bytes)];
-    hki_unexpected *u = *list;
-    if (!u) return hki_alloc_unset(sizeof *u + ((size_t)1 << hki_p2p_size_class(bytes)));
-    *list = u->next;
-    p2p->free_bytes -= hki_p2p_cost(bytes);
-    return u;
-}
-
-static void recycle(hki_p2p *p2p, hki_unexpected *u)
-{
-    const size_t bytes = eager_bytes(&u->record);
-    if (p2p->free_bytes + hki_p2p_cost(bytes) > HKI_CREDIT_BYTES) return hki_free(u);
-    hki_unexpected **list = &p2p->free[hki_p2p_size_class(bytes)];
-    u->next = *list;
-    *list = u;
-    p2p->free_bytes += hki_p2p_cost(bytes);
-}
-
-bool hki_p2p_store(hki_p2p *p2p, hki_p2p_peer *peer, const hki_record *a, const uint8_t *payload,
-                   size_t n)
-{
-    hki_unexpected *u = allocate(p2p, eager_bytes(a));
-    if (!u) return false;
-    u->record = *a;
-    u->from = peer->rank;
-    u->ordinal = hki_next_ordinal(peer->arrived);
-    u->filled = n;
-    hki_copy_any(u->payload, payload, n);
-    if (a->kind != HKI_RECORD_ANNOUNCE) peer->stored += hki_p2p_cost(a->bytes);
-    if (n < eager_bytes(a)) peer->filling = u;
-    hki_tree_insert(&p2p->waiting, &u->node, hki_tag_key(a->tag, u->from), ++p2p->arrivals, 0);
-    return true;
-}
-
 /* Returns the oldest unexpected message of this tag that has a receiver, or NULL. Only the first of
  * each source is a candidate. */
 static hki_unexpected *oldest_matchable(const hki_p2p *p2p, int32_t tag)
 {
     hki_unexpected *oldest = NULL;
     for (uint64_t key = hki_tag_key(tag, 0);;) {
-        hki_unexpected *u = unexpected_of(hki_tree_lower_bound(p2p->waiting, key));
+        hki_unexpected *u = hki_unexpected_of(hki_tree_lower_bound(p2p->waiting, key));
         if (!u || u->record.tag != tag) return oldest;
         if ((!oldest || u->node.order < oldest->node.order) && hki_p2p_receiver(p2p, u->from, tag))
             oldest = u;
@@ -136,31 +87,16 @@ void hki_p2p_match_waiting(hki_tasks *tasks, int32_t tag)
         if (u->record.kind != HKI_RECORD_ANNOUNCE) peer->stored -= hki_p2p_cost(u->record.bytes);
         hki_p2p_match(hki_p2p_receiver(p2p, u->from, tag), peer, &u->record, u->ordinal, u->payload,
                       u->filled);
-        recycle(p2p, u);
+        hki_p2p_recycle(p2p, u);
     }
 }
 
 void hki_p2p_leave(hki_tasks *tasks)
 {
-    const hki_unexpected *u = unexpected_of(hki_tree_lower_bound(tasks->p2p.waiting, 0));
+    const hki_unexpected *u = hki_unexpected_of(hki_tree_lower_bound(tasks->p2p.waiting, 0));
     /* The callbacks of what is unfinished may call more. */
     bool more = tasks->calls;
     for (const hk_request *t = tasks->first; t && u && !more; t = t->next)
         more |= t->kind == HKI_TASK_RECV || t->done;
     if (u && !more && !hki_stopped(tasks)) refuse(tasks, HK_PEER_LEFT, NULL, u->from, &u->record);
-}
-
-void hki_p2p_free_unexpected(hki_p2p *p2p)
-{
-    while (p2p->waiting) {
-        hki_unexpected *u = unexpected_of(p2p->waiting);
-        hki_tree_remove(&p2p->waiting, &u->node);
-        hki_free(u);
-    }
-    for (size_t k = 0; k < HKI_COUNT(p2p->free); k++)
-        while (p2p->free[k]) {
-            hki_unexpected *u = p2p->free[k];
-            p2p->free[k] = u->next;
-            hki_free(u);
-        }
 }

@@ -45,8 +45,8 @@ static uint8_t *write_answers(const hki_p2p_peer *peer, answers a, uint8_t *to)
     for (uint32_t k = 0; k < a.grants; k++, r = r->queue, to += HKI_RECORD_BYTES)
         hki_record_put(to, (hki_record){.kind = HKI_RECORD_GRANT, .number = r->transfer.ordinal});
     if (a.advance) {
-        hki_record_put(
-            to, hki_record_of(peer->candidate, HKI_RECORD_ADVANCE, hki_next_ordinal(peer->arrived)));
+        hki_record_put(to, hki_record_of(peer->candidate, HKI_RECORD_ADVANCE,
+                                         hki_next_ordinal(peer->arrived)));
         to += HKI_RECORD_BYTES;
     }
     if (!a.credit) return to;
@@ -118,7 +118,8 @@ static void put_answers(hki_tasks *tasks, hki_p2p_peer *peer)
 static size_t piece_bytes(const hki_p2p_peer *peer, const hk_request *t)
 {
     const hki_port *port = peer->port;
-    if (t->transfer.kind != HKI_RECORD_ANNOUNCE && t->in_bytes <= EAGER_PIECES * port->per_peer_bytes)
+    if (t->transfer.kind != HKI_RECORD_ANNOUNCE &&
+        t->in_bytes <= EAGER_PIECES * port->per_peer_bytes)
         return port->per_peer_bytes;
     if (!peer->local) return port->slot_bytes;
     const size_t part = hki_round_up(t->in_bytes / PIPELINE_PIECES, HKI_LINE);

@@ -1,0 +1,67 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * The records and credits of point-to-point messages, as docs/internals/protocol.md specifies. */
+#ifndef HKI_P2P_RECORD_H
+#define HKI_P2P_RECORD_H
+
+#include "base/base.h"
+
+#include <endian.h>
+
+enum {
+    HKI_RECORD_ANNOUNCE = 1, /* payload follows the grant */
+    HKI_RECORD_GRANT,
+    HKI_RECORD_EAGER,    /* payload follows at once */
+    HKI_RECORD_BUFFERED, /* likewise, and no grant is wanted */
+    HKI_RECORD_ADVANCE,  /* grants the announcement of this ordinal if it has this envelope */
+    HKI_RECORD_CREDIT    /* returns the credit of buffered messages */
+};
+
+#define HKI_RECORD_BYTES ((size_t)16)
+#define HKI_ORDINAL_MASK 0x7fffffffU
+/* The most that a receiver stores for one sender's unmatched payloads, as hki_p2p_cost counts. */
+#define HKI_CREDIT_BYTES ((size_t)4 << 20)
+#define HKI_CREDIT_BATCH (HKI_CREDIT_BYTES / 4)
+#define HKI_MESSAGE_OVERHEAD 272 /* an hki_unexpected, and what the allocator adds to align it */
+
+typedef struct hki_record {
+    uint8_t kind, dtype;
+    uint64_t bytes;
+    uint32_t number; /* of an announcement the send's id, for reports; otherwise an ordinal */
+    int32_t tag;
+} hki_record;
+
+static inline void hki_record_put(uint8_t *to, hki_record r)
+{
+    const uint64_t first = htole64(r.kind | (uint64_t)r.dtype << 8 | r.bytes << 16);
+    const uint64_t second = htole64(r.number | (uint64_t)(uint32_t)r.tag << 32);
+    memcpy(to, &first, sizeof first);
+    memcpy(to + sizeof first, &second, sizeof second);
+}
+
+static inline hki_record hki_record_get(const uint8_t *from)
+{
+    uint64_t first;
+    uint64_t second;
+    memcpy(&first, from, sizeof first);
+    memcpy(&second, from + sizeof first, sizeof second);
+    first = le64toh(first);
+    second = le64toh(second);
+    return (hki_record){(uint8_t)first, (uint8_t)(first >> 8), first >> 16, (uint32_t)second,
+                        (int32_t)(second >> 32)};
+}
+
+static inline uint32_t hki_next_ordinal(uint32_t n) { return (n + 1) & HKI_ORDINAL_MASK; }
+
+/* Returns the binary logarithm of the memory that holds an eager payload. */
+static inline uint32_t hki_p2p_size_class(size_t bytes)
+{
+    return hki_log2_ceil((uint32_t)hki_max(bytes, HKI_LINE));
+}
+
+/* Returns the credit that an eager message takes: the memory that stores it if it is unexpected. */
+static inline size_t hki_p2p_cost(size_t bytes)
+{
+    return HKI_MESSAGE_OVERHEAD + ((size_t)1 << hki_p2p_size_class(bytes));
+}
+
+#endif
