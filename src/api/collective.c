@@ -197,8 +197,8 @@ static bool resize(hk_comm *comm, const call_args *g, hki_memo *m)
     if (!comm->fast_path || (g->v && check_counts(comm, g, &c))) return false;
     const size_t in = hki_in_bytes(&c), out = hki_out_bytes(&c);
     if (in == SIZE_MAX || out == SIZE_MAX) return false;
-    if (!(g->v && hki_plan_has_counts(&e->plan, &c)) && !hki_cache_resize(&comm->tasks.cache, e, &c))
-        return false;
+    const bool same = g->v && hki_plan_has_counts(&e->plan, &c);
+    if (!same && !hki_cache_resize(&comm->tasks.cache, e, &c)) return false;
     m->built = e->built;
     m->count = g->count;
     m->in_bytes = in;
@@ -230,7 +230,8 @@ static hki_entry *repeated(hk_comm *comm, const call_args *g, hki_memo *m)
 
 /* Returns whether the call can run without a task: nothing is in progress that it must not
  * overtake. */
-static inline bool fast_path_ok(hk_comm *comm, const call_args *g, hki_entry *e, hk_request **request)
+static inline bool fast_path_ok(hk_comm *comm, const call_args *g, hki_entry *e,
+                                hk_request **request)
 {
     return comm->fast_path && !comm->tasks.unfinished && !comm->groups && !comm->engine->calling &&
            comm->tasks.free && (e->prepared || hki_task_prepare(&comm->tasks, e)) &&

@@ -24,8 +24,9 @@ static bool eager_setting(size_t given, size_t *out, char error[160])
     uint64_t limit = given;
     if (!given && !hki_env_value("HOCKET_EAGER_LIMIT", NULL, &limit, error)) return false;
     *out = limit;
-    return limit <= most || hki_reject(error, 160, "config.eager_limit is %zu: use at most %llu bytes",
-                                       given, (unsigned long long)most);
+    if (limit <= most) return true;
+    return hki_reject(error, 160, "config.eager_limit is %zu: use at most %llu bytes", given,
+                      (unsigned long long)most);
 }
 
 static bool transport_setting(const char *given, uint32_t *out, char error[160])

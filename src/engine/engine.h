@@ -88,7 +88,7 @@ typedef struct hki_engine {
     hki_end *ends;       /* of the control plane and transports, once a peer is remote */
     bool paced;          /* something waits for the rate limit */
     bool recheck;        /* a peer is silent: check again when the wait ends, to log its return */
-    bool buffered_sends; /* peers may wait for this rank to take messages that it has not asked for */
+    bool buffered_sends; /* peers may wait for this rank to take unexpected messages */
     bool told_open;      /* it was said that strangers could take part */
     hki_view *views[HKI_VIEWS]; /* segments mapped here, counted: lists, by token */
     uint32_t next_head;  /* where to look for the head of the next one */

@@ -33,7 +33,8 @@
 typedef enum hki_run_state { HKI_RUN_DONE, HKI_RUN_BLOCKED, HKI_RUN_FAILED } hki_run_state;
 
 /* The steps that small calls consist of, if their messages are small: memory sent (and copied),
- * memory copied, a reduction of two operands or more into this rank's memory, a message received. */
+ * memory copied, a reduction of two operands or more into this rank's memory, a message
+ * received. */
 enum { HKI_NOT_SMALL, HKI_SMALL_SEND, HKI_SMALL_COPY, HKI_SMALL_REDUCE, HKI_SMALL_RECV };
 
 /* What does not change from call to call of a step. */

@@ -30,7 +30,8 @@ static const hki_isa *best(const char *force)
 }
 
 /* On Zen 5, `rep movsb` writes whole cache lines without first fetching them from the core that
- * has read them. Earlier AMD CPUs run it very slowly at some alignments. Sanitizers cannot see it. */
+ * has read them. Earlier AMD CPUs run it very slowly at some alignments, and sanitizers cannot
+ * check it. */
 static bool has_fast_string_copy(void)
 {
 #if defined(__x86_64__) && !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)

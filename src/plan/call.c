@@ -34,7 +34,8 @@ uint32_t hki_in_blocks(const hki_call *c) { return blocks(c, hki_ops[c->op].in);
 uint32_t hki_out_blocks(const hki_call *c) { return blocks(c, hki_ops[c->op].out); }
 
 /* Bytes up to the end of the last of n blocks. */
-static inline size_t extent(const hki_call *c, uint32_t n, const size_t *counts, const size_t *displs)
+static inline size_t extent(const hki_call *c, uint32_t n, const size_t *counts,
+                            const size_t *displs)
 {
     size_t end = 0, packed = 0, bytes;
     for (uint32_t b = 0; b < n; b++) {

@@ -56,10 +56,9 @@ void hki_p2p_submit(hk_request *t)
     else
         hki_p2p_activate(p2p, hki_p2p_peer_of(t->tasks, t->peer));
     insert_by_tag(t->kind == HKI_TASK_RECV ? &p2p->receives : &p2p->sends, t);
-    /* An unexpected message could finish a receive. */
-    const bool has_events = t->tasks->dependencies.event_wait;
-    if ((!has_events || hki_dependency_events_done(t)) &&
-        !(t->kind == HKI_TASK_RECV && p2p->waiting))
+    /* A match could finish the task, so it is left to the next progress. */
+    const bool may_match = t->kind == HKI_TASK_RECV && p2p->waiting;
+    if (!may_match && (!t->tasks->dependencies.event_wait || hki_dependency_events_done(t)))
         hki_p2p_start_or_block(t);
     else
         make_ready(t);

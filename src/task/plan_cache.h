@@ -32,8 +32,9 @@ typedef struct hki_entry {
     hki_program program;
     hki_signature signature;
     uint64_t seed, fingerprint; /* of the signature; without sequence */
-    uint64_t built; /* unique in the communicator, and new after each build or resize: tells a changed
-                       entry from the one that was remembered */
+    /* Unique in the communicator, and new after each build or resize: tells a changed entry from
+     * the one that was remembered. */
+    uint64_t built;
     uint64_t first_built; /* its value after the last build */
     bool prepared;  /* working memory for it was provided */
     bool stray;     /* not in the cache: freed after use */

@@ -10,7 +10,7 @@
 typedef struct hki_tasks hki_tasks; /* task.h */
 
 #define HKI_P2P_MAX_BYTES ((UINT64_C(1) << 48) - 1) /* what an announcement can state */
-#define HKI_P2P_SIZE_CLASSES 21                     /* powers of two up to the largest eager limit */
+#define HKI_P2P_SIZE_CLASSES 21                     /* powers of two up to 1 MiB */
 
 typedef enum hki_p2p_state {
     HKI_P2P_NEW,   /* waits for events or for its buffer */

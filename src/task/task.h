@@ -24,9 +24,7 @@
 #define HKI_NO_LIMIT_US (UINT64_MAX / 16)
 #define HKI_CHANNELS 2
 #define HKI_LEND 2048 /* bytes of a buffer from which it is worth asking whether it can be lent */
-#define HKI_AHEAD                                                                                  \
-    8192 /* bytes of buffers up to which a task may send before its channel is free                \
-          */
+#define HKI_AHEAD 8192 /* bytes up to which a task may send before its channel is free */
 #define HKI_P2P HKI_CHANNELS /* the channel of send and recv */
 
 typedef enum hki_executor { HKI_AUTO, HKI_INLINE, HKI_EVENT } hki_executor;
