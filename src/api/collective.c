@@ -189,7 +189,7 @@ static hk_status launch(hk_comm *comm, const call_args *g, hki_entry *e, size_t 
 
 /* Gives the remembered plan this call's counts. Between hosts the size also decides on compression,
  * so that is left to first_time. */
-static bool resize(hk_comm *comm, const call_args *g, hki_memo *m)
+static bool resize(hk_comm *comm, const call_args *g, hki_memo *m, bool blocks)
 {
     hki_entry *e = m->entry;
     hki_call c = e->plan.call;
@@ -198,6 +198,7 @@ static bool resize(hk_comm *comm, const call_args *g, hki_memo *m)
     const size_t in = hki_in_bytes(&c), out = hki_out_bytes(&c);
     if (in == SIZE_MAX || out == SIZE_MAX) return false;
     const bool same = g->v && hki_plan_has_counts(&e->plan, &c);
+    if (!same && (!blocks || e->key.size_class == HKI_EXACT_COUNTS)) return false;
     if (!same && !hki_cache_resize(&comm->tasks.cache, e, &c)) return false;
     m->built = e->built;
     m->count = g->count;
@@ -209,11 +210,11 @@ static bool resize(hk_comm *comm, const call_args *g, hki_memo *m)
 
 /* If this call repeats the last call of its operation, apart from its counts and with valid
  * pointers, returns the entry for it, not pinned. NULL: check all arguments. */
-static hki_entry *repeated(hk_comm *comm, const call_args *g, hki_memo *m)
+static hki_entry *repeated(hk_comm *comm, const call_args *g, hki_memo *m, bool blocks)
 {
     hki_entry *e = m->entry;
     if (!e || m->dtype != g->dtype || m->redop != g->redop || m->root != g->root ||
-        e->built != m->built || ((m->count != g->count || g->v) && !resize(comm, g, m)))
+        e->built != m->built || ((m->count != g->count || g->v) && !resize(comm, g, m, blocks)))
         return NULL;
     const uintptr_t s = (uintptr_t)g->send, r = (uintptr_t)g->recv, odd = e->program.elem_bytes - 1;
     if (m->in_bytes && (!s || s & odd)) return NULL;
@@ -268,7 +269,8 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
     if (!status) status = wished_algorithm(comm, c.op, &o, &wish);
     if (!status) status = hki_wire_choose(comm, o.wire, wish, &c);
     if (status) return status;
-    hki_entry *e = hki_cache_get(&comm->tasks.cache, &c, wish, o.tag, &status, error);
+    hki_entry *e = (request && !g->try_now ? hki_cache_get_exact : hki_cache_get)(
+        &comm->tasks.cache, &c, wish, o.tag, &status, error);
     if (!e)
         return hki_error(comm, status, "%s",
                          status == HK_NO_MEMORY ? "out of memory for a plan" : error);
@@ -303,7 +305,7 @@ static hk_status collective_try_now(const call_args *g, hk_comm *comm, const hk_
     const uint64_t since = HKI_STATS_ENTER(comm->tasks.stats);
     hki_lock_take(&comm->engine->lock);
     hki_memo *m = &comm->memo[g->op];
-    hki_entry *e = options ? NULL : repeated(comm, g, m);
+    hki_entry *e = options ? NULL : repeated(comm, g, m, !request || try_now);
     if (!e)
         status = first_time(comm, g, options, request);
     else if ((status = broken_already(comm))) {

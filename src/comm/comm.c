@@ -156,6 +156,8 @@ bool hki_comm_pump(hk_comm *comm)
     hki_task_pump(&comm->tasks);
     if (comm->tasks.p2p.open && !hki_stopped(&comm->tasks)) hki_p2p_pump(&comm->tasks);
     if (leaving) hki_p2p_drain(&comm->tasks);
+    /* A buffered send does not hold up the last barrier until the next check. */
+    if (comm->tasks.parting && comm->settings.eager_limit) hki_p2p_leave(&comm->tasks);
     hki_comm_handle_fault(comm);
     return comm->engine->progress != before;
 }

@@ -146,7 +146,7 @@ static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_
         if (is_first) hki_task_status_waiting(t, rank, now_us, f->clock_offset_us);
         if (is_first && routes->remote && rank < ranks)
             routes->remote->ops->tell_wait(routes->remote, root, now_us);
-        if (!look_after(f, tasks, t, rank, now_us)) return false;
+        if (!hki_p2p_has_buffered(t) && !look_after(f, tasks, t, rank, now_us)) return false;
         if (root != rank) hki_peer_gone(routes, root, now_us); /* what is it doing? */
         if (now_us >= t->next_stall_us && !may_stall(t)) stall_line(tasks, t, root, now_us);
     }
@@ -184,7 +184,7 @@ static void check_tasks(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
         const bool in_time = t->issued_us && now_us < t->issued_us + t->timeout_us;
         if (tasks->unfinished > LONG_QUEUE && *entry == peer && in_time) continue;
         if (!check_task(f, tasks, t, is_first, now_us)) return;
-        if (is_active(t)) *entry = peer;
+        if (is_active(t) && !hki_p2p_has_buffered(t)) *entry = peer;
         is_first &= !is_active(t);
     }
 }

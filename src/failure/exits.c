@@ -97,7 +97,8 @@ static bool collective_needs(const hki_tasks *tasks, uint32_t rank, bool ended, 
 static bool receives_from_any(const hki_tasks *tasks)
 {
     for (const hk_request *t = tasks->first; t; t = t->next)
-        if (t->kind == HKI_TASK_RECV && t->peer == HKI_ANY_RANK) return true;
+        if (t->kind == HKI_TASK_RECV && t->peer == HKI_ANY_RANK && !hki_p2p_has_buffered(t))
+            return true;
     return false;
 }
 

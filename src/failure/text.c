@@ -169,13 +169,15 @@ static void append_callers(hki_writer *out, const char *who, const hki_signature
 static void left_text(const hki_failure_detail *c, uint32_t culprit, hki_peer *const *peers,
                       uint32_t ranks, hki_writer *out)
 {
-    char us[200], them[200], call[112] = "a message that was sent but never received";
+    char us[200], them[200], call[112];
     const uint32_t staying = group_text(c, HKI_SET_MINE, c->reporter, peers, ranks, us);
     const bool one = group_text(c, HKI_SET_THEIRS, culprit, peers, ranks, them) <= 1;
-    if (c->seq) hki_signature_text(&c->mine, c->seq, call, sizeof call);
-    hki_append(out, "%s %s (destroyed %s); %s still need%s %s in %s", them,
-               one ? "has left" : "have left", one ? "its communicator" : "their communicators", us,
-               staying > 1 ? "" : "s", one ? "it" : "them", call);
+    hki_append(out, "%s %s (destroyed %s)", them, one ? "has left" : "have left",
+               one ? "its communicator" : "their communicators");
+    if (!c->seq) return hki_append(out, " without receiving all that %s sent", us);
+    hki_signature_text(&c->mine, c->seq, call, sizeof call);
+    hki_append(out, "; %s still need%s %s in %s", us, staying > 1 ? "" : "s", one ? "it" : "them",
+               call);
 }
 
 static void mismatch_text(const hki_failure_detail *c, uint32_t culprit, hki_peer *const *peers,
@@ -287,6 +289,9 @@ void hki_late_text(const hki_failure_detail *c, char *out, size_t cap)
                  finished < entered ? "is in" : "finished", entered);
 }
 
+static const char send_advice[] = "A send waits for a receive with its tag, unless it is within "
+                                  "HOCKET_EAGER_LIMIT and the receiver has room";
+
 void hki_failure_text(const hki_failure_report *n, hki_peer *const *peers, uint32_t ranks,
                       uint32_t me, char out[HKI_TEXT])
 {
@@ -300,7 +305,11 @@ void hki_failure_text(const hki_failure_report *n, hki_peer *const *peers, uint3
     switch (n->status) {
     case HK_TIMEOUT:
         hki_late_text(&c, late, sizeof late);
-        if (c.seq)
+        if (c.seq && (c.mine.op == HKI_SEND || c.mine.op == HKI_RECV))
+            snprintf(out, HKI_TEXT, "time limit passed: %s: %s has waited %.1f s for %s%s. %s",
+                     reporter, what, c.waited_ms / 1e3, who, late,
+                     c.mine.op == HKI_SEND ? send_advice : "A receive needs a send with its tag");
+        else if (c.seq)
             snprintf(out, HKI_TEXT,
                      "time limit passed: %s: %s has waited %.1f s for %s%s, %u of %u steps done",
                      reporter, what, c.waited_ms / 1e3, who, late, c.step, c.steps);

@@ -22,6 +22,7 @@ static hki_port *new_port(hki_board *b, uint32_t channel)
                ops->unread && ops->close);
     HKI_ASSERT(!p->small_bytes || (ops->send && ops->glance));
     HKI_ASSERT(p->rank < p->ranks && p->slot_bytes >= p->small_bytes);
+    HKI_ASSERT(p->per_peer_bytes >= HKI_LINE && p->per_peer_bytes <= p->slot_bytes);
     return p;
 }
 

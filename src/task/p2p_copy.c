@@ -27,8 +27,10 @@ void hki_p2p_copy_begin(hki_p2p_peer *peer, hk_request *t)
     const hki_copy_mode mode = tasks->ways.mode;
     hki_transfer *x = &t->transfer;
     hki_port *port = peer->port;
-    /* In shared memory a zero-copy send waits for its receiver, which an eager one must not. */
-    const bool may_wait = !peer->local || x->kind == HKI_RECORD_ANNOUNCE;
+    /* A zero-copy send waits for its receiver, or over TCP for its socket. So the receiver must be
+     * known to read, and a buffered send within a host must not wait at all. */
+    const bool may_wait = x->kind == HKI_RECORD_ANNOUNCE ||
+                          (x->kind == HKI_RECORD_BUFFERED && !peer->local);
     const bool may_lend = may_wait && port->ops->lendable;
     x->way = mode == HKI_COPY_ONCE && may_wait ? HKI_WAY_FETCHED : HKI_WAY_RING;
     x->zero_copy = may_lend &&

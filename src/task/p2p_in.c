@@ -163,16 +163,16 @@ static bool take(hki_tasks *tasks, hki_p2p_peer *peer)
 /* A message that stays in the FIFO until its receive is posted saves a copy, and over TCP a look at
  * the empty socket saves a system call. Payload that was granted goes first, so that both
  * directions of an exchange move at once. */
-static bool needs_more(const hki_p2p *p2p, const hki_p2p_peer *peer)
+static bool needs_more(const hki_p2p_peer *peer)
 {
     if (peer->data.head && !peer->data.head->transfer.moved) return false;
     const hk_request *r = peer->grants.head;
     const bool only_grant_left = r && r->transfer.moved == r->out_bytes;
-    return p2p->any_source || peer->open > only_grant_left;
+    return peer->open > only_grant_left;
 }
 
 void hki_p2p_poll(hki_tasks *tasks, hki_p2p_peer *peer, bool all)
 {
-    while (!hki_stopped(tasks) && take(tasks, peer) && (all || needs_more(&tasks->p2p, peer))) {
+    while (!hki_stopped(tasks) && take(tasks, peer) && (all || needs_more(peer))) {
     }
 }

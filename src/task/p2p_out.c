@@ -160,15 +160,21 @@ static bool put_payload(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
     while (t->transfer.moved < t->in_bytes)
         if (!put_piece(tasks, peer, t)) return false;
     const uint64_t mark = t->transfer.mark;
-    if (mark && !peer->port->ops->settled(peer->port, mark, true)) return false;
+    /* Only parallel sockets reorder pieces. Otherwise sends to other ranks need not be awaited. */
+    const bool reorders = !peer->local && tasks->routes->shape.sockets > 1;
+    if (mark && !peer->port->ops->settled(peer->port, mark, reorders)) return false;
     if (HKI_UNLIKELY(t->transfer.timed_ns)) hki_p2p_copy_end(peer, t);
     return true;
 }
 
 /* ---- Announcements */
 
-static bool has_credit(hki_tasks *tasks, hki_p2p_peer *peer, size_t bytes)
+static bool can_buffer(hki_tasks *tasks, hki_p2p_peer *peer, size_t bytes)
 {
+    /* A rank that left without ever communicating has withdrawn its FIFOs, and with them the
+     * evidence of a lost message. */
+    if (!peer->announced && peer->local && hki_peer_gone(tasks->routes, peer->rank, 0))
+        return false;
     if (HKI_LIKELY(peer->credit_used + hki_p2p_cost(bytes) <= HKI_CREDIT_BYTES)) return true;
     hki_p2p_poll(tasks, peer, true);
     return peer->credit_used + hki_p2p_cost(bytes) <= HKI_CREDIT_BYTES;
@@ -185,7 +191,7 @@ static uint8_t choose_protocol(hki_tasks *tasks, hki_p2p_peer *peer, const hk_re
     const size_t bytes = t->in_bytes;
     const size_t per_peer = peer->port->per_peer_bytes;
     if (hki_p2p_buffers(tasks, peer, bytes))
-        return has_credit(tasks, peer, bytes) ? HKI_RECORD_BUFFERED : HKI_RECORD_ANNOUNCE;
+        return can_buffer(tasks, peer, bytes) ? HKI_RECORD_BUFFERED : HKI_RECORD_ANNOUNCE;
     const bool is_small = bytes <= hki_min(EAGER_BYTES, EAGER_PIECES * per_peer);
     /* Only an announcement can carry answers, and a separate message costs more than its copies. */
     const bool piggybacks = is_small && (peer->grants.head || peer->candidate);

@@ -9,7 +9,6 @@ void hki_p2p_connect(const hki_tasks *tasks, hki_p2p_peer *peer, uint32_t rank)
     peer->rank = rank;
     peer->local = hki_routes_local(routes, rank);
     peer->port = (peer->local ? routes->local_port : routes->remote_port)[HKI_P2P];
-    HKI_ASSERT(peer->port->per_peer_bytes >= 2 * HKI_RECORD_BYTES);
 }
 
 static void make_ready(hk_request *t)

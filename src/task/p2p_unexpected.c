@@ -57,3 +57,13 @@ void hki_p2p_free_unexpected(hki_p2p *p2p)
             hki_free(u);
         }
 }
+
+bool hki_p2p_has_buffered(const hk_request *t)
+{
+    if (t->kind != HKI_TASK_RECV || t->p2p > HKI_P2P_CLEAR) return false;
+    const bool any = t->peer == HKI_ANY_RANK;
+    const hki_unexpected *u = hki_unexpected_of(
+        hki_tree_lower_bound(t->tasks->p2p.waiting, hki_tag_key(t->tag, any ? 0 : t->peer)));
+    return u && u->record.tag == t->tag && (any || u->from == t->peer) &&
+           u->record.kind == HKI_RECORD_BUFFERED && u->filled == u->record.bytes;
+}

@@ -144,41 +144,62 @@ static hki_entry *add(hki_cache *cache, hki_entry **at, const hki_key *key, cons
     return e;
 }
 
-/* Calls of one key share a set. Those that it cannot hold, because they are in flight together or
- * cannot be resized into each other, spread over all sets by their counts. */
+static inline uint64_t make_key(hki_key *key, const hki_call *c, hki_wish wish, int tag,
+                                uint8_t size_class)
+{
+    memset(key, 0, sizeof *key); /* compared whole, padding included */
+    key->op = (uint8_t)c->op;
+    key->dtype = (uint8_t)c->dtype;
+    key->in_place = c->in_place;
+    key->size_class = size_class;
+    key->root = c->root;
+    key->redop = (uintptr_t)c->redop;
+    key->codec = c->codec;
+    key->wish = wish;
+    key->tag = tag;
+    return hki_mix(key->redop ^ (uintptr_t)c->codec ^ wish ^ (uint64_t)tag << 32,
+                   c->op | c->dtype << 8 | c->in_place << 16 | (uint32_t)size_class << 24 |
+                       (uint64_t)c->root << 32);
+}
+
+static hki_entry *pin(hki_cache *cache, hki_entry *e)
+{
+    if (!e) return NULL;
+    e->used = ++cache->clock;
+    e->pins++;
+    return e;
+}
+
+hki_entry *hki_cache_get_exact(hki_cache *cache, const hki_call *c, hki_wish wish, int tag,
+                               hk_status *status, char error[160])
+{
+    hki_key key;
+    const uint64_t h = make_key(&key, c, wish, tag, HKI_EXACT_COUNTS);
+    hki_entry **set = cache->entries[hash_counts(h, c) % HKI_CACHE_SETS];
+    *status = HK_OK;
+    for (unsigned w = 0; w < HKI_CACHE_WAYS; w++)
+        if (has_key(set[w], &key) && hki_plan_has_counts(&set[w]->plan, c))
+            return pin(cache, set[w]);
+    hki_entry **at = victim(set);
+    if (at && has_key(*at, &key) && hki_cache_resize(cache, *at, c)) return pin(cache, *at);
+    return pin(cache, add(cache, at, &key, c, status, error));
+}
+
+/* Calls of one key and size class share a set. Those that it cannot hold, because they cannot be
+ * resized into each other, spread over all sets by their counts. */
 hki_entry *hki_cache_get(hki_cache *cache, const hki_call *c, hki_wish wish, int tag,
                          hk_status *status, char error[160])
 {
     const size_t bytes = hki_choice_bytes(c);
+    const uint8_t size_class = bytes > 1 ? (uint8_t)(64 - __builtin_clzll(bytes - 1)) : 0;
     hki_key key;
-    memset(&key, 0, sizeof key); /* compared whole, padding included */
-    key.op = (uint8_t)c->op;
-    key.dtype = (uint8_t)c->dtype;
-    key.in_place = c->in_place;
-    key.size_class = bytes > 1 ? (uint8_t)(64 - __builtin_clzll(bytes - 1)) : 0;
-    key.root = c->root;
-    key.redop = (uintptr_t)c->redop;
-    key.codec = c->codec;
-    key.wish = wish;
-    key.tag = tag;
-    const uint64_t h = hki_mix(key.redop ^ (uintptr_t)key.codec ^ wish ^ (uint64_t)key.tag << 32,
-                               key.op | key.dtype << 8 | key.in_place << 16 | key.size_class << 24 |
-                                   (uint64_t)key.root << 32);
-    hki_entry **set = cache->entries[h % HKI_CACHE_SETS];
+    hki_entry **set = cache->entries[make_key(&key, c, wish, tag, size_class) % HKI_CACHE_SETS];
     hki_entry *e = find(cache, set, &key, c);
     *status = HK_OK;
-    if (!e) {
-        hki_entry **at = victim(set);
-        if (!at || has_key(*at, &key)) {
-            set = cache->entries[hash_counts(h, c) % HKI_CACHE_SETS];
-            e = find(cache, set, &key, c);
-            at = victim(set);
-        }
-        if (!e && !(e = add(cache, at, &key, c, status, error))) return NULL;
-    }
-    e->used = ++cache->clock;
-    e->pins++;
-    return e;
+    if (e) return pin(cache, e);
+    hki_entry **at = victim(set);
+    if (!at || has_key(*at, &key)) return hki_cache_get_exact(cache, c, wish, tag, status, error);
+    return pin(cache, add(cache, at, &key, c, status, error));
 }
 
 void hki_cache_unpin(hki_entry *e)

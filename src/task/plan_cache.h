@@ -12,6 +12,8 @@
 #include "plan/signature.h"
 #include "tune/choose.h"
 
+#define HKI_EXACT_COUNTS UINT8_MAX /* the size class of hki_cache_get_exact */
+
 /* The arguments of a call, without its counts. */
 typedef struct hki_key {
     uint8_t op, dtype, in_place, size_class;
@@ -60,6 +62,10 @@ typedef struct hki_cache {
  * until hki_cache_unpin. NULL with status: HK_NO_MEMORY, or HK_UNSUPPORTED with text. */
 hki_entry *hki_cache_get(hki_cache *, const hki_call *, hki_wish wish, int tag, hk_status *,
                          char error[160]);
+/* The same for requests. How many are in flight together depends on timing, so each count keeps an
+ * entry of its own until it is replaced, and a training step allocates only the first time. */
+hki_entry *hki_cache_get_exact(hki_cache *, const hki_call *, hki_wish wish, int tag, hk_status *,
+                               char error[160]);
 /* Resizes an entry for a call that differs from its own only in counts. Returns false if it cannot;
  * then the entry may be empty. */
 bool hki_cache_resize(hki_cache *, hki_entry *, const hki_call *);

@@ -167,6 +167,22 @@ static void a_resized_plan_follows_the_choice_of_algorithm(void **state)
             compare_on_random_hosts(op, NULL);
 }
 
+static void a_million_counts_of_requests_reuse_the_cache(void **state)
+{
+    hki_cache cache = {.slot_bytes = 65536, .where = HKI_LOCAL};
+    hki_call c = {.op = HKI_ALL_REDUCE, .ranks = 4, .dtype = HK_F32, .red.commutes = true};
+    for (c.count = 100000; c.count < 1100000; c.count++) {
+        hk_status status = HK_OK;
+        char error[160];
+        hki_entry *e = hki_cache_get_exact(&cache, &c, 0, 0, &status, error);
+        assert_non_null(e);
+        assert_int_equal(e->plan.call.count, c.count);
+        hki_cache_unpin(e);
+    }
+    assert_int_equal(cache.builds, HKI_CACHE_SETS * HKI_CACHE_WAYS);
+    hki_cache_free(&cache);
+}
+
 static void a_million_counts_allocate_nothing(void **state)
 {
     enum { FIRST = 1 << 20 };
@@ -191,6 +207,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_resized_plan_equals_a_new_one),
         cmocka_unit_test(a_resized_plan_follows_the_choice_of_algorithm),
+        cmocka_unit_test(a_million_counts_of_requests_reuse_the_cache),
         cmocka_unit_test(a_million_counts_allocate_nothing),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -48,10 +48,10 @@ static bool is_silent(const hki_tasks *tasks, uint32_t rank)
     return its && !atomic_load(&its->sends);
 }
 
-static void poll_all(hki_tasks *tasks, bool drain)
+static void poll_all(hki_tasks *tasks)
 {
-    for (uint32_t r = 0; r < tasks->routes->shape.ranks && (drain || tasks->p2p.any_source); r++)
-        if (!is_silent(tasks, r)) hki_p2p_poll(tasks, hki_p2p_peer_of(tasks, r), drain);
+    for (uint32_t r = 0; r < tasks->p2p.ranks; r++)
+        if (!is_silent(tasks, r)) hki_p2p_poll(tasks, hki_p2p_peer_of(tasks, r), true);
 }
 
 static void pump_active(hki_tasks *tasks, bool poll)
@@ -71,11 +71,12 @@ void hki_p2p_pump(hki_tasks *tasks)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     hki_p2p *p2p = &tasks->p2p;
+    /* Every message is taken, so that a receive from any rank gets the oldest and none starves. */
+    if (p2p->any_source) poll_all(tasks);
     if (p2p->ready) start_ready(tasks);
-    do {
-        if (p2p->any_source) poll_all(tasks, false);
+    do
         pump_active(tasks, true);
-    } while (p2p->ready && start_ready(tasks));
+    while (p2p->ready && start_ready(tasks));
 }
 
 void hki_p2p_start_send(hk_request *t)
@@ -86,7 +87,7 @@ void hki_p2p_start_send(hk_request *t)
 
 void hki_p2p_drain(hki_tasks *tasks)
 {
-    poll_all(tasks, true);
+    poll_all(tasks);
     pump_active(tasks, false);
 }
 

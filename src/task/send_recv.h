@@ -77,6 +77,8 @@ bool hki_p2p_try_send(hki_tasks *, const hki_signature *, const void *in);
 bool hki_p2p_try_recv(hki_tasks *, const hki_signature *, void *out);
 /* This rank calls nothing more. Records a fault if a message has come that nobody takes. */
 void hki_p2p_leave(hki_tasks *);
+/* Returns whether the task is a receive whose message is stored here, so its sender may be gone. */
+bool hki_p2p_has_buffered(const struct hk_request *);
 /* Returns a rank that has yet to take a message that it needs, on any channel, or UINT32_MAX. */
 uint32_t hki_p2p_undrained(const hki_tasks *);
 void hki_p2p_free(hki_p2p *); /* no task is open */

@@ -357,6 +357,8 @@ static int idle_neighbor(int rank, int ranks, int out)
     static int32_t large[1 << 20];
     hk_request *requests[UNMATCHED];
     hk_comm *comm = join_placed(rank, unmatched_limit, out);
+    if (rank == 0) send_message(comm, 1, 1, 0, out); /* connects */
+    if (rank == 1) receive_message(comm, 0, 1, 0, out);
     if (rank == 0) post_unmatched(comm, requests, out);
     for (int i = 0; rank != 1 && i < 3; i++) {
         if (rank == 0) fill_message(large, HKI_COUNT(large), i);
@@ -379,6 +381,18 @@ static void sends_to_an_idle_rank_block_none_to_another(void **state)
     }
 }
 
+/* Eager payload takes several messages, and fills the socket. */
+static void sends_to_an_idle_rank_block_none_with_small_buffers(void **state)
+{
+    unmatched_count = LIMIT_COUNT;
+    unmatched_limit = 0;
+    setenv("HOCKET_SLOT_BYTES", "32K", 1);
+    setenv("HOCKET_SOCKBUF", "16K", 1);
+    expect_everywhere(3, idle_neighbor, NULL);
+    unsetenv("HOCKET_SLOT_BYTES");
+    unsetenv("HOCKET_SOCKBUF");
+}
+
 static int barriers_first(int rank, int ranks, int out)
 {
     hk_request *requests[UNMATCHED];
@@ -399,6 +413,96 @@ static void unmatched_sends_stall_no_barrier(void **state)
         expect_everywhere(2, barriers_first, NULL);
     }
     unsetenv("HOCKET_SOCKBUF");
+}
+
+/* Each sender has its next message waiting at every receive. */
+static int any_source(int rank, int ranks, int out)
+{
+    enum { EACH = 12 };
+    hk_comm *comm = join_placed(rank, 0, out);
+    for (int r = 1; r < ranks; r++) { /* connects */
+        if (rank == r) send_message(comm, 0, 1, 0, out);
+        if (rank == 0) receive_message(comm, r, 1, 0, out);
+    }
+    for (int i = 0; rank && i < EACH; i++) {
+        hk_request *request = NULL;
+        TRY(comm, hk_send(data, 1, HK_I32, 0, comm, NULL, &request));
+        next_stage();
+        TRY(comm, hk_wait(&request));
+    }
+    int source = -1;
+    unsigned served = 0;
+    hk_options options = HK_OPTIONS_INIT;
+    options.source = &source;
+    for (int i = 0; !rank && i < EACH * (ranks - 1); i++) {
+        if (i < EACH) await_stage(ranks - 1 + i);
+        MUST(i != EACH || served == (1U << ranks) - 2);
+        TRY(comm, hk_recv(data, 1, HK_I32, HK_ANY_SOURCE, comm, &options, NULL));
+        served |= 1U << source;
+    }
+    return destroy(comm, out);
+}
+
+static void receives_from_any_rank_starve_no_sender(void **state)
+{
+    expect_everywhere(4, any_source, NULL);
+}
+
+/* Rank 1's second receive waits for its buffer, long after rank 0 has left. */
+static int receive_behind_a_slow_one(int rank, int ranks, int out)
+{
+    hk_comm *comm = join_placed(rank, LIMIT, out);
+    if (rank == 2) {
+        await_stage(1);
+        usleep(300000); /* several checks of the peers */
+    }
+    if (rank == 1) {
+        hk_request *slow = NULL;
+        TRY(comm, hk_recv(data, 1, HK_I32, 2, comm, NULL, &slow));
+        receive_message(comm, 0, 1, 0, out);
+        TRY(comm, hk_wait(&slow));
+    } else {
+        send_message(comm, 1, 1, rank, out);
+    }
+    const int code = destroy(comm, out);
+    if (rank == 0) next_stage();
+    return code;
+}
+
+static void a_blocked_receive_does_not_miss_a_sender_that_has_left(void **state)
+{
+    expect_everywhere(3, receive_behind_a_slow_one, NULL);
+}
+
+static bool receiver_was_used;
+
+/* A receiver that was used is still in hk_comm_destroy when the message arrives; else it is gone.
+ */
+static int send_to_a_leaving_rank(int rank, int ranks, int out)
+{
+    hk_comm *comm = join_placed(rank, LIMIT, out);
+    if (receiver_was_used) TRY(comm, hk_barrier(comm, NULL, NULL));
+    if (rank == 1) {
+        hk_comm_destroy(comm);
+        next_stage();
+        return FINE;
+    }
+    if (receiver_was_used)
+        usleep(100000);
+    else
+        await_stage(1);
+    const hk_status sent = hk_send(data, 1, HK_I32, 1, comm, NULL, NULL);
+    return hk_comm_destroy(comm) == HK_PEER_LEFT || sent == HK_PEER_LEFT ? FINE : FAILED;
+}
+
+static void a_message_to_a_leaving_local_rank_is_reported(void **state)
+{
+    for (int k = 0; k < 2; k++) {
+        world w;
+        receiver_was_used = k;
+        start_placed(&w, OVER_SHM, 2, send_to_a_leaving_rank);
+        expect_placed(&w, -1, NULL);
+    }
 }
 
 /* ---- The setting */
@@ -491,7 +595,11 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_mismatch_is_reported_after_the_sender_has_left),
         cmocka_unit_test(an_unreceived_message_is_reported_at_destroy),
         cmocka_unit_test(sends_to_an_idle_rank_block_none_to_another),
+        cmocka_unit_test(sends_to_an_idle_rank_block_none_with_small_buffers),
         cmocka_unit_test(unmatched_sends_stall_no_barrier),
+        cmocka_unit_test(receives_from_any_rank_starve_no_sender),
+        cmocka_unit_test(a_blocked_receive_does_not_miss_a_sender_that_has_left),
+        cmocka_unit_test(a_message_to_a_leaving_local_rank_is_reported),
         cmocka_unit_test(ranks_must_agree_on_the_limit),
         cmocka_unit_test(a_config_without_the_field_still_works),
         cmocka_unit_test(derived_communicators_inherit_the_limit),
