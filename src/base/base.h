@@ -33,14 +33,12 @@ _Noreturn void hki_assert_fail(const char *what, const char *file, int line);
 static inline size_t hki_min(size_t a, size_t b) { return a < b ? a : b; }
 static inline size_t hki_max(size_t a, size_t b) { return a > b ? a : b; }
 static inline size_t hki_round_up(size_t n, size_t to) { return (n + to - 1) / to * to; }
-/* For so few bytes that a call of memcpy would cost more than the copy. Overlapping moves keep the
- * branches predictable when sizes vary. */
+/* For up to 64 bytes, where a call of memcpy would cost more than the copy. Overlapping moves keep
+ * the branches predictable when sizes vary. */
 static inline void hki_copy_small(uint8_t *to, const uint8_t *from, size_t bytes)
 {
 #define HKI_MOVE_ENDS(n) (memcpy(to, from, n), memcpy(to + bytes - (n), from + bytes - (n), n))
-    if (bytes > 64)
-        memcpy(to, from, bytes);
-    else if (bytes > 32)
+    if (bytes > 32)
         HKI_MOVE_ENDS(32);
     else if (bytes > 16)
         HKI_MOVE_ENDS(16);

@@ -16,17 +16,9 @@
 #include <stdlib.h>
 #endif
 
-#define SMALL 64 /* bytes up to which a call costs more than the copy */
-
 #define EXPECTED 4096 /* bytes of a message from which it is worth telling where it will go */
 
-static inline void move(void *dst, const void *src, size_t bytes)
-{
-    if (HKI_UNLIKELY(bytes > SMALL))
-        hki_copy(dst, src, bytes);
-    else
-        hki_copy_small(dst, src, bytes);
-}
+static inline void move(void *dst, const void *src, size_t bytes) { hki_copy_any(dst, src, bytes); }
 
 #ifdef HOCKET_FAULTS
 /* A planted fault of test builds: HOCKET_FAULT=flip:rank=R,op=N,byte=B flips one bit of a message

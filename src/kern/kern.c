@@ -15,7 +15,6 @@ extern const hki_few_fn hki_few[HK_DTYPES][HKI_ROPS];
 extern const hki_isa hki_isa_ref; /* fills every entry that another lacks */
 
 static const hki_isa *_Atomic chosen; /* NULL until first use */
-#define STRING_COPY_BYTES 1024
 static _Atomic size_t string_copy_from = SIZE_MAX;
 
 static const hki_isa *best(const char *force)
@@ -49,7 +48,7 @@ const char *hki_kern_init(const char *force)
     const hki_isa *const isa = best(force);
     if (!isa) return NULL;
     const bool strings = isa != &hki_isa_ref && has_fast_string_copy();
-    atomic_store_explicit(&string_copy_from, strings ? STRING_COPY_BYTES : SIZE_MAX,
+    atomic_store_explicit(&string_copy_from, strings ? HKI_LONG_COPY : SIZE_MAX,
                           memory_order_relaxed);
     atomic_store_explicit(&chosen, isa, memory_order_release);
     return isa->name;
@@ -196,12 +195,12 @@ void hki_copy_streaming(void *dst, const void *src, size_t bytes)
 /* While the lines of one block leave, those of the next one arrive. */
 void hki_copy_twice(void *cached, void *streamed, const void *src, size_t bytes)
 {
-    enum { BLOCK = 1024 };
+    const size_t block = hki_copy_skips_fetch(bytes) ? 65536 : 1024; /* `rep` starts slowly */
     const hki_copy_fn stream = streaming();
     const size_t off = (uintptr_t)streamed % HKI_LINE; /* later blocks begin on a line */
     for (size_t at = 0, n; at < bytes; at += n) {
         const uint8_t *from = (const uint8_t *)src + at;
-        n = hki_min(at ? BLOCK : BLOCK - off, bytes - at);
+        n = hki_min(at ? block : block - off, bytes - at);
         hki_copy((uint8_t *)cached + at, from, n);
         stream((uint8_t *)streamed + at, from, n);
     }

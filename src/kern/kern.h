@@ -96,10 +96,13 @@ void hki_fold_by(hki_folder, void *const *dst, unsigned ndst, const void *const 
 void hki_fold(hk_dtype dtype, void *const *dst, unsigned ndst, const void *const *src,
               unsigned nsrc, size_t count, const hki_reduction *r, bool apply_scaling);
 void hki_copy(void *dst, const void *src, size_t bytes);
+#define HKI_LONG_COPY 1024 /* bytes below which memcpy is as good */
 static inline void hki_copy_any(void *dst, const void *src, size_t bytes)
 {
     if (bytes <= HKI_LINE)
         hki_copy_small(dst, src, bytes);
+    else if (bytes < HKI_LONG_COPY)
+        memcpy(dst, src, bytes);
     else
         hki_copy(dst, src, bytes);
 }

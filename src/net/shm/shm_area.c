@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "net/shm/shm_area.h"
 
+#include "kern/kern.h"
 #include "os/os.h"
 
 #include <stdio.h>
@@ -33,7 +34,9 @@ static void lay_out(hki_shm_area *a)
     const hki_shape *s = &a->shape;
     const size_t lanes = (size_t)s->channels * s->ranks, cells = lanes * HKI_SHM_CELLS;
     a->ring_bytes = ring_bytes(a);
-    a->ring_usual = s->oversubscribed ? HKI_SHM_RING / 8 : hki_core_cache_bytes();
+    a->ring_usual = s->oversubscribed                     ? HKI_SHM_RING / 8
+                    : hki_copy_skips_fetch(s->slot_bytes) ? HKI_SHM_RING / 4
+                                                          : hki_core_cache_bytes();
     a->acks = hki_round_up(sizeof(hki_bulletin), HKI_LINE);
     a->lanes = hki_round_up(a->acks + lanes * sizeof(hki_shm_ack), sizeof(hki_shm_cell));
     a->overflow = a->lanes + cells * sizeof(hki_shm_cell);
