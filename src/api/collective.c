@@ -189,7 +189,8 @@ static hk_status launch(hk_comm *comm, const call_args *g, hki_entry *e, size_t 
 
 /* Gives the remembered plan this call's counts. Between hosts the size also decides on compression,
  * so that is left to first_time. */
-static bool resize(hk_comm *comm, const call_args *g, hki_memo *m, bool blocks)
+static __attribute__((noinline)) bool resize(hk_comm *comm, const call_args *g, hki_memo *m,
+                                             bool blocks)
 {
     hki_entry *e = m->entry;
     hki_call c = e->plan.call;
@@ -239,8 +240,8 @@ static inline bool fast_path_ok(hk_comm *comm, const call_args *g, hki_entry *e,
            (!request || (g->try_now && hki_progress_start(comm->engine)));
 }
 
-static hk_status fast_path(hk_comm *comm, const call_args *g, hki_entry *e, size_t in, size_t out,
-                           hk_request **request)
+static inline hk_status fast_path(hk_comm *comm, const call_args *g, hki_entry *e, size_t in,
+                                  size_t out, hk_request **request)
 {
     hk_request *t;
     if (hki_task_fast_path(&comm->tasks, e, g->send, g->recv, in, out, &t))
