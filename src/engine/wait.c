@@ -36,8 +36,8 @@ typedef struct policy {
  * adapts. */
 static policy policy_of(const hki_engine *e)
 {
-    return e->oversubscribed ? (policy){1, 50, false, 0}
-           : e->ends         ? (policy){150, 20, false, 0}
+    return e->oversubscribed ? (policy){1, 50, false, e->ends ? 0 : YIELD_US / 2}
+           : e->ends         ? (policy){150, 20, false, YIELD_US}
                              : (policy){200, 20, false, YIELD_US};
 }
 
@@ -194,6 +194,8 @@ static bool drive(hki_engine *e, const policy most, bool (*done)(void *), void *
         idle++;
         if (e->progress != seen) {
             if (e->ends && !e->oversubscribed) learn(&p, &most, idle > p.spins + p.yields);
+            /* The stragglers have arrived: further delays are those of a link or the scheduler. */
+            if (e->ends || e->oversubscribed) p.yield_us = 0;
             seen = e->progress;
             idle = 0;
             if (HKI_UNLIKELY(hki_lock_wanted(&e->lock))) yield_cpu(e);
