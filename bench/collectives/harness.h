@@ -23,6 +23,8 @@ static void require(bool ok, const char *what)
 
 #ifdef USE_MPI
 #include <mpi.h>
+#include <signal.h>
+#include <unistd.h>
 #define WORLD MPI_COMM_WORLD
 
 static void init(void)
@@ -40,7 +42,15 @@ static int allocate_registered(size_t bytes, void **p)
 {
     return MPI_Alloc_mem(bytes, MPI_INFO_NULL, p);
 }
-static int finalize(void) { return MPI_Finalize(); }
+static void exit_quietly(int number) { _exit(0); }
+/* Over TCP, MPICH 4.0 sometimes hangs here, after all results are out. */
+static int finalize(void)
+{
+    fflush(stdout);
+    signal(SIGALRM, exit_quietly);
+    alarm(3);
+    return MPI_Finalize();
+}
 #else
 #include <hocket/hocket.h>
 #define WORLD comm, NULL, NULL
