@@ -10,6 +10,7 @@ import shlex
 import statistics
 import subprocess
 import sys
+import textwrap
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -129,7 +130,7 @@ def table(caption: str, header: Sequence[str], rows: Iterable[Sequence[object]])
     lines = (
         " | ".join(f"{c:{'>' if i else '<'}{widths[i]}}" for i, c in enumerate(r)) for r in cells
     )
-    return f"{caption}:\n\n" + "".join(f"| {line} |\n" for line in lines)
+    return textwrap.fill(f"{caption}:", 100) + "\n\n" + "".join(f"| {line} |\n" for line in lines)
 
 
 def plot(path: Path, panels: dict[str, dict[str, dict[float, float]]], **axis: str) -> None:
