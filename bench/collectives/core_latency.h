@@ -11,7 +11,7 @@
 
 #include "harness.h"
 
-enum { LATENCY_BATCHES = 5, LATENCY_ROUND_TRIPS = 100, LATENCY_PAGE_BYTES = 4096 };
+enum { LATENCY_BATCHES = 5, LATENCY_ROUND_TRIPS = 100 };
 
 static _Atomic unsigned *latency_counter; /* NULL: not measured */
 
@@ -21,8 +21,8 @@ static void core_latency_open(void)
     char name[64];
     snprintf(name, sizeof name, "/hocket-bench-%.0f", max_of_ranks(getpid()));
     const int fd = shm_open(name, O_RDWR | O_CREAT, 0600);
-    require(fd >= 0 && !ftruncate(fd, LATENCY_PAGE_BYTES), "cannot create shared memory");
-    latency_counter = mmap(NULL, LATENCY_PAGE_BYTES, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    require(fd >= 0 && !ftruncate(fd, PAGE_BYTES), "cannot create shared memory");
+    latency_counter = mmap(NULL, PAGE_BYTES, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     require(latency_counter != MAP_FAILED, "cannot map shared memory");
     close(fd);
     max_of_ranks(0);

@@ -1,11 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "api/check.h"
 
-hk_status hki_check_device(hk_comm *comm, const char *call, const char *argument, const void *at)
+hk_status hki_reject_gpu_memory(hk_comm *comm, const char *call, const char *argument, int gpu)
 {
-    HKI_DEBUG_ASSERT(hki_lock_held(&comm->engine->lock));
-    const int gpu = hki_device_of(&comm->engine->device, at);
-    if (HKI_LIKELY(gpu == HKI_HOST)) return HK_OK;
     return hki_error(comm, HK_UNSUPPORTED,
                      "%s: %s is in the memory of GPU %d, but hocket needs host memory: copy it to "
                      "host memory first, or use NCCL",

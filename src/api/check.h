@@ -5,14 +5,15 @@
 
 #include "comm/comm.h"
 
+hk_status hki_reject_gpu_memory(hk_comm *, const char *call, const char *argument, int gpu);
 /* HK_OK if that memory is the host's. Otherwise HK_UNSUPPORTED, with a sentence that names the
  * call's argument and the GPU. The lock is held. */
-hk_status hki_check_device(hk_comm *, const char *call, const char *argument, const void *at);
 static inline hk_status hki_host_only(hk_comm *comm, const char *call, const char *argument,
                                       const void *at)
 {
-    if (HKI_LIKELY(*hki_device_slot(&comm->engine->device, at) == at)) return HK_OK;
-    return hki_check_device(comm, call, argument, at);
+    HKI_DEBUG_ASSERT(hki_lock_held(&comm->engine->lock));
+    const int gpu = hki_device_of(&comm->engine->device, at);
+    return HKI_LIKELY(gpu == HKI_HOST) ? HK_OK : hki_reject_gpu_memory(comm, call, argument, gpu);
 }
 /* A call that cannot be part of a group, made inside one by this thread: HK_INVALID. The lock is
  * not held. */

@@ -170,11 +170,6 @@ static hk_status wished_algorithm(hk_comm *comm, hki_op op, const hk_options *o,
                      hki_op_name(op), o->algorithm);
 }
 
-static inline hk_status broken_already(hk_comm *comm)
-{
-    return hki_comm_poll_failure(comm, comm->tasks.seq);
-}
-
 /* The entry is pinned. */
 static hk_status launch(hk_comm *comm, const call_args *g, hki_entry *e, size_t in, size_t out,
                         const hk_options *o, hk_request **request)
@@ -266,7 +261,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
     if (!status) status = check(comm, g, &c, &in, &out);
     if (!status && o.residual)
         status = hki_host_only(comm, hki_op_name(g->op), "options.residual", o.residual);
-    if (!status) status = broken_already(comm);
+    if (!status) status = hki_comm_poll_failure(comm, comm->tasks.seq);
     if (!status) status = wished_algorithm(comm, c.op, &o, &wish);
     if (!status) status = hki_wire_choose(comm, o.wire, wish, &c);
     if (status) return status;
@@ -309,7 +304,7 @@ static hk_status collective_try_now(const call_args *g, hk_comm *comm, const hk_
     hki_entry *e = options ? NULL : repeated(comm, g, m, !request || try_now);
     if (!e)
         status = first_time(comm, g, options, request);
-    else if ((status = broken_already(comm))) {
+    else if ((status = hki_comm_poll_failure(comm, comm->tasks.seq))) {
     } else if (fast_path_ok(comm, g, e, request))
         status = fast_path(comm, g, e, m->in_bytes, m->out_bytes, request);
     else {

@@ -18,8 +18,6 @@
 
 #define EXPECTED 4096 /* bytes of a message from which it is worth telling where it will go */
 
-static inline void move(void *dst, const void *src, size_t bytes) { hki_copy_any(dst, src, bytes); }
-
 #ifdef HOCKET_FAULTS
 /* A planted fault of test builds: HOCKET_FAULT=flip:rank=R,op=N,byte=B flips one bit of a message
  * that rank R's N-th run sends. */
@@ -99,7 +97,7 @@ static void copy_to(void *dst, const void *src, size_t bytes, bool streaming)
     if (streaming)
         hki_copy_streaming(dst, src, bytes);
     else
-        move(dst, src, bytes);
+        hki_copy_any(dst, src, bytes);
 }
 
 /* One source, as it is, to this rank's memory (unless it is there) and into the message. */
@@ -128,7 +126,7 @@ static void reduce(const hki_run *r, const hki_step *s, uint8_t *mine, size_t el
         const uint32_t first = places->cached ? 1 : 0, n = places->n + streaming;
         hki_fold_streaming(g->fold, g->elem_bytes, cached, places->at + first, n - first,
                            r->sources, s->nsrc, elems, &g->plan->call.red, s->scale);
-        if (cached && cached != mine && !streaming) move(mine, cached, bytes);
+        if (cached && cached != mine && !streaming) hki_copy_any(mine, cached, bytes);
         return;
     }
     uint32_t n = 0;
@@ -138,7 +136,7 @@ static void reduce(const hki_run *r, const hki_step *s, uint8_t *mine, size_t el
         dst[n++] = places->at[k];
     hki_fold_by(g->fold, dst, n, r->sources, s->nsrc, elems, &g->plan->call.red, s->scale);
     for (uint32_t k = n - 1; k < places->n; k++)
-        move(places->at[k], mine, bytes);
+        hki_copy_any(places->at[k], mine, bytes);
 }
 
 /* The message may be stored where this step would copy it, as nothing else stands in the step's
@@ -220,15 +218,15 @@ static __attribute__((noinline)) hki_go small_send(hki_run *r, const hki_step *s
     if (HKI_UNLIKELY(gone != HKI_GO))
         return gone == HKI_NOT_YET ? lacking(r, port->holder, true)
                                    : broken(r, port->status, port->culprit);
-    if (from != mine) move(mine, from, y->bytes);
+    if (from != mine) hki_copy_any(mine, from, y->bytes);
     return HKI_GO;
 }
 
 static inline hki_go small_copy(hki_run *r, const hki_step *s, const hki_ready *y)
 {
     const hki_program *g = r->program;
-    move(r->base[s->slice.buf] + y->at, r->base[g->plan->srcs[s->src].buf] + g->src_at[s->src],
-         y->bytes);
+    hki_copy_any(r->base[s->slice.buf] + y->at,
+                 r->base[g->plan->srcs[s->src].buf] + g->src_at[s->src], y->bytes);
     return HKI_GO;
 }
 
@@ -273,7 +271,7 @@ static inline __attribute__((always_inline)) hki_go recv_when_there(hki_run *r, 
 {
     const void *from = look(r, s->peer, y, looks);
     if (!from) return hki_step_try(r, s, 0);
-    move(r->base[s->slice.buf] + y->at, from, y->bytes);
+    hki_copy_any(r->base[s->slice.buf] + y->at, from, y->bytes);
     r->port->ops->release(r->port, s->peer);
     return HKI_GO;
 }

@@ -102,10 +102,8 @@ static bool same_shape(hki_plan *p, hki_slice a, hki_slice b)
     if (a.buf == HKI_MSG || b.buf == HKI_MSG) return true;
     if (a.n != b.n)
         return fail(p, HK_INVALID, "operands of a step have different numbers of blocks");
-    for (uint32_t i = 0; i < a.n; i++)
-        if (p->blocks[a.buf].len[hki_slice_block(p, a, i)] !=
-            p->blocks[b.buf].len[hki_slice_block(p, b, i)])
-            return fail(p, HK_INVALID, "operands of a step have blocks of different lengths");
+    if (!hki_slices_same_lengths(p, a, b))
+        return fail(p, HK_INVALID, "operands of a step have blocks of different lengths");
     return true;
 }
 
@@ -269,8 +267,10 @@ hki_slice hki_plan_temp(hki_plan *p, hki_slice like)
     hki_blocks *t = &p->blocks[HKI_TEMP];
     const hki_slice none = hki_blocks_of(HKI_TEMP, 0, 0);
     if (!good(p, like) || like.buf == HKI_MSG || !blocks_room(p, t, like.n)) return none;
-    if (!HKI_RESERVE(p->origins, t->n, like.n, p->origins_room) && !hki_plan_no_memory(p))
+    if (!HKI_RESERVE(p->origins, t->n, like.n, p->origins_room)) {
+        hki_plan_no_memory(p);
         return none;
+    }
     const uint32_t first = t->n;
     for (uint32_t i = 0; i < like.n; i++) {
         const uint32_t block = hki_slice_block(p, like, i);

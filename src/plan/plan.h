@@ -209,6 +209,16 @@ static inline uint32_t hki_slice_block(const hki_plan *p, hki_slice s, uint32_t 
     const uint32_t b = s.first + i, n = p->blocks[s.buf].n;
     return b < n ? b : b - n;
 }
+
+/* Compares two slices of equally many blocks. A message in `b` fits any lengths. */
+static inline bool hki_slices_same_lengths(const hki_plan *p, hki_slice a, hki_slice b)
+{
+    for (uint32_t i = 0; b.buf != HKI_MSG && i < a.n; i++)
+        if (p->blocks[a.buf].len[hki_slice_block(p, a, i)] !=
+            p->blocks[b.buf].len[hki_slice_block(p, b, i)])
+            return false;
+    return true;
+}
 static inline bool hki_slice_equal(hki_slice a, hki_slice b)
 {
     return a.buf == b.buf && a.first == b.first && a.n == b.n;

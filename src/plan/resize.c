@@ -17,7 +17,7 @@ bool hki_plan_has_counts(const hki_plan *p, const hki_call *c)
            has_layout(&p->blocks[HKI_OUT], c->out_counts, c->out_displs);
 }
 
-static bool has_empty_blocks(const hki_blocks *t, const size_t *counts)
+static bool same_empty_blocks(const hki_blocks *t, const size_t *counts)
 {
     for (uint32_t b = 0; counts && b < t->n; b++)
         if (!t->len[b] != !counts[b]) return false;
@@ -36,17 +36,8 @@ bool hki_plan_resizable(const hki_plan *p, const hki_call *c)
 {
     if (!p->call.count != !c->count || is_short(p, p->call.count) || is_short(p, c->count))
         return false;
-    return has_empty_blocks(&p->blocks[HKI_IN], c->in_counts) &&
-           has_empty_blocks(&p->blocks[HKI_OUT], c->out_counts);
-}
-
-static bool same_lengths(const hki_plan *p, hki_slice a, hki_slice b)
-{
-    for (uint32_t i = 0; b.buf != HKI_MSG && i < a.n; i++)
-        if (p->blocks[a.buf].len[hki_slice_block(p, a, i)] !=
-            p->blocks[b.buf].len[hki_slice_block(p, b, i)])
-            return false;
-    return true;
+    return same_empty_blocks(&p->blocks[HKI_IN], c->in_counts) &&
+           same_empty_blocks(&p->blocks[HKI_OUT], c->out_counts);
 }
 
 bool hki_plan_resize(hki_plan *p, const hki_call *c)
@@ -60,6 +51,6 @@ bool hki_plan_resize(hki_plan *p, const hki_call *c)
     if (!hki_op_has_counts(c->op)) return true; /* then all lengths follow from one count */
     for (const hki_step *s = p->steps; s < p->steps + p->nsteps; s++)
         for (uint32_t k = 0; k < s->nsrc; k++)
-            if (!same_lengths(p, s->slice, p->srcs[s->src + k])) return false;
+            if (!hki_slices_same_lengths(p, s->slice, p->srcs[s->src + k])) return false;
     return true;
 }

@@ -4,17 +4,12 @@
 
 #define SCAN_LIMIT 64 /* earlier tasks up to which a scan is cheaper than the index */
 
-static bool ranges_overlap(const uint8_t *a, size_t an, const uint8_t *b, size_t bn)
-{
-    return an && bn && (uintptr_t)a < (uintptr_t)b + bn && (uintptr_t)b < (uintptr_t)a + an;
-}
-
 bool hki_tasks_use(const hki_tasks *tasks, const void *memory, size_t bytes)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     for (const hk_request *t = tasks->first; t; t = t->next)
-        if (!t->finished && (ranges_overlap(t->in, t->in_bytes, memory, bytes) ||
-                             ranges_overlap(t->out, t->out_bytes, memory, bytes)))
+        if (!t->finished && (hki_ranges_overlap(t->in, t->in_bytes, memory, bytes) ||
+                             hki_ranges_overlap(t->out, t->out_bytes, memory, bytes)))
             return true;
     return false;
 }
@@ -22,9 +17,9 @@ bool hki_tasks_use(const hki_tasks *tasks, const void *memory, size_t bytes)
 /* Two reads may overlap, but a write may not overlap anything. */
 static bool conflict(const hk_request *a, const hk_request *b)
 {
-    return ranges_overlap(a->out, a->out_bytes, b->out, b->out_bytes) ||
-           ranges_overlap(a->out, a->out_bytes, b->in, b->in_bytes) ||
-           ranges_overlap(a->in, a->in_bytes, b->out, b->out_bytes);
+    return hki_ranges_overlap(a->out, a->out_bytes, b->out, b->out_bytes) ||
+           hki_ranges_overlap(a->out, a->out_bytes, b->in, b->in_bytes) ||
+           hki_ranges_overlap(a->in, a->in_bytes, b->out, b->out_bytes);
 }
 
 bool hki_dependency_events_done(hk_request *t)

@@ -14,6 +14,11 @@ typedef struct hki_dependencies {
     hki_tree_node *reads, *writes;
 } hki_dependencies;
 
+static inline bool hki_ranges_overlap(const uint8_t *a, size_t an, const uint8_t *b, size_t bn)
+{
+    return an && bn && (uintptr_t)a < (uintptr_t)b + bn && (uintptr_t)b < (uintptr_t)a + an;
+}
+
 /* Returns whether the events of the task and of all earlier ones are recorded. If one of its own
  * has failed, records a fault and returns false. */
 bool hki_dependency_events_done(hk_request *t);

@@ -119,11 +119,20 @@ static inline void hki_p2p_activate(hki_p2p *p2p, hki_p2p_peer *peer)
     hki_p2p_mark_active(p2p, peer);
 }
 
+static inline bool hki_p2p_has_credit(const hki_p2p_peer *peer, size_t bytes)
+{
+    return peer->credit_used + hki_p2p_cost(bytes) <= HKI_CREDIT_BYTES;
+}
+
+static inline bool hki_p2p_has_answers(const hki_p2p_peer *peer)
+{
+    return peer->grants.head || peer->candidate || peer->credit_due >= HKI_CREDIT_BATCH;
+}
+
 /* Returns whether hki_p2p_flush has anything to do. */
 static inline bool hki_p2p_has_output(const hki_p2p_peer *peer)
 {
-    return peer->announcements.head || peer->data.head || peer->grants.head || peer->candidate ||
-           peer->credit_due >= HKI_CREDIT_BATCH;
+    return peer->announcements.head || peer->data.head || hki_p2p_has_answers(peer);
 }
 
 static inline void hki_p2p_finish(hk_request *t, hki_p2p_peer *peer)

@@ -30,8 +30,7 @@ static bool may_overtake(const hki_tasks *tasks, const uint8_t *in, size_t bytes
 {
     if (tasks->unfinished > SCANNED_TASKS || tasks->dependencies.event_wait) return false;
     for (const hk_request *t = tasks->first; t; t = t->next)
-        if (t->kind == HKI_TASK_SEND || ((uintptr_t)t->out < (uintptr_t)in + bytes &&
-                                         (uintptr_t)in < (uintptr_t)t->out + t->out_bytes))
+        if (t->kind == HKI_TASK_SEND || hki_ranges_overlap(t->out, t->out_bytes, in, bytes))
             return false;
     return true;
 }
@@ -42,7 +41,7 @@ bool hki_p2p_try_send(hki_tasks *tasks, const hki_signature *call, const void *i
     hki_p2p_peer *peer = eligible_peer(tasks, (uint32_t)call->root, bytes);
     /* The general path sends a peer's first message, which publishes that there are any. */
     if (!peer || !peer->announced || !may_overtake(tasks, in, bytes) ||
-        peer->credit_used + hki_p2p_cost(bytes) > HKI_CREDIT_BYTES)
+        !hki_p2p_has_credit(peer, bytes))
         return false;
     hki_port *port = peer->port;
     const hki_outgoing o = {.peers = &peer->rank,

@@ -175,9 +175,9 @@ static bool can_buffer(hki_tasks *tasks, hki_p2p_peer *peer, size_t bytes)
      * evidence of a lost message. */
     if (!peer->announced && peer->local && hki_peer_gone(tasks->routes, peer->rank, 0))
         return false;
-    if (HKI_LIKELY(peer->credit_used + hki_p2p_cost(bytes) <= HKI_CREDIT_BYTES)) return true;
+    if (HKI_LIKELY(hki_p2p_has_credit(peer, bytes))) return true;
     hki_p2p_poll(tasks, peer, true);
-    return peer->credit_used + hki_p2p_cost(bytes) <= HKI_CREDIT_BYTES;
+    return hki_p2p_has_credit(peer, bytes);
 }
 
 static bool is_granted(const hki_p2p_peer *peer, const hk_request *t)
@@ -202,7 +202,7 @@ static uint8_t choose_protocol(hki_tasks *tasks, hki_p2p_peer *peer, const hk_re
         return fits && is_small && (piggybacks || bytes < POLL_FIRST_BYTES) ? HKI_RECORD_EAGER : 0;
     }
     const bool eager = is_small && peer->eager_credit + hki_p2p_cost(bytes) <= EAGER_CREDIT_BYTES &&
-                       peer->credit_used + hki_p2p_cost(bytes) <= HKI_CREDIT_BYTES;
+                       hki_p2p_has_credit(peer, bytes);
     return eager ? HKI_RECORD_EAGER : HKI_RECORD_ANNOUNCE;
 }
 
@@ -263,8 +263,7 @@ void hki_p2p_flush(hki_tasks *tasks, hki_p2p_peer *peer)
 {
     if (peer->announcements.head) put_announcements(tasks, peer);
     if (hki_stopped(tasks)) return;
-    if (peer->grants.head || peer->candidate || peer->credit_due >= HKI_CREDIT_BATCH)
-        put_answers(tasks, peer);
+    if (hki_p2p_has_answers(peer)) put_answers(tasks, peer);
     for (hk_request *t = peer->data.head; t && put_payload(tasks, peer, t); t = peer->data.head) {
         peer->data.head = t->queue;
         hki_p2p_finish(t, peer);

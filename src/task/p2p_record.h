@@ -3,7 +3,7 @@
 #ifndef HKI_P2P_RECORD_H
 #define HKI_P2P_RECORD_H
 
-#include "base/base.h"
+#include "base/wire.h"
 
 #include <endian.h>
 
@@ -30,6 +30,7 @@ typedef struct hki_record {
     int32_t tag;
 } hki_record;
 
+/* Avoids hki_put64, whose bytes GCC does not merge into one store here. */
 static inline void hki_record_put(uint8_t *to, hki_record r)
 {
     const uint64_t first = htole64(r.kind | (uint64_t)r.dtype << 8 | r.bytes << 16);
@@ -40,12 +41,8 @@ static inline void hki_record_put(uint8_t *to, hki_record r)
 
 static inline hki_record hki_record_get(const uint8_t *from)
 {
-    uint64_t first;
-    uint64_t second;
-    memcpy(&first, from, sizeof first);
-    memcpy(&second, from + sizeof first, sizeof second);
-    first = le64toh(first);
-    second = le64toh(second);
+    const uint64_t first = hki_get64(from);
+    const uint64_t second = hki_get64(from + sizeof first);
     return (hki_record){(uint8_t)first, (uint8_t)(first >> 8), first >> 16, (uint32_t)second,
                         (int32_t)(second >> 32)};
 }

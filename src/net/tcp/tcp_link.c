@@ -418,24 +418,14 @@ static uint8_t *payload_at(hki_link *l, uint32_t slot)
     return l->place[slot] ? l->place[slot] : l->read_ahead + slot * l->ahead_room;
 }
 
-static hki_expected *expected_of(const hki_link *l)
-{
-    return &l->comm->expected[l->channel * l->comm->shape.ranks + l->peer];
-}
-
-static bool is_expected(const hki_expected *e, const hki_frame *f)
-{
-    return e->place && e->number == f->extra && e->bytes == f->bytes &&
-           e->fingerprint == f->fingerprint;
-}
-
 /* A message begins: is it one whose place is known? */
 static void begin_message(hki_link *l, const hki_frame *f)
 {
     HKI_DEBUG_ASSERT(!l->reading && l->complete < HKI_READ_AHEAD);
     const uint32_t slot = (l->first + l->complete) % HKI_READ_AHEAD;
-    hki_expected *e = expected_of(l);
-    const bool known = is_expected(e, f);
+    hki_expected *e = &l->comm->expected[l->channel * l->comm->shape.ranks + l->peer];
+    const bool known = e->place && e->number == f->extra && e->bytes == f->bytes &&
+                       e->fingerprint == f->fingerprint;
     l->frame[slot] = *f;
     l->place[slot] = known ? e->place : NULL;
     if (known) {

@@ -36,24 +36,27 @@ static inline hki_p2p_peer *peer_state(uint32_t rank, uint32_t peer)
 
 /* ---- Calls of n f32 elements; time passes until they have gone as far as they can. */
 
+static inline const hki_world_call *issue_and_run(uint32_t rank, hki_signature s, const float *in,
+                                                  float *out)
+{
+    const hki_world_call *c = hki_world_issue(&world, rank, s, in, out);
+    assert_non_null(c);
+    hki_world_run(&world, 100);
+    return c;
+}
+
 static inline const hki_world_call *sends(uint32_t rank, int to, int32_t tag, const float *in,
                                           size_t n)
 {
     const hki_signature s = {.op = HKI_SEND, .dtype = HK_F32, .root = to, .tag = tag, .count = n};
-    const hki_world_call *c = hki_world_issue(&world, rank, s, in, NULL);
-    assert_non_null(c);
-    hki_world_run(&world, 100);
-    return c;
+    return issue_and_run(rank, s, in, NULL);
 }
 
 static inline const hki_world_call *receives(uint32_t rank, int from, int32_t tag, float *out,
                                              size_t n)
 {
     const hki_signature s = {.op = HKI_RECV, .dtype = HK_F32, .root = from, .tag = tag, .count = n};
-    const hki_world_call *c = hki_world_issue(&world, rank, s, NULL, out);
-    assert_non_null(c);
-    hki_world_run(&world, 100);
-    return c;
+    return issue_and_run(rank, s, NULL, out);
 }
 
 static inline void clear(void)
