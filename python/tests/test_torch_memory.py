@@ -248,6 +248,7 @@ def moved(rank, ranks, place):
     work = dist.irecv(box, (rank - 1) % ranks)
     raises(hocket.Invalid, "under way", lambda: ht.register_(box))
     assert seen(ht.register_(torch.zeros(MANY)))
+    dist.barrier()  # or the send could complete the receive before the check above
     dist.send(torch.full((MANY,), float(rank)), (rank + 1) % ranks)
     work.wait()
     assert (box == (rank - 1) % ranks).all()
