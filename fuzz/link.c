@@ -49,7 +49,7 @@ static void serve(const uint8_t *bytes, size_t n, const hki_sodium *sodium)
                              .slot_bytes = SLOT_BYTES};
     const int epoll = hki_epoll();
     hki_job *job = hki_job_new(sodium, NULL, job_key, true);
-    hki_end *end = hki_control_plane.open(epoll, PROCESS, true, error);
+    hki_end *end = hki_control_plane.open(epoll, PROCESS, 0, true, error);
     require(job && end);
     end->jobs = job;
     memset(&bulletin, 0, sizeof bulletin);

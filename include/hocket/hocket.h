@@ -162,8 +162,8 @@ typedef struct hk_config {
     size_t size;              /* sizeof(hk_config) */
     uint64_t timeout_us;      /* time limit of each operation; default 5 min, HOCKET_TIMEOUT */
     uint64_t init_timeout_us; /* time limit for creating it; default 30 s, HOCKET_INIT_TIMEOUT */
-    const char *transport; /* "auto" (shared memory within a host, TCP between hosts), "shm", "tcp";
-                              HOCKET_TRANSPORT */
+    const char *transport; /* "auto" (shared memory within a host, TCP between hosts), "shm", "tcp",
+                              "ib" (RDMA); HOCKET_TRANSPORT */
     const char *algorithm; /* forced algorithm, "ring" or "all_reduce:ring,broadcast:binomial";
                               HOCKET_ALGO */
     const char *executor;  /* "auto", "inline", "event"; HOCKET_EXECUTOR */
@@ -495,8 +495,8 @@ typedef struct hk_stats_t {
     HK_ALIASES(hk_link_stats links[2]; HK_FIELDS(hk_link_stats shm, tcp;););
     uint64_t waits;         /* how often a call had to wait for another rank */
     uint64_t sleeps;        /* how often it then went to sleep */
-    /* part of links[0].bytes_sent: read or written in place by the other rank or this one, without
-     * a copy */
+    /* part of links[0].bytes_sent, and with RDMA of links[1]'s: read or written in place by the
+     * other rank or this one, without a copy */
     HK_ALIASES(uint64_t zero_copy_bytes, bytes_lent;);
     /* The rest is 0 without HOCKET_STATS=1 or HOCKET_TRACE. docs/troubleshooting.md explains each
      * figure. */

@@ -258,13 +258,22 @@ bool hki_handshake_oversubscribed(const hki_handshake_hello *hellos, uint32_t ra
     return false;
 }
 
+bool hki_handshake_shares_memory(const hki_handshake_hello *hellos, uint32_t ranks)
+{
+    bool several_hosts = false;
+    for (uint32_t r = 1; r < ranks; r++)
+        several_hosts |= hellos[r].host_key != hellos[0].host_key;
+    return hki_transport_shares_memory(hellos[0].transport, several_hosts);
+}
+
 bool hki_handshake_group(const hki_handshake_hello *hellos, const hki_handshake_outcome *outcomes,
                          uint32_t ranks, hki_peer *peers)
 {
+    const bool allowed = hki_handshake_shares_memory(hellos, ranks);
     bool apart = false;
     for (uint32_t first = 0; first < ranks; first++) { /* of a host */
         if (hki_handshake_leader(hellos, first) != first) continue;
-        bool all = hki_transport_allowed(HKI_WITHIN_HOST, hellos[first].transport);
+        bool all = allowed;
         for (uint32_t r = first; r < ranks; r++)
             all &= hellos[r].host_key != hellos[first].host_key || outcomes[r].shares;
         for (uint32_t r = first; r < ranks; r++)

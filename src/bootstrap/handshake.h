@@ -76,6 +76,8 @@ hk_status hki_handshake_read_hellos(const uint8_t *table, size_t bytes, uint32_t
 uint32_t hki_handshake_leader(const hki_handshake_hello *, uint32_t rank);
 /* What all ranks can do, and whether any of them has a secret file: HKI_CAN_ */
 uint32_t hki_handshake_can(const hki_handshake_hello *, uint32_t ranks);
+/* Returns whether the transport lets the ranks of a host share memory. */
+bool hki_handshake_shares_memory(const hki_handshake_hello *, uint32_t ranks);
 /* Do ranks outnumber CPUs on any machine? */
 bool hki_handshake_oversubscribed(const hki_handshake_hello *, uint32_t ranks);
 

@@ -223,12 +223,12 @@ static void open_port(hki_handshake *h, hki_handshake_outcome *mine)
 {
     char error[160] = "";
     hki_lock_take(&h->engine->lock);
-    hki_end *end = NULL;
-    if (reachable(h, error))
-        end = hki_engine_end(h->engine, &hki_control_plane, h->job->here, error);
-    if (end) {
-        hki_engine_know_job(end, h->job);
-        hki_put16(mine->port, end->port);
+    hki_network_ends ends;
+    if (reachable(h, error) && hki_engine_open_network(h->engine, h->hellos[h->rank].transport,
+                                                       h->rank, h->job->here, &ends, error)) {
+        hki_engine_know_job(ends.control, h->job);
+        hki_put16(mine->port, ends.control->port);
+        h->transport_end = ends.data;
     } else {
         mine->ok = 0;
         snprintf(mine->error, sizeof mine->error, "%s", error);

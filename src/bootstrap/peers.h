@@ -30,6 +30,7 @@ typedef struct hki_handshake {
     hki_job *job;                /* who takes over the peers takes it too */
     hki_peer *peers;             /* who takes them over, with their views, sets this to NULL */
     int *descriptors;            /* two by rank, for hki_share_memory: it must not fail half-way */
+    const hki_end *transport_end; /* of the transport between hosts; NULL: it has none */
 } hki_handshake;
 
 /* Meets the other ranks and fills hellos and peers; text says why not. host: this rank listens, at

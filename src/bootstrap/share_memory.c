@@ -236,7 +236,7 @@ bool hki_share_memory(hki_handshake *h)
     const uint32_t leader = hki_handshake_leader(h->hellos, h->rank);
     /* Only if all ranks of the host have a segment that others can map, and if it is one machine:
      * HOCKET_HOST_KEY may say so of several. */
-    bool possible = hki_transport_allowed(HKI_WITHIN_HOST, h->hellos[h->rank].transport);
+    bool possible = hki_handshake_shares_memory(h->hellos, h->ranks);
     bool all = true;
     HKI_ASSERT(leader <= h->rank);
     for (uint32_t r = 0; r < h->ranks; r++) {

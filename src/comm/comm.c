@@ -7,7 +7,7 @@
 
 #include <stdio.h>
 
-static bool open_routes(hk_comm *comm, bool leaves_host, char error[160])
+static bool open_routes(hk_comm *comm, bool leaves_host, hk_status *status, char error[160])
 {
     hki_engine *e = comm->engine;
     const hki_job *job = comm->peer_block->job;
@@ -15,14 +15,16 @@ static bool open_routes(hk_comm *comm, bool leaves_host, char error[160])
                         .job = job,
                         .bell = e->bell,
                         .rate = comm->settings.pace,
-                        .error = error};
+                        .encrypted = comm->settings.security == HKI_PRIVATE,
+                        .error = error,
+                        .status = status};
     const uint32_t wanted = comm->settings.transport;
     if (!leaves_host) return hki_routes_open(&comm->routes, with, NULL, wanted);
-    const bool here = !job || job->here;
-    const hki_end_ops *data = hki_transport_of(HKI_BETWEEN_HOSTS, wanted)->end;
-    hki_end *control = hki_engine_end(e, &hki_control_plane, here, error);
-    if (!control || (data && !(with.end = hki_engine_end(e, data, here, error)))) return false;
-    return hki_routes_open(&comm->routes, with, control, wanted);
+    const uint32_t rank = comm->routes.shape.rank;
+    hki_network_ends ends;
+    if (!hki_engine_open_network(e, wanted, rank, !job || job->here, &ends, error)) return false;
+    with.end = ends.data;
+    return hki_routes_open(&comm->routes, with, ends.control, wanted);
 }
 
 /* The thread answers heartbeats and takes buffered sends while the program computes. */
@@ -56,6 +58,8 @@ static void choose_slots(hk_comm *comm, bool leaves_host, bool oversubscribed)
     s->sockets = comm->settings.sockets;
     s->slots = comm->settings.slots;
     s->slot_bytes = comm->settings.slot_bytes;
+    if (!s->slot_bytes && leaves_host)
+        s->slot_bytes = hki_transport_of(HKI_BETWEEN_HOSTS, comm->settings.transport)->slot_bytes;
     if (!s->slot_bytes)
         s->slot_bytes = hki_usual_slot_bytes(hki_where_of(leaves_host, oversubscribed));
     s->slot_bytes = hki_max(s->slot_bytes, (size_t)s->ranks * HKI_LINE);
@@ -98,7 +102,9 @@ bool hki_comm_know_hosts(hk_comm *comm)
     if (!l) return false;
     hki_free(comm->layout);
     comm->layout = l;
-    comm->tasks.cache.link = l->hosts > 1 ? slowest_link(comm, l) : 0;
+    comm->tasks.cache.link = l->slowest_rate = l->hosts > 1 ? slowest_link(comm, l) : 0;
+    for (uint32_t r = 0; l->slowest_rate && r < ranks; r++)
+        l->latency_ns = (uint32_t)hki_max(l->latency_ns, comm->routes.peers[r]->latency_ns);
     comm->tasks.cache.slot_bytes = comm->routes.shape.slot_bytes;
     return true;
 }
@@ -266,12 +272,13 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
     if (block->oversubscribed && !e->pollers)
         atomic_store(&hki_segment_head_of(e->segment->base)->fences, 0u);
     if (rank == 0 && !e->pollers) warn_ignored_settings(); /* once in a process */
+    hk_status status = HK_NO_MEMORY;
     if (!hki_comm_know_hosts(comm) || !open_tasks(comm, leaves_host) ||
-        !open_routes(comm, leaves_host, error) || !start_thread(comm, error) ||
+        !open_routes(comm, leaves_host, &status, error) || !start_thread(comm, error) ||
         !hki_task_status_open(&comm->tasks)) {
         hki_comm_free(comm);
         hki_lock_give(&e->lock);
-        return HK_NO_MEMORY;
+        return status;
     }
     hki_comm_stats_open(comm);
     hki_set_spins(e);

@@ -169,6 +169,21 @@ static void take_choices(hk_comm *comm, hki_tuned *t, const uint32_t *all)
     comm->tasks.cache.tuned = t;
 }
 
+/* Exchanges the rates and latencies that the ranks' devices state, instead of measuring. all[] has
+ * what the ranks said of HOCKET_TUNE. */
+static hk_status exchange_nominal(hk_comm *comm, hki_handshake *h, uint32_t *all,
+                                  char text[HKI_RENDEZVOUS_TEXT])
+{
+    for (uint32_t r = 0; r < h->ranks; r++)
+        if (all[r] == OFF) return HK_OK;
+    hk_status status = hki_peers_ready(h, h->transport_end->mb_per_s, all, text);
+    if (status || !take_rates(comm, all)) return status;
+    status = hki_peers_ready(h, h->transport_end->latency_ns, all, text);
+    for (uint32_t r = 0; !status && r < h->ranks; r++)
+        comm->routes.peers[r]->latency_ns = all[r];
+    return status;
+}
+
 hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_RENDEZVOUS_TEXT])
 {
     const char *tune = hki_env_path("HOCKET_TUNE");
@@ -182,7 +197,9 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_RENDEZVO
         take_choices(comm, tuned, all);
     else
         hki_free(tuned);
-    bool measures = !status && has_links(comm);
+    const bool nominal = h->transport_end && h->transport_end->latency_ns;
+    if (!status && nominal) status = exchange_nominal(comm, h, all, text);
+    bool measures = !status && !nominal && has_links(comm);
     for (uint32_t r = 0; r < h->ranks; r++)
         measures = measures && all[r] != OFF;
     if (measures && !take_rates(comm, all)) {

@@ -53,6 +53,23 @@ static hk_status make_one(hk_comm **comm, hki_engine **engines, uint32_t n, uint
     return status;
 }
 
+static void name_rank(uint32_t rank, char error[160])
+{
+    char why[160];
+    memcpy(why, error, sizeof why);
+    hki_reject(error, 160, "rank %u: %s", rank, why);
+}
+
+static hk_status open_network(hki_engine *e, uint32_t transport, uint32_t rank, char error[160])
+{
+    char why[160];
+    if (hki_engine_open_network(e, transport, rank, true, &(hki_network_ends){0}, why))
+        return HK_OK;
+    hki_reject(error, 160, "rank %u cannot use %s: %s", rank,
+               hki_transport_of(HKI_BETWEEN_HOSTS, transport)->title, why);
+    return HK_SYSTEM;
+}
+
 hk_status hki_comm_create_local(hk_comm **comms, uint32_t n, const hk_config *config)
 {
     char error[160];
@@ -68,9 +85,9 @@ hk_status hki_comm_create_local(hk_comm **comms, uint32_t n, const hk_config *co
     hki_random(&uid, sizeof uid);
     const bool apart = !hki_transport_allowed(HKI_WITHIN_HOST, s.transport);
     for (uint32_t r = 0; apart && r < n && !status; r++)
-        if (!hki_engine_end(engines[r], &hki_control_plane, true, error)) status = HK_SYSTEM;
+        status = open_network(engines[r], s.transport, r, error);
     for (uint32_t r = 0; r < n && !status; r++)
-        status = make_one(&comms[r], engines, n, r, &s, uid, error);
+        if ((status = make_one(&comms[r], engines, n, r, &s, uid, error))) name_rank(r, error);
     for (uint32_t r = 0; status && r < n && comms[r]; r++) {
         hki_lock_take(&engines[r]->lock);
         hki_poller_remove(engines[r], &comms[r]->poller);

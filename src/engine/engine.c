@@ -244,18 +244,29 @@ bool hki_engine_thread_group(hki_engine **engines, uint32_t n, char error[160])
     return ok;
 }
 
-hki_end *hki_engine_end(hki_engine *e, const hki_end_ops *ops, bool here, char error[160])
+/* A transport comes after its control plane, and so handles setup messages in the same pump. */
+static hki_end *get_end(hki_engine *e, const hki_end_ops *ops, uint32_t rank, bool here,
+                        char error[160])
 {
-    hki_end *end = e->ends;
-    while (end && (end->ops != ops || end->here != here))
-        end = end->next;
-    if (end || !(end = ops->open(e->epoll, e->segment->token, here, error))) return end;
+    hki_end **at = &e->ends;
+    while (*at && ((*at)->ops != ops || (*at)->here != here))
+        at = &(*at)->next;
+    hki_end *end = *at;
+    if (end || !(end = ops->open(e->epoll, e->segment->token, rank, here, error))) return end;
     end->ops = ops;
     end->here = here;
     end->threads = e->thread_group;
-    end->next = e->ends;
-    e->ends = end;
+    *at = end;
     return end;
+}
+
+bool hki_engine_open_network(hki_engine *e, uint32_t transport, uint32_t rank, bool here,
+                             hki_network_ends *ends, char error[160])
+{
+    const hki_end_ops *data = hki_transport_of(HKI_BETWEEN_HOSTS, transport)->end;
+    ends->control = get_end(e, &hki_control_plane, rank, here, error);
+    ends->data = ends->control && data ? get_end(e, data, rank, here, error) : NULL;
+    return ends->control && (ends->data || !data);
 }
 
 void hki_engine_know_job(hki_end *end, hki_job *job)

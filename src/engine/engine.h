@@ -200,10 +200,14 @@ hki_view *hki_engine_view(hki_engine *, int fd, uint64_t token, const char *bell
 hki_view *hki_engine_view_own(hki_engine *, const hki_segment *, const char *bell);
 /* Gives up one use; the last one unmaps it. */
 void hki_engine_unview(hki_engine *, hki_view *);
-/* This process's context of the control plane or a transport, opened on first use; it stays the
- * engine's. NULL with text. here: the one for ranks on this machine alone.
+typedef struct hki_network_ends {
+    hki_end *control, *data; /* data is NULL if the transport has no per-process state */
+} hki_network_ends;
+/* This process's contexts of the control plane and a transport between hosts, opened on first use;
+ * they stay the engine's. false with text. here: those for ranks on this machine alone.
  * Without the lock if nobody else knows the engine yet. */
-hki_end *hki_engine_end(hki_engine *, const hki_end_ops *, bool here, char error[160]);
+bool hki_engine_open_network(hki_engine *, uint32_t transport, uint32_t rank, bool here,
+                             hki_network_ends *, char error[160]);
 /* Ranks of that job may connect to the end, until the job is forgotten, which frees it. */
 void hki_engine_know_job(hki_end *, hki_job *);
 void hki_engine_forget_job(hki_engine *, hki_job *);

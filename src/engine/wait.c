@@ -79,6 +79,8 @@ static void sleep_in_epoll(hki_engine *e, bool (*done)(void *), void *arg, uint3
         atomic_thread_fence(memory_order_seq_cst);
     const uint64_t before = e->progress;
     bool news = e->ends;
+    for (hki_end *end = e->ends; end; end = end->next)
+        if (end->ops->prepare_to_sleep) end->ops->prepare_to_sleep(end);
     hki_engine_pump(e);
     hki_engine_drain(e);
     if (!done(arg) && e->progress == before) {

@@ -81,6 +81,8 @@ static void offer(const hki_run *r, const hki_step *s, const hki_ready *y, const
         o->lent = mine;
     o->ahead = from_in || (y->ahead && s->kind == HKI_STEP_SEND) ? rest_of(g, y, chunk) : 0;
     o->fetched = r->fetched;
+    o->stored = !g->fold.fn ||
+                (g->plan->call.op == HKI_ALL_REDUCE && s->slice.buf == HKI_OUT && y->last);
     o->bypasses = chunk >= r->streams_from;
     o->chunk = chunk;
     o->ordinal = g->ordinal + s->to;

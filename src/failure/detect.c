@@ -261,7 +261,8 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
     }
     if (!f->settling) f->lost_us = 0;
     f->settling = false;
-    if (hki_failure_accept(f, tasks, now_us)) return;
+    if (hki_failure_accept(f, tasks, now_us) || hki_failure_check_transport(f, tasks, now_us))
+        return;
     hki_heartbeat_recheck(tasks, now_us);
     compare_histories(tasks);
     if (leaving) hki_p2p_leave(tasks);

@@ -102,6 +102,8 @@ void hki_failure_learn(hki_failure *, hki_tasks *, const hki_loss *);
  */
 void hki_failure_inherit(hki_failure *, hki_tasks *, const hki_failure *its,
                          const hki_tasks *parent);
+/* Breaks it, and returns true, if its transport has failed. */
+bool hki_failure_check_transport(hki_failure *, hki_tasks *, uint64_t now_us);
 /* Breaks it for what another rank has reported, if any has. */
 bool hki_failure_accept(hki_failure *, hki_tasks *, uint64_t now_us);
 

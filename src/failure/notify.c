@@ -86,6 +86,7 @@ void hki_failure_learn(hki_failure *f, hki_tasks *tasks, const hki_loss *loss)
     memcpy(&theirs, loss->report->body, sizeof theirs);
     mine.lost.presence = theirs.lost.presence;
     mine.lost.end = theirs.lost.end;
+    if (mine.lost.presence == HKI_NO_DATA_PATH) memcpy(mine.cause, theirs.cause, sizeof mine.cause);
     memcpy(n.body, &mine, sizeof mine);
     if (hki_failure_reason(loss->report, farewell.reason))
         memcpy(n.body, &farewell, sizeof farewell);
@@ -193,14 +194,14 @@ static void give_up(hki_failure *f, hki_tasks *tasks, const char *verb, const ch
     const uint32_t rank = tasks->routes->shape.rank;
     hki_failure_report n = {.status = HK_PEER_LOST, .culprit = rank};
     hki_failure_farewell farewell = {.reporter = rank};
-    snprintf(farewell.reason, sizeof farewell.reason, "%s %s", verb, reason);
+    snprintf(farewell.reason, sizeof farewell.reason, "%s%s", verb, reason);
     memcpy(n.body, &farewell, sizeof farewell);
     break_for(f, tasks, &n);
 }
 
 void hki_failure_end(hki_failure *f, hki_tasks *tasks, const char *reason)
 {
-    give_up(f, tasks, "ended with", reason);
+    give_up(f, tasks, "ended with ", reason);
 }
 
 /* Each rank connects to each other one at most once a channel. */
@@ -210,7 +211,27 @@ static void give_up_connecting(hki_failure *f, hki_tasks *tasks)
     hki_descriptors_remedy(2 * tasks->routes->shape.channels * tasks->routes->shape.ranks, remedy);
     HKI_LOG(WARN, COLL, tasks->routes->shape.rank,
             "too few descriptors to connect to other ranks: %s", remedy);
-    give_up(f, tasks, "has too few descriptors to connect to other ranks:", remedy);
+    give_up(f, tasks, "has too few descriptors to connect to other ranks: ", remedy);
+}
+
+bool hki_failure_check_transport(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
+{
+    const uint32_t rank = tasks->routes->shape.rank;
+    hki_transport_error error;
+    if (!hki_routes_error(tasks->routes, now_us, &error)) return false;
+    if (error.status != HK_PEER_LOST) {
+        hki_failure_break(f, tasks, error.status, error.culprit, tasks->first, now_us);
+    } else if (error.culprit == rank) {
+        HKI_LOG(WARN, NET, rank, "%s", error.text);
+        give_up(f, tasks, "", error.text);
+    } else {
+        hki_failure_report n = {.status = HK_PEER_LOST, .culprit = error.culprit};
+        hki_failure_detail c = {.reporter = rank, .lost.presence = HKI_NO_DATA_PATH};
+        snprintf(c.cause, sizeof c.cause, "%s", error.text);
+        memcpy(n.body, &c, sizeof c);
+        break_for(f, tasks, &n);
+    }
+    return true;
 }
 
 bool hki_failure_settled(hki_failure *f, uint64_t now_us)
@@ -226,7 +247,7 @@ static bool is_bare(const hki_failure_report *n)
     hki_failure_detail c;
     memcpy(&c, n->body, sizeof c);
     return (n->status == HK_PEER_LOST || n->status == HK_PEER_LEFT) && !c.mine.op && !c.seq &&
-           !hki_failure_reason(n, (char[HKI_REASON]){0});
+           c.lost.presence != HKI_NO_DATA_PATH && !hki_failure_reason(n, (char[HKI_REASON]){0});
 }
 
 /* Does this rank see itself what has become of the lost one, or does the report not say it? */

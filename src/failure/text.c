@@ -261,10 +261,20 @@ static void loss_text(const hki_failure_detail *c, const char *who, hki_peer *co
     }
 }
 
+static void data_path_text(const hki_failure_detail *c, const char *who, hki_peer *const *peers,
+                           uint32_t ranks, hki_writer *out)
+{
+    char from[160] = "a rank of another communicator", cause[sizeof c->cause];
+    if (c->reporter < ranks) hki_rank_text(peers, ranks, c->reporter, from, sizeof from);
+    hki_get_text((const uint8_t *)c->cause, cause, sizeof cause);
+    hki_append(out, "%s is not reachable from %s: %s", who, from, cause);
+}
+
 static void lost_text(const hki_failure_detail *c, const char *who, const char *what,
                       hki_peer *const *peers, uint32_t ranks, hki_writer *out)
 {
     char others[200], reporter[32] = "another communicator";
+    if (c->lost.presence == HKI_NO_DATA_PATH) return data_path_text(c, who, peers, ranks, out);
     loss_text(c, who, peers, ranks, out);
     if (c->reporter < ranks) snprintf(reporter, sizeof reporter, "rank %u", c->reporter);
     hki_append(out, "; noticed by %s%s%s", reporter, c->seq ? " in " : "", c->seq ? what : "");

@@ -46,6 +46,7 @@ typedef struct hki_failure_detail {
         /* Calls differ: those that are neither the reporter's nor the culprit's. If there are more
          * groups than places, the last one is all others together. */
         hki_signature more[8];
+        char cause[HKI_TRANSPORT_TEXT]; /* HKI_NO_DATA_PATH, which has no rank sets */
         uint8_t sets[384]; /* packed rank sets of equal size, after the used entries of `more` */
     };
 } hki_failure_detail;

@@ -152,7 +152,7 @@ HK_API double hk_tool_predicted(hk_comm *comm, const char *op, size_t count, hk_
                                 hk_redop redop, const char *wire)
 {
     hki_call c;
-    hki_rates rates = HKI_RATES_USUAL;
+    hki_rates rates = hki_rates_of(comm->layout);
     const hki_algo *a = algorithm_of(comm, op, count, dtype, redop, wire, &c);
     const hki_cache *cache = &comm->tasks.cache;
     if (cache->link) rates.link_ps = 1000000 / cache->link;

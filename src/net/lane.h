@@ -49,6 +49,7 @@ typedef struct hki_outgoing {
     const void *lent; /* where the payload lies once it is committed, and stays until settled; NULL:
                          nowhere that lasts */
     bool fetched;     /* lent even if its readers have to fetch it */
+    bool stored;      /* with `lent`, a hint: its readers store it, and so call `expect` */
     size_t ahead;     /* bytes behind `lent` that later messages to the same peers carry. They are
                          as they will be, and lent from now on */
     /* Messages of one run that go from one rank to another are told apart by chunk and ordinal. */

@@ -13,6 +13,7 @@
 
 #define HKI_ADDRESSES 16
 #define HKI_WIRE_VERSION 2
+#define HKI_SETUP_BYTES 64 /* of a message by which a transport sets up its connections */
 
 /* What a rank tells the others of itself when they meet. */
 typedef struct hki_peer {
@@ -27,6 +28,7 @@ typedef struct hki_peer {
     uint16_t port;  /* of its transport between hosts; 0 = does not listen */
     uint32_t group; /* ranks of equal group share memory */
     uint32_t link;  /* of its host to others, in MB/s; 0: not known */
+    uint32_t latency_ns; /* of that link; 0: not known */
     hki_view *view; /* its segment as seen here; NULL: no shared memory with it */
     uint64_t suspected_us; /* start of a silence that has been logged; 0: none */
     int32_t exit_status;   /* as hki_exit_status, once known */

@@ -49,7 +49,10 @@ static bool join(hki_board *b, const hki_transport *t, const hki_joining *with)
 static void leave(hki_board *b)
 {
     if (!b) return;
-    if (b->transport->leave) b->transport->leave(b->context);
+    if (b->transport->leave) {
+        b->transport->leave(b->context);
+        b->context = NULL;
+    }
     b->ops->leave(b);
 }
 
@@ -64,7 +67,7 @@ bool hki_routes_open(hki_routes *r, hki_joining with, hki_end *control, uint32_t
         return false;
     r->bulletin = r->local->bulletin;
     if (control) {
-        r->remote = hki_control_join_remote(&with, control, r->bulletin);
+        with.control = r->remote = hki_control_join_remote(&with, control, r->bulletin);
         if (!r->remote || !join(r->remote, hki_transport_of(HKI_BETWEEN_HOSTS, wanted), &with))
             return false;
     }
@@ -129,6 +132,12 @@ bool hki_routes_alarmed(const hki_routes *r)
     return r->local->ops->alarmed(r->local) || (r->remote && r->remote->ops->alarmed(r->remote));
 }
 
+bool hki_routes_error(const hki_routes *r, uint64_t now_us, hki_transport_error *error)
+{
+    const hki_board *b = r->remote;
+    return b && b->transport->error && b->transport->error(b->context, now_us, error);
+}
+
 uint32_t hki_routes_undelivered(const hki_routes *r)
 {
     hki_board *b = r->remote;
@@ -157,6 +166,8 @@ void hki_routes_stats(const hki_routes *r, hk_stats_t *s)
 {
     s->links[0].transport = r->local->transport->name;
     if (r->remote) s->links[1].transport = r->remote->transport->name;
+    if (r->remote && r->remote->transport->zero_copy_bytes)
+        s->zero_copy_bytes += r->remote->transport->zero_copy_bytes(r->remote->context);
     for (uint32_t c = 0; c < r->shape.channels; c++) {
         add(&s->links[0], &r->local_port[c]->stats);
         s->zero_copy_bytes += r->local_port[c]->lent;

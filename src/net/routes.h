@@ -25,8 +25,8 @@ typedef struct hki_routes {
 /* Is any rank not local? Equal on all ranks; needs `shape` and `peers` alone. */
 bool hki_routes_leave_host(const hki_routes *);
 /* Opens the routes to peers; shape and peers are set, the rest is zero. `control` is the process's
- * control plane, or NULL if all ranks are local. `wanted` is a transport id. false without memory:
- * close and free them all the same. */
+ * control plane, or NULL if all ranks are local. `wanted` is a transport id. false: `with` says
+ * why; close and free them all the same. */
 bool hki_routes_open(hki_routes *, hki_joining with, hki_end *control, uint32_t wanted);
 /* The transports that reach others, in words: "shared memory and TCP". */
 void hki_routes_text(const hki_routes *, char out[64]);
@@ -79,6 +79,8 @@ bool hki_routes_fail(const hki_routes *, const hki_failure_report *);
 bool hki_routes_failed(const hki_routes *, hki_failure_report *, uint64_t now_us);
 bool hki_routes_alarmed(const hki_routes *);
 
+/* Returns true if the transport between hosts has failed. */
+bool hki_routes_error(const hki_routes *, uint64_t now_us, hki_transport_error *);
 /* Returns a rank whose host has not acknowledged all that this rank sent it, or UINT32_MAX. */
 uint32_t hki_routes_undelivered(const hki_routes *);
 /* Returns a remote rank for which messages are still queued in this process, or UINT32_MAX. */

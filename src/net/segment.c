@@ -191,6 +191,8 @@ bool hki_segment_free(hki_segment *s, void *ptr)
     for (hki_piece **at = &s->taken; *at; at = &(*at)->next) {
         hki_piece *r = *at;
         if (s->base + r->offset != ptr) continue;
+        for (hki_segment_observer *o = s->observers; o; o = o->next)
+            o->before_free(o, ptr);
         *at = r->next;
         if (r->inherited_from) {
             hki_advise_dump(ptr, r->bytes, false);
@@ -204,6 +206,14 @@ bool hki_segment_free(hki_segment *s, void *ptr)
         return true;
     }
     return false;
+}
+
+const hki_piece *hki_segment_allocation(const hki_segment *s, const void *ptr)
+{
+    const hki_piece *r = s->taken;
+    while (r && (uintptr_t)ptr - (uintptr_t)s->base - r->offset >= r->bytes)
+        r = r->next;
+    return r;
 }
 
 bool hki_segment_find(const hki_segment *s, const void *ptr, size_t bytes, uint64_t *at)

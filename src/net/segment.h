@@ -81,6 +81,13 @@ typedef struct hki_alias {
     struct hki_alias *next;
 } hki_alias;
 
+/* Is told of each allocation before it is freed. */
+typedef struct hki_segment_observer {
+    struct hki_segment_observer *next;
+    void (*before_free)(struct hki_segment_observer *, const void *allocation);
+    void *context;
+} hki_segment_observer;
+
 typedef struct hki_segment {
     uint8_t *base;
     size_t bytes, used; /* used: everything beyond was never handed out */
@@ -89,6 +96,7 @@ typedef struct hki_segment {
     hki_piece *holes, *taken;
     hki_piece *deferred; /* freed, but a forked child may still use them */
     hki_alias *aliases;
+    hki_segment_observer *observers;
     int maps;     /* hki_maps_open, on first use */
     bool asked;   /* there was a first use */
     bool punches; /* the system takes memory back, and it reads as zeros then */
@@ -111,6 +119,8 @@ void *hki_segment_alloc_user(hki_segment *, size_t bytes);
 void hki_segment_full_text(const hki_segment *, size_t bytes, char error[160]);
 /* false if ptr is none of ours. Pages that a live child has inherited are released later. */
 bool hki_segment_free(hki_segment *, void *ptr);
+/* Returns the allocation that contains ptr, or NULL. */
+const hki_piece *hki_segment_allocation(const hki_segment *, const void *ptr);
 
 /* Where in the segment [ptr, ptr + bytes) is, if all of it was handed out or moved here; false: it
  * is not. */

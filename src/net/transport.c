@@ -31,3 +31,9 @@ bool hki_transport_allowed(hki_reach reach, uint32_t wanted)
     const hki_transport *t = numbered(wanted);
     return !t || t->reach == reach;
 }
+
+bool hki_transport_shares_memory(uint32_t wanted, bool several_hosts)
+{
+    return hki_transport_allowed(HKI_WITHIN_HOST, wanted) ||
+           (several_hosts && hki_transport_of(HKI_BETWEEN_HOSTS, wanted)->keeps_shm);
+}

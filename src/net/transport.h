@@ -16,7 +16,7 @@ typedef enum hki_reach {
 } hki_reach;
 
 /* Ranks exchange these numbers during bootstrap: never change or reuse one. */
-enum { HKI_TRANSPORT_AUTO = 0, HKI_TRANSPORT_SHM = 1, HKI_TRANSPORT_TCP = 2 };
+enum { HKI_TRANSPORT_AUTO = 0, HKI_TRANSPORT_SHM = 1, HKI_TRANSPORT_TCP = 2, HKI_TRANSPORT_IB = 3 };
 
 /* The per-process context of the control plane or a transport. The engine sets `next` to `jobs`. */
 typedef struct hki_end {
@@ -28,13 +28,14 @@ typedef struct hki_end {
     uint16_t port; /* where others find it: the ranks exchange it when they meet */
     bool paced;    /* something waits for the rate limit: ask again within a millisecond */
     bool news;     /* a rank has told its calls, or why it has failed: who reads this looks at it */
+    uint32_t mb_per_s, latency_ns; /* of its link, nominal; latency 0: links are probed instead */
 } hki_end;
 
 typedef struct hki_end_ops {
     /* Opens it; NULL with text. epoll: descriptors in this set wake a sleeping rank; a transport
-     * registers them with data 0. token: names this process. here: for ranks on this machine alone.
-     */
-    hki_end *(*open)(int epoll, uint64_t token, bool here, char error[160]);
+     * registers them with data 0. token: names this process. rank: in its first communicator. here:
+     * for ranks on this machine alone. */
+    hki_end *(*open)(int epoll, uint64_t token, uint32_t rank, bool here, char error[160]);
     /* Once every communicator has left. */
     void (*close)(hki_end *);
     /* In a forked child: closes its copies of the descriptors, which would hide the parent's death
@@ -44,6 +45,8 @@ typedef struct hki_end_ops {
     void (*announce_exit)(hki_end *);
     /* Does what is possible now; true if anything moved. */
     bool (*progress)(hki_end *);
+    /* Makes whatever happens from now on wake the epoll set. `progress` follows. Optional. */
+    void (*prepare_to_sleep)(hki_end *);
 } hki_end_ops;
 
 /* What a transport may use for a communicator. All of it, but this struct itself, stays where it is
@@ -56,8 +59,20 @@ typedef struct hki_joining {
     hki_segment *segment;   /* of this process */
     int bell;               /* to ring others with */
     uint64_t rate;          /* bytes per second that this process may send; 0: no limit */
+    bool encrypted;         /* data between hosts must be */
+    struct hki_board *control; /* carries setup messages between hosts */
     char *error;            /* 160 bytes: says "out of memory", unless `join` says more */
+    hk_status *status;      /* likewise HK_NO_MEMORY */
 } hki_joining;
+
+#define HKI_TRANSPORT_TEXT 384
+
+/* A failure of the data path that the control plane cannot see. */
+typedef struct hki_transport_error {
+    hk_status status; /* HK_PEER_LOST with a text, or HK_CORRUPT */
+    uint32_t culprit;
+    char text[HKI_TRANSPORT_TEXT]; /* cause and remedy; of this rank itself, they follow its name */
+} hki_transport_error;
 
 typedef struct hki_transport {
     uint32_t id;
@@ -65,6 +80,8 @@ typedef struct hki_transport {
     const char *title; /* in a sentence: "shared memory" */
     hki_reach reach;
     int preference; /* the highest of a reach is used if HOCKET_TRANSPORT names none */
+    bool keeps_shm; /* if it is named, the hosts of a multi-host job still use shared memory */
+    size_t slot_bytes; /* its default for HOCKET_SLOT_BYTES; 0: the general one */
 
     /* Returns this rank's endpoint of a channel, or NULL without memory. All below is optional. */
     hki_port *(*port)(void *context, uint32_t channel);
@@ -82,6 +99,14 @@ typedef struct hki_transport {
     bool (*dropped)(void *context, uint32_t rank);     /* data for rank was discarded */
     /* data from rank is in flight, or was consumed since the last call */
     bool (*receiving)(void *context, uint32_t rank);
+
+    /* Gets a message of hki_board_ops.send_setup, and returns false if it is invalid. It may run
+     * within any call of the control plane, so it must not make one. */
+    bool (*on_setup)(void *context, uint32_t rank, const uint8_t message[HKI_SETUP_BYTES]);
+    /* Returns true if the communicator must fail. Called periodically. */
+    bool (*error)(void *context, uint64_t now_us, hki_transport_error *);
+    /* Returns the bytes that it has sent from buffer to buffer. */
+    uint64_t (*zero_copy_bytes)(void *context);
 } hki_transport;
 extern const hki_transport *const hki_transports[]; /* NULL-terminated, generated */
 
@@ -91,5 +116,7 @@ const char *hki_transport_name(uint32_t wanted); /* "auto" for 0; NULL: none has
 const hki_transport *hki_transport_of(hki_reach, uint32_t wanted);
 /* Do ranks use transports of that reach if they want this one? */
 bool hki_transport_allowed(hki_reach, uint32_t wanted);
+/* Returns whether the ranks of a host share memory in a job that has several hosts, or only one. */
+bool hki_transport_shares_memory(uint32_t wanted, bool several_hosts);
 
 #endif

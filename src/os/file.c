@@ -146,6 +146,12 @@ int hki_file_scan(const char *path, const char *format, ...)
     return n;
 }
 
+int hki_set_nonblocking(int fd)
+{
+    const int flags = fcntl(fd, F_GETFL);
+    return flags < 0 || fcntl(fd, F_SETFL, flags | O_NONBLOCK) ? -errno : 0;
+}
+
 int hki_poll_fd(int fd, bool write, uint64_t deadline_us)
 {
     struct pollfd p = {.fd = fd, .events = write ? POLLOUT : POLLIN};

@@ -220,6 +220,7 @@ int hki_pipe_read(int fd, void *buf, size_t n, uint64_t deadline_us);
 int hki_pipe_write(int fd, const void *buf, size_t n, uint64_t deadline_us);
 /* Waits until fd is readable (or writable): 1, 0 at the deadline. */
 int hki_poll_fd(int fd, bool write, uint64_t deadline_us);
+int hki_set_nonblocking(int fd); /* for a descriptor that a library has opened */
 void hki_close(int fd); /* nothing if it is negative */
 
 /* ---- Readiness of many descriptors */

@@ -39,7 +39,8 @@ static const hki_setting table[] = {
              "ends them."},
     {"HOCKET_TRANSPORT", TEXT("auto, or a name from `hocket info transports`"),
      .default_value = "auto", .field = "transport", .must_agree = true,
-     .help = "Transport between ranks. auto is shared memory within a host and TCP between hosts."},
+     .help = "Transport between ranks. auto is shared memory within a host and TCP between hosts. "
+             "ib puts RDMA in the place of TCP; a job on a single host then uses it throughout."},
     {"HOCKET_ALGO", TEXT("ring, or all_reduce:ring,direct;broadcast:binomial, or ^ring"),
      .field = "algorithm", .must_agree = true,
      .help = "Overrides the choice of algorithms. They are tried in this order; ^ excludes them. "
@@ -64,7 +65,7 @@ static const hki_setting table[] = {
      .help = "Instruction set of the reduction kernels. auto is the best that this CPU has."},
     {"HOCKET_SLOT_BYTES", SIZE(4096, 4 << 20), .default_value = "auto", .must_agree = true,
      .help = "Larger transfers are split into messages of this size. auto is 64 KiB; with TCP it "
-             "is 512 KiB, or 256 KiB if the CPUs are oversubscribed."},
+             "is 512 KiB, or 256 KiB if the CPUs are oversubscribed; with RDMA, 60 KiB."},
     {"HOCKET_SLOTS", INTEGER(2, 64), .default_value = STRING(HK_TOOL_USUAL_SLOTS),
      .must_agree = true, .help = "Messages in flight per channel."},
     {"HOCKET_RANK", TEXT("a number below HOCKET_RANKS"), .help = "This rank. Set by `hocket run`."},
@@ -106,6 +107,25 @@ static const hki_setting table[] = {
              "links that one stream does not fill."},
     {"HOCKET_SOCKBUF", SIZE(1024, 1 << 30), .default_value = "auto", .off = "auto",
      .help = "Socket buffer size. auto leaves it to the kernel."},
+    {"HOCKET_IB_HCA",
+     TEXT("a list of NAME[:PORT] with name prefixes; ^ excludes, = matches whole names"),
+     .help = "RDMA ports to choose from. Unset: all. Each rank takes the nearest active one."},
+    {"HOCKET_IB_GID_INDEX", TEXT("an index into the port's GID table, or auto or -1"),
+     .default_value = "auto",
+     .help = "Source address of RDMA traffic. auto prefers RoCE v2 to v1, then IPv4 to IPv6 to "
+             "link-local addresses."},
+    {"HOCKET_IB_TIMEOUT", INTEGER(0, 31), .default_value = "20",
+     .help = "An RDMA packet is retransmitted after 4.096 us times 2 to this power; 20 is 4.3 s. "
+             "With 0, it never is."},
+    {"HOCKET_IB_RETRY_CNT", INTEGER(0, 7), .default_value = "6",
+     .help = "Retransmissions before an RDMA connection fails. Soft-RoCE takes 7 as unlimited."},
+    {"HOCKET_IB_SL", INTEGER(0, 15), .default_value = "0", .help = "InfiniBand service level."},
+    {"HOCKET_IB_TC", INTEGER(0, 255), .default_value = "0",
+     .help = "Traffic class of RDMA packets; on RoCE v2, the IP header's DSCP and ECN byte."},
+    {"HOCKET_IB_PKEY", INTEGER(0, 65535), .default_value = "0",
+     .help = "Index of the InfiniBand partition key in the port's table."},
+    {"HOCKET_LIBIBVERBS", PATH("a file name, on or off"), .default_value = "on",
+     .help = "The libibverbs to load. on is the system's."},
     {"HOCKET_TUNE", PATH("a file name, on or off"), .default_value = "on",
      .help = "File with the choices of `hocket tune` and the link rates of hosts. on reads choices "
              "from hocket/tune in the cache folder and measures links in each job. off uses the "

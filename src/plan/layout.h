@@ -28,6 +28,9 @@ typedef struct hki_layout {
     uint32_t *rate;   /* of each host's link, in MB/s; NULL: all are alike */
     uint32_t *share;  /* with rates, hosts + 1 entries: of share[hosts] equal shares of a vector,
                          host h  should own share[h] .. share[h + 1] */
+    /* Of the slowest link, in MB/s, and the longest latency; 0: not known. They are no part of the
+     * text, and only select algorithms. */
+    uint32_t slowest_rate, latency_ns;
 } hki_layout;
 
 /* Ranks with equal keys share a host. The caller frees the layout with hki_free. NULL: no memory.

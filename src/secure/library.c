@@ -4,6 +4,18 @@
 #include "os/env.h"
 
 #include <dlfcn.h>
+#include <stdio.h>
+
+static void *find_symbol(void *handle, const char *symbol)
+{
+    char name[128];
+    const size_t length = strcspn(symbol, "@");
+    snprintf(name, sizeof name, "%.*s", (int)length, symbol);
+#ifdef __GLIBC__
+    if (symbol[length]) return dlvsym(handle, name, symbol + length + 1);
+#endif
+    return dlsym(handle, name);
+}
 
 bool hki_library(const char *variable, const char *const *names, const hki_function *functions,
                  size_t n)
@@ -15,7 +27,7 @@ bool hki_library(const char *variable, const char *const *names, const hki_funct
         handle = dlopen(*names, RTLD_NOW | RTLD_LOCAL);
     if (!handle) return false;
     for (size_t i = 0; i < n; i++) {
-        void *found = dlsym(handle, functions[i].name);
+        void *found = find_symbol(handle, functions[i].name);
         memcpy(functions[i].at, &found, sizeof found);
         if (!found && !functions[i].optional) return false;
     }

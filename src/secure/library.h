@@ -8,7 +8,7 @@
 
 typedef struct hki_function {
     void *at; /* the pointer that is set */
-    const char *name;
+    const char *name; /* of the symbol; "NAME@VERSION" asks for a version */
     bool optional;
 } hki_function;
 

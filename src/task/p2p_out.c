@@ -143,6 +143,7 @@ static bool put_piece(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
         o.bytes = hki_min(left, port->slot_bytes);
         o.ahead = left - o.bytes;
         o.fetched = x->way == HKI_WAY_FETCHED;
+        o.stored = x->kind == HKI_RECORD_ANNOUNCE;
     }
     void *at[2];
     hki_places places = {.at = at};

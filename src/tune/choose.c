@@ -19,6 +19,9 @@ typedef struct rule {
 #define KIB(n) ((size_t)(n) << 10)
 #define MIB(n) ((size_t)(n) << 20)
 #define PREDICTED_BYTES KIB(256) /* from which unequal links choose by predicted time */
+/* Rate times latency of the TCP links on which the rules were tuned. */
+#define TUNED_IN_FLIGHT_BYTES KIB(32)
+#define MAX_SCALE 4
 enum {
     /* Whether or not there is a CPU for each rank. */
     LOCAL = HKI_LOCAL | HKI_LOCAL_OVERSUBSCRIBED,
@@ -198,6 +201,18 @@ static bool suits(const hki_algo *a, const hki_call *c, hki_wish wish, bool stri
            !rounds_too_often(a, c);
 }
 
+/* Where fewer rounds stop paying for more bytes, that size is proportional to the link's
+ * bandwidth-delay product. */
+static size_t scale_to_link(size_t bytes, const hki_layout *l)
+{
+    if (!l || !l->latency_ns || bytes == SIZE_MAX) return bytes;
+    const uint64_t in_flight = (uint64_t)l->slowest_rate * l->latency_ns / 1000;
+    return bytes *
+           hki_min(hki_max(in_flight, TUNED_IN_FLIGHT_BYTES / MAX_SCALE),
+                   TUNED_IN_FLIGHT_BYTES * MAX_SCALE) /
+           TUNED_IN_FLIGHT_BYTES;
+}
+
 /* Returns the largest size that a rule covers; 0: it is not for this call at any size. */
 static size_t limit_of(const rule *r, const hki_call *c, hki_where where)
 {
@@ -207,8 +222,9 @@ static size_t limit_of(const rule *r, const hki_call *c, hki_where where)
     if ((r->where & HOSTS) && !hki_layout_hierarchical(l)) return 0;
     if ((r->where & POWERS) && (c->ranks & (c->ranks - 1))) return 0;
     if ((r->where & HOSTS ? hosts : c->ranks) > r->max_ranks) return 0;
-    if (r->where & PER_HOST) return (r->max_bytes + 1) * hosts - 1;
-    return r->where & PER_LINK ? r->max_bytes / (hosts - 1) : r->max_bytes;
+    const size_t max_bytes = scale_to_link(r->max_bytes, l);
+    if (r->where & PER_HOST) return (max_bytes + 1) * hosts - 1;
+    return r->where & PER_LINK ? max_bytes / (hosts - 1) : max_bytes;
 }
 
 /* Ranks of one host only: nothing else is measured. */
@@ -252,7 +268,7 @@ static const hki_algo *first_able(const hki_call *c, hki_wish wish, bool strict)
 static const hki_algo *by_time(const hki_call *c, hki_where where, const hki_algo *usual,
                                hki_wish wish, bool strict)
 {
-    static const hki_rates rates = HKI_RATES_USUAL;
+    const hki_rates rates = hki_rates_of(c->layout);
     const size_t slot_bytes = hki_message_bytes(c, 0, hki_usual_slot_bytes(where));
     if (c->ranks > HKI_PREDICTED_RANKS || hki_op_has_counts(c->op)) return usual;
     const hki_algo *best = usual;

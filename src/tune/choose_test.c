@@ -50,6 +50,25 @@ static void check_choice(hki_op op, hki_where where, const hki_layout *l, size_t
                  hk_dtype_name(type));
 }
 
+static const char *chosen_on_link(uint32_t mb_per_s, uint32_t latency_ns, size_t bytes)
+{
+    hki_layout *l = hosts_of(6, 1);
+    l->slowest_rate = mb_per_s;
+    l->latency_ns = latency_ns;
+    const hki_algo *a = chosen(HKI_ALL_REDUCE, HKI_REMOTE, l, HK_F32, bytes, false, true);
+    hki_free(l);
+    return a->name;
+}
+
+static void test_limits_follow_rate_and_latency(void **state)
+{
+    assert_string_equal(chosen_on_link(50000, 0, 32 << 10), "circulant");
+    assert_string_equal(chosen_on_link(50000, 2000, 32 << 10), "recursive_doubling");
+    assert_string_equal(chosen_on_link(12500, 2000, 16 << 10), "circulant");
+    assert_string_equal(chosen_on_link(12500, 4000, 16 << 10), "recursive_doubling");
+    assert_string_equal(chosen_on_link(UINT32_MAX, UINT32_MAX, 16 << 20), "ring");
+}
+
 static void test_there_is_one(void **state)
 {
     for (uint32_t ranks = 1; ranks <= 33; ranks++)
@@ -210,6 +229,7 @@ static void test_hosts_that_do_not_matter(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_there_is_one),
+                                       cmocka_unit_test(test_limits_follow_rate_and_latency),
                                        cmocka_unit_test(test_averages_of_halves),
                                        cmocka_unit_test(test_hosts),
                                        cmocka_unit_test(test_many_hosts),

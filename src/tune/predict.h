@@ -33,6 +33,16 @@ typedef struct hki_rates {
         .link_ps = 8400                                                                            \
     }
 
+/* Returns the usual rates, with the layout's latency if it is known. Only RDMA devices state one,
+ * and they cost the CPU as little as shared memory. */
+static inline hki_rates hki_rates_of(const hki_layout *l)
+{
+    hki_rates rates = HKI_RATES_USUAL;
+    if (l->latency_ns)
+        rates.far = (hki_path){rates.near.message_ns, l->latency_ns, rates.near.copy_ps};
+    return rates;
+}
+
 /* What is busy for the longest time. */
 typedef enum hki_limit { HKI_LIMIT_CPU, HKI_LIMIT_SENDING, HKI_LIMIT_RECEIVING } hki_limit;
 

@@ -155,7 +155,8 @@ expect 2 'number from 1' 'run: negative' "$hocket" run -n -2 -- true
 expect 2 'needs --node and --master' 'run: no master' "$hocket" run -n 2 --nodes 2 -- true
 expect 2 '--node 2 is not below --nodes 2' 'run: node too high' \
     "$hocket" run -n 2 --nodes 2 --node 2 --master h:1 -- true
-expect 2 'choose one of auto, shm, tcp' 'run: transport' "$hocket" run -n 2 --transport ib -- true
+expect 2 'choose one of auto, ib, shm, tcp' 'run: transport' \
+    "$hocket" run -n 2 --transport udp -- true
 expect 2 'choose one of all_reduce' 'perf: operation' "$hocket" perf all_reduc -n 2
 expect 2 'choose one of binary_tree' 'perf: algorithm' "$hocket" perf all_reduce -n 2 --algo rng
 expect 2 'a size such as' 'perf: size' "$hocket" perf all_reduce -n 2 -b 8X
@@ -183,7 +184,8 @@ if python3 -c 'import ctypes; ctypes.CDLL("libhwloc.so.15")' 2> /dev/null; then
         && grep -q '<!DOCTYPE topology' "$work/by_hwloc.xml" || fail "topo: by hwloc: $said"
     expect 0 'core: CPUs 0' 'topo: by hwloc' "$hocket" topo
     # The speed of a real eth0 would follow that in the file.
-    HWLOC_XMLFILE=$machine.xml "$hocket" topo 2>&1 | sed 's,\(Gbit/s\).*,\1,' \
+    HOCKET_LIBIBVERBS=off HWLOC_XMLFILE=$machine.xml "$hocket" topo 2>&1 \
+        | sed 's,\(Gbit/s\).*,\1,' \
         | diff "$machine.txt" - || fail "topo: hwloc's objects"
 else
     echo 'SKIP: topo: no hwloc here; `make setup` installs it'

@@ -96,7 +96,7 @@ static void *open_context(const hki_joining *j)
     return j->end ? memcpy(malloc(sizeof *j->shape), j->shape, sizeof *j->shape) : NULL;
 }
 
-static hki_end *open_end(int epoll, uint64_t token, bool here, char error[160])
+static hki_end *open_end(int epoll, uint64_t token, uint32_t rank, bool here, char error[160])
 {
     hki_epoll_add(epoll, wakeups[my_rank], true, false, 0);
     return calloc(1, sizeof(hki_end));

@@ -2,6 +2,7 @@
  * hocket info: prints what this build can do and what this machine has, from the tables that the
  * library itself uses. */
 #include "common/output.h"
+#include "common/rdma.h"
 #include "common/tool.h"
 
 #include <errno.h>
@@ -54,6 +55,19 @@ static void transports(void)
     hk_tool_transport t;
     for (size_t i = 0; hk_tool_transport_at(i, &t); i++)
         printf("  %-6s %s\n", t.name, t.summary);
+}
+
+static void rdma_port(const hk_tool_rdma_port *port, void *arg)
+{
+    char text[TOOL_RDMA_TEXT];
+    tool_rdma_text(port, text);
+    output_line(stdout, "  %s%s", text, port->selected ? ", selected" : "");
+}
+
+static void rdma(void)
+{
+    char error[HK_TOOL_TEXT];
+    if (!hk_tool_rdma_ports(rdma_port, NULL, error)) output_line(stdout, "  %s", error);
 }
 
 static void wire(void)
@@ -210,6 +224,8 @@ static void machine(void)
     kernels();
     puts("\ntransports");
     transports();
+    puts("\nRDMA ports");
+    rdma();
     puts("\nset in the environment");
     for (size_t i = 0; hk_tool_setting_at(i, &k); i++)
         if (k.value) {
@@ -225,7 +241,7 @@ static const struct {
 } parts[] = {
     {"machine", machine}, {"algos", algos},     {"types", types}, {"transports", transports},
     {"wire", wire},       {"kernels", kernels}, {"tune", tune},   {"env", env},
-    {"errors", errors},
+    {"errors", errors},   {"rdma", rdma},
 };
 enum { PARTS = sizeof parts / sizeof *parts };
 static size_t part;
@@ -242,14 +258,14 @@ static void take(struct argp_state *state, char *text)
 static const char doc[] =
     "Prints what this build can do, and what this machine has."
     "\vParts: machine (default), algos, types (and their reductions), "
-    "transports, wire (formats between hosts), kernels, tune (what was "
+    "transports, rdma (ports), wire (formats between hosts), kernels, tune (what was "
     "measured on this machine, and when), env (every environment variable), "
     "errors (every status: meaning, cause, remedy).\n\nExample:\n  hocket info algos";
 
 static int run(int argc, char **argv)
 {
     tool_syntax syntax = {.argument = take,
-                          .args_doc = "[algos|types|transports|wire|kernels|tune|env|errors]",
+                          .args_doc = "[algos|types|transports|rdma|wire|kernels|tune|env|errors]",
                           .doc = doc};
     tool_parse_syntax(&syntax, argc, argv, 0);
     parts[part].print();

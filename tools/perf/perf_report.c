@@ -11,12 +11,20 @@ double perf_algbw(const perf_result *x) { return x->p50_us > 0 ? x->moved / x->p
 
 static bool is_init(const perf_run *r) { return !strcmp(r->o->name, "init"); }
 
+static const char *transport_of(const perf_options *o)
+{
+    const char *name = o->transport ? o->transport : getenv("HOCKET_TRANSPORT");
+    hk_tool_transport t;
+    for (size_t i = 0; name && hk_tool_transport_at(i, &t); i++)
+        if (hk_tool_name_is(name, t.name)) return t.name;
+    return "auto";
+}
+
 void perf_report_begin(const perf_run *r)
 {
     const perf_options *o = r->o;
     if (r->rank) return;
-    printf("# hocket perf %s: %d ranks, transport %s\n", o->name, r->ranks,
-           o->transport ? o->transport : "auto");
+    printf("# hocket perf %s: %d ranks, transport %s\n", o->name, r->ranks, transport_of(o));
     puts("# each rank times its calls back to back; p50, p99 and min are the slowest rank's");
     if (is_init(r)) {
         printf("# %18s  %10s %10s %10s\n", "what", "p50(us)", "p99(us)", "min(us)");
@@ -91,7 +99,7 @@ static bool write_json(const perf_run *r)
     fprintf(f,
             "{\"op\": \"%s\", \"ranks\": %d, \"dtype\": \"%s\", \"transport\": \"%s\", "
             "\"sent_to_others\": %llu, \"results\": [\n",
-            o->name, r->ranks, hk_dtype_name(o->dtype), o->transport ? o->transport : "auto",
+            o->name, r->ranks, hk_dtype_name(o->dtype), transport_of(o),
             (unsigned long long)s.links[1].bytes_sent);
     for (size_t i = 0; i < r->n; i++) {
         write_result(f, r, &r->results[i]);

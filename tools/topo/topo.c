@@ -3,6 +3,8 @@
  * hocket topo: draws this machine, and the hosts of a job. */
 #include "topo.h"
 
+#include "common/rdma.h"
+
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -130,6 +132,17 @@ static void add_link(const char *host, uint32_t mb_per_s, void *root)
     append(add_host(root, host), ", link %u MB/s", mb_per_s);
 }
 
+static void add_rdma_port(const hk_tool_rdma_port *port, void *root)
+{
+    topo_node *machine = ((topo_node *)root)->child, node = {.kind = NETWORK};
+    char text[TOOL_RDMA_TEXT];
+    while (machine && machine->kind != GROUP)
+        machine = machine->next;
+    tool_rdma_text(port, text);
+    append(&node, "RDMA %s", text);
+    add(machine ? machine : root, node);
+}
+
 /* ---- Command line */
 
 static struct {
@@ -168,6 +181,7 @@ static int run(int argc, char **argv)
         text = ask_sys();
         read_machine(&root, text);
     }
+    if (!given.from) hk_tool_rdma_ports(add_rdma_port, &root, (char[HK_TOOL_TEXT]){0});
     f = given.capture ? fopen(given.capture, "we") : NULL;
     if (given.capture && (!f || fputs(text, f) < 0 || fclose(f)))
         argp_failure(NULL, TOOL_USAGE, errno, "cannot write %s", given.capture);

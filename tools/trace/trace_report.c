@@ -72,7 +72,7 @@ static shares shares_of(const trace_job *j, uint32_t owner)
             s.inside += e->end_ns - e->begin_ns;
         } else if (e->kind == HK_EVENT_SENT) {
             s.sent += e->bytes;
-            s.sent_tcp += strcmp(e->name, "tcp") ? 0 : e->bytes;
+            s.sent_tcp += strcmp(e->name, "tcp") && strcmp(e->name, "ib") ? 0 : e->bytes;
         }
     }
     free(all);

@@ -17,10 +17,11 @@ typedef enum hki_presence {
     HKI_DISCONNECTED, /* the connection to it broke, but its process lives */
     HKI_EXITED,       /* its process has announced a clean exit */
     HKI_STOPPED,      /* its process stands still */
-    HKI_UNREACHABLE   /* its host does not answer */
+    HKI_UNREACHABLE,  /* its host does not answer */
+    HKI_NO_DATA_PATH  /* only in reports: the transport cannot reach it */
 } hki_presence;
 
-/* Only the local side has `needed`, and only the remote one `tell_wait` and `undelivered`. The
+/* Only the local side has `needed`, and only the remote one `tell_wait` and the last three. The
  * engine's lock is held in all but `bulletin`. None waits, but `fail` and `leave` for a moment.
  * Calls and whom a rank waits for are what it said: they are not validated. */
 typedef struct hki_board hki_board;
@@ -57,6 +58,11 @@ typedef struct hki_board_ops {
     void (*leave)(hki_board *);
     /* Returns a rank for which `leave` could discard data in flight, or UINT32_MAX. */
     uint32_t (*undelivered)(hki_board *);
+    /* Queues a message for hki_transport.on_setup at rank. Messages arrive in order unless the rank
+     * ends. Returns false if it cannot yet: retry after the next progress. */
+    bool (*send_setup)(hki_board *, uint32_t rank, const uint8_t message[HKI_SETUP_BYTES]);
+    /* Returns whether rank has left or is lost. Unlike `gone`, it sends and awaits nothing. */
+    bool (*has_ended)(hki_board *, uint32_t rank);
 } hki_board_ops;
 struct hki_board {
     const hki_board_ops *ops;

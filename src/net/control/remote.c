@@ -41,7 +41,15 @@ static void on_event(hki_link *l, hki_link_event event)
     }
 }
 
-static void on_frame(hki_link *l, const hki_frame *f, const hki_failure_report *report)
+static void on_setup(hki_link *l, const uint8_t message[HKI_SETUP_BYTES])
+{
+    const hki_board *b = &hki_link_remote(l)->board;
+    if (!b->context) return; /* the transport has left */
+    if (!b->transport->on_setup || !b->transport->on_setup(b->context, l->peer, message))
+        on_event(l, HKI_LINK_CORRUPT);
+}
+
+static void on_frame(hki_link *l, const hki_frame *f, const void *payload)
 {
     hki_remote *c = hki_link_remote(l);
     /* What comes on the channel without messages is read at once, so its sender lives. */
@@ -53,7 +61,10 @@ static void on_frame(hki_link *l, const hki_frame *f, const hki_failure_report *
         hki_remote_record_call(c, l->peer, f);
         break;
     case HKI_FRAME_FAIL:
-        record_report(c, report);
+        record_report(c, payload);
+        break;
+    case HKI_FRAME_SETUP:
+        on_setup(l, payload);
         break;
     case HKI_FRAME_ALIVE:
         hki_remote_on_heartbeat(l, f);
@@ -80,7 +91,7 @@ static void on_frame(hki_link *l, const hki_frame *f, const hki_failure_report *
 
 /* ---- Per process */
 
-static hki_end *open_end(int epoll, uint64_t token, bool here, char error[160])
+static hki_end *open_end(int epoll, uint64_t token, uint32_t rank, bool here, char error[160])
 {
     hki_control *t = hki_alloc(sizeof *t);
     if (!t) {
@@ -120,7 +131,11 @@ static bool progress(hki_end *end)
     return moved;
 }
 
-const hki_end_ops hki_control_plane = {open_end, close_end, forked, announce_exit, progress};
+const hki_end_ops hki_control_plane = {.open = open_end,
+                                       .close = close_end,
+                                       .forked = forked,
+                                       .announce_exit = announce_exit,
+                                       .progress = progress};
 
 /* ---- Per communicator */
 
@@ -150,14 +165,27 @@ static bool alarmed(hki_board *b)
     return hki_remote_failed(b, &n, 0);
 }
 
+static bool has_ended(hki_board *b, uint32_t rank)
+{
+    const hki_remote_peer *peer = &hki_remote_of(b)->others[rank];
+    return peer->lost_us || peer->refused_us;
+}
+
 static uint32_t undelivered(hki_board *b)
 {
-    const hki_remote *c = hki_remote_of(b);
-    for (uint32_t r = 0; b->transport->undelivered && r < c->tcp.shape.ranks; r++) {
-        const bool ended = c->others[r].lost_us || c->others[r].refused_us;
-        if (!ended && b->transport->undelivered(b->context, r)) return r;
-    }
+    for (uint32_t r = 0; b->transport->undelivered && r < hki_remote_of(b)->tcp.shape.ranks; r++)
+        if (!has_ended(b, r) && b->transport->undelivered(b->context, r)) return r;
     return UINT32_MAX;
+}
+
+/* Only a link that this rank has dialed is reliable: the peer may abandon one of its own. */
+static bool send_setup(hki_board *b, uint32_t rank, const uint8_t message[HKI_SETUP_BYTES])
+{
+    hki_tcp_comm *c = &hki_remote_of(b)->tcp;
+    hki_link *l = hki_tcp_dial_rank(c, rank, hki_tcp_control(c), 0);
+    if (l && hki_no_descriptor(l->fd)) hki_tcp_starved(c);
+    return l && l->state == HKI_UP &&
+           hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_SETUP}, message);
 }
 
 static const hki_bulletin *bulletin(const hki_board *b, uint32_t rank) { return NULL; }
@@ -173,7 +201,9 @@ static const hki_board_ops ops = {.entered = hki_remote_entered,
                                   .tell_wait = hki_remote_send_wait,
                                   .fail = hki_remote_fail,
                                   .leave = leave,
-                                  .undelivered = undelivered};
+                                  .undelivered = undelivered,
+                                  .send_setup = send_setup,
+                                  .has_ended = has_ended};
 
 hki_board *hki_control_join_remote(const hki_joining *j, hki_end *control, hki_bulletin *own)
 {

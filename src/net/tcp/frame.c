@@ -68,19 +68,9 @@ bool hki_frame_parse(const uint8_t i[HKI_FRAME_HEAD], size_t max_bytes, hki_fram
     f->fingerprint = hki_get64(i + 16);
     memcpy(f->signature, i + 24, 32);
     f->extra = hki_get32(i + 56);
-    switch (f->kind) {
-    case HKI_FRAME_DATA:
-        return f->bytes <= max_bytes;
-    case HKI_FRAME_FAIL:
-        return f->bytes == sizeof(hki_failure_report);
-    case HKI_FRAME_CALL:
-    case HKI_FRAME_GOODBYE:
-    case HKI_FRAME_WAIT:
-    case HKI_FRAME_ALIVE:
-        return f->bytes == 0;
-    default:
-        return false;
-    }
+    if (f->kind == HKI_FRAME_DATA) return f->bytes <= max_bytes;
+    return f->kind > HKI_FRAME_DATA && f->kind <= HKI_FRAME_SETUP &&
+           f->bytes == hki_frame_payload_bytes(f->kind);
 }
 
 /* magic u32 | version u16 | welcome u16 | uid u64 | token u64 | from u32 | to u32 | channel u32 |

@@ -20,12 +20,13 @@ typedef enum hki_frame_kind {
     HKI_FRAME_FAIL,
     HKI_FRAME_GOODBYE,
     HKI_FRAME_WAIT,
-    HKI_FRAME_ALIVE
+    HKI_FRAME_ALIVE,
+    HKI_FRAME_SETUP
 } hki_frame_kind;
 
 typedef struct hki_frame {
     uint8_t kind;
-    uint32_t bytes; /* of payload: DATA any, FAIL sizeof(hki_failure_report), else 0 */
+    uint32_t bytes;            /* of payload: DATA any, else hki_frame_payload_bytes */
     uint64_t seq, fingerprint; /* DATA: of the operation it belongs to; CALL: of the operation
                                   entered; ALIVE: the last operation that the sender has finished */
     uint8_t signature[32]; /* that operation, for reports */
@@ -42,6 +43,13 @@ typedef struct hki_hello {
     uint32_t waiting; /* hello: messages that wait for this connection */
     uint64_t key; /* hello: names the key that the dialler proves to know; 0: it proves nothing */
 } hki_hello;
+
+/* Returns the length of a control frame's payload. */
+static inline uint32_t hki_frame_payload_bytes(uint8_t kind)
+{
+    if (kind == HKI_FRAME_FAIL) return sizeof(hki_failure_report);
+    return kind == HKI_FRAME_SETUP ? HKI_SETUP_BYTES : 0;
+}
 
 void hki_frame_pack(const hki_frame *, uint8_t out[HKI_FRAME_HEAD]);
 /* false: these bytes are no frame head. max_bytes: the largest payload allowed. */

@@ -43,7 +43,7 @@ static inline int open_with(hki_job *job)
         w.peer[r].token = TOKEN + r;
         w.peer[r].group = r;
         w.epoll[r] = hki_epoll();
-        w.end[r] = hki_control_plane.open(w.epoll[r], TOKEN + r, true, error);
+        w.end[r] = hki_control_plane.open(w.epoll[r], TOKEN + r, 0, true, error);
         if (!w.end[r]) {
             print_error("%s\n", error);
             return 1;

@@ -46,8 +46,8 @@ typedef enum hki_link_event {
 typedef struct hki_tcp_callbacks {
     /* The link may have no communicator for ANSWERED and BROKEN. */
     void (*on_event)(hki_link *, hki_link_event);
-    /* Gets each control frame and the header of each DATA frame. The report is that of FAIL. */
-    void (*on_frame)(hki_link *, const hki_frame *, const hki_failure_report *);
+    /* Gets each control frame with its payload, and the header of each DATA frame. */
+    void (*on_frame)(hki_link *, const hki_frame *, const void *payload);
     /* Adds the call record to the header of an outgoing DATA frame. */
     void (*describe)(const hki_tcp_comm *, hki_frame *);
     /* Answers a hello for `failed` or, if that is NULL, for a communicator that was destroyed.

@@ -23,7 +23,7 @@ static int open_end(void **state)
     const uint8_t key[HKI_KEY] = {7};
     char error[160];
     w.epoll = hki_epoll();
-    w.end = hki_control_plane.open(w.epoll, TOKEN, true, error);
+    w.end = hki_control_plane.open(w.epoll, TOKEN, 0, true, error);
     w.job = hki_job_new(hki_sodium_get(), NULL, key, true);
     if (!w.end || !w.job) return 1;
     w.end->jobs = w.job;

@@ -142,15 +142,17 @@ void hki_link_greet(hki_link *l, uint32_t welcome)
     hki_link_write(l);
 }
 
-void hki_link_note(hki_link *l, const hki_frame *given, const hki_failure_report *payload)
+bool hki_link_note(hki_link *l, const hki_frame *given, const void *payload)
 {
     hki_frame f = *given;
-    f.bytes = payload ? sizeof *payload : 0;
-    if (!hki_link_writable(l) || l->notes_bytes + HKI_FRAME_HEAD + f.bytes > HKI_NOTES) return;
+    f.bytes = payload ? hki_frame_payload_bytes(f.kind) : 0;
+    if (!hki_link_writable(l) || l->notes_bytes + HKI_FRAME_HEAD + f.bytes > HKI_NOTES)
+        return false;
     hki_frame_pack(&f, l->notes + l->notes_bytes);
     if (payload) memcpy(l->notes + l->notes_bytes + HKI_FRAME_HEAD, payload, f.bytes);
     l->notes_bytes += HKI_FRAME_HEAD + f.bytes;
     hki_link_write(l);
+    return true;
 }
 
 /* ---- Writing */
@@ -406,10 +408,10 @@ static bool answered(hki_link *l)
 static bool note(hki_link *l, const hki_frame *f)
 {
     if (l->inbox_bytes < HKI_FRAME_HEAD + f->bytes) return false;
-    hki_failure_report report;
-    if (f->kind == HKI_FRAME_FAIL) memcpy(&report, news(l) + HKI_FRAME_HEAD, sizeof report);
+    hki_failure_report payload; /* the longest */
+    memcpy(&payload, news(l) + HKI_FRAME_HEAD, f->bytes);
     take_inbox(l, HKI_FRAME_HEAD + f->bytes); /* first: a failed reply reads the link again */
-    l->tcp->callbacks.on_frame(l, f, f->kind == HKI_FRAME_FAIL ? &report : NULL);
+    l->tcp->callbacks.on_frame(l, f, &payload);
     return true;
 }
 

@@ -136,9 +136,9 @@ void hki_link_free(hki_link *);
  * its communicator. A hello that is read on an accepted link is answered at once. */
 bool hki_link_read(hki_link *);
 bool hki_link_write(hki_link *);
-/* Sends a frame of our own between two messages; payload: a failure report, or NULL. Dropped if
- * there is no room: notes repeat what the peer can ask again. */
-void hki_link_note(hki_link *, const hki_frame *, const hki_failure_report *payload);
+/* Sends a frame of our own between two messages; payload: that of its kind, or NULL. Dropped,
+ * with false, if there is no room: notes repeat what the peer can ask again. */
+bool hki_link_note(hki_link *, const hki_frame *, const void *payload);
 /* To be called when what the link waits for may have changed. */
 void hki_link_watch(hki_link *);
 /* Closes the socket. An outgoing link that was not up yet is DIALING again, without a socket. */

@@ -1,0 +1,137 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * State of the RDMA transport; internal to net/ib. The engine's lock guards all of it.
+ *
+ * A process uses one port of one device. A communicator connects one reliable queue pair for each
+ * peer and channel when either side first sends; the control plane carries the addresses. It also
+ * decides whether a peer lives, because writes to a stopped process succeed, and so do those to a
+ * dead one whose forked child keeps the device open. */
+#ifndef HKI_IB_H
+#define HKI_IB_H
+
+#include "net/control/board.h"
+#include "net/ib/ib_fifo.h"
+#include "net/ib/ib_ports.h"
+#include "net/ib/ib_worker.h"
+
+/* With 8 slots, both rings and the queues of a connection then pin less than 1 MiB. */
+#define HKI_IB_SLOT_BYTES ((size_t)60 << 10)
+#define HKI_IB_GID_TEXT 64
+
+typedef struct hki_ib_comm hki_ib_comm;
+
+/* One allocation of hk_mem_alloc. */
+typedef struct hki_ib_registration {
+    struct hki_ib_registration *next;
+    const uint8_t *start;
+    size_t bytes;
+    hki_ibv_mr *mr; /* NULL: it could not be registered */
+} hki_ib_registration;
+
+/* Per process. */
+typedef struct hki_ib_device {
+    hki_end end; /* first */
+    const hki_verbs *verbs;
+    hki_ib_port port;
+    hki_ibv_gid gid;
+    uint8_t gid_index, timeout, retry_count, service_level, traffic_class;
+    uint16_t pkey_index;
+    hki_ibv_context *context;
+    hki_ibv_pd *pd;
+    /* Every completion queue is armed, or has an unread event here. */
+    hki_ibv_comp_channel *events;
+    int epoll;
+    hki_ib_worker worker;
+    hki_ib_comm *comms;
+    hki_segment *segment; /* NULL before the first communicator */
+    hki_segment_observer observer;
+    hki_ib_registration *registrations; /* most recently used first */
+    bool warned;                        /* of a failed registration */
+} hki_ib_device;
+
+typedef enum hki_ib_state {
+    HKI_IB_NEW,
+    HKI_IB_CREATED, /* the queue pair waits for the peer's address */
+    HKI_IB_CONNECTING,
+    HKI_IB_CONNECTED,
+    HKI_IB_CLOSED
+} hki_ib_state;
+
+typedef struct hki_ib_connection {
+    hki_ib_fifo fifo;
+    struct hki_ib_connection *next;
+    hki_ib_comm *comm;
+    uint32_t peer, channel;
+    hki_ib_state state;
+    uint8_t flags_sent, flags_received; /* of setup messages */
+    bool peer_ended;
+    uint64_t fault_us; /* when the fault was first seen */
+    uint64_t activity; /* messages arrived and released, when that was last asked */
+    hki_ib_address address;
+    hki_ibv_mr *send_mr, *receive_mr;
+    hki_ib_transition transition;
+} hki_ib_connection;
+
+typedef struct hki_ib_endpoint {
+    hki_port port; /* first */
+    hki_ib_comm *comm;
+    uint32_t channel;
+    const hki_ibv_mr *source_region; /* of the reserved message; NULL: it is in the send ring */
+    uint64_t mark; /* of the last message that was sent from the caller's memory */
+} hki_ib_endpoint;
+
+/* Per communicator. */
+struct hki_ib_comm {
+    hki_ib_comm *next;
+    hki_ib_device *device;
+    hki_board *control;
+    hki_shape shape;
+    uint32_t remote_ranks;
+    hki_ib_connection *connections;
+    hki_ib_connection **table; /* [peer * channels + channel] */
+    hki_ib_endpoint *endpoints;
+    bool revoked, out_of_memory;
+};
+
+static inline hki_ib_connection **hki_ib_entry(const hki_ib_comm *c, uint32_t peer,
+                                               uint32_t channel)
+{
+    return &c->table[(size_t)peer * c->shape.channels + channel];
+}
+
+extern const hki_transport hki_transport_ib;
+
+/* ---- ib_device.c */
+extern const hki_end_ops hki_ib_device_ops;
+/* Writes a GID as an IP address. */
+void hki_ib_gid_text(const hki_ibv_gid *, char out[HKI_IB_GID_TEXT]);
+
+/* ---- ib_memory.c */
+/* Returns the region that covers this memory of hk_mem_alloc, and registers its whole allocation on
+ * first use. NULL: it is other memory, or cannot be pinned. */
+const hki_ibv_mr *hki_ib_region(hki_ib_device *, const void *memory, size_t bytes);
+/* Deregisters allocations from now on, before the segment frees them. */
+void hki_ib_memory_open(hki_ib_device *, hki_segment *);
+void hki_ib_memory_close(hki_ib_device *);
+/* Says why memory could not be pinned, and which limit would allow `bytes` more. */
+void hki_ib_pin_error(const hki_ib_device *, int error, size_t bytes, char *out, size_t cap);
+
+/* ---- ib_connection.c */
+/* Returns the connection to a peer, which is added if there is none; NULL without memory. */
+hki_ib_connection *hki_ib_connection_to(hki_ib_comm *, uint32_t peer, uint32_t channel);
+/* Advances its setup and its data path. Returns true if anything happened. */
+bool hki_ib_connection_progress(hki_ib_connection *);
+/* Implements hki_transport.on_setup. */
+bool hki_ib_on_setup(void *comm, uint32_t peer, const uint8_t message[HKI_SETUP_BYTES]);
+/* Tells the peer how many messages have arrived, in case their acknowledgements get lost. */
+void hki_ib_connection_confirm(hki_ib_connection *);
+/* Destroys the queue pair, which ends all access to memory in both directions. Waits for no peer,
+ * but for a transition that has begun. */
+void hki_ib_connection_close(hki_ib_connection *);
+void hki_ib_connection_free(hki_ib_connection *);
+
+/* ---- ib_endpoint.c and ib_error.c: hki_transport.port and hki_transport.error */
+hki_port *hki_ib_endpoint_open(void *comm, uint32_t channel);
+bool hki_ib_error(void *comm, uint64_t now_us, hki_transport_error *);
+
+#endif
