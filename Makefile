@@ -15,11 +15,12 @@ BUILD_DIR = $(call quote,$(BUILD))
 MORE = $(filter-out all install,$(MAKECMDGOALS))
 SETUP = $(if $(MORE),scripts/setup,NO_INSTALL=1 scripts/setup build)
 # After the first `make check` every `make` builds the tests too.
-TESTS = $(if $(filter check bless,$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
+TESTS = $(if $(filter check bless rdma-check,$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 
 .PHONY: all setup demo check python wheel torch-suite clients asan ubsan tsan sanitized bench \
 	faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz docs \
-	docs-check pictures lint lint-extension clean compat benchmarks torch-differential
+	docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
+	rdma-check
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -90,6 +91,11 @@ wire: all
 faults: all
 	@scripts/setup faults
 	@bench/faults/run --build $(BUILD_DIR) $(ARGS)
+
+# make rdma-check [ARGS=--quick] [ARGS="--remote 'ssh HOST' --address ADDRESS"]: tests the RDMA
+# transport on this host's device, or else on Soft-RoCE in two virtual machines.
+rdma-check: all
+	@tests/rdma/check --build $(BUILD_DIR) $(ARGS)
 
 # Plays the pages of `hocket show` in a browser, and compares what they count with the plans.
 show-check: all

@@ -19,6 +19,11 @@ endfunction()
 
 file(GLOB_RECURSE UNIT_TESTS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/src/*_test.c
      ${PROJECT_SOURCE_DIR}/tests/*_test.c)
+find_path(VERBS_INCLUDE infiniband/verbs.h)
+if(NOT VERBS_INCLUDE OR CMAKE_CROSSCOMPILING)
+  message(STATUS "No infiniband/verbs.h (Debian: libibverbs-dev): RDMA is not tested on the mock")
+  list(FILTER UNIT_TESTS EXCLUDE REGEX "/tests/rdma/")
+endif()
 # Labels: `threads` for ThreadSanitizer (ranks as threads), `golden` for those that `make bless`
 # rewrites.
 set(THREAD_TESTS async_test conformance_test endurance_test gpu_memory_test mismatch_test os_test
@@ -89,6 +94,27 @@ add_dependencies(gpu_memory_test false_cuda)
 set_tests_properties(device_test gpu_memory_test PROPERTIES
                      ENVIRONMENT LD_LIBRARY_PATH=${PROJECT_BINARY_DIR}/false_cuda)
 
+# A libibverbs without a device. Tests that cover the path between hosts run again on it.
+if(TARGET rdma_test)
+  add_library(mock_verbs SHARED tests/rdma/mock_verbs.c)
+  set_target_properties(mock_verbs PROPERTIES OUTPUT_NAME ibverbs SOVERSION 1
+                        LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/mock_verbs)
+  target_compile_definitions(mock_verbs PRIVATE _GNU_SOURCE
+                             MOCK_SYSFS="${PROJECT_SOURCE_DIR}/tests/rdma/sysfs")
+  target_link_options(mock_verbs PRIVATE
+                      LINKER:--version-script=${PROJECT_SOURCE_DIR}/tests/rdma/mock_verbs.map)
+  add_dependencies(thread_tests mock_verbs rdma_test rdma_faults_test)
+  set_tests_properties(rdma_test rdma_faults_test PROPERTIES LABELS threads)
+  set(on_mock HOCKET_LIBIBVERBS=${PROJECT_BINARY_DIR}/mock_verbs/libibverbs.so.1)
+  set_tests_properties(conformance_test rdma_test PROPERTIES ENVIRONMENT ${on_mock})
+  foreach(stem async_test semantics_test wire_test)
+    add_test(NAME ${stem}_on_rdma COMMAND ${stem})
+    set_tests_properties(${stem}_on_rdma PROPERTIES LABELS threads
+                         ENVIRONMENT "${on_mock};HOCKET_TEST_NETWORK=ib")
+  endforeach()
+  hocket_script_test(rdma/run_rdma_cli ${PROJECT_BINARY_DIR}/bin)
+endif()
+
 # Only this test's own copy of the handshake reads HOCKET_WIRE_VERSION.
 target_sources(process_test PRIVATE ${PROJECT_SOURCE_DIR}/src/bootstrap/peers.c)
 target_compile_definitions(process_test PRIVATE HOCKET_FAULTS)
@@ -117,12 +143,16 @@ endforeach()
 hocket_script_test(fault/fault_test ${PROJECT_BINARY_DIR})
 
 # What the scripts below run.
-foreach(path cli/bad_calls cli/ending cli/straggler deployment/denied support/by_id)
+foreach(path cli/bad_calls cli/ending cli/straggler deployment/denied rdma/rdma_rank support/by_id)
   get_filename_component(program ${path} NAME)
   add_executable(${program} ${PROJECT_SOURCE_DIR}/tests/${path}.c)
   target_compile_definitions(${program} PRIVATE _GNU_SOURCE)
   target_link_libraries(${program} PRIVATE hocket_static)
 endforeach()
+
+add_executable(rdma_stream bench/rdma/rdma_stream.c)
+target_compile_definitions(rdma_stream PRIVATE _GNU_SOURCE)
+target_link_libraries(rdma_stream PRIVATE hocket_static)
 
 # Multi-process tests: scripts over the command and the examples.
 foreach(script api/run_single_copy security/run_secret

@@ -12,8 +12,8 @@ static void everywhere(void (*body)(member *))
 {
     for (int ranks = 1; ranks <= 4; ranks++)
         with_transport(ranks, "auto", body);
-    with_transport(2, "tcp", body);
-    with_transport(3, "tcp", body);
+    with_transport(2, test_network(), body);
+    with_transport(3, test_network(), body);
 }
 
 static float summed(const member *j, size_t i, int salt)
@@ -119,7 +119,7 @@ static void behind_long_ones_body(member *j)
 static void behind_long_ones(void **state)
 {
     setenv("HOCKET_SOCKETS", "4", 1);
-    with_transport(2, "tcp", behind_long_ones_body);
+    with_transport(2, test_network(), behind_long_ones_body);
     unsetenv("HOCKET_SOCKETS");
 }
 
@@ -181,8 +181,8 @@ static void back_to_back_body(member *j)
 static void back_to_back(void **state)
 {
     setenv("HOCKET_SOCKBUF", "4096", 1);
-    with_transport(3, "tcp", back_to_back_body);
-    with_transport(4, "tcp", back_to_back_body);
+    with_transport(3, test_network(), back_to_back_body);
+    with_transport(4, test_network(), back_to_back_body);
     unsetenv("HOCKET_SOCKBUF");
 }
 

@@ -163,7 +163,7 @@ static void huge(member *s)
 {
     uint8_t *in = huge_buffer(), *out = huge_buffer();
     fill(in, s->rank);
-    if (strcmp(s->transport, "tcp") != 0) {
+    if (strcmp(s->transport, test_network()) != 0) {
         OK(s, hk_all_reduce(in, out, HUGE_COUNT, HK_U8, HK_SUM, s->comm, NULL, NULL));
         CHECK(s, wrong_at(out, 2) == SIZE_MAX);
     } else if (s->rank == 0) {

@@ -4,12 +4,17 @@
  * reductions, counts round the edges, in and out of place, every root. Ranks are threads. Each
  * buffer stands between guard bytes; send buffers are compared afterwards. */
 #include "algo/algo.h"
+#include "net/ib/ib_ports.h"
 #include "net/transport.h"
 #include "values.h"
 #include "collectives.h"
 #include "test.h"
 
+#include <inttypes.h>
+
 #define GUARD 64
+
+static bool light = LIGHT; /* fewer combinations */
 
 typedef struct job {
     int ranks, rank;
@@ -24,6 +29,7 @@ typedef struct job {
                    ... send */
     size_t capacity;
     long calls, wrong;
+    hk_link_stats remote;
     char first[256];
 } job;
 
@@ -222,10 +228,10 @@ static void sweep_algorithm(job *j, const hki_algo *a, hki_op op)
                                   .root = root,
                                   .in_place = in_place};
                         if (counts[n] > 1000 &&
-                            (t != HK_F32 || HK_REDOP(r) > HK_PROD || root > 1 || LIGHT))
+                            (t != HK_F32 || HK_REDOP(r) > HK_PROD || root > 1 || light))
                             continue;
                         if (counts[n] > 64 && (t != HK_F32 && t != HK_BF16 && t != HK_U8)) continue;
-                        if (LIGHT && ((t + r + (int)n) % 5 || root > 1)) continue;
+                        if (light && ((t + r + (int)n) % 5 || root > 1)) continue;
                         if (hki_op_has_counts(op) && root > 1) continue; /* as without counts */
                         if (op == HKI_BARRIER && (n || t)) continue;
                         if (right(&s, j->ranks)) shoot(j, &s);
@@ -241,7 +247,7 @@ static void sweep_plain(job *j, hki_op op)
     for (size_t n = 0; n < sizeof bytes / sizeof *bytes; n++)
         for (int t = 0; t < 2; t++)
             for (int in_place = 0; in_place <= places; in_place++)
-                for (int k = 0; k < (LIGHT ? 6 : 40); k++) { /* more than a lane has lines */
+                for (int k = 0; k < (light ? 6 : 40); k++) { /* more than a lane has lines */
                     shot s = {.op = op,
                               .dtype = t ? HK_F32 : HK_U8,
                               .redop = HK_SUM,
@@ -275,6 +281,8 @@ static void *rank_body(void *arg)
         for (const hki_algo *const *a = hki_algos; *a; a++)
             if ((*a)->ops & HKI_OP_BIT(op))
                 (j->again ? repeat : sweep_algorithm)(j, *a, (hki_op)op);
+    hk_stats_t stats = {.size = sizeof stats};
+    if (!hk_stats(j->comm, &stats)) j->remote = stats.links[1];
     if (hk_comm_destroy(j->comm) && !j->wrong) {
         j->wrong = 1;
         snprintf(j->first, sizeof j->first, "destroy failed on rank %d", j->rank);
@@ -285,6 +293,8 @@ static void *rank_body(void *arg)
     free(j->copy);
     return NULL;
 }
+
+static hk_link_stats remote; /* sent by all ranks of the last run */
 
 static long run(int ranks, const char *transport, const char *executor, bool lends, int again,
                 bool plain)
@@ -308,9 +318,12 @@ static long run(int ranks, const char *transport, const char *executor, bool len
     }
     run_in_threads(rank_body, jobs, sizeof *jobs, ranks);
     long calls = 0;
+    remote = (hk_link_stats){.transport = jobs[0].remote.transport};
     for (int r = 0; r < ranks; r++) {
         if (jobs[r].wrong) fail_msg("%ld wrong; first: %s", jobs[r].wrong, jobs[r].first);
         calls += jobs[r].calls;
+        remote.messages_sent += jobs[r].remote.messages_sent;
+        remote.bytes_sent += jobs[r].remote.bytes_sent;
     }
     return calls;
 }
@@ -325,39 +338,40 @@ static void sweep(const char *transport, const char *executor, bool lends, const
 static void shm_auto(void **state)
 {
     sweep("auto", "auto", false,
-          LIGHT ? (int[]){1, 2, 3, 5, 0} : (int[]){1, 2, 3, 4, 5, 6, 7, 8, 9, 0});
+          light ? (int[]){1, 2, 3, 5, 0} : (int[]){1, 2, 3, 4, 5, 6, 7, 8, 9, 0});
 }
 static void shm_event(void **state)
 {
-    sweep("auto", "event", false, LIGHT ? (int[]){2, 4, 0} : (int[]){1, 2, 3, 5, 8, 0});
+    sweep("auto", "event", false, light ? (int[]){2, 4, 0} : (int[]){1, 2, 3, 5, 8, 0});
 }
 static void shm_inline(void **state)
 {
-    sweep("auto", "inline", false, LIGHT ? (int[]){3, 0} : (int[]){2, 5, 0});
+    sweep("auto", "inline", false, light ? (int[]){3, 0} : (int[]){2, 5, 0});
 }
 static void lent_auto(void **state)
 {
-    sweep("auto", "auto", true, LIGHT ? (int[]){2, 3, 0} : (int[]){2, 3, 4, 5, 8, 0});
+    sweep("auto", "auto", true, light ? (int[]){2, 3, 0} : (int[]){2, 3, 4, 5, 8, 0});
 }
 static void lent_event(void **state)
 {
-    sweep("auto", "event", true, LIGHT ? (int[]){4, 0} : (int[]){2, 3, 5, 0});
+    sweep("auto", "event", true, light ? (int[]){4, 0} : (int[]){2, 3, 5, 0});
 }
 
-/* Every transport between hosts that this build has. */
+/* Every transport between hosts that needs no device. */
 static void sweep_networks(const char *executor, const int *ranks)
 {
     for (const hki_transport *const *t = hki_transports; *t; t++)
-        if ((*t)->reach == HKI_BETWEEN_HOSTS) sweep((*t)->name, executor, false, ranks);
+        if ((*t)->reach == HKI_BETWEEN_HOSTS && (*t)->id != HKI_TRANSPORT_IB)
+            sweep((*t)->name, executor, false, ranks);
 }
 
 static void network_auto(void **state)
 {
-    sweep_networks("auto", LIGHT ? (int[]){2, 3, 0} : (int[]){1, 2, 3, 4, 5, 9, 0});
+    sweep_networks("auto", light ? (int[]){2, 3, 0} : (int[]){1, 2, 3, 4, 5, 9, 0});
 }
 static void network_event(void **state)
 {
-    sweep_networks("event", LIGHT ? (int[]){3, 0} : (int[]){2, 4, 0});
+    sweep_networks("event", light ? (int[]){3, 0} : (int[]){2, 4, 0});
 }
 
 static void plain(void **state)
@@ -370,17 +384,40 @@ static void plain(void **state)
 static void tcp_again(void **state)
 {
     print_message("tcp/auto 5 ranks, again and again: %ld calls\n",
-                  run(5, "tcp", "auto", false, LIGHT ? 3 : 24, false));
+                  run(5, "tcp", "auto", false, light ? 3 : 24, false));
 }
 
 static void network_sockets(void **state)
 {
     setenv("HOCKET_SOCKETS", "3", 1); /* as between hosts, where large messages go on several */
-    sweep_networks("auto", LIGHT ? (int[]){2, 0} : (int[]){2, 4, 0});
+    sweep_networks("auto", light ? (int[]){2, 0} : (int[]){2, 4, 0});
     unsetenv("HOCKET_SOCKETS");
 }
 
-/* An argument selects tests by name, with the wildcards * and ?. */
+/* On the mock libibverbs in `make check`, and on a device in `make rdma-check`. */
+static void sweep_rdma(int ranks, const char *executor, bool lends)
+{
+    static hki_ib_port ports[HKI_IB_MAX_PORTS];
+    char error[160];
+    SKIP_IF(!hki_ib_list_ports(ports, error), error);
+    const long calls = run(ranks, "ib", executor, lends, 0, false);
+    print_message("%d ranks: %ld calls, %" PRIu64 " messages and %" PRIu64 " bytes by %s\n", ranks,
+                  calls, remote.messages_sent, remote.bytes_sent, remote.transport);
+}
+
+static void rdma_2(void **state) { sweep_rdma(2, "auto", true); }
+static void rdma_3(void **state) { sweep_rdma(3, "auto", true); }
+static void rdma_4(void **state) { sweep_rdma(4, "auto", true); }
+static void rdma_5(void **state) { sweep_rdma(5, "auto", true); }
+
+static void rdma_event(void **state)
+{
+    sweep_rdma(2, "event", false);
+    sweep_rdma(3, "event", true);
+}
+
+/* An argument selects tests by name, with the wildcards * and ?. A second, --light, shortens them.
+ */
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -388,7 +425,11 @@ int main(int argc, char **argv)
         cmocka_unit_test(shm_inline),      cmocka_unit_test(plain),
         cmocka_unit_test(lent_auto),       cmocka_unit_test(lent_event),
         cmocka_unit_test(network_auto),    cmocka_unit_test(network_event),
-        cmocka_unit_test(network_sockets), cmocka_unit_test(tcp_again)};
+        cmocka_unit_test(network_sockets), cmocka_unit_test(tcp_again),
+        cmocka_unit_test(rdma_2),          cmocka_unit_test(rdma_3),
+        cmocka_unit_test(rdma_4),          cmocka_unit_test(rdma_5),
+        cmocka_unit_test(rdma_event)};
+    light |= argc > 2 && !strcmp(argv[2], "--light");
     if (argc > 1) cmocka_set_test_filter(argv[1]);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -41,8 +41,8 @@ static void gradients(member *s)
 static void bursts_of_gradients(void **state)
 {
     SKIP_IF(LIGHT, "sanitized or emulated build");
-    with_transport(3, "tcp", gradients);
-    with_transport(4, "tcp", gradients);
+    with_transport(3, test_network(), gradients);
+    with_transport(4, test_network(), gradients);
 }
 
 /* ---- Messages of any length around a ring, whose every byte says which message it is */

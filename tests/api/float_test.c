@@ -108,7 +108,8 @@ static void by_every_algorithm(member *s)
                     const size_t n = counts[c];
                     if (!((*a)->ops & HKI_OP_BIT(HKI_ALL_REDUCE)) || (LIGHT && ++salt % 7))
                         continue;
-                    if (!strcmp(s->transport, "tcp") && c != 2) continue; /* the plans are equal */
+                    if (!strcmp(s->transport, test_network()) && c != 2)
+                        continue; /* the plans are equal */
                     draw(s, t, n, ++salt);
                     o.algorithm = (*a)->name;
                     const hk_status status = hk_all_reduce(in, out, n, t, ops[k], s->comm, &o,

@@ -91,14 +91,14 @@ static void abandon(const char *transport, request_kind which, size_t elements, 
 static void abandon_on_both(request_kind which, size_t elements)
 {
     abandon("auto", which, elements, 1);
-    abandon("tcp", which, elements, 1);
+    abandon(test_network(), which, elements, 1);
 }
 
 /* Over TCP every small send is eager until 256 KiB of them are unmatched. */
 static void an_abandoned_request_completes(void **state)
 {
     abandon("auto", SENDS, SMALL, 1);
-    abandon("tcp", SENDS, SMALL, MAX_REQUESTS);
+    abandon(test_network(), SENDS, SMALL, MAX_REQUESTS);
 }
 
 static void an_abandoned_large_send_completes(void **state) { abandon_on_both(SENDS, LARGE); }

@@ -116,7 +116,7 @@ static void run_ranks(const char *transport)
 }
 
 static void over_shared_memory(void **state) { run_ranks("auto"); }
-static void over_tcp(void **state) { run_ranks("tcp"); }
+static void over_tcp(void **state) { run_ranks(test_network()); }
 
 int main(void)
 {

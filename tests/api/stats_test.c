@@ -167,7 +167,7 @@ static void a_late_rank_is_seen(void **state)
 
 static void a_late_rank_is_seen_over_tcp(void **state)
 {
-    watched(RANKS, "tcp", late_rank);
+    watched(RANKS, test_network(), late_rank);
     late_rank_is_named("");
     assert_int_equal(final_stats[0].timed, 0); /* others' entries are not seen */
 }

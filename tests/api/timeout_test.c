@@ -86,7 +86,7 @@ static void queued_time_counts_by_default(void **state)
 static void queued_time_can_be_excluded(void **state)
 {
     with_transport(2, "auto", from_start_body);
-    with_transport(2, "tcp", from_start_body);
+    with_transport(2, test_network(), from_start_body);
 }
 
 static void restart_body(member *m)

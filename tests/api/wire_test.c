@@ -49,7 +49,7 @@ static void run_as(int ranks, const hk_config *config, const char *wire, void (*
     hk_comm *comms[MOST];
     rank each[MOST];
     hk_config c = config ? *config : (hk_config)HK_CONFIG_INIT;
-    c.transport = "tcp";
+    c.transport = test_network();
     if (hk_comm_create_local_config(comms, ranks, &c)) fail_msg("%s", hk_last_error(NULL));
     for (int r = 0; r < ranks; r++)
         each[r] = (rank){.comm = comms[r], .ranks = ranks, .rank = r, .wire = wire, .run = run};

@@ -85,7 +85,7 @@ static void killed_over_shm(void **state)
 static void killed_over_tcp(void **state)
 {
     for (int k = 0; k < 4; k++)
-        kill_one("tcp", k % 2 ? 1000000 : 10, SIGKILL, k, "HK_PEER_LOST");
+        kill_one(test_network(), k % 2 ? 1000000 : 10, SIGKILL, k, "HK_PEER_LOST");
 }
 
 static void killed_in_containers(void **state)
@@ -95,7 +95,7 @@ static void killed_in_containers(void **state)
     SKIP_IF(exit_code(pid), "needs root and PID namespaces");
     each = loop_in_container;
     kill_one("auto", 10, SIGKILL, 2, "HK_PEER_LOST");
-    kill_one("tcp", 10, SIGKILL, 1, "HK_PEER_LOST");
+    kill_one(test_network(), 10, SIGKILL, 1, "HK_PEER_LOST");
     each = loop;
 }
 
@@ -104,7 +104,7 @@ static void stopped(void **state)
     setenv("HOCKET_TIMEOUT", "1", 1);
     setenv("HOCKET_ALGO", "ring", 1); /* where most ranks wait for one that waits itself */
     for (int k = 0; k < 4; k++) {
-        kill_one("tcp", 1000, SIGSTOP, k, "HK_TIMEOUT");
+        kill_one(test_network(), 1000, SIGSTOP, k, "HK_TIMEOUT");
         kill_one("shm", 1000, SIGSTOP, k, "HK_TIMEOUT");
     }
     unsetenv("HOCKET_ALGO");
@@ -115,7 +115,7 @@ static void stopped_for_too_long(void **state)
 {
     setenv("HOCKET_HEARTBEAT_TIMEOUT", "300ms", 1);
     for (int k = 0; k < 2; k++) {
-        kill_one("tcp", 1000, SIGSTOP, k, "is stopped");
+        kill_one(test_network(), 1000, SIGSTOP, k, "is stopped");
         kill_one("shm", 1000, SIGSTOP, 2 + k, "is stopped");
     }
     unsetenv("HOCKET_HEARTBEAT_TIMEOUT");
@@ -138,7 +138,7 @@ static int computes(int rank, int ranks, int out)
 static void a_rank_that_computes_is_not_lost(void **state)
 {
     setenv("HOCKET_HEARTBEAT_TIMEOUT", "1500ms", 1);
-    setenv("HOCKET_TRANSPORT", "tcp", 1);
+    setenv("HOCKET_TRANSPORT", test_network(), 1);
     expect_job(3, computes, FINE, "");
     unsetenv("HOCKET_TRANSPORT");
     unsetenv("HOCKET_HEARTBEAT_TIMEOUT");
@@ -170,7 +170,7 @@ static void child_holds_descriptors(void **state)
 {
     world w;
     for (int k = 0; k < 2; k++) {
-        setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
+        setenv("HOCKET_TRANSPORT", k ? test_network() : "auto", 1);
         assert_int_equal(pipe2(test_ends, O_CLOEXEC), 0);
         start(&w, 3, dies_with_a_child);
         close(pipes[1]); /* its child holds the other end */
@@ -238,7 +238,7 @@ static void killed_at_any_time(void **state)
     char text[32];
     for (int k = 0; k < rounds(10); k++) {
         const int ranks = k % 2 ? 6 : 4, victim = k * 7 % ranks;
-        setenv("HOCKET_TRANSPORT", k % 2 ? "tcp" : "auto", 1);
+        setenv("HOCKET_TRANSPORT", k % 2 ? test_network() : "auto", 1);
         start_and_hear(&w, ranks, different_calls);
         usleep((useconds_t)(k * 7919 % 5000)); /* any time */
         kill(w.pid[victim], SIGKILL);
@@ -342,7 +342,7 @@ static void a_group_is_used_after_a_death(void **state)
 {
     world w;
     for (int k = 0; k < 2; k++) {
-        setenv("HOCKET_TRANSPORT", k ? "tcp" : "auto", 1);
+        setenv("HOCKET_TRANSPORT", k ? test_network() : "auto", 1);
         run_world(&w, 3, uses_a_group_late);
         expect(&w, 0, 86, NULL);
         expect_others(&w, 0, FINE, "rank 0 (host");

@@ -176,7 +176,7 @@ static void sends(member *s)
 static void two_sends(void **state) { with_config(2, sends, (hk_config)HK_CONFIG_INIT); }
 
 static void in_memory(void **state) { each_operation("auto"); }
-static void over_tcp(void **state) { each_operation("tcp"); }
+static void over_tcp(void **state) { each_operation(test_network()); }
 
 int main(void)
 {

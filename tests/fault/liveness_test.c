@@ -238,6 +238,6 @@ int main(int argc, char **argv)
     if (pipe2(gate, O_CLOEXEC)) return 1;
     int failures = cmocka_run_group_tests(both, NULL, NULL);
     failures += cmocka_run_group_tests(shm, NULL, NULL);
-    setenv("HOCKET_TRANSPORT", "tcp", 1);
+    setenv("HOCKET_TRANSPORT", test_network(), 1);
     return failures + cmocka_run_group_tests(both, NULL, NULL);
 }

@@ -519,7 +519,7 @@ static void *worker(void *arg)
         const trial *t = &list[k];
         hk_comm *comms[RANKS];
         hk_config config = HK_CONFIG_INIT;
-        config.transport = k % 2 ? "tcp" : "auto";
+        config.transport = k % 2 ? test_network() : "auto";
         if (hk_comm_create_local_config(comms, t->ranks, &config)) abort();
         for (int r = 0; r < t->ranks; r++) {
             m[r].t = t;
@@ -637,7 +637,7 @@ static void report(const char *transport)
 static void matrix(const char *transport, unsigned one_in)
 {
     SKIP_IF(LIGHT, "sanitized or emulated build");
-    setenv("HOCKET_TRANSPORT", strcmp(transport, "tcp") ? "auto" : "tcp", 1);
+    setenv("HOCKET_TRANSPORT", strcmp(transport, "tcp") ? "auto" : test_network(), 1);
     memset(total, 0, sizeof *total);
     list_trials(one_in);
     run_worlds(transport);

@@ -84,12 +84,12 @@ static inline void with_transport(int ranks, const char *transport, void (*run)(
     run_members(ranks, &config, run);
 }
 
-/* Runs over shared memory, then over TCP. */
+/* Runs over shared memory, then over TCP; or only over HOCKET_TEST_NETWORK. */
 static inline void with_config(int ranks, void (*run)(member *), hk_config config)
 {
     config.transport = "auto";
-    run_members(ranks, &config, run);
-    config.transport = "tcp";
+    if (!getenv("HOCKET_TEST_NETWORK")) run_members(ranks, &config, run);
+    config.transport = test_network();
     run_members(ranks, &config, run);
 }
 

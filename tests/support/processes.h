@@ -141,7 +141,7 @@ static inline void expect_survivors(int ranks, body run, int victim, const char 
 {
     world w;
     for (int tcp = 0; tcp < 2; tcp++) {
-        setenv("HOCKET_TRANSPORT", tcp ? "tcp" : "auto", 1);
+        setenv("HOCKET_TRANSPORT", tcp ? test_network() : "auto", 1);
         run_world(&w, ranks, run);
         unsetenv("HOCKET_TRANSPORT");
         expect_others(&w, victim, FINE, text);

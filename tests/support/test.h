@@ -47,6 +47,13 @@ static inline int rounds(int usual)
     return n > 0 ? n : usual;
 }
 
+/* Returns the transport with which a test covers the path between hosts. */
+static inline const char *test_network(void)
+{
+    const char *given = getenv("HOCKET_TEST_NETWORK");
+    return given ? given : "tcp";
+}
+
 /* Calls `run` on each of `count` items of `size` bytes, in a thread each, and joins them. */
 static inline void run_in_threads(void *(*run)(void *), void *items, size_t size, int count)
 {

@@ -1,0 +1,200 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The cases of `make rdma-check`. Each returns a line for the summary, or raises Failure."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import tempfile
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from hosts import Cluster, Host, Result, require
+
+MTU = 4096
+ERROR = 3  # the exit code of rdma_rank after an error of hocket
+TRAINING = "--data examples/data/digits.csv.gz --epochs 8 --losses"  # as in examples/demo
+# Ranks 0 and 1 share memory. Only the network can tell them what happens to rank 2.
+TWO_AND_ONE = (0, 0, 1)
+
+
+@contextmanager
+def counting(hosts: Sequence[Host]) -> Iterator[Counter[str]]:
+    """Yields the growth of the devices' counters, which is filled in at the end."""
+    growth: Counter[str] = Counter()
+    before = [host.counters() for host in hosts]
+    yield growth
+    for host, old in zip(hosts, before):
+        growth.update({name: value - old[name] for name, value in host.counters().items()})
+
+
+def confirm_rdma(growth: Counter[str], messages: int, payload: int) -> str:
+    """Checks that the device has carried at least this much, and never lacked a receive."""
+    require(messages and payload, "nothing was sent by ib")
+    require(not growth["rcvd_rnr_err"], "a write found no receive")
+    for name, least in ("sent_pkts", max(messages, payload // MTU)), ("rx_write_requests", messages):
+        if name in growth:
+            require(growth[name] >= least, f"{name} grew by {growth[name]}, less than {least}")
+            return f"{payload / 1e6:.1f} MB, {name} +{growth[name]}"
+    return f"{payload / 1e6:.1f} MB, unconfirmed: the device has no known counter"
+
+
+def run_cmocka(host: Host, command: str, env: dict[str, str] | None = None) -> str:
+    output = host.run(command, env, timeout_s=1200).expect()
+    require("SKIP" not in output and re.search(r"PASSED  \] [1-9]", output), f"skipped:\n{output}")
+    return output
+
+
+def error_line(result: Result, *texts: str) -> str:
+    return result.expect(ERROR, *texts).splitlines()[-1]
+
+
+# ---- On one host
+
+
+def conformance(cluster: Cluster, host: Host, selection: str) -> str:
+    command = f"{cluster.program('tests/conformance_test')} {selection}"
+    with counting([host]) as growth:
+        output = run_cmocka(host, command + " --light" * cluster.quick)
+    found = re.findall(r"(\d+) calls, (\d+) messages and (\d+) bytes by ib", output)
+    calls, messages, payload = (sum(int(row[k]) for row in found) for k in range(3))
+    return f"{calls} calls, {confirm_rdma(growth, messages, payload)}"
+
+
+def counts(cluster: Cluster, host: Host) -> str:
+    output = run_cmocka(host, cluster.program("tests/rdma_test"))
+    return "\n".join(re.findall(r"^count: (.*)", output, re.M))
+
+
+def suite(cluster: Cluster, host: Host, name: str) -> str:
+    with counting([host]) as growth:
+        output = run_cmocka(host, cluster.program(f"tests/{name}"), {"HOCKET_TEST_NETWORK": "ib"})
+    confirm_rdma(growth, 1, 1)
+    return f"{output.count('[       OK ]')} tests"
+
+
+def memory_limit(cluster: Cluster, host: Host) -> str:
+    without_privilege = "setpriv --bounding-set -ipc_lock " * (os.geteuid() == 0)
+    job = f"{cluster.program('bin/hocket')} run -n 2 --transport ib --"
+    job += f" {cluster.program('bin/rdma_rank')} 10"
+
+    def run(limit_kib: int) -> Result:
+        return host.run(f"ulimit -l {limit_kib} && {without_privilege}{job}")
+
+    run(64).expect(ERROR, "rank 0 cannot use RDMA: cannot pin", "raise `ulimit -l` from 64 to")
+    output = run(1500).expect(ERROR, "cannot pin memory for", "raise `ulimit -l` from 1500 to")
+    advised_kib = int(re.findall(r"from 1500 to (\d+)", output)[0])
+    run(advised_kib).expect(0, "rank 1: correct")
+    return f"64 and 1500 KiB are refused; the advised {advised_kib} KiB suffice"
+
+
+# ---- On two hosts
+
+
+def checked_job(
+    cluster: Cluster, arguments: str, placement: Sequence[int], **env: object
+) -> tuple[str, Counter[str]]:
+    with counting(cluster.machines) as growth:
+        results = cluster.job(f"{cluster.program('bin/rdma_rank')} {arguments}", placement, env)
+    output = "".join(result.expect(0, "correct") for result in results)
+    sent = re.findall(r"sent (\d+) by shm, (\d+) by ib", output)
+    require(len(sent) == len(placement), f"not all ranks used ib:\n{output}")
+    require(any(int(shm) for shm, _ in sent) == (len(placement) > 2), f"wrong routes:\n{output}")
+    return confirm_rdma(growth, 1, sum(int(ib) for _, ib in sent)), growth
+
+
+def shared_memory_and_rdma(cluster: Cluster) -> str:
+    return checked_job(cluster, "20", (0, 0, 1, 1))[0]
+
+
+def paused_rank(cluster: Cluster) -> str:
+    # The pause outlasts all retransmissions.
+    return checked_job(cluster, "10 pause", TWO_AND_ONE, HOCKET_IB_TIMEOUT=17)[0]
+
+
+def forking_rank(cluster: Cluster) -> str:
+    return checked_job(cluster, "20 fork", (0, 1))[0]
+
+
+def killed_rank(cluster: Cluster, fault: str) -> str:
+    results = cluster.job(f"{cluster.program('bin/rdma_rank')} 10 {fault}", TWO_AND_ONE)
+    return [error_line(result, "rank 2 (host", "died") for result in results[:2]][0]
+
+
+def training(cluster: Cluster) -> str:
+    reference = [float(x) for x in (cluster.build / "digits.losses").read_text().split()]
+    with tempfile.NamedTemporaryFile("r") as file, counting(cluster.machines) as growth:
+        command = f"{cluster.program('bin/train_digits')} {TRAINING} {shlex.quote(file.name)}"
+        for result in cluster.job(command, (0, 0, 1, 1)):
+            result.expect()
+        losses = [float(x) for x in Path(file.name).read_text().split()]
+    require(len(losses) == len(reference) == 8, f"{len(losses)} epochs")
+    worst = max(abs(a - b) / a for a, b in zip(reference, losses))
+    require(worst <= 1e-5, f"losses {losses}, expected {reference}")
+    confirm_rdma(growth, len(losses), 1)
+    return f"2+2 ranks; losses differ from one rank's by at most {worst:.1e}"
+
+
+def python_command(build: Path, arguments: str) -> str:
+    """Returns a shell command that runs Python on this build."""
+    variables = f"source=$PWD build={shlex.quote(str(build))}"
+    return f'{variables} && . scripts/python_env.sh && "$build/venv/bin/python" {arguments}'
+
+
+def pytorch(cluster: Cluster) -> str:
+    command = python_command(cluster.build, "tests/rdma/torch_rank.py")
+    with counting(cluster.machines) as growth:
+        outputs = [result.expect(0, "correct") for result in cluster.job(command, (0, 1))]
+    return confirm_rdma(growth, 1, sum(int(re.findall(r"(\d+) bytes", o)[0]) for o in outputs))
+
+
+# ---- These change the network, so they run only in the virtual machines
+
+
+@contextmanager
+def changed(cluster: Cluster, change: str, undo: str) -> Iterator[None]:
+    for host in cluster.machines:
+        host.run(change).expect()
+    try:
+        yield
+    finally:
+        for host in cluster.machines:
+            host.run(undo).expect()
+
+
+def packet_loss(cluster: Cluster) -> str:
+    with changed(cluster, "tc qdisc add dev eth0 root netem loss 0.2%", "tc qdisc del dev eth0 root"):
+        detail, growth = checked_job(cluster, "150", (0, 1), HOCKET_IB_TIMEOUT=17)
+    require(growth["out_of_seq_request"], "no packet was lost")
+    return f"{detail}, {growth['out_of_seq_request']} out of sequence"
+
+
+def blocked_roce(cluster: Cluster) -> str:
+    block = (
+        "tc qdisc add dev eth0 ingress && tc filter add dev eth0 ingress protocol ip u32 "
+        "match ip protocol 17 0xff match ip dport 4791 0xffff action drop"
+    )
+    settings = {"HOCKET_IB_TIMEOUT": 14} if cluster.quick else {}
+    with changed(cluster, block, "tc qdisc del dev eth0 ingress"):
+        results = cluster.job(f"{cluster.program('bin/rdma_rank')} 10", TWO_AND_ONE, settings)
+    texts = "is not reachable from rank", "rxe0:1", "192.0.2.1", "192.0.2.2", "UDP port 4791"
+    return [error_line(result, *texts) for result in results][0]
+
+
+def unroutable_gid(cluster: Cluster) -> str:
+    command = f"{cluster.program('bin/rdma_rank')} 10"
+    results = cluster.job(command, (0, 1), {}, {"HOCKET_IB_GID_INDEX": 0})
+    return [error_line(result, "rxe0:1", "fe80::", "HOCKET_IB_GID_INDEX") for result in results][0]
+
+
+def inactive_port(cluster: Cluster) -> str:
+    add = "ip link add down0 type veth && rdma link add rxe1 type rxe netdev down0"
+    command = f"{cluster.program('bin/rdma_rank')} 2"
+    with changed(cluster, add, "rdma link del rxe1 && ip link del down0"):
+        for result in cluster.job(command, (0, 1)):
+            result.expect(0, "correct")
+        results = cluster.job(command, (0, 1), {}, {"HOCKET_IB_HCA": "rxe1"})
+    return [error_line(r, "rank 1 cannot use RDMA: no active port among rxe1:1") for r in results][0]
