@@ -11,7 +11,11 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-enum { SLOTS = 4, SLOT_BYTES = 128, WINDOW_BYTES = 300, STEP_BYTES = 4, DEPTH = 4 * SLOTS + 1 };
+enum { SLOTS = 4, CREDITS = 8, SLOT_BYTES = 128, WINDOW_BYTES = 300, STEP_BYTES = 4 };
+enum {
+    DEPTH = CREDITS * 3 / 2,
+    RING_BYTES = (CREDITS + 1 + SLOTS) * HKI_LINE + SLOTS * SLOT_BYTES
+};
 enum { PEER_WRITES, PEER_WRITES_JUNK, WRITE_COMPLETES, SEND, GRANT, RECEIVE, ACTIONS };
 
 static hki_ibv_wc completion;
@@ -41,7 +45,7 @@ static int post_send(hki_ibv_qp *qp, hki_ibv_send_wr *wr, hki_ibv_send_wr **bad)
 
 static int post_recv(hki_ibv_qp *qp, hki_ibv_recv_wr *wr, hki_ibv_recv_wr **bad)
 {
-    require(receives++ < DEPTH);
+    require(receives++ <= 4 * CREDITS);
     return 0;
 }
 
@@ -55,12 +59,12 @@ static void complete(hki_ib_fifo *f, hki_ibv_wc wc)
 /* Chance would not find the checksums, so this writes a valid header or grant. */
 static void write_valid(hki_ib_fifo *f, hki_ib_immediate m, uint8_t detail)
 {
-    uint8_t *slot = f->receive_ring + hki_ib_ring_bytes(SLOTS, SLOT_BYTES) -
-                    (SLOTS - f->arrived % SLOTS) * (HKI_LINE + SLOT_BYTES) + HKI_LINE;
+    uint8_t *slot = f->receive_ring + RING_BYTES -
+                    (SLOTS - f->eager_arrived % SLOTS) * (HKI_LINE + SLOT_BYTES) + HKI_LINE;
     const hki_ib_window window = {f->posted + detail % 3 - 1, 1, UINT64_MAX - 99, detail & ~3U, 0};
     if (m.kind == HKI_IB_EAGER)
         hki_ib_header_pack(0, f->arrived, m.value, detail, slot - HKI_IB_HEADER_BYTES);
-    if (m.kind == HKI_IB_GRANT && m.value <= SLOTS)
+    if (m.kind == HKI_IB_GRANT && m.value <= CREDITS)
         hki_ib_grant_pack(0, &window, f->receive_ring + (size_t)m.value * HKI_LINE);
 }
 
@@ -69,7 +73,7 @@ static void receive(hki_ib_fifo *f, const uint8_t *window)
     const hki_msg *m = hki_ib_fifo_peek(f);
     if (!m) return;
     const uint8_t *start = m->placed ? window : f->receive_ring;
-    const size_t room = m->placed ? WINDOW_BYTES : hki_ib_ring_bytes(SLOTS, SLOT_BYTES);
+    const size_t room = m->placed ? WINDOW_BYTES : RING_BYTES;
     const size_t offset = (uintptr_t)m->data - (uintptr_t)start;
     require(m->bytes <= SLOT_BYTES && offset <= room && m->bytes <= room - offset);
     hki_ib_fifo_release(f);
@@ -89,16 +93,17 @@ static void step(hki_ib_fifo *f, const uint8_t in[STEP_BYTES])
     } else if (action == WRITE_COMPLETES && queued) {
         queued--;
         complete(f, (hki_ibv_wc){.wr_id = queued_ids[first_queued++ % DEPTH]});
-    } else if (action == SEND && hki_ib_fifo_reserve(f)) {
+    } else if (action == SEND && hki_ib_fifo_has_room(f, in[3] & 2)) {
         hki_ib_fifo_commit(f, &(hki_ib_outbound){.fingerprint = in[1] % 2,
                                                  .bytes = in[2] % SLOT_BYTES,
+                                                 .source = in[3] & 2 ? NULL : window,
                                                  .rendezvous = in[3] % 2});
     } else if (action == GRANT) {
         hki_ib_fifo_grant(f, (hki_ib_window){.address = (uintptr_t)window, .bytes = WINDOW_BYTES});
     } else if (action == RECEIVE) {
         receive(f, window);
     }
-    require(f->arrived - f->released <= SLOTS && f->posted - f->credited <= SLOTS);
+    require(f->arrived - f->released <= CREDITS && f->posted - f->credited <= CREDITS);
 }
 
 static void fuzz_fifo(const uint8_t *data, size_t size)
@@ -108,13 +113,14 @@ static void fuzz_fifo(const uint8_t *data, size_t size)
     hki_ib_fifo f = {.qp = &(hki_ibv_qp){.context = &context},
                      .cq = &(hki_ibv_cq){&context},
                      .slots = SLOTS,
+                     .credits = CREDITS,
                      .slot_bytes = SLOT_BYTES,
-                     .send_ring = calloc(1, hki_ib_ring_bytes(SLOTS, SLOT_BYTES)),
-                     .receive_ring = calloc(1, hki_ib_ring_bytes(SLOTS, SLOT_BYTES)),
+                     .send_ring = calloc(1, RING_BYTES),
+                     .receive_ring = calloc(1, RING_BYTES),
                      .writable = true,
-                     .outbound = (hki_ib_outbound[SLOTS]){{0}},
-                     .inbound = (hki_msg[SLOTS]){{0}}};
-    require(f.send_ring && f.receive_ring);
+                     .outbound = (hki_ib_outbound[CREDITS]){{0}},
+                     .inbound = (hki_msg[CREDITS]){{0}}};
+    require(f.send_ring && f.receive_ring && hki_ib_ring_bytes(&f) == RING_BYTES);
     first_queued = queued = receives = 0;
     hki_ib_fifo_start(&f);
     for (size_t at = 0; at + STEP_BYTES <= size && !f.fault; at += STEP_BYTES)

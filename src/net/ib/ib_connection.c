@@ -17,23 +17,24 @@ enum {
 
 static size_t ring_bytes(const hki_ib_fifo *f)
 {
-    return hki_round_up(hki_ib_ring_bytes(f->slots, f->slot_bytes), hki_page());
+    return hki_round_up(hki_ib_ring_bytes(f), hki_page());
 }
 
 hki_ib_connection *hki_ib_connection_to(hki_ib_comm *c, uint32_t peer, uint32_t channel)
 {
     hki_ib_connection **entry = hki_ib_entry(c, peer, channel);
     if (HKI_LIKELY(*entry != NULL)) return *entry;
-    const uint32_t slots = c->shape.slots;
+    const uint32_t credits = hki_ib_credits(c->shape.slots);
     hki_ib_connection *k = hki_alloc(sizeof *k);
     if (!k) return NULL;
     k->comm = c;
     k->peer = peer;
     k->channel = channel;
-    k->fifo = (hki_ib_fifo){.slots = slots,
+    k->fifo = (hki_ib_fifo){.slots = c->shape.slots,
+                            .credits = credits,
                             .slot_bytes = c->shape.slot_bytes,
-                            .outbound = hki_alloc(slots * sizeof *k->fifo.outbound),
-                            .inbound = hki_alloc(slots * sizeof *k->fifo.inbound)};
+                            .outbound = hki_alloc(credits * sizeof *k->fifo.outbound),
+                            .inbound = hki_alloc(credits * sizeof *k->fifo.inbound)};
     k->fifo.send_ring = hki_map_for_pinning(2 * ring_bytes(&k->fifo));
     if (!k->fifo.outbound || !k->fifo.inbound || !k->fifo.send_ring) {
         hki_ib_connection_free(k);
@@ -50,13 +51,13 @@ hki_ib_connection *hki_ib_connection_to(hki_ib_comm *c, uint32_t peer, uint32_t 
 /* Devices do not report how much they can send inline, so this tries ever less. */
 static hki_ibv_qp *create_queue_pair(const hki_ib_device *d, hki_ib_fifo *f)
 {
-    const uint32_t depth = hki_ib_queue_depth(f->slots);
     for (uint32_t bytes = MAX_INLINE_BYTES;; bytes = bytes > 32 ? bytes / 2 : 0) {
-        hki_ibv_qp_init_attr attr = {.send_cq = f->cq,
-                                     .recv_cq = f->cq,
-                                     .cap = {depth, depth, 2, 1, bytes},
-                                     .qp_type = HKI_IBV_QPT_RC,
-                                     .sq_sig_all = 1};
+        hki_ibv_qp_init_attr attr = {
+            .send_cq = f->cq,
+            .recv_cq = f->cq,
+            .cap = {hki_ib_send_depth(f), hki_ib_receive_depth(f), 2, 1, bytes},
+            .qp_type = HKI_IBV_QPT_RC,
+            .sq_sig_all = 1};
         hki_ibv_qp *qp = d->verbs->create_qp(d->pd, &attr);
         f->inline_bytes = bytes;
         if (qp || !bytes) return qp;
@@ -68,7 +69,7 @@ static void create(hki_ib_connection *k)
     const hki_ib_device *d = k->comm->device;
     const hki_verbs *verbs = d->verbs;
     hki_ib_fifo *f = &k->fifo;
-    const int entries = 2 * (int)hki_ib_queue_depth(f->slots);
+    const int entries = (int)(hki_ib_send_depth(f) + hki_ib_receive_depth(f));
     if (!(k->send_mr = verbs->reg_mr(d->pd, f->send_ring, ring_bytes(f), 0)) ||
         !(k->receive_mr = verbs->reg_mr(d->pd, f->receive_ring, ring_bytes(f),
                                         HKI_IBV_ACCESS_LOCAL_WRITE | HKI_IBV_ACCESS_REMOTE_WRITE)))

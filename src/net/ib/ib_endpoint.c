@@ -25,24 +25,24 @@ static bool lendable(hki_port *port, const void *memory, size_t bytes, bool fetc
     return bytes >= ZERO_COPY_BYTES && region_of(port, memory, 0);
 }
 
-static void *reserve_slot(hki_ib_endpoint *e, uint32_t peer)
+static bool has_room(hki_ib_connection *k, bool staged)
 {
-    hki_ib_connection *k = hki_ib_connection_to(e->comm, peer, e->channel);
-    if (!k) return NULL;
-    if (k->state == HKI_IB_NEW || !hki_ib_fifo_reserve(&k->fifo)) hki_ib_connection_progress(k);
-    return k->peer_ended || k->fifo.fault ? NULL : hki_ib_fifo_reserve(&k->fifo);
+    if (k->state == HKI_IB_NEW || !hki_ib_fifo_has_room(&k->fifo, staged))
+        hki_ib_connection_progress(k);
+    return !k->peer_ended && !k->fifo.fault && hki_ib_fifo_has_room(&k->fifo, staged);
 }
 
 static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
 {
     hki_ib_endpoint *e = endpoint_of(port);
     HKI_ASSERT(o->bytes <= port->slot_bytes);
-    for (uint32_t i = 0; i < o->n; i++) {
-        if ((places->at[i] = reserve_slot(e, o->peers[i]))) continue;
-        port->holder = o->peers[i];
-        return HKI_NOT_YET;
-    }
     e->source_region = o->lent && o->bytes ? region_of(port, o->lent, o->bytes) : NULL;
+    for (uint32_t i = 0; i < o->n; i++) {
+        hki_ib_connection *k = hki_ib_connection_to(e->comm, o->peers[i], e->channel);
+        port->holder = o->peers[i];
+        if (!k || !has_room(k, !e->source_region)) return HKI_NOT_YET;
+        places->at[i] = hki_ib_fifo_slot(&k->fifo);
+    }
     places->n = places->cached = e->source_region ? 0 : o->n;
     return HKI_GO;
 }
@@ -119,7 +119,7 @@ static void release(hki_port *port, uint32_t peer)
 {
     hki_ib_fifo *f = &connection_of(port, peer)->fifo;
     port->stats.messages_received++;
-    port->stats.bytes_received += f->inbound[f->released % f->slots].bytes;
+    port->stats.bytes_received += f->inbound[f->released % f->credits].bytes;
     hki_ib_fifo_release(f);
 }
 

@@ -3,9 +3,10 @@
  * The data path of one reliable queue pair: a FIFO of messages in each direction.
  *
  * Each message is one RDMA write with immediate data, and takes one credit until its reader
- * releases it. An eager message goes to the next slot of the peer's ring. A direct one goes to a
- * window that the receiver has granted; the first message that does not fit ends the window on both
- * sides. A rendezvous message waits for a grant, and asks for one.
+ * releases it. An eager message goes to the next slot of the peer's ring, which that credit frees.
+ * A direct one needs no slot, so more of them can be in flight. It goes to a window that the
+ * receiver has granted; the first message that does not fit ends the window on both sides. A
+ * rendezvous message waits for a grant, and asks for one.
  *
  * A committed message waits in the send ring for the connection, a credit or a grant. So a sender
  * can always commit `slots` unread messages, even while credits are held back for piggybacking.
@@ -18,8 +19,8 @@
 
 typedef struct hki_ib_outbound {
     uint64_t fingerprint;
-    uint32_t bytes, lkey;
-    const void *source; /* registered memory of the caller; NULL: the payload is in the slot */
+    uint32_t bytes, lkey, slot;
+    const void *source; /* registered memory of the caller; NULL: the payload is in `slot` */
     uint64_t mark;      /* of that memory, as hki_port_ops.commit returns it */
     bool rendezvous;
 } hki_ib_outbound;
@@ -38,13 +39,13 @@ typedef struct hki_ib_fifo {
     /* Set by the owner. */
     hki_ibv_qp *qp;
     hki_ibv_cq *cq;
-    uint32_t slots, inline_bytes;
+    uint32_t slots, credits, inline_bytes;
     size_t slot_bytes;
     uint8_t *send_ring, *receive_ring; /* hki_ib_ring_bytes each */
     uint32_t lkey, seed;
     hki_ib_address peer;
     bool writable;             /* both queue pairs are ready */
-    hki_ib_outbound *outbound; /* `slots` entries each */
+    hki_ib_outbound *outbound; /* `credits` entries each */
     hki_msg *inbound;
     /* The first fault ends all activity. */
     hki_ib_fault fault;
@@ -53,6 +54,9 @@ typedef struct hki_ib_fifo {
     uint64_t committed, posted, completed;
     uint64_t confirmed;     /* messages that the peer received before it finalized */
     uint64_t credited;      /* messages whose credit has returned */
+    uint64_t staged, unstaged; /* slots of the send ring that were filled, and freed */
+    uint64_t eager_posted;
+    uint64_t eager_in_flight; /* bit k: message credited + k holds a slot of the peer's ring */
     uint32_t work_requests; /* in the send queue */
     hki_ib_window send_window;
     bool granted, asked;   /* for the next message to post */
@@ -60,18 +64,23 @@ typedef struct hki_ib_fifo {
     uint64_t direct_bytes; /* written from the caller's memory into a window */
     /* Receiver. */
     uint64_t arrived, released;
-    uint32_t credits_due;
+    uint64_t eager_arrived, eager_returned;
+    uint32_t credits_due, slots_due;
     hki_ib_window receive_window;
     bool answered, peer_asks; /* for the next message to arrive */
 } hki_ib_fifo;
 
-/* Returns the depth of each work queue. While `slots` messages are unread, a peer can also send as
- * many credits and requests, and one more grant. */
-static inline uint32_t hki_ib_queue_depth(uint32_t slots) { return 4 * slots + 1; }
-/* A ring holds slots + 1 grants, then the slots. A header ends the cache line before its slot. */
-static inline size_t hki_ib_ring_bytes(uint32_t slots, size_t slot_bytes)
+/* Returns how many messages can be in flight. */
+static inline uint32_t hki_ib_credits(uint32_t slots) { return (uint32_t)hki_max(slots, 32); }
+static inline uint32_t hki_ib_send_depth(const hki_ib_fifo *f) { return f->credits * 3 / 2; }
+/* For each credit, a peer can send a message, a credit, a request and a grant; and one more grant.
+ */
+static inline uint32_t hki_ib_receive_depth(const hki_ib_fifo *f) { return 4 * f->credits + 1; }
+/* A ring has credits + 1 lines for grants, then the slots, each after a line that ends in its
+ * header. */
+static inline size_t hki_ib_ring_bytes(const hki_ib_fifo *f)
 {
-    return (slots + 1) * (size_t)HKI_LINE + slots * (HKI_LINE + slot_bytes);
+    return (f->credits + 1) * (size_t)HKI_LINE + f->slots * (HKI_LINE + f->slot_bytes);
 }
 
 /* Records a fault, unless there is one. */
@@ -81,8 +90,14 @@ void hki_ib_fifo_start(hki_ib_fifo *);
 /* Handles completions, and posts what they allow. Returns true if anything happened. */
 bool hki_ib_fifo_progress(hki_ib_fifo *);
 
-/* Returns the slot for the next message's payload, or NULL if the send ring is full. */
-void *hki_ib_fifo_reserve(hki_ib_fifo *);
+/* Returns whether a message can be committed. staged: its payload needs a slot of the send ring. */
+static inline bool hki_ib_fifo_has_room(const hki_ib_fifo *f, bool staged)
+{
+    return f->committed - f->completed < f->credits &&
+           (!staged || f->staged - f->unstaged < f->slots);
+}
+/* Returns the slot for the payload of the next message without a `source`. */
+void *hki_ib_fifo_slot(const hki_ib_fifo *);
 void hki_ib_fifo_commit(hki_ib_fifo *, const hki_ib_outbound *);
 /* Returns whether the peer has yet to receive a message whose mark is in [first, last]. */
 bool hki_ib_fifo_uses(const hki_ib_fifo *, uint64_t first, uint64_t last);
