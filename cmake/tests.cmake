@@ -99,8 +99,7 @@ if(TARGET rdma_test)
   add_library(mock_verbs SHARED tests/rdma/mock_verbs.c)
   set_target_properties(mock_verbs PROPERTIES OUTPUT_NAME ibverbs SOVERSION 1
                         LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/mock_verbs)
-  target_compile_definitions(mock_verbs PRIVATE _GNU_SOURCE
-                             MOCK_SYSFS="${PROJECT_SOURCE_DIR}/tests/rdma/sysfs")
+  target_compile_definitions(mock_verbs PRIVATE _GNU_SOURCE SOURCE_DIR="${PROJECT_SOURCE_DIR}")
   target_link_options(mock_verbs PRIVATE
                       LINKER:--version-script=${PROJECT_SOURCE_DIR}/tests/rdma/mock_verbs.map)
   add_dependencies(thread_tests mock_verbs rdma_test rdma_faults_test)

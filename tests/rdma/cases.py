@@ -35,7 +35,8 @@ def confirm_rdma(growth: Counter[str], messages: int, payload: int) -> str:
     """Checks that the device has carried at least this much, and never lacked a receive."""
     require(messages and payload, "nothing was sent by ib")
     require(not growth["rcvd_rnr_err"], "a write found no receive")
-    for name, least in ("sent_pkts", max(messages, payload // MTU)), ("rx_write_requests", messages):
+    minimums = {"sent_pkts": max(messages, payload // MTU), "rx_write_requests": messages}
+    for name, least in minimums.items():
         if name in growth:
             require(growth[name] >= least, f"{name} grew by {growth[name]}, less than {least}")
             return f"{payload / 1e6:.1f} MB, {name} +{growth[name]}"
@@ -48,17 +49,19 @@ def run_cmocka(host: Host, command: str, env: dict[str, str] | None = None) -> s
     return output
 
 
-def error_line(result: Result, *texts: str) -> str:
-    return result.expect(ERROR, *texts).splitlines()[-1]
+def first_error(results: Sequence[Result], *texts: str) -> str:
+    """Checks that all ranks failed with these texts, and returns the error of the first."""
+    outputs = [result.expect(ERROR, *texts) for result in results]
+    return outputs[0].splitlines()[-1]
 
 
 # ---- On one host
 
 
-def conformance(cluster: Cluster, host: Host, selection: str) -> str:
-    command = f"{cluster.program('tests/conformance_test')} {selection}"
+def conformance(cluster: Cluster, host: Host, arguments: str) -> str:
+    command = f"{cluster.program('tests/conformance_test')} {arguments}"
     with counting([host]) as growth:
-        output = run_cmocka(host, command + " --light" * cluster.quick)
+        output = run_cmocka(host, command)
     found = re.findall(r"(\d+) calls, (\d+) messages and (\d+) bytes by ib", output)
     calls, messages, payload = (sum(int(row[k]) for row in found) for k in range(3))
     return f"{calls} calls, {confirm_rdma(growth, messages, payload)}"
@@ -121,7 +124,7 @@ def forking_rank(cluster: Cluster) -> str:
 
 def killed_rank(cluster: Cluster, fault: str) -> str:
     results = cluster.job(f"{cluster.program('bin/rdma_rank')} 10 {fault}", TWO_AND_ONE)
-    return [error_line(result, "rank 2 (host", "died") for result in results[:2]][0]
+    return first_error(results[:2], "rank 2 (host", "died")
 
 
 def training(cluster: Cluster) -> str:
@@ -166,7 +169,8 @@ def changed(cluster: Cluster, change: str, undo: str) -> Iterator[None]:
 
 
 def packet_loss(cluster: Cluster) -> str:
-    with changed(cluster, "tc qdisc add dev eth0 root netem loss 0.2%", "tc qdisc del dev eth0 root"):
+    lose = "tc qdisc add dev eth0 root netem loss 0.2%"
+    with changed(cluster, lose, "tc qdisc del dev eth0 root"):
         detail, growth = checked_job(cluster, "150", (0, 1), HOCKET_IB_TIMEOUT=17)
     require(growth["out_of_seq_request"], "no packet was lost")
     return f"{detail}, {growth['out_of_seq_request']} out of sequence"
@@ -181,13 +185,13 @@ def blocked_roce(cluster: Cluster) -> str:
     with changed(cluster, block, "tc qdisc del dev eth0 ingress"):
         results = cluster.job(f"{cluster.program('bin/rdma_rank')} 10", TWO_AND_ONE, settings)
     texts = "is not reachable from rank", "rxe0:1", "192.0.2.1", "192.0.2.2", "UDP port 4791"
-    return [error_line(result, *texts) for result in results][0]
+    return first_error(results, *texts)
 
 
 def unroutable_gid(cluster: Cluster) -> str:
     command = f"{cluster.program('bin/rdma_rank')} 10"
     results = cluster.job(command, (0, 1), {}, {"HOCKET_IB_GID_INDEX": 0})
-    return [error_line(result, "rxe0:1", "fe80::", "HOCKET_IB_GID_INDEX") for result in results][0]
+    return first_error(results, "rxe0:1", "fe80::", "HOCKET_IB_GID_INDEX")
 
 
 def inactive_port(cluster: Cluster) -> str:
@@ -197,4 +201,4 @@ def inactive_port(cluster: Cluster) -> str:
         for result in cluster.job(command, (0, 1)):
             result.expect(0, "correct")
         results = cluster.job(command, (0, 1), {}, {"HOCKET_IB_HCA": "rxe1"})
-    return [error_line(r, "rank 1 cannot use RDMA: no active port among rxe1:1") for r in results][0]
+    return first_error(results, "rank 1 cannot use RDMA: no active port among rxe1:1")

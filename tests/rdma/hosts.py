@@ -51,7 +51,8 @@ class Host:
     def run(
         self, command: str, env: Mapping[str, object] | None = None, timeout_s: int = TIMEOUT_S
     ) -> Result:
-        settings = [f"{name}={value}" for name, value in (env or {}).items()]
+        inherited = {k: v for k, v in os.environ.items() if k.startswith("HOCKET_")}
+        settings = [f"{name}={value}" for name, value in {**inherited, **(env or {})}.items()]
         words = ["env", *settings, "timeout", "-k", "5", str(timeout_s), "sh", "-c", command]
         done = subprocess.run(
             [*self.shell, f"cd {shlex.quote(os.getcwd())} && {shlex.join(words)}"],
@@ -95,7 +96,6 @@ class Cluster:
     ) -> list[Result]:
         """Runs rank r on host placement[r], with rank_env[r] or else the last of them."""
         common = {"HOCKET_TRANSPORT": "ib", "HOCKET_INIT_TIMEOUT": TIMEOUT_S}
-        common |= {name: value for name, value in os.environ.items() if "HOCKET_" in name}
         common |= {"MASTER_ADDR": self.address, "MASTER_PORT": free_port()}
         common |= {"HOCKET_ADDR": self.address, "HOCKET_PORT": free_port()}
         common |= {"WORLD_SIZE": len(placement), "HOCKET_RANKS": len(placement)}

@@ -16,6 +16,7 @@
 #undef ibv_query_port
 #undef ibv_reg_mr
 
+#define MOCK_SYSFS SOURCE_DIR "/tests/rdma/sysfs"
 #define EXPORT __attribute__((visibility("default")))
 #define REQUIRE(x) ((x) ? (void)0 : (fprintf(stderr, "mock verbs: not %s\n", #x), abort()))
 

@@ -319,10 +319,10 @@ static void expect_refusal(const char *variable, const char *value, const char *
 
 static void unusable_settings_are_refused(void **state)
 {
-    expect_refusal("HOCKET_SECURITY", "private", ":1 is not encrypted");
-    expect_refusal("HOCKET_PACE", "1gbit", ":1 has no rate limit: unset HOCKET_PACE");
+    expect_refusal("HOCKET_SECURITY", "private", " is not encrypted");
+    expect_refusal("HOCKET_PACE", "1gbit", " has no rate limit: unset HOCKET_PACE");
     expect_refusal("HOCKET_IB_GID_INDEX", "255", "HOCKET_IB_GID_INDEX=255 is no GID of ");
-    expect_refusal("HOCKET_IB_GID_INDEX", "first", ":1: unset it, or use ");
+    expect_refusal("HOCKET_IB_GID_INDEX", "first", ": unset it, or use ");
     expect_refusal("HOCKET_IB_HCA", "absent", "HOCKET_IB_HCA=absent selects no port: name one of ");
     expect_refusal("HOCKET_IB_HCA", "a:b", "is invalid: write");
     expect_refusal("HOCKET_IB_PKEY", "65535", "is no partition key index");

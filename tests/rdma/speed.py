@@ -35,8 +35,8 @@ def perftest(cluster: Cluster, size: int, messages: int) -> float:
     )
     with ThreadPoolExecutor() as pool:
         serving = pool.submit(cluster.hosts[0].run, server)
-        retrying = f"until {client} {cluster.address}; do sleep 1; done"
-        output = cluster.hosts[1].run(retrying).expect()
+        retry = "do [ $((n += 1)) -lt 9 ] || exit; sleep 1; done"  # until the server listens
+        output = cluster.hosts[1].run(f"until {client} {cluster.address}; {retry}").expect()
         serving.result().expect()
     # Of the columns, only Mpps has enough digits for a slow link.
     return float(re.findall(rf"^ *{size} .* ([\d.]+) *$", output, re.M)[0]) * size
@@ -66,7 +66,7 @@ def table(runs: dict[str, Callable[[int, int], float]], size: int, total_bytes: 
     messages = max(5, int(total_bytes / size))  # perftest needs 5
     rounds = [{name: run(size, messages) for name, run in runs.items()} for _ in range(ROUNDS)]
     reference = statistics.mean(measured[REFERENCE] for measured in rounds)
-    lines = [f"{messages} x {size // MIB} MiB one way; mean (range) of {ROUNDS} interleaved rounds:"]
+    lines = [f"{messages} x {size // MIB} MiB; mean (range) of {ROUNDS} interleaved rounds:"]
     for name in runs:
         rates = [measured[name] for measured in rounds]
         mean, spread = statistics.mean(rates), f"({min(rates):.1f}-{max(rates):.1f})"
@@ -80,7 +80,9 @@ def bandwidth(cluster: Cluster) -> str:
         "hocket, hk_mem_alloc": partial(hocket, cluster, memory="alloc"),
         "hocket, malloc": partial(hocket, cluster, memory="malloc"),
     }
-    if (cluster.build / MPI_PROGRAM).exists() and shutil.which("mpirun.openmpi"):
+    has_mpi = (cluster.build / MPI_PROGRAM).exists() and shutil.which("mpirun.openmpi")
+    if has_mpi:
         runs["Open MPI over UCX"] = partial(open_mpi, cluster)
     total_bytes = SECONDS * 1e6 * perftest(cluster, MIB, 16)
-    return "\n".join(table(runs, size, total_bytes) for size in SIZES)
+    tables = [table(runs, size, total_bytes) for size in SIZES]
+    return "\n".join(tables + ["Not run: Open MPI, which needs Debian's build"] * (not has_mpi))

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """A PyTorch rank that checks an all_reduce of ordinary and of hocket-allocated memory."""
 
-import hocket.torch
 import torch
 import torch.distributed as dist
+
+import hocket.torch
 
 COUNT = 1 << 18
 

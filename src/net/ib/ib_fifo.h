@@ -52,12 +52,12 @@ typedef struct hki_ib_fifo {
     int code;
     /* Sender. */
     uint64_t committed, posted, completed;
-    uint64_t confirmed;     /* messages that the peer received before it finalized */
-    uint64_t credited;      /* messages whose credit has returned */
+    uint64_t confirmed;        /* messages that the peer received before it finalized */
+    uint64_t credited;         /* messages whose credit has returned */
     uint64_t staged, unstaged; /* slots of the send ring that were filled, and freed */
     uint64_t eager_posted;
     uint64_t eager_in_flight; /* bit k: message credited + k holds a slot of the peer's ring */
-    uint32_t work_requests; /* in the send queue */
+    uint32_t work_requests;   /* in the send queue */
     hki_ib_window send_window;
     bool granted, asked;   /* for the next message to post */
     bool declined;         /* the last grant was empty: its fingerprint needs no other */
