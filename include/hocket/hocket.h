@@ -457,7 +457,8 @@ HK_API void hk_event_destroy(hk_event *event);
 
 /* Allocates memory that the ranks of this host share, aligned to 64 bytes and zeroed. Operations on
  * it copy less data, for large vectors about half. Not all ranks have to use it. A child of fork()
- * shares it with its parent, and keeps it until exit or exec even if the parent frees it. */
+ * shares it with its parent, and keeps it until exit or exec even if the parent frees it. RDMA
+ * pins it, and sends and receives it without a copy. */
 HK_API hk_status hk_mem_alloc(hk_comm *comm, size_t bytes, void **ptr);
 HK_API hk_status hk_mem_free(hk_comm *comm, void *ptr);
 /* Makes existing memory shared, for example from malloc. It moves the whole pages in

@@ -22,6 +22,11 @@
 
 enum { MAX_OBJECTS = 4096, MAX_DEPTH = 260, MAX_INLINE = 96, GIDS = 4 };
 
+typedef struct mock_pd {
+    struct ibv_pd pd;
+    size_t pinned;
+} mock_pd;
+
 typedef struct mock_mr {
     struct ibv_mr mr;
     int access;
@@ -320,7 +325,7 @@ EXPORT const char *ibv_wc_status_str(enum ibv_wc_status status)
 
 EXPORT struct ibv_pd *ibv_alloc_pd(struct ibv_context *context)
 {
-    struct ibv_pd *pd = create(sizeof *pd);
+    struct ibv_pd *pd = create(sizeof(mock_pd));
     if (pd) pd->context = context;
     return pd;
 }
@@ -338,14 +343,15 @@ EXPORT struct ibv_mr *ibv_reg_mr(struct ibv_pd *pd, void *addr, size_t length, i
     LOCKED;
     REQUIRE(!(access & IBV_ACCESS_REMOTE_WRITE) || access & IBV_ACCESS_LOCAL_WRITE);
     errno = ENOMEM;
-    if (mock_verbs.max_pinned && mock_verbs.pinned + length > mock_verbs.max_pinned) return NULL;
+    size_t *pinned = &((mock_pd *)pd)->pinned;
+    if (mock_verbs.max_pinned && *pinned + length > mock_verbs.max_pinned) return NULL;
     mock_mr *m = create(sizeof *m);
     if (!m) return NULL;
     while (regions[++last_key % MAX_OBJECTS])
         continue;
     *m = (mock_mr){{pd->context, pd, addr, length, 0, last_key, last_key}, access};
     regions[last_key % MAX_OBJECTS] = m;
-    mock_verbs.pinned += length;
+    *pinned += length;
     return &m->mr;
 }
 
@@ -353,7 +359,7 @@ EXPORT int ibv_dereg_mr(struct ibv_mr *mr)
 {
     LOCKED;
     regions[mr->lkey % MAX_OBJECTS] = NULL;
-    mock_verbs.pinned -= mr->length;
+    ((mock_pd *)mr->pd)->pinned -= mr->length;
     return destroy(mr);
 }
 

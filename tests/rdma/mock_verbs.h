@@ -18,8 +18,7 @@ typedef struct mock_verbs_control {
     _Atomic long fail_in;      /* the n-th fallible call from now fails; 0: none */
     _Atomic bool drop_packets; /* writes exhaust their retries */
     _Atomic bool drop_acks;    /* writes arrive, and never complete */
-    _Atomic size_t max_pinned; /* bytes; 0: no limit */
-    _Atomic size_t pinned;     /* bytes that are registered */
+    _Atomic size_t max_pinned; /* bytes per protection domain; 0: no limit */
     _Atomic long objects;      /* that are not destroyed */
     _Atomic int timeout, retry_count, service_level, traffic_class, pkey_index,
         gid_index; /* last set */

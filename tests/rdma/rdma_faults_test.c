@@ -3,12 +3,10 @@
 #include "mock_verbs.h"
 #include "rdma_support.h"
 
-#include "os/pinned.h"
-
 #include <dlfcn.h>
 #include <sys/resource.h>
 
-enum { COUNT = 100000 };
+enum { COUNT = 150000 }; /* enough for an all_reduce algorithm with direct writes */
 
 static mock_verbs_control *mock;
 static const char *expected; /* in the error of every rank */
@@ -99,6 +97,14 @@ static void mixed_link_layers_are_refused(void **state)
     expect_failure(other_link_layer_body, "one port is InfiniBand and the other RoCE");
 }
 
+static void set_pin_limit(size_t bytes)
+{
+    struct rlimit limit;
+    getrlimit(RLIMIT_MEMLOCK, &limit);
+    limit.rlim_cur = mock->max_pinned = bytes;
+    SKIP_IF(setrlimit(RLIMIT_MEMLOCK, &limit), "the hard `ulimit -l` is too low");
+}
+
 static void pin_limit_body(member *s)
 {
     mock->max_pinned = 1;
@@ -118,11 +124,7 @@ static void unregistered_body(member *s)
 static void a_low_pin_limit_is_explained(void **state)
 {
     hk_comm *comms[2];
-    struct rlimit limit;
-    getrlimit(RLIMIT_MEMLOCK, &limit);
-    limit.rlim_cur = 64 << 10;
-    assert_int_equal(setrlimit(RLIMIT_MEMLOCK, &limit), 0);
-    mock->max_pinned = hki_pin_limit();
+    set_pin_limit(64 << 10);
     assert_int_equal(create_pair(comms), HK_SYSTEM);
     assert_contains(hk_last_error(NULL), "rank 0 cannot use RDMA: cannot pin memory for mock1:1: "
                                          "raise `ulimit -l` from 64 to");
@@ -130,6 +132,31 @@ static void a_low_pin_limit_is_explained(void **state)
     expect_failure(pin_limit_body, "for mock1:1: raise `ulimit -l` from 64 to 3136 or unlimited");
     mock->max_pinned = 16 << 20;
     with_transport(2, "ib", unregistered_body);
+}
+
+enum { PIN_LIMIT = 8 << 20 };
+static size_t buffer_bytes;
+
+static void late_connections_body(member *s)
+{
+    int32_t *data;
+    hk_comm *parent = s->comm;
+    OK(s, hk_mem_alloc(parent, buffer_bytes, (void **)&data));
+    CHECK(s, sums_correctly(s, data, COUNT, 1) && sums_correctly(s, data, COUNT, 2));
+    OK(s, hk_comm_dup(parent, &s->comm));
+    const bool correct = sums_correctly(s, data, COUNT, 3) && sums_correctly(s, data, COUNT, 4);
+    hk_comm_destroy(s->comm);
+    s->comm = parent;
+    hk_stats_t stats = {.size = sizeof stats};
+    CHECK(s, correct && !hk_stats(parent, &stats));
+    CHECK(s, stats.zero_copy_bytes || buffer_bytes > PIN_LIMIT / 2);
+}
+
+static void a_pinned_buffer_gives_way_to_connections(void **state)
+{
+    set_pin_limit(PIN_LIMIT);
+    for (buffer_bytes = 1 << 20; buffer_bytes < PIN_LIMIT; buffer_bytes += 512 << 10)
+        with_transport(2, "ib", late_connections_body);
 }
 
 static void lost_acknowledgement_body(member *s)
@@ -190,7 +217,7 @@ static int reset_mock(void **state)
     mock->fail_in = 0;
     mock->drop_packets = mock->drop_acks = false;
     mock->max_pinned = 0;
-    return mock->objects || mock->pinned;
+    return mock->objects != 0;
 }
 
 int main(int argc, char **argv)
@@ -203,6 +230,7 @@ int main(int argc, char **argv)
         TEST(a_blocked_network_names_device_and_gids),
         TEST(mixed_link_layers_are_refused),
         TEST(a_low_pin_limit_is_explained),
+        TEST(a_pinned_buffer_gives_way_to_connections),
         TEST(a_send_completes_if_only_its_acknowledgement_is_lost),
         TEST(each_verb_fails_in_turn),
     };

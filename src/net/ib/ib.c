@@ -54,6 +54,7 @@ static void *join(const hki_joining *j)
         c->remote_ranks += j->peers[r]->group != j->peers[shape->rank]->group;
     hki_ib_memory_open(d, j->segment);
     d->comms = c;
+    hki_ib_memory_make_room(d);
     return c;
 }
 

@@ -113,6 +113,13 @@ const hki_ibv_mr *hki_ib_region(hki_ib_device *, const void *memory, size_t byte
 /* Deregisters allocations from now on, before the segment frees them. */
 void hki_ib_memory_open(hki_ib_device *, hki_segment *);
 void hki_ib_memory_close(hki_ib_device *);
+/* Deregisters the allocations that are not in use if a new communicator needs their pinned pages.
+ */
+void hki_ib_memory_make_room(hki_ib_device *);
+/* Returns 0 if so many more bytes can be pinned now, and otherwise an errno value. */
+int hki_ib_try_pinning(const hki_ib_device *, size_t bytes);
+/* Returns what the connections that a communicator has yet to create will pin, at most. */
+size_t hki_ib_unconnected_bytes(const hki_ib_comm *);
 /* Says why memory could not be pinned, and which limit would allow `bytes` more. */
 void hki_ib_pin_error(const hki_ib_device *, int error, size_t bytes, char *out, size_t cap);
 

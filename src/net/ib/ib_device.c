@@ -4,7 +4,6 @@
 
 #include "diag/log.h"
 #include "os/os.h"
-#include "os/pinned.h"
 
 #define CONNECTION_BYTES ((size_t)1 << 20) /* pinned by default, at most */
 
@@ -100,15 +99,9 @@ static bool open_context(hki_ib_device *d, char error[160])
 /* Finds a limit that is too low for even one connection before the job starts. */
 static bool check_memory_limit(hki_ib_device *d, char error[160])
 {
-    void *memory = hki_map_for_pinning(CONNECTION_BYTES);
-    if (!memory) return hki_reject(error, 160, "out of memory");
-    hki_ibv_mr *mr = d->verbs->reg_mr(d->pd, memory, CONNECTION_BYTES, HKI_IBV_ACCESS_LOCAL_WRITE);
-    if (mr)
-        d->verbs->dereg_mr(mr);
-    else
-        hki_ib_pin_error(d, errno, 0, error, 160);
-    hki_unmap(memory, CONNECTION_BYTES);
-    return mr;
+    const int code = hki_ib_try_pinning(d, CONNECTION_BYTES);
+    if (code) hki_ib_pin_error(d, code, 0, error, 160);
+    return !code;
 }
 
 static void close_device(hki_end *end)

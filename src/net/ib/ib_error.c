@@ -15,10 +15,9 @@ static bool is_local(hki_ib_fault fault)
 static void describe_local(const hki_ib_connection *k, hki_transport_error *e)
 {
     const hki_ib_comm *c = k->comm;
-    const size_t rings = 2 * (size_t)c->remote_ranks * c->shape.channels;
     e->culprit = c->shape.rank;
     if (k->fifo.fault == HKI_IB_CANNOT_PIN)
-        hki_ib_pin_error(c->device, k->fifo.code, rings * hki_ib_ring_bytes(&k->fifo), e->text,
+        hki_ib_pin_error(c->device, k->fifo.code, hki_ib_unconnected_bytes(c), e->text,
                          sizeof e->text);
     else
         snprintf(e->text, sizeof e->text, "cannot use a queue pair on %s: %s: see `dmesg`",

@@ -248,6 +248,15 @@ bool hki_ib_fifo_uses(const hki_ib_fifo *f, uint64_t first, uint64_t last)
     return false;
 }
 
+bool hki_ib_fifo_needs(const hki_ib_fifo *f, const hki_ibv_mr *mr)
+{
+    for (uint64_t k = f->completed; k < f->committed; k++) {
+        const hki_ib_outbound *m = &f->outbound[k % f->credits];
+        if (m->source && m->lkey == mr->lkey) return true;
+    }
+    return f->receive_window.bytes && f->receive_window.rkey == mr->rkey;
+}
+
 /* ---- Receiving */
 
 /* An entry is reused credits + 1 messages later. By then the peer has had this message's credit,

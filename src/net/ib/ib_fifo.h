@@ -101,6 +101,8 @@ void *hki_ib_fifo_slot(const hki_ib_fifo *);
 void hki_ib_fifo_commit(hki_ib_fifo *, const hki_ib_outbound *);
 /* Returns whether the peer has yet to receive a message whose mark is in [first, last]. */
 bool hki_ib_fifo_uses(const hki_ib_fifo *, uint64_t first, uint64_t last);
+/* Returns whether a message or a window is in this region. */
+bool hki_ib_fifo_needs(const hki_ib_fifo *, const hki_ibv_mr *);
 static inline uint64_t hki_ib_fifo_delivered(const hki_ib_fifo *f)
 {
     return hki_max(f->completed, f->confirmed);

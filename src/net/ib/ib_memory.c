@@ -10,6 +10,47 @@
 #include "os/os.h"
 #include "os/pinned.h"
 
+#define QUEUE_BYTES ((size_t)56 << 10) /* that hardware pins for a connection, estimated */
+
+int hki_ib_try_pinning(const hki_ib_device *d, size_t bytes)
+{
+    void *memory = hki_map_for_pinning(bytes);
+    if (!memory) return ENOMEM;
+    hki_ibv_mr *mr = d->verbs->reg_mr(d->pd, memory, bytes, HKI_IBV_ACCESS_LOCAL_WRITE);
+    const int error = mr ? 0 : errno;
+    if (mr) d->verbs->dereg_mr(mr);
+    hki_unmap(memory, bytes);
+    return error;
+}
+
+size_t hki_ib_unconnected_bytes(const hki_ib_comm *c)
+{
+    const hki_ib_fifo shape = {.slots = c->shape.slots,
+                               .credits = hki_ib_credits(c->shape.slots),
+                               .slot_bytes = c->shape.slot_bytes};
+    size_t connections = (size_t)c->remote_ranks * c->shape.channels;
+    for (const hki_ib_connection *k = c->connections; k && connections; k = k->next)
+        connections -= k->state != HKI_IB_NEW;
+    return connections * (2 * hki_ib_ring_bytes(&shape) + QUEUE_BYTES);
+}
+
+static size_t reserved_bytes(const hki_ib_device *d)
+{
+    size_t bytes = 0;
+    for (const hki_ib_comm *c = d->comms; c; c = c->next)
+        bytes += hki_ib_unconnected_bytes(c);
+    return bytes;
+}
+
+/* Zero-copy is optional and connections are not, so they keep their share of the limit. Only trying
+ * tells whether the limit binds this process. */
+static bool leaves_room(const hki_ib_device *d)
+{
+    const uint64_t limit = hki_pin_limit();
+    const size_t bytes = limit == UINT64_MAX ? 0 : hki_min(reserved_bytes(d), limit);
+    return !bytes || !hki_ib_try_pinning(d, bytes);
+}
+
 void hki_ib_pin_error(const hki_ib_device *d, int error, size_t bytes, char *out, size_t cap)
 {
     const uint64_t limit = hki_pin_limit();
@@ -68,9 +109,14 @@ static hki_ib_registration *add_registration(hki_ib_device *d, const void *memor
     *r = (hki_ib_registration){.start = start, .bytes = piece->bytes};
     r->mr = d->verbs->reg_mr(d->pd, start, r->bytes,
                              HKI_IBV_ACCESS_LOCAL_WRITE | HKI_IBV_ACCESS_REMOTE_WRITE);
+    const int error = r->mr ? ENOMEM : errno;
+    if (r->mr && !leaves_room(d)) {
+        d->verbs->dereg_mr(r->mr);
+        r->mr = NULL;
+    }
     if (r->mr || d->warned) return r;
     char why[160];
-    hki_ib_pin_error(d, errno, r->bytes, why, sizeof why);
+    hki_ib_pin_error(d, error, r->bytes + reserved_bytes(d), why, sizeof why);
     HKI_LOG(WARN, NET, -1, "%zu bytes of hk_mem_alloc are sent and received with a copy: %s",
             r->bytes, why);
     d->warned = true;
@@ -88,6 +134,24 @@ const hki_ibv_mr *hki_ib_region(hki_ib_device *d, const void *memory, size_t byt
     r->next = d->registrations;
     d->registrations = r;
     return covers(r, memory, bytes) ? r->mr : NULL;
+}
+
+static bool is_in_use(const hki_ib_device *d, const hki_ibv_mr *mr)
+{
+    for (const hki_ib_comm *c = d->comms; c; c = c->next)
+        for (const hki_ib_connection *k = c->connections; k; k = k->next)
+            if (k->state != HKI_IB_CLOSED && hki_ib_fifo_needs(&k->fifo, mr)) return true;
+    return false;
+}
+
+void hki_ib_memory_make_room(hki_ib_device *d)
+{
+    if (!d->registrations || leaves_room(d)) return;
+    for (hki_ib_registration **at = &d->registrations; *at;)
+        if ((*at)->mr && !is_in_use(d, (*at)->mr))
+            remove_registration(d, at);
+        else
+            at = &(*at)->next;
 }
 
 void hki_ib_memory_open(hki_ib_device *d, hki_segment *segment)
