@@ -21,11 +21,18 @@ static bool stands_by(void *arg)
     return hki_progress_relieved(arg) || hki_progress_caller_returns(arg);
 }
 
-static uint64_t rest_us(hki_engine *e, bool drained)
+/* A sender on another host refills its FIFO a round trip after it was drained. */
+static uint64_t next_drain_us(const hki_engine *e, uint64_t last_us, bool drained)
 {
-    if (drained || (e->thread.polling && !hki_progress_relieved(e))) return RECHECK_US;
-    if (e->thread.polling) return POLL_US;
-    if (e->buffered_sends) return DRAIN_US;
+    if (drained) return RECHECK_US;
+    return e->ends ? hki_min(4 * last_us, DRAIN_US) : DRAIN_US;
+}
+
+static uint64_t rest_us(hki_engine *e, uint64_t drain_us)
+{
+    if (e->thread.polling)
+        return hki_progress_relieved(e) ? hki_min(POLL_US, drain_us) : RECHECK_US;
+    if (e->buffered_sends) return drain_us;
     return e->ends ? ANSWER_US : UINT64_MAX;
 }
 
@@ -62,7 +69,7 @@ static void *body(void *arg)
 {
     hki_engine *e = arg;
     uint32_t handovers = 0;
-    bool drained = false;
+    uint64_t drain_us = DRAIN_US;
     hki_lock_take(&e->lock);
     while (!e->thread.stop) {
         if (!stands_by(e)) {
@@ -72,8 +79,8 @@ static void *body(void *arg)
         e->thread.polling = e->thread.lazy &&
                             (handovers != e->thread.handovers || !hki_progress_relieved(e));
         handovers = e->thread.handovers;
-        rest(e, rest_us(e, drained));
-        drained = (e->ends || e->buffered_sends) && serve_peers(e);
+        rest(e, rest_us(e, drain_us));
+        drain_us = next_drain_us(e, drain_us, (e->ends || e->buffered_sends) && serve_peers(e));
     }
     hki_lock_give(&e->lock);
     return NULL;
