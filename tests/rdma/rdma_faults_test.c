@@ -101,7 +101,8 @@ static void set_pin_limit(size_t bytes)
 {
     struct rlimit limit;
     getrlimit(RLIMIT_MEMLOCK, &limit);
-    limit.rlim_cur = mock->max_pinned = bytes;
+    limit.rlim_cur = bytes;
+    mock->max_pinned = bytes;
     SKIP_IF(setrlimit(RLIMIT_MEMLOCK, &limit), "the hard `ulimit -l` is too low");
 }
 
