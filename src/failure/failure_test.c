@@ -105,7 +105,8 @@ static const hki_board_ops ops = {.entered = entered,
                                   .tell_wait = tell_wait,
                                   .fail = take_report};
 
-static hki_board board = {.ops = &ops};
+static const hki_transport transport = {.name = "simulated"};
+static hki_board board = {.ops = &ops, .transport = &transport};
 static hki_bulletin bulletin;
 static hki_peer peer[RANKS] = {{.host = "a", .pid = 70, .token = 900},
                                {.host = "b", .pid = 71, .token = 901},

@@ -283,7 +283,9 @@ bool hki_world_spread(hki_world *w, const uint32_t *host)
         hki_world_rank *k = &w->rank[r];
         w->peer[r].group = host[r];
         if (w->layout->hosts == 1) continue;
-        k->remote = (hki_board){.ops = &between_hosts, .bulletin = &k->bulletin};
+        static const hki_transport simulated = {.name = "simulated"};
+        k->remote =
+            (hki_board){.ops = &between_hosts, .bulletin = &k->bulletin, .transport = &simulated};
         k->routes.remote = &k->remote;
         k->tasks.cache.where = HKI_REMOTE;
     }
