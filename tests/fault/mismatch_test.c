@@ -13,6 +13,7 @@
  *     mismatch_test all          everything
  *     mismatch_test all tcp      the same over one transport: shm, tcp, both, threads */
 #include "algo/algo.h"
+#include "net/ib/verbs.h"
 #include "os/os.h"
 #include "values.h"
 #include "collectives.h"
@@ -654,6 +655,8 @@ static void threads(void **state)
     memset(total, 0, sizeof *total);
     list_trials(LIGHT ? 160 : 40);
     _Atomic size_t taken = 0;
+    /* ThreadSanitizer does not see the lock that orders dlopen and dl_iterate_phdr. */
+    if (!strcmp(test_network(), "ib")) hki_verbs_load();
     run_in_threads(worker, (void *)&taken, 0, WORLDS);
     report("threads");
 }
