@@ -21,15 +21,21 @@ static struct {
     const uint8_t *buffer;
     size_t buffer_bytes;
     counts counted;
+    int (*post_send)(hki_ibv_qp *, hki_ibv_send_wr *, hki_ibv_send_wr **); /* the provider's */
 } watched[MAX_RANKS];
-static int (*_Atomic real_post_send)(hki_ibv_qp *, hki_ibv_send_wr *, hki_ibv_send_wr **);
 
-/* The rank's engine lock is held. */
-static int counting_post_send(hki_ibv_qp *qp, hki_ibv_send_wr *wr, hki_ibv_send_wr **bad)
+static int rank_of(const hki_ibv_qp *qp)
 {
     int rank = 0;
     while (watched[rank].context != qp->context)
         rank++;
+    return rank;
+}
+
+/* The rank's engine lock is held. */
+static int counting_post_send(hki_ibv_qp *qp, hki_ibv_send_wr *wr, hki_ibv_send_wr **bad)
+{
+    const int rank = rank_of(qp);
     counts *c = &watched[rank].counted;
     const hki_ib_immediate m = hki_ib_immediate_parse(wr->imm_data);
     c->requests++;
@@ -40,7 +46,7 @@ static int counting_post_send(hki_ibv_qp *qp, hki_ibv_send_wr *wr, hki_ibv_send_
         if (offset >= watched[rank].buffer_bytes) c->from_ring += m.value;
         *(m.kind == HKI_IB_DIRECT ? &c->direct : &c->into_ring) += m.value;
     }
-    return real_post_send(qp, wr, bad);
+    return watched[rank_of(qp)].post_send(qp, wr, bad);
 }
 
 static void wrap_post_send(member *s,
@@ -49,7 +55,7 @@ static void wrap_post_send(member *s,
     hki_ibv_context *context = watched[s->rank].context = transport_of(s->comm)->device->context;
     pthread_barrier_wait(s->barrier);
     hki_lock_take(&s->comm->engine->lock);
-    real_post_send = context->ops.post_send;
+    watched[s->rank].post_send = context->ops.post_send;
     context->ops.post_send = wrapper;
     hki_lock_give(&s->comm->engine->lock);
 }
@@ -213,7 +219,7 @@ static int delaying_post_send(hki_ibv_qp *qp, hki_ibv_send_wr *wr, hki_ibv_send_
         sem_post(&write_is_due);
         sem_wait(&buffer_is_back);
     }
-    return real_post_send(qp, wr, bad);
+    return watched[rank_of(qp)].post_send(qp, wr, bad);
 }
 
 static void revocation_body(member *s)
