@@ -29,6 +29,7 @@ def _child(
     body: Callable[..., Any],
     arguments: tuple[Any, ...],
 ) -> None:
+    pipe.recv()  # until all ranks are forked
     os.environ.update(
         RANK=str(rank),
         WORLD_SIZE=str(ranks),
@@ -60,7 +61,7 @@ def run(
     sys.stdout.flush()
     pipes, children = [], []
     for rank in range(n):
-        here, there = context.Pipe(duplex=False)
+        here, there = context.Pipe()
         child = context.Process(
             target=_child, args=(there, rank, n, str(place / "meet"), body, arguments), daemon=True
         )
@@ -68,6 +69,9 @@ def run(
         there.close()
         pipes.append(here)
         children.append(child)
+    # A running rank keeps threads of this process busy, and a later fork would copy their locks.
+    for pipe in pipes:
+        pipe.send(None)
     end = time.monotonic() + LIMIT_S
     results: list[Any] = [None] * n
     problems = []
