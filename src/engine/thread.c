@@ -7,8 +7,7 @@
 #include "engine/engine.h"
 
 #include "os/os.h"
-
-#include <signal.h>
+#include "os/thread.h"
 
 #define ANSWER_US 200000
 #define POLL_US 500    /* between two looks for abandoned requests, while handovers are lazy */
@@ -86,16 +85,11 @@ static void *body(void *arg)
     return NULL;
 }
 
-/* Signals are for the program's own threads. */
 bool hki_progress_start(hki_engine *e)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
     if (e->thread.started) return true;
-    sigset_t all, old;
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &old);
-    e->thread.started = pthread_create(&e->thread.id, NULL, body, e) == 0;
-    pthread_sigmask(SIG_SETMASK, &old, NULL);
+    e->thread.started = hki_thread_start(&e->thread.id, body, e) == 0;
     return e->thread.started;
 }
 

@@ -118,19 +118,6 @@ static void sends_complete_while_the_receiver_is_in_a_barrier(void **state)
     expect_everywhere(2, receiver_in_barrier, NULL);
 }
 
-/* Returns a field of /proc/self/status, in KiB. */
-static long memory_kib(const char *field)
-{
-    char line[200];
-    long kib = -1;
-    FILE *f = fopen("/proc/self/status", "r");
-    MUST(f);
-    while (fgets(line, sizeof line, f))
-        if (!strncmp(line, field, strlen(field))) kib = strtol(line + strlen(field), NULL, 10);
-    fclose(f);
-    return kib;
-}
-
 /* The receiver starts once the sender has used all its credit, and pauses now and then. Resident
  * memory also counts the allocator's overhead, which is largest for messages of this size. */
 static int run_ahead(int rank, int ranks, int out)

@@ -248,16 +248,7 @@ static void a_failed_call_revokes_its_window(void **state)
     with_transport(2, "ib", revocation_body);
 }
 
-static size_t pinned_by_kernel(void)
-{
-    char line[128];
-    size_t kib = 0;
-    FILE *status = fopen("/proc/self/status", "re");
-    while (status && fgets(line, sizeof line, status))
-        if (!strncmp(line, "VmPin:", 6)) kib = strtoul(line + 6, NULL, 10);
-    if (status) fclose(status);
-    return kib << 10;
-}
+static size_t pinned_by_kernel(void) { return (size_t)memory_kib("VmPin:") << 10; }
 
 static void pinning_body(member *s)
 {

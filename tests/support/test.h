@@ -78,6 +78,19 @@ static inline void close_pair(const int fd[2])
     close(fd[1]);
 }
 
+/* Returns a field of /proc/self/status, in KiB. */
+static inline long memory_kib(const char *field)
+{
+    char line[200];
+    long kib = -1;
+    FILE *f = fopen("/proc/self/status", "r");
+    MUST(f);
+    while (fgets(line, sizeof line, f))
+        if (!strncmp(line, field, strlen(field))) kib = strtol(line + strlen(field), NULL, 10);
+    fclose(f);
+    return kib;
+}
+
 static inline unsigned open_descriptors(void)
 {
     unsigned count = 0;

@@ -103,8 +103,6 @@ extern const hki_transport hki_transport_ib;
 
 /* ---- ib_device.c */
 extern const hki_end_ops hki_ib_device_ops;
-/* Writes a GID as an IP address. */
-void hki_ib_gid_text(const hki_ibv_gid *, char out[HKI_IB_GID_TEXT]);
 
 /* ---- ib_memory.c */
 /* Returns the region that covers this memory of hk_mem_alloc, and registers its whole allocation on

@@ -7,11 +7,6 @@
 
 #define CONNECTION_BYTES ((size_t)1 << 20) /* pinned by default, at most */
 
-void hki_ib_gid_text(const hki_ibv_gid *gid, char out[HKI_IB_GID_TEXT])
-{
-    hki_address_unpack(gid->raw, out);
-}
-
 static bool read_settings(hki_ib_device *d, char error[160])
 {
     uint64_t timeout, retries, level, class, pkey;
@@ -60,7 +55,7 @@ static bool select_gid(hki_ib_device *d, char error[160])
     if (!automatic &&
         (!hki_parse_integer(given, 0, n - 1, &index) || !hki_ib_gid_valid(&gids[index]))) {
         char text[HKI_IB_GID_TEXT];
-        hki_ib_gid_text(&gids[best].gid, text);
+        hki_address_unpack(gids[best].gid.raw, text);
         return hki_reject(error, 160,
                           "HOCKET_IB_GID_INDEX=%.12s is no GID of %s: unset it, or use %d (%s)",
                           given, d->port.name, best, text);
@@ -145,7 +140,7 @@ static hki_end *open_device(int epoll, uint64_t token, uint32_t rank, bool here,
         return NULL;
     }
     char gid[HKI_IB_GID_TEXT];
-    hki_ib_gid_text(&d->gid, gid);
+    hki_address_unpack(d->gid.raw, gid);
     d->end.mb_per_s = d->port.mb_per_s;
     d->end.latency_ns = hki_ib_latency_ns(&d->port);
     HKI_LOG(INFO, INIT, rank, "RDMA port %s: %s, %u MB/s, GID %u (%s)", d->port.name,

@@ -30,8 +30,8 @@ static void describe_remote(const hki_ib_connection *k, hki_transport_error *e)
     const hki_ib_fifo *f = &k->fifo;
     char own[HKI_IB_GID_TEXT], peer[HKI_IB_GID_TEXT];
     hki_writer text = {e->text, sizeof e->text, 0};
-    hki_ib_gid_text(&d->gid, own);
-    hki_ib_gid_text(&f->peer.gid, peer);
+    hki_address_unpack(d->gid.raw, own);
+    hki_address_unpack(f->peer.gid.raw, peer);
     hki_append(&text, "RDMA from %s (GID %u, %s) to GID %s: ", d->port.name, d->gid_index, own,
                peer);
     if (f->fault == HKI_IB_OTHER_LINK_LAYER)

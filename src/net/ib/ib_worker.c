@@ -3,8 +3,7 @@
 #include "net/ib/ib_worker.h"
 
 #include "os/os.h"
-
-#include <signal.h>
+#include "os/thread.h"
 
 static int run_transition(hki_ib_transition *t)
 {
@@ -50,13 +49,9 @@ int hki_ib_worker_start(hki_ib_worker *w)
     *w = (hki_ib_worker){.lock = PTHREAD_MUTEX_INITIALIZER, .changed = PTHREAD_COND_INITIALIZER};
     w->doorbell = hki_bell_open(w->doorbell_name);
     if (w->doorbell < 0) return w->doorbell;
-    sigset_t all, old; /* signals are for the program's own threads */
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &old);
-    const int error = pthread_create(&w->thread, NULL, run, w);
-    pthread_sigmask(SIG_SETMASK, &old, NULL);
+    const int error = hki_thread_start(&w->thread, run, w);
     w->started = !error;
-    return -error;
+    return error;
 }
 
 void hki_ib_worker_stop(hki_ib_worker *w)

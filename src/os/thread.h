@@ -1,0 +1,12 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Threads of the library. */
+#ifndef HKI_OS_THREAD_H
+#define HKI_OS_THREAD_H
+
+#include <pthread.h>
+
+/* Starts a thread that blocks all signals: they are for the program's own threads. Returns 0 or
+ * -errno. */
+int hki_thread_start(pthread_t *, void *(*run)(void *), void *arg);
+
+#endif
