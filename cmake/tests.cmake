@@ -160,6 +160,21 @@ foreach(script api/run_single_copy security/run_secret
         cli/run_tune deployment/run_containers deployment/run_limits deployment/run_places)
   hocket_script_test(${script} ${PROJECT_BINARY_DIR}/bin)
 endforeach()
+# The diagnosis commands: each script tests/diagnosis/run_NAME.* is a test, and each NAME_rank.c is a
+# program for them.
+file(GLOB RANK_PROGRAMS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/tests/diagnosis/*_rank.c)
+foreach(f ${RANK_PROGRAMS})
+  get_filename_component(program ${f} NAME_WE)
+  add_executable(${program} ${f})
+  target_compile_definitions(${program} PRIVATE _GNU_SOURCE)
+  target_link_libraries(${program} PRIVATE hocket_static)
+endforeach()
+file(GLOB DIAGNOSIS_TESTS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/tests/diagnosis/run_*)
+foreach(f ${DIAGNOSIS_TESTS})
+  get_filename_component(name ${f} NAME_WE)
+  add_test(NAME ${name} COMMAND ${f} ${PROJECT_BINARY_DIR}/bin)
+  set_tests_properties(${name} PROPERTIES SKIP_RETURN_CODE 77)
+endforeach()
 # `make ladder` works, and its rungs agree.
 add_test(NAME ladder
          COMMAND ${PROJECT_SOURCE_DIR}/bench/training/ladder --quick --build ${PROJECT_BINARY_DIR})

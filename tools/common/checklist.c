@@ -1,0 +1,71 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "common/checklist.h"
+
+#include "common/output.h"
+
+#include <assert.h>
+#include <math.h>
+#include <stdarg.h>
+
+static const char *const verdicts[] = {"ok", "problem", "skipped"};
+
+checklist_item *checklist_add(checklist *list, const char *name, checklist_verdict verdict,
+                              const char *measured, ...)
+{
+    assert(list->n < CHECKLIST_ITEMS);
+    checklist_item *item = &list->items[list->n++];
+    *item = (checklist_item){.name = name, .verdict = verdict};
+    va_list args;
+    va_start(args, measured);
+    vsnprintf(item->measured, sizeof item->measured, measured, args);
+    va_end(args);
+    return item;
+}
+
+void checklist_remedy(checklist_item *item, const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    vsnprintf(item->remedy, sizeof item->remedy, format, args);
+    va_end(args);
+}
+
+size_t checklist_problems(const checklist *list)
+{
+    size_t n = 0;
+    for (size_t i = 0; i < list->n; i++)
+        n += list->items[i].verdict == CHECKLIST_PROBLEM;
+    return n;
+}
+
+static int has_prediction(const checklist_item *item)
+{
+    return item->speedup > 0 && isfinite(item->speedup);
+}
+
+void checklist_print(const checklist *list, FILE *to)
+{
+    for (const checklist_item *item = list->items; item < list->items + list->n; item++) {
+        output_line(to, "%-8s %-14s %s", verdicts[item->verdict], item->name, item->measured);
+        if (*item->remedy) output_line(to, "%23s remedy: %s", "", item->remedy);
+        if (has_prediction(item))
+            output_line(to, "%23s predicted speedup: %.2f", "", item->speedup);
+    }
+}
+
+void checklist_json(const checklist *list, FILE *to)
+{
+    fputc('[', to);
+    for (const checklist_item *item = list->items; item < list->items + list->n; item++) {
+        fprintf(to, "%s\n{\"name\": \"%s\", \"verdict\": \"%s\", \"measured\": ",
+                item == list->items ? "" : ",", item->name, verdicts[item->verdict]);
+        output_json(to, item->measured);
+        fputs(", \"remedy\": ", to);
+        output_json(to, item->remedy);
+        if (has_prediction(item))
+            fprintf(to, ", \"speedup\": %.3f}", item->speedup);
+        else
+            fputs(", \"speedup\": null}", to);
+    }
+    fputc(']', to);
+}

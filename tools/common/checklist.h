@@ -1,0 +1,42 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * The results of tuning checks, which `hocket doctor` prints and the trace page shows. */
+#ifndef HOCKET_CHECKLIST_H
+#define HOCKET_CHECKLIST_H
+
+#include <stddef.h>
+#include <stdio.h>
+
+#define CHECKLIST_ITEMS 32
+#define CHECKLIST_TEXT 512
+
+typedef enum checklist_verdict {
+    CHECKLIST_OK,
+    CHECKLIST_PROBLEM,
+    CHECKLIST_SKIPPED /* it does not apply or cannot be measured; `measured` says why */
+} checklist_verdict;
+
+typedef struct checklist_item {
+    const char *name; /* static; scripts select by it */
+    checklist_verdict verdict;
+    char measured[CHECKLIST_TEXT];
+    char remedy[CHECKLIST_TEXT]; /* may be empty unless there is a problem */
+    double speedup;              /* of the whole job, predicted for the remedy; 0: no prediction */
+} checklist_item;
+
+typedef struct checklist {
+    checklist_item items[CHECKLIST_ITEMS];
+    size_t n;
+} checklist;
+
+/* Appends an item with its measured value. The item stays the list's. */
+__attribute__((format(printf, 4, 5))) checklist_item *checklist_add(checklist *, const char *name,
+                                                                    checklist_verdict,
+                                                                    const char *measured, ...);
+__attribute__((format(printf, 2, 3))) void checklist_remedy(checklist_item *, const char *format,
+                                                            ...);
+size_t checklist_problems(const checklist *);
+void checklist_print(const checklist *, FILE *to);
+/* Writes a JSON array of objects with the keys name, verdict, measured, remedy and speedup. */
+void checklist_json(const checklist *, FILE *to);
+
+#endif
