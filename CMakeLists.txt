@@ -49,6 +49,7 @@ endif()
 
 include(cmake/registry.cmake)
 include(cmake/library.cmake)
+include(cmake/probes.cmake)
 include(cmake/tools.cmake)
 if(HOCKET_TESTS)
   enable_testing()

@@ -2,6 +2,7 @@
  * The public functions that measure: statistics, and spans of a trace. */
 #include "comm/comm.h"
 #include "compat/compat.h"
+#include "diag/probes.h"
 
 HK_API hk_status hk_stats(hk_comm *comm, hk_stats_t *out)
 {
@@ -22,15 +23,20 @@ HK_API hk_status hk_span_begin(hk_comm *comm, const char *name)
     const hk_status status = hki_comm_usable(comm);
     if (status) return status;
     if (!name) return hki_error(comm, HK_INVALID, "hk_span_begin: name is NULL");
-    if (!comm->tasks.stats || hki_stats_span_begin(comm->tasks.stats, name)) return HK_OK;
-    return hki_error(comm, HK_NO_MEMORY, "hk_span_begin: %d spans are open already: end them",
-                     HKI_SPANS_OPEN);
+    if (comm->tasks.stats && !hki_stats_span_begin(comm->tasks.stats, name))
+        return hki_error(comm, HK_NO_MEMORY, "hk_span_begin: %d spans are open already: end them",
+                         HKI_SPANS_OPEN);
+    if (hki_probes_enabled())
+        hki_probe_span_begin(comm->routes.shape.uid, comm->routes.shape.rank, name);
+    return HK_OK;
 }
 
 HK_API hk_status hk_span_end(hk_comm *comm)
 {
     const hk_status status = hki_comm_usable(comm);
     if (status) return status;
-    if (!comm->tasks.stats || hki_stats_span_end(comm->tasks.stats)) return HK_OK;
-    return hki_error(comm, HK_INVALID, "hk_span_end without hk_span_begin in this thread");
+    if (comm->tasks.stats && !hki_stats_span_end(comm->tasks.stats))
+        return hki_error(comm, HK_INVALID, "hk_span_end without hk_span_begin in this thread");
+    if (hki_probes_enabled()) hki_probe_span_end(comm->routes.shape.uid, comm->routes.shape.rank);
+    return HK_OK;
 }

@@ -219,6 +219,8 @@ static void machine(void)
            (double)sysconf(_SC_PHYS_PAGES) * (double)sysconf(_SC_PAGESIZE) / (1 << 30));
     const char *sodium = hk_tool_libsodium();
     printf("libsodium   %s\n", sodium ? sodium : "not found: see docs/launch.md#secret");
+    printf("NVTX ranges %s\n", HOCKET_NVTX ? "built in" : "not built in: see docs/install.md");
+    printf("USDT probes %s\n", HOCKET_USDT ? "built in" : "not built in: see docs/install.md");
     single_copy();
     puts("\nkernels");
     kernels();
