@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket trace: reports what the ranks did when, from the files that HOCKET_TRACE has written. */
-#include "trace.h"
+#include "trace_analysis.h"
 
 #include <errno.h>
 #include <string.h>
@@ -58,15 +58,18 @@ static int run(int argc, char **argv)
                           .args_doc = "FOLDER",
                           .doc = doc};
     trace_job job = {0};
+    trace_analysis analysis;
     int code = TOOL_OK;
     tool_parse_syntax(&syntax, argc, argv, 0);
     trace_load(&job, &given);
     trace_align(&job);
-    trace_report(&job, &given, stdout);
+    trace_analyze(&job, &analysis);
+    trace_report(&job, &analysis, &given, stdout);
     if (given.json && !trace_write_json(&job, given.json)) {
         fprintf(stderr, "hocket trace: cannot write '%s': %s\n", given.json, strerror(errno));
         code = TOOL_USAGE;
     }
+    trace_analysis_free(&analysis);
     trace_free(&job);
     return code;
 }

@@ -74,7 +74,9 @@ void trace_load(trace_job *, const trace_options *);
 /* Puts all times on one clock, counted from the first event. */
 void trace_align(trace_job *);
 void trace_free(trace_job *);
-void trace_report(const trace_job *, const trace_options *, FILE *to);
+struct trace_analysis;
+void trace_report(const trace_job *, const struct trace_analysis *, const trace_options *,
+                  FILE *to);
 /* Chrome's trace_event form, for ui.perfetto.dev and others; false: errno. */
 bool trace_write_json(const trace_job *, const char *path);
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Prints the report of hocket trace. docs/troubleshooting.md explains each figure. */
-#include "trace.h"
+ * Prints the report of hocket trace. docs/profiling.md explains each figure. */
+#include "trace_analysis.h"
 
 #include "common/output.h"
 
@@ -36,69 +36,22 @@ static double percent(double part, double whole) { return whole > 0 ? 100 * part
 
 /* ---- Ranks */
 
-/* The time in at least one of some events, which are added by start time. */
-typedef struct coverage {
-    uint64_t ns, end;
-} coverage;
-
-static void cover(coverage *c, const hk_tool_event *e)
-{
-    const uint64_t from = e->begin_ns > c->end ? e->begin_ns : c->end;
-    if (e->end_ns > from) c->ns += e->end_ns - from;
-    if (e->end_ns > c->end) c->end = e->end_ns;
-}
-
-typedef struct shares {
-    uint64_t operating, hidden, inside, in_spans, sent,
-        sent_tcp; /* hidden: operating, and no caller inside hocket */
-} shares;
-
-static shares shares_of(const trace_job *j, uint32_t owner)
-{
-    shares s = {0};
-    coverage operations = {0}, spans = {0}, calls = {0}, either = {0};
-    size_t n;
-    trace_use *all = trace_events(j, owner, HK_EVENT_OPERATION, HK_EVENT_SENT, &n);
-    for (size_t i = 0; i < n; i++) {
-        const hk_tool_event *e = all[i].event;
-        if (e->kind == HK_EVENT_OPERATION) {
-            cover(&operations, e);
-            cover(&either, e);
-        } else if (e->kind == HK_EVENT_SPAN) {
-            cover(&spans, e);
-        } else if (e->kind == HK_EVENT_CALL || e->kind == HK_EVENT_ISSUE) {
-            cover(&calls, e);
-            cover(&either, e);
-            s.inside += e->end_ns - e->begin_ns;
-        } else if (e->kind == HK_EVENT_SENT) {
-            s.sent += e->bytes;
-            s.sent_tcp += strcmp(e->name, "tcp") && strcmp(e->name, "ib") ? 0 : e->bytes;
-        }
-    }
-    free(all);
-    s.operating = operations.ns;
-    s.in_spans = spans.ns;
-    s.hidden = either.ns - calls.ns;
-    return s;
-}
-
-static void ranks(const trace_job *j, const trace_options *o, FILE *to)
+static void ranks(const trace_job *j, const trace_analysis *a, const trace_options *o, FILE *to)
 {
     fprintf(to, "\n%-6s %9s %9s %13s %10s %10s %11s %9s", "rank", "time(s)", "spans(%)",
             "operations(%)", "exposed(%)", "overlap(%)", "sent(MB)", "GB/s");
     fprintf(to, "%s  %s\n", o->link ? "  link(%)" : "", "host, pid");
     for (uint32_t k = 0; k < j->nowners; k++) {
         const trace_owner *w = &j->owners[k];
-        const shares s = shares_of(j, k);
-        const double wall = (double)(w->to - w->from), seconds = (double)s.operating / 1e9;
-        const uint64_t sent = s.sent_tcp ? s.sent_tcp : s.sent;
-        const double rate = seconds > 0 ? (double)sent / seconds : 0;
-        fprintf(to, "%-6u %9.3f %9.1f %13.1f %10.1f %10.1f %11.2f %9.3f", w->rank, wall / 1e9,
-                percent((double)s.in_spans, wall), percent((double)s.operating, wall),
-                percent((double)s.inside, wall), percent((double)s.hidden, (double)s.operating),
-                (double)s.sent / 1e6, rate / 1e9);
-        if (o->link) fprintf(to, "  %7.1f", percent(rate, (double)o->link));
-        fprintf(to, "  %s, %d\n", w->host, w->pid);
+        const trace_figures *f = &a->ranks[k].figures;
+        fprintf(to, "%-6u %9.3f %9.1f %13.1f %10.1f %10.1f %11.2f %9.3f", w->rank,
+                (double)f->time_ns / 1e9, trace_percent(f->span_ns, f->time_ns),
+                trace_percent(f->in_flight_ns, f->time_ns),
+                trace_percent(f->exposed_ns, f->time_ns),
+                trace_percent(f->hidden_ns, f->in_flight_ns), (double)f->sent_bytes / 1e6,
+                trace_rate(f) / 1e9);
+        if (o->link) fprintf(to, "  %7.1f", percent(trace_rate(f), (double)o->link));
+        output_line(to, "  %s, %d", w->host, w->pid);
     }
 }
 
@@ -306,24 +259,6 @@ static void spans(const trace_job *j, FILE *to)
 
 /* ---- All of it */
 
-static size_t communicators(const trace_job *j, size_t *missing)
-{
-    size_t n = 0;
-    *missing = 0;
-    for (size_t i = 0; i < j->nfiles; i++) {
-        size_t before = 0, all = 0;
-        for (size_t k = 0; k < j->nfiles; k++)
-            if (j->files[k].head.uid == j->files[i].head.uid) {
-                all++;
-                before += k < i;
-            }
-        if (before) continue;
-        n++;
-        *missing += j->files[i].head.ranks - all;
-    }
-    return n;
-}
-
 static void warn(const trace_job *j, size_t missing, FILE *to)
 {
     if (missing)
@@ -350,17 +285,15 @@ static void warn(const trace_job *j, size_t missing, FILE *to)
     }
 }
 
-void trace_report(const trace_job *j, const trace_options *o, FILE *to)
+void trace_report(const trace_job *j, const trace_analysis *a, const trace_options *o, FILE *to)
 {
-    size_t missing;
-    uint64_t end = 0;
-    const size_t comms = communicators(j, &missing);
-    for (size_t k = 0; k < j->nowners; k++)
-        end = j->owners[k].to > end ? j->owners[k].to : end;
+    fprintf(to, "# %s.\n", a->finding);
+    for (size_t i = 0; i < a->nnotes; i++)
+        fprintf(to, "# %s.\n", a->notes[i]);
     output_line(to, "# %s: ranks %zu, communicators %zu, machines %zu, time %.3f s", o->folder,
-                j->nowners, comms, j->nclocks, (double)end / 1e9);
-    warn(j, missing, to);
-    ranks(j, o, to);
+                j->nowners, a->communicators, j->nclocks, (double)a->end_ns / 1e9);
+    warn(j, a->missing_files, to);
+    ranks(j, a, o, to);
     operations(j, to);
     last_arrivals(j, to);
     sizes(j, to);

@@ -1,0 +1,81 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * The figures of a trace that the report, the page and the checks share. docs/profiling.md defines
+ * them. Arrays "by owner" are indexed like trace_job.owners. */
+#ifndef HOCKET_TRACE_ANALYSIS_H
+#define HOCKET_TRACE_ANALYSIS_H
+
+#include "trace.h"
+
+#define TRACE_NO_PEER UINT32_MAX
+#define TRACE_NOTES 8
+#define TRACE_SENTENCE 256
+
+typedef struct trace_interval {
+    uint64_t from, to;
+    uint32_t peer; /* of a wait: the owner that was late */
+    bool startup;  /* of a wait: it was for that owner's first operation */
+} trace_interval;
+
+typedef struct trace_intervals {
+    trace_interval *at;
+    size_t n, capacity;
+} trace_intervals;
+
+/* Of one rank, or summed over all ranks. */
+typedef struct trace_figures {
+    uint64_t time_ns, span_ns;
+    uint64_t in_flight_ns; /* at least one operation is in flight */
+    uint64_t exposed_ns;   /* the program is blocked by communication */
+    uint64_t hidden_ns;    /* in flight, but not exposed */
+    uint64_t inferred_ns;  /* part of exposed: estimated waits on futures, outside hocket */
+    uint64_t wait_ns;      /* part of exposed: a peer has not entered yet; without start-up */
+    uint64_t startup_ns;   /* part of exposed: a peer has not entered its first operation yet */
+    uint64_t caused_ns;    /* the part of the others' wait_ns that was for this rank */
+    uint64_t steps;        /* groups of operations whose futures the program awaited together */
+    uint64_t sent_bytes;
+    uint64_t link_bytes; /* sent over the network if it was used, else sent_bytes */
+} trace_figures;
+
+typedef struct trace_rank {
+    trace_figures figures;
+    trace_intervals in_flight, exposed, waits; /* each sorted and disjoint; waits are exposed */
+} trace_rank;
+
+typedef struct trace_analysis {
+    size_t nranks;
+    trace_rank *ranks; /* by owner */
+    trace_figures total;
+    uint64_t end_ns;
+    uint64_t *wait_ns;  /* [waiting owner * nranks + late owner]; exposed, without start-up */
+    uint32_t straggler; /* the owner that clearly caused the most waiting, or TRACE_NO_PEER */
+    size_t communicators, missing_files;
+    size_t unmatched; /* sends and receives whose counterpart is not known */
+    bool partial;     /* files, their ends or events are missing */
+    char finding[TRACE_SENTENCE];
+    char notes[TRACE_NOTES][TRACE_SENTENCE]; /* what qualifies the finding */
+    size_t nnotes;
+} trace_analysis;
+
+/* Analyzes a job after trace_load and trace_align. Release the result with trace_analysis_free. */
+void trace_analyze(const trace_job *, trace_analysis *);
+void trace_analysis_free(trace_analysis *);
+/* Returns link_bytes per second in flight. */
+double trace_rate(const trace_figures *);
+/* Returns 100 * part / whole, or 0 if whole is 0. */
+double trace_percent(uint64_t part, uint64_t whole);
+
+/* ---- Parts of the analysis */
+
+void trace_intervals_append(trace_intervals *, trace_interval);
+/* Sorts by start and trims each interval to the part that no earlier one covers. Returns the sum of
+ * their lengths. */
+uint64_t trace_intervals_flatten(trace_intervals *);
+/* Returns the parts of `a` that lie in `b`. Both are flat. The caller frees `at`. */
+trace_intervals trace_intervals_intersect(const trace_intervals *a, const trace_intervals *b);
+
+/* Fills exposed, exposed_ns, inferred_ns and steps from a rank's events, sorted by start. */
+void trace_find_exposed(const trace_use *events, size_t n, uint32_t main_thread, trace_rank *);
+/* Fills the waits of each rank, their figures, the matrix and `unmatched`. Needs `exposed`. */
+void trace_find_waits(const trace_job *, trace_analysis *);
+
+#endif

@@ -1,0 +1,160 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Finds who waited for whom. A rank waits from its entry into an operation until the entry of the
+ * last rank, or of the other side of a send or receive. Only exposed time counts, and each moment
+ * only once, however many operations are in flight. */
+#include "trace_analysis.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+typedef struct wait_finder {
+    const trace_job *job;
+    trace_analysis *analysis;
+    const trace_clock **clocks; /* by owner */
+} wait_finder;
+
+static void add_wait(const wait_finder *finder, const trace_use *waiting, const trace_use *late)
+{
+    const uint32_t owner = finder->job->files[waiting->file].owner;
+    const uint32_t peer = finder->job->files[late->file].owner;
+    const trace_clock *ours = finder->clocks[owner], *theirs = finder->clocks[peer];
+    const trace_intervals *peer_operations = &finder->analysis->ranks[peer].in_flight;
+    const uint64_t entry_ns = late->event->begin_ns;
+    if (owner == peer || !trace_late(waiting, entry_ns)) return;
+    if (ours != theirs && !(ours->tied && theirs->tied)) return;
+    const bool startup = !peer_operations->n || entry_ns <= peer_operations->at[0].from;
+    trace_intervals_append(&finder->analysis->ranks[owner].waits,
+                           (trace_interval){waiting->event->begin_ns, entry_ns, peer, startup});
+}
+
+/* ---- Sends and receives */
+
+typedef struct trace_message {
+    uint64_t communicator;
+    int64_t receiver, sender; /* HK_ANY_SOURCE is negative, so it sorts first */
+    bool is_receive;
+    trace_use use;
+} trace_message;
+
+static int by_pair(const void *a, const void *b)
+{
+    const trace_message *x = a, *y = b;
+    if (x->communicator != y->communicator) return x->communicator < y->communicator ? -1 : 1;
+    if (x->receiver != y->receiver) return x->receiver < y->receiver ? -1 : 1;
+    return x->sender < y->sender ? -1 : x->sender > y->sender;
+}
+
+static int by_pair_and_order(const void *a, const void *b)
+{
+    const trace_message *x = a, *y = b;
+    const int order = by_pair(a, b);
+    if (order) return order;
+    if (x->is_receive != y->is_receive) return x->is_receive ? 1 : -1;
+    return x->use.event->seq < y->use.event->seq ? -1 : x->use.event->seq > y->use.event->seq;
+}
+
+/* Counts the completed sends and receives, and stores them unless `messages` is NULL. */
+static size_t list_messages(const trace_job *job, trace_message *messages)
+{
+    size_t n = 0;
+    for (uint32_t file = 0; file < job->nfiles; file++) {
+        const hk_tool_trace *head = &job->files[file].head;
+        for (size_t i = 0; i < head->events; i++) {
+            const hk_tool_event *e = &job->files[file].events[i];
+            hk_tool_op op;
+            if (e->kind != HK_EVENT_OPERATION || e->status || !hk_tool_op_at(e->op, &op) ||
+                op.collective)
+                continue;
+            const bool is_receive = !strcmp(op.name, "recv");
+            const int64_t rank = head->rank, peer = e->root;
+            if (messages)
+                messages[n] = (trace_message){head->uid,
+                                              is_receive ? rank : peer,
+                                              is_receive ? peer : rank,
+                                              is_receive,
+                                              {file, e}};
+            n++;
+        }
+    }
+    return n;
+}
+
+/* Traces hold no tags, so the k-th send of a pair goes with its k-th receive, if their sizes agree.
+ * Returns how many messages were matched. */
+static size_t match_pair(const wait_finder *finder, const trace_message *pair, size_t n)
+{
+    size_t sends = 0, matched = 0;
+    while (sends < n && !pair[sends].is_receive)
+        sends++;
+    for (size_t k = 0; k < sends && sends + k < n; k++) {
+        const trace_use *send = &pair[k].use, *receive = &pair[sends + k].use;
+        if (send->event->bytes != receive->event->bytes) continue;
+        add_wait(finder, send, receive);
+        add_wait(finder, receive, send);
+        matched += 2;
+    }
+    return matched;
+}
+
+static void find_message_waits(const wait_finder *finder)
+{
+    const size_t n = list_messages(finder->job, NULL);
+    if (!n) return;
+    trace_message *messages = tool_alloc(n * sizeof *messages);
+    list_messages(finder->job, messages);
+    qsort(messages, n, sizeof *messages, by_pair_and_order);
+    finder->analysis->unmatched = n;
+    const trace_message *wildcard = NULL; /* its receiver may have taken anyone's message */
+    for (size_t at = 0, end; at < n; at = end) {
+        const trace_message *first = &messages[at];
+        for (end = at + 1; end < n && !by_pair(first, &messages[end]);)
+            end++;
+        if (first->sender < 0) wildcard = first;
+        if (!wildcard || wildcard->communicator != first->communicator ||
+            wildcard->receiver != first->receiver)
+            finder->analysis->unmatched -= match_pair(finder, first, end - at);
+    }
+    free(messages);
+}
+
+/* ---- The matrix */
+
+static void sum_waits(trace_analysis *analysis, size_t owner)
+{
+    trace_rank *rank = &analysis->ranks[owner];
+    trace_intervals all = rank->waits;
+    trace_intervals_flatten(&all);
+    rank->waits = trace_intervals_intersect(&all, &rank->exposed);
+    free(all.at);
+    for (size_t i = 0; i < rank->waits.n; i++) {
+        const trace_interval *wait = &rank->waits.at[i];
+        const uint64_t ns = wait->to - wait->from;
+        if (wait->startup) {
+            rank->figures.startup_ns += ns;
+            continue;
+        }
+        rank->figures.wait_ns += ns;
+        analysis->ranks[wait->peer].figures.caused_ns += ns;
+        analysis->wait_ns[owner * analysis->nranks + wait->peer] += ns;
+    }
+}
+
+void trace_find_waits(const trace_job *job, trace_analysis *analysis)
+{
+    const wait_finder finder = {job, analysis, tool_alloc(job->nowners * sizeof(trace_clock *))};
+    for (size_t owner = 0; owner < job->nowners; owner++)
+        for (size_t c = 0; c < job->nclocks; c++)
+            if (job->clocks[c].key == job->owners[owner].clock)
+                finder.clocks[owner] = &job->clocks[c];
+    for (size_t at = 0, n; (n = trace_instance(job, at)); at += n) {
+        const trace_use *last = &job->uses[trace_last(job, at, n)];
+        for (size_t i = at; i < at + n; i++)
+            add_wait(&finder, &job->uses[i], last);
+    }
+    find_message_waits(&finder);
+    analysis->wait_ns = tool_alloc(job->nowners * job->nowners * sizeof *analysis->wait_ns);
+    for (size_t owner = 0; owner < job->nowners; owner++)
+        sum_waits(analysis, owner);
+    free(finder.clocks);
+}
