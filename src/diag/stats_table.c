@@ -77,6 +77,9 @@ void hki_stats_print(const hki_stats *s, const hk_stats_t *t, const char *who, u
                        l->transport, (unsigned long long)l->bytes_sent,
                        (unsigned long long)l->messages_sent, (unsigned long long)l->bytes_received,
                        (unsigned long long)l->messages_received);
+    if (t->zero_copy_bytes)
+        hki_append(&p, "  zero-copy: %llu of the bytes sent\n",
+                   (unsigned long long)t->zero_copy_bytes);
     if (t->encoded_bytes)
         hki_append(
             &p,
