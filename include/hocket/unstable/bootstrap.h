@@ -1,0 +1,55 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The bootstrap connections of a job without a communicator, and what bootstrap finds out, for
+ * `hocket doctor`. Over them ranks can exchange results even if their settings differ or their
+ * transport fails. May change with any release. */
+#ifndef HOCKET_UNSTABLE_BOOTSTRAP_H
+#define HOCKET_UNSTABLE_BOOTSTRAP_H
+
+#include <hocket/unstable/records.h>
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+#define HK_TOOL_ERROR_BYTES 512
+
+typedef struct hk_tool_process {
+    uint32_t rank, ranks;
+    uint32_t protocol;      /* version of the wire protocol */
+    uint32_t rdma;          /* HOCKET_TRANSPORT selects RDMA */
+    uint32_t encrypts;      /* HOCKET_SECURITY=private */
+    uint64_t host, machine; /* keys of the host, which HOCKET_HOST_KEY overrides, and the machine */
+    uint64_t init_timeout_us;
+    uint64_t segment_bytes; /* the most shared memory that it can export */
+} hk_tool_process;
+
+typedef struct hk_tool_bootstrap hk_tool_bootstrap;
+
+/* Connects to rank 0 at the address that the launcher gives; rank 0 only listens. Returns NULL with
+ * `error` after HOCKET_INIT_TIMEOUT. Fills `self` as far as possible in either case. */
+HK_API hk_tool_bootstrap *hk_tool_bootstrap_open(hk_tool_process *self,
+                                                 char error[HK_TOOL_ERROR_BYTES]);
+/* Returns 1 if `all` has the bytes of every rank, unchecked. Otherwise `error` names the missing
+ * ranks, and only hk_tool_bootstrap_close may follow. */
+HK_API int hk_tool_bootstrap_all_gather(hk_tool_bootstrap *, const void *own, void *all,
+                                        size_t bytes, uint64_t timeout_us,
+                                        char error[HK_TOOL_ERROR_BYTES]);
+/* Works as hk_comm_create_env, after at least one all_gather. All ranks call it, any number of
+ * times. */
+HK_API hk_status hk_tool_bootstrap_comm(hk_tool_bootstrap *, hk_comm **, const hk_config *);
+/* NULL is allowed. */
+HK_API void hk_tool_bootstrap_close(hk_tool_bootstrap *);
+
+/* How this rank reaches the others. */
+typedef struct hk_tool_routes {
+    uint32_t shared_ranks;  /* that share memory with it, itself included */
+    uint32_t link_mb_per_s; /* of its host: probed with TCP, nominal with RDMA; 0: unknown */
+    char address[64];       /* its end of a TCP connection to another machine; "": none is open */
+} hk_tool_routes;
+HK_API void hk_tool_routes_read(hk_comm *, hk_tool_routes *);
+
+#ifdef __cplusplus
+}
+#endif
+#endif

@@ -1,0 +1,146 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Exports the bootstrap connections and a communicator's routes to tools. */
+#include "bootstrap/launch.h"
+#include "bootstrap/stream.h"
+#include "comm/lifecycle.h"
+#include "net/control/remote.h"
+
+#include <hocket/unstable/bootstrap.h>
+
+struct hk_tool_bootstrap {
+    hki_launch launch;
+    hki_settings settings;
+    hki_proof *proof;
+    hki_rendezvous *rendezvous; /* NULL in a job of one rank */
+    hki_engine *engine;         /* kept, so that warnings appear once and not per communicator */
+};
+
+static bool never_busy(void *arg) { return false; }
+
+static uint64_t deadline_after(uint64_t timeout_us)
+{
+    return hki_now_us() + hki_min(timeout_us, UINT64_MAX / 2);
+}
+
+/* Opens the root's sockets and publishes their address, for launchers that give none. */
+static bool exchange_address(hki_launch *l, int listening[2], uint64_t deadline_us, char *error)
+{
+    const int result = l->rank ? 0 : hki_rendezvous_listen_new(&l->address, false, listening);
+    if (result < 0)
+        return hki_reject(error, HK_TOOL_ERROR_BYTES, "cannot listen on a port: %s",
+                          strerror(-result));
+    return hki_pmi_exchange(l->pmi_fd, &l->address, !l->rank, deadline_us, error);
+}
+
+/* The rendezvous takes the listening sockets over if this succeeds. */
+static bool connect_root(hk_tool_bootstrap *b, int listening[2], char *error)
+{
+    const hki_idle idle = {never_busy, NULL};
+    const uint64_t deadline_us = deadline_after(b->settings.init_timeout_us);
+    hki_launch *l = &b->launch;
+    int failure;
+    if (l->pmi_fd >= 0 && !exchange_address(l, listening, deadline_us, error)) return false;
+    l->address.ranks = l->ranks;
+    l->address.proof = b->proof = hki_map_keys(sizeof *b->proof);
+    hki_no_memory(error); /* unless a step says otherwise */
+    if (!b->proof || hki_proof_read(b->proof, &l->address, b->settings.security, error))
+        return false;
+    if (l->rank)
+        b->rendezvous = hki_rendezvous_join(&l->address, l->ranks, l->rank, idle, deadline_us,
+                                            &failure, error);
+    else if (l->pmi_fd >= 0 ||
+             hki_rendezvous_acquire(&l->address, idle, deadline_us, listening, error) >= 0)
+        b->rendezvous = hki_rendezvous_host(listening, &l->address, l->ranks, 0, idle);
+    return b->rendezvous != NULL;
+}
+
+HK_API hk_tool_bootstrap *hk_tool_bootstrap_open(hk_tool_process *self,
+                                                 char error[HK_TOOL_ERROR_BYTES])
+{
+    int listening[2] = {-1, -1};
+    *self = (hk_tool_process){.protocol = HKI_WIRE_VERSION,
+                              .host = hki_host_key(),
+                              .machine = hki_machine_key(),
+                              .segment_bytes = hki_segment_limit(NULL)};
+    hk_tool_bootstrap *b = hki_alloc(sizeof *b);
+    if (!b) {
+        hki_no_memory(error);
+        return NULL;
+    }
+    hki_allow_descriptors();
+    const bool ok = hki_launch_read(&b->launch, error) &&
+                    !hki_settings_read(&b->settings, NULL, error);
+    self->rank = b->launch.rank;
+    self->ranks = b->launch.ranks;
+    self->rdma = ok && !strcmp(hki_transport_name(b->settings.transport), "ib");
+    self->encrypts = b->settings.security == HKI_PRIVATE;
+    self->init_timeout_us = b->settings.init_timeout_us;
+    if (ok && (self->ranks == 1 || connect_root(b, listening, error))) return b;
+    hki_close(listening[0]);
+    hki_close(listening[1]);
+    hk_tool_bootstrap_close(b);
+    return NULL;
+}
+
+HK_API int hk_tool_bootstrap_all_gather(hk_tool_bootstrap *b, const void *own, void *all,
+                                        size_t bytes, uint64_t timeout_us,
+                                        char error[HK_TOOL_ERROR_BYTES])
+{
+    if (b->rendezvous)
+        return !hki_rendezvous_all_gather(b->rendezvous, own, all, bytes,
+                                          deadline_after(timeout_us), error);
+    memcpy(all, own, bytes);
+    return 1;
+}
+
+/* PMI serves a process only once, so later communicators use an id. Both listen on any port. */
+static hk_status create_by_id(hk_tool_bootstrap *b, hk_comm **comm, const hk_config *config)
+{
+    const hki_launch *l = &b->launch;
+    char error[HK_TOOL_ERROR_BYTES];
+    hk_id own = {0}, *ids = hki_alloc(l->ranks * sizeof own);
+    if (!ids) return hki_error(NULL, HK_NO_MEMORY, "out of memory");
+    hk_status status = l->rank ? HK_OK : hk_id_create(&own);
+    if (!hk_tool_bootstrap_all_gather(b, &own, ids, sizeof own, b->settings.init_timeout_us, error))
+        status = hki_error(NULL, HK_BOOT, "%s", error);
+    if (!status) status = hk_comm_create(comm, (int)l->ranks, (int)l->rank, ids, config);
+    hki_free(ids);
+    return status;
+}
+
+HK_API hk_status hk_tool_bootstrap_comm(hk_tool_bootstrap *b, hk_comm **comm,
+                                        const hk_config *config)
+{
+    hk_status ignored;
+    *comm = NULL;
+    const hk_status status = b->launch.pmi_fd >= 0 ? create_by_id(b, comm, config)
+                                                   : hk_comm_create_env(comm, config);
+    if (!status && !b->engine) b->engine = hki_engine_get(&ignored, (char[160]){0});
+    return status;
+}
+
+HK_API void hk_tool_bootstrap_close(hk_tool_bootstrap *b)
+{
+    if (!b) return;
+    if (b->engine) hki_engine_put(b->engine);
+    if (b->rendezvous) hki_rendezvous_close(b->rendezvous);
+    hki_unmap_keys(b->proof, sizeof *b->proof);
+    hki_free(b);
+}
+
+HK_API void hk_tool_routes_read(hk_comm *comm, hk_tool_routes *out)
+{
+    const hki_routes *routes = &comm->routes;
+    const hki_peer *self = routes->peers[routes->shape.rank];
+    *out = (hk_tool_routes){.link_mb_per_s = self->link};
+    for (uint32_t r = 0; r < routes->shape.ranks; r++)
+        out->shared_ranks += hki_routes_local(routes, r);
+    if (!routes->remote) return;
+    hki_lock_take(&comm->engine->lock);
+    const hki_tcp_comm *tcp = &hki_remote_of(routes->remote)->tcp;
+    for (const hki_link *l = tcp->tcp->links; l && !*out->address; l = l->next)
+        if (l->comm == tcp && l->out && l->state == HKI_UP &&
+            routes->peers[l->peer]->machine != self->machine)
+            hki_tcp_ends(l->fd, out->address, (char[64]){0});
+    hki_lock_give(&comm->engine->lock);
+}

@@ -1,0 +1,564 @@
+#!/usr/bin/env python3
+# SPDX-License-Identifier: Apache-2.0
+"""`hocket doctor` before a job: each check finds a planted fault, and healthy jobs have none.
+
+    run_doctor.py BUILD/bin [--rounds N] [CASE...]
+
+--rounds repeats each healthy job. Faults are real unless a case says that it uses a mock.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import multiprocessing
+import os
+import re
+import shlex
+import socket
+import struct
+import subprocess
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "support"))
+import testbed
+
+CHECKS = (
+    "versions cpu_quota cpu_binding numa open_files shared_memory locked_memory reachability "
+    "bandwidth network rdma placement"
+).split()
+CASES: dict[str, Callable[[], None]] = {}
+PORT = 29500
+args = argparse.Namespace()
+
+
+class UnavailableError(Exception):
+    """The machine lacks what a case needs."""
+
+
+def case(function: Callable[[], None]) -> Callable[[], None]:
+    CASES[function.__name__] = function
+    return function
+
+
+def shell(command: str) -> None:
+    subprocess.run(["bash", "-ec", command], check=True)
+
+
+def need(command: str, what: str) -> None:
+    if subprocess.run(["bash", "-ec", command], capture_output=True, check=False).returncode:
+        raise UnavailableError(what)
+
+
+def two_cpus() -> list[int]:
+    cpus = sorted(os.sched_getaffinity(0))
+    if len(cpus) < 2:
+        raise UnavailableError("two CPUs")
+    return cpus
+
+
+def private_mounts() -> None:
+    need("unshare --mount true", "mount namespaces")
+    testbed.mount_private_tmpfs("/mnt")
+
+
+def hosts(n: int, rate: str | None = None) -> None:
+    need("unshare --net --mount ip link add type veth; command -v tc", "emulated hosts")
+    testbed.create(n)
+    for host in range(n if rate else 0):
+        testbed.shape(host, str(rate), burst="32k")
+
+
+def second_network() -> None:
+    """Connects hosts 0 and 1 directly, as 10.88.0.0/24 on eth1."""
+    shell("ip -n host0 link add eth1 type veth peer name eth1 netns host1")
+    for host in range(2):
+        shell(f"ip -n host{host} addr add 10.88.0.{host + 1}/24 dev eth1")
+        shell(f"ip -n host{host} link set eth1 up")
+
+
+def mock_folder(folder: str, files: dict[str, object]) -> str:
+    """Returns the commands that replace a folder of the caller's mount namespace."""
+    commands = [f"mount -t tmpfs tmpfs {folder}"]
+    for name, text in files.items():
+        path = Path(folder, name)
+        commands += [f"mkdir -p {path.parent}", f"echo '{text}' > {path}"]
+    return "; ".join(commands)
+
+
+def mock_nic(mbit: int, node: int = -1, under: str = "") -> str:
+    files = {f"eth0/{under}speed": mbit, f"eth0/{under}device/numa_node": node}
+    return mock_folder("/sys/class/net", dict(files))
+
+
+def mock_cpus(cores: Sequence[int], nodes: Sequence[int]) -> str:
+    """Gives the two CPUs these cores and NUMA nodes, and adds an idle core."""
+    cpus = two_cpus()
+    files: dict[str, object] = {f"cpu{cpus[1] + 1}/topology/thread_siblings_list": cpus[1] + 1}
+    for cpu, core, node in zip(cpus, cores, nodes):
+        files[f"cpu{cpu}/topology/thread_siblings_list"] = cpus[core]
+        files[f"cpu{cpu}/node{node}"] = ""
+    return mock_folder("/sys/devices/system/cpu", files)
+
+
+def mock_verbs() -> str:
+    library = args.bin.parent / "mock_verbs/libibverbs.so.1"
+    if not library.exists():
+        raise UnavailableError("the mock libibverbs")
+    return f"export HOCKET_LIBIBVERBS={library}"
+
+
+@dataclass
+class Report:
+    items: dict[str, dict[str, str]]
+    errors: str
+
+    def expect(self, **problems: str) -> Report:
+        """Checks that exactly these items are problems, and that their texts match."""
+        found = {name for name, item in self.items.items() if item["verdict"] == "problem"}
+        assert found == set(problems), self
+        assert all(self.items[name]["remedy"] for name in found), self
+        return self.says(**problems)
+
+    def says(self, **patterns: str) -> Report:
+        for name, pattern in patterns.items():
+            item = self.items[name]
+            text = f"{item['verdict']} {item['measured']} | {item['remedy']}"
+            assert re.search(pattern, text), f"no '{pattern}' in: {text}"
+        return self
+
+
+def run(*commands: str) -> Report:
+    """Runs the commands at once. The first must print the only report."""
+    with contextlib.ExitStack() as stack:
+        processes = []
+        for command in commands:
+            process = stack.enter_context(
+                subprocess.Popen(
+                    ["bash", "-ec", command],
+                    stdout=subprocess.PIPE,
+                    stderr=subprocess.PIPE,
+                    text=True,
+                )
+            )
+            stack.callback(process.kill)
+            processes.append(process)
+        outputs = [process.communicate(timeout=60) for process in processes]
+    assert outputs[0][0], outputs
+    assert not any(out for out, _ in outputs[1:]), outputs
+    assert not any("Sanitizer" in err or "runtime error" in err for _, err in outputs), outputs
+    document = json.loads(outputs[0][0])
+    assert [item["name"] for item in document["checks"]] == CHECKS, document
+    assert document["problems"] == sum(i["verdict"] == "problem" for i in document["checks"])
+    assert {p.returncode for p in processes} == {min(document["problems"], 1)}, outputs
+    return Report({i["name"]: i for i in document["checks"]}, "".join(err for _, err in outputs))
+
+
+def local(prepare: str = ":", options: str = "") -> Report:
+    return run(f"{prepare}; exec hocket doctor --json {options}")
+
+
+def by_hand(*prepare: str) -> Report:
+    """Starts one unbound rank per argument on this host."""
+    job = f"HOCKET_JOB=doctor-{os.getpid()}-{time.monotonic_ns()} HOCKET_RANKS={len(prepare)}"
+    start = "exec hocket doctor --json"
+    return run(*(f"export {job} HOCKET_RANK={r}; {p}; {start}" for r, p in enumerate(prepare)))
+
+
+def on_hosts(where: Sequence[int], prepare: str | Sequence[str] = ":", options: str = "") -> Report:
+    """Starts rank r on host where[r], after the commands for all hosts or for that host."""
+    commands = []
+    for rank, host in enumerate(where):
+        script = (
+            f"hostname host{host}; {prepare if isinstance(prepare, str) else prepare[host]}; "
+            f"export HOCKET_RANK={rank} HOCKET_RANKS={len(where)} HOCKET_PORT={PORT} "
+            f"HOCKET_ADDR={testbed.address(0)}; exec hocket doctor --json {options}"
+        )
+        words = testbed.on(host, "unshare", "--uts", "bash", "-ec", script)
+        commands.append("exec " + shlex.join(words))
+    return run(*commands)
+
+
+def block(host: int, rule: str) -> None:
+    need("command -v iptables", "iptables")
+    subprocess.run(testbed.on(host, "iptables", "-A", "INPUT", *rule.split()), check=True)
+
+
+# ---- Healthy jobs
+
+
+@case
+def healthy_on_one_host() -> None:
+    two_cpus()
+    for _ in range(args.rounds):
+        local().expect().says(reachability="^ok 1 rank on 1 host")
+        local(options="-n 2").expect().says(reachability="^ok 2 ranks on 1 host")
+        by_hand(":", ":").expect().says(cpu_binding="2 ranks on 2 CPUs")
+
+
+@case
+def healthy_on_two_hosts() -> None:
+    two_cpus()
+    hosts(2)
+    second_network()
+    for _ in range(args.rounds):
+        on_hosts([0, 1, 0, 1]).expect().says(
+            reachability="^ok 4 ranks on 2 hosts",
+            bandwidth="^skipped eth0 of .* achieves .*bit/s.*give --link",
+            network=r"^ok .*10.77.0.0/24 \(eth0\).*10.88.0.0/24 \(eth1\)",
+            placement="^ok 2 ranks on each of 2 hosts, interleaved",
+        )
+
+
+@case
+def healthy_on_slow_links() -> None:
+    hosts(2, "400mbit")
+    start = f"hocket run -n 1 --nodes 2 --master {testbed.address(0)}:{PORT} --node"
+    doctor = "-- hocket doctor --json --link 400mbit"
+    for _ in range(args.rounds):
+        report = run(*(f"exec ip netns exec host{h} {start} {h} {doctor}" for h in range(2)))
+        report.expect().says(bandwidth="^ok .* % of the nominal 400 Mbit/s")
+
+
+@case
+def command_line() -> None:
+    def doctor(options: str, code: int, pattern: str) -> None:
+        command = ["hocket", "doctor", *options.split()]
+        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+        assert done.returncode == code, done
+        assert re.search(pattern, done.stderr if code == 2 else done.stdout, re.S), done
+        assert code == 2 or not done.stderr, done
+
+    doctor("", 0, r"^ok +versions +release \d.*\n0 problems\n$")
+    doctor("-n 3", 1, r"\nproblem +cpu_binding .*\n +remedy: .*\n1 problem\n$")
+    doctor("--link fast", 2, "--link fast: give a rate")
+    doctor("--partial", 2, "--partial is for a trace")
+    doctor("-n 2 folder", 2, "remove one")
+    doctor("a b", 2, "remove 'b'")
+    with tempfile.TemporaryDirectory() as folder:
+        doctor(folder, 2, folder)
+        os.environ["HOCKET_TRACE"] = folder
+        local().expect()
+        assert not os.listdir(folder), "doctor has written a trace"
+        shell("hocket perf all_reduce -n 2 -e 8 > /dev/null")
+        command = ["hocket", "doctor", folder, "--json", "--link", "1gbit", "--partial"]
+        done = subprocess.run(command, capture_output=True, check=False, timeout=60)
+        document = json.loads(done.stdout)
+        assert "straggler" in [item["name"] for item in document["checks"]], document
+        assert done.returncode == min(document["problems"], 1), done
+
+
+# ---- Versions
+
+
+@case
+def another_release() -> None:
+    """Rank 1 runs a copy of the binary with another release number."""
+    binary = (args.bin / "hocket").read_bytes()
+    other, n = re.subn(rb"release \d(\.\d+\.\d+\0)", rb"release 9\1", binary)
+    assert n, "the binary has no release number"
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "hocket").write_bytes(other)
+        Path(folder, "hocket").chmod(0o755)
+        report = by_hand(":", f"PATH={folder}:$PATH")
+    report.expect(versions=r"rank 1 \(host .*\) has release 9\..*but rank 0 .* has release 0\.")
+    report.says(reachability="^skipped the versions differ")
+
+
+@case
+def refused_by_bootstrap() -> None:
+    """Mock: the first frame of a rank of release 0.2, whose bootstrap protocol has version 2."""
+    hosts(1)
+    if not os.fork():
+        testbed.enter(0)
+        for _ in range(3000):
+            with contextlib.suppress(OSError), socket.socket() as root:
+                root.connect((testbed.address(0), PORT))
+                root.sendall(struct.pack("<4sHHQ4I", b"HBOT", 2, 1, 0, 1, 2, 680, 0))
+                root.recv(1)
+                break
+            time.sleep(0.01)
+        os._exit(0)
+    job = f"HOCKET_RANK=0 HOCKET_RANKS=2 HOCKET_ADDR={testbed.address(0)} HOCKET_PORT={PORT}"
+    report = run(f"{job} HOCKET_INIT_TIMEOUT=2 exec ip netns exec host0 hocket doctor --json")
+    os.wait()
+    report.expect(versions="rank 1 .*version 2 on the joining rank.*install the same release")
+
+
+# ---- CPUs
+
+
+@contextlib.contextmanager
+def cgroup_v1(quota_us: int) -> Iterator[Path]:
+    own = re.search(r"^\d+:cpu(?:,cpuacct)?:/(.*)", Path("/proc/self/cgroup").read_text(), re.M)
+    outer = Path("/sys/fs/cgroup/cpu", own[1] if own else "none", f"hocket-test-{os.getpid()}")
+    need(f"mkdir {outer} {outer}/inner", "a writable cgroup v1")
+    try:
+        (outer / "cpu.cfs_quota_us").write_text(str(quota_us))
+        yield outer / "inner"
+    finally:
+        shell(
+            f"for i in {{1..100}}; do rmdir {outer}/inner && break; sleep .05; done; rmdir {outer}"
+        )
+
+
+@case
+def quota_v1() -> None:
+    two_cpus()
+    with cgroup_v1(150000) as group:
+        enter = f"echo $$ > {group}/cgroup.procs"
+        local(enter, "-n 2").expect(cpu_quota="1.5 CPUs for 2 ranks.*Raise the quota to 2")
+        local(enter).expect().says(cpu_quota="^ok .*1.5 CPUs for 1 rank")
+
+
+@case
+def quota_v2() -> None:
+    """Mock: cpu.max in a private mount."""
+    two_cpus()
+    need("grep -q ^0:: /proc/self/cgroup", "cgroup v2")
+    private_mounts()
+    shell(mock_folder("/sys/fs/cgroup", {"cpu.max": "50000 50000"}))
+    local("export OMP_NUM_THREADS=2").expect(
+        cpu_quota="1 CPUs? for 1 rank with 2 threads.*lower OMP_NUM_THREADS"
+    )
+    Path("/sys/fs/cgroup/cpu.max").write_text("max 100000")
+    local().expect().says(cpu_quota="^ok no cgroup quota")
+
+
+@case
+def binding() -> None:
+    cpu = two_cpus()[1]
+    bind = f"taskset -pc {cpu} $$ > /dev/null"
+    by_hand(bind, bind).expect(cpu_binding=rf"2 ranks on 1 CPU \({cpu}\)")
+    by_hand(bind, ":").expect()
+    by_hand(":", ":", ":").expect(cpu_binding="3 ranks on 2 CPUs")
+    threads = "export OMP_NUM_THREADS=2"
+    by_hand(threads, threads).expect(cpu_binding="4 threads on 2 CPUs.*OMP_NUM_THREADS=1")
+
+
+@case
+def cpu_topology() -> None:
+    """Mock: hardware threads and NUMA nodes in a private /sys."""
+    private_mounts()
+    shell(mock_cpus(cores=[0, 0], nodes=[0, 0]))
+    local(options="-n 2").expect(cpu_binding="2 ranks on the hardware threads of 1 of 2 cores")
+    shell(mock_cpus(cores=[0, 1], nodes=[0, 1]))
+    by_hand(":", ":").expect(numa="rank 0 .* can move between 2 NUMA nodes")
+    local(options="-n 2").expect()
+    local().expect()
+
+
+# ---- Limits
+
+
+@case
+def limits() -> None:
+    two_cpus()
+    by_hand(":", "ulimit -n 48").expect(open_files="rank 1 .* may open 48 files.*at least 70")
+    by_hand(":", "ulimit -Sn 48").expect()
+    by_hand(":", "ulimit -f 12288").expect(
+        shared_memory="rank 1 .* 12 MiB.*-f` from 12288 to 16384"
+    )
+    by_hand(":", "ulimit -f 16384").expect()
+    local("export HOCKET_TRANSPORT=tcp", "-n 2").expect(shared_memory="do not share memory")
+
+
+@case
+def address_space() -> None:
+    if b"__asan_init" in (binary := (args.bin / "hocket").read_bytes()) or b"__tsan_init" in binary:
+        raise UnavailableError("a build without sanitizers")
+    local("ulimit -v 800000").expect(shared_memory="`ulimit -v` from 800000 to 1048576")
+    local("ulimit -v 1048576").expect()
+
+
+@case
+def different_settings() -> None:
+    two_cpus()
+    by_hand(":", "export HOCKET_EAGER_LIMIT=1K").expect(
+        reachability="HOCKET_EAGER_LIMIT differs.*same HOCKET_"
+    )
+
+
+# ---- Reachability
+
+
+@case
+def bootstrap_blocked() -> None:
+    hosts(2)
+    block(0, f"-p tcp --dport {PORT} -j DROP")
+    report = on_hosts([0, 1], "export HOCKET_INIT_TIMEOUT=1")
+    report.expect(reachability=r"rank 0 \(host host0\).*did not arrive in time: rank 1 ")
+    assert re.search(rf"rank 1 \(host host1\).*{testbed.address(0)}", report.errors), report
+
+
+@case
+def pair_blocked() -> None:
+    """Both hosts reach rank 0, so bootstrap succeeds."""
+    hosts(3)
+    block(2, f"-s {testbed.address(1)} -j DROP")
+    report = on_hosts([0, 1, 2], "export HOCKET_INIT_TIMEOUT=2")
+    report.expect(reachability=r"between rank 1 \(host host1\) and rank 2 \(host host2\) \|")
+
+
+@case
+def data_ports_refused() -> None:
+    hosts(2)
+    block(1, "-i eth0 -p tcp --syn -j REJECT --reject-with tcp-reset")
+    report = on_hosts([0, 1], "export HOCKET_INIT_TIMEOUT=2")
+    report.expect(reachability=r"rank 1 \(host host1.*HOCKET_PORT_RANGE")
+
+
+@case
+def different_mtu() -> None:
+    """The hosts use jumbo frames and the switch does not, so only small packets pass."""
+    hosts(2)
+    shell("for h in 0 1; do ip -n host$h link set eth0 mtu 9000 gso_max_segs 1; done")
+    on_hosts([0, 1], "export HOCKET_INIT_TIMEOUT=1").expect(reachability="host0.*host1.*MTU")
+
+
+# ---- Rates
+
+
+@case
+def below_given_rate() -> None:
+    hosts(2, "400mbit")
+    report = on_hosts([0, 1], options="--link 2gbit")
+    report.expect(bandwidth=r"achieves \d+ Mbit/s, \d+ % of the nominal 2 Gbit/s")
+
+
+@case
+def below_device_rate() -> None:
+    """The shaping is real. Mock: eth0 is a VLAN on a device that states 2.5 Gbit/s."""
+    hosts(2, "400mbit")
+    report = on_hosts([0, 1], mock_nic(2500, under="lower_enp1/"))
+    report.expect(bandwidth="eth0 of .* % of the nominal 2.5 Gbit/s")
+
+
+@case
+def one_slow_host() -> None:
+    hosts(3)
+    testbed.shape(2, "200mbit", burst="32k")
+    on_hosts([0, 1, 2]).expect(bandwidth=r"^problem eth0 of rank 2 \(host host2\) achieves")
+
+
+@case
+def nic_speed_and_node() -> None:
+    """Mock: the speeds and NUMA nodes of NICs."""
+    hosts(2)
+    cpus = mock_cpus(cores=[0, 1], nodes=[0, 0])
+    on_hosts([0, 1], [f"{cpus}; {mock_nic(100000, node=1)}", mock_nic(1000)]).expect(
+        bandwidth=r"rank 1 \(host host1\) has a nominal rate of 1 Gbit/s, but .* 100 Gbit/s",
+        numa=r"eth0 \(100 Gbit/s\) is on NUMA node 1.*host0.*--cpunodebind=1",
+    )
+
+
+@case
+def faster_network() -> None:
+    hosts(2, "200mbit")
+    second_network()
+    remedy = "HOCKET_SOCKET_IFNAME=10.88.0.0/24"
+    on_hosts([0, 1]).expect(network=rf"uses 10.77.0.0/24 \(eth0\).*set {remedy} ")
+    on_hosts([0, 1], f"export {remedy}").expect().says(network=r"uses 10.88.0.0/24 \(eth1\)")
+
+
+@case
+def blocked_second_network() -> None:
+    hosts(2)
+    second_network()
+    block(1, "-i eth1 -j DROP")
+    on_hosts([0, 1]).expect().says(network="^ok .* 10.77.0.0/24 .* do not connect")
+
+
+@case
+def unused_rdma_port() -> None:
+    """Mock: libibverbs."""
+    hosts(2)
+    verbs = mock_verbs()
+    on_hosts([0, 1], verbs).expect(rdma=r"400 Gbit/s \(mock1:1\).*HOCKET_TRANSPORT=ib")
+    on_hosts([0, 1], [verbs, ":"]).expect().says(rdma="^ok rank 1 .* has no active RDMA")
+
+
+@case
+def rdma_settings() -> None:
+    """`ulimit -l` is real. Mock: libibverbs. It cannot connect processes, so a GID is wrong."""
+    two_cpus()
+    need("command -v setpriv", "setpriv")
+    settings = "export HOCKET_TRANSPORT=ib HOCKET_IB_HCA=mock0 HOCKET_IB_GID_INDEX=1"
+    drop = "setpriv --bounding-set -ipc_lock" if os.getuid() == 0 else ""
+    run(
+        f"{mock_verbs()}; {settings}; ulimit -l 4096; exec {drop} hocket doctor --json -n 2"
+    ).expect(
+        locked_memory="may pin 4 MiB.*12 MiB.*ulimit -l unlimited",
+        rdma="uses mock0:1 at 2.5 Gbit/s, but mock1:1 has 400 Gbit/s.*HOCKET_IB_HCA==mock1:1",
+        reachability="HOCKET_IB_GID_INDEX=1 is no GID of mock0:1",
+    )
+
+
+@case
+def uneven_placement() -> None:
+    two_cpus()
+    hosts(2)
+    on_hosts([0, 0, 0, 1]).expect(
+        placement=r"host0\) has 3 ranks.*host1\) only 1.* 1.50 times.*at least 2 ranks",
+        cpu_binding="3 ranks on 2 CPUs",
+    )
+    on_hosts([0, 0, 1]).expect().says(placement="^ok 1 to 2 ranks on each of 2 hosts \\|")
+
+
+# ---- Running the cases
+
+
+def run_case(name: str) -> str:
+    """Runs in a process of its own, as cases change their mounts and environment."""
+    begin = time.monotonic()
+    try:
+        CASES[name]()
+    except UnavailableError as lack:
+        return f"SKIP: {name}: needs {lack}"
+    except (Exception, SystemExit):
+        return f"FAIL: {name}\n{traceback.format_exc()}"
+    return f"ok: {name} ({time.monotonic() - begin:.1f} s)"
+
+
+def isolate() -> None:
+    """Leaves the cases a clean environment and two CPUs, on different cores if possible."""
+    for name in list(os.environ):
+        if re.match(r"HOCKET_|OMP_|OMPI_|PMI|SLURM_|MASTER_|(LOCAL_)?(RANK|WORLD_SIZE)$", name):
+            del os.environ[name]
+    os.environ["PATH"] = f"{args.bin}:{os.environ['PATH']}:/usr/sbin:/sbin"
+    os.environ["HOCKET_LIBIBVERBS"] = "off"
+    cpus = sorted(os.sched_getaffinity(0))
+    cores: dict[str, int] = {}
+    for cpu in cpus:
+        siblings = Path(f"/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list")
+        cores.setdefault(siblings.read_text() if siblings.exists() else str(cpu), cpu)
+    os.sched_setaffinity(0, (list(cores.values()) if len(cores) > 1 else cpus)[:2])
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("bin", type=lambda path: Path(path).resolve())
+    parser.add_argument("--rounds", type=int, default=2)
+    parser.add_argument("cases", nargs="*", metavar="CASE")
+    parser.parse_intermixed_args(namespace=args)
+    as_root = ["unshare", "--map-root-user", "--net"]
+    if os.getuid() and not subprocess.call([*as_root, "true"], stderr=subprocess.DEVNULL):
+        os.execvp(as_root[0], [*as_root, sys.executable, *sys.argv])
+    isolate()
+    results = []
+    with multiprocessing.get_context("fork").Pool(4, maxtasksperchild=1) as pool:
+        for result in pool.imap_unordered(run_case, args.cases or CASES):
+            print(result, flush=True)
+            results.append(result.split(":")[0])
+    return 1 if "FAIL" in results else 0 if "ok" in results else 77
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,193 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * hocket doctor: reads the command line, starts or joins the ranks, and prints the checklist. */
+#include "doctor.h"
+
+#include "common/output.h"
+#include "run/launch.h"
+#include "trace/trace_checks.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+enum { DOCTOR_PROBLEMS = 1 }; /* the exit code */
+
+static struct {
+    trace_options trace; /* its `link` is also for a job */
+    int ranks;
+    int verdict_fd; /* of ranks that -n has started; -1 otherwise */
+    bool json;
+} given = {.verdict_fd = -1};
+
+static void take_link(struct argp_state *state, char *text)
+{
+    if (!hk_tool_rate(text, &given.trace.link) || !given.trace.link)
+        argp_error(state, "--link %s: give a rate such as 10gbit, 100mbit or 125M", text);
+}
+
+static void take_folder(struct argp_state *state, char *text)
+{
+    if (given.trace.folder) argp_error(state, "only one folder is possible: remove '%s'", text);
+    given.trace.folder = text;
+}
+
+static void check(struct argp_state *state)
+{
+    if (given.trace.folder && given.ranks)
+        argp_error(state, "-n starts a job, and '%s' is a trace: remove one", given.trace.folder);
+    if (!given.trace.folder && (given.trace.job || given.trace.partial))
+        argp_error(state, "%s is for a trace: give its folder",
+                   given.trace.job ? "--job" : "--partial");
+}
+
+static const tool_option options[] = {
+    {"ranks", "N", 1,
+     "start N ranks. Without -n, doctor is a rank of the job that started it, or checks this "
+     "process alone",
+     'n', .integer = &given.ranks, .low = 1, .high = 4096},
+    {"link", "RATE", 1, "nominal rate of the links (10gbit, or bytes a second)",
+     .parse = take_link},
+    {"json", NULL, 1, "print JSON instead of text", .flag = &given.json},
+    {"job", "K", 2, "choose a job, if the folder has files of several", .integer = &given.trace.job,
+     .low = 1, .high = 1000000},
+    {"partial", NULL, 2, "read files without an end, or with a damaged one, as far as possible",
+     .flag = &given.trace.partial},
+    {"verdict-fd", "FD", .flags = OPTION_HIDDEN, .integer = &given.verdict_fd, .high = INT_MAX},
+    {0},
+};
+
+static const char doc[] =
+    "Answers a tuning checklist, with the measured value and a remedy for each item. Start it in "
+    "place of your program to check hosts, limits and network, or give it the folder of a trace."
+    "\vThe exit code is 1 if it finds a problem. HOCKET_INIT_TIMEOUT bounds the wait for other "
+    "ranks. docs/doctor.md lists the checks.\n\n"
+    "Examples:\n"
+    "  hocket doctor -n 2\n"
+    "  torchrun --nproc-per-node 2 --no-python hocket doctor --json\n"
+    "  hocket doctor t --link 1gbit";
+
+static void print(const checklist *list)
+{
+    const size_t problems = checklist_problems(list);
+    if (given.json) {
+        printf("{\"problems\": %zu, \"checks\": ", problems);
+        checklist_json(list, stdout);
+        puts("}");
+    } else {
+        checklist_print(list, stdout);
+        printf("%zu problem%s\n", problems, problems == 1 ? "" : "s");
+    }
+    fflush(stdout);
+}
+
+static int check_trace(void)
+{
+    static checklist list;
+    trace_job job = {0};
+    trace_load(&job, &given.trace);
+    trace_align(&job);
+    trace_checklist(&job, &given.trace, &list);
+    print(&list);
+    trace_free(&job);
+    return checklist_problems(&list) ? DOCTOR_PROBLEMS : TOOL_OK;
+}
+
+/* ---- Before a job */
+
+/* The ranks report problems through a pipe: to the launcher, exit code 1 would be a failed rank. */
+static int start_ranks(int argc, char **argv)
+{
+    char option[32], byte;
+    int verdict[2];
+    if (pipe2(verdict, O_NONBLOCK)) tool_fail(TOOL_COMMUNICATOR, "pipe: %s", strerror(errno));
+    snprintf(option, sizeof option, "--verdict-fd=%d", verdict[1]);
+    char **args = tool_alloc((size_t)(argc + 3) * sizeof *args);
+    args[0] = launch_self();
+    args[1] = (char *)"doctor";
+    args[2] = option;
+    memcpy(args + 3, argv + 1, (size_t)(argc - 1) * sizeof *args);
+    const int code = launch(
+        &(launch_options){.name = "hocket doctor", .ranks = given.ranks, .nodes = 1, .argv = args});
+    free(args);
+    return !code && read(verdict[0], &byte, 1) == 1 ? DOCTOR_PROBLEMS : code;
+}
+
+/* Fills the job as far as the ranks get. Facts are exchanged only within one release. */
+static void examine(doctor_job *job, const doctor_version *version)
+{
+    const size_t ranks = job->self.ranks;
+    doctor_version *versions = tool_alloc(ranks * sizeof *versions);
+    if (!doctor_all_gather(job, version, versions, sizeof *versions)) {
+        free(versions);
+        return;
+    }
+    job->versions = versions;
+    doctor_accept_versions(job);
+    if (doctor_other_version(job)) return;
+    doctor_facts facts = {.process = job->self, .given_link = given.trace.link};
+    doctor_read_facts(&facts);
+    job->facts = tool_alloc(ranks * sizeof *job->facts);
+    job->results = tool_alloc(ranks * sizeof *job->results);
+    job->hosts = tool_alloc(ranks * sizeof *job->hosts);
+    if (!doctor_all_gather(job, &facts, job->facts, sizeof facts)) return;
+    doctor_accept_facts(job);
+    doctor_probe(job);
+}
+
+/* A launcher ends the job when the first rank fails, so none may exit before rank 0 has printed. */
+static void wait_for_report(doctor_job *job)
+{
+    char *all = tool_alloc(job->self.ranks);
+    if (!doctor_all_gather(job, "", all, 1) && job->self.rank) usleep(500000);
+    free(all);
+}
+
+static int check_job(void)
+{
+    static doctor_job job; /* its tables live until the process ends */
+    static checklist list;
+    char error[HK_TOOL_ERROR_BYTES];
+    doctor_version version;
+    job.bootstrap = hk_tool_bootstrap_open(&job.self, error);
+    doctor_read_version(&job.self, &version);
+    if (job.bootstrap) examine(&job, &version);
+    if (!job.bootstrap || *job.error) {
+        if (job.bootstrap) memcpy(error, job.error, sizeof error);
+        snprintf(job.error, sizeof job.error, "rank %u (host %s): %.400s", job.self.rank,
+                 version.host, error);
+    }
+    doctor_checklist(&job, &list);
+    /* Ranks that time out after they have joined only repeat what rank 0 has told them. */
+    if (!job.self.rank)
+        print(&list);
+    else if (*job.error && !strstr(job.error, "did not arrive"))
+        output_line(stderr, "hocket doctor: bootstrap failed at %s", job.error);
+    wait_for_report(&job);
+    hk_tool_bootstrap_close(job.bootstrap);
+    if (!checklist_problems(&list)) return TOOL_OK;
+    if (given.verdict_fd < 0) return DOCTOR_PROBLEMS;
+    return write(given.verdict_fd, "", 1) == 1 ? TOOL_OK : DOCTOR_PROBLEMS;
+}
+
+static int run(int argc, char **argv)
+{
+    tool_syntax syntax = {.options = options,
+                          .argument = take_folder,
+                          .check = check,
+                          .args_doc = "[FOLDER]",
+                          .doc = doc};
+    tool_parse_syntax(&syntax, argc, argv, 0);
+    if (given.trace.folder) return check_trace();
+    if (given.ranks && given.verdict_fd < 0) return start_ranks(argc, argv);
+    if (!tool_in_job()) {
+        setenv("HOCKET_RANK", "0", 1);
+        setenv("HOCKET_RANKS", "1", 1);
+    }
+    return check_job();
+}
+
+const tool_command tool_command_doctor = {
+    "doctor", "checks hosts and network before a job, or a trace after it", run};

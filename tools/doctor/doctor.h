@@ -1,0 +1,126 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The checks before a job. Each rank reads its facts and takes part in the probes. All ranks get
+ * all results over the bootstrap connections, so they take the same steps and reach the same
+ * verdicts. The checks themselves only read a doctor_job. */
+#ifndef HOCKET_DOCTOR_H
+#define HOCKET_DOCTOR_H
+
+#include "common/checklist.h"
+#include "common/tool.h"
+
+#include <hocket/unstable/bootstrap.h>
+
+#include <sched.h>
+
+enum { DOCTOR_NETWORKS = 8, DOCTOR_NAMED = 4 /* most entries of a list in a message */ };
+
+/* The first exchange. All releases must keep this layout. */
+typedef struct doctor_version {
+    char release[60], host[64];
+    uint32_t protocol;
+} doctor_version;
+
+typedef struct doctor_network {
+    char interface[16], address[46], subnet[50];
+    uint32_t nominal_mb_per_s; /* 0: the interface is virtual, or states none */
+    int32_t numa_node;         /* -1: unknown */
+} doctor_network;
+
+typedef struct doctor_rdma_port {
+    char name[28];     /* "": none */
+    uint32_t mb_per_s; /* nominal */
+    int32_t numa_node;
+} doctor_rdma_port;
+
+/* What a rank knows without the others. Limits are UINT64_MAX if there is none. */
+typedef struct doctor_facts {
+    hk_tool_process process;
+    cpu_set_t cpus, cores; /* allowed; a core has the number of its first CPU */
+    uint64_t numa_nodes;   /* a bit for each node with an allowed CPU */
+    uint32_t threads;      /* OMP_NUM_THREADS, or 1 */
+    uint32_t online_cores;
+    uint64_t quota_millicpus, cgroup; /* the tightest quota, and the inode of its cgroup */
+    uint64_t open_files, file_bytes, address_bytes, locked_bytes;
+    uint64_t given_link; /* --link, in bytes per second; 0: not given */
+    doctor_rdma_port selected_port, fastest_port;
+    doctor_network networks[DOCTOR_NETWORKS]; /* unused ones have no interface */
+} doctor_facts;
+
+/* One rank's result of a probe. */
+typedef struct doctor_result {
+    char error[320];          /* "": none */
+    uint64_t failed_after_us; /* the earliest error is the cause of the others */
+    uint32_t unreachable, unreachable_ranks[DOCTOR_NAMED];
+    hk_tool_routes routes;
+} doctor_result;
+
+typedef struct doctor_host {
+    uint32_t leader, ranks; /* its lowest rank, and how many it has */
+    uint32_t mb_per_s;      /* the best probe of its link; 0: none */
+} doctor_host;
+
+typedef struct doctor_job {
+    hk_tool_bootstrap *bootstrap;
+    hk_tool_process self;
+    char error[HK_TOOL_ERROR_BYTES]; /* why the ranks cannot exchange results; "": they can */
+    doctor_version *versions;        /* by rank, as are the next two */
+    doctor_facts *facts;
+    doctor_result *results; /* of the connection probe */
+    doctor_host *hosts;
+    uint32_t nhosts;
+    uint32_t other_networks;       /* that all hosts have, and that were probed */
+    const doctor_network *fastest; /* of these; NULL: none connects all hosts */
+    uint32_t fastest_mb_per_s;
+} doctor_job;
+
+/* ---- doctor_facts.c */
+void doctor_read_version(const hk_tool_process *, doctor_version *);
+/* Fills all but `process` and `given_link`. */
+void doctor_read_facts(doctor_facts *);
+
+/* ---- doctor_job.c */
+/* Make what peers sent safe to read. The second also fills `hosts`, which has room for all ranks.
+ */
+void doctor_accept_versions(doctor_job *);
+void doctor_accept_facts(doctor_job *);
+void doctor_accept_results(const doctor_job *, doctor_result *);
+/* Returns whether any rank has an error or an unreachable peer. */
+bool doctor_failed(const doctor_job *, const doctor_result *);
+/* Returns the network that a host uses to reach the others, or NULL. */
+const doctor_network *doctor_used_network(const doctor_job *, const doctor_host *);
+uint32_t doctor_slowest_mb_per_s(const doctor_job *);
+
+/* Texts for the arguments of printf. */
+typedef struct doctor_text {
+    char s[160];
+} doctor_text;
+doctor_text doctor_rank_text(const doctor_job *, uint32_t rank); /* "rank 2 (host b)" */
+doctor_text doctor_rate_text(double mb_per_s);                   /* "9.4 Gbit/s" */
+doctor_text doctor_cpus_text(const cpu_set_t *);                 /* "0-3,8" */
+
+/* ---- doctor_probe.c. All ranks call these. They set job->error if a rank is lost */
+bool doctor_all_gather(doctor_job *, const void *own, void *all, size_t bytes);
+void doctor_probe(doctor_job *);
+
+/* ---- The checks: each appends one item */
+void doctor_check_versions(const doctor_job *, checklist *);
+void doctor_check_cpu_quota(const doctor_job *, checklist *);
+void doctor_check_cpu_binding(const doctor_job *, checklist *);
+void doctor_check_numa(const doctor_job *, checklist *);
+void doctor_check_open_files(const doctor_job *, checklist *);
+void doctor_check_shared_memory(const doctor_job *, checklist *);
+void doctor_check_locked_memory(const doctor_job *, checklist *);
+void doctor_check_reachability(const doctor_job *, checklist *);
+void doctor_check_bandwidth(const doctor_job *, checklist *);
+void doctor_check_network(const doctor_job *, checklist *);
+void doctor_check_rdma(const doctor_job *, checklist *);
+void doctor_check_placement(const doctor_job *, checklist *);
+/* Appends all items. Those whose input is missing are skipped. */
+void doctor_checklist(const doctor_job *, checklist *);
+/* Returns a rank whose version differs from rank 0's, or 0. */
+uint32_t doctor_other_version(const doctor_job *);
+/* Returns whether bootstrap failed because it refused a rank of another release. */
+bool doctor_version_refused(const doctor_job *);
+
+#endif

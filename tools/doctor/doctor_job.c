@@ -1,0 +1,101 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Validates what the ranks have sent, and answers the queries that several checks share. */
+#include "doctor.h"
+
+#include <string.h>
+
+#define TERMINATE(text) ((text)[sizeof(text) - 1] = 0)
+
+void doctor_accept_versions(doctor_job *job)
+{
+    for (uint32_t r = 0; r < job->self.ranks; r++) {
+        TERMINATE(job->versions[r].release);
+        TERMINATE(job->versions[r].host);
+    }
+}
+
+void doctor_accept_facts(doctor_job *job)
+{
+    for (uint32_t r = 0; r < job->self.ranks; r++) {
+        doctor_facts *facts = &job->facts[r];
+        TERMINATE(facts->selected_port.name);
+        TERMINATE(facts->fastest_port.name);
+        for (doctor_network *n = facts->networks; n < facts->networks + DOCTOR_NETWORKS; n++) {
+            TERMINATE(n->interface);
+            TERMINATE(n->address);
+            TERMINATE(n->subnet);
+        }
+        uint32_t h = 0;
+        while (h < job->nhosts &&
+               job->facts[job->hosts[h].leader].process.host != facts->process.host)
+            h++;
+        if (h == job->nhosts) job->hosts[job->nhosts++] = (doctor_host){.leader = r};
+        job->hosts[h].ranks++;
+    }
+}
+
+void doctor_accept_results(const doctor_job *job, doctor_result *results)
+{
+    for (doctor_result *result = results; result < results + job->self.ranks; result++) {
+        TERMINATE(result->error);
+        TERMINATE(result->routes.address);
+        for (int i = 0; i < DOCTOR_NAMED; i++)
+            result->unreachable_ranks[i] %= job->self.ranks;
+    }
+}
+
+bool doctor_failed(const doctor_job *job, const doctor_result *results)
+{
+    for (uint32_t r = 0; r < job->self.ranks; r++)
+        if (*results[r].error || results[r].unreachable) return true;
+    return false;
+}
+
+const doctor_network *doctor_used_network(const doctor_job *job, const doctor_host *host)
+{
+    const doctor_network *networks = job->facts[host->leader].networks;
+    const char *address = job->results[host->leader].routes.address;
+    for (int i = 0; *address && i < DOCTOR_NETWORKS; i++)
+        if (!strcmp(networks[i].address, address)) return &networks[i];
+    return NULL;
+}
+
+uint32_t doctor_slowest_mb_per_s(const doctor_job *job)
+{
+    uint32_t slowest = UINT32_MAX;
+    for (uint32_t h = 0; h < job->nhosts; h++)
+        if (job->hosts[h].mb_per_s < slowest) slowest = job->hosts[h].mb_per_s;
+    return slowest;
+}
+
+doctor_text doctor_rank_text(const doctor_job *job, uint32_t rank)
+{
+    doctor_text text;
+    snprintf(text.s, sizeof text.s, "rank %u (host %s)", rank, job->versions[rank].host);
+    return text;
+}
+
+doctor_text doctor_rate_text(double mb_per_s)
+{
+    doctor_text text;
+    const bool giga = mb_per_s * 8 >= 999.5;
+    snprintf(text.s, sizeof text.s, "%.3g %cbit/s", mb_per_s * 8 / (giga ? 1000 : 1),
+             giga ? 'G' : 'M');
+    return text;
+}
+
+doctor_text doctor_cpus_text(const cpu_set_t *cpus)
+{
+    doctor_text text = {""};
+    size_t used = 0;
+    for (int cpu = 0; cpu < CPU_SETSIZE && used < 64; cpu++) {
+        if (!CPU_ISSET(cpu, cpus)) continue;
+        const int first = cpu;
+        while (cpu + 1 < CPU_SETSIZE && CPU_ISSET(cpu + 1, cpus))
+            cpu++;
+        used += (size_t)snprintf(text.s + used, 16, "%s%d", used ? "," : "", first);
+        if (cpu > first) used += (size_t)snprintf(text.s + used, 16, "-%d", cpu);
+    }
+    if (used >= 64) snprintf(text.s + used, 16, "...");
+    return text;
+}

@@ -1,0 +1,259 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Checks what connects the hosts: reachability, link rates, and unused networks and RDMA ports. */
+#include "doctor.h"
+
+#include <string.h>
+
+enum {
+    FASTER = 2,              /* the factor from which a difference in rate is a problem */
+    FASTER_THAN_PEER = 4,    /* the same between two measurements, which are both noisy */
+    CPU_BOUND_MB_PER_S = 625 /* from here on, the one rank of a probe may be the limit */
+};
+
+/* ---- Reachability */
+
+static bool lists(const doctor_result *result, uint32_t rank)
+{
+    for (uint32_t i = 0; i < result->unreachable && i < DOCTOR_NAMED; i++)
+        if (result->unreachable_ranks[i] == rank) return true;
+    return false;
+}
+
+static void report_pairs(const doctor_job *job, checklist *list)
+{
+    char pairs[CHECKLIST_TEXT - 64] = "";
+    uint32_t n = 0;
+    for (uint32_t r = 0; r < job->self.ranks; r++)
+        for (uint32_t i = 0; i < job->results[r].unreachable && i < DOCTOR_NAMED; i++) {
+            const uint32_t peer = job->results[r].unreachable_ranks[i];
+            if ((peer < r && lists(&job->results[peer], r)) || ++n > DOCTOR_NAMED) continue;
+            const size_t used = strlen(pairs);
+            snprintf(pairs + used, sizeof pairs - used, "%s%s and %s", used ? "; " : "",
+                     doctor_rank_text(job, r).s, doctor_rank_text(job, peer).s);
+        }
+    checklist_add(list, "reachability", CHECKLIST_PROBLEM, "no data passes between %s%s", pairs,
+                  n > DOCTOR_NAMED ? "; and more pairs" : "");
+}
+
+void doctor_check_reachability(const doctor_job *job, checklist *list)
+{
+    if (!doctor_failed(job, job->results)) {
+        checklist_add(list, "reachability", CHECKLIST_OK,
+                      "%u rank%s on %u host%s connected and completed an all_reduce",
+                      job->self.ranks, job->self.ranks > 1 ? "s" : "", job->nhosts,
+                      job->nhosts > 1 ? "s" : "");
+        return;
+    }
+    const doctor_result *first = NULL;
+    for (const doctor_result *r = job->results; r < job->results + job->self.ranks; r++)
+        if (*r->error && (!first || r->failed_after_us < first->failed_after_us)) first = r;
+    if (first)
+        checklist_add(list, "reachability", CHECKLIST_PROBLEM, "%s failed: %s",
+                      doctor_rank_text(job, (uint32_t)(first - job->results)).s, first->error);
+    else
+        report_pairs(job, list);
+    const char *remedy = "let the hosts connect to each other's ephemeral TCP ports, or open a "
+                         "range and set HOCKET_PORT_RANGE. Also check HOCKET_SOCKET_IFNAME, the "
+                         "routes, and that all interfaces have the same MTU";
+    if (job->facts->process.rdma)
+        remedy = "run once without HOCKET_TRANSPORT=ib to rule out TCP, then check that the ports "
+                 "that HOCKET_IB_HCA allows are on one fabric";
+    if (first && !first->routes.shared_ranks)
+        remedy = "no communicator can be created: correct this setting or limit, and give all "
+                 "ranks the same HOCKET_ variables";
+    checklist_remedy(&list->items[list->n - 1], "%s", remedy);
+}
+
+/* ---- Rates */
+
+/* Adds a skipped item unless the links were measured. */
+static bool skip_unmeasured(const doctor_job *job, const char *name, checklist *list)
+{
+    const char *why = NULL;
+    if (job->nhosts == 1)
+        why = "the job has one host";
+    else if (doctor_failed(job, job->results))
+        why = "the hosts are not connected";
+    else if (job->facts->process.rdma)
+        why = "RDMA links are not probed: see `hocket perf send_recv --matrix`";
+    else if (!doctor_slowest_mb_per_s(job))
+        why = "no link was measured: hosts share a machine, or the probe failed";
+    if (why) checklist_add(list, name, CHECKLIST_SKIPPED, "%s", why);
+    return why != NULL;
+}
+
+static double nominal_of(const doctor_job *job, const doctor_host *host)
+{
+    const uint64_t given = job->facts[host->leader].given_link;
+    const doctor_network *used = doctor_used_network(job, host);
+    if (given) return (double)given / 1e6;
+    return used ? used->nominal_mb_per_s : 0;
+}
+
+/* Returns the most that all ranks of a host may achieve together over TCP. */
+static double capacity_of(const doctor_job *job, const doctor_host *host)
+{
+    const double rate = host->mb_per_s, nominal = nominal_of(job, host);
+    if (rate < CPU_BOUND_MB_PER_S) return rate;
+    return nominal > rate && nominal < rate * host->ranks ? nominal : rate * host->ranks;
+}
+
+static doctor_text link_text(const doctor_job *job, const doctor_host *host)
+{
+    const doctor_network *used = doctor_used_network(job, host);
+    doctor_text text;
+    snprintf(text.s, sizeof text.s, "%s of %.100s", used ? used->interface : "the link",
+             doctor_rank_text(job, host->leader).s);
+    return text;
+}
+
+static const char slow_link[] = "check the path for a slower hop, other traffic, packet loss "
+                                "(`ip -s link`) and shaping (`tc qdisc`, HOCKET_PACE). If the "
+                                "rate is what it should be, compress: docs/slow-networks.md";
+
+/* Reports a host whose link is slower than that of another, by nominal or by measured rates. */
+static bool report_slow_host(const doctor_job *job, bool nominal, checklist *list)
+{
+    const doctor_host *slowest = NULL, *fastest = NULL;
+    double low = 0, high = 0;
+    for (const doctor_host *host = job->hosts; host < job->hosts + job->nhosts; host++) {
+        const double rate = nominal ? nominal_of(job, host) : host->mb_per_s;
+        if (rate > 0 && (!slowest || rate < low)) {
+            slowest = host;
+            low = rate;
+        }
+        if (rate > high) {
+            fastest = host;
+            high = rate;
+        }
+    }
+    if (!slowest || !fastest || high < (nominal ? FASTER : FASTER_THAN_PEER) * low) return false;
+    checklist_item *item = checklist_add(
+        list, "bandwidth", CHECKLIST_PROBLEM, "%s %s %s, but %s %s", link_text(job, slowest).s,
+        nominal ? "has a nominal rate of" : "achieves", doctor_rate_text(low).s,
+        link_text(job, fastest).s, doctor_rate_text(high).s);
+    checklist_remedy(item, "the slowest link paces the job: leave that host out, or %s",
+                     nominal ? "check its cable and negotiated speed (`ethtool`)" : slow_link);
+    return true;
+}
+
+void doctor_check_bandwidth(const doctor_job *job, checklist *list)
+{
+    if (skip_unmeasured(job, "bandwidth", list) || report_slow_host(job, true, list)) return;
+    const doctor_host *worst = NULL, *slowest = job->hosts;
+    double share = 0;
+    for (const doctor_host *host = job->hosts; host < job->hosts + job->nhosts; host++) {
+        const double nominal = nominal_of(job, host);
+        if (host->mb_per_s < slowest->mb_per_s) slowest = host;
+        if (nominal <= 0 || (worst && capacity_of(job, host) / nominal >= share)) continue;
+        worst = host;
+        share = capacity_of(job, host) / nominal;
+    }
+    if (!worst) {
+        if (report_slow_host(job, false, list)) return;
+        checklist_add(list, "bandwidth", CHECKLIST_SKIPPED,
+                      "%s achieves %s. It is virtual or states no speed: give --link to compare",
+                      link_text(job, slowest).s, doctor_rate_text(slowest->mb_per_s).s);
+        return;
+    }
+    const double nominal = nominal_of(job, worst);
+    const bool low = share * FASTER < 1, cpu_bound = worst->mb_per_s >= CPU_BOUND_MB_PER_S;
+    checklist_item *item = checklist_add(
+        list, "bandwidth", low ? CHECKLIST_PROBLEM : CHECKLIST_OK,
+        "%s achieves %s, %.0f %% of the nominal %s%s", link_text(job, worst).s,
+        doctor_rate_text(worst->mb_per_s).s, 100 * worst->mb_per_s / nominal,
+        doctor_rate_text(nominal).s,
+        cpu_bound && worst->ranks > 1 ? ", with one of its ranks" : "");
+    if (low)
+        checklist_remedy(item, "%s%s",
+                         cpu_bound ? "one rank's CPU may be the limit: start more ranks per host, "
+                                     "or use RDMA. Otherwise "
+                                   : "",
+                         slow_link);
+}
+
+void doctor_check_network(const doctor_job *job, checklist *list)
+{
+    if (skip_unmeasured(job, "network", list)) return;
+    const doctor_network *used = doctor_used_network(job, job->hosts);
+    const uint32_t rate = doctor_slowest_mb_per_s(job);
+    if (!used) {
+        checklist_add(list, "network", CHECKLIST_SKIPPED, "the interface in use is not known");
+        return;
+    }
+    if (!job->fastest) {
+        checklist_add(list, "network", CHECKLIST_OK, "the job uses %s (%s); %s", used->subnet,
+                      used->interface,
+                      job->other_networks ? "the other common subnets do not connect all hosts"
+                                          : "the hosts have no other subnet in common");
+        return;
+    }
+    const bool faster = job->fastest_mb_per_s >= (double)FASTER * rate;
+    checklist_item *item = checklist_add(list, "network", faster ? CHECKLIST_PROBLEM : CHECKLIST_OK,
+                                         "the job uses %s (%s) at %s; %s (%s) achieves %s",
+                                         used->subnet, used->interface, doctor_rate_text(rate).s,
+                                         job->fastest->subnet, job->fastest->interface,
+                                         doctor_rate_text(job->fastest_mb_per_s).s);
+    if (faster)
+        checklist_remedy(item, "set HOCKET_SOCKET_IFNAME=%s on all ranks", job->fastest->subnet);
+}
+
+/* ---- RDMA */
+
+static void check_selected_ports(const doctor_job *job, checklist *list)
+{
+    for (uint32_t r = 0; r < job->self.ranks; r++) {
+        const doctor_rdma_port *used = &job->facts[r].selected_port;
+        const doctor_rdma_port *fastest = &job->facts[r].fastest_port;
+        if (!*used->name) {
+            checklist_item *item = checklist_add(list, "rdma", CHECKLIST_PROBLEM,
+                                                 "%s has no usable RDMA port",
+                                                 doctor_rank_text(job, r).s);
+            checklist_remedy(item, "`hocket info rdma` there says why; or unset HOCKET_TRANSPORT");
+            return;
+        }
+        if (!used->mb_per_s || fastest->mb_per_s < (double)FASTER * used->mb_per_s) continue;
+        checklist_item *item = checklist_add(
+            list, "rdma", CHECKLIST_PROBLEM, "%s uses %s at %s, but %s has %s",
+            doctor_rank_text(job, r).s, used->name, doctor_rate_text(used->mb_per_s).s,
+            fastest->name, doctor_rate_text(fastest->mb_per_s).s);
+        checklist_remedy(item, "set HOCKET_IB_HCA==%s there, if all hosts are on that fabric",
+                         fastest->name);
+        return;
+    }
+    checklist_add(list, "rdma", CHECKLIST_OK, "in use: rank 0 has %s at %s",
+                  job->facts->selected_port.name,
+                  doctor_rate_text(job->facts->selected_port.mb_per_s).s);
+}
+
+void doctor_check_rdma(const doctor_job *job, checklist *list)
+{
+    if (job->facts->process.rdma) {
+        check_selected_ports(job, list);
+        return;
+    }
+    if (skip_unmeasured(job, "rdma", list)) return;
+    uint32_t rank = 0; /* with the slowest port */
+    double tcp = capacity_of(job, job->hosts);
+    for (const doctor_host *host = job->hosts; host < job->hosts + job->nhosts; host++) {
+        if (job->facts[host->leader].fastest_port.mb_per_s < job->facts[rank].fastest_port.mb_per_s)
+            rank = host->leader;
+        if (capacity_of(job, host) < tcp) tcp = capacity_of(job, host);
+    }
+    const doctor_rdma_port *port = &job->facts[rank].fastest_port;
+    if (!port->mb_per_s) {
+        checklist_add(list, "rdma", CHECKLIST_OK, "%s has no active RDMA adapter",
+                      doctor_rank_text(job, rank).s);
+        return;
+    }
+    const bool encrypts = job->facts->process.encrypts;
+    const bool faster = !encrypts && port->mb_per_s >= FASTER * tcp;
+    checklist_item *item = checklist_add(
+        list, "rdma", faster ? CHECKLIST_PROBLEM : CHECKLIST_OK,
+        "every host has an unused RDMA port of at least %s (%s)%s; TCP achieves up to %s",
+        doctor_rate_text(port->mb_per_s).s, port->name, encrypts ? ", which cannot encrypt" : "",
+        doctor_rate_text(tcp).s);
+    if (faster)
+        checklist_remedy(item, "set HOCKET_TRANSPORT=ib and `ulimit -l unlimited` on all ranks, "
+                               "and compare with `hocket perf all_reduce`");
+}

@@ -1,0 +1,227 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Tests the connections between all hosts, and has the library measure their links. Each probe has
+ * its own communicator, so a failure does not spoil the next one. */
+#include "doctor.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+enum {
+    MESSAGE_BYTES = 16 << 10, /* above any MTU, and too large for the peer's own connection */
+    CONNECT_US = 10000000,    /* the library tries each address of a peer for 2 s */
+    OTHER_CONNECT_US = 2000000,
+    OTHER_NETWORKS = 3,
+    RETRIES = 3, /* of a low rate: load on the hosts can only lower it */
+    RETRY_PAUSE_US = 100000
+};
+
+static uint64_t least(uint64_t a, uint64_t b) { return a < b ? a : b; }
+
+bool doctor_all_gather(doctor_job *job, const void *own, void *all, size_t bytes)
+{
+    /* During the probes, another rank may first have to wait for timeouts of its own. */
+    const uint64_t init_us = least(job->self.init_timeout_us, UINT64_MAX / 8);
+    const uint64_t timeout_us = job->nhosts ? 3 * init_us + 3000000 : init_us;
+    char error[HK_TOOL_ERROR_BYTES];
+    if (*job->error) return false;
+    if (hk_tool_bootstrap_all_gather(job->bootstrap, own, all, bytes, timeout_us, error))
+        return true;
+    snprintf(job->error, sizeof job->error, "%s", error);
+    return false;
+}
+
+/* Exchanges the results, and returns whether all ranks have succeeded. */
+static bool agree(doctor_job *job, const doctor_result *own, doctor_result *all)
+{
+    const bool gathered = doctor_all_gather(job, own, all, sizeof *own);
+    doctor_accept_results(job, all);
+    return gathered && !doctor_failed(job, all);
+}
+
+static void note_error(doctor_result *own, const char *error, uint64_t begin_ns)
+{
+    if (*own->error) return;
+    snprintf(own->error, sizeof own->error, "%s", error);
+    own->failed_after_us = (tool_now_ns() - begin_ns) / 1000;
+}
+
+/* Returns NULL with an error in `own`. */
+static hk_comm *create(doctor_job *job, bool measure, doctor_result *own)
+{
+    hk_config config = HK_CONFIG_INIT;
+    hk_comm *comm;
+    const uint64_t begin_ns = tool_now_ns();
+    config.timeout_us = least(job->self.init_timeout_us, CONNECT_US) + 1000000;
+    config.heartbeat_timeout_us = UINT64_MAX;
+    setenv("HOCKET_TUNE", measure ? "" : "off", 1); /* never the rates of a tune file */
+    if (hk_tool_bootstrap_comm(job->bootstrap, &comm, &config))
+        note_error(own, hk_last_error(NULL), begin_ns);
+    else
+        hk_tool_routes_read(comm, &own->routes);
+    return comm;
+}
+
+static void destroy(hk_comm *comm, bool ok)
+{
+    if (comm && !ok) hk_comm_abort(comm);
+    hk_comm_destroy(comm);
+}
+
+/* ---- Connections */
+
+/* The first rank of each host sends to that of every other. Pending requests are freed, so the
+ * communicator owns `buffers`, a message per host, until it is destroyed. */
+static void exchange(doctor_job *job, hk_comm *comm, uint8_t *buffers, uint64_t wait_us,
+                     doctor_result *own)
+{
+    static const uint8_t message[MESSAGE_BYTES];
+    const uint64_t begin_ns = tool_now_ns();
+    hk_request *(*requests)[2] = tool_alloc(job->nhosts * sizeof *requests);
+    for (uint32_t h = 0; h < job->nhosts; h++) {
+        const int peer = (int)job->hosts[h].leader;
+        if (job->hosts[h].leader == job->self.rank) continue;
+        if (hk_recv(buffers + (size_t)h * MESSAGE_BYTES, MESSAGE_BYTES, HK_U8, peer, comm, NULL,
+                    &requests[h][0]) ||
+            hk_send(message, MESSAGE_BYTES, HK_U8, peer, comm, NULL, &requests[h][1]))
+            note_error(own, hk_last_error(comm), begin_ns);
+    }
+    for (uint32_t h = 0; h < job->nhosts; h++) {
+        bool pending = false;
+        for (int i = 0; i < 2; i++) {
+            const uint64_t left_us = wait_us - least((tool_now_ns() - begin_ns) / 1000, wait_us);
+            const hk_status status = hk_wait_for(&requests[h][i], left_us);
+            pending |= status == HK_WAIT_EXPIRED;
+            if (status && status != HK_WAIT_EXPIRED) note_error(own, hk_last_error(comm), begin_ns);
+            hk_request_free(&requests[h][i]);
+        }
+        if (pending && own->unreachable < DOCTOR_NAMED)
+            own->unreachable_ranks[own->unreachable] = job->hosts[h].leader;
+        own->unreachable += pending;
+    }
+    free(requests);
+}
+
+/* Covers the ranks that are not the first of their host. */
+static void reduce(const doctor_job *job, hk_comm *comm, doctor_result *own)
+{
+    const uint64_t begin_ns = tool_now_ns();
+    const size_t count = 32 << 10; /* enough for all ranks of a host to use the network */
+    uint32_t *values = tool_alloc(count * sizeof *values);
+    for (size_t i = 0; i < count; i++)
+        values[i] = 1;
+    hk_options options = HK_OPTIONS_INIT;
+    options.wire = "off";
+    if (hk_all_reduce(values, values, count, HK_U32, HK_SUM, comm, &options, NULL))
+        note_error(own, hk_last_error(comm), begin_ns);
+    for (size_t i = 0; i < count; i++)
+        if (values[i] != job->self.ranks) note_error(own, "all_reduce gave a wrong sum", begin_ns);
+    free(values);
+}
+
+static bool leads_host(const doctor_job *job)
+{
+    for (uint32_t h = 0; h < job->nhosts; h++)
+        if (job->hosts[h].leader == job->self.rank) return true;
+    return false;
+}
+
+static bool connects(doctor_job *job, uint64_t wait_us, doctor_result *all)
+{
+    doctor_result own = {0};
+    uint8_t *buffers = tool_alloc((size_t)job->nhosts * MESSAGE_BYTES);
+    hk_comm *comm = create(job, false, &own);
+    bool ok = agree(job, &own, all);
+    if (ok && leads_host(job)) {
+        exchange(job, comm, buffers, least(job->self.init_timeout_us, wait_us), &own);
+        hk_tool_routes_read(comm, &own.routes);
+    }
+    ok = ok && agree(job, &own, all);
+    if (ok) reduce(job, comm, &own);
+    ok = ok && agree(job, &own, all);
+    destroy(comm, ok);
+    free(buffers);
+    return ok;
+}
+
+/* ---- Rates */
+
+/* Returns the rate of the slowest host, or 0. Raises those of `best` unless it is NULL. */
+static uint32_t measure(doctor_job *job, doctor_host *best)
+{
+    doctor_result own = {0}, *all = tool_alloc(job->self.ranks * sizeof own);
+    hk_comm *comm = create(job, true, &own);
+    const bool ok = agree(job, &own, all);
+    uint32_t slowest = ok ? UINT32_MAX : 0;
+    destroy(comm, ok);
+    for (uint32_t h = 0; ok && h < job->nhosts; h++) {
+        const uint32_t rate = all[job->hosts[h].leader].routes.link_mb_per_s;
+        if (rate < slowest) slowest = rate;
+        if (best && rate > best[h].mb_per_s) best[h].mb_per_s = rate;
+    }
+    free(all);
+    return slowest;
+}
+
+/* Returns whether network i of the first host is on an interface of its own, and has an address of
+ * every other host. Bridges such as docker0 have the same address everywhere. */
+static bool is_alternative(const doctor_job *job, int i)
+{
+    const doctor_network *first = job->facts[0].networks;
+    const doctor_network *used = doctor_used_network(job, job->hosts);
+    if (!*first[i].interface || !used || !strcmp(used->interface, first[i].interface)) return false;
+    for (int k = 0; k < i; k++)
+        if (!strcmp(first[k].interface, first[i].interface)) return false;
+    for (uint32_t h = 1; h < job->nhosts; h++) {
+        const doctor_network *other = job->facts[job->hosts[h].leader].networks;
+        bool found = false;
+        for (int k = 0; k < DOCTOR_NETWORKS; k++)
+            found |= !strcmp(other[k].subnet, first[i].subnet) &&
+                     strcmp(other[k].address, first[i].address) != 0;
+        if (!found) return false;
+    }
+    return true;
+}
+
+/* Measures instead of trusting nominal rates, which virtual interfaces do not have. */
+static void measure_other_networks(doctor_job *job, const char *user_filter)
+{
+    doctor_result *all = tool_alloc(job->self.ranks * sizeof *all);
+    for (int i = 0; i < DOCTOR_NETWORKS && job->other_networks < OTHER_NETWORKS; i++) {
+        if (*job->error || !is_alternative(job, i)) continue;
+        job->other_networks++;
+        setenv("HOCKET_SOCKET_IFNAME", job->facts[0].networks[i].subnet, 1);
+        const uint32_t rate = connects(job, OTHER_CONNECT_US, all) ? measure(job, NULL) : 0;
+        if (rate <= job->fastest_mb_per_s) continue;
+        job->fastest = &job->facts[0].networks[i];
+        job->fastest_mb_per_s = rate;
+    }
+    setenv("HOCKET_SOCKET_IFNAME", user_filter, 1);
+    free(all);
+}
+
+static bool seems_slow(const doctor_job *job)
+{
+    checklist list = {0};
+    doctor_check_bandwidth(job, &list);
+    doctor_check_network(job, &list);
+    return checklist_problems(&list) > 0;
+}
+
+void doctor_probe(doctor_job *job)
+{
+    /* Once the library has threads, setenv may only replace values. An empty one counts as unset.
+     */
+    setenv("HOCKET_SOCKET_IFNAME", "", 0);
+    const char *user_filter = getenv("HOCKET_SOCKET_IFNAME");
+    unsetenv("HOCKET_TRACE"); /* the job's trace and statistics are not for these probes */
+    unsetenv("HOCKET_STATS");
+    if (connects(job, CONNECT_US, job->results) && job->nhosts > 1 && !job->facts->process.rdma &&
+        measure(job, job->hosts)) {
+        measure_other_networks(job, user_filter ? user_filter : "");
+        for (int i = 0; i < RETRIES && !*job->error && seems_slow(job); i++) {
+            usleep(RETRY_PAUSE_US);
+            measure(job, job->hosts);
+        }
+    }
+}
