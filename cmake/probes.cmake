@@ -18,8 +18,8 @@ function(hocket_probe_option name header remedy)
     elseif(choice STREQUAL AUTO)
       message(STATUS "No ${header} (${remedy}): hocket is built without ${name}")
     else()
-      message(FATAL_ERROR "HOCKET_${name}=${HOCKET_${name}} needs ${header} (${remedy}): install "
-                          "it, put its folder in HOCKET_${name}_INCLUDE, or set HOCKET_${name}=OFF")
+      message(FATAL_ERROR "HOCKET_${name}=${HOCKET_${name}} needs ${header} (${remedy}). Install "
+              "it, set HOCKET_${name}_INCLUDE to its folder, or set HOCKET_${name}=OFF.")
     endif()
   endif()
   set_property(SOURCE src/diag/probes.c tools/info/info.c APPEND PROPERTY COMPILE_DEFINITIONS
@@ -27,6 +27,19 @@ function(hocket_probe_option name header remedy)
   set(hocket_has_${name} ${found} PARENT_SCOPE)
 endfunction()
 
-hocket_probe_option(NVTX nvtx3/nvToolsExt.h "CUDA toolkit, or PyPI: nvidia-nvtx"
-                    $ENV{CUDA_HOME}/include $ENV{CUDA_PATH}/include /usr/local/cuda/include)
+set(nvtx_folders /usr/local/cuda/include)
+if(DEFINED ENV{CUDA_HOME})
+  list(PREPEND nvtx_folders $ENV{CUDA_HOME}/include)
+endif()
+if(HOCKET_TESTS) # from scripts/setup
+  list(APPEND nvtx_folders $ENV{HOME}/.cache/hocket-nvtx/nvidia/cu13/include)
+endif()
+hocket_probe_option(NVTX nvtx3/nvToolsExt.h "CUDA toolkit, or PyPI: nvidia-nvtx" ${nvtx_folders})
 hocket_probe_option(USDT sys/sdt.h "Debian: systemtap-sdt-dev")
+
+# An NVTX tool that logs what it is told, for the tests.
+if(HOCKET_TESTS AND hocket_has_NVTX)
+  add_library(nvtx_injection MODULE tests/diagnosis/nvtx_injection.c)
+  target_compile_definitions(nvtx_injection PRIVATE _GNU_SOURCE)
+  target_compile_options(nvtx_injection PRIVATE -idirafter${HOCKET_NVTX_INCLUDE})
+endif()

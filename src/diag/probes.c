@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Emits NVTX ranges and fires USDT probes. Users' scripts depend on the probes' names and on the
- * order of their arguments: only append. */
+ * order of their arguments. bpftrace reads at most six arguments on x86-64. */
 #include "diag/probes.h"
 
 #include "plan/call.h"
@@ -33,6 +33,16 @@ hki_probe_consumers hki_probes_attached;
 #define hocket_span_end_semaphore hki_probes_attached
 #include <sys/sdt.h>
 #define USDT(name, ...) STAP_PROBEV(hocket, name, __VA_ARGS__)
+
+/* perf turns a probe's address into a file offset as if it were in the segment of .stapsdt.base.
+ * With lld, that holds only if this section is executable, which sdt.h's own definition is not. */
+__asm__(".ifndef _.stapsdt.base\n"
+        ".pushsection .stapsdt.base, \"axG\", \"progbits\", .stapsdt.base, comdat\n"
+        ".weak _.stapsdt.base\n"
+        ".hidden _.stapsdt.base\n"
+        "_.stapsdt.base: .space 1\n"
+        ".popsection\n"
+        ".endif");
 
 /* Reads a string before a probe does: BPF programs cannot take a page fault. */
 static const char *paged_in(const char *text)
@@ -129,18 +139,16 @@ void hki_probes_init(void)
 
 uint64_t hki_probe_begin(const hki_probe_operation *o)
 {
-    static uint64_t last_range;
-    uint64_t range = nvtx_start(o);
-    if (!range) range = __atomic_add_fetch(&last_range, 1, __ATOMIC_RELAXED);
-    USDT(operation_begin, o->comm, o->rank, paged_in(hki_op_name((hki_op)o->op)), range, o->seq,
-         o->bytes, o->peer);
-    return range;
+    const uint64_t range = nvtx_start(o);
+    USDT(operation_begin, o->comm, o->rank, paged_in(hki_op_name((hki_op)o->op)), o->seq, o->bytes,
+         o->peer);
+    return range ? range : 1;
 }
 
 void hki_probe_end(const hki_probe_operation *o, uint64_t range, hk_status status)
 {
-    USDT(operation_end, o->comm, o->rank, paged_in(hki_op_name((hki_op)o->op)), range, o->seq,
-         o->bytes, o->peer, (int32_t)status);
+    USDT(operation_end, o->comm, o->rank, paged_in(hki_op_name((hki_op)o->op)), o->seq, o->bytes,
+         (int32_t)status);
     nvtx_end(o, range, status);
 }
 
