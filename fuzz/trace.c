@@ -20,7 +20,7 @@ static void events(const uint8_t *file, size_t size, const hk_tool_trace *t)
 {
     hk_tool_event e;
     must(t->events <= size / HKI_TRACE_EVENT && t->ranks && t->rank < t->ranks);
-    must(memchr(t->host, 0, sizeof t->host));
+    must(memchr(t->host, 0, sizeof t->host) && t->host_id <= t->ranks);
     for (size_t i = 0; i < t->events; i++) {
         uint8_t again[HKI_TRACE_EVENT];
         must(hki_trace_event(file, size, i, &e));

@@ -22,6 +22,7 @@ static hk_tool_trace trace_head(const hk_comm *comm)
     const hki_thread_group *w = comm->engine->thread_group;
     if (w) /* ranks that are threads */
         head.owner = hki_mix(head.owner, (uint64_t)(comm->engine->segment - w->segments) + 1);
+    while (comm->routes.peers[head.host_id++]->host_key != me->host_key) {}
     snprintf(head.host, sizeof head.host, "%.47s", me->host);
     return head;
 }
@@ -65,6 +66,14 @@ static void warn_of_losses(const hk_comm *comm, const hki_trace *t)
             t->error ? strerror(-t->error) : "");
 }
 
+/* The probe runs after the trace has begun. HOCKET_PACE limits each rank of the host. */
+static uint32_t link_mb_per_s(const hk_comm *comm)
+{
+    const uint32_t probed = comm->routes.peers[comm->routes.shape.rank]->link;
+    const uint64_t paced = hki_min(comm->settings.pace / 1000000, UINT32_MAX);
+    return probed ? probed : (uint32_t)hki_min(paced * comm->tasks.local_ranks, UINT32_MAX);
+}
+
 void hki_comm_stats_close(hk_comm *comm)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&comm->engine->lock));
@@ -73,6 +82,7 @@ void hki_comm_stats_close(hk_comm *comm)
     char who[160];
     if (!s) return;
     hki_routes_stats(&comm->routes, &total);
+    if (s->trace) s->trace->link_mb_per_s = link_mb_per_s(comm);
     hki_stats_end(s, &total);
     warn_of_losses(comm, s->trace);
     total = (hk_stats_t){.size = sizeof total};

@@ -54,7 +54,7 @@ void hki_trace_end(hki_trace *t, uint64_t to_ns)
     flush(t);
     t->ended = true;
     if (t->fd < 0) return;
-    hki_trace_pack_end(t->from_ns, to_ns, t->written, t->dropped, end);
+    hki_trace_pack_end(t->from_ns, to_ns, t->written, t->dropped, t->link_mb_per_s, end);
     const int error = hki_file_write(t->fd, end, sizeof end);
     if (error) failed(t, error);
 }

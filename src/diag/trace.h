@@ -16,6 +16,7 @@ typedef struct hki_trace {
     size_t used;
     bool ended;
     uint64_t from_ns;
+    uint32_t link_mb_per_s; /* set before hki_trace_end */
     char path[512];
     uint8_t room[HKI_TRACE_ROOM][HKI_TRACE_EVENT];
 } hki_trace;

@@ -11,6 +11,9 @@ enum { END = 0x7f };
 
 static const char magic[8] = {'h', 'k', 't', 'r', 'a', 'c', 'e', '1'};
 
+_Static_assert(sizeof(void *) != 8 || sizeof(hk_tool_trace) == 128,
+               "programs built for 0.1 allocate this struct");
+
 /* An operation's number in a file is its index here. Only append. */
 static const hki_op stored_ops[] = {
     HKI_ALL_REDUCE,   HKI_ALL_GATHER, HKI_REDUCE_SCATTER, HKI_BROADCAST,    HKI_REDUCE,
@@ -33,7 +36,7 @@ static uint32_t checksum(const uint8_t *bytes, size_t n)
 }
 
 /* magic 8 | head u32 | event u32 | uid u64 | owner u64 | clock u64 | from u64 | rank u32 | ranks
- * u32 | pid u32 | host 48 | 0 | sum u32 */
+ * u32 | pid u32 | host 48 | host id u32 | 0 | sum u32 */
 void hki_trace_pack_head(const hk_tool_trace *t, uint8_t o[HKI_TRACE_HEAD])
 {
     memset(o, 0, HKI_TRACE_HEAD);
@@ -48,6 +51,7 @@ void hki_trace_pack_head(const hk_tool_trace *t, uint8_t o[HKI_TRACE_HEAD])
     hki_put32(o + 52, t->ranks);
     hki_put32(o + 56, (uint32_t)t->pid);
     hki_put_text(o + 60, t->host, sizeof t->host);
+    hki_put32(o + 108, t->host_id);
     hki_put32(o + 124, checksum(o, 124));
 }
 
@@ -71,9 +75,10 @@ void hki_trace_pack_event(const hk_tool_event *e, uint8_t o[HKI_TRACE_EVENT])
 }
 
 void hki_trace_pack_end(uint64_t from_ns, uint64_t to_ns, uint64_t events, uint64_t dropped,
-                        uint8_t o[HKI_TRACE_EVENT])
+                        uint32_t link_mb_per_s, uint8_t o[HKI_TRACE_EVENT])
 {
     const hk_tool_event e = {.kind = END,
+                             .thread = link_mb_per_s,
                              .begin_ns = from_ns,
                              .started_ns = from_ns,
                              .end_ns = to_ns,
@@ -102,7 +107,8 @@ static const char *head_of(const uint8_t *i, size_t len, hk_tool_trace *t)
     t->ranks = hki_get32(i + 52);
     t->pid = (int32_t)hki_get32(i + 56);
     hki_get_text(i + 60, t->host, sizeof t->host);
-    if (!t->ranks || t->ranks > HKI_TRACE_RANKS || t->rank >= t->ranks ||
+    t->host_id = hki_get32(i + 108);
+    if (!t->ranks || t->ranks > HKI_TRACE_RANKS || t->rank >= t->ranks || t->host_id > t->ranks ||
         t->from_ns >> HKI_TRACE_BITS)
         return "its head is damaged";
     return NULL;
@@ -159,6 +165,7 @@ bool hki_trace_read(const uint8_t *bytes, size_t len, bool partial, hk_tool_trac
         if (!right) return partial || refuse(error, i, "is an end in the wrong place");
         t->to_ns = e.end_ns;
         t->dropped = e.bytes;
+        t->link_mb_per_s = e.thread;
         t->whole = 1;
         return true;
     }

@@ -3,7 +3,8 @@
  * The format of a trace file, little-endian:
  *     head    128 bytes: magic "hktrace1", who wrote it; checksum
  *     events  96 bytes each: checksum
- *     end     an event of its own kind: the time, the number of events before it, the number lost
+ *     end     an event of its own kind: the time, the number of events before it, the number lost,
+ *             and the link rate
  * Nothing follows the end. If a file has no end, its rank was killed or is still writing. A reader
  * trusts nothing: it checks the sizes, then the checksums, then the range of every field. */
 #ifndef HKI_TRACE_FORM_H
@@ -25,7 +26,7 @@ void hki_trace_pack_head(const hk_tool_trace *, uint8_t out[HKI_TRACE_HEAD]);
  * memory. */
 void hki_trace_pack_event(const hk_tool_event *, uint8_t out[HKI_TRACE_EVENT]);
 void hki_trace_pack_end(uint64_t from_ns, uint64_t to_ns, uint64_t events, uint64_t dropped,
-                        uint8_t out[HKI_TRACE_EVENT]);
+                        uint32_t link_mb_per_s, uint8_t out[HKI_TRACE_EVENT]);
 void hki_trace_seal(uint8_t event[HKI_TRACE_EVENT]);
 
 /* A whole file. partial: up to where it is bad or ends. false

@@ -42,6 +42,7 @@ static uint8_t *written(uint64_t n, size_t *len)
                                 .rank = 2,
                                 .ranks = 3,
                                 .pid = 77,
+                                .host_id = 2,
                                 .host = "somewhere"};
     hki_trace *t = hki_trace_open(folder, &head);
     char path[512];
@@ -50,6 +51,7 @@ static uint8_t *written(uint64_t n, size_t *len)
         const hk_tool_event e = event(i);
         hki_trace_put(t, &e);
     }
+    t->link_mb_per_s = 117;
     hki_trace_end(t, 123456);
     assert_int_equal(t->error, 0);
     memcpy(path, t->path, sizeof path);
@@ -75,6 +77,7 @@ static void reads_what_was_written(void **state)
         assert_true(t.rank == 2 && t.ranks == 3 && t.pid == 77 && t.dropped == 0 &&
                     t.events == counts[k]);
         assert_string_equal(t.host, "somewhere");
+        assert_true(t.host_id == 2 && t.link_mb_per_s == 117);
         for (uint64_t i = 0; i < counts[k]; i++) {
             const hk_tool_event want = event(i);
             assert_true(hki_trace_event(bytes, len, i, &got));

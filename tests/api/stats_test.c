@@ -193,7 +193,7 @@ static void set_off(int rank, int64_t by_ns)
     t.to_ns += (uint64_t)by_ns;
     t.clock = (uint64_t)by_ns;
     hki_trace_pack_head(&t, bytes);
-    hki_trace_pack_end(t.from_ns, t.to_ns, t.events, 0, bytes + len - HKI_TRACE_EVENT);
+    hki_trace_pack_end(t.from_ns, t.to_ns, t.events, 0, 0, bytes + len - HKI_TRACE_EVENT);
     write_file(path, bytes, len);
     free(bytes);
 }
