@@ -1,37 +1,428 @@
-/* SPDX-License-Identifier: Apache-2.0 */
+/* SPDX-License-Identifier: Apache-2.0
+ * Each check proposes a change, and reports a problem if the replay predicts that it is worth it.
+ * docs/profiling.md describes the checks. */
 #include "trace/trace_checks.h"
 
-#include <stdlib.h>
+#include "trace/trace_checks_replay.h"
 
-static void check_straggler(const trace_job *job, checklist *list)
+#include <math.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define MIB 1048576.0
+/* The speedups that make a change worthwhile: if it keeps the results, and if it changes them. */
+#define WORTHWHILE 1.10
+#define WORTHWHILE_LOSSY 1.20
+#define MICRO_BATCHES 4
+#define SMALLEST_BUCKET_MIB 0.25
+#define BUCKET_SIZES 11      /* each twice the one before */
+#define LATE_STEP_SHARE 0.05 /* by which a straggler is late in three steps of four */
+
+/* The gradient reductions of the median sampled step. */
+typedef struct trace_gradients {
+    const hk_tool_event *largest; /* NULL: there are none */
+    size_t count;
+    double bytes, between_ns; /* between_ns: computation from the first to the last */
+    bool consecutive, blocking;
+} trace_gradients;
+
+typedef struct trace_checker {
+    const trace_job *job;
+    checklist *list;
+    trace_analysis analysis;
+    trace_steps steps;
+    trace_network network;
+    trace_gradients gradients;
+    bool *stragglers;     /* by rank */
+    trace_change advised; /* the remedies of all problems */
+    char problems[128];   /* their names */
+    size_t nproblems;
+} trace_checker;
+
+static trace_gain gain_of(trace_checker *c, trace_change change)
 {
-    double *caused_ns = tool_alloc(job->nowners * sizeof *caused_ns), total_ns = 0;
-    size_t worst = 0;
-    for (size_t at = 0, n; (n = trace_instance(job, at)); at += n) {
-        const trace_use *last = &job->uses[trace_last(job, at, n)];
-        for (size_t i = at; i < at + n; i++)
-            caused_ns[job->files[last->file].owner] +=
-                (double)trace_late(&job->uses[i], last->event->begin_ns);
+    return trace_replay(&c->steps, &c->network, &change);
+}
+
+/* A few slow steps can raise the mean, so most steps must reach half of the gain that is needed. */
+static bool worthwhile(trace_gain gain, double speedup)
+{
+    return gain.speedup >= speedup && gain.reliable >= (1 + speedup) / 2;
+}
+
+static trace_gain gain_over(trace_gain gain, trace_gain base)
+{
+    return (trace_gain){gain.speedup / base.speedup, gain.reliable / base.reliable};
+}
+
+/* Makes the item a problem if the gain is worthwhile. Returns whether it is. */
+static bool judge(trace_checker *c, checklist_item *item, trace_gain gain, double speedup)
+{
+    if (!worthwhile(gain, speedup)) return false;
+    const size_t used = strlen(c->problems);
+    snprintf(c->problems + used, sizeof c->problems - used, "%s%s", used ? ", " : "", item->name);
+    c->nproblems++;
+    item->verdict = CHECKLIST_PROBLEM;
+    item->speedup = gain.speedup;
+    return true;
+}
+
+static bool skip(trace_checker *c, const char *name, const char *reason)
+{
+    if (reason) checklist_add(c->list, name, CHECKLIST_SKIPPED, "%s", reason);
+    return reason;
+}
+
+/* ---- Gradients */
+
+static trace_gradients gradients_of(const trace_step *step)
+{
+    trace_gradients g = {.consecutive = true};
+    size_t blocking = 0;
+    for (const trace_collective *at = step->first; at < step->first + step->n; at++) {
+        const hk_tool_event *e = at->uses->event;
+        g.consecutive &= at->gradient ? !strcmp(trace_op_name(e->op), "all_reduce") : !g.count;
+        if (!at->gradient) continue;
+        if (g.count++) g.between_ns += at->entry_ns - trace_resume_ns(at - 1, at[-1].entry_ns);
+        g.bytes += (double)e->bytes;
+        blocking += at->waits && at->slack_ns < at->transfer_ns / 2;
+        if (!g.largest || e->bytes > g.largest->bytes) g.largest = e;
     }
-    for (size_t k = 0; k < job->nowners; k++) {
-        total_ns += (double)(job->owners[k].to - job->owners[k].from);
-        if (caused_ns[k] > caused_ns[worst]) worst = k;
+    g.blocking = 4 * blocking > 3 * g.count;
+    return g;
+}
+
+static int by_time_between(const void *a, const void *b)
+{
+    return tool_ascending(&((const trace_gradients *)a)->between_ns,
+                          &((const trace_gradients *)b)->between_ns);
+}
+
+static void find_gradients(trace_checker *c)
+{
+    const size_t n = c->steps.nsample;
+    trace_gradients *all = tool_alloc(n * sizeof *all);
+    size_t blocking = 0;
+    bool consecutive = true;
+    for (size_t i = 0; i < n; i++) {
+        all[i] = gradients_of(&c->steps.sample[i]);
+        blocking += all[i].blocking;
+        consecutive &= all[i].consecutive;
     }
-    const double share = total_ns > 0 ? caused_ns[worst] / total_ns : 0;
-    checklist_item *item =
-        checklist_add(list, "straggler", share > 0.25 ? CHECKLIST_PROBLEM : CHECKLIST_OK,
-                      "%.0f %% of the time was waiting for rank %u", 100 * share,
-                      job->owners[worst].rank);
-    if (item->verdict == CHECKLIST_PROBLEM)
-        checklist_remedy(item, "compare that rank's input, CPU binding and load with the others'");
-    free(caused_ns);
+    qsort(all, n, sizeof *all, by_time_between);
+    c->gradients = all[n / 2];
+    c->gradients.consecutive = consecutive;
+    /* DDP with a single bucket waits for it at once, but its calls do not block. */
+    c->gradients.blocking = 2 * blocking > n && !c->analysis.total.steps;
+    free(all);
+}
+
+static const char *without_gradients(const trace_checker *c)
+{
+    return c->gradients.largest ? NULL : "the steps have no reduction of 1 KiB of floats or more";
+}
+
+static const char *without_buckets(const trace_checker *c)
+{
+    if (c->gradients.largest && !c->gradients.consecutive)
+        return "the gradients are not reduced by consecutive all_reduces, as with FSDP";
+    return without_gradients(c);
+}
+
+static const char *without_links(const trace_checker *c)
+{
+    if (c->network.hosts > 1) return NULL;
+    return c->network.layout_recorded ? "all ranks are on one host"
+                                      : "all ranks are on one machine, and this older trace does "
+                                        "not record emulated hosts";
+}
+
+/* Sets the largest bucket size that is within 1 % of the best. Returns its gain. */
+static trace_gain choose_bucket(trace_checker *c, trace_change *change)
+{
+    trace_gain gains[BUCKET_SIZES];
+    double best = 0;
+    int n = 0;
+    do {
+        change->bucket_bytes = ldexp(SMALLEST_BUCKET_MIB * MIB, n);
+        gains[n] = gain_of(c, *change);
+        best = fmax(best, gains[n].speedup);
+    } while (++n < BUCKET_SIZES && change->bucket_bytes < c->gradients.bytes);
+    while (--n > 0 && gains[n].speedup < 0.99 * best) {
+    }
+    change->bucket_bytes = ldexp(SMALLEST_BUCKET_MIB * MIB, n);
+    return gains[n];
+}
+
+/* ---- The checks */
+
+/* Adds each rank's delay behind the median rank at the collectives that the program waits for. */
+static void add_delays(const trace_checker *c, const trace_step *step, double *delay_ns)
+{
+    const uint32_t ranks = c->steps.ranks;
+    double *entries = tool_alloc(ranks * sizeof *entries), doubt_ns = 0;
+    for (size_t i = 0; i < c->job->nclocks; i++)
+        doubt_ns = fmax(doubt_ns, (double)c->job->clocks[i].doubt);
+    for (const trace_collective *at = step->first; at < step->first + step->n; at++) {
+        if (!at->waits) continue;
+        for (uint32_t rank = 0; rank < ranks; rank++)
+            entries[rank] = (double)at->uses[rank].event->begin_ns;
+        qsort(entries, ranks, sizeof *entries, tool_ascending);
+        for (uint32_t rank = 0; rank < ranks; rank++) {
+            const double behind_ns = (double)at->uses[rank].event->begin_ns -
+                                     entries[(ranks - 1) / 2];
+            delay_ns[rank] += copysign(fmax(0, fabs(behind_ns) - doubt_ns), behind_ns);
+        }
+    }
+    free(entries);
+}
+
+/* Marks the stragglers and returns their number. `worst` is the latest rank in any case. */
+static uint32_t find_stragglers(trace_checker *c, uint32_t *worst, double *worst_ns)
+{
+    const size_t ranks = c->steps.ranks, n = c->steps.nsample;
+    double *delay_ns = tool_alloc(ranks * n * sizeof *delay_ns);
+    uint32_t count = 0;
+    for (size_t i = 0; i < n; i++)
+        add_delays(c, &c->steps.sample[i], delay_ns + i * ranks);
+    double *own = tool_alloc(n * sizeof *own);
+    *worst = 0;
+    *worst_ns = 0;
+    for (uint32_t rank = 0; rank < ranks; rank++) {
+        for (size_t i = 0; i < n; i++)
+            own[i] = delay_ns[i * ranks + rank];
+        qsort(own, n, sizeof *own, tool_ascending);
+        c->stragglers[rank] = own[n / 4] > LATE_STEP_SHARE * c->steps.step_ns;
+        count += c->stragglers[rank];
+        if (own[n / 2] <= *worst_ns) continue;
+        *worst = rank;
+        *worst_ns = own[n / 2];
+    }
+    free(own);
+    free(delay_ns);
+    return count;
+}
+
+static void check_straggler(trace_checker *c, const char *name)
+{
+    for (size_t i = 0; i < c->job->nclocks; i++)
+        if (!c->job->clocks[i].tied && skip(c, name, "the hosts' clocks could not be aligned"))
+            return;
+    uint32_t worst;
+    double late_ns;
+    const uint32_t count = find_stragglers(c, &worst, &late_ns);
+    const uint32_t owner = c->job->files[c->steps.collectives->uses[worst].file].owner;
+    const trace_owner *who = &c->job->owners[owner];
+    char others[48] = "";
+    if (count > 1) snprintf(others, sizeof others, "; %u ranks are late in most steps", count);
+    checklist_item *item = checklist_add(c->list, name, CHECKLIST_OK,
+                                         "rank %u is the latest, by %.1f ms in a step of %.1f ms%s",
+                                         who->rank, late_ns / 1e6, c->steps.step_ns / 1e6, others);
+    if (!count || count == c->steps.ranks ||
+        !judge(c, item, gain_of(c, (trace_change){.stragglers = c->stragglers}), WORTHWHILE))
+        return;
+    c->advised.stragglers = c->stragglers;
+    checklist_remedy(item,
+                     "give rank %u (host %s, pid %d) no more work than the others, such as input "
+                     "or logging, and check its CPU binding and its host's load",
+                     who->rank, who->host, who->pid);
+}
+
+static const hk_tool_event *largest_collective(const trace_step *step)
+{
+    const hk_tool_event *largest = step->first->uses->event;
+    for (const trace_collective *at = step->first; at < step->first + step->n; at++)
+        if (at->uses->event->bytes > largest->bytes) largest = at->uses->event;
+    return largest;
+}
+
+static const char *without_topology(const trace_checker *c)
+{
+    if (c->network.hosts == c->network.ranks) return "each host has one rank";
+    if (c->network.ranks > TRACE_PLANNED_RANKS) return "too many ranks to compare the plans";
+    if (c->network.unequal_links)
+        return "the link rates differ, so hocket chooses by predicted time";
+    return without_links(c);
+}
+
+static void check_topology(trace_checker *c, const char *name)
+{
+    if (skip(c, name, without_topology(c))) return;
+    const hk_tool_event *e = largest_collective(&c->steps.sample[c->steps.nsample / 2]);
+    const trace_route ran = *trace_network_route(&c->network, e, false, NULL);
+    const trace_route best = *trace_network_route(&c->network, e, true, NULL);
+    checklist_item *item = checklist_add(
+        c->list, name, CHECKLIST_OK,
+        "%s ran as %s on %u hosts, with %.2f times the link traffic of the default, %s",
+        trace_op_name(e->op), ran.algorithm, c->network.hosts,
+        best.traffic > 0 ? ran.traffic / best.traffic : 1, best.algorithm);
+    if (!judge(c, item, gain_of(c, (trace_change){.automatic = true}), WORTHWHILE)) return;
+    c->advised.automatic = true;
+    checklist_remedy(item,
+                     "unset HOCKET_ALGO, or the algorithm option of the group or call. "
+                     "HOCKET_DETERMINISM=strict and HOCKET_TRANSPORT=tcp also rule out %s. Sums "
+                     "may change in their last bits",
+                     best.algorithm);
+}
+
+static void check_bucket_size(trace_checker *c, const char *name)
+{
+    if (skip(c, name, without_buckets(c))) return;
+    const trace_gradients *g = &c->gradients;
+    checklist_item *item = checklist_add(
+        c->list, name, CHECKLIST_OK,
+        "%.3g MiB per step in %zu all_reduce%s of up to %.3g MiB; each has %.3g ms of latency",
+        g->bytes / MIB, g->count, g->count == 1 ? "" : "s", (double)g->largest->bytes / MIB,
+        c->network.latency_ns / 1e6);
+    /* Blocking calls gain only from fusion, and a single one stays as it is. */
+    if (g->blocking && g->count == 1) return;
+    trace_change change = {0};
+    if (!judge(c, item, choose_bucket(c, &change), WORTHWHILE)) return;
+    c->advised.bucket_bytes = change.bucket_bytes;
+    checklist_remedy(item,
+                     "use %s gradient buckets: DistributedDataParallel(bucket_cap_mb=%g), or in C "
+                     "hk_buckets_config.bucket_bytes = %.0f (hocket/train.h)",
+                     change.bucket_bytes > g->bytes / (double)g->count ? "larger" : "smaller",
+                     change.bucket_bytes / MIB, change.bucket_bytes);
+}
+
+static void check_overlap(trace_checker *c, const char *name)
+{
+    const trace_gradients *g = &c->gradients;
+    if (skip(c, name, without_buckets(c))) return;
+    const bool late = g->count > 1 && !c->analysis.total.steps &&
+                      g->between_ns < 0.02 * c->steps.step_ns;
+    const char *cause = g->blocking                   ? "; the all_reduces block"
+                        : late                        ? "; the all_reduces start after backward"
+                        : c->advised.bucket_bytes > 0 ? "; see bucket-size"
+                                                      : "";
+    const trace_figures *total = &c->analysis.total;
+    checklist_item *item = checklist_add(
+        c->list, name, CHECKLIST_OK, "computation hides %.0f %% of the communication%s",
+        trace_percent(total->hidden_ns, total->in_flight_ns), cause);
+    if (!g->blocking && !late) return;
+    trace_change change = {.overlapped = true};
+    const trace_gain gain = choose_bucket(c, &change);
+    const trace_gain fused = gain_of(c, (trace_change){.bucket_bytes = c->advised.bucket_bytes});
+    if (!worthwhile(gain_over(gain, fused), WORTHWHILE) || !judge(c, item, gain, WORTHWHILE))
+        return;
+    c->advised.overlapped = true;
+    c->advised.bucket_bytes = change.bucket_bytes;
+    checklist_remedy(item,
+                     "if these are gradients, reduce them during backward: "
+                     "DistributedDataParallel(bucket_cap_mb=%g), or in C hk_buckets_ready with "
+                     "bucket_bytes = %.0f (hocket/train.h)",
+                     change.bucket_bytes / MIB, change.bucket_bytes);
+}
+
+static void check_compression(trace_checker *c, const char *name)
+{
+    if (skip(c, name, without_links(c)) || skip(c, name, without_gradients(c))) return;
+    const hk_tool_event *e = c->gradients.largest;
+    const char *codec = trace_codec(e);
+    hk_tool_type type;
+    hk_tool_type_at(e->dtype, &type);
+    checklist_item *item = checklist_add(c->list, name, CHECKLIST_OK,
+                                         "gradients are sent as %s, at %.3g Gbit/s per host",
+                                         codec ? codec : type.name, 8 / c->network.byte_ns);
+    if (codec || (e->dtype != HK_F32 && e->dtype != HK_F16 && e->dtype != HK_BF16)) return;
+    const trace_gain int8 = gain_of(c, (trace_change){.wire = "int8"});
+    const trace_gain half = e->dtype == HK_F32 ? gain_of(c, (trace_change){.wire = "bf16"})
+                                               : (trace_gain){1, 1};
+    const bool half_suffices = worthwhile(half, WORTHWHILE_LOSSY) &&
+                               int8.speedup < WORTHWHILE * half.speedup;
+    if (!judge(c, item, half_suffices ? half : int8, WORTHWHILE_LOSSY)) return;
+    const char *wire = c->advised.wire = half_suffices ? "bf16" : "int8";
+    const trace_route ran = *trace_network_route(&c->network, e, false, NULL);
+    const bool forced = strcmp(ran.algorithm,
+                               trace_network_route(&c->network, e, true, NULL)->algorithm) &&
+                        strcmp(ran.algorithm,
+                               trace_network_route(&c->network, e, false, wire)->algorithm);
+    char alternative[64] = "";
+    if (!half_suffices && half.speedup > 1)
+        snprintf(alternative, sizeof alternative, "; bf16 is more exact, with a speedup of %.2f",
+                 half.speedup);
+    checklist_remedy(item,
+                     "set HOCKET_WIRE=%s%s. If the program also averages weights, use "
+                     "hocket.torch.wire_hook or hk_buckets_config.wire instead. This changes the "
+                     "numerics, so compare the loss (docs/slow-networks.md)%s",
+                     wire, forced ? " and unset HOCKET_ALGO" : "", alternative);
+}
+
+static void check_accumulation(trace_checker *c, const char *name)
+{
+    if (skip(c, name, without_gradients(c))) return;
+    const trace_gain gain = gain_of(c, (trace_change){.micro_batches = MICRO_BATCHES});
+    const double share = (1 - 1 / gain.speedup) * MICRO_BATCHES / (MICRO_BATCHES - 1);
+    checklist_item *item = checklist_add(
+        c->list, name, CHECKLIST_OK,
+        "reducing gradients costs %.0f %% of a step of %.1f ms (%zu steps%s)", 100 * fmin(share, 1),
+        c->steps.step_ns / 1e6, c->steps.regular, c->analysis.partial ? " of a partial trace" : "");
+    item->speedup = gain.speedup;
+    const trace_gain others = gain_of(c, c->advised);
+    trace_change all = c->advised;
+    all.micro_batches = MICRO_BATCHES;
+    /* It is the last resort: no problem if the other remedies leave too little to gain. */
+    if (!worthwhile(gain_over(gain_of(c, all), others), WORTHWHILE_LOSSY) ||
+        !judge(c, item, gain, WORTHWHILE_LOSSY)) {
+        if (worthwhile(gain, WORTHWHILE_LOSSY))
+            checklist_remedy(item,
+                             "no_sync over %d micro-batches would change the batch size, and "
+                             "gains little after the remedies above",
+                             MICRO_BATCHES);
+        return;
+    }
+    c->advised = all;
+    checklist_remedy(item,
+                     "accumulate %d micro-batches per step: DDP's no_sync(), or in C "
+                     "hk_buckets_no_sync. This multiplies the batch size by %d, so retune the "
+                     "learning rate; the speedup is in samples per second",
+                     MICRO_BATCHES, MICRO_BATCHES);
+}
+
+/* Speedups do not multiply, because the remedies shorten the same transfers. */
+static void add_combination(trace_checker *c)
+{
+    trace_change exact = c->advised;
+    exact.wire = NULL;
+    exact.micro_batches = 0;
+    checklist_item *item = checklist_add(c->list, "combined", CHECKLIST_PROBLEM, "%zu problems: %s",
+                                         c->nproblems, c->problems);
+    item->speedup = gain_of(c, c->advised).speedup;
+    const double exact_speedup = gain_of(c, exact).speedup;
+    if (exact_speedup >= WORTHWHILE && exact_speedup < item->speedup)
+        checklist_remedy(item,
+                         "apply all remedies above; without compression and accumulation, the "
+                         "speedup is %.2f",
+                         exact_speedup);
+    else
+        checklist_remedy(item, "apply all remedies above");
 }
 
 void trace_checklist(const trace_job *job, const trace_options *options, checklist *list)
 {
-    (void)options;
-    if (job->nuses)
-        check_straggler(job, list);
-    else
-        checklist_add(list, "straggler", CHECKLIST_SKIPPED, "the trace has no collectives");
+    static const struct {
+        const char *name;
+        void (*run)(trace_checker *, const char *name);
+    } checks[] = {{"straggler", check_straggler},     {"topology", check_topology},
+                  {"bucket-size", check_bucket_size}, {"overlap", check_overlap},
+                  {"compression", check_compression}, {"accumulation", check_accumulation}};
+    trace_checker *c = tool_alloc(sizeof *c);
+    c->job = job;
+    c->list = list;
+    trace_analyze(job, &c->analysis);
+    const char *without_steps = trace_steps_find(job, &c->analysis, &c->steps);
+    if (!without_steps) {
+        c->stragglers = tool_alloc(c->steps.ranks * sizeof *c->stragglers);
+        trace_network_fit(job, &c->steps, options->link, &c->network);
+        find_gradients(c);
+    }
+    for (size_t i = 0; i < sizeof checks / sizeof *checks; i++)
+        if (!skip(c, checks[i].name, without_steps)) checks[i].run(c, checks[i].name);
+    if (c->nproblems > 1) add_combination(c);
+    free(c->stragglers);
+    trace_network_free(&c->network);
+    trace_steps_free(&c->steps);
+    trace_analysis_free(&c->analysis);
+    free(c);
 }

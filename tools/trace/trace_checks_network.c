@@ -1,0 +1,223 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "trace/trace_checks_network.h"
+
+#include <math.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define CODEC_SEPARATOR " as "
+#define PLANNED_BYTES (1u << 28)
+#define CODEC_BYTES (64 << 10) /* HOCKET_WIRE leaves smaller collectives alone */
+/* CPU time of a rank: to encode and decode a byte, to send and receive one over TCP, to reduce and
+ * copy one, and at most for a call with its thread switches. */
+#define CODING_NS 0.5
+#define SOCKET_NS 0.6
+#define MEMORY_NS 0.3
+#define CALL_CPU_NS 150e3
+
+const char *trace_codec(const hk_tool_event *e)
+{
+    const char *separator = strstr(e->name, CODEC_SEPARATOR);
+    return separator ? separator + strlen(CODEC_SEPARATOR) : NULL;
+}
+
+/* ---- Hosts */
+
+static void find_hosts(const trace_job *job, const trace_use *uses, trace_network *net)
+{
+    uint64_t *keys = tool_alloc(net->ranks * sizeof *keys);
+    char *end = net->layout = tool_alloc(8 * (size_t)net->ranks + 1);
+    net->layout_recorded = job->files[uses->file].head.host_id;
+    for (uint32_t rank = 0; rank < net->ranks; rank++) {
+        const hk_tool_trace *head = &job->files[uses[rank].file].head;
+        uint32_t host = 0;
+        keys[net->hosts] = net->layout_recorded ? head->host_id : head->clock;
+        while (keys[host] != keys[net->hosts])
+            host++;
+        net->hosts += host == net->hosts;
+        end += snprintf(end, 9, "%s%u", rank ? " " : "", host);
+    }
+    free(keys);
+}
+
+/* Returns the bytes per second of the slowest host's link, or 0. */
+static double recorded_link(const trace_job *job, const trace_use *uses, trace_network *net)
+{
+    double slowest = INFINITY, fastest = 0;
+    for (uint32_t rank = 0; rank < net->ranks; rank++) {
+        const double rate = 1e6 * job->files[uses[rank].file].head.link_mb_per_s;
+        slowest = fmin(slowest, rate);
+        fastest = fmax(fastest, rate);
+    }
+    net->unequal_links = slowest > 0 && slowest < fastest / 2;
+    return slowest;
+}
+
+/* ---- Routes */
+
+static double shrink_of(const char *codec, hk_dtype dtype)
+{
+    hk_tool_wire wire;
+    for (size_t i = 0; codec && hk_tool_wire_at(i, &wire); i++)
+        if (!strcmp(wire.name, codec)) return wire.bits / (8 * (double)hk_dtype_size(dtype));
+    return 1;
+}
+
+/* Returns false if the algorithm cannot do the call. */
+static bool measure_plans(const trace_network *net, const hk_tool_call *call, size_t elements,
+                          trace_route *route)
+{
+    char error[HK_TOOL_TEXT];
+    hk_tool_report report;
+    hk_tool_plans *plans = hk_tool_plans_build(call, HK_TOOL_ALL_RANKS, error);
+    if (!plans) return false;
+    hk_tool_plans_check(plans, &report);
+    hk_tool_plans_free(plans);
+    if (report.status) return false;
+    const hk_tool_cost *cost = &report.cost;
+    route->traffic = (double)(net->hosts > 1 ? cost->remote : cost->busiest) / (double)elements;
+    route->rounds = (double)(net->hosts > 1 ? cost->remote_rounds : cost->rounds);
+    snprintf(route->algorithm, sizeof route->algorithm, "%s", call->algorithm);
+    return true;
+}
+
+static void plan_route(const trace_network *net, trace_route *route)
+{
+    const hk_tool_event *e = &route->like;
+    hk_tool_op op;
+    char recorded[sizeof e->name];
+    snprintf(recorded, sizeof recorded, "%.*s", (int)strcspn(e->name, " "), e->name);
+    snprintf(route->algorithm, sizeof route->algorithm, "%s", hk_tool_algo_current_name(recorded));
+    hk_tool_call call = {.algorithm = hk_tool_algo_current_name(recorded),
+                         .ranks = net->ranks,
+                         .dtype = (hk_dtype)e->dtype,
+                         .redop = HK_SUM,
+                         .hosts = net->layout,
+                         .wire = route->wire ? route->wire : trace_codec(e)};
+    route->shrink = shrink_of(call.wire, call.dtype);
+    route->rounds = 2 * log2(net->ranks);
+    if (!hk_tool_op_at(e->op, &op)) return;
+    route->traffic = op.in.holds == HK_TOOL_VECTOR ? 2 : 1; /* the bound for many hosts */
+    if (net->ranks > TRACE_PLANNED_RANKS) return;
+    const size_t blocks = op.in.holds == HK_TOOL_VECTOR ? 1 : net->ranks;
+    const size_t bytes = e->bytes < PLANNED_BYTES ? e->bytes : PLANNED_BYTES;
+    call.op = op.name;
+    call.count = bytes / hk_dtype_size(call.dtype) / blocks;
+    if (!call.count) call.count = 1;
+    if (!route->automatic && measure_plans(net, &call, call.count * blocks, route)) return;
+    call.algorithm = hk_tool_choice(&call, 0);
+    if (call.algorithm) measure_plans(net, &call, call.count * blocks, route);
+}
+
+static bool alike(const hk_tool_event *a, const hk_tool_event *b)
+{
+    return (a->bytes ^ b->bytes) <= (a->bytes & b->bytes) && a->op == b->op &&
+           a->dtype == b->dtype && !strcmp(a->name, b->name);
+}
+
+const trace_route *trace_network_route(trace_network *net, const hk_tool_event *e, bool automatic,
+                                       const char *wire)
+{
+    if (e->bytes < CODEC_BYTES) wire = NULL;
+    for (const trace_route *r = net->routes; r < net->routes + net->nroutes; r++)
+        if (r->automatic == automatic && r->wire == wire && alike(&r->like, e)) return r;
+    const bool full = net->nroutes == TRACE_ROUTES;
+    trace_route *route = &net->routes[full ? TRACE_ROUTES - 1 : net->nroutes++];
+    *route = (trace_route){.like = *e, .wire = wire, .automatic = automatic};
+    plan_route(net, route);
+    return route;
+}
+
+/* ---- Times */
+
+static double coding_ns(const trace_network *net, const trace_route *route, double bytes)
+{
+    return route->shrink < 1 ? CODING_NS * bytes * route->traffic * net->hosts / net->ranks : 0;
+}
+
+double trace_network_ns(const trace_network *net, const trace_route *route, double bytes)
+{
+    const double link_ns = net->byte_ns * bytes * route->traffic * route->shrink;
+    /* A codec does not shorten the copies and reductions within a host. */
+    const double unchanged_ns = fmin(MEMORY_NS, net->byte_ns * route->traffic) * bytes;
+    return net->latency_ns + link_ns + coding_ns(net, route, bytes) +
+           (route->wire ? (1 - route->shrink) * unchanged_ns : 0);
+}
+
+double trace_network_cpu_ns(const trace_network *net, const trace_route *route, double bytes)
+{
+    const double all_ns = trace_network_ns(net, route, bytes);
+    if (net->hosts == 1) return all_ns;
+    const double sent = bytes * route->traffic * route->shrink * net->hosts / net->ranks;
+    return fmin(all_ns, fmin(net->latency_ns, CALL_CPU_NS) + MEMORY_NS * bytes + SOCKET_NS * sent +
+                            coding_ns(net, route, bytes));
+}
+
+/* ---- The fit */
+
+typedef struct trace_fit {
+    double n, x, y, xx, xy; /* sums over collectives of x: traffic, and y: nanoseconds */
+    double least_x, most_x, rounds;
+} trace_fit;
+
+/* Adds the collective that is `back` from the end of each step, with its median time. */
+static void add_position(const trace_steps *s, size_t back, trace_network *net, trace_fit *fit,
+                         double *times)
+{
+    double x = 0, rounds = 0;
+    size_t n = 0;
+    for (const trace_step *step = s->sample; step < s->sample + s->nsample; step++) {
+        if (back >= step->n) continue;
+        const trace_collective *c = &step->first[step->n - 1 - back];
+        const double bytes = (double)c->uses->event->bytes;
+        const trace_route *route = trace_network_route(net, c->uses->event, false, NULL);
+        x += bytes * route->traffic * route->shrink;
+        rounds = route->rounds;
+        times[n++] = c->transfer_ns;
+    }
+    if (2 * n <= s->nsample) return;
+    qsort(times, n, sizeof *times, tool_ascending);
+    x /= (double)n;
+    *fit = (trace_fit){.n = fit->n + 1,
+                       .x = fit->x + x,
+                       .y = fit->y + times[n / 2],
+                       .xx = fit->xx + x * x,
+                       .xy = fit->xy + x * times[n / 2],
+                       .least_x = fmin(fit->least_x, x),
+                       .most_x = fmax(fit->most_x, x),
+                       .rounds = fit->rounds + rounds};
+}
+
+/* Least squares, if the sizes differ enough. Otherwise the latency is what the link rate leaves
+ * unexplained, up to a plausible limit. Either way the model gives the measured total. */
+static void solve(const trace_fit *fit, double link, trace_network *net)
+{
+    hk_tool_rates usual;
+    hk_tool_rates_usual(&usual);
+    const hk_tool_path *path = net->hosts > 1 ? &usual.far : &usual.near;
+    const bool rate_known = net->hosts == 1 || link > 0;
+    const double least_byte_ns = net->hosts > 1 && link > 0 ? 1e9 / link : 1 / path->gb_per_s;
+    const double x = fit->x / fit->n, y = fit->y / fit->n, variance = fit->xx / fit->n - x * x;
+    double latency_ns = 1e3 * (2 * path->message_us + path->latency_us) * fit->rounds / fit->n;
+    if (rate_known) latency_ns *= 10;
+    if (fit->most_x > 2 * fit->least_x && variance > 0)
+        latency_ns = y - x * (fit->xy / fit->n - x * y) / variance;
+    net->latency_ns = fmax(0, fmin(latency_ns, y - x * least_byte_ns));
+    net->byte_ns = x > 0 && y > 0 ? (y - net->latency_ns) / x : least_byte_ns;
+}
+
+void trace_network_fit(const trace_job *job, const trace_steps *s, uint64_t link,
+                       trace_network *net)
+{
+    *net = (trace_network){.ranks = s->ranks};
+    find_hosts(job, s->collectives->uses, net);
+    const double recorded = recorded_link(job, s->collectives->uses, net);
+    double *times = tool_alloc(s->nsample * sizeof *times);
+    trace_fit fit = {.least_x = INFINITY};
+    for (size_t back = 0; back < s->longest; back++)
+        add_position(s, back, net, &fit, times);
+    free(times);
+    solve(&fit, link ? (double)link * net->ranks / net->hosts : recorded, net);
+}
+
+void trace_network_free(trace_network *net) { free(net->layout); }

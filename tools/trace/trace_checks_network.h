@@ -1,0 +1,47 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The cost of a collective: latency + traffic / bandwidth, both fitted to a trace. *Traffic* is the
+ * bytes that the busiest host sends to other hosts, or on one host those of the busiest rank. It
+ * comes from the plans of the algorithm. */
+#ifndef HOCKET_TRACE_CHECKS_NETWORK_H
+#define HOCKET_TRACE_CHECKS_NETWORK_H
+
+#include "trace/trace_checks_steps.h"
+
+#define TRACE_PLANNED_RANKS 256 /* plans of more ranks take too long to check */
+#define TRACE_ROUTES 128
+
+/* How one kind of collective is sent. */
+typedef struct trace_route {
+    hk_tool_event like; /* its operation, type and algorithm, and its size within 2x */
+    const char *wire;   /* a codec to use instead; NULL: as recorded */
+    bool automatic;     /* hocket chooses the algorithm, instead of the recorded one */
+    char algorithm[40];
+    double traffic; /* per byte of the collective, before encoding */
+    double shrink;  /* encoded bytes per byte; 1: no codec */
+    double rounds;
+} trace_route;
+
+typedef struct trace_network {
+    uint32_t ranks, hosts;
+    char *layout;         /* hk_tool_call.hosts */
+    bool layout_recorded; /* otherwise each machine counts as a host */
+    bool unequal_links;
+    double latency_ns, byte_ns;
+    trace_route routes[TRACE_ROUTES]; /* a cache */
+    size_t nroutes;
+} trace_network;
+
+/* `link` is in bytes per second and rank, or 0. Release the result with trace_network_free. */
+void trace_network_fit(const trace_job *, const trace_steps *, uint64_t link, trace_network *);
+void trace_network_free(trace_network *);
+/* The result is valid until the next call. */
+const trace_route *trace_network_route(trace_network *, const hk_tool_event *, bool automatic,
+                                       const char *wire);
+/* Return the duration of a collective, and the CPU time that it takes from a rank. */
+double trace_network_ns(const trace_network *, const trace_route *, double bytes);
+double trace_network_cpu_ns(const trace_network *, const trace_route *, double bytes);
+/* Returns the codec that an operation used, or NULL. */
+const char *trace_codec(const hk_tool_event *);
+
+#endif
