@@ -22,7 +22,7 @@ static void ensure(bool holds)
 
 static bool nothing_else(void *arg) { return false; }
 
-static const hki_idle idle = {nothing_else, NULL};
+static const hki_idle idle = {.call = nothing_else};
 
 static void put_table_head(uint8_t out[HKI_HANDSHAKE_HEAD])
 {

@@ -31,7 +31,10 @@ HK_API hk_status hk_test(hk_request **request, int *done)
     hki_lock_take(&e->lock);
     hki_progress_enter(e);
     if (!hki_task_over(*request)) hki_engine_pump(e);
-    if (!hki_task_over(*request)) hki_comm_check(hki_comm_of_request(*request), hki_now_us());
+    if (!hki_task_over(*request)) {
+        (*request)->record.awaited_us = hki_now_us();
+        hki_comm_check(hki_comm_of_request(*request), (*request)->record.awaited_us);
+    }
     *done = hki_task_over(*request);
     if (*done) status = hki_request_collect(request);
     hki_progress_need(e);
@@ -92,6 +95,19 @@ static bool any_done(void *arg)
     return false;
 }
 
+static void set_awaited(hk_request **requests, size_t n, uint64_t awaited_us)
+{
+    for (size_t i = 0; i < n; i++)
+        if (requests[i]) requests[i]->record.awaited_us = awaited_us;
+}
+
+static void wait_for_any(hki_engine *e, any *a)
+{
+    set_awaited(a->requests, a->n, HKI_AWAITED_NOW);
+    hki_engine_wait(e, any_done, a, UINT64_MAX);
+    set_awaited(a->requests, a->n, 0);
+}
+
 /* All requests belong to one rank of this process. So the engine of the first one makes progress on
  * all. */
 HK_API hk_status hk_wait_any(hk_request **requests, size_t n, size_t *index)
@@ -111,10 +127,9 @@ HK_API hk_status hk_wait_any(hk_request **requests, size_t n, size_t *index)
     const uint64_t since = HKI_STATS_ENTER(comm->tasks.stats);
     hki_lock_take(&e->lock);
     hki_progress_enter(e);
-    if (any_done(&a) || hki_engine_wait(e, any_done, &a, UINT64_MAX)) {
-        *index = a.at;
-        status = hki_request_collect(&requests[a.at]);
-    }
+    if (!any_done(&a)) wait_for_any(e, &a);
+    *index = a.at;
+    status = hki_request_collect(&requests[a.at]);
     HKI_STATS_LEAVE(comm->tasks.stats, since, "wait_any", 0, true);
     hki_lock_give(&e->lock);
     return status;

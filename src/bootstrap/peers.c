@@ -30,11 +30,19 @@ static bool make_progress(void *arg)
     return busy;
 }
 
+static void record_missing(void *arg, uint32_t rank)
+{
+    hki_engine *e = arg;
+    hki_lock_take(&e->lock);
+    e->recorder.record->header.missing_rank = rank;
+    hki_lock_give(&e->lock);
+}
+
 static hk_status open_rendezvous(hki_handshake *h, hki_rendezvous_address *address, bool host,
                                  int listening[2], hki_security security,
                                  char text[HKI_RENDEZVOUS_TEXT])
 {
-    const hki_idle idle = {make_progress, h->engine};
+    const hki_idle idle = {make_progress, h->engine, record_missing};
     if (!(h->proof = hki_map_keys(sizeof *h->proof))) return hki_no_memory(text);
     const hk_status status = h->ranks > 1 ? hki_proof_read(h->proof, address, security, text)
                                           : HK_OK;

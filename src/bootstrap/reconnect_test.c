@@ -25,7 +25,7 @@ static _Noreturn void run_rank(hki_rendezvous_address *address, const int listen
     int error = 0, countdown = -1;
     if (rank && point < BEFORE_JOIN) countdown = point;
     if (!rank && point == IN_ROOT) countdown = 1;
-    const hki_idle idle = {pause_at_zero, &countdown};
+    const hki_idle idle = {.call = pause_at_zero, .arg = &countdown};
     const uint64_t deadline_us = hki_now_us() + TIMEOUT_US;
     hki_rendezvous *rendezvous = NULL;
     if (rank)

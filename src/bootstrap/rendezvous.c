@@ -15,6 +15,7 @@
 
 #define HEAD HKI_HANDSHAKE_HEAD
 
+#define REPORT_US 500000 /* between two calls of hki_idle.missing */
 #define PATIENCE_US 5000000 /* for a connection to say and prove who it is */
 #define LATE_US 400000      /* how long rank 0 stays to say why the ranks cannot meet */
 #define STRANGERS 64        /* see places */
@@ -414,6 +415,15 @@ static bool is_abandoned(hki_rendezvous *rdzv, hki_absence *a, char *text)
     return abandoned;
 }
 
+static void report_missing(const hki_rendezvous *rdzv)
+{
+    uint32_t rank = 0;
+    while (rank < rdzv->ranks && present(rdzv, rank))
+        rank++;
+    if (rdzv->idle.missing)
+        rdzv->idle.missing(rdzv->idle.arg, rank < rdzv->ranks ? rank : UINT32_MAX);
+}
+
 static hk_status collect(hki_rendezvous *rdzv, uint8_t *all, size_t bytes, uint64_t deadline_us,
                          char *text)
 {
@@ -421,6 +431,7 @@ static hk_status collect(hki_rendezvous *rdzv, uint8_t *all, size_t bytes, uint6
     if (!p) return hki_no_memory(text);
     hki_absence absence = {0};
     const uint64_t tell_us = hki_now_us() + HKI_RENDEZVOUS_TELL_US;
+    uint64_t report_us = hki_now_us() + REPORT_US;
     *text = 0;
     for (;;) {
         uint32_t complete = 1;
@@ -448,6 +459,10 @@ static hk_status collect(hki_rendezvous *rdzv, uint8_t *all, size_t bytes, uint6
             break;
         }
         if (!rdzv->warned && hki_now_us() >= tell_us) warn_waiting(rdzv);
+        if (hki_now_us() >= report_us) {
+            report_missing(rdzv);
+            report_us = hki_now_us() + REPORT_US;
+        }
         wait_for_any(rdzv, p,
                      (int)hki_min(rdzv->idle.call(rdzv->idle.arg) ? 2 : 100,
                                   (deadline_us - hki_now_us()) / 1000 + 1));

@@ -51,6 +51,8 @@ typedef struct hki_rendezvous_address {
 typedef struct hki_idle {
     bool (*call)(void *);
     void *arg;
+    /* Tells, on the bootstrap root, the first rank that has not joined, or UINT32_MAX. Optional. */
+    void (*missing)(void *, uint32_t rank);
 } hki_idle;
 /* hki_poll_fd, while the rank's other work goes on. */
 bool hki_idle_poll(hki_idle, int fd, bool write, uint64_t until_us);

@@ -9,7 +9,7 @@
 
 static bool no_work(void *arg) { return false; }
 
-static const hki_idle idle = {no_work, NULL};
+static const hki_idle idle = {.call = no_work};
 
 /* The descriptor, or an error. */
 static int connect_to(hki_rendezvous_address *p, uint64_t limit_us, char text[HKI_RENDEZVOUS_TEXT])

@@ -21,7 +21,7 @@ static bool work(void *arg)
     return false;
 }
 
-static const hki_idle idle = {work, NULL};
+static const hki_idle idle = {.call = work};
 
 static hki_rendezvous_address address;
 static hki_rendezvous *host;
@@ -224,7 +224,7 @@ static bool use_up_descriptors(void *arg)
 static int start_short_of_descriptors(void **state)
 {
     return getrlimit(RLIMIT_NOFILE, &usual) ||
-           start_with(&no_secret, (hki_idle){use_up_descriptors, NULL});
+           start_with(&no_secret, (hki_idle){.call = use_up_descriptors});
 }
 
 static void strangers_keep_no_descriptor_from_a_rank(void **state)

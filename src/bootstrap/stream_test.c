@@ -15,7 +15,7 @@ enum { LIMIT_US = 20000000, JOB = 0x5eed };
 
 static bool no_work(void *arg) { return false; }
 
-static const hki_idle idle = {no_work, NULL};
+static const hki_idle idle = {.call = no_work};
 static hki_rendezvous_address place;
 static int listening[2];
 

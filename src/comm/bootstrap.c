@@ -6,6 +6,7 @@
 #include "bootstrap/launch.h"
 #include "comm/links.h"
 #include "diag/log.h"
+#include "net/control/query.h"
 #include "os/os.h"
 
 #include <stdio.h>
@@ -49,6 +50,26 @@ static hk_status make_comm(hk_comm **comm, hki_handshake *h, const hki_settings 
     return status;
 }
 
+static void record_begin(const hki_handshake *h, const hki_rendezvous_address *address)
+{
+    hki_lock_take(&h->engine->lock);
+    hki_recorder_begin_bootstrap(&h->engine->recorder, hki_mix(address->job, address->port),
+                                 h->rank, h->ranks);
+    hki_lock_give(&h->engine->lock);
+}
+
+/* `comm` is NULL if the bootstrap has failed. */
+static void record_end(const hki_handshake *h, const hk_comm *comm)
+{
+    hki_lock_take(&h->engine->lock);
+    hki_recorder_end_bootstrap(&h->engine->recorder, comm != NULL,
+                               comm ? comm->routes.peers[h->rank]->link : 0);
+    if (comm)
+        comm->peer_block->peer_file = hki_query_publish(&h->engine->recorder, &comm->routes,
+                                                        comm->peer_block->job);
+    hki_lock_give(&h->engine->lock);
+}
+
 /* host: this rank listens at the address (listening[]: already open, or both -1). */
 static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool host,
                            int listening[2], uint32_t ranks, uint32_t rank, const hk_config *config)
@@ -62,6 +83,7 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
     if (!status) {
         hki_handshake_hello hello = hello_of(&s, config);
         h.deadline_us = hki_now_us() + s.init_timeout_us;
+        record_begin(&h, address);
         status = hki_peers_meet(&h, address, host, listening, &hello, error);
     }
     if (!status) status = make_comm(comm, &h, &s, error);
@@ -84,6 +106,7 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
     }
     hki_last_meeting_keep(address, status ? NULL : h.hellos, rank);
     hki_peers_free(&h);
+    if (h.engine) record_end(&h, *comm);
     if (h.engine) hki_engine_put(h.engine);
     return status;
 }

@@ -136,6 +136,7 @@ void hki_peer_block_put(hki_engine *e, hki_peers *b)
     if (users > 1) return;
     for (uint32_t i = 0; i < b->n; i++)
         if (b->peer[i].view) hki_engine_unview(e, b->peer[i].view);
+    hki_flight_file_close(b->peer_file);
     hki_engine_forget_job(e, b->job);
     hki_free(b->peer);
     hki_free(b->tuned);
@@ -247,6 +248,8 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
     }
     for (uint32_t r = 0; r < ranks; r++)
         peers[r] = &block->peer[members->list ? members->list[r] : r];
+    for (uint32_t r = 0; r < ranks && !members->list; r++)
+        peers[r]->bootstrap_rank = r;
     atomic_fetch_add(&block->users, 1);
     comm->magic = HKI_COMM_MAGIC;
     comm->engine = e;
@@ -280,6 +283,7 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
         hki_lock_give(&e->lock);
         return status;
     }
+    if (!settings->unrecorded) hki_task_record_open(&comm->tasks);
     hki_comm_stats_open(comm);
     hki_set_spins(e);
     hki_poller_add(e, &comm->poller);

@@ -76,6 +76,7 @@ typedef struct hki_peers {
     uint32_t n;
     hki_peer *peer;
     hki_job *job;        /* NULL: they are threads */
+    hki_flight_file *peer_file; /* for status queries; may be NULL */
     hki_tuned *tuned;    /* the choices that they have agreed on; NULL: none */
     bool oversubscribed; /* on some host ranks outnumber CPUs: agreed, since slot sizes depend on
                             it */
@@ -172,6 +173,7 @@ static inline void hki_comm_check(hk_comm *comm, uint64_t now_us)
 {
     comm->failure.clock_offset_us = hki_clock_offset_us();
     hki_failure_check(&comm->failure, &comm->tasks, comm->poller.leaving, now_us);
+    if (comm->tasks.first) hki_failure_record_wait(&comm->failure, &comm->tasks, now_us);
 }
 /* HK_OK, or why it is broken. */
 static inline hk_status hki_comm_status(const hk_comm *comm)

@@ -175,6 +175,7 @@ void hki_fail(const char *reason)
     hki_engine *e = hki_engine_present();
     if (!e) return;
     hki_lock_take(&e->lock);
+    hki_recorder_exiting(&e->recorder);
     for (hki_poller *p = e->pollers; p; p = p->next)
         hki_failure_end(&hki_comm_of(p)->failure, &hki_comm_of(p)->tasks, reason);
     hki_engine_wait(e, all_told_everywhere, e, hki_now_us() + TELL_US);

@@ -106,6 +106,7 @@ hk_status hki_issue(hk_comm *comm, hk_request *t, hk_request **request)
             hki_task_begin_time(t, hki_now_us());
     }
     t->held = true;
+    if (!request) t->record.awaited_us = HKI_AWAITED_NOW;
     hki_task_submit(&comm->tasks, t);
     start(comm, t, !request);
     hki_comm_handle_fault(comm);

@@ -62,8 +62,19 @@ static hk_status wait_for(hk_request **request, uint64_t give_up_us, bool blocki
 
 hk_status hki_request_wait(hk_request **request, uint64_t give_up_us)
 {
-    hki_progress_enter((*request)->tasks->engine);
-    return wait_for(request, give_up_us, false);
+    hki_tasks *tasks = (*request)->tasks;
+    hki_recorder *recorder = &tasks->engine->recorder;
+    hki_op_record *record = &(*request)->record;
+    hki_progress_enter(tasks->engine);
+    record->awaited_us = HKI_AWAITED_NOW;
+    if (HKI_UNLIKELY(record->weight) && !(*request)->finished && hki_recorder_is_issuer(recorder))
+        hki_task_record_block(recorder, record, hki_now_ns());
+    const hk_status status = wait_for(request, give_up_us, false);
+    if (HKI_UNLIKELY(*request != NULL)) {
+        record->awaited_us = hki_now_us();
+        hki_task_record_unblock(tasks, record);
+    }
+    return status;
 }
 
 hk_status hki_request_block(hk_request *t) { return wait_for(&t, UINT64_MAX, true); }

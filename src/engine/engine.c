@@ -2,6 +2,7 @@
 #include "engine/engine.h"
 
 #include "diag/log.h"
+#include "diag/probes.h"
 #include "engine/process.h"
 #include "os/os.h"
 
@@ -30,7 +31,7 @@ static void linger(hki_engine *e)
 }
 
 /* A program that ends without hk_comm_destroy has not died: who does not need it goes on. */
-void hki_engine_announce_exit(void)
+static void announce_exit(void)
 {
     if (pthread_mutex_trylock(&hki_process.lock)) return;
     hki_engine *e = hki_process.engine;
@@ -45,6 +46,12 @@ void hki_engine_announce_exit(void)
         hki_lock_give(&e->lock);
     }
     hki_engine_put(e);
+}
+
+void hki_engine_announce_exit(void)
+{
+    announce_exit();
+    hki_flight_files_exit();
 }
 
 static void watch_process(void)
@@ -81,6 +88,7 @@ static void engine_free(hki_engine *e)
             e->views[k] = v->next;
             hki_view_close(v);
         }
+    hki_recorder_close(&e->recorder);
     hki_close(e->epoll);
     hki_close(e->fd_listener);
     if (e->thread_group) {
@@ -97,6 +105,7 @@ static hki_engine *engine_new(void)
 {
     hki_engine *e = hki_alloc(sizeof *e);
     if (!e) return NULL;
+    hki_probes_init();
     hki_allow_descriptors(); /* each rank needs some for every other */
     e->bell = e->epoll = e->fd_listener = -1;
     e->generation = hki_fork_generation();
@@ -148,6 +157,10 @@ static bool open_process_engine(hki_engine *e, hk_status *status, char error[160
         return hki_reject(error, 160,
                           "no memory for a segment of %zu KiB: check `ulimit -v` and `ulimit -f`",
                           bytes >> 10);
+    if (!hki_recorder_open(&e->recorder, e->segment->token)) {
+        *status = hki_no_memory(error);
+        return false;
+    }
     if (e->segment->fd < 0) return true;
     char name[64];
     snprintf(name, sizeof name, "hocket-fd-%016llx", (unsigned long long)e->segment->token);
@@ -224,7 +237,8 @@ static bool open_thread_group(hki_thread_group *w, hki_engine **engines, uint32_
         e->segment = &w->segments[i];
         e->bell = w->bells[i].fd;
         memcpy(e->bell_name, w->bells[i].name, sizeof e->bell_name);
-        if (!watch_bell(e, error)) return false;
+        if (!watch_bell(e, error) || !hki_recorder_open(&e->recorder, e->segment->token))
+            return false;
     }
     return true;
 }
@@ -256,6 +270,7 @@ static hki_end *get_end(hki_engine *e, const hki_end_ops *ops, uint32_t rank, bo
     end->ops = ops;
     end->here = here;
     end->threads = e->thread_group;
+    end->recorder = &e->recorder;
     *at = end;
     return end;
 }

@@ -11,6 +11,7 @@
 #define HKI_ENGINE_H
 
 #include "device/device.h"
+#include "diag/recorder.h"
 #include "engine/thread.h"
 #include "net/control/board.h"
 #include "os/lock.h"
@@ -123,6 +124,7 @@ typedef struct hki_engine {
     uint64_t waits, sleeps;
     uint32_t left_alone; /* 2 for each communicator left alone, less 1 for each left together */
     hki_device device; /* which memory is a GPU's */
+    hki_recorder recorder;
 } hki_engine;
 
 /* The process-wide engine, counted; NULL with status and text. No engine's lock is held in these

@@ -44,6 +44,7 @@ static void in_child(void)
 {
     hki_fork_memory_child();
     hki_status_after_fork();
+    hki_flight_files_after_fork();
     if (still) {
         hki_close(hki_process.engine->fd_listener);
         for (hki_end *end = hki_process.engine->ends; end; end = end->next)

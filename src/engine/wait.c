@@ -150,9 +150,19 @@ static void learn(policy *p, const policy *most, bool slept)
                       : hki_min(2 * p->yields + 1, most->yields);
 }
 
+/* A caller's wait, as the flight recorder knows it. */
+typedef enum recorded_wait { NOT_RECORDED, OF_ISSUER, OF_OTHER_THREAD } recorded_wait;
+
+static void record_wait(hki_engine *e, recorded_wait *wait)
+{
+    if (!wait || *wait) return;
+    *wait = hki_recorder_is_issuer(&e->recorder) ? OF_ISSUER : OF_OTHER_THREAD;
+    hki_recorder_begin_wait(&e->recorder, *wait == OF_ISSUER, hki_now_ns());
+}
+
 /* Moves everything until done(arg). */
 static bool drive(hki_engine *e, const policy most, bool (*done)(void *), void *arg,
-                  uint64_t give_up_us)
+                  uint64_t give_up_us, recorded_wait *wait)
 {
     policy p = most;
     uint64_t calls = 0, yield_until_us = 0;
@@ -163,9 +173,11 @@ static bool drive(hki_engine *e, const policy most, bool (*done)(void *), void *
     if (e->called) hki_callbacks_run(e, !p.in_background);
     if (done(arg)) return true;
     e->waits++;
+    if (HKI_UNLIKELY(!hki_recorder_is_issuer(&e->recorder))) record_wait(e, wait);
     for (;;) {
         if (e->paced)
             idle = hki_max(idle, p.spins + p.yields); /* only time helps against the rate limit */
+        if (idle >= p.spins) record_wait(e, wait);
         if (idle < p.spins) {
             hki_pause();
         } else if (idle < p.spins + p.yields) {
@@ -213,7 +225,9 @@ bool hki_engine_wait(hki_engine *e, bool (*done)(void *), void *arg, uint64_t gi
     /* Wakes the progress thread if it sleeps. Otherwise every message would ring the bell. */
     const hki_stats_wait wait = hki_stats_wait_begin();
     if (e->waiting_callers++ == 0) hki_engine_wake(e);
-    const bool came = drive(e, policy_of(e), done, arg, give_up_us);
+    recorded_wait recorded = NOT_RECORDED;
+    const bool came = drive(e, policy_of(e), done, arg, give_up_us, &recorded);
+    if (recorded) hki_recorder_end_wait(&e->recorder, recorded == OF_ISSUER, hki_now_ns());
     if (HKI_UNLIKELY(e->recheck)) {
         hki_engine_check(e, hki_now_us());
         e->recheck = false;
@@ -231,5 +245,5 @@ bool hki_engine_wait(hki_engine *e, bool (*done)(void *), void *arg, uint64_t gi
  * avoid this. */
 void hki_engine_wait_idle(hki_engine *e, bool (*done)(void *))
 {
-    drive(e, (policy){1, e->ends ? 0 : 10, true, 0}, done, e, UINT64_MAX);
+    drive(e, (policy){1, e->ends ? 0 : 10, true, 0}, done, e, UINT64_MAX, NULL);
 }

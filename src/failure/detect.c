@@ -83,6 +83,11 @@ static uint32_t root_of(hki_tasks *tasks, uint64_t seq, uint32_t rank, uint64_t 
     return absent < ranks ? absent : silent;
 }
 
+uint32_t hki_failure_root_of(hki_tasks *tasks, uint64_t seq, uint32_t rank, uint64_t now_us)
+{
+    return root_of(tasks, seq, rank, now_us);
+}
+
 /* Returns the rank to name in a timeout. If the chain of waiting ends at no rank, or at one that
  * waits itself, a silent peer is the likelier cause. */
 static uint32_t timeout_cause(hki_tasks *tasks, uint32_t root, uint64_t now_us)

@@ -56,6 +56,15 @@ bool hki_failure_settled(hki_failure *, uint64_t now_us);
 void hki_failure_describe_delay(const hki_tasks *, uint32_t culprit, uint64_t now_us,
                                 hki_failure_detail *c);
 
+/* Follows the wait chain from `rank` in collective `seq`, and returns the rank at its end. */
+uint32_t hki_failure_root_of(hki_tasks *, uint64_t seq, uint32_t rank, uint64_t now_us);
+
+/* ---- record.c */
+/* Records the communicator's longest wait, if it has one. Cheap if called often. */
+void hki_failure_record_wait(const hki_failure *, hki_tasks *, uint64_t now_us);
+/* Records why it broke, before its tasks fail. */
+void hki_failure_record(const hki_failure *, hki_tasks *);
+
 /* ---- heartbeat.c */
 /* Warns of needed peers that are silent. Returns one beyond the heartbeat timeout, or UINT32_MAX.
  * `undrained`: a rank that has yet to take data of finished operations, or UINT32_MAX. */

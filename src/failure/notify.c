@@ -63,6 +63,7 @@ static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report
     hki_launcher_record *launcher = hki_launcher();
     if (launcher && suffers)
         atomic_store(&launcher->suffers, process_here(tasks->routes, n->culprit));
+    hki_failure_record(f, tasks);
     hki_routes_fail(tasks->routes, n);
     hki_tasks_fail(tasks, (hk_status)n->status);
     tasks->engine->progress++;

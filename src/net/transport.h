@@ -25,6 +25,7 @@ typedef struct hki_end {
     bool here;     /* only for ranks on this machine */
     bool threads;  /* its ranks are threads of this process, which have no job */
     hki_job *jobs; /* whose ranks may connect to it; they stay their owners' */
+    struct hki_recorder *recorder; /* for status queries */
     uint16_t port; /* where others find it: the ranks exchange it when they meet */
     bool paced;    /* something waits for the rate limit: ask again within a millisecond */
     bool news;     /* a rank has told its calls, or why it has failed: who reads this looks at it */

@@ -169,6 +169,7 @@ int hki_accept(int fd);
 /* Bytes that the other host has not taken yet; it does so for a process that stands still, too. */
 size_t hki_tcp_unsent(int fd);
 void hki_tcp_probe(int fd); /* Sends keepalive probes after each idle second from now on. */
+void hki_sock_send_buffer(int fd, size_t bytes); /* as far as the system allows */
 void hki_tcp_tune(int fd, uint64_t pace_bytes_per_s);
 /* Numeric addresses of `host`, one per entry; returns how many. */
 int hki_resolve(const char *host, char out[][64], int max);

@@ -136,6 +136,9 @@ static const hki_setting table[] = {
              "where it is faster."},
     {"HOCKET_TRACE", PATH("a folder name, or off"), .default_value = "off",
      .help = "Folder where each rank writes a trace for `hocket trace`. It is created if needed."},
+    {"HOCKET_FLIGHT_RECORDER", PATH("a folder name, on or off"), .default_value = "on",
+     .help = "Folder where each rank keeps its flight record for `hocket why` and `hocket top`. on "
+             "is /dev/shm, or /tmp if that fails. With off, these commands cannot see the rank."},
     {"HOCKET_STATS", HKI_SETTING_SWITCH, .default_value = "off",
      .help = "Each rank prints a table of operations, waits and bytes when it destroys a "
              "communicator."},

@@ -289,6 +289,11 @@ void hki_tcp_probe(int fd)
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &second, sizeof second);
 }
 
+void hki_sock_send_buffer(int fd, size_t bytes)
+{
+    setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &(int){(int)bytes}, sizeof(int));
+}
+
 void hki_tcp_tune(int fd, uint64_t pace)
 {
     const int one = 1, idle = 30, every = 10, week_ms = 7 * 24 * 3600 * 1000;

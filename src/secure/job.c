@@ -17,6 +17,8 @@ hki_job *hki_job_new(const hki_sodium *sodium, const hki_cipher *cipher, const u
     if (!sodium) return job;
     sodium->sha256(hash, key, HKI_KEY);
     job->name = hki_get64(hash) | 1; /* 0 is for those who prove nothing */
+    static const uint8_t label[] = "hocket status query";
+    sodium->hmac_sha256(job->query_key, label, sizeof label - 1, key);
     return job;
 }
 

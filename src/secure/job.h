@@ -14,6 +14,7 @@ typedef struct hki_job {
     const hki_cipher *cipher; /* encrypts all that its ranks send by TCP; NULL: nothing does */
     uint64_t name;            /* of the key: 8 bytes of its hash */
     uint8_t key[HKI_KEY];
+    uint8_t query_key[HKI_KEY]; /* derived from it; allows status queries only */
 } hki_job;
 
 /* sodium: NULL if any host has none. cipher: NULL for none. NULL without memory. */

@@ -10,7 +10,8 @@
 
 static hki_p2p_peer *eligible_peer(hki_tasks *tasks, uint32_t rank, size_t bytes)
 {
-    if (rank == HKI_ANY_RANK || tasks->stats || hki_stopped(tasks)) return NULL;
+    if (rank == HKI_ANY_RANK || tasks->stats || hki_probes_enabled() || hki_stopped(tasks))
+        return NULL;
     hki_p2p_peer *peer = hki_p2p_peer_of(tasks, rank);
     const bool eligible = peer->local && hki_p2p_buffers(tasks, peer, bytes) &&
                           HKI_RECORD_BYTES + bytes <= peer->port->per_peer_bytes &&
@@ -18,9 +19,18 @@ static hki_p2p_peer *eligible_peer(hki_tasks *tasks, uint32_t rank, size_t bytes
     return eligible ? peer : NULL;
 }
 
-static void count(hki_tasks *tasks, size_t bytes)
+/* The call is recorded only once it is certain to complete here. `since_ns`: when it began to wait,
+ * if that was measured. */
+static void count(hki_tasks *tasks, const hki_signature *call, size_t bytes, uint64_t since_ns)
 {
-    tasks->p2p.next_id++;
+    hki_recorder *recorder = &tasks->engine->recorder;
+    hki_op_record op;
+    const uint32_t seq = ++tasks->p2p.next_id;
+    hki_task_record_begin(tasks, recorder, &op, call, seq, bytes, false);
+    if (HKI_UNLIKELY(op.weight && since_ns))
+        hki_task_record_block(recorder, &op, op.begin_ns = since_ns);
+    hki_task_record_append(recorder, &op, tasks->routes->shape.uid, call, seq, bytes);
+    hki_task_record_end(tasks, recorder, &op, HK_OK);
     tasks->operations++;
     tasks->operation_bytes += bytes;
 }
@@ -59,7 +69,7 @@ bool hki_p2p_try_send(hki_tasks *tasks, const hki_signature *call, const void *i
     peer->advance.kind = 0;
     peer->credits_last = 0;
     peer->credit_used += hki_p2p_cost(bytes);
-    count(tasks, bytes);
+    count(tasks, call, bytes, 0);
     return true;
 }
 
@@ -79,6 +89,7 @@ bool hki_p2p_try_recv(hki_tasks *tasks, const hki_signature *call, void *out)
 {
     const size_t bytes = call->count * hki_dtype_size((hk_dtype)call->dtype);
     hki_p2p_peer *peer = eligible_peer(tasks, (uint32_t)call->root, bytes);
+    const uint64_t since_ns = tasks->engine->recorder.countdown == 1 ? hki_now_ns() : 0;
     hki_msg m;
     if (!peer || !peer->arrived || peer->parsed || tasks->unfinished || tasks->p2p.waiting ||
         !await_message(tasks->engine, peer, &m) || m.bytes != HKI_RECORD_BYTES + bytes ||
@@ -96,6 +107,6 @@ bool hki_p2p_try_recv(hki_tasks *tasks, const hki_signature *call, void *out)
         hki_p2p_mark_active(&tasks->p2p, peer);
         hki_p2p_flush(tasks, peer);
     }
-    count(tasks, bytes);
+    count(tasks, call, bytes, since_ns);
     return true;
 }

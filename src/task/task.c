@@ -5,6 +5,7 @@
 
 #include "diag/log.h"
 #include "os/os.h"
+#include "task/task_stats.h"
 #include "task/task_status.h"
 
 #include <string.h>
@@ -16,6 +17,7 @@ bool hki_tasks_open(hki_tasks *tasks)
 {
     const uint32_t ranks = tasks->routes->shape.ranks;
     tasks->status = &tasks->private_status;
+    tasks->record.entry = &tasks->record.private_entry;
     for (uint8_t c = 0; c < HKI_CHANNELS; c++) {
         hki_channel *ch = &tasks->channels[c];
         ch->sources = hki_alloc(2 * ranks * sizeof(void *));
@@ -44,6 +46,7 @@ void hki_tasks_close(hki_tasks *tasks)
         hki_free(ch->marks);
     }
     hki_task_status_close(tasks);
+    hki_task_record_close(tasks);
     hki_cache_free(&tasks->cache);
     hki_p2p_free(&tasks->p2p);
     while (tasks->free) {
@@ -81,6 +84,7 @@ hk_request *hki_task_new(hki_tasks *tasks, hki_task_kind kind)
     t->issued_us = t->next_stall_us = 0;
     t->stalls = 0;
     t->p2p = HKI_P2P_NEW;
+    t->record.awaited_us = t->record.weight = 0;
     return t;
 }
 
@@ -139,6 +143,13 @@ static void enlist(hki_tasks *tasks, hk_request *t)
     tasks->engine->unfinished++;
 }
 
+static inline void record_call(hki_tasks *tasks, hk_request *t, uint64_t seq, size_t bytes)
+{
+    hki_task_record_append(&tasks->engine->recorder, &t->record, tasks->routes->shape.uid,
+                           t->signature, seq, bytes);
+    if (t->kind == HKI_TASK_COLLECTIVE) tasks->record.entry->entered = seq;
+}
+
 void hki_task_submit(hki_tasks *tasks, hk_request *t)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
@@ -152,6 +163,13 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
         t->channel = HKI_P2P;
         t->id = ++tasks->p2p.next_id;
         tasks->p2p.open++;
+    }
+    if (t->kind != HKI_TASK_GROUP) {
+        const uint64_t seq = t->channel == HKI_P2P ? t->id : t->seq;
+        const size_t bytes = hki_max(t->in_bytes, t->out_bytes);
+        hki_task_record_begin(tasks, &tasks->engine->recorder, &t->record, t->signature, seq, bytes,
+                              t->record.awaited_us != 0);
+        record_call(tasks, t, seq, bytes);
     }
     enlist(tasks, t);
     if (t->channel == HKI_P2P) hki_p2p_submit(t);
@@ -364,6 +382,9 @@ void hki_task_finish(hk_request *t, hk_status status)
     t->finished = true;
     t->status = status;
     if (HKI_UNLIKELY(tasks->stats != NULL)) hki_task_stats_finished(t, status);
+    if (t->kind != HKI_TASK_GROUP)
+        hki_task_record_end(tasks, &tasks->engine->recorder, &t->record, status);
+    if (HKI_UNLIKELY(tasks->record.waiter == t)) hki_task_record_end_wait(tasks);
     if (HKI_UNLIKELY(t->stalls) && !status) tell_that_it_went_on(t);
     hki_dependency_remove(t);
     if (t->blocked && !status) hki_p2p_unblock(t);
@@ -527,7 +548,10 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     hk_request *t = &tasks->fast_path[(tasks->seq + 1) % HKI_CHANNELS];
+    hki_recorder *recorder = &tasks->engine->recorder;
+    const size_t bytes = hki_max(in_bytes, out_bytes);
     number(tasks, t, e);
+    hki_task_record_begin(tasks, recorder, &t->record, &e->signature, t->seq, bytes, true);
     if (HKI_UNLIKELY(tasks->stats != NULL)) {
         t->signature = &e->signature;
         hki_task_stats_issued(t);
@@ -540,6 +564,7 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     hki_run_state state = hki_run_inline(&t->run);
     if (HKI_LIKELY(!tasks->stats)) publish(tasks, t);
     hki_task_status_running(tasks, t);
+    record_call(tasks, t, t->seq, bytes);
     for (uint32_t spin = tasks->engine->spins; state == HKI_RUN_BLOCKED && spin; spin--) {
         state = hki_run_await(&t->run, 8);
         if (state == HKI_RUN_BLOCKED) hki_pause();
@@ -550,6 +575,7 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     }
     if (HKI_LIKELY(state == HKI_RUN_DONE)) {
         if (HKI_UNLIKELY(tasks->stats != NULL)) hki_task_stats_finished(t, HK_OK);
+        hki_task_record_end(tasks, recorder, &t->record, HK_OK);
         show_finished(tasks, t->seq);
         HKI_STATUS_SET(tasks->status, state, HK_STATUS_IDLE);
         count(tasks, t);
@@ -559,6 +585,7 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     *task = hki_task_new(tasks, HKI_TASK_COLLECTIVE);
     **task = *t;
     (*task)->timeout_us = tasks->timeout_us;
+    hki_task_record_unblock(tasks, &(*task)->record);
     enlist(tasks, *task);
     if (state == HKI_RUN_FAILED) hki_record_fault(tasks, t->run.status, t->run.culprit, *task);
     return false;

@@ -13,6 +13,7 @@
 #include "task/event.h"
 #include "task/send_recv.h"
 #include "task/plan_cache.h"
+#include "task/task_record.h"
 #include "task/ways.h"
 #include "diag/stats.h"
 #include "engine/engine.h"
@@ -81,6 +82,7 @@ struct hk_request {
     float *residual; /* as hk_options */
     int *source; /* of a receive: where the caller wants to read whom it matched, or NULL */
     hki_tree_node in_node, out_node; /* see hki_dependencies */
+    hki_op_record record;
 };
 
 typedef struct hki_store {
@@ -149,6 +151,7 @@ struct hki_tasks {
     bool broken;
     hki_fault fault;
     hk_status_entry private_status;
+    hki_comm_record record;
 };
 
 /* To be called once `engine`, `routes`, `executor`, `timeout_us` and the cache's settings are set;
@@ -229,11 +232,5 @@ static inline void hki_record_fault(hki_tasks *tasks, hk_status status, uint32_t
     if (hki_stopped(tasks)) return;
     tasks->fault = (hki_fault){.status = status, .culprit = culprit, .task = task};
 }
-
-/* ---- task_stats.c; tasks->stats is there */
-void hki_task_stats_issued(hk_request *);
-void hki_task_stats_enter(
-    const hk_request *); /* its record in the bulletin, and when it was issued */
-void hki_task_stats_finished(const hk_request *, hk_status);
 
 #endif

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Reports the times of operations to the statistics and the trace. */
-#include "task/task.h"
+#include "task/task_stats.h"
 
 #include "os/os.h"
 

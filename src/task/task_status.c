@@ -51,17 +51,14 @@ void hki_task_status_close(hki_tasks *tasks)
     if (tasks->status) __atomic_store_n(&tasks->status->open, 0, __ATOMIC_RELEASE);
 }
 
-void hki_task_status_waiting(const hk_request *t, uint32_t rank, uint64_t now_us,
-                             uint64_t offset_us)
+void hki_task_status_describe_wait(hk_status_entry *status, const hk_request *t, uint32_t rank,
+                                   uint64_t offset_us)
 {
-    hki_tasks *tasks = t->tasks;
+    const hki_tasks *tasks = t->tasks;
     const hki_routes *routes = tasks->routes;
-    hk_status_entry *status = tasks->status;
-    if (tasks->shown != t) hki_task_status_running(tasks, t);
-    tasks->shown = t;
     const bool collective = t->kind == HKI_TASK_COLLECTIVE;
     HKI_STATUS_SET(status, bytes, hki_max(t->in_bytes, t->out_bytes));
-    HKI_STATUS_SET(status, step, collective ? t->run.steps_done : 0);
+    HKI_STATUS_SET(status, step, collective && t->started ? t->run.steps_done : 0);
     HKI_STATUS_SET(status, steps,
                    collective ? t->entry->program.chunks * t->entry->plan.nsteps : 1);
     HKI_STATUS_SET(status, waiting_for, rank);
@@ -71,8 +68,16 @@ void hki_task_status_waiting(const hk_request *t, uint32_t rank, uint64_t now_us
                        : HK_STATUS_NO_RANK);
     HKI_STATUS_SET(status, since_us, t->issued_us + offset_us);
     __atomic_store_n(&status->state, HK_STATUS_WAITING, __ATOMIC_RELEASE);
+}
 
-    hki_activity *activity = &routes->bulletin->activity;
+void hki_task_status_waiting(const hk_request *t, uint32_t rank, uint64_t now_us,
+                             uint64_t offset_us)
+{
+    hki_tasks *tasks = t->tasks;
+    if (tasks->shown != t) hki_task_status_running(tasks, t);
+    tasks->shown = t;
+    hki_task_status_describe_wait(tasks->status, t, rank, offset_us);
+    hki_activity *activity = &tasks->routes->bulletin->activity;
     atomic_store_explicit(&activity->waiting_for, rank, memory_order_relaxed);
     atomic_store_explicit(&activity->checked_us, now_us + offset_us, memory_order_relaxed);
     atomic_store_explicit(&activity->state, HK_STATUS_WAITING, memory_order_relaxed);

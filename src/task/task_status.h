@@ -29,6 +29,9 @@ static inline void hki_task_status_running(hki_tasks *tasks, const hk_request *t
  * converts the timeout clock to CLOCK_MONOTONIC. */
 void hki_task_status_waiting(const hk_request *, uint32_t rank, uint64_t now_us,
                              uint64_t offset_us);
+/* Writes only the fields of the wait, to any entry. */
+void hki_task_status_describe_wait(hk_status_entry *, const hk_request *, uint32_t rank,
+                                   uint64_t offset_us);
 void hki_task_status_end_wait(hki_tasks *);
 
 /* Shows the next task, if any, after `tasks->shown` has finished and left the list. */

@@ -51,11 +51,17 @@ check "a full /dev/shm" "$right" "unshare $as -m sh -ec '
     mount -t tmpfs -o size=64k none /dev/shm
     head -c 64k /dev/zero > /dev/shm/full
     hocket run -n 8 -- $perf'"
-check "a killed job" "exit code 137, files left: 0" "unshare $as -m sh -c '
+killed_job() { # killed_job VARIABLES
+    echo "unshare $as -m sh -c '
     mount -t tmpfs none /dev/shm && mount -t tmpfs none /tmp || exit 1
-    ./hocket run -n 3 -- ./straggler --die
+    ${1:-} ./hocket run -n 3 -- ./straggler --die
     code=\$?
-    echo exit code \$code, files left: \$(find /dev/shm /tmp -mindepth 1 | wc -l)'"
+    echo exit code \$code, records: \$(find /dev/shm -name \*.hkflight | wc -l), \
+        other files: \$(find /dev/shm /tmp -mindepth 1 ! -name \*.hkflight | wc -l)'"
+}
+check "a killed job" "exit code 137, records: 3, other files: 0" "$(killed_job)"
+check "a killed job without the flight recorder" "exit code 137, records: 0, other files: 0" \
+    "$(killed_job HOCKET_FLIGHT_RECORDER=off)"
 
 # A rank in a container has a host name, a /dev/shm and process numbers of its own: each is process
 # 1. They share the machine's memory all the same.

@@ -2,6 +2,7 @@
  * Opens and closes the control plane between hosts, and dispatches what its connections deliver. */
 #include "net/control/remote.h"
 
+#include "net/control/query.h"
 #include "os/os.h"
 
 #include <stdio.h>
@@ -91,6 +92,12 @@ static void on_frame(hki_link *l, const hki_frame *f, const void *payload)
 
 /* ---- Per process */
 
+static void on_query(hki_tcp *t, int fd, const hki_hello *hello, const hki_sodium *sodium,
+                     const hki_noise_keys *keys)
+{
+    hki_query_reply(t->end.recorder, fd, hello->index, sodium, keys);
+}
+
 static hki_end *open_end(int epoll, uint64_t token, uint32_t rank, bool here, char error[160])
 {
     hki_control *t = hki_alloc(sizeof *t);
@@ -100,7 +107,7 @@ static hki_end *open_end(int epoll, uint64_t token, uint32_t rank, bool here, ch
     }
     t->tcp.end.ops = &hki_control_plane;
     t->tcp.callbacks = (hki_tcp_callbacks){on_event, on_frame, hki_remote_describe_call,
-                                           hki_remote_reply_ended};
+                                           hki_remote_reply_ended, on_query};
     if (hki_tcp_open(&t->tcp, epoll, token, here, error)) return &t->tcp.end;
     hki_free(t);
     return NULL;

@@ -13,6 +13,8 @@
 
 #define HKI_FRAME_HEAD 64
 #define HKI_HELLO 64
+/* hki_hello.channel of a status query (net/control/query.h); `index` is the number of calls. */
+#define HKI_QUERY_CHANNEL UINT32_MAX
 
 typedef enum hki_frame_kind {
     HKI_FRAME_DATA = 1,

@@ -9,6 +9,7 @@
 
 #include "net/tcp/frame.h"
 #include "net/transport.h"
+#include "secure/noise.h"
 
 typedef struct hki_link hki_link;         /* one socket: tcp_link.h */
 typedef struct hki_tcp hki_tcp;           /* of a process */
@@ -53,6 +54,9 @@ typedef struct hki_tcp_callbacks {
     /* Answers a hello for `failed` or, if that is NULL, for a communicator that was destroyed.
      * Returns false if the communicator is unknown. */
     bool (*reply_ended)(hki_link *, const hki_tcp_comm *failed);
+    /* Answers an authenticated status query. Without `sodium`, the job has no key. */
+    void (*on_query)(hki_tcp *, int fd, const hki_hello *, const hki_sodium *,
+                     const hki_noise_keys *);
 } hki_tcp_callbacks;
 
 struct hki_tcp_comm {

@@ -128,12 +128,15 @@ static const hki_job *job_of(const hki_guest *g)
 }
 
 /* Message 1 is complete: answers it. false: it does not know the key of any job here. */
-static bool answer(hki_guest *g)
+static bool answer(hki_guest *g, bool is_query)
 {
     const uint8_t version[HKI_NOISE_ANSWER] = {HKI_WIRE_VERSION};
     uint8_t secret[HKI_KEY], two[HKI_NOISE_2];
     const hki_job *job = job_of(g);
-    if (!job || !hki_noise_hear(&g->proof->noise, job->sodium, job->key, g->first)) return false;
+    if (!job || !job->sodium ||
+        !hki_noise_hear(&g->proof->noise, job->sodium, is_query ? job->query_key : job->key,
+                        g->first))
+        return false;
     hki_random(secret, sizeof secret);
     g->heard = hki_noise_answer(&g->proof->noise, secret, version, two, &g->proof->keys);
     explicit_bzero(secret, sizeof secret);
@@ -189,6 +192,18 @@ static bool has_its_answer(const hki_guest *g)
     return false;
 }
 
+/* The reply follows message 2 at once, which saves waiting for an idle progress thread again. A
+ * replayed query gets a reply that its sender cannot decrypt. */
+static void answer_query(hki_guest *g, const hki_hello *hello)
+{
+    hki_tcp *t = g->tcp;
+    if (!hello->key)
+        t->callbacks.on_query(t, g->fd, hello, NULL, NULL);
+    else if (answer(g, true))
+        t->callbacks.on_query(t, g->fd, hello, g->proof->noise.sodium, &g->proof->keys);
+    leave(g, false);
+}
+
 void hki_door_hear(hki_guest *g)
 {
     hki_hello hello;
@@ -199,10 +214,12 @@ void hki_door_hear(hki_guest *g)
         if (g->got < HKI_HELLO) r = hear(g, g->first, HKI_HELLO);
         if (r > 0 && (!hki_hello_parse(g->first, &hello) || hello.welcome)) r = -1;
         if (r > 0 && !hello.key && open_to_all(g->tcp)) {
-            if (hello.token == g->tcp->token)
-                let_in(g);
-            else
+            if (hello.token != g->tcp->token)
                 leave(g, false); /* it means another process, or has guessed */
+            else if (hello.channel == HKI_QUERY_CHANNEL)
+                answer_query(g, &hello);
+            else
+                let_in(g);
             return;
         }
         if (r > 0 && !hello.key) {
@@ -214,7 +231,8 @@ void hki_door_hear(hki_guest *g)
          * port. */
         if (r > 0 && hello.token != g->tcp->token) r = -1;
         if (r > 0) r = hear(g, g->first, HKI_NOISE_1);
-        if (r > 0) r = answer(g) && !has_its_answer(g) ? 0 : -1;
+        if (r > 0 && hello.channel == HKI_QUERY_CHANNEL) return answer_query(g, &hello);
+        if (r > 0) r = answer(g, false) && !has_its_answer(g) ? 0 : -1;
     } else if ((r = hear(g, g->third, HKI_NOISE_3)) > 0) {
         if (hki_noise_admit(g->proof->noise.sodium, &g->proof->keys, g->third)) {
             let_in(g);

@@ -511,7 +511,7 @@ static bool open_rank(hki_world *w, uint32_t r)
     k->tasks.local_ranks = w->ranks;
     k->tasks.ways.mode = HKI_COPY_BY_RING; /* else the clock would decide */
     hki_sim_act(w->sim, r, act, k);
-    return hki_tasks_open(&k->tasks);
+    return hki_recorder_open(&k->engine.recorder, 0) && hki_tasks_open(&k->tasks);
 }
 
 bool hki_world_open(hki_world *w, const hki_sim_params *params)
@@ -541,6 +541,7 @@ void hki_world_close(hki_world *w)
         hki_tasks_fail(&k->tasks, HK_ABORTED);
         hki_callbacks_run(&k->engine, false);
         hki_tasks_close(&k->tasks);
+        hki_recorder_close(&k->engine.recorder);
     }
     while (w->calls) {
         hki_world_call *c = w->calls;

@@ -1,0 +1,52 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Reads flight records, for hocket's own tools. May change with any release. */
+#ifndef HOCKET_UNSTABLE_FLIGHT_H
+#define HOCKET_UNSTABLE_FLIGHT_H
+
+#include <hocket/unstable/flight_record.h>
+#include <hocket/unstable/plan.h>
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+/* A checked copy of a record: texts are terminated and escaped, and operations are numbered as in
+ * hk_tool_op_at. Other numbers are the writer's word. */
+typedef struct hk_flight {
+    hk_flight_header header;
+    hk_flight_comm *comms;
+    hk_flight_call *calls; /* oldest first; the last one is number header.now.calls, from 1 */
+    uint32_t ncomms, ncalls;
+    int truncated;         /* communicators or calls are missing */
+    hk_flight_state state; /* of its process */
+    uint64_t now_ns;       /* the writer's clock now, or at its last update if it has ended */
+    int same_pids;         /* header.pid names the process here too */
+    int same_machine;
+} hk_flight;
+
+/* Returns NULL with an error if the bytes are no record. */
+HK_API hk_flight *hk_tool_flight_parse(const void *bytes, size_t len, char error[HK_TOOL_TEXT]);
+HK_API void hk_tool_flight_free(hk_flight *);
+
+/* Gets a record, which it then owns, or NULL and the reason. */
+typedef void hk_tool_flight_file_fn(const char *path, hk_flight *, const char *error, void *arg);
+/* Reads the records in a folder, or this user's in the recorder's folders if it is NULL. Returns 0
+ * or -errno. */
+HK_API int hk_tool_flight_scan(const char *folder, hk_tool_flight_file_fn *, void *arg);
+
+/* Gets a rank on another host, and its record, which it then owns. Without a record, the peer's
+ * state tells why: its host accepted the connection (stopped), refused it (dead), or was silent. */
+typedef void hk_tool_flight_peer_fn(const hk_flight_peer *, hk_flight *, void *arg);
+/* Asks the remote peers of the running process that writes `path` for their records, with at most
+ * `calls` calls each. Only that process's user can. Returns within the timeout. */
+HK_API void hk_tool_flight_query(const char *path, uint32_t calls, uint64_t timeout_us,
+                                 hk_tool_flight_peer_fn *, void *arg);
+
+/* Writes "all_reduce #812 f32[1000] sum", without the number if seq is 0. */
+HK_API void hk_tool_flight_call_text(const hk_flight_signature *, uint64_t seq,
+                                     char out[HK_TOOL_TEXT]);
+
+#ifdef __cplusplus
+}
+#endif
+#endif

@@ -1,0 +1,124 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The format of a flight record: a header, `comms` communicators, and a ring of `ring` calls.
+ * Integers are little-endian, times are the writer's CLOCK_MONOTONIC, and unused bytes are zero.
+ * The C names may change with any release; a new layout needs a new HK_FLIGHT_VERSION.
+ *
+ * A rank maps its record, holds flock(LOCK_EX) on it, and updates it without regard to readers. So
+ * there is no checksum, and a reader may see an entry in the middle of a change. */
+#ifndef HOCKET_UNSTABLE_FLIGHT_RECORD_H
+#define HOCKET_UNSTABLE_FLIGHT_RECORD_H
+
+#include <hocket/unstable/status.h>
+
+#define HK_FLIGHT_MAGIC "hkflight"
+#define HK_FLIGHT_VERSION 1
+#define HK_FLIGHT_CALLS 1024 /* that a reader gets; the ring also has the entry being written */
+#define HK_FLIGHT_RING (HK_FLIGHT_CALLS + 1)
+#define HK_FLIGHT_COMMS 256
+#define HK_FLIGHT_OPS 32
+#define HK_FLIGHT_PENDING 1             /* the status of a call that has not finished */
+#define HK_FLIGHT_WINDOW_NS 2000000000U /* the least time between two checkpoints */
+
+typedef enum hk_flight_state {
+    HK_FLIGHT_UNKNOWN,
+    HK_FLIGHT_RUNNING,
+    HK_FLIGHT_STOPPED,
+    HK_FLIGHT_UNREACHABLE,
+    HK_FLIGHT_DEAD,
+    HK_FLIGHT_EXITED, /* it announced its exit, or destroyed its communicators */
+    HK_FLIGHT_STATES
+} hk_flight_state;
+
+/* The arguments of a call that must agree between ranks. */
+typedef struct hk_flight_signature {
+    uint8_t op; /* an index into hk_flight_header.ops */
+    uint8_t dtype, redop, codec;
+    int32_t peer;   /* the root, destination or source; negative: any source */
+    uint64_t count; /* a hash, if there is a count per rank; 1 in the barrier of hk_comm_destroy */
+    int32_t tag;
+    uint32_t algorithm;
+    uint64_t reduction;
+} hk_flight_signature;
+
+typedef struct hk_flight_call {
+    uint64_t seq;   /* in its communicator; sends and receives count separately */
+    uint32_t comm;  /* the upper half of its uid */
+    int32_t status; /* an hk_status, or HK_FLIGHT_PENDING */
+    hk_flight_signature signature;
+    uint64_t begin_ns, end_ns; /* 0: not measured */
+} hk_flight_call;
+
+/* Another process, as the writer saw it. */
+typedef struct hk_flight_peer {
+    uint64_t token; /* 0: none */
+    uint32_t rank;  /* in the communicator that it bootstrapped with the writer */
+    int32_t pid;
+    uint32_t state; /* an hk_flight_state */
+    char host[44];
+} hk_flight_peer;
+
+typedef struct hk_flight_comm {
+    /* As in the status table. It is HK_STATUS_WAITING if `call` has been pending for a while, and
+     * stays so if that call fails. Otherwise only uid, rank, ranks and open are valid. */
+    hk_status_entry status;
+    hk_flight_call call; /* the oldest one that the program waits for, or else the oldest */
+    hk_flight_peer peer; /* at the end of the wait chain within this communicator */
+    uint64_t entered;    /* collectives */
+    uint64_t peer_entered; /* UINT64_MAX: not known */
+    uint64_t checked_ns;   /* when the wait was last confirmed */
+    uint32_t awaited;      /* the program waits for `call` */
+    uint32_t failed;
+    uint64_t padding[4];
+} hk_flight_comm;
+
+/* The first failure of any communicator since the last bootstrap. */
+typedef struct hk_flight_failure {
+    int32_t status; /* HK_OK: none */
+    uint32_t comm;
+    uint64_t at_ns;
+    uint64_t calls; /* hk_flight_counters.calls at that time */
+    hk_flight_peer culprit, reporter;
+    uint64_t seq, their_seq;
+    hk_flight_signature call, theirs; /* the reporter's; the culprit's if their_seq is set */
+    uint32_t callers, their_callers;  /* how many ranks made each */
+    char reason[120];                 /* "was killed by signal 9"; may be empty */
+    char text[1024];                  /* as hk_last_error */
+} hk_flight_failure;
+
+typedef struct hk_flight_counters {
+    uint64_t calls, bytes;
+    uint64_t at_ns;      /* of the last update; `calls` and `bytes` are always current */
+    uint64_t sent_bytes; /* to ranks that share no memory with this one */
+    uint64_t blocked_ns; /* in which the program waited for communication */
+    uint64_t timed_calls, timed_ns;
+    uint64_t padding;
+} hk_flight_counters;
+
+typedef struct hk_flight_header {
+    char magic[8];
+    uint32_t version;
+    uint32_t comms, ring; /* call number n, from 0, is at n % ring */
+    uint32_t exited;      /* the process has ended its use of hocket itself */
+    uint64_t token;       /* identifies the process, or the rank if ranks are threads */
+    uint64_t machine, pid_namespace; /* keys that differ between kernels */
+    uint64_t created_ns, created_unix_ns;
+
+    hk_flight_counters now, checkpoints[2]; /* the newer checkpoint first */
+
+    uint64_t job;         /* the uid of the first of its largest communicators */
+    uint32_t rank, ranks; /* in that one */
+    int32_t pid;
+    uint32_t link_mb_per_s; /* of its host; 0: not known */
+    uint32_t waiting;       /* threads in a long wait */
+    uint32_t omitted_comms; /* that found no free entry */
+    uint64_t bootstrap_ns;  /* start of a bootstrap in progress; 0: none */
+    uint32_t missing_rank;  /* that has not joined it, or HK_STATUS_NO_RANK; only its root knows */
+    uint32_t bootstrap_ranks;
+    char host[64], program[80];
+    char ops[HK_FLIGHT_OPS][24]; /* names */
+    hk_flight_failure failure;
+    uint8_t padding[1496];
+} hk_flight_header;
+
+#endif

@@ -1,0 +1,39 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Places the files of the flight recorder, and removes them. Any thread may call the functions. */
+#ifndef HKI_FLIGHT_FILES_H
+#define HKI_FLIGHT_FILES_H
+
+#include "base/base.h"
+
+#include <limits.h>
+
+#define HKI_FLIGHT_RECORD ".hkflight"
+#define HKI_FLIGHT_PEERS ".hkpeers"
+/* Of the files that ended processes have left in a folder, a new process keeps at most: */
+#define HKI_FLIGHT_KEPT_BYTES (16 << 20)
+#define HKI_FLIGHT_KEPT_DAYS 7
+
+typedef struct hki_flight_file {
+    struct hki_flight_file *next; /* of the process */
+    void *at;
+    size_t bytes;
+    /* Prepares the contents for the end of the process, and returns whether to keep the file. NULL:
+     * it is never kept. */
+    bool (*finalize)(void *at);
+    char path[PATH_MAX];
+} hki_flight_file;
+
+/* Returns folder number i in the order of preference, or NULL. None if the recorder is off. */
+const char *hki_flight_folder(size_t i);
+/* Creates and maps FOLDER/hocket-NAME in the first folder that has room. Returns NULL if none has.
+ */
+hki_flight_file *hki_flight_file_create(const char *name, size_t bytes, bool (*finalize)(void *));
+void hki_flight_file_close(hki_flight_file *); /* accepts NULL */
+/* Removes the oldest unused files beyond the limits. */
+void hki_flight_files_prune(const char *folder);
+/* Finalizes all open files, which stay mapped. */
+void hki_flight_files_exit(void);
+/* Makes a forked child forget its parent's files. */
+void hki_flight_files_after_fork(void);
+
+#endif

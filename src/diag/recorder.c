@@ -1,0 +1,241 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "diag/recorder.h"
+
+#include "base/wire.h"
+#include "os/os.h"
+#include "os/record_file.h"
+#include "os/thread.h"
+#include "plan/call.h"
+
+#include <inttypes.h>
+#include <unistd.h>
+
+#define MAX_STRIDE 127 /* prime, so that the samples do not lock onto a loop of the program */
+#define CLOSE_NS 50000 /* calls that follow each other more closely are sampled */
+
+_Static_assert(sizeof(hk_flight_header) == 4096 && sizeof(hk_flight_comm) == 320 &&
+                   sizeof(hk_flight_call) == 64,
+               "a new layout needs a new HK_FLIGHT_VERSION");
+_Static_assert(sizeof(hki_flight_record) <= 256 << 10, "the documented limit");
+_Static_assert(HKI_OPS <= HK_FLIGHT_OPS, "room for the names");
+
+static const char *base_name(const char *path)
+{
+    const char *slash = strrchr(path, '/');
+    return slash ? slash + 1 : path;
+}
+
+/* Names the program and, for Python, its script. Other arguments may hold secrets. */
+static void program_name(char *out, size_t capacity)
+{
+    char line[1024] = "";
+    const ssize_t n = hki_file_read("/proc/self/cmdline", line, sizeof line - 1,
+                                    &(hki_file_facts){0});
+    const char *program = base_name(line), *script = line + strlen(line) + 1;
+    while (script < line + n && *script == '-' && strcmp(script, "-c") != 0)
+        script += strlen(script) + 1;
+    char name[256];
+    if (strncmp(program, "python", 6) == 0 && script < line + n)
+        snprintf(name, sizeof name, "%.100s %.100s", program, base_name(script));
+    else
+        snprintf(name, sizeof name, "%.200s", program);
+    hki_put_text((uint8_t *)out, name, capacity);
+}
+
+uint64_t hki_recorder_pid_namespace(void)
+{
+    char boot[64] = "";
+    hki_file_scan("/proc/sys/kernel/random/boot_id", "%63s", boot);
+    return hki_hash_bytes(hki_pid_namespace(), boot, strlen(boot));
+}
+
+static void write_header(hk_flight_header *h, uint64_t token)
+{
+    h->version = HK_FLIGHT_VERSION;
+    h->ring = HK_FLIGHT_RING;
+    h->token = token;
+    h->missing_rank = HK_STATUS_NO_RANK;
+    for (uint32_t op = 0; op < HKI_OPS; op++)
+        snprintf(h->ops[op], sizeof h->ops[op], "%s", hki_op_name((hki_op)op));
+    h->comms = HK_FLIGHT_COMMS;
+    h->created_ns = h->now.at_ns = hki_now_ns();
+    h->created_unix_ns = hki_unix_ns();
+    h->checkpoints[0] = h->checkpoints[1] = h->now;
+    if (token) {
+        h->machine = hki_machine_key();
+        h->pid_namespace = hki_recorder_pid_namespace();
+        h->pid = (int32_t)getpid();
+        hki_hostname(h->host);
+        program_name(h->program, sizeof h->program);
+    }
+    __atomic_signal_fence(__ATOMIC_RELEASE);
+    memcpy(h->magic, HK_FLIGHT_MAGIC, sizeof h->magic);
+}
+
+/* At exit this runs without the engine's lock. */
+static bool finalize(void *at)
+{
+    hki_flight_record *record = at;
+    HKI_STATUS_SET(&record->header, exited, 1);
+    bool keep = __atomic_load_n(&record->header.failure.status, __ATOMIC_RELAXED) != HK_OK;
+    for (size_t i = 0; i < HK_FLIGHT_RING; i++)
+        keep |= __atomic_load_n(&record->ring[i].status, __ATOMIC_RELAXED) == HK_FLIGHT_PENDING;
+    return keep;
+}
+
+static void set_issuer(hki_recorder *r)
+{
+    r->issuer = pthread_self();
+    r->issuer_clock = hki_thread_clock();
+    if (r->record->header.waiting) r->issuer_cpu_ns = hki_thread_clock_ns(r->issuer_clock);
+}
+
+bool hki_recorder_open(hki_recorder *r, uint64_t token)
+{
+    char name[32];
+    snprintf(name, sizeof name, "%016" PRIx64 HKI_FLIGHT_RECORD, token);
+    *r = (hki_recorder){.countdown = 1, .stride = 1};
+    r->file = token ? hki_flight_file_create(name, sizeof *r->record, finalize) : NULL;
+    r->record = r->file ? r->file->at : hki_map_private(sizeof *r->record);
+    if (!r->record) return false;
+    r->next = r->record->ring;
+    write_header(&r->record->header, token);
+    set_issuer(r);
+    return true;
+}
+
+void hki_recorder_close(hki_recorder *r)
+{
+    if (r->file)
+        hki_flight_file_close(r->file);
+    else if (r->record)
+        hki_unmap(r->record, sizeof *r->record);
+    *r = (hki_recorder){0};
+}
+
+void hki_recorder_exiting(hki_recorder *r) { HKI_STATUS_SET(&r->record->header, exited, 1); }
+
+/* Takes an unused entry, or else the one that was closed first. */
+hk_flight_comm *hki_recorder_add_comm(hki_recorder *r, uint64_t uid, uint32_t rank, uint32_t ranks)
+{
+    hk_flight_header *h = &r->record->header;
+    if (ranks > h->ranks || (ranks == h->ranks && !r->record->comms[0].status.version)) {
+        h->job = uid;
+        h->rank = rank;
+        h->ranks = ranks;
+    }
+    hk_flight_comm *found = NULL;
+    for (hk_flight_comm *c = r->record->comms; c < r->record->comms + HK_FLIGHT_COMMS; c++) {
+        if (!c->status.open && (!found || c->status.order < found->status.order)) found = c;
+        if (!c->status.version) break;
+    }
+    if (!found) {
+        h->omitted_comms++;
+        return NULL;
+    }
+    *found = (hk_flight_comm){
+        .status = {
+            .version = HK_STATUS_VERSION, .open = 1, .uid = uid, .rank = rank, .ranks = ranks}};
+    return found;
+}
+
+void hki_recorder_remove_comm(hki_recorder *r, hk_flight_comm *comm)
+{
+    comm->status.open = 0;
+    comm->status.order = ++r->closed_comms;
+}
+
+void hki_recorder_begin_bootstrap(hki_recorder *r, uint64_t name, uint32_t rank, uint32_t ranks)
+{
+    hk_flight_header *h = &r->record->header;
+    if (!r->record->comms[0].status.version) {
+        h->job = name;
+        h->rank = rank;
+        h->ranks = ranks;
+    }
+    h->missing_rank = HK_STATUS_NO_RANK;
+    h->bootstrap_ranks = ranks;
+    h->bootstrap_ns = hki_now_ns();
+}
+
+void hki_recorder_end_bootstrap(hki_recorder *r, bool succeeded, uint32_t link_mb_per_s)
+{
+    hk_flight_header *h = &r->record->header;
+    h->bootstrap_ns = 0;
+    if (link_mb_per_s) h->link_mb_per_s = link_mb_per_s;
+    /* A program that has destroyed all broken communicators and made a new one has recovered. */
+    for (size_t i = 0; i < HK_FLIGHT_COMMS; i++)
+        succeeded &= !(r->record->comms[i].failed && r->record->comms[i].status.open);
+    if (succeeded) HKI_STATUS_SET(&h->failure, status, HK_OK);
+}
+
+uint32_t hki_recorder_sample(hki_recorder *r, uint64_t now_ns)
+{
+    if (!hki_recorder_is_issuer(r)) set_issuer(r);
+    if (r->countdown) { /* a large call stands for itself */
+        r->countdown++;
+        return 1;
+    }
+    const uint32_t weight = r->stride;
+    const bool close = now_ns - r->sampled_ns < (uint64_t)weight * CLOSE_NS;
+    r->countdown = r->stride = close ? hki_min(2 * weight + 1, MAX_STRIDE) : 1;
+    r->sampled_ns = now_ns;
+    return weight;
+}
+
+void hki_recorder_update(hki_recorder *r, uint64_t now_ns)
+{
+    hk_flight_header *h = &r->record->header;
+    if (now_ns <= h->now.at_ns) return;
+    if (h->waiting) {
+        uint64_t ns = now_ns - h->now.at_ns;
+        r->long_waits_ns += ns;
+        if (!r->issuer_waits) {
+            const uint64_t cpu_ns = hki_thread_clock_ns(r->issuer_clock);
+            if (cpu_ns > r->issuer_cpu_ns) ns -= hki_min(ns, cpu_ns - r->issuer_cpu_ns);
+            r->issuer_cpu_ns = cpu_ns;
+        }
+        h->now.blocked_ns += ns;
+    }
+    h->now.at_ns = now_ns;
+    if (now_ns - h->checkpoints[0].at_ns < HK_FLIGHT_WINDOW_NS) return;
+    h->checkpoints[1] = h->checkpoints[0];
+    h->checkpoints[0] = h->now;
+}
+
+void hki_recorder_begin_wait(hki_recorder *r, bool is_issuer, uint64_t now_ns)
+{
+    hki_recorder_update(r, now_ns);
+    if (!r->record->header.waiting++ && !is_issuer)
+        r->issuer_cpu_ns = hki_thread_clock_ns(r->issuer_clock);
+    r->issuer_waits += is_issuer;
+}
+
+void hki_recorder_end_wait(hki_recorder *r, bool is_issuer, uint64_t now_ns)
+{
+    hki_recorder_update(r, now_ns);
+    r->issuer_waits -= is_issuer;
+    if (--r->record->header.waiting && is_issuer)
+        r->issuer_cpu_ns = hki_thread_clock_ns(r->issuer_clock);
+}
+
+void hki_recorder_export(hki_recorder *r, uint32_t calls,
+                         void (*write)(void *arg, const void *bytes, size_t n), void *arg)
+{
+    hki_recorder_update(r, hki_now_ns());
+    const hki_flight_record *record = r->record;
+    hk_flight_header h = record->header;
+    h.ring = hki_min(calls, HK_FLIGHT_CALLS) + 1;
+    h.comms = 0;
+    while (h.comms < HK_FLIGHT_COMMS && record->comms[h.comms].status.version)
+        h.comms++;
+    write(arg, &h, sizeof h);
+    write(arg, record->comms, h.comms * sizeof *record->comms);
+    for (uint64_t i = 0; i < h.ring; i++) {
+        const uint64_t age = (h.now.calls % h.ring + h.ring - i) % h.ring;
+        const hk_flight_call none = {0};
+        const bool exists = age && age <= h.now.calls;
+        write(arg, exists ? &record->ring[(h.now.calls - age) % HK_FLIGHT_RING] : &none,
+              sizeof none);
+    }
+}

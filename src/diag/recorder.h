@@ -1,0 +1,101 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The flight recorder: writes an engine's flight record (hocket/unstable/flight_record.h). The
+ * engine's lock guards it.
+ *
+ * Reading the clock would slow a small call by a tenth. So calls that follow each other closely
+ * are sampled, and each sample stands for `weight` calls. Long waits are always measured. */
+#ifndef HKI_RECORDER_H
+#define HKI_RECORDER_H
+
+#include "diag/flight_files.h"
+#include "diag/status.h"
+
+#include <hocket/unstable/flight_record.h>
+
+#include <pthread.h>
+#include <time.h>
+
+#define HKI_RECORDER_TIMED_BYTES (16 << 10) /* calls from this size on are always timed */
+
+typedef struct hki_flight_record {
+    hk_flight_header header;
+    hk_flight_comm comms[HK_FLIGHT_COMMS];
+    hk_flight_call ring[HK_FLIGHT_RING];
+} hki_flight_record;
+
+typedef struct hki_recorder {
+    hki_flight_record *record;
+    hk_flight_call *next;       /* in the ring */
+    uint32_t countdown, stride; /* calls until the next sample; between two samples */
+    uint64_t sampled_ns;
+    hki_flight_file *file; /* NULL: the record is private memory */
+    uint64_t closed_comms;
+
+    /* PyTorch's future threads wait while the program computes. So a wait in a thread other than
+     * the one that issues calls counts only while that one uses no CPU. */
+    pthread_t issuer;
+    clockid_t issuer_clock;
+    uint32_t issuer_waits;
+    uint64_t issuer_cpu_ns; /* at the last update, while only other threads wait */
+    uint64_t long_waits_ns;
+} hki_recorder;
+
+/* Returns false without memory. A record that finds no room in a file is private memory, and so is
+ * one whose token is 0. */
+bool hki_recorder_open(hki_recorder *, uint64_t token);
+/* Keeps the file if a communicator has failed or a call is pending. Accepts a zeroed recorder. */
+void hki_recorder_close(hki_recorder *);
+
+/* Returns hk_flight_header.pid_namespace of this process. */
+uint64_t hki_recorder_pid_namespace(void);
+
+/* Returns an entry for a new communicator, or NULL if all are in use. */
+hk_flight_comm *hki_recorder_add_comm(hki_recorder *, uint64_t uid, uint32_t rank, uint32_t ranks);
+void hki_recorder_remove_comm(hki_recorder *, hk_flight_comm *);
+/* Brackets a bootstrap. `name` is equal on its ranks. */
+void hki_recorder_begin_bootstrap(hki_recorder *, uint64_t name, uint32_t rank, uint32_t ranks);
+void hki_recorder_end_bootstrap(hki_recorder *, bool succeeded, uint32_t link_mb_per_s);
+/* Notes that the program is ending by its own decision. */
+void hki_recorder_exiting(hki_recorder *);
+
+/* Returns whether the call that is about to start must be timed with hki_recorder_sample. */
+static inline bool hki_recorder_is_due(hki_recorder *r, size_t bytes)
+{
+    return HKI_UNLIKELY(--r->countdown == 0 || bytes >= HKI_RECORDER_TIMED_BYTES);
+}
+/* Returns the call's weight. */
+uint32_t hki_recorder_sample(hki_recorder *, uint64_t now_ns);
+
+/* Appends a pending call. `signature` has the layout of hk_flight_signature. */
+static inline hk_flight_call *hki_recorder_append(hki_recorder *r, uint64_t uid, uint64_t seq,
+                                                  const void *signature, size_t bytes)
+{
+    hki_flight_record *record = r->record;
+    hk_flight_call *call = r->next;
+    r->next = call + 1 == record->ring + HK_FLIGHT_RING ? record->ring : call + 1;
+    call->seq = seq;
+    call->comm = (uint32_t)(uid >> 32);
+    HKI_STATUS_SET(call, status, HK_FLIGHT_PENDING);
+    memcpy(&call->signature, signature, sizeof call->signature);
+    call->begin_ns = call->end_ns = 0;
+    record->header.now.bytes += bytes;
+    __atomic_store_n(&record->header.now.calls, record->header.now.calls + 1, __ATOMIC_RELEASE);
+    return call;
+}
+
+static inline bool hki_recorder_is_issuer(const hki_recorder *r)
+{
+    return pthread_equal(r->issuer, pthread_self());
+}
+/* Bracket a long wait of the calling thread; `is_issuer` is equal in both. */
+void hki_recorder_begin_wait(hki_recorder *, bool is_issuer, uint64_t now_ns);
+void hki_recorder_end_wait(hki_recorder *, bool is_issuer, uint64_t now_ns);
+/* Brings the counters and their checkpoints up to date. */
+void hki_recorder_update(hki_recorder *, uint64_t now_ns);
+
+/* Passes a copy of the record with at most `calls` calls to `write`, in pieces. */
+void hki_recorder_export(hki_recorder *, uint32_t calls,
+                         void (*write)(void *arg, const void *bytes, size_t n), void *arg);
+
+#endif

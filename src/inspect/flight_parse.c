@@ -1,0 +1,124 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Checks and copies a flight record. Accepts any bytes. */
+#include "base/wire.h"
+#include "comm/comm.h"
+
+#include <hocket/unstable/flight.h>
+
+#define MAX_RANKS (1U << 20)
+#define SANITIZE(text) sanitize(text, sizeof(text))
+
+static void sanitize(char *text, size_t capacity)
+{
+    uint8_t copy[sizeof(((hk_flight_failure *)0)->text)];
+    HKI_ASSERT(capacity <= sizeof copy);
+    memcpy(copy, text, capacity);
+    hki_get_text(copy, text, capacity);
+}
+
+static void check_peer(hk_flight_peer *peer)
+{
+    SANITIZE(peer->host);
+    if (peer->state >= HK_FLIGHT_STATES) peer->state = HK_FLIGHT_UNKNOWN;
+}
+
+/* Operations are matched by name, so that a release may renumber them. */
+static void map_ops(const hk_flight_header *h, uint8_t ops[UINT8_MAX + 1])
+{
+    memset(ops, HKI_UNKNOWN_OP, UINT8_MAX + 1);
+    for (uint32_t stored = 0; stored < HK_FLIGHT_OPS; stored++)
+        for (uint32_t op = 0; op < HKI_OPS; op++)
+            if (strncmp(h->ops[stored], hki_op_name((hki_op)op), sizeof *h->ops) == 0)
+                ops[stored] = (uint8_t)op;
+}
+
+static bool read_header(const uint8_t *bytes, size_t len, hk_flight_header *h, char *error)
+{
+    if (len < sizeof h->magic || memcmp(bytes, HK_FLIGHT_MAGIC, sizeof h->magic) != 0)
+        return hki_reject(error, HK_TOOL_TEXT, "%s",
+                          len ? "this is not a flight record of hocket" : "the file is empty");
+    memcpy(h, bytes, hki_min(len, sizeof *h));
+    if (len >= offsetof(hk_flight_header, comms) && h->version != HK_FLIGHT_VERSION)
+        return hki_reject(error, HK_TOOL_TEXT,
+                          "its format has version %u, and this hocket reads %d: use the hocket "
+                          "that wrote it",
+                          h->version, HK_FLIGHT_VERSION);
+    if (len < sizeof *h)
+        return hki_reject(error, HK_TOOL_TEXT, "it is truncated within its header, at %zu bytes",
+                          len);
+    if (h->comms > HK_FLIGHT_COMMS || !h->ring || h->ring > HK_FLIGHT_RING || !h->token ||
+        h->ranks > MAX_RANKS || (h->ranks && h->rank >= h->ranks))
+        return hki_reject(error, HK_TOOL_TEXT, "its header is damaged");
+    return true;
+}
+
+static void read_comms(hk_flight *f, const uint8_t *bytes, size_t n, const uint8_t *ops)
+{
+    for (size_t i = 0; i < n; i++) {
+        hk_flight_comm c;
+        memcpy(&c, bytes + i * sizeof c, sizeof c);
+        if (!c.status.version) continue;
+        if (c.status.version != HK_STATUS_VERSION || c.status.ranks > MAX_RANKS ||
+            c.status.rank >= c.status.ranks) {
+            f->truncated = 1;
+            continue;
+        }
+        c.call.signature.op = ops[c.call.signature.op];
+        check_peer(&c.peer);
+        f->comms[f->ncomms++] = c;
+    }
+}
+
+static void read_calls(hk_flight *f, const uint8_t *ring, size_t n, const uint8_t *ops)
+{
+    for (uint64_t number = f->header.now.calls - n; f->ncalls < n; number++) {
+        hk_flight_call *call = &f->calls[f->ncalls++];
+        memcpy(call, ring + number % f->header.ring * sizeof *call, sizeof *call);
+        call->signature.op = ops[call->signature.op];
+    }
+}
+
+HK_API hk_flight *hk_tool_flight_parse(const void *bytes, size_t len, char error[HK_TOOL_TEXT])
+{
+    hk_flight_header h = {0};
+    if (!read_header(bytes, len, &h, error)) return NULL;
+    const uint8_t *comms = (const uint8_t *)bytes + sizeof h;
+    const size_t ring_offset = sizeof h + h.comms * sizeof(hk_flight_comm);
+    const bool whole = len >= ring_offset + h.ring * sizeof(hk_flight_call);
+    const size_t ncomms = hki_min(h.comms, (len - sizeof h) / sizeof(hk_flight_comm));
+    const size_t ncalls = whole ? hki_min(h.now.calls, h.ring - 1) : 0;
+    hk_flight *f = hki_alloc(sizeof *f + ncomms * sizeof *f->comms + ncalls * sizeof *f->calls);
+    if (!f) {
+        hki_no_memory(error);
+        return NULL;
+    }
+    uint8_t ops[UINT8_MAX + 1];
+    map_ops(&h, ops);
+    SANITIZE(h.host);
+    SANITIZE(h.program);
+    SANITIZE(h.failure.reason);
+    SANITIZE(h.failure.text);
+    check_peer(&h.failure.culprit);
+    check_peer(&h.failure.reporter);
+    h.failure.call.op = ops[h.failure.call.op];
+    h.failure.theirs.op = ops[h.failure.theirs.op];
+    *f = (hk_flight){.header = h, .truncated = !whole, .now_ns = h.now.at_ns};
+    f->comms = (hk_flight_comm *)(f + 1);
+    f->calls = (hk_flight_call *)(f->comms + ncomms);
+    read_comms(f, comms, ncomms, ops);
+    if (whole) read_calls(f, (const uint8_t *)bytes + ring_offset, ncalls, ops);
+    return f;
+}
+
+HK_API void hk_tool_flight_free(hk_flight *f) { hki_free(f); }
+
+HK_API void hk_tool_flight_call_text(const hk_flight_signature *call, uint64_t seq,
+                                     char out[HK_TOOL_TEXT])
+{
+    hki_signature signature;
+    memcpy(&signature, call, sizeof signature);
+    if (call->op < HKI_OPS)
+        hki_signature_text(&signature, seq, out, HK_TOOL_TEXT);
+    else
+        snprintf(out, HK_TOOL_TEXT, "an unknown call");
+}

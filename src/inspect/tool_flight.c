@@ -1,0 +1,86 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Fetches flight records for tools: from files, and from ranks on other hosts. */
+#include "diag/recorder.h"
+#include "net/control/query.h"
+#include "os/os.h"
+#include "os/record_file.h"
+
+#include <hocket/unstable/flight.h>
+
+typedef struct record_scan {
+    hk_tool_flight_file_fn *visit;
+    void *arg;
+    bool only_own;
+    void *buffer;
+} record_scan;
+
+static void find_state(hk_flight *f, bool in_use)
+{
+    const hk_flight_header *h = &f->header;
+    f->same_pids = h->pid_namespace == hki_recorder_pid_namespace();
+    f->same_machine = h->machine == hki_machine_key();
+    if (!in_use) {
+        f->state = h->exited ? HK_FLIGHT_EXITED : HK_FLIGHT_DEAD;
+        return;
+    }
+    f->state = f->same_pids && hki_process_stopped(h->pid) ? HK_FLIGHT_STOPPED : HK_FLIGHT_RUNNING;
+    const uint64_t now_ns = f->same_pids ? hki_now_ns()
+                                         : h->created_ns + (hki_unix_ns() - h->created_unix_ns);
+    f->now_ns = hki_max(f->now_ns, now_ns);
+}
+
+/* The lock is tested first: a process that has ended by then has made its last update. */
+static void read_record(const hki_record_file *file, void *arg)
+{
+    const record_scan *scan = arg;
+    if (scan->only_own && !file->own) return;
+    char error[HK_TOOL_TEXT] = "";
+    const bool in_use = hki_record_file_in_use(file->path);
+    const ssize_t n = hki_file_read(file->path, scan->buffer, sizeof(hki_flight_record),
+                                    &(hki_file_facts){0});
+    if (n == -ENOENT) return; /* its process has just ended */
+    if (n < 0) snprintf(error, sizeof error, "%s", strerror((int)-n));
+    hk_flight *f = n < 0 ? NULL : hk_tool_flight_parse(scan->buffer, (size_t)n, error);
+    if (f) find_state(f, in_use);
+    const bool being_created = !f && n >= 0 && in_use && (!n || !*(const char *)scan->buffer);
+    if (!being_created) scan->visit(file->path, f, error, scan->arg);
+}
+
+HK_API int hk_tool_flight_scan(const char *folder, hk_tool_flight_file_fn *visit, void *arg)
+{
+    record_scan scan = {visit, arg, !folder, hki_alloc(sizeof(hki_flight_record))};
+    if (!scan.buffer) return -ENOMEM;
+    int error = 0;
+    if (folder) error = hki_record_file_list(folder, "*" HKI_FLIGHT_RECORD, read_record, &scan);
+    for (size_t i = 0; !folder && hki_flight_folder(i); i++)
+        hki_record_file_list(hki_flight_folder(i), "hocket-*" HKI_FLIGHT_RECORD, read_record,
+                             &scan);
+    hki_free(scan.buffer);
+    return error;
+}
+
+typedef struct peer_visitor {
+    hk_tool_flight_peer_fn *visit;
+    void *arg;
+} peer_visitor;
+
+static void take_reply(const hk_flight_peer *asked, const void *bytes, size_t len, void *arg)
+{
+    const peer_visitor *visitor = arg;
+    hk_flight_peer peer = *asked;
+    char error[HK_TOOL_TEXT];
+    hk_flight *f = len ? hk_tool_flight_parse(bytes, len, error) : NULL;
+    if (f && f->header.token != peer.token) {
+        hk_tool_flight_free(f);
+        f = NULL;
+    }
+    if (f) f->state = HK_FLIGHT_RUNNING;
+    if (!f && peer.state == HK_FLIGHT_RUNNING) peer.state = HK_FLIGHT_UNKNOWN;
+    visitor->visit(&peer, f, visitor->arg);
+}
+
+HK_API void hk_tool_flight_query(const char *path, uint32_t calls, uint64_t timeout_us,
+                                 hk_tool_flight_peer_fn *visit, void *arg)
+{
+    hki_query_peers(path, calls, timeout_us, take_reply, &(peer_visitor){visit, arg});
+}

@@ -1,0 +1,53 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Status queries: `hocket why` and `hocket top` fetch the flight records of ranks on other hosts
+ * from their control ports (docs/internals/protocol.md).
+ *
+ * Each rank of a multi-host job keeps a peer file beside its record, which only its user can read.
+ * It has the addresses of the remote ranks, and a key that is good for nothing but queries. */
+#ifndef HKI_QUERY_H
+#define HKI_QUERY_H
+
+#include "diag/recorder.h"
+#include "net/routes.h"
+#include "secure/noise.h"
+
+#define HKI_QUERY_ADDRESSES 4
+#define HKI_QUERY_PIECE 4096 /* bytes of a reply that are encrypted together */
+#define HKI_PEER_FILE_MAGIC "hkpeers1"
+
+typedef struct hki_peer_file_entry {
+    hk_flight_peer peer;
+    uint8_t address[HKI_QUERY_ADDRESSES][16];
+    uint64_t port;
+} hki_peer_file_entry;
+
+/* The entries follow it. */
+typedef struct hki_peer_file_header {
+    char magic[8];
+    uint64_t key_name; /* 0: the job has no key */
+    uint8_t key[HKI_KEY];
+} hki_peer_file_header;
+
+/* ---- query_server.c; the engine's lock is held */
+/* Writes the peer file of a bootstrapped communicator. Returns NULL if it needs none, or on
+ * failure. Close it before the job is freed. */
+hki_flight_file *hki_query_publish(const hki_recorder *, const hki_routes *, const hki_job *);
+/* Sends the record, as far as the socket takes it without waiting. With `sodium` it is encrypted.
+ */
+void hki_query_reply(hki_recorder *, int fd, uint32_t calls, const hki_sodium *,
+                     const hki_noise_keys *);
+
+/* ---- query_client.c */
+/* Returns the number of entries in a peer file, or 0 if the bytes are none. */
+size_t hki_peer_file_parse(const void *bytes, size_t len, hki_peer_file_header *);
+void hki_peer_file_entry_at(const void *bytes, size_t i, hki_peer_file_entry *);
+/* Decrypts a reply in place. Returns the length of what is authentic. */
+size_t hki_query_decrypt(const hki_sodium *, const uint8_t key[HKI_KEY], uint8_t *reply, size_t len);
+
+typedef void hki_query_reply_fn(const hk_flight_peer *, const void *reply, size_t len, void *arg);
+/* Implements hk_tool_flight_query. A reply is not parsed, and may be empty. */
+void hki_query_peers(const char *record_path, uint32_t calls, uint64_t timeout_us,
+                     hki_query_reply_fn *, void *arg);
+
+#endif

@@ -1,0 +1,250 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * The asking side of status queries. It asks all ranks at once, each at all its addresses. */
+#include "net/control/query.h"
+
+#include "base/wire.h"
+#include "net/tcp/frame.h"
+#include "os/os.h"
+#include "os/record_file.h"
+
+#define MAX_PEER_FILE_BYTES (16 << 20)
+#define MAX_REPLY_BYTES (sizeof(hki_flight_record) / HKI_QUERY_PIECE * (HKI_QUERY_PIECE + 512))
+
+typedef struct query_socket {
+    int fd;
+    bool connected;
+    hki_noise noise;
+    uint8_t *reply;
+    uint32_t received, capacity;
+} query_socket;
+
+typedef struct peer_query {
+    hki_peer_file_header header;
+    hki_peer_file_entry entry;
+    query_socket sockets[HKI_QUERY_ADDRESSES];
+    uint32_t open;
+    bool reported;
+} peer_query;
+
+typedef struct query_client {
+    peer_query *queries;
+    uint32_t n, capacity, pending;
+    uint32_t calls;
+    int epoll;
+    const hki_sodium *sodium;
+    hki_query_reply_fn *report;
+    void *arg;
+} query_client;
+
+size_t hki_peer_file_parse(const void *bytes, size_t len, hki_peer_file_header *header)
+{
+    if (len < sizeof *header) return 0;
+    memcpy(header, bytes, sizeof *header);
+    if (memcmp(header->magic, HKI_PEER_FILE_MAGIC, sizeof header->magic) != 0) return 0;
+    return (len - sizeof *header) / sizeof(hki_peer_file_entry);
+}
+
+void hki_peer_file_entry_at(const void *bytes, size_t i, hki_peer_file_entry *entry)
+{
+    const uint8_t *at = (const uint8_t *)bytes + sizeof(hki_peer_file_header) + i * sizeof *entry;
+    memcpy(entry, at, sizeof *entry);
+    hki_get_text(at + offsetof(hki_peer_file_entry, peer.host), entry->peer.host,
+                 sizeof entry->peer.host);
+    entry->peer.state = HK_FLIGHT_UNKNOWN;
+}
+
+size_t hki_query_decrypt(const hki_sodium *sodium, const uint8_t key[HKI_KEY], uint8_t *reply,
+                         size_t len)
+{
+    size_t plain = 0;
+    for (size_t at = 0; len - at > HKI_TAG;) {
+        const size_t n = hki_min(len - at - HKI_TAG, HKI_QUERY_PIECE);
+        uint8_t nonce[16];
+        hki_noise_count(plain / HKI_QUERY_PIECE, nonce);
+        if (sodium->chacha.open(reply + at, NULL, reply + at, n, reply + at + n, NULL, 0, nonce,
+                                key))
+            break;
+        memmove(reply + plain, reply + at, n);
+        plain += n;
+        at += n + HKI_TAG;
+    }
+    return plain;
+}
+
+static bool is_listed(const query_client *c, uint32_t n, uint64_t token)
+{
+    for (uint32_t i = 0; i < n; i++)
+        if (c->queries[i].entry.peer.token == token) return true;
+    return false;
+}
+
+/* A copied or stale file never causes a connection. */
+static void read_peer_file(const hki_record_file *file, void *arg)
+{
+    query_client *c = arg;
+    if (!file->own || file->bytes > MAX_PEER_FILE_BYTES || !hki_record_file_in_use(file->path))
+        return;
+    void *bytes = hki_alloc(file->bytes);
+    const ssize_t len = bytes ? hki_file_read(file->path, bytes, file->bytes, &(hki_file_facts){0})
+                              : 0;
+    peer_query query = {0};
+    const size_t n = len > 0 ? hki_peer_file_parse(bytes, (size_t)len, &query.header) : 0;
+    const uint32_t earlier = c->n;
+    for (size_t i = 0; i < n && HKI_RESERVE(c->queries, c->n, 1, c->capacity); i++) {
+        hki_peer_file_entry_at(bytes, i, &query.entry);
+        if (!is_listed(c, earlier, query.entry.peer.token)) c->queries[c->n++] = query;
+    }
+    hki_free(bytes);
+}
+
+static void close_socket(peer_query *q, query_socket *s)
+{
+    if (s->fd < 0) return;
+    hki_close(s->fd);
+    hki_free(s->reply);
+    *s = (query_socket){.fd = -1};
+    q->open--;
+}
+
+static void report(query_client *c, peer_query *q, const void *reply, size_t len)
+{
+    if (q->reported) return;
+    q->reported = true;
+    c->pending--;
+    c->report(&q->entry.peer, reply, len, c->arg);
+    for (size_t k = 0; k < HKI_QUERY_ADDRESSES; k++)
+        close_socket(q, &q->sockets[k]);
+}
+
+/* Other machines may have the peer's later addresses too, so only the first one tells its state. */
+static void note_state(peer_query *q, const query_socket *s, hk_flight_state state)
+{
+    if (s == q->sockets) q->entry.peer.state = state;
+}
+
+static void dial(query_client *c, uint32_t i)
+{
+    peer_query *q = &c->queries[i];
+    for (size_t k = 0; k < HKI_QUERY_ADDRESSES; k++) {
+        query_socket *s = &q->sockets[k];
+        char address[64];
+        hki_address_unpack(q->entry.address[k], address);
+        s->fd = -1;
+        if (!*address || (q->header.key_name && !c->sodium)) continue;
+        const int fd = hki_tcp_dial(address, (uint16_t)q->entry.port);
+        if (hki_no_descriptor(fd)) continue;
+        note_state(q, s, fd == -ECONNREFUSED ? HK_FLIGHT_DEAD : HK_FLIGHT_UNREACHABLE);
+        if (fd < 0) continue;
+        s->fd = fd;
+        q->open++;
+        if (hki_epoll_add(c->epoll, fd, false, true, (uint64_t)i * HKI_QUERY_ADDRESSES + k))
+            close_socket(q, s);
+    }
+    if (!q->open) report(c, q, NULL, 0);
+}
+
+static bool send_query(query_client *c, peer_query *q, query_socket *s)
+{
+    uint8_t hello[HKI_HELLO], secret[HKI_KEY], one[HKI_NOISE_1];
+    hki_hello_pack(&(hki_hello){.token = q->entry.peer.token,
+                                .channel = HKI_QUERY_CHANNEL,
+                                .index = c->calls,
+                                .key = q->header.key_name},
+                   hello);
+    if (!q->header.key_name) return hki_sock_write(s->fd, hello, sizeof hello) == sizeof hello;
+    hki_random(secret, sizeof secret);
+    hki_noise_dial(&s->noise, c->sodium, q->header.key, secret, hello, one);
+    return hki_sock_write(s->fd, one, sizeof one) == sizeof one;
+}
+
+/* Reports the reply if it has any authentic bytes, and closes the socket. */
+static void finish(query_client *c, peer_query *q, query_socket *s)
+{
+    uint8_t *reply = s->reply, version[HKI_NOISE_ANSWER], three[HKI_NOISE_3];
+    size_t len = s->received;
+    hki_noise_keys keys;
+    if (q->header.key_name && len > HKI_NOISE_2 &&
+        hki_noise_finish(&s->noise, reply, version, three, &keys)) {
+        reply += HKI_NOISE_2;
+        len = hki_query_decrypt(c->sodium, keys.in, reply, len - HKI_NOISE_2);
+    } else if (q->header.key_name) {
+        len = 0;
+    }
+    if (len) {
+        q->entry.peer.state = HK_FLIGHT_RUNNING;
+        report(c, q, reply, len);
+    }
+    close_socket(q, s);
+}
+
+/* Returns false at the end of the reply. */
+static bool receive(query_socket *s)
+{
+    while (s->received < MAX_REPLY_BYTES &&
+           HKI_RESERVE(s->reply, s->received, HKI_QUERY_PIECE, s->capacity)) {
+        const ssize_t n = hki_sock_read(s->fd, s->reply + s->received, s->capacity - s->received);
+        if (n <= 0) return n == 0;
+        s->received += (uint32_t)n;
+    }
+    return false;
+}
+
+static void advance(query_client *c, uint64_t which)
+{
+    peer_query *q = &c->queries[which / HKI_QUERY_ADDRESSES];
+    query_socket *s = &q->sockets[which % HKI_QUERY_ADDRESSES];
+    if (s->fd < 0) return;
+    if (s->connected) {
+        if (receive(s)) return;
+        note_state(q, s, HK_FLIGHT_UNKNOWN); /* it runs, but may have no recorder */
+        finish(c, q, s);
+    } else {
+        const int error = hki_tcp_connected(s->fd);
+        if (error == -EINPROGRESS) return;
+        if (error == -ECONNREFUSED) note_state(q, s, HK_FLIGHT_DEAD);
+        if (!error) note_state(q, s, HK_FLIGHT_STOPPED); /* until it answers */
+        s->connected = !error && send_query(c, q, s) &&
+                       !hki_epoll_mod(c->epoll, s->fd, true, false, which);
+        if (!s->connected) close_socket(q, s);
+    }
+    if (!q->open) report(c, q, NULL, 0);
+}
+
+static void read_peer_files(query_client *c, const char *record_path)
+{
+    const char *slash = strrchr(record_path, '/'), *suffix = strrchr(record_path, '.');
+    if (!slash || !suffix || suffix < slash) return;
+    char folder[PATH_MAX], pattern[NAME_MAX + 16];
+    snprintf(folder, sizeof folder, "%.*s", (int)(slash - record_path), record_path);
+    snprintf(pattern, sizeof pattern, "%.*s-*" HKI_FLIGHT_PEERS, (int)(suffix - slash - 1),
+             slash + 1);
+    hki_record_file_list(folder, pattern, read_peer_file, c);
+}
+
+void hki_query_peers(const char *record_path, uint32_t calls, uint64_t timeout_us,
+                     hki_query_reply_fn *on_reply, void *arg)
+{
+    const uint64_t deadline_us = hki_now_us() + timeout_us;
+    query_client c = {.calls = calls, .report = on_reply, .arg = arg};
+    read_peer_files(&c, record_path);
+    if (!c.n) return;
+    hki_allow_descriptors();
+    c.sodium = hki_sodium_get();
+    c.epoll = hki_epoll();
+    c.pending = c.n;
+    for (uint32_t i = 0; i < c.n; i++)
+        dial(&c, i);
+    for (uint64_t now_us; c.pending && (now_us = hki_now_us()) < deadline_us;) {
+        uint64_t ready[64];
+        const int ms = (int)hki_min((deadline_us - now_us) / 1000 + 1, 100);
+        for (int n = hki_epoll_wait(c.epoll, ready, HKI_COUNT(ready), ms); n-- > 0;)
+            advance(&c, ready[n]);
+    }
+    for (peer_query *q = c.queries; q < c.queries + c.n; q++) {
+        for (size_t k = 0; k < HKI_QUERY_ADDRESSES; k++)
+            if (q->sockets[k].received) finish(&c, q, &q->sockets[k]);
+        report(&c, q, NULL, 0);
+    }
+    hki_close(c.epoll);
+    hki_free(c.queries);
+}

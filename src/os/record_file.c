@@ -1,0 +1,89 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "os/record_file.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <fnmatch.h>
+#include <limits.h>
+#include <stdio.h>
+#include <sys/file.h>
+#include <sys/mman.h>
+#include <sys/resource.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+static uint64_t to_ns(struct timespec t)
+{
+    return (uint64_t)t.tv_sec * 1000000000U + (uint64_t)t.tv_nsec;
+}
+
+uint64_t hki_unix_ns(void)
+{
+    struct timespec t;
+    clock_gettime(CLOCK_REALTIME, &t);
+    return to_ns(t);
+}
+
+/* An flock belongs to the open file, which the mapping keeps open. */
+static void *lock_and_map(int fd, size_t bytes)
+{
+    if (flock(fd, LOCK_EX)) return NULL;
+    while ((errno = posix_fallocate(fd, 0, (off_t)bytes)) == EINTR)
+        continue;
+    if (errno) return NULL;
+    void *at = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    if (at == MAP_FAILED) return NULL;
+    madvise(at, bytes, MADV_DONTFORK);
+    madvise(at, bytes, MADV_DONTDUMP);
+    return at;
+}
+
+void *hki_record_file_create(const char *path, size_t bytes)
+{
+    struct rlimit limit;
+    if (!getrlimit(RLIMIT_FSIZE, &limit) && bytes > limit.rlim_cur) {
+        errno = EFBIG; /* without SIGXFSZ */
+        return NULL;
+    }
+    const int fd = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (fd < 0) return NULL;
+    void *at = lock_and_map(fd, bytes);
+    const int error = errno;
+    if (!at) unlink(path);
+    close(fd);
+    errno = error;
+    return at;
+}
+
+bool hki_record_file_in_use(const char *path)
+{
+    const int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    if (fd < 0) return false;
+    const bool locked = flock(fd, LOCK_SH | LOCK_NB) && errno == EWOULDBLOCK;
+    close(fd);
+    return locked;
+}
+
+void hki_record_file_remove(const char *path) { unlink(path); }
+
+int hki_record_file_list(const char *folder, const char *pattern,
+                         void (*visit)(const hki_record_file *, void *arg), void *arg)
+{
+    DIR *dir = opendir(folder);
+    if (!dir) return -errno;
+    const uid_t user = geteuid();
+    for (const struct dirent *e; (e = readdir(dir));) {
+        char path[PATH_MAX];
+        struct stat s;
+        if (fnmatch(pattern, e->d_name, 0) ||
+            snprintf(path, sizeof path, "%s/%s", folder, e->d_name) >= (int)sizeof path ||
+            lstat(path, &s) || !S_ISREG(s.st_mode))
+            continue;
+        visit(&(hki_record_file){path, (uint64_t)s.st_size, to_ns(s.st_mtim), s.st_uid == user},
+              arg);
+    }
+    closedir(dir);
+    return 0;
+}

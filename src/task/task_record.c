@@ -1,0 +1,97 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "task/task.h"
+
+/* Beyond this, a sampled call was preempted, and does not stand for the other calls. */
+#define SAMPLE_LIMIT_NS 100000
+
+_Static_assert(sizeof(hki_signature) == sizeof(hk_flight_signature) &&
+                   offsetof(hki_signature, root) == offsetof(hk_flight_signature, peer) &&
+                   offsetof(hki_signature, count) == offsetof(hk_flight_signature, count) &&
+                   offsetof(hki_signature, tag) == offsetof(hk_flight_signature, tag),
+               "a new layout needs a new HK_FLIGHT_VERSION");
+
+void hki_task_record_open(hki_tasks *tasks)
+{
+    const hki_shape *shape = &tasks->routes->shape;
+    hk_flight_comm *entry = hki_recorder_add_comm(&tasks->engine->recorder, shape->uid, shape->rank,
+                                                  shape->ranks);
+    if (entry) tasks->record.entry = entry;
+}
+
+void hki_task_record_close(hki_tasks *tasks)
+{
+    if (tasks->record.entry) hki_recorder_remove_comm(&tasks->engine->recorder, tasks->record.entry);
+}
+
+void hki_task_record_update(hki_tasks *tasks, uint64_t now_ns)
+{
+    const hki_routes *routes = tasks->routes;
+    hki_recorder *r = &tasks->engine->recorder;
+    uint64_t sent_bytes = 0;
+    for (uint32_t c = 0; routes->remote && c < HKI_PORTS && routes->remote_port[c]; c++)
+        sent_bytes += routes->remote_port[c]->stats.bytes_sent;
+    r->record->header.now.sent_bytes += sent_bytes - tasks->record.sent_bytes;
+    tasks->record.sent_bytes = sent_bytes;
+    hki_recorder_update(r, now_ns);
+}
+
+void hki_task_record_begin_timed(hki_tasks *tasks, hki_op_record *op, const hki_signature *call,
+                                 uint64_t seq, size_t bytes)
+{
+    const hki_shape *shape = &tasks->routes->shape;
+    op->begin_ns = hki_now_ns();
+    op->weight = hki_recorder_sample(&tasks->engine->recorder, op->begin_ns);
+    op->blocks = false;
+    op->range = 0;
+    if (!hki_probes_enabled()) return;
+    const bool has_peer = call->op >= HKI_COLLECTIVES || hki_op_rooted((hki_op)call->op);
+    op->probe = (hki_probe_operation){.comm = shape->uid,
+                                      .seq = seq,
+                                      .bytes = bytes,
+                                      .rank = shape->rank,
+                                      .op = call->op,
+                                      .dtype = call->dtype,
+                                      .peer = has_peer ? call->root : -1};
+    op->range = hki_probe_begin(&op->probe);
+}
+
+void hki_task_record_block(hki_recorder *r, hki_op_record *op, uint64_t now_ns)
+{
+    hki_recorder_update(r, now_ns);
+    op->blocks = true;
+    op->blocked_ns = now_ns - r->long_waits_ns;
+}
+
+/* Long waits are counted where they happen. */
+static void count_blocked(hki_recorder *r, hki_op_record *op, uint64_t now_ns)
+{
+    hki_recorder_update(r, now_ns);
+    op->blocks = false;
+    if (now_ns - r->long_waits_ns <= op->blocked_ns) return;
+    const uint64_t ns = now_ns - r->long_waits_ns - op->blocked_ns;
+    r->record->header.now.blocked_ns += ns + (op->weight - 1) * hki_min(ns, SAMPLE_LIMIT_NS);
+}
+
+void hki_task_record_unblock(hki_tasks *tasks, hki_op_record *op)
+{
+    if (op->weight && op->blocks) count_blocked(&tasks->engine->recorder, op, hki_now_ns());
+}
+
+void hki_task_record_end_wait(hki_tasks *tasks)
+{
+    tasks->record.waiter = NULL;
+    if (!tasks->broken) HKI_STATUS_SET(&tasks->record.entry->status, state, HK_STATUS_IDLE);
+}
+
+void hki_task_record_end_timed(hki_tasks *tasks, hki_op_record *op, hk_status status)
+{
+    hki_recorder *r = &tasks->engine->recorder;
+    hk_flight_counters *counters = &r->record->header.now;
+    const uint64_t now_ns = hki_now_ns();
+    if (op->range) hki_probe_end(&op->probe, op->range, status);
+    if (hki_task_record_in_ring(r, op)) op->call->end_ns = now_ns;
+    counters->timed_calls++;
+    counters->timed_ns += now_ns - op->begin_ns;
+    hki_task_record_update(tasks, now_ns);
+    if (op->blocks) count_blocked(r, op, now_ns);
+}

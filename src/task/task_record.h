@@ -1,0 +1,86 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Reports operations to the flight recorder and to profilers. The engine's lock is held. */
+#ifndef HKI_TASK_RECORD_H
+#define HKI_TASK_RECORD_H
+
+#include "diag/probes.h"
+#include "diag/recorder.h"
+#include "plan/signature.h"
+
+#define HKI_AWAITED_NOW UINT64_MAX
+
+struct hki_tasks;
+
+/* Per operation. */
+typedef struct hki_op_record {
+    hk_flight_call *call;
+    uint64_t number;     /* of the call in the record, from 1 */
+    uint64_t awaited_us; /* when the program last waited for it or tested it; 0: never */
+    uint32_t weight;     /* 0: it is not timed, and the fields below are unset */
+    bool blocks;         /* the issuing thread has been blocked in it since `blocked_ns` */
+    uint64_t begin_ns;
+    uint64_t blocked_ns; /* on a clock that excludes long waits */
+    uint64_t range;      /* of the profilers; 0: none */
+    hki_probe_operation probe;
+} hki_op_record;
+
+/* Per communicator. */
+typedef struct hki_comm_record {
+    hk_flight_comm *entry;           /* in the flight record, or else `private_entry` */
+    const struct hk_request *waiter; /* the task that `entry` shows as waiting, or NULL */
+    uint64_t next_wait_us;           /* when to describe a wait again */
+    uint64_t sent_bytes;             /* that the record's counter includes */
+    hk_flight_comm private_entry;
+} hki_comm_record;
+
+/* Gives the communicator an entry in the flight record, until it is closed. */
+void hki_task_record_open(struct hki_tasks *);
+void hki_task_record_close(struct hki_tasks *);
+/* Updates the record's counters. The communicator's ports must be open. */
+void hki_task_record_update(struct hki_tasks *, uint64_t now_ns);
+
+/* The timed halves of the inline functions below. */
+void hki_task_record_begin_timed(struct hki_tasks *, hki_op_record *, const hki_signature *,
+                                 uint64_t seq, size_t bytes);
+void hki_task_record_end_timed(struct hki_tasks *, hki_op_record *, hk_status);
+/* Notes that the calling thread blocks until a timed operation ends. */
+void hki_task_record_block(hki_recorder *, hki_op_record *, uint64_t now_ns);
+
+/* Ends that time early, because the thread returns or goes on to wait. */
+void hki_task_record_unblock(struct hki_tasks *, hki_op_record *);
+/* Called when the task in `waiter` finishes. The wait of a failed communicator stays recorded. */
+void hki_task_record_end_wait(struct hki_tasks *);
+
+/* An operation is reported in three steps, so that the fast path can send before the second. */
+static inline void hki_task_record_begin(struct hki_tasks *tasks, hki_recorder *r,
+                                         hki_op_record *op, const hki_signature *signature,
+                                         uint64_t seq, size_t bytes, bool blocking)
+{
+    op->weight = 0;
+    if (!hki_recorder_is_due(r, bytes) && !hki_probes_enabled()) return;
+    hki_task_record_begin_timed(tasks, op, signature, seq, bytes);
+    if (blocking) hki_task_record_block(r, op, op->begin_ns);
+}
+
+static inline void hki_task_record_append(hki_recorder *r, hki_op_record *op, uint64_t uid,
+                                          const hki_signature *signature, uint64_t seq,
+                                          size_t bytes)
+{
+    op->call = hki_recorder_append(r, uid, seq, signature, bytes);
+    op->number = r->record->header.now.calls;
+    if (HKI_UNLIKELY(op->weight)) op->call->begin_ns = op->begin_ns;
+}
+
+static inline bool hki_task_record_in_ring(const hki_recorder *r, const hki_op_record *op)
+{
+    return r->record->header.now.calls - op->number < HK_FLIGHT_RING;
+}
+
+static inline void hki_task_record_end(struct hki_tasks *tasks, hki_recorder *r, hki_op_record *op,
+                                       hk_status status)
+{
+    if (HKI_LIKELY(hki_task_record_in_ring(r, op))) HKI_STATUS_SET(op->call, status, status);
+    if (HKI_UNLIKELY(op->weight)) hki_task_record_end_timed(tasks, op, status);
+}
+
+#endif
