@@ -144,6 +144,25 @@ static void note_single_delay(const trace_job *job, trace_analysis *a)
              share, job->owners[a->straggler].rank, (double)entry_ns / 1e9);
 }
 
+/* Imports and data loading can take most of a short run, and hide what a long one would show. */
+static void note_long_setup(const trace_job *job, trace_analysis *a)
+{
+    uint64_t setup_ns = 0, exposed_ns = 0;
+    for (size_t k = 0; k < a->nranks; k++) {
+        const trace_rank *rank = &a->ranks[k];
+        if (rank->started_ns > job->owners[k].to || rank->started_ns < job->owners[k].from) return;
+        setup_ns += rank->started_ns - job->owners[k].from;
+        for (size_t i = 0; i < rank->exposed.n && rank->exposed.at[i].to < rank->started_ns; i++)
+            exposed_ns += rank->exposed.at[i].to - rank->exposed.at[i].from;
+    }
+    const double share = trace_percent(setup_ns, a->total.time_ns);
+    if (share >= 20 && trace_percent(exposed_ns, setup_ns) < 5)
+        note(a,
+             "%.0f %% of the time passed before the first collective; "
+             "%.0f %% of the rest was communication",
+             share, trace_percent(a->total.exposed_ns - exposed_ns, a->total.time_ns - setup_ns));
+}
+
 static void write_notes(const trace_job *job, trace_analysis *a)
 {
     const double startup = trace_percent(a->total.startup_ns, a->total.exposed_ns);
@@ -152,11 +171,12 @@ static void write_notes(const trace_job *job, trace_analysis *a)
     for (size_t c = 0; c < job->nclocks; c++)
         comparable &= job->clocks[c].tied;
     if (a->partial) note(a, "The trace is partial: the figures cover only what was recorded");
+    note_long_setup(job, a);
     if (a->straggler != TRACE_NO_PEER) note_single_delay(job, a);
     if (startup >= 1)
         note(a,
-             "%.0f %% of the communication was start-up: waiting for a rank's first operation, "
-             "which is not counted against that rank",
+             "%.0f %% of the communication was start-up: waiting for a rank's first collective or "
+             "message, which is not counted against that rank",
              startup);
     if (inferred >= 1)
         note(a,
@@ -176,7 +196,12 @@ void trace_analyze(const trace_job *job, trace_analysis *a)
                           .ranks = tool_alloc(job->nowners * sizeof *a->ranks)};
     for (uint32_t owner = 0; owner < job->nowners; owner++) {
         analyze_rank(job, owner, &a->ranks[owner]);
+        a->ranks[owner].started_ns = UINT64_MAX;
         if (job->owners[owner].to > a->end_ns) a->end_ns = job->owners[owner].to;
+    }
+    for (const trace_use *use = job->uses; use < job->uses + job->nuses; use++) {
+        uint64_t *started_ns = &a->ranks[job->files[use->file].owner].started_ns;
+        if (use->event->begin_ns < *started_ns) *started_ns = use->event->begin_ns;
     }
     trace_find_waits(job, a);
     for (size_t owner = 0; owner < a->nranks; owner++)

@@ -13,7 +13,7 @@
 typedef struct trace_interval {
     uint64_t from, to;
     uint32_t peer; /* of a wait: the owner that was late */
-    bool startup;  /* of a wait: it was for that owner's first operation */
+    bool startup;  /* of a wait: it was for that owner's first collective or message */
 } trace_interval;
 
 typedef struct trace_intervals {
@@ -29,7 +29,7 @@ typedef struct trace_figures {
     uint64_t hidden_ns;    /* in flight, but not exposed */
     uint64_t inferred_ns;  /* part of exposed: estimated waits on futures, outside hocket */
     uint64_t wait_ns;      /* part of exposed: a peer has not entered yet; without start-up */
-    uint64_t startup_ns;   /* part of exposed: a peer has not entered its first operation yet */
+    uint64_t startup_ns;   /* part of exposed: waits for a peer's first collective or message */
     uint64_t caused_ns;    /* the part of the others' wait_ns that was for this rank */
     uint64_t steps;        /* groups of operations whose futures the program awaited together */
     uint64_t sent_bytes;
@@ -38,6 +38,7 @@ typedef struct trace_figures {
 
 typedef struct trace_rank {
     trace_figures figures;
+    uint64_t started_ns; /* entry into its first collective; UINT64_MAX if there is none */
     trace_intervals in_flight, exposed, waits; /* each sorted and disjoint; waits are exposed */
 } trace_rank;
 

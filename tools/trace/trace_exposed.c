@@ -3,7 +3,7 @@
  * Finds when communication blocks a rank's program.
  *
  * Calls of the program's threads are exposed. Calls of *completion threads* are not: these threads,
- * such as the ones that complete PyTorch's futures, wait for operations while the program computes.
+ * such as the ones that complete PyTorch's futures, finish operations while the program computes.
  * The program then waits for the futures outside hocket, so that wait must be inferred. DDP issues
  * the same sequence of buckets in every step, and blocks from the issue of the last bucket until
  * all are complete. Steps are therefore found as the period of the operations' sizes. */
@@ -17,9 +17,8 @@ enum {
     MAX_BUCKETS = 1024,   /* in a step */
     SAMPLED_STEPS = 32,
 };
-enum { UNSEEN, PROGRAM, COMPLETION };
 
-/* An operation that the program issued and a completion thread waited for. */
+/* An operation that the program issued and left to a completion thread. */
 typedef struct trace_bucket {
     uint64_t bytes, issued_ns;
     uint64_t done_ns; /* when it, all earlier ones, and what their callbacks issued are complete */
@@ -35,48 +34,80 @@ static bool is_wait(const hk_tool_event *e)
     return e->kind == HK_EVENT_CALL && !strncmp(e->name, "wait", 4);
 }
 
-/* A completion thread waits before it issues anything. It may issue later, from callbacks. */
-static uint8_t *thread_roles(const trace_use *events, size_t n, uint32_t main_thread)
+static bool is_collective(const hk_tool_event *e)
 {
-    uint8_t *roles = tool_alloc(THREAD_IDS);
-    roles[main_thread % THREAD_IDS] = PROGRAM;
+    hk_tool_op op;
+    return e->kind == HK_EVENT_OPERATION && hk_tool_op_at(e->op, &op) && op.collective;
+}
+
+static bool same_number(const trace_use *a, const trace_use *b)
+{
+    return a->file == b->file && a->event->seq == b->event->seq;
+}
+
+/* Sends and receives are numbered apart from collectives, so a number can stand for two requests.
+ * In this order each issue is followed by its operation and its waits. */
+static int by_request(const void *a, const void *b, void *events)
+{
+    const size_t i = *(const size_t *)a, k = *(const size_t *)b;
+    const trace_use *x = (const trace_use *)events + i, *y = (const trace_use *)events + k;
+    if (x->file != y->file) return x->file < y->file ? -1 : 1;
+    if (x->event->seq != y->event->seq) return x->event->seq < y->event->seq ? -1 : 1;
+    return i < k ? -1 : i > k;
+}
+
+/* Marks each completion thread in `completes`: one, other than the main thread, that waits for a
+ * request which it did not issue. Marks in `left` each nonblocking collective that neither its own
+ * nor the main thread waited for. Returns whether there is a completion thread. */
+static bool classify(const trace_use *events, size_t n, uint32_t main_thread, bool *completes,
+                     bool *left)
+{
+    size_t *order = tool_alloc(n * sizeof *order), count = 0;
+    bool several_threads = false, found = false;
+    for (size_t i = 0; i < n; i++) {
+        if (!is_call(events[i].event) && !is_collective(events[i].event)) continue;
+        order[count++] = i;
+        several_threads |= events[i].event->thread != events[order[0]].event->thread;
+    }
+    if (!several_threads) count = 0;
+    qsort_r(order, count, sizeof *order, by_request, (void *)events);
+    const trace_use *issue = NULL;
+    size_t operation = n;
+    for (size_t k = 0; k < count; k++) {
+        const trace_use *use = &events[order[k]];
+        const hk_tool_event *e = use->event;
+        if (issue && !same_number(issue, use)) issue = NULL;
+        if (e->kind == HK_EVENT_OPERATION) {
+            operation = order[k];
+            left[operation] = issue && issue->event->kind == HK_EVENT_ISSUE;
+        } else if (!is_wait(e)) {
+            issue = use;
+            operation = n;
+        } else if (issue && e->thread != issue->event->thread && e->thread != main_thread) {
+            found = completes[e->thread % THREAD_IDS] = true;
+        } else if (issue && operation < n) {
+            left[operation] = false;
+        }
+    }
+    free(order);
+    return found;
+}
+
+static size_t find_buckets(const trace_use *events, size_t n, const bool *completes,
+                           const bool *left, trace_bucket *buckets)
+{
+    size_t count = 0;
+    uint64_t done_ns = 0;
     for (size_t i = 0; i < n; i++) {
         const hk_tool_event *e = events[i].event;
-        uint8_t *role = &roles[e->thread % THREAD_IDS];
-        if (*role == UNSEEN && is_call(e)) *role = is_wait(e) ? COMPLETION : PROGRAM;
-    }
-    return roles;
-}
-
-static int by_request(const void *a, const void *b)
-{
-    const trace_use *x = a, *y = b;
-    if (x->file != y->file) return x->file < y->file ? -1 : 1;
-    return x->event->seq < y->event->seq ? -1 : x->event->seq > y->event->seq;
-}
-
-static size_t find_buckets(const trace_use *events, size_t n, const uint8_t *roles,
-                           trace_bucket *buckets)
-{
-    trace_use *awaited = tool_alloc(n * sizeof *awaited);
-    size_t nawaited = 0, count = 0;
-    for (size_t i = 0; i < n; i++)
-        if (roles[events[i].event->thread % THREAD_IDS] == COMPLETION && is_wait(events[i].event))
-            awaited[nawaited++] = events[i];
-    qsort(awaited, nawaited, sizeof *awaited, by_request);
-    uint64_t done_ns = 0;
-    for (size_t i = 0; nawaited && i < n; i++) {
-        const hk_tool_event *e = events[i].event;
-        hk_tool_op op;
-        if (e->kind != HK_EVENT_OPERATION || !hk_tool_op_at(e->op, &op) || !op.collective) continue;
-        if (roles[e->thread % THREAD_IDS] != COMPLETION) {
-            if (!bsearch(&events[i], awaited, nawaited, sizeof *awaited, by_request)) continue;
+        if (!is_collective(e)) continue;
+        if (!completes[e->thread % THREAD_IDS]) {
+            if (!left[i]) continue;
             buckets[count++] = (trace_bucket){.bytes = e->bytes, .issued_ns = e->begin_ns};
         }
         if (e->end_ns > done_ns) done_ns = e->end_ns;
         if (count) buckets[count - 1].done_ns = done_ns;
     }
-    free(awaited);
     return count;
 }
 
@@ -139,18 +170,20 @@ static void infer_waits(const trace_bucket *buckets, size_t n, trace_rank *rank)
 
 void trace_find_exposed(const trace_use *events, size_t n, uint32_t main_thread, trace_rank *rank)
 {
-    uint8_t *roles = thread_roles(events, n, main_thread);
+    bool *completes = tool_alloc(THREAD_IDS), *left = tool_alloc(n);
+    const bool has_futures = classify(events, n, main_thread, completes, left);
     for (size_t i = 0; i < n; i++) {
         const hk_tool_event *e = events[i].event;
-        if (is_call(e) && roles[e->thread % THREAD_IDS] == PROGRAM)
+        if (is_call(e) && !completes[e->thread % THREAD_IDS])
             trace_intervals_append(&rank->exposed,
                                    (trace_interval){.from = e->begin_ns, .to = e->end_ns});
     }
     const uint64_t in_calls_ns = trace_intervals_flatten(&rank->exposed);
     trace_bucket *buckets = tool_alloc(n * sizeof *buckets);
-    infer_waits(buckets, find_buckets(events, n, roles, buckets), rank);
+    if (has_futures) infer_waits(buckets, find_buckets(events, n, completes, left, buckets), rank);
     rank->figures.exposed_ns = trace_intervals_flatten(&rank->exposed);
     rank->figures.inferred_ns = rank->figures.exposed_ns - in_calls_ns;
     free(buckets);
-    free(roles);
+    free(left);
+    free(completes);
 }

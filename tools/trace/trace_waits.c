@@ -14,16 +14,15 @@ typedef struct wait_finder {
     const trace_clock **clocks; /* by owner */
 } wait_finder;
 
-static void add_wait(const wait_finder *finder, const trace_use *waiting, const trace_use *late)
+static void add_wait(const wait_finder *finder, const trace_use *waiting, const trace_use *late,
+                     bool startup)
 {
     const uint32_t owner = finder->job->files[waiting->file].owner;
     const uint32_t peer = finder->job->files[late->file].owner;
     const trace_clock *ours = finder->clocks[owner], *theirs = finder->clocks[peer];
-    const trace_intervals *peer_operations = &finder->analysis->ranks[peer].in_flight;
     const uint64_t entry_ns = late->event->begin_ns;
     if (owner == peer || !trace_late(waiting, entry_ns)) return;
     if (ours != theirs && !(ours->tied && theirs->tied)) return;
-    const bool startup = !peer_operations->n || entry_ns <= peer_operations->at[0].from;
     trace_intervals_append(&finder->analysis->ranks[owner].waits,
                            (trace_interval){waiting->event->begin_ns, entry_ns, peer, startup});
 }
@@ -90,8 +89,8 @@ static size_t match_pair(const wait_finder *finder, const trace_message *pair, s
     for (size_t k = 0; k < sends && sends + k < n; k++) {
         const trace_use *send = &pair[k].use, *receive = &pair[sends + k].use;
         if (send->event->bytes != receive->event->bytes) continue;
-        add_wait(finder, send, receive);
-        add_wait(finder, receive, send);
+        add_wait(finder, send, receive, k == 0);
+        add_wait(finder, receive, send, k == 0);
         matched += 2;
     }
     return matched;
@@ -149,8 +148,9 @@ void trace_find_waits(const trace_job *job, trace_analysis *analysis)
                 finder.clocks[owner] = &job->clocks[c];
     for (size_t at = 0, n; (n = trace_instance(job, at)); at += n) {
         const trace_use *last = &job->uses[trace_last(job, at, n)];
+        const trace_rank *late = &analysis->ranks[job->files[last->file].owner];
         for (size_t i = at; i < at + n; i++)
-            add_wait(&finder, &job->uses[i], last);
+            add_wait(&finder, &job->uses[i], last, last->event->begin_ns == late->started_ns);
     }
     find_message_waits(&finder);
     analysis->wait_ns = tool_alloc(job->nowners * job->nowners * sizeof *analysis->wait_ns);
