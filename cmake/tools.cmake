@@ -2,31 +2,33 @@
 file(GLOB_RECURSE TOOL_SOURCES CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/tools/*.c)
 list(APPEND TOOL_SOURCES ${PROJECT_BINARY_DIR}/gen/tool_commands.c)
 
-# The parts of the page that `hocket show` writes, as `const tool_file NAME`.
-function(hocket_embed name)
+# Joins files of tools/COMMAND/page into `const tool_file COMMAND_PART`.
+function(hocket_embed command part)
+  set(name ${command}_${part})
   set(bytes "")
   foreach(f ${ARGN})
-    file(READ ${PROJECT_SOURCE_DIR}/tools/show/page/${f} hex HEX)
+    file(READ ${PROJECT_SOURCE_DIR}/tools/${command}/page/${f} hex HEX)
     string(APPEND bytes "${hex}")
     set_property(DIRECTORY ${PROJECT_SOURCE_DIR} APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS
-                 ${PROJECT_SOURCE_DIR}/tools/show/page/${f})
+                 ${PROJECT_SOURCE_DIR}/tools/${command}/page/${f})
   endforeach()
   string(REGEX REPLACE "(..)" "0x\\1," bytes "${bytes}")
   file(CONFIGURE OUTPUT ${PROJECT_BINARY_DIR}/gen/${name}.c CONTENT
-"/* Generated from ${ARGN} in tools/show/page. */
+"/* Generated from ${ARGN} in tools/${command}/page. */
 #include \"${PROJECT_SOURCE_DIR}/tools/common/tool.h\"
 
 extern const tool_file ${name};
 static const unsigned char text[] = {${bytes}};
 const tool_file ${name} = {text, sizeof text};
 " NEWLINE_STYLE UNIX) # CMake 3.18.0 drops the newlines by default
+  set(TOOL_SOURCES ${TOOL_SOURCES} ${PROJECT_BINARY_DIR}/gen/${name}.c PARENT_SCOPE)
 endfunction()
-hocket_embed(show_page page.html)
-hocket_embed(show_style style.css)
-hocket_embed(show_program replay.js facts.js times.js words_en.js words_zh.js draw.js view.js)
-foreach(part page style program)
-  list(APPEND TOOL_SOURCES ${PROJECT_BINARY_DIR}/gen/show_${part}.c)
-endforeach()
+hocket_embed(show page page.html)
+hocket_embed(show style style.css)
+hocket_embed(show program replay.js facts.js times.js words_en.js words_zh.js draw.js view.js)
+hocket_embed(trace page page.html)
+hocket_embed(trace style style.css)
+hocket_embed(trace program common.js timeline.js sections.js)
 
 if(HOCKET_COMMAND)
   add_executable(hocket_command ${TOOL_SOURCES})

@@ -64,7 +64,9 @@ def main() -> None:
         blocked += time.monotonic() - last_gradient[-1] if sync else 0
         durations.append(time.monotonic() - begin)
     if dist.get_rank() == 0:
-        print(1e3 * blocked / steps, 1e3 * (sum(durations[:steps]) - sum(durations[steps:])) / steps)
+        print(
+            1e3 * blocked / steps, 1e3 * (sum(durations[:steps]) - sum(durations[steps:])) / steps
+        )
     dist.destroy_process_group()
 
 

@@ -1,11 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket trace: reports what the ranks did when, from the files that HOCKET_TRACE has written. */
-#include "trace_analysis.h"
+#include "trace_page.h"
 
 #include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
 #include <string.h>
 
 static trace_options given;
+static bool wants_page;
+static const char *page_path; /* NULL: in the folder */
 
 static void take_link(struct argp_state *state, char *text)
 {
@@ -15,7 +19,9 @@ static void take_link(struct argp_state *state, char *text)
 
 static void take_folder(struct argp_state *state, char *text)
 {
-    if (given.folder) argp_error(state, "only one folder is possible: remove '%s'", text);
+    if (given.folder)
+        argp_error(state, "only one folder is possible: remove '%s'%s", text,
+                   wants_page ? ", or name the page as in --html=FILE" : "");
     given.folder = text;
 }
 
@@ -25,6 +31,9 @@ static void check(struct argp_state *state)
 }
 
 static const tool_option options[] = {
+    {"html", "FILE", 1,
+     "also write a self-contained page for a browser (default: FOLDER/trace.html)",
+     .flags = OPTION_ARG_OPTIONAL, .flag = &wants_page, .text = &page_path},
     {"output", "FILE", 1,
      "write the timeline there as JSON: open it in ui.perfetto.dev or chrome://tracing", 'o',
      .text = &given.json},
@@ -42,13 +51,44 @@ static const tool_option options[] = {
 static const char doc[] =
     "Reports what a run did and where its time went. It reads the files that the ranks wrote to "
     "the folder in HOCKET_TRACE."
-    "\vThe report shows for each rank the time in operations and inside hocket, the overlap and "
-    "the bandwidth. For each operation it shows the duration, divided into waiting for the last "
-    "rank and transfer. Then it lists which rank was last how often, sizes and spans. "
-    "docs/troubleshooting.md explains each figure.\n\n"
+    "\vThe report opens with the share of communication and the straggler, if there is one. It "
+    "shows for each rank the time in flight and exposed, the overlap and the bandwidth. For each "
+    "operation it shows the duration, divided into waiting for the last rank and transfer. Then it "
+    "lists which rank was last how often, sizes and spans. docs/profiling.md explains each "
+    "figure.\n\n"
     "Example:\n"
     "  HOCKET_TRACE=t hocket run -n 4 -- ./train\n"
-    "  hocket trace t -o t.json";
+    "  hocket trace t --html";
+
+/* Returns 0 or an errno. */
+static int write_page(const trace_job *job, const trace_analysis *analysis, const char *path)
+{
+    /* The folder may be someone else's, so a link in it must not redirect the write. */
+    const int flags = O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | (page_path ? 0 : O_NOFOLLOW);
+    const int fd = open(path, flags, 0666);
+    FILE *file = fd < 0 ? NULL : fdopen(fd, "w");
+    if (!file) return errno;
+    trace_write_page(job, analysis, &given, file);
+    const bool failed = ferror(file) != 0;
+    return fclose(file) ? errno : failed ? EIO : 0;
+}
+
+/* The page is written first, so that it does not depend on someone reading the whole report. */
+static int report_with_page(const trace_job *job, const trace_analysis *analysis)
+{
+    char in_folder[PATH_MAX];
+    snprintf(in_folder, sizeof in_folder, "%s/trace.html", given.folder);
+    const char *path = page_path ? page_path : in_folder;
+    const int error = write_page(job, analysis, path);
+    trace_report(job, analysis, &given, stdout);
+    fflush(stdout);
+    if (error)
+        fprintf(stderr, "hocket trace: cannot write '%s': %s; name another file with --html=FILE\n",
+                path, strerror(error));
+    else
+        fprintf(stderr, "hocket trace: wrote %s\n", path);
+    return error ? TOOL_USAGE : TOOL_OK;
+}
 
 static int run(int argc, char **argv)
 {
@@ -64,7 +104,10 @@ static int run(int argc, char **argv)
     trace_load(&job, &given);
     trace_align(&job);
     trace_analyze(&job, &analysis);
-    trace_report(&job, &analysis, &given, stdout);
+    if (wants_page)
+        code = report_with_page(&job, &analysis);
+    else
+        trace_report(&job, &analysis, &given, stdout);
     if (given.json && !trace_write_json(&job, given.json)) {
         fprintf(stderr, "hocket trace: cannot write '%s': %s\n", given.json, strerror(errno));
         code = TOOL_USAGE;

@@ -9,7 +9,7 @@
 
 typedef struct samples {
     double *v;
-    size_t n, room;
+    size_t n, room, sorted;
 } samples; /* microseconds */
 
 static void keep(samples *s, uint64_t ns)
@@ -27,7 +27,8 @@ static void keep(samples *s, uint64_t ns)
 static double quantile(samples *s, double q)
 {
     if (!s->n) return 0;
-    qsort(s->v, s->n, sizeof *s->v, tool_ascending);
+    if (s->sorted != s->n) qsort(s->v, s->n, sizeof *s->v, tool_ascending);
+    s->sorted = s->n;
     const size_t i = (size_t)(q * (double)s->n);
     return s->v[i < s->n ? i : s->n - 1];
 }

@@ -1,0 +1,162 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Writes the page. Names from the trace appear only in its JSON, and the page's program inserts
+ * them only as text. */
+#include "trace_page.h"
+
+#include "common/output.h"
+#include "trace_checks.h"
+
+#include <assert.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+extern const tool_file trace_page, trace_style, trace_program;
+
+/* Beyond this many ranks, neighbors share a row of the timeline and of the matrix. */
+enum { MAX_ROWS = 128 };
+
+static void write_figures(const trace_figures *f, FILE *to)
+{
+    fprintf(to,
+            "\"time_ns\":%" PRIu64 ",\"in_flight_ns\":%" PRIu64 ",\"exposed_ns\":%" PRIu64
+            ",\"hidden_ns\":%" PRIu64 ",\"wait_ns\":%" PRIu64 ",\"startup_ns\":%" PRIu64
+            ",\"caused_ns\":%" PRIu64 ",\"sent_bytes\":%" PRIu64 ",\"rate\":%.0f",
+            f->time_ns, f->in_flight_ns, f->exposed_ns, f->hidden_ns, f->wait_ns, f->startup_ns,
+            f->caused_ns, f->sent_bytes, trace_rate(f));
+}
+
+static void write_ranks(const trace_job *job, const trace_analysis *a, FILE *to)
+{
+    fputs("\"total\":{", to);
+    write_figures(&a->total, to);
+    fputs("},\"ranks\":[", to);
+    for (size_t k = 0; k < a->nranks; k++) {
+        const trace_owner *owner = &job->owners[k];
+        fprintf(to, "%s\n{\"rank\":%u,\"pid\":%d,\"from_ns\":%" PRIu64 ",\"host\":", k ? "," : "",
+                owner->rank, owner->pid, owner->from);
+        output_json(to, owner->host);
+        fputc(',', to);
+        write_figures(&a->ranks[k].figures, to);
+        fputc('}', to);
+    }
+    fputs("],\n", to);
+}
+
+static void write_matrix(const trace_analysis *a, size_t group, FILE *to)
+{
+    const size_t rows = (a->nranks + group - 1) / group;
+    uint64_t *wait_ns = tool_alloc(rows * rows * sizeof *wait_ns);
+    for (size_t waiting = 0; waiting < a->nranks; waiting++)
+        for (size_t late = 0; late < a->nranks; late++)
+            wait_ns[waiting / group * rows + late / group] +=
+                a->wait_ns[waiting * a->nranks + late];
+    fputs("\"wait_ns\":[", to);
+    for (size_t i = 0; i < rows * rows; i++)
+        fprintf(to, "%s%" PRIu64, i ? "," : "", wait_ns[i]);
+    fputs("],\n", to);
+    free(wait_ns);
+}
+
+/* Sums the collectives by operation and power of two. A collective's transfer lasts from its start
+ * on the last rank to its end on the last rank. Concurrent transfers of a communicator count
+ * once. */
+static void write_sizes(const trace_job *job, FILE *to)
+{
+    enum { OPS = 32, POWERS = 64 };
+    struct {
+        uint64_t count, transfer_ns, communicator, covered_ns;
+        double bytes;
+    } *sums = tool_alloc((size_t)OPS * POWERS * sizeof *sums);
+    for (size_t at = 0, n; (n = trace_instance(job, at)); at += n) {
+        uint64_t started_ns = 0, end_ns = 0, bytes = 0;
+        for (const trace_use *use = &job->uses[at]; use < &job->uses[at + n]; use++) {
+            if (use->event->started_ns > started_ns) started_ns = use->event->started_ns;
+            if (use->event->end_ns > end_ns) end_ns = use->event->end_ns;
+            if (use->event->bytes > bytes) bytes = use->event->bytes;
+        }
+        if (!bytes || n == 1) continue;
+        const size_t power = POWERS - 1 - (size_t)__builtin_clzll(bytes);
+        const size_t i = (size_t)(job->uses[at].event->op % OPS) * POWERS + power;
+        const uint64_t communicator = job->files[job->uses[at].file].head.uid;
+        if (sums[i].communicator != communicator || sums[i].covered_ns < started_ns)
+            sums[i].covered_ns = started_ns;
+        if (end_ns > sums[i].covered_ns) {
+            sums[i].transfer_ns += end_ns - sums[i].covered_ns;
+            sums[i].covered_ns = end_ns;
+        }
+        sums[i].communicator = communicator;
+        sums[i].count++;
+        sums[i].bytes += (double)bytes;
+    }
+    fputs("\"sizes\":[", to);
+    for (uint32_t i = 0, written = 0; i < OPS * POWERS; i++)
+        if (sums[i].count)
+            fprintf(to,
+                    "%s\n{\"op\":\"%s\",\"count\":%" PRIu64 ",\"transfer_ns\":%" PRIu64
+                    ",\"bytes\":%.0f}",
+                    written++ ? "," : "", trace_op_name(i / POWERS), sums[i].count,
+                    sums[i].transfer_ns, sums[i].bytes);
+    fputs("],\n", to);
+    free(sums);
+}
+
+static void write_data(const trace_job *job, const trace_analysis *a, const trace_options *options,
+                       FILE *to)
+{
+    const size_t group = (a->nranks - 1) / MAX_ROWS + 1;
+    uint64_t clock_error_ns = 0;
+    for (size_t c = 0; c < job->nclocks; c++)
+        if (job->clocks[c].doubt > clock_error_ns) clock_error_ns = job->clocks[c].doubt;
+    fputs("{\"folder\":", to);
+    output_json(to, options->folder);
+    fprintf(to,
+            ",\"communicators\":%zu,\"clocks\":%zu,\"clock_error_ns\":%" PRIu64
+            ",\"end_ns\":%" PRIu64 ",\"link\":%" PRIu64 ",\"group\":%zu,\"straggler\":%" PRId64
+            ",\"missing_files\":%zu,\"unfinished_files\":%zu,\"dropped\":%" PRIu64 ",\n",
+            a->communicators, job->nclocks, clock_error_ns, a->end_ns, options->link, group,
+            a->straggler == TRACE_NO_PEER ? -1 : (int64_t)a->straggler, a->missing_files,
+            job->partial, job->dropped);
+    write_ranks(job, a, to);
+    write_matrix(a, group, to);
+    write_sizes(job, to);
+    checklist *checks = tool_alloc(sizeof *checks);
+    trace_checklist(job, options, checks);
+    fputs("\"checks\":", to);
+    checklist_json(checks, to);
+    free(checks);
+    fputs(",\n\"timeline\":", to);
+    trace_write_timeline(job, a, group, to);
+    fputc('}', to);
+}
+
+/* Writes page.html from `*done` up to a mark, and skips the mark. */
+static void write_until(const char *mark, size_t *done, FILE *to)
+{
+    const unsigned char *text = trace_page.text + *done;
+    const unsigned char *found = memmem(text, trace_page.len - *done, mark, strlen(mark));
+    assert(found);
+    fwrite(text, 1, (size_t)(found - text), to);
+    *done += (size_t)(found - text) + strlen(mark);
+}
+
+void trace_write_page(const trace_job *job, const trace_analysis *a, const trace_options *options,
+                      FILE *to)
+{
+    size_t done = 0;
+    write_until("@style@", &done, to);
+    fwrite(trace_style.text, 1, trace_style.len, to);
+    write_until("@finding@", &done, to);
+    output_text(to, a->finding, HK_TOOL_XML);
+    write_until("@notes@", &done, to);
+    for (size_t i = 0; i < a->nnotes; i++) {
+        fputs("<li>", to);
+        output_text(to, a->notes[i], HK_TOOL_XML);
+        fputs(".</li>", to);
+    }
+    write_until("@data@", &done, to);
+    write_data(job, a, options, to);
+    write_until("@program@", &done, to);
+    fwrite(trace_program.text, 1, trace_program.len, to);
+    fwrite(trace_page.text + done, 1, trace_page.len - done, to);
+}
