@@ -37,6 +37,11 @@ endif()
 hocket_probe_option(NVTX nvtx3/nvToolsExt.h "CUDA toolkit, or PyPI: nvidia-nvtx" ${nvtx_folders})
 hocket_probe_option(USDT sys/sdt.h "Debian: systemtap-sdt-dev")
 
+# NVTX's __sync builtin would call __aarch64_cas4_sync, which Zig's runtime library lacks.
+if(CMAKE_SYSTEM_PROCESSOR STREQUAL aarch64 AND CMAKE_C_LINK_EXECUTABLE MATCHES ziglang)
+  set_property(SOURCE src/diag/probes.c APPEND PROPERTY COMPILE_OPTIONS -mno-outline-atomics)
+endif()
+
 # An NVTX tool that logs what it is told, for the tests.
 if(HOCKET_TESTS AND hocket_has_NVTX)
   add_library(nvtx_injection MODULE tests/diagnosis/nvtx_injection.c)

@@ -2,7 +2,6 @@
  * The public functions that measure: statistics, and spans of a trace. */
 #include "comm/comm.h"
 #include "compat/compat.h"
-#include "diag/probes.h"
 
 HK_API hk_status hk_stats(hk_comm *comm, hk_stats_t *out)
 {
