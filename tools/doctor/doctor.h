@@ -13,7 +13,7 @@
 
 #include <sched.h>
 
-enum { DOCTOR_NETWORKS = 8, DOCTOR_NAMED = 4 /* most entries of a list in a message */ };
+enum { DOCTOR_NETWORKS = 16, DOCTOR_NAMED = 4 /* most entries of a list in a message */ };
 
 /* The first exchange. All releases must keep this layout. */
 typedef struct doctor_version {
@@ -52,12 +52,15 @@ typedef struct doctor_result {
     char error[320];          /* "": none */
     uint64_t failed_after_us; /* the earliest error is the cause of the others */
     uint32_t unreachable, unreachable_ranks[DOCTOR_NAMED];
+    uint32_t cpu_wait_percent; /* of the time in which it was runnable */
     hk_tool_routes routes;
 } doctor_result;
 
 typedef struct doctor_host {
     uint32_t leader, ranks; /* its lowest rank, and how many it has */
-    uint32_t mb_per_s;      /* the best probe of its link; 0: none */
+    /* The second best probe of its link, and the best; 0: none. A rank that is descheduled at the
+     * start of a probe finds the data already there, so the best one can be far too high. */
+    uint32_t mb_per_s, best_mb_per_s;
 } doctor_host;
 
 typedef struct doctor_job {
@@ -69,6 +72,7 @@ typedef struct doctor_job {
     doctor_result *results; /* of the connection probe */
     doctor_host *hosts;
     uint32_t nhosts;
+    uint32_t cpu_wait_percent;     /* of the busiest host, in the least disturbed link probe */
     uint32_t other_networks;       /* that all hosts have, and that were probed */
     const doctor_network *fastest; /* of these; NULL: none connects all hosts */
     uint32_t fastest_mb_per_s;
@@ -78,6 +82,8 @@ typedef struct doctor_job {
 void doctor_read_version(const hk_tool_process *, doctor_version *);
 /* Fills all but `process` and `given_link`. */
 void doctor_read_facts(doctor_facts *);
+/* Reads how long the calling thread has run, and waited for a CPU; both -1 if unknown. */
+void doctor_read_cpu_times(long *run_ns, long *wait_ns);
 
 /* ---- doctor_job.c */
 /* Make what peers sent safe to read. The second also fills `hosts`, which has room for all ranks.
@@ -118,6 +124,8 @@ void doctor_check_rdma(const doctor_job *, checklist *);
 void doctor_check_placement(const doctor_job *, checklist *);
 /* Appends all items. Those whose input is missing are skipped. */
 void doctor_checklist(const doctor_job *, checklist *);
+/* Returns whether `bandwidth` has a problem that no measurement can change. */
+bool doctor_nominal_rates_differ(const doctor_job *);
 /* Returns a rank whose version differs from rank 0's, or 0. */
 uint32_t doctor_other_version(const doctor_job *);
 /* Returns whether bootstrap failed because it refused a rank of another release. */

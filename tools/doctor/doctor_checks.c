@@ -95,6 +95,7 @@ static void report_bootstrap(const doctor_job *job, const char *name, checklist 
     if (job->versions)
         remedy = "all ranks had connected. Unless one has died or is stopped, large packets are "
                  "lost: check that all interfaces and switches have the same MTU";
+    if (!job->bootstrap) remedy = "correct this setting or address: docs/launch.md#bootstrap";
     if (doctor_version_refused(job)) remedy = same_release;
     checklist_item *item = checklist_add(
         list, name, CHECKLIST_PROBLEM, "bootstrap failed at %s%s%s", job->error,

@@ -79,6 +79,12 @@ static void read_cpus(doctor_facts *facts)
     }
 }
 
+void doctor_read_cpu_times(long *run_ns, long *wait_ns)
+{
+    *run_ns = read_number(0, "/proc/thread-self/schedstat");
+    *wait_ns = read_number(1, "/proc/thread-self/schedstat");
+}
+
 /* Takes the tightest quota of a cgroup and its ancestors. hk_tool_cpus cannot tell it: that is
  * rounded up and capped by the affinity. In a container the inner folders may not exist. */
 static void read_quota_of(const char *mount, char *group, bool v2, doctor_facts *facts)

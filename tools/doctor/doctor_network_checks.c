@@ -108,8 +108,9 @@ static doctor_text link_text(const doctor_job *job, const doctor_host *host)
 }
 
 static const char slow_link[] = "check the path for a slower hop, other traffic, packet loss "
-                                "(`ip -s link`) and shaping (`tc qdisc`, HOCKET_PACE). If the "
-                                "rate is what it should be, compress: docs/slow-networks.md";
+                                "(`ip -s link`), shaping (`tc qdisc`, HOCKET_PACE) and encryption "
+                                "(HOCKET_SECURITY). If the rate is what it should be, compress: "
+                                "docs/slow-networks.md";
 
 /* Reports a host whose link is slower than that of another, by nominal or by measured rates. */
 static bool report_slow_host(const doctor_job *job, bool nominal, checklist *list)
@@ -137,6 +138,11 @@ static bool report_slow_host(const doctor_job *job, bool nominal, checklist *lis
     return true;
 }
 
+bool doctor_nominal_rates_differ(const doctor_job *job)
+{
+    return report_slow_host(job, true, &(checklist){0});
+}
+
 void doctor_check_bandwidth(const doctor_job *job, checklist *list)
 {
     if (skip_unmeasured(job, "bandwidth", list) || report_slow_host(job, true, list)) return;
@@ -158,6 +164,15 @@ void doctor_check_bandwidth(const doctor_job *job, checklist *list)
     }
     const double nominal = nominal_of(job, worst);
     const bool low = share * FASTER < 1, cpu_bound = worst->mb_per_s >= CPU_BOUND_MB_PER_S;
+    if (low && share * FASTER >= 1 - job->cpu_wait_percent / 100.0) {
+        checklist_add(
+            list, "bandwidth", CHECKLIST_SKIPPED,
+            "%s achieves %s, %.0f %% of the nominal %s, but a rank waited for a CPU %u %% "
+            "of the time: repeat on idle hosts",
+            link_text(job, worst).s, doctor_rate_text(worst->mb_per_s).s,
+            100 * worst->mb_per_s / nominal, doctor_rate_text(nominal).s, job->cpu_wait_percent);
+        return;
+    }
     checklist_item *item = checklist_add(
         list, "bandwidth", low ? CHECKLIST_PROBLEM : CHECKLIST_OK,
         "%s achieves %s, %.0f %% of the nominal %s%s", link_text(job, worst).s,

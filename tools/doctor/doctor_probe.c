@@ -12,8 +12,9 @@ enum {
     CONNECT_US = 10000000,    /* the library tries each address of a peer for 2 s */
     OTHER_CONNECT_US = 2000000,
     OTHER_NETWORKS = 3,
-    RETRIES = 3, /* of a low rate: load on the hosts can only lower it */
-    RETRY_PAUSE_US = 100000
+    CONFIRMATIONS = 2, /* of a low rate, each within 10 % */
+    RETRIES = 12,
+    RETRY_PAUSE_US = 50000
 };
 
 static uint64_t least(uint64_t a, uint64_t b) { return a < b ? a : b; }
@@ -146,19 +147,33 @@ static bool connects(doctor_job *job, uint64_t wait_us, doctor_result *all)
 
 /* ---- Rates */
 
-/* Returns the rate of the slowest host, or 0. Raises those of `best` unless it is NULL. */
-static uint32_t measure(doctor_job *job, doctor_host *best)
+static void record_rate(doctor_host *host, uint32_t rate)
+{
+    if (rate > host->mb_per_s) host->mb_per_s = (uint32_t)least(rate, host->best_mb_per_s);
+    if (rate > host->best_mb_per_s) host->best_mb_per_s = rate;
+}
+
+/* Returns the rate of the slowest host, or 0. `record` also updates the job's hosts. */
+static uint32_t measure(doctor_job *job, bool record)
 {
     doctor_result own = {0}, *all = tool_alloc(job->self.ranks * sizeof own);
+    long run_ns[2], wait_ns[2];
+    doctor_read_cpu_times(&run_ns[0], &wait_ns[0]);
     hk_comm *comm = create(job, true, &own);
+    doctor_read_cpu_times(&run_ns[1], &wait_ns[1]);
+    const long waited_ns = wait_ns[1] - wait_ns[0], runnable_ns = waited_ns + run_ns[1] - run_ns[0];
+    if (runnable_ns > 0) own.cpu_wait_percent = (uint32_t)(100 * waited_ns / runnable_ns);
     const bool ok = agree(job, &own, all);
-    uint32_t slowest = ok ? UINT32_MAX : 0;
+    uint32_t slowest = ok ? UINT32_MAX : 0, busiest = 0;
     destroy(comm, ok);
     for (uint32_t h = 0; ok && h < job->nhosts; h++) {
-        const uint32_t rate = all[job->hosts[h].leader].routes.link_mb_per_s;
+        const doctor_result *result = &all[job->hosts[h].leader];
+        const uint32_t rate = result->routes.link_mb_per_s;
+        if (result->cpu_wait_percent > busiest) busiest = result->cpu_wait_percent;
         if (rate < slowest) slowest = rate;
-        if (best && rate > best[h].mb_per_s) best[h].mb_per_s = rate;
+        if (record) record_rate(&job->hosts[h], rate);
     }
+    if (ok && record && busiest < job->cpu_wait_percent) job->cpu_wait_percent = busiest;
     free(all);
     return slowest;
 }
@@ -183,45 +198,67 @@ static bool is_alternative(const doctor_job *job, int i)
     return true;
 }
 
+static void use_subnet(const doctor_network *network)
+{
+    setenv("HOCKET_SOCKET_IFNAME", network->subnet, 1);
+}
+
 /* Measures instead of trusting nominal rates, which virtual interfaces do not have. */
-static void measure_other_networks(doctor_job *job, const char *user_filter)
+static void measure_other_networks(doctor_job *job)
 {
     doctor_result *all = tool_alloc(job->self.ranks * sizeof *all);
     for (int i = 0; i < DOCTOR_NETWORKS && job->other_networks < OTHER_NETWORKS; i++) {
         if (*job->error || !is_alternative(job, i)) continue;
         job->other_networks++;
-        setenv("HOCKET_SOCKET_IFNAME", job->facts[0].networks[i].subnet, 1);
-        const uint32_t rate = connects(job, OTHER_CONNECT_US, all) ? measure(job, NULL) : 0;
+        use_subnet(&job->facts[0].networks[i]);
+        const uint32_t rate = connects(job, OTHER_CONNECT_US, all) ? measure(job, false) : 0;
         if (rate <= job->fastest_mb_per_s) continue;
         job->fastest = &job->facts[0].networks[i];
         job->fastest_mb_per_s = rate;
     }
-    setenv("HOCKET_SOCKET_IFNAME", user_filter, 1);
     free(all);
 }
 
-static bool seems_slow(const doctor_job *job)
+/* Asks a check as if the hosts were idle, so that a disturbed probe is repeated too. */
+static bool finds_problem(const doctor_job *job, void (*check)(const doctor_job *, checklist *))
 {
     checklist list = {0};
-    doctor_check_bandwidth(job, &list);
-    doctor_check_network(job, &list);
+    doctor_job idle = *job;
+    idle.cpu_wait_percent = 0;
+    check(&idle, &list);
     return checklist_problems(&list) > 0;
+}
+
+/* A probe lasts some 10 ms, so load on the hosts can halve its result. But a slow link gives the
+ * same result again, and a faster network is faster every time. */
+static void confirm_problems(doctor_job *job, const char *user_filter)
+{
+    for (int i = 0, confirmed = 0; i < RETRIES && confirmed < CONFIRMATIONS && !*job->error; i++) {
+        const bool other_is_faster = finds_problem(job, doctor_check_network);
+        const bool slow = finds_problem(job, doctor_check_bandwidth) &&
+                          !doctor_nominal_rates_differ(job);
+        if (!other_is_faster && !slow) return;
+        usleep(RETRY_PAUSE_US);
+        setenv("HOCKET_SOCKET_IFNAME", user_filter, 1);
+        const double known = doctor_slowest_mb_per_s(job), rate = measure(job, true);
+        confirmed = rate > 1.1 * known ? 0 : confirmed + (rate >= 0.9 * known);
+        if (!other_is_faster || i > CONFIRMATIONS) continue;
+        use_subnet(job->fastest);
+        job->fastest_mb_per_s = (uint32_t)least(job->fastest_mb_per_s, measure(job, false));
+    }
 }
 
 void doctor_probe(doctor_job *job)
 {
-    /* Once the library has threads, setenv may only replace values. An empty one counts as unset.
-     */
+    /* Once the library has threads, setenv may only replace values. Empty ones count as unset. */
     setenv("HOCKET_SOCKET_IFNAME", "", 0);
     const char *user_filter = getenv("HOCKET_SOCKET_IFNAME");
     unsetenv("HOCKET_TRACE"); /* the job's trace and statistics are not for these probes */
     unsetenv("HOCKET_STATS");
-    if (connects(job, CONNECT_US, job->results) && job->nhosts > 1 && !job->facts->process.rdma &&
-        measure(job, job->hosts)) {
-        measure_other_networks(job, user_filter ? user_filter : "");
-        for (int i = 0; i < RETRIES && !*job->error && seems_slow(job); i++) {
-            usleep(RETRY_PAUSE_US);
-            measure(job, job->hosts);
-        }
-    }
+    job->cpu_wait_percent = 99;
+    if (!connects(job, CONNECT_US, job->results) || job->nhosts < 2 || job->facts->process.rdma ||
+        !measure(job, true) || !measure(job, true))
+        return;
+    measure_other_networks(job);
+    confirm_problems(job, user_filter ? user_filter : "");
 }
