@@ -160,7 +160,7 @@ foreach(script api/run_single_copy security/run_secret
         cli/run_tune deployment/run_containers deployment/run_limits deployment/run_places)
   hocket_script_test(${script} ${PROJECT_BINARY_DIR}/bin)
 endforeach()
-# The diagnosis commands: each script tests/diagnosis/run_NAME.* is a test, and each NAME_rank.c is a
+# The diagnosis commands: each script tests/diagnosis/run_NAME.* is a test, and each NAME_rank.c a
 # program for them.
 file(GLOB RANK_PROGRAMS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/tests/diagnosis/*_rank.c)
 foreach(f ${RANK_PROGRAMS})

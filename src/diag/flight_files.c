@@ -90,7 +90,8 @@ static bool create_in(hki_flight_file *file, const char *folder, const char *nam
            (file->at = hki_record_file_create(file->path, file->bytes));
 }
 
-hki_flight_file *hki_flight_file_create(const char *name, size_t bytes, bool (*finalize)(void *))
+hki_flight_file *hki_flight_file_create(const char *name, size_t bytes,
+                                        hki_flight_finalize_fn *finalize)
 {
     hki_flight_file *file = hki_flight_folder(0) ? hki_alloc(sizeof *file) : NULL;
     if (!file) return NULL;
@@ -118,9 +119,9 @@ hki_flight_file *hki_flight_file_create(const char *name, size_t bytes, bool (*f
     return NULL;
 }
 
-static void finalize_file(const hki_flight_file *file)
+static void finalize_file(const hki_flight_file *file, int exit_code)
 {
-    if (!file->finalize || !file->finalize(file->at)) hki_record_file_remove(file->path);
+    if (!file->finalize || !file->finalize(file->at, exit_code)) hki_record_file_remove(file->path);
 }
 
 void hki_flight_file_close(hki_flight_file *file)
@@ -132,16 +133,16 @@ void hki_flight_file_close(hki_flight_file *file)
         at = &(*at)->next;
     *at = file->next;
     pthread_mutex_unlock(&lock);
-    finalize_file(file);
+    finalize_file(file, 0);
     hki_unmap(file->at, file->bytes);
     hki_free(file);
 }
 
-void hki_flight_files_exit(void)
+void hki_flight_files_exit(int exit_code)
 {
     pthread_mutex_lock(&lock);
     for (const hki_flight_file *file = open_files; file; file = file->next)
-        finalize_file(file);
+        finalize_file(file, exit_code);
     pthread_mutex_unlock(&lock);
 }
 

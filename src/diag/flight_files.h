@@ -13,13 +13,14 @@
 #define HKI_FLIGHT_KEPT_BYTES (16 << 20)
 #define HKI_FLIGHT_KEPT_DAYS 7
 
+/* Prepares a file's contents for the end of its use, and returns whether to keep it. */
+typedef bool hki_flight_finalize_fn(void *at, int exit_code);
+
 typedef struct hki_flight_file {
     struct hki_flight_file *next; /* of the process */
     void *at;
     size_t bytes;
-    /* Prepares the contents for the end of the process, and returns whether to keep the file. NULL:
-     * it is never kept. */
-    bool (*finalize)(void *at);
+    hki_flight_finalize_fn *finalize; /* NULL: it is never kept */
     char path[PATH_MAX];
 } hki_flight_file;
 
@@ -27,12 +28,12 @@ typedef struct hki_flight_file {
 const char *hki_flight_folder(size_t i);
 /* Creates and maps FOLDER/hocket-NAME in the first folder that has room. Returns NULL if none has.
  */
-hki_flight_file *hki_flight_file_create(const char *name, size_t bytes, bool (*finalize)(void *));
+hki_flight_file *hki_flight_file_create(const char *name, size_t bytes, hki_flight_finalize_fn *);
 void hki_flight_file_close(hki_flight_file *); /* accepts NULL */
 /* Removes the oldest unused files beyond the limits. */
 void hki_flight_files_prune(const char *folder);
 /* Finalizes all open files, which stay mapped. */
-void hki_flight_files_exit(void);
+void hki_flight_files_exit(int exit_code);
 /* Makes a forked child forget its parent's files. */
 void hki_flight_files_after_fork(void);
 

@@ -65,6 +65,7 @@ static void write_header(hk_flight_header *h, uint64_t token)
         h->machine = hki_machine_key();
         h->pid_namespace = hki_recorder_pid_namespace();
         h->pid = (int32_t)getpid();
+        h->process_group = (int32_t)getpgrp();
         hki_hostname(h->host);
         program_name(h->program, sizeof h->program);
     }
@@ -73,11 +74,12 @@ static void write_header(hk_flight_header *h, uint64_t token)
 }
 
 /* At exit this runs without the engine's lock. */
-static bool finalize(void *at)
+static bool finalize(void *at, int exit_code)
 {
     hki_flight_record *record = at;
     HKI_STATUS_SET(&record->header, exited, 1);
-    bool keep = __atomic_load_n(&record->header.failure.status, __ATOMIC_RELAXED) != HK_OK;
+    if (exit_code) HKI_STATUS_SET(&record->header, end, -1 - exit_code);
+    bool keep = exit_code || __atomic_load_n(&record->header.failure.status, __ATOMIC_RELAXED);
     for (size_t i = 0; i < HK_FLIGHT_RING; i++)
         keep |= __atomic_load_n(&record->ring[i].status, __ATOMIC_RELAXED) == HK_FLIGHT_PENDING;
     return keep;
@@ -133,9 +135,11 @@ hk_flight_comm *hki_recorder_add_comm(hki_recorder *r, uint64_t uid, uint32_t ra
         h->omitted_comms++;
         return NULL;
     }
-    *found = (hk_flight_comm){
-        .status = {
-            .version = HK_STATUS_VERSION, .open = 1, .uid = uid, .rank = rank, .ranks = ranks}};
+    *found = (hk_flight_comm){.status = {.version = HK_STATUS_VERSION,
+                                         .open = 1,
+                                         .uid = uid,
+                                         .rank = rank,
+                                         .ranks = ranks}};
     return found;
 }
 

@@ -4,6 +4,7 @@
 #include "diag/log.h"
 #include "diag/probes.h"
 #include "engine/process.h"
+#include "os/exit.h"
 #include "os/os.h"
 
 #include <stdio.h>
@@ -51,13 +52,19 @@ static void announce_exit(void)
 void hki_engine_announce_exit(void)
 {
     announce_exit();
-    hki_flight_files_exit();
+    hki_flight_files_exit(0);
+}
+
+static void at_exit(void *unused, int status)
+{
+    announce_exit();
+    hki_flight_files_exit(status & 0xff);
 }
 
 static void watch_process(void)
 {
     hki_fork_install_handlers();
-    atexit(hki_engine_announce_exit);
+    hki_at_exit(at_exit);
 }
 
 static void thread_group_free(hki_thread_group *w)

@@ -59,7 +59,10 @@ void hki_failure_describe_delay(const hki_tasks *, uint32_t culprit, uint64_t no
 /* Follows the wait chain from `rank` in collective `seq`, and returns the rank at its end. */
 uint32_t hki_failure_root_of(hki_tasks *, uint64_t seq, uint32_t rank, uint64_t now_us);
 
-/* ---- record.c */
+/* ---- record.c and record_wait.c */
+hk_flight_state hki_flight_state_of(hki_presence);
+/* Returns a peer without a token if `rank` is none. */
+hk_flight_peer hki_flight_peer_of(const hki_routes *, uint32_t rank, hk_flight_state);
 /* Records the communicator's longest wait, if it has one. Cheap if called often. */
 void hki_failure_record_wait(const hki_failure *, hki_tasks *, uint64_t now_us);
 /* Records why it broke, before its tasks fail. */

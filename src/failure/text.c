@@ -293,7 +293,7 @@ void hki_late_text(const hki_failure_detail *c, char *out, size_t cap)
     else if (c->mine.op >= HKI_COLLECTIVES || entered >= c->seq)
         return;
     else if (!entered)
-        snprintf(out, cap, ", which is alive, but has not called anything yet");
+        snprintf(out, cap, ", which is alive, but has not called a collective yet");
     else
         snprintf(out, cap, ", which is alive, but has not called it: it %s #%llu",
                  finished < entered ? "is in" : "finished", entered);

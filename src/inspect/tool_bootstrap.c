@@ -35,7 +35,7 @@ static bool exchange_address(hki_launch *l, int listening[2], uint64_t deadline_
 /* The rendezvous takes the listening sockets over if this succeeds. */
 static bool connect_root(hk_tool_bootstrap *b, int listening[2], char *error)
 {
-    const hki_idle idle = {never_busy, NULL};
+    const hki_idle idle = {.call = never_busy, .arg = NULL};
     const uint64_t deadline_us = deadline_after(b->settings.init_timeout_us);
     hki_launch *l = &b->launch;
     int failure;

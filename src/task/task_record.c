@@ -20,7 +20,8 @@ void hki_task_record_open(hki_tasks *tasks)
 
 void hki_task_record_close(hki_tasks *tasks)
 {
-    if (tasks->record.entry) hki_recorder_remove_comm(&tasks->engine->recorder, tasks->record.entry);
+    if (tasks->record.entry)
+        hki_recorder_remove_comm(&tasks->engine->recorder, tasks->record.entry);
 }
 
 void hki_task_record_update(hki_tasks *tasks, uint64_t now_ns)

@@ -90,6 +90,7 @@ static int report_end(launch_job *j, int i)
         return error == ENOENT ? TOOL_NOT_FOUND : TOOL_CANNOT_RUN;
     }
     if (r->ended && report_leaver(j, i)) return r->code;
+    if (r->ended && !j->broken_off) launch_flight_note_end(j, i);
     fprintf(stderr, "%s: rank %d (pid %d) ", j->o->name, j->first_rank + i, (int)r->pid);
     if (sig)
         fprintf(stderr, "killed by signal %d (%s)\n", sig,
@@ -315,6 +316,7 @@ int launch(const launch_options *o)
     launch_job j = {.o = o,
                     .first_rank = o->node * o->ranks,
                     .code = -1,
+                    .started_ns = tool_now_ns(),
                     .limit_us = UINT64_MAX,
                     .blame_us = UINT64_MAX,
                     .kill_us = UINT64_MAX};

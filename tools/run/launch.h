@@ -62,6 +62,7 @@ typedef struct launch_job {
     bool broken_off; /* by a signal to the launcher or the time limit */
     int asked;                            /* the signal that asked the ranks to end */
     uint64_t limit_us, blame_us, kill_us; /* UINT64_MAX: never */
+    uint64_t started_ns;
     int signals;                /* signalfd */
     int exec_error[2];          /* pipe: errno of a rank that could not run the program */
     struct pollfd *polls;
@@ -88,6 +89,10 @@ void launch_output_drain(launch_job *, int i);
 void launch_output_close(launch_job *, int i);
 /* launch_activity.c */
 void launch_activity_open(launch_job *);
+/* launch_flight.c: prints what `hocket why` would say of the job, if it hangs. */
+void launch_flight_print_cause(const launch_job *, FILE *);
+/* Writes how rank i ended into its flight record. The others are killed too soon to notice it. */
+void launch_flight_note_end(const launch_job *, int i);
 /* launch_status.c */
 void launch_status_print(const launch_job *, FILE *);
 

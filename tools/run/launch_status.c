@@ -166,6 +166,7 @@ void launch_status_print(const launch_job *j, FILE *to)
             "operation (the last one)", "step", "waits for", "for", named ? "  communicator" : "");
     for (size_t i = 0; i < rows.n; i++)
         print_row(&rows.at[i], named, now_us, to);
+    launch_flight_print_cause(j, to);
     fflush(to);
     free(rows.at);
 }

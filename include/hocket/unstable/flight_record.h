@@ -62,9 +62,9 @@ typedef struct hk_flight_comm {
     /* As in the status table. It is HK_STATUS_WAITING if `call` has been pending for a while, and
      * stays so if that call fails. Otherwise only uid, rank, ranks and open are valid. */
     hk_status_entry status;
-    hk_flight_call call; /* the oldest one that the program waits for, or else the oldest */
-    hk_flight_peer peer; /* at the end of the wait chain within this communicator */
-    uint64_t entered;    /* collectives */
+    hk_flight_call call;   /* the oldest one that the program waits for, or else the oldest */
+    hk_flight_peer peer;   /* at the end of the wait chain within this communicator */
+    uint64_t entered;      /* collectives */
     uint64_t peer_entered; /* UINT64_MAX: not known */
     uint64_t checked_ns;   /* when the wait was last confirmed */
     uint32_t awaited;      /* the program waits for `call` */
@@ -98,9 +98,9 @@ typedef struct hk_flight_counters {
 typedef struct hk_flight_header {
     char magic[8];
     uint32_t version;
-    uint32_t comms, ring; /* call number n, from 0, is at n % ring */
-    uint32_t exited;      /* the process has ended its use of hocket itself */
-    uint64_t token;       /* identifies the process, or the rank if ranks are threads */
+    uint32_t comms, ring;            /* call number n, from 0, is at n % ring */
+    uint32_t exited;                 /* the process has ended its use of hocket itself */
+    uint64_t token;                  /* identifies the process, or the rank if ranks are threads */
     uint64_t machine, pid_namespace; /* keys that differ between kernels */
     uint64_t created_ns, created_unix_ns;
 
@@ -115,10 +115,12 @@ typedef struct hk_flight_header {
     uint64_t bootstrap_ns;  /* start of a bootstrap in progress; 0: none */
     uint32_t missing_rank;  /* that has not joined it, or HK_STATUS_NO_RANK; only its root knows */
     uint32_t bootstrap_ranks;
+    int32_t process_group;
+    int32_t end; /* -1 - its exit code, or the signal that `hocket run` saw end it; 0: not known */
     char host[64], program[80];
     char ops[HK_FLIGHT_OPS][24]; /* names */
     hk_flight_failure failure;
-    uint8_t padding[1496];
+    uint8_t padding[1488];
 } hk_flight_header;
 
 #endif

@@ -43,7 +43,8 @@ void hki_query_reply(hki_recorder *, int fd, uint32_t calls, const hki_sodium *,
 size_t hki_peer_file_parse(const void *bytes, size_t len, hki_peer_file_header *);
 void hki_peer_file_entry_at(const void *bytes, size_t i, hki_peer_file_entry *);
 /* Decrypts a reply in place. Returns the length of what is authentic. */
-size_t hki_query_decrypt(const hki_sodium *, const uint8_t key[HKI_KEY], uint8_t *reply, size_t len);
+size_t hki_query_decrypt(const hki_sodium *, const uint8_t key[HKI_KEY], uint8_t *reply,
+                         size_t len);
 
 typedef void hki_query_reply_fn(const hk_flight_peer *, const void *reply, size_t len, void *arg);
 /* Implements hk_tool_flight_query. A reply is not parsed, and may be empty. */

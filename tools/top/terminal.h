@@ -1,0 +1,17 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * A full-screen display on the terminal of standard output. */
+#ifndef HOCKET_TOP_TERMINAL_H
+#define HOCKET_TOP_TERMINAL_H
+
+#include <stdbool.h>
+
+/* Switches to the alternate screen. The terminal is restored at exit, on fatal signals and while
+ * the process is suspended. */
+void terminal_open(void);
+void terminal_size(int *rows, int *columns);
+/* Replaces the screen by the lines of `text` that fit. The first line is highlighted. */
+void terminal_draw(const char *text);
+/* Waits for a key, a change of size, or the time. Returns false if the user quits. */
+bool terminal_wait(int ms);
+
+#endif

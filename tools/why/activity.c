@@ -1,0 +1,157 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "why/activity.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#define RECOVERED_CALLS 3 /* that succeed after a failure: more than a clean-up makes */
+
+hk_tool_op flight_op(const hk_flight_signature *call)
+{
+    hk_tool_op op;
+    return hk_tool_op_at(call->op, &op) ? op : (hk_tool_op){.name = ""};
+}
+
+bool flight_is_send(const hk_flight_signature *call)
+{
+    return strcmp(flight_op(call).name, "send") == 0;
+}
+
+static bool is_destroy(const hk_flight_signature *call)
+{
+    return call->count == 1 && strcmp(flight_op(call).name, "barrier") == 0;
+}
+
+bool flight_same_call(const hk_flight_signature *a, const hk_flight_signature *b)
+{
+    return memcmp(a, b, sizeof *a) == 0;
+}
+
+const char *flight_call_text(const flight_job *job, uint32_t comm, const hk_flight_signature *call,
+                             uint64_t seq, char out[HK_TOOL_TEXT])
+{
+    hk_tool_flight_call_text(call, seq, out);
+    const size_t n = strlen(out);
+    if (comm != (uint32_t)(job->header->job >> 32))
+        snprintf(out + n, HK_TOOL_TEXT - n, " on communicator %08x", comm);
+    return out;
+}
+
+flight_rates flight_rank_rates(const flight_rank *r)
+{
+    flight_rates rates = {-1, -1, -1, -1, -1};
+    if (!r->record) return rates;
+    const hk_flight_header *h = &r->record->header;
+    const uint64_t now_ns = r->record->now_ns;
+    const hk_flight_counters *to = &h->now, *from = &h->checkpoints[1];
+    if (now_ns - h->checkpoints[0].at_ns >= HK_FLIGHT_WINDOW_NS) from = &h->checkpoints[0];
+    if (now_ns - to->at_ns >= HK_FLIGHT_WINDOW_NS) from = to;
+    if (now_ns <= from->at_ns) return rates;
+    const double seconds = (double)(now_ns - from->at_ns) / 1e9;
+    rates.calls_per_s = (double)(to->calls - from->calls) / seconds;
+    rates.bytes_per_s = (double)(to->bytes - from->bytes) / seconds;
+    rates.sent_bytes_per_s = (double)(to->sent_bytes - from->sent_bytes) / seconds;
+    if (to->timed_calls > from->timed_calls)
+        rates.latency_s = (double)(to->timed_ns - from->timed_ns) / 1e9 /
+                          (double)(to->timed_calls - from->timed_calls);
+    const uint64_t open_ns = h->waiting ? now_ns - to->at_ns : 0;
+    const double blocked = (double)(to->blocked_ns - from->blocked_ns + open_ns) / 1e9 / seconds;
+    if (r->state != HK_FLIGHT_STOPPED) rates.computing = blocked < 1 ? 1 - blocked : 0;
+    return rates;
+}
+
+/* Returns how many of the record's calls precede its failure. */
+static uint32_t calls_before_failure(const hk_flight *f)
+{
+    const uint64_t later = f->header.now.calls - f->header.failure.calls;
+    return later < f->ncalls ? f->ncalls - (uint32_t)later : 0;
+}
+
+const hk_flight_failure *flight_rank_failure(const flight_rank *r)
+{
+    if (!r->record || !r->record->header.failure.status) return NULL;
+    const hk_flight *f = r->record;
+    uint32_t succeeded = 0;
+    for (uint32_t i = calls_before_failure(f); i < f->ncalls; i++)
+        succeeded += f->calls[i].status == HK_OK && !is_destroy(&f->calls[i].signature);
+    return succeeded < RECOVERED_CALLS ? &f->header.failure : NULL;
+}
+
+uint64_t flight_waited_ns(const flight_rank *r, const hk_flight_comm *comm)
+{
+    if (comm->status.state != HK_STATUS_WAITING || (comm->failed && !flight_rank_failure(r)))
+        return 0;
+    const bool continues = !comm->failed && r->record->state == HK_FLIGHT_RUNNING;
+    const uint64_t until_ns = continues ? r->record->now_ns : comm->checked_ns;
+    return until_ns > comm->call.begin_ns ? until_ns - comm->call.begin_ns : 0;
+}
+
+const hk_flight_comm *flight_rank_wait(const flight_rank *r)
+{
+    const hk_flight_comm *best = NULL;
+    for (uint32_t i = 0; r->record && i < r->record->ncomms; i++) {
+        const hk_flight_comm *c = &r->record->comms[i];
+        if (!flight_waited_ns(r, c) || (best && best->awaited && !c->awaited)) continue;
+        if (!best || (c->awaited && !best->awaited) ||
+            flight_waited_ns(r, c) > flight_waited_ns(r, best))
+            best = c;
+    }
+    return best;
+}
+
+const hk_flight_call *flight_rank_last_call(const flight_rank *r)
+{
+    if (!r->record) return NULL;
+    const uint32_t n = flight_rank_failure(r) ? calls_before_failure(r->record) : r->record->ncalls;
+    return n ? &r->record->calls[n - 1] : NULL;
+}
+
+static bool is_collective_of(const hk_flight_call *call, uint32_t comm)
+{
+    return call->comm == comm && flight_op(&call->signature).collective;
+}
+
+uint64_t flight_rank_entered(const flight_rank *r, const hk_flight_comm *comm)
+{
+    const hk_flight *f = r->record;
+    if (!f->header.failure.status || !flight_rank_failure(r)) return comm->entered;
+    for (uint32_t i = calls_before_failure(f); i < f->ncalls; i++)
+        if (is_collective_of(&f->calls[i], flight_comm_id(comm))) return f->calls[i].seq - 1;
+    return comm->entered;
+}
+
+const hk_flight_call *flight_rank_collective(const flight_rank *r, uint32_t comm, uint64_t seq)
+{
+    for (uint32_t i = r->record ? r->record->ncalls : 0; i-- > 0;)
+        if (r->record->calls[i].seq == seq && is_collective_of(&r->record->calls[i], comm))
+            return &r->record->calls[i];
+    return NULL;
+}
+
+/* Finds the earlier point that was preceded by the longest run of the same calls. */
+bool flight_rank_predict(const flight_rank *r, uint32_t comm, uint64_t seq,
+                         hk_flight_signature expected[2])
+{
+    const hk_flight_signature *history[HK_FLIGHT_CALLS];
+    size_t n = 0, best = 0, best_run = 0;
+    uint64_t last_seq = 0;
+    for (uint32_t i = 0; r->record && i < r->record->ncalls; i++) {
+        const hk_flight_call *call = &r->record->calls[i];
+        if (!is_collective_of(call, comm) || call->seq >= seq) continue;
+        history[n++] = &call->signature;
+        last_seq = call->seq;
+    }
+    if (last_seq + 1 != seq) return false;
+    for (size_t at = n; at-- > 1;) {
+        size_t run = 0;
+        while (run < at && flight_same_call(history[at - 1 - run], history[n - 1 - run]))
+            run++;
+        if (run <= best_run) continue;
+        best = at;
+        best_run = run;
+    }
+    if (!best_run) return false;
+    expected[0] = *history[best];
+    expected[1] = *history[best + 1 < n ? best + 1 : best];
+    return true;
+}

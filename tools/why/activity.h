@@ -1,0 +1,41 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * What one rank is doing, by its flight record: its calls, waits and rates. */
+#ifndef HOCKET_FLIGHT_ACTIVITY_H
+#define HOCKET_FLIGHT_ACTIVITY_H
+
+#include "why/job.h"
+
+/* Over the last 2 to 4 s. A negative value is not known. */
+typedef struct flight_rates {
+    double calls_per_s, bytes_per_s, sent_bytes_per_s;
+    double latency_s; /* the mean duration of the timed calls */
+    double computing; /* the share of time in which the program was not blocked in hocket */
+} flight_rates;
+
+flight_rates flight_rank_rates(const flight_rank *);
+/* Returns how long the communicator's recorded wait has lasted, or 0 if it has none. */
+uint64_t flight_waited_ns(const flight_rank *, const hk_flight_comm *);
+/* Returns the communicator with the rank's most telling wait, or NULL. */
+const hk_flight_comm *flight_rank_wait(const flight_rank *);
+/* Returns its last call before any failure, or NULL. */
+const hk_flight_call *flight_rank_last_call(const flight_rank *);
+/* Returns the rank's failure, or NULL if it has none or has since continued. */
+const hk_flight_failure *flight_rank_failure(const flight_rank *);
+/* Returns how many collectives it had entered on the communicator before any failure. */
+uint64_t flight_rank_entered(const flight_rank *, const hk_flight_comm *);
+/* Returns its collective `seq` of a communicator, or NULL. */
+const hk_flight_call *flight_rank_collective(const flight_rank *, uint32_t comm, uint64_t seq);
+/* Predicts collective `seq` and the next one from the rank's earlier calls on the communicator.
+ * Returns false if those do not repeat. */
+bool flight_rank_predict(const flight_rank *, uint32_t comm, uint64_t seq,
+                         hk_flight_signature expected[2]);
+
+/* Returns an operation without a name if it is unknown. */
+hk_tool_op flight_op(const hk_flight_signature *);
+bool flight_is_send(const hk_flight_signature *);
+bool flight_same_call(const hk_flight_signature *, const hk_flight_signature *);
+/* Describes a call, and its communicator unless that is the job's. Returns `out`. */
+const char *flight_call_text(const flight_job *, uint32_t comm, const hk_flight_signature *,
+                             uint64_t seq, char out[HK_TOOL_TEXT]);
+
+#endif

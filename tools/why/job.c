@@ -1,0 +1,242 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "why/job.h"
+
+#include <assert.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define COMPARE(a, b) (((a) > (b)) - ((a) < (b)))
+
+static flight_rank *append(flight_job *job)
+{
+    if (job->n == job->capacity) {
+        job->capacity = 2 * job->capacity + 4;
+        flight_rank *ranks = tool_alloc(job->capacity * sizeof *ranks);
+        if (job->n) memcpy(ranks, job->ranks, job->n * sizeof *ranks);
+        free(job->ranks);
+        job->ranks = ranks;
+    }
+    return &job->ranks[job->n++];
+}
+
+flight_rank *flight_job_find(const flight_job *job, uint64_t token)
+{
+    for (size_t i = 0; i < job->n; i++)
+        if (job->ranks[i].token == token) return &job->ranks[i];
+    return NULL;
+}
+
+const hk_flight_comm *flight_rank_comm(const flight_rank *r, uint32_t id)
+{
+    for (uint32_t i = 0; r->record && i < r->record->ncomms; i++)
+        if (flight_comm_id(&r->record->comms[i]) == id) return &r->record->comms[i];
+    return NULL;
+}
+
+flight_rank *flight_job_add(flight_job *job, hk_flight *record, const char *path)
+{
+    const hk_flight_header *h = &record->header;
+    flight_rank *r = flight_job_find(job, h->token);
+    if (!r) r = append(job);
+    if (r->record && r->record->now_ns > record->now_ns && path) { /* an older copy */
+        hk_tool_flight_free(record);
+        return r;
+    }
+    hk_tool_flight_free(r->record);
+    if (path) free(r->path);
+    *r = (flight_rank){h->token, h->rank, h->pid, "", record->state, record, r->path};
+    if (path) r->path = strdup(path);
+    memcpy(r->host, h->host, sizeof r->host);
+    return r;
+}
+
+static flight_rank *add_peer(flight_job *job, const hk_flight_peer *peer)
+{
+    flight_rank *r = flight_job_find(job, peer->token);
+    if (r || !peer->token) return r;
+    r = append(job);
+    *r = (flight_rank){.token = peer->token, .rank = peer->rank, .pid = peer->pid};
+    snprintf(r->host, sizeof r->host, "%s", peer->host);
+    return r;
+}
+
+/* A file of this kernel is current, and one from a shared file system may not be. */
+static void take_reply(const hk_flight_peer *peer, hk_flight *record, void *arg)
+{
+    flight_rank *r = add_peer(arg, peer);
+    const bool is_current = r && r->record && r->record->same_pids;
+    if (record && !is_current) {
+        flight_job_add(arg, record, NULL);
+        return;
+    }
+    hk_tool_flight_free(record);
+    if (!r || peer->state == HK_FLIGHT_UNKNOWN || (r->record && !flight_rank_lives(r))) return;
+    if (!is_current || peer->state == HK_FLIGHT_UNREACHABLE) r->state = peer->state;
+}
+
+static int query_preference(const flight_rank *r)
+{
+    if (!r->path || !flight_rank_lives(r)) return 0;
+    return (int)r->record->header.ranks * 2 + r->record->same_machine + 1;
+}
+
+void flight_job_query(flight_job *job, uint32_t calls, uint64_t timeout_us)
+{
+    const flight_rank *best = job->ranks;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
+        if (query_preference(r) > query_preference(best)) best = r;
+    if (query_preference(best))
+        hk_tool_flight_query(best->path, calls, timeout_us, take_reply, job);
+    flight_job_complete(job);
+}
+
+static int by_rank(const void *a, const void *b)
+{
+    const flight_rank *x = a, *y = b;
+    return x->rank != y->rank ? COMPARE(x->rank, y->rank) : COMPARE(x->token, y->token);
+}
+
+void flight_job_complete(flight_job *job)
+{
+    for (size_t i = 0; i < job->n; i++) {
+        const hk_flight *f = job->ranks[i].record;
+        for (uint32_t k = 0; f && k < f->ncomms; k++)
+            if (f->comms[k].status.state == HK_STATUS_WAITING) add_peer(job, &f->comms[k].peer);
+        if (!f || !f->header.failure.status) continue;
+        add_peer(job, &f->header.failure.culprit);
+        add_peer(job, &f->header.failure.reporter);
+    }
+    qsort(job->ranks, job->n, sizeof *job->ranks, by_rank);
+    job->header = NULL;
+    job->running = false;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
+        if (!r->record) continue;
+        job->running |= flight_rank_lives(r);
+        if (!job->header || r->record->header.ranks > job->header->ranks)
+            job->header = &r->record->header;
+    }
+    assert(job->header); /* a job begins with a record */
+    job->size = job->header->ranks > job->n ? job->header->ranks : (uint32_t)job->n;
+    snprintf(job->name, sizeof job->name, "%08x", (uint32_t)(job->header->job >> 32));
+}
+
+void flight_job_free(flight_job *job)
+{
+    for (size_t i = 0; i < job->n; i++) {
+        hk_tool_flight_free(job->ranks[i].record);
+        free(job->ranks[i].path);
+    }
+    free(job->ranks);
+}
+
+bool flight_job_matches(const flight_job *job, const char *word)
+{
+    if (strlen(word) >= 4 && strncasecmp(job->name, word, strlen(word)) == 0) return true;
+    char *end;
+    const long pid = strtol(word, &end, 10);
+    for (size_t i = 0; *word && !*end && i < job->n; i++)
+        if (job->ranks[i].path && job->ranks[i].pid == pid) return true;
+    return false;
+}
+
+typedef struct job_loader {
+    flight_job all;
+    flight_jobs *jobs;
+} job_loader;
+
+static void take_file(const char *path, hk_flight *record, const char *error, void *arg)
+{
+    job_loader *loader = arg;
+    if (!record) {
+        if (!loader->jobs->unreadable++)
+            snprintf(loader->jobs->problem, sizeof loader->jobs->problem, "%s: %s", path, error);
+        return;
+    }
+    /* A bootstrap has the same name in each run, so one that has ended would join the next. */
+    const bool is_bare = !record->ncomms && !record->truncated;
+    const bool ended = record->state == HK_FLIGHT_DEAD || record->state == HK_FLIGHT_EXITED;
+    if (!record->header.ranks || (is_bare && ended))
+        hk_tool_flight_free(record);
+    else
+        flight_job_add(&loader->all, record, path);
+}
+
+typedef struct membership {
+    uint64_t uid;
+    size_t rank;
+} membership;
+
+static int by_uid(const void *a, const void *b)
+{
+    return COMPARE(((const membership *)a)->uid, ((const membership *)b)->uid);
+}
+
+static size_t representative(size_t *parent, size_t i)
+{
+    while (parent[i] != i)
+        i = parent[i] = parent[parent[i]];
+    return i;
+}
+
+/* Returns a union-find forest over the ranks. */
+static size_t *connect_ranks(const flight_job *all)
+{
+    size_t *parent = tool_alloc(all->n * sizeof *parent), n = all->n;
+    for (size_t i = 0; i < all->n; i++)
+        n += all->ranks[i].record->ncomms;
+    membership *members = tool_alloc(n * sizeof *members), *next = members;
+    for (size_t i = 0; i < all->n; i++) {
+        const hk_flight *f = all->ranks[i].record;
+        parent[i] = i;
+        *next++ = (membership){f->header.job, i};
+        for (uint32_t k = 0; k < f->ncomms; k++)
+            *next++ = (membership){f->comms[k].status.uid, i};
+    }
+    qsort(members, n, sizeof *members, by_uid);
+    for (size_t i = 1; i < n; i++) {
+        if (members[i].uid != members[i - 1].uid) continue;
+        const size_t root = representative(parent, members[i - 1].rank);
+        parent[representative(parent, members[i].rank)] = root;
+    }
+    free(members);
+    return parent;
+}
+
+static int running_and_newest_first(const void *a, const void *b)
+{
+    const flight_job *x = a, *y = b;
+    if (x->running != y->running) return COMPARE(y->running, x->running);
+    return COMPARE(y->header->created_unix_ns, x->header->created_unix_ns);
+}
+
+void flight_jobs_load(flight_jobs *jobs, char *const *folders, size_t nfolders)
+{
+    *jobs = (flight_jobs){0};
+    job_loader loader = {.jobs = jobs};
+    for (size_t i = 0; i < nfolders || !i; i++) {
+        const char *folder = nfolders ? folders[i] : NULL;
+        const int error = hk_tool_flight_scan(folder, take_file, &loader);
+        if (error) tool_fail(TOOL_USAGE, "%s: %s", folder ? folder : "records", strerror(-error));
+    }
+    const flight_job *all = &loader.all;
+    size_t *parent = connect_ranks(all);
+    jobs->at = tool_alloc(all->n * sizeof *jobs->at);
+    for (size_t i = 0; i < all->n; i++)
+        *append(&jobs->at[representative(parent, i)]) = all->ranks[i];
+    for (size_t i = 0; i < all->n; i++) {
+        if (!jobs->at[i].n) continue;
+        jobs->at[jobs->n] = jobs->at[i];
+        flight_job_complete(&jobs->at[jobs->n++]);
+    }
+    qsort(jobs->at, jobs->n, sizeof *jobs->at, running_and_newest_first);
+    free(parent);
+    free(all->ranks);
+}
+
+void flight_jobs_free(flight_jobs *jobs)
+{
+    for (size_t i = 0; i < jobs->n; i++)
+        flight_job_free(&jobs->at[i]);
+    free(jobs->at);
+}

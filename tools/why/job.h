@@ -1,0 +1,66 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Groups flight records into jobs: processes that share communicators, directly or through others.
+ */
+#ifndef HOCKET_FLIGHT_JOB_H
+#define HOCKET_FLIGHT_JOB_H
+
+#include "common/tool.h"
+
+#include <hocket/unstable/flight.h>
+
+typedef struct flight_rank {
+    uint64_t token;
+    uint32_t rank; /* in its largest communicator */
+    int32_t pid;
+    char host[64];
+    hk_flight_state state;
+    hk_flight *record; /* NULL: it is known only from other ranks */
+    char *path;        /* of its file; may be NULL */
+} flight_rank;
+
+typedef struct flight_job {
+    flight_rank *ranks; /* by rank */
+    size_t n, capacity;
+    uint32_t size;                  /* ranks, including those that nobody has named */
+    char name[9];                   /* equal on all hosts */
+    const hk_flight_header *header; /* of its lowest rank with a file */
+    bool running;
+} flight_job;
+
+typedef struct flight_jobs {
+    flight_job *at; /* the running ones first, and then the newest */
+    size_t n;
+    size_t unreadable;  /* files */
+    char problem[1024]; /* with the first of them */
+} flight_jobs;
+
+/* Reads the records in `folders`, or in the recorder's folders if there are none. Exits if a folder
+ * cannot be read. */
+void flight_jobs_load(flight_jobs *, char *const *folders, size_t nfolders);
+void flight_jobs_free(flight_jobs *);
+/* Returns whether `word` is a prefix of the job's name, or the pid of one of its ranks. */
+bool flight_job_matches(const flight_job *, const char *word);
+
+/* Adds a record, which becomes the job's. */
+flight_rank *flight_job_add(flight_job *, hk_flight *, const char *path);
+/* Fetches the records of a running job's ranks on other hosts. */
+void flight_job_query(flight_job *, uint32_t calls, uint64_t timeout_us);
+/* Adds the ranks that the records name, and sorts. Call it after the last record is added. */
+void flight_job_complete(flight_job *);
+void flight_job_free(flight_job *);
+
+flight_rank *flight_job_find(const flight_job *, uint64_t token);
+/* Returns the rank's entry of a communicator, or NULL. `id` is the upper half of its uid. */
+const hk_flight_comm *flight_rank_comm(const flight_rank *, uint32_t id);
+
+static inline uint32_t flight_comm_id(const hk_flight_comm *comm)
+{
+    return (uint32_t)(comm->status.uid >> 32);
+}
+
+static inline bool flight_rank_lives(const flight_rank *r)
+{
+    return r->state != HK_FLIGHT_DEAD && r->state != HK_FLIGHT_EXITED;
+}
+
+#endif

@@ -1,0 +1,242 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "why/view.h"
+
+#include "common/output.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+#define HOST_COLUMNS 20
+#define LEAST_CALL_COLUMNS 14
+
+static const char *state_name(const flight_job *job, const flight_rank *r, bool waits)
+{
+    static const char *const names[] = {"unknown",     "computing", "stopped",
+                                        "unreachable", "dead",      "exited"};
+    if (!r->record && r->state == HK_FLIGHT_DEAD && job->running) return "gone";
+    if (!r->record || r->state != HK_FLIGHT_RUNNING) return names[r->state];
+    if (flight_rank_failure(r)) return "failed";
+    if (r->record->header.bootstrap_ns) return "bootstrap";
+    const hk_flight_call *last = flight_rank_last_call(r);
+    if (waits) return "waiting";
+    const bool pending = last && last->status == HK_FLIGHT_PENDING && !flight_rank_wait(r);
+    return pending || r->record->header.waiting ? "in a call" : names[r->state];
+}
+
+view_row view_row_of(const flight_job *job, const flight_rank *r, uint64_t link)
+{
+    const hk_flight_comm *wait = flight_rank_wait(r);
+    if (wait && !wait->awaited && !flight_op(&wait->call.signature).collective) wait = NULL;
+    const hk_flight_call *call = wait ? &wait->call : flight_rank_last_call(r);
+    view_row row = {.state = state_name(job, r, wait && wait->awaited),
+                    .rates = flight_rank_rates(r),
+                    .link_utilization = -1};
+    if (call) flight_call_text(job, call->comm, &call->signature, call->seq, row.call);
+    if (wait) {
+        row.peer = cause_waits_for(job, r, wait);
+        row.waited_s = (double)flight_waited_ns(r, wait) / 1e9;
+    }
+    if (!link && r->record) link = r->record->header.link_mb_per_s * 1000000ULL;
+    if (link && row.rates.sent_bytes_per_s >= 0)
+        row.link_utilization = row.rates.sent_bytes_per_s / (double)link;
+    return row;
+}
+
+static size_t count_hosts(const flight_job *job)
+{
+    size_t hosts = 0;
+    for (size_t i = 0; i < job->n; i++) {
+        size_t k = i;
+        while (k > 0 && strcmp(job->ranks[k - 1].host, job->ranks[i].host) != 0)
+            k--;
+        hosts += k == 0;
+    }
+    return hosts;
+}
+
+void view_title(const flight_job *job, FILE *to)
+{
+    const time_t started = (time_t)(job->header->created_unix_ns / 1000000000);
+    const size_t hosts = count_hosts(job);
+    char date[32] = "?";
+    struct tm local;
+    if (localtime_r(&started, &local)) strftime(date, sizeof date, "%F %T", &local);
+    output_line(to, "job %s: %s, %u rank%s on %s%zu host%s, started %s, %s", job->name,
+                job->header->program, job->size, job->size == 1 ? "" : "s",
+                job->n < job->size ? "at least " : "", hosts, hosts == 1 ? "" : "s", date,
+                job->running ? "running" : "ended");
+}
+
+/* Returns "12.3M", or "-" for a negative value. */
+static const char *scaled(double value, char out[24])
+{
+    static const char *const prefixes[] = {"", "k", "M", "G", "T"};
+    size_t i = 0;
+    for (; value >= 999.5 && i + 1 < sizeof prefixes / sizeof *prefixes; i++)
+        value /= 1000;
+    snprintf(out, 24, "%.*f%s", value > 0 && value < 99.95, value, prefixes[i]);
+    return value < 0 ? "-" : out;
+}
+
+static const char *percent(double share, char out[24])
+{
+    snprintf(out, 24, "%.0f%%", 100 * share);
+    return share < 0 ? "-" : out;
+}
+
+typedef struct table_layout {
+    int host, call;
+    bool rates;
+} table_layout;
+
+static void print_row(const flight_rank *r, const view_row *row, const table_layout *layout,
+                      FILE *to)
+{
+    char peer[16] = "-", waited[24] = "-", rates[160] = "", text[6][24];
+    if (row->peer) snprintf(peer, sizeof peer, "%u", row->peer->rank);
+    if (row->waited_s > 0) cause_duration(row->waited_s, waited);
+    if (layout->rates)
+        snprintf(rates, sizeof rates, " %7s %6s %6s %4s %7s %7s",
+                 scaled(row->rates.calls_per_s, text[0]), scaled(row->rates.bytes_per_s, text[1]),
+                 scaled(row->rates.sent_bytes_per_s, text[2]),
+                 percent(row->link_utilization, text[3]),
+                 row->rates.latency_s < 0 ? "-" : cause_duration(row->rates.latency_s, text[4]),
+                 percent(row->rates.computing, text[5]));
+    output_line(to, "%4u %-*.*s %7d %-11s %5s %7s%s  %.*s", r->rank, layout->host, layout->host,
+                r->host, r->pid, row->state, peer, waited, rates, layout->call,
+                *row->call ? row->call : "-");
+}
+
+/* Returns the order in which ranks get the available rows. */
+static int urgency(const cause *c, size_t i)
+{
+    return c->is_culprit[i] ? 0 : flight_rank_wait(&c->job->ranks[i]) ? 1 : 2;
+}
+
+void view_ranks(const cause *c, const view_table *table, FILE *to)
+{
+    const flight_job *job = c->job;
+    table_layout layout = {.host = 4, .call = HK_TOOL_TEXT, .rates = table->rates};
+    for (size_t i = 0; i < job->n; i++) {
+        const int length = (int)strnlen(job->ranks[i].host, HOST_COLUMNS);
+        if (length > layout.host) layout.host = length;
+    }
+    const int used = fprintf(to, "%4s %-*s %7s %-11s %5s %7s%s  ", "rank", layout.host, "host",
+                             "pid", "state", "peer", "waited",
+                             table->rates ? " calls/s    B/s net B/s link latency compute" : "");
+    fputs("call\n", to);
+    if (table->columns && table->columns - used >= LEAST_CALL_COLUMNS)
+        layout.call = table->columns - used;
+    const size_t shown = job->n <= table->rows ? job->n : table->rows - (table->rows > 1);
+    bool *selected = tool_alloc(job->n);
+    size_t n = 0;
+    for (int level = 0; level < 3; level++)
+        for (size_t i = 0; i < job->n && n < shown; i++)
+            if (urgency(c, i) == level) n += selected[i] = true;
+    for (size_t i = 0; i < job->n; i++) {
+        if (!selected[i]) continue;
+        const view_row row = view_row_of(job, &job->ranks[i], table->link);
+        print_row(&job->ranks[i], &row, &layout, to);
+    }
+    if (shown < job->n) fprintf(to, "and %zu more ranks\n", job->n - shown);
+    free(selected);
+}
+
+static const char *status_text(const hk_flight_call *call)
+{
+    if (call->status == HK_FLIGHT_PENDING) return "pending";
+    return call->status == HK_OK ? "done" : hk_status_name((hk_status)call->status);
+}
+
+static uint32_t first_shown(const flight_rank *r, size_t calls)
+{
+    return r->record->ncalls > calls ? r->record->ncalls - (uint32_t)calls : 0;
+}
+
+void view_calls(const flight_job *job, const flight_rank *r, size_t calls, FILE *to)
+{
+    if (!r->record || !r->record->ncalls || !calls) return;
+    fprintf(to, "\nLast calls of rank %u:\n", r->rank);
+    for (uint32_t i = first_shown(r, calls); i < r->record->ncalls; i++) {
+        const hk_flight_call *call = &r->record->calls[i];
+        char text[HK_TOOL_TEXT], took[24] = "";
+        if (call->begin_ns && call->end_ns >= call->begin_ns)
+            cause_duration((double)(call->end_ns - call->begin_ns) / 1e9, took);
+        output_line(to, "  %-12s %7s  %s", status_text(call), took,
+                    flight_call_text(job, call->comm, &call->signature, call->seq, text));
+    }
+}
+
+static void json_text(FILE *to, const char *key, const char *text)
+{
+    fprintf(to, ", \"%s\": ", key);
+    if (text && *text)
+        output_json(to, text);
+    else
+        fputs("null", to);
+}
+
+static void json_number(FILE *to, const char *key, double value)
+{
+    fprintf(to, value < 0 ? ", \"%s\": null" : ", \"%s\": %.10g", key, value);
+}
+
+static void json_rank(const flight_job *job, const flight_rank *r, uint64_t link, size_t calls,
+                      FILE *to)
+{
+    const view_row row = view_row_of(job, r, link);
+    fprintf(to, "\n{\"rank\": %u, \"pid\": %d", r->rank, r->pid);
+    json_text(to, "host", r->host);
+    json_text(to, "state", row.state);
+    json_text(to, "call", row.call);
+    json_number(to, "waits_for", row.peer ? (double)row.peer->rank : -1);
+    json_number(to, "waited_seconds", row.waited_s);
+    json_number(to, "calls_per_second", row.rates.calls_per_s);
+    json_number(to, "bytes_per_second", row.rates.bytes_per_s);
+    json_number(to, "network_bytes_per_second", row.rates.sent_bytes_per_s);
+    json_number(to, "link_utilization", row.link_utilization);
+    json_number(to, "latency_seconds", row.rates.latency_s);
+    json_number(to, "computing", row.rates.computing);
+    json_text(to, "record", r->path);
+    if (calls) fputs(", \"calls\": [", to);
+    const uint32_t first = r->record ? first_shown(r, calls) : 0;
+    for (uint32_t i = first; r->record && i < r->record->ncalls; i++) {
+        const hk_flight_call *call = &r->record->calls[i];
+        char text[HK_TOOL_TEXT];
+        hk_tool_flight_call_text(&call->signature, call->seq, text);
+        fprintf(to, "%s{\"communicator\": \"%08x\"", i > first ? ", " : "", call->comm);
+        json_text(to, "call", text);
+        json_text(to, "status", status_text(call));
+        fputc('}', to);
+    }
+    fputs(calls ? "]}" : "}", to);
+}
+
+void view_json(const cause *c, uint64_t link, size_t calls, FILE *to)
+{
+    const flight_job *job = c->job;
+    fprintf(to, "{\"job\": \"%s\", \"running\": %s, \"size\": %u", job->name,
+            job->running ? "true" : "false", job->size);
+    json_text(to, "program", job->header->program);
+    json_text(to, "cause", cause_name(c->kind));
+    fputs(", \"culprits\": [", to);
+    const char *separator = "";
+    if (c->missing_rank != HK_STATUS_NO_RANK) fprintf(to, "%u", c->missing_rank);
+    for (size_t i = 0; i < job->n; i++) {
+        if (!c->is_culprit[i]) continue;
+        fprintf(to, "%s%u", separator, job->ranks[i].rank);
+        separator = ", ";
+    }
+    fputc(']', to);
+    json_text(to, "summary", c->sentence);
+    json_text(to, "advice", c->advice);
+    json_text(to, "partial", c->partial);
+    json_text(to, "error", c->failure ? c->failure->text : NULL);
+    fputs(", \"ranks\": [", to);
+    for (size_t i = 0; i < job->n; i++) {
+        if (i) fputc(',', to);
+        json_rank(job, &job->ranks[i], link, calls, to);
+    }
+    fputs("]}", to);
+}

@@ -1,0 +1,38 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Prints an analyzed job as text or JSON, for `hocket why` and `hocket top`. */
+#ifndef HOCKET_FLIGHT_VIEW_H
+#define HOCKET_FLIGHT_VIEW_H
+
+#include "why/cause.h"
+
+#include <stdio.h>
+
+/* One rank's line. */
+typedef struct view_row {
+    const char *state;       /* "waiting" */
+    char call[HK_TOOL_TEXT]; /* the current or last one; may be empty */
+    const flight_rank *peer; /* that it waits for; may be NULL */
+    double waited_s;         /* 0: it does not wait */
+    flight_rates rates;
+    double link_utilization; /* its share of its host's link; negative: not known */
+} view_row;
+
+/* `link`: bytes per second, or 0 for the rate that the job has measured. */
+view_row view_row_of(const flight_job *, const flight_rank *, uint64_t link);
+/* Prints "job 1a2b3c4d: train, 4 ranks on 2 hosts, running for 3 min". */
+void view_title(const flight_job *, FILE *to);
+
+typedef struct view_table {
+    bool rates;    /* show the columns of `hocket top` */
+    uint64_t link; /* as for view_row_of */
+    size_t rows;   /* at most; culprits and waiting ranks come first if some do not fit */
+    int columns;   /* to fit the call into; 0: any */
+} view_table;
+
+void view_ranks(const cause *, const view_table *, FILE *to);
+/* Prints the rank's last calls. */
+void view_calls(const flight_job *, const flight_rank *, size_t calls, FILE *to);
+/* Writes the job as a JSON object, with at most `calls` calls per rank. */
+void view_json(const cause *, uint64_t link, size_t calls, FILE *to);
+
+#endif

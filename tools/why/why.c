@@ -1,0 +1,153 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * hocket why: names the cause of a hang or a failure, from the ranks' flight records. */
+#include "why/view.h"
+
+#include "common/output.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+
+#define QUERY_TIMEOUT_US 1500000 /* long enough to tell a busy rank from a stopped one */
+#define SHOWN_RANKS 32
+#define SHOWN_CALLS 5
+
+static struct {
+    const char *job;
+    char **folders;
+    size_t nfolders;
+    bool json, list;
+    int calls;
+} given = {.calls = -1};
+
+static void take_argument(struct argp_state *state, char *text)
+{
+    struct stat s;
+    const bool exists = !stat(text, &s);
+    if (exists && S_ISDIR(s.st_mode)) {
+        given.folders[given.nfolders++] = text;
+        return;
+    }
+    if (exists && strchr(text, '.'))
+        argp_error(state, "'%s' is a file: give the folder that has the records", text);
+    if (text[strspn(text, "0123456789abcdefABCDEF")])
+        argp_error(state, "'%s' is no folder, job name or pid: see `hocket why --list`", text);
+    if (given.job) argp_error(state, "only one job is possible: remove '%s'", text);
+    given.job = text;
+}
+
+static const tool_option options[] = {
+    {"list", NULL, 1, "list the running and ended jobs that have records", .flag = &given.list},
+    {"calls", "N", 1, "show the last N calls of every rank, up to 1024", .integer = &given.calls,
+     .low = 0, .high = HK_FLIGHT_CALLS},
+    {"json", NULL, 1, "print JSON", .flag = &given.json},
+    {0},
+};
+
+static const char doc[] =
+    "Names the cause of a hang or a failure, and the rank: died, stopped, unreachable, late, "
+    "different call, missing call or wait cycle. It needs no setting, and works under any launcher."
+    "\vWithout arguments it explains your running jobs, or else the one that started last. JOB is "
+    "a name from --list, or the pid of a rank. Each DIR is a folder of flight records, such as "
+    "copies from several hosts. docs/troubleshooting.md has more.\n\n"
+    "Examples:\n"
+    "  hocket why\n"
+    "  hocket why 1a2b3c4d --calls 20";
+
+static void print_text(const cause *c)
+{
+    const flight_job *job = c->job;
+    output_line(stdout, "%s", c->sentence);
+    if (*c->advice) output_line(stdout, "%s", c->advice);
+    if (*c->partial) output_line(stdout, "This answer is partial: %s.", c->partial);
+    if (c->failure) output_line(stdout, "First error: %s", c->failure->text);
+    putchar('\n');
+    view_title(job, stdout);
+    view_ranks(c, &(view_table){.rows = given.calls < 0 ? SHOWN_RANKS : SIZE_MAX}, stdout);
+    for (size_t i = 0, shown = 0; i < job->n; i++) {
+        if (given.calls >= 0)
+            view_calls(job, &job->ranks[i], (size_t)given.calls, stdout);
+        else if (c->is_culprit[i] && shown++ < 2)
+            view_calls(job, &job->ranks[i], SHOWN_CALLS, stdout);
+    }
+}
+
+static bool is_selected(const flight_jobs *jobs, size_t i)
+{
+    if (given.job) return flight_job_matches(&jobs->at[i], given.job);
+    return given.list || jobs->at[i].running || i == 0;
+}
+
+static _Noreturn void fail_without_job(const flight_jobs *jobs)
+{
+    if (given.job && jobs->n)
+        tool_fail(TOOL_USAGE, "no job has the name or pid %s: see `hocket why --list`", given.job);
+    if (jobs->unreadable) tool_fail(TOOL_USAGE, "%s", jobs->problem);
+    if (given.nfolders)
+        tool_fail(TOOL_USAGE,
+                  "%s: no flight records (*.hkflight): ranks keep them in /dev/shm, "
+                  "unless HOCKET_FLIGHT_RECORDER names a folder",
+                  given.folders[0]);
+    tool_fail(TOOL_USAGE,
+              "no job of this user is running on this host, and none has failed here. Run it as "
+              "the job's user on one of its hosts, in the same container and with the same "
+              "HOCKET_FLIGHT_RECORDER. A rank appears when it starts to create a communicator");
+}
+
+static void print_cause(const cause *c, bool is_first)
+{
+    if (given.json) {
+        if (!is_first) puts(",");
+        view_json(c, 0, given.calls < 0 ? 0 : (size_t)given.calls, stdout);
+    } else if (given.list) {
+        view_title(c->job, stdout);
+        output_line(stdout, "  %s", c->sentence);
+    } else {
+        if (!is_first) putchar('\n');
+        print_text(c);
+    }
+}
+
+static int run(int argc, char **argv)
+{
+    given.folders = tool_alloc((size_t)argc * sizeof *given.folders);
+    tool_syntax syntax = {.options = options,
+                          .argument = take_argument,
+                          .args_doc = "[JOB|DIR...]",
+                          .doc = doc};
+    tool_parse_syntax(&syntax, argc, argv, 0);
+    static flight_jobs jobs;
+    flight_jobs_load(&jobs, given.folders, given.nfolders);
+    size_t n = 0;
+    for (size_t i = 0; i < jobs.n; i++)
+        n += is_selected(&jobs, i);
+    if (!n) fail_without_job(&jobs);
+
+    cause *causes = tool_alloc(n * sizeof *causes), *c = causes;
+    for (size_t i = 0; i < jobs.n; i++) {
+        if (!is_selected(&jobs, i)) continue;
+        flight_job_query(&jobs.at[i], HK_FLIGHT_CALLS, QUERY_TIMEOUT_US);
+        cause_find(c++, &jobs.at[i]);
+    }
+    if (given.json) fputs("{\"jobs\": [", stdout);
+    size_t printed = 0;
+    for (int healthy = 0; healthy < 2; healthy++)
+        for (c = causes; c < causes + n; c++)
+            if ((c->kind == CAUSE_NONE) == healthy) print_cause(c, !printed++);
+    if (given.json) puts("]}");
+    if (!given.json && !given.job && n < jobs.n)
+        printf("\n`hocket why --list` shows %zu more job%s.\n", jobs.n - n,
+               jobs.n - n == 1 ? " that has ended" : "s that have ended");
+    fflush(stdout);
+    if (jobs.unreadable)
+        fprintf(stderr, "hocket why: ignored %zu unreadable file%s: %s\n", jobs.unreadable,
+                jobs.unreadable == 1 ? "" : "s, among them", jobs.problem);
+    for (c = causes; c < causes + n; c++)
+        cause_free(c);
+    free(causes);
+    flight_jobs_free(&jobs);
+    free(given.folders);
+    return TOOL_OK;
+}
+
+const tool_command tool_command_why = {"why", "names the cause of a hang or a failure", run};
