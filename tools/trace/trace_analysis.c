@@ -173,7 +173,7 @@ static void write_notes(const trace_job *job, trace_analysis *a)
     if (a->partial) note(a, "The trace is partial: the figures cover only what was recorded");
     note_long_setup(job, a);
     if (a->straggler != TRACE_NO_PEER) note_single_delay(job, a);
-    if (startup >= 1)
+    if (startup >= 5)
         note(a,
              "%.0f %% of the communication was start-up: waiting for a rank's first collective or "
              "message, which is not counted against that rank",

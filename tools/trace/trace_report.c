@@ -109,7 +109,7 @@ static void operations(const trace_job *j, FILE *to)
             "p50(us)", "p99(us)", "wait p50", "wait p99", "transfer p50", "p99", "queue p50");
     for (uint32_t op = 0; op < OPS; op++) {
         kind *k = &kinds[op];
-        if (!k->count && !k->failed) continue;
+        if (!k->duration.n && !k->failed) continue;
         fprintf(to, "%-16s %8zu %12.3f %11.1f %11.1f", trace_op_name(op), k->count, k->bytes / 1e6,
                 quantile(&k->duration, 0.5), quantile(&k->duration, 0.99));
         if (k->late.n)

@@ -40,9 +40,9 @@ function fillRankTable(id, header, cellsOf) {
 
 function showSummary() {
   document.title = `hocket trace ${data.folder}`;
-  const hosts = new Set(data.ranks.map(rank => rank.host)).size;
+  const machines = counted(data.clocks, 'machine');
   $('about').textContent = [
-    `Trace ${data.folder}: ${counted(data.ranks.length, 'rank')} on ${counted(hosts, 'host')}`,
+    `Trace ${data.folder}: ${counted(data.ranks.length, 'rank')} on ${machines}`,
     counted(data.communicators, 'communicator'), duration(data.end_ns),
     data.clock_error_ns && `clocks aligned within ${duration(data.clock_error_ns)}`,
   ].filter(Boolean).join(', ') + '. ';
@@ -70,7 +70,9 @@ function showSummary() {
 }
 
 function showMatrix() {
-  const matrix = $('matrix'), most = largest(data.wait_ns), withNumbers = rowCount <= 8;
+  const matrix = $('matrix'), withNumbers = rowCount <= 8;
+  // Waits far below a tenth of the run stay pale, even if they are the longest.
+  const most = Math.max(largest(data.wait_ns), data.group * data.end_ns / 10);
   const every = 2 ** Math.ceil(Math.log2(Math.max(rowCount / (data.group > 1 ? 8 : 16), 1)));
   const height = withNumbers ? 30 : Math.min(Math.floor(400 / rowCount), 24);
   const label = (row, className) =>

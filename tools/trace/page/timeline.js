@@ -126,7 +126,9 @@ function drawEvents(pen, color, row) {
     pen.fillStyle = event.failed ? color.bad : event.op ? color.operation : color.span;
     pen.fillRect(x, y, Math.max(width - 1, 0.7), LANE - 1);
     pen.fillStyle = event.failed ? color.paper : color.ink;
-    if (width > 20 && pen.measureText(text).width < width - 6) pen.fillText(text, x + 3, y + 8);
+    if (width < 30) continue;
+    const fitting = Math.floor(text.length * (width - 6) / pen.measureText(text).width);
+    pen.fillText(fitting < text.length ? `${text.slice(0, fitting - 2)}…` : text, x + 3, y + 8);
   }
 }
 
