@@ -240,7 +240,8 @@ static bool may_end_a_hang(const cause *c)
     if (f->status == HK_ABORTED || strstr(f->reason, "KeyboardInterrupt")) return true;
     const flight_rank *culprit = flight_job_find(c->job, f->culprit.token);
     bool all_killed = culprit && flight_rank_wait(culprit) && !culprit->record->header.end;
-    FOR_RANKS(r, c->job) { all_killed &= !r->record || r->record->state == HK_FLIGHT_DEAD; }
+    for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
+        all_killed &= !r->record || r->record->state == HK_FLIGHT_DEAD;
     return all_killed;
 }
 
