@@ -420,7 +420,9 @@ def pair_blocked() -> None:
 def data_ports_refused() -> None:
     hosts(2)
     block(1, "-i eth0 -p tcp --syn -j REJECT --reject-with tcp-reset")
-    report = on_hosts([0, 1], "export HOCKET_INIT_TIMEOUT=2")
+    with tempfile.TemporaryDirectory() as folder:
+        report = on_hosts([0, 1], f"export HOCKET_INIT_TIMEOUT=2 HOCKET_FLIGHT_RECORDER={folder}")
+        assert not os.listdir(folder), "doctor has left a flight record"
     report.expect(reachability=r"rank 1 \(host host1.*HOCKET_PORT_RANGE")
 
 
@@ -586,7 +588,8 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("cases", nargs="*", metavar="CASE")
     parser.parse_intermixed_args(namespace=args)
-    as_root = ["unshare", "--map-root-user", "--net"]
+    as_root = ["unshare", "--map-root-user", "--net", "sh", "-ec"]
+    as_root += ['PATH=$PATH:/usr/sbin:/sbin; ip link set lo up; exec "$@"', "sh"]
     if os.getuid() and not subprocess.call([*as_root, "true"], stderr=subprocess.DEVNULL):
         os.execvp(as_root[0], [*as_root, sys.executable, *sys.argv])
     isolate()

@@ -151,6 +151,9 @@ static int check_job(void)
     static checklist list;
     char error[HK_TOOL_ERROR_BYTES];
     doctor_version version;
+    unsetenv("HOCKET_TRACE"); /* the probes are not the user's job, and may fail harmlessly */
+    unsetenv("HOCKET_STATS");
+    setenv("HOCKET_FLIGHT_RECORDER", "off", 1);
     job.bootstrap = hk_tool_bootstrap_open(&job.self, error);
     doctor_read_version(&job.self, &version);
     if (job.bootstrap) examine(&job, &version);

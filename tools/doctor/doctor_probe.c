@@ -253,8 +253,6 @@ void doctor_probe(doctor_job *job)
     /* Once the library has threads, setenv may only replace values. Empty ones count as unset. */
     setenv("HOCKET_SOCKET_IFNAME", "", 0);
     const char *user_filter = getenv("HOCKET_SOCKET_IFNAME");
-    unsetenv("HOCKET_TRACE"); /* the job's trace and statistics are not for these probes */
-    unsetenv("HOCKET_STATS");
     job->cpu_wait_percent = 99;
     if (!connects(job, CONNECT_US, job->results) || job->nhosts < 2 || job->facts->process.rdma ||
         !measure(job, true) || !measure(job, true))
