@@ -213,11 +213,17 @@ static void check_straggler(trace_checker *c, const char *name)
     const uint32_t count = find_stragglers(c, &worst, &late_ns);
     const uint32_t owner = c->job->files[c->steps.collectives->uses[worst].file].owner;
     const trace_owner *who = &c->job->owners[owner];
-    char others[48] = "";
+    char others[48] = "", group[64] = "";
     if (count > 1) snprintf(others, sizeof others, "; %u ranks are late in most steps", count);
-    checklist_item *item = checklist_add(c->list, name, CHECKLIST_OK,
-                                         "rank %u is the latest, by %.1f ms in a step of %.1f ms%s",
-                                         who->rank, late_ns / 1e6, c->steps.step_ns / 1e6, others);
+    if (c->steps.ranks < c->job->nowners)
+        snprintf(group, sizeof group, " of the %u in the busiest communicator", c->steps.ranks);
+    checklist_item *item = checklist_add(
+        c->list, name, CHECKLIST_OK,
+        "rank %u is the latest%s, by %.1f ms in a step of %.1f ms; waiting for it took %.0f %% of "
+        "the time%s",
+        who->rank, group, late_ns / 1e6, c->steps.step_ns / 1e6,
+        trace_percent(c->analysis.ranks[owner].figures.caused_ns, c->analysis.total.time_ns),
+        others);
     if (!count || count == c->steps.ranks ||
         !judge(c, item, gain_of(c, (trace_change){.stragglers = c->stragglers}), WORTHWHILE))
         return;
@@ -292,7 +298,9 @@ static void check_overlap(trace_checker *c, const char *name)
     if (skip(c, name, without_buckets(c))) return;
     const bool late = g->count > 1 && !c->analysis.total.steps &&
                       g->between_ns < 0.02 * c->steps.step_ns;
-    const char *cause = g->blocking                   ? "; the all_reduces block"
+    const char *cause = c->network.hosts == 1
+                            ? "; within a host it is CPU time, which overlap cannot hide"
+                        : g->blocking                 ? "; the all_reduces block"
                         : late                        ? "; the all_reduces start after backward"
                         : c->advised.bucket_bytes > 0 ? "; see bucket-size"
                                                       : "";

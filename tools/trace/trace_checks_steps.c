@@ -208,19 +208,22 @@ static double pause_after(const trace_search *search, size_t marker)
     return c->waits ? pause_ns - c->transfer_ns : pause_ns / 4;
 }
 
+/* Returns the offset in the cycle with the most time in pauses, apart from its longest one. */
 static size_t longest_pause(const trace_search *search, const trace_cycles *cycles)
 {
-    double *pauses = tool_alloc(cycles->n * sizeof *pauses), longest = 0;
+    double most_ns = 0;
     size_t best = 0;
     for (size_t offset = 0; offset < cycles->length; offset++) {
-        for (size_t i = 0; i < cycles->n; i++)
-            pauses[i] = pause_after(search, cycles->start[i] + offset);
-        qsort(pauses, cycles->n, sizeof *pauses, tool_ascending);
-        if (pauses[cycles->n / 2] <= longest) continue;
-        longest = pauses[cycles->n / 2];
+        double sum_ns = 0, longest_ns = 0;
+        for (size_t i = 0; i < cycles->n; i++) {
+            const double pause_ns = pause_after(search, cycles->start[i] + offset);
+            sum_ns += pause_ns;
+            longest_ns = fmax(longest_ns, pause_ns);
+        }
+        if (sum_ns - longest_ns <= most_ns) continue;
+        most_ns = sum_ns - longest_ns;
         best = offset;
     }
-    free(pauses);
     return best;
 }
 
