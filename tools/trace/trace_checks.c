@@ -364,8 +364,9 @@ static void check_accumulation(trace_checker *c, const char *name)
     const double share = (1 - 1 / gain.speedup) * MICRO_BATCHES / (MICRO_BATCHES - 1);
     checklist_item *item = checklist_add(
         c->list, name, CHECKLIST_OK,
-        "reducing gradients costs %.0f %% of a step of %.1f ms (%zu steps%s)", 100 * fmin(share, 1),
-        c->steps.step_ns / 1e6, c->steps.regular, c->analysis.partial ? " of a partial trace" : "");
+        "reducing and applying gradients takes %.0f %% of a step of %.1f ms (%zu steps%s)",
+        100 * fmin(share, 1), c->steps.step_ns / 1e6, c->steps.regular,
+        c->analysis.partial ? " of a partial trace" : "");
     item->speedup = gain.speedup;
     const trace_gain others = gain_of(c, c->advised);
     trace_change all = c->advised;

@@ -12,6 +12,10 @@
 /* Of a step's computation, where the trace does not show it. Backward is two thirds of the passes,
  * and the optimizer takes the rest. */
 #define BACKWARD_SHARE 0.55
+/* The optimizer and the copies to and from buckets, which accumulation also saves: per byte of the
+ * gradients, and at most as a share of the computation. */
+#define UPDATE_NS 0.5
+#define UPDATE_SHARE 0.2
 #define MAX_BUCKETS 1024
 
 typedef struct trace_transfer {
@@ -185,7 +189,10 @@ static double saving_ns(const trace_steps *steps, const trace_step *step, trace_
     price(s, net, change);
     double after_ns = play(s, scale, true);
     if (change->micro_batches > 1) {
-        const double local_ns = play(s, scale, false);
+        double local_ns = play(s, scale, false), bytes = 0;
+        for (size_t i = s->gradients; i < s->n; i++)
+            bytes += s->at[i].gradient ? s->at[i].bytes : 0;
+        local_ns -= fmin(UPDATE_NS * bytes, UPDATE_SHARE * local_ns);
         after_ns = local_ns + (after_ns - local_ns) / change->micro_batches;
     }
     return before_ns - after_ns;
