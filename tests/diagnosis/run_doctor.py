@@ -4,7 +4,7 @@
 
     run_doctor.py BUILD/bin [--rounds N] [CASE...]
 
---rounds repeats each healthy job, and adds the slow case busy_hosts. Faults are real unless a case
+--rounds repeats each healthy job, and adds the slow cases. Faults are real unless a case
 says that it uses a mock.
 """
 
@@ -36,6 +36,7 @@ CHECKS = (
     "bandwidth network rdma placement"
 ).split()
 CASES: dict[str, Callable[[], None]] = {}
+SLOW_CASES = {"busy_hosts", "healthy_on_three_hosts"}
 PORT = 29500
 args = argparse.Namespace()
 
@@ -223,6 +224,14 @@ def healthy_on_two_hosts() -> None:
             network=r"^ok .*10.77.0.0/24 \(eth0\).*10.88.0.0/24 \(eth1\)",
             placement="^ok 2 ranks on each of 2 hosts, interleaved",
         )
+
+
+@case
+def healthy_on_three_hosts() -> None:
+    """Without nominal rates, these are compared with each other."""
+    hosts(3, "400mbit")
+    for _ in range(args.rounds):
+        on_hosts([0, 1, 2]).expect().says(bandwidth="^skipped .* achieves")
 
 
 @case
@@ -593,7 +602,7 @@ def main() -> int:
     if os.getuid() and not subprocess.call([*as_root, "true"], stderr=subprocess.DEVNULL):
         os.execvp(as_root[0], [*as_root, sys.executable, *sys.argv])
     isolate()
-    names = [name for name in reversed(CASES) if name != "busy_hosts" or args.rounds > 1]
+    names = [name for name in reversed(CASES) if name not in SLOW_CASES or args.rounds > 1]
     results = []
     with multiprocessing.get_context("fork").Pool(5, maxtasksperchild=1) as pool:
         for result in pool.imap_unordered(run_case, args.cases or names):

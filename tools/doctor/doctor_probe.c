@@ -229,6 +229,15 @@ static bool finds_problem(const doctor_job *job, void (*check)(const doctor_job 
     return checklist_problems(&list) > 0;
 }
 
+/* The slowest link sets the size of a probe, so those of the others are short and often too low. */
+static bool rates_are_uneven(const doctor_job *job)
+{
+    const double slowest = doctor_slowest_mb_per_s(job);
+    for (uint32_t h = 0; h < job->nhosts; h++)
+        if (job->hosts[h].best_mb_per_s > 1.5 * slowest) return true;
+    return false;
+}
+
 /* A probe lasts some 10 ms, so load on the hosts can halve its result. But a slow link gives the
  * same result again, and a faster network is faster every time. */
 static void confirm_problems(doctor_job *job, const char *user_filter)
@@ -237,11 +246,12 @@ static void confirm_problems(doctor_job *job, const char *user_filter)
         const bool other_is_faster = finds_problem(job, doctor_check_network);
         const bool slow = finds_problem(job, doctor_check_bandwidth) &&
                           !doctor_nominal_rates_differ(job);
-        if (!other_is_faster && !slow) return;
+        if (!other_is_faster && !slow && (job->nhosts < 3 || !rates_are_uneven(job))) return;
         usleep(RETRY_PAUSE_US);
         setenv("HOCKET_SOCKET_IFNAME", user_filter, 1);
         const double known = doctor_slowest_mb_per_s(job), rate = measure(job, true);
-        confirmed = rate > 1.1 * known ? 0 : confirmed + (rate >= 0.9 * known);
+        const bool repeated = (other_is_faster || slow) && rate >= 0.9 * known;
+        confirmed = rate > 1.1 * known ? 0 : confirmed + repeated;
         if (!other_is_faster || i > CONFIRMATIONS) continue;
         use_subnet(job->fastest);
         job->fastest_mb_per_s = (uint32_t)least(job->fastest_mb_per_s, measure(job, false));
