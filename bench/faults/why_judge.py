@@ -1,0 +1,59 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Compares the output of `hocket why` with the answers that why_faults.py accepts."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import NamedTuple
+
+from why_faults import Fault
+
+PHRASES = {
+    "died": r"\bdied\b",
+    "stopped": r"\bstopped\b",
+    "unreachable": r"\bunreachable\b",
+    "late": r"\blate\b",
+    "different_call": r"\bdifferent calls?\b",
+    "missing_call": r"\bmissing (a )?call\b",
+    "wait_cycle": r"\bwait cycle\b",
+}
+
+
+class Verdict(NamedTuple):
+    cause: str  # what the tool said
+    complaint: str  # empty if that is right
+
+
+def read_sentence(sentence: str) -> tuple[str, set[int]]:
+    """Returns the first cause that a sentence names, and the ranks that it lists before that."""
+    found = [(m.start(), cause) for cause, p in PHRASES.items() if (m := re.search(p, sentence))]
+    start, cause = min(found, default=(0, "none"))
+    subject = re.sub(r"\(.*?\)", "", sentence[:start])  # without host and pid
+    spans = re.findall(r"(\d+)(?:-(\d+))?", subject)
+    return cause, {r for low, high in spans for r in range(int(low), int(high or low) + 1)}
+
+
+def _complaint(fault: Fault, cause: str, culprits: set[int]) -> str:
+    if cause not in fault.accepted:
+        return f"says {cause}, not {' or '.join(fault.accepted)}"
+    if fault.victims and not culprits & fault.victims:
+        return f"names {sorted(culprits)}, not the victim"
+    if innocent := culprits - fault.accepted[cause]:
+        return f"also names {sorted(innocent)}"
+    return ""
+
+
+def judge(fault: Fault, text: str, json_text: str) -> Verdict:
+    """Requires a right answer in both the JSON and the first line of the text."""
+    try:
+        jobs = json.loads(json_text)["jobs"]
+    except ValueError:
+        return Verdict("error", f"no JSON: {json_text[:200].strip()}")
+    if len(jobs) != 1:
+        return Verdict("error", f"finds {len(jobs)} jobs, not one")
+    cause = jobs[0]["cause"]
+    if complaint := _complaint(fault, cause, set(jobs[0]["culprits"])):
+        return Verdict(cause, complaint)
+    complaint = _complaint(fault, *read_sentence(text.partition("\n")[0]))
+    return Verdict(cause, complaint and f"the first line {complaint}")
