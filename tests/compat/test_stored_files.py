@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
 import sys
 from pathlib import Path
 
@@ -100,3 +101,13 @@ def test_c_checkpoints(since_0_2: Release, new: Release) -> None:
 
 def test_python_checkpoints(since_0_2: Release, new: Release) -> None:
     check_resume(since_0_2, new, sys.executable, HERE / "checkpoint.py")
+
+
+def test_checks_of_a_trace(old: Release, new: Release) -> None:
+    program = old.compile("binary", HERE.parent / "diagnosis/training_rank.c")
+    old.launch(program, "forward_ms=60", HOCKET_TRACE="trace")
+    done = subprocess.run([new.command, "doctor", "trace", "--json"], capture_output=True)
+    checks = json.loads(done.stdout)["checks"]
+    measured = {check["name"]: check["measured"] for check in checks}
+    assert "in 8 all_reduces" in measured["bucket-size"]
+    assert "older trace" in measured["topology"]

@@ -84,7 +84,7 @@ def healthy_single_host() -> None:
 
 
 def large_buckets() -> None:
-    checks = doctor(trace(TWO_HOSTS, "layers=2 kib=1024 forward_ms=70 backward_ms=90 steps=9"))
+    checks = doctor(trace(TWO_HOSTS, "layers=2 kib=1024 forward_ms=70 backward_ms=90"))
     expect(checks, "bucket-size", "problem", "in 2 all_reduces", r"smaller.*bucket_cap_mb=0\.")
     expect(checks, "overlap", "ok", "see bucket-size")
 
@@ -96,17 +96,17 @@ def small_buckets() -> None:
 
 
 def blocking_calls() -> None:
-    checks = doctor(trace(TWO_HOSTS, "kib=256 mode=1 forward_ms=50 backward_ms=80 steps=9"))
+    checks = doctor(trace(TWO_HOSTS, "kib=256 mode=1 forward_ms=50 backward_ms=80"))
     expect(checks, "overlap", "problem", "hides 0 %", "all_reduces block", "hk_buckets_ready")
 
 
 def late_calls() -> None:
-    checks = doctor(trace(TWO_HOSTS, "kib=256 mode=2 forward_ms=50 backward_ms=80 steps=9"))
+    checks = doctor(trace(TWO_HOSTS, "kib=256 mode=2 forward_ms=50 backward_ms=80"))
     expect(checks, "overlap", "problem", "start after backward")
 
 
 def slow_link() -> None:
-    checks = doctor(trace(TWO_HOSTS, "kib=512 forward_ms=40 backward_ms=8 steps=9"))
+    checks = doctor(trace(TWO_HOSTS, "kib=512 forward_ms=40 backward_ms=8"))
     expect(checks, "compression", "problem", "as f32", "HOCKET_WIRE=int8\\.", "numerics")
     expect(checks, "topology", "skipped", "one rank")
 

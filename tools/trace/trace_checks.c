@@ -15,8 +15,8 @@
 #define WORTHWHILE_LOSSY 1.20
 #define MICRO_BATCHES 4
 #define SMALLEST_BUCKET_MIB 0.25
-#define BUCKET_SIZES 11      /* each twice the one before */
-#define LATE_STEP_SHARE 0.05 /* by which a straggler is late in three steps of four */
+#define BUCKET_SIZES 11     /* each twice the one before */
+#define LATE_STEP_SHARE 0.1 /* by which a straggler is late in three steps of four */
 
 /* The gradient reductions of the median sampled step. */
 typedef struct trace_gradients {
@@ -224,9 +224,12 @@ static void check_straggler(trace_checker *c, const char *name)
         who->rank, group, late_ns / 1e6, c->steps.step_ns / 1e6,
         trace_percent(c->analysis.ranks[owner].figures.caused_ns, c->analysis.total.time_ns),
         others);
-    if (!count || count == c->steps.ranks ||
-        !judge(c, item, gain_of(c, (trace_change){.stragglers = c->stragglers}), WORTHWHILE))
-        return;
+    if (!count || count == c->steps.ranks) return;
+    trace_gain gain = gain_of(c, (trace_change){.stragglers = c->stragglers});
+    /* The replay also drops the stragglers' jitter, which no remedy removes. */
+    if (late_ns < c->steps.step_ns)
+        gain.speedup = fmin(gain.speedup, c->steps.step_ns / (c->steps.step_ns - late_ns));
+    if (!judge(c, item, gain, WORTHWHILE)) return;
     c->advised.stragglers = c->stragglers;
     checklist_remedy(item,
                      "give rank %u (host %s, pid %d) no more work than the others, such as input "

@@ -7,6 +7,7 @@
 
 #define CODEC_SEPARATOR " as "
 #define PLANNED_BYTES (1u << 28)
+#define SMALL_BYTES 1024       /* up to which a collective takes only latency */
 #define CODEC_BYTES (64 << 10) /* HOCKET_WIRE leaves smaller collectives alone */
 /* CPU time of a rank: to encode and decode a byte, to send and receive one over TCP, to reduce and
  * copy one, and at most for a call with its thread switches. */
@@ -158,6 +159,7 @@ double trace_network_cpu_ns(const trace_network *net, const trace_route *route, 
 typedef struct trace_fit {
     double n, x, y, xx, xy; /* sums over collectives of x: traffic, and y: nanoseconds */
     double least_x, most_x, rounds;
+    double small_ns; /* the median time of small collectives; 0: there are too few */
 } trace_fit;
 
 /* Adds the collective that is `back` from the end of each step, with its median time. */
@@ -188,8 +190,21 @@ static void add_position(const trace_steps *s, size_t back, trace_network *net, 
                        .rounds = fit->rounds + rounds};
 }
 
+static double small_collective_ns(const trace_steps *s)
+{
+    double *times = tool_alloc(s->ncollectives * sizeof *times);
+    size_t n = 0;
+    for (const trace_collective *c = s->collectives; c < s->collectives + s->ncollectives; c++)
+        if (c->uses->event->bytes <= SMALL_BYTES && c->transfer_ns > 0) times[n++] = c->transfer_ns;
+    qsort(times, n, sizeof *times, tool_ascending);
+    const double median_ns = n >= 3 ? times[n / 2] : 0;
+    free(times);
+    return median_ns;
+}
+
 /* Least squares, if the sizes differ enough. Otherwise the latency is what the link rate leaves
- * unexplained, up to a plausible limit. Either way the model gives the measured total. */
+ * unexplained, up to the time of small collectives, or else a plausible limit. Either way the
+ * model gives the measured total. */
 static void solve(const trace_fit *fit, double link, trace_network *net)
 {
     hk_tool_rates usual;
@@ -200,6 +215,7 @@ static void solve(const trace_fit *fit, double link, trace_network *net)
     const double x = fit->x / fit->n, y = fit->y / fit->n, variance = fit->xx / fit->n - x * x;
     double latency_ns = 1e3 * (2 * path->message_us + path->latency_us) * fit->rounds / fit->n;
     if (rate_known) latency_ns *= 10;
+    if (fit->small_ns > 0) latency_ns = fit->small_ns;
     if (fit->most_x > 2 * fit->least_x && variance > 0)
         latency_ns = y - x * (fit->xy / fit->n - x * y) / variance;
     net->latency_ns = fmax(0, fmin(latency_ns, y - x * least_byte_ns));
@@ -217,6 +233,7 @@ void trace_network_fit(const trace_job *job, const trace_steps *s, uint64_t link
     for (size_t back = 0; back < s->longest; back++)
         add_position(s, back, net, &fit, times);
     free(times);
+    fit.small_ns = small_collective_ns(s);
     solve(&fit, link ? (double)link * net->ranks / net->hosts : recorded, net);
 }
 

@@ -102,8 +102,9 @@ static void find_waits(trace_steps *s, const trace_intervals *exposed)
         uint64_t blocked_ns = 0;
         for (size_t m = k; m < exposed->n && in[m].from <= e->end_ns; m++) {
             const uint64_t from = in[m].from > e->begin_ns ? in[m].from : e->begin_ns;
-            c->waits = in[m].to >= e->end_ns;
-            blocked_ns += (c->waits ? e->end_ns : in[m].to) - from;
+            /* It may end between two waits of one hk_wait_all. */
+            c->waits = in[m].to + (e->end_ns - e->begin_ns) / 50 >= e->end_ns;
+            blocked_ns += (in[m].to < e->end_ns ? in[m].to : e->end_ns) - from;
         }
         c->slack_ns = (double)(e->end_ns - e->begin_ns) - (double)blocked_ns;
     }
@@ -227,7 +228,7 @@ static size_t longest_pause(const trace_search *search, const trace_cycles *cycl
     return best;
 }
 
-/* Returns the smallest period and its phase at which nearly all pauses are long, and few others. */
+/* Returns the smallest period and its phase at which most pauses are long, and few others. */
 static size_t period_of(const bool *is_long, size_t n, size_t *phase)
 {
     size_t total = 0;
@@ -238,7 +239,7 @@ static size_t period_of(const bool *is_long, size_t n, size_t *phase)
             size_t hits = 0, tries = 0;
             for (size_t i = *phase; i < n; i += period, tries++)
                 hits += is_long[i];
-            if (10 * hits >= 9 * tries && 3 * (total - hits) < n - tries) return period;
+            if (5 * hits >= 4 * tries && 3 * (total - hits) < n - tries) return period;
         }
     *phase = 0;
     return 1;
