@@ -142,22 +142,21 @@ class Job:
         if fault.cause == "none":
             time.sleep(fault.wait_s)
         elif fault.ending == "failure":
-            self._expect("a rank to fail", lambda: any(self.exit_codes.values()))
+            # An omitted call can also let all ranks finish, with a warning.
+            self._expect("a failure", lambda: any(self.exit_codes.values()) or not self.running)
             self._poll(lambda: not self.running, fault.grace_s)
             self.kill(signal.SIGTERM)
         else:
             if fault.cause == "died":
                 self._expect("the victim to end", lambda: fault.victim in self.exit_codes)
             self._await_hang()
-            if not self.running:
-                raise NotInjected("the job has finished")
             if fault.ending != "live":
                 self.kill(signal.Signals[fault.ending])
 
     def ask(self, hocket: Path, *options: str) -> str:
         """Returns what `hocket why` prints on the observer's host, or its error."""
         fault = self.fault
-        both = fault.two_hosts and fault.ending != "live" and not fault.local_only
+        both = fault.two_hosts and not self.running and not fault.local_only
         with contextlib.suppress(subprocess.TimeoutExpired):
             done = subprocess.run(
                 [str(hocket), "why", *options, *(map(str, self.records) if both else [])],
