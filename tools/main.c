@@ -53,8 +53,8 @@ static void list(FILE *to)
     fputs(
         "\n"
         "Exit codes of all commands:\n"
-        "  0 success · 1 wrong data · 2 wrong command line · 3 a communicator failed or was not "
-        "created\n"
+        "  0 success · 1 wrong data, or doctor found a problem · 2 wrong command line\n"
+        "  3 a communicator failed or was not created\n"
         "  124 time limit of hocket run · 126, 127 program cannot be run, not found · 128+n ended "
         "by signal n\n"
         "  hocket run otherwise returns the exit code of the first rank that failed\n",

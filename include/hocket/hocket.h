@@ -499,7 +499,7 @@ typedef struct hk_stats_t {
     /* part of links[0].bytes_sent, and with RDMA of links[1]'s: read or written in place by the
      * other rank or this one, without a copy */
     HK_ALIASES(uint64_t zero_copy_bytes, bytes_lent;);
-    /* The rest is 0 without HOCKET_STATS=1 or HOCKET_TRACE. docs/troubleshooting.md explains each
+    /* The rest is 0 without HOCKET_STATS=1 or HOCKET_TRACE. docs/profiling.md explains each
      * figure. */
     HK_ALIASES(uint64_t elapsed_ns, seen_ns;); /* since the communicator was created */
     uint64_t span_ns;            /* time of the program's threads in spans */
@@ -525,10 +525,10 @@ typedef struct hk_stats_t {
 /* Returns messages, bytes and times since the communicator was created. */
 HK_API hk_status hk_stats(hk_comm *comm, hk_stats_t *stats);
 
-/* Mark what the calling thread does in between, such as "forward" or "load batch", for traces and
- * statistics. Spans can be nested. hocket copies the first 35 bytes of the name. Without
- * HOCKET_TRACE or HOCKET_STATS=1 a span costs next to nothing. An end without a begin returns
- * HK_INVALID. */
+/* Mark what the calling thread does in between, such as "forward" or "load batch", for traces,
+ * statistics and profilers. Spans can be nested. hocket copies the first 35 bytes of the name.
+ * Without HOCKET_TRACE, HOCKET_STATS=1 or a profiler, a span costs next to nothing. An end without
+ * a begin returns HK_INVALID. */
 HK_API hk_status hk_span_begin(hk_comm *comm, const char *name);
 HK_API hk_status hk_span_end(hk_comm *comm);
 /* Writes one line for each rank to fd: its operation, how far it is, and which rank it waits for.

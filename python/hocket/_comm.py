@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from . import _arrays, _errors
-from ._handle import EXIT_SECONDS, Handle, Request
+from ._handle import EXIT_SECONDS, Handle, Request, note_exit
 from ._library import Options
 from ._tables import BOOLEAN_OPS, DTYPES, Op
 
@@ -76,6 +76,7 @@ _alive: weakref.WeakSet[Comm] = weakref.WeakSet()
 
 @atexit.register
 def _leave() -> None:
+    note_exit()
     for comm in list(_alive):
         comm._handle.destroy(EXIT_SECONDS)
 

@@ -43,11 +43,18 @@ exit_hooks: list[Callable[[], None]] = []
 exiting = False
 
 
+def note_exit() -> None:
+    """Keeps the flight record until the exit code is known."""
+    if _handles:
+        library().hold.hk_tool_flight_exiting()
+
+
 @atexit.register
 def _finish_dropped() -> None:
     """Ends the operations of dropped communicators before the interpreter frees their buffers."""
     global exiting
     exiting = True
+    note_exit()
     for hook in exit_hooks:
         hook()
     for handle in list(_handles):

@@ -45,6 +45,7 @@ HK_API hk_status hk_request_event(hk_request *request, hk_event **event)
         hki_event_finish(&request->event, request->status);
     } else if (request->event) {
         *event = hki_event_hold(request->event);
+        hki_task_record_future(request);
         hki_progress_need_now(request->tasks->engine);
     }
     hki_lock_give(&hki_comm_of_request(request)->engine->lock);

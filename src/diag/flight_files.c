@@ -12,6 +12,7 @@
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static hki_flight_file *open_files;
+static _Atomic bool deferred;
 
 /* TMPDIR is no candidate: it often differs between a job and the shell that asks about it. */
 const char *hki_flight_folder(size_t i)
@@ -126,7 +127,7 @@ static void finalize_file(const hki_flight_file *file, int exit_code)
 
 void hki_flight_file_close(hki_flight_file *file)
 {
-    if (!file) return;
+    if (!file || (file->finalize && deferred)) return;
     pthread_mutex_lock(&lock);
     hki_flight_file **at = &open_files;
     while (*at != file)
@@ -136,6 +137,15 @@ void hki_flight_file_close(hki_flight_file *file)
     finalize_file(file, 0);
     hki_unmap(file->at, file->bytes);
     hki_free(file);
+}
+
+void hki_flight_files_defer(void)
+{
+    pthread_mutex_lock(&lock);
+    deferred = true;
+    for (const hki_flight_file *file = open_files; file; file = file->next)
+        if (file->finalize) file->finalize(file->at, 0);
+    pthread_mutex_unlock(&lock);
 }
 
 void hki_flight_files_exit(int exit_code)
@@ -150,4 +160,5 @@ void hki_flight_files_after_fork(void)
 {
     pthread_mutex_init(&lock, NULL);
     open_files = NULL;
+    deferred = false;
 }

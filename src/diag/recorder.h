@@ -58,6 +58,10 @@ void hki_recorder_begin_bootstrap(hki_recorder *, uint64_t name, uint32_t rank, 
 void hki_recorder_end_bootstrap(hki_recorder *, bool succeeded, uint32_t link_mb_per_s);
 /* Notes that the program is ending by its own decision. */
 void hki_recorder_exiting(hki_recorder *);
+static inline bool hki_recorder_is_exiting(const hki_recorder *r)
+{
+    return __atomic_load_n(&r->record->header.exited, __ATOMIC_RELAXED);
+}
 
 /* Returns whether the call that is about to start must be timed with hki_recorder_sample. */
 static inline bool hki_recorder_is_due(hki_recorder *r, size_t bytes)

@@ -73,6 +73,9 @@ void hki_failure_record(const hki_failure *f, hki_tasks *tasks)
         detail = (hki_failure_detail){.reporter = detail.reporter};
     } else if (report->status == HK_PEER_LOST) {
         state = describe_loss(&detail, out.reason, sizeof out.reason);
+    } else if (report->status == HK_ABORTED && report->culprit == tasks->routes->shape.rank &&
+               hki_recorder_is_exiting(&tasks->engine->recorder)) {
+        state = HK_FLIGHT_EXITED;
     } else if (report->status == HK_TIMEOUT) {
         state = hki_flight_state_of((hki_presence)detail.late.presence);
     } else if (report->status == HK_MISMATCH && detail.their_seq) {

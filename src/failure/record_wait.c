@@ -4,46 +4,80 @@
 
 #include "task/task_status.h"
 
-#define WAIT_US 20000     /* a shorter wait is not recorded, and a longer one at most this often */
-#define AWAITED_US 250000 /* a program that polls, or waits in slices, comes back within this */
-#define SCANNED_TASKS 1024
+#define WAIT_US 20000      /* a shorter wait is not recorded, and a longer one at most this often */
+#define AWAITED_US 250000  /* a program that polls, or waits in slices, comes back within this */
+#define SCANNED_TASKS 1024 /* half from each end of the queue */
 
-static bool is_awaited(const hk_request *t, uint64_t now_us)
+/* Returns when the program last waited for the task, or 0 if that is too long ago. Waits for an
+ * event are not seen, so a task that has one always counts. */
+static uint64_t awaited_us(const hk_request *t, uint64_t now_us)
 {
-    const uint64_t us = hki_max(t->record.awaited_us, t->group ? t->group->record.awaited_us : 0);
-    return us && (us >= now_us || now_us - us < AWAITED_US);
+    const hk_request *group = t->group ? t->group : t;
+    const uint64_t us = hki_max(t->record.awaited_us, group->record.awaited_us);
+    if (us >= now_us || (us && now_us - us < AWAITED_US)) return us;
+    return t->event || group->event;
 }
 
-/* A receive that was posted early must not hide the call that blocks the program. */
-static hk_request *blocking_task(const hki_tasks *tasks, uint64_t now_us)
+static hk_request *oldest_collective(const hki_tasks *tasks)
 {
-    hk_request *oldest = tasks->first, *t;
-    if (oldest && oldest->kind == HKI_TASK_GROUP) oldest = hki_task_next(oldest);
-    t = oldest;
-    for (uint32_t n = 0; t && n < SCANNED_TASKS; n++, t = hki_task_next(t))
-        if (is_awaited(t, now_us)) return t;
-    return t && tasks->last->kind != HKI_TASK_GROUP && is_awaited(tasks->last, now_us) ? tasks->last
-                                                                                       : oldest;
+    hk_request *oldest = NULL;
+    for (uint32_t c = 0; c < HKI_CHANNELS; c++) {
+        hk_request *head = tasks->channels[c].head;
+        if (head && (!oldest || head->seq < oldest->seq)) oldest = head;
+    }
+    return oldest;
 }
 
-/* A collective that is queued waits for the same rank as the head of its channel. */
-static uint32_t waited_for(const hk_request *t)
+/* Returns the task that holds up the program. A receive that was posted early must not hide it, so
+ * collectives come first, and then what was waited for last. */
+static hk_request *blocking_task(const hki_tasks *tasks, uint64_t now_us, bool *awaited)
 {
-    const bool queued = t->kind == HKI_TASK_COLLECTIVE && !t->started;
-    return hki_failure_waited_for(queued ? t->tasks->channels[t->channel].head : t);
+    hk_request *collective = oldest_collective(tasks), *latest = NULL, *t = tasks->last;
+    uint64_t latest_us = 0;
+    *awaited = true;
+    for (uint32_t n = 0; t && n < SCANNED_TASKS; n++) {
+        const uint64_t us = t->kind == HKI_TASK_GROUP ? 0 : awaited_us(t, now_us);
+        if (us && t->kind == HKI_TASK_COLLECTIVE) return collective;
+        if (us > latest_us) {
+            latest = t;
+            latest_us = us;
+        }
+        t = n < SCANNED_TASKS / 2 ? t->prev : n == SCANNED_TASKS / 2 ? tasks->first : t->next;
+    }
+    *awaited = latest != NULL;
+    return latest ? latest : collective ? collective : tasks->first;
+}
+
+/* A send or receive holds up the program only from when it is waited for. */
+static void begin_wait(hki_tasks *tasks, const hk_request *t, uint64_t offset_us, uint64_t now_ns)
+{
+    hk_flight_comm *entry = tasks->record.entry;
+    const bool collective = t->kind == HKI_TASK_COLLECTIVE;
+    uint64_t begin_ns = t->record.weight ? t->record.begin_ns : (t->issued_us + offset_us) * 1000;
+    if (!collective && begin_ns + AWAITED_US * 1000 < now_ns) begin_ns = now_ns - WAIT_US * 1000;
+    HKI_STATUS_SET(&entry->status, state, HK_STATUS_IDLE);
+    entry->call = (hk_flight_call){.seq = collective ? t->seq : t->id,
+                                   .comm = (uint32_t)(tasks->routes->shape.uid >> 32),
+                                   .status = HK_FLIGHT_PENDING,
+                                   .begin_ns = begin_ns};
+    memcpy(&entry->call.signature, t->signature, sizeof entry->call.signature);
+    entry->calls = tasks->engine->recorder.record->header.now.calls;
+    tasks->record.waiter = t;
 }
 
 void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t now_us)
 {
     if (tasks->broken || now_us < tasks->record.next_wait_us) return;
     tasks->record.next_wait_us = now_us + WAIT_US;
-    hk_request *t = blocking_task(tasks, now_us);
-    if (t && !t->issued_us) t = tasks->first; /* it is queued, and its timeout has yet to start */
+    const uint64_t now_ns = (now_us + f->clock_offset_us) * 1000;
+    hki_task_record_update(tasks, now_ns);
+    if (hki_recorder_is_exiting(&tasks->engine->recorder)) return; /* it only cleans up */
+    bool awaited;
+    const hk_request *t = blocking_task(tasks, now_us, &awaited);
     if (!t || !t->signature || !t->issued_us || now_us < t->issued_us + WAIT_US) return;
 
     const hki_routes *routes = tasks->routes;
-    const uint64_t now_ns = (now_us + f->clock_offset_us) * 1000;
-    const uint32_t rank = waited_for(t);
+    const uint32_t rank = hki_failure_waited_for(t);
     uint32_t cause = rank;
     if (t->kind == HKI_TASK_COLLECTIVE && rank < routes->shape.ranks)
         cause = hki_failure_root_of(tasks, t->seq, rank, now_us);
@@ -52,21 +86,12 @@ void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t no
         hki_failure_describe_delay(tasks, cause, now_us, &detail);
 
     hk_flight_comm *entry = tasks->record.entry;
-    if (tasks->record.waiter != t) {
-        HKI_STATUS_SET(&entry->status, state, HK_STATUS_IDLE);
-        entry->call = (hk_flight_call){.seq = t->kind == HKI_TASK_COLLECTIVE ? t->seq : t->id,
-                                       .comm = (uint32_t)(routes->shape.uid >> 32),
-                                       .status = HK_FLIGHT_PENDING,
-                                       .begin_ns = (t->issued_us + f->clock_offset_us) * 1000};
-        if (t->record.weight) entry->call.begin_ns = t->record.begin_ns;
-        memcpy(&entry->call.signature, t->signature, sizeof entry->call.signature);
-    }
-    tasks->record.waiter = t;
+    if (tasks->record.waiter != t || (awaited && !entry->awaited))
+        begin_wait(tasks, t, f->clock_offset_us, now_ns);
     entry->peer = hki_flight_peer_of(routes, cause,
                                      hki_flight_state_of((hki_presence)detail.late.presence));
     entry->peer_entered = detail.late.entered;
-    entry->awaited = is_awaited(t, now_us);
+    entry->awaited = awaited;
     entry->checked_ns = now_ns;
     hki_task_status_describe_wait(&entry->status, t, rank, f->clock_offset_us);
-    hki_task_record_update(tasks, now_ns);
 }

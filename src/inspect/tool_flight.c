@@ -84,3 +84,5 @@ HK_API void hk_tool_flight_query(const char *path, uint32_t calls, uint64_t time
 {
     hki_query_peers(path, calls, timeout_us, take_reply, &(peer_visitor){visit, arg});
 }
+
+HK_API void hk_tool_flight_exiting(void) { hki_flight_files_defer(); }

@@ -42,7 +42,7 @@ void hki_task_record_begin_timed(hki_tasks *tasks, hki_op_record *op, const hki_
     const hki_shape *shape = &tasks->routes->shape;
     op->begin_ns = hki_now_ns();
     op->weight = hki_recorder_sample(&tasks->engine->recorder, op->begin_ns);
-    op->blocks = false;
+    op->blocks = op->has_future = false;
     op->range = 0;
     if (!hki_probes_enabled()) return;
     const bool has_peer = call->op >= HKI_COLLECTIVES || hki_op_rooted((hki_op)call->op);
@@ -78,6 +78,21 @@ void hki_task_record_unblock(hki_tasks *tasks, hki_op_record *op)
     if (op->weight && op->blocks) count_blocked(&tasks->engine->recorder, op, hki_now_ns());
 }
 
+void hki_task_record_future(hk_request *t)
+{
+    hki_op_record *op = &t->record;
+    if (t->kind != HKI_TASK_COLLECTIVE || t->finished || (op->weight && op->has_future)) return;
+    const uint64_t now_ns = hki_now_ns();
+    if (!op->weight) {
+        op->weight = 1;
+        op->blocks = false;
+        op->begin_ns = now_ns;
+        op->range = 0;
+    }
+    op->has_future = true;
+    hki_recorder_begin_wait(&t->tasks->engine->recorder, false, now_ns);
+}
+
 void hki_task_record_end_wait(hki_tasks *tasks)
 {
     tasks->record.waiter = NULL;
@@ -94,5 +109,6 @@ void hki_task_record_end_timed(hki_tasks *tasks, hki_op_record *op, hk_status st
     counters->timed_calls++;
     counters->timed_ns += now_ns - op->begin_ns;
     hki_task_record_update(tasks, now_ns);
+    if (op->has_future) hki_recorder_end_wait(r, false, now_ns);
     if (op->blocks) count_blocked(r, op, now_ns);
 }

@@ -10,6 +10,7 @@
 #define HKI_AWAITED_NOW UINT64_MAX
 
 struct hki_tasks;
+struct hk_request;
 
 /* Per operation. */
 typedef struct hki_op_record {
@@ -18,6 +19,7 @@ typedef struct hki_op_record {
     uint64_t awaited_us; /* when the program last waited for it or tested it; 0: never */
     uint32_t weight;     /* 0: it is not timed, and the fields below are unset */
     bool blocks;         /* the issuing thread has been blocked in it since `blocked_ns` */
+    bool has_future;     /* a thread may be waiting for its event */
     uint64_t begin_ns;
     uint64_t blocked_ns; /* on a clock that excludes long waits */
     uint64_t range;      /* of the profilers; 0: none */
@@ -48,6 +50,8 @@ void hki_task_record_block(hki_recorder *, hki_op_record *, uint64_t now_ns);
 
 /* Ends that time early, because the thread returns or goes on to wait. */
 void hki_task_record_unblock(struct hki_tasks *, hki_op_record *);
+/* Counts the rest of a collective as a wait of another thread, which sleeps on its event. */
+void hki_task_record_future(struct hk_request *);
 /* Called when the task in `waiter` finishes. The wait of a failed communicator stays recorded. */
 void hki_task_record_end_wait(struct hki_tasks *);
 

@@ -4,7 +4,9 @@
 #include <stdio.h>
 #include <string.h>
 
-#define RECOVERED_CALLS 3 /* that succeed after a failure: more than a clean-up makes */
+#define FEW_CALLS 3     /* more show that a program has continued after a failure or a wait */
+#define RECENT_CALLS 32 /* in which a rank may have deviated before it blocked */
+#define LEAST_EVIDENCE 3
 
 hk_tool_op flight_op(const hk_flight_signature *call)
 {
@@ -74,7 +76,7 @@ const hk_flight_failure *flight_rank_failure(const flight_rank *r)
     uint32_t succeeded = 0;
     for (uint32_t i = calls_before_failure(f); i < f->ncalls; i++)
         succeeded += f->calls[i].status == HK_OK && !is_destroy(&f->calls[i].signature);
-    return succeeded < RECOVERED_CALLS ? &f->header.failure : NULL;
+    return succeeded < FEW_CALLS ? &f->header.failure : NULL;
 }
 
 uint64_t flight_waited_ns(const flight_rank *r, const hk_flight_comm *comm)
@@ -86,15 +88,28 @@ uint64_t flight_waited_ns(const flight_rank *r, const hk_flight_comm *comm)
     return until_ns > comm->call.begin_ns ? until_ns - comm->call.begin_ns : 0;
 }
 
+/* A program that keeps making calls only polls its receive, or leaves it to another thread. */
+bool flight_is_awaited(const flight_rank *r, const hk_flight_comm *comm)
+{
+    if (!comm->awaited || !flight_waited_ns(r, comm)) return false;
+    return flight_op(&comm->call.signature).collective || comm->failed ||
+           r->record->header.now.calls <= comm->calls + FEW_CALLS ||
+           flight_rank_rates(r).calls_per_s <= 0;
+}
+
+static int wait_priority(const flight_rank *r, const hk_flight_comm *comm)
+{
+    return 2 * flight_is_awaited(r, comm) + flight_op(&comm->call.signature).collective;
+}
+
 const hk_flight_comm *flight_rank_wait(const flight_rank *r)
 {
     const hk_flight_comm *best = NULL;
     for (uint32_t i = 0; r->record && i < r->record->ncomms; i++) {
         const hk_flight_comm *c = &r->record->comms[i];
-        if (!flight_waited_ns(r, c) || (best && best->awaited && !c->awaited)) continue;
-        if (!best || (c->awaited && !best->awaited) ||
-            flight_waited_ns(r, c) > flight_waited_ns(r, best))
-            best = c;
+        if (!flight_waited_ns(r, c) || !wait_priority(r, c)) continue;
+        const int order = best ? wait_priority(r, c) - wait_priority(r, best) : 1;
+        if (order > 0 || (!order && flight_waited_ns(r, c) > flight_waited_ns(r, best))) best = c;
     }
     return best;
 }
@@ -102,7 +117,9 @@ const hk_flight_comm *flight_rank_wait(const flight_rank *r)
 const hk_flight_call *flight_rank_last_call(const flight_rank *r)
 {
     if (!r->record) return NULL;
-    const uint32_t n = flight_rank_failure(r) ? calls_before_failure(r->record) : r->record->ncalls;
+    uint32_t n = flight_rank_failure(r) ? calls_before_failure(r->record) : r->record->ncalls;
+    while (r->record->header.end && n && is_destroy(&r->record->calls[n - 1].signature))
+        n--; /* the runtime's clean-up after an error */
     return n ? &r->record->calls[n - 1] : NULL;
 }
 
@@ -128,30 +145,54 @@ const hk_flight_call *flight_rank_collective(const flight_rank *r, uint32_t comm
     return NULL;
 }
 
-/* Finds the earlier point that was preceded by the longest run of the same calls. */
+static bool same_entry(const hk_flight_call *a, const hk_flight_call *b)
+{
+    return a->comm == b->comm && flight_same_call(&a->signature, &b->signature);
+}
+
+/* Finds the earlier call that was preceded by the longest run of the calls that precede call `n`.
+ * Returns the length of that run. */
+static size_t find_precedent(const hk_flight_call *const *history, size_t n, size_t *precedent)
+{
+    size_t longest = 0;
+    for (size_t at = n; at-- > longest + 1;) {
+        size_t run = 0;
+        while (run < at && same_entry(history[at - 1 - run], history[n - 1 - run]))
+            run++;
+        if (run <= longest) continue;
+        *precedent = at;
+        longest = run;
+    }
+    return longest;
+}
+
 bool flight_rank_predict(const flight_rank *r, uint32_t comm, uint64_t seq,
                          hk_flight_signature expected[2])
 {
-    const hk_flight_signature *history[HK_FLIGHT_CALLS];
-    size_t n = 0, best = 0, best_run = 0;
-    uint64_t last_seq = 0;
+    const hk_flight_call *history[HK_FLIGHT_CALLS];
+    size_t n = 0, at = 0;
     for (uint32_t i = 0; r->record && i < r->record->ncalls; i++) {
         const hk_flight_call *call = &r->record->calls[i];
-        if (!is_collective_of(call, comm) || call->seq >= seq) continue;
-        history[n++] = &call->signature;
-        last_seq = call->seq;
+        if (is_collective_of(call, comm) && call->seq < seq) history[n++] = call;
     }
-    if (last_seq + 1 != seq) return false;
-    for (size_t at = n; at-- > 1;) {
-        size_t run = 0;
-        while (run < at && flight_same_call(history[at - 1 - run], history[n - 1 - run]))
-            run++;
-        if (run <= best_run) continue;
-        best = at;
-        best_run = run;
-    }
-    if (!best_run) return false;
-    expected[0] = *history[best];
-    expected[1] = *history[best + 1 < n ? best + 1 : best];
+    if (!n || history[n - 1]->seq + 1 != seq || !find_precedent(history, n, &at)) return false;
+    expected[0] = history[at]->signature;
+    expected[1] = history[at + 1 < n ? at + 1 : at]->signature;
     return true;
+}
+
+flight_deviation flight_rank_deviation(const flight_rank *r)
+{
+    const hk_flight_call *history[HK_FLIGHT_CALLS], *last = flight_rank_last_call(r);
+    const size_t n = last ? (size_t)(last - r->record->calls) + 1 : 0;
+    for (size_t i = 0; i < n; i++)
+        history[i] = &r->record->calls[i];
+    flight_deviation found = {0};
+    for (size_t i = n > RECENT_CALLS ? n - RECENT_CALLS : 0; i < n; i++) {
+        size_t at = 0;
+        const size_t run = find_precedent(history, i, &at);
+        if (run >= LEAST_EVIDENCE && run > found.evidence && !same_entry(history[at], history[i]))
+            found = (flight_deviation){run, history[at]};
+    }
+    return found;
 }

@@ -15,7 +15,10 @@ typedef struct flight_rates {
 flight_rates flight_rank_rates(const flight_rank *);
 /* Returns how long the communicator's recorded wait has lasted, or 0 if it has none. */
 uint64_t flight_waited_ns(const flight_rank *, const hk_flight_comm *);
-/* Returns the communicator with the rank's most telling wait, or NULL. */
+/* Returns whether the program is blocked in that wait. */
+bool flight_is_awaited(const flight_rank *, const hk_flight_comm *);
+/* Returns the communicator whose wait holds up the rank, or else has a collective pending, or NULL.
+ */
 const hk_flight_comm *flight_rank_wait(const flight_rank *);
 /* Returns its last call before any failure, or NULL. */
 const hk_flight_call *flight_rank_last_call(const flight_rank *);
@@ -29,6 +32,14 @@ const hk_flight_call *flight_rank_collective(const flight_rank *, uint32_t comm,
  * Returns false if those do not repeat. */
 bool flight_rank_predict(const flight_rank *, uint32_t comm, uint64_t seq,
                          hk_flight_signature expected[2]);
+
+/* A recent call with which a rank left the pattern of its earlier calls. */
+typedef struct flight_deviation {
+    size_t evidence; /* how many calls before it had followed the pattern; 0: there is none */
+    const hk_flight_call *expected; /* as it was made before */
+} flight_deviation;
+
+flight_deviation flight_rank_deviation(const flight_rank *);
 
 /* Returns an operation without a name if it is unknown. */
 hk_tool_op flight_op(const hk_flight_signature *);

@@ -198,10 +198,8 @@ static void explain_loss(cause *c)
     const flight_rank *culprit = flight_job_find(c->job, f->culprit.token);
     char call[HK_TOOL_TEXT] = "a call";
     if (f->seq) flight_call_text(c->job, f->comm, &f->call, f->seq, call);
-    if (f->status == HK_PEER_LOST && !strstr(f->reason, "ended with") &&
-        (f->culprit.state == HK_FLIGHT_DEAD || f->culprit.state == HK_FLIGHT_EXITED) &&
-        explain_end(c, culprit))
-        return;
+    const bool ended = f->culprit.state == HK_FLIGHT_DEAD || f->culprit.state == HK_FLIGHT_EXITED;
+    if (ended && !strstr(f->reason, "ended with") && explain_end(c, culprit)) return;
     blame_peer(c, &f->culprit);
     if (f->culprit.state == HK_FLIGHT_DEAD) {
         cause_begin(c, CAUSE_DIED, "died", "");
@@ -209,9 +207,12 @@ static void explain_loss(cause *c)
         if (*f->reason) cause_say(c->sentence, ": it %s", f->reason);
     } else if (f->culprit.state == HK_FLIGHT_EXITED) {
         cause_begin(c, CAUSE_MISSING_CALL, "is missing a call", "");
-        cause_say(c->sentence, ": it %s while rank %u still needed it in %s",
-                  f->status == HK_PEER_LEFT ? "destroyed its communicator" : "exited",
-                  f->reporter.rank, call);
+        if (f->status == HK_ABORTED)
+            cause_say(c->sentence, ": it exited with %s pending", call);
+        else
+            cause_say(c->sentence, ": it %s while rank %u still needed it in %s",
+                      f->status == HK_PEER_LEFT ? "destroyed its communicator" : "exited",
+                      f->reporter.rank, call);
     } else if (f->culprit.state == HK_FLIGHT_STOPPED) {
         cause_begin(c, CAUSE_STOPPED, "was stopped", "");
     } else if (f->culprit.state == HK_FLIGHT_UNREACHABLE) {
@@ -237,7 +238,8 @@ static void explain_loss(cause *c)
 static bool may_end_a_hang(const cause *c)
 {
     const hk_flight_failure *f = c->failure;
-    if (f->status == HK_ABORTED || strstr(f->reason, "KeyboardInterrupt")) return true;
+    if (f->status == HK_ABORTED) return f->culprit.state != HK_FLIGHT_EXITED;
+    if (strstr(f->reason, "KeyboardInterrupt")) return true;
     const flight_rank *culprit = flight_job_find(c->job, f->culprit.token);
     bool all_killed = culprit && flight_rank_wait(culprit) && !culprit->record->header.end;
     for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
@@ -323,7 +325,7 @@ static const flight_rank *odd_rank(const flight_job *job)
     for (flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
         const hk_flight_call *last = flight_rank_last_call(r);
         const hk_flight_comm *wait = flight_rank_wait(r);
-        if (wait && wait->awaited) continue;
+        if (wait) continue;
         if (last && last->status == HK_FLIGHT_PENDING) {
             brief = r;
             briefs++;

@@ -88,8 +88,8 @@ const flight_rank *cause_waits_for(const flight_job *job, const flight_rank *r,
 
 static bool blocks(const wait_graph *g, const flight_rank *r, const hk_flight_comm *comm)
 {
-    const uint64_t ns = flight_waited_ns(r, comm);
-    return comm->awaited && ns && ns >= (g->least_ns < BLOCKED_NS ? g->least_ns : BLOCKED_NS);
+    return flight_is_awaited(r, comm) &&
+           flight_waited_ns(r, comm) >= (g->least_ns < BLOCKED_NS ? g->least_ns : BLOCKED_NS);
 }
 
 /* A healthy job may keep a receive pending for ever, or a thread in a receive from any rank. */
@@ -98,7 +98,7 @@ static bool is_hang(const wait_graph *g, const flight_rank *r, const hk_flight_c
     const uint64_t ns = flight_waited_ns(r, wait);
     if (!ns || ns < g->least_ns) return false;
     if (flight_op(&wait->call.signature).collective) return true;
-    if (!wait->awaited) return false;
+    if (!flight_is_awaited(r, wait)) return false;
     for (size_t i = 0; receives_from_any(wait) && !g->timed_out && i < g->n; i++) {
         const flight_rank *peer = &g->ranks[i];
         if (!g->nodes[i].blocked && peer->state == HK_FLIGHT_RUNNING && edge_to(r, wait, peer) &&
@@ -257,26 +257,18 @@ static const char *wait_text(const wait_graph *g, size_t i, char out[HK_TOOL_TEX
     return flight_call_text(g->cause->job, call->comm, &call->signature, call->seq, out);
 }
 
-/* Within one communicator, a cycle through rank i may have a simpler description. */
-static bool explain_unmatched(const wait_graph *g, size_t i)
+/* Explains a cycle of a send and a receive that differ only in their tags. */
+static bool explain_tags(const wait_graph *g, size_t i)
 {
     cause *c = g->cause;
     const size_t k = g->nodes[i].next;
-    const hk_flight_signature *mine = &g->nodes[i].next_in->call.signature,
-                              *theirs = &g->nodes[k].next_in->call.signature;
+    const hk_flight_call *mine = &g->nodes[i].next_in->call, *theirs = &g->nodes[k].next_in->call;
+    if (g->nodes[k].next != i || mine->comm != theirs->comm ||
+        flight_op(&mine->signature).collective || flight_op(&theirs->signature).collective ||
+        flight_is_send(&mine->signature) == flight_is_send(&theirs->signature))
+        return false;
     char my_text[HK_TOOL_TEXT], their_text[HK_TOOL_TEXT];
-    if (flight_op(mine).collective || i == k) return false;
-    if (flight_op(theirs).collective) {
-        cause_blame(c, &g->ranks[k]);
-        cause_begin(c, CAUSE_MISSING_CALL, "is missing a call", "");
-        cause_say(c->sentence, ": it went on to %s without the %s that rank %u waits for in %s.",
-                  wait_text(g, k, their_text), flight_is_send(mine) ? "recv" : "send",
-                  g->ranks[i].rank, wait_text(g, i, my_text));
-        return true;
-    }
-    if (g->nodes[k].next != i || flight_is_send(mine) == flight_is_send(theirs)) return false;
-    cause_blame(c, &g->ranks[i]);
-    cause_blame(c, &g->ranks[k]);
+    c->is_culprit[i] = c->is_culprit[k] = true;
     cause_begin(c, CAUSE_DIFFERENT_CALL, "", "made different calls");
     cause_say(c->sentence, ": rank %u waits in %s, and rank %u in %s, with another tag.",
               g->ranks[i].rank, wait_text(g, i, my_text), g->ranks[k].rank,
@@ -284,18 +276,76 @@ static bool explain_unmatched(const wait_graph *g, size_t i)
     return true;
 }
 
+/* Returns the rank on the cycle that has clearly left the pattern of its calls, or n. */
+static size_t find_deviating(const wait_graph *g, size_t on_cycle, flight_deviation *deviation)
+{
+    size_t found = g->n, second = 0, i = on_cycle;
+    *deviation = (flight_deviation){0};
+    do {
+        const flight_deviation its = flight_rank_deviation(&g->ranks[i]);
+        const bool is_best = its.evidence > deviation->evidence;
+        const size_t other = is_best ? deviation->evidence : its.evidence;
+        if (other > second) second = other;
+        if (!is_best) continue;
+        *deviation = its;
+        found = i;
+    } while ((i = g->nodes[i].next) != on_cycle);
+    return deviation->evidence >= 2 * second ? found : g->n;
+}
+
+/* Returns whether rank i waits for the call that the next rank has left out. */
+static bool waits_for_skipped(const wait_graph *g, size_t i, const hk_flight_call *skipped)
+{
+    const hk_flight_call *call = &g->nodes[i].next_in->call;
+    if (!skipped || call->comm != skipped->comm) return false;
+    if (flight_op(&call->signature).collective)
+        return flight_same_call(&call->signature, &skipped->signature);
+    return !flight_op(&skipped->signature).collective &&
+           flight_is_send(&call->signature) != flight_is_send(&skipped->signature);
+}
+
+/* A rank that swaps two calls looks like one that skips the first. So this counts as a missing call
+ * only where a collective and a send or receive of one communicator wait for each other. */
+static bool explain_skipped(const wait_graph *g, size_t i, const hk_flight_call *skipped)
+{
+    cause *c = g->cause;
+    const size_t k = g->nodes[i].next;
+    const hk_flight_call *mine = &g->nodes[i].next_in->call, *theirs = &g->nodes[k].next_in->call;
+    if (!waits_for_skipped(g, i, skipped) || mine->comm != theirs->comm ||
+        flight_op(&mine->signature).collective == flight_op(&theirs->signature).collective)
+        return false;
+    char text[3][HK_TOOL_TEXT];
+    c->is_culprit[k] = true;
+    cause_begin(c, CAUSE_MISSING_CALL, "is missing a call", "");
+    cause_say(c->sentence, ": it skipped %s and went on to %s, while rank %u waits for it in %s.",
+              flight_call_text(c->job, skipped->comm, &skipped->signature, 0, text[0]),
+              wait_text(g, k, text[1]), g->ranks[i].rank, wait_text(g, i, text[2]));
+    return true;
+}
+
 static void explain_cycle(const wait_graph *g, size_t on_cycle)
 {
     cause *c = g->cause;
+    if (explain_tags(g, on_cycle)) return;
+    flight_deviation deviation;
+    const size_t deviating = find_deviating(g, on_cycle, &deviation);
     size_t first = on_cycle, length = 0, i = on_cycle;
     bool one_comm = true;
     do {
+        if (g->nodes[i].next == deviating && explain_skipped(g, i, deviation.expected)) return;
         one_comm &= g->nodes[i].next_in->call.comm == g->nodes[on_cycle].next_in->call.comm;
         if (g->nodes[i].waiters > g->nodes[first].waiters) first = i;
         length++;
     } while ((i = g->nodes[i].next) != on_cycle);
-    for (size_t k = 0; one_comm && k < length; k++, i = g->nodes[i].next)
-        if (explain_unmatched(g, i)) return;
+    if (deviating < g->n) {
+        char text[HK_TOOL_TEXT];
+        first = deviating;
+        cause_say(c->advice,
+                  "Rank %u has left the order of its earlier calls, in which %s came next.",
+                  g->ranks[first].rank,
+                  flight_call_text(c->job, deviation.expected->comm, &deviation.expected->signature,
+                                   0, text));
+    }
     for (size_t k = 0; k < length; k++, i = g->nodes[i].next)
         c->is_culprit[i] = true;
     cause_begin(c, CAUSE_WAIT_CYCLE, "is in a wait cycle", "are in a wait cycle");

@@ -27,7 +27,6 @@ static const char *state_name(const flight_job *job, const flight_rank *r, bool 
 view_row view_row_of(const flight_job *job, const flight_rank *r, uint64_t link)
 {
     const hk_flight_comm *wait = flight_rank_wait(r);
-    if (wait && !wait->awaited && !flight_op(&wait->call.signature).collective) wait = NULL;
     const hk_flight_call *call = wait ? &wait->call : flight_rank_last_call(r);
     view_row row = {.state = state_name(job, r, wait && wait->awaited),
                     .rates = flight_rank_rates(r),

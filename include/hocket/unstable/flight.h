@@ -42,6 +42,10 @@ typedef void hk_tool_flight_peer_fn(const hk_flight_peer *, hk_flight *, void *a
 HK_API void hk_tool_flight_query(const char *path, uint32_t calls, uint64_t timeout_us,
                                  hk_tool_flight_peer_fn *, void *arg);
 
+/* Tells the recorder that this process is exiting. For a runtime that destroys its communicators
+ * before it calls exit(): the exit code then still decides whether the record stays. */
+HK_API void hk_tool_flight_exiting(void);
+
 /* Writes "all_reduce #812 f32[1000] sum", without the number if seq is 0. */
 HK_API void hk_tool_flight_call_text(const hk_flight_signature *, uint64_t seq,
                                      char out[HK_TOOL_TEXT]);

@@ -62,14 +62,15 @@ typedef struct hk_flight_comm {
     /* As in the status table. It is HK_STATUS_WAITING if `call` has been pending for a while, and
      * stays so if that call fails. Otherwise only uid, rank, ranks and open are valid. */
     hk_status_entry status;
-    hk_flight_call call;   /* the oldest one that the program waits for, or else the oldest */
+    hk_flight_call call;   /* the one that holds up the program, or else the oldest */
     hk_flight_peer peer;   /* at the end of the wait chain within this communicator */
     uint64_t entered;      /* collectives */
     uint64_t peer_entered; /* UINT64_MAX: not known */
     uint64_t checked_ns;   /* when the wait was last confirmed */
     uint32_t awaited;      /* the program waits for `call` */
     uint32_t failed;
-    uint64_t padding[4];
+    uint64_t calls; /* hk_flight_counters.calls when the wait was first recorded */
+    uint64_t padding[3];
 } hk_flight_comm;
 
 /* The first failure of any communicator since the last bootstrap. */
