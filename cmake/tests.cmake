@@ -27,7 +27,8 @@ endif()
 # Labels: `threads` for ThreadSanitizer (ranks as threads), `golden` for those that `make bless`
 # rewrites.
 set(THREAD_TESTS async_test conformance_test endurance_test gpu_memory_test mismatch_test os_test
-    semantics_test stats_test train_test train_wire_test local_sgd_test train_state_test wire_test)
+    recorder_test semantics_test stats_test train_test train_wire_test local_sgd_test
+    train_state_test wire_test)
 set(TEST_INCLUDES ${PROJECT_SOURCE_DIR}/src ${PROJECT_SOURCE_DIR}/tests/support ${CMOCKA_INCLUDE})
 if(CMAKE_CROSSCOMPILING_EMULATOR)
   add_compile_definitions(TEST_EMULATED)
@@ -58,6 +59,12 @@ endforeach()
 # corpus_test has all fuzz targets under their own names. fuzz/run builds one with libFuzzer.
 add_library(fuzzed_tools STATIC tools/topo/capture.c tools/topo/tree.c tools/common/output.c
             tools/common/tool.c)
+file(GLOB DOCTOR_CHECKS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/tools/doctor/*checks.c)
+target_sources(fuzzed_tools PRIVATE ${DOCTOR_CHECKS} tools/doctor/doctor_job.c
+               tools/common/checklist.c)
+file(GLOB WHY_ANALYSIS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/tools/why/*.c)
+list(FILTER WHY_ANALYSIS EXCLUDE REGEX "/why\\.c$")
+target_sources(fuzzed_tools PRIVATE ${WHY_ANALYSIS})
 target_include_directories(fuzzed_tools PUBLIC tools)
 target_link_libraries(fuzzed_tools PUBLIC test_support)
 file(GLOB FUZZ_SOURCES CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/fuzz/*.c)
@@ -72,7 +79,8 @@ foreach(f ${FUZZ_SOURCES})
   endif()
 endforeach()
 # tools/ has headers with the same paths as some that this target needs, and would come first.
-set_property(SOURCE ${PROJECT_SOURCE_DIR}/fuzz/p2p.c PROPERTY INCLUDE_DIRECTORIES ${TEST_INCLUDES})
+set_property(SOURCE ${PROJECT_SOURCE_DIR}/fuzz/p2p.c ${PROJECT_SOURCE_DIR}/fuzz/flight.c
+             PROPERTY INCLUDE_DIRECTORIES ${TEST_INCLUDES})
 target_sources(corpus_test PRIVATE ${FUZZ_SOURCES})
 target_compile_definitions(corpus_test PRIVATE "FUZZ_TARGETS=${FUZZ_TARGETS}")
 target_link_libraries(corpus_test PRIVATE fuzzed_tools)

@@ -1,0 +1,129 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Flight records, peer files and query replies. Each input is parsed as it is. It is also applied
+ * as a list of changes to the records of a valid job, which is then analyzed and printed. */
+#include "diag/recorder.h"
+#include "net/control/query.h"
+#include "plan/call.h"
+#include "why/view.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+enum { RANKS = 3, COMMS = 2, RING = 13 };
+
+typedef struct small_record {
+    hk_flight_header header;
+    hk_flight_comm comms[COMMS];
+    hk_flight_call ring[RING];
+} small_record;
+
+static void must(bool holds)
+{
+    if (!holds) abort();
+}
+
+static void parse_peer_file(const uint8_t *data, size_t size)
+{
+    hki_peer_file_header header;
+    for (size_t n = hki_peer_file_parse(data, size, &header); n-- > 0;) {
+        hki_peer_file_entry entry;
+        hki_peer_file_entry_at(data, n, &entry);
+        must(memchr(entry.peer.host, 0, sizeof entry.peer.host));
+    }
+    uint8_t *reply = malloc(size + 1);
+    must(reply);
+    if (size) memcpy(reply, data, size);
+    if (hki_sodium_get())
+        must(!hki_query_decrypt(hki_sodium_get(), (uint8_t[HKI_KEY]){0}, reply, size));
+    free(reply);
+}
+
+/* Each rank has waited for the next one for some seconds, rank 0 on another communicator. */
+static void make_record(small_record *r, uint32_t rank)
+{
+    *r = (small_record){.header = {.version = HK_FLIGHT_VERSION,
+                                   .comms = COMMS,
+                                   .ring = RING,
+                                   .token = rank + 1,
+                                   .now = {.calls = RING - 1, .at_ns = 1ULL << 33},
+                                   .job = 1ULL << 32,
+                                   .rank = rank,
+                                   .ranks = RANKS}};
+    memcpy(r->header.magic, HK_FLIGHT_MAGIC, sizeof r->header.magic);
+    for (uint32_t op = 0; op < HKI_OPS; op++)
+        snprintf(r->header.ops[op], sizeof *r->header.ops, "%s", hki_op_name((hki_op)op));
+    for (uint32_t i = 0; i < RING; i++)
+        r->ring[i] = (hk_flight_call){.seq = i + 1, .comm = 1, .signature.op = i % 3};
+    for (uint32_t k = 0; k < COMMS; k++) {
+        const bool waits = k == !rank;
+        r->comms[k] = (hk_flight_comm){
+            .status = {.version = HK_STATUS_VERSION,
+                       .uid = (k + 1ULL) << 32,
+                       .rank = rank,
+                       .ranks = RANKS,
+                       .state = waits ? HK_STATUS_WAITING : HK_STATUS_IDLE},
+            .call = {.seq = RING - 1, .comm = k + 1, .begin_ns = 1},
+            .peer = {.token = (rank + 1) % RANKS + 1, .rank = (rank + 1) % RANKS},
+            .entered = RING - 2 + waits,
+            .checked_ns = 1ULL << 33,
+            .awaited = 1};
+    }
+}
+
+static void add(flight_job *job, const void *bytes, size_t size, uint8_t state)
+{
+    char error[HK_TOOL_TEXT] = "";
+    hk_flight *f = hk_tool_flight_parse(bytes, size, error);
+    must(f ? f->ncalls <= HK_FLIGHT_CALLS && f->ncomms <= HK_FLIGHT_COMMS : *error != 0);
+    if (!f) return;
+    f->state = (hk_flight_state)(state % HK_FLIGHT_STATES);
+    flight_job_add(job, f, NULL);
+}
+
+static void analyze(flight_job *job)
+{
+    if (!job->n) return;
+    cause c;
+    char *text = NULL;
+    size_t bytes;
+    FILE *to = open_memstream(&text, &bytes);
+    must(to);
+    flight_job_complete(job);
+    cause_find(&c, job);
+    view_title(job, to);
+    view_ranks(&c, &(view_table){.rates = true, .rows = 2, .columns = 120}, to);
+    view_calls(job, job->ranks, RING, to);
+    view_json(&c, 0, RING, to);
+    fclose(to);
+    must(*c.sentence && !memchr(text, '\033', bytes));
+    free(text);
+    cause_free(&c);
+    flight_job_free(job);
+}
+
+/* The input is a state per rank, then changes of three bytes: offset (two) and value. */
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
+{
+    parse_peer_file(data, size);
+    flight_job job = {0};
+    add(&job, data, size, HK_FLIGHT_DEAD);
+    analyze(&job);
+    if (size < RANKS) return 0;
+
+    static small_record records[RANKS];
+    size_t sizes[RANKS];
+    for (uint32_t r = 0; r < RANKS; r++) {
+        make_record(&records[r], r);
+        sizes[r] = sizeof *records - (data[r] < 192 ? 0 : (data[r] - 192U) * 32);
+    }
+    for (size_t i = RANKS; i + 3 <= size; i += 3)
+        ((uint8_t *)records)[(data[i] | (size_t)data[i + 1] << 8) % sizeof records] = data[i + 2];
+    job = (flight_job){0};
+    for (uint32_t r = 0; r < RANKS; r++)
+        add(&job, &records[r], sizes[r], data[r]);
+    analyze(&job);
+    return 0;
+}

@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`hocket why` and `hocket top` on PyTorch jobs under torchrun."""
+
+import json
+import os
+import subprocess
+import sys
+import time
+
+import pytest
+from ranks import LIMIT_S, free_port
+
+from hocket._library import find
+
+pytest.importorskip("torch")
+
+# Rank 1 sleeps for half of each step. When the file `stop` exists, it hangs or exits.
+PROGRAM = """
+import os, sys, time
+import torch, torch.distributed as dist
+
+dist.init_process_group("hocket")
+rank = dist.get_rank()
+early = dist.irecv(torch.zeros(1), 1 - rank, tag=9)
+model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(256, 256))
+while not (rank == 1 and os.path.exists("stop")):
+    time.sleep(0.1 + 0.1 * rank)
+    try:
+        model(torch.ones(256)).sum().backward()
+    except RuntimeError:
+        time.sleep(1000)  # so that torchrun lets rank 1 finish its exit
+time.sleep(1000) if sys.argv[1] == "hang" else sys.exit(4)
+"""
+
+
+@pytest.fixture
+def job(request, tmp_path):
+    """Starts the program. Returns a function that asks a command until it has the answer."""
+    (tmp_path / "train.py").write_text(PROGRAM)
+    environment = {**os.environ, "HOCKET_FLIGHT_RECORDER": str(tmp_path / "records")}
+    torchrun = [sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2"]
+    launcher = subprocess.Popen(
+        [*torchrun, f"--master-port={free_port()}", "train.py", request.param],
+        cwd=tmp_path,
+        env=environment,
+    )
+
+    def ask(command, accept):
+        deadline = time.monotonic() + LIMIT_S
+        while True:
+            call = [find().parent / "bin/hocket", command, "--json"]
+            text = subprocess.run(call, env=environment, capture_output=True, check=False).stdout
+            jobs = json.loads(text)["jobs"] if text else []
+            if jobs and len(jobs[0]["ranks"]) == 2 and accept(jobs[0]):
+                return jobs[0]
+            assert time.monotonic() < deadline, text
+            time.sleep(0.2)
+
+    yield ask
+    launcher.terminate()
+    launcher.wait()
+
+
+def is_training(job):
+    return "all_reduce" in (job["ranks"][0]["call"] or "")
+
+
+@pytest.mark.parametrize("job", ["hang"], indirect=True)
+def test_a_straggler_and_then_a_hang(job, tmp_path):
+    def shows_straggler(job):
+        first, second = (rank["computing"] for rank in job["ranks"])
+        return is_training(job) and 0.35 < first < 0.65 and second > 0.8
+
+    assert job("top", shows_straggler)["program"].endswith(" train.py")
+    (tmp_path / "stop").touch()
+    answer = job("why", lambda job: job["cause"] != "none")
+    assert (answer["cause"], answer["culprits"]) == ("late", [1])
+    assert "for it in all_reduce" in answer["summary"] and "py-spy" in answer["advice"]
+
+
+@pytest.mark.parametrize("job", ["exit"], indirect=True)
+def test_sys_exit_with_an_error(job, tmp_path):
+    job("top", is_training)
+    (tmp_path / "stop").touch()
+    answer = job("why", lambda job: not job["running"])
+    assert (answer["cause"], answer["culprits"]) == ("died", [1])
+    assert "exited with code 4" in answer["summary"]
