@@ -91,7 +91,7 @@ def terminal():
             job.ranks[3].send_signal(signal.SIGSTOP)
             await_screen(r"Rank 3 .* is stopped")
             tmux("resize-window", "-x", 80, "-y", 8)
-            await_screen(r"\n +3 .* stopped .*\nand \d more ranks")
+            await_screen(r"\n +3 .* stopped .* all_reduce.*\nand \d more ranks")
             job.kill()
             await_screen("No job of this user")
         finally:

@@ -8,8 +8,8 @@
 #include <string.h>
 #include <unistd.h>
 
-/* An idle rank answers within 200 ms. All jobs together must take less than a second. */
-#define QUERY_BUDGET_US 750000
+/* An idle rank answers within 200 ms. Two jobs with silent ranks still take under a second. */
+#define QUERY_BUDGET_US 600000
 #define LEAST_QUERY_US 300000
 #define QUERIED_CALLS 64
 #define LINES_PER_JOB 5 /* beside its ranks */

@@ -84,27 +84,74 @@ static const char *percent(double share, char out[24])
     return share < 0 ? "-" : out;
 }
 
+enum { RANK, HOST, PID, STATE, PEER, WAITED, CALLS, BYTES, SENT, LINK, LATENCY, COMPUTE, COLUMNS };
+
+static const struct {
+    const char *title;
+    int width; /* negative: aligned left */
+} columns[COLUMNS] = {{"rank", 4},    {"host", -4},  {"pid", 7},     {"state", -11},
+                      {"peer", 4},    {"waited", 7}, {"calls/s", 7}, {"B/s", 6},
+                      {"net B/s", 7}, {"link", 4},   {"latency", 7}, {"compute", 7}};
+
 typedef struct table_layout {
-    int host, call;
-    bool rates;
+    int widths[COLUMNS]; /* 0: the column is left out */
+    int call;
 } table_layout;
+
+/* A narrow terminal drops columns, so that there is room for the call. */
+static table_layout layout_of(const flight_job *job, const view_table *table)
+{
+    static const int dispensable[] = {PID, CALLS, SENT, HOST};
+    table_layout layout = {.call = table->columns ? table->columns - 1 : HK_TOOL_TEXT};
+    for (int k = 0; k < (table->rates ? COLUMNS : CALLS); k++)
+        layout.widths[k] = columns[k].width;
+    for (size_t i = 0; i < job->n; i++) {
+        const int length = (int)strnlen(job->ranks[i].host, HOST_COLUMNS);
+        if (length > -layout.widths[HOST]) layout.widths[HOST] = -length;
+    }
+    for (int k = 0; k < COLUMNS; k++)
+        layout.call -= layout.widths[k] ? abs(layout.widths[k]) + 1 : 0;
+    for (size_t i = 0; i < 4 && layout.call < LEAST_CALL_COLUMNS; i++) {
+        layout.call += abs(layout.widths[dispensable[i]]) + 1;
+        layout.widths[dispensable[i]] = 0;
+    }
+    return layout;
+}
+
+static void print_cells(const table_layout *layout, const char *const *cells, const char *call,
+                        FILE *to)
+{
+    for (int k = 0; k < COLUMNS; k++) {
+        const int most = k == HOST ? HOST_COLUMNS : HK_TOOL_TEXT;
+        char cell[64];
+        snprintf(cell, sizeof cell, "%*.*s ", layout->widths[k], most, cells[k]);
+        if (layout->widths[k]) output_text(to, cell, HK_TOOL_TERMINAL);
+    }
+    output_line(to, " %.*s", layout->call, call);
+}
 
 static void print_row(const flight_rank *r, const view_row *row, const table_layout *layout,
                       FILE *to)
 {
-    char peer[16] = "-", waited[24] = "-", rates[160] = "", text[6][24];
-    if (row->peer) snprintf(peer, sizeof peer, "%u", row->peer->rank);
-    if (row->waited_s > 0) cause_duration(row->waited_s, waited);
-    if (layout->rates)
-        snprintf(rates, sizeof rates, " %7s %6s %6s %4s %7s %7s",
-                 scaled(row->rates.calls_per_s, text[0]), scaled(row->rates.bytes_per_s, text[1]),
-                 scaled(row->rates.sent_bytes_per_s, text[2]),
-                 percent(row->link_utilization, text[3]),
-                 row->rates.latency_s < 0 ? "-" : cause_duration(row->rates.latency_s, text[4]),
-                 percent(row->rates.computing, text[5]));
-    output_line(to, "%4u %-*.*s %7d %-11s %5s %7s%s  %.*s", r->rank, layout->host, layout->host,
-                r->host, r->pid, row->state, peer, waited, rates, layout->call,
-                *row->call ? row->call : "-");
+    char text[COLUMNS][24];
+    snprintf(text[RANK], sizeof *text, "%u", r->rank);
+    snprintf(text[PID], sizeof *text, "%d", r->pid);
+    if (row->peer) snprintf(text[PEER], sizeof *text, "%u", row->peer->rank);
+    const flight_rates *rates = &row->rates;
+    const char *const cells[COLUMNS] = {
+        text[RANK],
+        r->host,
+        text[PID],
+        row->state,
+        row->peer ? text[PEER] : "-",
+        row->waited_s > 0 ? cause_duration(row->waited_s, text[WAITED]) : "-",
+        scaled(rates->calls_per_s, text[CALLS]),
+        scaled(rates->bytes_per_s, text[BYTES]),
+        scaled(rates->sent_bytes_per_s, text[SENT]),
+        percent(row->link_utilization, text[LINK]),
+        rates->latency_s < 0 ? "-" : cause_duration(rates->latency_s, text[LATENCY]),
+        percent(rates->computing, text[COMPUTE])};
+    print_cells(layout, cells, *row->call ? row->call : "-", to);
 }
 
 /* Returns the order in which ranks get the available rows. */
@@ -116,17 +163,11 @@ static int urgency(const cause *c, size_t i)
 void view_ranks(const cause *c, const view_table *table, FILE *to)
 {
     const flight_job *job = c->job;
-    table_layout layout = {.host = 4, .call = HK_TOOL_TEXT, .rates = table->rates};
-    for (size_t i = 0; i < job->n; i++) {
-        const int length = (int)strnlen(job->ranks[i].host, HOST_COLUMNS);
-        if (length > layout.host) layout.host = length;
-    }
-    const int used = fprintf(to, "%4s %-*s %7s %-11s %5s %7s%s  ", "rank", layout.host, "host",
-                             "pid", "state", "peer", "waited",
-                             table->rates ? " calls/s    B/s net B/s link latency compute" : "");
-    fputs("call\n", to);
-    if (table->columns && table->columns - used >= LEAST_CALL_COLUMNS)
-        layout.call = table->columns - used;
+    const table_layout layout = layout_of(job, table);
+    const char *titles[COLUMNS];
+    for (int k = 0; k < COLUMNS; k++)
+        titles[k] = columns[k].title;
+    print_cells(&layout, titles, "call", to);
     const size_t shown = job->n <= table->rows ? job->n : table->rows - (table->rows > 1);
     bool *selected = tool_alloc(job->n);
     size_t n = 0;
