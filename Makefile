@@ -15,12 +15,13 @@ BUILD_DIR = $(call quote,$(BUILD))
 MORE = $(filter-out all install,$(MAKECMDGOALS))
 SETUP = $(if $(MORE),scripts/setup,NO_INSTALL=1 scripts/setup build)
 # After the first `make check` every `make` builds the tests too.
-TESTS = $(if $(filter check bless rdma-check,$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
+NEED_TESTS = check bless rdma-check show-check pictures doctor-check
+TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 
 .PHONY: all setup demo check python wheel torch-suite clients asan ubsan tsan sanitized bench \
 	faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz docs \
 	docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
-	rdma-check
+	rdma-check doctor-check why-check
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -92,14 +93,23 @@ faults: all
 	@scripts/setup faults
 	@bench/faults/run --build $(BUILD_DIR) $(ARGS)
 
+# make why-check [ARGS=--quick]: injects 300 faults, and checks what `hocket why` says of each.
+why-check: all
+	@scripts/with_torch $(BUILD_DIR) bench/faults/why --build $(BUILD_DIR) $(ARGS)
+
+# Runs `hocket doctor` on planted faults, and 20 times in a row on healthy jobs.
+doctor-check: all
+	@tests/diagnosis/run_doctor.py $(BUILD_DIR)/bin --rounds 20
+
 # make rdma-check [ARGS=--quick] [ARGS="--remote 'ssh HOST' --address ADDRESS"]: tests the RDMA
 # transport on this host's device, or else on Soft-RoCE in two virtual machines.
 rdma-check: all
 	@tests/rdma/check --build $(BUILD_DIR) $(ARGS)
 
-# Plays the pages of `hocket show` in a browser, and compares what they count with the plans.
+# Opens the pages of `hocket show` and `hocket trace` in a browser, and checks their figures.
 show-check: all
 	@scripts/with_browser $(BUILD_DIR) tests/cli/run_show.py $(BUILD_DIR)
+	@scripts/with_browser $(BUILD_DIR) tests/cli/run_trace_page.py $(BUILD_DIR)
 
 # The tests of what depends on the CPU, for aarch64, under qemu.
 aarch64:
@@ -179,9 +189,11 @@ docs-check: all
 	@scripts/check_links
 	@tests/packaging/docs_test.py $(BUILD_DIR)/bin/hocket
 
-# Redraws the algorithms in docs/pictures.
+# Redraws the algorithms and the trace page in docs/pictures.
 pictures: all
 	@scripts/with_browser $(BUILD_DIR) scripts/pictures $(BUILD_DIR)/bin/hocket
+	@scripts/with_browser $(BUILD_DIR) tests/cli/run_trace_page.py $(BUILD_DIR) \
+		docs/pictures/trace_page.png
 
 clean:
 	@rm -rf build build-*

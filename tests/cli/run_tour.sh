@@ -8,7 +8,7 @@ bin=$(cd "${1:?usage: run_tour.sh BUILD/bin [DOCUMENT]}" && pwd)
 document=${2:-$(cd "$(dirname "$0")/../.." && pwd)/docs/tour.md}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-export PATH=$bin:$PATH
+export PATH=$bin:$PATH HOCKET_FLIGHT_RECORDER=$work/records
 failures=0
 blocks=0
 
@@ -18,7 +18,7 @@ awk -v dir="$work" '
     /^```/ { file = ""; next }
     file { print > file }' "$document"
 
-for block in "$work"/*.runs "$work"/*.fails; do
+for block in "$work"/[0-9][0-9][0-9][0-9][0-9].*; do
     [ -e "$block" ] || continue
     blocks=$((blocks + 1))
     line=$((10#$(basename "${block%.*}")))
