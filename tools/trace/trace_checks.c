@@ -280,7 +280,7 @@ static void check_bucket_size(trace_checker *c, const char *name)
     const trace_gradients *g = &c->gradients;
     checklist_item *item = checklist_add(
         c->list, name, CHECKLIST_OK,
-        "%.3g MiB per step in %zu all_reduce%s of up to %.3g MiB; each has %.3g ms of latency",
+        "%.4g MiB per step in %zu all_reduce%s of up to %.4g MiB; each has %.3g ms of latency",
         g->bytes / MIB, g->count, g->count == 1 ? "" : "s", (double)g->largest->bytes / MIB,
         c->network.latency_ns / 1e6);
     /* Blocking calls gain only from fusion, and a single one stays as it is. */
@@ -311,7 +311,7 @@ static void check_overlap(trace_checker *c, const char *name)
     checklist_item *item = checklist_add(
         c->list, name, CHECKLIST_OK, "computation hides %.0f %% of the communication%s",
         trace_percent(total->hidden_ns, total->in_flight_ns), cause);
-    if (!g->blocking && !late) return;
+    if (c->network.hosts == 1 || (!g->blocking && !late)) return;
     trace_change change = {.overlapped = true};
     const trace_gain gain = choose_bucket(c, &change);
     const trace_gain fused = gain_of(c, (trace_change){.bucket_bytes = c->advised.bucket_bytes});

@@ -15,6 +15,8 @@
 #define SOCKET_NS 0.6
 #define MEMORY_NS 0.3
 #define CALL_CPU_NS 150e3
+/* Within a host a byte takes only CPU time, but more than this is a scheduling delay. */
+#define SHARED_MEMORY_NS 2.0
 
 const char *trace_codec(const hk_tool_event *e)
 {
@@ -148,10 +150,11 @@ double trace_network_ns(const trace_network *net, const trace_route *route, doub
 double trace_network_cpu_ns(const trace_network *net, const trace_route *route, double bytes)
 {
     const double all_ns = trace_network_ns(net, route, bytes);
-    if (net->hosts == 1) return all_ns;
+    const double call_ns = fmin(net->latency_ns, CALL_CPU_NS);
+    if (net->hosts == 1) return call_ns + fmin(all_ns - net->latency_ns, SHARED_MEMORY_NS * bytes);
     const double sent = bytes * route->traffic * route->shrink * net->hosts / net->ranks;
-    return fmin(all_ns, fmin(net->latency_ns, CALL_CPU_NS) + MEMORY_NS * bytes + SOCKET_NS * sent +
-                            coding_ns(net, route, bytes));
+    return fmin(all_ns,
+                call_ns + MEMORY_NS * bytes + SOCKET_NS * sent + coding_ns(net, route, bytes));
 }
 
 /* ---- The fit */
@@ -159,7 +162,7 @@ double trace_network_cpu_ns(const trace_network *net, const trace_route *route, 
 typedef struct trace_fit {
     double n, x, y, xx, xy; /* sums over collectives of x: traffic, and y: nanoseconds */
     double least_x, most_x, rounds;
-    double small_ns; /* the median time of small collectives; 0: there are too few */
+    double small_ns; /* the lower quartile of small collectives; 0: there are too few */
 } trace_fit;
 
 /* Adds the collective that is `back` from the end of each step, with its median time. */
@@ -197,9 +200,9 @@ static double small_collective_ns(const trace_steps *s)
     for (const trace_collective *c = s->collectives; c < s->collectives + s->ncollectives; c++)
         if (c->uses->event->bytes <= SMALL_BYTES && c->transfer_ns > 0) times[n++] = c->transfer_ns;
     qsort(times, n, sizeof *times, tool_ascending);
-    const double median_ns = n >= 3 ? times[n / 2] : 0;
+    const double quartile_ns = n >= 3 ? times[n / 4] : 0;
     free(times);
-    return median_ns;
+    return quartile_ns;
 }
 
 /* Least squares, if the sizes differ enough. Otherwise the latency is what the link rate leaves
@@ -218,6 +221,7 @@ static void solve(const trace_fit *fit, double link, trace_network *net)
     if (fit->small_ns > 0) latency_ns = fit->small_ns;
     if (fit->most_x > 2 * fit->least_x && variance > 0)
         latency_ns = y - x * (fit->xy / fit->n - x * y) / variance;
+    if (net->hosts == 1) latency_ns = fmin(latency_ns, CALL_CPU_NS);
     net->latency_ns = fmax(0, fmin(latency_ns, y - x * least_byte_ns));
     net->byte_ns = x > 0 && y > 0 ? (y - net->latency_ns) / x : least_byte_ns;
 }

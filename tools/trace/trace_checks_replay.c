@@ -157,7 +157,7 @@ static double play(const trace_schedule *s, double scale, bool with_gradients)
         if (with_gradients || !t->gradient) {
             link_free_ns = fmax(now_ns, link_free_ns) + scale * t->ns;
             busy_ns += scale * t->ns;
-            cpu_ns += scale * t->cpu_ns;
+            cpu_ns += fmin(scale, 1) * t->cpu_ns;
         }
         now_ns += t->slack_ns;
         if (!t->waits || link_free_ns <= now_ns) continue;
