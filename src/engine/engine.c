@@ -32,7 +32,7 @@ static void linger(hki_engine *e)
 }
 
 /* A program that ends without hk_comm_destroy has not died: who does not need it goes on. */
-static void announce_exit(void)
+static void announce_exit(uint8_t code)
 {
     if (pthread_mutex_trylock(&hki_process.lock)) return;
     hki_engine *e = hki_process.engine;
@@ -43,7 +43,7 @@ static void announce_exit(void)
     if (hki_engine_try_lock(e)) {
         linger(e);
         for (hki_end *end = e->ends; end; end = end->next)
-            if (end->ops->announce_exit) end->ops->announce_exit(end);
+            if (end->ops->announce_exit) end->ops->announce_exit(end, code);
         hki_lock_give(&e->lock);
     }
     hki_engine_put(e);
@@ -51,14 +51,14 @@ static void announce_exit(void)
 
 void hki_engine_announce_exit(void)
 {
-    announce_exit();
+    announce_exit(0);
     hki_flight_files_exit(0);
 }
 
 static void at_exit(void *unused, int status)
 {
-    announce_exit();
-    hki_flight_files_exit(status & 0xff);
+    announce_exit((uint8_t)status);
+    hki_flight_files_exit((uint8_t)status);
 }
 
 static void watch_process(void)

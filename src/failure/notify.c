@@ -120,6 +120,7 @@ static void describe_loss(const hki_failure *f, const hki_tasks *tasks, uint32_t
     const uint64_t moment_us = f->silence_us ? f->silence_us / 2 : SILENT_US;
     c->lost.presence = presence;
     c->lost.end = hki_launcher_end(routes->peers[culprit]->pid);
+    if (routes->peers[culprit]->exit_code) c->lost.end = -1 - routes->peers[culprit]->exit_code;
     hki_rank_set lost = {0}, witnesses = {0};
     for (uint32_t r = 0; r < routes->shape.ranks; r++) {
         const hki_bulletin *its = routes->local->ops->bulletin(routes->local, r);

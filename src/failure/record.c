@@ -64,7 +64,8 @@ void hki_failure_record(const hki_failure *f, hki_tasks *tasks)
 
     hk_flight_failure out = {.comm = (uint32_t)(tasks->routes->shape.uid >> 32),
                              .at_ns = hki_now_ns(),
-                             .calls = header->now.calls};
+                             .calls = header->now.calls,
+                             .exiting = hki_recorder_is_exiting(&tasks->engine->recorder)};
     hki_failure_detail detail;
     memcpy(&detail, report->body, sizeof detail);
     hk_flight_state state = report->status == HK_PEER_LEFT ? HK_FLIGHT_EXITED : HK_FLIGHT_RUNNING;
@@ -74,7 +75,7 @@ void hki_failure_record(const hki_failure *f, hki_tasks *tasks)
     } else if (report->status == HK_PEER_LOST) {
         state = describe_loss(&detail, out.reason, sizeof out.reason);
     } else if (report->status == HK_ABORTED && report->culprit == tasks->routes->shape.rank &&
-               hki_recorder_is_exiting(&tasks->engine->recorder)) {
+               out.exiting) {
         state = HK_FLIGHT_EXITED;
     } else if (report->status == HK_TIMEOUT) {
         state = hki_flight_state_of((hki_presence)detail.late.presence);

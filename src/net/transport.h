@@ -43,7 +43,7 @@ typedef struct hki_end_ops {
      * from others. The end is not used any more. */
     void (*forked)(hki_end *);
     /* Tells connected peers that this process is about to exit cleanly. Optional; never waits. */
-    void (*announce_exit)(hki_end *);
+    void (*announce_exit)(hki_end *, uint8_t exit_code);
     /* Does what is possible now; true if anything moved. */
     bool (*progress)(hki_end *);
     /* Makes whatever happens from now on wake the epoll set. `progress` follows. Optional. */

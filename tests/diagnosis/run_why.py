@@ -4,7 +4,9 @@
 
 import gzip
 import os
+import re
 import shutil
+import signal
 import subprocess
 import sys
 from functools import partial
@@ -90,8 +92,15 @@ def a_healthy_job():
 
 def under_the_launcher():
     with Job("none", started=0) as job:
-        run = ["run", "-n", 4, "--timeout", 3, "--", BIN / "hang_rank"]
-        assert "Rank 2 (host" in job.hocket(*run, "late", 2, code=124).split("is late: ")[0]
+        log = job.work / "log"
+        command = job.command(None, "hocket", "run", "-n", 4, "--", BIN / "hang_rank", "late", 2)
+        with log.open("w") as out:
+            job.ranks = [subprocess.Popen(command, env=job.environment(), stdout=out, stderr=out)]
+        expect(job, *HANGS["late"])
+        job.ranks[0].send_signal(signal.SIGQUIT)
+        eventually(log.read_text, re.compile(r"hocket run: Rank 2 .* is late: ").search)
+        job.ranks[0].terminate()
+        job.await_end()
         shutil.rmtree(job.folder())
         job.hocket("run", "-n", 4, "--", BIN / "hang_rank", "die", 1, code=137)
         expect(job, "died", {1}, "it was killed by signal 9")

@@ -5,6 +5,7 @@
 import shutil
 import signal
 import sys
+import time
 
 from flight_jobs import Job, eventually, run_cases, testbed
 
@@ -14,6 +15,31 @@ def expect(job, cause, culprits, *arguments):
         lambda: job.ask("why", *arguments),
         lambda answer: answer and (answer["cause"], answer["culprits"]) == (cause, culprits),
     )
+
+
+def cause_in_copy(job):
+    """Nobody is asked over the network about a copy, so it shows only what the first host saw."""
+    copy = shutil.copytree(job.folder(job.first_host), job.work / "copy", dirs_exist_ok=True)
+    return job.ask("why", copy)["cause"]
+
+
+def a_stopped_rank_behind_a_slow_link():
+    """A heartbeat that is still in flight must not make it look unreachable."""
+    with Job("late", victim=1, hosts=[10, 11]) as job:
+        job.await_ready()
+        eventually(lambda: cause_in_copy(job), lambda cause: cause == "late")
+        testbed.shape(10, "80kbit", burst="150")  # a second frame waits for 10 ms
+        job.ranks[1].send_signal(signal.SIGSTOP)
+        eventually(lambda: cause_in_copy(job), lambda cause: cause == "stopped")
+        for _ in range(40):
+            assert cause_in_copy(job) == "stopped"
+            time.sleep(0.05)
+
+
+def an_exit_code_reaches_other_hosts():
+    with Job("error", victim=1, hosts=[8, 9]) as job:
+        job.await_end()
+        assert "it exited with code 5" in expect(job, "died", [1])["summary"]
 
 
 def late_then_stopped_then_killed():
@@ -67,6 +93,13 @@ def a_partition():
         assert "(host host7) are unreachable" in expect(job, "unreachable", [2, 3])["summary"]
 
 
-testbed.create(8)
-CASES = [late_then_stopped_then_killed, the_local_rank_is_stopped, a_cycle_without_libsodium]
-sys.exit(run_cases([*CASES, a_partition]))
+testbed.create(12)
+CASES = [
+    a_stopped_rank_behind_a_slow_link,
+    late_then_stopped_then_killed,
+    the_local_rank_is_stopped,
+    a_cycle_without_libsodium,
+    a_partition,
+    an_exit_code_reaches_other_hosts,
+]
+sys.exit(run_cases(CASES, at_once=6))

@@ -199,7 +199,11 @@ static void explain_loss(cause *c)
     char call[HK_TOOL_TEXT] = "a call";
     if (f->seq) flight_call_text(c->job, f->comm, &f->call, f->seq, call);
     const bool ended = f->culprit.state == HK_FLIGHT_DEAD || f->culprit.state == HK_FLIGHT_EXITED;
-    if (ended && !strstr(f->reason, "ended with") && explain_end(c, culprit)) return;
+    /* Its exit code may only follow from the error that it got. */
+    const hk_flight_failure *own = culprit ? flight_rank_failure(culprit) : NULL;
+    if (ended && !strstr(f->reason, "ended with") && (!own || own->exiting) &&
+        explain_end(c, culprit))
+        return;
     blame_peer(c, &f->culprit);
     if (f->culprit.state == HK_FLIGHT_DEAD) {
         cause_begin(c, CAUSE_DIED, "died", "");
@@ -207,6 +211,9 @@ static void explain_loss(cause *c)
         if (*f->reason) cause_say(c->sentence, ": it %s", f->reason);
     } else if (f->culprit.state == HK_FLIGHT_EXITED) {
         cause_begin(c, CAUSE_MISSING_CALL, "is missing a call", "");
+        cause_say(c->advice,
+                  "See its output for an error. Without one, look for a number of batches "
+                  "or a condition that differs between ranks.");
         if (f->status == HK_ABORTED)
             cause_say(c->sentence, ": it exited with %s pending", call);
         else

@@ -83,7 +83,8 @@ typedef struct hk_flight_failure {
     uint64_t seq, their_seq;
     hk_flight_signature call, theirs; /* the reporter's; the culprit's if their_seq is set */
     uint32_t callers, their_callers;  /* how many ranks made each */
-    char reason[120];                 /* "was killed by signal 9"; may be empty */
+    uint32_t exiting;                 /* the writer's process had begun to exit */
+    char reason[116];                 /* "was killed by signal 9"; may be empty */
     char text[1024];                  /* as hk_last_error */
 } hk_flight_failure;
 

@@ -11,6 +11,7 @@
 #define LOOK_US 20000
 #define ASK_US 250000
 #define ASK_AGAIN_US 1000000
+#define DELAYED_ACK_US 400000 /* longer than a host delays an acknowledgement */
 
 hki_silence *hki_silence_of(hki_control *t, uint64_t token, uint64_t now_us)
 {
@@ -189,7 +190,7 @@ uint64_t hki_remote_lost_since(const hki_remote *c, uint32_t rank)
 
 /* Since when a process does not answer. The answer may have come while this one had no CPU, and any
  * silence may be too long for the caller. */
-static const hki_silence *silence_of(hki_control *t, uint64_t token, uint64_t now_us)
+static hki_silence *silence_of(hki_control *t, uint64_t token, uint64_t now_us)
 {
     if (!hki_silence_of(t, token, now_us)) return NULL;
     t->tcp.end.ops->progress(&t->tcp.end);
@@ -201,7 +202,7 @@ static const hki_silence *silence_of(hki_control *t, uint64_t token, uint64_t no
 hki_presence hki_remote_presence(hki_board *b, uint32_t rank, uint64_t now_us, uint64_t *since_us)
 {
     const hki_remote *c = hki_remote_of(b);
-    const hki_silence *s = silence_of(c->control, c->tcp.peers[rank]->token, now_us);
+    hki_silence *s = silence_of(c->control, c->tcp.peers[rank]->token, now_us);
     const hki_link *l = c->tcp.out[hki_tcp_at(&c->tcp, hki_tcp_control(&c->tcp), rank, 0)];
     if (c->others[rank].left || !l) return HKI_PRESENT;
     *since_us = hki_remote_lost_since(c, rank);
@@ -214,5 +215,7 @@ hki_presence hki_remote_presence(hki_board *b, uint32_t rank, uint64_t now_us, u
         return HKI_PRESENT;
     if (!s || hki_no_descriptor(l->fd)) return HKI_PRESENT;
     *since_us = s->asked_us;
-    return l->state != HKI_DIALING && !hki_tcp_unsent(l->fd) ? HKI_STOPPED : HKI_UNREACHABLE;
+    if (l->state != HKI_DIALING && !hki_tcp_unsent(l->fd)) s->acknowledged_us = now_us;
+    const bool acknowledges = s->acknowledged_us && now_us < s->acknowledged_us + DELAYED_ACK_US;
+    return acknowledges ? HKI_STOPPED : HKI_UNREACHABLE;
 }

@@ -34,7 +34,7 @@ static void on_event(hki_link *l, hki_link_event event)
         if (!peer_of(l)->refused_us) peer_of(l)->refused_us = hki_now_us();
         break;
     case HKI_LINK_EOF:
-        if (!peer_of(l)->left) hki_remote_record_exit(l, false);
+        if (!peer_of(l)->left) hki_remote_record_exit(l, false, 0);
         break;
     case HKI_LINK_CORRUPT:
         record_report(hki_link_remote(l), &(hki_failure_report){HK_CORRUPT, l->peer, {0}});
@@ -81,7 +81,7 @@ static void on_frame(hki_link *l, const hki_frame *f, const void *payload)
         break;
     case HKI_FRAME_GOODBYE:
         if (f->extra) {
-            hki_remote_record_exit(l, true);
+            hki_remote_record_exit(l, true, (uint8_t)f->seq);
         } else {
             l->goodbye = peer_of(l)->left = true;
             peer_of(l)->lost_us = hki_now_us();
@@ -121,10 +121,11 @@ static void close_end(hki_end *end)
 
 static void forked(hki_end *end) { hki_tcp_forked((hki_tcp *)end); }
 
-static void announce_exit(hki_end *end)
+static void announce_exit(hki_end *end, uint8_t code)
 {
     hki_control *t = (hki_control *)end;
     t->exits = true;
+    t->exit_code = code;
     for (hki_link *l = t->tcp.links; l; l = l->next)
         if (l->comm) hki_remote_send_end(l);
 }

@@ -36,13 +36,15 @@ typedef struct hki_remote_peer {
 typedef struct hki_silence {
     uint64_t token;               /* 0: none */
     uint64_t asked_us, looked_us; /* first, and last that somebody here waited for it */
+    uint64_t acknowledged_us;     /* when its host had last acknowledged everything; 0: never */
 } hki_silence;
 
 /* Per process. */
 typedef struct hki_control {
     hki_tcp tcp; /* first */
     bool exits;  /* this process has announced its exit */
-    bool asked;  /* is any link's `asked` set? */
+    uint8_t exit_code;
+    bool asked; /* is any link's `asked` set? */
     /* Communicators that have ended here, latest HKI_ENDED: who still asks is told how. */
     struct {
         uint64_t uid;
@@ -118,7 +120,7 @@ hki_presence hki_remote_presence(hki_board *, uint32_t rank, uint64_t now_us, ui
 /* Once: why the communicator broke here, if it did. Also announces the exit of this process. */
 void hki_remote_send_end(hki_link *);
 bool hki_remote_reply_ended(hki_link *, const hki_tcp_comm *failed);
-void hki_remote_record_exit(const hki_link *, bool announced);
+void hki_remote_record_exit(const hki_link *, bool announced, uint8_t code);
 bool hki_remote_fail(hki_board *, const hki_failure_report *);
 bool hki_remote_failed(hki_board *, hki_failure_report *, uint64_t now_us);
 

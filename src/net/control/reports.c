@@ -10,8 +10,9 @@
 void hki_remote_send_end(hki_link *l)
 {
     if (!hki_link_takes_notes(l)) return;
-    if (hki_link_control(l)->exits)
-        hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_GOODBYE, .extra = 1}, NULL);
+    const hki_control *t = hki_link_control(l);
+    const hki_frame goodbye = {.kind = HKI_FRAME_GOODBYE, .seq = t->exit_code, .extra = 1};
+    if (t->exits) hki_link_note(l, &goodbye, NULL);
     if (!l->comm->failed || l->told_end) return;
     l->told_end = true;
     hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_FAIL}, &hki_link_remote(l)->told);
@@ -34,13 +35,14 @@ bool hki_remote_reply_ended(hki_link *l, const hki_tcp_comm *failed)
 }
 
 /* An exit also concerns the communicators that have no link to that process. */
-void hki_remote_record_exit(const hki_link *l, bool announced)
+void hki_remote_record_exit(const hki_link *l, bool announced, uint8_t code)
 {
     const uint64_t token = l->comm->peers[l->peer]->token;
     for (const hki_tcp_comm *c = l->tcp->comms; c; c = c->next)
         for (uint32_t r = 0; r < c->shape.ranks; r++) {
             if (c->peers[r]->token != token) continue;
             c->peers[r]->exits |= announced;
+            if (announced) c->peers[r]->exit_code = code;
             c->peers[r]->unannounced |= !announced;
         }
 }

@@ -172,7 +172,7 @@ static void prepare_to_sleep(hki_end *end)
     hki_bell_clear(d->worker.doorbell);
 }
 
-static void announce_exit(hki_end *end)
+static void announce_exit(hki_end *end, uint8_t code)
 {
     for (const hki_ib_comm *c = ((hki_ib_device *)end)->comms; c; c = c->next)
         for (hki_ib_connection *k = c->connections; k; k = k->next)
