@@ -351,6 +351,8 @@ class Handle:
 
         Any state is accepted. Other threads that wait for operations get their ends.
         """
+        if self.at:
+            _uncaught.note_current()
         with self._lock:
             if not self.at or not self._finish_or_abort(seconds, sends, deliver):
                 return

@@ -122,6 +122,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_comm_abort": (_I, [_P]),
     "hk_comm_set_timeout": (_I, [_P, c_uint64, _I]),
     "hk_announce_exit": (None, []),
+    "hk_tool_flight_exception": (None, [c_char_p]),
     "hk_tool_flight_exiting": (None, []),
     "hk_comm_in_flight": (_I, [ctypes.c_void_p]),
     "hk_fail": (_I, [c_char_p]),

@@ -6,6 +6,7 @@ why this rank ended.
 from __future__ import annotations
 
 import atexit
+import contextlib
 import os
 import sys
 import traceback
@@ -13,7 +14,7 @@ from types import TracebackType
 
 from ._library import library
 
-_LONGEST = 115  # bytes that the library passes on
+_LONGEST = 104  # bytes that the library passes on, after "ended with "
 _watched_by = 0  # the process that called watch() last
 _previous = sys.excepthook
 _reason = b""
@@ -59,6 +60,17 @@ def _truncate(text: str, limit: int) -> bytes:
     """Encodes text as a C string of at most ``limit`` bytes, cut between characters."""
     encoded = text.replace("\0", "\\x00").encode(errors="backslashreplace")
     return encoded[:limit].decode(errors="ignore").encode()
+
+
+def note_current() -> None:
+    """Writes the exception in flight to the flight record, for ``finally: destroy()``."""
+    kind, exception, trace = sys.exc_info()
+    if kind is None or exception is None:
+        return
+    if isinstance(exception, GeneratorExit) or (kind is SystemExit and not any(exception.args)):
+        return
+    with contextlib.suppress(Exception):  # of its __str__
+        library().free.hk_tool_flight_exception(_line(kind, exception, trace))
 
 
 def _tell() -> None:

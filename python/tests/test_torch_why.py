@@ -3,6 +3,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -29,6 +30,13 @@ while not (rank == 1 and os.path.exists("stop")):
         model(torch.ones(256)).sum().backward()
     except RuntimeError:
         time.sleep(1000)  # so that torchrun lets rank 1 finish its exit
+if sys.argv[1] == "finally":
+    try:
+        raise ValueError("a long message " * 20)
+    finally:
+        dist.destroy_process_group()
+if sys.argv[1] == "raise":
+    raise ValueError("a long message " * 20)
 time.sleep(1000) if sys.argv[1] == "hang" else sys.exit(4)
 """
 
@@ -78,10 +86,18 @@ def test_a_straggler_and_then_a_hang(job, tmp_path):
     assert "for it in all_reduce" in answer["summary"] and "py-spy" in answer["advice"]
 
 
-@pytest.mark.parametrize("job", ["exit"], indirect=True)
-def test_sys_exit_with_an_error(job, tmp_path):
+@pytest.mark.parametrize(
+    ("job", "reason"),
+    [
+        ("exit", "exited with code 4"),
+        ("finally", r"ended with ValueError: a long .*\(train.py:\d+\)"),
+        ("raise", r"ended with ValueError: a long .*\(train.py:\d+\)"),
+    ],
+    indirect=["job"],
+)
+def test_a_rank_ends_with_an_error(job, reason, tmp_path):
     job("top", is_training)
     (tmp_path / "stop").touch()
     answer = job("why", lambda job: not job["running"])
     assert (answer["cause"], answer["culprits"]) == ("died", [1])
-    assert "exited with code 4" in answer["summary"]
+    assert re.search(reason, answer["summary"])

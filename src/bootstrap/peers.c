@@ -35,6 +35,7 @@ static void record_missing(void *arg, uint32_t rank)
     hki_engine *e = arg;
     hki_lock_take(&e->lock);
     e->recorder.record->header.missing_rank = rank;
+    hki_recorder_update(&e->recorder, hki_now_ns());
     hki_lock_give(&e->lock);
 }
 

@@ -80,6 +80,9 @@ static bool finalize(void *at, int exit_code)
     HKI_STATUS_SET(&record->header, exited, 1);
     if (exit_code) HKI_STATUS_SET(&record->header, end, -1 - exit_code);
     bool keep = exit_code || __atomic_load_n(&record->header.failure.status, __ATOMIC_RELAXED);
+    const hk_flight_header *h = &record->header;
+    const uint64_t calls = __atomic_load_n(&h->now.calls, __ATOMIC_RELAXED);
+    keep |= *h->exception && calls - h->exception_calls <= 1; /* the barrier of its destruction */
     for (size_t i = 0; i < HK_FLIGHT_RING; i++)
         keep |= __atomic_load_n(&record->ring[i].status, __ATOMIC_RELAXED) == HK_FLIGHT_PENDING;
     return keep;
@@ -117,6 +120,13 @@ void hki_recorder_close(hki_recorder *r)
 
 void hki_recorder_exiting(hki_recorder *r) { HKI_STATUS_SET(&r->record->header, exited, 1); }
 
+void hki_recorder_exception(hki_recorder *r, const char *text)
+{
+    hk_flight_header *h = &r->record->header;
+    hki_put_text((uint8_t *)h->exception, text, sizeof h->exception);
+    h->exception_calls = h->now.calls;
+}
+
 /* Takes an unused entry, or else the one that was closed first. */
 hk_flight_comm *hki_recorder_add_comm(hki_recorder *r, uint64_t uid, uint32_t rank, uint32_t ranks)
 {
@@ -126,6 +136,7 @@ hk_flight_comm *hki_recorder_add_comm(hki_recorder *r, uint64_t uid, uint32_t ra
         h->rank = rank;
         h->ranks = ranks;
     }
+    *h->exception = 0;
     hk_flight_comm *found = NULL;
     for (hk_flight_comm *c = r->record->comms; c < r->record->comms + HK_FLIGHT_COMMS; c++) {
         if (!c->status.open && (!found || c->status.order < found->status.order)) found = c;

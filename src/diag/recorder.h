@@ -58,6 +58,7 @@ void hki_recorder_begin_bootstrap(hki_recorder *, uint64_t name, uint32_t rank, 
 void hki_recorder_end_bootstrap(hki_recorder *, bool succeeded, uint32_t link_mb_per_s);
 /* Notes that the program is ending by its own decision. */
 void hki_recorder_exiting(hki_recorder *);
+void hki_recorder_exception(hki_recorder *, const char *text);
 static inline bool hki_recorder_is_exiting(const hki_recorder *r)
 {
     return __atomic_load_n(&r->record->header.exited, __ATOMIC_RELAXED);

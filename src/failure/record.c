@@ -65,6 +65,7 @@ void hki_failure_record(const hki_failure *f, hki_tasks *tasks)
     hk_flight_failure out = {.comm = (uint32_t)(tasks->routes->shape.uid >> 32),
                              .at_ns = hki_now_ns(),
                              .calls = header->now.calls,
+                             .interrupted = header->interrupted != 0,
                              .exiting = hki_recorder_is_exiting(&tasks->engine->recorder)};
     hki_failure_detail detail;
     memcpy(&detail, report->body, sizeof detail);

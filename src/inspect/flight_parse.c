@@ -5,6 +5,8 @@
 
 #include <hocket/unstable/flight.h>
 
+#include <signal.h>
+
 #define MAX_RANKS (1U << 20)
 #define SANITIZE(text) sanitize(text, sizeof(text))
 
@@ -47,7 +49,8 @@ static bool read_header(const uint8_t *bytes, size_t len, hk_flight_header *h, c
         return hki_reject(error, HK_TOOL_TEXT, "it is truncated within its header, at %zu bytes",
                           len);
     if (h->comms > HK_FLIGHT_COMMS || !h->ring || h->ring > HK_FLIGHT_RING || !h->token ||
-        h->ranks > MAX_RANKS || (h->ranks && h->rank >= h->ranks))
+        h->ranks > MAX_RANKS || (h->ranks && h->rank >= h->ranks) || h->pid < 0 || h->end < -256 ||
+        h->end > SIGRTMAX || (h->failure.status && !hk_breaks((hk_status)h->failure.status)))
         return hki_reject(error, HK_TOOL_TEXT, "its header is damaged");
     return true;
 }
@@ -96,6 +99,7 @@ HK_API hk_flight *hk_tool_flight_parse(const void *bytes, size_t len, char error
     map_ops(&h, ops);
     SANITIZE(h.host);
     SANITIZE(h.program);
+    SANITIZE(h.exception);
     SANITIZE(h.failure.reason);
     SANITIZE(h.failure.text);
     check_peer(&h.failure.culprit);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Fetches flight records for tools: from files, and from ranks on other hosts. */
-#include "diag/recorder.h"
+#include "comm/comm.h"
 #include "net/control/query.h"
 #include "os/os.h"
 #include "os/record_file.h"
@@ -86,3 +86,13 @@ HK_API void hk_tool_flight_query(const char *path, uint32_t calls, uint64_t time
 }
 
 HK_API void hk_tool_flight_exiting(void) { hki_flight_files_defer(); }
+
+HK_API void hk_tool_flight_exception(const char *text)
+{
+    hki_engine *e = hki_in_callback() ? NULL : hki_engine_present();
+    if (!e) return;
+    hki_lock_take(&e->lock);
+    hki_recorder_exception(&e->recorder, text);
+    hki_lock_give(&e->lock);
+    hki_engine_put(e);
+}

@@ -175,6 +175,13 @@ class TraceTest(unittest.TestCase):
                 self.assert_ms(figures, exposed=cases[number // 2][1])
         self.assertIn("100 % of the communication is an estimate", self.report)
 
+    def test_small_buckets_are_polled_before_a_future_thread_waits(self) -> None:
+        rank = ddp_rank([(4, 80, 95)], sleeps=True)
+        for step in range(10):
+            rank.wait(step + 1, 100 * step + 80.02, 100 * step + 80.05)
+        write(self.folder, [rank], 1000)
+        self.assert_ms(self.analyze()["ranks"][0], exposed=150)
+
     def test_callbacks_extend_the_step(self) -> None:
         rank = Rank()
         for at in range(0, 1000, 100):

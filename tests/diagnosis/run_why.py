@@ -18,7 +18,11 @@ from flight_jobs import BIN, Job, eventually, run_cases
 HANGS = {
     "late": ("late", {2}, "for it in all_reduce #82 f32[100] sum."),
     "stop": ("stopped", {2}, " stopped: "),
-    "order": ("wait_cycle", {0, 2}, "cycle across communicators: rank 2 waits in barrier #21"),
+    "order": (
+        "wait_cycle",
+        {0, 2},
+        "communicators: rank 2 waits for rank 0 (in barrier #21",
+    ),
     "no_send": ("missing_call", {2}, "it skipped send f32[4] to rank 3 and went on"),
     "tag": ("different_call", {2, 3}, "with another tag"),
 }
@@ -73,6 +77,9 @@ def history_decides_between_two_ranks():
 def a_rank_that_never_starts():
     with Job("none", started=3) as job:
         expect(job, "late", {3}, "to join the bootstrap of 4 ranks")
+        eventually(lambda: job.ask("why")["summary"], re.compile(r"waited ([2-9]|\d\d)").search)
+        job.kill()
+        expect(job, "late", {3}, "Rank 3 was late")
 
 
 def a_healthy_job():
@@ -82,6 +89,9 @@ def a_healthy_job():
             answer = job.ask("why", job.ranks[1].pid)
             assert (answer["cause"], answer["partial"]) == ("none", None), answer
         assert job.ask("why", answer["job"][:4].upper())["job"] == answer["job"]
+        with Job("die", HOCKET_FLIGHT_RECORDER=str(job.folder())) as crashed:
+            crashed.await_end()
+        assert re.match(r"Rank 2 .* died(.*\n)+No rank is blocked", job.hocket("why"))
         assert "no job has the name" in job.hocket("why", "00000000", code=2)
         assert "is no folder" in job.hocket("why", "no/such", code=2)
     with Job("none") as job:
@@ -101,6 +111,15 @@ def under_the_launcher():
         eventually(log.read_text, re.compile(r"hocket run: Rank 2 .* is late: ").search)
         job.ranks[0].terminate()
         job.await_end()
+        expect(job, *HANGS["late"])
+        shutil.rmtree(job.folder())
+        with log.open("w") as out:
+            command[-2] = "loop"
+            job.ranks = [subprocess.Popen(command, env=job.environment(), stdout=out)]
+        eventually(log.read_text, lambda text: text.count("ready") == 4)
+        job.ranks[0].terminate()
+        job.await_end()
+        assert "The job was interrupted" in job.ask("why")["summary"]
         shutil.rmtree(job.folder())
         job.hocket("run", "-n", 4, "--", BIN / "hang_rank", "die", 1, code=137)
         expect(job, "died", {1}, "it was killed by signal 9")

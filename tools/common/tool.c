@@ -10,6 +10,8 @@
 
 static const char *command = "hocket";
 
+const char *tool_name(void) { return command; }
+
 void tool_fail(int code, const char *format, ...)
 {
     va_list args;

@@ -97,6 +97,7 @@ const char *tool_wire(struct argp_state *, const char *text);
 
 /* Did a launcher start this process as a rank? */
 bool tool_in_job(void);
+const char *tool_name(void); /* "hocket COMMAND", once its arguments are parsed */
 /* Prints "hocket COMMAND: " and the message as a line, and exits with `code`. */
 __attribute__((format(printf, 2, 3), noreturn)) void tool_fail(int code, const char *format, ...);
 /* Allocates or ends the process. */

@@ -48,6 +48,7 @@ static void on_stop_signal(launch_job *j, int sig)
     j->broken_off = true;
     if (j->ending) return kill_all(j);
     fprintf(stderr, "%s: signal %d: ending the ranks (once more kills them)\n", j->o->name, sig);
+    launch_flight_note_interrupt(j);
     end_job(j, TOOL_SIGNAL + sig, sig);
 }
 
@@ -206,6 +207,7 @@ static void on_time(launch_job *j)
         fprintf(stderr, "%s: time limit of %g s passed\n", j->o->name,
                 (double)j->o->timeout_us / 1e6);
         launch_status_print(j, stderr);
+        launch_flight_note_interrupt(j);
         end_job(j, TOOL_TIME_LIMIT, SIGTERM);
     }
     if (now >= j->blame_us) blame(j);

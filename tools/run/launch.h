@@ -93,6 +93,8 @@ void launch_activity_open(launch_job *);
 void launch_flight_print_cause(const launch_job *, FILE *);
 /* Writes how rank i ended into its flight record. The others are killed too soon to notice it. */
 void launch_flight_note_end(const launch_job *, int i);
+/* Writes that the launcher is about to end the ranks, so that none is taken for the cause. */
+void launch_flight_note_interrupt(const launch_job *);
 /* launch_status.c */
 void launch_status_print(const launch_job *, FILE *);
 

@@ -40,13 +40,13 @@ void launch_flight_print_cause(const launch_job *j, FILE *to)
     flight_jobs_free(&jobs);
 }
 
-static bool write_end(const char *path, int32_t end)
+static bool write_field(const char *path, off_t offset, int32_t value)
 {
     const int fd = open(path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0) return false;
-    const ssize_t n = pwrite(fd, &end, sizeof end, offsetof(hk_flight_header, end));
+    const ssize_t n = pwrite(fd, &value, sizeof value, offset);
     close(fd);
-    return n == sizeof end;
+    return n == sizeof value;
 }
 
 void launch_flight_note_end(const launch_job *j, int i)
@@ -56,6 +56,18 @@ void launch_flight_note_end(const launch_job *j, int i)
     flight_jobs_load(&jobs, NULL, 0);
     for (const flight_job *job = jobs.at; job < jobs.at + jobs.n; job++)
         for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
-            if (belongs_to(j, i, r) && r->state == HK_FLIGHT_DEAD) write_end(r->path, end);
+            if (belongs_to(j, i, r) && r->state == HK_FLIGHT_DEAD)
+                write_field(r->path, offsetof(hk_flight_header, end), end);
+    flight_jobs_free(&jobs);
+}
+
+void launch_flight_note_interrupt(const launch_job *j)
+{
+    flight_jobs jobs;
+    flight_jobs_load(&jobs, NULL, 0);
+    for (const flight_job *job = jobs.at; job < jobs.at + jobs.n; job++)
+        for (size_t k = has_launched(j, job) ? job->n : 0; k-- > 0;)
+            if (job->ranks[k].path)
+                write_field(job->ranks[k].path, offsetof(hk_flight_header, interrupted), 1);
     flight_jobs_free(&jobs);
 }

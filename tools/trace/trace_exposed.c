@@ -58,7 +58,7 @@ static int by_request(const void *a, const void *b, void *events)
 
 /* Marks each completion thread in `completes`: one, other than the main thread, that waits for a
  * request which it did not issue. Marks in `left` each nonblocking collective that neither its own
- * nor the main thread waited for. Returns whether there is a completion thread. */
+ * nor the main thread waited for until its end. Returns whether there is a completion thread. */
 static bool classify(const trace_use *events, size_t n, uint32_t main_thread, bool *completes,
                      bool *left)
 {
@@ -85,7 +85,7 @@ static bool classify(const trace_use *events, size_t n, uint32_t main_thread, bo
             operation = n;
         } else if (issue && e->thread != issue->event->thread && e->thread != main_thread) {
             found = completes[e->thread % THREAD_IDS] = true;
-        } else if (issue && operation < n) {
+        } else if (issue && operation < n && e->end_ns >= events[operation].event->end_ns) {
             left[operation] = false;
         }
     }

@@ -16,7 +16,7 @@ static void refuse(const char *path, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
-    fprintf(stderr, "hocket trace: %s: ", path);
+    fprintf(stderr, "%s: %s: ", tool_name(), path);
     vfprintf(stderr, format, args);
     fputs("\n", stderr);
     exit(TOOL_USAGE);
@@ -145,9 +145,9 @@ static bool same_rank_twice(const trace_job *j, size_t i)
 static void list_jobs(const trace_job *j, const trace_options *o, long njobs)
 {
     fprintf(stderr,
-            "hocket trace: %s: files of %ld jobs; choose one with --job, or give each run a folder "
-            "of its own\n",
-            o->folder, njobs);
+            "%s: %s: files of %ld jobs; choose one with --job, or give each run a folder of its "
+            "own\n",
+            tool_name(), o->folder, njobs);
     long n = 0;
     for (uint32_t id = 0; id < j->nowners; id++) {
         size_t owners = 0;

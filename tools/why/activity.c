@@ -19,7 +19,7 @@ bool flight_is_send(const hk_flight_signature *call)
     return strcmp(flight_op(call).name, "send") == 0;
 }
 
-static bool is_destroy(const hk_flight_signature *call)
+bool flight_is_destroy(const hk_flight_signature *call)
 {
     return call->count == 1 && strcmp(flight_op(call).name, "barrier") == 0;
 }
@@ -69,13 +69,23 @@ static uint32_t calls_before_failure(const hk_flight *f)
     return later < f->ncalls ? f->ncalls - (uint32_t)later : 0;
 }
 
+const char *flight_rank_exception(const flight_rank *r)
+{
+    const hk_flight *f = r->record;
+    if (!f || !*f->header.exception) return NULL;
+    const uint64_t later = f->header.now.calls - f->header.exception_calls;
+    for (uint32_t i = later < f->ncalls ? f->ncalls - (uint32_t)later : 0; i < f->ncalls; i++)
+        if (!flight_is_destroy(&f->calls[i].signature)) return NULL;
+    return f->header.exception;
+}
+
 const hk_flight_failure *flight_rank_failure(const flight_rank *r)
 {
     if (!r->record || !r->record->header.failure.status) return NULL;
     const hk_flight *f = r->record;
     uint32_t succeeded = 0;
     for (uint32_t i = calls_before_failure(f); i < f->ncalls; i++)
-        succeeded += f->calls[i].status == HK_OK && !is_destroy(&f->calls[i].signature);
+        succeeded += f->calls[i].status == HK_OK && !flight_is_destroy(&f->calls[i].signature);
     return succeeded < FEW_CALLS ? &f->header.failure : NULL;
 }
 
@@ -118,7 +128,8 @@ const hk_flight_call *flight_rank_last_call(const flight_rank *r)
 {
     if (!r->record) return NULL;
     uint32_t n = flight_rank_failure(r) ? calls_before_failure(r->record) : r->record->ncalls;
-    while (r->record->header.end && n && is_destroy(&r->record->calls[n - 1].signature))
+    while ((r->record->header.end || *r->record->header.exception) && n &&
+           flight_is_destroy(&r->record->calls[n - 1].signature))
         n--; /* the runtime's clean-up after an error */
     return n ? &r->record->calls[n - 1] : NULL;
 }

@@ -24,6 +24,8 @@ const hk_flight_comm *flight_rank_wait(const flight_rank *);
 const hk_flight_call *flight_rank_last_call(const flight_rank *);
 /* Returns the rank's failure, or NULL if it has none or has since continued. */
 const hk_flight_failure *flight_rank_failure(const flight_rank *);
+/* Returns the exception with which the rank left the job, or NULL. */
+const char *flight_rank_exception(const flight_rank *);
 /* Returns how many collectives it had entered on the communicator before any failure. */
 uint64_t flight_rank_entered(const flight_rank *, const hk_flight_comm *);
 /* Returns its collective `seq` of a communicator, or NULL. */
@@ -43,6 +45,7 @@ flight_deviation flight_rank_deviation(const flight_rank *);
 
 /* Returns an operation without a name if it is unknown. */
 hk_tool_op flight_op(const hk_flight_signature *);
+bool flight_is_destroy(const hk_flight_signature *);
 bool flight_is_send(const hk_flight_signature *);
 bool flight_same_call(const hk_flight_signature *, const hk_flight_signature *);
 /* Describes a call, and its communicator unless that is the job's. Returns `out`. */

@@ -36,6 +36,16 @@ void cause_find(cause *, flight_job *);
 void cause_free(cause *);
 const char *cause_name(cause_kind); /* "wait_cycle" */
 
+/* ---- cause_failure.c */
+const hk_flight_failure *cause_first_failure(const flight_job *);
+void cause_from_failure(cause *);
+/* Explains a rank whose record has its signal or exit code, if there is one. */
+bool cause_from_first_end(cause *, bool only_killed);
+
+/* ---- cause_states.c */
+bool cause_from_bootstrap(cause *);
+void cause_from_states(cause *);
+
 /* ---- cause_waits.c */
 /* Explains the waits that have lasted `least_ns`. `timed_out`: they ended in a timeout. Returns
  * false if they wait for nothing but data in flight. */

@@ -109,14 +109,17 @@ void cause_advise(cause *c)
         i++;
     if (*c->advice || i == c->job->n) return;
     const flight_rank *r = &c->job->ranks[i];
-    if (c->kind == CAUSE_DIED && (strstr(c->sentence, "it ended") || strstr(c->sentence, "code ")))
+    if (c->kind == CAUSE_DIED && strstr(c->sentence, ": it ") && !strstr(c->sentence, "signal 9") &&
+        !strstr(c->sentence, "firewall"))
         cause_say(c->advice, "See its output.");
     else if (c->kind == CAUSE_DIED)
         cause_say(c->advice,
                   "See its output. If it was killed, look for the OOM killer in `dmesg` "
                   "on %s, and for a limit in the scheduler's log.",
                   r->host);
-    if (c->kind == CAUSE_STOPPED && flight_rank_lives(r) && c->job->running)
+    if (c->kind == CAUSE_STOPPED && !memchr(c->is_culprit, false, c->job->n))
+        cause_say(c->advice, "The whole job is suspended: resume it with `fg`, or the scheduler.");
+    else if (c->kind == CAUSE_STOPPED && flight_rank_lives(r) && c->job->running)
         cause_say(c->advice,
                   "A signal or a debugger has stopped it: `kill -CONT %d` on %s resumes "
                   "it.",
@@ -129,6 +132,6 @@ void cause_advise(cause *c)
         cause_say(c->advice, "Look for a condition, a shape or a number of batches that differs "
                              "between ranks.");
     if (c->kind == CAUSE_WAIT_CYCLE)
-        cause_say(c->advice, "Make the ranks issue these calls in the same order, or issue all of "
-                             "them before waiting for any.");
+        cause_say(c->advice, "Reorder these calls so that each meets its counterpart, or issue all "
+                             "of them before waiting for any.");
 }

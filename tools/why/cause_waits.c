@@ -270,6 +270,7 @@ static bool explain_tags(const wait_graph *g, size_t i)
     char my_text[HK_TOOL_TEXT], their_text[HK_TOOL_TEXT];
     c->is_culprit[i] = c->is_culprit[k] = true;
     cause_begin(c, CAUSE_DIFFERENT_CALL, "", "made different calls");
+    cause_say(c->advice, "Give the send and the receive the same tag.");
     cause_say(c->sentence, ": rank %u waits in %s, and rank %u in %s, with another tag.",
               g->ranks[i].rank, wait_text(g, i, my_text), g->ranks[k].rank,
               wait_text(g, k, their_text));
@@ -354,8 +355,8 @@ static void explain_cycle(const wait_graph *g, size_t on_cycle)
     i = first;
     for (size_t k = 0; k < length && k < NAMED_HOPS; k++, i = g->nodes[i].next) {
         char text[HK_TOOL_TEXT];
-        cause_say(c->sentence, "%s waits in %s for rank %u", k ? ", which" : "",
-                  wait_text(g, i, text), g->ranks[g->nodes[i].next].rank);
+        cause_say(c->sentence, "%s waits for rank %u (in %s)", k ? ", which" : "",
+                  g->ranks[g->nodes[i].next].rank, wait_text(g, i, text));
     }
     cause_say(c->sentence, length > NAMED_HOPS ? ", and so on." : ".");
 }

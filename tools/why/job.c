@@ -112,6 +112,9 @@ void flight_job_complete(flight_job *job)
     job->running = false;
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
         if (!r->record) continue;
+        const hk_flight_header *h = &r->record->header;
+        const uint64_t updated_ns = h->created_unix_ns + (h->now.at_ns - h->created_ns);
+        if (updated_ns > job->updated_unix_ns) job->updated_unix_ns = updated_ns;
         job->running |= flight_rank_lives(r);
         if (!job->header || r->record->header.ranks > job->header->ranks)
             job->header = &r->record->header;
@@ -153,10 +156,13 @@ static void take_file(const char *path, hk_flight *record, const char *error, vo
             snprintf(loader->jobs->problem, sizeof loader->jobs->problem, "%s: %s", path, error);
         return;
     }
-    /* A bootstrap has the same name in each run, so one that has ended would join the next. */
-    const bool is_bare = !record->ncomms && !record->truncated;
-    const bool ended = record->state == HK_FLIGHT_DEAD || record->state == HK_FLIGHT_EXITED;
-    if (!record->header.ranks || (is_bare && ended))
+    /* A bootstrap has the same name in each run. Of one that has ended, only the root is kept. */
+    hk_flight_header *h = &record->header;
+    const bool is_past_bootstrap = !record->ncomms && !record->truncated &&
+                                   (record->state == HK_FLIGHT_DEAD ||
+                                    record->state == HK_FLIGHT_EXITED);
+    if (is_past_bootstrap) h->job = h->token;
+    if (!h->ranks || (is_past_bootstrap && h->missing_rank == HK_STATUS_NO_RANK))
         hk_tool_flight_free(record);
     else
         flight_job_add(&loader->all, record, path);
@@ -207,6 +213,7 @@ static int running_and_newest_first(const void *a, const void *b)
 {
     const flight_job *x = a, *y = b;
     if (x->running != y->running) return COMPARE(y->running, x->running);
+    if (!x->running) return COMPARE(y->updated_unix_ns, x->updated_unix_ns);
     return COMPARE(y->header->created_unix_ns, x->header->created_unix_ns);
 }
 

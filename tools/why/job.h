@@ -24,11 +24,12 @@ typedef struct flight_job {
     uint32_t size;                  /* ranks, including those that nobody has named */
     char name[9];                   /* equal on all hosts */
     const hk_flight_header *header; /* of its lowest rank with a file */
+    uint64_t updated_unix_ns;       /* its last recorded activity */
     bool running;
 } flight_job;
 
 typedef struct flight_jobs {
-    flight_job *at; /* the running ones first, and then the newest */
+    flight_job *at; /* the running ones first, and then the latest to end */
     size_t n;
     size_t unreadable;  /* files */
     char problem[1024]; /* with the first of them */

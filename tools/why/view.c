@@ -58,13 +58,16 @@ void view_title(const flight_job *job, FILE *to)
 {
     const time_t started = (time_t)(job->header->created_unix_ns / 1000000000);
     const size_t hosts = count_hosts(job);
-    char date[32] = "?";
+    const double idle_s = (double)time(NULL) - (double)job->updated_unix_ns / 1e9;
+    char date[32] = "?", state[48] = "running", idle[24];
+    if (!job->running)
+        snprintf(state, sizeof state, "ended, last active %s ago",
+                 cause_duration(idle_s > 1 ? idle_s : 1, idle));
     struct tm local;
     if (localtime_r(&started, &local)) strftime(date, sizeof date, "%F %T", &local);
     output_line(to, "job %s: %s, %u rank%s on %s%zu host%s, started %s, %s", job->name,
                 job->header->program, job->size, job->size == 1 ? "" : "s",
-                job->n < job->size ? "at least " : "", hosts, hosts == 1 ? "" : "s", date,
-                job->running ? "running" : "ended");
+                job->n < job->size ? "at least " : "", hosts, hosts == 1 ? "" : "s", date, state);
 }
 
 /* Returns "12.3M", or "-" for a negative value. */

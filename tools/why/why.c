@@ -7,8 +7,10 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <time.h>
 
 #define QUERY_TIMEOUT_US 1500000 /* long enough to tell a busy rank from a stopped one */
+#define RECENT_S 600
 #define SHOWN_RANKS 32
 #define SHOWN_CALLS 5
 
@@ -47,7 +49,7 @@ static const tool_option options[] = {
 static const char doc[] =
     "Names the cause of a hang or a failure, and the rank: died, stopped, unreachable, late, "
     "different call, missing call or wait cycle. It needs no setting, and works under any launcher."
-    "\vWithout arguments it explains your running jobs, or else the one that started last. JOB is "
+    "\vWithout arguments it explains your running jobs, or else the one that ended last. JOB is "
     "a name from --list, or the pid of a rank. Each DIR is a folder of flight records, such as "
     "copies from several hosts. docs/troubleshooting.md has more.\n\n"
     "Examples:\n"
@@ -60,7 +62,11 @@ static void print_text(const cause *c)
     output_line(stdout, "%s", c->sentence);
     if (*c->advice) output_line(stdout, "%s", c->advice);
     if (*c->partial) output_line(stdout, "This answer is partial: %s.", c->partial);
-    if (c->failure) output_line(stdout, "First error: %s", c->failure->text);
+    if (c->failure && c->failure->comm == (uint32_t)(job->header->job >> 32))
+        output_line(stdout, "First error: %s", c->failure->text);
+    else if (c->failure)
+        output_line(stdout, "First error, with the ranks of communicator %08x: %s",
+                    c->failure->comm, c->failure->text);
     putchar('\n');
     view_title(job, stdout);
     view_ranks(c, &(view_table){.rows = given.calls < 0 ? SHOWN_RANKS : SIZE_MAX}, stdout);
@@ -72,10 +78,14 @@ static void print_text(const cause *c)
     }
 }
 
-static bool is_selected(const flight_jobs *jobs, size_t i)
+/* A job that has just failed is of more interest than one that runs well. */
+static bool is_selected(const flight_jobs *jobs, size_t i, bool found_cause)
 {
-    if (given.job) return flight_job_matches(&jobs->at[i], given.job);
-    return given.list || jobs->at[i].running || i == 0;
+    const flight_job *job = &jobs->at[i];
+    if (given.job) return flight_job_matches(job, given.job);
+    if (given.list || job->running || i == 0) return true;
+    return jobs->at[i - 1].running && !found_cause &&
+           (uint64_t)time(NULL) < job->updated_unix_ns / 1000000000 + RECENT_S;
 }
 
 static _Noreturn void fail_without_job(const flight_jobs *jobs)
@@ -88,10 +98,11 @@ static _Noreturn void fail_without_job(const flight_jobs *jobs)
                   "%s: no flight records (*.hkflight): ranks keep them in /dev/shm, "
                   "unless HOCKET_FLIGHT_RECORDER names a folder",
                   given.folders[0]);
-    tool_fail(TOOL_USAGE,
-              "no job of this user is running on this host, and none has failed here. Run it as "
-              "the job's user on one of its hosts, in the same container and with the same "
-              "HOCKET_FLIGHT_RECORDER. A rank appears when it starts to create a communicator");
+    tool_fail(
+        TOOL_USAGE,
+        "no job of this user has a flight record here. Run it as the job's user on one of its "
+        "hosts, in the same container and with the same HOCKET_FLIGHT_RECORDER, which must "
+        "not be off. A rank appears when it starts to create a communicator");
 }
 
 static void print_cause(const cause *c, bool is_first)
@@ -118,17 +129,18 @@ static int run(int argc, char **argv)
     tool_parse_syntax(&syntax, argc, argv, 0);
     static flight_jobs jobs;
     flight_jobs_load(&jobs, given.folders, given.nfolders);
+    static cause *causes;
+    causes = tool_alloc(jobs.n * sizeof *causes);
+    cause *c;
     size_t n = 0;
-    for (size_t i = 0; i < jobs.n; i++)
-        n += is_selected(&jobs, i);
-    if (!n) fail_without_job(&jobs);
-
-    cause *causes = tool_alloc(n * sizeof *causes), *c = causes;
+    bool found_cause = false;
     for (size_t i = 0; i < jobs.n; i++) {
-        if (!is_selected(&jobs, i)) continue;
+        if (!is_selected(&jobs, i, found_cause)) continue;
         flight_job_query(&jobs.at[i], HK_FLIGHT_CALLS, QUERY_TIMEOUT_US);
-        cause_find(c++, &jobs.at[i]);
+        cause_find(&causes[n], &jobs.at[i]);
+        found_cause |= causes[n++].kind != CAUSE_NONE;
     }
+    if (!n) fail_without_job(&jobs);
     if (given.json) fputs("{\"jobs\": [", stdout);
     size_t printed = 0;
     for (int healthy = 0; healthy < 2; healthy++)

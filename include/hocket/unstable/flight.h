@@ -45,6 +45,9 @@ HK_API void hk_tool_flight_query(const char *path, uint32_t calls, uint64_t time
 /* Tells the recorder that this process is exiting. For a runtime that destroys its communicators
  * before it calls exit(): the exit code then still decides whether the record stays. */
 HK_API void hk_tool_flight_exiting(void);
+/* Records the exception because of which a communicator is about to be destroyed, and keeps the
+ * record. Another call, or a new communicator, shows that the program has continued. */
+HK_API void hk_tool_flight_exception(const char *text);
 
 /* Writes "all_reduce #812 f32[1000] sum", without the number if seq is 0. */
 HK_API void hk_tool_flight_call_text(const hk_flight_signature *, uint64_t seq,

@@ -83,7 +83,8 @@ typedef struct hk_flight_failure {
     uint64_t seq, their_seq;
     hk_flight_signature call, theirs; /* the reporter's; the culprit's if their_seq is set */
     uint32_t callers, their_callers;  /* how many ranks made each */
-    uint32_t exiting;                 /* the writer's process had begun to exit */
+    uint16_t interrupted;             /* as in the header, at that time */
+    uint16_t exiting;                 /* the writer's process had begun to exit */
     char reason[116];                 /* "was killed by signal 9"; may be empty */
     char text[1024];                  /* as hk_last_error */
 } hk_flight_failure;
@@ -122,7 +123,10 @@ typedef struct hk_flight_header {
     char host[64], program[80];
     char ops[HK_FLIGHT_OPS][24]; /* names */
     hk_flight_failure failure;
-    uint8_t padding[1488];
+    char exception[112];      /* in flight when the program destroyed a communicator */
+    uint64_t exception_calls; /* hk_flight_counters.calls at that time */
+    uint32_t interrupted;     /* `hocket run` has ended the job, on a signal or its timeout */
+    uint8_t padding[1364];
 } hk_flight_header;
 
 #endif
