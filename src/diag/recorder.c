@@ -10,8 +10,9 @@
 #include <inttypes.h>
 #include <unistd.h>
 
-#define MAX_STRIDE 127 /* prime, so that the samples do not lock onto a loop of the program */
-#define CLOSE_NS 50000 /* calls that follow each other more closely are sampled */
+#define MAX_STRIDE 1021  /* prime, so that the samples do not lock onto a loop of the program */
+#define SAMPLE_NS 200000 /* between two samples, from which the stride grows no further */
+#define CLOSE_NS 50000   /* calls that follow each other more closely are sampled */
 
 _Static_assert(sizeof(hk_flight_header) == 4096 && sizeof(hk_flight_comm) == 320 &&
                    sizeof(hk_flight_call) == 64,
@@ -192,8 +193,12 @@ uint32_t hki_recorder_sample(hki_recorder *r, uint64_t now_ns)
         return 1;
     }
     const uint32_t weight = r->stride;
-    const bool close = now_ns - r->sampled_ns < (uint64_t)weight * CLOSE_NS;
-    r->countdown = r->stride = close ? hki_min(2 * weight + 1, MAX_STRIDE) : 1;
+    const uint64_t elapsed_ns = now_ns - r->sampled_ns;
+    if (elapsed_ns >= (uint64_t)weight * CLOSE_NS)
+        r->stride = 1;
+    else if (elapsed_ns < SAMPLE_NS)
+        r->stride = hki_min(2 * weight + 1, MAX_STRIDE);
+    r->countdown = r->stride;
     r->sampled_ns = now_ns;
     return weight;
 }
@@ -213,6 +218,7 @@ void hki_recorder_update(hki_recorder *r, uint64_t now_ns)
         h->now.blocked_ns += ns;
     }
     h->now.at_ns = now_ns;
+    h->now.updated_calls = h->now.calls;
     if (now_ns - h->checkpoints[0].at_ns < HK_FLIGHT_WINDOW_NS) return;
     h->checkpoints[1] = h->checkpoints[0];
     h->checkpoints[0] = h->now;

@@ -9,22 +9,6 @@ void hki_bulletin_open(hki_bulletin *b, uint64_t uid)
     atomic_store(&b->uid, uid);
 }
 
-void hki_bulletin_enter(hki_bulletin *b, uint64_t seq, uint64_t fingerprint, const uint64_t *body,
-                        size_t words)
-{
-    HKI_DEBUG_ASSERT(seq > atomic_load(&b->entered) && words <= sizeof b->records->body / 8);
-    /* Readers check `entered` before and after copying: see hki_bulletin_entered. Words are stored
-     * one by one, atomically. */
-    _Atomic uint64_t *to = (_Atomic uint64_t *)&b->records[seq % HKI_RECORDS];
-    /* Who sees these words sees the `entered` before them. */
-    atomic_thread_fence(memory_order_release);
-    atomic_store_explicit(&to[0], seq, memory_order_relaxed);
-    atomic_store_explicit(&to[1], fingerprint, memory_order_relaxed);
-    for (size_t i = 0; i < words; i++)
-        atomic_store_explicit(&to[2 + i], body[i], memory_order_relaxed);
-    atomic_store_explicit(&b->entered, seq, memory_order_release);
-}
-
 bool hki_bulletin_entered(hki_bulletin *b, uint64_t uid, uint64_t seq, hki_call_record *out)
 {
     if (atomic_load(&b->uid) != uid ||

@@ -29,7 +29,8 @@ static void count(hki_tasks *tasks, const hki_signature *call, size_t bytes, uin
     hki_task_record_begin(tasks, recorder, &op, call, seq, bytes, false);
     if (HKI_UNLIKELY(op.weight && since_ns))
         hki_task_record_block(recorder, &op, op.begin_ns = since_ns);
-    hki_task_record_append(recorder, &op, tasks->routes->shape.uid, call, seq, bytes);
+    hki_task_record_attach(
+        recorder, &op, hki_recorder_append(recorder, tasks->routes->shape.uid, seq, call, bytes));
     hki_task_record_end(tasks, recorder, &op, HK_OK);
     tasks->operations++;
     tasks->operation_bytes += bytes;

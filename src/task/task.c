@@ -97,7 +97,7 @@ void hki_task_recycle(hk_request *t)
     tasks->free = t;
 }
 
-static void publish(hki_tasks *tasks, const hk_request *t)
+static inline void publish(hki_tasks *tasks, const hk_request *t)
 {
     if (HKI_UNLIKELY(tasks->stats != NULL))
         hki_task_stats_enter(t);
@@ -143,10 +143,16 @@ static void enlist(hki_tasks *tasks, hk_request *t)
     tasks->engine->unfinished++;
 }
 
-static inline void record_call(hki_tasks *tasks, hk_request *t, uint64_t seq, size_t bytes)
+static inline void record_call(hki_tasks *tasks, hk_request *t)
 {
-    hki_task_record_append(&tasks->engine->recorder, &t->record, tasks->routes->shape.uid,
-                           t->signature, seq, bytes);
+    hki_recorder *recorder = &tasks->engine->recorder;
+    const uint64_t seq = t->channel == HKI_P2P ? t->id : t->seq;
+    const size_t bytes = hki_max(t->in_bytes, t->out_bytes);
+    hki_task_record_begin(tasks, recorder, &t->record, t->signature, seq, bytes,
+                          t->record.awaited_us != 0);
+    hki_task_record_attach(
+        recorder, &t->record,
+        hki_recorder_append(recorder, tasks->routes->shape.uid, seq, t->signature, bytes));
     if (t->kind == HKI_TASK_COLLECTIVE) tasks->record.entry->entered = seq;
 }
 
@@ -164,13 +170,7 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
         t->id = ++tasks->p2p.next_id;
         tasks->p2p.open++;
     }
-    if (t->kind != HKI_TASK_GROUP) {
-        const uint64_t seq = t->channel == HKI_P2P ? t->id : t->seq;
-        const size_t bytes = hki_max(t->in_bytes, t->out_bytes);
-        hki_task_record_begin(tasks, &tasks->engine->recorder, &t->record, t->signature, seq, bytes,
-                              t->record.awaited_us != 0);
-        record_call(tasks, t, seq, bytes);
-    }
+    if (t->kind != HKI_TASK_GROUP) record_call(tasks, t);
     enlist(tasks, t);
     if (t->channel == HKI_P2P) hki_p2p_submit(t);
 }
@@ -313,7 +313,7 @@ static void show_finished(hki_tasks *tasks, uint64_t seq)
     HKI_STATUS_SET(tasks->status, finished, seq);
 }
 
-static void count(hki_tasks *tasks, const hk_request *t)
+static inline void count(hki_tasks *tasks, const hk_request *t)
 {
     if (HKI_UNLIKELY(tasks->ways.seq != 0)) hki_ways_end(tasks, t);
     tasks->operations++;
@@ -548,6 +548,7 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     hk_request *t = &tasks->fast_path[(tasks->seq + 1) % HKI_CHANNELS];
+    __asm__("" : "+r"(t)); /* GCC would otherwise compute this address again at most uses */
     hki_recorder *recorder = &tasks->engine->recorder;
     const size_t bytes = hki_max(in_bytes, out_bytes);
     number(tasks, t, e);
@@ -564,7 +565,9 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     hki_run_state state = hki_run_inline(&t->run);
     if (HKI_LIKELY(!tasks->stats)) publish(tasks, t);
     hki_task_status_running(tasks, t);
-    record_call(tasks, t, t->seq, bytes);
+    hk_flight_call *call = hki_recorder_append(recorder, tasks->routes->shape.uid, t->seq,
+                                               &e->signature, bytes);
+    tasks->record.entry->entered = t->seq;
     for (uint32_t spin = tasks->engine->spins; state == HKI_RUN_BLOCKED && spin; spin--) {
         state = hki_run_await(&t->run, 8);
         if (state == HKI_RUN_BLOCKED) hki_pause();
@@ -575,12 +578,17 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     }
     if (HKI_LIKELY(state == HKI_RUN_DONE)) {
         if (HKI_UNLIKELY(tasks->stats != NULL)) hki_task_stats_finished(t, HK_OK);
-        hki_task_record_end(tasks, recorder, &t->record, HK_OK);
+        HKI_STATUS_SET(call, status, HK_OK);
+        if (HKI_UNLIKELY(t->record.weight)) {
+            hki_task_record_attach(recorder, &t->record, call);
+            hki_task_record_end_timed(tasks, &t->record, HK_OK);
+        }
         show_finished(tasks, t->seq);
         HKI_STATUS_SET(tasks->status, state, HK_STATUS_IDLE);
         count(tasks, t);
         return true;
     }
+    hki_task_record_attach(recorder, &t->record, call);
     e->pins++;
     *task = hki_task_new(tasks, HKI_TASK_COLLECTIVE);
     **task = *t;

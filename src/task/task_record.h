@@ -55,7 +55,7 @@ void hki_task_record_future(struct hk_request *);
 /* Called when the task in `waiter` finishes. The wait of a failed communicator stays recorded. */
 void hki_task_record_end_wait(struct hki_tasks *);
 
-/* An operation is reported in three steps, so that the fast path can send before the second. */
+/* Precedes hki_recorder_append, which the fast path calls only after it has sent. */
 static inline void hki_task_record_begin(struct hki_tasks *tasks, hki_recorder *r,
                                          hki_op_record *op, const hki_signature *signature,
                                          uint64_t seq, size_t bytes, bool blocking)
@@ -66,11 +66,11 @@ static inline void hki_task_record_begin(struct hki_tasks *tasks, hki_recorder *
     if (blocking) hki_task_record_block(r, op, op->begin_ns);
 }
 
-static inline void hki_task_record_append(hki_recorder *r, hki_op_record *op, uint64_t uid,
-                                          const hki_signature *signature, uint64_t seq,
-                                          size_t bytes)
+/* `call` is the one that was appended last. */
+static inline void hki_task_record_attach(const hki_recorder *r, hki_op_record *op,
+                                          hk_flight_call *call)
 {
-    op->call = hki_recorder_append(r, uid, seq, signature, bytes);
+    op->call = call;
     op->number = r->record->header.now.calls;
     if (HKI_UNLIKELY(op->weight)) op->call->begin_ns = op->begin_ns;
 }

@@ -251,7 +251,7 @@ static uint32_t sample_calls(uint32_t calls, uint64_t gap_ns)
 static void only_frequent_small_calls_are_sampled(void **state)
 {
     assert_int_equal(sample_calls(10000, 1000000), 10000);
-    assert_in_range(sample_calls(10000, 200), 100 + 70, 100 + 90);
+    assert_in_range(sample_calls(10000, 200), 100 + 10, 100 + 20);
 }
 
 /* The times are made up, but the issuer's CPU time is real. */

@@ -50,7 +50,7 @@ flight_rates flight_rank_rates(const flight_rank *r)
     if (now_ns - to->at_ns >= HK_FLIGHT_WINDOW_NS) from = to;
     if (now_ns <= from->at_ns) return rates;
     const double seconds = (double)(now_ns - from->at_ns) / 1e9;
-    rates.calls_per_s = (double)(to->calls - from->calls) / seconds;
+    rates.calls_per_s = (double)(to->calls - from->updated_calls) / seconds;
     rates.bytes_per_s = (double)(to->bytes - from->bytes) / seconds;
     rates.sent_bytes_per_s = (double)(to->sent_bytes - from->sent_bytes) / seconds;
     if (to->timed_calls > from->timed_calls)

@@ -95,7 +95,7 @@ typedef struct hk_flight_counters {
     uint64_t sent_bytes; /* to ranks that share no memory with this one */
     uint64_t blocked_ns; /* in which the program waited for communication */
     uint64_t timed_calls, timed_ns;
-    uint64_t padding;
+    uint64_t updated_calls; /* `calls` at the last update */
 } hk_flight_counters;
 
 typedef struct hk_flight_header {
