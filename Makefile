@@ -15,7 +15,7 @@ BUILD_DIR = $(call quote,$(BUILD))
 MORE = $(filter-out all install,$(MAKECMDGOALS))
 SETUP = $(if $(MORE),scripts/setup,NO_INSTALL=1 scripts/setup build)
 # After the first `make check` every `make` builds the tests too.
-NEED_TESTS = check bless rdma-check show-check pictures doctor-check
+NEED_TESTS = check bless rdma-check show-check pictures doctor-check benchmarks
 TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 
 .PHONY: all setup demo check python wheel torch-suite clients asan ubsan tsan sanitized bench \
@@ -100,6 +100,7 @@ why-check: all
 # Runs `hocket doctor` on planted faults, and 20 times in a row on healthy jobs.
 doctor-check: all
 	@tests/diagnosis/run_doctor.py $(BUILD_DIR)/bin --rounds 20
+	@tests/diagnosis/run_trace_checks.py $(BUILD_DIR)/bin --healthy 20
 
 # make rdma-check [ARGS=--quick] [ARGS="--remote 'ssh HOST' --address ADDRESS"]: tests the RDMA
 # transport on this host's device, or else on Soft-RoCE in two virtual machines.
