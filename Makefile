@@ -95,7 +95,7 @@ faults: all
 
 # make why-check [ARGS=--quick]: injects 300 faults, and checks what `hocket why` says of each.
 why-check: all
-	@scripts/with_torch $(BUILD_DIR) bench/faults/why --build $(BUILD_DIR) $(ARGS)
+	@scripts/with_torch $(BUILD_DIR) bench/faults/why --build $(BUILD_DIR) $(ARGS) || [ $$? = 77 ]
 
 # Runs `hocket doctor` on planted faults, and 20 times in a row on healthy jobs.
 doctor-check: all
