@@ -62,7 +62,7 @@ void hki_bulletin_open(hki_bulletin *, uint64_t uid);
 /* This rank has entered call `seq`, later than any before: a record of it, of which the first
  * `words` of its body. */
 static inline void hki_bulletin_enter(hki_bulletin *b, uint64_t seq, uint64_t fingerprint,
-                                      const uint64_t *body, size_t words)
+                                      const uint64_t *content, size_t words)
 {
     HKI_DEBUG_ASSERT(seq > atomic_load(&b->entered) && words <= sizeof b->records->body / 8);
     /* Readers check `entered` before and after copying: see hki_bulletin_entered. Words are stored
@@ -74,7 +74,7 @@ static inline void hki_bulletin_enter(hki_bulletin *b, uint64_t seq, uint64_t fi
     atomic_store_explicit(&to[1], fingerprint, memory_order_relaxed);
 #pragma GCC unroll 5
     for (size_t i = 0; i < words; i++)
-        atomic_store_explicit(&to[2 + i], body[i], memory_order_relaxed);
+        atomic_store_explicit(&to[2 + i], content[i], memory_order_relaxed);
     atomic_store_explicit(&b->entered, seq, memory_order_release);
 }
 /* The call `seq` of its rank, if that has entered it and it is not too long ago. */

@@ -32,8 +32,8 @@ typedef struct hk_tool_trace {
     char host[48];
     uint32_t host_id; /* 1 + the lowest rank of this rank's host; 0: not recorded, as before 0.3 */
     size_t events;
-    uint64_t dropped; /* events that could not be written */
-    int whole;        /* 0: the end is missing; to_ns and dropped are 0 */
+    uint64_t dropped;       /* events that could not be written */
+    int whole;              /* 0: the end is missing; to_ns and dropped are 0 */
     uint32_t link_mb_per_s; /* of its host's link, as probed or paced; 0: not known */
 } hk_tool_trace;
 
