@@ -36,24 +36,33 @@ void hki_task_record_update(hki_tasks *tasks, uint64_t now_ns)
     hki_recorder_update(r, now_ns);
 }
 
+/* Leaves out what only the start of a range reports. */
+static hki_probe_operation probe_of(const hki_tasks *tasks, const hki_op_record *op)
+{
+    const hki_shape *shape = &tasks->routes->shape;
+    return (hki_probe_operation){.comm = shape->uid,
+                                 .seq = op->seq,
+                                 .bytes = op->bytes,
+                                 .rank = shape->rank,
+                                 .op = op->op};
+}
+
 void hki_task_record_begin_timed(hki_tasks *tasks, hki_op_record *op, const hki_signature *call,
                                  uint64_t seq, size_t bytes)
 {
-    const hki_shape *shape = &tasks->routes->shape;
     op->begin_ns = hki_now_ns();
     op->weight = hki_recorder_sample(&tasks->engine->recorder, op->begin_ns);
     op->blocks = op->has_future = false;
     op->range = 0;
     if (!hki_probes_enabled()) return;
     const bool has_peer = call->op >= HKI_COLLECTIVES || hki_op_rooted((hki_op)call->op);
-    op->probe = (hki_probe_operation){.comm = shape->uid,
-                                      .seq = seq,
-                                      .bytes = bytes,
-                                      .rank = shape->rank,
-                                      .op = call->op,
-                                      .dtype = call->dtype,
-                                      .peer = has_peer ? call->root : -1};
-    op->range = hki_probe_begin(&op->probe);
+    op->op = (uint8_t)call->op;
+    op->seq = seq;
+    op->bytes = bytes;
+    hki_probe_operation probe = probe_of(tasks, op);
+    probe.dtype = call->dtype;
+    probe.peer = has_peer ? call->root : -1;
+    op->range = hki_probe_begin(&probe);
 }
 
 void hki_task_record_block(hki_recorder *r, hki_op_record *op, uint64_t now_ns)
@@ -104,7 +113,10 @@ void hki_task_record_end_timed(hki_tasks *tasks, hki_op_record *op, hk_status st
     hki_recorder *r = &tasks->engine->recorder;
     hk_flight_counters *counters = &r->record->header.now;
     const uint64_t now_ns = hki_now_ns();
-    if (op->range) hki_probe_end(&op->probe, op->range, status);
+    if (op->range) {
+        const hki_probe_operation probe = probe_of(tasks, op);
+        hki_probe_end(&probe, op->range, status);
+    }
     if (hki_task_record_in_ring(r, op)) op->call->end_ns = now_ns;
     counters->timed_calls++;
     counters->timed_ns += now_ns - op->begin_ns;

@@ -20,10 +20,11 @@ typedef struct hki_op_record {
     uint32_t weight;     /* 0: it is not timed, and the fields below are unset */
     bool blocks;         /* the issuing thread has been blocked in it since `blocked_ns` */
     bool has_future;     /* a thread may be waiting for its event */
+    uint8_t op;
     uint64_t begin_ns;
     uint64_t blocked_ns; /* on a clock that excludes long waits */
     uint64_t range;      /* of the profilers; 0: none */
-    hki_probe_operation probe;
+    uint64_t seq, bytes; /* with `op`, for the end of that range */
 } hki_op_record;
 
 /* Per communicator. */
