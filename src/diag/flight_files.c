@@ -33,12 +33,17 @@ typedef struct kept_files {
     kept_file *at;
     uint32_t n, capacity;
     uint64_t bytes, oldest_unix_ns;
+    bool no_memory;
 } kept_files;
 
 static void collect(const hki_record_file *file, void *arg)
 {
     kept_files *files = arg;
-    if (!file->own || !HKI_RESERVE(files->at, files->n, 1, files->capacity)) return;
+    if (!file->own) return;
+    if (!HKI_RESERVE(files->at, files->n, 1, files->capacity)) {
+        files->no_memory = true;
+        return;
+    }
     kept_file *kept = &files->at[files->n];
     *kept = (kept_file){.bytes = file->bytes, .modified_unix_ns = file->modified_unix_ns};
     const char *name = strrchr(file->path, '/');
@@ -55,7 +60,8 @@ static int newest_first(const void *a, const void *b)
            (x->modified_unix_ns > y->modified_unix_ns);
 }
 
-void hki_flight_files_prune(const char *folder)
+/* Removes the oldest unused files beyond the limits. Returns false if an allocation failed. */
+static bool prune(const char *folder)
 {
     const uint64_t now_ns = hki_unix_ns();
     kept_files files = {.oldest_unix_ns = now_ns};
@@ -68,7 +74,7 @@ void hki_flight_files_prune(const char *folder)
     for (uint32_t i = 0; i < files.n; i++) {
         const kept_file *file = &files.at[i];
         char path[PATH_MAX];
-        snprintf(path, sizeof path, "%s%s", folder, file->name);
+        if (snprintf(path, sizeof path, "%s%s", folder, file->name) >= (int)sizeof path) continue;
         /* An empty file may be one whose creator has yet to lock it. */
         const bool expired = file->modified_unix_ns + KEPT_NS <= now_ns;
         if ((!file->bytes && !expired) || hki_record_file_in_use(path)) continue;
@@ -76,15 +82,16 @@ void hki_flight_files_prune(const char *folder)
         if (kept_bytes > HKI_FLIGHT_KEPT_BYTES || expired) hki_record_file_remove(path);
     }
     hki_free(files.at);
+    return !files.no_memory;
 }
 
 /* The path is absolute, because the program may change its working directory. */
-static bool create_in(hki_flight_file *file, const char *folder, const char *name)
+static bool create_in(hki_flight_file *file, const char *folder, const char *name, bool *no_memory)
 {
     char absolute[PATH_MAX];
     if (hki_env_path("HOCKET_FLIGHT_RECORDER")) hki_folder_make(folder);
     if (!realpath(folder, absolute)) return false;
-    hki_flight_files_prune(absolute);
+    if ((*no_memory = !prune(absolute))) return false;
     const int length = snprintf(file->path, sizeof file->path, "%s/hocket-%s", absolute, name);
     errno = ENAMETOOLONG;
     return length < (int)sizeof file->path &&
@@ -92,16 +99,18 @@ static bool create_in(hki_flight_file *file, const char *folder, const char *nam
 }
 
 hki_flight_file *hki_flight_file_create(const char *name, size_t bytes,
-                                        hki_flight_finalize_fn *finalize)
+                                        hki_flight_finalize_fn *finalize, bool *no_memory)
 {
-    hki_flight_file *file = hki_flight_folder(0) ? hki_alloc(sizeof *file) : NULL;
-    if (!file) return NULL;
+    *no_memory = false;
+    if (!hki_flight_folder(0)) return NULL;
+    hki_flight_file *file = hki_alloc(sizeof *file);
+    if ((*no_memory = !file)) return NULL;
     file->bytes = bytes;
     file->finalize = finalize;
     pthread_mutex_lock(&lock);
     for (size_t i = 0; !file->at && hki_flight_folder(i); i++) {
         const char *folder = hki_flight_folder(i);
-        if (create_in(file, folder, name)) break;
+        if (create_in(file, folder, name, no_memory) || *no_memory) break;
         if (hki_env_path("HOCKET_FLIGHT_RECORDER"))
             HKI_LOG(WARN, INIT, -1,
                     "HOCKET_FLIGHT_RECORDER=%s: cannot create a flight record (%s): name another "

@@ -26,12 +26,11 @@ typedef struct hki_flight_file {
 
 /* Returns folder number i in the order of preference, or NULL. None if the recorder is off. */
 const char *hki_flight_folder(size_t i);
-/* Creates and maps FOLDER/hocket-NAME in the first folder that has room. Returns NULL if none has.
- */
-hki_flight_file *hki_flight_file_create(const char *name, size_t bytes, hki_flight_finalize_fn *);
+/* Creates and maps FOLDER/hocket-NAME in the first folder that has room, and removes old files
+ * there. Returns NULL if none has, or if an allocation failed, which sets `no_memory`. */
+hki_flight_file *hki_flight_file_create(const char *name, size_t bytes, hki_flight_finalize_fn *,
+                                        bool *no_memory);
 void hki_flight_file_close(hki_flight_file *); /* accepts NULL */
-/* Removes the oldest unused files beyond the limits. */
-void hki_flight_files_prune(const char *folder);
 /* From now on, files that may be kept stay open until the exit code is known. */
 void hki_flight_files_defer(void);
 /* Finalizes all open files, which stay mapped. */

@@ -101,7 +101,9 @@ bool hki_recorder_open(hki_recorder *r, uint64_t token)
     char name[32];
     snprintf(name, sizeof name, "%016" PRIx64 HKI_FLIGHT_RECORD, token);
     *r = (hki_recorder){.countdown = 1, .stride = 1};
-    r->file = token ? hki_flight_file_create(name, sizeof *r->record, finalize) : NULL;
+    bool no_memory = false;
+    if (token) r->file = hki_flight_file_create(name, sizeof *r->record, finalize, &no_memory);
+    if (no_memory) return false;
     r->record = r->file ? r->file->at : hki_map_private(sizeof *r->record);
     if (!r->record) return false;
     r->next = r->record->ring;

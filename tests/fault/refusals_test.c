@@ -40,7 +40,11 @@ static const uint32_t harmless[] = {
     SYS_getgid,       SYS_getpid,        SYS_gettid,          SYS_getuid,
     SYS_munmap,       SYS_rseq,          SYS_rt_sigaction,    SYS_rt_sigprocmask,
     SYS_rt_sigreturn, SYS_sched_yield,   SYS_set_robust_list, SYS_sysinfo,
-    SYS_uname};
+    SYS_uname,        SYS_getpgid,
+#ifdef SYS_getpgrp
+    SYS_getpgrp,
+#endif
+};
 
 typedef struct fallible_call {
     int number;
@@ -61,9 +65,12 @@ static const fallible_call fallible[] = {
     CALL(epoll_ctl, ENOMEM, ENOSPC),
     CALL(epoll_pwait, EINTR),
     CALL(faccessat, EACCES),
+    CALL(fallocate, ENOSPC, EINTR),
     CALL(fcntl, ENOLCK, EPERM),
+    CALL(flock, ENOLCK, EINTR),
     CALL(fstat, ENOMEM),
     CALL(ftruncate, ENOSPC, EINTR),
+    CALL(getdents64, EIO),
     CALL(getpeername, ENOTCONN),
     CALL(getrandom, EINTR),
     CALL(getsockname, ENOBUFS),
@@ -91,11 +98,13 @@ static const fallible_call fallible[] = {
     CALL(setsockopt, ENOPROTOOPT, ENOMEM),
     CALL(socket, EMFILE, ENOBUFS, EAFNOSUPPORT),
     CALL(statx, EACCES),
+    CALL(unlinkat, EROFS),
     CALL(write, EINTR, EIO, EPIPE),
 #ifdef SYS_epoll_wait /* x86-64 has it */
     CALL(epoll_wait, EINTR),
     CALL(poll, EINTR, ENOMEM),
     CALL(readlink, EACCES),
+    CALL(unlink, EROFS),
 #endif
 };
 

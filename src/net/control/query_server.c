@@ -32,7 +32,7 @@ hki_flight_file *hki_query_publish(const hki_recorder *recorder, const hki_route
     snprintf(name, sizeof name, "%016" PRIx64 "-%08" PRIx32 HKI_FLIGHT_PEERS,
              recorder->record->header.token, (uint32_t)(routes->shape.uid >> 32));
     const size_t bytes = sizeof(hki_peer_file_header) + n * sizeof(hki_peer_file_entry);
-    hki_flight_file *file = hki_flight_file_create(name, bytes, NULL);
+    hki_flight_file *file = hki_flight_file_create(name, bytes, NULL, &(bool){false});
     if (!file) return NULL;
     hki_peer_file_header *header = file->at;
     hki_peer_file_entry *entry = (hki_peer_file_entry *)(header + 1);
