@@ -201,6 +201,8 @@ static bool may_end_a_hang(const cause *c)
 {
     const hk_flight_failure *f = c->failure;
     const flight_rank *culprit = flight_job_find(c->job, f->culprit.token);
+    /* After an exception, a rank waits for its pending calls only to destroy the communicator. */
+    if (culprit && flight_rank_exception(culprit)) return false;
     if (f->status == HK_ABORTED)
         return f->culprit.state != HK_FLIGHT_EXITED && (!culprit || flight_rank_wait(culprit));
     bool all_killed = culprit && flight_rank_wait(culprit) && !culprit->record->header.end;
