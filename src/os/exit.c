@@ -1,8 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "os/exit.h"
 
-#include <stddef.h>
+#include <stdlib.h>
 
+#ifdef __SANITIZE_THREAD__
+/* ThreadSanitizer's __cxa_atexit drops the status. */
+static void (*registered)(void *, int);
+
+static void call_registered(int status, void *unused) { registered(NULL, status); }
+
+void hki_at_exit(void (*handler)(void *unused, int status))
+{
+    registered = handler;
+    on_exit(call_registered, NULL);
+}
+#else
 /* glibc passes the status to these handlers. on_exit does so too, but its handlers are not removed
  * by dlclose. */
 int __cxa_atexit(void (*handler)(void *, int), void *arg, void *dso);
@@ -12,3 +24,4 @@ void hki_at_exit(void (*handler)(void *unused, int status))
 {
     __cxa_atexit(handler, NULL, &__dso_handle);
 }
+#endif
