@@ -86,7 +86,7 @@ def terminal():
                 tmux("send-keys", key)
                 eventually(lambda: tmux("capture-pane", "-p"), lambda s: "running job" not in s)
                 tmux("send-keys", "stty -a | grep -o ' icanon'", "Enter")
-                await_screen(r"\n icanon\n")
+                await_screen(r"\n([#$] )? icanon\n")  # the prompt may follow the typed line
             tmux("send-keys", f"{BIN}/hocket top --interval 0.2", "Enter")
             job.ranks[3].send_signal(signal.SIGSTOP)
             await_screen(r"Rank 3 .* is stopped")
