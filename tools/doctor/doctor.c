@@ -89,7 +89,10 @@ static int check_trace(void)
     trace_job job = {0};
     trace_load(&job, &given.trace);
     trace_align(&job);
-    trace_checklist(&job, &given.trace, &list);
+    trace_analysis analysis;
+    trace_analyze(&job, &analysis);
+    trace_checklist(&job, &analysis, &given.trace, &list);
+    trace_analysis_free(&analysis);
     print(&list);
     trace_free(&job);
     return checklist_problems(&list) ? DOCTOR_PROBLEMS : TOOL_OK;

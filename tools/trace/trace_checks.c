@@ -29,7 +29,7 @@ typedef struct trace_gradients {
 typedef struct trace_checker {
     const trace_job *job;
     checklist *list;
-    trace_analysis analysis;
+    const trace_analysis *analysis;
     trace_steps steps;
     trace_network network;
     trace_gradients gradients;
@@ -113,7 +113,7 @@ static void find_gradients(trace_checker *c)
     c->gradients = all[n / 2];
     c->gradients.consecutive = consecutive;
     /* DDP with a single bucket waits for it at once, but its calls do not block. */
-    c->gradients.blocking = 2 * blocking > n && !c->analysis.total.steps;
+    c->gradients.blocking = 2 * blocking > n && !c->analysis->total.steps;
     free(all);
 }
 
@@ -222,7 +222,7 @@ static void check_straggler(trace_checker *c, const char *name)
         "rank %u is the latest%s, by %.1f ms in a step of %.1f ms; waiting for it took %.0f %% of "
         "the time%s",
         who->rank, group, late_ns / 1e6, c->steps.step_ns / 1e6,
-        trace_percent(c->analysis.ranks[owner].figures.caused_ns, c->analysis.total.time_ns),
+        trace_percent(c->analysis->ranks[owner].figures.caused_ns, c->analysis->total.time_ns),
         others);
     if (!count || count == c->steps.ranks) return;
     trace_gain gain = gain_of(c, (trace_change){.stragglers = c->stragglers});
@@ -299,7 +299,7 @@ static void check_overlap(trace_checker *c, const char *name)
 {
     const trace_gradients *g = &c->gradients;
     if (skip(c, name, without_buckets(c))) return;
-    const bool late = g->count > 1 && !c->analysis.total.steps &&
+    const bool late = g->count > 1 && !c->analysis->total.steps &&
                       g->between_ns < 0.02 * c->steps.step_ns;
     const char *cause = c->network.hosts == 1
                             ? "; within a host it is CPU time, which overlap cannot hide"
@@ -307,7 +307,7 @@ static void check_overlap(trace_checker *c, const char *name)
                         : late                        ? "; the all_reduces start after backward"
                         : c->advised.bucket_bytes > 0 ? "; see bucket-size"
                                                       : "";
-    const trace_figures *total = &c->analysis.total;
+    const trace_figures *total = &c->analysis->total;
     checklist_item *item = checklist_add(
         c->list, name, CHECKLIST_OK, "computation hides %.0f %% of the communication%s",
         trace_percent(total->hidden_ns, total->in_flight_ns), cause);
@@ -369,7 +369,7 @@ static void check_accumulation(trace_checker *c, const char *name)
         c->list, name, CHECKLIST_OK,
         "reducing and applying gradients takes %.0f %% of a step of %.1f ms (%zu steps%s)",
         100 * fmin(share, 1), c->steps.step_ns / 1e6, c->steps.regular,
-        c->analysis.partial ? " of a partial trace" : "");
+        c->analysis->partial ? " of a partial trace" : "");
     item->speedup = gain.speedup;
     const trace_gain others = gain_of(c, c->advised);
     trace_change all = c->advised;
@@ -411,7 +411,8 @@ static void add_combination(trace_checker *c)
         checklist_remedy(item, "apply all remedies above");
 }
 
-void trace_checklist(const trace_job *job, const trace_options *options, checklist *list)
+void trace_checklist(const trace_job *job, const trace_analysis *analysis,
+                     const trace_options *options, checklist *list)
 {
     static const struct {
         const char *name;
@@ -422,8 +423,8 @@ void trace_checklist(const trace_job *job, const trace_options *options, checkli
     trace_checker *c = tool_alloc(sizeof *c);
     c->job = job;
     c->list = list;
-    trace_analyze(job, &c->analysis);
-    const char *without_steps = trace_steps_find(job, &c->analysis, &c->steps);
+    c->analysis = analysis;
+    const char *without_steps = trace_steps_find(job, analysis, &c->steps);
     if (!without_steps) {
         c->stragglers = tool_alloc(c->steps.ranks * sizeof *c->stragglers);
         trace_network_fit(job, &c->steps, options->link, &c->network);
@@ -435,6 +436,5 @@ void trace_checklist(const trace_job *job, const trace_options *options, checkli
     free(c->stragglers);
     trace_network_free(&c->network);
     trace_steps_free(&c->steps);
-    trace_analysis_free(&c->analysis);
     free(c);
 }

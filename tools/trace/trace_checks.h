@@ -4,9 +4,9 @@
 #define HOCKET_TRACE_CHECKS_H
 
 #include "common/checklist.h"
-#include "trace/trace.h"
+#include "trace/trace_analysis.h"
 
-/* Appends one item per check. The job must be loaded and aligned. */
-void trace_checklist(const trace_job *, const trace_options *, checklist *);
+/* Appends one item per check. */
+void trace_checklist(const trace_job *, const trace_analysis *, const trace_options *, checklist *);
 
 #endif

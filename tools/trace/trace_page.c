@@ -121,7 +121,7 @@ static void write_data(const trace_job *job, const trace_analysis *a, const trac
     write_matrix(a, group, to);
     write_sizes(job, to);
     checklist *checks = tool_alloc(sizeof *checks);
-    trace_checklist(job, options, checks);
+    trace_checklist(job, a, options, checks);
     fputs("\"checks\":", to);
     checklist_json(checks, to);
     free(checks);
