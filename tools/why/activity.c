@@ -62,19 +62,23 @@ flight_rates flight_rank_rates(const flight_rank *r)
     return rates;
 }
 
-/* Returns how many of the record's calls precede its failure. */
+/* Returns how many of the record's calls had been made when its call counter was `calls`. */
+static uint32_t calls_until(const hk_flight *f, uint64_t calls)
+{
+    const uint64_t later = f->header.now.calls - calls;
+    return later < f->ncalls ? f->ncalls - (uint32_t)later : 0;
+}
+
 static uint32_t calls_before_failure(const hk_flight *f)
 {
-    const uint64_t later = f->header.now.calls - f->header.failure.calls;
-    return later < f->ncalls ? f->ncalls - (uint32_t)later : 0;
+    return calls_until(f, f->header.failure.calls);
 }
 
 const char *flight_rank_exception(const flight_rank *r)
 {
     const hk_flight *f = r->record;
     if (!f || !*f->header.exception) return NULL;
-    const uint64_t later = f->header.now.calls - f->header.exception_calls;
-    for (uint32_t i = later < f->ncalls ? f->ncalls - (uint32_t)later : 0; i < f->ncalls; i++)
+    for (uint32_t i = calls_until(f, f->header.exception_calls); i < f->ncalls; i++)
         if (!flight_is_destroy(&f->calls[i].signature)) return NULL;
     return f->header.exception;
 }
