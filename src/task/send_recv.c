@@ -8,6 +8,7 @@ hk_request *hki_p2p_new(hki_tasks *tasks, const hki_signature *call, const void 
     hk_request *t = hki_task_new(tasks, sends ? HKI_TASK_SEND : HKI_TASK_RECV);
     if (!t) return NULL;
     const size_t bytes = call->count * hki_dtype_size((hk_dtype)call->dtype);
+    t->p2p = HKI_P2P_NEW;
     t->in = in;
     t->out = out;
     t->in_bytes = sends ? bytes : 0;

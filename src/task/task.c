@@ -83,7 +83,6 @@ hk_request *hki_task_new(hki_tasks *tasks, hki_task_kind kind)
     t->out = NULL;
     t->issued_us = t->next_stall_us = 0;
     t->stalls = 0;
-    t->p2p = HKI_P2P_NEW;
     t->record.awaited_us = t->record.weight = 0;
     return t;
 }

@@ -66,6 +66,9 @@ struct hk_request {
             hki_tree_node match_node, ready_node; /* of a send or receive: see hki_p2p */
             hki_signature own_signature;
             hki_transfer transfer;
+            hki_p2p_state p2p;
+            uint32_t peer, id;
+            int32_t tag;
         };
     };
     const uint8_t *in;
@@ -75,15 +78,12 @@ struct hk_request {
     uint64_t issued_ns, started_ns; /* comm->tasks.stats only */
     uint32_t thread;
     uint32_t stalls;
-    /* point-to-point */
-    hki_p2p_state p2p;
-    uint32_t peer, id;
-    int32_t tag;
     float *residual; /* as hk_options */
     int *source; /* of a receive: where the caller wants to read whom it matched, or NULL */
     hki_tree_node in_node, out_node; /* see hki_dependencies */
     hki_op_record record;
 };
+_Static_assert(sizeof(hk_request) <= 11 * HKI_LINE, "programs keep many thousands in flight");
 
 typedef struct hki_store {
     void *at;

@@ -205,6 +205,7 @@ static void pool_body(member *j)
         fill(j, v + k * ELEMS, ELEMS, k);
         request[k] = NULL;
     }
+    MUST(hk_barrier(j->comm, NULL, NULL) == HK_OK); /* all ranks have touched their buffers */
     const size_t before = resident_bytes();
     for (int k = 0; k < N; k++)
         MUST(hk_all_reduce(v + k * ELEMS, v + k * ELEMS, ELEMS, HK_F32, HK_SUM, j->comm, NULL,
