@@ -270,10 +270,12 @@ typedef struct hk_options {
     float *residual; /* all_reduce with a wire format: count elements, zeroed before the first call.
                         What a call loses is kept there, and added to what the next one sends. For
                         one operation at a time. Zero it again if you discard a result */
+    void *stream; /* GPU buffers: the operation starts after the work that this CUDA stream was
+                     given before the call. NULL = the legacy default stream */
 } hk_options;
 #define HK_OPTIONS_INIT                                                                            \
     {                                                                                              \
-        sizeof(hk_options), 0, NULL, 0, 0, NULL, NULL, 0, NULL, NULL, NULL, NULL                   \
+        sizeof(hk_options), 0, NULL, 0, 0, NULL, NULL, 0, NULL, NULL, NULL, NULL, NULL             \
     }
 
 /* A call may be in place: then send == recv, or the pointer is as given in brackets. Any other

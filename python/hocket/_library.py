@@ -56,6 +56,7 @@ class Options(ctypes.Structure):
         ("done_arg", c_void_p),
         ("source", c_void_p),
         ("residual", c_void_p),
+        ("stream", c_void_p),
     ]
 
 

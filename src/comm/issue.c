@@ -130,8 +130,8 @@ static bool waiting_for_self(const hk_comm *comm)
 
 static bool is_plain(const hk_options *o)
 {
-    return !o ||
-           (o->size >= sizeof *o && !o->priority && !o->done && !o->after_count && !o->source);
+    return !o || (o->size >= offsetof(hk_options, stream) && !o->priority && !o->done &&
+                  !o->after_count && !o->source);
 }
 
 /* Returns true if the fast path has completed the call. */
