@@ -24,11 +24,14 @@ if(NOT VERBS_INCLUDE OR CMAKE_CROSSCOMPILING)
   message(STATUS "No infiniband/verbs.h (Debian: libibverbs-dev): RDMA is not tested on the mock")
   list(FILTER UNIT_TESTS EXCLUDE REGEX "/tests/rdma/")
 endif()
+set(needs_cuda "/(tests/gpu/[^/]*|device_test|gpu_memory_test)\\.c$") # see gpu_tests.cmake
+set(GPU_TESTS ${UNIT_TESTS})
+list(FILTER GPU_TESTS INCLUDE REGEX ${needs_cuda})
+list(FILTER UNIT_TESTS EXCLUDE REGEX ${needs_cuda})
 # Labels: `threads` for ThreadSanitizer (ranks as threads), `golden` for those that `make bless`
 # rewrites.
-set(THREAD_TESTS async_test conformance_test endurance_test gpu_memory_test mismatch_test os_test
-    recorder_test semantics_test stats_test train_test train_wire_test local_sgd_test
-    train_state_test wire_test)
+set(THREAD_TESTS async_test conformance_test endurance_test mismatch_test os_test recorder_test
+    semantics_test stats_test train_test train_wire_test local_sgd_test train_state_test wire_test)
 set(TEST_INCLUDES ${PROJECT_SOURCE_DIR}/src ${PROJECT_SOURCE_DIR}/tests/support ${CMOCKA_INCLUDE})
 if(CMAKE_CROSSCOMPILING_EMULATOR)
   add_compile_definitions(TEST_EMULATED)
@@ -38,7 +41,7 @@ add_library(test_support STATIC tests/support/sim/sim.c tests/support/sim/world.
 target_include_directories(test_support PUBLIC ${TEST_INCLUDES})
 target_compile_definitions(test_support PUBLIC _GNU_SOURCE)
 target_link_libraries(test_support PUBLIC hocket_static ${CMOCKA_LIBRARY})
-foreach(f ${UNIT_TESTS})
+function(hocket_unit_test f)
   get_filename_component(stem ${f} NAME_WE)
   add_executable(${stem} ${f})
   set_target_properties(${stem} PROPERTIES RUNTIME_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/tests)
@@ -54,6 +57,9 @@ foreach(f ${UNIT_TESTS})
   elseif(stem MATCHES "golden")
     set_tests_properties(${stem} PROPERTIES LABELS golden)
   endif()
+endfunction()
+foreach(f ${UNIT_TESTS})
+  hocket_unit_test(${f})
 endforeach()
 
 # corpus_test has all fuzz targets under their own names. fuzz/run builds one with libFuzzer.
@@ -92,16 +98,6 @@ add_dependencies(thread_tests hocket_command ${THREAD_TESTS})
 # The longest one has ranks on all CPUs: beside others it could run into its time limit.
 set_tests_properties(conformance_test PROPERTIES PROCESSORS 2)
 
-# A CUDA driver without a GPU. In a folder of its own, where nothing finds it by chance.
-add_library(false_cuda SHARED ${PROJECT_SOURCE_DIR}/tests/support/false_cuda.c)
-set_target_properties(false_cuda PROPERTIES OUTPUT_NAME cuda SOVERSION 1
-                      LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/false_cuda)
-target_compile_definitions(false_cuda PRIVATE _GNU_SOURCE)
-add_dependencies(device_test false_cuda)
-add_dependencies(gpu_memory_test false_cuda)
-set_tests_properties(device_test gpu_memory_test PROPERTIES
-                     ENVIRONMENT LD_LIBRARY_PATH=${PROJECT_BINARY_DIR}/false_cuda)
-
 # A libibverbs without a device. Tests that cover the path between hosts run again on it.
 if(TARGET rdma_test)
   add_library(mock_verbs SHARED tests/rdma/mock_verbs.c)
@@ -122,6 +118,8 @@ if(TARGET rdma_test)
   endforeach()
   hocket_script_test(rdma/run_rdma_cli ${PROJECT_BINARY_DIR}/bin)
 endif()
+
+include(${PROJECT_SOURCE_DIR}/cmake/gpu_tests.cmake)
 
 # Only this test's own copy of the handshake reads HOCKET_WIRE_VERSION.
 target_sources(process_test PRIVATE ${PROJECT_SOURCE_DIR}/src/bootstrap/peers.c)

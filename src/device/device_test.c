@@ -1,15 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Whose memory is at an address, before and after the program has loaded a driver. The driver is a
- * false one (tests/support/false_cuda.c). It stays loaded, so the order of the tests matters. */
+ * mock (tests/gpu/mock_cuda.h). It stays loaded, so the order of the tests matters. */
 #include "device/device.h"
 
-#include "false_cuda.h"
+#include "cuda_driver.h"
 #include "test.h"
 
 #include <sys/mman.h>
 
-enum { BYTES = 1 << 20, GPU = 1 /* the number of the false one */ };
+enum { BYTES = 1 << 20, GPU = 1 };
 
 static hki_device device; /* the tests share it, as all communicators of a process do */
 static const void *heap;  /* memory such as malloc gets for small blocks */
@@ -24,7 +24,7 @@ static void *pages(void)
 static void *gpu_memory(void)
 {
     CUdeviceptr at;
-    assert_int_equal(cuMemAlloc_v2(&at, BYTES), CUDA_SUCCESS);
+    assert_int_equal(cuda.cuMemAlloc(&at, BYTES), CUDA_SUCCESS);
     return (void *)(uintptr_t)at;
 }
 
@@ -42,11 +42,11 @@ static void test_driver_is_loaded_late(void **state)
 {
     void *at = pages();
     assert_int_equal(hki_device_of(&device, at), HKI_HOST);
-    munmap(at, BYTES);
 
-    assert_true(cuda_load(BINARY_DIR "/false_cuda/libcuda.so.1"));
-    assert_int_equal(cuInit(0), CUDA_SUCCESS);
-    false_cuda_place(at);
+    assert_true(cuda_load(MOCK_CUDA_LIBRARY));
+    assert_true(cuda_use_device(GPU));
+    munmap(at, BYTES);
+    cuda.mock_cuda_place(at);
     assert_ptr_equal(gpu_memory(), at);
     assert_int_equal(hki_device_of(&device, pages()),
                      HKI_HOST); /* a new address: it is looked for */
@@ -57,8 +57,8 @@ static void test_kinds_of_memory(void **state)
 {
     CUdeviceptr managed;
     void *pinned = pages();
-    assert_int_equal(cuMemAllocManaged(&managed, BYTES, 1), CUDA_SUCCESS);
-    assert_int_equal(cuMemHostRegister_v2(pinned, BYTES, 0), CUDA_SUCCESS);
+    assert_int_equal(cuda.cuMemAllocManaged(&managed, BYTES, 1), CUDA_SUCCESS);
+    assert_int_equal(cuda.cuMemHostRegister(pinned, BYTES, 0), CUDA_SUCCESS);
     const struct {
         const void *at;
         int device;
@@ -79,13 +79,13 @@ static void test_kinds_of_memory(void **state)
 static void test_only_the_heap_is_remembered(void **state)
 {
     const void *mapped = pages();
-    const unsigned before = false_cuda_queries();
+    const uint64_t before = cuda.mock_cuda_read_counters().pointer_queries;
     for (int i = 0; i < 3; i++)
         assert_int_equal(hki_device_of(&device, heap), HKI_HOST);
-    assert_int_equal(false_cuda_queries(), before);
+    assert_int_equal(cuda.mock_cuda_read_counters().pointer_queries, before);
     for (int i = 0; i < 3; i++)
         assert_int_equal(hki_device_of(&device, mapped), HKI_HOST);
-    assert_int_equal(false_cuda_queries(), before + 3);
+    assert_int_equal(cuda.mock_cuda_read_counters().pointer_queries, before + 3);
 }
 
 int main(void)

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Memory of a GPU is refused with a sentence, and no other memory is. The GPU is a false one, whose
+ * Memory of a GPU is refused with a sentence, and no other memory is. The GPU is a mock, whose
  * memory ends a process that touches it, so each case runs in a child. Ranks are threads. */
-#include "false_cuda.h"
+#include "cuda_driver.h"
 #include "values.h"
 #include "test.h"
 
@@ -11,7 +11,6 @@
 #include <sys/mman.h>
 
 enum { RANKS = 2, N = 6, BYTES = 1 << 20 };
-#define DRIVER BINARY_DIR "/false_cuda/libcuda.so.1"
 
 static void in_child(void (*body)(void))
 {
@@ -27,14 +26,14 @@ static void in_child(void (*body)(void))
 static void *gpu_memory(void)
 {
     CUdeviceptr at;
-    MUST(cuMemAlloc_v2(&at, BYTES) == CUDA_SUCCESS);
+    MUST(cuda.cuMemAlloc(&at, BYTES) == CUDA_SUCCESS);
     return (void *)(uintptr_t)at;
 }
 
 static void start_gpu(void)
 {
-    MUST(cuda_load(DRIVER));
-    MUST(cuInit(0) == CUDA_SUCCESS);
+    MUST(cuda_load(MOCK_CUDA_LIBRARY));
+    MUST(cuda_use_device(1));
 }
 
 /* An all_reduce by this rank and the others, from and to that memory, gives the right sums. */
@@ -117,6 +116,7 @@ static void *use(void *arg)
         reduces(s->comm, host);
     if (pthread_barrier_wait(s->barrier) == PTHREAD_BARRIER_SERIAL_THREAD) start_gpu();
     pthread_barrier_wait(s->barrier);
+    MUST(cuda_use_device(1));
     int32_t *gpu = gpu_memory();
     collectives(s->comm, host, gpu);
     collectives(s->comm, host, gpu + 3); /* in the middle of it */
@@ -167,8 +167,8 @@ static void host_memory(void)
     start_gpu();
     hk_comm *comm = alone();
     void *pinned = pages(NULL);
-    MUST(cuMemHostRegister_v2(pinned, BYTES, 0) == CUDA_SUCCESS);
-    MUST(cuMemAllocManaged(&managed, BYTES, 1) == CUDA_SUCCESS);
+    MUST(cuda.cuMemHostRegister(pinned, BYTES, 0) == CUDA_SUCCESS);
+    MUST(cuda.cuMemAllocManaged(&managed, BYTES, 1) == CUDA_SUCCESS);
     reduces(comm, pages(NULL));
     reduces(comm, pinned);
     reduces(comm, (void *)(uintptr_t)managed);
@@ -182,15 +182,15 @@ static void host_memory(void)
 static void driver_fails(void)
 {
     CUdeviceptr at;
-    MUST(cuda_load(DRIVER));
+    MUST(cuda_load(MOCK_CUDA_LIBRARY));
     hk_comm *comm = alone();
     reduces(comm, pages(NULL));
-    MUST(false_cuda_queries() > 0);
-    MUST(cuMemAlloc_v2(&at, BYTES) == CUDA_ERROR_NOT_INITIALIZED);
+    MUST(cuda.mock_cuda_read_counters().pointer_queries > 0);
+    MUST(cuda.cuMemAlloc(&at, BYTES) == CUDA_ERROR_NOT_INITIALIZED);
     MUST(hk_comm_destroy(comm) == HK_OK);
 }
 
-/* hocket does not load the driver, though it could (LD_LIBRARY_PATH in cmake/tests.cmake). */
+/* hocket does not load the driver, though it could (LD_LIBRARY_PATH in cmake/gpu_tests.cmake). */
 static void no_driver(void)
 {
     hk_comm *comm = alone();
@@ -208,7 +208,7 @@ static void address_used_again(void)
     for (int i = 0; i < 3; i++)
         reduces(comm, x);
     munmap(x, BYTES);
-    false_cuda_place(x);
+    cuda.mock_cuda_place(x);
     MUST(gpu_memory() == x);
     refused(comm, hk_all_reduce(x, x, N, HK_I32, HK_SUM, comm, NULL, NULL), "all_reduce", "send");
     MUST(hk_comm_destroy(comm) == HK_OK);
@@ -220,10 +220,10 @@ static void heap_is_known(void)
     start_gpu();
     hk_comm *comm = alone();
     int32_t *x = sbrk(BYTES); /* as malloc gets it for small blocks, in the first thread */
-    const unsigned before = false_cuda_queries();
+    const uint64_t before = cuda.mock_cuda_read_counters().pointer_queries;
     for (int i = 0; i < 3; i++)
         reduces(comm, x);
-    MUST(false_cuda_queries() == before);
+    MUST(cuda.mock_cuda_read_counters().pointer_queries == before);
     MUST(hk_comm_destroy(comm) == HK_OK);
 }
 
@@ -233,14 +233,14 @@ static void pinned_pages_stay(void)
     start_gpu();
     hk_comm *comm = alone();
     uint8_t *x = pages(NULL);
-    MUST(cuMemHostRegister_v2(x, BYTES, 0) == CUDA_SUCCESS);
+    MUST(cuda.cuMemHostRegister(x, BYTES, 0) == CUDA_SUCCESS);
     MUST(hk_mem_register(comm, x, BYTES) == HK_UNSUPPORTED);
     MUST(strstr(hk_last_error(comm), "hk_mem_register: ") && strstr(hk_last_error(comm), "pinned"));
-    MUST(cuMemHostUnregister(x) == CUDA_SUCCESS);
+    MUST(cuda.cuMemHostUnregister(x) == CUDA_SUCCESS);
     MUST(hk_mem_register(comm, x, BYTES) == HK_OK);
-    MUST(cuMemHostRegister_v2(x, BYTES, 0) == CUDA_SUCCESS);
+    MUST(cuda.cuMemHostRegister(x, BYTES, 0) == CUDA_SUCCESS);
     MUST(hk_mem_deregister(comm, x) == HK_UNSUPPORTED);
-    MUST(cuMemHostUnregister(x) == CUDA_SUCCESS);
+    MUST(cuda.cuMemHostUnregister(x) == CUDA_SUCCESS);
     MUST(hk_mem_deregister(comm, x) == HK_OK);
     MUST(hk_comm_destroy(comm) == HK_OK);
 }
