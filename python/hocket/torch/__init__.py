@@ -19,6 +19,7 @@ import torch.distributed as dist
 from ._compile import leave_alone
 from ._create import create
 from ._group import Options, backend_of
+from ._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
 from ._local_sgd import LocalSGD
 from ._memory import empty, empty_like, register_, register_ddp_buckets, zeros
 from ._registry import register
@@ -26,11 +27,14 @@ from ._replace import VARIABLE, install, original, replace
 from ._wire import WireState, wire_hook
 
 __all__ = [
+    "HierarchicalState",
     "LocalSGD",
     "Options",
     "WireState",
     "empty",
     "empty_like",
+    "hierarchical_groups",
+    "hierarchical_hook",
     "monitored_barrier",
     "original",
     "register_",
