@@ -64,7 +64,7 @@ endforeach()
 
 # corpus_test has all fuzz targets under their own names. fuzz/run builds one with libFuzzer.
 add_library(fuzzed_tools STATIC tools/topo/capture.c tools/topo/tree.c tools/common/output.c
-            tools/common/tool.c)
+            tools/common/tool.c tools/topo/devices.c tools/topo/matrix.c tools/topo/pci.c)
 file(GLOB DOCTOR_CHECKS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/tools/doctor/*checks.c)
 target_sources(fuzzed_tools PRIVATE ${DOCTOR_CHECKS} tools/doctor/doctor_job.c
                tools/common/checklist.c)
@@ -120,6 +120,24 @@ if(TARGET rdma_test)
 endif()
 
 include(${PROJECT_SOURCE_DIR}/cmake/gpu_tests.cmake)
+
+# An NVML without a GPU, as a current and an old driver has it. scripts/setup fetches the header.
+set(nvml_include $ENV{HOME}/.cache/hocket-nvml/nvidia/cu13/include)
+file(GLOB nvml_header CONFIGURE_DEPENDS ${nvml_include}/nvml.h)
+if(nvml_header)
+  foreach(mock mock_nvml mock_nvml_old)
+    add_library(${mock} SHARED tests/topo/mock_nvml.c)
+    set_target_properties(${mock} PROPERTIES OUTPUT_NAME nvidia-ml SOVERSION 1
+                          C_VISIBILITY_PRESET default
+                          LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/${mock})
+    target_compile_definitions(${mock} PRIVATE _GNU_SOURCE)
+    target_include_directories(${mock} PRIVATE tools)
+    target_include_directories(${mock} SYSTEM PRIVATE ${nvml_include})
+  endforeach()
+  target_compile_definitions(mock_nvml_old PRIVATE OLD_DRIVER)
+endif()
+add_test(NAME run_topo COMMAND ${PROJECT_SOURCE_DIR}/tests/topo/run_topo.py ${PROJECT_BINARY_DIR})
+set_tests_properties(run_topo PROPERTIES SKIP_RETURN_CODE 77)
 
 # Only this test's own copy of the handshake reads HOCKET_WIRE_VERSION.
 target_sources(process_test PRIVATE ${PROJECT_SOURCE_DIR}/src/bootstrap/peers.c)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Any text can be read as a topology capture. */
-#include "topo/topo.h"
+#include "topo/devices.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -23,6 +23,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     char *text = strndup(size ? (const char *)data : "", size);
     read_machine(&root, text);
     free_nodes(root.child);
+    char *matrix = matrix_text(text);
+    if (strchr(matrix, '\033')) abort();
+    free(matrix);
     free(text);
     return 0;
 }

@@ -85,7 +85,9 @@ def test_topology_capture(since_0_2: Release, new: Release) -> None:
         since_0_2.hocket("topo", "--capture", "host.xml", **writer)
         expected = since_0_2.hocket("topo", "--from", "host.xml")
         for reader in with_and_without_hwloc:
-            assert new.hocket("topo", "--from", "host.xml", **reader) == expected
+            # On a machine with GPUs, their matrix follows after an empty line.
+            tree = new.hocket("topo", "--from", "host.xml", **reader).split("\n\n")[0]
+            assert tree.rstrip() == expected.rstrip()
 
 
 def check_resume(old: Release, new: Release, *program: object) -> None:

@@ -22,13 +22,18 @@ static void unescape(char *text)
     }
 }
 
-/* "" if the tag does not have it. */
-static const char *attribute(const char *tag, const char *name, char out[TEXT])
+const char *capture_value(const char *tag, const char *name)
 {
     char key[32];
     const int n = snprintf(key, sizeof key, " %s=\"", name);
     const char *at = memmem(tag, strcspn(tag, ">"), key, (size_t)n);
-    snprintf(out, TEXT, "%.*s", at ? (int)strcspn(at + n, "\"") : 0, at ? at + n : "");
+    return at ? at + n : NULL;
+}
+
+const char *capture_attribute(const char *tag, const char *name, char out[TEXT])
+{
+    const char *at = capture_value(tag, name);
+    snprintf(out, TEXT, "%.*s", at ? (int)strcspn(at, "\"") : 0, at ? at : "");
     unescape(out);
     return out;
 }
@@ -36,21 +41,21 @@ static const char *attribute(const char *tag, const char *name, char out[TEXT])
 static long number(const char *tag, const char *name)
 {
     char text[TEXT];
-    return strtol(attribute(tag, name, text), NULL, 10);
+    return strtol(capture_attribute(tag, name, text), NULL, 10);
 }
 
 static topo_node *read_object(topo_node *parent, const char *tag)
 {
     char type[TEXT], name[TEXT], pci_type[TEXT], speed[TEXT];
     const topo_object object = {
-        .type = attribute(tag, "type", type),
-        .name = attribute(tag, "name", name),
+        .type = capture_attribute(tag, "type", type),
+        .name = capture_attribute(tag, "name", name),
         .index = (int)number(tag, "os_index"),
         .id = (int)number(tag, "gp_index"),
         .bytes = number(tag, "local_memory") | number(tag, "cache_size"), /* one of them */
         .os_device = (int)number(tag, "osdev_type"),
-        .pci_class = (int)strtol(attribute(tag, "pci_type", pci_type), NULL, 16),
-        .pci_gb_per_s = strtod(attribute(tag, "pci_link_speed", speed), NULL),
+        .pci_class = (int)strtol(capture_attribute(tag, "pci_type", pci_type), NULL, 16),
+        .pci_gb_per_s = strtod(capture_attribute(tag, "pci_link_speed", speed), NULL),
     };
     return add_object(parent, &object);
 }
@@ -64,7 +69,8 @@ void read_machine(topo_node *root, const char *text)
         topo_node *o = inside[depth];
         if (!strncmp(tag, "</object", 8) && depth) depth--;
         if (!strncmp(tag, "<info ", 6))
-            add_info(o, attribute(tag, "name", name), attribute(tag, "value", value));
+            add_info(o, capture_attribute(tag, "name", name),
+                     capture_attribute(tag, "value", value));
         if (strncmp(tag, "<object ", 8) || depth + 1 == DEPTH) continue;
         inside[depth + 1] = read_object(o, tag);
         if (tag[strcspn(tag, ">") - 1] != '/') depth++;

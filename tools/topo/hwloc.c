@@ -74,7 +74,7 @@ static void walk(topo_node *parent, hwloc_object *o, int depth)
     }
 }
 
-char *ask_hwloc(topo_node *root)
+char *ask_hwloc(topo_node *root, bool *is_local)
 {
     static void *topology; /* never destroyed: it owns the capture */
     static char *xml;
@@ -86,10 +86,12 @@ char *ask_hwloc(topo_node *root)
     int (*load)(void *) = dlsym(hwloc, "hwloc_topology_load");
     hwloc_object *(*object)(void *, int, unsigned) = dlsym(hwloc, "hwloc_get_obj_by_depth");
     int (*write)(void *, char **, int *, long) = dlsym(hwloc, "hwloc_topology_export_xmlbuffer");
+    int (*is_this_system)(void *) = dlsym(hwloc, "hwloc_topology_is_thissystem");
     type_string = dlsym(hwloc, "hwloc_obj_type_string");
     set_info = dlsym(hwloc, "hwloc_obj_add_info");
     if (!init || !filter || !load || !object || !write || !type_string || !set_info) return NULL;
     if (init(&topology) || filter(topology, FILTER_KEEP_IMPORTANT) || load(topology)) return NULL;
+    if (is_this_system && !is_this_system(topology)) *is_local = false;
     walk(root, object(topology, 0, 0), 1);
     if (write(topology, &xml, &bytes, 0))
         argp_failure(NULL, TOOL_COMMUNICATOR, 0, "hwloc cannot export this machine");

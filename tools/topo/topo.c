@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * hocket topo: draws this machine, and the hosts of a job. */
-#include "topo.h"
+#include "devices.h"
 
 #include "common/rdma.h"
 
@@ -19,18 +19,6 @@ static void mark(const topo_node *o, bool has[MOST])
     if (o->kind >= CPU && o->number >= 0 && o->number < MOST) has[o->number] = true;
     for (const topo_node *c = o->child; c; c = c->next)
         mark(c, has);
-}
-
-/* "CPUs 0-3,8" */
-static void print_numbers(const char *what, const bool has[MOST])
-{
-    for (int i = 0, first; i < MOST; i++) {
-        if (!has[i]) continue;
-        for (first = i; i + 1 < MOST && has[i + 1];)
-            i++;
-        printf(first < i ? "%s%d-%d" : "%s%d", what, first, i);
-        what = ",";
-    }
 }
 
 /* The labels of an object and of what it alone contains. Returns the innermost of these. */
@@ -60,7 +48,7 @@ static void print_inside(const topo_node *o, int indent)
         printf("%*s", indent, "");
         if (n > 1) printf("%d x ", n);
         fputs(line, stdout);
-        print_numbers(c->kind == HOST ? ": ranks " : ": CPUs ", has);
+        print_numbers(stdout, c->kind == HOST ? ": ranks " : ": CPUs ", has);
         puts("");
         if (!whole) print_inside(last, indent + 2);
     }
@@ -87,12 +75,20 @@ static void draw(const topo_node *o, int column, int row)
         draw(c, column + 1, row);
 }
 
-static void print_picture(const topo_node *root)
+/* Draws the tree, and below it the lines of `matrix`, which this overwrites. */
+static void print_picture(const topo_node *root, char *matrix)
 {
-    printf("<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 1440 %d\" ",
-           22 * rows_of(root));
+    int lines = 0, y = 22 * rows_of(root);
+    for (const char *at = matrix; *at; at++)
+        lines += *at == '\n';
+    printf("<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 1440 %d\" ", y + 22 * lines);
     puts("font-family=\"sans-serif\" font-size=\"13\">");
     draw(root, -1, 0);
+    for (; lines--; y += 22) {
+        printf("<text x=\"6\" y=\"%d\" font-family=\"monospace\" xml:space=\"preserve\">", y + 15);
+        output_text(stdout, strsep(&matrix, "\n"), HK_TOOL_XML);
+        puts("</text>");
+    }
     puts("</svg>");
 }
 
@@ -161,18 +157,20 @@ static int run(int argc, char **argv)
 {
     tool_syntax syntax = {
         .options = options,
-        .doc = "Prints the topology. In a job it also lists the hosts with their ranks, and if "
+        .doc = "Prints the topology, and how GPUs are connected to each other and to NICs (NVLink, "
+               "PCIe). In a job it also lists the hosts with their ranks, and if "
                "HOCKET_TUNE names a file, the rates of their links."
                "\vExamples:\n  hocket topo --svg > machine.svg\n  hocket run -n 4 -- hocket topo"};
     static topo_node root; /* static, as what it points to is not freed */
-    static char *text;
+    static char *text, *capture;
     size_t room = 0;
+    bool is_local = true;
     tool_parse_syntax(&syntax, argc, argv, 0);
     if (tool_in_job() && add_ranks(&root)) return TOOL_OK; /* rank 0 draws */
     hk_tool_tuned_links(add_link, &root);
     FILE *f = given.from ? fopen(given.from, "re") : NULL;
     if (!given.from)
-        text = ask_hwloc(&root);
+        text = ask_hwloc(&root, &is_local);
     else if (!f || getdelim(&text, &room, 0, f) < 0 || fclose(f) || !strstr(text, "<object "))
         argp_failure(NULL, TOOL_USAGE, errno, "no topology in %s", given.from);
     else
@@ -181,14 +179,19 @@ static int run(int argc, char **argv)
         text = ask_sys();
         read_machine(&root, text);
     }
+    capture = !given.from && is_local ? nvml_annotate(text) : text;
     if (!given.from) hk_tool_rdma_ports(add_rdma_port, &root, (char[HK_TOOL_TEXT]){0});
     f = given.capture ? fopen(given.capture, "we") : NULL;
-    if (given.capture && (!f || fputs(text, f) < 0 || fclose(f)))
+    if (given.capture && (!f || fputs(capture, f) < 0 || fclose(f)))
         argp_failure(NULL, TOOL_USAGE, errno, "cannot write %s", given.capture);
-    if (given.svg)
-        print_picture(&root);
-    else if (!given.capture)
+    char *matrix = matrix_text(capture);
+    if (given.svg) {
+        print_picture(&root, matrix);
+    } else if (!given.capture) {
         print_inside(&root, 0);
+        fputs(matrix, stdout);
+    }
+    free(matrix);
     return TOOL_OK;
 }
 

@@ -38,10 +38,19 @@ void add_info(topo_node *o, const char *name, const char *value);
 /* In Mbit/s; -1: not known. */
 long speed_of(const char *network);
 
-/* Adds this machine to `root` and returns its capture, or NULL without hwloc 2. */
-char *ask_hwloc(topo_node *root);
+/* Prints `what` and the members as in "0-3,8", or nothing if there are none. Returns the number of
+ * characters. */
+int print_numbers(FILE *out, const char *what, const bool has[MOST]);
+
+/* Adds this machine to `root` and returns its capture, or NULL without hwloc 2. Clears `is_local`
+ * if hwloc's variables, such as HWLOC_XMLFILE, substitute another machine. */
+char *ask_hwloc(topo_node *root, bool *is_local);
 /* Returns a capture of this machine, for read_machine. */
 char *ask_sys(void);
 void read_machine(topo_node *root, const char *text);
+/* Returns where the value of an attribute starts in `tag`, or NULL if it is absent. */
+const char *capture_value(const char *tag, const char *name);
+/* Copies the unescaped value, or "", to `out`, and returns `out`. */
+const char *capture_attribute(const char *tag, const char *name, char out[TEXT]);
 
 #endif

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Builds the tree that `hocket topo` draws, and describes its levels from /sys without hwloc. */
-#include "topo.h"
+#include "devices.h"
 
 #include <glob.h>
 #include <stdarg.h>
@@ -27,6 +27,19 @@ topo_node *add(topo_node *parent, topo_node child)
         o = &(*o)->next;
     if (!*o) *o = memcpy(tool_alloc(sizeof child), &child, sizeof child);
     return *o;
+}
+
+int print_numbers(FILE *out, const char *what, const bool has[MOST])
+{
+    int printed = 0;
+    for (int i = 0, first; i < MOST; i++) {
+        if (!has[i]) continue;
+        for (first = i; i + 1 < MOST && has[i + 1];)
+            i++;
+        printed += fprintf(out, first < i ? "%s%d-%d" : "%s%d", what, first, i);
+        what = ",";
+    }
+    return printed;
 }
 
 /* What CPUs can share, from the outermost to the innermost, and the files of a CPU that say it. The
@@ -116,11 +129,10 @@ char *ask_sys(void)
     char name[TEXT] = "", *text = NULL;
     size_t len;
     long shared_by[2], about[2];
-    glob_t found;
     FILE *out = open_memstream(&text, &len);
     if (!out) exit(TOOL_COMMUNICATOR);
-    fputs("hocket topo: no hwloc 2 here (libhwloc.so.15), so GPUs are not shown; "
-          "install it (Debian: libhwloc15)\n",
+    fputs("hocket topo: no hwloc 2 here (libhwloc.so.15), so the models and speeds of PCI "
+          "devices are missing; install it (Debian: libhwloc15)\n",
           stderr);
     gethostname(name, sizeof name - 1);
     fputs("<object type=\"Machine\">\n<info name=\"HostName\" value=\"", out);
@@ -141,16 +153,7 @@ char *ask_sys(void)
         while (depth--)
             fputs("</object>\n", out);
     }
-    glob("/sys/class/net/*/device", 0, NULL, &found);
-    for (size_t i = 0; i < found.gl_pathc; i++) {
-        sscanf(found.gl_pathv[i], "/sys/class/net/%100[^/]", name);
-        fputs("<object type=\"OSDev\" name=\"", out);
-        output_text(out, name, HK_TOOL_XML);
-        fputs("\" osdev_type=\"2\" ", out);
-        fprintf(out, "gp_index=\"%zu\"><info name=\"Speed\" ", i);
-        fprintf(out, "value=\"%ld\"/></object>\n", speed_of(name));
-    }
-    globfree(&found);
+    pci_write_devices(out);
     fputs("</object>\n", out);
     fclose(out);
     return text;

@@ -1,0 +1,144 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Adds what only NVML knows to a capture. NVML is loaded at run time. The results are <info>
+ * elements of the machine, which hwloc and older releases ignore:
+ *
+ *   NVMLDevice   INDEX ADDRESS MODEL
+ *   NVLink       ADDRESS PEER           one per active link; PEER is an address, "switch" or "cpu"
+ *   NVMLError    TEXT */
+#include "devices.h"
+#include "nvml_abi.h"
+
+#include <dlfcn.h>
+#include <stdarg.h>
+#include <stdlib.h>
+#include <string.h>
+
+typedef struct nvml_device *nvml_handle;
+
+#define FUNCTIONS(F)                                                                               \
+    NVML_FUNCTIONS(F, unsigned, nvml_handle, nvml_handle *, nvml_pci_info *, unsigned *, unsigned *)
+#define DECLARE(result, name, ...) static result (*name)(__VA_ARGS__);
+FUNCTIONS(DECLARE)
+
+__attribute__((format(printf, 3, 4))) static void write_info(FILE *out, const char *name,
+                                                             const char *format, ...)
+{
+    char value[TEXT];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(value, sizeof value, format, args);
+    va_end(args);
+    fprintf(out, "\n    <info name=\"%s\" value=\"", name);
+    /* Not output_text: hwloc's built-in parser drops a value with numeric references. */
+    for (const char *at = value; *at; at++) {
+        static const char special[] = "<>&\"", *const entities[] = {"&lt;", "&gt;", "&amp;",
+                                                                    "&quot;"};
+        const char *found = strchr(special, *at);
+        if (found)
+            fputs(entities[found - special], out);
+        else
+            fputc(*at >= ' ' && *at <= '~' ? *at : '?', out);
+    }
+    fputs("\"/>", out);
+}
+
+/* Records a failure of `function` on the GPU `index`, or on none if that is negative. */
+static bool failed(FILE *out, int index, const char *function, unsigned status)
+{
+    if (status == NVML_OK) return false;
+    if (index < 0)
+        write_info(out, "NVMLError", "%s: %s", function, nvmlErrorString(status));
+    else
+        write_info(out, "NVMLError", "GPU%d: %s: %s", index, function, nvmlErrorString(status));
+    return true;
+}
+
+#define FAILS(out, index, function, ...) failed(out, index, #function, function(__VA_ARGS__))
+
+static void *find(void *library, const char *name, const char **missing)
+{
+    void *function = dlsym(library, name);
+    /* Older drivers lack this one. */
+    if (!function && strcmp(name, "nvmlDeviceGetNvLinkRemoteDeviceType") != 0) *missing = name;
+    return function;
+}
+
+static bool load(FILE *out)
+{
+    const char *missing = NULL;
+    void *library = dlopen("libnvidia-ml.so.1", RTLD_NOW | RTLD_LOCAL);
+    if (!library) return false;
+#define FIND(result, name, ...) name = find(library, #name, &missing);
+    FUNCTIONS(FIND)
+    if (missing) write_info(out, "NVMLError", "the driver is too old: it lacks %s", missing);
+    return !missing;
+}
+
+static const char *address_of(const nvml_pci_info *pci, char text[TEXT])
+{
+    snprintf(text, TEXT, "%04x:%02x:%02x.0", pci->domain, pci->bus, pci->device);
+    return text;
+}
+
+/* Returns the PEER of an active link, or NULL after recording an error. */
+static const char *link_peer(FILE *out, int index, nvml_handle gpu, unsigned link, char text[TEXT])
+{
+    unsigned type = NVML_PEER_UNKNOWN;
+    nvml_pci_info pci = {0};
+    if (nvmlDeviceGetNvLinkRemoteDeviceType &&
+        nvmlDeviceGetNvLinkRemoteDeviceType(gpu, link, &type) != NVML_OK)
+        type = NVML_PEER_UNKNOWN;
+    if (type == NVML_PEER_SWITCH) return "switch";
+    if (type == NVML_PEER_CPU) return "cpu";
+    if (FAILS(out, index, nvmlDeviceGetNvLinkRemotePciInfo_v2, gpu, link, &pci)) return NULL;
+    address_of(&pci, text);
+    if (type == NVML_PEER_GPU) return text;
+    /* In a virtual machine, a switch that only the host sees has an address of all ones. */
+    return pci.domain == UINT32_MAX || pci_is_nvswitch(text) ? "switch" : text;
+}
+
+static void write_gpu(FILE *out, int index)
+{
+    char address[TEXT], text[TEXT], model[NVML_NAME_BYTES] = "";
+    nvml_handle gpu = NULL;
+    nvml_pci_info pci = {0};
+    if (FAILS(out, index, nvmlDeviceGetHandleByIndex_v2, (unsigned)index, &gpu)) return;
+    if (FAILS(out, index, nvmlDeviceGetPciInfo_v3, gpu, &pci)) return;
+    if (FAILS(out, index, nvmlDeviceGetName, gpu, model, sizeof model)) *model = 0;
+    write_info(out, "NVMLDevice", "%d %s %s", index, address_of(&pci, address), model);
+    for (unsigned link = 0; link < NVML_LINKS; link++) {
+        unsigned state = 0;
+        const unsigned status = nvmlDeviceGetNvLinkState(gpu, link, &state);
+        if (status == NVML_NOT_SUPPORTED || status == NVML_INVALID_ARGUMENT) continue; /* no link */
+        if (failed(out, index, "nvmlDeviceGetNvLinkState", status)) return;
+        if (state != NVML_LINK_ACTIVE) continue;
+        const char *peer = link_peer(out, index, gpu, link, text);
+        if (!peer) return;
+        write_info(out, "NVLink", "%s %s", address, peer);
+    }
+}
+
+static void write_gpus(FILE *out)
+{
+    unsigned count = 0;
+    if (!load(out) || failed(out, -1, "nvmlInit_v2", nvmlInit_v2())) return;
+    if (!FAILS(out, -1, nvmlDeviceGetCount_v2, &count))
+        for (unsigned index = 0; index < count; index++)
+            write_gpu(out, (int)index);
+    nvmlShutdown();
+}
+
+char *nvml_annotate(const char *capture)
+{
+    const char *machine = strstr(capture, "<object ");
+    const char *inside = strchr(machine, '>') + 1;
+    char *text = NULL;
+    size_t bytes;
+    FILE *out = open_memstream(&text, &bytes);
+    if (!out) tool_fail(TOOL_COMMUNICATOR, "out of memory");
+    fwrite(capture, 1, (size_t)(inside - capture), out);
+    write_gpus(out);
+    fputs(inside, out);
+    fclose(out);
+    return text;
+}
