@@ -23,7 +23,7 @@
 #define MOCK_CUDA_FUNCTIONS(F)                                                                     \
     F(mock_cuda_read_counters) F(mock_cuda_reset_peak) F(mock_cuda_set_delay) F(mock_cuda_hang)    \
     F(mock_cuda_release) F(mock_cuda_backing) F(mock_cuda_fail) F(mock_cuda_failed_function)       \
-    F(mock_cuda_place)
+    F(mock_cuda_fail_function) F(mock_cuda_place)
 /* clang-format on */
 
 /* NOLINTNEXTLINE(bugprone-macro-parentheses): `name` is a declarator */
@@ -31,10 +31,13 @@
 #define CUDA_SYMBOL(name) #name /* of the versioned name, which the caller has expanded */
 #define CUDA_RESOLVE(name) missing += !(*(void **)&cuda.name = dlsym(library, CUDA_SYMBOL(name)));
 
-static struct {
+typedef struct cuda_table {
     CUDA_DRIVER_FUNCTIONS(CUDA_MEMBER)
     MOCK_CUDA_FUNCTIONS(CUDA_MEMBER) /* NULL with a real driver */
-} cuda;
+} cuda_table;
+
+/* Weak, so that all files of a test share one table. */
+__attribute__((weak)) cuda_table cuda;
 
 /* Fills the table from `file`. Returns false if it cannot be loaded or lacks a driver function. */
 static inline bool cuda_load(const char *file)

@@ -60,7 +60,11 @@ void *mock_cuda_backing(const void *pointer);
  * effect, and with `persistent` all later ones too. n = 0 ends the injection. */
 void mock_cuda_fail(uint64_t n, CUresult error, bool persistent);
 
-/* Returns the first function that failed since mock_cuda_fail was last called, or NULL. */
+/* Does the same, but counts only the calls of `function`, whose name has no version suffix and
+ * must stay valid. Unlike the number of all calls, theirs need not depend on polling. */
+void mock_cuda_fail_function(const char *function, uint64_t n, CUresult error, bool persistent);
+
+/* Returns the first function that failed since one of these two was last called, or NULL. */
 const char *mock_cuda_failed_function(void);
 
 /* Places this thread's next allocation at `address`, which must be unmapped and page-aligned. */

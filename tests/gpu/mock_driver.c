@@ -4,6 +4,7 @@
 
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 enum { CONTEXT_STACK_DEPTH = 64 };
 
@@ -19,7 +20,9 @@ static _Thread_local const char *entered_function = "a test control";
 /* Atomic, so that a thread that polls an event never holds the lock that streams need. */
 static atomic_bool initialized;
 static _Atomic uint64_t calls, violations;
-static _Atomic uint64_t failing_call; /* a value of `calls`, or 0 */
+static atomic_bool injecting;
+static _Atomic int64_t calls_until_failure;
+static const char *_Atomic counted_function; /* NULL: all */
 static _Atomic CUresult injected_error;
 static atomic_bool failure_persists;
 static const char *_Atomic failed_function;
@@ -48,16 +51,24 @@ CUcontext mock_current_context(void)
     return context_depth ? context_stack[context_depth - 1] : NULL;
 }
 
+static bool must_fail(const char *function)
+{
+    if (!injecting) return false;
+    if (failed_function) return failure_persists;
+    const char *counted = counted_function;
+    const size_t length = strcspn(function, "_");
+    if (counted && (strncmp(function, counted, length) || counted[length])) return false;
+    if (--calls_until_failure) return false;
+    failed_function = function;
+    return true;
+}
+
 CUresult mock_enter(const char *function, bool needs_context)
 {
     /* Relaxed, so that ThreadSanitizer does not take driver calls for synchronization. */
-    const uint64_t call = atomic_fetch_add_explicit(&calls, 1, memory_order_relaxed) + 1;
-    const uint64_t failing = failing_call;
+    atomic_fetch_add_explicit(&calls, 1, memory_order_relaxed);
     entered_function = function;
-    if (failing && (call == failing || (call > failing && failure_persists))) {
-        if (call == failing) failed_function = function;
-        return injected_error;
-    }
+    if (must_fail(function)) return injected_error;
     if (!initialized) return CUDA_ERROR_NOT_INITIALIZED;
     if (mock_in_callback)
         return mock_violation(CUDA_ERROR_NOT_PERMITTED, "called from a host function or kernel");
@@ -72,14 +83,20 @@ CUresult mock_enter(const char *function, bool needs_context)
 
 /* ---- Test controls */
 
-void mock_cuda_fail(uint64_t n, CUresult error, bool persistent)
+void mock_cuda_fail_function(const char *function, uint64_t n, CUresult error, bool persistent)
 {
-    failing_call = 0;
+    injecting = false;
     failed_function = NULL;
-    if (!n) return;
+    counted_function = function;
+    calls_until_failure = (int64_t)n;
     injected_error = error;
     failure_persists = persistent;
-    failing_call = calls + n;
+    injecting = n > 0;
+}
+
+void mock_cuda_fail(uint64_t n, CUresult error, bool persistent)
+{
+    mock_cuda_fail_function(NULL, n, error, persistent);
 }
 
 const char *mock_cuda_failed_function(void) { return failed_function; }
