@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * hocket: collective communication on CPUs. docs/reference/api.md explains each call.
+ * hocket: collective communication. docs/reference/api.md explains each call.
  *
  * A *communicator* joins several *ranks*. A rank is one process, or one thread
  * (hk_comm_create_local). In an operation such as all_reduce, the ranks exchange or combine
@@ -15,8 +15,9 @@
  *   - You must call the operations in the same order on every rank.
  *   - Counts are numbers of elements (size_t), never bytes. A buffer must be aligned for its
  *     element type.
- *   - Buffers must be in host memory. CUDA's pinned and managed memory is host memory: wait for
- *     the GPU before the call. A buffer in the memory of a GPU returns HK_UNSUPPORTED.
+ *   - Buffers are in host memory or, experimentally, in that of a CUDA GPU: see hk_options.stream
+ *     and docs/gpu.md. Pinned memory is host memory, and so is managed memory in a call without a
+ *     stream: wait for the GPU before the call.
  *   - If `request` is NULL, the call blocks until the operation has finished. Otherwise it returns
  *     at once, and the operation owns its buffers and count arrays until the request has finished.
  *   - If an operation uses the buffers of an earlier unfinished one on the same communicator, it

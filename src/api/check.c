@@ -1,14 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "api/check.h"
 
-hk_status hki_reject_gpu_memory(hk_comm *comm, const char *call, const char *argument, int gpu)
-{
-    return hki_error(comm, HK_UNSUPPORTED,
-                     "%s: %s is in the memory of GPU %d, but hocket needs host memory: copy it to "
-                     "host memory first, or use NCCL",
-                     call, argument, gpu);
-}
-
 hk_status hki_outside_group(hk_comm *comm, const char *call)
 {
     hki_lock_take(&comm->engine->lock);

@@ -8,6 +8,7 @@
 
 #include "kern/kern.h"
 #include "os/os.h"
+#include "task/staging.h"
 
 #include <string.h>
 
@@ -156,10 +157,7 @@ static hk_status check(hk_comm *comm, const call_args *g, hki_call *c, size_t *i
     }
     *in = hki_in_bytes(c);
     *out = hki_out_bytes(c);
-    hk_status status = placement(comm, g, *in, *out, hki_own_offset(c), &c->in_place);
-    if (!status && *in) status = hki_host_only(comm, name, "send", g->send);
-    if (!status && *out) status = hki_host_only(comm, name, "recv", g->recv);
-    return status;
+    return placement(comm, g, *in, *out, hki_own_offset(c), &c->in_place);
 }
 
 static hk_status wished_algorithm(hk_comm *comm, hki_op op, const hk_options *o, hki_wish *wish)
@@ -170,16 +168,21 @@ static hk_status wished_algorithm(hk_comm *comm, hki_op op, const hk_options *o,
                      hki_op_name(op), o->algorithm);
 }
 
+static hk_status issue(hk_comm *comm, hk_request *t, const hk_options *o, hk_request **request)
+{
+    if (o && o->timeout_us) t->timeout_us = hki_min(o->timeout_us, HKI_NO_LIMIT_US);
+    if (o) t->residual = o->residual;
+    const hk_status status = hki_issue_with(t, o);
+    return status ? status : hki_issue(comm, t, request);
+}
+
 /* The entry is pinned. */
 static hk_status launch(hk_comm *comm, const call_args *g, hki_entry *e, size_t in, size_t out,
                         const hk_options *o, hk_request **request)
 {
     hk_request *t = hki_collective_new(&comm->tasks, e, g->send, g->recv, in, out);
-    if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
-    if (o && o->timeout_us) t->timeout_us = hki_min(o->timeout_us, HKI_NO_LIMIT_US);
-    if (o) t->residual = o->residual;
-    const hk_status status = hki_issue_with(t, o);
-    return status ? status : hki_issue(comm, t, request);
+    return t ? issue(comm, t, o, request)
+             : hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
 }
 
 /* Gives the remembered plan this call's counts. Between hosts the size also decides on compression,
@@ -257,14 +260,24 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
     size_t in = 0, out = 0;
     char error[160];
     hki_wish wish;
+    hki_location where;
     hk_status status = options_of(comm, g->op, options, &o);
     if (!status) status = check(comm, g, &c, &in, &out);
+    if (!status)
+        status = hki_locate_buffers(comm, g->op, in ? g->send : NULL, out ? g->recv : NULL, &o,
+                                    &where);
     if (!status && o.residual)
         status = hki_host_only(comm, hki_op_name(g->op), "options.residual", o.residual);
     if (!status) status = hki_comm_poll_failure(comm, comm->tasks.seq);
     if (!status) status = wished_algorithm(comm, c.op, &o, &wish);
     if (!status) status = hki_wire_choose(comm, o.wire, wish, &c);
     if (status) return status;
+    if (where.gpu != HKI_HOST) {
+        hk_request *t = hki_staging_collective_new(&comm->tasks, &c, wish, g->send, g->recv, &o,
+                                                   &where, &status, error);
+        return t ? issue(comm, t, &o, request)
+                 : hki_error(comm, status, "%s: %s", hki_op_name(g->op), error);
+    }
     hki_entry *e = (request && !g->try_now ? hki_cache_get_exact : hki_cache_get)(
         &comm->tasks.cache, &c, wish, o.tag, &status, error);
     if (!e)

@@ -22,7 +22,7 @@ static hk_status check(hk_comm *comm, const char *name, const void *buf, size_t 
     if (bytes && (uintptr_t)buf & (elem - 1))
         return hki_error(comm, HK_INVALID, "%s: buf is not aligned to its %zu-byte elements", name,
                          elem);
-    return bytes ? hki_host_only(comm, name, "buf", buf) : HK_OK;
+    return HK_OK;
 }
 
 static hk_status p2p(hki_op op, const void *in, void *out, size_t count, hk_dtype dtype, int peer,
@@ -34,13 +34,19 @@ static hk_status p2p(hki_op op, const void *in, void *out, size_t count, hk_dtyp
     if (status) return status;
     const uint64_t since = HKI_STATS_ENTER(comm->tasks.stats);
     hki_lock_take(&comm->engine->lock);
-    status = check(comm, name, op == HKI_SEND ? in : out, count, dtype, peer, op == HKI_RECV);
+    const void *buf = op == HKI_SEND ? in : out;
+    hki_location where = {.gpu = HKI_HOST};
+    status = check(comm, name, buf, count, dtype, peer, op == HKI_RECV);
+    if (!status && count && HKI_UNLIKELY(*hki_device_slot(&comm->engine->device, buf) != buf))
+        status = hki_locate_buffers(comm, op, in, out, options, &where);
     hki_signature call = {.op = (uint8_t)op,
                           .dtype = (uint8_t)dtype,
                           .redop = HKI_NO_REDUCTION,
                           .root = peer,
                           .count = count};
-    if (!status) status = hki_issue_p2p(comm, &call, in, out, options, request);
+    if (!status)
+        status = hki_issue_p2p(comm, &call, in, out, where.gpu == HKI_HOST ? NULL : &where, options,
+                               request);
     HKI_STATS_LEAVE(comm->tasks.stats, since, name, comm->tasks.p2p.next_id, !request);
     hki_lock_give(&comm->engine->lock);
     return status;

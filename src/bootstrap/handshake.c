@@ -70,8 +70,9 @@ hk_status hki_handshake_admit(const hki_handshake_head *join, const hki_handshak
 
 void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSHAKE_HELLO])
 {
-    const uint32_t words[] = {h->version,   h->wire,   (uint32_t)h->pid, h->cpus,
-                              h->transport, h->strict, h->slots,         h->shares};
+    const uint32_t halves = h->strict | (uint32_t)h->device_pool_log2 << 16;
+    const uint32_t words[] = {h->version,   h->wire, (uint32_t)h->pid, h->cpus,
+                              h->transport, halves,  h->slots,         h->shares};
     const uint64_t longs[] = {h->host_key, h->token, h->nonce};
     _Static_assert(232 + sizeof h->address == 488, "the mask follows the addresses");
     memset(p, 0, HKI_HANDSHAKE_HELLO);
@@ -99,13 +100,16 @@ void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSH
 
 static void unpack(const uint8_t p[HKI_HANDSHAKE_HELLO], hki_handshake_hello *h)
 {
-    uint32_t *const words[] = {&h->version,   &h->wire,   (uint32_t *)&h->pid, &h->cpus,
-                               &h->transport, &h->strict, &h->slots,           &h->shares};
+    uint32_t halves;
+    uint32_t *const words[] = {&h->version,   &h->wire, (uint32_t *)&h->pid, &h->cpus,
+                               &h->transport, &halves,  &h->slots,           &h->shares};
     uint64_t *const longs[] = {&h->host_key, &h->token, &h->nonce};
     for (size_t i = 0; i < HKI_COUNT(words); i++)
         *words[i] = hki_get32(p + 4 * i);
     for (size_t i = 0; i < HKI_COUNT(longs); i++)
         *longs[i] = hki_get64(p + 32 + 8 * i);
+    h->strict = (uint16_t)halves;
+    h->device_pool_log2 = (uint16_t)(halves >> 16);
     h->slot_bytes = hki_get32(p + 56);
     h->eager_limit = hki_get32(p + 60);
     h->machine = hki_get64(p + 64);
@@ -164,6 +168,11 @@ static const char *difference(const hki_handshake_hello *x, const hki_handshake_
         snprintf(a, 40, "%u", x->eager_limit);
         snprintf(b, 40, "%u", y->eager_limit);
         return "HOCKET_EAGER_LIMIT";
+    }
+    if (x->device_pool_log2 != y->device_pool_log2) {
+        snprintf(a, 40, "%llu", 1ull << x->device_pool_log2 % 64);
+        snprintf(b, 40, "%llu", 1ull << y->device_pool_log2 % 64);
+        return "HOCKET_DEVICE_POOL";
     }
     if (x->security != y->security) {
         snprintf(a, 40, "%s", hki_security_name(x->security));

@@ -47,7 +47,9 @@ enum {
 typedef struct hki_handshake_hello {
     uint32_t version, wire;
     int32_t pid;
-    uint32_t cpus, transport, strict, slots;
+    uint32_t cpus, transport;
+    uint16_t strict, device_pool_log2;
+    uint32_t slots;
     uint32_t shares; /* has a memory file that others can map */
     uint32_t slot_bytes, eager_limit;
     uint64_t host_key, token, nonce, machine, forced_hash;

@@ -120,6 +120,7 @@ static bool open_tasks(hk_comm *comm, bool leaves_host)
     tasks->timeout_from = comm->settings.timeout_from;
     tasks->stall_us = comm->settings.stall_us;
     tasks->p2p.eager_limit = comm->settings.eager_limit;
+    tasks->device_pool_bytes = (size_t)1 << comm->settings.device_pool_log2;
     tasks->ways.mode = comm->settings.copies;
     tasks->cache.uid = comm->routes.shape.uid;
     tasks->cache.where = hki_where_of(leaves_host, comm->routes.shape.oversubscribed);

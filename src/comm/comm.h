@@ -28,6 +28,7 @@ typedef struct hki_settings {
     uint64_t forced_hash;
     size_t slot_bytes;  /* 0: chosen */
     size_t eager_limit; /* 0: off */
+    uint32_t device_pool_log2;
     uint32_t slots;
     uint32_t sockets;
     hki_security security;
@@ -213,12 +214,16 @@ hki_group **hki_group_at(hk_comm *);
 hk_status hki_refuse(hk_request *, hk_status);
 /* Takes over from a call's options what is done with its task; on failure the task is gone. */
 hk_status hki_issue_with(hk_request *, const hk_options *);
+static inline void *hki_options_stream(const hk_options *o)
+{
+    return o && o->size >= offsetof(hk_options, stream) + sizeof o->stream ? o->stream : NULL;
+}
 /* Common end of every public operation: into the open group, or submitted and, without a place for
  * the request, waited for. On failure the task is gone. */
 hk_status hki_issue(hk_comm *, hk_request *, hk_request **);
-/* Issues a send or receive whose arguments are valid. */
-hk_status hki_issue_p2p(hk_comm *, hki_signature *, const void *in, void *out, const hk_options *,
-                        hk_request **);
+/* Issues a send or receive whose arguments are valid. `gpu` is NULL for host memory. */
+hk_status hki_issue_p2p(hk_comm *, hki_signature *, const void *in, void *out,
+                        const hki_location *gpu, const hk_options *, hk_request **);
 /* Implement hk_group_start and hk_group_end. */
 hk_status hki_group_start(hk_comm *);
 hk_status hki_group_end(hk_comm *, hk_request **);

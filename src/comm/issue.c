@@ -4,6 +4,7 @@
 #include "comm/comm.h"
 
 #include "plan/reduction.h"
+#include "task/staging.h"
 
 #include <string.h>
 
@@ -25,6 +26,7 @@ hk_status hki_refuse(hk_request *t, hk_status status)
     HKI_ASSERT(!t->started && !t->finished);
     if (t->entry) hki_cache_unpin(t->entry);
     if (t->after.each) hki_after_forget(&t->after);
+    if (t->staged) hki_staging_detach(t);
     hki_task_recycle(t);
     return status;
 }
@@ -150,8 +152,18 @@ static bool try_fast_path(hk_comm *comm, const hki_signature *call, const void *
     return true;
 }
 
+/* On failure the task is gone. */
+static hk_status stage(hk_comm *comm, hk_request *t, const hki_location *gpu, const hk_options *o)
+{
+    char error[160];
+    const hk_status status = hki_staging_attach(t, gpu, hki_options_stream(o), error);
+    if (!status) return HK_OK;
+    return hki_refuse(
+        t, hki_error(comm, status, "%s: %s", hki_op_name((hki_op)t->signature->op), error));
+}
+
 hk_status hki_issue_p2p(hk_comm *comm, hki_signature *call, const void *in, void *out,
-                        const hk_options *o, hk_request **request)
+                        const hki_location *gpu, const hk_options *o, hk_request **request)
 {
     if (hki_comm_poll_failure(comm, comm->tasks.p2p.next_id)) return hki_comm_status(comm);
     if (!request && call->root == (int)comm->routes.shape.rank && !comm->groups &&
@@ -161,12 +173,14 @@ hk_status hki_issue_p2p(hk_comm *comm, hki_signature *call, const void *in, void
                          hki_op_name((hki_op)call->op));
     const bool has = o && o->size >= offsetof(hk_options, priority);
     call->tag = has ? o->tag : 0;
-    if (comm->settings.eager_limit && is_plain(o) && try_fast_path(comm, call, in, out, request))
+    if (comm->settings.eager_limit && !gpu && is_plain(o) &&
+        try_fast_path(comm, call, in, out, request))
         return HK_OK;
     hk_request *t = hki_p2p_new(&comm->tasks, call, in, out);
     if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
     if (has && o->timeout_us) t->timeout_us = hki_min(o->timeout_us, HKI_NO_LIMIT_US);
-    const hk_status status = o ? hki_issue_with(t, o) : HK_OK;
+    hk_status status = o ? hki_issue_with(t, o) : HK_OK;
+    if (!status && gpu) status = stage(comm, t, gpu, o);
     return status ? status : hki_issue(comm, t, request);
 }
 

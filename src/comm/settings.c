@@ -69,7 +69,7 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
         }
         memcpy(&c, given, hki_min(sizeof c, given->size));
     }
-    uint64_t executor, level, stats, security, copies, slot_bytes, slots, sockets;
+    uint64_t executor, level, stats, security, copies, slot_bytes, slots, sockets, device_pool;
     uint64_t sockbuf; /* read where sockets are made, checked here */
     if (!time_setting("HOCKET_TIMEOUT", c.timeout_us, &s->timeout_us, error) ||
         !time_setting("HOCKET_INIT_TIMEOUT", c.init_timeout_us, &s->init_timeout_us, error) ||
@@ -84,6 +84,7 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
         !hki_env_value("HOCKET_SINGLE_COPY", NULL, &copies, error) ||
         !hki_env_value("HOCKET_SLOT_BYTES", NULL, &slot_bytes, error) ||
         !hki_env_value("HOCKET_SLOTS", NULL, &slots, error) ||
+        !hki_env_value("HOCKET_DEVICE_POOL", NULL, &device_pool, error) ||
         !hki_env_value("HOCKET_SOCKETS", NULL, &sockets, error) ||
         !hki_env_value("HOCKET_SOCKBUF", NULL, &sockbuf, error) ||
         !hki_env_value("HOCKET_PACE", NULL, &s->pace, error))
@@ -112,6 +113,7 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
     s->stats = stats == 1;
     s->slot_bytes = slot_bytes / HKI_LINE * HKI_LINE;
     s->slots = (uint32_t)slots;
+    s->device_pool_log2 = 63 - (uint32_t)__builtin_clzll(device_pool);
     s->sockets = (uint32_t)sockets;
     s->security = (hki_security)security;
     return HK_OK;

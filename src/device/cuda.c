@@ -10,8 +10,9 @@
 #include <unistd.h>
 
 /* Of cuda.h: attributes of a pointer, and what they say. */
-enum { MEMORY_TYPE = 2, IS_MANAGED = 8, DEVICE_ORDINAL = 9 };
+enum { CONTEXT = 1, MEMORY_TYPE = 2, IS_MANAGED = 8, DEVICE_ORDINAL = 9 };
 enum { TYPE_HOST = 1, TYPE_DEVICE = 2 };
+enum { NOT_INITIALIZED = 3 };
 
 enum { NO_DRIVER, NOTHING_NEW, DRIVER };
 typedef struct look {
@@ -46,28 +47,47 @@ static void find_driver(hki_device *d)
 typedef struct answer {
     unsigned type, managed;
     int device;
+    void *context;
+    int error;
 } answer;
 
 /* All zero where there is no driver, the program has not initialized it, or it does not know. */
 static answer ask_driver(const hki_device *d, const void *at)
 {
     answer a = {0};
-    const int which[] = {MEMORY_TYPE, IS_MANAGED, DEVICE_ORDINAL};
-    void *values[] = {&a.type, &a.managed, &a.device};
-    if (!d->get_attributes || d->get_attributes(HKI_COUNT(which), which, values, (uintptr_t)at))
-        return (answer){0};
-    return a;
+    const int which[] = {MEMORY_TYPE, IS_MANAGED, DEVICE_ORDINAL, CONTEXT};
+    void *values[] = {&a.type, &a.managed, &a.device, &a.context};
+    if (!d->get_attributes) return a;
+    const int error = d->get_attributes(HKI_COUNT(which), which, values, (uintptr_t)at);
+    return error ? (answer){.error = error == NOT_INITIALIZED ? 0 : error} : a;
+}
+
+/* A program whose GPU has failed may still communicate from host memory. */
+static bool is_unreadable(const void *at)
+{
+    hki_mapping mapping;
+    return hki_mapping_at(-1, at, &mapping) && !mapping.readable;
+}
+
+hki_location hki_device_locate(hki_device *d, const void *at)
+{
+    const hki_location host = {.gpu = HKI_HOST};
+    if (*hki_device_slot(d, at) == at) return host;
+    if (!d->get_attributes) find_driver(d);
+    if (!d->get_attributes || ((uintptr_t)at >= d->heap && at < sbrk(0))) {
+        *hki_device_slot(d, at) = at;
+        return host;
+    }
+    const answer a = ask_driver(d, at);
+    if (a.error) return is_unreadable(at) ? (hki_location){.error = a.error} : host;
+    if (a.type != TYPE_DEVICE && !a.managed) return host;
+    return (hki_location){.gpu = a.device, .managed = a.managed, .context = a.context};
 }
 
 int hki_device_ask(hki_device *d, const void *at)
 {
-    if (!d->get_attributes) find_driver(d);
-    if (d->get_attributes && ((uintptr_t)at < d->heap || at >= sbrk(0))) {
-        const answer a = ask_driver(d, at);
-        return a.type == TYPE_DEVICE && !a.managed ? a.device : HKI_HOST;
-    }
-    *hki_device_slot(d, at) = at;
-    return HKI_HOST;
+    const hki_location where = hki_device_locate(d, at);
+    return where.managed ? HKI_HOST : where.gpu;
 }
 
 bool hki_device_pinned(hki_device *d, const void *at)

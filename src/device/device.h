@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The only room that knows a GPU driver. It says whether the memory at an address belongs to a GPU,
- * where the CPU must not touch it.
+ * Finds out whether the memory at an address belongs to a GPU, where the CPU must not touch it.
  *
  * The driver is the program's: it is looked up among the loaded libraries, never loaded and never
  * initialized from here. A program may load it at any time. So it is looked for whenever a call
@@ -32,11 +31,19 @@ static inline const void **hki_device_slot(hki_device *d, const void *at)
     return &d->host[hash >> (64 - HKI_HOST_ADDRESSES_LOG2)];
 }
 
+typedef struct hki_location {
+    int gpu; /* its ordinal, or HKI_HOST */
+    bool managed;
+    void *context; /* NULL: it belongs to none */
+    int error;     /* of the driver, about memory that the CPU cannot read; `gpu` is 0 then */
+} hki_location;
+
+hki_location hki_device_locate(hki_device *, const void *at);
 /* hki_device_of for an address that is not remembered. */
 int hki_device_ask(hki_device *, const void *at);
 
-/* The number of the GPU whose memory is at that address, or HKI_HOST. Managed memory is the host's
- * too, as the CPU may use it. So is all memory about which the driver reports an error. */
+/* Returns HKI_HOST if the CPU may use the memory at that address, as it may managed memory.
+ * Otherwise returns `gpu` of its location. */
 static inline int hki_device_of(hki_device *d, const void *at)
 {
     return HKI_LIKELY(*hki_device_slot(d, at) == at) ? HKI_HOST : hki_device_ask(d, at);

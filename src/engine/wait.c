@@ -28,6 +28,8 @@ typedef struct policy {
  * late, and then makes the others sleep at the next call. */
 #define YIELD_US 1000
 #define DRAIN_AFTER 4 /* yields: a buffered send that stays in its FIFO until then saves a copy */
+#define GPU_POLL_US 20 /* the first sleep between two looks at a GPU event; later ones grow */
+#define GPU_POLL_MAX_US 500
 #define FUTEX_US 100
 #define FUTEX_SLEEPS 8 /* until it waits for the lock after all */
 
@@ -88,9 +90,14 @@ static void sleep_in_epoll(hki_engine *e, bool (*done)(void *), void *arg, uint3
         e->sleepers++;
         const uint32_t round = e->wake_round;
         const int ms = (int)slice_ms(e, sleeps, give_up_us, hki_now_us());
+        const bool polls_gpu = e->polls_gpu && ms;
+        news &= !polls_gpu;
         hki_lock_give(&e->lock);
         uint64_t ready[16];
-        hki_epoll_wait(e->epoll, ready, HKI_COUNT(ready), ms);
+        if (polls_gpu)
+            hki_sleep_us(e->epoll, (uint32_t)hki_min(GPU_POLL_US + 4ull * sleeps, GPU_POLL_MAX_US));
+        else
+            hki_epoll_wait(e->epoll, ready, HKI_COUNT(ready), ms);
         hki_lock_take(&e->lock);
         HKI_DEBUG_ASSERT(e->sleepers);
         e->sleepers--;

@@ -8,7 +8,9 @@ hki_go hki_step_mismatch(hki_run *r, uint32_t peer, const hki_msg *m)
     const hki_plan *p = r->program->plan;
     if (!hki_op_own_counts(p->call.op)) return broken(r, HK_MISMATCH, peer);
     const uint64_t told = (m->fingerprint - r->fingerprint) & m->mask;
-    const uint32_t expects = (uint32_t)told, sends = (uint32_t)(told >> 32);
+    const bool rooted = hki_op_rooted(p->call.op); /* then a sender expects nothing */
+    const uint32_t expects = rooted ? 0 : (uint32_t)told,
+                   sends = (uint32_t)(told >> 32) | (rooted ? (uint32_t)told : 0);
     const size_t to_peer = hki_plan_between(p, HKI_IN, peer),
                  from_peer = hki_plan_between(p, HKI_OUT, peer);
     r->to_culprit = expects != (uint32_t)to_peer;

@@ -96,6 +96,8 @@ static inline uint64_t counts_told(const hki_program *g, const hki_step *s)
     const size_t to_peer = hki_plan_between(p, HKI_IN, peer),
                  from_peer = hki_plan_between(p, HKI_OUT, peer);
     const size_t sent = sends ? to_peer : from_peer, expected = sends ? from_peer : to_peer;
+    if (HKI_UNLIKELY(p->call.phase == HKI_COUNTS_ONLY)) /* a token may carry only the low half */
+        return (uint32_t)(hki_op_rooted(p->call.op) ? sent : expected);
     return (uint32_t)expected | (sent > g->w ? (uint64_t)(uint32_t)sent << 32 : 0);
 }
 

@@ -9,7 +9,7 @@
 #define HKI_FAILURE_H
 
 #include "failure/text.h"
-#include "task/task.h"
+#include "task/staging.h"
 
 /* Why a communicator broke; valid once tasks->broken is set. */
 typedef struct hki_failure {
@@ -29,6 +29,7 @@ typedef struct hki_failure {
 /* Returns the rank that a task waits for, or UINT32_MAX. */
 static inline uint32_t hki_failure_waited_for(const hk_request *t)
 {
+    if (hki_staging_waits_for_gpu(t)) return UINT32_MAX;
     if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) return t->peer;
     return t->started ? t->run.waiting_for : UINT32_MAX;
 }

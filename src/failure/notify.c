@@ -45,6 +45,19 @@ static hki_loss loss_of(const hki_routes *routes, const hki_failure_report *n)
                       .report = n};
 }
 
+/* Only the late rank itself knows that it is waiting for its GPU. */
+static void append_gpu_wait(const hki_tasks *tasks, char text[HKI_TEXT])
+{
+    const hk_request *t = tasks->first;
+    while (t && !hki_staging_waits_for_gpu(t))
+        t = t->next;
+    if (!t) return;
+    hki_append(&(hki_writer){text, HKI_TEXT, strlen(text)}, ". Rank %u is waiting for %s",
+               tasks->routes->shape.rank,
+               t->staged->ready ? "a copy to or from its GPU"
+                                : "earlier work on its CUDA stream: look for a kernel that hangs");
+}
+
 static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report *n)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
@@ -55,6 +68,8 @@ static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report
     char text[HKI_TEXT];
     hki_failure_text(n, tasks->routes->peers, tasks->routes->shape.ranks, tasks->routes->shape.rank,
                      text);
+    if (n->status == HK_TIMEOUT && n->culprit == tasks->routes->shape.rank)
+        append_gpu_wait(tasks, text);
     const int prefix = snprintf(f->text, sizeof f->text, "rank %u: ", tasks->routes->shape.rank);
     hki_escape(f->text + prefix, sizeof f->text - (size_t)prefix, text);
     const bool suffers = n->culprit != tasks->routes->shape.rank;
@@ -141,6 +156,24 @@ void hki_failure_describe_delay(const hki_tasks *tasks, uint32_t culprit, uint64
         c->late.entered = UINT64_MAX;
 }
 
+/* Where ranks give their own counts, GPU against host memory shows as a difference in counts. */
+static void compare_memory(hki_tasks *tasks, uint32_t culprit, const hk_request *t,
+                           hki_failure_detail *c)
+{
+    hki_call_record record;
+    hki_signature theirs;
+    if (!hki_rank_entered(tasks, culprit, t->seq, &record)) return;
+    memcpy(&theirs, record.body, sizeof theirs);
+    /* A rank without data counts as being on the host. */
+    const bool has_data = t->staged ? c->sent == c->expected : t->in_bytes || t->out_bytes;
+    if (!has_data || !((theirs.wire ^ c->mine.wire) & HKI_ON_GPU)) return;
+    *c = (hki_failure_detail){.reporter = c->reporter,
+                              .seq = c->seq,
+                              .their_seq = c->seq,
+                              .mine = c->mine,
+                              .theirs = theirs};
+}
+
 static void report(hki_failure *f, hki_tasks *tasks, const hki_fault *fault, uint64_t now_us)
 {
     const hk_request *t = fault->task;
@@ -174,12 +207,14 @@ static void report(hki_failure *f, hki_tasks *tasks, const hki_fault *fault, uin
             c.sent = t->run.sent;
             c.expected = t->run.expected;
             c.to_culprit = t->run.to_culprit;
+            compare_memory(tasks, fault->culprit, t, &c);
         }
     }
     const bool another = n.culprit != tasks->routes->shape.rank;
     if (fault->status == HK_PEER_LOST && another) describe_loss(f, tasks, n.culprit, now_us, &c);
     if (fault->status == HK_TIMEOUT && another)
         hki_failure_describe_delay(tasks, n.culprit, now_us, &c);
+    if (fault->status == HK_TIMEOUT && !another && t && t->staged) c.late.entered = UINT64_MAX;
     memcpy(n.body, &c, sizeof c);
     break_for(f, tasks, &n);
 }
@@ -324,6 +359,7 @@ void hki_failure_handle(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     HKI_ASSERT(tasks->fault.status);
+    if (tasks->fault.reason) return give_up(f, tasks, "", tasks->fault.reason);
     if (is_void(tasks, &tasks->fault, now_us)) {
         tasks->fault.status = HK_PEER_LEFT;
         if (tasks->parting) {

@@ -36,17 +36,19 @@ void hki_signature_text(const hki_signature *d, uint64_t seq, char *out, size_t 
     else if (d->op < HKI_COLLECTIVES && hki_op_rooted((hki_op)d->op))
         snprintf(root, sizeof root, " root %d", d->root);
     if (d->tag) snprintf(tag, sizeof tag, " tag %d", d->tag);
-    if (d->wire) snprintf(wire, sizeof wire, " as %s", hki_codec_name(d->wire));
+    const uint8_t codec = d->wire & ~HKI_ON_GPU;
+    const char *place = d->wire & HKI_ON_GPU ? " on GPU" : "";
+    if (codec) snprintf(wire, sizeof wire, " as %s", hki_codec_name(codec));
     if (hki_signature_leaves(d))
         snprintf(out, cap, "hk_comm_destroy");
     else if (d->op < HKI_COLLECTIVES && !hki_op_moves((hki_op)d->op))
         snprintf(out, cap, "%s%s%s", op, number, tag);
     else if (d->op < HKI_COLLECTIVES && hki_op_has_counts((hki_op)d->op))
-        snprintf(out, cap, "%s%s %s (counts %08x)%s%s", op, number, dtype, (unsigned)d->count,
-                 redop, tag);
+        snprintf(out, cap, "%s%s %s (counts %08x)%s%s%s", op, number, dtype, (unsigned)d->count,
+                 redop, tag, place);
     else
-        snprintf(out, cap, "%s%s %s[%llu]%s%s%s%s", op, number, dtype, (unsigned long long)d->count,
-                 redop, root, wire, tag);
+        snprintf(out, cap, "%s%s %s[%llu]%s%s%s%s%s", op, number, dtype,
+                 (unsigned long long)d->count, redop, root, wire, tag, place);
 }
 
 void hki_rank_text(hki_peer *const *peers, uint32_t ranks, uint32_t rank, char *out, size_t cap)
@@ -121,12 +123,13 @@ static uint32_t group_text(const hki_failure_detail *c, uint32_t which, uint32_t
 /* In what calls differ: a bit for each. */
 static const char *const fields[] = {
     "operation", "type", "count",       "reduction", "factor", "function of the reduction",
-    "root",      "tag",  "wire format", "algorithm"};
+    "root",      "tag",  "wire format", "algorithm", "memory (GPU or host)"};
 
 static uint32_t differences(const hki_signature *a, const hki_signature *b)
 {
     const bool p2p = a->op >= HKI_COLLECTIVES, scales = a->redop == HKI_PREMUL_SUM,
                made_other = a->redop == b->redop && a->reduction != b->reduction;
+    const bool other_memory = (a->wire ^ b->wire) & HKI_ON_GPU; /* windows choose by their size */
     if (!p2p && a->op != b->op) return 1;
     const bool differs[] = {false,
                             a->dtype != b->dtype,
@@ -136,8 +139,9 @@ static uint32_t differences(const hki_signature *a, const hki_signature *b)
                             made_other && !scales,
                             !p2p && a->root != b->root,
                             a->tag != b->tag,
-                            a->wire != b->wire,
-                            a->algorithm != b->algorithm};
+                            (a->wire ^ b->wire) & ~HKI_ON_GPU,
+                            a->algorithm != b->algorithm && !other_memory,
+                            other_memory};
     uint32_t bits = 0;
     for (unsigned i = 0; i < HKI_COUNT(fields); i++)
         bits |= (uint32_t)differs[i] << i;

@@ -152,6 +152,12 @@ int hki_set_nonblocking(int fd)
     return flags < 0 || fcntl(fd, F_SETFL, flags | O_NONBLOCK) ? -errno : 0;
 }
 
+void hki_sleep_us(int fd, uint32_t us)
+{
+    struct pollfd p = {.fd = fd, .events = POLLIN};
+    ppoll(&p, 1, &(struct timespec){.tv_nsec = 1000L * us}, NULL);
+}
+
 int hki_poll_fd(int fd, bool write, uint64_t deadline_us)
 {
     struct pollfd p = {.fd = fd, .events = write ? POLLOUT : POLLIN};

@@ -40,6 +40,7 @@ static bool ask(int maps, uintptr_t address, hki_mapping *m)
                        .offset = q.offset,
                        .inode = q.inode,
                        .shared = q.is & SHARED,
+                       .readable = q.is & READABLE,
                        .plain = (q.is & READABLE) && (q.is & WRITABLE) && !(q.is & SHARED) &&
                                 !q.inode && strncmp(name, "[stack", 6)};
     return true;
@@ -63,6 +64,7 @@ static bool look_up(uintptr_t address, hki_mapping *m)
                            .offset = offset,
                            .inode = inode,
                            .shared = rights[3] == 's',
+                           .readable = rights[0] == 'r',
                            .plain = !strcmp(rights, "rw-p") && !inode &&
                                     strncmp(name, "[stack", 6)};
         found = true;

@@ -119,7 +119,7 @@ uint64_t hki_pid_namespace(void);
 /* What the pages at an address are. */
 typedef struct hki_mapping {
     uint64_t start, end, offset, inode; /* inode 0: no file */
-    bool shared;
+    bool shared, readable;
     bool plain; /* private, readable, writable, no file, no stack: memory as malloc gives it */
 } hki_mapping;
 /* With it hki_mapping_at is a system call, no search through a file; -1: before Linux 6.11. */
@@ -231,5 +231,7 @@ int hki_epoll_mod(int ep, int fd, bool in, bool out, uint64_t data);
 void hki_epoll_del(int ep, int fd);
 /* Sleeps up to ms; fills data[] of ready ones, returns how many. */
 int hki_epoll_wait(int ep, uint64_t *data, int max, int ms);
+/* Sleeps for less than a second, or until the descriptor (-1: none) is readable. */
+void hki_sleep_us(int fd, uint32_t us);
 
 #endif

@@ -68,6 +68,9 @@ static const hki_setting table[] = {
              "is 512 KiB, or 256 KiB if the CPUs are oversubscribed; with RDMA, 60 KiB."},
     {"HOCKET_SLOTS", INTEGER(2, 64), .default_value = STRING(HK_TOOL_USUAL_SLOTS),
      .must_agree = true, .help = "Messages in flight per channel."},
+    {"HOCKET_DEVICE_POOL", SIZE(64 << 10, 1 << 30), .default_value = "32M", .must_agree = true,
+     .help = "Pinned host memory per communicator for staging GPU buffers, rounded down to a power "
+             "of two. It is allocated at the first call on such buffers."},
     {"HOCKET_RANK", TEXT("a number below HOCKET_RANKS"), .help = "This rank. Set by `hocket run`."},
     {"HOCKET_RANKS", TEXT("a number"), .must_agree = true,
      .help = "Number of ranks in the job. Set by `hocket run`."},

@@ -77,6 +77,13 @@ typedef struct hki_op_row {
 } hki_op_row;
 extern const hki_op_row hki_ops[HKI_OPS];
 
+/* A call whose ranks give their own counts can be split: see task/staging_collective.c. */
+typedef enum __attribute__((packed)) hki_phase {
+    HKI_WHOLE_CALL,
+    HKI_COUNTS_ONLY, /* a token takes the place of every transfer */
+    HKI_PAYLOAD_ONLY /* the counts are known to agree, so an empty transfer needs no token */
+} hki_phase;
+
 typedef struct hki_call {
     hki_op op;
     uint32_t ranks, rank, root;
@@ -88,6 +95,7 @@ typedef struct hki_call {
                                             displs NULL = packed */
     const size_t *out_counts, *out_displs;
     bool in_place;
+    hki_phase phase;
     const hki_layout *layout; /* who is on which host; NULL: not known */
     const hki_codec *codec;   /* how values travel between hosts; NULL: as they are */
     uint32_t parts;           /* of a vector, as the algorithm wants it; 0: as many as ranks */

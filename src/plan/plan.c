@@ -60,6 +60,7 @@ void hki_plan_lay_out(hki_plan *p, const hki_call *c)
     const hki_blocks *in = &p->blocks[HKI_IN], *out = &p->blocks[HKI_OUT];
     p->longest = hki_max(hki_in_layout(c, in->n, in->off, in->len),
                          hki_out_layout(c, out->n, out->off, out->len));
+    if (c->phase == HKI_COUNTS_ONLY) p->longest = 0;
 }
 
 void hki_plan_begin(hki_plan *p, const hki_call *call, const char *algorithm, uint32_t span)
@@ -152,8 +153,8 @@ static void token(hki_plan *p, hki_step_kind kind, uint32_t t, uint32_t peer)
  * waits for another. */
 static bool nothing(hki_plan *p, hki_slice slice, hki_step_kind kind, uint32_t peer)
 {
-    if (hki_slice_elems(p, slice)) return false;
-    if (hki_op_own_counts(p->call.op))
+    if (hki_slice_elems(p, slice) && p->call.phase != HKI_COUNTS_ONLY) return false;
+    if (hki_op_own_counts(p->call.op) && p->call.phase != HKI_PAYLOAD_ONLY)
         token(p, kind, kind == HKI_STEP_POST ? peer : p->call.ranks + peer, peer);
     return true;
 }
@@ -210,7 +211,7 @@ void hki_plan_copy(hki_plan *p, hki_slice dst, hki_slice src)
 {
     p->wrote = false;
     if (!good(p, dst) || !good(p, src) || !same_shape(p, dst, src) ||
-        hki_slice_elems(p, dst) == 0 || !ROOM(p, srcs, 1))
+        hki_slice_elems(p, dst) == 0 || p->call.phase == HKI_COUNTS_ONLY || !ROOM(p, srcs, 1))
         return;
     hki_step *s = push(p, HKI_STEP_COPY, dst);
     if (!s) return;

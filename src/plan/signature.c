@@ -36,6 +36,8 @@ uint64_t hki_signature_seed(uint64_t uid, const hki_signature *d)
 {
     hki_signature uncounted = *d;
     uncounted.count = 0;
+    /* In these operations a rank may have no buffers at all. */
+    if (d->op < HKI_COLLECTIVES && hki_op_own_counts((hki_op)d->op)) uncounted.wire &= ~HKI_ON_GPU;
     return hki_hash_bytes(uid, &uncounted, sizeof uncounted);
 }
 

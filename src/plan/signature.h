@@ -11,6 +11,8 @@
 /* hki_signature.redop: n of HK_REDOP(n), or one of these. */
 enum { HKI_PREMUL_SUM = 0xfd, HKI_USER_OP, HKI_NO_REDUCTION };
 
+#define HKI_ON_GPU 0x80 /* in hki_signature.wire: the call's buffers are on a GPU */
+
 /* A call as shown to others. */
 typedef struct hki_signature {
     uint8_t op, dtype, redop, wire; /* wire: hki_codec_number; 0: none */
@@ -36,6 +38,14 @@ static inline bool hki_signature_leaves(const hki_signature *s)
 uint64_t hki_reduction_mark(const hki_reduction *, bool ranks_are_threads);
 void hki_signature_of(const hki_call *, int tag, uint64_t count, uint64_t reduction,
                       uint32_t algorithm, hki_signature *);
+/* Returns the `count` of a collective's signature. */
+static inline uint64_t hki_signature_count(const hki_call *c)
+{
+    if (!hki_op_has_counts(c->op)) return c->count;
+    /* Of counts that are each rank's own, the lengths of messages are compared instead. */
+    const size_t *agreed = hki_agreed_counts(c);
+    return agreed ? hki_hash_bytes(7, agreed, c->ranks * sizeof *agreed) : 0;
+}
 /* 64 bits over everything that must agree, without the sequence. */
 uint64_t hki_signature_fingerprint(uint64_t uid, const hki_signature *);
 /* The part of it that does not depend on the count, which hki_mix adds. */

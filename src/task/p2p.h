@@ -20,7 +20,7 @@
 #define HKI_P2P_H
 
 #include "task/p2p_record.h"
-#include "task/task.h"
+#include "task/staging.h"
 
 /* An announcement that no receive has matched. Its eager payload follows it in memory. */
 typedef struct hki_unexpected {
@@ -98,6 +98,8 @@ void hki_p2p_free_unexpected(hki_p2p *);
 /* ---- p2p_queue.c */
 /* Clears a task whose events are recorded, or lets it wait for a task that uses its buffer. */
 void hki_p2p_start_or_block(hk_request *);
+/* Has the next progress check a new task again. */
+void hki_p2p_make_ready(hk_request *);
 void hki_p2p_connect(const hki_tasks *, hki_p2p_peer *, uint32_t rank);
 
 static inline hki_p2p_peer *hki_p2p_peer_of(const hki_tasks *tasks, uint32_t rank)
@@ -138,6 +140,8 @@ static inline bool hki_p2p_has_output(const hki_p2p_peer *peer)
 static inline void hki_p2p_finish(hk_request *t, hki_p2p_peer *peer)
 {
     peer->open--;
+    if (HKI_UNLIKELY(t->staged != NULL) && t->kind == HKI_TASK_RECV)
+        return hki_staging_end_receive(t);
     hki_task_finish(t, HK_OK);
 }
 

@@ -42,7 +42,10 @@ void hki_p2p_match(hk_request *r, hki_p2p_peer *peer, const hki_record *a, uint3
     if (!hki_record_fits(a, r)) return refuse(tasks, HK_MISMATCH, r, peer->rank, a);
     if (r->source) *r->source = (int)peer->rank;
     hki_tree_remove(&p2p->receives, &r->match_node);
-    hki_copy_any(r->out, payload, n);
+    if (HKI_UNLIKELY(r->staged != NULL))
+        hki_staging_receive(r, payload, n);
+    else
+        hki_copy_any(r->out, payload, n);
     r->transfer = (hki_transfer){.moved = n, .ordinal = ordinal, .kind = a->kind};
     if (n < r->out_bytes)
         hki_tree_insert(&p2p->granted, &r->match_node, hki_ordinal_key(r->peer, ordinal), r->order,

@@ -145,10 +145,12 @@ static bool put_piece(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
         o.fetched = x->way == HKI_WAY_FETCHED;
         o.stored = x->kind == HKI_RECORD_ANNOUNCE;
     }
+    const uint8_t *from = HKI_UNLIKELY(t->staged != NULL) ? hki_staging_payload(t, &o.bytes)
+                                                          : t->in + x->moved;
     void *at[2];
     hki_places places = {.at = at};
-    if (port->ops->reserve(port, &o, &places) != HKI_GO) return false;
-    if (places.n) (places.cached ? hki_copy : hki_copy_streaming)(at[0], t->in + x->moved, o.bytes);
+    if (!from || port->ops->reserve(port, &o, &places) != HKI_GO) return false;
+    if (places.n) (places.cached ? hki_copy : hki_copy_streaming)(at[0], from, o.bytes);
     const uint64_t mark = commit(tasks, peer, &o);
     if (mark) x->mark = mark;
     x->moved += o.bytes;
@@ -193,6 +195,8 @@ static uint8_t choose_protocol(hki_tasks *tasks, hki_p2p_peer *peer, const hk_re
     const size_t per_peer = peer->port->per_peer_bytes;
     if (hki_p2p_buffers(tasks, peer, bytes))
         return can_buffer(tasks, peer, bytes) ? HKI_RECORD_BUFFERED : HKI_RECORD_ANNOUNCE;
+    /* Its pinned buffers must not wait for a receiver that may not be reading. */
+    if (HKI_UNLIKELY(t->staged != NULL)) return HKI_RECORD_ANNOUNCE;
     const bool is_small = bytes <= hki_min(EAGER_BYTES, EAGER_PIECES * per_peer);
     /* Only an announcement can carry answers, and a separate message costs more than its copies. */
     const bool piggybacks = is_small && (peer->grants.head || peer->candidate);
@@ -222,7 +226,8 @@ static bool announce(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
         *x = (hki_transfer){.kind = announced_as, .ordinal = hki_next_ordinal(peer->announced)};
     if (kind) {
         const size_t room = piece_bytes(peer, t) - HKI_RECORD_BYTES;
-        const size_t n = kind != HKI_RECORD_ANNOUNCE && t->in_bytes <= room ? t->in_bytes : 0;
+        const bool fits = kind != HKI_RECORD_ANNOUNCE && t->in_bytes <= room && !t->staged;
+        const size_t n = fits ? t->in_bytes : 0;
         const size_t spare = kind == HKI_RECORD_ANNOUNCE
                                  ? peer->port->per_peer_bytes - HKI_RECORD_BYTES
                                  : room - n;

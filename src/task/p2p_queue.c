@@ -11,7 +11,7 @@ void hki_p2p_connect(const hki_tasks *tasks, hki_p2p_peer *peer, uint32_t rank)
     peer->port = (peer->local ? routes->local_port : routes->remote_port)[HKI_P2P];
 }
 
-static void make_ready(hk_request *t)
+void hki_p2p_make_ready(hk_request *t)
 {
     hki_tree_insert(&t->tasks->p2p.ready, &t->ready_node, t->order, t->order, 0);
 }
@@ -41,6 +41,7 @@ void hki_p2p_start_or_block(hk_request *t)
         blocker->blocked = t;
         return;
     }
+    if (HKI_UNLIKELY(t->staged != NULL) && !hki_staging_may_start(t)) return;
     t->p2p = HKI_P2P_CLEAR;
     if (t->kind == HKI_TASK_SEND) return enqueue_clear_sends(p2p, t->peer, t->tag);
     if (t->peer != HKI_ANY_RANK && !p2p->peers[t->peer].candidate)
@@ -60,13 +61,13 @@ void hki_p2p_submit(hk_request *t)
     if (!may_match && (!t->tasks->dependencies.event_wait || hki_dependency_events_done(t)))
         hki_p2p_start_or_block(t);
     else
-        make_ready(t);
+        hki_p2p_make_ready(t);
 }
 
 void hki_p2p_unblock(hk_request *finished)
 {
     for (hk_request *t = finished->blocked; t; t = t->queue)
-        make_ready(t);
+        hki_p2p_make_ready(t);
 }
 
 bool hki_p2p_open(hki_tasks *tasks)

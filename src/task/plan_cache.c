@@ -14,14 +14,6 @@ static uint64_t hash_counts(uint64_t h, const hki_call *c)
     return hki_mix(h, c->count);
 }
 
-/* What of the count vectors must agree; of counts that are each rank's own the lengths of messages
- * are compared instead. */
-static uint64_t agreed_vector(const hki_call *c)
-{
-    const size_t *v = hki_agreed_counts(c);
-    return v ? hki_hash_bytes(7, v, c->ranks * sizeof *v) : 0;
-}
-
 static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const hki_call *c,
                        char error[160])
 {
@@ -53,7 +45,7 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
 
 static void describe_counts(hki_entry *e, const hki_call *c)
 {
-    e->signature.count = hki_op_has_counts(c->op) ? agreed_vector(c) : c->count;
+    e->signature.count = hki_signature_count(c);
     e->fingerprint = hki_mix(e->seed, e->signature.count);
 }
 
@@ -150,7 +142,7 @@ static inline uint64_t make_key(hki_key *key, const hki_call *c, hki_wish wish, 
     memset(key, 0, sizeof *key); /* compared whole, padding included */
     key->op = (uint8_t)c->op;
     key->dtype = (uint8_t)c->dtype;
-    key->in_place = c->in_place;
+    key->form = (uint8_t)(c->in_place | c->phase << 1);
     key->size_class = size_class;
     key->root = c->root;
     key->redop = (uintptr_t)c->redop;
@@ -158,7 +150,7 @@ static inline uint64_t make_key(hki_key *key, const hki_call *c, hki_wish wish, 
     key->wish = wish;
     key->tag = tag;
     return hki_mix(key->redop ^ (uintptr_t)c->codec ^ wish ^ (uint64_t)tag << 32,
-                   c->op | c->dtype << 8 | c->in_place << 16 | (uint32_t)size_class << 24 |
+                   c->op | c->dtype << 8 | key->form << 16 | (uint32_t)size_class << 24 |
                        (uint64_t)c->root << 32);
 }
 

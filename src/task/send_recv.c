@@ -72,6 +72,7 @@ void hki_p2p_pump(hki_tasks *tasks)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     hki_p2p *p2p = &tasks->p2p;
+    if (HKI_UNLIKELY(tasks->staging != NULL)) hki_staging_poll(tasks);
     /* Every message is taken, so that a receive from any rank gets the oldest and none starves. */
     if (p2p->any_source) poll_all(tasks);
     if (p2p->ready) start_ready(tasks);

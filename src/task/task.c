@@ -5,6 +5,7 @@
 
 #include "diag/log.h"
 #include "os/os.h"
+#include "task/staging.h"
 #include "task/task_stats.h"
 #include "task/task_status.h"
 
@@ -45,6 +46,7 @@ void hki_tasks_close(hki_tasks *tasks)
         hki_free(ch->places);
         hki_free(ch->marks);
     }
+    hki_staging_close(tasks);
     hki_task_status_close(tasks);
     hki_task_record_close(tasks);
     hki_cache_free(&tasks->cache);
@@ -78,6 +80,7 @@ hk_request *hki_task_new(hki_tasks *tasks, hki_task_kind kind)
     t->status = HK_OK;
     t->entry = NULL;
     t->signature = NULL;
+    t->staged = NULL;
     t->in_bytes = t->out_bytes = 0;
     t->in = NULL;
     t->out = NULL;
@@ -107,11 +110,11 @@ static inline void publish(hki_tasks *tasks, const hk_request *t)
 
 /* The sequence of a collective, and with it its channel, is fixed here. Fingerprints are chained:
  * one call that differed makes every later message differ, so it cannot pass unnoticed for long. */
-static inline void number(hki_tasks *tasks, hk_request *t, const hki_entry *e)
+static inline void number(hki_tasks *tasks, hk_request *t, uint64_t fingerprint)
 {
     t->seq = ++tasks->seq;
     t->channel = (uint8_t)(t->seq % HKI_CHANNELS);
-    tasks->history_hash = hki_history_after(tasks->history_hash, e->fingerprint);
+    tasks->history_hash = hki_history_after(tasks->history_hash, fingerprint);
     t->fingerprint = tasks->history_hash;
 }
 
@@ -162,7 +165,10 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
     HKI_DEBUG_ASSERT(t->kind != HKI_TASK_COLLECTIVE || (t->entry && t->entry->pins));
     if (HKI_UNLIKELY(tasks->stats != NULL)) hki_task_stats_issued(t);
     if (t->kind == HKI_TASK_COLLECTIVE) {
-        number(tasks, t, t->entry);
+        number(tasks, t,
+               HKI_UNLIKELY(t->staged != NULL)
+                   ? hki_signature_fingerprint(tasks->cache.uid, t->signature)
+                   : t->entry->fingerprint);
         publish(tasks, t);
     } else if (t->kind != HKI_TASK_GROUP) {
         t->channel = HKI_P2P;
@@ -264,22 +270,27 @@ static uint32_t streams_from(const hki_tasks *tasks, const hk_request *t)
     return in >= room ? 0 : (uint32_t)((room - in) * g->chunks / out);
 }
 
-/* Makes the run, which lends nothing yet. */
-static void begin_run(hki_tasks *tasks, hk_request *t)
+void hki_task_begin_run(hk_request *t, const void *in, void *out)
 {
+    hki_tasks *tasks = t->tasks;
     HKI_DEBUG_ASSERT(t->kind == HKI_TASK_COLLECTIVE && t->entry->prepared && !t->finished);
     hki_channel *ch = &tasks->channels[t->channel];
     const hki_program *g = &t->entry->program;
     void *temp = take(&ch->temp, &ch->next_temp, temp_bytes(g));
     void *done = take(&ch->done, &ch->next_done, hki_program_done_bytes(g));
-    hki_run_start(&t->run, g, tasks->routes->port[t->channel], t->in, t->out, temp, done,
-                  t->fingerprint);
+    hki_run_start(&t->run, g, tasks->routes->port[t->channel], in, out, temp, done, t->fingerprint);
     t->run.sources = ch->sources;
     t->run.places = ch->places;
     t->run.marks = ch->marks;
     t->run.residual = t->residual;
     t->run.fetched = false;
     t->run.coding = (hki_encoded){.now_ns = g->plan->call.codec ? hki_now_ns : NULL};
+}
+
+/* Makes the run, which lends nothing yet. */
+static void begin_run(hki_tasks *tasks, hk_request *t)
+{
+    hki_task_begin_run(t, t->in, t->out);
     if (HKI_UNLIKELY(tasks->stats != NULL)) t->started_ns = hki_now_ns();
     t->run.streams_from = streams_from(tasks, t);
     if (!t->run.streams_from) t->run.fast_path = false;
@@ -407,6 +418,7 @@ void hki_task_finish(hk_request *t, hk_status status)
     if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) tasks->p2p.open--;
     if (t->kind != HKI_TASK_GROUP && !status) count(tasks, t);
     if (t->group && status && !t->group->status) t->group->status = status;
+    if (HKI_UNLIKELY(t->staged != NULL)) hki_staging_detach(t);
     if (t->done)
         call_back(t);
     else
@@ -416,6 +428,7 @@ void hki_task_finish(hk_request *t, hk_status status)
 void hki_tasks_fail(hki_tasks *tasks, hk_status status)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
+    if (tasks->staging && tasks->staging->open) hki_staging_flush(tasks);
     for (hk_request *t = tasks->first, *next; t; t = next) {
         next = hki_task_next(t);
         if (t->kind != HKI_TASK_GROUP) hki_task_finish(t, status); /* groups end with members */
@@ -432,7 +445,7 @@ static bool may_send_first(const hki_channel *ch, hk_request *t)
     const hki_program *g = &t->entry->program;
     const size_t most = t->tasks->routes->port[t->channel]->ops->hold ? HKI_AHEAD : HKI_LEND - 1;
     return t->sends_first ||
-           (g->first_sends && t->tasks->executor != HKI_EVENT &&
+           (g->first_sends && !t->staged && t->tasks->executor != HKI_EVENT &&
             t->seq - ch->head->seq <= (uint64_t)AHEAD * HKI_CHANNELS &&
             hki_max(t->in_bytes, t->out_bytes) <= most && temp_bytes(g) <= ch->temp.bytes &&
             hki_program_done_bytes(g) <= ch->done.bytes && hki_task_clear(t));
@@ -468,6 +481,21 @@ static void send_ahead(hki_tasks *tasks, hki_channel *ch)
     if (port->ops->hold) port->ops->hold(port, false);
 }
 
+static inline hki_run_state run_head(hki_tasks *tasks, hki_channel *ch)
+{
+    hk_request *t = ch->head;
+    if (HKI_UNLIKELY(t->staged != NULL)) return hki_staging_run(t);
+    if (!t->started) {
+        if (!t->sends_first && !hki_task_clear(t)) return HKI_RUN_BLOCKED;
+        start(tasks, t);
+    }
+    const uint32_t before = t->run.steps_done;
+    if (t->queue) send_ahead(tasks, ch);
+    const hki_run_state state = t->run.event ? hki_run_event(&t->run) : hki_run_inline(&t->run);
+    if (t->run.steps_done != before) tasks->engine->progress++;
+    return state;
+}
+
 /* Runs the tasks of a channel in order, as far as possible. */
 void hki_task_run_channel(hki_tasks *tasks, uint32_t channel)
 {
@@ -475,14 +503,7 @@ void hki_task_run_channel(hki_tasks *tasks, uint32_t channel)
     hki_channel *ch = &tasks->channels[channel];
     while (ch->head && !hki_stopped(tasks)) {
         hk_request *t = ch->head;
-        if (!t->started) {
-            if (!t->sends_first && !hki_task_clear(t)) return;
-            start(tasks, t);
-        }
-        const uint32_t before = t->run.steps_done;
-        if (t->queue) send_ahead(tasks, ch);
-        const hki_run_state state = t->run.event ? hki_run_event(&t->run) : hki_run_inline(&t->run);
-        if (t->run.steps_done != before) tasks->engine->progress++;
+        const hki_run_state state = run_head(tasks, ch);
         if (state == HKI_RUN_BLOCKED) return;
         if (state == HKI_RUN_FAILED) {
             hki_record_fault(tasks, t->run.status, t->run.culprit, t);
@@ -504,7 +525,7 @@ void hki_task_run_channel(hki_tasks *tasks, uint32_t channel)
 void hki_task_post(hki_tasks *tasks, hk_request *t)
 {
     hki_channel *ch = &tasks->channels[t->channel];
-    if (hki_stopped(tasks) || tasks->executor == HKI_EVENT ||
+    if (hki_stopped(tasks) || tasks->executor == HKI_EVENT || t->staged ||
         t->seq - ch->head->seq > BATCH * HKI_CHANNELS || !t->entry->program.first_sends ||
         hki_max(t->in_bytes, t->out_bytes) > HKI_AHEAD)
         return hki_task_run_channel(tasks, t->channel);
@@ -550,7 +571,7 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     __asm__("" : "+r"(t)); /* GCC would otherwise compute this address again at most uses */
     hki_recorder *recorder = &tasks->engine->recorder;
     const size_t bytes = hki_max(in_bytes, out_bytes);
-    number(tasks, t, e);
+    number(tasks, t, e->fingerprint);
     hki_task_record_begin(tasks, recorder, &t->record, &e->signature, t->seq, bytes, true);
     if (HKI_UNLIKELY(tasks->stats != NULL)) {
         t->signature = &e->signature;
@@ -609,7 +630,8 @@ void hki_task_pump(hki_tasks *tasks)
         const bool was_blocked = t->started && !t->run.event;
         hki_task_run_channel(tasks, c);
         if (was_blocked && ch->head == t && t->run.steps_done == done && !hki_stopped(tasks) &&
-            tasks->executor != HKI_INLINE && !hki_run_ends(&t->run)) {
+            tasks->executor != HKI_INLINE && !hki_staging_waits_for_gpu(t) &&
+            !hki_run_ends(&t->run)) {
             hki_run_hand_over(&ch->head->run);
             tasks->engine->progress++; /* more may go now: no reason to sleep */
         }

@@ -82,6 +82,7 @@ struct hk_request {
     int *source; /* of a receive: where the caller wants to read whom it matched, or NULL */
     hki_tree_node in_node, out_node; /* see hki_dependencies */
     hki_op_record record;
+    struct hki_staged *staged; /* NULL unless its buffers are on a GPU */
 };
 _Static_assert(sizeof(hk_request) <= 11 * HKI_LINE, "programs keep many thousands in flight");
 
@@ -116,6 +117,7 @@ typedef struct hki_fault {
     /* A message that no receive takes as it is: what its sender, the culprit, called. */
     hki_signature theirs;
     uint64_t their_seq;
+    const char *reason; /* why this rank itself cannot go on, or NULL */
     uint64_t since_us; /* when it was first looked at; 0: not yet */
 } hki_fault;
 
@@ -152,6 +154,8 @@ struct hki_tasks {
     hki_fault fault;
     hk_status_entry private_status;
     hki_comm_record record;
+    size_t device_pool_bytes;
+    struct hki_staging *staging; /* NULL until a call has GPU buffers */
 };
 
 /* To be called once `engine`, `routes`, `executor`, `timeout_us` and the cache's settings are set;
@@ -183,6 +187,8 @@ void hki_task_submit(hki_tasks *, hk_request *);
  * recycle. */
 bool hki_task_fast_path(hki_tasks *, hki_entry *, const void *in, void *out, size_t in_bytes,
                         size_t out_bytes, hk_request **task);
+/* Starts the task's plan on these buffers, with its channel's working memory. */
+void hki_task_begin_run(hk_request *, const void *in, void *out);
 /* Runs the channel's tasks in order as far as they go. May record a fault. */
 void hki_task_run_channel(hki_tasks *, uint32_t channel);
 /* The same after a submit, if a wait is about to follow: a small task only sends, and those behind
@@ -231,6 +237,11 @@ static inline void hki_record_fault(hki_tasks *tasks, hk_status status, uint32_t
 {
     if (hki_stopped(tasks)) return;
     tasks->fault = (hki_fault){.status = status, .culprit = culprit, .task = task};
+}
+/* Records that this rank cannot go on. The reason continues "rank 3 ", and outlives the fault. */
+static inline void hki_record_own_fault(hki_tasks *tasks, const char *reason)
+{
+    if (!hki_stopped(tasks)) tasks->fault = (hki_fault){.status = HK_PEER_LOST, .reason = reason};
 }
 
 #endif

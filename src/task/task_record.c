@@ -7,7 +7,8 @@
 _Static_assert(sizeof(hki_signature) == sizeof(hk_flight_signature) &&
                    offsetof(hki_signature, root) == offsetof(hk_flight_signature, peer) &&
                    offsetof(hki_signature, count) == offsetof(hk_flight_signature, count) &&
-                   offsetof(hki_signature, tag) == offsetof(hk_flight_signature, tag),
+                   offsetof(hki_signature, tag) == offsetof(hk_flight_signature, tag) &&
+                   HKI_ON_GPU == HK_FLIGHT_ON_GPU,
                "a new layout needs a new HK_FLIGHT_VERSION");
 
 void hki_task_record_open(hki_tasks *tasks)

@@ -26,7 +26,10 @@ bool flight_is_destroy(const hk_flight_signature *call)
 
 bool flight_same_call(const hk_flight_signature *a, const hk_flight_signature *b)
 {
-    return memcmp(a, b, sizeof *a) == 0;
+    /* A rank without data in a vector variant does not know where the others' buffers are. */
+    hk_flight_signature anywhere = *a;
+    anywhere.codec = (uint8_t)((a->codec & ~HK_FLIGHT_ON_GPU) | (b->codec & HK_FLIGHT_ON_GPU));
+    return memcmp(&anywhere, b, sizeof *b) == 0;
 }
 
 const char *flight_call_text(const flight_job *job, uint32_t comm, const hk_flight_signature *call,

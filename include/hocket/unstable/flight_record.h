@@ -30,6 +30,8 @@ typedef enum hk_flight_state {
     HK_FLIGHT_STATES
 } hk_flight_state;
 
+#define HK_FLIGHT_ON_GPU 0x80 /* in `codec`: the buffers are on a GPU */
+
 /* The arguments of a call that must agree between ranks. */
 typedef struct hk_flight_signature {
     uint8_t op; /* an index into hk_flight_header.ops */

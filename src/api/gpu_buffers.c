@@ -1,0 +1,86 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Decides whether a call is on GPU buffers, and checks the rules for those. */
+#include "api/check.h"
+
+#include "device/gpu.h"
+
+#include <stdio.h>
+
+static hk_status unknown_memory(hk_comm *comm, const char *call, const char *argument, int code)
+{
+    char name[56];
+    hki_gpu_error_name(code, name, sizeof name);
+    return hki_error(comm, HK_SYSTEM,
+                     "%s: the CPU cannot read %s, and the CUDA driver failed when asked about it: "
+                     "%s in cuPointerGetAttributes. Check earlier CUDA calls for errors",
+                     call, argument, name);
+}
+
+static hk_status locate(hk_comm *comm, const char *call, const char *argument, const void *at,
+                        hki_location *where)
+{
+    *where = at ? hki_device_locate(&comm->engine->device, at) : (hki_location){.gpu = HKI_HOST};
+    return where->error ? unknown_memory(comm, call, argument, where->error) : HK_OK;
+}
+
+hk_status hki_host_only(hk_comm *comm, const char *call, const char *argument, const void *at)
+{
+    hki_location where;
+    const hk_status status = locate(comm, call, argument, at, &where);
+    if (status || where.gpu == HKI_HOST || where.managed) return status;
+    return hki_error(comm, HK_UNSUPPORTED,
+                     "%s: %s is in the memory of GPU %d, but it must be in host memory", call,
+                     argument, where.gpu);
+}
+
+static void place_text(const hki_location *where, char out[24])
+{
+    if (where->gpu == HKI_HOST)
+        snprintf(out, 24, "in host memory");
+    else
+        snprintf(out, 24, "on GPU %d", where->gpu);
+}
+
+static hk_status different_places(hk_comm *comm, const char *call, const hki_location *in,
+                                  const hki_location *out)
+{
+    char send[24];
+    char recv[24];
+    place_text(in, send);
+    place_text(out, recv);
+    return hki_error(comm, HK_INVALID,
+                     "%s: send is %s, but recv is %s: put both on one GPU, or both in host memory",
+                     call, send, recv);
+}
+
+static bool is_device_memory(const hki_location *where)
+{
+    return where->gpu != HKI_HOST && !where->managed;
+}
+
+hk_status hki_locate_buffers(hk_comm *comm, hki_op op, const void *send, const void *recv,
+                             const hk_options *o, hki_location *where)
+{
+    const char *call = hki_op_name(op);
+    const bool p2p = op >= HKI_COLLECTIVES;
+    hki_location in;
+    hki_location out;
+    hk_status status = locate(comm, call, p2p ? "buf" : "send", send, &in);
+    out = in;
+    if (!status && recv != send) status = locate(comm, call, p2p ? "buf" : "recv", recv, &out);
+    if (status) return status;
+    /* Managed memory suits both the CPU and any GPU. It is staged if the call names a stream. */
+    const bool has_stream = hki_options_stream(o);
+    *where = is_device_memory(&in) || !recv || (send && !is_device_memory(&out)) ? in : out;
+    const bool some_host = (send && in.gpu == HKI_HOST) || (recv && out.gpu == HKI_HOST);
+    if (!is_device_memory(where) && (!has_stream || some_host)) where->gpu = HKI_HOST;
+    if (where->gpu == HKI_HOST) return HK_OK;
+    if (some_host || (is_device_memory(&in) && is_device_memory(&out) && in.gpu != out.gpu))
+        return different_places(comm, call, &in, &out);
+    if (o && o->size >= offsetof(hk_options, done) && o->after_count)
+        return hki_error(comm, HK_UNSUPPORTED,
+                         "%s: options.after is not available with GPU buffers: order the call "
+                         "with options.stream",
+                         call);
+    return HK_OK;
+}

@@ -1,0 +1,192 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Calls the CUDA driver that the program has loaded. */
+#include "device/gpu.h"
+
+#include <dlfcn.h>
+#include <pthread.h>
+#include <stdio.h>
+
+/* From cuda.h. */
+enum { NOT_READY = 600, CAPTURE_IMPLICIT = 906 };
+enum { STREAM_NON_BLOCKING = 1, EVENT_DISABLE_TIMING = 2, REGISTER_PORTABLE = 1 };
+enum { CAPTURE_MODE_RELAXED = 2 };
+
+#define FUNCTIONS(F)                                                                               \
+    F(cuGetErrorName, int, const char **)                                                          \
+    F(cuDeviceGet, int *, int)                                                                     \
+    F(cuDevicePrimaryCtxRetain, void **, int)                                                      \
+    F(cuDevicePrimaryCtxRelease_v2, int)                                                           \
+    F(cuCtxPushCurrent_v2, void *)                                                                 \
+    F(cuCtxPopCurrent_v2, void **)                                                                 \
+    F(cuThreadExchangeStreamCaptureMode, int *)                                                    \
+    F(cuMemHostRegister_v2, void *, size_t, unsigned)                                              \
+    F(cuMemHostUnregister, void *)                                                                 \
+    F(cuMemcpyDtoHAsync_v2, void *, uint64_t, size_t, void *)                                      \
+    F(cuMemcpyHtoDAsync_v2, uint64_t, const void *, size_t, void *)                                \
+    F(cuStreamCreate, void **, unsigned)                                                           \
+    F(cuStreamDestroy_v2, void *)                                                                  \
+    F(cuStreamIsCapturing, void *, int *)                                                          \
+    F(cuEventCreate, void **, unsigned)                                                            \
+    F(cuEventDestroy_v2, void *)                                                                   \
+    F(cuEventRecord, void *, void *)                                                               \
+    F(cuEventQuery, void *)
+
+#define DECLARE(name, ...) int (*name)(__VA_ARGS__);
+static struct {
+    FUNCTIONS(DECLARE)
+} cuda;
+static const char *missing;
+
+static void load(void)
+{
+    void *driver = dlopen("libcuda.so.1", RTLD_LAZY | RTLD_NOLOAD | RTLD_NODELETE);
+#define FIND(name, ...)                                                                            \
+    *(void **)&cuda.name = driver ? dlsym(driver, #name) : NULL;                                   \
+    missing = missing || cuda.name ? missing : #name;
+    FUNCTIONS(FIND)
+}
+
+const char *hki_gpu_load_driver(void)
+{
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    pthread_once(&once, load);
+    return missing;
+}
+
+void hki_gpu_error_name(int code, char *out, size_t cap)
+{
+    const char *name = NULL;
+    hki_gpu_load_driver();
+    if (cuda.cuGetErrorName && !cuda.cuGetErrorName(code, &name) && name)
+        snprintf(out, cap, "%s", name);
+    else
+        snprintf(out, cap, "CUDA error %d", code);
+}
+
+static bool succeeded(hki_gpu *gpu, const char *function, int code)
+{
+    char name[56];
+    if (HKI_LIKELY(!code)) return true;
+    hki_gpu_error_name(code, name, sizeof name);
+    snprintf(gpu->error, sizeof gpu->error, "%s in %s", name, function);
+    return false;
+}
+#define CALL(gpu, name, ...) succeeded(gpu, #name, cuda.name(__VA_ARGS__))
+
+/* In the default capture mode, an event query would invalidate a graph that another thread of the
+ * program is capturing. *mode keeps the calling thread's own mode. */
+static bool enter(hki_gpu *gpu, int *mode)
+{
+    *mode = CAPTURE_MODE_RELAXED;
+    if (!CALL(gpu, cuCtxPushCurrent_v2, gpu->context)) return false;
+    if (CALL(gpu, cuThreadExchangeStreamCaptureMode, mode)) return true;
+    cuda.cuCtxPopCurrent_v2(&(void *){NULL});
+    return false;
+}
+
+/* Returns `ok` unless this fails too. The first error stays. */
+static bool leave(hki_gpu *gpu, int mode, bool ok)
+{
+    const int exchanged = cuda.cuThreadExchangeStreamCaptureMode(&mode);
+    const int popped = cuda.cuCtxPopCurrent_v2(&(void *){NULL});
+    return ok && succeeded(gpu, "cuThreadExchangeStreamCaptureMode", exchanged) &&
+           succeeded(gpu, "cuCtxPopCurrent_v2", popped);
+}
+
+/* Memory from pools and from the virtual memory functions belongs to no context. */
+static bool retain_primary_context(hki_gpu *gpu)
+{
+    gpu->retained = CALL(gpu, cuDeviceGet, &gpu->handle, gpu->ordinal) &&
+                    CALL(gpu, cuDevicePrimaryCtxRetain, &gpu->context, gpu->handle);
+    return gpu->retained;
+}
+
+bool hki_gpu_open(hki_gpu *gpu, const hki_location *where)
+{
+    int mode;
+    bool ok = true;
+    *gpu = (hki_gpu){.ordinal = where->gpu, .context = where->context};
+    if ((!gpu->context && !retain_primary_context(gpu)) || !enter(gpu, &mode)) return false;
+    for (int d = 0; ok && d < HKI_DIRECTIONS; d++) {
+        void *stream;
+        ok = CALL(gpu, cuStreamCreate, &stream, STREAM_NON_BLOCKING);
+        if (ok) gpu->streams[d] = stream;
+    }
+    return leave(gpu, mode, ok);
+}
+
+static void destroy(hki_gpu *gpu, int (*function)(void *), void *object)
+{
+    int mode;
+    if (!object || !enter(gpu, &mode)) return;
+    leave(gpu, mode, !function(object));
+}
+
+void hki_gpu_close(hki_gpu *gpu)
+{
+    for (int d = 0; d < HKI_DIRECTIONS; d++)
+        destroy(gpu, cuda.cuStreamDestroy_v2, gpu->streams[d]);
+    if (gpu->retained) cuda.cuDevicePrimaryCtxRelease_v2(gpu->handle);
+}
+
+bool hki_gpu_serves(const hki_gpu *gpu, const hki_location *where)
+{
+    return where->gpu == gpu->ordinal && (!where->context || where->context == gpu->context);
+}
+
+bool hki_gpu_pin(hki_gpu *gpu, void *memory, size_t bytes)
+{
+    int mode;
+    if (!enter(gpu, &mode)) return false;
+    const bool pinned = CALL(gpu, cuMemHostRegister_v2, memory, bytes, REGISTER_PORTABLE);
+    if (leave(gpu, mode, pinned)) return true;
+    if (pinned) hki_gpu_unpin(gpu, memory);
+    return false;
+}
+
+void hki_gpu_unpin(hki_gpu *gpu, void *memory) { destroy(gpu, cuda.cuMemHostUnregister, memory); }
+
+bool hki_gpu_copy(hki_gpu *gpu, hki_direction direction, void *to, const void *from, size_t bytes)
+{
+    int mode;
+    void *stream = gpu->streams[direction];
+    if (!enter(gpu, &mode)) return false;
+    return leave(gpu, mode,
+                 direction == HKI_TO_HOST
+                     ? CALL(gpu, cuMemcpyDtoHAsync_v2, to, (uintptr_t)from, bytes, stream)
+                     : CALL(gpu, cuMemcpyHtoDAsync_v2, (uintptr_t)to, from, bytes, stream));
+}
+
+bool hki_gpu_is_capturing(hki_gpu *gpu, void *stream, bool *capturing)
+{
+    int mode;
+    int status = 0;
+    if (!enter(gpu, &mode)) return false;
+    const int code = cuda.cuStreamIsCapturing(stream, &status);
+    *capturing = code == CAPTURE_IMPLICIT || (!code && status);
+    return leave(gpu, mode, *capturing || succeeded(gpu, "cuStreamIsCapturing", code));
+}
+
+bool hki_gpu_record(hki_gpu *gpu, void **event, void *stream)
+{
+    int mode;
+    void *created;
+    if (!enter(gpu, &mode)) return false;
+    if (!*event && CALL(gpu, cuEventCreate, &created, EVENT_DISABLE_TIMING)) *event = created;
+    return leave(gpu, mode, *event && CALL(gpu, cuEventRecord, *event, stream));
+}
+
+bool hki_gpu_query(hki_gpu *gpu, void *event, bool *finished)
+{
+    int mode;
+    *finished = false;
+    if (!enter(gpu, &mode)) return false;
+    const int code = cuda.cuEventQuery(event);
+    *finished = !code;
+    return leave(gpu, mode, code == NOT_READY || succeeded(gpu, "cuEventQuery", code));
+}
+
+void hki_gpu_destroy_event(hki_gpu *gpu, void *event)
+{
+    destroy(gpu, cuda.cuEventDestroy_v2, event);
+}

@@ -1,0 +1,47 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Streams, events and copies on one GPU, through the CUDA driver API. No function waits for the
+ * GPU. Any thread may call them: each makes the GPU's context current for its duration. Functions
+ * that return false have described the driver's error in `error`. */
+#ifndef HKI_GPU_H
+#define HKI_GPU_H
+
+#include "device/device.h"
+
+#define HKI_GPU_TEXT 96
+
+typedef enum hki_direction { HKI_TO_HOST, HKI_TO_DEVICE, HKI_DIRECTIONS } hki_direction;
+
+typedef struct hki_gpu {
+    int ordinal, handle;
+    void *context;
+    bool retained; /* `context` is the primary one, and this holds a reference */
+    void *streams[HKI_DIRECTIONS];
+    char error[HKI_GPU_TEXT];
+} hki_gpu;
+
+/* Returns the name of a function that the program's driver lacks, or NULL. */
+const char *hki_gpu_load_driver(void);
+/* Writes the name of a driver error, such as CUDA_ERROR_INVALID_VALUE. */
+void hki_gpu_error_name(int code, char *out, size_t cap);
+
+/* Creates the copy streams on the GPU that has this memory. The driver's functions are loaded.
+ * Close it in any case. */
+bool hki_gpu_open(hki_gpu *, const hki_location *);
+void hki_gpu_close(hki_gpu *);
+/* Returns whether its streams can copy this memory. */
+bool hki_gpu_serves(const hki_gpu *, const hki_location *);
+
+bool hki_gpu_pin(hki_gpu *, void *memory, size_t bytes);
+void hki_gpu_unpin(hki_gpu *, void *memory);
+/* Queues a copy between device memory and pinned memory on the stream of that direction. */
+bool hki_gpu_copy(hki_gpu *, hki_direction, void *to, const void *from, size_t bytes);
+
+bool hki_gpu_is_capturing(hki_gpu *, void *stream, bool *capturing);
+/* Records an event on a stream. Creates the event first if *event is NULL. */
+bool hki_gpu_record(hki_gpu *, void **event, void *stream);
+/* Finds out whether the work before the event's last record has finished. */
+bool hki_gpu_query(hki_gpu *, void *event, bool *finished);
+void hki_gpu_destroy_event(hki_gpu *, void *event); /* NULL is allowed */
+
+#endif

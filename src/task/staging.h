@@ -1,0 +1,139 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Operations on GPU buffers, staged through a pool of pinned host memory. Such an operation is one
+ * task like any other, but its `in` and `out` are device addresses, which only the driver reads.
+ *
+ * The call records an event on the caller's stream, and no copy is queued until that event has
+ * been reached. So the copy streams never wait for the program: a late stream delays only its own
+ * operations, and every queued copy ends soon. Events are polled, because a host function would
+ * never run after a GPU error.
+ *
+ * The engine's lock is held in all functions. A driver error after the call becomes a fault. */
+#ifndef HKI_STAGING_H
+#define HKI_STAGING_H
+
+#include "device/gpu.h"
+#include "task/task.h"
+
+#define HKI_WINDOW_BUFFERS 6 /* per channel, each 1/16 of the pool */
+#define HKI_P2P_BUFFERS 8    /* per direction, each 1/64 of the pool */
+
+typedef struct hki_pinned_buffer {
+    uint8_t *host;
+    void *event; /* follows its last copy */
+    /* Point-to-point only. */
+    hk_request *owner;    /* NULL: it is free */
+    size_t offset, bytes; /* the part of the owner's message that it holds */
+    bool copying;
+} hki_pinned_buffer;
+
+/* The state of a collective. Its windows are copied to the host, run and copied back, in order. */
+typedef struct hki_windows {
+    hki_call call; /* the whole call, whose count arrays are the copies in `arrays` */
+    hki_wish wish;
+    hki_signature signature;
+    size_t width;   /* elements of each block in one window */
+    size_t total;   /* windows */
+    size_t fetched; /* windows whose copy to the host is queued */
+    size_t ran;     /* windows whose run has ended, and whose copy to the device is queued */
+    size_t retired; /* windows whose buffers are free again */
+    bool running;   /* the task's run is in progress */
+    bool compares;  /* the run that compares counts has yet to end */
+} hki_windows;
+
+/* The state of a send or receive. */
+typedef struct hki_stream_transfer {
+    size_t staged; /* bytes that were given a pinned buffer */
+    bool received; /* the whole message has arrived */
+    /* Payload that has arrived but found no pinned buffer, in `backlog`. */
+    size_t backlog_begin, backlog_end;
+} hki_stream_transfer;
+
+/* What a task on GPU buffers has besides. Recycled with its event and its memory. */
+typedef struct hki_staged {
+    struct hki_staged *next; /* in the free list or in `polled` */
+    hk_request *task;
+    void *stream, *event; /* the caller's stream, and the event that the call recorded on it */
+    bool ready;           /* that event has been reached */
+    bool polled;
+    size_t *arrays; /* 4 * ranks entries, or NULL */
+    hki_store backlog;
+    union {
+        hki_windows windows;
+        hki_stream_transfer transfer;
+    };
+} hki_staged;
+
+/* Per communicator, from its first call on GPU buffers. */
+typedef struct hki_staging {
+    hki_gpu gpu;
+    uint8_t *pool;
+    bool pinned;
+    bool busy; /* copies were still in flight after a failure */
+    size_t window_bytes, p2p_bytes;
+    hki_pinned_buffer windows[HKI_CHANNELS][HKI_WINDOW_BUFFERS];
+    hki_pinned_buffer p2p[HKI_DIRECTIONS][HKI_P2P_BUFFERS];
+    void *idle_events[HKI_DIRECTIONS];
+    size_t *counts; /* 2 * ranks entries: those of the window that is being planned */
+    uint64_t open;  /* tasks that use it */
+    hki_staged *free;
+    hki_staged *polled, **polled_end; /* sends and receives that wait for the GPU, oldest first */
+    char reason[HKI_GPU_TEXT + 20];   /* of a fault */
+} hki_staging;
+
+/* ---- staging.c */
+/* Makes a new task one on GPU buffers, and records its event on `stream`. After an error, which
+ * `error` describes, the caller refuses the task. */
+hk_status hki_staging_attach(hk_request *, const hki_location *, void *stream, char error[160]);
+/* Gives back what a finished or refused task holds. */
+void hki_staging_detach(hk_request *);
+/* Waits briefly for all queued copies, so that none touches the buffers of a failed task. */
+void hki_staging_flush(hki_tasks *);
+void hki_staging_close(hki_tasks *);
+/* Records a fault for the driver's last error. Returns false. */
+bool hki_staging_fail(hki_tasks *);
+/* Records a buffer's event behind the copies queued so far. Returns false after a fault. */
+bool hki_staging_mark(hki_tasks *, hki_pinned_buffer *, hki_direction);
+
+/* Returns whether the GPU has reached the event. If not, the engine polls again soon. */
+static inline bool hki_staging_reached(hki_tasks *tasks, void *event)
+{
+    bool finished;
+    if (!hki_gpu_query(&tasks->staging->gpu, event, &finished)) return hki_staging_fail(tasks);
+    tasks->engine->polls_gpu |= !finished;
+    tasks->engine->progress += finished;
+    return finished;
+}
+
+/* Returns whether the task needs nothing from other ranks now. */
+static inline bool hki_staging_waits_for_gpu(const hk_request *t)
+{
+    const hki_staged *s = t->staged;
+    if (HKI_LIKELY(!s)) return false;
+    return t->kind == HKI_TASK_COLLECTIVE ? !s->windows.running : !s->ready || s->transfer.received;
+}
+
+/* ---- staging_collective.c */
+/* Creates the task of a valid collective, as hki_collective_new does. Returns NULL on an error. */
+hk_request *hki_staging_collective_new(hki_tasks *, const hki_call *, hki_wish, const void *in,
+                                       void *out, const hk_options *, const hki_location *,
+                                       hk_status *, char error[160]);
+/* Makes progress on a collective that has its channel. HKI_RUN_FAILED is for a failed run only. */
+hki_run_state hki_staging_run(hk_request *);
+
+/* ---- staging_p2p.c */
+/* Returns whether a send or receive may use its buffer. If not, it is made ready when it may. */
+bool hki_staging_may_start(hk_request *);
+/* Returns a send's payload from `transfer.moved` on, and limits *bytes to what is there. Returns
+ * NULL while it is being copied. */
+const uint8_t *hki_staging_payload(hk_request *, size_t *bytes);
+/* Returns whether a receive should be given these bytes now. If not, it will have room soon. */
+bool hki_staging_has_room(hk_request *, size_t bytes);
+/* Takes the next bytes of a receive's message. */
+void hki_staging_receive(hk_request *, const uint8_t *data, size_t bytes);
+/* Finishes a receive later, once its whole message is in device memory. */
+void hki_staging_end_receive(hk_request *);
+/* Makes progress on what waits for the GPU. May finish and recycle tasks. */
+void hki_staging_poll(hki_tasks *);
+
+#endif
