@@ -8,7 +8,6 @@
 
 #include "kern/kern.h"
 #include "os/os.h"
-#include "task/staging.h"
 
 #include <string.h>
 
@@ -185,6 +184,20 @@ static hk_status launch(hk_comm *comm, const call_args *g, hki_entry *e, size_t 
              : hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
 }
 
+static hk_status launch_on_gpu(hk_comm *comm, const call_args *g, const hki_call *c, hki_wish wish,
+                               const hki_location *gpu, const hk_options *o, hk_request **request)
+{
+    hk_request *t = hki_task_new(&comm->tasks, HKI_TASK_COLLECTIVE);
+    if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
+    t->in = g->send;
+    t->out = g->recv;
+    t->in_bytes = hki_in_bytes(c);
+    t->out_bytes = hki_out_bytes(c);
+    t->timeout_us = comm->tasks.timeout_us;
+    const hk_status status = hki_stage(comm, t, c, wish, gpu, o);
+    return status ? status : issue(comm, t, o, request);
+}
+
 /* Gives the remembered plan this call's counts. Between hosts the size also decides on compression,
  * so that is left to first_time. */
 static __attribute__((noinline)) bool resize(hk_comm *comm, const call_args *g, hki_memo *m,
@@ -272,12 +285,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
     if (!status) status = wished_algorithm(comm, c.op, &o, &wish);
     if (!status) status = hki_wire_choose(comm, o.wire, wish, &c);
     if (status) return status;
-    if (where.gpu != HKI_HOST) {
-        hk_request *t = hki_staging_collective_new(&comm->tasks, &c, wish, g->send, g->recv, &o,
-                                                   &where, &status, error);
-        return t ? issue(comm, t, &o, request)
-                 : hki_error(comm, status, "%s: %s", hki_op_name(g->op), error);
-    }
+    if (where.gpu != HKI_HOST) return launch_on_gpu(comm, g, &c, wish, &where, &o, request);
     hki_entry *e = (request && !g->try_now ? hki_cache_get_exact : hki_cache_get)(
         &comm->tasks.cache, &c, wish, o.tag, &status, error);
     if (!e)

@@ -218,6 +218,10 @@ static inline void *hki_options_stream(const hk_options *o)
 {
     return o && o->size >= offsetof(hk_options, stream) + sizeof o->stream ? o->stream : NULL;
 }
+/* Prepares a new task for GPU buffers. A send or receive has no call; a collective has options. On
+ * failure the task is gone. */
+hk_status hki_stage(hk_comm *, hk_request *, const hki_call *, hki_wish, const hki_location *,
+                    const hk_options *);
 /* Common end of every public operation: into the open group, or submitted and, without a place for
  * the request, waited for. On failure the task is gone. */
 hk_status hki_issue(hk_comm *, hk_request *, hk_request **);

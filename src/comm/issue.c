@@ -152,14 +152,15 @@ static bool try_fast_path(hk_comm *comm, const hki_signature *call, const void *
     return true;
 }
 
-/* On failure the task is gone. */
-static hk_status stage(hk_comm *comm, hk_request *t, const hki_location *gpu, const hk_options *o)
+hk_status hki_stage(hk_comm *comm, hk_request *t, const hki_call *c, hki_wish wish,
+                    const hki_location *gpu, const hk_options *o)
 {
     char error[160];
-    const hk_status status = hki_staging_attach(t, gpu, hki_options_stream(o), error);
+    hk_status status = hki_staging_attach(t, gpu, hki_options_stream(o), error);
+    if (!status && c) status = hki_staging_plan(t, c, wish, o->tag, error);
     if (!status) return HK_OK;
-    return hki_refuse(
-        t, hki_error(comm, status, "%s: %s", hki_op_name((hki_op)t->signature->op), error));
+    const hki_op op = c ? c->op : (hki_op)t->signature->op;
+    return hki_refuse(t, hki_error(comm, status, "%s: %s", hki_op_name(op), error));
 }
 
 hk_status hki_issue_p2p(hk_comm *comm, hki_signature *call, const void *in, void *out,
@@ -180,7 +181,7 @@ hk_status hki_issue_p2p(hk_comm *comm, hki_signature *call, const void *in, void
     if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
     if (has && o->timeout_us) t->timeout_us = hki_min(o->timeout_us, HKI_NO_LIMIT_US);
     hk_status status = o ? hki_issue_with(t, o) : HK_OK;
-    if (!status && gpu) status = stage(comm, t, gpu, o);
+    if (!status && gpu) status = hki_stage(comm, t, NULL, 0, gpu, o);
     return status ? status : hki_issue(comm, t, request);
 }
 

@@ -68,11 +68,22 @@ static void pump_active(hki_tasks *tasks, bool poll)
         }
 }
 
+static void poll_gpu(hki_tasks *tasks)
+{
+    for (hk_request *t = hki_staging_poll(tasks), *next; t; t = next) {
+        next = t->queue;
+        if (t->p2p == HKI_P2P_NEW)
+            hki_p2p_make_ready(t);
+        else
+            hki_task_finish(t, HK_OK);
+    }
+}
+
 void hki_p2p_pump(hki_tasks *tasks)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     hki_p2p *p2p = &tasks->p2p;
-    if (HKI_UNLIKELY(tasks->staging != NULL)) hki_staging_poll(tasks);
+    if (HKI_UNLIKELY(tasks->staging != NULL)) poll_gpu(tasks);
     /* Every message is taken, so that a receive from any rank gets the oldest and none starves. */
     if (p2p->any_source) poll_all(tasks);
     if (p2p->ready) start_ready(tasks);

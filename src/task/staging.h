@@ -114,15 +114,13 @@ static inline bool hki_staging_waits_for_gpu(const hk_request *t)
 }
 
 /* ---- staging_collective.c */
-/* Creates the task of a valid collective, as hki_collective_new does. Returns NULL on an error. */
-hk_request *hki_staging_collective_new(hki_tasks *, const hki_call *, hki_wish, const void *in,
-                                       void *out, const hk_options *, const hki_location *,
-                                       hk_status *, char error[160]);
+/* Gives an attached task the signature and first plan of a valid call. Errors are as above. */
+hk_status hki_staging_plan(hk_request *, const hki_call *, hki_wish, int tag, char error[160]);
 /* Makes progress on a collective that has its channel. HKI_RUN_FAILED is for a failed run only. */
 hki_run_state hki_staging_run(hk_request *);
 
 /* ---- staging_p2p.c */
-/* Returns whether a send or receive may use its buffer. If not, it is made ready when it may. */
+/* Returns whether a send or receive may use its buffer. If not, it is polled until it may. */
 bool hki_staging_may_start(hk_request *);
 /* Returns a send's payload from `transfer.moved` on, and limits *bytes to what is there. Returns
  * NULL while it is being copied. */
@@ -131,9 +129,10 @@ const uint8_t *hki_staging_payload(hk_request *, size_t *bytes);
 bool hki_staging_has_room(hk_request *, size_t bytes);
 /* Takes the next bytes of a receive's message. */
 void hki_staging_receive(hk_request *, const uint8_t *data, size_t bytes);
-/* Finishes a receive later, once its whole message is in device memory. */
+/* Notes that a receive has its whole message. It is polled until that is in device memory. */
 void hki_staging_end_receive(hk_request *);
-/* Makes progress on what waits for the GPU. May finish and recycle tasks. */
-void hki_staging_poll(hki_tasks *);
+/* Makes progress on what is polled. Returns the tasks that may start or finish now, linked by
+ * `queue`. */
+hk_request *hki_staging_poll(hki_tasks *);
 
 #endif

@@ -6,7 +6,8 @@
  *
  * Where each rank gives its own counts, ranks do not know each other's number of windows. There a
  * first run only compares the counts, and each pair of ranks then goes on while it has data. A rank
- * without any data cannot tell that the call is on GPUs, and its ordinary plan is that first run. */
+ * without any data cannot tell that the call is on GPUs, and its ordinary plan is that first run.
+ */
 #include "task/staging.h"
 
 #include "os/os.h"
@@ -119,7 +120,7 @@ static hk_status divide(const hki_staging *s, hki_staged *op, char error[160])
                  c->ranks, 1U << hki_log2_ceil(c->ranks));
         return HK_UNSUPPORTED;
     }
-    w->width = block_bytes / HKI_LINE * HKI_LINE / hki_dtype_size(c->dtype);
+    w->width = block_bytes / HKI_LINE * HKI_LINE / hk_dtype_size(c->dtype);
     w->total = (longest_block(c) + w->width - 1) / w->width;
     w->compares = hki_op_own_counts(c->op);
     if (keep_arrays(op, &w->call)) return HK_OK;
@@ -150,32 +151,12 @@ static hk_status plan_ends(hk_request *t, int tag, char error[160])
     return HK_OK;
 }
 
-hk_request *hki_staging_collective_new(hki_tasks *tasks, const hki_call *c, hki_wish wish,
-                                       const void *in, void *out, const hk_options *o,
-                                       const hki_location *where, hk_status *status,
-                                       char error[160])
+hk_status hki_staging_plan(hk_request *t, const hki_call *c, hki_wish wish, int tag,
+                           char error[160])
 {
-    hk_request *t = hki_task_new(tasks, HKI_TASK_COLLECTIVE);
-    if (!t) {
-        snprintf(error, 160, "out of memory for a request");
-        *status = HK_NO_MEMORY;
-        return NULL;
-    }
-    t->in = in;
-    t->out = out;
-    t->in_bytes = hki_in_bytes(c);
-    t->out_bytes = hki_out_bytes(c);
-    t->timeout_us = tasks->timeout_us;
-    *status = hki_staging_attach(t, where, o->stream, error);
-    if (!*status) {
-        t->staged->windows = (hki_windows){.call = *c, .wish = wish};
-        *status = divide(tasks->staging, t->staged, error);
-    }
-    if (!*status) *status = plan_ends(t, o->tag, error);
-    if (!*status) return t;
-    if (t->staged) hki_staging_detach(t);
-    hki_task_recycle(t);
-    return NULL;
+    t->staged->windows = (hki_windows){.call = *c, .wish = wish};
+    const hk_status status = divide(t->tasks->staging, t->staged, error);
+    return status ? status : plan_ends(t, tag, error);
 }
 
 /* ---- Copies */

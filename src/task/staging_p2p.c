@@ -8,7 +8,7 @@
  * waits for a peer. */
 #include "task/staging.h"
 
-#include "task/p2p.h"
+#include "kern/kern.h"
 
 #define SEND_DEPTH (HKI_P2P_BUFFERS / 2) /* buffers of one send */
 #define KEPT_BACKLOG_BYTES ((size_t)64 << 10)
@@ -213,14 +213,16 @@ static bool has_advanced(hki_staged *op, const hki_staged **late)
     return op->ready;
 }
 
-void hki_staging_poll(hki_tasks *tasks)
+hk_request *hki_staging_poll(hki_tasks *tasks)
 {
     hki_staging *s = tasks->staging;
     const hki_staged *late = NULL;
+    hk_request *first = NULL;
+    hk_request **last = &first;
     free_copied_buffers(tasks);
     for (hki_staged **at = &s->polled; *at && !hki_stopped(tasks);) {
         hki_staged *op = *at;
-        if (!has_advanced(op, &late) || hki_stopped(tasks)) {
+        if (!has_advanced(op, &late)) {
             at = &op->next;
             continue;
         }
@@ -228,9 +230,10 @@ void hki_staging_poll(hki_tasks *tasks)
         if (!*at) s->polled_end = at;
         op->polled = false;
         tasks->engine->progress++;
-        if (op->transfer.received)
-            hki_task_finish(op->task, HK_OK);
-        else if (op->task->p2p == HKI_P2P_NEW)
-            hki_p2p_make_ready(op->task);
+        if (!op->transfer.received && op->task->p2p != HKI_P2P_NEW) continue;
+        *last = op->task;
+        last = &op->task->queue;
     }
+    *last = NULL;
+    return hki_stopped(tasks) ? NULL : first;
 }

@@ -189,36 +189,6 @@ void hki_task_set_timeout(hk_request *t, uint64_t timeout_us, uint64_t now_us)
         if (member->group == t) hki_task_set_timeout(member, timeout_us, now_us);
 }
 
-static size_t temp_bytes(const hki_program *g)
-{
-    return (g->chunks < HKI_DEPTH ? 1 : HKI_DEPTH) * g->temp_bytes;
-}
-
-static bool provide(const hki_store *have, hki_store *next, size_t want)
-{
-    if (want <= have->bytes || want <= next->bytes) return true;
-    void *fresh = hki_alloc(want);
-    if (!fresh) return false;
-    hki_free(next->at);
-    *next = (hki_store){fresh, want};
-    return true;
-}
-
-bool hki_task_prepare(hki_tasks *tasks, hki_entry *e)
-{
-    HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
-    const hki_program *g = &e->program;
-    if (HKI_LIKELY(e->prepared)) return true;
-    for (uint32_t c = 0; c < HKI_CHANNELS; c++) {
-        hki_channel *ch = &tasks->channels[c];
-        if (!provide(&ch->temp, &ch->next_temp, temp_bytes(g)) ||
-            !provide(&ch->done, &ch->next_done, hki_program_done_bytes(g)))
-            return false;
-    }
-    e->prepared = true;
-    return e->prepared; /* stores only grow */
-}
-
 hk_request *hki_collective_new(hki_tasks *tasks, hki_entry *e, const void *in, void *out,
                                size_t in_bytes, size_t out_bytes)
 {
@@ -235,19 +205,6 @@ hk_request *hki_collective_new(hki_tasks *tasks, hki_entry *e, const void *in, v
     t->out_bytes = out_bytes;
     t->timeout_us = tasks->timeout_us;
     return t;
-}
-
-/* The channel is free: the larger store, if this task needs it, can take the place of the old one.
- */
-static void *take(hki_store *have, hki_store *next, size_t want)
-{
-    if (want > have->bytes) {
-        HKI_ASSERT(want <= next->bytes);
-        hki_free(have->at);
-        *have = *next;
-        *next = (hki_store){NULL, 0};
-    }
-    return have->at;
 }
 
 static void lend(hki_tasks *tasks, hk_request *t)
@@ -268,23 +225,6 @@ static uint32_t streams_from(const hki_tasks *tasks, const hk_request *t)
     const uint64_t in = t->in_bytes, out = t->out_bytes, room = tasks->cache_bytes;
     if (g->plan->call.in_place || in + out <= room) return UINT32_MAX;
     return in >= room ? 0 : (uint32_t)((room - in) * g->chunks / out);
-}
-
-void hki_task_begin_run(hk_request *t, const void *in, void *out)
-{
-    hki_tasks *tasks = t->tasks;
-    HKI_DEBUG_ASSERT(t->kind == HKI_TASK_COLLECTIVE && t->entry->prepared && !t->finished);
-    hki_channel *ch = &tasks->channels[t->channel];
-    const hki_program *g = &t->entry->program;
-    void *temp = take(&ch->temp, &ch->next_temp, temp_bytes(g));
-    void *done = take(&ch->done, &ch->next_done, hki_program_done_bytes(g));
-    hki_run_start(&t->run, g, tasks->routes->port[t->channel], in, out, temp, done, t->fingerprint);
-    t->run.sources = ch->sources;
-    t->run.places = ch->places;
-    t->run.marks = ch->marks;
-    t->run.residual = t->residual;
-    t->run.fetched = false;
-    t->run.coding = (hki_encoded){.now_ns = g->plan->call.codec ? hki_now_ns : NULL};
 }
 
 /* Makes the run, which lends nothing yet. */
@@ -447,7 +387,8 @@ static bool may_send_first(const hki_channel *ch, hk_request *t)
     return t->sends_first ||
            (g->first_sends && !t->staged && t->tasks->executor != HKI_EVENT &&
             t->seq - ch->head->seq <= (uint64_t)AHEAD * HKI_CHANNELS &&
-            hki_max(t->in_bytes, t->out_bytes) <= most && temp_bytes(g) <= ch->temp.bytes &&
+            hki_max(t->in_bytes, t->out_bytes) <= most &&
+            hki_channel_temp_bytes(g) <= ch->temp.bytes &&
             hki_program_done_bytes(g) <= ch->done.bytes && hki_task_clear(t));
 }
 

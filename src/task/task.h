@@ -9,6 +9,7 @@
 #ifndef HKI_TASK_H
 #define HKI_TASK_H
 
+#include "task/channel.h"
 #include "task/dependency.h"
 #include "task/event.h"
 #include "task/send_recv.h"
@@ -85,21 +86,6 @@ struct hk_request {
     struct hki_staged *staged; /* NULL unless its buffers are on a GPU */
 };
 _Static_assert(sizeof(hk_request) <= 11 * HKI_LINE, "programs keep many thousands in flight");
-
-typedef struct hki_store {
-    void *at;
-    size_t bytes;
-} hki_store;
-
-typedef struct hki_channel {
-    hk_request *head, *tail;
-    hk_request *ahead;              /* the last one behind the head that has begun to send */
-    hki_store temp, done;           /* of the task that runs */
-    hki_store next_temp, next_done; /* larger ones, for a task that waits */
-    const void **sources;
-    void **places;
-    uint32_t *marks;
-} hki_channel;
 
 typedef struct hki_group {
     struct hki_group *next;
@@ -187,8 +173,6 @@ void hki_task_submit(hki_tasks *, hk_request *);
  * recycle. */
 bool hki_task_fast_path(hki_tasks *, hki_entry *, const void *in, void *out, size_t in_bytes,
                         size_t out_bytes, hk_request **task);
-/* Starts the task's plan on these buffers, with its channel's working memory. */
-void hki_task_begin_run(hk_request *, const void *in, void *out);
 /* Runs the channel's tasks in order as far as they go. May record a fault. */
 void hki_task_run_channel(hki_tasks *, uint32_t channel);
 /* The same after a submit, if a wait is about to follow: a small task only sends, and those behind
@@ -215,9 +199,6 @@ static inline hk_request *hki_task_next(const hk_request *t)
 void hki_task_settle(hk_request *);
 /* Nobody uses it any more: it is the next new one. */
 void hki_task_recycle(hk_request *);
-/* Makes sure that a task of that program finds its working memory on any channel: what can fail
- * fails before anything is submitted. false: no memory. */
-bool hki_task_prepare(hki_tasks *, hki_entry *);
 bool hki_tasks_use(const hki_tasks *, const void *memory,
                    size_t bytes);  /* Does any unfinished task? */
 bool hki_task_clear(hk_request *); /* its events and those of earlier tasks have come, and none of

@@ -1,0 +1,36 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * A channel's queue of collectives, and its working memory. The engine's lock is held. */
+#ifndef HKI_CHANNEL_H
+#define HKI_CHANNEL_H
+
+#include "task/plan_cache.h"
+
+struct hki_tasks;
+
+typedef struct hki_store {
+    void *at;
+    size_t bytes;
+} hki_store;
+
+typedef struct hki_channel {
+    hk_request *head, *tail;
+    hk_request *ahead;              /* the last one behind the head that has begun to send */
+    hki_store temp, done;           /* of the task that runs */
+    hki_store next_temp, next_done; /* larger ones, for a task that waits */
+    const void **sources;
+    void **places;
+    uint32_t *marks;
+} hki_channel;
+
+static inline size_t hki_channel_temp_bytes(const hki_program *g)
+{
+    return (g->chunks < HKI_DEPTH ? 1 : HKI_DEPTH) * g->temp_bytes;
+}
+
+/* Makes sure that a task of that program finds its working memory on any channel: what can fail
+ * fails before anything is submitted. false: no memory. */
+bool hki_task_prepare(struct hki_tasks *, hki_entry *);
+/* Starts the task's plan on these buffers, with its channel's working memory. */
+void hki_task_begin_run(hk_request *, const void *in, void *out);
+
+#endif
