@@ -31,3 +31,5 @@ foreach(f ${GPU_TESTS})
   add_dependencies(thread_tests ${stem})
 endforeach()
 target_link_libraries(mock_cuda_test PRIVATE mock_cuda)
+
+hocket_script_test(gpu/run_perf_cuda ${PROJECT_BINARY_DIR}/bin)

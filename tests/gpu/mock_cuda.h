@@ -7,6 +7,7 @@
  * MOCK_CUDA_LATE_US  The delay of each new stream (see mock_cuda_set_delay). Default: 0.
  * MOCK_CUDA_MB_S     The rate of host-device copies in 10^6 bytes/s, per direction and process,
  *                    read by cuInit. Default: unlimited.
+ * MOCK_CUDA_INIT_ERROR  The CUresult with which cuInit fails, such as 100 for no device.
  *
  * All functions are thread-safe. A NULL stream is the current context's legacy default stream. */
 #ifndef TEST_MOCK_CUDA_H

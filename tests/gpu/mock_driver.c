@@ -125,6 +125,7 @@ CUresult cuInit(unsigned Flags)
     const CUresult result = mock_enter(__func__, false);
     if (result && (result != CUDA_ERROR_NOT_INITIALIZED || initialized)) return result;
     if (Flags) return mock_violation(CUDA_ERROR_INVALID_VALUE, "the flags must be 0");
+    MOCK_TRY((CUresult)mock_setting("MOCK_CUDA_INIT_ERROR"));
     pthread_mutex_lock(&mock_lock);
     mock_set_copy_rate(mock_setting("MOCK_CUDA_MB_S"));
     initialized = true;

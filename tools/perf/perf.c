@@ -37,6 +37,15 @@ static void check_algo(struct argp_state *state, perf_options *o)
     o->algo = names[tool_word(state, "--algo", hk_tool_algo_current_name(o->algo), names, n)];
 }
 
+static void check_cuda(struct argp_state *state, const perf_options *o)
+{
+    if (!strcmp(o->name, "init") || !strcmp(o->name, "barrier"))
+        argp_error(state, "%s has no buffers: remove --device cuda", o->name);
+    if (o->registered)
+        argp_error(state, "--registered allocates host memory: remove it or --device cuda");
+    if (o->fresh) argp_error(state, "--fresh is for CPU caches: remove it or --device cuda");
+}
+
 static void check(struct argp_state *state)
 {
     perf_options *o = &given;
@@ -51,6 +60,7 @@ static void check(struct argp_state *state)
         argp_error(state, "--redop %s is for integer types: add --dtype i32",
                    hk_redop_name(o->redop));
     if (o->fresh && !o->op) argp_error(state, "--fresh is for collective operations");
+    if (o->cuda) check_cuda(state, o);
     if (o->algo) check_algo(state, o);
     if (o->options.wire && !o->is.reduces) argp_error(state, "--wire: %s adds nothing", o->name);
     if (pairs && o->ranks == 1) argp_error(state, "send_recv needs two ranks: -n 2");
@@ -66,6 +76,12 @@ static void take_executor(struct argp_state *state, char *text)
 {
     static const char *const executors[] = {"auto", "inline", "event"};
     given.executor = executors[tool_word(state, "--executor", text, executors, 3)];
+}
+
+static void take_device(struct argp_state *state, char *text)
+{
+    static const char *const devices[] = {"cpu", "cuda"};
+    given.cuda = tool_word(state, "--device", text, devices, 2) == 1;
 }
 
 static void take_wire(struct argp_state *state, char *text)
@@ -85,6 +101,7 @@ static const tool_option options[] = {
     {"factor", "F", 2, "multiply the size by F each time (4), such as 1.25", 'f',
      .parse = take_factor},
     {"dtype", "TYPE", 3, "<types> (f32)", .dtype = &given.dtype},
+    {"d", .flags = OPTION_ALIAS | OPTION_HIDDEN}, /* abbreviated --dtype before --device existed */
     {"redop", "OP", 3, "<reductions> (sum)", .redop = &given.redop},
     {"in-place", NULL, 3, "send and receive buffers are the same", .flag = &given.in_place},
     {"fresh", NULL, 3,
@@ -93,6 +110,10 @@ static const tool_option options[] = {
      .flag = &given.fresh},
     {"registered", NULL, 3, "use buffers from hk_mem_alloc instead of malloc",
      .flag = &given.registered},
+    {"device", "cpu|cuda", 3,
+     "where the buffers are (cpu). With cuda (experimental), the ranks of a host take its visible "
+     "GPUs round-robin, and no algorithm or prediction is shown",
+     .parse = take_device},
     {"algo", "NAME", 4, "force an algorithm (`hocket info algos`)", .text = &given.algo},
     {"transport", "NAME", 4, "how ranks exchange data: auto, or one of `hocket info transports`",
      .transport = &given.transport},
@@ -116,6 +137,7 @@ static const char doc[] =
     "Examples:\n"
     "  hocket perf all_reduce -n 2 -b 8 -e 64M -f 8\n"
     "  hocket perf all_gather -n 4 --algo ring --transport tcp --json out.json\n"
+    "  hocket perf all_reduce -n 2 --device cuda -b 1M -e 64M\n"
     "  hocket run -n 4 --hosts-of 2 -- hocket perf all_reduce\n"
     "  hocket perf send_recv -n 4 --matrix -b 64K -e 64K";
 
@@ -165,7 +187,9 @@ static int run(int argc, char **argv)
                   "no job: give -n (`hocket perf %s -n 2`), or start it with `hocket run`",
                   given.name);
     perf_run r = {.o = &given};
+    if (given.cuda) perf_cuda_load();
     meet(&r);
+    if (given.cuda) r.gpus = perf_cuda_select(r.comm);
     if (given.op)
         perf_collective(&r);
     else if (!strcmp(given.name, "init"))
@@ -177,6 +201,8 @@ static int run(int argc, char **argv)
     const int code = given.op || r.ranks > 1 || !strcmp(given.name, "init") ? perf_report_end(&r)
                                                                             : TOOL_USAGE;
     perf_must(NULL, "hk_comm_destroy", hk_comm_destroy(r.comm));
+    if (given.cuda) perf_cuda_release(&r.gpus[r.rank]);
+    free(r.gpus);
     free(r.results);
     return code;
 }

@@ -6,6 +6,7 @@
 #define HOCKET_PERF_H
 
 #include "common/tool.h"
+#include "perf_cuda.h"
 
 typedef struct perf_op perf_op;
 
@@ -20,6 +21,7 @@ typedef struct perf_options {
     hk_redop redop;
     const char *algo, *transport, *executor, *json;
     bool registered, in_place, fresh, matrix, joined;
+    bool cuda;          /* --device cuda */
     hk_options options; /* of each call, if it has a wire format */
 } perf_options;
 
@@ -40,9 +42,17 @@ typedef struct perf_run {
     int rank, ranks;
     double create_us;  /* how long this rank's first communicator took */
     double bus_factor; /* busbw = algbw * that */
+    perf_gpu *gpus;    /* by rank, with --device cuda */
     perf_result *results;
     size_t n, room;
 } perf_run;
+
+/* A buffer of a case. Inputs are written and results are checked in host memory. */
+typedef struct perf_buffer {
+    void *data; /* what calls are given: GPU memory with --device cuda, else equal to `host` */
+    void *host;
+    size_t bytes;
+} perf_buffer;
 
 /* ---- perf_ops.c: the operations */
 typedef struct perf_case {
@@ -50,7 +60,7 @@ typedef struct perf_case {
     size_t count;   /* as the call has it; of the whole vector if it has one for each rank */
     size_t *counts; /* those */
     void *send, *recv;
-    void *memory[2];
+    perf_buffer memory[2];
     int peer;    /* of send_recv */
     size_t room; /* bytes of each of memory[] in use */
     void (*refresh)(struct perf_case *); /* --fresh: writes the inputs anew; else NULL */
@@ -78,9 +88,14 @@ void perf_fill(const perf_run *, void *buf, int source, size_t first, size_t cou
  * farther off than that format may be. */
 uint64_t perf_wrong(const perf_run *, const void *buf, int source, size_t first, size_t count);
 
+/* ---- perf_memory.c */
+perf_buffer perf_memory(const perf_run *, size_t bytes);
+void perf_memory_free(const perf_run *, const perf_buffer *);
+/* Copy `host` to `data`, and back. They do nothing for a buffer in host memory. */
+void perf_upload(const perf_buffer *);
+void perf_download(const perf_buffer *);
+
 /* ---- perf_time.c */
-void *perf_memory(const perf_run *, size_t bytes);
-void perf_memory_free(const perf_run *, void *);
 /* The size after this one. */
 size_t perf_next(const perf_options *, size_t bytes);
 /* Times a batch of calls after a warm-up and a barrier; fills p50, p99, min and mean of the slowest

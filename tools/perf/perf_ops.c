@@ -107,10 +107,10 @@ static void place(perf_case *c)
     const perf_options *o = c->run->o;
     const int rank = c->run->rank;
     const size_t own = start(c, rank, rank) * hk_dtype_size(o->dtype);
-    c->send = c->memory[0];
-    c->recv = c->memory[1];
+    c->send = c->memory[0].data;
+    c->recv = c->memory[1].data;
     if (!o->in_place) return;
-    c->recv = c->memory[0];
+    c->recv = c->memory[0].data;
     if (o->is.out.holds == HK_TOOL_BLOCKS && receives(c->run)) c->send = (char *)c->recv + own;
     if (o->is.in.holds == HK_TOOL_BLOCKS && sends(c->run)) c->recv = (char *)c->send + own;
 }
@@ -134,12 +134,20 @@ static void refresh(perf_case *c)
         *w = *w;
 }
 
+/* Returns the host address that corresponds to `at` in the buffer's data. */
+static char *on_host(const perf_buffer *b, const void *at)
+{
+    return (char *)b->host + ((const char *)at - (const char *)b->data);
+}
+
 static void fill(perf_case *c)
 {
     const perf_run *r = c->run;
-    memset(c->memory[1], 0xa5, c->room);
-    if (r->o->in_place) memset(c->memory[0], 0xa5, c->room);
-    if (sends(r)) perf_fill(r, c->send, r->rank, 0, input(c));
+    memset(c->memory[1].host, 0xa5, c->room);
+    if (r->o->in_place) memset(c->memory[0].host, 0xa5, c->room);
+    if (sends(r)) perf_fill(r, on_host(&c->memory[0], c->send), r->rank, 0, input(c));
+    perf_upload(&c->memory[0]);
+    if (!r->o->in_place) perf_upload(&c->memory[1]);
 }
 
 /* Elements that are not what the operation is defined to give. */
@@ -149,12 +157,14 @@ static uint64_t wrong_here(const perf_case *c)
     const hk_tool_op *op = &r->o->is;
     const bool divides = op->in.holds == HK_TOOL_BLOCKS;
     if (moves_nothing(op) || !receives(r)) return 0;
+    const perf_buffer *result = &c->memory[r->o->in_place ? 0 : 1];
+    const char *at = on_host(result, c->recv);
+    perf_download(result);
     if (op->out.holds != HK_TOOL_BLOCKS)
-        return perf_wrong(r, c->recv, op->reduces ? PERF_REDUCED : ROOT,
+        return perf_wrong(r, at, op->reduces ? PERF_REDUCED : ROOT,
                           divides ? start(c, ROOT, r->rank) : 0,
                           divides ? length(c, ROOT, r->rank) : c->count);
     uint64_t wrong = 0;
-    const char *at = c->recv;
     for (int b = 0; b < r->ranks; b++) {
         const size_t count = length(c, r->rank, b);
         wrong += perf_wrong(r, at, b, divides ? start(c, b, r->rank) : 0, count);
@@ -194,10 +204,13 @@ static void one_size(perf_run *r, size_t bytes)
     for (int b = 0; b < r->ranks; b++)
         c.counts[b] = length(&c, r->rank, b);
     place(&c);
-    result.algorithm = hk_tool_algorithm(r->comm, op->name, c.count, r->o->dtype, r->o->redop,
-                                         r->o->options.wire);
-    result.predicted_us = hk_tool_predicted(r->comm, op->name, c.count, r->o->dtype, r->o->redop,
-                                            r->o->options.wire);
+    /* A call on GPU memory runs in chunks, to which neither answer for the whole size applies. */
+    if (!r->o->cuda) {
+        result.algorithm = hk_tool_algorithm(r->comm, op->name, c.count, r->o->dtype, r->o->redop,
+                                             r->o->options.wire);
+        result.predicted_us = hk_tool_predicted(r->comm, op->name, c.count, r->o->dtype,
+                                                r->o->redop, r->o->options.wire);
+    }
     uint64_t wrong = 0;
     for (int k = 0; k < VERIFIED_CALLS; k++)
         wrong += verify(&c);
@@ -207,7 +220,7 @@ static void one_size(perf_run *r, size_t bytes)
     result.wrong = perf_sum(r, wrong + verify(&c));
     result.calls += VERIFIED_CALLS + 1;
     for (int k = 0; k < 2; k++)
-        perf_memory_free(r, c.memory[k]);
+        perf_memory_free(r, &c.memory[k]);
     free(c.counts);
     perf_report_row(r, &result);
 }

@@ -27,21 +27,28 @@ static perf_result measure(perf_run *r, size_t bytes, int peer)
                           .count = count,
                           .moved = (double)(count * size),
                           .pair = {-1, -1}};
+    perf_buffer *send = &c.memory[0], *recv = &c.memory[1];
     uint64_t wrong = 0;
     result.algorithm = "ping_pong";
     if (peer >= 0) {
-        c.send = perf_memory(r, c.room);
-        c.recv = perf_memory(r, c.room);
-        perf_fill(r, c.send, r->rank, 0, count);
+        *send = perf_memory(r, c.room);
+        *recv = perf_memory(r, c.room);
+        c.send = send->data;
+        c.recv = recv->data;
+        perf_fill(r, send->host, r->rank, 0, count);
+        perf_upload(send);
     }
     perf_time(r, peer >= 0 ? ping_pong : NULL, &c, 2, &result);
     if (peer >= 0) {
-        wrong = perf_wrong(r, c.recv, peer, 0, count);
-        memset(c.recv, 0xa5, c.room);
+        perf_download(recv);
+        wrong = perf_wrong(r, recv->host, peer, 0, count);
+        memset(recv->host, 0xa5, c.room);
+        perf_upload(recv);
         perf_must(r->comm, "send_recv", ping_pong(&c));
-        wrong += perf_wrong(r, c.recv, peer, 0, count);
-        perf_memory_free(r, c.send);
-        perf_memory_free(r, c.recv);
+        perf_download(recv);
+        wrong += perf_wrong(r, recv->host, peer, 0, count);
+        perf_memory_free(r, send);
+        perf_memory_free(r, recv);
     }
     result.wrong = perf_sum(r, wrong);
     return result;

@@ -2,6 +2,8 @@
  * Prints tables with the columns of nccl-tests, and JSON. A GB is 1e9 bytes. */
 #include "perf.h"
 
+#include "common/output.h"
+
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -20,19 +22,27 @@ static const char *transport_of(const perf_options *o)
     return "auto";
 }
 
+static const char *allocator_of(const perf_options *o)
+{
+    if (o->cuda) return "cuMemAlloc";
+    return o->registered ? "hk_mem_alloc" : "malloc";
+}
+
 void perf_report_begin(const perf_run *r)
 {
     const perf_options *o = r->o;
     if (r->rank) return;
     printf("# hocket perf %s: %d ranks, transport %s\n", o->name, r->ranks, transport_of(o));
+    for (int rank = 0; o->cuda && rank < r->ranks; rank++)
+        output_line(stdout, "# rank %d on %s: GPU %d, %s", rank, r->gpus[rank].host,
+                    r->gpus[rank].ordinal, r->gpus[rank].name);
     puts("# each rank times its calls back to back; p50, p99 and min are the slowest rank's");
     if (is_init(r)) {
         printf("# %18s  %10s %10s %10s\n", "what", "p50(us)", "p99(us)", "min(us)");
         return;
     }
     printf("# %s, %s buffers; algbw = full vector / p50, busbw = algbw * %g\n#\n",
-           o->in_place ? "in place" : "out of place", o->registered ? "hk_mem_alloc" : "malloc",
-           r->bus_factor);
+           o->in_place ? "in place" : "out of place", allocator_of(o), r->bus_factor);
     if (o->is.has_counts)
         puts("# the blocks have 1, 2, 3 ... parts of the vector, and the last one the rest");
     if (o->matrix) return;
@@ -96,10 +106,16 @@ static bool write_json(const perf_run *r)
     if (!f) return false;
     hk_stats_t s = {.size = sizeof s};
     hk_stats(r->comm, &s);
-    fprintf(f,
-            "{\"op\": \"%s\", \"ranks\": %d, \"dtype\": \"%s\", \"transport\": \"%s\", "
-            "\"sent_to_others\": %llu, \"results\": [\n",
-            o->name, r->ranks, hk_dtype_name(o->dtype), transport_of(o),
+    fprintf(f, "{\"op\": \"%s\", \"ranks\": %d, \"dtype\": \"%s\", \"transport\": \"%s\", ",
+            o->name, r->ranks, hk_dtype_name(o->dtype), transport_of(o));
+    if (o->cuda) {
+        fputs("\"device\": \"cuda\", \"gpus\": [", f);
+        for (int rank = 0; rank < r->ranks; rank++) {
+            output_json(f, r->gpus[rank].name);
+            fputs(rank + 1 < r->ranks ? ", " : "], ", f);
+        }
+    }
+    fprintf(f, "\"sent_to_others\": %llu, \"results\": [\n",
             (unsigned long long)s.links[1].bytes_sent);
     for (size_t i = 0; i < r->n; i++) {
         write_result(f, r, &r->results[i]);

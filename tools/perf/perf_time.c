@@ -1,39 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "perf.h"
 
-#include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
-#include <unistd.h>
 
 void perf_must(const hk_comm *comm, const char *what, hk_status status)
 {
     if (status)
         tool_fail(TOOL_COMMUNICATOR, "%s: %s: %s", what, hk_status_name(status),
                   hk_last_error(comm));
-}
-
-void *perf_memory(const perf_run *r, size_t bytes)
-{
-    void *p = NULL;
-    if (!r->o->registered) {
-        /* Page-aligned, so that times do not depend on what was allocated before. */
-        if (posix_memalign(&p, (size_t)getpagesize(), bytes ? bytes : 1)) {
-            fprintf(stderr, "hocket: out of memory for %zu bytes\n", bytes);
-            exit(TOOL_COMMUNICATOR);
-        }
-        return memset(p, 0, bytes);
-    }
-    perf_must(r->comm, "hk_mem_alloc", hk_mem_alloc(r->comm, bytes ? bytes : 1, &p));
-    return p;
-}
-
-void perf_memory_free(const perf_run *r, void *p)
-{
-    if (!r->o->registered)
-        free(p);
-    else if (p)
-        perf_must(r->comm, "hk_mem_free", hk_mem_free(r->comm, p));
 }
 
 uint64_t perf_sum(const perf_run *r, uint64_t mine)
