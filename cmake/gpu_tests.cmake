@@ -33,3 +33,10 @@ endforeach()
 target_link_libraries(mock_cuda_test PRIVATE mock_cuda)
 
 hocket_script_test(gpu/run_perf_cuda ${PROJECT_BINARY_DIR}/bin)
+
+# The program of bench/gpu/run. The test checks that each method gives the right result.
+add_executable(gpu_timing bench/gpu/gpu_timing.c)
+target_compile_definitions(gpu_timing PRIVATE _GNU_SOURCE)
+target_link_libraries(gpu_timing PRIVATE hocket_static mock_cuda)
+add_test(NAME bench_gpu COMMAND ${PROJECT_SOURCE_DIR}/bench/gpu/run --build ${PROJECT_BINARY_DIR}
+                                --mib 1 --calls 1 --rounds 1 --transport shm)
