@@ -200,7 +200,7 @@ def _of_interface(what: str, array: Any, face: dict[str, Any], write: bool) -> V
 def _not_host(what: str, place: str) -> _errors.Unsupported:
     return _errors.Unsupported(
         f"{what} is in the memory of {place}, but hocket needs host "
-        "memory: copy it to host memory first, or use NCCL"
+        "memory: copy it to host memory first, or pass a CUDA tensor to torch.distributed"
     )
 
 

@@ -4,8 +4,8 @@
     import hocket.torch                  # torch 2.5 and later find it without this line
     dist.init_process_group("hocket")    # or "cpu:hocket"
 
-Everything of torch.distributed on CPU tensors, DDP and FSDP2 included. docs/torch.md says what
-differs from other backends.
+Everything of torch.distributed on CPU tensors, DDP and FSDP2 included, and experimentally on CUDA
+tensors. docs/torch.md says what differs from other backends.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ from ._group import Group, Joined, Options
 _IFNAME, _GLOO_IFNAME = "HOCKET_SOCKET_IFNAME", "GLOO_SOCKET_IFNAME"
 
 
-def _torch_locals() -> dict[str, Any]:
+def torch_locals() -> dict[str, Any]:
     """Returns the variables of the torch function that is creating a group.
 
     torch does not tell a backend about the other backends of its group.
@@ -137,7 +137,7 @@ def create(o: Any, pg_options: Any = None, called: str = "hocket") -> Any:
 
     Raises BootFailed, naming who is missing; Invalid; Unsupported.
     """
-    found = _torch_locals()
+    found = torch_locals()
     devices = found["backend_config"].get_device_backend_map() if found else {}
     if is_idle_nccl(devices.get("cuda", "")):
         devices["cuda"] = devices["cpu"]  # so "cpu:hocket,cuda:nccl" runs on any machine

@@ -27,7 +27,7 @@ from .._memory import Memory
 from . import _memory, _work
 from ._collectives import Collectives
 from ._errors import Invalid
-from ._tensors import NUMBERS, OPS, SUM
+from ._tensors import NUMBERS, OPS, SUM, check
 
 CLOSE_SECONDS = 0.5  # how long shutdown() waits for unfinished operations before it aborts them
 SEND_SECONDS = 10.0  # the same for messages to others, who may be late but count on them
@@ -137,9 +137,17 @@ _barriers: Counter[str] = Counter()  # monitored ones, by rendezvous and name of
 
 def backend_of(group: Any) -> Group | None:
     """Returns hocket's backend of one of torch's process groups, if it has one."""
+    backend = _backend_for(group, torch.device("cpu"))
+    if backend is None:  # as in "cpu:gloo,cuda:hocket"
+        others = (_backend_for(group, device) for device in group._device_types)
+        backend = next((other for other in others if other is not None), None)
+    return backend
+
+
+def _backend_for(group: Any, device: torch.device) -> Group | None:
     try:
-        backend = group._get_backend(torch.device("cpu"))
-    except RuntimeError:  # it has none for the CPU
+        backend = group._get_backend(device)
+    except RuntimeError:  # it has none for this device
         return None
     backend = getattr(backend, "wrapped_pg", backend)  # under TORCH_DISTRIBUTED_DEBUG=DETAIL
     return backend if isinstance(backend, Group) else None
@@ -194,6 +202,7 @@ class PythonGroup(Group, Collectives):
         """Sums each (tensor, wire format, residual) in place, behind one Work."""
         calls, keep = [], []
         for t, wire, residual in parts:
+            check(t, "all_reduce")
             options = _library.Options(ctypes.sizeof(_library.Options))
             options.wire = wire.encode()
             options.residual = residual.data_ptr() or None

@@ -20,7 +20,7 @@ from . import _compile
 from ._errors import Invalid, Unsupported
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
-_USE_NATIVE = "use the native backend (install a C++ compiler and unset HOCKET_TORCH_BACKEND)"
+USE_NATIVE = "use the native backend (install a C++ compiler and unset HOCKET_TORCH_BACKEND)"
 _REDUCE_OPS = (torch.distributed.ReduceOp, torch.distributed.ReduceOp.RedOpType)
 _PLAIN_TYPES = (Tensor, torch.nn.Parameter)
 _PRE_DISPATCH = torch._C.DispatchKey.PreDispatch
@@ -44,7 +44,7 @@ def unsupported(rank: int, what: str, feature: str, alternative: str) -> Excepti
     """Returns the exception for a feature that only the native backend has."""
     return Unsupported(
         f"rank {rank}: {what}: hocket's Python backend does not support {feature}: "
-        f"{alternative}, or {_USE_NATIVE}"
+        f"{alternative}, or {USE_NATIVE}"
     )
 
 

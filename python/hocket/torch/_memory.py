@@ -19,7 +19,6 @@ from torch import Tensor
 
 from .._memory import Memory
 from ._errors import Invalid, Unsupported
-from ._tensors import check
 
 WORTH_BYTES = 16384  # of less, operations copy anyway
 
@@ -89,7 +88,11 @@ def register_(t: Tensor, group: Any = None) -> Tensor:
     what is not a CPU tensor.
     """
     ours = of(group, "hocket.torch.register_")
-    check(t, "hocket.torch.register_")
+    if t.layout is not torch.strided or not t.is_cpu:
+        raise Invalid(
+            f"hocket.torch.register_: a {str(t.layout).removeprefix('torch.')} tensor on "
+            f"{t.device}: only dense tensors on the CPU can be in shared memory"
+        )
     why = _register(ours.memory, t.untyped_storage())
     if why is not None:
         raise (Invalid if "under way" in why else Unsupported)(f"hocket.torch.register_: {why}")

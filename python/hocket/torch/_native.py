@@ -16,7 +16,7 @@ from typing import Any
 
 import torch
 from torch import Tensor
-from torch._C._distributed_c10d import AllgatherOptions
+from torch._C._distributed_c10d import AllgatherOptions, Backend
 
 from .. import _compat, _errors
 from .. import _handle as _handles
@@ -42,8 +42,17 @@ def _release_unused() -> None:
     _backends.difference_update([b for b in _backends if not b._handle.at and b._references == 1])
 
 
+class _Options(Backend.Options):  # type: ignore[misc]
+    """torch's options of a backend. dist.split_group copies them, which the base class refuses."""
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> _Options:
+        clone = _Options(self.backend, self._timeout)
+        clone.group_name = self.group_name
+        return clone
+
+
 class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
-    """The CPU backend inside one of torch's own process groups."""
+    """The backend for CPU and CUDA tensors inside one of torch's own process groups."""
 
     is_native = True
 
@@ -107,14 +116,22 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
         works, self._local.works = getattr(self._local, "works", None), None
         try:
             with torch.no_grad():
-                total = sum(tensors[1:], tensors[0])
+                # A copy between the CPU and a GPU blocks, so every stream sees the result.
+                total = sum(tensors[1:], tensors[0]).cpu()
                 _sparse.all_reduce(self, total, options)
-                for tensor in tensors if len(tensors) > 1 else ():
-                    tensor.copy_(total)
+                for tensor in tensors:
+                    if tensor is not total:
+                        tensor.copy_(total)
         finally:
             self._local.works = works
 
     # ---- Groups from this one
+
+    @property
+    def options(self) -> _Options:
+        options = _Options(self._called, self._timeout)
+        options.group_name = super().options.group_name
+        return options
 
     def _split(self, store: Any, ranks: list[int], options: Any) -> NativeBackend | None:
         if not all(0 <= rank < self._size for rank in ranks):

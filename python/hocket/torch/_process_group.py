@@ -14,7 +14,7 @@ from typing import Any
 import torch.distributed as dist
 from torch.nn.parallel import DistributedDataParallel
 
-from ._group import backend_of
+from ._group import Group, backend_of
 
 # torch's method -> the backend's, used where the group's type is "custom"
 _OVERRIDDEN = {
@@ -73,6 +73,22 @@ def _name_in_ddp_logging_data() -> None:
     DistributedDataParallel._get_ddp_logging_data = _get_ddp_logging_data
 
 
+def _hide_from_new_group() -> None:
+    """With ``device_id=``, new_group takes any backend that can split for NCCL. It calls NCCL's
+    methods on it, and gives it to a new NCCL group as the parent.
+    """
+    c10d = dist.distributed_c10d
+    original = getattr(c10d, "_get_split_source", None)
+    if original is None:
+        return
+
+    def _get_split_source(group: Any) -> Any:
+        source = original(group)
+        return None if isinstance(source, Group) else source
+
+    c10d._get_split_source = _get_split_source
+
+
 def install() -> None:
     """Call it once, with the first native backend."""
     for name, own in _OVERRIDDEN.items():
@@ -82,3 +98,4 @@ def install() -> None:
         if not hasattr(dist.ProcessGroup, name):
             setattr(dist.ProcessGroup, name, _Added(name))
     _name_in_ddp_logging_data()
+    _hide_from_new_group()

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import torch
 import torch.distributed as dist
 
 _registered: set[str] = set()
@@ -21,12 +22,18 @@ class _Plugins(dict[str, Any]):
         return {name: None for name in self if name not in _registered}.keys()
 
 
+def is_cuda_build() -> bool:
+    """Returns whether torch's "cuda" devices are NVIDIA's. ROCm has the same device type."""
+    return torch.version.cuda is not None
+
+
 def register(name: str, create: Callable[..., Any]) -> None:
-    """Registers a CPU backend, once."""
+    """Registers a backend for the CPU and NVIDIA GPUs, once. It becomes the default for neither."""
     backend = dist.Backend
     if name.upper() in backend._plugins:
         return
     if not _registered and not hasattr(backend, "_ensure_backend_registered"):
         backend._plugins = _Plugins(backend._plugins)
     _registered.add(name.upper())
-    backend.register_backend(name, create, extended_api=True, devices=["cpu"])
+    devices = ["cpu", "cuda"] if is_cuda_build() else ["cpu"]
+    backend.register_backend(name, create, extended_api=True, devices=devices)

@@ -20,9 +20,9 @@ import torch
 import torch.distributed as dist
 
 from .. import _values
-from ._create import create, is_idle_nccl
+from ._create import create, is_idle_nccl, torch_locals
 from ._errors import Invalid
-from ._registry import register
+from ._registry import is_cuda_build, register
 
 VARIABLE = "HOCKET_REPLACE"
 _STAND_IN = "hocket-as-gloo"  # the plugin's name
@@ -87,6 +87,9 @@ def install() -> None:
 
 def _create(o: Any, options: Any) -> Any:
     group = create(o, options, "gloo")
+    config = torch_locals().get("backend_config")
+    if isinstance(config, _Config):
+        config.serves_cuda = is_cuda_build() and getattr(group, "is_native", False)
     if o.group_rank == 0 and not o.global_ranks_in_group:
         _say(f"hocket is in gloo's place for {o.group_size} ranks ({VARIABLE}=gloo)")
     return group
@@ -105,11 +108,15 @@ def _say(text: str) -> None:
 class _Config(_c10d.BackendConfig):  # type: ignore[misc]
     """Which backend serves which device."""
 
+    # Known only when the ranks have chosen the native or the Python backend. torch asks again after
+    # it has created one, and registers it for all devices if no other is named.
+    serves_cuda = False
+
     def get_device_backend_map(self) -> Any:
         backends = super().get_device_backend_map()
         if not _wanted(backends):
             return backends
-        # Gloo keeps the GPUs that it would have served. Without any, no Gloo group is created.
-        if torch.cuda.is_available():
+        # Gloo keeps the GPUs that hocket cannot serve. Without any, no Gloo group is created.
+        if torch.cuda.is_available() and not self.serves_cuda:
             return {**backends, "cpu": _STAND_IN}
         return {d: _STAND_IN if b == "gloo" or is_idle_nccl(b) else b for d, b in backends.items()}

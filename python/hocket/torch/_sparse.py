@@ -31,12 +31,12 @@ def all_reduce(group: Collectives, t: Tensor, opts: Any) -> None:
     most = max(n)
     indices, values = mine.indices(), mine.values()
     # Both are contiguous by their entries: (entries, dimensions) and (entries, ...).
-    here = torch.zeros((most, indices.shape[0]), dtype=torch.int64)
+    here = torch.zeros((most, indices.shape[0]), dtype=torch.int64, device="cpu")
     here[:own] = indices.t()
-    held = torch.zeros((most, *values.shape[1:]), dtype=values.dtype)
+    held = torch.zeros((most, *values.shape[1:]), dtype=values.dtype, device="cpu")
     held[:own] = values.detach()
-    every_index = torch.empty((ranks, *here.shape), dtype=here.dtype)
-    every_value = torch.empty((ranks, *held.shape), dtype=held.dtype)
+    every_index = here.new_empty((ranks, *here.shape))
+    every_value = held.new_empty((ranks, *held.shape))
     group.all_gather_single(every_index, here).wait()
     group.all_gather_single(every_value, held).wait()
     with torch.no_grad():
@@ -44,6 +44,7 @@ def all_reduce(group: Collectives, t: Tensor, opts: Any) -> None:
             torch.cat([every_index[r, : n[r]] for r in range(ranks)]).t(),
             torch.cat([every_value[r, : n[r]] for r in range(ranks)]),
             t.shape,
+            device="cpu",
             check_invariants=True,  # the indices come from other ranks
         ).coalesce()
         # Not to t.detach(): that would get the new indices, and t would keep its own.
@@ -54,10 +55,10 @@ def _counts(group: Collectives, mine: Tensor) -> list[int]:
     """How many entries each rank's tensor has."""
     if mine.dim() > _DIMENSIONS:
         raise Unsupported(f"all_reduce: sparse tensors have at most {_DIMENSIONS} dimensions")
-    about = torch.zeros(3 + _DIMENSIONS, dtype=torch.int64)
-    about[:3] = torch.tensor([mine._nnz(), mine.sparse_dim(), mine.dim()])
-    about[3 : 3 + mine.dim()] = torch.tensor(mine.shape)
-    every = torch.empty((group._size, len(about)), dtype=torch.int64)
+    about = torch.zeros(3 + _DIMENSIONS, dtype=torch.int64, device="cpu")
+    about[:3] = about.new_tensor([mine._nnz(), mine.sparse_dim(), mine.dim()])
+    about[3 : 3 + mine.dim()] = about.new_tensor(mine.shape)
+    every = about.new_empty((group._size, len(about)))
     group.all_gather_single(every, about).wait()
     rows = every.tolist()
     for r, row in enumerate(rows):

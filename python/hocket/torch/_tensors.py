@@ -18,6 +18,7 @@ from torch import Tensor
 from .._library import library
 from .._tables import BOOLEAN_OPS, CODES, SIZES, Op
 from ._errors import BY_STATUS, Invalid, Unsupported
+from ._guards import USE_NATIVE
 
 Post = Callable[[], None]
 
@@ -59,11 +60,12 @@ def check(t: Tensor, what: str) -> None:
         remedy = (
             ": pass t.to_dense()"
             if t.is_cpu
-            else ": pass t.cpu(), or give its device a backend beside, as in 'cpu:hocket,cuda:nccl'"
+            else ": pass t.cpu(), give its device another backend, as in 'cpu:hocket,cuda:nccl', "
+            f"or, for an NVIDIA GPU, {USE_NATIVE}"
         )
         raise Invalid(
             f"{what}: a {str(t.layout).removeprefix('torch.')} tensor on {t.device}: "
-            f"hocket takes dense tensors on the CPU{remedy}"
+            f"hocket's Python backend takes dense tensors on the CPU{remedy}"
         )
 
 

@@ -69,7 +69,8 @@ class _Bucket:
             at += p.numel()
         self.count = at
         self.small = torch.cat(small) if small else _nothing(torch.int64)
-        self.residual = _nothing(torch.float32)  # or as many as elements, which hocket writes
+        self.small_on_device = self.small.to(parameters[0].device)
+        self.residual = _nothing(torch.float32)  # or as many as elements, always on the CPU
 
     def has(self, parameters: list[Tensor]) -> bool:
         return len(parameters) == len(self.parameters) and all(
@@ -233,7 +234,7 @@ def _reduce(
     group: Any, state: WireState, bucket: _Bucket, buffer: Tensor
 ) -> tuple[Any, Callable[[], None]]:
     """Averages the buffer over all ranks, in place. Returns the Work, and what to call after it."""
-    small = bucket.small
+    small = bucket.small_on_device
     tracked = bucket.large if state.feedback else []
     used = [state._usage[p].take(buffer[part]) for p, part in tracked]
     backups = [
@@ -243,7 +244,7 @@ def _reduce(
     ]
     buffer.div_(group.size())
     # The uncompressed reduction also counts the ranks that have used each large parameter.
-    flags = torch.tensor(used, dtype=buffer.dtype, device="cpu")
+    flags = torch.tensor(used, dtype=buffer.dtype, device=buffer.device)
     exact = torch.cat([buffer.index_select(0, small), flags])
     parts = []
 
@@ -253,10 +254,13 @@ def _reduce(
             if not exact[flag]:
                 buffer[part], bucket.residual[part] = gradient, residual
         if state.feedback:
-            bucket.residual.index_fill_(0, small, 0)  # onebit gives the zeros there a value
+            bucket.residual.index_fill_(0, bucket.small, 0)  # onebit gives the zeros a value
+        if not buffer.is_cpu:
+            # `exact` and the backups return to the allocator of backward's stream, not this one's.
+            torch.accelerator.current_stream(buffer.device).synchronize()
 
     if len(small) < bucket.count:
-        if group._buckets is not None:
+        if group._buckets is not None and buffer.is_cpu:
             group._buckets.see(buffer)
         buffer.index_fill_(0, small, 0)
         parts.append((buffer, state.wire, bucket.residual))

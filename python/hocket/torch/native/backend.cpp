@@ -10,9 +10,9 @@ namespace {
 
 std::atomic<int64_t> backends_created{0};
 
-hk_options untimed(int tag)
+hk_options untimed(const hk_options *common, int tag)
 {
-    hk_options options = HK_OPTIONS_INIT;
+    hk_options options = copy_options(common);
     options.timeout_us = UINT64_MAX; // until Work::wait
     options.tag = tag;
     return options;
@@ -96,8 +96,8 @@ BaseWorkPtr Backend::send(Tensors &tensors, int destination, int tag)
     check_tensors(op, tensors, tensors[0]);
     const ElementType type = element_type(tensors[0].scalar_type());
     const void *data = op.buffers().input(tensors);
-    const hk_options options = untimed(tag);
-    return op.issue([&](hk_comm *comm, const hk_options *, hk_request **request) {
+    return op.issue([&](hk_comm *comm, const hk_options *common, hk_request **request) {
+        const hk_options options = untimed(common, tag);
         return hk_send(data, type.count(tensors[0]), type.dtype, destination, comm, &options,
                        request);
     });
@@ -111,10 +111,10 @@ BaseWorkPtr Backend::receive(const char *name, c10d::OpType op_type, Tensors &te
     check_tensors(op, tensors, tensors[0]);
     const ElementType type = element_type(tensors[0].scalar_type());
     void *data = op.buffers().output(op, tensors);
-    hk_options options = untimed(tag);
     op.work().source = source;
-    if (source == HK_ANY_SOURCE) options.source = &op.work().source;
-    return op.issue([&](hk_comm *comm, const hk_options *, hk_request **request) {
+    return op.issue([&](hk_comm *comm, const hk_options *common, hk_request **request) {
+        hk_options options = untimed(common, tag);
+        if (source == HK_ANY_SOURCE) options.source = &op.work().source;
         return hk_recv(data, type.count(tensors[0]), type.dtype, source, comm, &options, request);
     });
 }

@@ -1,10 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "buffers.hpp"
 
+#include "device.hpp"
 #include "types.hpp"
 
+#include <ATen/ops/empty.h>
 #include <ATen/ops/from_blob.h>
 #include <c10/core/CPUAllocator.h>
+#include <c10/core/StreamGuard.h>
 
 #include <cstring>
 
@@ -54,21 +57,72 @@ size_t total_bytes(at::TensorList tensors)
     return bytes;
 }
 
-at::Tensor view_like(const void *memory, const at::Tensor &like)
+bool overlap(const void *a, size_t a_bytes, const void *b, size_t b_bytes)
+{
+    const auto a_begin = reinterpret_cast<uintptr_t>(a), b_begin = reinterpret_cast<uintptr_t>(b);
+    return a_begin < b_begin + b_bytes && b_begin < a_begin + a_bytes;
+}
+
+at::TensorOptions bytes_on(c10::Device device) { return at::device(device).dtype(at::kByte); }
+
+at::Tensor allocate(size_t bytes, c10::Device device)
 {
     const InternalDispatch guard;
-    return at::from_blob(const_cast<void *>(memory), like.sizes(), like.options());
+    return at::empty({static_cast<int64_t>(bytes)}, bytes_on(device));
+}
+
+at::Tensor view_of(const void *memory, c10::IntArrayRef sizes, const at::TensorOptions &options)
+{
+    const InternalDispatch guard;
+    return at::for_blob(const_cast<void *>(memory), sizes)
+        .options(options)
+        .target_device(options.device())
+        .make_tensor();
+}
+
+at::Tensor view_like(const void *memory, const at::Tensor &like)
+{
+    return view_of(memory, like.sizes(), like.options());
 }
 
 // Returns a tensor for the same memory, which an assignment to `tensor.data` does not change.
 at::Tensor stable_view(const at::Tensor &tensor)
 {
     const InternalDispatch guard;
-    at::Tensor view = at::from_blob(tensor.mutable_data_ptr(), tensor.sizes(), tensor.strides(),
-                                    tensor.options());
+    at::Tensor view = at::for_blob(tensor.mutable_data_ptr(), tensor.sizes())
+                          .strides(tensor.strides())
+                          .options(tensor.options())
+                          .target_device(tensor.device())
+                          .make_tensor();
     view._set_neg(tensor.is_neg());
     view._set_conj(tensor.is_conj());
     return view;
+}
+
+[[noreturn]] void refuse_device(const Caller &caller, c10::Device device)
+{
+    caller.fail(HK_INVALID, "a tensor on ", device,
+                ": hocket takes dense tensors in the memory of an NVIDIA GPU or on the CPU: pass "
+                "t.cpu(), or give its device another backend, as in 'cpu:hocket,cuda:nccl'");
+}
+
+void check_device(const Caller &caller, const at::Tensor &tensor)
+{
+    // An out-of-tree device may be built on CUDA. check_cuda_memory() decides.
+    for (const c10::Device device : {tensor.device(), caller.device})
+        if (!device.is_cpu() && !device.is_cuda() && !device.is_privateuseone())
+            refuse_device(caller, device);
+    if (tensor.device() != caller.device)
+        caller.fail(HK_INVALID, "tensors of one call are on ", caller.device, " and ",
+                    tensor.device(), ": move them to one device");
+}
+
+void check_cuda_memory(const Caller &caller, const at::Tensor &tensor)
+{
+    // For a tensor without memory of its own, the device's allocator answers.
+    const bool has_memory = tensor.numel() && !is_wrapper(tensor);
+    const at::Tensor sample = has_memory ? tensor : allocate(1, tensor.device());
+    if (!is_cuda_memory(sample.const_data_ptr())) refuse_device(caller, tensor.device());
 }
 
 } // namespace
@@ -76,13 +130,11 @@ at::Tensor stable_view(const at::Tensor &tensor)
 void check_tensors(const Caller &caller, at::TensorList tensors, const at::Tensor &like)
 {
     for (const at::Tensor &tensor : tensors) {
-        if (!tensor.is_cpu())
-            caller.fail(HK_INVALID, "a tensor on ", tensor.device(),
-                        ": hocket takes dense tensors on the CPU: pass t.cpu(), or give its "
-                        "device a backend too, as in 'cpu:hocket,cuda:nccl'");
+        const bool is_cpu = tensor.is_cpu() && caller.device.is_cpu();
+        if (!is_cpu) check_device(caller, tensor);
         if (tensor.layout() != at::kStrided || tensor.is_nested())
-            caller.fail(HK_INVALID, "a sparse or nested tensor: hocket takes dense tensors on "
-                                    "the CPU: pass t.to_dense()");
+            caller.fail(HK_INVALID, "a sparse or nested tensor: hocket takes dense tensors: "
+                                    "pass t.to_dense()");
         if (tensor.numel() && !is_wrapper(tensor) &&
             (!tensor.has_storage() || !tensor.storage().data()))
             caller.fail(HK_INVALID, "a tensor has no memory, as after its storage was resized "
@@ -90,6 +142,7 @@ void check_tensors(const Caller &caller, at::TensorList tensors, const at::Tenso
         if (tensor.scalar_type() != like.scalar_type())
             caller.fail(HK_INVALID, "tensors of one call are of ", type_name(like.scalar_type()),
                         " and ", type_name(tensor.scalar_type()), ": convert them to one type");
+        if (!is_cpu) check_cuda_memory(caller, tensor);
     }
 }
 
@@ -102,9 +155,31 @@ void check_writable(const Caller &caller, const at::Tensor &tensor)
                         tensor.strides(), "), so its elements share memory: clone it");
 }
 
-void *Buffers::stage(size_t bytes)
+void *Buffers::stage_on_host(size_t bytes)
 {
     return staging_.emplace_back(c10::GetDefaultCPUAllocator()->allocate(bytes)).get();
+}
+
+void *Buffers::stage(size_t bytes)
+{
+    if (device_.is_cpu()) return stage_on_host(bytes);
+    const at::Tensor staged = allocate(bytes, device_);
+    keep(staged);
+    return staged.mutable_data_ptr();
+}
+
+// The ranges may overlap. On a GPU it only queues the copy on the current stream.
+void Buffers::copy_bytes(void *target, const void *source, size_t bytes) const
+{
+    if (device_.is_cpu()) {
+        std::memmove(target, source, bytes);
+    } else if (target != source) {
+        const InternalDispatch guard;
+        const auto size = static_cast<int64_t>(bytes);
+        const at::Tensor from = view_of(source, size, bytes_on(device_));
+        view_of(target, size, bytes_on(device_))
+            .copy_(overlap(target, bytes, source, bytes) ? from.clone() : from);
+    }
 }
 
 void *Buffers::pack(at::TensorList tensors)
@@ -114,7 +189,7 @@ void *Buffers::pack(at::TensorList tensors)
     for (const at::Tensor &tensor : tensors) {
         if (!tensor.numel()) continue;
         if (is_in_order(tensor))
-            std::memcpy(next, tensor.const_data_ptr(), tensor.nbytes());
+            copy_bytes(next, tensor.const_data_ptr(), tensor.nbytes());
         else
             copy_values(view_like(next, tensor), tensor);
         next += tensor.nbytes();
@@ -179,16 +254,37 @@ void Buffers::copy_later(const Caller &caller, const void *source, at::TensorLis
 const void *Buffers::without_overlap(const void *send, size_t send_bytes, const void *recv,
                                      size_t recv_bytes, const void *in_place)
 {
-    const auto s = reinterpret_cast<uintptr_t>(send), r = reinterpret_cast<uintptr_t>(recv);
-    if (!send_bytes || send == in_place || s >= r + recv_bytes || r >= s + send_bytes) return send;
-    return std::memcpy(stage(send_bytes), send, send_bytes);
+    if (!send_bytes || send == in_place || !overlap(send, send_bytes, recv, recv_bytes))
+        return send;
+    void *staged = stage(send_bytes);
+    copy_bytes(staged, send, send_bytes);
+    return staged;
+}
+
+float *Buffers::residual(const Caller &caller, const at::Tensor &tensor)
+{
+    if (!tensor.is_cpu() || tensor.scalar_type() != at::kFloat || !is_plain(tensor))
+        caller.fail(HK_INVALID, "a residual must be a contiguous float32 tensor on the CPU");
+    keep(tensor);
+    return tensor.mutable_data_ptr<float>();
 }
 
 void Buffers::copy_back()
 {
+    if (device_.is_cpu() || copies_.empty()) return run_copies();
+    // The operation has followed the earlier work of the caller's stream. The result must not wait
+    // for what that stream has been given since.
+    const c10::Stream stream = side_stream(device_);
+    const c10::StreamGuard guard(stream);
+    run_copies();
+    stream.synchronize();
+}
+
+void Buffers::run_copies() const
+{
     for (const Copy &entry : copies_) {
         if (entry.target)
-            std::memmove(entry.target, entry.source, entry.bytes);
+            copy_bytes(entry.target, entry.source, entry.bytes);
         else
             copy_values(entry.tensor, view_like(entry.source, entry.tensor));
     }

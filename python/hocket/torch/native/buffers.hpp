@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // The memory of one operation. Contiguous tensors are used in place. Other tensors, and lists that
-// are not adjacent in memory, go through a staging buffer.
+// are not adjacent in memory, go through a staging buffer on the same device.
 #pragma once
 
 #include "error.hpp"
@@ -9,7 +9,8 @@
 
 namespace hocket {
 
-// Throws unless all are dense CPU tensors with the element type of `like`.
+// Throws unless all are dense tensors with the element type of `like`, on the caller's device, and
+// in host or CUDA memory.
 void check_tensors(const Caller &, at::TensorList, const at::Tensor &like);
 // Throws for an expanded tensor, whose elements share memory.
 void check_writable(const Caller &, const at::Tensor &);
@@ -28,9 +29,13 @@ class InternalDispatch {
 };
 
 // Keeps storages, not tensors: the program may assign to `tensor.data` while data is in flight.
-// All tensors must have passed check_tensors.
+// All tensors must have passed check_tensors. On a GPU, inputs are copied on the current stream,
+// and the returned pointers must not be dereferenced.
 class Buffers {
   public:
+    Buffers() = default;
+    explicit Buffers(c10::Device device) : device_(device) {}
+
     // Returns the elements of all tensors, one after another.
     const void *input(at::TensorList);
     // Returns room for the elements of all tensors, which copy_back() brings to them.
@@ -42,9 +47,11 @@ class Buffers {
     // Returns `send`, or a copy if it overlaps `recv` other than by being equal to `in_place`.
     const void *without_overlap(const void *send, size_t send_bytes, const void *recv,
                                 size_t recv_bytes, const void *in_place);
-    // Returns an uninitialized array that lives as long as the operation.
-    size_t *counts(size_t n) { return static_cast<size_t *>(stage(n * sizeof(size_t))); }
-    // Call it once, after the operation has succeeded.
+    // Returns the memory of an error feedback residual, which is on the CPU for every device.
+    float *residual(const Caller &, const at::Tensor &);
+    // Returns an uninitialized array in host memory that lives as long as the operation.
+    size_t *counts(size_t n) { return static_cast<size_t *>(stage_on_host(n * sizeof(size_t))); }
+    // Call it once, in any thread, after the operation has succeeded. It waits for its copies.
     void copy_back();
 
   private:
@@ -56,9 +63,13 @@ class Buffers {
     };
 
     void *stage(size_t bytes);
+    void *stage_on_host(size_t bytes);
+    void copy_bytes(void *target, const void *source, size_t bytes) const;
+    void run_copies() const;
     void *pack(at::TensorList);
     void keep(at::TensorList);
 
+    c10::Device device_ = c10::kCPU;
     c10::SmallVector<c10::Storage, 4> storages_;
     c10::SmallVector<c10::DataPtr, 2> staging_;
     c10::SmallVector<Copy, 2> copies_;

@@ -2,6 +2,7 @@
 // The exception for a failed call. module.cpp turns it into hocket's Python exception types.
 #pragma once
 
+#include <c10/core/Device.h>
 #include <c10/util/Exception.h>
 #include <hocket/hocket.h>
 
@@ -26,6 +27,7 @@ class Error : public c10::DistBackendError {
 struct Caller {
     int rank;
     const char *operation;
+    c10::Device device = c10::kCPU; // of all tensors of the call
 
     template <class... Parts>
     [[noreturn]] C10_NOINLINE void fail(hk_status status, const Parts &...parts) const

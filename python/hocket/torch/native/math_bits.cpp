@@ -12,19 +12,19 @@ namespace {
 bool is_for_hocket(const c10::OperatorHandle &op, const torch::jit::Stack &stack)
 {
     const auto group_type = c10::getCustomClassType<c10::intrusive_ptr<c10d::ProcessGroup>>();
-    bool is_hocket = false, is_cpu = true;
+    c10::intrusive_ptr<c10d::ProcessGroup> group;
+    c10::DeviceType type = at::kCPU;
     for (const c10::IValue &argument : torch::jit::last(stack, op.schema().arguments().size())) {
-        if (argument.isCustomClass() && argument.type() == group_type) {
-            const auto group = argument.toCustomClass<c10d::ProcessGroup>();
-            is_hocket = group->hasBackendForDeviceType(at::kCPU) &&
-                        group->getBackend(at::kCPU)->getBackendName() == "hocket";
-        }
+        if (argument.isCustomClass() && argument.type() == group_type)
+            group = argument.toCustomClass<c10d::ProcessGroup>();
         argument.visit([&](const c10::IValue &value) {
-            is_cpu &= !value.isTensor() || value.toTensor().is_cpu();
+            if (value.isTensor() && value.toTensor().defined() && !value.toTensor().is_cpu())
+                type = value.toTensor().device().type();
             return false;
         });
     }
-    return is_hocket && is_cpu;
+    return group && group->hasBackendForDeviceType(type) &&
+           group->getBackend(type)->getBackendName() == "hocket";
 }
 
 class Kernel final : public c10::OperatorKernel {

@@ -1,17 +1,30 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "operation.hpp"
 
+#include "device.hpp"
 #include "flight_recorder.hpp"
 
 namespace hocket {
+namespace {
+
+c10::Device device_of_first(at::TensorList inputs, at::TensorList outputs)
+{
+    const at::TensorList tensors = inputs.empty() ? outputs : inputs;
+    return tensors.empty() || tensors[0].is_cpu() ? c10::Device(c10::kCPU) : tensors[0].device();
+}
+
+} // namespace
 
 Operation::Operation(Backend &backend, const char *name, c10d::OpType type, at::TensorList inputs,
                      at::TensorList outputs, Mode mode)
-    : Caller{backend.getRank(), name}, backend_(backend), inputs_(inputs), outputs_(outputs),
-      mode_(mode), is_coalesced_(backend.coalescing_threads && backend.is_coalescing()),
+    : Caller{backend.getRank(), name, device_of_first(inputs, outputs)}, backend_(backend),
+      inputs_(inputs), outputs_(outputs), mode_(mode),
+      is_coalesced_(backend.coalescing_threads && backend.is_coalescing()),
       event_(backend.name, name, inputs),
       work_(c10::make_intrusive<Work>(backend.communicator, type, outputs.vec()))
-{}
+{
+    if (!device.is_cpu()) work_->buffers = Buffers(device);
+}
 
 void Operation::check_single(at::TensorList tensors, const char *argument) const
 {
@@ -43,6 +56,7 @@ BaseWorkPtr Operation::issue(Issue call)
         communicator.release_finished();
         hk_options options = HK_OPTIONS_INIT;
         if (mode_.timeout.count() >= 0) options.timeout_us = to_timeout_us(mode_.timeout);
+        if (!device.is_cpu()) options.stream = current_stream_handle(device);
         for (const at::Tensor &tensor : inputs_)
             work.bytes += tensor.nbytes();
         work.sequence_number = ++backend_.sequence_number;
@@ -51,7 +65,8 @@ BaseWorkPtr Operation::issue(Issue call)
                 backend_.number, operation, ++backend_.collective_number, work.sequence_number,
                 options.timeout_us ? options.timeout_us : communicator.timeout_us.load(), inputs_,
                 outputs_);
-        const hk_status status = call(communicator.comm, options.timeout_us ? &options : nullptr,
+        const bool has_options = options.timeout_us || options.stream;
+        const hk_status status = call(communicator.comm, has_options ? &options : nullptr,
                                       &work.request);
         if (status && !work.request) {
             if (work.record_id) FlightRecorder::instance().retire(work.record_id, false);

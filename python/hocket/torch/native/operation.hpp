@@ -21,7 +21,7 @@ class Operation : public Caller {
         Mode(const Options &options) : timeout(options.timeout), async(options.asyncOp)
         {}
     };
-    // Calls the library, and returns its status.
+    // Calls the library, and returns its status. The options are NULL if all have their defaults.
     using Issue = c10::function_ref<hk_status(hk_comm *, const hk_options *, hk_request **)>;
 
     // `name` is a static string. The lists must outlive this object.
@@ -48,5 +48,12 @@ class Operation : public Caller {
     const ProfilerEvent event_;
     WorkPtr work_;
 };
+
+// Returns a copy of the options that an Operation::Issue function receives.
+inline hk_options copy_options(const hk_options *options)
+{
+    const hk_options defaults = HK_OPTIONS_INIT;
+    return options ? *options : defaults;
+}
 
 } // namespace hocket

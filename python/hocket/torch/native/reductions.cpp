@@ -99,15 +99,16 @@ BaseWorkPtr Backend::allreduce_encoded(const std::vector<EncodedPart> &parts,
     for (const auto &[tensor, wire, residual] : parts) {
         hk_options options = HK_OPTIONS_INIT;
         options.wire = wire.c_str();
-        if (residual.numel())
-            options.residual = static_cast<float *>(op.buffers().input_output(op, residual));
+        if (residual.numel()) options.residual = op.buffers().residual(op, residual);
         calls.emplace_back(all_reduce_call(op, tensor, c10d::ReduceOp::SUM), options);
     }
-    return op.issue_group([&](hk_comm *comm, const hk_options *, hk_request **) {
-        for (const auto &[call, options] : calls)
+    return op.issue_group([&](hk_comm *comm, const hk_options *common, hk_request **) {
+        for (auto &[call, options] : calls) {
+            options.stream = copy_options(common).stream;
             if (const hk_status status = hk_all_reduce(call.send, call.recv, call.count, call.dtype,
                                                        call.op, comm, &options, nullptr))
                 return status;
+        }
         return HK_OK;
     });
 }

@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "work.hpp"
 
+#include "device.hpp"
 #include "flight_recorder.hpp"
 #include "future_threads.hpp"
 #include "profiler.hpp"
 
+#include <c10/core/StreamGuard.h>
 #include <c10/util/ScopeExit.h>
 #include <torch/csrc/distributed/c10d/ProcessGroup.hpp>
 
@@ -21,6 +23,15 @@ constexpr size_t small_bytes = 64 << 10;
 double to_seconds(std::chrono::milliseconds timeout)
 {
     return timeout == kNoTimeout ? forever : std::chrono::duration<double>(timeout).count();
+}
+
+// A future that knows its GPUs orders streams between its callbacks and its consumers.
+std::vector<c10::Device> gpus_of(at::TensorList tensors)
+{
+    std::vector<c10::Device> gpus;
+    for (const at::Tensor &tensor : tensors)
+        if (!tensor.is_cpu()) gpus.push_back(tensor.device());
+    return gpus;
 }
 
 } // namespace
@@ -216,8 +227,8 @@ c10::intrusive_ptr<c10::ivalue::Future> Work::getFuture()
         const std::lock_guard lock(mutex_);
         if (future_) return future_;
         const c10::TypePtr list = c10::ListType::ofTensors();
-        future_ = c10::make_intrusive<c10::ivalue::Future>(row_length ? c10::ListType::create(list)
-                                                                      : list);
+        future_ = c10::make_intrusive<c10::ivalue::Future>(
+            row_length ? c10::ListType::create(list) : list, gpus_of(outputs_));
         has_future_ = true;
     }
     if (done_ || spin()) {
@@ -260,7 +271,11 @@ void Work::complete_future()
         cv_.notify_all();
     });
     c10::IValue value;
+    // The future passes the current device on to its callbacks, and makes its consumers wait for
+    // the current stream. This thread's own have nothing to do with the operation.
+    c10::OptionalStreamGuard guard;
     try {
+        if (!future_->devices().empty()) guard.reset_stream(side_stream(future_->devices()[0]));
         value = future_value();
     } catch (...) {
         future_->setError(std::current_exception());

@@ -1,0 +1,19 @@
+// GPU tensors, through torch's device-generic API. The build needs no CUDA headers.
+#pragma once
+
+#include <c10/core/Stream.h>
+
+namespace hocket {
+
+// Returns whether the CUDA driver reports this address as device or managed memory. The device type
+// does not tell: ROCm's is "cuda" too, and the library would take its pointers for host memory.
+bool is_cuda_memory(const void *);
+
+// Returns a stream for work that follows an operation, and must not queue behind the program's.
+c10::Stream side_stream(c10::Device);
+
+// Returns the calling thread's current stream, for hk_options.stream. It is never NULL, so managed
+// memory is staged too.
+void *current_stream_handle(c10::Device);
+
+} // namespace hocket
