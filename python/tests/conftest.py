@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")
+collect_ignore_glob = ["test_torch_gpu*.py"]  # `make gpu-check` names them
 sys.path.insert(0, str(Path(__file__).parent))
 try:
     import torch._dynamo  # noqa: F401  which every optimizer imports, for a second or more
