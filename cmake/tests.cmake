@@ -199,6 +199,8 @@ foreach(f ${DIAGNOSIS_TESTS})
   add_test(NAME ${name} COMMAND ${f} ${PROJECT_BINARY_DIR}/bin)
   set_tests_properties(${name} PROPERTIES SKIP_RETURN_CODE 77)
 endforeach()
+# Its verdicts come from measured times, which another test beside it would distort.
+set_tests_properties(run_trace_checks PROPERTIES PROCESSORS 2)
 # `make ladder` works, and its rungs agree.
 add_test(NAME ladder
          COMMAND ${PROJECT_SOURCE_DIR}/bench/training/ladder --quick --build ${PROJECT_BINARY_DIR})

@@ -90,7 +90,7 @@ def large_buckets() -> None:
 
 
 def small_buckets() -> None:
-    settings = "layers=200 kib=1 mode=1 forward_ms=15 backward_ms=0"
+    settings = "layers=200 kib=1 mode=1 forward_ms=3 backward_ms=0"
     checks = doctor(trace("-n 4 --hosts-of 1", settings))
     expect(checks, "bucket-size", "problem", "larger", "bucket_cap_mb=", "hocket/train.h")
 
