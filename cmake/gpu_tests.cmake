@@ -34,6 +34,10 @@ target_link_libraries(mock_cuda_test PRIVATE mock_cuda)
 
 hocket_script_test(gpu/run_perf_cuda ${PROJECT_BINARY_DIR}/bin)
 
+add_executable(hung_stream_rank tests/gpu/hung_stream_rank.c)
+target_link_libraries(hung_stream_rank PRIVATE hocket_static mock_cuda)
+hocket_script_test(gpu/run_why_gpu ${PROJECT_BINARY_DIR}/bin)
+
 # The program of bench/gpu/run. The test checks that each method gives the right result.
 add_executable(gpu_timing bench/gpu/gpu_timing.c)
 target_compile_definitions(gpu_timing PRIVATE _GNU_SOURCE)

@@ -107,13 +107,14 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
     char what[112], who[160], late[112];
     hki_signature_text(t->signature, t->seq, what, sizeof what);
     hki_rank_text(tasks->routes->peers, tasks->routes->shape.ranks, rank, who, sizeof who);
-    if (hki_staging_waits_for_gpu(t))
-        snprintf(who, sizeof who, t->staged->ready ? "a GPU copy" : "its CUDA stream");
     hki_failure_detail c = {.seq = t->seq, .mine = *t->signature};
     if (rank < tasks->routes->shape.ranks && rank != tasks->routes->shape.rank)
         hki_failure_describe_delay(tasks, rank, now_us, &c);
     hki_late_text(&c, late, sizeof late);
-    if (hki_staging_waits_for_gpu(t)) *late = 0;
+    if (hki_failure_gpu_wait(t)) {
+        snprintf(who, sizeof who, "%s", hki_gpu_wait_text(hki_failure_gpu_wait(t)));
+        *late = 0;
+    }
     const uint32_t steps = t->entry ? t->entry->program.chunks * t->entry->plan.nsteps : 1;
     HKI_LOG(WARN, COLL, tasks->routes->shape.rank,
             "rank %u: %s has waited %.0f s for %s%s, %u of %u steps done",
@@ -126,7 +127,7 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
 static bool is_active(const hk_request *t)
 {
     return t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV || t->started ||
-           (t->staged && t->tasks->channels[t->channel].head == t);
+           hki_failure_gpu_wait(t);
 }
 
 static bool may_stall(const hk_request *t)

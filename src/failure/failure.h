@@ -34,6 +34,12 @@ static inline uint32_t hki_failure_waited_for(const hk_request *t)
     return t->started ? t->run.waiting_for : UINT32_MAX;
 }
 
+static inline hki_gpu_wait hki_failure_gpu_wait(const hk_request *t)
+{
+    if (!hki_staging_waits_for_gpu(t) || !t->staged->queried) return HKI_NO_GPU_WAIT;
+    return t->staged->ready ? HKI_COPY_WAIT : HKI_STREAM_WAIT;
+}
+
 /* ---- detect.c */
 /* Looks after time limits, dead peers, reports of other ranks and calls that differ; warns of
  * stalls. leaving: this rank calls nothing more, and waits until the others have taken what it

@@ -45,17 +45,20 @@ static hki_loss loss_of(const hki_routes *routes, const hki_failure_report *n)
                       .report = n};
 }
 
-/* Only the late rank itself knows that it is waiting for its GPU. */
-static void append_gpu_wait(const hki_tasks *tasks, char text[HKI_TEXT])
+/* Another rank that reports a timeout cannot know that this one is waiting for its GPU. */
+static void append_gpu_wait(const hki_tasks *tasks, const hki_failure_report *n,
+                            char text[HKI_TEXT])
 {
+    const uint32_t rank = tasks->routes->shape.rank;
     const hk_request *t = tasks->first;
-    while (t && !hki_staging_waits_for_gpu(t))
+    hki_failure_detail c;
+    memcpy(&c, n->body, sizeof c);
+    if (n->status != HK_TIMEOUT || n->culprit != rank || c.late.gpu_wait) return;
+    while (t && !hki_failure_gpu_wait(t))
         t = t->next;
-    if (!t) return;
-    hki_append(&(hki_writer){text, HKI_TEXT, strlen(text)}, ". Rank %u is waiting for %s",
-               tasks->routes->shape.rank,
-               t->staged->ready ? "a copy to or from its GPU"
-                                : "earlier work on its CUDA stream: look for a kernel that hangs");
+    if (t)
+        hki_append(&(hki_writer){text, HKI_TEXT, strlen(text)}, ". Rank %u is waiting for %s", rank,
+                   hki_gpu_wait_text(hki_failure_gpu_wait(t)));
 }
 
 static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report *n)
@@ -68,8 +71,7 @@ static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report
     char text[HKI_TEXT];
     hki_failure_text(n, tasks->routes->peers, tasks->routes->shape.ranks, tasks->routes->shape.rank,
                      text);
-    if (n->status == HK_TIMEOUT && n->culprit == tasks->routes->shape.rank)
-        append_gpu_wait(tasks, text);
+    append_gpu_wait(tasks, n, text);
     const int prefix = snprintf(f->text, sizeof f->text, "rank %u: ", tasks->routes->shape.rank);
     hki_escape(f->text + prefix, sizeof f->text - (size_t)prefix, text);
     const bool suffers = n->culprit != tasks->routes->shape.rank;
@@ -214,7 +216,7 @@ static void report(hki_failure *f, hki_tasks *tasks, const hki_fault *fault, uin
     if (fault->status == HK_PEER_LOST && another) describe_loss(f, tasks, n.culprit, now_us, &c);
     if (fault->status == HK_TIMEOUT && another)
         hki_failure_describe_delay(tasks, n.culprit, now_us, &c);
-    if (fault->status == HK_TIMEOUT && !another && t && t->staged) c.late.entered = UINT64_MAX;
+    if (fault->status == HK_TIMEOUT && !another && t) c.late.gpu_wait = hki_failure_gpu_wait(t);
     memcpy(n.body, &c, sizeof c);
     break_for(f, tasks, &n);
 }

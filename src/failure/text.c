@@ -303,6 +303,12 @@ void hki_late_text(const hki_failure_detail *c, char *out, size_t cap)
                  finished < entered ? "is in" : "finished", entered);
 }
 
+const char *hki_gpu_wait_text(hki_gpu_wait wait)
+{
+    return wait == HKI_STREAM_WAIT ? "earlier work on its CUDA stream"
+                                   : "a copy to or from its GPU";
+}
+
 static const char send_advice[] = "A send waits for a receive with its tag, unless it is within "
                                   "HOCKET_EAGER_LIMIT and the receiver has room";
 
@@ -319,7 +325,12 @@ void hki_failure_text(const hki_failure_report *n, hki_peer *const *peers, uint3
     switch (n->status) {
     case HK_TIMEOUT:
         hki_late_text(&c, late, sizeof late);
-        if (c.seq && (c.mine.op == HKI_SEND || c.mine.op == HKI_RECV))
+        if (c.late.gpu_wait)
+            snprintf(out, HKI_TEXT,
+                     "time limit passed: %s: %s has waited %.1f s for %s. Look for a kernel that "
+                     "hangs",
+                     who, what, c.waited_ms / 1e3, hki_gpu_wait_text(c.late.gpu_wait));
+        else if (c.seq && (c.mine.op == HKI_SEND || c.mine.op == HKI_RECV))
             snprintf(out, HKI_TEXT, "time limit passed: %s: %s has waited %.1f s for %s%s. %s",
                      reporter, what, c.waited_ms / 1e3, who, late,
                      c.mine.op == HKI_SEND ? send_advice : "A receive needs a send with its tag");

@@ -18,6 +18,8 @@
 enum { HKI_SET_MINE, HKI_SET_THEIRS, HKI_SET_MORE };
 enum { HKI_SET_LOST, HKI_SET_WITNESSES };
 
+typedef enum hki_gpu_wait { HKI_NO_GPU_WAIT, HKI_STREAM_WAIT, HKI_COPY_WAIT } hki_gpu_wait;
+
 /* The body of a failure report. */
 typedef struct hki_failure_detail {
     uint32_t reporter;    /* who noticed */
@@ -40,6 +42,7 @@ typedef struct hki_failure_detail {
         struct { /* HK_TIMEOUT: what the culprit was doing */
             uint64_t entered, finished;
             uint8_t presence;
+            uint8_t gpu_wait; /* hki_gpu_wait of the reporter, which is the culprit then */
         } late;
     };
     union {
@@ -74,6 +77,8 @@ void hki_rank_text(hki_peer *const *peers, uint32_t ranks, uint32_t rank, char *
 /* What holds up a rank for which others wait in that call: ", which is alive, but has not called
  * it: it finished #811"; "" if it has called it. */
 void hki_late_text(const hki_failure_detail *, char *out, size_t cap);
+/* Names what such a wait is for. */
+const char *hki_gpu_wait_text(hki_gpu_wait);
 /* The sentence for a broken communicator, as seen by `me`. */
 void hki_failure_text(const hki_failure_report *, hki_peer *const *peers, uint32_t ranks,
                       uint32_t me, char out[HKI_TEXT]);

@@ -54,7 +54,7 @@ typedef struct hki_staged {
     struct hki_staged *next; /* in the free list or in `polled` */
     hk_request *task;
     void *stream, *event; /* the caller's stream, and the event that the call recorded on it */
-    bool ready;           /* that event has been reached */
+    bool queried, ready;  /* that event has been queried; and reached */
     bool polled;
     size_t *arrays; /* 4 * ranks entries, or NULL */
     hki_store backlog;

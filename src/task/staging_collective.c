@@ -293,7 +293,8 @@ hki_run_state hki_staging_run(hk_request *t)
     hki_tasks *tasks = t->tasks;
     hki_staged *op = t->staged;
     hki_windows *w = &op->windows;
-    if (!op->ready) op->ready = hki_task_clear(t) && hki_staging_reached(tasks, op->event);
+    if (!op->queried) op->queried = hki_task_clear(t);
+    if (op->queried && !op->ready) op->ready = hki_staging_reached(tasks, op->event);
     while (op->ready) {
         refill(t);
         if (hki_stopped(tasks)) break;

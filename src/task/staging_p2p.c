@@ -27,6 +27,7 @@ static void poll_later(hk_request *t)
 
 static bool is_ready(hki_staged *op)
 {
+    op->queried = true;
     if (!op->ready) op->ready = hki_staging_reached(op->task->tasks, op->event);
     return op->ready;
 }

@@ -114,6 +114,14 @@ bool flight_is_awaited(const flight_rank *r, const hk_flight_comm *comm)
            flight_rank_rates(r).calls_per_s <= 0;
 }
 
+bool flight_rank_waits_for_gpu(const flight_rank *r)
+{
+    for (uint32_t k = 0; r->record && k < r->record->ncomms; k++)
+        if (r->record->comms[k].waits_for_gpu && flight_waited_ns(r, &r->record->comms[k]))
+            return true;
+    return false;
+}
+
 static int wait_priority(const flight_rank *r, const hk_flight_comm *comm)
 {
     return 2 * flight_is_awaited(r, comm) + flight_op(&comm->call.signature).collective;

@@ -17,6 +17,8 @@ flight_rates flight_rank_rates(const flight_rank *);
 uint64_t flight_waited_ns(const flight_rank *, const hk_flight_comm *);
 /* Returns whether the program is blocked in that wait. */
 bool flight_is_awaited(const flight_rank *, const hk_flight_comm *);
+/* Returns whether the rank is held up by its CUDA stream, or by a copy to or from its GPU. */
+bool flight_rank_waits_for_gpu(const flight_rank *);
 /* Returns the communicator whose wait holds up the rank, or else has a collective pending, or NULL.
  */
 const hk_flight_comm *flight_rank_wait(const flight_rank *);

@@ -184,6 +184,9 @@ static void explain_loss(cause *c)
         cause_begin(c, CAUSE_LATE, "was late", "");
         cause_say(c->sentence, ": rank %u waited for it in %s until the timeout", f->reporter.rank,
                   call);
+    } else if (f->status == HK_TIMEOUT && culprit && flight_rank_waits_for_gpu(culprit)) {
+        cause_begin(c, CAUSE_LATE, "was late", "");
+        cause_say(c->sentence, ": it waited for its GPU in %s until the timeout", call);
     } else {
         cause_begin(c, CAUSE_OTHER,
                     f->status == HK_ABORTED   ? "aborted its communicator"

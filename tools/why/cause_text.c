@@ -91,7 +91,9 @@ static void advise_late(cause *c, const flight_rank *r)
     if (last)
         cause_say(c->advice, "The last call of rank %u was %s. ", r->rank,
                   flight_call_text(c->job, last->comm, &last->signature, last->seq, text));
-    if (!c->job->running || !flight_rank_lives(r))
+    if (flight_rank_waits_for_gpu(r))
+        cause_say(c->advice, "Its call waits for its GPU: look for a slow or hanging kernel.");
+    else if (!c->job->running || !flight_rank_lives(r))
         cause_say(c->advice,
                   "Look at what the program does before the call that the others are in, "
                   "such as loading data or saving a checkpoint.");

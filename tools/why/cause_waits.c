@@ -119,6 +119,7 @@ static cause_kind verdict_of(const wait_graph *g, const flight_rank *waiter,
     const bool ended_later = (wait->failed || !flight_rank_lives(waiter)) &&
                              (g->timed_out || flight_waited_ns(waiter, wait) >= CAUSE_HANG_NS);
     if (r->state == HK_FLIGHT_DEAD && !ended_later) return CAUSE_DIED;
+    if (flight_rank_waits_for_gpu(r) && waiter != r) return CAUSE_LATE;
     if (g->nodes[i].blocked || edge != EDGE_ABSENT) return CAUSE_NONE;
     return r->state == HK_FLIGHT_EXITED && !ended_later ? CAUSE_MISSING_CALL : CAUSE_LATE;
 }

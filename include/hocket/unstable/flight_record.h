@@ -71,8 +71,9 @@ typedef struct hk_flight_comm {
     uint64_t checked_ns;   /* when the wait was last confirmed */
     uint32_t awaited;      /* the program waits for `call` */
     uint32_t failed;
-    uint64_t calls; /* hk_flight_counters.calls when the wait was first recorded */
-    uint64_t padding[3];
+    uint64_t calls;         /* hk_flight_counters.calls when the wait was first recorded */
+    uint64_t waits_for_gpu; /* `call` needs nothing from other ranks now */
+    uint64_t padding[2];
 } hk_flight_comm;
 
 /* The first failure of any communicator since the last bootstrap. */
