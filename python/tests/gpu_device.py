@@ -25,7 +25,7 @@ import torch.distributed as dist
 
 import hocket.torch
 from hocket._library import find
-from hocket.torch import _build
+from hocket.torch import _build, _group
 
 MOCK = "mockgpu"
 _GPU_TESTS = Path(__file__).parents[2] / "tests" / "gpu"
@@ -115,7 +115,7 @@ def _rank(
         rank=rank,
         device_id=device if bind else None,
     )
-    assert isinstance(dist.group.WORLD._get_backend(device), hocket.torch._group.Group)
+    assert _group._backend_for(dist.group.WORLD, device) is not None
     result = body(rank, ranks, device, *args)
     dist.destroy_process_group()
     return result

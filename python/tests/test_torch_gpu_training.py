@@ -58,6 +58,16 @@ def ddp(rank, ranks, device, state=None, hook=None):
     return train(model, rank, ranks, device)
 
 
+def ddp_unused(rank, ranks, device):
+    model = network()
+    model.unused = nn.Parameter(torch.ones(40, 40))
+    model = nn.parallel.DistributedDataParallel(model.to(device), find_unused_parameters=True)
+    model.register_comm_hook(hocket.torch.WireState("int8"), hocket.torch.wire_hook)
+    losses = train(model, rank, ranks, device)
+    assert model.module.unused.grad is None
+    return losses
+
+
 def ddp_fp16(rank, ranks, device):
     return ddp(rank, ranks, device, None, fp16_compress_hook)
 
@@ -107,8 +117,8 @@ def hierarchical(rank, ranks, device):
     return ddp(rank, ranks, device, state, hocket.torch.hierarchical_hook)
 
 
-METHODS = ddp, ddp_fp16, ddp_int8, fsdp2, pipeline, local_sgd
-ROUNDING = {ddp_fp16: 1e-4, ddp_int8: 1e-4}
+METHODS = ddp, ddp_fp16, ddp_int8, ddp_unused, fsdp2, pipeline, local_sgd
+ROUNDING = {ddp_fp16: 1e-4, ddp_int8: 1e-4, ddp_unused: 1e-4}
 
 
 def on_side_stream(rank, ranks, device, methods):

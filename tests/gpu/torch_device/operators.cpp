@@ -25,6 +25,7 @@
 #include <ATen/ops/view_as_complex_native.h>
 #include <ATen/ops/view_as_real_native.h>
 #include <ATen/ops/view_native.h>
+#include <c10/core/CPUAllocator.h>
 #include <c10/core/DeviceGuard.h>
 #include <c10/util/ScopeExit.h>
 #include <torch/library.h>
@@ -152,6 +153,12 @@ struct Hooks final : at::PrivateUse1HooksInterface {
     bool isBuilt() const override { return true; }
     bool isAvailable() const override { return true; }
     bool hasPrimaryContext(c10::DeviceIndex) const override { return true; }
+    c10::Allocator *getPinnedMemoryAllocator() const override
+    {
+        return c10::GetDefaultCPUAllocator();
+    }
+    // copy_from() treats all host memory alike.
+    bool isPinnedPtr(const void *) const override { return true; }
     void resizePrivateUse1Bytes(const c10::Storage &storage, size_t bytes) const override
     {
         resize_storage(storage, bytes);
