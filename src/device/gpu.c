@@ -115,11 +115,14 @@ bool hki_gpu_open(hki_gpu *gpu, const hki_location *where)
     return leave(gpu, mode, ok);
 }
 
-static void destroy(hki_gpu *gpu, int (*function)(void *), void *object)
+/* Returns whether the object is gone. */
+static bool destroy(hki_gpu *gpu, int (*function)(void *), void *object)
 {
     int mode;
-    if (!object || !enter(gpu, &mode)) return;
-    leave(gpu, mode, !function(object));
+    if (!object || !enter(gpu, &mode)) return !object;
+    const bool destroyed = !function(object);
+    leave(gpu, mode, destroyed);
+    return destroyed;
 }
 
 void hki_gpu_close(hki_gpu *gpu)
@@ -134,17 +137,18 @@ bool hki_gpu_serves(const hki_gpu *gpu, const hki_location *where)
     return where->gpu == gpu->ordinal && (!where->context || where->context == gpu->context);
 }
 
-bool hki_gpu_pin(hki_gpu *gpu, void *memory, size_t bytes)
+bool hki_gpu_pin(hki_gpu *gpu, void *memory, size_t bytes, bool *pinned)
 {
     int mode;
     if (!enter(gpu, &mode)) return false;
-    const bool pinned = CALL(gpu, cuMemHostRegister_v2, memory, bytes, REGISTER_PORTABLE);
-    if (leave(gpu, mode, pinned)) return true;
-    if (pinned) hki_gpu_unpin(gpu, memory);
-    return false;
+    *pinned = CALL(gpu, cuMemHostRegister_v2, memory, bytes, REGISTER_PORTABLE);
+    return leave(gpu, mode, *pinned);
 }
 
-void hki_gpu_unpin(hki_gpu *gpu, void *memory) { destroy(gpu, cuda.cuMemHostUnregister, memory); }
+bool hki_gpu_unpin(hki_gpu *gpu, void *memory)
+{
+    return destroy(gpu, cuda.cuMemHostUnregister, memory);
+}
 
 bool hki_gpu_copy(hki_gpu *gpu, hki_direction direction, void *to, const void *from, size_t bytes)
 {

@@ -32,8 +32,10 @@ void hki_gpu_close(hki_gpu *);
 /* Returns whether its streams can copy this memory. */
 bool hki_gpu_serves(const hki_gpu *, const hki_location *);
 
-bool hki_gpu_pin(hki_gpu *, void *memory, size_t bytes);
-void hki_gpu_unpin(hki_gpu *, void *memory);
+/* Sets *pinned if the memory was pinned, which may be so after an error too. */
+bool hki_gpu_pin(hki_gpu *, void *memory, size_t bytes, bool *pinned);
+/* Returns false if the memory is still pinned. */
+bool hki_gpu_unpin(hki_gpu *, void *memory);
 /* Queues a copy between device memory and pinned memory on the stream of that direction. */
 bool hki_gpu_copy(hki_gpu *, hki_direction, void *to, const void *from, size_t bytes);
 

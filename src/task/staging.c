@@ -56,8 +56,8 @@ static hk_status open_staging(hki_tasks *tasks, const hki_location *where, char 
         return HK_NO_MEMORY;
     }
     lay_out(s, tasks->device_pool_bytes);
-    s->pinned = hki_gpu_pin(&s->gpu, s->pool, tasks->device_pool_bytes);
-    return s->pinned ? HK_OK : driver_error(&s->gpu, error);
+    if (hki_gpu_pin(&s->gpu, s->pool, tasks->device_pool_bytes, &s->pinned)) return HK_OK;
+    return driver_error(&s->gpu, error);
 }
 
 void hki_staging_close(hki_tasks *tasks)
@@ -82,9 +82,9 @@ void hki_staging_close(hki_tasks *tasks)
         for (int b = 0; b < HKI_P2P_BUFFERS; b++)
             hki_gpu_destroy_event(&s->gpu, s->p2p[d][b].event);
     }
-    /* A pool that the GPU may still write to is not used again. */
-    if (s->pinned && !s->busy) hki_gpu_unpin(&s->gpu, s->pool);
-    if (s->pool && !s->busy) hki_segment_free(tasks->engine->segment, s->pool);
+    /* A pool that the GPU may still write to, or that stays pinned, is not used again. */
+    if (s->pool && !s->busy && (!s->pinned || hki_gpu_unpin(&s->gpu, s->pool)))
+        hki_segment_free(tasks->engine->segment, s->pool);
     hki_gpu_close(&s->gpu);
     hki_free(s->counts);
     hki_free(s);
