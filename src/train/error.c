@@ -3,6 +3,7 @@
 #include "train/train.h"
 
 #include "base/escape.h"
+#include "device/device.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -26,6 +27,17 @@ hk_status hki_train_error(const hk_buckets *b, hk_status status, const char *for
 hk_status hki_train_failed(const hk_buckets *b, hk_status status, const char *during)
 {
     return hki_train_error(NULL, status, "%s: %s", during, hk_last_error(b->comm));
+}
+
+hk_status hki_train_host_only(const hk_buckets *b, const char *call, const char *argument,
+                              const void *at)
+{
+    hki_device device = {0};
+    const int gpu = hki_device_of(&device, at);
+    if (gpu == HKI_HOST) return HK_OK;
+    return hki_train_error(b, HK_UNSUPPORTED,
+                           "%s: %s is in the memory of GPU %d, but it must be in host memory", call,
+                           argument, gpu);
 }
 
 hk_status hki_buckets_lock_idle(hk_buckets *b, const char *call)

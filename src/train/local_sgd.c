@@ -364,6 +364,9 @@ static hk_status check_params(const hk_buckets *b, const hk_param *params, void 
                                    "hk_local_sgd_create: parameter %zu '%.80s' of %zu elements "
                                    "exceeds the address space",
                                    i, name, params[i].count);
+        const hk_status status = hki_train_host_only(b, "hk_local_sgd_create", "a parameter",
+                                                     params[i].count ? values[i] : NULL);
+        if (status) return status;
     }
     return HK_OK;
 }
@@ -556,7 +559,8 @@ static hk_status check_state(const hk_local_sgd *l, const void *state, size_t by
 
 HK_API hk_status hk_local_sgd_save(const hk_local_sgd *l, void *state, size_t bytes)
 {
-    const hk_status status = check_state(l, state, bytes, "hk_local_sgd_save");
+    hk_status status = check_state(l, state, bytes, "hk_local_sgd_save");
+    if (!status) status = hki_train_host_only(l->buckets, "hk_local_sgd_save", "state", state);
     if (status) return status;
     if (replaced_here(l))
         HKI_LOG(WARN, COLL, l->buckets->rank,

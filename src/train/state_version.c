@@ -9,6 +9,8 @@ hk_status hki_state_version_check(const hk_buckets *b, const void *state, size_t
 {
     uint8_t ours[sizeof magic + 1] = {0};
     const uint8_t *theirs = state;
+    const hk_status status = hki_train_host_only(b, call, "state", state);
+    if (status) return status;
     hki_put64(ours, magic);
     const size_t at = strlen((const char *)ours) - 1;
     if (!state || bytes < sizeof magic || memcmp(theirs, ours, at) != 0 || theirs[at] <= ours[at])

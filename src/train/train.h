@@ -93,6 +93,9 @@ hk_status hki_train_error(const hk_buckets *b, hk_status, const char *format, ..
     __attribute__((format(printf, 3, 4)));
 /* The same with the sentence of the hocket call that has just failed. */
 hk_status hki_train_failed(const hk_buckets *b, hk_status, const char *during);
+/* Returns HK_UNSUPPORTED if `at` is in the memory of a GPU. b may be NULL. */
+hk_status hki_train_host_only(const hk_buckets *b, const char *call, const char *argument,
+                              const void *at);
 /* Takes the lock between steps. During a step, returns HK_INVALID without the lock. */
 hk_status hki_buckets_lock_idle(hk_buckets *, const char *call);
 
@@ -124,7 +127,8 @@ void hki_feedback_back_up(hk_buckets *b, size_t i);
 hk_status hki_feedback_end_step(hk_buckets *b);
 
 /* ---- state_version.c */
-/* Returns HK_INVALID if `state` has a newer version of the format `magic`, else HK_OK. */
+/* Returns HK_INVALID if `state` has a newer version of the format `magic`, and HK_UNSUPPORTED if it
+ * is in the memory of a GPU. */
 hk_status hki_state_version_check(const hk_buckets *b, const void *state, size_t bytes,
                                   uint64_t magic, const char *call);
 

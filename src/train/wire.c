@@ -107,7 +107,8 @@ static hk_status begin(hk_buckets *b, const void *state, size_t bytes, const cha
 
 HK_API hk_status hk_buckets_save(hk_buckets *b, void *state, size_t bytes)
 {
-    const hk_status status = begin(b, state, bytes, "hk_buckets_save");
+    hk_status status = hki_train_host_only(b, "hk_buckets_save", "state", state);
+    if (!status) status = begin(b, state, bytes, "hk_buckets_save");
     if (status) return status;
     uint8_t *at = state;
     hki_put64(at, MAGIC);
