@@ -58,7 +58,8 @@ CUresult mock_cuda_launch(CUstream stream, void (*kernel)(void *), void *arg);
 void *mock_cuda_backing(const void *pointer);
 
 /* Makes the n-th driver call from now (1: the next one, in any thread) return `error` without
- * effect, and with `persistent` all later ones too. n = 0 ends the injection. */
+ * effect, and with `persistent` all later ones too. A persistent error also cancels the queued
+ * copies, as an error that leaves a context unusable does. n = 0 ends the injection. */
 void mock_cuda_fail(uint64_t n, CUresult error, bool persistent);
 
 /* Does the same, but counts only the calls of `function`, whose name has no version suffix and

@@ -306,6 +306,9 @@ static void test_fault_injection(void **state)
     OK(cuStreamQuery(stream));
     assert_string_equal(mock_cuda_failed_function(), "cuStreamQuery");
 
+    *pinned = 7;
+    OK(mock_cuda_hang(stream));
+    OK(cuMemcpyHtoDAsync(device, pinned, sizeof *pinned, stream));
     mock_cuda_fail_function("cuEventDestroy", 1, error, true);
     OK(cuEventQuery(event));
     assert_int_equal(cuEventDestroy(event), error);
@@ -314,6 +317,8 @@ static void test_fault_injection(void **state)
     assert_string_equal(name, "CUDA_ERROR_LAUNCH_FAILED");
     mock_cuda_fail(0, error, false);
     OK(cuEventQuery(event)); /* the failed call had no effect */
+    OK(mock_cuda_release(stream));
+    assert_int_equal(read_on(stream), 0); /* the copy was canceled */
 }
 
 #define CASE(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)

@@ -68,7 +68,12 @@ CUresult mock_enter(const char *function, bool needs_context)
     /* Relaxed, so that ThreadSanitizer does not take driver calls for synchronization. */
     atomic_fetch_add_explicit(&calls, 1, memory_order_relaxed);
     entered_function = function;
-    if (must_fail(function)) return injected_error;
+    if (must_fail(function)) {
+        if (!failure_persists) return injected_error;
+        pthread_mutex_lock(&mock_lock);
+        mock_cancel_copies();
+        return mock_unlock(injected_error);
+    }
     if (!initialized) return CUDA_ERROR_NOT_INITIALIZED;
     if (mock_in_callback)
         return mock_violation(CUDA_ERROR_NOT_PERMITTED, "called from a host function or kernel");

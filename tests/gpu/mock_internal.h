@@ -60,6 +60,7 @@ typedef struct mock_job {
     const void *from;         /* COPY */
     size_t bytes;             /* COPY, MEMSET */
     mock_direction direction; /* COPY */
+    bool canceled;            /* COPY */
     unsigned *pending;        /* COPY: counts the queued copies of its pinned range, or NULL */
     uint32_t pattern;         /* MEMSET */
     void (*function)(void *); /* CALL */
@@ -119,6 +120,9 @@ bool mock_reached(mock_position position);
 /* These release the lock while they wait. */
 void mock_wait(mock_position position);
 void mock_wait_for_context(CUcontext context);
+
+/* Cancels all queued copies, and waits for those that are running. */
+void mock_cancel_copies(void);
 
 void mock_destroy_streams(CUcontext context);
 

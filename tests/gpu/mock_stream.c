@@ -26,6 +26,7 @@ struct mock_stream {
 static mock_stream streams[STREAMS_MAX];
 static size_t slots_used;
 static pthread_cond_t progress = PTHREAD_COND_INITIALIZER;
+static unsigned running_copies;
 static uint64_t copy_mb_s, link_idle_since_ns[2];
 static _Thread_local CUstream per_thread_streams[MOCK_CUDA_DEVICES];
 
@@ -67,6 +68,15 @@ void mock_wait_for_context(CUcontext context)
 {
     for (mock_stream *s = streams; s < streams + slots_used; s++)
         if (s->context == context) mock_wait(end_of(s));
+}
+
+void mock_cancel_copies(void)
+{
+    for (mock_stream *s = streams; s < streams + slots_used; s++)
+        for (mock_job *job = s->first; job; job = job->next)
+            job->canceled = job->kind == MOCK_COPY;
+    while (running_copies)
+        pthread_cond_wait(&progress, &mock_lock);
 }
 
 /* ---- A stream's thread */
@@ -112,11 +122,14 @@ static void run_job(mock_stream *s, const mock_job *job)
             sleep_until(job->earliest_ns);
             pthread_mutex_lock(&mock_lock);
         }
+        if (job->canceled) return;
         due_ns = reserve_link(s, job);
+        running_copies += job->kind == MOCK_COPY;
         pthread_mutex_unlock(&mock_lock);
         execute(job);
         sleep_until(due_ns);
         pthread_mutex_lock(&mock_lock);
+        running_copies -= job->kind == MOCK_COPY;
     }
     s->idle_since_ns = due_ns ? due_ns : now_ns();
 }
