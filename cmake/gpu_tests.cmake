@@ -22,13 +22,24 @@ target_compile_definitions(mock_cuda PRIVATE _GNU_SOURCE)
 target_link_libraries(mock_cuda PUBLIC cuda_headers PRIVATE Threads::Threads)
 set(on_mock_cuda LD_LIBRARY_PATH=${PROJECT_BINARY_DIR}/mock_cuda)
 
+add_library(gpu_test_support STATIC tests/gpu/gpu_job.c tests/gpu/gpu_operation.c)
+target_compile_definitions(gpu_test_support PRIVATE BINARY_DIR="${PROJECT_BINARY_DIR}")
+target_link_libraries(gpu_test_support PUBLIC test_support cuda_headers)
+
+# `make gpu-check` runs the tests with the label `gpu`. Those load the mock or the system's driver,
+# as HOCKET_TEST_GPU says; the others always use the mock.
 foreach(f ${GPU_TESTS})
   get_filename_component(stem ${f} NAME_WE)
   hocket_unit_test(${f})
-  target_link_libraries(${stem} PRIVATE cuda_headers)
   add_dependencies(${stem} mock_cuda)
-  set_tests_properties(${stem} PROPERTIES ENVIRONMENT ${on_mock_cuda} LABELS threads)
   add_dependencies(thread_tests ${stem})
+  if(f MATCHES "/tests/gpu/gpu_[a-z_]*\\.c$")
+    target_link_libraries(${stem} PRIVATE gpu_test_support)
+    set_tests_properties(${stem} PROPERTIES LABELS "gpu;threads")
+  else()
+    target_link_libraries(${stem} PRIVATE cuda_headers)
+    set_tests_properties(${stem} PROPERTIES ENVIRONMENT ${on_mock_cuda} LABELS threads)
+  endif()
 endforeach()
 target_link_libraries(mock_cuda_test PRIVATE mock_cuda)
 
@@ -44,3 +55,12 @@ target_compile_definitions(gpu_timing PRIVATE _GNU_SOURCE)
 target_link_libraries(gpu_timing PRIVATE hocket_static mock_cuda)
 add_test(NAME bench_gpu COMMAND ${PROJECT_SOURCE_DIR}/bench/gpu/run --build ${PROJECT_BINARY_DIR}
                                 --mib 1 --calls 1 --rounds 1 --transport shm)
+
+if(TARGET mock_verbs)
+  foreach(stem gpu_collectives_test gpu_requests_test gpu_send_recv_test)
+    add_dependencies(${stem} mock_verbs)
+    add_test(NAME ${stem}_on_rdma COMMAND ${stem})
+    set_tests_properties(${stem}_on_rdma PROPERTIES LABELS "gpu;threads"
+                         ENVIRONMENT "${on_mock};HOCKET_TEST_NETWORK=ib")
+  endforeach()
+endif()

@@ -19,7 +19,8 @@
     F(cuMemAllocHost) F(cuMemFreeHost) F(cuMemHostRegister) F(cuMemHostUnregister)                 \
     F(cuMemcpyHtoDAsync) F(cuMemcpyDtoHAsync) F(cuMemsetD8Async) F(cuStreamCreate)                 \
     F(cuStreamDestroy) F(cuStreamSynchronize) F(cuStreamQuery) F(cuLaunchHostFunc)                 \
-    F(cuStreamBeginCapture) F(cuStreamEndCapture) F(cuGraphDestroy)
+    F(cuStreamBeginCapture) F(cuStreamEndCapture) F(cuGraphDestroy)                                \
+    F(cuThreadExchangeStreamCaptureMode)
 #define MOCK_CUDA_FUNCTIONS(F)                                                                     \
     F(mock_cuda_read_counters) F(mock_cuda_reset_peak) F(mock_cuda_set_delay) F(mock_cuda_hang)    \
     F(mock_cuda_release) F(mock_cuda_backing) F(mock_cuda_fail) F(mock_cuda_failed_function)       \
