@@ -15,13 +15,13 @@ BUILD_DIR = $(call quote,$(BUILD))
 MORE = $(filter-out all install,$(MAKECMDGOALS))
 SETUP = $(if $(MORE),scripts/setup,NO_INSTALL=1 scripts/setup build)
 # After the first `make check` every `make` builds the tests too.
-NEED_TESTS = check bless rdma-check show-check pictures doctor-check benchmarks
+NEED_TESTS = check bless rdma-check gpu-check show-check pictures doctor-check benchmarks
 TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 
 .PHONY: all setup demo check python wheel torch-suite clients asan ubsan tsan sanitized bench \
 	faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz docs \
 	docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
-	rdma-check doctor-check why-check
+	rdma-check gpu-check doctor-check why-check
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -106,6 +106,11 @@ doctor-check: all
 # transport on this host's device, or else on Soft-RoCE in two virtual machines.
 rdma-check: all
 	@tests/rdma/check --build $(BUILD_DIR) $(ARGS)
+
+# make gpu-check [ARGS=--mock]: tests operations on device memory, on this host's GPU or else on the
+# mock driver, and says which.
+gpu-check: all
+	@tests/gpu/check --build $(BUILD_DIR) $(ARGS)
 
 # Opens the pages of `hocket show` and `hocket trace` in a browser, and checks their figures.
 show-check: all
