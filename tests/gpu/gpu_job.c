@@ -9,6 +9,12 @@
 
 enum { GUARD_BYTES = 64, FILLER = 0xa5, HANG_LIMIT_S = 120 };
 
+#ifdef __SANITIZE_THREAD__
+/* Each child would otherwise sleep for a second at its end, since the streams' threads live on. */
+__attribute__((visibility("default"))) const char *__tsan_default_options(void);
+const char *__tsan_default_options(void) { return "atexit_sleep_ms=0"; }
+#endif
+
 bool gpu_is_mock(void)
 {
     const char *gpu = getenv("HOCKET_TEST_GPU");

@@ -134,12 +134,14 @@ static void run_job(mock_stream *s, const mock_job *job)
     s->idle_since_ns = due_ns ? due_ns : now_ns();
 }
 
+/* Never ends, and serves the later streams of its slot too. ThreadSanitizer would report a race
+ * when a detached thread that ends frees the thread-local storage of earlier ones. */
 static void *run_stream(void *arg)
 {
     mock_stream *s = arg;
     prctl(PR_SET_TIMERSLACK, 1);
     pthread_mutex_lock(&mock_lock);
-    while (s->live || s->first) {
+    for (;;) {
         mock_job *job = s->first;
         if (!job) {
             pthread_cond_wait(&s->wakeup, &mock_lock);
@@ -152,8 +154,6 @@ static void *run_stream(void *arg)
         s->completed++;
         pthread_cond_broadcast(&progress);
     }
-    s->has_thread = false;
-    pthread_mutex_unlock(&mock_lock);
     return NULL;
 }
 
@@ -176,7 +176,7 @@ static bool start_thread(mock_stream *s)
 static mock_stream *create_stream(CUcontext context, bool blocking)
 {
     mock_stream *s = streams;
-    while (s < streams + slots_used && (s->live || s->has_thread))
+    while (s < streams + slots_used && (s->live || s->first))
         s++;
     if (s == streams + STREAMS_MAX) return NULL;
     if (s == streams + slots_used) pthread_cond_init(&streams[slots_used++].wakeup, NULL);
@@ -193,7 +193,6 @@ static void destroy_stream(mock_stream *s)
 {
     s->live = false;
     mock_counters.streams -= s->counted;
-    pthread_cond_signal(&s->wakeup);
 }
 
 void mock_destroy_streams(CUcontext context)
