@@ -108,9 +108,10 @@ rdma-check: all
 	@tests/rdma/check --build $(BUILD_DIR) $(ARGS)
 
 # make gpu-check [ARGS=--mock]: tests operations on device memory, on this host's GPU or else on the
-# mock driver, and says which.
+# mock driver, and says which. Then builds the CUDA example with nvcc, and runs it on a GPU only.
 gpu-check: all
 	@tests/gpu/check --build $(BUILD_DIR) $(ARGS)
+	@tests/gpu/cuda_example.sh $(BUILD_DIR)/bin
 
 # Opens the pages of `hocket show` and `hocket trace` in a browser, and checks their figures.
 show-check: all
