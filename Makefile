@@ -112,6 +112,7 @@ rdma-check: all
 gpu-check: all
 	@tests/gpu/check --build $(BUILD_DIR) $(ARGS)
 	@tests/gpu/cuda_example.sh $(BUILD_DIR)/bin
+	@scripts/with_torch $(BUILD_DIR) python/tests/gpu_check.py $(ARGS)
 
 # Opens the pages of `hocket show` and `hocket trace` in a browser, and checks their figures.
 show-check: all
