@@ -15,13 +15,14 @@ BUILD_DIR = $(call quote,$(BUILD))
 MORE = $(filter-out all install,$(MAKECMDGOALS))
 SETUP = $(if $(MORE),scripts/setup,NO_INSTALL=1 scripts/setup build)
 # After the first `make check` every `make` builds the tests too.
-NEED_TESTS = check bless rdma-check gpu-check show-check pictures doctor-check benchmarks
+NEED_TESTS = check test-programs bless rdma-check gpu-check show-check pictures doctor-check \
+	benchmarks
 TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 
 .PHONY: all setup demo check python wheel torch-suite clients asan ubsan tsan sanitized bench \
 	faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz docs \
 	docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
-	rdma-check gpu-check doctor-check why-check
+	rdma-check gpu-check doctor-check why-check test-programs
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -41,10 +42,13 @@ check: all
 		|| scripts/python $(BUILD_DIR) --if-needed
 	@tests/run $(BUILD_DIR) -j $(JOBS) --timeout 900 $(CTEST_FLAGS)
 
+test-programs: all
+
+# `make asan GOAL=test-programs` only builds.
 # Debug information and optimization as usual; the tests know from the compiler that they are
 # sanitized and take fewer combinations.
 sanitized:
-	@$(MAKE) --no-print-directory check BUILD=build-$(NAME) \
+	@$(MAKE) --no-print-directory $(or $(GOAL),check) BUILD=build-$(NAME) \
 		CMAKE_FLAGS="-DHOCKET_SANITIZE=$(SANITIZE)" \
 		CTEST_FLAGS="-LE unsanitized $(CTEST_FLAGS)"
 
