@@ -57,7 +57,11 @@ add_test(NAME bench_gpu COMMAND ${PROJECT_SOURCE_DIR}/bench/gpu/run --build ${PR
                                 --mib 1 --calls 1 --rounds 1 --transport shm)
 
 if(TARGET mock_verbs)
-  foreach(stem gpu_collectives_test gpu_requests_test gpu_send_recv_test)
+  set(over_rdma gpu_requests_test)
+  if(NOT HOCKET_SANITIZE)
+    list(APPEND over_rdma gpu_collectives_test gpu_send_recv_test)
+  endif()
+  foreach(stem ${over_rdma})
     add_dependencies(${stem} mock_verbs)
     add_test(NAME ${stem}_on_rdma COMMAND ${stem})
     set_tests_properties(${stem}_on_rdma PROPERTIES LABELS "gpu;threads"

@@ -132,6 +132,20 @@ static void test_larger_pool(void **state)
                                     .pool_bytes = 1000000, .arena_bytes = 2 << 20});
 }
 
+static void test_settings(void **state)
+{
+    static const hk_config configs[] = {
+        {.executor = "event"},
+        {.executor = "inline", .determinism = "strict"},
+        {.algorithm = "all_reduce:ring,all_gather:bruck,all_to_all:bruck,broadcast:chain"},
+    };
+    for (size_t i = 0; i < HKI_COUNT(configs); i++)
+        gpu_run((gpu_job){sweep, next_sample(5), 3, .config = configs[i]});
+    setenv("HOCKET_STATS", "1", 1);
+    gpu_run((gpu_job){sweep, next_sample(5), 2, .processes = true});
+    unsetenv("HOCKET_STATS");
+}
+
 static void exceed_pool(gpu_rank *r)
 {
     gpu_case c = gpu_simple_case(HKI_ALL_REDUCE, r->job->pool_bytes / 8 + 12345, 1);
@@ -330,6 +344,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_late_caller),
         cmocka_unit_test(test_late_copies),
         cmocka_unit_test(test_larger_pool),
+        cmocka_unit_test(test_settings),
         cmocka_unit_test(test_message_larger_than_pool),
         cmocka_unit_test(test_run),
         cmocka_unit_test(test_user_reduction),

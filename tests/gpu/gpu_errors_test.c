@@ -53,18 +53,15 @@ static void mix_between_ranks(gpu_rank *r)
     }
     hk_status status = gpu_start(&o, r->comm, &r->options, NULL);
     if (!status && c->op != HKI_ALL_REDUCE) status = hk_barrier(r->comm, NULL, NULL);
-    GPU_EXPECT(r, status, HK_MISMATCH, "GPU");
+    GPU_EXPECT(r, status, HK_MISMATCH, c->op == HKI_ALL_REDUCE ? "GPU" : "different");
     gpu_destroy_broken(r);
 }
 
 static void test_ranks_disagree(void **state)
 {
-    static const hki_op ops[] = {
-        HKI_ALL_REDUCE, HKI_ALL_GATHER, HKI_REDUCE_SCATTER, HKI_BROADCAST,    HKI_REDUCE,
-        HKI_GATHER,     HKI_SCATTER,    HKI_ALL_TO_ALL,     HKI_ALL_GATHER_V, HKI_REDUCE_SCATTER_V};
-    for (size_t i = 0; i < (gpu_all_combinations() ? HKI_COUNT(ops) : 2); i++) {
+    for (hki_op op = 0; op < HKI_BARRIER; op += gpu_all_combinations() ? 1 : 10) {
         for (size_t count = 2; count <= COUNT; count += COUNT - 2) {
-            const gpu_case c = gpu_simple_case(ops[i], count, 1);
+            const gpu_case c = gpu_simple_case(op, count, 10);
             gpu_run_on_transports((gpu_job){mix_between_ranks, &c, .ranks = 2});
         }
     }
@@ -92,12 +89,26 @@ static void give_different_block_lengths(gpu_rank *r)
     gpu_destroy_broken(r);
 }
 
+static void receive_fewer_bytes(gpu_rank *r)
+{
+    const size_t bytes = r->rank ? 8191 : 8192;
+    void *x = gpu_allocate(r, bytes, 0);
+    gpu_upload(r, r->stream);
+    hk_status status = r->rank ? hk_recv(x, bytes, HK_U8, 0, r->comm, &r->options, NULL)
+                               : hk_send(x, bytes, HK_U8, 1, r->comm, &r->options, NULL);
+    if (!status && r->rank == 0) status = hk_barrier(r->comm, NULL, NULL);
+    GPU_EXPECT(r, status, HK_MISMATCH, "8192");
+    gpu_verify(r);
+    gpu_destroy_broken(r);
+}
+
 static void test_counts_disagree(void **state)
 {
     static const size_t differences[] = {1, GPU_SMALLEST_POOL / 16};
     for (size_t i = 0; i < HKI_COUNT(differences); i++)
         gpu_run_on_transports((gpu_job){give_different_counts, &differences[i], .ranks = 2});
     gpu_run_on_transports((gpu_job){give_different_block_lengths, .ranks = 2});
+    gpu_run_on_transports((gpu_job){receive_fewer_bytes, .ranks = 2});
 }
 
 /* ---- Options */

@@ -126,6 +126,18 @@ static void hang_last_rank(gpu_rank *r)
     if (r->comm) gpu_destroy_broken(r);
 }
 
+/* The copies never start, so hocket must give up its pool rather than wait for them. */
+static void time_out_in_copy(gpu_rank *r)
+{
+    hk_request *requests[2] = {NULL, NULL};
+    transfer t;
+    prepare(r, ALL_REDUCE, 3, &t);
+    r->options.timeout_us = 50000;
+    GPU_EXPECT(r, finish(start(r, &t, requests), requests), HK_TIMEOUT, "GPU");
+    gpu_destroy_broken(r);
+    r->may_leak_driver_objects = true;
+}
+
 static void test_hung_stream(void **state)
 {
     for (workload kind = 0; kind < WORKLOADS; kind++) {
@@ -135,6 +147,8 @@ static void test_hung_stream(void **state)
         else
             gpu_run(job);
     }
+    if (gpu_is_mock() && gpu_all_combinations())
+        gpu_run((gpu_job){time_out_in_copy, .ranks = 2, .library_delay_us = 1000000000});
 }
 
 /* ---- Buffers of a failed operation */

@@ -97,7 +97,7 @@ void gpu_delay(gpu_rank *r, CUstream stream)
 
 void gpu_upload(gpu_rank *r, CUstream stream)
 {
-    gpu_delay(r, stream);
+    if (r->uploads++ % 4 != r->rank % 2 + 2) gpu_delay(r, stream);
     GPU_CUDA(r, cuda.cuMemcpyHtoDAsync((uintptr_t)r->device, r->initial, r->used, stream));
 }
 
@@ -316,10 +316,12 @@ void gpu_run(gpu_job job)
 
 void gpu_run_on_transports(gpu_job job)
 {
+    static unsigned turn;
+    const bool only_network = getenv("HOCKET_TEST_NETWORK") || (LIGHT && turn++ % 2);
     job.transport = "auto";
-    if (!getenv("HOCKET_TEST_NETWORK")) gpu_run(job);
+    if (!only_network) gpu_run(job);
     job.transport = test_network();
-    gpu_run(job);
+    if (only_network || !LIGHT) gpu_run(job);
 }
 
 void gpu_run_with_late_streams(gpu_job job, uint64_t delay_us)

@@ -54,6 +54,7 @@ struct gpu_rank {
     /* The arena: device memory, and host copies with the same offsets. */
     uint8_t *device, *initial, *expected, *actual;
     size_t used;
+    int uploads;
     CUstream read_stream;
     pthread_barrier_t *barrier;
 };
@@ -66,7 +67,8 @@ bool gpu_all_combinations(void);
 /* Runs a job, and fails the cmocka test if a rank fails. */
 void gpu_run(gpu_job job);
 
-/* Runs a job on each transport: shared memory and TCP, or only HOCKET_TEST_NETWORK. */
+/* Runs a job on each transport: shared memory and TCP, or only HOCKET_TEST_NETWORK. Under a
+ * sanitizer, successive jobs alternate between the two. */
 void gpu_run_on_transports(gpu_job job);
 
 /* Runs a job with a late caller's stream and then, on the mock, with late streams in hocket. */
@@ -105,7 +107,8 @@ void *gpu_expected(const gpu_rank *r, const void *device);
 /* Queues the caller's delay on a stream. */
 void gpu_delay(gpu_rank *r, CUstream stream);
 
-/* Queues that delay, and then the initial contents of all allocations, on a stream. */
+/* Queues that delay, and then the initial contents of all allocations, on a stream. In some rounds
+ * only the odd ranks are late, and in others only the even ones. */
 void gpu_upload(gpu_rank *r, CUstream stream);
 
 /* Returns the present contents of arena memory. Waits for no stream of the caller or of hocket. */
