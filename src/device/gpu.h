@@ -9,6 +9,7 @@
 #include "device/device.h"
 
 #define HKI_GPU_TEXT 96
+#define HKI_PER_THREAD_STREAM 2 /* CU_STREAM_PER_THREAD: names another stream in each thread */
 
 typedef enum hki_direction { HKI_TO_HOST, HKI_TO_DEVICE, HKI_DIRECTIONS } hki_direction;
 

@@ -131,6 +131,7 @@ hk_status hki_staging_attach(hk_request *t, const hki_location *where, void *str
     *op = (hki_staged){.task = t,
                        .stream = stream,
                        .event = op->event,
+                       .record = s->records++,
                        .arrays = op->arrays,
                        .backlog = op->backlog};
     if (t->kind != HKI_TASK_COLLECTIVE) op->transfer = (hki_stream_transfer){0};

@@ -54,6 +54,7 @@ typedef struct hki_staged {
     struct hki_staged *next; /* in the free list or in `polled` */
     hk_request *task;
     void *stream, *event; /* the caller's stream, and the event that the call recorded on it */
+    uint64_t record;      /* the position of that event among the communicator's */
     bool queried, ready;  /* that event has been queried; and reached */
     bool polled;
     size_t *arrays; /* 4 * ranks entries, or NULL */
@@ -74,8 +75,9 @@ typedef struct hki_staging {
     hki_pinned_buffer windows[HKI_CHANNELS][HKI_WINDOW_BUFFERS];
     hki_pinned_buffer p2p[HKI_DIRECTIONS][HKI_P2P_BUFFERS];
     void *idle_events[HKI_DIRECTIONS];
-    size_t *counts; /* 2 * ranks entries: those of the window that is being planned */
-    uint64_t open;  /* tasks that use it */
+    size_t *counts;   /* 2 * ranks entries: those of the window that is being planned */
+    uint64_t open;    /* tasks that use it */
+    uint64_t records; /* events that calls have recorded */
     hki_staged *free;
     hki_staged *polled, **polled_end; /* sends and receives that wait for the GPU, oldest first */
     char reason[HKI_GPU_TEXT + 20];   /* of a fault */

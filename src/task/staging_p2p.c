@@ -203,13 +203,20 @@ static bool drain_backlog(hki_staged *op)
 
 /* ---- Polling */
 
-/* Returns whether the task has stopped waiting. `late` is the last one whose stream was late: a
- * stream reaches its events in order, so one query stands for all that follow. */
+/* Returns whether the GPU is known to reach the event of `op` after that of `other`. */
+static bool is_behind(const hki_staged *op, const hki_staged *other)
+{
+    return op->stream == other->stream && (uintptr_t)op->stream != HKI_PER_THREAD_STREAM &&
+           op->record > other->record;
+}
+
+/* Returns whether the task has stopped waiting. `late` is the last one whose stream was late: its
+ * query stands for all that are behind it. */
 static bool has_advanced(hki_staged *op, const hki_staged **late)
 {
     if (op->ready)
         return drain_backlog(op) && !(op->transfer.received && find_buffer(op->task, true));
-    if (*late && (*late)->stream == op->stream) return false;
+    if (*late && is_behind(op, *late)) return false;
     if (!is_ready(op)) *late = op;
     return op->ready;
 }

@@ -212,6 +212,68 @@ static void test_order_across_kinds_of_memory(void **state)
             LONG_DELAY_US);
 }
 
+enum { SMALL = 16, BEFORE_HANG = 1, AFTER_HANG };
+
+typedef struct other_thread {
+    gpu_rank *r;
+    CUcontext context;
+    void *buffer;
+} other_thread;
+
+static void *send_on_own_stream(void *arg)
+{
+    const other_thread *t = arg;
+    GPU_CUDA(t->r, cuda.cuCtxSetCurrent(t->context));
+    gpu_delay(t->r, CU_STREAM_PER_THREAD);
+    GPU_OK(t->r, send_bytes(t->r, t->buffer, SMALL, 1, BEFORE_HANG, NULL));
+    return NULL;
+}
+
+/* Rank 0 has a send behind a hung kernel, and needs another send to finish before it releases it.
+ * That one uses another thread's per-thread stream, or was called before the kernel and first
+ * waits for a receive into its buffer. */
+static void send_beside_hung_stream(gpu_rank *r)
+{
+    const bool per_thread = *(const bool *)r->job->arg;
+    other_thread t = {.r = r, .buffer = gpu_allocate(r, SMALL, 0)};
+    hk_request *requests[3] = {0};
+    uint8_t host[SMALL] = {0};
+    pthread_t thread;
+    if (r->rank == 1) {
+        gpu_barrier(r);
+        if (!per_thread) GPU_OK(r, send_bytes(r, host, SMALL, 0, 0, NULL));
+        GPU_OK(r, recv_bytes(r, host, SMALL, 0, BEFORE_HANG, NULL));
+        GPU_OK(r, recv_bytes(r, host, SMALL, 0, AFTER_HANG, NULL));
+        return;
+    }
+    if (per_thread) {
+        r->options.stream = CU_STREAM_PER_THREAD;
+    } else {
+        GPU_OK(r, recv_bytes(r, t.buffer, SMALL, 1, 0, &requests[0]));
+        gpu_delay(r, r->stream);
+        GPU_OK(r, send_bytes(r, t.buffer, SMALL, 1, BEFORE_HANG, &requests[1]));
+    }
+    GPU_CUDA(r, cuda.mock_cuda_hang(r->options.stream));
+    GPU_OK(r, send_bytes(r, gpu_allocate(r, SMALL, 0), SMALL, 1, AFTER_HANG, &requests[2]));
+    gpu_barrier(r);
+    if (per_thread) {
+        GPU_CUDA(r, cuda.cuCtxGetCurrent(&t.context));
+        GPU_CHECK(r, !pthread_create(&thread, NULL, send_on_own_stream, &t));
+        GPU_CHECK(r, !pthread_join(thread, NULL));
+    }
+    GPU_OK(r, hk_wait_all(requests, 2));
+    GPU_CUDA(r, cuda.mock_cuda_release(r->options.stream));
+    GPU_OK(r, hk_wait(&requests[2]));
+}
+
+static void test_late_stream_delays_only_later_calls_on_it(void **state)
+{
+    GPU_NEEDS_MOCK("a stream that hangs");
+    for (int i = 0; i < 2; i++)
+        gpu_run((gpu_job){send_beside_hung_stream, &(bool){i}, .ranks = 2,
+                          .caller_delay_us = 10 * LONG_DELAY_US});
+}
+
 static void receive_from_any(gpu_rank *r)
 {
     const size_t bytes = 10 * gpu_p2p_buffer_bytes(r);
@@ -278,6 +340,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_larger_pool),
         cmocka_unit_test(test_adverse_orders),
         cmocka_unit_test(test_order_across_kinds_of_memory),
+        cmocka_unit_test(test_late_stream_delays_only_later_calls_on_it),
         cmocka_unit_test(test_any_source),
         cmocka_unit_test(test_eager_limit),
     };
