@@ -103,6 +103,12 @@ static hk_status not_a_reduction(hk_comm *comm, const char *name, hk_redop op)
                      name, (unsigned)(uintptr_t)op, hk_dtype_name((hk_dtype)(uintptr_t)op));
 }
 
+static inline hk_status check_array(hk_comm *comm, const call_args *g, const size_t *array)
+{
+    if (HKI_LIKELY(!array || hki_device_of(&comm->engine->device, array) == HKI_HOST)) return HK_OK;
+    return hki_host_only(comm, hki_op_name(g->op), "an array of counts or displacements", array);
+}
+
 /* Takes over what describes blocks that this rank has. */
 static hk_status check_counts(hk_comm *comm, const call_args *g, hki_call *c)
 {
@@ -122,7 +128,11 @@ static hk_status check_counts(hk_comm *comm, const call_args *g, hki_call *c)
         c->out_counts = g->v->out_counts;
         c->out_displs = g->v->out_displs;
     }
-    if (!hki_op_own_counts(g->op) || in == out) return HK_OK;
+    hk_status status = check_array(comm, g, c->in_counts);
+    if (!status) status = check_array(comm, g, c->in_displs);
+    if (!status) status = check_array(comm, g, c->out_counts);
+    if (!status) status = check_array(comm, g, c->out_displs);
+    if (status || !hki_op_own_counts(g->op) || in == out) return status;
     const size_t own = (in ? c->in_counts : c->out_counts)[c->rank]; /* this is the root */
     if (own == c->count) return HK_OK;
     return hki_error(comm, HK_INVALID,

@@ -7,7 +7,7 @@
 #include <stdio.h>
 
 /* From cuda.h. */
-enum { NOT_READY = 600, CAPTURE_IMPLICIT = 906 };
+enum { INVALID_HANDLE = 400, NOT_READY = 600, CAPTURE_IMPLICIT = 906 };
 enum { STREAM_NON_BLOCKING = 1, EVENT_DISABLE_TIMING = 2, REGISTER_PORTABLE = 1 };
 enum { CAPTURE_MODE_RELAXED = 2 };
 
@@ -67,6 +67,7 @@ static bool succeeded(hki_gpu *gpu, const char *function, int code)
 {
     char name[56];
     if (HKI_LIKELY(!code)) return true;
+    gpu->invalid_handle = code == INVALID_HANDLE;
     hki_gpu_error_name(code, name, sizeof name);
     snprintf(gpu->error, sizeof gpu->error, "%s in %s", name, function);
     return false;

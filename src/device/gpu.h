@@ -19,6 +19,7 @@ typedef struct hki_gpu {
     bool retained; /* `context` is the primary one, and this holds a reference */
     void *streams[HKI_DIRECTIONS];
     char error[HKI_GPU_TEXT];
+    bool invalid_handle; /* that error is about a stream or event that this context lacks */
 } hki_gpu;
 
 /* Returns the name of a function that the program's driver lacks, or NULL. */

@@ -164,11 +164,16 @@ static void compare_memory(hki_tasks *tasks, uint32_t culprit, const hk_request 
 {
     hki_call_record record;
     hki_signature theirs;
-    if (!hki_rank_entered(tasks, culprit, t->seq, &record)) return;
-    memcpy(&theirs, record.body, sizeof theirs);
-    /* A rank without data counts as being on the host. */
-    const bool has_data = t->staged ? c->sent == c->expected : t->in_bytes || t->out_bytes;
-    if (!has_data || !((theirs.wire ^ c->mine.wire) & HKI_ON_GPU)) return;
+    bool differs = c->sent && c->sent == c->expected;
+    /* A rank without data counts as being on the host, so only the host's side can compare. */
+    if (!t->staged && (t->in_bytes || t->out_bytes) &&
+        hki_rank_entered(tasks, culprit, t->seq, &record)) {
+        memcpy(&theirs, record.body, sizeof theirs);
+        differs = theirs.wire & HKI_ON_GPU;
+    }
+    if (!differs) return;
+    theirs = c->mine;
+    theirs.wire ^= HKI_ON_GPU;
     *c = (hki_failure_detail){.reporter = c->reporter,
                               .seq = c->seq,
                               .their_seq = c->seq,

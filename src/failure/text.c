@@ -141,7 +141,7 @@ static uint32_t differences(const hki_signature *a, const hki_signature *b)
                             a->tag != b->tag,
                             (a->wire ^ b->wire) & ~HKI_ON_GPU,
                             a->algorithm != b->algorithm && !other_memory,
-                            other_memory};
+                            other_memory && !a->count == !b->count}; /* no data is in neither */
     uint32_t bits = 0;
     for (unsigned i = 0; i < HKI_COUNT(fields); i++)
         bits |= (uint32_t)differs[i] << i;

@@ -29,6 +29,16 @@ static hk_status driver_error(const hki_gpu *gpu, char error[160])
     return HK_SYSTEM;
 }
 
+static hk_status stream_error(const hki_gpu *gpu, char error[160])
+{
+    if (!gpu->invalid_handle) return driver_error(gpu, error);
+    snprintf(error, 160,
+             "the buffers are on GPU %d, but options.stream is no stream of their context "
+             "(CUDA_ERROR_INVALID_HANDLE): pass a stream of that GPU",
+             gpu->ordinal);
+    return HK_INVALID;
+}
+
 static hk_status no_memory(char error[160])
 {
     snprintf(error, 160, "out of memory for staging GPU buffers");
@@ -118,7 +128,7 @@ hk_status hki_staging_attach(hk_request *t, const hki_location *where, void *str
     const hk_status status = select_gpu(tasks, where, error);
     if (status) return status;
     hki_staging *s = tasks->staging;
-    if (!hki_gpu_is_capturing(&s->gpu, stream, &capturing)) return driver_error(&s->gpu, error);
+    if (!hki_gpu_is_capturing(&s->gpu, stream, &capturing)) return stream_error(&s->gpu, error);
     if (capturing) {
         snprintf(error, 160,
                  "options.stream is being captured into a CUDA graph, which cannot hold this "
@@ -138,7 +148,7 @@ hk_status hki_staging_attach(hk_request *t, const hki_location *where, void *str
     t->staged = op;
     s->open++;
     hki_engine_wake(tasks->engine); /* a sleeping thread has to poll from now on */
-    return hki_gpu_record(&s->gpu, &op->event, stream) ? HK_OK : driver_error(&s->gpu, error);
+    return hki_gpu_record(&s->gpu, &op->event, stream) ? HK_OK : stream_error(&s->gpu, error);
 }
 
 void hki_staging_detach(hk_request *t)

@@ -53,7 +53,7 @@ static void mix_between_ranks(gpu_rank *r)
     }
     hk_status status = gpu_start(&o, r->comm, &r->options, NULL);
     if (!status && c->op != HKI_ALL_REDUCE) status = hk_barrier(r->comm, NULL, NULL);
-    GPU_EXPECT(r, status, HK_MISMATCH, c->op == HKI_ALL_REDUCE ? "GPU" : "different");
+    GPU_EXPECT(r, status, HK_MISMATCH, "memory (GPU or host)");
     gpu_destroy_broken(r);
 }
 
@@ -167,6 +167,13 @@ static void give_unsupported_options(gpu_rank *r)
     options.residual = gpu_allocate(r, COUNT * sizeof *x, 0);
     GPU_EXPECT(r, sum(r, x, x, &options), HK_UNSUPPORTED, "residual");
     GPU_EXPECT(r, sum(r, host, host, &options), HK_UNSUPPORTED, "residual");
+    const size_t counts[] = {1, 1};
+    const size_t *on_gpu = (const size_t *)(void *)options.residual;
+    GPU_OK(r, hk_all_gather_v(host + 2, host, counts, NULL, HK_F32, r->comm, NULL, NULL));
+    GPU_EXPECT(r, hk_all_gather_v(host + 2, host, on_gpu, NULL, HK_F32, r->comm, NULL, NULL),
+               HK_UNSUPPORTED, "counts");
+    GPU_EXPECT(r, hk_all_gather_v(x + 2, x, counts, on_gpu, HK_F32, r->comm, NULL, NULL),
+               HK_UNSUPPORTED, "displacements");
     GPU_EXPECT(r, sum(r, x, x + 1, &r->options), HK_INVALID, "overlap");
     GPU_EXPECT(r, sum(r, (uint8_t *)x + 1, (uint8_t *)x + 1, &r->options), HK_INVALID, "aligned");
     check_still_usable(r);
@@ -202,6 +209,8 @@ static void use_two_gpus(gpu_rank *r)
     gpu_prepare(r, gpu_simple_case(HKI_ALL_REDUCE, COUNT, 0), &o);
     gpu_upload(r, r->stream);
     GPU_EXPECT(r, sum(r, other, o.recv.buffer, NULL), HK_INVALID, "GPU 1");
+    GPU_EXPECT(r, sum(r, other, other, &r->options), HK_INVALID, "options.stream");
+    r->violations = 1;
 
     if (r->rank == 0) { /* its operation cannot finish before rank 1 has passed the barrier */
         GPU_OK(r, gpu_start(&o, r->comm, &r->options, &request));

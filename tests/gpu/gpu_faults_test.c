@@ -302,8 +302,11 @@ static bool run_trial(trial *shared, trial t)
     gpu_run((gpu_job){fail_on_last_rank, shared, .ranks = 2, .processes = true,
                       .arena_bytes = 1 << 17, .stream_ordered_arena = true});
     assert_int_equal(shared->statuses[0], shared->statuses[1]);
-    if (!shared->injected) assert_int_equal(shared->statuses[0], HK_OK);
-    if (shared->injected && !t.function->releases && !shared->refused && !shared->statuses[0])
+    /* The first queries are about the two count arrays, which the CPU can read anyway. */
+    const bool harmless = t.kind == ALL_TO_ALL_V && t.function == functions && t.call <= 2;
+    if (!shared->injected || harmless)
+        assert_true(shared->statuses[0] == HK_OK && !shared->refused);
+    else if (!t.function->releases && !shared->refused && !shared->statuses[0])
         fail_msg("workload %d: call %d of %s failed unreported", t.kind, (int)t.call,
                  t.function->name);
     return shared->injected;
@@ -315,7 +318,7 @@ static void fail_each_call(workload kind, bool persistent)
     trial *shared = gpu_shared_memory(sizeof *shared);
     for (const driver_function *f = functions; f < functions + HKI_COUNT(functions); f++) {
         /* Polling makes any number of calls: take each of the first ones, then ever fewer. */
-        const uint64_t each_until = !all ? 1 : f->polled ? 16 : UINT64_MAX;
+        const uint64_t each_until = !all ? 1 : f->polled ? 32 : UINT64_MAX;
         const uint64_t limit = all ? 500 : LIGHT ? 2 : 20;
         uint64_t call = 1;
         while (call < limit && run_trial(shared, (trial){kind, f, call, .persistent = persistent}))

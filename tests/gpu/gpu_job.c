@@ -186,7 +186,7 @@ static void check_counters(const gpu_rank *r, int ranks, const mock_cuda_counter
 {
     const mock_cuda_counters after = cuda.mock_cuda_read_counters();
     const uint64_t pools = (uint64_t)ranks * r->job->communicators;
-    GPU_CHECK(r, after.violations == 0);
+    GPU_CHECK(r, after.violations == r->violations);
     GPU_CHECK(r, after.pageable_copies == 0);
     if (r->may_leak_driver_objects) return;
     GPU_CHECK(r, after.peak_pinned_bytes - before->pinned_bytes <= pools * r->job->pool_bytes);

@@ -45,10 +45,11 @@ typedef struct gpu_job {
 struct gpu_rank {
     const gpu_job *job;
     int rank, ranks;
-    hk_comm *comm;                /* destroyed after `run`, unless that has set it to NULL */
-    CUstream stream;              /* the caller's; non-blocking */
-    hk_options options;           /* has that stream */
-    char context[200];            /* printed with a failed check */
+    hk_comm *comm;       /* destroyed after `run`, unless that has set it to NULL */
+    CUstream stream;     /* the caller's; non-blocking */
+    hk_options options;  /* has that stream */
+    char context[200];   /* printed with a failed check */
+    uint64_t violations; /* set by `run`: driver rules that the process breaks on purpose */
     bool may_leak_driver_objects; /* set by `run` if the driver refused to release them */
 
     /* The arena: device memory, and host copies with the same offsets. */
