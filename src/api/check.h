@@ -8,9 +8,20 @@
 /* ---- gpu_buffers.c; the lock is held */
 /* Returns HK_OK if the CPU may use that memory, and otherwise an error that names the argument. */
 hk_status hki_host_only(hk_comm *, const char *call, const char *argument, const void *at);
+/* hki_locate_buffers for addresses that are not remembered as the host's. */
+hk_status hki_query_buffers(hk_comm *, hki_op, const void *send, const void *recv,
+                            const hk_options *, hki_location *);
 /* Finds the GPU through which an operation is staged, or sets HKI_HOST. An empty buffer is NULL. */
-hk_status hki_locate_buffers(hk_comm *, hki_op, const void *send, const void *recv,
-                             const hk_options *, hki_location *);
+static inline hk_status hki_locate_buffers(hk_comm *comm, hki_op op, const void *send,
+                                           const void *recv, const hk_options *o,
+                                           hki_location *where)
+{
+    hki_device *d = &comm->engine->device;
+    where->gpu = HKI_HOST;
+    const bool known = (!send || *hki_device_slot(d, send) == send) &&
+                       (!recv || *hki_device_slot(d, recv) == recv);
+    return HKI_LIKELY(known) ? HK_OK : hki_query_buffers(comm, op, send, recv, o, where);
+}
 
 /* A call that cannot be part of a group, made inside one by this thread: HK_INVALID. The lock is
  * not held. */

@@ -103,10 +103,18 @@ static hk_status not_a_reduction(hk_comm *comm, const char *name, hk_redop op)
                      name, (unsigned)(uintptr_t)op, hk_dtype_name((hk_dtype)(uintptr_t)op));
 }
 
-static inline hk_status check_array(hk_comm *comm, const call_args *g, const size_t *array)
+/* Arrays that have passed are remembered, because a query would slow down small calls. */
+static __attribute__((noinline)) hk_status check_arrays(hk_comm *comm, const call_args *g,
+                                                        const hki_call *c)
 {
-    if (HKI_LIKELY(!array || hki_device_of(&comm->engine->device, array) == HKI_HOST)) return HK_OK;
-    return hki_host_only(comm, hki_op_name(g->op), "an array of counts or displacements", array);
+    const size_t *const arrays[] = {c->in_counts, c->in_displs, c->out_counts, c->out_displs};
+    for (size_t i = 0; i < HKI_COUNT(arrays); i++) {
+        const hk_status status = hki_host_only(comm, hki_op_name(g->op),
+                                               "an array of counts or displacements", arrays[i]);
+        if (status) return status;
+    }
+    memcpy(comm->host_arrays, arrays, sizeof arrays);
+    return HK_OK;
 }
 
 /* Takes over what describes blocks that this rank has. */
@@ -128,10 +136,10 @@ static hk_status check_counts(hk_comm *comm, const call_args *g, hki_call *c)
         c->out_counts = g->v->out_counts;
         c->out_displs = g->v->out_displs;
     }
-    hk_status status = check_array(comm, g, c->in_counts);
-    if (!status) status = check_array(comm, g, c->in_displs);
-    if (!status) status = check_array(comm, g, c->out_counts);
-    if (!status) status = check_array(comm, g, c->out_displs);
+    const size_t *const *known = comm->host_arrays;
+    const bool same = c->in_counts == known[0] && c->in_displs == known[1] &&
+                      c->out_counts == known[2] && c->out_displs == known[3];
+    const hk_status status = HKI_LIKELY(same) ? HK_OK : check_arrays(comm, g, c);
     if (status || !hki_op_own_counts(g->op) || in == out) return status;
     const size_t own = (in ? c->in_counts : c->out_counts)[c->rank]; /* this is the root */
     if (own == c->count) return HK_OK;

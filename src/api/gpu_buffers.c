@@ -58,8 +58,8 @@ static bool is_device_memory(const hki_location *where)
     return where->gpu != HKI_HOST && !where->managed;
 }
 
-hk_status hki_locate_buffers(hk_comm *comm, hki_op op, const void *send, const void *recv,
-                             const hk_options *o, hki_location *where)
+hk_status hki_query_buffers(hk_comm *comm, hki_op op, const void *send, const void *recv,
+                            const hk_options *o, hki_location *where)
 {
     const char *call = hki_op_name(op);
     const bool p2p = op >= HKI_COLLECTIVES;

@@ -34,11 +34,9 @@ static hk_status p2p(hki_op op, const void *in, void *out, size_t count, hk_dtyp
     if (status) return status;
     const uint64_t since = HKI_STATS_ENTER(comm->tasks.stats);
     hki_lock_take(&comm->engine->lock);
-    const void *buf = op == HKI_SEND ? in : out;
     hki_location where = {.gpu = HKI_HOST};
-    status = check(comm, name, buf, count, dtype, peer, op == HKI_RECV);
-    if (!status && count && HKI_UNLIKELY(*hki_device_slot(&comm->engine->device, buf) != buf))
-        status = hki_locate_buffers(comm, op, in, out, options, &where);
+    status = check(comm, name, op == HKI_SEND ? in : out, count, dtype, peer, op == HKI_RECV);
+    if (!status && count) status = hki_locate_buffers(comm, op, in, out, options, &where);
     hki_signature call = {.op = (uint8_t)op,
                           .dtype = (uint8_t)dtype,
                           .redop = HKI_NO_REDUCTION,

@@ -63,6 +63,7 @@ struct hk_comm {
     hki_group *groups;
     hki_group *spare_group; /* for the next hk_group_start, or NULL */
     hki_memo memo[HKI_COLLECTIVES];
+    const size_t *host_arrays[4]; /* counts and displacements of the last vector variant */
     /* derived communicators */
     uint64_t splits;
     struct hki_use {
