@@ -86,8 +86,10 @@ def test_topology_capture(since_0_2: Release, new: Release) -> None:
         expected = since_0_2.hocket("topo", "--from", "host.xml")
         for reader in with_and_without_hwloc:
             # On a machine with GPUs, their matrix follows after an empty line.
-            tree = new.hocket("topo", "--from", "host.xml", **reader).split("\n\n")[0]
-            assert tree.rstrip() == expected.rstrip()
+            output = new.hocket("topo", "--from", "host.xml", **reader)
+            assert output == expected or (
+                output.startswith(expected.rstrip() + "\n\n") and "\nGPU0 " in output
+            )
 
 
 def check_resume(old: Release, new: Release, *program: object) -> None:
