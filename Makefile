@@ -22,7 +22,7 @@ TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 .PHONY: all setup demo check python wheel torch-suite clients asan ubsan tsan sanitized bench \
 	faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz docs \
 	docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
-	rdma-check gpu-check doctor-check why-check test-programs
+	rdma-check gpu-check doctor-check why-check test-programs clusters
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -96,6 +96,12 @@ wire: all
 faults: all
 	@scripts/setup faults
 	@bench/faults/run --build $(BUILD_DIR) $(ARGS)
+
+# make clusters [ARGS="--quick slurm ray"]: starts Slurm, Open MPI, MPICH and Ray on emulated hosts,
+# runs jobs under them, and replays a Kubernetes start-up. Needs root.
+clusters: all
+	@scripts/setup clusters
+	@tests/clusters/run $(BUILD_DIR) $(ARGS)
 
 # make why-check [ARGS=--quick]: injects 300 faults, and checks what `hocket why` says of each.
 why-check: all
