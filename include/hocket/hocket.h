@@ -197,6 +197,18 @@ HK_API hk_status hk_comm_create(hk_comm **comm, int ranks, int rank, const hk_id
 /* Does the same, and reads rank, number of ranks and rendezvous address from the environment, which
  * hocket run, torchrun, srun and mpirun set: docs/launch.md. */
 HK_API hk_status hk_comm_create_env(hk_comm **comm, const hk_config *config);
+/* An out-of-band all-gather, such as MPI_Allgather: blocks until `recv` (ranks * bytes) holds every
+ * rank's `send` (bytes), in rank order. Returns 0, or any other number on failure. */
+typedef int (*hk_oob_all_gather_fn)(const void *send, void *recv, size_t bytes, void *arg);
+/* Creates a communicator by calling `all_gather`, on this thread and equally often on all ranks.
+ * If one rank cannot start or join, all ranks fail and name it. The callback carries the job's key,
+ * and needs its own timeout. For MPI, use hk_comm_create_mpi of <hocket/mpi.h>. */
+HK_API hk_status hk_comm_create_oob(hk_comm **comm, int ranks, int rank,
+                                    hk_oob_all_gather_fn all_gather, void *arg,
+                                    const hk_config *config);
+/* Sets the calling thread's hk_last_error(NULL) to `message` and returns `status`. Lets a wrapper
+ * such as <hocket/mpi.h> report its own errors. */
+HK_API hk_status hk_set_last_error(hk_status status, const char *message);
 /* Create n ranks in this process. comms[r] belongs to rank r, which needs its own thread. */
 HK_API hk_status hk_comm_create_local(hk_comm **comms, int n);
 HK_API hk_status hk_comm_create_local_config(hk_comm **comms, int n, const hk_config *config);
@@ -352,6 +364,15 @@ typedef struct hk_call {
     hk_request *request;       /* out: NULL unless it is under way */
 } hk_call;
 HK_API hk_status hk_run(hk_call *call);
+
+/* recv[i] = the reduction of send[i] over ranks 0 to `rank`, as in MPI_Scan. Both buffers have
+ * count elements. HK_AVG and hk_op_premul_sum return HK_UNSUPPORTED. */
+HK_API hk_status hk_scan(const void *send, void *recv, size_t count, hk_dtype dtype, hk_redop op,
+                         hk_comm *comm, const hk_options *options, hk_request **request);
+/* The same over ranks 0 to `rank` - 1, as in MPI_Exscan. Rank 0 does not need `recv`, and leaves it
+ * unchanged. */
+HK_API hk_status hk_exscan(const void *send, void *recv, size_t count, hk_dtype dtype, hk_redop op,
+                           hk_comm *comm, const hk_options *options, hk_request **request);
 
 /* Vector variants, for blocks of different lengths. counts[r] is the length of rank r's block and
  * displacements[r] its position, both in elements. NULL displacements: the blocks follow one
