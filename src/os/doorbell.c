@@ -5,8 +5,7 @@
 #include "os/os.h"
 
 #include <errno.h>
-#include <stddef.h>
-#include <string.h>
+#include <stdio.h>
 #include <sys/socket.h>
 #include <sys/un.h>
 
@@ -14,20 +13,16 @@ int hki_bell_open(char name[32])
 {
     const int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0) return -errno;
-    struct sockaddr_un a = {.sun_family = AF_UNIX};
-    socklen_t n = sizeof a;
-    /* Only the family: the kernel chooses an abstract name. */
-    if (bind(fd, (struct sockaddr *)&a, sizeof a.sun_family) ||
-        getsockname(fd, (struct sockaddr *)&a, &n)) {
-        const int e = errno;
-        hki_close(fd);
-        return -e;
-    }
-    const size_t len = n - offsetof(struct sockaddr_un, sun_path) - 1;
-    HKI_ASSERT(len < 32);
-    memcpy(name, a.sun_path + 1, len);
-    name[len] = 0;
-    return fd;
+    /* gVisor cannot autobind. Nobody can guess this name and take it first. */
+    uint64_t random;
+    hki_random(&random, sizeof random);
+    snprintf(name, 32, "hocket-bell-%016llx", (unsigned long long)random);
+    struct sockaddr_un a;
+    const socklen_t n = hki_unix_name(&a, name);
+    if (!bind(fd, (struct sockaddr *)&a, n)) return fd;
+    const int e = errno;
+    hki_close(fd);
+    return -e;
 }
 
 void hki_bell_ring(int fd, const char *name)

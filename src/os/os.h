@@ -153,7 +153,7 @@ int hki_send_fds(int sock, const int *fds, size_t count, const void *note, size_
 int hki_recv_fds(int sock, int *fds, size_t count, void *note, size_t n, uint64_t deadline_us);
 
 /* ---- Doorbells: doorbell.c */
-/* Opens one. The kernel chooses its name, which is written to name. */
+/* Opens one under a random name, which is written to name. */
 int hki_bell_open(char name[32]);
 void hki_bell_ring(int fd, const char *name);
 bool hki_bell_clear(int fd); /* had it rung? */

@@ -21,6 +21,12 @@ else
             [ \$RANK = 1 ] && exec denied $calls $perf
             exec $perf'"
     done
+    check "the filter denies autobind" "Invalid argument" \
+        "denied autobind python3 -c 'import socket; socket.socket(socket.AF_UNIX).bind(str())'" 1
+    for transport in shm tcp; do
+        check "$transport without autobind" "$right" \
+            "denied autobind hocket run -n 3 --transport=$transport -- $perf"
+    done
     check "no more threads" "cannot start the progress thread: check \`ulimit -u\`" \
         "hocket run -n 2 -- denied clone,clone3 pipeline" 3
 fi
