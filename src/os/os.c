@@ -177,6 +177,12 @@ uint64_t hki_machine_key(void)
 {
     char id[128] = "";
     hki_file_scan("/proc/sys/kernel/random/boot_id", "%63[^ ]", id); /* with its newline */
+    if (!*id) {
+        /* Older gVisor has no boot id, and namespace numbers that repeat between sandboxes and
+         * differ within one. */
+        hki_hostname(id);
+        return hki_hash_bytes(3, id, strlen(id));
+    }
     struct stat ns;
     const uint64_t net = stat("/proc/self/ns/net", &ns) ? 0 : ns.st_ino;
     return hki_mix(hki_hash_bytes(2, id, strlen(id)), net);

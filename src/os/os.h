@@ -47,7 +47,8 @@ uint32_t hki_cpu_model(char name[64]); /* returns how many CPUs there are, whoev
 
 /* ---- Who am I */
 void hki_hostname(char out[64]);
-/* Processes with equal keys have one kernel and one network namespace. */
+/* Processes with equal keys have one kernel and one network namespace or, where the kernel has no
+ * boot id, one host name. */
 uint64_t hki_machine_key(void);
 uint64_t hki_host_key(void);    /* the same, unless HOCKET_HOST_KEY pretends */
 uint64_t hki_process_key(void); /* tells this process from all others */

@@ -84,6 +84,9 @@ pair() {
 
 pair nodea all_reduce
 ended "two hosts by hand"
+pair nodea HOCKET_DEBUG=INFO sh -c 'mount -t tmpfs none /proc && exec all_reduce'
+ended "two hosts without a boot id or namespace numbers"
+said "rank 1 of 2 on nodeb, TCP"
 printf 'nodea 800 Mbit/s # given\nother 12\nnodeb fast\n' | tee "$work/before" > "$work/links"
 pair nodea HOCKET_TUNE="$work/links" HOCKET_DEBUG=INFO HOCKET_DEBUG_SUBSYS=TUNING all_reduce
 ended "two hosts with an edited link file"
