@@ -77,7 +77,8 @@ typedef enum hk_status {
     HK_PEER_LOST = -22, /* a rank died, or was silent beyond the heartbeat timeout */
     HK_PEER_LEFT = -23, /* a rank destroyed its communicator while others still needed it */
     HK_ABORTED = -24,   /* hk_comm_abort was called, or an event failed */
-    HK_CORRUPT = -25    /* another rank sent invalid data */
+    HK_CORRUPT = -25,   /* another rank sent invalid data */
+    HK_NO_QUORUM = -26  /* hk_comm_shrink: too few ranks are left, or they have excluded this one */
 } hk_status;
 
 /* Return the name of a status ("HK_TIMEOUT") and its meaning, as static strings. */
@@ -222,6 +223,32 @@ HK_API hk_status hk_comm_dup(hk_comm *parent, hk_comm **comm);
  * call sends nothing; ranks connect when they first use the group. */
 HK_API hk_status hk_comm_create_group(hk_comm *parent, const int *ranks, int n, int tag,
                                       hk_comm **comm);
+
+/* What the ranks of a shrunk communicator have agreed on. Start from HK_AGREEMENT_INIT. */
+typedef struct hk_agreement {
+    size_t size;          /* sizeof(hk_agreement) */
+    uint64_t least, most; /* the lowest and the highest `step` */
+    int newest;           /* the first rank of the new communicator whose step is `most` */
+    int *old_ranks; /* NULL, or room for the old size. Gets each new rank's rank in the old one */
+} hk_agreement;
+#define HK_AGREEMENT_INIT                                                                          \
+    {                                                                                              \
+        sizeof(hk_agreement), 0, 0, 0, NULL                                                        \
+    }
+
+/* Creates a communicator of the ranks of `comm` that survive a failure, in the same order: see
+ * docs/recovery.md. All survivors call it, with the number of steps that they have completed. It
+ * aborts `comm` if that still works, and hk_comm_abort(comm) cancels it. Destroy `comm` afterwards.
+ * `agreement` may be NULL. On failure *newcomm is NULL, and hk_last_error(NULL) says why. */
+HK_API hk_status hk_comm_shrink(hk_comm *comm, uint64_t step, hk_comm **newcomm,
+                                hk_agreement *agreement);
+/* Creates a communicator of `ranks` ranks: the members of `comm`, then new ones. A member passes
+ * rank -1, and `id` may be NULL on all members but one. A new rank passes NULL for `comm`.
+ * Members keep their settings, and take only init_timeout_us from `config`.
+ * HK_OK: destroy `comm` and use *newcomm, whose first call fails if a rank has died meanwhile.
+ * Otherwise hk_last_error(NULL) says why, and `comm` still works unless hk_breaks(status). */
+HK_API hk_status hk_comm_grow(hk_comm *comm, int ranks, const hk_id *id, int rank,
+                              hk_comm **newcomm, const hk_config *config);
 
 /* Waits, within the time limit, until the other ranks have received what this rank sent, and then
  * up to half a second for them to call it too: so it finds out if they made other calls. Then it

@@ -99,6 +99,12 @@ class Corrupt(Broken):
     status = -25
 
 
+class NoQuorum(Broken):
+    """``shrink`` reached too few ranks, or the others have excluded this one."""
+
+    status = -26
+
+
 BY_STATUS: dict[int, type[Error]] = {
     c.status: c for base in (Error, Broken, PeerLost) for c in base.__subclasses__() if c.status
 }

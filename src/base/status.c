@@ -39,6 +39,9 @@ static const hki_status_info table[] = {
     {HK_CORRUPT, "HK_CORRUPT", "corrupt data from a peer",
      "a rank sent an invalid header or descriptor",
      "check that all ranks run the same version; otherwise check memory and network hardware"},
+    {HK_NO_QUORUM, "HK_NO_QUORUM", "too few ranks are left",
+     "hk_comm_shrink reached no majority, or the other ranks have excluded this one",
+     "end this process; restart from a checkpoint unless other ranks continue"},
 };
 
 const hki_status_info *hki_status_table(size_t *n)

@@ -2,6 +2,7 @@
  * Creates and frees communicators. The constructors of lifecycle.h determine their members. */
 #include "comm/comm.h"
 
+#include "comm/membership.h"
 #include "diag/log.h"
 #include "task/task_status.h"
 
@@ -130,20 +131,6 @@ static bool open_tasks(hk_comm *comm, bool leaves_host)
     return hki_tasks_open(tasks);
 }
 
-void hki_peer_block_put(hki_engine *e, hki_peers *b)
-{
-    const uint32_t users = atomic_fetch_sub(&b->users, 1);
-    HKI_ASSERT(users);
-    if (users > 1) return;
-    for (uint32_t i = 0; i < b->n; i++)
-        if (b->peer[i].view) hki_engine_unview(e, b->peer[i].view);
-    hki_flight_file_close(b->peer_file);
-    hki_engine_forget_job(e, b->job);
-    hki_free(b->peer);
-    hki_free(b->tuned);
-    hki_free(b);
-}
-
 static void free_last(hk_comm *comm)
 {
     hki_routes_free(&comm->routes);
@@ -249,7 +236,7 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
     }
     for (uint32_t r = 0; r < ranks; r++)
         peers[r] = &block->peer[members->list ? members->list[r] : r];
-    for (uint32_t r = 0; r < ranks && !members->list; r++)
+    for (uint32_t r = 0; r < ranks && !members->list && !block->origin; r++)
         peers[r]->bootstrap_rank = r;
     atomic_fetch_add(&block->users, 1);
     comm->magic = HKI_COMM_MAGIC;
@@ -262,6 +249,7 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
     comm->routes.peers = peers;
     comm->peer_block = block;
     comm->failure.silence_us = settings->silence_us;
+    comm->failure.isolated = members->isolated;
     for (uint32_t r = 0; r < ranks; r++)
         comm->tasks.local_ranks += peers[r]->host_key == peers[rank]->host_key;
     comm->tasks.cache_bytes = cache_part(e, comm->tasks.local_ranks);
@@ -308,6 +296,7 @@ void hki_comm_free(hk_comm *comm)
         hki_free(u);
     }
     hki_free(comm->spare_group);
+    hki_membership_free(comm->membership);
     hki_error_forget(comm);
     comm->magic = 0;
     if (!hki_routes_needed(&comm->routes)) {

@@ -9,6 +9,7 @@
 #ifndef HKI_COMM_H
 #define HKI_COMM_H
 
+#include "comm/peer_block.h"
 #include "failure/failure.h"
 #include "os/clock.h"
 #include "os/os.h"
@@ -49,6 +50,8 @@ typedef struct hki_memo {
     bool in_place;
 } hki_memo;
 
+typedef struct hki_membership hki_membership;
+
 struct hk_comm {
     uint64_t magic;
     hki_engine *engine;
@@ -70,19 +73,9 @@ struct hk_comm {
         struct hki_use *next;
         uint64_t key, uses;
     } * uses;
+    hki_membership *membership; /* NULL until the first shrink or grow */
+    bool replaced, recovered;   /* it may not be shrunk or grown again; it has a successor */
 };
-
-/* The peers of communicators that were made together; counted. */
-typedef struct hki_peers {
-    _Atomic uint32_t users;
-    uint32_t n;
-    hki_peer *peer;
-    hki_job *job;        /* NULL: they are threads */
-    hki_flight_file *peer_file; /* for status queries; may be NULL */
-    hki_tuned *tuned;    /* the choices that they have agreed on; NULL: none */
-    bool oversubscribed; /* on some host ranks outnumber CPUs: agreed, since slot sizes depend on
-                            it */
-} hki_peers;
 
 /* The members of a new communicator. All of them pass the same list and uid. */
 typedef struct hki_members {
@@ -90,6 +83,7 @@ typedef struct hki_members {
     const uint32_t *list; /* by rank: the index into block->peer. NULL: all peers, in order */
     uint32_t ranks, rank;
     uint64_t uid;
+    bool isolated; /* see hki_failure */
 } hki_members;
 
 static inline hk_comm *hki_comm_of(const hki_poller *p)
@@ -111,8 +105,6 @@ hk_status hki_settings_read(hki_settings *, const hk_config *, char error[160]);
  * The lock is not held. */
 hk_status hki_comm_create(hk_comm **, hki_engine *, const hki_settings *, const hki_members *,
                           char error[160]);
-/* Drops a reference. The last one frees the peers, their mappings and the job. The lock is held. */
-void hki_peer_block_put(hki_engine *, hki_peers *);
 /* Learns which ranks share a host, that is, reach each other through memory, and what the peers say
  * of links. Nothing has been called yet. false: no memory, and it is as before. */
 bool hki_comm_know_hosts(hk_comm *);

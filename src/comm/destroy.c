@@ -54,6 +54,15 @@ static bool delivered(void *arg)
     return comm->tasks.broken || hki_routes_undelivered(&comm->routes) == UINT32_MAX;
 }
 
+/* A completed barrier proves delivery. Without it, wait for the acknowledgements: a closed socket
+ * answers the peer's next byte with a reset, which discards the data in flight. */
+static void deliver(hk_comm *comm)
+{
+    comm->tasks.parting = true;
+    if (!hki_engine_wait(comm->engine, delivered, comm, hki_now_us() + comm->settings.timeout_us))
+        hki_failure_not_drained(&comm->failure, &comm->tasks, hki_now_us());
+}
+
 /* Calls the last barrier. Ranks that come within a moment leave together, and learn if any of them
  * has made other calls or has sent a message that is not received. Otherwise this rank leaves
  * alone, and its memory tells the others what it has called. */
@@ -85,11 +94,7 @@ static void leave_together(hk_comm *comm)
     hki_tasks_fail(tasks, HK_PEER_LEFT);
     if (engine->left_alone <= 2 * LEFT_ALONE)
         atomic_store(&comm->routes.bulletin->state, HKI_RANK_LEFT);
-    if (was_delivered) return;
-    /* A completed barrier proves delivery. Without it, wait for the acknowledgements: a closed
-     * socket answers the peer's next byte with a reset, which discards the data in flight. */
-    if (!hki_engine_wait(engine, delivered, comm, hki_now_us() + comm->settings.timeout_us))
-        hki_failure_not_drained(&comm->failure, tasks, hki_now_us());
+    if (!was_delivered) deliver(comm);
 }
 
 /* Waits until the peers have received what this rank sent. If they cannot, this is a failure like
@@ -106,6 +111,7 @@ static void drain(hk_comm *comm)
     hki_comm_stats_close(comm);
     hki_comm_check(comm, hki_now_us());
     if (!decided(comm)) hki_engine_wait(comm->engine, decided, comm, UINT64_MAX);
+    if (comm->failure.isolated) return deliver(comm);
     const bool was_used = comm->tasks.seq || comm->tasks.p2p.next_id;
     if (!comm->tasks.broken && was_used && comm->routes.shape.ranks > 1) leave_together(comm);
     if (comm->tasks.broken && comm->routes.remote)
@@ -127,12 +133,14 @@ hk_status hki_comm_destroy(hk_comm *comm)
     hki_engine *e = comm->engine;
     hki_lock_take(&e->lock);
     drain(comm);
-    remember_who_was_lost(&comm->routes);
+    const bool isolated = comm->failure.isolated, recovered = comm->recovered;
+    if (!isolated) remember_who_was_lost(&comm->routes);
     const hk_status status = hki_comm_status(comm);
-    if (status) hki_error(NULL, status, "%s", comm->failure.text);
+    if (status && !isolated) hki_error(NULL, status, "%s", comm->failure.text);
     hki_poller_remove(e, &comm->poller);
     hki_engine_free_retired(e, false);
     hki_comm_free(comm);
+    if (recovered) hki_recorder_end_bootstrap(&e->recorder, true, 0); /* forgets the failure */
     hki_lock_give(&e->lock);
     hki_engine_put(e);
     return status;
@@ -147,6 +155,22 @@ void hki_comm_abort(hk_comm *comm)
     if (!hki_lock_try(&comm->engine->lock)) return;
     hki_comm_check(comm, hki_now_us());
     hki_lock_give(&comm->engine->lock);
+}
+
+void hki_comm_break(hk_comm *comm)
+{
+    hki_comm_check(comm, hki_now_us());
+    hki_failure_break(&comm->failure, &comm->tasks, HK_ABORTED, comm->routes.shape.rank,
+                      comm->tasks.first, hki_now_us());
+}
+
+void hki_comm_discard(hk_comm *comm)
+{
+    hki_lock_take(&comm->engine->lock);
+    comm->failure.isolated = true;
+    hki_comm_break(comm);
+    hki_lock_give(&comm->engine->lock);
+    hki_comm_destroy(comm);
 }
 
 static bool all_told_everywhere(void *arg)

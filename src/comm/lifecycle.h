@@ -16,12 +16,19 @@ hk_status hki_comm_create_id(hk_comm **, hki_rendezvous_address *, uint32_t rank
  * the same, unused uid. It sends nothing, so the parent may have failed. */
 hk_status hki_comm_derive(hk_comm *parent, const hki_settings *, const int *ranks, uint32_t n,
                           uint64_t uid, hk_comm **);
+/* Aborts a communicator now, unless it finds another failure first. The lock is held. */
+void hki_comm_break(hk_comm *);
+/* Aborts and destroys a communicator that the program has never seen, without a message. */
+void hki_comm_discard(hk_comm *);
 
 /* These implement the public functions of the same names. */
 hk_status hki_comm_create_env(hk_comm **, const hk_config *);
 hk_status hki_comm_create_local(hk_comm **, uint32_t n, const hk_config *);
 hk_status hki_comm_split(hk_comm *parent, int color, int key, hk_comm **);
 hk_status hki_comm_create_group(hk_comm *parent, const int *ranks, uint32_t n, int tag, hk_comm **);
+hk_status hki_comm_shrink(hk_comm *, uint64_t step, hk_comm **, hk_agreement *);
+hk_status hki_comm_grow(hk_comm *, uint32_t ranks, const hk_id *, uint32_t rank, hk_comm **,
+                        const hk_config *);
 hk_status hki_comm_destroy(hk_comm *);
 void hki_comm_abort(hk_comm *);
 void hki_fail(const char *reason);

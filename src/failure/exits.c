@@ -130,7 +130,7 @@ static bool is_needed(const hki_failure *f, const hki_tasks *tasks, uint32_t ran
     const bool ended = state != HKI_PRESENT && state < HKI_STOPPED;
     if (!ended) return collective_needs(tasks, rank, false, now_us);
     const exit_kind kind = classify(f, tasks, rank, state, now_us);
-    if (kind == UNKNOWN) warn_unknown_exit(tasks->routes, rank, now_us);
+    if (kind == UNKNOWN && !f->isolated) warn_unknown_exit(tasks->routes, rank, now_us);
     if (collective_needs(tasks, rank, true, now_us)) return true;
     if (kind == CRASH) return hki_failure_misses(tasks, rank);
     return receives_from_any(tasks) && (kind == UNKNOWN || all_peers_gone(tasks, now_us));

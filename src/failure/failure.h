@@ -21,6 +21,7 @@ typedef struct hki_failure {
     uint64_t watch_us; /* when it does so next */
     uint64_t scan_us;  /* when hki_failure_missing_peer scans next */
     bool settling;     /* the last check saw a lost rank */
+    bool isolated;     /* used by a recovery: fails at once, alone and without a message */
     uint64_t clock_offset_us; /* added to times that other processes read (os/clock.h) */
     uint64_t next_check_us; /* of a long queue of tasks */
     uint64_t oldest_order;  /* of the first task, when the backlog was last restarted */
@@ -125,5 +126,7 @@ void hki_failure_inherit(hki_failure *, hki_tasks *, const hki_failure *its,
 bool hki_failure_check_transport(hki_failure *, hki_tasks *, uint64_t now_us);
 /* Breaks it for what another rank has reported, if any has. */
 bool hki_failure_accept(hki_failure *, hki_tasks *, uint64_t now_us);
+/* Ends the isolation of a communicator with which the program continues after a failure. */
+void hki_failure_resume(hki_failure *, hki_tasks *);
 
 #endif

@@ -72,7 +72,7 @@ uint32_t hki_heartbeat_check(const hki_failure *f, hki_tasks *tasks, uint32_t un
         if (r != undrained && (tasks->parting || !is_needed(tasks, r))) continue;
         if (f->silence_us && now_us >= since_us + f->silence_us)
             lost = (uint32_t)hki_min(lost, r);
-        else if (now_us >= since_us + SUSPECT_US && !routes->peers[r]->suspected_us)
+        else if (now_us >= since_us + SUSPECT_US && !routes->peers[r]->suspected_us && !f->isolated)
             suspect(f, tasks, r, state, since_us, now_us);
     }
     hki_bulletin_set_unreachable(routes->bulletin, unreachable);

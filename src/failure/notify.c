@@ -61,13 +61,9 @@ static void append_gpu_wait(const hki_tasks *tasks, const hki_failure_report *n,
                    hki_gpu_wait_text(hki_failure_gpu_wait(t)));
 }
 
-static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report *n)
+/* Words the failure, and tells the log, the launcher and the flight recorder. */
+static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report *n)
 {
-    HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
-    if (tasks->broken) return;
-    tasks->broken = true;
-    tasks->fault = (hki_fault){0}; /* one that waited for the calls of others */
-    f->report = *n;
     char text[HKI_TEXT];
     hki_failure_text(n, tasks->routes->peers, tasks->routes->shape.ranks, tasks->routes->shape.rank,
                      text);
@@ -81,11 +77,30 @@ static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report
     if (launcher && suffers)
         atomic_store(&launcher->suffers, process_here(tasks->routes, n->culprit));
     hki_failure_record(f, tasks);
+}
+
+void hki_failure_resume(hki_failure *f, hki_tasks *tasks)
+{
+    hki_launcher_record *launcher = hki_launcher();
+    f->isolated = false;
+    if (launcher) atomic_store(&launcher->suffers, 0u);
+    atomic_store(&hki_segment_head_of(tasks->engine->segment->base)->failed, 0u);
+    if (tasks->broken) announce(f, tasks, &f->report);
+}
+
+static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report *n)
+{
+    HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
+    if (tasks->broken) return;
+    tasks->broken = true;
+    tasks->fault = (hki_fault){0}; /* one that waited for the calls of others */
+    f->report = *n;
+    if (!f->isolated) announce(f, tasks, n);
     hki_routes_fail(tasks->routes, n);
     hki_tasks_fail(tasks, (hk_status)n->status);
     tasks->engine->progress++;
     hki_engine_wake(tasks->engine);
-    if (n->status != HK_PEER_LOST) return;
+    if (n->status != HK_PEER_LOST || f->isolated) return;
     /* The other communicators of this process have lost that rank too, even if it is this one. They
      * say so now: the program may end after the call that fails, and would be blamed. */
     const hki_loss loss = loss_of(tasks->routes, n);
@@ -100,7 +115,8 @@ void hki_failure_learn(hki_failure *f, hki_tasks *tasks, const hki_loss *loss)
     hki_failure_report n = {.status = loss->report->status, .culprit = rank_of(routes, loss->lost)};
     hki_failure_detail theirs, mine = {.reporter = rank_of(routes, loss->noticed_by)};
     hki_failure_farewell farewell = {.reporter = n.culprit};
-    if (tasks->broken || routes->shape.ranks == 1 || n.culprit == routes->shape.ranks) return;
+    if (tasks->broken || f->isolated) return;
+    if (routes->shape.ranks == 1 || n.culprit == routes->shape.ranks) return;
     memcpy(&theirs, loss->report->body, sizeof theirs);
     mine.lost.presence = theirs.lost.presence;
     mine.lost.end = theirs.lost.end;
@@ -282,7 +298,7 @@ bool hki_failure_settled(hki_failure *f, uint64_t now_us)
 {
     if (!f->lost_us) f->lost_us = now_us;
     f->settling = true;
-    return now_us >= f->lost_us + SETTLE_US;
+    return f->isolated || now_us >= f->lost_us + SETTLE_US;
 }
 
 /* Has the rank gone, and is not known from which operation it is missing? */

@@ -21,6 +21,23 @@ static void reduction_text(const hki_signature *d, char *out, size_t cap)
                  d->reduction & 1 ? "commutes" : "in rank order");
 }
 
+uint32_t hki_failure_reporter(const hki_failure_report *report)
+{
+    hki_failure_detail detail;
+    memcpy(&detail, report->body, sizeof detail);
+    return detail.reporter;
+}
+
+hki_presence hki_failure_presence(const hki_failure_report *report)
+{
+    hki_failure_detail detail;
+    memcpy(&detail, report->body, sizeof detail);
+    if (report->status == HK_TIMEOUT) return (hki_presence)detail.late.presence;
+    if (report->status != HK_PEER_LOST || hki_failure_reason(report, (char[HKI_REASON]){0}))
+        return HKI_PRESENT;
+    return (hki_presence)detail.lost.presence;
+}
+
 void hki_signature_text(const hki_signature *d, uint64_t seq, char *out, size_t cap)
 {
     char number[24] = "", redop[48] = "", root[24] = "", tag[24] = "", wire[24] = "";

@@ -1,0 +1,68 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Decides which ranks form the next communicator after a failure. All functions are pure, and
+ * accept any bytes in a message. tests/models/recovery.pml models the rules.
+ *
+ * A rank keeps its *id* through hk_comm_shrink and hk_comm_grow. Ids do not follow rank order,
+ * because a rank that joins reuses a free one. */
+#ifndef HKI_MEMBERS_H
+#define HKI_MEMBERS_H
+
+#include "base/base.h"
+
+#define HKI_MAX_MEMBERS 4096
+
+typedef struct hki_id_set {
+    uint64_t bits[HKI_MAX_MEMBERS / 64];
+} hki_id_set;
+
+static inline bool hki_id_set_has(const hki_id_set *set, uint64_t id)
+{
+    return id < HKI_MAX_MEMBERS && set->bits[id / 64] >> id % 64 & 1;
+}
+static inline void hki_id_set_add(hki_id_set *set, uint32_t id)
+{
+    set->bits[id / 64] |= (uint64_t)1 << id % 64;
+}
+static inline void hki_id_set_remove(hki_id_set *set, uint32_t id)
+{
+    set->bits[id / 64] &= ~((uint64_t)1 << id % 64);
+}
+uint32_t hki_id_set_count(const hki_id_set *);
+
+/* What a rank tells the coordinator. */
+typedef struct hki_member_report {
+    uint64_t step;
+    uint64_t attempt;     /* the highest number of a proposal that it has accepted */
+    uint64_t epoch;       /* the number of the last one that it has seen committed */
+    uint64_t bootstrap;   /* names the newest table of peers that it has */
+    hki_id_set committed; /* the members of that epoch */
+    hki_id_set joining;   /* the members after a grow that others may have committed, or empty */
+    hki_id_set trusted;   /* the ranks that it has not excluded */
+} hki_member_report;
+
+/* The coordinator's answer. */
+typedef struct hki_proposal {
+    uint64_t uid, attempt, bootstrap;
+    uint64_t least, most, newest; /* steps, and the id of the first member that has the most */
+    uint64_t lacks_quorum_of;     /* a size of a communicator; 0: the members have a quorum */
+    hki_id_set members;
+} hki_proposal;
+
+/* A rank as the coordinator sees it. */
+typedef struct hki_candidate {
+    uint32_t id;
+    bool ended;                      /* it cannot be part of another communicator */
+    const hki_member_report *report; /* NULL: none arrived */
+} hki_candidate;
+
+/* Returns whether `members` may succeed the communicator `base`: they are more than half of it, or
+ * half with its lowest rank, or all others have ended. `ranks` is in rank order. */
+bool hki_members_quorum(const hki_id_set *members, const hki_id_set *base,
+                        const hki_candidate *ranks, uint32_t n);
+/* Fills all of a proposal but `uid`. `ranks` is in rank order and has a report. */
+void hki_members_propose(const hki_candidate *ranks, uint32_t n, hki_proposal *);
+/* Returns whether a proposal with a quorum agrees with the report of one of its members. */
+bool hki_proposal_valid(const hki_proposal *, const hki_member_report *);
+
+#endif
