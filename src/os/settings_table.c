@@ -78,6 +78,12 @@ static const hki_setting table[] = {
      .help = "Job name, by which ranks on one host find each other. It is also the job identity "
              "that bootstrap compares, and overrides the launcher's: set it to the same value on "
              "all ranks of a job that spans allocations. Set by `hocket run`."},
+    {"HOCKET_JOIN", HKI_SETTING_SWITCH, .default_value = "off",
+     .help = "This process joins a running job: hk_comm_create_env waits, for at most "
+             "HOCKET_TIMEOUT, until hk_comm_admit admits it. Set by `hocket run --respawn`."},
+    {"HOCKET_JOIN_DIR", PATH("a folder name, or off"), .default_value = "off", .must_agree = true,
+     .help = "Private folder through which processes join a running job. Use one for each job, on "
+             "a file system that all hosts share. If unset, `hocket run --respawn` creates one."},
     {"HOCKET_ADDR", TEXT("a host name or address"),
      .help = "Where rank 0 listens for bootstrap. Unset: a Unix socket on one host, and otherwise "
              "the address that the launcher gives."},
