@@ -280,6 +280,41 @@ class Comm:
             timeout,
         )
 
+    def scan(
+        self,
+        array: Any,
+        op: Op | str = Op.SUM,
+        *,
+        out: Any = None,
+        async_op: bool = False,
+        timeout: float | None = None,
+    ) -> Any:
+        """The reduction of ``array`` over ranks 0 to this one. ``out=array``: in place."""
+        v = _arrays.view(array, "scan: array", out is array)
+        out, o = self._out("scan", out, array, v, v.shape, v.count)
+        call = (v.address, o.address, v.count, v.code, _op(op, v, "scan"))
+        return self._go("hk_scan", call, (v, o), out, async_op, timeout)
+
+    def exscan(
+        self,
+        array: Any,
+        op: Op | str = Op.SUM,
+        *,
+        out: Any = None,
+        async_op: bool = False,
+        timeout: float | None = None,
+    ) -> Any:
+        """The reduction of ``array`` over the ranks before this one.
+
+        Rank 0 gets None, and leaves ``out`` unchanged.
+        """
+        v = _arrays.view(array, "exscan: array", out is array and self.rank > 0)
+        o = None
+        if self.rank > 0:
+            out, o = self._out("exscan", out, array, v, v.shape, v.count)
+        call = (v.address, o.address if o else 0, v.count, v.code, _op(op, v, "exscan"))
+        return self._go("hk_exscan", call, (v, o), out if o else None, async_op, timeout)
+
     def barrier(self, *, async_op: bool = False, timeout: float | None = None) -> Any:
         """Returns when every rank has entered."""
         return self._go("hk_barrier", (), (), None, async_op, timeout)

@@ -24,6 +24,7 @@ const char *hki_algo_objection(const hki_algo *a, const hki_call *c)
                "wire format";
     if (c->codec && c->ranks > 1 && (a->traits & HKI_BY_HOST) && !c->layout)
         return "the hosts are not known, between which values are encoded";
+    if (hki_op_scans(c->op) && c->red.scaling) return "a scan cannot use avg or premul_sum";
     if (c->ranks == 1 || !hki_op_reduces(c->op)) return NULL;
     if (!c->red.commutes && !(a->traits & HKI_RANK_ORDER))
         return "it does not combine in rank order, which an operator that does not commute needs";
@@ -67,7 +68,7 @@ uint32_t hki_algo_span(const hki_algo *a, const hki_call *c)
 /* With one rank there is nobody to talk to: the plan is a reduction of one source, or a copy. */
 static void emit_alone(hki_plan *p, const hki_call *c)
 {
-    if (!hki_op_moves(c->op)) return;
+    if (!hki_op_moves(c->op) || !hki_has_out(c)) return;
     if (hki_op_reduces(c->op))
         hki_plan_reduce(p, hki_out(c), (hki_slice[]){hki_in(c)}, 1);
     else

@@ -25,7 +25,7 @@ static void complain(const hki_algo *a, const world_call *w, const char *what)
 static void compare_cost(const hki_algo *a, const world_call *w, const hki_check_report *m)
 {
     const hki_call *c = &w->call;
-    const bool parts = c->op == HKI_ALL_REDUCE || c->op == HKI_REDUCE || c->op == HKI_BROADCAST;
+    const bool parts = hki_ops[c->op].in.is == HKI_VECTOR;
     if (!a->cost || hki_op_has_counts(c->op) || (c->op != HKI_BARRIER && c->count == 0) ||
         (parts && c->count % c->ranks))
         return;
@@ -101,8 +101,8 @@ static void check_op(const hki_algo *a, hki_op op, uint32_t P)
 {
     const size_t counts[] = {64 * P, 0, 1, P, 1009, 2, P - 1, P + 1};
     const bool has_counts = hki_op_has_counts(op);
-    world_call w = f32_call(op, P, 0, HKI_SCALE_AVG);
-    w.call.redop = HK_AVG;
+    world_call w = f32_call(op, P, 0, hki_op_scans(op) ? HKI_SCALE_NONE : HKI_SCALE_AVG);
+    w.call.redop = hki_op_scans(op) ? HK_SUM : HK_AVG;
     const size_t n = op == HKI_BARRIER ? 1 : has_counts ? SHAPES : THOROUGH ? HKI_COUNT(counts) : 5;
     for (size_t i = 0; i < n; i++) {
         w.call.count = has_counts ? 0 : counts[i];

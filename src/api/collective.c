@@ -171,6 +171,9 @@ static hk_status check(hk_comm *comm, const call_args *g, hki_call *c, size_t *i
         if (!hki_fold_supported(g->dtype, &c->red))
             return hki_error(comm, HK_UNSUPPORTED, "%s: %s is not defined for %s", name,
                              hk_redop_name(g->redop), hk_dtype_name(g->dtype));
+        if (hki_op_scans(g->op) && c->red.scaling)
+            return hki_error(comm, HK_UNSUPPORTED,
+                             "%s: op is avg or premul_sum: use sum, and scale the result", name);
     }
     *in = hki_in_bytes(c);
     *out = hki_out_bytes(c);
@@ -470,15 +473,27 @@ HK_API hk_status hk_scatter_v(const void *send, const size_t *counts, const size
                       request);
 }
 
+HK_API hk_status hk_scan(const void *send, void *recv, size_t count, hk_dtype dtype, hk_redop op,
+                         hk_comm *comm, const hk_options *options, hk_request **request)
+{
+    return collective(HKI_SCAN, send, recv, count, dtype, op, 0, NULL, comm, options, request);
+}
+
+HK_API hk_status hk_exscan(const void *send, void *recv, size_t count, hk_dtype dtype, hk_redop op,
+                           hk_comm *comm, const hk_options *options, hk_request **request)
+{
+    return collective(HKI_EXSCAN, send, recv, count, dtype, op, 0, NULL, comm, options, request);
+}
+
 HK_API hk_status hk_barrier(hk_comm *comm, const hk_options *options, hk_request **request)
 {
     return collective(HKI_BARRIER, NULL, NULL, 0, 0, NULL, 0, NULL, comm, options, request);
 }
 
-/* hk_operation has the values of hki_op, without the vector variants. */
+/* hk_operation has the values of hki_op, without the vector variants and scans. */
 enum { UNEVEN_FORMS = (int)HKI_BARRIER - (int)HK_BARRIER };
 _Static_assert((int)HK_ALL_TO_ALL == HKI_ALL_TO_ALL && HK_ALL_TO_ALL + 1 == HK_BARRIER,
-               "the vector variants are between all_to_all and barrier");
+               "the vector variants and scans are between all_to_all and barrier");
 
 /* What the operation does not have is 0, whatever is in the record: it must be alike on all ranks.
  */

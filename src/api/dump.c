@@ -31,12 +31,13 @@ static void say_status(buffer *b, const hk_status_entry *s, uint64_t uid)
         return;
     }
     if (s->uid != uid) say(b, "on another communicator, ");
-    say(b, hki_op_name((hki_op)s->op));
+    const hki_op op = hki_op_of_number(s->op);
+    say(b, hki_op_name(op));
     say(b, " #");
     say_number(b, s->seq);
     say(b, " ");
     say(b, hk_dtype_name((hk_dtype)s->dtype));
-    if (s->op >= HKI_OPS || !hki_op_has_counts((hki_op)s->op)) {
+    if (op == HKI_OPS || !hki_op_has_counts(op)) {
         say(b, "[");
         say_number(b, s->count);
         say(b, "]");

@@ -14,22 +14,6 @@ static const char magic[8] = {'h', 'k', 't', 'r', 'a', 'c', 'e', '1'};
 _Static_assert(sizeof(void *) != 8 || sizeof(hk_tool_trace) == 128,
                "programs built for 0.1 allocate this struct");
 
-/* An operation's number in a file is its index here. Only append. */
-static const hki_op stored_ops[] = {
-    HKI_ALL_REDUCE,   HKI_ALL_GATHER, HKI_REDUCE_SCATTER, HKI_BROADCAST,    HKI_REDUCE,
-    HKI_GATHER,       HKI_SCATTER,    HKI_ALL_TO_ALL,     HKI_ALL_GATHER_V, HKI_REDUCE_SCATTER_V,
-    HKI_ALL_TO_ALL_V, HKI_GATHER_V,   HKI_SCATTER_V,      HKI_BARRIER,      HKI_SEND,
-    HKI_RECV,         HKI_GROUP};
-_Static_assert(HKI_COUNT(stored_ops) == HKI_OPS, "append the new operation to stored_ops");
-
-static uint8_t stored_number(uint32_t op)
-{
-    uint8_t n = 0;
-    while (n < HKI_OPS && stored_ops[n] != op)
-        n++;
-    return n;
-}
-
 static uint32_t checksum(const uint8_t *bytes, size_t n)
 {
     return (uint32_t)hki_hash_bytes(HKI_TRACE_EVENT, bytes, n);
@@ -60,7 +44,7 @@ void hki_trace_pack_head(const hk_tool_trace *t, uint8_t o[HKI_TRACE_HEAD])
 void hki_trace_pack_event(const hk_tool_event *e, uint8_t o[HKI_TRACE_EVENT])
 {
     o[0] = (uint8_t)e->kind;
-    o[1] = stored_number(e->op);
+    o[1] = (uint8_t)e->op;
     o[2] = (uint8_t)e->dtype;
     o[3] = 0;
     hki_put32(o + 4, (uint32_t)e->status);
@@ -132,7 +116,6 @@ static bool parse(const uint8_t i[HKI_TRACE_EVENT], hk_tool_event *e)
     e->bytes = hki_get64(i + 48);
     memcpy(e->name, i + 56, HKI_TRACE_NAME - 1); /* the rest is zero */
     hki_compat_trace_event(e);
-    if (e->op < HKI_OPS) e->op = stored_ops[e->op];
     if (e->begin_ns > e->started_ns || e->started_ns > e->end_ns ||
         (e->end_ns | e->bytes) >> HKI_TRACE_BITS)
         return false;

@@ -130,7 +130,7 @@ static void test_networks_slow_hosts_and_late_ranks(void **state)
 /* A call of a vector of about so many bytes, or of blocks that together are as long. */
 static hki_call call_of(hki_op op, const hki_layout *l, hk_dtype dtype, size_t bytes)
 {
-    const bool vector = op == HKI_ALL_REDUCE || op == HKI_REDUCE || op == HKI_BROADCAST;
+    const bool vector = hki_ops[op].in.is == HKI_VECTOR;
     const size_t block = bytes / hk_dtype_size(dtype) / l->ranks;
     return (hki_call){.op = op,
                       .ranks = l->ranks,
@@ -145,6 +145,8 @@ static hki_call call_of(hki_op op, const hki_layout *l, hk_dtype dtype, size_t b
 static bool comparable(const hki_algo *a, const hki_call *c)
 {
     const bool sums = c->op == HKI_ALL_REDUCE || c->op == HKI_REDUCE_SCATTER;
+    const bool long_chain = hki_op_scans(c->op) && !strcmp(a->name, "chain") && c->ranks > 32;
+    if (long_chain && c->dtype == HK_BF16) return false;
     return (a->ops & HKI_OP_BIT(c->op)) &&
            (!sums || c->dtype != HK_BF16 || a->traits & (HKI_REDUCES_ONCE | HKI_REDUCES_TWICE));
 }

@@ -21,10 +21,14 @@ _Static_assert(sizeof(hk_tool_activity) == sizeof(hki_launcher_record) &&
                    offsetof(hk_tool_activity, reason) == offsetof(hki_launcher_record, reason),
                "launcher and ranks agree on the record");
 
+_Static_assert((int)HK_TOOL_ALL == HKI_ALL_RANKS && (int)HK_TOOL_INCLUSIVE == HKI_INCLUSIVE &&
+                   (int)HK_TOOL_EXCLUSIVE == HKI_EXCLUSIVE,
+               "hk_tool_op.reduces is an hki_reduces");
+
 HK_API int hk_tool_op_at(size_t i, hk_tool_op *op)
 {
     if (i >= HKI_OPS) return 0;
-    const hki_op o = (hki_op)i;
+    const hki_op o = hki_op_of_number((uint32_t)i);
     const hki_op_row *row = &hki_ops[o];
     *op = (hk_tool_op){.name = row->name,
                        .collective = o < HKI_COLLECTIVES,

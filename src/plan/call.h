@@ -33,9 +33,17 @@ typedef struct hki_side {
     bool counted; /* the call gives the length of each block there: of one block as its `count` */
 } hki_side;
 
+/* Which ranks' inputs are reduced into a rank's output. */
+typedef enum __attribute__((packed)) hki_reduces {
+    HKI_NO_RANKS,
+    HKI_ALL_RANKS,
+    HKI_INCLUSIVE, /* ranks 0 to this one */
+    HKI_EXCLUSIVE  /* the ranks before this one, so rank 0 has no output */
+} hki_reduces;
+
 /* clang-format off */
 
-/* The collective operations: names, does it reduce, input, output. Numbers that ranks exchange
+/* The collective operations: names, hki_reduces, input, output. Numbers that ranks exchange
  * follow this order. */
 #define HKI_OPERATIONS(ROW)                                                                        \
     ROW(ALL_REDUCE,       all_reduce,       1, {HKI_VECTOR}, {HKI_VECTOR})                         \
@@ -54,6 +62,8 @@ typedef struct hki_side {
                                                {HKI_BLOCKS, .on_root = 1, .counted = 1})           \
     ROW(SCATTER_V,        scatter_v,        0, {HKI_BLOCKS, .on_root = 1, .counted = 1},           \
                                                {HKI_BLOCK, .counted = 1})                          \
+    ROW(SCAN,             scan,             HKI_INCLUSIVE, {HKI_VECTOR}, {HKI_VECTOR})             \
+    ROW(EXSCAN,           exscan,           HKI_EXCLUSIVE, {HKI_VECTOR}, {HKI_VECTOR})             \
     ROW(BARRIER,          barrier,          0, {HKI_NOTHING}, {HKI_NOTHING})
 
 /* clang-format on */
@@ -72,10 +82,16 @@ typedef enum hki_op {
 /* All that tells one operation from another, except what its algorithms do. */
 typedef struct hki_op_row {
     const char *name;
-    bool reduces;
+    hki_reduces reduces;
     hki_side in, out;
 } hki_op_row;
 extern const hki_op_row hki_ops[HKI_OPS];
+
+/* Each operation's number in traces, the status table and hk_tool_op_at. Unlike hki_op, it is the
+ * same in all releases. */
+extern const uint8_t hki_op_numbers[HKI_OPS];
+/* Returns the operation with that number, or HKI_OPS. */
+hki_op hki_op_of_number(uint32_t number);
 
 /* A call whose ranks give their own counts can be split: see task/staging_collective.c. */
 typedef enum __attribute__((packed)) hki_phase {
@@ -116,6 +132,7 @@ const char *hki_call_codec_objection(const hki_call *, const hki_codec *);
 const char *hki_op_name(hki_op op); /* "all_reduce" */
 bool hki_op_parse(const char *name, hki_op *op);
 static inline bool hki_op_reduces(hki_op op) { return hki_ops[op].reduces; }
+static inline bool hki_op_scans(hki_op op) { return hki_ops[op].reduces >= HKI_INCLUSIVE; }
 static inline bool hki_op_rooted(hki_op op)
 {
     return hki_ops[op].in.on_root | hki_ops[op].out.on_root;
@@ -143,6 +160,12 @@ static inline bool hki_op_in_place(hki_op op)
 /* Does this rank have an input, an output? */
 bool hki_has_in(const hki_call *);
 bool hki_has_out(const hki_call *);
+/* Returns n, where this rank's output is the reduction over ranks 0 to n - 1. */
+static inline uint32_t hki_reduced_ranks(const hki_call *c)
+{
+    if (!hki_op_scans(c->op)) return c->ranks;
+    return c->rank + (hki_ops[c->op].reduces == HKI_INCLUSIVE);
+}
 /* In place, the side of one block is this block of the side that has all. */
 uint32_t hki_own_block(const hki_call *);
 /* The counts that all ranks give alike, or NULL. */

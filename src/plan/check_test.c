@@ -454,7 +454,8 @@ static double expected(const hki_call *c, uint32_t b, size_t e)
     double sum = 0;
     const uint32_t block = c->op == HKI_REDUCE_SCATTER || c->op == HKI_REDUCE_SCATTER_V ? c->rank
                                                                                         : b;
-    for (uint32_t r = 0; r < c->ranks; r++)
+    const uint32_t terms = hki_op_scans(c->op) ? c->rank + (c->op == HKI_SCAN) : c->ranks;
+    for (uint32_t r = 0; r < terms; r++)
         sum += input(r, block, e);
     return c->red.scaling ? sum / c->red.divisor : sum;
 }
@@ -468,7 +469,8 @@ static bool right(machine *m)
         for (uint32_t b = 0; hki_has_out(c) && b < p->blocks[HKI_OUT].n; b++)
             for (size_t e = 0; e < p->blocks[HKI_OUT].len[b]; e++)
                 if (user_block(m, r, true, b)[e] != expected(c, b, e)) return false;
-        const bool kept = hki_has_in(c) && (!c->in_place || (c->op == HKI_REDUCE && r != c->root));
+        const bool kept = hki_has_in(c) &&
+                          (!c->in_place || (hki_op_reduces(c->op) && !hki_has_out(c)));
         for (uint32_t b = 0; kept && b < p->blocks[HKI_IN].n; b++)
             for (size_t e = 0; e < p->blocks[HKI_IN].len[b]; e++)
                 if (user_block(m, r, false, b)[e] != input(r, b, e)) return false;
@@ -637,7 +639,8 @@ static world_call random_call(hki_op op, hki_prng *g)
     w.call.count = hki_op_has_counts(op) ? 0 : counts[hki_prng_below(g, 4)];
     if (!hki_op_rooted(op)) w.call.root = 0;
     w.call.in_place = in_place && hki_prng_below(g, 2);
-    w.call.red = sum_of(P, hki_prng_below(g, 2) ? HKI_SCALE_AVG : HKI_SCALE_NONE, true);
+    const bool averages = hki_prng_below(g, 2) && !hki_op_scans(op);
+    w.call.red = sum_of(P, averages ? HKI_SCALE_AVG : HKI_SCALE_NONE, true);
     w.shape = 1 + (unsigned)hki_prng_below(g, 4);
     return w;
 }

@@ -319,9 +319,9 @@ static bool is_result(const hki_call *c, const tree *t, uint32_t b)
                                                  : b; /* of the inputs that it is made of */
     if (t->block != block) return false;
     if (!hki_op_reduces(c->op)) return t->leaves == 1 && t->lo == (in.on_root ? c->root : b);
-    if (t->leaves != c->ranks) return false;
+    if (t->leaves != hki_reduced_ranks(c)) return false;
     uint64_t sum = t->sum;
-    for (uint32_t r = 0; r < c->ranks; r++)
+    for (uint32_t r = 0; r < t->leaves; r++)
         sum -= leaf_hash(r, block);
     return sum == 0;
 }
@@ -370,7 +370,8 @@ static bool check_results(value_space *w)
     for (uint32_t r = 0; r < g->ranks; r++) {
         const hki_plan *p = g->plans[r];
         for (uint32_t b = 0; hki_has_out(&p->call) && b < n; b++) {
-            if (hki_ops[p->call.op].out.is == HKI_BLOCK) same[b] = 0; /* every rank's own */
+            if (hki_ops[p->call.op].out.is == HKI_BLOCK || hki_op_scans(p->call.op))
+                same[b] = 0; /* every rank's own */
             if (p->blocks[HKI_OUT].len[b] && !check_block(w, r, b, &same[b])) return false;
         }
     }

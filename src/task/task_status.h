@@ -17,7 +17,7 @@ static inline void hki_task_status_running(hki_tasks *tasks, const hk_request *t
 {
     hk_status_entry *status = tasks->status;
     const hki_signature *call = t->signature;
-    HKI_STATUS_SET(status, op, call->op);
+    HKI_STATUS_SET(status, op, hki_op_numbers[call->op]);
     HKI_STATUS_SET(status, dtype, call->dtype);
     HKI_STATUS_SET(status, count, call->count);
     HKI_STATUS_SET(status, seq, t->seq);

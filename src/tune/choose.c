@@ -110,6 +110,19 @@ static const rule rules[] = {
     {HKI_ALL_TO_ALL, HKI_REMOTE, 8, SIZE_MAX, "pairwise"},
     {HKI_ALL_TO_ALL, HKI_REMOTE | PER_HOST, ANY, KIB(4), "bruck"},
     {HKI_ALL_TO_ALL, ALL, ANY, SIZE_MAX, "pairwise"},
+
+    {HKI_SCAN, HKI_LOCAL, 8, KIB(2), "direct"},
+    {HKI_SCAN, HKI_LOCAL, ANY, KIB(128), "recursive_doubling"},
+    {HKI_SCAN, REMOTE | PER_HOST, ANY, KIB(16), "recursive_doubling"},
+    {HKI_SCAN, ALL, ANY, SIZE_MAX, "chain"},
+    {HKI_SCAN, ALL, ANY, SIZE_MAX, "recursive_doubling"},
+    {HKI_SCAN, ALL, ANY, SIZE_MAX, "direct"},
+    {HKI_EXSCAN, HKI_LOCAL, 8, KIB(2), "direct"},
+    {HKI_EXSCAN, HKI_LOCAL, ANY, KIB(128), "recursive_doubling"},
+    {HKI_EXSCAN, REMOTE | PER_HOST, ANY, KIB(16), "recursive_doubling"},
+    {HKI_EXSCAN, ALL, ANY, SIZE_MAX, "chain"},
+    {HKI_EXSCAN, ALL, ANY, SIZE_MAX, "recursive_doubling"},
+    {HKI_EXSCAN, ALL, ANY, SIZE_MAX, "direct"},
 };
 
 hki_where hki_where_of(bool leaves_host, bool oversubscribed)
@@ -149,8 +162,8 @@ static size_t suits_chains(const hki_call *c, size_t bytes)
 size_t hki_message_bytes(const hki_call *c, uint32_t link, size_t slot_bytes)
 {
     size_t bytes = suits_links(c->layout, link);
-    if ((c->op == HKI_BROADCAST || c->op == HKI_REDUCE) && c->layout && c->layout->hosts > 1 &&
-        c->ranks > 2)
+    const bool chains = c->op == HKI_BROADCAST || c->op == HKI_REDUCE || hki_op_scans(c->op);
+    if (chains && c->layout && c->layout->hosts > 1 && c->ranks > 2)
         bytes = suits_chains(c, bytes ? bytes : slot_bytes);
     if (!bytes) return slot_bytes;
     /* An encoded message may stand for more elements. But where hosts have several ranks, these
@@ -181,6 +194,7 @@ static bool rounds_too_often(const hki_algo *a, const hki_call *c)
     const bool narrow = hki_dtype_is_float(c->dtype) && hki_dtype_size(c->dtype) < sizeof(float);
     if (!hki_op_reduces(c->op) || c->ranks <= 2 || !narrow) return false;
     if (c->dtype == HK_F16 && c->red.scaling) return !(a->traits & HKI_REDUCES_ONCE);
+    if (hki_op_scans(c->op)) return !strcmp(a->name, "chain") && c->ranks > LONG_CHAIN;
     if (chain) return (c->layout ? c->layout->hosts : c->ranks) > LONG_CHAIN;
     return shared && !(a->traits & (HKI_REDUCES_ONCE | HKI_REDUCES_TWICE));
 }

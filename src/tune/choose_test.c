@@ -8,7 +8,7 @@
 static const hki_algo *chosen(hki_op op, hki_where where, const hki_layout *l, hk_dtype dtype,
                               size_t bytes, bool strict, bool commutes)
 {
-    const bool split = op != HKI_ALL_REDUCE && op != HKI_BROADCAST && op != HKI_REDUCE;
+    const bool split = hki_ops[op].in.is != HKI_VECTOR;
     const uint32_t ranks = l->ranks;
     const hki_call c = {.op = op,
                         .ranks = ranks,

@@ -73,7 +73,8 @@ static void overlaps(member *s)
                    many_out = hki_ops[op].out.is == HKI_BLOCKS;
         const bool gathers = many_out && !many_in, parts = many_out != many_in;
         int32_t *const wrong[] = {parts ? other : whole + 1, parts ? own + 1 : whole - 1};
-        for (int k = 0; k < 2; k++) {
+        const bool one_buffer = op == HKI_EXSCAN && s->rank == 0;
+        for (int k = 0; k < 2 && !one_buffer; k++) {
             const int32_t *in = gathers ? wrong[k] : whole;
             int32_t *out = gathers ? whole : wrong[k];
             /* The root has both buffers. Nothing is sent before the check. */

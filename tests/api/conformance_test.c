@@ -156,7 +156,7 @@ static void shoot(job *j, shot *s)
     const bool root = !hki_op_rooted(s->op) || j->rank == s->root,
                many_in = hki_ops[s->op].in.is == HKI_BLOCKS;
     const bool has_in = root || !hki_ops[s->op].in.on_root,
-               has_out = root || !hki_ops[s->op].out.on_root;
+               has_out = has_result(s->op, j->rank, s->root);
     if (s->in_place && hki_op_rooted(s->op) && s->op != HKI_BROADCAST && !root) s->in_place = false;
     if (hki_op_has_counts(s->op)) lay_out(j, s);
     memset(j->send, 0xa5, j->capacity);

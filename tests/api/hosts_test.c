@@ -67,13 +67,14 @@ static void prove(const hki_algo *a, const world_call *w)
 static void try_operation(const hki_layout *l, hki_op op)
 {
     static const size_t counts[] = {1 << 20, 1009, 3, 0};
+    const bool averages = !hki_op_scans(op);
     world_call w = {.call = {.op = op,
                              .ranks = l->ranks,
                              .layout = l,
                              .dtype = HK_F32,
-                             .red = sum_of(l->ranks, HKI_SCALE_AVG,
+                             .red = sum_of(l->ranks, averages ? HKI_SCALE_AVG : HKI_SCALE_NONE,
                                            !hki_op_reduces(op) || hki_prng_below(&chance, 4)),
-                             .redop = HK_AVG},
+                             .redop = averages ? HK_AVG : HK_SUM},
                     .shape = 1 + (unsigned)hki_prng_below(&chance, 4)};
     char error[160];
     w.call.root = hki_op_rooted(op) ? (uint32_t)hki_prng_below(&chance, l->ranks) : 0;

@@ -54,7 +54,7 @@ def algorithms():
             names = table.setdefault(line, [])
         elif found := re.match(r"  (\w+) ", line):
             names.append(found[1])
-    del table["barrier"]
+    del table["barrier"], table["scan"], table["exscan"]
     return table
 
 

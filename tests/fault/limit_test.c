@@ -124,6 +124,11 @@ static void begin(trial *t)
     config.transport = t->transport;
     config.timeout_us = t->in_time || t->what >= SPLIT ? SHORT_US : LONG_US;
     assert_int_equal(hk_comm_create_local_config(t->comms, 2, &config), HK_OK);
+    if (t->what < HKI_COLLECTIVES && hki_op_scans((hki_op)t->what)) {
+        hk_comm *first = t->comms[0]; /* in a scan, the higher rank is the one that waits */
+        t->comms[0] = t->comms[1];
+        t->comms[1] = first;
+    }
     pthread_barrier_init(&t->late, NULL, 2);
     assert_int_equal(pthread_create(&t->threads[0], NULL, waits, t), 0);
     assert_int_equal(pthread_create(&t->threads[1], NULL, comes_late, t), 0);

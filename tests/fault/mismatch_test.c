@@ -150,6 +150,7 @@ static void check(const member *m, const shot *s)
     int from, to;
     size_t at = 0;
     blocks_of(s, m->rank, ranks, hki_ops[s->op].out, &from, &to);
+    if (!has_result(s->op, m->rank, s->root)) return;
     for (int b = from; b < to; b++)
         for (size_t i = 0, n = length(s, m->rank, ranks, b, true); i < n; i++, at++) {
             uint8_t want[8];
@@ -207,7 +208,7 @@ static hk_status call(const member *m, const shot *s)
 
 static const char *other_algorithm(const trial *t)
 {
-    return strcmp(t->algo->name, "direct") ? "direct" : "ring";
+    return strcmp(t->algo->name, "direct") ? "direct" : hki_op_scans(t->op) ? "chain" : "ring";
 }
 
 static shot usual_call(const member *m)
@@ -548,9 +549,10 @@ static bool makes_sense(const trial *t)
     const bool sends = t->op == HKI_SEND, moves = hki_op_moves(t->op) || sends;
     switch (t->kind) {
     case REDUCTION:
-    case FACTOR:
     case FUNCTION:
         return hki_op_reduces(t->op);
+    case FACTOR:
+        return hki_op_reduces(t->op) && !hki_op_scans(t->op);
     case ROOT:
         return hki_op_rooted(t->op);
     case TYPE:

@@ -19,7 +19,7 @@ static void print_all(const hki_algo *a, hki_op op, uint32_t ranks, uint32_t fir
     world_call w = {
         .call = {.op = op, .ranks = ranks, .layout = l, .dtype = HK_F32, .redop = HK_SUM},
         .shape = 2};
-    const bool parts = op == HKI_ALL_REDUCE || op == HKI_REDUCE || op == HKI_BROADCAST;
+    const bool parts = hki_ops[op].in.is == HKI_VECTOR;
     size_t len = 0;
     w.call.count = hki_op_has_counts(op) || op == HKI_BARRIER ? 0 : parts ? 250 * ranks : 250;
     w.call.red = sum_of(ranks, HKI_SCALE_NONE, true);

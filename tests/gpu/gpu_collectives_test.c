@@ -92,6 +92,7 @@ static void sweep(gpu_rank *r)
                       .in_place = i % 2,
                       .gaps = random >> 16 & 1,
                       .offset = random >> 17 & 3};
+        if (hki_op_scans(c.op) && c.redop == HK_AVG) c.redop = HK_SUM;
         c.count = sizes[size].windows * window_count(r, c.op, c.dtype) + (size_t)sizes[size].extra;
         gpu_run_case(r, c);
     }

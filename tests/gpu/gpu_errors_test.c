@@ -24,6 +24,7 @@ static void mix_within_rank(gpu_rank *r)
 {
     for (int i = 0; i < 2 * HKI_BARRIER; i++) {
         gpu_operation o;
+        if (i / 2 == HKI_EXSCAN && r->rank == 0) continue; /* it has one buffer */
         gpu_prepare(r, gpu_simple_case(i / 2, COUNT, r->rank ? 1 : 10), &o);
         gpu_side *side = i % 2 ? &o.send : &o.recv;
         GPU_CHECK(r, o.send.buffer && o.recv.buffer);

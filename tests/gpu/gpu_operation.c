@@ -34,7 +34,9 @@ static void lay_out(const gpu_rank *r, const gpu_case *c, bool sends, gpu_side *
     const bool gaps = c->gaps && shape.counted && shape.is == HKI_BLOCKS;
     size_t end = 0;
     *side = (gpu_side){.blocks = shape.is == HKI_BLOCKS ? r->ranks : 1};
-    if (shape.on_root && r->rank != root_of(r, c)) side->blocks = 0;
+    if (sends ? shape.on_root && r->rank != root_of(r, c)
+              : !has_result(c->op, r->rank, root_of(r, c)))
+        side->blocks = 0;
     for (int i = 0; i < side->blocks; i++) {
         const int b = gaps ? side->blocks - 1 - i : i;
         side->counts[b] = sends ? block_count(r, c, r->rank, b) : block_count(r, c, b, r->rank);

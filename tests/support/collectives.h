@@ -43,6 +43,10 @@ static inline hk_status call_collective(const hki_call *c, const void *in, void 
     case HKI_SCATTER_V:
         return hk_scatter_v(in, c->in_counts, c->in_displs, out, c->count, c->dtype, root, comm, o,
                             request);
+    case HKI_SCAN:
+        return hk_scan(in, out, c->count, c->dtype, c->redop, comm, o, request);
+    case HKI_EXSCAN:
+        return hk_exscan(in, out, c->count, c->dtype, c->redop, comm, o, request);
     default:
         return hk_barrier(comm, o, request);
     }

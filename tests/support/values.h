@@ -36,14 +36,21 @@ static inline int64_t given_at(int r, int b, size_t i, int salt, hk_redop op)
     return value_at(r, i + (size_t)b * 131 + (size_t)salt * 977, op);
 }
 
+/* Does rank `me` get anything from it? */
+static inline bool has_result(hki_op op, int me, int root)
+{
+    return op == HKI_EXSCAN ? me > 0 : !hki_ops[op].out.on_root || me == root;
+}
+
 /* Element i of block b of what rank `me` gets from it. */
 static inline int64_t expected_at(hki_op op, int ranks, int me, int root, int b, size_t i, int salt,
                                 hk_redop redop)
 {
-    const bool whole = op == HKI_ALL_REDUCE || op == HKI_REDUCE;
+    const bool whole = hki_ops[op].in.is == HKI_VECTOR;
+    const int terms = op == HKI_SCAN ? me + 1 : op == HKI_EXSCAN ? me : ranks;
     if (hki_op_reduces(op)) {
         int64_t v = given_at(0, whole ? 0 : me, i, salt, redop);
-        for (int r = 1; r < ranks; r++)
+        for (int r = 1; r < terms; r++)
             v = combine(redop, v, given_at(r, whole ? 0 : me, i, salt, redop));
         return v;
     }

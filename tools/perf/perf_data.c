@@ -78,10 +78,17 @@ static double combine_two_floats(hk_redop op, double a, double b)
     return a + b;
 }
 
+/* Returns how many ranks contribute to this rank's result. */
+static int reduced_ranks(const perf_run *r)
+{
+    const int reduces = r->o->is.reduces;
+    return reduces > HK_TOOL_ALL ? r->rank + (reduces == HK_TOOL_INCLUSIVE) : r->ranks;
+}
+
 static uint64_t combine_integers(const perf_run *r, size_t i)
 {
     uint64_t acc = value(r, 0, i);
-    for (int p = 1; p < r->ranks; p++)
+    for (int p = 1; p < reduced_ranks(r); p++)
         acc = combine_two_integers(r->o->redop, acc, value(r, p, i));
     return r->o->redop == HK_AVG ? acc / (uint64_t)r->ranks : acc;
 }
@@ -90,7 +97,7 @@ static uint64_t combine_integers(const perf_run *r, size_t i)
 static double combine_floats(const perf_run *r, size_t i)
 {
     double acc = value(r, 0, i);
-    for (int p = 1; p < r->ranks; p++)
+    for (int p = 1; p < reduced_ranks(r); p++)
         acc = combine_two_floats(r->o->redop, acc, value(r, p, i));
     if (r->o->redop != HK_AVG) return acc;
     const double part = 1.0 / r->ranks;

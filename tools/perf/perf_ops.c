@@ -25,6 +25,8 @@ CALL(reduce, o->redop, ROOT)
 CALL(gather, ROOT)
 CALL(scatter, ROOT)
 CALL(all_to_all)
+CALL(scan, o->redop)
+CALL(exscan, o->redop)
 CALL_V(all_gather_v)
 CALL_V(reduce_scatter_v, o->redop)
 DEFINE(all_to_all_v, c->counts, NULL, c->recv, c->counts, NULL, o->dtype)
@@ -52,6 +54,8 @@ const perf_op perf_ops[] = {
     {"gather_v", gather_v},
     {"scatter_v", scatter_v},
     {"barrier", barrier},
+    {"scan", scan},
+    {"exscan", exscan},
 };
 const size_t perf_ops_n = sizeof perf_ops / sizeof *perf_ops;
 
@@ -68,7 +72,7 @@ static double perf_bus_factor(const hk_tool_op *op, int ranks)
     const double others = (double)(ranks - 1) / ranks;
     if (moves_nothing(op)) return 0;
     if (split(op)) return others;
-    return op->reduces && !op->rooted ? 2 * others : 1;
+    return op->reduces == HK_TOOL_ALL && !op->rooted ? 2 * others : 1;
 }
 
 /* ---- Blocks: those of vector variants have 1, 2, 3 ... parts of the vector, and the last one the
@@ -99,7 +103,11 @@ static size_t start(const perf_case *c, int rank, int b)
 /* ---- Buffers */
 
 static bool sends(const perf_run *r) { return !r->o->is.in.on_root || r->rank == ROOT; }
-static bool receives(const perf_run *r) { return !r->o->is.out.on_root || r->rank == ROOT; }
+static bool receives(const perf_run *r)
+{
+    if (r->o->is.reduces == HK_TOOL_EXCLUSIVE) return r->rank > 0;
+    return !r->o->is.out.on_root || r->rank == ROOT;
+}
 
 /* In place one side is the other, or this rank's block of it where that side holds all blocks. */
 static void place(perf_case *c)

@@ -211,6 +211,8 @@ static void collect(show_options *o)
     }
     if (!strcmp(o->call.op, "barrier"))
         tool_fail(TOOL_USAGE, "a barrier moves no data: there is nothing to show");
+    if (tool_op(o->call.op, &op) && op.reduces > HK_TOOL_ALL)
+        tool_fail(TOOL_USAGE, "%s has no animation: use hocket plan", op.name);
     if (o->call.ranks < 2 || o->call.ranks > MOST_RANKS)
         tool_fail(TOOL_USAGE, "give plans for 2 to 32 ranks");
     if (o->words[1]) add(o, o->words[1], true);

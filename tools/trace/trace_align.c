@@ -23,7 +23,7 @@ static bool joins_all(const hk_tool_event *e)
 {
     hk_tool_op op;
     return hk_tool_op_at(e->op, &op) && op.collective && !op.rooted && !op.has_counts &&
-           (e->bytes || op.in.holds == HK_TOOL_NOTHING);
+           op.reduces <= HK_TOOL_ALL && (e->bytes || op.in.holds == HK_TOOL_NOTHING);
 }
 
 static size_t clock_of(const trace_job *j, uint64_t key)

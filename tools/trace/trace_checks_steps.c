@@ -115,7 +115,7 @@ static bool reduces_floats(const trace_collective *c)
     hk_tool_op op;
     hk_tool_type type;
     const hk_tool_event *e = c->uses->event;
-    return hk_tool_op_at(e->op, &op) && op.reduces && !op.rooted &&
+    return hk_tool_op_at(e->op, &op) && op.reduces == HK_TOOL_ALL && !op.rooted &&
            hk_tool_type_at(e->dtype, &type) && type.mantissa;
 }
 

@@ -60,6 +60,18 @@ static hk_status reduce(const float *s, float *r, size_t count, hk_comm *c)
     return status ? status : hk_barrier(c, NULL, NULL);
 }
 
+static hk_status scan(const float *s, float *r, size_t count, hk_comm *c)
+{
+    const hk_status status = hk_scan(s, r, count, HK_F32, HK_SUM, c, NULL, NULL);
+    return status ? status : hk_barrier(c, NULL, NULL);
+}
+
+static hk_status exscan(const float *s, float *r, size_t count, hk_comm *c)
+{
+    const hk_status status = hk_exscan(s, r, count, HK_F32, HK_SUM, c, NULL, NULL);
+    return status ? status : hk_barrier(c, NULL, NULL);
+}
+
 static const struct {
     const char *name;
     tune_call call;
@@ -71,6 +83,8 @@ static const struct {
     {"broadcast", broadcast, false},
     {"reduce", reduce, false},
     {"all_to_all", all_to_all, true},
+    {"scan", scan, false},
+    {"exscan", exscan, false},
 };
 enum { OPS = sizeof ops / sizeof *ops, CASES = OPS * SIZES };
 

@@ -63,9 +63,11 @@ static wait_edge edge_to(const flight_rank *from, const hk_flight_comm *wait, co
         return has_matching_call(to, wait) ? EDGE_TRANSFER : EDGE_ABSENT;
     }
     if (from == to || (!named && !theirs)) return EDGE_NONE;
-    /* A rooted collective does not need every rank. */
+    /* A rooted collective does not need every rank, and a scan needs only the lower ones. */
+    const bool scans = op.reduces > HK_TOOL_ALL;
+    const bool needed = theirs && (scans ? theirs->status.rank < wait->status.rank : !op.rooted);
     if (theirs && flight_rank_entered(to, theirs) < wait->call.seq)
-        return named || !op.rooted ? EDGE_ABSENT : EDGE_NONE;
+        return named || needed ? EDGE_ABSENT : EDGE_NONE;
     if (!named) return EDGE_NONE;
     /* A straggler may have arrived after the timeout. */
     if (theirs && !wait->failed) return EDGE_TRANSFER;

@@ -20,7 +20,8 @@ extern "C" {
 typedef struct hk_tool_op {
     const char *name; /* "all_reduce" */
     int collective;   /* 0: send, recv, group */
-    int reduces, rooted;
+    int reduces;      /* 0, or over which ranks: see below */
+    int rooted;
     HK_ALIASES(int has_counts, uneven;);
     int in_place; /* send and recv can be the same memory */
     struct {
@@ -33,6 +34,11 @@ enum {
     HK_TOOL_VECTOR, /* of `count` elements */
     HK_TOOL_BLOCK,  /* of one rank */
     HK_TOOL_BLOCKS  /* of every rank */
+};
+enum {
+    HK_TOOL_ALL = 1,
+    HK_TOOL_INCLUSIVE, /* ranks 0 to this one */
+    HK_TOOL_EXCLUSIVE  /* the ranks before this one, so rank 0 has no output */
 };
 HK_API int hk_tool_op_at(size_t i, hk_tool_op *op);
 

@@ -75,14 +75,14 @@ static double get(const uint8_t *at, size_t i)
 /* Parts of one vector are numbered through, blocks of their own are not. */
 static bool in_parts(hki_op op)
 {
-    return op == HKI_ALL_REDUCE || op == HKI_REDUCE || op == HKI_BROADCAST;
+    return hki_ops[op].in.is == HKI_VECTOR;
 }
 
-static double sum(size_t block, size_t i)
+static double sum(uint32_t ranks, size_t block, size_t i)
 {
     const bool max = sc.w.call.red.op == HKI_MAX;
     double v = given(0, block, i);
-    for (uint32_t r = 1; r < sc.w.call.ranks; r++)
+    for (uint32_t r = 1; r < ranks; r++)
         v = max ? fmax(v, given(r, block, i)) : v + given(r, block, i);
     return v;
 }
@@ -94,10 +94,14 @@ static double wanted(uint32_t me, size_t b, size_t i)
     switch (sc.w.call.op) {
     case HKI_ALL_REDUCE:
     case HKI_REDUCE:
-        return sum(0, i);
+        return sum(sc.w.call.ranks, 0, i);
+    case HKI_SCAN:
+        return sum(me + 1, 0, i);
+    case HKI_EXSCAN:
+        return sum(me, 0, i);
     case HKI_REDUCE_SCATTER:
     case HKI_REDUCE_SCATTER_V:
-        return sum(me, i);
+        return sum(sc.w.call.ranks, me, i);
     case HKI_BROADCAST:
         return given(root, 0, i);
     case HKI_SCATTER:
@@ -122,6 +126,7 @@ static size_t end_of(const hki_blocks *t)
 static bool has_in(uint32_t r) { return !hki_ops[sc.w.call.op].in.on_root || r == sc.w.call.root; }
 static bool has_out(uint32_t r)
 {
+    if (sc.w.call.op == HKI_EXSCAN) return r > 0;
     return !hki_ops[sc.w.call.op].out.on_root || r == sc.w.call.root;
 }
 
@@ -169,6 +174,7 @@ static bool right(uint32_t r)
 {
     const hki_blocks *out = &plans.plan[r].blocks[HKI_OUT];
     const uint8_t *at = result_at(r);
+    if (!has_out(r) && plans.plan[r].call.in_place) return true; /* see input_kept */
     if (!has_out(r)) {
         for (size_t i = 0; i < sc.out_bytes[r]; i++)
             if (sc.out[r][i] != FILL) return false;
@@ -191,17 +197,17 @@ static bool nothing_behind(uint32_t r)
     return true;
 }
 
-/* The input as it was? In place it need not be. */
+/* The input as it was? In place it need not be, if the rank has a result. */
 static bool input_kept(uint32_t r)
 {
     const hki_plan *p = &plans.plan[r];
     const hki_blocks *in = &p->blocks[HKI_IN];
-    for (uint32_t b = 0; b < in->n && has_in(r) && !p->call.in_place; b++)
+    for (uint32_t b = 0; b < in->n && has_in(r) && !(p->call.in_place && has_out(r)); b++)
         for (size_t i = 0; i < in->len[b]; i++) {
             const size_t at = in->off[b] + i;
             const double v = in_parts(sc.w.call.op) ? given(r, 0, at)
                                                     : given(r, in->n == 1 ? 0 : b, i);
-            if (get(sc.in[r], at) != (sc.w.call.dtype == HK_F32 ? (double)(float)v : v))
+            if (get(input_at(r), at) != (sc.w.call.dtype == HK_F32 ? (double)(float)v : v))
                 return false;
         }
     return true;

@@ -182,10 +182,10 @@ static int32_t given(const world_step *s, uint32_t rank, uint32_t block, size_t 
     return at[i];
 }
 
-static int32_t reduced(const world_step *s, uint32_t block, size_t i)
+static int32_t reduced(const world_step *s, uint32_t ranks, uint32_t block, size_t i)
 {
     int32_t v = given(s, 0, block, i);
-    for (uint32_t r = 1; r < h.ranks; r++) {
+    for (uint32_t r = 1; r < ranks; r++) {
         const int32_t w = given(s, r, block, i);
         v = s->call.redop == HK_SUM                ? (int32_t)((uint32_t)v + (uint32_t)w)
             : (v < w) == (s->call.redop == HK_MAX) ? w
@@ -200,10 +200,14 @@ static int32_t wanted(const world_step *s, uint32_t rank, uint32_t block, size_t
     switch (s->call.op) {
     case HKI_ALL_REDUCE:
     case HKI_REDUCE:
-        return reduced(s, 0, i);
+        return reduced(s, h.ranks, 0, i);
+    case HKI_SCAN:
+        return reduced(s, rank + 1, 0, i);
+    case HKI_EXSCAN:
+        return reduced(s, rank, 0, i);
     case HKI_REDUCE_SCATTER:
     case HKI_REDUCE_SCATTER_V:
-        return reduced(s, rank, i);
+        return reduced(s, h.ranks, rank, i);
     case HKI_BROADCAST:
         return given(s, s->call.root, 0, i);
     case HKI_SCATTER:
