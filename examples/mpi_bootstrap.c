@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Uses hocket in an MPI program. MPI sends the id to all ranks, and then both libraries add up the
- * same vector.
+ * Uses hocket in an MPI program. It creates a communicator from MPI_COMM_WORLD, and then both
+ * libraries add up the same vector.
  *
  *     mpicc mpi_bootstrap.c $(pkg-config --cflags --libs hocket) -o mpi_bootstrap
  *     mpirun -n 4 ./mpi_bootstrap */
-#include <hocket/hocket.h>
-#include <mpi.h>
+#include <hocket/mpi.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -23,15 +22,12 @@ int main(int argc, char **argv)
 {
     static float x[COUNT], by_hocket[COUNT], by_mpi[COUNT];
     hk_comm *comm;
-    hk_id id;
     int rank, ranks;
     MPI_Init(&argc, &argv);
     MPI_Comm_rank(MPI_COMM_WORLD, &rank);
     MPI_Comm_size(MPI_COMM_WORLD, &ranks);
 
-    if (rank == 0) check(hk_id_create(&id), NULL, "hk_id_create");
-    MPI_Bcast(&id, sizeof id, MPI_BYTE, 0, MPI_COMM_WORLD);
-    check(hk_comm_create(&comm, ranks, rank, &id, NULL), NULL, "hk_comm_create");
+    check(hk_comm_create_mpi(&comm, MPI_COMM_WORLD, NULL), NULL, "hk_comm_create_mpi");
 
     for (int i = 0; i < COUNT; i++)
         x[i] = (float)((i + 1) % 1000 *

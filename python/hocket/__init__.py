@@ -31,6 +31,7 @@ from ._errors import (
     WaitExpired,
 )
 from ._local_sgd import DILOCO, LocalSGD
+from ._oob import init_mpi, init_oob
 from ._tables import *  # reductions
 
 __all__ = [
@@ -56,6 +57,8 @@ __all__ = [
     "Work",
     "create_id",
     "init",
+    "init_mpi",
+    "init_oob",
 ]
 __all__ += _tables.__all__
 

@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Creates a communicator through an out-of-band all-gather: the caller's own, or that of mpi4py."""
+
+from __future__ import annotations
+
+import ctypes
+import importlib
+import inspect
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from . import _bootstrap, _errors
+from ._comm import Comm
+from ._handle import Handle
+from ._library import Config, library
+
+_ALL_GATHER_FN = ctypes.CFUNCTYPE(  # hk_oob_all_gather_fn
+    ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p, ctypes.c_size_t, ctypes.c_void_p
+)
+
+
+def _config(settings: dict[str, Any]) -> Config:
+    names = inspect.signature(_bootstrap.config).parameters
+    return _bootstrap.config(**{**dict.fromkeys(names), **settings})
+
+
+def init_oob(
+    rank: int, ranks: int, all_gather: Callable[[bytes], Iterable[bytes]], **settings: Any
+) -> Comm:
+    """Creates a communicator by calling ``all_gather(data)``, which returns every rank's ``data``
+    in rank order.
+
+    It runs on this thread, carries the job's key and needs its own timeout. ``settings`` are the
+    keyword arguments of init(). If one rank cannot start, the others raise BootFailed and name it.
+    An exception from ``all_gather`` is raised unchanged.
+    """
+    raised: list[BaseException] = []
+
+    def callback(send: int, recv: int, size: int, _: int) -> int:
+        try:
+            blocks = list(all_gather(ctypes.string_at(send, size)))
+            if len(blocks) != ranks or any(
+                not isinstance(block, (bytes, bytearray)) or len(block) != size for block in blocks
+            ):
+                raise _errors.Invalid(
+                    f"rank {rank}: init_oob: all_gather must return {ranks} bytes objects of "
+                    f"length {size}, one from each rank"
+                )
+            ctypes.memmove(recv, b"".join(blocks), ranks * size)
+        except BaseException as e:  # ctypes would print it and return an arbitrary value
+            raised.append(e)
+            return 1
+        return 0
+
+    lib, at, config = library(), ctypes.c_void_p(), _config(settings)
+    status = lib.free.hk_comm_create_oob(
+        ctypes.byref(at), ranks, rank, _ALL_GATHER_FN(callback), None, ctypes.byref(config)
+    )
+    if raised:
+        raise raised[0]
+    if at.value is None:
+        raise _errors.BY_STATUS.get(status, _errors.Error)(lib.last_error())
+    return Comm(Handle(at.value))
+
+
+def init_mpi(mpi_comm: Any, **settings: Any) -> Comm:
+    """Creates a communicator with the ranks of an mpi4py intracommunicator, all of which call it.
+
+    ``settings`` are the keyword arguments of init(). MPI is used only during this call.
+    """
+    if not hasattr(mpi_comm, "Is_inter"):
+        raise _errors.Invalid(
+            f"init_mpi: mpi_comm has type {type(mpi_comm).__name__}: pass an mpi4py communicator, "
+            "such as MPI.COMM_WORLD"
+        )
+    mpi = importlib.import_module("mpi4py.MPI")  # an optional dependency
+    if not mpi.Is_initialized() or mpi.Is_finalized():
+        raise _errors.Invalid(
+            "init_mpi: MPI is not initialized: call this between MPI.Init and MPI.Finalize"
+        )
+    if mpi_comm == mpi.COMM_NULL:
+        raise _errors.Invalid("init_mpi: mpi_comm is COMM_NULL: only members may call this")
+    if mpi_comm.Is_inter():
+        raise _errors.Invalid("init_mpi: mpi_comm is an intercommunicator: pass mpi_comm.Merge()")
+    return init_oob(mpi_comm.Get_rank(), mpi_comm.Get_size(), mpi_comm.allgather, **settings)
