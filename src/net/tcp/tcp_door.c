@@ -234,7 +234,8 @@ void hki_door_hear(hki_guest *g)
         if (r > 0 && hello.channel == HKI_QUERY_CHANNEL) return answer_query(g, &hello);
         if (r > 0) r = answer(g, false) && !has_its_answer(g) ? 0 : -1;
     } else if ((r = hear(g, g->third, HKI_NOISE_3)) > 0) {
-        if (hki_noise_admit(g->proof->noise.sodium, &g->proof->keys, g->third)) {
+        /* If the job has ended since message 1, its cipher is unknown. */
+        if (job_of(g) && hki_noise_admit(g->proof->noise.sodium, &g->proof->keys, g->third)) {
             let_in(g);
             return;
         }

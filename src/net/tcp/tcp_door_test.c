@@ -93,6 +93,7 @@ typedef struct greeting {
     size_t change; /* this byte is another one; SENT: none */
     size_t most;   /* he hangs up after so many */
     uint64_t token;
+    bool job_ends; /* between messages 2 and 3 */
 } greeting;
 
 /* Somebody who has that key says hello as a rank does. true: let in. */
@@ -111,6 +112,7 @@ static bool try(greeting *a, const uint8_t key[HKI_KEY])
     if (a->most <= HKI_NOISE_1) shutdown(fd, SHUT_WR);
     bool in = hear(fd, two, sizeof two) &&
               hki_noise_finish(&noise, two, version, a->wire + HKI_NOISE_1, &keys);
+    if (a->job_ends) w.end->jobs = NULL;
     if (a->change >= HKI_NOISE_1 && a->change < SENT) a->wire[a->change] ^= 1;
     if (in && a->most > HKI_NOISE_1) say(fd, a->wire + HKI_NOISE_1, a->most - HKI_NOISE_1);
     if (a->most < SENT) shutdown(fd, SHUT_WR);
@@ -178,6 +180,15 @@ static void who_means_another_rank_is_sent_away(void **state)
     a.token++;
     assert_false(try(&a, w.job->key)); /* although it knows the key */
     assert_null(w.tcp->links);
+}
+
+/* Its link would be unencrypted, and the dialer would take the reply for corrupt data. */
+static void a_handshake_that_outlasts_its_job_is_refused(void **state)
+{
+    greeting a = whole();
+    SKIP_IF(!w.job->sodium, "needs libsodium");
+    a.job_ends = true;
+    assert_false(try(&a, w.job->key));
 }
 
 /* A hello without a proof, as ranks send it whose hosts have no libsodium. */
@@ -315,6 +326,7 @@ int main(void)
         TEST(who_means_another_rank_is_sent_away),
         TEST(who_proves_nothing_hears_nothing),
         TEST(who_comes_after_the_job_is_not_let_in),
+        TEST(a_handshake_that_outlasts_its_job_is_refused),
         TEST(who_guesses_the_token_is_sent_away),
         TEST(few_wait_at_the_door),
         TEST(who_knows_the_key_keeps_its_place),
