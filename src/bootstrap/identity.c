@@ -16,8 +16,6 @@ enum { JOB_NAME, ALLOCATION, JOB_STEP, MPI_JOB, TORCHRUN, FIELDS };
 enum { HASH_BYTES = 8, LABEL_BYTES = 48, FIELD_BYTES = HASH_BYTES + LABEL_BYTES };
 _Static_assert(HK_TOOL_IDENTITY_BYTES == FIELDS * FIELD_BYTES, "see docs/internals/protocol.md");
 
-#define SLURM_MAX_NORMAL_STEP 0xfffffff0U /* above: batch script, salloc shell, ssh session */
-
 /* Sets a field to "name=value". Returns false and does nothing if `value` is NULL. */
 static bool set_field(uint8_t *identity, size_t field, const char *name, const char *value)
 {
@@ -75,8 +73,7 @@ static void read_slurm_step(uint8_t *identity, uint32_t rank, uint32_t ranks)
 {
     const char *tasks = "SLURM_STEP_NUM_TASKS";
     if (!HKI_LAUNCHER_ENV(tasks)) tasks = "SLURM_NTASKS";
-    const bool shell = HKI_LAUNCHER_ENV("SLURM_PTY_PORT") ||
-                       hki_launcher_env_number("SLURM_STEP_ID", 0) > SLURM_MAX_NORMAL_STEP;
+    const bool shell = HKI_LAUNCHER_ENV("SLURM_PTY_PORT") || !hki_launcher_env_in_slurm_step();
     if (!shell && spans_job("SLURM_PROCID", tasks, rank, ranks))
         set_variable(identity, JOB_STEP, "SLURM_STEP_ID");
 }

@@ -1,20 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Which launcher environments count as one job, and which rendezvous address they select. */
 #include "bootstrap/launch.h"
-#include "test.h"
-
-/* Replaces the environment by "NAME=value,...". The value '@' stands for `task`. */
-static void set_environment(const char *common, const char *own, const char *task)
-{
-    char list[1024], *rest = list;
-    snprintf(list, sizeof list, "%s,%s", common, own);
-    clearenv();
-    while (rest) {
-        char *value = strsep(&rest, ",");
-        const char *name = strsep(&value, "=");
-        if (value) setenv(name, *value == '@' ? task : value, 1);
-    }
-}
+#include "launch_env.h"
 
 /* Compares the first and the last rank. Returns the conflict, or "". */
 static const char *compare(uint32_t ranks, const char *common, const char *first, const char *last)

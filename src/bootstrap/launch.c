@@ -6,12 +6,14 @@
  *   - HOCKET_ADDR and HOCKET_PORT
  *   - on one host: a local socket that is named after the launcher's job
  *   - MASTER_ADDR and MASTER_PORT (port + 1 if the agent of torchrun uses the port itself)
- *   - PMI-1 over PMI_FD
- *   - the first host of the Slurm step, with a port made of the job id */
+ *   - the launcher's key-value store, PMI-1 or PMIx
+ *   - the first host of the Slurm step, with a port made of the job id and the step id */
 #include "bootstrap/launch.h"
 
 #include "base/value.h"
+#include "bootstrap/launch_slurm.h"
 #include "bootstrap/launcher_env.h"
+#include "bootstrap/pmi.h"
 #include "os/os.h"
 
 #include <stdio.h>
@@ -23,6 +25,7 @@ typedef struct source {
     const char *name, *rank, *ranks, *here;
 } source; /* here: ranks on this host */
 
+enum { FROM_HOCKET, FROM_TORCHRUN, FROM_OPEN_MPI, FROM_PMI, FROM_PMIX, FROM_SLURM };
 static const source sources[] = {
     {"hocket run", "HOCKET_RANK", "HOCKET_RANKS", NULL},
     {"torchrun", "RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE"},
@@ -48,6 +51,7 @@ static bool read_rank(hki_launch *l, const source **from, char text[512])
         const source *s = &sources[i];
         const char *rank = get(s->rank), *ranks = get(s->ranks);
         if (!rank || !ranks) continue;
+        *from = s;
         if (!number(rank, UINT32_MAX - 1, &l->rank) || !number(ranks, 65536, &l->ranks) ||
             l->ranks == 0)
             return hki_reject(text, 512,
@@ -57,7 +61,6 @@ static bool read_rank(hki_launch *l, const source **from, char text[512])
             return hki_reject(text, 512, "%s=%u is not below %s=%u: ranks count from 0", s->rank,
                               l->rank, s->ranks, l->ranks);
         l->from = s->name;
-        *from = s;
         return true;
     }
     hki_writer w = {text, 512, 0};
@@ -82,6 +85,13 @@ static bool at_host(hki_rendezvous_address *p, const char *job, const char *host
     return true;
 }
 
+/* Returns the launcher's process on this host. It is not the parent of a rank behind a wrapper. */
+static int daemon_pid(void)
+{
+    const int pid = hki_sock_pid((int)hki_launcher_env_number("PMI_FD", INT32_MAX));
+    return pid ? pid : (int)getppid();
+}
+
 /* Finds a name that all ranks of the job on this host share, and that no other job has: the name of
  * the job, its port, the job id of the launcher, or else the process of its daemon. */
 static void job_name(const source *s, char *out, size_t cap)
@@ -100,7 +110,7 @@ static void job_name(const source *s, char *out, size_t cap)
     else if (slurm)
         snprintf(out, cap, "slurm-%.40s.%.20s", slurm, step ? step : "0");
     else
-        snprintf(out, cap, "%s-%d", s->name, (int)getppid());
+        snprintf(out, cap, "%s-%d", s->name, daemon_pid());
 }
 
 /* Returns whether the launcher says that all ranks are on this host. */
@@ -113,25 +123,10 @@ static bool on_one_host(const hki_launch *l, const source *s)
     if (s->here && number(get(s->here), 65536, &n)) return n == l->ranks;
     /* An allocation of one node can be a part of a job that was started by hand. */
     if (master) return named && (hki_address_is_loopback(master) || !get("MASTER_PORT"));
-    if (named && s == &sources[0]) return true;
+    if (named && s == &sources[FROM_HOCKET]) return true;
     /* The job may span allocations, or steps of one task. */
     if (get("HOCKET_JOB") || l->ranks == 1) return false;
     return number(get("SLURM_NNODES"), 65536, &n) && n == 1;
-}
-
-/* "node[03-07,9],other" -> "node03" */
-static void first_host(const char *list, char *out, size_t cap)
-{
-    size_t n = 0;
-    bool inside = false;
-    for (; *list && *list != ',' && *list != ']' && !(inside && *list == '-') && n + 1 < cap;
-         list++) {
-        if (*list == '[')
-            inside = true;
-        else
-            out[n++] = *list;
-    }
-    out[n] = 0;
 }
 
 static bool at_local_socket(hki_rendezvous_address *p, const char *name)
@@ -142,13 +137,23 @@ static bool at_local_socket(hki_rendezvous_address *p, const char *name)
     return true;
 }
 
+static hki_launch_store find_store(const source *s)
+{
+    if (s == &sources[FROM_OPEN_MPI] || s == &sources[FROM_PMIX])
+        return get("PMIX_NAMESPACE") ? HKI_STORE_PMIX : HKI_STORE_NONE;
+    if (s == &sources[FROM_SLURM] && hki_slurm_serves_pmix()) return HKI_STORE_PMIX;
+    /* Unlike Hydra, which sets MPI_LOCALNRANKS, Slurm serves one PMI client per task. */
+    const bool reserved = hki_launcher_env_in_slurm_step() && !get("MPI_LOCALNRANKS") &&
+                          hki_pmi_shared_with_mpi();
+    return get("PMI_FD") && !reserved ? HKI_STORE_PMI : HKI_STORE_NONE;
+}
+
 static bool find_address(hki_launch *l, const source *s, char text[512])
 {
     hki_rendezvous_address *p = &l->address;
     const char *addr = get("HOCKET_ADDR"), *master = get("MASTER_ADDR");
-    const char *nodes = get("SLURM_STEP_NODELIST"), *job = get("HOCKET_JOB");
+    const char *job = get("HOCKET_JOB");
     char name[HKI_LAUNCHER_VALUE_BYTES + 8];
-    uint32_t id;
     job_name(s, name, sizeof name);
     if (addr) {
         return at_host(p, job ? job : "", addr, get("HOCKET_PORT"), 0,
@@ -164,20 +169,11 @@ static bool find_address(hki_launch *l, const source *s, char text[512])
         p->tcp_optional = job; /* on one host, HOCKET_JOB is all that ranks need */
         return true;
     }
-    const bool several_hosts = get(s->here) || (!strcmp(s->name, "Slurm") &&
+    const bool several_hosts = get(s->here) || (s == &sources[FROM_SLURM] &&
                                                 hki_launcher_env_number("SLURM_NNODES", 1) > 1);
     if (job && !several_hosts) return at_local_socket(p, name);
-    if (number(get("PMI_FD"), 1 << 20, &id)) {
-        l->pmi_fd = (int)id;
-        return true;
-    }
-    nodes = nodes ? nodes : get("SLURM_JOB_NODELIST");
-    if (nodes && number(get("SLURM_JOB_ID"), UINT32_MAX - 1, &id)) {
-        char host[128], port[16];
-        first_host(nodes, host, sizeof host);
-        snprintf(port, sizeof port, "%u", 20000 + id % 20000);
-        return at_host(p, name, host, port, 0, "first host of the Slurm step", text);
-    }
+    l->store = find_store(s);
+    if (hki_slurm_find_address(l) || l->store != HKI_STORE_NONE) return true;
     if (job) return at_local_socket(p, name);
     return hki_reject(
         text, 512,
@@ -198,13 +194,21 @@ bool hki_launch_on_one_host(void)
 
 bool hki_launch_read(hki_launch *l, char text[512])
 {
-    const source *s;
+    const source *s = NULL;
     memset(l, 0, sizeof *l);
-    l->pmi_fd = -1;
-    if (!read_rank(l, &s, text) || (l->ranks > 1 && !find_address(l, s, text))) return false;
+    const bool has_rank = read_rank(l, &s, text);
+    /* With HOCKET_ADDR, a batch script may start the other ranks by other means. */
+    const bool needs_srun = !s ||
+                            (s == &sources[FROM_SLURM] && l->ranks > 1 && !get("HOCKET_ADDR"));
+    if (needs_srun && hki_slurm_lacks_srun())
+        return hki_reject(text, 512,
+                          "this is a Slurm job, but not a job step (SLURM_STEP_ID), so no other "
+                          "rank was started. Start the program with `srun PROGRAM`");
+    l->root = l->rank == 0;
+    if (!has_rank || (l->ranks > 1 && !find_address(l, s, text))) return false;
     hki_identity_read(l->rank, l->ranks, l->identity);
-    /* No other job has an address that PMI distributes, or a socket named after HOCKET_JOB. */
-    const bool unique = l->pmi_fd >= 0 || (!l->address.port && get("HOCKET_JOB"));
+    /* No other job has a socket named after HOCKET_JOB. */
+    const bool unique = !l->address.port && get("HOCKET_JOB");
     if (!unique) l->address.identity = l->identity;
     return true;
 }

@@ -6,12 +6,16 @@
 #include "bootstrap/identity.h"
 #include "bootstrap/rendezvous.h"
 
+/* The launcher's key-value store, through which rank 0 can publish an address. */
+typedef enum hki_launch_store { HKI_STORE_NONE, HKI_STORE_PMI, HKI_STORE_PMIX } hki_launch_store;
+
 typedef struct hki_launch {
     uint32_t rank, ranks;
     const char *from; /* which launcher's variables were used */
-    hki_rendezvous_address address;
+    bool root;        /* this rank is the bootstrap root: it listens at `address` */
+    hki_launch_store store;
+    hki_rendezvous_address address;           /* with a store: the fallback, if it has a port */
     uint8_t identity[HK_TOOL_IDENTITY_BYTES]; /* `address` points here */
-    int pmi_fd; /* >= 0: rank 0 makes the address and tells it by PMI-1 (hki_pmi_exchange) */
 } hki_launch;
 
 /* Reads the environment; `from` is of static storage. false with text: what was looked for, and the
@@ -20,9 +24,10 @@ bool hki_launch_read(hki_launch *, char text[512]);
 /* Does the environment say that all ranks of the job are on this host? */
 bool hki_launch_on_one_host(void);
 
-/* Gives the address of one rank, for which `mine` is true, to all others; waits for them. false
- * with text. (pmi.c) */
-bool hki_pmi_exchange(int fd, hki_rendezvous_address *, bool mine, uint64_t deadline_us,
-                      char text[HKI_RENDEZVOUS_TEXT]);
+/* Replaces `address` and `root` by those that the store distributes, if there is one. The first
+ * call of a process waits for all ranks; later ones repeat its result. On success the caller owns
+ * `listening`, which is -1 where the root has yet to listen. Thread-safe. (launch_exchange.c) */
+hk_status hki_launch_exchange(hki_launch *, int listening[2], uint64_t deadline_us,
+                              char text[HKI_RENDEZVOUS_TEXT]);
 
 #endif

@@ -34,3 +34,9 @@ bool hki_launcher_env_job_is_generated(void)
     const char *job = HKI_LAUNCHER_ENV("HOCKET_JOB"), *launch = HKI_LAUNCHER_ENV("HOCKET_LAUNCH");
     return job && launch && !strcmp(job, launch);
 }
+
+bool hki_launcher_env_in_slurm_step(void)
+{
+    const uint32_t max_normal_step = 0xfffffff0U;
+    return hki_launcher_env_number("SLURM_STEP_ID", UINT32_MAX) <= max_normal_step;
+}

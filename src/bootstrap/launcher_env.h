@@ -17,5 +17,8 @@ const char *hki_launcher_env(const char *name, char value[HKI_LAUNCHER_VALUE_BYT
 uint32_t hki_launcher_env_number(const char *name, uint32_t fallback);
 /* Returns whether HOCKET_JOB was set by `hocket run` rather than by the user. */
 bool hki_launcher_env_job_is_generated(void);
+/* Returns whether srun started this process or an ancestor as a task. A batch script, an salloc
+ * shell and an ssh session are not tasks. */
+bool hki_launcher_env_in_slurm_step(void);
 
 #endif

@@ -1,114 +1,186 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The part of PMI-1 that ranks need to meet when the launcher (MPICH and its relatives) gives only
- * a descriptor, PMI_FD. The rank that listens stores its address under a key, all ranks pass a
- * barrier, and the others read the key. Each line is "cmd=NAME key=value ...". The session is
- * finalized at once, so that the launcher does not take the end of the process for a failure. */
-#include "bootstrap/launch.h"
+ * A PMI-1 client for MPICH's Hydra and `srun --mpi=pmi2`, over the socket PMI_FD. Rank 0 puts a
+ * key, all ranks pass a barrier, and all get the key. Each line is "cmd=NAME key=value ...".
+ *
+ * A task has one session. The launcher closes it on `finalize`, and Hydra kills the job if a task
+ * ends without. So:
+ *   - Without an MPI library the session is finalized at once. If a rank dies later, the others
+ *     live to report it.
+ *   - With one, MPI_Finalize does that, or the exit of a process that never called MPI_Init.
+ *   - The reply with the value is left unread in the socket, where the task's next program (as in
+ *     `sh -c './a; ./b'`) finds it. */
+#include "bootstrap/pmi.h"
 
 #include "os/os.h"
 
+#include <dlfcn.h>
+#include <errno.h>
+#include <poll.h>
 #include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
 
-#define LINE 1200
+enum { LINE_BYTES = 1200, EXIT_TIMEOUT_US = 2000000 };
 
-/* Sends a line and reads the answer, which must begin with cmd=`expect`. */
-static bool ask(int fd, const char *line, const char *expect, char answer[LINE],
-                uint64_t deadline_us)
+typedef struct pmi_session {
+    int fd;
+    uint64_t deadline_us;
+    char kvs[300];
+    char reply[LINE_BYTES];
+    const char *command; /* the last one sent */
+} pmi_session;
+
+static struct {
+    pmi_session session;
+    pid_t pid; /* 0: there is none */
+} left_open;
+
+/* ---- The program's MPI library */
+
+typedef int (*mpi_query)(int *flag);
+
+static mpi_query find_mpi_query(const char *name)
 {
-    size_t n = 0;
-    if (hki_pipe_write(fd, line, strlen(line), deadline_us)) return false;
-    while (n < LINE - 1) {
-        if (hki_pipe_read(fd, answer + n, 1, deadline_us)) return false;
-        if (answer[n] == '\n') break;
-        n++;
+    /* Python loads these with RTLD_LOCAL. */
+    static const char *const libraries[] = {"libmpi.so.12", "libmpich.so.12", "libmpi.so.40"};
+    void *symbol = dlsym(RTLD_DEFAULT, name);
+    for (size_t i = 0; !symbol && i < HKI_COUNT(libraries); i++) {
+        void *library = dlopen(libraries[i], RTLD_LAZY | RTLD_NOLOAD);
+        if (!library) continue;
+        symbol = dlsym(library, name);
+        dlclose(library);
     }
-    answer[n] = 0;
-    char head[64];
-    const int k = snprintf(head, sizeof head, "cmd=%s", expect);
-    return !strncmp(answer, head, (size_t)k) && !strstr(answer, " rc=-1");
+    mpi_query query = NULL;
+    memcpy(&query, &symbol, sizeof query);
+    return query;
 }
 
-/* The value of ` key=` in an answer, up to the next blank. */
-static bool value_of(const char *answer, const char *key, char *out, size_t cap)
+static bool mpi_reports(const char *name)
 {
-    char mark[64];
-    snprintf(mark, sizeof mark, " %s=", key);
-    const char *at = strstr(answer, mark);
-    if (!at) return false;
-    at += strlen(mark);
-    const size_t n = strcspn(at, " ");
-    if (n == 0 || n >= cap) return false;
-    memcpy(out, at, n);
-    out[n] = 0;
+    const mpi_query query = find_mpi_query(name);
+    int flag = 0;
+    return query && !query(&flag) && flag;
+}
+
+bool hki_pmi_shared_with_mpi(void) { return find_mpi_query("MPI_Initialized") != NULL; }
+
+/* ---- The wire protocol */
+
+/* Copies what has arrived to `reply`, and leaves it in the socket. Returns as recv. */
+static ssize_t peek(pmi_session *s)
+{
+    const ssize_t bytes = recv(s->fd, s->reply, LINE_BYTES - 1, MSG_PEEK | MSG_DONTWAIT);
+    s->reply[bytes > 0 ? bytes : 0] = 0;
+    return bytes;
+}
+
+/* Sends a command, and waits until the unread replies contain a whole line with `expected`. */
+static bool request(pmi_session *s, const char *command, const char *arguments,
+                    const char *expected)
+{
+    char line[LINE_BYTES];
+    const int bytes = snprintf(line, sizeof line, "cmd=%s%s\n", command, arguments);
+    s->command = command;
+    if (hki_write_full(s->fd, line, (size_t)bytes, s->deadline_us)) return false;
+    for (bool closed = false; hki_poll_fd(s->fd, false, s->deadline_us);) {
+        peek(s);
+        const char *found = strstr(s->reply, expected);
+        if (found && strchr(found, '\n')) return !strstr(found, " rc=") || strstr(found, " rc=0");
+        if (closed || hki_now_us() >= s->deadline_us) break;
+        /* Unread bytes keep the socket readable, so more of them cannot be awaited. */
+        closed = poll(&(struct pollfd){.fd = s->fd, .events = POLLRDHUP}, 1, 1) > 0;
+    }
+    return false;
+}
+
+static bool consume(pmi_session *s)
+{
+    return !hki_read_full(s->fd, s->reply, strlen(s->reply), s->deadline_us);
+}
+
+/* Copies the value that follows `prefix` in the reply. */
+static bool read_field(const pmi_session *s, const char *prefix, char *value, size_t capacity)
+{
+    const char *found = strstr(s->reply, prefix);
+    if (!found) return false;
+    found += strlen(prefix);
+    const size_t bytes = strcspn(found, " \n");
+    if (!bytes || bytes >= capacity) return false;
+    memcpy(value, found, bytes);
+    value[bytes] = 0;
     return true;
 }
 
-/* "job/port/random bytes/ip/ip..." both ways, with as many as there is room for. */
-static void write_address(const hki_rendezvous_address *p, char *out, size_t cap)
+static bool open_session(pmi_session *s)
 {
-    int n = snprintf(out, cap, "%016llx/%u/", (unsigned long long)p->job, p->port);
-    for (size_t i = 0; i < sizeof p->random; i++)
-        n += snprintf(out + n, cap - (size_t)n, "%02x", p->random[i]);
-    for (int i = 0; i < p->ips && (size_t)n + 1 + strlen(p->ip[i]) < cap; i++)
-        n += snprintf(out + n, cap - (size_t)n, "/%s", p->ip[i]);
+    return request(s, "init", " pmi_version=1 pmi_subversion=1", "cmd=response_to_init") &&
+           consume(s) && request(s, "get_my_kvsname", "", "cmd=my_kvsname") &&
+           read_field(s, " kvsname=", s->kvs, sizeof s->kvs) && consume(s);
 }
 
-static bool read_address(char *text, hki_rendezvous_address *p)
+static bool put(pmi_session *s, const char *value)
 {
-    char *save = NULL, *job = strtok_r(text, "/", &save), *port = strtok_r(NULL, "/", &save);
-    const char *random = strtok_r(NULL, "/", &save);
-    if (!random || strlen(random) != 2 * sizeof p->random) return false;
-    for (size_t i = 0; i < sizeof p->random; i++) {
-        const char two[3] = {random[2 * i], random[2 * i + 1], 0};
-        p->random[i] = (uint8_t)strtoul(two, NULL, 16);
-    }
-    p->job = strtoull(job, NULL, 16);
-    p->port = (uint16_t)strtoul(port, NULL, 10);
-    p->ips = 0;
-    for (char *a; p->ips < HKI_RENDEZVOUS_IPS && (a = strtok_r(NULL, "/", &save));)
-        snprintf(p->ip[p->ips++], sizeof p->ip[0], "%.63s", a);
-    hki_rendezvous_complete(p);
-    return p->port && p->ips;
+    char arguments[sizeof s->kvs + HKI_PMI_VALUE_BYTES + 64];
+    snprintf(arguments, sizeof arguments, " kvsname=%s key=" HKI_PMI_KEY " value=%s", s->kvs,
+             value);
+    return request(s, "put", arguments, "cmd=put_result") && consume(s);
 }
 
-bool hki_pmi_exchange(int fd, hki_rendezvous_address *p, bool mine, uint64_t deadline_us,
-                      char text[HKI_RENDEZVOUS_TEXT])
+/* Leaves the reply unread. */
+static bool get(pmi_session *s)
 {
-    char answer[LINE], kvs[300], value[600], line[LINE];
-    const char *step = "init";
-    bool ok = ask(fd, "cmd=init pmi_version=1 pmi_subversion=1\n", "response_to_init", answer,
-                  deadline_us);
-    if (ok) {
-        step = "get_my_kvsname";
-        ok = ask(fd, "cmd=get_my_kvsname\n", "my_kvsname", answer, deadline_us) &&
-             value_of(answer, "kvsname", kvs, sizeof kvs);
-    }
-    if (ok && mine) {
-        write_address(p, value, sizeof value);
-        snprintf(line, sizeof line, "cmd=put kvsname=%s key=hocket-place value=%s\n", kvs, value);
-        step = "put";
-        ok = ask(fd, line, "put_result", answer, deadline_us);
-    }
-    if (ok) {
-        step = "barrier_in";
-        ok = ask(fd, "cmd=barrier_in\n", "barrier_out", answer, deadline_us);
-    }
-    if (ok && !mine) {
-        snprintf(line, sizeof line, "cmd=get kvsname=%s key=hocket-place\n", kvs);
-        step = "get";
-        ok = ask(fd, line, "get_result", answer, deadline_us) &&
-             value_of(answer, "value", value, sizeof value) && read_address(value, p);
-    }
-    if (ok) {
-        step = "finalize";
-        ok = ask(fd, "cmd=finalize\n", "finalize_ack", answer, deadline_us);
-    }
-    if (!ok)
+    char arguments[sizeof s->kvs + 64];
+    snprintf(arguments, sizeof arguments, " kvsname=%s key=" HKI_PMI_KEY, s->kvs);
+    return request(s, "get", arguments, "cmd=get_result");
+}
+
+static bool finalize(pmi_session *s) { return request(s, "finalize", "", "cmd=finalize_ack"); }
+
+/* A destructor runs after the atexit handlers, which may call MPI. */
+__attribute__((destructor)) static void finalize_at_exit(void)
+{
+    pmi_session *s = &left_open.session;
+    if (left_open.pid != getpid() || mpi_reports("MPI_Initialized")) return;
+    s->deadline_us = hki_now_us() + EXIT_TIMEOUT_US;
+    if (get(s)) finalize(s);
+}
+
+static bool exchange(pmi_session *s, uint32_t rank, char value[HKI_PMI_VALUE_BYTES])
+{
+    if (!open_session(s) || (rank == 0 && !put(s, value)) ||
+        !request(s, "barrier_in", "", "cmd=barrier_out") || !consume(s) || !get(s) ||
+        !read_field(s, " value=", value, HKI_PMI_VALUE_BYTES))
+        return false;
+    if (!hki_pmi_shared_with_mpi()) return finalize(s);
+    left_open.session = (pmi_session){.fd = s->fd};
+    memcpy(left_open.session.kvs, s->kvs, sizeof s->kvs);
+    left_open.pid = getpid();
+    return consume(s);
+}
+
+hki_pmi_result hki_pmi_broadcast(int fd, uint32_t rank, char value[HKI_PMI_VALUE_BYTES],
+                                 uint64_t deadline_us, char text[HKI_RENDEZVOUS_TEXT])
+{
+    pmi_session s = {.fd = fd, .deadline_us = deadline_us};
+    /* After MPI_Finalize the descriptor may belong to something else. */
+    const bool finalized = mpi_reports("MPI_Finalized");
+    const bool idle = !finalized && peek(&s) < 0 && errno == EAGAIN;
+    hki_pmi_result result = HKI_PMI_FAILED;
+    if (idle ? exchange(&s, rank, value) : read_field(&s, " value=", value, HKI_PMI_VALUE_BYTES)) {
+        result = HKI_PMI_OK;
+    } else if (!idle) {
+        snprintf(text, HKI_RENDEZVOUS_TEXT, "PMI_FD=%d was closed by MPI_Finalize or a wrapper",
+                 fd);
+        result = HKI_PMI_UNAVAILABLE;
+    } else if (hki_now_us() >= deadline_us && !strcmp(s.command, "barrier_in")) {
+        snprintf(text, HKI_RENDEZVOUS_TEXT,
+                 "some rank did not reach the launcher's PMI barrier within HOCKET_INIT_TIMEOUT");
+    } else {
         snprintf(text, HKI_RENDEZVOUS_TEXT,
                  "the launcher's PMI-1 service at PMI_FD=%d gave an unexpected answer to '%s'", fd,
-                 step);
-    return ok;
+                 s.command);
+    }
+    explicit_bzero(s.reply, sizeof s.reply);
+    return result;
 }

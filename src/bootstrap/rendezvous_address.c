@@ -96,7 +96,7 @@ static int listen_at(hki_rendezvous_address *p, bool tcp, uint32_t *other, int o
     if (!tcp || hki_address_is_loopback(p->host)) return 0; /* all ranks are here */
     /* Only a numeric address means the same to everybody. Others may know a name by another address
      * than its own host does: Debian and Ubuntu write "127.0.1.1 HOSTNAME" into /etc/hosts. */
-    out[1] = hki_tcp_listen(hki_address_is_numeric(p->host) ? p->host : "", &p->port, 256);
+    out[1] = hki_tcp_listen_high(hki_address_is_numeric(p->host) ? p->host : "", &p->port, 256);
     if (out[1] >= 0) return 0;
     if (p->tcp_optional) {
         HKI_LOG(WARN, BOOTSTRAP, 0, "cannot listen at %s (%s): only ranks on this host can join",
@@ -362,7 +362,7 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
     hki_prng chance = {.state = begin ^ (uint64_t)rank << 40};
     look_up names = {begin, 50000};
     hki_absence absence = {0};
-    if (p->made) near_ones_first(p);
+    if (!*p->host) near_ones_first(p);
     for (bool told = false;;) {
         look_up_host(p, &names);
         int r = attempt(p, &d);

@@ -125,22 +125,11 @@ hk_status hki_comm_create_env(hk_comm **comm, const hk_config *config)
     char text[512];
     hki_launch l;
     if (!hki_launch_read(&l, text)) return hki_error(NULL, HK_BOOT, "%s", text);
-    int listening[2] = {-1, -1};
-    if (l.pmi_fd >= 0) {
-        char error[HKI_RENDEZVOUS_TEXT];
-        hki_settings s;
-        const hk_status bad = hki_settings_read(&s, config, error);
-        if (bad) return hki_error(NULL, bad, "%s", error);
-        const int r = l.rank == 0 ? hki_rendezvous_listen_new(&l.address, false, listening) : 0;
-        if (r < 0)
-            return hki_error(NULL, HK_SYSTEM, "rank 0 of %u: cannot listen on a port: %s", l.ranks,
-                             strerror(-r));
-        if (!hki_pmi_exchange(l.pmi_fd, &l.address, l.rank == 0, hki_now_us() + s.init_timeout_us,
-                              error)) {
-            hki_close(listening[0]);
-            hki_close(listening[1]);
-            return hki_error(NULL, HK_BOOT, "rank %u of %u: %s", l.rank, l.ranks, error);
-        }
-    }
-    return create_at(comm, &l.address, l.rank == 0, listening, l.ranks, l.rank, config);
+    int listening[2];
+    hki_settings s;
+    hk_status status = hki_settings_read(&s, config, text);
+    if (!status)
+        status = hki_launch_exchange(&l, listening, hki_now_us() + s.init_timeout_us, text);
+    if (status) return hki_error(NULL, status, "rank %u of %u: %s", l.rank, l.ranks, text);
+    return create_at(comm, &l.address, l.root, listening, l.ranks, l.rank, config);
 }

@@ -22,16 +22,6 @@ static uint64_t deadline_after(uint64_t timeout_us)
     return hki_now_us() + hki_min(timeout_us, UINT64_MAX / 2);
 }
 
-/* Opens the root's sockets and publishes their address, for launchers that give none. */
-static bool exchange_address(hki_launch *l, int listening[2], uint64_t deadline_us, char *error)
-{
-    const int result = l->rank ? 0 : hki_rendezvous_listen_new(&l->address, false, listening);
-    if (result < 0)
-        return hki_reject(error, HK_TOOL_ERROR_BYTES, "cannot listen on a port: %s",
-                          strerror(-result));
-    return hki_pmi_exchange(l->pmi_fd, &l->address, !l->rank, deadline_us, error);
-}
-
 /* The rendezvous takes the listening sockets over if this succeeds. */
 static bool connect_root(hk_tool_bootstrap *b, int listening[2], char *error)
 {
@@ -39,18 +29,18 @@ static bool connect_root(hk_tool_bootstrap *b, int listening[2], char *error)
     const uint64_t deadline_us = deadline_after(b->settings.init_timeout_us);
     hki_launch *l = &b->launch;
     int failure;
-    if (l->pmi_fd >= 0 && !exchange_address(l, listening, deadline_us, error)) return false;
+    if (hki_launch_exchange(l, listening, deadline_us, error)) return false;
     l->address.ranks = l->ranks;
     l->address.proof = b->proof = hki_map_keys(sizeof *b->proof);
     hki_no_memory(error); /* unless a step says otherwise */
     if (!b->proof || hki_proof_read(b->proof, &l->address, b->settings.security, error))
         return false;
-    if (l->rank)
+    if (!l->root)
         b->rendezvous = hki_rendezvous_join(&l->address, l->ranks, l->rank, idle, deadline_us,
                                             &failure, error);
-    else if (l->pmi_fd >= 0 ||
+    else if (listening[0] >= 0 ||
              hki_rendezvous_acquire(&l->address, idle, deadline_us, listening, error) >= 0)
-        b->rendezvous = hki_rendezvous_host(listening, &l->address, l->ranks, 0, idle);
+        b->rendezvous = hki_rendezvous_host(listening, &l->address, l->ranks, l->rank, idle);
     return b->rendezvous != NULL;
 }
 
@@ -93,28 +83,12 @@ HK_API int hk_tool_bootstrap_all_gather(hk_tool_bootstrap *b, const void *own, v
     return 1;
 }
 
-/* PMI serves a process only once, so later communicators use an id. Both listen on any port. */
-static hk_status create_by_id(hk_tool_bootstrap *b, hk_comm **comm, const hk_config *config)
-{
-    const hki_launch *l = &b->launch;
-    char error[HK_TOOL_ERROR_BYTES];
-    hk_id own = {0}, *ids = hki_alloc(l->ranks * sizeof own);
-    if (!ids) return hki_error(NULL, HK_NO_MEMORY, "out of memory");
-    hk_status status = l->rank ? HK_OK : hk_id_create(&own);
-    if (!hk_tool_bootstrap_all_gather(b, &own, ids, sizeof own, b->settings.init_timeout_us, error))
-        status = hki_error(NULL, HK_BOOT, "%s", error);
-    if (!status) status = hk_comm_create(comm, (int)l->ranks, (int)l->rank, ids, config);
-    hki_free(ids);
-    return status;
-}
-
 HK_API hk_status hk_tool_bootstrap_comm(hk_tool_bootstrap *b, hk_comm **comm,
                                         const hk_config *config)
 {
     hk_status ignored;
     *comm = NULL;
-    const hk_status status = b->launch.pmi_fd >= 0 ? create_by_id(b, comm, config)
-                                                   : hk_comm_create_env(comm, config);
+    const hk_status status = hk_comm_create_env(comm, config);
     if (!status && !b->engine) b->engine = hki_engine_get(&ignored, (char[160]){0});
     return status;
 }

@@ -107,6 +107,9 @@ static const hki_setting table[] = {
              "exists."},
     {"HOCKET_LIBCRYPTO", PATH("a file name, on or off"), .default_value = "on",
      .help = "OpenSSL's libcrypto to load. on is the system's."},
+    {"HOCKET_LIBPMIX", PATH("a file name, on or off"), .default_value = "on",
+     .help = "The libpmix to load under Open MPI's mpirun and `srun --mpi=pmix`. on is the "
+             "system's."},
     {"HOCKET_LIBSODIUM", PATH("a file name, on or off"), .default_value = "on",
      .help = "The libsodium to load. on is the system's."},
     {"HOCKET_PACE", HKI_SETTING_RATE, .default_value = "off", .off = "off",

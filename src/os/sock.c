@@ -230,18 +230,29 @@ static bool parse_ports(const char *text, uint64_t *first, uint64_t *last)
     return hki_parse_range(range, first, last) && *first && *last <= 65535;
 }
 
-int hki_tcp_listen(const char *addr, uint16_t *port, int backlog)
+static int listen_in_range(const char *addr, uint16_t *port, int backlog, bool descending)
 {
     uint64_t first = *port, last = *port;
     const char *range = hki_env_text("HOCKET_PORT_RANGE", NULL);
     if (!*port && !hki_is_off(range) && !parse_ports(range, &first, &last)) return -EINVAL;
     int fd = -EADDRINUSE;
-    for (uint64_t p = first; p <= last && fd == -EADDRINUSE; p++) {
+    for (uint64_t i = 0; first + i <= last && fd == -EADDRINUSE; i++) {
+        const uint64_t p = descending ? last - i : first + i;
         fd = listen_on(*addr ? addr : "::", (uint16_t)p, backlog, port); /* all: IPv4 too */
         const bool no_ipv6 = fd == -EAFNOSUPPORT || fd == -EADDRNOTAVAIL;
         if (!*addr && no_ipv6) fd = listen_on("0.0.0.0", (uint16_t)p, backlog, port);
     }
     return fd;
+}
+
+int hki_tcp_listen(const char *addr, uint16_t *port, int backlog)
+{
+    return listen_in_range(addr, port, backlog, false);
+}
+
+int hki_tcp_listen_high(const char *addr, uint16_t *port, int backlog)
+{
+    return listen_in_range(addr, port, backlog, true);
 }
 
 int hki_tcp_dial(const char *addr, uint16_t port)

@@ -57,6 +57,8 @@ check bad_trace "HOCKET_TRACE=/dev/null hocket run -n 1 -- all_reduce"
 check bad_stats "HOCKET_STATS=maybe hocket run -n 1 -- all_reduce"
 check info_topic "hocket info weather"
 check no_rank "all_reduce"
+check no_srun "export SLURM_JOB_ID=7 SLURM_PROCID=0 SLURM_NTASKS=4 SLURM_NNODES=1;"\
+" hocket topo > /dev/null && all_reduce"
 check half_rank "HOCKET_RANK=1 HOCKET_RANKS=1 all_reduce"
 check bad_rank "RANK=x WORLD_SIZE=2 all_reduce"
 check no_place "RANK=0 WORLD_SIZE=2 all_reduce"

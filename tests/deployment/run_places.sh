@@ -102,7 +102,7 @@ on 1 env RANK=1 WORLD_SIZE=2 LOCAL_WORLD_SIZE=1 MASTER_ADDR=nodea MASTER_PORT=29
 ended "two hosts by MASTER_ADDR, which is localhost to rank 0"
 for r in 0 1 2; do
     on $((r / 2)) env SLURM_PROCID=$r SLURM_NTASKS=3 SLURM_NNODES=2 SLURM_JOB_ID=77 \
-        SLURM_JOB_NODELIST='node[a-b]' all_reduce
+        SLURM_STEP_ID=0 SLURM_JOB_NODELIST='node[a-b]' all_reduce
 done
 ended "two hosts by Slurm's variables"
 on 0 by_id 0 3 "$work/two.id"
