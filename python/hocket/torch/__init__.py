@@ -20,6 +20,7 @@ from ._compile import leave_alone
 from ._create import create
 from ._group import Options, backend_of
 from ._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
+from ._launcher import extend_env_rendezvous
 from ._local_sgd import LocalSGD
 from ._memory import empty, empty_like, register_, register_ddp_buckets, zeros
 from ._registry import register
@@ -72,5 +73,6 @@ def monitored_barrier(
 
 leave_alone("hocket")
 _register()
+extend_env_rendezvous()
 if os.environ.get(VARIABLE):
     install()

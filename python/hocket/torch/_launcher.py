@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Lets init_process_group("hocket") start under srun and mpirun, which set none of torch's
+variables.
+
+Where torch's env:// rendezvous would fail for lack of them, the ranks create a temporary
+communicator, over which rank 0 broadcasts the address of a new TCPStore.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import functools
+import os
+import socket
+import sys
+from collections.abc import Callable, Iterator
+from datetime import timedelta
+from typing import Any
+
+import torch.distributed as dist
+
+from .. import _bootstrap
+from .._comm import Comm
+from .._library import library
+from ._errors import BY_STATUS
+
+_TORCH_VARIABLES = ("RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT")
+_LAUNCHER_VARIABLES = ("SLURM_PROCID", "OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK")
+_ENDPOINT_BYTES = 320
+
+Rendezvous = Iterator[tuple[Any, int, int]]
+
+
+class _Routes(ctypes.Structure):
+    """hk_tool_routes."""
+
+    _fields_ = (
+        ("shared_ranks", ctypes.c_uint32),
+        ("link_mb_per_s", ctypes.c_uint32),
+        ("address", ctypes.c_char * 64),
+    )
+
+
+def _listen(comm: Comm) -> tuple[str, socket.socket]:
+    """Returns a host name or address at which all ranks reach this one, and a listener there."""
+    routes = _Routes()
+    library().free.hk_tool_routes_read(ctypes.c_void_p(comm._handle.at), ctypes.byref(routes))
+    host = "127.0.0.1" if routes.shared_ranks == comm.ranks else routes.address.decode()
+    if not host:
+        return socket.gethostname(), socket.create_server(("", 0))
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    return host, socket.create_server((host, 0), family=family)
+
+
+def _rendezvous(timeout: timedelta) -> Rendezvous:
+    seconds = timeout.total_seconds()
+    settings = _bootstrap.config(seconds, seconds, None, None, None)
+    create = library().free.hk_comm_create_env
+    endpoint = bytearray(_ENDPOINT_BYTES)
+    with Comm(_bootstrap.meet(lambda at: create(at, ctypes.byref(settings)), BY_STATUS)) as comm:
+        comm.barrier()  # opens the connections whose address _listen reads
+        listener = None
+        if comm.rank == 0:
+            host, listener = _listen(comm)
+            endpoint[:] = f"{host} {listener.getsockname()[1]}".encode().ljust(_ENDPOINT_BYTES)
+        host, port = comm.broadcast(endpoint).decode().split()
+    descriptor = listener.detach() if listener else None
+    store = dist.TCPStore(
+        host, int(port), comm.ranks, comm.rank == 0, timeout, master_listen_fd=descriptor
+    )
+    yield store, comm.rank, comm.ranks
+
+
+def _is_for_hocket() -> bool:
+    """Returns whether the caller is an init_process_group that will use hocket."""
+    frame: Any = sys._getframe(1)
+    while frame is not None and frame.f_code.co_name != "init_process_group":
+        frame = frame.f_back
+    backend = str(frame.f_locals.get("backend")) if frame is not None else ""
+    if backend == "undefined":
+        backend = dist.Backend.default_device_backend_map["cpu"]
+    return "hocket" in backend
+
+
+def _handle_env(original: Callable[..., Rendezvous], url: str, **options: Any) -> Rendezvous:
+    if (
+        url in ("env://", "env:")  # an explicit rank or size is in the query
+        and not all(map(os.environ.get, _TORCH_VARIABLES))
+        and any(map(os.environ.get, _LAUNCHER_VARIABLES))
+        and _is_for_hocket()
+    ):
+        return _rendezvous(options["timeout"])
+    return original(url, **options)
+
+
+def extend_env_rendezvous() -> None:
+    """Wraps torch's handler, which has no public way to be replaced."""
+    handlers = sys.modules["torch.distributed.rendezvous"]._rendezvous_handlers
+    handlers["env"] = functools.partial(_handle_env, handlers["env"])
