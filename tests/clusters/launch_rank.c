@@ -1,0 +1,82 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * A rank for the launcher cases. It runs its arguments in order, then prints "rank R of N done".
+ *
+ *   sum      creates a communicator from the environment, checks an all-reduce and destroys it
+ *   loop     does the same with all-reduces until the file "stop" exists; rank 0 prints "started"
+ *   late     sleeps for 2 s on the last rank of a Slurm step
+ *   exit     ends with _exit, which skips all exit handlers
+ *   init, mpi_sum, finalize    call MPI, if built with -DWITH_MPI */
+#include <hocket/hocket.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+static int rank = -1, ranks = -1;
+
+static void require(bool condition, const char *error)
+{
+    if (condition) return;
+    fprintf(stderr, "%s\n", error);
+    exit(3);
+}
+
+static void sum(bool loop)
+{
+    hk_comm *comm = NULL;
+    if (hk_comm_create_env(&comm, NULL)) require(false, hk_last_error(NULL));
+    rank = hk_comm_rank(comm);
+    ranks = hk_comm_ranks(comm);
+    if (loop && rank == 0) puts("started");
+    for (int turn = 0, stop = 0; !stop; turn++) {
+        if (loop && turn % ranks == rank) usleep(100000); /* the others wait in the call */
+        int values[2] = {rank + 1, !loop || !access("stop", F_OK)};
+        if (hk_all_reduce(values, values, 2, HK_I32, HK_SUM, comm, NULL, NULL))
+            require(false, hk_last_error(comm));
+        require(values[0] == ranks * (ranks + 1) / 2, "wrong sum");
+        stop = values[1];
+    }
+    if (hk_comm_destroy(comm)) require(false, hk_last_error(NULL));
+}
+
+static void delay_last_task(void)
+{
+    const char *task = getenv("SLURM_PROCID"), *tasks = getenv("SLURM_NTASKS");
+    if (task && tasks && strtol(task, NULL, 10) + 1 == strtol(tasks, NULL, 10)) sleep(2);
+}
+
+#ifdef WITH_MPI
+#include <mpi.h>
+
+static bool call_mpi(const char *step)
+{
+    int one = 1, total = 0, size = 0;
+    if (!strcmp(step, "init")) return !MPI_Init(NULL, NULL);
+    if (!strcmp(step, "finalize")) return !MPI_Finalize();
+    return !strcmp(step, "mpi_sum") && !MPI_Comm_size(MPI_COMM_WORLD, &size) &&
+           !MPI_Allreduce(&one, &total, 1, MPI_INT, MPI_SUM, MPI_COMM_WORLD) && total == size &&
+           size > 1;
+}
+#else
+static bool call_mpi(const char *step) { return false; }
+#endif
+
+int main(int argc, char **argv)
+{
+    bool skip_handlers = false;
+    setvbuf(stdout, NULL, _IOLBF, 0);
+    for (int i = 1; i < argc; i++) {
+        if (!strcmp(argv[i], "sum") || !strcmp(argv[i], "loop"))
+            sum(!strcmp(argv[i], "loop"));
+        else if (!strcmp(argv[i], "late"))
+            delay_last_task();
+        else if (!strcmp(argv[i], "exit"))
+            skip_handlers = true;
+        else
+            require(call_mpi(argv[i]), argv[i]);
+    }
+    printf("rank %d of %d done\n", rank, ranks);
+    if (skip_handlers) _exit(0);
+    return 0;
+}
