@@ -249,6 +249,11 @@ HK_API hk_status hk_comm_shrink(hk_comm *comm, uint64_t step, hk_comm **newcomm,
  * Otherwise hk_last_error(NULL) says why, and `comm` still works unless hk_breaks(status). */
 HK_API hk_status hk_comm_grow(hk_comm *comm, int ranks, const hk_id *id, int rank,
                               hk_comm **newcomm, const hk_config *config);
+/* Admits processes that wait in hk_comm_create_env with HOCKET_JOIN=1, up to a size of `max_ranks`:
+ * see docs/recovery-launch.md. All ranks call it between steps. It returns as hk_comm_grow, but
+ * with HK_OK and *newcomm NULL if nobody joined. It does not communicate if `comm` is full or
+ * HOCKET_JOIN_DIR is unset. */
+HK_API hk_status hk_comm_admit(hk_comm *comm, int max_ranks, hk_comm **newcomm);
 
 /* Waits, within the time limit, until the other ranks have received what this rank sent, and then
  * up to half a second for them to call it too: so it finds out if they made other calls. Then it

@@ -2,6 +2,7 @@
  * The public functions of a communicator's life: creation, rank, size, errors, abort, destroy. */
 #include "api/check.h"
 
+#include "comm/join.h"
 #include "comm/lifecycle.h"
 
 #include <errno.h>
@@ -38,7 +39,10 @@ HK_API hk_status hk_comm_create_env(hk_comm **comm, const hk_config *config)
 {
     if (!comm) return hki_error(NULL, HK_INVALID, "hk_comm_create_env: comm is NULL");
     *comm = NULL;
-    return hki_comm_create_env(comm, config);
+    bool joins = false;
+    const hk_status status = hki_join_settings(&joins);
+    if (status) return status;
+    return joins ? hki_comm_join(comm, config) : hki_comm_create_env(comm, config);
 }
 
 HK_API hk_status hk_comm_create_local_config(hk_comm **comms, int n, const hk_config *config)

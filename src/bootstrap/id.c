@@ -71,12 +71,14 @@ bool hki_id_read(const hk_id *id, hki_rendezvous_address *p)
     return true;
 }
 
-int hki_id_create(hk_id *id)
+int hki_id_create(hk_id *id) { return hki_id_create_for(id, hki_launch_on_one_host()); }
+
+int hki_id_create_for(hk_id *id, bool all_here)
 {
     hki_rendezvous_address address;
     unused_id *n = hki_alloc(sizeof *n);
     if (!n) return -ENOMEM;
-    const int r = hki_rendezvous_listen_new(&address, hki_launch_on_one_host(), n->listening);
+    const int r = hki_rendezvous_listen_new(&address, all_here, n->listening);
     if (r < 0) {
         hki_free(n);
         return r;

@@ -89,6 +89,8 @@ bool hki_rendezvous_reconnect(const hki_rendezvous_address *, uint32_t rank, hki
 /* ---- id.c: an address that the user passes on */
 /* Makes an id, and listens for those who will have it. -errno on failure. */
 int hki_id_create(hk_id *);
+/* Does the same for a caller that knows whether all ranks are on this machine. */
+int hki_id_create_for(hk_id *, bool all_here);
 /* Writes an address as an id, with as many IP addresses as there is room for. */
 void hki_id_write(const hki_rendezvous_address *, hk_id *);
 /* Its address; false: these bytes are no id. */

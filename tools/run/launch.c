@@ -17,6 +17,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#define JOIN_POLL_US 1000000
+
 static void signal_groups(const launch_job *j, int sig)
 {
     for (int i = 0; i < j->o->ranks; i++)
@@ -62,6 +64,11 @@ static void on_pause(const launch_job *j)
 
 /* ---- Ends of ranks */
 
+static hk_tool_activity *activity_of(const launch_job *j, int i)
+{
+    return &j->activity[j->ranks[i].slot];
+}
+
 static int rank_of(const launch_job *j, pid_t pid)
 {
     for (int i = 0; i < j->o->ranks; i++)
@@ -72,15 +79,15 @@ static int rank_of(const launch_job *j, pid_t pid)
 /* Names the rank because of which rank i failed, if that one ended as if all were well. */
 static bool report_leaver(const launch_job *j, int i)
 {
-    const int leaver = j->activity ? rank_of(j, (pid_t)j->activity[i].suffers) : -1;
+    const int leaver = j->activity ? rank_of(j, (pid_t)activity_of(j, i)->suffers) : -1;
     if (leaver < 0 || !j->ranks[leaver].ended || j->ranks[leaver].code) return false;
     fprintf(stderr, "%s: rank %d (pid %d) exited with code 0, but other ranks still needed it\n",
             j->o->name, j->first_rank + leaver, (int)j->ranks[leaver].pid);
     return true;
 }
 
-/* One line that names the rank; returns the job's exit code. */
-static int report_end(launch_job *j, int i)
+/* One line that names the rank, and ends with `sequel`. Returns the job's exit code. */
+static int report_end(launch_job *j, int i, const char *sequel)
 {
     launch_rank *r = &j->ranks[i];
     r->named = true;
@@ -90,16 +97,16 @@ static int report_end(launch_job *j, int i)
         output_line(stderr, "%s: cannot run '%s': %s", j->o->name, j->o->argv[0], strerror(error));
         return error == ENOENT ? TOOL_NOT_FOUND : TOOL_CANNOT_RUN;
     }
-    if (r->ended && report_leaver(j, i)) return r->code;
+    if (r->ended && !r->tolerated && report_leaver(j, i)) return r->code;
     if (r->ended && !j->broken_off) launch_flight_note_end(j, i);
     fprintf(stderr, "%s: rank %d (pid %d) ", j->o->name, j->first_rank + i, (int)r->pid);
     if (sig)
-        fprintf(stderr, "killed by signal %d (%s)\n", sig,
-                sig == SIGKILL ? "out of memory?" : strsignal(sig));
-    else if (j->activity && j->activity[i].reason[0])
-        output_line(stderr, "ended with %.*s", HK_TOOL_REASON, j->activity[i].reason);
+        fprintf(stderr, "killed by signal %d (%s)%s\n", sig,
+                sig == SIGKILL ? "out of memory?" : strsignal(sig), sequel);
+    else if (j->activity && activity_of(j, i)->reason[0])
+        output_line(stderr, "ended with %.*s%s", HK_TOOL_REASON, activity_of(j, i)->reason, sequel);
     else
-        fprintf(stderr, "exited with code %d\n", r->code);
+        fprintf(stderr, "exited with code %d%s\n", r->code, sequel);
     return r->ended ? r->code : 1;
 }
 
@@ -121,7 +128,7 @@ static bool reap_one(launch_job *j)
     const bool exited = info.si_code == CLD_EXITED;
     j->ranks[i].code = exited ? info.si_status : TOOL_SIGNAL + info.si_status;
     j->ranks[i].signal = exited ? 0 : info.si_status;
-    if (j->activity) j->activity[i].end = exited ? -1 - info.si_status : info.si_status;
+    if (j->activity) activity_of(j, i)->end = exited ? -1 - info.si_status : info.si_status;
     j->alive--;
     launch_output_close(j, i);
     return true;
@@ -133,8 +140,8 @@ enum { NO_CAUSE, SUFFERS, ENDS_SOON, EXITED, KILLED };
 static int cause_of_end(const launch_job *j, int i)
 {
     const launch_rank *r = &j->ranks[i];
-    const hk_tool_activity *a = j->activity ? &j->activity[i] : &(hk_tool_activity){0};
-    if (r->ended && r->code == 0) return NO_CAUSE;
+    const hk_tool_activity *a = j->activity ? activity_of(j, i) : &(hk_tool_activity){0};
+    if (r->ended && (r->code == 0 || r->tolerated)) return NO_CAUSE;
     if (a->suffers) return r->ended ? SUFFERS : NO_CAUSE;
     if (!r->ended) return a->reason[0] ? ENDS_SOON : NO_CAUSE;
     return r->signal ? KILLED : EXITED;
@@ -146,7 +153,7 @@ static void name_killed(launch_job *j)
     for (int i = 0; i < j->o->ranks && !j->killed; i++)
         if (!j->ranks[i].named && cause_of_end(j, i) == KILLED &&
             j->ranks[i].code != TOOL_SIGNAL + j->asked)
-            report_end(j, i);
+            report_end(j, i, "");
 }
 
 /* Names the rank that is the first cause, and ends the others. That one gets a moment to end itself
@@ -162,16 +169,75 @@ static void blame(launch_job *j)
             if (j->blame_us == UINT64_MAX) j->blame_us = launch_clock_us() + LAUNCH_BLAME_US;
             return;
         }
-        end_job(j, report_end(j, first), SIGTERM);
+        const int code = report_end(j, first, "");
+        end_job(j, cause == SUFFERS && j->tolerated_code ? j->tolerated_code : code, SIGTERM);
     }
     j->blame_us = UINT64_MAX;
     name_killed(j);
+}
+
+/* ---- --min-ranks and --respawn */
+
+static bool is_member(const launch_job *j, int i)
+{
+    return !launch_is_replacement(j, i) || launch_status_has_joined(j, i);
+}
+
+/* Counts the members that are running, and those that have finished. */
+static void count_members(const launch_job *j, int *running, int *finished)
+{
+    *running = *finished = 0;
+    for (int i = 0; i < j->o->ranks; i++)
+        if (!j->ranks[i].code && is_member(j, i)) ++*(j->ranks[i].ended ? finished : running);
+}
+
+static void respawn(launch_job *j, int i)
+{
+    const launch_rank failed = j->ranks[i];
+    j->ranks[i] = (launch_rank){.slot = j->o->ranks + j->respawns++,
+                                .out = {{.fd = -1}, {.fd = -1}}};
+    if (launch_start(j, i)) return;
+    fprintf(stderr, "%s: cannot start a replacement for rank %d: %s\n", j->o->name,
+            j->first_rank + i, strerror(errno));
+    launch_output_close(j, i);
+    j->ranks[i] = failed;
+}
+
+static void tolerate(launch_job *j, int i, int running, int finished)
+{
+    const bool replace = running && j->respawns < j->o->max_respawns;
+    char sequel[96];
+    snprintf(sequel, sizeof sequel, "; %d of %d ranks remain%s", running + finished, j->o->ranks,
+             replace                         ? ", starting a replacement"
+             : running && j->o->max_respawns ? ", --max-respawns is reached"
+                                             : "");
+    if (cause_of_end(j, i) > SUFFERS && is_member(j, i)) j->tolerated_code = j->ranks[i].code;
+    j->ranks[i].tolerated = true;
+    report_end(j, i, sequel);
+    if (replace) respawn(j, i);
+}
+
+/* Takes the failures that the job can survive, and leaves the others to blame(). Without the rank,
+ * the others could never create their first communicator. */
+static void tolerate_failures(launch_job *j)
+{
+    if (!j->o->min_ranks || j->ending) return;
+    int running, finished;
+    count_members(j, &running, &finished);
+    if (running + finished < j->o->min_ranks) return;
+    for (int i = 0; i < j->o->ranks; i++)
+        if (j->ranks[i].code && !launch_is_replacement(j, i) && !launch_status_has_joined(j, i))
+            return;
+    for (int i = 0; i < j->o->ranks; i++)
+        if (j->ranks[i].code && !j->ranks[i].tolerated) tolerate(j, i, running, finished);
+    if (!running && j->alive) end_job(j, TOOL_OK, SIGTERM); /* nobody can admit the rest */
 }
 
 static void reap(launch_job *j)
 {
     while (reap_one(j)) {
     }
+    tolerate_failures(j);
     blame(j);
 }
 
@@ -211,6 +277,7 @@ static void on_time(launch_job *j)
         end_job(j, TOOL_TIME_LIMIT, SIGTERM);
     }
     if (now >= j->blame_us) blame(j);
+    if (j->respawns) tolerate_failures(j);
     if (now >= j->kill_us) {
         fprintf(stderr, "%s: %d of %d ranks did not end within %u s: killed\n", j->o->name,
                 j->alive, j->o->ranks, LAUNCH_GRACE_US / 1000000u);
@@ -223,6 +290,8 @@ static int poll_ms(const launch_job *j)
     const uint64_t now = launch_clock_us();
     uint64_t next = j->limit_us < j->kill_us ? j->limit_us : j->kill_us;
     if (j->blame_us < next) next = j->blame_us;
+    /* No signal tells that a replacement's join has failed after the last member has ended. */
+    if (j->respawns && now + JOIN_POLL_US < next) next = now + JOIN_POLL_US;
     if (next == UINT64_MAX) return -1;
     return next <= now ? 0 : next - now > 3600000000u ? 3600000 : (int)((next - now) / 1000 + 1);
 }
@@ -325,18 +394,22 @@ int launch(const launch_options *o)
     j.ranks = tool_alloc((size_t)o->ranks * sizeof *j.ranks);
     j.polls = tool_alloc((size_t)(1 + 2 * o->ranks) * sizeof *j.polls);
     for (int i = 0; i < o->ranks; i++)
-        j.ranks[i].out[0].fd = j.ranks[i].out[1].fd = -1;
+        j.ranks[i] = (launch_rank){.slot = i, .out = {{.fd = -1}, {.fd = -1}}};
     if (sched_getaffinity(0, sizeof j.cpus, &j.cpus)) CPU_ZERO(&j.cpus);
     const int cpus = hk_tool_cpus();
     j.threads = cpus > o->ranks ? cpus / o->ranks : 1;
     name_job(&j);
     j.master_port = find_master_port(o);
     launch_activity_open(&j);
+    if (o->min_ranks && j.status_fd < 0)
+        tool_fail(TOOL_COMMUNICATOR, "--min-ranks needs a memfd: raise `ulimit -f`");
     say_settings(&j);
     take_signals(&j, &old);
+    if (!launch_join_dir_create(&j)) return TOOL_COMMUNICATOR;
     launch_clock_start();
     if (j.signals < 0 || pipe2(j.exec_error, O_CLOEXEC | O_NONBLOCK) || !launch_keep(&j)) {
         fprintf(stderr, "%s: %s\n", o->name, strerror(errno));
+        launch_join_dir_remove(&j);
         return TOOL_COMMUNICATOR;
     }
     fflush(NULL);

@@ -10,6 +10,7 @@
 
 #include "common/tool.h"
 
+#include <limits.h>
 #include <poll.h>
 #include <sched.h>
 #include <stdio.h>
@@ -29,6 +30,8 @@ typedef struct launch_options {
     bool unbound, prefix, verbose;
     const char *transport, *pace; /* NULL: as the environment says */
     int hosts_of;                 /* ranks that count as one host; 0: the real hosts */
+    int min_ranks;                /* with which the job continues here; 0: any failure ends it */
+    int max_respawns;             /* replacements to start here, in total */
     char **argv;                  /* program and arguments, NULL-terminated */
 } launch_options;
 
@@ -47,9 +50,12 @@ typedef struct launch_line {
 
 typedef struct launch_rank {
     pid_t pid;
-    bool ended, named;  /* named: its end has been reported */
-    int code;           /* exit code, 128 + n for signal n */
-    int signal;         /* that killed it; 0: it exited */
+    bool ended, named; /* named: its end has been reported */
+    int code;          /* exit code, 128 + n for signal n */
+    int signal;        /* that killed it; 0: it exited */
+    bool tolerated;    /* it failed, and the job continued */
+    int slot;          /* its activity record and head; from o->ranks on for replacements */
+    uint64_t started_us;
     launch_line out[2]; /* --prefix: its standard output and error; fd -1 otherwise */
 } launch_rank;
 
@@ -58,25 +64,33 @@ typedef struct launch_job {
     launch_rank *ranks;
     int alive, first_rank; /* first_rank: global number of the first one here */
     int code;              /* the job's exit code, -1 while nothing has gone wrong */
+    int respawns;          /* replacements started */
+    int tolerated_code;    /* of the last tolerated failure that no other rank caused; 0: none */
     bool ending, killed;
-    bool broken_off; /* by a signal to the launcher or the time limit */
+    bool broken_off;                      /* by a signal to the launcher or the time limit */
     int asked;                            /* the signal that asked the ranks to end */
     uint64_t limit_us, blame_us, kill_us; /* UINT64_MAX: never */
     uint64_t started_ns;
-    int signals;                /* signalfd */
-    int exec_error[2];          /* pipe: errno of a rank that could not run the program */
+    int signals;       /* signalfd */
+    int exec_error[2]; /* pipe: errno of a rank that could not run the program */
     struct pollfd *polls;
-    int activity_fd, heads_fd;        /* heads_fd: a page for each rank; -1 if the kernel refuses */
-    int status_fd;                    /* the status tables; -1 if the kernel refuses */
-    hk_tool_activity *activity;       /* one a rank; NULL if the kernel refuses */
-    cpu_set_t cpus;                   /* allowed; empty if unknown */
-    int threads;                      /* OMP_NUM_THREADS of a rank */
-    char id[33];                      /* HOCKET_JOB */
-    int master_port;                  /* MASTER_PORT: free when it was looked for; 0: none */
-    volatile pid_t *groups;           /* shared with the keeper: process groups to end; 0 = none */
+    int activity_fd, heads_fd;  /* heads_fd: a page for each slot; -1 if the kernel refuses */
+    int status_fd;              /* the status tables; -1 if the kernel refuses */
+    hk_tool_activity *activity; /* one a slot; NULL if the kernel refuses */
+    cpu_set_t cpus;             /* allowed; empty if unknown */
+    int threads;                /* OMP_NUM_THREADS of a rank */
+    char id[33];                /* HOCKET_JOB */
+    int master_port;            /* MASTER_PORT: free when it was looked for; 0: none */
+    volatile pid_t *groups;     /* shared with the keeper: process groups to end; 0 = none */
     int keeper_pipe;
     pid_t keeper;
+    char join_dir[PATH_MAX]; /* the launcher's own HOCKET_JOIN_DIR, or "" */
 } launch_job;
+
+static inline bool launch_is_replacement(const launch_job *j, int i)
+{
+    return j->ranks[i].slot >= j->o->ranks;
+}
 
 /* launch_rank.c: forks rank i, false if the kernel refuses. */
 bool launch_start(launch_job *, int i);
@@ -89,6 +103,11 @@ void launch_output_drain(launch_job *, int i);
 void launch_output_close(launch_job *, int i);
 /* launch_activity.c */
 void launch_activity_open(launch_job *);
+/* launch_join.c: returns the user's HOCKET_JOIN_DIR, or NULL. */
+const char *launch_join_dir_given(void);
+/* Creates join_dir if --respawn needs it. Returns false after printing an error. */
+bool launch_join_dir_create(launch_job *);
+void launch_join_dir_remove(const launch_job *);
 /* launch_flight.c: prints what `hocket why` would say of the job, if it hangs. */
 void launch_flight_print_cause(const launch_job *, FILE *);
 /* Writes how rank i ended into its flight record. The others are killed too soon to notice it. */
@@ -97,5 +116,7 @@ void launch_flight_note_end(const launch_job *, int i);
 void launch_flight_note_interrupt(const launch_job *);
 /* launch_status.c */
 void launch_status_print(const launch_job *, FILE *);
+/* Returns whether the current process of rank i has created a communicator. */
+bool launch_status_has_joined(const launch_job *, int i);
 
 #endif

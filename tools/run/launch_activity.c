@@ -25,7 +25,9 @@ static int inherited(const char *name, size_t bytes)
 
 void launch_activity_open(launch_job *j)
 {
-    const size_t ranks = (size_t)j->o->ranks, bytes = ranks * sizeof(hk_tool_activity);
+    /* Other ranks still read a dead rank's slot, so each replacement gets a new one. */
+    const size_t ranks = (size_t)j->o->ranks, slots = ranks + (size_t)j->o->max_respawns;
+    const size_t bytes = slots * sizeof(hk_tool_activity);
     j->status_fd = -1;
     j->activity_fd = inherited("hocket-activity", bytes);
     if (j->activity_fd < 0) return;
@@ -35,7 +37,7 @@ void launch_activity_open(launch_job *j)
         return;
     }
     j->activity = p;
-    j->heads_fd = inherited("hocket-heads", ranks * (size_t)sysconf(_SC_PAGESIZE));
+    j->heads_fd = inherited("hocket-heads", slots * (size_t)sysconf(_SC_PAGESIZE));
     j->status_fd = inherited(HK_STATUS_FILE,
                              ranks * HK_STATUS_TABLES_PER_RANK * HK_STATUS_TABLE_BYTES);
 }

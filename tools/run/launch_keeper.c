@@ -65,6 +65,7 @@ static _Noreturn void keep(const launch_job *j, int pipe_end)
     for (int i = 0; i < j->o->ranks; i++)
         if (j->groups[i] > 0) kill(-j->groups[i], SIGKILL);
     if (!ended_itself) end_all(j);
+    launch_join_dir_remove(j);
     _exit(0);
 }
 

@@ -56,11 +56,24 @@ static void set_rendezvous_address(const launch_job *j)
     set_number("MASTER_PORT", j->master_port);
 }
 
+static void set_join_variables(const launch_job *j, int i)
+{
+    if (*j->join_dir)
+        setenv("HOCKET_JOIN_DIR", j->join_dir, 1);
+    else if (!launch_join_dir_given())
+        unsetenv("HOCKET_JOIN_DIR");
+    if (launch_is_replacement(j, i))
+        setenv("HOCKET_JOIN", "1", 1);
+    else
+        unsetenv("HOCKET_JOIN");
+}
+
 static void set_environment(const launch_job *j, int i)
 {
     /* The user's HOCKET_JOB holds across machines, but not one that an outer launcher generated. */
     const char *job = getenv("HOCKET_JOB"), *outer = getenv("HOCKET_LAUNCH");
     if (job && outer && !strcmp(job, outer)) unsetenv("HOCKET_JOB");
+    set_join_variables(j, i);
     setenv("HOCKET_LAUNCH", j->id, 1);
     const launch_options *o = j->o;
     set_number("HOCKET_RANK", j->first_rank + i);
@@ -84,7 +97,7 @@ static void set_environment(const launch_job *j, int i)
     if (j->status_fd >= 0) setenv("HOCKET_STATUS_FILE", status, 1);
     if (j->activity) {
         set_number("HOCKET_ACTIVITY_FD", j->activity_fd);
-        set_number("HOCKET_ACTIVITY_SLOT", i);
+        set_number("HOCKET_ACTIVITY_SLOT", j->ranks[i].slot);
         set_number("HOCKET_HEADS_FD", j->heads_fd);
     } else {
         unsetenv("HOCKET_ACTIVITY_FD");
@@ -128,6 +141,7 @@ bool launch_start(launch_job *j, int i)
     int out[2] = {-1, -1};
     const pid_t launcher = getpid();
     if (j->o->prefix) launch_output_open(&j->ranks[i], out);
+    j->ranks[i].started_us = tool_now_ns() / 1000;
     const pid_t pid = fork();
     if (pid == 0) become(j, i, launcher, out);
     const int error = errno;
@@ -138,7 +152,7 @@ bool launch_start(launch_job *j, int i)
     setpgid(pid, pid); /* the child does the same: whoever comes first */
     j->groups[i] = pid;
     j->ranks[i].pid = pid;
-    if (j->activity) j->activity[i].pid = pid;
+    if (j->activity) j->activity[j->ranks[i].slot].pid = pid;
     j->alive++;
     return true;
 }

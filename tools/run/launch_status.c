@@ -14,6 +14,7 @@
 typedef struct status_row {
     const launch_rank *process;
     hk_status_entry status;
+    bool joining;      /* it is a replacement that has not been admitted */
     uint64_t delay_us; /* how long others have waited for this rank; 0: they have not */
 } status_row;
 
@@ -27,15 +28,41 @@ typedef struct status_rows {
 static status_row first_row(const launch_job *j, int i)
 {
     hk_status_entry s = {.job_rank = (uint32_t)(j->first_rank + i)};
-    if (j->activity) memcpy(&s, &j->activity[i], offsetof(hk_status_entry, uid));
+    if (j->activity) memcpy(&s, &j->activity[j->ranks[i].slot], offsetof(hk_status_entry, uid));
     s.waiting_for_job_rank = s.waiting_for;
-    return (status_row){.process = &j->ranks[i], .status = s};
+    const bool joining = launch_is_replacement(j, i) && !launch_status_has_joined(j, i);
+    return (status_row){.process = &j->ranks[i], .status = s, .joining = joining};
+}
+
+/* A replacement's tables may still hold the entries of the process that it replaces. */
+static bool belongs_to(const launch_job *j, int i, const hk_status_entry *s)
+{
+    return s->job_rank == (uint32_t)(j->first_rank + i) &&
+           (!launch_is_replacement(j, i) || s->since_us >= j->ranks[i].started_us);
+}
+
+static bool read_entry(const launch_job *j, size_t table, size_t i, hk_status_entry *s)
+{
+    const off_t offset = (off_t)(table * HK_STATUS_TABLE_BYTES + i * sizeof *s);
+    return i < HK_STATUS_ENTRIES && pread(j->status_fd, s, sizeof *s, offset) == sizeof *s &&
+           s->version == HK_STATUS_VERSION;
+}
+
+bool launch_status_has_joined(const launch_job *j, int i)
+{
+    const size_t first = (size_t)i * HK_STATUS_TABLES_PER_RANK;
+    hk_status_entry s;
+    for (size_t table = first; table < first + HK_STATUS_TABLES_PER_RANK; table++)
+        for (size_t k = 0; read_entry(j, table, k, &s); k++)
+            if (s.uid && belongs_to(j, i, &s)) return true;
+    return false;
 }
 
 static void add_entry(status_rows *rows, const launch_job *j, const hk_status_entry *s)
 {
     const uint32_t i = s->job_rank - (uint32_t)j->first_rank;
     if (i >= (uint32_t)j->o->ranks || j->ranks[i].ended || !s->seq) return;
+    if (!belongs_to(j, (int)i, s)) return;
     hk_status_entry *first = &rows->at[i].status;
     if (first->state == HK_STATUS_IDLE) {
         if (s->state != HK_STATUS_IDLE || s->order > first->order) *first = *s;
@@ -45,12 +72,11 @@ static void add_entry(status_rows *rows, const launch_job *j, const hk_status_en
         rows->at[rows->n++] = (status_row){.process = &j->ranks[i], .status = *s};
 }
 
-static void add_table(status_rows *rows, const launch_job *j, size_t offset)
+static void add_table(status_rows *rows, const launch_job *j, size_t table)
 {
-    for (size_t i = 0; i < HK_STATUS_ENTRIES; i++) {
-        hk_status_entry s;
-        const ssize_t bytes = pread(j->status_fd, &s, sizeof s, (off_t)(offset + i * sizeof s));
-        if (bytes != (ssize_t)sizeof s || s.version != HK_STATUS_VERSION) return;
+    const size_t offset = table * HK_STATUS_TABLE_BYTES;
+    hk_status_entry s;
+    for (size_t i = 0; read_entry(j, table, i, &s); i++) {
         struct flock lock = {.l_type = F_WRLCK, .l_start = (off_t)offset, .l_len = 1};
         if (!fcntl(j->status_fd, F_GETLK, &lock) && lock.l_type == F_UNLCK)
             s.state = HK_STATUS_IDLE; /* its process has ended, but not the rank's wrapper */
@@ -82,6 +108,8 @@ static int slowest_first(const void *a, const void *b)
     const status_row *left = a, *right = b;
     const hk_status_entry *x = &left->status, *y = &right->status;
     const int keys[] = {
+        COMPARE(left->process->tolerated || left->joining,
+                right->process->tolerated || right->joining),
         COMPARE(right->process->ended, left->process->ended),
         COMPARE(right->delay_us, left->delay_us),
         COMPARE(x->seq != 0, y->seq != 0),
@@ -125,10 +153,13 @@ static void print_row(const status_row *r, bool name_communicator, uint64_t now_
         fprintf(to, "killed by signal %d", r->process->signal);
     else if (r->process->ended)
         fprintf(to, "ended with exit code %d", r->process->code);
+    else if (r->joining)
+        fputs("replacement, not admitted yet", to);
     else if (!s->seq)
         fputs("no operation yet", to);
     else
         print_operation(r, now_us, to);
+    if (r->process->tolerated) fputs(" (tolerated by --min-ranks)", to);
     if (name_communicator && s->uid)
         fprintf(to, "  %08x as %u of %u", (uint32_t)(s->uid >> 32), s->rank, s->ranks);
     fputc('\n', to);
@@ -156,7 +187,7 @@ void launch_status_print(const launch_job *j, FILE *to)
     for (size_t i = 0; i < ranks; i++)
         rows.at[i] = first_row(j, (int)i);
     for (size_t i = 0; i < ranks * HK_STATUS_TABLES_PER_RANK; i++)
-        add_table(&rows, j, i * HK_STATUS_TABLE_BYTES);
+        add_table(&rows, j, i);
     const uint64_t now_us = tool_now_ns() / 1000;
     set_delays(&rows, j, now_us);
     qsort(rows.at, rows.n, sizeof *rows.at, slowest_first);

@@ -5,8 +5,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+#define DEFAULT_RESPAWNS 10
+
 static launch_options given = {.name = "hocket run", .nodes = 1};
-static bool node_given;
+static bool node_given, respawn;
 
 static void take_master(struct argp_state *state, char *text)
 {
@@ -27,6 +29,20 @@ static void take_master(struct argp_state *state, char *text)
     given.port = colon + 1;
 }
 
+static void check_recovery(struct argp_state *state)
+{
+    launch_options *o = &given;
+    if (o->min_ranks > o->ranks)
+        argp_error(state, "--min-ranks %d is more than -n %d: it counts this machine's ranks",
+                   o->min_ranks, o->ranks);
+    if (respawn && !o->min_ranks) argp_error(state, "--respawn needs --min-ranks");
+    if (o->max_respawns && !respawn) argp_error(state, "--max-respawns needs --respawn");
+    if (respawn && o->nodes > 1 && !launch_join_dir_given())
+        argp_error(state, "--respawn with --nodes: set HOCKET_JOIN_DIR to a private folder that "
+                          "all machines share");
+    if (respawn && !o->max_respawns) o->max_respawns = DEFAULT_RESPAWNS;
+}
+
 static void check(struct argp_state *state)
 {
     const launch_options *o = &given;
@@ -36,6 +52,7 @@ static void check(struct argp_state *state)
         argp_error(state, "--nodes %d needs --node and --master", o->nodes);
     if (o->nodes == 1 && (o->addr || node_given))
         argp_error(state, "--node and --master are for several machines: give --nodes");
+    check_recovery(state);
     if (o->node >= o->nodes)
         argp_error(state, "--node %d is not below --nodes %d: machines count from 0", o->node,
                    o->nodes);
@@ -90,6 +107,15 @@ static const tool_option options[] = {
     {"node", "K", 3, "number of this machine, from 0", .integer = &given.node, .high = 65535,
      .flag = &node_given},
     {"master", "ADDR:PORT", 3, "address of machine 0 and a free port there", .parse = take_master},
+    {"min-ranks", "N", 4,
+     "continue after a rank fails while N ranks remain on this machine. The program must call "
+     "hk_comm_shrink",
+     .integer = &given.min_ranks, .low = 1, .high = 4096},
+    {"respawn", NULL, 4,
+     "start a replacement for each failed rank. The program must call hk_comm_admit",
+     .flag = &respawn},
+    {"max-respawns", "K", 4, "start at most K replacements on this machine (default 10)",
+     .integer = &given.max_respawns, .low = 1, .high = 4096},
     {0},
 };
 

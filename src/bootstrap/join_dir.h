@@ -1,0 +1,49 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The files in HOCKET_JOIN_DIR, through which a process asks to join a running job.
+ *   1. The process creates an empty request file, and holds a lock on it.
+ *   2. Rank 0 writes an offer for each locked request, and then removes the request.
+ *   3. The process reads the offer once its request is gone. Without a valid one it asks again.
+ * A request is therefore answered at most once, and either side may die at any point. */
+#ifndef HKI_JOIN_DIR_H
+#define HKI_JOIN_DIR_H
+
+#include "base/base.h"
+
+#define HKI_JOIN_OFFER_BYTES (sizeof(hk_id) + 20)
+
+/* Both numbers are in the names of the request and its offer. */
+typedef struct hki_join_request {
+    uint64_t machine, token;
+} hki_join_request;
+
+typedef struct hki_join_offer {
+    hk_id id;
+    uint32_t rank, ranks;
+} hki_join_offer;
+
+/* Returns false with text unless only this user can access the folder: an id is a secret. */
+bool hki_join_dir_check(const char *dir, char error[160]);
+
+/* ---- For the new process */
+/* Creates a request under a new name. Returns its lock, or NULL with errno. */
+void *hki_join_request_create(const char *dir, hki_join_request *);
+bool hki_join_request_pending(const char *dir, const hki_join_request *);
+/* Removes the request and its offer, and releases the lock. */
+void hki_join_request_close(const char *dir, const hki_join_request *, void *lock);
+bool hki_join_offer_read(const char *dir, const hki_join_request *, hki_join_offer *);
+
+/* ---- For rank 0 */
+/* Returns up to `most` requests of living processes, and removes those of dead ones. */
+uint32_t hki_join_requests_list(const char *dir, hki_join_request *, uint32_t most);
+/* Returns 0 or -errno. */
+int hki_join_offer_write(const char *dir, const hki_join_request *, const hki_join_offer *);
+void hki_join_request_remove(const char *dir, const hki_join_request *);
+void hki_join_offer_remove(const char *dir, const hki_join_request *);
+
+/* ---- The formats */
+bool hki_join_request_parse(const char *name, hki_join_request *);
+void hki_join_offer_pack(const hki_join_offer *, uint8_t out[HKI_JOIN_OFFER_BYTES]);
+bool hki_join_offer_parse(const uint8_t *bytes, size_t n, hki_join_offer *);
+
+#endif

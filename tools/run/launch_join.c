@@ -1,0 +1,42 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * --respawn: the folder through which replacements join the job. */
+#include "launch.h"
+
+#include "common/output.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#define PREFIX "/hocket-join."
+
+const char *launch_join_dir_given(void)
+{
+    const char *dir = getenv("HOCKET_JOIN_DIR");
+    if (!dir || !*dir || tool_is_off(dir)) return NULL;
+    return getenv("HOCKET_LAUNCH") && strstr(dir, PREFIX) ? NULL : dir; /* an outer launcher's */
+}
+
+bool launch_join_dir_create(launch_job *j)
+{
+    if (!j->o->max_respawns || launch_join_dir_given()) return true;
+    const char *tmp = getenv("TMPDIR");
+    if (!tmp || *tmp != '/') tmp = "/tmp";
+    snprintf(j->join_dir, sizeof j->join_dir, "%s" PREFIX "XXXXXX", tmp);
+    if (mkdtemp(j->join_dir)) return true;
+    output_line(stderr, "%s: --respawn: cannot create a folder in %s: %s: set TMPDIR", j->o->name,
+                tmp, strerror(errno));
+    return false;
+}
+
+void launch_join_dir_remove(const launch_job *j)
+{
+    DIR *dir = *j->join_dir ? opendir(j->join_dir) : NULL;
+    if (!dir) return;
+    for (const struct dirent *e; (e = readdir(dir));)
+        unlinkat(dirfd(dir), e->d_name, 0);
+    closedir(dir);
+    rmdir(j->join_dir);
+}
