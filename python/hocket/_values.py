@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import ctypes
 import functools
+import math
 import os
 from collections.abc import Iterable
 
@@ -27,6 +28,14 @@ def size(text: str) -> int:
     if not library().hold.hk_tool_size(_encode(text), ctypes.byref(value)):
         raise ValueError(f"{text!r} is not a size such as 64, 4K, 16M or 1G")
     return value.value
+
+
+def seconds(variable: str) -> float | None:
+    """Returns the timeout that a variable sets, infinite for "off"; None if unset or invalid."""
+    text, us = os.environ.get(variable, ""), ctypes.c_uint64()
+    if name_among(text, ["off"]) == "off":
+        return math.inf
+    return us.value / 1e6 if library().hold.hk_tool_time(_encode(text), ctypes.byref(us)) else None
 
 
 def choice(variable: str, text: str | None = None) -> str | None:

@@ -83,6 +83,15 @@ def install() -> None:
     _installed = True
     register(_STAND_IN, _create)
     _c10d.BackendConfig = _Config
+    _add_ray_callback()
+
+
+def _add_ray_callback() -> None:
+    """Has Ray Train, if this process starts it, replace Gloo in its workers too."""
+    variable, callback = "RAY_TRAIN_CALLBACKS", f"{__package__}._ray_workers.ReplaceGloo"
+    callbacks = [name for name in os.environ.get(variable, "").split(",") if name]
+    if callback not in callbacks:
+        os.environ[variable] = ",".join([*callbacks, callback])
 
 
 def _create(o: Any, options: Any) -> Any:
