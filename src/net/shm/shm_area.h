@@ -111,7 +111,7 @@ bool hki_shm_area_open(hki_shm_area *, const hki_joining *);
 void hki_shm_area_close(hki_shm_area *, bool needed);
 /* The bulletin of a rank; NULL if it has none (yet). */
 hki_bulletin *hki_shm_area_of(hki_shm_area *, uint32_t rank);
-/* The whole area of a rank that has one. NULL: there is no room to map it. */
+/* The whole area of a rank that has one. NULL: it is not published, or cannot be mapped. */
 uint8_t *hki_shm_area_all(const hki_shm_area *, uint32_t rank);
 /* Has that rank ended this communicator on its side? */
 bool hki_shm_area_left(hki_shm_area *, uint32_t rank);

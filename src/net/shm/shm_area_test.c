@@ -50,6 +50,20 @@ static void sizes_of_all_kinds_arrive_in_order(void **state)
     assert_int_equal(w.port[1]->stats.messages_received, HKI_COUNT(sizes));
 }
 
+static void a_peer_that_is_creating_its_area_is_not_lost(void **state)
+{
+    const hki_shm_area *a = area_of(0);
+    hki_segment_entry *entry = hki_segment_directory(a->segment->base);
+    while (!entry->uid)
+        entry++;
+    const uint64_t uid = atomic_exchange(&entry->uid, 0); /* only its status block is shown */
+    assert_int_equal(take_message(w.port[1], 0, 0, 8), HKI_NOT_YET);
+    assert_int_equal(w.port[1]->status, HK_OK);
+    entry->uid = uid;
+    assert_int_equal(send_message(w.port[0], 1, 0, 8), HKI_GO);
+    assert_int_equal(take_message(w.port[1], 0, 0, 8), HKI_GO);
+}
+
 static void a_small_one_needs_one_call_at_each_end(void **state)
 {
     uint8_t payload[200];
@@ -522,6 +536,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         OF_TWO(sizes_of_all_kinds_arrive_in_order),
+        OF_TWO(a_peer_that_is_creating_its_area_is_not_lost),
         OF_TWO(a_small_one_needs_one_call_at_each_end),
         OF_THREE(a_small_one_may_go_by_the_ring),
         OF_THREE(the_ring_is_written_past_the_caches_if_told),

@@ -13,7 +13,9 @@ __attribute__((noinline)) bool hki_shm_find_peer_area(shm_port *p, uint32_t peer
     if (!hki_shm_area_of(p->area, peer)) return false;
     uint8_t *base = hki_shm_area_all(p->area, peer);
     if (!base) {
-        if (!hki_shm_area_left(p->area, peer)) hki_port_break(&p->port, HK_PEER_LOST, peer);
+        /* If the segment is mapped, the peer has yet to publish the area, or has left. */
+        if (!q->view->base && !hki_shm_area_left(p->area, peer))
+            hki_port_break(&p->port, HK_PEER_LOST, peer);
         return false;
     }
     HKI_ASSERT(!q->view || q->view->base); /* what it lends is there too */
