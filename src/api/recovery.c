@@ -73,8 +73,7 @@ HK_API hk_status hk_comm_grow(hk_comm *comm, int ranks, const hk_id *id, int ran
                          "below `ranks`",
                          rank, ranks);
     if (ranks > HKI_MAX_MEMBERS)
-        return hki_error(NULL, HK_UNSUPPORTED,
-                         "rank %d: hk_comm_grow: ranks is %d: use at most %d", rank, ranks,
-                         HKI_MAX_MEMBERS);
+        return hki_error(NULL, HK_UNSUPPORTED, "rank %d: hk_comm_grow: ranks is %d: use at most %d",
+                         rank, ranks, HKI_MAX_MEMBERS);
     return hki_comm_grow(comm, (uint32_t)ranks, id, (uint32_t)rank, newcomm, config);
 }

@@ -71,15 +71,28 @@ static void record_end(const hki_handshake *h, const hk_comm *comm)
     hki_lock_give(&h->engine->lock);
 }
 
+/* Takes all settings from `parent`, except a bootstrap timeout that `config` gives. */
+static void inherit_settings(hki_settings *s, const hk_comm *parent, const hk_config *config)
+{
+    const uint64_t given_us = config && config->size > offsetof(hk_config, init_timeout_us) &&
+                                      config->init_timeout_us
+                                  ? s->init_timeout_us
+                                  : 0;
+    *s = parent->settings;
+    if (given_us) s->init_timeout_us = given_us;
+}
+
 /* host: this rank listens at the address (listening[]: already open, or both -1). */
 static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool host,
-                           int listening[2], uint32_t ranks, uint32_t rank, const hk_config *config)
+                           int listening[2], uint32_t ranks, uint32_t rank, const hk_config *config,
+                           const hk_comm *parent)
 {
     char error[HKI_RENDEZVOUS_TEXT];
     hki_settings s;
     hki_handshake h = {.ranks = ranks, .rank = rank};
     address->ranks = ranks;
     hk_status status = hki_settings_read(&s, config, error);
+    if (!status && parent) inherit_settings(&s, parent, config);
     if (!status) h.engine = hki_engine_get(&status, error);
     if (!status) {
         hki_handshake_hello hello = hello_of(&s, config);
@@ -112,12 +125,19 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
     return status;
 }
 
-hk_status hki_comm_create_id(hk_comm **comm, hki_rendezvous_address *address, uint32_t ranks,
-                             uint32_t rank, const hk_config *config)
+hk_status hki_comm_create_like(const hk_comm *parent, hk_comm **comm,
+                               hki_rendezvous_address *address, uint32_t ranks, uint32_t rank,
+                               const hk_config *config)
 {
     int listening[2] = {-1, -1};
     const bool host = hki_id_claim(address->job, listening);
-    return create_at(comm, address, host, listening, ranks, rank, config);
+    return create_at(comm, address, host, listening, ranks, rank, config, parent);
+}
+
+hk_status hki_comm_create_id(hk_comm **comm, hki_rendezvous_address *address, uint32_t ranks,
+                             uint32_t rank, const hk_config *config)
+{
+    return hki_comm_create_like(NULL, comm, address, ranks, rank, config);
 }
 
 hk_status hki_comm_create_env(hk_comm **comm, const hk_config *config)
@@ -131,5 +151,5 @@ hk_status hki_comm_create_env(hk_comm **comm, const hk_config *config)
     if (!status)
         status = hki_launch_exchange(&l, listening, hki_now_us() + s.init_timeout_us, text);
     if (status) return hki_error(NULL, status, "rank %u of %u: %s", l.rank, l.ranks, text);
-    return create_at(comm, &l.address, l.root, listening, l.ranks, l.rank, config);
+    return create_at(comm, &l.address, l.root, listening, l.ranks, l.rank, config, NULL);
 }

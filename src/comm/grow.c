@@ -3,9 +3,10 @@
  * Adds ranks to a communicator.
  *   1. Members and new ranks bootstrap the larger communicator.
  *   2. The members decide on the old one whether it counts. So a new rank that fails harms nobody.
- *   3. The new ranks learn the recovery state.
- *   4. A barrier commits. A rank that fails in it cannot know whether others have passed, so it
- *      keeps the broken communicator, and hk_comm_shrink needs a quorum of both memberships. */
+ *   3. The new ranks learn the recovery state, and a barrier tells the members so. A member that
+ *      fails up to here returns to the old communicator, where no new rank counts for the quorum.
+ *   4. A second barrier commits. A rank that fails in it cannot know whether others have passed, so
+ *      it keeps the broken communicator, and hk_comm_shrink needs a quorum of both memberships. */
 #include "comm/membership.h"
 
 #include "comm/lifecycle.h"
@@ -72,7 +73,7 @@ static hk_status bootstrap(grow_call *g, const hk_id *id, uint32_t ranks, uint32
         hki_reject(g->error, sizeof g->error, "id does not come from hk_id_create");
         return HK_INVALID;
     }
-    const hk_status status = hki_comm_create_id(&g->next, &address, ranks, rank, config);
+    const hk_status status = hki_comm_create_like(g->old, &g->next, &address, ranks, rank, config);
     if (status) return failed(g, NULL, status == HK_PEER_LOST ? HK_BOOT : status);
     hki_lock_take(&g->next->engine->lock);
     if (g->old && !g->old->membership) g->old->membership = hki_membership_new(g->old, NULL);
@@ -111,11 +112,17 @@ static bool adopt_state(hki_membership *m, const uint64_t *words)
     m->state.attempt = words[ATTEMPT];
     m->state.epoch = words[ATTEMPT] - 1;
     m->state.committed = committed;
+    m->joined = true;
     m->state.joining = m->state.trusted = all;
     return true;
 }
 
-/* Fails only on a new rank. A member keeps the communicator even if it breaks. */
+static hk_status barrier(hk_comm *comm)
+{
+    return hki_comm_collective(comm, HKI_BARRIER, NULL, NULL, 0, HK_U8, NULL);
+}
+
+/* Once a new rank has the state, members may count on it even if its barrier fails. */
 static hk_status share_state(grow_call *g)
 {
     hki_membership *m = g->next->membership;
@@ -124,27 +131,32 @@ static hk_status share_state(grow_call *g)
         mine[IDS + r] = m->member[r].id;
     mine[ATTEMPT] = m->state.attempt;
     mine[MEMBERS] = g->old ? g->old->routes.shape.ranks : 0;
-    const hk_status status = hki_comm_collective(g->next, HKI_ALL_REDUCE, mine, all, IDS + m->n,
-                                                 HK_U64, HK_MAX);
-    if (g->old) return HK_OK;
-    if (status) return failed(g, g->next, HK_BOOT);
-    if (adopt_state(m, all)) return HK_OK;
-    hki_reject(g->error, sizeof g->error, "the members sent an invalid state");
-    return HK_CORRUPT;
+    hk_status status = hki_comm_collective(g->next, HKI_ALL_REDUCE, mine, all, IDS + m->n, HK_U64,
+                                           HK_MAX);
+    if (status) return failed(g, g->next, g->old ? status : HK_BOOT);
+    if (!g->old && !adopt_state(m, all)) {
+        hki_reject(g->error, sizeof g->error, "the members sent an invalid state");
+        return HK_CORRUPT;
+    }
+    status = barrier(g->next);
+    return status && (g->old || !hk_breaks(status)) ? failed(g, g->next, status) : HK_OK;
 }
 
 static void commit(grow_call *g)
 {
-    const bool passed = !hki_comm_collective(g->next, HKI_BARRIER, NULL, NULL, 0, HK_U8, NULL);
+    const hk_status status = barrier(g->next);
     hki_membership *m = g->next->membership;
     hki_lock_take(&m->engine->lock);
-    if (passed) hki_membership_commit(m, &m->state.joining, m->block);
+    if (status)
+        hki_comm_break(g->next); /* also if only memory was short */
+    else
+        hki_membership_commit(m, &m->state.joining, m->block);
     if (g->old) g->old->replaced = g->old->recovered = true;
     hki_lock_give(&m->engine->lock);
 }
 
 /* Ranks that got further than this one must not wait for it in hk_comm_shrink. */
-static void abandon(grow_call *g)
+static void abandon(grow_call *g, bool was_decided)
 {
     if (g->next->membership)
         hki_pair_exclude_from(g->next->membership, g->old ? g->old->routes.shape.ranks : 0);
@@ -152,6 +164,7 @@ static void abandon(grow_call *g)
     g->next = NULL;
     if (!g->old) return;
     hki_lock_take(&g->old->engine->lock);
+    if (was_decided) hki_comm_break(g->old);
     if (!g->old->tasks.broken) hki_failure_resume(&g->old->failure, &g->old->tasks);
     hki_lock_give(&g->old->engine->lock);
 }
@@ -166,9 +179,11 @@ hk_status hki_comm_grow(hk_comm *comm, uint32_t ranks, const hk_id *given, uint3
         status = bootstrap(&g, comm ? &id : given, ranks, rank, config);
         if (comm) status = decide(&g, status);
     }
+    const bool was_decided = !status;
     if (!status) status = share_state(&g);
     if (!status) commit(&g);
-    if (status && g.next) abandon(&g);
+    if (status && g.next) abandon(&g, was_decided);
+    if (status && comm && was_decided && !hk_breaks(status)) status = HK_ABORTED;
     hki_free(g.words);
     *out = g.next;
     return status ? hki_error(NULL, status, "rank %u: hk_comm_grow: %s", rank, g.error) : HK_OK;

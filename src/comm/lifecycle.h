@@ -12,6 +12,9 @@
 /* Bootstraps at the address that an hk_id holds. */
 hk_status hki_comm_create_id(hk_comm **, hki_rendezvous_address *, uint32_t ranks, uint32_t rank,
                              const hk_config *);
+/* Does the same with the settings of `parent`, if that is not NULL. */
+hk_status hki_comm_create_like(const hk_comm *parent, hk_comm **, hki_rendezvous_address *,
+                               uint32_t ranks, uint32_t rank, const hk_config *);
 /* Creates a communicator of these ranks of `parent`, which include the caller's. All of them pass
  * the same, unused uid. It sends nothing, so the parent may have failed. */
 hk_status hki_comm_derive(hk_comm *parent, const hki_settings *, const int *ranks, uint32_t n,

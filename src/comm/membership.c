@@ -29,6 +29,7 @@ static void inherit(hki_membership *m, const hki_membership *before)
 {
     m->state = before->state;
     m->state.attempt++;
+    m->joined = before->joined;
     m->previous = retain(before->block);
     m->previous_bootstrap = before->state.bootstrap;
     for (uint32_t r = 0; r < before->n; r++) {

@@ -13,10 +13,11 @@ typedef struct hki_member {
     uint32_t id;
     /* This rank and that one, from the first bootstrap that had both. NULL for this rank. */
     hki_peers *pair_block;
-    uint64_t pair_uid;         /* of their next two-rank communicator */
-    hk_comm *pair;             /* the open one, or NULL */
-    hk_request *send, *recv;   /* pending on it, or NULL */
-    bool excludes_us, has_left; /* it has excluded this rank; it has left a working communicator */
+    uint64_t pair_uid;          /* of their next two-rank communicator */
+    hk_comm *pair;              /* the open one, or NULL */
+    hk_request *send, *recv;    /* pending on it, or NULL */
+    bool excludes_us;
+    bool ended; /* it cannot be part of another communicator: see hki_pair_exclude */
 } hki_member;
 
 struct hki_membership {
@@ -27,6 +28,7 @@ struct hki_membership {
     hki_peers *previous; /* while `state.joining` is set: those of the members before the grow */
     uint64_t previous_bootstrap;
     uint32_t n, self;
+    bool joined; /* this rank came by a grow */
     hki_member member[]; /* by rank in the communicator that holds this state */
 };
 

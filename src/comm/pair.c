@@ -4,6 +4,7 @@
 #include "comm/membership.h"
 
 #include "comm/lifecycle.h"
+#include "diag/log.h"
 
 #define SLOT_BYTES 4096
 #define SLOTS 2
@@ -71,7 +72,9 @@ hk_status hki_pair_wait(hki_membership *m, uint32_t rank, uint64_t give_up_us)
 
 void hki_pair_close(hki_membership *m, uint32_t rank)
 {
-    if (m->member[rank].pair) hki_comm_destroy(m->member[rank].pair);
+    if (!m->member[rank].pair) return;
+    hki_pair_wait(m, rank, UINT64_MAX);
+    hki_comm_destroy(m->member[rank].pair);
     m->member[rank].pair = NULL;
 }
 
@@ -84,18 +87,30 @@ static void abort_pair(hki_membership *m, uint32_t rank)
     const bool blames_us = report->culprit == member->pair->routes.shape.rank;
     member->excludes_us |= report->status == HK_ABORTED ? !blames_us : blames_us;
     hki_lock_give(&m->engine->lock);
-    hki_pair_wait(m, rank, UINT64_MAX);
     hki_pair_close(m, rank);
 }
 
 /* The peer may have finished the open round, so the next pair is aborted too. A destroyed
- * communicator keeps answering with its failure. Without memory the peer times out instead. */
+ * communicator keeps answering with its failure. Without memory the peer times out instead.
+ *
+ * A dead peer that had excluded this rank does not count as ended, because the job may live on in
+ * ranks that joined later. Only shared memory shows both facts. */
 void hki_pair_exclude(hki_membership *m, uint32_t rank)
 {
     if (rank == m->self || !hki_membership_trusts(m, rank)) return;
-    hki_id_set_remove(&m->state.trusted, m->member[rank].id);
-    if (m->member[rank].pair) abort_pair(m, rank);
-    if (!hki_pair_open(m, rank, (char[160]){0})) abort_pair(m, rank);
+    hki_member *member = &m->member[rank];
+    const hki_peer *two = member->pair_block->peer;
+    hki_id_set_remove(&m->state.trusted, member->id);
+    hki_lock_take(&m->engine->lock);
+    const hk_status cause = member->pair ? hki_comm_status(member->pair) : HK_OK;
+    member->ended |= two[0].group == two[1].group && !hki_view_lives(two[m->self < rank].view);
+    hki_lock_give(&m->engine->lock);
+    HKI_LOG(INFO, INIT, m->self, "recovery excludes rank %u%s%s", rank, cause ? ": " : "",
+            cause ? hk_status_string(cause) : "");
+    if (member->pair) abort_pair(m, rank);
+    const hk_status status = hki_pair_open(m, rank, (char[160]){0});
+    if (!status) abort_pair(m, rank);
+    member->ended &= !status && !member->excludes_us;
 }
 
 void hki_pair_exclude_from(hki_membership *m, uint32_t first)

@@ -10,9 +10,9 @@ typedef struct hki_peers {
     _Atomic uint32_t users;
     uint32_t n;
     hki_peer *peer;
-    hki_job *job;        /* NULL: they are threads */
+    hki_job *job;               /* NULL: they are threads */
     hki_flight_file *peer_file; /* for status queries; may be NULL */
-    hki_tuned *tuned;    /* the choices that they have agreed on; NULL: none */
+    hki_tuned *tuned;           /* the choices that they have agreed on; NULL: none */
     bool oversubscribed; /* on some host ranks outnumber CPUs: agreed, since slot sizes depend on
                             it */
     struct hki_peers *origin; /* of a copy: the block that owns `job` and `tuned` */

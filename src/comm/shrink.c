@@ -50,7 +50,7 @@ static void exclude_known_failures(shrink_call *s)
     const hki_routes *routes = &s->old->routes;
     const hki_failure_report *report = &s->old->failure.report;
     if (report->status == HK_PEER_LEFT) {
-        s->m->member[report->culprit].has_left = true;
+        s->m->member[report->culprit].ended = hki_routes_local(routes, report->culprit);
         hki_pair_exclude(s->m, report->culprit);
     }
     if (hki_failure_reporter(report) == s->m->self && hki_failure_presence(report) != HKI_PRESENT)
@@ -142,7 +142,10 @@ static void accept_proposal(shrink_call *s)
     for (uint32_t r = 0; r < m->n; r++)
         excluded |= m->member[r].excludes_us && !hki_id_set_has(&p->members, m->member[r].id);
     s->status = HK_NO_QUORUM;
-    if (excluded)
+    if (p->stateless && !excluded)
+        hki_reject(s->error, sizeof s->error,
+                   "only new ranks are left, and none has the state. Restart from a checkpoint");
+    else if (excluded)
         hki_reject(s->error, sizeof s->error,
                    "other ranks have excluded this one, and may have continued without it. End "
                    "this process, or join again with hk_comm_grow");
@@ -153,26 +156,15 @@ static void accept_proposal(shrink_call *s)
                    members, (unsigned long long)p->lacks_quorum_of);
 }
 
-/* Only shared memory shows both that a process has ended and whether it had excluded this rank. If
- * it had, the job may live on in ranks that joined later. */
-static bool has_ended(const shrink_call *s, uint32_t rank)
-{
-    const hki_member *member = &s->m->member[rank];
-    if (member->excludes_us || !hki_routes_local(&s->old->routes, rank)) return false;
-    return member->has_left || !hki_view_lives(s->old->routes.peers[rank]->view);
-}
-
 static void propose(shrink_call *s)
 {
     hki_membership *m = s->m;
     s->reports[m->self] = m->state;
-    hki_lock_take(&m->engine->lock);
     for (uint32_t r = 0; r < m->n; r++)
-        s->candidates[r] = (hki_candidate){
-            .id = m->member[r].id,
-            .ended = has_ended(s, r),
-            .report = hki_membership_trusts(m, r) ? &s->reports[r] : NULL};
-    hki_lock_give(&m->engine->lock);
+        s->candidates[r] = (hki_candidate){.id = m->member[r].id,
+                                           .ended = m->member[r].ended,
+                                           .report = hki_membership_trusts(m, r) ? &s->reports[r]
+                                                                                 : NULL};
     hki_members_propose(s->candidates, m->n, &s->proposal);
     hki_random(&s->proposal.uid, sizeof s->proposal.uid);
     s->proposal.uid |= 1;
@@ -198,8 +190,7 @@ static void coordinate(shrink_call *s)
     for (uint32_t r = 0; !s->status && r < m->n; r++)
         if (is_trusted_peer(m, r)) hki_pair_recv(m, r, &s->commit, 0);
     if (await_all(s) && s->next) s->commit = s->proposal.uid;
-    send_to_all(s, &s->commit, sizeof s->commit);
-    await_all(s);
+    send_to_all(s, &s->commit, sizeof s->commit); /* closing the pairs delivers it */
 }
 
 static bool is_acceptable(const shrink_call *s)
@@ -301,6 +292,7 @@ hk_status hki_comm_shrink(hk_comm *comm, uint64_t step, hk_comm **out, hk_agreem
         s.m = comm->membership;
         s.m->settings = comm->settings;
         s.m->state.step = step;
+        s.m->state.stateless = s.m->joined && !step;
         hki_comm_break(comm);
         atomic_store(&comm->tasks.aborted, false); /* from now on it cancels this call */
     }

@@ -52,7 +52,7 @@ static bool knows_more(const hki_member_report *a, const hki_member_report *b)
 
 void hki_members_propose(const hki_candidate *ranks, uint32_t n, hki_proposal *p)
 {
-    *p = (hki_proposal){.least = UINT64_MAX};
+    *p = (hki_proposal){.least = UINT64_MAX, .stateless = true};
     for (uint32_t r = 0; r < n; r++)
         if (ranks[r].report) hki_id_set_add(&p->members, ranks[r].id);
     while (remove_most_excluded(ranks, n, &p->members)) {
@@ -63,6 +63,7 @@ void hki_members_propose(const hki_candidate *ranks, uint32_t n, hki_proposal *p
         if (!hki_id_set_has(&p->members, ranks[r].id)) continue;
         if (!base || report->step > p->most) p->newest = ranks[r].id;
         if (!base || knows_more(report, base)) base = report;
+        p->stateless &= report->stateless != 0;
         p->least = hki_min(p->least, report->step);
         p->most = hki_max(p->most, report->step);
         p->attempt = hki_max(p->attempt, report->attempt + 1);
@@ -73,7 +74,7 @@ void hki_members_propose(const hki_candidate *ranks, uint32_t n, hki_proposal *p
      * and Ousterhout, USENIX ATC 2014), both need a quorum. */
     if (!hki_members_quorum(&p->members, &base->joining, ranks, n))
         p->lacks_quorum_of = hki_id_set_count(&base->joining);
-    if (!hki_members_quorum(&p->members, &base->committed, ranks, n))
+    if (p->stateless || !hki_members_quorum(&p->members, &base->committed, ranks, n))
         p->lacks_quorum_of = hki_id_set_count(&base->committed);
 }
 
