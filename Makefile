@@ -16,13 +16,13 @@ MORE = $(filter-out all install,$(MAKECMDGOALS))
 SETUP = $(if $(MORE),scripts/setup,NO_INSTALL=1 scripts/setup build)
 # After the first `make check` every `make` builds the tests too.
 NEED_TESTS = check test-programs bless rdma-check gpu-check show-check pictures doctor-check \
-	benchmarks
+	benchmarks recovery
 TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 
 .PHONY: all setup demo check python wheel torch-suite clients asan ubsan tsan sanitized bench \
 	faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz docs \
 	docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
-	rdma-check gpu-check doctor-check why-check test-programs clusters
+	rdma-check gpu-check doctor-check why-check test-programs clusters recovery
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -103,6 +103,11 @@ clusters: all
 	@scripts/setup clusters
 	@tests/clusters/run $(BUILD_DIR) $(ARGS)
 
+# make recovery [ARGS="--quick kills"]: kills, stops and partitions ranks of jobs that shrink and
+# grow, and checks that they continue correctly. Partitions need root.
+recovery: all
+	@tests/recovery/campaign.py $(BUILD_DIR) $(ARGS)
+
 # make why-check [ARGS=--quick]: injects 300 faults, and checks what `hocket why` says of each.
 why-check: all
 	@scripts/with_torch $(BUILD_DIR) bench/faults/why --build $(BUILD_DIR) $(ARGS) || [ $$? = 77 ]
@@ -140,10 +145,12 @@ compat: all
 	@scripts/setup compat
 	@scripts/with_torch $(BUILD_DIR) tests/compat/main.py $(ARGS)
 
-# How ranks share memory, on a machine that reorders loads and stores (tests/models).
+# make model [ARGS=--large]: how ranks share memory on a machine that reorders loads and stores, and
+# how they shrink and grow (tests/models).
 model:
 	@scripts/setup model
 	@tests/models/run
+	@tests/models/recovery.py $(ARGS)
 
 # make install [PREFIX=/usr/local] [DESTDIR=/tmp/staged]. By ldconfig programs find the library at
 # once.

@@ -31,7 +31,8 @@ list(FILTER UNIT_TESTS EXCLUDE REGEX ${needs_cuda})
 # Labels: `threads` for ThreadSanitizer (ranks as threads), `golden` for those that `make bless`
 # rewrites.
 set(THREAD_TESTS async_test conformance_test endurance_test mismatch_test os_test recorder_test
-    semantics_test stats_test train_test train_wire_test local_sgd_test train_state_test wire_test)
+    semantics_test shrink_test stats_test train_test train_wire_test local_sgd_test train_state_test
+    wire_test)
 set(TEST_INCLUDES ${PROJECT_SOURCE_DIR}/src ${PROJECT_SOURCE_DIR}/tests/support ${CMOCKA_INCLUDE})
 if(CMAKE_CROSSCOMPILING_EMULATOR)
   add_compile_definitions(TEST_EMULATED)
@@ -111,7 +112,7 @@ if(TARGET rdma_test)
   set(on_mock HOCKET_LIBIBVERBS=${PROJECT_BINARY_DIR}/mock_verbs/libibverbs.so.1)
   set_tests_properties(conformance_test rdma_test PROPERTIES ENVIRONMENT ${on_mock})
   set(mismatch_test_arguments 1 threads)
-  foreach(stem async_test mismatch_test semantics_test wire_test)
+  foreach(stem async_test mismatch_test semantics_test shrink_test wire_test)
     add_test(NAME ${stem}_on_rdma COMMAND ${stem} ${${stem}_arguments})
     set_tests_properties(${stem}_on_rdma PROPERTIES LABELS threads
                          ENVIRONMENT "${on_mock};HOCKET_TEST_NETWORK=ib")
@@ -167,7 +168,8 @@ endforeach()
 hocket_script_test(fault/fault_test ${PROJECT_BINARY_DIR})
 
 # What the scripts below run.
-foreach(path cli/bad_calls cli/ending cli/straggler deployment/denied rdma/rdma_rank support/by_id)
+foreach(path cli/bad_calls cli/ending cli/straggler deployment/denied rdma/rdma_rank
+        recovery/recovery_rank support/by_id)
   get_filename_component(program ${path} NAME)
   add_executable(${program} ${PROJECT_SOURCE_DIR}/tests/${path}.c)
   target_compile_definitions(${program} PRIVATE _GNU_SOURCE)

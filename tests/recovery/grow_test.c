@@ -1,0 +1,231 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * hk_comm_grow and hk_comm_shrink on processes. A failed allocation stops a rank at each point of
+ * both protocols in turn. */
+#include "processes.h"
+
+#include "base/base.h"
+
+#include <sys/mman.h>
+
+enum { MEMBERS = 3, RANKS = 4, ENDED = 7 };
+
+static struct {
+    hk_id id;
+    _Atomic bool has_id;
+} * shared;
+static int victim;
+static uint64_t failing_allocation;
+
+static hk_config short_bootstrap(void)
+{
+    hk_config config = HK_CONFIG_INIT;
+    config.init_timeout_us = 500000;
+    return config;
+}
+
+/* The last process of the job is the new rank, and gets NULL. */
+static hk_comm *create(int rank, const hk_config *config, int out)
+{
+    hk_comm *comm = NULL;
+    set("HOCKET_RANKS", MEMBERS);
+    if (rank < MEMBERS && hk_comm_create_env(&comm, config)) _exit(say_error(out, NULL));
+    if (rank == 0 && hk_id_create(&shared->id)) _exit(say_error(out, NULL));
+    if (rank == 0) shared->has_id = true;
+    while (!shared->has_id)
+        usleep(1000);
+    return comm;
+}
+
+static hk_status grow(hk_comm **comm, const hk_config *config)
+{
+    hk_comm *next;
+    const hk_id *id = hk_comm_rank(*comm) > 0 ? NULL : &shared->id;
+    const hk_status status = hk_comm_grow(*comm, RANKS, id, *comm ? -1 : MEMBERS, &next, config);
+    if (status) return status;
+    hk_comm_destroy(*comm);
+    *comm = next;
+    return HK_OK;
+}
+
+/* Shrinks until a sum succeeds. Says which processes took part, as a bit mask. */
+static int sum_and_end(hk_comm *comm, int rank, int out)
+{
+    int mine = 1 << rank, all;
+    while (hk_all_reduce(&mine, &all, 1, HK_I32, HK_SUM, comm, NULL, NULL)) {
+        hk_comm *next;
+        if (hk_comm_shrink(comm, 0, &next, NULL)) return say_error(out, NULL), ENDED;
+        hk_comm_destroy(comm);
+        comm = next;
+    }
+    say(out, "ranks %x", all);
+    hk_comm_destroy(comm);
+    return FINE;
+}
+
+static int inherit_settings(int rank, int ranks, int out)
+{
+    hk_config config = HK_CONFIG_INIT;
+    config.determinism = "strict";
+    config.eager_limit = 4096;
+    hk_comm *comm = create(rank, &config, out);
+    if (grow(&comm, comm ? NULL : &config)) return say_error(out, NULL);
+    return hk_comm_rank(comm) == rank ? sum_and_end(comm, rank, out) : FAILED;
+}
+
+static int differ_in_settings(int rank, int ranks, int out)
+{
+    hk_config config = HK_CONFIG_INIT;
+    config.determinism = "strict";
+    hk_comm *comm = create(rank, &config, out);
+    if (grow(&comm, NULL) != HK_BOOT || !strstr(hk_last_error(NULL), "rank 3"))
+        return say_error(out, NULL);
+    return comm ? sum_and_end(comm, rank, out) : ENDED;
+}
+
+static int never_arrive(int rank, int ranks, int out)
+{
+    const hk_config config = short_bootstrap();
+    hk_comm *comm = create(rank, NULL, out);
+    if (!comm) return ENDED;
+    return grow(&comm, &config) == HK_BOOT ? sum_and_end(comm, rank, out) : say_error(out, NULL);
+}
+
+static void run(world *w, int ranks, body program)
+{
+    shared->has_id = false;
+    run_world(w, ranks, program);
+}
+
+static void members_keep_their_ranks_and_settings(void **state)
+{
+    world w;
+    run(&w, RANKS, inherit_settings);
+    expect_all(&w, FINE, "ranks f");
+}
+
+static void a_new_rank_that_fails_harms_nobody(void **state)
+{
+    world w;
+    run(&w, RANKS, differ_in_settings);
+    expect_others(&w, MEMBERS, FINE, "ranks 7");
+    expect(&w, MEMBERS, ENDED, NULL);
+    run(&w, RANKS, never_arrive);
+    expect_others(&w, MEMBERS, FINE, "ranks 7");
+}
+
+static int fail_allocation(int rank, hk_comm *comm, hk_status (*call)(hk_comm **), int out)
+{
+    if (rank == victim) hki_alloc_fail_at(failing_allocation);
+    const hk_status status = call(&comm);
+    hki_alloc_fail_at(0);
+    if (rank == victim && status) return ENDED;
+    return comm ? sum_and_end(comm, rank, out) : ENDED;
+}
+
+static hk_status shrink(hk_comm **comm)
+{
+    hk_comm *next;
+    const hk_status status = hk_comm_shrink(*comm, 0, &next, NULL);
+    if (status) return status;
+    hk_comm_destroy(*comm);
+    *comm = next;
+    return HK_OK;
+}
+
+static int fail_in_shrink(int rank, int ranks, int out)
+{
+    return fail_allocation(rank, create(rank, NULL, out), shrink, out);
+}
+
+static hk_status grow_briefly(hk_comm **comm)
+{
+    const hk_config config = short_bootstrap();
+    return grow(comm, &config);
+}
+
+static int fail_in_grow(int rank, int ranks, int out)
+{
+    return fail_allocation(rank, create(rank, NULL, out), grow_briefly, out);
+}
+
+/* All members but the victim must end in one communicator. Tries a sample, or with an argument each
+ * allocation, until the victim has been unharmed for a while. */
+static uint64_t stride = 9;
+
+static void fail_each_allocation(int ranks, body program)
+{
+    unsigned harmed = 0;
+    for (uint64_t unharmed = 0, n = 1; unharmed < 25; n += stride) {
+        world w;
+        failing_allocation = n;
+        run(&w, ranks, program);
+        int mask = 0;
+        for (int r = 0; r < ranks; r++)
+            mask |= (w.code[r] == FINE) << r;
+        char said[32];
+        (void)snprintf(said, sizeof said, "ranks %x", mask);
+        for (int r = 0; r < ranks; r++) {
+            const bool must_survive = mask >> r & 1 || (r != victim && r < MEMBERS);
+            expect(&w, r, must_survive ? FINE : ENDED, must_survive ? said : NULL);
+        }
+        harmed += w.code[victim] != FINE;
+        unharmed = w.code[victim] == FINE ? unharmed + stride : 0;
+    }
+    assert_true(harmed > 0);
+}
+
+static void a_rank_may_fail_at_any_point(void **state)
+{
+    for (int tcp = 0; tcp < 2; tcp++) {
+        setenv("HOCKET_TRANSPORT", tcp ? test_network() : "auto", 1);
+        for (victim = 0; victim < RANKS; victim++) {
+            if (stride > 1 && victim != 2 * tcp) continue;
+            if (victim < MEMBERS) fail_each_allocation(MEMBERS, fail_in_shrink);
+            fail_each_allocation(RANKS, fail_in_grow);
+        }
+        unsetenv("HOCKET_TRANSPORT");
+    }
+}
+
+static int leave_new_rank_alone(int rank, int ranks, int out)
+{
+    hk_comm *comm = create(rank, NULL, out);
+    if (grow(&comm, NULL)) return say_error(out, NULL);
+    return rank < MEMBERS ? ENDED : sum_and_end(comm, rank, out);
+}
+
+static void a_new_rank_does_not_continue_without_the_state(void **state)
+{
+    world w;
+    run(&w, RANKS, leave_new_rank_alone);
+    expect(&w, MEMBERS, ENDED, "none has the state");
+}
+
+static int fail_as_rank_0(int rank, int ranks, int out)
+{
+    hk_comm *comm = join(out);
+    if (rank) return sum_and_end(comm, rank, out);
+    hk_fail("a bad batch");
+    usleep(300000); /* as an interpreter that takes time to end */
+    return ENDED;
+}
+
+static void one_of_two_ranks_on_a_host_continues_alone(void **state)
+{
+    world w;
+    run_world(&w, 2, fail_as_rank_0);
+    expect(&w, 1, FINE, "ranks 2");
+}
+
+int main(int argc, char **argv)
+{
+    if (argc > 1) stride = 1;
+    shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    if (shared == MAP_FAILED) return 1;
+    const struct CMUnitTest tests[] = {cmocka_unit_test(members_keep_their_ranks_and_settings),
+                                       cmocka_unit_test(a_new_rank_that_fails_harms_nobody),
+                                       cmocka_unit_test(a_new_rank_does_not_continue_without_the_state),
+        cmocka_unit_test(one_of_two_ranks_on_a_host_continues_alone),
+                                       cmocka_unit_test(a_rank_may_fail_at_any_point)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
