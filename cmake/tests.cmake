@@ -6,14 +6,14 @@ if(NOT CMOCKA_LIBRARY OR NOT CMOCKA_INCLUDE)
   message(FATAL_ERROR "HOCKET_TESTS needs cmocka (Debian: libcmocka-dev)")
 endif()
 
-# Adds tests/PATH.sh under its base name, with a folder as its argument. Exit code 77 means skipped.
+# Adds tests/PATH.sh under its base name, with a folder as first argument. Exit code 77: skipped.
 function(hocket_script_test path folder)
   get_filename_component(name ${path} NAME)
   set(script ${PROJECT_SOURCE_DIR}/tests/${path}.sh)
   if(NOT EXISTS ${script})
     message(FATAL_ERROR "The test script ${script} is missing: update cmake/tests.cmake")
   endif()
-  add_test(NAME ${name} COMMAND ${script} ${folder})
+  add_test(NAME ${name} COMMAND ${script} ${folder} ${ARGN})
   set_tests_properties(${name} PROPERTIES SKIP_RETURN_CODE 77)
 endfunction()
 
@@ -221,8 +221,16 @@ if(NOT HOCKET_SANITIZE)
   hocket_script_test(packaging/run_make ${PROJECT_BINARY_DIR})
 endif()
 
-hocket_script_test(run_python ${PROJECT_BINARY_DIR})
-set_tests_properties(run_python PROPERTIES PROCESSORS 2 LABELS unsanitized)
+# The Python tests of timeouts and failure detection run alone. The others leave a CPU half idle.
+set(timed liveness status torch_bench torch_contract_timeouts torch_ends torch_life torch_why)
+list(TRANSFORM timed REPLACE "(.+)" "python/tests/test_\\1.py")
+list(TRANSFORM timed PREPEND --ignore= OUTPUT_VARIABLE untimed)
+hocket_script_test(run_python ${PROJECT_BINARY_DIR} ${untimed})
+add_test(NAME run_python_timed
+         COMMAND ${PROJECT_SOURCE_DIR}/tests/run_python.sh ${PROJECT_BINARY_DIR} ${timed})
+set_tests_properties(run_python PROPERTIES COST 300 LABELS unsanitized)
+set_tests_properties(run_python_timed PROPERTIES PROCESSORS 2 SKIP_RETURN_CODE 77
+                     LABELS unsanitized)
 
 # No test chooses by what was tuned on this machine.
 get_property(tests DIRECTORY PROPERTY TESTS)
