@@ -108,14 +108,33 @@ void hki_remote_send_wait(hki_board *b, uint32_t waiting_for, uint64_t now_us)
                          .seq = atomic_load(&b->bulletin->entered),
                          .extra = waiting_for};
     for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {
-        hki_link *l = up(c, r);
+        /* Connections accumulate, so in a large job only the peers that monitor this rank are told.
+         */
+        const bool wanted = c->tcp.shape.ranks <= HKI_FULL_RATE_PEERS ||
+                            now_us < c->others[r].requested_us + HKI_REST_US;
+        hki_link *l = wanted ? up(c, r) : NULL;
         if (l) hki_link_note(l, &f, NULL);
     }
 }
 
+void hki_remote_record_wait(hki_remote *c, uint32_t peer, uint32_t waiting_for)
+{
+    const uint32_t ranks = c->tcp.shape.ranks, own = c->tcp.shape.rank;
+    c->others[peer].waits_us = hki_now_us();
+    c->others[peer].waiting_for = waiting_for;
+    /* Ranks that share memory send each other no heartbeats. */
+    if (waiting_for >= ranks || c->tcp.peers[peer]->group == c->tcp.peers[waiting_for]->group)
+        return;
+    /* The order rules out a cycle of ranks that rely on each other. */
+    if ((waiting_for + ranks - peer) % ranks < (waiting_for + ranks - own) % ranks)
+        c->others[waiting_for].delegated_us = c->others[peer].waits_us;
+}
+
 uint64_t hki_remote_waits(hki_board *b, uint32_t rank, uint64_t now_us, uint32_t *waiting_for)
 {
-    const hki_remote_peer *k = &hki_remote_of(b)->others[rank];
+    hki_remote_peer *k = &hki_remote_of(b)->others[rank];
     *waiting_for = k->waiting_for;
-    return now_us < k->waits_us + 3 * TELL_US ? k->waits_us : 0;
+    if (now_us >= k->waits_us + 3 * TELL_US) return 0;
+    k->followed_us = now_us;
+    return k->waits_us;
 }

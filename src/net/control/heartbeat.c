@@ -58,6 +58,7 @@ void hki_remote_on_heartbeat(hki_link *l, const hki_frame *f)
 {
     hki_bulletin *own = hki_link_remote(l)->board.bulletin;
     if (f->extra) {
+        hki_link_remote(l)->others[l->peer].requested_us = hki_now_us();
         const hki_frame answer = {.kind = HKI_FRAME_ALIVE,
                                   .seq = atomic_load(&own->entered),
                                   .fingerprint = atomic_load(&own->activity.finished)};
@@ -131,6 +132,29 @@ void hki_remote_probe_broken(hki_remote *c)
         if (!c->others[r].left && (c->others[r].lost_us || has_broken(c, r))) hki_remote_link(c, r);
 }
 
+static void count_monitored(hki_remote *c, const hki_remote_peer *k, uint64_t now_us)
+{
+    if (now_us >= c->period_us + ASK_US) {
+        c->monitored_before = now_us < c->period_us + HKI_REST_US ? c->monitored : 0;
+        c->monitored = 0;
+        c->period_us = now_us;
+    }
+    c->monitored += k->looked_us < c->period_us;
+}
+
+/* Returns the time between heartbeats to a rank. Only the chain of waits gets the full rate, and
+ * its end only from a rank that cannot rely on another. So neither a rank that monitors all others
+ * nor a straggler that all others monitor has traffic that grows with the job. */
+static uint64_t interval_us(const hki_remote *c, uint32_t rank, uint64_t now_us)
+{
+    const hki_remote_peer *k = &c->others[rank];
+    if (now_us < k->followed_us + ASK_US) return ASK_US;
+    const bool delegated = now_us < k->delegated_us + HKI_REST_US;
+    if (!delegated && rank == c->told_wait_for) return ASK_US;
+    const uint64_t sharing = delegated ? c->tcp.shape.ranks : c->monitored_before;
+    return hki_max(ASK_US, ASK_US * sharing / HKI_FULL_RATE_PEERS);
+}
+
 /* Tells rank which calls this one has entered, and asks for its own; asks whether it is alive. */
 static void look(hki_remote *c, uint32_t rank, uint64_t now_us)
 {
@@ -140,13 +164,16 @@ static void look(hki_remote *c, uint32_t rank, uint64_t now_us)
     hki_silence *s = hki_silence_of(c->control, token, now_us);
     if (s) s->looked_us = now_us;
     if (now_us > k->looked_us + HKI_REST_US || call != k->call) k->since_us = now_us;
+    count_monitored(c, k, now_us);
     k->call = call;
     k->looked_us = now_us;
     if (!s && now_us < k->since_us + LOOK_US) return;
     hki_link *l = hki_remote_link(c, rank);
     if (!l) return;
-    if (!s && now_us >= k->answered_us + ASK_US) s = hki_silence_begin(c->control, token, now_us);
-    if (l->state != HKI_UP) return;
+    const uint64_t every_us = interval_us(c, rank, now_us);
+    const bool due = !k->answered_us || now_us >= k->answered_us + every_us;
+    if (!s && due) s = hki_silence_begin(c->control, token, now_us);
+    if (l->state != HKI_UP || (!s && every_us > ASK_US)) return;
     hki_remote_send_calls(l, true);
     if (!s || (k->sent_us >= s->asked_us && now_us < k->sent_us + ASK_AGAIN_US)) return;
     k->sent_us = now_us;

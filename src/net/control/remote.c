@@ -76,8 +76,7 @@ static void on_frame(hki_link *l, const hki_frame *f, const void *payload)
         if (f->extra) c->control->asked = true;
         break;
     case HKI_FRAME_WAIT:
-        peer_of(l)->waits_us = hki_now_us();
-        peer_of(l)->waiting_for = f->extra;
+        hki_remote_record_wait(c, l->peer, f->extra);
         break;
     case HKI_FRAME_GOODBYE:
         if (f->extra) {

@@ -15,6 +15,8 @@
 #define HKI_REST_US 1000000
 /* Between a broken link and blaming its rank: the cause may be on its way from another. */
 #define HKI_GRACE_US 150000
+/* Peers that get heartbeats at the full rate. More of them share the traffic of so many. */
+#define HKI_FULL_RATE_PEERS 8
 
 /* What this rank knows of another. Times are 0 if it never happened. */
 typedef struct hki_remote_peer {
@@ -24,6 +26,10 @@ typedef struct hki_remote_peer {
                             who needs it */
     uint64_t waits_us;   /* its last WAIT came, which named this rank: */
     uint32_t waiting_for;
+    uint64_t requested_us; /* its last heartbeat request came */
+    uint64_t followed_us;  /* hki_remote_waits last found it waiting */
+    uint64_t
+        delegated_us; /* a rank that is closer to it in ring order last reported waiting for it */
     /* This rank waits for it since `since_us`, in its own call number `call`. */
     uint64_t call, since_us, looked_us;
     uint64_t sent_us, answered_us;    /* it was asked whether it is alive, and has answered */
@@ -67,6 +73,9 @@ typedef struct hki_remote {
     hki_remote_peer *others; /* by peer */
     uint64_t told_wait_us;   /* when this rank last told that it waits, and for whom */
     uint32_t told_wait_for;
+    /* Peers monitored in the period that began at `period_us`, and in the one before. */
+    uint64_t period_us;
+    uint32_t monitored, monitored_before;
     bool heard; /* a failure report came */
     hki_failure_report failure_report;
     hki_failure_report told; /* our own failure report, for links that come up later */
@@ -96,6 +105,7 @@ void hki_remote_record_call(hki_remote *, uint32_t peer, const hki_frame *);
 bool hki_remote_entered(hki_board *, uint32_t rank, uint64_t seq, hki_call_record *);
 bool hki_remote_calls(hki_board *, uint32_t rank, uint64_t *entered, uint64_t *finished);
 void hki_remote_send_wait(hki_board *, uint32_t waiting_for, uint64_t now_us);
+void hki_remote_record_wait(hki_remote *, uint32_t peer, uint32_t waiting_for);
 uint64_t hki_remote_waits(hki_board *, uint32_t rank, uint64_t now_us, uint32_t *waiting_for);
 
 /* ---- heartbeat.c */
