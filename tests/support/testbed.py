@@ -59,7 +59,8 @@ def create(hosts: int, rate: str | None = None) -> None:
         _run("ip -n switch link add br0 up type bridge")
         for host in range(hosts):
             _run(f"ip netns add host{host}")
-            _run(f"ip -n host{host} link add eth0 up type veth peer name port{host} netns switch")
+            veth = f"type veth peer name port{host} netns switch"
+            _run(f"ip -n host{host} link add eth0 up address {_mac(host)} {veth}")
             _run(f"ip -n host{host} addr add {address(host)}/24 dev eth0")
             _run(f"ip -n host{host} link set lo up")
             _run(f"ip -n switch link set port{host} master br0 up")
@@ -72,6 +73,22 @@ def create(hosts: int, rate: str | None = None) -> None:
 
 def address(host: int) -> str:
     return f"10.77.0.{host + 1}"
+
+
+def _mac(host: int) -> str:
+    return f"02:00:0a:4d:00:{host + 1:02x}"
+
+
+def fill_neighbor_tables(hosts: int) -> None:
+    """Adds static ARP entries. All namespaces share the kernel's limit of 1024 dynamic ones."""
+    entries = "".join(
+        f"neigh replace {address(host)} lladdr {_mac(host)} dev eth0 nud permanent\n"
+        for host in range(hosts)
+    )
+    for host in range(hosts):
+        subprocess.run(
+            ["ip", "-n", f"host{host}", "-batch", "-"], input=entries.encode(), check=True
+        )
 
 
 def on(host: int | str, *command: str) -> list[str]:
