@@ -220,6 +220,11 @@ expect 0 '0 OK' 'perf in a job' "$hocket" run -n 3 -- "$hocket" perf all_gather 
 for op in all_gather_v reduce_scatter_v all_to_all_v gather_v scatter_v; do
     expect 0 ' 1000 .* [a-z]*$' "perf $op" "$hocket" perf $op -n 3 --dtype i16 -b 1 -e 2000 -f 2000
 done
+for op in scan exscan; do
+    expect 0 '0 OK' "perf $op" "$hocket" perf $op -n 3 --dtype i16 -b 2 -e 200K -f 320
+    expect 0 '0 OK' "perf $op in place" "$hocket" perf $op -n 3 --in-place -b 4K -e 4K
+    expect 2 'has no animation' "show $op" "$hocket" show $op
+done
 # Both rates are defined in the header, with the factors of nccl-tests.
 for op in all_reduce:1.5 all_gather:0.75 reduce_scatter:0.75 all_to_all:0.75 broadcast:1; do
     expect 0 "algbw = full vector / p50, busbw = algbw \* ${op#*:}\$" "perf: busbw of ${op%:*}" \

@@ -67,6 +67,13 @@ static void run_for_ever(void)
     }
 }
 
+/* The odd ranks are late. Rank 2 needs rank 1, but not rank 3. */
+static void wait_in_scan(void)
+{
+    if (rank % 2 == 0) check(hk_scan(data, data, 5, HK_F32, HK_SUM, world, NULL, NULL));
+    pause();
+}
+
 int main(int argc, char **argv)
 {
     if (argc != 3) return 2;
@@ -85,6 +92,7 @@ int main(int argc, char **argv)
     printf("ready %d %d\n", rank, (int)getpid());
     fflush(stdout);
     if (strcmp(argv[1], "loop") == 0) run_for_ever();
+    if (strcmp(argv[1], "scan") == 0) wait_in_scan();
     if (rank == strtol(argv[2], NULL, 10)) fault = argv[1];
     if (is("exit") || is("error")) return is("error") ? 5 : 0;
     for (int i = 0; i < 100; i++)

@@ -74,6 +74,12 @@ def history_decides_between_two_ranks():
             expect(job, "different_call", {victim}, "f32[99] sum instead of")
 
 
+def a_scan_needs_only_lower_ranks():
+    with Job("scan") as job:
+        job.await_ready()
+        expect(job, "late", {1}, "in scan #82 f32[5] sum")
+
+
 def a_rank_that_never_starts():
     with Job("none", started=3) as job:
         expect(job, "late", {3}, "to join the bootstrap of 4 ranks")
@@ -187,6 +193,7 @@ CASES = [
     under_the_launcher,
     *(partial(failure, fault) for fault in FAILURES),
     history_decides_between_two_ranks,
+    a_scan_needs_only_lower_ranks,
     a_rank_that_never_starts,
     a_healthy_job,
     stored_and_damaged_records,
