@@ -79,7 +79,8 @@ static hk_status prepare(const oob_exchange *x, const hk_config *config, hki_eng
     hk_status status = hki_settings_read(&settings, config, error);
     if (!status) *engine = hki_engine_get(&status, error);
     if (status) return hki_error(NULL, status, "rank %u of %u: %s", x->rank, x->ranks, error);
-    const int result = x->rank ? 0 : hki_id_create(id);
+    /* The launcher's variables may describe another job, so always listen on TCP too. */
+    const int result = x->rank ? 0 : hki_id_create_for(id, false);
     if (!result) return HK_OK;
     return hki_error(NULL, HK_SYSTEM, "rank 0 of %u: cannot listen on a port: %s", x->ranks,
                      strerror(-result));
