@@ -22,6 +22,7 @@ from ._errors import (
     Forked,
     Invalid,
     Mismatch,
+    NoQuorum,
     OutOfMemory,
     PeerLeft,
     PeerLost,
@@ -30,14 +31,17 @@ from ._errors import (
     Unsupported,
     WaitExpired,
 )
+from ._join import join
 from ._local_sgd import DILOCO, LocalSGD
 from ._oob import init_mpi, init_oob
+from ._recovery import Agreement
 from ._tables import *  # reductions
 
 __all__ = [
     "ANY_SOURCE",
     "DILOCO",
     "Aborted",
+    "Agreement",
     "BootFailed",
     "Broken",
     "Comm",
@@ -47,6 +51,7 @@ __all__ = [
     "Invalid",
     "LocalSGD",
     "Mismatch",
+    "NoQuorum",
     "OutOfMemory",
     "PeerLeft",
     "PeerLost",
@@ -59,6 +64,7 @@ __all__ = [
     "init",
     "init_mpi",
     "init_oob",
+    "join",
 ]
 __all__ += _tables.__all__
 

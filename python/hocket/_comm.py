@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from . import _arrays, _errors
+from . import _arrays, _errors, _recovery
 from ._handle import EXIT_SECONDS, Handle, Request, note_exit
 from ._library import Options
 from ._tables import BOOLEAN_OPS, DTYPES, Op
@@ -381,6 +381,33 @@ class Comm:
         """
         return Comm(self._handle.group(ranks, tag))
 
+    def shrink(self, step: int = 0) -> tuple[Comm, _recovery.Agreement]:
+        """Replaces this communicator with one of the ranks that survive a failure, in their order.
+
+        All survivors call it, with the number of steps that they have completed. On success this
+        communicator is destroyed. Raises NoQuorum if this rank must not continue.
+        """
+        handle, agreement = _recovery.shrink(self._handle, step)
+        return self._replace(handle), agreement
+
+    def grow(
+        self, ranks: int, id: bytes | None = None, *, init_timeout: float | None = None
+    ) -> Comm:
+        """Collective. Replaces this communicator with one of ``ranks`` ranks; new ones call join().
+
+        At least one member passes their ``id``. On success this communicator is destroyed. After
+        BootFailed it still works.
+        """
+        return self._replace(_recovery.grow(self._handle, ranks, id, init_timeout))
+
+    def admit(self, max_ranks: int) -> Comm | None:
+        """Collective. Like grow(), with respawned processes that wait in init(), up to a size.
+
+        Returns None, and keeps this communicator, if none has joined.
+        """
+        handle = _recovery.admit(self._handle, max_ranks)
+        return self._replace(handle) if handle else None
+
     def abort(self) -> None:
         """Ends every pending and later operation on all ranks with Aborted.
 
@@ -397,6 +424,11 @@ class Comm:
         self._handle.destroy(timeout, deliver=timeout is _DESTROY_SECONDS)
 
     # ---- Inside
+
+    def _replace(self, handle: Handle) -> Comm:
+        new = Comm(handle)
+        self.destroy()
+        return new
 
     def _part(self, what: str, v: _arrays.View) -> tuple[int, ...]:
         """The shape of one rank's part of an array that is split along its first axis."""

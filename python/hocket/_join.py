@@ -1,0 +1,25 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The new rank's side of Comm.grow."""
+
+from __future__ import annotations
+
+import ctypes
+from typing import Any
+
+from . import _bootstrap
+from ._comm import Comm
+from ._library import library
+from ._oob import _config
+from ._recovery import check_unsigned, parse_id
+
+
+def join(rank: int, ranks: int, id: bytes, **settings: Any) -> Comm:
+    """Joins a communicator whose members call ``grow(ranks, id)``. New ranks come after them.
+
+    ``settings`` are the keyword arguments of init(). Raises BootFailed; Invalid.
+    """
+    check_unsigned("join: rank", rank)
+    check_unsigned("join: ranks", ranks)
+    given, config = ctypes.byref(parse_id("join: id", id)), ctypes.byref(_config(settings))
+    grow = library().free.hk_comm_grow
+    return Comm(_bootstrap.meet(lambda at: grow(None, ranks, given, rank, at, config)))

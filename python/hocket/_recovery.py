@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Shrinks and grows a Handle, for Comm and for hocket.torch. The caller destroys the old one."""
+
+from __future__ import annotations
+
+import ctypes
+import operator
+import os
+import threading
+from collections.abc import Callable
+from typing import NamedTuple
+
+from . import _errors
+from ._handle import Handle
+from ._library import Config, Id
+
+_POLL_SECONDS = 0.05
+_INT_BITS = 31
+
+
+class Agreement(NamedTuple):
+    """What the ranks of a shrunk communicator have agreed on."""
+
+    least: int  # the lowest step
+    most: int  # the highest step
+    newest: int  # the first rank of the new communicator whose step is `most`
+    old_ranks: tuple[int, ...]  # each new rank's rank in the old communicator
+
+
+class _CAgreement(ctypes.Structure):
+    """hk_agreement."""
+
+    _fields_ = (
+        ("size", ctypes.c_size_t),
+        ("least", ctypes.c_uint64),
+        ("most", ctypes.c_uint64),
+        ("newest", ctypes.c_int),
+        ("old_ranks", ctypes.c_void_p),
+    )
+
+
+def check_unsigned(what: str, value: int, bits: int = _INT_BITS) -> None:
+    """Raises Invalid for a value that ctypes would truncate."""
+    if not hasattr(value, "__index__") or not 0 <= operator.index(value) < 2**bits:
+        raise _errors.Invalid(f"{what} is {value!r}: pass an integer from 0 to 2**{bits} - 1")
+
+
+def parse_id(what: str, data: bytes) -> Id:
+    if not isinstance(data, (bytes, bytearray)) or len(data) != ctypes.sizeof(Id):
+        raise _errors.Invalid(f"{what} is not 128 bytes: pass a result of hocket.create_id()")
+    return Id.from_buffer_copy(data)
+
+
+def _replace(old: Handle, call: Callable[[int], int]) -> Handle | None:
+    """Runs ``call(address of an hk_comm *)`` in a thread, so that Ctrl-C can abort ``old``."""
+    new, done = ctypes.c_void_p(), threading.Event()
+    errors: list[BaseException] = []
+
+    def body() -> None:
+        try:
+            with old._lock:  # keeps destroy() out
+                if not old.at:
+                    raise old.gone()
+                if status := call(ctypes.addressof(new)):
+                    raise old.errors.get(status, _errors.Error)(old.lib.last_error())
+        except BaseException as e:  # raised again by the caller
+            errors.append(e)
+        finally:
+            done.set()
+
+    threading.Thread(target=body, name="hocket-recover", daemon=True).start()
+    try:
+        while not done.wait(_POLL_SECONDS):
+            pass
+    except BaseException:
+        while not done.is_set():
+            old.abort()  # repeated, because a shrink ignores those from before its start
+            done.wait(_POLL_SECONDS)
+        if new.value:
+            Handle(new.value).destroy(0.0)
+        raise
+    if errors:
+        raise errors.pop()
+    return Handle(new.value, old.errors) if new.value else None
+
+
+def shrink(old: Handle, step: int) -> tuple[Handle, Agreement]:
+    check_unsigned(f"rank {old.rank}: shrink: step", step, 64)
+    ranks = (ctypes.c_int * old.ranks)()
+    out = _CAgreement(ctypes.sizeof(_CAgreement), old_ranks=ctypes.addressof(ranks))
+    new = _replace(old, lambda at: old.lib.free.hk_comm_shrink(old.at, step, at, ctypes.byref(out)))
+    assert new is not None
+    return new, Agreement(out.least, out.most, out.newest, tuple(ranks[: new.ranks]))
+
+
+def grow(old: Handle, ranks: int, comm_id: bytes | None, init_timeout: float | None) -> Handle:
+    check_unsigned(f"rank {old.rank}: grow: ranks", ranks)
+    what = f"rank {old.rank}: grow: id"
+    given = None if comm_id is None else ctypes.byref(parse_id(what, comm_id))
+    timeout_us = 0 if init_timeout is None else max(int(min(init_timeout * 1e6, 2**64 - 1)), 1)
+    config = ctypes.byref(Config(ctypes.sizeof(Config), init_timeout_us=timeout_us))
+    new = _replace(old, lambda at: old.lib.free.hk_comm_grow(old.at, ranks, given, -1, at, config))
+    assert new is not None
+    return new
+
+
+def admit(old: Handle, max_ranks: int) -> Handle | None:
+    check_unsigned(f"rank {old.rank}: admit: max_ranks", max_ranks)
+    if old.at and (old.ranks == max_ranks or "HOCKET_JOIN_DIR" not in os.environ):
+        return None  # as the library would, but without a thread in each step
+    return _replace(old, lambda at: old.lib.free.hk_comm_admit(old.at, max_ranks, at))
