@@ -18,6 +18,8 @@ import torch.distributed as dist
 
 from ._compile import leave_alone
 from ._create import create
+from ._default_group import start_respawned_alone
+from ._fault_tolerant import FaultTolerant
 from ._group import Options, backend_of
 from ._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
 from ._launcher import extend_env_rendezvous
@@ -28,6 +30,7 @@ from ._replace import VARIABLE, install, original, replace
 from ._wire import WireState, wire_hook
 
 __all__ = [
+    "FaultTolerant",
     "HierarchicalState",
     "LocalSGD",
     "Options",
@@ -74,5 +77,6 @@ def monitored_barrier(
 leave_alone("hocket")
 _register()
 extend_env_rendezvous()
+start_respawned_alone()
 if os.environ.get(VARIABLE):
     install()

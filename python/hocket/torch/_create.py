@@ -13,18 +13,27 @@ import os
 import socket
 import sys
 from collections.abc import Iterator
-from typing import Any
+from datetime import timedelta
+from typing import Any, NamedTuple
 
 import torch
 import torch.distributed as dist
 
 from .. import _bootstrap, _identity
 from .._errors import BootFailed, Error
+from .._library import Config
 from . import _group, _rendezvous, _selection
 from ._errors import BY_STATUS, Invalid
 from ._group import Group, Joined, Options
 
 _IFNAME, _GLOO_IFNAME = "HOCKET_SOCKET_IFNAME", "GLOO_SOCKET_IFNAME"
+
+
+class Connected(NamedTuple):
+    """As ``pg_options``: the group takes over this communicator."""
+
+    joined: Joined
+    is_native: bool
 
 
 def torch_locals() -> dict[str, Any]:
@@ -78,9 +87,10 @@ def _gloo_interfaces(rank: int, called: str) -> Iterator[None]:
         del os.environ[_IFNAME]
 
 
-def _bootstrap_through_store(o: Any, given: Options) -> Joined:
-    seconds = o.timeout.total_seconds()
-    settings = _bootstrap.config(
+def settings_of(timeout: timedelta, pg_options: Any) -> Config:
+    seconds = timeout.total_seconds()
+    given = pg_options if isinstance(pg_options, Options) else Options()
+    return _bootstrap.config(
         seconds,
         seconds,
         given.transport,
@@ -89,6 +99,10 @@ def _bootstrap_through_store(o: Any, given: Options) -> Joined:
         given.wire,
         given.heartbeat_timeout,
     )
+
+
+def _bootstrap_through_store(o: Any, pg_options: Any) -> Joined:
+    settings = settings_of(o.timeout, pg_options)
     made = _bootstrap.create_id() if o.group_rank == 0 else b""
     identity = _job_identity(o)
 
@@ -109,6 +123,8 @@ def _bootstrap_through_store(o: Any, given: Options) -> Joined:
 
 def connect(o: Any, pg_options: Any, called: str) -> tuple[Joined, bool]:
     """Returns a new communicator, and whether its ranks use the native backend."""
+    if isinstance(pg_options, Connected):
+        return pg_options
     members = list(o.global_ranks_in_group)
     parent = _parent(members)
     if parent is not None and pg_options is None:
@@ -116,9 +132,8 @@ def connect(o: Any, pg_options: Any, called: str) -> tuple[Joined, bool]:
         # names would not do, since with use_local_synchronization they differ between ranks.
         return (parent._handle.group(members), parent._rendezvous_name), parent.is_native
     _selection.requested()  # a wrong value fails before any rank waits
-    given = pg_options if isinstance(pg_options, Options) else Options()
     with _gloo_interfaces(o.group_rank, called):
-        handle, name = _bootstrap_through_store(o, given)
+        handle, name = _bootstrap_through_store(o, pg_options)
     try:
         handle.set_timeout(o.timeout.total_seconds())
         return (handle, name), parent.is_native if parent else _selection.use_native(handle)
@@ -146,13 +161,20 @@ def create(o: Any, pg_options: Any = None, called: str = "hocket") -> Any:
         # torch has chosen the type by name. For "gloo", DDP would cast ours to Gloo's class.
         found["pg"]._set_default_backend(dist.ProcessGroup.BackendType.CUSTOM)
     joined, is_native = connect(o, pg_options, called)
+    backend = _new_backend(o, joined, is_native, called, len(backends) > 1)
+    if isinstance(backend, Group):
+        backend._pg_options = pg_options
+    return backend
+
+
+def _new_backend(o: Any, joined: Joined, is_native: bool, called: str, is_mixed: bool) -> Any:
     if is_native:
         from ._native import NativeBackend
 
         return NativeBackend(o, joined, called)
-    if len(backends) > 1 and _group._Beside is not None:
+    if is_mixed and _group._Beside is not None:
         return _group._Beside(o, joined, called)
-    if len(backends) > 1 and called == "gloo" and torch.cuda.is_available():
+    if is_mixed and called == "gloo" and torch.cuda.is_available():
         # This torch would let the Python backend serve the GPU too, so Gloo has to stay.
         joined[0].destroy(0.0)
         return dist.ProcessGroupGloo(o.store, o.group_rank, o.group_size, o.timeout)

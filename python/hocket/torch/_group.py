@@ -57,6 +57,7 @@ class Group:
 
     is_native = False
     _timeout: timedelta
+    _pg_options: Any = None
 
     def _settle(self, o: Any, joined: Joined, called: str) -> None:
         """``called``: the backend's name as Python hears it."""

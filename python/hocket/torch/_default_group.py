@@ -1,0 +1,101 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Replaces torch's default process group with one on a given communicator, without a store."""
+
+from __future__ import annotations
+
+import ctypes
+import functools
+import os
+import sys
+from collections.abc import Callable, Iterator
+from typing import Any, NoReturn
+
+import torch.distributed as dist
+
+from .. import _bootstrap
+from .._handle import Handle
+from .._library import library
+from ._create import Connected, settings_of
+from ._errors import BY_STATUS, Unsupported
+from ._group import Group, backend_of
+
+_ON = ("on", "1", "true", "yes", "y", "enable", "enabled")  # as the library reads a switch
+_has_joined = False
+
+
+class _NoStore(dist.Store):  # type: ignore[misc]
+    """The original store may have died with rank 0. This one fails instead of blocking."""
+
+    def _refuse(self, *_: object) -> NoReturn:
+        raise Unsupported(
+            "after a recovery the process group has no store: use dist.barrier() instead of "
+            "monitored_barrier, and create only hocket groups without pg_options"
+        )
+
+    set = get = add = wait = check = compare_set = delete_key = num_keys = _refuse
+
+
+_no_store = _NoStore()  # C++ does not keep the Python object alive
+
+
+def default_backend() -> Group:
+    backend = backend_of(dist.group.WORLD)
+    assert backend is not None
+    return backend
+
+
+def abort_all_groups() -> None:
+    """Releases the ranks that wait for this one in a subgroup, which a failure may have spared."""
+    for group in dist.distributed_c10d._world.pg_names:
+        if (backend := backend_of(group)) is not None:
+            backend._handle.abort()
+
+
+def replace_default_group(handle: Handle) -> None:
+    """Destroys all process groups, and creates the default one on ``handle``. Sends nothing."""
+    old, name = default_backend(), dist.get_backend()
+    timeout, watched = old._timeout, old._buckets is not None
+    handle.set_timeout(timeout.total_seconds())
+    dist.destroy_process_group()
+    excepthook = sys.excepthook  # each init_process_group would add a prefix to tracebacks
+    dist.init_process_group(
+        name,
+        store=_no_store,
+        rank=handle.rank,
+        world_size=handle.ranks,
+        timeout=timeout,
+        pg_options=Connected((handle, old._rendezvous_name), old.is_native),
+    )
+    sys.excepthook = excepthook
+    if watched:
+        default_backend().watch_buckets()
+
+
+def must_join() -> bool:
+    """Returns whether this is a respawned process that the job has not admitted yet."""
+    value = os.environ.get("HOCKET_JOIN", "").strip().lower()
+    return value in _ON and not _has_joined
+
+
+def join() -> None:
+    """Waits until the running job admits this process, and makes that job the default group."""
+    global _has_joined
+    backend = default_backend()
+    settings = settings_of(backend._timeout, backend._pg_options)
+    create = library().free.hk_comm_create_env
+    replace_default_group(_bootstrap.meet(lambda at: create(at, ctypes.byref(settings)), BY_STATUS))
+    _has_joined = True
+
+
+def _rendezvous(original: Callable[..., Iterator[Any]], url: str, **options: Any) -> Iterator[Any]:
+    return iter([(dist.HashStore(), 0, 1)]) if must_join() else original(url, **options)
+
+
+def start_respawned_alone() -> None:
+    """Makes init_process_group create a group of one rank in a respawned process.
+
+    The running ranks are past the collectives of the program's set-up, such as DDP's constructor.
+    """
+    handlers = sys.modules["torch.distributed.rendezvous"]._rendezvous_handlers
+    for scheme in ("env", "tcp", "file"):
+        handlers[scheme] = functools.partial(_rendezvous, handlers[scheme])
