@@ -1,0 +1,110 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One rank of bench/faults/recovery. Usage: recovery_job.py tolerant|restart|overhead FOLDER"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import time
+from pathlib import Path
+
+import torch
+import torch.distributed as dist
+from torch import nn
+from torch.nn.functional import cross_entropy
+
+import hocket.torch
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from common import interleave
+
+FOREVER = 10**9
+OVERHEAD_ROUNDS, OVERHEAD_STEPS = 31, 30
+
+
+class Trainer:
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        torch.manual_seed(0)
+        hidden = [nn.Linear(64, 512), nn.ReLU(), nn.Linear(512, 512), nn.ReLU()]
+        net = nn.Sequential(*hidden, nn.Linear(512, 10))
+        self.model = nn.parallel.DistributedDataParallel(net)
+        self.optimizer = torch.optim.SGD(net.parameters(), lr=1e-4, momentum=0.9)
+        self.scheduler = torch.optim.lr_scheduler.ExponentialLR(self.optimizer, 0.9999)
+        self.objects = (self.model, self.optimizer, self.scheduler)
+        self.x, self.y = torch.rand(120, 64), torch.randint(10, (120,))
+        self._reported_ranks = 0
+
+    def update(self, loss: torch.Tensor) -> None:
+        self.optimizer.zero_grad()
+        loss.backward()
+        self.optimizer.step()
+        self.scheduler.step()
+
+    def plain_step(self) -> None:
+        share = slice(dist.get_rank(), None, dist.get_world_size())
+        self.update(cross_entropy(self.model(self.x[share]), self.y[share]))
+
+    def tolerant_step(self, training: hocket.torch.FaultTolerant) -> None:
+        x, y = training.shard(self.x, self.y)
+        self.update(cross_entropy(self.model(x), y) * training.weight)
+
+    def report_and_await_turn(self) -> None:
+        """Reports the first step of each group, and sleeps while another job is measured."""
+        if self._reported_ranks != dist.get_world_size():
+            self._reported_ranks = dist.get_world_size()
+            with open(self.folder / "first-steps", "a") as log:
+                log.write(f"{time.monotonic()} {dist.get_rank()} {os.getpid()}\n")
+        while not (self.folder / "active").exists():
+            time.sleep(0.05)
+
+
+def tolerant(trainer: Trainer) -> None:
+    training = hocket.torch.FaultTolerant(*trainer.objects)
+    for _ in training.steps(FOREVER):
+        with training:
+            trainer.tolerant_step(training)
+            trainer.report_and_await_turn()
+
+
+def restart(trainer: Trainer) -> None:
+    """Saves after every step, so that a restart repeats no more work than a recovery."""
+    checkpoint, draft = trainer.folder / "checkpoint", trainer.folder / "draft"
+    if checkpoint.exists():
+        for target, state in zip(trainer.objects, torch.load(checkpoint)):
+            target.load_state_dict(state)
+    for _ in range(FOREVER):
+        trainer.plain_step()
+        trainer.report_and_await_turn()
+        if dist.get_rank() == 0:
+            torch.save([o.state_dict() for o in trainer.objects], draft)
+            draft.replace(checkpoint)
+
+
+def overhead(trainer: Trainer) -> None:
+    def mean_step_ms(variant: str) -> float:
+        starts = []
+        if variant == "plain":
+            for _ in range(OVERHEAD_STEPS + 1):
+                starts.append(time.perf_counter())
+                trainer.plain_step()
+        else:
+            training = hocket.torch.FaultTolerant(*trainer.objects)
+            for _ in training.steps(OVERHEAD_STEPS + 1):
+                starts.append(time.perf_counter())
+                with training:
+                    trainer.tolerant_step(training)
+        return 1000 * (starts[-1] - starts[0]) / OVERHEAD_STEPS
+
+    mean_step_ms("plain")  # warm-up
+    times = interleave(["plain", "tolerant"], OVERHEAD_ROUNDS, mean_step_ms)
+    if dist.get_rank() == 0:
+        (trainer.folder / "overhead.json").write_text(json.dumps(times))
+
+
+if __name__ == "__main__":
+    dist.init_process_group("hocket")
+    mode = {"tolerant": tolerant, "restart": restart, "overhead": overhead}[sys.argv[1]]
+    mode(Trainer(Path(sys.argv[2])))
+    dist.destroy_process_group()
