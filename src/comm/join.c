@@ -80,7 +80,7 @@ hk_status hki_comm_join(hk_comm **comm, const hk_config *given)
     const uint64_t deadline_us = hki_now_us() + s.timeout_us;
     snprintf(error, sizeof error,
              "check that the job is running, uses the same folder and calls hk_comm_admit");
-    hki_join_offer offer;
+    hki_join_offer offer = {0};
     hk_status status;
     for (uint64_t pause_us = FIRST_PAUSE_US; !(status = await_offer(dir, deadline_us, &offer));
          pause_us = hki_min(2 * pause_us, LAST_PAUSE_US)) {
@@ -166,6 +166,7 @@ static hk_status grow(hk_comm *comm, const admit_call *a, uint32_t ranks, hk_com
     hk_config config = HK_CONFIG_INIT;
     config.init_timeout_us = bootstrap_timeout_us(ranks);
     const hk_status status = hki_comm_grow(comm, ranks, rank ? NULL : &a->id, rank, out, &config);
+    if (status) hki_comm_record_successor(comm);
     if (hk_breaks(status)) return status;
     if (!rank && status) HKI_LOG(WARN, BOOTSTRAP, 0, "nobody joined: %s", hki_last_error(NULL));
     if (!rank && !status)

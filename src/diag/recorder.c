@@ -163,6 +163,17 @@ void hki_recorder_remove_comm(hki_recorder *r, hk_flight_comm *comm)
     comm->status.order = ++r->closed_comms;
 }
 
+void hki_recorder_replace_job(hki_recorder *r, const hk_flight_comm *comm)
+{
+    hk_flight_header *h = &r->record->header;
+    h->job = comm->status.uid;
+    h->rank = comm->status.rank;
+    h->ranks = comm->status.ranks;
+    h->replaced = 1;
+    for (hk_flight_comm *c = r->record->comms; c < r->record->comms + HK_FLIGHT_COMMS; c++)
+        if (c != comm && c->failed) c->status.state = HK_STATUS_IDLE; /* that wait is over */
+}
+
 void hki_recorder_begin_bootstrap(hki_recorder *r, uint64_t name, uint32_t rank, uint32_t ranks)
 {
     hk_flight_header *h = &r->record->header;

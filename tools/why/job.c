@@ -97,8 +97,50 @@ static int by_rank(const void *a, const void *b)
     return x->rank != y->rank ? COMPARE(x->rank, y->rank) : COMPARE(x->token, y->token);
 }
 
+/* Returns whether `member` has shrunk a communicator to one without `r`. */
+static bool has_excluded(const flight_rank *member, const flight_rank *r)
+{
+    if (!member->record || !member->record->header.replaced) return false;
+    const uint64_t current = member->record->header.job, its = r->record->header.job;
+    return current != its && flight_rank_comm(member, (uint32_t)(its >> 32)) &&
+           !flight_rank_comm(r, (uint32_t)(current >> 32));
+}
+
+static void free_rank(flight_rank *r)
+{
+    hk_tool_flight_free(r->record);
+    free(r->path);
+}
+
+/* Drops the ranks without which the job has continued. Queries still find those of other hosts,
+ * which have no record: if there are too many ranks, only those that others name are added again.
+ */
+static void drop_former_ranks(flight_job *job)
+{
+    bool *former = tool_alloc(job->n);
+    const flight_rank *member = NULL;
+    size_t members = 0, kept = 0;
+    for (size_t i = 0; i < job->n; i++) {
+        const flight_rank *r = &job->ranks[i];
+        for (size_t k = 0; r->record && !former[i] && k < job->n; k++)
+            former[i] = has_excluded(&job->ranks[k], r);
+        members += !former[i];
+        if (!former[i] && r->record && r->record->header.replaced) member = r;
+    }
+    const bool too_many = member && members > member->record->header.ranks;
+    for (size_t i = 0; i < job->n; i++) {
+        if (member && (former[i] || (too_many && !job->ranks[i].record)))
+            free_rank(&job->ranks[i]);
+        else
+            job->ranks[kept++] = job->ranks[i];
+    }
+    job->n = kept;
+    free(former);
+}
+
 void flight_job_complete(flight_job *job)
 {
+    drop_former_ranks(job);
     for (size_t i = 0; i < job->n; i++) {
         const hk_flight *f = job->ranks[i].record;
         for (uint32_t k = 0; f && k < f->ncomms; k++)
@@ -126,10 +168,8 @@ void flight_job_complete(flight_job *job)
 
 void flight_job_free(flight_job *job)
 {
-    for (size_t i = 0; i < job->n; i++) {
-        hk_tool_flight_free(job->ranks[i].record);
-        free(job->ranks[i].path);
-    }
+    for (size_t i = 0; i < job->n; i++)
+        free_rank(&job->ranks[i]);
     free(job->ranks);
 }
 
@@ -140,6 +180,9 @@ bool flight_job_matches(const flight_job *job, const char *word)
     const long pid = strtol(word, &end, 10);
     for (size_t i = 0; *word && !*end && i < job->n; i++)
         if (job->ranks[i].path && job->ranks[i].pid == pid) return true;
+    const uint32_t former_name = (uint32_t)strtoul(word, &end, 16); /* before a shrink or grow */
+    for (size_t i = 0; job->header->replaced && strlen(word) == 8 && !*end && i < job->n; i++)
+        if (flight_rank_comm(&job->ranks[i], former_name)) return true;
     return false;
 }
 

@@ -10,7 +10,7 @@
 
 typedef struct flight_rank {
     uint64_t token;
-    uint32_t rank; /* in its largest communicator */
+    uint32_t rank; /* in its largest communicator, or in what that was shrunk to */
     int32_t pid;
     char host[64];
     hk_flight_state state;

@@ -112,7 +112,7 @@ typedef struct hk_flight_header {
 
     hk_flight_counters now, checkpoints[2]; /* the newer checkpoint first */
 
-    uint64_t job;         /* the uid of the first of its largest communicators */
+    uint64_t job;         /* the uid of the first of its largest communicators; see `replaced` */
     uint32_t rank, ranks; /* in that one */
     int32_t pid;
     uint32_t link_mb_per_s; /* of its host; 0: not known */
@@ -129,7 +129,8 @@ typedef struct hk_flight_header {
     char exception[112];      /* in flight when the program destroyed a communicator */
     uint64_t exception_calls; /* hk_flight_counters.calls at that time */
     uint32_t interrupted;     /* `hocket run` has ended the job, on a signal or its timeout */
-    uint8_t padding[1364];
+    uint32_t replaced;        /* `job` is the result of a shrink or grow */
+    uint8_t padding[1360];
 } hk_flight_header;
 
 #endif
