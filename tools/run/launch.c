@@ -217,6 +217,16 @@ static void tolerate(launch_job *j, int i, int running, int finished)
     if (replace) respawn(j, i);
 }
 
+/* A replacement counts during its join, so a failed join can leave too few ranks without a new
+ * failure for blame(). */
+static void end_without_enough_ranks(launch_job *j)
+{
+    for (int i = 0; i < j->o->ranks; i++)
+        if (j->ranks[i].code && !j->ranks[i].tolerated) return;
+    fprintf(stderr, "%s: fewer than %d ranks remain\n", j->o->name, j->o->min_ranks);
+    end_job(j, j->tolerated_code ? j->tolerated_code : TOOL_COMMUNICATOR, SIGTERM);
+}
+
 /* Takes the failures that the job can survive, and leaves the others to blame(). Without the rank,
  * the others could never create their first communicator. */
 static void tolerate_failures(launch_job *j)
@@ -224,7 +234,7 @@ static void tolerate_failures(launch_job *j)
     if (!j->o->min_ranks || j->ending) return;
     int running, finished;
     count_members(j, &running, &finished);
-    if (running + finished < j->o->min_ranks) return;
+    if (running + finished < j->o->min_ranks) return end_without_enough_ranks(j);
     for (int i = 0; i < j->o->ranks; i++)
         if (j->ranks[i].code && !launch_is_replacement(j, i) && !launch_status_has_joined(j, i))
             return;
