@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from . import _clock, _errors
+from . import _clock, _errors, _values
 from ._comm import Comm
 from ._handle import Handle
 from ._library import Config, Id, library
@@ -203,7 +203,8 @@ def init(
     if isinstance(store, (str, os.PathLike)):
         store = _File(os.fspath(store))
     if rank and store is not None:
-        return Comm(_join(rank, ranks, store, settings, init_timeout or 30.0))
+        seconds = init_timeout or _values.seconds("HOCKET_INIT_TIMEOUT") or 30.0
+        return Comm(_join(rank, ranks, store, settings, seconds))
     made = create_id()
     if store is not None:
         store.set("hocket/id", made)

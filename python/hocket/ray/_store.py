@@ -9,7 +9,6 @@ from typing import Any
 import ray
 from ray.experimental import internal_kv
 
-from .. import _values
 from .._bootstrap import init
 from .._comm import Comm
 from .._errors import BootFailed
@@ -48,10 +47,8 @@ class _Store:
 def connect(rank: int, ranks: int, group_name: str, options: dict[str, Any]) -> Comm:
     """Returns the group's communicator. ``options`` are those of hocket.init."""
     store = _Store(group_name)
-    # init() applies only its argument, not the variable, to the wait for the id.
-    timeout = options.get("init_timeout") or _values.seconds("HOCKET_INIT_TIMEOUT")
     try:
-        comm = init(rank, ranks, store, **(options | {"init_timeout": timeout}))
+        comm = init(rank, ranks, store, **options)
     except BootFailed as error:
         raise BootFailed(f"collective group {group_name!r}: {error}") from None
     finally:
