@@ -137,11 +137,20 @@ static bool at_local_socket(hki_rendezvous_address *p, const char *name)
     return true;
 }
 
+/* A task's one PMIx session would be lost to an MPI that starts later. Slurm gives an address
+ * without it, so there it is used only if MPI shares it, or for a secret that the user requires. */
+static bool wants_slurm_pmix(void)
+{
+    uint64_t security = 0;
+    hki_env_value("HOCKET_SECURITY", NULL, &security, (char[160]){0});
+    return hki_slurm_serves_pmix() && (security || hki_pmi_shared_with_mpi());
+}
+
 static hki_launch_store find_store(const source *s)
 {
     if (s == &sources[FROM_OPEN_MPI] || s == &sources[FROM_PMIX])
         return get("PMIX_NAMESPACE") ? HKI_STORE_PMIX : HKI_STORE_NONE;
-    if (s == &sources[FROM_SLURM] && hki_slurm_serves_pmix()) return HKI_STORE_PMIX;
+    if (s == &sources[FROM_SLURM] && wants_slurm_pmix()) return HKI_STORE_PMIX;
     /* Unlike Hydra, which sets MPI_LOCALNRANKS, Slurm serves one PMI client per task. */
     const bool reserved = hki_launcher_env_in_slurm_step() && !get("MPI_LOCALNRANKS") &&
                           hki_pmi_shared_with_mpi();

@@ -76,8 +76,12 @@ static void a_batch_script_is_told_to_use_srun(void **state)
 static void only_the_own_launchers_store_is_used(void **state)
 {
     assert_int_equal(read_launch(OPEN_MPI, "PMIX_NAMESPACE=5", "0").store, HKI_STORE_PMIX);
-    assert_int_equal(read_launch(STEP, "PMIX_NAMESPACE=slurm.pmix.7.1", "0").store, HKI_STORE_PMIX);
-    assert_int_equal(read_launch(STEP, "PMIX_NAMESPACE=slurm.pmix.7.0", "0").store, HKI_STORE_NONE);
+    const char *secret = STEP "HOCKET_SECURITY=secret";
+    assert_int_equal(read_launch(secret, "PMIX_NAMESPACE=slurm.pmix.7.1", "0").store,
+                     HKI_STORE_PMIX);
+    assert_int_equal(read_launch(secret, "PMIX_NAMESPACE=slurm.pmix.7.0", "0").store,
+                     HKI_STORE_NONE);
+    assert_int_equal(read_launch(STEP, "PMIX_NAMESPACE=slurm.pmix.7.1", "0").store, HKI_STORE_NONE);
     assert_int_equal(read_launch(STEP, "PMI_FD=9", "0").store, HKI_STORE_PMI);
     assert_int_equal(read_launch(STEP, "PMI_FD=9,SLURM_NNODES=1", "0").store, HKI_STORE_NONE);
 }

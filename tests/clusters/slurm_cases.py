@@ -37,7 +37,7 @@ def recipe(slurm: Slurm) -> None:
 def programs(slurm: Slurm, plugin: str) -> None:
     result = srun(slurm, plugin, "sh", "-c", "./rank sum sum && ./rank sum exit")
     check_success(result, programs=2)
-    assert ("no secret" in result.stdout) == (plugin == "none"), result.stdout
+    assert ("no secret" in result.stdout) == (plugin != "pmi2"), result.stdout
 
 
 def arbitrary(slurm: Slurm, plugin: str) -> None:
@@ -60,8 +60,19 @@ def with_mpi(slurm: Slurm, plugin: str, mpi: str) -> None:
         check_success(srun(slurm, plugin, f"./rank.{mpi}", *steps.split()))
 
 
+def mpi_program_follows(slurm: Slurm) -> None:
+    script = "./rank sum && ./rank.openmpi init mpi_sum sum finalize"
+    check_success(srun(slurm, "pmix", "sh", "-c", script), programs=2)
+
+
+def secret_from_pmix(slurm: Slurm) -> None:
+    script = "export HOCKET_SECURITY=secret; ./rank sum sum && ./rank sum exit"
+    check_success(srun(slurm, "pmix", "sh", "-c", script), programs=2)
+
+
 def without_libpmix(slurm: Slurm) -> None:
-    check_success(srun(slurm, "pmix", "env", "HOCKET_LIBPMIX=off", "./rank", "sum", "sum"))
+    command = ("env", "HOCKET_LIBPMIX=off", "./rank.openmpi", "sum", "sum")
+    check_success(srun(slurm, "pmix", *command))
 
 
 def without_srun(slurm: Slurm) -> None:
@@ -116,6 +127,8 @@ def cases(nodes: Nodes, quick: bool) -> Iterator[Case]:
             yield name, partial(training, slurm, plugin)
     yield "pmi2: MPICH in the process", partial(with_mpi, slurm, "pmi2", "mpich")
     yield "pmix: Open MPI in the process", partial(with_mpi, slurm, "pmix", "openmpi")
+    yield "pmix: an MPI program follows in the task", partial(mpi_program_follows, slurm)
+    yield "pmix: distributes the secret", partial(secret_from_pmix, slurm)
     yield "pmix: no libpmix", partial(without_libpmix, slurm)
     yield "sbatch without srun", partial(without_srun, slurm)
     yield "the manual's recipe", partial(recipe, slurm)
