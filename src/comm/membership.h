@@ -13,9 +13,9 @@ typedef struct hki_member {
     uint32_t id;
     /* This rank and that one, from the first bootstrap that had both. NULL for this rank. */
     hki_peers *pair_block;
-    uint64_t pair_uid;          /* of their next two-rank communicator */
-    hk_comm *pair;              /* the open one, or NULL */
-    hk_request *send, *recv;    /* pending on it, or NULL */
+    uint64_t pair_uid;       /* of their next two-rank communicator */
+    hk_comm *pair;           /* the open one, or NULL */
+    hk_request *send, *recv; /* pending on it, or NULL */
     bool excludes_us;
     bool ended; /* it cannot be part of another communicator: see hki_pair_exclude */
 } hki_member;
@@ -28,7 +28,7 @@ struct hki_membership {
     hki_peers *previous; /* while `state.joining` is set: those of the members before the grow */
     uint64_t previous_bootstrap;
     uint32_t n, self;
-    bool joined; /* this rank came by a grow */
+    bool joined;         /* this rank came by a grow */
     hki_member member[]; /* by rank in the communicator that holds this state */
 };
 

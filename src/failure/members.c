@@ -34,7 +34,7 @@ static bool remove_most_excluded(const hki_candidate *ranks, uint32_t n, hki_id_
         if (!hki_id_set_has(members, ranks[r].id)) continue;
         uint32_t count = 0;
         for (uint32_t q = 0; q < n; q++)
-            count += q != r && hki_id_set_has(members, ranks[q].id) &&
+            count += q != r && ranks[q].report && hki_id_set_has(members, ranks[q].id) &&
                      !hki_id_set_has(&ranks[q].report->trusted, ranks[r].id);
         if (count < most) continue;
         most = count;
@@ -60,7 +60,7 @@ void hki_members_propose(const hki_candidate *ranks, uint32_t n, hki_proposal *p
     const hki_member_report *base = NULL;
     for (uint32_t r = 0; r < n; r++) {
         const hki_member_report *report = ranks[r].report;
-        if (!hki_id_set_has(&p->members, ranks[r].id)) continue;
+        if (!report || !hki_id_set_has(&p->members, ranks[r].id)) continue;
         if (!base || report->step > p->most) p->newest = ranks[r].id;
         if (!base || knows_more(report, base)) base = report;
         p->stateless &= report->stateless != 0;

@@ -33,7 +33,7 @@ uint32_t hki_id_set_count(const hki_id_set *);
 /* What a rank tells the coordinator. */
 typedef struct hki_member_report {
     uint64_t step;
-    uint64_t stateless; /* it has joined, and has not completed or received a step */
+    uint64_t stateless;   /* it has joined, and has not completed or received a step */
     uint64_t attempt;     /* the highest number of a proposal that it has accepted */
     uint64_t epoch;       /* the number of the last one that it has seen committed */
     uint64_t bootstrap;   /* names the newest table of peers that it has */

@@ -222,10 +222,11 @@ int main(int argc, char **argv)
     if (argc > 1) stride = 1;
     shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (shared == MAP_FAILED) return 1;
-    const struct CMUnitTest tests[] = {cmocka_unit_test(members_keep_their_ranks_and_settings),
-                                       cmocka_unit_test(a_new_rank_that_fails_harms_nobody),
-                                       cmocka_unit_test(a_new_rank_does_not_continue_without_the_state),
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(members_keep_their_ranks_and_settings),
+        cmocka_unit_test(a_new_rank_that_fails_harms_nobody),
+        cmocka_unit_test(a_new_rank_does_not_continue_without_the_state),
         cmocka_unit_test(one_of_two_ranks_on_a_host_continues_alone),
-                                       cmocka_unit_test(a_rank_may_fail_at_any_point)};
+        cmocka_unit_test(a_rank_may_fail_at_any_point)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
