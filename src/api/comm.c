@@ -151,7 +151,6 @@ HK_API hk_status hk_comm_destroy(hk_comm *comm)
         return hki_error(
             comm, HK_INVALID,
             "hk_comm_destroy cannot be called in a callback: destroy the communicator later");
-    if (comm->recovered) hki_comm_record_successor(comm);
     return hki_comm_destroy(comm);
 }
 

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Checks the arguments of hk_comm_shrink and hk_comm_grow. Like other constructors, they report
- * through hk_last_error(NULL). */
+ * Checks the arguments of hk_comm_shrink, hk_comm_grow and hk_comm_admit. Like other constructors,
+ * they report through hk_last_error(NULL). */
 #include "api/check.h"
 
+#include "comm/join.h"
 #include "comm/lifecycle.h"
 #include "comm/membership.h"
 
@@ -76,4 +77,20 @@ HK_API hk_status hk_comm_grow(hk_comm *comm, int ranks, const hk_id *id, int ran
         return hki_error(NULL, HK_UNSUPPORTED, "rank %d: hk_comm_grow: ranks is %d: use at most %d",
                          rank, ranks, HKI_MAX_MEMBERS);
     return hki_comm_grow(comm, (uint32_t)ranks, id, (uint32_t)rank, newcomm, config);
+}
+
+HK_API hk_status hk_comm_admit(hk_comm *comm, int max_ranks, hk_comm **newcomm)
+{
+    if (newcomm) *newcomm = NULL;
+    hk_status status = hki_comm_usable(comm);
+    if (status) return status;
+    if (!newcomm) return refuse(comm, __func__, "newcomm is NULL");
+    if (max_ranks < 1)
+        return refuse(comm, __func__,
+                      "max_ranks is less than 1: pass the size up to which comm may grow");
+    if ((status = check_replaceable(comm, __func__, false))) return status;
+    const uint32_t most = (uint32_t)hki_min((uint64_t)max_ranks, HKI_MAX_MEMBERS);
+    if (comm->routes.shape.ranks >= most) return HK_OK;
+    const char *dir = hki_env_path("HOCKET_JOIN_DIR");
+    return dir ? hki_comm_admit(comm, dir, most, newcomm) : HK_OK;
 }

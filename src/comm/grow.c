@@ -169,11 +169,28 @@ static void abandon(grow_call *g, bool was_decided)
     hki_lock_give(&g->old->engine->lock);
 }
 
+static bool is_job(const hk_comm *comm)
+{
+    hki_lock_take(&comm->engine->lock);
+    const bool result = hki_comm_is_job(comm);
+    hki_lock_give(&comm->engine->lock);
+    return result;
+}
+
+/* Also after a failure, because the bootstrap has named the job after the larger communicator. */
+static void record_as_job(const hk_comm *comm)
+{
+    hki_lock_take(&comm->engine->lock);
+    hki_recorder_replace_job(&comm->engine->recorder, comm->tasks.record.entry);
+    hki_lock_give(&comm->engine->lock);
+}
+
 hk_status hki_comm_grow(hk_comm *comm, uint32_t ranks, const hk_id *given, uint32_t rank,
                         hk_comm **out, const hk_config *config)
 {
     grow_call g = {.old = comm};
     hk_id id;
+    const bool was_job = comm && is_job(comm);
     hk_status status = comm ? exchange_id(&g, ranks, given, &id) : HK_OK;
     if (!status) {
         status = bootstrap(&g, comm ? &id : given, ranks, rank, config);
@@ -184,6 +201,7 @@ hk_status hki_comm_grow(hk_comm *comm, uint32_t ranks, const hk_id *given, uint3
     if (!status) commit(&g);
     if (status && g.next) abandon(&g, was_decided);
     if (status && comm && was_decided && !hk_breaks(status)) status = HK_ABORTED;
+    if (was_job) record_as_job(g.next ? g.next : comm);
     hki_free(g.words);
     *out = g.next;
     return status ? hki_error(NULL, status, "rank %u: hk_comm_grow: %s", rank, g.error) : HK_OK;

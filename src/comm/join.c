@@ -166,7 +166,6 @@ static hk_status grow(hk_comm *comm, const admit_call *a, uint32_t ranks, hk_com
     hk_config config = HK_CONFIG_INIT;
     config.init_timeout_us = bootstrap_timeout_us(ranks);
     const hk_status status = hki_comm_grow(comm, ranks, rank ? NULL : &a->id, rank, out, &config);
-    if (status) hki_comm_record_successor(comm);
     if (hk_breaks(status)) return status;
     if (!rank && status) HKI_LOG(WARN, BOOTSTRAP, 0, "nobody joined: %s", hki_last_error(NULL));
     if (!rank && !status)

@@ -13,9 +13,4 @@ hk_status hki_comm_join(hk_comm **, const hk_config *);
 /* Implements hk_comm_admit for a communicator of fewer than `max_ranks` ranks. */
 hk_status hki_comm_admit(hk_comm *, const char *dir, uint32_t max_ranks, hk_comm **);
 
-/* ---- successor.c */
-/* Names the job in the flight record after the successor of `old`, which is `old` itself if its
- * grow has failed. */
-void hki_comm_record_successor(hk_comm *old);
-
 #endif

@@ -37,6 +37,12 @@ static inline bool hki_membership_trusts(const hki_membership *m, uint32_t rank)
     return hki_id_set_has(&m->state.trusted, m->member[rank].id);
 }
 
+/* Returns whether the flight record names the job after `comm`. The lock is held. */
+static inline bool hki_comm_is_job(const hk_comm *comm)
+{
+    return comm->engine->recorder.record->header.job == comm->routes.shape.uid;
+}
+
 /* ---- membership.c; the engine's lock is held */
 /* Returns the state of `comm`, or NULL without memory. If `before` is given, `comm` has grown from
  * that state's communicator. */

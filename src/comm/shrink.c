@@ -22,6 +22,7 @@ typedef struct shrink_call {
     hki_candidate *candidates;  /* by rank */
     uint64_t commit;            /* the uid if it is committed, else 0 */
     uint64_t warn_us;
+    bool was_job;
     hk_status status; /* ends the call */
     char error[HKI_TEXT];
 } shrink_call;
@@ -271,6 +272,9 @@ static void commit(shrink_call *s, hk_agreement *agreement)
     s->next->membership = m;
     s->old->membership = NULL;
     s->old->recovered = true;
+    for (uint32_t r = 0; r < m->n; r++)
+        m->block->peer[r].bootstrap_rank = r;
+    if (s->was_job) hki_recorder_replace_job(&m->engine->recorder, s->next->tasks.record.entry);
     hki_failure_resume(&s->next->failure, &s->next->tasks);
     hki_failure_watch(&s->next->failure, &s->next->tasks, hki_now_us());
     hki_lock_give(&m->engine->lock);
@@ -290,6 +294,7 @@ hk_status hki_comm_shrink(hk_comm *comm, uint64_t step, hk_comm **out, hk_agreem
         comm->replaced = false; /* nothing was sent, so the caller may try again */
     } else {
         s.m = comm->membership;
+        s.was_job = hki_comm_is_job(comm);
         s.m->settings = comm->settings;
         s.m->state.step = step;
         s.m->state.stateless = s.m->joined && !step;
