@@ -13,7 +13,6 @@ Exit code 1 otherwise.
 from __future__ import annotations
 
 import argparse
-import contextlib
 import hashlib
 import json
 import os
@@ -23,7 +22,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -35,7 +34,7 @@ Report = dict[str, Any]
 
 
 def train(folder: Path) -> None:
-    """Runs one rank. While the file `slow` exists, steps leave time for replacements to start."""
+    """Runs one rank. Steps from `slow-from` on leave time for replacements to start."""
     if "HOCKET_JOIN" in os.environ and (folder / "no-replacements").exists():
         (folder / f"paused-{os.getpid()}").touch()
         signal.pause()  # until the launcher ends it
@@ -66,7 +65,7 @@ def train(folder: Path) -> None:
         with training:
             publish("running", step=step)
             deadline = time.monotonic() + 1
-            while (folder / "slow").exists() and time.monotonic() < deadline:
+            while step >= int((folder / "slow-from").read_text()) and time.monotonic() < deadline:
                 time.sleep(0.005)
             x, y = training.shard(*data[step])
             loss = cross_entropy(model(x), y) * training.weight
@@ -104,11 +103,10 @@ class Job:
         self._killed.add(report["pid"])
         os.kill(report["pid"], signal.SIGKILL)
 
-    @contextlib.contextmanager
-    def at_full_speed(self) -> Iterator[None]:
-        (self.folder / "slow").unlink()
-        yield
-        (self.folder / "slow").touch()
+    def hurry(self, steps: int) -> None:
+        """Lets that many steps run at full speed."""
+        (draft := self.folder / "draft").write_text(str(self.reports()[0]["step"] + steps))
+        draft.replace(self.folder / "slow-from")
 
 
 def run_job(ranks: int, disturb: Callable[[Job], None]) -> list[Report]:
@@ -117,14 +115,14 @@ def run_job(ranks: int, disturb: Callable[[Job], None]) -> list[Report]:
     launch = [hocket, *f"run -n {ranks} --min-ranks 2 --respawn --max-respawns 1000 --".split()]
     with tempfile.TemporaryDirectory() as name, tempfile.TemporaryFile("w+") as log:
         folder = Path(name)
-        (folder / "slow").touch()
+        (folder / "slow-from").write_text("0")
         command = [*launch, sys.executable, __file__, "--rank-in", name]
         launcher = subprocess.Popen(command, stdout=log, stderr=log)
         try:
             job = Job(folder, launcher)
             job.wait_for_ranks(ranks)
             disturb(job)
-            (folder / "slow").unlink()
+            job.hurry(STEPS)
             if code := launcher.wait(LIMIT_SECONDS):
                 raise RuntimeError(f"hocket run: exit code {code}")
             return job.reports("final")
@@ -137,11 +135,10 @@ def run_job(ranks: int, disturb: Callable[[Job], None]) -> list[Report]:
 
 
 def lose_two_and_regain_one(job: Job) -> None:
-    with job.at_full_speed():
-        while job.reports()[0]["step"] < 5:
-            time.sleep(0.005)
-        (job.folder / "no-replacements").touch()
-        job.kill(job.reports()[0])
+    (job.folder / "no-replacements").touch()
+    job.hurry(20)
+    time.sleep(0.1)
+    job.kill(job.reports()[0])
     job.wait_for_ranks(7)
     while not any(job.folder.glob("paused-*")):
         time.sleep(0.02)
@@ -155,10 +152,10 @@ def kill_at_random(kills: int, chance: random.Random) -> Callable[[Job], None]:
         left = kills
         while left:
             victims = chance.sample(job.reports(), min(left, chance.choice((1, 2, 2))))
-            with job.at_full_speed():
-                for victim in victims:
-                    time.sleep(chance.random() * 0.1)
-                    job.kill(victim)
+            job.hurry(10)
+            for victim in victims:
+                time.sleep(chance.random() * 0.1)
+                job.kill(victim)
             left -= len(victims)
             job.wait_for_ranks(5)
 
@@ -180,7 +177,7 @@ def check(name: str, reports: list[Report], ranks: int, loss: float) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=2, help="jobs with random kills")
-    parser.add_argument("--kills", type=int, default=10, help="in each of them")
+    parser.add_argument("--kills", type=int, default=10, help="in each; a job lasts for about 15")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--rank-in", type=Path, help=argparse.SUPPRESS)
     args = parser.parse_args()
