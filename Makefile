@@ -104,9 +104,10 @@ clusters: all
 	@tests/clusters/run $(BUILD_DIR) $(ARGS)
 
 # make recovery [ARGS="--quick kills"]: kills, stops and partitions ranks of jobs that shrink and
-# grow, and checks that they continue correctly. Partitions need root.
+# grow, and checks that they continue correctly; without ARGS also DDP jobs. Partitions need root.
 recovery: all
 	@tests/recovery/campaign.py $(BUILD_DIR) $(ARGS)
+	@$(if $(ARGS),,scripts/with_torch $(BUILD_DIR) tests/recovery/ddp_campaign.py)
 
 # make why-check [ARGS=--quick]: injects 300 faults, and checks what `hocket why` says of each.
 why-check: all

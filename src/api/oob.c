@@ -86,16 +86,6 @@ static hk_status prepare(const oob_exchange *x, const hk_config *config, hki_eng
                      strerror(-result));
 }
 
-/* Closes the listening sockets of an id of this process, if no bootstrap has taken them. */
-static void close_id(const hk_id *id)
-{
-    hki_rendezvous_address address;
-    int listening[2];
-    if (!hki_id_read(id, &address) || !hki_id_claim(address.job, listening)) return;
-    hki_close(listening[0]);
-    hki_close(listening[1]);
-}
-
 static hk_status join(const oob_exchange *x, const hk_config *config, hk_comm **comm)
 {
     hki_rendezvous_address address;
@@ -133,7 +123,7 @@ HK_API hk_status hk_comm_create_oob(hk_comm **comm, int ranks, int rank,
     hk_id id = {{0}};
     hk_status status = exchange(&x, prepare(&x, config, &engine, &id), &id);
     if (!status) status = join(&x, config, comm);
-    close_id(&id);
+    hki_id_close(&id);
     if (engine) hki_engine_put(engine);
     explicit_bzero(&id, sizeof id);
     explicit_bzero(x.all, bytes);

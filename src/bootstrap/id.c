@@ -106,3 +106,12 @@ bool hki_id_claim(uint64_t job, int listening[2])
     hki_free(n);
     return true;
 }
+
+void hki_id_close(const hk_id *id)
+{
+    hki_rendezvous_address address;
+    int listening[2];
+    if (!hki_id_read(id, &address) || !hki_id_claim(address.job, listening)) return;
+    hki_close(listening[0]);
+    hki_close(listening[1]);
+}

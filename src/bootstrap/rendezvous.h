@@ -98,6 +98,8 @@ bool hki_id_read(const hk_id *, hki_rendezvous_address *);
 /* Hands over the sockets of an id that this process has made; false: it has not, or the id was
  * used. Any thread may call these functions. */
 bool hki_id_claim(uint64_t job, int listening[2]);
+/* Closes them instead, if no bootstrap has taken them. */
+void hki_id_close(const hk_id *);
 
 /* ---- last_meeting.c: who met at an address before. Any thread may call these functions */
 /* All ranks have met there. hellos NULL: they could not, so what was known is forgotten, as another

@@ -147,12 +147,7 @@ static uint32_t write_offers(const hk_comm *comm, admit_call *a, uint32_t most)
 
 static void clean_up(admit_call *a)
 {
-    hki_rendezvous_address address;
-    int listening[2];
-    if (hki_id_read(&a->id, &address) && hki_id_claim(address.job, listening)) {
-        hki_close(listening[0]);
-        hki_close(listening[1]);
-    }
+    hki_id_close(&a->id);
     for (uint32_t i = 0; i < a->n; i++)
         hki_join_offer_remove(a->dir, &a->requests[i]);
     hki_free(a->requests);

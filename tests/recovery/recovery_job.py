@@ -46,7 +46,8 @@ class Process:
             os.close(self.output)
             self.code = self._popen.wait()
             # A new rank may fail to join because a member has died.
-            self.is_member &= not (self.is_new and not self.steps and self.code == FAILED)
+            was_refused = self.is_new and not self.steps and self.code in (FAILED, NO_QUORUM)
+            self.is_member &= not was_refused
         *lines, self._partial = (self._partial + data).split(b"\n")
         for line in lines:
             kind, *fields = line.decode().split()
