@@ -14,7 +14,7 @@
 #define HKI_HANDSHAKE_HEAD 32
 #define HKI_HANDSHAKE_VERSION 3
 /* PROVE and PLAIN: before the first frame (bootstrap/stream.h) */
-enum { HKI_JOIN = 1, HKI_TABLE, HKI_REFUSAL, HKI_PROVE, HKI_PLAIN };
+enum { HKI_JOIN = 1, HKI_TABLE, HKI_REFUSAL, HKI_PROVE, HKI_PLAIN, HKI_RELAY_FAILED };
 
 typedef struct hki_handshake_head {
     uint16_t version, kind;

@@ -39,11 +39,16 @@ static void record_missing(void *arg, uint32_t rank)
     hki_lock_give(&e->lock);
 }
 
+static hki_idle idle_of(const hki_handshake *h)
+{
+    return (hki_idle){.call = make_progress, .arg = h->engine, .missing = record_missing};
+}
+
 static hk_status open_rendezvous(hki_handshake *h, hki_rendezvous_address *address, bool host,
                                  int listening[2], hki_security security,
                                  char text[HKI_RENDEZVOUS_TEXT])
 {
-    const hki_idle idle = {make_progress, h->engine, record_missing};
+    const hki_idle idle = idle_of(h);
     if (!(h->proof = hki_map_keys(sizeof *h->proof))) return hki_no_memory(text);
     const hk_status status = h->ranks > 1 ? hki_proof_read(h->proof, address, security, text)
                                           : HK_OK;
@@ -61,6 +66,13 @@ static hk_status open_rendezvous(hki_handshake *h, hki_rendezvous_address *addre
                                         text);
     if (error == -ENOMEM) return hki_no_memory(text);
     return !error ? HK_OK : error == -ESRCH ? HK_PEER_LOST : HK_BOOT;
+}
+
+static hk_status all_gather(hki_handshake *h, const void *mine, void *all, size_t bytes,
+                            char text[HKI_RENDEZVOUS_TEXT])
+{
+    if (h->relay) return hki_relay_all_gather(h->relay, mine, all, bytes, h->deadline_us, text);
+    return hki_rendezvous_all_gather(h->rendezvous, mine, all, bytes, h->deadline_us, text);
 }
 
 /* Says once who else could have taken part, and what to do. */
@@ -177,8 +189,7 @@ static hk_status exchange_hellos(hki_handshake *h, hki_handshake_hello *mine,
     hki_rendezvous_ends(h->rendezvous, here, there);
     fill_hello(h, here, mine);
     hki_handshake_pack_hello(mine, packed);
-    hk_status status = hki_rendezvous_all_gather(h->rendezvous, packed, table, sizeof packed,
-                                                 h->deadline_us, text);
+    hk_status status = all_gather(h, packed, table, sizeof packed, text);
     if (!status)
         status = hki_handshake_read_hellos(table, bytes, h->ranks, h->rank, packed, h->hellos,
                                            text);
@@ -258,8 +269,7 @@ static hk_status exchange_outcomes(hki_handshake *h, hki_handshake_outcome *mine
                                    hki_handshake_outcome *all, char text[HKI_RENDEZVOUS_TEXT])
 {
     const uint32_t wanted = h->hellos[h->rank].transport;
-    hk_status status = hki_rendezvous_all_gather(h->rendezvous, mine, all, sizeof *mine,
-                                                 h->deadline_us, text);
+    hk_status status = all_gather(h, mine, all, sizeof *mine, text);
     if (status) return status;
     const bool apart = hki_handshake_group(h->hellos, all, h->ranks, h->peers);
     for (uint32_t r = 0; r < h->ranks; r++)
@@ -289,8 +299,7 @@ static hk_status exchange_outcomes(hki_handshake *h, hki_handshake_outcome *mine
             return HK_UNSUPPORTED;
         }
     open_port(h, mine);
-    status = hki_rendezvous_all_gather(h->rendezvous, mine, all, sizeof *mine, h->deadline_us,
-                                       text);
+    status = all_gather(h, mine, all, sizeof *mine, text);
     return status ? status : hki_handshake_ports(all, h->ranks, network, h->peers, text);
 }
 
@@ -303,6 +312,9 @@ hk_status hki_peers_meet(hki_handshake *h, hki_rendezvous_address *address, bool
     HKI_ASSERT(h->rank < h->ranks && !h->rendezvous && !h->hellos && !h->peers);
     hk_status status = open_rendezvous(h, address, host, listening, (hki_security)mine->security,
                                        text);
+    if (!status)
+        status = hki_relay_open(&h->relay, h->rendezvous, h->ranks, h->rank, h->proof->security,
+                                idle_of(h), h->deadline_us, text);
     if (status) return status;
     h->hellos = hki_alloc_unset(h->ranks * sizeof *h->hellos);
     h->peers = hki_alloc(h->ranks * sizeof *h->peers);
@@ -323,7 +335,7 @@ hk_status hki_peers_ready(hki_handshake *h, uint32_t says, uint32_t *all,
                           char text[HKI_RENDEZVOUS_TEXT])
 {
     HKI_ASSERT(h->rendezvous);
-    return hki_rendezvous_all_gather(h->rendezvous, &says, all, sizeof says, h->deadline_us, text);
+    return all_gather(h, &says, all, sizeof says, text);
 }
 
 void hki_peers_free(hki_handshake *h)
@@ -338,6 +350,7 @@ void hki_peers_free(hki_handshake *h)
     hki_free(h->peers);
     hki_free(h->hellos);
     hki_free(h->descriptors);
+    hki_relay_close(h->relay);
     if (h->rendezvous) hki_rendezvous_close(h->rendezvous);
     hki_unmap_keys(h->proof, sizeof *h->proof);
 }

@@ -50,6 +50,7 @@ struct hki_rendezvous {
     bool unanswered;                       /* others: it was closed without an answer */
     uint32_t gone;                         /* host: ranks that have left, or will not come */
     char turned_away[HKI_RENDEZVOUS_TEXT]; /* host: why somebody is not a rank, for the last word */
+    char reported[HKI_RENDEZVOUS_TEXT];    /* root: the first failure of a relay */
     hki_idle idle;
 };
 
@@ -90,6 +91,7 @@ hki_rendezvous *hki_rendezvous_host(const int listening[2], const hki_rendezvous
                              .rank = rank,
                              .host_rank = rank,
                              .address = *p,
+                             .warned = p->relay,
                              .idle = idle};
     rdzv->stream.fd = -1;
     rdzv->connections = connections;
@@ -281,6 +283,22 @@ static hki_reading read_identity(hki_rendezvous *rdzv, connection *c)
     return HKI_READ_GONE;
 }
 
+/* Returns whether a rank's frame reports a failed relay, and records the first such report. */
+static bool reports_relay(hki_rendezvous *rdzv, const connection *c)
+{
+    hki_handshake_head head;
+    if (!hki_handshake_read_head(c->head, &head) || head.kind != HKI_RELAY_FAILED ||
+        head.rank >= rdzv->ranks)
+        return false;
+    if (!*rdzv->reported)
+        snprintf(rdzv->reported, sizeof rdzv->reported,
+                 "rank %u, which relays the bootstrap, failed or cannot be reached: see the "
+                 "warning of rank %u, and check firewalls, HOCKET_SOCKET_IFNAME and "
+                 "HOCKET_PORT_RANGE",
+                 head.rank, c->rank);
+    return true;
+}
+
 /* Opens the stream, and reads what has arrived of a connection's frame of this round. */
 static hki_reading read_blob(hki_rendezvous *rdzv, connection *c, uint8_t *all, size_t bytes,
                              char *fatal)
@@ -301,6 +319,7 @@ static hki_reading read_blob(hki_rendezvous *rdzv, connection *c, uint8_t *all, 
     if (c->rank >= rdzv->ranks && hki_identity_follows(c->head)) return read_identity(rdzv, c);
     if (c->rank >= rdzv->ranks && !admit(rdzv, c, bytes, fatal)) return HKI_READ_GONE;
     HKI_ASSERT(c->rank < rdzv->ranks); /* else it writes beyond `all` */
+    if (reports_relay(rdzv, c)) return HKI_READ_MORE;
     if ((r = hki_stream_read(ch, all + c->rank * bytes, bytes)) != HKI_READ_ALL) return r;
     c->complete = hki_handshake_read_head(c->head, &head) && head.round == rdzv->round &&
                   head.bytes == bytes;
@@ -339,6 +358,8 @@ static void take(hki_rendezvous *rdzv, int fd, bool local)
     connection *c = &rdzv->connections[rdzv->nconnections++];
     *c = (connection){.rank = rdzv->ranks, .local = local, .since_us = hki_now_us()};
     c->stream.fd = fd;
+    /* With Nagle's algorithm, a refusal's text could still be unsent when the socket is reset. */
+    if (!local) hki_tcp_tune(fd, 0);
     if (local || !rdzv->address.proof) c->stream.stage = HKI_OPEN;
     /* Another user is not heard: the connection ends as soon as it says something. */
     c->other_user = local && !hki_same_user(fd, &uid);
@@ -453,8 +474,10 @@ static hk_status collect(hki_rendezvous *rdzv, uint8_t *all, size_t bytes, uint6
             else
                 i++;
         }
+        /* A rank that has left takes precedence: its exit may have caused the report. */
+        if (!*text) snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", rdzv->reported);
         if (*text || complete == rdzv->ranks || is_abandoned(rdzv, &absence, text)) break;
-        if (hki_now_us() >= deadline_us) {
+        if (hki_now_us() >= deadline_us || hki_idle_cancelled(rdzv->idle)) {
             missing_text(rdzv, "did not arrive in time", text);
             break;
         }
@@ -535,8 +558,17 @@ static void stop_listening(hki_rendezvous *rdzv)
     }
 }
 
-static hk_status host_all_gather(hki_rendezvous *rdzv, const void *mine, uint8_t *all, size_t bytes,
-                                 uint64_t deadline_us, char *text)
+static void send_reply(hki_rendezvous *rdzv, connection *c, hki_reply *reply, uint64_t deadline_us)
+{
+    uint8_t head[HEAD];
+    if (reply->prepare) reply->prepare(reply, c->rank);
+    put_head(head, rdzv, HKI_TABLE, reply->bytes);
+    if (!hki_stream_write(&c->stream, head, HEAD, deadline_us))
+        hki_stream_write(&c->stream, reply->body, reply->bytes, deadline_us);
+}
+
+static hk_status host_round(hki_rendezvous *rdzv, const void *mine, uint8_t *all, size_t bytes,
+                            hki_reply *reply, uint64_t deadline_us, char *text)
 {
     memcpy(all + rdzv->rank * bytes, mine, bytes);
     for (uint32_t i = 0; i < rdzv->nconnections; i++)
@@ -544,8 +576,7 @@ static hk_status host_all_gather(hki_rendezvous *rdzv, const void *mine, uint8_t
             rdzv->connections[i].has_head = rdzv->connections[i].complete = false;
     const hk_status status = collect(rdzv, all, bytes, deadline_us, text);
     if (rdzv->round == 0 && knows_all(rdzv)) stop_listening(rdzv);
-    uint8_t head[HEAD];
-    put_head(head, rdzv, HKI_TABLE, rdzv->ranks * bytes);
+    if (!status && reply->prepare) reply->prepare(reply, rdzv->rank);
     /* Who cannot be answered any more is missed in the next round, or in the first call. Others
      * have their answer already, so this rank must not fail alone. */
     for (uint32_t i = 0; i < rdzv->nconnections; i++) {
@@ -553,8 +584,8 @@ static hk_status host_all_gather(hki_rendezvous *rdzv, const void *mine, uint8_t
         rdzv->idle.call(rdzv->idle.arg); /* who has its answer may ask whether this rank is alive */
         if (status)
             refuse(rdzv, c, text);
-        else if (c->rank < rdzv->ranks && !hki_stream_write(&c->stream, head, HEAD, deadline_us))
-            hki_stream_write(&c->stream, all, rdzv->ranks * bytes, deadline_us);
+        else if (c->rank < rdzv->ranks)
+            send_reply(rdzv, c, reply, deadline_us);
     }
     if (status && rdzv->round == 0 && !knows_all(rdzv) && hki_now_us() < deadline_us)
         refuse_late_comers(rdzv, text);
@@ -570,7 +601,23 @@ bool hki_rendezvous_is_open(const hki_rendezvous *rdzv)
     return false;
 }
 
+bool hki_rendezvous_uses_tcp(const hki_rendezvous *rdzv)
+{
+    for (uint32_t i = 0; i < rdzv->nconnections; i++)
+        if (rdzv->connections[i].rank < rdzv->ranks && !rdzv->connections[i].local) return true;
+    return false;
+}
+
 /* ---- The others */
+
+void hki_rendezvous_report_relay(hki_rendezvous *rdzv, uint32_t relay, uint64_t deadline_us)
+{
+    uint8_t packed[HEAD];
+    hki_handshake_head head = head_of(rdzv, HKI_RELAY_FAILED, 0);
+    head.rank = relay;
+    hki_handshake_pack_head(&head, packed);
+    hki_stream_write(&rdzv->stream, packed, HEAD, deadline_us);
+}
 
 /* Rank 0 has not answered. sent, received: the errors of both directions. */
 static hk_status explain_silence(const hki_rendezvous *rdzv, int sent, int received,
@@ -587,8 +634,8 @@ static hk_status explain_silence(const hki_rendezvous *rdzv, int sent, int recei
     return HK_BOOT;
 }
 
-static hk_status other_all_gather(hki_rendezvous *rdzv, const void *mine, uint8_t *all,
-                                  size_t bytes, uint64_t deadline_us, char *text)
+static hk_status other_round(hki_rendezvous *rdzv, const void *mine, size_t bytes,
+                             const hki_reply *reply, uint64_t deadline_us, char *text)
 {
     hki_stream *c = &rdzv->stream;
     uint8_t head[HEAD];
@@ -617,7 +664,7 @@ static hk_status other_all_gather(hki_rendezvous *rdzv, const void *mine, uint8_
         return HK_BOOT;
     }
     if (sent || !valid || answer.version != HKI_HANDSHAKE_VERSION || answer.kind != HKI_TABLE ||
-        answer.bytes != rdzv->ranks * bytes || answer.round != rdzv->round ||
+        answer.bytes != reply->bytes || answer.round != rdzv->round ||
         answer.rank >= rdzv->ranks) {
         snprintf(text, HKI_RENDEZVOUS_TEXT,
                  "another program, or another version of hocket, answers at %.80s",
@@ -626,7 +673,7 @@ static hk_status other_all_gather(hki_rendezvous *rdzv, const void *mine, uint8_
     }
     rdzv->round++;
     rdzv->host_rank = answer.rank;
-    r = hki_stream_read_full(c, all, rdzv->ranks * bytes, until);
+    r = hki_stream_read_full(c, reply->body, reply->bytes, until);
     return r ? explain_silence(rdzv, 0, r, text) : HK_OK;
 }
 
@@ -642,12 +689,20 @@ static bool reconnect_if_dropped(hki_rendezvous *rdzv, uint64_t deadline_us)
                                     &rdzv->stream);
 }
 
+hk_status hki_rendezvous_round(hki_rendezvous *rdzv, const void *mine, void *all, size_t bytes,
+                               hki_reply *reply, uint64_t deadline_us,
+                               char text[HKI_RENDEZVOUS_TEXT])
+{
+    if (rdzv->stream.fd < 0) return host_round(rdzv, mine, all, bytes, reply, deadline_us, text);
+    for (;;) {
+        const hk_status status = other_round(rdzv, mine, bytes, reply, deadline_us, text);
+        if (!status || !reconnect_if_dropped(rdzv, deadline_us)) return status;
+    }
+}
+
 hk_status hki_rendezvous_all_gather(hki_rendezvous *rdzv, const void *mine, void *all, size_t bytes,
                                     uint64_t deadline_us, char text[HKI_RENDEZVOUS_TEXT])
 {
-    if (rdzv->stream.fd < 0) return host_all_gather(rdzv, mine, all, bytes, deadline_us, text);
-    for (;;) {
-        const hk_status status = other_all_gather(rdzv, mine, all, bytes, deadline_us, text);
-        if (!status || !reconnect_if_dropped(rdzv, deadline_us)) return status;
-    }
+    hki_reply table = {.body = all, .bytes = rdzv->ranks * bytes};
+    return hki_rendezvous_round(rdzv, mine, all, bytes, &table, deadline_us, text);
 }

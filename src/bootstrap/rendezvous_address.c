@@ -18,6 +18,7 @@
 #define REFUSALS 3         /* in a row, until this rank believes them */
 #define NAMES 8            /* of a local socket: other users may have taken the first ones */
 #define BUSY_US 200000     /* between attempts while another job has the address */
+#define RELAY_US 10000000  /* to reach a relay, which is known to listen */
 
 void hki_rendezvous_at(hki_rendezvous_address *p, uint64_t job, const char *host, uint16_t port)
 {
@@ -363,7 +364,7 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
     look_up names = {begin, 50000};
     hki_absence absence = {0};
     if (!*p->host) near_ones_first(p);
-    for (bool told = false;;) {
+    for (bool told = p->relay;;) {
         look_up_host(p, &names);
         int r = attempt(p, &d);
         if (!r && p->identity) r = check_identity(p, &d, rank);
@@ -378,7 +379,8 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
                      p->shown);
             return -ESRCH;
         }
-        const bool late = now >= deadline_us || hki_no_descriptor(r);
+        const bool late = now >= deadline_us || hki_no_descriptor(r) || hki_idle_cancelled(idle) ||
+                          (p->relay && now >= begin + RELAY_US);
         if (late || (!told && now > begin + HKI_RENDEZVOUS_TELL_US)) {
             explain(p, r, d.other, text);
             if (*d.conflict) snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", d.conflict);

@@ -36,7 +36,7 @@ bool hki_idle_poll(hki_idle idle, int fd, bool write, uint64_t until_us)
     for (;;) {
         const uint64_t now = hki_now_us(), slice = idle.call(idle.arg) ? 2000 : 100000;
         if (hki_poll_fd(fd, write, hki_min(until_us, now + slice))) return true;
-        if (now >= until_us) return false;
+        if (now >= until_us || hki_idle_cancelled(idle)) return false;
     }
 }
 
