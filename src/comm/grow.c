@@ -160,6 +160,10 @@ static void abandon(grow_call *g, bool was_decided)
 {
     if (g->next->membership)
         hki_pair_exclude_from(g->next->membership, g->old ? g->old->routes.shape.ranks : 0);
+    hki_lock_take(&g->next->engine->lock);
+    if (g->old && g->old->membership)
+        hki_membership_abandon(g->old->membership, g->next->peer_block);
+    hki_lock_give(&g->next->engine->lock);
     hki_comm_discard(g->next);
     g->next = NULL;
     if (!g->old) return;

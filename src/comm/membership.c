@@ -76,11 +76,19 @@ void hki_membership_free(hki_membership *m)
         release(m, &m->member[r].pair_block);
     release(m, &m->block);
     release(m, &m->previous);
+    release(m, &m->abandoned);
     hki_free(m);
+}
+
+void hki_membership_abandon(hki_membership *m, hki_peers *block)
+{
+    release(m, &m->abandoned);
+    m->abandoned = hki_peer_block_new(block, 1); /* without memory they time out instead */
 }
 
 void hki_membership_revert(hki_membership *m)
 {
+    hki_membership_abandon(m, m->block);
     release(m, &m->block);
     m->block = m->previous;
     m->previous = NULL;

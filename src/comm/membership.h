@@ -27,6 +27,9 @@ struct hki_membership {
     hki_peers *block;    /* the members' peers, from the bootstrap that `state` names */
     hki_peers *previous; /* while `state.joining` is set: those of the members before the grow */
     uint64_t previous_bootstrap;
+    /* Keeps the job key of the last failed grow. Its new ranks need it to learn of their exclusion
+     * over TCP. */
+    hki_peers *abandoned;
     uint32_t n, self;
     bool joined;         /* this rank came by a grow */
     hki_member member[]; /* by rank in the communicator that holds this state */
@@ -48,6 +51,8 @@ static inline bool hki_comm_is_job(const hk_comm *comm)
  * that state's communicator. */
 hki_membership *hki_membership_new(hk_comm *comm, const hki_membership *before);
 void hki_membership_free(hki_membership *);
+/* Keeps the job key of `block`, whose grow has failed. */
+void hki_membership_abandon(hki_membership *, hki_peers *block);
 /* Returns to the peers before a grow, which has failed. */
 void hki_membership_revert(hki_membership *);
 /* Begins the epoch `state.attempt` with these members. `block` has their peers. */
