@@ -86,6 +86,8 @@ hk_status hki_comm_join(hk_comm **comm, const hk_config *given)
          pause_us = hki_min(2 * pause_us, LAST_PAUSE_US)) {
         config.init_timeout_us = bootstrap_timeout_us(offer.ranks);
         status = hki_comm_grow(NULL, offer.ranks, &offer.id, offer.rank, comm, &config);
+        hki_launcher_record *launcher = status ? NULL : hki_launcher();
+        if (launcher) HKI_STATUS_SET(&launcher->status, uid, (*comm)->routes.shape.uid);
         if (status != HK_BOOT && !hk_breaks(status)) return status;
         snprintf(error, sizeof error, "%s", hki_last_error(NULL));
         clear_launcher_status();

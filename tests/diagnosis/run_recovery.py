@@ -128,6 +128,18 @@ def a_waiting_replacement_is_no_failure() -> None:
         assert not list(c.work.glob("hocket-join.*"))
 
 
+def a_group_of_its_own_does_not_make_a_replacement_a_member() -> None:
+    """A PyTorch replacement has one before it joins."""
+    alone = f"HOCKET_JOIN=0 HOCKET_RANK=0 HOCKET_RANKS=1 {BIN}/all_reduce"
+    replacement = replacement_runs(f"{{ {alone} && echo alone && exec sleep 1000; }}")
+    with Case() as c:
+        job = c.launch("-n 2 --min-ranks 1 --respawn", *replacement, *ENDLESS, "--kill", "1@3")
+        c.await_log("alone")
+        survivor = c.await_job("why", is_healthy(1))["ranks"][0]["pid"]
+        os.kill(survivor, signal.SIGKILL)
+        assert job.wait(PATIENCE_S) == 137
+
+
 def a_crash_loop_ends() -> None:
     with Case() as c:
         program = (*replacement_runs("exit 5"), *ENDLESS, "--kill", "1@3")
@@ -235,6 +247,7 @@ CASES = [
     a_program_that_does_not_shrink_keeps_its_root_cause,
     a_death_before_the_bootstrap_ends_the_job,
     a_waiting_replacement_is_no_failure,
+    a_group_of_its_own_does_not_make_a_replacement_a_member,
     a_crash_loop_ends,
     several_join_and_bad_requests_are_skipped,
     bad_input_is_explained,

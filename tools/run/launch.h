@@ -116,7 +116,7 @@ void launch_flight_note_end(const launch_job *, int i);
 void launch_flight_note_interrupt(const launch_job *);
 /* launch_status.c */
 void launch_status_print(const launch_job *, FILE *);
-/* Returns whether the current process of rank i has created a communicator. */
+/* Returns whether the current process of rank i has had a communicator of the job. */
 bool launch_status_has_joined(const launch_job *, int i);
 
 #endif

@@ -51,10 +51,15 @@ static bool read_entry(const launch_job *j, size_t table, size_t i, hk_status_en
 bool launch_status_has_joined(const launch_job *j, int i)
 {
     const size_t first = (size_t)i * HK_STATUS_TABLES_PER_RANK;
-    hk_status_entry s;
+    hk_status_entry s = {0};
+    /* A replacement may create a communicator of its own while it waits. Once admitted, it may also
+     * shrink to one rank, so hk_comm_create_env notes the admission in its activity record. */
+    const uint32_t least = launch_is_replacement(j, i) ? 2 : 1;
+    if (j->activity) memcpy(&s, &j->activity[j->ranks[i].slot], sizeof s);
+    if (s.uid) return true;
     for (size_t table = first; table < first + HK_STATUS_TABLES_PER_RANK; table++)
         for (size_t k = 0; read_entry(j, table, k, &s); k++)
-            if (s.uid && belongs_to(j, i, &s)) return true;
+            if (s.uid && s.ranks >= least && belongs_to(j, i, &s)) return true;
     return false;
 }
 
