@@ -42,8 +42,8 @@ def secret(mpirun: Mpirun) -> None:
     check_success(mpirun(*command, hosts="host1:2,host0:2"))
 
 
-def programs(mpirun: Mpirun, program: str) -> None:
-    check_success(mpirun("sh", "-c", f"{program} sum && ./rank sum sum && ./rank sum"), programs=3)
+def programs(mpirun: Mpirun, first: str, last: str = "./rank") -> None:
+    check_success(mpirun("sh", "-c", f"{first} sum && ./rank sum sum && {last} sum"), programs=3)
 
 
 def wrapper(mpirun: Mpirun) -> None:
@@ -85,7 +85,9 @@ def cases(nodes: Nodes, quick: bool) -> Iterator[Case]:
         mpirun = partial(launch, nodes, mpi)
         yield f"{mpi}: two communicators with the launcher's secret", partial(secret, mpirun)
         yield f"{mpi}: three programs in a row", partial(programs, mpirun, "./rank")
-        yield f"{mpi}: MPI linked but unused", partial(programs, mpirun, f"./rank.{mpi}")
+        # Under PMIx such a program must be the task's last (docs/launch.md).
+        order = ("./rank", f"./rank.{mpi}") if mpi == "openmpi" else (f"./rank.{mpi}",)
+        yield f"{mpi}: MPI linked but unused", partial(programs, mpirun, *order)
         yield f"{mpi}: behind a wrapper on one host", partial(wrapper, mpirun)
         for name, steps in MPI_ORDERS.items():
             yield f"{mpi}: {name}", partial(with_mpi, mpirun, mpi, steps)
