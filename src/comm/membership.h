@@ -66,6 +66,8 @@ void hki_pair_send(hki_membership *, uint32_t rank, const void *message, size_t 
 void hki_pair_recv(hki_membership *, uint32_t rank, void *message, size_t bytes);
 /* Waits for both. Returns HK_OK, HK_WAIT_EXPIRED, or why the pair broke. */
 hk_status hki_pair_wait(hki_membership *, uint32_t rank, uint64_t give_up_us);
+/* Returns whether a broken pair failed for lack of a resource here, so the peer is not to blame. */
+bool hki_pair_failed_here(const hki_membership *, uint32_t rank);
 /* Delivers what was sent and destroys the pair, if one is open. */
 void hki_pair_close(hki_membership *, uint32_t rank);
 /* Excludes a rank for good, in a way that it sees if it ever waits for this one. */

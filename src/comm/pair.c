@@ -70,6 +70,15 @@ hk_status hki_pair_wait(hki_membership *m, uint32_t rank, uint64_t give_up_us)
     return status;
 }
 
+bool hki_pair_failed_here(const hki_membership *m, uint32_t rank)
+{
+    const hk_comm *pair = m->member[rank].pair;
+    const hki_failure_report *report = &pair->failure.report;
+    const uint32_t self = pair->routes.shape.rank;
+    return report->status != HK_TIMEOUT && report->culprit == self &&
+           hki_failure_reporter(report) == self;
+}
+
 void hki_pair_close(hki_membership *m, uint32_t rank)
 {
     if (!m->member[rank].pair) return;

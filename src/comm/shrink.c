@@ -79,7 +79,11 @@ static bool await(shrink_call *s, uint32_t rank)
     while (!s->status && is_trusted_peer(s->m, rank)) {
         const hk_status status = hki_pair_wait(s->m, rank, hki_now_us() + POLL_US);
         if (!status) return true;
-        if (status != HK_WAIT_EXPIRED) {
+        if (status != HK_WAIT_EXPIRED && hki_pair_failed_here(s->m, rank)) {
+            s->status = HK_SYSTEM;
+            hki_reject(s->error, sizeof s->error,
+                       "out of memory or descriptors: check `ulimit -a`, and end this process");
+        } else if (status != HK_WAIT_EXPIRED) {
             const hki_failure_report report = s->m->member[rank].pair->failure.report;
             exclude(s, rank, &report);
         } else if (atomic_load(&s->old->tasks.aborted)) {
