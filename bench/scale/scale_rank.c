@@ -27,7 +27,8 @@ static double heartbeat_rate(hk_comm *comm, workload w)
     uint64_t now_us = clock_us(CLOCK_MONOTONIC);
     if (hk_all_reduce(&now_us, &now_us, 1, HK_U64, HK_MAX, comm, NULL, NULL)) return -1;
     control_frames = 0;
-    window_begin_us = now_us + WARM_UP_US;
+    /* The first straggler makes all ranks connect to it, which takes seconds on shared CPUs. */
+    window_begin_us = now_us + (w == STRAGGLER ? 4 : 1) * (uint64_t)WARM_UP_US;
     const uint64_t end_us = window_begin_us + WINDOW_US;
     const bool sleeps = w == IDLE || (w == STRAGGLER && rank == 1) ||
                         (w == EX_STRAGGLER && rank == 2) || (w == ONE_WAITS && rank != 0);
