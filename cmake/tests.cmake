@@ -154,6 +154,7 @@ target_compile_definitions(hocket_faulty PRIVATE _GNU_SOURCE HOCKET_BUILD HOCKET
 target_link_libraries(hocket_faulty PUBLIC Threads::Threads m)
 foreach(pair "hocket_command:${TOOL_SOURCES}"
              "train_digits:${PROJECT_SOURCE_DIR}/examples/train_digits.c"
+             "fault_tolerant:${PROJECT_SOURCE_DIR}/examples/fault_tolerant.c"
              "conformance_test:${PROJECT_SOURCE_DIR}/tests/api/conformance_test.c")
   string(REGEX REPLACE ":.*" "" stem "${pair}")
   string(REGEX REPLACE "^[^:]*:" "" sources "${pair}")
