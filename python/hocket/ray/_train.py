@@ -8,7 +8,12 @@ from typing import Any
 
 from ray.train import torch as ray_torch
 
-from ..torch._ray_workers import check_worker, configure_worker, driver_settings
+from ..torch._ray_workers import (
+    await_failure_reports,
+    check_worker,
+    configure_worker,
+    driver_settings,
+)
 
 
 @dataclass
@@ -32,3 +37,7 @@ class _Backend(ray_torch.TorchConfig().backend_cls):  # type: ignore[misc]
         worker_group.execute(configure_worker, backend_config.settings)
         super().on_start(worker_group, backend_config)
         worker_group.execute(check_worker)
+
+    def on_shutdown(self, worker_group: Any, backend_config: TorchConfig) -> None:
+        await_failure_reports(worker_group)
+        super().on_shutdown(worker_group, backend_config)

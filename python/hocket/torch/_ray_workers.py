@@ -8,9 +8,11 @@ so that those programs do not need the newer Ray that the collective backend nee
 from __future__ import annotations
 
 import os
+import time
 from typing import Any
 
 import torch.distributed as dist
+from ray.exceptions import RayActorError
 from ray.train.v2._internal.execution.callback import WorkerGroupCallback
 
 from .. import _values
@@ -22,10 +24,11 @@ from ._replace import VARIABLE, replace
 _LOCAL = frozenset(
     f"HOCKET_{name}"
     for name in (
-        "ACTIVITY_FD ACTIVITY_SLOT ADDR HEADS_FD HOST_KEY JOB LAUNCH LIBRARY PORT RANK RANKS "
-        "STATUS_FILE"
+        "ACTIVITY_FD ACTIVITY_SLOT ADDR HEADS_FD HOST_KEY JOB JOIN JOIN_DIR LAUNCH LIBRARY PORT "
+        "RANK RANKS STATUS_FILE"
     ).split()
 )
+_REPORT_SECONDS = 2  # twice the time in which ranks detect a death
 
 
 def driver_settings() -> dict[str, str]:
@@ -50,6 +53,14 @@ def check_worker() -> None:
         )
 
 
+def await_failure_reports(worker_group: Any) -> None:
+    """Waits briefly if a worker has died. Ray would kill the others before they can name it."""
+    try:
+        worker_group.execute(dist.is_initialized)
+    except RayActorError:
+        time.sleep(_REPORT_SECONDS)
+
+
 class ReplaceGloo(WorkerGroupCallback):  # type: ignore[misc]
     """Created by fit() in the driver. The controller calls it before the backend's callback."""
 
@@ -64,3 +75,7 @@ class ReplaceGloo(WorkerGroupCallback):  # type: ignore[misc]
     def after_worker_group_training_start(self, worker_group: Any) -> None:
         if self._is_wanted:
             worker_group.execute(check_worker)
+
+    def before_worker_group_shutdown(self, worker_group: Any) -> None:
+        if self._is_wanted:
+            await_failure_reports(worker_group)
