@@ -172,7 +172,8 @@ def cycles(program: Path, chance: random.Random, quick: bool, placements: list[s
     """Rank 0 survives, and must use no more in the last quarter than in the second."""
     rounds = 16 if quick else 200
     for placement in placements[:1] if quick else placements:
-        with start(program, placement, 4, 100) as job:
+        # Blocks in malloc's thread cache would count as used.
+        with start(program, placement, 4, 100, GLIBC_TUNABLES="glibc.malloc.tcache_count=0") as job:
             samples = []
             for _ in range(rounds):
                 job.settle(chance.choice(job.members()[1:]).kill())
@@ -184,7 +185,7 @@ def cycles(program: Path, chance: random.Random, quick: bool, placements: list[s
         quarter = rounds // 4
         early, late = samples[quarter : 2 * quarter], samples[-quarter:]
         text = []
-        # The slack covers connections that are still opening, and blocks that malloc caches.
+        # The slack covers connections that are still opening.
         slacks = {"descriptors": 4, "mappings": 4, "heap bytes": 16 << 10, "resident": 1 << 20}
         for column, (kind, slack) in enumerate(slacks.items()):
             before, after = (min(sample[column] for sample in part) for part in (early, late))
