@@ -84,9 +84,13 @@ pair() {
 
 pair nodea all_reduce
 ended "two hosts by hand"
-pair nodea HOCKET_DEBUG=INFO sh -c 'mount -t tmpfs none /proc && exec all_reduce'
-ended "two hosts without a boot id or namespace numbers"
-said "rank 1 of 2 on nodeb, TCP"
+if grep -q __asan_init "$(command -v all_reduce)"; then
+    echo "SKIP: two hosts without a boot id: LeakSanitizer needs /proc"
+else
+    pair nodea HOCKET_DEBUG=INFO sh -c 'mount -t tmpfs none /proc && exec all_reduce'
+    ended "two hosts without a boot id or namespace numbers"
+    said "rank 1 of 2 on nodeb, TCP"
+fi
 printf 'nodea 800 Mbit/s # given\nother 12\nnodeb fast\n' | tee "$work/before" > "$work/links"
 pair nodea HOCKET_TUNE="$work/links" HOCKET_DEBUG=INFO HOCKET_DEBUG_SUBSYS=TUNING all_reduce
 ended "two hosts with an edited link file"
