@@ -1,0 +1,28 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The two test tiers. HOCKET_TEST_SAMPLE is `all`, or the seed of a sample (default: 0).
+
+A sample is a subset of what the full tier runs, so no seed fails where the full tier passes.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Iterable
+from typing import TypeVar
+
+T = TypeVar("T")
+
+SETTING = os.environ.get("HOCKET_TEST_SAMPLE") or "0"
+FULL = SETTING == "all"
+if not (FULL or SETTING.isdecimal()):
+    raise SystemExit(f"HOCKET_TEST_SAMPLE={SETTING}: give a number, or all")
+
+
+def sample(items: Iterable[T], count: int, salt: str = "") -> list[T]:
+    """Returns `count` of the items in their order, or all of them in the full tier."""
+    population = list(items)
+    if FULL or count >= len(population):
+        return population
+    chosen = random.Random(f"{SETTING} {salt}").sample(range(len(population)), count)
+    return [population[index] for index in sorted(chosen)]
