@@ -5,3 +5,8 @@ program.py defines a program and generator.py draws one. cluster.py keeps the ra
 which interpreter.py runs the operations. gloo_limits.py lists where Gloo is no reference.
 campaign.py compares, tally.py counts, shrinker.py minimizes a failure, and main.py is the command.
 """
+
+import sys
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).parents[1] / "tests"))  # for ranks.py

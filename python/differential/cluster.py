@@ -19,6 +19,7 @@ from typing import Any
 import torch
 import torch._dynamo  # functional collectives import it, which would take each rank seconds
 import torch.distributed as dist
+from ranks import LIMIT_S, Ranks  # type: ignore[import-not-found, unused-ignore]
 
 import hocket.torch
 from differential.interpreter import Interpreter, Observations
@@ -70,64 +71,55 @@ class Cluster:
     def __init__(self, backend: Backend, ranks: int) -> None:
         self._backend = backend
         self._ranks = ranks
-        self._pipes: list[Connection] = []
-        self._processes: list[Any] = []
+        self._job: Ranks | None = None
         self._cleanup = contextlib.ExitStack()
         self.native = False  # whether the backend is a C++ c10d::Backend; set by start()
 
-    def start(self) -> None:
-        if self._processes:
-            return
-        folder = self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="differential-"))
-        context = multiprocessing.get_context("fork")
-        for rank in range(self._ranks):
-            here, there = context.Pipe()
-            arguments = (there, self._backend, rank, self._ranks, f"{folder}/store")
-            process = context.Process(target=_serve, args=arguments, daemon=True)
-            process.start()
-            there.close()
-            self._pipes.append(here)
-            self._processes.append(process)
-        self.native = all(self._receive(STARTUP_TIMEOUT_S))
+    def start(self) -> Ranks:
+        if not self._job:
+            folder = tempfile.TemporaryDirectory(prefix="differential-")
+            store = f"{self._cleanup.enter_context(folder)}/store"
+            job = Ranks(
+                self._ranks,
+                lambda pipe, rank: _serve(pipe, self._backend, rank, self._ranks, store),
+            )
+            self._job = self._cleanup.enter_context(job)
+            self.native = all(self._receive(job, STARTUP_TIMEOUT_S))
+        return self._job
 
     def stop(self) -> None:
-        for process in self._processes:
-            process.kill()
-        for process in self._processes:
-            process.join()
-        for pipe in self._pipes:
-            pipe.close()
-        self._processes, self._pipes = [], []
+        self._job = None
         self._cleanup.close()
 
     def run(self, program: Program) -> list[Observations]:
         """Returns each rank's observations. Stops the ranks and raises RankFailure on an error."""
-        self.start()
-        for pipe in self._pipes:
+        job = self.start()
+        for pipe in job.pipes:
             with contextlib.suppress(BrokenPipeError):  # _receive reports the dead rank
                 pipe.send(program)
-        return self._receive(1.5 * self._backend.timeout_s)
+        return self._receive(job, 1.5 * self._backend.timeout_s)
 
-    def _receive(self, timeout_s: float) -> list[Any]:
+    def _receive(self, job: Ranks, timeout_s: float) -> list[Any]:
         replies: dict[int, Any] = {}
         deadline = time.monotonic() + timeout_s
         try:
             while missing := [rank for rank in range(self._ranks) if rank not in replies]:
-                ready = wait([self._pipes[r] for r in missing], deadline - time.monotonic())
+                ready = wait([job.pipes[r] for r in missing], deadline - time.monotonic())
                 if not ready:
                     raise RankFailure(f"ranks {missing}: no result after {timeout_s:g} s")
-                replies.update({r: self._reply(r) for r in missing if self._pipes[r] in ready})
+                replies.update({r: _reply(job, r) for r in missing if job.pipes[r] in ready})
         except BaseException:
             self.stop()
             raise
         return [replies[rank] for rank in range(self._ranks)]
 
-    def _reply(self, rank: int) -> Any:
-        try:
-            reply = self._pipes[rank].recv()
-        except (EOFError, ConnectionError):
-            self._processes[rank].join(5)
-            raise RankFailure(f"rank {rank}: exit code {self._processes[rank].exitcode}") from None
-        if isinstance(reply, RankFailure):
-            raise reply
-        return reply
+
+def _reply(job: Ranks, rank: int) -> Any:
+    try:
+        reply = job.pipes[rank].recv()
+    except (EOFError, ConnectionError):
+        job.processes[rank].join(LIMIT_S)
+        raise RankFailure(f"rank {rank}: exit code {job.processes[rank].exitcode}") from None
+    if isinstance(reply, RankFailure):
+        raise reply
+    return reply

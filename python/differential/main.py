@@ -25,6 +25,8 @@ def main() -> int:
         "--backend", choices=["hocket", "gloo"], default="hocket", help="gloo tests these tests"
     )
     args = parser.parse_args()
+    if args.programs < 1:
+        parser.error("--programs must be at least 1")
     operations = fnmatch.filter(OPERATIONS, args.only)
     if not operations:
         parser.error(f"--only matches none of: {' '.join(OPERATIONS)}")

@@ -5,20 +5,65 @@ what it has imported is there already.
 
 from __future__ import annotations
 
+import functools
+import gc
 import multiprocessing
 import os
 import signal
 import socket
 import sys
+import threading
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import timedelta
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
 
+sys.path.append(str(Path(__file__).parents[2] / "tests" / "support"))  # for use without pytest
+
+import job  # noqa: E402
+
 LIMIT_S = 40.0
+wait_for = functools.partial(job.wait_until, timeout_s=LIMIT_S, interval_s=0.005)
+_reservations: list[socket.socket] = []
+
+
+class Ranks:
+    """Runs ``main(pipe, rank)`` in n forked processes. Leaving a with statement kills them."""
+
+    def __init__(self, n: int, main: Callable[[Connection, int], None]) -> None:
+        context = multiprocessing.get_context("fork")
+        self.pipes: list[Connection] = []
+        self.processes: list[Any] = []
+        sys.stdout.flush()
+        for rank in range(n):
+            here, there = context.Pipe()
+            process = context.Process(target=self._child, args=(main, there, rank), daemon=True)
+            process.start()
+            there.close()
+            self.pipes.append(here)
+            self.processes.append(process)
+        # A running rank keeps threads of this process busy, and a later fork would copy their locks.
+        for pipe in self.pipes:
+            pipe.send(None)
+
+    @staticmethod
+    def _child(main: Callable[[Connection, int], None], pipe: Connection, rank: int) -> None:
+        gc.freeze()  # a collection would copy each page that holds an inherited object
+        pipe.recv()  # until all ranks are forked
+        main(pipe, rank)
+
+    def __enter__(self) -> Ranks:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for process in self.processes:
+            process.kill()
+        for process, pipe in zip(self.processes, self.pipes):
+            process.join()
+            pipe.close()
 
 
 def _child(
@@ -29,7 +74,6 @@ def _child(
     body: Callable[..., Any],
     arguments: tuple[Any, ...],
 ) -> None:
-    pipe.recv()  # until all ranks are forked
     os.environ.update(
         RANK=str(rank),
         WORLD_SIZE=str(ranks),
@@ -57,25 +101,16 @@ def run(
 
     Fails with the first rank's traceback, or after LIMIT_S with who is late.
     """
-    context = multiprocessing.get_context("fork")
-    sys.stdout.flush()
-    pipes, children = [], []
-    for rank in range(n):
-        here, there = context.Pipe()
-        child = context.Process(
-            target=_child, args=(there, rank, n, str(place / "meet"), body, arguments), daemon=True
-        )
-        child.start()
-        there.close()
-        pipes.append(here)
-        children.append(child)
-    # A running rank keeps threads of this process busy, and a later fork would copy their locks.
-    for pipe in pipes:
-        pipe.send(None)
+    path = str(place / "meet")
+    with Ranks(n, lambda pipe, rank: _child(pipe, rank, n, path, body, arguments)) as forked:
+        return _results(forked, lost)
+
+
+def _results(forked: Ranks, lost: tuple[int, ...]) -> list[Any]:
     end = time.monotonic() + LIMIT_S
-    results: list[Any] = [None] * n
+    results: list[Any] = [None] * len(forked.pipes)
     problems = []
-    for rank, pipe in enumerate(pipes):
+    for rank, pipe in enumerate(forked.pipes):
         try:
             if not pipe.poll(max(0.0, end - time.monotonic())):
                 problems.append(f"rank {rank}: nothing after {LIMIT_S:g} s")
@@ -86,13 +121,11 @@ def run(
         except EOFError:
             if rank not in lost:
                 problems.append(f"rank {rank}: died without a word")
-    for rank, child in enumerate(children):
+    for rank, child in enumerate(forked.processes):
         child.join(0.1 if problems else max(0.1, end - time.monotonic()))
         if child.is_alive():
             if not problems:
                 problems.append(f"rank {rank}: does not end")
-            os.kill(child.pid, signal.SIGKILL)
-            child.join()
         elif child.exitcode and rank not in lost and not problems:
             problems.append(f"rank {rank}: exit code {child.exitcode}")
     assert not problems, "\n".join(problems)
@@ -134,17 +167,55 @@ def wait_until(place: str) -> None:
 
     The way between ranks that does not go through what is tested.
     """
-    end = time.monotonic() + LIMIT_S
-    while not Path(place + ".said").exists():
-        assert time.monotonic() < end, "nobody said so"
-        time.sleep(0.005)
+    wait_for(Path(place + ".said").exists, what=f"a rank to say {place}")
 
 
-def free_port() -> int:
-    """For a launcher that must be told one. Another program may take it before."""
-    with socket.socket() as s:
-        s.bind(("127.0.0.1", 0))
-        return int(s.getsockname()[1])
+def file_barrier(rank: int, members: Iterable[int], place: str) -> None:
+    """A barrier that does not use hocket. Each needs a ``place`` of its own."""
+    say(f"{place}.barrier{rank}")
+    for member in members:
+        wait_until(f"{place}.barrier{member}")
+
+
+def when_blocked(issued: Callable[[], Any], action: Callable[[], Any]) -> None:
+    """Runs ``action`` in a thread, once ``issued()`` holds and the call has had time to block."""
+
+    def wait_and_act() -> None:
+        wait_for(issued)
+        time.sleep(0.1)
+        action()
+
+    threading.Thread(target=wait_and_act).start()
+
+
+def ctrl_c() -> None:
+    os.kill(os.getpid(), signal.SIGINT)
+
+
+def on_monitored_arrival(action: Callable[[], Any]) -> None:
+    """Runs ``action`` once, when this rank has checked in at its next monitored barrier."""
+    from hocket.torch import _monitored
+
+    comes = _monitored._comes
+
+    def act_first(*arguments: Any) -> bool:
+        _monitored._comes = comes
+        action()
+        return comes(*arguments)
+
+    _monitored._comes = act_first
+
+
+def reserved_port() -> int:
+    """Returns a TCP port that the kernel assigns to nobody else until this process ends.
+
+    It stays bound but does not listen, so a server with SO_REUSEADDR can take it.
+    """
+    reservation = socket.socket()
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind(("", 0))
+    _reservations.append(reservation)
+    return int(reservation.getsockname()[1])
 
 
 def hocket_command() -> Path:

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from ranks import hocket_command, run, say, wait_until
+from ranks import LIMIT_S, ctrl_c, file_barrier, hocket_command, run, say, wait_until, when_blocked
 
 import hocket
 from hocket import _arrays, _bootstrap, _library, _tables
@@ -262,17 +262,19 @@ def mismatch(rank, ranks, place):
 
 def aborted(rank, ranks, place):
     comm = hocket.init()
+    file_barrier(rank, range(ranks), place)
     if rank == 0:
-        threading.Timer(0.2, comm.abort).start()
+        when_blocked(lambda: comm._handle._pending, comm.abort)
     begin = time.monotonic()
     with pytest.raises(hocket.Aborted):
         comm.recv(np.zeros(1), (rank + 1) % ranks)
-    assert time.monotonic() - begin < 5
+    assert time.monotonic() - begin < LIMIT_S / 2
     comm.destroy()
 
 
 def limits(rank, ranks, place):
     comm = hocket.init()
+    file_barrier(rank, range(ranks), place)
     if rank == 0:
         with pytest.raises(hocket.Timeout) as e:
             comm.recv(np.zeros(1), 1, timeout=0.2)
@@ -286,6 +288,7 @@ def limits(rank, ranks, place):
 def dead(rank, ranks, place):
     comm = hocket.init()
     comm.barrier()
+    file_barrier(rank, range(ranks), place)
     if rank == 1:
         os.kill(os.getpid(), signal.SIGKILL)
     with pytest.raises(hocket.PeerLost, match="rank 1"):
@@ -297,7 +300,7 @@ def interrupted(rank, ranks, place):
     comm = hocket.init()
     x = np.full(4, float(rank))
     if rank == 0:
-        threading.Timer(0.3, os.kill, (os.getpid(), signal.SIGINT)).start()
+        when_blocked(lambda: comm._handle._pending, ctrl_c)
         with pytest.raises(KeyboardInterrupt):
             comm.all_reduce(x, out=x)
         say(place)

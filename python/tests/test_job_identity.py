@@ -2,13 +2,12 @@
 """Two jobs at one address, in the library's bootstrap and through torch's store."""
 
 import os
-import time
 from datetime import timedelta
 from pathlib import Path
 
 import numpy as np
 import pytest
-from ranks import LIMIT_S, free_port, run, say, wait_until
+from ranks import reserved_port, run, say, wait_for, wait_until
 
 import hocket
 
@@ -30,15 +29,14 @@ def interleaved(process, _ranks, place, port):
     job, rank = [(101, 0), (102, 1), (102, 0), (101, 1)][process]
     become_slurm_task(job, rank, port)
     os.dup2(os.open(f"{place}.{process}", os.O_WRONLY | os.O_CREAT), 2)
-    log, deadline = Path(f"{place}.{process - 1}"), time.monotonic() + LIMIT_S
-    while process > 1 and not (log.exists() and "SLURM_JOB_ID=101" in log.read_text()):
-        assert time.monotonic() < deadline
-        time.sleep(0.005)
+    log = Path(f"{place}.{process - 1}")
+    if process > 1:
+        wait_for(lambda: log.exists() and "SLURM_JOB_ID=101" in log.read_text())
     return sum_of(job)
 
 
 def test_two_jobs_take_turns(tmp_path):
-    assert run(4, tmp_path, interleaved, free_port()) == [202, 204, 204, 202]
+    assert run(4, tmp_path, interleaved, reserved_port()) == [202, 204, 204, 202]
     assert "SLURM_JOB_ID=102; this is SLURM_JOB_ID=101" in (tmp_path / "meet.0").read_text()
 
 
@@ -52,7 +50,7 @@ def two_allocations(rank, _ranks, place, port):
 
 
 def test_allocations_join_only_by_name(tmp_path):
-    assert run(2, tmp_path, two_allocations, free_port()) == [2, 2]
+    assert run(2, tmp_path, two_allocations, reserved_port()) == [2, 2]
 
 
 def through_store(process, _ranks, place, torch):
@@ -74,7 +72,5 @@ def through_store(process, _ranks, place, torch):
     return values.item()
 
 
-def test_store_of_another_job(tmp_path):
-    torch = pytest.importorskip("torch")
-    pytest.importorskip("hocket.torch")
-    assert run(3, tmp_path, through_store, torch) == [202, None, 202]
+def test_store_of_another_job(tmp_path, with_torch):
+    assert run(3, tmp_path, through_store, with_torch) == [202, None, 202]

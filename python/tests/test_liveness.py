@@ -72,6 +72,5 @@ def test_numpy(body, ranks, tmp_path):
     run(ranks, tmp_path, body)
 
 
-def test_destroy_during_transfer(tmp_path):
-    pytest.importorskip("torch")
+def test_destroy_during_transfer(tmp_path, with_torch):
     run(2, tmp_path, destroys_during_transfer)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""hocket.init_oob. tests/clusters/mpi_cases.py runs init_mpi under real MPIs."""
+"""hocket.init_oob. tests/clusters/test_mpi.py runs init_mpi under real MPIs."""
 
 import multiprocessing
 

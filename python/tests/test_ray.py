@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The parts of the Ray integration that need no Ray. tests/clusters/ray_cases.py has the rest."""
+"""The parts of the Ray integration that need no Ray. tests/clusters/test_ray_cluster.py has the rest."""
 
 import math
 import os

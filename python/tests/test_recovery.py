@@ -6,12 +6,11 @@ from __future__ import annotations
 import os
 import re
 import signal
-import threading
 from pathlib import Path
 
 import numpy
 import pytest
-from ranks import run, say, wait_until
+from ranks import ctrl_c, run, say, wait_until, when_blocked
 
 import hocket
 
@@ -74,7 +73,7 @@ def interrupted(rank, ranks, place):
             comm.shrink()
         return say(place + "1")
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    threading.Timer(0.2, os.kill, (os.getpid(), signal.SIGINT)).start()
+    when_blocked(comm._handle._lock.locked, ctrl_c)
     with pytest.raises(KeyboardInterrupt):
         comm.shrink()
     assert not comm._handle._lock.locked(), "the call is still running"

@@ -1,17 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """What `hocket run` and hk_comm_dump report about blocked jobs."""
 
+import functools
 import re
 import signal
-import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
-from ranks import LIMIT_S, free_port
-
-from hocket._library import find
+from job import Job, wait_until
+from ranks import LIMIT_S, hocket_command, reserved_port
 
 RANK = [sys.executable, Path(__file__).with_name("blocked_job.py")]
 WRAPPERS = {
@@ -22,38 +20,33 @@ WRAPPERS = {
 ALL_REDUCE = r"all_reduce #\d+ f32\[7\]"
 
 
-class Job:
-    def __init__(self, log, arguments):
-        self.log = log
+class Launcher:
+    def __init__(self, job, options, *program):
         announce = ["sh", "-c", 'echo started; exec "$@"', "sh"]
-        options, program = arguments[0].split(), arguments[1:]
-        command = [find().parent / "bin/hocket", "run", *options, "--", *announce, *program]
-        with log.open("w") as out:
-            self.launcher = subprocess.Popen(command, stdout=out, stderr=out, cwd=log.parent)
+        self.process = job.start(
+            [hocket_command(), "run", *options.split(), "--", *announce, *program]
+        )
 
     def expect(self, *lines):
         """Asks for the table until the output has these consecutive lines."""
-        deadline = time.monotonic() + LIMIT_S
-        while not (match := re.search(".*\n".join(lines), text := self.log.read_text())):
-            assert self.launcher.poll() is None and time.monotonic() < deadline, text[-800:]
-            if "started" in text:
-                self.launcher.send_signal(signal.SIGQUIT)
-            time.sleep(0.1)
-        return match
+
+        def ask():
+            text = self.process.output
+            assert self.process.code is None, text[-800:]
+            match = re.search(".*\n".join(lines), text)
+            if not match and "started" in text:
+                self.process.signal(signal.SIGQUIT)
+            return match
+
+        return wait_until(ask, what=str(lines), interval_s=0.1)
 
 
 @pytest.fixture
-def launch(tmp_path):
-    jobs = []
-
-    def start(*arguments):
-        jobs.append(Job(tmp_path / f"log{len(jobs)}", arguments))
-        return jobs[-1]
-
-    yield start
-    for job in jobs:
-        job.launcher.terminate()
-        job.launcher.wait()
+def launch(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with Job(grace_s=LIMIT_S) as job:
+        yield functools.partial(Launcher, job)
+        print(job.log())
 
 
 def idle(rank, operation="barrier #1"):
@@ -82,8 +75,8 @@ def test_split_communicator_shows_job_ranks(launch):
         job.expect(waiting(early, f"rank {late}") + r" +\w+ as 0 of 2")
 
 
-def test_pytorch_job(launch):
-    pytest.importorskip("torch")
+@pytest.mark.full
+def test_pytorch_job(launch, with_torch):
     job = launch("-n 3", *RANK, "pytorch")
     job.expect("waits for", idle(2, "barrier"))
     job.expect(waiting(0, "rank [12]"))
@@ -103,7 +96,7 @@ def test_thread_ranks(launch):
 
 @pytest.mark.parametrize("nodes", [1, 2])
 def test_dump_drops_a_wait_that_has_ended(launch, tmp_path, nodes):
-    two_nodes = f"-n 1 --nodes 2 --master 127.0.0.1:{free_port()} --node"
+    two_nodes = f"-n 1 --nodes 2 --master 127.0.0.1:{reserved_port()} --node"
     for node in range(nodes):
         job = launch(f"{two_nodes} {node}" if nodes > 1 else "-n 2", *RANK, "dump")
     job.expect("rank 0: barrier #2 .* waits for rank 1")

@@ -6,12 +6,13 @@ Its agent keeps the store while ranks end and are started again.
 
 from __future__ import annotations
 
+import multiprocessing
 import os
 import threading
 from datetime import timedelta
 
 import pytest
-from ranks import run, say, wait_until
+from ranks import LIMIT_S, Ranks, file_barrier, on_monitored_arrival, run, say, wait_until
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -24,12 +25,21 @@ from hocket.torch import _rendezvous  # noqa: E402
 LIMIT = timedelta(seconds=20)
 
 
+def serve_store(pipe, _rank):
+    store = dist.TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
+    pipe.send(store.port)
+    multiprocessing.parent_process().join()
+
+
 @pytest.fixture
 def port():
-    """Of a store that outlives the ranks."""
-    store = dist.TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
-    yield store.port
-    del store
+    """Of a store that outlives the ranks.
+
+    It has its own process, since a fork would copy the locks that its server thread holds.
+    """
+    with Ranks(1, serve_store) as server:
+        assert server.pipes[0].poll(LIMIT_S)
+        yield server.pipes[0].recv()
 
 
 def begin(rank, ranks, port):
@@ -59,6 +69,8 @@ def again(rank, ranks, place, port):
             works(rank, ranks, dist.new_group(pg_options=hocket.torch.Options()))
         wait_for_all(rank, ranks, port, turn)
         if rank != turn % ranks:  # would pass by the keys of an earlier round
+            present = set(range(ranks)) - {turn % ranks}
+            on_monitored_arrival(lambda: file_barrier(rank, present, f"{place}{turn}"))
             with pytest.raises(RuntimeError, match=f"Rank {turn % ranks}"):
                 hocket.torch.monitored_barrier(timeout=0.05)
         end = dist.destroy_process_group

@@ -12,7 +12,7 @@ import time
 from datetime import timedelta
 
 import pytest
-from ranks import free_port, say, stop, wait_until
+from ranks import reserved_port, say, stop, wait_until
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -152,7 +152,7 @@ def store_host_exits(rank, ranks, place, port):
 
 
 def test_monitored_barrier_just_before_exit(tmp_path):
-    run(3, tmp_path, store_host_exits, free_port())
+    run(3, tmp_path, store_host_exits, reserved_port())
 
 
 def interface(rank, ranks, place):
@@ -288,7 +288,7 @@ def test_installing_and_importing_hocket_changes_no_other_backend():
 
 
 def store_after_destroy(rank, ranks, place, name):
-    port = free_port()
+    port = reserved_port()
     dist.init_process_group(select(name), f"tcp://127.0.0.1:{port}", rank=0, world_size=1)
     dist.destroy_process_group()
     with pytest.raises(ConnectionRefusedError):

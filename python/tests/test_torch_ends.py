@@ -16,7 +16,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from ranks import LIMIT_S, free_port, hocket_command, run, say, start, wait_until
+from ranks import LIMIT_S, hocket_command, reserved_port, run, say, start, wait_until
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -32,7 +32,7 @@ def pending(rank, ranks, place):
         works = [dist.all_reduce(torch.ones(10), async_op=True), dist.irecv(torch.ones(1), 1)]
         begin = time.monotonic()
         dist.destroy_process_group()
-        assert time.monotonic() - begin < 4
+        assert time.monotonic() - begin < LIMIT_S / 2
         for w in works:
             with pytest.raises(hocket.Aborted):
                 w.wait()
@@ -66,7 +66,7 @@ def inside(rank, ranks, place):
             time.sleep(0.001)
         begin = time.monotonic()
         dist.destroy_process_group()
-        assert time.monotonic() - begin < 4
+        assert time.monotonic() - begin < LIMIT_S / 2
         thread.join(LIMIT_S)
         assert isinstance(raised[0], hocket.Aborted)
         say(place)
@@ -132,7 +132,7 @@ def test(body, ranks, tmp_path):
 
 
 def test_again(tmp_path):
-    run(2, tmp_path, again, free_port())
+    run(2, tmp_path, again, reserved_port())
 
 
 # Real interpreters and real ends of them, forked from one that has imported torch. For each form

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from ranks import free_port, hocket_command, run
+from ranks import hocket_command, reserved_port, run
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -50,7 +50,7 @@ def test_losses(tmp_path, name, ranks):
     module, arguments = ALL[name]
     if module == "torch_fsdp" and tuple(int(v) for v in torch.__version__.split(".")[:2]) < (2, 8):
         pytest.skip("FSDP2 runs on the CPU from torch 2.8 on")
-    assert run(ranks, tmp_path, as_program, imported(module), arguments, free_port()) == [0] * ranks
+    assert run(ranks, tmp_path, as_program, imported(module), arguments, reserved_port()) == [0] * ranks
 
 
 def checked(rank, ranks, place, wrong_by):

@@ -12,7 +12,16 @@ import time
 from datetime import timedelta
 
 import pytest
-from ranks import free_port, run, say, start, stop, wait_until
+from ranks import (
+    file_barrier,
+    on_monitored_arrival,
+    reserved_port,
+    run,
+    say,
+    start,
+    stop,
+    wait_until,
+)
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -260,13 +269,17 @@ def test_exceptions_survive_pickle_and_copy():
 
 def store_host_exits(rank, ranks, place, port, absent):
     dist.init_process_group("hocket", f"tcp://127.0.0.1:{port}", rank=rank, world_size=ranks)
+    present = set(range(ranks)) - {absent}
+    if rank in present - {0}:
+        on_monitored_arrival(lambda: file_barrier(rank, present, place))
     if rank == absent:
         wait_until(place)
     elif rank == 0:
+        file_barrier(rank, present, place)
         time.sleep(0.5)  # by now the others poll the store only rarely
         if absent:
             with pytest.raises(RuntimeError, match=f"Rank {absent} failed"):
-                hocket.torch.monitored_barrier(timeout=1.0)
+                hocket.torch.monitored_barrier(timeout=0.2)
         else:
             hocket.torch.monitored_barrier()
         say(place)
@@ -280,5 +293,5 @@ def store_host_exits(rank, ranks, place, port, absent):
 
 @pytest.mark.parametrize("absent", [None, 1])
 def test_monitored_barrier_when_the_store_host_exits(tmp_path, absent):
-    run(3, tmp_path, store_host_exits, free_port(), absent, lost=(0,))
+    run(3, tmp_path, store_host_exits, reserved_port(), absent, lost=(0,))
     wait_until(str(tmp_path / "meet"))

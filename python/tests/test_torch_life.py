@@ -13,13 +13,30 @@ import time
 from datetime import timedelta
 
 import pytest
-from ranks import run, say, start, stop, wait_until
+from ranks import (
+    LIMIT_S,
+    ctrl_c,
+    file_barrier,
+    on_monitored_arrival,
+    run,
+    say,
+    start,
+    stop,
+    wait_until,
+    when_blocked,
+)
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
 import hocket  # noqa: E402
 import hocket.torch  # noqa: E402
+
+
+def pending():
+    """Returns the operations in flight in the default group, or their number."""
+    backend = hocket.torch._memory.of(None, "a test")
+    return (backend if backend.is_native else backend._handle)._pending
 
 
 def works(rank, ranks, place):
@@ -80,13 +97,14 @@ def works(rank, ranks, place):
 
 
 def limit(rank, ranks, place):
-    start(rank, ranks, place, 0.5)
+    file_barrier(rank, range(ranks), place)  # the timeout covers the bootstrap too
+    start(rank, ranks, place, 2)
     if rank == 0:
         begin = time.monotonic()
         with pytest.raises(hocket.Timeout, match=r" Timed out .*rank 0.*rank 1") as e:
             dist.all_reduce(torch.zeros(1))
         assert (
-            0.3 < time.monotonic() - begin < 5
+            1.8 < time.monotonic() - begin < LIMIT_S / 2
             and isinstance(e.value, dist.DistBackendError)
             and isinstance(e.value, TimeoutError)
         )
@@ -132,29 +150,31 @@ def ddp_fails(rank, ranks, place):
 
 
 def abort(rank, ranks, place):
-    start(rank, ranks, place)
+    start(rank, ranks, place, LIMIT_S)
     w = dist.irecv(torch.zeros(1), (rank + 1) % ranks)
+    file_barrier(rank, range(ranks), place)
     if rank == 0:
-        threading.Timer(0.2, dist.group.WORLD.abort).start()
+        when_blocked(pending, dist.group.WORLD.abort)
     begin = time.monotonic()
     with pytest.raises(hocket.Aborted):
         dist.recv(torch.zeros(1), (rank + 1) % ranks, tag=2)
     with pytest.raises(hocket.Aborted):
         w.wait()
-    assert time.monotonic() - begin < 2
+    assert time.monotonic() - begin < LIMIT_S / 2
     dist.destroy_process_group()
-    assert time.monotonic() - begin < 3
+    assert time.monotonic() - begin < LIMIT_S / 2
 
 
 def dead(rank, ranks, place):
-    start(rank, ranks, place)
+    start(rank, ranks, place, LIMIT_S)
     dist.barrier()
+    file_barrier(rank, range(ranks), place)
     if rank == 1:
         os.kill(os.getpid(), signal.SIGKILL)
     begin = time.monotonic()
     with pytest.raises(hocket.PeerLost, match="rank 1") as e:
         dist.all_reduce(torch.zeros(10))
-    assert isinstance(e.value, dist.DistNetworkError) and time.monotonic() - begin < 5
+    assert isinstance(e.value, dist.DistNetworkError) and time.monotonic() - begin < LIMIT_S / 2
     dist.destroy_process_group()
 
 
@@ -222,6 +242,8 @@ def missing(rank, ranks, place):
     start(rank, ranks, place)
     hocket.torch.monitored_barrier(timeout=timedelta(seconds=10))
     short = timedelta(seconds=0.5)
+    if rank in (0, 3):
+        on_monitored_arrival(lambda: file_barrier(rank, (0, 3), place))
     if rank == 0:
         with pytest.raises(
             RuntimeError, match="Ranks 1, 2 failed to pass monitoredBarrier in 500 ms"
@@ -236,6 +258,7 @@ def missing(rank, ranks, place):
         with pytest.raises(RuntimeError, match="Ranks 1, 2 failed"):  # too late
             hocket.torch.monitored_barrier()
         # Without rank 0 they find out by themselves.
+        on_monitored_arrival(lambda: file_barrier(rank, (1, 2), place))
         with pytest.raises(RuntimeError, match="in 500 ms. Ranks 0, 3 failed"):
             hocket.torch.monitored_barrier(timeout=short)
     dist.barrier()  # nothing is broken
@@ -246,7 +269,7 @@ def interrupted(rank, ranks, place):
     start(rank, ranks, place)
     x = torch.full((4,), float(rank))
     if rank == 0:
-        threading.Timer(0.3, os.kill, (os.getpid(), signal.SIGINT)).start()
+        when_blocked(pending, ctrl_c)
         with pytest.raises(KeyboardInterrupt):
             dist.all_reduce(x)
         say(place)

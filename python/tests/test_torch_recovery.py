@@ -16,7 +16,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from ranks import free_port, run, say, start, wait_until
+from ranks import reserved_port, run, say, start, wait_until
 
 import hocket
 
@@ -258,7 +258,7 @@ def test_failure(tmp_path, name, backend):
     tmp_path.chmod(0o700)
     case = SimpleNamespace(**vars(CASES[name]), backend=backend)
     processes = case.ranks + case.replacements
-    results = run(processes, tmp_path, job, free_port(), case, lost=case.lost)
+    results = run(processes, tmp_path, job, reserved_port(), case, lost=case.lost)
     check(tmp_path, results, processes - len(case.lost), case.accumulate)
 
 
@@ -322,7 +322,7 @@ def example(rank, ranks, place, port, arguments):
 
 def test_example(tmp_path):
     arguments = re.findall(r"torch_fault_tolerant.py (.*)\n```", PAGE)[0].split()
-    assert run(3, tmp_path, example, free_port(), arguments, lost=(0,)) == [None, 0, 0]
+    assert run(3, tmp_path, example, reserved_port(), arguments, lost=(0,)) == [None, 0, 0]
 
 
 def counting(rank, ranks, place, code):

@@ -10,7 +10,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from ranks import free_port, run, start
+from ranks import reserved_port, run, start
 from served import served
 
 torch = pytest.importorskip("torch")
@@ -204,7 +204,7 @@ def test_unchanged_program(tmp_path):
             "--nproc-per-node",
             "2",
             "--master-port",
-            str(free_port()),
+            str(reserved_port()),
             "--max-restarts",
             "1",
             program,

@@ -2,16 +2,12 @@
 """`hocket why` and `hocket top` on PyTorch jobs under torchrun."""
 
 import json
-import os
 import re
-import subprocess
 import sys
-import time
 
 import pytest
-from ranks import LIMIT_S, free_port
-
-from hocket._library import find
+from job import Job, run, wait_until
+from ranks import LIMIT_S, hocket_command
 
 pytest.importorskip("torch")
 
@@ -45,28 +41,24 @@ time.sleep(1000) if sys.argv[1] == "hang" else sys.exit(4)
 def job(request, tmp_path):
     """Starts the program. Returns a function that asks a command until it has the answer."""
     (tmp_path / "train.py").write_text(PROGRAM)
-    environment = {**os.environ, "HOCKET_FLIGHT_RECORDER": str(tmp_path / "records")}
-    torchrun = [sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2"]
-    launcher = subprocess.Popen(
-        [*torchrun, f"--master-port={free_port()}", "train.py", request.param],
-        cwd=tmp_path,
-        env=environment,
-    )
+    variables = {"HOCKET_FLIGHT_RECORDER": str(tmp_path / "records")}
+
+    def report(command):
+        text = run([hocket_command(), command, "--json"], variables, split_errors=True).stdout
+        jobs = json.loads(text)["jobs"] if text else []
+        return jobs[0] if jobs and len(jobs[0]["ranks"]) == 2 else None
 
     def ask(command, accept):
-        deadline = time.monotonic() + LIMIT_S
-        while True:
-            call = [find().parent / "bin/hocket", command, "--json"]
-            text = subprocess.run(call, env=environment, capture_output=True, check=False).stdout
-            jobs = json.loads(text)["jobs"] if text else []
-            if jobs and len(jobs[0]["ranks"]) == 2 and accept(jobs[0]):
-                return jobs[0]
-            assert time.monotonic() < deadline, text
-            time.sleep(0.2)
+        return wait_until(
+            lambda: report(command), lambda job: job and accept(job), timeout_s=150, interval_s=0.2
+        )
 
-    yield ask
-    launcher.terminate()
-    launcher.wait()
+    with Job(variables, grace_s=LIMIT_S) as launcher:
+        torchrun = [sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2"]
+        port = f"--master-port={launcher.reserve_port()}"
+        launcher.start(["env", "-C", tmp_path, *torchrun, port, "train.py", request.param])
+        yield ask
+        print(launcher.log())
 
 
 def is_training(job):
