@@ -49,6 +49,9 @@ static void step(float *weights, int rank, int ranks, uint64_t *state)
         weights[i] -= (float)(x[i] * error / square);
 }
 
+/* The larger error. NaN counts as infinite: fmax would ignore it. */
+static double larger_error(double a, double b) { return isnan(b) ? INFINITY : fmax(a, b); }
+
 int main(int argc, char **argv)
 {
     check(hk_comm_create_env(&comm, NULL));
@@ -80,7 +83,7 @@ int main(int argc, char **argv)
     check(hk_all_reduce(weights, least, INPUTS, HK_F32, HK_MIN, comm, NULL, NULL));
     check(hk_all_reduce(weights, most, INPUTS, HK_F32, HK_MAX, comm, NULL, NULL));
     for (int i = 0; i < INPUTS; i++) {
-        away = fmax(away, fabs((double)weights[i] - truth(i)));
+        away = larger_error(away, fabs((double)weights[i] - truth(i)));
         differ += least[i] != most[i];
     }
     if (rank == 0)

@@ -207,6 +207,9 @@ static void train(double *w, size_t shard, int stage, int replica, int nreplicas
     free(dh);
 }
 
+/* The larger error. NaN counts as infinite: fmax would ignore it. */
+static double larger_error(double a, double b) { return isnan(b) ? INFINITY : fmax(a, b); }
+
 int main(void)
 {
     check(hk_comm_create_env(&comm, NULL), NULL, "making the communicator");
@@ -233,7 +236,7 @@ int main(void)
     worst[1] = waited / (now() - begin);
     unsplit(whole[0], whole[1], nreplicas);
     for (size_t i = 0; i < n; i++)
-        worst[0] = fmax(worst[0], fabs(w[i] - whole[stage][i]));
+        worst[0] = larger_error(worst[0], fabs(w[i] - whole[stage][i]));
     check(hk_all_reduce(worst, worst, 2, HK_F64, HK_MAX, comm, NULL, NULL), comm, "comparing");
     if (rank == 0)
         printf("pipeline: %d stages x %d replicas, %d micro-batches, weights within %.1e of the "

@@ -62,6 +62,9 @@ static void gradient(float *grad, const float *param, int rank)
         grad[i] = rintf(1024 * (param[i] - sinf((float)i) - 0.25f * (float)rank)) / 1024;
 }
 
+/* The larger error. NaN counts as infinite: fmax would ignore it. */
+static double larger_error(double a, double b) { return isnan(b) ? INFINITY : fmax(a, b); }
+
 int main(void)
 {
     check(hk_comm_create_env(&comm, NULL), "making the communicator");
@@ -91,7 +94,7 @@ int main(void)
         0, 0}; /* parameters that differ; how far the last one is from where it should go */
     for (int i = 0; i < PARAMS; i++) {
         wrong[0] += param[i] != whole[i];
-        wrong[1] = fmax(wrong[1], fabs((double)param[i] - sin(i) - 0.125 * (ranks - 1)));
+        wrong[1] = larger_error(wrong[1], fabs((double)param[i] - sin(i) - 0.125 * (ranks - 1)));
     }
     check(hk_all_reduce(wrong, wrong, 2, HK_F64, HK_MAX, comm, NULL, NULL), "counting differences");
     if (rank == 0)
@@ -105,5 +108,5 @@ int main(void)
     free(grad);
     free(whole);
     hk_comm_destroy(comm);
-    return wrong[0] > 0 || wrong[1] > 0.1;
+    return !(wrong[0] == 0 && wrong[1] <= 0.1);
 }

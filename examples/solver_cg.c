@@ -134,6 +134,9 @@ static int solve(strip *g, double *history)
     return k;
 }
 
+/* The larger error. NaN counts as infinite: fmax would ignore it. */
+static double larger_error(double a, double b) { return isnan(b) ? INFINITY : fmax(a, b); }
+
 int main(void)
 {
     static double history[STEPS_MAX + 1], alone_history[STEPS_MAX + 1];
@@ -148,9 +151,9 @@ int main(void)
 
     double worst = 0, x_worst = 0;
     for (int k = 0; k <= steps && k <= alone_steps; k++)
-        worst = fmax(worst, fabs(history[k] / alone_history[k] - 1));
+        worst = larger_error(worst, fabs(history[k] / alone_history[k] - 1));
     for (int i = N; i < (mine.rows + 1) * N; i++)
-        x_worst = fmax(x_worst, fabs(mine.x[i] - alone.x[i + mine.first * N]));
+        x_worst = larger_error(x_worst, fabs(mine.x[i] - alone.x[i + mine.first * N]));
     double both[2] = {worst, x_worst};
     check(hk_all_reduce(both, both, 2, HK_F64, HK_MAX, comm, NULL, NULL), "comparing");
     const int wrong = steps != alone_steps || steps == STEPS_MAX || !(both[0] < 1e-8) ||

@@ -78,7 +78,7 @@ int main(void)
     for (int i = 0; i < OUT * ROWS; i++)
         wrong[0] += y[i] != whole_y[i]; /* the same sums in the same order: the same bits */
     for (int i = 0; i < ROWS * IN; i++)
-        wrong[1] += fabs(dx[i] - whole_dx[i]) > 1e-9 * (1 + fabs(whole_dx[i]));
+        wrong[1] += !(fabs(dx[i] - whole_dx[i]) <= 1e-9 * (1 + fabs(whole_dx[i])));
     check(hk_all_reduce(wrong, wrong, 2, HK_F64, HK_SUM, comm, NULL, NULL), "counting differences");
     if (rank == 0)
         printf("tensor_parallel: %d ranks, %d of %d columns here, outputs that differ from the "
@@ -87,5 +87,5 @@ int main(void)
                ranks, to - from, OUT, wrong[0], wrong[1]);
     free(counts);
     hk_comm_destroy(comm);
-    return wrong[0] + wrong[1] > 0;
+    return wrong[0] + wrong[1] != 0;
 }

@@ -521,6 +521,7 @@ static int held_out_right(net *w, const data *d, hk_comm *comm, int rows_max)
     return right;
 }
 
+/* Returns the held-out accuracy in percent, or NaN if the last loss is not finite. */
 static double train(net *w, const data *d, hk_comm *comm, const settings *s, FILE *losses)
 {
     const size_t widest = s->wide ? 1024 : 64;
@@ -540,7 +541,7 @@ static double train(net *w, const data *d, hk_comm *comm, const settings *s, FIL
         sums[1] = held_out_right(w, d, comm, s->batch);
         if (hk_all_reduce(sums, sums, 2, HK_F64, HK_SUM, comm, NULL, NULL))
             fail(comm, "adding up losses");
-        accuracy = 100 * sums[1] / (d->rows - d->train);
+        accuracy = isfinite(sums[0]) ? 100 * sums[1] / (d->rows - d->train) : NAN;
         if (hk_comm_rank(comm)) continue;
         printf("epoch %2d  loss %.6f  held-out accuracy %5.2f %%  ", e + 1, sums[0] / d->train,
                accuracy);
@@ -672,8 +673,10 @@ int main(int argc, char **argv)
                w.params, d.train, d.rows - d.train);
     const double accuracy = train(&w, &d, comm, &s, losses);
     if (losses) fclose(losses);
-    const int short_of = accuracy < s.need;
-    if (first && short_of)
+    const int short_of = !(accuracy >= s.need);
+    if (isnan(accuracy))
+        fputs("train_digits: the loss is not finite\n", stderr);
+    else if (first && short_of)
         fprintf(stderr, "train_digits: held-out accuracy %.2f %% is below %.2f %%\n", accuracy,
                 s.need);
     free_all(&w, comm, &d);

@@ -112,7 +112,8 @@ static void check_sums(const float *first)
         if (r) assert_memory_equal(out[r], out[0], COUNT * sizeof(float));
         for (size_t i = 0; i < COUNT; i++) {
             const float sum = value(0, i) + value(1, i) + value(2, i);
-            if (fabsf(out[r][i] - sum) > 1e-4f) fail_msg("rank %u: element %zu is wrong", r, i);
+            if (!(fabsf(out[r][i] - sum) <= 1e-4f))
+                fail_msg("rank %u: element %zu is wrong", r, i);
         }
         assert_memory_equal(out[r], first, COUNT * sizeof(float));
     }

@@ -19,23 +19,28 @@
 #define EXPECTED 4096 /* bytes of a message from which it is worth telling where it will go */
 
 #ifdef HOCKET_FAULTS
-/* A planted fault of test builds: HOCKET_FAULT=flip:rank=R,op=N,byte=B flips one bit of a message
- * that rank R's N-th run sends. */
+/* Planted faults of test builds, in a message that rank R's N-th run sends.
+ * HOCKET_FAULT=flip:rank=R,op=N,byte=B flips one bit. HOCKET_FAULT=nan:rank=R,op=N sets all bits,
+ * which is NaN in every floating-point type. */
 static void plant(hki_run *r, const hki_places *places, size_t bytes)
 {
     static _Thread_local uint64_t last, runs;
     const char *fault = getenv("HOCKET_FAULT");
     unsigned rank, op;
-    size_t byte;
-    if (!fault || sscanf(fault, "flip:rank=%u,op=%u,byte=%zu", &rank, &op, &byte) != 3 ||
-        rank != r->port->rank || !bytes || !places->n)
-        return;
+    size_t byte = 0;
+    if (!fault) return;
+    const bool nan = sscanf(fault, "nan:rank=%u,op=%u", &rank, &op) == 2;
+    if (!nan && sscanf(fault, "flip:rank=%u,op=%u,byte=%zu", &rank, &op, &byte) != 3) return;
+    if (rank != r->port->rank || !bytes || !places->n) return;
     if (last != r->fingerprint) {
         last = r->fingerprint;
         runs++;
     }
     if (runs == op) {
-        ((uint8_t *)places->at[0])[byte % bytes] ^= 1;
+        if (nan)
+            memset(places->at[0], 0xff, bytes);
+        else
+            ((uint8_t *)places->at[0])[byte % bytes] ^= 1;
         runs++;
     }
 }

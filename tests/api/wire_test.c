@@ -100,7 +100,7 @@ static void follow(rank *r)
     if (hk_all_reduce(residual, lost, n, HK_F32, HK_SUM, r->comm, NULL, NULL))
         complain(r, "%s", hk_last_error(r->comm));
     for (size_t i = 0; i < n; i++)
-        if (fabs(applied[i] + lost[i] - exact[i]) > 1e-5 * r->steps) {
+        if (!(fabs(applied[i] + lost[i] - exact[i]) <= 1e-5 * r->steps)) {
             complain(r, "element %zu: %g was applied and %g is left of %g", i, applied[i],
                      (double)lost[i], exact[i]);
             break;
@@ -206,7 +206,7 @@ static void known(rank *r)
     float mean = r->rank ? 1 : 100;
     o.wire = "int8";
     if (hk_all_reduce(&mean, &mean, 1, HK_F32, HK_AVG, r->comm, &o, NULL) ||
-        fabsf(mean - exact) > quantum)
+        !(fabsf(mean - exact) <= quantum))
         complain(r, "int8: the average is %g, not %g", mean, exact);
     leave(r);
 }
