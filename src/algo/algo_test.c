@@ -8,7 +8,7 @@
 
 #include <time.h>
 
-enum { RANKS = LIGHT ? 17 : MOST_RANKS, THOROUGH = !LIGHT };
+enum { RANKS = INSTRUMENTED ? 17 : MOST_RANKS, THOROUGH = !INSTRUMENTED };
 enum { SHAPES = 5, SLOTS = 8 };
 
 static uint64_t checked;
@@ -127,8 +127,10 @@ static void test_every_algorithm(void **state)
             const clock_t start = clock();
             const uint64_t before = checked;
             if (!((*a)->ops & HKI_OP_BIT(op))) continue;
+            const uint64_t stratum = (uint64_t)(a - hki_algos) << 8 | op;
             for (uint32_t P = 2; P <= RANKS; P++)
-                check_op(*a, (hki_op)op, P);
+                if (in_sample(P, P <= 9 ? 1 : P <= 33 ? 5 : 31, stratum))
+                    check_op(*a, (hki_op)op, P);
             if (getenv("HOCKET_TEST_VERBOSE"))
                 print_message("%-16s %-20s %5lu calls %6.2f s\n", hki_op_name((hki_op)op),
                               (*a)->name, (unsigned long)(checked - before),

@@ -10,7 +10,7 @@
 #include <float.h>
 #include <math.h>
 
-enum { LARGE = LIGHT ? 10007 : 1000003, SLACK = 64, GUARD = 0xa5 };
+enum { LARGE = INSTRUMENTED ? 10007 : 1000003, SLACK = 64, GUARD = 0xa5 };
 
 #define FOR_CODECS(c) for (const hki_codec *const *c = hki_codecs; *c; c++)
 #define FOR_ISAS(p)                                                                                \

@@ -60,7 +60,7 @@ static void check_queues(const char *algorithm, const hk_tool_cluster *cluster)
     if (simulate(algorithm, ranks, bytes, cluster, &s)) fail_msg("%s", error);
     const double chain = chain_us(a, ranks, bytes, cluster), work = s.rank_us + s.link_us,
                  bound = chain > work ? chain : work;
-    if (s.us > 2 * bound)
+    if (!(s.us <= 2 * bound))
         fail_msg("%s, %u ranks, %u on a host: they take %.0f us, and %.0f us would be enough",
                  algorithm, ranks, cluster->ranks_per_host, s.us, bound);
 }
@@ -87,7 +87,7 @@ static void test_one_host_stands_for_all(void **state)
         for (uint32_t q = 1; !strcmp(a.op, "all_reduce") && q <= 8; q *= 8) {
             one.ranks_per_host = all.ranks_per_host = q;
             const double x = time_of(a.name, 256, &one), y = time_of(a.name, 256, &all);
-            if (x > 1.01 * y || y > 1.01 * x)
+            if (!(x <= 1.01 * y && y <= 1.01 * x))
                 fail_msg("%s, %u a host: %g us by one host, %g by all", a.name, q, x, y);
         }
 }
@@ -151,27 +151,47 @@ static bool comparable(const hki_algo *a, const hki_call *c)
            (!sums || c->dtype != HK_BF16 || a->traits & (HKI_REDUCES_ONCE | HKI_REDUCES_TWICE));
 }
 
+/* With one rank per host, a call takes at least as long as the busiest rank's bytes on its link. */
+static double lower_bound_us(const hki_algo *a, const hki_call *c, const hk_tool_cluster *cluster)
+{
+    const hki_cost cost = a->cost && !hki_algo_objection(a, c) ? a->cost(c) : (hki_cost){0};
+    if (!cost.rounds) return 0;
+    return (double)(cost.busiest * hk_dtype_size(c->dtype)) * 1e-3 / cluster->rates.link_gb_per_s;
+}
+
+/* Returns 0 if the algorithm cannot be simulated. */
+static double simulated_us(const hki_algo *a, const hki_call *c, const hk_tool_cluster *cluster)
+{
+    const hk_tool_call call = {.op = hki_op_name(c->op),
+                               .algorithm = a->name,
+                               .ranks = c->ranks,
+                               .count = c->count,
+                               .dtype = c->dtype,
+                               .redop = HK_SUM};
+    hk_tool_simulation s;
+    if (hk_tool_simulate(&call, cluster, &s, error)) return 0;
+    if (!(s.us >= 0.999 * lower_bound_us(a, c, cluster)))
+        fail_msg("%s by %s, %u hosts, count %zu: %g us is below the lower bound of %g us", call.op,
+                 a->name, c->ranks, c->count, s.us, lower_bound_us(a, c, cluster));
+    return s.us;
+}
+
 static void check_choice(const hki_call *c, const hk_tool_cluster *cluster)
 {
-    const hki_algo *chosen, *best = NULL;
-    double least = 0, time = 0;
+    const hki_algo *chosen;
     assert_int_equal(hki_choose(c, HKI_REMOTE, NULL, 0, false, &chosen, error), HK_OK);
+    const double time = comparable(chosen, c) ? simulated_us(chosen, c, cluster) : 0;
+    const hki_algo *best = chosen;
+    double least = time;
     for (const hki_algo *const *a = hki_algos; *a; a++) {
-        const hk_tool_call call = {.op = hki_op_name(c->op),
-                                   .algorithm = (*a)->name,
-                                   .ranks = c->ranks,
-                                   .count = c->count,
-                                   .dtype = c->dtype,
-                                   .redop = HK_SUM};
-        hk_tool_simulation s;
-        if (!comparable(*a, c) || hk_tool_simulate(&call, cluster, &s, error)) continue;
-        if (*a == chosen) time = s.us;
-        if (!best || s.us < least) {
+        if (*a == chosen || !comparable(*a, c) || lower_bound_us(*a, c, cluster) > least) continue;
+        const double us = simulated_us(*a, c, cluster);
+        if (us && us < least) {
             best = *a;
-            least = s.us;
+            least = us;
         }
     }
-    if (!time || time > 4 * least)
+    if (!time || !(time <= 4 * least))
         fail_msg("%s, %u hosts, count %zu of %s: %s is chosen and takes %.0f us, %s %.0f us",
                  hki_op_name(c->op), c->ranks, c->count, hk_dtype_name(c->dtype), chosen->name,
                  time, best->name, least);

@@ -317,7 +317,7 @@ static void run_reduction(hk_dtype t, const hki_reduction *r)
                     (r->scaling == HKI_SCALE_NONE || (counts[c] > 65 && r->op != HKI_SUM)))
                     continue;
                 /* same_bits has long ones of all kinds. */
-                if (LIGHT && counts[c] > 65 && ((unsigned)r->op + n) % HKI_ROPS) continue;
+                if (INSTRUMENTED && counts[c] > 65 && ((unsigned)r->op + n) % HKI_ROPS) continue;
                 run_count(t, r, source_counts[n], counts[c], apply);
             }
 }

@@ -9,7 +9,7 @@
 
 #include <math.h>
 
-enum { SLOTS = 2, MUTANT_RANKS = 5, MUTANTS = LIGHT ? 150 : 1500 };
+enum { SLOTS = 2, MUTANT_RANKS = 5, MUTANTS = INSTRUMENTED ? 150 : 1500 };
 
 static hki_check_report report;
 

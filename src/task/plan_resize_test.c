@@ -154,7 +154,7 @@ static void a_resized_plan_equals_a_new_one(void **state)
         for (const hki_algo *const *a = hki_algos; *a; a++) {
             uint64_t resizes = 0;
             if (!((*a)->ops & HKI_OP_BIT(op))) continue;
-            for (int i = 0; i < rounds(LIGHT ? 8 : 60); i++)
+            for (int i = 0; i < rounds(INSTRUMENTED ? 8 : 60); i++)
                 resizes += compare_on_random_hosts(op, *a);
             assert_true(resizes > 0);
         }
@@ -163,7 +163,7 @@ static void a_resized_plan_equals_a_new_one(void **state)
 static void a_resized_plan_follows_the_choice_of_algorithm(void **state)
 {
     for (hki_op op = 0; op < HKI_BARRIER; op++)
-        for (int i = 0; i < rounds(LIGHT ? 20 : 300); i++)
+        for (int i = 0; i < rounds(INSTRUMENTED ? 20 : 300); i++)
             compare_on_random_hosts(op, NULL);
 }
 

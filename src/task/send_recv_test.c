@@ -3,7 +3,7 @@
  * The matching of sends and receives, in a simulated world whose transcripts are compared whole. */
 #include "sim/transcript.h"
 
-enum { SEEDS = LIGHT ? 200 : 1000 };
+enum { SEEDS = INSTRUMENTED ? 200 : 1000 };
 
 static void a_short_message_goes_with_its_announcement(void **state)
 {

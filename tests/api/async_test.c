@@ -159,7 +159,7 @@ static void back_to_back_body(member *j)
     enum { AT_ONCE = 3, MOST = 6000 };
     float *v = malloc(sizeof(float) * AT_ONCE * MOST);
     uint64_t chance = (uint64_t)j->rank * 0x9e3779b97f4a7c15u + 1;
-    for (int k = 0; k < (LIGHT ? 20 : 500); k++) {
+    for (int k = 0; k < (INSTRUMENTED ? 20 : 500); k++) {
         hk_request *request[AT_ONCE];
         for (int i = 0; i < AT_ONCE; i++) {
             const size_t n = 1 + (size_t)(k * 131 + i * 977) % MOST;
@@ -211,7 +211,7 @@ static void pool_body(member *j)
         MUST(hk_all_reduce(v + k * ELEMS, v + k * ELEMS, ELEMS, HK_F32, HK_SUM, j->comm, NULL,
                            &request[k]) == HK_OK);
     const size_t after = resident_bytes();
-    if (!LIGHT &&
+    if (!INSTRUMENTED &&
         after > before + ((size_t)16 << 20) * (size_t)j->ranks) /* all ranks are in this process */
     {
         fprintf(stderr, "%zu bytes for %d requests of %d ranks\n", after - before, N, j->ranks);
@@ -227,7 +227,7 @@ static void pool_body(member *j)
 static void pool(void **state)
 {
     with_transport(2, "auto", pool_body);
-    if (!LIGHT) with_transport(3, "auto", pool_body);
+    if (!INSTRUMENTED) with_transport(3, "auto", pool_body);
 }
 
 /* ---- Threads: each with a communicator of its own; all on one. */
@@ -259,8 +259,8 @@ static void workers(member *j, int n, int calls, bool own)
         MUST(hk_comm_destroy(w[k].comm) == HK_OK);
 }
 
-static void own_body(member *j) { workers(j, 10, LIGHT ? 100 : 3000, true); }
-static void shared_body(member *j) { workers(j, 4, LIGHT ? 100 : 1000, false); }
+static void own_body(member *j) { workers(j, 10, INSTRUMENTED ? 100 : 3000, true); }
+static void shared_body(member *j) { workers(j, 4, INSTRUMENTED ? 100 : 1000, false); }
 static void threads_own(void **state) { with_transport(2, "auto", own_body); }
 static void threads_shared(void **state) { with_transport(2, "auto", shared_body); }
 
@@ -528,7 +528,7 @@ static void *record(void *event)
 /* Whoever waited for an event may destroy it, though the call that recorded it has not returned. */
 static void event_gone(void **state)
 {
-    for (int k = 0; k < (LIGHT ? 300 : 3000); k++) {
+    for (int k = 0; k < (INSTRUMENTED ? 300 : 3000); k++) {
         hk_event *event = NULL;
         pthread_t other;
         assert_int_equal(hk_event_create(&event), HK_OK);

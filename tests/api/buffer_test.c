@@ -209,7 +209,7 @@ static void far_apart(member *s)
 static void more_than_32_bits(void **state)
 {
     with(2, far_apart);
-    if (!LIGHT) with(2, huge);
+    if (!INSTRUMENTED) with(2, huge);
 }
 
 int main(int argc, char **argv)

@@ -15,10 +15,12 @@ static void exchange_body(member *m)
 {
     uint8_t in[2 * SPAN];
     uint8_t out[2 * SPAN];
-    const long calls = LIGHT ? 20000 : SPAN * SPAN;
+    const long population = INSTRUMENTED ? 20000 : SPAN * SPAN;
+    const sample_range calls = sample_of(population, INSTRUMENTED ? 5000 : 30000);
+    const long first = (long)calls.first, end = (long)calls.end;
     const int peer = !m->rank;
     uint64_t live = 0;
-    for (long call = 0; call < calls; call++) {
+    for (long call = first; call < end; call++) {
         const size_t sends[] = {count_between(m->rank, 0, call), count_between(m->rank, 1, call)};
         const size_t gets[] = {count_between(0, m->rank, call), count_between(1, m->rank, call)};
         const uint8_t value = (uint8_t)(call + peer);
@@ -26,7 +28,7 @@ static void exchange_body(member *m)
         OK(m, hk_all_to_all_v(in, sends, NULL, out, gets, NULL, HK_U8, m->comm, NULL, NULL));
         const uint8_t *block = out + (peer ? gets[0] : 0);
         CHECK(m, block[0] == value && block[gets[peer] - 1] == value);
-        if (call != SPAN && call != calls - 1) continue;
+        if (call != first + SPAN && call != end - 1) continue;
         pthread_barrier_wait(m->barrier);
         CHECK(m, !live || hki_alloc_live() <= live);
         live = hki_alloc_live();
@@ -46,7 +48,7 @@ static void sum_body(member *m)
     static float buffers[RANKS_MAX][2][MAX_COUNT + 1];
     float *in = buffers[m->rank][0];
     hki_prng prng = {.state = 5};
-    for (int call = 0; call < (LIGHT ? 100 : 600); call++) {
+    for (int call = 0; call < (INSTRUMENTED ? 100 : 600); call++) {
         const size_t count = hki_prng_below(&prng, 1 + (MAX_COUNT >> hki_prng_below(&prng, 16)));
         float *out = buffers[m->rank][call / 50 % 2];
         for (size_t i = 0; i < count; i++)

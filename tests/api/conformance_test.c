@@ -2,7 +2,8 @@
  *
  * Every operation by every registered algorithm, over every transport and executor: types,
  * reductions, counts round the edges, in and out of place, every root. Ranks are threads. Each
- * buffer stands between guard bytes; send buffers are compared afterwards. */
+ * buffer stands between guard bytes; send buffers are compared afterwards. The sampled tier has
+ * every number of ranks and every algorithm, with a part of the calls. */
 #include "algo/algo.h"
 #include "net/ib/ib_ports.h"
 #include "net/transport.h"
@@ -14,7 +15,7 @@
 
 #define GUARD 64
 
-static bool light = LIGHT; /* fewer combinations */
+static bool light = INSTRUMENTED; /* fewer combinations */
 
 typedef struct job {
     int ranks, rank;
@@ -210,8 +211,28 @@ static void repeat(job *j, const hki_algo *a, hki_op op)
         shoot(j, &s);
 }
 
+/* The same on all ranks of a job, so that they sample the same calls. */
+static uint64_t stratum_of(const job *j, const hki_algo *a, hki_op op)
+{
+    uint64_t hash = (uint64_t)j->ranks << 16 | (uint64_t)op << 1 | j->lends;
+    const char *const names[] = {j->transport, j->executor, a ? a->name : ""};
+    for (size_t i = 0; i < HKI_COUNT(names); i++)
+        hash = hki_hash_bytes(hash, names[i], strlen(names[i]));
+    return hash;
+}
+
+/* The sample has one call in so many. Primes, so that it cycles through all inner loops. */
+static unsigned period_of(const shot *s)
+{
+    if (s->op == HKI_BARRIER || (light && !INSTRUMENTED)) return 1;
+    if (light) return hki_op_reduces(s->op) ? 13 : 7;
+    return s->count > 1000 ? 23 : hki_op_reduces(s->op) ? 47 : 13;
+}
+
 static void sweep_algorithm(job *j, const hki_algo *a, hki_op op)
 {
+    const uint64_t stratum = stratum_of(j, a, op);
+    uint64_t index = 0;
     static const size_t counts[] = {0, 1, 2, 7, 64, 1000, 65537};
     const int redops = hki_op_reduces(op) ? HK_REDOPS : 1, roots = hki_op_rooted(op) ? j->ranks : 1;
     const bool places = op != HKI_ALL_TO_ALL && op != HKI_ALL_TO_ALL_V && op != HKI_BARRIER;
@@ -234,7 +255,8 @@ static void sweep_algorithm(job *j, const hki_algo *a, hki_op op)
                         if (light && ((t + r + (int)n) % 5 || root > 1)) continue;
                         if (hki_op_has_counts(op) && root > 1) continue; /* as without counts */
                         if (op == HKI_BARRIER && (n || t)) continue;
-                        if (right(&s, j->ranks)) shoot(j, &s);
+                        if (right(&s, j->ranks) && in_sample(index++, period_of(&s), stratum))
+                            shoot(j, &s);
                     }
 }
 
@@ -243,6 +265,7 @@ static void sweep_plain(job *j, hki_op op)
 {
     static const size_t bytes[] = {4, 8, 44, 48, 52, 64, 128, 132, 1020, 1024, 1028, 2048};
     const bool places = op != HKI_ALL_TO_ALL;
+    const uint64_t stratum = stratum_of(j, NULL, op);
     if (op == HKI_BARRIER || hki_op_has_counts(op)) return;
     for (size_t n = 0; n < sizeof bytes / sizeof *bytes; n++)
         for (int t = 0; t < 2; t++)
@@ -254,7 +277,7 @@ static void sweep_plain(job *j, hki_op op)
                               .count = bytes[n] / (t ? 4 : 1),
                               .in_place = in_place,
                               .salt = k};
-                    shoot(j, &s);
+                    if (in_sample(4 * n + 2 * t + in_place, 3, stratum)) shoot(j, &s);
                 }
 }
 
@@ -383,8 +406,9 @@ static void plain(void **state)
 
 static void tcp_again(void **state)
 {
+    const int again = full_tier() ? (light ? 3 : 24) : (light ? 1 : 2);
     print_message("tcp/auto 5 ranks, again and again: %ld calls\n",
-                  run(5, "tcp", "auto", false, light ? 3 : 24, false));
+                  run(5, "tcp", "auto", false, again, false));
 }
 
 static void network_sockets(void **state)

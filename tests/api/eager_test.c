@@ -122,7 +122,7 @@ static void sends_complete_while_the_receiver_is_in_a_barrier(void **state)
  * memory also counts the allocator's overhead, which is largest for messages of this size. */
 static int run_ahead(int rank, int ranks, int out)
 {
-    enum { MESSAGES = LIGHT ? 100000 : 1000000, COUNT = 8, WARM_UP = 100 };
+    enum { MESSAGES = INSTRUMENTED ? 100000 : 1000000, COUNT = 8, WARM_UP = 100 };
     prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0);
     const long fit = (long)(HKI_CREDIT_BYTES / hki_p2p_cost(COUNT * sizeof *data));
     hk_comm *comm = join_placed(rank, LIMIT, out);
@@ -145,7 +145,7 @@ static int run_ahead(int rank, int ranks, int out)
     const long grown_kib = memory_kib("VmHWM:") - before_kib;
     say(out, "%ld KiB", grown_kib);
     const long most_kib = (long)(rank ? HKI_CREDIT_BYTES * 17 / 16 : HKI_CREDIT_BYTES / 4) / 1024;
-    return !LIGHT && grown_kib > most_kib ? FAILED : destroy(comm, out);
+    return !INSTRUMENTED && grown_kib > most_kib ? FAILED : destroy(comm, out);
 }
 
 static void a_sender_cannot_get_a_million_messages_ahead(void **state)

@@ -40,7 +40,7 @@ static void gradients(member *s)
 
 static void bursts_of_gradients(void **state)
 {
-    SKIP_IF(LIGHT, "sanitized or emulated build");
+    SKIP_IF(INSTRUMENTED, "sanitized or emulated build");
     with_transport(3, test_network(), gradients);
     with_transport(4, test_network(), gradients);
 }
@@ -57,7 +57,7 @@ static void ring_of_messages(member *s)
     static uint8_t buffers[RANKS_MAX][2][AT_ONCE][LONGEST];
     uint64_t chance = (uint64_t)s->rank + 1;
     uint64_t theirs = (uint64_t)left + 1; /* the chance of the left one, so its lengths */
-    for (int m = 0; m < rounds(LIGHT ? 100 : 1000) * AT_ONCE; m += AT_ONCE) {
+    for (int m = 0; m < rounds(INSTRUMENTED ? 100 : 1000) * AT_ONCE; m += AT_ONCE) {
         hk_request *requests[2 * AT_ONCE];
         size_t lengths[AT_ONCE];
         for (int k = 0; k < AT_ONCE; k++) {

@@ -106,7 +106,7 @@ static void by_every_algorithm(member *s)
             for (int k = 0; k < 5; k++)
                 for (int c = 0; c < 4; c++) {
                     const size_t n = counts[c];
-                    if (!((*a)->ops & HKI_OP_BIT(HKI_ALL_REDUCE)) || (LIGHT && ++salt % 7))
+                    if (!((*a)->ops & HKI_OP_BIT(HKI_ALL_REDUCE)) || (INSTRUMENTED && ++salt % 7))
                         continue;
                     if (!strcmp(s->transport, test_network()) && c != 2)
                         continue; /* the plans are equal */

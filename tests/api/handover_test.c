@@ -5,7 +5,7 @@
 
 #include <hocket/hocket.h>
 
-enum { ROUNDS = LIGHT ? 50 : 200, MAX_REQUESTS = 5 };
+enum { ROUNDS = INSTRUMENTED ? 50 : 200, MAX_REQUESTS = 5 };
 enum {
     TINY = 4,
     SMALL = 16 << 10,

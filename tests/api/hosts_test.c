@@ -8,7 +8,7 @@
 #include "tune/choose.h"
 #include "test.h"
 
-enum { LAYOUTS = LIGHT ? 100 : 2000 };
+enum { LAYOUTS = INSTRUMENTED ? 100 : 2000 };
 enum { MOST = 64, SLOTS = 8 };
 
 static hki_prng chance;
@@ -95,14 +95,15 @@ static void try_operation(const hki_layout *l, hki_op op)
 static void test_layouts(void **state)
 {
     const char *seed = getenv("HOCKET_TEST_SEED");
-    for (uint64_t i = 0; i < (seed ? 1 : LAYOUTS); i++) {
+    const sample_range layouts = seed ? (sample_range){0, 1} : sample_of(LAYOUTS, LAYOUTS / 12);
+    for (uint64_t i = layouts.first; i < layouts.end; i++) {
         chance.state = seed ? strtoull(seed, NULL, 10) : i;
         hki_layout *l = layout_by_chance();
         for (unsigned op = 0; op < HKI_COLLECTIVES; op++)
             try_operation(l, (hki_op)op);
         hki_free(l);
     }
-    print_message("%lu calls on %d layouts\n", checked, seed ? 1 : LAYOUTS);
+    print_message("%lu calls on %d layouts\n", checked, (int)(layouts.end - layouts.first));
 }
 
 /* ---- Links that differ */
@@ -160,7 +161,7 @@ static void test_links_that_differ(void **state)
         const double together = 2 * (l->hosts - 1) / all, one = l->hosts > 1 ? 1 / least : 0;
         const double bound = n * (one > together ? one : together);
         for (uint32_t h = 0; h < l->hosts; h++)
-            if ((double)hki_max(sent[h], got[h]) / l->rate[h] > 1.02 * bound)
+            if (!((double)hki_max(sent[h], got[h]) / l->rate[h] <= 1.02 * bound))
                 fail_msg("seed %lu: the link of host %u takes %.3f times as long as necessary",
                          (unsigned long)i, h,
                          (double)hki_max(sent[h], got[h]) / l->rate[h] / bound);

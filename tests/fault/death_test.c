@@ -104,8 +104,8 @@ static void stopped(void **state)
     setenv("HOCKET_TIMEOUT", "1", 1);
     setenv("HOCKET_ALGO", "ring", 1); /* where most ranks wait for one that waits itself */
     for (int k = 0; k < 4; k++) {
-        kill_one(test_network(), 1000, SIGSTOP, k, "HK_TIMEOUT");
-        kill_one("shm", 1000, SIGSTOP, k, "HK_TIMEOUT");
+        if (in_sample(k, 4, 0)) kill_one(test_network(), 1000, SIGSTOP, k, "HK_TIMEOUT");
+        if (in_sample(k, 4, 1)) kill_one("shm", 1000, SIGSTOP, k, "HK_TIMEOUT");
     }
     unsetenv("HOCKET_ALGO");
     unsetenv("HOCKET_TIMEOUT");
@@ -113,8 +113,9 @@ static void stopped(void **state)
 
 static void stopped_for_too_long(void **state)
 {
-    setenv("HOCKET_HEARTBEAT_TIMEOUT", "300ms", 1);
+    setenv("HOCKET_HEARTBEAT_TIMEOUT", "1s", 1); /* which a healthy rank meets on a busy machine */
     for (int k = 0; k < 2; k++) {
+        if (!in_sample(k, 2, 2)) continue;
         kill_one(test_network(), 1000, SIGSTOP, k, "is stopped");
         kill_one("shm", 1000, SIGSTOP, 2 + k, "is stopped");
     }

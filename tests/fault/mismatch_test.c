@@ -11,7 +11,9 @@
  *     mismatch_test              a sample, in which each operation meets each difference
  *     mismatch_test SEED         another sample
  *     mismatch_test all          everything
- *     mismatch_test all tcp      the same over one transport: shm, tcp, both, threads */
+ *     mismatch_test all tcp      the same over one transport: shm, tcp, both, threads
+ *
+ * The sampled tier runs a part of the first two. */
 #include "algo/algo.h"
 #include "net/ib/verbs.h"
 #include "os/os.h"
@@ -621,6 +623,11 @@ static void list_trials(unsigned one_in)
                 if ((*a)->ops & HKI_OP_BIT(op)) add_trials((hki_op)op, *a, (kind)k, one_in, to);
         add_trials(HKI_SEND, &none, (kind)k, one_in, to);
     }
+    if (everything) return;
+    const size_t population = listed;
+    listed = 0;
+    for (size_t i = 0; i < population; i++)
+        if (in_sample(i, INSTRUMENTED ? 3 : 7, one_in)) to[listed++] = to[i];
 }
 
 static void report(const char *transport)
@@ -639,7 +646,7 @@ static void report(const char *transport)
 
 static void matrix(const char *transport, unsigned one_in)
 {
-    SKIP_IF(LIGHT, "sanitized or emulated build");
+    SKIP_IF(INSTRUMENTED, "sanitized or emulated build");
     setenv("HOCKET_TRANSPORT", strcmp(transport, "tcp") ? "auto" : test_network(), 1);
     memset(total, 0, sizeof *total);
     list_trials(one_in);
@@ -655,7 +662,7 @@ static void both(void **state) { matrix("both", 24); }
 static void threads(void **state)
 {
     memset(total, 0, sizeof *total);
-    list_trials(LIGHT ? 160 : 40);
+    list_trials(INSTRUMENTED ? 160 : 40);
     _Atomic size_t taken = 0;
     /* ThreadSanitizer does not see the lock that orders dlopen and dl_iterate_phdr. */
     if (!strcmp(test_network(), "ib")) hki_verbs_load();

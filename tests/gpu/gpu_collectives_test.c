@@ -102,7 +102,7 @@ static void sweep(gpu_rank *r)
 static const sample *next_sample(unsigned period_of_full_run)
 {
     static sample s;
-    s.one_in = gpu_all_combinations() ? period_of_full_run : LIGHT ? 37 : 13;
+    s.one_in = gpu_all_combinations() ? period_of_full_run : INSTRUMENTED ? 37 : 13;
     s.seed++;
     return &s;
 }

@@ -319,7 +319,7 @@ static void fail_each_call(workload kind, bool persistent)
     for (const driver_function *f = functions; f < functions + HKI_COUNT(functions); f++) {
         /* Polling makes any number of calls: take each of the first ones, then ever fewer. */
         const uint64_t each_until = !all ? 1 : f->polled ? 32 : UINT64_MAX;
-        const uint64_t limit = all ? 500 : LIGHT ? 2 : 20;
+        const uint64_t limit = all ? 500 : INSTRUMENTED ? 2 : 20;
         uint64_t call = 1;
         while (call < limit && run_trial(shared, (trial){kind, f, call, .persistent = persistent}))
             call = call < each_until ? call + 1 : all ? call * 2 : call * 4;

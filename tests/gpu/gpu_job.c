@@ -317,11 +317,11 @@ void gpu_run(gpu_job job)
 void gpu_run_on_transports(gpu_job job)
 {
     static unsigned turn;
-    const bool only_network = getenv("HOCKET_TEST_NETWORK") || (LIGHT && turn++ % 2);
+    const bool only_network = getenv("HOCKET_TEST_NETWORK") || (INSTRUMENTED && turn++ % 2);
     job.transport = "auto";
     if (!only_network) gpu_run(job);
     job.transport = test_network();
-    if (only_network || !LIGHT) gpu_run(job);
+    if (only_network || !INSTRUMENTED) gpu_run(job);
 }
 
 void gpu_run_with_late_streams(gpu_job job, uint64_t delay_us)

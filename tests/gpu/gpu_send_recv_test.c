@@ -89,7 +89,7 @@ static void test_larger_pool(void **state)
 
 /* ---- Many unfinished messages, which together are far larger than the pool */
 
-enum { MESSAGES = LIGHT ? 12 : 24 };
+enum { MESSAGES = INSTRUMENTED ? 12 : 24 };
 
 static size_t message_bytes(const gpu_rank *r, int tag)
 {

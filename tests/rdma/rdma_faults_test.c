@@ -193,7 +193,7 @@ static void each_verb_fails_in_turn(void **state)
     long failed_jobs = 0, n = 1;
     setenv("HOCKET_SLOTS", "2", 1); /* fewer receives to post */
     setenv("HOCKET_IB_HCA", "mock1", 1);
-    for (bool reached = true; reached; n += LIGHT ? 3 : 1) {
+    for (bool reached = true; reached; n += INSTRUMENTED ? 3 : 1) {
         hk_comm *comms[2];
         member ranks[2];
         mock->fail_in = n;

@@ -18,12 +18,8 @@
 
 #include <cmocka.h>
 
-/* A sanitizer or an emulator makes the code many times slower, so tests try fewer combinations. */
-#if defined __SANITIZE_THREAD__ || defined __SANITIZE_ADDRESS__ || defined TEST_EMULATED
-enum { LIGHT = 1 };
-#else
-enum { LIGHT = 0 };
-#endif
+#include "case_filter.h"
+#include "sample.h"
 
 /* Skips a cmocka test with a reason, which `make check` prints in its summary.
  * Only for something that the machine or the build lacks, never for a failure of hocket. */

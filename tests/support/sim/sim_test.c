@@ -347,6 +347,11 @@ static size_t many_chunks(const hki_algo *a, hki_op op, uint32_t P, size_t line)
     return in_parts(op) ? P * n + 5 : n;
 }
 
+static uint64_t stratum_of(const hki_algo *a, hki_op op)
+{
+    return hki_hash_bytes(op, a->name, strlen(a->name));
+}
+
 static void every_call(const hki_algo *a, hki_op op, uint32_t P)
 {
     const uint32_t never = HKI_OP_BIT(HKI_ALL_TO_ALL) | HKI_OP_BIT(HKI_ALL_TO_ALL_V) |
@@ -354,10 +359,12 @@ static void every_call(const hki_algo *a, hki_op op, uint32_t P)
     const bool has_counts = hki_op_has_counts(op), can_be_in_place = !(HKI_OP_BIT(op) & never);
     const size_t counts[] = {0, 1, 37, many_chunks(a, op, P, HKI_LINE),
                              many_chunks(a, op, P, LONG)};
-    const unsigned n = op == HKI_BARRIER ? 1 : HKI_COUNT(counts), seeds = LIGHT ? 1 : 3;
+    const unsigned n = op == HKI_BARRIER ? 1 : HKI_COUNT(counts);
+    const unsigned seeds = INSTRUMENTED || !full_tier() ? 1 : 3;
     for (unsigned i = 0; i < n; i++) {
-        if (i == 4 && (LIGHT || P > 5)) continue;
-        if (LIGHT && (i == 0 || (i == 3 && P > 9))) continue;
+        if (i == 4 && (INSTRUMENTED || P > 5)) continue;
+        if (INSTRUMENTED && (i == 0 || (i == 3 && P > 9))) continue;
+        if (!in_sample(i + P, P > 9 ? 11 : P > 3 ? 3 : 1, stratum_of(a, op))) continue;
         const hk_dtype dtype = (i + P) % 2 ? HK_I32 : HK_F32;
         world_call w = call_of(op, P, dtype, counts[i], has_counts ? i + 1 : 0);
         if (dtype == HK_F32 && P % 4 == 1) {
@@ -379,13 +386,13 @@ static void test_every_algorithm(void **state)
             const clock_t start = clock();
             if (!((*a)->ops & HKI_OP_BIT(op))) continue;
             for (unsigned i = 0; i < HKI_COUNT(ranks); i++)
-                if (!LIGHT || ranks[i] <= 17) every_call(*a, (hki_op)op, ranks[i]);
+                if (!INSTRUMENTED || ranks[i] <= 17) every_call(*a, (hki_op)op, ranks[i]);
             if (getenv("HOCKET_TEST_VERBOSE"))
                 print_message("%-16s %-20s %6.2f s\n", hki_op_name((hki_op)op), (*a)->name,
                               (double)(clock() - start) / CLOCKS_PER_SEC);
         }
     print_message("%llu worlds\n", (unsigned long long)worlds);
-    assert_true(worlds > (LIGHT ? 1000 : 10000));
+    assert_true(worlds > (INSTRUMENTED || !full_tier() ? 1000 : 10000));
 }
 
 /* In a single chunk several blocks can be one long message, and end the vector. */
@@ -395,7 +402,7 @@ static void test_long_blocks_in_one_chunk(void **state)
     world_call w = call_of(HKI_BROADCAST, P, HK_F32, P * LONG / 4, 0);
     w.call.root = 0;
     assert_true(set_scene(algo_of(HKI_BROADCAST, "scatter_all_gather"), &w, (size_t)P * LONG));
-    run_scene(LIGHT ? 10 : 100);
+    run_scene(INSTRUMENTED ? 10 : 100);
 }
 
 /* What the checker says an in-order walk needs is enough for one. */
@@ -478,7 +485,7 @@ static void test_thousand_seeds(void **state)
 {
     const clock_t start = clock();
     const world_call w = call_of(HKI_ALL_REDUCE, 33, HK_I32, 8, 0);
-    const unsigned seeds = LIGHT ? 100 : 1000;
+    const unsigned seeds = INSTRUMENTED ? 100 : 1000;
     assert_true(set_scene(algo_of(HKI_ALL_REDUCE, "recursive_doubling"), &w, 33 * HKI_LINE));
     hki_sim *s = open_thread_group(2, 0);
     for (uint64_t seed = 0; seed < seeds; seed++)
@@ -486,7 +493,7 @@ static void test_thousand_seeds(void **state)
     hki_sim_destroy(s);
     const double took = (double)(clock() - start) / CLOCKS_PER_SEC;
     print_message("%u seeds, 33 ranks: %.2f s\n", seeds, took);
-    if (!LIGHT) assert_true(took < 5);
+    if (!INSTRUMENTED) assert_true(took < 5);
 }
 
 /* ---- Faults */
@@ -501,8 +508,9 @@ static void each_small_call(void (*body)(hki_sim *, uint64_t seed))
                                              many_chunks(*a, (hki_op)op, P, HKI_LINE), 2);
                 if (!set_scene(*a, &w, (size_t)P * HKI_LINE)) continue;
                 hki_sim *s = open_thread_group(2, 0);
-                for (uint64_t seed = 0; seed < (LIGHT ? 2 : 12); seed++)
-                    body(s, seed);
+                for (uint64_t seed = 0; seed < (INSTRUMENTED ? 2 : 12); seed++)
+                    if (in_sample(seed + P, INSTRUMENTED ? 2 : 5, stratum_of(*a, (hki_op)op)))
+                        body(s, seed);
                 hki_sim_destroy(s);
             }
 }

@@ -14,7 +14,7 @@
 #include "plan/reduction.h"
 #include "test.h"
 
-enum { SEEDS = LIGHT ? 200 : 1000 };
+enum { SEEDS = INSTRUMENTED ? 200 : 1000 };
 enum { STEPS = 24, ARENA = 1 << 22, TRANSCRIPT_BYTES = 1 << 19, ELEM = 4 };
 enum { LEFT_ALONE = 0x5a5a5a5a }; /* what a caller writes to memory that is its own again */
 
@@ -659,8 +659,9 @@ static void play(uint64_t seed, trouble t, size_t transcript_bytes)
 static void check_seeds(trouble t)
 {
     const char *only = getenv("HOCKET_TEST_SEED");
-    const uint64_t first = only ? strtoull(only, NULL, 10) : 0;
-    const unsigned seeds = only ? 1 : (unsigned)rounds(SEEDS);
+    const sample_range range = sample_of((unsigned)rounds(SEEDS), (unsigned)rounds(SEEDS / 8));
+    const uint64_t first = only ? strtoull(only, NULL, 10) : range.first;
+    const unsigned seeds = only ? 1 : (unsigned)(range.end - range.first);
     unsigned wrong = 0;
     for (uint64_t seed = first; seed < first + seeds; seed++) {
         play(seed, t, only ? TRANSCRIPT_BYTES : 0);
@@ -689,7 +690,8 @@ static void an_abort_is_reported(void **state) { check_seeds(ABORT); }
 static void a_seed_is_one_history(void **state)
 {
     static char first[TRANSCRIPT_BYTES];
-    for (uint64_t seed = 0; seed < SEEDS / 10; seed++)
+    const sample_range seeds = sample_of(SEEDS / 10, SEEDS / 100);
+    for (uint64_t seed = seeds.first; seed < seeds.end; seed++)
         for (trouble t = NOTHING; t <= ABORT; t++)
             for (int run = 0; run < 2; run++) {
                 play(seed, t, TRANSCRIPT_BYTES);
