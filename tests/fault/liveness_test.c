@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Healthy jobs survive paused ranks, their own suspension, and ranks that exit when done. */
+#include "concurrent_cases.h"
 #include "processes.h"
 
 #include <sys/ptrace.h>
@@ -58,6 +59,7 @@ static void start_gated(world *w, uint64_t timeout_us, uint64_t heartbeat_timeou
 {
     config.timeout_us = timeout_us;
     config.heartbeat_timeout_us = heartbeat_timeout_us;
+    assert_int_equal(pipe2(gate, O_CLOEXEC), 0); /* each case is a process of its own */
     start(w, 2, gated_sum);
     await_text(0, "up\n");
     await_text(1, "up\n");
@@ -235,9 +237,8 @@ int main(int argc, char **argv)
                                       cmocka_unit_test(data_outlives_its_sender)};
     const struct CMUnitTest shm[] = {cmocka_unit_test(timeout_names_a_rank_in_a_debugger)};
     if (argc > 1) cmocka_set_test_filter(argv[1]);
-    if (pipe2(gate, O_CLOEXEC)) return 1;
-    int failures = cmocka_run_group_tests(both, NULL, NULL);
-    failures += cmocka_run_group_tests(shm, NULL, NULL);
+    int failures = run_concurrently(both, HKI_COUNT(both));
+    failures += run_concurrently(shm, HKI_COUNT(shm));
     setenv("HOCKET_TRANSPORT", test_network(), 1);
-    return failures + cmocka_run_group_tests(both, NULL, NULL);
+    return failures + run_concurrently(both, HKI_COUNT(both));
 }

@@ -3,6 +3,7 @@
  * and ask what failure/detect.c asks. Load only lowers the counts. */
 #include "net/control/remote.h"
 
+#include "concurrent_cases.h"
 #include "frame_count.h"
 #include "os/os.h"
 #include "test.h"
@@ -111,5 +112,5 @@ int main(void)
         cmocka_unit_test_setup_teardown(a_straggler_is_not_flooded, open_ranks, close_ranks),
         cmocka_unit_test_setup_teardown(monitored_peers_share_the_traffic, open_ranks,
                                         close_ranks)};
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return run_concurrently(tests, HKI_COUNT(tests));
 }
