@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Statistics of a run: hk_stats, spans, trace files, and what hocket trace makes of them. A fault
- * is planted: one rank does something else for 30 ms before each call. It must be found as the
+ * is planted: one rank does something else for 120 ms before each call. It must be found as the
  * others' waiting for that rank, and not as transfer; no test asserts a time that a busy machine
  * could break by being slow elsewhere. Ranks are threads. */
 #include "files.h"
@@ -13,6 +13,7 @@
 #include <time.h>
 
 enum { RANKS = 4, LATE = 2, CALLS = 9, COUNT = 1000 };
+enum { LATE_US = 120000 }; /* many times the scheduling delay of a busy machine */
 
 static char folder[64];
 
@@ -116,7 +117,7 @@ static void watched(int ranks, const char *transport, void (*run)(member *))
 }
 
 /* The planted fault. */
-static void do_something_else(void) { nanosleep(&(struct timespec){.tv_nsec = 30000000}, NULL); }
+static void do_something_else(void) { usleep(LATE_US); }
 
 static void late_rank(member *s)
 {
@@ -137,18 +138,17 @@ static void late_rank_is_named(const char *arguments)
     char text[16384];
     assert_int_equal(report(arguments, text, sizeof text), 0);
     if (field(text, "\nall_reduce ", 0) != CALLS) fail_msg("not %d calls in:\n%s", CALLS, text);
-    if (field(text, "\nall_reduce ", 4) < 15000) fail_msg("wait below 15 ms in:\n%s", text);
-    if (field(text, "\nall_reduce ", 6) >= 15000)
-        fail_msg("transfer of 15 ms or more in:\n%s", text);
+    if (field(text, "\nall_reduce ", 4) < LATE_US / 2) fail_msg("too short a wait in:\n%s", text);
+    if (field(text, "\nall_reduce ", 6) >= LATE_US / 2) fail_msg("too long a transfer in:\n%s", text);
     if (field(text, "\nrank 2 ", 0) < CALLS - 3) fail_msg("rank 2 was not last in:\n%s", text);
-    if (field(text, "\nrank 2 ", 2) < 15000)
-        fail_msg("others waited less than 15 ms in:\n%s", text);
+    if (field(text, "\nrank 2 ", 2) < LATE_US / 2) fail_msg("others waited too little in:\n%s", text);
     if (field(text, "\nsomething else ", 0) != CALLS || field(text, "\nstep ", 0) != RANKS * CALLS)
         fail_msg("spans are missing in:\n%s", text);
 }
 
 static void a_late_rank_is_seen(void **state)
 {
+    const uint64_t late_ns = CALLS * 1000ull * LATE_US;
     watched(RANKS, "auto", late_rank);
     late_rank_is_named("");
     for (int r = 0; r < RANKS; r++) {
@@ -156,12 +156,12 @@ static void a_late_rank_is_seen(void **state)
         assert_true(s->timed >= CALLS && s->calls == CALLS + 1 && s->operations == CALLS + 1);
         assert_true(s->elapsed_ns > s->in_calls_ns && s->in_calls_ns >= s->waited_ns &&
                     s->operation_ns >= s->skew_ns + s->transfer_ns);
-        assert_true(s->span_ns >= CALLS * 25000000ull && s->span_ns <= s->elapsed_ns &&
+        assert_true(s->span_ns >= late_ns * 5 / 6 && s->span_ns <= s->elapsed_ns &&
                     s->trace_events >= 3 * CALLS && s->trace_dropped == 0);
         if (r == LATE)
-            assert_true(s->skew_ns < CALLS * 15000000ull);
+            assert_true(s->skew_ns < late_ns / 2);
         else
-            assert_true(s->skew_ns >= CALLS * 25000000ull);
+            assert_true(s->skew_ns >= late_ns * 5 / 6);
     }
 }
 

@@ -16,7 +16,8 @@ static hk_options with_timeout(uint64_t timeout_us)
 static void derived_body(member *m)
 {
     hk_comm *derived = NULL;
-    OK(m, hk_comm_set_timeout(m->comm, m->rank ? UINT64_MAX : SHORT_US, HK_FROM_CALL));
+    /* Creating the group must not time out, even on a busy machine. */
+    OK(m, hk_comm_set_timeout(m->comm, m->rank ? UINT64_MAX : 5 * SHORT_US, HK_FROM_CALL));
     OK(m, hk_comm_create_group(m->comm, (const int[]){0, 1}, 2, 0, &derived));
     const hk_status inherited = m->rank ? HK_TIMEOUT : hk_barrier(derived, NULL, NULL);
     const hk_status own = m->rank ? HK_TIMEOUT : hk_barrier(m->comm, NULL, NULL);

@@ -27,7 +27,7 @@ static int never_comes(int rank, int ranks, int out)
 static void missing(void **state)
 {
     world w;
-    setenv("HOCKET_INIT_TIMEOUT", "500ms", 1);
+    setenv("HOCKET_INIT_TIMEOUT", "2", 1);
     run_world(&w, 4, never_comes);
     unsetenv("HOCKET_INIT_TIMEOUT");
     expect_others(&w, 2, FAILED, "did not arrive in time: rank 2");
@@ -57,7 +57,7 @@ static int told_twice(int rank, int ranks, int out)
 static void same_number(void **state)
 {
     world w;
-    setenv("HOCKET_INIT_TIMEOUT", "500ms", 1);
+    setenv("HOCKET_INIT_TIMEOUT", "2", 1);
     run_world(&w, 3, told_twice);
     unsetenv("HOCKET_INIT_TIMEOUT");
     expect_all(&w, FAILED, "rank 1 has already arrived: two processes have the same rank");
@@ -624,13 +624,23 @@ static void mixed_job(void **state)
 
 /* ---- Sleepers */
 
+/* How long this thread has waited for a CPU, or 0 if the kernel does not say. */
+static double run_queue_seconds(void)
+{
+    double ns = 0;
+    FILE *f = fopen("/proc/thread-self/schedstat", "r");
+    if (f && fscanf(f, "%*f %lf", &ns) != 1) ns = 0;
+    if (f) fclose(f);
+    return ns / 1e9;
+}
+
 /* One-way messages to ranks that sleep, also to such as the sender never hears from. A message
  * without a call to wake up is found by the sleeper's own look every 50 ms: 60 of those would take
- * 3 s. */
+ * 3 s. Time in which a rank waited for a CPU does not count. */
 static int sleeps(int rank, int ranks, int out)
 {
     hk_comm *comm = join(out);
-    const double begin = now();
+    const double queued_before = run_queue_seconds(), begin = now();
     for (int k = 0; k < 60; k++) {
         int x = k;
         if (rank == ranks - 1)
@@ -641,8 +651,10 @@ static int sleeps(int rank, int ranks, int out)
                               back */
     }
     const double took = now() - begin;
-    say(out, "%.2f s", took);
-    return hk_comm_destroy(comm) || took > 1.5 ? FAILED : FINE;
+    double queued = run_queue_seconds() - queued_before;
+    if (hk_all_reduce(&queued, &queued, 1, HK_F64, HK_SUM, comm, NULL, NULL)) return FAILED;
+    say(out, "%.2f s, in which ranks waited %.2f s for a CPU", took, queued);
+    return hk_comm_destroy(comm) || !(took - queued <= 1.5) ? FAILED : FINE;
 }
 
 static void woken(void **state)
