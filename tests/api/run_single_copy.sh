@@ -24,6 +24,8 @@ elif [ $code != 0 ] || [[ $out != *"$fallback"* ]]; then
     exit 1
 fi
 
+mapfile -t all < <(hocket info algos |
+    awk '/^[a-z_]+$/ {op = $1} /^  [a-z]/ && op != "barrier" {print op, $1}')
 while read -r op algo; do
     out=$(timeout 60 hocket perf "$op" -n 3 --algo "$algo" -b 12000 -e 1200000 -f 10 2>&1 \
         < /dev/null)
@@ -31,7 +33,6 @@ while read -r op algo; do
     runs=$((runs + 1))
     [ $code = 0 ] && [[ $out != *"$fallback"* ]] && continue
     fail "$op by $algo: exit code $code; expected 0 and no fallback: $out"
-done < <(hocket info algos |
-    awk '/^[a-z_]+$/ {op = $1} /^  [a-z]/ && op != "barrier" {print op, $1}')
+done < <(sample 21 algorithms "${all[@]}")
 
 [ $runs -gt 20 ] || fail "only $runs algorithms"

@@ -21,13 +21,24 @@ check() { # check NAME COMMAND: runs it in a shell
     (cd "$work" && timeout 20 bash -c "$2") > "$work/out" 2>&1 < /dev/null
     local code=$?
     {
-        echo "\$ $2" | sed -E "s/bad-[0-9]+/JOB/; s/MASTER_PORT=${port:-none}/MASTER_PORT=PORT/"
+        echo "\$ $2" | sed -E "s/bad-[0-9]+/JOB/; s/_PORT=($port|$reserved)/_PORT=PORT/"
         echo "exit code $code"
         mask < "$work/out"
     } > "$work/got"
     if [ -n "${BLESS:-}" ]; then cp "$work/got" "$here/$name.txt"; return; fi
     diff "$here/$name.txt" "$work/got" || fail "$name"
 }
+
+# One port is in use. The other is reserved: only a server that sets SO_REUSEADDR can listen on it.
+mkfifo "$work/ready"
+python3 -c "import signal, socket
+busy, reserved = socket.create_server(('127.0.0.1', 0)), socket.socket()
+reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+reserved.bind(('', 0))
+print(busy.getsockname()[1], reserved.getsockname()[1], flush=True)
+signal.pause()" > "$work/ready" &
+holder=$!
+read -r port reserved < "$work/ready"
 
 check no_command "hocket frobnicate"
 check run_nothing "hocket run -n 2"
@@ -47,7 +58,7 @@ check sim_network "hocket sim all_reduce --network ring"
 check sim_hosts "hocket sim all_reduce --ranks 100 --ranks-per-host 8"
 check sim_too_many "hocket sim all_reduce binary_tree --ranks 4096 --bytes 1M"
 check few_descriptors "for r in 0 1 2 3 4 5 6 7 8 9; do (export HOCKET_RANK=\$r HOCKET_RANKS=10"\
-" HOCKET_ADDR=127.0.0.1 HOCKET_PORT=29835; [ \$r != 0 ] || ulimit -n 12; all_reduce) & done 2>&1"\
+" HOCKET_ADDR=127.0.0.1 HOCKET_PORT=$reserved; [ \$r != 0 ] || ulimit -n 12; all_reduce) & done 2>&1"\
 " | grep -o 'rank 0, where.*' | sort -u"
 check trace_nothing "hocket trace"
 check trace_no_folder "hocket trace nosuch"
@@ -79,14 +90,4 @@ check missing_rank "HOCKET_JOB=bad-$$ HOCKET_RANK=0 HOCKET_RANKS=3 HOCKET_INIT_T
 " all_reduce"
 check no_data "train_digits --data WORK/nosuch.gz"
 check calls "bad_calls"
-
-mkfifo "$work/ready"
-python3 -c "import socket, time
-s = socket.socket()
-s.bind(('127.0.0.1', 0))
-s.listen()
-print(s.getsockname()[1], flush=True)
-time.sleep(60)" > "$work/ready" &
-holder=$!
-read -r port < "$work/ready"
 check busy_port "RANK=0 WORLD_SIZE=2 MASTER_ADDR=localhost MASTER_PORT=$port all_reduce"

@@ -8,7 +8,7 @@ hocket=$bin/hocket
 # example NAME TEXT RANKS...: over shared memory, TCP and both (two ranks a pretended host)
 example() {
     local name=$1 text=$2 n; shift 2
-    for n; do
+    for n in $(sample 2 "$name" "$@"); do
         expect 0 "$text" "$name, $n ranks, shm" \
             "$hocket" run -n "$n" --timeout 30 --transport shm -- "$bin/$name"
         expect 0 "$text" "$name, $n ranks, tcp" \
@@ -35,14 +35,14 @@ training() {
         "$hocket" run -n "$n" --timeout 30 --hosts-of 2 -- "$bin/train_digits" --epochs 4 \
         --data "$source/examples/data/digits.csv.gz" --losses "$work/$name" "$@"
 }
-for n in 1 2 3 4; do
+for n in $(sample 1 training 2 3 4) 1; do
     training blocking $n
     training overlap $n --overlap
     training both $n --overlap --accumulate 4
     training accumulate $n --accumulate 4
     for mode in overlap both accumulate; do
         paste "$work/blocking" "$work/$mode" \
-            | awk '{ d = $1 - $2; if (NF != 2 || d > 1e-5 || d < -1e-5) bad = 1 }
+            | awk '{ d = $1 - $2; if (NF != 2 || /nan|inf/ || d > 1e-5 || d < -1e-5) bad = 1 }
                    END { exit bad || NR != 4 }' \
             || fail "train_digits, $n ranks: losses of $mode differ:" \
                 "$(paste "$work/blocking" "$work/$mode")"
@@ -73,7 +73,7 @@ for flavour in .openmpi .mpich ''; do
         || { fail "$cc mpi_bootstrap.c: $(head -n 5 "$work/out")"; continue; }
     share=
     "$run" --version 2> /dev/null | grep -q 'Open MPI\|OpenRTE' && share=--oversubscribe
-    for n in 1 2 4; do
+    for n in $(sample 1 "$run" 1 2 4); do
         # shellcheck disable=SC2086
         expect 0 ' 0 of [0-9]* sums differ' "mpi_bootstrap, $run, $n ranks" \
             "$run" $share -n $n "$work/mpi_bootstrap"

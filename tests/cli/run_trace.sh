@@ -68,7 +68,8 @@ expect 0 '' 'nothing but communication' \
     env HOCKET_TRACE="$work/c" "$hocket" run -n 2 \
     -- "$bin/ladder" --rung comm --bucket 65536 --steps 5
 expect 0 '^all_reduce ' 'its report' "$hocket" trace "$work/c"
-awk '$1 ~ /^[01]$/ && $2 ~ /\./ { sum += $6 } END { exit !(sum / 2 < 50) }' "$work/out" \
+awk '$1 ~ /^[01]$/ && $2 ~ /\./ && $6 ~ /^[0-9.]+$/ { sum += $6; rows++ }
+    END { exit !(rows == 2 && sum / 2 < 50) }' "$work/out" \
     || fail "hidden by nothing: $(sed -n 3,6p "$work/out")"
 
 # ---- Ranks that were killed leave what they had written

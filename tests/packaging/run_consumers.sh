@@ -84,7 +84,7 @@ quietly cmake -S "$here/consumers/cxx" -B "$work/cxx" -DCMAKE_PREFIX_PATH="$pref
 mkdir "$work/part"
 (cd "$here/../.." && tar cf - CMakeLists.txt cmake include src tools) | tar xf - -C "$work/part"
 tar czf "$work/part.tar.gz" -C "$work" part
-for from in part part.tar.gz; do
+for from in $(sample 1 parent part part.tar.gz); do
     parent=$work/parent-$from
     quietly cmake -S "$here/consumers/parent" -B "$parent" -G Ninja -DCMAKE_BUILD_TYPE=Debug \
         -DHOCKET="$work/$from" && \

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 # Sourced first by a test script whose argument is BUILD/bin. Sets $bin, $source and the temporary
-# folder $work. The script fails at its exit if it has called `fail`, so any other EXIT trap must
-# end with `finish`.
+# folder $work, and puts $bin and the test programs on the PATH. The script fails at its exit if it
+# has called `fail`, so any other EXIT trap must end with `finish`.
 # shellcheck shell=bash
 set -u
 bin=$(cd "${1:?usage: $0 BUILD/bin}" && pwd) || exit 2
 source=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 work=$(mktemp -d)
 failures=0
-export LC_ALL=C PATH=$bin:$PATH
+export LC_ALL=C PATH=$bin:${bin%/*}/tests:$PATH
 unset HOCKET_RANK HOCKET_RANKS HOCKET_JOB RANK WORLD_SIZE MASTER_ADDR MASTER_PORT
 
 finish() {
@@ -18,6 +18,18 @@ finish() {
 trap finish EXIT
 
 fail() { echo "FAIL: $*"; failures=$((failures + 1)); }
+
+# sample COUNT SALT ITEM...: prints so many of the items, or all in the full tier (sample.py).
+sample() {
+    if [ "${HOCKET_TEST_SAMPLE:-}" = all ]; then
+        printf '%s\n' "${@:3}"
+        return
+    fi
+    local item
+    for item in "${@:3}"; do
+        echo "$(md5sum <<< "${HOCKET_TEST_SAMPLE:-0} $2 $item") $item"
+    done | sort | head -n "$1" | cut -d ' ' -f 4-
+}
 
 # expect CODE TEXT NAME COMMAND...: checks the exit code, and that the output, which stays in
 # $work/out, matches the basic regex TEXT.
