@@ -31,6 +31,8 @@ HK_API hk_status hk_test(hk_request **request, int *done)
     hki_lock_take(&e->lock);
     hki_progress_enter(e);
     if (!hki_task_over(*request)) hki_engine_pump(e);
+    /* A caller that polls in a loop leaves the progress thread little chance to take the lock. */
+    if (HKI_UNLIKELY(e->buffered_sends) && !hki_task_over(*request)) hki_engine_drain(e);
     if (!hki_task_over(*request)) {
         (*request)->record.awaited_us = hki_now_us();
         hki_comm_check(hki_comm_of_request(*request), (*request)->record.awaited_us);
