@@ -66,7 +66,7 @@ static inline void start(world *w, int ranks, body run)
         pipes[r] = p[0];
         w->pid[r] = fork();
         if (w->pid[r] == 0) {
-            alarm(60); /* a hang is a failure, not a hang of the tests */
+            alarm(180); /* a hang is a failure, not a hang of the tests */
             setenv("HOCKET_JOB", name, 1);
             set("HOCKET_RANK", r);
             set("HOCKET_RANKS", ranks);

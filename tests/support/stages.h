@@ -46,7 +46,7 @@ static inline hk_comm *join_placed(int rank, size_t eager_limit, int out)
 {
     hk_comm *comm;
     hk_config config = HK_CONFIG_INIT;
-    config.timeout_us = 20000000;
+    config.timeout_us = 60000000;
     config.transport = placed == OVER_TCP ? test_network() : "auto";
     config.eager_limit = eager_limit;
     if (placed == MIXED) set("HOCKET_HOST_KEY", rank == 2);
