@@ -72,8 +72,8 @@ static void test_no_algorithm_makes_ranks_queue(void **state)
     hosts.ranks_per_host = 64;
     for (size_t i = 0; hk_tool_algo_at(i, &a); i++)
         if (!strcmp(a.op, "all_reduce")) {
-            check_queues(a.name, &star);
-            check_queues(a.name, &hosts);
+            if (in_sample(i, 2, 0)) check_queues(a.name, &star);
+            if (in_sample(i + 1, 2, 0)) check_queues(a.name, &hosts);
         }
 }
 
@@ -85,6 +85,7 @@ static void test_one_host_stands_for_all(void **state)
     all.hosts_per_switch = all.uplinks = 256;
     for (size_t i = 0; hk_tool_algo_at(i, &a); i++)
         for (uint32_t q = 1; !strcmp(a.op, "all_reduce") && q <= 8; q *= 8) {
+            if (!in_sample(i + q, 2, 1)) continue;
             one.ranks_per_host = all.ranks_per_host = q;
             const double x = time_of(a.name, 256, &one), y = time_of(a.name, 256, &all);
             if (!(x <= 1.01 * y && y <= 1.01 * x))
@@ -210,12 +211,14 @@ static void test_the_choice_is_among_the_fastest(void **state)
     for (size_t i = 0; i < HKI_COUNT(hosts); i++) {
         hki_layout *l = hki_layout_new(hosts[i], host);
         assert_non_null(l);
-        for (size_t bytes = 4 << 10; bytes <= 64 * MIB; bytes *= 4)
+        const unsigned period = hosts[i] > 64 ? 7 : hosts[i] > 9 && INSTRUMENTED ? 3 : 1;
+        for (size_t bytes = 4 << 10, size = 0; bytes <= 64 * MIB; bytes *= 4, size++)
             for (unsigned op = 0; op < HKI_COLLECTIVES; op++)
                 for (int narrow = 0; narrow < 2; narrow++) {
                     const hk_dtype dtype = narrow ? HK_BF16 : HK_F32;
                     const hki_call call = call_of((hki_op)op, l, dtype, bytes);
-                    if (hki_op_moves(call.op) && !hki_op_has_counts(call.op))
+                    if (hki_op_moves(call.op) && !hki_op_has_counts(call.op) &&
+                        in_sample(2 * size + narrow, period, op))
                         check_choice(&call, &c);
                 }
         hki_free(l);

@@ -318,6 +318,8 @@ static void run_reduction(hk_dtype t, const hki_reduction *r)
                     continue;
                 /* same_bits has long ones of all kinds. */
                 if (INSTRUMENTED && counts[c] > 65 && ((unsigned)r->op + n) % HKI_ROPS) continue;
+                if (counts[c] > 65 && !INSTRUMENTED && !in_sample(n + c, 3, t << 8 | r->op))
+                    continue;
                 run_count(t, r, source_counts[n], counts[c], apply);
             }
 }

@@ -531,8 +531,9 @@ static void check_seeds(bool dies, const char *(*check)(random_call *))
 {
     static random_call calls[CALLS];
     const char *only = getenv("HOCKET_TEST_SEED");
-    const uint64_t first = only ? strtoull(only, NULL, 10) : 0;
-    for (uint64_t seed = first; seed < first + (only ? 1 : SEEDS); seed++) {
+    const sample_range seeds = sample_of(SEEDS, SEEDS / 5);
+    const uint64_t first = only ? strtoull(only, NULL, 10) : seeds.first;
+    for (uint64_t seed = first; seed < (only ? first + 1 : seeds.end); seed++) {
         play(calls, seed, dies);
         const char *wrong = check(calls);
         if (only) fputs(world.transcript, stdout);

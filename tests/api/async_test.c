@@ -8,6 +8,11 @@
 #include <hocket/hocket.h>
 #include <stdatomic.h>
 
+static int repetitions(int full, int instrumented)
+{
+    return INSTRUMENTED ? instrumented : full_tier() ? full : full / 5;
+}
+
 static void everywhere(void (*body)(member *))
 {
     for (int ranks = 1; ranks <= 4; ranks++)
@@ -159,7 +164,7 @@ static void back_to_back_body(member *j)
     enum { AT_ONCE = 3, MOST = 6000 };
     float *v = malloc(sizeof(float) * AT_ONCE * MOST);
     uint64_t chance = (uint64_t)j->rank * 0x9e3779b97f4a7c15u + 1;
-    for (int k = 0; k < (INSTRUMENTED ? 20 : 500); k++) {
+    for (int k = 0; k < repetitions(500, 20); k++) {
         hk_request *request[AT_ONCE];
         for (int i = 0; i < AT_ONCE; i++) {
             const size_t n = 1 + (size_t)(k * 131 + i * 977) % MOST;
@@ -259,8 +264,8 @@ static void workers(member *j, int n, int calls, bool own)
         MUST(hk_comm_destroy(w[k].comm) == HK_OK);
 }
 
-static void own_body(member *j) { workers(j, 10, INSTRUMENTED ? 100 : 3000, true); }
-static void shared_body(member *j) { workers(j, 4, INSTRUMENTED ? 100 : 1000, false); }
+static void own_body(member *j) { workers(j, 10, repetitions(3000, 100), true); }
+static void shared_body(member *j) { workers(j, 4, repetitions(1000, 100), false); }
 static void threads_own(void **state) { with_transport(2, "auto", own_body); }
 static void threads_shared(void **state) { with_transport(2, "auto", shared_body); }
 
@@ -528,7 +533,7 @@ static void *record(void *event)
 /* Whoever waited for an event may destroy it, though the call that recorded it has not returned. */
 static void event_gone(void **state)
 {
-    for (int k = 0; k < (INSTRUMENTED ? 300 : 3000); k++) {
+    for (int k = 0; k < repetitions(3000, 300); k++) {
         hk_event *event = NULL;
         pthread_t other;
         assert_int_equal(hk_event_create(&event), HK_OK);

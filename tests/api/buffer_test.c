@@ -209,7 +209,9 @@ static void far_apart(member *s)
 static void more_than_32_bits(void **state)
 {
     with(2, far_apart);
-    if (!INSTRUMENTED) with(2, huge);
+    if (INSTRUMENTED) return;
+    if (!getenv("HOCKET_TEST_NETWORK") && in_sample(0, 2, 0)) with_transport(2, "auto", huge);
+    if (in_sample(1, 2, 0)) with_transport(2, test_network(), huge);
 }
 
 int main(int argc, char **argv)

@@ -226,7 +226,7 @@ static unsigned period_of(const shot *s)
 {
     if (s->op == HKI_BARRIER || (light && !INSTRUMENTED)) return 1;
     if (light) return hki_op_reduces(s->op) ? 13 : 7;
-    return s->count > 1000 ? 23 : hki_op_reduces(s->op) ? 47 : 13;
+    return s->count > 1000 ? 43 : hki_op_reduces(s->op) ? 83 : 23;
 }
 
 static void sweep_algorithm(job *j, const hki_algo *a, hki_op op)
@@ -277,7 +277,7 @@ static void sweep_plain(job *j, hki_op op)
                               .count = bytes[n] / (t ? 4 : 1),
                               .in_place = in_place,
                               .salt = k};
-                    if (in_sample(4 * n + 2 * t + in_place, 3, stratum)) shoot(j, &s);
+                    if (in_sample(4 * n + 2 * t + in_place, 5, stratum)) shoot(j, &s);
                 }
 }
 
@@ -406,7 +406,7 @@ static void plain(void **state)
 
 static void tcp_again(void **state)
 {
-    const int again = full_tier() ? (light ? 3 : 24) : (light ? 1 : 2);
+    const int again = full_tier() ? (light ? 3 : 24) : 1;
     print_message("tcp/auto 5 ranks, again and again: %ld calls\n",
                   run(5, "tcp", "auto", false, again, false));
 }

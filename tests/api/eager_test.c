@@ -122,7 +122,8 @@ static void sends_complete_while_the_receiver_is_in_a_barrier(void **state)
  * memory also counts the allocator's overhead, which is largest for messages of this size. */
 static int run_ahead(int rank, int ranks, int out)
 {
-    enum { MESSAGES = INSTRUMENTED ? 100000 : 1000000, COUNT = 8, WARM_UP = 100 };
+    enum { COUNT = 8, WARM_UP = 100 };
+    const long messages = INSTRUMENTED ? 100000 : full_tier() ? 1000000 : 150000;
     prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0);
     const long fit = (long)(HKI_CREDIT_BYTES / hki_p2p_cost(COUNT * sizeof *data));
     hk_comm *comm = join_placed(rank, LIMIT, out);
@@ -132,7 +133,7 @@ static int run_ahead(int rank, int ranks, int out)
     const long before_kib = memory_kib("VmRSS:");
     while (rank && atomic_load(&shared->sent) < fit - WARM_UP)
         usleep(200);
-    for (long i = 0; i < MESSAGES; i++) {
+    for (long i = 0; i < messages; i++) {
         if (rank == 0) {
             send_message(comm, 1, COUNT, i, out);
             atomic_store(&shared->sent, i + 1);

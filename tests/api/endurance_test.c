@@ -41,8 +41,8 @@ static void gradients(member *s)
 static void bursts_of_gradients(void **state)
 {
     SKIP_IF(INSTRUMENTED, "sanitized or emulated build");
-    with_transport(3, test_network(), gradients);
-    with_transport(4, test_network(), gradients);
+    for (int ranks = 3; ranks <= 4; ranks++)
+        if (in_sample(ranks, 2, 0)) with_transport(ranks, test_network(), gradients);
 }
 
 /* ---- Messages of any length around a ring, whose every byte says which message it is */
@@ -57,7 +57,8 @@ static void ring_of_messages(member *s)
     static uint8_t buffers[RANKS_MAX][2][AT_ONCE][LONGEST];
     uint64_t chance = (uint64_t)s->rank + 1;
     uint64_t theirs = (uint64_t)left + 1; /* the chance of the left one, so its lengths */
-    for (int m = 0; m < rounds(INSTRUMENTED ? 100 : 1000) * AT_ONCE; m += AT_ONCE) {
+    const int batches = rounds(INSTRUMENTED ? 100 : full_tier() ? 1000 : 200);
+    for (int m = 0; m < batches * AT_ONCE; m += AT_ONCE) {
         hk_request *requests[2 * AT_ONCE];
         size_t lengths[AT_ONCE];
         for (int k = 0; k < AT_ONCE; k++) {

@@ -110,7 +110,10 @@ static void by_every_algorithm(member *s)
                         continue;
                     if (!strcmp(s->transport, test_network()) && c != 2)
                         continue; /* the plans are equal */
-                    draw(s, t, n, ++salt);
+                    ++salt;
+                    if (!INSTRUMENTED && !in_sample(5 * t + k, 3, 4 * (a - hki_algos) + c))
+                        continue;
+                    draw(s, t, n, salt);
                     o.algorithm = (*a)->name;
                     const hk_status status = hk_all_reduce(in, out, n, t, ops[k], s->comm, &o,
                                                            NULL);

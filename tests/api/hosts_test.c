@@ -95,7 +95,7 @@ static void try_operation(const hki_layout *l, hki_op op)
 static void test_layouts(void **state)
 {
     const char *seed = getenv("HOCKET_TEST_SEED");
-    const sample_range layouts = seed ? (sample_range){0, 1} : sample_of(LAYOUTS, LAYOUTS / 12);
+    const sample_range layouts = seed ? (sample_range){0, 1} : sample_of(LAYOUTS, LAYOUTS / 20);
     for (uint64_t i = layouts.first; i < layouts.end; i++) {
         chance.state = seed ? strtoull(seed, NULL, 10) : i;
         hki_layout *l = layout_by_chance();

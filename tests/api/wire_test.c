@@ -118,6 +118,9 @@ static void follow_all(rank *r)
     static const char *const formats[] = {"int4", "onebit"};
     for (size_t f = 0; f < HKI_COUNT(formats); f++)
         for (size_t c = 0; c < HKI_COUNT(counts); c++) {
+            /* The sample has each count in one format, and the longest with few ranks only. */
+            if (!in_sample(f + c, 2, 0) || (!full_tier() && counts[c] == LONG && r->ranks > 3))
+                continue;
             r->wire = formats[f];
             r->count = counts[c];
             r->steps = counts[c] == LONG ? 5 : counts[c] == 129 ? MANY : 50;

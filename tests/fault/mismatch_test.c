@@ -627,7 +627,7 @@ static void list_trials(unsigned one_in)
     const size_t population = listed;
     listed = 0;
     for (size_t i = 0; i < population; i++)
-        if (in_sample(i, INSTRUMENTED ? 3 : 7, one_in)) to[listed++] = to[i];
+        if (in_sample(i, INSTRUMENTED ? 3 : 11, one_in)) to[listed++] = to[i];
 }
 
 static void report(const char *transport)

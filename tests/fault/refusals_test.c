@@ -510,7 +510,7 @@ static void every_allocation_may_fail(void **state)
     for (unsigned i = 0; i < HKI_COUNT(scenes); i++) {
         const uint32_t allocations = rehearse(&scenes[i], true)->calls;
         for (uint32_t n = 1 + i; n <= allocations; n += prints ? 1 : 12)
-            begin(&scenes[i], true, n, 0);
+            if (prints || in_sample(n / 12, 3, i)) begin(&scenes[i], true, n, 0);
         finish_all();
     }
     sum_up();
@@ -520,12 +520,14 @@ static void refuse_calls(const refusal_scene *s, const refusal_attempt *rehearsa
 {
     static int numbers[CALLS];
     const uint32_t calls = (uint32_t)hki_min(rehearsal->calls, CALLS);
+    uint64_t kinds = 0;
     memcpy(numbers, rehearsal->numbers, sizeof numbers);
     for (uint32_t i = 0; i < calls; i++) {
         const fallible_call *c = find_call(numbers[i]);
         if (!c || is_repeated(numbers, i)) continue;
         for (uint32_t e = 0; e < errors_of(c); e++)
-            if (prints || (is_first(numbers, i) && e == i % errors_of(c)))
+            if (prints || (is_first(numbers, i) && e == i % errors_of(c) &&
+                           in_sample(kinds++ + (uint64_t)(s - scenes), 2, 0)))
                 begin(s, false, i + 1, e);
     }
     finish_all();

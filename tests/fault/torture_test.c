@@ -261,7 +261,7 @@ static void test_cache(void **state)
     hk_options o = HK_OPTIONS_INIT;
     complaints = 0;
     one_rank();
-    for (int i = 0; i < (INSTRUMENTED ? 100 : 300); i++) {
+    for (int i = 0; i < (INSTRUMENTED || !full_tier() ? 100 : 300); i++) {
         for (int k = 0; k < 64; k++)
             results[k] = -1;
         assert_int_equal(first_all_reduce(), HK_OK);
@@ -490,7 +490,7 @@ static void repeat(member *t)
     pthread_barrier_wait(t->barrier);
     const uint64_t before = hki_alloc_count();
     pthread_barrier_wait(t->barrier);
-    for (int i = 0; i < (INSTRUMENTED ? 20 : 200) && !status; i++)
+    for (int i = 0; i < (INSTRUMENTED ? 20 : full_tier() ? 200 : 50) && !status; i++)
         status = operation(t, a, b);
     pthread_barrier_wait(t->barrier);
     const uint64_t allocated = hki_alloc_count() - before;

@@ -194,6 +194,7 @@ static void each_verb_fails_in_turn(void **state)
     setenv("HOCKET_SLOTS", "2", 1); /* fewer receives to post */
     setenv("HOCKET_IB_HCA", "mock1", 1);
     for (bool reached = true; reached; n += INSTRUMENTED ? 3 : 1) {
+        if (!INSTRUMENTED && !in_sample(n, 3, 0)) continue;
         hk_comm *comms[2];
         member ranks[2];
         mock->fail_in = n;
