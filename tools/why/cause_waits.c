@@ -53,7 +53,20 @@ static bool has_matching_call(const flight_rank *peer, const hk_flight_comm *wai
     return false;
 }
 
-static wait_edge edge_to(const flight_rank *from, const hk_flight_comm *wait, const flight_rank *to)
+/* Returns whether a rank below the waiter has not entered its collective. */
+static bool misses_lower_rank(const flight_job *job, const hk_flight_comm *wait)
+{
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
+        const hk_flight_comm *its = flight_rank_comm(r, flight_comm_id(wait));
+        if (its && its->status.rank < wait->status.rank &&
+            flight_rank_entered(r, its) < wait->call.seq)
+            return true;
+    }
+    return false;
+}
+
+static wait_edge edge_to(const flight_job *job, const flight_rank *from, const hk_flight_comm *wait,
+                         const flight_rank *to)
 {
     const hk_tool_op op = flight_op(&wait->call.signature);
     const hk_flight_comm *theirs = flight_rank_comm(to, flight_comm_id(wait));
@@ -66,6 +79,8 @@ static wait_edge edge_to(const flight_rank *from, const hk_flight_comm *wait, co
     /* A rooted collective does not need every rank, and a scan needs only the lower ones. */
     const bool scans = op.reduces > HK_TOOL_ALL;
     const bool needed = theirs && (scans ? theirs->status.rank < wait->status.rank : !op.rooted);
+    /* The waiter names in turn the ranks that it receives from and those that it sends to. */
+    if (scans && theirs && named && !needed && misses_lower_rank(job, wait)) return EDGE_NONE;
     if (theirs && flight_rank_entered(to, theirs) < wait->call.seq)
         return named || needed ? EDGE_ABSENT : EDGE_NONE;
     if (!named) return EDGE_NONE;
@@ -81,10 +96,10 @@ const flight_rank *cause_waits_for(const flight_job *job, const flight_rank *r,
 {
     const flight_rank *named = flight_job_find(job, wait->peer.token);
     if (!flight_op(&wait->call.signature).collective) return named;
-    if (named && (named->state != HK_FLIGHT_RUNNING || edge_to(r, wait, named) == EDGE_ABSENT))
+    if (named && (named->state != HK_FLIGHT_RUNNING || edge_to(job, r, wait, named) == EDGE_ABSENT))
         return named;
     for (const flight_rank *peer = job->ranks; peer < job->ranks + job->n; peer++)
-        if (edge_to(r, wait, peer) == EDGE_ABSENT) return peer;
+        if (edge_to(job, r, wait, peer) == EDGE_ABSENT) return peer;
     return named;
 }
 
@@ -103,8 +118,8 @@ static bool is_hang(const wait_graph *g, const flight_rank *r, const hk_flight_c
     if (!flight_is_awaited(r, wait)) return false;
     for (size_t i = 0; receives_from_any(wait) && !g->timed_out && i < g->n; i++) {
         const flight_rank *peer = &g->ranks[i];
-        if (!g->nodes[i].blocked && peer->state == HK_FLIGHT_RUNNING && edge_to(r, wait, peer) &&
-            flight_rank_rates(peer).calls_per_s != 0)
+        if (!g->nodes[i].blocked && peer->state == HK_FLIGHT_RUNNING &&
+            edge_to(g->cause->job, r, wait, peer) && flight_rank_rates(peer).calls_per_s != 0)
             return false;
     }
     return true;
@@ -147,7 +162,7 @@ static void follow_edges(wait_graph *g)
             const hk_flight_comm *wait = &r->record->comms[k];
             if (!is_followed(g, queue[at], wait)) continue;
             for (size_t i = 0; i < g->n; i++) {
-                const wait_edge edge = edge_to(r, wait, &g->ranks[i]);
+                const wait_edge edge = edge_to(g->cause->job, r, wait, &g->ranks[i]);
                 wait_node *node = &g->nodes[i];
                 if (!edge) continue;
                 if (!node->verdict) node->verdict = verdict_of(g, r, wait, edge, i);
@@ -173,7 +188,8 @@ static void say_waiters(const wait_graph *g)
             for (uint32_t k = 0; r->record && k < r->record->ncomms; k++) {
                 const hk_flight_comm *wait = &r->record->comms[k];
                 if (!is_followed(g, (size_t)(r - g->ranks), wait) ||
-                    flight_waited_ns(r, wait) <= longest_ns || !edge_to(r, wait, &g->ranks[i]))
+                    flight_waited_ns(r, wait) <= longest_ns ||
+                    !edge_to(g->cause->job, r, wait, &g->ranks[i]))
                     continue;
                 longest = wait;
                 longest_ns = flight_waited_ns(r, wait);
@@ -245,7 +261,8 @@ static size_t find_cycle(wait_graph *g, size_t i)
         node->next_in = &r->record->comms[k];
         if (!blocks(g, r, node->next_in) || !is_followed(g, i, node->next_in)) continue;
         for (node->next = 0; node->next < g->n; node->next++) {
-            if (edge_to(r, node->next_in, &g->ranks[node->next]) != EDGE_ABSENT) continue;
+            if (edge_to(g->cause->job, r, node->next_in, &g->ranks[node->next]) != EDGE_ABSENT)
+                continue;
             const size_t found = find_cycle(g, node->next);
             if (found < g->n) return found;
         }
