@@ -5,7 +5,7 @@ when, and whether they are told the cause.
 
 import re, statistics, sys, time
 
-import job, rounds, testbed
+import round_job, rounds, testbed
 
 # What happens: the kind of round, its number, and what is fixed in it.
 FAULTS = {
@@ -32,7 +32,7 @@ def is_named(r, j, text):
 
 def hear(r):
     """[(seconds, named) or None] of each rank that waits. A rank hears, too, if it is ended."""
-    with job.Job(r) as j:
+    with round_job.Job(r) as j:
         everyone = set(range(JOB["ranks"]))
         if not j.wait_for("up", everyone, 60):
             sys.exit(f"faults: the job did not start:\n{j.log()[-3000:]}")

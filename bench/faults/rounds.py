@@ -5,7 +5,7 @@ what its ranks report is judged.
 
 import collections, os, random, re, signal, time
 
-import job, testbed
+import round_job, testbed
 
 ACTS = ["all_reduce", "barrier", "pass_on", "pause", "communicators", "meet"]
 JOINED = ["shared memory", "TCP", "both"]
@@ -62,11 +62,10 @@ class Killed:
         return rank * HOSTS // self.task["ranks"]
 
     def environment(self, rank):
-        """The variables of a rank. The parent of its process is that of the whole run."""
+        """The variables of a rank."""
         found = {
             "HOCKET_RANK": rank,
             "HOCKET_RANKS": self.task["ranks"],
-            "HOCKET_JOB": f"faults-{os.getppid()}-{self.name}",
             **self.timeouts,
             "HOCKET_TRANSPORT": "tcp" if self.joined == "TCP" else "auto",
             "HOCKET_EAGER_LIMIT": self.eager_limit,
@@ -92,7 +91,7 @@ class Killed:
 
     def run(self):
         """Reports, and complaints about what must not be."""
-        with job.Job(self) as j:
+        with round_job.Job(self) as j:
             everyone = set(range(self.task["ranks"]))
             if not j.wait_for("up", everyone, 20) or j.said("told"):
                 return [], ["the job did not start", *self.lines(j, 0)]
@@ -264,7 +263,7 @@ class Calm(Killed):
         super().__init__(number, *others, **fixed)
 
     def run(self):
-        with job.Job(self) as j:
+        with round_job.Job(self) as j:
             begin, everyone = time.monotonic(), set(range(self.task["ranks"]))
             false = lambda: j.said("told") or j.said("wrong") or j.said("not_freed")
             j.wait_for("up", everyone, 2 * self.SECONDS)

@@ -12,7 +12,7 @@ import signal
 import time
 from typing import Any
 
-import job
+import round_job
 import rounds
 
 # Short ones come first, for --quick. The length is coprime to the numbers of workloads and cuts.
@@ -43,7 +43,7 @@ class Transient:
     def run(self) -> tuple[list[Any], list[str]]:
         """Returns no reports, and the complaints."""
         everyone = set(range(self.fault.task["ranks"]))
-        with job.Job(self.fault) as running:
+        with round_job.Job(self.fault) as running:
             if not running.wait_for("goes_on", everyone, RECOVERY_SECONDS):
                 return [], ["the job did not start", *self.fault.lines(running, 0)]
             time.sleep(self.fault.delay)
@@ -76,7 +76,6 @@ class Paused(Transient):
 
     def __init__(self, number: int, *others: Any) -> None:
         super().__init__(rounds.Stopped(number, *others), number)
-        self.fault.name = f"{type(self).__name__}:{number}"
 
 
 class Suspended(Paused):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Random training loops for bench/faults/why, as scripts that why_rank.c and why_torch.py run."""
+"""Random training loops for bench/faults/why, as scripts for scripted_rank.c and why_torch.py."""
 
 from __future__ import annotations
 
@@ -37,6 +37,11 @@ class Line(NamedTuple):
     peer: int = 0  # or root; a rank of `comm`
     tag: int = 0
     mode: int = BLOCKING
+
+    def argument(self) -> str:
+        """Returns the line as scripted_rank.c takes it."""
+        numbers = zip(self._fields[1:], self[1:])
+        return " ".join([self.name, *(f"{field}={value}" for field, value in numbers if value)])
 
 
 class Loop:

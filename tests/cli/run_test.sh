@@ -58,20 +58,25 @@ expect 137 'rank 1 (pid [0-9]*) killed by signal 9' 'two ranks are killed' \
         while [ $(wc -l < "$0") -lt 3 ]; do sleep 0.02; done
         [ $RANK = 0 ] || kill -9 $$' "$work/two"
 grep -q 'rank 2 (pid [0-9]*) killed by signal 9' "$work/out" || fail 'the second one is not named'
+# Rank 1 leaves while the others need it, but its process ends only after that of rank 0.
+leaves=(1:destroy '1:await_exit peer=0' '1:return code=5' barrier)
 expect 5 'rank 1 (pid [0-9]*) exited with code 5' 'the cause ends after its victim' \
-    "$hocket" run -n 2 -- "$bin/ending"
+    "$hocket" run -n 2 -- scripted_rank gather_pids "${leaves[@]}"
 for transport in shm tcp; do
     expect 3 'rank 1 (pid [0-9]*) exited with code 0, but other ranks still needed it$' \
         "the cause ends well over $transport" \
-        "$hocket" run -n 3 --transport $transport -- "$bin/ending" --well
+        "$hocket" run -n 3 --transport $transport -- \
+        scripted_rank gather_pids 1:return 'await_exit peer=1' barrier
     grep -q '\[0\] .* rank 1 (host.*) exited with code 0; ' "$work/out" \
         || fail "rank 0 does not hear of it over $transport: $(cat "$work/out")"
     expect 5 'rank 1 (pid [0-9]*) ended with no data (a.c:7)$' "a reason over $transport" \
-        "$hocket" run -n 3 --transport $transport -- "$bin/ending" 'no data (a.c:7)'
+        "$hocket" run -n 3 --transport $transport -- \
+        scripted_rank gather_pids '1:fail no data (a.c:7)' "${leaves[@]}"
     grep -q '\[0\] .* rank 1 (host.*) ended with no data (a.c:7)$' "$work/out" \
         || fail "rank 0 does not hear the reason over $transport: $(cat "$work/out")"
     expect 5 'ended with a!*$' "a long reason over $transport" \
-        "$hocket" run -n 2 --transport $transport -- "$bin/ending" "a$(printf '!%.0s' {1..300})"
+        "$hocket" run -n 2 --transport $transport -- \
+        scripted_rank gather_pids "1:fail a$(printf '!%.0s' {1..300})" "${leaves[@]}"
 done
 expect 134 'killed by signal 6' 'one rank aborts' \
     "$hocket" run -n 2 -- sh -c '[ "$RANK" = 1 ] && kill -ABRT $$; exec sleep 100'
@@ -140,7 +145,8 @@ shows_straggler() {
     return 1
 }
 start status -n 2 --timeout 60 -- \
-    sh -c 'echo $RANK $$ >> "$0"; exec "$1"' "$work/status" "$bin/straggler"
+    sh -c 'echo $RANK $$ >> "$0"; exec "$@"' "$work/status" \
+    scripted_rank barrier 1:await_signal 'all_reduce size=7'
 until_true 10 lines_are "$work/status" 2 || fail 'status: ranks did not start'
 until_true 20 shows_straggler || fail "status: wrong table: $(tail -n 4 "$work/out")"
 kill -USR1 "$(awk '$1 == 1 { print $2 }' "$work/status")"

@@ -60,7 +60,7 @@ check "a full /dev/shm" "$right" "unshare $as -m sh -ec '
 killed_job() { # killed_job VARIABLES
     echo "unshare $as -m sh -c '
     mount -t tmpfs none /dev/shm && mount -t tmpfs none /tmp || exit 1
-    ${1:-} ./hocket run -n 3 -- ./straggler --die
+    ${1:-} ./hocket run -n 3 -- ../tests/scripted_rank barrier 1:sigkill barrier
     code=\$?
     echo exit code \$code, records: \$(find /dev/shm -name \*.hkflight | wc -l), \
         other files: \$(find /dev/shm /tmp -mindepth 1 ! -name \*.hkflight | wc -l)'"
