@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Imitates data-parallel training for run_trace_checks.py. It sleeps instead of computing, so that
+ * Imitates data-parallel training for test_trace_checks.py. It sleeps instead of computing, so that
  * several jobs can run at once. Arguments are NAME=NUMBER, with the names of `settings`. */
 #include <hocket/hocket.h>
 

@@ -1,53 +1,88 @@
-#!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
 """`hocket doctor` before a job: each check finds a planted fault, and healthy jobs have none.
 
-    run_doctor.py BUILD/bin [--rounds N] [CASE...]
-
---rounds repeats each healthy job, and adds the slow cases. Faults are real unless a case
-says that it uses a mock.
+--rounds repeats each healthy job. Faults are real unless a case says that it uses a mock.
 """
 
 from __future__ import annotations
 
-import argparse
 import contextlib
+import functools
 import json
-import multiprocessing
 import os
 import re
 import shlex
 import socket
 import struct
 import subprocess
-import sys
 import tempfile
 import time
-import traceback
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "support"))
+import job
+import pytest
 import testbed
+from flight_jobs import BUILD, HOCKET
 
 CHECKS = (
     "versions cpu_quota cpu_binding numa open_files shared_memory locked_memory reachability "
     "bandwidth network rdma placement"
 ).split()
-CASES: dict[str, Callable[[], None]] = {}
-SLOW_CASES = {"busy_hosts", "healthy_on_three_hosts"}
-PORT = 29500
-args = argparse.Namespace()
+PORT = 29500  # only on emulated hosts
+CLONE_NEWUSER = 0x10000000
+# The cases on emulated hosts that mostly wait for a timeout or measure a link.
+slow = pytest.mark.sampled(5, group="doctor on emulated hosts")
 
 
-class UnavailableError(Exception):
-    """The machine lacks what a case needs."""
+def become_root() -> None:
+    """Enters a user and a network namespace, where this machine allows it."""
+    uid, gid = os.getuid(), os.getgid()
+    command = ["unshare", "--map-root-user", "--net", "ip", "link", "set", "lo", "up"]
+    if uid == 0 or subprocess.call(command, stderr=subprocess.DEVNULL):
+        return
+    assert testbed.libc.unshare(CLONE_NEWUSER | testbed.CLONE_NEWNET) == 0
+    for name, text in ("setgroups", "deny"), ("uid_map", f"0 {uid} 1"), ("gid_map", f"0 {gid} 1"):
+        Path("/proc/self", name).write_text(text)
+    shell("ip link set lo up")
 
 
-def case(function: Callable[[], None]) -> Callable[[], None]:
-    CASES[function.__name__] = function
-    return function
+def isolate() -> None:
+    """Leaves the cases a clean environment and two CPUs, on different cores if possible."""
+    for name in list(os.environ):
+        if re.match(r"HOCKET_|OMP_|OMPI_|PMI|SLURM_|MASTER_|(LOCAL_)?(RANK|WORLD_SIZE)$", name):
+            del os.environ[name]
+    os.environ["PATH"] = f"{HOCKET.parent}:{os.environ['PATH']}:/usr/sbin:/sbin"
+    os.environ["HOCKET_LIBIBVERBS"] = "off"
+    become_root()
+    cpus = sorted(os.sched_getaffinity(0))
+    cores: dict[str, int] = {}
+    for cpu in cpus:
+        siblings = Path(f"/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list")
+        cores.setdefault(siblings.read_text() if siblings.exists() else str(cpu), cpu)
+    os.sched_setaffinity(0, (list(cores.values()) if len(cores) > 1 else cpus)[:2])
+
+
+def isolated(case: Callable[..., None]) -> Callable[..., None]:
+    """Runs a case in a process of its own, as cases change their mounts and environment."""
+
+    @functools.wraps(case)
+    def run_forked(**fixtures: object) -> None:
+        def child() -> None:
+            isolate()
+            try:
+                case(**fixtures)
+            except pytest.skip.Exception as reason:
+                (forked.folder / "skip").write_text(str(reason))
+
+        with job.Job() as forked:
+            code = forked.fork(child).wait(10 * job.TIMEOUT_S)
+            if (forked.folder / "skip").exists():
+                pytest.skip((forked.folder / "skip").read_text())
+            assert code == 0, "see the captured standard error"
+
+    return run_forked
 
 
 def shell(command: str) -> None:
@@ -56,13 +91,13 @@ def shell(command: str) -> None:
 
 def need(command: str, what: str) -> None:
     if subprocess.run(["bash", "-ec", command], capture_output=True, check=False).returncode:
-        raise UnavailableError(what)
+        pytest.skip(f"needs {what}")
 
 
 def two_cpus() -> list[int]:
     cpus = sorted(os.sched_getaffinity(0))
     if len(cpus) < 2:
-        raise UnavailableError("two CPUs")
+        pytest.skip("needs two CPUs")
     return cpus
 
 
@@ -117,9 +152,9 @@ def mock_cpus(cores: Sequence[int], nodes: Sequence[int]) -> str:
 
 
 def mock_verbs() -> str:
-    library = args.bin.parent / "mock_verbs/libibverbs.so.1"
+    library = BUILD / "mock_verbs/libibverbs.so.1"
     if not library.exists():
-        raise UnavailableError("the mock libibverbs")
+        pytest.skip("needs the mock libibverbs")
     return f"export HOCKET_LIBIBVERBS={library}"
 
 
@@ -145,27 +180,18 @@ class Report:
 
 def run(*commands: str) -> Report:
     """Runs the commands at once. The first must print the only report."""
-    with contextlib.ExitStack() as stack:
-        processes = []
+    with job.Job() as ranks:
         for command in commands:
-            process = stack.enter_context(
-                subprocess.Popen(
-                    ["bash", "-ec", command],
-                    stdout=subprocess.PIPE,
-                    stderr=subprocess.PIPE,
-                    text=True,
-                )
-            )
-            stack.callback(process.kill)
-            processes.append(process)
-        outputs = [process.communicate(timeout=60) for process in processes]
+            ranks.start(["bash", "-ec", command], split_errors=True)
+        codes = set(ranks.wait())
+        outputs = [(process.output, process.errors) for process in ranks.processes]
     assert outputs[0][0], outputs
     assert not any(out for out, _ in outputs[1:]), outputs
     assert not any("Sanitizer" in err or "runtime error" in err for _, err in outputs), outputs
     document = json.loads(outputs[0][0])
     assert [item["name"] for item in document["checks"]] == CHECKS, document
     assert document["problems"] == sum(i["verdict"] == "problem" for i in document["checks"])
-    assert {p.returncode for p in processes} == {min(document["problems"], 1)}, outputs
+    assert codes == {min(document["problems"], 1)}, outputs
     return Report({i["name"]: i for i in document["checks"]}, "".join(err for _, err in outputs))
 
 
@@ -175,9 +201,9 @@ def local(prepare: str = ":", options: str = "") -> Report:
 
 def by_hand(*prepare: str) -> Report:
     """Starts one unbound rank per argument on this host."""
-    job = f"HOCKET_JOB=doctor-{os.getpid()}-{time.monotonic_ns()} HOCKET_RANKS={len(prepare)}"
+    name = f"HOCKET_JOB=doctor-{os.getpid()}-{time.monotonic_ns()} HOCKET_RANKS={len(prepare)}"
     start = "exec hocket doctor --json"
-    return run(*(f"export {job} HOCKET_RANK={r}; {p}; {start}" for r, p in enumerate(prepare)))
+    return run(*(f"export {name} HOCKET_RANK={r}; {p}; {start}" for r, p in enumerate(prepare)))
 
 
 def on_hosts(where: Sequence[int], prepare: str | Sequence[str] = ":", options: str = "") -> Report:
@@ -203,21 +229,21 @@ def block(host: int, rule: str) -> None:
 # ---- Healthy jobs
 
 
-@case
-def healthy_on_one_host() -> None:
+@isolated
+def test_healthy_on_one_host(rounds: int) -> None:
     two_cpus()
-    for _ in range(args.rounds):
+    for _ in range(rounds):
         local().expect().says(reachability="^ok 1 rank on 1 host")
         local(options="-n 2").expect().says(reachability="^ok 2 ranks on 1 host")
         by_hand(":", ":").expect().says(cpu_binding="2 ranks on 2 CPUs")
 
 
-@case
-def healthy_on_two_hosts() -> None:
+@isolated
+def test_healthy_on_two_hosts(rounds: int) -> None:
     two_cpus()
     hosts(2)
     second_network()
-    for _ in range(args.rounds):
+    for _ in range(rounds):
         on_hosts([0, 1, 0, 1]).expect().says(
             reachability="^ok 4 ranks on 2 hosts",
             bandwidth="^skipped eth0 of .* achieves .*bit/s.*give --link",
@@ -226,26 +252,28 @@ def healthy_on_two_hosts() -> None:
         )
 
 
-@case
-def healthy_on_three_hosts() -> None:
+@pytest.mark.full
+@isolated
+def test_healthy_on_three_hosts(rounds: int) -> None:
     """Without nominal rates, these are compared with each other."""
     hosts(3, "400mbit")
-    for _ in range(args.rounds):
+    for _ in range(rounds):
         on_hosts([0, 1, 2]).expect().says(bandwidth="^skipped .* achieves")
 
 
-@case
-def healthy_on_slow_links() -> None:
+@pytest.mark.full
+@isolated
+def test_healthy_on_slow_links(rounds: int) -> None:
     hosts(2, "400mbit")
     start = f"hocket run -n 1 --nodes 2 --master {testbed.address(0)}:{PORT} --node"
     doctor = "-- hocket doctor --json --link 400mbit"
-    for _ in range(args.rounds):
+    for _ in range(rounds):
         report = run(*(f"exec ip netns exec host{h} {start} {h} {doctor}" for h in range(2)))
         report.expect().says(bandwidth="% of the nominal 400 Mbit/s")
 
 
-@case
-def command_line() -> None:
+@isolated
+def test_command_line() -> None:
     def doctor(options: str, code: int, pattern: str) -> None:
         command = ["hocket", "doctor", *options.split()]
         done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
@@ -275,10 +303,10 @@ def command_line() -> None:
 # ---- Versions
 
 
-@case
-def another_release() -> None:
+@isolated
+def test_another_release() -> None:
     """Rank 1 runs a copy of the binary with another release number."""
-    binary = (args.bin / "hocket").read_bytes()
+    binary = HOCKET.read_bytes()
     other, n = re.subn(rb"release \d(\.\d+\.\d+\0)", rb"release 9\1", binary)
     assert n, "the binary has no release number"
     with tempfile.TemporaryDirectory() as folder:
@@ -289,23 +317,23 @@ def another_release() -> None:
     report.says(reachability="^skipped the versions differ")
 
 
-@case
-def refused_by_bootstrap() -> None:
+@slow
+@isolated
+def test_refused_by_bootstrap() -> None:
     """Mock: the first frame of a rank of release 0.2, whose bootstrap protocol has version 2."""
     hosts(1)
-    if not os.fork():
+
+    def send_old_frame() -> None:
         testbed.enter(0)
-        for _ in range(3000):
-            with contextlib.suppress(OSError), socket.socket() as root:
-                root.connect((testbed.address(0), PORT))
-                root.sendall(struct.pack("<4sHHQ4I", b"HBOT", 2, 1, 0, 1, 2, 680, 0))
-                root.recv(1)
-                break
-            time.sleep(0.01)
-        os._exit(0)
-    job = f"HOCKET_RANK=0 HOCKET_RANKS=2 HOCKET_ADDR={testbed.address(0)} HOCKET_PORT={PORT}"
-    report = run(f"{job} HOCKET_INIT_TIMEOUT=2 exec ip netns exec host0 hocket doctor --json")
-    os.wait()
+        with socket.socket() as root:
+            job.wait_until(lambda: root.connect_ex((testbed.address(0), PORT)) == 0)
+            root.sendall(struct.pack("<4sHHQ4I", b"HBOT", 2, 1, 0, 1, 2, 680, 0))
+            root.recv(1)
+
+    place = f"HOCKET_RANK=0 HOCKET_RANKS=2 HOCKET_ADDR={testbed.address(0)} HOCKET_PORT={PORT}"
+    with job.Job() as old_rank:
+        old_rank.fork(send_old_frame)
+        report = run(f"{place} HOCKET_INIT_TIMEOUT=2 exec ip netns exec host0 hocket doctor --json")
     report.expect(versions="rank 1 .*version 2 on the joining rank.*install the same release")
 
 
@@ -326,8 +354,8 @@ def cgroup_v1(quota_us: int) -> Iterator[Path]:
         )
 
 
-@case
-def quota_v1() -> None:
+@isolated
+def test_quota_v1() -> None:
     two_cpus()
     with cgroup_v1(150000) as group:
         enter = f"echo $$ > {group}/cgroup.procs"
@@ -335,8 +363,8 @@ def quota_v1() -> None:
         local(enter).expect().says(cpu_quota="^ok .*1.5 CPUs for 1 rank")
 
 
-@case
-def quota_v2() -> None:
+@isolated
+def test_quota_v2() -> None:
     """Mock: cpu.max in a private mount."""
     two_cpus()
     need("grep -q ^0:: /proc/self/cgroup", "cgroup v2")
@@ -349,8 +377,8 @@ def quota_v2() -> None:
     local().expect().says(cpu_quota="^ok no cgroup quota")
 
 
-@case
-def binding() -> None:
+@isolated
+def test_binding() -> None:
     cpu = two_cpus()[1]
     bind = f"taskset -pc {cpu} $$ > /dev/null"
     by_hand(bind, bind).expect(cpu_binding=rf"2 ranks on 1 CPU \({cpu}\)")
@@ -360,8 +388,8 @@ def binding() -> None:
     by_hand(threads, threads).expect(cpu_binding="4 threads on 2 CPUs.*OMP_NUM_THREADS=1")
 
 
-@case
-def cpu_topology() -> None:
+@isolated
+def test_cpu_topology() -> None:
     """Mock: hardware threads and NUMA nodes in a private /sys."""
     private_mounts()
     shell(mock_cpus(cores=[0, 0], nodes=[0, 0]))
@@ -375,8 +403,8 @@ def cpu_topology() -> None:
 # ---- Limits
 
 
-@case
-def limits() -> None:
+@isolated
+def test_limits() -> None:
     two_cpus()
     by_hand(":", "ulimit -n 48").expect(open_files="rank 1 .* may open 48 files.*at least 70")
     by_hand(":", "ulimit -Sn 48").expect()
@@ -387,16 +415,15 @@ def limits() -> None:
     local("export HOCKET_TRANSPORT=tcp", "-n 2").expect(shared_memory="do not share memory")
 
 
-@case
-def address_space() -> None:
-    if b"__asan_init" in (binary := (args.bin / "hocket").read_bytes()) or b"__tsan_init" in binary:
-        raise UnavailableError("a build without sanitizers")
+@pytest.mark.unsanitized
+@isolated
+def test_address_space() -> None:
     local("ulimit -v 800000").expect(shared_memory="`ulimit -v` from 800000 to 1048576")
     local("ulimit -v 1048576").expect()
 
 
-@case
-def wrong_settings() -> None:
+@isolated
+def test_wrong_settings() -> None:
     local("export HOCKET_TRANSPORT=udp").expect(reachability="'udp' is not one of.*this setting")
     two_cpus()
     by_hand(":", "export HOCKET_EAGER_LIMIT=1K").expect(
@@ -407,8 +434,9 @@ def wrong_settings() -> None:
 # ---- Reachability
 
 
-@case
-def bootstrap_blocked() -> None:
+@slow
+@isolated
+def test_bootstrap_blocked() -> None:
     hosts(2)
     block(0, f"-p tcp --dport {PORT} -j DROP")
     report = on_hosts([0, 1], "export HOCKET_INIT_TIMEOUT=1")
@@ -416,8 +444,9 @@ def bootstrap_blocked() -> None:
     assert re.search(rf"rank 1 \(host host1\).*{testbed.address(0)}", report.errors), report
 
 
-@case
-def pair_blocked() -> None:
+@slow
+@isolated
+def test_pair_blocked() -> None:
     """Both hosts reach rank 0, so bootstrap succeeds."""
     hosts(3)
     block(2, f"-s {testbed.address(1)} -j DROP")
@@ -425,8 +454,9 @@ def pair_blocked() -> None:
     report.expect(reachability=r"between rank 1 \(host host1\) and rank 2 \(host host2\) \|")
 
 
-@case
-def data_ports_refused() -> None:
+@slow
+@isolated
+def test_data_ports_refused() -> None:
     hosts(2)
     block(1, "-i eth0 -p tcp --syn -j REJECT --reject-with tcp-reset")
     with tempfile.TemporaryDirectory() as folder:
@@ -435,8 +465,9 @@ def data_ports_refused() -> None:
     report.expect(reachability=r"rank 1 \(host host1.*HOCKET_PORT_RANGE")
 
 
-@case
-def rank_dies_during_probe() -> None:
+@slow
+@isolated
+def test_rank_dies_during_probe() -> None:
     """The blocked port keeps both ranks in the probe."""
     hosts(2)
     block(1, "-i eth0 -p tcp --syn -j DROP")
@@ -446,8 +477,9 @@ def rank_dies_during_probe() -> None:
     report.expect(reachability=r"rank 1 left.*rank 1 \(host host1\)")
 
 
-@case
-def different_mtu() -> None:
+@slow
+@isolated
+def test_different_mtu() -> None:
     """The hosts use jumbo frames and the switch does not, so only small packets pass."""
     hosts(2)
     shell("for h in 0 1; do ip -n host$h link set eth0 mtu 9000 gso_max_segs 1; done")
@@ -457,30 +489,30 @@ def different_mtu() -> None:
 # ---- Rates
 
 
-@case
-def below_given_rate() -> None:
+@isolated
+def test_below_given_rate() -> None:
     hosts(2, "200mbit")
     prioritize()
     report = on_hosts([0, 1], options="--link 10gbit")
     report.expect(bandwidth=r"achieves \d+ Mbit/s, \d+ % of the nominal 10 Gbit/s")
 
 
-@case
-def busy_hosts() -> None:
+@pytest.mark.full
+@isolated
+def test_busy_hosts() -> None:
     """A rank with a small share of its CPU cannot tell a slow link."""
     need("grep -q ' [1-9][0-9]*$' /proc/$$/schedstat", "scheduler statistics")
     hosts(2, "400mbit")
     os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
-    with subprocess.Popen(["timeout", "60", "sh", "-c", "while :; do :; done"]) as load:
-        try:
-            report = on_hosts([0, 1], "renice 5 $$ > /dev/null", "--link 1gbit")
-        finally:
-            load.terminate()
+    with job.Job() as load:
+        load.start(["sh", "-c", "while :; do :; done"])
+        report = on_hosts([0, 1], "renice 5 $$ > /dev/null", "--link 1gbit")
     report.expect().says(bandwidth="^skipped .* waited for a CPU")
 
 
-@case
-def below_device_rate() -> None:
+@pytest.mark.full
+@isolated
+def test_below_device_rate() -> None:
     """The shaping is real. Mock: eth0 is a VLAN on a device that states 25 Gbit/s."""
     hosts(2, "200mbit")
     prioritize()
@@ -488,16 +520,18 @@ def below_device_rate() -> None:
     report.expect(bandwidth="eth0 of .* % of the nominal 25 Gbit/s")
 
 
-@case
-def one_slow_host() -> None:
+@pytest.mark.full
+@isolated
+def test_one_slow_host() -> None:
     hosts(3)
     testbed.shape(2, "50mbit", burst="32k")
     prioritize()
     on_hosts([0, 1, 2]).expect(bandwidth=r"^problem eth0 of rank 2 \(host host2\) achieves")
 
 
-@case
-def nic_speed_and_node() -> None:
+@slow
+@isolated
+def test_nic_speed_and_node() -> None:
     """Mock: the speeds and NUMA nodes of NICs."""
     hosts(2)
     cpus = mock_cpus(cores=[0, 1], nodes=[0, 0])
@@ -507,8 +541,9 @@ def nic_speed_and_node() -> None:
     )
 
 
-@case
-def faster_network() -> None:
+@pytest.mark.full
+@isolated
+def test_faster_network() -> None:
     hosts(2, "100mbit")
     prioritize()
     second_network()
@@ -517,16 +552,18 @@ def faster_network() -> None:
     on_hosts([0, 1], f"export {remedy}").expect().says(network=r"uses 10.88.0.0/24 \(eth1\)")
 
 
-@case
-def blocked_second_network() -> None:
+@slow
+@isolated
+def test_blocked_second_network() -> None:
     hosts(2)
     second_network()
     block(1, "-i eth1 -j DROP")
     on_hosts([0, 1]).expect().says(network="^ok .* 10.77.0.0/24 .* do not connect")
 
 
-@case
-def unused_rdma_port() -> None:
+@slow
+@isolated
+def test_unused_rdma_port() -> None:
     """Mock: libibverbs."""
     hosts(2)
     verbs = mock_verbs()
@@ -534,8 +571,8 @@ def unused_rdma_port() -> None:
     on_hosts([0, 1], [verbs, ":"]).expect().says(rdma="^ok rank 1 .* has no active RDMA")
 
 
-@case
-def rdma_settings() -> None:
+@isolated
+def test_rdma_settings() -> None:
     """`ulimit -l` is real. Mock: libibverbs. It cannot connect processes, so a GID is wrong."""
     two_cpus()
     need("command -v setpriv", "setpriv")
@@ -550,8 +587,9 @@ def rdma_settings() -> None:
     )
 
 
-@case
-def uneven_placement() -> None:
+@slow
+@isolated
+def test_uneven_placement() -> None:
     two_cpus()
     hosts(2)
     on_hosts([0, 0, 0, 1]).expect(
@@ -559,57 +597,3 @@ def uneven_placement() -> None:
         cpu_binding="3 ranks on 2 CPUs",
     )
     on_hosts([0, 0, 1]).expect().says(placement="^ok 1 to 2 ranks on each of 2 hosts \\|")
-
-
-# ---- Running the cases
-
-
-def run_case(name: str) -> str:
-    """Runs in a process of its own, as cases change their mounts and environment."""
-    begin = time.monotonic()
-    try:
-        CASES[name]()
-    except UnavailableError as lack:
-        return f"SKIP: {name}: needs {lack}"
-    except (Exception, SystemExit):
-        return f"FAIL: {name}\n{traceback.format_exc()}"
-    return f"ok: {name} ({time.monotonic() - begin:.1f} s)"
-
-
-def isolate() -> None:
-    """Leaves the cases a clean environment and two CPUs, on different cores if possible."""
-    for name in list(os.environ):
-        if re.match(r"HOCKET_|OMP_|OMPI_|PMI|SLURM_|MASTER_|(LOCAL_)?(RANK|WORLD_SIZE)$", name):
-            del os.environ[name]
-    os.environ["PATH"] = f"{args.bin}:{os.environ['PATH']}:/usr/sbin:/sbin"
-    os.environ["HOCKET_LIBIBVERBS"] = "off"
-    cpus = sorted(os.sched_getaffinity(0))
-    cores: dict[str, int] = {}
-    for cpu in cpus:
-        siblings = Path(f"/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list")
-        cores.setdefault(siblings.read_text() if siblings.exists() else str(cpu), cpu)
-    os.sched_setaffinity(0, (list(cores.values()) if len(cores) > 1 else cpus)[:2])
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("bin", type=lambda path: Path(path).resolve())
-    parser.add_argument("--rounds", type=int, default=1)
-    parser.add_argument("cases", nargs="*", metavar="CASE")
-    parser.parse_intermixed_args(namespace=args)
-    as_root = ["unshare", "--map-root-user", "--net", "sh", "-ec"]
-    as_root += ['PATH=$PATH:/usr/sbin:/sbin; ip link set lo up; exec "$@"', "sh"]
-    if os.getuid() and not subprocess.call([*as_root, "true"], stderr=subprocess.DEVNULL):
-        os.execvp(as_root[0], [*as_root, sys.executable, *sys.argv])
-    isolate()
-    names = [name for name in reversed(CASES) if name not in SLOW_CASES or args.rounds > 1]
-    results = []
-    with multiprocessing.get_context("fork").Pool(5, maxtasksperchild=1) as pool:
-        for result in pool.imap_unordered(run_case, args.cases or names):
-            print(result, flush=True)
-            results.append(result.split(":")[0])
-    return 1 if "FAIL" in results else 0 if "ok" in results else 77
-
-
-if __name__ == "__main__":
-    sys.exit(main())

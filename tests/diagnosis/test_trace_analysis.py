@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
 """Checks the analysis of `hocket trace` on traces with known answers, and the file of --html."""
 
@@ -8,18 +7,14 @@ import json
 import os
 import random
 import re
-import shutil
-import subprocess
-import sys
-import tempfile
-import unittest
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "support"))
+import pytest
+from flight_jobs import BUILD, HOCKET
+from job import run
 from trace_files import SENT, SPAN, Rank, write
 
-BIN = Path(sys.argv[1]).resolve()
 FUTURES = 101  # a thread that completes futures
 
 
@@ -46,24 +41,15 @@ def ddp_rank(buckets: list[tuple[int, float, float]], sleeps: bool = False) -> R
     return rank
 
 
-class TraceTest(unittest.TestCase):
-    def setUp(self) -> None:
-        work = tempfile.TemporaryDirectory()
-        self.addCleanup(work.cleanup)
-        self.work = Path(work.name)
-        self.folder = self.work / "t"
+class TestTrace:
+    @pytest.fixture(autouse=True)
+    def _folders(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.chdir(tmp_path)
+        self.work, self.folder = tmp_path, tmp_path / "t"
 
-    def hocket(self, *args: object, code: int = 0, **env: str) -> str:
-        done = subprocess.run(
-            [BIN / "hocket", *map(str, args)],
-            cwd=self.work,
-            env={**os.environ, **env},
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            timeout=120,
-        )
-        self.assertEqual(done.returncode, code, done.stdout)
+    def hocket(self, *args: object, code: int = 0, **variables: str) -> str:
+        done = run([HOCKET, *args], variables, timeout_s=120)
+        assert done.returncode == code, done.stdout
         return done.stdout
 
     def analyze(self, *options: str) -> Any:
@@ -71,14 +57,14 @@ class TraceTest(unittest.TestCase):
         self.report = self.hocket("trace", "t", "--html", *options)
         self.finding = self.report.splitlines()[0].removeprefix("# ")
         self.page = (self.folder / "trace.html").read_text(encoding="utf-8")
-        self.assertIn(f'<h1 id="finding">{self.finding}</h1>', self.page)
+        assert f'<h1 id="finding">{self.finding}</h1>' in self.page
         return json.loads(self.page.split('id="data">')[1].split("</script>")[0])
 
     def assert_ms(self, figures: Any, **expected: float) -> None:
-        self.assertEqual({key: round(figures[f"{key}_ns"] / 1e6) for key in expected}, expected)
+        assert {key: round(figures[f"{key}_ns"] / 1e6) for key in expected} == expected
 
     def assert_matrix(self, data: Any, expected: list[int]) -> None:
-        self.assertEqual([round(ns / 1e6) for ns in data["wait_ns"]], expected)
+        assert [round(ns / 1e6) for ns in data["wait_ns"]] == expected
 
     def test_straggler(self) -> None:
         job = late_job(3, {2: 30})
@@ -87,12 +73,12 @@ class TraceTest(unittest.TestCase):
         write(self.folder, job, 1000)
         data = self.analyze()
         expected = "30 % of the time was communication; 67 % of that was waiting for rank 2."
-        self.assertEqual(self.finding, expected)
-        self.assertIn('<ul id="notes"></ul>', self.page)
+        assert self.finding == expected
+        assert '<ul id="notes"></ul>' in self.page
         self.assert_matrix(data, [0, 0, 300, 0, 0, 300, 0, 0, 0])
         self.assert_ms(data["total"], time=3000, exposed=900, wait=600, hidden=0)
         self.assert_ms(data["sizes"][0], transfer=100)
-        self.assertRegex(self.report, r"\n0 +1.000 +0.0 +40.0 +40.0 +0.0 +5.00 +0.010 ")
+        assert re.search(r"\n0 +1.000 +0.0 +40.0 +40.0 +0.0 +5.00 +0.010 ", self.report)
 
     def test_two_stragglers(self) -> None:
         job = late_job(4, {})
@@ -102,12 +88,12 @@ class TraceTest(unittest.TestCase):
                 rank.operation("all_reduce", at + (90 if late else 0), at + 100)
         write(self.folder, job, 3000)
         self.analyze()
-        self.assertIn("69 % of that was waiting for several ranks, led by rank 1", self.finding)
+        assert "69 % of that was waiting for several ranks, led by rank 1" in self.finding
 
     def test_balanced_job_blames_nobody(self) -> None:
         write(self.folder, late_job(4, {1: 1}), 1000)
-        self.assertEqual(self.analyze()["straggler"], -1)
-        self.assertIn("2 % of that was waiting for other ranks, and none stands out", self.finding)
+        assert self.analyze()["straggler"] == -1
+        assert "2 % of that was waiting for other ranks, and none stands out" in self.finding
 
     def test_startup_is_no_straggler(self) -> None:
         job = [Rank(), Rank()]
@@ -116,8 +102,8 @@ class TraceTest(unittest.TestCase):
             rank.operation("all_reduce", 950, 1000)
         write(self.folder, job, 1000)
         self.assert_ms(self.analyze()["total"], startup=800, wait=0)
-        self.assertEqual(self.finding, "50 % of the time was communication.")
-        self.assertIn("80 % of the communication was start-up", self.report)
+        assert self.finding == "50 % of the time was communication."
+        assert "80 % of the communication was start-up" in self.report
 
     def test_single_delay_and_long_setup_are_noted(self) -> None:
         job = [Rank(), Rank()]
@@ -126,8 +112,8 @@ class TraceTest(unittest.TestCase):
             rank.operation("all_reduce", entry, 1000)
         write(self.folder, job, 1000)
         self.analyze()
-        self.assertIn("for rank 1 was a single delay, which ended at 0.900 s", self.report)
-        self.assertIn("50 % of the time passed before the first collective; 60 % of", self.report)
+        assert "for rank 1 was a single delay, which ended at 0.900 s" in self.report
+        assert "50 % of the time passed before the first collective; 60 % of" in self.report
 
     def test_only_exposed_waits_count_and_only_once(self) -> None:
         job = late_job(2, {}, steps=0)
@@ -155,11 +141,11 @@ class TraceTest(unittest.TestCase):
 
     def test_any_source_is_not_matched(self) -> None:
         self.assert_matrix(self.messages(source=-1), [0] * 4)
-        self.assertIn("6 sends and receives could not be matched", self.report)
+        assert "6 sends and receives could not be matched" in self.report
 
     def test_unaligned_clocks_blame_nobody(self) -> None:
         self.assert_matrix(self.messages(clock=2), [0] * 4)
-        self.assertIn("clocks could not be aligned", self.report)
+        assert "clocks could not be aligned" in self.report
 
     def test_ddp(self) -> None:
         cases: list[tuple[list[tuple[int, float, float]], int]] = [
@@ -171,9 +157,8 @@ class TraceTest(unittest.TestCase):
         job = [ddp_rank(buckets, sleeps) for buckets, _ in cases for sleeps in (False, True)]
         write(self.folder, job, 1000)
         for number, figures in enumerate(self.analyze()["ranks"]):
-            with self.subTest(rank=number):
-                self.assert_ms(figures, exposed=cases[number // 2][1])
-        self.assertIn("100 % of the communication is an estimate", self.report)
+            self.assert_ms(figures, exposed=cases[number // 2][1])
+        assert "100 % of the communication is an estimate" in self.report
 
     def test_small_buckets_are_polled_before_a_future_thread_waits(self) -> None:
         rank = ddp_rank([(4, 80, 95)], sleeps=True)
@@ -191,47 +176,45 @@ class TraceTest(unittest.TestCase):
         write(self.folder, [rank], 1000)
         self.assert_ms(self.analyze()["total"], exposed=400, hidden=0)
 
-    def test_senseless_events_give_consistent_figures(self) -> None:
-        for seed in range(int(os.environ.get("ROUNDS", "10"))):
-            pick = random.Random(seed).choice
-            job = [Rank(clock=pick([1, 1, 2])) for _ in range(pick([1, 2, 5]))]
-            for rank in job * pick([1, 10, 100]):
-                begin, end = sorted(pick([0, 1, 2, 3, 50, 99, 1e3, 1e11]) for _ in range(2))
-                rank.event(
-                    pick([1, 1, 2, 3, 4, 5, 6]),
-                    pick([b"wait", b"ring", b"tcp"]),
-                    (begin, end),
-                    thread=pick([100, FUTURES, 2**32 - 1]),
-                    seq=pick([0, 1, 2, 3, 2**64 - 1]),
-                    size=pick([0, 8, 2**59]),
-                    op=pick([0, 0, 3, 14, 15, 16]),
-                    peer=pick([-1, 0, 1, -(2**31), 2**31 - 1]),
-                )
-            with self.subTest(seed=seed):
-                shutil.rmtree(self.folder, ignore_errors=True)
-                write(self.folder, job, 1000)
-                data = self.analyze()
-                total = data["total"]
-                self.assertLessEqual(total["wait_ns"] + total["startup_ns"], total["exposed_ns"])
-                self.assertLessEqual(total["hidden_ns"], total["in_flight_ns"])
-                self.assertEqual(sum(data["wait_ns"]), total["wait_ns"])
+    @pytest.mark.parametrize("seed", range(int(os.environ.get("ROUNDS", "10"))))
+    def test_senseless_events_give_consistent_figures(self, seed: int) -> None:
+        pick = random.Random(seed).choice
+        job = [Rank(clock=pick([1, 1, 2])) for _ in range(pick([1, 2, 5]))]
+        for rank in job * pick([1, 10, 100]):
+            begin, end = sorted(pick([0, 1, 2, 3, 50, 99, 1e3, 1e11]) for _ in range(2))
+            rank.event(
+                pick([1, 1, 2, 3, 4, 5, 6]),
+                pick([b"wait", b"ring", b"tcp"]),
+                (begin, end),
+                thread=pick([100, FUTURES, 2**32 - 1]),
+                seq=pick([0, 1, 2, 3, 2**64 - 1]),
+                size=pick([0, 8, 2**59]),
+                op=pick([0, 0, 3, 14, 15, 16]),
+                peer=pick([-1, 0, 1, -(2**31), 2**31 - 1]),
+            )
+        write(self.folder, job, 1000)
+        data = self.analyze()
+        total = data["total"]
+        assert total["wait_ns"] + total["startup_ns"] <= total["exposed_ns"]
+        assert total["hidden_ns"] <= total["in_flight_ns"]
+        assert sum(data["wait_ns"]) == total["wait_ns"]
 
     def test_real_job(self) -> None:
-        job = [BIN / "trace_steps_rank", 6, 1000, 0, 1, 60_000]
+        job = [BUILD / "tests/trace_steps_rank", 6, 1000, 0, 1, 60_000]
         self.hocket("run", "-n", 3, "--timeout", 60, "--", *job, HOCKET_TRACE="t")
         data = self.analyze()
-        self.assertRegex(self.finding, r"^\d+ % of the time .* was waiting for rank 1\.$")
-        self.assertGreater(data["wait_ns"][1], 6 * 30e6)
-        self.assertTrue(data["checks"])
+        assert re.search(r"^\d+ % of the time .* was waiting for rank 1\.$", self.finding)
+        assert data["wait_ns"][1] > 6 * 30e6
+        assert data["checks"]
 
     def test_partial_traces_are_marked(self) -> None:
         files = write(self.folder, late_job(3, {}), 1000)
         files[0].unlink()
         files[1].write_bytes(files[1].read_bytes()[:-200])
-        self.assertIn("--partial", self.hocket("trace", "t", "--html", code=2))
+        assert "--partial" in self.hocket("trace", "t", "--html", code=2)
         data = self.analyze("--partial")
-        self.assertEqual((data["missing_files"], data["unfinished_files"]), (1, 1))
-        self.assertIn("<li>The trace is partial", self.page)
+        assert (data["missing_files"], data["unfinished_files"]) == (1, 1)
+        assert "<li>The trace is partial" in self.page
 
     def test_names_are_escaped(self) -> None:
         name = b'</script><!--"\\\x1b\xff@data@'
@@ -239,10 +222,10 @@ class TraceTest(unittest.TestCase):
         rank.event(SPAN, name, (0, 1))
         write(self.folder, [rank], 1000)
         data = self.analyze()
-        self.assertEqual(len(re.findall("</script|<!--", self.page)), 3)  # the page's own
+        assert len(re.findall("</script|<!--", self.page)) == 3
         for shown in data["ranks"][0]["host"], data["timeline"]["events"][0]["name"]:
-            self.assertRegex(shown, r'^</script><!--"\\.*@data@$')
-        self.assertNotIn("\x1b", self.report)
+            assert re.search(r'^</script><!--"\\.*@data@$', shown)
+        assert "\x1b" not in self.report
 
     def test_large_traces_are_aggregated(self) -> None:
         job = late_job(2, {1: 30}, steps=15_000)
@@ -250,32 +233,28 @@ class TraceTest(unittest.TestCase):
         timeline = self.analyze()["timeline"]
         waiting = [timeline["digits"].index(digit) for digit in timeline["rows"][0][2]]
         share = sum(waiting) / len(waiting) / (len(timeline["digits"]) - 1)
-        self.assertAlmostEqual(share, 0.3, delta=0.005)
-        self.assertEqual([len(events["list"]) for events in timeline["events"]], [5 * 15_000])
-        self.assertLess(len(self.page), 4e6)
+        assert abs(share - 0.3) <= 0.005
+        assert [len(events["list"]) for events in timeline["events"]] == [5 * 15_000]
+        assert len(self.page) < 4e6
 
     def test_many_ranks_share_rows(self) -> None:
         write(self.folder, late_job(301, {200: 30}, steps=2), 200)
         data = self.analyze()
-        self.assertEqual((data["group"], len(data["timeline"]["rows"])), (3, 101))
-        self.assertEqual(round(sum(data["wait_ns"][66::101]) / 1e6), 300 * 60)
-        self.assertLess(len(self.page), 4e6)
+        assert (data["group"], len(data["timeline"]["rows"])) == (3, 101)
+        assert round(sum(data["wait_ns"][66::101]) / 1e6) == 300 * 60
+        assert len(self.page) < 4e6
 
     def test_where_the_page_goes(self) -> None:
         write(self.folder, late_job(2, {}), 1000)
-        self.assertIn("wrote named.html", self.hocket("trace", "t", "--html=named.html"))
-        self.assertFalse((self.folder / "trace.html").exists())
-        self.assertIn("wrote t/trace.html", self.hocket("trace", "--html", "t"))
+        assert "wrote named.html" in self.hocket("trace", "t", "--html=named.html")
+        assert not (self.folder / "trace.html").exists()
+        assert "wrote t/trace.html" in self.hocket("trace", "--html", "t")
         page = (self.work / "named.html").read_bytes()
-        self.assertEqual((self.folder / "trace.html").read_bytes(), page)
-        self.assertIn("--html=FILE", self.hocket("trace", "t", "--html", "named.html", code=2))
-        self.assertIn("No such file", self.hocket("trace", "t", "--html=no/page.html", code=2))
-        self.assertIn("No space left", self.hocket("trace", "t", "--html=/dev/full", code=2))
+        assert (self.folder / "trace.html").read_bytes() == page
+        assert "--html=FILE" in self.hocket("trace", "t", "--html", "named.html", code=2)
+        assert "No such file" in self.hocket("trace", "t", "--html=no/page.html", code=2)
+        assert "No space left" in self.hocket("trace", "t", "--html=/dev/full", code=2)
         (self.folder / "trace.html").unlink()
         (self.folder / "trace.html").symlink_to("../elsewhere")
-        self.assertIn("cannot write 't/trace.html'", self.hocket("trace", "t", "--html", code=2))
-        self.assertFalse((self.work / "elsewhere").exists())
-
-
-if __name__ == "__main__":
-    unittest.main(argv=sys.argv[:1])
+        assert "cannot write 't/trace.html'" in self.hocket("trace", "t", "--html", code=2)
+        assert not (self.work / "elsewhere").exists()

@@ -1,21 +1,19 @@
-#!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
-"""The GPU matrix of `hocket topo`, on a generated /sys and a mock NVML, with and without hwloc.
-
-run_topo.py BUILD
-"""
+"""The GPU matrix of `hocket topo`, on a generated /sys and a mock NVML, with and without hwloc."""
 
 from __future__ import annotations
 
 import ctypes.util
 import os
 import subprocess
-import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 from xml.etree import ElementTree
 
-BUILD = Path(sys.argv[1]).resolve()
+import pytest
+
+BUILD = Path(os.environ["HOCKET_LIBRARY"]).parent
 HOCKET = BUILD / "bin/hocket"
 TEMPORARY = tempfile.TemporaryDirectory()
 WORK = Path(TEMPORARY.name)
@@ -49,6 +47,10 @@ GPU5   SYS    SYS    SYS    SYS    SYS    X      1     20-39
 NIC0   PIX    PIX    PXB    PHB    NODE   SYS    0     0-19
 NIC1   SYS    SYS    SYS    SYS    SYS    PHB    1     20-39
 """
+UNSHARE = ["unshare", "--map-root-user", "--mount"]
+needs_mock = pytest.mark.skipif(
+    not (MOCK / "libnvidia-ml.so.1").exists(), reason="no nvml.h for the mock (make setup)"
+)
 NO_DATA = "NVLinks unknown (no data from NVML)"
 
 
@@ -90,7 +92,8 @@ def write_pci(folder: Path, node: int, kind: tuple[int, int], below: int | None 
     link(SYS / "bus/pci/devices" / folder.name, folder)
 
 
-def write_machine() -> None:
+@pytest.fixture(scope="module")
+def machine() -> Iterator[None]:
     system = SYS / "devices/system"
     write(system / "cpu", online="0-39", possible="0-39")
     write(system / "node", online="0-1")
@@ -111,6 +114,18 @@ def write_machine() -> None:
         for interface in interfaces:
             link(folder / interface / "device", folder)
             link(SYS / "class" / interface, folder / interface)
+    with TEMPORARY:
+        yield
+
+
+@pytest.fixture(params=["hwloc", "sys"])
+def source(request: pytest.FixtureRequest, machine: None) -> str:
+    if request.param == "hwloc":
+        if ctypes.util.find_library("hwloc") != "libhwloc.so.15":
+            pytest.skip("no libhwloc.so.15 (make setup)")
+    elif subprocess.run([*UNSHARE, "mount", "--bind", SYS, "/sys"], capture_output=True).returncode:
+        pytest.skip("no mount namespaces")
+    return request.param
 
 
 def unloadable(library: str) -> Path:
@@ -157,20 +172,22 @@ def linked(peers: list[str]) -> list[str]:
     return [f"{bus}={links}" for bus, links in zip(BUSES, peers)]
 
 
-def without_nvml(source: str) -> None:
+def test_without_nvml(source: str) -> None:
     text = topo(source, [], unloadable("libnvidia-ml.so.1"))
     assert text.startswith(PCIE) and text.count(NO_DATA) == 6 and "error" not in text, text
     assert "NIC0   0000:05:00.0  hk0 mlx5_0\nNIC1   0000:82:00.0  hk1\n" in text, text
     assert "\nPXB    several PCIe switches" in text and "NV#" not in text, text
 
 
-def pcie_only(source: str) -> None:
+@needs_mock
+def test_pcie_only(source: str) -> None:
     text = topo(source, linked(["", "", "", "", "off,off", "off,off"]))
     assert text.startswith(PCIE) and "NVLink" not in text and "error" not in text, text
     assert "GPU5   0000:81:00.0  Mock <GPU>\n" in text, text
 
 
-def nvlink_pairs(source: str) -> None:
+@needs_mock
+def test_nvlink_pairs(source: str) -> None:
     gpus = linked(["04,04,04,04", "03,03,03,03", "off,09,81,09", "08,08", "", "08"])
     for nvml in MOCK, OLD_MOCK:
         text = topo(source, gpus, nvml)
@@ -185,7 +202,8 @@ def nvlink_pairs(source: str) -> None:
     assert "GPU0   0000:03:00.0  Mock <GPU>; NVLinks: 3 to the CPU" in picture.itertext()
 
 
-def nvswitch(source: str) -> None:
+@needs_mock
+def test_nvswitch(source: str) -> None:
     cases = [(MOCK, "switch"), (MOCK, "hidden"), (OLD_MOCK, "hidden")]
     if source == "sys":  # the class of the peer is read from /sys
         cases.append((OLD_MOCK, "switch"))
@@ -196,7 +214,8 @@ def nvswitch(source: str) -> None:
         assert "NVLinks: 17 to NVSwitch\n" in text and "\nNV#  " in text, text
 
 
-def container(source: str) -> None:
+@needs_mock
+def test_container(source: str) -> None:
     """NVML reports some of the GPUs in /sys, and one that /sys lacks."""
     text = topo(source, ["81=41,41,77", "c1="])
     assert row(text, "GPU0") == "X N/A SYS SYS SYS SYS NV2", text
@@ -204,7 +223,8 @@ def container(source: str) -> None:
     assert text.count(NO_DATA) == 5, text
 
 
-def nvml_errors(source: str) -> None:
+@needs_mock
+def test_nvml_errors(source: str) -> None:
     gpus = linked(["switch", "41", "switch", "", "", ""])
     for function, status in ("nvmlInit_v2", 9), ("nvmlDeviceGetCount_v2", 999):
         text = topo(source, gpus, fail=function)
@@ -221,38 +241,10 @@ def nvml_errors(source: str) -> None:
     assert text.startswith(PCIE) and "NVML error: the driver is too old: it lacks" in text, text
 
 
-def hwloc_import(source: str) -> None:
+@needs_mock
+@pytest.mark.parametrize("source", ["hwloc"], indirect=True)
+def test_hwloc_import(source: str) -> None:
     """hwloc reads a capture with NVML's data. The local NVML is not asked about that machine."""
     text = topo(source, linked(["04", "03"]))
     env = {"HWLOC_XMLFILE": WORK / "capture.xml", "MOCK_NVML_GPUS": "03=switch 04=switch"}
     assert run(HOCKET, "topo", LD_LIBRARY_PATH=MOCK, **env).endswith(text)
-
-
-UNSHARE = ["unshare", "--map-root-user", "--mount"]
-
-
-def main() -> int:
-    write_machine()
-    sources, cases = [], [without_nvml]
-    if ctypes.util.find_library("hwloc") == "libhwloc.so.15":
-        sources.append("hwloc")
-    else:
-        print("SKIP: GPUs found by hwloc: no libhwloc.so.15 (make setup)")
-    if subprocess.run([*UNSHARE, "mount", "--bind", SYS, "/sys"], capture_output=True).returncode:
-        print("SKIP: GPUs found in /sys: no mount namespaces")
-    else:
-        sources.append("sys")
-    if (MOCK / "libnvidia-ml.so.1").exists():
-        cases += [pcie_only, nvlink_pairs, nvswitch, container, nvml_errors, hwloc_import]
-    else:
-        print("SKIP: NVLink: no nvml.h for the mock (make setup)")
-    for source in sources:
-        for case in cases:
-            if case is not hwloc_import or source == "hwloc":
-                case(source)
-                print(f"ok: {case.__name__} ({source})")
-    return 0 if sources else 77
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,45 +1,68 @@
-#!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
 """`hocket doctor DIR` finds a planted fault for each check, and none in healthy jobs.
 
-run_trace_checks.py BIN [--healthy N]    --healthy: only the healthy jobs, N times in a row
+Verdicts depend on measured times, which other processes distort. So each such case runs on a
+recorded trace of training_rank.c, and in the full tier on a new one too. With BLESS=1, a live case
+that passes replaces its recording. --rounds repeats each healthy job.
 """
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
 import re
-import shutil
 import subprocess
-import sys
-import tempfile
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+import tarfile
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import job
+import pytest
+from flight_jobs import BUILD, HOCKET
+
+Trace = Callable[..., Path]
 Checks = dict[str, dict[str, Any]]
 NAMES = ["straggler", "topology", "bucket-size", "overlap", "compression", "accumulation"]
 TWO_HOSTS = "-n 2 --hosts-of 1 --pace 200mbit"
 FOUR_RANKS = "-n 4 --hosts-of 2 --pace 200mbit"
-
-parser = argparse.ArgumentParser(usage=__doc__)
-parser.add_argument("bin", type=Path)
-parser.add_argument("--healthy", type=int)
-ARGS = parser.parse_args()
-HOCKET, PROGRAM = ARGS.bin / "hocket", ARGS.bin / "training_rank"
-WORK = tempfile.TemporaryDirectory()
+RECORDINGS = Path(__file__).with_name("traces")
 
 
-def trace(launch: str, settings: str = "", **env: str) -> Path:
-    folder = tempfile.mkdtemp(dir=WORK.name)
-    command = [HOCKET, "run", *launch.split(), "--bind", "none", "--", PROGRAM, *settings.split()]
-    env = {**os.environ, "HOCKET_TRACE": folder, **env}
-    done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=120)
-    assert done.returncode == 0, done.stderr
-    return Path(folder)
+@pytest.fixture
+def live_trace(tmp_path_factory: pytest.TempPathFactory) -> Trace:
+    def run(launch: str, settings: str = "", **variables: str) -> Path:
+        folder = tmp_path_factory.mktemp("trace")
+        program = [BUILD / "tests/training_rank", *settings.split()]
+        command = [HOCKET, "run", *launch.split(), "--bind", "none", "--", *program]
+        done = job.run(command, {"HOCKET_TRACE": folder, **variables}, timeout_s=120)
+        assert done.returncode == 0, done.stdout
+        return folder
+
+    return run
+
+
+@pytest.fixture(
+    params=["recorded", pytest.param("live", marks=[pytest.mark.full, pytest.mark.timed])]
+)
+def trace(request: pytest.FixtureRequest, live_trace: Trace, tmp_path: Path) -> Iterator[Trace]:
+    recording = RECORDINGS / f"{request.node.originalname.removeprefix('test_')}.tar.xz"
+    folders, failures = [], request.session.testsfailed
+
+    def get(*arguments: str, **variables: str) -> Path:
+        if request.param == "live":
+            folders.append(live_trace(*arguments, **variables))
+            return folders[-1]
+        with tarfile.open(recording) as archive:
+            for member in archive:
+                (tmp_path / member.name).write_bytes(archive.extractfile(member).read())
+        return tmp_path
+
+    yield get
+    if folders and os.environ.get("BLESS") and request.session.testsfailed == failures:
+        with tarfile.open(recording, "w:xz") as archive:
+            for file in sorted(folders[-1].iterdir()):
+                archive.add(file, file.name)
 
 
 def doctor(folder: Path, *options: str) -> Checks:
@@ -67,51 +90,53 @@ def expect_healthy(checks: Checks) -> None:
     assert not having(checks, "problem"), json.dumps(checks, indent=1)
 
 
-def healthy_hosts() -> None:
-    checks = doctor(trace("-n 4 --hosts-of 2 --pace 1gbit", "forward_ms=60"))
-    expect_healthy(checks)
-    assert having(checks, "ok") == set(NAMES), checks
-    # The layers are equal, so only the pauses tell the steps apart.
-    expect(checks, "bucket-size", "ok", r"0\.5 MiB per step in 8 all_reduces")
-    expect(checks, "topology", "ok", "on 2 hosts, with 1.00 times")
+def test_healthy_hosts(trace: Trace, rounds: int) -> None:
+    for _ in range(rounds):
+        checks = doctor(trace("-n 4 --hosts-of 2 --pace 1gbit", "forward_ms=60"))
+        expect_healthy(checks)
+        assert having(checks, "ok") == set(NAMES), checks
+        # The layers are equal, so only the pauses tell the steps apart.
+        expect(checks, "bucket-size", "ok", r"0\.5 MiB per step in 8 all_reduces")
+        expect(checks, "topology", "ok", "on 2 hosts, with 1.00 times")
 
 
-def healthy_single_host() -> None:
-    checks = doctor(trace("-n 3", "forward_ms=60"))
-    expect_healthy(checks)
-    for name in "topology", "compression":
-        expect(checks, name, "skipped", "one host")
+def test_healthy_single_host(trace: Trace, rounds: int) -> None:
+    for _ in range(rounds):
+        checks = doctor(trace("-n 3", "forward_ms=60"))
+        expect_healthy(checks)
+        for name in "topology", "compression":
+            expect(checks, name, "skipped", "one host")
 
 
-def large_buckets() -> None:
+def test_large_buckets(trace: Trace) -> None:
     checks = doctor(trace(TWO_HOSTS, "layers=2 kib=1024 forward_ms=70 backward_ms=90"))
     expect(checks, "bucket-size", "problem", "in 2 all_reduces", r"smaller.*bucket_cap_mb=0\.")
     expect(checks, "overlap", "ok", "see bucket-size")
 
 
-def small_buckets() -> None:
+def test_small_buckets(trace: Trace) -> None:
     settings = "layers=200 kib=1 mode=1 forward_ms=3 backward_ms=0"
     checks = doctor(trace("-n 4 --hosts-of 1", settings))
     expect(checks, "bucket-size", "problem", "larger", "bucket_cap_mb=", "hocket/train.h")
 
 
-def blocking_calls() -> None:
+def test_blocking_calls(trace: Trace) -> None:
     checks = doctor(trace(TWO_HOSTS, "kib=256 mode=1 forward_ms=50 backward_ms=80"))
     expect(checks, "overlap", "problem", "hides 0 %", "all_reduces block", "hk_buckets_ready")
 
 
-def late_calls() -> None:
+def test_late_calls(trace: Trace) -> None:
     checks = doctor(trace(TWO_HOSTS, "kib=256 mode=2 forward_ms=50 backward_ms=80"))
     expect(checks, "overlap", "problem", "start after backward")
 
 
-def slow_link() -> None:
+def test_slow_link(trace: Trace) -> None:
     checks = doctor(trace(TWO_HOSTS, "kib=512 forward_ms=40 backward_ms=8"))
     expect(checks, "compression", "problem", "as f32", "HOCKET_WIRE=int8\\.", "numerics")
     expect(checks, "topology", "skipped", "one rank")
 
 
-def small_batch() -> None:
+def test_small_batch(trace: Trace) -> None:
     settings = "kib=1024 forward_ms=30 backward_ms=0"
     checks = doctor(trace(TWO_HOSTS, settings, HOCKET_WIRE="int8"))
     expect(checks, "compression", "ok", "as int8")
@@ -119,7 +144,7 @@ def small_batch() -> None:
     assert 1.2 <= checks["accumulation"]["speedup"] <= 4, checks
 
 
-def flat_algorithm() -> None:
+def test_flat_algorithm(trace: Trace) -> None:
     settings = "layers=1 kib=1024 forward_ms=10 backward_ms=0"
     checks = doctor(trace(FOUR_RANKS, settings, HOCKET_ALGO="all_reduce:ring"))
     expect(checks, "topology", "problem", "as ring on 2 hosts, with 1.50 times", "hierarchical")
@@ -128,32 +153,37 @@ def flat_algorithm() -> None:
     assert checks["combined"]["speedup"] == max(c["speedup"] or 0 for c in checks.values()), checks
 
 
-def straggler() -> None:
+def test_straggler(trace: Trace) -> None:
     checks = doctor(trace(FOUR_RANKS, "kib=4 slow_from=3 slow_ms=60"))
     expect(checks, "straggler", "problem", "rank 3 is the latest", "give rank 3")
     assert having(checks, "problem") == {"straggler"}, checks
 
 
-def slow_host_with_varying_sizes() -> None:
+def test_straggler_under_any_load(live_trace: Trace) -> None:
+    checks = doctor(live_trace(FOUR_RANKS, "layers=1 kib=4 steps=8 slow_from=3 slow_ms=250"))
+    expect(checks, "straggler", "problem", "rank 3 is the latest", "give rank 3")
+
+
+def test_slow_host_with_varying_sizes(trace: Trace) -> None:
     checks = doctor(trace(FOUR_RANKS, "kib=4 slow_from=2 slow_ms=60 grows=1"))
     expect(checks, "straggler", "problem", "rank [23] is the latest", "2 ranks are late")
 
 
-def sharded() -> None:
-    checks = doctor(trace("-n 2", "sharded=1"))
+def test_sharded(live_trace: Trace) -> None:
+    checks = doctor(live_trace("-n 2", "sharded=1"))
     for name in "bucket-size", "overlap":
         expect(checks, name, "skipped", "FSDP")
 
 
-def too_short() -> None:
+def test_too_short(live_trace: Trace) -> None:
     for launch, settings, reason in ("-n 2", "steps=4", "too few steps"), ("-n 1", "steps=1", "no"):
-        checks = doctor(trace(launch, f"layers=1 {settings}"))
+        checks = doctor(live_trace(launch, f"layers=1 {settings}"))
         for name in NAMES:
             expect(checks, name, "skipped", reason)
 
 
-def partial() -> None:
-    folder = trace("-n 2", "layers=1 forward_ms=5 backward_ms=0 steps=40")
+def test_partial(live_trace: Trace) -> None:
+    folder = live_trace("-n 2", "layers=1 forward_ms=5 backward_ms=0 steps=40")
     file = max(folder.iterdir())
     whole = file.read_bytes()
     file.write_bytes(whole[: len(whole) // 2])
@@ -162,30 +192,3 @@ def partial() -> None:
     expect(doctor(folder, "--partial"), "straggler", "skipped", "partial")
     file.unlink()
     expect(doctor(folder), "straggler", "skipped", "files of some ranks are missing")
-    shutil.rmtree(folder)
-
-
-HEALTHY = [healthy_hosts, healthy_single_host]
-FAULTS = [large_buckets, blocking_calls, late_calls, slow_link, small_batch, flat_algorithm]
-FAULTS += [straggler, slow_host_with_varying_sizes, sharded, small_buckets, too_short, partial]
-
-
-def passes(case: Callable[[], None]) -> bool:
-    try:
-        case()
-    except AssertionError as error:
-        print(f"FAILED {case.__name__}: {error}")
-        return False
-    return True
-
-
-def main() -> int:
-    cases = HEALTHY * ARGS.healthy if ARGS.healthy else HEALTHY + FAULTS
-    with WORK, ThreadPoolExecutor(1 if ARGS.healthy else 4) as pool:
-        passed = sum(pool.map(passes, cases))
-    print(f"{passed} of {len(cases)} jobs were judged as expected")
-    return passed < len(cases)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

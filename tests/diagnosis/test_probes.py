@@ -1,11 +1,8 @@
-#!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
 """Checks the NVTX ranges and USDT probes of probes_rank's rank 0, as profilers receive them.
 
 NVTX goes to nvtx_injection.c, and gdb reads the probes. With --kernel, bpftrace and perf also
 attach to the running rank; they need root and tracefs.
-
-usage: run_probes.py BUILD/bin [--kernel]
 """
 
 from __future__ import annotations
@@ -15,16 +12,16 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from pathlib import Path
 
-BIN = Path(sys.argv[1]).resolve()
-RANK = BIN / "probes_rank"
-RUN = [BIN / "hocket", "run", "-n", "2", "--timeout", "60", "--"]
+import job
+import pytest
+from flight_jobs import BUILD, HOCKET
+
+RANK = BUILD / "tests/probes_rank"
+RUN = [HOCKET, "run", "-n", "2", "--timeout", "60", "--"]
 PROBES = {"operation_begin": 6, "operation_end": 6, "span_begin": 3, "span_end": 2}  # arguments
 # Enclosing spans, name, bytes, root or peer, status; in the order of the calls.
 EXPECTED = [
@@ -87,29 +84,50 @@ class Timeline:
 
 
 def output(*command, **variables):
-    done = subprocess.run(
-        command,
-        env={**os.environ, **variables},
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        timeout=120,
-    )
+    done = job.run(command, variables, timeout_s=120)
     assert done.returncode == 0, f"{command}: exit code {done.returncode}\n{done.stdout}"
     return done.stdout
 
 
+@pytest.fixture(scope="module")
+def built_in():
+    return re.findall(r"^(NVTX|USDT) \w+ built in", output(HOCKET, "info"), re.M)
+
+
+@pytest.fixture
+def usdt(built_in):
+    if "USDT" not in built_in:
+        pytest.skip("built without sys/sdt.h")
+
+
+def test_info_says_what_is_built_in(built_in):
+    assert ("NVTX" in built_in) == (b"NVTX_INJECTION64_PATH" in RANK.read_bytes())
+    assert ("USDT" in built_in) == ("stapsdt" in output("readelf", "--notes", RANK))
+
+
+def test_a_tool_that_cannot_be_loaded_does_not_stop_the_job(tmp_path):
+    output(*RUN, RANK, NVTX_INJECTION64_PATH=tmp_path / "missing.so")
+
+
 def status_names():
-    rows = re.findall(r"^(HK_\w+) +(-?\d+)", output(BIN / "hocket", "info", "errors"), re.M)
+    rows = re.findall(r"^(HK_\w+) +(-?\d+)", output(HOCKET, "info", "errors"), re.M)
     return {int(number): name for name, number in rows}
 
 
-def check_nvtx(work, **variables):
-    library = str(BIN.parent / "libnvtx_injection.so")
-    text = output(*RUN, RANK, NVTX_INJECTION64_PATH=library, NVTX_LOG=f"{work}/nvtx", **variables)
+@pytest.mark.parametrize(
+    "variables",
+    [{}, {"HOCKET_EAGER_LIMIT": "1024"}, {"HOCKET_STATS": "1", "HOCKET_TRANSPORT": "tcp"}],
+    ids=["default", "eager", "tcp"],
+)
+def test_nvtx(built_in, tmp_path, variables):
+    if "NVTX" not in built_in:
+        pytest.skip("built without nvtx3/nvToolsExt.h")
+    library = str(BUILD / "libnvtx_injection.so")
+    text = output(
+        *RUN, RANK, NVTX_INJECTION64_PATH=library, NVTX_LOG=f"{tmp_path}/nvtx", **variables
+    )
     pid = re.search(r"^pid (\d+)", text, re.M)[1]
-    rows = [line.split("\t") for line in (work / f"nvtx.{pid}").read_text().splitlines()]
+    rows = [line.split("\t") for line in (tmp_path / f"nvtx.{pid}").read_text().splitlines()]
     assert {row[2] for row in rows} == {"hocket"}
     assert [i for i, row in enumerate(rows) if row[0] == "create"] == [0]
     timeline, mark = Timeline(), None
@@ -151,7 +169,8 @@ def check_usdt(text):
     assert sequence[:6] == (1, 2, 3, 4, 5, 6), sequence
 
 
-def check_notes(file):
+@pytest.mark.parametrize("file", [RANK, BUILD / "libhocket.so"], ids=["static", "shared"])
+def test_notes(usdt, file):
     notes = re.findall(
         r"Provider: hocket\s+Name: (\w+)\s+Location: .*Semaphore: (\w+)\s+Arguments: (.*)",
         output("readelf", "--notes", file),
@@ -169,31 +188,31 @@ def printf_format(probe):
     return f'"probe {probe} %d {" ".join(arguments)}\\n"'
 
 
-def check_gdb(work):
+def test_gdb(usdt, tmp_path):
+    if not shutil.which("gdb"):
+        pytest.skip("needs gdb")
     script = ["set debuginfod enabled off", "set disable-randomization off"]
     for probe, count in PROBES.items():
         arguments = ", ".join(f"$_probe_arg{i}" for i in range(count))
         printf = f"printf {printf_format(probe)}, $_thread, {arguments}"
         script += [f"break -probe-stap hocket:{probe}", "commands", "silent", printf, "cont", "end"]
-    (work / "gdb").write_text("\n".join([*script, "run", "quit $_exitcode\n"]))
+    (tmp_path / "gdb").write_text("\n".join([*script, "run", "quit $_exitcode\n"]))
     wrapper = '[ "$HOCKET_RANK" = 0 ] && exec gdb -nx -batch -x "$1" "$0" > "$1.out"; exec "$0"'
-    # LeakSanitizer does not work under a debugger.
-    output(*RUN, "sh", "-c", wrapper, RANK, work / "gdb", ASAN_OPTIONS="detect_leaks=0")
-    check_usdt((work / "gdb.out").read_text())
+    # LeakSanitizer does not tmp_path under a debugger.
+    output(*RUN, "sh", "-c", wrapper, RANK, tmp_path / "gdb", ASAN_OPTIONS="detect_leaks=0")
+    check_usdt((tmp_path / "gdb.out").read_text())
 
 
 @contextmanager
 def waiting_rank() -> Iterator[int]:
     """Yields the pid of rank 0, which makes its calls after SIGUSR1."""
-    with subprocess.Popen([*RUN, RANK, "--wait"], stdout=subprocess.PIPE, text=True) as job:
-        try:
-            yield int(job.stdout.readline().split()[1])
-            assert job.wait(60) == 0
-        finally:
-            job.terminate()
+    with job.Job() as ranks:
+        launcher = ranks.start([*RUN, RANK, "--wait"])
+        yield int(job.wait_until(lambda: re.search(r"(?m)^pid (\d+)\n", launcher.output))[1])
+        assert launcher.wait() == 0
 
 
-def check_bpftrace():
+def test_kernel_bpftrace(usdt):
     program = 'interval:ms:100 { printf("attached\\n"); }'
     for probe, count in PROBES.items():
         arguments = ", ".join("str(arg2)" if i == 2 else f"arg{i}" for i in range(count))
@@ -210,49 +229,18 @@ def check_bpftrace():
             check_usdt(tracer.stdout.read())
 
 
-def check_perf(work):
-    perf = ["perf", "--buildid-dir", work / "cache"]
+def test_kernel_perf(usdt, tmp_path):
+    perf = ["perf", "--buildid-dir", tmp_path / "cache"]
     output(*perf, "buildid-cache", "--add", RANK)
     output(*perf, "probe", "-x", RANK, "--add", "%sdt_hocket:operation_begin")
     try:
         with waiting_rank() as pid:
             # perf starts the command when it has attached, and ends it when the rank has ended.
             resume = f"kill -USR1 {pid}; exec sleep 60"
-            record = ["record", "-o", work / "data", "-e", "sdt_hocket:operation_begin"]
+            record = ["record", "-o", tmp_path / "data", "-e", "sdt_hocket:operation_begin"]
             subprocess.run([*perf, *record, "-p", str(pid), "--", "sh", "-c", resume])
     finally:
         output(*perf, "probe", "--del", "sdt_hocket:operation_begin")
-    text = output(*perf, "script", "-i", work / "data")
+    text = output(*perf, "script", "-i", tmp_path / "data")
     got = re.findall(r"arg5=(\d+) arg6=(-?\d+)", text)
     assert got == [(str(size), str(peer)) for _, _, size, peer, _ in EXPECTED], text
-
-
-def main(work):
-    built_in = re.findall(r"^(NVTX|USDT) \w+ built in", output(BIN / "hocket", "info"), re.M)
-    assert ("NVTX" in built_in) == (b"NVTX_INJECTION64_PATH" in RANK.read_bytes())
-    assert ("USDT" in built_in) == ("stapsdt" in output("readelf", "--notes", RANK))
-    # A tool that cannot be loaded must not stop the job.
-    output(*RUN, RANK, NVTX_INJECTION64_PATH=f"{work}/missing.so")
-    if "NVTX" in built_in:
-        check_nvtx(work)
-        check_nvtx(work, HOCKET_EAGER_LIMIT="1024")
-        check_nvtx(work, HOCKET_STATS="1", HOCKET_TRANSPORT="tcp")
-    else:
-        print("SKIP: NVTX ranges: built without nvtx3/nvToolsExt.h")
-    if "USDT" not in built_in:
-        print("SKIP: USDT probes: built without sys/sdt.h")
-        return
-    check_notes(RANK)
-    check_notes(BIN.parent / "libhocket.so")
-    if shutil.which("gdb"):
-        check_gdb(work)
-    else:
-        print("SKIP: firing USDT probes: needs gdb")
-    if "--kernel" in sys.argv:
-        check_bpftrace()
-        check_perf(work)
-
-
-if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as folder:
-        main(Path(folder))

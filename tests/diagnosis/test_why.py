@@ -1,6 +1,5 @@
-#!/usr/bin/env -S python3 -B
 # SPDX-License-Identifier: Apache-2.0
-"""`hocket why` on one host. Usage: run_why.py BUILD/bin"""
+"""`hocket why` on one host."""
 
 import gzip
 import os
@@ -8,11 +7,12 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
-from functools import partial
+import time
 from pathlib import Path
 
-from flight_jobs import BIN, Job, eventually, run_cases
+import pytest
+from flight_jobs import HOCKET, Job
+from job import wait_until
 
 # Fault of rank 2: cause, culprits, and words of the first sentence.
 HANGS = {
@@ -37,111 +37,124 @@ FAILURES = {
 
 
 def expect(job, cause, culprits, words, *arguments):
-    def is_right(answer):
-        return answer and (answer["cause"], set(answer["culprits"])) == (cause, culprits)
-
-    eventually(lambda: job.ask("why", *arguments), lambda a: is_right(a) and words in a["summary"])
+    job.await_cause(cause, culprits, words, *arguments)
     first_line = job.hocket("why", *arguments).splitlines()[0]
     assert words in first_line and first_line.startswith("Rank"), first_line
 
 
-def hang(fault):
+@pytest.mark.parametrize("fault", HANGS)
+def test_hang(fault):
     with Job(fault) as job:
-        job.await_ready()
+        job.await_output()
         expect(job, *HANGS[fault])
-        eventually(lambda: job.ask("why")["ranks"][0]["waited_seconds"], lambda s: s > 1.5)
+        wait_until(
+            lambda: job.await_cause(*HANGS[fault])["ranks"][0]["waited_seconds"],
+            lambda seconds: seconds > 1.5,
+            interval_s=0.2,
+        )
         job.kill()
-        expect(job, *HANGS[fault], job.folder())
+        expect(job, *HANGS[fault], job.records())
 
 
-def timeout(fault):
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("fault", ["late", "stop", "order"])
+def test_timeout(fault):
     with Job(fault, HOCKET_TIMEOUT="2s") as job:
-        job.await_ready()
-        job.ranks[0].wait()
+        job.await_output()
+        job.processes[0].wait()
         expect(job, *HANGS[fault])
 
 
-def failure(fault):
+@pytest.mark.parametrize("fault", FAILURES)
+def test_failure(fault):
     with Job(fault) as job:
-        job.await_end()
+        job.wait()
         expect(job, *FAILURES[fault])
 
 
-def history_decides_between_two_ranks():
+def test_history_decides_between_two_ranks():
     for victim in 0, 1:
         with Job("count", victim, ranks=2) as job:
-            job.await_end()
+            job.wait()
             expect(job, "different_call", {victim}, "f32[99] sum instead of")
 
 
-def a_scan_needs_only_lower_ranks():
+def test_a_scan_needs_only_lower_ranks():
     with Job("scan") as job:
-        job.await_ready()
+        job.await_output()
         expect(job, "late", {1}, "in scan #82 f32[5] sum")
+        for _ in range(20):  # rank 2 names ranks 1 and 3 in turn
+            answer = job.ask("why")
+            assert (answer["culprits"], answer["ranks"][2]["waits_for"]) == ([1], 1), answer
+            time.sleep(0.05)
 
 
-def a_rank_that_never_starts():
+def test_a_rank_that_never_starts():
     with Job("none", started=3) as job:
+        wait_until(lambda: len(list(job.records().glob("*.hkflight"))) == 3)
         expect(job, "late", {3}, "to join the bootstrap of 4 ranks")
-        eventually(lambda: job.ask("why")["summary"], re.compile(r"waited ([2-9]|\d\d)").search)
+        wait_until(
+            lambda: job.await_cause("late", {3})["summary"],
+            re.compile(r"waited ([2-9]|\d\d)").search,
+            interval_s=0.2,
+        )
         job.kill()
         expect(job, "late", {3}, "Rank 3 was late")
 
 
-def a_healthy_job():
+def test_a_healthy_job():
     with Job("loop") as job:
-        job.await_ready()
+        job.await_output()
         for _ in range(5):
-            answer = job.ask("why", job.ranks[1].pid)
+            answer = job.ask("why", job.processes[1].pid)
             assert (answer["cause"], answer["partial"]) == ("none", None), answer
         assert job.ask("why", answer["job"][:4].upper())["job"] == answer["job"]
-        with Job("die", HOCKET_FLIGHT_RECORDER=str(job.folder())) as crashed:
-            crashed.await_end()
+        with Job("die", HOCKET_FLIGHT_RECORDER=str(job.records())) as crashed:
+            crashed.wait()
         assert re.match(r"Rank 2 .* died(.*\n)+No rank is blocked", job.hocket("why"))
         assert "no job has the name" in job.hocket("why", "00000000", code=2)
         assert "is no folder" in job.hocket("why", "no/such", code=2)
     with Job("none") as job:
-        assert job.await_end() == [0] * 4
-        assert not list(job.folder().iterdir())
+        assert job.wait() == [0] * 4
+        assert not list(job.records().iterdir())
         assert "no job of this user" in job.hocket("why", code=2)
 
 
-def under_the_launcher():
-    with Job("none", started=0) as job:
-        log = job.work / "log"
-        command = job.command(None, "hocket", "run", "-n", 4, "--", BIN / "hang_rank", "late", 2)
-        with log.open("w") as out:
-            job.ranks = [subprocess.Popen(command, env=job.environment(), stdout=out, stderr=out)]
+def test_under_the_launcher():
+    def launch(fault):
+        launcher = job.launch(fault)
+        wait_until(lambda: launcher.output.count("ready") == 4)
+        return launcher
+
+    with Job() as job:
+        launcher = launch("late")
         expect(job, *HANGS["late"])
-        job.ranks[0].send_signal(signal.SIGQUIT)
-        eventually(log.read_text, re.compile(r"hocket run: Rank 2 .* is late: ").search)
-        job.ranks[0].terminate()
-        job.await_end()
+        launcher.signal(signal.SIGQUIT)
+        wait_until(lambda: launcher.output, re.compile(r"hocket run: Rank 2 .* is late: ").search)
+        launcher.signal(signal.SIGTERM)
+        launcher.wait()
         expect(job, *HANGS["late"])
-        shutil.rmtree(job.folder())
-        with log.open("w") as out:
-            command[-2] = "loop"
-            job.ranks = [subprocess.Popen(command, env=job.environment(), stdout=out)]
-        eventually(log.read_text, lambda text: text.count("ready") == 4)
-        job.ranks[0].terminate()
-        job.await_end()
+        shutil.rmtree(job.records())
+        launcher = launch("loop")
+        launcher.signal(signal.SIGTERM)
+        launcher.wait()
         assert "The job was interrupted" in job.ask("why")["summary"]
-        shutil.rmtree(job.folder())
-        job.hocket("run", "-n", 4, "--", BIN / "hang_rank", "die", 1, code=137)
+        shutil.rmtree(job.records())
+        assert job.launch("die", victim=1).wait() == 137
         expect(job, "died", {1}, "it was killed by signal 9")
 
 
-def stored_and_damaged_records():
+def test_stored_and_damaged_records():
     """The stored records have format version 1, and must stay readable."""
-    with Job("none", started=0) as job:
-        job.folder().mkdir()
-        assert "no flight records" in job.hocket("why", job.folder(), code=2)
+    with Job() as job:
+        job.records().mkdir()
+        assert "no flight records" in job.hocket("why", job.records(), code=2)
         files = []
         for stored in sorted((Path(__file__).parent / "records_v1").iterdir()):
-            files.append(job.folder() / f"hocket-{stored.stem}")
+            files.append(job.records() / f"hocket-{stored.stem}")
             files[-1].write_bytes(gzip.decompress(stored.read_bytes()))
-        expect(job, *HANGS["order"], job.folder())
-        answer = job.ask("why", job.folder(), "--calls", 1024)
+        expect(job, *HANGS["order"], job.records())
+        answer = job.ask("why", job.records(), "--calls", 1024)
         assert answer["partial"] is None and len(answer["ranks"][2]["calls"]) == 143, answer
 
         whole = files[0].read_bytes()
@@ -160,43 +173,27 @@ def stored_and_damaged_records():
             (whole[:12] + b"\xff" * 8 + whole[20:], "header is damaged"),
         ]:
             files[0].write_bytes(contents)
-            assert error in job.hocket("why", job.folder(), code=2)
+            assert error in job.hocket("why", job.records(), code=2)
 
 
-def another_user():
+def test_another_user():
     if os.getuid():
-        print("SKIP: another user's jobs: needs root")
-        return
+        pytest.skip("needs root")
     with Job("late") as job:
-        job.await_ready()
-        job.work.chmod(0o755)
-        command = shutil.copy(BIN / "hocket", job.work)
+        job.await_output()
+        job.folder.chmod(0o755)
+        command = shutil.copy(HOCKET, job.folder)
         for arguments, said in [
             (["why"], "no job of this user"),
-            (["why", job.folder()], "Permission denied"),
+            (["why", job.records()], "Permission denied"),
             (["top"], "No job of this user"),
         ]:
             done = subprocess.run(
                 [command, *arguments],
-                env=job.environment(),
+                env=os.environ | job.environment(),
                 user=65534,
                 capture_output=True,
                 text=True,
                 check=False,
             )
             assert said in done.stdout + done.stderr, done
-
-
-CASES = [
-    *(partial(hang, fault) for fault in HANGS),
-    *(partial(timeout, fault) for fault in ("late", "stop", "order")),
-    under_the_launcher,
-    *(partial(failure, fault) for fault in FAILURES),
-    history_decides_between_two_ranks,
-    a_scan_needs_only_lower_ranks,
-    a_rank_that_never_starts,
-    a_healthy_job,
-    stored_and_damaged_records,
-    another_user,
-]
-sys.exit(run_cases(CASES, at_once=6))
