@@ -3,17 +3,14 @@
 
 from __future__ import annotations
 
-import os
-import select
-import subprocess
-import sys
-import tempfile
+import signal
 import time
 from collections.abc import Callable
 from pathlib import Path
 
+import job
+
 FAILED, NO_QUORUM = 3, 4  # exit codes
-HANG_S = 60
 
 
 def require(holds: bool, text: str) -> None:
@@ -21,18 +18,14 @@ def require(holds: bool, text: str) -> None:
         raise AssertionError(text)
 
 
-class Process:
-    def __init__(self, command: list[str], variables: dict[str, str], log: Path) -> None:
-        self.output, write = os.pipe()
-        with log.open("a") as errors:
-            self._popen = subprocess.Popen(
-                command, env=os.environ | variables, stdout=write, stderr=errors
-            )
-        os.close(write)
-        self._partial = b""
+class Rank:
+    """What a process has reported up to the last read()."""
+
+    def __init__(self, process: job.Process, is_new: bool) -> None:
+        self._process, self.is_new = process, is_new
+        self.signal = process.signal
         self.code: int | None = None
         self.is_member = True  # it is expected to survive
-        self.is_new = command[-1] == "new"
         self.last = ""
         self.ranks = 0
         self.stepped_at = 0.0  # of its first step in the current communicator
@@ -41,16 +34,9 @@ class Process:
         self.transfers = 0
 
     def read(self) -> None:
-        data = os.read(self.output, 1 << 16)
-        if not data:
-            os.close(self.output)
-            self.code = self._popen.wait()
-            # A new rank may fail to join because a member has died.
-            was_refused = self.is_new and not self.steps and self.code in (FAILED, NO_QUORUM)
-            self.is_member &= not was_refused
-        *lines, self._partial = (self._partial + data).split(b"\n")
-        for line in lines:
-            kind, *fields = line.decode().split()
+        self.code = self._process.code  # first, so that no line follows it
+        for line in self._process.new_lines():
+            kind, *fields = line.split()
             if kind == "resources":
                 self.resources = [int(field) for field in fields]
                 continue
@@ -60,81 +46,63 @@ class Process:
                 self.steps[int(fields[3])] = fields[4]
             if kind == "step":
                 self.stepped_at, self.ranks = float(fields[0]), int(fields[2])
-
-    def signal(self, number: int) -> None:
-        self._popen.send_signal(number)
+        # A new rank may fail to join because a member has died.
+        if self.is_new and not self.steps and self.code in (FAILED, NO_QUORUM):
+            self.exclude()
 
     def exclude(self) -> None:
         self.is_member = False
 
     def kill(self) -> float:
         self.exclude()
-        self._popen.kill()
+        self.signal(signal.SIGKILL)
         return time.monotonic()
 
 
-class Job:
-    def __init__(self, program: Path, count: int, variables: dict[str, str]) -> None:
-        self._temporary = tempfile.TemporaryDirectory(prefix="hocket-recovery-")
-        self._folder = Path(self._temporary.name)
+class Job(job.Job):
+    def __init__(self, program: Path, count: int, variables: job.Variables) -> None:
+        super().__init__(variables)
+        self.variables["HOCKET_JOB"] = self.name
         self._program, self._count = program, count
-        self._variables = {"HOCKET_JOB": self._folder.name, **variables}
-        self._processes: list[Process] = []
+        self._ranks: list[Rank] = []
 
-    def __enter__(self) -> Job:
-        return self
+    def log(self) -> str:
+        states = [(r.is_member, r.last, r.ranks) for r in self._ranks]
+        return f"{super().log()}{self.variables}\nis a member, last event, ranks: {states}"
 
-    def __exit__(self, kind: object, *error: object) -> None:
-        if kind:
-            print((self._folder / "log").read_text()[-6000:], self._variables, file=sys.stderr)
-            for name, p in enumerate(self._processes):
-                print(f"process {name + 1}:", p.is_member, p.last, p.ranks, p.code, file=sys.stderr)
-        for process in self._processes:
-            process.kill()
-        self.wait(lambda: all(p.code is not None for p in self._processes), "killed ranks to end")
-        self._temporary.cleanup()
+    def _spawn(self, variables: job.Variables, host: job.Host, *arguments: str) -> Rank:
+        command = [self._program, len(self._ranks) + 1, self._count, self.folder, *arguments]
+        process = self.start(command, variables, host, split_errors=True)
+        self._ranks.append(Rank(process, is_new="new" in arguments))
+        return self._ranks[-1]
 
-    def _spawn(self, variables: dict[str, str], prefix: list[str], *arguments: str) -> Process:
-        name = len(self._processes) + 1
-        command = [*prefix, *map(str, (self._program, name, self._count, self._folder)), *arguments]
-        self._processes.append(Process(command, self._variables | variables, self._folder / "log"))
-        return self._processes[-1]
+    def launch(self, placement: list[job.Host], host_keys: int = 0) -> None:
+        """With `host_keys`, ranks pretend to be on so many hosts, round-robin."""
+        for rank, host in enumerate(placement):
+            key = {"HOCKET_HOST_KEY": rank % host_keys} if host_keys else {}
+            self._spawn(self.rank_variables(rank, len(placement)) | key, host)
+        self.settle(0)
 
-    def start(self, ranks: list[dict[str, str]], prefixes: list[list[str]] | None = None) -> None:
-        for rank, variables in enumerate(ranks):
-            place = {"HOCKET_RANK": str(rank), "HOCKET_RANKS": str(len(ranks))}
-            self._spawn(variables | place, prefixes[rank] if prefixes else [])
-        try:
-            self.settle(0)
-        except AssertionError as error:
-            self.__exit__(error)
-            raise
+    def add(self) -> Rank:
+        return self._spawn({}, job.local, "new")
 
-    def add(self) -> Process:
-        return self._spawn({}, [], "new")
-
-    def members(self) -> list[Process]:
+    def members(self) -> list[Rank]:
         """Returns the processes that should be running, in rank order."""
-        return [p for p in self._processes if p.is_member]
+        return [p for p in self._ranks if p.is_member]
 
     def transfers(self) -> int:
-        return max(p.transfers for p in self._processes)
+        return max(p.transfers for p in self._ranks)
 
-    def poll(self, seconds: float) -> None:
-        running = {p.output: p for p in self._processes if p.code is None}
-        for output in select.select(list(running), [], [], seconds)[0]:
-            running[output].read()
+    def follow(self, done: Callable[[], object], what: str) -> None:
+        """Reads the ranks' events until done()."""
 
-    def poll_until(self, done: Callable[[], object], seconds: float) -> bool:
-        deadline = time.monotonic() + seconds
-        while not done():
-            if time.monotonic() > deadline:
-                return False
-            self.poll(0.01)
-        return True
+        def read_and_check() -> object:
+            for rank in self._ranks:
+                if rank.code is None:
+                    rank.read()
+            return done()
 
-    def wait(self, done: Callable[[], object], what: str) -> None:
-        require(self.poll_until(done, HANG_S), f"waited {HANG_S} s for {what}")
+        job.wait_until(read_and_check, what=what, interval_s=0.002)
 
     def settle(self, since: float) -> None:
         """Waits until the members, and only they, have completed a step together."""
@@ -147,19 +115,19 @@ class Job:
                 for p in members
             )
 
-        self.wait(settled, "the next step")
+        self.follow(settled, "the next step")
 
-    def finish_any(self) -> list[Process]:
+    def finish_any(self) -> list[Rank]:
         """Ends the job, and returns the ranks that reached its end: they form one communicator."""
-        (self._folder / "stop").touch()
-        self.wait(lambda: all(p.code is not None for p in self.members()), "the job to end")
+        (self.folder / "stop").touch()
+        self.follow(lambda: all(p.code is not None for p in self.members()), "the job to end")
         history: dict[int, str] = {}
-        for process in self._processes:
+        for process in self._ranks:
             require(process.code != 1, "a rank has found a wrong result")
             for step, value in process.steps.items():
                 require(history.setdefault(step, value) == value, f"ranks differ at step {step}")
         require(all(p.code in (0, NO_QUORUM) for p in self.members()), "a rank has failed")
-        finished = [p for p in self._processes if p.last == "end"]
+        finished = [p for p in self._ranks if p.last == "end"]
         require(len({max(p.steps) for p in finished}) <= 1, "ranks ended at different steps")
         require(all(p.ranks == len(finished) for p in finished), "two sides have continued")
         return finished
