@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The parts of the Ray integration that need no Ray. tests/clusters/test_ray_cluster.py has the rest."""
+"""The parts of the Ray integration that need no Ray. tests/clusters has the rest."""
 
 import math
 import os
@@ -9,6 +9,8 @@ import sys
 import pytest
 
 from hocket import _values
+
+BOTH = "user.Callback,hocket.torch._ray_workers.ReplaceGloo"
 
 
 def python(program, **variables):
@@ -22,13 +24,22 @@ def test_only_hocket_ray_needs_ray():
     assert "pip install 'hocket[ray]'" in result.stderr
 
 
+@pytest.mark.full
 def test_replacing_gloo_keeps_other_train_callbacks():
     pytest.importorskip("torch")
     program = "import hocket.torch; print(os.environ['RAY_TRAIN_CALLBACKS'])"
-    both = "user.Callback,hocket.torch._ray_workers.ReplaceGloo"
-    for given in "user.Callback", both:
+    for given in "user.Callback", BOTH:
         result = python(program, HOCKET_REPLACE="gloo", RAY_TRAIN_CALLBACKS=given)
-        assert result.stdout == f"{both}\n", result.stderr
+        assert result.stdout == f"{BOTH}\n", result.stderr
+
+
+@pytest.mark.parametrize("given", ["user.Callback", BOTH])
+def test_the_train_callback_is_added_once(monkeypatch, with_torch, given):
+    from hocket.torch import _replace
+
+    monkeypatch.setenv("RAY_TRAIN_CALLBACKS", given)
+    _replace._add_ray_callback()
+    assert os.environ["RAY_TRAIN_CALLBACKS"] == BOTH
 
 
 @pytest.mark.parametrize(

@@ -35,7 +35,7 @@ def serve_store(pipe, _rank):
 def port():
     """Of a store that outlives the ranks.
 
-    It has its own process, since a fork would copy the locks that its server thread holds.
+    It has its own process, since a fork would copy the resolver's lock from its server thread.
     """
     with Ranks(1, serve_store) as server:
         assert server.pipes[0].poll(LIMIT_S)

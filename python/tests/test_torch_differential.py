@@ -11,9 +11,21 @@ pytest.importorskip("hypothesis")
 import torch.distributed as dist
 from differential.campaign import Campaign, Difference
 from differential.cluster import Backend
+from differential.generator import generate
+from differential.operations import OPERATIONS
 from differential.program import Program, Step
+from sample import FULL, sample
 
-SAMPLE_PROGRAMS = 100
+PROGRAMS = 100
+SAMPLED_PROGRAMS = 20
+
+
+def compare_sample(campaign):
+    """Compares some of the programs that the full tier begins with."""
+    programs = []
+    generate(tuple(OPERATIONS), 0, PROGRAMS, programs.append)
+    for program in sample(dict.fromkeys(programs), SAMPLED_PROGRAMS, "differential"):
+        campaign.compare(program)
 
 
 def test_random_programs_give_the_results_of_gloo():
@@ -24,10 +36,16 @@ def test_random_programs_give_the_results_of_gloo():
         if not campaign.candidate_is_native():
             pytest.skip(reason)
         try:
-            campaign.run(SAMPLE_PROGRAMS, seed=0)
+            if FULL:
+                campaign.run(PROGRAMS, seed=0)
+            else:
+                compare_sample(campaign)
         except Difference as difference:
             raise campaign.shrink(difference) from difference
-    assert not campaign.tally.gaps(SAMPLE_PROGRAMS), campaign.tally.report()
+    if FULL:
+        assert not campaign.tally.gaps(PROGRAMS), campaign.tally.report()
+    else:  # the full tier allows Gloo one failure
+        assert len(campaign.tally.programs) >= SAMPLED_PROGRAMS - 1, campaign.tally.report()
 
 
 def faulty_gloo(fault):
@@ -44,13 +62,14 @@ def faulty_gloo(fault):
     return Backend("gloo", reference=True, setup=setup)
 
 
+@pytest.mark.full
 def test_a_planted_fault_is_found_shrunk_and_replayed():
     def max_is_min(all_reduce, tensor, op):
         return all_reduce(dist.ReduceOp.MIN if op == dist.ReduceOp.MAX else op)
 
     with Campaign(faulty_gloo(max_is_min), ["broadcast.dist", "all_reduce.dist"]) as campaign:
         with pytest.raises(Difference, match="--replay") as found:
-            campaign.run(SAMPLE_PROGRAMS, seed=0)
+            campaign.run(PROGRAMS, seed=0)
         program = campaign.shrink(found.value).program
         assert [(step.operation, step.op) for step in program.steps] == [("all_reduce.dist", "MAX")]
         with pytest.raises(Difference, match="step 0, results"):

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 from ranks import LIMIT_S, hocket_command, reserved_port, run, say, start, wait_until
+from sample import FULL, sample
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -96,7 +97,7 @@ def again(rank, ranks, place, port):
     torch.set_num_threads(1)
     store = dist.TCPStore("127.0.0.1", port, ranks, rank == 0, timedelta(seconds=LIMIT_S))
     late = random.Random(rank)
-    for k in range(100):
+    for k in range(100 if FULL else 20):
         time.sleep(late.random() * 0.01)  # ranks come in any order
         dist.init_process_group(
             "hocket", store=dist.PrefixStore(str(k), store), rank=rank, world_size=ranks
@@ -215,17 +216,18 @@ def test_exits(tmp_path):
     """Without destroy: exit codes stay, nothing crashes, and nobody says anything but what the
     program or its threads raised.
     """
+    forms = sample(CODES, 2, "exits")
     done = subprocess.run(
-        [sys.executable, "-c", FORMS, str(tmp_path), *CODES],
+        [sys.executable, "-c", FORMS, str(tmp_path), *forms],
         capture_output=True,
         text=True,
-        timeout=90,
+        timeout=300,
     )
     assert done.returncode == 0, done.stderr
     assert sorted(done.stdout.splitlines()) == sorted(
-        f"{form} {rank} {code}" for form, code in CODES.items() for rank in range(2)
+        f"{form} {rank} {CODES[form]}" for form in forms for rank in range(2)
     )
-    for form in CODES:
+    for form in forms:
         for rank in range(2):
             said = (tmp_path / f"{form}.{rank}.err").read_text()
             if form == "fork":

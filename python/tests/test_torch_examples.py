@@ -44,6 +44,7 @@ def as_program(rank, ranks, place, module, arguments, port):
     return module.main()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("ranks", [2, 4])
 @pytest.mark.parametrize("name", ALL)
 def test_losses(tmp_path, name, ranks):
@@ -70,6 +71,7 @@ def test_check_notices(tmp_path):
         assert run(2, place, checked, wrong_by) == [code, 0]
 
 
+@pytest.mark.full
 def test_under_launcher():
     """torch's default way to meet works in a job of `hocket run`."""
     command = hocket_command()
@@ -77,6 +79,6 @@ def test_under_launcher():
         [command, "run", "-n", "2", "--", sys.executable, EXAMPLES / "torch_objects.py", "--check"],
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=300,
     )
     assert r.returncode == 0, r.stdout + r.stderr

@@ -157,6 +157,7 @@ threading.Thread(target=retry, daemon=True).start()
 """
 
 
+@pytest.mark.full
 def test_exit_handlers_and_daemon_threads():
     require_native()
     command = [hocket_command(), "run", "-n", "2", "--", sys.executable, "-c", AT_EXIT]

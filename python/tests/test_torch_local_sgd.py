@@ -43,6 +43,7 @@ def of_torch(rank, ranks, place, backend, transport):
     stop()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "backend, transport", [("hocket", "shm"), ("hocket", "tcp"), ("gloo", None)]
 )

@@ -333,7 +333,15 @@ def sharded(rank, ranks, place):
 
 
 @pytest.mark.parametrize(
-    "body, n", [(fresh, 1), (fresh, 3), (given_back, 2), (child, 1), (moved, 2), (buckets, 2)]
+    "body, n",
+    [
+        (fresh, 1),
+        pytest.param(fresh, 3, marks=pytest.mark.full),
+        (given_back, 2),
+        (child, 1),
+        (moved, 2),
+        (buckets, 2),
+    ],
 )
 def test_memory(tmp_path, body, n):
     assert run(n, tmp_path, body) == [True] * n

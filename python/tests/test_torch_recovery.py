@@ -252,6 +252,7 @@ CASES = {
 }
 
 
+@pytest.mark.sampled(8)
 @pytest.mark.parametrize("backend", BACKENDS)
 @pytest.mark.parametrize("name", CASES)
 def test_failure(tmp_path, name, backend):
@@ -320,6 +321,7 @@ def example(rank, ranks, place, port, arguments):
     return torch_fault_tolerant.main()
 
 
+@pytest.mark.full
 def test_example(tmp_path):
     arguments = re.findall(r"torch_fault_tolerant.py (.*)\n```", PAGE)[0].split()
     assert run(3, tmp_path, example, reserved_port(), arguments, lost=(0,)) == [None, 0, 0]

@@ -183,6 +183,7 @@ dist.destroy_process_group()
 @pytest.mark.skipif(
     int(torch.__version__.split(".")[1]) < 5, reason="torch finds backends by itself from 2.5 on"
 )
+@pytest.mark.full
 def test_unchanged_program(tmp_path):
     """Under torchrun, by the environment alone.
 

@@ -168,7 +168,7 @@ def hooked(rank, ranks, place, backend):
     return found
 
 
-@pytest.mark.parametrize("ranks", [2, 4])
+@pytest.mark.parametrize("ranks", [2, pytest.param(4, marks=pytest.mark.full)])
 def test_hooks(tmp_path, ranks):
     ours, theirs = run(ranks, tmp_path, hooked, "hocket"), run(ranks, tmp_path, hooked, "gloo")
     for rank in range(ranks):

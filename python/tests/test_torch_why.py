@@ -10,6 +10,7 @@ from job import Job, run, wait_until
 from ranks import LIMIT_S, hocket_command
 
 pytest.importorskip("torch")
+pytestmark = pytest.mark.full  # each case starts three interpreters that import torch
 
 # Rank 1 sleeps for half of each step. When the file `stop` exists, it hangs or exits.
 PROGRAM = """
