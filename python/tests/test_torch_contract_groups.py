@@ -275,6 +275,7 @@ print(json.dumps([before, installed, observe()]))
 """
 
 
+@pytest.mark.full
 def test_installing_and_importing_hocket_changes_no_other_backend():
     require_native()
     environment = {**os.environ, "TORCH_DEVICE_BACKEND_AUTOLOAD": "0", "GLOO_SOCKET_IFNAME": "lo"}

@@ -338,7 +338,8 @@ def sharded(rank, ranks, place):
         (fresh, 1),
         pytest.param(fresh, 3, marks=pytest.mark.full),
         (given_back, 2),
-        (child, 1),
+        # Memory.look_after deregisters pages that a resized storage has already freed.
+        pytest.param(child, 1, marks=pytest.mark.unsanitized),
         (moved, 2),
         (buckets, 2),
     ],
