@@ -36,6 +36,11 @@ from typing import NamedTuple
 from xml.etree import ElementTree
 
 HERE = Path(__file__).parent
+sys.path.append(str(HERE.parents[1] / "tests" / "support"))
+
+from sample import sample  # noqa: E402
+
+SAMPLED_CLIENTS = 2  # with --quick
 PAGE = HERE.parent.parent / "docs" / "torch.md"
 TORCH = f"torch=={version('torch')}"
 BLOCK = r"^# /// script\n((?:#.*\n)+?)# ///\n"
@@ -210,18 +215,27 @@ def main() -> int:
     p.add_argument("build", type=Path)
     p.add_argument("--only", default="", help="names of clients, as lightning_digits")
     either = p.add_mutually_exclusive_group()
-    either.add_argument("--quick", action="store_true", help="a few minutes, on hocket alone")
+    either.add_argument("--quick", action="store_true", help="a sample, on hocket alone")
     either.add_argument("--write", action="store_true", help="results go into docs/torch.md")
     either.add_argument("--install", action="store_true", help="only create the environments")
     a = p.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that end_group is called
 
+    known = {
+        file.stem: Client(file, block[1], a.build.resolve())
+        for file in sorted(HERE.glob("*.py"))
+        if (block := re.search(BLOCK, file.read_text(), re.MULTILINE))
+    }
+    names = [name for name, client in known.items() if client.quick or not a.quick]
+    if a.only:
+        if unknown := set(a.only.split(",")) - set(names):
+            p.error(f"--only {','.join(sorted(unknown))}: use {', '.join(names)}")
+        names = [name for name in names if name in a.only.split(",")]
+    elif a.quick:
+        names = sample(names, SAMPLED_CLIENTS, "clients")
+
     results = []
-    for file in sorted(HERE.glob("*.py")):
-        block = re.search(BLOCK, file.read_text(), re.MULTILINE)
-        if not block or a.only and file.stem not in a.only.split(","):
-            continue
-        client = Client(file, block[1], a.build.resolve())
+    for client in (known[name] for name in names):
         commands = client.quick if a.quick else client.run
         if commands:
             client.install()

@@ -30,6 +30,11 @@ from pathlib import Path
 from typing import Any
 
 HERE = Path(__file__).parent
+sys.path.append(str(HERE.parents[1] / "tests" / "support"))
+
+from sample import sample  # noqa: E402
+
+SAMPLED_TESTS = 12  # of each way, with --quick
 WAYS = ("own", "as-gloo", "gloo")
 LIMIT_S = 100  # of one test
 
@@ -231,7 +236,7 @@ def main() -> int:
     p = argparse.ArgumentParser(description="PyTorch's own tests of torch.distributed on hocket")
     p.add_argument("--backend", default="own,as-gloo", help=f"of {', '.join(WAYS)}")
     p.add_argument("--ranks", default=None, help="numbers of ranks (3,4; with --quick 3)")
-    p.add_argument("--quick", action="store_true", help="the tests with a star in the list")
+    p.add_argument("--quick", action="store_true", help="a sample of the starred tests")
     p.add_argument("--only", default="", help="names of tests")
     p.add_argument(
         "--log",
@@ -252,14 +257,19 @@ def main() -> int:
         for n in (a.ranks or ("3" if a.quick else "3,4")).split(",")
         for way in a.backend.split(",")
     ]
+    if unknown := {way for way, _ in runs} - set(WAYS):
+        p.error(f"--backend {','.join(sorted(unknown))}: use {', '.join(WAYS)}")
+    if a.only and not tests:
+        p.error("--only names no test")
     a.log.mkdir(parents=True, exist_ok=True)
     total: Counter[str] = Counter()
     good = True
 
     def chosen(run: tuple[str, int]) -> list[str]:
-        return tests or (
-            [t for t in known.quick if known.letter(t, *run) in ".?"] if a.quick else []
-        )
+        if tests or not a.quick:
+            return tests
+        quick = [t for t in known.quick if known.letter(t, *run) in ".?"]
+        return sample(quick, SAMPLED_TESTS, str(run)) or sys.exit(f"--quick selects no test of {run}")
 
     def go(run: tuple[str, int]) -> list[list[str]]:
         return in_process(*run, chosen(run), a.log / f"torch-suite-{run[0]}-{run[1]}.log")
@@ -268,7 +278,7 @@ def main() -> int:
         for run, told in zip(runs, pool.map(go, runs)):
             count, as_listed = judged(told, *run, known, chosen(run))
             total += count
-            good &= as_listed
+            good &= as_listed and bool(told)
     print(f"{total['pass']} passed, {total['fail']} failed, {total['skip']} skipped")
     return 0 if good and total["pass"] else 1
 
