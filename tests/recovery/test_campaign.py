@@ -77,9 +77,12 @@ def test_kills(
 ) -> None:
     placements = pytestconfig.option.placements.split(",")
     seen: Counter[str] = Counter()
+    # A new rank whose grow has failed waits for this long, and 30 s by default.
+    variables = {"HOCKET_INIT_TIMEOUT": "10"} if quick else {}
     delays = []
     while seen["kills"] < (8 if quick else -(-1000 // len(placements))):
-        with start(program, placement, chance.randint(4, 16), chance.choice(COUNTS)) as job:
+        ranks, count = chance.randint(4, 16), chance.choice(COUNTS)
+        with start(program, placement, ranks, count, **variables) as job:
             for _ in range(4 if quick else 8):
                 delays.append(kill_burst(job, chance, placement == "shm", seen))
             job.finish()
