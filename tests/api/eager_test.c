@@ -123,7 +123,8 @@ static void sends_complete_while_the_receiver_is_in_a_barrier(void **state)
 static int run_ahead(int rank, int ranks, int out)
 {
     enum { COUNT = 8, WARM_UP = 100 };
-    const long messages = INSTRUMENTED ? 100000 : full_tier() ? 1000000 : 150000;
+    /* The sample is over three times what the credit allows. */
+    const long messages = !full_tier() ? 40000 : INSTRUMENTED ? 100000 : 1000000;
     prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0);
     const long fit = (long)(HKI_CREDIT_BYTES / hki_p2p_cost(COUNT * sizeof *data));
     hk_comm *comm = join_placed(rank, LIMIT, out);
@@ -365,7 +366,7 @@ static void sends_to_an_idle_rank_block_none_to_another(void **state)
     for (size_t k = 0; k < 2 * HKI_COUNT(counts); k++) {
         unmatched_count = counts[k / 2];
         unmatched_limit = k % 2 * LIMIT;
-        expect_everywhere(3, idle_neighbor, NULL);
+        if (in_sample(k + k / 2, 2, 0)) expect_everywhere(3, idle_neighbor, NULL);
     }
 }
 

@@ -76,7 +76,8 @@ static void abandon_once(member *m, int round)
 
 static void abandon_body(member *m)
 {
-    for (int round = 0; round < ROUNDS; round++)
+    const sample_range range = sample_of(ROUNDS, 25); /* one of them has the long streak */
+    for (int round = (int)range.first; round < (int)range.end; round++)
         abandon_once(m, round);
 }
 

@@ -139,9 +139,11 @@ static void late_rank_is_named(const char *arguments)
     assert_int_equal(report(arguments, text, sizeof text), 0);
     if (field(text, "\nall_reduce ", 0) != CALLS) fail_msg("not %d calls in:\n%s", CALLS, text);
     if (field(text, "\nall_reduce ", 4) < LATE_US / 2) fail_msg("too short a wait in:\n%s", text);
-    if (field(text, "\nall_reduce ", 6) >= LATE_US / 2) fail_msg("too long a transfer in:\n%s", text);
+    if (field(text, "\nall_reduce ", 6) >= LATE_US / 2)
+        fail_msg("too long a transfer in:\n%s", text);
     if (field(text, "\nrank 2 ", 0) < CALLS - 3) fail_msg("rank 2 was not last in:\n%s", text);
-    if (field(text, "\nrank 2 ", 2) < LATE_US / 2) fail_msg("others waited too little in:\n%s", text);
+    if (field(text, "\nrank 2 ", 2) < LATE_US / 2)
+        fail_msg("others waited too little in:\n%s", text);
     if (field(text, "\nsomething else ", 0) != CALLS || field(text, "\nstep ", 0) != RANKS * CALLS)
         fail_msg("spans are missing in:\n%s", text);
 }

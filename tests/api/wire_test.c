@@ -123,7 +123,7 @@ static void follow_all(rank *r)
                 continue;
             r->wire = formats[f];
             r->count = counts[c];
-            r->steps = counts[c] == LONG ? 5 : counts[c] == 129 ? MANY : 50;
+            r->steps = counts[c] == LONG ? 5 : counts[c] == 129 && full_tier() ? MANY : 50;
             follow(r);
         }
     leave(r);
