@@ -384,7 +384,7 @@ static void no_destroy(void **state)
 static int again_and_again(int rank, int ranks, int out)
 {
     uint32_t chance = (uint32_t)rank * 2654435761u + 1;
-    for (int k = 0; k < 100; k++) {
+    for (int k = 0; k < (full_tier() ? 100 : 25); k++) {
         chance = chance * 1664525u + 1013904223u;
         if (chance >> 30 == 0) usleep(chance >> 18 & 8191); /* ranks that come at different times */
         hk_comm *comm = join(out);
@@ -400,11 +400,12 @@ static int again_and_again(int rank, int ranks, int out)
 static void init_again(void **state) { all_fine(3, again_and_again); }
 
 /* The ranks destroy pairs of communicators, and every other one begins with the other. To wait for
- * half a second each time would take longer than a rank has. */
+ * half a second each time would take longer than the alarm allows. */
 static int destroys_in_another_order(int rank, int ranks, int out)
 {
     hk_comm *comm = join(out), *pair[2];
     hk_status status = HK_OK;
+    alarm(60);
     for (int n = 0; n < 150 && !status; n++) {
         for (int k = 0; k < 2 && !status; k++) {
             status = hk_comm_dup(comm, &pair[k]);
