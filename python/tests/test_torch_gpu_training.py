@@ -126,6 +126,7 @@ def on_side_stream(rank, ranks, device, methods):
         return [method(rank, ranks, device) for method in methods]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "name, ranks, methods",
     [("hocket", 2, METHODS), ("gloo", 2, METHODS), ("hocket", 4, [hierarchical])],
