@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A rank that trains through failures, for campaign.py. It checks every element of every sum, and
- * prints one line per event, so that the driver can compare the ranks' histories.
+ * A rank that trains through failures, for test_campaign.py. It checks every element of every sum,
+ * and prints one line per event, so that the driver can compare the ranks' histories.
  *
  *   recovery_rank NAME COUNT FOLDER [new]
  *

@@ -111,12 +111,13 @@ static void communicate(const script_line *l)
     const size_t n = (size_t)l->size * (size_t)(has_blocks ? hk_comm_ranks(comm) : 1) + 1;
     double *buffer = calloc(2 * n, sizeof *buffer);
     if (!buffer || npending == MAX_PENDING) abort();
+    buffers[npending] = buffer; /* no leak if a failed call ends the process */
     if (l->mode == BACKGROUND) {
         static double message;
         check(start(l, &message, &message, &background), comm);
     } else if (l->mode == NONBLOCKING) {
         check(start(l, buffer, buffer + n, &requests[npending]), comm);
-        buffers[npending++] = buffer;
+        npending++;
         return;
     } else {
         check(start(l, buffer, buffer + n, NULL), comm);
