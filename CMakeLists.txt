@@ -38,7 +38,7 @@ if(top_level)
   add_compile_options(-Wall -Wextra -Wshadow -Wstrict-prototypes -Wmissing-prototypes
                       -Wno-unused-parameter)
 endif()
-if(HOCKET_WERROR)
+if(HOCKET_WERROR OR "$ENV{HOCKET_WERROR}") # by the variable CI reaches the builds of pip too
   add_compile_options(-Werror)
 endif()
 if(HOCKET_SANITIZE)

@@ -5,7 +5,7 @@ find_path(HOCKET_CUDA_INCLUDE cuda.h DOC "the folder that has cuda.h, for the te
           HINTS $ENV{CUDA_HOME}/include /usr/local/cuda/include
                 $ENV{HOME}/.cache/hocket-cuda/nvidia/cu13/include)
 if(NOT HOCKET_CUDA_INCLUDE OR CMAKE_CROSSCOMPILING)
-  message(STATUS "No cuda.h (`make setup` fetches it), or a cross build: GPU memory is not tested")
+  hocket_missing_tests(gpu "needs cuda.h (`make setup` fetches it) and a native build")
   return()
 endif()
 

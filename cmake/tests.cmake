@@ -6,7 +6,11 @@ if(NOT CMOCKA_LIBRARY OR NOT CMOCKA_INCLUDE)
   message(FATAL_ERROR "HOCKET_TESTS needs cmocka (Debian: libcmocka-dev)")
 endif()
 
+# Not in bin, which users put on their PATH.
+set(CMAKE_RUNTIME_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/tests)
+
 # Adds tests/PATH.sh under its base name, with a folder as first argument. Exit code 77: skipped.
+# Further arguments are options of add_test.
 function(hocket_script_test path folder)
   get_filename_component(name ${path} NAME)
   set(script ${PROJECT_SOURCE_DIR}/tests/${path}.sh)
@@ -17,11 +21,25 @@ function(hocket_script_test path folder)
   set_tests_properties(${name} PROPERTIES SKIP_RETURN_CODE 77)
 endfunction()
 
+# Adds a test that runs pytest with these arguments.
+function(hocket_pytest name)
+  add_test(NAME ${name}
+           COMMAND ${PROJECT_SOURCE_DIR}/tests/run_python.sh ${PROJECT_BINARY_DIR} ${ARGN})
+  set_tests_properties(${name} PROPERTIES SKIP_RETURN_CODE 77)
+endfunction()
+
+# Reports the tests that cannot be built as one skip, so that they do not vanish.
+function(hocket_missing_tests name why)
+  message(STATUS "No tests of ${name}: ${why}")
+  add_test(NAME ${name}_tests COMMAND sh -c "echo 'SKIP: ${why}' && exit 77")
+  set_tests_properties(${name}_tests PROPERTIES SKIP_RETURN_CODE 77 LABELS threads)
+endfunction()
+
 file(GLOB_RECURSE UNIT_TESTS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/src/*_test.c
      ${PROJECT_SOURCE_DIR}/tests/*_test.c)
 find_path(VERBS_INCLUDE infiniband/verbs.h)
 if(NOT VERBS_INCLUDE OR CMAKE_CROSSCOMPILING)
-  message(STATUS "No infiniband/verbs.h (Debian: libibverbs-dev): RDMA is not tested on the mock")
+  hocket_missing_tests(rdma "needs infiniband/verbs.h (Debian: libibverbs-dev) and a native build")
   list(FILTER UNIT_TESTS EXCLUDE REGEX "/tests/rdma/")
 endif()
 set(needs_cuda "/(tests/gpu/[^/]*|device_test|gpu_memory_test)\\.c$") # see gpu_tests.cmake
@@ -45,7 +63,6 @@ target_link_libraries(test_support PUBLIC hocket_static ${CMOCKA_LIBRARY})
 function(hocket_unit_test f)
   get_filename_component(stem ${f} NAME_WE)
   add_executable(${stem} ${f})
-  set_target_properties(${stem} PROPERTIES RUNTIME_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/tests)
   target_compile_definitions(${stem} PRIVATE SOURCE_DIR="${PROJECT_SOURCE_DIR}"
                              BINARY_DIR="${PROJECT_BINARY_DIR}")
   target_link_libraries(${stem} PRIVATE test_support)
@@ -137,8 +154,6 @@ if(nvml_header)
   endforeach()
   target_compile_definitions(mock_nvml_old PRIVATE OLD_DRIVER)
 endif()
-add_test(NAME run_topo COMMAND ${PROJECT_SOURCE_DIR}/tests/topo/run_topo.py ${PROJECT_BINARY_DIR})
-set_tests_properties(run_topo PROPERTIES SKIP_RETURN_CODE 77)
 
 # Only this test's own copy of the handshake reads HOCKET_WIRE_VERSION.
 target_sources(process_test PRIVATE ${PROJECT_SOURCE_DIR}/src/bootstrap/peers.c)
@@ -152,34 +167,31 @@ target_include_directories(hocket_faulty PUBLIC ${PROJECT_SOURCE_DIR}/include
                            PRIVATE ${PROJECT_SOURCE_DIR}/src)
 target_compile_definitions(hocket_faulty PRIVATE _GNU_SOURCE HOCKET_BUILD HOCKET_FAULTS)
 target_link_libraries(hocket_faulty PUBLIC Threads::Threads m)
-foreach(pair "hocket_command:${TOOL_SOURCES}"
-             "train_digits:${PROJECT_SOURCE_DIR}/examples/train_digits.c"
-             "fault_tolerant:${PROJECT_SOURCE_DIR}/examples/fault_tolerant.c"
-             "conformance_test:${PROJECT_SOURCE_DIR}/tests/api/conformance_test.c")
-  string(REGEX REPLACE ":.*" "" stem "${pair}")
-  string(REGEX REPLACE "^[^:]*:" "" sources "${pair}")
-  add_executable(faulty_${stem} ${sources})
-  string(REPLACE "hocket_command" "hocket" name ${stem})
-  set_target_properties(faulty_${stem} PROPERTIES OUTPUT_NAME ${name}
+function(hocket_faulty_program name)
+  add_executable(faulty_${name} ${ARGN})
+  set_target_properties(faulty_${name} PROPERTIES OUTPUT_NAME ${name}
                         RUNTIME_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/faulty/bin)
-  target_include_directories(faulty_${stem} PRIVATE ${TEST_INCLUDES} ${PROJECT_SOURCE_DIR}/tools)
-  target_compile_definitions(faulty_${stem} PRIVATE _GNU_SOURCE)
-  target_link_libraries(faulty_${stem} PRIVATE hocket_faulty ${CMOCKA_LIBRARY})
+  target_include_directories(faulty_${name} PRIVATE ${TEST_INCLUDES})
+  target_compile_definitions(faulty_${name} PRIVATE _GNU_SOURCE)
+  target_link_libraries(faulty_${name} PRIVATE hocket_faulty ${CMOCKA_LIBRARY})
+endfunction()
+hocket_faulty_program(hocket $<TARGET_OBJECTS:tool_objects>)
+foreach(f ${EXAMPLES} tests/api/conformance_test.c)
+  get_filename_component(stem ${f} NAME_WE)
+  hocket_faulty_program(${stem} ${f})
 endforeach()
 hocket_script_test(fault/fault_test ${PROJECT_BINARY_DIR})
 
-# What the scripts below run.
-foreach(path cli/bad_calls cli/ending cli/straggler deployment/denied rdma/rdma_rank
-        recovery/recovery_rank support/by_id)
-  get_filename_component(program ${path} NAME)
-  add_executable(${program} ${PROJECT_SOURCE_DIR}/tests/${path}.c)
+# The programs that scripts run: each NAME_rank.c of these folders, and those listed.
+file(GLOB RANK_PROGRAMS CONFIGURE_DEPENDS tests/diagnosis/*_rank.c tests/rdma/*_rank.c
+     tests/recovery/*_rank.c tests/support/*_rank.c)
+foreach(f ${RANK_PROGRAMS} tests/cli/bad_calls.c tests/deployment/denied.c tests/support/by_id.c
+        bench/rdma/rdma_stream.c)
+  get_filename_component(program ${f} NAME_WE)
+  add_executable(${program} ${f})
   target_compile_definitions(${program} PRIVATE _GNU_SOURCE)
   target_link_libraries(${program} PRIVATE hocket_static)
 endforeach()
-
-add_executable(rdma_stream bench/rdma/rdma_stream.c)
-target_compile_definitions(rdma_stream PRIVATE _GNU_SOURCE)
-target_link_libraries(rdma_stream PRIVATE hocket_static)
 
 # Multi-process tests: scripts over the command and the examples.
 foreach(script api/run_single_copy security/run_secret
@@ -187,23 +199,16 @@ foreach(script api/run_single_copy security/run_secret
         cli/run_tune deployment/run_containers deployment/run_limits deployment/run_places)
   hocket_script_test(${script} ${PROJECT_BINARY_DIR}/bin)
 endforeach()
-# The diagnosis commands: each script tests/diagnosis/run_NAME.* is a test, and each NAME_rank.c a
-# program for them.
-file(GLOB RANK_PROGRAMS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/tests/diagnosis/*_rank.c)
-foreach(f ${RANK_PROGRAMS})
-  get_filename_component(program ${f} NAME_WE)
-  add_executable(${program} ${f})
-  target_compile_definitions(${program} PRIVATE _GNU_SOURCE)
-  target_link_libraries(${program} PRIVATE hocket_static)
+hocket_script_test(diagnosis/run_stats_summary ${PROJECT_BINARY_DIR}/bin)
+# Each test_NAME.py of these folders is the test run_NAME.
+file(GLOB PYTEST_FILES CONFIGURE_DEPENDS tests/diagnosis/test_*.py tests/topo/test_*.py)
+foreach(f ${PYTEST_FILES})
+  string(REGEX REPLACE ".*/test_(.*)\\.py$" "run_\\1" name ${f})
+  hocket_pytest(${name} ${f} -m "not timed")
 endforeach()
-file(GLOB DIAGNOSIS_TESTS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/tests/diagnosis/run_*)
-foreach(f ${DIAGNOSIS_TESTS})
-  get_filename_component(name ${f} NAME_WE)
-  add_test(NAME ${name} COMMAND ${f} ${PROJECT_BINARY_DIR}/bin)
-  set_tests_properties(${name} PROPERTIES SKIP_RETURN_CODE 77)
-endforeach()
-# Its verdicts come from measured times, which another test beside it would distort.
-set_tests_properties(run_trace_checks PROPERTIES PROCESSORS 2)
+hocket_pytest(run_diagnosis_timed tests/diagnosis -m timed CONFIGURATIONS full)
+set_tests_properties(run_diagnosis_timed PROPERTIES RUN_SERIAL ON
+                     ENVIRONMENT HOCKET_TEST_SAMPLE=all)
 # `make ladder` works, and its rungs agree.
 add_test(NAME ladder
          COMMAND ${PROJECT_SOURCE_DIR}/bench/training/ladder --quick --build ${PROJECT_BINARY_DIR})
@@ -218,8 +223,10 @@ set_tests_properties(run_tour PROPERTIES LABELS unsanitized)
 # Sanitizers need more address space, and more system calls, than they leave.
 set_tests_properties(run_limits run_containers PROPERTIES LABELS unsanitized)
 if(NOT HOCKET_SANITIZE)
-  hocket_script_test(packaging/run_consumers ${PROJECT_BINARY_DIR})
-  hocket_script_test(packaging/run_make ${PROJECT_BINARY_DIR})
+  # They compile the library again, so only the full tier and a stage of CI run them.
+  hocket_script_test(packaging/run_consumers ${PROJECT_BINARY_DIR} CONFIGURATIONS full)
+  hocket_script_test(packaging/run_make ${PROJECT_BINARY_DIR} CONFIGURATIONS full)
+  hocket_pytest(run_ci tests/packaging/test_ci.py)
 endif()
 
 # The Python tests of timeouts and failure detection run alone. The others leave a CPU half idle.

@@ -31,10 +31,12 @@ hocket_embed(trace style style.css)
 hocket_embed(trace program common.js timeline.js sections.js)
 
 if(HOCKET_COMMAND)
-  add_executable(hocket_command ${TOOL_SOURCES})
+  add_library(tool_objects OBJECT ${TOOL_SOURCES}) # the tests link them to a faulty library too
+  target_compile_definitions(tool_objects PRIVATE _GNU_SOURCE)
+  target_include_directories(tool_objects PRIVATE ${PROJECT_SOURCE_DIR}/tools
+                             ${PROJECT_SOURCE_DIR}/include)
+  add_executable(hocket_command $<TARGET_OBJECTS:tool_objects>)
   set_target_properties(hocket_command PROPERTIES OUTPUT_NAME hocket)
-  target_compile_definitions(hocket_command PRIVATE _GNU_SOURCE)
-  target_include_directories(hocket_command PRIVATE ${PROJECT_SOURCE_DIR}/tools)
   target_link_libraries(hocket_command PRIVATE hocket_static)
 endif()
 

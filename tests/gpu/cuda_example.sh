@@ -8,7 +8,7 @@ example=cuda_all_reduce
 build=$(dirname "$bin")
 
 "$source/scripts/nvcc" -O2 --Werror all-warnings -Xcompiler -Wall,-Wextra -I"$source/include" \
-    "$source/examples/$example.cu" "$build/libhocket.a" -o "$bin/$example" \
+    "$source/examples/$example.cu" "$build/libhocket.a" -o "$work/$example" \
     || { fail "nvcc cannot build $example.cu"; exit; }
 
 timeout 60 hocket perf all_reduce -n 1 -e 8 --device cuda > "$work/out" 2>&1 < /dev/null
@@ -21,7 +21,7 @@ gpu=$(sed -n 's/^# rank 0 on .*: GPU 0, //p' "$work/out")
 for n in 1 2 3; do
     for transport in shm tcp; do
         expect 0 ', 0 wrong$' "$example, $n ranks, $transport" \
-            hocket run -n $n --timeout 50 --transport $transport -- "$bin/$example"
+            hocket run -n $n --timeout 50 --transport $transport -- "$work/$example"
     done
 done
 [ "$failures" != 0 ] || echo "$example.cu: compiled by nvcc, and passed on $gpu"
