@@ -7,11 +7,11 @@ import os
 import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 from typing import Any
 
 import testbed
+from job import Job, Process, wait_until
 from nodes import Nodes
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -21,32 +21,24 @@ START = 'hostname "$1"; mkdir -p "$3"; mount --bind -o ro "$2" "$3"; cd "$4"; sh
 
 
 class Container:
-    def __init__(self, command: list[str], log: Path) -> None:
-        self._log = log
-        with log.open("w") as out:
-            self._process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=out, stderr=out
-            )
+    def __init__(self, process: Process) -> None:
+        self._process = process
 
     def wait_for(self, text: str) -> None:
-        deadline = time.monotonic() + TIMEOUT_S
-        while True:
-            running = self._process.poll() is None and time.monotonic() < deadline
-            if text in (log := self._log.read_text()):
-                return
-            assert running, f"no '{text}' in: {log}"
-            time.sleep(0.05)
+        process = self._process
+        wait_until(lambda: process.code is not None or text in process.output, timeout_s=TIMEOUT_S)
+        assert text in process.output, f"no '{text}' in: {process.output}"
 
     def expect(self, text: str = "", *, fails: bool = False) -> None:
         code = self._process.wait(TIMEOUT_S)
-        assert bool(code) == fails, f"exit code {code}: {self._log.read_text()}"
+        assert bool(code) == fails, f"exit code {code}: {self._process.output}"
         self.wait_for(text)
 
 
 class Pods:
-    def __init__(self, nodes: Nodes, manifest: dict[str, Any], image: dict[str, str]) -> None:
+    def __init__(self, job: Job, nodes: Nodes, manifest: dict[str, Any], image: dict[str, str]) -> None:
         """`manifest` has the objects by kind, and `image` is the image's environment."""
-        self.nodes, self._manifest, self._image = nodes, manifest, image
+        self._job, self.nodes, self._manifest, self._image = job, nodes, manifest, image
         self._name = manifest["Job"]["metadata"]["name"]
         self._spec = manifest["Job"]["spec"]["template"]["spec"]
         (self.container,) = self._spec["containers"]
@@ -101,4 +93,4 @@ class Pods:
             sys.executable if w == "python" else w for w in command or self.container["command"]
         ]
         line = self.nodes.on(index, *start, *setpriv, *search, *words, **variables)
-        return Container(line, folder / "log")
+        return Container(self._job.start(line))

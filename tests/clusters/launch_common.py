@@ -1,30 +1,28 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the cases of Slurm and mpirun share: their programs, checks and command line."""
+"""What the cases of Slurm and mpirun share: their programs and checks."""
 
 from __future__ import annotations
 
-import argparse
 import functools
 import json
 import os
 import re
 import subprocess
 import sys
-import time
-import traceback
-from collections.abc import Callable, Iterable
 from pathlib import Path
+
+from nodes import Nodes
 
 HERE = Path(__file__).resolve().parent
 SOURCE = HERE.parents[1]
-sys.path.append(str(SOURCE / "tests/support"))
-
-from nodes import Nodes  # noqa: E402
-
 Result = subprocess.CompletedProcess[str]
-Case = tuple[str, Callable[[], None]]
 RANKS = 4
 KILLED_RANK = 3
+SHELL = str(HERE / "remote_shell.py")
+MPIRUN_OPTIONS = {
+    "openmpi": ["--allow-run-as-root", "--bind-to", "none", "--mca", "plm_rsh_agent", SHELL],
+    "mpich": ["-launcher", "rsh", "-launcher-exec", SHELL],
+}
 TRAIN = (sys.executable, str(HERE / "launch_train.py"))
 TRAIN_AND_KILL = (*TRAIN, str(KILLED_RANK))
 
@@ -84,27 +82,3 @@ def check_training_and_kill(result: Result) -> None:
     check_losses(result.stdout)
     for error in re.findall(r"error: (rank .*)", result.stdout) or [""]:
         assert re.search(rf"rank {KILLED_RANK} \(host host1", error), result.stdout
-
-
-def main(cases: Callable[[Nodes, bool], Iterable[Case]]) -> int:
-    """Runs the cases that `cases(nodes, quick)` yields. Returns the exit code."""
-    parser = argparse.ArgumentParser()
-    parser.add_argument("--build", type=Path, required=True)
-    parser.add_argument("--quick", action="store_true")
-    parser.add_argument("--only", default="", help="run the cases whose name contains this")
-    arguments = parser.parse_args()
-    passed = []
-    with create_nodes(arguments.build.resolve()) as nodes:
-        for name, case in cases(nodes, arguments.quick):
-            if arguments.only not in name:
-                continue
-            begin = time.monotonic()
-            try:
-                case()
-                passed.append(True)
-            except Exception:
-                traceback.print_exc()
-                passed.append(False)
-            seconds = time.monotonic() - begin
-            print(f"{'ok' if passed[-1] else 'FAILED'}: {name} ({seconds:.1f} s)", flush=True)
-    return 0 if passed and all(passed) else 1

@@ -12,12 +12,10 @@ import sys
 from importlib.metadata import version
 from pathlib import Path
 
+import testbed
+from nodes import Nodes
+
 ROOT = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "tests/support"))
-
-import testbed  # noqa: E402
-from nodes import Nodes  # noqa: E402
-
 REQUIREMENT = "ray[train]==2.61.0"
 HEAD = f"{testbed.address(0)}:6379"
 OFFLINE = {
@@ -67,7 +65,7 @@ def start(nodes: Nodes, build: Path, packages: Path) -> None:
         hosts.write(UNROUTED_NAMES)
     nodes.environment |= OFFLINE | {
         "PATH": f"{Path(sys.executable).parent}:{nodes.environment['PATH']}",
-        "PYTHONPATH": f"{ROOT}/python:{ROOT}/tests/clusters:{packages}",
+        "PYTHONPATH": f"{ROOT}/python:{ROOT}/tests/clusters:{ROOT}/tests/support:{packages}",
         "HOCKET_LIBRARY": str(build / "libhocket.so"),
         "OMP_NUM_THREADS": "1",
         "RAY_ADDRESS": HEAD,  # so that no driver starts a cluster of its own

@@ -14,6 +14,7 @@ import numpy
 import pytest
 import ray
 import torch
+from job import wait_until
 from ray.experimental import internal_kv
 from ray.util import collective
 from ray.util.collective import types
@@ -77,13 +78,6 @@ def sum_and_leave(rank, name="default"):
 def published_ids():
     keys = internal_kv._internal_kv_list("", namespace="hocket")
     return [key for key in keys if ray.get_runtime_context().namespace in key.decode()]
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + LIMIT_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 def check_operations(rank, make, shape):
@@ -224,9 +218,9 @@ def stale_id(actors):
     """Rank 0 dies during bootstrap, and leaves its id for the others to read."""
     (pid,) = on(actors[:1], lambda rank: os.getpid())  # on the driver's node
     actors[0].call.remote(join)
-    wait_until(published_ids)
+    wait_until(published_ids, timeout_s=LIMIT_S)
     ray.kill(actors[0])
-    wait_until(lambda: not os.path.exists(f"/proc/{pid}"))
+    wait_until(lambda: not os.path.exists(f"/proc/{pid}"), timeout_s=LIMIT_S)
     actors[0] = new_actor(0)
     on(actors, join)
     on(actors, sum_and_leave)

@@ -6,12 +6,13 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 
+from job import wait_until
 from nodes import Nodes
 
+TIMEOUT_S = 600
 CONFIGURATION = """\
 ClusterName=test
 SlurmctldHost=host0
@@ -37,14 +38,6 @@ KillWait=5
 NodeName={names} CPUs=16 RealMemory=4000
 PartitionName=all Nodes=ALL Default=YES MaxTime=10 State=UP
 """
-
-
-def wait_until(condition: Callable[[], object], what: str, timeout_s: float = 600) -> None:
-    deadline = time.monotonic() + timeout_s
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {timeout_s:g} s for {what}")
-        time.sleep(0.1)
 
 
 class Slurm:
@@ -73,7 +66,11 @@ class Slurm:
                 self.check("slurmctld")
             self.check("slurmd", node=node)
         idle = ("sinfo", "--noheader", "--states=idle", "--format=%D")
-        wait_until(lambda: self.check(*idle) == str(len(nodes.names)), "idle nodes")
+        self.wait_until(lambda: self.check(*idle) == str(len(nodes.names)), "idle nodes")
+
+    @staticmethod
+    def wait_until(condition: Callable[[], object], what: str) -> None:
+        wait_until(condition, what=what, timeout_s=TIMEOUT_S, interval_s=0.1)
 
     def check(self, *command: str | Path, node: int = 0, **variables: str) -> str:
         """Returns the output of a command that must succeed."""
@@ -97,5 +94,5 @@ class Slurm:
 
     def wait(self, job: str) -> str:
         """Waits for the end of a job, and returns its state, such as COMPLETED or FAILED."""
-        wait_until(lambda: not self.check("squeue", "--noheader", "--jobs", job), f"job {job}")
+        self.wait_until(lambda: not self.check("squeue", "--noheader", "-j", job), f"job {job}")
         return self.state(job)

@@ -3,18 +3,16 @@
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
 import subprocess
-import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "bench"))
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "support"))
-
+import pytest
 from common import ROOT, output, virtualenv
+from job import Job
 from kubernetes_pods import Pods
 from nodes import Nodes
 
@@ -36,20 +34,47 @@ print("sum", ones[0])
 SMALL = ["python", "-c", RANK]
 
 
-def validate(venv: Path) -> dict[str, Any]:
-    """Returns the manifest's objects by kind."""
-    strict = [venv / "bin/kubernetes-validate", "--strict"]
+@pytest.fixture(scope="module")
+def validator(build: Path) -> Path:
+    folder = build / f"kubernetes-validate-{VALIDATOR_VERSION}"
+    return virtualenv(folder, f"kubernetes-validate=={VALIDATOR_VERSION}")
+
+
+@pytest.fixture(scope="module")
+def manifest(validator: Path) -> dict[str, Any]:
+    """The manifest's objects by kind."""
+    objects = json.loads(output([validator / "bin/python", "-c", TO_JSON, MANIFEST]))
+    return {each["kind"]: each for each in objects}
+
+
+@pytest.fixture(scope="module")
+def nodes(manifest: dict[str, Any]) -> Iterator[Nodes]:
+    with Nodes(manifest["Job"]["spec"]["completions"]) as nodes:
+        yield nodes
+
+
+@pytest.fixture
+def pods(nodes: Nodes, manifest: dict[str, Any]) -> Iterator[Pods]:
+    names = "PYTHONPATH", "PYTHONDONTWRITEBYTECODE", "HOCKET_LIBRARY", "OMP_NUM_THREADS"
+    # The pods' user cannot write to the cache of the native extension.
+    image = {name: os.environ[name] for name in names} | {"HOCKET_TORCH_BACKEND": "python"}
+    with Job() as job:
+        yield Pods(job, nodes, manifest, image)
+
+
+def test_the_manifest_is_valid(validator: Path, manifest: dict[str, Any], tmp_path: Path) -> None:
+    strict = [validator / "bin/kubernetes-validate", "--strict"]
     assert output([*strict, MANIFEST]).count("passed for resource") == 3
-    planted = venv / "planted.yaml"
+    planted = tmp_path / "planted.yaml"
     planted.write_text(MANIFEST.read_text().replace("subdomain:", "subDomain:"))
     done = subprocess.run([*strict, planted], capture_output=True, text=True, check=False)
     assert done.returncode and "subDomain" in done.stdout + done.stderr, done
-    return {
-        o["kind"]: o for o in json.loads(output([venv / "bin/python", "-c", TO_JSON, MANIFEST]))
-    }
+    job = manifest["Job"]["spec"]
+    assert job["parallelism"] == job["completions"]
+    assert job["template"]["spec"]["restartPolicy"] == "OnFailure"
 
 
-def training_with_late_names(pods: Pods) -> None:
+def test_training_with_late_names(pods: Pods) -> None:
     """Rank 0 starts last, and not even it can resolve its name at first."""
     pods.publish()
     ranks = {index: pods.start(index, SECRET) for index in (2, 1, 0)}
@@ -61,7 +86,7 @@ def training_with_late_names(pods: Pods) -> None:
     ranks[2].expect()
 
 
-def a_wrong_secret_is_refused(pods: Pods) -> None:
+def test_a_wrong_secret_is_refused(pods: Pods) -> None:
     pods.publish(0)
     pods.start(0, "REPLACE", SMALL).expect("too short for a secret", fails=True)
     ranks = [pods.start(index, SECRET, SMALL) for index in (0, 2)]
@@ -70,7 +95,7 @@ def a_wrong_secret_is_refused(pods: Pods) -> None:
         rank.expect("sum 3.0")
 
 
-def all_restart_after_a_crash(pods: Pods) -> None:
+def test_all_restart_after_a_crash(pods: Pods) -> None:
     pods.publish(0)
     ranks = [pods.start(index, SECRET, SMALL + ["die"] * (index == 1)) for index in range(3)]
     ranks.pop(1).expect(fails=True)
@@ -82,37 +107,11 @@ def all_restart_after_a_crash(pods: Pods) -> None:
         rank.expect("sum 3.0")
 
 
-def bootstrap_with_late_names(pods: Pods) -> None:
+@pytest.mark.full
+def test_bootstrap_with_late_names(pods: Pods) -> None:
     pods.publish()
     ranks = [pods.start(index, SECRET, SMALL) for index in range(3)]
     ranks[1].wait_for("cannot be resolved")
     pods.publish(0)
     for rank in ranks:
         rank.expect("sum 3.0")
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--build", type=Path, required=True)
-    parser.add_argument("--quick", action="store_true")
-    args = parser.parse_args()
-    folder = args.build.resolve() / f"kubernetes-validate-{VALIDATOR_VERSION}"
-    manifest = validate(virtualenv(folder, f"kubernetes-validate=={VALIDATOR_VERSION}"))
-    print("ok: the manifest is valid, and a planted mistake is not", flush=True)
-    job = manifest["Job"]["spec"]
-    assert job["parallelism"] == job["completions"]
-    assert job["template"]["spec"]["restartPolicy"] == "OnFailure"
-    cases = [a_wrong_secret_is_refused, all_restart_after_a_crash, training_with_late_names]
-    if not args.quick:
-        cases.append(bootstrap_with_late_names)
-    names = "PYTHONPATH", "PYTHONDONTWRITEBYTECODE", "HOCKET_LIBRARY", "OMP_NUM_THREADS"
-    # The pods' user cannot write to the cache of the native extension.
-    image = {name: os.environ[name] for name in names} | {"HOCKET_TORCH_BACKEND": "python"}
-    with Nodes(job["completions"]) as nodes:
-        for case in cases:
-            case(Pods(nodes, manifest, image))
-            print(f"ok: {case.__name__.replace('_', ' ')}", flush=True)
-
-
-if __name__ == "__main__":
-    main()
