@@ -3,32 +3,25 @@
 
 from __future__ import annotations
 
-import itertools
 import os
 import shlex
-import subprocess
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from job import Job, Process, remote
+
 TIMEOUT_S = 240  # only guards against hangs
 TIMED_OUT = 124
-_ports = itertools.count(20000 + os.getpid() % 10000)
+TRAINING = "--data examples/data/digits.csv.gz --epochs 8 --losses"  # as in examples/demo
+MPI_PROGRAM = "tests/rdma_stream_mpi"
 
 
-class Failure(Exception):
-    pass
-
-
-def require(condition: object, problem: str) -> None:
-    if not condition:
-        raise Failure(problem)
-
-
-def free_port() -> int:
-    return next(_ports)
+def python_command(build: Path, arguments: str) -> str:
+    """Returns a shell command that runs Python on this build."""
+    variables = f"source=$PWD build={shlex.quote(str(build))}"
+    return f'{variables} && . scripts/python_env.sh && "$build/venv/bin/python" {arguments}'
 
 
 class Result(NamedTuple):
@@ -38,31 +31,31 @@ class Result(NamedTuple):
     def expect(self, code: int = 0, *texts: str) -> str:
         """Returns the output, which must contain all texts."""
         ended = "hung" if self.code == TIMED_OUT else f"exited with {self.code}"
-        require(self.code == code, f"{ended}, expected {code}:\n{self.output}")
+        assert self.code == code, f"{ended}, expected {code}:\n{self.output}"
         for text in texts:
-            require(text in self.output, f"no '{text}' in:\n{self.output}")
+            assert text in self.output, f"no '{text}' in:\n{self.output}"
         return self.output
+
+
+def result_of(process: Process, timeout_s: int = TIMEOUT_S) -> Result:
+    return Result(process.wait(timeout_s + 60), process.output)  # its host ends it sooner
 
 
 @dataclass(frozen=True)
 class Host:
     shell: tuple[str, ...] = ("sh", "-c")  # takes a command line, as `ssh HOST` does
 
+    def start(
+        self, job: Job, command: str, env: Mapping[str, object], timeout_s: int = TIMEOUT_S
+    ) -> Process:
+        inherited = {k: v for k, v in os.environ.items() if k.startswith("HOCKET_")}
+        return job.start(["sh", "-c", command], {**inherited, **env}, remote(self.shell, timeout_s))
+
     def run(
         self, command: str, env: Mapping[str, object] | None = None, timeout_s: int = TIMEOUT_S
     ) -> Result:
-        inherited = {k: v for k, v in os.environ.items() if k.startswith("HOCKET_")}
-        settings = [f"{name}={value}" for name, value in {**inherited, **(env or {})}.items()]
-        words = ["env", *settings, "timeout", "-k", "5", str(timeout_s), "sh", "-c", command]
-        done = subprocess.run(
-            [*self.shell, f"cd {shlex.quote(os.getcwd())} && {shlex.join(words)}"],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            errors="replace",
-        )
-        return Result(done.returncode, done.stdout)
+        with Job() as job:
+            return result_of(self.start(job, command, env or {}, timeout_s), timeout_s)
 
     def counters(self) -> dict[str, int]:
         """Returns the RDMA counters, summed over all ports."""
@@ -82,7 +75,6 @@ class Cluster:
     hosts: tuple[Host, Host]
     address: str  # of the first
     build: Path
-    quick: bool
 
     @property
     def machines(self) -> list[Host]:
@@ -95,15 +87,13 @@ class Cluster:
         self, command: str, placement: Sequence[int], *rank_env: Mapping[str, object]
     ) -> list[Result]:
         """Runs rank r on host placement[r], with rank_env[r] or else the last of them."""
-        common = {"HOCKET_TRANSPORT": "ib", "HOCKET_INIT_TIMEOUT": TIMEOUT_S}
-        common |= {"MASTER_ADDR": self.address, "MASTER_PORT": free_port()}
-        common |= {"HOCKET_ADDR": self.address, "HOCKET_PORT": free_port()}
-        common |= {"WORLD_SIZE": len(placement), "HOCKET_RANKS": len(placement)}
-
-        def run_rank(rank: int) -> Result:
-            own = {"RANK": rank, "HOCKET_RANK": rank, "HOCKET_HOST_KEY": placement[rank]}
-            extra = rank_env[min(rank, len(rank_env) - 1)] if rank_env else {}
-            return self.hosts[placement[rank]].run(command, {**common, **own, **extra})
-
-        with ThreadPoolExecutor(len(placement)) as pool:
-            return list(pool.map(run_rank, range(len(placement))))
+        with Job() as job:
+            common = {"HOCKET_TRANSPORT": "ib", "HOCKET_INIT_TIMEOUT": TIMEOUT_S}
+            common |= {"MASTER_ADDR": self.address, "MASTER_PORT": job.reserve_port()}
+            common |= {"HOCKET_ADDR": self.address, "HOCKET_PORT": job.reserve_port()}
+            common |= {"WORLD_SIZE": len(placement), "HOCKET_RANKS": len(placement)}
+            for rank, host in enumerate(placement):
+                own = {"RANK": rank, "HOCKET_RANK": rank, "HOCKET_HOST_KEY": host}
+                extra = rank_env[min(rank, len(rank_env) - 1)] if rank_env else {}
+                self.hosts[host].start(job, command, {**common, **own, **extra})
+            return [result_of(process) for process in job.processes]

@@ -8,17 +8,16 @@ import shlex
 import shutil
 import statistics
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from hosts import Cluster, free_port
+from hosts import MPI_PROGRAM, Cluster, result_of
+from job import Job
 
 MIB = 1 << 20
 SIZES = (MIB, 16 * MIB)
 ROUNDS = 5
 SECONDS = 2  # of each run
 REFERENCE = "ib_write_bw"
-MPI_PROGRAM = "bin/rdma_stream_mpi"
 
 
 def mb_per_s(output: str) -> float:
@@ -27,23 +26,21 @@ def mb_per_s(output: str) -> float:
 
 def perftest(cluster: Cluster, size: int, messages: int) -> float:
     """Runs on the ports and GIDs that hocket selects."""
-    ranks = cluster.job(f"{cluster.program('bin/rdma_rank')} 0", (0, 1), {"HOCKET_DEBUG": "INFO"})
-    options = f"-F -s {size} -n {messages} -p {free_port()} --report_gbits"
-    server, client = (
-        "ib_write_bw -d {} -i {} -x {} ".format(*port[0]) + options
-        for port in (re.findall(r"RDMA port (\S+):(\d+):.* GID (\d+)", r.expect()) for r in ranks)
-    )
-    with ThreadPoolExecutor() as pool:
-        serving = pool.submit(cluster.hosts[0].run, server)
+    ranks = cluster.job(f"{cluster.program('tests/rdma_rank')} 0", (0, 1), {"HOCKET_DEBUG": "INFO"})
+    with Job() as job:
+        options = f"-F -s {size} -n {messages} -p {job.reserve_port()} --report_gbits"
+        ports = (re.findall(r"RDMA port (\S+):(\d+):.* GID (\d+)", r.expect()) for r in ranks)
+        server, client = ("ib_write_bw -d {} -i {} -x {} ".format(*p[0]) + options for p in ports)
+        serving = cluster.hosts[0].start(job, server, {})
         retry = "do [ $((n += 1)) -lt 9 ] || exit; sleep 1; done"  # until the server listens
         output = cluster.hosts[1].run(f"until {client} {cluster.address}; {retry}").expect()
-        serving.result().expect()
+        result_of(serving).expect()
     # Of the columns, only Mpps has enough digits for a slow link.
     return float(re.findall(rf"^ *{size} .* ([\d.]+) *$", output, re.M)[0]) * size
 
 
 def hocket(cluster: Cluster, size: int, messages: int, memory: str) -> float:
-    command = f"{cluster.program('bin/rdma_stream')} {size} {messages} {memory}"
+    command = f"{cluster.program('tests/rdma_stream')} {size} {messages} {memory}"
     return mb_per_s("".join(result.expect() for result in cluster.job(command, (0, 1))))
 
 

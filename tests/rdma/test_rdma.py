@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The cases of `make rdma-check`. Each returns a line for the summary, or raises Failure."""
+"""The cases of `make rdma-check`. Each returns a line for the report."""
 
 from __future__ import annotations
 
@@ -10,13 +10,16 @@ import tempfile
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
-from hosts import Cluster, Host, Result, require
+import pytest
+import speed
+from hosts import TRAINING, Cluster, Host, Result, python_command
+from sample import FULL
 
 MTU = 4096
 ERROR = 3  # the exit code of rdma_rank after an error of hocket
-TRAINING = "--data examples/data/digits.csv.gz --epochs 8 --losses"  # as in examples/demo
 # Ranks 0 and 1 share memory. Only the network can tell them what happens to rank 2.
 TWO_AND_ONE = (0, 0, 1)
 
@@ -33,19 +36,19 @@ def counting(hosts: Sequence[Host]) -> Iterator[Counter[str]]:
 
 def confirm_rdma(growth: Counter[str], messages: int, payload: int) -> str:
     """Checks that the device has carried at least this much, and never lacked a receive."""
-    require(messages and payload, "nothing was sent by ib")
-    require(not growth["rcvd_rnr_err"], "a write found no receive")
+    assert messages and payload, "nothing was sent by ib"
+    assert not growth["rcvd_rnr_err"], "a write found no receive"
     minimums = {"sent_pkts": max(messages, payload // MTU), "rx_write_requests": messages}
     for name, least in minimums.items():
         if name in growth:
-            require(growth[name] >= least, f"{name} grew by {growth[name]}, less than {least}")
+            assert growth[name] >= least, f"{name} grew by {growth[name]}, less than {least}"
             return f"{payload / 1e6:.1f} MB, {name} +{growth[name]}"
     return f"{payload / 1e6:.1f} MB, unconfirmed: the device has no known counter"
 
 
-def run_cmocka(host: Host, command: str, env: dict[str, str] | None = None) -> str:
-    output = host.run(command, env, timeout_s=1200).expect()
-    require("SKIP" not in output and re.search(r"PASSED  \] [1-9]", output), f"skipped:\n{output}")
+def run_cmocka(cluster: Cluster, command: str, env: dict[str, str] | None = None) -> str:
+    output = cluster.hosts[0].run(command, env, timeout_s=1200).expect()
+    assert "SKIP" not in output and re.search(r"PASSED  \] [1-9]", output), f"skipped:\n{output}"
     return output
 
 
@@ -58,34 +61,34 @@ def first_error(results: Sequence[Result], *texts: str) -> str:
 # ---- On one host
 
 
-def conformance(cluster: Cluster, host: Host, arguments: str) -> str:
+def conformance(cluster: Cluster, arguments: str) -> str:
     command = f"{cluster.program('tests/conformance_test')} {arguments}"
-    with counting([host]) as growth:
-        output = run_cmocka(host, command)
+    with counting(cluster.hosts[:1]) as growth:
+        output = run_cmocka(cluster, command)
     found = re.findall(r"(\d+) calls, (\d+) messages and (\d+) bytes by ib", output)
     calls, messages, payload = (sum(int(row[k]) for row in found) for k in range(3))
     return f"{calls} calls, {confirm_rdma(growth, messages, payload)}"
 
 
-def counts(cluster: Cluster, host: Host) -> str:
-    output = run_cmocka(host, cluster.program("tests/rdma_test"))
+def counts(cluster: Cluster) -> str:
+    output = run_cmocka(cluster, cluster.program("tests/rdma_test"))
     return "\n".join(re.findall(r"^count: (.*)", output, re.M))
 
 
-def suite(cluster: Cluster, host: Host, name: str) -> str:
-    with counting([host]) as growth:
-        output = run_cmocka(host, cluster.program(f"tests/{name}"), {"HOCKET_TEST_NETWORK": "ib"})
+def suite(cluster: Cluster, name: str) -> str:
+    with counting(cluster.hosts[:1]) as growth:
+        output = run_cmocka(cluster, cluster.program(f"tests/{name}"), {"HOCKET_TEST_NETWORK": "ib"})
     confirm_rdma(growth, 1, 1)
     return f"{output.count('[       OK ]')} tests"
 
 
-def memory_limit(cluster: Cluster, host: Host) -> str:
+def memory_limit(cluster: Cluster) -> str:
     without_privilege = "setpriv --bounding-set -ipc_lock " * (os.geteuid() == 0)
     job = f"{cluster.program('bin/hocket')} run -n 2 --transport ib --"
-    job += f" {cluster.program('bin/rdma_rank')} 10"
+    job += f" {cluster.program('tests/rdma_rank')} 10"
 
     def run(limit_kib: int) -> Result:
-        return host.run(f"ulimit -l {limit_kib} && {without_privilege}{job}")
+        return cluster.hosts[0].run(f"ulimit -l {limit_kib} && {without_privilege}{job}")
 
     run(64).expect(ERROR, "rank 0 cannot use RDMA: cannot pin", "raise `ulimit -l` from 64 to")
     output = run(1500).expect(ERROR, "cannot pin memory for", "raise `ulimit -l` from 1500 to")
@@ -101,11 +104,11 @@ def checked_job(
     cluster: Cluster, arguments: str, placement: Sequence[int], **env: object
 ) -> tuple[str, Counter[str]]:
     with counting(cluster.machines) as growth:
-        results = cluster.job(f"{cluster.program('bin/rdma_rank')} {arguments}", placement, env)
+        results = cluster.job(f"{cluster.program('tests/rdma_rank')} {arguments}", placement, env)
     output = "".join(result.expect(0, "correct") for result in results)
     sent = re.findall(r"sent (\d+) by shm, (\d+) by ib", output)
-    require(len(sent) == len(placement), f"not all ranks used ib:\n{output}")
-    require(any(int(shm) for shm, _ in sent) == (len(placement) > 2), f"wrong routes:\n{output}")
+    assert len(sent) == len(placement), f"not all ranks used ib:\n{output}"
+    assert any(int(shm) for shm, _ in sent) == (len(placement) > 2), f"wrong routes:\n{output}"
     return confirm_rdma(growth, 1, sum(int(ib) for _, ib in sent)), growth
 
 
@@ -123,7 +126,7 @@ def forking_rank(cluster: Cluster) -> str:
 
 
 def killed_rank(cluster: Cluster, fault: str) -> str:
-    results = cluster.job(f"{cluster.program('bin/rdma_rank')} 10 {fault}", TWO_AND_ONE)
+    results = cluster.job(f"{cluster.program('tests/rdma_rank')} 10 {fault}", TWO_AND_ONE)
     return first_error(results[:2], "rank 2 (host", "died")
 
 
@@ -134,17 +137,11 @@ def training(cluster: Cluster) -> str:
         for result in cluster.job(command, (0, 0, 1, 1)):
             result.expect()
         losses = [float(x) for x in Path(file.name).read_text().split()]
-    require(len(losses) == len(reference) == 8, f"{len(losses)} epochs")
-    worst = max(abs(a - b) / a for a, b in zip(reference, losses))
-    require(worst <= 1e-5, f"losses {losses}, expected {reference}")
+    assert len(losses) == len(reference) == 8, f"{len(losses)} epochs"
+    errors = [abs(a - b) / a for a, b in zip(reference, losses)]
+    assert all(error <= 1e-5 for error in errors), f"losses {losses}, expected {reference}"
     confirm_rdma(growth, len(losses), 1)
-    return f"2+2 ranks; losses differ from one rank's by at most {worst:.1e}"
-
-
-def python_command(build: Path, arguments: str) -> str:
-    """Returns a shell command that runs Python on this build."""
-    variables = f"source=$PWD build={shlex.quote(str(build))}"
-    return f'{variables} && . scripts/python_env.sh && "$build/venv/bin/python" {arguments}'
+    return f"2+2 ranks; losses differ from one rank's by at most {max(errors):.1e}"
 
 
 def pytorch(cluster: Cluster) -> str:
@@ -172,7 +169,7 @@ def packet_loss(cluster: Cluster) -> str:
     lose = "tc qdisc add dev eth0 root netem loss 0.2%"
     with changed(cluster, lose, "tc qdisc del dev eth0 root"):
         detail, growth = checked_job(cluster, "150", (0, 1), HOCKET_IB_TIMEOUT=17)
-    require(growth["out_of_seq_request"], "no packet was lost")
+    assert growth["out_of_seq_request"], "no packet was lost"
     return f"{detail}, {growth['out_of_seq_request']} out of sequence"
 
 
@@ -181,24 +178,58 @@ def blocked_roce(cluster: Cluster) -> str:
         "tc qdisc add dev eth0 ingress && tc filter add dev eth0 ingress protocol ip u32 "
         "match ip protocol 17 0xff match ip dport 4791 0xffff action drop"
     )
-    settings = {"HOCKET_IB_TIMEOUT": 14} if cluster.quick else {}
+    settings = {} if FULL else {"HOCKET_IB_TIMEOUT": 14}
     with changed(cluster, block, "tc qdisc del dev eth0 ingress"):
-        results = cluster.job(f"{cluster.program('bin/rdma_rank')} 10", TWO_AND_ONE, settings)
+        results = cluster.job(f"{cluster.program('tests/rdma_rank')} 10", TWO_AND_ONE, settings)
     texts = "is not reachable from rank", "rxe0:1", "192.0.2.1", "192.0.2.2", "UDP port 4791"
     return first_error(results, *texts)
 
 
 def unroutable_gid(cluster: Cluster) -> str:
-    command = f"{cluster.program('bin/rdma_rank')} 10"
+    command = f"{cluster.program('tests/rdma_rank')} 10"
     results = cluster.job(command, (0, 1), {}, {"HOCKET_IB_GID_INDEX": 0})
     return first_error(results, "rxe0:1", "fe80::", "HOCKET_IB_GID_INDEX")
 
 
 def inactive_port(cluster: Cluster) -> str:
     add = "ip link add down0 type veth && rdma link add rxe1 type rxe netdev down0"
-    command = f"{cluster.program('bin/rdma_rank')} 2"
+    command = f"{cluster.program('tests/rdma_rank')} 2"
     with changed(cluster, add, "rdma link del rxe1 && ip link del down0"):
         for result in cluster.job(command, (0, 1)):
             result.expect(0, "correct")
         results = cluster.job(command, (0, 1), {}, {"HOCKET_IB_HCA": "rxe1"})
     return first_error(results, "rank 1 cannot use RDMA: no active port among rxe1:1")
+
+
+def case(name, function, /, *marks, **arguments):
+    return pytest.param(partial(function, **arguments), id=name, marks=marks)
+
+
+FULL_ONLY, VM_ONLY = pytest.mark.full, pytest.mark.changes_network
+SWEEP = pytest.mark.sampled(2, group="conformance")
+CASES = [
+    *(case(f"conformance, {n} ranks", conformance, SWEEP, arguments=f"rdma_{n}") for n in range(2, 6)),
+    case("conformance, event", conformance, FULL_ONLY, arguments="rdma_event"),
+    case("requests", suite, FULL_ONLY, name="async_test"),
+    case("compression", suite, FULL_ONLY, name="wire_test"),
+    case("send and receive", suite, FULL_ONLY, name="semantics_test"),
+    case("counts", counts),
+    case("ulimit -l", memory_limit),
+    case("shm and RDMA", shared_memory_and_rdma),
+    case("digits training", training),
+    case("killed rank", killed_rank, fault="kill"),
+    case("killed, child lives", killed_rank, fault="fork-kill"),
+    case("paused rank", paused_rank),
+    case("fork", forking_rank),
+    case("0.2 % packet loss", packet_loss, VM_ONLY),
+    case("RoCE blocked", blocked_roce, VM_ONLY),
+    case("unroutable GID", unroutable_gid, VM_ONLY),
+    case("inactive port", inactive_port, VM_ONLY),
+    case("PyTorch", pytorch, FULL_ONLY),
+    case("speed", speed.bandwidth, FULL_ONLY),
+]
+
+
+@pytest.mark.parametrize("run", CASES)
+def test_rdma(run, cluster):
+    print(run(cluster), end=" ")
