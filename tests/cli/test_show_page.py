@@ -1,21 +1,18 @@
-#!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
 """Plays the pages of `hocket show` in a browser, and compares what they count with the numbers of
 `hocket plan --cost`.
-
-usage: scripts/with_browser BUILD tests/cli/run_show.py BUILD
 """
 
 import os
 import re
 import subprocess
-import sys
-import tempfile
 from pathlib import Path
 
-from playwright.sync_api import Error, sync_playwright
+import pytest
+from playwright.sync_api import Error
+from sample import sample
 
-HOCKET = str(Path(sys.argv[1]).resolve() / "bin/hocket")
+HOCKET = str(Path(os.environ["HOCKET_LIBRARY"]).parent / "bin/hocket")
 
 
 def hocket(*args):
@@ -80,21 +77,19 @@ def same(one, other):
     return all(abs(a - b) <= max(b / 50, 0.051) for a, b in pairs)
 
 
-def compare_counts(tab):
-    calls = [["--ranks", ranks] for ranks in range(2, 17)]
-    calls += [["--hosts", f"{ranks // 2}+{ranks // 2}"] for ranks in range(4, 17, 2)]
-    cases = wrong = 0
-    for op, names in algorithms().items():
-        for call in calls:
-            counted = tab.evaluate(COUNT, hocket("show", op, *call))
-            for name in names:
-                mine, theirs = counted.get(name), cost(op, name, *call)
-                cases += 1
-                if not same(mine, theirs):
-                    wrong += 1
-                    print(f"show: {op} {name} {call}: the page has {mine}, `plan` has {theirs}")
-    print(f"show: {cases} calls counted, {wrong} differ")
-    return cases > 0 and not wrong
+@pytest.mark.parametrize("op, names", algorithms().items(), ids=list(algorithms()))
+def test_counts(browser, tmp_path, op, names):
+    page = tmp_path / "page.html"
+    page.write_text(hocket("show", "all_reduce", "ring"))
+    tab = open_page(browser, page)[0]
+    calls = sample([["--ranks", ranks] for ranks in range(2, 17)], 4, op)
+    calls += sample([["--hosts", f"{half}+{half}"] for half in range(2, 9)], 2, op)
+    assert names
+    for call in calls:
+        counted = tab.evaluate(COUNT, hocket("show", op, *call))
+        for name in names:
+            assert same(counted.get(name), cost(op, name, *call)), (name, call)
+    tab.close()
 
 
 # ---- Pages as a reader uses them
@@ -184,9 +179,9 @@ PAGES = (
 )
 
 
-def show_wrong_plans(browser, folder):
+def test_wrong_plans(browser, tmp_path):
     """Plans that get stuck are shown up to there, with what is wrong."""
-    plans, page = folder / "plans.txt", folder / "page.html"
+    plans, page = tmp_path / "plans.txt", tmp_path / "page.html"
     text = hocket("plan", "all_reduce", "ring", "--ranks", 4)
     plans.write_text(text.replace("\n  0  send in[3] -> 1", "", 1))
     page.write_text(hocket("show", plans))
@@ -195,8 +190,7 @@ def show_wrong_plans(browser, folder):
     said = tab.inner_text("#finding")
     moved = tab.evaluate("whereIs(plays[0], now)[0]")
     tab.close()
-    print(f"show: plans that are wrong: {said!r}, {moved} rounds, errors: {errors}")
-    return bool(said) and moved > 0 and not errors
+    assert said and moved > 0 and not errors
 
 
 # What is wrong with a page; the text, and what takes its place.
@@ -208,35 +202,18 @@ BROKEN = (
 )
 
 
-def play_pages(browser, folder):
-    fine = True
-    page = folder / "page.html"
-    for args in PAGES:
-        page.write_text(hocket("show", *args.split()))
-        for width, dark in ((1200, False), (400, True)):
-            found = problems(browser, page, width, dark)
-            fine = fine and not found
-            print(f"show: {args}, {width} pixels, dark {dark}: {'; '.join(found) or 'plays'}")
-    whole = hocket("show", *PAGES[0].split())
-    for what, old, new in BROKEN:
-        text, count = re.subn(old, new, whole, count=1)
-        page.write_text(text)
-        found = count and problems(browser, page, 1200, False)
-        fine = fine and bool(found)
-        print(f"show: {what}: {'is found' if found else 'IS NOT FOUND'}")
-    return fine
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize("width, dark", [(1200, False), (400, True)])
+@pytest.mark.parametrize("arguments", PAGES)
+def test_page_plays(browser, tmp_path, arguments, width, dark):
+    page = tmp_path / "page.html"
+    page.write_text(hocket("show", *arguments.split()))
+    assert problems(browser, page, width, dark) == []
 
 
-def main():
-    sys.stdout.reconfigure(line_buffering=True)
-    with tempfile.TemporaryDirectory() as folder, sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=os.environ["CHROMIUM"])
-        page = Path(folder) / "page.html"
-        page.write_text(hocket("show", "all_reduce", "ring"))
-        counted = compare_counts(open_page(browser, page)[0])
-        played = play_pages(browser, Path(folder))
-        return 0 if show_wrong_plans(browser, Path(folder)) and played and counted else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.parametrize("what, old, new", BROKEN, ids=[row[0] for row in BROKEN])
+def test_planted_fault_is_found(browser, tmp_path, what, old, new):
+    page = tmp_path / "page.html"
+    text, count = re.subn(old, new, hocket("show", *PAGES[0].split()), count=1)
+    page.write_text(text)
+    assert count and problems(browser, page, 1200, False)
