@@ -12,17 +12,33 @@ export CTEST_OUTPUT_ON_FAILURE = 1
 quote = $(subst '~/,~/','$(subst ','\'',$(1))')
 BUILD_DIR = $(call quote,$(BUILD))
 
-MORE = $(filter-out all install,$(MAKECMDGOALS))
-SETUP = $(if $(MORE),scripts/setup,NO_INSTALL=1 scripts/setup build)
+MORE = $(filter-out all install demo,$(MAKECMDGOALS))
+DEMO = $(filter demo,$(MAKECMDGOALS))
+SETUP = $(if $(MORE),scripts/setup,$(if $(DEMO),scripts/setup demo,NO_INSTALL=1 scripts/setup build))
 # After the first `make check` every `make` builds the tests too.
-NEED_TESTS = check test-programs bless rdma-check gpu-check show-check pictures doctor-check \
-	benchmarks recovery
-TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
+NEED_TESTS = check check-full test-programs bless rdma-check gpu-check show-check pictures \
+	doctor-check benchmarks recovery why-check
+TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON \
+	-DCMAKE_C_COMPILER_LAUNCHER="$$(command -v ccache)")
+# So that builds in different folders share their objects.
+export CCACHE_NOHASHDIR = 1
 
-.PHONY: all setup demo check python wheel torch-suite clients asan ubsan tsan sanitized bench \
-	faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz docs \
-	docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
-	rdma-check gpu-check doctor-check why-check test-programs clusters recovery
+# These goals, and any with ARGS=--quick, run a sample of the large sweeps. HOCKET_TEST_SAMPLE=N
+# repeats a sample, and HOCKET_TEST_SAMPLE=all runs every combination.
+SAMPLED = $(filter check asan ubsan tsan asan-extension aarch64,$(MAKECMDGOALS))$(filter --quick,$(ARGS))
+ifndef HOCKET_TEST_SAMPLE
+HOCKET_TEST_SAMPLE := $(if $(SAMPLED),$(shell scripts/seed),all)
+endif
+export HOCKET_TEST_SAMPLE
+# Many tests mostly wait.
+TEST_JOBS ?= $(shell echo $$((2 * $(JOBS))))
+PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR)
+
+.PHONY: all setup demo check check-full python wheel torch-suite clients asan ubsan tsan sanitized \
+	bench faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz \
+	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
+	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
+	test-python test-setup fuzz-check
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -33,16 +49,28 @@ all: setup
 setup:
 	@$(SETUP)
 
-demo: all
+# On a terminal Ninja overwrites one line. Elsewhere it would print hundreds.
+demo: setup
+	@if [ -t 1 ]; then $(MAKE) -s -o setup all; \
+		else output=$$($(MAKE) -s -o setup all) || { echo "$$output"; exit 1; }; fi
 	@examples/demo $(BUILD_DIR)
 
-# Python cannot load a sanitized library. The timeout only guards against hangs.
-check: all
-	@grep -q '^HOCKET_SANITIZE:STRING=.' $(BUILD_DIR)/CMakeCache.txt \
-		|| scripts/python $(BUILD_DIR) --if-needed
-	@tests/run $(BUILD_DIR) -j $(JOBS) --timeout 900 $(CTEST_FLAGS)
+# The timeout only guards against hangs.
+check-full: HOCKET_TEST_SAMPLE = all
+check check-full: test-setup
+	@tests/run $(BUILD_DIR) -j $(TEST_JOBS) --timeout 1800 $(CTEST_FLAGS)
+
+# The Python environment is set up during the build, since most of that uses one CPU.
+test-setup: setup
+	@$(MAKE) --no-print-directory -j 2 -o setup test-programs test-python
 
 test-programs: all
+
+# Python cannot load a sanitized library.
+test-python: setup
+	@scripts/python $(BUILD_DIR) $$(echo $(call quote,$(CMAKE_FLAGS)) \
+		| grep -qsE 'HOCKET_SANITIZE(:STRING)?=[a-z]' - $(BUILD_DIR)/CMakeCache.txt \
+		&& echo --pytest || echo --if-needed)
 
 # `make asan GOAL=test-programs` only builds.
 # Debug information and optimization as usual; the tests know from the compiler that they are
@@ -57,6 +85,10 @@ asan ubsan:
 tsan:
 	@$(MAKE) --no-print-directory sanitized NAME=tsan SANITIZE=thread CMAKE_TARGET=thread_tests \
 		CTEST_FLAGS="-L threads $(CTEST_FLAGS)"
+
+# The tests of the PyTorch extension, which is built with ASan and UBSan.
+asan-extension: all test-python
+	@tests/run_extension_sanitized.sh $(BUILD_DIR) $(ARGS)
 
 # make bench [BASE=rev] [ARGS="--op all_gather -n 4"] [ARGS="--only patterns --tcp"]: compares
 # collectives and call patterns with Open MPI, MPICH and Intel MPI, or with another revision.
@@ -75,21 +107,20 @@ benchmarks: all
 ladder: all
 	@bench/training/ladder --build $(BUILD_DIR) $(LADDER_ARGS)
 
-# A cluster of network namespaces with shaped links; needs root. lab-check: its checks alone, passed
-# over where there can be no lab.
+# A cluster of network namespaces with shaped links; needs root. lab-check: its checks alone.
 lab: all
 	@scripts/setup lab
 	@bench/collectives/lab --build $(BUILD_DIR) $(ARGS)
 
 lab-check: all
 	@scripts/setup lab
-	@bench/collectives/lab --build $(BUILD_DIR) --quick || [ $$? = 77 ]
+	@bench/collectives/lab --build $(BUILD_DIR) --quick
 
 # make wire [ARGS=--quick]: trains two models over links of 100 Mbit/s, with and without what makes
-# that faster (docs/slow-networks.md). Needs root; passed over where there can be no lab.
+# that faster (docs/slow-networks.md). Needs root.
 wire: all
 	@scripts/setup lab
-	@bench/training/wire --build $(BUILD_DIR) $(ARGS) || [ $$? = 77 ]
+	@bench/training/wire --build $(BUILD_DIR) $(ARGS)
 
 # make faults [ARGS=--quick]: kills, stops and cuts off ranks of running jobs, and checks what the
 # others report.
@@ -106,17 +137,17 @@ clusters: all
 # make recovery [ARGS="--quick kills"]: kills, stops and partitions ranks of jobs that shrink and
 # grow, and checks that they continue correctly; without ARGS also DDP jobs. Partitions need root.
 recovery: all
-	@tests/recovery/campaign.py $(BUILD_DIR) $(ARGS)
-	@$(if $(ARGS),,scripts/with_torch $(BUILD_DIR) tests/recovery/ddp_campaign.py)
+	@$(PYTEST) -s tests/recovery/test_campaign.py $(ARGS)
+	@$(if $(ARGS),,scripts/python $(BUILD_DIR) --if-needed && \
+		$(PYTEST) -s tests/recovery/test_ddp_campaign.py)
 
 # make why-check [ARGS=--quick]: injects 300 faults, and checks what `hocket why` says of each.
 why-check: all
-	@scripts/with_torch $(BUILD_DIR) bench/faults/why --build $(BUILD_DIR) $(ARGS) || [ $$? = 77 ]
+	@scripts/with_torch $(BUILD_DIR) bench/faults/why --build $(BUILD_DIR) $(ARGS)
 
 # Runs `hocket doctor` on planted faults, and 20 times in a row on healthy jobs.
 doctor-check: all
-	@tests/diagnosis/run_doctor.py $(BUILD_DIR)/bin --rounds 20
-	@tests/diagnosis/run_trace_checks.py $(BUILD_DIR)/bin --healthy 20
+	@$(PYTEST) tests/diagnosis/test_doctor.py tests/diagnosis/test_trace_checks.py --rounds 20
 
 # make rdma-check [ARGS=--quick] [ARGS="--remote 'ssh HOST' --address ADDRESS"]: tests the RDMA
 # transport on this host's device, or else on Soft-RoCE in two virtual machines.
@@ -132,8 +163,7 @@ gpu-check: all
 
 # Opens the pages of `hocket show` and `hocket trace` in a browser, and checks their figures.
 show-check: all
-	@scripts/with_browser $(BUILD_DIR) tests/cli/run_show.py $(BUILD_DIR)
-	@scripts/with_browser $(BUILD_DIR) tests/cli/run_trace_page.py $(BUILD_DIR)
+	@scripts/with_browser $(BUILD_DIR) -m pytest -p no:cacheprovider -ra tests/cli
 
 # The tests of what depends on the CPU, for aarch64, under qemu.
 aarch64:
@@ -189,7 +219,7 @@ tidy: all
 # Checks every file that is not in .lint-exempt, then that each linter rejects a planted fault.
 lint:
 	@scripts/lint
-	@tests/packaging/lint_test.py
+	@$(PYTEST) tests/packaging/test_lint.py
 
 lint-extension: all
 	@scripts/setup lint
@@ -203,8 +233,14 @@ bless: all
 	@cd $(BUILD_DIR) && BLESS=1 ctest -L golden $(CTEST_FLAGS)
 
 # make fuzz T=plan_text [SECONDS=60]
-fuzz: setup
+fuzz:
+	@scripts/setup fuzz
 	@fuzz/run $(T) $(or $(SECONDS),60)
+
+# Fuzzes every target briefly.
+fuzz-check:
+	@scripts/setup fuzz
+	@fuzz/run all $(or $(SECONDS),1)
 
 docs: all
 	@scripts/docs $(BUILD_DIR)/bin/hocket
@@ -213,13 +249,12 @@ docs: all
 docs-check: all
 	@scripts/docs --check $(BUILD_DIR)/bin/hocket
 	@scripts/check_links
-	@tests/packaging/docs_test.py $(BUILD_DIR)/bin/hocket
+	@$(PYTEST) tests/packaging/test_docs.py
 
 # Redraws the algorithms and the trace page in docs/pictures.
 pictures: all
 	@scripts/with_browser $(BUILD_DIR) scripts/pictures $(BUILD_DIR)/bin/hocket
-	@scripts/with_browser $(BUILD_DIR) tests/cli/run_trace_page.py $(BUILD_DIR) \
-		docs/pictures/trace_page.png
+	@scripts/with_browser $(BUILD_DIR) tests/cli/test_trace_page.py docs/pictures/trace_page.png
 
 clean:
 	@rm -rf build build-*

@@ -1,7 +1,7 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
-# The tests of the Python package, by the interpreter that `make python` made, on the sources and
-# the library of this build. Exit code 77, with the reason, where they cannot run.
+# Runs pytest by the interpreter that scripts/python made, on the sources, the library and the
+# programs of this build. Exit code 77, with the reason, where it cannot run.
 # Usage: run_python.sh BUILD [PYTEST_ARGUMENT...]
 set -u
 build=$(cd "${1:?usage: run_python.sh BUILD}" && pwd)
@@ -10,8 +10,6 @@ skip() { echo "SKIP: all Python tests: $*"; exit 77; }
 
 python=$build/venv/bin/python
 [ -x "$python" ] || skip "no $build/venv (make python)"
-"$python" -c 'import pytest, numpy' 2> /dev/null || skip "no pytest or NumPy (make python)"
-grep -q -e __asan_init -e __tsan_init "$build/libhocket.so" \
-    && skip "a sanitized library cannot be loaded by an ordinary interpreter"
+[ -x "$build/venv/bin/pytest" ] || skip "no pytest (make python)"
 . "$source/scripts/python_env.sh"
 cd "$source" && exec "$python" -m pytest -p no:cacheprovider -ra --color=no "${@:2}"

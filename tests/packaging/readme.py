@@ -4,7 +4,7 @@
 
 A C or Python block is saved under the name in its first line, and a later command must use it.
 Each line of a shell block must succeed, and print TEXT if it ends in "# prints TEXT". A make
-command is not run again, but must be a stage of .ci/run. Any other block is an error.
+command is not run again, but must be a stage in .ci/stages. Any other block is an error.
 
 usage: readme.py BUILD [PAGE]
 """
@@ -26,8 +26,9 @@ def run(line: str, work: Path) -> None:
     print(f"$ {line}", flush=True)
     command, _, comment = (part.strip() for part in line.partition(" #"))
     if command.split()[0] == "make":
-        if command not in re.findall(r"^stage \S+ \d+ (.*)", (ROOT / ".ci/run").read_text(), re.M):
-            sys.exit("FAIL: no stage of .ci/run has this command")
+        stages = (ROOT / ".ci/stages").read_text()
+        if command not in re.findall(r"^[a-z]+ +\S+ +\d+ +(.*)", stages, re.M):
+            sys.exit("FAIL: no stage in .ci/stages has this command")
         return
     result = subprocess.run(
         ["bash", "-eo", "pipefail", "-c", command], cwd=work, stdout=subprocess.PIPE, text=True

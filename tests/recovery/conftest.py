@@ -5,11 +5,12 @@ import random
 from pathlib import Path
 
 import pytest
+from sample import FULL, SETTING
 
 
 def pytest_addoption(parser):
     parser.addoption("--quick", action="store_true", help="a few faults of each kind")
-    parser.addoption("--seed", type=int, default=random.randrange(1 << 30))
+    parser.addoption("--seed", type=int, default=random.randrange(1 << 30) if FULL else SETTING)
     parser.addoption("--placements", default="shm,tcp,mixed", help="also: ib")
     parser.addoption("--ddp-rounds", type=int, default=2, help="DDP jobs with random kills")
     parser.addoption("--ddp-kills", type=int, default=10, help="in each; a job lasts for about 15")

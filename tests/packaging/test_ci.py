@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs .ci/run on stages with known results."""
+
+import os
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+STAGES = r"""
+first  setup   60 true
+shared bad     60 false
+shared good    60 echo tier=$HOCKET_TEST_SAMPLE --quick
+shared allowed 60 echo SKIP: needs a GPU
+alone  script  60 echo SKIP: needs root
+alone  pytest  60 echo 'SKIPPED [2] test_a.py:3: needs torch'
+alone  ctest   60 printf 'Skipped:\n  a_test: needs a GPU\n\n1 passed\n'
+alone  silent  60 exit 77
+alone  hung     1 sleep 600
+alone  last    60 true
+"""
+
+
+@pytest.fixture
+def ci(tmp_path):
+    for name in ".ci/run", "scripts/seed":
+        (tmp_path / name).parent.mkdir()
+        shutil.copy(ROOT / name, tmp_path / name)
+    (tmp_path / ".ci/stages").write_text(STAGES)
+    (tmp_path / ".ci/allowed-skips").write_text("# A comment\n\n^allowed: needs a GPU\n")
+
+    def run(*arguments):
+        command = ["bash", tmp_path / ".ci/run", *arguments]
+        env = os.environ | {"HOCKET_TEST_SAMPLE": "7"}
+        done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=300)
+        return done, dict(re.findall(r"^(\w+) +\d+  (ok|FAILED)", done.stdout, re.M))
+
+    return run
+
+
+def test_all_stages_run_after_a_failure(ci):
+    done, table = ci()
+    assert done.returncode == 1
+    assert [name for name in table if table[name] == "ok"] == ["setup", "good", "allowed", "last"]
+    assert done.stdout.endswith("stages: 4 passed, 6 failed\n")
+
+
+def test_named_stages_run_after_the_first_ones(ci):
+    done, table = ci("good", "last")
+    assert (done.returncode, list(table)) == (0, ["setup", "good", "last"])
+    assert "\ntier=7 --quick\n" in done.stdout
+
+
+def test_full_tier(ci):
+    assert "\ntier=all\n" in ci("--full", "good")[0].stdout
+
+
+@pytest.mark.parametrize("name", ["goood", ""])
+def test_unknown_stage_fails(ci, name):
+    done, table = ci(name)
+    assert (done.returncode, table) == (2, {}) and "stages: setup bad good" in done.stderr
