@@ -399,13 +399,32 @@ static int again_and_again(int rank, int ranks, int out)
 
 static void init_again(void **state) { all_fine(3, again_and_again); }
 
+/* How long this thread has waited for a CPU, or 0 if the kernel does not say. */
+static double run_queue_seconds(void)
+{
+    double ns = 0;
+    FILE *f = fopen("/proc/thread-self/schedstat", "r");
+    if (f && fscanf(f, "%*f %lf", &ns) != 1) ns = 0;
+    if (f) fclose(f);
+    return ns / 1e9;
+}
+
+/* The time since `begin`, less what all ranks have waited for a CPU since then. */
+static double unqueued_seconds(hk_comm *comm, double begin, double queued_before)
+{
+    const double took = now() - begin;
+    double queued = run_queue_seconds() - queued_before;
+    MUST(hk_all_reduce(&queued, &queued, 1, HK_F64, HK_SUM, comm, NULL, NULL) == HK_OK);
+    return took - queued;
+}
+
 /* The ranks destroy pairs of communicators, and every other one begins with the other. To wait for
- * half a second each time would take longer than the alarm allows. */
+ * half a second each time would take 75 s. */
 static int destroys_in_another_order(int rank, int ranks, int out)
 {
     hk_comm *comm = join(out), *pair[2];
     hk_status status = HK_OK;
-    alarm(60);
+    const double queued_before = run_queue_seconds(), begin = now();
     for (int n = 0; n < 150 && !status; n++) {
         for (int k = 0; k < 2 && !status; k++) {
             status = hk_comm_dup(comm, &pair[k]);
@@ -414,7 +433,8 @@ static int destroys_in_another_order(int rank, int ranks, int out)
         for (int k = 0; k < 2 && !status; k++)
             status = hk_comm_destroy(pair[(k + rank) % 2]);
     }
-    return status || hk_comm_destroy(comm) ? FAILED : FINE;
+    if (status || !(unqueued_seconds(comm, begin, queued_before) <= 30)) return FAILED;
+    return hk_comm_destroy(comm) ? FAILED : FINE;
 }
 
 static void another_order(void **state) { expect_job(2, destroys_in_another_order, FINE, NULL); }
@@ -625,16 +645,6 @@ static void mixed_job(void **state)
 
 /* ---- Sleepers */
 
-/* How long this thread has waited for a CPU, or 0 if the kernel does not say. */
-static double run_queue_seconds(void)
-{
-    double ns = 0;
-    FILE *f = fopen("/proc/thread-self/schedstat", "r");
-    if (f && fscanf(f, "%*f %lf", &ns) != 1) ns = 0;
-    if (f) fclose(f);
-    return ns / 1e9;
-}
-
 /* One-way messages to ranks that sleep, also to such as the sender never hears from. A message
  * without a call to wake up is found by the sleeper's own look every 50 ms: 60 of those would take
  * 3 s. Time in which a rank waited for a CPU does not count. */
@@ -651,11 +661,9 @@ static int sleeps(int rank, int ranks, int out)
             return FAILED; /* takes the other channel: on that of the broadcast nothing ever comes
                               back */
     }
-    const double took = now() - begin;
-    double queued = run_queue_seconds() - queued_before;
-    if (hk_all_reduce(&queued, &queued, 1, HK_F64, HK_SUM, comm, NULL, NULL)) return FAILED;
-    say(out, "%.2f s, in which ranks waited %.2f s for a CPU", took, queued);
-    return hk_comm_destroy(comm) || !(took - queued <= 1.5) ? FAILED : FINE;
+    const double took = unqueued_seconds(comm, begin, queued_before);
+    say(out, "%.2f s", took);
+    return hk_comm_destroy(comm) || !(took <= 1.5) ? FAILED : FINE;
 }
 
 static void woken(void **state)
