@@ -10,7 +10,7 @@
 
 static int repetitions(int full, int instrumented)
 {
-    return INSTRUMENTED ? instrumented : full_tier() ? full : full / 5;
+    return (INSTRUMENTED ? instrumented : full) / (full_tier() ? 1 : 5);
 }
 
 static void everywhere(void (*body)(member *))

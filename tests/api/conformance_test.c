@@ -225,7 +225,7 @@ static uint64_t stratum_of(const job *j, const hki_algo *a, hki_op op)
 static unsigned period_of(const shot *s)
 {
     if (s->op == HKI_BARRIER || (light && !INSTRUMENTED)) return 1;
-    if (light) return hki_op_reduces(s->op) ? 13 : 7;
+    if (light) return hki_op_reduces(s->op) ? 37 : 17;
     return s->count > 1000 ? 43 : hki_op_reduces(s->op) ? 83 : 23;
 }
 

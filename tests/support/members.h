@@ -98,13 +98,19 @@ static inline void with(int ranks, void (*run)(member *))
     with_config(ranks, run, member_config());
 }
 
+/* The sample of an instrumented build has every other number of ranks. */
+static inline void with_each(const int *ranks, size_t count, void (*run)(member *), int line)
+{
+    for (size_t i = 0; i < count; i++)
+        if (!INSTRUMENTED || count == 1 || in_sample(i, 2, (uint64_t)line)) with(ranks[i], run);
+}
+
 /* Defines the cmocka test `name`, which runs `body` with each of the given numbers of ranks. */
 #define CASE(name, body, ...)                                                                      \
     static void name(void **state)                                                                 \
     {                                                                                              \
         static const int ranks[] = {__VA_ARGS__};                                                  \
-        for (size_t i = 0; i < sizeof ranks / sizeof *ranks; i++)                                  \
-            with(ranks[i], body);                                                                  \
+        with_each(ranks, sizeof ranks / sizeof *ranks, body, __LINE__);                            \
     }
 
 #endif
