@@ -27,7 +27,6 @@ import job  # noqa: E402
 
 LIMIT_S = 40.0
 wait_for = functools.partial(job.wait_until, timeout_s=LIMIT_S, interval_s=0.005)
-_reservations: list[socket.socket] = []
 
 
 class Ranks:
@@ -214,8 +213,9 @@ def reserved_port() -> int:
     reservation = socket.socket()
     reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     reservation.bind(("", 0))
-    _reservations.append(reservation)
-    return int(reservation.getsockname()[1])
+    port = int(reservation.getsockname()[1])
+    reservation.detach()
+    return port
 
 
 def hocket_command() -> Path:

@@ -225,6 +225,7 @@ def test_ctrl_c_ends_a_build_and_the_next_one_works(machine):
     machine.assert_printed(COMPILING, COMPILING)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("damage", ["empty", "truncated", "overwritten"])
 def test_a_damaged_extension_is_rebuilt(machine, damage):
     machine.run(job, {})
@@ -240,6 +241,7 @@ def test_a_damaged_extension_is_rebuilt(machine, damage):
     assert machine.compiles == 2 and file.read_bytes() == good
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "environment, cache",
     [
@@ -266,6 +268,7 @@ def test_without_a_writable_cache_the_fallback_runs(machine, environment):
     assert machine.compiles == 0
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("flaw", ["writable by all", "a link", "of another user"])
 def test_an_untrusted_temporary_cache_is_neither_read_nor_written(machine, flaw):
     if flaw == "of another user" and os.geteuid():
@@ -360,6 +363,7 @@ def test_a_rank_that_dies_during_its_build_is_reported(machine, transport):
 # ---- The fallback
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "environment, cause",
     [
@@ -400,6 +404,7 @@ def job_with_a_straggler(rank, ranks, place):
     return two_jobs(rank, ranks, place)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "commands, logged",
     [
@@ -497,6 +502,7 @@ def command(rank, ranks, place):
     return ended.value.code, output.getvalue().strip()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "environment, cache",
     [

@@ -17,7 +17,7 @@ from differential.program import Program, Step
 from sample import FULL, sample
 
 PROGRAMS = 100
-SAMPLED_PROGRAMS = 20
+SAMPLED_PROGRAMS = 12
 
 
 def compare_sample(campaign):
