@@ -115,6 +115,8 @@ def run(client: Client, name: str, backend: str, command: str) -> Result:
     report.unlink(missing_ok=True)
     shutil.rmtree(trace, ignore_errors=True)
     env = {
+        # The extension of our own environment, whose torch the client shares.
+        "HOCKET_TORCH_CACHE": f"{sysconfig.get_path('data')}/share/hocket/torch",
         **os.environ,
         "FILE": str(client.file),
         "PATH": f"{client.place}/venv/bin:{os.environ['PATH']}",
