@@ -45,6 +45,9 @@ if(HOCKET_SANITIZE)
   add_compile_options(-fsanitize=${HOCKET_SANITIZE} -fno-sanitize-recover=all
                       -fno-omit-frame-pointer)
   add_link_options(-fsanitize=${HOCKET_SANITIZE})
+  if(CMAKE_C_COMPILER_ID STREQUAL GNU) # it warns that TSan ignores fences; tests/models has those
+    add_compile_options(-Wno-tsan)
+  endif()
 endif()
 
 include(cmake/registry.cmake)
