@@ -65,6 +65,11 @@ static bool mpi_reports(const char *name)
 
 bool hki_pmi_shared_with_mpi(void) { return find_mpi_query("MPI_Initialized") != NULL; }
 
+bool hki_pmi_mpi_may_start(void)
+{
+    return hki_pmi_shared_with_mpi() && !mpi_reports("MPI_Initialized");
+}
+
 /* ---- The wire protocol */
 
 /* Copies what has arrived to `reply`, and leaves it in the socket. Returns as recv. */

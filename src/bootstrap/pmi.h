@@ -23,6 +23,8 @@ hki_pmi_result hki_pmix_broadcast(uint32_t rank, char value[HKI_PMI_VALUE_BYTES]
 
 /* Returns whether this process has an MPI library, which may need the PMI session too. */
 bool hki_pmi_shared_with_mpi(void);
+/* Returns whether it has one, and has not called MPI_Init yet. */
+bool hki_pmi_mpi_may_start(void);
 
 /* Reads the address in a value. Returns false if it is malformed. (launch_exchange.c) */
 bool hki_pmi_decode(const char *value, hki_rendezvous_address *);

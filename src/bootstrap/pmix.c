@@ -3,8 +3,9 @@
  * A PMIx client for Open MPI's mpirun and `srun --mpi=pmix`, through libpmix. Rank 0 puts a key,
  * all ranks pass a fence, and the others get the key.
  *
- * Without an MPI library the session is finalized at once, so the process may exit in any way. With
- * one it lasts until exit: libpmix counts its users, and MPI_Init fails in a second session. */
+ * libpmix counts its users. hocket drops its reference at once, so the process may exit in any way,
+ * and MPI_Finalize stops libpmix's thread before it unloads the plugin that this thread calls. Only
+ * before MPI_Init is the reference kept until exit: MPI_Init fails in a second session. */
 #include "bootstrap/pmi.h"
 #include "bootstrap/pmix_abi.h"
 #include "os/os.h"
@@ -124,6 +125,6 @@ hki_pmi_result hki_pmix_broadcast(uint32_t rank, char value[HKI_PMI_VALUE_BYTES]
                  "PMIx did not deliver rank 0's address (%.40s): check that all ranks have started",
                  pmix.Error_string(status));
     session_owner = getpid();
-    if (!hki_pmi_shared_with_mpi() || atexit(finalize)) finalize();
+    if (!hki_pmi_mpi_may_start() || atexit(finalize)) finalize();
     return status ? HKI_PMI_FAILED : HKI_PMI_OK;
 }

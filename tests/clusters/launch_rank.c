@@ -5,7 +5,9 @@
  *   loop     does the same with all-reduces until the file "stop" exists; rank 0 prints "started"
  *   late     sleeps for 2 s on the last rank of a Slurm step
  *   exit     ends with _exit, which skips all exit handlers
+ *   pmix_closed    fails if libpmix still has a session, and so a thread
  *   init, mpi_sum, finalize    call MPI, if built with -DWITH_MPI */
+#include <dlfcn.h>
 #include <hocket/hocket.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -46,6 +48,12 @@ static void delay_last_task(void)
     if (task && tasks && strtol(task, NULL, 10) + 1 == strtol(tasks, NULL, 10)) sleep(2);
 }
 
+static bool has_pmix_session(void)
+{
+    void *library = dlopen("libpmix.so.2", RTLD_LAZY | RTLD_NOLOAD);
+    return library && ((int (*)(void))dlsym(library, "PMIx_Initialized"))();
+}
+
 #ifdef WITH_MPI
 #include <mpi.h>
 
@@ -71,6 +79,8 @@ int main(int argc, char **argv)
             sum(!strcmp(argv[i], "loop"));
         else if (!strcmp(argv[i], "late"))
             delay_last_task();
+        else if (!strcmp(argv[i], "pmix_closed"))
+            require(!has_pmix_session(), "libpmix is still initialized");
         else if (!strcmp(argv[i], "exit"))
             skip_handlers = true;
         else
