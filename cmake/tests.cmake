@@ -113,9 +113,6 @@ target_link_libraries(corpus_test PRIVATE fuzzed_tools)
 add_custom_target(thread_tests)
 add_dependencies(thread_tests hocket_command ${THREAD_TESTS})
 
-# The longest one has ranks on all CPUs: beside others it could run into its time limit.
-set_tests_properties(conformance_test PROPERTIES PROCESSORS 2)
-
 # A libibverbs without a device. Tests that cover the path between hosts run again on it.
 if(TARGET rdma_test)
   add_library(mock_verbs SHARED tests/rdma/mock_verbs.c)
@@ -217,7 +214,7 @@ add_test(NAME bench
          COMMAND ${PROJECT_SOURCE_DIR}/bench/collectives/run --build ${PROJECT_BINARY_DIR} --brief
                  -b 4K -e 4K --rounds 1 --settings HOCKET_TRANSPORT=tcp)
 hocket_script_test(cli/run_bench_patterns ${PROJECT_BINARY_DIR}/bin)
-set_tests_properties(bench run_bench_patterns PROPERTIES PROCESSORS 2 LABELS unsanitized)
+set_tests_properties(bench run_bench_patterns PROPERTIES LABELS unsanitized)
 # The seconds in docs/tour.md are those of an ordinary build.
 set_tests_properties(run_tour PROPERTIES LABELS unsanitized)
 # Sanitizers need more address space, and more system calls, than they leave.
@@ -229,16 +226,22 @@ if(NOT HOCKET_SANITIZE)
   hocket_pytest(run_ci tests/packaging/test_ci.py)
 endif()
 
-# The Python tests of timeouts and failure detection run alone. The others leave a CPU half idle.
-set(timed liveness status torch_bench torch_contract_timeouts torch_ends torch_life torch_why)
-list(TRANSFORM timed REPLACE "(.+)" "python/tests/test_\\1.py")
-list(TRANSFORM timed PREPEND --ignore= OUTPUT_VARIABLE untimed)
-hocket_script_test(run_python ${PROJECT_BINARY_DIR} ${untimed})
-add_test(NAME run_python_timed
-         COMMAND ${PROJECT_SOURCE_DIR}/tests/run_python.sh ${PROJECT_BINARY_DIR} ${timed})
-set_tests_properties(run_python PROPERTIES COST 300 LABELS unsanitized)
-set_tests_properties(run_python_timed PROPERTIES PROCESSORS 2 SKIP_RETURN_CODE 77
-                     LABELS unsanitized)
+# The tests of the Python package, in a few processes, since each must import PyTorch. A file goes
+# to the first test whose pattern it matches.
+file(GLOB python_files CONFIGURE_DEPENDS python/tests/test_*.py)
+list(FILTER python_files EXCLUDE REGEX "/test_torch_gpu[^/]*$") # `make gpu-check` runs them
+function(hocket_python_tests name pattern)
+  set(files ${python_files})
+  list(FILTER files INCLUDE REGEX "/test_${pattern}[^/]*$")
+  list(REMOVE_ITEM python_files ${files})
+  set(python_files ${python_files} PARENT_SCOPE)
+  hocket_pytest(${name} ${files})
+  set_tests_properties(${name} PROPERTIES COST 100 LABELS unsanitized)
+endfunction()
+hocket_python_tests(run_python_torch_contract "torch_(build|contract)")
+hocket_python_tests(run_python_torch_a_h "torch(\\.|_[a-h])")
+hocket_python_tests(run_python_torch "torch")
+hocket_python_tests(run_python "")
 
 # No test chooses by what was tuned on this machine.
 get_property(tests DIRECTORY PROPERTY TESTS)

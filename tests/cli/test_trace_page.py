@@ -96,6 +96,7 @@ def point_at(tab: Any, row: int, time_ms: float) -> str:
     tab.mouse.move(box["x"] + x, box["y"] + y)
     return str(tab.inner_text("#tooltip"))
 
+
 def test_planted_straggler(open_page, tmp_path):
     trace_straggler(tmp_path)
     tab = open_page("--link", "1gbit")
@@ -122,6 +123,7 @@ def test_planted_straggler(open_page, tmp_path):
     assert [row[:3] for row in sizes] == [["all_reduce", "1 MiB", f"{4 * STEPS}"]]
     assert "rank 3" in tab.locator("#checks .problem").all_inner_texts()[0]
 
+
 def test_zoom_and_tooltip(open_page, tmp_path):
     write(tmp_path / "t", late_ranks(2, 1, 10), 100)
     tab = open_page()
@@ -144,6 +146,7 @@ def test_zoom_and_tooltip(open_page, tmp_path):
     tab.mouse.wheel(0, 1000)
     tab.locator("#range", has_text=whole).wait_for()
 
+
 @pytest.mark.parametrize("ranks, steps, row", [(64, 600, 37), (300, 20, 12)])
 def test_large_traces(open_page, tmp_path, ranks, steps, row):
     write(tmp_path / "t", late_ranks(ranks, 37, steps), 10 * steps)
@@ -159,6 +162,7 @@ def test_large_traces(open_page, tmp_path, ranks, steps, row):
     tab.click("#overlap + button")
     assert tab.locator("#overlap tr:visible").count() == ranks + 2
 
+
 def test_dark_and_narrow(open_page, tmp_path):
     write(tmp_path / "t", late_ranks(4, 1, 10), 100)
     for scheme, width in ("light", 380), ("dark", 380), ("dark", 1600):
@@ -166,6 +170,7 @@ def test_dark_and_narrow(open_page, tmp_path):
         paper = tab.evaluate("getComputedStyle(document.body).backgroundColor")
         assert (int(re.findall(r"\d+", paper)[0]) < 64) == (scheme == "dark")
         assert tab.evaluate(PAINTED, [0, "wait"]) == pytest.approx(0.3, abs=0.05)
+
 
 def test_names_stay_text(open_page, tmp_path):
     name = "</script><img src=x onerror=a()>"
@@ -178,12 +183,14 @@ def test_names_stay_text(open_page, tmp_path):
     assert name in tab.inner_text("#late")
     assert tab.locator("img").count() == 0
 
+
 def test_partial_trace(open_page, tmp_path):
     files = write(tmp_path / "t", late_ranks(3, 1, 10), 100)
     files[0].unlink()
     files[1].write_bytes(files[1].read_bytes()[:128])
     shown = open_page("--partial").inner_text("#partial")
     assert "Partial trace: 1 file missing, 1 file without an end" in shown
+
 
 def test_empty_trace(open_page, tmp_path):
     write(tmp_path / "t", [Rank()], 0)
@@ -204,4 +211,6 @@ def draw_picture(browser: Any, picture: str) -> None:
 
 if __name__ == "__main__":
     with sync_playwright() as playwright:
-        draw_picture(playwright.chromium.launch(executable_path=os.environ["CHROMIUM"]), sys.argv[1])
+        draw_picture(
+            playwright.chromium.launch(executable_path=os.environ["CHROMIUM"]), sys.argv[1]
+        )

@@ -36,7 +36,9 @@ class Container:
 
 
 class Pods:
-    def __init__(self, job: Job, nodes: Nodes, manifest: dict[str, Any], image: dict[str, str]) -> None:
+    def __init__(
+        self, job: Job, nodes: Nodes, manifest: dict[str, Any], image: dict[str, str]
+    ) -> None:
         """`manifest` has the objects by kind, and `image` is the image's environment."""
         self._job, self.nodes, self._manifest, self._image = job, nodes, manifest, image
         self._name = manifest["Job"]["metadata"]["name"]

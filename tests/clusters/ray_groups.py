@@ -7,7 +7,6 @@ import os
 import re
 import signal
 import socket
-import time
 from datetime import timedelta
 
 import numpy

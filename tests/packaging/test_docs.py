@@ -17,15 +17,18 @@ def tree(tmp_path):
     shutil.copytree(ROOT / "scripts", tmp_path / "docs test/scripts")
     return tmp_path / "docs test"
 
+
 def write(tree, name, text):
     (tree / name).parent.mkdir(exist_ok=True)
     (tree / name).write_text(text)
+
 
 def expect(tree, status, script, *args, **variables):
     command = [tree / "scripts" / script, *args]
     result = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True)
     assert result.returncode == status, result.stdout + result.stderr
     return result.stdout + result.stderr
+
 
 def test_stale_pages_fail_until_regenerated(tree, build):
     hocket = build / "bin/hocket"
@@ -39,6 +42,7 @@ def test_stale_pages_fail_until_regenerated(tree, build):
     assert re.findall(r"(\w+)\.md is stale", report) == [*edits, "architecture"]
     expect(tree, 0, "docs", hocket, HOCKET_TIMEOUT="7s", ARGP_HELP_FMT="rmargin=40")
     expect(tree, 0, "docs", hocket, "--check")
+
 
 def test_each_broken_reference_fails(tree):
     page, missing = (f"docs/{name}.md" for name in ("page", "missing"))
@@ -70,10 +74,9 @@ def test_each_broken_reference_fails(tree):
         assert message in expect(tree, 1, "check_links"), fault
         write(tree, name, files.get(name, ""))
 
+
 def test_api_page_lists_every_function():
-    headers = "".join(
-        (ROOT / "include/hocket" / h).read_text() for h in ("hocket.h", "train.h")
-    )
+    headers = "".join((ROOT / "include/hocket" / h).read_text() for h in ("hocket.h", "train.h"))
     declared = re.findall(r"^HK_API .*?(hk_\w+)\(", headers, re.M)
     listed = re.findall(r"`(hk_\w+)\(", (ROOT / "docs/reference/api.md").read_text())
     assert set(declared) == set(listed)

@@ -39,6 +39,7 @@ def expect(result, status, *texts):
     for text in texts:
         assert text in result[1]
 
+
 def test_clean_files_pass():
     files = {
         "src/new.c": "int one(void) { return 1; }\n",
@@ -48,7 +49,10 @@ def test_clean_files_pass():
     }
     expect(lint(files), 0, "4 files checked")
 
-@pytest.mark.parametrize("linter, name, text, finding", [
+
+@pytest.mark.parametrize(
+    "linter, name, text, finding",
+    [
         ("clang-format", "src/new.c", "int  one;\n", "clang-format-violations"),
         ("clang-format", "python/new.cpp", "int  one;\n", "clang-format-violations"),
         ("clang-tidy", "tests/new_test.c", NULL_READ, "NullDereference"),
@@ -57,9 +61,11 @@ def test_clean_files_pass():
         ("ruff format", "tests/new.py", "x = ( 1 )\n", "+x = 1"),
         ("mypy", "scripts/new", "#!/usr/bin/env python3\n" + UNTYPED, "no-untyped-def"),
         ("shellcheck", "scripts/new", "#!/bin/sh\necho $1\n", "SC2086"),
-])
+    ],
+)
 def test_each_linter_rejects_a_fault(linter, name, text, finding):
     expect(lint({name: text}), 1, f"{linter} failed", finding, " 1 failures")
+
 
 def test_exemption_follows_released_code():
     old = released("13db3b5", "scripts/tidy")
@@ -69,6 +75,7 @@ def test_exemption_follows_released_code():
         "tests/frozen/hocket.h": released("420d4a1", "include/hocket/hocket.h"),
     }
     expect(lint(files, "scripts/tidy\nscripts/split.py\ntests/frozen/\n"), 0, "3 exempt")
+
 
 def test_stale_and_new_entries_fail():
     files = {"tests/new.py": UNTYPED, "tests/frozen/new.py": UNTYPED}

@@ -77,7 +77,9 @@ def counts(cluster: Cluster) -> str:
 
 def suite(cluster: Cluster, name: str) -> str:
     with counting(cluster.hosts[:1]) as growth:
-        output = run_cmocka(cluster, cluster.program(f"tests/{name}"), {"HOCKET_TEST_NETWORK": "ib"})
+        output = run_cmocka(
+            cluster, cluster.program(f"tests/{name}"), {"HOCKET_TEST_NETWORK": "ib"}
+        )
     confirm_rdma(growth, 1, 1)
     return f"{output.count('[       OK ]')} tests"
 
@@ -208,7 +210,10 @@ def case(name, function, /, *marks, **arguments):
 FULL_ONLY, VM_ONLY = pytest.mark.full, pytest.mark.changes_network
 SWEEP = pytest.mark.sampled(2, group="conformance")
 CASES = [
-    *(case(f"conformance, {n} ranks", conformance, SWEEP, arguments=f"rdma_{n}") for n in range(2, 6)),
+    *(
+        case(f"conformance, {n} ranks", conformance, SWEEP, arguments=f"rdma_{n}")
+        for n in range(2, 6)
+    ),
     case("conformance, event", conformance, FULL_ONLY, arguments="rdma_event"),
     case("requests", suite, FULL_ONLY, name="async_test"),
     case("compression", suite, FULL_ONLY, name="wire_test"),
