@@ -52,7 +52,9 @@ def test_arguments_and_settings_are_escaped(tmp_path):
 
 
 def test_failure_reason_is_escaped():
-    lines = command("run", "-n", "2", BIN / "ending", "a\n" + AWKWARD).splitlines()
+    script = ["gather_pids", "1:fail a\n" + AWKWARD, "1:destroy", "1:await_exit peer=0"]
+    rank = [BIN.parent / "tests/scripted_rank", *script, "1:return code=5", "barrier"]
+    lines = command("run", "-n", "2", *rank).splitlines()
     reasons = [line for line in lines if "ended with a\\n\\x1b[31m" in line]
     assert len(reasons) >= 2  # the peer and the launcher
     assert all(line.endswith("数") for line in reasons)
