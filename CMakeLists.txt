@@ -37,6 +37,7 @@ if(top_level)
   set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
   add_compile_options(-Wall -Wextra -Wshadow -Wstrict-prototypes -Wmissing-prototypes
                       -Wno-unused-parameter)
+  add_compile_options($<$<C_COMPILER_ID:Clang>:-Wno-unknown-pragmas>) # GCC ivdep
 endif()
 if(HOCKET_WERROR OR "$ENV{HOCKET_WERROR}") # by the variable CI reaches the builds of pip too
   add_compile_options(-Werror)

@@ -14,7 +14,7 @@ BUILD_DIR = $(call quote,$(BUILD))
 
 MORE = $(filter-out all install demo,$(MAKECMDGOALS))
 DEMO = $(filter demo,$(MAKECMDGOALS))
-SETUP = $(if $(MORE),scripts/setup,$(if $(DEMO),scripts/setup demo,NO_INSTALL=1 scripts/setup build))
+SETUP = $(if $(MORE)$(DEMO),scripts/setup $(if $(MORE),,demo),NO_INSTALL=1 scripts/setup build)
 # After the first `make check` every `make` builds the tests too.
 NEED_TESTS = check check-full test-programs bless rdma-check gpu-check show-check pictures \
 	doctor-check benchmarks recovery why-check
@@ -25,7 +25,7 @@ export CCACHE_NOHASHDIR = 1
 
 # These goals, and any with ARGS=--quick, run a sample of the large sweeps. HOCKET_TEST_SAMPLE=N
 # repeats a sample, and HOCKET_TEST_SAMPLE=all runs every combination.
-SAMPLED = $(filter check asan ubsan tsan asan-extension aarch64,$(MAKECMDGOALS))$(filter --quick,$(ARGS))
+SAMPLED = $(filter check asan ubsan tsan asan-extension aarch64 --quick,$(MAKECMDGOALS) $(ARGS))
 ifndef HOCKET_TEST_SAMPLE
 HOCKET_TEST_SAMPLE := $(if $(SAMPLED),$(shell scripts/seed),all)
 endif

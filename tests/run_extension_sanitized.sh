@@ -18,8 +18,8 @@ cd "$source"
 
 # The flags must follow the package's own, so CXX is a wrapper. The package's cache key ignores CXX,
 # so the folder's name depends on the flags.
-flags="-O0 -g1 -UNDEBUG -D_GLIBCXX_ASSERTIONS -fsanitize=address,undefined -fno-sanitize-recover=all"
-flags+=" -Wall -Wextra -Wno-missing-field-initializers -Werror"
+flags="-O0 -g1 -UNDEBUG -D_GLIBCXX_ASSERTIONS -fsanitize=address,undefined"
+flags+=" -fno-sanitize-recover=all -Wall -Wextra -Wno-missing-field-initializers -Werror"
 cache=$build/extension-sanitized/$(cksum <<< "$flags" | cut -d' ' -f1)
 mkdir -p "$cache"
 printf '#!/bin/sh\nLD_PRELOAD= exec g++ "$@" %s\n' "$flags" > "$cache/c++"

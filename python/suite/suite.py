@@ -269,7 +269,8 @@ def main() -> int:
         if tests or not a.quick:
             return tests
         quick = [t for t in known.quick if known.letter(t, *run) in ".?"]
-        return sample(quick, SAMPLED_TESTS, str(run)) or sys.exit(f"--quick selects no test of {run}")
+        quick = sample(quick, SAMPLED_TESTS, str(run))
+        return quick or sys.exit(f"--quick selects no test of {run}")
 
     def go(run: tuple[str, int]) -> list[list[str]]:
         return in_process(*run, chosen(run), a.log / f"torch-suite-{run[0]}-{run[1]}.log")

@@ -44,7 +44,7 @@ class Ranks:
             there.close()
             self.pipes.append(here)
             self.processes.append(process)
-        # A running rank keeps threads of this process busy, and a later fork would copy their locks.
+        # A running rank keeps threads of this process busy, whose locks a later fork would copy.
         for pipe in self.pipes:
             pipe.send(None)
 

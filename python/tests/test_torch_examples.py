@@ -51,7 +51,8 @@ def test_losses(tmp_path, name, ranks):
     module, arguments = ALL[name]
     if module == "torch_fsdp" and tuple(int(v) for v in torch.__version__.split(".")[:2]) < (2, 8):
         pytest.skip("FSDP2 runs on the CPU from torch 2.8 on")
-    assert run(ranks, tmp_path, as_program, imported(module), arguments, reserved_port()) == [0] * ranks
+    codes = run(ranks, tmp_path, as_program, imported(module), arguments, reserved_port())
+    assert codes == [0] * ranks
 
 
 def checked(rank, ranks, place, wrong_by):

@@ -58,8 +58,8 @@ check sim_network "hocket sim all_reduce --network ring"
 check sim_hosts "hocket sim all_reduce --ranks 100 --ranks-per-host 8"
 check sim_too_many "hocket sim all_reduce binary_tree --ranks 4096 --bytes 1M"
 check few_descriptors "for r in 0 1 2 3 4 5 6 7 8 9; do (export HOCKET_RANK=\$r HOCKET_RANKS=10"\
-" HOCKET_ADDR=127.0.0.1 HOCKET_PORT=$reserved; [ \$r != 0 ] || ulimit -n 12; all_reduce) & done 2>&1"\
-" | grep -o 'rank 0, where.*' | sort -u"
+" HOCKET_ADDR=127.0.0.1 HOCKET_PORT=$reserved; [ \$r != 0 ] || ulimit -n 12; all_reduce) & done"\
+" 2>&1 | grep -o 'rank 0, where.*' | sort -u"
 check trace_nothing "hocket trace"
 check trace_no_folder "hocket trace nosuch"
 check trace_empty "mkdir none; hocket trace none"

@@ -51,12 +51,12 @@ for block in "$work"/[0-9][0-9][0-9][0-9][0-9].*; do
     line=$((10#$(basename "${block%.*}")))
     (cd "$work" && exec timeout 100 bash -e "$block") > "$work/out" 2>&1 < /dev/null
     code=$?
+    output=$work/out.$(basename "${block%.*}")
     case $block in
         *.runs) [ $code = 0 ] ;;
         # For the reason told: a communicator that failed, a rank that was killed.
         *) [ $code = 3 ] || [ $code = 137 ] ;;
-    esac && { output=$work/out.$(basename "${block%.*}"); [ ! -e "$output" ] || printed "$output"; } \
-        && continue
+    esac && { [ ! -e "$output" ] || printed "$output"; } && continue
     failures=$((failures + 1))
     echo "FAIL: line $line, exit code $code: $(head -n 2 "$block")"
     tail -n 12 "$work/out"
@@ -64,6 +64,6 @@ done
 
 [ $blocks -gt 0 ] || { echo "FAIL: no commands in $document"; exit 1; }
 [ $compared -gt 0 ] || { echo "FAIL: no output of $document was confirmed"; exit 1; }
-[ $failures = 0 ] && echo "$blocks blocks of $(basename "$document"), all as told, $compared with output" \
+[ $failures = 0 ] && echo "$blocks blocks ran as told, and $compared printed what the page shows" \
     || echo "$failures of $blocks blocks failed"
 exit $((failures > 0))

@@ -36,10 +36,12 @@ def check(nodes: Nodes, command: str, expected: str) -> None:
     assert result.returncode == 0 and expected in result.stdout, result.stdout[-8000:]
 
 
+@pytest.mark.sampled(1, group="ray")
 def test_collective_groups(nodes: Nodes) -> None:
     check(nodes, "python -m ray_groups", "passed: stale_id")
 
 
+@pytest.mark.sampled(1, group="ray")
 def test_replace_in_the_driver(nodes: Nodes) -> None:
     """A killed worker is named, and the retry reaches the losses."""
     command = recipe("HOCKET_REPLACE").replace("python train.py", f"{TRAINING} replace")
