@@ -37,7 +37,10 @@ if(top_level)
   set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
   add_compile_options(-Wall -Wextra -Wshadow -Wstrict-prototypes -Wmissing-prototypes
                       -Wno-unused-parameter)
-  add_compile_options($<$<C_COMPILER_ID:Clang>:-Wno-unknown-pragmas>) # GCC ivdep
+  if(CMAKE_C_COMPILER_ID STREQUAL Clang) # GCC ivdep; HKI_DEBUG_ASSERT; rows of tables
+    add_compile_options(-Wno-unknown-pragmas -Wno-unneeded-internal-declaration
+                        -Wno-missing-field-initializers)
+  endif()
 endif()
 if(HOCKET_WERROR OR "$ENV{HOCKET_WERROR}") # by the variable CI reaches the builds of pip too
   add_compile_options(-Werror)

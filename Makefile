@@ -237,10 +237,10 @@ fuzz:
 	@scripts/setup fuzz
 	@fuzz/run $(T) $(or $(SECONDS),60)
 
-# Fuzzes every target briefly.
+# Fuzzes every target for SECONDS, or with 2000 inputs in the sampled tier.
 fuzz-check:
 	@scripts/setup fuzz
-	@fuzz/run all $(or $(SECONDS),1)
+	@fuzz/run all $(or $(SECONDS),10)
 
 docs: all
 	@scripts/docs $(BUILD_DIR)/bin/hocket

@@ -251,7 +251,7 @@ static void open_port(hki_handshake *h, hki_handshake_outcome *mine)
         h->transport_end = ends.data;
     } else {
         mine->ok = 0;
-        snprintf(mine->error, sizeof mine->error, "%s", error);
+        snprintf(mine->error, sizeof mine->error, "%.*s", (int)sizeof mine->error - 1, error);
     }
     hki_lock_give(&h->engine->lock);
 }
