@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Plants faults in a scratch repository and checks that scripts/lint reports each of them."""
 
+import os
 import shutil
 import subprocess
 import tempfile
@@ -18,7 +19,7 @@ def released(revision, path):
     return subprocess.check_output(["git", "show", f"{revision}:{path}"], cwd=ROOT, text=True)
 
 
-def lint(files, exempt=""):
+def lint(files, exempt="", tier="all"):
     """Lints a tree that has the project's history and only these files."""
     with tempfile.TemporaryDirectory(prefix="lint test ") as folder:
         tree = Path(folder)
@@ -30,7 +31,8 @@ def lint(files, exempt=""):
         for name, text in files.items():
             (tree / name).parent.mkdir(parents=True, exist_ok=True)
             (tree / name).write_text(text)
-        result = subprocess.run([tree / "scripts/lint"], capture_output=True, text=True)
+        env = os.environ | {"HOCKET_TEST_SAMPLE": tier}
+        result = subprocess.run([tree / "scripts/lint"], env=env, capture_output=True, text=True)
         return result.returncode, result.stdout + result.stderr
 
 
@@ -65,6 +67,13 @@ def test_clean_files_pass():
 )
 def test_each_linter_rejects_a_fault(linter, name, text, finding):
     expect(lint({name: text}), 1, f"{linter} failed", finding, " 1 failures")
+
+
+def test_the_sampled_tier_analyzes_some_files_and_checks_all():
+    text = NULL_READ + "int none(int a) { return first() + (a - a); }\n"
+    status, output = lint({f"src/new{i}.c": text for i in range(24)}, tier="7")
+    assert status == 1 and output.count("[misc-redundant-expression") == 24, output
+    assert 0 < output.count("[clang-analyzer-core.NullDereference") < 12, output
 
 
 def test_exemption_follows_released_code():
