@@ -73,8 +73,7 @@ test-python: setup
 		&& echo --pytest || echo --if-needed)
 
 # `make asan GOAL=test-programs` only builds.
-# Debug information and optimization as usual; the tests know from the compiler that they are
-# sanitized and take fewer combinations.
+# The tests know from the compiler that they are sanitized, and take fewer combinations.
 sanitized:
 	@$(MAKE) --no-print-directory $(or $(GOAL),check) BUILD=build-$(NAME) \
 		CMAKE_FLAGS="-DHOCKET_SANITIZE=$(SANITIZE)" \

@@ -8,7 +8,10 @@ set(GENERATED ${gen}/hki_isas.c ${gen}/hki_algos.c ${gen}/hki_codecs.c ${gen}/hk
 file(GLOB KERN_SOURCES CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/src/kern/*.c
      ${PROJECT_SOURCE_DIR}/src/codec/*.c ${PROJECT_SOURCE_DIR}/src/train/local_sgd.c)
 # To track their variables for a debugger would take a quarter of their compile time.
-set(vectorize $<$<NOT:$<CONFIG:Debug>>:-O3> -fno-var-tracking)
+set(vectorize -fno-var-tracking)
+if(NOT HOCKET_SANITIZE) # whose checks keep loops from being vectorized
+  list(APPEND vectorize $<$<NOT:$<CONFIG:Debug,None>>:-O3>)
+endif()
 set_source_files_properties(${KERN_SOURCES} PROPERTIES COMPILE_OPTIONS "${vectorize}")
 if(CMAKE_SYSTEM_PROCESSOR MATCHES "x86_64|AMD64")
   set_source_files_properties(${PROJECT_SOURCE_DIR}/src/kern/isa_avx2.c
