@@ -145,6 +145,9 @@ static int run_ahead(int rank, int ranks, int out)
         receive_message(comm, 0, COUNT, i, out);
     }
     const long grown_kib = memory_kib("VmHWM:") - before_kib;
+    /* The next collective opens a connection, whose buffers must not count on a slower rank. */
+    next_stage();
+    await_stage(ranks);
     say(out, "%ld KiB", grown_kib);
     const long most_kib = (long)(rank ? HKI_CREDIT_BYTES * 17 / 16 : HKI_CREDIT_BYTES / 4) / 1024;
     return !INSTRUMENTED && grown_kib > most_kib ? FAILED : destroy(comm, out);
