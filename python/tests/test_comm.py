@@ -209,6 +209,33 @@ def work(rank, ranks, place):
     comm.destroy()
 
 
+def polled_during_a_wait(rank, ranks, place):
+    """The copy to the output runs once, and test() reports no completion before its end."""
+    with hocket.init() as comm:
+        copying, resume, copies = threading.Event(), threading.Event(), []
+
+        def copy():
+            copies.append(None)
+            if not copying.is_set():
+                copying.set()
+                resume.wait(LIMIT_S)
+
+        pending = comm.recv(np.zeros(1), 1 - rank, async_op=True)
+        pending._request._post = copy
+        waiter = threading.Thread(target=pending.wait)
+        waiter.start()
+        comm.send(np.ones(1), 1 - rank)
+        assert copying.wait(LIMIT_S)
+        early = pending.test()
+        resume.set()
+        waiter.join()
+        assert (early, pending.test(), len(copies)) == (False, True, 1)
+
+
+def test_a_poll_does_not_overtake_a_waiting_thread(tmp_path):
+    run(2, tmp_path, polled_during_a_wait)
+
+
 def others(rank, ranks, place):
     comm = hocket.init()
     half = comm.split(rank % 2, -rank)

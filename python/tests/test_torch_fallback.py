@@ -192,6 +192,38 @@ def overloads(rank, ranks, place):
     finish()
 
 
+def strided_tensors(rank, ranks, place):
+    start(rank, ranks, place)
+    g, maximum = dist.group.WORLD, dist.ReduceOp.MAX
+    options = torch._C._distributed_c10d.ReduceScatterOptions()
+    options.reduceOp = maximum
+    base = torch.zeros(8)
+    x, y = base[:4:2], base[4::2]
+
+    def check(call, of_rank_0, of_rank_1):
+        """Starts with x = [1, 2] on rank 0 and [3, 4] on rank 1. Compares y, else x."""
+        base.copy_(torch.tensor([1 + 2 * rank, -1, 2 + 2 * rank, -1, 0, -1, 0, -1]))
+        call()
+        assert (y if y.any() else x).tolist() == (of_rank_0, of_rank_1)[rank]
+        assert base[1::2].tolist() == [-1] * 4
+
+    check(lambda: dist.all_reduce(x, maximum), [3, 4], [3, 4])
+    check(lambda: g.allreduce_coalesced([x]).wait(), [4, 6], [4, 6])
+    check(lambda: dist.broadcast(x, 1), [3, 4], [3, 4])
+    check(lambda: dist.reduce(x, 1, dist.ReduceOp.MIN), [1, 2], [1, 2])
+    check(lambda: dist.all_gather([y, torch.zeros(2)], x), [1, 2], [1, 2])
+    check(lambda: g._allgather_base(y, x[1:]).wait(), [2, 4], [2, 4])
+    check(lambda: dist.gather(x, [y, torch.zeros(2)] if rank else None, 1), [1, 2], [1, 2])
+    check(lambda: dist.scatter(y, [x, -x] if rank else None, 1), [3, 4], [-3, -4])
+    check(lambda: dist.reduce_scatter(y, [x, -x], maximum), [3, 4], [-1, -2])
+    check(lambda: g._reduce_scatter_base(y[:1], x, options).wait(), [3, 0], [4, 0])
+    check(lambda: g.reduce_scatter_tensor_coalesced([y[:1]], [x], options).wait(), [3, 0], [4, 0])
+    check(lambda: dist.all_to_all_single(y, x), [1, 3], [2, 4])
+    check(lambda: dist.all_to_all([y[:1], y[1:]], [x[:1], x[1:]]), [1, 3], [2, 4])
+    check(lambda: dist.recv(y, 0) if rank else dist.send(x, 1), [1, 2], [1, 2])
+    finish()
+
+
 def barrier_timeout(rank, ranks, place):
     start(rank, ranks, place, seconds=600)
     if rank == 0:
@@ -248,6 +280,7 @@ def barrier_completes_collectives(rank, ranks, place):
         subclasses_with_memory,
         tracing,
         overloads,
+        strided_tensors,
         barrier_timeout,
         wait_tensor_in_flight,
         join_with_effective_world_size,

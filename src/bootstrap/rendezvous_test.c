@@ -243,6 +243,38 @@ static void strangers_keep_no_descriptor_from_a_rank(void **state)
         hki_close(ranks[r]);
 }
 
+enum { ADMITTED = RANKS + 64, EXCESS = 3 };
+static int unidentified[ADMITTED + EXCESS];
+static int closed_by_root;
+
+/* The ranks connect once the root has closed enough of the other connections. */
+static bool await_evictions(void *arg)
+{
+    if (closed_by_root || !hki_poll_fd(unidentified[EXCESS - 1], false, 0)) return false;
+    for (size_t k = 0; k < HKI_COUNT(unidentified); k++)
+        closed_by_root += hki_poll_fd(unidentified[k], false, 0);
+    for (uint32_t r = 1; r < RANKS; r++)
+        ranks[r] = come(r);
+    return false;
+}
+
+static int start_for_evictions(void **state)
+{
+    return start_with(&no_secret, (hki_idle){.call = await_evictions});
+}
+
+static void unidentified_connections_are_limited(void **state)
+{
+    for (size_t k = 0; k < HKI_COUNT(unidentified); k++)
+        unidentified[k] = come_as_a_stranger();
+    expect_round(HK_OK, "");
+    assert_int_equal(closed_by_root, EXCESS);
+    for (size_t k = 0; k < HKI_COUNT(unidentified); k++)
+        hki_close(unidentified[k]);
+    for (uint32_t r = 1; r < RANKS; r++)
+        hki_close(ranks[r]);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -256,6 +288,8 @@ int main(void)
                                         end),
         cmocka_unit_test_setup_teardown(strangers_keep_no_descriptor_from_a_rank,
                                         start_short_of_descriptors, end),
+        cmocka_unit_test_setup_teardown(unidentified_connections_are_limited, start_for_evictions,
+                                        end),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -228,6 +228,46 @@ static void counts_that_differ_are_told(void **state)
     }
 }
 
+static bool is_overwritten(const hki_plan *p, uint32_t step)
+{
+    const hki_slice sent = p->steps[step].slice;
+    for (uint32_t i = step + 1; i < p->nsteps; i++) {
+        const hki_step *s = &p->steps[i];
+        if (s->kind == HKI_STEP_SEND || s->kind >= HKI_STEP_POST || s->slice.buf != sent.buf)
+            continue;
+        for (uint32_t a = 0; a < sent.n; a++)
+            for (uint32_t b = 0; b < s->slice.n; b++)
+                if (hki_slice_block(p, sent, a) == hki_slice_block(p, s->slice, b)) return true;
+    }
+    return false;
+}
+
+static void only_overwritten_data_is_excluded_from_zero_copy(void **state)
+{
+    uint32_t eligible = 0;
+    for (const hki_algo *const *a = hki_algos; *a; a++) {
+        const hki_call call = {.op = HKI_ALL_REDUCE,
+                               .ranks = RANKS,
+                               .dtype = HK_F32,
+                               .count = COUNT,
+                               .slots = w.shape.slots,
+                               .red = {.op = HKI_SUM, .commutes = true}};
+        if (!((*a)->ops & HKI_OP_BIT(call.op)) || hki_algo_objection(*a, &call)) continue;
+        for (uint32_t r = 0; r < RANKS; r++) {
+            hki_program_fini(&programs[r]);
+            programs[r] = (hki_program){0};
+            make_program((*a)->name, call, r);
+            for (uint32_t i = 0; i < plans[r].nsteps; i++) {
+                if (is_overwritten(&plans[r], i)) continue;
+                if (!programs[r].steps[i].lends)
+                    fail_msg("%s: rank %u copies in step %u", (*a)->name, r, i);
+                eligible++;
+            }
+        }
+    }
+    assert_true(eligible > 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -235,6 +275,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(encoded_sums_are_alike_and_near, open_all, close_all),
         cmocka_unit_test_setup_teardown(another_call_is_a_mismatch, open_all, close_all),
         cmocka_unit_test(counts_that_differ_are_told),
+        cmocka_unit_test_setup_teardown(only_overwritten_data_is_excluded_from_zero_copy, open_all,
+                                        close_all),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -115,6 +115,30 @@ static void a_reduce_without_an_output_takes_the_fast_path(void **state)
     with_transport(2, "auto", reduce_body);
 }
 
+/* Each wait that polls resets the engine's count of failed spins, or adds to it. */
+static void arrived_body(member *m)
+{
+    for (int call = 0; call < 4; call++) {
+        int value = m->rank ? -1 : call;
+        if (m->rank == 0) OK(m, hk_send(&value, 1, HK_I32, 1, m->comm, NULL, NULL));
+        pthread_barrier_wait(m->barrier);
+        if (m->rank == 1) {
+            hki_engine *engine = m->comm->tasks.engine;
+            engine->failed_spins = 1;
+            OK(m, hk_recv(&value, 1, HK_I32, 0, m->comm, NULL, NULL));
+            CHECK(m, value == call && (!call || engine->failed_spins == 1));
+        }
+        pthread_barrier_wait(m->barrier);
+    }
+}
+
+static void a_message_that_has_arrived_is_received_without_polling(void **state)
+{
+    hk_config config = member_config();
+    config.eager_limit = 64;
+    run_members(2, &config, arrived_body);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -122,6 +146,7 @@ int main(void)
         cmocka_unit_test(sums_are_right_for_any_sequence_of_counts),
         cmocka_unit_test(new_counts_are_still_checked),
         cmocka_unit_test(a_reduce_without_an_output_takes_the_fast_path),
+        cmocka_unit_test(a_message_that_has_arrived_is_received_without_polling),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

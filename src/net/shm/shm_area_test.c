@@ -5,6 +5,7 @@
 #include "net/shm/shm_area.h"
 
 #include "net/lanes_test.h"
+#include "net/shm/shm_port.h"
 
 #define SLOT ((size_t)224 << 10) /* nine of them fill the ring */
 
@@ -48,6 +49,15 @@ static void sizes_of_all_kinds_arrive_in_order(void **state)
         assert_int_equal(take_message(w.port[1], 0, k, sizes[k]), HKI_GO);
     assert_int_equal(take_message(w.port[1], 0, 0, 0), HKI_NOT_YET);
     assert_int_equal(w.port[1]->stats.messages_received, HKI_COUNT(sizes));
+}
+
+static void the_ring_is_prefaulted_before_it_is_written(void **state)
+{
+    const shm_port *p = (const shm_port *)w.port[0];
+    for (uint32_t k = 1; k <= 8; k++) {
+        assert_int_equal(send_message(w.port[0], 1, k, SLOT), HKI_GO);
+        assert_in_range(p->touched * HKI_LINE, k * SLOT, k * SLOT + HKI_SHM_RING / 4);
+    }
 }
 
 static void a_peer_that_is_creating_its_area_is_not_lost(void **state)
@@ -541,6 +551,7 @@ int main(void)
         OF_THREE(a_small_one_may_go_by_the_ring),
         OF_THREE(the_ring_is_written_past_the_caches_if_told),
         OF_THREE(a_small_one_goes_to_all_or_none),
+        OF_TWO(the_ring_is_prefaulted_before_it_is_written),
         OF_TWO(a_full_lane_names_its_reader),
         OF_TWO(the_ring_is_written_again_once_it_was_read),
         OF_THREE(the_slowest_reader_holds_the_ring),
