@@ -118,6 +118,7 @@ static void a_reduce_without_an_output_takes_the_fast_path(void **state)
 /* Each wait that polls resets the engine's count of failed spins, or adds to it. */
 static void arrived_body(member *m)
 {
+    int sum = 0, polled = 0;
     for (int call = 0; call < 4; call++) {
         int value = m->rank ? -1 : call;
         if (m->rank == 0) OK(m, hk_send(&value, 1, HK_I32, 1, m->comm, NULL, NULL));
@@ -126,10 +127,12 @@ static void arrived_body(member *m)
             hki_engine *engine = m->comm->tasks.engine;
             engine->failed_spins = 1;
             OK(m, hk_recv(&value, 1, HK_I32, 0, m->comm, NULL, NULL));
-            CHECK(m, value == call && (!call || engine->failed_spins == 1));
+            polled += call && engine->failed_spins != 1;
         }
+        sum += value;
         pthread_barrier_wait(m->barrier);
     }
+    CHECK(m, sum == 6 && !polled);
 }
 
 static void a_message_that_has_arrived_is_received_without_polling(void **state)
