@@ -377,14 +377,14 @@ static void a_message_is_put_at_a_posted_place(void **state)
     void *at[2];
     hki_places places = {.at = at};
     hki_msg m;
-    uint8_t *posted = hki_segment_alloc(&w.segment[1], BYTES);
+    uint8_t *target = hki_segment_alloc(&w.segment[1], BYTES);
     hki_outgoing o = {.peers = &zero,
                       .n = 1,
                       .bytes = 2048,
                       .fingerprint = CALL,
                       .chunk = 3,
                       .ordinal = &zero,
-                      .posted = posted,
+                      .posted = target,
                       .posted_bytes = BYTES,
                       .posted_ordinal = 1};
     assert_int_equal(p1->ops->reserve(p1, &o, &places), HKI_GO);
@@ -403,14 +403,14 @@ static void a_message_is_put_at_a_posted_place(void **state)
         assert_int_equal(p0->ops->reserve(p0, &o, &places), HKI_GO);
         assert_int_equal(places.n, 1);
         assert_int_equal(places.cached, ordinal ? 0 : 1);
-        assert_true((at[0] == posted) == (ordinal == 1));
+        assert_true((at[0] == target) == (ordinal == 1));
         write_message(at[0], BYTES, 0, ordinal);
         assert_int_equal(p0->ops->commit(p0, &o), 0);
     }
     for (uint32_t ordinal = 0; ordinal < 2; ordinal++) {
         assert_int_equal(p1->ops->peek(p1, 0, &m), HKI_GO);
         assert_int_equal(m.placed, ordinal == 1);
-        check_message(m.placed ? posted : m.data, BYTES, 0, ordinal);
+        check_message(m.placed ? target : m.data, BYTES, 0, ordinal);
         p1->ops->release(p1, 0);
     }
 }
