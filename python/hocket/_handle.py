@@ -518,6 +518,10 @@ class Request:
                 break
             status = self._ask(handle._wait_free, left)
 
+    def needs_post(self) -> bool:
+        """Returns whether its result is complete only after a poll or a wait."""
+        return self._post is not None
+
     def failure(self) -> BaseException | None:
         """Why it failed; None if it succeeded or is unfinished."""
         return self._failure

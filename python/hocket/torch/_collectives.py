@@ -46,7 +46,15 @@ from ._tensors import (
     target,
     writable,
 )
-from ._work import DONE, HocketWork, event, for_reducer, register_in_flight, work
+from ._work import (
+    DONE,
+    HocketWork,
+    event,
+    finish_in_background,
+    for_reducer,
+    register_in_flight,
+    work,
+)
 
 LT = list[Tensor]
 LLT = list[list[Tensor]]
@@ -184,6 +192,8 @@ class Collectives:
     def _track(self, request: Request, result: LT, collective: bool) -> None:
         """Makes an asynchronous operation known to wait_tensor, and a collective to barrier."""
         register_in_flight(request, result)
+        if request.needs_post():
+            finish_in_background(request)
         if collective:
             with self._in_flight_lock:
                 while self._in_flight and self._in_flight[0].done:

@@ -236,6 +236,12 @@ class _Completers:
 
 
 _completers = _Completers()
+_output_writers = _Completers()  # separate, so that receives that stay posted block no future
+
+
+def finish_in_background(request: Request) -> None:
+    """Has a thread wait for it, so that its outputs are written even if the program never waits."""
+    _output_writers.add(request, Future())
 
 
 # ---- Under a profiler
@@ -262,8 +268,8 @@ def event(title: str, inputs: list[torch.Tensor]) -> Iterator[None]:
 
 def _after_fork() -> None:
     """The threads are the parent's."""
-    global _completers
-    _completers = _Completers()
+    global _completers, _output_writers
+    _completers, _output_writers = _Completers(), _Completers()
 
 
 os.register_at_fork(after_in_child=_after_fork)
@@ -272,3 +278,4 @@ os.register_at_fork(after_in_child=_after_fork)
 def stop(seconds: float = 2.0) -> None:
     """Ends the threads that complete futures."""
     _completers.stop(seconds)
+    _output_writers.stop(seconds)

@@ -51,6 +51,7 @@ class Buffers {
     float *residual(const Caller &, const at::Tensor &);
     // Returns an uninitialized array in host memory that lives as long as the operation.
     size_t *counts(size_t n) { return static_cast<size_t *>(stage_on_host(n * sizeof(size_t))); }
+    bool needs_copy_back() const { return !copies_.empty(); }
     // Call it once, in any thread, after the operation has succeeded. It waits for its copies.
     void copy_back();
 

@@ -1,12 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "communicator.hpp"
 
+#include "future_threads.hpp"
 #include "work.hpp"
 
 #include <pthread.h>
 #include <thread>
 
 namespace hocket {
+namespace {
+
+// Waking a thread for each operation would take longer than a small operation, so it polls. It also
+// rests twenty times as long as it works, in case many receives stay posted.
+constexpr std::chrono::milliseconds poll_interval{2};
+constexpr int poll_rest_factor = 20;
+constexpr std::chrono::milliseconds max_poll_interval{100};
+constexpr int max_idle_polls = 50;
+
+} // namespace
 
 unsigned fork_generation()
 {
@@ -48,6 +59,7 @@ Communicator::Position Communicator::add(WorkPtr work)
 {
     const std::lock_guard lock(mutex_);
     pending_count_++;
+    copy_back_count_ += work->needs_copy_back();
     return pending_.insert(pending_.end(), std::move(work));
 }
 
@@ -56,6 +68,7 @@ void Communicator::remove(Position position)
     std::list<WorkPtr> removed;
     const std::lock_guard lock(mutex_);
     pending_count_--;
+    copy_back_count_ -= (*position)->needs_copy_back();
     removed.splice(removed.end(), pending_, position);
 }
 
@@ -81,6 +94,61 @@ void Communicator::release_finished()
     const std::lock_guard lock(mutex_);
     release_at_count_ = 2 * pending_count_ + 16;
     release_at_time_ = now + std::chrono::microseconds(1000 + 50 * pending_count_);
+}
+
+void Communicator::copy_back_finished(uint64_t sequence_number)
+{
+    if (!copy_back_count_ || is_inherited()) return;
+    const bool is_poll = sequence_number == UINT64_MAX;
+    std::vector<WorkPtr> works;
+    {
+        const std::lock_guard lock(mutex_);
+        for (const WorkPtr &work : pending_) {
+            if (work->sequence_number >= sequence_number) break;
+            // A receive may stay posted, and must not slow every later wait.
+            if (work->needs_copy_back() && (is_poll || work->is_collective()))
+                works.push_back(work);
+        }
+    }
+    for (const WorkPtr &work : works)
+        work->test();
+}
+
+void Communicator::start_polling()
+{
+    const std::lock_guard lock(mutex_);
+    if (is_polling_) return;
+    try {
+        std::thread([self = shared_from_this()] { self->poll(); }).detach();
+    } catch (const std::system_error &) {
+        throw Error(HK_SYSTEM, c10::str("rank ", rank,
+                                        ": cannot start a thread that writes the outputs of "
+                                        "asynchronous operations: check `ulimit -u`"));
+    }
+    is_polling_ = true;
+}
+
+void Communicator::poll()
+{
+    using Clock = std::chrono::steady_clock;
+    block_signals();
+    pthread_setname_np(pthread_self(), "hocket-outputs");
+    Clock::duration rest = poll_interval;
+    for (int idle = 0;; idle = copy_back_count_ ? 0 : idle + 1) {
+        std::this_thread::sleep_for(rest);
+        const auto begin = Clock::now();
+        try {
+            const Use use(*this); // so close() waits, and no later round can take the GIL
+            copy_back_finished(UINT64_MAX);
+        } catch (const Error &) {
+            return;
+        }
+        rest = std::clamp<Clock::duration>(poll_rest_factor * (Clock::now() - begin), poll_interval,
+                                           max_poll_interval);
+        const std::lock_guard lock(mutex_);
+        is_polling_ = idle < max_idle_polls || copy_back_count_;
+        if (!is_polling_) return;
+    }
 }
 
 bool Communicator::finish(double seconds, double send_seconds, double collective_seconds)

@@ -21,7 +21,7 @@ using WorkPtr = c10::intrusive_ptr<Work>;
 // Changes in a child of fork(), where inherited threads are gone and their locks may be held.
 unsigned fork_generation();
 
-class Communicator {
+class Communicator : public std::enable_shared_from_this<Communicator> {
   public:
     using Position = std::list<WorkPtr>::iterator;
 
@@ -56,6 +56,10 @@ class Communicator {
     size_t pending_count() const { return pending_count_; }
     // Releases the buffers of operations that have finished, in amortized constant time.
     void release_finished();
+    // Writes the staged outputs of finished operations whose sequence number is below this one.
+    void copy_back_finished(uint64_t sequence_number);
+    // Has a thread do so for all operations, since the program may never wait for them.
+    void start_polling();
 
     // Waits for pending operations: up to `seconds`, or the larger limit for their kind. Their
     // errors stay in their Works. Returns whether all have finished.
@@ -64,13 +68,17 @@ class Communicator {
     bool close();
 
   private:
+    void poll();
+
     const unsigned generation_ = fork_generation();
     std::atomic<int> users_{0};
     std::atomic<bool> closed_{false};
     std::atomic<size_t> pending_count_{0};
+    std::atomic<size_t> copy_back_count_{0}; // of pending operations that need it
 
     std::mutex mutex_; // never held while a Work is destroyed, which may take the GIL
     std::list<WorkPtr> pending_;
+    bool is_polling_ = false;
     size_t release_at_count_ = 0;
     std::chrono::steady_clock::time_point release_at_time_;
 };

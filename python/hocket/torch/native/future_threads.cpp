@@ -19,6 +19,8 @@ constexpr std::chrono::milliseconds extra_thread_delay{5};
 
 thread_local bool is_future_thread = false;
 
+} // namespace
+
 void block_signals()
 {
     sigset_t asynchronous;
@@ -27,8 +29,6 @@ void block_signals()
         sigdelset(&asynchronous, fault);
     pthread_sigmask(SIG_BLOCK, &asynchronous, nullptr);
 }
-
-} // namespace
 
 FutureThreads &FutureThreads::instance()
 {

@@ -10,6 +10,9 @@
 
 namespace hocket {
 
+// Keeps asynchronous signals from the calling thread, so that the program's threads get them.
+void block_signals();
+
 class FutureThreads {
   public:
     // A child of fork() gets a new instance.

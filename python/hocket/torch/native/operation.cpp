@@ -74,6 +74,7 @@ BaseWorkPtr Operation::issue(Issue call)
         }
         work.start();
     }
+    if ((mode_.async || is_coalesced_) && work.needs_copy_back()) communicator.start_polling();
     if (is_coalesced_) return backend_.coalesce(std::move(work_));
     if (!mode_.async) work.wait(kNoTimeout);
     return std::move(work_);

@@ -65,6 +65,7 @@ void Work::start()
         buffers = {};
         return;
     }
+    needs_copy_back_ = buffers.needs_copy_back();
     const std::lock_guard lock(request_mutex_);
     position_ = communicator_->add(self());
 }
@@ -186,6 +187,7 @@ void Work::wait_for_future(double seconds)
 bool Work::wait(std::chrono::milliseconds timeout)
 {
     if (!done_) block(timeout);
+    communicator_->copy_back_finished(sequence_number);
     wait_for_future(to_seconds(timeout));
     if (c10d::allow_inflight_collective_as_graph_input()) c10d::unregister_work(self());
     if (error_) std::rethrow_exception(error_);

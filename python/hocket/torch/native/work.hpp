@@ -47,6 +47,8 @@ class Work final : public c10d::Work {
     {
         return !is_point_to_point() && opType_ != c10d::OpType::COALESCED;
     }
+    // Returns whether some output is written only when a thread notices the operation's end.
+    bool needs_copy_back() const { return needs_copy_back_; }
     // Makes progress without waiting. Returns whether it is complete.
     bool test() { return advance(poll); }
     // Returns whether it completed before `stopwatch` reached `seconds`. Ctrl-C interrupts it.
@@ -90,6 +92,7 @@ class Work final : public c10d::Work {
     std::atomic<bool> done_{false};
     std::atomic<uint64_t> new_timeout_us_{0}; // not yet applied to `request`; 0: none
     bool has_predecessors_ = false;
+    bool needs_copy_back_ = false;
     std::atomic<bool> has_future_{false};
 
     // Under mutex_.
