@@ -11,6 +11,8 @@ has imported only torch and hocket.
 from __future__ import annotations
 
 import contextlib
+import errno
+import fcntl
 import io
 import os
 import pickle
@@ -23,6 +25,7 @@ import sys
 import sysconfig
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import contract
 import pytest
@@ -32,7 +35,7 @@ import torch.distributed as dist
 
 import hocket
 import hocket.torch
-from hocket.torch import _build, _selection
+from hocket.torch import _build, _build_lock, _selection
 from hocket.torch._group import backend_of
 
 BACKEND, CACHE = "HOCKET_TORCH_BACKEND", "HOCKET_TORCH_CACHE"
@@ -67,7 +70,7 @@ def server():
 
 
 def as_rank(rank, ranks, place, folder, environments, body):
-    os.environ.update(environments[rank])
+    os.environ.update(environments[rank], RANK_PID=str(os.getpid()))
     os.dup2(os.open(Path(place).with_name("stderr"), os.O_WRONLY | os.O_APPEND), 2)
     # The real Python environment has the extension already.
     paths = {**sysconfig.get_paths(), "data": os.environ.get("PREFIX", str(folder / "prefix"))}
@@ -182,33 +185,82 @@ def test_separate_jobs_compile_once(machine):
     assert machine.compiles == 1
 
 
-def test_a_killed_build_is_redone_while_its_compiler_still_runs(machine):
-    machine.compiler_does(f'echo half > "$2"; kill -KILL $PPID; {said("done")}; exit')
+def job_without_locks(rank, ranks, place):
+    def refuse(*_):
+        raise OSError(errno.ENOLCK, "No locks available")
+
+    fcntl.flock = fcntl.lockf = refuse
+    return job(rank, ranks, place)
+
+
+def test_ranks_compile_once_without_file_locks(machine):
+    machine.compiler_does("sleep 0.3")
+    assert machine.run(job_without_locks, *[{}] * 3) == ["native"] * 3
+    assert machine.compiles == 1
+
+
+def job_that_says_when_it_waits(rank, ranks, place):
+    report = _build_lock.report
+    _build_lock.report = lambda text: (report(text), launcher.say(place + "waits"))
+    return job(rank, ranks, place)
+
+
+def test_a_build_outlives_its_job_and_the_next_job_names_it(machine):
+    machine.compiler_does(f"echo $PPID > worker; kill -KILL $RANK_PID; {said('waits')}")
+    assert machine.run(job, {}, lost=(0,)) == [None]
+    assert machine.run(job_that_says_when_it_waits, {}, {}, {}) == ["native"] * 3
+    worker = int((machine.folder / "worker").read_text())
+    machine.assert_printed(f"hocket: waiting for pid {worker} on {os.uname().nodename}, ")
+    assert machine.compiles == 1
+
+
+def impatient_job(rank, ranks, place):
+    _build_lock.HEARTBEAT_TIMEOUT_SECONDS = 0.0
+    return job(rank, ranks, place)
+
+
+@pytest.mark.parametrize("fate", ["KILL", "STOP"])
+def test_a_build_without_a_heartbeat_is_redone_while_its_compiler_still_runs(machine, fate):
+    machine.compiler_does(
+        f'echo half > "$2"; echo $PPID > worker; kill -STOP $RANK_PID; kill -{fate} $PPID\n'
+        f"kill -KILL $RANK_PID; {said('done')}; exit 1"
+    )
     assert machine.run(job, {}, lost=(0,)) == [None]
     assert list(machine.cache.glob("*.build-*")) and not list(machine.cache.glob("*.so"))
     (machine.folder / "c++").unlink()  # the shell is still reading it
     machine.compiler_does("")
     try:
-        assert machine.run(job, {}, {}) == ["native"] * 2
+        assert machine.run(impatient_job, {}) == ["native"]
     finally:
         launcher.say(str(machine.folder / "job1" / "meetdone"))
-    assert machine.compiles == 2 and not list(machine.cache.glob("*.build-*"))
+        if fate == "STOP":
+            os.kill(int((machine.folder / "worker").read_text()), signal.SIGCONT)
+    launcher.wait_for(lambda: not list(machine.cache.glob("*.build-*")))
+    assert machine.compiles == 2 and not list(machine.cache.glob("*.log"))
 
 
-def job_on_another_host(rank, ranks, place):
-    real = os.uname()
-    os.uname = lambda: os.uname_result((real[0], "another", *real[2:]))
-    return job(rank, ranks, place)
+def test_a_lock_is_taken_over_once_and_only_without_a_heartbeat(tmp_path, monkeypatch):
+    now = 0.0
+    monkeypatch.setattr(_build_lock, "time", SimpleNamespace(monotonic=lambda: now))
+    first, second, third = (_build_lock.BuildLock(tmp_path, "build-", job) for job in "abc")
+    folder = first.try_acquire()
+    for count in range(3):
+        (folder / "heartbeat").write_text(f"pid 1 on another host\n{count}\n")
+        now += 2 * _build_lock.HEARTBEAT_TIMEOUT_SECONDS
+        assert second.try_acquire() is None and third.try_acquire() is None
+    now += _build_lock.HEARTBEAT_TIMEOUT_SECONDS
+    assert [second.try_acquire()] == list(tmp_path.iterdir()) != [folder]
+    assert third.try_acquire() is None
 
 
-def test_the_build_of_another_host_is_left_alone(machine):
-    """It may be running: on some network file systems, a lock excludes only local processes."""
-    machine.compiler_does("kill -KILL $PPID; exit")
-    machine.run(job_on_another_host, {}, lost=(0,))
-    (theirs,) = machine.cache.glob("*.build-*")
-    machine.compiler_does("")
-    assert machine.run(job, {}) == ["native"]
-    assert theirs.exists()
+def test_headers_are_found_beside_the_libraries(tmp_path, monkeypatch):
+    """As in conda's torch, the package has neither."""
+    real = _build._torch_headers()
+    monkeypatch.setattr(torch, "__file__", str(tmp_path / "__init__.py"))
+    assert _build._torch_headers().samefile(real)
+    monkeypatch.setattr(_build, "_library_folders", lambda: [tmp_path / "lib"])
+    with pytest.raises(_build.BuildError, match="headers are not in"):
+        _build.check_prerequisites()
 
 
 def interrupted_job(rank, ranks, place):
@@ -220,7 +272,7 @@ def interrupted_job(rank, ranks, place):
 
 
 def test_ctrl_c_ends_a_build_and_the_next_one_works(machine):
-    machine.compiler_does("[ -e once ] || { touch once; kill -INT $PPID; exec sleep 60; }")
+    machine.compiler_does("[ -e once ] || { touch once; kill -INT $RANK_PID; exec sleep 60; }")
     assert machine.run(interrupted_job, {}) == ["native"]
     machine.assert_printed(COMPILING, COMPILING)
 
@@ -326,12 +378,12 @@ def job_with_a_short_timeout(rank, ranks, place):
     """Shortens the timeout after the bootstrap, which a loaded machine could not finish in time."""
     select = _selection.use_native
 
-    def use_native(handle):
+    def use_native(handle, name):
         launcher.say(f"{place}{rank}")
         for other in range(ranks):
             launcher.wait_until(f"{place}{other}")
         handle.set_timeout(SHORT_S)
-        native = select(handle)
+        native = select(handle, name)
         handle.set_timeout(launcher.LIMIT_S)
         return native
 
@@ -352,7 +404,7 @@ def test_a_build_counts_toward_no_timeout(machine):
 @pytest.mark.parametrize("transport", ["shm", "tcp"])
 def test_a_rank_that_dies_during_its_build_is_reported(machine, transport):
     machine.run(job, {})
-    machine.compiler_does("kill -KILL $PPID; exit")
+    machine.compiler_does("kill -KILL $RANK_PID; exit")
     warm = {"HOCKET_TRANSPORT": transport}
     cold = {**warm, CACHE: str(machine.folder / "cold")}
     first, _, last = machine.run(job, warm, cold, warm, lost=(1,))
@@ -411,6 +463,7 @@ def job_with_a_straggler(rank, ranks, place):
         ("echo out of memory >&2; exit 1", "out of memory"),
         ('echo no library > "$2"; exit', "file too short"),
         ("exit", "No such file"),
+        ("kill -KILL $PPID; exit", "exit code -9"),
     ],
 )
 def test_a_failing_build_is_tried_once_per_job(machine, commands, logged):

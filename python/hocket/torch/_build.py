@@ -2,39 +2,43 @@
 """Compiles and caches the native backend. torch has no stable ABI for c10d::Backend, so the
 extension is built against the installed torch.
 
-A finished extension appears by an atomic rename, so readers need no lock. The lock only keeps ranks
-from building at the same time, and the kernel releases it when a builder is killed.
+A finished extension appears by an atomic rename, so readers need no lock.
 """
 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import functools
 import hashlib
 import importlib.util
+import itertools
 import os
+import re
 import shlex
 import shutil
+import signal
 import stat
 import subprocess
 import sys
 import sysconfig
 import tempfile
-from collections.abc import Iterator
+import time
 from pathlib import Path
 from types import ModuleType
 
 import torch
 
 from .._library import library
+from ._build_lock import BuildLock, report
 
 CACHE_VARIABLE = "HOCKET_TORCH_CACHE"
 OLDEST_TORCH = (2, 13)
 _MODULE = "hocket_torch_native"
 _SOURCES = Path(__file__).parent / "native"
+_WORKER = Path(__file__).with_name("_build_worker.py")
+_POLL_SECONDS = 0.1
 _loaded: ModuleType | None = None
-FailedBuilds = dict[Path, int]
+BuildResults = dict[Path, int]
 
 
 class BuildError(Exception):
@@ -70,9 +74,30 @@ def _flags() -> list[str]:
     ]
 
 
+def _library_folders() -> list[Path]:
+    """Returns the folders of torch's libraries. conda keeps them outside of the package."""
+    folders = [Path(torch.__file__).parent / "lib"]
+    with contextlib.suppress(OSError):
+        maps = os.fsdecode(Path("/proc/self/maps").read_bytes())
+        folders += map(Path, re.findall(r" (/.*)/libtorch_(?:cpu|python)\.so[.\d]*$", maps, re.M))
+    return list(dict.fromkeys(folders))
+
+
+def _torch_headers() -> Path:
+    """Returns the include folder beside torch's libraries. Raises BuildError if there is none."""
+    folders = dict.fromkeys(folder.parent / "include" for folder in _library_folders())
+    for folder in folders:
+        if (folder / "torch/csrc/distributed/c10d/Backend.hpp").exists():
+            return folder
+    raise BuildError(
+        f"torch's headers are not in {' or '.join(map(str, folders))}: install torch from PyPI or "
+        "conda-forge"
+    )
+
+
 def compile_flags() -> list[str]:
     """Returns the compiler's flags, with the include paths."""
-    headers = Path(torch.__file__).parent / "include"
+    headers = _torch_headers()
     system = (headers, headers / "torch/csrc/api/include", sysconfig.get_path("include"))
     return [*_flags(), f"-I{_include_folder()}", *(f"-isystem{folder}" for folder in system)]
 
@@ -103,6 +128,7 @@ def _compiler() -> list[str]:
 def check_prerequisites() -> None:
     """Raises BuildError if a build cannot succeed."""
     _compiler()
+    _torch_headers()
 
 
 def _environment_cache() -> Path:
@@ -177,94 +203,104 @@ def _writable(caches: list[Path]) -> Path:
     )
 
 
-@contextlib.contextmanager
-def _locked(path: Path) -> Iterator[bool]:
-    """Yields False on a file system without locks, where each rank builds for itself."""
-    with contextlib.ExitStack() as stack:
-        try:
-            fcntl.flock(stack.enter_context(open(path, "a")), fcntl.LOCK_EX)
-            locked = True
-        except OSError:
-            locked = False
-        yield locked
-
-
-def _work_prefix() -> str:
-    """Names the host, since on some network file systems a lock excludes only local processes."""
-    return f"{_key()}.build-{os.uname().nodename}+"
-
-
-def _compile(target: Path) -> None:
-    """Builds in a folder of its own, so that the compiler of a killed rank harms nothing.
-
-    Raises BuildError with the compiler's command and output.
-    """
-    with tempfile.TemporaryDirectory(prefix=_work_prefix(), dir=target.parent) as folder:
-        source, binary = Path(folder, "all.cpp"), Path(folder, "all.so")
-        # One translation unit, since most of the time goes into torch's headers.
-        names = sorted(file.name for file in _SOURCES.glob("*.cpp"))
-        source.write_text("".join(f'#include "{name}"\n' for name in names))
-        command = [
-            *_compiler(),
-            *compile_flags(),
-            *(f"-iquote{_SOURCES}", "-shared", str(source), "-o", str(binary), library().path),
-            f"-L{Path(torch.__file__).parent / 'lib'}",
-            *("-lc10", "-ltorch_cpu", "-ltorch_python"),
-        ]
-        environment = {**os.environ, "TMPDIR": folder}
-        done = subprocess.run(
-            command, stdin=subprocess.DEVNULL, capture_output=True, env=environment
+def _compile(folder: Path, target: Path, log: Path) -> None:
+    """Waits for a build in a process of its own, which only Ctrl-C ends together with this one."""
+    source = folder / "all.cpp"
+    # One translation unit, since most of the time goes into torch's headers.
+    names = sorted(file.name for file in _SOURCES.glob("*.cpp"))
+    source.write_text("".join(f'#include "{name}"\n' for name in names))
+    command = [
+        *(sys.executable, "-I", "-S", str(_WORKER), str(folder), str(target), str(log)),
+        *_compiler(),
+        *compile_flags(),
+        *(f"-iquote{_SOURCES}", "-shared", str(source), "-o", str(folder / "all.so")),
+        *(library().path, *(f"-L{libraries}" for libraries in _library_folders())),
+        *("-lc10", "-ltorch_cpu", "-ltorch_python"),
+    ]
+    # It gets no pipe of the job, whose readers would wait for it.
+    with tempfile.TemporaryFile(dir=target.parent) as output:
+        worker = subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
         )
-        if done.returncode:
-            output = (done.stdout + done.stderr).decode(errors="replace")
-            raise BuildError(f"{shlex.join(command)}\n{output}exit code {done.returncode}")
-        with binary.open("r+b") as file:
-            file.write(hashlib.sha256(file.read()).digest())
-        binary.chmod(0o755)
-        binary.replace(target)
+        try:
+            worker.wait()
+        except KeyboardInterrupt:
+            _end(worker, folder)
+            raise
+        if worker.returncode:
+            output.seek(0)
+            ending = f"{shlex.join(command)}\nexit code {worker.returncode}\n"
+            log.write_bytes(output.read() + os.fsencode(ending))
+            _end(worker, folder)
 
 
-def failed_builds() -> FailedBuilds:
-    """Returns the logs of failed builds, each with its modification time."""
-    logs = {}
-    for cache in _caches():
+def _end(worker: subprocess.Popen[bytes], folder: Path) -> None:
+    """Kills a build with its compiler, and releases the lock."""
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(worker.pid, signal.SIGKILL)
+    worker.wait()
+    shutil.rmtree(folder, ignore_errors=True)
+
+
+def build_results() -> BuildResults:
+    """Returns the binaries and the logs of failures in the caches, with modification times."""
+    results = {}
+    for cache, suffix in itertools.product(_caches(), ("so", "log")):
         with contextlib.suppress(OSError):
-            log = cache / f"{_key()}.log"
-            logs[log] = log.stat().st_mtime_ns
-    return logs
+            path = cache / f"{_key()}.{suffix}"
+            results[path] = path.stat().st_mtime_ns
+    return results
 
 
-def _build_once(cache: Path, retry: FailedBuilds) -> ModuleType:
-    log = cache / f"{_key()}.log"
-    failure = BuildError(
+def _new_result(target: Path, log: Path, earlier: BuildResults) -> ModuleType | None:
+    """Returns the extension if a build has ended since ``earlier``. Raises BuildError if badly."""
+    new = dict(build_results().items() - earlier.items())
+    if target in new and _is_intact(target):
+        try:
+            return _loaded or _import(target)
+        except ImportError as error:
+            log.write_text(f"{error}\n", "utf-8", errors="replace")
+    elif log not in new:
+        return None
+    raise BuildError(
         f"the build for torch {torch.__version__} failed: see {log}, or set CXX to another "
         "compiler (g++ 11 and 12 and clang++ 14 are known to work)"
     )
-    with _locked(cache / f"{_key()}.lock") as locked:
-        if module := _load_from(cache):
-            return module
-        if failed_builds().get(log) not in (None, retry.get(log)):
-            raise failure
-        for leftover in cache.glob(f"{_work_prefix()}*") if locked else ():
-            shutil.rmtree(leftover, ignore_errors=True)
-        # One write, so that the output of other ranks cannot split the line.
-        line = f"hocket: compiling the PyTorch backend into {cache} (once; about a minute)\n"
-        print(line, end="", file=sys.stderr, flush=True)
-        try:
-            _compile(target := cache / f"{_key()}.so")
-            return _loaded or _import(target)
-        except (BuildError, OSError, ImportError) as error:
-            log.write_text(f"{error}\n", "utf-8", errors="replace")
-            raise failure from None
 
 
-def build(*, for_environment: bool = False, retry: FailedBuilds | None = None) -> ModuleType:
+def _build_once(cache: Path, earlier: BuildResults, job: str) -> ModuleType:
+    target, log = cache / f"{_key()}.so", cache / f"{_key()}.log"
+    lock = BuildLock(cache, f"{_key()}.build-", job)
+    folder, is_started = None, False
+    try:
+        # The result is checked once more after the lock is taken, since it may just have appeared.
+        while not (module := _new_result(target, log, earlier)):
+            if folder:
+                report(f"compiling the PyTorch backend into {cache} (once; about a minute)")
+                is_started = True
+                _compile(folder, target, log)
+                folder, is_started = None, False
+            elif not (folder := lock.try_acquire()):
+                time.sleep(_POLL_SECONDS)
+        return module
+    except OSError:
+        is_started = False
+        raise
+    finally:
+        if folder and not is_started:
+            shutil.rmtree(folder, ignore_errors=True)
+
+
+def build(
+    *, for_environment: bool = False, earlier: BuildResults | None = None, job: str = ""
+) -> ModuleType:
     """Builds and loads the extension, unless another process does it first. Raises BuildError.
 
     ``for_environment`` prefers the Python environment's folder, which all of its users share.
-    ``retry`` is an earlier result of failed_builds(). A build that failed since is not repeated.
+    ``earlier`` is a result of build_results(). A build that failed since is not repeated.
+    ``job`` is the same on all ranks of a job.
     """
-    retry = failed_builds() if retry is None else retry
+    earlier = build_results() if earlier is None else earlier
     caches = _caches(with_environment=for_environment)
     if for_environment and (module := _load_from(caches[0])):
         return module
@@ -273,6 +309,6 @@ def build(*, for_environment: bool = False, retry: FailedBuilds | None = None) -
         return module
     check_prerequisites()
     try:
-        return _build_once(cache, retry)
+        return _build_once(cache, earlier, job or os.urandom(8).hex())
     except OSError as error:
         raise BuildError(f"{error}: set {CACHE_VARIABLE} to another folder") from error

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Creates the backend of a new process group.
 
-A subgroup of a default group that is hocket's derives from it, which takes no message and no order
-between groups. Any other group bootstraps through torch's store.
+A subgroup of a default group that is hocket's derives from it. That takes no message and no order
+between groups, except in Gloo's place. Any other group bootstraps through torch's store.
 """
 
 from __future__ import annotations
@@ -10,9 +10,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
-import socket
 import sys
-from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any, NamedTuple
 
@@ -20,13 +18,13 @@ import torch
 import torch.distributed as dist
 
 from .. import _bootstrap, _identity
-from .._errors import BootFailed, Error
+from .._errors import BootFailed
 from .._library import Config
-from . import _group, _rendezvous, _selection
-from ._errors import BY_STATUS, Invalid
+from . import _gloo_settings, _group, _rendezvous, _selection, _tree
+from ._errors import BY_STATUS
 from ._group import Group, Joined, Options
 
-_IFNAME, _GLOO_IFNAME = "HOCKET_SOCKET_IFNAME", "GLOO_SOCKET_IFNAME"
+_encrypted: set[str] = set()  # the names of rendezvous, which subgroups share
 
 
 class Connected(NamedTuple):
@@ -64,29 +62,6 @@ def _job_identity(o: Any) -> bytes:
     return _identity.read(o.group_rank, o.group_size)
 
 
-@contextlib.contextmanager
-def _gloo_interfaces(rank: int, called: str) -> Iterator[None]:
-    """In Gloo's place, lets its variable select the network interfaces."""
-    names = os.environ.get(_GLOO_IFNAME, "").strip()
-    if called != "gloo" or len(names) < 2 or os.environ.get(_IFNAME):  # Gloo ignores short ones
-        yield
-        return
-    known = [name for _, name in socket.if_nameindex()]
-    if missing := [name for name in names.split(",") if name.partition(":")[0] not in known]:
-        raise Invalid(
-            f"rank {rank}: {_GLOO_IFNAME}={names}: there is no interface {missing[0]}: "
-            f"choose from {', '.join(known)}, or unset it"
-        )
-    os.environ[_IFNAME] = f"={names}"
-    try:
-        yield
-    except Error as error:
-        error.args = (str(error).replace(f"{_IFNAME}==", f"{_GLOO_IFNAME}="),)
-        raise
-    finally:
-        del os.environ[_IFNAME]
-
-
 def settings_of(timeout: timedelta, pg_options: Any) -> Config:
     seconds = timeout.total_seconds()
     given = pg_options if isinstance(pg_options, Options) else Options()
@@ -105,20 +80,44 @@ def _bootstrap_through_store(o: Any, pg_options: Any) -> Joined:
     settings = settings_of(o.timeout, pg_options)
     made = _bootstrap.create_id() if o.group_rank == 0 else b""
     identity = _job_identity(o)
+    is_basic = _rendezvous.is_basic(o.store)
 
     def join(at: int) -> int:
         nonlocal made
+        if is_basic:
+            made = _rendezvous.share(o.store, o.group_rank, o.timeout, made)
         made = made or _rendezvous.ask(o.store, o.group_rank, o.timeout, identity)
         return _bootstrap.create_at(at, o.group_rank, o.group_size, made, settings)
 
     answers = _rendezvous.Answers(o.store, o.group_size, made, identity)
     try:
-        handle = _bootstrap.meet(join, BY_STATUS, answers if made else lambda: 0.2)
+        handle = _bootstrap.meet(join, BY_STATUS, answers if made and not is_basic else lambda: 0.2)
     except BootFailed as error:
         if answers.refused:
             raise type(error)(f"{error}. Refused: {answers.refused}") from None
         raise
     return handle, hashlib.blake2b(made, digest_size=8).hexdigest()
+
+
+def derive(parent: Group, ranks: list[int], timeout: timedelta, called: str) -> Joined:
+    """Returns a communicator of these ranks of ``parent``.
+
+    In Gloo's place it waits for them, since programs rely on that of Gloo's bootstrap.
+    """
+    name = parent._rendezvous_name
+    if called == "gloo" and _gloo_settings.wants_tls() and name not in _encrypted:
+        raise _gloo_settings.unencrypted_parent(parent._rank)
+    # No tag: groups of the same ranks are told apart by how many there were before. torch's
+    # names would not do, since with use_local_synchronization they differ between ranks.
+    handle = parent._handle.group(ranks)
+    if called == "gloo" and not _gloo_settings.connects_lazily():
+        try:
+            handle.set_timeout(timeout.total_seconds())
+            _tree.barrier(handle)
+        except BaseException:
+            handle.destroy(0.0)
+            raise
+    return handle, name
 
 
 def connect(o: Any, pg_options: Any, called: str) -> tuple[Joined, bool]:
@@ -128,15 +127,15 @@ def connect(o: Any, pg_options: Any, called: str) -> tuple[Joined, bool]:
     members = list(o.global_ranks_in_group)
     parent = _parent(members)
     if parent is not None and pg_options is None:
-        # No tag: groups of the same ranks are told apart by how many there were before. torch's
-        # names would not do, since with use_local_synchronization they differ between ranks.
-        return (parent._handle.group(members), parent._rendezvous_name), parent.is_native
+        return derive(parent, members, o.timeout, called), parent.is_native
     _selection.requested()  # a wrong value fails before any rank waits
-    with _gloo_interfaces(o.group_rank, called):
+    with _gloo_settings.applied(o.group_rank) if called == "gloo" else contextlib.nullcontext():
         handle, name = _bootstrap_through_store(o, pg_options)
+        if _gloo_settings.is_private():
+            _encrypted.add(name)
     try:
         handle.set_timeout(o.timeout.total_seconds())
-        return (handle, name), parent.is_native if parent else _selection.use_native(handle)
+        return (handle, name), parent.is_native if parent else _selection.use_native(handle, name)
     except BaseException:
         handle.destroy(0.0)
         raise

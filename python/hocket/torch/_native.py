@@ -142,7 +142,7 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
             return None
         o = _describe(store, options, ranks.index(self._rank), len(ranks))
         o.global_ranks_in_group = [self._global_ranks[rank] for rank in ranks]
-        return NativeBackend(o, (self._handle.group(ranks), self._rendezvous_name), self._called)
+        return NativeBackend(o, _create.derive(self, ranks, o.timeout, self._called), self._called)
 
     def _merge(self, store: Any, options: Any, rank: int, size: int) -> NativeBackend:
         o = _describe(store, options, rank, size)

@@ -8,6 +8,9 @@ reads only what was written for that name.
 Another job with the same MASTER_ADDR and MASTER_PORT reaches the same store. So a request carries
 the job identity, and rank 0 gives the id only to its own job. Requests are appended to a list:
 one of another job cannot overwrite them.
+
+A program's own store may have only set, get and wait, which suffice for Gloo. There rank 0 sets one
+key, as Gloo's ranks do.
 """
 
 from __future__ import annotations
@@ -18,14 +21,52 @@ import time
 from datetime import timedelta
 from typing import Any
 
+import torch.distributed as dist
+
 from .. import _identity
 from .._errors import BootFailed
 from ._errors import BY_STATUS
 
 _REQUESTS = "hocket/requests"  # the names of all requests, in order
+_ID = "hocket/id"  # in a basic store
 _DONE = b"done"  # replaces a request that needs no more replies
 _REFUSED_SECONDS = 2.0  # how long a refused rank waits for its own rank 0 to use the same store
 _used: set[bytes] = set()  # ids at which this process has met others
+
+
+def is_basic(store: Any) -> bool:
+    """Returns whether the store lacks a method that ask() and Answers need."""
+    inner = store
+    while isinstance(inner, dist.PrefixStore):
+        inner = inner.underlying_store
+    if type(inner) in (dist.TCPStore, dist.FileStore, dist.HashStore):
+        return False
+    key = f"hocket/probe/{os.urandom(8).hex()}"
+    try:
+        store.append(key, "1")
+        store.check([key])
+        store.delete_key(key)
+    except RuntimeError:  # which NotImplementedError is, too
+        return True
+    return False
+
+
+def share(store: Any, rank: int, limit: timedelta, made: bytes) -> bytes:
+    """Returns the id that rank 0 passes as ``made``, through a basic store."""
+    if rank == 0:
+        store.set(_ID, made)
+        return made
+    deadline = time.monotonic() + limit.total_seconds()
+    store.wait([_ID], limit)
+    while (made := bytes(store.get(_ID))) in _used:  # of an earlier group with this store
+        if time.monotonic() >= deadline:
+            raise BY_STATUS[BootFailed.status](
+                f"rank {rank}: rank 0 has not created the group within {limit.total_seconds():g} s: "
+                "check that it runs, or raise the timeout"
+            )
+        time.sleep(0.05)
+    _used.add(made)
+    return made
 
 
 def ask(store: Any, rank: int, limit: timedelta, identity: bytes = _identity.NONE) -> bytes:

@@ -7,16 +7,13 @@ rank that dies during one is still reported.
 
 from __future__ import annotations
 
-import ctypes
 import logging
 import os
-from typing import Any
+from collections.abc import Callable
 
 from .. import _values
 from .._handle import Handle
-from .._library import Options
-from .._tables import CODES
-from . import _build
+from . import _build, _tree
 from ._errors import Invalid, Unsupported
 
 VARIABLE = "HOCKET_TORCH_BACKEND"
@@ -36,37 +33,18 @@ def requested() -> str:
 
 
 def _first_ranks(handle: Handle, facts: set[str], timeout_us: int = 0) -> dict[str, int]:
-    """Collective. Returns, for each fact that holds on some rank, the lowest such rank.
-
-    It uses sends and receives in a binary tree, so that the program's first collective is number 1.
-    """
-    array = ctypes.c_int32 * len(_FACTS)
-    first = array(*(handle.rank if fact in facts else handle.ranks for fact in _FACTS))
-    options = Options(ctypes.sizeof(Options), timeout_us)
-
-    def transfer(function: Any, data: Any, peer: int) -> None:
-        arguments = ctypes.addressof(data), len(data), CODES["i32"], peer
-        handle.call(function, *arguments, options=ctypes.addressof(options), keep=data)
-
-    send, recv = handle.lib.hold.hk_send, handle.lib.hold.hk_recv
-    children = range(2 * handle.rank + 1, min(2 * handle.rank + 3, handle.ranks))
-    for child in children:
-        transfer(recv, theirs := array(), child)
-        first = array(*map(min, first, theirs))
-    if handle.rank:
-        transfer(send, first, (handle.rank - 1) // 2)
-        transfer(recv, first, (handle.rank - 1) // 2)
-    for child in children:
-        transfer(send, first, child)
+    """Collective. Returns, for each fact that holds on some rank, the lowest such rank."""
+    own = [handle.rank if fact in facts else handle.ranks for fact in _FACTS]
+    first = _tree.minimum(handle, own, timeout_us)
     return {fact: rank for fact, rank in zip(_FACTS, first) if rank < handle.ranks}
 
 
-def _state(*, build: bool, retry: _build.FailedBuilds | None = None) -> str:
+def _state(build: Callable[[], object] = lambda: None) -> str:
     global _failure
     if _failure:
         return "unavailable"
     try:
-        if _build.load_cached() or (build and _build.build(retry=retry)):
+        if _build.load_cached() or build():
             return "ready"
         _build.check_prerequisites()
         return "unbuilt"
@@ -82,15 +60,15 @@ def _warn_once(text: str) -> None:
     _warned = True
 
 
-def use_native(handle: Handle) -> bool:
+def use_native(handle: Handle, job: str) -> bool:
     """Collective. Builds the native backend if all ranks want it and can.
 
     Raises on all ranks if it is required but unavailable, or if ranks require different backends.
     """
     choice = requested()
     # Read before any rank can build, so that a straggler does not repeat a build that failed.
-    retry = _build.failed_builds()
-    first = _first_ranks(handle, {choice} if choice == "python" else {choice, _state(build=False)})
+    earlier = _build.build_results()
+    first = _first_ranks(handle, {choice} if choice == "python" else {choice, _state()})
     if "native" in first and "python" in first:
         raise Invalid(
             f"rank {handle.rank}: {VARIABLE} is native on rank {first['native']} and python on "
@@ -104,7 +82,8 @@ def use_native(handle: Handle) -> bool:
             )
         return False
     if "unbuilt" in first and "unavailable" not in first:
-        first.update(_first_ranks(handle, {_state(build=True, retry=retry)}, _NO_TIMEOUT))
+        state = _state(lambda: _build.build(earlier=earlier, job=job))
+        first.update(_first_ranks(handle, {state}, _NO_TIMEOUT))
     if "unavailable" not in first:
         return True
     rank = first["unavailable"]

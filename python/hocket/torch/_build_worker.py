@@ -1,0 +1,59 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Compiles the extension in a process that outlives the rank that starts it.
+
+Usage: _build_worker.py FOLDER TARGET LOG COMMAND...
+
+COMMAND writes FOLDER/all.so, which becomes TARGET. If it fails, LOG gets its output. Meanwhile
+FOLDER/heartbeat names this process and keeps changing. At the end FOLDER is removed. This runs as a
+script, and imports only the standard library.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import itertools
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+HEARTBEAT_SECONDS = 0.25
+
+
+def compile_with_heartbeat(folder: Path, command: list[str]) -> None:
+    """Raises OSError if the compiler fails, or if another process has removed the folder."""
+    output = folder / "output"
+    environment = {**os.environ, "TMPDIR": str(folder)}
+    with output.open("wb") as file:
+        compiler = subprocess.Popen(command, stdout=file, stderr=file, env=environment)
+    try:
+        for count in itertools.count():
+            (folder / "heartbeat").write_text(f"pid {os.getpid()} on {os.uname()[1]}\n{count}\n")
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                compiler.wait(HEARTBEAT_SECONDS)
+                break
+    finally:
+        compiler.kill()
+    if compiler.returncode:
+        raise OSError(f"{output.read_text('utf-8', 'replace')}exit code {compiler.returncode}")
+
+
+def main(folder: Path, target: Path, log: Path, command: list[str]) -> None:
+    binary = folder / "all.so"
+    try:
+        compile_with_heartbeat(folder, command)
+        with binary.open("r+b") as file:
+            file.write(hashlib.sha256(file.read()).digest())
+        binary.chmod(0o755)
+        binary.replace(target)
+    except OSError as error:
+        if folder.exists():  # else another process has taken over
+            log.write_text(f"{shlex.join(command)}\n{error}\n", "utf-8", errors="replace")
+    shutil.rmtree(folder, ignore_errors=True)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), Path(sys.argv[2]), Path(sys.argv[3]), sys.argv[4:])

@@ -1,0 +1,93 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Gloo's environment variables, which apply where hocket replaces it."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+from collections.abc import Iterator
+
+from .. import _values
+from .._errors import Error
+from ._errors import Invalid
+
+_IFNAME, _GLOO_IFNAME = "HOCKET_SOCKET_IFNAME", "GLOO_SOCKET_IFNAME"
+_SECURITY = "HOCKET_SECURITY"
+_TLS = "GLOO_DEVICE_TRANSPORT=TCP_TLS"
+
+
+def wants_tls() -> bool:
+    return os.environ.get("GLOO_DEVICE_TRANSPORT") == "TCP_TLS"
+
+
+def is_private() -> bool:
+    """Returns whether a bootstrap at this point gives a communicator that encrypts."""
+    return _values.choice(_SECURITY) == "private"
+
+
+def unencrypted_parent(rank: int) -> Exception:
+    return Invalid(
+        f"rank {rank}: {_TLS}, but this group would use the connections of the default group, "
+        f"which are not encrypted: set {_SECURITY}=private on all ranks"
+    )
+
+
+def connects_lazily() -> bool:
+    """Returns whether Gloo would create a group without waiting for its other ranks."""
+    return os.environ.get("TORCH_GLOO_LAZY_INIT", "").lower() in ("1", "y", "yes", "t", "true")
+
+
+@contextlib.contextmanager
+def applied(rank: int) -> Iterator[None]:
+    """Translates Gloo's variables to hocket's for a bootstrap. Raises Invalid."""
+    with _interfaces(rank), _encryption(rank):
+        yield
+
+
+@contextlib.contextmanager
+def _variable(name: str, value: str) -> Iterator[None]:
+    os.environ[name] = value
+    try:
+        yield
+    finally:
+        del os.environ[name]
+
+
+@contextlib.contextmanager
+def _interfaces(rank: int) -> Iterator[None]:
+    names = os.environ.get(_GLOO_IFNAME, "").strip()
+    if len(names) < 2 or os.environ.get(_IFNAME):  # Gloo ignores short ones
+        yield
+        return
+    known = [name for _, name in socket.if_nameindex()]
+    if missing := [name for name in names.split(",") if name.partition(":")[0] not in known]:
+        raise Invalid(
+            f"rank {rank}: {_GLOO_IFNAME}={names}: there is no interface {missing[0]}: "
+            f"choose from {', '.join(known)}, or unset it"
+        )
+    try:
+        with _variable(_IFNAME, f"={names}"):
+            yield
+    except Error as error:
+        error.args = (str(error).replace(f"{_IFNAME}==", f"{_GLOO_IFNAME}="),)
+        raise
+
+
+@contextlib.contextmanager
+def _encryption(rank: int) -> Iterator[None]:
+    if not wants_tls() or is_private():
+        yield
+        return
+    if given := os.environ.get(_SECURITY, "").strip():
+        raise Invalid(
+            f"rank {rank}: {_TLS} asks for encryption, but {_SECURITY}={given} has none: "
+            f"set {_SECURITY}=private, or unset one of them"
+        )
+    try:
+        with _variable(_SECURITY, "private"):
+            yield
+    except Error as error:
+        if _SECURITY in str(error):
+            error.args = (f"{error} ({_TLS} means {_SECURITY}=private)",)
+        raise
