@@ -26,8 +26,12 @@ export CCACHE_NOHASHDIR = 1
 # These goals, and any with ARGS=--quick, run a sample of the large sweeps. HOCKET_TEST_SAMPLE=N
 # repeats a sample, and HOCKET_TEST_SAMPLE=all runs every combination.
 SAMPLED = $(filter check asan ubsan tsan asan-extension aarch64 --quick,$(MAKECMDGOALS) $(ARGS))
-ifndef HOCKET_TEST_SAMPLE
+ifneq ($(filter check-full,$(MAKECMDGOALS)),)
+override HOCKET_TEST_SAMPLE := all
+else ifndef HOCKET_TEST_SAMPLE
 HOCKET_TEST_SAMPLE := $(if $(SAMPLED),$(shell scripts/seed),all)
+else ifeq ($(shell echo $(call quote,$(HOCKET_TEST_SAMPLE)) | grep -xE 'all|[0-9]+'),)
+$(error HOCKET_TEST_SAMPLE=$(HOCKET_TEST_SAMPLE): give a number, or all)
 endif
 export HOCKET_TEST_SAMPLE
 # Many tests mostly wait.
@@ -56,7 +60,6 @@ demo: setup
 	@examples/demo $(BUILD_DIR)
 
 # The timeout only guards against hangs.
-check-full: HOCKET_TEST_SAMPLE = all
 check check-full: test-setup
 	@tests/run $(BUILD_DIR) -j $(TEST_JOBS) --timeout 1800 $(CTEST_FLAGS)
 

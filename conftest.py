@@ -10,6 +10,10 @@ from pathlib import Path
 import pytest
 from sample import FULL, sample
 
+SKIPPED = 77  # the exit code that CTest takes for a skip
+TIMED_FOLDER = Path(__file__).parent / "tests/diagnosis"  # see cmake/tests.cmake
+_is_all_left_out = False
+
 
 @pytest.fixture(scope="session")  # type: ignore[untyped-decorator]
 def build() -> Path:
@@ -32,6 +36,8 @@ def outside_sample(items: list[pytest.Item]) -> set[pytest.Item]:
     sweeps: dict[tuple[str, int], list[pytest.Item]] = {}
     for item in items:
         if item not in dropped and (marker := item.get_closest_marker("sampled")):
+            if not marker.args or marker.args[0] < 1:
+                raise pytest.UsageError(f"{item.nodeid}: give `sampled` a count of 1 or more")
             name = marker.kwargs.get("group") or item.nodeid.partition("[")[0]
             sweeps.setdefault((name, marker.args[0]), []).append(item)
     for (name, count), cases in sweeps.items():
@@ -40,8 +46,33 @@ def outside_sample(items: list[pytest.Item]) -> set[pytest.Item]:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    global _is_all_left_out
+    for item in items:
+        if item.get_closest_marker("timed") and TIMED_FOLDER not in item.path.parents:
+            raise pytest.UsageError(f"{item.nodeid}: move a `timed` test to tests/diagnosis")
     dropped = set() if FULL or named_exactly(config) else outside_sample(items)
     if is_sanitized():
         dropped |= {item for item in items if item.get_closest_marker("unsanitized")}
     config.hook.pytest_deselected(items=[item for item in items if item in dropped])
     items[:] = [item for item in items if item not in dropped]
+    _is_all_left_out = bool(dropped) and not items
+
+
+def pytest_collectreport(report: pytest.CollectReport) -> None:
+    if report.passed and report.nodeid.endswith(".py") and not report.result:
+        raise pytest.UsageError(f"{report.nodeid} has no test: start their names with test_")
+
+
+def pytest_report_collectionfinish(items: list[pytest.Item]) -> str:
+    """Lets tests/run notice a process that exits with 0 before its last case."""
+    return f"pytest selected {len(items)} cases"
+
+
+def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
+    """Files that are skipped, or left out of this tier, are no failure."""
+    reporter = session.config.pluginmanager.get_plugin("terminalreporter")
+    if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and not named_exactly(session.config):
+        if _is_all_left_out:
+            reporter.write_line("SKIP: no case of this file is in this tier or build")
+        if _is_all_left_out or reporter.stats.get("skipped"):
+            session.exitstatus = SKIPPED
