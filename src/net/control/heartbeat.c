@@ -12,6 +12,7 @@
 #define ASK_US 250000
 #define ASK_AGAIN_US 1000000
 #define DELAYED_ACK_US 400000 /* longer than a host delays an acknowledgement */
+#define REFUSALS_US 3000000   /* the longest that refusals delay the report of a broken link */
 
 hki_silence *hki_silence_of(hki_control *t, uint64_t token, uint64_t now_us)
 {
@@ -189,6 +190,18 @@ uint64_t hki_remote_last_inbound_us(hki_remote *c, uint32_t rank, uint64_t now_u
     return peer->draining_us;
 }
 
+/* Returns whether the peer's host is refusing connections, but not often enough yet to show a
+ * death. On a busy machine or a long link that outlasts the grace period, and would look like an
+ * outage. */
+static bool is_being_refused(hki_remote *c, uint32_t rank, uint64_t now_us)
+{
+    const hki_remote_peer *k = &c->others[rank];
+    if (k->left || k->refused_us || now_us > k->lost_us + REFUSALS_US) return false;
+    c->control->tcp.end.ops->progress(&c->control->tcp.end);
+    const hki_link *l = c->tcp.out[hki_tcp_at(&c->tcp, hki_tcp_control(&c->tcp), rank, 0)];
+    return l && l->state == HKI_DIALING && l->refused && now_us < l->since_us + HKI_GRACE_US;
+}
+
 hk_status hki_remote_gone(hki_board *b, uint32_t rank, uint64_t now_us)
 {
     hki_remote *c = hki_remote_of(b);
@@ -198,7 +211,8 @@ hk_status hki_remote_gone(hki_board *b, uint32_t rank, uint64_t now_us)
         const uint64_t at = now_us ? now_us : hki_now_us();
         /* If it answers after a link broke, its other links stay open, and data may be lost. */
         if (!k->left && k->answered_us > ended_us + HKI_GRACE_US) return HK_PEER_LOST;
-        if (at > hki_max(ended_us, hki_remote_last_inbound_us(c, rank, at)) + HKI_GRACE_US)
+        if (at > hki_max(ended_us, hki_remote_last_inbound_us(c, rank, at)) + HKI_GRACE_US &&
+            !(now_us && is_being_refused(c, rank, now_us)))
             return k->left ? HK_PEER_LEFT : HK_PEER_LOST;
     }
     hki_remote_probe_broken(c);

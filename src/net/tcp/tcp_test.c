@@ -259,6 +259,27 @@ static void an_answer_is_read_before_anybody_is_lost(void **state)
     assert_int_equal(b->ops->presence(b, 1, asked + 100000, &since_us), HKI_PRESENT);
 }
 
+/* Rank 0 connects again after a link broke, and has no CPU until after the refusal. */
+static void a_refusal_is_read_before_a_host_is_unreachable(void **state)
+{
+    struct sockaddr_in closed = {.sin_family = AF_INET};
+    socklen_t size = sizeof closed;
+    const int reserved = socket(AF_INET, SOCK_STREAM, 0);
+    assert_int_equal(bind(reserved, (struct sockaddr *)&closed, size), 0);
+    assert_int_equal(getsockname(reserved, (struct sockaddr *)&closed, &size), 0);
+    w.peer[1].port = ntohs(closed.sin_port);
+    hki_remote_peer *peer = &remote(0)->others[1];
+    peer->lost_us = peer->draining_us = hki_now_us() - 2 * (uint64_t)HKI_GRACE_US;
+    const hki_link *l = hki_remote_link(remote(0), 1);
+    assert_true(hki_poll_fd(l->fd, true, hki_now_us() + 20000000));
+    hki_board *b = w.board[0];
+    uint64_t since_us;
+    while (b->ops->gone(b, 1, hki_now_us()) != HK_PEER_LOST) {
+    }
+    assert_int_equal(b->ops->presence(b, 1, hki_now_us(), &since_us), HKI_REFUSES);
+    close(reserved);
+}
+
 /* At its address another process of the job answers: this is no sign of life. */
 static void another_process_does_not_answer_for_it(void **state)
 {
@@ -741,6 +762,7 @@ int main(void)
         TEST(who_is_told_a_call_tells_its_own),
         TEST(who_asks_too_early_hears_that_the_process_lives),
         TEST(an_answer_is_read_before_anybody_is_lost),
+        TEST(a_refusal_is_read_before_a_host_is_unreachable),
         PRIVATE(another_process_does_not_answer_for_it),
         TEST(silence_goes_on_in_the_next_communicator),
         TEST(an_answer_may_come_after_the_end),
