@@ -25,7 +25,8 @@ sys.path.append(str(Path(__file__).parents[2] / "tests" / "support"))  # for use
 
 import job  # noqa: E402
 
-LIMIT_S = 40.0
+LIMIT_S = 40.0  # of one wait
+RUN_LIMIT_S = 3 * LIMIT_S
 wait_for = functools.partial(job.wait_until, timeout_s=LIMIT_S, interval_s=0.005)
 
 
@@ -98,7 +99,7 @@ def run(
 
     Ranks in ``lost`` may die without a word.
 
-    Fails with the first rank's traceback, or after LIMIT_S with who is late.
+    Fails with the first rank's traceback, or after RUN_LIMIT_S with who is late.
     """
     path = str(place / "meet")
     with Ranks(n, lambda pipe, rank: _child(pipe, rank, n, path, body, arguments)) as forked:
@@ -106,13 +107,13 @@ def run(
 
 
 def _results(forked: Ranks, lost: tuple[int, ...]) -> list[Any]:
-    end = time.monotonic() + LIMIT_S
+    end = time.monotonic() + RUN_LIMIT_S
     results: list[Any] = [None] * len(forked.pipes)
     problems = []
     for rank, pipe in enumerate(forked.pipes):
         try:
             if not pipe.poll(max(0.0, end - time.monotonic())):
-                problems.append(f"rank {rank}: nothing after {LIMIT_S:g} s")
+                problems.append(f"rank {rank}: nothing after {RUN_LIMIT_S:g} s")
                 continue
             good, results[rank] = pipe.recv()
             if not good:

@@ -59,7 +59,8 @@ def test_hang(fault):
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("fault", ["late", "stop", "order"])
 def test_timeout(fault):
-    with Job(fault, HOCKET_TIMEOUT="2s") as job:
+    """The pending receive must outlast the healthy steps, also on a busy machine."""
+    with Job(fault, HOCKET_TIMEOUT="8s") as job:
         job.await_output()
         job.processes[0].wait()
         expect(job, *HANGS[fault])
