@@ -9,15 +9,19 @@ peers no longer see.
 from __future__ import annotations
 
 import ctypes
+import functools
 import itertools
 import mmap
 import os
 import threading
 import weakref
 from collections import deque
+from collections.abc import Callable
 from typing import Any
 
 from ._handle import Handle
+
+BeforeFree = Callable[[Any, Callable[[], None]], None]  # takes an owner and a callback
 
 # address -> bytes, of all that this process has registered: its communicators share it
 _shown: dict[int, int] = {}
@@ -90,9 +94,10 @@ class Memory:
         weakref.finalize(view, self._back.append, block).atexit = False
         return view
 
-    def register(self, owner: Any) -> str | None:
+    def register(self, owner: Any, before_free: BeforeFree | None = None) -> str | None:
         """Shows the nbytes() at data_ptr() of ``owner`` to ranks of this host until it dies, which
-        must be before its memory is used for something else.
+        must be before its memory is used for something else. With ``before_free``, that lasts
+        exactly until the memory is freed.
 
         No other thread may write there meanwhile. None, or why it cannot be. Twice is as good as
         once.
@@ -102,7 +107,9 @@ class Memory:
             if _shown.get(at, -1) >= size:
                 return None
             why = self._show(at, size)
-            if why is None:
+            if why is None and before_free:
+                before_free(owner, functools.partial(self._hide, at, self._mine[at]))
+            elif why is None:
                 serial = self._mine[at]
                 self._owners[serial] = weakref.ref(owner)
                 weakref.finalize(owner, self._hide, at, serial).atexit = False

@@ -178,8 +178,11 @@ def child(rank, ranks, place):
     # Nor does it share what a storage has given up.
     for give_up in (torch.UntypedStorage.share_memory_, lambda s: s.resize_(0)):
         storages = [ht.register_(torch.zeros(MANY // 16)).untyped_storage() for _ in range(8)]
+        addresses, backend = {s.data_ptr() for s in storages}, ht._memory.of(None, "a test")
         for s in storages:
             give_up(s)
+        # Later, another thread might be using the freed pages while they are remapped.
+        assert not backend.is_native or not addresses & set(backend.memory._mine)
         others = [torch.ones(n) for n in (MANY // 16, MANY // 32, MANY // 64) * 20]
         pid = os.fork()
         if not pid:
@@ -338,8 +341,7 @@ def sharded(rank, ranks, place):
         (fresh, 1),
         pytest.param(fresh, 3, marks=pytest.mark.full),
         (given_back, 2),
-        # Memory.look_after deregisters pages that a resized storage has already freed.
-        pytest.param(child, 1, marks=pytest.mark.unsanitized),
+        (child, 1),
         (moved, 2),
         (buckets, 2),
     ],

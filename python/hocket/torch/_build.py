@@ -185,6 +185,10 @@ def _load_from(cache: Path) -> ModuleType | None:
     return None
 
 
+def loaded() -> ModuleType | None:
+    return _loaded
+
+
 def load_cached() -> ModuleType | None:
     """Returns the extension if it is loaded or cached."""
     return _loaded or next(filter(None, map(_load_from, _caches())), None)

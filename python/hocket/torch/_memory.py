@@ -18,6 +18,7 @@ import torch.distributed as dist
 from torch import Tensor
 
 from .._memory import Memory
+from . import _build
 from ._errors import Invalid, Unsupported
 
 WORTH_BYTES = 16384  # of less, operations copy anyway
@@ -120,6 +121,8 @@ _safe: bool | None = None
 
 def _register(memory: Memory, storage: torch.UntypedStorage) -> str | None:
     global _safe
+    if extension := _build.loaded():
+        return memory.register(storage, extension.before_free)
     if _safe is None:
         _safe = _tells_before()
     if not _safe:

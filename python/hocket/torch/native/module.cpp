@@ -154,6 +154,30 @@ py::list flight_records()
     return records;
 }
 
+// Calls `callback` just before the storage's present memory is freed: when the storage dies, is
+// resized or moves to shared memory.
+void before_free(const c10::Storage &storage, py::object callback)
+{
+    struct Context {
+        c10::DataPtr memory;
+        py::handle callback; // owned, but leaked once the interpreter has ended
+    };
+    const c10::DeleterFnPtr deleter = [](void *pointer) {
+        const std::unique_ptr<Context> context(static_cast<Context *>(pointer));
+        if (!Py_IsInitialized()) return;
+        const py::gil_scoped_acquire gil;
+        const py::error_scope pending_exception;
+        try {
+            py::reinterpret_steal<py::object>(context->callback)();
+        } catch (py::error_already_set &error) {
+            error.discard_as_unraisable("hocket's release of registered memory");
+        }
+    };
+    void *data = storage.mutable_data();
+    auto *context = new Context{{}, callback.release()};
+    context->memory = storage.set_data_ptr({data, context, deleter, storage.device()});
+}
+
 void bind_work(py::module_ &module)
 {
     // torch's own bindings of these methods are deprecated, or cannot return an exception.
@@ -218,6 +242,7 @@ PYBIND11_MODULE(hocket_torch_native, module)
     module.def("configure_flight_recorder", [](size_t capacity, bool tracebacks) {
         FlightRecorder::instance().configure(capacity, tracebacks);
     });
+    module.def("before_free", before_free);
     module.def("flight_records", flight_records);
     module.def(
         "stop_future_threads", [](double seconds) { FutureThreads::instance().stop(seconds); },
