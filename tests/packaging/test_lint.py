@@ -71,7 +71,7 @@ def test_each_linter_rejects_a_fault(linter, name, text, finding):
 
 def test_the_sampled_tier_analyzes_some_files_and_checks_all():
     text = NULL_READ + "int none(int a) { return first() + (a - a); }\n"
-    status, output = lint({f"src/new{i}.c": text for i in range(24)}, tier="7")
+    status, output = lint({f"src/new{i}.c": text for i in range(24)}, tier="3")
     assert status == 1 and output.count("[misc-redundant-expression") == 24, output
     assert 0 < output.count("[clang-analyzer-core.NullDereference") < 12, output
 
