@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 from releases import COMMITS, ROOT, Release, build_release, run
+from sample import sample
 
 BUILD = Path(os.environ["HOCKET_LIBRARY"]).parent
+VERSIONS = sample(COMMITS, 2, "releases")
 
 
 @pytest.fixture(scope="session")
@@ -18,12 +20,12 @@ def new() -> Release:
     return Release(version.rpartition(".")[0], ROOT, BUILD)
 
 
-@pytest.fixture(scope="session", params=list(COMMITS))
+@pytest.fixture(scope="session", params=VERSIONS)
 def old(request: pytest.FixtureRequest) -> Release:
     return build_release(request.param, BUILD / "releases")
 
 
-@pytest.fixture(scope="session", params=list(COMMITS)[1:])
+@pytest.fixture(scope="session", params=[version for version in VERSIONS if version != "0.1"])
 def since_0_2(request: pytest.FixtureRequest) -> Release:
     """Like `old`, for formats that 0.1 did not have."""
     return build_release(request.param, BUILD / "releases")

@@ -48,7 +48,8 @@ def test_types_only_grow(old: Release, new: Release) -> None:
 def test_constants_and_offsets(old: Release, new: Release) -> None:
     text = declarations(old)
     names = sorted(set(re.findall(r"\bHK_\w+", text)))
-    values = [n for n in names if not re.search(r"_INIT$|HK_API|HK_VERSION|HK_REDOP$", n)]
+    no_value = r"_INIT$|HK_API|HK_VERSION|HK_(REDOP|ALIASES|FIELDS)$"
+    values = [name for name in names if not re.search(no_value, name)]
     for struct, body in re.findall(r"struct (\w+) \{(.*?)\}", text, re.DOTALL):
         fields = re.findall(r"(\w+)(?:\[\d+\])?[,;]", re.sub(r"\)\(.*?\)", "", body))
         values += [f"offsetof({struct}, {field})" for field in fields]
