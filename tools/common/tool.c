@@ -12,6 +12,14 @@ static const char *command = "hocket";
 
 const char *tool_name(void) { return command; }
 
+static bool is_failing;
+
+#ifdef __SANITIZE_ADDRESS__
+/* The callers of tool_fail leave their memory to the exit, which is no leak. */
+__attribute__((visibility("default"))) int __lsan_is_turned_off(void);
+int __lsan_is_turned_off(void) { return is_failing; }
+#endif
+
 void tool_fail(int code, const char *format, ...)
 {
     va_list args;
@@ -20,6 +28,7 @@ void tool_fail(int code, const char *format, ...)
     vfprintf(stderr, format, args);
     va_end(args);
     fputc('\n', stderr);
+    is_failing = true;
     exit(code);
 }
 
