@@ -48,6 +48,7 @@ def test_tool_header(old: Release, new: Release) -> None:
     """Rebuilds the old `hocket` command, which uses all of plan.h."""
     generated = [f for name in ("tool", "show", "trace") for f in old.build.glob(f"gen/{name}_*.c")]
     sources = [*old.source.glob("tools/**/*.c"), *generated, f"-I{old.source}/tools"]
+    sources += ["-DHOCKET_NVTX=0", "-DHOCKET_USDT=0"]
     command = new.compile("hocket", *sources, old.api_flag, "-Wno-format-truncation", "-ldl")
     hosts = ["--per-host", 2, "--dealt"] if old.version == "0.1" else ["--hosts", "0 1 0 1"]
     plan = ["plan", "all_reduce", "ring", *hosts]
