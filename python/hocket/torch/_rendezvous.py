@@ -61,7 +61,7 @@ def share(store: Any, rank: int, limit: timedelta, made: bytes) -> bytes:
     while (made := bytes(store.get(_ID))) in _used:  # of an earlier group with this store
         if time.monotonic() >= deadline:
             raise BY_STATUS[BootFailed.status](
-                f"rank {rank}: rank 0 has not created the group within {limit.total_seconds():g} s: "
+                f"rank {rank}: rank 0 has not created the group in {limit.total_seconds():g} s: "
                 "check that it runs, or raise the timeout"
             )
         time.sleep(0.05)
