@@ -46,7 +46,7 @@ if(HOCKET_WERROR OR "$ENV{HOCKET_WERROR}") # by the variable CI reaches the buil
   add_compile_options(-Werror)
 endif()
 if(HOCKET_SANITIZE)
-  set(CMAKE_C_FLAGS_RELWITHDEBINFO "-O1 -g1") # instrumented code compiles twice as fast so
+  set(CMAKE_C_FLAGS_RELWITHDEBINFO "-O1 -g1") # halves the time to compile
   add_compile_options(-fsanitize=${HOCKET_SANITIZE} -fno-sanitize-recover=all
                       -fno-omit-frame-pointer)
   add_link_options(-fsanitize=${HOCKET_SANITIZE})

@@ -10,7 +10,7 @@ file(GLOB KERN_SOURCES CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/src/kern/*.c
 # To track their variables for a debugger would take a quarter of their compile time.
 set(vectorize -fno-var-tracking)
 if(NOT HOCKET_SANITIZE) # whose checks keep loops from being vectorized
-  list(APPEND vectorize $<$<NOT:$<CONFIG:Debug,None>>:-O3>)
+  list(APPEND vectorize $<$<NOT:$<CONFIG:Debug>>:-O3>)
 endif()
 set_source_files_properties(${KERN_SOURCES} PROPERTIES COMPILE_OPTIONS "${vectorize}")
 if(CMAKE_SYSTEM_PROCESSOR MATCHES "x86_64|AMD64")
