@@ -275,24 +275,21 @@ def _new_result(target: Path, log: Path, earlier: BuildResults) -> ModuleType | 
 def _build_once(cache: Path, earlier: BuildResults, job: str) -> ModuleType:
     target, log = cache / f"{_key()}.so", cache / f"{_key()}.log"
     lock = BuildLock(cache, f"{_key()}.build-", job)
-    folder, is_started = None, False
-    try:
-        # The result is checked once more after the lock is taken, since it may just have appeared.
-        while not (module := _new_result(target, log, earlier)):
-            if folder:
+    while not (module := _new_result(target, log, earlier)):
+        folder = lock.try_acquire()
+        if not folder:
+            time.sleep(_POLL_SECONDS)
+            continue
+        try:
+            if _new_result(target, log, earlier):  # it appeared just before the lock was taken
+                shutil.rmtree(folder, ignore_errors=True)
+            else:
                 report(f"compiling the PyTorch backend into {cache} (once; about a minute)")
-                is_started = True
                 _compile(folder, target, log)
-                folder, is_started = None, False
-            elif not (folder := lock.try_acquire()):
-                time.sleep(_POLL_SECONDS)
-        return module
-    except OSError:
-        is_started = False
-        raise
-    finally:
-        if folder and not is_started:
+        except (BuildError, OSError, KeyboardInterrupt):  # after any other, the build continues
             shutil.rmtree(folder, ignore_errors=True)
+            raise
+    return module
 
 
 def build(
