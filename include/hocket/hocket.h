@@ -277,6 +277,18 @@ typedef enum hk_timeout_from {
  * later. UINT64_MAX: none. */
 HK_API hk_status hk_comm_set_timeout(hk_comm *comm, uint64_t timeout_us, hk_timeout_from from);
 
+/* What fails when a rank dies, or leaves while it is needed: see docs/failures.md. */
+typedef enum hk_failure_scope {
+    HK_SCOPE_COMM, /* the default: every operation */
+    HK_SCOPE_PEER  /* collectives, and sends and receives that name that rank, as in Gloo */
+} hk_failure_scope;
+/* Sets the scope on `comm`, and on communicators derived from it later. Call it on all ranks. */
+HK_API hk_status hk_comm_set_failure_scope(hk_comm *comm, hk_failure_scope scope);
+/* Ends this rank's pending and later operations with HK_ABORTED. Unlike hk_comm_abort, it first
+ * delivers the data of finished operations, and to other ranks it is like hk_comm_destroy. Destroy
+ * the communicator afterwards. */
+HK_API hk_status hk_comm_leave(hk_comm *comm);
+
 /* Says why this process is about to end, in a few words such as "out of data (train.c:31)". The
  * calls of the other ranks fail with HK_PEER_LOST at once, and their messages and the last line of
  * `hocket run` give the reason. Waits up to a second for ranks on other hosts. End the process
@@ -446,6 +458,11 @@ HK_API hk_status hk_send(const void *buf, size_t count, hk_dtype dtype, int peer
                          const hk_options *options, hk_request **request);
 HK_API hk_status hk_recv(void *buf, size_t count, hk_dtype dtype, int peer, hk_comm *comm,
                          const hk_options *options, hk_request **request);
+/* Like hk_recv, but the message may have any type, and any length up to that of `buf`. The rest of
+ * `buf` is unchanged. Unless `bytes` is NULL, the length is written there before the operation
+ * finishes. A longer message is HK_MISMATCH. */
+HK_API hk_status hk_recv_max(void *buf, size_t max_count, hk_dtype dtype, int peer, size_t *bytes,
+                             hk_comm *comm, const hk_options *options, hk_request **request);
 
 /* Returns when every rank has called it. */
 HK_API hk_status hk_barrier(hk_comm *comm, const hk_options *options, hk_request **request);

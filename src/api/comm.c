@@ -141,6 +141,33 @@ HK_API hk_status hk_comm_set_timeout(hk_comm *comm, uint64_t timeout_us, hk_time
     return HK_OK;
 }
 
+HK_API hk_status hk_comm_set_failure_scope(hk_comm *comm, hk_failure_scope scope)
+{
+    const hk_status status = hki_comm_usable(comm);
+    if (status) return status;
+    if (scope != HK_SCOPE_COMM && scope != HK_SCOPE_PEER)
+        return hki_error(
+            comm, HK_INVALID,
+            "hk_comm_set_failure_scope: scope is %d: use HK_SCOPE_COMM or HK_SCOPE_PEER",
+            (int)scope);
+    hki_lock_take(&comm->engine->lock);
+    comm->settings.failure_scope = scope;
+    hki_failure_set_scope(&comm->failure, &comm->tasks, scope);
+    hki_lock_give(&comm->engine->lock);
+    return HK_OK;
+}
+
+HK_API hk_status hk_comm_leave(hk_comm *comm)
+{
+    const hk_status status = hki_comm_usable(comm);
+    if (status) return status;
+    if (hki_in_callback())
+        return hki_error(comm, HK_INVALID,
+                         "hk_comm_leave cannot be called in a callback: use hk_comm_abort");
+    hki_comm_leave(comm);
+    return HK_OK;
+}
+
 HK_API hk_status hk_comm_destroy(hk_comm *comm)
 {
     if (!comm) return HK_OK;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The public functions hk_send and hk_recv. They check their arguments and issue a task. */
+ * The public sends and receives. They check their arguments and issue a task. */
 #include "api/check.h"
 
 static hk_status check(hk_comm *comm, const char *name, const void *buf, size_t count,
@@ -26,7 +26,8 @@ static hk_status check(hk_comm *comm, const char *name, const void *buf, size_t 
 }
 
 static hk_status p2p(hki_op op, const void *in, void *out, size_t count, hk_dtype dtype, int peer,
-                     hk_comm *comm, const hk_options *options, hk_request **request)
+                     const hki_recv_max *max, hk_comm *comm, const hk_options *options,
+                     hk_request **request)
 {
     const char *name = hki_ops[op].name;
     if (request) *request = NULL;
@@ -43,8 +44,8 @@ static hk_status p2p(hki_op op, const void *in, void *out, size_t count, hk_dtyp
                           .root = peer,
                           .count = count};
     if (!status)
-        status = hki_issue_p2p(comm, &call, in, out, where.gpu == HKI_HOST ? NULL : &where, options,
-                               request);
+        status = hki_issue_p2p(comm, &call, in, out, max, where.gpu == HKI_HOST ? NULL : &where,
+                               options, request);
     HKI_STATS_LEAVE(comm->tasks.stats, since, name, comm->tasks.p2p.next_id, !request);
     hki_lock_give(&comm->engine->lock);
     return status;
@@ -53,11 +54,18 @@ static hk_status p2p(hki_op op, const void *in, void *out, size_t count, hk_dtyp
 HK_API hk_status hk_send(const void *buf, size_t count, hk_dtype dtype, int peer, hk_comm *comm,
                          const hk_options *options, hk_request **request)
 {
-    return p2p(HKI_SEND, buf, NULL, count, dtype, peer, comm, options, request);
+    return p2p(HKI_SEND, buf, NULL, count, dtype, peer, NULL, comm, options, request);
 }
 
 HK_API hk_status hk_recv(void *buf, size_t count, hk_dtype dtype, int peer, hk_comm *comm,
                          const hk_options *options, hk_request **request)
 {
-    return p2p(HKI_RECV, NULL, buf, count, dtype, peer, comm, options, request);
+    return p2p(HKI_RECV, NULL, buf, count, dtype, peer, NULL, comm, options, request);
+}
+
+HK_API hk_status hk_recv_max(void *buf, size_t max_count, hk_dtype dtype, int peer, size_t *bytes,
+                             hk_comm *comm, const hk_options *options, hk_request **request)
+{
+    const hki_recv_max max = {.enabled = true, .bytes = bytes};
+    return p2p(HKI_RECV, NULL, buf, max_count, dtype, peer, &max, comm, options, request);
 }

@@ -19,6 +19,7 @@
 typedef struct hki_settings {
     uint64_t timeout_us, init_timeout_us, stall_us, pace;
     hk_timeout_from timeout_from;
+    hk_failure_scope failure_scope;
     uint64_t silence_us; /* 0: none */
     uint32_t transport; /* see hki_transport_name */
     hki_executor executor;
@@ -139,7 +140,10 @@ void hki_comm_stats(const hk_comm *, hk_stats_t *);
 hk_status hki_error(hk_comm *, hk_status, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 const char *hki_last_error(const hk_comm *); /* as hk_last_error */
-void hki_error_forget(const hk_comm *);      /* before comm is freed */
+void hki_error_forget(const hk_comm *);      /* the calling thread's last error on it */
+/* Makes the loss of `peer` the error of a send or receive, on a communicator that is not broken.
+ * Returns the status. The lock is held. */
+hk_status hki_error_lost_peer(hk_comm *, const hki_signature *, uint64_t seq, uint32_t peer);
 /* What is wrong with it, as a status and a sentence. */
 hk_status hki_comm_unusable(const hk_comm *);
 /* A usable communicator of this process? Otherwise the status to return. */
@@ -169,10 +173,11 @@ static inline void hki_comm_check(hk_comm *comm, uint64_t now_us)
     hki_failure_check(&comm->failure, &comm->tasks, comm->poller.leaving, now_us);
     if (comm->tasks.first) hki_failure_record_wait(&comm->failure, &comm->tasks, now_us);
 }
-/* HK_OK, or why it is broken. */
+/* HK_OK, or why it can run no collectives. */
 static inline hk_status hki_comm_status(const hk_comm *comm)
 {
-    return HKI_UNLIKELY(comm->tasks.broken) ? (hk_status)comm->failure.report.status : HK_OK;
+    return HKI_UNLIKELY(comm->tasks.collectives_failed) ? (hk_status)comm->failure.report.status
+                                                        : HK_OK;
 }
 /* The same before a call. Every 16th also looks at the other ranks, which costs a load or two for
  * each, and a system call with TCP. */
@@ -182,6 +187,7 @@ static inline hk_status hki_comm_poll_failure(hk_comm *comm, uint64_t calls)
                       atomic_load_explicit(&comm->tasks.aborted, memory_order_relaxed);
     if (HKI_UNLIKELY(look && !comm->tasks.broken && hki_failure_alarmed(&comm->tasks)))
         hki_comm_check(comm, hki_now_us());
+    if (HKI_UNLIKELY(comm->tasks.collectives_failed)) hki_error_forget(comm);
     return hki_comm_status(comm);
 }
 /* Does anything that can still be sent wait for room in the kernel's buffers? */
@@ -218,8 +224,10 @@ hk_status hki_stage(hk_comm *, hk_request *, const hki_call *, hki_wish, const h
 /* Common end of every public operation: into the open group, or submitted and, without a place for
  * the request, waited for. On failure the task is gone. */
 hk_status hki_issue(hk_comm *, hk_request *, hk_request **);
-/* Issues a send or receive whose arguments are valid. `gpu` is NULL for host memory. */
+/* Issues a send or receive whose arguments are valid. `max` is NULL except for hk_recv_max, and
+ * `gpu` is NULL for host memory. */
 hk_status hki_issue_p2p(hk_comm *, hki_signature *, const void *in, void *out,
+                        const hki_recv_max *max,
                         const hki_location *gpu, const hk_options *, hk_request **);
 /* Implement hk_group_start and hk_group_end. */
 hk_status hki_group_start(hk_comm *);

@@ -90,7 +90,7 @@ static void leave_together(hk_comm *comm)
     /* The waits become shorter even if only every second one is in vain. */
     engine->left_alone = together ? engine->left_alone - !!engine->left_alone
                                   : engine->left_alone + 2;
-    if (tasks->broken || together) return;
+    if (tasks->collectives_failed || together) return;
     hki_tasks_fail(tasks, HK_PEER_LEFT);
     if (engine->left_alone <= 2 * LEFT_ALONE)
         atomic_store(&comm->routes.bulletin->state, HKI_RANK_LEFT);
@@ -113,8 +113,13 @@ static void drain(hk_comm *comm)
     if (!decided(comm)) hki_engine_wait(comm->engine, decided, comm, UINT64_MAX);
     if (comm->failure.isolated) return deliver(comm);
     const bool was_used = comm->tasks.seq || comm->tasks.p2p.next_id;
-    if (!comm->tasks.broken && was_used && comm->routes.shape.ranks > 1) leave_together(comm);
-    if (comm->tasks.broken && comm->routes.remote)
+    if (!comm->tasks.collectives_failed && was_used && comm->routes.shape.ranks > 1)
+        leave_together(comm);
+    if (comm->tasks.collectives_failed && !comm->tasks.broken) {
+        deliver(comm);
+        hki_comm_break(comm);
+    }
+    if (comm->tasks.broken && comm->routes.remote && !comm->failure.has_left)
         hki_engine_wait(comm->engine, all_told, comm, hki_now_us() + TELL_US);
 }
 
@@ -157,6 +162,40 @@ void hki_comm_abort(hk_comm *comm)
     hki_lock_give(&comm->engine->lock);
 }
 
+/* Returns whether no peer has yet to take data of a collective. */
+static bool collectives_drained(void *arg)
+{
+    const hk_comm *comm = arg;
+    const hki_routes *routes = &comm->routes;
+    for (uint32_t c = 0; c < HKI_CHANNELS && !comm->tasks.collectives_failed; c++)
+        for (uint32_t r = 0; r < routes->shape.ranks; r++)
+            if (r != routes->shape.rank && routes->port[c]->ops->unread(routes->port[c], r) &&
+                !hki_peer_gone(routes, r, hki_now_us()))
+                return false;
+    return true;
+}
+
+static bool acknowledged(void *arg)
+{
+    return hki_routes_undelivered(&((const hk_comm *)arg)->routes) == UINT32_MAX;
+}
+
+/* The data of an unfinished collective may never be taken, so then it does not wait. */
+void hki_comm_leave(hk_comm *comm)
+{
+    hki_engine *e = comm->engine;
+    hki_tasks *tasks = &comm->tasks;
+    hki_lock_take(&e->lock);
+    const uint64_t deadline_us = hki_now_us() + comm->settings.timeout_us;
+    bool waits = !tasks->broken;
+    for (uint32_t c = 0; c < HKI_CHANNELS; c++)
+        waits &= !tasks->channels[c].head;
+    if (waits) hki_engine_wait(e, collectives_drained, comm, deadline_us);
+    hki_failure_leave(&comm->failure, tasks, hki_now_us());
+    if (waits) hki_engine_wait(e, acknowledged, comm, deadline_us);
+    hki_lock_give(&e->lock);
+}
+
 void hki_comm_break(hk_comm *comm)
 {
     hki_comm_check(comm, hki_now_us());
@@ -177,7 +216,8 @@ static bool all_told_everywhere(void *arg)
 {
     bool told = true;
     for (hki_poller *p = ((const hki_engine *)arg)->pollers; p; p = p->next)
-        if (hki_comm_of(p)->tasks.broken) told &= all_told(hki_comm_of(p));
+        if (hki_comm_of(p)->tasks.broken && !hki_comm_of(p)->failure.has_left)
+            told &= all_told(hki_comm_of(p));
     return told;
 }
 

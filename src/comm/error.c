@@ -35,7 +35,16 @@ const char *hki_last_error(const hk_comm *comm)
 {
     if (!comm || comm->engine->generation != hki_fork_generation()) return thread_error;
     if (comm->tasks.broken) return comm->failure.text;
-    return complaint_of == comm ? complaint : "";
+    if (complaint_of == comm) return complaint;
+    return comm->tasks.collectives_failed ? comm->failure.text : "";
+}
+
+hk_status hki_error_lost_peer(hk_comm *comm, const hki_signature *call, uint64_t seq, uint32_t peer)
+{
+    char text[HKI_TEXT];
+    const hk_status status = hki_failure_peer_text(&comm->failure, &comm->tasks, call, seq, peer,
+                                                   text);
+    return hki_error(comm, status, "%s", text);
 }
 
 hk_status hki_comm_unusable(const hk_comm *comm)

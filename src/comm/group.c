@@ -19,10 +19,18 @@ hk_status hki_group_start(hk_comm *comm)
     return HK_OK;
 }
 
+static bool has_failed(const hki_tasks *tasks, const hki_group *g)
+{
+    for (const hk_request *t = g->first; t && tasks->collectives_failed; t = t->queue)
+        if (t->kind == HKI_TASK_COLLECTIVE) return true;
+    return tasks->broken;
+}
+
 /* All collected calls become members of one group task, and are submitted together. */
 static hk_status launch(hk_comm *comm, hki_group *g, hk_request **request)
 {
-    const bool able = !comm->tasks.broken && (!request || hki_progress_start(comm->engine));
+    const bool failed = has_failed(&comm->tasks, g);
+    const bool able = !failed && (!request || hki_progress_start(comm->engine));
     hk_request *group = able ? hki_task_new(&comm->tasks, HKI_TASK_GROUP) : NULL;
     const uint64_t now = hki_now_us();
     uint32_t members = 0;
@@ -47,9 +55,8 @@ static hk_status launch(hk_comm *comm, hki_group *g, hk_request **request)
         }
     }
     if (!group)
-        return comm->tasks.broken
-                   ? hki_comm_status(comm)
-                   : hki_error(comm, HK_NO_MEMORY, "out of memory or threads for a group");
+        return failed ? hki_comm_status(comm)
+                      : hki_error(comm, HK_NO_MEMORY, "out of memory or threads for a group");
     group->held = true;
     group->timeout_us = comm->settings.timeout_us;
     group->pending = members;

@@ -164,9 +164,15 @@ hk_status hki_stage(hk_comm *comm, hk_request *t, const hki_call *c, hki_wish wi
 }
 
 hk_status hki_issue_p2p(hk_comm *comm, hki_signature *call, const void *in, void *out,
-                        const hki_location *gpu, const hk_options *o, hk_request **request)
+                        const hki_recv_max *max, const hki_location *gpu, const hk_options *o,
+                        hk_request **request)
 {
-    if (hki_comm_poll_failure(comm, comm->tasks.p2p.next_id)) return hki_comm_status(comm);
+    if (HKI_UNLIKELY(hki_comm_poll_failure(comm, comm->tasks.p2p.next_id))) {
+        if (comm->tasks.broken) return hki_comm_status(comm);
+        if (call->op == HKI_SEND && hki_p2p_lost(&comm->tasks.p2p, (uint32_t)call->root))
+            return hki_error_lost_peer(comm, call, comm->tasks.p2p.next_id + 1,
+                                       (uint32_t)call->root);
+    }
     if (!request && call->root == (int)comm->routes.shape.rank && !comm->groups &&
         !waiting_for_self(comm))
         return hki_error(comm, HK_INVALID,
@@ -175,10 +181,13 @@ hk_status hki_issue_p2p(hk_comm *comm, hki_signature *call, const void *in, void
     const bool has = o && o->size >= offsetof(hk_options, priority);
     call->tag = has ? o->tag : 0;
     if (comm->settings.eager_limit && !gpu && is_plain(o) &&
-        try_fast_path(comm, call, in, out, request))
+        try_fast_path(comm, call, in, out, request)) {
+        if (max && max->bytes) *max->bytes = call->count * hki_dtype_size((hk_dtype)call->dtype);
         return HK_OK;
+    }
     hk_request *t = hki_p2p_new(&comm->tasks, call, in, out);
     if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
+    if (max) t->max = *max;
     if (has && o->timeout_us) t->timeout_us = hki_min(o->timeout_us, HKI_NO_LIMIT_US);
     hk_status status = o ? hki_issue_with(t, o) : HK_OK;
     if (!status && gpu) status = hki_stage(comm, t, NULL, 0, gpu, o);

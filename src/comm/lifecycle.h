@@ -34,6 +34,7 @@ hk_status hki_comm_grow(hk_comm *, uint32_t ranks, const hk_id *, uint32_t rank,
                         const hk_config *);
 hk_status hki_comm_destroy(hk_comm *);
 void hki_comm_abort(hk_comm *);
+void hki_comm_leave(hk_comm *);
 void hki_fail(const char *reason);
 
 #endif

@@ -39,8 +39,8 @@ static uint64_t transfer(hk_comm *c, int to, int from, uint8_t *buffer, size_t b
     if (hki_comm_collective(c, HKI_BARRIER, NULL, NULL, 0, 0, NULL)) return 0;
     const uint64_t begin = hki_now_ns();
     hki_lock_take(&c->engine->lock);
-    bool ok = !hki_issue_p2p(c, &send, buffer, NULL, NULL, NULL, &sent) &&
-              !hki_issue_p2p(c, &recv, NULL, buffer + bytes, NULL, NULL, NULL);
+    bool ok = !hki_issue_p2p(c, &send, buffer, NULL, NULL, NULL, NULL, &sent) &&
+              !hki_issue_p2p(c, &recv, NULL, buffer + bytes, NULL, NULL, NULL, NULL);
     const uint64_t us = (hki_now_ns() - begin) / 1000;
     if (sent) ok &= !hki_request_wait(&sent, UINT64_MAX); /* the buffer is the caller's again */
     hki_lock_give(&c->engine->lock);

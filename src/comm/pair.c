@@ -43,7 +43,7 @@ static void post(hk_comm *pair, const void *in, void *out, size_t bytes, hk_requ
                           .root = !pair->routes.shape.rank,
                           .count = bytes};
     hki_lock_take(&pair->engine->lock);
-    if (hki_issue_p2p(pair, &call, in, out, NULL, NULL, request)) hki_comm_break(pair);
+    if (hki_issue_p2p(pair, &call, in, out, NULL, NULL, NULL, request)) hki_comm_break(pair);
     hki_comm_check(pair, hki_now_us()); /* a peer that is known to be dead fails it at once */
     hki_lock_give(&pair->engine->lock);
 }

@@ -21,11 +21,22 @@ static bool flush(hk_comm *comm, hk_request *t, uint64_t give_up_us)
            deadline_us <= give_up_us;
 }
 
+/* Sets the message for a task that has failed without breaking its communicator. */
+static void explain(const hk_request *t)
+{
+    hk_comm *comm = hki_comm_of_request(t);
+    if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV)
+        hki_error_lost_peer(comm, t->signature, t->id, t->peer);
+    else
+        hki_error_forget(comm);
+}
+
 hk_status hki_request_collect(hk_request **request)
 {
     hk_request *t = *request;
     HKI_DEBUG_ASSERT(hki_task_over(t) && t->held);
     const hk_status status = t->status;
+    if (HKI_UNLIKELY(status) && !t->tasks->broken) explain(t);
     *request = NULL;
     hki_task_recycle(t);
     return status;

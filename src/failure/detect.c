@@ -32,6 +32,7 @@ static bool look_after(hki_failure *f, hki_tasks *tasks, const hk_request *t, ui
                        uint64_t now_us)
 {
     if (rank >= tasks->routes->shape.ranks || rank == tasks->routes->shape.rank) return true;
+    if (tasks->collectives_failed) return true; /* see hki_failure_check_peers */
     const hk_status gone = hki_peer_gone(tasks->routes, rank, now_us);
     if (!gone || (gone == HK_PEER_LOST && !hki_failure_settled(f, now_us))) return true;
     if (!hki_failure_accept(f, tasks, now_us)) hki_failure_break(f, tasks, gone, rank, t, now_us);
@@ -276,7 +277,11 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
     if (hki_failure_accept(f, tasks, now_us) || hki_failure_check_transport(f, tasks, now_us))
         return;
     hki_heartbeat_recheck(tasks, now_us);
-    compare_histories(tasks);
+    if (tasks->collectives_failed)
+        hki_failure_check_peers(f, tasks, leaving ? hki_p2p_undrained(tasks) : UINT32_MAX, now_us);
+    else
+        compare_histories(tasks);
+    if (tasks->broken) return;
     if (leaving) hki_p2p_leave(tasks);
     if (tasks->fault.status) {
         hki_failure_handle(f, tasks, now_us);
@@ -296,9 +301,11 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
     }
     check_heartbeats(f, tasks, undrained, now_us);
     if (tasks->broken) return;
-    const uint32_t missing = hki_failure_missing_peer(f, tasks, now_us);
-    if (!look_after(f, tasks, tasks->first, missing, now_us)) return;
-    hki_failure_watch(f, tasks, now_us);
+    if (!tasks->collectives_failed) {
+        const uint32_t missing = hki_failure_missing_peer(f, tasks, now_us);
+        if (!look_after(f, tasks, tasks->first, missing, now_us)) return;
+        hki_failure_watch(f, tasks, now_us);
+    }
     restart_backlog(f, tasks, now_us);
     check_tasks(f, tasks, now_us);
 }
@@ -320,5 +327,5 @@ bool hki_failure_alarmed(const hki_tasks *tasks)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     return atomic_load_explicit(&tasks->aborted, memory_order_relaxed) ||
-           hki_routes_alarmed(tasks->routes);
+           (!tasks->collectives_failed && hki_routes_alarmed(tasks->routes));
 }

@@ -11,7 +11,7 @@
 #include "failure/text.h"
 #include "task/staging.h"
 
-/* Why a communicator broke; valid once tasks->broken is set. */
+/* Why a communicator broke; valid once tasks->collectives_failed is set. */
 typedef struct hki_failure {
     uint64_t silence_us; /* after which a rank that is stopped or unreachable is lost; 0: never */
     uint64_t lost_us;    /* when a lost rank was noticed first; 0: none was */
@@ -22,6 +22,7 @@ typedef struct hki_failure {
     uint64_t scan_us;  /* when hki_failure_missing_peer scans next */
     bool settling;     /* the last check saw a lost rank */
     bool isolated;     /* used by a recovery: fails at once, alone and without a message */
+    bool has_left;     /* hk_comm_leave broke it, and no other rank is notified */
     uint64_t clock_offset_us; /* added to times that other processes read (os/clock.h) */
     uint64_t next_check_us; /* of a long queue of tasks */
     uint64_t oldest_order;  /* of the first task, when the backlog was last restarted */
@@ -93,6 +94,17 @@ bool hki_failure_crashed(const hki_failure *, const hki_tasks *, uint32_t rank, 
  * receives that name their peer are left to the caller. */
 uint32_t hki_failure_missing_peer(hki_failure *, const hki_tasks *, uint64_t now_us);
 
+/* ---- scope.c */
+void hki_failure_set_scope(const hki_failure *, hki_tasks *, hk_failure_scope);
+/* Returns whether this report, the first one, leaves sends and receives running. */
+bool hki_failure_keeps_p2p(const hki_failure *, const hki_tasks *, const hki_failure_report *);
+/* Once only collectives have failed, this fails the sends and receives whose peers are gone.
+ * `undrained`: a rank that has yet to take messages, or UINT32_MAX. */
+void hki_failure_check_peers(hki_failure *, hki_tasks *, uint32_t undrained, uint64_t now_us);
+/* Describes why such a call has failed, and returns its status. */
+hk_status hki_failure_peer_text(const hki_failure *, const hki_tasks *, const hki_signature *,
+                                uint64_t seq, uint32_t peer, char out[HKI_TEXT]);
+
 /* ---- mismatch.c */
 /* The call `seq` of a rank, if it is known to have entered it. */
 bool hki_rank_entered(hki_tasks *, uint32_t rank, uint64_t seq, hki_call_record *);
@@ -113,6 +125,11 @@ void hki_failure_handle(hki_failure *, hki_tasks *, uint64_t now_us);
  * that suffers; NULL: none. */
 void hki_failure_break(hki_failure *, hki_tasks *, hk_status, uint32_t culprit,
                        const hk_request *task, uint64_t now_us);
+/* Sets c->lost: what has become of a lost rank. */
+void hki_failure_describe_loss(const hki_failure *, const hki_tasks *, uint32_t culprit,
+                               uint64_t now_us, hki_failure_detail *c);
+/* Breaks it on this rank alone, which the others see as having left. */
+void hki_failure_leave(hki_failure *, hki_tasks *, uint64_t now_us);
 /* Breaks it because this process ends, for that reason. */
 void hki_failure_end(hki_failure *, hki_tasks *, const char *reason);
 /* Breaks it because a process is lost, if that is one of its ranks. Another communicator of this

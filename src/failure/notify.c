@@ -85,19 +85,26 @@ void hki_failure_resume(hki_failure *f, hki_tasks *tasks)
     f->isolated = false;
     if (launcher) atomic_store(&launcher->suffers, 0u);
     atomic_store(&hki_segment_head_of(tasks->engine->segment->base)->failed, 0u);
-    if (tasks->broken) announce(f, tasks, &f->report);
+    if (tasks->collectives_failed) announce(f, tasks, &f->report);
 }
 
 static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report *n)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     if (tasks->broken) return;
-    tasks->broken = true;
+    const bool keeps_p2p = hki_failure_keeps_p2p(f, tasks, n);
+    const bool is_cause = !tasks->collectives_failed || n->status != HK_ABORTED;
+    tasks->broken = !keeps_p2p;
+    tasks->collectives_failed = true;
     tasks->fault = (hki_fault){0}; /* one that waited for the calls of others */
-    f->report = *n;
-    if (!f->isolated) announce(f, tasks, n);
-    hki_routes_fail(tasks->routes, n);
-    hki_tasks_fail(tasks, (hk_status)n->status);
+    atomic_store(&tasks->routes->bulletin->keeps_p2p, keeps_p2p);
+    if (is_cause) f->report = *n;
+    if (is_cause && !f->isolated) announce(f, tasks, n);
+    if (f->has_left)
+        hki_routes_leave(tasks->routes);
+    else
+        hki_routes_fail(tasks->routes, n);
+    (keeps_p2p ? hki_tasks_fail_collectives : hki_tasks_fail)(tasks, (hk_status)f->report.status);
     tasks->engine->progress++;
     hki_engine_wake(tasks->engine);
     if (n->status != HK_PEER_LOST || f->isolated) return;
@@ -115,7 +122,7 @@ void hki_failure_learn(hki_failure *f, hki_tasks *tasks, const hki_loss *loss)
     hki_failure_report n = {.status = loss->report->status, .culprit = rank_of(routes, loss->lost)};
     hki_failure_detail theirs, mine = {.reporter = rank_of(routes, loss->noticed_by)};
     hki_failure_farewell farewell = {.reporter = n.culprit};
-    if (tasks->broken || f->isolated) return;
+    if (tasks->collectives_failed || f->isolated) return;
     if (routes->shape.ranks == 1 || n.culprit == routes->shape.ranks) return;
     memcpy(&theirs, loss->report->body, sizeof theirs);
     mine.lost.presence = theirs.lost.presence;
@@ -130,7 +137,7 @@ void hki_failure_learn(hki_failure *f, hki_tasks *tasks, const hki_loss *loss)
 void hki_failure_inherit(hki_failure *f, hki_tasks *tasks, const hki_failure *its,
                          const hki_tasks *parent)
 {
-    if (!parent->broken || its->report.status != HK_PEER_LOST) return;
+    if (!parent->collectives_failed || its->report.status != HK_PEER_LOST) return;
     const hki_loss loss = loss_of(parent->routes, &its->report);
     hki_failure_learn(f, tasks, &loss);
 }
@@ -145,8 +152,8 @@ static hki_presence presence_of(const hki_tasks *tasks, uint32_t rank, uint64_t 
 }
 
 /* What has become of a lost rank, who was lost in the same way, and who cannot reach it either. */
-static void describe_loss(const hki_failure *f, const hki_tasks *tasks, uint32_t culprit,
-                          uint64_t now_us, hki_failure_detail *c)
+void hki_failure_describe_loss(const hki_failure *f, const hki_tasks *tasks, uint32_t culprit,
+                               uint64_t now_us, hki_failure_detail *c)
 {
     const hki_routes *routes = tasks->routes;
     const hki_presence presence = presence_of(tasks, culprit, 0, now_us);
@@ -234,7 +241,8 @@ static void report(hki_failure *f, hki_tasks *tasks, const hki_fault *fault, uin
         }
     }
     const bool another = n.culprit != tasks->routes->shape.rank;
-    if (fault->status == HK_PEER_LOST && another) describe_loss(f, tasks, n.culprit, now_us, &c);
+    if (fault->status == HK_PEER_LOST && another)
+        hki_failure_describe_loss(f, tasks, n.culprit, now_us, &c);
     if (fault->status == HK_TIMEOUT && another)
         hki_failure_describe_delay(tasks, n.culprit, now_us, &c);
     if (fault->status == HK_TIMEOUT && !another && t) c.late.gpu_wait = hki_failure_gpu_wait(t);
@@ -246,6 +254,13 @@ void hki_failure_break(hki_failure *f, hki_tasks *tasks, hk_status status, uint3
                        const hk_request *task, uint64_t now_us)
 {
     report(f, tasks, &(hki_fault){.status = status, .culprit = culprit, .task = task}, now_us);
+}
+
+void hki_failure_leave(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
+{
+    if (tasks->broken) return;
+    f->has_left = true;
+    hki_failure_break(f, tasks, HK_ABORTED, tasks->routes->shape.rank, tasks->first, now_us);
 }
 
 /* Breaks it because of this rank itself. The last two together say why. */
@@ -331,7 +346,7 @@ bool hki_failure_accept(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     hki_board *remote = tasks->routes->remote;
     hki_failure_report n;
-    if (!hki_routes_failed(tasks->routes, &n, now_us)) return false;
+    if (tasks->collectives_failed || !hki_routes_failed(tasks->routes, &n, now_us)) return false;
     if (is_unreported(&n) && !hki_failure_crashed(f, tasks, n.culprit, now_us)) {
         if (!remote || !remote->ops->failed(remote, &n, now_us)) return false;
         if (is_unreported(&n) && !hki_failure_crashed(f, tasks, n.culprit, now_us)) return false;
@@ -371,7 +386,8 @@ static bool is_known(hki_tasks *tasks, uint64_t now_us)
 static bool is_void(hki_tasks *tasks, const hki_fault *fault, uint64_t now_us)
 {
     const hki_routes *routes = tasks->routes;
-    if (fault->status != HK_MISMATCH && fault->status != HK_CORRUPT) return false;
+    const bool is_void_read = fault->status == HK_ABORTED && fault->culprit != routes->shape.rank;
+    if (fault->status != HK_MISMATCH && fault->status != HK_CORRUPT && !is_void_read) return false;
     if (fault->their_seq) return false; /* a valid announcement, which may outlive its sender */
     if (fault->culprit >= routes->shape.ranks || !hki_routes_local(routes, fault->culprit))
         return false;
@@ -393,12 +409,13 @@ void hki_failure_handle(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
         }
     }
     if (tasks->fault.status == HK_MISMATCH && !tasks->fault.their_seq && !tasks->broken &&
-        !hki_failure_accept(f, tasks, now_us) && !is_known(tasks, now_us))
+        (hki_failure_accept(f, tasks, now_us) || !is_known(tasks, now_us)))
         return;
+    const bool had_failed = tasks->collectives_failed;
     const hki_fault fault = tasks->fault;
     tasks->fault = (hki_fault){0};
     /* A rank that has failed takes back the memory that it had lent. So the cause is the one that
      * it reports. */
     if (fault.status == HK_ABORTED) hki_failure_check(f, tasks, false, now_us);
-    if (!tasks->broken) report(f, tasks, &fault, 0);
+    if (!tasks->broken && tasks->collectives_failed == had_failed) report(f, tasks, &fault, 0);
 }

@@ -111,6 +111,9 @@ typedef struct hki_port_ops {
     /* true: small messages follow, which may travel together. false: all of them may leave. NULL:
      * each leaves by itself. */
     void (*hold)(hki_port *, bool);
+    /* Ends all access to the callers' buffers for a peer that is gone, and frees what its unread
+     * messages hold. Optional; a transport that has it also honors `keeps_p2p` in revoke. */
+    void (*drop)(hki_port *, uint32_t peer);
 } hki_port_ops;
 
 struct hki_port {

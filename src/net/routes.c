@@ -121,6 +121,14 @@ bool hki_routes_fail(const hki_routes *r, const hki_failure_report *n)
     return (!r->remote || r->remote->ops->fail(r->remote, n)) && told;
 }
 
+void hki_routes_leave(const hki_routes *r)
+{
+    if (atomic_load(&r->bulletin->state) == HKI_RANK_LIVE)
+        atomic_store(&r->bulletin->state, (uint32_t)HKI_RANK_LEFT);
+    hki_board_revoke(r->local);
+    if (r->remote) hki_board_revoke(r->remote);
+}
+
 bool hki_routes_failed(const hki_routes *r, hki_failure_report *n, uint64_t now_us)
 {
     return r->local->ops->failed(r->local, n, now_us) ||

@@ -79,6 +79,10 @@ bool hki_routes_fail(const hki_routes *, const hki_failure_report *);
 bool hki_routes_failed(const hki_routes *, hki_failure_report *, uint64_t now_us);
 bool hki_routes_alarmed(const hki_routes *);
 
+/* Ends all access to the callers' buffers, and shows the ranks of this host that this one has left.
+ * Those on other hosts learn it from hki_routes_close. */
+void hki_routes_leave(const hki_routes *);
+
 /* Returns true if the transport between hosts has failed. */
 bool hki_routes_error(const hki_routes *, uint64_t now_us, hki_transport_error *);
 /* Returns a rank whose host has not acknowledged all that this rank sent it, or UINT32_MAX. */

@@ -92,8 +92,9 @@ typedef struct hki_transport {
     void *(*join)(const hki_joining *);
     /* Frees the context, whose endpoints are closed. */
     void (*leave)(void *context);
-    /* Ends all access to the callers' buffers, also by peers, once the communicator has failed. */
-    void (*revoke)(void *context);
+    /* Ends all access to the callers' buffers, also by peers, once the communicator has failed.
+     * With `keeps_p2p` the last channel stays in use. */
+    void (*revoke)(void *context, bool keeps_p2p);
 
     /* Between hosts a goodbye can overtake data. These return true if: */
     bool (*undelivered)(void *context, uint32_t rank); /* `leave` could discard data for rank */

@@ -87,6 +87,14 @@ void hki_dependency_remove(const hk_request *t)
     if (d->last_indexed == t) d->last_indexed = t->prev;
 }
 
+void hki_dependency_shorten_output(hk_request *t, size_t bytes)
+{
+    hki_dependencies *d = &t->tasks->dependencies;
+    const bool is_indexed = d->last_indexed && t->order <= d->last_indexed->order;
+    if (is_indexed && !bytes) hki_tree_remove(&d->writes, &t->out_node);
+    t->out_bytes = bytes;
+}
+
 bool hki_task_clear(hk_request *t)
 {
     return hki_dependency_events_done(t) && !hki_dependency_blocker(t);

@@ -26,5 +26,7 @@ bool hki_dependency_events_done(hk_request *t);
 hk_request *hki_dependency_blocker(const hk_request *t);
 /* Forgets a task that has finished. Its `prev` and `next` must still be valid. */
 void hki_dependency_remove(const hk_request *t);
+/* Reduces the out_bytes of a submitted task. */
+void hki_dependency_shorten_output(hk_request *t, size_t bytes);
 
 #endif

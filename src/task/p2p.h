@@ -41,6 +41,8 @@ typedef struct hki_p2p_peer {
     hki_port *port; /* NULL until it is first used */
     uint32_t rank;
     bool local;
+    bool cut_off; /* no message is taken from it or sent to it any more */
+    hk_status lost; /* see hki_p2p_lost */
     uint64_t open; /* unfinished tasks with it */
     /* As a sender. Separate queues keep grants from waiting behind data. */
     hki_task_queue announcements, data;
@@ -100,6 +102,8 @@ void hki_p2p_free_unexpected(hki_p2p *);
 void hki_p2p_start_or_block(hk_request *);
 /* Has the next progress check a new task again. */
 void hki_p2p_make_ready(hk_request *);
+/* Drops the peer's references to tasks, all of which fail. */
+void hki_p2p_forget_peer_tasks(hki_p2p_peer *);
 void hki_p2p_connect(const hki_tasks *, hki_p2p_peer *, uint32_t rank);
 
 static inline hki_p2p_peer *hki_p2p_peer_of(const hki_tasks *tasks, uint32_t rank)
@@ -153,8 +157,8 @@ static inline hki_record hki_record_of(const hk_request *t, uint8_t kind, uint32
 
 static inline bool hki_record_fits(const hki_record *r, const hk_request *t)
 {
-    return r->tag == t->tag && r->dtype == t->own_signature.dtype &&
-           r->bytes == t->in_bytes + t->out_bytes;
+    return r->tag == t->tag && r->bytes == t->in_bytes + t->out_bytes &&
+           (r->dtype == t->own_signature.dtype || r->dtype == HKI_ANY_DTYPE || t->max.enabled);
 }
 
 static inline uint64_t hki_piece_fingerprint(const hki_p2p *p2p, uint32_t ordinal)

@@ -13,7 +13,7 @@ static hki_p2p_peer *eligible_peer(hki_tasks *tasks, uint32_t rank, size_t bytes
     if (rank == HKI_ANY_RANK || tasks->stats || hki_probes_enabled() || hki_stopped(tasks))
         return NULL;
     hki_p2p_peer *peer = hki_p2p_peer_of(tasks, rank);
-    const bool eligible = peer->local && hki_p2p_buffers(tasks, peer, bytes) &&
+    const bool eligible = peer->local && !peer->cut_off && hki_p2p_buffers(tasks, peer, bytes) &&
                           HKI_RECORD_BYTES + bytes <= peer->port->per_peer_bytes &&
                           peer->credit_due < HKI_CREDIT_BATCH;
     return eligible ? peer : NULL;

@@ -137,12 +137,26 @@ static void reject(hki_tasks *tasks, uint32_t from)
         hki_record_fault(tasks, HK_CORRUPT, from, NULL);
 }
 
+/* A zero-copy read is invalid once its sender has failed. Under HK_SCOPE_PEER that concerns only
+ * this peer, whose tasks the failure detector will end. */
+static void on_port_failure(hki_tasks *tasks, hki_p2p_peer *peer)
+{
+    hki_port *port = peer->port;
+    peer->cut_off = port->status == HK_ABORTED && port->culprit == peer->rank &&
+                    atomic_load(&tasks->routes->bulletin->keeps_p2p);
+    if (peer->cut_off)
+        port->status = HK_OK;
+    else
+        hki_record_fault(tasks, port->status, port->culprit, tasks->first);
+}
+
 /* Handles the peer's oldest message. Returns false if there is none, or it was not taken. */
 static bool take(hki_tasks *tasks, hki_p2p_peer *peer)
 {
     hki_p2p *p2p = &tasks->p2p;
     hki_port *port = peer->port;
     hki_msg m;
+    if (HKI_UNLIKELY(peer->cut_off)) return false;
     if (p2p->granted || peer->advanced) hki_p2p_expect(tasks, peer);
     const hki_go go = port->ops->peek(port, peer->rank, &m);
     if (go == HKI_NOT_YET) return false;
@@ -157,7 +171,7 @@ static bool take(hki_tasks *tasks, hki_p2p_peer *peer)
         port->ops->release(port, peer->rank);
     }
     if (HKI_UNLIKELY(port->status)) {
-        hki_record_fault(tasks, port->status, port->culprit, tasks->first);
+        on_port_failure(tasks, peer);
         return false;
     }
     const hk_request *r = peer->receiving;

@@ -39,7 +39,11 @@ void hki_p2p_match(hk_request *r, hki_p2p_peer *peer, const hki_record *a, uint3
         p2p->any_source--;
         hki_p2p_activate(p2p, peer);
     }
+    /* An advance grant is for a message of the full length. */
+    const bool is_short = r->max.enabled && a->bytes < r->out_bytes;
+    if (is_short) hki_dependency_shorten_output(r, a->bytes);
     if (!hki_record_fits(a, r)) return refuse(tasks, HK_MISMATCH, r, peer->rank, a);
+    if (r->max.bytes) *r->max.bytes = a->bytes;
     if (r->source) *r->source = (int)peer->rank;
     hki_tree_remove(&p2p->receives, &r->match_node);
     if (HKI_UNLIKELY(r->staged != NULL))
@@ -56,7 +60,7 @@ void hki_p2p_match(hk_request *r, hki_p2p_peer *peer, const hki_record *a, uint3
     tasks->engine->progress++;
     const bool buffered = a->kind == HKI_RECORD_BUFFERED;
     if (buffered) peer->credit_due += hki_p2p_cost(a->bytes);
-    if (!buffered && r != peer->advanced) {
+    if (!buffered && (r != peer->advanced || is_short)) {
         r->p2p = HKI_P2P_MATCHED;
         return hki_queue_push(&peer->grants, r);
     }

@@ -45,8 +45,10 @@ static uint8_t *write_answers(const hki_p2p_peer *peer, answers a, uint8_t *to)
     for (uint32_t k = 0; k < a.grants; k++, r = r->queue, to += HKI_RECORD_BYTES)
         hki_record_put(to, (hki_record){.kind = HKI_RECORD_GRANT, .number = r->transfer.ordinal});
     if (a.advance) {
-        hki_record_put(to, hki_record_of(peer->candidate, HKI_RECORD_ADVANCE,
-                                         hki_next_ordinal(peer->arrived)));
+        hki_record advance = hki_record_of(peer->candidate, HKI_RECORD_ADVANCE,
+                                           hki_next_ordinal(peer->arrived));
+        if (peer->candidate->max.enabled) advance.dtype = HKI_ANY_DTYPE;
+        hki_record_put(to, advance);
         to += HKI_RECORD_BYTES;
     }
     if (!a.credit) return to;
@@ -267,6 +269,7 @@ static void put_announcements(hki_tasks *tasks, hki_p2p_peer *peer)
 
 void hki_p2p_flush(hki_tasks *tasks, hki_p2p_peer *peer)
 {
+    if (HKI_UNLIKELY(peer->cut_off)) return;
     if (peer->announcements.head) put_announcements(tasks, peer);
     if (hki_stopped(tasks)) return;
     if (hki_p2p_has_answers(peer)) put_answers(tasks, peer);

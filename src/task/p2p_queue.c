@@ -81,17 +81,20 @@ bool hki_p2p_open(hki_tasks *tasks)
     return p2p->peers && p2p->active;
 }
 
+void hki_p2p_forget_peer_tasks(hki_p2p_peer *peer)
+{
+    peer->open = 0;
+    peer->announcements.head = peer->data.head = peer->grants.head = NULL;
+    peer->candidate = peer->advanced = peer->receiving = NULL;
+}
+
 void hki_p2p_forget_tasks(hki_tasks *tasks)
 {
     hki_p2p *p2p = &tasks->p2p;
     p2p->receives = p2p->sends = p2p->announced = p2p->granted = p2p->ready = NULL;
     p2p->any_source = 0;
-    for (uint32_t r = 0; p2p->peers && r < tasks->routes->shape.ranks; r++) {
-        hki_p2p_peer *peer = &p2p->peers[r];
-        peer->open = 0;
-        peer->announcements.head = peer->data.head = peer->grants.head = NULL;
-        peer->candidate = peer->advanced = peer->receiving = NULL;
-    }
+    for (uint32_t r = 0; p2p->peers && r < tasks->routes->shape.ranks; r++)
+        hki_p2p_forget_peer_tasks(&p2p->peers[r]);
 }
 
 void hki_p2p_free(hki_p2p *p2p)

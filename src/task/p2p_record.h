@@ -17,6 +17,7 @@ enum {
 };
 
 #define HKI_RECORD_BYTES ((size_t)16)
+#define HKI_ANY_DTYPE 0xff /* in the advance grant of hk_recv_max */
 #define HKI_ORDINAL_MASK 0x7fffffffU
 /* The most that a receiver stores for one sender's unmatched payloads, as hki_p2p_cost counts. */
 #define HKI_CREDIT_BYTES ((size_t)4 << 20)

@@ -17,6 +17,7 @@ hk_request *hki_p2p_new(hki_tasks *tasks, const hki_signature *call, const void 
     t->tag = call->tag;
     t->timeout_us = tasks->timeout_us;
     t->transfer = (hki_transfer){0};
+    t->max = (hki_recv_max){0};
     t->own_signature = *call;
     t->signature = &t->own_signature;
     t->seq = tasks->p2p.next_id + 1;
@@ -107,7 +108,7 @@ void hki_p2p_drain(hki_tasks *tasks)
 uint32_t hki_p2p_undrained(const hki_tasks *tasks)
 {
     const hki_routes *routes = tasks->routes;
-    for (uint32_t c = 0; c < routes->shape.channels; c++)
+    for (uint32_t c = tasks->collectives_failed ? HKI_P2P : 0; c < routes->shape.channels; c++)
         for (uint32_t r = 0; r < routes->shape.ranks; r++) {
             const uint32_t optional = c == HKI_P2P ? tasks->p2p.peers[r].credits_last : 0;
             hki_port *port = routes->port[c];

@@ -31,6 +31,12 @@ typedef struct hki_transfer {
     uint64_t timed_ns; /* when the payload began to move, if this send is timed */
 } hki_transfer;
 
+/* What hk_recv_max adds to a receive. Its out_bytes becomes the message's length at the match. */
+typedef struct hki_recv_max {
+    bool enabled;
+    size_t *bytes; /* where the caller reads that length, or NULL */
+} hki_recv_max;
+
 /* Where sends and receives meet. */
 typedef struct hki_p2p {
     uint32_t ranks, next_id;
@@ -79,6 +85,8 @@ bool hki_p2p_try_recv(hki_tasks *, const hki_signature *, void *out);
 void hki_p2p_leave(hki_tasks *);
 /* Returns whether the task is a receive whose message is stored here, so its sender may be gone. */
 bool hki_p2p_has_buffered(const struct hk_request *);
+/* Returns the status of hki_tasks_fail_peer for that rank, or HK_OK if it was not called. */
+hk_status hki_p2p_lost(const hki_p2p *, uint32_t rank);
 /* Returns a rank that has yet to take a message that it needs, on any channel, or UINT32_MAX. */
 uint32_t hki_p2p_undrained(const hki_tasks *);
 void hki_p2p_free(hki_p2p *); /* no task is open */

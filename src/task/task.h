@@ -67,6 +67,7 @@ struct hk_request {
             hki_tree_node match_node, ready_node; /* of a send or receive: see hki_p2p */
             hki_signature own_signature;
             hki_transfer transfer;
+            hki_recv_max max;
             hki_p2p_state p2p;
             uint32_t peer, id;
             int32_t tag;
@@ -137,6 +138,7 @@ struct hki_tasks {
     bool parting; /* this rank has called the last barrier */
     bool alone;   /* another has gone before it came to that: it is not missed */
     bool broken;
+    bool collectives_failed; /* set with `broken`, or alone under HK_SCOPE_PEER */
     hki_fault fault;
     hk_status_entry private_status;
     hki_comm_record record;
@@ -183,6 +185,13 @@ void hki_task_post(hki_tasks *, hk_request *);
 void hki_task_finish(hk_request *, hk_status);
 /* The communicator is broken: every unfinished task finishes with that status. */
 void hki_tasks_fail(hki_tasks *, hk_status);
+/* These two fail all collectives, or all sends and receives that name `rank`, which may be
+ * HKI_ANY_RANK. hki_tasks_can_fail must allow it. */
+#define HKI_ALL_COLLECTIVES (UINT32_MAX - 1) /* as `rank` of hki_tasks_can_fail */
+void hki_tasks_fail_collectives(hki_tasks *, hk_status);
+void hki_tasks_fail_peer(hki_tasks *, uint32_t rank, hk_status);
+/* Returns whether those tasks can fail while the others continue. */
+bool hki_tasks_can_fail(const hki_tasks *, uint32_t rank);
 /* A finished task whose callback, if it has one, has returned. */
 static inline bool hki_task_over(const hk_request *t) { return t->finished && !t->calling; }
 /* The next unfinished task that is no group: the one list position that stays when this one is

@@ -71,6 +71,13 @@ void hki_tree_unlink(hki_tree_node **root, const hki_tree_node *node)
     update(top);
 }
 
+bool hki_tree_has(const hki_tree_node *root, const hki_tree_node *node)
+{
+    while (root && root != node)
+        root = precedes(node, root) ? root->left : root->right;
+    return root != NULL;
+}
+
 hki_tree_node *hki_tree_overlap(hki_tree_node *root, uint64_t start, uint64_t end, uint64_t before)
 {
     for (; root && root->max_end > start && root->min_order < before; root = root->left) {

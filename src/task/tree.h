@@ -42,6 +42,9 @@ static inline void hki_tree_remove(hki_tree_node **root, const hki_tree_node *no
         hki_tree_unlink(root, node);
 }
 
+/* The node's fields may be stale. */
+bool hki_tree_has(const hki_tree_node *root, const hki_tree_node *node);
+
 /* Returns the last node with an order below `before` that overlaps [start, end), or NULL. */
 hki_tree_node *hki_tree_overlap(hki_tree_node *root, uint64_t start, uint64_t end, uint64_t before);
 

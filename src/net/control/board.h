@@ -79,4 +79,9 @@ extern const hki_end_ops hki_control_plane;
 hki_board *hki_control_join_local(const hki_joining *);
 hki_board *hki_control_join_remote(const hki_joining *, hki_end *control, hki_bulletin *own);
 
+static inline void hki_board_revoke(const hki_board *b)
+{
+    if (b->transport->revoke) b->transport->revoke(b->context, atomic_load(&b->bulletin->keeps_p2p));
+}
+
 #endif

@@ -150,12 +150,15 @@ static void ring(const hki_shm_area *a)
 static bool fail(hki_board *b, const hki_failure_report *n)
 {
     const hki_shm_area *a = area_of(b);
-    if (atomic_load(&b->bulletin->state) != HKI_RANK_LIVE) return true;
+    if (atomic_load(&b->bulletin->state) != HKI_RANK_LIVE) {
+        hki_board_revoke(b); /* the first failure may have kept sends and receives */
+        return true;
+    }
     b->bulletin->failure_report = *n;
     atomic_store(&b->bulletin->state, (uint32_t)HKI_RANK_FAILED);
     atomic_store(&hki_segment_head_of(a->segment->base)->failed, 1u);
     ring(a);
-    if (b->transport->revoke) b->transport->revoke(b->context);
+    hki_board_revoke(b);
     return true;
 }
 

@@ -66,7 +66,7 @@ bool hki_remote_fail(hki_board *b, const hki_failure_report *n)
     bool all = true;
     if (!again) c->told = *n;
     c->tcp.failed = true;
-    if (b->transport->revoke) b->transport->revoke(b->context);
+    hki_board_revoke(b);
     for (hki_link *l = c->control->tcp.links; l; l = l->next)
         if (l->comm == &c->tcp) hki_remote_send_end(l);
     for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {

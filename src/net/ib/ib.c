@@ -87,7 +87,7 @@ static void leave(void *context)
 }
 
 /* A connection that is not up yet has granted and posted nothing, and may take long to close. */
-static void revoke_access(void *context)
+static void revoke_access(void *context, bool keeps_p2p)
 {
     hki_ib_comm *c = context;
     c->revoked = true;

@@ -15,7 +15,7 @@ static bool is_putting(const hki_shm_area *a, uint32_t rank)
     return its && atomic_load(&its->putting) && (!v || hki_view_lives(v));
 }
 
-static void await_puts(void *context)
+static void await_puts(void *context, bool keeps_p2p)
 {
     const hki_shm_area *a = context;
     /* Who puts into our buffers has not seen this yet; a moment later none does. */

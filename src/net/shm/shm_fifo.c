@@ -6,6 +6,12 @@
 
 #define EACH 1024          /* bytes up to which a small message is written for each reader */
 
+/* Returns whether the owner of the status block uses this channel after a failure. */
+static bool outlasts_failure(const shm_port *p, const hki_bulletin *b)
+{
+    return p->channel + 1 == p->area->shape.channels && atomic_load(&b->keeps_p2p);
+}
+
 /* The peer's side of a pair, once its area is there. */
 __attribute__((noinline)) bool hki_shm_find_peer_area(shm_port *p, uint32_t peer)
 {
@@ -14,7 +20,8 @@ __attribute__((noinline)) bool hki_shm_find_peer_area(shm_port *p, uint32_t peer
     uint8_t *base = hki_shm_area_all(p->area, peer);
     if (!base) {
         /* If the segment is mapped, the peer has yet to publish the area, or has left. */
-        if (!q->view->base && !hki_shm_area_left(p->area, peer))
+        if (!q->view->base && !hki_shm_area_left(p->area, peer) &&
+            (!outlasts_failure(p, p->area->bulletin) || hki_view_lives(q->view)))
             hki_port_break(&p->port, HK_PEER_LOST, peer);
         return false;
     }
@@ -208,7 +215,8 @@ static void check_lender(shm_port *p, uint32_t peer)
 {
     atomic_thread_fence(memory_order_acquire);
     const hki_bulletin *h = hki_shm_area_of(p->area, peer);
-    if (h && atomic_load(&h->state) == HKI_RANK_FAILED) hki_port_break(&p->port, HK_ABORTED, peer);
+    if (h && atomic_load(&h->state) != HKI_RANK_LIVE && !outlasts_failure(p, h))
+        hki_port_break(&p->port, HK_ABORTED, peer);
 }
 
 void hki_shm_release(hki_port *port, uint32_t peer)

@@ -139,6 +139,17 @@ static uint32_t unread(hki_port *port, uint32_t peer)
     return hki_shm_passed(p, peer, q->sent) ? 0 : q->sent - q->acked;
 }
 
+static void drop(hki_port *port, uint32_t peer)
+{
+    shm_port *p = (shm_port *)port;
+    p->pairs[peer].acked = p->pairs[peer].sent;
+    p->expected[peer] = (expected){0};
+    for (uint64_t i = p->first; i < p->last; i++) {
+        struct parcel *c = &p->parcels[i % PARCELS];
+        if (c->readers == 1 && p->readers[(i % PARCELS) * port->ranks].peer == peer) c->readers = 0;
+    }
+}
+
 static void close_port(hki_port *port)
 {
     shm_port *p = (shm_port *)port;
@@ -161,7 +172,8 @@ static const hki_port_ops ops = {.reserve = reserve,
                                  .expect = hki_shm_expect,
                                  .release = hki_shm_release,
                                  .unread = unread,
-                                 .close = close_port};
+                                 .close = close_port,
+                                 .drop = drop};
 
 hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
 {

@@ -31,6 +31,7 @@ typedef struct hki_tcp_other {
     uint32_t address; /* hki_link.address of one that has reached it; 0: none has */
     bool moved;       /* a message arrived or was released since the last hki_tcp_receiving */
     bool probed;      /* its idle links got keepalive probes */
+    bool dropped;     /* see hki_port_ops.drop */
 } hki_tcp_other;
 
 typedef enum hki_link_event {
@@ -114,6 +115,13 @@ extern const hki_transport hki_transport_tcp;
 
 /* The channel without messages. */
 static inline uint32_t hki_tcp_control(const hki_tcp_comm *c) { return c->shape.channels; }
+
+/* Returns whether nobody will take the queued messages. Only the last channel, that of sends and
+ * receives, can outlast a failure. */
+static inline bool hki_tcp_is_abandoned(const hki_tcp_comm *c, uint32_t channel, uint32_t peer)
+{
+    return c->failed && (channel + 1 < c->shape.channels || c->others[peer].dropped);
+}
 static inline size_t hki_tcp_at(const hki_tcp_comm *c, uint32_t channel, uint32_t peer,
                                 uint32_t index)
 {

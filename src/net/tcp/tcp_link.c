@@ -448,20 +448,33 @@ static void keep_lent(hki_link *l, uint32_t slot)
     if (c->lent)
         memcpy(l->queue + slot * (HKI_FRAME_HEAD + l->queue_room) + HKI_FRAME_HEAD, c->lent,
                c->bytes);
+    if (c->unsent) --*c->unsent;
     c->lent = NULL;
     c->unsent = NULL;
 }
 
-void hki_tcp_let_go(void *context)
+static void release_buffers(hki_link *l)
+{
+    memset(l->place, 0, sizeof l->place);
+    for (uint32_t k = 0; k < l->q_used; k++)
+        keep_lent(l, (l->q_first + k) % l->comm->shape.slots);
+}
+
+void hki_tcp_let_go(void *context, bool keeps_p2p)
 {
     hki_tcp_comm *c = context;
-    memset(c->expected, 0, (size_t)c->shape.channels * c->shape.ranks * sizeof *c->expected);
-    for (hki_link *l = c->tcp->links; l; l = l->next) {
-        if (l->comm != c) continue;
-        memset(l->place, 0, sizeof l->place);
-        for (uint32_t k = 0; k < l->q_used; k++)
-            keep_lent(l, (l->q_first + k) % c->shape.slots);
-    }
+    const uint32_t channels = c->shape.channels - keeps_p2p;
+    memset(c->expected, 0, (size_t)channels * c->shape.ranks * sizeof *c->expected);
+    for (hki_link *l = c->tcp->links; l; l = l->next)
+        if (l->comm == c && l->channel < channels) release_buffers(l);
+}
+
+void hki_tcp_drop(hki_tcp_comm *c, uint32_t channel, uint32_t peer)
+{
+    c->others[peer].dropped = true;
+    c->expected[channel * c->shape.ranks + peer] = (hki_expected){0};
+    for (hki_link *l = c->tcp->links; l; l = l->next)
+        if (l->comm == c && l->channel == channel && l->peer == peer) release_buffers(l);
 }
 
 static void end_message(hki_link *l)

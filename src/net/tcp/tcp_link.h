@@ -169,7 +169,9 @@ bool hki_tcp_proven(hki_link *);
 
 /* ---- The functions of hki_transport; the context is an hki_tcp_comm */
 hki_port *hki_tcp_port(void *, uint32_t channel);
-void hki_tcp_let_go(void *);
+void hki_tcp_let_go(void *, bool keeps_p2p);
+/* Implements hki_port_ops.drop. */
+void hki_tcp_drop(hki_tcp_comm *, uint32_t channel, uint32_t peer);
 bool hki_tcp_undelivered(void *, uint32_t rank);
 bool hki_tcp_dropped(void *, uint32_t rank);
 bool hki_tcp_receiving(void *, uint32_t rank);

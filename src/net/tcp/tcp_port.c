@@ -141,6 +141,7 @@ static uint32_t waiting_on(const hki_link *l)
 static uint32_t unread(hki_port *port, uint32_t peer)
 {
     const hki_tcp_port_t *p = (hki_tcp_port_t *)port;
+    if (HKI_UNLIKELY(hki_tcp_is_abandoned(p->comm, p->channel, peer))) return 0;
     uint32_t n = waiting_on(accepted(p, peer, 0));
     for (uint32_t k = 0; k < HKI_SOCKETS; k++)
         n += waiting_on(dialed(p, peer, k));
@@ -258,14 +259,20 @@ static void hold(hki_port *port, bool more)
     }
 }
 
+static void drop(hki_port *port, uint32_t peer)
+{
+    const hki_tcp_port_t *p = (hki_tcp_port_t *)port;
+    hki_tcp_drop(p->comm, p->channel, peer);
+}
+
 static void close_port(hki_port *port)
 {
     hki_free(((hki_tcp_port_t *)port)->sent);
     hki_free(port);
 }
 
-static const hki_port_ops ops = {reserve, NULL,   commit,  settled, lendable,  peek,
-                                 NULL,    expect, release, unread,  close_port, hold};
+static const hki_port_ops ops = {reserve, NULL,    commit, settled,    lendable, peek, NULL,
+                                 expect,  release, unread, close_port, hold,     drop};
 
 hki_port *hki_tcp_port(void *context, uint32_t channel)
 {

@@ -1,0 +1,96 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Implements HK_SCOPE_PEER. The first lost rank is found and reported as under any scope, but that
+ * fails only collectives. From then on reports are ignored, and each rank finds out by itself which
+ * of its peers are gone. */
+#include "failure/failure.h"
+
+#include "os/os.h"
+#include "task/p2p.h"
+
+#include <string.h>
+
+/* A rank beyond the heartbeat timeout may resume, and read buffers that were reused. */
+void hki_failure_set_scope(const hki_failure *f, hki_tasks *tasks, hk_failure_scope scope)
+{
+    if (tasks->collectives_failed) return;
+    atomic_store(&tasks->routes->bulletin->keeps_p2p, scope == HK_SCOPE_PEER && !f->silence_us);
+}
+
+bool hki_failure_keeps_p2p(const hki_failure *f, const hki_tasks *tasks,
+                           const hki_failure_report *n)
+{
+    const hki_routes *routes = tasks->routes;
+    return atomic_load(&routes->bulletin->keeps_p2p) && !f->isolated &&
+           !tasks->collectives_failed && n->culprit != routes->shape.rank &&
+           (n->status == HK_PEER_LOST || n->status == HK_PEER_LEFT) &&
+           hki_tasks_can_fail(tasks, HKI_ALL_COLLECTIVES);
+}
+
+/* Returns the status block of a local rank whose communicator is broken, or NULL. */
+static const hki_bulletin *broken_peer(const hki_routes *routes, uint32_t rank)
+{
+    const hki_bulletin *its = routes->local->ops->bulletin(routes->local, rank);
+    const bool is_broken = its && atomic_load(&its->state) == HKI_RANK_FAILED &&
+                           !atomic_load(&its->keeps_p2p) &&
+                           atomic_load(&its->uid) == routes->shape.uid;
+    return is_broken ? its : NULL;
+}
+
+static hk_status peer_gone(const hki_tasks *tasks, uint32_t rank, uint64_t now_us)
+{
+    if (rank == tasks->routes->shape.rank) return HK_OK;
+    hk_status status = hki_p2p_lost(&tasks->p2p, rank);
+    if (!status) status = hki_peer_gone(tasks->routes, rank, now_us);
+    const hki_bulletin *its = status ? NULL : broken_peer(tasks->routes, rank);
+    if (!its) return status;
+    const bool has_ended = its->failure_report.status == HK_PEER_LOST &&
+                           its->failure_report.culprit == rank;
+    return has_ended ? HK_PEER_LOST : HK_PEER_LEFT;
+}
+
+static hk_status all_peers_gone(const hki_failure *f, const hki_tasks *tasks, uint64_t now_us)
+{
+    for (uint32_t r = 0; r < tasks->routes->shape.ranks; r++)
+        if (r != tasks->routes->shape.rank && !peer_gone(tasks, r, now_us)) return HK_OK;
+    return (hk_status)f->report.status;
+}
+
+static void check_peer(hki_failure *f, hki_tasks *tasks, uint32_t rank, uint64_t now_us)
+{
+    const hk_status status = rank == HKI_ANY_RANK ? all_peers_gone(f, tasks, now_us)
+                                                  : peer_gone(tasks, rank, now_us);
+    if (!status) return;
+    hki_p2p_pump(tasks); /* its last messages may complete some */
+    if (hki_stopped(tasks)) return;
+    if (hki_tasks_can_fail(tasks, rank))
+        hki_tasks_fail_peer(tasks, rank, status);
+    else
+        hki_failure_break(f, tasks, status, rank == HKI_ANY_RANK ? f->report.culprit : rank, NULL,
+                          now_us);
+}
+
+void hki_failure_check_peers(hki_failure *f, hki_tasks *tasks, uint32_t undrained, uint64_t now_us)
+{
+    hki_board *remote = tasks->routes->remote;
+    if (remote) remote->ops->failed(remote, &(hki_failure_report){0}, now_us); /* redials */
+    for (uint32_t r = 0; r < tasks->p2p.ranks && !hki_stopped(tasks); r++)
+        if (tasks->p2p.peers[r].open || r == undrained) check_peer(f, tasks, r, now_us);
+    if (tasks->p2p.any_source && !hki_stopped(tasks)) check_peer(f, tasks, HKI_ANY_RANK, now_us);
+}
+
+hk_status hki_failure_peer_text(const hki_failure *f, const hki_tasks *tasks,
+                                const hki_signature *call, uint64_t seq, uint32_t peer,
+                                char out[HKI_TEXT])
+{
+    const hki_routes *routes = tasks->routes;
+    hki_failure_report n = f->report;
+    if (peer != HKI_ANY_RANK && peer != n.culprit) {
+        hki_failure_detail c = {.reporter = routes->shape.rank, .seq = seq, .mine = *call};
+        n = (hki_failure_report){.status = hki_p2p_lost(&tasks->p2p, peer), .culprit = peer};
+        if (n.status == HK_PEER_LOST) hki_failure_describe_loss(f, tasks, peer, hki_now_us(), &c);
+        memcpy(n.body, &c, sizeof c);
+    }
+    hki_failure_text(&n, routes->peers, routes->shape.ranks, routes->shape.rank, out);
+    return (hk_status)n.status;
+}

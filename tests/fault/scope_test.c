@@ -1,0 +1,241 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Under HK_SCOPE_PEER, a rank that ends fails only the operations that need it. */
+#include "processes.h"
+
+#include "sample.h"
+
+#define LARGE ((size_t)3 << 20)
+#define REQUIRE(condition)                                                                         \
+    do {                                                                                           \
+        if (!(condition)) {                                                                        \
+            say(out, "line %d: %s", __LINE__, hk_last_error(comm));                                \
+            _exit(FAILED);                                                                         \
+        }                                                                                          \
+    } while (0)
+
+typedef enum ending { KILLED, EXITS, FAILS, LEAVES, ENDINGS } ending;
+
+static ending how;
+static bool shared_buffers;
+static const size_t sizes[] = {8, 3000, 70000, LARGE};
+
+static hk_comm *join_with_scope(int out)
+{
+    hk_comm *comm = join(out);
+    REQUIRE(!hk_comm_set_failure_scope(comm, HK_SCOPE_PEER) && !hk_barrier(comm, NULL, NULL));
+    return comm;
+}
+
+static uint8_t *allocate(hk_comm *comm, int out)
+{
+    void *memory = NULL;
+    REQUIRE(shared_buffers ? !hk_mem_alloc(comm, LARGE, &memory) : !!(memory = calloc(LARGE, 1)));
+    return memory;
+}
+
+static bool is_loss(hk_status status) { return status == HK_PEER_LOST || status == HK_PEER_LEFT; }
+
+static bool names(const hk_comm *comm, int rank)
+{
+    char text[32];
+    snprintf(text, sizeof text, "rank %d (host", rank);
+    return strstr(hk_last_error(comm), text);
+}
+
+static void end(hk_comm *comm, uint8_t *sent)
+{
+    if (how == KILLED) raise(SIGKILL);
+    if (how == EXITS) hk_announce_exit();
+    if (how == FAILS) hk_fail("a bad batch");
+    if (how == LEAVES) hk_comm_leave(comm);
+    if (how >= FAILS) memset(sent, 0xee, LARGE); /* the buffer is the caller's again */
+    if (how == LEAVES) hk_comm_destroy(comm);
+    if (how == LEAVES) usleep(1500000);
+    _exit(FINE);
+}
+
+/* Exchanges a message with `peer`. With `ends`, this rank ends while both are in flight. */
+static hk_status exchange(hk_comm *comm, int peer, unsigned round, uint8_t *const buffers[2],
+                          bool ends, int out)
+{
+    const size_t bytes = sizes[round % HKI_COUNT(sizes)];
+    const uint8_t value = (uint8_t)(round % 200 + 1);
+    hk_request *requests[2] = {NULL, NULL};
+    memset(buffers[0], value, bytes);
+    hk_status status = hk_recv(buffers[1], bytes, HK_U8, peer, comm, NULL, &requests[1]);
+    if (!status) status = hk_send(buffers[0], bytes, HK_U8, peer, comm, NULL, &requests[0]);
+    if (ends) {
+        hk_wait_for(&requests[0], 300);
+        end(comm, buffers[0]);
+    }
+    const hk_status received = hk_wait(&requests[1]);
+    const hk_status sent = hk_wait(&requests[0]);
+    for (size_t i = 0; !received && i < bytes; i += 1 + i / 64)
+        REQUIRE(buffers[1][i] == value);
+    return status ? status : received ? received : sent;
+}
+
+/* Ranks 2 and 3 end at different times, while they exchange messages with ranks 0 and 1. */
+static int two_clients_end(int rank, int ranks, int out)
+{
+    hk_comm *comm = join_with_scope(out);
+    uint8_t *const buffers[] = {allocate(comm, out), allocate(comm, out)};
+    unsigned round = 0;
+    for (; rank >= 2; round++)
+        REQUIRE(!exchange(comm, rank - 2, round, buffers, round == (rank == 2 ? 3 : 10), out));
+    int32_t token = -1;
+    int source = -1;
+    hk_options tagged = HK_OPTIONS_INIT;
+    tagged.tag = 9;
+    tagged.source = &source;
+    hk_request *standing = NULL;
+    hk_request *collective = NULL;
+    uint8_t *const summed = allocate(comm, out);
+    REQUIRE(!hk_recv(&token, 1, HK_I32, HK_ANY_SOURCE, comm, &tagged, &standing));
+    REQUIRE(!hk_all_reduce(summed, summed, LARGE, HK_U8, HK_SUM, comm, NULL, &collective));
+    for (hk_status status = HK_OK; round < 16; round++) {
+        if (!status) status = exchange(comm, rank + 2, round, buffers, false, out);
+        REQUIRE(!status ? round < 12 : is_loss(status));
+        REQUIRE(!exchange(comm, !rank, round, buffers, false, out));
+    }
+    REQUIRE(is_loss(hk_wait(&collective)) && is_loss(hk_barrier(comm, NULL, NULL)));
+    for (int gone = 2; gone < ranks; gone++) {
+        REQUIRE(is_loss(hk_recv(buffers[1], 1, HK_U64, gone, comm, &tagged, NULL)));
+        REQUIRE(names(comm, gone));
+        REQUIRE(is_loss(hk_send(buffers[0], 1, HK_U8, gone, comm, NULL, NULL)));
+        REQUIRE(names(comm, gone));
+    }
+    const int32_t own = rank;
+    REQUIRE(!hk_send(&own, 1, HK_I32, !rank, comm, &tagged, NULL) && !hk_wait(&standing));
+    REQUIRE(token == !rank && source == !rank);
+    if (rank == 0) REQUIRE(is_loss(hk_recv(&token, 1, HK_I32, HK_ANY_SOURCE, comm, NULL, NULL)));
+    hk_comm_destroy(comm);
+    return FINE;
+}
+
+static void run_on(const char *transport, body run, int ranks, int survivors)
+{
+    world w;
+    setenv("HOCKET_TRANSPORT", transport, 1);
+    run_world(&w, ranks, run);
+    unsetenv("HOCKET_TRANSPORT");
+    for (int r = 0; r < ranks; r++)
+        expect(&w, r, r >= survivors && how == KILLED ? -SIGKILL : FINE, NULL);
+}
+
+static void survivors_go_on(void **state)
+{
+    for (unsigned k = 0; k < 3 * ENDINGS; k++) {
+        how = (ending)(k % ENDINGS);
+        shared_buffers = k / ENDINGS == 1;
+        if (in_sample(k / ENDINGS, 3, how))
+            run_on(k / ENDINGS == 2 ? "tcp" : "shm", two_clients_end, 4, 2);
+    }
+    shared_buffers = false;
+}
+
+/* Rank 2 ends before any rank has mapped its FIFOs or dialed it for a send. */
+static int ends_before_first_use(int rank, int ranks, int out)
+{
+    hk_comm *comm = join_with_scope(out);
+    uint8_t *const buffers[] = {allocate(comm, out), allocate(comm, out)};
+    if (rank == 2) end(comm, buffers[0]);
+    usleep(300000);
+    for (unsigned round = 0; round < 4; round++) {
+        REQUIRE(is_loss(exchange(comm, 2, round, buffers, false, out)));
+        REQUIRE(!exchange(comm, !rank, round, buffers, false, out));
+    }
+    hk_comm_destroy(comm);
+    return FINE;
+}
+
+static void a_peer_that_was_never_used(void **state)
+{
+    for (unsigned k = 0; k < 2 * ENDINGS; k++) {
+        how = (ending)(k / 2);
+        if (in_sample(k, 4, 7)) run_on(k % 2 ? "tcp" : "shm", ends_before_first_use, 3, 2);
+    }
+}
+
+/* A send of a failed collective's output must not deliver what the buffer happens to hold. */
+static int sends_a_failed_result(int rank, int ranks, int out)
+{
+    hk_comm *comm = join_with_scope(out);
+    int32_t x = 1;
+    hk_request *requests[2];
+    if (rank == 2) {
+        usleep(300000);
+        raise(SIGKILL);
+    }
+    if (rank == 1) {
+        REQUIRE(is_loss(hk_recv(&x, 1, HK_I32, 0, comm, NULL, NULL)));
+    } else if (!hk_all_reduce(&x, &x, 1, HK_I32, HK_SUM, comm, NULL, &requests[0])) {
+        REQUIRE(hk_send(&x, 1, HK_I32, 1, comm, NULL, &requests[1]) || hk_wait(&requests[1]));
+    }
+    hk_comm_destroy(comm);
+    return FINE;
+}
+
+static void a_failed_result_is_not_sent(void **state)
+{
+    how = KILLED;
+    run_on("shm", sends_a_failed_result, 3, 2);
+}
+
+/* Rank 0 leaves with a posted receive, after a broadcast that rank 1 calls late. */
+static int leaves_after_a_broadcast(int rank, int ranks, int out)
+{
+    hk_comm *comm = join_with_scope(out);
+    int32_t x = rank ? 0 : 42;
+    int32_t never;
+    hk_request *standing = NULL;
+    if (rank == 1) usleep(700000);
+    if (rank == 0) REQUIRE(!hk_recv(&never, 1, HK_I32, 1, comm, NULL, &standing));
+    REQUIRE(!hk_broadcast(&x, &x, 1, HK_I32, 0, comm, NULL, NULL) && x == 42);
+    if (rank == 0) REQUIRE(!hk_comm_leave(comm) && hk_wait(&standing) == HK_ABORTED);
+    if (rank == 1) REQUIRE(hk_barrier(comm, NULL, NULL) == HK_PEER_LEFT && names(comm, 0));
+    hk_comm_destroy(comm);
+    return FINE;
+}
+
+static void leaving_delivers_finished_collectives(void **state)
+{
+    expect_survivors(2, leaves_after_a_broadcast, -1, NULL);
+}
+
+static int shrinks(int rank, int ranks, int out)
+{
+    hk_comm *comm = join_with_scope(out);
+    hk_comm *next;
+    int32_t x = 1;
+    if (rank == 2) raise(SIGKILL);
+    REQUIRE(hk_barrier(comm, NULL, NULL) == HK_PEER_LOST && !hk_comm_shrink(comm, 0, &next, NULL));
+    REQUIRE(!hk_all_reduce(&x, &x, 1, HK_I32, HK_SUM, next, NULL, NULL) && x == 2);
+    REQUIRE(hk_comm_destroy(comm) == HK_PEER_LOST);
+    return hk_comm_destroy(next) ? FAILED : FINE;
+}
+
+static void it_can_still_shrink(void **state) { expect_survivors(3, shrinks, 2, NULL); }
+
+static void an_unknown_scope_is_refused(void **state)
+{
+    hk_comm *comm;
+    assert_int_equal(hk_comm_create_local(&comm, 1), HK_OK);
+    assert_int_equal(hk_comm_set_failure_scope(comm, (hk_failure_scope)7), HK_INVALID);
+    assert_non_null(strstr(hk_last_error(comm), "HK_SCOPE_PEER"));
+    assert_int_equal(hk_comm_destroy(comm), HK_OK);
+}
+
+int main(int argc, char **argv)
+{
+    if (argc > 1) cmocka_set_test_filter(argv[1]);
+    setenv("HOCKET_DEBUG", "VERSION", 0);
+    setenv("HOCKET_TIMEOUT", "30", 1);
+    const struct CMUnitTest tests[] = {cmocka_unit_test(survivors_go_on),
+                                       cmocka_unit_test(a_peer_that_was_never_used),
+                                       cmocka_unit_test(a_failed_result_is_not_sent),
+                                       cmocka_unit_test(leaving_delivers_finished_collectives),
+                                       cmocka_unit_test(it_can_still_shrink),
+                                       cmocka_unit_test(an_unknown_scope_is_refused)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
