@@ -9,9 +9,18 @@ from __future__ import annotations
 
 import functools
 import os
+from collections.abc import Callable
 from typing import NoReturn
 
 from ._library import library
+
+# Run before os._exit(0), and before an uncaught exception is reported to the other ranks.
+before_abrupt_exit: list[Callable[[], None]] = []
+
+
+def prepare_abrupt_exit() -> None:
+    for hook in before_abrupt_exit:
+        hook()
 
 
 @functools.cache
@@ -22,6 +31,7 @@ def install() -> None:
     def announce_and_exit(status: int) -> NoReturn:
         try:
             if status == 0:
+                prepare_abrupt_exit()
                 announce()
         finally:
             original(status)

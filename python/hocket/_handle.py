@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import atexit
 import ctypes
+import math
 import os
 import struct
 import threading
@@ -37,8 +38,8 @@ EXIT_SECONDS = 2.0  # how long unfinished operations are waited for when the int
 # has dropped both the Work and the communicator.
 _handles: set[Handle] = set()
 
-# Run at exit, in order. Registering here and not with atexit lets a program's own exit handlers use
-# a backend that was imported after they were registered.
+# Run in order after all atexit handlers, which include logging's and weakref's, and may still
+# communicate.
 exit_hooks: list[Callable[[], None]] = []
 exiting = False
 
@@ -49,7 +50,6 @@ def note_exit() -> None:
         library().hold.hk_tool_flight_exiting()
 
 
-@atexit.register
 def _finish_dropped() -> None:
     """Ends the operations of dropped communicators before the interpreter frees their buffers."""
     global exiting
@@ -60,6 +60,23 @@ def _finish_dropped() -> None:
     for handle in list(_handles):
         if handle._pending and handle.pid == os.getpid():
             handle.destroy(EXIT_SECONDS)
+
+
+class _LastExitHandler:
+    """The interpreter drops its atexit handlers when it has called all of them."""
+
+    was_called = False  # multiprocessing also drops them in a forked child
+
+    def __call__(self) -> None:
+        self.was_called = True
+        note_exit()
+
+    def __del__(self) -> None:
+        if self.was_called:
+            _finish_dropped()
+
+
+atexit.register(_LastExitHandler())
 
 
 class Handle:
@@ -79,6 +96,8 @@ class Handle:
         "spins",
         "lib",
         "backend",
+        "leaves",
+        "mismatch_hint",
         "_run",
         "_wait_now",
         "_wait_free",
@@ -110,11 +129,15 @@ class Handle:
         self._to_poll: deque[Request] = deque()  # the order in which _sweep visits them
         self._lock = threading.Lock()
         self.backend: Any = None  # native code that issues operations, with finish() and close()
+        self.leaves = False  # destroy() ends unfinished operations without aborting other ranks
+        self.mismatch_hint = ""
         _handles.add(self)
 
     def error(self, status: int) -> _errors.Error:
         """The exception for a failed call on this communicator."""
         text = self.lib.last_error(self.at or None)
+        if status == _errors.Mismatch.status:
+            text += self.mismatch_hint
         return _compat.exception(self.errors, status, text or self.lib.last_error())
 
     def gone(self) -> _errors.Error:
@@ -317,6 +340,21 @@ class Handle:
         if status := self.lib.hold.hk_comm_set_timeout(self.at, microseconds, FROM_START):
             raise self.error(status)
 
+    def set_peer_scope(self, enabled: bool) -> None:
+        """Chooses between HK_SCOPE_PEER and HK_SCOPE_COMM."""
+        self.leaves = enabled
+        self.lib.hold.hk_comm_set_failure_scope(self.at, enabled)
+
+    def keep_until_exit(self) -> bool:
+        """Lets native code destroy an idle communicator after the interpreter, if it can.
+
+        Until then only the calling thread may use it.
+        """
+        if self.backend is None or not self.finish(0.0) or not self.backend.keep_until_exit():
+            return False
+        _handles.discard(self)
+        return True
+
     def abort(self) -> None:
         """Ends every pending and later operation on all ranks with Aborted.
 
@@ -325,19 +363,18 @@ class Handle:
         if self.at:
             self.lib.hold.hk_comm_abort(self.at)
 
-    def finish(self, seconds: float, sends: float = 0.0) -> bool:
-        """Waits up to ``seconds`` for all unfinished requests, first up to ``sends`` for those that
-        send; their failures are left to those who hold them. True: none is left.
+    def finish(self, seconds: float, sends: float = 0.0, collectives: float = 0.0) -> bool:
+        """Waits up to ``seconds`` for all unfinished requests, or the larger limit for their kind;
+        their failures are left to those who hold them. True: none is left.
         """
-        if self.backend is not None:
-            return bool(self.backend.finish(seconds, sends))
-        begin, pending = _clock.now(), list(self._pending.copy().values())
-        for request in [r for r in pending if r.sends] + pending:
-            limit = max(seconds, sends) if request.sends else seconds
-            if not request.outlast(max(0.0, begin + limit - _clock.now())):
-                return False
+        begin = _clock.now()
+        finished = self.backend is None or bool(self.backend.finish(seconds, sends, collectives))
+        for request in list(self._pending.copy().values()):
+            own = sends if request.sends else collectives if request.is_collective else 0.0
+            left = max(0.0, begin + max(seconds, own) - _clock.now())
+            finished &= request.outlast(left if left < math.inf else None) or request.poll()
         self._sweep()
-        return True
+        return finished
 
     def destroy(
         self,
@@ -376,7 +413,10 @@ class Handle:
                 return True
         if self.finish(0.0):
             return True
-        self.abort()
+        if self.leaves:
+            _aside(lambda: self.lib.free.hk_comm_leave(self.at))
+        else:
+            self.abort()
         return self.finish(5.0)
 
     def _frames_back(self) -> bool:
@@ -384,8 +424,8 @@ class Handle:
 
         Each needs nothing but its turn with the interpreter to end or to become a request.
         """
-        if self.backend is not None:
-            return bool(self.backend.close())
+        if self.backend is not None and not self.backend.close():
+            return False
         end = _clock.now() + 5.0
         while len(self._frames) < len(self._all_frames) and _clock.now() < end:
             time.sleep(0)
@@ -422,6 +462,7 @@ class Request:
         "_failure",
         "_status",
         "sends",
+        "is_collective",
         "done",
     )
 
@@ -438,6 +479,7 @@ class Request:
         self._keep = keep
         self._post = post
         self.sends = sends
+        self.is_collective = False
         self._lock = threading.Lock()
         self._failure: BaseException | None = None
         self._status = [0]  # of the latest call

@@ -12,6 +12,7 @@ import sys
 import traceback
 from types import TracebackType
 
+from . import _exit
 from ._library import library
 
 _LONGEST = 104  # bytes that the library passes on, after "ended with "
@@ -76,4 +77,5 @@ def note_current() -> None:
 def _tell() -> None:
     # Only now is it certain that the process ends. A forked child has no part in the job.
     if _reason and _watched_by == os.getpid():
+        _exit.prepare_abrupt_exit()
         library().free.hk_fail(_reason)

@@ -24,6 +24,7 @@ LONG = timedelta(seconds=600)  # beyond the limit of a test, so it never expires
 CPU = torch.device("cpu")
 # Runs a test with hocket under its own name, and as the replacement of Gloo.
 both_names = pytest.mark.parametrize("name", ["gloo"] if ON_GLOO else ["hocket", "gloo"])
+both_backends = pytest.mark.parametrize("backend", ["native"] if ON_GLOO else ["native", "python"])
 
 
 def require_native() -> None:
@@ -48,7 +49,7 @@ def run(n: int, place: Path, body: Callable[..., Any], *args: Any, **kwargs: Any
     return launcher.run(n, place, body, *args, **kwargs)
 
 
-def select(name: str) -> str:
+def select(name: str, backend: str = "native") -> str:
     """Prepares this rank, and returns the backend to ask torch for.
 
     "gloo" as the CPU's backend in ``name`` means hocket as its replacement.
@@ -58,16 +59,16 @@ def select(name: str) -> str:
     os.environ.pop("HOCKET_REPLACE", None)
     if ON_GLOO:
         return name.replace("hocket", "gloo")
-    os.environ["HOCKET_TORCH_BACKEND"] = "native"
+    os.environ["HOCKET_TORCH_BACKEND"] = backend
     if "hocket" not in name:
         hocket.torch.replace("gloo")
     return name
 
 
-def start(rank: int, ranks: int, place: str, name: str = "hocket") -> Any:
+def start(rank: int, ranks: int, place: str, name: str = "hocket", backend: str = "native") -> Any:
     """Initializes and returns the default group, with a timeout that never expires."""
     dist.init_process_group(
-        select(name), f"file://{place}", rank=rank, world_size=ranks, timeout=LONG
+        select(name, backend), f"file://{place}", rank=rank, world_size=ranks, timeout=LONG
     )
     check_backend(dist.group.WORLD)
     return dist.group.WORLD

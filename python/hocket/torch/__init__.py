@@ -18,15 +18,15 @@ import torch.distributed as dist
 
 from ._compile import leave_alone
 from ._create import create
-from ._default_group import start_respawned_alone
 from ._fault_tolerant import FaultTolerant
 from ._group import Options, backend_of
 from ._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
-from ._launcher import extend_env_rendezvous
+from ._launcher import extend_rendezvous
 from ._local_sgd import LocalSGD
 from ._memory import empty, empty_like, register_, register_ddp_buckets, zeros
 from ._registry import register
 from ._replace import VARIABLE, install, original, replace
+from ._standalone import create_group
 from ._wire import WireState, wire_hook
 
 __all__ = [
@@ -35,6 +35,7 @@ __all__ = [
     "LocalSGD",
     "Options",
     "WireState",
+    "create_group",
     "empty",
     "empty_like",
     "hierarchical_groups",
@@ -76,7 +77,6 @@ def monitored_barrier(
 
 leave_alone("hocket")
 _register()
-extend_env_rendezvous()
-start_respawned_alone()
+extend_rendezvous()
 if os.environ.get(VARIABLE):
     install()

@@ -11,7 +11,6 @@ of the call that runs to its end.
 from __future__ import annotations
 
 import ctypes
-import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -26,8 +25,12 @@ from torch._C import _distributed_c10d as _c10d
 
 from .._handle import Handle, Request
 from .._library import Options
+from .._tables import CODES
+from . import _callbacks, _patches, _sparse
+from ._background import BackgroundRequest
 from ._errors import Invalid
 from ._guards import Form, guarded, unsupported
+from ._messages import ANY_SOURCE
 from ._tensors import (
     MAX,
     NUMBERS,
@@ -58,7 +61,6 @@ from ._work import (
 
 LT = list[Tensor]
 LLT = list[list[Tensor]]
-ANY_SOURCE = -1
 _AllreduceOptions = _c10d.AllreduceOptions
 _SUM, _HK_SUM = _c10d.ReduceOp.SUM, OPS[SUM]
 _STRIDED = torch.strided
@@ -70,24 +72,28 @@ def _us(limit: timedelta) -> int:
     return max(int(limit.total_seconds() * 1e6), 1)
 
 
-def _block(caller: Any) -> Any:
-    """The generator that torch's _coalescing_manager is, if it is the caller."""
-    enter = caller.f_back if caller is not None else None
-    generator = getattr(enter.f_locals.get("self"), "gen", None) if enter is not None else None
+def _block() -> Any:
+    """The generator that torch's _coalescing_manager is, if that has called start_coalescing."""
+    generator = getattr(_patches.locals_of("coalescing", 3).get("self"), "gen", None)
     return generator if isinstance(generator, GeneratorType) else None
 
 
 def _counts_joined_ranks() -> bool:
     """Returns whether DDP's join made this all_reduce call to get the divisor of the gradients."""
-    frame: Any = sys._getframe(1)
-    for _ in range(8):  # a few decorators lie between
-        frame = frame.f_back
-        if frame is None:
-            break
-        if frame.f_code.co_name == "notify_join_context":
-            joinable = frame.f_locals.get("joinable")
-            return not getattr(joinable, "_divide_by_initial_world_size", True)
-    return False
+    joinable = _patches.locals_of("join", 9).get("joinable")  # a few decorators lie between
+    return not getattr(joinable, "_divide_by_initial_world_size", True)
+
+
+def _with_tag(options: int | None, tag: int, keep: list[Any]) -> int | None:
+    """Returns the address of hk_options that are like these, but have that tag."""
+    if not tag:
+        return options
+    tagged = Options(ctypes.sizeof(Options))
+    if options:
+        ctypes.memmove(ctypes.addressof(tagged), options, ctypes.sizeof(Options))
+    tagged.tag = tag
+    keep.append(tagged)
+    return ctypes.addressof(tagged)
 
 
 class _OptionsAddress(int):
@@ -105,11 +111,12 @@ class Collectives:
     """The operations. ``_begin`` must have been called. May be used from several threads."""
 
     _handle: Handle
-    _buckets: Any  # _memory.Buckets where DDP's are to be registered
+    _buckets: Any  # _shared_storage.Buckets where DDP's are to be registered
     _title = "hocket"  # of events under a profiler
 
-    def _begin(self, handle: Handle) -> None:
-        self._handle = handle
+    def _begin(self, handle: Handle, like_gloo: bool) -> None:
+        self._handle, self._like_gloo = handle, like_gloo
+        self._order = _callbacks.IssueOrder(handle)
         self._rank, self._size = handle.rank, handle.ranks
         self._count = 0
         self._limits: dict[int, _OptionsAddress] = {}
@@ -119,7 +126,7 @@ class Collectives:
         self._in_flight: deque[Request] = deque()  # asynchronous collectives, for barrier
         self._in_flight_lock = threading.Lock()
         hold = handle.lib.hold
-        self._point_to_point = (hold.hk_send, hold.hk_recv)
+        self._point_to_point = (hold.hk_send, hold.hk_recv, hold.hk_recv_max)
         self._all_reduce = hold.hk_all_reduce
 
     def _limited(self, us: int) -> int:
@@ -178,12 +185,20 @@ class Collectives:
         if collected is not None:
             collected.append(((function, *call, options), storages(keep), post, result))
             return work(None, result, source)
-        if getattr(opts, "asyncOp", True):
-            request = self._handle.submit(
-                function, *call, options=options, keep=storages(keep), post=post
-            )
-            self._track(request, result, function not in self._point_to_point)
-            return work(request, result, source)
+        is_async = getattr(opts, "asyncOp", True)
+        if is_async or _callbacks.program_key:
+            is_collective, kept = function not in self._point_to_point, [storages(keep)]
+            with self._order.lock:
+                if is_collective:
+                    options = _with_tag(options, self._order.next_tag(), kept)
+                request = self._handle.submit(
+                    function, *call, options=options, keep=kept, post=post
+                )
+            if is_async:
+                self._track(request, result, is_collective)
+            else:
+                request.wait()
+            return work(request, result, source, None if is_collective else self)
         self._handle.call(function, *call, options=options, keep=(keep, result))
         if post is not None:
             post()
@@ -195,6 +210,7 @@ class Collectives:
         if request.needs_post():
             finish_in_background(request)
         if collective:
+            request.is_collective = True
             with self._in_flight_lock:
                 while self._in_flight and self._in_flight[0].done:
                     self._in_flight.popleft()
@@ -202,6 +218,29 @@ class Collectives:
 
     def _call(self, name: str) -> Callable[..., int]:
         return getattr(self._handle.lib.hold, name)
+
+    def _type(self, t: Tensor) -> tuple[int, int]:
+        """Like movable(). In Gloo's place, an operation without data has one type on all ranks."""
+        return (CODES["u8"], 1) if self._like_gloo and not t.numel() else movable(t)
+
+    def _reduction(self, opts: Any, t: Tensor, what: str, count: int) -> tuple[int, int, int]:
+        """Likewise for reduction(), in an operation of ``count`` elements."""
+        checked = reduction(opts.reduceOp, t, what)
+        return (CODES["u8"], 1, _HK_SUM) if self._like_gloo and not count else checked
+
+    def _own_count_type(self, tensors: Sequence[Tensor], what: str) -> tuple[int, int]:
+        """Checks the tensors of a collective in which ranks give their own counts.
+
+        In Gloo's place it moves bytes, because a rank without data need not know the others' type.
+        """
+        if not self._like_gloo:
+            alike(tensors, what)
+            return movable(tensors[0])
+        for t in tensors:
+            check(t, what)
+        filled = [t for t in tensors if t.numel()]
+        alike(filled, what)
+        return CODES["u8"], filled[0].element_size() if filled else 1
 
     def _by_blocks(self, name: str, counts: list[int], parts: int) -> tuple[Any, Any, Any]:
         """Returns the function, or its vector variant if the counts differ, its count arguments,
@@ -232,11 +271,13 @@ class Collectives:
             or t.layout is not _STRIDED
             or not t.is_contiguous()
             or t.is_neg()
+            or not t.numel()
         ):
             return self._allreduce_any(tensors, opts)
         at = t.data_ptr()
-        if self._collecting or getattr(opts, "asyncOp", True) or _profiled():
-            if self._buckets is not None:
+        is_async = getattr(opts, "asyncOp", True)
+        if self._collecting or is_async or _callbacks.program_key or _profiled():
+            if self._buckets is not None and is_async:
                 self._buckets.see(t)
             count = t.numel()
             issued = self._go(opts, self._all_reduce, (at, at, count, code, op), tensors, t)
@@ -266,16 +307,19 @@ class Collectives:
                 raise unsupported(self._rank, "all_reduce", feature, remedy)
             return self.allreduce_coalesced(tensors, opts)
         if t.is_sparse:
-            from ._sparse import all_reduce
-
-            all_reduce(self, t, opts)
-            return work(None, tensors)
+            finish = _sparse.start(self, tensors, opts)
+            if not getattr(opts, "asyncOp", True):
+                finish()
+                return work(None, tensors)
+            request = BackgroundRequest(self._handle, finish)
+            self._track(request, tensors, True)
+            return work(request, tensors)
         call, keep, post = self._reduced(t, opts, "all_reduce")
         return self._go(opts, self._all_reduce, call, tensors, keep, post)
 
     def _reduced(self, t: Tensor, opts: Any, what: str) -> tuple[tuple[Any, ...], Any, Post | None]:
         check(t, what)
-        code, parts, op = reduction(opts.reduceOp, t, what)
+        code, parts, op = self._reduction(opts, t, what, t.numel())
         x, post = target(t, True, what)
         return (x.data_ptr(), x.data_ptr(), x.numel() * parts, code, op), x, post
 
@@ -323,14 +367,17 @@ class Collectives:
             if name and _profiled()
             else nullcontext()
         ):
-            request = self._handle.submit_group(
-                calls, keep=storages((keep, result)), post=after if some else None
-            )
+            kept = [storages((keep, result))]
+            is_collective = all(call[0] not in self._point_to_point for call in calls)
+            with self._order.lock:
+                if is_collective and (tag := self._order.next_tag()):
+                    calls = [(*call, _with_tag(options, tag, kept)) for *call, options in calls]
+                request = self._handle.submit_group(calls, keep=kept, post=after if some else None)
             if not getattr(opts, "asyncOp", True):
                 request.wait()
             else:
-                self._track(request, result, all(c[0] not in self._point_to_point for c in calls))
-        return work(request, result)
+                self._track(request, result, is_collective)
+        return work(request, result, None, None if is_collective else self)
 
     @guarded("reduce", tensors=Form.SINGLE)
     def reduce(self, tensors: LT | Tensor, opts: Any = None) -> HocketWork:
@@ -339,7 +386,7 @@ class Collectives:
         opts = opts if opts is not None else _c10d.ReduceOptions()
         check(t, "reduce")
         writable(t, "reduce")  # on every rank alike: else the others would be left in it
-        code, parts, op = reduction(opts.reduceOp, t, "reduce")
+        code, parts, op = self._reduction(opts, t, "reduce", t.numel())
         root = opts.rootRank
         x, post = target(t, True, "reduce") if root == self._rank else (source(t), None)
         call = (
@@ -365,7 +412,7 @@ class Collectives:
                 f"rank {self._rank}: reduce_scatter: the output has {out.numel()} elements, "
                 f"this rank's part {counts[self._rank]}"
             )
-        code, of, op = reduction(opts.reduceOp, out, "reduce_scatter")
+        code, of, op = self._reduction(opts, out, "reduce_scatter", sum(counts))
         at, held = joined(parts)
         y, post = target(out, False, "reduce_scatter")
         function, blocks, array = self._by_blocks("hk_reduce_scatter", counts, of)
@@ -386,7 +433,7 @@ class Collectives:
     ) -> tuple[tuple[Any, ...], Any, Post | None]:
         alike([out, in_], "reduce_scatter_tensor")
         self._whole(in_, out, "reduce_scatter_tensor", "input", "output")
-        code, of, op = reduction(opts.reduceOp, out, "reduce_scatter_tensor")
+        code, of, op = self._reduction(opts, out, "reduce_scatter_tensor", out.numel())
         x = source(in_)
         y, post = target(out, False, "reduce_scatter_tensor")
         return (x.data_ptr(), y.data_ptr(), y.numel() * of, code, op), (x, y), post
@@ -465,7 +512,7 @@ class Collectives:
             root = opts.rootRank
         check(t, "broadcast")
         writable(t, "broadcast")
-        code, parts = movable(t)
+        code, parts = self._type(t)
         x, post = (source(t), None) if root == self._rank else target(t, False, "broadcast")
         at = x.data_ptr()
         return self._go(
@@ -480,7 +527,7 @@ class Collectives:
         alike([t, *into], "all_gather")
         self._own_size(t, into, "all_gather", "input", "output")
         counts = [o.numel() for o in into]
-        code, parts = movable(t)
+        code, parts = movable(t) if any(counts) else self._type(t)
         x = source(t)
         at, held, post = spread(into, "all_gather")
         function, blocks, array = self._by_blocks("hk_all_gather", counts, parts)
@@ -502,7 +549,7 @@ class Collectives:
                     f"rank {self._rank}: all_gather_coalesced: "
                     f"outputs of another size than input {i}"
                 )
-            code, parts = movable(t)
+            code, parts = self._type(t)
             x = source(t)
             at, held, post = spread(into, "all_gather_coalesced")
             calls.append((function, x.data_ptr(), at, t.numel() * parts, code, options))
@@ -519,7 +566,7 @@ class Collectives:
     def _gathered(self, out: Tensor, in_: Tensor) -> tuple[tuple[Any, ...], Any, Post | None]:
         alike([out, in_], "all_gather_into_tensor")
         self._whole(out, in_, "all_gather_into_tensor", "output", "input")
-        code, parts = movable(in_)
+        code, parts = self._type(in_)
         x = source(in_)
         y, post = target(out, False, "all_gather_into_tensor")
         return (x.data_ptr(), y.data_ptr(), x.numel() * parts, code), (x, y), post
@@ -538,14 +585,12 @@ class Collectives:
         """
         opts = opts if opts is not None else _c10d.GatherOptions()
         t, root = ins[0], opts.rootRank
-        check(t, "gather")
-        code, parts = movable(t)
+        code, parts = self._own_count_type([t, *(outs[0] if root == self._rank else ())], "gather")
         x, at, held, post, into = source(t), 0, None, None, []
         array, place = None, None
         if root == self._rank:
             into = outs[0]
             self._parts(into, "gather")
-            alike([t, *into], "gather")
             self._own_size(t, into, "gather", "input", "output")
             at, held, post = spread(into, "gather")
             array, place = sizes([o.numel() for o in into], parts)
@@ -567,11 +612,10 @@ class Collectives:
         opts = opts if opts is not None else _c10d.ScatterOptions()
         out, root, at, held = outs[0], opts.rootRank, 0, None
         array, place = None, None
-        check(out, "scatter")
-        code, parts = movable(out)
+        blocks = ins[0] if root == self._rank else []
+        code, parts = self._own_count_type([out, *blocks], "scatter")
         if root == self._rank:
             self._parts(ins[0], "scatter")
-            alike([out, *ins[0]], "scatter")
             self._own_size(out, ins[0], "scatter", "output", "input")
             at, held = joined(ins[0])
             array, place = sizes([i.numel() for i in ins[0]], parts)
@@ -598,11 +642,11 @@ class Collectives:
         """Rows of dimension 0, split evenly or as given: part q of in_ goes to rank q, part q of
         out is from it.
         """
-        alike([out, in_], "all_to_all_single")
-        code, parts = movable(in_)
+        code, parts = self._own_count_type([out, in_], "all_to_all_single")
         x = source(in_)
         y, post = target(out, False, "all_to_all_single")
-        if not out_splits and not in_splits and x.numel() == y.numel():
+        # With Gloo, other ranks may pass split sizes where this one does not.
+        if not (self._like_gloo or out_splits or in_splits) and x.numel() == y.numel():
             self._rows(x, [], "input")
             call = (x.data_ptr(), y.data_ptr(), x.numel() // self._size * parts, code)
             return self._go(
@@ -637,8 +681,7 @@ class Collectives:
         """ins[q] goes to rank q, outs[q] is from it; sizes may differ."""
         self._parts(outs, "all_to_all")
         self._parts(ins, "all_to_all")
-        alike([*outs, *ins], "all_to_all")
-        code, parts = movable(outs[0])
+        code, parts = self._own_count_type([*outs, *ins], "all_to_all")
         from_, held = joined(ins)
         to, room, post = spread(outs, "all_to_all")
         sent, sent_at = sizes([t.numel() for t in ins], parts)
@@ -685,29 +728,32 @@ class Collectives:
     def recv(self, tensors: LT | Tensor, src: int, tag: int = 0) -> HocketWork:
         """Fills the tensor."""
         t = tensors if isinstance(tensors, Tensor) else tensors[0]
+        function, call, y, post = self._receive(t, src)
+        options = self._tagged(tag)
+        return self._go(None, function, call, [t], y, post, options, source=src, name="recv")
+
+    def _receive(self, t: Tensor, src: int) -> tuple[Any, tuple[Any, ...], Tensor, Post | None]:
+        """With Gloo a message may be shorter, and leaves the rest of the tensor as it is."""
         check(t, "recv")
         code, parts = movable(t)
-        y, post = target(t, False, "recv")
+        y, post = target(t, self._like_gloo, "recv")
         call = (y.data_ptr(), y.numel() * parts, code, src)
-        return self._go(
-            None, self._call("hk_recv"), call, [t], y, post, options=self._tagged(tag), source=src
-        )
+        if self._like_gloo:
+            return self._call("hk_recv_max"), (*call, None), y, post
+        return self._call("hk_recv"), call, y, post
 
     @guarded("recv", tensors=Form.SINGLE)
     def recv_anysource(self, tensors: LT | Tensor, tag: int = 0) -> HocketWork:
         """From whoever is first; the Work's source_rank() tells."""
         t = tensors if isinstance(tensors, Tensor) else tensors[0]
-        check(t, "recv")
-        code, parts = movable(t)
-        y, post = target(t, False, "recv")
+        function, call, y, post = self._receive(t, ANY_SOURCE)
         found = ctypes.c_int(-1)
         self._tagged(tag)  # is it one?
         options = Options(ctypes.sizeof(Options))
         options.tag, options.source = tag, ctypes.addressof(found)
-        call = (y.data_ptr(), y.numel() * parts, code, ANY_SOURCE)
         return self._go(
             None,
-            self._call("hk_recv"),
+            function,
             call,
             [t],
             (y, found, options),
@@ -756,7 +802,7 @@ class Collectives:
         """Operations of this thread are collected from here on."""
         if self._collected() is None:
             self._collecting += 1
-        self._local.collected, self._local.block = [], _block(sys._getframe().f_back)
+        self._local.collected, self._local.block = [], _block()
 
     def end_coalescing(self, device: Any = None) -> HocketWork:
         """Issues what was collected, together; the Work stands for all."""

@@ -4,18 +4,16 @@
 from __future__ import annotations
 
 import ctypes
-import functools
 import os
 import sys
-from collections.abc import Callable, Iterator
-from typing import Any, NoReturn
+from typing import NoReturn
 
 import torch.distributed as dist
 
 from .. import _bootstrap
 from .._handle import Handle
 from .._library import library
-from ._create import Connected, settings_of
+from ._connect import Connected, settings_of
 from ._errors import BY_STATUS, Unsupported
 from ._group import Group, backend_of
 
@@ -28,8 +26,8 @@ class _NoStore(dist.Store):  # type: ignore[misc]
 
     def _refuse(self, *_: object) -> NoReturn:
         raise Unsupported(
-            "after a recovery the process group has no store: use dist.barrier() instead of "
-            "monitored_barrier, and create only hocket groups without pg_options"
+            "after a recovery the process group has no store: create only hocket groups without "
+            "pg_options"
         )
 
     set = get = add = wait = check = compare_set = delete_key = num_keys = _refuse
@@ -44,11 +42,15 @@ def default_backend() -> Group:
     return backend
 
 
+def _all_backends() -> list[Group]:
+    backends = map(backend_of, dist.distributed_c10d._world.pg_names)
+    return [backend for backend in backends if backend is not None]
+
+
 def abort_all_groups() -> None:
     """Releases the ranks that wait for this one in a subgroup, which a failure may have spared."""
-    for group in dist.distributed_c10d._world.pg_names:
-        if (backend := backend_of(group)) is not None:
-            backend._handle.abort()
+    for backend in _all_backends():
+        backend._handle.abort()
 
 
 def replace_default_group(handle: Handle) -> None:
@@ -56,6 +58,9 @@ def replace_default_group(handle: Handle) -> None:
     old, name = default_backend(), dist.get_backend()
     timeout, watched = old._timeout, old._buckets is not None
     handle.set_timeout(timeout.total_seconds())
+    for backend in _all_backends():
+        backend._lifetime.is_abandoned = True
+        backend._lifetime.close()
     dist.destroy_process_group()
     excepthook = sys.excepthook  # each init_process_group would add a prefix to tracebacks
     dist.init_process_group(
@@ -85,17 +90,3 @@ def join() -> None:
     create = library().free.hk_comm_create_env
     replace_default_group(_bootstrap.meet(lambda at: create(at, ctypes.byref(settings)), BY_STATUS))
     _has_joined = True
-
-
-def _rendezvous(original: Callable[..., Iterator[Any]], url: str, **options: Any) -> Iterator[Any]:
-    return iter([(dist.HashStore(), 0, 1)]) if must_join() else original(url, **options)
-
-
-def start_respawned_alone() -> None:
-    """Makes init_process_group create a group of one rank in a respawned process.
-
-    The running ranks are past the collectives of the program's set-up, such as DDP's constructor.
-    """
-    handlers = sys.modules["torch.distributed.rendezvous"]._rendezvous_handlers
-    for scheme in ("env", "tcp", "file"):
-        handlers[scheme] = functools.partial(_rendezvous, handlers[scheme])

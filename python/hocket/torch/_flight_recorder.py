@@ -18,6 +18,8 @@ from typing import Any
 
 import torch
 
+from . import _patches
+
 Dump = dict[str, Any]
 _SIZE_VARIABLES = ("TORCH_FR_BUFFER_SIZE", "TORCH_NCCL_TRACE_BUFFER_SIZE")
 _DEFAULT_SIZE = 2000  # as torch's
@@ -35,7 +37,7 @@ class _GroupInfo:
 
     def refresh(self) -> None:
         if (backend := self.backend()) is not None:
-            backend._finish(0, 0, 0)  # which retires those that nobody has waited for
+            backend._communicator.finish(0, 0, 0)  # which retires those that nobody has waited for
             self.description = backend._desc
 
 
@@ -166,4 +168,5 @@ def install(extension: Any) -> None:
         )
         return json.dumps(merged, separators=(",", ":")).encode()
 
-    c10d._dump_fr_trace, c10d._dump_fr_trace_json = _dump_fr_trace, _dump_fr_trace_json
+    wrappers = {wrapper.__name__: wrapper for wrapper in (_dump_fr_trace, _dump_fr_trace_json)}
+    _patches.apply("flight_recorder", lambda _, name: wrappers[name])

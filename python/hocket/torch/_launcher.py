@@ -12,7 +12,6 @@ import ctypes
 import functools
 import os
 import socket
-import sys
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from typing import Any
@@ -22,6 +21,8 @@ import torch.distributed as dist
 from .. import _bootstrap
 from .._comm import Comm
 from .._library import library
+from . import _patches
+from ._default_group import must_join
 from ._errors import BY_STATUS
 
 _TORCH_VARIABLES = ("RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT")
@@ -73,16 +74,17 @@ def _rendezvous(timeout: timedelta) -> Rendezvous:
 
 def _is_for_hocket() -> bool:
     """Returns whether the caller is an init_process_group that will use hocket."""
-    frame: Any = sys._getframe(1)
-    while frame is not None and frame.f_code.co_name != "init_process_group":
-        frame = frame.f_back
-    backend = str(frame.f_locals.get("backend")) if frame is not None else ""
+    backend = str(_patches.locals_of("init").get("backend"))
     if backend == "undefined":
         backend = dist.Backend.default_device_backend_map["cpu"]
     return "hocket" in backend
 
 
-def _handle_env(original: Callable[..., Rendezvous], url: str, **options: Any) -> Rendezvous:
+def _handle(original: Callable[..., Rendezvous], url: str, **options: Any) -> Rendezvous:
+    # A respawned process starts in a group of one rank. The running ranks are past the collectives
+    # of the program's set-up, such as DDP's constructor.
+    if must_join():
+        return iter([(dist.HashStore(), 0, 1)])
     if (
         url in ("env://", "env:")  # an explicit rank or size is in the query
         and not all(map(os.environ.get, _TORCH_VARIABLES))
@@ -93,7 +95,11 @@ def _handle_env(original: Callable[..., Rendezvous], url: str, **options: Any) -
     return original(url, **options)
 
 
-def extend_env_rendezvous() -> None:
-    """Wraps torch's handler, which has no public way to be replaced."""
-    handlers = sys.modules["torch.distributed.rendezvous"]._rendezvous_handlers
-    handlers["env"] = functools.partial(_handle_env, handlers["env"])
+def _wrap_handlers(handlers: dict[str, Any], _name: str) -> dict[str, Any]:
+    for scheme in ("env", "tcp", "file"):
+        handlers[scheme] = functools.partial(_handle, handlers[scheme])
+    return handlers
+
+
+def extend_rendezvous() -> None:
+    _patches.apply("rendezvous", _wrap_handlers)

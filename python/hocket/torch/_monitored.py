@@ -1,88 +1,158 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A barrier that names who is missing. Through torch's store: it works also when the group is
-stuck, and breaks nothing.
+"""A barrier that names the missing ranks on every rank.
+
+Each rank sends to rank 0, which answers with the ranks that are missing. These messages pass a
+stuck collective, and after a timeout they stay posted, so the group keeps working.
 """
 
 from __future__ import annotations
 
-import time
-from datetime import timedelta
-from typing import Any
+import contextlib
+import re
+from collections.abc import Iterable
+
+import torch
+from torch import Tensor
 
 from .. import _clock
+from .._errors import Error
+from .._handle import Handle, Request
+from ._messages import ANY_SOURCE, MONITORED_BARRIER, MONITORED_PRESENCE, NO_TIMEOUT, Messages
 
-_ACK_SECONDS = 10.0  # how long rank 0 waits for a rank that arrived and then died or stopped
+_REPLY_SECONDS = 10.0  # for a reply between two ranks that have both arrived
+_PRESENCE_SECONDS = 2.0  # for the ranks that wait to tell each other, once rank 0 is missing
+_POLL_SECONDS = 0.05
 
 
 def barrier(
-    store: Any, rank: int, ranks: int, name: str, limit: timedelta, wait_all_ranks: bool
+    handle: Handle, number: int, seconds: float, root_seconds: float, wait_all_ranks: bool
 ) -> None:
-    """Rank 0 waits for all, the others for its word. No other barrier has that ``name``.
+    """Runs the group's ``number``-th one. Raises RuntimeError.
 
-    Raises RuntimeError with the missing, everywhere.
+    Rank 0 waits ``seconds`` for the others, and they wait ``root_seconds`` for it.
     """
-    end, ms = _clock.now() + limit.total_seconds(), int(limit.total_seconds() * 1000)
-    place = f"hocket/monitored/{name}"
-    store.set(f"{place}/{rank}", b"here")
-    if rank:
-        if _comes(store, f"{place}/word", end):
-            who = bytes(store.get(f"{place}/word")).decode()
+    try:
+        if handle.rank:
+            _arrive(handle, number, seconds, root_seconds)
         else:
-            who = _named(_missing(store, place, ranks) or [0])  # all are there now: rank 0 was late
-        store.set(f"{place}/ack/{rank}", b"")
-        if who:
-            raise RuntimeError(
-                f"Rank {rank} successfully reached monitoredBarrier, "
-                "but received errors while waiting for send/recv from "
-                f"rank 0 in {ms} ms. {who} failed to pass it"
-            )
-        return
-    for r in range(1, ranks):
-        over = _clock.now() >= end
-        if _comes(store, f"{place}/{r}", end):
-            continue
-        who = _named((wait_all_ranks and _missing(store, place, ranks)) or [r])
-        _publish(store, place, ranks, who)
-        if over and not wait_all_ranks:
-            raise RuntimeError(
-                f"Rank {rank} timed out in monitoredBarrier after {ms} ms. "
-                "Successfully processed ranks: "
-                f"{', '.join(map(str, range(1, r))) or 'none'}. {who} had not come"
-            )
-        raise RuntimeError(f"{who} failed to pass monitoredBarrier in {ms} ms")
-    _publish(store, place, ranks, "")
+            _collect(handle, number, seconds, wait_all_ranks)
+    finally:
+        # What stays posted is no reason to abort the other ranks at teardown.
+        handle.leaves |= not all(request.poll() for request in handle._pending.copy().values())
 
 
-def _publish(store: Any, place: str, ranks: int, missing: str) -> None:
-    """Publishes the outcome, and waits until the ranks that have arrived have read it.
+def _bytes(count: int) -> Tensor:
+    return torch.zeros(count, dtype=torch.uint8, device="cpu")
 
-    Rank 0 usually hosts the store, and may exit right after the barrier.
+
+def _arrive(handle: Handle, number: int, seconds: float, root_seconds: float) -> None:
+    messages = Messages(handle, MONITORED_BARRIER, number, NO_TIMEOUT)
+    is_missing = _bytes(handle.ranks)
+    text = (
+        f"Rank {handle.rank} successfully reached monitoredBarrier, but received errors while "
+        f"waiting for send/recv from rank 0 in {int(seconds * 1000)} ms."
+    )
+    try:
+        reply = messages.receive(is_missing, 0)
+        arrival = messages.send(_bytes(1), 0)
+        arrival.sends = False  # teardown need not wait for it
+        missing = _await_root(handle, number, arrival, root_seconds)
+        if not missing and not _comes(reply, seconds + _REPLY_SECONDS):
+            missing = [0]
+        if not missing:
+            reply.wait()
+    except Error as error:
+        raise type(error)(f"{text} {error}") from None
+    if missing := missing or is_missing.nonzero().flatten().tolist():
+        raise RuntimeError(f"{text} {_named(missing)} failed to pass it")
+
+
+def _await_root(handle: Handle, number: int, arrival: Request, seconds: float) -> list[int]:
+    """Returns nothing if rank 0 takes the arrival in time, and otherwise all missing ranks.
+
+    The first rank that gives up tells all others, and those that wait do the same.
     """
-    store.set(f"{place}/word", missing.encode())
-    absent = {0, *(_missing(store, place, ranks) if missing else ())}
-    end = _clock.now() + _ACK_SECONDS
-    for r in range(ranks):
-        if r not in absent:
-            _comes(store, f"{place}/ack/{r}", end)
+    deadline = _clock.now() + seconds
+    if _comes(arrival, min(seconds, _POLL_SECONDS)):
+        return []
+    messages = Messages(handle, MONITORED_PRESENCE, number, NO_TIMEOUT)
+    own = torch.tensor([handle.rank], device="cpu")
+    senders = own.repeat(handle.ranks)
+    first = messages.receive(senders[:1], ANY_SOURCE)
+    while not first.poll() and (left := deadline - _clock.now()) > 0:
+        if _comes(arrival, min(left, _POLL_SECONDS)):
+            messages.send(own, handle.rank).sends = False  # which completes the receive
+            return []
+    receives = [first]
+    receives += [messages.receive(senders[i : i + 1], ANY_SOURCE) for i in range(1, handle.ranks - 2)]
+    for peer in set(range(1, handle.ranks)) - {handle.rank}:
+        with contextlib.suppress(Error):  # that rank is lost
+            messages.send(own, peer).sends = False
+    deadline = _clock.now() + _PRESENCE_SECONDS
+    while _clock.now() < deadline:
+        if _comes(arrival, _POLL_SECONDS):
+            return []
+        if all(receive.poll() for receive in receives[: handle.ranks - 2]):
+            break
+    return sorted(set(range(handle.ranks)) - set(senders.tolist()))
 
 
-def _missing(store: Any, place: str, ranks: int) -> list[int]:
-    return [r for r in range(ranks) if not store.check([f"{place}/{r}"])]
-
-
-def _named(ranks: list[int]) -> str:
-    return f"Rank {ranks[0]}" if len(ranks) == 1 else "Ranks " + ", ".join(map(str, ranks))
-
-
-def _comes(store: Any, key: str, end: float) -> bool:
-    """Does the key come until then? Asks again and again: Ctrl-C does not get through to a wait of
-    the store's.
-    """
-    pause = 0.001
-    while not store.check([key]):
-        left = end - _clock.now()
+def _collect(handle: Handle, number: int, seconds: float, wait_all_ranks: bool) -> None:
+    messages = Messages(handle, MONITORED_BARRIER, number, NO_TIMEOUT)
+    deadline = _clock.now() + seconds
+    arrivals = {r: messages.receive(_bytes(1), r) for r in range(1, handle.ranks)}
+    waiting, errors = dict(arrivals), {}
+    while waiting and (wait_all_ranks or not errors):
+        left = deadline - _clock.now()
+        _comes(next(iter(waiting.values())), min(left, _POLL_SECONDS))
+        for r in [r for r, arrival in waiting.items() if arrival.poll()]:
+            if error := waiting.pop(r).failure():
+                errors[_lost_rank(error, r)] = error
         if left <= 0:
-            return False
-        time.sleep(min(pause, left))
-        pause = min(pause * 1.5, 0.05)
-    return True
+            break
+    missing = sorted({*errors, *waiting}) if wait_all_ranks else sorted(errors or waiting)[:1]
+    _reply(messages, arrivals, missing)
+    if not missing:
+        return
+    ms = int(seconds * 1000)
+    text = f"{_named(missing)} failed to pass monitoredBarrier in {ms} ms"
+    if errors:
+        cause = errors[min(errors)]
+        raise type(cause)(f"{text}: {cause}") from None
+    if not ms and not wait_all_ranks:
+        processed = ", ".join(map(str, range(1, missing[0]))) or "none"
+        text = (
+            f"Rank 0 timed out in monitoredBarrier after {ms} ms. Successfully processed ranks: "
+            f"{processed}. {_named(missing)} had not come"
+        )
+    raise RuntimeError(text)
+
+
+def _lost_rank(error: BaseException, peer: int) -> int:
+    """A loss that breaks the group fails the receives from all ranks. Its text starts with one."""
+    match = re.match(r"rank \d+: rank (\d+) \(", str(error))
+    return int(match[1]) if match else peer
+
+
+def _reply(messages: Messages, arrivals: dict[int, Request], missing: list[int]) -> None:
+    """Waits for the ranks that have arrived, since rank 0 may exit next. Late ones read it later."""
+    is_missing = _bytes(len(arrivals) + 1)
+    is_missing[missing] = 1
+    replies = {}
+    for r in arrivals:
+        with contextlib.suppress(Error):  # that rank is lost
+            replies[r] = messages.send(is_missing, r)
+    deadline = _clock.now() + _REPLY_SECONDS
+    for r, reply in replies.items():
+        reply.sends = False  # teardown need not wait for a late rank
+        if arrivals[r].done:
+            reply.outlast(max(0.0, deadline - _clock.now()))
+
+
+def _named(ranks: Iterable[int]) -> str:
+    numbers = list(map(str, ranks))
+    return f"Rank{'s' if len(numbers) > 1 else ''} {', '.join(numbers)}"
+
+
+def _comes(request: Request, seconds: float) -> bool:
+    return request.outlast(max(0.0, seconds)) or request.poll()

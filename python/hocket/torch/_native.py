@@ -6,12 +6,8 @@ Import it only after the extension has been built.
 
 from __future__ import annotations
 
-import math
-import sys
 import threading
 from collections.abc import Sequence
-from datetime import timedelta
-from types import SimpleNamespace
 from typing import Any
 
 import torch
@@ -20,14 +16,13 @@ from torch._C._distributed_c10d import AllgatherOptions, Backend
 
 from .. import _compat, _errors
 from .. import _handle as _handles
-from . import _build, _create, _flight_recorder, _group, _process_group, _sparse
+from . import _build, _connect, _flight_recorder, _lifetime, _process_group, _sparse
+from ._background import BackgroundRequest
 from ._collectives import _block
 from ._errors import BY_STATUS, Invalid
 from ._group import Group, Joined
 
 extension: Any = _build.load_cached()
-# C++ calls the methods of these objects, so they must live as long as it refers to them.
-_backends: set[NativeBackend] = set()
 
 
 def exception(status: int, message: bytes) -> _errors.Error:
@@ -36,10 +31,6 @@ def exception(status: int, message: bytes) -> _errors.Error:
         # If it retried, Python would end it inside C++, which aborts the process.
         threading.Event().wait()
     return _compat.exception(BY_STATUS, status, message.decode(errors="replace"))
-
-
-def _release_unused() -> None:
-    _backends.difference_update([b for b in _backends if not b._handle.at and b._references == 1])
 
 
 class _Options(Backend.Options):  # type: ignore[misc]
@@ -62,34 +53,18 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
         self._settle(o, joined, called)
         self._global_ranks = list(o.global_ranks_in_group) or list(range(handle.ranks))
         self._local = threading.local()
-        self._collective_seconds = 0.0
-        handle.backend = self
-        _release_unused()
-        _backends.add(self)
+        handle.backend = self._communicator
+        _lifetime.retain(self)
         _flight_recorder.add_group(self)
 
-    # ---- For Handle.destroy
-
-    def finish(self, seconds: float, send_seconds: float) -> bool:
-        return bool(self._finish(seconds, send_seconds, self._collective_seconds))
-
-    def close(self) -> bool:
-        return bool(self._close())
+    def is_used_natively(self) -> bool:
+        """Returns whether a process group, or an unfinished Work of the program's, needs it."""
+        return bool(self._references > 1 or self._communicator.has_referenced_works())
 
     def shutdown(self) -> None:
-        """In Gloo's place, first waits for collectives as Gloo does, unless an exception is being
-        handled.
-        """
-        if self._called == "gloo" and sys.exc_info()[1] is None:
-            self._collective_seconds = math.inf
-        try:
-            super().shutdown()
-        finally:
-            self._collective_seconds = 0.0
-        if not self._handle.at:
-            # This object may live on. A TCPStore would keep its port, and hang a forked child.
-            self._store = None
-        _release_unused()
+        super().shutdown()
+        # This object may live on. A TCPStore would keep its port, and hang a forked child.
+        self._store = None
 
     # ---- Memory and compression
 
@@ -111,19 +86,24 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
     def all_gather_single(self, output: Tensor, tensor: Tensor, opts: Any = None) -> Any:
         return self._allgather_base(output, tensor, opts or AllgatherOptions())
 
-    def _allreduce_sparse(self, tensors: list[Tensor], options: Any) -> None:
-        # Its all_gathers must really complete, also while this thread is coalescing.
+    def _allreduce_sparse(self, tensors: list[Tensor], options: Any) -> Any:
+        # Its all_gather must really complete, also while this thread is coalescing.
         works, self._local.works = getattr(self._local, "works", None), None
         try:
-            with torch.no_grad():
-                # A copy between the CPU and a GPU blocks, so every stream sees the result.
-                total = sum(tensors[1:], tensors[0]).cpu()
-                _sparse.all_reduce(self, total, options)
-                for tensor in tensors:
-                    if tensor is not total:
-                        tensor.copy_(total)
+            finish = _sparse.start(self, tensors, options)
         finally:
             self._local.works = works
+        if works is not None or not options.asyncOp:
+            finish()
+            return self._join([], tensors)
+        work = self._defer(tensors)
+
+        def resolve(error: BaseException | None) -> None:
+            status = 0 if error is None else getattr(error, "status", Invalid.status)
+            work._resolve(status, str(error))
+
+        BackgroundRequest(self._handle, finish, resolve)
+        return work
 
     # ---- Groups from this one
 
@@ -140,17 +120,23 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
             )
         if self._rank not in ranks:
             return None
-        o = _describe(store, options, ranks.index(self._rank), len(ranks))
+        own = ranks.index(self._rank)
+        o = _connect.describe(store, own, len(ranks), options._timeout, options.group_name)
         o.global_ranks_in_group = [self._global_ranks[rank] for rank in ranks]
-        return NativeBackend(o, _create.derive(self, ranks, o.timeout, self._called), self._called)
+        return self._child(o, _connect.derive(self, ranks, o.timeout, self._called))
 
     def _merge(self, store: Any, options: Any, rank: int, size: int) -> NativeBackend:
-        o = _describe(store, options, rank, size)
-        joined, is_native = _create.connect(o, None, self._called)
+        o = _connect.describe(store, rank, size, options._timeout, options.group_name)
+        joined, is_native = _connect.connect(o, None, self._called)
         if not is_native:
             joined[0].destroy(0.0)
             raise Invalid(f"rank {rank}: merge_remote_group: all ranks need the native backend")
-        return NativeBackend(o, joined, self._called)
+        return self._child(o, joined)
+
+    def _child(self, o: Any, joined: Joined) -> NativeBackend:
+        child = NativeBackend(o, joined, self._called)
+        child._lifetime.release()
+        return child
 
     # ---- Coalescing. Operations start at once, but their Works do not wait.
 
@@ -173,7 +159,7 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
     def start_coalescing(self, device: Any = None) -> None:
         if not self._is_coalescing():
             self._count_coalescing(1)
-        self._local.works, self._local.block = [], _block(sys._getframe().f_back)
+        self._local.works, self._local.block = [], _block()
 
     def end_coalescing(self, device: Any = None) -> Any:
         if not self._is_coalescing():
@@ -183,21 +169,8 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
         return self._join(works, [tensor for work in works for tensor in work.result()])
 
 
-def _describe(store: Any, options: Any, rank: int, size: int) -> SimpleNamespace:
-    """Returns the equivalent of what torch passes for a new group."""
-    timeout: timedelta = options._timeout
-    return SimpleNamespace(
-        store=store,
-        timeout=timeout,
-        group_id=options.group_name,
-        group_rank=rank,
-        group_size=size,
-        global_ranks_in_group=[],
-    )
-
-
 def _stop_threads() -> None:
-    extension.stop_future_threads(_group.EXIT_SECONDS)
+    extension.stop_future_threads(_handles.EXIT_SECONDS)
 
 
 _handles.exit_hooks.append(_stop_threads)

@@ -12,29 +12,12 @@ from collections.abc import Callable
 from typing import Any
 
 import torch.distributed as dist
-from torch.nn.parallel import DistributedDataParallel
 
+from . import _patches
 from ._group import Group, backend_of
 
-# torch's method -> the backend's, used where the group's type is "custom"
-_OVERRIDDEN = {
-    "name": "name",
-    "_get_backend_name": "name",
-    "_get_sequence_number_for_group": "_get_sequence_number_for_group",
-    "_set_sequence_number_for_group": "_set_sequence_number_for_group",
-}
-_ADDED = (
-    "allocate_tensor",
-    "end_coalescing",
-    "get_backend",
-    "memory",
-    "start_coalescing",
-    "supports_coalescing",
-    "supports_splitting",
-    "supports_tensor_alloc",
-    "watch_buckets",
-    "_set_default_timeout",
-)
+_GLOO = dist.ProcessGroup.BackendType.GLOO
+_CUSTOM = dist.ProcessGroup.BackendType.CUSTOM
 _type_name = dist.ProcessGroup._get_backend_name
 
 
@@ -61,41 +44,45 @@ class _Added:
         return getattr(backend, self._name)
 
 
-def _name_in_ddp_logging_data() -> None:
-    original = DistributedDataParallel._get_ddp_logging_data
-
+def _ddp_logging_data(original: Callable[[Any], Any], _name: str) -> Callable[[Any], Any]:
     def _get_ddp_logging_data(model: Any) -> Any:
         data = original(model)
         if data.get("backend_name") == "custom":
             data["backend_name"] = model.process_group._get_backend_name()
         return data
 
-    DistributedDataParallel._get_ddp_logging_data = _get_ddp_logging_data
+    return _get_ddp_logging_data
 
 
-def _hide_from_new_group() -> None:
-    """With ``device_id=``, new_group takes any backend that can split for NCCL. It calls NCCL's
-    methods on it, and gives it to a new NCCL group as the parent.
-    """
-    c10d = dist.distributed_c10d
-    original = getattr(c10d, "_get_split_source", None)
-    if original is None:
-        return
-
+def _split_source(original: Callable[[Any], Any], _name: str) -> Callable[[Any], Any]:
     def _get_split_source(group: Any) -> Any:
         source = original(group)
         return None if isinstance(source, Group) else source
 
-    c10d._get_split_source = _get_split_source
+    return _get_split_source
+
+
+def _never_of_type_gloo(original: Callable[..., None], name: str) -> Callable[..., None]:
+    def _set_default_backend(group: Any, backend_type: Any) -> None:
+        is_hocket = backend_type == _GLOO and backend_of(group) is not None
+        original(group, _CUSTOM if is_hocket else backend_type)
+
+    def _register_backend(group: Any, device: Any, backend_type: Any, backend: Any = None) -> None:
+        is_hocket = backend_type == _GLOO and isinstance(backend, Group)
+        original(group, device, _CUSTOM if is_hocket else backend_type, backend)
+        if is_hocket and _type_name(group) == "gloo":
+            group._set_default_backend(_CUSTOM)
+
+    return _register_backend if name == "_register_backend" else _set_default_backend
 
 
 def install() -> None:
     """Call it once, with the first native backend."""
-    for name, own in _OVERRIDDEN.items():
-        if original := getattr(dist.ProcessGroup, name, None):
-            setattr(dist.ProcessGroup, name, _overridden(original, own))
-    for name in _ADDED:
+    _patches.apply("group_name", lambda original, _: _overridden(original, "name"))
+    _patches.apply("sequence_number", _overridden)
+    _patches.apply("backend_type", _never_of_type_gloo)
+    _patches.apply("ddp_logging_data", _ddp_logging_data)
+    _patches.apply("split_source", _split_source)
+    for name in _patches.ADDED_TO_GROUPS:
         if not hasattr(dist.ProcessGroup, name):
             setattr(dist.ProcessGroup, name, _Added(name))
-    _name_in_ddp_logging_data()
-    _hide_from_new_group()

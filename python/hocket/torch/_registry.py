@@ -9,6 +9,8 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
+from . import _patches
+
 _registered: set[str] = set()
 
 
@@ -33,7 +35,7 @@ def register(name: str, create: Callable[..., Any]) -> None:
     if name.upper() in backend._plugins:
         return
     if not _registered and not hasattr(backend, "_ensure_backend_registered"):
-        backend._plugins = _Plugins(backend._plugins)
+        _patches.apply("plugins", lambda plugins, _: _Plugins(plugins))
     _registered.add(name.upper())
     devices = ["cpu", "cuda"] if is_cuda_build() else ["cpu"]
     backend.register_backend(name, create, extended_api=True, devices=devices)

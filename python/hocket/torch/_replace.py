@@ -20,7 +20,8 @@ import torch
 import torch.distributed as dist
 
 from .. import _values
-from ._create import create, is_idle_nccl, torch_locals
+from . import _patches, _standalone
+from ._create import create, is_idle_nccl
 from ._errors import Invalid
 from ._registry import is_cuda_build, register
 
@@ -82,7 +83,8 @@ def install() -> None:
         return
     _installed = True
     register(_STAND_IN, _create)
-    _c10d.BackendConfig = _Config
+    _patches.apply("backend_config", lambda *_: _Config)
+    _standalone.replace_gloo_constructor(lambda: _wanted({"cpu": "gloo"}))
     _add_ray_callback()
 
 
@@ -96,7 +98,7 @@ def _add_ray_callback() -> None:
 
 def _create(o: Any, options: Any) -> Any:
     group = create(o, options, "gloo")
-    config = torch_locals().get("backend_config")
+    config = _patches.locals_of("new_group").get("backend_config")
     if isinstance(config, _Config):
         config.serves_cuda = is_cuda_build() and getattr(group, "is_native", False)
     if o.group_rank == 0 and not o.global_ranks_in_group:

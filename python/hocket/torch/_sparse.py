@@ -1,75 +1,87 @@
 # SPDX-License-Identifier: Apache-2.0
-"""all_reduce of sparse COO tensors, which DDP needs for embeddings with sparse gradients: everyone
-gathers all, padded, and adds up.
+"""all_reduce of sparse COO tensors, which DDP needs for embeddings with sparse gradients.
+
+An all_gather of the sizes takes the call's place among the group's collectives. The entries then
+go around a ring of sends and receives, which needs no place there, and each rank sums them.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import itertools
+from collections.abc import Callable
+from typing import Any
 
 import torch
 from torch import Tensor
 
+from .._handle import Handle
 from ._errors import Invalid, Unsupported
-
-if TYPE_CHECKING:
-    from ._collectives import Collectives
+from ._messages import SPARSE_ALL_REDUCE, Messages
 
 _DIMENSIONS = 64  # so many at most
+_calls = itertools.count()  # all ranks use rank 0's number
 
 
-def all_reduce(group: Collectives, t: Tensor, opts: Any) -> None:
-    """``t`` becomes the sum over ranks, in place. Runs to its end.
+def start(group: Any, tensors: list[Tensor], opts: Any) -> Callable[[], None]:
+    """Issues the first step, and returns the rest, which any thread may run.
 
-    Raises Invalid, on all ranks, where shapes differ.
+    Each tensor becomes the sum of all, in place. The rest raises Invalid where shapes differ.
     """
     if int(opts.reduceOp.op) != 0:
         raise Unsupported("all_reduce: sparse tensors can be summed only")
-    mine = t.coalesce()
-    ranks, own = group._size, mine._nnz()
-    n = _counts(group, mine)
-    most = max(n)
-    indices, values = mine.indices(), mine.values()
-    # Both are contiguous by their entries: (entries, dimensions) and (entries, ...).
-    here = torch.zeros((most, indices.shape[0]), dtype=torch.int64, device="cpu")
-    here[:own] = indices.t()
-    held = torch.zeros((most, *values.shape[1:]), dtype=values.dtype, device="cpu")
-    held[:own] = values.detach()
-    every_index = here.new_empty((ranks, *here.shape))
-    every_value = held.new_empty((ranks, *held.shape))
-    group.all_gather_single(every_index, here).wait()
-    group.all_gather_single(every_value, held).wait()
-    with torch.no_grad():
-        total = torch.sparse_coo_tensor(
-            torch.cat([every_index[r, : n[r]] for r in range(ranks)]).t(),
-            torch.cat([every_value[r, : n[r]] for r in range(ranks)]),
-            t.shape,
-            device="cpu",
-            check_invariants=True,  # the indices come from other ranks
-        ).coalesce()
-        # Not to t.detach(): that would get the new indices, and t would keep its own.
-        t.copy_(total)
-
-
-def _counts(group: Collectives, mine: Tensor) -> list[int]:
-    """How many entries each rank's tensor has."""
-    if mine.dim() > _DIMENSIONS:
+    if tensors[0].dim() > _DIMENSIONS:
         raise Unsupported(f"all_reduce: sparse tensors have at most {_DIMENSIONS} dimensions")
-    about = torch.zeros(3 + _DIMENSIONS, dtype=torch.int64, device="cpu")
-    about[:3] = about.new_tensor([mine._nnz(), mine.sparse_dim(), mine.dim()])
-    about[3 : 3 + mine.dim()] = about.new_tensor(mine.shape)
-    every = about.new_empty((group._size, len(about)))
-    group.all_gather_single(every, about).wait()
-    rows = every.tolist()
+    with torch.no_grad():
+        # A copy between the CPU and a GPU blocks, so every stream sees the result.
+        mine = sum(tensors[1:], tensors[0]).cpu().coalesce()
+    about = [next(_calls), mine._nnz(), mine.sparse_dim(), mine.dim(), *mine.shape]
+    row = torch.tensor(about + [0] * (_DIMENSIONS - mine.dim()), device="cpu")
+    rows = row.new_empty((group._size, len(row)))
+    gathering = group.all_gather_single(rows, row)
+    handle, outputs = group._handle, list(tensors)
+    in_inference_mode = torch.is_inference_mode_enabled()
+
+    def finish() -> None:
+        gathering.wait()
+        with torch.inference_mode(in_inference_mode), torch.no_grad():
+            total = _sum(handle, mine, rows.tolist())
+            for tensor in outputs:
+                # Not to tensor.detach(), which would get the new indices in its place.
+                tensor.copy_(total)
+
+    return finish
+
+
+def _sum(handle: Handle, mine: Tensor, rows: list[list[int]]) -> Tensor:
     for r, row in enumerate(rows):
-        if row[1:] != rows[0][1:]:
+        if row[2:] != rows[0][2:]:
             raise Invalid(
                 "all_reduce: sparse tensors of different shapes: "
                 f"rank 0 has {_shape(rows[0])}, rank {r} has {_shape(row)}"
             )
-    return [row[0] for row in rows]
+    counts = [row[1] for row in rows]
+    messages = Messages(handle, SPARSE_ALL_REDUCE, rows[0][0])
+    indices = _gather(handle, messages, mine._indices().t(), counts)
+    values = _gather(handle, messages, mine._values(), counts)
+    # The indices come from other ranks, so they are checked.
+    return torch.sparse_coo_tensor(
+        indices.t(), values, mine.shape, device="cpu", check_invariants=True
+    ).coalesce()
+
+
+def _gather(handle: Handle, messages: Messages, own: Tensor, counts: list[int]) -> Tensor:
+    """Returns the rows of all ranks, in their order."""
+    rank, ranks = handle.rank, handle.ranks
+    whole = own.new_empty((sum(counts), *own.shape[1:]))
+    blocks = whole.split(counts)
+    blocks[rank].copy_(own)
+    for step in range(ranks - 1):
+        receiving = messages.receive(blocks[(rank - step - 1) % ranks], (rank - 1) % ranks)
+        messages.send(blocks[(rank - step) % ranks], (rank + 1) % ranks).wait()
+        receiving.wait()
+    return whole
 
 
 def _shape(row: list[int]) -> str:
-    _, sparse, dimensions, *shape = row
+    _, _, sparse, dimensions, *shape = row
     return f"{tuple(shape[:dimensions])} (sparse_dim {sparse})"

@@ -63,6 +63,7 @@ class HocketWork(_Base):
     _result: list[torch.Tensor]
     _future: Future[Any] | None = None
     _source: Any = None
+    _group: object = None
 
     def wait(self, timeout: timedelta | float | None = _ZERO) -> bool:
         """True when it is there; raises its failure.
@@ -127,9 +128,15 @@ def _outcome(request: Request, result: list[torch.Tensor]) -> list[torch.Tensor]
     return result
 
 
-def work(request: Any, result: list[torch.Tensor], source: Any = None) -> HocketWork:
-    """A Work for a request; without one, of an operation that has ended well."""
+def work(
+    request: Any, result: list[torch.Tensor], source: Any = None, group: object = None
+) -> HocketWork:
+    """A Work for a request; without one, of an operation that has ended well.
+
+    It keeps ``group`` from being closed.
+    """
     w = HocketWork()
+    w._group = group
     w._request = request if request is not None else _FINISHED
     w._result = result
     if source is not None:

@@ -78,6 +78,15 @@ BaseWorkPtr Backend::join(std::vector<WorkPtr> works, Tensors outputs)
     return work;
 }
 
+WorkPtr Backend::defer(Tensors outputs)
+{
+    const Communicator::Use use(*communicator);
+    auto work = c10::make_intrusive<Work>(communicator, c10d::OpType::ALLREDUCE,
+                                          std::move(outputs));
+    work->start_deferred();
+    return work;
+}
+
 // As in Gloo, it completes the collectives that were issued before it.
 BaseWorkPtr Backend::barrier(const c10d::BarrierOptions &options)
 {
@@ -110,12 +119,17 @@ BaseWorkPtr Backend::receive(const char *name, c10d::OpType op_type, Tensors &te
     op.check_single(tensors, "outputs");
     check_tensors(op, tensors, tensors[0]);
     const ElementType type = element_type(tensors[0].scalar_type());
-    void *data = op.buffers().output(op, tensors);
+    // With Gloo a message may be shorter, and leaves the rest of the tensor as it is.
+    void *data = replaces_gloo() ? op.buffers().input_output(op, tensors[0])
+                                 : op.buffers().output(op, tensors);
     op.work().source = source;
     return op.issue([&](hk_comm *comm, const hk_options *common, hk_request **request) {
         hk_options options = untimed(common, tag);
         if (source == HK_ANY_SOURCE) options.source = &op.work().source;
-        return hk_recv(data, type.count(tensors[0]), type.dtype, source, comm, &options, request);
+        const size_t count = type.count(tensors[0]);
+        if (!replaces_gloo())
+            return hk_recv(data, count, type.dtype, source, comm, &options, request);
+        return hk_recv_max(data, count, type.dtype, source, nullptr, comm, &options, request);
     });
 }
 

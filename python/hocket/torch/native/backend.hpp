@@ -39,6 +39,8 @@ class Backend : public c10d::Backend {
 
     // Returns a Work that is complete when all of these are.
     BaseWorkPtr join(std::vector<WorkPtr>, Tensors outputs);
+    // Returns the Work of a collective that Python runs, and ends with Work::resolve().
+    WorkPtr defer(Tensors outputs);
     std::chrono::milliseconds timeout() const;
     bool replaces_gloo() const { return communicator->replaces_gloo; }
 

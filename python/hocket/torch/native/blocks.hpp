@@ -95,6 +95,7 @@ inline BaseWorkPtr issue_all(Operation &op, c10::ArrayRef<hk_call> calls)
     if (calls.size() == 1) return op.issue(calls[0]);
     return op.issue_group([&](hk_comm *comm, const hk_options *options, hk_request **) {
         for (hk_call call : calls) {
+            op.untype_if_empty(call);
             call.size = sizeof call;
             call.comm = comm;
             call.options = options;

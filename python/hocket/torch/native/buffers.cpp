@@ -139,7 +139,8 @@ void check_tensors(const Caller &caller, at::TensorList tensors, const at::Tenso
             (!tensor.has_storage() || !tensor.storage().data()))
             caller.fail(HK_INVALID, "a tensor has no memory, as after its storage was resized "
                                     "to 0: allocate it first");
-        if (tensor.scalar_type() != like.scalar_type())
+        const bool may_differ = caller.moves_bytes && (!tensor.numel() || !like.numel());
+        if (tensor.scalar_type() != like.scalar_type() && !may_differ)
             caller.fail(HK_INVALID, "tensors of one call are of ", type_name(like.scalar_type()),
                         " and ", type_name(tensor.scalar_type()), ": convert them to one type");
         if (!is_cpu) check_cuda_memory(caller, tensor);

@@ -17,6 +17,9 @@ constexpr int poll_rest_factor = 20;
 constexpr std::chrono::milliseconds max_poll_interval{100};
 constexpr int max_idle_polls = 50;
 
+// Never destroyed, since a Work's tensors cannot be freed after the interpreter.
+auto &kept = *new std::vector<std::shared_ptr<Communicator>>;
+
 } // namespace
 
 unsigned fork_generation()
@@ -31,7 +34,7 @@ Communicator::Use::Use(Communicator &communicator) : communicator_(communicator)
 {
     communicator.check_process();
     communicator.users_++;
-    if (!communicator.closed_) return;
+    if (!communicator.closed_ || communicator.last_user_ == std::this_thread::get_id()) return;
     communicator.users_--;
     throw Error(HK_INVALID,
                 c10::str("rank ", communicator.rank, ": this communicator has been destroyed"));
@@ -52,7 +55,11 @@ void Communicator::check_process() const
 Error Communicator::error(hk_status status) const
 {
     const char *message = hk_last_error(comm);
-    return {status, *message ? message : hk_last_error(nullptr)};
+    std::string text = *message ? message : hk_last_error(nullptr);
+    if (status == HK_MISMATCH && order.has_callback_collectives)
+        text += ". Collectives in a future's callback race with the others of their group: wait "
+                "for the future first";
+    return {status, text};
 }
 
 Communicator::Position Communicator::add(WorkPtr work)
@@ -77,6 +84,14 @@ std::vector<WorkPtr> Communicator::pending()
     if (!pending_count_) return {};
     const std::lock_guard lock(mutex_);
     return {pending_.begin(), pending_.end()};
+}
+
+bool Communicator::has_referenced_works()
+{
+    if (is_inherited()) return false;
+    const std::lock_guard lock(mutex_);
+    return std::any_of(pending_.begin(), pending_.end(),
+                       [](const WorkPtr &work) { return work.use_count() > 1; });
 }
 
 // Testing a request that is not finished costs system calls. So the whole list is tested only when
@@ -174,6 +189,25 @@ bool Communicator::close()
     for (Stopwatch stopwatch; users_ && stopwatch.seconds() < 5;)
         std::this_thread::sleep_for(std::chrono::microseconds(100));
     return !users_;
+}
+
+bool Communicator::keep_for_this_thread()
+{
+    if (!close() || pending_count_) return false;
+    last_user_ = std::this_thread::get_id();
+    kept.push_back(shared_from_this());
+    return true;
+}
+
+void Communicator::destroy_kept()
+{
+    for (const std::shared_ptr<Communicator> &communicator : kept) {
+        if (communicator->is_inherited()) continue;
+        const std::vector<WorkPtr> works = communicator->pending();
+        if (!std::all_of(works.begin(), works.end(), std::mem_fn(&Work::is_collective)))
+            hk_comm_leave(communicator->comm);
+        hk_comm_destroy(communicator->comm);
+    }
 }
 
 } // namespace hocket

@@ -4,6 +4,7 @@
 #pragma once
 
 #include "error.hpp"
+#include "issue_order.hpp"
 
 #include <c10/util/intrusive_ptr.h>
 
@@ -11,6 +12,7 @@
 #include <chrono>
 #include <list>
 #include <mutex>
+#include <thread>
 #include <vector>
 
 namespace hocket {
@@ -43,6 +45,8 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     const int rank;
     const bool replaces_gloo;
     std::atomic<uint64_t> timeout_us{0};
+    std::mutex issue_mutex; // guards `order`, and is held until the collective is issued
+    IssueOrder order;
 
     bool is_inherited() const { return generation_ != fork_generation(); }
     void check_process() const;
@@ -54,6 +58,8 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     void remove(Position);
     std::vector<WorkPtr> pending();
     size_t pending_count() const { return pending_count_; }
+    // Returns whether the program, or a future, still refers to a pending operation.
+    bool has_referenced_works();
     // Releases the buffers of operations that have finished, in amortized constant time.
     void release_finished();
     // Writes the staged outputs of finished operations whose sequence number is below this one.
@@ -66,6 +72,11 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     bool finish(double seconds, double send_seconds, double collective_seconds);
     // Refuses later calls. Returns whether the calls of other threads have left the library.
     bool close();
+    // Like close(), except for the calling thread. If it succeeds, the hk_comm is no longer
+    // Python's, and destroy_kept() must follow.
+    bool keep_for_this_thread();
+    // Destroys all that were kept. It uses no Python object, so the interpreter may have ended.
+    static void destroy_kept();
 
   private:
     void poll();
@@ -73,6 +84,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     const unsigned generation_ = fork_generation();
     std::atomic<int> users_{0};
     std::atomic<bool> closed_{false};
+    std::atomic<std::thread::id> last_user_{}; // the thread that may call after close()
     std::atomic<size_t> pending_count_{0};
     std::atomic<size_t> copy_back_count_{0}; // of pending operations that need it
 

@@ -37,8 +37,7 @@ class PythonBackend final : public Backend {
     BaseWorkPtr endCoalescing() override { return call<WorkPtr>("end_coalescing"); }
     BaseWorkPtr allreduce_sparse(Tensors &tensors, const c10d::AllreduceOptions &options) override
     {
-        call("_allreduce_sparse", tensors, options);
-        return join({}, tensors);
+        return call<WorkPtr>("_allreduce_sparse", tensors, options);
     }
     void monitoredBarrier(const c10d::BarrierOptions &options, bool wait_all_ranks) override
     {
@@ -60,7 +59,7 @@ class PythonBackend final : public Backend {
     }
 
   private:
-    // _native.py keeps the Python object alive as long as anything else refers to this one.
+    // _lifetime.py keeps the Python object alive as long as anything else refers to this one.
     template <class Result = void, class... Arguments>
     Result call(const char *method, const Arguments &...arguments)
     {
@@ -187,7 +186,27 @@ void bind_work(py::module_ &module)
         .def("is_success", [](Work &work) { return work.isCompleted() && work.isSuccess(); })
         .def("exception", exception_of)
         .def("result", &Work::result)
-        .def("source_rank", &Work::sourceRank);
+        .def("source_rank", &Work::sourceRank)
+        .def("_resolve", [](Work &work, int status, const std::string &message) {
+            const Error error(static_cast<hk_status>(status), message);
+            work.resolve(status ? std::make_exception_ptr(error) : nullptr);
+        });
+}
+
+bool keep_until_exit(Communicator &communicator)
+{
+    static const bool is_registered = !Py_AtExit(Communicator::destroy_kept);
+    const py::gil_scoped_release release;
+    return is_registered && communicator.keep_for_this_thread();
+}
+
+void bind_communicator(py::module_ &module)
+{
+    py::class_<Communicator, std::shared_ptr<Communicator>>(module, "Communicator")
+        .def("finish", &Communicator::finish, WithoutGil())
+        .def("close", &Communicator::close, WithoutGil())
+        .def("has_referenced_works", &Communicator::has_referenced_works)
+        .def("keep_until_exit", keep_until_exit);
 }
 
 void bind_backend(py::module_ &module)
@@ -199,6 +218,7 @@ void bind_backend(py::module_ &module)
                 return c10::make_intrusive<Self>(reinterpret_cast<hk_comm *>(comm), name, timeout);
             }))
         .def_readonly("_number", &Self::number)
+        .def_readonly("_communicator", &Self::communicator)
         .def_property_readonly("_desc", &Self::getGroupDesc)
         .def_property_readonly("_timeout", &Self::timeout)
         .def_property_readonly("options", &Self::getBackendOptions)
@@ -210,15 +230,8 @@ void bind_backend(py::module_ &module)
         .def("_count_coalescing", [](Self &self, int change) { self.coalescing_threads += change; })
         .def("_watch_buckets", [](Self &self) { self.watches_buckets = true; })
         .def("_join", &Self::join)
-        .def("_allreduce_encoded", &Self::allreduce_encoded, WithoutGil())
-        .def(
-            "_finish",
-            [](Self &self, double seconds, double send_seconds, double collective_seconds) {
-                return self.communicator->finish(seconds, send_seconds, collective_seconds);
-            },
-            WithoutGil())
-        .def(
-            "_close", [](Self &self) { return self.communicator->close(); }, WithoutGil());
+        .def("_defer", &Self::defer)
+        .def("_allreduce_encoded", &Self::allreduce_encoded, WithoutGil());
 }
 
 } // namespace
@@ -238,7 +251,10 @@ PYBIND11_MODULE(hocket_torch_native, module)
     py::register_exception_translator(translate);
     register_math_bit_kernels();
     bind_work(module);
+    bind_communicator(module);
     bind_backend(module);
+    module.def("set_program_key", [](uint64_t key) { IssueOrder::program_key = key; });
+    module.def("set_callback_key", [](uint64_t key) { IssueOrder::callback_key = key; });
     module.def("configure_flight_recorder", [](size_t capacity, bool tracebacks) {
         FlightRecorder::instance().configure(capacity, tracebacks);
     });

@@ -47,6 +47,19 @@ int Operation::checked_root(int64_t root) const
     return static_cast<int>(root);
 }
 
+ElementType Operation::own_count_type(const at::Tensor &tensor)
+{
+    moves_bytes = backend_.replaces_gloo();
+    return moves_bytes ? ElementType{HK_U8, 0} : element_type(tensor.scalar_type());
+}
+
+void Operation::untype_if_empty(hk_call &call) const
+{
+    if (call.count || !backend_.replaces_gloo()) return;
+    call.dtype = HK_U8;
+    if (call.op) call.op = HK_SUM;
+}
+
 BaseWorkPtr Operation::issue(Issue call)
 {
     Communicator &communicator = *backend_.communicator;
@@ -65,9 +78,15 @@ BaseWorkPtr Operation::issue(Issue call)
                 backend_.number, operation, ++backend_.collective_number, work.sequence_number,
                 options.timeout_us ? options.timeout_us : communicator.timeout_us.load(), inputs_,
                 outputs_);
-        const bool has_options = options.timeout_us || options.stream;
+        std::unique_lock lock(communicator.issue_mutex, std::defer_lock);
+        if (!work.is_point_to_point()) {
+            lock.lock();
+            options.tag = communicator.order.next_tag();
+        }
+        const bool has_options = options.timeout_us || options.stream || options.tag;
         const hk_status status = call(communicator.comm, has_options ? &options : nullptr,
                                       &work.request);
+        if (lock) lock.unlock();
         if (status && !work.request) {
             if (work.record_id) FlightRecorder::instance().retire(work.record_id, false);
             throw communicator.error(status);
@@ -82,6 +101,7 @@ BaseWorkPtr Operation::issue(Issue call)
 
 BaseWorkPtr Operation::issue(hk_call call)
 {
+    untype_if_empty(call);
     return issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
         call.size = sizeof call;
         call.try_now = !mode_.async && !is_coalesced_;

@@ -4,6 +4,7 @@
 
 #include "backend.hpp"
 #include "profiler.hpp"
+#include "types.hpp"
 #include "work.hpp"
 
 namespace hocket {
@@ -33,6 +34,11 @@ class Operation : public Caller {
     void check_single(at::TensorList, const char *argument) const;
     void check_one_per_rank(at::TensorList) const;
     int checked_root(int64_t root) const;
+    // Returns the type for a collective in which ranks give their own counts. In Gloo's place that
+    // is bytes, because a rank without data need not know the others' type.
+    ElementType own_count_type(const at::Tensor &);
+    // In Gloo's place, gives a call without data the same type on all ranks.
+    void untype_if_empty(hk_call &) const;
 
     BaseWorkPtr issue(Issue);
     // Issues one of hk_run's operations, which lets a repeated blocking call take the fast path.

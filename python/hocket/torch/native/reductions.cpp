@@ -105,6 +105,7 @@ BaseWorkPtr Backend::allreduce_encoded(const std::vector<EncodedPart> &parts,
     return op.issue_group([&](hk_comm *comm, const hk_options *common, hk_request **) {
         for (auto &[call, options] : calls) {
             options.stream = copy_options(common).stream;
+            options.tag = copy_options(common).tag;
             if (const hk_status status = hk_all_reduce(call.send, call.recv, call.count, call.dtype,
                                                        call.op, comm, &options, nullptr))
                 return status;

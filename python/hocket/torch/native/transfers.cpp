@@ -205,7 +205,7 @@ BaseWorkPtr Backend::gather(TensorLists &output_lists, Tensors &inputs,
     op.check_single(inputs, "inputs");
     const at::Tensor &input = inputs[0];
     check_tensors(op, input, input);
-    const ElementType type = element_type(input.scalar_type());
+    const ElementType type = op.own_count_type(input);
     const int root = op.checked_root(options.rootRank);
     Transfer data{};
     const size_t *counts = nullptr;
@@ -257,7 +257,7 @@ BaseWorkPtr Backend::scatter(Tensors &outputs, TensorLists &input_lists,
     op.check_single(outputs, "outputs");
     const at::Tensor &output = outputs[0];
     check_tensors(op, output, output);
-    const ElementType type = element_type(output.scalar_type());
+    const ElementType type = op.own_count_type(output);
     const int root = op.checked_root(options.rootRank);
     Transfer data{};
     const size_t *counts = nullptr;
@@ -282,12 +282,14 @@ BaseWorkPtr Backend::alltoall_base(at::Tensor &output, at::Tensor &input,
                                    const c10d::AllToAllOptions &options)
 {
     Operation op(*this, "all_to_all", c10d::OpType::ALLTOALL_BASE, input, output, options);
+    const ElementType type = op.own_count_type(input);
     check_tensors(op, output, output);
     check_tensors(op, input, output);
-    const ElementType type = element_type(input.scalar_type());
     const size_t *send_counts = split_counts(op, input, "input", input_splits, type, size_);
     const Transfer data = exchange_buffers(op, output, input, type);
-    if (output_splits.empty() && input_splits.empty() && input.numel() == output.numel())
+    // With Gloo, other ranks may pass split sizes where this one does not.
+    if (!replaces_gloo() && output_splits.empty() && input_splits.empty() &&
+        input.numel() == output.numel())
         return op.issue({.send = data.send,
                          .recv = data.recv,
                          .count = send_counts[0],
@@ -303,9 +305,9 @@ BaseWorkPtr Backend::alltoall(Tensors &outputs, Tensors &inputs,
     Operation op(*this, "all_to_all", c10d::OpType::ALLTOALL, inputs, outputs, options);
     op.check_one_per_rank(outputs);
     op.check_one_per_rank(inputs);
+    const ElementType type = op.own_count_type(outputs[0]);
     check_tensors(op, outputs, outputs[0]);
     check_tensors(op, inputs, outputs[0]);
-    const ElementType type = element_type(outputs[0].scalar_type());
     return issue_all_to_all_v(op, exchange_buffers(op, outputs, inputs, type),
                               counts_of(op, inputs, type), counts_of(op, outputs, type),
                               type.dtype);

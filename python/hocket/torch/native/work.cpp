@@ -70,6 +70,21 @@ void Work::start()
     position_ = communicator_->add(self());
 }
 
+void Work::start_deferred()
+{
+    is_deferred_ = true;
+    position_ = communicator_->add(self());
+}
+
+void Work::resolve(std::exception_ptr error)
+{
+    communicator_->remove(*position_);
+    const std::lock_guard lock(mutex_);
+    error_ = std::move(error);
+    done_ = true;
+    cv_.notify_all();
+}
+
 void Work::settle(hk_status status)
 {
     if (status) error_ = std::make_exception_ptr(communicator_->error(status));
@@ -103,6 +118,11 @@ bool Work::advance_predecessors(int64_t wait_us)
 bool Work::advance(int64_t wait_us)
 {
     if (done_) return true;
+    if (is_deferred_) {
+        std::unique_lock lock(mutex_);
+        return cv_.wait_for(lock, std::chrono::microseconds(wait_us),
+                            [&] { return done_.load(); });
+    }
     if (has_predecessors_ && !advance_predecessors(wait_us)) return false;
     std::unique_lock lock(request_mutex_, std::try_to_lock);
     if (!lock && (wait_us <= 0 || !lock.try_lock_for(std::chrono::microseconds(wait_us))))

@@ -42,6 +42,9 @@ class Work final : public c10d::Work {
     void follow(std::vector<WorkPtr>);
     // Call it once `request` has been issued, or has already succeeded and is NULL.
     void start();
+    // Replaces start() for an operation without a request, which resolve() completes.
+    void start_deferred();
+    void resolve(std::exception_ptr error);
     bool is_point_to_point() const { return c10d::isP2POp(opType_); }
     bool is_collective() const
     {
@@ -92,6 +95,7 @@ class Work final : public c10d::Work {
     std::atomic<bool> done_{false};
     std::atomic<uint64_t> new_timeout_us_{0}; // not yet applied to `request`; 0: none
     bool has_predecessors_ = false;
+    bool is_deferred_ = false;
     bool needs_copy_back_ = false;
     std::atomic<bool> has_future_{false};
 

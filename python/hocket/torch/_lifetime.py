@@ -1,0 +1,164 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Decides when a group's communicator is destroyed.
+
+Under the name "hocket", shutdown() destroys it. In Gloo's place it lasts as long as something
+refers to the group or to an unfinished Work, at the longest until the interpreter has ended.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import threading
+import time
+import weakref
+from typing import Any
+
+from .. import _exit
+from .._handle import EXIT_SECONDS, Handle, exit_hooks
+from .._memory import Memory
+
+CLOSE_SECONDS = 0.5  # how long close() waits for unfinished operations before it ends them
+SEND_SECONDS = 10.0  # the same for sends, whose receivers may be late but count on them
+_SWEEP_SECONDS = 0.25
+
+
+class Lifetime:
+    """Closes one communicator. It does not refer to the group, so it can be its finalizer."""
+
+    def __init__(self, group: object, handle: Handle, memory: Memory, like_gloo: bool) -> None:
+        self._handle, self._memory, self._like_gloo = handle, memory, like_gloo
+        self._timeout_seconds = math.inf
+        self.is_released = False  # torch's table of groups does not keep it
+        self.is_shut_down = False
+        self.is_abandoned = False  # it was shut down while an exception was being handled
+        _open.add(self)
+        weakref.finalize(group, self.close).atexit = False  # type: ignore[misc]
+
+    def _is_usable(self) -> bool:
+        return bool(self._handle.at) and self._handle.pid == os.getpid() and self in _open
+
+    def _limit(self, seconds: float) -> float:
+        return min(seconds, self._timeout_seconds)
+
+    def _deliver(self) -> None:
+        """Waits for collectives until their timeout, as Gloo's destructor does."""
+        if self._like_gloo and not self.is_abandoned:
+            send_seconds = 0.0 if self.is_shut_down else self._limit(SEND_SECONDS)
+            self._handle.finish(0.0, send_seconds, math.inf)
+
+    def shutdown(self, timeout_seconds: float, in_exception: bool) -> None:
+        if not self._is_usable():
+            return
+        self._timeout_seconds, self.is_abandoned = timeout_seconds, in_exception
+        if not self._like_gloo:
+            return self.close()
+        self._deliver()
+        self.is_shut_down = True
+        self.release()
+
+    def release(self) -> None:
+        self.is_released = True
+        _start_sweeping()
+
+    def close(self) -> None:
+        """Idempotent, and does nothing in a child of fork. Data in flight has until its timeout."""
+        if self._is_usable():
+            has_waited = self._like_gloo and not self.is_abandoned
+            self._deliver()
+            send_seconds = 0.0 if has_waited else self._limit(SEND_SECONDS)
+            self._handle.destroy(self._limit(CLOSE_SECONDS), send_seconds, self._memory.close)
+        _open.discard(self)
+
+    def close_at_exit(self) -> None:
+        if self._is_usable():
+            self._deliver()
+            # Destructors that run after this may still communicate.
+            if not (self._like_gloo and self._handle.keep_until_exit()):
+                self._handle.destroy(EXIT_SECONDS)
+        _open.discard(self)
+
+
+_open: set[Lifetime] = set()
+# Native backends. C++ calls their methods, so they must live as long as it refers to them.
+_retained: set[Any] = set()
+_sweep_lock = threading.Lock()
+_sweeper_pid = 0  # of the process in which that thread runs
+
+
+def retain(backend: Any) -> None:
+    sweep()
+    _retained.add(backend)
+
+
+def sweep() -> None:
+    """Frees the native backends that nothing else refers to, which closes them."""
+    if not _sweep_lock.acquire(blocking=False):
+        return
+    try:
+        for reference in list(map(weakref.ref, _retained.copy())):
+            backend = reference()
+            if backend is None or backend.is_used_natively():
+                continue
+            _retained.discard(backend)
+            del backend
+            if (backend := reference()) is not None:  # the program may hand it to C++ again
+                _retained.add(backend)
+    finally:
+        _sweep_lock.release()
+
+
+def _start_sweeping() -> None:
+    """C++ drops its references without notice, so a thread looks while some group is released."""
+    global _sweeper_pid
+    if _sweeper_pid == os.getpid() or not _retained:
+        return
+    _sweeper_pid = os.getpid()
+    try:
+        threading.Thread(target=_keep_sweeping, name="hocket-release", daemon=True).start()
+    except RuntimeError:  # the interpreter is ending, and will close them
+        _sweeper_pid = 0
+
+
+def _any_released() -> bool:
+    return any(lifetime.is_released for lifetime in _open.copy())
+
+
+def _keep_sweeping() -> None:
+    global _sweeper_pid
+    while _any_released():
+        time.sleep(_SWEEP_SECONDS)
+        sweep()
+    _sweeper_pid = 0
+    if _any_released():
+        _start_sweeping()
+
+
+def close_abandoned() -> None:
+    """Releases the ranks that still wait in a group that this one has given up to start anew."""
+    for lifetime in _open.copy():
+        if lifetime.is_abandoned:
+            lifetime.close()
+
+
+def _close_shut_down() -> None:
+    for lifetime in _open.copy():
+        if lifetime.is_shut_down:
+            lifetime.close()
+
+
+def _close_at_exit() -> None:
+    # Never released: no thread may be inside the library when the interpreter ends.
+    _sweep_lock.acquire(timeout=EXIT_SECONDS)
+    for lifetime in _open.copy():
+        lifetime.close_at_exit()
+
+
+def _after_fork() -> None:
+    global _sweep_lock
+    _sweep_lock = threading.Lock()
+
+
+os.register_at_fork(after_in_child=_after_fork)
+exit_hooks.append(_close_at_exit)
+_exit.before_abrupt_exit.append(_close_shut_down)

@@ -1,0 +1,152 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Lists everything of PyTorch's that hocket replaces, or reads from its stack frames.
+
+Other modules reach these only through apply() and locals_of(). A test compares the lists with the
+installed PyTorch, and with what has really changed in it.
+"""
+
+from __future__ import annotations
+
+import pkgutil
+import sys
+from collections.abc import Callable
+from types import FrameType
+from typing import Any, NamedTuple
+
+_C10D = "torch.distributed.distributed_c10d"
+_BINDINGS = "torch._C._distributed_c10d"
+
+
+class Patch(NamedTuple):
+    names: tuple[str, ...]  # "MODULE:ATTRIBUTE", where ATTRIBUTE may be dotted
+    reason: str
+
+
+class Frame(NamedTuple):
+    function: str  # "MODULE:NAME"
+    variables: tuple[str, ...]
+    reason: str
+
+
+def _of_groups(*methods: str) -> tuple[str, ...]:
+    return tuple(f"{_BINDINGS}:ProcessGroup.{method}" for method in methods)
+
+
+PATCHES = {
+    # When hocket.torch is imported.
+    "plugins": Patch(
+        (f"{_C10D}:Backend._plugins",),
+        'Up to 2.13, any registered plugin leaves a group such as "cpu:gloo" without a default '
+        "backend.",
+    ),
+    "rendezvous": Patch(
+        ("torch.distributed.rendezvous:_rendezvous_handlers",),
+        "A handler cannot be replaced. srun and mpirun set none of the variables of env://, and a "
+        "respawned rank must not wait for the running ones.",
+    ),
+    # When hocket replaces Gloo.
+    "backend_config": Patch(
+        (f"{_C10D}:BackendConfig",), 'It decides which backend the name "gloo" stands for.'
+    ),
+    "gloo_constructor": Patch(
+        (f"{_BINDINGS}:ProcessGroupGloo.__new__",), "Some programs construct the class themselves."
+    ),
+    # With the first group.
+    "callbacks": Patch(
+        ("torch._C:Future.then", "torch._C:Future.add_done_callback"),
+        "A backend cannot see when a callback is attached, or that it is called from one.",
+    ),
+    # With the first native backend.
+    "group_name": Patch(
+        _of_groups("name", "_get_backend_name"),
+        'The name comes from a fixed list of types, in which hocket is "custom".',
+    ),
+    "sequence_number": Patch(
+        _of_groups("_get_sequence_number_for_group", "_set_sequence_number_for_group"),
+        'They refuse the type "custom".',
+    ),
+    "backend_type": Patch(
+        _of_groups("_register_backend", "_set_default_backend"),
+        "DDP casts a backend that was registered as GLOO to Gloo's class.",
+    ),
+    "ddp_logging_data": Patch(
+        ("torch.nn.parallel:DistributedDataParallel._get_ddp_logging_data",),
+        'It reports the backend as "custom".',
+    ),
+    "split_source": Patch(
+        (f"{_C10D}:_get_split_source",),
+        "With device_id=, new_group takes any backend that can split for NCCL.",
+    ),
+    "flight_recorder": Patch(
+        (f"{_BINDINGS}:_dump_fr_trace", f"{_BINDINGS}:_dump_fr_trace_json"),
+        "Extensions cannot write to PyTorch's flight recorder.",
+    ),
+}
+
+# Added to ProcessGroup where it lacks them, because release 0.2's groups had them.
+ADDED_TO_GROUPS = (
+    "allocate_tensor",
+    "end_coalescing",
+    "get_backend",
+    "memory",
+    "start_coalescing",
+    "supports_coalescing",
+    "supports_splitting",
+    "supports_tensor_alloc",
+    "watch_buckets",
+    "_set_default_timeout",
+)
+
+# native/math_bits.cpp also registers dispatcher kernels for the operators of c10d.
+
+FRAMES = {
+    "new_group": Frame(
+        f"{_C10D}:_new_process_group_helper",
+        ("backend_config", "pg"),
+        "A backend is told neither its group nor that group's other backends.",
+    ),
+    "init": Frame(
+        f"{_C10D}:init_process_group",
+        ("backend",),
+        "A rendezvous handler is not told the backend.",
+    ),
+    "join": Frame(
+        "torch.distributed.algorithms.join:Join.notify_join_context",
+        ("joinable",),
+        "The Python backend must give DDP's reducer a C++ Work for this one all_reduce.",
+    ),
+    "coalescing": Frame(
+        "contextlib:_GeneratorContextManager.__enter__",
+        ("self",),
+        "After an exception, _coalescing_manager ends without calling end_coalescing.",
+    ),
+}
+
+
+def resolve(name: str) -> tuple[Any, str]:
+    """Returns the module or class that has the attribute, and the attribute's name."""
+    module, _, path = name.partition(":")
+    owner, _, attribute = path.rpartition(".")
+    found = sys.modules.get(module) or pkgutil.resolve_name(f"{module}:")
+    return getattr(found, owner) if owner else found, attribute
+
+
+def apply(patch: str, replacement: Callable[[Any, str], Any]) -> None:
+    """Sets each name of the patch to ``replacement(original, attribute)``, if PyTorch has it."""
+    for name in PATCHES[patch].names:
+        owner, attribute = resolve(name)
+        if hasattr(owner, attribute):
+            setattr(owner, attribute, replacement(getattr(owner, attribute), attribute))
+
+
+def locals_of(frame: str, max_depth: int = sys.maxsize) -> dict[str, Any]:
+    """Returns the listed variables of the innermost call of that function, or nothing."""
+    entry = FRAMES[frame]
+    function = entry.function.replace(":", ".").rpartition(".")[2]
+    caller: FrameType | None = sys._getframe(1)
+    while caller is not None and max_depth >= 0:
+        if caller.f_code.co_name == function:
+            found = caller.f_locals
+            return {name: found[name] for name in entry.variables if name in found}
+        caller, max_depth = caller.f_back, max_depth - 1
+    return {}

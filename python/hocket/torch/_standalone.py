@@ -1,0 +1,109 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Creates groups from a store, a rank and a size, outside of torch's table of groups."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import logging
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from . import _connect, _create, _patches
+from ._errors import Invalid
+from ._group import Options
+from ._registry import is_cuda_build
+
+DEFAULT_TIMEOUT = timedelta(minutes=30)  # as Gloo's
+# They construct Gloo where it is meant to stay: inside original(), for GPUs, and for DETAIL.
+_REAL_GLOO_CALLERS = ("torch.distributed.distributed_c10d", _create.__name__)
+
+
+def _new_backend(description: Any, options: Options | None, called: str) -> Any:
+    """Returns None in Gloo's place if the ranks have no native backend."""
+    joined, is_native = _connect.connect(description, options, called)
+    if called == "gloo" and not is_native:
+        joined[0].destroy(0.0)
+        return None
+    description.group_id = joined[1]
+    backend = _create.new_backend(description, joined, is_native, called, is_mixed=False)
+    backend._lifetime.release()
+    return backend
+
+
+def create_group(
+    store: dist.Store,
+    rank: int,
+    size: int,
+    *,
+    timeout: timedelta = DEFAULT_TIMEOUT,
+    options: Options | None = None,
+) -> dist.ProcessGroup:
+    """Returns a process group of ``size`` processes that pass the same store. It waits for them.
+
+    It needs no default group. It lasts until ``shutdown()``, or until nothing refers to it.
+    """
+    if not 0 <= rank < size:
+        raise Invalid(f"rank {rank}: create_group: size is {size}: use a rank from 0 to size - 1")
+    if not isinstance(timeout, timedelta):
+        raise Invalid(f"rank {rank}: create_group: timeout is {timeout!r}: pass a timedelta")
+    if not isinstance(store, dist.Store):
+        raise Invalid(f"rank {rank}: create_group: store is {store!r}: pass a torch Store")
+    backend = _new_backend(_connect.describe(store, rank, size, timeout), options, "hocket")
+    if not backend.is_native:
+        return backend
+    group, kind = dist.ProcessGroup(store, rank, size), dist.ProcessGroup.BackendType.CUSTOM
+    group._set_default_backend(kind)
+    for device in ("cpu", "cuda") if is_cuda_build() else ("cpu",):
+        group._register_backend(torch.device(device), kind, backend)
+    _create.sweep_after(group)
+    return group
+
+
+@functools.cache
+def _warn_once(reason: str) -> None:
+    logging.getLogger("hocket").warning(
+        "hocket: this program constructs ProcessGroupGloo itself, and that group stays on Gloo, "
+        "because %s. hocket.torch.create_group is the alternative",
+        reason,
+    )
+
+
+def _in_place_of_gloo(
+    store: Any, rank: int, size: int, timeout: Any = DEFAULT_TIMEOUT, options: Any = None
+) -> Any:
+    """Takes the arguments of both of Gloo's constructors. Returns None if Gloo has to stay."""
+    if options is None and hasattr(timeout, "_devices"):
+        options = timeout
+    if options is not None:
+        return _warn_once("hocket cannot read the network devices in its options")
+    if not isinstance(timeout, timedelta):
+        timeout = timedelta(seconds=timeout)
+    backend = _new_backend(_connect.describe(store, rank, size, timeout), None, "gloo")
+    return backend or _warn_once("hocket's native backend is not in use")
+
+
+def replace_gloo_constructor(is_wanted: Callable[[], bool]) -> None:
+    """Makes ProcessGroupGloo(...) return hocket's backend whenever ``is_wanted()``."""
+
+    def replacement(original: Callable[..., Any], _name: str) -> Any:
+        def new(cls: type, *args: Any, **kwargs: Any) -> Any:
+            frame = inspect.currentframe()
+            caller = frame.f_back.f_globals.get("__name__") if frame and frame.f_back else None
+            del frame
+            if caller in _REAL_GLOO_CALLERS or not is_wanted():
+                return original(cls)
+            if cls is not dist.ProcessGroupGloo:
+                _warn_once(f"{cls.__name__} is a subclass of it")
+                return original(cls)
+            # Python calls __init__ only on an object of the class itself.
+            return _in_place_of_gloo(*args, **kwargs) or original(cls)
+
+        return staticmethod(new)
+
+    if dist.is_gloo_available():
+        _patches.apply("gloo_constructor", replacement)

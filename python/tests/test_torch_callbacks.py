@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Collectives from futures' callbacks give the right result or an error."""
+
+import pytest
+
+torch = pytest.importorskip("torch")
+dist = pytest.importorskip("torch.distributed")
+
+pytest.importorskip("torch._dynamo")  # DDP imports it; here that happens once
+
+from contract import both_backends, both_names, run, start  # noqa: E402
+from torch.distributed.algorithms.ddp_comm_hooks import powerSGD_hook  # noqa: E402
+
+
+def in_order(rank, ranks, place, name, backend, orders):
+    """Two callbacks and the program each reduce a tensor of the same size, in this rank's order."""
+    start(rank, ranks, place, name, backend)
+    tensors = {key: torch.full((4,), float(ord(key))) for key in "abp"}
+    works, triggers = [], {key: torch.futures.Future() for key in "ab"}
+
+    def issue(key):
+        works.append(dist.all_reduce(tensors[key], async_op=True))
+
+    for key, trigger in triggers.items():
+        trigger.add_done_callback(lambda _, key=key: issue(key))
+    try:
+        for key in orders[rank]:
+            issue(key) if key == "p" else triggers[key].set_result(None)
+        for work in works:
+            work.wait()
+    except RuntimeError as error:
+        return str(error)
+    assert len(works) == 3
+    assert all((tensor == ranks * ord(key)).all() for key, tensor in tensors.items())
+    dist.barrier()
+    return None
+
+
+@both_names
+@both_backends
+@pytest.mark.parametrize("orders", [("abp", "bap"), ("abp", "apb"), ("pab", "bap")])
+def test_different_orders_are_a_mismatch(tmp_path, name, backend, orders):
+    for error in run(2, tmp_path, in_order, name, backend, orders):
+        assert "differ in tag" in error and "callback" in error
+
+
+@both_backends
+def test_any_common_order_works(tmp_path, backend):
+    assert run(2, tmp_path, in_order, "gloo", backend, ("pba", "pba")) == [None, None]
+
+
+def on_one_rank_only(rank, ranks, place, backend):
+    start(rank, ranks, place, "gloo", backend)
+    x = torch.ones(4)
+    future = dist.all_reduce(x, async_op=True).get_future()
+    if rank:
+        future.then(lambda _: dist.all_reduce(x)).wait()
+    else:
+        future.wait()
+        dist.all_reduce(x)
+    assert (x == ranks**2).all()
+
+
+@both_backends
+def test_a_callback_matches_another_rank_s_program(tmp_path, backend):
+    run(2, tmp_path, on_one_rank_only, backend)
+
+
+def power_sgd(rank, ranks, place, backend):
+    start(rank, ranks, place, "gloo", backend)
+    torch.manual_seed(0)
+    layers = torch.nn.Sequential(*[torch.nn.Linear(128, 128) for _ in range(6)])
+    model = torch.nn.parallel.DistributedDataParallel(layers, bucket_cap_mb=0.05)
+    state = powerSGD_hook.PowerSGDState(None, start_powerSGD_iter=2)
+    model.register_comm_hook(state, powerSGD_hook.powerSGD_hook)
+    optimizer = torch.optim.SGD(model.parameters(), 0.01)
+    torch.manual_seed(rank)
+    for _ in range(30):
+        optimizer.zero_grad()
+        model(torch.randn(8, 128)).pow(2).mean().backward()
+        optimizer.step()
+    assert len(state.q_memory_dict) > 3
+    return torch.nn.utils.parameters_to_vector(model.parameters()).tolist()
+
+
+@both_backends
+def test_power_sgd_with_several_buckets(tmp_path, backend):
+    first, second = run(2, tmp_path, power_sgd, backend)
+    assert first == second

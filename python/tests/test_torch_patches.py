@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: Apache-2.0
+"""_patches.py lists exactly what hocket changes in PyTorch, and all of that still exists."""
+
+import ast
+import inspect
+import os
+import subprocess
+import sys
+from graphlib import TopologicalSorter
+from pathlib import Path
+
+import pytest
+from ranks import RUN_LIMIT_S
+
+pytest.importorskip("torch")
+
+from contract import require_native  # noqa: E402
+
+from hocket.torch import _patches  # noqa: E402
+
+NAMES = [name for patch in _patches.PATCHES.values() for name in patch.names]
+CHANGES = """
+import sys
+import torch, torch.distributed as dist, torch.nn.parallel
+
+def snapshot():
+    modules = [m for name, m in sys.modules.items() if name.partition(".")[0] == "torch"]
+    values = [value for module in modules for value in vars(module).values()]
+    owners = modules + [value for value in values if issubclass(type(value), type)]
+    return {(id(owner), key): value for owner in owners for key, value in vars(owner).items()}
+
+before = snapshot()
+import hocket.torch
+from hocket.torch import _patches
+hocket.torch.replace("gloo")
+dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
+dist.all_reduce(torch.ones(1))
+names = [name for patch in _patches.PATCHES.values() for name in patch.names]
+listed = {(id(owner), key) for owner, key in map(_patches.resolve, names)}
+listed |= {(id(dist.ProcessGroup), name) for name in _patches.ADDED_TO_GROUPS}
+for key, value in snapshot().items():
+    inner = value.__func__ if type(value) is staticmethod else value
+    is_definition = issubclass(type(inner), (type, type(snapshot)))
+    is_ours = str((inner if is_definition else type(inner)).__module__).startswith("hocket")
+    is_replaced = callable(before.get(key)) and before[key] is not value
+    if is_ours or is_replaced:
+        print(key[1], key in listed)
+"""
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_a_patched_name_exists(name):
+    assert hasattr(*_patches.resolve(name))
+
+
+@pytest.mark.parametrize("frame", _patches.FRAMES.values(), ids=_patches.FRAMES)
+def test_a_frame_has_its_variables(frame):
+    code = inspect.unwrap(getattr(*_patches.resolve(frame.function))).__code__
+    assert set(frame.variables) <= {*code.co_varnames, *code.co_cellvars}
+
+
+def test_nothing_else_is_patched():
+    require_native()
+    environment = {**os.environ, "TORCH_DEVICE_BACKEND_AUTOLOAD": "0"}
+    environment["HOCKET_TORCH_BACKEND"] = "native"
+    output = subprocess.check_output(
+        [sys.executable, "-c", CHANGES], env=environment, text=True, timeout=RUN_LIMIT_S
+    )
+    changes = [line.split() for line in output.splitlines()]
+    assert [name for name, is_listed in changes if is_listed != "True"] == []
+    assert {"then", "BackendConfig", "_register_backend"} <= {name for name, _ in changes}
+
+
+def test_the_package_has_no_import_cycle():
+    def imports(file):
+        for node in ast.walk(ast.parse(file.read_text())):
+            if isinstance(node, ast.ImportFrom) and node.level == 1:
+                yield from [node.module] if node.module else (alias.name for alias in node.names)
+
+    graph = {file.stem: set(imports(file)) for file in Path(_patches.__file__).parent.glob("*.py")}
+    assert "_native" in list(TopologicalSorter(graph).static_order())

@@ -1,0 +1,110 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Groups from a store, a rank and a size: create_group, and ProcessGroupGloo in Gloo's place."""
+
+import logging
+from datetime import timedelta
+
+import pytest
+
+torch = pytest.importorskip("torch")
+dist = pytest.importorskip("torch.distributed")
+
+pytest.importorskip("torch._dynamo")  # DDP imports it; here that happens once
+
+from contract import CPU, LONG, both_backends, run, select  # noqa: E402
+
+import hocket.torch  # noqa: E402
+from hocket.torch._group import Group  # noqa: E402
+
+GLOO = dist.ProcessGroup.BackendType.GLOO
+
+
+def trains(group, rank):
+    layer = torch.nn.Linear(2, 1, bias=False)
+    model = torch.nn.parallel.DistributedDataParallel(layer, process_group=group)
+    model(torch.full((1, 2), 2.0 * rank)).sum().backward()
+    assert layer.weight.grad.tolist() == [[1, 1]]
+
+
+def created(rank, ranks, place, backend):
+    select("hocket", backend)
+    group = hocket.torch.create_group(dist.FileStore(place, ranks), rank, ranks)
+    x = torch.ones(3)
+    dist.all_reduce(x, group=group)
+    assert x.tolist() == [2, 2, 2] and group.name() == "hocket" and not dist.is_initialized()
+    trains(group, rank)
+    group.shutdown()
+    with pytest.raises(RuntimeError, match="has been destroyed"):
+        dist.all_reduce(x, group=group)
+
+
+@both_backends
+def test_create_group(tmp_path, backend):
+    run(2, tmp_path, created, backend)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        ({"rank": 2}, "rank 2: create_group: size is 2"),
+        ({"timeout": 5}, "pass a timedelta"),
+        ({"store": "localhost"}, "pass a torch Store"),
+    ],
+)
+def test_create_group_checks_its_arguments(arguments, text):
+    with pytest.raises(hocket.Invalid, match=text):
+        hocket.torch.create_group(**{"store": dist.HashStore(), "rank": 0, "size": 2, **arguments})
+
+
+def constructed(rank, ranks, place, registers_first):
+    select("gloo")
+    store = dist.PrefixStore("own", dist.FileStore(place, ranks))
+    backend = dist.ProcessGroupGloo(store, rank, ranks, timeout=LONG)
+    assert isinstance(backend, Group) and isinstance(backend, dist.ProcessGroupGloo)
+    backend._set_sequence_number_for_group()
+    backend.options.global_ranks_in_group = [0, 1]
+    x = torch.ones(1)
+    backend.allreduce(x).wait()
+    assert x.item() == ranks
+    group = dist.ProcessGroup(store, rank, ranks)
+    steps = [
+        lambda: group._set_default_backend(GLOO),
+        lambda backend=backend: group._register_backend(CPU, GLOO, backend),
+    ]
+    for step in steps[:: -1 if registers_first else 1]:
+        step()
+    del backend, steps, step
+    hocket.torch._lifetime.sweep()
+    assert group.name() == "gloo"
+    trains(group, rank)
+    group.monitored_barrier(timedelta(seconds=30))
+
+
+@pytest.mark.parametrize("registers_first", [False, True])
+def test_a_constructed_gloo_group_is_hocket_s(tmp_path, registers_first):
+    run(2, tmp_path, constructed, registers_first)
+
+
+def stays_on_gloo(rank, ranks, place, case):
+    select("gloo", "python" if case == "python" else "native")
+    warnings = []
+    logging.getLogger("hocket").addFilter(lambda record: warnings.append(record.getMessage()))
+    store = dist.FileStore(place, ranks)
+    options = dist.ProcessGroupGloo._Options()
+    options._devices = [dist.ProcessGroupGloo.create_device(interface="lo")]
+    kind = (
+        type("Own", (dist.ProcessGroupGloo,), {}) if case == "subclass" else dist.ProcessGroupGloo
+    )
+    for prefix in "ab":
+        arguments = [options] if case == "devices" else []
+        backend = kind(dist.PrefixStore(prefix, store), rank, ranks, *arguments)
+        assert type(backend) is kind
+        backend.barrier(dist.BarrierOptions()).wait()
+    with hocket.torch.original():
+        assert type(kind(dist.PrefixStore("c", store), rank, ranks)) is kind
+    assert len(warnings) == 1 and "stays on Gloo" in warnings[0]
+
+
+@pytest.mark.parametrize("case", ["devices", "subclass", "python"])
+def test_otherwise_there_is_one_warning(tmp_path, case):
+    run(2, tmp_path, stays_on_gloo, case)
