@@ -26,7 +26,8 @@ import torch, torch.distributed as dist, torch.nn.parallel
 def snapshot():
     modules = [m for name, m in sys.modules.items() if name.partition(".")[0] == "torch"]
     values = [value for module in modules for value in vars(module).values()]
-    owners = modules + [value for value in values if issubclass(type(value), type)]
+    classes = [value for value in values if issubclass(type(value), type)]
+    owners = modules + [c for c in classes if not str(c.__module__).startswith("hocket")]
     return {(id(owner), key): value for owner in owners for key, value in vars(owner).items()}
 
 before = snapshot()

@@ -298,9 +298,10 @@ def documented_loop(rank, ranks, place, code):
 
     exec(code, {**globals(), **locals(), "steps": STEPS, "global_batch": batch_or_death})
     if ranks > 1:
-        with pytest.raises(hocket.Unsupported, match="has no store"):
-            hocket.torch.monitored_barrier()
+        hocket.torch.monitored_barrier()
         dist.barrier(dist.new_group([0, 1]))
+        with pytest.raises(hocket.Unsupported, match="has no store"):
+            dist.new_group(pg_options=hocket.torch.Options())
     return finish(model, scheduler)
 
 

@@ -62,7 +62,8 @@ def _arrive(handle: Handle, number: int, seconds: float, root_seconds: float) ->
         if not missing:
             reply.wait()
     except Error as error:
-        raise type(error)(f"{text} {error}") from None
+        lost = _named([_lost_rank(error, 0)])
+        raise type(error)(f"{text} {lost} failed to pass it: {error}") from None
     if missing := missing or is_missing.nonzero().flatten().tolist():
         raise RuntimeError(f"{text} {_named(missing)} failed to pass it")
 
@@ -100,21 +101,25 @@ def _await_root(handle: Handle, number: int, arrival: Request, seconds: float) -
 def _collect(handle: Handle, number: int, seconds: float, wait_all_ranks: bool) -> None:
     messages = Messages(handle, MONITORED_BARRIER, number, NO_TIMEOUT)
     deadline = _clock.now() + seconds
-    arrivals = {r: messages.receive(_bytes(1), r) for r in range(1, handle.ranks)}
+    ms = int(seconds * 1000)
+    try:
+        arrivals = {r: messages.receive(_bytes(1), r) for r in range(1, handle.ranks)}
+    except Error as error:
+        lost = _named([_lost_rank(error, 0)])
+        raise type(error)(f"{lost} failed to pass monitoredBarrier in {ms} ms: {error}") from None
     waiting, errors = dict(arrivals), {}
     while waiting and (wait_all_ranks or not errors):
         left = deadline - _clock.now()
         _comes(next(iter(waiting.values())), min(left, _POLL_SECONDS))
         for r in [r for r, arrival in waiting.items() if arrival.poll()]:
-            if error := waiting.pop(r).failure():
-                errors[_lost_rank(error, r)] = error
+            if failure := waiting.pop(r).failure():
+                errors[_lost_rank(failure, r)] = failure
         if left <= 0:
             break
     missing = sorted({*errors, *waiting}) if wait_all_ranks else sorted(errors or waiting)[:1]
     _reply(messages, arrivals, missing)
     if not missing:
         return
-    ms = int(seconds * 1000)
     text = f"{_named(missing)} failed to pass monitoredBarrier in {ms} ms"
     if errors:
         cause = errors[min(errors)]
@@ -129,8 +134,8 @@ def _collect(handle: Handle, number: int, seconds: float, wait_all_ranks: bool) 
 
 
 def _lost_rank(error: BaseException, peer: int) -> int:
-    """A loss that breaks the group fails the receives from all ranks. Its text starts with one."""
-    match = re.match(r"rank \d+: rank (\d+) \(", str(error))
+    """A loss that breaks the group fails the messages of all ranks. Its text names the cause."""
+    match = re.search(r"rank (\d+) \(host", str(error))
     return int(match[1]) if match else peer
 
 
