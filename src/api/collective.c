@@ -48,6 +48,13 @@ static hk_status options_of(hk_comm *comm, hki_op op, const hk_options *given_op
     return HK_OK;
 }
 
+static inline hk_status poll_failure(hk_comm *comm, const call_args *g)
+{
+    if (HKI_UNLIKELY(comm->settings.failure_scope == HK_SCOPE_PEER) && (g->count || g->v))
+        hki_failure_check_receivers(&comm->failure, &comm->tasks, g->op, (uint32_t)g->root);
+    return hki_comm_poll_failure(comm, comm->tasks.seq);
+}
+
 /* Returns whether the call is in place. Any other overlap of the buffers is an error. */
 static hk_status placement(hk_comm *comm, const call_args *g, size_t in, size_t out, size_t own,
                            bool *in_place)
@@ -302,7 +309,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
                                     &where);
     if (!status && o.residual)
         status = hki_host_only(comm, hki_op_name(g->op), "options.residual", o.residual);
-    if (!status) status = hki_comm_poll_failure(comm, comm->tasks.seq);
+    if (!status) status = poll_failure(comm, g);
     if (!status) status = wished_algorithm(comm, c.op, &o, &wish);
     if (!status) status = hki_wire_choose(comm, o.wire, wish, &c);
     if (status) return status;
@@ -346,7 +353,7 @@ static hk_status collective_try_now(const call_args *g, hk_comm *comm, const hk_
     hki_entry *e = options ? NULL : repeated(comm, g, m, !request || try_now);
     if (!e)
         status = first_time(comm, g, options, request);
-    else if ((status = hki_comm_poll_failure(comm, comm->tasks.seq))) {
+    else if ((status = poll_failure(comm, g))) {
     } else if (fast_path_ok(comm, g, e, request))
         status = fast_path(comm, g, e, m->in_bytes, m->out_bytes, request);
     else {

@@ -20,6 +20,7 @@ typedef struct hki_failure {
     uint32_t watched;  /* how many ranks on other hosts this one watches at most, while it waits */
     uint64_t watch_us; /* when it does so next */
     uint64_t scan_us;  /* when hki_failure_missing_peer scans next */
+    uint64_t receivers_us; /* when hki_failure_check_receivers looks next */
     bool settling;     /* the last check saw a lost rank */
     bool isolated;     /* used by a recovery: fails at once, alone and without a message */
     bool has_left;     /* hk_comm_leave broke it, and no other rank is notified */
@@ -98,6 +99,9 @@ uint32_t hki_failure_missing_peer(hki_failure *, const hki_tasks *, uint64_t now
 void hki_failure_set_scope(const hki_failure *, hki_tasks *, hk_failure_scope);
 /* Returns whether this report, the first one, leaves sends and receives running. */
 bool hki_failure_keeps_p2p(const hki_failure *, const hki_tasks *, const hki_failure_report *);
+/* A rank that only sends in a collective would finish it without its receivers. Before such a call,
+ * this reports one that is gone. */
+void hki_failure_check_receivers(hki_failure *, hki_tasks *, hki_op, uint32_t root);
 /* Once only collectives have failed, this fails the sends and receives whose peers are gone.
  * `undrained`: a rank that has yet to take messages, or UINT32_MAX. */
 void hki_failure_check_peers(hki_failure *, hki_tasks *, uint32_t undrained, uint64_t now_us);

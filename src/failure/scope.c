@@ -10,6 +10,9 @@
 
 #include <string.h>
 
+#define RECEIVERS_US 200 /* between two looks, per rank, each of which takes system calls */
+#define VERDICT_US 1000000
+
 /* A rank beyond the heartbeat timeout may resume, and read buffers that were reused. */
 void hki_failure_set_scope(const hki_failure *f, hki_tasks *tasks, hk_failure_scope scope)
 {
@@ -25,6 +28,46 @@ bool hki_failure_keeps_p2p(const hki_failure *f, const hki_tasks *tasks,
            !tasks->collectives_failed && n->culprit != routes->shape.rank &&
            (n->status == HK_PEER_LOST || n->status == HK_PEER_LEFT) &&
            hki_tasks_can_fail(tasks, HKI_ALL_COLLECTIVES);
+}
+
+typedef struct receiver {
+    const hki_tasks *tasks;
+    uint32_t rank;
+} receiver;
+
+static bool has_verdict(void *arg)
+{
+    const receiver *r = arg;
+    return r->tasks->collectives_failed || hki_peer_gone(r->tasks->routes, r->rank, hki_now_us());
+}
+
+/* A remote rank counts as gone only a moment after its connection has ended. */
+static hk_status receiver_gone(const hki_tasks *tasks, uint32_t rank)
+{
+    hki_board *remote = tasks->routes->remote;
+    if (!hki_routes_local(tasks->routes, rank)) {
+        if (!remote->ops->has_ended(remote, rank) || hki_in_callback()) return HK_OK;
+        hki_engine_wait(tasks->engine, has_verdict, &(receiver){tasks, rank},
+                        hki_now_us() + VERDICT_US);
+    }
+    return hki_peer_gone(tasks->routes, rank, hki_now_us());
+}
+
+void hki_failure_check_receivers(hki_failure *f, hki_tasks *tasks, hki_op op, uint32_t root)
+{
+    const hki_shape *shape = &tasks->routes->shape;
+    const bool to_all = op == HKI_BROADCAST || op == HKI_SCATTER || op == HKI_SCATTER_V;
+    if (!hki_op_rooted(op) || to_all != (root == shape->rank) || hki_now_us() < f->receivers_us)
+        return;
+    const uint32_t first = to_all ? 0 : root;
+    const uint32_t end = to_all ? shape->ranks : root + 1;
+    if (tasks->routes->remote) hki_routes_alarmed(tasks->routes); /* polls the sockets */
+    for (uint32_t r = first; r < end && !tasks->collectives_failed; r++) {
+        const hk_status gone = r == shape->rank ? HK_OK : receiver_gone(tasks, r);
+        if (gone && !tasks->collectives_failed && !hki_failure_accept(f, tasks, hki_now_us()))
+            hki_failure_break(f, tasks, gone, r, NULL, hki_now_us());
+    }
+    f->receivers_us = hki_now_us() + (uint64_t)RECEIVERS_US * shape->ranks;
 }
 
 /* Returns the status block of a local rank whose communicator is broken, or NULL. */

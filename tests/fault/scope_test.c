@@ -4,6 +4,9 @@
 
 #include "sample.h"
 
+#include <poll.h>
+#include <sys/syscall.h>
+
 #define LARGE ((size_t)3 << 20)
 #define REQUIRE(condition)                                                                         \
     do {                                                                                           \
@@ -203,6 +206,38 @@ static void leaving_delivers_finished_collectives(void **state)
     expect_survivors(2, leaves_after_a_broadcast, -1, NULL);
 }
 
+static bool await_end(int pid)
+{
+    const int fd = (int)syscall(SYS_pidfd_open, pid, 0);
+    const bool ended = poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, 30000) == 1;
+    close(fd);
+    return ended;
+}
+
+static int only_sends(int rank, int ranks, int out)
+{
+    hk_comm *comm = join_with_scope(out);
+    uint8_t *const buffer = allocate(comm, out);
+    int32_t x = 1;
+    int32_t pid = getpid();
+    REQUIRE(!hk_broadcast(&pid, &pid, 1, HK_I32, 1, comm, NULL, NULL));
+    if (rank == 1) end(comm, buffer);
+    REQUIRE(await_end(pid));
+    REQUIRE(is_loss(how == KILLED ? hk_broadcast(&x, &x, 1, HK_I32, 0, comm, NULL, NULL)
+                                  : hk_reduce(&x, NULL, 1, HK_I32, HK_SUM, 1, comm, NULL, NULL)));
+    REQUIRE(names(comm, 1));
+    hk_comm_destroy(comm);
+    return FINE;
+}
+
+static void a_collective_that_only_sends_fails_too(void **state)
+{
+    for (unsigned k = 0; k < 4; k++) {
+        how = k / 2 ? EXITS : KILLED;
+        run_on(k % 2 ? "tcp" : "shm", only_sends, 2, 1);
+    }
+}
+
 static int shrinks(int rank, int ranks, int out)
 {
     hk_comm *comm = join_with_scope(out);
@@ -235,6 +270,7 @@ int main(int argc, char **argv)
                                        cmocka_unit_test(a_peer_that_was_never_used),
                                        cmocka_unit_test(a_failed_result_is_not_sent),
                                        cmocka_unit_test(leaving_delivers_finished_collectives),
+                                       cmocka_unit_test(a_collective_that_only_sends_fails_too),
                                        cmocka_unit_test(it_can_still_shrink),
                                        cmocka_unit_test(an_unknown_scope_is_refused)};
     return cmocka_run_group_tests(tests, NULL, NULL);
