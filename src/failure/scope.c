@@ -46,7 +46,8 @@ static hk_status receiver_gone(const hki_tasks *tasks, uint32_t rank)
 {
     hki_board *remote = tasks->routes->remote;
     if (!hki_routes_local(tasks->routes, rank)) {
-        if (!remote->ops->has_ended(remote, rank) || hki_in_callback()) return HK_OK;
+        const bool ends = tasks->routes->peers[rank]->exits || remote->ops->has_ended(remote, rank);
+        if (!ends || hki_in_callback()) return HK_OK;
         hki_engine_wait(tasks->engine, has_verdict, &(receiver){tasks, rank},
                         hki_now_us() + VERDICT_US);
     }
