@@ -33,6 +33,12 @@ from ._build_lock import BuildLock, report
 
 CACHE_VARIABLE = "HOCKET_TORCH_CACHE"
 OLDEST_TORCH = (2, 13)
+_NEWEST_TESTED_TORCH = (2, 14)
+# Stands in for ATen/ATen.h, which c10d includes: its 4000 other headers take a fifth of the build.
+_SHORT_ATEN = (
+    *("Context", "DeviceGuard", "core/Tensor", "core/ivalue"),
+    *("ops/cat", "ops/empty", "ops/empty_strided"),
+)
 _MODULE = "hocket_torch_native"
 _SOURCES = Path(__file__).parent / "native"
 _WORKER = Path(__file__).with_name("_build_worker.py")
@@ -102,10 +108,13 @@ def compile_flags() -> list[str]:
     return [*_flags(), f"-I{_include_folder()}", *(f"-isystem{folder}" for folder in system)]
 
 
+def _torch_version() -> tuple[int, ...]:
+    return tuple(int(part) for part in torch.__version__.split(".")[:2])
+
+
 def _compiler() -> list[str]:
     """Returns the compiler's command. Raises BuildError if a build cannot succeed."""
-    version = tuple(int(part) for part in torch.__version__.split(".")[:2])
-    if version < OLDEST_TORCH:
+    if _torch_version() < OLDEST_TORCH:
         oldest = ".".join(map(str, OLDEST_TORCH))
         raise BuildError(f"torch {torch.__version__} is too old: install {oldest} or later")
     try:
@@ -213,9 +222,14 @@ def _compile(folder: Path, target: Path, log: Path) -> None:
     # One translation unit, since most of the time goes into torch's headers.
     names = sorted(file.name for file in _SOURCES.glob("*.cpp"))
     source.write_text("".join(f'#include "{name}"\n' for name in names))
+    if _torch_version() <= _NEWEST_TESTED_TORCH:
+        (folder / "ATen").mkdir()
+        includes = "".join(f"#include <ATen/{name}.h>\n" for name in _SHORT_ATEN)
+        (folder / "ATen" / "ATen.h").write_text(includes)
     command = [
         *(sys.executable, "-I", "-S", str(_WORKER), str(folder), str(target), str(log)),
         *_compiler(),
+        f"-isystem{folder}",
         *compile_flags(),
         *(f"-iquote{_SOURCES}", "-shared", str(source), "-o", str(folder / "all.so")),
         *(library().path, *(f"-L{libraries}" for libraries in _library_folders())),
