@@ -97,7 +97,7 @@ class Handle:
         "lib",
         "backend",
         "leaves",
-        "mismatch_hint",
+        "error_suffixes",
         "_run",
         "_wait_now",
         "_wait_free",
@@ -130,15 +130,14 @@ class Handle:
         self._lock = threading.Lock()
         self.backend: Any = None  # native code that issues operations, with finish() and close()
         self.leaves = False  # destroy() ends unfinished operations without aborting other ranks
-        self.mismatch_hint = ""
+        self.error_suffixes: dict[int, str] = {}  # by status
         _handles.add(self)
 
     def error(self, status: int) -> _errors.Error:
         """The exception for a failed call on this communicator."""
         text = self.lib.last_error(self.at or None)
-        if status == _errors.Mismatch.status:
-            text += self.mismatch_hint
-        return _compat.exception(self.errors, status, text or self.lib.last_error())
+        text = (text or self.lib.last_error()) + self.error_suffixes.get(status, "")
+        return _compat.exception(self.errors, status, text)
 
     def gone(self) -> _errors.Error:
         """The exception for a call after destroy()."""

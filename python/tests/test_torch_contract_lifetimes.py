@@ -78,6 +78,23 @@ def test_the_last_reference_closes_the_group(tmp_path, holder):
     run(2, tmp_path, dropped_later, holder)
 
 
+def retries(rank, ranks, place):
+    held = start(rank, ranks, place, "gloo")
+    try:
+        if rank == 0:
+            raise ValueError("a bad batch")
+        dist.barrier()
+    except (ValueError, RuntimeError):
+        dist.destroy_process_group()
+    assert total(start(rank, ranks, place + "2", "gloo")) == ranks
+    assert held.size() == ranks
+
+
+@pytest.mark.skipif(ON_GLOO, reason="Gloo hangs")
+def test_a_retry_releases_the_ranks_in_the_old_group(tmp_path):
+    run(2, tmp_path, retries)
+
+
 def run_program(program, tmp_path):
     require_native()
     replace = "" if ON_GLOO else "gloo"

@@ -132,7 +132,7 @@ def client_ends(rank, ranks, place, backend, how, transport):
         end(how, place)
     if rank == 0:
         standing = dist.irecv(x)
-        with pytest.raises(RuntimeError):
+        with pytest.raises(RuntimeError, match="by peer"):
             dist.recv(torch.zeros(1), 2, tag=1)
         with pytest.raises(RuntimeError):
             dist.send(torch.zeros(1), 2)

@@ -2,6 +2,7 @@
 """Groups from a store, a rank and a size: create_group, and ProcessGroupGloo in Gloo's place."""
 
 import logging
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pytest
@@ -108,3 +109,22 @@ def stays_on_gloo(rank, ranks, place, case):
 @pytest.mark.parametrize("case", ["devices", "subclass", "python"])
 def test_otherwise_there_is_one_warning(tmp_path, case):
     run(2, tmp_path, stays_on_gloo, case)
+
+
+def ranks_as_threads(_rank, _ranks, _place):
+    select("gloo")
+    store = dist.HashStore()
+    with pytest.raises(dist.DistStoreError, match="wait timeout after 10ms"):
+        dist.ProcessGroupGloo(dist.PrefixStore("alone", store), 0, 2, timedelta(milliseconds=10))
+
+    def total(rank):
+        backend, x = dist.ProcessGroupGloo(store, rank, 3, timedelta(seconds=30)), torch.ones(1)
+        backend.allreduce(x).wait()
+        return x.item()
+
+    with ThreadPoolExecutor(3) as pool:
+        return list(pool.map(total, range(3)))
+
+
+def test_ranks_may_be_threads(tmp_path):
+    assert run(1, tmp_path, ranks_as_threads) == [[3, 3, 3]]

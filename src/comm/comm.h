@@ -170,6 +170,8 @@ static inline void hki_comm_handle_fault(hk_comm *comm)
 static inline void hki_comm_check(hk_comm *comm, uint64_t now_us)
 {
     comm->failure.clock_offset_us = hki_clock_offset_us();
+    if (HKI_UNLIKELY(comm->tasks.collectives_failed))
+        hki_failure_check_peers(&comm->failure, &comm->tasks, comm->poller.leaving, now_us);
     hki_failure_check(&comm->failure, &comm->tasks, comm->poller.leaving, now_us);
     if (comm->tasks.first) hki_failure_record_wait(&comm->failure, &comm->tasks, now_us);
 }

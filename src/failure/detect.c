@@ -277,11 +277,7 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
     if (hki_failure_accept(f, tasks, now_us) || hki_failure_check_transport(f, tasks, now_us))
         return;
     hki_heartbeat_recheck(tasks, now_us);
-    if (tasks->collectives_failed)
-        hki_failure_check_peers(f, tasks, leaving ? hki_p2p_undrained(tasks) : UINT32_MAX, now_us);
-    else
-        compare_histories(tasks);
-    if (tasks->broken) return;
+    if (!tasks->collectives_failed) compare_histories(tasks);
     if (leaving) hki_p2p_leave(tasks);
     if (tasks->fault.status) {
         hki_failure_handle(f, tasks, now_us);

@@ -97,14 +97,12 @@ uint32_t hki_failure_missing_peer(hki_failure *, const hki_tasks *, uint64_t now
 
 /* ---- scope.c */
 void hki_failure_set_scope(const hki_failure *, hki_tasks *, hk_failure_scope);
-/* Returns whether this report, the first one, leaves sends and receives running. */
-bool hki_failure_keeps_p2p(const hki_failure *, const hki_tasks *, const hki_failure_report *);
 /* A rank that only sends in a collective would finish it without its receivers. Before such a call,
  * this reports one that is gone. */
 void hki_failure_check_receivers(hki_failure *, hki_tasks *, hki_op, uint32_t root);
 /* Once only collectives have failed, this fails the sends and receives whose peers are gone.
- * `undrained`: a rank that has yet to take messages, or UINT32_MAX. */
-void hki_failure_check_peers(hki_failure *, hki_tasks *, uint32_t undrained, uint64_t now_us);
+ * hki_failure_check follows, with the same arguments. */
+void hki_failure_check_peers(hki_failure *, hki_tasks *, bool leaving, uint64_t now_us);
 /* Describes why such a call has failed, and returns its status. */
 hk_status hki_failure_peer_text(const hki_failure *, const hki_tasks *, const hki_signature *,
                                 uint64_t seq, uint32_t peer, char out[HKI_TEXT]);
@@ -129,6 +127,8 @@ void hki_failure_handle(hki_failure *, hki_tasks *, uint64_t now_us);
  * that suffers; NULL: none. */
 void hki_failure_break(hki_failure *, hki_tasks *, hk_status, uint32_t culprit,
                        const hk_request *task, uint64_t now_us);
+/* Returns the one rank that a report ends under HK_SCOPE_PEER, or UINT32_MAX if it ends all. */
+uint32_t hki_failure_ended_rank(const hki_failure_report *);
 /* Sets c->lost: what has become of a lost rank. */
 void hki_failure_describe_loss(const hki_failure *, const hki_tasks *, uint32_t culprit,
                                uint64_t now_us, hki_failure_detail *c);

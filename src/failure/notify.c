@@ -88,11 +88,31 @@ void hki_failure_resume(hki_failure *f, hki_tasks *tasks)
     if (tasks->collectives_failed) announce(f, tasks, &f->report);
 }
 
+uint32_t hki_failure_ended_rank(const hki_failure_report *n)
+{
+    hki_failure_detail c;
+    memcpy(&c, n->body, sizeof c);
+    if (n->status == HK_PEER_LOST || n->status == HK_PEER_LEFT) return n->culprit;
+    const bool is_own = n->status == HK_TIMEOUT ||
+                        (n->status == HK_MISMATCH && c.mine.op == HKI_RECV);
+    return is_own ? c.reporter : UINT32_MAX;
+}
+
+/* Returns whether this report, the first one, leaves sends and receives running. */
+static bool spares_p2p(const hki_failure *f, const hki_tasks *tasks, const hki_failure_report *n)
+{
+    const hki_routes *routes = tasks->routes;
+    const uint32_t ended = hki_failure_ended_rank(n);
+    return atomic_load(&routes->bulletin->keeps_p2p) && !f->isolated &&
+           !tasks->collectives_failed && ended < routes->shape.ranks &&
+           ended != routes->shape.rank && hki_tasks_can_fail(tasks, HKI_ALL_COLLECTIVES);
+}
+
 static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report *n)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     if (tasks->broken) return;
-    const bool keeps_p2p = hki_failure_keeps_p2p(f, tasks, n);
+    const bool keeps_p2p = spares_p2p(f, tasks, n);
     const bool is_cause = !tasks->collectives_failed || n->status != HK_ABORTED;
     tasks->broken = !keeps_p2p;
     tasks->collectives_failed = true;

@@ -20,16 +20,6 @@ void hki_failure_set_scope(const hki_failure *f, hki_tasks *tasks, hk_failure_sc
     atomic_store(&tasks->routes->bulletin->keeps_p2p, scope == HK_SCOPE_PEER && !f->silence_us);
 }
 
-bool hki_failure_keeps_p2p(const hki_failure *f, const hki_tasks *tasks,
-                           const hki_failure_report *n)
-{
-    const hki_routes *routes = tasks->routes;
-    return atomic_load(&routes->bulletin->keeps_p2p) && !f->isolated &&
-           !tasks->collectives_failed && n->culprit != routes->shape.rank &&
-           (n->status == HK_PEER_LOST || n->status == HK_PEER_LEFT) &&
-           hki_tasks_can_fail(tasks, HKI_ALL_COLLECTIVES);
-}
-
 typedef struct receiver {
     const hki_tasks *tasks;
     uint32_t rank;
@@ -45,7 +35,7 @@ static bool has_verdict(void *arg)
 static hk_status receiver_gone(const hki_tasks *tasks, uint32_t rank)
 {
     hki_board *remote = tasks->routes->remote;
-    if (!hki_routes_local(tasks->routes, rank)) {
+    if (remote && !hki_routes_local(tasks->routes, rank)) {
         const bool ends = tasks->routes->peers[rank]->exits || remote->ops->has_ended(remote, rank);
         if (!ends || hki_in_callback()) return HK_OK;
         hki_engine_wait(tasks->engine, has_verdict, &(receiver){tasks, rank},
@@ -81,13 +71,21 @@ static const hki_bulletin *broken_peer(const hki_routes *routes, uint32_t rank)
     return is_broken ? its : NULL;
 }
 
-static hk_status peer_gone(const hki_tasks *tasks, uint32_t rank, uint64_t now_us)
+/* A rank that has reported its own timeout or mismatch is broken, although its process lives. */
+static hk_status peer_gone(const hki_failure *f, const hki_tasks *tasks, uint32_t rank,
+                           uint64_t now_us)
 {
-    if (rank == tasks->routes->shape.rank) return HK_OK;
+    const hki_routes *routes = tasks->routes;
+    if (rank == routes->shape.rank) return HK_OK;
     hk_status status = hki_p2p_lost(&tasks->p2p, rank);
-    if (!status) status = hki_peer_gone(tasks->routes, rank, now_us);
-    const hki_bulletin *its = status ? NULL : broken_peer(tasks->routes, rank);
-    if (!its) return status;
+    if (!status) status = hki_peer_gone(routes, rank, now_us);
+    const hki_bulletin *its = broken_peer(routes, rank);
+    const hk_status first = (hk_status)f->report.status;
+    if (hki_failure_ended_rank(&f->report) == rank) {
+        const bool has_reported = first != HK_PEER_LOST && first != HK_PEER_LEFT;
+        return status || its || (has_reported && !hki_routes_local(routes, rank)) ? first : HK_OK;
+    }
+    if (status || !its) return status;
     const bool has_ended = its->failure_report.status == HK_PEER_LOST &&
                            its->failure_report.culprit == rank;
     return has_ended ? HK_PEER_LOST : HK_PEER_LEFT;
@@ -96,26 +94,27 @@ static hk_status peer_gone(const hki_tasks *tasks, uint32_t rank, uint64_t now_u
 static hk_status all_peers_gone(const hki_failure *f, const hki_tasks *tasks, uint64_t now_us)
 {
     for (uint32_t r = 0; r < tasks->routes->shape.ranks; r++)
-        if (r != tasks->routes->shape.rank && !peer_gone(tasks, r, now_us)) return HK_OK;
+        if (r != tasks->routes->shape.rank && !peer_gone(f, tasks, r, now_us)) return HK_OK;
     return (hk_status)f->report.status;
 }
 
 static void check_peer(hki_failure *f, hki_tasks *tasks, uint32_t rank, uint64_t now_us)
 {
     const hk_status status = rank == HKI_ANY_RANK ? all_peers_gone(f, tasks, now_us)
-                                                  : peer_gone(tasks, rank, now_us);
+                                                  : peer_gone(f, tasks, rank, now_us);
     if (!status) return;
     hki_p2p_pump(tasks); /* its last messages may complete some */
     if (hki_stopped(tasks)) return;
     if (hki_tasks_can_fail(tasks, rank))
         hki_tasks_fail_peer(tasks, rank, status);
-    else
-        hki_failure_break(f, tasks, status, rank == HKI_ANY_RANK ? f->report.culprit : rank, NULL,
-                          now_us);
+    else /* which keeps the first cause */
+        hki_failure_break(f, tasks, HK_ABORTED, tasks->routes->shape.rank, NULL, now_us);
 }
 
-void hki_failure_check_peers(hki_failure *f, hki_tasks *tasks, uint32_t undrained, uint64_t now_us)
+void hki_failure_check_peers(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t now_us)
 {
+    if (hki_stopped(tasks)) return;
+    const uint32_t undrained = leaving ? hki_p2p_undrained(tasks) : UINT32_MAX;
     hki_board *remote = tasks->routes->remote;
     if (remote) remote->ops->failed(remote, &(hki_failure_report){0}, now_us); /* redials */
     for (uint32_t r = 0; r < tasks->p2p.ranks && !hki_stopped(tasks); r++)
@@ -129,7 +128,7 @@ hk_status hki_failure_peer_text(const hki_failure *f, const hki_tasks *tasks,
 {
     const hki_routes *routes = tasks->routes;
     hki_failure_report n = f->report;
-    if (peer != HKI_ANY_RANK && peer != n.culprit) {
+    if (peer != HKI_ANY_RANK && peer != hki_failure_ended_rank(&n)) {
         hki_failure_detail c = {.reporter = routes->shape.rank, .seq = seq, .mine = *call};
         n = (hki_failure_report){.status = hki_p2p_lost(&tasks->p2p, peer), .culprit = peer};
         if (n.status == HK_PEER_LOST) hki_failure_describe_loss(f, tasks, peer, hki_now_us(), &c);

@@ -48,7 +48,7 @@ typedef struct hki_bulletin {
     _Atomic uint32_t sends; /* the owner has used hk_send or hk_recv: there may be messages */
     _Atomic uint64_t unreachable[6]; /* a packed rank set: peers that do not answer the owner */
     _Alignas(HKI_LINE) _Atomic uint32_t putting;          /* the owner is using memory of another */
-    _Atomic uint32_t keeps_p2p; /* HKI_RANK_FAILED does not, or would not, end its sends and receives */
+    _Atomic uint32_t keeps_p2p; /* its sends and receives outlast HKI_RANK_FAILED */
     _Alignas(HKI_LINE) hki_failure_report failure_report; /* valid once state is HKI_RANK_FAILED */
     _Alignas(HKI_LINE) hki_activity activity;
     _Atomic uint64_t tried[HKI_TRIED];           /* how long payload took each way (task/ways.c) */

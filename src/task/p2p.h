@@ -41,9 +41,9 @@ typedef struct hki_p2p_peer {
     hki_port *port; /* NULL until it is first used */
     uint32_t rank;
     bool local;
-    bool cut_off; /* no message is taken from it or sent to it any more */
+    bool cut_off;   /* no message is taken from it or sent to it any more */
     hk_status lost; /* see hki_p2p_lost */
-    uint64_t open; /* unfinished tasks with it */
+    uint64_t open;  /* unfinished tasks with it */
     /* As a sender. Separate queues keep grants from waiting behind data. */
     hki_task_queue announcements, data;
     uint32_t announced;               /* the ordinal of the last announcement to it */

@@ -68,7 +68,8 @@ static int many_empty_messages(int rank, int ranks, int out)
         if (hk_recv_max(&buffers[i], 1, HK_I32, 0, NULL, comm, NULL, &requests[i])) return FAILED;
     if (hk_barrier(comm, NULL, NULL) || (rank && hk_wait_all(requests, PENDING))) return FAILED;
     for (int32_t i = 0; i < PENDING; i++)
-        if (rank ? buffers[i] != i % 2 * i : hk_send(&i, (size_t)i % 2, HK_I32, 1, comm, NULL, NULL))
+        if (rank ? buffers[i] != i % 2 * i
+                 : hk_send(&i, (size_t)i % 2, HK_I32, 1, comm, NULL, NULL))
             return say_error(out, comm);
     return hk_comm_destroy(comm) ? FAILED : FINE;
 }

@@ -19,6 +19,7 @@
 typedef enum ending { KILLED, EXITS, FAILS, LEAVES, ENDINGS } ending;
 
 static ending how;
+static hk_status own_failure;
 static bool shared_buffers;
 static const size_t sizes[] = {8, 3000, 70000, LARGE};
 
@@ -83,9 +84,9 @@ static int two_clients_end(int rank, int ranks, int out)
 {
     hk_comm *comm = join_with_scope(out);
     uint8_t *const buffers[] = {allocate(comm, out), allocate(comm, out)};
-    unsigned round = 0;
-    for (; rank >= 2; round++)
-        REQUIRE(!exchange(comm, rank - 2, round, buffers, round == (rank == 2 ? 3 : 10), out));
+    const unsigned last_round = rank == 2 ? 3 : 10;
+    for (unsigned round = 0; rank >= 2 && round <= last_round; round++)
+        REQUIRE(!exchange(comm, rank - 2, round, buffers, round == last_round, out));
     int32_t token = -1;
     int source = -1;
     hk_options tagged = HK_OPTIONS_INIT;
@@ -96,7 +97,8 @@ static int two_clients_end(int rank, int ranks, int out)
     uint8_t *const summed = allocate(comm, out);
     REQUIRE(!hk_recv(&token, 1, HK_I32, HK_ANY_SOURCE, comm, &tagged, &standing));
     REQUIRE(!hk_all_reduce(summed, summed, LARGE, HK_U8, HK_SUM, comm, NULL, &collective));
-    for (hk_status status = HK_OK; round < 16; round++) {
+    hk_status status = HK_OK;
+    for (unsigned round = 0; round < 16; round++) {
         if (!status) status = exchange(comm, rank + 2, round, buffers, false, out);
         REQUIRE(!status ? round < 12 : is_loss(status));
         REQUIRE(!exchange(comm, !rank, round, buffers, false, out));
@@ -238,6 +240,34 @@ static void a_collective_that_only_sends_fails_too(void **state)
     }
 }
 
+/* Rank 2 times out in a receive, or gets a message that is too long, and its process lives on. */
+static int fails_by_itself(int rank, int ranks, int out)
+{
+    hk_comm *comm = join_with_scope(out);
+    uint8_t *const buffers[] = {allocate(comm, out), allocate(comm, out)};
+    hk_options brief = HK_OPTIONS_INIT;
+    brief.timeout_us = own_failure == HK_TIMEOUT ? 100000 : 0;
+    if (rank == 2) {
+        REQUIRE(hk_recv(buffers[1], 1, HK_U8, 0, comm, &brief, NULL) == own_failure);
+    } else if (rank == 0 && own_failure == HK_MISMATCH) {
+        REQUIRE(hk_send(buffers[0], 2, HK_U8, 2, comm, NULL, NULL) == HK_MISMATCH);
+    } else {
+        REQUIRE(hk_recv(buffers[1], 1, HK_U8, 2, comm, NULL, NULL) == own_failure);
+    }
+    for (unsigned round = 0; rank < 2 && round < 4; round++)
+        REQUIRE(!exchange(comm, !rank, round, buffers, false, out));
+    hk_comm_destroy(comm);
+    return FINE;
+}
+
+static void a_timeout_or_mismatch_ends_one_rank(void **state)
+{
+    for (int k = 0; k < 2; k++) {
+        own_failure = k ? HK_MISMATCH : HK_TIMEOUT;
+        expect_survivors(3, fails_by_itself, -1, NULL);
+    }
+}
+
 static int shrinks(int rank, int ranks, int out)
 {
     hk_comm *comm = join_with_scope(out);
@@ -271,6 +301,7 @@ int main(int argc, char **argv)
                                        cmocka_unit_test(a_failed_result_is_not_sent),
                                        cmocka_unit_test(leaving_delivers_finished_collectives),
                                        cmocka_unit_test(a_collective_that_only_sends_fails_too),
+                                       cmocka_unit_test(a_timeout_or_mismatch_ends_one_rank),
                                        cmocka_unit_test(it_can_still_shrink),
                                        cmocka_unit_test(an_unknown_scope_is_refused)};
     return cmocka_run_group_tests(tests, NULL, NULL);

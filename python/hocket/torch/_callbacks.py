@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
+from .._errors import Mismatch
 from .._handle import Handle
 from . import _build, _patches
 
@@ -55,7 +56,7 @@ class IssueOrder:
         key = _thread.callback_key
         tag = sum(other > key for other in self._keys) if key else 0
         if key:
-            self._handle.mismatch_hint = _HINT
+            self._handle.error_suffixes[Mismatch.status] = _HINT
         self._keys.append(key or program_key)
         return tag
 

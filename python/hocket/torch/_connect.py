@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
+import time
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -76,10 +77,11 @@ def settings_of(timeout: timedelta, pg_options: Any) -> Config:
     )
 
 
-def _bootstrap_through_store(o: Any, pg_options: Any) -> Joined:
+def _bootstrap_through_store(o: Any, pg_options: Any, called: str) -> Joined:
     settings = settings_of(o.timeout, pg_options)
     made = _bootstrap.create_id() if o.group_rank == 0 else b""
     identity = _job_identity(o)
+    deadline = time.monotonic() + o.timeout.total_seconds()
     is_basic = _rendezvous.is_basic(o.store)
 
     def join(at: int) -> int:
@@ -95,6 +97,9 @@ def _bootstrap_through_store(o: Any, pg_options: Any) -> Joined:
     except BootFailed as error:
         if answers.refused:
             raise type(error)(f"{error}. Refused: {answers.refused}") from None
+        if called == "gloo" and time.monotonic() >= deadline:  # programs look for these words
+            ms = round(o.timeout.total_seconds() * 1000)
+            raise type(error)(f"{error} (wait timeout after {ms}ms)") from None
         raise
     return handle, hashlib.blake2b(made, digest_size=8).hexdigest()
 
@@ -130,7 +135,7 @@ def connect(o: Any, pg_options: Any, called: str) -> tuple[Joined, bool]:
         return derive(parent, members, o.timeout, called), parent.is_native
     _selection.requested()  # a wrong value fails before any rank waits
     with _gloo_settings.applied(o.group_rank) if called == "gloo" else contextlib.nullcontext():
-        handle, name = _bootstrap_through_store(o, pg_options)
+        handle, name = _bootstrap_through_store(o, pg_options, called)
         if _gloo_settings.is_private():
             _encrypted.add(name)
     try:

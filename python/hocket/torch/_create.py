@@ -32,9 +32,8 @@ def create(o: Any, pg_options: Any = None, called: str = "hocket") -> Any:
     if "pg" in found and not backends & {"nccl", "xccl"}:
         # torch has chosen the type by name. For "gloo", DDP would cast ours to Gloo's class.
         found["pg"]._set_default_backend(dist.ProcessGroup.BackendType.CUSTOM)
-    if not o.global_ranks_in_group:
-        _lifetime.close_abandoned()
-    joined, is_native = connect(o, pg_options, called)
+    with _lifetime.starting_anew():
+        joined, is_native = connect(o, pg_options, called)
     backend = new_backend(o, joined, is_native, called, len(backends) > 1)
     if isinstance(backend, Group):
         backend._pg_options = pg_options

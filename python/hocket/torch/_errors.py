@@ -43,6 +43,10 @@ class PeerLeft(base.PeerLeft, dist.DistBackendError, _Network):  # type: ignore[
     """A rank destroyed its group while others still needed it."""
 
 
+class BootFailed(base.BootFailed, dist.DistBackendError, dist.DistStoreError):  # type: ignore[misc]
+    """The ranks could not meet. Gloo reports that as an error of the store."""
+
+
 def _joined(cls: type[base.Error]) -> type[base.Error]:
     made = type(
         cls.__name__, (cls, dist.DistBackendError), {"__doc__": cls.__doc__, "__module__": __name__}
@@ -53,7 +57,7 @@ def _joined(cls: type[base.Error]) -> type[base.Error]:
 BY_STATUS: dict[int, type[base.Error]] = {
     status: _joined(cls) for status, cls in base.BY_STATUS.items()
 }
-for _cls in (Timeout, WaitExpired, PeerLost, PeerLeft):
+for _cls in (Timeout, WaitExpired, PeerLost, PeerLeft, BootFailed):
     BY_STATUS[_cls.status] = _cls
 # pickle finds a class by its module and name.
 globals().update({cls.__name__: cls for cls in BY_STATUS.values()})

@@ -16,7 +16,7 @@ from .. import _uncaught
 from .._handle import Handle
 from .._memory import Memory
 from . import _callbacks, _monitored, _shared_storage
-from ._errors import Invalid
+from ._errors import Invalid, PeerLeft, PeerLost
 from ._lifetime import Lifetime
 
 Joined = tuple[Handle, str]  # a communicator, and a name of its rendezvous that no other has
@@ -57,6 +57,9 @@ class Group:
         self.memory = Memory(self._handle)
         self._monitored_barriers = itertools.count()
         self._handle.set_peer_scope(called == "gloo")
+        if called == "gloo":  # programs look for these words
+            for loss in PeerLost, PeerLeft:
+                self._handle.error_suffixes[loss.status] = " (Connection closed by peer)"
         self._lifetime = Lifetime(self, self._handle, self.memory, called == "gloo")
         _callbacks.install()
 

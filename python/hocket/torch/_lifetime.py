@@ -7,11 +7,13 @@ refers to the group or to an unfinished Work, at the longest until the interpret
 
 from __future__ import annotations
 
+import contextlib
 import math
 import os
 import threading
 import time
 import weakref
+from collections.abc import Iterator
 from typing import Any
 
 from .. import _exit
@@ -20,6 +22,7 @@ from .._memory import Memory
 
 CLOSE_SECONDS = 0.5  # how long close() waits for unfinished operations before it ends them
 SEND_SECONDS = 10.0  # the same for sends, whose receivers may be late but count on them
+ABANDONED_SECONDS = 5.0  # after an exception, how long the other ranks get to catch up
 _SWEEP_SECONDS = 0.25
 
 
@@ -43,9 +46,10 @@ class Lifetime:
 
     def _deliver(self) -> None:
         """Waits for collectives until their timeout, as Gloo's destructor does."""
-        if self._like_gloo and not self.is_abandoned:
-            send_seconds = 0.0 if self.is_shut_down else self._limit(SEND_SECONDS)
-            self._handle.finish(0.0, send_seconds, math.inf)
+        if not self._like_gloo or (self.is_abandoned and self.is_shut_down):
+            return
+        send_seconds = 0.0 if self.is_shut_down else self._limit(SEND_SECONDS)
+        self._handle.finish(0.0, send_seconds, ABANDONED_SECONDS if self.is_abandoned else math.inf)
 
     def shutdown(self, timeout_seconds: float, in_exception: bool) -> None:
         if not self._is_usable():
@@ -64,9 +68,8 @@ class Lifetime:
     def close(self) -> None:
         """Idempotent, and does nothing in a child of fork. Data in flight has until its timeout."""
         if self._is_usable():
-            has_waited = self._like_gloo and not self.is_abandoned
             self._deliver()
-            send_seconds = 0.0 if has_waited else self._limit(SEND_SECONDS)
+            send_seconds = 0.0 if self._like_gloo else self._limit(SEND_SECONDS)
             self._handle.destroy(self._limit(CLOSE_SECONDS), send_seconds, self._memory.close)
         _open.discard(self)
 
@@ -134,8 +137,19 @@ def _keep_sweeping() -> None:
         _start_sweeping()
 
 
-def close_abandoned() -> None:
-    """Releases the ranks that still wait in a group that this one has given up to start anew."""
+@contextlib.contextmanager
+def starting_anew() -> Iterator[None]:
+    """Surrounds a bootstrap. If that takes long, ranks may still wait in an abandoned group."""
+    timer = threading.Timer(ABANDONED_SECONDS, _close_abandoned)
+    if any(lifetime.is_abandoned for lifetime in _open.copy()):
+        timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
+def _close_abandoned() -> None:
     for lifetime in _open.copy():
         if lifetime.is_abandoned:
             lifetime.close()

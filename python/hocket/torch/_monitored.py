@@ -84,8 +84,8 @@ def _await_root(handle: Handle, number: int, arrival: Request, seconds: float) -
         if _comes(arrival, min(left, _POLL_SECONDS)):
             messages.send(own, handle.rank).sends = False  # which completes the receive
             return []
-    receives = [first]
-    receives += [messages.receive(senders[i : i + 1], ANY_SOURCE) for i in range(1, handle.ranks - 2)]
+    slots = senders[1 : handle.ranks - 2].reshape(-1, 1)
+    receives = [first, *(messages.receive(slot, ANY_SOURCE) for slot in slots)]
     for peer in set(range(1, handle.ranks)) - {handle.rank}:
         with contextlib.suppress(Error):  # that rank is lost
             messages.send(own, peer).sends = False
@@ -140,7 +140,7 @@ def _lost_rank(error: BaseException, peer: int) -> int:
 
 
 def _reply(messages: Messages, arrivals: dict[int, Request], missing: list[int]) -> None:
-    """Waits for the ranks that have arrived, since rank 0 may exit next. Late ones read it later."""
+    """Waits for the ranks that have arrived, since rank 0 may exit next."""
     is_missing = _bytes(len(arrivals) + 1)
     is_missing[missing] = 1
     replies = {}

@@ -31,7 +31,7 @@ _REQUESTS = "hocket/requests"  # the names of all requests, in order
 _ID = "hocket/id"  # in a basic store
 _DONE = b"done"  # replaces a request that needs no more replies
 _REFUSED_SECONDS = 2.0  # how long a refused rank waits for its own rank 0 to use the same store
-_used: set[bytes] = set()  # ids at which this process has met others
+_used: set[tuple[bytes, int]] = set()  # ids that this process has used, and as which rank
 
 
 def is_basic(store: Any) -> bool:
@@ -58,14 +58,14 @@ def share(store: Any, rank: int, limit: timedelta, made: bytes) -> bytes:
         return made
     deadline = time.monotonic() + limit.total_seconds()
     store.wait([_ID], limit)
-    while (made := bytes(store.get(_ID))) in _used:  # of an earlier group with this store
+    while (made := bytes(store.get(_ID)), rank) in _used:  # of an earlier group with this store
         if time.monotonic() >= deadline:
             raise BY_STATUS[BootFailed.status](
                 f"rank {rank}: rank 0 has not created the group in {limit.total_seconds():g} s: "
                 "check that it runs, or raise the timeout"
             )
         time.sleep(0.05)
-    _used.add(made)
+    _used.add((made, rank))
     return made
 
 
@@ -87,8 +87,8 @@ def ask(store: Any, rank: int, limit: timedelta, identity: bytes = _identity.NON
         store.set(request, _DONE)  # not deleted: reading a missing key would block rank 0
         store.delete_key(reply)
         store.delete_key(place)
-        if made not in _used:
-            _used.add(made)
+        if (made, rank) not in _used:
+            _used.add((made, rank))
             return made
         # Rank 0 has not yet noticed that the round is over which this rank has left already.
 

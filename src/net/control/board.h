@@ -81,7 +81,8 @@ hki_board *hki_control_join_remote(const hki_joining *, hki_end *control, hki_bu
 
 static inline void hki_board_revoke(const hki_board *b)
 {
-    if (b->transport->revoke) b->transport->revoke(b->context, atomic_load(&b->bulletin->keeps_p2p));
+    if (b->transport->revoke)
+        b->transport->revoke(b->context, atomic_load(&b->bulletin->keeps_p2p));
 }
 
 #endif

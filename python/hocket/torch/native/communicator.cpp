@@ -59,6 +59,8 @@ Error Communicator::error(hk_status status) const
     if (status == HK_MISMATCH && order.has_callback_collectives)
         text += ". Collectives in a future's callback race with the others of their group: wait "
                 "for the future first";
+    if (replaces_gloo && (status == HK_PEER_LOST || status == HK_PEER_LEFT))
+        text += " (Connection closed by peer)"; // programs look for these words
     return {status, text};
 }
 

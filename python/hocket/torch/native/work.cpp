@@ -120,8 +120,7 @@ bool Work::advance(int64_t wait_us)
     if (done_) return true;
     if (is_deferred_) {
         std::unique_lock lock(mutex_);
-        return cv_.wait_for(lock, std::chrono::microseconds(wait_us),
-                            [&] { return done_.load(); });
+        return cv_.wait_for(lock, std::chrono::microseconds(wait_us), [&] { return done_.load(); });
     }
     if (has_predecessors_ && !advance_predecessors(wait_us)) return false;
     std::unique_lock lock(request_mutex_, std::try_to_lock);
