@@ -8,17 +8,22 @@ A client is a file beside this one with a block `# /// script`, written in TOML:
     dependencies         packages, the program first. They get an environment of their own
     [tool.client]
     source               a package whose source distribution is the folder of the commands
+    download             a command that fetches what the others need, since they have no network
     but                  tests that may fail on hocket
     [tool.client.run]    names and commands. $FILE is the client's own file
     [tool.client.quick]  the same for --quick, if it differs; {} leaves the client out
 
 A command that runs pytest has the results of its tests, any other has one, its exit code. Exit code
 1 if something that passes on gloo fails on hocket, or if hocket served no collective in a run.
+
+Commands run with telemetry off, in a network namespace that has only loopback. If the system allows
+no namespace, the runner warns and uses the host's network.
 """
 
 from __future__ import annotations
 
 import argparse
+import functools
 import os
 import re
 import shutil
@@ -45,6 +50,13 @@ PAGE = HERE.parent.parent / "docs" / "torch.md"
 TORCH = f"torch=={version('torch')}"
 BLOCK = r"^# /// script\n((?:#.*\n)+?)# ///\n"
 LIMIT_S = 3600  # of one command
+NO_TELEMETRY = {
+    "DO_NOT_TRACK": "1",
+    "HF_HUB_DISABLE_TELEMETRY": "1",
+    "HF_HUB_DISABLE_UPDATE_CHECK": "1",
+    "OTEL_SDK_DISABLED": "true",
+    "WANDB_MODE": "disabled",
+}
 
 
 class Client:
@@ -56,6 +68,7 @@ class Client:
         self.file, self.place = file, build / "clients" / file.stem
         self.packages: list[str] = told["dependencies"]
         self.source: str = client.get("source", "")
+        self.download: str = client.get("download", "")
         self.but: list[str] = client.get("but", [])
         self.run: dict[str, str] = client["run"]
         self.quick: dict[str, str] = client.get("quick", self.run)
@@ -88,6 +101,17 @@ class Client:
             shutil.unpack_archive(next(self.place.glob("*.tar.gz")), self.place / "source")
         done.write_text(wanted)
 
+    def environment(self) -> dict[str, str]:
+        """Returns the variables of all its commands."""
+        path = f"{self.place}/venv/bin:{os.environ['PATH']}"
+        return {**os.environ, **NO_TELEMETRY, "FILE": str(self.file), "PATH": path}
+
+    def fetch(self) -> None:
+        """Runs the download command on the host's network."""
+        if self.download:
+            command = ["bash", "-c", self.download]
+            subprocess.run(command, cwd=self.place, env=self.environment(), check=True)
+
 
 # ---- One command
 
@@ -104,6 +128,21 @@ class Result(NamedTuple):
         return f"{self.passed.total()} of {many}"
 
 
+@functools.cache
+def isolation() -> list[str]:
+    """Returns the prefix that confines a command to loopback, or warns and returns none."""
+    user = ["--map-root-user"] if os.geteuid() else []
+    # torchrun and Gloo connect to the host's name, whose usual address is unreachable in there.
+    setup = 'PATH=$PATH:/usr/sbin:/sbin ip link set lo up && hostname localhost && exec "$@"'
+    prefix = ["unshare", *user, "--net", "--uts", "sh", "-c", setup, "sh"]
+    probe = subprocess.run(["env", *prefix, "true"], capture_output=True, text=True)
+    if probe.returncode == 0:
+        return prefix
+    cause = probe.stderr.strip()
+    print(f"WARNING: no network namespace, so clients can reach the network: {cause}", flush=True)
+    return []
+
+
 def log_of(client: Client, name: str, backend: str) -> Path:
     return client.place / f"{re.sub('[^a-z0-9]+', '-', name.lower())}-{backend}.log"
 
@@ -117,9 +156,8 @@ def run(client: Client, name: str, backend: str, command: str) -> Result:
     env = {
         # The extension of our own environment, whose torch the client shares.
         "HOCKET_TORCH_CACHE": f"{sysconfig.get_path('data')}/share/hocket/torch",
-        **os.environ,
-        "FILE": str(client.file),
-        "PATH": f"{client.place}/venv/bin:{os.environ['PATH']}",
+        **client.environment(),
+        "HF_HUB_OFFLINE": "1",
         "PYTEST_ADDOPTS": f"--color=no --junitxml={report}",
         "HOCKET_REPLACE": "gloo" if backend == "hocket" else "",
         "HOCKET_TRACE": str(trace),
@@ -127,7 +165,7 @@ def run(client: Client, name: str, backend: str, command: str) -> Result:
     folder = next((client.place / "source").iterdir()) if client.source else client.place
     with log.open("w") as out:
         process = subprocess.Popen(
-            ["bash", "-c", command],
+            [*isolation(), "bash", "-c", command],
             cwd=folder,
             env=env,
             stdout=out,
@@ -243,6 +281,7 @@ def main() -> int:
             client.install()
         if a.install:
             continue
+        client.fetch()
         results += [compare(client, name, command, a.quick) for name, command in commands.items()]
     if a.install:
         return 0

@@ -1,6 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 # /// script
 # dependencies = ["transformers==5.23.0"]
+# [tool.client]
+# download = """\
+#     hf download HuggingFaceTB/SmolLM2-135M-Instruct --quiet \
+#     --include '*.json' --include '*.txt' --include 'model.safetensors'"""
 # [tool.client.run]
 # "SmolLM2, tensor-parallel generation" = """\
 #     torchrun --nproc-per-node 2 -m torch_llm_generate --backend gloo"""
