@@ -7,6 +7,7 @@ A client is a file beside this one with a block `# /// script`, written in TOML:
 
     dependencies         packages, the program first. They get an environment of their own
     [tool.client]
+    no-deps              those to install without their requirements, to avoid CUDA builds
     source               a package whose source distribution is the folder of the commands
     download             a command that fetches what the others need, since they have no network
     but                  tests that may fail on hocket
@@ -67,6 +68,7 @@ class Client:
         client = told["tool"]["client"]
         self.file, self.place = file, build / "clients" / file.stem
         self.packages: list[str] = told["dependencies"]
+        self.no_deps: list[str] = client.get("no-deps", [])
         self.source: str = client.get("source", "")
         self.download: str = client.get("download", "")
         self.but: list[str] = client.get("but", [])
@@ -79,7 +81,7 @@ class Client:
 
         It shares our torch, and has the sources of hocket: programs may well change PYTHONPATH.
         """
-        wanted = "\n".join([TORCH, self.source, *self.packages])
+        wanted = "\n".join([TORCH, self.source, *self.packages, *self.no_deps])
         done = self.place / "installed.txt"
         if done.exists() and done.read_text() == wanted:
             return
@@ -94,7 +96,11 @@ class Client:
             script.write_text(f'#!/bin/sh\nexec {env}/bin/python -m {module} "$@"\n')
             script.chmod(0o755)
         pip = [sys.executable, "-m", "pip", "-qq", "--disable-pip-version-check"]
-        subprocess.run([*pip, "--python", env, "install", TORCH, *self.packages], check=True)
+        install = [*pip, "--python", env, "install"]
+        resolved = [package for package in self.packages if package not in self.no_deps]
+        subprocess.run([*install, TORCH, *resolved], check=True)
+        if self.no_deps:
+            subprocess.run([*install, "--no-deps", *self.no_deps], check=True)
         if self.source:
             as_source = ["--no-deps", "--no-binary", ":all:", "--dest", self.place, self.source]
             subprocess.run([*pip, "download", *as_source], check=True)
