@@ -15,7 +15,7 @@ A client is a file beside this one with a block `# /// script`, written in TOML:
     [tool.client.quick]  the same for --quick, if it differs; {} leaves the client out
 
 A command that runs pytest has the results of its tests, any other has one, its exit code. Exit code
-1 if something that passes on gloo fails on hocket, or if hocket served no collective in a run.
+1 if something that passes on gloo fails on hocket, or if hocket served no operation in a run.
 
 Commands run with telemetry off, in a network namespace that has only loopback. If the system allows
 no namespace, the runner warns and uses the host's network.
@@ -51,6 +51,7 @@ PAGE = HERE.parent.parent / "docs" / "torch.md"
 TORCH = f"torch=={version('torch')}"
 BLOCK = r"^# /// script\n((?:#.*\n)+?)# ///\n"
 LIMIT_S = 3600  # of one command
+SETUP_BYTES = 1024  # sends up to this size are not counted: hocket makes some to create a group
 NO_TELEMETRY = {
     "DO_NOT_TRACK": "1",
     "HF_HUB_DISABLE_TELEMETRY": "1",
@@ -128,6 +129,7 @@ class Result(NamedTuple):
     passed: Counter[str]  # by name: a test that several processes run has several results
     failed: Counter[str]
     collectives: int  # served by hocket, summed over ranks
+    sends: int  # likewise
 
     def __str__(self) -> str:
         many = self.passed.total() + self.failed.total()
@@ -190,7 +192,7 @@ def run(client: Client, name: str, backend: str, command: str) -> Result:
         passed, failed = tests(report)
     else:
         passed, failed = Counter([name] * good), Counter([name] * (not good))
-    return Result(passed, failed, collectives(trace))
+    return Result(passed, failed, *operations(trace))
 
 
 def end_group(process: subprocess.Popen[bytes]) -> None:
@@ -215,17 +217,19 @@ def tests(report: Path) -> tuple[Counter[str], Counter[str]]:
     return passed, failed
 
 
-def collectives(trace: Path) -> int:
-    """How many are in the files that ranks left there. src/diag/trace_form.h tells their form."""
-    operation, barrier = 1, 11  # an event's kind; the last collective of hki_op
-    count = 0
+def operations(trace: Path) -> tuple[int, int]:
+    """Counts the collectives and the sends in the ranks' traces (src/diag/trace_form.h)."""
+    operation, send = 1, 14  # an event's kind; hki_op_numbers[HKI_SEND], after the collectives
+    collectives = sends = 0
     for file in trace.glob("*.hktrace"):
         data = file.read_bytes()
         head, event, ranks = struct.unpack_from("<8x2I36xI", data)
         if ranks > 1:
-            events = (data[at : at + 2] for at in range(head, len(data) - event + 1, event))
-            count += sum(kind == operation and op <= barrier for kind, op in events)
-    return count
+            for at in range(head, len(data) - event + 1, event):
+                kind, op, size = struct.unpack_from("<2B46xQ", data, at)
+                collectives += kind == operation and op < send
+                sends += kind == operation and op == send and size > SETUP_BYTES
+    return collectives, sends
 
 
 # ---- All of them
@@ -239,13 +243,15 @@ def compare(client: Client, name: str, command: str, quick: bool) -> tuple[bool,
     faults = [f"FAILED {test}" for test in sorted(bad) if test.split(".")[-1] not in client.but]
     if not hocket.passed:
         faults.append("FAILED: nothing passed")
-    if not hocket.collectives:
-        faults.append("FAILED: hocket served no collective")
-    print(f"{client.program}, {name}: {hocket}, {hocket.collectives} collectives", flush=True)
+    if not hocket.collectives and not hocket.sends:
+        faults.append("FAILED: hocket served no collective and no large send")
+    served = f"{hocket.collectives} collectives, {hocket.sends} large sends"
+    print(f"{client.program}, {name}: {hocket}, {served}", flush=True)
     if faults:
         log = log_of(client, name, "hocket")
         print(*faults, f"The end of {log}:", log.read_text()[-4000:], sep="\n", flush=True)
-    row = f"| {client.program} | {name} | {gloo} | {hocket} | {hocket.collectives} |"
+    count = hocket.collectives or f"none; {hocket.sends} large sends"
+    row = f"| {client.program} | {name} | {gloo} | {hocket} | {count} |"
     return not faults, row
 
 
