@@ -2,7 +2,8 @@
 """Differential tests: random torch.distributed programs must give equal results on Gloo and hocket.
 
 program.py defines a program and generator.py draws one. cluster.py keeps the rank processes, in
-which interpreter.py runs the operations. gloo_limits.py lists where Gloo is no reference.
+which interpreter.py runs the operations; checkpoints.py orders them without the backend.
+gloo_limits.py lists where Gloo is no reference.
 campaign.py compares, tally.py counts, shrinker.py minimizes a failure, and main.py is the command.
 """
 

@@ -11,22 +11,30 @@ import torch
 import torch.distributed as dist
 
 from differential import gloo_limits, tensors, values
-from differential.program import Step
+from differential.program import Step, World
 
 Shape = Sequence[int]
 
 
 class Call:
     def __init__(
-        self, step: Step, index: int, group: Any, reference: bool, sources: list[torch.Tensor]
+        self,
+        step: Step,
+        index: int,
+        group: Any,
+        world: World,
+        reference: bool,
+        sources: list[torch.Tensor],
     ) -> None:
         """Takes inputs out of `sources`, the results of an earlier step, where they fit."""
         self.step = step
         self.index = index
         self.group = group
-        self.form = step.operation.partition(".")[2]
+        self.form = step.form
         self.rank: int = group.rank()
         self.size: int = group.size()
+        self.members = world.members(step.group)
+        self.survivors = world.survivors(step.group)
         self.root = step.root
         self.global_root = self.global_rank(step.root)
         self.shape = step.shape
@@ -37,19 +45,34 @@ class Call:
         self.shared_rng = random.Random(step.seed)  # all ranks must draw from it alike
         self.local_rng = random.Random(f"{step.seed} {index} {self.rank}")
         self.reduces = False
+        self.mixed_dtypes = step.mixed_dtypes and not all(step.shape)
+        if self.mixed_dtypes:
+            self.dtype = self.other_dtype()
 
         self.buffers: list[tensors.Buffer] = []
         self.results: list[torch.Tensor] = []  # tensors that later steps may take
+        self.written: list[torch.Tensor] = []  # outputs whose final content is defined
         self.observed: dict[str, Any] = {}  # other values to compare
         self.on_completion: list[Callable[[], object]] = []
         self.features: set[tuple[str, str]] = set()  # for the tally
 
+        if self.mixed_dtypes and self.size > 1:
+            self.features.add(("kind", "empty with mixed dtypes"))
+
         self._sources = sources
         self._stages = reference and gloo_limits.needs_contiguous(step)
+        self._read_only: set[int] = set()  # positions in self.buffers
         self._staged: list[tuple[torch.Tensor, torch.Tensor]] = []
 
     def global_rank(self, rank: int) -> int:
-        return int(dist.get_global_rank(self.group, rank))
+        return self.members[rank]
+
+    def other_dtype(self) -> torch.dtype:
+        """Returns a dtype that the operation accepts, and that no other rank gets."""
+        names = gloo_limits.empty_dtypes(self.step)
+        random.Random(self.step.seed).shuffle(names)
+        dtype: torch.dtype = getattr(torch, names[self.rank % len(names)])
+        return dtype
 
     def options(self, kind: Any, **fields: Any) -> Any:
         """Returns the options of a ProcessGroup method."""
@@ -65,7 +88,8 @@ class Call:
 
     def coalesced_shapes(self) -> list[Shape]:
         extra = self.shared_rng.randrange(3)
-        return [self.rows(1), *((self.shared_rng.randrange(6),) for _ in range(extra))]
+        limit = 1 if self.mixed_dtypes else 6
+        return [self.rows(1), *((self.shared_rng.randrange(limit),) for _ in range(extra))]
 
     def content(self, shape: Shape) -> torch.Tensor:
         return self._operands(values.random_bits(shape, self.dtype, self.local_rng))
@@ -75,11 +99,19 @@ class Call:
         reused = self._reuse(shape)
         return self._allocate(shape, written=False) if reused is None else reused
 
+    def input_of(self, dtype: torch.dtype, shape: Shape) -> torch.Tensor:
+        """Returns an input whose dtype is not the step's."""
+        usual, self.dtype = self.dtype, dtype
+        tensor = self.input(shape)
+        self.dtype = usual
+        return tensor
+
     def output(self, shape: Shape) -> torch.Tensor:
         """Returns a tensor that the operation writes, and may read first."""
         reused = self._reuse(shape)
         tensor = self._allocate(shape, written=True) if reused is None else reused
         self.results.append(tensor)
+        self.written.append(tensor)
         return tensor
 
     def inputs(self, count: int) -> list[torch.Tensor]:
@@ -89,7 +121,9 @@ class Call:
 
     def outputs(self, count: int) -> list[torch.Tensor]:
         if self.step.adjacent:
-            return self._rows_of(self._allocate((count, *self.shape), written=True, plain=True))
+            rows = self._rows_of(self._allocate((count, *self.shape), written=True, plain=True))
+            self.written += rows
+            return rows
         return [self.output(self.shape) for _ in range(count)]
 
     def aliases(self) -> bool:
@@ -106,6 +140,12 @@ class Call:
     def discard(self, tensor: torch.Tensor) -> None:
         """Declares the final content of `tensor` undefined. Its surroundings are still compared."""
         self.on_completion.append(tensors.unwrap(tensor).zero_)
+        self.written = [other for other in self.written if other is not tensor]
+
+    def release_inputs(self) -> None:
+        """Leaves it to the backend to keep the inputs alive."""
+        if not self.step.alias:
+            self.buffers = [b for i, b in enumerate(self.buffers) if i not in self._read_only]
 
     def finish(self) -> None:
         """Makes the results final. Call it once, after the operation has completed."""
@@ -132,6 +172,8 @@ class Call:
         if layout == "expanded" and (written or self.step.alias):
             layout = "offset"
         buffer = tensors.allocate(self.content(shape), layout, self.local_rng)
+        if not written:
+            self._read_only.add(len(self.buffers))
         self.buffers.append(buffer)
         self.features.add(("layout", layout))
         tensor = buffer.view

@@ -21,10 +21,19 @@ MAX_REPORTED_DIFFERENCES = 4
 class Difference(Exception):
     """The candidate failed, or gave other results, on a program that Gloo completed."""
 
-    def __init__(self, program: Program, details: str) -> None:
-        replay = f"python/differential/main.py --replay {shlex.quote(program.to_json())}"
+    def __init__(self, program: Program, details: str, by_name: bool) -> None:
+        options = "--by-name --replay" if by_name else "--replay"
+        replay = f"python/differential/main.py {options} {shlex.quote(program.to_json())}"
         super().__init__(f"{details}\nReplay with:\n  scripts/with_torch build {replay}")
         self.program = program
+
+
+def _discard_all_gather_futures(program: Program, ranks: list[Observations]) -> None:
+    """Under hocket's own name, the future of an all_gather holds the outputs in another form."""
+    for index, step in enumerate(program.steps):
+        if step.kind.startswith("all_gather"):
+            for observations in ranks:
+                observations.pop((index, "future values"), None)
 
 
 def _differences(expected: list[Observations], actual: list[Observations]) -> list[str]:
@@ -42,7 +51,10 @@ class Campaign(contextlib.ExitStack):
 
     def __init__(self, candidate: Backend, operations: Sequence[str] = tuple(OPERATIONS)) -> None:
         super().__init__()
-        self.tally = Tally(operations)
+        self._by_name = candidate.by_name
+        if self._by_name:
+            operations = [name for name in operations if not OPERATIONS[name].replacement_only]
+        self.tally = Tally(operations, self._by_name)
         self._operations = operations
         self._references = {ranks: Cluster(GLOO, ranks) for ranks in (2, 3, 4)}
         self._candidates = {ranks: Cluster(candidate, ranks) for ranks in (2, 3, 4)}
@@ -61,12 +73,15 @@ class Campaign(contextlib.ExitStack):
             self.tally.gloo_failures.append((program, str(failure)))
             return
         try:
-            actual = self._candidates[program.ranks].run(program)
+            actual = self._candidates[program.ranks].run(program, expected)
         except RankFailure as failure:
-            raise Difference(program, str(failure)) from None
+            raise Difference(program, str(failure), self._by_name) from None
+        if self._by_name:
+            _discard_all_gather_futures(program, expected + actual)
         if differences := _differences(expected, actual):
             self._candidates[program.ranks].stop()  # its state may affect later programs
-            raise Difference(program, "\n".join(differences[:MAX_REPORTED_DIFFERENCES]))
+            details = "\n".join(differences[:MAX_REPORTED_DIFFERENCES])
+            raise Difference(program, details, self._by_name)
         self.tally.add(program, actual)
 
     def run(self, programs: int, seed: int) -> None:
@@ -80,7 +95,7 @@ class Campaign(contextlib.ExitStack):
                 self.compare(program)
             return len(self.tally.programs) >= programs and not self.tally.uncovered()
 
-        generator.generate(self._operations, seed, 2 * programs + 1000, check)
+        generator.generate(self._operations, seed, 2 * programs + 1000, check, self._by_name)
 
     def shrink(self, difference: Difference) -> Difference:
         """Returns the difference that a minimal program shows."""

@@ -1,15 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Rank processes of one backend. They stay alive across programs, until one fails."""
+"""Rank processes of one backend. They stay alive across programs, until one fails or exits."""
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import multiprocessing
 import os
 import tempfile
 import time
 import traceback
 import warnings
+import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
@@ -22,7 +24,9 @@ import torch.distributed as dist
 from ranks import LIMIT_S, Ranks  # type: ignore[import-not-found, unused-ignore]
 
 import hocket.torch
+from differential.checkpoints import Checkpoints
 from differential.interpreter import Interpreter, Observations
+from differential.operations.lifecycle import EXIT_CODES
 from differential.program import Program
 from hocket.torch._group import backend_of
 
@@ -35,31 +39,52 @@ class Backend:
     reference: bool = False
     setup: Callable[[], None] | None = None  # runs in each rank, for example to plant a fault
     timeout_s: float = 20.0
+    checkpoint_timeout_s: float = 25.0  # the backend's own error says more, so it comes first
+    by_name: bool = False  # the ranks ask for "hocket", not for "gloo"
 
 
 class RankFailure(Exception):
     """A rank raised an exception, died or hung."""
 
 
-def _serve(pipe: Connection, backend: Backend, rank: int, ranks: int, store: str) -> None:
+def _detach_inherited_finalizers() -> None:
+    """Keeps a rank that exits from deleting its parent's temporary directories."""
+    for finalizer in list(weakref.finalize._registry):  # type: ignore[attr-defined]
+        finalizer.detach()
+
+
+def _serve(
+    pipe: Connection, backend: Backend, rank: int, ranks: int, store: str, checkpoints: Checkpoints
+) -> None:
     os.environ["GLOO_SOCKET_IFNAME"] = "lo"
     warnings.simplefilter("ignore")
+    _detach_inherited_finalizers()
     torch.set_num_threads(1)
     timeout = timedelta(seconds=backend.timeout_s)
     parent: Any = multiprocessing.parent_process()
     try:
-        # Only as Gloo's replacement does hocket give the values of futures Gloo's form.
-        hocket.torch.replace("gloo")
+        if not backend.by_name:
+            hocket.torch.replace("gloo")
+        name = "hocket" if backend.by_name else "gloo"
         is_gloo = backend.name == "gloo"
-        with hocket.torch.original() if is_gloo else contextlib.nullcontext():
-            dist.init_process_group("gloo", f"file://{store}", timeout, ranks, rank)
+        stores = (f"file://{store}{number}" for number in itertools.count())
+
+        def initialize() -> Interpreter:
+            dist.init_process_group(name, next(stores), timeout, ranks, rank)
             assert is_gloo == (backend_of(dist.group.WORLD) is None)
+            return Interpreter(backend.reference, timeout, checkpoints)
+
+        with hocket.torch.original() if is_gloo else contextlib.nullcontext():
+            interpreter = initialize()
             if backend.setup:
                 backend.setup()
-            interpreter = Interpreter(backend.reference, timeout)
             pipe.send(type(dist.group.WORLD) is dist.ProcessGroup)
             while pipe in wait([pipe, parent.sentinel]):
-                pipe.send(interpreter.run(pipe.recv()))
+                program, expected = pipe.recv()
+                if not dist.is_initialized():
+                    interpreter = initialize()
+                pipe.send(interpreter.run(program, expected))
+                interpreter.exit_if_due()
     except Exception:
         pipe.send(RankFailure(f"rank {rank}: {traceback.format_exc()}"))
         parent.join()  # if this rank exited, its peers' errors could hide the cause
@@ -72,6 +97,7 @@ class Cluster:
         self._backend = backend
         self._ranks = ranks
         self._job: Ranks | None = None
+        self._checkpoints: Checkpoints  # set by start()
         self._cleanup = contextlib.ExitStack()
         self.native = False  # whether the backend is a C++ c10d::Backend; set by start()
 
@@ -79,27 +105,41 @@ class Cluster:
         if not self._job:
             folder = tempfile.TemporaryDirectory(prefix="differential-")
             store = f"{self._cleanup.enter_context(folder)}/store"
-            job = Ranks(
-                self._ranks,
-                lambda pipe, rank: _serve(pipe, self._backend, rank, self._ranks, store),
-            )
+            self._checkpoints = Checkpoints(self._ranks, self._backend.checkpoint_timeout_s)
+            common = self._ranks, store, self._checkpoints
+            job = Ranks(self._ranks, lambda pipe, rank: _serve(pipe, self._backend, rank, *common))
             self._job = self._cleanup.enter_context(job)
-            self.native = all(self._receive(job, STARTUP_TIMEOUT_S))
+            self.native = all(self._receive(job, STARTUP_TIMEOUT_S, {}))
         return self._job
 
     def stop(self) -> None:
         self._job = None
         self._cleanup.close()
 
-    def run(self, program: Program) -> list[Observations]:
+    def run(
+        self, program: Program, expected: list[Observations] | None = None
+    ) -> list[Observations]:
         """Returns each rank's observations. Stops the ranks and raises RankFailure on an error."""
         job = self.start()
-        for pipe in job.pipes:
+        self._checkpoints.reset()
+        for rank, pipe in enumerate(job.pipes):
             with contextlib.suppress(BrokenPipeError):  # _receive reports the dead rank
-                pipe.send(program)
-        return self._receive(job, 1.5 * self._backend.timeout_s)
+                pipe.send((program, expected[rank] if expected else None))
+        leaving = {step.root: step.form for step in program.steps if step.kind == "leave"}
+        observations = self._receive(job, 1.5 * self._backend.timeout_s, leaving)
+        if any(form in EXIT_CODES for form in leaving.values()):
+            self.stop()
+        return observations
 
-    def _receive(self, job: Ranks, timeout_s: float) -> list[Any]:
+    def _await_departure(self, job: Ranks, rank: int, form: str) -> None:
+        if form in EXIT_CODES:
+            job.processes[rank].join(self._backend.timeout_s)
+            code = job.processes[rank].exitcode
+            if code is None or (code != EXIT_CODES[form] and not self._backend.reference):
+                raise RankFailure(f"rank {rank}: exit code {code} after leave.{form}")
+        self._checkpoints.mark_gone(rank)
+
+    def _receive(self, job: Ranks, timeout_s: float, leaving: dict[int, str]) -> list[Any]:
         replies: dict[int, Any] = {}
         deadline = time.monotonic() + timeout_s
         try:
@@ -107,7 +147,10 @@ class Cluster:
                 ready = wait([job.pipes[r] for r in missing], deadline - time.monotonic())
                 if not ready:
                     raise RankFailure(f"ranks {missing}: no result after {timeout_s:g} s")
-                replies.update({r: _reply(job, r) for r in missing if job.pipes[r] in ready})
+                for rank in (r for r in missing if job.pipes[r] in ready):
+                    replies[rank] = _reply(job, rank)
+                    if rank in leaving:
+                        self._await_departure(job, rank, leaving[rank])
         except BaseException:
             self.stop()
             raise

@@ -7,7 +7,7 @@ per rank, wrapper tensors in the list of scatter, and the order in which any-sou
 
 from __future__ import annotations
 
-from differential.program import SUBCLASSES, Step
+from differential.program import COMPLETIONS, SUBCLASSES, Step, World
 
 FLOATS = ("float32", "float64", "float16", "bfloat16")
 INTEGERS = ("int32", "int64", "int8", "uint8", "bool")
@@ -15,7 +15,8 @@ COMPLEX = ("complex64", "complex128")
 # Gloo's collectives reject these with "Invalid scalar type".
 POINT_TO_POINT_ONLY = ("int16", "uint16", "float8_e4m3fn")
 
-_POINT_TO_POINT = {"send_recv", "batch_isend_irecv", "recv_any_source"}
+_POINT_TO_POINT = {"send_recv", "batch_isend_irecv", "recv_any_source", "departed_peer"}
+_MESSAGES = _POINT_TO_POINT | {"send_recv_objects"}
 _REDUCE_SCATTER = {"reduce_scatter", "reduce_scatter_single", "reduce_scatter_single_coalesced"}
 _STRIDE_AWARE = {
     "all_gather",
@@ -30,6 +31,8 @@ _STRIDE_AWARE = {
 _COPY_TO_OUTPUT = _STRIDE_AWARE | _REDUCE_SCATTER | {"all_reduce_coalesced"}
 # Gloo moves complex tensors only where torch.distributed has viewed them as real ones.
 _NO_COMPLEX = {"gather", "all_gather_single_coalesced", "functional_movement"}
+# The forms that call a ProcessGroup method directly.
+_METHODS = {"method", "short", "short_list", "multi"}
 
 
 def _kind(operation: str) -> str:
@@ -58,6 +61,22 @@ def reduce_ops(operation: str, dtype: str) -> tuple[str, ...]:
     return common + (("AVG",) if dtype in FLOATS else ("BAND", "BOR", "BXOR"))
 
 
+def empty_dtypes(step: Step) -> list[str]:
+    """Returns the other dtypes that a rank's tensors may have if they are all empty.
+
+    Gloo compares only sizes between ranks. Within a rank, input and output must have one dtype.
+    """
+    names = dtypes(step.operation, reduces=False)
+    return [n for n in names if n != step.dtype and step.op in reduce_ops(step.operation, n)]
+
+
+def message_dtypes(receive_dtype: str) -> tuple[str, ...]:
+    """Returns what may be sent to a receive. A message that exceeds the buffer aborts Gloo."""
+    if receive_dtype == "bool":  # other bytes than 0 and 1 do not survive torch's copy_
+        return ("bool",)
+    return FLOATS + INTEGERS + COMPLEX + POINT_TO_POINT_ONLY
+
+
 def subclasses(operation: str) -> tuple[str, ...]:
     if _kind(operation) == "all_reduce_sparse":
         return ("tensor",)
@@ -67,7 +86,7 @@ def subclasses(operation: str) -> tuple[str, ...]:
 
 
 def accepts_empty(operation: str) -> bool:
-    """Gloo fails an internal check on an empty any-source receive."""
+    """Gloo fails an internal check on an empty any-source receive, but not on an empty message."""
     return _kind(operation) != "recv_any_source"
 
 
@@ -101,3 +120,91 @@ def needs_wait(step: Step) -> bool:
 
 def has_future_value(step: Step) -> bool:
     return not needs_wait(step)
+
+
+def completions(operation: str) -> tuple[str, ...]:
+    """Returns the ways to complete an asynchronous operation.
+
+    A barrier completes only collectives. The worker thread replaces the storage of a sparse tensor,
+    so it cannot be polled. Reading the result of a functional collective waits.
+    """
+    kind = _kind(operation)
+    if kind in _POINT_TO_POINT:
+        return tuple("wait" if name == "barrier" else name for name in COMPLETIONS)
+    if kind == "all_reduce_sparse" or kind.startswith("functional"):
+        return tuple(name for name in COMPLETIONS if name != "output")
+    return COMPLETIONS
+
+
+def writes_without_wait(step: Step) -> bool:
+    """Returns whether Gloo's output appears while nobody waits. If not, only hocket's is polled."""
+    return step.kind not in _REDUCE_SCATTER
+
+
+def can_drop(operation: str) -> bool:
+    """Only its Work tells the source of a receive. A functional collective returns no Work."""
+    return _kind(operation) != "recv_any_source" and not operation.startswith("functional")
+
+
+def needs_work(step: Step) -> bool:
+    """Returns whether Gloo keeps a Work that hocket drops.
+
+    Releasing the Work of a send or receive cancels it silently, unless it has already finished.
+    """
+    return needs_wait(step)
+
+
+def returns_at_once(operation: str) -> bool:
+    """torch waits for a functional all_gather along another dimension than the first."""
+    return operation != "functional_movement.all_gather"
+
+
+def must_raise(step: Step, world: World) -> bool:
+    """Returns whether the step needs a rank that has left."""
+    if step.kind in _MESSAGES or step.kind == "leave":
+        return step.kind == "departed_peer"
+    return not world.is_intact(step.group)
+
+
+def raises_while_leaving(step: Step) -> bool:
+    """Returns whether the step needs data from a rank, so it may start before that rank is gone."""
+    kinds = ("all_reduce", "all_gather", "all_gather_single", "barrier")
+    return step.operation == "departed_peer.recv" or step.kind in kinds
+
+
+def waits_to_leave(step: Step, reference: bool) -> bool:
+    """Returns whether a rank leaves only after its peers have completed what involves it.
+
+    Closing a socket resets the connection, which can discard the end of a completed send. hocket
+    must deliver it unless the rank is killed.
+    """
+    return reference or step.form == "kill"
+
+
+def is_deterministic(step: Step, world: World) -> bool:
+    """Returns whether Gloo has one outcome for the step after ranks left or groups were destroyed.
+
+    When a rank leaves, only the operations that use a connection to it raise. A survivor that waits
+    for another one runs into its timeout, which closes all its connections. So a collective must
+    have one survivor, or each must talk to the departed root alone. An any-source receive ignores
+    departures, even of all peers. A rank that destroys a group but still refers to it has not left.
+    After destroy_process_group, the functions of torch.distributed do not know the group's ranks.
+    """
+    survivors = world.survivors(step.group)
+    if step.kind == "leave":
+        return not world.destroyed and step.root in survivors and len(survivors) > 1
+    if step.kind == "destroy":
+        return not world.departed and not world.is_destroyed(step.group)
+    if world.is_destroyed(step.group) and step.form not in _METHODS:
+        return False
+    if step.kind == "departed_peer":
+        return bool(survivors) and step.root not in survivors
+    if step.kind in _MESSAGES:
+        return len(survivors) > 1 and step.root in survivors
+    if world.is_intact(step.group):
+        return True
+    if step.kind == "objects" or step.kind.startswith("functional") or not all(step.shape):
+        return False
+    if step.kind in ("gather", "scatter") and step.root not in survivors:
+        return bool(survivors)
+    return len(survivors) == 1

@@ -18,7 +18,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--programs", type=int, default=2000, help="at least; default: %(default)s")
     parser.add_argument("--seed", type=int, default=0, help="default: %(default)s")
-    parser.add_argument("--only", default="*", metavar="GLOB", help="operations, such as 'all_*'")
+    parser.add_argument(
+        "--only", nargs="+", default=["*"], metavar="GLOB", help="operations, such as 'all_*'"
+    )
+    parser.add_argument("--by-name", action="store_true", help='use hocket under the name "hocket"')
     parser.add_argument("--no-shrink", action="store_true", help="report a difference as found")
     parser.add_argument("--replay", type=Program.from_json, metavar="JSON", help="run one program")
     parser.add_argument(
@@ -27,12 +30,15 @@ def main() -> int:
     args = parser.parse_args()
     if args.programs < 1:
         parser.error("--programs must be at least 1")
-    operations = fnmatch.filter(OPERATIONS, args.only)
+    if args.by_name and args.backend == "gloo":
+        parser.error("--by-name needs --backend hocket")
+    operations = [n for n in OPERATIONS if any(fnmatch.fnmatch(n, glob) for glob in args.only)]
     if not operations:
         parser.error(f"--only matches none of: {' '.join(OPERATIONS)}")
 
     start = time.monotonic()
-    with Campaign(Backend(args.backend, reference=args.backend == "gloo"), operations) as campaign:
+    candidate = Backend(args.backend, reference=args.backend == "gloo", by_name=args.by_name)
+    with Campaign(candidate, operations) as campaign:
         implementation = "C++" if campaign.candidate_is_native() else "Python"
         print(f"Gloo against {args.backend} ({implementation}), seed {args.seed}", flush=True)
         try:

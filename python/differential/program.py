@@ -3,13 +3,15 @@
 
 from __future__ import annotations
 
+import itertools
 import json
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from typing import Any
 
 LAYOUTS = ("contiguous", "offset", "transposed", "sliced", "narrowed", "channels_last", "expanded")
 SUBCLASSES = ("tensor", "parameter", "subclass", "async_collective", "inference")
-COMPLETIONS = ("sync", "wait", "future", "poll", "barrier")
+COMPLETIONS = ("sync", "wait", "future", "poll", "barrier", "output")
+UNWAITED = ("barrier", "output")  # results are read after a barrier, or polled until they appear
 
 
 @dataclass(frozen=True)
@@ -31,6 +33,18 @@ class Step:
     delay: int = 0  # number of later steps that start before this one is completed
     source: int | None = None  # earlier step whose result tensors are this step's inputs
     seed: int = 0  # for values, split sizes, peers and wait order
+    short: bool = False  # messages have any dtype, and any size that fits the receive buffer
+    mixed_dtypes: bool = False  # if the shape is empty, each rank has another dtype
+    drop: bool = False  # an unwaited operation's Work and inputs are released at once
+    first: bool = False  # the root returns from an asynchronous call before the others enter it
+
+    @property
+    def kind(self) -> str:
+        return self.operation.partition(".")[0]
+
+    @property
+    def form(self) -> str:
+        return self.operation.partition(".")[2]
 
     def arguments(self) -> dict[str, Any]:
         """Returns the fields that differ from their defaults."""
@@ -39,9 +53,42 @@ class Step:
 
 
 @dataclass(frozen=True)
+class World:
+    """The ranks and groups of a program between two steps."""
+
+    ranks: int
+    departed: frozenset[int] = frozenset()
+    destroyed: frozenset[tuple[int, ...]] = frozenset()  # () stands for all groups
+
+    def after(self, step: Step) -> World:
+        if step.kind == "leave":
+            return replace(self, departed=self.departed | {step.root})
+        if step.kind == "destroy":
+            return replace(self, destroyed=self.destroyed | {step.group})
+        return self
+
+    def members(self, group: tuple[int, ...]) -> tuple[int, ...]:
+        return group or tuple(range(self.ranks))
+
+    def survivors(self, group: tuple[int, ...]) -> list[int]:
+        """Returns the group ranks of the members that have not left."""
+        return [i for i, rank in enumerate(self.members(group)) if rank not in self.departed]
+
+    def is_intact(self, group: tuple[int, ...]) -> bool:
+        return self.departed.isdisjoint(self.members(group))
+
+    def is_destroyed(self, group: tuple[int, ...]) -> bool:
+        return not self.destroyed.isdisjoint([(), group])
+
+
+@dataclass(frozen=True)
 class Program:
     ranks: int
     steps: tuple[Step, ...]
+
+    def worlds(self) -> list[World]:
+        """Returns the state before each step, and after the last."""
+        return list(itertools.accumulate(self.steps, World.after, initial=World(self.ranks)))
 
     def to_json(self) -> str:
         return json.dumps({"ranks": self.ranks, "steps": [s.arguments() for s in self.steps]})

@@ -19,13 +19,19 @@ class Operation:
     reduces: bool
     blocking: bool  # has no asynchronous variant
     point_to_point: bool
+    replacement_only: bool  # under its own name, hocket need not behave like Gloo
 
 
 OPERATIONS: dict[str, Operation] = {}
 
 
 def operation(
-    forms: str, *, reduces: bool = False, blocking: bool = False, point_to_point: bool = False
+    forms: str,
+    *,
+    reduces: bool = False,
+    blocking: bool = False,
+    point_to_point: bool = False,
+    replacement_only: bool = False,
 ) -> Callable[[Start], Start]:
     """Registers a function as "NAME.FORM" for each of the space-separated forms.
 
@@ -35,7 +41,7 @@ def operation(
 
     def register(start: Start) -> Start:
         for form in forms.split():
-            entry = Operation(start, reduces, blocking, point_to_point)
+            entry = Operation(start, reduces, blocking, point_to_point, replacement_only)
             OPERATIONS[f"{start.__name__}.{form}"] = entry
         return start
 

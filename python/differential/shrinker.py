@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
+from differential import gloo_limits
 from differential.program import Program, Step
 
 
@@ -46,12 +47,16 @@ def _simpler_programs(program: Program) -> Iterator[Program]:
             yield replace(program, steps=(*steps[:index], simpler, *steps[index + 1 :]))
 
 
+def _is_deterministic(program: Program) -> bool:
+    return all(map(gloo_limits.is_deterministic, program.steps, program.worlds()))
+
+
 def shrink(program: Program, fails: Callable[[Program], bool]) -> Program:
     """Returns a program that `fails`, and that no single simplification keeps failing."""
     tried = {program}
     while True:
         for candidate in _simpler_programs(program):
-            if candidate not in tried:
+            if candidate not in tried and _is_deterministic(candidate):
                 tried.add(candidate)
                 if fails(candidate):
                     program = candidate

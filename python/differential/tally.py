@@ -27,6 +27,19 @@ _REQUIRED = {
     "completion": COMPLETIONS,
     "feature": ("earlier result", "overlap", "alias", "adjacent"),
 }
+# Kinds of programs. The report also lists rarer ones, which a short campaign may lack.
+_KINDS = ("read after a barrier", "polled output", "dropped Work", "sparse, root first")
+_REPLACEMENT_KINDS = (
+    "short message",
+    "message of another dtype",
+    "empty with mixed dtypes",
+    "rank without data",
+    "split sizes on some ranks",
+    "continues after a rank left",
+    "needs a rank that left",
+    "work after destroying a subgroup",
+    "work after destroying all groups",
+)
 
 
 def _size_class(step: Step) -> str:
@@ -37,17 +50,19 @@ def _size_class(step: Step) -> str:
 
 
 class Tally:
-    def __init__(self, operations: Sequence[str]) -> None:
+    def __init__(self, operations: Sequence[str], by_name: bool = False) -> None:
         self.programs: set[Program] = set()
         self.gloo_failures: list[tuple[Program, str]] = []
         self.counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self._required = {"operation": tuple(operations)}
-        if set(operations) == set(OPERATIONS):  # a subset may lack any property
-            self._required.update(_REQUIRED)
+        usable = {name for name, op in OPERATIONS.items() if not (by_name and op.replacement_only)}
+        if set(operations) == usable:  # a subset may lack any property
+            self._required.update(_REQUIRED, kind=_KINDS + (() if by_name else _REPLACEMENT_KINDS))
 
     def add(self, program: Program, observations: list[Observations]) -> None:
-        """Records a program whose results were equal. Counts each step once."""
+        """Records a program whose results were equal. Counts steps, but programs for a kind."""
         self.programs.add(program)
+        kinds = set()
         for index, step in enumerate(program.steps):
             features = {name for rank in observations for name in rank.get((index, "features"), ())}
             keys = [
@@ -63,7 +78,11 @@ class Tally:
             if OPERATIONS[step.operation].reduces:
                 keys.append(("op", step.op))
             for category, name in keys:
-                self.counts[category][name] += 1
+                if category == "kind":
+                    kinds.add(name)
+                else:
+                    self.counts[category][name] += 1
+        self.counts["kind"].update(kinds)
 
     def uncovered(self) -> list[str]:
         """Returns the operations and properties that no compared step had."""
@@ -85,9 +104,11 @@ class Tally:
 
     def report(self) -> str:
         lines = [f"Gloo failed: {p.to_json()}\n{error}" for p, error in self.gloo_failures]
-        for category in ("operation", *_REQUIRED):
+        for category in ("operation", *_REQUIRED, "short message bytes"):
             counts = sorted(self.counts[category].items())
             lines.append(f"{category}: " + ", ".join(f"{name} {count}" for name, count in counts))
+        lines.append("programs of each kind:")
+        lines += [f"{count:6} {name}" for name, count in sorted(self.counts["kind"].items())]
         steps = sum(self.counts["operation"].values())
         lines.append(
             f"{len(self.programs)} distinct programs with {steps} operations gave equal results; "

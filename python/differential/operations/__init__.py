@@ -1,7 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
 """The operations of test programs. Importing this package registers all of them."""
 
-from differential.operations import functional, movement, objects, point_to_point, reductions
+from differential.operations import (
+    functional,
+    lifecycle,
+    movement,
+    objects,
+    point_to_point,
+    reductions,
+)
 from differential.registry import OPERATIONS
 
-__all__ = ["OPERATIONS", "functional", "movement", "objects", "point_to_point", "reductions"]
+__all__ = [
+    "OPERATIONS",
+    "functional",
+    "lifecycle",
+    "movement",
+    "objects",
+    "point_to_point",
+    "reductions",
+]

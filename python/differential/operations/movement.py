@@ -134,6 +134,39 @@ def all_to_all_single(c: Call) -> Any:
     return c.group.alltoall_base(*arguments, c.options(dist.AllToAllOptions))
 
 
+@operation("idle equal", replacement_only=True)
+def all_to_all_single_mixed(c: Call) -> Any:
+    """Mixes calls with split sizes and calls without.
+
+    "idle": the root has no data, and another dtype. "equal": some ranks have equal splits.
+    """
+    special = {c.root}
+    if c.form == "equal":
+        special.update(c.shared_rng.sample(range(c.size), c.shared_rng.randrange(c.size) // 2))
+    limit = c.rows(1)[0]
+    share = limit if c.form == "equal" else 0
+
+    def rows(source: int, destination: int) -> int:
+        return share if special & {source, destination} else c.shared_rng.randint(0, limit)
+
+    matrix = [[rows(row, column) for column in range(c.size)] for row in range(c.size)]
+    received, sent = [row[c.rank] for row in matrix], matrix[c.rank]
+    shapes = with_rows(c, sum(received)), with_rows(c, sum(sent))
+    splits: list[list[int] | None] = [received, sent]
+    if c.rank in special:
+        splits = c.local_rng.choice([[None, None], [None, None], [received, None], [None, sent]])
+        if c.form == "idle":
+            c.dtype = c.other_dtype()
+            shapes = c.local_rng.choice([shapes, ((0,), (0,))])
+            splits = c.local_rng.choice([splits, [received, sent]])
+            if c.size > 1:
+                c.features.add(("kind", "rank without data"))
+        if c.size > 1 and splits == [None, None]:
+            c.features.add(("kind", "split sizes on some ranks"))
+    source = c.input(shapes[1])
+    return dist.all_to_all_single(c.output(shapes[0]), source, *splits, **c.keywords)
+
+
 @operation("dist short")
 def barrier(c: Call) -> Any:
     return dist.barrier(**c.keywords) if c.form == "dist" else c.group.barrier()

@@ -1,0 +1,52 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Synchronizes ranks through shared memory, without calling the backend under test."""
+
+from __future__ import annotations
+
+import multiprocessing
+import time
+from collections.abc import Callable, Iterable
+
+POLL_INTERVAL_S = 0.001
+_GONE = 2**62
+
+
+def poll(condition: Callable[[], bool], timeout_s: float) -> bool:
+    """Returns whether `condition` became true in time."""
+    deadline = time.monotonic() + timeout_s
+    while not condition():
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(POLL_INTERVAL_S)
+    return True
+
+
+class Checkpoints:
+    """Counts how many checkpoints each rank has passed. All ranks must pass the same ones."""
+
+    def __init__(self, ranks: int, timeout_s: float) -> None:
+        """Call it before forking the ranks."""
+        self._counts = multiprocessing.RawArray("q", ranks)
+        self.timeout_s = timeout_s
+
+    def reset(self) -> None:
+        """Call it between programs."""
+        self._counts[:] = [0] * len(self._counts)
+
+    def arrive(self, rank: int, awaited: Iterable[int] = (), what: str = "arrive") -> None:
+        """Passes the next checkpoint of `rank`, and waits until the `awaited` ranks have."""
+        self._counts[rank] += 1
+        self._wait(awaited, self._counts[rank], what)
+
+    def mark_gone(self, rank: int) -> None:
+        self._counts[rank] = _GONE
+
+    def wait_until_gone(self, ranks: Iterable[int]) -> None:
+        self._wait(ranks, _GONE, "leave")
+
+    def _wait(self, ranks: Iterable[int], count: int, what: str) -> None:
+        def late() -> list[int]:
+            return [rank for rank in ranks if self._counts[rank] < count]
+
+        if not poll(lambda: not late(), self.timeout_s):
+            raise TimeoutError(f"ranks {late()} did not {what} within {self.timeout_s:g} s")
