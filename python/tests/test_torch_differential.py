@@ -2,6 +2,7 @@
 """A sample of the differential tests, and planted faults that they must find."""
 
 import os
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,6 +15,7 @@ from differential.cluster import Backend
 from differential.generator import generate
 from differential.operations import OPERATIONS
 from differential.program import Program, Step
+from differential.shrinker import shrink
 from sample import FULL, sample
 
 PROGRAMS = 100
@@ -48,7 +50,7 @@ def test_random_programs_give_the_results_of_gloo():
         assert len(campaign.tally.programs) >= SAMPLED_PROGRAMS - 1, campaign.tally.report()
 
 
-def faulty_gloo(fault):
+def faulty_gloo(fault, **settings):
     """Returns Gloo with an all_reduce that is replaced by fault(all_reduce, tensor, op)."""
 
     def setup():
@@ -59,7 +61,7 @@ def faulty_gloo(fault):
 
         dist.all_reduce = all_reduce
 
-    return Backend("gloo", reference=True, setup=setup)
+    return Backend("gloo", reference=True, setup=setup, **settings)
 
 
 @pytest.mark.full
@@ -96,6 +98,38 @@ def crash(all_reduce, tensor, op):
 def test_a_fault_outside_the_results_is_a_difference(fault, message):
     with Campaign(faulty_gloo(fault)) as campaign, pytest.raises(Difference, match=message):
         campaign.compare(Program(2, (Step("all_reduce.dist", layouts=("offset",)),)))
+
+
+def test_an_asynchronous_call_that_blocks_is_a_difference():
+    def block(all_reduce, tensor, op):
+        all_reduce(op).wait()
+
+    step = Step("all_reduce_sparse.dist", completion="wait", first=True)
+    with Campaign(faulty_gloo(block, checkpoint_timeout_s=0.5)) as campaign:
+        with pytest.raises(Difference, match="did not return"):
+            campaign.compare(Program(2, (step,)))
+
+
+def test_work_that_runs_only_in_wait_is_a_difference():
+    def defer(all_reduce, tensor, op):
+        return SimpleNamespace(wait=lambda: all_reduce(op).wait())
+
+    with Campaign(faulty_gloo(defer, checkpoint_timeout_s=5)) as campaign:
+        with pytest.raises(Difference, match="step 0, polled outputs"):
+            campaign.compare(Program(2, (Step("all_reduce.dist", completion="output"),)))
+
+
+def test_ignoring_a_departed_rank_is_a_difference():
+    program = Program(2, (Step("leave.kill"), Step("all_reduce.dist")))
+    with Campaign(faulty_gloo(lambda *_: None)) as campaign:
+        with pytest.raises(Difference, match=r"Gloo: +raises\s+candidate: succeeds"):
+            campaign.compare(program)
+
+
+def test_shrinking_keeps_the_departure_that_a_step_needs():
+    steps = Step("barrier.dist"), Step("leave.exit", root=1), Step("departed_peer.recv", root=1)
+    shrunk = shrink(Program(3, steps), lambda p: p.steps[-1].kind == "departed_peer")
+    assert shrunk == Program(2, steps[1:])
 
 
 def test_a_program_that_gloo_rejects_does_not_count():
