@@ -68,7 +68,7 @@ class Call:
         return self.members[rank]
 
     def other_dtype(self) -> torch.dtype:
-        """Returns a dtype that the operation accepts, and that no other rank gets."""
+        """Returns a dtype that the operation accepts, and that the next rank does not get."""
         names = gloo_limits.empty_dtypes(self.step)
         random.Random(self.step.seed).shuffle(names)
         dtype: torch.dtype = getattr(torch, names[self.rank % len(names)])

@@ -65,9 +65,14 @@ def empty_dtypes(step: Step) -> list[str]:
     """Returns the other dtypes that a rank's tensors may have if they are all empty.
 
     Gloo compares only sizes between ranks. Within a rank, input and output must have one dtype.
+    Sparse tensors must agree in their dimensions, of which a complex one has one more.
     """
     names = dtypes(step.operation, reduces=False)
-    return [n for n in names if n != step.dtype and step.op in reduce_ops(step.operation, n)]
+    if step.kind == "all_reduce_sparse":
+        names = tuple(name for name in names if (name in COMPLEX) == (step.dtype in COMPLEX))
+    names = tuple(name for name in names if step.op in reduce_ops(step.operation, name))
+    others = [name for name in names if name != step.dtype]
+    return others if len(others) > 1 else list(names)
 
 
 def message_dtypes(receive_dtype: str) -> tuple[str, ...]:
