@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import multiprocessing
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection
 
 POLL_INTERVAL_S = 0.001
 _GONE = 2**62
@@ -33,18 +33,19 @@ class Checkpoints:
         """Call it between programs."""
         self._counts[:] = [0] * len(self._counts)
 
-    def arrive(self, rank: int, awaited: Iterable[int] = (), what: str = "arrive") -> None:
-        """Passes the next checkpoint of `rank`, and waits until the `awaited` ranks have."""
+    def arrive(self, rank: int, awaited: Collection[int] = (), what: str = "arrive") -> int:
+        """Passes the next checkpoint and returns its number, once the `awaited` ranks have too."""
         self._counts[rank] += 1
-        self._wait(awaited, self._counts[rank], what)
+        self.wait(awaited, self._counts[rank], what)
+        return int(self._counts[rank])
 
     def mark_gone(self, rank: int) -> None:
         self._counts[rank] = _GONE
 
-    def wait_until_gone(self, ranks: Iterable[int]) -> None:
-        self._wait(ranks, _GONE, "leave")
+    def wait_until_gone(self, ranks: Collection[int]) -> None:
+        self.wait(ranks, _GONE, "leave")
 
-    def _wait(self, ranks: Iterable[int], count: int, what: str) -> None:
+    def wait(self, ranks: Collection[int], count: int, what: str) -> None:
         def late() -> list[int]:
             return [rank for rank in ranks if self._counts[rank] < count]
 

@@ -62,6 +62,7 @@ class Interpreter:
         self._groups: dict[tuple[int, ...], Any] = {(): dist.group.WORLD}
         self._calls: dict[int, Call] = {}
         self._pending: dict[int, list[Any]] = {}
+        self._issued: dict[int, int] = {}  # the checkpoint after the call of a step to be polled
         self._polled: dict[int, list[Any]] = {}  # outputs seen, but possibly still running
         self._expected: Observations | None = None
         self._observations: Observations = {}
@@ -127,6 +128,8 @@ class Interpreter:
                 self._start(self._call(step, index))
         if ordered and self._rank == root:
             self._checkpoints.arrive(self._rank)
+        if step.completion == "output":
+            self._issued[index] = self._checkpoints.arrive(self._rank)
 
     def _issue(self, call: Call) -> list[Any]:
         with _autograd_mode(call.step):
@@ -211,6 +214,7 @@ class Interpreter:
             seen[key] = values.digest(outputs)
             return expected is None or seen[key] == expected[key]
 
+        self._checkpoints.wait(call.members, self._issued[call.index], "issue an operation")
         poll(appeared, self._checkpoints.timeout_s / 5)  # peers may be waiting at a checkpoint
         self._polled[call.index] = handles
 
