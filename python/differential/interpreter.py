@@ -97,6 +97,8 @@ class Interpreter:
 
     def exit_if_due(self) -> None:
         """Ends the process if the last program says so. Call it after reporting the results."""
+        if self._exit and self._exit.form != "destroy" and self._expected is None:
+            os._exit(0)  # the same to Gloo's peers, and finalizing Python takes a second
         if self._exit:
             OPERATIONS[self._exit.step.operation].start(self._exit)
 
