@@ -75,7 +75,10 @@ def reduce(c: Call) -> Any:
 @operation("dist method short uneven", reduces=True)
 def reduce_scatter(c: Call) -> Any:
     if c.form == "uneven":
-        inputs = [c.input(c.rows(c.shared_rng.randrange(3))) for _ in range(c.size)]
+        shares = [c.shared_rng.randrange(3) for _ in range(c.size)]
+        if len(c.survivors) < c.size and not any(shares):
+            shares[c.root] = 1  # without data, Gloo does not notice a departed rank
+        inputs = [c.input(c.rows(count)) for count in shares]
     else:
         inputs = c.inputs(c.size)
     output = inputs[c.rank] if c.aliases() else c.output(inputs[c.rank].shape)
