@@ -6,6 +6,7 @@ from __future__ import annotations
 import contextlib
 import shlex
 from collections.abc import Sequence
+from dataclasses import replace
 
 from differential import generator, shrinker
 from differential.cluster import Backend, Cluster, RankFailure
@@ -26,6 +27,18 @@ class Difference(Exception):
         replay = f"python/differential/main.py {options} {shlex.quote(program.to_json())}"
         super().__init__(f"{details}\nReplay with:\n  scripts/with_torch build {replay}")
         self.program = program
+
+
+def _without_exits(program: Program) -> Program:
+    """Saves forking the reference's ranks again.
+
+    However a rank leaves, Gloo's peers see only closed sockets. Gloo as the candidate checks that.
+    """
+    steps = tuple(
+        replace(step, operation="leave.destroy") if step.kind == "leave" else step
+        for step in program.steps
+    )
+    return replace(program, steps=steps)
 
 
 def _discard_all_gather_futures(program: Program, ranks: list[Observations]) -> None:
@@ -68,7 +81,7 @@ class Campaign(contextlib.ExitStack):
     def compare(self, program: Program) -> None:
         """Adds the program to the tally, or raises Difference."""
         try:
-            expected = self._references[program.ranks].run(program)
+            expected = self._references[program.ranks].run(_without_exits(program))
         except RankFailure as failure:
             self.tally.gloo_failures.append((program, str(failure)))
             return

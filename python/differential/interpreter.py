@@ -97,8 +97,6 @@ class Interpreter:
 
     def exit_if_due(self) -> None:
         """Ends the process if the last program says so. Call it after reporting the results."""
-        if self._exit and self._exit.form != "destroy" and self._expected is None:
-            os._exit(0)  # the same to Gloo's peers, and finalizing Python takes a second
         if self._exit:
             OPERATIONS[self._exit.step.operation].start(self._exit)
 
@@ -180,7 +178,6 @@ class Interpreter:
     def _leave(self, step: Step, index: int) -> Observations:
         self._observe_buffers()
         self._exit = self._call(step, index)
-        self._observations[index, "features"] = [("kind", f"rank leaves by {step.form}")]
         if step.form == "destroy":
             self.exit_if_due()
             self._exit = None

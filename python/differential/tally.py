@@ -62,7 +62,7 @@ class Tally:
     def add(self, program: Program, observations: list[Observations]) -> None:
         """Records a program whose results were equal. Counts steps, but programs for a kind."""
         self.programs.add(program)
-        kinds = set()
+        kinds = {f"rank leaves by {step.form}" for step in program.steps if step.kind == "leave"}
         for index, step in enumerate(program.steps):
             features = {name for rank in observations for name in rank.get((index, "features"), ())}
             keys = [
