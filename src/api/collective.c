@@ -51,7 +51,10 @@ static hk_status options_of(hk_comm *comm, hki_op op, const hk_options *given_op
 static inline hk_status poll_failure(hk_comm *comm, const call_args *g)
 {
     if (HKI_UNLIKELY(comm->settings.failure_scope == HK_SCOPE_PEER) && (g->count || g->v))
-        hki_failure_check_receivers(&comm->failure, &comm->tasks, g->op, (uint32_t)g->root);
+        hki_failure_check_receivers(&comm->failure, &comm->tasks, g->op, (uint32_t)g->root,
+                                    !g->v             ? NULL
+                                    : g->v->in_counts ? g->v->in_counts
+                                                      : g->v->out_counts);
     return hki_comm_poll_failure(comm, comm->tasks.seq);
 }
 

@@ -98,8 +98,9 @@ uint32_t hki_failure_missing_peer(hki_failure *, const hki_tasks *, uint64_t now
 /* ---- scope.c */
 void hki_failure_set_scope(const hki_failure *, hki_tasks *, hk_failure_scope);
 /* A rank that only sends in a collective would finish it without its receivers. Before such a call,
- * this reports one that is gone. */
-void hki_failure_check_receivers(hki_failure *, hki_tasks *, hki_op, uint32_t root);
+ * this reports one that is gone. `counts`: of a vector variant, by rank. */
+void hki_failure_check_receivers(hki_failure *, hki_tasks *, hki_op, uint32_t root,
+                                 const size_t *counts);
 /* Once only collectives have failed, this fails the sends and receives whose peers are gone.
  * hki_failure_check follows, with the same arguments. */
 void hki_failure_check_peers(hki_failure *, hki_tasks *, bool leaving, uint64_t now_us);

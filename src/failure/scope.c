@@ -44,17 +44,34 @@ static hk_status receiver_gone(const hki_tasks *tasks, uint32_t rank)
     return hki_peer_gone(tasks->routes, rank, hki_now_us());
 }
 
-void hki_failure_check_receivers(hki_failure *f, hki_tasks *tasks, hki_op op, uint32_t root)
+static bool only_sends(hki_op op, uint32_t rank, uint32_t root, const size_t *counts,
+                       uint32_t ranks)
+{
+    if (op == HKI_BROADCAST || op == HKI_SCATTER || op == HKI_SCATTER_V) return rank == root;
+    if (op == HKI_REDUCE_SCATTER_V) return counts && !counts[rank];
+    if (op != HKI_ALL_GATHER_V) return hki_op_scans(op) ? !rank : hki_op_rooted(op) && rank != root;
+    for (uint32_t r = 0; counts && r < ranks; r++)
+        if (!counts[r] == (r == rank)) return false;
+    return true;
+}
+
+/* In a call in which this rank only sends, returns whether `peer` cannot finish without it. */
+static bool is_receiver(hki_op op, uint32_t peer, uint32_t root, const size_t *counts)
+{
+    if (op == HKI_REDUCE_SCATTER_V) return counts && counts[peer];
+    return peer == root || (op != HKI_REDUCE && op != HKI_GATHER && op != HKI_GATHER_V);
+}
+
+void hki_failure_check_receivers(hki_failure *f, hki_tasks *tasks, hki_op op, uint32_t root,
+                                 const size_t *counts)
 {
     const hki_shape *shape = &tasks->routes->shape;
-    const bool to_all = op == HKI_BROADCAST || op == HKI_SCATTER || op == HKI_SCATTER_V;
-    if (!hki_op_rooted(op) || to_all != (root == shape->rank) || hki_now_us() < f->receivers_us)
+    if (!only_sends(op, shape->rank, root, counts, shape->ranks) || hki_now_us() < f->receivers_us)
         return;
-    const uint32_t first = to_all ? 0 : root;
-    const uint32_t end = to_all ? shape->ranks : root + 1;
     if (tasks->routes->remote) hki_routes_alarmed(tasks->routes); /* polls the sockets */
-    for (uint32_t r = first; r < end && !tasks->collectives_failed; r++) {
-        const hk_status gone = r == shape->rank ? HK_OK : receiver_gone(tasks, r);
+    for (uint32_t r = 0; r < shape->ranks && !tasks->collectives_failed; r++) {
+        if (r == shape->rank || !is_receiver(op, r, root, counts)) continue;
+        const hk_status gone = receiver_gone(tasks, r);
         if (gone && !tasks->collectives_failed && !hki_failure_accept(f, tasks, hki_now_us()))
             hki_failure_break(f, tasks, gone, r, NULL, hki_now_us());
     }

@@ -216,17 +216,35 @@ static bool await_end(int pid)
     return ended;
 }
 
+static unsigned sender_case;
+
+static hk_status call_as_sender(hk_comm *comm)
+{
+    static const size_t counts[] = {0, 1, 0};
+    int32_t x = 1;
+    switch (sender_case) {
+    case 0:
+        return hk_broadcast(&x, &x, 1, HK_I32, 0, comm, NULL, NULL);
+    case 1:
+        return hk_reduce(&x, NULL, 1, HK_I32, HK_SUM, 1, comm, NULL, NULL);
+    case 2:
+        return hk_reduce_scatter_v(&x, NULL, counts, NULL, HK_I32, HK_SUM, comm, NULL, NULL);
+    case 3:
+        return hk_all_gather_v(&x, &x, counts + 1, NULL, HK_I32, comm, NULL, NULL);
+    default:
+        return hk_scan(&x, &x, 1, HK_I32, HK_SUM, comm, NULL, NULL);
+    }
+}
+
 static int only_sends(int rank, int ranks, int out)
 {
     hk_comm *comm = join_with_scope(out);
     uint8_t *const buffer = allocate(comm, out);
-    int32_t x = 1;
     int32_t pid = getpid();
     REQUIRE(!hk_broadcast(&pid, &pid, 1, HK_I32, 1, comm, NULL, NULL));
     if (rank == 1) end(comm, buffer);
     REQUIRE(await_end(pid));
-    REQUIRE(is_loss(how == KILLED ? hk_broadcast(&x, &x, 1, HK_I32, 0, comm, NULL, NULL)
-                                  : hk_reduce(&x, NULL, 1, HK_I32, HK_SUM, 1, comm, NULL, NULL)));
+    REQUIRE(is_loss(call_as_sender(comm)));
     REQUIRE(names(comm, 1));
     hk_comm_destroy(comm);
     return FINE;
@@ -234,8 +252,10 @@ static int only_sends(int rank, int ranks, int out)
 
 static void a_collective_that_only_sends_fails_too(void **state)
 {
-    for (unsigned k = 0; k < 4; k++) {
-        how = k / 2 ? EXITS : KILLED;
+    for (unsigned k = 0; k < 20; k++) {
+        how = k / 2 % 2 ? EXITS : KILLED;
+        sender_case = k / 4;
+        if (!in_sample(k, 4, sender_case)) continue;
         run_on(k % 2 ? "tcp" : "shm", only_sends, 2, 1);
     }
 }
