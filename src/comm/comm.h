@@ -226,10 +226,8 @@ hk_status hki_stage(hk_comm *, hk_request *, const hki_call *, hki_wish, const h
 /* Common end of every public operation: into the open group, or submitted and, without a place for
  * the request, waited for. On failure the task is gone. */
 hk_status hki_issue(hk_comm *, hk_request *, hk_request **);
-/* Issues a send or receive whose arguments are valid. `max` is NULL except for hk_recv_max, and
- * `gpu` is NULL for host memory. */
-hk_status hki_issue_p2p(hk_comm *, hki_signature *, const void *in, void *out,
-                        const hki_recv_max *max,
+/* Issues a valid send or receive. NULL means an exact length, and for `gpu` host memory. */
+hk_status hki_issue_p2p(hk_comm *, hki_signature *, const void *in, void *out, const hki_recv_max *,
                         const hki_location *gpu, const hk_options *, hk_request **);
 /* Implement hk_group_start and hk_group_end. */
 hk_status hki_group_start(hk_comm *);

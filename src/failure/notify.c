@@ -71,7 +71,8 @@ static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report 
     const int prefix = snprintf(f->text, sizeof f->text, "rank %u: ", tasks->routes->shape.rank);
     hki_escape(f->text + prefix, sizeof f->text - (size_t)prefix, text);
     const bool suffers = n->culprit != tasks->routes->shape.rank;
-    if (suffers || !hki_failure_reason(n, (char[HKI_REASON]){0})) /* it knows its own reason */
+    const bool is_intended = f->has_left || hki_failure_reason(n, (char[HKI_REASON]){0});
+    if (suffers || !is_intended)
         HKI_LOG(WARN, COLL, tasks->routes->shape.rank, "%s", text);
     hki_launcher_record *launcher = hki_launcher();
     if (launcher && suffers)
@@ -243,6 +244,7 @@ static void report(hki_failure *f, hki_tasks *tasks, const hki_fault *fault, uin
         c.seq = t->id;
         c.their_seq = fault->their_seq;
         c.theirs = fault->theirs;
+        c.is_recv_max = t->max.enabled;
     } else if (fault->their_seq) { /* a send to this rank, which leaves without receiving it */
         n.culprit = c.reporter;
         c.reporter = fault->culprit;

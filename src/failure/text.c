@@ -201,6 +201,11 @@ static void left_text(const hki_failure_detail *c, uint32_t culprit, hki_peer *c
                call);
 }
 
+static unsigned long long bytes_of(const hki_signature *call)
+{
+    return call->count * hk_dtype_size((hk_dtype)call->dtype);
+}
+
 static void mismatch_text(const hki_failure_detail *c, uint32_t culprit, hki_peer *const *peers,
                           uint32_t ranks, hki_writer *out)
 {
@@ -217,6 +222,9 @@ static void mismatch_text(const hki_failure_detail *c, uint32_t culprit, hki_pee
         append_callers(out, who, &c->more[i], c->their_seq, &c->mine);
         if (c->more[i].op < HKI_OPS) differ |= differences(&c->mine, &c->more[i]);
     }
+    if (p2p && c->their_seq && c->is_recv_max)
+        return hki_append(out, ". The message has %llu bytes, but the receive has room for %llu",
+                          bytes_of(&c->theirs), bytes_of(&c->mine));
     if (c->mine.op < HKI_OPS && c->theirs.op < HKI_OPS && c->their_seq) {
         hki_append(out, ". They differ in ");
         append_differences(out, differ);

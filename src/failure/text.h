@@ -28,7 +28,10 @@ typedef struct hki_failure_detail {
     uint64_t seq, their_seq; /* the operation; for a mismatch, the culprit's too (0 = unknown) */
     hki_signature mine, theirs;
     union {
-        uint32_t more_groups;        /* their_seq is set: entries of `more` */
+        struct {                  /* their_seq is set: */
+            uint32_t more_groups; /* entries of `more` */
+            uint8_t is_recv_max;  /* `mine` is a call of hk_recv_max */
+        };
         struct {                     /* otherwise all_to_all_v, if they differ: */
             uint64_t sent, expected; /* elements that go between reporter and culprit, as each end
                                         gave them */

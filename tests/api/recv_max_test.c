@@ -92,7 +92,7 @@ static int too_long(int rank, int ranks, int out)
 
 static void a_longer_message_is_a_mismatch(void **state)
 {
-    expect_survivors(2, too_long, -1, "i32[3]");
+    expect_survivors(2, too_long, -1, "has 12 bytes, but the receive has room for 8");
 }
 
 int main(int argc, char **argv)
