@@ -405,7 +405,7 @@ static void a_group_with_a_lost_rank_is_broken(void **state)
     hki_tasks parent = {.routes = &routes};
     hki_failure_inherit(&failure, &tasks, &its, &parent);
     assert_false(tasks.broken);
-    parent.broken = true;
+    parent.broken = parent.collectives_failed = true;
     hki_failure_inherit(&failure, &tasks, &its, &parent);
     expect_broken(HK_PEER_LOST, 0, NOT_REACHED "; noticed by rank 2");
 }
