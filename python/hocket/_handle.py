@@ -349,10 +349,11 @@ class Handle:
 
         Until then only the calling thread may use it.
         """
-        if self.backend is None or not self.finish(0.0) or not self.backend.keep_until_exit():
-            return False
-        _handles.discard(self)
-        return True
+        with self._lock:
+            if self.backend is None or not self.finish(0.0) or not self.backend.keep_until_exit():
+                return False
+            _handles.discard(self)
+            return True
 
     def abort(self) -> None:
         """Ends every pending and later operation on all ranks with Aborted.
@@ -390,7 +391,7 @@ class Handle:
         if self.at:
             _uncaught.note_current()
         with self._lock:
-            if not self.at or not self._finish_or_abort(seconds, sends, deliver):
+            if self not in _handles or not self._finish_or_abort(seconds, sends, deliver):
                 return
             self.open = False
             if not self._frames_back() or not self._finish_or_abort(seconds, sends, deliver):

@@ -170,3 +170,20 @@ def test_a_group_works_while_the_interpreter_ends(tmp_path):
 
 def test_exit_delivers_the_last_collective(tmp_path):
     assert run_program(LAST_BROADCAST, tmp_path) == ["2\n", "2\n"]
+
+
+UNMATCHED_SPARSE = """
+import sys, time
+import torch, torch.distributed as dist
+import hocket.torch
+
+rank = int(sys.argv[1])
+dist.init_process_group("gloo", f"file://{sys.argv[2]}", rank=rank, world_size=2)
+if rank == 0:
+    dist.all_reduce(torch.eye(2).to_sparse(), async_op=True)
+time.sleep(rank)
+"""
+
+
+def test_exit_ends_a_sparse_all_reduce_whose_peer_has_left(tmp_path):
+    assert run_program(UNMATCHED_SPARSE, tmp_path) == ["", ""]

@@ -10,6 +10,8 @@ from .. import _clock
 from .._handle import SLICE_US, Handle, Request
 from .._library import Frame
 
+THREAD_NAME = "hocket-steps"
+
 
 class BackgroundRequest(Request):
     """Counts as pending on its handle until ``steps`` and then ``on_end`` have returned."""
@@ -24,9 +26,7 @@ class BackgroundRequest(Request):
         self.is_collective = True
         self._ended = threading.Event()
         handle._pending[self._frame] = self
-        thread = threading.Thread(
-            target=self._run, args=(steps, on_end), name="hocket-steps", daemon=True
-        )
+        thread = threading.Thread(None, self._run, THREAD_NAME, (steps, on_end), daemon=True)
         try:
             thread.start()
         except RuntimeError:  # no thread can start while the interpreter ends

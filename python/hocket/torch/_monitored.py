@@ -57,7 +57,7 @@ def _arrive(handle: Handle, number: int, seconds: float, root_seconds: float) ->
         arrival = messages.send(_bytes(1), 0)
         arrival.sends = False  # teardown need not wait for it
         missing = _await_root(handle, number, arrival, root_seconds)
-        if not missing and not _comes(reply, seconds + _REPLY_SECONDS):
+        if not missing and not _comes(reply, root_seconds + _REPLY_SECONDS):
             missing = [0]
         if not missing:
             reply.wait()

@@ -17,7 +17,7 @@ from torch._C._distributed_c10d import AllgatherOptions, Backend
 from .. import _compat, _errors
 from .. import _handle as _handles
 from . import _build, _connect, _flight_recorder, _lifetime, _process_group, _sparse
-from ._background import BackgroundRequest
+from ._background import THREAD_NAME, BackgroundRequest
 from ._collectives import _block
 from ._errors import BY_STATUS, Invalid
 from ._group import Group, Joined
@@ -27,7 +27,8 @@ extension: Any = _build.load_cached()
 
 def exception(status: int, message: bytes) -> _errors.Error:
     """Returns the Python exception for a C++ one."""
-    if _handles.exiting and threading.current_thread().daemon:
+    thread = threading.current_thread()
+    if _handles.exiting and thread.daemon and thread.name != THREAD_NAME:  # exit waits for those
         # If it retried, Python would end it inside C++, which aborts the process.
         threading.Event().wait()
     return _compat.exception(BY_STATUS, status, message.decode(errors="replace"))
