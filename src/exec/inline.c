@@ -27,6 +27,7 @@ void hki_run_start(hki_run *r, const hki_program *g, hki_port *port, const void 
         r->done[k] = (uint8_t *)((uint64_t *)done + (size_t)HKI_DEPTH * n) + (size_t)k * n;
     }
     r->waiting_for = UINT32_MAX;
+    r->waits_to_send = false;
     r->status = HK_OK;
     r->sent = r->expected = 0;
 }
