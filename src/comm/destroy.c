@@ -17,7 +17,7 @@
 static bool all_told(void *arg)
 {
     hk_comm *comm = arg;
-    return hki_routes_fail(&comm->routes, &comm->failure.report);
+    return comm->failure.has_left || hki_routes_fail(&comm->routes, &comm->failure.report);
 }
 
 static bool drained(void *arg)
@@ -48,10 +48,15 @@ static bool comes_last(const hki_routes *routes)
     return false;
 }
 
+static bool acknowledged(void *arg)
+{
+    return hki_routes_undelivered(&((const hk_comm *)arg)->routes) == UINT32_MAX;
+}
+
 static bool delivered(void *arg)
 {
     const hk_comm *comm = arg;
-    return comm->tasks.broken || hki_routes_undelivered(&comm->routes) == UINT32_MAX;
+    return comm->tasks.broken || acknowledged(arg);
 }
 
 /* A completed barrier proves delivery. Without it, wait for the acknowledgements: a closed socket
@@ -119,7 +124,7 @@ static void drain(hk_comm *comm)
         deliver(comm);
         hki_comm_break(comm);
     }
-    if (comm->tasks.broken && comm->routes.remote && !comm->failure.has_left)
+    if (comm->tasks.broken && comm->routes.remote)
         hki_engine_wait(comm->engine, all_told, comm, hki_now_us() + TELL_US);
 }
 
@@ -175,11 +180,6 @@ static bool collectives_drained(void *arg)
     return true;
 }
 
-static bool acknowledged(void *arg)
-{
-    return hki_routes_undelivered(&((const hk_comm *)arg)->routes) == UINT32_MAX;
-}
-
 /* The data of an unfinished collective may never be taken, so then it does not wait. */
 void hki_comm_leave(hk_comm *comm)
 {
@@ -216,8 +216,7 @@ static bool all_told_everywhere(void *arg)
 {
     bool told = true;
     for (hki_poller *p = ((const hki_engine *)arg)->pollers; p; p = p->next)
-        if (hki_comm_of(p)->tasks.broken && !hki_comm_of(p)->failure.has_left)
-            told &= all_told(hki_comm_of(p));
+        if (hki_comm_of(p)->tasks.broken) told &= all_told(hki_comm_of(p));
     return told;
 }
 

@@ -77,11 +77,16 @@ hk_request *hki_dependency_blocker(const hk_request *t)
     return NULL;
 }
 
+static bool is_indexed(const hki_dependencies *d, const hk_request *t)
+{
+    return d->last_indexed && t->order <= d->last_indexed->order;
+}
+
 void hki_dependency_remove(const hk_request *t)
 {
     hki_dependencies *d = &t->tasks->dependencies;
     if (d->event_wait == t) d->event_wait = t->next;
-    if (!d->last_indexed || t->order > d->last_indexed->order) return;
+    if (!is_indexed(d, t)) return;
     if (t->in_bytes) hki_tree_remove(&d->reads, &t->in_node);
     if (t->out_bytes) hki_tree_remove(&d->writes, &t->out_node);
     if (d->last_indexed == t) d->last_indexed = t->prev;
@@ -90,8 +95,7 @@ void hki_dependency_remove(const hk_request *t)
 void hki_dependency_shorten_output(hk_request *t, size_t bytes)
 {
     hki_dependencies *d = &t->tasks->dependencies;
-    const bool is_indexed = d->last_indexed && t->order <= d->last_indexed->order;
-    if (is_indexed && !bytes) hki_tree_remove(&d->writes, &t->out_node);
+    if (is_indexed(d, t) && !bytes) hki_tree_remove(&d->writes, &t->out_node);
     t->out_bytes = bytes;
 }
 

@@ -199,6 +199,12 @@ static inline hki_unexpected *hki_unexpected_of(hki_tree_node *node)
     return hki_tree_owner(node, offsetof(hki_unexpected, node));
 }
 
+/* Returns whether it can be received without its sender. */
+static inline bool hki_unexpected_is_complete(const hki_unexpected *u)
+{
+    return u->record.kind == HKI_RECORD_BUFFERED && u->filled == u->record.bytes;
+}
+
 static inline void hki_queue_push(hki_task_queue *q, hk_request *t)
 {
     t->queue = NULL;

@@ -65,5 +65,5 @@ bool hki_p2p_has_buffered(const hk_request *t)
     const hki_unexpected *u = hki_unexpected_of(
         hki_tree_lower_bound(t->tasks->p2p.waiting, hki_tag_key(t->tag, any ? 0 : t->peer)));
     return u && u->record.tag == t->tag && (any || u->from == t->peer) &&
-           u->record.kind == HKI_RECORD_BUFFERED && u->filled == u->record.bytes;
+           hki_unexpected_is_complete(u);
 }

@@ -77,9 +77,7 @@ static void discard_unexpected(hki_p2p *p2p, uint32_t rank)
     while (p2p->waiting) {
         hki_unexpected *u = hki_unexpected_of(p2p->waiting);
         hki_tree_remove(&p2p->waiting, &u->node);
-        const bool is_complete = u->record.kind == HKI_RECORD_BUFFERED &&
-                                 u->filled == u->record.bytes;
-        if (u->from != rank || is_complete)
+        if (u->from != rank || hki_unexpected_is_complete(u))
             hki_tree_insert(&kept, &u->node, u->node.key, u->node.order, 0);
         else
             hki_p2p_recycle(p2p, u);
