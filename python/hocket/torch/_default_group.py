@@ -59,8 +59,7 @@ def replace_default_group(handle: Handle) -> None:
     timeout, watched = old._timeout, old._buckets is not None
     handle.set_timeout(timeout.total_seconds())
     for backend in _all_backends():
-        backend._lifetime.is_abandoned = backend._lifetime.is_shut_down = True
-        backend._lifetime.close()
+        backend._lifetime.close(deliver=False)
     dist.destroy_process_group()
     excepthook = sys.excepthook  # each init_process_group would add a prefix to tracebacks
     dist.init_process_group(

@@ -65,10 +65,14 @@ class Lifetime:
         self.is_released = True
         _start_sweeping()
 
-    def close(self) -> None:
-        """Idempotent, and does nothing in a child of fork. Data in flight has until its timeout."""
+    def close(self, deliver: bool = True) -> None:
+        """Idempotent, and does nothing in a child of fork. Data in flight has until its timeout.
+
+        Without ``deliver`` it does not wait for operations that a peer has yet to call.
+        """
         if self._is_usable():
-            self._deliver()
+            if deliver:
+                self._deliver()
             send_seconds = 0.0 if self._like_gloo else self._limit(SEND_SECONDS)
             self._handle.destroy(self._limit(CLOSE_SECONDS), send_seconds, self._memory.close)
         _open.discard(self)

@@ -29,6 +29,11 @@ def is_cuda_build() -> bool:
     return torch.version.cuda is not None
 
 
+def device_types() -> list[str]:
+    """Returns those that the native backend serves."""
+    return ["cpu", "cuda"] if is_cuda_build() else ["cpu"]
+
+
 def register(name: str, create: Callable[..., Any]) -> None:
     """Registers a backend for the CPU and NVIDIA GPUs, once. It becomes the default for neither."""
     backend = dist.Backend
@@ -37,5 +42,4 @@ def register(name: str, create: Callable[..., Any]) -> None:
     if not _registered and not hasattr(backend, "_ensure_backend_registered"):
         _patches.apply("plugins", lambda plugins, _: _Plugins(plugins))
     _registered.add(name.upper())
-    devices = ["cpu", "cuda"] if is_cuda_build() else ["cpu"]
-    backend.register_backend(name, create, extended_api=True, devices=devices)
+    backend.register_backend(name, create, extended_api=True, devices=device_types())

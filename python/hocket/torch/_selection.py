@@ -15,11 +15,11 @@ from .. import _values
 from .._handle import Handle
 from . import _build, _tree
 from ._errors import Invalid, Unsupported
+from ._messages import NO_TIMEOUT
 
 VARIABLE = "HOCKET_TORCH_BACKEND"
 _CHOICES = ("auto", "native", "python")
 _FACTS = (*_CHOICES, "unbuilt", "unavailable")
-_NO_TIMEOUT = 2**64 - 1
 _failure = ""  # why this process has no native backend; it does not try twice
 _warned = False
 
@@ -83,7 +83,7 @@ def use_native(handle: Handle, job: str) -> bool:
         return False
     if "unbuilt" in first and "unavailable" not in first:
         state = _state(lambda: _build.build(earlier=earlier, job=job))
-        first.update(_first_ranks(handle, {state}, _NO_TIMEOUT))
+        first.update(_first_ranks(handle, {state}, NO_TIMEOUT))
     if "unavailable" not in first:
         return True
     rank = first["unavailable"]

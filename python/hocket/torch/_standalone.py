@@ -4,8 +4,8 @@
 from __future__ import annotations
 
 import functools
-import inspect
 import logging
+import sys
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
@@ -16,7 +16,7 @@ import torch.distributed as dist
 from . import _connect, _create, _patches
 from ._errors import Invalid
 from ._group import Options
-from ._registry import is_cuda_build
+from ._registry import device_types
 
 DEFAULT_TIMEOUT = timedelta(minutes=30)  # as Gloo's
 # They construct Gloo where it is meant to stay: inside original(), for GPUs, and for DETAIL.
@@ -58,7 +58,7 @@ def create_group(
         return backend
     group, kind = dist.ProcessGroup(store, rank, size), dist.ProcessGroup.BackendType.CUSTOM
     group._set_default_backend(kind)
-    for device in ("cpu", "cuda") if is_cuda_build() else ("cpu",):
+    for device in device_types():
         group._register_backend(torch.device(device), kind, backend)
     _create.sweep_after(group)
     return group
@@ -77,9 +77,7 @@ def _in_place_of_gloo(
     store: Any, rank: int, size: int, timeout: Any = DEFAULT_TIMEOUT, options: Any = None
 ) -> Any:
     """Takes the arguments of both of Gloo's constructors. Returns None if Gloo has to stay."""
-    if options is None and hasattr(timeout, "_devices"):
-        options = timeout
-    if options is not None:
+    if options is not None or hasattr(timeout, "_devices"):
         return _warn_once("hocket cannot read the network devices in its options")
     if not isinstance(timeout, timedelta):
         timeout = timedelta(seconds=timeout)
@@ -92,9 +90,8 @@ def replace_gloo_constructor(is_wanted: Callable[[], bool]) -> None:
 
     def replacement(original: Callable[..., Any], _name: str) -> Any:
         def new(cls: type, *args: Any, **kwargs: Any) -> Any:
-            frame = inspect.currentframe()
-            caller = frame.f_back.f_globals.get("__name__") if frame and frame.f_back else None
-            del frame
+            frame = sys._getframe().f_back
+            caller = frame.f_globals.get("__name__") if frame else None
             if caller in _REAL_GLOO_CALLERS or not is_wanted():
                 return original(cls)
             if cls is not dist.ProcessGroupGloo:
