@@ -239,10 +239,9 @@ static hk_status call_as_sender(hk_comm *comm)
 static int only_sends(int rank, int ranks, int out)
 {
     hk_comm *comm = join_with_scope(out);
-    uint8_t *const buffer = allocate(comm, out);
     int32_t pid = getpid();
     REQUIRE(!hk_broadcast(&pid, &pid, 1, HK_I32, 1, comm, NULL, NULL));
-    if (rank == 1) end(comm, buffer);
+    if (rank == 1) end(comm, allocate(comm, out));
     REQUIRE(await_end(pid));
     REQUIRE(is_loss(call_as_sender(comm)));
     REQUIRE(names(comm, 1));
