@@ -403,7 +403,8 @@ static bool says_the_same(const char *a, const char *b)
     return is_pair(a) ? is_pair(b) : !strcmp(a, b);
 }
 
-static void judge(const trial *t, const char *transport, const outcome *said)
+/* Returns false if a rank left alone, so that the reports could not be judged. */
+static bool judge(const trial *t, const char *transport, const outcome *said)
 {
     uint64_t last_us = 0;
     const char *text = NULL;
@@ -428,6 +429,7 @@ static void judge(const trial *t, const char *transport, const outcome *said)
         if (took > 250000) total->slow++;
         if (took > total->slowest_us) total->slowest_us = took;
     }
+    return !alone;
 }
 
 /* ---- Worlds of processes */
@@ -512,14 +514,19 @@ static void *thread_rank(void *arg)
     return NULL;
 }
 
+typedef struct queue {
+    _Atomic size_t taken, inconclusive;
+    trial *again; /* those in which a rank left alone */
+} queue;
+
 static void *worker(void *arg)
 {
-    _Atomic size_t *taken = arg;
+    queue *q = arg;
     outcome said[RANKS];
     member m[RANKS] = {0};
     for (int r = 0; r < RANKS; r++)
         equip(&m[r]);
-    for (size_t k; (k = (*taken)++) < listed;) {
+    for (size_t k; (k = q->taken++) < listed;) {
         const trial *t = &list[k];
         hk_comm *comms[RANKS];
         hk_config config = HK_CONFIG_INIT;
@@ -532,7 +539,7 @@ static void *worker(void *arg)
             m[r].said = &said[r];
         }
         run_in_threads(thread_rank, m, sizeof *m, t->ranks);
-        judge(t, config.transport, said);
+        if (!judge(t, config.transport, said)) q->again[q->inconclusive++] = *t;
     }
     for (int r = 0; r < RANKS; r++) {
         free(m[r].in);
@@ -663,10 +670,19 @@ static void threads(void **state)
 {
     memset(total, 0, sizeof *total);
     list_trials(INSTRUMENTED ? 160 : 40);
-    _Atomic size_t taken = 0;
+    queue q = {.again = calloc(listed, sizeof(trial))};
     /* ThreadSanitizer does not see the lock that orders dlopen and dl_iterate_phdr. */
     if (!strcmp(test_network(), "ib")) hki_verbs_load();
-    run_in_threads(worker, (void *)&taken, 0, WORLDS);
+    run_in_threads(worker, &q, 0, INSTRUMENTED ? WORLDS / 4 : WORLDS);
+    /* Threads wait 60 ms for each other at destroy, and trials that run at once can delay one for
+     * longer. Such trials are run again one by one. Every complaint of the first round stands. */
+    free((void *)(uintptr_t)list);
+    list = q.again;
+    listed = q.inconclusive;
+    total->trials -= total->alone;
+    total->alone = 0;
+    q.taken = q.inconclusive = 0;
+    worker(&q);
     report("threads");
 }
 
