@@ -180,16 +180,19 @@ static bool collectives_drained(void *arg)
     return true;
 }
 
-/* The data of an unfinished collective may never be taken, so then it does not wait. */
+/* The data of an unfinished collective may never be taken. */
+static bool can_drain(const hk_comm *comm)
+{
+    return !comm->tasks.broken && hki_tasks_finished(&comm->tasks) == comm->tasks.seq;
+}
+
 void hki_comm_leave(hk_comm *comm)
 {
     hki_engine *e = comm->engine;
     hki_tasks *tasks = &comm->tasks;
     hki_lock_take(&e->lock);
     const uint64_t deadline_us = hki_now_us() + comm->settings.timeout_us;
-    bool waits = !tasks->broken;
-    for (uint32_t c = 0; c < HKI_CHANNELS; c++)
-        waits &= !tasks->channels[c].head;
+    const bool waits = can_drain(comm);
     if (waits) hki_engine_wait(e, collectives_drained, comm, deadline_us);
     hki_failure_leave(&comm->failure, tasks, hki_now_us());
     if (waits) hki_engine_wait(e, acknowledged, comm, deadline_us);
@@ -231,6 +234,18 @@ static bool all_heard_here(void *arg)
     return heard;
 }
 
+/* Under HK_SCOPE_PEER the other ranks may go on, and need the results of those collectives. */
+static bool drained_everywhere(void *arg)
+{
+    for (hki_poller *p = ((const hki_engine *)arg)->pollers; p; p = p->next) {
+        hk_comm *comm = hki_comm_of(p);
+        if (can_drain(comm) && atomic_load(&comm->routes.bulletin->keeps_p2p) &&
+            !collectives_drained(comm))
+            return false;
+    }
+    return true;
+}
+
 void hki_fail(const char *reason)
 {
     hki_launcher_record *launcher = hki_launcher();
@@ -239,6 +254,7 @@ void hki_fail(const char *reason)
     if (!e) return;
     hki_lock_take(&e->lock);
     hki_recorder_exiting(&e->recorder);
+    hki_engine_wait(e, drained_everywhere, e, hki_now_us() + TELL_US);
     for (hki_poller *p = e->pollers; p; p = p->next)
         hki_failure_end(&hki_comm_of(p)->failure, &hki_comm_of(p)->tasks, reason);
     hki_engine_wait(e, all_told_everywhere, e, hki_now_us() + TELL_US);

@@ -272,6 +272,7 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
         hki_failure_break(f, tasks, HK_ABORTED, tasks->routes->shape.rank, tasks->first, now_us);
         return;
     }
+    if (hki_failure_defers(f, tasks, now_us)) return;
     if (!f->settling) f->lost_us = 0;
     f->settling = false;
     if (hki_failure_accept(f, tasks, now_us) || hki_failure_check_transport(f, tasks, now_us))

@@ -9,11 +9,14 @@
 #include "diag/log.h"
 #include "os/os.h"
 
+#include <string.h>
+
 #define SCAN_US 50000
 /* A collective that has waited this long probes all remote peers that it needs. */
 #define PROBE_US 200000
 /* An unexplained exit is logged if no operation has failed of it by then. */
 #define WARN_US 500000
+#define DEFER_US 500000 /* for each collective */
 
 typedef enum exit_kind { CLEAN, UNKNOWN, CRASH } exit_kind;
 
@@ -148,4 +151,29 @@ uint32_t hki_failure_missing_peer(hki_failure *f, const hki_tasks *tasks, uint64
             return r;
     f->scan_us = now_us + SCAN_US;
     return UINT32_MAX;
+}
+
+static uint64_t finished_in(const hki_failure_report *n)
+{
+    hki_failure_farewell farewell;
+    hki_failure_detail c;
+    memcpy(&farewell, n->body, sizeof farewell);
+    memcpy(&c, n->body, sizeof c);
+    if (hki_failure_reason(n, (char[HKI_REASON]){0})) return farewell.finished;
+    return n->status == HK_PEER_LOST || n->status == HK_PEER_LEFT ? c.lost.finished : 0;
+}
+
+bool hki_failure_defers(hki_failure *f, const hki_tasks *tasks, uint64_t now_us)
+{
+    hki_failure_report n;
+    if (tasks->collectives_failed || tasks->fault.status || f->isolated) return false;
+    const uint64_t seq = hki_tasks_finished(tasks) + 1;
+    /* HK_SCOPE_PEER also spares one that is yet to be called: in Gloo its sender would wait. */
+    if (seq > tasks->seq && !atomic_load(&tasks->routes->bulletin->keeps_p2p)) return false;
+    if (!hki_routes_failed(tasks->routes, &n, now_us) || seq > finished_in(&n)) return false;
+    if (f->deferred_seq != seq) {
+        f->deferred_seq = seq;
+        f->deferred_us = now_us;
+    }
+    return now_us < f->deferred_us + DEFER_US;
 }

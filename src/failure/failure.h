@@ -27,6 +27,8 @@ typedef struct hki_failure {
     uint64_t clock_offset_us; /* added to times that other processes read (os/clock.h) */
     uint64_t next_check_us; /* of a long queue of tasks */
     uint64_t oldest_order;  /* of the first task, when the backlog was last restarted */
+    uint64_t deferred_seq;  /* the collective for which a report is deferred */
+    uint64_t deferred_us;   /* since when */
 } hki_failure;
 
 /* Returns the rank that a task waits for, or UINT32_MAX. */
@@ -94,6 +96,10 @@ bool hki_failure_crashed(const hki_failure *, const hki_tasks *, uint32_t rank, 
 /* Returns a rank that is gone although a pending operation needs it, or UINT32_MAX. Sends and
  * receives that name their peer are left to the caller. */
 uint32_t hki_failure_missing_peer(hki_failure *, const hki_tasks *, uint64_t now_us);
+/* A rank that ends without a crash has done its part in the collectives that it has finished, but
+ * the report of its end can overtake their data. So the report says how far its author had come,
+ * and a rank that is behind defers it for a limited time. Returns whether this one does. */
+bool hki_failure_defers(hki_failure *, const hki_tasks *, uint64_t now_us);
 
 /* ---- scope.c */
 void hki_failure_set_scope(const hki_failure *, hki_tasks *, hk_failure_scope);

@@ -6,6 +6,7 @@
 #include "test.h"
 
 enum { RANKS = 3, MANY = 1000, LIMIT_US = 1000000, BEGIN_US = 5000000, SETTLE_US = 50000 };
+enum { DEFER_US = 500000 };
 
 static struct {
     uint32_t waits_for[RANKS]; /* UINT32_MAX: it does not wait */
@@ -340,6 +341,23 @@ static void the_report_of_another_rank_comes_first(void **state)
     others.failed = (hki_failure_report){.status = HK_ABORTED, .culprit = 2};
     hki_failure_check(&failure, &tasks, false, BEGIN_US + LIMIT_US);
     expect_broken(HK_ABORTED, 2, "aborted by rank 2");
+}
+
+/* Rank 2 has left after collective 1, which is pending here. */
+static void a_report_is_deferred_for_a_finished_collective(void **state)
+{
+    hki_entry e = {.pins = 1, .prepared = true};
+    hki_task_submit(&tasks, hki_collective_new(&tasks, &e, NULL, NULL, 0, 0));
+    hki_failure_detail c = {.reporter = 1, .seq = 2, .mine = call_of(1, 2)};
+    others.failed = (hki_failure_report){.status = HK_PEER_LEFT, .culprit = 2};
+    memcpy(others.failed.body, &c, sizeof c);
+    assert_false(hki_failure_defers(&failure, &tasks, BEGIN_US));
+    c.lost.finished = 1;
+    memcpy(others.failed.body, &c, sizeof c);
+    expect_intact_at(BEGIN_US + 1);
+    expect_intact_at(BEGIN_US + DEFER_US);
+    hki_failure_check(&failure, &tasks, false, BEGIN_US + DEFER_US + 1);
+    expect_broken(HK_PEER_LEFT, 2, "rank 2 (host c, pid 72) has left");
 }
 
 static void who_cannot_end_listens_first(void **state)
@@ -714,6 +732,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(a_later_call_finishes_first, start, end),
         cmocka_unit_test_setup_teardown(a_debugger_may_stop_a_rank, start, end),
         cmocka_unit_test_setup_teardown(the_report_of_another_rank_comes_first, start, end),
+        cmocka_unit_test_setup_teardown(a_report_is_deferred_for_a_finished_collective, start, end),
         cmocka_unit_test_setup_teardown(who_cannot_end_listens_first, start, end),
         cmocka_unit_test_setup_teardown(others_may_lose_this_rank, start, end),
         cmocka_unit_test_setup_teardown(who_is_lost_is_so_in_all_its_communicators, start, end),

@@ -142,7 +142,7 @@ void hki_failure_learn(hki_failure *f, hki_tasks *tasks, const hki_loss *loss)
     const hki_routes *routes = tasks->routes;
     hki_failure_report n = {.status = loss->report->status, .culprit = rank_of(routes, loss->lost)};
     hki_failure_detail theirs, mine = {.reporter = rank_of(routes, loss->noticed_by)};
-    hki_failure_farewell farewell = {.reporter = n.culprit};
+    hki_failure_farewell farewell = {.reporter = n.culprit, .finished = hki_tasks_finished(tasks)};
     if (tasks->collectives_failed || f->isolated) return;
     if (routes->shape.ranks == 1 || n.culprit == routes->shape.ranks) return;
     memcpy(&theirs, loss->report->body, sizeof theirs);
@@ -150,8 +150,12 @@ void hki_failure_learn(hki_failure *f, hki_tasks *tasks, const hki_loss *loss)
     mine.lost.end = theirs.lost.end;
     if (mine.lost.presence == HKI_NO_DATA_PATH) memcpy(mine.cause, theirs.cause, sizeof mine.cause);
     memcpy(n.body, &mine, sizeof mine);
-    if (hki_failure_reason(loss->report, farewell.reason))
-        memcpy(n.body, &farewell, sizeof farewell);
+    const bool has_reason = hki_failure_reason(loss->report, farewell.reason);
+    if (has_reason) memcpy(n.body, &farewell, sizeof farewell);
+    /* The rank may have finished a collective that is pending here. Its checks will tell. */
+    const bool is_orderly = has_reason || theirs.lost.presence == HKI_EXITED;
+    if (is_orderly && n.culprit != routes->shape.rank && hki_tasks_finished(tasks) < tasks->seq)
+        return;
     break_for(f, tasks, &n);
 }
 
@@ -265,6 +269,9 @@ static void report(hki_failure *f, hki_tasks *tasks, const hki_fault *fault, uin
     const bool another = n.culprit != tasks->routes->shape.rank;
     if (fault->status == HK_PEER_LOST && another)
         hki_failure_describe_loss(f, tasks, n.culprit, now_us, &c);
+    if (fault->status == HK_PEER_LEFT ||
+        (fault->status == HK_PEER_LOST && c.lost.presence == HKI_EXITED))
+        c.lost.finished = hki_tasks_finished(tasks);
     if (fault->status == HK_TIMEOUT && another)
         hki_failure_describe_delay(tasks, n.culprit, now_us, &c);
     if (fault->status == HK_TIMEOUT && !another && t) c.late.gpu_wait = hki_failure_gpu_wait(t);
@@ -290,7 +297,7 @@ static void give_up(hki_failure *f, hki_tasks *tasks, const char *verb, const ch
 {
     const uint32_t rank = tasks->routes->shape.rank;
     hki_failure_report n = {.status = HK_PEER_LOST, .culprit = rank};
-    hki_failure_farewell farewell = {.reporter = rank};
+    hki_failure_farewell farewell = {.reporter = rank, .finished = hki_tasks_finished(tasks)};
     snprintf(farewell.reason, sizeof farewell.reason, "%s%s", verb, reason);
     memcpy(n.body, &farewell, sizeof farewell);
     break_for(f, tasks, &n);
@@ -438,6 +445,7 @@ void hki_failure_handle(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
     tasks->fault = (hki_fault){0};
     /* A rank that has failed takes back the memory that it had lent. So the cause is the one that
      * it reports. */
-    if (fault.status == HK_ABORTED) hki_failure_check(f, tasks, false, now_us);
+    if (fault.status == HK_ABORTED && !hki_failure_accept(f, tasks, now_us))
+        hki_failure_check(f, tasks, false, now_us);
     if (!tasks->broken && tasks->collectives_failed == had_failed) report(f, tasks, &fault, 0);
 }

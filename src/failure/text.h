@@ -38,9 +38,10 @@ typedef struct hki_failure_detail {
             uint32_t to_culprit;     /* they go from the reporter to the culprit */
             uint8_t room[4];
         };
-        struct {              /* HK_PEER_LOST */
-            int32_t end;      /* of its process: see hk_tool_activity */
-            uint8_t presence; /* hki_presence */
+        struct {               /* HK_PEER_LOST */
+            int32_t end;       /* of its process: see hk_tool_activity */
+            uint8_t presence;  /* hki_presence */
+            uint64_t finished; /* see hki_failure_defers. Also in HK_PEER_LEFT */
         } lost;
         struct { /* HK_TIMEOUT: what the culprit was doing */
             uint64_t entered, finished;
@@ -65,6 +66,7 @@ _Static_assert(sizeof(hki_failure_detail) == sizeof(((hki_failure_report *)0)->b
 typedef struct hki_failure_farewell {
     uint32_t reporter; /* the culprit */
     char reason[HKI_REASON];
+    uint64_t finished; /* see hki_failure_defers */
 } hki_failure_farewell;
 _Static_assert(sizeof(hki_failure_farewell) <= sizeof(hki_failure_detail), "another body");
 

@@ -247,15 +247,6 @@ static void start(hki_tasks *tasks, hk_request *t)
     if (tasks->executor == HKI_EVENT) hki_run_hand_over(&t->run);
 }
 
-/* Channels overtake each other: the last collective up to which all have finished. */
-static uint64_t finished_so_far(const hki_tasks *tasks)
-{
-    uint64_t seq = tasks->seq;
-    for (uint32_t c = 0; c < HKI_CHANNELS; c++)
-        if (tasks->channels[c].head) seq = hki_min(seq, tasks->channels[c].head->seq - 1);
-    return seq;
-}
-
 static void show_finished(hki_tasks *tasks, uint64_t seq)
 {
     hki_bulletin *bulletin = tasks->routes->bulletin; /* there others look if this rank has died */
@@ -352,7 +343,7 @@ void hki_task_finish(hk_request *t, hk_status status)
     if (tasks->engine->sleepers) hki_engine_wake(tasks->engine);
     if (t->kind == HKI_TASK_COLLECTIVE) {
         hki_cache_unpin(t->entry);
-        show_finished(tasks, finished_so_far(tasks));
+        show_finished(tasks, hki_tasks_finished(tasks));
     }
     if (tasks->shown == t) hki_task_status_advance(tasks);
     if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) tasks->p2p.open--;

@@ -216,6 +216,34 @@ static bool await_end(int pid)
     return ended;
 }
 
+/* Rank 0 fails after a broadcast, which rank 1 calls only after it has read the report. */
+static int fails_after_a_broadcast(int rank, int ranks, int out)
+{
+    hk_comm *comm = join_with_scope(out);
+    int32_t x = getpid();
+    int32_t never;
+    hk_request *standing = NULL;
+    REQUIRE(!hk_broadcast(&x, &x, 1, HK_I32, 0, comm, NULL, NULL));
+    if (rank == 1) {
+        REQUIRE(await_end(x) && !hk_recv(&never, 1, HK_I32, 0, comm, NULL, &standing));
+        hk_wait_for(&standing, 1000);
+    }
+    x = rank ? 0 : 42;
+    REQUIRE(!hk_broadcast(&x, &x, 1, HK_I32, 0, comm, NULL, NULL) && x == 42);
+    if (rank == 0) end(comm, allocate(comm, out));
+    REQUIRE(hk_barrier(comm, NULL, NULL) == HK_PEER_LOST && names(comm, 0));
+    REQUIRE(strstr(hk_last_error(comm), "a bad batch") && hk_wait(&standing) == HK_PEER_LOST);
+    hk_comm_destroy(comm);
+    return FINE;
+}
+
+static void a_report_spares_finished_collectives(void **state)
+{
+    how = FAILS;
+    run_on("shm", fails_after_a_broadcast, 2, 2);
+    run_on("tcp", fails_after_a_broadcast, 2, 2);
+}
+
 static unsigned sender_case;
 
 static hk_status call_as_sender(hk_comm *comm)
@@ -319,6 +347,7 @@ int main(int argc, char **argv)
                                        cmocka_unit_test(a_peer_that_was_never_used),
                                        cmocka_unit_test(a_failed_result_is_not_sent),
                                        cmocka_unit_test(leaving_delivers_finished_collectives),
+                                       cmocka_unit_test(a_report_spares_finished_collectives),
                                        cmocka_unit_test(a_collective_that_only_sends_fails_too),
                                        cmocka_unit_test(a_timeout_or_mismatch_ends_one_rank),
                                        cmocka_unit_test(it_can_still_shrink),
