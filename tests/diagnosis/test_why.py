@@ -42,16 +42,21 @@ def expect(job, cause, culprits, words, *arguments):
     assert words in first_line and first_line.startswith("Rank"), first_line
 
 
+def await_recorded_hang(job, fault):
+    """A hang is a wait of 1 s, but the record of a killed rank ends at its last check."""
+    wait_until(
+        lambda: job.await_cause(*HANGS[fault])["ranks"][0]["waited_seconds"],
+        lambda seconds: seconds > 1.5,
+        interval_s=0.2,
+    )
+
+
 @pytest.mark.parametrize("fault", HANGS)
 def test_hang(fault):
     with Job(fault) as job:
         job.await_output()
         expect(job, *HANGS[fault])
-        wait_until(
-            lambda: job.await_cause(*HANGS[fault])["ranks"][0]["waited_seconds"],
-            lambda seconds: seconds > 1.5,
-            interval_s=0.2,
-        )
+        await_recorded_hang(job, fault)
         job.kill()
         expect(job, *HANGS[fault], job.records())
 
@@ -132,6 +137,7 @@ def test_under_the_launcher():
         expect(job, *HANGS["late"])
         launcher.signal(signal.SIGQUIT)
         wait_until(lambda: launcher.output, re.compile(r"hocket run: Rank 2 .* is late: ").search)
+        await_recorded_hang(job, "late")
         launcher.signal(signal.SIGTERM)
         launcher.wait()
         expect(job, *HANGS["late"])
