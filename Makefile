@@ -42,7 +42,7 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	bench faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz \
 	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
-	test-python test-setup fuzz-check
+	test-python test-setup fuzz-check recovery-loops
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -142,6 +142,11 @@ recovery: all
 	@$(PYTEST) -s tests/recovery/test_campaign.py $(ARGS)
 	@$(if $(ARGS),,scripts/python $(BUILD_DIR) --if-needed && \
 		$(PYTEST) -s tests/recovery/test_ddp_campaign.py)
+
+# 300 random training loops lose a rank each, and must end with the weights of an undisturbed run.
+recovery-loops: all test-python
+	@HOCKET_TEST_SAMPLE=all tests/run_python.sh $(BUILD_DIR) \
+		python/tests/test_torch_recovery_loops.py $(ARGS)
 
 # make why-check [ARGS=--quick]: injects 300 faults, and checks what `hocket why` says of each.
 why-check: all

@@ -9,9 +9,7 @@ import difflib
 import functools
 import os
 import re
-import signal
 import sys
-from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -23,6 +21,7 @@ import hocket
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
+from disturbances import await_set_up, die, init, lag, lead  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.distributed.algorithms.ddp_comm_hooks import default_hooks, powerSGD_hook  # noqa: E402
 from torch.nn.functional import cross_entropy  # noqa: E402
@@ -89,25 +88,6 @@ def check(tmp_path, results, survivors, accumulate=1):
     assert results[0][1] == pytest.approx(expected, abs=1e-9)
 
 
-def die(*_):
-    os.kill(os.getpid(), signal.SIGKILL)
-
-
-def init(ranks, port):
-    """As under a launcher: rank 0 hosts the store."""
-    os.environ.update(MASTER_ADDR="127.0.0.1", MASTER_PORT=str(port), WORLD_SIZE=str(ranks))
-    torch.set_num_threads(1)
-    dist.init_process_group("hocket", timeout=timedelta(seconds=30))
-
-
-def await_set_up(rank, place):
-    """No rank may die while another is in DDP's constructor."""
-    if dist.get_world_size() > 1:
-        say(f"{place}.ready{rank}")
-        for peer in range(dist.get_world_size()):
-            wait_until(f"{place}.ready{peer}")
-
-
 def finish(model, scheduler):
     count = torch.ones(1)
     dist.all_reduce(count)
@@ -115,17 +95,6 @@ def finish(model, scheduler):
     rank = dist.get_rank()
     dist.destroy_process_group()
     return rank, summary(model.module, scheduler)
-
-
-def lag(place):
-    """Loses the result of a step that a rank with the action `lead` has finished."""
-    wait_until(place + ".led")
-    hocket.torch.backend_of(dist.group.WORLD)._handle.abort()
-    dist.barrier()
-
-
-def lead(place):
-    say(place + ".led")
 
 
 def in_subgroup(place):
@@ -148,32 +117,11 @@ def die_in_transfer(place):
     lead(place)
 
 
-def await_replacement(place):
-    """Without it the job might finish before the new process is ready."""
-    admit = hocket._recovery.admit
-
-    def insist(handle, max_ranks):
-        hocket._recovery.admit = admit
-        say(place + ".respawn")
-        while not (grown := admit(handle, max_ranks)):
-            pass
-        return grown
-
-    hocket._recovery.admit = insist
-
-
 def job(rank, processes, place, port, case):
     """`case.actions` maps (first rank, step, point in the step) to what happens there, once."""
     os.environ["HOCKET_TORCH_BACKEND"] = case.backend
     ranks = processes - case.replacements
-    if case.replacements:
-        os.environ["HOCKET_JOIN_DIR"] = str(Path(place).parent)
-    if rank >= ranks:
-        wait_until(place + ".respawn")
-        os.environ["HOCKET_JOIN"] = "1"
-    elif case.replacements:
-        await_replacement(place)
-    init(ranks, port)
+    init(rank, ranks, place, port, case.replacements)
     model = DistributedDataParallel(Network(), **case.ddp)
     if case.hook:
         model.register_comm_hook(*case.hook())
@@ -233,7 +181,10 @@ CASES = {
     ),
     "lag without optimizer state": case({(0, 0, "backward"): lag, (1, 0, "end"): lead}, (), 2),
     "lag behind an update": case(
-        {(0, 2, "backward"): lag, (1, 2, "update"): lead}, (), 2, own_collectives=True
+        {(0, 2, "backward"): lag, (1, 2, "update"): lambda place: say(place + ".led")},
+        (),
+        2,
+        own_collectives=True,
     ),
     "lag in the last step": case({(0, LAST, "backward"): lag, (1, LAST, "end"): lead}, (), 2),
     "after the last step": case({(0, LAST, "end"): die}, (0,)),
@@ -425,11 +376,10 @@ def rejecting(rank, ranks, place):
     local = SimpleNamespace(state_dict=lambda: {"f": lambda: 0}, load_state_dict=None)
     invalid("pass the wrapper", model.module, optimizer)
     invalid("cannot be pickled", model, optimizer, local)
-    unsupported("LBFGS", model, torch.optim.LBFGS(model.parameters()))
     subgroup = DistributedDataParallel(Network(), process_group=dist.new_group([0]))
     unsupported("not on the default process group", *with_sgd(subgroup))
 
-    sharded = " shards the state.*torch.distributed.checkpoint"
+    sharded = " shards the state.*hocket.torchft.*torch.distributed.checkpoint"
     zero = optim.ZeroRedundancyOptimizer(model.parameters(), torch.optim.SGD, lr=1.0)
     unsupported("ZeroRedundancyOptimizer" + sharded, model, zero)
     mesh = dist.init_device_mesh("cpu", (1,))

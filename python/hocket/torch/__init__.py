@@ -26,10 +26,12 @@ from ._local_sgd import LocalSGD
 from ._memory import empty, empty_like, register_, register_ddp_buckets, zeros
 from ._registry import register
 from ._replace import VARIABLE, install, original, replace
+from ._sampler import ElasticBatchSampler
 from ._standalone import create_group
 from ._wire import WireState, wire_hook
 
 __all__ = [
+    "ElasticBatchSampler",
     "FaultTolerant",
     "HierarchicalState",
     "LocalSGD",

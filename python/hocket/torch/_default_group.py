@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import ctypes
+import math
 import os
 import sys
 from typing import NoReturn
@@ -11,6 +12,7 @@ from typing import NoReturn
 import torch.distributed as dist
 
 from .. import _bootstrap
+from .._errors import Broken
 from .._handle import Handle
 from .._library import library
 from ._connect import Connected, settings_of
@@ -42,14 +44,32 @@ def default_backend() -> Group:
     return backend
 
 
-def _all_backends() -> list[Group]:
+def all_backends() -> list[Group]:
     backends = map(backend_of, dist.distributed_c10d._world.pg_names)
     return [backend for backend in backends if backend is not None]
 
 
+def failure_of(handle: Handle) -> Broken | None:
+    """Returns what is known to have broken the communicator. Sends nothing."""
+    try:
+        if handle.at:
+            handle.submit_group([]).wait()
+    except Broken as failure:
+        return failure
+    return None
+
+
+def finish_collectives() -> list[Broken]:
+    """Waits for the collectives of all groups, and returns the failures of the broken ones."""
+    handles = [backend._handle for backend in all_backends() if backend._handle.at]
+    for handle in handles:
+        handle.finish(0.0, collectives=math.inf)
+    return [failure for failure in map(failure_of, handles) if failure]
+
+
 def abort_all_groups() -> None:
     """Releases the ranks that wait for this one in a subgroup, which a failure may have spared."""
-    for backend in _all_backends():
+    for backend in all_backends():
         backend._handle.abort()
 
 
@@ -58,7 +78,7 @@ def replace_default_group(handle: Handle) -> None:
     old, name = default_backend(), dist.get_backend()
     timeout, watched = old._timeout, old._buckets is not None
     handle.set_timeout(timeout.total_seconds())
-    for backend in _all_backends():
+    for backend in all_backends():
         backend._lifetime.close(deliver=False)
     dist.destroy_process_group()
     excepthook = sys.excepthook  # each init_process_group would add a prefix to tracebacks

@@ -80,10 +80,30 @@ def _is_for_hocket() -> bool:
     return "hocket" in backend
 
 
+def _with_one_rank(original: Callable[..., Any], name: str) -> Callable[..., Any]:
+    keyword, alone = ("group_size", 1) if name == "new_subgroups" else ("ranks", [0])
+
+    @functools.wraps(original)
+    def create(*arguments: Any, **keywords: Any) -> Any:
+        if not must_join():
+            return original(*arguments, **keywords)
+        keywords.pop(keyword, None)
+        return original(alone, *arguments[1:], **keywords)
+
+    return create
+
+
+@functools.cache
+def _allow_any_subgroup() -> None:
+    """Until this process has joined, it is the only member of every group that it creates."""
+    _patches.apply("subgroups", _with_one_rank)
+
+
 def _handle(original: Callable[..., Rendezvous], url: str, **options: Any) -> Rendezvous:
     # A respawned process starts in a group of one rank. The running ranks are past the collectives
     # of the program's set-up, such as DDP's constructor.
     if must_join():
+        _allow_any_subgroup()
         return iter([(dist.HashStore(), 0, 1)])
     if (
         url in ("env://", "env:")  # an explicit rank or size is in the query

@@ -51,6 +51,11 @@ PATCHES = {
     "gloo_constructor": Patch(
         (f"{_BINDINGS}:ProcessGroupGloo.__new__",), "Some programs construct the class themselves."
     ),
+    # In a respawned process.
+    "subgroups": Patch(
+        (f"{_C10D}:_new_group_with_tag", "torch.distributed:new_subgroups"),
+        "Its set-up runs as the only rank, and names ranks that it has not joined yet.",
+    ),
     # With the first group.
     "callbacks": Patch(
         ("torch._C:Future.then", "torch._C:Future.add_done_callback"),

@@ -1,144 +1,159 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One rank's copy of the training state: its rollback, and its transfer to other ranks.
-
-Parameters and optimizer state are too large to copy in each step. They change only in
-optimizer.step(), which does not communicate, so they are never rolled back. Instead a repeated
-step skips the updates that were applied before the failure. All else is rolled back to a snapshot.
-"""
+"""One rank's copy of the training state, and its rollback to a snapshot."""
 
 from __future__ import annotations
 
 import copy
-from collections.abc import Sequence
+import weakref
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import torch
-import torch.distributed as dist
-from torch import nn
+from torch import Tensor, nn
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
+from torch.optim.optimizer import register_optimizer_step_post_hook
 
-from ._wire import WireState
+from . import _ddp_reset, _random_state
+from ._local_sgd import LocalSGD
+from ._snapshot import Snapshot, assign
+
+_STATE_METHODS = ("state_dict", "get_extra_state", "_save_to_state_dict")
+_unsynchronized: weakref.WeakSet[nn.Module] = weakref.WeakSet()  # last trained under no_sync
 
 
-def _clone(value: Any) -> Any:
-    return value.detach().clone() if isinstance(value, torch.Tensor) else value
+def _is_optimizer(value: Any) -> bool:
+    """Wrappers such as Lookahead need not derive from Optimizer."""
+    return isinstance(value, Optimizer) or hasattr(type(value), "param_groups")
 
 
-def _clone_values(values: dict[str, Any]) -> dict[str, Any]:
-    return {name: _clone(value) for name, value in values.items()}
+def _with_inner_optimizers(values: Iterable[Any], found: list[Any]) -> list[Any]:
+    for value in values:
+        if _is_optimizer(value) and not any(value is known for known in found):
+            found.append(value)
+            _with_inner_optimizers(vars(value).values(), found)
+    return found
+
+
+def _has_own_state_dict(value: Any) -> bool:
+    """Returns whether its state_dict() may contain more than a snapshot finds by itself."""
+    if not isinstance(value, nn.Module):
+        return getattr(type(value), "state_dict", None) is not Optimizer.state_dict
+    classes = {type(module) for module in value.modules()}
+    return any(getattr(c, m) is not getattr(nn.Module, m) for c in classes for m in _STATE_METHODS)
+
+
+def _note_forward(model: Any, _inputs: object) -> None:
+    if torch.is_grad_enabled():
+        (_unsynchronized.discard if model.require_backward_grad_sync else _unsynchronized.add)(
+            model
+        )
+
+
+def _is_nonzero(gradient: Tensor | None) -> bool:
+    return gradient is not None and (gradient.is_sparse or bool(gradient.any()))
 
 
 class Replica:
-    """``models``: the modules that are trained. ``others``: further objects with a state_dict."""
+    """``objects`` are the arguments of FaultTolerant."""
 
     def __init__(self, objects: Sequence[Any]) -> None:
-        self._objects = objects
-        self.optimizers = [o for o in objects if isinstance(o, Optimizer)]
-        self.trained = {p for o in self.optimizers for g in o.param_groups for p in g["params"]}
-        self.models = [
-            o
-            for o in objects
-            if isinstance(o, nn.Module) and not self.trained.isdisjoint(o.parameters())
-        ]
-        self.others = [o for o in objects if o not in (*self.optimizers, *self.models)]
-        modules = [module for model in self.models for module in model.modules()]
-        self.ddp_models = [m for m in modules if isinstance(m, DistributedDataParallel)]
-        self._buffers = [module._buffers for module in modules if module._buffers]
-        self.applied_updates = 0  # optimizer steps since the snapshot
-        self._requested_updates = 0  # calls of optimizer.step() since the snapshot or rollback
-        self._hidden_params: list[tuple[dict[str, Any], Any]] = []
-        self._step_depth = 0  # a subclass's step() may call its base's, and both run the hooks
+        self.objects = objects
+        self.models = [o for o in objects if isinstance(o, nn.Module)]
+        self.optimizers = _with_inner_optimizers(objects, [])
+        self.local_sgd = [o for o in objects if isinstance(o, LocalSGD)]
+        self.others = [o for o in objects if not (isinstance(o, nn.Module) or _is_optimizer(o))]
+        self.ddp_models = {
+            m: _ddp_reset.reduced_parameters(m)
+            for m in self.modules()
+            if isinstance(m, DistributedDataParallel)
+        }
+        self._with_state_dict = list(filter(_has_own_state_dict, objects))
+        self._snapshot: Snapshot | None = None
+        self._is_updated = False  # an optimizer has made a step since the snapshot
 
-    # ---- Optimizer steps
+    def modules(self) -> list[nn.Module]:
+        return list(dict.fromkeys(m for model in self.models for m in model.modules()))
+
+    def parameters(self) -> list[nn.Parameter]:
+        return list(dict.fromkeys(p for model in self.models for p in model.parameters()))
+
+    def optimized(self) -> list[Tensor]:
+        return [p for o in self.optimizers for group in o.param_groups for p in group["params"]]
+
+    # ---- When a snapshot is possible
 
     def add_hooks(self) -> list[Any]:
         """Returns torch's removable handles."""
-        before = [o.register_step_pre_hook(self._before_update) for o in self.optimizers]
-        return before + [o.register_step_post_hook(self._after_update) for o in self.optimizers]
+        handles = [model.register_forward_pre_hook(_note_forward) for model in self.ddp_models]
+        return [*handles, register_optimizer_step_post_hook(self._note_update)]
 
-    def _before_update(self, optimizer: Optimizer, *_: object) -> None:
-        self._step_depth += 1
-        if self._step_depth == 1 and self._requested_updates < self.applied_updates:
-            self._hidden_params = [(group, group["params"]) for group in optimizer.param_groups]
-            for group in optimizer.param_groups:
-                group["params"] = []
+    def _note_update(self, optimizer: Optimizer, *_: object) -> None:
+        self._is_updated |= any(optimizer is known for known in self.optimizers)
 
-    def _after_update(self, *_: object) -> None:
-        self._step_depth -= 1
-        if self._step_depth == 0:
-            self._restore_params()
-            self._requested_updates += 1
-            self.applied_updates = max(self.applied_updates, self._requested_updates)
-
-    def _restore_params(self) -> None:
-        while self._hidden_params:
-            group, params = self._hidden_params.pop()
-            group["params"] = params
-
-    def is_updated(self) -> bool:
-        """Returns whether there was an optimizer step, and none remains to be skipped."""
-        return self._requested_updates == self.applied_updates > 0
+    def is_replicated(self) -> bool:
+        """Returns whether there was an update, and no rank holds work that would die with it."""
+        if not self._is_updated or any(outer._since for outer in self.local_sgd):
+            return False
+        models = (model for model in self.ddp_models if model in _unsynchronized)
+        return not any(_is_nonzero(p.grad) for model in models for p in model.parameters())
 
     # ---- Rollback
 
-    def snapshot(self, applied_updates: int = 0) -> None:
-        self.applied_updates, self._requested_updates = applied_updates, 0
-        self._saved_buffers = [_clone_values(buffers) for buffers in self._buffers]
-        self._saved_groups = [[_clone_values(g) for g in o.param_groups] for o in self.optimizers]
-        self._saved_others = [copy.deepcopy(other.state_dict()) for other in self.others]
+    @torch.no_grad()  # type: ignore[untyped-decorator]
+    def snapshot(self) -> None:
+        """Call it when no collective is in flight."""
+        snapshot = self._snapshot = Snapshot(self._snapshot)
+        self._flags: list[tuple[Any, str, bool]] = []
+        self._gradients: dict[Tensor, Tensor | None] = {}
+        for module in self.modules():
+            self._add_module(snapshot, module)
+        for optimizer in self.optimizers:
+            snapshot.add(vars(optimizer).get("state"), with_objects=True)
+            snapshot.add(vars(optimizer))
+        self._states = [snapshot.deep_copy_of(o.state_dict()) for o in self._with_state_dict]
+        self._random = _random_state.save()
+        self._is_updated = False
+        snapshot.end()
+
+    def _add_module(self, snapshot: Snapshot, module: nn.Module) -> None:
+        self._flags.append((module, "training", module.training))
+        if isinstance(module, DistributedDataParallel):  # the rest belongs to its reducer
+            name = "require_backward_grad_sync"
+            self._flags.append((module, name, getattr(module, name)))
+            return
+        for table in (vars(module), module._parameters, module._buffers, module._modules):
+            if isinstance(table, dict):  # those of a ScriptModule are not
+                snapshot.add_container(table)
+            for value in table.values():
+                if isinstance(value, Tensor):
+                    snapshot.add(value)
+        for p in module._parameters.values():
+            if p is not None and p.is_leaf:
+                self._flags.append((p, "requires_grad", p.requires_grad))
+                self._gradients[p] = None if p.grad is None else snapshot.copy_of(p.grad)
 
     def roll_back(self) -> None:
-        """Call it when no operation is in flight. Also clears the gradients."""
-        self._restore_params()
-        self._requested_updates = self._step_depth = 0
-        self._load_buffers(self._saved_buffers)
-        for optimizer, groups in zip(self.optimizers, self._saved_groups):
-            for group, saved in zip(optimizer.param_groups, groups):
-                group.update(_clone_values(saved))
-        for other, state in zip(self.others, self._saved_others):
-            other.load_state_dict(copy.deepcopy(state))
-        for model in self.models:
-            model.zero_grad()
+        """Call it when no operation is in flight."""
+        assert self._snapshot is not None
+        self._snapshot.restore()
+        for target, state in zip(self._with_state_dict, self._states):
+            target.load_state_dict(copy.deepcopy(state))
+        for owner, name, value in self._flags:
+            if getattr(owner, name) != value:
+                setattr(owner, name, value)
+        for parameter, gradient in self._gradients.items():
+            parameter.grad = assign(parameter.grad, gradient)
+        for other in self.others:
+            if hasattr(other, "_per_optimizer_states"):  # a GradScaler within a step
+                other._per_optimizer_states.clear()
+        _random_state.restore(self._random)
+        _unsynchronized.clear()
+        self._is_updated = False
 
-    def _load_buffers(self, saved: list[dict[str, Any]]) -> None:
-        for buffers, values in zip(self._buffers, saved):
-            for name, value in values.items():
-                buffer = buffers.get(name)
-                if buffer is None or value is None or buffer.shape != value.shape:
-                    buffers[name] = _clone(value)
-                else:
-                    buffer.detach().copy_(value)  # in place, as the program may refer to it
-
-    # ---- Transfer
-
-    def state_dict(self) -> dict[str, Any]:
-        return {
-            "objects": [o.state_dict() for o in self._objects],
-            "buffers": self._buffers,  # a module's state_dict omits the non-persistent ones
-            "applied_updates": self.applied_updates,
-        }
-
-    def load_state_dict(self, state: dict[str, Any]) -> None:
-        self._load_buffers(state["buffers"])
-        for target, values in zip(self._objects, state["objects"]):
-            target.load_state_dict(values)
-        self.snapshot(state["applied_updates"])
-
-    def reset_ddp(self) -> None:
-        """Gives each DDP model a new reducer on the default group.
-
-        DDP's _update_process_group keeps the bucket layout, which differs on a new rank and after a
-        failure in the bucket rebuild. Gradients of different parameters would be summed.
-        """
-        for model in self.ddp_models:
-            model.reducer._remove_autograd_hooks()
-            model.__setstate__({})
-            model._has_rebuilt_buckets = model._static_graph_delay_allreduce_enqueued = False
-            model.require_forward_param_sync = True
-            hooks, model._comm_hooks = model._comm_hooks, []
-            for hook, state in hooks:
-                if isinstance(state, WireState):
-                    state._unbind()  # its residuals belong to results that were not applied
-                is_group = isinstance(state, dist.ProcessGroup)
-                model.register_comm_hook(dist.group.WORLD if is_group else state, hook)
+    def use_default_group(self) -> None:
+        for model, reduced in self.ddp_models.items():
+            assert reduced is not None
+            _ddp_reset.reset(model, reduced)
+        for outer in self.local_sgd:
+            outer._group = None

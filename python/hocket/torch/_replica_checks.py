@@ -9,7 +9,6 @@ import sys
 from collections.abc import Sequence
 from typing import Any, NoReturn
 
-import torch
 import torch.distributed as dist
 from torch import nn
 
@@ -65,7 +64,10 @@ def check_objects(objects: Sequence[Any]) -> None:
     for module, name in _SHARDED_CLASSES:
         sharded = getattr(sys.modules.get(module), name, ())  # not imported means not in use
         if any(isinstance(part, sharded) for part in parts):
-            _unsupported(f"{name} shards the state, so a rank's shard is lost with that rank")
+            _unsupported(
+                f"{name} shards the state, so a rank's shard is lost with that rank. With replicas "
+                "of each shard, hocket.torchft recovers it: see docs/torchft.md"
+            )
 
 
 def _check_ddp(model: Any) -> None:
@@ -79,22 +81,27 @@ def _check_ddp(model: Any) -> None:
             _unsupported(f"the communication hook's {type(state).__name__} cannot be reset")
 
 
+def check_parameters(replica: Replica) -> None:
+    if not set(replica.optimized()) <= set(replica.parameters()):
+        reject("an optimizer has parameters that are in no argument: pass each module it trains")
+
+
 def check_replica(replica: Replica) -> None:
     if not replica.optimizers:
         reject("no argument is a torch.optim.Optimizer: pass the model and its optimizer")
-    if any(isinstance(optimizer, torch.optim.LBFGS) for optimizer in replica.optimizers):
-        _unsupported("LBFGS communicates in the middle of an update")
-    if not replica.trained <= {p for model in replica.models for p in model.parameters()}:
-        reject("an optimizer has parameters that are in no argument: pass each module it trains")
-    if not replica.ddp_models:
-        reject("no argument is a DistributedDataParallel: pass the wrapper, not its module")
-    for model in replica.ddp_models:
+    check_parameters(replica)
+    if not replica.ddp_models and not replica.local_sgd:
+        reject(
+            "no argument is a DistributedDataParallel or a hocket.torch.LocalSGD: pass the "
+            "wrapper, not its module"
+        )
+    for model, reduced in replica.ddp_models.items():
         _check_ddp(model)
+        if reduced is None:
+            reject("requires_grad has changed since DDP was constructed: create this object first")
+    if any(outer._group not in (None, dist.group.WORLD) for outer in replica.local_sgd):
+        _unsupported("LocalSGD is not on the default process group")
     for other in replica.others:
-        if isinstance(other, nn.Module):
-            if any(isinstance(m, nn.parallel.DistributedDataParallel) for m in other.modules()):
-                reject("no optimizer trains one of the DDP models: pass its optimizer too")
-            continue
         try:
             pickle.dumps(other.state_dict())
         except (pickle.PicklingError, AttributeError, TypeError) as error:

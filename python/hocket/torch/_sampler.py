@@ -1,0 +1,105 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A batch sampler whose global batches do not depend on the number of ranks that are left."""
+
+from __future__ import annotations
+
+import gc
+import warnings
+from collections.abc import Iterator, Sized
+
+import torch
+import torch.distributed as dist
+from torch.utils.data import DistributedSampler, Sampler
+
+from .._recovery import check_unsigned
+from ._errors import Invalid
+
+
+class ElasticBatchSampler(Sampler):  # type: ignore[misc]
+    """Yields this rank's share of each global batch of ``batch_size`` samples.
+
+        sampler = hocket.torch.ElasticBatchSampler(dataset, batch_size=256)
+        loader = DataLoader(dataset, batch_sampler=sampler, num_workers=2)
+        for step, (x, y) in training.batches(loader, epochs=10):
+            ...
+
+    Each sample appears once per epoch, on one rank. A last batch with fewer samples than the job
+    has ranks takes some from the batches before it. The order depends on ``seed`` and the epoch.
+    """
+
+    def __init__(
+        self,
+        dataset: Sized,
+        batch_size: int,
+        *,
+        shuffle: bool = True,
+        seed: int = 0,
+        drop_last: bool = False,
+    ) -> None:
+        check_unsigned("ElasticBatchSampler: batch_size", batch_size)
+        check_unsigned("ElasticBatchSampler: seed", seed, 62)
+        if not isinstance(dataset, Sized):
+            raise Invalid("ElasticBatchSampler: dataset has no length: pass a map-style data set")
+        self.batch_size, self.shuffle, self.seed = batch_size, shuffle, seed
+        self._total = len(dataset)
+        self._used = self._total - (self._total % batch_size if drop_last and batch_size else 0)
+        if not batch_size or not self._used:
+            raise Invalid(
+                f"ElasticBatchSampler: {self._total} samples make no batch of {batch_size}: pass a "
+                "batch_size from 1 to the number of samples"
+            )
+        self._max_ranks = 1
+        self.set_epoch(0)
+
+    def set_epoch(self, epoch: int) -> None:
+        """Chooses the order, as for a DistributedSampler. FaultTolerant.batches() calls it."""
+        self.epoch, self._first = epoch, 0
+
+    def __len__(self) -> int:
+        return (self._used + self.batch_size - 1) // self.batch_size
+
+    def __iter__(self) -> Iterator[list[int]]:
+        rank, ranks = dist.get_rank(), dist.get_world_size()
+        self._check(ranks)
+        generator = torch.Generator().manual_seed(self.seed + self.epoch)
+        if self.shuffle:
+            order = torch.randperm(self._total, generator=generator, device="cpu")
+        else:
+            order = torch.arange(self._total, device="cpu")
+        batches = map(self._positions, range(self._first, len(self)))
+        return (order[batch.start + rank : batch.stop : ranks].tolist() for batch in batches)
+
+    def _check(self, ranks: int) -> None:
+        self._max_ranks = max(self._max_ranks, ranks)
+        if self._used < len(self) * self._max_ranks:
+            raise Invalid(
+                f"rank {dist.get_rank()}: ElasticBatchSampler: batches of {self.batch_size} leave "
+                f"one of {self._max_ranks} ranks without a sample: raise batch_size, which counts "
+                "the samples of all ranks, or pass drop_last=True"
+            )
+
+    def _seek(self, step: int, max_ranks: int) -> None:
+        """Makes iterators begin at this step."""
+        self._check(max_ranks)
+        self.epoch, self._first = divmod(step, len(self))
+
+    def _positions(self, index: int) -> range:
+        def begin(k: int) -> int:
+            return min(k * self.batch_size, self._used - (len(self) - k) * self._max_ranks)
+
+        return range(begin(index), begin(index + 1))
+
+
+def warn_of_distributed_samplers() -> None:
+    """Call it when the number of ranks has changed. Each instance refers to its class."""
+    classes = [DistributedSampler]
+    for known in classes:
+        classes += known.__subclasses__()
+    samplers = (found for found in gc.get_referrers(*classes) if type(found) in classes)
+    if any(getattr(s, "num_replicas", None) not in (None, dist.get_world_size()) for s in samplers):
+        warnings.warn(
+            f"FaultTolerant: {dist.get_world_size()} ranks continue, but a DistributedSampler was "
+            "made for another number, so it skips or repeats samples: use "
+            "hocket.torch.ElasticBatchSampler and FaultTolerant.batches()",
+            stacklevel=2,
+        )

@@ -1,0 +1,223 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Composes a training loop from common habits. Its result is the same for any number of ranks."""
+
+import contextlib
+import random
+from dataclasses import dataclass
+
+import numpy
+import prodigyopt
+import schedulefree
+import torch
+import torch.distributed as dist
+from torch import nn
+from torch.nn.functional import mse_loss
+from torch.nn.parallel import DistributedDataParallel
+from torch.optim import swa_utils
+from torch.utils.data import DataLoader, TensorDataset
+
+from hocket.torch import ElasticBatchSampler, FaultTolerant
+
+EPOCHS, SAMPLES, BATCH = 3, 37, 11  # the last batch of an epoch is short
+STEPS = 12
+OPTIMIZERS = {
+    "sgd": lambda p: torch.optim.SGD(p, 0.05, momentum=0.9),
+    "adamw": lambda p: torch.optim.AdamW(p, 0.02),
+    "prodigy": lambda p: prodigyopt.Prodigy(p, d0=1e-3),
+    "schedule_free": lambda p: schedulefree.AdamWScheduleFree(p, 0.02, warmup_steps=3),
+    "wrapper": lambda p: schedulefree.ScheduleFreeWrapper(torch.optim.SGD(p, 0.05)),
+}
+HABITS = (
+    "accumulation",
+    "added_group",
+    "annealed_attribute",
+    "averaged_weights",
+    "bucket_views",
+    "evaluation",
+    "freezing",
+    "grad_scaler",
+    "late_wait",
+    "loader",
+    "logging",
+    "random_numbers",
+    "scheduler",
+    "sharpness_aware",
+    "skipped_updates",
+    "slow_optimizer",
+    "subgroup",
+    "swapped_data",
+)
+
+
+@dataclass
+class Recipe:
+    optimizer: str
+    habits: frozenset
+    snapshot_every: int = 1
+
+    @classmethod
+    def draw(cls, chance):
+        habits = frozenset(chance.sample(HABITS, chance.randint(2, 9)))
+        return cls(chance.choice(list(OPTIMIZERS)), habits, chance.choice((1, 1, 1, 2, 5)))
+
+
+class Network(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.first, self.middle, self.last, self.head = (nn.Linear(4, 4) for _ in range(4))
+        self.register_buffer("batches", torch.zeros(()))
+        self.temperature = 1.0
+
+    def forward(self, x):
+        self.batches += self.training
+        for layer in (self.first, self.middle, self.last):
+            x = torch.tanh(layer(x) / self.temperature)
+        return self.head(x if self.training else x / 2)
+
+
+class Loop:
+    """Calls `reach(point)` before each collective, and at the start and the end of each step."""
+
+    def __init__(self, recipe, reach):
+        self.has, self.reach = recipe.habits.__contains__, reach
+        for seed in (torch.manual_seed, random.seed, numpy.random.seed):
+            seed(0)
+        x = torch.randn(SAMPLES, 4, dtype=torch.float64)
+        self.data = TensorDataset(x, x.flip(1).sin())
+        self.net = net = Network().double()
+        self.model = DistributedDataParallel(
+            net,
+            bucket_cap_mb=1e-4,
+            find_unused_parameters=self.has("freezing"),
+            gradient_as_bucket_view=self.has("bucket_views"),
+        )
+        net.middle.weight.register_hook(lambda _: reach("between buckets"))
+        net.first.requires_grad_(not self.has("freezing"))
+        layers = [net.first, net.middle]
+        layers += [] if self.has("added_group") else [net.last]
+        layers += [] if self.has("slow_optimizer") else [net.head]
+        self.optimizer = OPTIMIZERS[recipe.optimizer](nn.ModuleList(layers).parameters())
+        self.set_mode(True)
+        self.inner = getattr(self.optimizer, "base", self.optimizer)
+        self.slow = torch.optim.SGD(net.head.parameters(), 0.01)
+        self.scheduler = torch.optim.lr_scheduler.ExponentialLR(self.inner, 0.95)
+        self.scaler = torch.amp.GradScaler(
+            "cpu", init_scale=4.0, growth_interval=3, enabled=self.has("grad_scaler")
+        )
+        self.average = swa_utils.AveragedModel(net)
+        self.pending = None
+        self.group = dist.new_group([0, 1]) if self.has("subgroup") else None
+        objects = self.model, self.optimizer, self.slow, self.scheduler, self.scaler, self.average
+        self.training = FaultTolerant(
+            *objects, snapshot_every=recipe.snapshot_every, on_recovery=self.create_group
+        )
+
+    def create_group(self):
+        if self.has("subgroup"):
+            self.group = dist.new_group([0, 1])
+
+    def set_mode(self, is_training):
+        self.model.train(is_training)
+        if hasattr(self.optimizer, "eval"):
+            (self.optimizer.train if is_training else self.optimizer.eval)()
+
+    def batches(self):
+        if not self.has("loader"):
+            for step in self.training.steps(STEPS):
+                yield step, self.training.shard(*self.data[step : step + BATCH])
+            return
+        sampler = ElasticBatchSampler(self.data, BATCH)
+        loader = DataLoader(self.data, batch_sampler=sampler, generator=torch.Generator())
+        yield from self.training.batches(loader, EPOCHS)
+
+    def run(self):
+        for step, (x, y) in self.batches():
+            self.step = step
+            with self.training:
+                self.reach("start")
+                self.prepare()
+                self.train(x, y)
+                self.report(x, y)
+                self.reach("end")
+        if self.pending:
+            self.pending.wait()
+        tensors = [*self.net.parameters(), *self.average.parameters(), self.net.batches]
+        values = torch.cat([t.detach().flatten() for t in tensors]).tolist()
+        return [*values, self.net.training, self.scaler.get_scale(), self.net.temperature]
+
+    def prepare(self):
+        if self.pending:
+            self.pending.wait()
+        if self.has("freezing"):
+            self.net.first.requires_grad_(self.step >= 6)
+        if self.has("added_group") and self.step == 4:
+            group = {"params": self.net.last.parameters(), "lr": self.inner.param_groups[0]["lr"]}
+            self.optimizer.add_param_group(group)
+        if self.has("annealed_attribute"):
+            self.net.temperature *= 0.97
+
+    def backward(self, x, y):
+        self.reach("forward")
+        loss = mse_loss(self.model(x), y) * self.training.weight
+        self.reach("backward")
+        self.scaler.scale(loss).backward()
+
+    def train(self, x, y):
+        if self.has("random_numbers"):
+            x = x * (0.5 + random.random()) + numpy.random.random() * torch.rand(())
+        is_update = self.step % 2 or not self.has("accumulation")
+        with contextlib.nullcontext() if is_update else self.model.no_sync():
+            self.backward(x, y)
+        if not is_update:
+            return
+        if self.has("sharpness_aware"):
+            self.backward_with_perturbed_weights(x, y)
+        self.scaler.unscale_(self.inner)
+        self.all_reduce_if("logging")
+        if not (self.has("skipped_updates") and self.step % 5 == 3):
+            self.optimizer.step()
+        self.scaler.update()
+        self.optimizer.zero_grad(set_to_none=not self.has("bucket_views"))
+        if self.has("slow_optimizer") and self.step % 4 == 3:
+            self.slow.step()
+            self.slow.zero_grad()
+        if self.has("scheduler"):
+            self.scheduler.step()
+
+    def backward_with_perturbed_weights(self, x, y):
+        weight = self.net.middle.weight
+        change = 0.05 * weight.grad / weight.grad.norm()
+        weight.data += change
+        self.backward(x, y)
+        weight.data -= change
+
+    def all_reduce_if(self, habit, group=None):
+        if self.has(habit):
+            self.reach(habit)
+            dist.all_reduce(torch.ones(1), group=group)
+
+    def report(self, x, y):
+        self.all_reduce_if("logging")
+        if dist.get_rank() < 2:
+            self.all_reduce_if("subgroup", self.group)
+        self.average.update_parameters(self.net)
+        if self.has("evaluation") and self.step % 3 == 1:
+            self.set_mode(False)
+            with torch.no_grad():
+                self.reach("forward")
+                self.model(x)
+            self.all_reduce_if("evaluation")
+            self.set_mode(True)
+        if self.has("averaged_weights") and self.step % 2:
+            trained = {name: value.clone() for name, value in self.net.state_dict().items()}
+            self.net.load_state_dict(self.average.module.state_dict())
+            self.all_reduce_if("averaged_weights")
+            self.net.load_state_dict(trained)
+        if self.has("swapped_data"):
+            weight = self.net.head.weight
+            trained, weight.data = weight.data, self.average.module.head.weight.data
+            self.all_reduce_if("swapped_data")
+            weight.data = trained
+        if self.has("late_wait"):
+            self.reach("late_wait")
+            self.pending = dist.all_reduce(torch.ones(1), async_op=True)
