@@ -3,24 +3,27 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import sys
 import time
 from pathlib import Path
+from typing import Any
 
 import torch
 import torch.distributed as dist
 from torch import nn
-from torch.nn.functional import cross_entropy
+from torch.nn.functional import cross_entropy, mse_loss
 
 import hocket.torch
+from hocket.bench._train import KINDS
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from common import interleave
 
 FOREVER = 10**9
-OVERHEAD_ROUNDS, OVERHEAD_STEPS = 31, 30
+OVERHEAD_ROUNDS, OVERHEAD_STEPS, OVERHEAD_ROWS = 11, 5, 8
 
 
 class Trainer:
@@ -82,23 +85,33 @@ def restart(trainer: Trainer) -> None:
             draft.replace(checkpoint)
 
 
-def overhead(trainer: Trainer) -> None:
-    def mean_step_ms(variant: str) -> float:
-        starts = []
-        if variant == "plain":
-            for _ in range(OVERHEAD_STEPS + 1):
-                starts.append(time.perf_counter())
-                trainer.plain_step()
-        else:
-            training = hocket.torch.FaultTolerant(*trainer.objects)
-            for _ in training.steps(OVERHEAD_STEPS + 1):
-                starts.append(time.perf_counter())
-                with training:
-                    trainer.tolerant_step(training)
-        return 1000 * (starts[-1] - starts[0]) / OVERHEAD_STEPS
+def step_times(kind: str, optimizer_class: Any) -> dict[str, list[float]]:
+    """Returns the milliseconds per step of a model of `python -m hocket.bench --train`."""
+    make, shape, _ = KINDS[kind]
+    model = nn.parallel.DistributedDataParallel(make())
+    optimizer = optimizer_class(model.parameters(), lr=1e-4)
+    x, y = torch.randn(2, OVERHEAD_ROWS, *shape)
 
-    mean_step_ms("plain")  # warm-up
-    times = interleave(["plain", "tolerant"], OVERHEAD_ROUNDS, mean_step_ms)
+    def mean_step_ms(variant: str) -> float:
+        training = hocket.torch.FaultTolerant(model, optimizer) if variant == "tolerant" else None
+        starts = []
+        for _ in (training.steps if training else range)(OVERHEAD_STEPS + 3):
+            starts.append(time.perf_counter())
+            with training or contextlib.nullcontext():
+                optimizer.zero_grad()
+                mse_loss(model(x), y).backward()
+                optimizer.step()
+        return 1000 * (starts[-1] - starts[2]) / OVERHEAD_STEPS  # after the buffers exist
+
+    return interleave(["plain", "tolerant"], OVERHEAD_ROUNDS, mean_step_ms)
+
+
+def overhead(trainer: Trainer) -> None:
+    times = {
+        f"{kind}, {optimizer.__name__}": step_times(kind, optimizer)
+        for kind in ("ddp-transformer", "ddp-mlp")
+        for optimizer in (torch.optim.SGD, torch.optim.AdamW)
+    }
     if dist.get_rank() == 0:
         (trainer.folder / "overhead.json").write_text(json.dumps(times))
 
