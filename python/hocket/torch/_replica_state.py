@@ -131,8 +131,8 @@ def _replicated_of(
 
 def _save_optimizer(optimizer: Any, index: dict[Any, int]) -> tuple[Any, Any]:
     groups = [[index[p] for p in group["params"]] for group in optimizer.param_groups]
-    state = getattr(optimizer, "state", {})
-    return groups, {index[p]: _tensors(entry) for p, entry in state.items() if p in index}
+    state = getattr(optimizer, "state", {}).items()
+    return groups, {index[p]: _tensors(x) for p, x in state if p in index and isinstance(x, dict)}
 
 
 def _load_groups(optimizer: Any, groups: list[list[int]], parameters: list[Any]) -> None:
