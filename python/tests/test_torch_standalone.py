@@ -102,7 +102,9 @@ def stays_on_gloo(rank, ranks, place, case):
         assert type(backend) is kind
         backend.barrier(dist.BarrierOptions()).wait()
     with hocket.torch.original():
-        assert type(kind(dist.PrefixStore("c", store), rank, ranks)) is kind
+        backend = kind(dist.PrefixStore("c", store), rank, ranks)
+    assert type(backend) is kind
+    backend.barrier(dist.BarrierOptions()).wait()  # Gloo fails if a peer closes while it connects
     assert len(warnings) == 1 and "stays on Gloo" in warnings[0]
 
 
