@@ -4,12 +4,13 @@
 import argparse
 import multiprocessing
 import os
+import random
 import warnings
-from collections import Counter
+from collections import Counter, deque
 
 import numpy
 import pytest
-from ranks import reserved_port, run, say, start, wait_until
+from ranks import file_barrier, reserved_port, run, say, start, wait_until
 
 import hocket
 
@@ -24,7 +25,7 @@ from torch.utils.data import DataLoader, DistributedSampler  # noqa: E402
 from hocket.torch import ElasticBatchSampler, FaultTolerant, LocalSGD  # noqa: E402
 from hocket.torch._replica import Replica  # noqa: E402
 from hocket.torch._replica_state import ReplicaState  # noqa: E402
-from hocket.torch._state_transfer import deserialize, serialize  # noqa: E402
+from hocket.torch._state_transfer import classes_beside, deserialize, serialize  # noqa: E402
 
 
 def linear():
@@ -144,6 +145,7 @@ def change_everything(model, optimizer):
     model(torch.ones(2, dtype=torch.bfloat16)).sum().backward()
     optimizer.step()
     optimizer.state[model.weight]["master"] = torch.full((2, 2), 1 / 3) * model.scale
+    optimizer.state[model.bias]["window"] = deque([torch.ones(1) / 3], maxlen=2)
     optimizer.param_groups[0]["lr"] = numpy.cos(model.scale)
     model.train(not model.training).bias.requires_grad_(not model.bias.requires_grad)
     model.scale, model.total[0] = model.scale * 2, model.scale
@@ -169,8 +171,14 @@ def test_rollback_and_transfer_restore_everything():
     assert describe(*root) == before
     replica.snapshot()
     assert {b.data_ptr() for b in replica._snapshot._buffers} == addresses
+    group = receiver[1].param_groups[0]
     received.load(deserialize(serialize(sent.save()), received.save))
     assert describe(*receiver) == before and receiver[0].rank == 1
+    assert receiver[1].param_groups[0] is group
+
+
+class Projector:
+    pass
 
 
 class Touch:
@@ -186,6 +194,8 @@ def test_a_transfer_runs_code_only_if_the_own_state_needs_it(tmp_path):
     with pytest.raises(hocket.Invalid, match="add_safe_globals"):
         deserialize(data, lambda: {"state": torch.ones(1), "lr": numpy.float64(1)})
     assert not (tmp_path / "made").exists()
+    helper = serialize(Projector())
+    assert type(deserialize(helper, dict, classes_beside([Projector()]))) is Projector
     options = argparse.Namespace(lr=1)
     assert deserialize(serialize(options), argparse.Namespace) == options
 
@@ -239,6 +249,56 @@ def test_each_sample_once_per_epoch(tmp_path, persistent):
     results = run(4, tmp_path, loading, reserved_port(), persistent, lost=(0, 1))
     once = {1.0: SAMPLES * EPOCHS}
     assert results[2:] == [([2, 3, 2], once), ([3, 2], once)]
+
+
+def seeding(rank, processes, place, port):
+    init(rank, 3, place, port, replacements=1)
+    model, optimizer = with_sgd(DistributedDataParallel(linear()))
+    random.seed(dist.get_rank())
+    torch.manual_seed(rank // 3)  # as if the replacement had loaded a later checkpoint
+    training = FaultTolerant(model, optimizer)
+    await_set_up(rank, place)
+    for step in training.steps(4):
+        with training:
+            draws = random.random(), torch.rand(1).item()
+            die() if (rank, step) == (1, 2) else update(model, optimizer, training, step)
+    return draws
+
+
+def test_a_replacement_shares_only_the_generators_that_all_ranks_share(tmp_path):
+    tmp_path.chmod(0o700)
+    own, shared = zip(*filter(None, run(4, tmp_path, seeding, reserved_port(), lost=(1,))))
+    assert (len(set(own)), len(set(shared))) == (3, 1)
+
+
+class Forgetful:
+    def __init__(self, value):
+        self.state_dict = lambda: {"value": value}
+        self.load_state_dict = lambda state: None
+
+
+def misusing(rank, ranks, place, pattern):
+    start(rank, ranks, place)
+    model, optimizer = with_sgd(DistributedDataParallel(linear()))
+    training = FaultTolerant(model, optimizer, Forgetful(rank if "value" in pattern else 0))
+    group = dist.group.WORLD
+    await_set_up(rank, place)
+    with pytest.raises(hocket.Invalid, match=pattern):
+        for _ in training.steps(1):
+            with training:
+                if group is dist.group.WORLD:
+                    with pytest.warns(UserWarning, match="Adam trains the model but is no arg"):
+                        torch.optim.Adam(model.parameters()).step()
+                    file_barrier(rank, range(ranks), place + ".warned")
+                    say(place + ".led")
+                    lag(place)
+                dist.barrier(group)
+    file_barrier(rank, range(ranks), place + ".raised")
+
+
+@pytest.mark.parametrize("pattern", ["value of Forgetful.*even with its state", "do not cache"])
+def test_what_a_recovery_cannot_repair_is_an_error(tmp_path, pattern):
+    run(2, tmp_path, misusing, pattern)
 
 
 def with_distributed_sampler(rank, ranks, place):

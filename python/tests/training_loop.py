@@ -20,11 +20,26 @@ from hocket.torch import ElasticBatchSampler, FaultTolerant
 
 EPOCHS, SAMPLES, BATCH = 3, 37, 11  # the last batch of an epoch is short
 STEPS = 12
+
+
+class Nested(torch.optim.Optimizer):
+    """Like most implementations of SAM, it leaves its inner optimizer out of state_dict()."""
+
+    def __init__(self, parameters):
+        super().__init__(parameters, {"lr": 0.05, "momentum": 0.9})
+        self.inner = torch.optim.SGD(self.param_groups)
+        self.param_groups, self.defaults = self.inner.param_groups, self.inner.defaults
+
+    def step(self):
+        self.inner.step()
+
+
 OPTIMIZERS = {
     "sgd": lambda p: torch.optim.SGD(p, 0.05, momentum=0.9),
     "adamw": lambda p: torch.optim.AdamW(p, 0.02),
     "prodigy": lambda p: prodigyopt.Prodigy(p, d0=1e-3),
     "schedule_free": lambda p: schedulefree.AdamWScheduleFree(p, 0.02, warmup_steps=3),
+    "nested": Nested,
     "wrapper": lambda p: schedulefree.ScheduleFreeWrapper(torch.optim.SGD(p, 0.05)),
 }
 HABITS = (
@@ -127,7 +142,7 @@ class Loop:
                 yield step, self.training.shard(*self.data[step : step + BATCH])
             return
         sampler = ElasticBatchSampler(self.data, BATCH)
-        loader = DataLoader(self.data, batch_sampler=sampler, generator=torch.Generator())
+        loader = DataLoader(self.data, batch_sampler=sampler)
         yield from self.training.batches(loader, EPOCHS)
 
     def run(self):
@@ -154,7 +169,7 @@ class Loop:
             group = {"params": self.net.last.parameters(), "lr": self.inner.param_groups[0]["lr"]}
             self.optimizer.add_param_group(group)
         if self.has("annealed_attribute"):
-            self.net.temperature *= 0.97
+            self.net.temperature *= numpy.exp(-0.03)
 
     def backward(self, x, y):
         self.reach("forward")
@@ -203,10 +218,11 @@ class Loop:
         self.average.update_parameters(self.net)
         if self.has("evaluation") and self.step % 3 == 1:
             self.set_mode(False)
-            with torch.no_grad():
-                self.reach("forward")
-                self.model(x)
+            torch.set_grad_enabled(False)
+            self.reach("forward")
+            self.model(x)
             self.all_reduce_if("evaluation")
+            torch.set_grad_enabled(True)
             self.set_mode(True)
         if self.has("averaged_weights") and self.step % 2:
             trained = {name: value.clone() for name, value in self.net.state_dict().items()}

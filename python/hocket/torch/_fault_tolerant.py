@@ -6,10 +6,11 @@ from __future__ import annotations
 import contextlib
 import warnings
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from types import TracebackType
 from typing import Any
 
+import torch
 import torch.distributed as dist
 
 from .. import _errors, _recovery
@@ -24,6 +25,7 @@ from ._replica_state import ReplicaState
 _STEP_BITS = 39
 _NO_STATE = 0  # the progress of a new rank
 _MAX_RETRIES = 3  # of a step that fails although no rank is lost
+_STALE_GROUP_TEXTS = ("communicator has been destroyed", "not initialized in the world group map")
 
 
 def _is_recoverable(error: BaseException) -> bool:
@@ -78,7 +80,7 @@ class FaultTolerant:
         self._snapshot_step: int | None = None  # None until this rank has the job's state
         self._failure: BaseException | None = None
         self._blocks = 0  # `with` blocks entered in this iteration
-        self._has_started = self._has_checked_samplers = False
+        self._has_started = self._has_resumed = self._has_checked_samplers = False
         self._retries: Counter[int] = Counter()  # recoveries that removed no rank, by progress
 
     def shard(self, *batches: Any) -> Any:
@@ -86,6 +88,8 @@ class FaultTolerant:
 
         A batch is a tensor, or a sequence such as a list of sample indices.
         """
+        if any(isinstance(batch, Mapping) for batch in batches):
+            reject("shard: a batch is a dictionary: pass its values as separate arguments")
         rank, ranks = dist.get_rank(), dist.get_world_size()
         lengths = sorted({len(batch) for batch in batches})
         if len(lengths) != 1 or lengths[0] < ranks:
@@ -102,6 +106,11 @@ class FaultTolerant:
     def __exit__(self, kind: object, error: BaseException | None, _: TracebackType | None) -> bool:
         if isinstance(error, RuntimeError) and _cancelled_work.is_handled(error):
             reject("a recovery has cancelled the operation of this future: use Work.wait() instead")
+        if self._has_resumed and any(text in str(error) for text in _STALE_GROUP_TEXTS):
+            reject(
+                "a recovery has destroyed this group: create subgroups in on_recovery, do not "
+                f"cache dist.group.WORLD, and create no DDP model in the loop. {error}"
+            )
         if error is not None and _is_recoverable(error):
             self._failure = error
         return self._failure is not None
@@ -142,7 +151,10 @@ class FaultTolerant:
             handle, index = default_backend()._handle, step % len(sampler)
             if not index or (step, handle) != expected:  # what the workers have prefetched is void
                 sampler._seek(step, self._max_ranks)
-                iterator = iter(loader)
+                # An iterator draws a seed, which it would not do here in a run without failures.
+                is_extra = bool(index or loader.persistent_workers)
+                with torch.random.fork_rng(devices=[], enabled=is_extra):
+                    iterator = iter(loader)
             expected, positions = (step + 1, handle), sampler._positions(index)
             self.weight = _weight(len(positions[handle.rank :: handle.ranks]), len(positions))
             yield step, next(iterator)
@@ -256,21 +268,32 @@ class FaultTolerant:
 
     def _resume(self, root: int | None, is_stale: bool) -> None:
         """Prepares a step on a new group. ``root`` broadcasts its state, if any rank needs it."""
+        self._has_resumed = True
         self._replica.roll_back()
         comm = Comm(default_backend()._handle)
+        self._state.generators.compare(comm, is_new=self._snapshot_step is None)
         if root is not None:
             self._transfer(comm, root, is_stale)
-        if difference := _state_transfer.compare(comm, self._state.replicated(), root or 0):
-            self._transfer(comm, difference.root, comm.rank in difference.ranks)
-            warnings.warn(
-                f"FaultTolerant: rank {comm.rank}: after a recovery, ranks {difference.ranks} "
-                f"differed from rank {difference.root} in {difference.names}. They have taken its "
-                "state. Make every rank apply the same changes",
-                stacklevel=2,
-            )
+        self._verify(comm, root or 0)
         self._replica.use_default_group()
         if self._on_recovery is not None:
             self._on_recovery()
+
+    def _verify(self, comm: Comm, preferred: int) -> None:
+        if not (found := _state_transfer.compare(comm, self._state.replicated(), preferred)):
+            return
+        self._transfer(comm, found.root, comm.rank in found.ranks)
+        if left := _state_transfer.compare(comm, self._state.replicated(), found.root):
+            reject(
+                f"ranks {left.ranks} differ from rank {left.root} in {left.names}, even with its "
+                "state: make load_state_dict() restore all that state_dict() returns"
+            )
+        warnings.warn(
+            f"FaultTolerant: rank {comm.rank}: after a recovery, ranks {found.ranks} differed from "
+            f"rank {found.root} in {found.names}. They have taken its state. Make every rank apply "
+            "the same changes",
+            stacklevel=2,
+        )
 
     def _transfer(self, comm: Comm, root: int, is_receiver: bool) -> None:
         """Loads nothing until all has arrived, as the root may die during the broadcast."""
@@ -283,10 +306,18 @@ class FaultTolerant:
         data = _state_transfer.broadcast(comm, root, lambda: _state_transfer.serialize(own_state()))
         if not is_receiver:
             return
-        (step, max_ranks, job_is_native), state = _state_transfer.deserialize(data, own_state)
+        allowed = _state_transfer.classes_beside(self._replica.optimizers)
+        job, state = _state_transfer.deserialize(data, own_state, allowed)
+        step, max_ranks, job_is_native = job
         if job_is_native != is_native:
             wanted = "native" if job_is_native else "python"
             reject(f"the job uses the {wanted} backend: set HOCKET_TORCH_BACKEND={wanted}")
-        self._state.load(state)
+        try:
+            self._state.load(state)
+        except (RuntimeError, LookupError) as error:
+            reject(
+                f"the state of rank {root} does not fit: add all modules, parameters and buffers "
+                f"before the loop, as a new rank has only those. {error}"
+            )
         self._replica.snapshot()
         self._snapshot_step, self._max_ranks = step, max_ranks

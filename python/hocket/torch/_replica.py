@@ -3,9 +3,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
+import warnings
 import weakref
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -29,7 +31,9 @@ def _is_optimizer(value: Any) -> bool:
 
 def _with_inner_optimizers(values: Iterable[Any], found: list[Any]) -> list[Any]:
     for value in values:
-        if _is_optimizer(value) and not any(value is known for known in found):
+        if isinstance(value, (list, tuple)):
+            _with_inner_optimizers(value, found)
+        elif _is_optimizer(value) and not any(value is known for known in found):
             found.append(value)
             _with_inner_optimizers(vars(value).values(), found)
     return found
@@ -70,6 +74,7 @@ class Replica:
         }
         self._with_state_dict = list(filter(_has_own_state_dict, objects))
         self._snapshot: Snapshot | None = None
+        self._unknown_optimizers: weakref.WeakSet[Optimizer] = weakref.WeakSet()
         self._is_updated = False  # an optimizer has made a step since the snapshot
 
     def modules(self) -> list[nn.Module]:
@@ -89,7 +94,17 @@ class Replica:
         return [*handles, register_optimizer_step_post_hook(self._note_update)]
 
     def _note_update(self, optimizer: Optimizer, *_: object) -> None:
-        self._is_updated |= any(optimizer is known for known in self.optimizers)
+        if any(optimizer is known for known in self.optimizers):
+            self._is_updated = True
+        elif optimizer not in self._unknown_optimizers:
+            self._unknown_optimizers.add(optimizer)
+            trained = (p for group in optimizer.param_groups for p in group["params"])
+            if not set(self.parameters()).isdisjoint(trained):
+                warnings.warn(
+                    f"FaultTolerant: this {type(optimizer).__name__} trains the model but is no "
+                    "argument, so a recovery loses its state: pass it to the constructor",
+                    stacklevel=3,
+                )
 
     def is_replicated(self) -> bool:
         """Returns whether there was an update, and no rank holds work that would die with it."""
@@ -100,9 +115,13 @@ class Replica:
 
     # ---- Rollback
 
-    @torch.no_grad()  # type: ignore[untyped-decorator]
     def snapshot(self) -> None:
         """Call it when no collective is in flight."""
+        self._is_grad_enabled = torch.is_grad_enabled()
+        with torch.no_grad():
+            self._take_snapshot()
+
+    def _take_snapshot(self) -> None:
         snapshot = self._snapshot = Snapshot(self._snapshot)
         self._flags: list[tuple[Any, str, bool]] = []
         self._gradients: dict[Tensor, Tensor | None] = {}
@@ -122,6 +141,7 @@ class Replica:
             name = "require_backward_grad_sync"
             self._flags.append((module, name, getattr(module, name)))
             return
+        snapshot.add_container(module._forward_pre_hooks)  # pruning adds one with its buffers
         for table in (vars(module), module._parameters, module._buffers, module._modules):
             if isinstance(table, dict):  # those of a ScriptModule are not
                 snapshot.add_container(table)
@@ -137,8 +157,9 @@ class Replica:
         """Call it when no operation is in flight."""
         assert self._snapshot is not None
         self._snapshot.restore()
-        for target, state in zip(self._with_state_dict, self._states):
-            target.load_state_dict(copy.deepcopy(state))
+        with self.keeping_groups():
+            for target, state in zip(self._with_state_dict, self._states):
+                target.load_state_dict(copy.deepcopy(state))
         for owner, name, value in self._flags:
             if getattr(owner, name) != value:
                 setattr(owner, name, value)
@@ -148,8 +169,21 @@ class Replica:
             if hasattr(other, "_per_optimizer_states"):  # a GradScaler within a step
                 other._per_optimizer_states.clear()
         _random_state.restore(self._random)
+        torch.set_grad_enabled(self._is_grad_enabled)
         _unsynchronized.clear()
         self._is_updated = False
+
+    @contextlib.contextmanager
+    def keeping_groups(self) -> Iterator[None]:
+        """load_state_dict replaces param_groups, but programs may refer to the old ones."""
+        owners = [o for o in self.optimizers if "param_groups" in vars(o)]
+        originals = [o.param_groups for o in owners]
+        yield
+        loaded = [[dict(group) for group in o.param_groups] for o in owners]
+        for optimizer, groups, settings in zip(owners, originals, loaded):
+            optimizer.param_groups = groups
+            for group, values in zip(groups, settings):
+                group.update(values)
 
     def use_default_group(self) -> None:
         for model, reduced in self.ddp_models.items():

@@ -89,6 +89,8 @@ def check_parameters(replica: Replica) -> None:
 def check_replica(replica: Replica) -> None:
     if not replica.optimizers:
         reject("no argument is a torch.optim.Optimizer: pass the model and its optimizer")
+    if any(type(o).__name__ == "PostLocalSGDOptimizer" for o in replica.optimizers):
+        reject("PostLocalSGDOptimizer cannot be reset: use hocket.torch.LocalSGD", Unsupported)
     check_parameters(replica)
     if not replica.ddp_models and not replica.local_sgd:
         reject(

@@ -4,13 +4,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from numbers import Number
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 from torch.nn.parallel import DistributedDataParallel
+from torch.utils._pytree import tree_map_only
 
-from . import _random_state
+from ._random_state import SharedGenerators
 from ._replica import Replica
 from ._snapshot import assign, leaves
 from ._wire import WireState
@@ -18,10 +20,16 @@ from ._wire import WireState
 SCALARS = (bool, int, float, complex, str, bytes, type(None))
 
 
+def _is_scalar(value: Any) -> bool:
+    return type(value) in SCALARS or (
+        type(value).__module__ == "numpy" and isinstance(value, Number)
+    )
+
+
 def _scalars(owner: Any) -> dict[str, Any]:
     if isinstance(owner, DistributedDataParallel):
         return {"require_backward_grad_sync": owner.require_backward_grad_sync}
-    return {name: value for name, value in vars(owner).items() if type(value) in SCALARS}
+    return {name: value for name, value in vars(owner).items() if _is_scalar(value)}
 
 
 def _tensors(table: Any) -> dict[str, Tensor]:
@@ -37,14 +45,13 @@ def _load_tensors(table: Any, values: dict[str, Tensor | None]) -> None:
 class ReplicaState:
     """Adds what state_dict() omits: gradients, flags, attributes and the random generators.
 
-    Attributes and seeds may be meant for one rank. So an attribute is sent only if training has
-    changed it, and a generator is loaded only if both ranks began with the same state.
+    An attribute may be meant for one rank, so it is sent only if training has changed it.
     """
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._initial = {id(owner): _scalars(owner) for owner in self._owners()}
-        self._seeds = _random_state.digests()
+        self.generators = SharedGenerators()
 
     def _owners(self) -> list[Any]:
         return [*self._replica.modules(), *self._replica.optimizers]
@@ -63,7 +70,7 @@ class ReplicaState:
             "attributes": [(self._changed(o), _tensors(vars(o))) for o in self._owners()],
             "parameters": [(p.requires_grad, p.grad) for p in parameters],
             "optimizers": [_save_optimizer(o, index) for o in replica.optimizers],
-            "random": (self._seeds, _random_state.save()),
+            "random": self.generators.save(),
         }
 
     @torch.no_grad()  # type: ignore[untyped-decorator]
@@ -72,12 +79,13 @@ class ReplicaState:
         for module, (training, buffers) in zip(replica.modules(), state["modules"]):
             module.training = training
             _load_tensors(module._buffers, buffers)
-        for optimizer, (groups, _) in zip(replica.optimizers, state["optimizers"]):
-            _load_groups(optimizer, groups, parameters)  # load_state_dict needs the same groups
-        for target, values in zip(replica.objects, state["objects"]):
-            target.load_state_dict(values)
-        for optimizer, (_, entries) in zip(replica.optimizers, state["optimizers"]):
-            _restore_dtypes(optimizer, entries, parameters)
+        for optimizer, saved in zip(replica.optimizers, state["optimizers"]):
+            _load_groups(optimizer, saved, parameters)  # load_state_dict needs the same groups
+        with replica.keeping_groups():
+            for target, values in zip(replica.objects, state["objects"]):
+                target.load_state_dict(values)
+        for optimizer, saved in zip(replica.optimizers, state["optimizers"]):
+            _load_entries(optimizer, saved, parameters)
         for owner, (scalars, tensors) in zip(self._owners(), state["attributes"]):
             initial, changed = self._initial.get(id(owner), {}), self._changed(owner)
             vars(owner).update({k: v for k, v in initial.items() if k in changed}, **scalars)
@@ -85,9 +93,7 @@ class ReplicaState:
         for p, (requires_grad, gradient) in zip(parameters, state["parameters"]):
             p.requires_grad_(requires_grad)
             p.grad = assign(p.grad, None if gradient is None else gradient.to(p.device))
-        seeds, states = state["random"]
-        shared = [name for name, seed in seeds.items() if self._seeds.get(name) == seed]
-        _random_state.restore({name: states[name] for name in shared})
+        self.generators.load(state["random"])
 
     def replicated(self) -> Iterator[tuple[str, Any]]:
         """Yields the values that are equal on all ranks, by name.
@@ -129,27 +135,40 @@ def _replicated_of(
             yield f"{owner}'s state{path} for {names.get(key, key)}", value
 
 
-def _save_optimizer(optimizer: Any, index: dict[Any, int]) -> tuple[Any, Any]:
-    groups = [[index[p] for p in group["params"]] for group in optimizer.param_groups]
-    state = getattr(optimizer, "state", {}).items()
-    return groups, {index[p]: _tensors(x) for p, x in state if p in index and isinstance(x, dict)}
+def _save_optimizer(optimizer: Any, index: dict[Any, int]) -> dict[str, Any]:
+    state = getattr(optimizer, "state", {})
+    return {
+        "groups": [
+            {**g, "params": [index[p] for p in g["params"]]} for g in optimizer.param_groups
+        ],
+        "by_parameter": {index[key]: entry for key, entry in state.items() if key in index},
+        "by_name": {key: entry for key, entry in state.items() if isinstance(key, str)},
+    }
 
 
-def _load_groups(optimizer: Any, groups: list[list[int]], parameters: list[Any]) -> None:
-    """Repeats the sender's calls of add_param_group. load_state_dict brings the settings."""
-    del optimizer.param_groups[len(groups) :]
-    for i, members in enumerate(groups):
-        params = [parameters[k] for k in members]
-        if i < len(optimizer.param_groups):
-            optimizer.param_groups[i]["params"][:] = params
+def _load_groups(optimizer: Any, saved: dict[str, Any], parameters: list[Any]) -> None:
+    """Also repeats the sender's calls of add_param_group."""
+    del optimizer.param_groups[len(saved["groups"]) :]
+    for i, settings in enumerate(saved["groups"]):
+        group = {**settings, "params": [parameters[k] for k in settings["params"]]}
+        if i == len(optimizer.param_groups):
+            optimizer.add_param_group({"params": group["params"]})
+        optimizer.param_groups[i].update(group)
+
+
+def _load_entries(optimizer: Any, saved: dict[str, Any], parameters: list[Any]) -> None:
+    """load_state_dict misses inner optimizers, and converts tensors to their parameter's type."""
+    state = getattr(optimizer, "state", {})
+    state.update(saved["by_name"])
+    for i, parameter in enumerate(parameters):
+        if i in saved["by_parameter"]:
+            state[parameter] = _moved(saved["by_parameter"][i], parameter.device)
         else:
-            optimizer.add_param_group({"params": params})
+            state.pop(parameter, None)
 
 
-def _restore_dtypes(optimizer: Any, entries: dict[int, Any], parameters: list[Any]) -> None:
-    """load_state_dict converts all state to the parameter's type, even a master copy in f32."""
-    for i, tensors in entries.items():
-        entry = optimizer.state[parameters[i]]
-        for name, tensor in tensors.items():
-            if isinstance(entry.get(name), Tensor) and entry[name].dtype != tensor.dtype:
-                entry[name] = tensor.to(entry[name].device)
+def _moved(entry: Any, device: torch.device) -> Any:
+    """Step counts stay on the CPU."""
+    if device.type == "cpu":
+        return entry
+    return tree_map_only(Tensor, lambda t: t.to(device) if t.dim() else t, entry)
