@@ -271,16 +271,13 @@ def test_a_replacement_shares_only_the_generators_that_all_ranks_share(tmp_path)
     assert (len(set(own)), len(set(shared))) == (3, 1)
 
 
-class Forgetful:
-    def __init__(self, value):
-        self.state_dict = lambda: {"value": value}
-        self.load_state_dict = lambda state: None
-
-
 def misusing(rank, ranks, place, pattern):
     start(rank, ranks, place)
     model, optimizer = with_sgd(DistributedDataParallel(linear()))
-    training = FaultTolerant(model, optimizer, Forgetful(rank if "value" in pattern else 0))
+    if "bias" in pattern:
+        model.module.bias.data += rank
+        model.load_state_dict = lambda state: None
+    training = FaultTolerant(model, optimizer)
     group = dist.group.WORLD
     await_set_up(rank, place)
     with pytest.raises(hocket.Invalid, match=pattern):
@@ -296,7 +293,7 @@ def misusing(rank, ranks, place, pattern):
     file_barrier(rank, range(ranks), place + ".raised")
 
 
-@pytest.mark.parametrize("pattern", ["value of Forgetful.*even with its state", "do not cache"])
+@pytest.mark.parametrize("pattern", ["module.bias .*even with its state", "do not cache"])
 def test_what_a_recovery_cannot_repair_is_an_error(tmp_path, pattern):
     run(2, tmp_path, misusing, pattern)
 

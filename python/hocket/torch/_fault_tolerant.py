@@ -283,7 +283,8 @@ class FaultTolerant:
         if not (found := _state_transfer.compare(comm, self._state.replicated(), preferred)):
             return
         self._transfer(comm, found.root, comm.rank in found.ranks)
-        if left := _state_transfer.compare(comm, self._state.replicated(), found.root):
+        trained = self._state.replicated(with_others=False)
+        if left := _state_transfer.compare(comm, trained, found.root):
             reject(
                 f"ranks {left.ranks} differ from rank {left.root} in {left.names}, even with its "
                 "state: make load_state_dict() restore all that state_dict() returns"

@@ -95,7 +95,7 @@ class ReplicaState:
             p.grad = assign(p.grad, None if gradient is None else gradient.to(p.device))
         self.generators.load(state["random"])
 
-    def replicated(self) -> Iterator[tuple[str, Any]]:
+    def replicated(self, with_others: bool = True) -> Iterator[tuple[str, Any]]:
         """Yields the values that are equal on all ranks, by name.
 
         Buffers and gradients are not, and with local SGD only what the outer optimizer holds.
@@ -113,7 +113,7 @@ class ReplicaState:
             yield from ((name, p) for p, name in names.items() if p not in local)
             for optimizer in replica.optimizers:
                 yield from _replicated_of(optimizer, names, local)
-        for other in replica.local_sgd or replica.others:
+        for other in replica.local_sgd or (replica.others if with_others else []):
             if not isinstance(other, WireState):
                 for path, value in leaves(other.state_dict()):
                     yield f"{path[1:]} of {labels[id(other)]}", value
