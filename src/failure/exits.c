@@ -171,8 +171,9 @@ bool hki_failure_defers(hki_failure *f, const hki_tasks *tasks, uint64_t now_us)
     /* HK_SCOPE_PEER also spares one that is yet to be called: in Gloo its sender would wait. */
     if (seq > tasks->seq && !atomic_load(&tasks->routes->bulletin->keeps_p2p)) return false;
     if (!hki_routes_failed(tasks->routes, &n, now_us) || seq > finished_in(&n)) return false;
-    if (f->deferred_seq != seq) {
-        f->deferred_seq = seq;
+    /* The time counts only while something waits, and anew once the collective is called. */
+    if (f->deferred_seq != seq + tasks->seq || !tasks->first) {
+        f->deferred_seq = tasks->first ? seq + tasks->seq : 0;
         f->deferred_us = now_us;
     }
     return now_us < f->deferred_us + DEFER_US;

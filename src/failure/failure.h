@@ -27,7 +27,7 @@ typedef struct hki_failure {
     uint64_t clock_offset_us; /* added to times that other processes read (os/clock.h) */
     uint64_t next_check_us; /* of a long queue of tasks */
     uint64_t oldest_order;  /* of the first task, when the backlog was last restarted */
-    uint64_t deferred_seq;  /* the collective for which a report is deferred */
+    uint64_t deferred_seq;  /* while a report is deferred: collectives called plus finished */
     uint64_t deferred_us;   /* since when */
 } hki_failure;
 

@@ -247,6 +247,14 @@ static void start(hki_tasks *tasks, hk_request *t)
     if (tasks->executor == HKI_EVENT) hki_run_hand_over(&t->run);
 }
 
+uint64_t hki_tasks_finished(const hki_tasks *tasks)
+{
+    uint64_t seq = tasks->seq;
+    for (uint32_t c = 0; c < HKI_CHANNELS; c++)
+        if (tasks->channels[c].head) seq = hki_min(seq, tasks->channels[c].head->seq - 1);
+    return seq;
+}
+
 static void show_finished(hki_tasks *tasks, uint64_t seq)
 {
     hki_bulletin *bulletin = tasks->routes->bulletin; /* there others look if this rank has died */

@@ -217,14 +217,7 @@ bool hki_task_clear(hk_request *); /* its events and those of earlier tasks have
 void hki_task_pump(hki_tasks *);
 
 /* Channels overtake each other: the last collective up to which all have finished. */
-static inline uint64_t hki_tasks_finished(const hki_tasks *tasks)
-{
-    uint64_t seq = tasks->seq;
-    for (uint32_t c = 0; c < HKI_CHANNELS; c++)
-        if (tasks->channels[c].head) seq = hki_min(seq, tasks->channels[c].head->seq - 1);
-    return seq;
-}
-
+uint64_t hki_tasks_finished(const hki_tasks *);
 /* Do tasks stand still, since the communicator is broken or is about to be? */
 static inline bool hki_stopped(const hki_tasks *tasks)
 {
