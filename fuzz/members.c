@@ -35,11 +35,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
                                          .committed = set_of(data[4], data[7]),
                                          .joining = set_of(data[5], data[7]),
                                          .trusted = set_of(data[6] | (uint8_t)(1 << r), data[7])};
-        ranks[r] = (hki_candidate){r, data[0] & 1, r && data[0] & 2 ? NULL : &reports[r]};
+        ranks[r] = (hki_candidate){.id = r,
+                                   .ended = data[0] & 1,
+                                   .report = r && data[0] & 2 ? NULL : &reports[r],
+                                   .accuses = data[0] & 4};
     }
     hki_proposal proposal;
     hki_members_propose(ranks, n, &proposal);
     if (!hki_id_set_count(&proposal.members)) abort();
+    (void)hki_members_must_resign(ranks, n, 0, &proposal);
     for (uint32_t r = 0; r < n; r++)
         if (hki_id_set_has(&proposal.members, r) &&
             (!ranks[r].report || !hki_proposal_valid(&proposal, &reports[r])))

@@ -17,7 +17,8 @@ typedef struct hki_member {
     hk_comm *pair;           /* the open one, or NULL */
     hk_request *send, *recv; /* pending on it, or NULL */
     bool excludes_us;
-    bool ended; /* it cannot be part of another communicator: see hki_pair_exclude */
+    bool accuses_us; /* it did so with hki_pair_accuse, and is not known to have ended */
+    bool ended;      /* it cannot be part of another communicator: see hki_pair_exclude */
 } hki_member;
 
 struct hki_membership {
@@ -72,7 +73,10 @@ bool hki_pair_failed_here(const hki_membership *, uint32_t rank);
 void hki_pair_close(hki_membership *, uint32_t rank);
 /* Excludes a rank for good, in a way that it sees if it ever waits for this one. */
 void hki_pair_exclude(hki_membership *, uint32_t rank);
-/* Does so for all other ranks from `first` on. */
+/* Does so for a rank that is stopped or late, or outside an accepted proposal. If that rank resumes
+ * as a coordinator, it learns that the fault is its own: see hki_members_must_resign. */
+void hki_pair_accuse(hki_membership *, uint32_t rank);
+/* Calls hki_pair_exclude for all other ranks from `first` on. */
 void hki_pair_exclude_from(hki_membership *, uint32_t first);
 
 #endif

@@ -87,14 +87,21 @@ void hki_pair_close(hki_membership *m, uint32_t rank)
     m->member[rank].pair = NULL;
 }
 
-static void abort_pair(hki_membership *m, uint32_t rank)
+/* An accusation is sent as a timeout of the peer, and any other exclusion as an abort. */
+static void abort_pair(hki_membership *m, uint32_t rank, bool accuses)
 {
     hki_member *member = &m->member[rank];
+    hk_comm *pair = member->pair;
+    const uint32_t self = pair->routes.shape.rank;
     hki_lock_take(&m->engine->lock);
-    hki_comm_break(member->pair);
-    const hki_failure_report *report = &member->pair->failure.report;
-    const bool blames_us = report->culprit == member->pair->routes.shape.rank;
+    hki_comm_check(pair, hki_now_us());
+    hki_failure_break(&pair->failure, &pair->tasks, accuses ? HK_TIMEOUT : HK_ABORTED,
+                      accuses ? !self : self, pair->tasks.first, hki_now_us());
+    const hki_failure_report *report = &pair->failure.report;
+    const bool blames_us = report->culprit == self;
     member->excludes_us |= report->status == HK_ABORTED ? !blames_us : blames_us;
+    member->accuses_us |= blames_us && hki_failure_reporter(report) != self &&
+                          hki_failure_is_stall(report);
     hki_lock_give(&m->engine->lock);
     hki_pair_close(m, rank);
 }
@@ -104,7 +111,7 @@ static void abort_pair(hki_membership *m, uint32_t rank)
  *
  * A dead peer that had excluded this rank does not count as ended, because the job may live on in
  * ranks that joined later. Only shared memory shows both facts. */
-void hki_pair_exclude(hki_membership *m, uint32_t rank)
+static void exclude(hki_membership *m, uint32_t rank, bool accuses)
 {
     if (rank == m->self || !hki_membership_trusts(m, rank)) return;
     hki_member *member = &m->member[rank];
@@ -112,15 +119,21 @@ void hki_pair_exclude(hki_membership *m, uint32_t rank)
     hki_id_set_remove(&m->state.trusted, member->id);
     hki_lock_take(&m->engine->lock);
     const hk_status cause = member->pair ? hki_comm_status(member->pair) : HK_OK;
-    member->ended |= two[0].group == two[1].group && !hki_view_lives(two[m->self < rank].view);
+    const bool is_dead = two[0].group == two[1].group && !hki_view_lives(two[m->self < rank].view);
+    member->ended |= is_dead;
     hki_lock_give(&m->engine->lock);
     HKI_LOG(INFO, INIT, m->self, "recovery excludes rank %u%s%s", rank, cause ? ": " : "",
             cause ? hk_status_string(cause) : "");
-    if (member->pair) abort_pair(m, rank);
+    if (member->pair) abort_pair(m, rank, accuses);
     const hk_status status = hki_pair_open(m, rank, (char[160]){0});
-    if (!status) abort_pair(m, rank);
+    if (!status) abort_pair(m, rank, accuses);
     member->ended &= !status && !member->excludes_us;
+    member->accuses_us &= !is_dead;
 }
+
+void hki_pair_exclude(hki_membership *m, uint32_t rank) { exclude(m, rank, false); }
+
+void hki_pair_accuse(hki_membership *m, uint32_t rank) { exclude(m, rank, true); }
 
 void hki_pair_exclude_from(hki_membership *m, uint32_t first)
 {

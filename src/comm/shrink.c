@@ -3,6 +3,7 @@
  * Lets the survivors of a failure agree on a new communicator, in rounds. The coordinator is the
  * lowest rank that a rank has not excluded.
  *   1. Each rank sends a report, and the coordinator answers with a proposal (failure/members.h).
+ *      If it was paused and some ranks have excluded it meanwhile, it resigns instead.
  *   2. Each member excludes all other ranks, creates the communicator and says that it is ready.
  *   3. If all are ready the coordinator commits. Otherwise another round begins.
  * A commit need not reach everybody: a rank that misses it aborts the new communicator, so the
@@ -32,13 +33,17 @@ static bool is_trusted_peer(const hki_membership *m, uint32_t rank)
     return rank != m->self && hki_membership_trusts(m, rank);
 }
 
-/* Excludes the rank that a failure report blames. A host that does not answer would cost a
+/* Excludes the rank because of which `failed` broke. A host that does not answer would cost a
  * heartbeat timeout for each of its ranks, so they go together. */
-static void exclude(shrink_call *s, uint32_t rank, const hki_failure_report *report)
+static void exclude(shrink_call *s, uint32_t rank, const hk_comm *failed)
 {
+    const hki_failure_report *report = &failed->failure.report;
+    const uint32_t self = failed->routes.shape.rank;
     hki_peer *const *peers = s->old->routes.peers;
     const bool host_lost = hki_failure_presence(report) == HKI_UNREACHABLE &&
                            peers[rank]->machine != peers[s->m->self]->machine;
+    if (hki_failure_is_stall(report) && hki_failure_reporter(report) == self)
+        hki_pair_accuse(s->m, rank);
     for (uint32_t r = 0; r < s->m->n; r++)
         if (r == rank || (host_lost && peers[r]->machine == peers[rank]->machine))
             hki_pair_exclude(s->m, r);
@@ -54,8 +59,12 @@ static void exclude_known_failures(shrink_call *s)
         s->m->member[report->culprit].ended = hki_routes_local(routes, report->culprit);
         hki_pair_exclude(s->m, report->culprit);
     }
-    if (hki_failure_reporter(report) == s->m->self && hki_failure_presence(report) != HKI_PRESENT)
-        exclude(s, report->culprit, report);
+    /* After an operation timeout, the others wait two more for a silent coordinator. A rank that
+     * went ahead would time out on them. */
+    const bool must_wait = report->status == HK_TIMEOUT && report->culprit < s->m->self;
+    if (hki_failure_reporter(report) == s->m->self && hki_failure_presence(report) != HKI_PRESENT &&
+        !must_wait)
+        exclude(s, report->culprit, s->old);
     for (uint32_t r = 0; r < s->m->n; r++) {
         hki_lock_take(&s->m->engine->lock);
         const hki_presence state = hki_peer_state(routes, r, hki_now_us(), NULL);
@@ -84,8 +93,7 @@ static bool await(shrink_call *s, uint32_t rank)
             hki_reject(s->error, sizeof s->error,
                        "out of memory or descriptors: check `ulimit -a`, and end this process");
         } else if (status != HK_WAIT_EXPIRED) {
-            const hki_failure_report report = s->m->member[rank].pair->failure.report;
-            exclude(s, rank, &report);
+            exclude(s, rank, s->m->member[rank].pair);
         } else if (atomic_load(&s->old->tasks.aborted)) {
             s->status = HK_ABORTED;
             hki_reject(s->error, sizeof s->error, "hk_comm_abort was called meanwhile");
@@ -129,6 +137,14 @@ static void create_next(shrink_call *s)
     hki_lock_give(&m->engine->lock);
 }
 
+static void end_as_excluded(shrink_call *s)
+{
+    s->status = HK_NO_QUORUM;
+    hki_reject(s->error, sizeof s->error,
+               "other ranks have excluded this one, and may have continued without it. End this "
+               "process, or join again with hk_comm_grow");
+}
+
 /* Ends the call unless the proposal has a quorum and this rank. */
 static void accept_proposal(shrink_call *s)
 {
@@ -139,7 +155,7 @@ static void accept_proposal(shrink_call *s)
     if (is_member && !p->lacks_quorum_of) {
         m->state.attempt = p->attempt;
         for (uint32_t r = 0; r < m->n; r++)
-            if (!hki_id_set_has(&p->members, m->member[r].id)) hki_pair_exclude(m, r);
+            if (!hki_id_set_has(&p->members, m->member[r].id)) hki_pair_accuse(m, r);
         create_next(s);
         return;
     }
@@ -151,9 +167,7 @@ static void accept_proposal(shrink_call *s)
         hki_reject(s->error, sizeof s->error,
                    "only new ranks are left, and none has the state. Restart from a checkpoint");
     else if (excluded)
-        hki_reject(s->error, sizeof s->error,
-                   "other ranks have excluded this one, and may have continued without it. End "
-                   "this process, or join again with hk_comm_grow");
+        end_as_excluded(s);
     else
         hki_reject(s->error, sizeof s->error,
                    "only %u of %llu ranks are reachable, and the others may have continued. It "
@@ -168,6 +182,7 @@ static void propose(shrink_call *s)
     for (uint32_t r = 0; r < m->n; r++)
         s->candidates[r] = (hki_candidate){.id = m->member[r].id,
                                            .ended = m->member[r].ended,
+                                           .accuses = m->member[r].accuses_us,
                                            .report = hki_membership_trusts(m, r) ? &s->reports[r]
                                                                                  : NULL};
     hki_members_propose(s->candidates, m->n, &s->proposal);
@@ -190,6 +205,11 @@ static void coordinate(shrink_call *s)
     await_all(s);
     if (s->status) return;
     propose(s);
+    if (hki_members_must_resign(s->candidates, m->n, m->self, &s->proposal)) {
+        hki_pair_exclude_from(m, 0); /* the others turn to the next coordinator */
+        end_as_excluded(s);
+        return;
+    }
     send_to_all(s, &s->proposal, sizeof s->proposal);
     if (await_all(s) || (!s->status && s->proposal.lacks_quorum_of)) accept_proposal(s);
     for (uint32_t r = 0; !s->status && r < m->n; r++)

@@ -50,6 +50,19 @@ static bool knows_more(const hki_member_report *a, const hki_member_report *b)
     return a->epoch != b->epoch ? a->epoch > b->epoch : !hki_id_set_count(&a->joining);
 }
 
+/* Returns the report whose memberships decide on the quorum. */
+static const hki_member_report *find_base(const hki_candidate *ranks, uint32_t n,
+                                          const hki_id_set *members)
+{
+    const hki_member_report *base = NULL;
+    for (uint32_t r = 0; r < n; r++)
+        if (ranks[r].report && hki_id_set_has(members, ranks[r].id) &&
+            (!base || knows_more(ranks[r].report, base)))
+            base = ranks[r].report;
+    HKI_ASSERT(base);
+    return base;
+}
+
 void hki_members_propose(const hki_candidate *ranks, uint32_t n, hki_proposal *p)
 {
     *p = (hki_proposal){.least = UINT64_MAX, .stateless = true};
@@ -57,18 +70,18 @@ void hki_members_propose(const hki_candidate *ranks, uint32_t n, hki_proposal *p
         if (ranks[r].report) hki_id_set_add(&p->members, ranks[r].id);
     while (remove_most_excluded(ranks, n, &p->members)) {
     }
-    const hki_member_report *base = NULL;
+    bool is_first = true;
     for (uint32_t r = 0; r < n; r++) {
         const hki_member_report *report = ranks[r].report;
         if (!report || !hki_id_set_has(&p->members, ranks[r].id)) continue;
-        if (!base || report->step > p->most) p->newest = ranks[r].id;
-        if (!base || knows_more(report, base)) base = report;
+        if (is_first || report->step > p->most) p->newest = ranks[r].id;
+        is_first = false;
         p->stateless &= report->stateless != 0;
         p->least = hki_min(p->least, report->step);
         p->most = hki_max(p->most, report->step);
         p->attempt = hki_max(p->attempt, report->attempt + 1);
     }
-    HKI_ASSERT(base);
+    const hki_member_report *base = find_base(ranks, n, &p->members);
     p->bootstrap = base->bootstrap;
     /* During a grow, other ranks may follow either membership. As in Raft's joint consensus (Ongaro
      * and Ousterhout, USENIX ATC 2014), both need a quorum. */
@@ -76,6 +89,22 @@ void hki_members_propose(const hki_candidate *ranks, uint32_t n, hki_proposal *p
         p->lacks_quorum_of = hki_id_set_count(&base->joining);
     if (p->stateless || !hki_members_quorum(&p->members, &base->committed, ranks, n))
         p->lacks_quorum_of = hki_id_set_count(&base->committed);
+}
+
+/* Lower ranks do not count: every rank that has reported has excluded them. */
+bool hki_members_must_resign(const hki_candidate *ranks, uint32_t n, uint32_t coordinator,
+                             const hki_proposal *p)
+{
+    hki_id_set others = p->members;
+    bool is_accused = false;
+    hki_id_set_remove(&others, ranks[coordinator].id);
+    for (uint32_t r = coordinator + 1; r < n; r++) {
+        if (ranks[r].accuses) hki_id_set_add(&others, ranks[r].id);
+        is_accused |= ranks[r].accuses;
+    }
+    const hki_member_report *base = find_base(ranks, n, &p->members);
+    return is_accused && hki_members_quorum(&others, &base->joining, ranks, n) &&
+           hki_members_quorum(&others, &base->committed, ranks, n);
 }
 
 bool hki_proposal_valid(const hki_proposal *p, const hki_member_report *own)

@@ -56,6 +56,7 @@ typedef struct hki_candidate {
     uint32_t id;
     bool ended;                      /* it cannot be part of another communicator */
     const hki_member_report *report; /* NULL: none arrived */
+    bool accuses; /* it has excluded the coordinator for being stopped or late, or by a proposal */
 } hki_candidate;
 
 /* Returns whether `members` may succeed the communicator `base`: they are more than half of it, or
@@ -64,6 +65,10 @@ bool hki_members_quorum(const hki_id_set *members, const hki_id_set *base,
                         const hki_candidate *ranks, uint32_t n);
 /* Fills all of a proposal but `uid`. `ranks` is in rank order and has a report. */
 void hki_members_propose(const hki_candidate *ranks, uint32_t n, hki_proposal *);
+/* Returns whether the coordinator must leave instead of sending its proposal, which would exclude
+ * the ranks that accuse it. That is so if these and the other members have a quorum without it. */
+bool hki_members_must_resign(const hki_candidate *ranks, uint32_t n, uint32_t coordinator,
+                             const hki_proposal *);
 /* Returns whether a proposal with a quorum agrees with the report of one of its members. */
 bool hki_proposal_valid(const hki_proposal *, const hki_member_report *);
 

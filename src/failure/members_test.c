@@ -25,7 +25,8 @@ static void prepare(unsigned committed, unsigned joining, unsigned reporters)
         reports[r] = (hki_member_report){.committed = set_of(committed),
                                          .joining = set_of(joining),
                                          .trusted = set_of(committed | joining)};
-        ranks[r] = (hki_candidate){id_of(r), false, reporters >> r & 1 ? &reports[r] : NULL};
+        ranks[r] = (hki_candidate){.id = id_of(r),
+                                   .report = reporters >> r & 1 ? &reports[r] : NULL};
     }
 }
 
@@ -118,6 +119,26 @@ static void a_broken_link_costs_one_rank(void **state)
     expect_members(0x1d);
 }
 
+static bool resigns(unsigned committed, unsigned joining, unsigned reporters, unsigned accusers)
+{
+    prepare(committed, joining, reporters);
+    for (uint32_t r = 0; r < RANKS; r++)
+        ranks[r].accuses = accusers >> r & 1;
+    const hki_proposal p = propose();
+    return hki_members_must_resign(ranks, RANKS, (uint32_t)__builtin_ctz(reporters), &p);
+}
+
+static void an_accused_coordinator_resigns_if_the_others_have_a_quorum(void **state)
+{
+    assert_true(resigns(0xf, 0, 0x5, 0xa));
+    assert_true(resigns(0xf, 0, 0x7, 0x8));
+    assert_true(resigns(0x1f, 0, 0x6, 0x18));
+    assert_false(resigns(0xf, 0, 0x7, 0));
+    assert_false(resigns(0x3, 0, 0x1, 0x2));
+    assert_false(resigns(0x7, 0, 0x6, 0x1));
+    assert_false(resigns(0x7, 0x1f, 0x3, 0x4));
+}
+
 static void steps_are_those_of_the_members(void **state)
 {
     prepare(0x1f, 0, 0x1f);
@@ -145,6 +166,7 @@ int main(void)
         cmocka_unit_test(new_ranks_without_the_state_do_not_continue_alone),
         cmocka_unit_test(the_newest_epoch_sets_the_quorum),
         cmocka_unit_test(a_broken_link_costs_one_rank),
+        cmocka_unit_test(an_accused_coordinator_resigns_if_the_others_have_a_quorum),
         cmocka_unit_test(steps_are_those_of_the_members)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

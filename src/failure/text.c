@@ -38,6 +38,12 @@ hki_presence hki_failure_presence(const hki_failure_report *report)
     return (hki_presence)detail.lost.presence;
 }
 
+bool hki_failure_is_stall(const hki_failure_report *report)
+{
+    const hki_presence presence = hki_failure_presence(report);
+    return presence == HKI_STOPPED || (report->status == HK_TIMEOUT && presence == HKI_PRESENT);
+}
+
 void hki_signature_text(const hki_signature *d, uint64_t seq, char *out, size_t cap)
 {
     char number[24] = "", redop[48] = "", root[24] = "", tag[24] = "", wire[24] = "";

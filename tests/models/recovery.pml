@@ -8,9 +8,9 @@
  *   - a surviving majority continues.
  *
  * A collective may succeed on a rank once all have entered it, and may fail on a rank once a member
- * is unreachable or has aborted. A message may be lost if its sender is unreachable. A heartbeat
- * timeout of a living rank counts as a cut. recovery.py lists the configurations, and the
- * planted errors that the #ifdef lines select. */
+ * is unreachable or has aborted. A message may be lost if its sender is unreachable. Any rank that
+ * waits for a paused one may time out, while the others see it resume. recovery.py lists the
+ * configurations, and the planted errors that the #ifdef lines select. */
 #ifndef MEMBERS
 #define MEMBERS 3
 #endif
@@ -25,6 +25,9 @@
 #endif
 #ifndef ABORTS /* operations that fail although all ranks are reachable */
 #define ABORTS 0
+#endif
+#ifndef PAUSES /* ranks that are stopped or late during a shrink */
+#define PAUSES 0
 #endif
 #ifndef ONE_HOST /* the kernel confirms that a process has ended */
 #define ONE_HOST 0
@@ -74,10 +77,11 @@ byte in_bootstrap, in_vote, in_share, in_confirm, in_commit;
 bool vetoed;
 
 byte crashes, cuts, aborts;
-byte ended, cut[N];
+byte ended, paused, cut[N];
+byte accusers[N]; /* have excluded this rank after a timeout, or by a proposal */
 
 /* For the assertions only. */
-byte faulty;                /* crashed, on the smaller side of a partition, or at a broken link */
+byte faulty;                /* crashed, paused, in a partition's minority, or at a broken link */
 byte finished[N];           /* 1 + the communicator in which a rank has done its last step */
 byte latest, latest_step;   /* the communicator with the highest attempt that ran a step */
 
@@ -117,7 +121,7 @@ inline clear(ch)
 }
 
 /* Scratch variables, used within one d_step. */
-hidden byte i, j, votes, most, worst, base;
+hidden byte i, j, votes, most, worst, base, others;
 
 inline find_comm(index, set, number)
 {
@@ -132,11 +136,11 @@ inline find_comm(index, set, number)
 }
 
 #define report_of(r, field) ((r) == me -> self.field : pair(me, r).report.field)
-#define quorum(set) (majority(p.members, set) || \
-    2 * count(p.members & set) == count(set) && (p.members & lowest(set)) || \
-    (set & ~p.members & ~(ONE_HOST -> ended & ~EXCLUDE_ME : 0)) == 0)
+#define quorum(some, set) (majority(some, set) || \
+    2 * count(some & set) == count(set) && (some & lowest(set)) || \
+    (set & ~some & ~(ONE_HOST -> ended & ~EXCLUDE_ME : 0)) == 0)
 
-/* hki_members_propose. A proposal without a quorum has no members. */
+/* hki_members_propose and hki_members_must_resign. A proposal without a quorum has no members. */
 inline propose()
 {
     p.members = self.trusted;
@@ -176,18 +180,30 @@ inline propose()
 #ifdef NO_JOINT_QUORUM
     j = 0;
 #endif
+#ifndef NO_RESIGNATION
+    others = accusers[me] & ~self.trusted & ~(bit(me) - 1) & ~(ONE_HOST -> ended : 0);
+    others = (others -> others | p.members & ~bit(me) : 0);
+    resigns = others && quorum(others, i) && quorum(others, j);
+#endif
 #ifndef NO_QUORUM
-    if :: !quorum(i) || !quorum(j) -> p.members = 0 :: else fi;
+    if :: !quorum(p.members, i) || !quorum(p.members, j) -> p.members = 0 :: else fi;
 #endif
 #ifndef NO_STATE_HOLDER
     if :: report_of(p.newest, step) == 0 -> p.members = 0 :: else fi; /* only newcomers are left */
 #endif
 }
 
+/* Only a higher rank's accusation counts. */
+inline accuse(r)
+{
+    accusers[r] = accusers[r] | ((r) < me) << me
+}
+
 inline accept_proposal()
 {
     assert((p.members & ~self.trusted) == 0);
     self.attempt = p.attempt;
+    d_step { each(i) { if :: has(self.trusted & ~p.members, i) -> accuse(i) :: else fi }; skip }
 #ifndef STALE_LINKS
     self.trusted = p.members;
 #endif
@@ -202,7 +218,7 @@ inline commit(set)
 /* The trusted peers whose channel does not hold a message of this kind. */
 #define lacks(r, k) ((r < N && r > me && has(self.trusted, r) && pair(me, r).kind != k) << r)
 #define AWAITED(k) (lacks(1, k) | lacks(2, k) | lacks(3, k) | lacks(4, k))
-#define EXCLUDE(r) :: d_step { r < N && has(self.trusted & GONE, r) && r != me -> \
+#define EXCLUDE(r) :: d_step { r < N && has(self.trusted & (GONE | paused), r) && r != me -> \
     self.trusted = self.trusted & ~bit(r) }
 #define EXCLUDE_ANY EXCLUDE(1) EXCLUDE(2) EXCLUDE(3) EXCLUDE(4)
 
@@ -242,6 +258,7 @@ inline enter_step()
 proctype rank(byte me)
 {
     byte at, coordinator;
+    bool resigns;
     proposal p;
 
     if :: me < MEMBERS -> goto train :: else fi;
@@ -343,6 +360,13 @@ end_finished: /* the final barrier: others may still need its state */
 
 shrink:
     atomic { finished[me] = 0; self.trusted = self.trusted & ~(UNREACHABLE & comm.members); at = 0;
+             if /* this rank has seen the timeout itself */
+             :: paused & self.trusted & ~bit(me) ->
+                 d_step { each(i) {
+                     if :: has(paused & self.trusted, i) && i != me -> accuse(i) :: else fi }; skip }
+                 self.trusted = self.trusted & ~(paused & ~bit(me))
+             :: true
+             fi;
              goto round }
 round:
     atomic {
@@ -356,17 +380,19 @@ round:
         fi
     }
 #define link pair(coordinator, me)
+#define LOSE_COORDINATOR has(GONE | paused, coordinator) -> \
+    if :: has(paused, coordinator) -> accuse(coordinator) :: has(GONE, coordinator) fi; \
+    self.trusted = self.trusted & ~bit(coordinator)
     if
     :: atomic { link.kind == PROPOSAL -> copy_proposal(p, link.offer); clear(link);
            if :: has(p.members, me) -> accept_proposal(); link.kind = READY :: else -> goto stop fi }
-    :: atomic { has(GONE, coordinator) -> self.trusted = self.trusted & ~bit(coordinator);
-           goto round }
+    :: atomic { LOSE_COORDINATOR; goto round }
     CRASH
     fi;
     if
     :: atomic { link.kind == COMMIT -> link.kind = 0; goto committed }
     :: atomic { link.kind == RETRY -> link.kind = 0; goto round }
-    :: atomic { has(GONE, coordinator) -> self.trusted = self.trusted & ~bit(coordinator);
+    :: atomic { LOSE_COORDINATOR;
            find_comm(at, p.members, p.attempt); comm.aborted = true; at = 0; goto round }
     CRASH
     fi;
@@ -374,7 +400,9 @@ round:
 coordinate:
     do
     EXCLUDE_ANY
-    :: atomic { !AWAITED(REPORT) -> d_step { propose(); send_to_all(PROPOSAL); skip }
+    :: atomic { !AWAITED(REPORT) -> d_step { propose(); skip }
+           if :: resigns -> resigns = false; goto stop :: else fi;
+           d_step { send_to_all(PROPOSAL); skip }
            if
            :: !p.members -> goto stop
            :: p.members -> accept_proposal()
@@ -403,6 +431,7 @@ stop: /* HK_NO_QUORUM, or a newcomer whose grow has failed */
 crash:
     atomic { ended = ended | bit(me); finished[me] = 0; history[me] = 0; at = 0; coordinator = 0;
              self.step = 0; self.attempt = 0; self.epoch = 0; self.committed = 0; self.joining = 0;
+             accusers[me] = 0;
              copy_proposal(p, no_proposal) }
 }
 
@@ -439,6 +468,8 @@ init
         }
         /* A run may have fewer faults than the limit. */
         select (crashes : 0 .. CRASHES); select (cuts : 0 .. CUTS); select (aborts : 0 .. ABORTS);
+        select (paused : 0 .. (PAUSES -> ALL : 0));
+        paused = (count(paused) <= PAUSES -> paused : 0); faulty = paused;
         run network()
     }
     timeout;
@@ -452,7 +483,7 @@ init
             fi
         }
         if
-        :: ONE_HOST && !CUTS || majority(~faulty, FIRST) && majority(~faulty, ALL) ->
+        :: ONE_HOST && !CUTS && !paused || majority(~faulty, FIRST) && majority(~faulty, ALL) ->
             assert((FIRST & ended & ~faulty) == 0)
         :: else
         fi

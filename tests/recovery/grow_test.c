@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hk_comm_grow and hk_comm_shrink on processes. A failed allocation stops a rank at each point of
  * both protocols in turn. */
-#include "processes.h"
+#include "survivor.h"
 
 #include "base/base.h"
 
 #include <sys/mman.h>
 
-enum { MEMBERS = 3, RANKS = 4, ENDED = 7 };
+enum { MEMBERS = 3, RANKS = 4 };
 
 static struct {
     hk_id id;
@@ -45,21 +45,6 @@ static hk_status grow(hk_comm **comm, const hk_config *config)
     hk_comm_destroy(*comm);
     *comm = next;
     return HK_OK;
-}
-
-/* Shrinks until a sum succeeds. Says which processes took part, as a bit mask. */
-static int sum_and_end(hk_comm *comm, int rank, int out)
-{
-    int mine = 1 << rank, all;
-    while (hk_all_reduce(&mine, &all, 1, HK_I32, HK_SUM, comm, NULL, NULL)) {
-        hk_comm *next;
-        if (hk_comm_shrink(comm, 0, &next, NULL)) return say_error(out, NULL), ENDED;
-        hk_comm_destroy(comm);
-        comm = next;
-    }
-    say(out, "ranks %x", all);
-    hk_comm_destroy(comm);
-    return FINE;
 }
 
 static int inherit_settings(int rank, int ranks, int out)
