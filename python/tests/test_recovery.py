@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import re
 import signal
@@ -83,6 +84,23 @@ def interrupted(rank, ranks, place):
 
 def test_ctrl_c_cancels_a_shrink(tmp_path):
     run(2, tmp_path, interrupted)
+
+
+def interrupted_grow(rank, ranks, place, victim):
+    comm = hocket.init(rank, ranks, place)
+    comm_id = hocket.create_id() if rank == 0 else None
+    if rank == victim:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        when_blocked(comm._handle._lock.locked, ctrl_c)
+    with pytest.raises(KeyboardInterrupt if rank == victim else hocket.Aborted):
+        comm.grow(3, comm_id, init_timeout=3600)
+    with comm.shrink()[0] as comm:
+        return total(comm)
+
+
+@pytest.mark.parametrize("victim", [0, 1])
+def test_ctrl_c_cancels_a_grow(tmp_path, victim):
+    assert run(2, tmp_path, functools.partial(interrupted_grow, victim=victim)) == [2, 2]
 
 
 def growing(rank, ranks, place):

@@ -19,7 +19,7 @@
  * an operation with it first. */
 static bool make_progress(void *arg)
 {
-    hki_engine *e = arg;
+    hki_engine *e = ((const hki_handshake *)arg)->engine;
     hki_lock_take(&e->lock);
     const bool busy = e->pollers && (e->ends || !hki_progress_relieved(e));
     if (busy) {
@@ -32,16 +32,22 @@ static bool make_progress(void *arg)
 
 static void record_missing(void *arg, uint32_t rank)
 {
-    hki_engine *e = arg;
+    hki_engine *e = ((const hki_handshake *)arg)->engine;
     hki_lock_take(&e->lock);
     e->recorder.record->header.missing_rank = rank;
     hki_recorder_update(&e->recorder, hki_now_ns());
     hki_lock_give(&e->lock);
 }
 
-static hki_idle idle_of(const hki_handshake *h)
+static bool is_cancelled(void *arg)
 {
-    return (hki_idle){.call = make_progress, .arg = h->engine, .missing = record_missing};
+    const hki_handshake *h = arg;
+    return h->cancelled && h->cancelled(h->cancelled_arg);
+}
+
+static hki_idle idle_of(hki_handshake *h)
+{
+    return (hki_idle){make_progress, h, record_missing, is_cancelled};
 }
 
 static hk_status open_rendezvous(hki_handshake *h, hki_rendezvous_address *address, bool host,

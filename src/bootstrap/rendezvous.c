@@ -477,8 +477,10 @@ static hk_status collect(hki_rendezvous *rdzv, uint8_t *all, size_t bytes, uint6
         /* A rank that has left takes precedence: its exit may have caused the report. */
         if (!*text) snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", rdzv->reported);
         if (*text || complete == rdzv->ranks || is_abandoned(rdzv, &absence, text)) break;
-        if (hki_now_us() >= deadline_us || hki_idle_cancelled(rdzv->idle)) {
-            missing_text(rdzv, "did not arrive in time", text);
+        const bool is_late = hki_now_us() >= deadline_us;
+        if (is_late || hki_idle_cancelled(rdzv->idle)) {
+            missing_text(rdzv, is_late ? "did not arrive in time" : "cancelled, still missing",
+                         text);
             break;
         }
         if (!rdzv->warned && hki_now_us() >= tell_us) warn_waiting(rdzv);
@@ -527,6 +529,7 @@ static void refuse_late_comers(hki_rendezvous *rdzv, const char *why)
 
 bool hki_rendezvous_interrupted(const hki_rendezvous *rdzv)
 {
+    if (hki_idle_cancelled(rdzv->idle)) return true;
     struct pollfd p = {.fd = rdzv->stream.fd, .events = POLLIN};
     if (p.fd >= 0) return poll(&p, 1, 0) > 0;
     for (uint32_t i = 0; i < rdzv->nconnections; i++) {

@@ -167,7 +167,8 @@ hk_status hki_rendezvous_round(hki_rendezvous *, const void *mine, void *all, si
                                hki_reply *, uint64_t deadline_us, char text[HKI_RENDEZVOUS_TEXT]);
 /* Tells the root that rank `relay` has not passed a table on, which fails the next round. */
 void hki_rendezvous_report_relay(hki_rendezvous *, uint32_t relay, uint64_t deadline_us);
-/* Between two rounds: has a rank gone, as far as can be seen here? The next round says which. */
+/* Between two rounds: is the wait cancelled, or has a rank gone, as far as can be seen here? The
+ * next round says which. */
 bool hki_rendezvous_interrupted(const hki_rendezvous *);
 /* Also after a failure; closes its sockets. */
 void hki_rendezvous_close(hki_rendezvous *);

@@ -81,11 +81,11 @@ static void give_up(hki_handshake *h, int *fds, int *socks)
             "too few descriptors to share memory with the other ranks of this host: %s", remedy);
 }
 
-/* Waits until one of them connects; false: the deadline has passed, or a rank has gone. */
-static bool await_next(const hki_handshake *h)
+/* Waits for a connection or a message; false: the deadline has passed, or a rank has gone. */
+static bool await_next(const hki_handshake *h, int fd)
 {
     uint64_t until = 0;
-    while (!hki_poll_fd(h->engine->fd_listener, false, until)) {
+    while (!hki_poll_fd(fd, false, until)) {
         const uint64_t now = hki_now_us();
         if (now >= h->deadline_us || hki_rendezvous_interrupted(h->rendezvous)) return false;
         until = hki_min(h->deadline_us, now + SLICE_US);
@@ -114,7 +114,7 @@ static bool receive_all(hki_handshake *h, int *fds, int *socks)
     bool starved = false;
     for (uint32_t r = 0; r < h->ranks; r++)
         fds[r] = socks[r] = -1;
-    while (got < expected && await_next(h)) {
+    while (got < expected && await_next(h, listener)) {
         uint32_t r = UINT32_MAX;
         int fd = -1;
         const int s = accept_own(listener);
@@ -195,7 +195,7 @@ static void exchange_descriptors(hki_handshake *h, uint32_t leader)
     const int s = hand_in(h, name);
     int fds[HKI_FDS], error = s < 0 ? s : 0;
     uint32_t ranks[HKI_FDS];
-    while (!error) {
+    while (!error && await_next(h, s)) {
         error = hki_recv_fds(s, fds, HKI_FDS, ranks, sizeof ranks, h->deadline_us);
         for (uint32_t k = 0; k < HKI_FDS; k++) {
             const uint32_t r = ranks[k];

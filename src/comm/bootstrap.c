@@ -82,14 +82,27 @@ static void inherit_settings(hki_settings *s, const hk_comm *parent, const hk_co
     if (given_us) s->init_timeout_us = given_us;
 }
 
+static bool has_failed(void *arg)
+{
+    hk_comm *comm = arg;
+    hki_lock_take(&comm->engine->lock);
+    hki_comm_check(comm, hki_now_us());
+    const hk_status status = hki_comm_status(comm);
+    hki_lock_give(&comm->engine->lock);
+    return status != HK_OK;
+}
+
 /* host: this rank listens at the address (listening[]: already open, or both -1). */
 static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool host,
                            int listening[2], uint32_t ranks, uint32_t rank, const hk_config *config,
-                           const hk_comm *parent)
+                           hk_comm *parent)
 {
     char error[HKI_RENDEZVOUS_TEXT];
     hki_settings s;
-    hki_handshake h = {.ranks = ranks, .rank = rank};
+    hki_handshake h = {.ranks = ranks,
+                       .rank = rank,
+                       .cancelled = parent ? has_failed : NULL,
+                       .cancelled_arg = parent};
     address->ranks = ranks;
     hk_status status = hki_settings_read(&s, config, error);
     if (!status && parent) inherit_settings(&s, parent, config);
@@ -101,6 +114,7 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
         status = hki_peers_meet(&h, address, host, listening, &hello, error);
     }
     if (!status) status = make_comm(comm, &h, &s, error);
+    if (!status && parent) hki_comm_abort_with(*comm, &parent->tasks.aborted);
     if (!status) status = hki_links_find(*comm, &h, error);
     if (status) {
         if (*comm) hki_comm_destroy(*comm);
@@ -125,9 +139,8 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
     return status;
 }
 
-hk_status hki_comm_create_like(const hk_comm *parent, hk_comm **comm,
-                               hki_rendezvous_address *address, uint32_t ranks, uint32_t rank,
-                               const hk_config *config)
+hk_status hki_comm_create_like(hk_comm *parent, hk_comm **comm, hki_rendezvous_address *address,
+                               uint32_t ranks, uint32_t rank, const hk_config *config)
 {
     int listening[2] = {-1, -1};
     const bool host = hki_id_claim(address->job, listening);

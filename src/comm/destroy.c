@@ -167,6 +167,13 @@ void hki_comm_abort(hk_comm *comm)
     hki_lock_give(&comm->engine->lock);
 }
 
+void hki_comm_abort_with(hk_comm *comm, const atomic_bool *aborted)
+{
+    hki_lock_take(&comm->engine->lock);
+    comm->failure.parent_aborted = aborted;
+    hki_lock_give(&comm->engine->lock);
+}
+
 /* Returns whether no peer has yet to take data of a collective. */
 static bool collectives_drained(void *arg)
 {

@@ -12,8 +12,9 @@
 /* Bootstraps at the address that an hk_id holds. */
 hk_status hki_comm_create_id(hk_comm **, hki_rendezvous_address *, uint32_t ranks, uint32_t rank,
                              const hk_config *);
-/* Does the same with the settings of `parent`, if that is not NULL. */
-hk_status hki_comm_create_like(const hk_comm *parent, hk_comm **, hki_rendezvous_address *,
+/* Does the same with the settings of `parent`, if that is not NULL. A failure of the parent cancels
+ * the call, and the new communicator is aborted with it until hki_comm_abort_with ends that. */
+hk_status hki_comm_create_like(hk_comm *parent, hk_comm **, hki_rendezvous_address *,
                                uint32_t ranks, uint32_t rank, const hk_config *);
 /* Creates a communicator of these ranks of `parent`, which include the caller's. All of them pass
  * the same, unused uid. It sends nothing, so the parent may have failed. */
@@ -21,6 +22,8 @@ hk_status hki_comm_derive(hk_comm *parent, const hki_settings *, const int *rank
                           uint64_t uid, hk_comm **);
 /* Aborts a communicator now, unless it finds another failure first. The lock is held. */
 void hki_comm_break(hk_comm *);
+/* Makes a communicator abort once that flag is set, which must outlive this use. NULL ends it. */
+void hki_comm_abort_with(hk_comm *, const atomic_bool *aborted);
 /* Aborts and destroys a communicator that the program has never seen, without a message. */
 void hki_comm_discard(hk_comm *);
 

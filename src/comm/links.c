@@ -60,7 +60,7 @@ static uint32_t measure_round(hk_comm *c, int to, int from)
         uint64_t own[2] = {us, UINT64_MAX - us}, ends[2];
         if (hki_comm_collective(c, HKI_ALL_REDUCE, own, ends, 2, HK_U64, HK_MIN) || !ends[0])
             return 0;
-        if (again) return (uint32_t)hki_max(bytes / us, 1);
+        if (again) return (uint32_t)hki_max(bytes / hki_max(us, 1), 1);
         const uint64_t longest = UINT64_MAX - ends[1];
         const bool enough = ends[0] >= ENOUGH_US || longest >= TOO_LONG_US || bytes == MOST;
         again = connected && (bytes < LEAST ? longest >= VERY_SLOW_US : enough);
@@ -102,6 +102,7 @@ static uint32_t measure_hosts(hk_comm *comm)
     settings.timeout_us = settings.init_timeout_us;
     const uint64_t uid = hki_mix(comm->routes.shape.uid, UINT64_MAX); /* no split or group has it */
     if (first && !hki_comm_derive(comm, &settings, first, l->hosts, uid, &c)) {
+        hki_comm_abort_with(c, comm->failure.parent_aborted);
         rate = measure(c);
         hki_comm_destroy(c);
     }

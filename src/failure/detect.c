@@ -268,7 +268,7 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     if (tasks->broken || !check_is_due(f, tasks, now_us)) return;
-    if (atomic_load(&tasks->aborted)) {
+    if (atomic_load(&tasks->aborted) || (f->parent_aborted && atomic_load(f->parent_aborted))) {
         hki_failure_break(f, tasks, HK_ABORTED, tasks->routes->shape.rank, tasks->first, now_us);
         return;
     }

@@ -24,6 +24,7 @@ typedef struct hki_failure {
     bool settling;     /* the last check saw a lost rank */
     bool isolated;     /* used by a recovery: fails at once, alone and without a message */
     bool has_left;     /* hk_comm_leave broke it, and no other rank is notified */
+    const atomic_bool *parent_aborted; /* while a grow creates it: acts as tasks->aborted */
     uint64_t clock_offset_us; /* added to times that other processes read (os/clock.h) */
     uint64_t next_check_us; /* of a long queue of tasks */
     uint64_t oldest_order;  /* of the first task, when the backlog was last restarted */

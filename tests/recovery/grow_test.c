@@ -11,9 +11,11 @@ enum { MEMBERS = 3, RANKS = 4 };
 
 static struct {
     hk_id id;
-    _Atomic bool has_id;
+    _Atomic bool has_id, may_abort;
+    _Atomic int returned; /* members */
 } * shared;
 static int victim;
+static bool bootstraps; /* the new rank */
 static uint64_t failing_allocation;
 
 static hk_config short_bootstrap(void)
@@ -77,7 +79,8 @@ static int never_arrive(int rank, int ranks, int out)
 
 static void run(world *w, int ranks, body program)
 {
-    shared->has_id = false;
+    shared->has_id = shared->may_abort = false;
+    shared->returned = 0;
     run_world(w, ranks, program);
 }
 
@@ -96,6 +99,52 @@ static void a_new_rank_that_fails_harms_nobody(void **state)
     expect(&w, MEMBERS, ENDED, NULL);
     run(&w, RANKS, never_arrive);
     expect_others(&w, MEMBERS, FINE, "ranks 7");
+}
+
+static void *abort_when_ready(void *comm)
+{
+    while (!shared->may_abort)
+        usleep(1000);
+    usleep(50000); /* most often, the members are then waiting for the new rank */
+    hk_comm_abort(comm);
+    return NULL;
+}
+
+/* The new rank never comes, or stalls after its bootstrap. Only the abort can end the wait. */
+static int cancel_grow(int rank, int ranks, int out)
+{
+    hk_config config = HK_CONFIG_INIT;
+    config.timeout_us = config.init_timeout_us = 3600000000;
+    hk_comm *comm = create(rank, &config, out);
+    if (!comm) {
+        if (bootstraps && hk_comm_create(&comm, RANKS, rank, &shared->id, &config))
+            return say_error(out, NULL);
+        shared->may_abort = true;
+        while (shared->returned < MEMBERS)
+            usleep(1000);
+        return ENDED;
+    }
+    const bool aborts = rank == victim;
+    pthread_t thread;
+    if (aborts && pthread_create(&thread, NULL, abort_when_ready, comm)) return FAILED;
+    const hk_status status = grow(&comm, NULL);
+    if (aborts) pthread_join(thread, NULL);
+    shared->returned++;
+    if (aborts ? status != HK_ABORTED : !hk_breaks(status)) return say_error(out, NULL);
+    return sum_and_end(comm, rank, out);
+}
+
+static void abort_cancels_the_call_on_all_members(void **state)
+{
+    for (int i = 0; i < 4; i++) {
+        world w;
+        setenv("HOCKET_TRANSPORT", i < 2 ? "auto" : test_network(), 1);
+        bootstraps = i % 2;
+        victim = i % MEMBERS;
+        run(&w, RANKS, cancel_grow);
+        unsetenv("HOCKET_TRANSPORT");
+        expect_others(&w, MEMBERS, FINE, "ranks 7");
+    }
 }
 
 static int fail_allocation(int rank, hk_comm *comm, hk_status (*call)(hk_comm **), int out)
@@ -210,6 +259,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(members_keep_their_ranks_and_settings),
         cmocka_unit_test(a_new_rank_that_fails_harms_nobody),
+        cmocka_unit_test(abort_cancels_the_call_on_all_members),
         cmocka_unit_test(a_new_rank_does_not_continue_without_the_state),
         cmocka_unit_test(one_of_two_ranks_on_a_host_continues_alone),
         cmocka_unit_test(a_rank_may_fail_at_any_point)};
