@@ -111,6 +111,7 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
         hki_handshake_hello hello = hello_of(&s, config);
         h.deadline_us = hki_now_us() + s.init_timeout_us;
         record_begin(&h, address);
+        if (!parent && ranks > 1) hki_launcher_set_joining(h.engine->segment->token);
         status = hki_peers_meet(&h, address, host, listening, &hello, error);
     }
     if (!status) status = make_comm(comm, &h, &s, error);
@@ -147,10 +148,18 @@ hk_status hki_comm_create_like(hk_comm *parent, hk_comm **comm, hki_rendezvous_a
     return create_at(comm, address, host, listening, ranks, rank, config, parent);
 }
 
+/* A grow does this itself, because its bootstrap does not make a member yet. */
+static void tell_launcher(const hk_comm *comm)
+{
+    if (comm && comm->routes.shape.ranks > 1) hki_launcher_set_member();
+}
+
 hk_status hki_comm_create_id(hk_comm **comm, hki_rendezvous_address *address, uint32_t ranks,
                              uint32_t rank, const hk_config *config)
 {
-    return hki_comm_create_like(NULL, comm, address, ranks, rank, config);
+    const hk_status status = hki_comm_create_like(NULL, comm, address, ranks, rank, config);
+    tell_launcher(*comm);
+    return status;
 }
 
 hk_status hki_comm_create_env(hk_comm **comm, const hk_config *config)
@@ -164,5 +173,7 @@ hk_status hki_comm_create_env(hk_comm **comm, const hk_config *config)
     if (!status)
         status = hki_launch_exchange(&l, listening, hki_now_us() + s.init_timeout_us, text);
     if (status) return hki_error(NULL, status, "rank %u of %u: %s", l.rank, l.ranks, text);
-    return create_at(comm, &l.address, l.root, listening, l.ranks, l.rank, config, NULL);
+    status = create_at(comm, &l.address, l.root, listening, l.ranks, l.rank, config, NULL);
+    tell_launcher(*comm);
+    return status;
 }

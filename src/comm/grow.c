@@ -146,6 +146,7 @@ static void commit(grow_call *g)
 {
     const hk_status status = barrier(g->next);
     hki_membership *m = g->next->membership;
+    if (!status && !g->old) hki_launcher_set_member();
     hki_lock_take(&m->engine->lock);
     if (status)
         hki_comm_break(g->next); /* also if only memory was short */

@@ -280,12 +280,14 @@ static void commit(shrink_call *s, hk_agreement *agreement)
     for (uint32_t r = 0, rank = 0; r < m->n; r++) {
         if (!hki_id_set_has(&s->proposal.members, m->member[r].id)) {
             hki_rank_set_add(&lost, r);
+            hki_launcher_set_excluded(s->old->routes.peers[r]->token);
             continue;
         }
         if (m->member[r].id == s->proposal.newest) agreement->newest = (int)rank;
         if (agreement->old_ranks) agreement->old_ranks[rank] = (int)r;
         rank++;
     }
+    if (m->joined) hki_launcher_set_member(); /* the last barrier of its grow may have failed */
     char text[160] = "";
     hki_rank_set_text(&lost, &(hki_writer){text, sizeof text, 0});
     if (lost.count && s->next->routes.shape.rank == 0)

@@ -12,6 +12,7 @@
 
 #include "device/device.h"
 #include "diag/recorder.h"
+#include "engine/launcher.h"
 #include "engine/thread.h"
 #include "net/control/board.h"
 #include "os/lock.h"
@@ -65,15 +66,6 @@ typedef struct hki_callback {
     void (*run)(struct hki_callback *);    /* without the lock */
     void (*settle)(struct hki_callback *); /* after it, with the lock; may free the callback */
 } hki_callback;
-
-/* What `hocket run` reads of this process: laid out as hk_tool_activity. */
-typedef struct hki_launcher_record {
-    hk_status_entry status;   /* used if the launcher has no file for status tables */
-    _Atomic uint32_t suffers; /* the process because of which an operation failed; 0: none;
-                                 UINT32_MAX: of another machine */
-    _Atomic int32_t pid, end; /* written by the launcher: see hk_tool_activity */
-    char reason[116];         /* why this process ends */
-} hki_launcher_record;
 
 #define HKI_VIEWS 64
 

@@ -80,6 +80,30 @@ int32_t hki_launcher_end(int32_t pid)
     return 0;
 }
 
+/* Others may exclude this process before it has seen its join succeed. */
+void hki_launcher_set_joining(uint64_t token)
+{
+    hki_launcher_record *own = hki_launcher();
+    if (!own) return;
+    atomic_store(&own->member, 0U);
+    atomic_store(&own->excluded, 0U);
+    atomic_store(&own->token, token);
+}
+
+void hki_launcher_set_member(void)
+{
+    hki_launcher_record *own = hki_launcher();
+    if (own) atomic_store(&own->member, 1U);
+}
+
+void hki_launcher_set_excluded(uint64_t token)
+{
+    if (!hki_launcher()) return;
+    for (size_t i = 0; i < process.nrecords; i++)
+        if (atomic_load(&process.records[i].token) == token)
+            atomic_store(&process.records[i].excluded, 1U);
+}
+
 uint64_t hki_engine_heads(const hki_engine *e)
 {
     return hki_launcher() && process.heads && !e->keeps_head ? process.heads_id : 0;

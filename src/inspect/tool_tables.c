@@ -17,6 +17,7 @@ _Static_assert((int)HKI_NOTHING == HK_TOOL_NOTHING && (int)HKI_VECTOR == HK_TOOL
                "tools see what the table says");
 _Static_assert(sizeof(hk_tool_activity) == sizeof(hki_launcher_record) &&
                    offsetof(hk_tool_activity, pad) == offsetof(hk_status_entry, uid) &&
+                   offsetof(hk_tool_activity, member) == offsetof(hki_launcher_record, member) &&
                    offsetof(hk_tool_activity, suffers) == offsetof(hki_launcher_record, suffers) &&
                    offsetof(hk_tool_activity, reason) == offsetof(hki_launcher_record, reason),
                "launcher and ranks agree on the record");

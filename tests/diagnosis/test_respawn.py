@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Any
 
 import job
-from flight_jobs import BUILD, HOCKET, await_cause, program
+import pytest
+from flight_jobs import BUILD, HOCKET, SCRIPTED_RANK, await_cause, program
 from job import wait_until
 
 EXAMPLE = BUILD / "bin/fault_tolerant"
@@ -76,6 +77,46 @@ def test_failures_are_tolerated() -> None:
         assert c.run("-n 4 --min-ranks 2", *SHORT, "--kill", "0@3", "--kill", "2@9") == 0
         assert len(re.findall(r"hocket run: rank [02] .*signal 9.* ranks remain\n", c.log())) == 2
         assert c.log().count("hocket run:") == c.log().count(" of 2: loss") == 2
+
+
+@pytest.mark.parametrize(
+    ("options", "fault", "code"), [("", "return code=5", 5), ("--respawn", "sigkill", 137)]
+)
+def test_a_failure_that_no_shrink_follows_fails_the_job(
+    options: str, fault: str, code: int
+) -> None:
+    with Case() as c:
+        script = ("gather_pids", "destroy", f"0:{fault}", "await_exit peer=0", "print finished")
+        assert c.run(f"-n 3 --min-ranks 2 {options}", SCRIPTED_RANK, *script) == code
+        assert c.log().count("finished") == 2
+        assert re.search(r"rank 0 \(pid \d+\) failed, and no hk_comm_shrink excluded it", c.log())
+
+
+def test_an_earlier_shrink_does_not_excuse_a_later_failure() -> None:
+    with Case() as c:
+        wrapper = ("sh", "-c", '"$@" || exit; [ "$RANK" != 2 ] || exit 6', "sh")
+        assert c.run("-n 4 --min-ranks 2", *wrapper, *SHORT, "--kill", "0@3") == 6
+
+
+def test_each_launcher_learns_of_its_excluded_ranks() -> None:
+    with Case() as c:
+        options = f"-n 2 --min-ranks 1 --nodes 2 --master 127.0.0.1:{c.reserve_port()} --node"
+        launchers = [c.launch(f"{options} {node}", *SHORT, "--kill", "3@3") for node in range(2)]
+        assert [launcher.wait() for launcher in launchers] == [0, 0]
+
+
+@pytest.mark.parametrize(("least", "code"), [(2, 0), (3, 3)])
+def test_a_stopped_and_excluded_rank_is_killed_at_the_end(least: int, code: int) -> None:
+    with Case() as c:
+        wrapper = ("sh", "-c", '"$@"; exit', "sh")
+        command = (*wrapper, BUILD / "tests/recovery_rank", 1, 1, c.folder)
+        launcher = c.launch(f"-n 3 --min-ranks {least}", *command, HOCKET_HEARTBEAT_TIMEOUT="200ms")
+        wait_until(c.log, lambda log: log.count("step ") == 3)
+        os.kill(c.await_job("why", is_healthy(3))["ranks"][1]["pid"], signal.SIGSTOP)
+        c.await_log("continuing with 2 of 3")
+        (c.folder / "stop").touch()
+        assert launcher.wait() == code
+        assert re.search(r"rank 1 \(pid \d+\) is stopped, .* excluded it: killed", c.log())
 
 
 def test_too_few_ranks_end_the_job() -> None:

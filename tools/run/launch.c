@@ -183,6 +183,11 @@ static bool is_member(const launch_job *j, int i)
     return !launch_is_replacement(j, i) || launch_status_has_joined(j, i);
 }
 
+static bool is_running_member(const launch_job *j, int i)
+{
+    return !j->ranks[i].ended && !j->ranks[i].code && is_member(j, i);
+}
+
 /* Counts the members that are running, and those that have finished. */
 static void count_members(const launch_job *j, int *running, int *finished)
 {
@@ -212,7 +217,9 @@ static void tolerate(launch_job *j, int i, int running, int finished)
              : running && j->o->max_respawns ? ", --max-respawns is reached"
                                              : "");
     if (cause_of_end(j, i) > SUFFERS && is_member(j, i)) j->tolerated_code = j->ranks[i].code;
-    j->ranks[i].tolerated = true;
+    launch_rank *r = &j->ranks[i];
+    r->tolerated = true;
+    j->failures[j->nfailures++] = (launch_failure){j->first_rank + i, r->slot, r->code, r->pid};
     report_end(j, i, sequel);
     if (replace) respawn(j, i);
 }
@@ -227,12 +234,32 @@ static void end_without_enough_ranks(launch_job *j)
     end_job(j, j->tolerated_code ? j->tolerated_code : TOOL_COMMUNICATOR, SIGTERM);
 }
 
+/* Until the others have ended, such a rank may resume and join again. It gets no SIGTERM, because a
+ * handler could write a checkpoint of its outdated state. */
+static void kill_stopped_ranks(launch_job *j)
+{
+    for (int i = 0; i < j->o->ranks; i++)
+        if (is_running_member(j, i) &&
+            !(launch_is_excluded(j, i) && launch_status_is_stopped(j, i)))
+            return;
+    for (int i = 0; i < j->o->ranks; i++) {
+        launch_rank *r = &j->ranks[i];
+        if (!is_running_member(j, i)) continue;
+        fprintf(stderr, "%s: rank %d (pid %d) is stopped, and a shrink has excluded it: killed\n",
+                j->o->name, j->first_rank + i, (int)r->pid);
+        r->named = r->tolerated = true;
+        r->code = TOOL_SIGNAL + SIGKILL;
+        kill(-r->pid, SIGKILL);
+    }
+}
+
 /* Takes the failures that the job can survive, and leaves the others to blame(). Without the rank,
  * the others could never create their first communicator. */
 static void tolerate_failures(launch_job *j)
 {
     if (!j->o->min_ranks || j->ending) return;
     int running, finished;
+    kill_stopped_ranks(j);
     count_members(j, &running, &finished);
     if (running + finished < j->o->min_ranks) return end_without_enough_ranks(j);
     for (int i = 0; i < j->o->ranks; i++)
@@ -241,6 +268,13 @@ static void tolerate_failures(launch_job *j)
     for (int i = 0; i < j->o->ranks; i++)
         if (j->ranks[i].code && !j->ranks[i].tolerated) tolerate(j, i, running, finished);
     if (!running && j->alive) end_job(j, TOOL_OK, SIGTERM); /* nobody can admit the rest */
+}
+
+/* No signal tells that a replacement's join has failed after the last member has ended, or that an
+ * excluded rank has stopped behind a wrapper. */
+static bool needs_polling(const launch_job *j)
+{
+    return j->o->min_ranks && (j->respawns || j->alive < j->o->ranks);
 }
 
 static void reap(launch_job *j)
@@ -287,7 +321,7 @@ static void on_time(launch_job *j)
         end_job(j, TOOL_TIME_LIMIT, SIGTERM);
     }
     if (now >= j->blame_us) blame(j);
-    if (j->respawns) tolerate_failures(j);
+    if (needs_polling(j)) tolerate_failures(j);
     if (now >= j->kill_us) {
         fprintf(stderr, "%s: %d of %d ranks did not end within %u s: killed\n", j->o->name,
                 j->alive, j->o->ranks, LAUNCH_GRACE_US / 1000000u);
@@ -300,8 +334,7 @@ static int poll_ms(const launch_job *j)
     const uint64_t now = launch_clock_us();
     uint64_t next = j->limit_us < j->kill_us ? j->limit_us : j->kill_us;
     if (j->blame_us < next) next = j->blame_us;
-    /* No signal tells that a replacement's join has failed after the last member has ended. */
-    if (j->respawns && now + JOIN_POLL_US < next) next = now + JOIN_POLL_US;
+    if (needs_polling(j) && now + JOIN_POLL_US < next) next = now + JOIN_POLL_US;
     if (next == UINT64_MAX) return -1;
     return next <= now ? 0 : next - now > 3600000000u ? 3600000 : (int)((next - now) / 1000 + 1);
 }
@@ -402,6 +435,7 @@ int launch(const launch_options *o)
                     .blame_us = UINT64_MAX,
                     .kill_us = UINT64_MAX};
     j.ranks = tool_alloc((size_t)o->ranks * sizeof *j.ranks);
+    j.failures = tool_alloc((size_t)(o->ranks + o->max_respawns) * sizeof *j.failures);
     j.polls = tool_alloc((size_t)(1 + 2 * o->ranks) * sizeof *j.polls);
     for (int i = 0; i < o->ranks; i++)
         j.ranks[i] = (launch_rank){.slot = i, .out = {{.fd = -1}, {.fd = -1}}};
@@ -433,7 +467,9 @@ int launch(const launch_options *o)
     watch(&j);
     launch_keep_end(&j);
     sigprocmask(SIG_SETMASK, &old, NULL);
+    if (j.code <= TOOL_OK) j.code = launch_check_failures(&j);
+    free(j.failures);
     free(j.ranks);
     free(j.polls);
-    return j.code < 0 ? TOOL_OK : j.code;
+    return j.code;
 }

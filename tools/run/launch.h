@@ -59,13 +59,21 @@ typedef struct launch_rank {
     launch_line out[2]; /* --prefix: its standard output and error; fd -1 otherwise */
 } launch_rank;
 
+/* A failure that --min-ranks has tolerated, in the hope that a shrink follows. */
+typedef struct launch_failure {
+    int rank, slot, code;
+    pid_t pid;
+} launch_failure;
+
 typedef struct launch_job {
     const launch_options *o;
     launch_rank *ranks;
-    int alive, first_rank; /* first_rank: global number of the first one here */
-    int code;              /* the job's exit code, -1 while nothing has gone wrong */
-    int respawns;          /* replacements started */
-    int tolerated_code;    /* of the last tolerated failure that no other rank caused; 0: none */
+    int alive, first_rank;    /* first_rank: global number of the first one here */
+    int code;                 /* the job's exit code, -1 while nothing has gone wrong */
+    int respawns;             /* replacements started */
+    int tolerated_code;       /* of the last tolerated failure that no other rank caused; 0: none */
+    launch_failure *failures; /* tolerated ones, in order; room for one per slot */
+    int nfailures;
     bool ending, killed;
     bool broken_off;                      /* by a signal to the launcher or the time limit */
     int asked;                            /* the signal that asked the ranks to end */
@@ -108,6 +116,10 @@ const char *launch_join_dir_given(void);
 /* Creates join_dir if --respawn needs it. Returns false after printing an error. */
 bool launch_join_dir_create(launch_job *);
 void launch_join_dir_remove(const launch_job *);
+/* launch_excluded.c: returns whether a shrink has excluded the current process of rank i. */
+bool launch_is_excluded(const launch_job *, int i);
+/* Reports a tolerated failure that no shrink has followed. Returns its exit code, or TOOL_OK. */
+int launch_check_failures(const launch_job *);
 /* launch_flight.c: prints what `hocket why` would say of the job, if it hangs. */
 void launch_flight_print_cause(const launch_job *, FILE *);
 /* Writes how rank i ended into its flight record. The others are killed too soon to notice it. */
@@ -118,5 +130,7 @@ void launch_flight_note_interrupt(const launch_job *);
 void launch_status_print(const launch_job *, FILE *);
 /* Returns whether the current process of rank i has had a communicator of the job. */
 bool launch_status_has_joined(const launch_job *, int i);
+/* Returns whether a signal or a debugger has stopped a process of rank i that uses hocket. */
+bool launch_status_is_stopped(const launch_job *, int i);
 
 #endif

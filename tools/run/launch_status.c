@@ -63,6 +63,37 @@ bool launch_status_has_joined(const launch_job *j, int i)
     return false;
 }
 
+static bool is_stopped(pid_t pid)
+{
+    char path[32], text[128] = "";
+    snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
+    const int fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0) return false;
+    const char *name_end = read(fd, text, sizeof text - 1) > 0 ? strrchr(text, ')') : NULL;
+    close(fd);
+    return name_end && name_end[1] && (name_end[2] == 'T' || name_end[2] == 't');
+}
+
+/* Returns the process that has locked a table, 0 if none has, or -1 if that is not known. */
+static pid_t table_owner(const launch_job *j, size_t table)
+{
+    struct flock lock = {.l_type = F_WRLCK,
+                         .l_start = (off_t)(table * HK_STATUS_TABLE_BYTES),
+                         .l_len = 1};
+    if (fcntl(j->status_fd, F_GETLK, &lock)) return -1;
+    if (lock.l_type == F_UNLCK) return 0;
+    return lock.l_pid > 0 ? lock.l_pid : -1;
+}
+
+bool launch_status_is_stopped(const launch_job *j, int i)
+{
+    for (size_t k = 0; k < HK_STATUS_TABLES_PER_RANK; k++) {
+        const pid_t pid = table_owner(j, (size_t)i * HK_STATUS_TABLES_PER_RANK + k);
+        if (pid > 0 && is_stopped(pid)) return true;
+    }
+    return false;
+}
+
 static void add_entry(status_rows *rows, const launch_job *j, const hk_status_entry *s)
 {
     const uint32_t i = s->job_rank - (uint32_t)j->first_rank;
@@ -79,11 +110,9 @@ static void add_entry(status_rows *rows, const launch_job *j, const hk_status_en
 
 static void add_table(status_rows *rows, const launch_job *j, size_t table)
 {
-    const size_t offset = table * HK_STATUS_TABLE_BYTES;
     hk_status_entry s;
     for (size_t i = 0; read_entry(j, table, i, &s); i++) {
-        struct flock lock = {.l_type = F_WRLCK, .l_start = (off_t)offset, .l_len = 1};
-        if (!fcntl(j->status_fd, F_GETLK, &lock) && lock.l_type == F_UNLCK)
+        if (!table_owner(j, table))
             s.state = HK_STATUS_IDLE; /* its process has ended, but not the rank's wrapper */
         add_entry(rows, j, &s);
     }

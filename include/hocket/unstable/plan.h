@@ -304,7 +304,10 @@ typedef struct hk_tool_activity {
     uint32_t waiting_for; /* rank, or HK_ACTIVITY_NOBODY */
     uint32_t state;       /* HK_ACTIVITY_* */
     uint64_t since_us;    /* CLOCK_MONOTONIC: when this state began */
-    char pad[64];
+    char pad[48];
+    uint64_t token;    /* names the process to other ranks */
+    uint32_t member;   /* it has joined a job; 0: `excluded` is not known */
+    uint32_t excluded; /* written by other ranks, which have shrunk the job without this one */
     uint32_t suffers; /* the process because of which an operation failed; 0: none; UINT32_MAX: one
                          of another machine */
     /* Written by the launcher, so that the other ranks can say how this one has ended. */
