@@ -65,6 +65,7 @@ static void record_end(const hki_handshake *h, const hk_comm *comm)
     hki_lock_take(&h->engine->lock);
     hki_recorder_end_bootstrap(&h->engine->recorder, comm != NULL,
                                comm ? comm->routes.peers[h->rank]->link : 0);
+    if (comm) hki_recorder_no_quorum(&h->engine->recorder, HK_FLIGHT_HAS_QUORUM, 0, 0);
     if (comm)
         comm->peer_block->peer_file = hki_query_publish(&h->engine->recorder, &comm->routes,
                                                         comm->peer_block->job);

@@ -137,12 +137,26 @@ static void create_next(shrink_call *s)
     hki_lock_give(&m->engine->lock);
 }
 
-static void end_as_excluded(shrink_call *s)
+static void end_without_quorum(shrink_call *s, hk_flight_no_quorum why)
 {
+    const uint32_t members = hki_id_set_count(&s->proposal.members);
+    const uint32_t of = (uint32_t)hki_min(s->proposal.lacks_quorum_of, HKI_MAX_MEMBERS);
     s->status = HK_NO_QUORUM;
-    hki_reject(s->error, sizeof s->error,
-               "other ranks have excluded this one, and may have continued without it. End this "
-               "process, or join again with hk_comm_grow");
+    if (why == HK_FLIGHT_STATELESS)
+        hki_reject(s->error, sizeof s->error,
+                   "only new ranks are left, and none has the state. Restart from a checkpoint");
+    else if (why == HK_FLIGHT_EXCLUDED)
+        hki_reject(s->error, sizeof s->error,
+                   "other ranks have excluded this one, and may have continued without it. End "
+                   "this process, or join again with hk_comm_grow");
+    else
+        hki_reject(s->error, sizeof s->error,
+                   "only %u of %u ranks are reachable, and the others may have continued. It "
+                   "takes more than half, or half with rank 0. End this process",
+                   members, of);
+    hki_lock_take(&s->m->engine->lock);
+    hki_recorder_no_quorum(&s->m->engine->recorder, why, members, of);
+    hki_lock_give(&s->m->engine->lock);
 }
 
 /* Ends the call unless the proposal has a quorum and this rank. */
@@ -150,7 +164,6 @@ static void accept_proposal(shrink_call *s)
 {
     hki_membership *m = s->m;
     const hki_proposal *p = &s->proposal;
-    const uint32_t members = hki_id_set_count(&p->members);
     const bool is_member = hki_id_set_has(&p->members, m->member[m->self].id);
     if (is_member && !p->lacks_quorum_of) {
         m->state.attempt = p->attempt;
@@ -162,17 +175,10 @@ static void accept_proposal(shrink_call *s)
     bool excluded = !is_member;
     for (uint32_t r = 0; r < m->n; r++)
         excluded |= m->member[r].excludes_us && !hki_id_set_has(&p->members, m->member[r].id);
-    s->status = HK_NO_QUORUM;
-    if (p->stateless && !excluded)
-        hki_reject(s->error, sizeof s->error,
-                   "only new ranks are left, and none has the state. Restart from a checkpoint");
-    else if (excluded)
-        end_as_excluded(s);
+    if (excluded)
+        end_without_quorum(s, HK_FLIGHT_EXCLUDED);
     else
-        hki_reject(s->error, sizeof s->error,
-                   "only %u of %llu ranks are reachable, and the others may have continued. It "
-                   "takes more than half, or half with rank 0. End this process",
-                   members, (unsigned long long)p->lacks_quorum_of);
+        end_without_quorum(s, p->stateless ? HK_FLIGHT_STATELESS : HK_FLIGHT_MINORITY);
 }
 
 static void propose(shrink_call *s)
@@ -207,7 +213,7 @@ static void coordinate(shrink_call *s)
     propose(s);
     if (hki_members_must_resign(s->candidates, m->n, m->self, &s->proposal)) {
         hki_pair_exclude_from(m, 0); /* the others turn to the next coordinator */
-        end_as_excluded(s);
+        end_without_quorum(s, HK_FLIGHT_EXCLUDED);
         return;
     }
     send_to_all(s, &s->proposal, sizeof s->proposal);
@@ -301,6 +307,7 @@ static void commit(shrink_call *s, hk_agreement *agreement)
     for (uint32_t r = 0; r < m->n; r++)
         m->block->peer[r].bootstrap_rank = r;
     if (s->was_job) hki_recorder_replace_job(&m->engine->recorder, s->next->tasks.record.entry);
+    hki_recorder_no_quorum(&m->engine->recorder, HK_FLIGHT_HAS_QUORUM, 0, 0);
     hki_failure_resume(&s->next->failure, &s->next->tasks);
     hki_failure_watch(&s->next->failure, &s->next->tasks, hki_now_us());
     hki_lock_give(&m->engine->lock);

@@ -82,6 +82,7 @@ static bool finalize(void *at, int exit_code)
     if (exit_code) HKI_STATUS_SET(&record->header, end, -1 - exit_code);
     bool keep = exit_code || __atomic_load_n(&record->header.failure.status, __ATOMIC_RELAXED);
     const hk_flight_header *h = &record->header;
+    keep |= __atomic_load_n(&h->no_quorum, __ATOMIC_RELAXED) != HK_FLIGHT_HAS_QUORUM;
     const uint64_t calls = __atomic_load_n(&h->now.calls, __ATOMIC_RELAXED);
     keep |= *h->exception && calls - h->exception_calls <= 1; /* the barrier of its destruction */
     for (size_t i = 0; i < HK_FLIGHT_RING; i++)
@@ -172,6 +173,14 @@ void hki_recorder_replace_job(hki_recorder *r, const hk_flight_comm *comm)
     h->replaced = 1;
     for (hk_flight_comm *c = r->record->comms; c < r->record->comms + HK_FLIGHT_COMMS; c++)
         if (c != comm && c->failed) c->status.state = HK_STATUS_IDLE; /* that wait is over */
+}
+
+void hki_recorder_no_quorum(hki_recorder *r, hk_flight_no_quorum why, uint32_t reached, uint32_t of)
+{
+    hk_flight_header *h = &r->record->header;
+    h->quorum_reached = reached;
+    h->quorum_of = of;
+    __atomic_store_n(&h->no_quorum, why, __ATOMIC_RELEASE);
 }
 
 void hki_recorder_begin_bootstrap(hki_recorder *r, uint64_t name, uint32_t rank, uint32_t ranks)

@@ -55,6 +55,8 @@ hk_flight_comm *hki_recorder_add_comm(hki_recorder *, uint64_t uid, uint32_t ran
 void hki_recorder_remove_comm(hki_recorder *, hk_flight_comm *);
 /* Makes a communicator the job's, in place of one that was shrunk or grown. */
 void hki_recorder_replace_job(hki_recorder *, const hk_flight_comm *);
+/* Notes why hk_comm_shrink returns HK_NO_QUORUM, until the process has a job again. */
+void hki_recorder_no_quorum(hki_recorder *, hk_flight_no_quorum, uint32_t reached, uint32_t of);
 /* Brackets a bootstrap. `name` is equal on its ranks. */
 void hki_recorder_begin_bootstrap(hki_recorder *, uint64_t name, uint32_t rank, uint32_t ranks);
 void hki_recorder_end_bootstrap(hki_recorder *, bool succeeded, uint32_t link_mb_per_s);

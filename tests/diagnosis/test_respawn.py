@@ -257,3 +257,13 @@ def test_a_second_death_is_the_cause() -> None:
             [2],
             pid,
         )
+        assert not answer["no_quorum"]
+
+
+def test_a_lost_quorum_is_reported() -> None:
+    with Case() as c:
+        options = "-n 2 --min-ranks 1 --transport tcp"
+        assert c.run(options, *ENDLESS, "--kill", "0@3") == 137
+        answer = c.await_job("why", lambda answer: not answer["running"])
+        assert (answer["cause"], answer["culprits"], answer["no_quorum"]) == ("died", [0], True)
+        assert "Rank 1 has no quorum: hk_comm_shrink reached only 1 of 2" in answer["summary"]

@@ -113,6 +113,36 @@ static void explain(cause *c)
     }
 }
 
+/* Adds to the cause that a recovery from it has failed. */
+static void explain_quorum(cause *c)
+{
+    const flight_rank *worst = NULL;
+    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
+        const uint32_t why = r->record ? r->record->header.no_quorum : HK_FLIGHT_HAS_QUORUM;
+        if (why > (worst ? worst->record->header.no_quorum : 0) && why <= HK_FLIGHT_STATELESS)
+            worst = r;
+    }
+    if (!worst) return;
+    const hk_flight_header *h = &worst->record->header;
+    c->no_quorum = true;
+    if (c->kind == CAUSE_NONE) {
+        c->kind = CAUSE_OTHER;
+        *c->sentence = 0;
+    }
+    cause_say(c->sentence, "%sRank %u has no quorum: ", *c->sentence ? " " : "", worst->rank);
+    if (h->no_quorum == HK_FLIGHT_MINORITY)
+        cause_say(c->sentence,
+                  "hk_comm_shrink reached only %u of %u ranks, and needs more than half, or half "
+                  "with rank 0.",
+                  h->quorum_reached, h->quorum_of);
+    else if (h->no_quorum == HK_FLIGHT_STATELESS)
+        cause_say(c->sentence, "only new ranks are left, and none has the state.");
+    else
+        cause_say(c->sentence, "other ranks have excluded it.");
+    cause_say(c->advice, "%sUnless other ranks have continued, restart from a checkpoint.",
+              *c->advice ? " " : "");
+}
+
 void cause_find(cause *c, flight_job *job)
 {
     *c = (cause){.job = job, .is_culprit = tool_alloc(job->n), .missing_rank = HK_STATUS_NO_RANK};
@@ -125,6 +155,7 @@ void cause_find(cause *c, flight_job *job)
         cause_say(c->advice,
                   " The job was killed in that state. If its launcher says that one rank "
                   "died first, that is why it ended.");
+    explain_quorum(c);
     note_gaps(c);
 }
 

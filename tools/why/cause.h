@@ -29,6 +29,7 @@ typedef struct cause {
     char advice[CAUSE_TEXT];          /* may be empty */
     char partial[CAUSE_TEXT];         /* what the analysis lacked; empty if nothing */
     const hk_flight_failure *failure; /* the first one; may be NULL */
+    bool no_quorum;                   /* hk_comm_shrink has returned HK_NO_QUORUM on a rank */
 } cause;
 
 /* Also corrects the states of the job's ranks by what their peers have seen. */

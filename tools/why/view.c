@@ -272,6 +272,7 @@ void view_json(const cause *c, uint64_t link, size_t calls, FILE *to)
         separator = ", ";
     }
     fputc(']', to);
+    fprintf(to, ", \"no_quorum\": %s", c->no_quorum ? "true" : "false");
     json_text(to, "summary", c->sentence);
     json_text(to, "advice", c->advice);
     json_text(to, "partial", c->partial);

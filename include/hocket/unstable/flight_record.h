@@ -101,6 +101,13 @@ typedef struct hk_flight_counters {
     uint64_t updated_calls; /* `calls` at the last update */
 } hk_flight_counters;
 
+typedef enum hk_flight_no_quorum {
+    HK_FLIGHT_HAS_QUORUM,
+    HK_FLIGHT_EXCLUDED, /* by other ranks */
+    HK_FLIGHT_MINORITY,
+    HK_FLIGHT_STATELESS /* only new ranks were left */
+} hk_flight_no_quorum;
+
 typedef struct hk_flight_header {
     char magic[8];
     uint32_t version;
@@ -130,7 +137,11 @@ typedef struct hk_flight_header {
     uint64_t exception_calls; /* hk_flight_counters.calls at that time */
     uint32_t interrupted;     /* `hocket run` has ended the job, on a signal or its timeout */
     uint32_t replaced;        /* `job` is the result of a shrink or grow */
-    uint8_t padding[1360];
+    /* The last hk_comm_shrink has returned HK_NO_QUORUM. Release 0.3 leaves these 0. */
+    uint32_t no_quorum;      /* an hk_flight_no_quorum */
+    uint32_t quorum_reached; /* ranks, this one included; valid with HK_FLIGHT_MINORITY */
+    uint32_t quorum_of;      /* the size of which they needed a quorum */
+    uint8_t padding[1348];
 } hk_flight_header;
 
 #endif
