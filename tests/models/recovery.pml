@@ -406,7 +406,8 @@ coordinate:
            if
            :: !p.members -> goto stop
            :: p.members -> accept_proposal()
-           :: p.members & GONE -> p.members = 0 /* a send has failed */
+           :: p.members & GONE -> /* a send has failed */
+               self.trusted = self.trusted & ~lowest(p.members & GONE); p.members = 0
            fi;
            break }
     CRASH
