@@ -4,6 +4,7 @@
 
 #include "sample.h"
 
+#include <errno.h>
 #include <poll.h>
 #include <sys/syscall.h>
 
@@ -211,6 +212,7 @@ static void leaving_delivers_finished_collectives(void **state)
 static bool await_end(int pid)
 {
     const int fd = (int)syscall(SYS_pidfd_open, pid, 0);
+    if (fd < 0) return errno == ESRCH; /* its parent has reaped it */
     const bool ended = poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, 30000) == 1;
     close(fd);
     return ended;
@@ -226,7 +228,7 @@ static int fails_after_a_broadcast(int rank, int ranks, int out)
     REQUIRE(!hk_broadcast(&x, &x, 1, HK_I32, 0, comm, NULL, NULL));
     if (rank == 1) {
         REQUIRE(await_end(x) && !hk_recv(&never, 1, HK_I32, 0, comm, NULL, &standing));
-        hk_wait_for(&standing, 1000);
+        hk_test(&standing, &(int){0});
     }
     x = rank ? 0 : 42;
     REQUIRE(!hk_broadcast(&x, &x, 1, HK_I32, 0, comm, NULL, NULL) && x == 42);
