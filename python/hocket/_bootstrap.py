@@ -74,7 +74,7 @@ def meet(
     It does so in a thread, so that Ctrl-C works. ``meanwhile`` is called again and again until
     then, each time after the seconds that it returned.
     """
-    at, lib = ctypes.c_void_p(), library()
+    at, lib, done = ctypes.c_void_p(), library(), threading.Event()
     outcome: list[tuple[int, str]] = []
     raised: list[BaseException] = []
 
@@ -84,11 +84,23 @@ def meet(
             outcome.append((status, lib.last_error() if status else ""))
         except BaseException as e:  # raised again by the caller
             raised.append(e)
+        finally:
+            done.set()
+
+    def discard() -> None:
+        done.wait()  # after Ctrl-C, Thread.join may return too early
+        if at.value:
+            lib.free.hk_comm_abort(at.value)
+            lib.free.hk_comm_destroy(at.value)
 
     thread = threading.Thread(target=body, name="hocket-meet", daemon=True)
     thread.start()
-    while thread.is_alive():
-        thread.join(meanwhile())
+    try:
+        while thread.is_alive():
+            thread.join(meanwhile())
+    except BaseException:  # the bootstrap cannot be cancelled, and may still succeed
+        threading.Thread(target=discard, name="hocket-discard", daemon=True).start()
+        raise
     if raised:
         raise raised[0]
     status, text = outcome[0]

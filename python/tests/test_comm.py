@@ -566,3 +566,24 @@ def test_structures(tmp_path):
         ours.append(ctypes.sizeof(kind))
         ours += [getattr(kind, f[0]).offset for f in kind._fields_]
     assert said == ours
+
+
+def abandoning_the_bootstrap(rank, ranks, place):
+    path, settings = Path(place), _bootstrap.config(600, 600, None, None, None)
+    if rank == 1:
+        wait_until(place)
+        comm = hocket.Comm(_bootstrap.create(1, ranks, path.read_bytes(), settings))
+        with pytest.raises(hocket.Aborted):
+            comm.barrier()
+        return say(place + ".aborted")
+    path.write_bytes(made := _bootstrap.create_id())
+    with pytest.raises(ZeroDivisionError):  # as when torch's store dies
+        _bootstrap.meet(
+            lambda at: _bootstrap.create_at(at, 0, ranks, made, settings), meanwhile=lambda: 1 / 0
+        )
+    say(place)
+    wait_until(place + ".aborted")
+
+
+def test_an_abandoned_bootstrap_leaves_no_communicator(tmp_path):
+    run(2, tmp_path, abandoning_the_bootstrap)
