@@ -104,6 +104,20 @@ def _bootstrap_through_store(o: Any, pg_options: Any, called: str) -> Joined:
     return handle, hashlib.blake2b(made, digest_size=8).hexdigest()
 
 
+def digest(value: object) -> str:
+    """Returns a short store key that differs between ranks with different values."""
+    return hashlib.blake2b(repr(value).encode(), digest_size=8).hexdigest()
+
+
+def bootstrap(o: Any, pg_options: Any, called: str) -> Joined:
+    """Returns a communicator that shares nothing with earlier ones."""
+    with _gloo_settings.applied(o.group_rank) if called == "gloo" else contextlib.nullcontext():
+        handle, name = _bootstrap_through_store(o, pg_options, called)
+        if _gloo_settings.is_private():
+            _encrypted.add(name)
+    return handle, name
+
+
 def derive(parent: Group, ranks: list[int], timeout: timedelta, called: str) -> Joined:
     """Returns a communicator of these ranks of ``parent``.
 
@@ -134,10 +148,7 @@ def connect(o: Any, pg_options: Any, called: str) -> tuple[Joined, bool]:
     if parent is not None and pg_options is None:
         return derive(parent, members, o.timeout, called), parent.is_native
     _selection.requested()  # a wrong value fails before any rank waits
-    with _gloo_settings.applied(o.group_rank) if called == "gloo" else contextlib.nullcontext():
-        handle, name = _bootstrap_through_store(o, pg_options, called)
-        if _gloo_settings.is_private():
-            _encrypted.add(name)
+    handle, name = bootstrap(o, pg_options, called)
     try:
         handle.set_timeout(o.timeout.total_seconds())
         return (handle, name), parent.is_native if parent else _selection.use_native(handle, name)

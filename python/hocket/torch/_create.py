@@ -3,13 +3,12 @@
 
 from __future__ import annotations
 
-import weakref
 from typing import Any
 
 import torch
 import torch.distributed as dist
 
-from . import _lifetime, _patches, _python_group
+from . import _lifetime, _patches, _python_group, _reconfigure
 from ._connect import connect
 from ._group import Group, Joined
 
@@ -32,19 +31,18 @@ def create(o: Any, pg_options: Any = None, called: str = "hocket") -> Any:
     if "pg" in found and not backends & {"nccl", "xccl"}:
         # torch has chosen the type by name. For "gloo", DDP would cast ours to Gloo's class.
         found["pg"]._set_default_backend(dist.ProcessGroup.BackendType.CUSTOM)
-    with _lifetime.starting_anew():
-        joined, is_native = connect(o, pg_options, called)
+    # torch cannot reconfigure a group of several backends.
+    if getattr(o, "enable_reconfigure", False) and len(backends) <= 1:
+        joined, is_native = _reconfigure.unconnected(o, pg_options, called)
+    else:
+        with _lifetime.starting_anew():
+            joined, is_native = connect(o, pg_options, called)
     backend = new_backend(o, joined, is_native, called, len(backends) > 1)
     if isinstance(backend, Group):
         backend._pg_options = pg_options
     if is_native and "pg" in found:
-        sweep_after(found["pg"])
+        _lifetime.sweep_after(found["pg"])
     return backend
-
-
-def sweep_after(group: dist.ProcessGroup) -> None:
-    """Closes a native backend as soon as its group dies, if that was the last to refer to it."""
-    weakref.finalize(group, _lifetime.sweep).atexit = False  # type: ignore[misc]
 
 
 def new_backend(o: Any, joined: Joined, is_native: bool, called: str, is_mixed: bool) -> Any:

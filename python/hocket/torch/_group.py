@@ -17,7 +17,8 @@ from .._handle import Handle
 from .._memory import Memory
 from . import _callbacks, _monitored, _shared_storage
 from ._errors import Invalid, PeerLeft, PeerLost
-from ._lifetime import Lifetime
+from ._lifetime import Lifetime, sweep_after
+from ._registry import device_types
 
 Joined = tuple[Handle, str]  # a communicator, and a name of its rendezvous that no other has
 
@@ -45,23 +46,42 @@ class Group:
     is_native = False
     _timeout: timedelta
     _pg_options: Any = None
+    _is_shut_down = False
 
     def _settle(self, o: Any, joined: Joined, called: str) -> None:
         """``called``: the backend's name as Python hears it."""
+        self._called = called
+        self._key, self._store = str(o.group_id), o.store
+        self._members = list(o.global_ranks_in_group)  # empty if they are 0 to size - 1
+        self._attach(joined)
+        _callbacks.install()
+
+    def _attach(self, joined: Joined) -> None:
+        """Sets all state that belongs to one communicator."""
         self._handle, self._rendezvous_name = joined
         self._rank, self._size = self._handle.rank, self._handle.ranks
-        self._called = called
         self._pid = os.getpid()
-        self._key, self._store = str(o.group_id), o.store
         self._buckets: Any = None
         self.memory = Memory(self._handle)
         self._monitored_barriers = itertools.count()
-        self._handle.set_peer_scope(called == "gloo")
-        if called == "gloo":  # programs look for these words
+        like_gloo = self._called == "gloo"
+        self._handle.set_peer_scope(like_gloo)
+        if like_gloo:  # programs look for these words
             for loss in PeerLost, PeerLeft:
                 self._handle.error_suffixes[loss.status] = " (Connection closed by peer)"
-        self._lifetime = Lifetime(self, self._handle, self.memory, called == "gloo")
-        _callbacks.install()
+        self._lifetime = Lifetime(self, self._handle, self.memory, like_gloo)
+
+    def _switch_to(self, joined: Joined) -> None:
+        """Aborts and destroys the communicator, and continues on another."""
+        old, watched = self._lifetime, self._buckets is not None
+        self._handle.abort()
+        old.close(deliver=False)
+        self._members = []
+        self._attach(joined)
+        if old.is_released:
+            self._lifetime.release()
+        if watched:
+            self.watch_buckets()
 
     def name(self) -> str:
         return self._called
@@ -79,6 +99,7 @@ class Group:
 
     def shutdown(self) -> None:
         """What destroy_process_group calls: see _lifetime.py."""
+        self._is_shut_down = True
         if self._handle.at:
             _uncaught.note_current()
         self._lifetime.shutdown(self._timeout.total_seconds(), sys.exc_info()[1] is not None)
@@ -113,6 +134,19 @@ class Group:
 
     def __repr__(self) -> str:
         return f"<hocket group '{self._key}': rank {self._rank} of {self._size}>"
+
+
+def process_group_of(backend: Group, store: Any) -> Any:
+    """Returns a new process group of that backend alone. The Python backend is its own."""
+    if not backend.is_native:
+        return backend
+    group = dist.ProcessGroup(store, backend._rank, backend._size)
+    kind = dist.ProcessGroup.BackendType.CUSTOM
+    group._set_default_backend(kind)
+    for device in device_types():
+        group._register_backend(torch.device(device), kind, backend)
+    sweep_after(group)
+    return group
 
 
 def backend_of(group: Any) -> Group | None:

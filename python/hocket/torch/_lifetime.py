@@ -36,7 +36,8 @@ class Lifetime:
         self.is_shut_down = False
         self.is_abandoned = False  # it was shut down while an exception was being handled
         _open.add(self)
-        weakref.finalize(group, self.close).atexit = False  # type: ignore[misc]
+        self._finalizer = weakref.finalize(group, self.close)
+        self._finalizer.atexit = False  # type: ignore[misc]
 
     def _is_usable(self) -> bool:
         return bool(self._handle.at) and self._handle.pid == os.getpid() and self in _open
@@ -75,6 +76,7 @@ class Lifetime:
                 self._deliver()
             send_seconds = 0.0 if self._like_gloo else self._limit(SEND_SECONDS)
             self._handle.destroy(self._limit(CLOSE_SECONDS), send_seconds, self._memory.close)
+        self._finalizer.detach()  # a reconfigured group outlives its communicators
         _open.discard(self)
 
     def close_at_exit(self) -> None:
@@ -113,6 +115,11 @@ def sweep() -> None:
                 _retained.add(backend)
     finally:
         _sweep_lock.release()
+
+
+def sweep_after(group: object) -> None:
+    """Closes a native backend as soon as its group dies, if that was the last to refer to it."""
+    weakref.finalize(group, sweep).atexit = False  # type: ignore[misc]
 
 
 def _start_sweeping() -> None:

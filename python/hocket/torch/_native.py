@@ -16,7 +16,16 @@ from torch._C._distributed_c10d import AllgatherOptions, Backend
 
 from .. import _compat, _errors
 from .. import _handle as _handles
-from . import _build, _connect, _flight_recorder, _lifetime, _process_group, _sparse
+from . import (
+    _build,
+    _connect,
+    _flight_recorder,
+    _lifetime,
+    _process_group,
+    _reconfigure,
+    _shrink,
+    _sparse,
+)
 from ._background import THREAD_NAME, BackgroundRequest
 from ._collectives import _block
 from ._errors import BY_STATUS, Invalid
@@ -50,12 +59,19 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
 
     def __init__(self, o: Any, joined: Joined, called: str) -> None:
         handle = joined[0]
-        extension.Backend.__init__(self, handle.at, called, o.timeout)
+        extension.Backend.__init__(self, handle.at, handle.rank, handle.ranks, called, o.timeout)
         self._settle(o, joined, called)
-        self._global_ranks = list(o.global_ranks_in_group) or list(range(handle.ranks))
         self._local = threading.local()
-        handle.backend = self._communicator
+        self._membership = _reconfigure.Membership(self._rank, is_native=True)
         _lifetime.retain(self)
+
+    def _attach(self, joined: Joined) -> None:
+        handle = joined[0]
+        if hasattr(self, "_handle"):  # the constructor sets the first one
+            self._set_communicator(handle.at, handle.rank, handle.ranks)
+        super()._attach(joined)
+        self._global_ranks = self._members or list(range(handle.ranks))
+        handle.backend = self._communicator
         _flight_recorder.add_group(self)
 
     def is_used_natively(self) -> bool:
@@ -134,10 +150,23 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
             raise Invalid(f"rank {rank}: merge_remote_group: all ranks need the native backend")
         return self._child(o, joined)
 
+    def shrink(
+        self, ranks_to_exclude: Sequence[int], shrink_flags: int = 0, opts_override: Any = None
+    ) -> NativeBackend:
+        return _shrink.shrink(self, NativeBackend, ranks_to_exclude, shrink_flags, opts_override)
+
     def _child(self, o: Any, joined: Joined) -> NativeBackend:
         child = NativeBackend(o, joined, self._called)
         child._lifetime.release()
         return child
+
+    # ---- New members
+
+    def _get_reconfigure_handle(self) -> str:
+        return self._membership.handle
+
+    def _reconfigure(self, options: Any) -> None:
+        self._membership.reconfigure(self, options)
 
     # ---- Coalescing. Operations start at once, but their Works do not wait.
 

@@ -86,6 +86,12 @@ PATCHES = {
         (f"{_BINDINGS}:_dump_fr_trace", f"{_BINDINGS}:_dump_fr_trace_json"),
         "Extensions cannot write to PyTorch's flight recorder.",
     ),
+    # With the first shrink_group.
+    "shrunk_group": Patch(
+        (f"{_C10D}:_create_shrunk_process_group",),
+        "It connects to the store, which may have died with rank 0, refuses the Python backend, "
+        "and is given wrong global ranks and a name that may be taken.",
+    ),
 }
 
 # Added to ProcessGroup where it lacks them, because release 0.2's groups had them.

@@ -20,7 +20,7 @@ from torch._C import _distributed_c10d as _c10d
 
 from .. import _library
 from .._handle import exit_hooks
-from . import _work
+from . import _reconfigure, _shrink, _work
 from ._collectives import Collectives
 from ._group import Group, Joined
 from ._tensors import NUMBERS, OPS, SUM, check
@@ -31,11 +31,17 @@ exit_hooks.append(_work.stop)  # after the groups have been closed
 class PythonGroup(Group, Collectives):
     """The Python backend, common to both shapes."""
 
+    supports_shrinking = True
+
     def _settle(self, o: Any, joined: Joined, called: str) -> None:
+        self._timeout = o.timeout
         super()._settle(o, joined, called)
-        self._begin(self._handle, called == "gloo")
         self._title, self._name, self._desc = called, self._key, "undefined"
-        self.set_timeout(o.timeout)
+
+    def _attach(self, joined: Joined) -> None:
+        super()._attach(joined)
+        self._begin(self._handle, self._called == "gloo")
+        self.set_timeout(self._timeout)
 
     def getBackendName(self) -> str:
         """For C++, which takes a group that says gloo for one of gloo's class."""
@@ -60,6 +66,11 @@ class PythonGroup(Group, Collectives):
         """Ends what is under way, on all ranks, with Aborted. From any thread; never blocks."""
         if os.getpid() == self._pid:
             self._handle.abort()
+
+    def shrink(
+        self, ranks_to_exclude: Sequence[int], shrink_flags: int = 0, opts_override: Any = None
+    ) -> ProcessGroup:
+        return _shrink.shrink(self, ProcessGroup, ranks_to_exclude, shrink_flags, opts_override)
 
     def all_reduce_encoded(
         self, parts: Sequence[tuple[torch.Tensor, str, torch.Tensor]], result: torch.Tensor
@@ -94,14 +105,21 @@ class ProcessGroup(PythonGroup, _c10d.ProcessGroup):  # type: ignore[misc]
     """The shape of a group for the CPU alone, and of every group until torch 2.13."""
 
     bound_device_id = None
-    supports_splitting = supports_time_estimate = supports_shrinking = supports_reconfigure = (
-        supports_window
-    ) = False
+    supports_splitting = supports_time_estimate = supports_window = False
+    supports_reconfigure = _reconfigure.IS_AVAILABLE
     supports_coalescing = True
 
     def __init__(self, o: Any, joined: Joined, called: str) -> None:
         _c10d.ProcessGroup.__init__(self, o.group_rank, o.group_size)
         self._settle(o, joined, called)
+        self._membership = _reconfigure.Membership(self._rank, is_native=False)
+
+    def get_reconfigure_handle(self) -> str:
+        return self._membership.handle
+
+    def reconfigure(self, opts: Any) -> Any:
+        self._membership.reconfigure(self, opts)
+        return _work.work(None, [])
 
     def getGroupName(self) -> str:
         return self._name
@@ -154,7 +172,7 @@ if _takes_backends():
     class Backend(PythonGroup, _c10d.Backend):  # type: ignore[misc]
         """The shape in a group that has other devices too."""
 
-        supports_splitting = supports_time_estimate = supports_shrinking = False
+        supports_splitting = supports_time_estimate = False
         supports_coalescing = True
 
         def __init__(self, o: Any, joined: Joined, called: str) -> None:

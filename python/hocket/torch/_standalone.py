@@ -10,13 +10,11 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
-import torch
 import torch.distributed as dist
 
 from . import _connect, _create, _patches
 from ._errors import Invalid
-from ._group import Options
-from ._registry import device_types
+from ._group import Options, process_group_of
 
 DEFAULT_TIMEOUT = timedelta(minutes=30)  # as Gloo's
 # They construct Gloo where it is meant to stay: inside original(), for GPUs, and for DETAIL.
@@ -31,6 +29,7 @@ def _new_backend(description: Any, options: Options | None, called: str) -> Any:
         return None
     description.group_id = joined[1]
     backend = _create.new_backend(description, joined, is_native, called, is_mixed=False)
+    backend._pg_options = options
     backend._lifetime.release()
     return backend
 
@@ -54,14 +53,7 @@ def create_group(
     if not isinstance(store, dist.Store):
         raise Invalid(f"rank {rank}: create_group: store is {store!r}: pass a torch Store")
     backend = _new_backend(_connect.describe(store, rank, size, timeout), options, "hocket")
-    if not backend.is_native:
-        return backend
-    group, kind = dist.ProcessGroup(store, rank, size), dist.ProcessGroup.BackendType.CUSTOM
-    group._set_default_backend(kind)
-    for device in device_types():
-        group._register_backend(torch.device(device), kind, backend)
-    _create.sweep_after(group)
-    return group
+    return process_group_of(backend, store)
 
 
 @functools.cache

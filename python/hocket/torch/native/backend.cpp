@@ -25,24 +25,39 @@ uint64_t to_timeout_us(std::chrono::milliseconds timeout)
     return std::clamp<int64_t>(timeout.count(), 1, INT64_MAX / 1000) * 1000;
 }
 
-Backend::Backend(hk_comm *comm, std::string name, std::chrono::milliseconds timeout)
-    : c10d::Backend(hk_comm_rank(comm), hk_comm_ranks(comm)),
-      communicator(std::make_shared<Communicator>(comm, name == "gloo")), name(std::move(name)),
-      number(backends_created++)
+Backend::Backend(hk_comm *comm, int rank, int size, std::string name,
+                 std::chrono::milliseconds timeout)
+    : c10d::Backend(rank, size), name(std::move(name)), number(backends_created++)
 {
+    set_communicator(comm, rank, size, timeout);
+}
+
+void Backend::set_communicator(hk_comm *comm, int rank, int size, std::chrono::milliseconds timeout)
+{
+#ifdef C10D_BACKEND_HAS_RECONFIGURE // they are constant before
+    rank_ = rank;
+    size_ = size;
+#else
+    TORCH_INTERNAL_ASSERT(rank == rank_ && size == size_);
+#endif
+    communicators_.push_back(std::make_shared<Communicator>(comm, rank, name == "gloo"));
+    communicator_ = &communicators_.back();
+    sequence_number = collective_number = 0; // as on a rank that has just joined
     Backend::setTimeout(timeout);
 }
 
 std::chrono::milliseconds Backend::timeout() const
 {
-    return std::chrono::milliseconds(communicator->timeout_us / 1000);
+    return std::chrono::milliseconds(communicator()->timeout_us / 1000);
 }
 
 void Backend::setTimeout(std::chrono::milliseconds timeout)
 {
-    const Communicator::Use use(*communicator);
-    communicator->timeout_us = to_timeout_us(timeout);
-    hk_comm_set_timeout(communicator->comm, communicator->timeout_us, HK_FROM_START);
+    Communicator &current = *communicator();
+    current.timeout_us = to_timeout_us(timeout);
+    if (!current.comm) return;
+    const Communicator::Use use(current);
+    hk_comm_set_timeout(current.comm, current.timeout_us, HK_FROM_START);
 }
 
 // Returns a copy, because ProcessGroup::splitGroup overwrites it.
@@ -56,22 +71,23 @@ c10::intrusive_ptr<c10d::Backend::Options> Backend::getBackendOptions()
 
 void Backend::waitForPendingWorks()
 {
-    communicator->finish(std::chrono::duration<double>(timeout()).count(), 0, 0);
+    communicator()->finish(std::chrono::duration<double>(timeout()).count(), 0, 0);
 }
 
 void Backend::abort()
 {
     try {
-        const Communicator::Use use(*communicator);
-        hk_comm_abort(communicator->comm);
-    } catch (const Error &) { // destroyed, or inherited through fork()
+        Communicator &current = *communicator();
+        const Communicator::Use use(current);
+        hk_comm_abort(current.comm);
+    } catch (const Error &) { // not yet created, destroyed, or inherited through fork()
     }
 }
 
 BaseWorkPtr Backend::join(std::vector<WorkPtr> works, Tensors outputs)
 {
-    communicator->check_process();
-    auto work = c10::make_intrusive<Work>(communicator, c10d::OpType::COALESCED,
+    communicator()->check_process();
+    auto work = c10::make_intrusive<Work>(communicator(), c10d::OpType::COALESCED,
                                           std::move(outputs));
     work->follow(std::move(works));
     work->start();
@@ -80,9 +96,9 @@ BaseWorkPtr Backend::join(std::vector<WorkPtr> works, Tensors outputs)
 
 WorkPtr Backend::defer(Tensors outputs)
 {
-    const Communicator::Use use(*communicator);
-    auto work = c10::make_intrusive<Work>(communicator, c10d::OpType::ALLREDUCE,
-                                          std::move(outputs));
+    const std::shared_ptr<Communicator> &current = communicator();
+    const Communicator::Use use(*current);
+    auto work = c10::make_intrusive<Work>(current, c10d::OpType::ALLREDUCE, std::move(outputs));
     work->start_deferred();
     return work;
 }
@@ -90,9 +106,9 @@ WorkPtr Backend::defer(Tensors outputs)
 // As in Gloo, it completes the collectives that were issued before it.
 BaseWorkPtr Backend::barrier(const c10d::BarrierOptions &options)
 {
-    communicator->check_process();
+    communicator()->check_process();
     Operation op(*this, "barrier", c10d::OpType::BARRIER, {}, {}, options);
-    std::vector<WorkPtr> earlier = communicator->pending();
+    std::vector<WorkPtr> earlier = communicator()->pending();
     std::erase_if(earlier, [](const WorkPtr &work) { return !work->is_collective(); });
     op.work().follow(std::move(earlier));
     return op.issue({.operation = HK_BARRIER});

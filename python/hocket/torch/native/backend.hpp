@@ -21,9 +21,8 @@ class Backend : public c10d::Backend {
     // One part of allreduce_encoded(). An empty residual turns error feedback off.
     using EncodedPart = std::tuple<at::Tensor, std::string, at::Tensor>;
 
-    Backend(hk_comm *, std::string name, std::chrono::milliseconds timeout);
+    Backend(hk_comm *, int rank, int size, std::string name, std::chrono::milliseconds timeout);
 
-    const std::shared_ptr<Communicator> communicator;
     const std::string name; // "hocket", or "gloo" as its replacement
     const int64_t number;   // unique in this process
     std::atomic<uint64_t> sequence_number{0}, collective_number{0};
@@ -37,17 +36,23 @@ class Backend : public c10d::Backend {
     // Lets hocket.torch.register_ddp_buckets see a tensor that is about to be reduced.
     virtual void watch_bucket(const at::Tensor &) = 0;
 
+    const std::shared_ptr<Communicator> &communicator() const { return *communicator_; }
+    // Continues on another hk_comm. Close the present communicator first, so that an operation
+    // which another thread has begun on it fails. Only one thread may call it at a time.
+    void set_communicator(hk_comm *, int rank, int size, std::chrono::milliseconds timeout);
+
     // Returns a Work that is complete when all of these are.
     BaseWorkPtr join(std::vector<WorkPtr>, Tensors outputs);
     // Returns the Work of a collective that Python runs, and ends with Work::resolve().
     WorkPtr defer(Tensors outputs);
     std::chrono::milliseconds timeout() const;
-    bool replaces_gloo() const { return communicator->replaces_gloo; }
+    bool replaces_gloo() const { return communicator()->replaces_gloo; }
 
     // Never "gloo": DDP would cast this object to ProcessGroupGloo.
     const std::string getBackendName() const override { return "hocket"; }
     c10::intrusive_ptr<Options> getBackendOptions() override;
     bool supportsSplitting() const override { return true; }
+    bool supportsShrinking() const override { return true; }
     void setTimeout(std::chrono::milliseconds) override;
     void setSequenceNumberForGroup() override {}
     uint64_t getSequenceNumberForGroup() override { return sequence_number; }
@@ -91,6 +96,10 @@ class Backend : public c10d::Backend {
 
   private:
     BaseWorkPtr receive(const char *name, c10d::OpType, Tensors &, int source, int tag);
+
+    // Replaced ones stay, without their hk_comm, so that operations need no lock to find theirs.
+    std::list<std::shared_ptr<Communicator>> communicators_;
+    std::atomic<const std::shared_ptr<Communicator> *> communicator_{nullptr}; // the last of them
 };
 
 } // namespace hocket

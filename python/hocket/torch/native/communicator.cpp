@@ -33,6 +33,10 @@ unsigned fork_generation()
 Communicator::Use::Use(Communicator &communicator) : communicator_(communicator)
 {
     communicator.check_process();
+    if (!communicator.comm)
+        throw Error(HK_INVALID, c10::str("rank ", communicator.rank,
+                                         ": this group was created with enable_reconfigure=True: "
+                                         "call reconfigure first"));
     communicator.users_++;
     if (!communicator.closed_ || communicator.last_user_ == std::this_thread::get_id()) return;
     communicator.users_--;
@@ -40,8 +44,8 @@ Communicator::Use::Use(Communicator &communicator) : communicator_(communicator)
                 c10::str("rank ", communicator.rank, ": this communicator has been destroyed"));
 }
 
-Communicator::Communicator(hk_comm *comm, bool replaces_gloo)
-    : comm(comm), rank(hk_comm_rank(comm)), replaces_gloo(replaces_gloo)
+Communicator::Communicator(hk_comm *comm, int rank, bool replaces_gloo)
+    : comm(comm), rank(rank), replaces_gloo(replaces_gloo)
 {}
 
 void Communicator::check_process() const

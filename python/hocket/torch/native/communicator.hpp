@@ -27,7 +27,8 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
   public:
     using Position = std::list<WorkPtr>::iterator;
 
-    // Keeps the hk_comm alive for one call. Throws after close(), and in a child of fork().
+    // Keeps the hk_comm alive for one call. Throws if there is none, after close(), and in a child
+    // of fork().
     class Use {
       public:
         explicit Use(Communicator &);
@@ -39,9 +40,9 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
         Communicator &communicator_;
     };
 
-    Communicator(hk_comm *, bool replaces_gloo);
+    Communicator(hk_comm *, int rank, bool replaces_gloo);
 
-    hk_comm *const comm;
+    hk_comm *const comm; // NULL in a group that waits for its first reconfigure
     const int rank;
     const bool replaces_gloo;
     std::atomic<uint64_t> timeout_us{0};

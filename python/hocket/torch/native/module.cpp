@@ -53,15 +53,32 @@ class PythonBackend final : public Backend {
     {
         return call<BackendPtr>("_merge", store, options, rank, size);
     }
+    BackendPtr shrink(const std::vector<int64_t> &excluded, int flags,
+                      const c10::intrusive_ptr<Options> &options) override
+    {
+        return call<BackendPtr>("shrink", excluded, flags, options);
+    }
+#ifdef C10D_BACKEND_HAS_RECONFIGURE
+    bool supportsReconfigure() const override { return true; }
+    c10d::ReconfigureHandle get_reconfigure_handle() const override
+    {
+        return call<std::string>("_get_reconfigure_handle");
+    }
+    BaseWorkPtr reconfigure(const c10d::ReconfigureOptions &options) override
+    {
+        call("_reconfigure", options);
+        return join({}, {});
+    }
+#endif
     void shutdown() override
     {
-        if (!communicator->is_closed()) call("shutdown");
+        if (!communicator()->is_closed()) call("shutdown");
     }
 
   private:
     // _lifetime.py keeps the Python object alive as long as anything else refers to this one.
     template <class Result = void, class... Arguments>
-    Result call(const char *method, const Arguments &...arguments)
+    Result call(const char *method, const Arguments &...arguments) const
     {
         const py::gil_scoped_acquire gil;
         const py::object self = py::cast(this, py::return_value_policy::reference);
@@ -213,19 +230,25 @@ void bind_backend(py::module_ &module)
 {
     using Self = PythonBackend;
     py::class_<Self, c10d::Backend, c10::intrusive_ptr<Self>>(module, "Backend")
-        .def(py::init(
-            [](uintptr_t comm, const std::string &name, std::chrono::milliseconds timeout) {
-                return c10::make_intrusive<Self>(reinterpret_cast<hk_comm *>(comm), name, timeout);
-            }))
+        .def(py::init([](uintptr_t comm, int rank, int size, const std::string &name,
+                         std::chrono::milliseconds timeout) {
+            return c10::make_intrusive<Self>(reinterpret_cast<hk_comm *>(comm), rank, size, name,
+                                             timeout);
+        }))
+        .def("_set_communicator",
+             [](Self &self, uintptr_t comm, int rank, int size) {
+                 self.set_communicator(reinterpret_cast<hk_comm *>(comm), rank, size,
+                                       self.timeout());
+             })
         .def_readonly("_number", &Self::number)
-        .def_readonly("_communicator", &Self::communicator)
+        .def_property_readonly("_communicator", &Self::communicator)
         .def_property_readonly("_desc", &Self::getGroupDesc)
         .def_property_readonly("_timeout", &Self::timeout)
         .def_property_readonly("options", &Self::getBackendOptions)
         .def_property_readonly("_references",
                                [](Self &self) { return c10::raw::intrusive_ptr::use_count(&self); })
         .def_property_readonly("_pending",
-                               [](Self &self) { return self.communicator->pending_count(); })
+                               [](Self &self) { return self.communicator()->pending_count(); })
         .def("_set_default_timeout", &Self::setTimeout)
         .def("_count_coalescing", [](Self &self, int change) { self.coalescing_threads += change; })
         .def("_watch_buckets", [](Self &self) { self.watches_buckets = true; })

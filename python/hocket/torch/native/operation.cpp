@@ -18,10 +18,10 @@ c10::Device device_of_first(at::TensorList inputs, at::TensorList outputs)
 Operation::Operation(Backend &backend, const char *name, c10d::OpType type, at::TensorList inputs,
                      at::TensorList outputs, Mode mode)
     : Caller{backend.getRank(), name, device_of_first(inputs, outputs)}, backend_(backend),
-      inputs_(inputs), outputs_(outputs), mode_(mode),
+      communicator_(backend.communicator()), inputs_(inputs), outputs_(outputs), mode_(mode),
       is_coalesced_(backend.coalescing_threads && backend.is_coalescing()),
       event_(backend.name, name, inputs),
-      work_(c10::make_intrusive<Work>(backend.communicator, type, outputs.vec()))
+      work_(c10::make_intrusive<Work>(communicator_, type, outputs.vec()))
 {
     if (!device.is_cpu()) work_->buffers = Buffers(device);
 }
@@ -62,7 +62,7 @@ void Operation::untype_if_empty(hk_call &call) const
 
 BaseWorkPtr Operation::issue(Issue call)
 {
-    Communicator &communicator = *backend_.communicator;
+    Communicator &communicator = *communicator_;
     Work &work = *work_;
     {
         const Communicator::Use use(communicator);
@@ -120,7 +120,7 @@ BaseWorkPtr Operation::issue_group(Issue calls)
     BaseWorkPtr work = issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
         if (const hk_status status = hk_group_start(comm)) return status;
         if (const hk_status status = calls(comm, options, nullptr))
-            refusal = backend_.communicator->error(status);
+            refusal = communicator_->error(status);
         return hk_group_end(comm, request);
     });
     if (refusal) throw *refusal;

@@ -48,6 +48,7 @@ class Operation : public Caller {
 
   private:
     Backend &backend_;
+    const std::shared_ptr<Communicator> &communicator_; // the backend's when the call began
     const at::TensorList inputs_, outputs_;
     const Mode mode_;
     const bool is_coalesced_;
