@@ -42,7 +42,7 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	bench faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz \
 	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
-	test-python test-setup fuzz-check recovery-loops
+	test-python test-setup fuzz-check recovery-loops torchft
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -147,6 +147,10 @@ recovery: all
 recovery-loops: all test-python
 	@HOCKET_TEST_SAMPLE=all tests/run_python.sh $(BUILD_DIR) \
 		python/tests/test_torch_recovery_loops.py $(ARGS)
+
+# make torchft [ARGS=--quick]: hocket.torchft under torchft, whose HSDP must survive 20 kills.
+torchft: all
+	@scripts/with_torch $(BUILD_DIR) tests/torchft/main.py $(BUILD_DIR) -s $(ARGS)
 
 # make why-check [ARGS=--quick]: injects 300 faults, and checks what `hocket why` says of each.
 why-check: all
