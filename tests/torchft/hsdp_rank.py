@@ -4,7 +4,9 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import json
+import logging
 import os
 import signal
 import socket
@@ -50,6 +52,7 @@ def loss_of(model: Any, step: int, replica: int, rank: int) -> Any:
 
 def resources() -> dict[str, int]:
     """Counts what a leaked communicator would hold."""
+    gc.collect()  # the tracebacks of failures refer to stores, in cycles
     files = []
     for link in Path("/proc/self/fd").iterdir():
         with contextlib.suppress(OSError):  # closed meanwhile
@@ -83,6 +86,7 @@ def die_in(owner: Any, method: str, when: Path) -> None:
 
 def main(replica: int, rank: int, listener: socket.socket, lighthouse: str, folder: Path) -> None:
     torch.set_num_threads(1)
+    logging.basicConfig(force=True)  # pytest's handlers would keep each traceback, with its store
     port = listener.getsockname()[1]
     server = {"master_listen_fd": listener.fileno()} if rank == 0 else {}
     if rank:
@@ -126,6 +130,7 @@ def main(replica: int, rank: int, listener: socket.socket, lighthouse: str, fold
     for module in sharded:
         module.set_all_reduce_hook(lambda x: dist.all_reduce(x, dist.ReduceOp.AVG, replicas))
 
+    gc.freeze()  # makes collections cheap
     while True:
         optimizer.zero_grad()
         step = manager.current_step()
