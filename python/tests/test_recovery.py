@@ -56,7 +56,7 @@ def documented_loop(rank, ranks, place):
         return numpy.array([float(sum(range(12)[comm.rank :: comm.ranks]))])
 
     names = {"hocket": hocket, "gradient": gradient}
-    exec(re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.S)[2], names)
+    exec(re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.S)[-1], names)
     comm, state = names["train"](hocket.init(rank, ranks, place), numpy.zeros(2), 6)
     with comm:
         return comm.ranks, state.tolist()
