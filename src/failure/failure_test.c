@@ -128,6 +128,7 @@ static int start_with(const hki_routes *given)
     memset(&others, 0, sizeof others);
     memset(others.waits_for, 0xff, sizeof others.waits_for);
     failure = (hki_failure){0};
+    memset(&bulletin, 0, sizeof bulletin);
     tasks = (hki_tasks){.routes = given, .stall_us = UINT32_MAX};
     tasks.engine = hki_engine_get(&status, error);
     if (!tasks.engine || !hki_tasks_open(&tasks)) return 1;
