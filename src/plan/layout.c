@@ -22,17 +22,18 @@ static uint32_t number_hosts(uint32_t ranks, const uint32_t *key, uint32_t *lowe
     return hosts;
 }
 
-hki_layout *hki_layout_new(uint32_t ranks, const uint32_t *key)
+/* `arrays` has room for host, member and first. */
+static void init(hki_layout *l, uint32_t ranks, uint32_t *arrays)
 {
-    HKI_ASSERT(ranks);
-    /* host, member, first; room for rate and share. */
-    hki_layout *l = hki_alloc(sizeof *l + (5 * (size_t)ranks + 2) * sizeof *l->host);
-    if (!l) return NULL;
-    l->ranks = ranks;
-    l->host = (uint32_t *)(l + 1);
-    l->member = l->host + ranks;
+    *l = (hki_layout){.ranks = ranks, .host = arrays, .member = arrays + ranks};
     l->first = l->member + ranks;
-    l->hosts = number_hosts(ranks, key, l->member, l->host);
+}
+
+/* Derives the other fields from host[] and hosts. */
+static void list_members(hki_layout *l)
+{
+    const uint32_t ranks = l->ranks;
+    memset(l->first, 0, (l->hosts + 1) * sizeof *l->first);
     for (uint32_t r = 0; r < ranks; r++)
         l->first[l->host[r] + 1]++;
     for (uint32_t h = 0; h < l->hosts; h++) {
@@ -48,7 +49,51 @@ hki_layout *hki_layout_new(uint32_t ranks, const uint32_t *key)
     for (uint32_t h = l->hosts; h > 0; h--) /* each is where the next one was */
         l->first[h] = l->first[h - 1];
     l->first[0] = 0;
+}
+
+/* A layout and its levels are one allocation. Each has host, member, first, rate and share. */
+static size_t entries_of(uint32_t ranks) { return 5 * (size_t)ranks + 2; }
+
+hki_layout *hki_layout_new(uint32_t ranks, const uint32_t *key)
+{
+    HKI_ASSERT(ranks);
+    hki_layout *l = hki_alloc((1 + HKI_LEVELS) * (sizeof *l + entries_of(ranks) * sizeof *l->host));
+    if (!l) return NULL;
+    init(l, ranks, (uint32_t *)(l + 1 + HKI_LEVELS));
+    l->hosts = number_hosts(ranks, key, l->member, l->host);
+    list_members(l);
+    l->level[HKI_NUMA] = l->level[HKI_L3] = l;
     return l;
+}
+
+/* ---- Locality */
+
+/* Divides each group of `outer` by id. Returns `outer` if that divides none, and else `inner`. */
+static const hki_layout *divide(const hki_layout *outer, const uint32_t *id, hki_layout *inner)
+{
+    uint32_t *id_of = inner->member; /* by group, until the members are listed */
+    for (uint32_t h = 0; id && h < outer->hosts; h++) {
+        const uint32_t first = inner->hosts;
+        for (uint32_t i = outer->first[h]; i < outer->first[h + 1]; i++) {
+            const uint32_t r = outer->member[i];
+            uint32_t group = first;
+            while (group < inner->hosts && id_of[group] != id[r])
+                group++;
+            if (group == inner->hosts) id_of[inner->hosts++] = id[r];
+            inner->host[r] = group;
+        }
+    }
+    if (inner->hosts <= outer->hosts) return outer;
+    list_members(inner);
+    return inner;
+}
+
+void hki_layout_set_locality(hki_layout *l, const uint32_t *node, const uint32_t *l3)
+{
+    for (uint32_t i = 1; i <= HKI_LEVELS; i++)
+        init(l + i, l->ranks, l->host + i * entries_of(l->ranks));
+    l->level[HKI_NUMA] = divide(l, node, l + 1);
+    l->level[HKI_L3] = divide(l->level[HKI_NUMA], l3, l + 2);
 }
 
 /* ---- Rates */

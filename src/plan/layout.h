@@ -17,6 +17,11 @@ enum {
     HKI_LAYOUT_SHARES = 24   /* a host with an average link owns so many shares of a vector */
 };
 
+#define HKI_LOCALITY_UNKNOWN UINT32_MAX
+
+/* The levels within a host, outermost first. */
+typedef enum hki_level { HKI_NUMA, HKI_L3, HKI_LEVELS } hki_level;
+
 typedef struct hki_layout {
     uint32_t ranks, hosts;
     uint32_t most;    /* ranks of the fullest host */
@@ -31,6 +36,10 @@ typedef struct hki_layout {
     /* Of the slowest link, in MB/s, and the longest latency; 0: not known. They are no part of the
      * text, and only select algorithms. */
     uint32_t slowest_rate, latency_ns;
+    /* Layouts whose "hosts" are the NUMA nodes and the L3 groups; they have no levels themselves.
+     * Groups within one outer group have consecutive numbers. A level that divides nothing points
+     * to the one above it, or to this layout. */
+    const struct hki_layout *level[HKI_LEVELS];
 } hki_layout;
 
 /* Ranks with equal keys share a host. The caller frees the layout with hki_free. NULL: no memory.
@@ -38,6 +47,9 @@ typedef struct hki_layout {
 hki_layout *hki_layout_new(uint32_t ranks, const uint32_t *key);
 /* Says how fast each host's link is: above 0, in MB/s. */
 void hki_layout_set_rates(hki_layout *, const uint32_t *rate);
+/* Sets each rank's NUMA node and L3 cache. Ids are compared within a host, and ranks with
+ * HKI_LOCALITY_UNKNOWN form one group there. An array may be NULL: unknown for all ranks. */
+void hki_layout_set_locality(hki_layout *, const uint32_t *node, const uint32_t *l3);
 /* Reads text[0 .. len). HK_INVALID or HK_NO_MEMORY: *error is a static text. */
 hk_status hki_layout_read(const char *text, size_t len, hki_layout **, const char **error);
 /* Reads the rates of a layout, separated by blanks or commas. HK_INVALID: *error is a static text,
