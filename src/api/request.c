@@ -20,6 +20,16 @@ static hk_status waitable(hk_request **request, const char *call)
                      call);
 }
 
+static void poll_request(hki_engine *e, hk_request *t)
+{
+    hki_engine_poll(e, !t->record.awaited_us);
+    if (hki_task_over(t)) return;
+    const uint64_t now_us = t->record.awaited_us = hki_now_us();
+    if (HKI_UNLIKELY(atomic_load_explicit(&t->tasks->aborted, memory_order_relaxed)))
+        hki_comm_check(hki_comm_of_request(t), now_us);
+    hki_engine_poll_failures(e, now_us);
+}
+
 HK_API hk_status hk_test(hk_request **request, int *done)
 {
     hk_status status = usable(request, "hk_test");
@@ -30,16 +40,10 @@ HK_API hk_status hk_test(hk_request **request, int *done)
     hki_engine *e = (*request)->tasks->engine;
     hki_lock_take(&e->lock);
     hki_progress_enter(e);
-    if (!hki_task_over(*request)) hki_engine_pump(e);
-    /* A caller that polls in a loop leaves the progress thread little chance to take the lock. */
-    if (HKI_UNLIKELY(e->buffered_sends) && !hki_task_over(*request)) hki_engine_drain(e);
-    if (!hki_task_over(*request)) {
-        (*request)->record.awaited_us = hki_now_us();
-        hki_comm_check(hki_comm_of_request(*request), (*request)->record.awaited_us);
-    }
+    if (!hki_task_over(*request)) poll_request(e, *request);
     *done = hki_task_over(*request);
     if (*done) status = hki_request_collect(request);
-    hki_progress_need(e);
+    hki_progress_need_after_poll(e);
     hki_lock_give(&e->lock);
     return status;
 }

@@ -13,6 +13,7 @@
 #include "device/device.h"
 #include "diag/recorder.h"
 #include "engine/launcher.h"
+#include "engine/poll.h"
 #include "engine/thread.h"
 #include "net/control/board.h"
 #include "os/lock.h"
@@ -118,6 +119,7 @@ typedef struct hki_engine {
     uint32_t left_alone; /* 2 for each communicator left alone, less 1 for each left together */
     hki_device device; /* which memory is a GPU's */
     hki_recorder recorder;
+    hki_poll_backoff poll;
 } hki_engine;
 
 /* The process-wide engine, counted; NULL with status and text. No engine's lock is held in these

@@ -95,7 +95,7 @@ static void wake_thread(hki_engine *e)
     hki_futex_wake(&e->thread.work, false);
 }
 
-void hki_progress_need(hki_engine *e)
+static inline void hand_over(hki_engine *e, bool after_poll)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
     hki_progress *thread = &e->thread;
@@ -107,10 +107,15 @@ void hki_progress_need(hki_engine *e)
                    thread->handovers % SAMPLE_EVERY))
         return;
     const bool wakes = thread->resting && !(thread->lazy && thread->polling);
-    h->thread_cpu_ns = wakes || !thread->lazy ? hki_progress_cpu_ns(e) : 0;
+    h->thread_cpu_ns = wakes || !(thread->lazy || after_poll) ? hki_progress_cpu_ns(e) : 0;
     h->left_us = hki_now_us();
-    if (wakes) wake_thread(e);
+    if (!wakes) return;
+    wake_thread(e);
+    if (after_poll) thread->resting = false; /* many more polls may pass until it gets a CPU */
 }
+
+void hki_progress_need(hki_engine *e) { hand_over(e, false); }
+void hki_progress_need_after_poll(hki_engine *e) { hand_over(e, true); }
 
 void hki_progress_need_now(hki_engine *e)
 {

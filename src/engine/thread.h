@@ -44,6 +44,8 @@ void hki_progress_enter(struct hki_engine *);
 void hki_progress_request(struct hki_engine *, size_t bytes);
 /* Something is unfinished: if nobody makes progress on it, the progress thread must. */
 void hki_progress_need(struct hki_engine *);
+/* The same without a system call, except to wake the thread once. */
+void hki_progress_need_after_poll(struct hki_engine *);
 /* Wakes the thread at once, for work that no caller may wait for. */
 void hki_progress_need_now(struct hki_engine *);
 /* The same from anywhere, without the lock. */

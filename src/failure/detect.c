@@ -202,7 +202,7 @@ static void check_tasks(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
     }
 }
 
-/* A check visits every task, and hk_test asks for one each time. So a long queue is checked at
+/* A check visits every task, and any wakeup may ask for one. So a long queue is checked at
  * intervals that grow with its length, unless a failure is known. */
 static bool check_is_due(hki_failure *f, const hki_tasks *tasks, uint64_t now_us)
 {

@@ -58,7 +58,7 @@ uint32_t hki_heartbeat_check(const hki_failure *f, hki_tasks *tasks, uint32_t un
 {
     const hki_routes *routes = tasks->routes;
     const uint64_t first_us = f->silence_us ? hki_min(f->silence_us, SUSPECT_US) : SUSPECT_US;
-    hki_rank_set storage, *unreachable = NULL; /* cleared on first use: hk_test comes here */
+    hki_rank_set storage, *unreachable = NULL; /* cleared on first use */
     uint64_t since_us = 0;
     uint32_t lost = UINT32_MAX;
     for (uint32_t r = 0; r < routes->shape.ranks; r++) {

@@ -228,6 +228,7 @@ static int fails_after_a_broadcast(int rank, int ranks, int out)
     REQUIRE(!hk_broadcast(&x, &x, 1, HK_I32, 0, comm, NULL, NULL));
     if (rank == 1) {
         REQUIRE(await_end(x) && !hk_recv(&never, 1, HK_I32, 0, comm, NULL, &standing));
+        usleep(50000); /* until hk_test is due to check its peers */
         hk_test(&standing, &(int){0});
     }
     x = rank ? 0 : 42;
