@@ -6,7 +6,7 @@
 static uint32_t distance(int node, uint64_t cpus_from_0, uint64_t cpus_from_64)
 {
     return hki_numa_distance(SOURCE_DIR "/tests/rdma/sysfs/node", node,
-                             (uint64_t[16]){cpus_from_0, cpus_from_64});
+                             &(hki_cpu_set){{cpus_from_0, cpus_from_64}});
 }
 
 static void the_nearest_allowed_cpu_counts(void **state)

@@ -3,7 +3,6 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <inttypes.h>
 #include <limits.h>
 #include <sched.h>
 #include <stdio.h>
@@ -37,64 +36,6 @@ void hki_random(void *buf, size_t n)
     }
 }
 
-/* The tightest quota of a group and of those it is in, in CPUs rounded up; 0 = none. at: where
- * groups are; path: "/a/b", cut up. */
-static uint32_t quota_of(const char *at, char *path, bool v2)
-{
-    uint32_t least = 0;
-    for (;;) {
-        char one[640], two[640];
-        long long most = 0, period = 0; /* stay 0 without the file, or if it says "max" */
-        snprintf(one, sizeof one, "%s%s/%s", at, path, v2 ? "cpu.max" : "cpu.cfs_quota_us");
-        snprintf(two, sizeof two, "%s%s/cpu.cfs_period_us", at, path);
-        hki_file_scan(one, "%lld %lld", &most, &period);
-        if (!v2) hki_file_scan(two, "%lld", &period);
-        if (most > 0 && period > 0) {
-            const uint32_t n = (uint32_t)((most + period - 1) / period);
-            least = least && least < n ? least : n;
-        }
-        char *slash = strrchr(path, '/');
-        if (!slash) return least;
-        *slash = 0;
-    }
-}
-
-/* Of this process's control group, version 2 or 1. */
-static uint32_t quota(void)
-{
-    char line[512];
-    uint32_t least = 0;
-    FILE *f = fopen("/proc/self/cgroup", "re");
-    while (f && fgets(line, sizeof line, f)) {
-        char *controllers = strchr(line, ':'),
-             *path = controllers ? strchr(++controllers, ':') : NULL;
-        if (!path) continue;
-        *path++ = 0;
-        path[strcspn(path, "\n")] = 0;
-        if (!strcmp(path, "/")) *path = 0;
-        const bool v2 = !*controllers, v1 = !strncmp(controllers, "cpu", 3) &&
-                                            (controllers[3] == ',' || !controllers[3]);
-        const uint32_t n = v2   ? quota_of("/sys/fs/cgroup", path, true)
-                           : v1 ? quota_of("/sys/fs/cgroup/cpu", path, false)
-                                : 0;
-        if (n && (!least || n < least)) least = n;
-    }
-    if (f) fclose(f);
-    return least;
-}
-
-uint32_t hki_affinity(void *mask_out)
-{
-    cpu_set_t set;
-    CPU_ZERO(&set);
-    if (sched_getaffinity(0, sizeof set, &set)) {
-        const long n = sysconf(_SC_NPROCESSORS_ONLN);
-        return n > 0 ? (uint32_t)n : 1;
-    }
-    if (mask_out) memcpy(mask_out, &set, sizeof set);
-    return (uint32_t)CPU_COUNT(&set);
-}
-
 uint32_t hki_cpu_model(char name[64])
 {
     char line[256];
@@ -109,56 +50,10 @@ uint32_t hki_cpu_model(char name[64])
     return n > 0 ? (uint32_t)n : 1;
 }
 
-/* What the system says of this CPU's last-level cache, or NULL. */
-static FILE *cache_file(const char *what)
-{
-    char path[96];
-    FILE *f = NULL;
-    for (int index = 3; index >= 2 && !f; index--) {
-        snprintf(path, sizeof path, "/sys/devices/system/cpu/cpu%d/cache/index%d/%s",
-                 sched_getcpu(), index, what);
-        f = fopen(path, "re");
-    }
-    return f;
-}
-
-uint32_t hki_cache_cpus(uint32_t *of)
-{
-    const long all = sysconf(_SC_NPROCESSORS_ONLN);
-    *of = all > 0 ? (uint32_t)all : 1;
-    FILE *f = cache_file("shared_cpu_list"); /* 0-3,8-11 */
-    uint32_t first, last, cpus = 0;
-    while (f && fscanf(f, "%" SCNu32, &first) == 1) {
-        cpus += fscanf(f, "-%" SCNu32, &last) == 1 && last > first ? last - first + 1 : 1;
-        if (fgetc(f) != ',') break;
-    }
-    if (f) fclose(f);
-    return cpus ? cpus : UINT32_MAX;
-}
-
-/* The C library may count the caches of a whole package. */
-size_t hki_cache_bytes(void)
-{
-    FILE *f = cache_file("size");
-    size_t kib = 0;
-    if (f && fscanf(f, "%zuK", &kib) != 1) kib = 0;
-    if (f) fclose(f);
-    if (kib) return kib << 10;
-    const long l3 = sysconf(_SC_LEVEL3_CACHE_SIZE), l2 = sysconf(_SC_LEVEL2_CACHE_SIZE);
-    return l3 > 0 ? (size_t)l3 : l2 > 0 ? (size_t)l2 : (size_t)32 << 20;
-}
-
 size_t hki_core_cache_bytes(void)
 {
     const long l2 = sysconf(_SC_LEVEL2_CACHE_SIZE);
     return l2 > 0 ? (size_t)l2 : (size_t)1 << 20;
-}
-
-uint32_t hki_cpus(void)
-{
-    const uint32_t allowed = hki_affinity(NULL), q = quota();
-    const uint32_t n = q && q < allowed ? q : allowed;
-    return n ? n : 1;
 }
 
 void hki_hostname(char out[64])

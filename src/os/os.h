@@ -42,7 +42,7 @@ uint32_t hki_cpus(void);           /* this process may use: affinity, cgroup quo
 size_t hki_core_cache_bytes(void); /* of a second-level cache, or a guess */
 size_t hki_cache_bytes(void);      /* of this CPU's last-level cache, or a guess */
 uint32_t hki_cache_cpus(uint32_t *of); /* that share it; UINT32_MAX: not known. of: all CPUs */
-uint32_t hki_affinity(void *mask_out /* 16 u64 or NULL */);
+uint32_t hki_affinity(uint64_t *mask); /* mask: NULL, or 16 words that gain CPUs modulo 1024 */
 uint32_t hki_cpu_model(char name[64]); /* returns how many CPUs there are, whoever may use them */
 
 /* ---- Who am I */

@@ -14,7 +14,7 @@ enum { PATH_BYTES = 320 };
 static void read_sysfs(hki_ib_port *port)
 {
     char path[PATH_BYTES];
-    uint64_t cpus[16] = {0};
+    hki_cpu_set cpus;
     /* "2.5 Gb/sec (1X SDR)". Unlike %f, this does not depend on the locale. */
     unsigned gbit = 0, tenths = 0;
     snprintf(path, sizeof path, "%s/ports/%u/rate", port->sysfs, port->number);
@@ -22,8 +22,8 @@ static void read_sysfs(hki_ib_port *port)
     port->mb_per_s = (10 * gbit + tenths) * 100 / 8;
     snprintf(path, sizeof path, "%s/device/numa_node", port->sysfs);
     if (hki_file_scan(path, "%d", &port->numa_node) != 1) port->numa_node = -1;
-    hki_affinity(cpus);
-    port->distance = hki_numa_distance(HKI_NUMA_FOLDER, port->numa_node, cpus);
+    hki_cpu_set_allowed(&cpus);
+    port->distance = hki_numa_distance(HKI_NUMA_FOLDER, port->numa_node, &cpus);
 }
 
 /* Appends a device's ports, and returns 0 or an errno value. */

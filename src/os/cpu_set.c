@@ -1,0 +1,59 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Reads sets of CPUs from the kernel. */
+#include "os/cpu_set.h"
+
+#include <limits.h>
+#include <sched.h>
+#include <stdarg.h>
+#include <stdio.h>
+
+uint32_t hki_cpu_set_first(const hki_cpu_set *set)
+{
+    for (uint32_t i = 0; i < HKI_COUNT(set->words); i++)
+        if (set->words[i]) return 64 * i + (uint32_t)__builtin_ctzll(set->words[i]);
+    return HK_TOOL_CPU_UNKNOWN;
+}
+
+uint32_t hki_cpu_set_common(const hki_cpu_set *a, const hki_cpu_set *b)
+{
+    uint32_t n = 0;
+    for (size_t i = 0; i < HKI_COUNT(a->words); i++)
+        n += (uint32_t)__builtin_popcountll(a->words[i] & b->words[i]);
+    return n;
+}
+
+/* Returns the number at the file's position, or HK_TOOL_MAX_CPUS if there is no smaller one. *next
+ * is the character that ends it. */
+static uint32_t read_number(FILE *file, int *next)
+{
+    uint32_t number = 0, digits = 0;
+    for (; (*next = getc(file)) >= '0' && *next <= '9'; digits++)
+        number = (uint32_t)hki_min(10 * number + (uint32_t)(*next - '0'), HK_TOOL_MAX_CPUS);
+    return digits ? number : HK_TOOL_MAX_CPUS;
+}
+
+bool hki_cpu_set_read(hki_cpu_set *set, const char *path_format, ...)
+{
+    char path[PATH_MAX];
+    va_list args;
+    va_start(args, path_format);
+    vsnprintf(path, sizeof path, path_format, args);
+    va_end(args);
+    *set = (hki_cpu_set){0};
+    FILE *file = fopen(path, "re");
+    if (!file) return false;
+    for (int next = ','; next == ',';) {
+        const uint32_t first = read_number(file, &next);
+        const uint32_t last = next == '-' ? read_number(file, &next) : first;
+        for (uint32_t k = first; k <= last && last < HK_TOOL_MAX_CPUS; k++)
+            set->words[k / 64] |= UINT64_C(1) << k % 64;
+    }
+    fclose(file);
+    return hki_cpu_set_first(set) != HK_TOOL_CPU_UNKNOWN;
+}
+
+bool hki_cpu_set_allowed(hki_cpu_set *set)
+{
+    *set = (hki_cpu_set){0};
+    return !sched_getaffinity(0, sizeof *set, (cpu_set_t *)set) && hki_cpu_set_count(set);
+}
