@@ -5,6 +5,8 @@
 #include "net/transport.h"
 #include "secure/secret.h"
 
+#include <hocket/unstable/cpus.h>
+
 #include <stdio.h>
 #include <string.h>
 
@@ -71,7 +73,7 @@ hk_status hki_handshake_admit(const hki_handshake_head *join, const hki_handshak
 void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSHAKE_HELLO])
 {
     const uint32_t halves = h->strict | (uint32_t)h->device_pool_log2 << 16;
-    const uint32_t words[] = {h->version,   h->wire, (uint32_t)h->pid, h->cpus,
+    const uint32_t words[] = {h->version,   h->wire, (uint32_t)h->pid, h->quota_cpus,
                               h->transport, halves,  h->slots,         h->shares};
     const uint64_t longs[] = {h->host_key, h->token, h->nonce};
     _Static_assert(232 + sizeof h->address == 488, "the mask follows the addresses");
@@ -85,7 +87,10 @@ void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSH
     hki_put64(p + 64, h->machine);
     hki_put_text(p + 72, h->host, 64);
     hki_put_text(p + 136, h->bell, 32);
-    hki_put_text(p + 168, h->forced, 64);
+    hki_put_text(p + 168, h->forced, 48);
+    hki_put32(p + 216, h->numa_node);
+    hki_put32(p + 220, h->l3);
+    hki_put64(p + 224, h->cgroup);
     memcpy(p + 232, h->address, sizeof h->address);
     for (int i = 0; i < 16; i++)
         hki_put64(p + 488 + 8 * i, h->mask[i]);
@@ -98,10 +103,15 @@ void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSH
     hki_put64(p + 672, h->heads);
 }
 
+static uint32_t get_locality(const uint8_t *p)
+{
+    return hki_get32(p) < HK_TOOL_MAX_CPUS ? hki_get32(p) : HK_TOOL_CPU_UNKNOWN;
+}
+
 static void unpack(const uint8_t p[HKI_HANDSHAKE_HELLO], hki_handshake_hello *h)
 {
     uint32_t halves;
-    uint32_t *const words[] = {&h->version,   &h->wire, (uint32_t *)&h->pid, &h->cpus,
+    uint32_t *const words[] = {&h->version,   &h->wire, (uint32_t *)&h->pid, &h->quota_cpus,
                                &h->transport, &halves,  &h->slots,           &h->shares};
     uint64_t *const longs[] = {&h->host_key, &h->token, &h->nonce};
     for (size_t i = 0; i < HKI_COUNT(words); i++)
@@ -115,7 +125,10 @@ static void unpack(const uint8_t p[HKI_HANDSHAKE_HELLO], hki_handshake_hello *h)
     h->machine = hki_get64(p + 64);
     hki_get_text(p + 72, h->host, 64);
     hki_get_text(p + 136, h->bell, 32);
-    hki_get_text(p + 168, h->forced, 64);
+    hki_get_text(p + 168, h->forced, 48);
+    h->numa_node = get_locality(p + 216);
+    h->l3 = get_locality(p + 220);
+    h->cgroup = hki_get64(p + 224);
     memcpy(h->address, p + 232, sizeof h->address);
     for (int i = 0; i < 16; i++)
         h->mask[i] = hki_get64(p + 488 + 8 * i);
@@ -236,32 +249,30 @@ uint32_t hki_handshake_can(const hki_handshake_hello *hellos, uint32_t ranks)
 }
 
 /* Returns whether the machine of rank r has more ranks than CPUs. Hosts can be simulated, but CPUs
- * cannot. If each rank is bound to one CPU, their CPUs are added up. A quota applies to each
- * process in the same way. */
+ * cannot. If each rank is bound to one CPU, their CPUs are added up. The ranks in its cgroup
+ * share its quota, however they are bound. */
 static bool oversubscribed_at(const hki_handshake_hello *hellos, uint32_t ranks, uint32_t r)
 {
-    uint32_t here = 0, cpus = 0, quota = 0;
+    uint32_t here = 0, cpus = 0, in_cgroup = 0;
     uint64_t mask[16] = {0};
     for (uint32_t q = 0; q < ranks; q++) {
         const hki_handshake_hello *h = &hellos[q];
         if (h->machine != hellos[r].machine) continue;
-        uint32_t own = 0;
         here++;
-        for (int i = 0; i < 16; i++) {
+        in_cgroup += h->cgroup == hellos[r].cgroup;
+        for (int i = 0; i < 16; i++)
             mask[i] |= h->mask[i];
-            own += (uint32_t)__builtin_popcountll(h->mask[i]);
-        }
-        if (h->cpus < own) quota = h->cpus;
     }
     for (int i = 0; i < 16; i++)
         cpus += (uint32_t)__builtin_popcountll(mask[i]);
-    return here > (quota ? quota : cpus);
+    return here > cpus || (hellos[r].quota_cpus && in_cgroup > hellos[r].quota_cpus);
 }
 
 bool hki_handshake_oversubscribed(const hki_handshake_hello *hellos, uint32_t ranks)
 {
     for (uint32_t r = 0; r < ranks; r++) /* once for neighbours on one machine */
-        if ((!r || hellos[r].machine != hellos[r - 1].machine) &&
+        if ((!r || hellos[r].machine != hellos[r - 1].machine ||
+             hellos[r].cgroup != hellos[r - 1].cgroup) &&
             oversubscribed_at(hellos, ranks, r))
             return true;
     return false;

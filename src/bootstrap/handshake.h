@@ -12,7 +12,7 @@
 
 /* ---- The head of each frame */
 #define HKI_HANDSHAKE_HEAD 32
-#define HKI_HANDSHAKE_VERSION 3
+#define HKI_HANDSHAKE_VERSION 4
 /* PROVE and PLAIN: before the first frame (bootstrap/stream.h) */
 enum { HKI_JOIN = 1, HKI_TABLE, HKI_REFUSAL, HKI_PROVE, HKI_PLAIN, HKI_RELAY_FAILED };
 
@@ -47,13 +47,16 @@ enum {
 typedef struct hki_handshake_hello {
     uint32_t version, wire;
     int32_t pid;
-    uint32_t cpus, transport;
+    uint32_t quota_cpus; /* of its cgroup; 0: none */
+    uint32_t transport;
     uint16_t strict, device_pool_log2;
     uint32_t slots;
     uint32_t shares; /* has a memory file that others can map */
     uint32_t slot_bytes, eager_limit;
     uint64_t host_key, token, nonce, machine, forced_hash;
-    char host[64], bell[32], forced[64];
+    char host[64], bell[32], forced[48];
+    uint32_t numa_node, l3; /* hki_topology_locate */
+    uint64_t cgroup;        /* that has the quota */
     uint8_t address[HKI_ADDRESSES][16];
     uint64_t mask[16]; /* CPUs it may run on */
     uint8_t key[32];   /* random; that of rank 0 becomes the job's */

@@ -53,7 +53,10 @@ static void describe(hki_handshake_hello hellos[RANKS])
         *h = (hki_handshake_hello){.version = HK_VERSION,
                                    .wire = HKI_WIRE_VERSION,
                                    .pid = 100 + (int32_t)r,
-                                   .cpus = 1,
+                                   .quota_cpus = 1,
+                                   .cgroup = 60 + r,
+                                   .numa_node = r,
+                                   .l3 = 8 * r,
                                    .slots = 8,
                                    .shares = 1,
                                    .host_key = 10 + r / 2,
@@ -87,6 +90,9 @@ static void ranks_that_agree(void **state)
     assert_int_equal(exchange(sent, got, reason), HK_OK);
     assert_string_equal(reason, "");
     assert_memory_equal(sent, got, sizeof sent);
+    sent[1].numa_node = sent[1].l3 = 1 << 20; /* no machine has these */
+    assert_int_equal(exchange(sent, got, reason), HK_OK);
+    assert_true(got[1].numa_node == UINT32_MAX && got[1].l3 == UINT32_MAX);
 }
 
 static void expect_refused(const hki_handshake_hello sent[RANKS], const char *sentence)
@@ -196,6 +202,8 @@ static void more_ranks_than_cpus(void **state)
     memcpy(h[3].mask, h[2].mask, sizeof h[3].mask);
     assert_true(hki_handshake_oversubscribed(h, RANKS));
     assert_false(hki_handshake_oversubscribed(h, 2));
+    h[1].cgroup = h[0].cgroup;
+    assert_true(hki_handshake_oversubscribed(h, 2));
     h[0].mask[0] = h[1].mask[0] = 0xff;
     assert_true(hki_handshake_oversubscribed(h, 2)); /* the quota is one CPU */
 }

@@ -6,6 +6,7 @@
 #include "diag/log.h"
 #include "os/os.h"
 #include "secure/libcrypto.h"
+#include "os/topology.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -119,7 +120,10 @@ static void fill_hello(const hki_handshake *h, const char *address, hki_handshak
     if (wire) mine->wire = (uint32_t)strtoul(wire, NULL, 10);
 #endif
     mine->pid = (int32_t)getpid();
-    mine->cpus = hki_cpus();
+    const hk_tool_quota quota = hk_tool_cpu_quota();
+    mine->quota_cpus = quota.cpus;
+    mine->cgroup = quota.cgroup;
+    hki_topology_locate(&mine->numa_node, &mine->l3);
     /* Others look at the lock to see whether this process lives. */
     mine->shares = e->segment->fd >= 0 && e->fd_listener >= 0 && !hki_life_lock(e->segment->fd);
     mine->host_key = hki_host_key();
@@ -167,6 +171,8 @@ static void fill_peer(const hki_handshake_hello *h, hki_peer *p)
     p->host_key = h->host_key;
     p->machine = h->machine;
     p->token = h->token;
+    p->numa_node = h->numa_node;
+    p->l3 = h->l3;
 }
 
 /* The key of rank 0 is the job's. What remains of the others is wiped. */

@@ -94,10 +94,16 @@ static bool links_differ(const hk_comm *comm, const hki_layout *l, uint32_t *rat
 bool hki_comm_know_hosts(hk_comm *comm)
 {
     const uint32_t ranks = comm->routes.shape.ranks;
-    uint32_t *of = hki_alloc(ranks * sizeof *of); /* of a rank, then of a host */
-    for (uint32_t r = 0; of && r < ranks; r++)
+    uint32_t *of = hki_alloc(3 * sizeof *of * ranks); /* of a rank, then of a host */
+    if (!of) return false;
+    uint32_t *node = of + ranks, *l3 = node + ranks;
+    for (uint32_t r = 0; r < ranks; r++) {
         of[r] = comm->routes.peers[r]->group;
-    hki_layout *l = of ? hki_layout_new(ranks, of) : NULL;
+        node[r] = comm->routes.peers[r]->numa_node;
+        l3[r] = comm->routes.peers[r]->l3;
+    }
+    hki_layout *l = hki_layout_new(ranks, of);
+    if (l) hki_layout_set_locality(l, node, l3);
     if (l && links_differ(comm, l, of)) hki_layout_set_rates(l, of);
     hki_free(of);
     if (!l) return false;

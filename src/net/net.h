@@ -28,6 +28,7 @@ typedef struct hki_peer {
     uint8_t address[HKI_ADDRESSES][16]; /* to be tried in this order; zeros: no more */
     uint16_t port;  /* of its transport between hosts; 0 = does not listen */
     uint32_t group; /* ranks of equal group share memory */
+    uint32_t numa_node, l3; /* to which it was bound at bootstrap; UINT32_MAX: not known */
     uint32_t link;  /* of its host to others, in MB/s; 0: not known */
     uint32_t latency_ns; /* of that link; 0: not known */
     hki_view *view; /* its segment as seen here; NULL: no shared memory with it */
