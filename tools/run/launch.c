@@ -409,7 +409,7 @@ static void say_settings(const launch_job *j)
     if (!o->verbose && !o->prefix) return;
     if (!getenv("OMP_NUM_THREADS"))
         fprintf(stderr, "%s: OMP_NUM_THREADS=%d for each rank (unset before)\n", o->name,
-                j->threads);
+                launch_cpus_threads(j->cpus));
     if (!o->verbose) return;
     const int first = j->first_rank, last = first + o->ranks - 1, all = o->ranks * o->nodes;
     fprintf(stderr, "%s: ranks %d to %d of %d, %s %s\n", o->name, first, last, all,
@@ -439,9 +439,7 @@ int launch(const launch_options *o)
     j.polls = tool_alloc((size_t)(1 + 2 * o->ranks) * sizeof *j.polls);
     for (int i = 0; i < o->ranks; i++)
         j.ranks[i] = (launch_rank){.slot = i, .out = {{.fd = -1}, {.fd = -1}}};
-    if (sched_getaffinity(0, sizeof j.cpus, &j.cpus)) CPU_ZERO(&j.cpus);
-    const int cpus = hk_tool_cpus();
-    j.threads = cpus > o->ranks ? cpus / o->ranks : 1;
+    j.cpus = launch_cpus_new(o->ranks, !o->unbound);
     name_job(&j);
     j.master_port = find_master_port(o);
     launch_activity_open(&j);
@@ -471,5 +469,6 @@ int launch(const launch_options *o)
     free(j.failures);
     free(j.ranks);
     free(j.polls);
+    free(j.cpus);
     return j.code;
 }

@@ -9,6 +9,7 @@
 #define HOCKET_LAUNCH_H
 
 #include "common/tool.h"
+#include "launch_cpus.h"
 
 #include <limits.h>
 #include <poll.h>
@@ -85,8 +86,7 @@ typedef struct launch_job {
     int activity_fd, heads_fd;  /* heads_fd: a page for each slot; -1 if the kernel refuses */
     int status_fd;              /* the status tables; -1 if the kernel refuses */
     hk_tool_activity *activity; /* one a slot; NULL if the kernel refuses */
-    cpu_set_t cpus;             /* allowed; empty if unknown */
-    int threads;                /* OMP_NUM_THREADS of a rank */
+    launch_cpus *cpus;          /* of each rank */
     char id[33];                /* HOCKET_JOB */
     int master_port;            /* MASTER_PORT: free when it was looked for; 0: none */
     volatile pid_t *groups;     /* shared with the keeper: process groups to end; 0 = none */

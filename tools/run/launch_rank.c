@@ -17,28 +17,6 @@ static void set_number(const char *name, long v)
     setenv(name, text, 1);
 }
 
-/* CPUs of one rank: its share of the allowed ones where they outnumber the ranks, else allowed CPU
- * i mod C. */
-static int share(const launch_job *j)
-{
-    const int c = CPU_COUNT(&j->cpus);
-    return c > j->o->ranks ? c / j->o->ranks : 1;
-}
-
-static void bind_cpus(const launch_job *j, int i)
-{
-    const int c = CPU_COUNT(&j->cpus), each = share(j);
-    if (j->o->unbound || c == 0) return;
-    cpu_set_t mine;
-    CPU_ZERO(&mine);
-    for (int cpu = 0, k = 0; cpu < CPU_SETSIZE; cpu++) {
-        if (!CPU_ISSET(cpu, &j->cpus)) continue;
-        if (k / each == i % (c / each)) CPU_SET(cpu, &mine);
-        k++;
-    }
-    sched_setaffinity(0, sizeof mine, &mine);
-}
-
 static void set_rendezvous_address(const launch_job *j)
 {
     static const char *const others[] = {"HOCKET_ADDR", "HOCKET_PORT", "MASTER_ADDR", "MASTER_PORT",
@@ -83,7 +61,7 @@ static void set_environment(const launch_job *j, int i)
     set_number("LOCAL_RANK", i);
     set_number("LOCAL_WORLD_SIZE", o->ranks);
     set_rendezvous_address(j);
-    if (!getenv("OMP_NUM_THREADS")) set_number("OMP_NUM_THREADS", j->threads);
+    if (!getenv("OMP_NUM_THREADS")) set_number("OMP_NUM_THREADS", launch_cpus_threads(j->cpus));
     if (o->transport) setenv("HOCKET_TRANSPORT", o->transport, 1);
     if (o->pace) setenv("HOCKET_PACE", o->pace, 1);
     if (o->hosts_of) {
@@ -127,7 +105,7 @@ static _Noreturn void become(const launch_job *j, int i, pid_t launcher, const i
     if (getppid() != launcher) _exit(TOOL_SIGNAL + SIGKILL); /* it ended before the line above */
     set_streams(i, out);
     set_environment(j, i);
-    bind_cpus(j, i);
+    launch_cpus_bind(j->cpus, i);
     sigemptyset(&none);
     sigprocmask(SIG_SETMASK, &none, NULL);
     execvp(j->o->argv[0], j->o->argv);

@@ -93,8 +93,8 @@ static const tool_option options[] = {
     {"prefix", NULL, 1, "write \"[rank] \" before each line of output", .flag = &given.prefix},
     {"verbose", NULL, 1, "print the settings of the ranks", 'v', .flag = &given.verbose},
     {"bind", "none|core", 2,
-     "core (default): each rank gets its own share of the allowed CPUs. With fewer CPUs than "
-     "ranks, rank r runs on CPU r mod C",
+     "core (default): each rank gets whole cores of its own, in the order of NUMA nodes and L3 "
+     "caches. With more ranks than cores, each gets one CPU",
      .parse = take_bind},
     {"transport", "NAME", 2, "how ranks exchange data: auto, or one of `hocket info transports`",
      .transport = &given.transport},
