@@ -40,7 +40,7 @@ typedef struct doctor_facts {
     uint64_t numa_nodes;   /* a bit for each node with an allowed CPU */
     uint32_t threads;      /* OMP_NUM_THREADS, or 1 */
     uint32_t online_cores;
-    uint64_t quota_millicpus, cgroup; /* the tightest quota, and the inode of its cgroup */
+    uint64_t quota_millicpus, cgroup; /* see hk_tool_quota */
     uint64_t open_files, file_bytes, address_bytes, locked_bytes;
     uint64_t given_link; /* --link, in bytes per second; 0: not given */
     doctor_rdma_port selected_port, fastest_port;

@@ -103,6 +103,29 @@ static void find_contention(const doctor_job *job, cpu_demand *cpus, cpu_demand 
     }
 }
 
+/* Reports two ranks that have cores in common, although their host has one for each rank. If the
+ * CPUs of one include those of the other, the scheduler can keep them apart. */
+static checklist_item *report_shared_cores(const doctor_job *job, checklist *list)
+{
+    for (uint32_t r = 0; r < job->self.ranks; r++) {
+        const doctor_facts *a = &job->facts[r];
+        if (demand_at(job, r, false, true).ranks > a->online_cores) continue;
+        for (uint32_t q = r + 1; q < job->self.ranks; q++) {
+            if (!same_machine(job, r, q)) continue;
+            const doctor_facts *b = &job->facts[q];
+            cpu_set_t cpus, cores;
+            CPU_AND(&cpus, &a->cpus, &b->cpus);
+            CPU_AND(&cores, &a->cores, &b->cores);
+            const int n = CPU_COUNT(&cores);
+            if (!n || CPU_EQUAL(&cpus, &a->cpus) || CPU_EQUAL(&cpus, &b->cpus)) continue;
+            return checklist_add(list, "cpu_binding", CHECKLIST_PROBLEM,
+                                 "%s and rank %u share %d core%s (%s)", doctor_rank_text(job, r).s,
+                                 q, n, n > 1 ? "s" : "", doctor_cpus_text(&cores).s);
+        }
+    }
+    return NULL;
+}
+
 void doctor_check_cpu_binding(const doctor_job *job, checklist *list)
 {
     static const char bind[] = "bind each rank to cores of its own (hocket run does; mpirun "
@@ -114,20 +137,22 @@ void doctor_check_cpu_binding(const doctor_job *job, checklist *list)
         return;
     }
     const bool oversubscribed = cpus.threads > cpus.cpus;
-    if (!oversubscribed && cores.threads > cores.cpus) {
-        checklist_item *item = checklist_add(
-            list, "cpu_binding", CHECKLIST_PROBLEM,
-            "%s is one of %u ranks on the hardware threads of %.0f of %u cores",
-            doctor_rank_text(job, cores.rank).s, cores.ranks, cores.cpus,
-            job->facts[cores.rank].online_cores);
+    checklist_item *item = NULL;
+    if (!oversubscribed && cores.threads > cores.cpus)
+        item = checklist_add(list, "cpu_binding", CHECKLIST_PROBLEM,
+                             "%s is one of %u ranks on the hardware threads of %.0f of %u cores",
+                             doctor_rank_text(job, cores.rank).s, cores.ranks, cores.cpus,
+                             job->facts[cores.rank].online_cores);
+    else if (!oversubscribed)
+        item = report_shared_cores(job, list);
+    if (item) {
         checklist_remedy(item, "%s; `hocket topo` shows which CPUs share a core", bind);
         return;
     }
-    checklist_item *item = checklist_add(
-        list, "cpu_binding", oversubscribed ? CHECKLIST_PROBLEM : CHECKLIST_OK,
-        "%s%s on %.0f CPU%s (%s) at %s", oversubscribed ? "" : "at most ", demand_text(&cpus).s,
-        cpus.cpus, cpus.cpus > 1 ? "s" : "", doctor_cpus_text(&cpus.set).s,
-        doctor_rank_text(job, cpus.rank).s);
+    item = checklist_add(list, "cpu_binding", oversubscribed ? CHECKLIST_PROBLEM : CHECKLIST_OK,
+                         "%s%s on %.0f CPU%s (%s) at %s", oversubscribed ? "" : "at most ",
+                         demand_text(&cpus).s, cpus.cpus, cpus.cpus > 1 ? "s" : "",
+                         doctor_cpus_text(&cpus.set).s, doctor_rank_text(job, cpus.rank).s);
     if (!oversubscribed) return;
     if (cpus.ranks <= cpus.cpus)
         checklist_remedy(item, "set OMP_NUM_THREADS=%u, or give the ranks more CPUs",
@@ -142,6 +167,15 @@ void doctor_check_cpu_binding(const doctor_job *job, checklist *list)
 
 /* ---- NUMA */
 
+/* Returns the nodes on which the ranks of rank r's machine may run. */
+static uint64_t nodes_of_machine(const doctor_job *job, uint32_t r)
+{
+    uint64_t nodes = 0;
+    for (uint32_t q = 0; q < job->self.ranks; q++)
+        if (same_machine(job, r, q)) nodes |= job->facts[q].numa_nodes;
+    return nodes;
+}
+
 /* Reports a host whose ranks are all on other nodes than its fast NIC. */
 static bool report_distant_nic(const doctor_job *job, const doctor_host *host, checklist *list)
 {
@@ -153,9 +187,7 @@ static bool report_distant_nic(const doctor_job *job, const doctor_host *host, c
         nic = (doctor_rdma_port){.mb_per_s = used->nominal_mb_per_s, .numa_node = used->numa_node};
         snprintf(nic.name, sizeof nic.name, "%s", used->interface);
     }
-    uint64_t nodes = 0;
-    for (uint32_t r = 0; r < job->self.ranks; r++)
-        if (same_machine(job, host->leader, r)) nodes |= job->facts[r].numa_nodes;
+    const uint64_t nodes = nodes_of_machine(job, host->leader);
     if (!nodes || nic.mb_per_s < FAST_LINK_MB_PER_S || nic.numa_node < 0 || nic.numa_node > 63 ||
         nodes >> nic.numa_node & 1)
         return false;
@@ -175,7 +207,8 @@ void doctor_check_numa(const doctor_job *job, checklist *list)
         const int nodes = __builtin_popcountll(job->facts[r].numa_nodes);
         if (nodes > widest) widest = nodes;
         /* With fewer ranks than nodes, a rank needs several to use all CPUs. */
-        if (nodes < 2 || demand_at(job, r, false, true).ranks < (uint32_t)nodes) continue;
+        const int in_use = __builtin_popcountll(nodes_of_machine(job, r));
+        if (nodes < 2 || demand_at(job, r, false, true).ranks < (uint32_t)in_use) continue;
         checklist_item *item = checklist_add(
             list, "numa", CHECKLIST_PROBLEM, "%s can move between %d NUMA nodes (CPUs %s)",
             doctor_rank_text(job, r).s, nodes, doctor_cpus_text(&job->facts[r].cpus).s);
@@ -187,7 +220,7 @@ void doctor_check_numa(const doctor_job *job, checklist *list)
         if (report_distant_nic(job, &job->hosts[h], list)) return;
     if (widest)
         checklist_add(list, "numa", CHECKLIST_OK, "a rank runs on at most %d NUMA node%s", widest,
-                      widest > 1 ? "s; its host has fewer ranks than that" : "");
+                      widest > 1 ? "s; its host has fewer ranks than nodes" : "");
     else
         checklist_add(list, "numa", CHECKLIST_SKIPPED, "the kernel lists no NUMA nodes");
 }

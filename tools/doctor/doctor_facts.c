@@ -2,6 +2,7 @@
  * Reads what a rank can find out alone: CPUs, quota, limits, interfaces and RDMA ports. */
 #include "doctor.h"
 
+#include <hocket/unstable/cpus.h>
 #include <hocket/unstable/rdma.h>
 
 #include <arpa/inet.h>
@@ -51,76 +52,31 @@ __attribute__((format(printf, 2, 3))) static long read_number(int word, const ch
 
 /* ---- CPUs */
 
-static uint64_t numa_node_bit(int cpu)
-{
-    char pattern[64];
-    glob_t found;
-    long node = -1;
-    snprintf(pattern, sizeof pattern, "/sys/devices/system/cpu/cpu%d/node[0-9]*", cpu);
-    if (!glob(pattern, 0, NULL, &found))
-        node = strtol(strrchr(found.gl_pathv[0], '/') + strlen("/node"), NULL, 10);
-    globfree(&found);
-    return node >= 0 && node < 64 ? UINT64_C(1) << node : 0;
-}
-
 static void read_cpus(doctor_facts *facts)
 {
     const char *omp = getenv("OMP_NUM_THREADS");
     const long threads = omp ? strtol(omp, NULL, 10) : 1;
     facts->threads = threads > 0 && threads <= CPU_SETSIZE ? (uint32_t)threads : 1;
-    if (sched_getaffinity(0, sizeof facts->cpus, &facts->cpus)) CPU_ZERO(&facts->cpus);
-    for (int cpu = 0; cpu < CPU_SETSIZE; cpu++) {
-        const long first = read_number(
-            0, "/sys/devices/system/cpu/cpu%d/topology/thread_siblings_list", cpu);
-        facts->online_cores += first == cpu;
-        if (!CPU_ISSET(cpu, &facts->cpus)) continue;
-        CPU_SET(first >= 0 && first < CPU_SETSIZE ? first : cpu, &facts->cores);
-        facts->numa_nodes |= numa_node_bit(cpu);
+    hk_tool_cpu *cpus = tool_alloc(HK_TOOL_MAX_CPUS * sizeof *cpus);
+    const uint32_t n = hk_tool_cpu_topology(cpus);
+    for (const hk_tool_cpu *cpu = cpus; cpu < cpus + n; cpu++) {
+        facts->online_cores += cpu->core == cpu->number;
+        if (!cpu->allowed) continue;
+        if (cpu->node < 64) facts->numa_nodes |= UINT64_C(1) << cpu->node;
+        if (cpus[n - 1].number >= CPU_SETSIZE) continue; /* a part of a mask would mislead */
+        CPU_SET(cpu->number, &facts->cpus);
+        CPU_SET(cpu->core, &facts->cores);
     }
+    free(cpus);
+    const hk_tool_quota quota = hk_tool_cpu_quota();
+    facts->quota_millicpus = quota.millicpus;
+    facts->cgroup = quota.cgroup;
 }
 
 void doctor_read_cpu_times(long *run_ns, long *wait_ns)
 {
     *run_ns = read_number(0, "/proc/thread-self/schedstat");
     *wait_ns = read_number(1, "/proc/thread-self/schedstat");
-}
-
-/* Takes the tightest quota of a cgroup and its ancestors. hk_tool_cpus cannot tell it: that is
- * rounded up and capped by the affinity. In a container the inner folders may not exist. */
-static void read_quota_of(const char *mount, char *group, bool v2, doctor_facts *facts)
-{
-    for (char *slash = group + strlen(group); slash; slash = strrchr(group, '/')) {
-        char folder[PATH_MAX];
-        struct stat status;
-        *slash = 0;
-        snprintf(folder, sizeof folder, "%s%s", mount, group);
-        const long quota = read_number(0, "%s/%s", folder, v2 ? "cpu.max" : "cpu.cfs_quota_us");
-        const long period = read_number(v2, "%s/%s", folder, v2 ? "cpu.max" : "cpu.cfs_period_us");
-        if (quota <= 0 || period <= 0 || stat(folder, &status)) continue;
-        const uint64_t millicpus = (uint64_t)quota * 1000 / (uint64_t)period;
-        if (millicpus > facts->quota_millicpus) continue;
-        facts->quota_millicpus = millicpus;
-        facts->cgroup = status.st_ino;
-    }
-}
-
-static void read_quota(doctor_facts *facts)
-{
-    char line[1024];
-    facts->quota_millicpus = UINT64_MAX;
-    FILE *file = fopen("/proc/self/cgroup", "re");
-    if (!file) return;
-    while (fgets(line, sizeof line, file)) {
-        char *group = line;
-        line[strcspn(line, "\n")] = 0;
-        strsep(&group, ":");
-        char *controllers = strsep(&group, ":");
-        if (!group) continue;
-        if (!*controllers) read_quota_of("/sys/fs/cgroup", group, true, facts);
-        for (const char *name; (name = strsep(&controllers, ","));)
-            if (!strcmp(name, "cpu")) read_quota_of("/sys/fs/cgroup/cpu", group, false, facts);
-    }
-    fclose(file);
 }
 
 /* ---- Limits */
@@ -224,7 +180,6 @@ static void take_rdma_port(const hk_tool_rdma_port *port, void *arg)
 void doctor_read_facts(doctor_facts *facts)
 {
     read_cpus(facts);
-    read_quota(facts);
     facts->open_files = limit_of(RLIMIT_NOFILE, true); /* hocket raises the soft limit */
     facts->file_bytes = limit_of(RLIMIT_FSIZE, false);
     facts->address_bytes = limit_of(RLIMIT_AS, false);
