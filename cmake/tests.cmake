@@ -152,6 +152,20 @@ if(nvml_header)
   target_compile_definitions(mock_nvml_old PRIVATE OLD_DRIVER)
 endif()
 
+# A host with 128 CPUs: to be linked, to be preloaded, and under the command.
+add_library(mock_host OBJECT tests/support/mock_host.c)
+set_target_properties(mock_host PROPERTIES POSITION_INDEPENDENT_CODE ON C_VISIBILITY_PRESET default)
+target_compile_definitions(mock_host PRIVATE _GNU_SOURCE)
+target_link_libraries(mock_host PUBLIC ${CMAKE_DL_LIBS})
+add_library(mock_host_preload SHARED)
+set_target_properties(mock_host_preload PROPERTIES OUTPUT_NAME mock_host
+                      LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/tests)
+target_link_libraries(mock_host_preload PRIVATE mock_host)
+add_executable(mock_host_hocket $<TARGET_OBJECTS:tool_objects>)
+target_link_libraries(mock_host_hocket PRIVATE mock_host hocket_static)
+target_link_libraries(placement_test PRIVATE mock_host)
+add_dependencies(placement_test mock_host_hocket)
+
 # Only this test's own copy of the handshake reads HOCKET_WIRE_VERSION.
 target_sources(process_test PRIVATE ${PROJECT_SOURCE_DIR}/src/bootstrap/peers.c)
 target_compile_definitions(process_test PRIVATE HOCKET_FAULTS)
