@@ -201,6 +201,14 @@ bool hki_launch_on_one_host(void)
     return read_rank(&l, &s, text) && on_one_host(&l, s);
 }
 
+uint32_t hki_launch_ranks(void)
+{
+    const source *s;
+    char text[512];
+    hki_launch l = {0};
+    return read_rank(&l, &s, text) ? l.ranks : 0;
+}
+
 bool hki_launch_read(hki_launch *l, char text[512])
 {
     const source *s = NULL;

@@ -23,6 +23,8 @@ typedef struct hki_launch {
 bool hki_launch_read(hki_launch *, char text[512]);
 /* Does the environment say that all ranks of the job are on this host? */
 bool hki_launch_on_one_host(void);
+/* Returns the number of ranks that the environment gives for the job, or 0. */
+uint32_t hki_launch_ranks(void);
 
 /* Replaces `address` and `root` by those that the store distributes, if there is one. The first
  * call of a process waits for all ranks; later ones repeat its result. On success the caller owns

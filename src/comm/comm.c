@@ -2,8 +2,10 @@
  * Creates and frees communicators. The constructors of lifecycle.h determine their members. */
 #include "comm/comm.h"
 
+#include "bootstrap/launch.h"
 #include "comm/membership.h"
 #include "diag/log.h"
+#include "engine/fence.h"
 #include "task/task_status.h"
 
 #include <stdio.h>
@@ -265,10 +267,7 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
     hki_lock_take(&e->lock); /* others may use the segment and the links meanwhile */
     hki_engine_free_retired(e, false);
     e->oversubscribed |= block->oversubscribed;
-    /* Oversubscribed ranks sleep often, so the faster stores do not pay. This cannot be changed
-     * later, because other ranks rely on it. */
-    if (block->oversubscribed && !e->pollers)
-        atomic_store(&hki_segment_head_of(e->segment->base)->fences, 0u);
+    hki_fence_choose(e, (uint32_t)hki_max(ranks, hki_launch_ranks()), leaves_host);
     if (rank == 0 && !e->pollers) warn_ignored_settings(); /* once in a process */
     hk_status status = HK_NO_MEMORY;
     if (!hki_comm_know_hosts(comm) || !open_tasks(comm, leaves_host) ||

@@ -30,6 +30,7 @@ typedef struct policy {
 #define DRAIN_AFTER 4 /* yields: a buffered send that stays in its FIFO until then saves a copy */
 #define GPU_POLL_US 20 /* the first sleep between two looks at a GPU event; later ones grow */
 #define GPU_POLL_MAX_US 500
+#define STORE_VISIBLE_US 100 /* far longer than a store stays in the buffer of its CPU */
 #define FUTEX_US 100
 #define FUTEX_SLEEPS 8 /* until it waits for the lock after all */
 
@@ -67,6 +68,48 @@ static uint32_t slice_ms(const hki_engine *e, uint32_t sleeps, uint64_t give_up_
     return (uint32_t)hki_min(hki_min(most, SLICE_MS), (give_up_us - now) / 1000 + 1);
 }
 
+/* Polls, and sleeps if nothing moved. Returns whether the whole slice passed without a wakeup.
+ * *news: peers must be checked. */
+static bool poll_and_sleep(hki_engine *e, bool (*done)(void *), void *arg, uint32_t sleeps,
+                           uint64_t give_up_us, bool *news)
+{
+    const uint64_t before = e->progress;
+    bool quiet = false;
+    *news = e->ends;
+    for (hki_end *end = e->ends; end; end = end->next)
+        if (end->ops->prepare_to_sleep) end->ops->prepare_to_sleep(end);
+    hki_engine_pump(e);
+    hki_engine_drain(e);
+    if (!done(arg) && e->progress == before) {
+        e->sleeps++;
+        e->sleepers++;
+        const uint32_t round = e->wake_round;
+        const int ms = (int)slice_ms(e, sleeps, give_up_us, hki_now_us());
+        const bool polls_gpu = e->polls_gpu && ms;
+        *news &= !polls_gpu;
+        hki_lock_give(&e->lock);
+        uint64_t ready[16];
+        if (polls_gpu)
+            hki_sleep_us(e->epoll, (uint32_t)hki_min(GPU_POLL_US + 4ull * sleeps, GPU_POLL_MAX_US));
+        else
+            quiet = !hki_epoll_wait(e->epoll, ready, HKI_COUNT(ready), ms);
+        hki_lock_take(&e->lock);
+        HKI_DEBUG_ASSERT(e->sleepers);
+        e->sleepers--;
+        HKI_DEBUG_ASSERT(round == e->wake_round || e->not_woken);
+        if (round != e->wake_round) e->not_woken--;
+        /* It rings on for those who are to wake and have not. What rang from outside concerns any:
+         * it is done here. */
+        if (hki_bell_clear(e->bell)) {
+            quiet = false;
+            if (e->not_woken) hki_bell_ring(e->bell, e->bell_name);
+            hki_engine_pump(e);
+            *news |= e->progress == before; /* it was for no message: a rank has failed or left */
+        }
+    }
+    return quiet && e->progress == before;
+}
+
 /* Sleeps until the bell rings, a socket is ready or the slice ends. It first sets `asleep` and then
  * checks once more, so that no message can arrive unnoticed in between. */
 static void sleep_in_epoll(hki_engine *e, bool (*done)(void *), void *arg, uint32_t sleeps,
@@ -79,38 +122,14 @@ static void sleep_in_epoll(hki_engine *e, bool (*done)(void *), void *arg, uint3
     else
         /* A CPU may load what the pump reads before it stores. */
         atomic_thread_fence(memory_order_seq_cst);
-    const uint64_t before = e->progress;
-    bool news = e->ends;
-    for (hki_end *end = e->ends; end; end = end->next)
-        if (end->ops->prepare_to_sleep) end->ops->prepare_to_sleep(end);
-    hki_engine_pump(e);
-    hki_engine_drain(e);
-    if (!done(arg) && e->progress == before) {
-        e->sleeps++;
-        e->sleepers++;
-        const uint32_t round = e->wake_round;
-        const int ms = (int)slice_ms(e, sleeps, give_up_us, hki_now_us());
-        const bool polls_gpu = e->polls_gpu && ms;
-        news &= !polls_gpu;
-        hki_lock_give(&e->lock);
-        uint64_t ready[16];
-        if (polls_gpu)
-            hki_sleep_us(e->epoll, (uint32_t)hki_min(GPU_POLL_US + 4ull * sleeps, GPU_POLL_MAX_US));
-        else
-            hki_epoll_wait(e->epoll, ready, HKI_COUNT(ready), ms);
-        hki_lock_take(&e->lock);
-        HKI_DEBUG_ASSERT(e->sleepers);
-        e->sleepers--;
-        HKI_DEBUG_ASSERT(round == e->wake_round || e->not_woken);
-        if (round != e->wake_round) e->not_woken--;
-        /* It rings on for those who are to wake and have not. What rang from outside concerns any:
-         * it is done here. */
-        if (hki_bell_clear(e->bell)) {
-            if (e->not_woken) hki_bell_ring(e->bell, e->bell_name);
-            hki_engine_pump(e);
-            news |= e->progress == before; /* it was for no message: a rank has failed or left */
-        }
+    /* A writer that still relies on membarrier may have missed `asleep` while its own store was not
+     * visible yet. A second poll, after the shortest slice, finds that message. */
+    bool news, quiet = true;
+    if (HKI_UNLIKELY(e->segment->unfenced_writers)) {
+        const uint64_t soon_us = hki_min(give_up_us, hki_now_us() + STORE_VISIBLE_US);
+        quiet = poll_and_sleep(e, done, arg, sleeps, soon_us, &news);
     }
+    if (quiet) poll_and_sleep(e, done, arg, sleeps, give_up_us, &news);
     atomic_fetch_sub(&h->asleep, 1);
     const uint64_t now = hki_now_us();
     if (news || now >= e->check_us) hki_engine_check(e, now);

@@ -52,7 +52,6 @@ int hki_segment_open(hki_segment *s, size_t bytes, bool shared)
     h->bytes = s->bytes;
     h->pid = getpid();
     h->address = (uintptr_t)h;
-    atomic_store(&h->fences, (uint32_t)hki_fence_join());
     s->used = hki_round_up(directory_end(), hki_page());
     return 0;
 }

@@ -100,6 +100,8 @@ typedef struct hki_segment {
     int maps;     /* hki_maps_open, on first use */
     bool asked;   /* there was a first use */
     bool punches; /* the system takes memory back, and it reads as zeros then */
+    bool no_membarrier;    /* `fences` in its header stays 0 from now on */
+    bool unfenced_writers; /* it was 1 before, and endpoints of that time do not read it again */
 } hki_segment;
 
 /* shared: others may map it (needs memfd; -errno if refused). Otherwise visible within this process

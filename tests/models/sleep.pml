@@ -2,7 +2,9 @@
  *
  * A rank that sleeps until its doorbell rings (docs/internals/design.md#sleeping). In the
  * code every sleep ends after a while. Here it does not, so a message that nobody rings for is a
- * deadlock. Both kinds of pairs: the sleeper fences for both sides, or each side for itself. */
+ * deadlock. The sleeper fences for both sides, or each side for itself, or the sleeper has stopped
+ * doing so for a writer that still relies on it. For the last, the model assumes that a store
+ * becomes visible during a timed sleep. */
 #include "weak.pml"
 
 #define MESSAGES 2
@@ -11,14 +13,14 @@
 #define WRITER 0
 #define SLEEPER 1
 
-bool sleeper_fences, bell;
+bool sleeper_fences, unfenced_writer, bell;
 
 proctype writer()
 {
     byte seq, asleep;
     for (seq : 1 .. MESSAGES) {
         if
-        :: sleeper_fences ->
+        :: sleeper_fences || unfenced_writer ->
             /* src/net/shm/shm_port.h: atomic_store_explicit(at, value, memory_order_release); */
             store(WRITER, WORD(seq), seq, RELEASE)
         :: else ->
@@ -52,6 +54,12 @@ proctype sleeper()
             /* src/engine/wait.c: atomic_thread_fence(memory_order_seq_cst); */
             fence(SLEEPER, KEPT(4, SEQ))
         fi;
+        if
+        :: unfenced_writer ->
+            /* src/engine/wait.c: quiet = poll_and_sleep(e, done, arg, sleeps, soon_us, &news); */
+            fence(WRITER, KEPT(5, SEQ))
+        :: else
+        fi;
         /* src/net/shm/shm_port.c: word = atomic_load_explicit(&c->word, memory_order_acquire); */
         look(SLEEPER, WORD(seq), word, ACQUIRE);
         if
@@ -65,7 +73,7 @@ proctype sleeper()
 init
 {
     atomic {
-        if :: sleeper_fences = true :: sleeper_fences = false fi;
+        if :: sleeper_fences = true :: unfenced_writer = true :: skip fi;
         run rest(WRITER);
         run rest(SLEEPER);
         run writer();
