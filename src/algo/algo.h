@@ -65,6 +65,9 @@ typedef struct hki_algo {
     uint32_t (*parts)(const hki_call *); /* in how many it wants a vector cut; NULL: as many as
                                             there are ranks */
     hki_cost (*cost)(const hki_call *);  /* NULL: not stated; no rounds: not for this layout */
+    /* Most local ranks that send to each other for one reduction each (tune/window.h); NULL: the
+     * plan does not depend on the call's slots. */
+    uint32_t (*fan_in)(const hki_call *);
 } hki_algo;
 
 extern const hki_algo *const hki_algos[]; /* NULL-terminated, generated */

@@ -139,8 +139,61 @@ static void test_every_algorithm(void **state)
     assert_true(checked > 1000);
 }
 
+/* Groups of any size: consecutive, round-robin or scattered. */
+static void draw_groups(uint64_t *seed, uint32_t P, uint32_t most, uint32_t *id)
+{
+    const uint64_t x = *seed = hki_mix(*seed, 1);
+    const uint32_t n = 1 + (x >> 8) % most, kind = (x >> 32) % 4;
+    for (uint32_t r = 0; r < P; r++)
+        id[r] = kind > 1 ? r * n / P : kind ? r % n : (hki_mix(x, r) >> 16) % n;
+}
+
+/* With exactly the slots that the plan counts on. */
+static void check_levels(const hki_algo *a, hki_op op, const hki_layout *l, uint64_t x)
+{
+    const uint32_t P = l->ranks;
+    const size_t counts[] = {64 * P, 1, 1009, 100003};
+    world_call w = f32_call(op, P, hki_op_has_counts(op) ? 0 : counts[x % 4], HKI_SCALE_AVG);
+    hki_check_report m;
+    w.shape = 1 + x % 4;
+    w.call.layout = l;
+    w.call.in_place = x >> 2 & 1;
+    w.call.red.commutes = !(a->traits & HKI_RANK_ORDER) || x >> 3 & 1;
+    w.call.root = hki_op_rooted(op) ? (x >> 8) % P : 0;
+    w.call.slots = a->fan_in && x >> 4 & 1 ? (uint32_t)hki_max(a->fan_in(&w.call), 2) : 2;
+    if ((a->traits & HKI_ENCODES) && x >> 5 & 1) w.call.codec = hki_codecs[0];
+    if (hki_algo_objection(a, &w.call)) return;
+    if (world_plans_build(&plans, a, &w)) complain(a, &w, "a plan could not be built");
+    if (hki_check(plans.at, P, w.call.slots, &m)) complain(a, &w, m.text);
+    if ((a->traits & HKI_REDUCES_TWICE) && m.roundings > 2) complain(a, &w, "rounds too often");
+    compare_cost(a, &w, &m);
+}
+
+static void test_numa_nodes_and_l3_groups(void **state)
+{
+    const sample_range seeds = sample_of(600, THOROUGH ? 30 : 6);
+    for (uint64_t i = seeds.first; i < seeds.end; i++) {
+        uint64_t seed = i;
+        const uint32_t P = 3 + i * 17 % (MOST_RANKS - 2);
+        uint32_t host[MOST_RANKS], node[MOST_RANKS], l3[MOST_RANKS];
+        draw_groups(&seed, P, i % 2 ? 3 : 1, host);
+        draw_groups(&seed, P, 4, node);
+        draw_groups(&seed, P, 8, l3);
+        hki_layout *l = hki_layout_new(P, host);
+        assert_non_null(l);
+        hki_layout_set_locality(l, node, l3);
+        if (i % 10 == 9) hki_layout_set_rates(l, (const uint32_t[]){1000, 100, 500});
+        for (const hki_algo *const *a = hki_algos; *a; a++)
+            for (unsigned op = 0; op < HKI_COLLECTIVES; op++)
+                if (((*a)->ops & HKI_OP_BIT(op)) && (((*a)->traits & HKI_BY_HOST) || (*a)->fan_in))
+                    check_levels(*a, (hki_op)op, l, (seed = hki_mix(seed, op)) >> 8);
+        hki_free(l);
+    }
+}
+
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_every_algorithm)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_every_algorithm),
+                                       cmocka_unit_test(test_numa_nodes_and_l3_groups)};
     return cmocka_run_group_tests(tests, open_plans, close_plans);
 }

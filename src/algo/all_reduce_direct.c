@@ -29,4 +29,5 @@ const hki_algo hki_algo_all_reduce_direct = {
     .traits = HKI_RANK_ORDER | HKI_REDUCES_ONCE | HKI_ENCODES,
     .emit = emit,
     .cost = cost,
+    .fan_in = hki_hosts_fan_in_flat,
 };

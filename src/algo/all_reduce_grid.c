@@ -33,4 +33,5 @@ const hki_algo hki_algo_all_reduce_grid = {
     .emit = emit,
     .parts = hki_hosts_parts_of_rows,
     .cost = cost,
+    .fan_in = hki_hosts_fan_in_rows,
 };

@@ -69,7 +69,7 @@ static void emit(hki_plan *p, const hki_call *c)
     k.by_rank = false;
     k.whole_rails = true;
 
-    hki_hosts_sum(p, &k);
+    hki_hosts_sum_by_levels(p, &k);
     for (uint32_t j = 0; j < rounds; j++)
         reduce_round(p, &k, j);
     for (uint32_t j = rounds; j-- > 0;)
@@ -85,4 +85,5 @@ const hki_algo hki_algo_all_reduce_hierarchical_circulant = {
     .traits = HKI_BY_HOST,
     .emit = emit,
     .parts = hki_hosts_parts,
+    .fan_in = hki_hosts_fan_in_levels,
 };

@@ -33,4 +33,5 @@ const hki_algo hki_algo_all_reduce_hierarchical_direct = {
     .emit = emit,
     .parts = hki_hosts_parts_by_rate,
     .cost = cost,
+    .fan_in = hki_hosts_fan_in,
 };

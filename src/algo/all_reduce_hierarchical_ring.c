@@ -9,7 +9,7 @@
 static void emit(hki_plan *p, const hki_call *c)
 {
     const hki_hosts k = hki_hosts_of(c);
-    hki_hosts_sum(p, &k);
+    hki_hosts_sum_by_levels(p, &k);
     hki_hosts_reduce_by_ring(p, &k);
     hki_hosts_gather_by_ring(p, &k);
     hki_hosts_spread(p, &k);
@@ -28,4 +28,5 @@ const hki_algo hki_algo_all_reduce_hierarchical_ring = {
     .emit = emit,
     .parts = hki_hosts_parts_of_long,
     .cost = cost,
+    .fan_in = hki_hosts_fan_in_levels,
 };

@@ -6,15 +6,14 @@
  * back and forth between hosts. */
 #include "algo/hosts.h"
 
+#define MIN_LOCAL_PART_BYTES 4096
+
 static void emit(hki_plan *p, const hki_call *c)
 {
     const hki_hosts k = hki_hosts_of(c);
-    const uint32_t first = c->layout ? c->layout->host[c->root] : c->root / k.size,
+    const uint32_t first = k.layout ? k.layout->host[c->root] : c->root / k.size,
                    before = (k.me + k.n - 1) % k.n, after = (k.me + 1) % k.n;
-    uint32_t others[k.size], n = 0;
 
-    for (uint32_t i = 0; i < k.size; i++)
-        if (i != k.place) others[n++] = hki_hosts_rank(&k, k.me, i);
     if (c->rank == c->root) hki_plan_copy(p, hki_out(c), hki_in(c));
     for (uint32_t rail = 0; rail < hki_out_blocks(c); rail++) {
         /* On the root's host everybody has it from the root. */
@@ -22,13 +21,21 @@ static void emit(hki_plan *p, const hki_call *c)
                        source = k.me == first ? c->root : agent;
         const hki_slice x = hki_blocks_of(HKI_OUT, rail, 1);
         if (c->rank != source)
-            hki_plan_recv(p, source, x);
+            hki_hosts_broadcast(p, &k, source, x);
         else if (k.me != first)
             hki_plan_recv(p, hki_hosts_agent(&k, before, rail), x);
         if (c->rank == agent && after != first)
             hki_plan_send(p, hki_hosts_agent(&k, after, rail), x);
-        if (c->rank == source) hki_plan_multicast(p, others, n, x);
+        if (c->rank == source) hki_hosts_broadcast(p, &k, source, x);
     }
+}
+
+/* Within a host, each part costs a FIFO entry for each reader. */
+static uint32_t parts(const hki_call *c)
+{
+    const size_t rails = hki_hosts_rails(c), bytes = c->count * hki_dtype_size(c->dtype);
+    const bool by_groups = hki_layout_outermost(c->layout) != c->layout;
+    return (uint32_t)(by_groups ? hki_min(rails, 1 + bytes / MIN_LOCAL_PART_BYTES) : rails);
 }
 
 const hki_algo hki_algo_broadcast_hierarchical_chain = {
@@ -38,5 +45,5 @@ const hki_algo hki_algo_broadcast_hierarchical_chain = {
     .span = HKI_SPAN_ONE,
     .traits = HKI_BY_HOST,
     .emit = emit,
-    .parts = hki_hosts_rails,
+    .parts = parts,
 };

@@ -13,19 +13,35 @@ static uint32_t first_of(const hki_hosts *k, uint32_t h)
 
 static uint32_t size_of(const hki_hosts *k, uint32_t h)
 {
-    return k->layout ? k->layout->first[h + 1] - k->layout->first[h]
+    return k->layout ? k->layout->first[k->base + h + 1] - k->layout->first[k->base + h]
                      : first_of(k, h + 1) - first_of(k, h);
 }
 
 uint32_t hki_hosts_rank(const hki_hosts *k, uint32_t h, uint32_t i)
 {
     HKI_DEBUG_ASSERT(h < k->n && i < size_of(k, h));
-    return k->layout ? k->layout->member[k->layout->first[h] + i] : first_of(k, h) + i;
+    return k->layout ? k->layout->member[k->layout->first[k->base + h] + i] : first_of(k, h) + i;
 }
 
 uint32_t hki_hosts_agent(const hki_hosts *k, uint32_t h, uint32_t rail)
 {
     return hki_hosts_rank(k, h, rail % size_of(k, h));
+}
+
+/* Which rank of this rank's host is `rank`? */
+static uint32_t place_of(const hki_hosts *k, uint32_t rank)
+{
+    uint32_t place = 0;
+    while (hki_hosts_rank(k, k->me, place) != rank)
+        place++;
+    return place;
+}
+
+/* Rank order takes precedence over groups within a host. */
+static const hki_layout *layout_of(const hki_call *c)
+{
+    const hki_layout *l = hki_layout_outermost(c->layout);
+    return l && !l->consecutive && hki_op_reduces(c->op) && !c->red.commutes ? c->layout : l;
 }
 
 /* Hosts of `size` consecutive ranks. */
@@ -84,7 +100,7 @@ static uint32_t rails_of(const hki_layout *l)
 
 hki_hosts hki_hosts_of(const hki_call *c)
 {
-    const hki_layout *l = c->layout;
+    const hki_layout *l = layout_of(c);
     uint32_t square = 1;
     for (uint32_t d = 1; !l && d * d <= c->ranks; d++)
         if (c->ranks % d == 0) square = d;
@@ -93,8 +109,7 @@ hki_hosts hki_hosts_of(const hki_call *c)
     const bool vector = hki_ops[c->op].in.is == HKI_VECTOR;
     hki_hosts k = {.call = c, .layout = l, .n = l->hosts, .me = l->host[c->rank]};
     k.size = size_of(&k, k.me);
-    while (hki_hosts_rank(&k, k.me, k.place) != c->rank)
-        k.place++;
+    k.place = place_of(&k, c->rank);
     k.by_rank = !vector || (l->equal && (!c->parts || c->parts == c->ranks));
     k.rails = k.by_rank ? l->most : c->parts / l->hosts;
     return k;
@@ -126,18 +141,41 @@ uint32_t hki_hosts_parts_by_rate(const hki_call *c)
 
 uint32_t hki_hosts_parts(const hki_call *c)
 {
-    const hki_layout *l = c->layout;
+    const hki_layout *l = layout_of(c);
     return !l || l->equal ? c->ranks : rails_of(l) * l->hosts;
 }
 
 uint32_t hki_hosts_parts_of_long(const hki_call *c)
 {
-    return hki_hosts_parts(c) * (c->layout && !c->layout->equal ? 4 : 1);
+    return hki_hosts_parts(c) * (c->layout && !layout_of(c)->equal ? 4 : 1);
 }
 
 uint32_t hki_hosts_rails(const hki_call *c)
 {
-    return c->layout ? rails_of(c->layout) : hki_hosts_of(c).size;
+    return c->layout ? rails_of(layout_of(c)) : hki_hosts_of(c).size;
+}
+
+uint32_t hki_hosts_fan_in(const hki_call *c)
+{
+    return c->layout ? layout_of(c)->most : hki_hosts_of(c).size;
+}
+
+uint32_t hki_hosts_fan_in_flat(const hki_call *c)
+{
+    return c->layout && c->layout->hosts > 1 ? 1 : c->ranks;
+}
+
+uint32_t hki_hosts_fan_in_rows(const hki_call *c)
+{
+    const uint32_t n = rows_in(c->ranks);
+    return (hki_hosts_fan_in_flat(c) + n - 1) / n;
+}
+
+uint32_t hki_hosts_fan_in_levels(const hki_call *c)
+{
+    for (uint32_t i = HKI_LEVELS; c->layout && i-- > 0;)
+        if (c->layout->level[i]->most >= HKI_LAYOUT_GROUP) return c->layout->level[i]->most;
+    return hki_hosts_fan_in(c);
 }
 
 hki_cost hki_hosts_cost(const hki_call *c, uint32_t passes, bool by_ring)
@@ -146,6 +184,7 @@ hki_cost hki_hosts_cost(const hki_call *c, uint32_t passes, bool by_ring)
     const uint64_t P = c->ranks, messages = passes * (P - 1);
     const uint64_t block = hki_ops[c->op].in.is == HKI_VECTOR ? c->count / P : c->count;
     if (k.layout && (!k.layout->equal || k.layout->rate)) return (hki_cost){0};
+    if (k.layout && c->layout->level[HKI_L3]->hosts > k.n) return (hki_cost){0};
     return (hki_cost){.rounds = passes * ((by_ring ? k.n - 1 : k.n > 1) + (k.size > 1)),
                       .messages = messages,
                       .busiest = messages * block,
@@ -154,10 +193,15 @@ hki_cost hki_hosts_cost(const hki_call *c, uint32_t passes, bool by_ring)
 
 /* ---- Which blocks */
 
+static hki_slice in_row(const hki_hosts *k, uint8_t buf, uint32_t row, uint32_t rail);
+
 /* The share of host h in a rail; an empty slice if it has none. */
 static hki_slice share(const hki_hosts *k, uint8_t buf, uint32_t h, uint32_t rail)
 {
     if (rail >= (k->by_rank ? size_of(k, h) : k->rails)) return hki_blocks_of(buf, 0, 0);
+    if (k->outer)
+        return in_row(k->outer, buf, k->outer_row,
+                      k->outer_rail + place_of(k->outer, hki_hosts_rank(k, h, rail)));
     if (k->by_rank) return hki_blocks_of(buf, hki_hosts_rank(k, h, rail), 1);
     if (!k->by_rate) return hki_blocks_of(buf, rail * k->n + h, 1);
     const uint32_t *s = k->layout->share;
@@ -169,7 +213,7 @@ static hki_slice sum_at(const hki_hosts *k, uint32_t h, uint32_t rail, bool last
 {
     const hki_slice s = share(k, HKI_OUT, h, rail);
     if (!s.n || !k->room) return s;
-    return last ? hki_out(k->call) : hki_blocks_of(HKI_TEMP, k->room[s.first], 1);
+    return last && !k->outer ? hki_out(k->call) : hki_blocks_of(HKI_TEMP, k->room[s.first], 1);
 }
 
 /* The sum of this host, after the first phase. */
@@ -187,7 +231,8 @@ void hki_hosts_make_room(hki_plan *p, hki_hosts *k, uint32_t *room, bool in_turn
     for (uint32_t rail = k->place; !in_turn && k->n > 1 && rail < k->rails; rail += k->size)
         for (uint32_t h = 0; h < k->n; h++) {
             const hki_slice s = share(k, HKI_IN, h, rail);
-            if (s.n) room[s.first] = hki_plan_temp(p, s).first;
+            const bool has_room = k->outer && h == k->me; /* the outer level made it */
+            if (s.n && !has_room) room[s.first] = hki_plan_temp(p, s).first;
         }
     k->room = room;
 }
@@ -242,8 +287,54 @@ void hki_hosts_sum(hki_plan *p, const hki_hosts *k)
             sum_turn(p, k, row, rail);
 }
 
+/* Divides this rank's host at the outermost level whose groups are large enough. Returns
+ * false if there is none. */
+static bool nest(const hki_hosts *k, uint32_t row, uint32_t rail, hki_hosts *inner)
+{
+    const hki_call *c = k->call;
+    for (hki_level level = 0; k->layout && k->n > 1 && level < HKI_LEVELS; level++) {
+        const hki_layout *l = c->layout->level[level];
+        *inner = (hki_hosts){.call = c,
+                             .layout = l,
+                             .by_rank = true,
+                             .outer = k,
+                             .base = l->host[hki_hosts_rank(k, k->me, 0)],
+                             .outer_row = row,
+                             .outer_rail = rail};
+        for (uint32_t ranks = 0; ranks < k->size; ranks += size_of(inner, inner->n++))
+            inner->rails = (uint32_t)hki_max(inner->rails, size_of(inner, inner->n));
+        if (inner->n == 1 || inner->rails < HKI_LAYOUT_GROUP) continue;
+        inner->me = l->host[c->rank] - inner->base;
+        inner->size = size_of(inner, inner->me);
+        inner->place = place_of(inner, c->rank);
+        return true;
+    }
+    return false;
+}
+
+void hki_hosts_sum_by_levels(hki_plan *p, const hki_hosts *k)
+{
+    for (uint32_t row = 0; k->size > 1 && row < rows(k); row++)
+        for (uint32_t rail = 0; rail < rails_in(k, row); rail += k->size) {
+            hki_hosts inner;
+            if (!nest(k, row, rail, &inner)) {
+                sum_turn(p, k, row, rail);
+                continue;
+            }
+            if (k->room) hki_hosts_make_room(p, &inner, k->room, false);
+            hki_hosts_sum_by_levels(p, &inner);
+            hki_hosts_reduce_by_ring(p, &inner);
+        }
+}
+
 static void spread_turn(hki_plan *p, const hki_hosts *k, uint32_t row, uint32_t rail)
 {
+    hki_hosts inner;
+    if (nest(k, row, rail, &inner)) {
+        hki_hosts_gather_directly(p, &inner);
+        hki_hosts_spread(p, &inner);
+        return;
+    }
     const uint32_t n = k->size, me = k->place;
     uint32_t others[n];
     for (uint32_t i = 1; i < n; i++)
@@ -261,6 +352,31 @@ void hki_hosts_spread(hki_plan *p, const hki_hosts *k)
         for (uint32_t rail = 0; rail < rails_in(k, row); rail += k->size)
             spread_turn(p, k, row, rail);
     }
+}
+
+void hki_hosts_broadcast(hki_plan *p, const hki_hosts *k, uint32_t source, hki_slice x)
+{
+    const uint32_t rank = k->call->rank;
+    uint32_t to[k->size], n = 0;
+    hki_hosts group = *k, inner;
+
+    /* On each level the source sends to one relay in each other group, the source of the next. */
+    for (; nest(&group, 0, 0, &inner); group = inner) {
+        const uint32_t home = inner.layout->host[source] - inner.base;
+        for (uint32_t h = 0; rank == source && h < inner.n; h++)
+            if (h != home) to[n++] = hki_hosts_agent(&inner, h, x.first);
+        if (inner.me == home) continue;
+        const uint32_t from = source;
+        source = hki_hosts_agent(&inner, inner.me, x.first);
+        if (rank == source) hki_plan_recv(p, from, x);
+    }
+    if (rank != source) {
+        hki_plan_recv(p, source, x);
+        return;
+    }
+    for (uint32_t i = 0; i < group.size; i++)
+        if (i != group.place) to[n++] = hki_hosts_rank(&group, group.me, i);
+    hki_plan_multicast(p, to, n, x);
 }
 
 /* ---- Between hosts, by a ring */

@@ -14,6 +14,10 @@
  * The flat algorithms are its extremes. If all ranks are on one host, the first and the last phase
  * do everything: `direct`. If each rank is a host of its own, the two others do: `ring`.
  *
+ * On a single host, its NUMA nodes or else its L3 groups stand for hosts. Further levels nest: the
+ * first and the last phase are then a reduce-scatter and an all-gather of the same kind, whose
+ * hosts are the groups of the next level.
+ *
  * A block of a rank belongs to this rank, and so does a part of a vector if all hosts have as many
  * ranks and shares are not halved. So reduce_scatter and all_gather give the bits of all_reduce.
  * Otherwise all hosts own equal shares of a vector, because each has one link, or shares by the
@@ -32,7 +36,11 @@ typedef struct hki_hosts {
     bool by_rank;         /* block r belongs to rank r; else rail i has n blocks from i * n on */
     bool by_rate;         /* rail i has the shares of the layout instead; not with by_rank */
     bool whole_rails;     /* a message on a host has the shares of all hosts; not with by_rank */
-    const uint32_t *room; /* the sum of block b is kept in TEMP, block room[b]. NULL: in OUT */
+    uint32_t *room;       /* the sum of block b is kept in TEMP, block room[b]. NULL: in OUT */
+    /* If nested: the hosts are the layout's groups from `base` on, and divide this rank's host in
+     * `outer`. The i-th rank of that host owns what rail outer_rail + i has in outer_row. */
+    const struct hki_hosts *outer;
+    uint32_t base, outer_row, outer_rail;
 } hki_hosts;
 
 /* The call's layout. If it has none, as many hosts as each has ranks, if possible: nothing is wrong
@@ -65,6 +73,12 @@ uint32_t hki_hosts_rails(const hki_call *);
 /* 2 if the shares by rate of a vector are long and all links alike: each share is then cut in two,
  * else 1. While the sums of the second half travel, the results of the first one return. */
 uint32_t hki_hosts_halves(const hki_call *);
+/* For .fan_in: of hki_hosts_sum on hki_hosts_of, hki_hosts_flat and hki_hosts_rows, and of
+ * hki_hosts_sum_by_levels. */
+uint32_t hki_hosts_fan_in(const hki_call *);
+uint32_t hki_hosts_fan_in_flat(const hki_call *);
+uint32_t hki_hosts_fan_in_rows(const hki_call *);
+uint32_t hki_hosts_fan_in_levels(const hki_call *);
 /* The i-th rank of host h, and the one that is the agent of a rail there. */
 uint32_t hki_hosts_rank(const hki_hosts *, uint32_t h, uint32_t i);
 uint32_t hki_hosts_agent(const hki_hosts *, uint32_t h, uint32_t rail);
@@ -76,10 +90,14 @@ hki_cost hki_hosts_cost(const hki_call *, uint32_t passes, bool by_ring);
 /* ---- The phases. By a ring, each link has one sender at a time, and n - 1 rounds are needed.
  * Directly, it is one round, and the sum is one reduction over all hosts. */
 void hki_hosts_sum(hki_plan *, const hki_hosts *);
+/* Nests, unlike hki_hosts_sum, and so rounds more than once and not in rank order. */
+void hki_hosts_sum_by_levels(hki_plan *, const hki_hosts *);
 void hki_hosts_reduce_by_ring(hki_plan *, const hki_hosts *);
 void hki_hosts_reduce_directly(hki_plan *, const hki_hosts *);
 void hki_hosts_gather_by_ring(hki_plan *, const hki_hosts *);
 void hki_hosts_gather_directly(hki_plan *, const hki_hosts *);
 void hki_hosts_spread(hki_plan *, const hki_hosts *);
+/* Sends a slice from `source` to the other ranks of its host, once into each group. */
+void hki_hosts_broadcast(hki_plan *, const hki_hosts *, uint32_t source, hki_slice);
 
 #endif

@@ -32,7 +32,7 @@ static void reduce_rail(hki_plan *p, const hki_hosts *k, uint32_t rail, uint32_t
 static void emit(hki_plan *p, const hki_call *c)
 {
     const hki_hosts k = hki_hosts_of(c);
-    const uint32_t last = c->layout ? c->layout->host[c->root] : c->root / k.size;
+    const uint32_t last = k.layout ? k.layout->host[c->root] : c->root / k.size;
 
     for (uint32_t rail = 0; rail < hki_in_blocks(c); rail++) {
         const uint32_t agent = hki_hosts_agent(&k, k.me, rail);

@@ -22,4 +22,5 @@ const hki_algo hki_algo_reduce_scatter_direct = {
     .traits = HKI_RANK_ORDER | HKI_REDUCES_ONCE | HKI_ENCODES,
     .emit = emit,
     .cost = hki_cost_direct,
+    .fan_in = hki_hosts_fan_in_flat,
 };

@@ -23,4 +23,5 @@ const hki_algo hki_algo_reduce_scatter_hierarchical_direct = {
     .traits = HKI_RANK_ORDER | HKI_BY_HOST | HKI_REDUCES_TWICE | HKI_ENCODES,
     .emit = emit,
     .cost = cost,
+    .fan_in = hki_hosts_fan_in,
 };

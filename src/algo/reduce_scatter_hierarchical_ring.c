@@ -9,7 +9,7 @@ static void emit(hki_plan *p, const hki_call *c)
     uint32_t room[c->ranks];
     hki_hosts k = hki_hosts_of(c);
     hki_hosts_make_room(p, &k, room, false);
-    hki_hosts_sum(p, &k);
+    hki_hosts_sum_by_levels(p, &k);
     hki_hosts_reduce_by_ring(p, &k);
 }
 
@@ -23,4 +23,5 @@ const hki_algo hki_algo_reduce_scatter_hierarchical_ring = {
     .traits = HKI_BY_HOST,
     .emit = emit,
     .cost = cost,
+    .fan_in = hki_hosts_fan_in_levels,
 };

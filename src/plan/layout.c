@@ -96,6 +96,12 @@ void hki_layout_set_locality(hki_layout *l, const uint32_t *node, const uint32_t
     l->level[HKI_L3] = divide(l->level[HKI_NUMA], l3, l + 2);
 }
 
+void hki_layout_group_ids(const hki_layout *l, uint32_t size, uint32_t *id)
+{
+    for (uint32_t i = 0; i < l->ranks; i++)
+        id[l->member[i]] = size ? (i - l->first[l->host[l->member[i]]]) / size : 0;
+}
+
 /* ---- Rates */
 
 /* A host that owns the part x of a vector of n bytes sends (1 - x) n of sums to other hosts and
@@ -173,16 +179,53 @@ static uint32_t read_hosts(const char *text, size_t len, uint32_t key[HKI_LAYOUT
     return ranks;
 }
 
+/* Reads either form, up to the next letter. Returns the number of ranks, or 0. */
+static uint32_t read_groups(const char *text, size_t len, size_t *at,
+                            uint32_t key[HKI_LAYOUT_RANKS])
+{
+    const size_t from = *at;
+    while (*at < len && !(isascii(text[*at]) && isalpha((unsigned char)text[*at])))
+        ++*at;
+    const uint32_t ranks = read_sizes(text + from, *at - from, key);
+    return ranks ? ranks : read_hosts(text + from, *at - from, key);
+}
+
+static const char *const level_names[HKI_LEVELS] = {"numa", "l3"};
+
+/* "numa 4+2 l3 2" */
+static bool read_levels(const char *text, size_t len, size_t at, hki_layout *l)
+{
+    uint32_t id[HKI_LEVELS][HKI_LAYOUT_RANKS] = {0};
+    for (hki_level i = 0; i < HKI_LEVELS; i++) {
+        const size_t n = strlen(level_names[i]);
+        if (len - at <= n || strncasecmp(text + at, level_names[i], n)) continue;
+        size_t end = at += n;
+        uint32_t size;
+        const uint32_t ranks = read_groups(text, len, &at, id[i]);
+        if (number(text, at, &end, HKI_LAYOUT_RANKS, &size) && size && end == at)
+            hki_layout_group_ids(l, size, id[i]);
+        else if (ranks != l->ranks)
+            return false;
+    }
+    hki_layout_set_locality(l, id[HKI_NUMA], id[HKI_L3]);
+    return at == len;
+}
+
 hk_status hki_layout_read(const char *text, size_t len, hki_layout **l, const char **error)
 {
-    uint32_t key[HKI_LAYOUT_RANKS], ranks = read_sizes(text, len, key);
+    size_t at = 0;
+    uint32_t key[HKI_LAYOUT_RANKS], ranks = read_groups(text, len, &at, key);
     *l = NULL;
     *error = "hosts are written 3+2+1, the ranks of each, or 0 1 0 2 1 0, the host of each rank";
-    if (!ranks) ranks = read_hosts(text, len, key);
     if (!ranks) return HK_INVALID;
     *error = "out of memory for the layout";
     *l = hki_layout_new(ranks, key);
-    return *l ? HK_OK : HK_NO_MEMORY;
+    if (!*l) return HK_NO_MEMORY;
+    if (at == len || read_levels(text, len, at, *l)) return HK_OK;
+    *error = "hosts are written 3+2+1, or with groups of all their ranks: 6 numa 4+2 l3 2";
+    hki_free(*l);
+    *l = NULL;
+    return HK_INVALID;
 }
 
 /* Reads the next rate of a list, in MB/s: "0.25" (GB/s) and "2 gbit" are 250. An item ends at a
@@ -221,13 +264,23 @@ hk_status hki_layout_read_rates(const char *text, size_t len, hki_layout *l, con
     return HK_OK;
 }
 
-void hki_layout_print(const hki_layout *l, hki_writer *w)
+static void print_groups(const hki_layout *l, hki_writer *w)
 {
     const uint32_t n = l->consecutive ? l->hosts : l->ranks;
     for (uint32_t i = 0; i < n; i++) {
         const uint32_t v = l->consecutive ? l->first[i + 1] - l->first[i] : l->host[i];
         const char *between = !i ? "" : l->consecutive ? "+" : " ";
         hki_append(w, "%s%u", between, v);
+    }
+}
+
+void hki_layout_print(const hki_layout *l, hki_writer *w)
+{
+    print_groups(l, w);
+    for (hki_level i = 0; i < HKI_LEVELS; i++) {
+        if (!hki_layout_has_level(l, i)) continue;
+        hki_append(w, " %s ", level_names[i]);
+        print_groups(l->level[i], w);
     }
 }
 
@@ -246,6 +299,8 @@ bool hki_layout_same(const hki_layout *a, const hki_layout *b)
 {
     if (!a || !b) return a == b;
     if (a->ranks != b->ranks || !a->rate != !b->rate) return false;
+    for (hki_level i = 0; i < HKI_LEVELS; i++)
+        if (memcmp(a->level[i]->host, b->level[i]->host, a->ranks * sizeof *a->host)) return false;
     return !memcmp(a->host, b->host, a->ranks * sizeof *a->host) &&
            (!a->rate || !memcmp(a->rate, b->rate, a->hosts * sizeof *a->rate));
 }

@@ -6,7 +6,8 @@
  *
  * As text it is either "3+2+1", the ranks of each host if they are consecutive, or "0 1 0 2 1 0",
  * the host of each rank. Rates are "1 1 0.1", one for each host, in GB/s; what matters most is how
- * they compare. */
+ * they compare. The hosts may be followed by "numa GROUPS" and by "l3 GROUPS". GROUPS are written
+ * like hosts, or as one number: so many consecutive ranks of a host form a group. */
 #ifndef HKI_LAYOUT_H
 #define HKI_LAYOUT_H
 
@@ -14,6 +15,7 @@
 
 enum {
     HKI_LAYOUT_RANKS = 4096, /* more are refused in texts */
+    HKI_LAYOUT_GROUP = 4,    /* ranks from which a group within a host repays an extra copy */
     HKI_LAYOUT_SHARES = 24   /* a host with an average link owns so many shares of a vector */
 };
 
@@ -50,6 +52,8 @@ void hki_layout_set_rates(hki_layout *, const uint32_t *rate);
 /* Sets each rank's NUMA node and L3 cache. Ids are compared within a host, and ranks with
  * HKI_LOCALITY_UNKNOWN form one group there. An array may be NULL: unknown for all ranks. */
 void hki_layout_set_locality(hki_layout *, const uint32_t *node, const uint32_t *l3);
+/* Fills id[] by rank, such that each group has `size` consecutive ranks of a host; 0: all. */
+void hki_layout_group_ids(const hki_layout *, uint32_t size, uint32_t *id);
 /* Reads text[0 .. len). HK_INVALID or HK_NO_MEMORY: *error is a static text. */
 hk_status hki_layout_read(const char *text, size_t len, hki_layout **, const char **error);
 /* Reads the rates of a layout, separated by blanks or commas. HK_INVALID: *error is a static text,
@@ -65,6 +69,26 @@ bool hki_layout_same(const hki_layout *, const hki_layout *);
 static inline bool hki_layout_hierarchical(const hki_layout *l)
 {
     return l && l->hosts > 1 && l->hosts < l->ranks;
+}
+
+static inline bool hki_layout_separates(const hki_layout *l, uint32_t a, uint32_t b)
+{
+    return l->host[a] != l->host[b];
+}
+
+/* Returns whether a level has more groups than the one above it. */
+static inline bool hki_layout_has_level(const hki_layout *l, hki_level level)
+{
+    return l && l->level[level]->hosts > (level ? l->level[level - 1] : l)->hosts;
+}
+
+/* Returns what hierarchical algorithms take for hosts. On a single host that is the outermost
+ * hierarchical level, if there is one. */
+static inline const hki_layout *hki_layout_outermost(const hki_layout *l)
+{
+    for (hki_level i = 0; l && l->hosts == 1 && !l->rate && i < HKI_LEVELS; i++)
+        if (hki_layout_hierarchical(l->level[i])) return l->level[i];
+    return l;
 }
 
 #endif
