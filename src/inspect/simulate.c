@@ -2,6 +2,7 @@
 #include "inspect/simulate.h"
 
 #include "inspect/fabric.h"
+#include "tune/predict.h"
 
 #include <float.h>
 
@@ -32,12 +33,14 @@ typedef struct resource {
 typedef struct simulation {
     const hki_schedules *s;
     const hk_tool_cluster *c;
+    const hki_layout *layout;
     hki_fabric fabric;
     uint32_t ranks; /* that are simulated */
     uint32_t chunks, depth;
     runner *runners; /* `depth` of each rank */
     float *arrival;  /* by rank, chunk and reading: when the message is there; 0: not sent yet */
     resource *cpus, *links;
+    resource (*group_links)[HKI_LEVELS][2]; /* out of each group, and into it */
     turn *heap;
     uint32_t turns;
     double end;
@@ -149,6 +152,24 @@ static double transfer(simulation *m, uint32_t from, uint32_t to, double t, doub
     return there + m->c->rates.far.latency_us;
 }
 
+/* Returns when a message within a host has passed the links of the groups at both ends. */
+static double cross_groups(simulation *m, uint32_t from, uint32_t to, double t, double bytes)
+{
+    static const hki_interconnect usual[HKI_LEVELS] = HKI_INTERCONNECTS_USUAL;
+    double passed = t, latency_us = 0;
+    for (hki_level i = 0; i < HKI_LEVELS; i++) {
+        const hki_layout *l = m->layout->level[i];
+        if (!hki_layout_separates(l, from, to)) continue;
+        const double takes = bytes * usual[i].byte_ps / 1e6;
+        latency_us += usual[i].latency_ns / 1e3;
+        for (uint32_t end = 0; hki_layout_has_level(m->layout, i) && end < 2; end++) {
+            const double begins = use(&m->group_links[l->host[end ? to : from]][i][end], t, takes);
+            if (begins + takes > passed) passed = begins + takes;
+        }
+    }
+    return passed + latency_us;
+}
+
 static float *arrival(const simulation *m, uint32_t rank, uint32_t chunk, uint32_t reading)
 {
     return &m->arrival[((size_t)rank * m->chunks + chunk) * m->s->readings + reading];
@@ -171,7 +192,7 @@ static double send(simulation *m, uint32_t who, const hki_action *a, double t)
     }
     me->wrote = me->wrote || !far;
     const double there = far ? transfer(m, rank / q, reader / q, t - copying, bytes)
-                             : t + path->latency_us;
+                             : cross_groups(m, rank, peer, t, bytes) + path->latency_us;
     *arrival(m, reader, me->chunk, a->reading) = there > 0 ? (float)there : FLT_MIN;
     if (other->waits && other->chunk == me->chunk && other->reading == a->reading) {
         other->waits = false;
@@ -260,7 +281,8 @@ static void report(const simulation *m, hk_tool_simulation *result)
 static hk_status simulate(simulation *m, const char **why)
 {
     *why = "out of memory";
-    if (!m->runners || !m->arrival || !m->cpus || !m->links || !m->heap) return HK_NO_MEMORY;
+    if (!m->runners || !m->arrival || !m->cpus || !m->links || !m->group_links || !m->heap)
+        return HK_NO_MEMORY;
     for (uint32_t i = 0; i < m->ranks * m->depth; i++) {
         const bool late = chosen(i / m->depth, m->c->late_ranks, m->ranks);
         m->runners[i].chunk = i % m->depth;
@@ -284,10 +306,11 @@ static uint32_t chunks_of(const hki_schedules *s, size_t slot_bytes)
     return (uint32_t)hki_max((s->block + chunk - 1) / chunk, 1);
 }
 
-hk_status hki_simulate(const hki_schedules *s, const hk_tool_cluster *c, hk_tool_simulation *result,
-                       const char **why)
+hk_status hki_simulate(const hki_schedules *s, const hki_layout *layout, const hk_tool_cluster *c,
+                       hk_tool_simulation *result, const char **why)
 {
     simulation m = {.s = s, .c = c, .ranks = hosts_alike(s, c) ? c->ranks_per_host : s->ranks};
+    m.layout = layout;
     m.chunks = chunks_of(s, c->slot_bytes);
     m.depth = m.chunks < DEPTH ? 1 : DEPTH;
     const uint64_t readings = (uint64_t)m.ranks * s->readings * m.chunks;
@@ -301,6 +324,7 @@ hk_status hki_simulate(const hki_schedules *s, const hk_tool_cluster *c, hk_tool
     m.arrival = hki_alloc((readings + 1) * sizeof *m.arrival);
     m.cpus = hki_alloc(m.ranks * sizeof *m.cpus);
     m.links = hki_alloc(m.fabric.links * sizeof *m.links);
+    m.group_links = hki_alloc(m.ranks * sizeof *m.group_links);
     m.heap = hki_alloc((size_t)m.ranks * m.depth * sizeof *m.heap);
     const hk_status status = simulate(&m, why);
     if (!status) report(&m, result);
@@ -308,6 +332,7 @@ hk_status hki_simulate(const hki_schedules *s, const hk_tool_cluster *c, hk_tool
     hki_free(m.arrival);
     hki_free(m.cpus);
     hki_free(m.links);
+    hki_free(m.group_links);
     hki_free(m.heap);
     return status;
 }

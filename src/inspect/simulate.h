@@ -13,7 +13,7 @@
 enum { HKI_SIMULATE_MOST = 1 << 27 /* messages one by one: about a minute */ };
 
 /* HK_NO_MEMORY, or HK_UNSUPPORTED: *why is a static text then. */
-hk_status hki_simulate(const hki_schedules *, const hk_tool_cluster *, hk_tool_simulation *,
-                       const char **why);
+hk_status hki_simulate(const hki_schedules *, const hki_layout *, const hk_tool_cluster *,
+                       hk_tool_simulation *, const char **why);
 
 #endif

@@ -13,6 +13,10 @@ static hki_rates keep_term(hki_rates v, hk_tool_term term)
     if (term != HK_TERM_REMOTE_LATENCY) v.far.latency_ns = 0;
     if (term != HK_TERM_LINK) v.link_ps = 0;
     if (term != HK_TERM_REDUCE) v.reduce_ps = 0;
+    for (hki_level i = 0; i < HKI_LEVELS; i++) {
+        if (term != HK_TERM_LATENCY) v.level[i].latency_ns = 0;
+        if (term != HK_TERM_COPY) v.level[i].byte_ps = 0;
+    }
     return v;
 }
 

@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The functions of hocket/unstable/plan.h that predict times and tell choices. */
 #include "inspect/tool_plans.h"
-#include "tune/choose.h"
 #include "tune/predict.h"
+#include "tune/window.h"
+
+#include <hocket/unstable/locality.h>
 
 static hk_tool_path shown(const hki_path *p)
 {
@@ -49,19 +51,22 @@ hki_rates hki_tool_rates(const hk_tool_rates *rates)
                        .reduce_ps = ps_of(rates->reduce_gb_per_s),
                        .cpus = rates->cpus > 0 ? (uint32_t)rates->cpus : 0,
                        .one_machine = rates->one_machine != 0,
-                       .link_ps = ps_of(rates->link_gb_per_s)};
+                       .link_ps = ps_of(rates->link_gb_per_s),
+                       .level = HKI_INTERCONNECTS_USUAL};
 }
 
 size_t hki_tool_message_bytes(const hki_call *call, const hki_rates *v)
 {
     const size_t slot = hki_usual_slot_bytes(where_of(call->layout, call->ranks, (int)v->cpus));
-    return hki_message_bytes(call, v->link_ps ? 1000000 / v->link_ps : 0, slot);
+    return hki_message_bytes(call, v->link_ps ? 1000000 / v->link_ps : 0,
+                             hki_window_slot_bytes(call->slots, HK_TOOL_USUAL_SLOTS, slot));
 }
 
 HK_API int hk_tool_plans_predict(hk_tool_plans *t, const hk_tool_rates *rates,
                                  hk_tool_prediction *prediction)
 {
-    static const char *const limits[] = {"CPU", "link, sending", "link, receiving"};
+    static const char *const limits[] = {"CPU", "link, sending", "link, receiving", "NUMA node",
+                                         "L3 group"};
     const hki_rates v = hki_tool_rates(rates);
     hki_prediction p;
     if (!hki_predict(t->at, t->ranks, hki_tool_message_bytes(&t->at[0]->call, &v), &v, &p))
@@ -81,4 +86,17 @@ HK_API const char *hk_tool_choice(const hk_tool_call *call, int cpus)
         hki_choose(&c, where_of(layout, call->ranks, cpus), NULL, 0, false, &algo, error);
     hki_free(layout);
     return algo ? algo->name : NULL;
+}
+
+HK_API uint32_t hk_tool_slots(const hk_tool_call *call, int cpus)
+{
+    hki_layout *layout;
+    hki_call c;
+    const bool valid = !hki_tool_call(call, HKI_LAYOUT_RANKS, &c, &layout);
+    const hki_algo *algo = valid ? hki_algo_find(c.op, call->algorithm) : NULL;
+    const hki_where where = where_of(layout, call->ranks, cpus);
+    c.slots = HK_TOOL_USUAL_SLOTS;
+    if (algo) c.slots = hki_window_slots(algo, &c, where, hki_usual_slot_bytes(where));
+    hki_free(layout);
+    return c.slots;
 }

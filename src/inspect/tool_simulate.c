@@ -2,7 +2,8 @@
  * The function of hocket/unstable/plan.h that simulates many ranks. */
 #include "inspect/tool_plans.h"
 #include "inspect/simulate.h"
-#include "tune/choose.h"
+#include "inspect/traffic.h"
+#include "tune/window.h"
 
 #include <stdio.h>
 
@@ -22,19 +23,50 @@ static const char *wrong_cluster(const hk_tool_call *call, const hk_tool_cluster
     return NULL;
 }
 
-static hki_layout *equal_hosts(uint32_t ranks, uint32_t ranks_per_host)
+static hki_layout *equal_hosts(uint32_t ranks, uint32_t ranks_per_host, const hk_tool_locality *in)
 {
-    uint32_t *host = hki_alloc(ranks * sizeof *host);
+    uint32_t *host = hki_alloc(2 * (size_t)ranks * sizeof *host);
     for (uint32_t r = 0; host && r < ranks; r++)
         host[r] = r / ranks_per_host;
     hki_layout *l = host ? hki_layout_new(ranks, host) : NULL;
+    if (l) {
+        uint32_t *node = host, *l3 = host + ranks;
+        hki_layout_group_ids(l, in->ranks_per_numa, node);
+        hki_layout_group_ids(l, in->ranks_per_l3, l3);
+        hki_layout_set_locality(l, node, l3);
+    }
     hki_free(host);
     return l;
+}
+
+/* Hosts whose ranks have the same schedules have the same traffic. */
+static void count_traffic(const hki_schedules *s, const hki_layout *l, hk_tool_traffic *traffic)
+{
+    const uint32_t ranks = (uint32_t)hki_max(s->n, l->most), copies = s->ranks / ranks;
+    *traffic = (hk_tool_traffic){0};
+    for (uint32_t r = 0; r < ranks; r++)
+        for (uint32_t i = 0; i < s->of[r % s->n].n; i++) {
+            const hki_action *a = &s->of[r % s->n].actions[i];
+            if (a->kind != HKI_ACTION_SEND && a->kind != HKI_ACTION_REPEAT) continue;
+            hki_traffic_add(traffic, l, r, hki_schedules_peer(s, r, a->peer),
+                            (double)a->bytes * copies);
+        }
 }
 
 HK_API hk_status hk_tool_simulate(const hk_tool_call *call, const hk_tool_cluster *cluster,
                                   hk_tool_simulation *result, char error[HK_TOOL_TEXT])
 {
+    hk_tool_traffic unused;
+    return hk_tool_simulate_locality(call, cluster, &(hk_tool_locality){0}, result, &unused, error);
+}
+
+HK_API hk_status hk_tool_simulate_locality(const hk_tool_call *call, const hk_tool_cluster *cluster,
+                                           const hk_tool_locality *locality,
+                                           hk_tool_simulation *result, hk_tool_traffic *traffic,
+                                           char error[HK_TOOL_TEXT])
+{
+    const hki_where where = hki_where_of(call->ranks > cluster->ranks_per_host, false);
+    const size_t slot = cluster->slot_bytes ? cluster->slot_bytes : hki_usual_slot_bytes(where);
     const hki_algo *algo = NULL;
     hk_tool_call bare = *call;
     hki_call c;
@@ -49,17 +81,22 @@ HK_API hk_status hk_tool_simulate(const hk_tool_call *call, const hk_tool_cluste
     if (!why) why = hki_algo_objection(algo, &c);
     hk_status status = why ? HK_INVALID : HK_OK;
     if (!status) {
-        c.layout = layout = equal_hosts(c.ranks, cluster->ranks_per_host);
+        c.layout = layout = equal_hosts(c.ranks, cluster->ranks_per_host, locality);
         c.slots = HK_TOOL_USUAL_SLOTS;
+        c.slots = hki_window_slots(algo, &c, where, slot);
         why = "out of memory";
         status = layout ? hki_schedules_write(&s, algo, &c, cluster->ranks_per_host, &why)
                         : HK_NO_MEMORY;
     }
     hk_tool_cluster k = *cluster;
-    if (!status && !k.slot_bytes)
-        k.slot_bytes = hki_message_bytes(&c, (uint32_t)(k.rates.link_gb_per_s * 1000),
-                                         hki_usual_slot_bytes(HKI_REMOTE));
-    if (!status) status = hki_simulate(&s, &k, result, &why);
+    if (!status) {
+        const uint32_t link = layout->hosts > 1 ? (uint32_t)(k.rates.link_gb_per_s * 1000) : 0;
+        k.slot_bytes = hki_window_slot_bytes(c.slots, HK_TOOL_USUAL_SLOTS,
+                                             hki_max(slot, (size_t)c.ranks * HKI_LINE));
+        if (!cluster->slot_bytes) k.slot_bytes = hki_message_bytes(&c, link, k.slot_bytes);
+        status = hki_simulate(&s, layout, &k, result, &why);
+    }
+    if (!status) count_traffic(&s, layout, traffic);
     hki_schedules_free(&s);
     hki_free(layout);
     *error = 0;

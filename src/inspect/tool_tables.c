@@ -4,6 +4,7 @@
 #include "comm/comm.h"
 #include "plan/reduction.h"
 #include "tune/predict.h"
+#include "tune/window.h"
 
 #include "base/status.h"
 #include "kern/kern.h"
@@ -162,10 +163,11 @@ HK_API double hk_tool_predicted(hk_comm *comm, const char *op, size_t count, hk_
     const hki_cache *cache = &comm->tasks.cache;
     if (cache->link) rates.link_ps = 1000000 / cache->link;
     if (comm->routes.shape.oversubscribed) rates.cpus = hki_cpus();
-    const uint64_t ns = a ? hki_predict_call(a, &c,
-                                             hki_message_bytes(&c, cache->link, cache->slot_bytes),
-                                             &rates)
-                          : UINT64_MAX;
+    if (!a) return 0;
+    const uint32_t slots = hki_window_slots(a, &c, cache->where, cache->slot_bytes);
+    const size_t bytes = hki_window_slot_bytes(slots, c.slots, cache->slot_bytes);
+    c.slots = slots;
+    const uint64_t ns = hki_predict_call(a, &c, hki_message_bytes(&c, cache->link, bytes), &rates);
     return ns == UINT64_MAX ? 0 : (double)ns / 1000;
 }
 

@@ -67,7 +67,9 @@ static const hki_setting table[] = {
      .help = "Larger transfers are split into messages of this size. auto is 64 KiB; with TCP it "
              "is 512 KiB, or 256 KiB if the CPUs are oversubscribed; with RDMA, 60 KiB."},
     {"HOCKET_SLOTS", INTEGER(2, 64), .default_value = STRING(HK_TOOL_USUAL_SLOTS),
-     .must_agree = true, .help = "Messages in flight per channel."},
+     .must_agree = true,
+     .help = "Messages in flight per channel. Reductions over more local ranks use more, shorter "
+             "messages."},
     {"HOCKET_DEVICE_POOL", SIZE(64 << 10, 1 << 30), .default_value = "32M", .must_agree = true,
      .help = "Pinned host memory per communicator for staging GPU buffers, rounded down to a power "
              "of two. It is allocated at the first call on such buffers."},

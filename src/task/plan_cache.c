@@ -2,6 +2,7 @@
 #include "task/plan_cache.h"
 
 #include "plan/resize.h"
+#include "tune/window.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -12,6 +13,12 @@ static uint64_t hash_counts(uint64_t h, const hki_call *c)
     for (unsigned i = 0; i < HKI_COUNT(vectors); i++)
         if (vectors[i]) h = hki_hash_bytes(h, vectors[i], c->ranks * sizeof(size_t));
     return hki_mix(h, c->count);
+}
+
+static size_t message_bytes(const hki_cache *cache, const hki_entry *e, const hki_call *c)
+{
+    return hki_message_bytes(
+        c, cache->link, hki_window_slot_bytes(e->plan.call.slots, c->slots, cache->slot_bytes));
 }
 
 static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const hki_call *c,
@@ -26,16 +33,16 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
                                   error);
     if (status) return status;
     HKI_ASSERT(!hki_algo_objection(algo, c));
-    status = hki_algo_plan(algo, c, &e->plan);
+    hki_call planned = *c;
+    planned.slots = hki_window_slots(algo, c, cache->where, cache->slot_bytes);
+    status = hki_algo_plan(algo, &planned, &e->plan);
     if (!status) status = hki_plan_hazards(&e->plan);
     if (status) {
         snprintf(error, 160, "%s by %s: %s", hki_op_name(c->op), algo->name,
                  e->plan.error ? e->plan.error : hk_status_string(status));
         return status == HK_NO_MEMORY ? status : HK_UNSUPPORTED;
     }
-    if (!hki_program_init(&e->program, &e->plan,
-                          hki_message_bytes(c, cache->link, cache->slot_bytes)))
-        return HK_NO_MEMORY;
+    if (!hki_program_init(&e->program, &e->plan, message_bytes(cache, e, c))) return HK_NO_MEMORY;
     e->key = *key;
     e->algo = algo;
     e->sizes = hki_choice_range(c, cache->where, cache->tuned);
@@ -69,9 +76,8 @@ bool hki_cache_resize(hki_cache *cache, hki_entry *e, const hki_call *c)
         !hki_plan_resizable(&e->plan, c))
         return false;
     if (e->plan.blocks[HKI_TEMP].n) e->prepared = false;
-    const size_t slot_bytes = c->layout && c->layout->hosts > 1
-                                  ? hki_message_bytes(c, cache->link, cache->slot_bytes)
-                                  : e->program.slot_bytes;
+    const size_t slot_bytes = c->layout && c->layout->hosts > 1 ? message_bytes(cache, e, c)
+                                                                : e->program.slot_bytes;
     if (!hki_plan_resize(&e->plan, c) || !hki_program_resize(&e->program, &e->plan, slot_bytes)) {
         e->used = e->built = 0;
         return false;

@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "task/plan_cache.h"
+#include "net/shm/shm_port.h"
+#include "tune/window.h"
 #include "test.h"
 
 enum { PLACES = HKI_CACHE_SETS * HKI_CACHE_WAYS };
@@ -116,6 +118,28 @@ static void without_memory_no_algorithm_is_chosen(void **state)
     hki_free(l);
 }
 
+_Static_assert(HKI_WINDOW_MAX_SLOTS <= PARCELS, "the ring holds the messages of a window");
+
+static void many_ranks_get_more_and_shorter_slots(void **state)
+{
+    hki_call call = {.op = HKI_ALL_REDUCE,
+                     .ranks = 64,
+                     .slots = 8,
+                     .dtype = HK_F32,
+                     .red = {.op = HKI_SUM, .commutes = true}};
+    char error[160];
+    hk_status status;
+    cache.slot_bytes = 64 << 10;
+    for (call.count = 1000000; call.count < 1000002; call.count++) {
+        hki_entry *e = hki_cache_get(&cache, &call, 0, 0, &status, error);
+        assert_non_null(e);
+        assert_int_equal(e->plan.call.slots, 64);
+        assert_int_equal(e->program.slot_bytes, 8 << 10);
+        hki_cache_unpin(e);
+    }
+    assert_int_equal(cache.resizes, 1);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -124,6 +148,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(the_least_recently_used_goes, start, end),
         cmocka_unit_test_setup_teardown(more_can_be_in_use_than_have_a_place, start, end),
         cmocka_unit_test_setup_teardown(without_memory_no_algorithm_is_chosen, start, end),
+        cmocka_unit_test_setup_teardown(many_ranks_get_more_and_shorter_slots, start, end),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

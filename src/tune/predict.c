@@ -29,6 +29,9 @@ typedef struct play {
     moment *heap;
     uint32_t waiting;
     uint64_t *cpu, *cpu_busy, *out, *in, *link_busy; /* free from then on; in use for so long */
+    struct group_link {
+        uint64_t free, busy;
+    } * group_links[HKI_LEVELS]; /* out of each group, and into it; NULL: no such level */
     uint32_t cpus;
     uint64_t ended[CHUNKS];
 } play;
@@ -225,7 +228,12 @@ static void leave(play *p, uint32_t chunk, uint32_t k, uint64_t sent)
     const uint32_t from = host_of(p, p->graph.rank_of[m->from]);
     const hki_rates *v = p->rates;
     if (from == host_of(p, m->dst)) {
-        release(p, chunk * p->graph.nodes + m->to, sent + v->near.latency_ns * UINT64_C(1000));
+        const uint64_t at = sent + v->near.latency_ns * UINT64_C(1000);
+        if (p->layout &&
+            hki_layout_separates(p->layout->level[HKI_L3], p->graph.rank_of[m->from], m->dst))
+            push(p, at, p->steps + chunk * p->graph.nmsgs + k);
+        else
+            release(p, chunk * p->graph.nodes + m->to, at);
         return;
     }
     const uint64_t bytes = travels(p, m, chunk), ps = bytes * link_ps(p, from),
@@ -235,6 +243,28 @@ static void leave(play *p, uint32_t chunk, uint32_t k, uint64_t sent)
     push(p, leaves + v->far.latency_ns * UINT64_C(1000), p->steps + chunk * p->graph.nmsgs + k);
 }
 
+/* Returns when a message within a host has passed the links of the groups at both ends. */
+static uint64_t cross_groups(play *p, const hki_message *m, uint32_t chunk, uint64_t at)
+{
+    const hki_graph *g = &p->graph;
+    const uint32_t ends[2] = {g->rank_of[m->from], m->dst};
+    const uint64_t bytes = bytes_of(p, g->plans[ends[0]], hki_graph_step(g, m->from)->slice, chunk);
+    uint64_t passed = at, latency_ns = 0;
+    for (hki_level i = 0; i < HKI_LEVELS; i++) {
+        const hki_layout *l = p->layout->level[i];
+        if (!hki_layout_separates(l, ends[0], ends[1])) continue;
+        const uint64_t ps = bytes * p->rates->level[i].byte_ps;
+        latency_ns += p->rates->level[i].latency_ns;
+        for (uint32_t end = 0; p->group_links[i] && end < 2; end++) {
+            struct group_link *link = &p->group_links[i][2 * l->host[ends[end]] + end];
+            link->free = hki_max(link->free, at) + ps;
+            link->busy += ps;
+            passed = hki_max(passed, link->free);
+        }
+    }
+    return passed + latency_ns * 1000;
+}
+
 /* Its first bytes have come to the other host. Messages take the link there in turn. */
 static void arrive(play *p, moment it)
 {
@@ -242,6 +272,10 @@ static void arrive(play *p, moment it)
                    k = (it.what - p->steps) % p->graph.nmsgs;
     const hki_message *m = &p->graph.msgs[k];
     const uint32_t from = host_of(p, p->graph.rank_of[m->from]), to = host_of(p, m->dst);
+    if (from == to) {
+        release(p, chunk * p->graph.nodes + m->to, cross_groups(p, m, chunk, it.at));
+        return;
+    }
     const uint64_t bytes = travels(p, m, chunk), ps = bytes * link_ps(p, to),
                    comes = hki_max(it.at, p->in[to]);
     p->in[to] = comes + ps;
@@ -295,6 +329,13 @@ static uint64_t find_limit(const play *p, uint32_t hosts, uint64_t end, hki_pred
             result->limit = k % 2 ? HKI_LIMIT_RECEIVING : HKI_LIMIT_SENDING;
             result->which = k / 2;
         }
+    for (hki_level i = 0; i < HKI_LEVELS; i++)
+        for (uint32_t k = 0; p->group_links[i] && k < 2 * p->layout->level[i]->hosts; k++)
+            if (p->group_links[i][k].busy > most) {
+                most = p->group_links[i][k].busy;
+                result->limit = HKI_LIMIT_LEVEL + i;
+                result->which = k / 2;
+            }
     result->percent = end ? (uint32_t)(most * 100 / end) : 0;
     return most;
 }
@@ -322,6 +363,9 @@ static bool play_all(play *p, hki_prediction *result)
     p->out = new_of(p, hosts, sizeof *p->out);
     p->in = new_of(p, hosts, sizeof *p->in);
     p->link_busy = new_of(p, 2 * (size_t)hosts, sizeof *p->link_busy);
+    for (hki_level i = 0; i < HKI_LEVELS; i++)
+        if (hki_layout_has_level(p->layout, i))
+            p->group_links[i] = new_of(p, 2 * (size_t)ranks, sizeof *p->group_links[i]);
     if (g->status || !collect(p, (uint32_t)hki_max(g->plans[0]->call.slots, 2))) return false;
     for (uint32_t s = 0; s < p->steps; s++)
         if (!p->waits[s]) push(p, 0, s);

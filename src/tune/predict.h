@@ -18,6 +18,14 @@ typedef struct hki_path {
     uint32_t copy_ps;    /* CPU time of each end for a byte */
 } hki_path;
 
+/* The link of each NUMA node or L3 group to the others, which its ranks share. */
+typedef struct hki_interconnect {
+    uint32_t latency_ns; /* added to that of `near` */
+    uint32_t byte_ps;    /* in each direction */
+} hki_interconnect;
+/* By level. These are assumed, not measured. */
+#define HKI_INTERCONNECTS_USUAL {{100, 20}, {100, 20}}
+
 typedef struct hki_rates {
     hki_path near, far;
     uint32_t reduce_ps;      /* CPU time for a byte of each operand */
@@ -25,12 +33,13 @@ typedef struct hki_rates {
     uint32_t cpus;           /* of each host; 0: one for each rank */
     bool one_machine;        /* all hosts share these CPUs, as in a test */
     uint32_t link_ps;        /* time of a byte on a host's link, if the layout has no rates */
+    hki_interconnect level[HKI_LEVELS];
 } hki_rates;
 /* Of a usual machine at a network of 1 Gbit/s. */
 #define HKI_RATES_USUAL                                                                            \
     {                                                                                              \
         .near = {100, 100, 100}, .far = {10000, 20000, 300}, .reduce_ps = 40, .code_ps = 150,      \
-        .link_ps = 8400                                                                            \
+        .link_ps = 8400, .level = HKI_INTERCONNECTS_USUAL                                          \
     }
 
 /* Returns the usual rates, with the layout's latency if it is known. Only RDMA devices state one,
@@ -44,7 +53,12 @@ static inline hki_rates hki_rates_of(const hki_layout *l)
 }
 
 /* What is busy for the longest time. */
-typedef enum hki_limit { HKI_LIMIT_CPU, HKI_LIMIT_SENDING, HKI_LIMIT_RECEIVING } hki_limit;
+typedef enum hki_limit {
+    HKI_LIMIT_CPU,
+    HKI_LIMIT_SENDING,
+    HKI_LIMIT_RECEIVING,
+    HKI_LIMIT_LEVEL /* plus a hki_level: the link of a group */
+} hki_limit;
 
 typedef struct hki_prediction {
     uint64_t ns;

@@ -43,11 +43,14 @@ hk_tool_plans *plan_read(const char *path)
     return plans;
 }
 
-hk_tool_plans *plan_build_checked(const hk_tool_call *call, hk_tool_cost *measured)
+hk_tool_plans *plan_build_checked(const hk_tool_call *call, int cpus, hk_tool_cost *measured)
 {
     char error[HK_TOOL_TEXT];
     hk_tool_report report;
-    hk_tool_plans *plans = hk_tool_plans_build(call, HK_TOOL_ALL_RANKS, error);
+    hk_tool_call planned = *call;
+    const uint32_t slots = hk_tool_slots(call, cpus);
+    if (slots > HK_TOOL_USUAL_SLOTS) planned.slots = slots;
+    hk_tool_plans *plans = hk_tool_plans_build(&planned, HK_TOOL_ALL_RANKS, error);
     if (!plans) return NULL;
     hk_tool_plans_check(plans, &report);
     *measured = report.cost;
@@ -83,6 +86,16 @@ const char *plan_time_text(double us, char text[32])
     else
         snprintf(text, 32, "%.2f s", us / 1e6);
     return text;
+}
+
+void plan_print_traffic_header(void)
+{
+    printf("\n%-30s %15s %15s %15s\n", "bytes between", "hosts", "NUMA nodes", "L3 groups");
+}
+
+void plan_print_traffic(const char *name, const hk_tool_traffic *t)
+{
+    printf("  %-28s %15.0f %15.0f %15.0f\n", name, t->hosts, t->numa, t->l3);
 }
 
 size_t plan_rank_list(struct argp_state *state, char *text, long low, long high, uint32_t *ranks)

@@ -6,6 +6,7 @@
 #include "tool.h"
 
 #include <hocket/unstable/estimate.h>
+#include <hocket/unstable/locality.h>
 
 #include <stdio.h>
 
@@ -14,6 +15,9 @@ enum { PLAN_LIST = 16 };
 #define PLAN_HOSTS_HELP                                                                            \
     "instead of --ranks: how many ranks are on each host, such as 3+2+1, or the host of each "     \
     "rank, such as \"0 1 0 2 1 0\""
+
+#define PLAN_NUMA_HELP "consecutive ranks of a host on each NUMA node (all)"
+#define PLAN_L3_HELP "consecutive ranks of a host that share an L3 cache (all of a NUMA node)"
 
 /* The predictor's options. The child's input is a hk_tool_rates, which it initializes. */
 extern const struct argp_child plan_rate_options[];
@@ -27,12 +31,16 @@ size_t plan_count(const hk_tool_op *, hk_dtype, uint32_t ranks, size_t bytes);
 
 /* 1234567 us as "1.23 s"; a negative time as "-". */
 const char *plan_time_text(double us, char text[32]);
+/* Print a table of the bytes that cross each boundary. */
+void plan_print_traffic_header(void);
+void plan_print_traffic(const char *name, const hk_tool_traffic *);
 /* How many ranks the value of --hosts has. */
 uint32_t plan_hosts(struct argp_state *, const char *text);
 /* Plans of all ranks from a file, or - for standard input. Ends the process if there are none. */
 hk_tool_plans *plan_read(const char *path);
-/* Builds and checks the plans of all ranks. Returns NULL if the algorithm cannot do the call. */
-hk_tool_plans *plan_build_checked(const hk_tool_call *, hk_tool_cost *measured);
+/* Builds and checks the plans of all ranks, for hosts with so many CPUs (0: one for each rank).
+ * Returns NULL if the algorithm cannot do the call. */
+hk_tool_plans *plan_build_checked(const hk_tool_call *, int cpus, hk_tool_cost *measured);
 void plan_write(const hk_tool_plans *, uint32_t rank, size_t chunk, unsigned depth, FILE *to);
 
 #endif

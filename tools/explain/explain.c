@@ -13,6 +13,8 @@ typedef struct explain_options {
     hk_tool_call call;
     hk_tool_op op;
     hk_tool_rates rates;
+    hk_tool_locality locality;
+    char *layout; /* the hosts with their levels */
     uint32_t hosts;
     char links[2048];
     size_t bytes;
@@ -22,6 +24,7 @@ typedef struct candidate {
     const char *name;
     hk_tool_prediction time;
     uint64_t remote; /* elements of the host that sends most to others */
+    hk_tool_traffic traffic;
 } candidate;
 
 static explain_options given = {
@@ -59,6 +62,21 @@ static void take_word(struct argp_state *state, char *text)
     given.call.op = given.op.name;
 }
 
+/* Without --hosts, all ranks are on one host. */
+static void describe_layout(struct argp_state *state, explain_options *o)
+{
+    const size_t room = (o->call.hosts ? strlen(o->call.hosts) : 0) + 64;
+    const uint32_t numa = o->locality.ranks_per_numa, l3 = o->locality.ranks_per_l3;
+    char *text = o->layout = tool_alloc(room);
+    size_t n = (size_t)(o->call.hosts ? snprintf(text, room, "%s", o->call.hosts)
+                                      : snprintf(text, room, "%u", o->call.ranks));
+    if (numa) n += (size_t)snprintf(text + n, room - n, " numa %u", numa);
+    if (l3) snprintf(text + n, room - n, " l3 %u", l3);
+    if (plan_hosts(state, text) != o->call.ranks)
+        argp_error(state, "--hosts and --ranks have different numbers of ranks");
+    o->call.hosts = text;
+}
+
 static void check(struct argp_state *state)
 {
     const explain_options *o = &given;
@@ -67,7 +85,8 @@ static void check(struct argp_state *state)
     if (state->arg_num < 2)
         argp_error(state, "give an operation and a size: hocket explain all_reduce 16M");
     if (o->call.ranks > MOST_RANKS) argp_error(state, "%d ranks at most", MOST_RANKS);
-    if (o->call.hosts && hk_tool_hosts(o->call.hosts, host, MOST_RANKS, error))
+    describe_layout(state, &given);
+    if (hk_tool_hosts(o->call.hosts, host, MOST_RANKS, error))
         for (uint32_t r = 0; r < o->call.ranks; r++)
             last = host[r] > last ? host[r] : last;
     if (o->hosts > 1 && o->hosts != last + 1)
@@ -88,6 +107,10 @@ static const tool_option options[] = {
     {"wire", "FORMAT", 1, "compress inter-host traffic (`hocket info wire`)",
      .wire = &given.call.wire},
     {"hosts", "HOSTS", 1, PLAN_HOSTS_HELP, .parse = take_hosts},
+    {"ranks-per-numa", "N", 1, PLAN_NUMA_HELP, .number = &given.locality.ranks_per_numa, .low = 1,
+     .high = MOST_RANKS},
+    {"ranks-per-l3", "N", 1, PLAN_L3_HELP, .number = &given.locality.ranks_per_l3, .low = 1,
+     .high = MOST_RANKS},
     {"links", "RATES", 1,
      "rate of the hosts' links (1gbit), or a list with one for each host, such as "
      "1gbit,1gbit,100mbit",
@@ -107,11 +130,12 @@ static bool predict(explain_options *o, const char *name, candidate *c)
 {
     hk_tool_cost cost;
     o->call.algorithm = name;
-    hk_tool_plans *plans = plan_build_checked(&o->call, &cost);
+    hk_tool_plans *plans = plan_build_checked(&o->call, o->rates.cpus, &cost);
     if (!plans) return false;
     const bool good = hk_tool_plans_predict(plans, &o->rates, &c->time);
     c->name = name;
     c->remote = cost.remote;
+    hk_tool_plans_traffic(plans, &c->traffic);
     hk_tool_plans_free(plans);
     return good;
 }
@@ -141,7 +165,8 @@ static void print_reason(const candidate *c, uint64_t least)
     else if (!strcmp(t->limit, "CPU"))
         printf("CPU %u is busy %d %% of the time", t->which, t->percent);
     else
-        printf("the link of host %u is busy %d %% of the time", t->which, t->percent);
+        printf("the link of %s %u is busy %d %% of the time",
+               strncmp(t->limit, "link", 4) ? t->limit : "host", t->which, t->percent);
     if (least && c->remote * 10 > least * 11)
         printf("; a host sends %.1f times as many bytes", (double)c->remote / (double)least);
 }
@@ -160,6 +185,17 @@ static void print(const candidate *c, size_t n, const char *chosen)
     }
 }
 
+/* Only if a host has several groups. */
+static void print_traffic(const candidate *c, size_t n)
+{
+    bool crosses = false;
+    for (size_t i = 0; i < n; i++)
+        crosses = crosses || c[i].traffic.l3 > 0;
+    if (crosses) plan_print_traffic_header();
+    for (size_t i = 0; crosses && i < n; i++)
+        plan_print_traffic(c[i].name, &c[i].traffic);
+}
+
 static const char doc[] =
     "Predicts how long each algorithm takes for a call, says which one the library chooses, and "
     "what the limit is."
@@ -167,6 +203,8 @@ static const char doc[] =
     "vector, as in hocket perf.\n\n"
     "Examples:\n"
     "  hocket explain all_reduce 16M --hosts 3+2+1\n"
+    "  hocket explain all_reduce 16M --ranks 64 --ranks-per-numa 32 --ranks-per-l3 8\n"
+    "  hocket explain all_gather 16M --hosts '12 numa 7+5 l3 4+3+3+2'\n"
     "  hocket explain all_reduce 16M --hosts 1+1+1+1 --links 1gbit,1gbit,1gbit,100mbit";
 
 static int run(int argc, char **argv)
@@ -182,10 +220,11 @@ static int run(int argc, char **argv)
     given.call.count = plan_count(&given.op, given.call.dtype, given.call.ranks, given.bytes);
     const size_t n = predict_all(&given, candidates, sizeof candidates / sizeof *candidates);
     const char *chosen = hk_tool_choice(&given.call, given.rates.cpus);
-    output_line(stdout, "%s of %zu bytes (the full vector), %s, %u ranks%s%s", given.call.op,
-                given.bytes, hk_dtype_name(given.call.dtype), given.call.ranks,
-                given.call.hosts ? ", hosts " : "", given.call.hosts ? given.call.hosts : "");
+    output_line(stdout, "%s of %zu bytes (the full vector), %s, %u ranks, hosts %s", given.call.op,
+                given.bytes, hk_dtype_name(given.call.dtype), given.call.ranks, given.call.hosts);
     print(candidates, n, chosen);
+    print_traffic(candidates, n);
+    free(given.layout);
     return n ? TOOL_OK : TOOL_WRONG_DATA;
 }
 

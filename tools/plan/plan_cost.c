@@ -58,7 +58,7 @@ static double extrapolate(const plan_options *o, hk_tool_call call, const hk_too
     if (!whole(&o->op)) call.count = call.count * call.ranks / PREDICTED_RANKS;
     call.ranks = PREDICTED_RANKS;
     call.root = 0;
-    hk_tool_plans *plans = plan_build_checked(&call, &base);
+    hk_tool_plans *plans = plan_build_checked(&call, 0, &base);
     if (!plans) return -1;
     const double latency = hk_tool_plans_estimate(plans, &o->rates, 1, HK_TERM_LATENCY),
                  smallest = hk_tool_plans_estimate(plans, &o->rates, 1, HK_TERM_ALL),
@@ -77,7 +77,7 @@ static double cost_of(const plan_options *o, const hk_tool_call *call, hk_tool_c
     hk_tool_cost measured;
     if (!call->hosts && !hk_tool_cost_of(call, cost)) return -1;
     if (!call->hosts && call->ranks > PREDICTED_RANKS) return extrapolate(o, *call, cost);
-    hk_tool_plans *plans = plan_build_checked(call, call->hosts ? cost : &measured);
+    hk_tool_plans *plans = plan_build_checked(call, 0, call->hosts ? cost : &measured);
     if (!plans) return -1;
     const double us = hk_tool_plans_estimate(plans, &o->rates, 0, HK_TERM_ALL);
     hk_tool_plans_free(plans);

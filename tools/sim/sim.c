@@ -12,6 +12,7 @@ typedef struct sim_options {
     uint32_t ranks[PLAN_LIST];
     size_t bytes[PLAN_LIST], nranks, nbytes;
     hk_tool_cluster cluster;
+    hk_tool_locality locality;
     bool svg;
 } sim_options;
 
@@ -28,7 +29,10 @@ static uint32_t some(struct argp_state *state, const char *option, char *text,
                      double (*parse)(struct argp_state *, const char *, const char *), double *x)
 {
     char *colon = strchr(text, ':');
-    if (!colon) argp_error(state, "%s %s: give two numbers, such as 4:100", option, text);
+    if (!colon) {
+        argp_error(state, "%s %s: give two numbers, such as 4:100", option, text);
+        return 0;
+    }
     *colon = 0;
     *x = parse(state, option, colon + 1);
     return (uint32_t)tool_number(state, option, text, 1, 1 << 20);
@@ -105,6 +109,10 @@ static const tool_option options[] = {
     {"ranks", "N,...", 1, "numbers of ranks, up to 1048576 (1024)", .parse = take_ranks},
     {"ranks-per-host", "N", 1, "consecutive ranks on each host (1)",
      .number = &given.cluster.ranks_per_host, .low = 1, .high = 1024},
+    {"ranks-per-numa", "N", 1, PLAN_NUMA_HELP, .number = &given.locality.ranks_per_numa, .low = 1,
+     .high = 1024},
+    {"ranks-per-l3", "N", 1, PLAN_L3_HELP, .number = &given.locality.ranks_per_l3, .low = 1,
+     .high = 1024},
     {"bytes", "B,...", 1, "sizes of the full vector (1K,64K,1M,64M)", .parse = take_bytes},
     {"network", "SHAPE", 2,
      "star: one switch for all hosts (the default). fat-tree:32 has 32 hosts on each switch, and "
@@ -143,8 +151,9 @@ static void fill(const sim_options *o, uint32_t ranks, sim_table *t)
                                        .dtype = HK_F32,
                                        .redop = HK_SUM};
             char error[HK_TOOL_TEXT];
-            if (hk_tool_simulate(&call, &o->cluster, &row->at[k], error) && !*row->error)
-                snprintf(row->error, sizeof row->error, "%s", error);
+            const hk_status status = hk_tool_simulate_locality(
+                &call, &o->cluster, &o->locality, &row->at[k], &row->traffic[k], error);
+            if (status && !*row->error) snprintf(row->error, sizeof row->error, "%s", error);
         }
     }
 }
@@ -204,6 +213,19 @@ static void print_limits(const sim_table *t)
     }
 }
 
+/* Of the fastest algorithm of each size. */
+static void print_traffic(const sim_table *t)
+{
+    char size[32], name[80];
+    plan_print_traffic_header();
+    for (size_t k = 0; k < t->nbytes; k++) {
+        const sim_row *best = fastest_of(t, k);
+        if (!best) continue;
+        snprintf(name, sizeof name, "%-5s %s", tool_size_text(t->bytes[k], size), best->algorithm);
+        plan_print_traffic(name, &best->traffic[k]);
+    }
+}
+
 /* "all_reduce by ring: why" without the names, which stand in the table. */
 static const char *reason(const sim_row *row)
 {
@@ -237,6 +259,7 @@ static void print_table(const sim_options *o, const sim_table *t)
         puts("");
     }
     print_limits(t);
+    if (o->locality.ranks_per_numa || o->locality.ranks_per_l3) print_traffic(t);
     print_reasons(t);
 }
 
@@ -264,6 +287,8 @@ static void print_cluster(const sim_options *o)
     printf("%s, simulated: ", o->op.name);
     if (o->nranks == 1) printf("%u ranks, ", o->ranks[0]);
     printf("%u on each host, ", c->ranks_per_host);
+    if (o->locality.ranks_per_numa) printf("%u on each NUMA node, ", o->locality.ranks_per_numa);
+    if (o->locality.ranks_per_l3) printf("%u in each L3 group, ", o->locality.ranks_per_l3);
     if (c->hosts_per_switch)
         printf("a fat tree with %u hosts and %u uplinks on each switch\n", c->hosts_per_switch,
                c->uplinks);

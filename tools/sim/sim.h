@@ -10,6 +10,7 @@ typedef struct sim_row {
     const char *algorithm;
     hk_tool_simulation at[PLAN_LIST]; /* by size; us is 0 where it is not possible */
     char error[HK_TOOL_TEXT];         /* the first reason */
+    hk_tool_traffic traffic[PLAN_LIST];
 } sim_row;
 
 /* All algorithms for one number of ranks. */
