@@ -212,6 +212,7 @@ foreach(script api/run_single_copy security/run_secret
         cli/run_tune deployment/run_containers deployment/run_limits deployment/run_places)
   hocket_script_test(${script} ${PROJECT_BINARY_DIR}/bin)
 endforeach()
+hocket_script_test(cli/run_many_ranks ${PROJECT_BINARY_DIR}/tests)
 hocket_script_test(diagnosis/run_stats_summary ${PROJECT_BINARY_DIR}/bin)
 # Each test_NAME.py of these folders is the test run_NAME.
 file(GLOB PYTEST_FILES CONFIGURE_DEPENDS tests/diagnosis/test_*.py tests/topo/test_*.py)

@@ -2,6 +2,7 @@
 #include "tune/choose.h"
 
 #include "tune/predict.h"
+#include "tune/window.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -22,6 +23,7 @@ typedef struct rule {
 /* Rate times latency of the TCP links on which the rules were tuned. */
 #define TUNED_IN_FLIGHT_BYTES KIB(32)
 #define MAX_SCALE 4
+#define FEW_RANKS 8 /* local rules for more ranks come from the predictor, not from measurements */
 enum {
     /* Whether or not there is a CPU for each rank. */
     LOCAL = HKI_LOCAL | HKI_LOCAL_OVERSUBSCRIBED,
@@ -31,7 +33,11 @@ enum {
     POWERS = 1 << 8,    /* the ranks are a power of two */
     HOSTS = 1 << 9,     /* there are several hosts, and several ranks on some */
     PER_LINK = 1 << 10, /* max_bytes are those of a host that sends the vector to each other one */
-    PER_HOST = 1 << 11  /* max_bytes are those of a host's part of the vector */
+    PER_HOST = 1 << 11, /* max_bytes are those of a host's part of the vector */
+    PER_RANK = 1 << 12, /* max_bytes are those of a rank's part of the vector */
+    SUMMED = 1 << 13,   /* max_bytes are those of all ranks' vectors together */
+    MANY = 1 << 14,     /* there are more than FEW_RANKS */
+    GROUPS = 1 << 15    /* the host has NUMA nodes or L3 groups of HKI_LAYOUT_GROUP ranks */
 };
 
 /* First match wins; a rule whose algorithm is not there or cannot do the call is passed over. Where
@@ -48,8 +54,21 @@ static const rule rules[] = {
     {HKI_ALL_REDUCE, ALL & ~OVERSUBSCRIBED, 2, KIB(48), "one_shot"},
     {HKI_ALL_REDUCE, HKI_REMOTE_OVERSUBSCRIBED, ANY, KIB(64), "reduce_broadcast"},
     {HKI_ALL_REDUCE, HKI_LOCAL_OVERSUBSCRIBED, ANY, KIB(48), "reduce_broadcast"},
-    {HKI_ALL_REDUCE, HKI_LOCAL, 16, KIB(8), "one_shot"},
+    {HKI_ALL_REDUCE, HKI_LOCAL, 4, KIB(8), "one_shot"},
+    {HKI_ALL_REDUCE, HKI_LOCAL | SUMMED, 12, KIB(32), "one_shot"},
     {HKI_ALL_REDUCE, HKI_LOCAL, ANY, KIB(2), "recursive_doubling"},
+    {HKI_ALL_REDUCE, HKI_LOCAL | GROUPS, ANY, 128, "grid"},
+    {HKI_ALL_REDUCE, HKI_LOCAL | GROUPS, 64, 512, "leaders"},
+    {HKI_ALL_REDUCE, HKI_LOCAL | MANY | POWERS | PER_RANK, ANY, 256, "halving_doubling"},
+    {HKI_ALL_REDUCE, HKI_LOCAL | MANY | GROUPS | PER_RANK, ANY, KIB(3), "grid"},
+    {HKI_ALL_REDUCE, HKI_LOCAL | GROUPS | PER_RANK, ANY, KIB(32), "hierarchical_circulant"},
+    {HKI_ALL_REDUCE, HKI_LOCAL | GROUPS, ANY, SIZE_MAX, "hierarchical_ring"},
+    {HKI_ALL_REDUCE, HKI_LOCAL | GROUPS, ANY, SIZE_MAX, "hierarchical_direct"},
+    {HKI_ALL_REDUCE, HKI_LOCAL | SUMMED, 16, KIB(32), "one_shot"},
+    {HKI_ALL_REDUCE, HKI_LOCAL | MANY | PER_RANK, ANY, 768, "circulant"},
+    {HKI_ALL_REDUCE, HKI_LOCAL | MANY | PER_RANK, ANY, KIB(2), "grid"},
+    {HKI_ALL_REDUCE, HKI_LOCAL, HKI_WINDOW_MAX_SLOTS, SIZE_MAX, "direct"},
+    {HKI_ALL_REDUCE, HKI_LOCAL, ANY, SIZE_MAX, "grid"},
     {HKI_ALL_REDUCE, LOCAL, ANY, SIZE_MAX, "direct"},
     {HKI_ALL_REDUCE, HKI_REMOTE, 2, KIB(512), "one_shot"},
     {HKI_ALL_REDUCE, HKI_REMOTE, ANY, KIB(16), "recursive_doubling"},
@@ -63,6 +82,11 @@ static const rule rules[] = {
     {HKI_ALL_REDUCE, REMOTE, ANY, SIZE_MAX, "hierarchical_direct"},
     {HKI_ALL_REDUCE, REMOTE, ANY, SIZE_MAX, "direct"},
 
+    {HKI_ALL_GATHER, HKI_LOCAL | MANY | PER_RANK, ANY, 192, "bruck"},
+    {HKI_ALL_GATHER, HKI_LOCAL | GROUPS, ANY, KIB(32), "direct"},
+    {HKI_ALL_GATHER, HKI_LOCAL | GROUPS, ANY, SIZE_MAX, "hierarchical_ring"},
+    {HKI_ALL_GATHER, HKI_LOCAL, 20, SIZE_MAX, "direct"},
+    {HKI_ALL_GATHER, HKI_LOCAL | PER_RANK, ANY, 512, "bruck"},
     {HKI_ALL_GATHER, LOCAL, ANY, SIZE_MAX, "direct"},
     {HKI_ALL_GATHER, REMOTE | HOSTS, ANY, KIB(16), "bruck"},
     {HKI_ALL_GATHER, REMOTE | HOSTS | PER_HOST, ANY, KIB(1), "bruck"},
@@ -73,8 +97,19 @@ static const rule rules[] = {
     {HKI_ALL_GATHER, REMOTE, ANY, SIZE_MAX, "ring"},
     {HKI_ALL_GATHER_V, REMOTE | HOSTS, ANY, KIB(16), "direct"},
     {HKI_ALL_GATHER_V, REMOTE | HOSTS, ANY, SIZE_MAX, "hierarchical_ring"},
+    {HKI_ALL_GATHER_V, HKI_LOCAL | GROUPS, ANY, KIB(32), "direct"},
+    {HKI_ALL_GATHER_V, HKI_LOCAL | GROUPS, ANY, SIZE_MAX, "hierarchical_ring"},
     {HKI_ALL_GATHER_V, ALL, ANY, SIZE_MAX, "direct"},
 
+    {HKI_REDUCE_SCATTER, HKI_LOCAL | MANY | GROUPS | POWERS | PER_RANK, ANY, KIB(1),
+     "recursive_halving"},
+    {HKI_REDUCE_SCATTER, HKI_LOCAL | MANY, ANY, KIB(16), "circulant"},
+    {HKI_REDUCE_SCATTER, HKI_LOCAL | GROUPS, HKI_WINDOW_MAX_SLOTS, KIB(32), "direct"},
+    {HKI_REDUCE_SCATTER, HKI_LOCAL | GROUPS, ANY, SIZE_MAX, "hierarchical_ring"},
+    {HKI_REDUCE_SCATTER, HKI_LOCAL | GROUPS, ANY, SIZE_MAX, "hierarchical_direct"},
+    {HKI_REDUCE_SCATTER, HKI_LOCAL | MANY | PER_RANK, ANY, KIB(4), "circulant"},
+    {HKI_REDUCE_SCATTER, HKI_LOCAL, HKI_WINDOW_MAX_SLOTS, SIZE_MAX, "direct"},
+    {HKI_REDUCE_SCATTER, HKI_LOCAL, ANY, SIZE_MAX, "ring"},
     {HKI_REDUCE_SCATTER, LOCAL, ANY, SIZE_MAX, "direct"},
     {HKI_REDUCE_SCATTER, REMOTE | HOSTS, 8, KIB(256), "hierarchical_direct"},
     {HKI_REDUCE_SCATTER, REMOTE | HOSTS | PER_HOST, ANY, KIB(16), "recursive_halving"},
@@ -90,6 +125,9 @@ static const rule rules[] = {
     {HKI_REDUCE_SCATTER_V, REMOTE | HOSTS, ANY, KIB(256), "hierarchical_direct"},
     {HKI_REDUCE_SCATTER_V, REMOTE | HOSTS, ANY, SIZE_MAX, "hierarchical_ring"},
     {HKI_REDUCE_SCATTER_V, REMOTE | HOSTS, ANY, SIZE_MAX, "hierarchical_direct"},
+    {HKI_REDUCE_SCATTER_V, HKI_LOCAL | GROUPS, ANY, KIB(32), "direct"},
+    {HKI_REDUCE_SCATTER_V, HKI_LOCAL | GROUPS, ANY, SIZE_MAX, "hierarchical_ring"},
+    {HKI_REDUCE_SCATTER_V, HKI_LOCAL | GROUPS, ANY, SIZE_MAX, "hierarchical_direct"},
     {HKI_REDUCE_SCATTER_V, ALL, ANY, SIZE_MAX, "direct"},
 
     {HKI_BROADCAST, REMOTE | HOSTS | PER_HOST, ANY, KIB(16), "binomial"},
@@ -97,12 +135,14 @@ static const rule rules[] = {
     {HKI_BROADCAST, REMOTE, ANY, KIB(64), "binomial"},
     {HKI_BROADCAST, REMOTE | PER_HOST, ANY, KIB(16), "scatter_all_gather"},
     {HKI_BROADCAST, REMOTE, ANY, SIZE_MAX, "chain"},
+    {HKI_BROADCAST, HKI_LOCAL | GROUPS, ANY, SIZE_MAX, "hierarchical_chain"},
     {HKI_BROADCAST, LOCAL, ANY, SIZE_MAX, "binomial"},
     {HKI_REDUCE, REMOTE | PER_HOST, ANY, KIB(16), "binomial"},
     {HKI_REDUCE, REMOTE, ANY, SIZE_MAX, "hierarchical_chain"},
     {HKI_REDUCE, ALL, ANY, SIZE_MAX, "binomial"},
     {HKI_REDUCE, ALL, ANY, SIZE_MAX, "direct"},
 
+    {HKI_ALL_TO_ALL, HKI_LOCAL | MANY | PER_RANK, ANY, 128, "bruck"},
     {HKI_ALL_TO_ALL, LOCAL, ANY, KIB(16), "direct"},
     {HKI_ALL_TO_ALL, HKI_LOCAL_OVERSUBSCRIBED, ANY, MIB(1), "direct"},
     {HKI_ALL_TO_ALL, HKI_REMOTE_OVERSUBSCRIBED, ANY, KIB(64), "bruck"},
@@ -227,6 +267,12 @@ static size_t scale_to_link(size_t bytes, const hki_layout *l)
            TUNED_IN_FLIGHT_BYTES;
 }
 
+static bool has_groups(const hki_layout *l)
+{
+    const hki_layout *groups = hki_layout_outermost(l);
+    return groups != l && groups->most >= HKI_LAYOUT_GROUP;
+}
+
 /* Returns the largest size that a rule covers; 0: it is not for this call at any size. */
 static size_t limit_of(const rule *r, const hki_call *c, hki_where where)
 {
@@ -234,9 +280,13 @@ static size_t limit_of(const rule *r, const hki_call *c, hki_where where)
     const uint32_t hosts = l ? l->hosts : c->ranks;
     if (r->op != c->op || !(r->where & where)) return 0;
     if ((r->where & HOSTS) && !hki_layout_hierarchical(l)) return 0;
+    if ((r->where & MANY) && c->ranks <= FEW_RANKS) return 0;
+    if ((r->where & GROUPS) && !has_groups(l)) return 0;
     if ((r->where & POWERS) && (c->ranks & (c->ranks - 1))) return 0;
     if ((r->where & HOSTS ? hosts : c->ranks) > r->max_ranks) return 0;
     const size_t max_bytes = scale_to_link(r->max_bytes, l);
+    if (r->where & SUMMED) return max_bytes / c->ranks;
+    if (r->where & PER_RANK) return max_bytes * c->ranks;
     if (r->where & PER_HOST) return (max_bytes + 1) * hosts - 1;
     return r->where & PER_LINK ? max_bytes / (hosts - 1) : max_bytes;
 }

@@ -5,6 +5,7 @@
  * buffer stands between guard bytes; send buffers are compared afterwards. The sampled tier has
  * every number of ranks and every algorithm, with a part of the calls. */
 #include "algo/algo.h"
+#include "comm/comm.h"
 #include "net/ib/ib_ports.h"
 #include "net/transport.h"
 #include "values.h"
@@ -16,6 +17,8 @@
 #define GUARD 64
 
 static bool light = INSTRUMENTED; /* fewer combinations */
+
+static hki_layout *topology; /* that the ranks are given, with a CPU each; NULL: the real one */
 
 typedef struct job {
     int ranks, rank;
@@ -281,6 +284,40 @@ static void sweep_plain(job *j, hki_op op)
                 }
 }
 
+enum { GROUPED_COUNT = 2500 }; /* two messages a block, where 64 ranks have a slot each */
+
+/* One algorithm, or the library's choice, on `topology`. */
+static void sweep_grouped(job *j, const hki_algo *a, hki_op op)
+{
+    static const size_t counts[] = {1, 100, 512, GROUPED_COUNT};
+    /* Sums in bf16 are exact within a group, so they must not be rounded more than twice. */
+    const bool narrow = !a && !hki_op_rooted(op) && !hki_op_scans(op);
+    const uint64_t stratum = stratum_of(j, a, op);
+    for (unsigned i = 0; i < 4 * HKI_COUNT(counts); i++) {
+        shot s = {.algo = a,
+                  .op = op,
+                  .dtype = i & 1 && narrow ? HK_BF16 : HK_F32,
+                  .redop = i & 1 || hki_op_scans(op) ? HK_SUM : HK_AVG,
+                  .count = counts[i / 4],
+                  .root = (int)i * 5 % j->ranks,
+                  .in_place = i & 2 && hki_op_in_place(op)};
+        if (j->ranks > 32 && s.count > 100 && hki_op_has_counts(op)) continue;
+        if (hki_op_moves(op) && in_sample(i, j->ranks > 32 ? 29 : 7, stratum)) shoot(j, &s);
+    }
+}
+
+static void sweep_operation(job *j, hki_op op)
+{
+    if (topology) sweep_grouped(j, NULL, op);
+    for (const hki_algo *const *a = hki_algos; *a; a++) {
+        if (!((*a)->ops & HKI_OP_BIT(op))) continue;
+        if (!topology)
+            (j->again ? repeat : sweep_algorithm)(j, *a, op);
+        else if (((*a)->traits & HKI_BY_HOST) || (*a)->fan_in)
+            sweep_grouped(j, *a, op);
+    }
+}
+
 static uint8_t *buffer(job *j, bool lent)
 {
     void *p = NULL;
@@ -292,7 +329,7 @@ static uint8_t *buffer(job *j, bool lent)
 static void *rank_body(void *arg)
 {
     job *j = arg;
-    j->capacity = (size_t)65537 * 4 * (size_t)j->ranks * 3 + 4096;
+    j->capacity = (size_t)(topology ? GROUPED_COUNT : 65537) * 4 * (size_t)j->ranks * 3 + 4096;
     const bool lent_send = j->lends && j->rank % 3 != 1, lent_recv = j->lends && j->rank % 3 != 2;
     j->send = buffer(j, lent_send);
     j->recv = buffer(j, lent_recv);
@@ -301,9 +338,7 @@ static void *rank_body(void *arg)
     for (unsigned op = 0; j->plain && op < HKI_COLLECTIVES; op++)
         sweep_plain(j, (hki_op)op);
     for (unsigned op = 0; !j->plain && op < HKI_COLLECTIVES; op++)
-        for (const hki_algo *const *a = hki_algos; *a; a++)
-            if ((*a)->ops & HKI_OP_BIT(op))
-                (j->again ? repeat : sweep_algorithm)(j, *a, (hki_op)op);
+        sweep_operation(j, (hki_op)op);
     hk_stats_t stats = {.size = sizeof stats};
     if (!hk_stats(j->comm, &stats)) j->remote = stats.links[1];
     if (hk_comm_destroy(j->comm) && !j->wrong) {
@@ -338,6 +373,10 @@ static long run(int ranks, const char *transport, const char *executor, bool len
         jobs[r].comm = comms[r];
         jobs[r].transport = transport;
         jobs[r].executor = executor;
+        if (!topology) continue;
+        hki_layout_set_locality(comms[r]->layout, topology->level[HKI_NUMA]->host,
+                                topology->level[HKI_L3]->host);
+        comms[r]->tasks.cache.where = HKI_LOCAL;
     }
     run_in_threads(rank_body, jobs, sizeof *jobs, ranks);
     long calls = 0;
@@ -378,6 +417,28 @@ static void lent_auto(void **state)
 static void lent_event(void **state)
 {
     sweep("auto", "event", true, light ? (int[]){4, 0} : (int[]){2, 3, 5, 0});
+}
+
+static int forget_topology(void **state)
+{
+    hki_free(topology);
+    topology = NULL;
+    return 0;
+}
+
+static void shm_grouped(void **state)
+{
+    static const char *const hosts[] = {"13 numa 9+4 l3 4+5+1+3",
+                                        "16 numa 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 l3 8", "19",
+                                        "64 numa 32 l3 8"};
+    for (size_t i = 0; i < (light ? 1 : HKI_COUNT(hosts)); i++) {
+        const char *error;
+        assert_int_equal(hki_layout_read(hosts[i], strlen(hosts[i]), &topology, &error), HK_OK);
+        const int ranks[] = {(int)topology->ranks, 0};
+        sweep("auto", "auto", false, ranks);
+        if (ranks[0] <= 32) sweep("auto", i % 2 ? "auto" : "event", true, ranks);
+        forget_topology(state);
+    }
 }
 
 /* Every transport between hosts that needs no device. */
@@ -452,7 +513,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(network_sockets), cmocka_unit_test(tcp_again),
         cmocka_unit_test(rdma_2),          cmocka_unit_test(rdma_3),
         cmocka_unit_test(rdma_4),          cmocka_unit_test(rdma_5),
-        cmocka_unit_test(rdma_event)};
+        cmocka_unit_test(rdma_event),      cmocka_unit_test_teardown(shm_grouped, forget_topology)};
     light |= argc > 2 && !strcmp(argv[2], "--light");
     if (argc > 1) cmocka_set_test_filter(argv[1]);
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -383,9 +383,12 @@ int tune_rank(const tune_options *o)
     j.comm = meet(&j, 0);
     j.rank = hk_comm_rank(j.comm);
     j.ranks = hk_comm_ranks(j.comm);
+    /* Without NUMA nodes or L3 groups, hierarchical algorithms repeat the flat ones. */
+    const char *large = hk_tool_algorithm(j.comm, "all_reduce", 1 << 24, HK_F32, HK_SUM, NULL);
+    const bool grouped = large && strstr(large, "hierarchical");
     for (size_t op = 0; op < OPS; op++)
         for (size_t i = 0; hk_tool_algo_at(i, &a); i++)
-            if (!strcmp(a.op, ops[op].name) && !a.by_host && j.algos[op] < ALGOS)
+            if (!strcmp(a.op, ops[op].name) && (grouped || !a.by_host) && j.algos[op] < ALGOS)
                 j.algo[op][j.algos[op]++] = a.name;
     const size_t most = most_bytes_of(j.ranks);
     j.send = tool_alloc(most);
