@@ -120,7 +120,7 @@ static void settings_that_differ(void **state)
     expect_refused(h, "HOCKET_ALGO differs: 'all_reduce=ring' on rank 0 (host-a), "
                       "'all_reduce=tree' on rank 3 (host-b)");
     h[3].wire = 9;
-    expect_refused(h, "wire version differs: 2 on rank 0 (host-a), 9 on rank 3 (host-b)");
+    expect_refused(h, "wire version differs: 3 on rank 0 (host-a), 9 on rank 3 (host-b)");
     h[1].slots = 4;
     expect_refused(h, "HOCKET_SLOTS differs: 8 on rank 0 (host-a), 4 on rank 1 (host-a)");
 }

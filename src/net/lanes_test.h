@@ -14,7 +14,7 @@
 
 #include <cmocka.h>
 
-enum { LANE_RANKS = 4, LANE_CHANNELS = 2 };
+enum { LANE_RANKS = 4, LANE_CHANNELS = 3 }; /* the last is for point-to-point */
 
 /* ---- Messages: the fingerprint is the message's number. */
 

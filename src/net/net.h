@@ -12,7 +12,7 @@
 #include "net/segment.h"
 
 #define HKI_ADDRESSES 16
-#define HKI_WIRE_VERSION 2
+#define HKI_WIRE_VERSION 3
 #define HKI_SETUP_BYTES 64 /* of a message by which a transport sets up its connections */
 
 /* What a rank tells the others of itself when they meet. */

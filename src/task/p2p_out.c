@@ -6,6 +6,7 @@
 /* A send that waits for its match is eager up to this size, or this many per-peer buffers of the
  * transport, and while so much credit is in use. */
 #define EAGER_BYTES ((size_t)64 << 10)
+#define LOCAL_EAGER_BYTES ((size_t)8 << 10)
 #define EAGER_PIECES 4
 #define EAGER_CREDIT_BYTES ((size_t)256 << 10)
 /* In shared memory the receiver copies one piece while the sender copies the next. */
@@ -120,12 +121,12 @@ static void put_answers(hki_tasks *tasks, hki_p2p_peer *peer)
 static size_t piece_bytes(const hki_p2p_peer *peer, const hk_request *t)
 {
     const hki_port *port = peer->port;
-    if (t->transfer.kind != HKI_RECORD_ANNOUNCE &&
-        t->in_bytes <= EAGER_PIECES * port->per_peer_bytes)
-        return port->per_peer_bytes;
-    if (!peer->local) return port->slot_bytes;
+    const bool unsolicited = t->transfer.kind != HKI_RECORD_ANNOUNCE &&
+                             t->in_bytes <= EAGER_PIECES * port->per_peer_bytes;
+    const size_t most = unsolicited ? port->per_peer_bytes : port->slot_bytes;
+    if (!peer->local) return most;
     const size_t part = hki_round_up(t->in_bytes / PIPELINE_PIECES, HKI_LINE);
-    return hki_min(port->slot_bytes, hki_max(part, MIN_PIECE_BYTES));
+    return hki_min(most, hki_max(part, MIN_PIECE_BYTES));
 }
 
 /* Sends the next piece of payload. Returns false if there is no room. */
@@ -159,15 +160,22 @@ static bool put_piece(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
     return true;
 }
 
+/* Returns whether all zero-copy pieces up to this mark have left. Parallel sockets reorder them, and
+ * marks also count the pieces for other ranks, which may never read. */
+static bool is_settled(const hki_tasks *tasks, const hki_p2p_peer *peer, uint64_t mark)
+{
+    hki_port *port = peer->port;
+    if (!port->ops->settled(port, mark, false)) return false;
+    if (peer->local || tasks->routes->shape.sockets <= 1) return true;
+    return !port->ops->unread(port, peer->rank) || port->ops->settled(port, mark, true);
+}
+
 /* Sends the rest of the payload. Returns true once the send's buffer is no longer needed. */
 static bool put_payload(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
 {
     while (t->transfer.moved < t->in_bytes)
         if (!put_piece(tasks, peer, t)) return false;
-    const uint64_t mark = t->transfer.mark;
-    /* Only parallel sockets reorder pieces. Otherwise sends to other ranks need not be awaited. */
-    const bool reorders = !peer->local && tasks->routes->shape.sockets > 1;
-    if (mark && !peer->port->ops->settled(peer->port, mark, reorders)) return false;
+    if (t->transfer.mark && !is_settled(tasks, peer, t->transfer.mark)) return false;
     if (HKI_UNLIKELY(t->transfer.timed_ns)) hki_p2p_copy_end(peer, t);
     return true;
 }
@@ -199,7 +207,8 @@ static uint8_t choose_protocol(hki_tasks *tasks, hki_p2p_peer *peer, const hk_re
         return can_buffer(tasks, peer, bytes) ? HKI_RECORD_BUFFERED : HKI_RECORD_ANNOUNCE;
     /* Its pinned buffers must not wait for a receiver that may not be reading. */
     if (HKI_UNLIKELY(t->staged != NULL)) return HKI_RECORD_ANNOUNCE;
-    const bool is_small = bytes <= hki_min(EAGER_BYTES, EAGER_PIECES * per_peer);
+    const size_t most = peer->local ? LOCAL_EAGER_BYTES : EAGER_BYTES;
+    const bool is_small = bytes <= hki_min(most, EAGER_PIECES * per_peer);
     /* Only an announcement can carry answers, and a separate message costs more than its copies. */
     const bool piggybacks = is_small && (peer->grants.head || peer->candidate);
     if (bytes >= POLL_FIRST_BYTES && !piggybacks && !peer->advance.kind)

@@ -385,6 +385,61 @@ static void sends_to_an_idle_rank_block_none_with_small_buffers(void **state)
     unsetenv("HOCKET_SOCKBUF");
 }
 
+/* Rank 1 posts its receives and stops, so neither it nor its progress thread reads the payload. */
+static int stopped_neighbor(int rank, int ranks, int out)
+{
+    enum { COUNT = 1 << 20 };
+    static int32_t unregistered[COUNT];
+    int32_t *large = unregistered;
+    hk_request *request = NULL;
+    hk_comm *comm = join_placed(rank, unmatched_limit, out);
+    if (getenv("REGISTERED")) TRY(comm, hk_mem_alloc(comm, sizeof unregistered, (void **)&large));
+    if (rank == 0) send_message(comm, 1, LIMIT_COUNT, 0, out); /* connects */
+    if (rank == 1) receive_message(comm, 0, LIMIT_COUNT, 0, out);
+    if (rank == 1) TRY(comm, hk_recv(large, unmatched_count, HK_I32, 0, comm, NULL, &request));
+    TRY(comm, hk_barrier(comm, NULL, NULL));
+    if (rank == 1) raise(SIGSTOP);
+    await_stage(1);
+    if (rank == 0) fill_message(large, COUNT, 7);
+    if (rank == 0) TRY(comm, hk_send(large, unmatched_count, HK_I32, 1, comm, NULL, &request));
+    for (int i = 0; rank != 1 && i < 3; i++)
+        TRY(comm, rank ? hk_recv(large, COUNT, HK_I32, 0, comm, NULL, NULL)
+                       : hk_send(large, COUNT, HK_I32, 2, comm, NULL, NULL));
+    if (rank == 0) kill((pid_t)atomic_load(&shared->sent), SIGCONT);
+    TRY(comm, hk_wait(&request));
+    MUST(is_message(large, rank == 1 ? unmatched_count : COUNT, 7));
+    return destroy(comm, out);
+}
+
+static void sends_to_a_stopped_rank_block_none_to_another(void **state)
+{
+    static const struct {
+        placement where;
+        size_t count, limit;
+        const char *variable, *value;
+    } cases[] = {{OVER_SHM, LIMIT_COUNT, 0, "HOCKET_SINGLE_COPY", "off"},
+                 {OVER_SHM, LIMIT_COUNT, LIMIT, "HOCKET_SINGLE_COPY", "off"},
+                 {OVER_SHM, 1 << 20, 0, "HOCKET_SINGLE_COPY", "on"},
+                 {OVER_SHM, 1 << 20, 0, "REGISTERED", "1"},
+                 {OVER_TCP, 1 << 20, 0, "HOCKET_SOCKETS", "2"}};
+    setenv("HOCKET_SOCKBUF", "256K", 1);
+    for (size_t k = 0; k < HKI_COUNT(cases); k++) {
+        world w;
+        unmatched_count = cases[k].count;
+        unmatched_limit = cases[k].limit;
+        setenv(cases[k].variable, cases[k].value, 1);
+        start_placed(&w, cases[k].where, 3, stopped_neighbor);
+        unsetenv(cases[k].variable);
+        await_process(&w, 1, WSTOPPED);
+        atomic_store(&shared->sent, w.pid[1]);
+        next_stage();
+        await_process(&w, 0, WEXITED);
+        kill(w.pid[1], SIGCONT);
+        expect_placed(&w, -1, NULL);
+    }
+    unsetenv("HOCKET_SOCKBUF");
+}
+
 static int barriers_first(int rank, int ranks, int out)
 {
     hk_request *requests[UNMATCHED];
@@ -588,6 +643,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(an_unreceived_message_is_reported_at_destroy),
         cmocka_unit_test(sends_to_an_idle_rank_block_none_to_another),
         cmocka_unit_test(sends_to_an_idle_rank_block_none_with_small_buffers),
+        cmocka_unit_test(sends_to_a_stopped_rank_block_none_to_another),
         cmocka_unit_test(unmatched_sends_stall_no_barrier),
         cmocka_unit_test(receives_from_any_rank_starve_no_sender),
         cmocka_unit_test(a_blocked_receive_does_not_miss_a_sender_that_has_left),

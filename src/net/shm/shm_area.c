@@ -8,15 +8,19 @@
 
 _Static_assert(sizeof(hki_bulletin) <= HKI_FRONT, "the front has room for one");
 
+#define P2P_BYTES ((size_t)2 << 20) /* of all point-to-point rings, unless each has its minimum */
+
+uint32_t hki_shm_local_index(const hki_shm_area *a, uint32_t rank)
+{
+    uint32_t n = 0;
+    for (uint32_t r = 0; r < rank; r++)
+        n += a->peers[r]->group == a->peers[a->shape.rank]->group;
+    return n;
+}
+
 /* Does no other rank use this area? Then it carries only what the rank sends to itself, one message
  * at a time. */
-static bool is_alone(const hki_shm_area *a)
-{
-    const uint32_t own = a->peers[a->shape.rank]->group;
-    for (uint32_t r = 0; r < a->shape.ranks; r++)
-        if (r != a->shape.rank && a->peers[r]->group == own) return false;
-    return true;
-}
+static bool is_alone(const hki_shm_area *a) { return hki_shm_local_index(a, a->shape.ranks) == 1; }
 
 /* Payload written to lines that no cache holds any more is several times faster than to lines that
  * the reader still has (2 ranks on one die, 32 KiB: 1.9 against 4.8 us): the rings of the
@@ -33,7 +37,10 @@ static void lay_out(hki_shm_area *a)
 {
     const hki_shape *s = &a->shape;
     const size_t lanes = (size_t)s->channels * s->ranks, cells = lanes * HKI_SHM_CELLS;
+    const uint32_t locals = hki_shm_local_index(a, s->ranks);
     a->ring_bytes = ring_bytes(a);
+    a->p2p_ring_bytes = hki_max(locals > 1 ? P2P_BYTES >> hki_log2_ceil(locals) : 0,
+                                HKI_SHM_P2P_RING);
     a->ring_usual = s->oversubscribed                     ? HKI_SHM_RING / 8
                     : hki_copy_skips_fetch(s->slot_bytes) ? HKI_SHM_RING / 4
                                                           : hki_core_cache_bytes();
@@ -41,7 +48,7 @@ static void lay_out(hki_shm_area *a)
     a->lanes = hki_round_up(a->acks + lanes * sizeof(hki_shm_ack), sizeof(hki_shm_cell));
     a->overflow = a->lanes + cells * sizeof(hki_shm_cell);
     a->slots = hki_round_up(a->overflow + cells * sizeof(hki_shm_overflow), hki_page());
-    a->bytes = a->slots + s->channels * a->ring_bytes;
+    a->bytes = a->slots + (s->channels - 1) * a->ring_bytes + locals * a->p2p_ring_bytes;
     HKI_ASSERT((a->acks | a->lanes | a->overflow | a->slots) % HKI_LINE == 0);
 }
 

@@ -7,7 +7,8 @@
  *     acks      [channel][source]       how far this rank has read the source's lane
  *     lanes     [channel][destination]  a ring of 16 cells
  *     overflow  [channel][destination]  an overflow cell for each cell
- *     slots     [channel]               a ring of payload, shared by the channel's destinations
+ *     slots     [channel]               a ring of payload, shared by the channel's destinations;
+ *                                       the last channel, for point-to-point, has one for each
  *
  * A cell describes one message. It holds up to 48 bytes of payload, or says where the payload is.
  * Its last field is one word {32-bit sequence | 32 bits of fingerprint}, which is stored last, with
@@ -52,6 +53,7 @@
 #define HKI_SHM_OVERFLOW 2048  /* and its overflow cell */
 #define HKI_SHM_SMALL 8192     /* and of small messages, which exec sends and takes at once */
 #define HKI_SHM_RING (1 << 20) /* bytes of a channel's ring at least */
+#define HKI_SHM_P2P_RING (128 << 10) /* the same for each point-to-point destination */
 #define HKI_SHM_LENT 1024      /* bytes from which a message is worth lending or putting */
 #define HKI_SHM_FETCHED 4096   /* the same if its reader has to fetch it */
 
@@ -95,6 +97,7 @@ typedef struct hki_shm_area {
     uint8_t *base;                              /* ours */
     size_t bytes, acks, lanes, overflow, slots; /* offsets */
     size_t ring_bytes;                          /* of a channel */
+    size_t p2p_ring_bytes;                      /* of each local rank on the last channel */
     size_t ring_usual;                          /* what is used of them unless more is needed */
     hki_peer *const *peers;                     /* by rank; view NULL: not by this transport */
     hki_bulletin **there;                       /* by rank: its bulletin, once found */
@@ -104,6 +107,8 @@ typedef struct hki_shm_area {
 
 extern const hki_transport hki_transport_shm;
 
+/* Counts the ranks below `rank` that share memory with this one. */
+uint32_t hki_shm_local_index(const hki_shm_area *, uint32_t rank);
 /* Makes and publishes this rank's area; false without memory, and nothing was kept. */
 bool hki_shm_area_open(hki_shm_area *, const hki_joining *);
 /* Withdraws and frees it, after its ports. `needed`: others still read it, so its memory stays with

@@ -56,7 +56,7 @@ static void the_ring_is_prefaulted_before_it_is_written(void **state)
     const shm_port *p = (const shm_port *)w.port[0];
     for (uint32_t k = 1; k <= 8; k++) {
         assert_int_equal(send_message(w.port[0], 1, k, SLOT), HKI_GO);
-        assert_in_range(p->touched * HKI_LINE, k * SLOT, k * SLOT + HKI_SHM_RING / 4);
+        assert_in_range(p->rings->touched * HKI_LINE, k * SLOT, k * SLOT + HKI_SHM_RING / 4);
     }
 }
 

@@ -10,11 +10,11 @@
 #define AHEAD ((size_t)1 << 20) /* bytes that are fetched at a time, at most */
 
 /* Copies fetched messages to the ring whose readers have asked for it. */
-void hki_shm_copy_what_is_asked(shm_port *p)
+void hki_shm_copy_what_is_asked(shm_port *p, const payload_ring *ring)
 {
-    for (uint64_t i = p->first; i < p->last; i++) {
-        struct parcel *c = &p->parcels[i % PARCELS];
-        const reader *r = p->readers + (i % PARCELS) * p->port.ranks;
+    for (uint64_t i = ring->first; i < ring->last; i++) {
+        const struct parcel *c = &ring->parcels[i % PARCELS];
+        const reader *r = readers_of(p, ring, i);
         for (uint32_t k = 0; c->lent && k < c->readers; k++) {
             pair *q = &p->pairs[r[k].peer];
             hki_shm_cell *cell = &q->out[r[k].seq % HKI_SHM_CELLS];
@@ -23,7 +23,7 @@ void hki_shm_copy_what_is_asked(shm_port *p)
                 cell->place != FETCHED)
                 continue;
             const uint64_t at = c->begin & (p->ring_lines - 1);
-            memcpy(p->ring + at * HKI_LINE, c->lent, c->bytes);
+            memcpy(ring->base + at * HKI_LINE, c->lent, c->bytes);
             __atomic_store_n(&cell->place, (uint32_t)at, __ATOMIC_RELEASE);
             PUBLISH(p, q, &cell->word, word); /* the same: it wakes the reader */
         }

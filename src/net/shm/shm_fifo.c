@@ -9,7 +9,7 @@
 /* Returns whether the owner of the status block uses this channel after a failure. */
 static bool outlasts_failure(const shm_port *p, const hki_bulletin *b)
 {
-    return p->channel + 1 == p->area->shape.channels && atomic_load(&b->keeps_p2p);
+    return is_p2p(p) && atomic_load(&b->keeps_p2p);
 }
 
 /* The peer's side of a pair, once its area is there. */
@@ -30,7 +30,7 @@ __attribute__((noinline)) bool hki_shm_find_peer_area(shm_port *p, uint32_t peer
                            *its = q->view ? q->view->head : mine;
     q->sleeper_fences = atomic_load(&mine->fences) && atomic_load(&its->fences);
     q->acks = ack_at(p->area, base, p->channel, p->port.rank);
-    q->ring = ring_of(p->area, base, p->channel);
+    q->ring = ring_of(p, base, hki_shm_local_index(p->area, p->port.rank));
     q->overflow_in = overflow_of(p->area, base, p->channel, p->port.rank);
     q->in = cells_of(p->area, base, p->channel, p->port.rank);
     return true;
@@ -52,25 +52,25 @@ __attribute__((noinline)) bool hki_shm_passed(shm_port *p, uint32_t peer, uint32
 }
 
 /* Have all readers of a message passed it? */
-static bool all_passed(shm_port *p, uint64_t parcel)
+static bool all_passed(shm_port *p, payload_ring *ring, uint64_t parcel)
 {
-    struct parcel *c = &p->parcels[parcel % PARCELS];
-    HKI_DEBUG_ASSERT(p->first <= parcel && parcel < p->last);
-    const reader *r = p->readers + (parcel % PARCELS) * p->port.ranks;
+    struct parcel *c = &ring->parcels[parcel % PARCELS];
+    HKI_DEBUG_ASSERT(ring->first <= parcel && parcel < ring->last);
+    const reader *r = readers_of(p, ring, parcel);
     for (; c->readers; c->readers--)
         if (!hki_shm_passed(p, r[c->readers - 1].peer, r[c->readers - 1].seq)) {
             p->port.holder = r[c->readers - 1].peer;
-            serve(p);
+            serve(p, ring);
             return false;
         }
     return true;
 }
 
 /* Takes back the oldest parcel if all its readers have passed it. */
-static bool reclaim(shm_port *p)
+static bool reclaim(shm_port *p, payload_ring *ring)
 {
-    if (!all_passed(p, p->first)) return false;
-    p->first++;
+    if (!all_passed(p, ring, ring->first)) return false;
+    ring->first++;
     return true;
 }
 
@@ -85,26 +85,27 @@ uint64_t hki_shm_touch_ring(const shm_port *p, const uint8_t *ring, uint64_t tou
 
 /* Room for n lines in one piece, at the head or, if they would wrap, at the ring's beginning.
  * false: readers have to go on first. */
-bool hki_shm_make_room(shm_port *p, uint64_t n)
+bool hki_shm_make_room(shm_port *p, payload_ring *ring, uint64_t n)
 {
     const uint64_t size = p->ring_lines;
     HKI_DEBUG_ASSERT(n <= size);
-    if ((p->head & (size - 1)) >= p->area->ring_usual / HKI_LINE) {
+    if ((ring->head & (size - 1)) >= p->area->ring_usual / HKI_LINE) {
         /* back to memory that was used before, as soon as all was read */
-        while (p->first != p->last && reclaim(p)) {
+        while (ring->first != ring->last && reclaim(p, ring)) {
         }
-        if (p->first == p->last) p->head = hki_round_up(p->head, size);
+        if (ring->first == ring->last) ring->head = hki_round_up(ring->head, size);
     }
-    const uint64_t at = p->head & (size - 1);
-    const uint64_t begin = at + n > size ? p->head + size - at : p->head;
-    while (p->first != p->last && (p->last - p->first == PARCELS ||
-                                   begin + n - p->parcels[p->first % PARCELS].begin > size))
-        if (!reclaim(p)) return false;
-    p->head = begin;
+    const uint64_t at = ring->head & (size - 1);
+    const uint64_t begin = at + n > size ? ring->head + size - at : ring->head;
+    while (ring->first != ring->last &&
+           (ring->last - ring->first == PARCELS ||
+            begin + n - ring->parcels[ring->first % PARCELS].begin > size))
+        if (!reclaim(p, ring)) return false;
+    ring->head = begin;
     const uint64_t end = (begin & (size - 1)) + n;
     HKI_DEBUG_ASSERT(end <= size);
-    if (HKI_UNLIKELY(end > p->touched))
-        p->touched = hki_shm_touch_ring(p, p->ring, p->touched, end, true);
+    if (HKI_UNLIKELY(end > ring->touched))
+        ring->touched = hki_shm_touch_ring(p, ring->base, ring->touched, end, true);
     return true;
 }
 
@@ -122,8 +123,9 @@ static inline void send_one(shm_port *p, uint32_t peer, const void *payload, siz
 /* Through the ring, with nothing lent, put or posted. */
 void hki_shm_commit_ring(shm_port *p, const hki_outgoing *o)
 {
-    const uint32_t place = (uint32_t)(p->head & (p->ring_lines - 1));
-    reader *r = p->readers + (p->last % PARCELS) * p->port.ranks;
+    payload_ring *ring = ring_for(p, o);
+    const uint32_t place = (uint32_t)(ring->head & (p->ring_lines - 1));
+    reader *r = readers_of(p, ring, ring->last);
     for (uint32_t i = 0; i < o->n; i++) {
         pair *q = &p->pairs[o->peers[i]];
         const uint32_t seq = ++q->sent;
@@ -135,9 +137,9 @@ void hki_shm_commit_ring(shm_port *p, const hki_outgoing *o)
         r[i] = (reader){o->peers[i], seq};
         PUBLISH(p, q, &c->word, seq | o->fingerprint << 32);
     }
-    HKI_DEBUG_ASSERT(p->last - p->first < PARCELS);
-    p->parcels[p->last++ % PARCELS] = (struct parcel){.begin = p->head, .readers = o->n};
-    p->head += lines_for(o->bytes);
+    HKI_DEBUG_ASSERT(ring->last - ring->first < PARCELS);
+    ring->parcels[ring->last++ % PARCELS] = (struct parcel){.begin = ring->head, .readers = o->n};
+    ring->head += lines_for(o->bytes);
 }
 
 /* Written once, for all its readers. */
@@ -145,8 +147,9 @@ static __attribute__((noinline)) bool send_by_ring(shm_port *p, const uint32_t *
                                                    const void *payload, size_t bytes,
                                                    uint64_t fingerprint)
 {
-    if (!hki_shm_make_room(p, lines_for(bytes))) return false;
-    (p->port.streams ? hki_copy_streaming : hki_copy)(head_of(p), payload, bytes);
+    payload_ring *ring = p->pairs[peers[0]].ring_out;
+    if (!hki_shm_make_room(p, ring, lines_for(bytes))) return false;
+    (p->port.streams ? hki_copy_streaming : hki_copy)(head_of(p, ring), payload, bytes);
     hki_shm_commit_ring(
         p, &(hki_outgoing){.peers = peers, .n = n, .bytes = bytes, .fingerprint = fingerprint});
     return true;
@@ -173,10 +176,12 @@ hki_go hki_shm_send_small(hki_port *port, const uint32_t *peers, uint32_t n, con
 bool hki_shm_settled(hki_port *port, uint64_t mark, bool up_to)
 {
     shm_port *p = (shm_port *)port;
-    HKI_DEBUG_ASSERT(mark && mark <= p->last);
-    while (up_to && p->first < mark)
-        if (!reclaim(p)) return false;
-    return p->first >= mark || all_passed(p, mark - 1);
+    payload_ring *ring = &p->rings[mark >> MARK_BITS];
+    mark &= (UINT64_C(1) << MARK_BITS) - 1;
+    HKI_DEBUG_ASSERT(mark && mark <= ring->last);
+    while (up_to && ring->first < mark)
+        if (!reclaim(p, ring)) return false;
+    return ring->first >= mark || all_passed(p, ring, mark - 1);
 }
 
 /* The payload of a message in the ring, if that part was read before. */

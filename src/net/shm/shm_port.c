@@ -22,8 +22,9 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
     p->lent_at = 0;
     if (!travels_beside(o)) {
         if (o->lent || o->ordinal) return hki_shm_reserve_outside(p, o, places);
-        if (!hki_shm_make_room(p, lines_for(o->bytes))) return HKI_NOT_YET;
-        places->at[0] = head_of(p);
+        payload_ring *ring = ring_for(p, o);
+        if (!hki_shm_make_room(p, ring, lines_for(o->bytes))) return HKI_NOT_YET;
+        places->at[0] = head_of(p, ring);
         places->cached = !port->streams;
         return HKI_GO;
     }
@@ -102,7 +103,7 @@ static __attribute__((noinline)) hki_go peek_outside(shm_port *p, uint32_t peer,
         hki_port_break(&p->port, HK_CORRUPT, peer);
         return HKI_BROKEN;
     } else if (!m->data && !m->placed) {
-        serve(p); /* both may have asked each other */
+        serve(p, q->ring_out); /* both may have asked each other */
         return HKI_NOT_YET;
     }
     return HKI_GO;
@@ -118,7 +119,7 @@ static hki_go peek(hki_port *port, uint32_t peer, hki_msg *m)
     const uint64_t word = atomic_load_explicit(&c->word, memory_order_acquire);
     if (q->prefetch) hki_fetch(q->overflow_in[seq % HKI_SHM_CELLS].payload, q->prefetch);
     if ((uint32_t)word != seq) {
-        serve(p);
+        serve(p, q->ring_out);
         return HKI_NOT_YET;
     }
     const uint32_t bytes = c->bytes;
@@ -142,18 +143,17 @@ static uint32_t unread(hki_port *port, uint32_t peer)
 static void drop(hki_port *port, uint32_t peer)
 {
     shm_port *p = (shm_port *)port;
-    p->pairs[peer].acked = p->pairs[peer].sent;
+    pair *q = &p->pairs[peer];
+    q->acked = q->sent;
     p->expected[peer] = (expected){0};
-    for (uint64_t i = p->first; i < p->last; i++) {
-        struct parcel *c = &p->parcels[i % PARCELS];
-        if (c->readers == 1 && p->readers[(i % PARCELS) * port->ranks].peer == peer) c->readers = 0;
-    }
+    if (is_p2p(p)) q->ring_out->first = q->ring_out->last;
 }
 
 static void close_port(hki_port *port)
 {
     shm_port *p = (shm_port *)port;
     hki_free(p->pairs);
+    hki_free(p->rings);
     hki_free(p->readers);
     hki_free(p->theirs);
     hki_free(p->put_at);
@@ -175,6 +175,27 @@ static const hki_port_ops ops = {.reserve = reserve,
                                  .close = close_port,
                                  .drop = drop};
 
+/* Gives each pair its ring. Returns false without memory. */
+static bool open_rings(shm_port *p)
+{
+    const hki_shm_area *a = p->area;
+    const uint32_t n = is_p2p(p) ? hki_shm_local_index(a, p->port.ranks) : 1;
+    p->ring_lines = (is_p2p(p) ? a->p2p_ring_bytes : a->ring_bytes) / HKI_LINE;
+    p->max_readers = is_p2p(p) ? 1 : p->port.ranks;
+    p->rings = hki_alloc(n * sizeof *p->rings);
+    p->readers = hki_alloc_unset((size_t)n * PARCELS * p->max_readers * sizeof *p->readers);
+    if (!p->rings || !p->readers) return false;
+    for (uint32_t i = 0; i < n; i++) {
+        p->rings[i].base = ring_of(p, a->base, i);
+        p->rings[i].readers = p->readers + (size_t)i * PARCELS * p->max_readers;
+    }
+    for (uint32_t r = 0, i = 0; r < p->port.ranks; r++) {
+        const bool local = a->peers[r]->group == a->peers[p->port.rank]->group;
+        p->pairs[r].ring_out = &p->rings[is_p2p(p) && local ? i++ : 0];
+    }
+    return true;
+}
+
 hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
 {
     const hki_shape *s = &a->shape;
@@ -184,18 +205,17 @@ hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
     p->port =
         (hki_port){.ops = &ops, .ranks = s->ranks, .rank = s->rank, .slot_bytes = s->slot_bytes};
     p->port.small_bytes = hki_min(s->slot_bytes, HKI_SHM_SMALL);
-    p->port.per_peer_bytes = hki_min(s->slot_bytes, HKI_SHM_OVERFLOW);
     p->area = a;
     p->channel = channel;
-    p->ring = ring_of(a, a->base, channel);
-    p->ring_lines = a->ring_bytes / HKI_LINE;
+    if (is_p2p(p)) p->port.slot_bytes = hki_min(s->slot_bytes, HKI_SHM_P2P_RING / 2);
+    p->port.per_peer_bytes = is_p2p(p) ? p->port.slot_bytes
+                                       : hki_min(s->slot_bytes, HKI_SHM_OVERFLOW);
     p->pairs = hki_alloc(s->ranks * sizeof *p->pairs);
-    p->readers = hki_alloc_unset((size_t)PARCELS * s->ranks * sizeof *p->readers);
     p->theirs = hki_alloc(2 * POSTED * s->ranks * sizeof *p->theirs);
     p->put_at = hki_alloc(s->ranks * sizeof *p->put_at);
     p->expected = hki_alloc(s->ranks * sizeof *p->expected);
     p->ahead = hki_alloc(s->ranks * sizeof *p->ahead);
-    if (!p->pairs || !p->readers || !p->theirs || !p->put_at || !p->expected || !p->ahead) {
+    if (!p->pairs || !p->theirs || !p->put_at || !p->expected || !p->ahead) {
         close_port(&p->port);
         return NULL;
     }
@@ -210,5 +230,7 @@ hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
          * be sent to and never heard. */
         p->pairs[r].asleep = &(v ? v->head : hki_segment_head_of(a->segment->base))->asleep;
     }
-    return &p->port;
+    if (open_rings(p)) return &p->port;
+    close_port(&p->port);
+    return NULL;
 }

@@ -32,6 +32,7 @@ typedef struct pair {
     hki_shm_ack *ack, *acks;        /* where this rank acknowledges; where the peer does */
     const _Atomic uint32_t *asleep; /* does anybody there sleep? */
     hki_view *view;
+    struct payload_ring *ring_out; /* for messages to it */
     const uint8_t *ring; /* its ring of payload */
     uint64_t touched;    /* lines of it that are mapped here */
 } pair;
@@ -70,26 +71,36 @@ typedef struct run_ahead {
 
 #define PARCELS 64 /* messages in the ring at most, to all readers together */
 
-typedef struct shm_port {
-    hki_port port;
-    hki_shm_area *area;
-    uint32_t channel;
-    pair *pairs; /* by rank */
-    /* The ring of payload: positions in lines that only grow. Messages lie one behind the other,
-     * none wraps. */
-    uint8_t *ring;
-    uint64_t ring_lines;
+/* The ring of payload: positions in lines that only grow. Messages lie one behind the other, none
+ * wraps. */
+typedef struct payload_ring {
+    uint8_t *base;
     uint64_t touched;     /* lines that have memory behind them */
     uint64_t head;        /* where the next one goes */
     uint64_t first, last; /* messages not yet reclaimed: parcels[first % PARCELS ...) */
+    uint64_t fetched;     /* one more than the last parcel that readers fetch */
+    reader *readers;      /* per parcel `max_readers` entries */
     struct parcel {
         uint64_t begin;
         uint32_t readers;
         uint32_t bytes;
         const void *lent; /* what its readers fetch; NULL: nothing, or it is in the ring */
     } parcels[PARCELS];
-    uint64_t fetched;      /* one more than the last parcel that readers fetch */
-    reader *readers;       /* per parcel `ranks` entries */
+} payload_ring;
+
+#define MARK_BITS 48 /* a mark has its ring's `last` in these bits, and the ring's index above */
+
+typedef struct shm_port {
+    hki_port port;
+    hki_shm_area *area;
+    uint32_t channel;
+    uint32_t max_readers; /* of a message */
+    pair *pairs;          /* by rank */
+    /* Collectives share one ring, so that a message for several readers is written once. Sends have
+     * one per local rank, so that an unread message delays none to another rank. */
+    payload_ring *rings;
+    uint64_t ring_lines; /* of each */
+    reader *readers;     /* of all rings */
     posted *theirs, *ours; /* POSTED per peer; kept by who may put, and by who posts */
     uint64_t *put_at;   /* what the last reserve found: per peer of the message, where to put it; 0:
                            not by put */
@@ -102,7 +113,7 @@ typedef struct shm_port {
 
 /* ---- shm_fifo.c */
 bool hki_shm_find_peer_area(shm_port *, uint32_t peer);
-bool hki_shm_make_room(shm_port *, uint64_t n);
+bool hki_shm_make_room(shm_port *, payload_ring *, uint64_t n);
 bool hki_shm_passed(shm_port *p, uint32_t peer, uint32_t seq);
 uint64_t hki_shm_touch_ring(const shm_port *p, const uint8_t *ring, uint64_t touched, uint64_t end,
                             bool write);
@@ -119,7 +130,7 @@ uint64_t hki_shm_commit_outside(shm_port *, const hki_outgoing *);
 bool hki_shm_locate(shm_port *, uint32_t peer, const hki_shm_cell *, uint32_t place, hki_msg *);
 
 /* ---- shm_cma.c */
-void hki_shm_copy_what_is_asked(shm_port *);
+void hki_shm_copy_what_is_asked(shm_port *, const payload_ring *);
 void hki_shm_expect(hki_port *, uint32_t peer, void *place, size_t bytes, size_t ahead,
                     uint64_t fingerprint);
 void hki_shm_fetch(shm_port *, uint32_t peer, const hki_shm_cell *, hki_msg *);
@@ -130,9 +141,22 @@ static inline uint32_t place_of(const hki_shm_cell *c)
     return __atomic_load_n(&c->place, __ATOMIC_RELAXED);
 }
 
-static inline uint8_t *head_of(shm_port *p)
+static inline bool is_p2p(const shm_port *p) { return p->channel + 1 == p->area->shape.channels; }
+
+static inline payload_ring *ring_for(const shm_port *p, const hki_outgoing *o)
 {
-    return p->ring + (p->head & (p->ring_lines - 1)) * HKI_LINE;
+    HKI_DEBUG_ASSERT(o->n <= p->max_readers);
+    return p->pairs[o->peers[0]].ring_out;
+}
+
+static inline uint8_t *head_of(const shm_port *p, const payload_ring *ring)
+{
+    return ring->base + (ring->head & (p->ring_lines - 1)) * HKI_LINE;
+}
+
+static inline reader *readers_of(const shm_port *p, const payload_ring *ring, uint64_t parcel)
+{
+    return ring->readers + (parcel % PARCELS) * p->max_readers;
 }
 
 static inline bool has_peer_area(shm_port *p, uint32_t peer)
@@ -203,15 +227,18 @@ static inline hki_shm_ack *ack_at(const hki_shm_area *a, uint8_t *base, uint32_t
     return &((hki_shm_ack *)(base + a->acks))[(size_t)channel * a->shape.ranks + source];
 }
 
-static inline uint8_t *ring_of(const hki_shm_area *a, uint8_t *base, uint32_t channel)
+/* `index`: the destination's among the local ranks. */
+static inline uint8_t *ring_of(const shm_port *p, uint8_t *base, uint32_t index)
 {
-    return base + a->slots + channel * a->ring_bytes;
+    const hki_shm_area *a = p->area;
+    return base + a->slots + p->channel * a->ring_bytes +
+           (is_p2p(p) ? index * a->p2p_ring_bytes : 0);
 }
 
 /* To be called whenever this rank has to wait for another. */
-static inline void serve(shm_port *p)
+static inline void serve(shm_port *p, const payload_ring *ring)
 {
-    if (HKI_UNLIKELY(p->fetched > p->first)) hki_shm_copy_what_is_asked(p);
+    if (HKI_UNLIKELY(ring->fetched > ring->first)) hki_shm_copy_what_is_asked(p, ring);
 }
 
 /* No cell is left for another message to peer, which has to go on first. */
@@ -222,7 +249,7 @@ static inline bool is_full(shm_port *p, uint32_t peer)
         hki_shm_passed(p, peer, q->sent + 1 - HKI_SHM_CELLS))
         return false;
     p->port.holder = peer;
-    serve(p);
+    serve(p, q->ring_out);
     return true;
 }
 

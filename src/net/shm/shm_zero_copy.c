@@ -84,10 +84,11 @@ static void lend(shm_port *p, const hki_outgoing *o)
 
 hki_go hki_shm_reserve_outside(shm_port *p, const hki_outgoing *o, hki_places *places)
 {
+    payload_ring *ring = ring_for(p, o);
     if (o->lent && o->bytes >= HKI_SHM_LENT) lend(p, o);
     /* Even what is lent or put takes its turn among the parcels. */
     const bool needs_no_room = p->lent_at && p->lent_by == LENT;
-    if (!hki_shm_make_room(p, needs_no_room ? 0 : lines_for(o->bytes))) return HKI_NOT_YET;
+    if (!hki_shm_make_room(p, ring, needs_no_room ? 0 : lines_for(o->bytes))) return HKI_NOT_YET;
     const uint32_t put = find_posted(p, o, places->at + 1);
     if (put == o->n || p->lent_at) { /* no copy of ours */
         memmove(places->at, places->at + 1, put * sizeof *places->at);
@@ -95,7 +96,7 @@ hki_go hki_shm_reserve_outside(shm_port *p, const hki_outgoing *o, hki_places *p
         places->cached = o->bypasses ? 0 : put;
         return HKI_GO;
     }
-    places->at[0] = head_of(p);
+    places->at[0] = head_of(p, ring);
     places->n = 1 + put;
     places->cached = p->port.streams ? 0 : o->bypasses ? 1 : places->n;
     return HKI_GO;
@@ -118,8 +119,9 @@ static void tell_posted(shm_port *p, const hki_outgoing *o, uint32_t seq, hki_sh
 
 uint64_t hki_shm_commit_outside(shm_port *p, const hki_outgoing *o)
 {
-    const uint32_t place = p->lent_at ? p->lent_by : (uint32_t)(p->head & (p->ring_lines - 1));
-    reader *r = p->readers + (p->last % PARCELS) * p->port.ranks;
+    payload_ring *ring = ring_for(p, o);
+    const uint32_t place = p->lent_at ? p->lent_by : (uint32_t)(ring->head & (p->ring_lines - 1));
+    reader *r = readers_of(p, ring, ring->last);
     uint32_t readers = 0, put = 0;
     for (uint32_t i = 0; i < o->n; i++) {
         pair *q = &p->pairs[o->peers[i]];
@@ -142,13 +144,13 @@ uint64_t hki_shm_commit_outside(shm_port *p, const hki_outgoing *o)
     if (put) atomic_store_explicit(&p->area->bulletin->putting, 0u, memory_order_release);
     p->port.lent += o->bytes * (p->lent_at ? o->n : put);
     if (!readers) return 0;
-    HKI_DEBUG_ASSERT(p->last - p->first < PARCELS);
+    HKI_DEBUG_ASSERT(ring->last - ring->first < PARCELS);
     const bool fetched = p->lent_at && p->lent_by == FETCHED;
-    p->parcels[p->last++ % PARCELS] = (struct parcel){p->head, readers, (uint32_t)o->bytes,
-                                                      fetched ? o->lent : NULL};
-    if (fetched) p->fetched = p->last;
-    if (fetched || !p->lent_at) p->head += lines_for(o->bytes);
-    return p->lent_at ? p->last : 0;
+    ring->parcels[ring->last++ % PARCELS] = (struct parcel){ring->head, readers, (uint32_t)o->bytes,
+                                                            fetched ? o->lent : NULL};
+    if (fetched) ring->fetched = ring->last;
+    if (fetched || !p->lent_at) ring->head += lines_for(o->bytes);
+    return p->lent_at ? ring->last | (uint64_t)(ring - p->rings) << MARK_BITS : 0;
 }
 
 /* The message is outside its cell and the ring. false: nothing that a peer could have sent in good
