@@ -116,6 +116,17 @@ static void a_small_one_may_go_by_the_ring(void **state)
     }
 }
 
+static void several_readers_share_one_copy(void **state)
+{
+    static const uint32_t both[] = {1, 2};
+    uint8_t payload[300];
+    write_message(payload, sizeof payload, 0, 5);
+    assert_int_equal(w.port[0]->ops->send(w.port[0], both, 2, payload, sizeof payload, 5), HKI_GO);
+    assert_int_equal(((const shm_port *)w.port[0])->rings->head, lines_for(sizeof payload));
+    for (uint32_t r = 1; r <= 2; r++)
+        assert_int_equal(take_message(w.port[r], 0, 5, sizeof payload), HKI_GO);
+}
+
 /* But not a cell, which its reader polls. */
 static void the_ring_is_written_past_the_caches_if_told(void **state)
 {
@@ -549,6 +560,7 @@ int main(void)
         OF_TWO(a_peer_that_is_creating_its_area_is_not_lost),
         OF_TWO(a_small_one_needs_one_call_at_each_end),
         OF_THREE(a_small_one_may_go_by_the_ring),
+        OF_THREE(several_readers_share_one_copy),
         OF_THREE(the_ring_is_written_past_the_caches_if_told),
         OF_THREE(a_small_one_goes_to_all_or_none),
         OF_TWO(the_ring_is_prefaulted_before_it_is_written),

@@ -4,7 +4,7 @@
 
 #include <string.h>
 
-#define EACH 1024          /* bytes up to which a small message is written for each reader */
+#define COPIES_BYTES 512 /* of all copies, up to which a message is written for each reader */
 
 /* Returns whether the owner of the status block uses this channel after a failure. */
 static bool outlasts_failure(const shm_port *p, const hki_bulletin *b)
@@ -162,7 +162,7 @@ hki_go hki_shm_send_small(hki_port *port, const uint32_t *peers, uint32_t n, con
     HKI_DEBUG_ASSERT(n && bytes <= port->small_bytes && !port->status);
     for (uint32_t i = 0; i < n; i++) /* all or none */
         if (is_full(p, peers[i])) return HKI_NOT_YET;
-    if (bytes > (n == 1 ? HKI_SHM_OVERFLOW : EACH)) {
+    if (n == 1 ? bytes > HKI_SHM_OVERFLOW : bytes > HKI_SHM_INLINE && n * bytes > COPIES_BYTES) {
         if (!send_by_ring(p, peers, n, payload, bytes, fingerprint)) return HKI_NOT_YET;
     } else {
         for (uint32_t i = 0; i < n; i++)
