@@ -452,7 +452,7 @@ HK_API hk_status hk_scatter_v(const void *send, const size_t *counts, const size
  *
  * With hk_config.eager_limit, a send of up to that size to another rank finishes once it is
  * buffered, and a later call reports a mismatch. A rank stores at most 4 MiB from each peer; beyond
- * that, sends wait for their receives again. */
+ * that, a send waits for free space or for its receive. */
 #define HK_ANY_SOURCE (-1)
 HK_API hk_status hk_send(const void *buf, size_t count, hk_dtype dtype, int peer, hk_comm *comm,
                          const hk_options *options, hk_request **request);

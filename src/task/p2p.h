@@ -49,7 +49,9 @@ typedef struct hki_p2p_peer {
     uint32_t announced;               /* the ordinal of the last announcement to it */
     hki_record advance;               /* its grant for the next one; kind 0: none */
     size_t credit_used, eager_credit; /* the latter: its part for sends that wait for a grant */
-    uint32_t credits_last;            /* how many of the last messages to it held only credit */
+    bool lacks_credit;                /* an announced send may be waiting for it */
+    uint64_t void_grants;             /* at most so many may still come for resumed sends */
+    uint32_t optional_last;           /* how many of the last messages to it may stay unread */
     hki_trial *trials;                /* of copy protocols; NULL before the first large send */
     /* As a receiver. */
     hki_task_queue grants;
@@ -71,9 +73,15 @@ void hki_p2p_expect(hki_tasks *, hki_p2p_peer *);
 /* ---- p2p_out.c */
 /* Sends what is queued for a peer, as far as there is room. */
 void hki_p2p_flush(hki_tasks *, hki_p2p_peer *);
-/* Handle the records that answer this rank's sends. They return false for an impossible one. */
-bool hki_p2p_on_grant(hki_tasks *, hki_p2p_peer *, uint32_t ordinal);
-bool hki_p2p_on_advance(hki_tasks *, hki_p2p_peer *, const hki_record *);
+/* Handle the records that answer this rank's sends. An impossible one is HK_CORRUPT. */
+hk_status hki_p2p_on_grant(hki_tasks *, hki_p2p_peer *, uint32_t ordinal);
+hk_status hki_p2p_on_advance(hki_tasks *, hki_p2p_peer *, const hki_record *);
+
+/* ---- p2p_resume.c */
+/* Queues the sends that lacked credit, as far as there now is some. */
+void hki_p2p_resume_sends(hki_tasks *, hki_p2p_peer *);
+/* Returns HK_CORRUPT for an impossible record, or HK_NO_MEMORY; nothing has changed then. */
+hk_status hki_p2p_on_resume(hki_tasks *, hki_p2p_peer *, const hki_record *);
 
 /* ---- p2p_copy.c */
 /* Chooses a send's copy protocol, before its first piece. */
@@ -94,6 +102,8 @@ void hki_p2p_match_waiting(hki_tasks *, int32_t tag);
 /* ---- p2p_unexpected.c */
 /* Stores the peer's next announcement, which has no receiver. Returns false without memory. */
 bool hki_p2p_store(hki_p2p *, hki_p2p_peer *, const hki_record *, const uint8_t *payload, size_t n);
+/* Replaces a stored rendezvous announcement by one with space for its payload, likewise. */
+bool hki_p2p_store_as_buffered(hki_p2p *, hki_p2p_peer *, hki_unexpected *);
 void hki_p2p_recycle(hki_p2p *, hki_unexpected *);
 void hki_p2p_free_unexpected(hki_p2p *);
 
@@ -128,6 +138,12 @@ static inline void hki_p2p_activate(hki_p2p *p2p, hki_p2p_peer *peer)
 static inline bool hki_p2p_has_credit(const hki_p2p_peer *peer, size_t bytes)
 {
     return peer->credit_used + hki_p2p_cost(bytes) <= HKI_CREDIT_BYTES;
+}
+
+static inline void hki_p2p_regain_credit(hki_tasks *tasks, hki_p2p_peer *peer, size_t bytes)
+{
+    peer->credit_used -= hki_min(peer->credit_used, bytes);
+    if (HKI_UNLIKELY(peer->lacks_credit)) hki_p2p_resume_sends(tasks, peer);
 }
 
 static inline bool hki_p2p_has_answers(const hki_p2p_peer *peer)

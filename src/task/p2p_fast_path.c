@@ -68,7 +68,7 @@ bool hki_p2p_try_send(hki_tasks *tasks, const hki_signature *call, const void *i
     port->ops->commit(port, &o);
     peer->announced = hki_next_ordinal(peer->announced);
     peer->advance.kind = 0;
-    peer->credits_last = 0;
+    peer->optional_last = 0;
     peer->credit_used += hki_p2p_cost(bytes);
     count(tasks, call, bytes, 0);
     return true;

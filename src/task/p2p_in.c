@@ -4,8 +4,6 @@
 
 #define EXPECT_BYTES 4096 /* from which a transport may store a piece in place */
 
-typedef enum outcome { TAKEN, NO_MEMORY, INVALID } outcome;
-
 static bool is_valid_announcement(const hki_tasks *tasks, const hki_p2p_peer *peer,
                                   const hki_record *a, size_t n)
 {
@@ -15,11 +13,11 @@ static bool is_valid_announcement(const hki_tasks *tasks, const hki_p2p_peer *pe
     return (n == 0 || n == a->bytes) && a->bytes <= (size_t)1 << (HKI_P2P_SIZE_CLASSES - 1);
 }
 
-static outcome on_announcement(hki_tasks *tasks, hki_p2p_peer *peer, const hki_record *a,
+static hk_status on_announcement(hki_tasks *tasks, hki_p2p_peer *peer, const hki_record *a,
                                const uint8_t *payload, size_t n)
 {
     hki_p2p *p2p = &tasks->p2p;
-    if (!is_valid_announcement(tasks, peer, a, n)) return INVALID;
+    if (!is_valid_announcement(tasks, peer, a, n)) return HK_CORRUPT;
     const uint32_t ordinal = hki_next_ordinal(peer->arrived);
     /* It may not overtake an unexpected message of the same source and tag. */
     hk_request *r = hki_tree_find(p2p->waiting, hki_tag_key(a->tag, peer->rank))
@@ -29,43 +27,42 @@ static outcome on_announcement(hki_tasks *tasks, hki_p2p_peer *peer, const hki_r
         hki_p2p_match(r, peer, a, ordinal, payload, n);
     else if (a->kind != HKI_RECORD_ANNOUNCE &&
              peer->stored + hki_p2p_cost(a->bytes) > HKI_CREDIT_BYTES)
-        return INVALID;
+        return HK_CORRUPT;
     else if (!hki_p2p_store(p2p, peer, a, payload, n))
-        return NO_MEMORY;
+        return HK_NO_MEMORY;
     peer->arrived = ordinal;
     peer->advanced = NULL;
-    return TAKEN;
+    return HK_OK;
 }
 
-static bool on_answer(hki_tasks *tasks, hki_p2p_peer *peer, const hki_record *r)
+static hk_status on_control(hki_tasks *tasks, hki_p2p_peer *peer, const hki_record *r)
 {
     if (r->kind == HKI_RECORD_GRANT) return hki_p2p_on_grant(tasks, peer, r->number);
     if (r->kind == HKI_RECORD_ADVANCE) return hki_p2p_on_advance(tasks, peer, r);
-    if (r->kind != HKI_RECORD_CREDIT || r->bytes > peer->credit_used) return false;
-    peer->credit_used -= r->bytes;
-    return true;
+    if (r->kind == HKI_RECORD_RESUME) return hki_p2p_on_resume(tasks, peer, r);
+    if (r->kind != HKI_RECORD_CREDIT || r->bytes > peer->credit_used) return HK_CORRUPT;
+    hki_p2p_regain_credit(tasks, peer, r->bytes);
+    return HK_OK;
 }
 
-/* After NO_MEMORY the message stays in its FIFO, and parsing resumes at its announcement. */
-static outcome on_records(hki_tasks *tasks, hki_p2p_peer *peer, const hki_msg *m)
+/* After HK_NO_MEMORY the message stays in its FIFO, and parsing continues at that record. */
+static hk_status on_records(hki_tasks *tasks, hki_p2p_peer *peer, const hki_msg *m)
 {
     const uint8_t *data = m->data;
     size_t at = peer->parsed;
     peer->parsed = 0;
     do {
-        if (m->placed || at + HKI_RECORD_BYTES > m->bytes) return INVALID;
+        if (m->placed || at + HKI_RECORD_BYTES > m->bytes) return HK_CORRUPT;
         const hki_record r = hki_record_get(data + at);
         const size_t next = at + HKI_RECORD_BYTES;
-        if (r.kind == HKI_RECORD_ANNOUNCE || r.kind == HKI_RECORD_EAGER ||
-            r.kind == HKI_RECORD_BUFFERED) {
-            const outcome result = on_announcement(tasks, peer, &r, data + next, m->bytes - next);
-            if (result == NO_MEMORY) peer->parsed = (uint32_t)at;
-            return result;
-        }
-        if (!on_answer(tasks, peer, &r)) return INVALID;
+        const bool announces = r.kind == HKI_RECORD_ANNOUNCE || r.kind == HKI_RECORD_EAGER ||
+                               r.kind == HKI_RECORD_BUFFERED;
+        const hk_status result = announces ? on_announcement(tasks, peer, &r, data + next, m->bytes - next) : on_control(tasks, peer, &r);
+        if (result == HK_NO_MEMORY) peer->parsed = (uint32_t)at;
+        if (result || announces) return result;
         at = next;
     } while (at < m->bytes);
-    return TAKEN;
+    return HK_OK;
 }
 
 /* Returns the receive that a piece belongs to, or NULL. The first piece of a send that was granted
@@ -75,34 +72,34 @@ static hk_request *receive_of(hki_tasks *tasks, hki_p2p_peer *peer, uint32_t ord
     hk_request *r = peer->advanced;
     if (r && r->out_bytes && ordinal == hki_next_ordinal(peer->arrived)) {
         const hki_record implied = hki_record_of(r, HKI_RECORD_ANNOUNCE, 0);
-        return on_announcement(tasks, peer, &implied, NULL, 0) == TAKEN ? r : NULL;
+        return on_announcement(tasks, peer, &implied, NULL, 0) == HK_OK ? r : NULL;
     }
     r = hki_p2p_task(hki_tree_find(tasks->p2p.granted, hki_ordinal_key(peer->rank, ordinal)));
     return r && (r->p2p == HKI_P2P_MOVING || r->transfer.kind == HKI_RECORD_EAGER) ? r : NULL;
 }
 
-static outcome on_piece(hki_tasks *tasks, hki_p2p_peer *peer, uint32_t ordinal, const hki_msg *m)
+static hk_status on_piece(hki_tasks *tasks, hki_p2p_peer *peer, uint32_t ordinal, const hki_msg *m)
 {
     hki_unexpected *u = peer->filling;
     if (u && u->ordinal == ordinal) {
-        if (m->placed || !m->bytes || m->bytes > u->record.bytes - u->filled) return INVALID;
+        if (m->placed || !m->bytes || m->bytes > u->record.bytes - u->filled) return HK_CORRUPT;
         hki_copy(u->payload + u->filled, m->data, m->bytes);
         u->filled += m->bytes;
         if (u->filled == u->record.bytes) peer->filling = NULL;
-        return TAKEN;
+        return HK_OK;
     }
     hk_request *r = receive_of(tasks, peer, ordinal);
-    if (!r || !m->bytes || m->bytes > r->out_bytes - r->transfer.moved) return INVALID;
+    if (!r || !m->bytes || m->bytes > r->out_bytes - r->transfer.moved) return HK_CORRUPT;
     if (HKI_UNLIKELY(r->staged != NULL)) {
-        if (m->placed) return INVALID;
-        if (!hki_staging_has_room(r, m->bytes)) return NO_MEMORY;
+        if (m->placed) return HK_CORRUPT;
+        if (!hki_staging_has_room(r, m->bytes)) return HK_NO_MEMORY;
         hki_staging_receive(r, m->data, m->bytes);
     } else if (!m->placed) {
         hki_copy(r->out + r->transfer.moved, m->data, m->bytes);
     }
     r->transfer.moved += m->bytes;
     peer->receiving = r;
-    return TAKEN;
+    return HK_OK;
 }
 
 /* Called after the release of the last piece, which tells whether a zero-copy read was valid. */
@@ -162,12 +159,12 @@ static bool take(hki_tasks *tasks, hki_p2p_peer *peer)
     if (go == HKI_NOT_YET) return false;
     if (go == HKI_GO) {
         const uint64_t label = (m.fingerprint ^ p2p->fingerprint) & m.mask;
-        outcome result = INVALID;
+        hk_status result = HK_CORRUPT;
         if (!label) result = on_records(tasks, peer, &m);
         if (label & 1 && label <= UINT32_MAX)
             result = on_piece(tasks, peer, (uint32_t)label >> 1, &m);
-        if (result == INVALID) reject(tasks, peer->rank);
-        if (result != TAKEN) return false;
+        if (result == HK_CORRUPT) reject(tasks, peer->rank);
+        if (result != HK_OK) return false;
         port->ops->release(port, peer->rank);
     }
     if (HKI_UNLIKELY(port->status)) {

@@ -57,6 +57,16 @@ static uint8_t *write_answers(const hki_p2p_peer *peer, answers a, uint8_t *to)
     return to + HKI_RECORD_BYTES;
 }
 
+/* Returns whether a teardown need not wait until the peer has read these. A rendezvous ends only with
+ * its payload, which a resumed send delivers without the grant. */
+static bool may_stay_unread(const hki_p2p_peer *peer, answers a)
+{
+    const hk_request *r = peer->grants.head;
+    for (uint32_t k = 0; k < a.grants; k++, r = r->queue)
+        if (r->transfer.kind != HKI_RECORD_ANNOUNCE || !r->out_bytes) return false;
+    return !a.advance;
+}
+
 static void answered(hki_tasks *tasks, hki_p2p_peer *peer, answers a)
 {
     for (uint32_t k = 0; k < a.grants; k++) {
@@ -77,7 +87,7 @@ static uint64_t commit(hki_tasks *tasks, hki_p2p_peer *peer, const hki_outgoing 
 {
     _Atomic uint32_t *sends = &tasks->routes->bulletin->sends;
     if (HKI_UNLIKELY(!atomic_load_explicit(sends, memory_order_relaxed))) atomic_store(sends, 1U);
-    peer->credits_last = 0;
+    peer->optional_last = 0;
     tasks->engine->progress++;
     return peer->port->ops->commit(peer->port, o);
 }
@@ -96,12 +106,14 @@ static bool put_records(hki_tasks *tasks, hki_p2p_peer *peer, answers a, const h
     if (peer->port->ops->reserve(peer->port, &o, &places) != HKI_GO) return false;
     uint8_t *to = write_answers(peer, a, at[0]);
     if (t) {
-        hki_record_put(to, hki_record_of(t, t->transfer.kind, t->id));
+        const hki_transfer *x = &t->transfer;
+        const uint32_t number = x->kind == HKI_RECORD_RESUME ? x->ordinal : t->id;
+        hki_record_put(to, hki_record_of(t, x->kind, number));
         hki_copy_any(to + HKI_RECORD_BYTES, t->in, n);
     }
-    const uint32_t credits = !t && !a.grants && !a.advance ? peer->credits_last + 1 : 0;
+    const uint32_t optional = !t && may_stay_unread(peer, a) ? peer->optional_last + 1 : 0;
     commit(tasks, peer, &o);
-    peer->credits_last = credits;
+    peer->optional_last = optional;
     answered(tasks, peer, a);
     return true;
 }
@@ -190,7 +202,9 @@ static bool can_buffer(hki_tasks *tasks, hki_p2p_peer *peer, size_t bytes)
         return false;
     if (HKI_LIKELY(hki_p2p_has_credit(peer, bytes))) return true;
     hki_p2p_poll(tasks, peer, true);
-    return hki_p2p_has_credit(peer, bytes);
+    if (hki_p2p_has_credit(peer, bytes)) return true;
+    peer->lacks_credit = true;
+    return false;
 }
 
 static bool is_granted(const hki_p2p_peer *peer, const hk_request *t)
@@ -265,6 +279,10 @@ static void put_announcements(hki_tasks *tasks, hki_p2p_peer *peer)
 {
     for (hk_request *t = peer->announcements.head; t; t = peer->announcements.head) {
         if (t->p2p == HKI_P2P_CLEAR && !announce(tasks, peer, t)) return;
+        if (HKI_UNLIKELY(t->transfer.kind == HKI_RECORD_RESUME)) {
+            if (!put_records(tasks, peer, (answers){0}, t, 0)) return;
+            t->transfer.kind = HKI_RECORD_BUFFERED;
+        }
         const bool eager = t->transfer.kind != HKI_RECORD_ANNOUNCE;
         if (eager && !put_payload(tasks, peer, t)) return;
         peer->announcements.head = t->queue;
@@ -301,23 +319,27 @@ static void grant(hki_p2p *p2p, hki_p2p_peer *peer, hk_request *t)
     t->p2p = HKI_P2P_MOVING;
     if (t->transfer.kind == HKI_RECORD_ANNOUNCE) return hki_queue_push(&peer->data, t);
     peer->eager_credit -= hki_p2p_cost(t->in_bytes);
-    peer->credit_used -= hki_min(peer->credit_used, hki_p2p_cost(t->in_bytes));
+    hki_p2p_regain_credit(t->tasks, peer, hki_p2p_cost(t->in_bytes));
     if (t != peer->announcements.head) hki_p2p_finish(t, peer);
 }
 
-bool hki_p2p_on_grant(hki_tasks *tasks, hki_p2p_peer *peer, uint32_t ordinal)
+hk_status hki_p2p_on_grant(hki_tasks *tasks, hki_p2p_peer *peer, uint32_t ordinal)
 {
     hk_request *t = announced_send(&tasks->p2p, peer, ordinal);
-    if (t) grant(&tasks->p2p, peer, t);
-    return t != NULL;
+    if (!t && !peer->void_grants) return HK_CORRUPT;
+    if (t)
+        grant(&tasks->p2p, peer, t);
+    else
+        peer->void_grants--;
+    return HK_OK;
 }
 
-bool hki_p2p_on_advance(hki_tasks *tasks, hki_p2p_peer *peer, const hki_record *r)
+hk_status hki_p2p_on_advance(hki_tasks *tasks, hki_p2p_peer *peer, const hki_record *r)
 {
     const uint32_t behind = (hki_next_ordinal(peer->announced) - r->number) & HKI_ORDINAL_MASK;
-    if (r->number > HKI_ORDINAL_MASK || behind > HKI_ORDINAL_MASK / 2) return false;
+    if (r->number > HKI_ORDINAL_MASK || behind > HKI_ORDINAL_MASK / 2) return HK_CORRUPT;
     if (!behind) peer->advance = *r;
     hk_request *t = announced_send(&tasks->p2p, peer, r->number);
     if (t && hki_record_fits(r, t)) grant(&tasks->p2p, peer, t);
-    return true;
+    return HK_OK;
 }

@@ -285,7 +285,7 @@ static void only_sends_to_others_up_to_the_limit_are_buffered(void **state)
     assert_false(sends(0, 0, 0, in, 1)->over);
 }
 
-static void a_send_without_credit_waits_for_its_receive(void **state)
+static void a_send_without_credit_resumes_when_credit_arrives(void **state)
 {
     enum { COUNT = LIMIT / sizeof *in };
     const size_t fit = HKI_CREDIT_BYTES / hki_p2p_cost(LIMIT);
@@ -297,7 +297,7 @@ static void a_send_without_credit_waits_for_its_receive(void **state)
     assert_said("0 -> 1  announce");
     assert_in_range(peer_state(1, 0)->stored, HKI_CREDIT_BATCH, HKI_CREDIT_BYTES);
     for (size_t i = 0; i <= fit; i++) {
-        assert_false(waits->over);
+        assert_int_equal(waits->over, i >= batch);
         clear();
         assert_done(receives(1, 0, 0, out, COUNT));
         assert_memory_equal(in + i, out, LIMIT);
@@ -307,6 +307,68 @@ static void a_send_without_credit_waits_for_its_receive(void **state)
     assert_done(waits);
     assert_int_equal(peer_state(0, 1)->credit_used,
                      peer_state(1, 0)->credit_due + peer_state(1, 0)->stored);
+}
+
+/* As if rank 1 had received a full credit of messages, and not yet said so. */
+static void withhold_credit(void) { peer_state(0, 1)->credit_used = HKI_CREDIT_BYTES; }
+
+static void return_credit(void)
+{
+    hki_tasks *tasks = &world.rank[1].tasks;
+    hki_p2p_peer *peer = hki_p2p_peer_of(tasks, 0);
+    peer->credit_due += HKI_CREDIT_BYTES;
+    hki_p2p_mark_active(&tasks->p2p, peer);
+    hki_p2p_flush(tasks, peer);
+}
+
+static void a_send_without_credit_can_be_received(void **state)
+{
+    withhold_credit();
+    const hki_world_call *send = sends(0, 1, 0, in, LONG);
+    assert_false(send->over);
+    assert_done(receives(1, 0, 0, out, LONG));
+    assert_done(send);
+    assert_received(LONG);
+}
+
+/* The receives come `delay_us` after the credit, so their grants cross more or fewer resume records.
+ * There are more of them than a FIFO holds. Returns whether any did cross. */
+static bool resume_beside_grants(size_t n, uint64_t delay_us)
+{
+    enum { SENDS = 40 };
+    const hki_world_call *calls[2 * SENDS];
+    withhold_credit();
+    const hki_world_call *large = sends(0, 1, 9, in, POLLED);
+    for (size_t i = 0; i < SENDS; i++)
+        calls[i] = sends(0, 1, (int32_t)(i % 3), in + i * n, n);
+    clear();
+    return_credit();
+    hki_world_run(&world, delay_us);
+    for (size_t i = 0; i < SENDS; i++)
+        calls[SENDS + i] = post(1, HKI_RECV, 0, (int32_t)(i % 3), i * n, n);
+    hki_world_run(&world, 10000);
+    for (size_t i = 0; i < HKI_COUNT(calls); i++)
+        assert_done(calls[i]);
+    assert_received(SENDS * n);
+    assert_said("0 -> 1  resume @2");
+    assert_false(large->over || world.rank[0].tasks.broken);
+    assert_int_equal(peer_state(0, 1)->credit_used, peer_state(1, 0)->credit_due);
+    assert_int_equal(peer_state(1, 0)->stored, 0);
+    return strstr(world.transcript, "grant") != NULL;
+}
+
+static void a_resumed_send_may_cross_its_grant(void **state)
+{
+    static const size_t counts[] = {0, SHORT, LONG};
+    for (size_t k = 0; k < HKI_COUNT(counts); k++) {
+        unsigned seen = 0;
+        for (uint64_t delay_us = 0; delay_us < 2000; delay_us = 2 * delay_us + 1) {
+            assert_int_equal(buffered(state), 0);
+            seen |= 1U << resume_beside_grants(counts[k], delay_us);
+            end(state);
+        }
+        assert_int_equal(seen, 3);
+    }
 }
 
 static void an_unreceived_buffered_message_is_reported_at_destroy(void **state)
@@ -480,6 +542,12 @@ static void forged_records_break_the_communicator(void **state)
         {filling, piece(2, 40)},
         {filling, record(HKI_RECORD_ANNOUNCE, 40, 2, 0)},
         {piece(1, 36), piece(1, 8)},
+        {nothing, record(HKI_RECORD_RESUME, 8, 1, 0)},
+        {filling, record(HKI_RECORD_RESUME, 0, 1, 1)},
+        {record(HKI_RECORD_ANNOUNCE, 40, 1, 1), record(HKI_RECORD_RESUME, 40, 1, 1)},
+        {record(HKI_RECORD_ANNOUNCE, 40, 1, 1), record(HKI_RECORD_RESUME, 8, 1, 1)},
+        {record(HKI_RECORD_ANNOUNCE, 40, 1, 0), record(HKI_RECORD_RESUME, 8, 1, 0)},
+        {record(HKI_RECORD_BUFFERED, 0, 1, 1), record(HKI_RECORD_RESUME, 0, 1, 1)},
     };
     for (size_t i = 0; i < HKI_COUNT(pairs); i++) {
         assert_int_equal(unbuffered(state), 0);
@@ -531,7 +599,9 @@ int main(int argc, char **argv)
         UNBUFFERED(unmatched_eager_sends_fall_back_to_rendezvous),
         BUFFERED(a_buffered_send_needs_no_grant),
         BUFFERED(only_sends_to_others_up_to_the_limit_are_buffered),
-        BUFFERED(a_send_without_credit_waits_for_its_receive),
+        BUFFERED(a_send_without_credit_resumes_when_credit_arrives),
+        BUFFERED(a_send_without_credit_can_be_received),
+        cmocka_unit_test(a_resumed_send_may_cross_its_grant),
         BUFFERED(an_unreceived_buffered_message_is_reported_at_destroy),
         BUFFERED(unread_credit_does_not_delay_destroy),
         cmocka_unit_test(every_protocol_reports_a_mismatch),

@@ -27,6 +27,14 @@ void hki_p2p_recycle(hki_p2p *p2p, hki_unexpected *u)
     p2p->free_bytes += hki_p2p_cost(bytes);
 }
 
+static void insert(hki_p2p *p2p, hki_p2p_peer *peer, hki_unexpected *u, uint64_t order)
+{
+    const hki_record *a = &u->record;
+    if (a->kind != HKI_RECORD_ANNOUNCE) peer->stored += hki_p2p_cost(a->bytes);
+    if (u->filled < eager_bytes(a)) peer->filling = u;
+    hki_tree_insert(&p2p->waiting, &u->node, hki_tag_key(a->tag, u->from), order, 0);
+}
+
 bool hki_p2p_store(hki_p2p *p2p, hki_p2p_peer *peer, const hki_record *a, const uint8_t *payload,
                    size_t n)
 {
@@ -37,9 +45,19 @@ bool hki_p2p_store(hki_p2p *p2p, hki_p2p_peer *peer, const hki_record *a, const 
     u->ordinal = hki_next_ordinal(peer->arrived);
     u->filled = n;
     hki_copy_any(u->payload, payload, n);
-    if (a->kind != HKI_RECORD_ANNOUNCE) peer->stored += hki_p2p_cost(a->bytes);
-    if (n < eager_bytes(a)) peer->filling = u;
-    hki_tree_insert(&p2p->waiting, &u->node, hki_tag_key(a->tag, u->from), ++p2p->arrivals, 0);
+    insert(p2p, peer, u, ++p2p->arrivals);
+    return true;
+}
+
+bool hki_p2p_store_as_buffered(hki_p2p *p2p, hki_p2p_peer *peer, hki_unexpected *announced)
+{
+    hki_unexpected *u = allocate(p2p, announced->record.bytes);
+    if (!u) return false;
+    *u = *announced;
+    u->record.kind = HKI_RECORD_BUFFERED;
+    hki_tree_remove(&p2p->waiting, &announced->node);
+    hki_p2p_recycle(p2p, announced);
+    insert(p2p, peer, u, u->node.order);
     return true;
 }
 

@@ -110,7 +110,7 @@ uint32_t hki_p2p_undrained(const hki_tasks *tasks)
     const hki_routes *routes = tasks->routes;
     for (uint32_t c = tasks->collectives_failed ? HKI_P2P : 0; c < routes->shape.channels; c++)
         for (uint32_t r = 0; r < routes->shape.ranks; r++) {
-            const uint32_t optional = c == HKI_P2P ? tasks->p2p.peers[r].credits_last : 0;
+            const uint32_t optional = c == HKI_P2P ? tasks->p2p.peers[r].optional_last : 0;
             hki_port *port = routes->port[c];
             if (r != routes->shape.rank && port->ops->unread(port, r) > optional) return r;
         }

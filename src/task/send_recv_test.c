@@ -309,7 +309,7 @@ static void a_false_message_breaks_the_communicator(void **state)
     const forgery forgeries[] = {
         {.bytes = 0},
         {.bytes = 16, .records = {{.kind = 0}}},
-        {.bytes = 16, .records = {{.kind = HKI_RECORD_CREDIT + 1}}},
+        {.bytes = 16, .records = {{.kind = HKI_RECORD_RESUME + 1}}},
         {.bytes = 8, .records = {{.kind = ANNOUNCE}}},
         {.bytes = 16 + 8, .records = {{.kind = ANNOUNCE, .bytes = 8}}},
         {.bytes = 16, .records = {{.kind = ANNOUNCE, .bytes = 8, .dtype = 200}}},

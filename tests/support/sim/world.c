@@ -62,6 +62,9 @@ static bool say_record(hki_world *w, const hki_record *r)
     case HKI_RECORD_GRANT:
         say(w, "grant @%u", r->number);
         return false;
+    case HKI_RECORD_RESUME:
+        say(w, "resume @%u", r->number);
+        return false;
     case HKI_RECORD_CREDIT:
         say(w, "credit %llu", (unsigned long long)r->bytes);
         return false;
