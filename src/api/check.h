@@ -5,6 +5,12 @@
 
 #include "comm/comm.h"
 
+/* ---- options.c; the lock is held */
+/* Validates *options, which is not NULL. Replaces it by NULL if it has only defaults, and by
+ * `storage` if it lacks fields. */
+hk_status hki_options_read(hk_comm *, hki_op, const void *p2p_buf, const hk_options **options,
+                           hk_options *storage);
+
 /* ---- gpu_buffers.c; the lock is held */
 /* Returns HK_OK if the CPU may use that memory, and otherwise an error that names the argument. */
 hk_status hki_host_only(hk_comm *, const char *call, const char *argument, const void *at);

@@ -29,25 +29,6 @@ typedef struct call_args {
     bool try_now;         /* see hk_call */
 } call_args;
 
-static hk_status options_of(hk_comm *comm, hki_op op, const hk_options *given_options,
-                            hk_options *o)
-{
-    *o = (hk_options)HK_OPTIONS_INIT;
-    if (!given_options) return HK_OK;
-    if (given_options->size < offsetof(hk_options, tag) || given_options->size > 4096)
-        return hki_error(comm, HK_INVALID, "%s: options.size is %zu: start from HK_OPTIONS_INIT",
-                         hki_op_name(op), given_options->size);
-    memcpy(o, given_options, hki_min(sizeof *o, given_options->size));
-    if ((uintptr_t)o->residual % sizeof(float))
-        return hki_error(comm, HK_INVALID,
-                         "%s: options.residual is not aligned to its 4-byte elements",
-                         hki_op_name(op));
-    if (o->residual && op != HKI_ALL_REDUCE)
-        return hki_error(comm, HK_UNSUPPORTED, "%s: options.residual: only all_reduce has one",
-                         hki_op_name(op));
-    return HK_OK;
-}
-
 static inline hk_status poll_failure(hk_comm *comm, const call_args *g)
 {
     if (HKI_UNLIKELY(comm->settings.failure_scope == HK_SCOPE_PEER) && (g->count || g->v))
@@ -200,8 +181,6 @@ static hk_status wished_algorithm(hk_comm *comm, hki_op op, const hk_options *o,
 
 static hk_status issue(hk_comm *comm, hk_request *t, const hk_options *o, hk_request **request)
 {
-    if (o && o->timeout_us) t->timeout_us = hki_min(o->timeout_us, HKI_NO_LIMIT_US);
-    if (o) t->residual = o->residual;
     const hk_status status = hki_issue_with(t, o);
     return status ? status : hki_issue(comm, t, request);
 }
@@ -299,14 +278,13 @@ static inline hk_status fast_path(hk_comm *comm, const call_args *g, hki_entry *
 static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options *options,
                             hk_request **request)
 {
-    hk_options o;
+    const hk_options o = options ? *options : (hk_options)HK_OPTIONS_INIT;
     hki_call c;
     size_t in = 0, out = 0;
     char error[160];
     hki_wish wish;
     hki_location where;
-    hk_status status = options_of(comm, g->op, options, &o);
-    if (!status) status = check(comm, g, &c, &in, &out);
+    hk_status status = check(comm, g, &c, &in, &out);
     if (!status)
         status = hki_locate_buffers(comm, g->op, in ? g->send : NULL, out ? g->recv : NULL, &o,
                                     &where);
@@ -336,7 +314,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
                         .in_place = c.in_place};
     }
     if (options || e->stray || !fast_path_ok(comm, g, e, request))
-        return launch(comm, g, e, in, out, options ? &o : NULL, request);
+        return launch(comm, g, e, in, out, options, request);
     hki_cache_unpin(e);
     return fast_path(comm, g, e, in, out, request);
 }
@@ -353,9 +331,11 @@ static hk_status collective_try_now(const call_args *g, hk_comm *comm, const hk_
     const uint64_t since = HKI_STATS_ENTER(comm->tasks.stats);
     hki_lock_take(&comm->engine->lock);
     hki_memo *m = &comm->memo[g->op];
-    hki_entry *e = options ? NULL : repeated(comm, g, m, !request || try_now);
+    hk_options complete;
+    if (options) status = hki_options_read(comm, g->op, NULL, &options, &complete);
+    hki_entry *e = options || status ? NULL : repeated(comm, g, m, !request || try_now);
     if (!e)
-        status = first_time(comm, g, options, request);
+        status = status ? status : first_time(comm, g, options, request);
     else if ((status = poll_failure(comm, g))) {
     } else if (fast_path_ok(comm, g, e, request))
         status = fast_path(comm, g, e, m->in_bytes, m->out_bytes, request);

@@ -70,14 +70,14 @@ hk_status hki_query_buffers(hk_comm *comm, hki_op op, const void *send, const vo
     if (!status && recv != send) status = locate(comm, call, p2p ? "buf" : "recv", recv, &out);
     if (status) return status;
     /* Managed memory suits both the CPU and any GPU. It is staged if the call names a stream. */
-    const bool has_stream = hki_options_stream(o);
+    const bool has_stream = o && o->stream;
     *where = is_device_memory(&in) || !recv || (send && !is_device_memory(&out)) ? in : out;
     const bool some_host = (send && in.gpu == HKI_HOST) || (recv && out.gpu == HKI_HOST);
     if (!is_device_memory(where) && (!has_stream || some_host)) where->gpu = HKI_HOST;
     if (where->gpu == HKI_HOST) return HK_OK;
     if (some_host || (is_device_memory(&in) && is_device_memory(&out) && in.gpu != out.gpu))
         return different_places(comm, call, &in, &out);
-    if (o && o->size >= offsetof(hk_options, done) && o->after_count)
+    if (o && o->after_count)
         return hki_error(comm, HK_UNSUPPORTED,
                          "%s: options.after is not available with GPU buffers: order the call "
                          "with options.stream",

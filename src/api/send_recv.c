@@ -36,7 +36,10 @@ static hk_status p2p(hki_op op, const void *in, void *out, size_t count, hk_dtyp
     const uint64_t since = HKI_STATS_ENTER(comm->tasks.stats);
     hki_lock_take(&comm->engine->lock);
     hki_location where = {.gpu = HKI_HOST};
-    status = check(comm, name, op == HKI_SEND ? in : out, count, dtype, peer, op == HKI_RECV);
+    const void *buf = op == HKI_SEND ? in : out;
+    hk_options complete;
+    status = check(comm, name, buf, count, dtype, peer, op == HKI_RECV);
+    if (!status && options) status = hki_options_read(comm, op, buf, &options, &complete);
     if (!status && count) status = hki_locate_buffers(comm, op, in, out, options, &where);
     hki_signature call = {.op = (uint8_t)op,
                           .dtype = (uint8_t)dtype,

@@ -213,12 +213,8 @@ hk_status hki_request_block(hk_request *);
 hki_group **hki_group_at(hk_comm *);
 /* A task that is not to be: nothing of it was sent, and it is gone. Returns status. */
 hk_status hki_refuse(hk_request *, hk_status);
-/* Takes over from a call's options what is done with its task; on failure the task is gone. */
+/* Takes over from validated options what is done with its task; on failure the task is gone. */
 hk_status hki_issue_with(hk_request *, const hk_options *);
-static inline void *hki_options_stream(const hk_options *o)
-{
-    return o && o->size >= offsetof(hk_options, stream) + sizeof o->stream ? o->stream : NULL;
-}
 /* Prepares a new task for GPU buffers. A send or receive has no call; a collective has options. On
  * failure the task is gone. */
 hk_status hki_stage(hk_comm *, hk_request *, const hki_call *, hki_wish, const hki_location *,

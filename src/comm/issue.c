@@ -6,8 +6,6 @@
 #include "plan/reduction.h"
 #include "task/staging.h"
 
-#include <string.h>
-
 /* A longer timeout may start at the first check, which saves reading the clock. */
 #define COARSE_TIMEOUT_US 10000000
 #define LAZY_P2P_TASKS 8 /* with more, each call makes progress on them */
@@ -31,32 +29,17 @@ hk_status hki_refuse(hk_request *t, hk_status status)
     return status;
 }
 
-static hk_status come_after(hk_comm *comm, hk_request *t, hk_event *const *events, size_t n)
+hk_status hki_issue_with(hk_request *t, const hk_options *o)
 {
-    if (n > HKI_AFTER_MAX)
-        return hki_error(comm, HK_INVALID,
-                         "options.after_count is %zu, but at most %d events are possible", n,
-                         HKI_AFTER_MAX);
-    for (size_t i = 0; i < n; i++)
-        if (!events || !events[i])
-            return hki_error(comm, HK_INVALID, "options.after[%zu] of %zu is NULL", i, n);
-    if (!hki_after_set(&t->after, comm->engine, events, n)) return HK_OK;
-    return hki_error(comm, HK_NO_MEMORY, "out of memory for %zu events", n);
-}
-
-hk_status hki_issue_with(hk_request *t, const hk_options *options)
-{
-    hk_options o = HK_OPTIONS_INIT;
-    if (!options) return HK_OK;
-    memcpy(&o, options, hki_min(sizeof o, options->size));
-    if (o.priority)
-        return hki_refuse(t, hki_error(hki_comm_of_request(t), HK_UNSUPPORTED,
-                                       "options.priority is reserved: set it to 0"));
-    t->done = o.done;
-    t->done_arg = o.done_arg;
-    t->source = o.source;
-    const hk_status status = come_after(hki_comm_of_request(t), t, o.after, o.after_count);
-    return status ? hki_refuse(t, status) : HK_OK;
+    if (!o) return HK_OK;
+    if (o->timeout_us) t->timeout_us = hki_min(o->timeout_us, HKI_NO_LIMIT_US);
+    t->residual = o->residual;
+    t->done = o->done;
+    t->done_arg = o->done_arg;
+    t->source = o->source;
+    if (!hki_after_set(&t->after, t->tasks->engine, o->after, o->after_count)) return HK_OK;
+    return hki_refuse(t, hki_error(hki_comm_of_request(t), HK_NO_MEMORY,
+                                   "out of memory for %zu events", o->after_count));
 }
 
 /* Checks whether this call may run with a request, or may block its caller. */
@@ -132,8 +115,7 @@ static bool waiting_for_self(const hk_comm *comm)
 
 static bool is_plain(const hk_options *o)
 {
-    return !o || (o->size >= offsetof(hk_options, stream) && !o->priority && !o->done &&
-                  !o->after_count && !o->source);
+    return !o || (!o->done && !o->after_count && !o->source);
 }
 
 /* Returns true if the fast path has completed the call. */
@@ -156,7 +138,7 @@ hk_status hki_stage(hk_comm *comm, hk_request *t, const hki_call *c, hki_wish wi
                     const hki_location *gpu, const hk_options *o)
 {
     char error[160];
-    hk_status status = hki_staging_attach(t, gpu, hki_options_stream(o), error);
+    hk_status status = hki_staging_attach(t, gpu, o ? o->stream : NULL, error);
     if (!status && c) status = hki_staging_plan(t, c, wish, o->tag, error);
     if (!status) return HK_OK;
     const hki_op op = c ? c->op : (hki_op)t->signature->op;
@@ -178,8 +160,7 @@ hk_status hki_issue_p2p(hk_comm *comm, hki_signature *call, const void *in, void
         return hki_error(comm, HK_INVALID,
                          "a blocking %s to the same rank would never end: use a request or a group",
                          hki_op_name((hki_op)call->op));
-    const bool has = o && o->size >= offsetof(hk_options, priority);
-    call->tag = has ? o->tag : 0;
+    call->tag = o ? o->tag : 0;
     if (comm->settings.eager_limit && !gpu && is_plain(o) &&
         try_fast_path(comm, call, in, out, request)) {
         if (max && max->bytes) *max->bytes = call->count * hki_dtype_size((hk_dtype)call->dtype);
@@ -188,7 +169,6 @@ hk_status hki_issue_p2p(hk_comm *comm, hki_signature *call, const void *in, void
     hk_request *t = hki_p2p_new(&comm->tasks, call, in, out);
     if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
     if (max) t->max = *max;
-    if (has && o->timeout_us) t->timeout_us = hki_min(o->timeout_us, HKI_NO_LIMIT_US);
     hk_status status = o ? hki_issue_with(t, o) : HK_OK;
     if (!status && gpu) status = hki_stage(comm, t, NULL, 0, gpu, o);
     return status ? status : hki_issue(comm, t, request);
