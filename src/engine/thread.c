@@ -11,6 +11,7 @@
 
 #define ANSWER_US 200000
 #define POLL_US 500    /* between two looks for abandoned requests, while handovers are lazy */
+#define MAX_POLL_US 4000 /* the same once they have been lazy for long */
 #define RECHECK_US 20  /* for a caller that has just left to come back */
 #define BUSY_POLLS 8   /* polls that may pass while a caller holds the lock */
 #define DRAIN_US 20000 /* between two looks for buffered sends, unless some have just arrived */
@@ -27,23 +28,29 @@ static uint64_t next_drain_us(const hki_engine *e, uint64_t last_us, bool draine
     return e->ends ? hki_min(4 * last_us, DRAIN_US) : DRAIN_US;
 }
 
-static uint64_t rest_us(hki_engine *e, uint64_t drain_us)
+/* Each look preempts a caller on a bound core, so they get rarer while it keeps returning. */
+static uint64_t poll_us(uint64_t polling_since_us)
+{
+    return hki_min(hki_max((hki_now_us() - polling_since_us) / 2, POLL_US), MAX_POLL_US);
+}
+
+static uint64_t rest_us(hki_engine *e, uint64_t interval_us, uint64_t drain_us)
 {
     if (e->thread.polling)
-        return hki_progress_relieved(e) ? hki_min(POLL_US, drain_us) : RECHECK_US;
+        return hki_progress_relieved(e) ? hki_min(interval_us, drain_us) : RECHECK_US;
     if (e->buffered_sends) return drain_us;
     return e->ends ? ANSWER_US : UINT64_MAX;
 }
 
 /* A caller that holds the lock makes progress itself, and would have to wake this thread. */
-static void rest(hki_engine *e, uint64_t us)
+static void rest(hki_engine *e, uint64_t us, uint64_t interval_us)
 {
     const uint32_t seen = atomic_load(&e->thread.work);
     const int polls = e->thread.polling ? BUSY_POLLS : 1;
     bool locked = false;
     e->thread.resting = true;
     hki_lock_give(&e->lock);
-    for (int k = 0; k < polls && !locked; k++, us = POLL_US) {
+    for (int k = 0; k < polls && !locked; k++, us = interval_us) {
         hki_futex_wait(&e->thread.work, seen, us);
         locked = hki_lock_try(&e->lock);
     }
@@ -68,17 +75,20 @@ static void *body(void *arg)
 {
     hki_engine *e = arg;
     uint32_t handovers = 0;
-    uint64_t drain_us = DRAIN_US;
+    uint64_t drain_us = DRAIN_US, polling_since_us = 0;
     hki_lock_take(&e->lock);
     while (!e->thread.stop) {
         if (!stands_by(e)) {
             hki_engine_wait_idle(e, stands_by);
+            polling_since_us = hki_now_us();
             continue;
         }
+        if (!e->thread.polling) polling_since_us = hki_now_us();
         e->thread.polling = e->thread.lazy &&
                             (handovers != e->thread.handovers || !hki_progress_relieved(e));
         handovers = e->thread.handovers;
-        rest(e, rest_us(e, drain_us));
+        const uint64_t interval_us = poll_us(polling_since_us);
+        rest(e, rest_us(e, interval_us, drain_us), interval_us);
         drain_us = next_drain_us(e, drain_us, (e->ends || e->buffered_sends) && serve_peers(e));
     }
     hki_lock_give(&e->lock);
