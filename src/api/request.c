@@ -4,14 +4,14 @@
 
 #include "os/os.h"
 
-static hk_status usable(hk_request **request, const char *call)
+static inline hk_status usable(hk_request **request, const char *call)
 {
     if (!request) return hki_error(NULL, HK_INVALID, "%s: request is NULL", call);
     return *request ? hki_comm_usable(hki_comm_of_request(*request)) : HK_OK;
 }
 
 /* The same for a call that waits, which callbacks may not. */
-static hk_status waitable(hk_request **request, const char *call)
+static inline hk_status waitable(hk_request **request, const char *call)
 {
     const hk_status status = usable(request, call);
     if (status || !*request || !hki_in_callback()) return status;
@@ -48,14 +48,20 @@ HK_API hk_status hk_test(hk_request **request, int *done)
     return status;
 }
 
-static hk_status wait_for(hk_request **request, uint64_t give_up_us)
+/* Waits for requests[0], and collects the successful ones that follow it under the same lock. */
+static HKI_INLINED hk_status wait_for(hk_request **requests, size_t n, uint64_t give_up_us)
 {
-    if (!*request) return HK_OK;
-    hk_comm *comm = hki_comm_of_request(*request);
+    if (!*requests) return HK_OK;
+    hk_comm *comm = hki_comm_of_request(*requests);
     hki_engine *e = comm->engine;
-    const uint64_t seq = (*request)->seq, since = HKI_STATS_ENTER(comm->tasks.stats);
+    const uint64_t seq = (*requests)->seq, since = HKI_STATS_ENTER(comm->tasks.stats);
     hki_lock_take(&e->lock);
-    const hk_status status = hki_request_wait(request, give_up_us);
+    const hk_status status = hki_request_wait(requests, give_up_us);
+    for (size_t i = 1; i < n && !since && !comm->routes.remote; i++) {
+        const hk_request *t = requests[i];
+        if (!t || t->tasks != &comm->tasks || !hki_task_over(t) || t->status) break;
+        hki_request_collect(&requests[i]);
+    }
     HKI_STATS_LEAVE(comm->tasks.stats, since, "wait", seq, true);
     hki_lock_give(&e->lock);
     return status;
@@ -64,16 +70,16 @@ static hk_status wait_for(hk_request **request, uint64_t give_up_us)
 HK_API hk_status hk_wait(hk_request **request)
 {
     const hk_status status = waitable(request, "hk_wait");
-    return status ? status : wait_for(request, UINT64_MAX);
+    return status ? status : wait_for(request, 1, UINT64_MAX);
 }
 
 HK_API hk_status hk_wait_for(hk_request **request, uint64_t timeout_us)
 {
     const hk_status status = waitable(request, "hk_wait_for");
     const uint64_t now = hki_now_us();
-    return status
-               ? status
-               : wait_for(request, timeout_us > UINT64_MAX - now ? UINT64_MAX : now + timeout_us);
+    return status ? status
+                  : wait_for(request, 1,
+                             timeout_us > UINT64_MAX - now ? UINT64_MAX : now + timeout_us);
 }
 
 HK_API hk_status hk_wait_all(hk_request **requests, size_t n)
@@ -82,7 +88,9 @@ HK_API hk_status hk_wait_all(hk_request **requests, size_t n)
     hk_status first = HK_OK;
     /* A wait for one makes progress on all, so the order does not matter. */
     for (size_t i = 0; i < n; i++) {
-        const hk_status status = hk_wait(&requests[i]);
+        if (!requests[i]) continue;
+        hk_status status = waitable(&requests[i], "hk_wait");
+        if (!status) status = wait_for(&requests[i], n - i, UINT64_MAX);
         if (!first) first = status;
     }
     return first;

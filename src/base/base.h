@@ -29,6 +29,7 @@ _Noreturn void hki_assert_fail(const char *what, const char *file, int line);
 #define HKI_LINE 64 /* bytes of a cache line */
 #define HKI_LIKELY(x) __builtin_expect(!!(x), 1)
 #define HKI_UNLIKELY(x) __builtin_expect(!!(x), 0)
+#define HKI_INLINED inline __attribute__((always_inline))
 
 static inline size_t hki_min(size_t a, size_t b) { return a < b ? a : b; }
 static inline size_t hki_max(size_t a, size_t b) { return a > b ? a : b; }

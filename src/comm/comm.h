@@ -37,6 +37,8 @@ typedef struct hki_settings {
     bool unrecorded; /* for the library's own use: without statistics and traces */
 } hki_settings;
 
+/* A longer timeout may start at the first check, which saves reading the clock. */
+#define HKI_COARSE_TIMEOUT_US 10000000
 #define HKI_COMM_MAGIC 0x686b636f6d6d3031u
 
 /* The last plain call of an operation: a call that repeats it, apart from pointers and counts,
@@ -138,7 +140,7 @@ void hki_comm_stats(const hk_comm *, hk_stats_t *);
  * lock need not be held */
 /* Returns the status. */
 hk_status hki_error(hk_comm *, hk_status, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
+    __attribute__((cold, format(printf, 3, 4)));
 const char *hki_last_error(const hk_comm *); /* as hk_last_error */
 void hki_error_forget(const hk_comm *);      /* the calling thread's last error on it */
 /* Makes the loss of `peer` the error of a send or receive, on a communicator that is not broken.
@@ -222,9 +224,11 @@ hk_status hki_stage(hk_comm *, hk_request *, const hki_call *, hki_wish, const h
 /* Common end of every public operation: into the open group, or submitted and, without a place for
  * the request, waited for. On failure the task is gone. */
 hk_status hki_issue(hk_comm *, hk_request *, hk_request **);
-/* Issues a valid send or receive. NULL means an exact length, and for `gpu` host memory. */
-hk_status hki_issue_p2p(hk_comm *, hki_signature *, const void *in, void *out, const hki_recv_max *,
-                        const hki_location *gpu, const hk_options *, hk_request **);
+/* Issues a valid send or receive, after hki_comm_poll_failure. NULL means an exact length, and for
+ * `gpu` host memory. */
+hk_status hki_issue_p2p(hk_comm *, const hki_signature *, const void *in, void *out,
+                        const hki_recv_max *, const hki_location *gpu, const hk_options *,
+                        hk_request **);
 /* Implement hk_group_start and hk_group_end. */
 hk_status hki_group_start(hk_comm *);
 hk_status hki_group_end(hk_comm *, hk_request **);

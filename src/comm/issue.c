@@ -6,8 +6,6 @@
 #include "plan/reduction.h"
 #include "task/staging.h"
 
-/* A longer timeout may start at the first check, which saves reading the clock. */
-#define COARSE_TIMEOUT_US 10000000
 #define LAZY_P2P_TASKS 8 /* with more, each call makes progress on them */
 
 hki_group **hki_group_at(hk_comm *comm)
@@ -87,7 +85,7 @@ hk_status hki_issue(hk_comm *comm, hk_request *t, hk_request **request)
     hki_progress_enter(comm->engine);
     if (request) {
         hki_progress_request(comm->engine, hki_max(t->in_bytes, t->out_bytes));
-        if (!comm->engine->thread.lazy || t->timeout_us < COARSE_TIMEOUT_US)
+        if (!comm->engine->thread.lazy || t->timeout_us < HKI_COARSE_TIMEOUT_US)
             hki_task_begin_time(t, hki_now_us());
     }
     t->held = true;
@@ -113,27 +111,6 @@ static bool waiting_for_self(const hk_comm *comm)
     return false;
 }
 
-static bool is_plain(const hk_options *o)
-{
-    return !o || (!o->done && !o->after_count && !o->source);
-}
-
-/* Returns true if the fast path has completed the call. */
-static bool try_fast_path(hk_comm *comm, const hki_signature *call, const void *in, void *out,
-                          hk_request **request)
-{
-    hki_tasks *tasks = &comm->tasks;
-    if (comm->groups || comm->engine->calling || !tasks->free) return false;
-    if (call->op == HKI_RECV) return !request && hki_p2p_try_recv(tasks, call, out);
-    if (!hki_p2p_try_send(tasks, call, in)) return false;
-    if (request) {
-        hk_request *t = *request = hki_task_new(tasks, HKI_TASK_SEND);
-        t->seq = tasks->p2p.next_id;
-        t->finished = t->held = true;
-    }
-    return true;
-}
-
 hk_status hki_stage(hk_comm *comm, hk_request *t, const hki_call *c, hki_wish wish,
                     const hki_location *gpu, const hk_options *o)
 {
@@ -145,11 +122,11 @@ hk_status hki_stage(hk_comm *comm, hk_request *t, const hki_call *c, hki_wish wi
     return hki_refuse(t, hki_error(comm, status, "%s: %s", hki_op_name(op), error));
 }
 
-hk_status hki_issue_p2p(hk_comm *comm, hki_signature *call, const void *in, void *out,
+hk_status hki_issue_p2p(hk_comm *comm, const hki_signature *call, const void *in, void *out,
                         const hki_recv_max *max, const hki_location *gpu, const hk_options *o,
                         hk_request **request)
 {
-    if (HKI_UNLIKELY(hki_comm_poll_failure(comm, comm->tasks.p2p.next_id))) {
+    if (HKI_UNLIKELY(hki_comm_status(comm))) {
         if (comm->tasks.broken) return hki_comm_status(comm);
         if (call->op == HKI_SEND && hki_p2p_lost(&comm->tasks.p2p, (uint32_t)call->root))
             return hki_error_lost_peer(comm, call, comm->tasks.p2p.next_id + 1,
@@ -160,12 +137,6 @@ hk_status hki_issue_p2p(hk_comm *comm, hki_signature *call, const void *in, void
         return hki_error(comm, HK_INVALID,
                          "a blocking %s to the same rank would never end: use a request or a group",
                          hki_op_name((hki_op)call->op));
-    call->tag = o ? o->tag : 0;
-    if (comm->settings.eager_limit && !gpu && is_plain(o) &&
-        try_fast_path(comm, call, in, out, request)) {
-        if (max && max->bytes) *max->bytes = call->count * hki_dtype_size((hk_dtype)call->dtype);
-        return HK_OK;
-    }
     hk_request *t = hki_p2p_new(&comm->tasks, call, in, out);
     if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
     if (max) t->max = *max;

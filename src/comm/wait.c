@@ -12,9 +12,9 @@ static bool flushed(void *arg) { return !hki_comm_unsent(arg); }
  * library for long to send it later. At the request's timeout the progress thread takes over.
  * Returns false if `give_up_us` passes first. Unfinished sends keep that thread active anyway, and
  * their payload may stay queued until the peer posts a receive. */
-static bool flush(hk_comm *comm, hk_request *t, uint64_t give_up_us)
+static __attribute__((noinline)) bool flush(hk_comm *comm, hk_request *t, uint64_t give_up_us)
 {
-    if (!comm->routes.remote || comm->tasks.p2p.open || !hki_comm_unsent(comm)) return true;
+    if (comm->tasks.p2p.open || !hki_comm_unsent(comm)) return true;
     if (!t->issued_us) hki_task_begin_time(t, hki_now_us());
     const uint64_t deadline_us = t->issued_us + hki_min(t->timeout_us, HKI_NO_LIMIT_US);
     return hki_engine_wait(comm->engine, flushed, comm, hki_min(deadline_us, give_up_us)) ||
@@ -22,7 +22,7 @@ static bool flush(hk_comm *comm, hk_request *t, uint64_t give_up_us)
 }
 
 /* Sets the message for a task that has failed without breaking its communicator. */
-static void explain(const hk_request *t)
+static __attribute__((cold, noinline)) void explain(const hk_request *t)
 {
     hk_comm *comm = hki_comm_of_request(t);
     if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV)
@@ -45,7 +45,7 @@ hk_status hki_request_collect(hk_request **request)
 static bool finished(void *arg) { return hki_task_over(arg); }
 
 /* A message within a host arrives sooner than a general wait begins and ends. */
-static void await_message(hk_comm *comm, const hk_request *t, bool blocking)
+static HKI_INLINED void await_message(hk_comm *comm, hk_request *t, bool blocking)
 {
     hki_engine *e = comm->engine;
     hki_tasks *tasks = &comm->tasks;
@@ -53,21 +53,21 @@ static void await_message(hk_comm *comm, const hk_request *t, bool blocking)
         tasks->stats)
         return;
     hki_spin spin = hki_spin_begin(e, blocking && t->in_bytes + t->out_bytes <= PING_PONG_BYTES);
-    do
-        hki_p2p_pump(tasks);
-    while (!t->finished && !hki_stopped(tasks) && hki_spin_again(e, &spin));
+    do {
+        if (hki_p2p_try_finish(t) == HKI_P2P_DECLINED) hki_p2p_pump(tasks);
+    } while (!t->finished && !hki_stopped(tasks) && hki_spin_again(e, &spin));
     hki_spin_end(e, &spin);
     hki_comm_handle_fault(comm);
     if (tasks->unfinished && hki_task_over(t)) hki_progress_need(e);
 }
 
-static hk_status wait_for(hk_request **request, uint64_t give_up_us, bool blocking)
+static HKI_INLINED hk_status wait_for(hk_request **request, uint64_t give_up_us, bool blocking)
 {
     hk_comm *comm = hki_comm_of_request(*request);
-    if (give_up_us == UINT64_MAX && !finished(*request)) await_message(comm, *request, blocking);
+    if (give_up_us == UINT64_MAX && !(*request)->finished) await_message(comm, *request, blocking);
     if (!finished(*request) && !hki_engine_wait(comm->engine, finished, *request, give_up_us))
         return HK_WAIT_EXPIRED;
-    if (!flush(comm, *request, give_up_us)) return HK_WAIT_EXPIRED;
+    if (comm->routes.remote && !flush(comm, *request, give_up_us)) return HK_WAIT_EXPIRED;
     return hki_request_collect(request);
 }
 

@@ -192,6 +192,23 @@ void hki_copy_streaming(void *dst, const void *src, size_t bytes)
     drain();
 }
 
+void hki_copy_streaming_message(void *dst, const void *header, size_t header_bytes,
+                                const void *payload, size_t bytes)
+{
+    const hki_copy_fn stream = streaming();
+    const uint8_t *from = payload;
+    const size_t head = HKI_LINE - header_bytes, tail = (bytes - head) % HKI_LINE;
+    const size_t middle = bytes - head - tail;
+    uint8_t first[HKI_LINE], last[HKI_LINE] = {0};
+    hki_copy_small(first, header, header_bytes);
+    hki_copy_small(first + header_bytes, from, head);
+    hki_copy_small(last, from + head + middle, tail);
+    stream((uint8_t *)dst + HKI_LINE, from + head, middle);
+    stream(dst, first, HKI_LINE);
+    if (tail) stream((uint8_t *)dst + HKI_LINE + middle, last, HKI_LINE);
+    drain();
+}
+
 /* While the lines of one block leave, those of the next one arrive. */
 void hki_copy_twice(void *cached, void *streamed, const void *src, size_t bytes)
 {

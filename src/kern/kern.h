@@ -119,6 +119,10 @@ void hki_fold_streaming(hki_folder, size_t elem_bytes, void *cached, void *const
                         const hki_reduction *r, bool apply_scaling);
 bool hki_copy_streams(void); /* false: it is the plain copy */
 void hki_copy_streaming(void *dst, const void *src, size_t bytes);
+/* Streams a header of less than a cache line and at least a line of payload to the start of a line.
+ * It overwrites the rest of the last line, since a partial line would have to be fetched. */
+void hki_copy_streaming_message(void *dst, const void *header, size_t header_bytes,
+                                const void *payload, size_t bytes);
 /* Both at once: to `cached`, whose readers come soon, and to `streamed`. */
 void hki_copy_twice(void *cached, void *streamed, const void *src, size_t bytes);
 

@@ -73,6 +73,8 @@ typedef struct hki_places {
 
 typedef struct hki_port hki_port;
 
+#define HKI_INJECT_HEADER 16
+
 /* `send` and `glance` may be missing where small_bytes is 0. */
 typedef struct hki_port_ops {
     /* Room for the message. places->at has room for n + 1; n == 0: the payload goes by reference
@@ -114,6 +116,11 @@ typedef struct hki_port_ops {
     /* Ends all access to the callers' buffers for a peer that is gone, and frees what its unread
      * messages hold. Optional; a transport that has it also honors `keeps_p2p` in revoke. */
     void (*drop)(hki_port *, uint32_t peer);
+    /* Sends HKI_INJECT_HEADER bytes and up to small_bytes of payload as one message, which `glance`
+     * can find. Returns false if there is no space. Optional, and only for point-to-point. A
+     * transport that has it has space for small_bytes in 8 messages whenever none is unread. */
+    bool (*inject)(hki_port *, uint32_t peer, const void *header, const void *payload, size_t bytes,
+                   uint64_t fingerprint);
 } hki_port_ops;
 
 struct hki_port {

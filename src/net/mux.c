@@ -148,7 +148,7 @@ static void close_port(hki_port *port)
 }
 
 static const hki_port_ops ops = {reserve, NULL,    commit, settled,    lendable, peek, NULL,
-                                 expect,  release, unread, close_port, hold,     NULL};
+                                 expect,  release, unread, close_port, hold,     NULL, NULL};
 
 hki_port *hki_mux_port(hki_port *local, hki_port *remote, hki_peer *const *peers)
 {

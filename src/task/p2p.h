@@ -19,50 +19,8 @@
 #ifndef HKI_P2P_H
 #define HKI_P2P_H
 
-#include "task/p2p_record.h"
+#include "task/p2p_peer.h"
 #include "task/staging.h"
-
-/* An announcement that no receive has matched. Its eager payload follows it in memory. */
-typedef struct hki_unexpected {
-    hki_tree_node node;
-    struct hki_unexpected *next; /* in a free list */
-    hki_record record;
-    uint32_t from, ordinal;
-    size_t filled; /* bytes of payload that have arrived */
-    _Alignas(HKI_LINE) uint8_t payload[];
-} hki_unexpected;
-
-/* Tasks linked by `queue`. */
-typedef struct hki_task_queue {
-    hk_request *head, *tail;
-} hki_task_queue;
-
-typedef struct hki_p2p_peer {
-    hki_port *port; /* NULL until it is first used */
-    uint32_t rank;
-    bool local;
-    bool cut_off;   /* no message is taken from it or sent to it any more */
-    hk_status lost; /* see hki_p2p_lost */
-    uint64_t open;  /* unfinished tasks with it */
-    /* As a sender. Separate queues keep grants from waiting behind data. */
-    hki_task_queue announcements, data;
-    uint32_t announced;               /* the ordinal of the last announcement to it */
-    hki_record advance;               /* its grant for the next one; kind 0: none */
-    size_t credit_used, eager_credit; /* the latter: its part for sends that wait for a grant */
-    bool lacks_credit;                /* an announced send may be waiting for it */
-    uint64_t void_grants;             /* at most so many may still come for resumed sends */
-    uint32_t optional_last;           /* how many of the last messages to it may stay unread */
-    hki_trial *trials;                /* of copy protocols; NULL before the first large send */
-    /* As a receiver. */
-    hki_task_queue grants;
-    uint32_t arrived;        /* the ordinal of the last announcement from it */
-    uint32_t parsed;         /* bytes of its oldest message that were handled */
-    hk_request *candidate;   /* the receive to grant in advance */
-    hk_request *advanced;    /* the receive that was granted in advance */
-    hk_request *receiving;   /* the receive that got the last piece */
-    hki_unexpected *filling; /* an unexpected message whose payload is still arriving */
-    size_t stored, credit_due;
-} hki_p2p_peer;
 
 /* ---- p2p_in.c */
 /* Takes a peer's messages while a task may need them or, with `all`, until there are none. */
@@ -86,8 +44,11 @@ hk_status hki_p2p_on_resume(hki_tasks *, hki_p2p_peer *, const hki_record *);
 /* ---- p2p_copy.c */
 /* Chooses a send's copy protocol, before its first piece. */
 void hki_p2p_copy_begin(hki_p2p_peer *, hk_request *);
+/* The part of that which times protocols, for a local send of at least HKI_P2P_TIMED_BYTES. */
+#define HKI_P2P_TIMED_BYTES ((size_t)2 << 10)
+void hki_p2p_copy_choose(const hki_tasks *, hki_p2p_peer *, hki_transfer *, size_t bytes, bool cma);
 /* Records the time of a timed send, once its buffer is free. */
-void hki_p2p_copy_end(hki_p2p_peer *, const hk_request *);
+void hki_p2p_copy_end(hki_p2p_peer *, const hki_transfer *, size_t bytes);
 
 /* ---- p2p_match.c */
 /* Returns the receive that takes the next message of this source and tag, or NULL if there is none
@@ -177,6 +138,13 @@ static inline bool hki_record_fits(const hki_record *r, const hk_request *t)
            (r->dtype == t->own_signature.dtype || r->dtype == HKI_ANY_DTYPE || t->max.enabled);
 }
 
+/* In shared memory the receiver copies one piece while the sender copies the next. */
+static inline size_t hki_p2p_pipeline_bytes(size_t bytes)
+{
+    enum { PIECES = 4, MIN_BYTES = 16 << 10 };
+    return hki_max(hki_round_up(bytes / PIECES, HKI_LINE), MIN_BYTES);
+}
+
 static inline uint64_t hki_piece_fingerprint(const hki_p2p *p2p, uint32_t ordinal)
 {
     return p2p->fingerprint ^ (ordinal << 1 | 1);
@@ -198,6 +166,33 @@ static inline void hki_p2p_set_candidate(hki_p2p_peer *peer, hk_request *r)
 static inline uint64_t hki_tag_key(int32_t tag, uint32_t peer)
 {
     return (uint64_t)(uint32_t)tag << 32 | peer;
+}
+
+static inline void hki_p2p_insert_by_tag(hki_tree_node **tree, hk_request *t)
+{
+    hki_tree_insert(tree, &t->match_node, hki_tag_key(t->tag, t->peer), t->order, 0);
+}
+
+/* Takes a receive out of the unmatched ones, and tells its caller the source and the length. */
+static inline void hki_p2p_set_matched(hk_request *r)
+{
+    if (r->max.bytes) *r->max.bytes = r->out_bytes;
+    if (r->source) *r->source = (int)r->peer;
+    hki_tree_remove(&r->tasks->p2p.receives, &r->match_node);
+}
+
+/* Describes a new send or receive, apart from its buffer. */
+static inline void hki_p2p_init(hk_request *t, const hki_signature *call)
+{
+    t->p2p = HKI_P2P_NEW;
+    t->peer = call->root == HK_ANY_SOURCE ? HKI_ANY_RANK : (uint32_t)call->root;
+    t->tag = call->tag;
+    t->timeout_us = t->tasks->timeout_us;
+    t->transfer = (hki_transfer){0};
+    t->max = (hki_recv_max){0};
+    t->own_signature = *call;
+    t->signature = &t->own_signature;
+    t->seq = t->tasks->p2p.next_id + 1;
 }
 
 static inline uint64_t hki_ordinal_key(uint32_t peer, uint32_t ordinal)

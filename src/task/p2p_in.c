@@ -14,7 +14,7 @@ static bool is_valid_announcement(const hki_tasks *tasks, const hki_p2p_peer *pe
 }
 
 static hk_status on_announcement(hki_tasks *tasks, hki_p2p_peer *peer, const hki_record *a,
-                               const uint8_t *payload, size_t n)
+                                 const uint8_t *payload, size_t n)
 {
     hki_p2p *p2p = &tasks->p2p;
     if (!is_valid_announcement(tasks, peer, a, n)) return HK_CORRUPT;
@@ -57,7 +57,9 @@ static hk_status on_records(hki_tasks *tasks, hki_p2p_peer *peer, const hki_msg 
         const size_t next = at + HKI_RECORD_BYTES;
         const bool announces = r.kind == HKI_RECORD_ANNOUNCE || r.kind == HKI_RECORD_EAGER ||
                                r.kind == HKI_RECORD_BUFFERED;
-        const hk_status result = announces ? on_announcement(tasks, peer, &r, data + next, m->bytes - next) : on_control(tasks, peer, &r);
+        const hk_status result = announces ? on_announcement(tasks, peer, &r, data + next,
+                                                             m->bytes - next)
+                                           : on_control(tasks, peer, &r);
         if (result == HK_NO_MEMORY) peer->parsed = (uint32_t)at;
         if (result || announces) return result;
         at = next;
@@ -95,7 +97,8 @@ static hk_status on_piece(hki_tasks *tasks, hki_p2p_peer *peer, uint32_t ordinal
         if (!hki_staging_has_room(r, m->bytes)) return HK_NO_MEMORY;
         hki_staging_receive(r, m->data, m->bytes);
     } else if (!m->placed) {
-        hki_copy(r->out + r->transfer.moved, m->data, m->bytes);
+        const bool streams = peer->local && r->out_bytes > tasks->cache_bytes;
+        (streams ? hki_copy_streaming : hki_copy)(r->out + r->transfer.moved, m->data, m->bytes);
     }
     r->transfer.moved += m->bytes;
     peer->receiving = r;

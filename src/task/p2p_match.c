@@ -43,9 +43,7 @@ void hki_p2p_match(hk_request *r, hki_p2p_peer *peer, const hki_record *a, uint3
     const bool is_short = r->max.enabled && a->bytes < r->out_bytes;
     if (is_short) hki_dependency_shorten_output(r, a->bytes);
     if (!hki_record_fits(a, r)) return refuse(tasks, HK_MISMATCH, r, peer->rank, a);
-    if (r->max.bytes) *r->max.bytes = a->bytes;
-    if (r->source) *r->source = (int)peer->rank;
-    hki_tree_remove(&p2p->receives, &r->match_node);
+    hki_p2p_set_matched(r);
     if (HKI_UNLIKELY(r->staged != NULL))
         hki_staging_receive(r, payload, n);
     else

@@ -9,9 +9,6 @@
 #define LOCAL_EAGER_BYTES ((size_t)8 << 10)
 #define EAGER_PIECES 4
 #define EAGER_CREDIT_BYTES ((size_t)256 << 10)
-/* In shared memory the receiver copies one piece while the sender copies the next. */
-#define PIPELINE_PIECES 4
-#define MIN_PIECE_BYTES ((size_t)16 << 10)
 #define POLL_FIRST_BYTES ((size_t)16 << 10) /* from which an advance grant is worth a look */
 #define MAX_ANSWERS 8                       /* records before an announcement */
 
@@ -57,8 +54,8 @@ static uint8_t *write_answers(const hki_p2p_peer *peer, answers a, uint8_t *to)
     return to + HKI_RECORD_BYTES;
 }
 
-/* Returns whether a teardown need not wait until the peer has read these. A rendezvous ends only with
- * its payload, which a resumed send delivers without the grant. */
+/* Returns whether a teardown need not wait until the peer has read these. A rendezvous ends only
+ * with its payload, which a resumed send delivers without the grant. */
 static bool may_stay_unread(const hki_p2p_peer *peer, answers a)
 {
     const hk_request *r = peer->grants.head;
@@ -136,9 +133,7 @@ static size_t piece_bytes(const hki_p2p_peer *peer, const hk_request *t)
     const bool unsolicited = t->transfer.kind != HKI_RECORD_ANNOUNCE &&
                              t->in_bytes <= EAGER_PIECES * port->per_peer_bytes;
     const size_t most = unsolicited ? port->per_peer_bytes : port->slot_bytes;
-    if (!peer->local) return most;
-    const size_t part = hki_round_up(t->in_bytes / PIPELINE_PIECES, HKI_LINE);
-    return hki_min(most, hki_max(part, MIN_PIECE_BYTES));
+    return peer->local ? hki_min(most, hki_p2p_pipeline_bytes(t->in_bytes)) : most;
 }
 
 /* Sends the next piece of payload. Returns false if there is no room. */
@@ -172,8 +167,8 @@ static bool put_piece(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
     return true;
 }
 
-/* Returns whether all zero-copy pieces up to this mark have left. Parallel sockets reorder them, and
- * marks also count the pieces for other ranks, which may never read. */
+/* Returns whether all zero-copy pieces up to this mark have left. Parallel sockets reorder them,
+ * and marks also count the pieces for other ranks, which may never read. */
 static bool is_settled(const hki_tasks *tasks, const hki_p2p_peer *peer, uint64_t mark)
 {
     hki_port *port = peer->port;
@@ -188,7 +183,7 @@ static bool put_payload(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
     while (t->transfer.moved < t->in_bytes)
         if (!put_piece(tasks, peer, t)) return false;
     if (t->transfer.mark && !is_settled(tasks, peer, t->transfer.mark)) return false;
-    if (HKI_UNLIKELY(t->transfer.timed_ns)) hki_p2p_copy_end(peer, t);
+    if (HKI_UNLIKELY(t->transfer.timed_ns)) hki_p2p_copy_end(peer, &t->transfer, t->in_bytes);
     return true;
 }
 

@@ -9,16 +9,13 @@ void hki_p2p_connect(const hki_tasks *tasks, hki_p2p_peer *peer, uint32_t rank)
     peer->rank = rank;
     peer->local = hki_routes_local(routes, rank);
     peer->port = (peer->local ? routes->local_port : routes->remote_port)[HKI_P2P];
+    if (!peer->port->ops->inject || !hki_p2p_buffers(tasks, peer, 0)) return;
+    peer->fast_below = (uint32_t)hki_min(peer->port->small_bytes, tasks->p2p.eager_limit) + 1;
 }
 
 void hki_p2p_make_ready(hk_request *t)
 {
     hki_tree_insert(&t->tasks->p2p.ready, &t->ready_node, t->order, t->order, 0);
-}
-
-static void insert_by_tag(hki_tree_node **tree, hk_request *t)
-{
-    hki_tree_insert(tree, &t->match_node, hki_tag_key(t->tag, t->peer), t->order, 0);
 }
 
 /* Announcements to one peer with one tag keep the order of the calls. */
@@ -55,7 +52,7 @@ void hki_p2p_submit(hk_request *t)
         p2p->any_source++;
     else
         hki_p2p_activate(p2p, hki_p2p_peer_of(t->tasks, t->peer));
-    insert_by_tag(t->kind == HKI_TASK_RECV ? &p2p->receives : &p2p->sends, t);
+    hki_p2p_insert_by_tag(t->kind == HKI_TASK_RECV ? &p2p->receives : &p2p->sends, t);
     /* A match could finish the task, so it is left to the next progress. */
     const bool may_match = t->kind == HKI_TASK_RECV && p2p->waiting;
     if (!may_match && (!t->tasks->dependencies.event_wait || hki_dependency_events_done(t)))

@@ -331,8 +331,8 @@ static void a_send_without_credit_can_be_received(void **state)
     assert_received(LONG);
 }
 
-/* The receives come `delay_us` after the credit, so their grants cross more or fewer resume records.
- * There are more of them than a FIFO holds. Returns whether any did cross. */
+/* The receives come `delay_us` after the credit, so their grants cross more or fewer resume
+ * records. There are more of them than a FIFO holds. Returns whether any did cross. */
 static bool resume_beside_grants(size_t n, uint64_t delay_us)
 {
     enum { SENDS = 40 };

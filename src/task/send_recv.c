@@ -8,19 +8,11 @@ hk_request *hki_p2p_new(hki_tasks *tasks, const hki_signature *call, const void 
     hk_request *t = hki_task_new(tasks, sends ? HKI_TASK_SEND : HKI_TASK_RECV);
     if (!t) return NULL;
     const size_t bytes = call->count * hki_dtype_size((hk_dtype)call->dtype);
-    t->p2p = HKI_P2P_NEW;
+    hki_p2p_init(t, call);
     t->in = in;
     t->out = out;
     t->in_bytes = sends ? bytes : 0;
     t->out_bytes = sends ? 0 : bytes;
-    t->peer = call->root == HK_ANY_SOURCE ? HKI_ANY_RANK : (uint32_t)call->root;
-    t->tag = call->tag;
-    t->timeout_us = tasks->timeout_us;
-    t->transfer = (hki_transfer){0};
-    t->max = (hki_recv_max){0};
-    t->own_signature = *call;
-    t->signature = &t->own_signature;
-    t->seq = tasks->p2p.next_id + 1;
     return t;
 }
 

@@ -77,10 +77,16 @@ void hki_p2p_pump(hki_tasks *);
 void hki_p2p_start_send(struct hk_request *);
 /* Takes the messages of all ranks, also those that no receive waits for. */
 void hki_p2p_drain(hki_tasks *);
-/* The fast path: these do a whole send or blocking receive that has no events, callback or group,
- * if it is simple enough. Otherwise they return false and change nothing. */
-bool hki_p2p_try_send(hki_tasks *, const hki_signature *, const void *in);
-bool hki_p2p_try_recv(hki_tasks *, const hki_signature *, void *out);
+/* The fast path, for calls without events, callback, group, statistics or profiler. There must be a
+ * recycled task. These do a whole send, do a whole receive, or submit a held receive. If the call
+ * is not simple enough, they return false or NULL and change nothing. */
+bool hki_p2p_try_send(hki_tasks *, const hki_signature *, const void *in, size_t bytes,
+                      struct hk_request **request);
+bool hki_p2p_try_recv(hki_tasks *, const hki_signature *, void *out, size_t bytes);
+struct hk_request *hki_p2p_try_post(hki_tasks *, const hki_signature *, void *out, size_t bytes);
+/* Polls briefly for the message of an unfinished task. Only if declined is hki_p2p_pump needed. */
+typedef enum hki_p2p_attempt { HKI_P2P_DONE, HKI_P2P_NOT_YET, HKI_P2P_DECLINED } hki_p2p_attempt;
+hki_p2p_attempt hki_p2p_try_finish(struct hk_request *);
 /* This rank calls nothing more. Records a fault if a message has come that nobody takes. */
 void hki_p2p_leave(hki_tasks *);
 /* Returns whether the task is a receive whose message is stored here, so its sender may be gone. */

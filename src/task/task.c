@@ -6,8 +6,8 @@
 #include "diag/log.h"
 #include "os/os.h"
 #include "task/staging.h"
+#include "task/task_queue.h"
 #include "task/task_stats.h"
-#include "task/task_status.h"
 
 #include <string.h>
 
@@ -61,42 +61,8 @@ void hki_tasks_close(hki_tasks *tasks)
 hk_request *hki_task_new(hki_tasks *tasks, hki_task_kind kind)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
-    hk_request *t = tasks->free;
-    if (t)
-        tasks->free = t->next;
-    else if (!(t = hki_alloc(sizeof *t)))
-        return NULL;
-    t->tasks = tasks;
-    t->next = t->prev = t->queue = t->group = t->blocked = NULL;
-    t->pending = 0;
-    t->kind = (uint8_t)kind;
-    t->channel = 0;
-    t->started = t->sends_first = t->finished = t->held = t->calling = false;
-    t->after = (hki_after_list){0};
-    t->event = NULL;
-    t->residual = NULL;
-    t->done = NULL;
-    t->source = NULL;
-    t->status = HK_OK;
-    t->entry = NULL;
-    t->signature = NULL;
-    t->staged = NULL;
-    t->in_bytes = t->out_bytes = 0;
-    t->in = NULL;
-    t->out = NULL;
-    t->issued_us = t->next_stall_us = 0;
-    t->stalls = 0;
-    t->record.awaited_us = t->record.weight = 0;
-    return t;
-}
-
-void hki_task_recycle(hk_request *t)
-{
-    hki_tasks *tasks = t->tasks;
-    HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
-    HKI_DEBUG_ASSERT(!t->calling && !t->pending && !t->after.each && t != tasks->free);
-    t->next = tasks->free;
-    tasks->free = t;
+    if (!tasks->free) tasks->free = hki_alloc(sizeof *tasks->free);
+    return tasks->free ? hki_task_reuse(tasks, kind) : NULL;
 }
 
 static inline void publish(hki_tasks *tasks, const hk_request *t)
@@ -118,46 +84,6 @@ static inline void number(hki_tasks *tasks, hk_request *t, uint64_t fingerprint)
     t->fingerprint = tasks->history_hash;
 }
 
-/* Into the queues. */
-static void enlist(hki_tasks *tasks, hk_request *t)
-{
-    if (t->kind == HKI_TASK_COLLECTIVE) {
-        hki_channel *ch = &tasks->channels[t->channel];
-        if (ch->tail)
-            ch->tail->queue = t;
-        else
-            ch->head = t;
-        ch->tail = t;
-    }
-    if (!tasks->shown && t->kind != HKI_TASK_GROUP) {
-        tasks->shown = t;
-        hki_task_status_running(tasks, t);
-    }
-    t->order = ++tasks->dependencies.submitted;
-    if (t->after.each && !tasks->dependencies.event_wait) tasks->dependencies.event_wait = t;
-    t->prev = tasks->last;
-    if (tasks->last)
-        tasks->last->next = t;
-    else
-        tasks->first = t;
-    tasks->last = t;
-    tasks->unfinished++;
-    tasks->engine->unfinished++;
-}
-
-static inline void record_call(hki_tasks *tasks, hk_request *t)
-{
-    hki_recorder *recorder = &tasks->engine->recorder;
-    const uint64_t seq = t->channel == HKI_P2P ? t->id : t->seq;
-    const size_t bytes = hki_max(t->in_bytes, t->out_bytes);
-    hki_task_record_begin(tasks, recorder, &t->record, t->signature, seq, bytes,
-                          t->record.awaited_us != 0);
-    hki_task_record_attach(
-        recorder, &t->record,
-        hki_recorder_append(recorder, tasks->routes->shape.uid, seq, t->signature, bytes));
-    if (t->kind == HKI_TASK_COLLECTIVE) tasks->record.entry->entered = seq;
-}
-
 void hki_task_submit(hki_tasks *tasks, hk_request *t)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
@@ -171,12 +97,10 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
                    : t->entry->fingerprint);
         publish(tasks, t);
     } else if (t->kind != HKI_TASK_GROUP) {
-        t->channel = HKI_P2P;
-        t->id = ++tasks->p2p.next_id;
-        tasks->p2p.open++;
+        hki_task_number_p2p(tasks, t);
     }
-    if (t->kind != HKI_TASK_GROUP) record_call(tasks, t);
-    enlist(tasks, t);
+    if (t->kind != HKI_TASK_GROUP) hki_task_record_call(tasks, t);
+    hki_task_enlist(tasks, t);
     if (t->channel == HKI_P2P) hki_p2p_submit(t);
 }
 
@@ -283,7 +207,7 @@ void hki_task_settle(hk_request *t)
     HKI_ASSERT(!t->calling || t->tasks->calls);
     if (t->calling) t->tasks->calls--;
     t->calling = false;
-    hki_event_finish(&t->event, t->status);
+    if (t->event) hki_event_finish(&t->event, t->status);
     hk_request *g = t->group;
     if (g || !t->held) hki_task_recycle(t);
     if (g && --g->pending == 0) hki_task_finish(g, g->status);
@@ -313,7 +237,7 @@ static void call_back(hk_request *t)
 }
 
 /* The end of what the warnings of a stall began. */
-static void tell_that_it_went_on(const hk_request *t)
+static __attribute__((cold, noinline)) void tell_that_it_went_on(const hk_request *t)
 {
     const uint32_t rank = t->tasks->routes->shape.rank;
     HKI_LOG(WARN, COLL, rank, "rank %u: %s #%llu went on: it took %.1f s", rank,
@@ -554,7 +478,7 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     **task = *t;
     (*task)->timeout_us = tasks->timeout_us;
     hki_task_record_unblock(tasks, &(*task)->record);
-    enlist(tasks, *task);
+    hki_task_enlist(tasks, *task);
     if (state == HKI_RUN_FAILED) hki_record_fault(tasks, t->run.status, t->run.culprit, *task);
     return false;
 }

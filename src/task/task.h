@@ -11,10 +11,7 @@
 
 #include "task/channel.h"
 #include "task/dependency.h"
-#include "task/event.h"
-#include "task/send_recv.h"
-#include "task/plan_cache.h"
-#include "task/task_record.h"
+#include "task/request.h"
 #include "task/ways.h"
 #include "diag/stats.h"
 #include "engine/engine.h"
@@ -30,63 +27,6 @@
 #define HKI_P2P HKI_CHANNELS /* the channel of send and recv */
 
 typedef enum hki_executor { HKI_AUTO, HKI_INLINE, HKI_EVENT } hki_executor;
-typedef enum hki_task_kind {
-    HKI_TASK_COLLECTIVE,
-    HKI_TASK_SEND,
-    HKI_TASK_RECV,
-    HKI_TASK_GROUP
-} hki_task_kind;
-#define HKI_ANY_RANK UINT32_MAX /* the peer of a receive that takes a message from anybody */
-
-struct hk_request {
-    hki_tasks *tasks;
-    struct hk_request *next,
-        *prev;                /* unfinished tasks of the communicator in issue order; free list */
-    struct hk_request *queue; /* next in its channel, send queue or `blocked` list */
-    struct hk_request *blocked; /* sends and receives that wait for its buffers */
-    uint64_t order;             /* of submission, among all tasks of the communicator */
-    struct hk_request *group;
-    uint32_t pending; /* a group's members that are not over: it is finished by the last */
-    uint8_t kind, channel;
-    bool started, finished, held; /* held: the caller has a handle to it */
-    bool sends_first;             /* it has begun to send before the channel was its own */
-    bool calling;                 /* finished, and its callback has not returned */
-    hk_status status;
-    uint64_t seq, fingerprint;
-    const hki_signature *signature;
-    hki_after_list after;
-    hk_event *event; /* recorded when it is over, or NULL */
-    void (*done)(void *arg, hk_status status);
-    void *done_arg;
-    hki_callback callback;
-    hki_entry *entry;
-    uint64_t built; /* hki_task_fast_path: of the entry that the run is ready for */
-    union {
-        hki_run run; /* of a collective */
-        struct {
-            hki_tree_node match_node, ready_node; /* of a send or receive: see hki_p2p */
-            hki_signature own_signature;
-            hki_transfer transfer;
-            hki_recv_max max;
-            hki_p2p_state p2p;
-            uint32_t peer, id;
-            int32_t tag;
-        };
-    };
-    const uint8_t *in;
-    uint8_t *out;
-    size_t in_bytes, out_bytes; /* extents of the buffers, for overlap */
-    uint64_t issued_us, timeout_us, next_stall_us;
-    uint64_t issued_ns, started_ns; /* comm->tasks.stats only */
-    uint32_t thread;
-    uint32_t stalls;
-    float *residual; /* as hk_options */
-    int *source; /* of a receive: where the caller wants to read whom it matched, or NULL */
-    hki_tree_node in_node, out_node; /* see hki_dependencies */
-    hki_op_record record;
-    struct hki_staged *staged; /* NULL unless its buffers are on a GPU */
-};
-_Static_assert(sizeof(hk_request) <= 11 * HKI_LINE, "programs keep many thousands in flight");
 
 typedef struct hki_group {
     struct hki_group *next;
@@ -207,7 +147,14 @@ static inline hk_request *hki_task_next(const hk_request *t)
  * it. */
 void hki_task_settle(hk_request *);
 /* Nobody uses it any more: it is the next new one. */
-void hki_task_recycle(hk_request *);
+static inline void hki_task_recycle(hk_request *t)
+{
+    hki_tasks *tasks = t->tasks;
+    HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
+    HKI_DEBUG_ASSERT(!t->calling && !t->pending && !t->after.each && t != tasks->free);
+    t->next = tasks->free;
+    tasks->free = t;
+}
 bool hki_tasks_use(const hki_tasks *, const void *memory,
                    size_t bytes);  /* Does any unfinished task? */
 bool hki_task_clear(hk_request *); /* its events and those of earlier tasks have come, and none of

@@ -14,7 +14,11 @@ static void receive_in_reverse(member *s, size_t size)
     hk_request *requests[2];
     for (int k = 0; k < 2; k++) {
         const int i = s->rank ? 1 - k : k;
-        const hk_options o = {.size = size, .tag = 1 + i, .source = &source, .done = count_call, .done_arg = &calls};
+        const hk_options o = {.size = size,
+                              .tag = 1 + i,
+                              .source = &source,
+                              .done = count_call,
+                              .done_arg = &calls};
         OK(s, s->rank ? hk_recv(&values[i], 1, HK_I32, 0, s->comm, &o, &requests[k])
                       : hk_send(&values[i], 1, HK_I32, 1, s->comm, &o, &requests[k]));
     }
@@ -24,7 +28,8 @@ static void receive_in_reverse(member *s, size_t size)
 
 static void any_size(member *s)
 {
-    static const size_t sizes[] = {0, sizeof(void *), offsetof(hk_options, residual), sizeof(hk_options), SIZE_MAX};
+    static const size_t sizes[] = {0, sizeof(void *), offsetof(hk_options, residual),
+                                   sizeof(hk_options), SIZE_MAX};
     for (size_t k = 0; k < HKI_COUNT(sizes); k++)
         receive_in_reverse(s, sizes[k]);
 }

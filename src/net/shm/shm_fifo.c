@@ -51,14 +51,19 @@ __attribute__((noinline)) bool hki_shm_passed(shm_port *p, uint32_t peer, uint32
     return (int32_t)(q->acked - seq) >= 0;
 }
 
+static inline bool has_passed(shm_port *p, reader r)
+{
+    return (int32_t)(p->pairs[r.peer].acked - r.seq) >= 0 || hki_shm_passed(p, r.peer, r.seq);
+}
+
 /* Have all readers of a message passed it? */
-static bool all_passed(shm_port *p, payload_ring *ring, uint64_t parcel)
+static inline bool all_passed(shm_port *p, payload_ring *ring, uint64_t parcel)
 {
     struct parcel *c = &ring->parcels[parcel % PARCELS];
     HKI_DEBUG_ASSERT(ring->first <= parcel && parcel < ring->last);
     const reader *r = readers_of(p, ring, parcel);
     for (; c->readers; c->readers--)
-        if (!hki_shm_passed(p, r[c->readers - 1].peer, r[c->readers - 1].seq)) {
+        if (!has_passed(p, r[c->readers - 1])) {
             p->port.holder = r[c->readers - 1].peer;
             serve(p, ring);
             return false;
@@ -67,7 +72,7 @@ static bool all_passed(shm_port *p, payload_ring *ring, uint64_t parcel)
 }
 
 /* Takes back the oldest parcel if all its readers have passed it. */
-static bool reclaim(shm_port *p, payload_ring *ring)
+static inline bool reclaim(shm_port *p, payload_ring *ring)
 {
     if (!all_passed(p, ring, ring->first)) return false;
     ring->first++;
@@ -89,7 +94,7 @@ bool hki_shm_make_room(shm_port *p, payload_ring *ring, uint64_t n)
 {
     const uint64_t size = p->ring_lines;
     HKI_DEBUG_ASSERT(n <= size);
-    if ((ring->head & (size - 1)) >= p->area->ring_usual / HKI_LINE) {
+    if ((ring->head & (size - 1)) >= p->usual_lines) {
         /* back to memory that was used before, as soon as all was read */
         while (ring->first != ring->last && reclaim(p, ring)) {
         }
@@ -121,7 +126,7 @@ static inline void send_one(shm_port *p, uint32_t peer, const void *payload, siz
 }
 
 /* Through the ring, with nothing lent, put or posted. */
-void hki_shm_commit_ring(shm_port *p, const hki_outgoing *o)
+static HKI_INLINED void commit_ring(shm_port *p, const hki_outgoing *o)
 {
     payload_ring *ring = ring_for(p, o);
     const uint32_t place = (uint32_t)(ring->head & (p->ring_lines - 1));
@@ -142,6 +147,8 @@ void hki_shm_commit_ring(shm_port *p, const hki_outgoing *o)
     ring->head += lines_for(o->bytes);
 }
 
+void hki_shm_commit_ring(shm_port *p, const hki_outgoing *o) { commit_ring(p, o); }
+
 /* Written once, for all its readers. */
 static __attribute__((noinline)) bool send_by_ring(shm_port *p, const uint32_t *peers, uint32_t n,
                                                    const void *payload, size_t bytes,
@@ -150,7 +157,7 @@ static __attribute__((noinline)) bool send_by_ring(shm_port *p, const uint32_t *
     payload_ring *ring = p->pairs[peers[0]].ring_out;
     if (!hki_shm_make_room(p, ring, lines_for(bytes))) return false;
     (p->port.streams ? hki_copy_streaming : hki_copy)(head_of(p, ring), payload, bytes);
-    hki_shm_commit_ring(
+    commit_ring(
         p, &(hki_outgoing){.peers = peers, .n = n, .bytes = bytes, .fingerprint = fingerprint});
     return true;
 }
@@ -171,6 +178,46 @@ hki_go hki_shm_send_small(hki_port *port, const uint32_t *peers, uint32_t n, con
     port->stats.messages_sent += n;
     port->stats.bytes_sent += n * bytes;
     return HKI_GO;
+}
+
+static __attribute__((noinline)) bool inject_by_ring(shm_port *p, uint32_t peer, const void *header,
+                                                     const void *payload, size_t bytes,
+                                                     uint64_t fingerprint)
+{
+    payload_ring *ring = p->pairs[peer].ring_out;
+    const size_t total = HKI_INJECT_HEADER + bytes;
+    if (!hki_shm_make_room(p, ring, lines_for(total))) return false;
+    uint8_t *to = head_of(p, ring);
+    if (p->port.streams) {
+        hki_copy_streaming_message(to, header, HKI_INJECT_HEADER, payload, bytes);
+    } else {
+        memcpy(to, header, HKI_INJECT_HEADER);
+        hki_copy(to + HKI_INJECT_HEADER, payload, bytes);
+    }
+    commit_ring(
+        p, &(hki_outgoing){.peers = &peer, .n = 1, .bytes = total, .fingerprint = fingerprint});
+    return true;
+}
+
+bool hki_shm_inject(hki_port *port, uint32_t peer, const void *header, const void *payload,
+                    size_t bytes, uint64_t fingerprint)
+{
+    shm_port *p = (shm_port *)port;
+    pair *q = &p->pairs[peer];
+    const size_t total = HKI_INJECT_HEADER + bytes;
+    if (is_full(p, peer)) return false;
+    if (total <= HKI_SHM_OVERFLOW) {
+        const uint32_t seq = ++q->sent;
+        uint8_t *to = beside(&q->out[seq % HKI_SHM_CELLS], q->overflow_out, seq, total);
+        hki_copy_any(to + HKI_INJECT_HEADER, payload, bytes);
+        memcpy(to, header, HKI_INJECT_HEADER);
+        publish_beside(p, q, seq, total, fingerprint);
+    } else if (!inject_by_ring(p, peer, header, payload, bytes, fingerprint)) {
+        return false;
+    }
+    port->stats.messages_sent++;
+    port->stats.bytes_sent += total;
+    return true;
 }
 
 bool hki_shm_settled(hki_port *port, uint64_t mark, bool up_to)

@@ -92,7 +92,7 @@ static __attribute__((noinline)) hki_go peek_outside(shm_port *p, uint32_t peer,
     m->placed = false;
     m->fingerprint = c->fingerprint;
     m->mask = UINT64_MAX;
-    if (HKI_LIKELY(!c->posted && place < p->ring_lines && bytes <= p->port.slot_bytes &&
+    if (HKI_LIKELY(!c->posted && place < p->ring_lines && bytes <= p->max_bytes &&
                    (p->ring_lines - place) * HKI_LINE >= bytes)) {
         const uint64_t end = place + lines_for(bytes);
         if (HKI_UNLIKELY(end > q->touched))
@@ -173,7 +173,8 @@ static const hki_port_ops ops = {.reserve = reserve,
                                  .release = hki_shm_release,
                                  .unread = unread,
                                  .close = close_port,
-                                 .drop = drop};
+                                 .drop = drop,
+                                 .inject = hki_shm_inject};
 
 /* Gives each pair its ring. Returns false without memory. */
 static bool open_rings(shm_port *p)
@@ -181,6 +182,9 @@ static bool open_rings(shm_port *p)
     const hki_shm_area *a = p->area;
     const uint32_t n = is_p2p(p) ? hki_shm_local_index(a, p->port.ranks) : 1;
     p->ring_lines = (is_p2p(p) ? a->p2p_ring_bytes : a->ring_bytes) / HKI_LINE;
+    /* Collectives alternate between two channels, and sends have only one. */
+    p->usual_lines = (is_p2p(p) ? 2 : 1) * a->ring_usual / HKI_LINE;
+    p->max_bytes = p->port.slot_bytes + (is_p2p(p) ? HKI_INJECT_HEADER : 0);
     p->max_readers = is_p2p(p) ? 1 : p->port.ranks;
     p->rings = hki_alloc(n * sizeof *p->rings);
     p->readers = hki_alloc_unset((size_t)n * PARCELS * p->max_readers * sizeof *p->readers);
@@ -207,9 +211,11 @@ hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
     p->port.small_bytes = hki_min(s->slot_bytes, HKI_SHM_SMALL);
     p->area = a;
     p->channel = channel;
-    if (is_p2p(p)) p->port.slot_bytes = hki_min(s->slot_bytes, HKI_SHM_P2P_RING / 2);
-    p->port.per_peer_bytes = is_p2p(p) ? p->port.slot_bytes
-                                       : hki_min(s->slot_bytes, HKI_SHM_OVERFLOW);
+    p->port.per_peer_bytes = hki_min(s->slot_bytes, HKI_SHM_OVERFLOW);
+    if (is_p2p(p)) {
+        p->port.slot_bytes = hki_min(s->slot_bytes, HKI_SHM_P2P_RING / 2);
+        p->port.small_bytes = p->port.per_peer_bytes = p->port.slot_bytes;
+    }
     p->pairs = hki_alloc(s->ranks * sizeof *p->pairs);
     p->theirs = hki_alloc(2 * POSTED * s->ranks * sizeof *p->theirs);
     p->put_at = hki_alloc(s->ranks * sizeof *p->put_at);

@@ -99,8 +99,10 @@ typedef struct shm_port {
     /* Collectives share one ring, so that a message for several readers is written once. Sends have
      * one per local rank, so that an unread message delays none to another rank. */
     payload_ring *rings;
-    uint64_t ring_lines; /* of each */
-    reader *readers;     /* of all rings */
+    uint64_t ring_lines;   /* of each */
+    uint64_t usual_lines;  /* what is used of each unless more is needed */
+    size_t max_bytes;      /* of a message in a ring */
+    reader *readers;       /* of all rings */
     posted *theirs, *ours; /* POSTED per peer; kept by who may put, and by who posts */
     uint64_t *put_at;   /* what the last reserve found: per peer of the message, where to put it; 0:
                            not by put */
@@ -120,6 +122,8 @@ uint64_t hki_shm_touch_ring(const shm_port *p, const uint8_t *ring, uint64_t tou
 void hki_shm_commit_ring(shm_port *p, const hki_outgoing *o);
 hki_go hki_shm_send_small(hki_port *port, const uint32_t *peers, uint32_t n, const void *payload,
                           size_t bytes, uint64_t fingerprint);
+bool hki_shm_inject(hki_port *port, uint32_t peer, const void *header, const void *payload,
+                    size_t bytes, uint64_t fingerprint);
 bool hki_shm_settled(hki_port *port, uint64_t mark, bool up_to);
 const void *hki_shm_glance(hki_port *port, uint32_t peer, size_t bytes, uint64_t fingerprint);
 void hki_shm_release(hki_port *port, uint32_t peer);

@@ -272,7 +272,7 @@ static void close_port(hki_port *port)
 }
 
 static const hki_port_ops ops = {reserve, NULL,    commit, settled,    lendable, peek, NULL,
-                                 expect,  release, unread, close_port, hold,     drop};
+                                 expect,  release, unread, close_port, hold,     drop, NULL};
 
 hki_port *hki_tcp_port(void *context, uint32_t channel)
 {

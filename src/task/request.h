@@ -1,0 +1,71 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * The state of one task, which callers hold as their hk_request. task.h has its life cycle. */
+#ifndef HKI_REQUEST_H
+#define HKI_REQUEST_H
+
+#include "engine/engine.h"
+#include "task/event.h"
+#include "task/plan_cache.h"
+#include "task/send_recv.h"
+#include "task/task_record.h"
+
+typedef enum hki_task_kind {
+    HKI_TASK_COLLECTIVE,
+    HKI_TASK_SEND,
+    HKI_TASK_RECV,
+    HKI_TASK_GROUP
+} hki_task_kind;
+#define HKI_ANY_RANK UINT32_MAX /* the peer of a receive that takes a message from anybody */
+
+struct hk_request {
+    struct hk_request *next,
+        *prev;                  /* unfinished tasks of the communicator in issue order; free list */
+    struct hk_request *queue;   /* next in its channel, send queue or `blocked` list */
+    struct hk_request *blocked; /* sends and receives that wait for its buffers */
+    struct hk_request *group;
+    uint32_t pending; /* a group's members that are not over: it is finished by the last */
+    uint8_t kind, channel;
+    bool started, finished, held; /* held: the caller has a handle to it */
+    bool sends_first;             /* it has begun to send before the channel was its own */
+    bool calling;                 /* finished, and its callback has not returned */
+    hk_status status;
+    const hki_signature *signature;
+    hki_after_list after;
+    hk_event *event; /* recorded when it is over, or NULL */
+    void (*done)(void *arg, hk_status status);
+    hki_entry *entry;
+    const uint8_t *in;
+    uint8_t *out;
+    size_t in_bytes, out_bytes; /* extents of the buffers, for overlap */
+    float *residual;            /* as hk_options */
+    int *source; /* of a receive: where the caller wants to read whom it matched, or NULL */
+    struct hki_staged *staged; /* NULL unless its buffers are on a GPU */
+    uint64_t issued_us, next_stall_us;
+    uint32_t stalls;
+    uint32_t thread;
+    hki_tasks *tasks; /* the fields before this one are zero in a new task */
+    uint64_t timeout_us;
+    uint64_t order; /* of submission, among all tasks of the communicator */
+    uint64_t seq, fingerprint;
+    void *done_arg;
+    hki_callback callback;
+    uint64_t built; /* hki_task_fast_path: of the entry that the run is ready for */
+    union {
+        hki_run run; /* of a collective */
+        struct {
+            hki_tree_node match_node, ready_node; /* of a send or receive: see hki_p2p */
+            hki_signature own_signature;
+            hki_transfer transfer;
+            hki_recv_max max;
+            hki_p2p_state p2p;
+            uint32_t peer, id;
+            int32_t tag;
+        };
+    };
+    uint64_t issued_ns, started_ns;  /* comm->tasks.stats only */
+    hki_tree_node in_node, out_node; /* see hki_dependencies */
+    hki_op_record record;
+};
+_Static_assert(sizeof(hk_request) <= 11 * HKI_LINE, "programs keep many thousands in flight");
+
+#endif
