@@ -316,8 +316,15 @@ class Comm:
         return self._go("hk_exscan", call, (v, o), out if o else None, async_op, timeout)
 
     def barrier(self, *, async_op: bool = False, timeout: float | None = None) -> Any:
-        """Returns when every rank has entered."""
-        return self._go("hk_barrier", (), (), None, async_op, timeout)
+        """Returns when every rank has entered.
+
+        A blocking barrier also waits for the collectives whose calls Ctrl-C has interrupted.
+        """
+        earlier = () if async_op else self._handle.pending_collectives()
+        work = self._go("hk_barrier", (), (), None, async_op, timeout)
+        for request in earlier:
+            request.wait(timeout)
+        return work
 
     # ---- Point to point
 

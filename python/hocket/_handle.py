@@ -203,7 +203,7 @@ class Handle:
                 f"rank {self.rank}: {function.__name__.removeprefix('hk_')}: an argument: {e}"
             ) from None
         except BaseException:
-            self._interrupted(frame, (keep, arguments))
+            self._interrupted(frame, (keep, arguments), function)
             raise
         self._frames.append(frame)
         if status:
@@ -221,11 +221,16 @@ class Handle:
         except ValueError:
             pass  # done already
 
-    def _interrupted(self, frame: Frame, keep: object) -> None:
+    def _interrupted(self, frame: Frame, keep: object, function: Any = None) -> None:
         """After Ctrl-C or a failure: what was issued goes on and owns its buffers."""
         if frame.slot.value and frame not in self._pending:
             self.track(frame, keep)
         self._drop(frame)
+        if function and (request := self._pending.get(frame)):
+            request.is_collective = not function.__name__.startswith(("hk_send", "hk_recv"))
+
+    def pending_collectives(self) -> list[Request]:
+        return [request for request in self._pending.copy().values() if request.is_collective]
 
     def submit(
         self,

@@ -325,18 +325,19 @@ def dead(rank, ranks, place):
 
 def interrupted(rank, ranks, place):
     comm = hocket.init()
-    x = np.full(4, float(rank))
+    x = np.full(1 << 22, float(rank))  # takes much longer than the barrier
     if rank == 0:
         when_blocked(lambda: comm._handle._pending, ctrl_c)
         with pytest.raises(KeyboardInterrupt):
             comm.all_reduce(x, out=x)
         say(place)
         comm.barrier()  # the operation went on
-        assert (x == 1).all()
+        assert x[-1] == 1 and (x == 1).all()
     else:
         wait_until(place)
-        comm.all_reduce(x, out=x)
+        work = comm.all_reduce(x, out=x, async_op=True)
         comm.barrier()
+        work.wait()
     comm.destroy()
 
 
