@@ -29,7 +29,7 @@ typedef struct call_args {
     bool try_now;         /* see hk_call */
 } call_args;
 
-static inline hk_status poll_failure(hk_comm *comm, const call_args *g)
+static HKI_INLINED hk_status poll_failure(hk_comm *comm, const call_args *g)
 {
     if (HKI_UNLIKELY(comm->settings.failure_scope == HK_SCOPE_PEER) && (g->count || g->v))
         hki_failure_check_receivers(&comm->failure, &comm->tasks, g->op, (uint32_t)g->root,
@@ -232,7 +232,7 @@ static __attribute__((noinline)) bool resize(hk_comm *comm, const call_args *g, 
 
 /* If this call repeats the last call of its operation, apart from its counts and with valid
  * pointers, returns the entry for it, not pinned. NULL: check all arguments. */
-static hki_entry *repeated(hk_comm *comm, const call_args *g, hki_memo *m, bool blocks)
+static HKI_INLINED hki_entry *repeated(hk_comm *comm, const call_args *g, hki_memo *m, bool blocks)
 {
     hki_entry *e = m->entry;
     if (!e || m->dtype != g->dtype || m->redop != g->redop || m->root != g->root ||
@@ -253,16 +253,16 @@ static hki_entry *repeated(hk_comm *comm, const call_args *g, hki_memo *m, bool 
 
 /* Returns whether the call can run without a task: nothing is in progress that it must not
  * overtake. */
-static inline bool fast_path_ok(hk_comm *comm, const call_args *g, hki_entry *e,
-                                hk_request **request)
+static HKI_INLINED bool fast_path_ok(hk_comm *comm, const call_args *g, hki_entry *e,
+                                     hk_request **request)
 {
     return comm->fast_path && !comm->tasks.unfinished && !comm->groups && !comm->engine->calling &&
            comm->tasks.free && (e->prepared || hki_task_prepare(&comm->tasks, e)) &&
            (!request || (g->try_now && hki_progress_start(comm->engine)));
 }
 
-static inline hk_status fast_path(hk_comm *comm, const call_args *g, hki_entry *e, size_t in,
-                                  size_t out, hk_request **request)
+static HKI_INLINED hk_status fast_path(hk_comm *comm, const call_args *g, hki_entry *e, size_t in,
+                                       size_t out, hk_request **request)
 {
     hk_request *t;
     if (hki_task_fast_path(&comm->tasks, e, g->send, g->recv, in, out, &t))
@@ -319,6 +319,28 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
     return fast_path(comm, g, e, in, out, request);
 }
 
+static HKI_INLINED hk_status with_defaults(hk_comm *comm, const call_args *g, hk_request **request)
+{
+    hki_memo *m = &comm->memo[g->op];
+    hki_entry *e = repeated(comm, g, m, !request || g->try_now);
+    if (!e) return first_time(comm, g, NULL, request);
+    const hk_status status = poll_failure(comm, g);
+    if (status) return status;
+    if (fast_path_ok(comm, g, e, request))
+        return fast_path(comm, g, e, m->in_bytes, m->out_bytes, request);
+    e->pins++;
+    return launch(comm, g, e, m->in_bytes, m->out_bytes, NULL, request);
+}
+
+static __attribute__((noinline)) hk_status with_options(hk_comm *comm, const call_args *g,
+                                                        const hk_options *o, hk_request **request)
+{
+    hk_options complete;
+    const hk_status status = hki_options_read(comm, g->op, NULL, &o, &complete);
+    if (status) return status;
+    return o ? first_time(comm, g, o, request) : with_defaults(comm, g, request);
+}
+
 /* `try_now`, for a call with a request: a wait with a limit of 0 comes with it, and HK_WAIT_EXPIRED
  * tells that it is under way. */
 static hk_status collective_try_now(const call_args *g, hk_comm *comm, const hk_options *options,
@@ -330,19 +352,7 @@ static hk_status collective_try_now(const call_args *g, hk_comm *comm, const hk_
     if (HKI_UNLIKELY(status)) return status;
     const uint64_t since = HKI_STATS_ENTER(comm->tasks.stats);
     hki_lock_take(&comm->engine->lock);
-    hki_memo *m = &comm->memo[g->op];
-    hk_options complete;
-    if (options) status = hki_options_read(comm, g->op, NULL, &options, &complete);
-    hki_entry *e = options || status ? NULL : repeated(comm, g, m, !request || try_now);
-    if (!e)
-        status = status ? status : first_time(comm, g, options, request);
-    else if ((status = poll_failure(comm, g))) {
-    } else if (fast_path_ok(comm, g, e, request))
-        status = fast_path(comm, g, e, m->in_bytes, m->out_bytes, request);
-    else {
-        e->pins++;
-        status = launch(comm, g, e, m->in_bytes, m->out_bytes, NULL, request);
-    }
+    status = options ? with_options(comm, g, options, request) : with_defaults(comm, g, request);
     if (try_now && *request)
         status = hki_in_callback() ? HK_WAIT_EXPIRED : hki_request_wait(request, hki_now_us());
     HKI_STATS_LEAVE(comm->tasks.stats, since, hki_op_name(g->op), comm->tasks.seq,

@@ -114,8 +114,8 @@ bool hki_shm_make_room(shm_port *p, payload_ring *ring, uint64_t n)
     return true;
 }
 
-static inline void send_one(shm_port *p, uint32_t peer, const void *payload, size_t bytes,
-                            uint64_t fingerprint)
+static HKI_INLINED void send_one(shm_port *p, uint32_t peer, const void *payload, size_t bytes,
+                                 uint64_t fingerprint)
 {
     pair *q = &p->pairs[peer];
     const uint32_t seq = ++q->sent;
@@ -162,8 +162,8 @@ static __attribute__((noinline)) bool send_by_ring(shm_port *p, const uint32_t *
     return true;
 }
 
-hki_go hki_shm_send_small(hki_port *port, const uint32_t *peers, uint32_t n, const void *payload,
-                          size_t bytes, uint64_t fingerprint)
+static HKI_INLINED hki_go send_small(hki_port *port, const uint32_t *peers, uint32_t n,
+                                     const void *payload, size_t bytes, uint64_t fingerprint)
 {
     shm_port *p = (shm_port *)port;
     HKI_DEBUG_ASSERT(n && bytes <= port->small_bytes && !port->status);
@@ -178,6 +178,13 @@ hki_go hki_shm_send_small(hki_port *port, const uint32_t *peers, uint32_t n, con
     port->stats.messages_sent += n;
     port->stats.bytes_sent += n * bytes;
     return HKI_GO;
+}
+
+hki_go hki_shm_send_small(hki_port *port, const uint32_t *peers, uint32_t n, const void *payload,
+                          size_t bytes, uint64_t fingerprint)
+{
+    if (n == 1) return send_small(port, peers, 1, payload, bytes, fingerprint); /* without loops */
+    return send_small(port, peers, n, payload, bytes, fingerprint);
 }
 
 static __attribute__((noinline)) bool inject_by_ring(shm_port *p, uint32_t peer, const void *header,
