@@ -297,7 +297,7 @@ static void a_send_without_credit_resumes_when_credit_arrives(void **state)
     assert_said("0 -> 1  announce");
     assert_in_range(peer_state(1, 0)->stored, HKI_CREDIT_BATCH, HKI_CREDIT_BYTES);
     for (size_t i = 0; i <= fit; i++) {
-        assert_int_equal(waits->over, i >= batch);
+        assert_int_equal(waits->over, i * hki_p2p_cost(LIMIT) >= HKI_CREDIT_BATCH);
         clear();
         assert_done(receives(1, 0, 0, out, COUNT));
         assert_memory_equal(in + i, out, LIMIT);
@@ -347,7 +347,7 @@ static bool resume_beside_grants(size_t n, uint64_t delay_us)
     for (size_t i = 0; i < SENDS; i++)
         calls[SENDS + i] = post(1, HKI_RECV, 0, (int32_t)(i % 3), i * n, n);
     hki_world_run(&world, 10000);
-    for (size_t i = 0; i < HKI_COUNT(calls); i++)
+    for (size_t i = 0; i < 2 * (size_t)SENDS; i++)
         assert_done(calls[i]);
     assert_received(SENDS * n);
     assert_said("0 -> 1  resume @2");

@@ -6,6 +6,7 @@
 
 #include "kern/kern.h"
 #include "net/shm/shm_area.h"
+#include "net/shm/shm_ring.h"
 #include "os/os.h"
 
 /* Where the payload of a cell is, if not in the ring, at `place` counted in lines: in the cell or
@@ -15,9 +16,6 @@ enum { INLINE = UINT32_MAX, LENT = UINT32_MAX - 1, PUT = UINT32_MAX - 2, FETCHED
 
 #define CLAIMED 256        /* bytes of payload beside a cell whose lines are claimed early */
 #define FETCHED_EARLY 1024 /* the same for lines that are fetched while the cell is polled */
-
-/* Of the ring. */
-static inline uint64_t lines_for(size_t bytes) { return (bytes + HKI_LINE - 1) / HKI_LINE; }
 
 /* Both directions between this rank and one peer. */
 typedef struct pair {
@@ -32,14 +30,10 @@ typedef struct pair {
     hki_shm_ack *ack, *acks;        /* where this rank acknowledges; where the peer does */
     const _Atomic uint32_t *asleep; /* does anybody there sleep? */
     hki_view *view;
-    struct payload_ring *ring_out; /* for messages to it */
-    const uint8_t *ring; /* its ring of payload */
-    uint64_t touched;    /* lines of it that are mapped here */
+    payload_ring *ring_out; /* for messages to it */
+    const uint8_t *ring;    /* its ring of payload */
+    uint64_t touched;       /* lines of it that are mapped here */
 } pair;
-
-typedef struct reader {
-    uint32_t peer, seq;
-} reader;
 
 /* A place that one end posted for a message of the other; per pair one for chunks of even, one for
  * chunks of odd number. (A rank is done with a chunk only when it has all messages of it, so none
@@ -68,27 +62,6 @@ typedef struct run_ahead {
     size_t bytes;
     uint32_t seq;
 } run_ahead;
-
-#define PARCELS 64 /* messages in the ring at most, to all readers together */
-
-/* The ring of payload: positions in lines that only grow. Messages lie one behind the other, none
- * wraps. */
-typedef struct payload_ring {
-    uint8_t *base;
-    uint64_t touched;     /* lines that have memory behind them */
-    uint64_t head;        /* where the next one goes */
-    uint64_t first, last; /* messages not yet reclaimed: parcels[first % PARCELS ...) */
-    uint64_t fetched;     /* one more than the last parcel that readers fetch */
-    reader *readers;      /* per parcel `max_readers` entries */
-    struct parcel {
-        uint64_t begin;
-        uint32_t readers;
-        uint32_t bytes;
-        const void *lent; /* what its readers fetch; NULL: nothing, or it is in the ring */
-    } parcels[PARCELS];
-} payload_ring;
-
-#define MARK_BITS 48 /* a mark has its ring's `last` in these bits, and the ring's index above */
 
 typedef struct shm_port {
     hki_port port;
