@@ -9,7 +9,7 @@ void hki_p2p_connect(const hki_tasks *tasks, hki_p2p_peer *peer, uint32_t rank)
     peer->rank = rank;
     peer->local = hki_routes_local(routes, rank);
     peer->port = (peer->local ? routes->local_port : routes->remote_port)[HKI_P2P];
-    if (!peer->port->ops->inject || !hki_p2p_buffers(tasks, peer, 0)) return;
+    if (!hki_p2p_buffers(tasks, peer, 0) || !peer->port->ops->inject) return;
     peer->fast_below = (uint32_t)hki_min(peer->port->small_bytes, tasks->p2p.eager_limit) + 1;
 }
 
