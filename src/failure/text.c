@@ -363,7 +363,9 @@ void hki_failure_text(const hki_failure_report *n, hki_peer *const *peers, uint3
                      who, what, c.waited_ms / 1e3, hki_gpu_wait_text(c.late.gpu_wait));
         else if (c.seq && (c.mine.op == HKI_SEND || c.mine.op == HKI_RECV))
             snprintf(out, HKI_TEXT, "time limit passed: %s: %s has waited %.1f s for %s%s. %s",
-                     reporter, what, c.waited_ms / 1e3, who, late,
+                     reporter, what, c.waited_ms / 1e3,
+                     c.mine.root == HK_ANY_SOURCE && n->culprit == c.reporter ? "a message" : who,
+                     late,
                      c.mine.op == HKI_SEND ? send_advice : "A receive needs a send with its tag");
         else if (c.seq)
             snprintf(out, HKI_TEXT,

@@ -70,6 +70,14 @@ static void defaults(member *s)
     CHECK(s, values[0] == 2 && s->comm->memo[HKI_ALL_REDUCE].count == 7);
 }
 
+static void any_source_times_out(member *s)
+{
+    const hk_options o = {.timeout_us = 1000};
+    CHECK(s, hk_recv(NULL, 0, HK_U8, HK_ANY_SOURCE, s->comm, &o, NULL) == HK_TIMEOUT);
+    CHECK(s, strstr(hk_last_error(s->comm), " s for a message. A receive needs"));
+}
+
+CASE(a_timeout_from_any_source_names_no_rank, any_source_times_out, 1)
 CASE(sends_honor_options_of_any_size, any_size, 2)
 CASE(fields_beyond_the_size_are_ignored, short_struct, 2)
 CASE(all_calls_reject_invalid_fields, invalid_fields, 2)
@@ -78,6 +86,7 @@ CASE(default_options_take_the_fast_path, defaults, 2)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_timeout_from_any_source_names_no_rank),
         cmocka_unit_test(sends_honor_options_of_any_size),
         cmocka_unit_test(fields_beyond_the_size_are_ignored),
         cmocka_unit_test(all_calls_reject_invalid_fields),
