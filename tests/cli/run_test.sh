@@ -184,6 +184,11 @@ expect 0 'hierarchical_ring  *2097152  *4194304  *12582912$' 'sim: levels' \
     --ranks-per-numa 8 --ranks-per-l3 4
 expect 0 "$("$hocket" explain all_reduce 1K --hosts 16 | grep leaders)" 'explain: one host' \
     "$hocket" explain all_reduce 1K --ranks 16
+expect 2 'cannot exceed --ranks-per-host' 'sim: groups' "$hocket" sim all_reduce --ranks-per-numa 2
+expect 2 'cannot exceed the 12 ranks' 'explain: groups' \
+    "$hocket" explain all_reduce 1M --ranks 12 --ranks-per-numa 99
+expect 2 'hosts has groups' 'explain: groups twice' \
+    "$hocket" explain all_reduce 1M --hosts '8 l3 4' --ranks-per-l3 2
 expect 2 'has 2 rates, but there are 3 hosts' 'explain: rates' \
     "$hocket" explain all_reduce 4M --hosts 1+1+1 --links 1gbit,1gbit
 

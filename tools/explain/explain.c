@@ -67,6 +67,12 @@ static void describe_layout(struct argp_state *state, explain_options *o)
 {
     const size_t room = (o->call.hosts ? strlen(o->call.hosts) : 0) + 64;
     const uint32_t numa = o->locality.ranks_per_numa, l3 = o->locality.ranks_per_l3;
+    if (numa > o->call.ranks || l3 > o->call.ranks)
+        argp_error(state, "--ranks-per-numa and --ranks-per-l3 cannot exceed the %u ranks",
+                   o->call.ranks);
+    const char *hosts = o->call.hosts ? o->call.hosts : "";
+    if ((numa && strstr(hosts, "numa")) || ((numa || l3) && strstr(hosts, "l3")))
+        argp_error(state, "--hosts has groups: leave out --ranks-per-numa and --ranks-per-l3");
     char *text = o->layout = tool_alloc(room);
     size_t n = (size_t)(o->call.hosts ? snprintf(text, room, "%s", o->call.hosts)
                                       : snprintf(text, room, "%u", o->call.ranks));

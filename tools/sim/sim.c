@@ -81,6 +81,10 @@ static void check(struct argp_state *state)
     for (size_t i = 0; i < o->nranks; i++)
         if (o->ranks[i] % q)
             argp_error(state, "%u ranks cannot be divided into hosts of %u", o->ranks[i], q);
+    if (o->locality.ranks_per_numa > q || o->locality.ranks_per_l3 > q)
+        argp_error(
+            state,
+            "--ranks-per-numa and --ranks-per-l3 cannot exceed --ranks-per-host, which is %u", q);
 }
 
 static void take_ranks(struct argp_state *state, char *text)
