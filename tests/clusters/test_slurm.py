@@ -59,7 +59,9 @@ def test_concurrent_steps(slurm: Slurm, plugin: str) -> None:
 
 @pytest.mark.parametrize("plugin, mpi", [("pmi2", "mpich"), ("pmix", "openmpi")])
 def test_mpi_in_the_process(slurm: Slurm, plugin: str, mpi: str) -> None:
-    for steps in ("init sum mpi_sum finalize", "sum init mpi_sum sum finalize"):
+    """The last sum is a barrier outside MPI. Over UCX's TCP, MPICH 4.0 hangs in MPI_Finalize if
+    one rank gets there while another still progresses an earlier call."""
+    for steps in ("init sum mpi_sum sum finalize", "sum init mpi_sum sum finalize"):
         check_success(srun(slurm, plugin, f"./rank.{mpi}", *steps.split()))
 
 
