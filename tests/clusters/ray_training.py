@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import signal
 import socket
 import sys
 import tempfile
@@ -36,6 +37,14 @@ def work(config):
     failure = None if marker.exists() else config["failure"]
     marker.write_text(socket.gethostname())
     if failure == "raise" and rank == 1:
+        raise ValueError("bad batch")
+    if failure == "freeze":
+        # The second report waits until the controller has finished the start and polled the first.
+        ray.train.report({})
+        ray.train.report({})
+        dist.barrier()
+        if rank == 1:
+            os.kill(os.getpid(), signal.SIGSTOP)
         raise ValueError("bad batch")
     try:
         losses = train(kill_rank=1 if failure == "kill" else None)
@@ -107,6 +116,15 @@ def config(folder):
 def exception(folder):
     with pytest.raises(TrainingFailedError, match="ValueError: bad batch"):
         fit(folder, hocket_config(), failure="raise")
+
+
+def frozen(folder):
+    """Rank 0 fails while rank 1 is stopped. The workers' shutdown must not wait for rank 1."""
+    ray.shutdown()
+    rays_own_limit = {"TORCH_PROCESS_GROUP_SHUTDOWN_TIMEOUT_S": "1"}
+    ray.init(address="auto", runtime_env={"env_vars": rays_own_limit})
+    with pytest.raises(TrainingFailedError, match="ValueError: bad batch"):
+        fit(folder, hocket_config(), failure="freeze")
 
 
 def gloo_remains(folder):

@@ -49,7 +49,7 @@ def test_replace_in_the_driver(nodes: Nodes) -> None:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("case", ["exception", "config", "gloo_remains"])
+@pytest.mark.parametrize("case", ["exception", "config", "frozen", "gloo_remains"])
 def test_training(nodes: Nodes, case: str) -> None:
     check(nodes, f"{TRAINING} {case}", "passed")
 

@@ -11,6 +11,7 @@ import os
 import time
 from typing import Any
 
+import ray
 import torch.distributed as dist
 from ray.exceptions import RayActorError
 from ray.train.v2._internal.execution.callback import WorkerGroupCallback
@@ -29,6 +30,7 @@ _LOCAL = frozenset(
     ).split()
 )
 _REPORT_SECONDS = 2  # twice the time in which ranks detect a death
+_REPLY_SECONDS = 5  # a frozen worker never replies
 
 
 def driver_settings() -> dict[str, str]:
@@ -55,8 +57,10 @@ def check_worker() -> None:
 
 def await_failure_reports(worker_group: Any) -> None:
     """Waits briefly if a worker has died. Ray would kill the others before they can name it."""
+    calls = worker_group.execute_async(dist.is_initialized)
+    finished, _ = ray.wait(calls, num_returns=len(calls), timeout=_REPLY_SECONDS)
     try:
-        worker_group.execute(dist.is_initialized)
+        ray.get(finished)
     except RayActorError:
         time.sleep(_REPORT_SECONDS)
 
