@@ -6,7 +6,7 @@
  *   - HOCKET_ADDR and HOCKET_PORT
  *   - on one host: a local socket that is named after the launcher's job
  *   - MASTER_ADDR and MASTER_PORT (port + 1 if the agent of torchrun uses the port itself)
- *   - the launcher's key-value store, PMI-1 or PMIx
+ *   - the launcher's key-value store, PMI-1 or PMIx; in a Slurm step, PMIx only if necessary
  *   - the first host of the Slurm step, with a port made of the job id and the step id */
 #include "bootstrap/launch.h"
 
@@ -63,6 +63,10 @@ static bool read_rank(hki_launch *l, const source **from, char text[512])
         l->from = s->name;
         return true;
     }
+    if (get("PMIX_RANK"))
+        return hki_reject(text, 512,
+                          "this launcher sets PMIX_RANK, but not the number of ranks: add "
+                          "PMIX_SIZE=<number of ranks> to the environment of all ranks");
     hki_writer w = {text, 512, 0};
     hki_append(&w, "no rank in the environment. Looked for");
     for (size_t i = 0; i < HKI_COUNT(sources); i++)
@@ -137,8 +141,7 @@ static bool at_local_socket(hki_rendezvous_address *p, const char *name)
     return true;
 }
 
-/* A task's one PMIx session would be lost to an MPI that starts later. Slurm gives an address
- * without it, so there it is used only if MPI shares it, or for a secret that the user requires. */
+/* Under srun, only these jobs may use PMIx. hki_launch_exchange decides whether they need it. */
 static bool wants_slurm_pmix(void)
 {
     uint64_t security = 0;

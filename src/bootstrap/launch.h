@@ -9,11 +9,15 @@
 /* The launcher's key-value store, through which rank 0 can publish an address. */
 typedef enum hki_launch_store { HKI_STORE_NONE, HKI_STORE_PMI, HKI_STORE_PMIX } hki_launch_store;
 
+/* What the tasks are of a Slurm step that all ranks are known to be in. */
+typedef enum hki_launch_step { HKI_STEP_NONE, HKI_STEP_RANKS, HKI_STEP_DAEMONS } hki_launch_step;
+
 typedef struct hki_launch {
     uint32_t rank, ranks;
     const char *from; /* which launcher's variables were used */
     bool root;        /* this rank is the bootstrap root: it listens at `address` */
     hki_launch_store store;
+    hki_launch_step step;
     hki_rendezvous_address address;           /* with a store: the fallback, if it has a port */
     uint8_t identity[HK_TOOL_IDENTITY_BYTES]; /* `address` points here */
 } hki_launch;
@@ -26,7 +30,7 @@ bool hki_launch_on_one_host(void);
 /* Returns the number of ranks that the environment gives for the job, or 0. */
 uint32_t hki_launch_ranks(void);
 
-/* Replaces `address` and `root` by those that the store distributes, if there is one. The first
+/* Replaces `address` and `root` by those that the store distributes, if it is needed. The first
  * call of a process waits for all ranks; later ones repeat its result. On success the caller owns
  * `listening`, which is -1 where the root has yet to listen. Thread-safe. (launch_exchange.c) */
 hk_status hki_launch_exchange(hki_launch *, int listening[2], uint64_t deadline_us,

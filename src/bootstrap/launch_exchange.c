@@ -3,9 +3,12 @@
  * Distributes the bootstrap address through the launcher's key-value store, as an id in
  * hexadecimal. The id includes the job secret. A PMI session cannot be reopened, so a process asks
  * only once, and rank 0 listens at the same port again for each later communicator. */
+#include "base/value.h"
 #include "bootstrap/launch.h"
+#include "bootstrap/launch_slurm.h"
 #include "bootstrap/launcher_env.h"
 #include "bootstrap/pmi.h"
+#include "bootstrap/stream.h"
 #include "diag/log.h"
 #include "os/os.h"
 
@@ -20,6 +23,8 @@ typedef struct launch_outcome {
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static launch_outcome *outcome; /* in memory for keys; NULL before the first exchange */
+static bool uses_step;          /* the address of the Slurm step takes the place of an exchange */
+static uint32_t root_node;      /* in that step */
 
 static void encode(const hki_rendezvous_address *address, char value[HKI_PMI_VALUE_BYTES])
 {
@@ -90,14 +95,51 @@ static hk_status apply_outcome(hki_launch *l, char text[HKI_RENDEZVOUS_TEXT])
     return HK_OK;
 }
 
+/* A task has one PMIx session, which MPI cannot use once hocket has closed it, or opened it through
+ * another copy of libpmix. So this sets `uses_step` unless the job needs PMIx for a secret, a port
+ * in its range, or an IP address. */
+static hk_status try_step(hki_launch *l, uint64_t deadline_us, char text[HKI_RENDEZVOUS_TEXT])
+{
+    if (l->store != HKI_STORE_PMIX || l->step == HKI_STEP_NONE ||
+        !hki_is_off(hki_env_text("HOCKET_PORT_RANGE", NULL)) || !hki_slurm_nodes_resolve())
+        return HK_OK;
+    hki_proof *proof = hki_map_keys(sizeof *proof);
+    if (!proof) return hki_no_memory(text);
+    uint64_t security = 0;
+    hki_env_value("HOCKET_SECURITY", NULL, &security, text);
+    l->address.ranks = l->ranks;
+    hk_status status = HK_OK;
+    if (!hki_proof_read(proof, &l->address, (hki_security)security, text)) {
+        uses_step = l->step == HKI_STEP_RANKS ||
+                    hki_slurm_find_root(l, proof, deadline_us, &root_node, text);
+        if (!uses_step) status = HK_BOOT;
+    }
+    hki_unmap_keys(proof, sizeof *proof);
+    return status;
+}
+
+static void apply_step(hki_rendezvous_address *address)
+{
+    const uint8_t *identity = address->identity;
+    char host[sizeof address->host];
+    if (!hki_slurm_step_node(root_node, host, sizeof host)) return;
+    hki_rendezvous_at(address, address->job, host, address->port);
+    address->identity = identity;
+}
+
 hk_status hki_launch_exchange(hki_launch *l, int listening[2], uint64_t deadline_us,
                               char text[HKI_RENDEZVOUS_TEXT])
 {
     listening[0] = listening[1] = -1;
     if (l->store == HKI_STORE_NONE) return HK_OK;
     pthread_mutex_lock(&lock);
-    hk_status status = outcome ? HK_OK : query_store(l, listening, deadline_us, text);
-    if (!status) status = apply_outcome(l, text);
+    hk_status status = outcome || uses_step ? HK_OK : try_step(l, deadline_us, text);
+    if (uses_step) {
+        apply_step(&l->address);
+    } else {
+        if (!status && !outcome) status = query_store(l, listening, deadline_us, text);
+        if (!status) status = apply_outcome(l, text);
+    }
     pthread_mutex_unlock(&lock);
     if (status) close_listeners(listening);
     return status;

@@ -4,6 +4,7 @@
 #include "bootstrap/launcher_env.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 
 /* The ports end below Linux's ephemeral range. The stride is coprime to their number, so the steps
  * of a job get different ones, and large, so that they avoid those of the next jobs. */
@@ -25,19 +26,44 @@ bool hki_slurm_serves_pmix(void)
     return nspace && !strcmp(nspace, own);
 }
 
-/* "node[03-07,9],other" -> "node03" */
-static void first_host(const char *list, char *out, size_t cap)
+/* Expands a host list: nodes 0 to 3 of "n[03-04,9],other" are n03, n04, n9 and other. */
+static bool node_name(const char *list, uint32_t node, char *name, size_t cap)
 {
-    size_t n = 0;
-    bool inside = false;
-    for (; *list && *list != ',' && *list != ']' && !(inside && *list == '-') && n + 1 < cap;
-         list++) {
-        if (*list == '[')
-            inside = true;
-        else
-            out[n++] = *list;
+    while (*list) {
+        const char *prefix = list;
+        const int length = (int)strcspn(list, "[,");
+        list += length;
+        if (*list != '[' && node-- == 0) return snprintf(name, cap, "%.*s", length, prefix) > 0;
+        for (bool more = *list == '['; more; more = *list == ',') {
+            char *end = NULL;
+            const unsigned long first = strtoul(++list, &end, 10);
+            const int width = (int)(end - list);
+            const unsigned long last = *end == '-' ? strtoul(end + 1, &end, 10) : first;
+            if (node <= last - first)
+                return snprintf(name, cap, "%.*s%0*lu", length, prefix, width, first + node) > 0;
+            node -= (uint32_t)(last - first + 1);
+            list = end;
+        }
+        list += strspn(list, "],");
     }
-    out[n] = 0;
+    return false;
+}
+
+bool hki_slurm_step_node(uint32_t node, char *name, size_t cap)
+{
+    const char *list = getenv("SLURM_STEP_NODELIST"); /* HKI_LAUNCHER_ENV would shorten it */
+    return list && node_name(list, node, name, cap);
+}
+
+/* Returns whether Slurm has started a daemon of mpirun on every node, as from a login node. In any
+ * other case, some ranks may have been started through ssh, without Slurm's variables. */
+static bool daemons_are_tasks(const char *step_nodes, const char *job_nodes)
+{
+    /* Server 0 is mpirun itself, whose ranks inherit the step of the user's shell. */
+    const char *server = HKI_LAUNCHER_ENV("PMIX_SERVER_URI2");
+    return HKI_LAUNCHER_ENV("OMPI_COMM_WORLD_RANK") && server && !strstr(server, ".0;") &&
+           hki_launcher_env_in_slurm_step() && step_nodes && job_nodes &&
+           !strcmp(step_nodes, job_nodes);
 }
 
 /* Returns whether each rank is one task of this step. If not, as under mpirun, the ranks may see
@@ -57,10 +83,11 @@ bool hki_slurm_find_address(hki_launch *l)
     const char *nodes = step_nodes && (tasks || !job_nodes) ? step_nodes : job_nodes;
     const char *name = HKI_LAUNCHER_ENV("HOCKET_JOB");
     const uint64_t job = hki_launcher_env_number("SLURM_JOB_ID", UINT32_MAX);
-    const uint64_t step = tasks ? step_id() : 0;
     char host[128];
-    if (!nodes || job == UINT32_MAX) return false;
-    first_host(nodes, host, sizeof host);
+    if (!nodes || job == UINT32_MAX || !node_name(nodes, 0, host, sizeof host)) return false;
+    if (tasks) l->step = HKI_STEP_RANKS;
+    if (daemons_are_tasks(step_nodes, job_nodes)) l->step = HKI_STEP_DAEMONS;
+    const uint64_t step = l->step == HKI_STEP_NONE ? 0 : step_id();
     /* Jobs that get the same port have the same address too, so one waits for the other. */
     hki_rendezvous_at(&l->address, hki_rendezvous_job(name ? name : ""), host,
                       (uint16_t)(FIRST_PORT + (job + step * STEP_STRIDE) % PORTS));

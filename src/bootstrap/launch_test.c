@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Which bootstrap address, root and key-value store the environments of Slurm and mpirun select. */
-#include "bootstrap/launch.h"
+#include "bootstrap/launch_slurm.h"
 #include "launch_env.h"
 
 #include <sys/socket.h>
@@ -56,6 +56,32 @@ static void mpirun_ignores_the_step_of_its_daemons(void **state)
     const hki_launch last = read_launch(STEP OPEN_MPI, "SLURM_NODEID=0,SLURM_LOCALID=0", "1");
     assert_string_equal(first.address.shown, last.address.shown);
     assert_true(first.root && !last.root);
+}
+
+static void mpirun_uses_a_step_that_has_all_ranks(void **state)
+{
+    const char *all = STEP OPEN_MPI "SLURM_STEP_NODELIST=n[1-3]";
+    const char *daemon = "PMIX_SERVER_URI2=5.10;tcp4", *mpirun = "PMIX_SERVER_URI2=5.0;tcp4";
+    assert_int_equal(read_launch(all, daemon, "0").step, HKI_STEP_DAEMONS);
+    assert_int_equal(read_launch(all, mpirun, "0").step, HKI_STEP_NONE);
+    assert_int_equal(read_launch(STEP OPEN_MPI, daemon, "0").step, HKI_STEP_NONE);
+}
+
+static void node_lists_are_expanded(void **state)
+{
+    static const char *const cases[][2] = {
+        {"a-1,n[09-11,7],b,c[9-10]", "a-1 n09 n10 n11 n7 b c9 c10 "},
+        {"n[1-2", "n1 n2 "},
+        {"", ""},
+    };
+    for (size_t i = 0; i < HKI_COUNT(cases); i++) {
+        char name[16], names[64] = "";
+        hki_writer w = {names, sizeof names, 0};
+        setenv("SLURM_STEP_NODELIST", cases[i][0], 1);
+        for (uint32_t node = 0; hki_slurm_step_node(node, name, sizeof name); node++)
+            hki_append(&w, "%s ", name);
+        assert_string_equal(names, cases[i][1]);
+    }
 }
 
 static void a_batch_script_is_told_to_use_srun(void **state)
@@ -119,6 +145,8 @@ int main(void)
         cmocka_unit_test(jobs_at_one_port_can_wait_for_each_other),
         cmocka_unit_test(the_root_is_on_the_first_node),
         cmocka_unit_test(mpirun_ignores_the_step_of_its_daemons),
+        cmocka_unit_test(mpirun_uses_a_step_that_has_all_ranks),
+        cmocka_unit_test(node_lists_are_expanded),
         cmocka_unit_test(a_batch_script_is_told_to_use_srun),
         cmocka_unit_test(only_the_own_launchers_store_is_used),
         cmocka_unit_test(an_id_from_a_step_of_one_task_can_leave_the_host),

@@ -10,11 +10,13 @@ enum {
     HKI_PMIX_OPERATION_SUCCEEDED = -157, /* without a callback */
     HKI_PMIX_ERR_TIMEOUT = -24,
     HKI_PMIX_ERR_TYPE_MISMATCH = -18,
+    HKI_PMIX_MODEL_DECLARED = -147, /* an event, which MPI_Init causes */
     HKI_PMIX_BOOL = 1,
     HKI_PMIX_STRING = 3,
     HKI_PMIX_GLOBAL = 3,
 };
 #define HKI_PMIX_COLLECT_DATA "pmix.collect"
+#define HKI_PMIX_EVENT_HDLR_FIRST "pmix.evfirst"
 #define HKI_PMIX_IMMEDIATE "pmix.immediate"
 
 typedef struct hki_pmix_proc {
@@ -47,6 +49,11 @@ typedef struct hki_pmix_info {
     X(int, Fence_nb, (const proc *, size_t, const info *, size_t, void (*)(int, void *), void *))  \
     X(int, Get_nb,                                                                                 \
       (const proc *, const char *, const info *, size_t, void (*)(int, value *, void *), void *))  \
+    X(int, Register_event_handler,                                                                 \
+      (int *, size_t, info *, size_t,                                                              \
+       void (*)(size_t, int, const proc *, info *, size_t, info *, size_t,                         \
+                void (*)(int, info *, size_t, void (*)(int, void *), void *, void *), void *),     \
+       void (*)(int, size_t, void *), void *))                                                     \
     X(const char *, Error_string, (int))
 // NOLINTEND(bugprone-macro-parentheses)
 

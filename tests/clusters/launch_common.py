@@ -27,6 +27,11 @@ TRAIN = (sys.executable, str(HERE / "launch_train.py"))
 TRAIN_AND_KILL = (*TRAIN, str(KILLED_RANK))
 
 
+def compile_rank(output: Path, build: Path, compiler: str, *flags: str) -> None:
+    link = [f"-I{SOURCE}/include", f"-L{build}", f"-Wl,-rpath,{build}", "-lhocket"]
+    subprocess.run([compiler, HERE / "launch_rank.c", *flags, *link, "-o", output], check=True)
+
+
 def create_nodes(build: Path) -> Nodes:
     """Returns two hosts with this build, and ./rank, ./rank.mpich and ./rank.openmpi."""
     nodes = Nodes(2)
@@ -39,11 +44,9 @@ def create_nodes(build: Path) -> Nodes:
     nodes.environment["TMPDIR"] = "/run"
     # Both MPI libraries would take hosts with one kernel for one host, or probe for RDMA.
     nodes.environment |= {"UCX_TLS": "tcp,self", "OMPI_MCA_pml": "ob1", "OMPI_MCA_btl": "tcp,self"}
-    link = [f"-I{SOURCE}/include", f"-L{build}", f"-Wl,-rpath,{build}", "-lhocket"]
-    for mpi in ("", ".mpich", ".openmpi"):
-        compiler = [f"mpicc{mpi}", "-DWITH_MPI"] if mpi else ["cc"]
-        output = nodes.folder / f"rank{mpi}"
-        subprocess.run([*compiler, HERE / "launch_rank.c", *link, "-o", output], check=True)
+    compile_rank(nodes.folder / "rank", build, "cc")
+    for mpi in MPIRUN_OPTIONS:
+        compile_rank(nodes.folder / f"rank.{mpi}", build, f"mpicc.{mpi}", "-DWITH_MPI")
     return nodes
 
 

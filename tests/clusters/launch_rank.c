@@ -6,6 +6,8 @@
  *   late     sleeps for 2 s on the last rank of a Slurm step
  *   exit     ends with _exit, which skips all exit handlers
  *   pmix_closed    fails if libpmix still has a session, and so a thread
+ *   load_mpi       loads Open MPI, and calls MPI_Init and MPI_Finalize
+ *   plugin_loaded  fails if Open MPI 4's PMIx plugin, which that thread calls, is not mapped
  *   init, mpi_sum, finalize    call MPI, if built with -DWITH_MPI */
 #include <dlfcn.h>
 #include <hocket/hocket.h>
@@ -54,6 +56,23 @@ static bool has_pmix_session(void)
     return library && ((int (*)(void))dlsym(library, "PMIx_Initialized"))();
 }
 
+static bool has_pmix_plugin(void)
+{
+    char line[1024];
+    bool found = false;
+    FILE *maps = fopen("/proc/self/maps", "re");
+    while (maps && fgets(line, sizeof line, maps))
+        found |= strstr(line, "/mca_pmix_") != NULL;
+    return maps && !fclose(maps) && found;
+}
+
+static bool load_mpi(void)
+{
+    void *mpi = dlopen("libmpi.so.40", RTLD_NOW | RTLD_GLOBAL);
+    return mpi && !((int (*)(int *, char ***))dlsym(mpi, "MPI_Init"))(NULL, NULL) &&
+           !((int (*)(void))dlsym(mpi, "MPI_Finalize"))();
+}
+
 #ifdef WITH_MPI
 #include <mpi.h>
 
@@ -81,6 +100,10 @@ int main(int argc, char **argv)
             delay_last_task();
         else if (!strcmp(argv[i], "pmix_closed"))
             require(!has_pmix_session(), "libpmix is still initialized");
+        else if (!strcmp(argv[i], "plugin_loaded"))
+            require(has_pmix_plugin(), "the PMIx plugin was unloaded");
+        else if (!strcmp(argv[i], "load_mpi"))
+            require(load_mpi(), argv[i]);
         else if (!strcmp(argv[i], "exit"))
             skip_handlers = true;
         else

@@ -6,7 +6,9 @@ from __future__ import annotations
 import subprocess
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 
+import conda_mpi
 import launch_common as common
 import pytest
 from launch_common import HERE, MPIRUN_OPTIONS, SOURCE, Result, check_failure, check_success
@@ -68,6 +70,44 @@ def test_behind_a_wrapper_on_one_host(mpirun: Mpirun) -> None:
 @each_mpi
 def test_mpi_in_the_process(mpirun: Mpirun, mpi: str, steps: str) -> None:
     check_success(mpirun(f"./rank.{mpi}", *steps.split()))
+
+
+@pytest.mark.parametrize("mpi", ["openmpi"])
+def test_libpmix_can_call_open_mpi_after_mpi_finalize(mpirun: Mpirun) -> None:
+    check_success(mpirun("./rank.openmpi", "sum", "init", "finalize", "plugin_loaded"))
+
+
+@pytest.fixture(scope="module")
+def open_mpi_5(nodes: Nodes, build: Path) -> Mpirun:
+    folder = conda_mpi.prepare(nodes, build, 5)
+    options = ["--allow-run-as-root", "--bind-to", "none", "--host", "host0:2,host1:2"]
+    options += ["--prtemca", "plm_ssh_agent", common.SHELL]
+
+    def run(script: str, launcher: str = "mpirun") -> Result:
+        return nodes.run(0, folder / launcher, *options, "sh", "-c", script)
+
+    return run
+
+
+def test_open_mpi_5(open_mpi_5: Mpirun) -> None:
+    check_success(open_mpi_5("HOCKET_SECURITY=private ./rank sum sum exit"))
+
+
+@pytest.mark.full
+def test_open_mpi_5_programs_in_a_row(open_mpi_5: Mpirun) -> None:
+    check_success(open_mpi_5("./rank sum && ./rank sum"), programs=2)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("steps", MPI_ORDERS.values(), ids=MPI_ORDERS)
+def test_open_mpi_5_in_the_process(open_mpi_5: Mpirun, steps: str) -> None:
+    check_success(open_mpi_5(f"./rank.openmpi5 {steps}"))
+
+
+@pytest.mark.full
+def test_other_pmix_launcher(open_mpi_5: Mpirun) -> None:
+    check_failure(open_mpi_5("./rank sum", "prterun"), "add PMIX_SIZE=")
+    check_success(open_mpi_5("PMIX_SIZE=4 ./rank sum", "prterun"))
 
 
 @pytest.mark.full

@@ -5,7 +5,9 @@ from __future__ import annotations
 
 import re
 import time
+from pathlib import Path
 
+import conda_mpi
 import launch_common as common
 import pytest
 from launch_common import Result, check_done, check_success
@@ -13,10 +15,35 @@ from slurm_cluster import Slurm
 
 each_plugin = pytest.mark.parametrize("plugin", ["none", "pmi2", "pmix"])
 SHAPE = ("--nodes=2", "--ntasks-per-node=2")
+# Slurm starts Open MPI's daemon on every node.
+FROM_LOGIN_NODE = "--mca ras_base_launch_orted_on_hn 1"
+FROM_LOGIN_NODE_5 = "--prtemca ras_base_launch_orted_on_hn 1"
+MPI_PROGRAM = "./rank.openmpi init mpi_sum sum finalize"
+ONE_LIBPMIX = "[ $(hostname) = host0 ] || export HOCKET_LIBPMIX=off;"
+# These fail if hocket uses the task's PMIx session.
+MPIRUN_SCRIPTS = {
+    "MPI is loaded later": "./rank sum load_mpi",
+    "an MPI program follows": f"./rank sum && {MPI_PROGRAM}",
+    "linked program calls _exit": "./rank.openmpi sum exit",
+    "two linked programs": "./rank.openmpi sum pmix_closed late && ./rank.openmpi sum",
+    "libpmix on one node": f"{ONE_LIBPMIX} ./rank sum",
+}
+SRUN_SCRIPTS = {
+    "an MPI program follows": f"./rank sum && {MPI_PROGRAM}",
+    "an MPI program follows a linked one": f"./rank.openmpi sum && {MPI_PROGRAM}",
+    "libpmix on one node": f"{ONE_LIBPMIX} {MPI_PROGRAM}",
+}
 
 
 def srun(slurm: Slurm, plugin: str, *command: str) -> Result:
     return slurm.nodes.run(0, "srun", *SHAPE, f"--mpi={plugin}", *command, timeout=600)
+
+
+def mpirun(
+    slurm: Slurm, script: str, options: str = FROM_LOGIN_NODE, path: str | Path = "mpirun.openmpi"
+) -> Result:
+    launcher = [path, "--allow-run-as-root", "--bind-to", "none", *options.split()]
+    return slurm.nodes.run(0, "salloc", "-Q", *SHAPE, *launcher, "sh", "-c", script)
 
 
 def completed_output(slurm: Slurm, job: str) -> str:
@@ -65,9 +92,61 @@ def test_mpi_in_the_process(slurm: Slurm, plugin: str, mpi: str) -> None:
         check_success(srun(slurm, plugin, f"./rank.{mpi}", *steps.split()))
 
 
-def test_mpi_program_follows(slurm: Slurm) -> None:
-    script = "./rank sum && ./rank.openmpi init mpi_sum sum finalize"
-    check_success(srun(slurm, "pmix", "sh", "-c", script), programs=2)
+@pytest.mark.parametrize("script", SRUN_SCRIPTS.values(), ids=SRUN_SCRIPTS)
+def test_srun_leaves_pmix_to_mpi(slurm: Slurm, script: str) -> None:
+    check_success(srun(slurm, "pmix", "sh", "-c", script), programs=script.count("./rank"))
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("script", MPIRUN_SCRIPTS.values(), ids=MPIRUN_SCRIPTS)
+def test_mpirun_leaves_pmix_to_mpi(slurm: Slurm, script: str) -> None:
+    check_success(mpirun(slurm, script), programs=script.count("./rank"))
+
+
+@pytest.mark.full
+def test_mpirun_with_built_in_pmix(slurm: Slurm, build: Path) -> None:
+    path = conda_mpi.prepare(slurm.nodes, build, 4) / "mpirun"
+    check_success(mpirun(slurm, "./rank.openmpi4 init mpi_sum sum finalize", path=path))
+
+
+@pytest.mark.full
+def test_mpirun_of_open_mpi_5(slurm: Slurm, build: Path) -> None:
+    path = conda_mpi.prepare(slurm.nodes, build, 5) / "mpirun"
+    check_success(mpirun(slurm, "./rank sum", "", path))
+    script = "./rank sum && ./rank.openmpi5 sum pmix_closed init mpi_sum finalize"
+    check_success(mpirun(slurm, script, FROM_LOGIN_NODE_5, path), programs=2)
+
+
+def test_mpirun_puts_rank_0_on_another_node(slurm: Slurm, build: Path) -> None:
+    path = conda_mpi.prepare(slurm.nodes, build, 5) / "mpirun"
+    script = "echo $PMIX_RANK on $(hostname); HOCKET_LIBPMIX=off ./rank sum sum"
+    result = mpirun(slurm, script, f"{FROM_LOGIN_NODE_5} --host host1:2,host0:2", path)
+    check_success(result)
+    assert "0 on host1" in result.stdout, result.stdout
+
+
+@pytest.mark.full
+def test_mpirun_without_rank_0(slurm: Slurm) -> None:
+    script = "[ $PMIX_RANK = 0 ] || HOCKET_INIT_TIMEOUT=1 ./rank sum"
+    common.check_failure(mpirun(slurm, script), "check that rank 0 has started")
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize(
+    "variables, options",
+    [
+        ("", ""),
+        ("", f"--mca plm rsh --mca plm_rsh_agent {common.SHELL}"),
+        ("HOCKET_SECURITY=secret", FROM_LOGIN_NODE),
+        ("HOCKET_PORT_RANGE=5000-5009", FROM_LOGIN_NODE),
+        ("SLURM_JOB_NODELIST=a,b SLURM_STEP_NODELIST=a,b", FROM_LOGIN_NODE),
+    ],
+    ids=["first node", "ssh", "secret", "port range", "unknown node names"],
+)
+def test_mpirun_needs_pmix(slurm: Slurm, variables: str, options: str) -> None:
+    result = mpirun(slurm, f"{variables} ./rank sum sum", options)
+    check_success(result)
+    assert "no secret" not in result.stdout, result.stdout
 
 
 def test_secret_from_pmix(slurm: Slurm) -> None:
