@@ -39,6 +39,9 @@ static bool node_name(const char *list, uint32_t node, char *name, size_t cap)
             const unsigned long first = strtoul(++list, &end, 10);
             const int width = (int)(end - list);
             const unsigned long last = *end == '-' ? strtoul(end + 1, &end, 10) : first;
+            if (node == 0) /* as written, since it may be letters */
+                return snprintf(name, cap, "%.*s%.*s", length, prefix, (int)strcspn(list, "-,]"),
+                                list) > 0;
             if (node <= last - first)
                 return snprintf(name, cap, "%.*s%0*lu", length, prefix, width, first + node) > 0;
             node -= (uint32_t)(last - first + 1);
