@@ -215,7 +215,8 @@ endforeach()
 hocket_script_test(cli/run_many_ranks ${PROJECT_BINARY_DIR}/tests)
 hocket_script_test(diagnosis/run_stats_summary ${PROJECT_BINARY_DIR}/bin)
 # Each test_NAME.py of these folders is the test run_NAME.
-file(GLOB PYTEST_FILES CONFIGURE_DEPENDS tests/diagnosis/test_*.py tests/topo/test_*.py)
+file(GLOB PYTEST_FILES CONFIGURE_DEPENDS tests/deployment/test_*.py tests/diagnosis/test_*.py
+     tests/topo/test_*.py)
 foreach(f ${PYTEST_FILES})
   string(REGEX REPLACE ".*/test_(.*)\\.py$" "run_\\1" name ${f})
   hocket_pytest(${name} ${f} -m "not timed")

@@ -63,6 +63,11 @@ static void serve(const uint8_t *bytes, size_t n, const hki_sodium *sodium)
     for (int k = 0; k < 4; k++)
         hki_control_plane.progress(end);
     require(!sodium || !t->links);
+    hki_port *port = hki_tcp_port(board->context, 0);
+    require(port);
+    for (hki_msg m; port->ops->peek(port, 1, &m) == HKI_GO; port->ops->release(port, 1))
+        require(m.bytes <= SLOT_BYTES);
+    port->ops->close(port);
     hki_failure_report report;
     if (board->ops->failed(board, &report, hki_now_us()))
         require(hki_failure_report_valid(&report, shape.ranks));
@@ -77,7 +82,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static uint8_t bytes[HKI_HELLO + ROOM];
     uint8_t usual[HKI_FRAME_HEAD];
-    const hki_hello hello = {.uid = COMM, .token = PROCESS, .from = 1};
+    const hki_hello hello = {.uid = COMM,
+                             .token = PROCESS,
+                             .from = 1,
+                             .index = size % 2}; /* 1 admits fragments */
     const size_t n = hki_min(size, ROOM);
     if (!n) return 0;
     memcpy(bytes + HKI_HELLO, data, n);

@@ -37,8 +37,27 @@ static size_t leave_out_own(uint8_t address[][16], size_t n, const hki_network *
     return kept;
 }
 
+/* Spreads the ranks of a machine over the interfaces that are equal to that of address 0. */
+static void spread(uint8_t address[][16], size_t n, const hki_network *own, size_t networks,
+                   uint32_t local_rank)
+{
+    const hki_network *equal[HKI_ADDRESSES] = {hki_network_of(own, networks, address[0])};
+    size_t index[HKI_ADDRESSES] = {0}, count = 1;
+    if (!equal[0] || !equal[0]->rate || equal[0]->kind == HKI_NETWORK_OVERLAY) return;
+    for (size_t i = 1; i < n; i++) {
+        const hki_network *other = hki_network_of(own, networks, address[i]);
+        bool usable = other && other->rate == equal[0]->rate && other->kind == equal[0]->kind;
+        for (size_t k = 0; usable && k < count; k++)
+            usable = other->interface != equal[k]->interface;
+        if (!usable) continue;
+        equal[count] = other;
+        index[count++] = i;
+    }
+    to_front(address, index[local_rank % count]);
+}
+
 void hki_order_addresses(uint8_t address[HKI_ADDRESSES][16], const uint8_t met[16],
-                         const hki_network *own, size_t networks)
+                         const hki_network *own, size_t networks, uint32_t local_rank)
 {
     size_t n = 0, at = 0, fastest = 0;
     while (n < HKI_ADDRESSES && memcmp(address[n], none, 16))
@@ -54,9 +73,10 @@ void hki_order_addresses(uint8_t address[HKI_ADDRESSES][16], const uint8_t met[1
     const hki_network *way = n ? hki_network_of(own, networks, address[0]) : NULL;
     for (size_t i = 1; way && way->rate && i < n; i++) {
         const hki_network *other = hki_network_of(own, networks, address[i]);
-        if (!other || other->rate <= way->rate) continue;
+        if (!other || other->kind != HKI_NETWORK_PHYSICAL || other->rate <= way->rate) continue;
         way = other;
         fastest = i;
     }
     if (fastest) to_front(address, fastest);
+    spread(address, n, own, networks, local_rank);
 }

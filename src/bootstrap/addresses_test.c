@@ -19,10 +19,14 @@ static const struct {
                {"172.17.0.1", 96 + 16, 10000 * MBIT}};
 static hki_network own[HKI_COUNT(machine)];
 
+static uint32_t local_rank;
+
 static int describe(void **state)
 {
     for (size_t i = 0; i < HKI_COUNT(own); i++) {
         hki_address_pack(machine[i].address, own[i].address);
+        own[i].kind = HKI_NETWORK_PHYSICAL;
+        own[i].interface = (uint32_t)i;
         own[i].bits = machine[i].bits;
         own[i].rate = machine[i].rate;
     }
@@ -39,7 +43,7 @@ static void expect_order(const char *told, const char *met, const char *order)
     for (char *t = strtok_r(copy, " ", &save); t; t = strtok_r(NULL, " ", &save))
         hki_address_pack(t, address[n++]);
     hki_address_pack(met, at);
-    hki_order_addresses(address, at, own, HKI_COUNT(own));
+    hki_order_addresses(address, at, own, HKI_COUNT(own), local_rank);
     for (size_t i = 0, end = 0; i < HKI_ADDRESSES; i++) {
         hki_address_unpack(address[i], one);
         if (!*one) break;
@@ -81,6 +85,28 @@ static void the_fastest_common_network_is_taken(void **state)
     expect_order("10.1.0.2 10.2.1.2", "10.1.0.2", "10.1.0.2 10.2.1.2");
 }
 
+static void a_virtual_rate_does_not_win(void **state)
+{
+    for (own[2].kind = HKI_NETWORK_VIRTUAL; own[2].kind <= HKI_NETWORK_OVERLAY; own[2].kind++)
+        expect_order("10.1.0.2 10.2.0.2", "10.1.0.2", "10.1.0.2 10.2.0.2");
+    describe(state);
+}
+
+static void local_ranks_spread_over_equal_interfaces(void **state)
+{
+    const char *all = "10.1.0.2 10.2.0.2 10.3.0.2", *first = "10.2.0.2 10.1.0.2 10.3.0.2";
+    own[3].rate = own[2].rate;
+    for (local_rank = 0; local_rank < 3; local_rank++)
+        expect_order(all, "10.1.0.2", local_rank == 1 ? "10.3.0.2 10.2.0.2 10.1.0.2" : first);
+    own[3].kind = HKI_NETWORK_OVERLAY; /* VXLAN reports the rate of its carrier */
+    expect_order(all, "10.1.0.2", first);
+    own[3].kind = HKI_NETWORK_PHYSICAL;
+    own[3].interface = own[2].interface;
+    expect_order(all, "10.1.0.2", first);
+    local_rank = 0;
+    describe(state);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -88,6 +114,8 @@ int main(void)
         cmocka_unit_test(one_that_is_known_to_work_is_never_left_out),
         cmocka_unit_test(addresses_of_both_lead_nowhere),
         cmocka_unit_test(the_fastest_common_network_is_taken),
+        cmocka_unit_test(a_virtual_rate_does_not_win),
+        cmocka_unit_test(local_ranks_spread_over_equal_interfaces),
     };
     return cmocka_run_group_tests(tests, describe, NULL);
 }

@@ -75,8 +75,8 @@ static hk_status open_rendezvous(hki_handshake *h, hki_rendezvous_address *addre
     return !error ? HK_OK : error == -ESRCH ? HK_PEER_LOST : HK_BOOT;
 }
 
-static hk_status all_gather(hki_handshake *h, const void *mine, void *all, size_t bytes,
-                            char text[HKI_RENDEZVOUS_TEXT])
+hk_status hki_peers_all_gather(hki_handshake *h, const void *mine, void *all, size_t bytes,
+                               char text[HKI_RENDEZVOUS_TEXT])
 {
     if (h->relay) return hki_relay_all_gather(h->relay, mine, all, bytes, h->deadline_us, text);
     return hki_rendezvous_all_gather(h->rendezvous, mine, all, bytes, h->deadline_us, text);
@@ -155,10 +155,15 @@ static void order_addresses(hki_handshake *h, const char *there)
                    host = h->hellos[hki_rendezvous_host_rank(h->rendezvous)].machine;
     uint8_t met[16];
     hki_address_pack(there, met);
-    for (uint32_t r = 0; r < h->ranks; r++)
-        if (h->hellos[r].machine != here)
-            hki_order_addresses(h->hellos[r].address, h->hellos[r].machine == host ? met : unknown,
-                                own, n);
+    for (uint32_t r = 0; r < h->ranks; r++) {
+        const uint64_t machine = h->hellos[r].machine;
+        if (machine == here) continue;
+        uint32_t local_rank = 0;
+        for (uint32_t k = 0; k < r; k++)
+            local_rank += h->hellos[k].machine == machine;
+        hki_order_addresses(h->hellos[r].address, machine == host ? met : unknown, own, n,
+                            local_rank);
+    }
 }
 
 static void fill_peer(const hki_handshake_hello *h, hki_peer *p)
@@ -201,7 +206,7 @@ static hk_status exchange_hellos(hki_handshake *h, hki_handshake_hello *mine,
     hki_rendezvous_ends(h->rendezvous, here, there);
     fill_hello(h, here, mine);
     hki_handshake_pack_hello(mine, packed);
-    hk_status status = all_gather(h, packed, table, sizeof packed, text);
+    hk_status status = hki_peers_all_gather(h, packed, table, sizeof packed, text);
     if (!status)
         status = hki_handshake_read_hellos(table, bytes, h->ranks, h->rank, packed, h->hellos,
                                            text);
@@ -281,7 +286,7 @@ static hk_status exchange_outcomes(hki_handshake *h, hki_handshake_outcome *mine
                                    hki_handshake_outcome *all, char text[HKI_RENDEZVOUS_TEXT])
 {
     const uint32_t wanted = h->hellos[h->rank].transport;
-    hk_status status = all_gather(h, mine, all, sizeof *mine, text);
+    hk_status status = hki_peers_all_gather(h, mine, all, sizeof *mine, text);
     if (status) return status;
     const bool apart = hki_handshake_group(h->hellos, all, h->ranks, h->peers);
     for (uint32_t r = 0; r < h->ranks; r++)
@@ -311,7 +316,7 @@ static hk_status exchange_outcomes(hki_handshake *h, hki_handshake_outcome *mine
             return HK_UNSUPPORTED;
         }
     open_port(h, mine);
-    status = all_gather(h, mine, all, sizeof *mine, text);
+    status = hki_peers_all_gather(h, mine, all, sizeof *mine, text);
     return status ? status : hki_handshake_ports(all, h->ranks, network, h->peers, text);
 }
 
@@ -347,7 +352,7 @@ hk_status hki_peers_ready(hki_handshake *h, uint32_t says, uint32_t *all,
                           char text[HKI_RENDEZVOUS_TEXT])
 {
     HKI_ASSERT(h->rendezvous);
-    return all_gather(h, &says, all, sizeof says, text);
+    return hki_peers_all_gather(h, &says, all, sizeof says, text);
 }
 
 void hki_peers_free(hki_handshake *h)

@@ -17,6 +17,7 @@
 #include "bootstrap/relay.h"
 #include "bootstrap/rendezvous.h"
 #include "engine/engine.h"
+#include "os/network.h"
 #include "os/os.h"
 
 /* One rank's part in a handshake. */
@@ -47,14 +48,18 @@ hk_status hki_peers_meet(hki_handshake *, hki_rendezvous_address *, bool host, i
 /* A round after which every rank is ready to be sent to, and all[r] is what rank r says. */
 hk_status hki_peers_ready(hki_handshake *, uint32_t says, uint32_t *all,
                           char text[HKI_RENDEZVOUS_TEXT]);
+/* Runs a round with a body of any size. */
+hk_status hki_peers_all_gather(hki_handshake *, const void *mine, void *all, size_t bytes,
+                               char text[HKI_RENDEZVOUS_TEXT]);
 /* Also after a failure. */
 void hki_peers_free(hki_handshake *);
 
 /* Puts the addresses of a rank on another machine into the order in which to try them, without
  * those that lead to this machine. met: the one at which ranks have met it; zeros: none. own: the
- * networks of this machine. */
+ * networks of this machine. `local_rank`, its number on its machine, selects among equal networks.
+ */
 void hki_order_addresses(uint8_t address[HKI_ADDRESSES][16], const uint8_t met[16],
-                         const hki_network *own, size_t networks);
+                         const hki_network *own, size_t networks, uint32_t local_rank);
 
 /* Maps the memory of the other ranks on this host. false: not all of it. */
 bool hki_share_memory(hki_handshake *);

@@ -5,6 +5,7 @@
 #include "bootstrap/identity_exchange.h"
 #include "bootstrap/stream.h"
 #include "diag/log.h"
+#include "os/network.h"
 #include "os/os.h"
 
 #include <errno.h>
@@ -88,6 +89,24 @@ static int listen_local(const hki_rendezvous_address *p, uint32_t *other)
     return -EPERM;
 }
 
+/* Returns whether the address is this host's, also as seen through NAT. */
+static bool leads_here(const char *address)
+{
+    char advertised[64];
+    return hki_address_is_local(address) ||
+           (hki_advertised_address(advertised, (char[160]){0}) && !strcmp(address, advertised));
+}
+
+/* Ranks exchange addresses without a zone, which differs between hosts. */
+static bool check_scope(const hki_rendezvous_address *p, char text[HKI_RENDEZVOUS_TEXT])
+{
+    return p->tcp_optional || !hki_address_is_scoped(p->host) ||
+           hki_reject(text, HKI_RENDEZVOUS_TEXT,
+                      "the bootstrap address %.64s is IPv6 link-local, which is not supported: "
+                      "give an IPv4 address, or a global or unique local (fd00::/8) one",
+                      p->host);
+}
+
 /* ---- Listening */
 
 static int listen_at(hki_rendezvous_address *p, bool tcp, uint32_t *other, int out[2])
@@ -97,7 +116,9 @@ static int listen_at(hki_rendezvous_address *p, bool tcp, uint32_t *other, int o
     if (!tcp || hki_address_is_loopback(p->host)) return 0; /* all ranks are here */
     /* Only a numeric address means the same to everybody. Others may know a name by another address
      * than its own host does: Debian and Ubuntu write "127.0.1.1 HOSTNAME" into /etc/hosts. */
-    out[1] = hki_tcp_listen_high(hki_address_is_numeric(p->host) ? p->host : "", &p->port, 256);
+    const bool binds = hki_address_is_numeric(p->host) &&
+                       (hki_address_is_local(p->host) || !leads_here(p->host));
+    out[1] = hki_tcp_listen_high(binds ? p->host : "", &p->port, 256);
     if (out[1] >= 0) return 0;
     if (p->tcp_optional) {
         HKI_LOG(WARN, BOOTSTRAP, 0, "cannot listen at %s (%s): only ranks on this host can join",
@@ -113,6 +134,8 @@ static int listen_at(hki_rendezvous_address *p, bool tcp, uint32_t *other, int o
 int hki_rendezvous_listen(hki_rendezvous_address *p, int out[2], char text[HKI_RENDEZVOUS_TEXT])
 {
     uint32_t other = UINT32_MAX;
+    out[0] = out[1] = -1;
+    if (!check_scope(p, text)) return -EINVAL;
     const int r = listen_at(p, p->port, &other, out);
     if (r == -EPERM) {
         snprintf(text, HKI_RENDEZVOUS_TEXT,
@@ -125,8 +148,9 @@ int hki_rendezvous_listen(hki_rendezvous_address *p, int out[2], char text[HKI_R
         char own[HKI_RENDEZVOUS_IPS][64];
         const int n = hki_own_addresses(own, HKI_RENDEZVOUS_IPS, "");
         snprintf(text, HKI_RENDEZVOUS_TEXT,
-                 "%.100s is not an address of this host (has: %.40s%s%.40s)", p->shown,
-                 n ? own[0] : "none", n > 1 ? ", " : "", n > 1 ? own[1] : "");
+                 "%.80s is not an address of this host (has: %.40s%s%.40s). Behind NAT, set it as "
+                 "HOCKET_ADVERTISE_ADDR",
+                 p->shown, n ? own[0] : "none", n > 1 ? ", " : "", n > 1 ? own[1] : "");
     } else if (r < 0) {
         snprintf(text, HKI_RENDEZVOUS_TEXT, "cannot listen at %.120s: %s%s", p->shown, strerror(-r),
                  hki_no_descriptor(r) ? ": raise `ulimit -n`" : "");
@@ -181,7 +205,7 @@ bool hki_rendezvous_elsewhere(const hki_rendezvous_address *p, char text[HKI_REN
     char address[HKI_RENDEZVOUS_IPS][64];
     const int n = *p->host ? hki_resolve(p->host, address, HKI_RENDEZVOUS_IPS) : 0;
     for (int i = 0; i < n; i++)
-        if (hki_address_is_local(address[i])) return false;
+        if (leads_here(address[i])) return false;
     if (n)
         snprintf(text, HKI_RENDEZVOUS_TEXT, "%.80s is %.45s, which is not an address of this host",
                  p->host, address[0]);
@@ -300,9 +324,10 @@ static void explain(const hki_rendezvous_address *p, int error, uint32_t other,
     if (*p->host && !hki_address_is_numeric(p->host))
         snprintf(means, sizeof means, "%.45s%s: ", p->ip[0],
                  hki_address_is_local(p->ip[0]) ? ", this host itself" : "");
-    snprintf(text, HKI_RENDEZVOUS_TEXT,
-             "no answer from %.80s (%s%s): check the address, and whether %s has started", p->shown,
-             means, strerror(-error), p->made ? "the rank there" : "rank 0");
+    snprintf(text, HKI_RENDEZVOUS_TEXT, "no answer from %.80s (%s%s): check the address, %s",
+             p->shown, means, strerror(-error),
+             p->made ? "the firewall (HOCKET_PORT_RANGE) and NAT (HOCKET_ADVERTISE_ADDR)"
+                     : "and whether rank 0 has started");
 }
 
 /* Names are resolved again in each round: they can appear late, or change, as in Kubernetes. */
@@ -316,7 +341,7 @@ static void look_up_host(hki_rendezvous_address *p, look_up *l)
     p->ips = hki_resolve(p->host, p->ip, HKI_RENDEZVOUS_IPS);
     p->here = false;
     for (int i = 0; i < p->ips; i++)
-        p->here |= hki_address_is_local(p->ip[i]);
+        p->here |= leads_here(p->ip[i]);
     l->next_us = hki_now_us() + l->pause_us;
     l->pause_us = hki_min(l->pause_us * 2, LONGEST_US);
 }
@@ -363,6 +388,7 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
     hki_prng chance = {.state = begin ^ (uint64_t)rank << 40};
     look_up names = {begin, 50000};
     hki_absence absence = {0};
+    if (!check_scope(p, text)) return -EINVAL;
     if (!*p->host) near_ones_first(p);
     for (bool told = p->relay;;) {
         look_up_host(p, &names);
@@ -375,7 +401,8 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
         if (gone && now >= hki_min(deadline_us, begin + GONE_US)) {
             snprintf(text, HKI_RENDEZVOUS_TEXT,
                      "no answer from %.80s: the rank that created the id has ended, or its host "
-                     "cannot be reached",
+                     "cannot be reached: check the firewall (HOCKET_PORT_RANGE) and NAT "
+                     "(HOCKET_ADVERTISE_ADDR)",
                      p->shown);
             return -ESRCH;
         }

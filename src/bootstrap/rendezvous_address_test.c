@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "bootstrap/stream.h"
 
+#include "os/network.h"
 #include "os/os.h"
 #include "test.h"
 

@@ -98,7 +98,7 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
                            int listening[2], uint32_t ranks, uint32_t rank, const hk_config *config,
                            hk_comm *parent)
 {
-    char error[HKI_RENDEZVOUS_TEXT];
+    char error[HKI_LINKS_TEXT];
     hki_settings s;
     hki_handshake h = {.ranks = ranks,
                        .rank = rank,
@@ -117,7 +117,7 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
     }
     if (!status) status = make_comm(comm, &h, &s, error);
     if (!status && parent) hki_comm_abort_with(*comm, &parent->tasks.aborted);
-    if (!status) status = hki_links_find(*comm, &h, error);
+    if (!status) status = hki_links_find(*comm, &h, !address->skips_link_check, error);
     if (status) {
         if (*comm) hki_comm_destroy(*comm);
         *comm = NULL;
@@ -163,7 +163,7 @@ hk_status hki_comm_create_id(hk_comm **comm, hki_rendezvous_address *address, ui
     return status;
 }
 
-hk_status hki_comm_create_env(hk_comm **comm, const hk_config *config)
+hk_status hki_comm_create_env(hk_comm **comm, const hk_config *config, bool check_links)
 {
     char text[512];
     hki_launch l;
@@ -174,6 +174,7 @@ hk_status hki_comm_create_env(hk_comm **comm, const hk_config *config)
     if (!status)
         status = hki_launch_exchange(&l, listening, hki_now_us() + s.init_timeout_us, text);
     if (status) return hki_error(NULL, status, "rank %u of %u: %s", l.rank, l.ranks, text);
+    l.address.skips_link_check = !check_links;
     status = create_at(comm, &l.address, l.root, listening, l.ranks, l.rank, config, NULL);
     tell_launcher(*comm);
     return status;

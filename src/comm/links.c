@@ -1,116 +1,16 @@
-/* SPDX-License-Identifier: Apache-2.0
- *
- * One rank of each host takes part. In round k host h sends to host h + 2^k and receives from host
- * h - 2^k, all at the same time, more and more until it takes long enough to tell the rate. The
- * rate of a host is the best of its rounds, so one slow partner does not count against it. */
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "comm/links.h"
 
 #include "comm/lifecycle.h"
+#include "comm/link_check.h"
+#include "comm/link_probe.h"
 #include "comm/tuned.h"
 #include "diag/log.h"
 
-enum {
-    ROUNDS = 12,
-    PROBE = 4 << 10, /* bytes of the first transfer. On a very slow link, LEAST takes seconds */
-    LEAST = 64 << 10,
-    MOST = 64 << 20,
-    VERY_SLOW_US = 300000,
-    ENOUGH_US = 10000,   /* for the fastest host */
-    TOO_LONG_US = 100000 /* for the slowest */
-};
+#define MIN_PROBE_US 10000000 /* timeout of the probe, if the init timeout allows it */
 
 /* Instead of a rate in MB/s, when ranks say what they know. */
 enum { UNKNOWN = 0, OFF = UINT32_MAX };
-
-/* ---- Measuring */
-
-/* Sends to one host while it receives from another. 0: a failure. */
-static uint64_t transfer(hk_comm *c, int to, int from, uint8_t *buffer, size_t bytes)
-{
-    hk_request *sent = NULL;
-    hki_signature send = {.op = HKI_SEND,
-                          .dtype = HK_U8,
-                          .redop = HKI_NO_REDUCTION,
-                          .root = to,
-                          .count = bytes};
-    hki_signature recv = send;
-    recv.op = HKI_RECV;
-    recv.root = from;
-    if (hki_comm_collective(c, HKI_BARRIER, NULL, NULL, 0, 0, NULL)) return 0;
-    const uint64_t begin = hki_now_ns();
-    hki_lock_take(&c->engine->lock);
-    bool ok = !hki_issue_p2p(c, &send, buffer, NULL, NULL, NULL, NULL, &sent) &&
-              !hki_issue_p2p(c, &recv, NULL, buffer + bytes, NULL, NULL, NULL, NULL);
-    const uint64_t us = (hki_now_ns() - begin) / 1000;
-    if (sent) ok &= !hki_request_wait(&sent, UINT64_MAX); /* the buffer is the caller's again */
-    hki_lock_give(&c->engine->lock);
-    return ok ? hki_max(us, 1) : 0;
-}
-
-/* MB/s at which data comes from that host; 0: a failure, which all hosts see. The longest transfer
- * is done twice, and the second time counts: many links let a burst pass faster than they are. */
-static uint32_t measure_round(hk_comm *c, int to, int from)
-{
-    bool connected = false, again = false; /* the first transfer takes longer */
-    for (size_t bytes = PROBE;;) {
-        uint8_t *buffer = hki_alloc(2 * bytes);
-        const uint64_t us = buffer ? transfer(c, to, from, buffer, bytes) : 0;
-        hki_free(buffer);
-        /* The least time, and the longest as the least of what is left of it. */
-        uint64_t own[2] = {us, UINT64_MAX - us}, ends[2];
-        if (hki_comm_collective(c, HKI_ALL_REDUCE, own, ends, 2, HK_U64, HK_MIN) || !ends[0])
-            return 0;
-        if (again) return (uint32_t)hki_max(bytes / hki_max(us, 1), 1);
-        const uint64_t longest = UINT64_MAX - ends[1];
-        const bool enough = ends[0] >= ENOUGH_US || longest >= TOO_LONG_US || bytes == MOST;
-        again = connected && (bytes < LEAST ? longest >= VERY_SLOW_US : enough);
-        if (connected && !again) bytes *= 2;
-        connected = true;
-    }
-}
-
-/* The rate of this host's link in MB/s; 0: not known. */
-static uint32_t measure(hk_comm *c)
-{
-    const int hosts = (int)c->routes.shape.ranks, me = (int)c->routes.shape.rank;
-    uint32_t mine[ROUNDS] = {0}, best = 0;
-    for (int k = 0; 1 << k < hosts && k < ROUNDS; k++)
-        mine[k] = measure_round(c, (me + (1 << k)) % hosts, (me + hosts - (1 << k)) % hosts);
-    uint32_t *all = hki_alloc((size_t)hosts * sizeof mine);
-    if (all && !hki_comm_collective(c, HKI_ALL_GATHER, mine, all, ROUNDS, HK_U32, NULL))
-        for (int k = 0; 1 << k < hosts && k < ROUNDS; k++) {
-            const uint32_t sent = all[(me + (1 << k)) % hosts * ROUNDS + k];
-            best = (uint32_t)hki_max(best, hki_max(mine[k], sent));
-        }
-    hki_free(all);
-    return best;
-}
-
-/* The same for every rank; those that are not the first of their host have no part in it. */
-static uint32_t measure_hosts(hk_comm *comm)
-{
-    const hki_layout *l = comm->layout;
-    const uint32_t me = comm->routes.shape.rank;
-    uint32_t rate = UNKNOWN;
-    hk_comm *c = NULL;
-    if (l->member[l->first[l->host[me]]] != me) return UNKNOWN;
-    int *first = hki_alloc(l->hosts * sizeof *first);
-    for (uint32_t h = 0; first && h < l->hosts; h++)
-        first[h] = (int)l->member[l->first[h]];
-    hki_settings settings = comm->settings;
-    settings.unrecorded = true;
-    settings.timeout_us = settings.init_timeout_us;
-    const uint64_t uid = hki_mix(comm->routes.shape.uid, UINT64_MAX); /* no split or group has it */
-    if (first && !hki_comm_derive(comm, &settings, first, l->hosts, uid, &c)) {
-        hki_comm_abort_with(c, comm->failure.parent_aborted);
-        rate = measure(c);
-        hki_comm_destroy(c);
-    }
-    hki_free(first);
-    return rate;
-}
-
-/* ---- All together */
 
 /* Several hosts, and no two of them on one machine? Only then are there links. */
 static bool has_links(const hk_comm *comm)
@@ -185,7 +85,37 @@ static hk_status exchange_nominal(hk_comm *comm, hki_handshake *h, uint32_t *all
     return status;
 }
 
-hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_RENDEZVOUS_TEXT])
+/* Probes the links, and fills in the rates of all[] that are unknown. */
+static hk_status probe_links(hk_comm *comm, hki_handshake *h, uint32_t *all,
+                             char text[HKI_LINKS_TEXT])
+{
+    hki_link_result *results = hki_alloc(h->ranks * sizeof *results);
+    if (!results) return hki_no_memory(text);
+    const uint64_t begin_us = hki_now_us();
+    h->deadline_us = hki_max(h->deadline_us,
+                             begin_us + hki_min(comm->settings.init_timeout_us, MIN_PROBE_US));
+    /* It must time out before the ranks that wait for its result do. */
+    const hki_link_result own = hki_link_probe(comm, (h->deadline_us - begin_us) / 4 * 3);
+    if (own.mb_per_s || own.timed_out) h->deadline_us += hki_now_us() - begin_us;
+    hk_status status = hki_peers_all_gather(h, &own, results, sizeof own, text);
+    hki_lock_take(&comm->engine->lock);
+    for (uint32_t r = 0; !status && r < h->ranks; r++) {
+        if (all[r] == UNKNOWN) all[r] = results[r].mb_per_s;
+        comm->routes.peers[r]->streams = (uint32_t)hki_min(results[0].streams, HKI_SOCKETS);
+        if (!results[r].timed_out) continue;
+        status = HK_BOOT;
+        snprintf(text, HKI_LINKS_TEXT,
+                 "the link probe timed out on rank %u (host %.60s), although the hosts can "
+                 "connect. Check that all interfaces on the path have the same MTU, or run `hocket "
+                 "doctor`. On a very slow link, raise HOCKET_INIT_TIMEOUT or set HOCKET_TUNE=off",
+                 r, comm->routes.peers[r]->host);
+    }
+    hki_lock_give(&comm->engine->lock);
+    hki_free(results);
+    return status;
+}
+
+hk_status hki_links_find(hk_comm *comm, hki_handshake *h, bool check, char text[HKI_LINKS_TEXT])
 {
     const char *tune = hki_env_path("HOCKET_TUNE");
     const bool local = comm->layout->hosts == 1;
@@ -198,18 +128,19 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_RENDEZVO
         take_choices(comm, tuned, all);
     else
         hki_free(tuned);
+    if (!status && check) status = hki_link_check(comm, h, text);
     const bool nominal = h->transport_end && h->transport_end->latency_ns;
     if (!status && nominal) status = exchange_nominal(comm, h, all, text);
     bool measures = !status && !nominal && has_links(comm);
     for (uint32_t r = 0; r < h->ranks; r++)
         measures = measures && all[r] != OFF;
     if (measures && !take_rates(comm, all)) {
-        const uint64_t begin_us = hki_now_us();
-        const uint32_t measured = measure_hosts(comm);
-        if (measured != UNKNOWN) h->deadline_us += hki_now_us() - begin_us;
-        if (mine == UNKNOWN) mine = measured;
-        status = hki_peers_ready(h, mine, all, text);
-        if (!status && take_rates(comm, all) && tune && h->rank == 0)
+        status = probe_links(comm, h, all, text);
+        const uint32_t streams = hki_streams(&comm->routes.shape, comm->routes.peers);
+        if (!status && h->rank == 0) HKI_LOG(INFO, TUNING, 0, "TCP streams per peer: %u", streams);
+        /* The file has no place for streams, so such links are probed every time. */
+        if (!status && take_rates(comm, all) && tune && h->rank == 0 &&
+            comm->routes.peers[0]->streams == 1)
             hki_tuned_save_rates(tune, comm);
     }
     hki_free(all);

@@ -31,6 +31,10 @@ static void suspect(const hki_failure *f, hki_tasks *tasks, uint32_t rank, hki_p
             (double)(now_us - since_us) / 1e6,
             f->silence_us ? "heartbeat timeout"
                           : "operation's timeout; set HOCKET_HEARTBEAT_TIMEOUT to fail sooner");
+    char why[HKI_DIAL_TEXT];
+    if (state == HKI_UNREACHABLE && !hki_routes_local(routes, rank) &&
+        routes->remote->ops->explain_unconnected(routes->remote, rank, why))
+        HKI_LOG(WARN, NET, routes->shape.rank, "cannot connect to rank %u at %s", rank, why);
 }
 
 void hki_heartbeat_recheck(hki_tasks *tasks, uint64_t now_us)

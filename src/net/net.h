@@ -12,6 +12,8 @@
 #include "net/segment.h"
 
 #define HKI_ADDRESSES 16
+#define HKI_SOCKETS 16    /* most TCP streams from one rank to another, for each channel */
+#define HKI_DIAL_TEXT 304 /* bytes that explain why a rank cannot be connected to */
 #define HKI_WIRE_VERSION 3
 #define HKI_SETUP_BYTES 64 /* of a message by which a transport sets up its connections */
 
@@ -31,6 +33,7 @@ typedef struct hki_peer {
     uint32_t numa_node, l3; /* to which it was bound at bootstrap; UINT32_MAX: not known */
     uint32_t link;  /* of its host to others, in MB/s; 0: not known */
     uint32_t latency_ns; /* of that link; 0: not known */
+    uint32_t streams;    /* that it takes to fill that link; 0: not known */
     hki_view *view; /* its segment as seen here; NULL: no shared memory with it */
     uint64_t suspected_us; /* start of a silence that has been logged; 0: none */
     int32_t exit_status;   /* as hki_exit_status, once known */
@@ -59,8 +62,14 @@ typedef struct hki_shape {
     uint64_t uid; /* names the communicator */
     uint32_t ranks, rank, channels, slots;
     size_t slot_bytes;
-    uint32_t sockets;    /* each way between two ranks on different hosts; 0 counts as 1 */
+    uint32_t sockets;    /* each way between two ranks on different hosts; 0: hki_peer.streams */
     bool oversubscribed; /* on some host ranks outnumber CPUs */
 } hki_shape;
+
+/* Returns the number of TCP streams over which this rank stripes a message. 0 counts as 1. */
+static inline uint32_t hki_streams(const hki_shape *shape, hki_peer *const *peers)
+{
+    return shape->sockets ? shape->sockets : peers[shape->rank]->streams;
+}
 
 #endif

@@ -83,7 +83,9 @@ bool hki_setting_parse(const hki_setting *s, const char *text, uint64_t *value)
         *value = hki_is_on(text);
         return *value || hki_is_off(text);
     case HKI_SETTING_INTEGER:
-        return hki_parse_integer(text, s->low, s->high, value);
+        return (hki_name_is(text, "auto") && s->default_value &&
+                !strcmp(s->default_value, "auto")) ||
+               hki_parse_integer(text, s->low, s->high, value);
     case HKI_SETTING_SIZE:
         return hki_name_is(text, "auto") ||
                (hki_parse_size(text, value) && *value >= s->low && *value <= s->high);

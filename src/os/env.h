@@ -16,7 +16,7 @@ const char *hki_env_text(const char *name, const char *given);
 const char *hki_env_path(const char *name);
 /* Parses hki_env_text(name, given). On failure, `error` names the setting and what it accepts. */
 bool hki_env_value(const char *name, const char *given, uint64_t *value, char error[160]);
-/* Parses a value of a row that is neither text nor path. A choice yields its index. A size,
+/* Parses a value of a row that is neither text nor path. A choice yields its index. A number, size,
  * duration or rate that is off or auto yields 0. */
 bool hki_setting_parse(const hki_setting *, const char *text, uint64_t *value);
 /* Finds a variable whose name is close to a known one, and returns both names. */

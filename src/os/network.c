@@ -1,11 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The networks that this host is on, and which of its addresses others should try first. Names of
  * interfaces mean nothing here, unless the user gives some. */
+#include "os/network.h"
+
 #include "os/os.h"
 
 #include <arpa/inet.h>
+#include <dirent.h>
 #include <ifaddrs.h>
 #include <net/if.h>
+#include <net/if_arp.h>
 #include <netinet/in.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -65,23 +69,88 @@ bool hki_interface_passes(const char *list, const char *name, const uint8_t addr
     return hit != inverted;
 }
 
-static bool software_bridge(const char *name)
+static bool has_attribute(const char *name, const char *attribute)
 {
     char path[64];
-    struct stat folder;
-    snprintf(path, sizeof path, "/sys/class/net/%.15s/bridge", name);
-    return !stat(path, &folder);
+    struct stat file;
+    snprintf(path, sizeof path, "/sys/class/net/%.15s/%s", name, attribute);
+    return !stat(path, &file);
+}
+
+/* Returns whether the interface is an adapter, or a bond, VLAN or bridge over one. */
+static bool has_adapter(const char *name, int depth)
+{
+    char path[64];
+    bool found = has_attribute(name, "device");
+    snprintf(path, sizeof path, "/sys/class/net/%.15s", name);
+    DIR *folder = found || !depth ? NULL : opendir(path);
+    for (const struct dirent *e; folder && !found && (e = readdir(folder));)
+        found = !strncmp(e->d_name, "lower_", 6) && has_adapter(e->d_name + 6, depth - 1);
+    if (folder) closedir(folder);
+    return found;
+}
+
+static bool is_tunnel(const struct ifaddrs *i)
+{
+    char path[64], type[16] = "";
+    unsigned hardware = ARPHRD_ETHER;
+    if ((i->ifa_flags & IFF_POINTOPOINT) || has_attribute(i->ifa_name, "tun_flags")) return true;
+    snprintf(path, sizeof path, "/sys/class/net/%.15s/uevent", i->ifa_name);
+    hki_file_scan(path, "DEVTYPE=%15s", type);
+    snprintf(path, sizeof path, "/sys/class/net/%.15s/type", i->ifa_name);
+    hki_file_scan(path, "%u", &hardware);
+    return !strcmp(type, "vxlan") || !strcmp(type, "geneve") ||
+           (hardware != ARPHRD_ETHER && hardware != ARPHRD_INFINIBAND);
+}
+
+/* A macvlan in a container shows no adapter, but reports that one's rate. */
+static hki_network_kind kind_of(const struct ifaddrs *i, uint64_t rate)
+{
+    const uint64_t veth_rate = 10000 * UINT64_C(125000);
+    if (is_tunnel(i)) return HKI_NETWORK_OVERLAY;
+    if (has_adapter(i->ifa_name, 3)) return HKI_NETWORK_PHYSICAL;
+    if (has_attribute(i->ifa_name, "bridge")) return HKI_NETWORK_OVERLAY;
+    return rate == veth_rate ? HKI_NETWORK_VIRTUAL : HKI_NETWORK_PHYSICAL;
+}
+
+bool hki_address_is_scoped(const char *address)
+{
+    struct in6_addr a;
+    char plain[64];
+    snprintf(plain, sizeof plain, "%.*s", (int)strcspn(address, "%"), address);
+    return inet_pton(AF_INET6, plain, &a) == 1 &&
+           (IN6_IS_ADDR_LINKLOCAL(&a) || strchr(address, '%'));
+}
+
+bool hki_advertised_address(char address[64], char error[160])
+{
+    const char *given = hki_env("HOCKET_ADVERTISE_ADDR");
+    char found[8][64];
+    *address = 0;
+    if (!given || hki_is_off(given)) return true;
+    const int n = hki_resolve(given, found, HKI_COUNT(found));
+    for (int i = 0; i < n; i++) {
+        if (hki_address_is_loopback(found[i]) || hki_address_is_scoped(found[i]) ||
+            !strcmp(found[i], "0.0.0.0") || !strcmp(found[i], "::"))
+            continue;
+        memcpy(address, found[i], 64);
+        return true;
+    }
+    return hki_reject(error, 160, "HOCKET_ADVERTISE_ADDR='%.46s' %s", given,
+                      n ? "is valid only on this host: give the address at which others reach it"
+                        : "cannot be resolved: give a host name or IP address, without a port");
 }
 
 /* When others should try an address: 0 first. -1: it leads nobody here. Software bridges, as those
- * of Docker, and addresses that a host gives itself (RFC 3927) are often for this host alone. */
+ * of Docker, and addresses that a host gives itself (RFC 3927) are often for this host alone. A
+ * tunnel is slower than the network that carries it. */
 static int order_of(const struct ifaddrs *i, const uint8_t address[16])
 {
     const bool v4 = is_v4(address);
     if (i->ifa_flags & IFF_LOOPBACK) return v4 ? 4 : -1;
     if (!v4 && IN6_IS_ADDR_LINKLOCAL((const struct in6_addr *)address)) return -1;
     const bool own = (v4 && address[12] == 169 && address[13] == 254) ||
-                     software_bridge(i->ifa_name);
+                     kind_of(i, 0) == HKI_NETWORK_OVERLAY;
     return 2 * own + !v4;
 }
 
@@ -90,11 +159,11 @@ int hki_own_addresses(char out[][64], int max, const char *first)
     struct ifaddrs *list = NULL;
     const char *filter = hki_env("HOCKET_SOCKET_IFNAME");
     uint8_t address[16], known[16];
-    int n = 0;
+    int n = max > 0 && hki_advertised_address(out[0], (char[160]){0}) && *out[0];
     hki_address_pack(first, known);
     if (getifaddrs(&list)) {
-        if (*first && max > 1) snprintf(out[n++], 64, "%s", first);
-        if (max) snprintf(out[n++], 64, "127.0.0.1");
+        if (*first && n + 1 < max) snprintf(out[n++], 64, "%s", first);
+        if (n < max) snprintf(out[n++], 64, "127.0.0.1");
         return n;
     }
     for (int order = -1; order < 5; order++) /* -1: the first one */
@@ -125,6 +194,8 @@ size_t hki_networks(hki_network *out, size_t max)
         while (to->bits < 128 && mask[to->bits / 8] >> (7 - to->bits % 8) & 1)
             to->bits++;
         to->rate = hki_link_rate(i->ifa_name);
+        to->kind = kind_of(i, to->rate);
+        to->interface = if_nametoindex(i->ifa_name);
         n++;
     }
     freeifaddrs(list);

@@ -91,12 +91,17 @@ void hki_allow_descriptors(void)
     setrlimit(RLIMIT_NOFILE, &files);
 }
 
-void hki_descriptors_remedy(uint32_t more, char out[64])
+uint64_t hki_descriptor_limit(void)
 {
     struct rlimit files = {0};
     getrlimit(RLIMIT_NOFILE, &files);
-    snprintf(out, 64, "raise `ulimit -n` from %llu to %llu", (unsigned long long)files.rlim_cur,
-             (unsigned long long)files.rlim_cur + more);
+    return files.rlim_cur;
+}
+
+void hki_descriptors_remedy(uint32_t more, char out[64])
+{
+    const unsigned long long limit = hki_descriptor_limit();
+    snprintf(out, 64, "raise `ulimit -n` from %llu to %llu", limit, limit + more);
 }
 
 void hki_why_text(int error, char out[HKI_WHY])

@@ -60,6 +60,7 @@ void hki_allow_descriptors(void);
 static inline bool hki_no_descriptor(int error) { return error == -EMFILE || error == -ENFILE; }
 /* What to do if `more` are needed, in a message's words: "raise `ulimit -n` from 64 to 106". */
 void hki_descriptors_remedy(uint32_t more, char out[64]);
+uint64_t hki_descriptor_limit(void); /* `ulimit -n` */
 
 #define HKI_WHY 96
 /* Why the system refused something, and what to do: "Too many open files: raise `ulimit -n`".
@@ -173,6 +174,8 @@ int hki_accept(int fd);
 size_t hki_tcp_unsent(int fd);
 void hki_tcp_probe(int fd); /* Sends keepalive probes after each idle second from now on. */
 void hki_sock_send_buffer(int fd, size_t bytes); /* as far as the system allows */
+/* Returns the smaller of the two buffer sizes that were set, as the kernel has granted it. */
+size_t hki_sock_buffer_bytes(int fd);
 void hki_tcp_tune(int fd, uint64_t pace_bytes_per_s);
 /* Numeric addresses of `host`, one per entry; returns how many. */
 int hki_resolve(const char *host, char out[][64], int max);
@@ -193,22 +196,6 @@ typedef struct hki_interface {
 } hki_interface;
 size_t hki_interfaces(hki_interface *, size_t max); /* how many */
 uint64_t hki_link_rate(const char *name);           /* `link` of one */
-
-/* ---- Networks that this host is on (network.c). Addresses have 16 bytes, as above. */
-typedef struct hki_network {
-    uint8_t address[16]; /* this host's */
-    uint32_t bits;       /* how many of them all addresses of the network have in common */
-    uint64_t rate;       /* of the link, in bytes per second; 0 = unknown */
-} hki_network;
-size_t hki_networks(hki_network *, size_t max); /* how many */
-/* The smallest of these networks that has the address; NULL: none. */
-const hki_network *hki_network_of(const hki_network *, size_t n, const uint8_t address[16]);
-/* Addresses at which others can try to reach this host, as far as HOCKET_SOCKET_IFNAME lets them
- * pass: `first` if it is one of them, those that probably lead here, all others, loopback. If the
- * system does not list them, `first` and loopback. */
-int hki_own_addresses(char out[][64], int max, const char *first);
-/* Is the interface, or its address, in a list as of HOCKET_SOCKET_IFNAME (docs/transports.md)? */
-bool hki_interface_passes(const char *list, const char *name, const uint8_t address[16]);
 
 /* ---- Streams */
 /* Bytes moved, 0 if it would block, -errno (-EPIPE at end of file). */

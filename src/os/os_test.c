@@ -5,6 +5,7 @@
 #include "os/os.h"
 
 #include "os/lock.h"
+#include "os/network.h"
 #include "test.h"
 
 #include <errno.h>

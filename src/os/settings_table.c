@@ -93,6 +93,9 @@ static const hki_setting table[] = {
      .help = "TCP port at HOCKET_ADDR. Unset: it follows from the launcher's variables."},
     {"HOCKET_PORT_RANGE", TEXT("FIRST-LAST, or off"), .default_value = "off",
      .help = "Restricts the TCP ports on which hocket listens."},
+    {"HOCKET_ADVERTISE_ADDR", TEXT("a host name or address, or off"), .default_value = "off",
+     .help = "Address at which other hosts reach this rank through NAT. The ports of "
+             "HOCKET_PORT_RANGE must be published there under the same numbers."},
     {"HOCKET_SOCKET_IFNAME",
      TEXT("a list of name prefixes or CIDR networks; ^ excludes, = matches whole names"),
      .help = "Network interfaces to use. Unset: all, or those of GLOO_SOCKET_IFNAME when hocket "
@@ -116,9 +119,10 @@ static const hki_setting table[] = {
      .help = "The libsodium to load. on is the system's."},
     {"HOCKET_PACE", HKI_SETTING_RATE, .default_value = "off", .off = "off",
      .help = "Rate limit of this rank's TCP traffic. Set by `hocket run --pace`."},
-    {"HOCKET_SOCKETS", INTEGER(1, 4), .default_value = "1",
-     .help = "TCP connections in each direction between two ranks for large messages. Use more on "
-             "links that one stream does not fill."},
+    {"HOCKET_SOCKETS", INTEGER(1, 16), .syntax = "a number from 1 to 16, or auto",
+     .default_value = "auto",
+     .help = "TCP streams over which a large message is striped. auto takes as many as the link "
+             "probe needs to fill the link, and 1 without a probe."},
     {"HOCKET_SOCKBUF", SIZE(1024, 1 << 30), .default_value = "auto", .off = "auto",
      .help = "Socket buffer size. auto leaves it to the kernel."},
     {"HOCKET_IB_HCA",

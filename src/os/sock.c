@@ -305,6 +305,14 @@ void hki_sock_send_buffer(int fd, size_t bytes)
     setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &(int){(int)bytes}, sizeof(int));
 }
 
+size_t hki_sock_buffer_bytes(int fd)
+{
+    int send = 0, receive = 0;
+    getsockopt(fd, SOL_SOCKET, SO_SNDBUF, &send, &(socklen_t){sizeof send});
+    getsockopt(fd, SOL_SOCKET, SO_RCVBUF, &receive, &(socklen_t){sizeof receive});
+    return hki_min((size_t)send, (size_t)receive) / 2; /* the kernel doubles them: socket(7) */
+}
+
 void hki_tcp_tune(int fd, uint64_t pace)
 {
     const int one = 1, idle = 30, every = 10, week_ms = 7 * 24 * 3600 * 1000;

@@ -173,7 +173,7 @@ static bool is_settled(const hki_tasks *tasks, const hki_p2p_peer *peer, uint64_
 {
     hki_port *port = peer->port;
     if (!port->ops->settled(port, mark, false)) return false;
-    if (peer->local || tasks->routes->shape.sockets <= 1) return true;
+    if (peer->local || hki_streams(&tasks->routes->shape, tasks->routes->peers) <= 1) return true;
     return !port->ops->unread(port, peer->rank) || port->ops->settled(port, mark, true);
 }
 

@@ -111,8 +111,34 @@ def shape(host: int, rate: str, burst: str = "256k") -> None:
     _run(f"tc -n switch qdisc replace dev port{host} {limit}")
 
 
-def sent_bytes(host: int) -> int:
-    return int(subprocess.check_output(on(host, "cat", "/sys/class/net/eth0/statistics/tx_bytes")))
+def limit_flows(host: int, flow_rate: str, link_rate: str) -> None:
+    """Limits each TCP flow that leaves a host, as clouds do, and their sum.
+
+    Flows are hashed into 256 classes by source port, so two can share a limit.
+    """
+    add_filter = "filter add dev eth0 parent 1: protocol ip prio 1"
+    sizes = "quantum 16000 burst 16k"
+    commands = [
+        "qdisc replace dev eth0 root handle 1: htb",
+        f"class add dev eth0 parent 1: classid 1:1 htb rate {link_rate} quantum 16000 "
+        "burst 256k cburst 256k",
+        f"{add_filter} handle 2: u32 divisor 256",
+        f"{add_filter} u32 match ip protocol 6 0xff hashkey mask 0x01fe0000 at 20 link 2:",
+    ]
+    for bucket in range(256):
+        name = f"1:{0x100 + bucket:x}"
+        commands += [
+            f"class add dev eth0 parent 1:1 classid {name} htb rate 100kbit ceil {flow_rate} "
+            f"{sizes} cburst 16k",
+            f"{add_filter} u32 ht 2:{bucket:x}: match u32 0 0 classid {name}",
+        ]
+    batch = "".join(f"{command}\n" for command in commands).encode()
+    subprocess.run(["tc", "-n", f"host{host}", "-batch", "-"], input=batch, check=True)
+
+
+def sent_bytes(host: int, interface: str = "eth0") -> int:
+    counter = f"/sys/class/net/{interface}/statistics/tx_bytes"
+    return int(subprocess.check_output(on(host, "cat", counter)))
 
 
 def cut(host: int, how: str = "both directions") -> None:

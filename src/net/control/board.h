@@ -21,7 +21,7 @@ typedef enum hki_presence {
     HKI_NO_DATA_PATH  /* only in reports: the transport cannot reach it */
 } hki_presence;
 
-/* Only the local side has `needed`, and only the remote one `tell_wait` and the last three. The
+/* Only the local side has `needed`, and only the remote one `tell_wait` and the last five. The
  * engine's lock is held in all but `bulletin`. None waits, but `fail` and `leave` for a moment.
  * Calls and whom a rank waits for are what it said: they are not validated. */
 typedef struct hki_board hki_board;
@@ -63,6 +63,11 @@ typedef struct hki_board_ops {
     bool (*send_setup)(hki_board *, uint32_t rank, const uint8_t message[HKI_SETUP_BYTES]);
     /* Returns whether rank has left or is lost. Unlike `gone`, it sends and awaits nothing. */
     bool (*has_ended)(hki_board *, uint32_t rank);
+    /* Dials rank if necessary, and returns whether a connection to it has ever been up. */
+    bool (*connect)(hki_board *, uint32_t rank);
+    /* If rank was dialed and never reached, writes "ADDRESS port N (ERROR). REMEDY" and returns
+     * true. */
+    bool (*explain_unconnected)(hki_board *, uint32_t rank, char text[HKI_DIAL_TEXT]);
 } hki_board_ops;
 struct hki_board {
     const hki_board_ops *ops;

@@ -195,6 +195,17 @@ static bool send_setup(hki_board *b, uint32_t rank, const uint8_t message[HKI_SE
            hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_SETUP}, message);
 }
 
+static bool connect_to(hki_board *b, uint32_t rank)
+{
+    hki_remote_link(hki_remote_of(b), rank);
+    return hki_remote_of(b)->tcp.others[rank].address != 0;
+}
+
+static bool explain_unconnected(hki_board *b, uint32_t rank, char text[HKI_DIAL_TEXT])
+{
+    return hki_tcp_explain_unconnected(&hki_remote_of(b)->tcp, rank, text);
+}
+
 static const hki_bulletin *bulletin(const hki_board *b, uint32_t rank) { return NULL; }
 
 static const hki_board_ops ops = {.entered = hki_remote_entered,
@@ -210,7 +221,9 @@ static const hki_board_ops ops = {.entered = hki_remote_entered,
                                   .leave = leave,
                                   .undelivered = undelivered,
                                   .send_setup = send_setup,
-                                  .has_ended = has_ended};
+                                  .has_ended = has_ended,
+                                  .connect = connect_to,
+                                  .explain_unconnected = explain_unconnected};
 
 hki_board *hki_control_join_remote(const hki_joining *j, hki_end *control, hki_bulletin *own)
 {

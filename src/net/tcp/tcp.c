@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "net/tcp/tcp_door.h"
 
+#include "diag/log.h"
+#include "net/tcp/tcp_address.h"
 #include "os/os.h"
 
 #include <errno.h>
@@ -15,13 +17,29 @@
 #define ANSWER_US 30000000
 /* Before a link that no message waits for is dialed again. */
 #define REDIAL_US 1000000
+/* Bounds the memory of additional streams. A rank with many peers fills its link without them. */
+#define MAX_EXTRA_STREAMS 1024
 
 /* ---- The process's end */
+
+static void warn_if_buffers_capped(int fd)
+{
+    static atomic_bool warned;
+    uint64_t wanted;
+    if (!hki_env_value("HOCKET_SOCKBUF", NULL, &wanted, (char[160]){0}) || !wanted) return;
+    const size_t granted = hki_sock_buffer_bytes(fd);
+    if (granted >= wanted || atomic_exchange(&warned, true)) return;
+    HKI_LOG(WARN, NET, -1,
+            "HOCKET_SOCKBUF=%s is capped at %zu bytes. Raise net.core.rmem_max and "
+            "net.core.wmem_max, or unset it: the kernel's autotuning is not bound by them",
+            hki_env("HOCKET_SOCKBUF"), granted);
+}
 
 bool hki_tcp_open(hki_tcp *t, int epoll, uint64_t token, bool here, char error[160])
 {
     t->epoll = epoll;
     t->token = token;
+    t->streams_left = (uint32_t)hki_min(hki_descriptor_limit() / 4, MAX_EXTRA_STREAMS);
     t->listener = hki_tcp_listen(here ? "127.0.0.1" : "", &t->end.port, 1024);
     t->spare = hki_epoll();
     t->door = hki_door_open(t);
@@ -30,6 +48,7 @@ bool hki_tcp_open(hki_tcp *t, int epoll, uint64_t token, bool here, char error[1
                   : !t->door      ? -ENOMEM
                                   : hki_epoll_add(epoll, t->listener, true, false,
                                                   (uintptr_t)t | HKI_READY_LISTENER);
+    if (!r) warn_if_buffers_capped(t->listener);
     if (!r) return true;
     char why[HKI_WHY];
     hki_why_text(r, why);
@@ -115,6 +134,7 @@ void hki_tcp_sweep(hki_tcp *t, uint64_t now)
         if (l->state == HKI_UP || l->state == HKI_CLOSED) continue;
         if (is_overdue(l, now)) {
             l->refused = 0; /* in an outage, only the addresses that lead elsewhere refuse */
+            hki_link_record_failure(l, ETIMEDOUT);
             hki_link_broke(l);
         }
         if (l->fd < 0 && (l->q_used || l->comm->failed || now > l->since_us + REDIAL_US))
@@ -186,6 +206,9 @@ void hki_tcp_leave(hki_tcp_comm *c, bool (*keep)(hki_link *))
     }
     hki_free(c->out);
     hki_free(c->in);
+    for (size_t i = 0; c->assemblies && i < (size_t)c->shape.channels * c->shape.ranks; i++)
+        hki_free(c->assemblies[i].data);
+    hki_free(c->assemblies);
     hki_free(c->expected);
     hki_free(c->others);
 }
@@ -197,15 +220,15 @@ bool hki_tcp_join(hki_tcp_comm *c, const hki_joining *j)
     c->peers = j->peers;
     c->job = j->job;
     const size_t lanes = (hki_tcp_control(c) + (size_t)1) * s->ranks;
-    /* One stream fills a loopback, and 1 Gbit/s better than two. */
-    c->sockets = hki_min(hki_max(s->sockets, 1), HKI_SOCKETS);
+    c->sockets = 1;
     c->out = hki_alloc(lanes * HKI_SOCKETS * sizeof *c->out);
     c->in = hki_alloc(lanes * HKI_SOCKETS * sizeof *c->in);
     c->expected = hki_alloc(lanes * sizeof *c->expected);
+    c->assemblies = hki_alloc(lanes * sizeof *c->assemblies);
     c->others = hki_alloc(s->ranks * sizeof *c->others);
     c->next = t->comms;
     t->comms = c;
-    if (!c->out || !c->in || !c->expected || !c->others) return false;
+    if (!c->out || !c->in || !c->expected || !c->assemblies || !c->others) return false;
     if (j->rate) t->rate = j->rate;
     for (hki_link *l = t->links, *next; l; l = next) { /* those that came early */
         next = l->next;

@@ -16,7 +16,13 @@ typedef struct hki_tcp hki_tcp;           /* of a process */
 typedef struct hki_tcp_comm hki_tcp_comm; /* of a communicator */
 typedef struct hki_door hki_door;         /* tcp_door.h */
 
-#define HKI_SOCKETS 4 /* most sockets of a lane's direction */
+/* A striped message that is being received. */
+typedef struct hki_assembly {
+    uint8_t *data; /* a slot; NULL until the peer opens a second stream */
+    size_t bytes;  /* 0: there is no such message */
+    uint64_t fingerprint;
+    bool complete;
+} hki_assembly;
 
 /* Where a rank wants the message of that number: hki_port_ops.expect. */
 typedef struct hki_expected {
@@ -67,8 +73,9 @@ struct hki_tcp_comm {
     hki_peer *const *peers;
     const hki_job *job;     /* by which its ranks know each other; NULL: they are threads */
     hki_link **out, **in;   /* by hki_tcp_at */
-    uint32_t sockets;       /* each way, for large messages */
+    uint32_t sockets;       /* above the index of every link */
     hki_expected *expected; /* [channel * ranks + peer] */
+    hki_assembly *assemblies; /* likewise */
     hki_tcp_other *others;  /* by peer */
     /* When no descriptor was left for a connection that messages wait for, and since when that
      * happens again and again. */
@@ -88,6 +95,7 @@ struct hki_tcp {
     hki_tcp_comm *comms;
     hki_link *links;
     uint32_t parked;
+    uint32_t streams_left; /* links with an index above 0 that may still be opened or accepted */
     /* A token bucket for all that leaves: rate 0 = no limit. */
     uint64_t rate, bucket, filled_us;
 };
@@ -110,6 +118,9 @@ bool hki_tcp_join(hki_tcp_comm *, const hki_joining *);
 void hki_tcp_flush(hki_tcp_comm *);
 /* Closes its connections, except those that `keep` detaches and returns true for. */
 void hki_tcp_leave(hki_tcp_comm *, bool (*keep)(hki_link *));
+
+/* Implements hki_board_ops.explain_unconnected. */
+bool hki_tcp_explain_unconnected(const hki_tcp_comm *, uint32_t peer, char text[HKI_DIAL_TEXT]);
 
 extern const hki_transport hki_transport_tcp;
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Connects to another rank. It tries the addresses of that rank in turn, and decides when to give
  * up. */
-#include "net/tcp/tcp_link.h"
+#include "net/tcp/tcp_address.h"
 
 #include "os/os.h"
 
@@ -64,15 +64,6 @@ bool hki_tcp_proven(hki_link *l)
     return true;
 }
 
-static uint32_t addresses_of(const hki_peer *p)
-{
-    static const uint8_t none[16];
-    uint32_t n = 0;
-    while (n < HKI_ADDRESSES && memcmp(p->address[n], none, sizeof none))
-        n++;
-    return n;
-}
-
 /* Has a link reached the peer before? Then the next address is the same one. */
 static bool dial_known(hki_link *l)
 {
@@ -88,14 +79,12 @@ void hki_tcp_dial_next(hki_link *l)
 {
     HKI_ASSERT(l->out && l->comm && l->fd < 0);
     const hki_peer *p = l->comm->peers[l->peer];
-    const bool same = p->machine == l->comm->peers[l->comm->shape.rank]->machine;
-    const uint32_t n = addresses_of(p) + same;
     if (l->state == HKI_CLOSED) dial_known(l);
-    for (uint32_t tries = 0; tries < n && l->fd < 0; tries++) {
-        const uint32_t k = l->address++ % n;
-        char address[64] = "127.0.0.1";
-        if (k >= same) hki_address_unpack(p->address[k - same], address);
+    for (uint32_t tries = 0; tries < hki_link_addresses(l) && l->fd < 0; tries++) {
+        char address[64];
+        hki_link_address(l, l->address++, address);
         l->fd = hki_tcp_dial(address, p->port);
+        if (l->fd < 0) hki_link_record_failure(l, -l->fd);
     }
     if (l->q_used && hki_no_descriptor(l->fd)) hki_tcp_starved(l->comm);
     l->since_us = hki_now_us();
@@ -118,6 +107,7 @@ hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, ui
     l->tcp = c->tcp;
     l->fd = -1;
     l->out = true;
+    l->created_us = hki_now_us();
     l->peer = peer;
     l->channel = channel;
     l->index = index;
@@ -135,7 +125,7 @@ hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, ui
         *at = NULL;
         return *at;
     }
-    dial_known(l);
+    if (!dial_known(l)) l->address = hki_link_first_address(l);
     hki_tcp_dial_next(l);
     return l;
 }
@@ -146,6 +136,7 @@ bool hki_tcp_dialed(hki_link *l)
 {
     HKI_ASSERT(l->state == HKI_DIALING);
     const int r = hki_tcp_connected(l->fd);
+    if (r != -EINPROGRESS) hki_link_record_failure(l, r ? -r : EPROTO);
     if (r == 0) {
         l->refused = 0; /* it may have no time, or no descriptor, to answer */
         begin(l);
@@ -154,7 +145,7 @@ bool hki_tcp_dialed(hki_link *l)
     if (r == -EINPROGRESS) return false;
     hki_link_broke(l);
     const bool refused = r == -ECONNREFUSED, known = refused && dial_known(l);
-    const uint32_t all = known ? 0 : 1 + addresses_of(l->comm->peers[l->peer]);
+    const uint32_t all = known ? 0 : 1 + hki_link_addresses(l);
     if (!refused) l->refused = 0;
     if (!refused || ++l->refused < hki_max(REFUSALS, all)) {
         hki_tcp_dial_next(l);

@@ -6,8 +6,8 @@
 
 static bool any_data_link(const hki_tcp_comm *c, uint32_t rank, bool (*holds)(const hki_link *))
 {
-    for (uint32_t k = 0; k < c->shape.channels * HKI_SOCKETS; k++) {
-        const size_t at = hki_tcp_at(c, k / HKI_SOCKETS, rank, k % HKI_SOCKETS);
+    for (uint32_t k = 0; k < c->shape.channels * c->sockets; k++) {
+        const size_t at = hki_tcp_at(c, k / c->sockets, rank, k % c->sockets);
         if ((c->in[at] && holds(c->in[at])) || (c->out[at] && holds(c->out[at]))) return true;
     }
     return false;

@@ -2,6 +2,7 @@
 #include "net/tcp/tcp_link.h"
 
 #include "base/wire.h"
+#include "net/tcp/tcp_address.h"
 #include "os/os.h"
 
 #include <errno.h>
@@ -74,6 +75,7 @@ void hki_link_free(hki_link *l)
         at = &(*at)->next;
     HKI_ASSERT(*at);
     *at = l->next;
+    l->tcp->streams_left += l->extra;
     unpark(l);
     close_socket(l);
     hki_unmap_keys(l->proof, sizeof *l->proof);
@@ -113,19 +115,32 @@ void hki_link_broke(hki_link *l)
     if (!attempt) hki_link_notify(l, HKI_LINK_BROKEN);
 }
 
+/* Reserves what a stream with an index above 0 needs. */
+static bool reserve_stream(hki_link *l, hki_tcp_comm *c)
+{
+    if (!l->tcp->streams_left || l->channel >= c->shape.channels) return false;
+    l->tcp->streams_left--;
+    l->extra = true;
+    c->sockets = (uint32_t)hki_max(c->sockets, l->index + 1);
+    hki_assembly *a = &c->assemblies[l->channel * c->shape.ranks + l->peer];
+    if (!l->out && !a->data) a->data = hki_alloc_unset(c->shape.slot_bytes);
+    return l->out || a->data;
+}
+
 bool hki_link_attach(hki_link *l, hki_tcp_comm *c)
 {
     const hki_shape *s = &c->shape;
     HKI_ASSERT(l->peer < s->ranks && l->channel <= hki_tcp_control(c) && l->index < HKI_SOCKETS);
     hki_link **at = &(l->out ? c->out : c->in)[hki_tcp_at(c, l->channel, l->peer, l->index)];
     HKI_ASSERT(!l->comm && !*at);
+    if (l->index && !reserve_stream(l, c)) return false;
     const size_t most = l->channel < s->channels ? s->slot_bytes : HKI_LINE,
                  small = hki_min(most, HKI_BACKWARD);
     l->queue_room = l->out ? most : small;
     l->ahead_room = l->out ? small : most;
-    l->queue = hki_alloc(s->slots * (HKI_FRAME_HEAD + l->queue_room));
+    l->queue = hki_alloc_unset(s->slots * (HKI_FRAME_HEAD + l->queue_room));
     l->parcels = hki_alloc(s->slots * sizeof *l->parcels);
-    l->read_ahead = hki_alloc(HKI_READ_AHEAD * l->ahead_room);
+    l->read_ahead = hki_alloc_unset(HKI_READ_AHEAD * l->ahead_room);
     if (!l->queue || !l->parcels || !l->read_ahead) return false;
     l->comm = c;
     *at = l;
@@ -395,11 +410,12 @@ static bool answered(hki_link *l)
     }
     if (!meant || h.welcome != 1) {
         hki_link_broke(l);
+        if (meant && l->index) l->state = HKI_CLOSED; /* the peer has too many streams */
         return false;
     } /* somebody else: the next address is tried (tcp_dial.c) */
     l->state = HKI_UP;
     l->since_us = hki_now_us();
-    l->comm->others[l->peer].address = l->address;
+    hki_link_record_success(l);
     hki_link_notify(l, HKI_LINK_GREETED);
     return true;
 }
@@ -427,7 +443,7 @@ static void begin_message(hki_link *l, const hki_frame *f)
     const uint32_t slot = (l->first + l->complete) % HKI_READ_AHEAD;
     hki_expected *e = &l->comm->expected[l->channel * l->comm->shape.ranks + l->peer];
     const bool known = e->place && e->number == f->extra && e->bytes == f->bytes &&
-                       e->fingerprint == f->fingerprint;
+                       e->fingerprint == f->fingerprint && !f->fragment;
     l->frame[slot] = *f;
     l->place[slot] = known ? e->place : NULL;
     if (known) {

@@ -7,8 +7,7 @@
  * ranks. A small exchange on one socket carries its acknowledgements along, and takes about a third
  * less time than on two. Large exchanges are faster on two sockets (measured over loopback). The
  * numbers of messages keep the order of the lane. Failure reports travel on any socket, in both
- * directions. Large messages can use several sockets, for links that one stream does not fill. Each
- * then takes the socket that has the least to do.
+ * directions. Large messages can be striped over several sockets (tcp_stripe.h).
  *
  * One more channel has no messages. Who waits for a rank asks there whether it is alive. Messages
  * that nobody takes cannot block these questions, and not the failure reports either.
@@ -70,6 +69,7 @@ struct hki_link {
     hki_link_state state;
     bool out, want_in, want_out;   /* as registered with epoll */
     bool greeted;                  /* in: a hello has come; there is one */
+    bool extra;                    /* counts against hki_tcp.streams_left */
     bool spared;                   /* in: has the descriptor that was kept back */
     bool used;                     /* in: a message has come */
     bool had_last;                 /* out: the last message from the peer came on it */
@@ -81,6 +81,8 @@ struct hki_link {
     uint32_t peer, channel, index; /* index: which of the sockets of its direction */
     uint64_t since_us;             /* of the current state */
     uint32_t address;              /* out: which of the peer's addresses is tried next */
+    uint64_t created_us;           /* out */
+    int error; /* out: errno of the preferred address; EPROTO: it accepted, but gave no welcome */
     hki_hello hello;               /* in: what was said */
     hki_seal *seal;                /* encrypts what it sends; NULL: nothing does */
     struct hki_key_proof *proof;   /* out: while PROVING */
@@ -118,6 +120,19 @@ static inline bool hki_link_writable(const hki_link *l)
     return l->state != HKI_CLOSED && !l->write_failed;
 }
 
+/* Returns where the payload of the next message belongs. The queue must have room. */
+static inline uint8_t *hki_link_next_payload(const hki_link *l)
+{
+    const uint32_t slot = (l->q_first + l->q_used) % l->comm->shape.slots;
+    return l->queue + slot * (HKI_FRAME_HEAD + l->queue_room) + HKI_FRAME_HEAD;
+}
+
+static inline void hki_link_enqueue(hki_link *l, const hki_frame *frame, hki_parcel payload)
+{
+    hki_frame_pack(frame, hki_link_next_payload(l) - HKI_FRAME_HEAD);
+    l->parcels[(l->q_first + l->q_used++) % l->comm->shape.slots] = payload;
+}
+
 static inline void hki_link_notify(hki_link *l, hki_link_event event)
 {
     l->tcp->callbacks.on_event(l, event);
@@ -145,7 +160,8 @@ void hki_link_watch(hki_link *);
 void hki_link_broke(hki_link *);
 /* Sends our hello (0), or answers one: see hki_hello.welcome. */
 void hki_link_greet(hki_link *, uint32_t welcome);
-/* Makes the link one of the communicator's. false: no memory, and it still belongs to none. */
+/* Makes the link one of the communicator's. false: no memory or too many streams, and it still
+ * belongs to none. */
 bool hki_link_attach(hki_link *, hki_tcp_comm *);
 /* Answers the hello that came on an accepted link, which is UP after it or CLOSED. */
 void hki_link_welcome(hki_link *, hki_tcp_comm *);

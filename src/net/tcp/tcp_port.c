@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The functions of a port over TCP. Messages are written to one ring for each link, and read ahead
  * into another. */
-#include "net/tcp/tcp_link.h"
+#include "net/tcp/tcp_stripe.h"
 
 #include "os/os.h"
 
@@ -9,7 +9,6 @@
 
 #define LENT 16384 /* bytes from which a payload is worth lending */
 
-#define MANY 65536 /* bytes from which a message may open another socket */
 #define LENDS 64
 #define IN_A_TURN ((size_t)16 << 20)
 
@@ -35,38 +34,14 @@ static hki_link *accepted(const hki_tcp_port_t *p, uint32_t peer, uint32_t k)
     return p->comm->in[hki_tcp_at(p->comm, p->channel, peer, k)];
 }
 
-/* Of the sockets there are, the one with the least to do; another one if all are busy and the
- * message is large. */
-static hki_link *least_busy(hki_tcp_port_t *p, uint32_t peer, size_t bytes)
-{
-    hki_link *best = NULL;
-    for (uint32_t k = 0; k < p->comm->sockets; k++) {
-        hki_link *l = dialed(p, peer, k);
-        if (!l && (k == 0 || (bytes >= MANY && best->q_used)))
-            l = hki_tcp_dial_rank(p->comm, peer, p->channel, k);
-        if (!l) break;
-        if (!best || (l->state == HKI_UP && l->q_used < best->q_used)) best = l;
-        if (!best->q_used) break;
-    }
-    return best;
-}
-
 /* The link that a message goes out on. Until a message has come on an accepted link, its dialer may
  * still abandon it, with all that was written to it. */
 static hki_link *route(hki_tcp_port_t *p, uint32_t peer, size_t bytes)
 {
     hki_link *in = p->port.rank > peer && bytes <= HKI_BACKWARD ? accepted(p, peer, 0) : NULL;
     if (in && in->used && in->state == HKI_UP && bytes <= in->queue_room) return in;
-    return least_busy(p, peer, bytes);
-}
-
-static uint32_t tail(const hki_tcp_port_t *p, const hki_link *l)
-{
-    return (l->q_first + l->q_used) % p->comm->shape.slots;
-}
-static uint8_t *tail_at(const hki_tcp_port_t *p, hki_link *l)
-{
-    return l->queue + tail(p, l) * (HKI_FRAME_HEAD + l->queue_room);
+    hki_link *out = dialed(p, peer, 0);
+    return out ? out : hki_tcp_dial_rank(p->comm, peer, p->channel, 0);
 }
 
 static bool lends(const hki_tcp_port_t *p, const hki_outgoing *o)
@@ -96,12 +71,13 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
         hki_link *l = route(p, o->peers[i], o->bytes);
         if (p->held && l && l->q_used == p->comm->shape.slots) hki_link_write(l);
         if (!l || l->q_used == p->comm->shape.slots ||
+            (hki_is_striped(p->comm, o->bytes) && !hki_stripe_connect(l, o->bytes)) ||
             !hki_link_writable(l)) /* a broken link is reported by the check */
         {
             port->holder = o->peers[i];
             return HKI_NOT_YET;
         }
-        if (!lent) places->at[i] = tail_at(p, l) + HKI_FRAME_HEAD;
+        if (!lent) places->at[i] = hki_link_next_payload(l);
     }
     places->n = places->cached = lent ? 0 : o->n;
     return HKI_GO;
@@ -118,13 +94,16 @@ static uint64_t commit(hki_port *port, const hki_outgoing *o)
     uint32_t *unsent = lent ? &p->unsent[++p->mark % LENDS] : NULL;
     if (lent) *unsent = o->n;
     p->comm->tcp->callbacks.describe(p->comm, &f);
+    const hki_parcel payload = {o->bytes, lent ? o->lent : NULL, unsent};
     for (uint32_t i = 0; i < o->n; i++) {
         hki_link *l = route(p, o->peers[i], o->bytes);
         HKI_DEBUG_ASSERT(l && l->q_used < p->comm->shape.slots); /* there was a reserve */
+        if (hki_is_striped(p->comm, o->bytes)) {
+            hki_stripe_send(l, f, payload, &p->sent[o->peers[i]]);
+            continue;
+        }
         f.extra = ++p->sent[o->peers[i]];
-        hki_frame_pack(&f, tail_at(p, l));
-        l->parcels[tail(p, l)] = (hki_parcel){o->bytes, lent ? o->lent : NULL, unsent};
-        l->q_used++;
+        hki_link_enqueue(l, &f, payload);
         if (!p->held && (l->q_used == 1 || !l->want_out)) hki_link_write(l);
     }
     port->stats.messages_sent += o->n;
@@ -143,7 +122,7 @@ static uint32_t unread(hki_port *port, uint32_t peer)
     const hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     if (HKI_UNLIKELY(hki_tcp_is_abandoned(p->comm, p->channel, peer))) return 0;
     uint32_t n = waiting_on(accepted(p, peer, 0));
-    for (uint32_t k = 0; k < HKI_SOCKETS; k++)
+    for (uint32_t k = 0; k < p->comm->sockets; k++)
         n += waiting_on(dialed(p, peer, k));
     return n;
 }
@@ -177,7 +156,7 @@ static bool next_on(const hki_tcp_port_t *p, uint32_t peer, const hki_link *l)
 
 static hki_link *holding(const hki_tcp_port_t *p, uint32_t peer)
 {
-    for (uint32_t k = 0; k < HKI_SOCKETS; k++)
+    for (uint32_t k = 0; k < p->comm->sockets; k++)
         if (next_on(p, peer, accepted(p, peer, k))) return accepted(p, peer, k);
     return next_on(p, peer, dialed(p, peer, 0)) ? dialed(p, peer, 0) : NULL;
 }
@@ -193,20 +172,58 @@ static hki_link *look(const hki_tcp_port_t *p, uint32_t peer)
     hki_link *back = peer > p->port.rank ? dialed(p, peer, 0) : NULL;
     const bool back_first = back && back->had_last;
     if (back_first && read_some(back) && next_on(p, peer, back)) return back;
-    for (uint32_t k = 0; k < HKI_SOCKETS; k++)
-        if (read_some(accepted(p, peer, k)) && next_on(p, peer, accepted(p, peer, k)))
-            return accepted(p, peer, k);
+    read_some(accepted(p, peer, 0)); /* every message begins on stream 0 */
+    if (next_on(p, peer, accepted(p, peer, 0))) return accepted(p, peer, 0);
     if (!back_first) read_some(back);
     return holding(p, peer);
+}
+
+static hki_link *next_frame(const hki_tcp_port_t *p, uint32_t peer)
+{
+    hki_link *l = holding(p, peer);
+    return !l && p->eager ? look(p, peer) : l;
+}
+
+static void take_frame(hki_tcp_port_t *p, hki_link *l)
+{
+    p->taken[l->peer]++;
+    if (dialed(p, l->peer, 0)) dialed(p, l->peer, 0)->had_last = l->out;
+    const bool was_full = l->complete == HKI_READ_AHEAD;
+    l->first = (l->first + 1) % HKI_READ_AHEAD;
+    l->complete--;
+    if (was_full) hki_link_read(l); /* what waited in the inbox or the socket */
+}
+
+static hki_assembly *assembly_of(const hki_tcp_port_t *p, uint32_t peer)
+{
+    return &p->comm->assemblies[p->channel * p->port.ranks + peer];
+}
+
+static hki_go peek_striped(hki_tcp_port_t *p, uint32_t peer, hki_msg *m)
+{
+    hki_assembly *a = assembly_of(p, peer);
+    while (!a->complete) {
+        hki_link *l = holding(p, peer);
+        if (!l) return HKI_NOT_YET;
+        if (!hki_stripe_append(a, &l->frame[l->first], l->read_ahead + l->first * l->ahead_room,
+                               p->port.slot_bytes)) {
+            hki_port_break(&p->port, HK_CORRUPT, peer);
+            return HKI_BROKEN;
+        }
+        take_frame(p, l);
+    }
+    *m = (hki_msg){a->data, a->bytes, a->fingerprint, UINT64_MAX, false};
+    return HKI_GO;
 }
 
 static hki_go peek(hki_port *port, uint32_t peer, hki_msg *m)
 {
     hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     if (is_others_turn(p)) return HKI_NOT_YET;
-    hki_link *l = holding(p, peer);
-    if (!l && p->eager) l = look(p, peer);
+    if (assembly_of(p, peer)->bytes) return peek_striped(p, peer, m);
+    const hki_link *l = next_frame(p, peer);
     if (!l) return HKI_NOT_YET;
+    if (l->frame[l->first].fragment) return peek_striped(p, peer, m);
     m->placed = l->place[l->first] != NULL;
     m->data = m->placed ? l->place[l->first] : l->read_ahead + l->first * l->ahead_room;
     m->bytes = l->frame[l->first].bytes;
@@ -220,40 +237,40 @@ static void expect(hki_port *port, uint32_t peer, void *place, size_t bytes, siz
 {
     hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     hki_expected *e = &p->comm->expected[p->channel * port->ranks + peer];
-    if (e->taken) return;
+    if (e->taken || assembly_of(p, peer)->bytes) return;
     *e = (hki_expected){place, bytes, fingerprint, p->taken[peer] + 1, false};
 }
 
 static void release(hki_port *port, uint32_t peer)
 {
     hki_tcp_port_t *p = (hki_tcp_port_t *)port;
-    hki_link *l = holding(p, peer);
-    HKI_DEBUG_ASSERT(l); /* there was a peek */
+    hki_assembly *a = assembly_of(p, peer);
+    hki_link *l = a->complete ? NULL : holding(p, peer);
+    HKI_DEBUG_ASSERT(l || a->complete); /* there was a peek */
     hki_expected *e = &p->comm->expected[p->channel * port->ranks + peer];
-    p->taken[peer]++;
-    if (dialed(p, peer, 0)) dialed(p, peer, 0)->had_last = l->out;
     p->comm->others[peer].moved = true;
     /* If this is not the message that is stored at its place, another one of the same number is.
      * The memory there will soon be its owner's again. */
-    if (HKI_UNLIKELY(e->taken && !l->place[l->first])) hki_port_break(port, HK_CORRUPT, peer);
+    if (HKI_UNLIKELY(e->taken && (!l || !l->place[l->first])))
+        hki_port_break(port, HK_CORRUPT, peer);
     e->place = NULL;
     e->taken = false;
     port->stats.messages_received++;
-    port->stats.bytes_received += l->frame[l->first].bytes;
-    p->in_turn += l->frame[l->first].bytes;
-    const bool was_full = l->complete == HKI_READ_AHEAD;
-    l->first = (l->first + 1) % HKI_READ_AHEAD;
-    l->complete--;
-    if (was_full) hki_link_read(l); /* what waited in the inbox or the socket */
+    const size_t bytes = l ? l->frame[l->first].bytes : a->bytes;
+    port->stats.bytes_received += bytes;
+    p->in_turn += bytes;
+    if (l)
+        take_frame(p, l);
+    else
+        *a = (hki_assembly){.data = a->data};
 }
 
 static void hold(hki_port *port, bool more)
 {
     hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     p->held = more;
-    for (uint32_t i = 0; !more && i < port->ranks * p->comm->sockets; i++) {
-        hki_link *out = dialed(p, i / p->comm->sockets, i % p->comm->sockets),
-                 *in = accepted(p, i / p->comm->sockets, i % p->comm->sockets);
+    for (uint32_t i = 0; !more && i < port->ranks; i++) {
+        hki_link *out = dialed(p, i, 0), *in = accepted(p, i, 0);
         if (out && out->q_used) hki_link_write(out);
         if (in && in->q_used) hki_link_write(in);
     }

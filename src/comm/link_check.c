@@ -1,0 +1,130 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Ranks alternate between waiting for their connections and exchanging their states over the
+ * bootstrap connections. So a rank that is stopped or has exited is reported as such. */
+#include "comm/link_check.h"
+
+#include "base/wire.h"
+#include "diag/log.h"
+
+#include <stdio.h>
+
+enum {
+    ROUND_US = 200000,
+    MORE_HOSTS = 4 /* that a rank dials beyond the next, which bounds a large job's connections */
+};
+
+enum { CONNECTED = 0, PENDING = 1, GIVES_UP = 2 }; /* bits of a rank's state */
+
+typedef struct link_check {
+    hk_comm *comm;
+    uint32_t unconnected; /* a rank, or UINT32_MAX */
+    bool refused;
+} link_check;
+
+static void dial(link_check *c, uint32_t rank)
+{
+    const hki_routes *routes = &c->comm->routes;
+    hki_board *control = routes->remote;
+    if (routes->peers[rank]->machine == routes->peers[routes->shape.rank]->machine) return;
+    if (control->ops->connect(control, rank) || c->refused) return;
+    c->refused = control->ops->has_ended(control, rank);
+    if (c->refused || c->unconnected == UINT32_MAX) c->unconnected = rank;
+}
+
+/* The ranks of a host together dial every rank of the next host, and one of each further host.
+ * Returns whether there is nothing more to wait for. */
+static bool dial_all(void *arg)
+{
+    link_check *c = arg;
+    const hki_layout *l = c->comm->layout;
+    const uint32_t rank = c->comm->routes.shape.rank, host = l->host[rank];
+    const uint32_t local_ranks = l->first[host + 1] - l->first[host], next = (host + 1) % l->hosts;
+    uint32_t local = 0;
+    while (l->member[l->first[host] + local] != rank)
+        local++;
+    c->unconnected = UINT32_MAX;
+    c->refused = false;
+    for (uint32_t i = l->first[next] + local; i < l->first[next + 1]; i += local_ranks)
+        dial(c, l->member[i]);
+    for (uint32_t k = 0, step = 2 + local; k < MORE_HOSTS && step < l->hosts; k++) {
+        const uint32_t other = (host + step) % l->hosts;
+        dial(c, l->member[l->first[other] + local % (l->first[other + 1] - l->first[other])]);
+        step += local_ranks;
+    }
+    return c->refused || c->unconnected == UINT32_MAX;
+}
+
+/* Returns this rank's state, and writes a text if it is PENDING. */
+static uint32_t wait_for_links(hk_comm *comm, uint64_t deadline_us, char text[HKI_LINKS_TEXT])
+{
+    link_check c = {.comm = comm};
+    const hki_routes *routes = &comm->routes;
+    char why[HKI_DIAL_TEXT] = "its port (out of memory)";
+    hki_lock_take(&comm->engine->lock);
+    hki_engine_wait(comm->engine, dial_all, &c, hki_now_us() + ROUND_US);
+    dial_all(&c);
+    const bool pending = c.unconnected != UINT32_MAX;
+    if (pending) {
+        routes->remote->ops->explain_unconnected(routes->remote, c.unconnected, why);
+        snprintf(text, HKI_LINKS_TEXT,
+                 "rank %u (host %.40s) cannot connect to rank %u (host %.40s) at %s",
+                 routes->shape.rank, routes->peers[routes->shape.rank]->host, c.unconnected,
+                 routes->peers[c.unconnected]->host, why);
+    }
+    hki_lock_give(&comm->engine->lock);
+    const bool is_late = hki_now_us() + 3 * (uint64_t)ROUND_US > deadline_us;
+    return (pending ? PENDING : CONNECTED) | (c.refused || is_late ? GIVES_UP : 0);
+}
+
+/* Gives every rank the text of `reporter`. */
+static hk_status share_error(hki_handshake *h, uint32_t reporter, const char *own,
+                             char text[HKI_LINKS_TEXT])
+{
+    uint8_t packed[HKI_LINKS_TEXT], *all = hki_alloc(h->ranks * sizeof packed);
+    if (!all) return hki_no_memory(text);
+    hki_put_text(packed, own, sizeof packed);
+    const hk_status status = hki_peers_all_gather(h, packed, all, sizeof packed, text);
+    if (!status) hki_get_text(all + reporter * sizeof packed, text, sizeof packed);
+    hki_free(all);
+    return status ? status : HK_BOOT;
+}
+
+/* Returns the rank whose error to report, this one if it can, or h->ranks if all are connected. */
+static uint32_t reporter_of(const hki_handshake *h, const uint32_t *states, bool *gives_up)
+{
+    uint32_t reporter = h->ranks;
+    for (uint32_t k = 0; k < h->ranks; k++) {
+        const uint32_t r = (h->rank + k) % h->ranks;
+        *gives_up |= (states[r] & GIVES_UP) != 0;
+        if ((states[r] & PENDING) && (reporter == h->ranks || states[r] > states[reporter]))
+            reporter = r;
+    }
+    return reporter;
+}
+
+hk_status hki_link_check(hk_comm *comm, hki_handshake *h, char text[HKI_LINKS_TEXT])
+{
+    if (comm->peer_block->job->here) return HK_OK;
+    uint32_t *states = hki_alloc(h->ranks * sizeof *states);
+    hk_status status = states ? HK_OK : hki_no_memory(text);
+    for (uint64_t warn_us = hki_now_us() + HKI_RENDEZVOUS_TELL_US; !status;) {
+        char own[HKI_LINKS_TEXT] = "";
+        bool gives_up = false;
+        const uint32_t state = wait_for_links(comm, h->deadline_us, own);
+        /* A rank that arrived just in time must still be able to report. */
+        if (state & GIVES_UP)
+            h->deadline_us = hki_max(h->deadline_us, hki_now_us() + 5 * (uint64_t)ROUND_US);
+        status = hki_peers_ready(h, state, states, text);
+        const uint32_t reporter = status ? h->ranks : reporter_of(h, states, &gives_up);
+        if (reporter == h->ranks) break;
+        if (gives_up) {
+            status = share_error(h, reporter, own, text);
+        } else if (*own && hki_now_us() > warn_us) {
+            HKI_LOG(WARN, BOOTSTRAP, h->rank, "still trying: %s", own);
+            warn_us = UINT64_MAX;
+        }
+    }
+    hki_free(states);
+    return status;
+}

@@ -1,0 +1,12 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Checks during creation that the hosts can connect to each other's data ports. */
+#ifndef HKI_LINK_CHECK_H
+#define HKI_LINK_CHECK_H
+
+#include "comm/links.h"
+
+/* All ranks call this once they all have the communicator, without the lock. If a connection is
+ * refused, or not up shortly before any rank's deadline, all return HK_BOOT with its address. */
+hk_status hki_link_check(hk_comm *, hki_handshake *, char text[HKI_LINKS_TEXT]);
+
+#endif

@@ -1,0 +1,192 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * In round k, all hosts h send to host h + 2^k at the same time, with sizes that double until a
+ * transfer is long enough to time. A host's rate is the best of its rounds, so one slow partner
+ * does not count against it. Round 0 also chooses the number of streams for the whole job. */
+#include "comm/link_probe.h"
+
+#include "comm/lifecycle.h"
+
+enum {
+    ROUNDS = 12,
+    FIRST_BYTES = 4 << 10, /* on a very slow link, MIN_BYTES take seconds */
+    MIN_BYTES = 64 << 10,
+    MAX_BYTES = 64 << 20,
+    VERY_SLOW_US = 300000,
+    ENOUGH_US = 10000,    /* for the fastest host */
+    TOO_LONG_US = 100000, /* for the slowest */
+    FIRST_STREAMS = 4,    /* the gain of two is too close to noise */
+    SAMPLES = 3           /* of a rate that seems too low, since noise only lowers rates */
+};
+
+typedef struct probe {
+    hk_comm *comm;
+    int distance; /* to the host that this one sends to */
+    uint8_t *buffer;
+    size_t capacity; /* of each half of the buffer */
+} probe;
+
+/* All zeros after a failure. All but `own_us` are equal on all hosts. */
+typedef struct timing {
+    size_t bytes;
+    uint64_t own_us, shortest_us, longest_us;
+} timing;
+
+/* Returns the time until the data has arrived here, or 0 after a failure. */
+static uint64_t send_and_receive(const probe *p, size_t bytes)
+{
+    hk_comm *c = p->comm;
+    const int hosts = (int)c->routes.shape.ranks, me = (int)c->routes.shape.rank;
+    hk_request *sent = NULL;
+    hki_signature send = {.op = HKI_SEND,
+                          .dtype = HK_U8,
+                          .redop = HKI_NO_REDUCTION,
+                          .root = (me + p->distance) % hosts,
+                          .count = bytes};
+    hki_signature recv = send;
+    recv.op = HKI_RECV;
+    recv.root = (me + hosts - p->distance) % hosts;
+    const uint64_t begin = hki_now_ns();
+    hki_lock_take(&c->engine->lock);
+    bool ok = !hki_issue_p2p(c, &send, p->buffer, NULL, NULL, NULL, NULL, &sent) &&
+              !hki_issue_p2p(c, &recv, NULL, p->buffer + bytes, NULL, NULL, NULL, NULL);
+    const uint64_t us = (hki_now_ns() - begin) / 1000;
+    if (sent) ok &= !hki_request_wait(&sent, UINT64_MAX);
+    hki_lock_give(&c->engine->lock);
+    return ok ? hki_max(us, 1) : 0;
+}
+
+static timing transfer(probe *p, size_t bytes)
+{
+    if (bytes > p->capacity) {
+        hki_free(p->buffer);
+        p->buffer = hki_alloc(2 * bytes);
+        p->capacity = p->buffer ? bytes : 0;
+    }
+    uint64_t own[2] = {p->capacity}, least[2];
+    /* This is also the barrier before the transfer. */
+    if (hki_comm_collective(p->comm, HKI_ALL_REDUCE, own, least, 1, HK_U64, HK_MIN) || !least[0])
+        return (timing){0};
+    own[0] = send_and_receive(p, bytes);
+    own[1] = UINT64_MAX - own[0];
+    if (hki_comm_collective(p->comm, HKI_ALL_REDUCE, own, least, 2, HK_U64, HK_MIN) || !least[0])
+        return (timing){0};
+    return (timing){bytes, own[0], least[0], UINT64_MAX - least[1]};
+}
+
+static bool is_long_enough(timing t)
+{
+    if (t.bytes < MIN_BYTES) return t.longest_us >= VERY_SLOW_US;
+    return t.shortest_us >= ENOUGH_US || t.longest_us >= TOO_LONG_US || t.bytes == MAX_BYTES;
+}
+
+/* The first transfer opens the connections. The last is repeated, because many links let a burst
+ * pass above their rate. */
+static timing measure(probe *p, size_t first_bytes)
+{
+    timing t = transfer(p, first_bytes);
+    if (t.bytes) t = transfer(p, first_bytes);
+    while (t.bytes && !is_long_enough(t))
+        t = transfer(p, 2 * t.bytes);
+    return t.bytes ? transfer(p, t.bytes) : t;
+}
+
+/* Returns the fastest host's rate in MB/s. That of another can be half its link's, if its grant has
+ * waited behind data in the opposite direction. */
+static double rate_of(timing t) { return (double)t.bytes / (double)hki_max(t.shortest_us, 1); }
+
+static timing best_of(probe *p, timing best, int more_samples, double enough_mb_per_s)
+{
+    for (int i = 0; i < more_samples && best.bytes && rate_of(best) < enough_mb_per_s; i++) {
+        const timing t = transfer(p, best.bytes);
+        if (rate_of(t) > rate_of(best)) best = t;
+    }
+    return best;
+}
+
+static void use_streams(const probe *p, uint32_t streams)
+{
+    hki_lock_take(&p->comm->engine->lock);
+    p->comm->routes.peers[p->comm->routes.shape.rank]->streams = streams;
+    hki_lock_give(&p->comm->engine->lock);
+}
+
+/* Adds streams while the rate grows. Keeps a last doubling that does no harm: just enough streams
+ * cannot make up for pauses between messages. `*best` is the timing of one stream, and becomes that
+ * of the returned number. */
+static uint32_t choose_streams(probe *p, timing *best)
+{
+    const double first_gain = 1.6, gain = 1.15, loss = 0.85;
+    const timing single = *best;
+    if (single.bytes < MIN_BYTES || single.longest_us >= VERY_SLOW_US) return 1;
+    if (single.shortest_us < ENOUGH_US / 4) return 1; /* a slow host has kept the transfer short */
+    const double goal = first_gain * rate_of(single);
+    uint32_t streams = FIRST_STREAMS;
+    use_streams(p, streams);
+    const timing several = best_of(p, measure(p, single.bytes), 1, goal);
+    if (rate_of(several) < goal) return 1;
+    use_streams(p, 1);
+    /* The same size, because on a link with a long round trip the rate grows with the size. */
+    const timing again = best_of(p, transfer(p, several.bytes), SAMPLES - 1,
+                                 rate_of(several) / first_gain);
+    *best = rate_of(several) < first_gain * rate_of(again) ? again : several;
+    if (rate_of(several) < first_gain * rate_of(again)) return 1;
+    for (bool grows = true; grows && streams < HKI_SOCKETS; streams *= 2) {
+        use_streams(p, 2 * streams);
+        const timing more = best_of(p, measure(p, best->bytes), SAMPLES - 1, gain * rate_of(*best));
+        if (rate_of(more) < loss * rate_of(*best)) break;
+        grows = rate_of(more) >= gain * rate_of(*best);
+        if (rate_of(more) > rate_of(*best)) *best = more;
+    }
+    return streams;
+}
+
+static hki_link_result run_rounds(hk_comm *c)
+{
+    const int hosts = (int)c->routes.shape.ranks, me = (int)c->routes.shape.rank;
+    hki_link_result result = {0};
+    probe p = {.comm = c};
+    uint32_t received[ROUNDS] = {0};
+    for (int k = 0; 1 << k < hosts && k < ROUNDS; k++) {
+        p.distance = 1 << k;
+        timing t = measure(&p, FIRST_BYTES);
+        if (k == 0) result.streams = choose_streams(&p, &t);
+        use_streams(&p, result.streams);
+        if (t.bytes) received[k] = (uint32_t)hki_max(t.bytes / t.own_us, 1);
+    }
+    hki_free(p.buffer);
+    uint32_t *all = hki_alloc((size_t)hosts * sizeof received);
+    const hk_status status = all ? hki_comm_collective(c, HKI_ALL_GATHER, received, all, ROUNDS,
+                                                       HK_U32, NULL)
+                                 : HK_NO_MEMORY;
+    for (int k = 0; !status && 1 << k < hosts && k < ROUNDS; k++) {
+        const uint32_t sent = all[(me + (1 << k)) % hosts * ROUNDS + k];
+        result.mb_per_s = (uint32_t)hki_max(result.mb_per_s, hki_max(received[k], sent));
+    }
+    hki_free(all);
+    result.timed_out = status == HK_TIMEOUT;
+    return result;
+}
+
+hki_link_result hki_link_probe(hk_comm *comm, uint64_t timeout_us)
+{
+    const hki_layout *l = comm->layout;
+    const uint32_t me = comm->routes.shape.rank;
+    hki_link_result result = {0};
+    hk_comm *c = NULL;
+    if (l->member[l->first[l->host[me]]] != me) return result;
+    int *first = hki_alloc(l->hosts * sizeof *first);
+    for (uint32_t h = 0; first && h < l->hosts; h++)
+        first[h] = (int)l->member[l->first[h]];
+    hki_settings settings = comm->settings;
+    settings.unrecorded = true;
+    settings.timeout_us = timeout_us;
+    const uint64_t uid = hki_mix(comm->routes.shape.uid, UINT64_MAX); /* no split or group has it */
+    if (first && !hki_comm_derive(comm, &settings, first, l->hosts, uid, &c)) {
+        hki_comm_abort_with(c, comm->failure.parent_aborted);
+        result = run_rounds(c);
+        hki_comm_destroy(c);
+    }
+    hki_free(first);
+    return result;
+}

@@ -1,0 +1,19 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Measures the links between hosts, and how many parallel TCP streams it takes to fill them. */
+#ifndef HKI_LINK_PROBE_H
+#define HKI_LINK_PROBE_H
+
+#include "comm/comm.h"
+
+/* Ranks exchange this. */
+typedef struct hki_link_result {
+    uint32_t mb_per_s;  /* of this host's link; 0: unknown */
+    uint32_t streams;   /* 0: unknown */
+    uint32_t timed_out; /* 1: a transfer did not finish */
+} hki_link_result;
+
+/* All ranks call this without the lock, but only the first of each host takes part and gets a
+ * result. `timeout_us` is that of each transfer. */
+hki_link_result hki_link_probe(hk_comm *, uint64_t timeout_us);
+
+#endif

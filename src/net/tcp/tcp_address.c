@@ -1,0 +1,110 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "net/tcp/tcp_address.h"
+
+#include "diag/log.h"
+#include "os/os.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <string.h>
+
+/* Addresses that have worked where a machine's preferred one has not, as a direct-mapped cache of
+ * hashes. It outlives all communicators. */
+static _Atomic uint64_t fallbacks[4096];
+
+static const hki_peer *peer_of(const hki_link *l) { return l->comm->peers[l->peer]; }
+
+static bool is_same_machine(const hki_link *l)
+{
+    return peer_of(l)->machine == l->comm->peers[l->comm->shape.rank]->machine;
+}
+
+static uint64_t fallback_key(const hki_peer *p, uint32_t index)
+{
+    const uint64_t preferred = hki_hash_bytes(p->machine, p->address[0], sizeof *p->address);
+    return hki_hash_bytes(preferred, p->address[index], sizeof *p->address);
+}
+
+uint32_t hki_link_addresses(const hki_link *l)
+{
+    static const uint8_t none[16];
+    uint32_t n = 0;
+    while (n < HKI_ADDRESSES && memcmp(peer_of(l)->address[n], none, sizeof none) != 0)
+        n++;
+    return (uint32_t)hki_max(n + is_same_machine(l), 1);
+}
+
+void hki_link_address(const hki_link *l, uint32_t index, char out[64])
+{
+    index %= hki_link_addresses(l);
+    if (is_same_machine(l) && !index)
+        snprintf(out, 64, "127.0.0.1");
+    else
+        hki_address_unpack(peer_of(l)->address[index - is_same_machine(l)], out);
+}
+
+uint32_t hki_link_first_address(const hki_link *l)
+{
+    for (uint32_t k = 1; !is_same_machine(l) && k < hki_link_addresses(l); k++) {
+        const uint64_t key = fallback_key(peer_of(l), k);
+        if (atomic_load(&fallbacks[key % HKI_COUNT(fallbacks)]) == key) return k;
+    }
+    return 0;
+}
+
+static uint32_t current_address(const hki_link *l)
+{
+    return (l->address - 1) % hki_link_addresses(l);
+}
+
+void hki_link_record_failure(hki_link *l, int error)
+{
+    /* ICMP is rate-limited, so a timeout must not replace its more specific error. */
+    if (!current_address(l) && (!l->error || error != ETIMEDOUT)) l->error = error;
+}
+
+static const char *error_text(const hki_link *l)
+{
+    if (l->error == EPROTO) return "connected, but that rank does not answer there";
+    return strerror(l->error ? l->error : ETIMEDOUT);
+}
+
+void hki_link_record_success(hki_link *l)
+{
+    static atomic_bool warned;
+    const hki_peer *peer = peer_of(l);
+    const bool is_first = !l->comm->others[l->peer].address;
+    l->comm->others[l->peer].address = l->address;
+    /* If all addresses have failed once, that was an outage. */
+    if (!is_first || is_same_machine(l) || l->address < 2 || l->address > hki_link_addresses(l))
+        return;
+    const uint64_t key = fallback_key(peer, current_address(l));
+    atomic_store(&fallbacks[key % HKI_COUNT(fallbacks)], key);
+    if (atomic_exchange(&warned, true)) return;
+    char preferred[64], used[64];
+    hki_link_address(l, 0, preferred);
+    hki_link_address(l, current_address(l), used);
+    HKI_LOG(WARN, NET, l->comm->shape.rank,
+            "cannot connect to host %s at %s port %u (%s), so %s is used. Check the firewall, or "
+            "select the network with HOCKET_SOCKET_IFNAME",
+            peer->host, preferred, peer->port, error_text(l), used);
+}
+
+bool hki_tcp_explain_unconnected(const hki_tcp_comm *c, uint32_t peer, char text[HKI_DIAL_TEXT])
+{
+    const hki_link *l = c->out[hki_tcp_at(c, hki_tcp_control(c), peer, 0)];
+    if (!l || c->others[peer].address) return false;
+    char address[64];
+    hki_writer out = {text, HKI_DIAL_TEXT, 0};
+    const uint32_t tried = (uint32_t)hki_min(l->address, hki_link_addresses(l));
+    hki_link_address(l, 0, address);
+    hki_append(&out, "%s port %u (%s)", address, peer_of(l)->port, error_text(l));
+    if (tried > 1) hki_append(&out, " and %u more of its addresses", tried - 1);
+    hki_append(
+        &out, ". %s",
+        hki_no_descriptor(-l->error)
+            ? "There are too few descriptors: raise `ulimit -n`"
+            : "Behind a firewall, open a range of ports and set HOCKET_PORT_RANGE. Behind "
+              "NAT, also set HOCKET_ADVERTISE_ADDR. HOCKET_SOCKET_IFNAME selects the network");
+    return true;
+}

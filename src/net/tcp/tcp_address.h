@@ -1,0 +1,20 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Chooses the address at which a peer is dialed, and explains why none works. The engine's lock is
+ * held in the functions that take a link. */
+#ifndef HKI_TCP_ADDRESS_H
+#define HKI_TCP_ADDRESS_H
+
+#include "net/tcp/tcp_link.h"
+
+/* Returns how many addresses an outgoing link can try. On one machine, loopback is the first. */
+uint32_t hki_link_addresses(const hki_link *);
+/* Writes address number `index`, modulo their count. */
+void hki_link_address(const hki_link *, uint32_t index, char out[64]);
+/* Returns the number of the address to try first. */
+uint32_t hki_link_first_address(const hki_link *);
+/* Record the result of the attempt in progress. `error` is an errno. */
+void hki_link_record_failure(hki_link *, int error);
+void hki_link_record_success(hki_link *);
+
+#endif

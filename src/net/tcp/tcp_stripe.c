@@ -1,0 +1,69 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "net/tcp/tcp_stripe.h"
+
+#include "os/os.h"
+
+#include <string.h>
+
+/* How long a message waits for the handshake of a new stream. */
+#define HANDSHAKE_US 20000
+
+static uint32_t wanted_streams(const hki_tcp_comm *c, size_t bytes)
+{
+    return (uint32_t)hki_min(hki_streams(&c->shape, c->peers), bytes / HKI_FRAGMENT_BYTES);
+}
+
+bool hki_stripe_connect(const hki_link *first, size_t bytes)
+{
+    hki_tcp_comm *c = first->comm;
+    bool ready = true;
+    for (uint32_t k = 1; k < wanted_streams(c, bytes); k++) {
+        const hki_link *l = c->out[hki_tcp_at(c, first->channel, first->peer, k)];
+        if (!l && c->tcp->streams_left) l = hki_tcp_dial_rank(c, first->peer, first->channel, k);
+        if (l && l->state < HKI_UP && hki_now_us() < l->created_us + HANDSHAKE_US) ready = false;
+    }
+    return ready;
+}
+
+static uint32_t usable_streams(hki_link *first, size_t bytes, hki_link *links[HKI_SOCKETS])
+{
+    const hki_tcp_comm *c = first->comm;
+    uint32_t n = 0;
+    links[n++] = first;
+    for (uint32_t k = 1; k < wanted_streams(c, bytes); k++) {
+        hki_link *l = c->out[hki_tcp_at(c, first->channel, first->peer, k)];
+        if (l && l->state == HKI_UP && !l->write_failed && l->q_used < c->shape.slots)
+            links[n++] = l;
+    }
+    return n;
+}
+
+void hki_stripe_send(hki_link *first, hki_frame frame, hki_parcel message, uint32_t *number)
+{
+    hki_link *links[HKI_SOCKETS];
+    const uint32_t n = usable_streams(first, message.bytes, links);
+    const uint8_t *payload = message.lent ? message.lent : hki_link_next_payload(first);
+    if (message.unsent) *message.unsent += n - 1;
+    for (uint32_t k = 0; k < n; k++) {
+        const size_t begin = message.bytes * k / n, bytes = message.bytes * (k + 1) / n - begin;
+        if (n > 1) frame.fragment = k + 1 < n ? HKI_FRAGMENT_MORE : HKI_FRAGMENT_LAST;
+        frame.bytes = (uint32_t)bytes;
+        frame.extra = ++*number;
+        if (k && !message.lent) memcpy(hki_link_next_payload(links[k]), payload + begin, bytes);
+        const hki_parcel fragment = {bytes, message.lent ? payload + begin : NULL, message.unsent};
+        hki_link_enqueue(links[k], &frame, fragment);
+    }
+    for (uint32_t k = 0; k < n; k++)
+        if (links[k]->q_used == 1 || !links[k]->want_out) hki_link_write(links[k]);
+}
+
+bool hki_stripe_append(hki_assembly *a, const hki_frame *f, const void *payload, size_t capacity)
+{
+    if (!a->data || !f->fragment || f->bytes > capacity - a->bytes) return false;
+    if (a->bytes && f->fingerprint != a->fingerprint) return false;
+    memcpy(a->data + a->bytes, payload, f->bytes);
+    a->bytes += f->bytes;
+    a->fingerprint = f->fingerprint;
+    a->complete = f->fragment == HKI_FRAGMENT_LAST;
+    return true;
+}
