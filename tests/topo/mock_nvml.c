@@ -4,10 +4,11 @@
  *
  * MOCK_NVML_GPUS  "BUS=PEER,PEER BUS= ...": the GPUs, with a PEER for each link. BUS is
  * hexadecimal. PEER is a BUS, "off", "cpu", "switch" (on bus f0), or "hidden" (a switch that a
- *                 virtual machine does not see).
+ *                 virtual machine does not see). "asleep" is a link to a switch that only the
+ *                 field of its state shows, and "unknown" one without peer information.
  * MOCK_NVML_FAIL  A function that fails; only on GPU 1 if it concerns a GPU.
  *
- * With OLD_DRIVER defined it lacks nvmlDeviceGetNvLinkRemoteDeviceType. */
+ * With OLD_DRIVER defined it lacks nvmlDeviceGetNvLinkRemoteDeviceType and ...GetFieldValues. */
 #include "topo/nvml_abi.h"
 
 #include <nvml.h>
@@ -42,8 +43,15 @@ SAME(sizeof(nvml_pci_info), sizeof(nvmlPciInfo_t));
 SAME_FIELD(domain, domain);
 SAME_FIELD(bus, bus);
 SAME_FIELD(device, device);
+SAME(NVML_FIELD_LINK_STATE, NVML_FI_DEV_NVLINK_GET_STATE);
+SAME(NVML_LINK_ACTIVE, NVML_NVLINK_STATE_ACTIVE);
+SAME(NVML_LINK_ASLEEP, NVML_NVLINK_STATE_SLEEP);
+SAME(sizeof(nvml_field), sizeof(nvmlFieldValue_t));
+SAME(offsetof(nvml_field, scope), offsetof(nvmlFieldValue_t, scopeId));
+SAME(offsetof(nvml_field, status), offsetof(nvmlFieldValue_t, nvmlReturn));
+SAME(offsetof(nvml_field, value), offsetof(nvmlFieldValue_t, value));
 NVML_FUNCTIONS(SAME_FUNCTION, nvmlReturn_t, nvmlDevice_t, nvmlDevice_t *, nvmlPciInfo_t *,
-               nvmlEnableState_t *, nvmlIntNvLinkDeviceType_t *)
+               nvmlEnableState_t *, nvmlIntNvLinkDeviceType_t *, nvmlFieldValue_t *)
 
 enum { MAX_GPUS = 16, SWITCH_BUS = 0xf0 };
 
@@ -137,6 +145,7 @@ nvmlReturn_t nvmlDeviceGetName(nvmlDevice_t device, char *name, unsigned length)
 
 static nvmlReturn_t describe(const char *bus, nvmlPciInfo_t *pci)
 {
+    if (!strcmp(bus, "unknown")) return NVML_ERROR_NOT_SUPPORTED;
     *pci = (nvmlPciInfo_t){.bus = strcmp(bus, "switch") ? strtoul(bus, NULL, 16) : SWITCH_BUS};
     if (!strcmp(bus, "hidden")) *pci = (nvmlPciInfo_t){.domain = ~0U, .bus = 0xff, .device = 0xff};
     snprintf(pci->busId, sizeof pci->busId, NVML_DEVICE_PCI_BUS_ID_FMT,
@@ -155,7 +164,8 @@ nvmlReturn_t nvmlDeviceGetNvLinkState(nvmlDevice_t device, unsigned link,
 {
     const nvmlReturn_t status = check_link(__func__, device, link);
     if (status != NVML_SUCCESS) return status;
-    *isActive = strcmp(device->peers[link], "off") ? NVML_FEATURE_ENABLED : NVML_FEATURE_DISABLED;
+    const bool off = !strcmp(device->peers[link], "off") || !strcmp(device->peers[link], "asleep");
+    *isActive = off ? NVML_FEATURE_DISABLED : NVML_FEATURE_ENABLED;
     return NVML_SUCCESS;
 }
 
@@ -167,6 +177,24 @@ nvmlReturn_t nvmlDeviceGetNvLinkRemotePciInfo_v2(nvmlDevice_t device, unsigned l
 }
 
 #ifndef OLD_DRIVER
+/* Links to other peers than a switch stand for older GPUs, which lack the field. */
+nvmlReturn_t nvmlDeviceGetFieldValues(nvmlDevice_t device, int valuesCount,
+                                      nvmlFieldValue_t *values)
+{
+    for (nvmlFieldValue_t *field = values; field < values + valuesCount; field++) {
+        field->nvmlReturn = check_link(__func__, device, field->scopeId);
+        if (field->nvmlReturn != NVML_SUCCESS) continue;
+        const char *peer = device->peers[field->scopeId];
+        const bool asleep = !strcmp(peer, "asleep");
+        field->valueType = NVML_VALUE_TYPE_UNSIGNED_INT;
+        field->value.uiVal = asleep ? NVML_NVLINK_STATE_SLEEP : NVML_NVLINK_STATE_ACTIVE;
+        if (field->fieldId != NVML_FI_DEV_NVLINK_GET_STATE ||
+            (!asleep && strcmp(peer, "switch") != 0))
+            field->nvmlReturn = NVML_ERROR_NOT_SUPPORTED;
+    }
+    return check_gpu(__func__, device);
+}
+
 nvmlReturn_t nvmlDeviceGetNvLinkRemoteDeviceType(nvmlDevice_t device, unsigned link,
                                                  nvmlIntNvLinkDeviceType_t *pNvLinkDeviceType)
 {
@@ -175,7 +203,7 @@ nvmlReturn_t nvmlDeviceGetNvLinkRemoteDeviceType(nvmlDevice_t device, unsigned l
     const char *peer = device->peers[link];
     *pNvLinkDeviceType = NVML_NVLINK_DEVICE_TYPE_GPU;
     if (!strcmp(peer, "cpu")) *pNvLinkDeviceType = NVML_NVLINK_DEVICE_TYPE_IBMNPU;
-    if (!strcmp(peer, "switch") || !strcmp(peer, "hidden"))
+    if (!strcmp(peer, "switch") || !strcmp(peer, "hidden") || !strcmp(peer, "asleep"))
         *pNvLinkDeviceType = NVML_NVLINK_DEVICE_TYPE_SWITCH;
     return NVML_SUCCESS;
 }

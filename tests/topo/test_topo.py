@@ -204,7 +204,7 @@ def test_nvlink_pairs(source: str) -> None:
 
 @needs_mock
 def test_nvswitch(source: str) -> None:
-    cases = [(MOCK, "switch"), (MOCK, "hidden"), (OLD_MOCK, "hidden")]
+    cases = [(MOCK, "switch"), (MOCK, "hidden"), (MOCK, "asleep"), (OLD_MOCK, "hidden")]
     if source == "sys":  # the class of the peer is read from /sys
         cases.append((OLD_MOCK, "switch"))
     for nvml, peer in cases:
@@ -235,6 +235,8 @@ def test_nvml_errors(source: str) -> None:
         assert text.endswith(f"\n\nNVML error: GPU1: nvmlDeviceGet{name}: mock error 999\n"), text
         assert "NV1" in row(text, "GPU2") and "0000:04:00.0" in text, text
     assert topo(source, gpus, fail="nvmlDeviceGetNvLinkRemoteDeviceType") == topo(source, gpus)
+    text = topo(source, linked(["unknown,switch,switch", "", "", "", "", ""]))
+    assert "NVLinks: 2 to NVSwitch" in text and "GPU0: nvmlDeviceGetNvLinkRemotePci" in text, text
 
     link(WORK / "other/libnvidia-ml.so.1", BUILD / "libhocket.so")
     text = topo(source, gpus, WORK / "other")

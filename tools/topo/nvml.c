@@ -16,7 +16,8 @@
 typedef struct nvml_device *nvml_handle;
 
 #define FUNCTIONS(F)                                                                               \
-    NVML_FUNCTIONS(F, unsigned, nvml_handle, nvml_handle *, nvml_pci_info *, unsigned *, unsigned *)
+    NVML_FUNCTIONS(F, unsigned, nvml_handle, nvml_handle *, nvml_pci_info *, unsigned *,           \
+                   unsigned *, nvml_field *)
 #define DECLARE(result, name, ...) static result (*name)(__VA_ARGS__);
 FUNCTIONS(DECLARE)
 
@@ -58,8 +59,10 @@ static bool failed(FILE *out, int index, const char *function, unsigned status)
 static void *find(void *library, const char *name, const char **missing)
 {
     void *function = dlsym(library, name);
-    /* Older drivers lack this one. */
-    if (!function && strcmp(name, "nvmlDeviceGetNvLinkRemoteDeviceType") != 0) *missing = name;
+    /* Older drivers lack these. */
+    const bool optional = !strcmp(name, "nvmlDeviceGetNvLinkRemoteDeviceType") ||
+                          !strcmp(name, "nvmlDeviceGetFieldValues");
+    if (!function && !optional) *missing = name;
     return function;
 }
 
@@ -97,6 +100,17 @@ static const char *link_peer(FILE *out, int index, nvml_handle gpu, unsigned lin
     return pci.domain == UINT32_MAX || pci_is_nvswitch(text) ? "switch" : text;
 }
 
+/* From Hopper on, a field has the state. It also shows links that sleep to save power. */
+static unsigned read_link_state(nvml_handle gpu, unsigned link, unsigned *state)
+{
+    nvml_field field = {.id = NVML_FIELD_LINK_STATE, .scope = link};
+    if (!nvmlDeviceGetFieldValues || nvmlDeviceGetFieldValues(gpu, 1, &field) != NVML_OK ||
+        field.status != NVML_OK)
+        return nvmlDeviceGetNvLinkState(gpu, link, state);
+    *state = field.value == NVML_LINK_ASLEEP ? NVML_LINK_ACTIVE : field.value;
+    return NVML_OK;
+}
+
 static void write_gpu(FILE *out, int index)
 {
     char address[TEXT], text[TEXT], model[NVML_NAME_BYTES] = "";
@@ -108,13 +122,12 @@ static void write_gpu(FILE *out, int index)
     write_info(out, "NVMLDevice", "%d %s %s", index, address_of(&pci, address), model);
     for (unsigned link = 0; link < NVML_LINKS; link++) {
         unsigned state = 0;
-        const unsigned status = nvmlDeviceGetNvLinkState(gpu, link, &state);
+        const unsigned status = read_link_state(gpu, link, &state);
         if (status == NVML_NOT_SUPPORTED || status == NVML_INVALID_ARGUMENT) continue; /* no link */
         if (failed(out, index, "nvmlDeviceGetNvLinkState", status)) return;
         if (state != NVML_LINK_ACTIVE) continue;
         const char *peer = link_peer(out, index, gpu, link, text);
-        if (!peer) return;
-        write_info(out, "NVLink", "%s %s", address, peer);
+        if (peer) write_info(out, "NVLink", "%s %s", address, peer);
     }
 }
 
