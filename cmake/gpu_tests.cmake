@@ -43,6 +43,24 @@ foreach(f ${GPU_TESTS})
 endforeach()
 target_link_libraries(mock_cuda_test PRIVATE mock_cuda)
 
+# Only `make gpu-check` runs these: a sample of the conformance tests on each profile of the mock.
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS tests/gpu/mock_driver.c)
+file(STRINGS tests/gpu/mock_driver.c cuda_profiles REGEX "{\\.name = \"[a-z_]+\",")
+list(TRANSFORM cuda_profiles REPLACE ".*\"([a-z_]+)\".*" "\\1")
+foreach(profile ${cuda_profiles})
+  set(stems gpu_collectives_test gpu_send_recv_test)
+  set(settings MOCK_CUDA_PROFILE=${profile} HOCKET_TEST_GPU=mock)
+  if(profile STREQUAL stub) # it has no device memory
+    set(stems conformance_test)
+    list(APPEND settings LD_PRELOAD=$<TARGET_FILE:mock_cuda> HOCKET_TEST_SAMPLE=0)
+  endif()
+  foreach(stem ${stems})
+    add_test(NAME ${stem}_with_${profile} CONFIGURATIONS profiles
+             COMMAND env -u HOCKET_TEST_GPU_ALL ${settings} $<TARGET_FILE:${stem}>)
+    set_tests_properties(${stem}_with_${profile} PROPERTIES LABELS gpu)
+  endforeach()
+endforeach()
+
 hocket_script_test(gpu/run_perf_cuda ${PROJECT_BINARY_DIR}/bin)
 
 add_executable(hung_stream_rank tests/gpu/hung_stream_rank.c)

@@ -288,6 +288,9 @@ HK_API hk_status hk_comm_set_failure_scope(hk_comm *comm, hk_failure_scope scope
  * delivers the data of finished operations, and to other ranks it is like hk_comm_destroy. Destroy
  * the communicator afterwards. */
 HK_API hk_status hk_comm_leave(hk_comm *comm);
+/* Returns 1 if GPU copies of failed operations may still be queued, else 0. Do not reuse the
+ * buffers of those operations meanwhile. It does not wait for the GPU. */
+HK_API int hk_comm_gpu_busy(hk_comm *comm);
 
 /* Says why this process is about to end, in a few words such as "out of data (train.c:31)". The
  * calls of the other ranks fail with HK_PEER_LOST at once, and their messages and the last line of

@@ -71,10 +71,15 @@ hk_status hki_query_buffers(hk_comm *comm, hki_op op, const void *send, const vo
     if (status) return status;
     /* Managed memory suits both the CPU and any GPU. It is staged if the call names a stream. */
     const bool has_stream = o && o->stream;
-    *where = is_device_memory(&in) || !recv || (send && !is_device_memory(&out)) ? in : out;
+    *where = is_device_memory(&in) || (in.managed && !is_device_memory(&out)) ? in : out;
     const bool some_host = (send && in.gpu == HKI_HOST) || (recv && out.gpu == HKI_HOST);
-    if (!is_device_memory(where) && (!has_stream || some_host)) where->gpu = HKI_HOST;
+    if (!is_device_memory(where) && !has_stream) where->gpu = HKI_HOST;
     if (where->gpu == HKI_HOST) return HK_OK;
+    if (some_host && where->managed)
+        return hki_error(comm, HK_INVALID,
+                         "%s: %s is managed memory and options.stream is set, but %s is in host "
+                         "memory: put both on one GPU, or synchronize and pass no stream",
+                         call, in.managed ? "send" : "recv", in.managed ? "recv" : "send");
     if (some_host || (is_device_memory(&in) && is_device_memory(&out) && in.gpu != out.gpu))
         return different_places(comm, call, &in, &out);
     if (o && o->after_count)
@@ -83,4 +88,13 @@ hk_status hki_query_buffers(hk_comm *comm, hki_op op, const void *send, const vo
                          "with options.stream",
                          call);
     return HK_OK;
+}
+
+HK_API int hk_comm_gpu_busy(hk_comm *comm)
+{
+    if (hki_comm_usable(comm)) return 0;
+    hki_lock_take(&comm->engine->lock);
+    const bool busy = hki_staging_busy(&comm->tasks);
+    hki_lock_give(&comm->engine->lock);
+    return busy;
 }

@@ -148,6 +148,7 @@ hk_status hki_comm_destroy(hk_comm *comm)
     const hk_status status = hki_comm_status(comm);
     if (status && !isolated) hki_error(NULL, status, "%s", comm->failure.text);
     hki_poller_remove(e, &comm->poller);
+    hki_staging_unpin(&comm->tasks);
     hki_engine_free_retired(e, false);
     hki_comm_free(comm);
     if (recovered) hki_recorder_end_bootstrap(&e->recorder, true, 0); /* forgets the failure */

@@ -12,7 +12,7 @@
 /* Of cuda.h: attributes of a pointer, and what they say. */
 enum { CONTEXT = 1, MEMORY_TYPE = 2, IS_MANAGED = 8, DEVICE_ORDINAL = 9 };
 enum { TYPE_HOST = 1, TYPE_DEVICE = 2 };
-enum { NOT_INITIALIZED = 3 };
+enum { NOT_INITIALIZED = 3, STUB_LIBRARY = 34 };
 
 enum { NO_DRIVER, NOTHING_NEW, DRIVER };
 typedef struct look {
@@ -59,7 +59,8 @@ static answer ask_driver(const hki_device *d, const void *at)
     void *values[] = {&a.type, &a.managed, &a.device, &a.context};
     if (!d->get_attributes) return a;
     const int error = d->get_attributes(HKI_COUNT(which), which, values, (uintptr_t)at);
-    return error ? (answer){.error = error == NOT_INITIALIZED ? 0 : error} : a;
+    if (error == NOT_INITIALIZED || error == STUB_LIBRARY) return (answer){0};
+    return error ? (answer){.error = error} : a;
 }
 
 /* A program whose GPU has failed may still communicate from host memory. */

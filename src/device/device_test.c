@@ -88,6 +88,16 @@ static void test_only_the_heap_is_remembered(void **state)
     assert_int_equal(cuda.mock_cuda_read_counters().pointer_queries, before + 3);
 }
 
+/* After any other error, /proc/self/maps decides, which is slow. */
+static void test_stub_has_only_host_memory(void **state)
+{
+    const void *unreadable = gpu_memory();
+    cuda.mock_cuda_fail(1, CUDA_ERROR_STUB_LIBRARY, false);
+    assert_int_equal(hki_device_of(&device, unreadable), HKI_HOST);
+    cuda.mock_cuda_fail(1, CUDA_ERROR_UNKNOWN, false);
+    assert_int_equal(hki_device_locate(&device, unreadable).error, CUDA_ERROR_UNKNOWN);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -95,6 +105,7 @@ int main(void)
         cmocka_unit_test(test_driver_is_loaded_late),
         cmocka_unit_test(test_kinds_of_memory),
         cmocka_unit_test(test_only_the_heap_is_remembered),
+        cmocka_unit_test(test_stub_has_only_host_memory),
     };
     heap = sbrk(BYTES);
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -138,12 +138,13 @@ bool hki_gpu_serves(const hki_gpu *gpu, const hki_location *where)
     return where->gpu == gpu->ordinal && (!where->context || where->context == gpu->context);
 }
 
-bool hki_gpu_pin(hki_gpu *gpu, void *memory, size_t bytes, bool *pinned)
+bool hki_gpu_pin(hki_gpu *gpu, void *memory, size_t bytes)
 {
     int mode;
     if (!enter(gpu, &mode)) return false;
-    *pinned = CALL(gpu, cuMemHostRegister_v2, memory, bytes, REGISTER_PORTABLE);
-    return leave(gpu, mode, *pinned);
+    const bool pinned = CALL(gpu, cuMemHostRegister_v2, memory, bytes, REGISTER_PORTABLE);
+    leave(gpu, mode, pinned);
+    return pinned;
 }
 
 bool hki_gpu_unpin(hki_gpu *gpu, void *memory)

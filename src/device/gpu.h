@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Streams, events and copies on one GPU, through the CUDA driver API. No function waits for the
- * GPU. Any thread may call them: each makes the GPU's context current for its duration. Functions
- * that return false have described the driver's error in `error`. */
+ * Streams, events and copies on one GPU, through the CUDA driver API. Only pinning and unpinning
+ * are expected to wait for the program's kernels: see pinning.h. Any thread may call the functions:
+ * each makes the GPU's context current for its duration. Those that return false have described the
+ * driver's error in `error`. */
 #ifndef HKI_GPU_H
 #define HKI_GPU_H
 
@@ -34,11 +35,11 @@ void hki_gpu_close(hki_gpu *);
 /* Returns whether its streams can copy this memory. */
 bool hki_gpu_serves(const hki_gpu *, const hki_location *);
 
-/* Sets *pinned if the memory was pinned, which may be so after an error too. */
-bool hki_gpu_pin(hki_gpu *, void *memory, size_t bytes, bool *pinned);
+/* Pins memory for all GPUs. Returns whether it is pinned. */
+bool hki_gpu_pin(hki_gpu *, void *memory, size_t bytes);
 /* Returns false if the memory is still pinned. */
 bool hki_gpu_unpin(hki_gpu *, void *memory);
-/* Queues a copy between device memory and pinned memory on the stream of that direction. */
+/* Queues a copy on the stream of that direction. It may block if the host memory is not pinned. */
 bool hki_gpu_copy(hki_gpu *, hki_direction, void *to, const void *from, size_t bytes);
 
 bool hki_gpu_is_capturing(hki_gpu *, void *stream, bool *capturing);

@@ -88,9 +88,26 @@ static void forget(hki_alias **at)
     hki_free(gone);
 }
 
+void hki_segment_abandon(hki_segment *s, const void *ptr)
+{
+    for (hki_piece *r = s->taken; r; r = r->next)
+        r->abandoned |= s->base + r->offset == ptr;
+}
+
+static void unmap_except_abandoned(const hki_segment *s)
+{
+    for (size_t begin = 0; s->base && begin < s->bytes;) {
+        hki_piece kept = {.offset = s->bytes};
+        for (const hki_piece *r = s->taken; r; r = r->next)
+            if (r->abandoned && r->offset >= begin && r->offset < kept.offset) kept = *r;
+        if (kept.offset > begin) hki_unmap(s->base + begin, kept.offset - begin);
+        begin = kept.offset + kept.bytes;
+    }
+}
+
 void hki_segment_close(hki_segment *s)
 {
-    hki_unmap(s->base, s->bytes);
+    unmap_except_abandoned(s);
     hki_close(s->fd);
     drop(s->holes);
     drop(s->taken);

@@ -70,6 +70,7 @@ typedef struct hki_piece {
     size_t offset, bytes;
     /* The fork epochs in which children inherit it (os/fork_memory.h). From 0: none. */
     uint64_t inherited_from, inherited_to;
+    bool abandoned; /* see hki_segment_abandon */
     struct hki_piece *next;
 } hki_piece;
 
@@ -121,6 +122,8 @@ void *hki_segment_alloc_user(hki_segment *, size_t bytes);
 void hki_segment_full_text(const hki_segment *, size_t bytes, char error[160]);
 /* false if ptr is none of ours. Pages that a live child has inherited are released later. */
 bool hki_segment_free(hki_segment *, void *ptr);
+/* Keeps an allocation mapped until the process ends, because a device may still access it. */
+void hki_segment_abandon(hki_segment *, const void *ptr);
 /* Returns the allocation that contains ptr, or NULL. */
 const hki_piece *hki_segment_allocation(const hki_segment *, const void *ptr);
 

@@ -160,9 +160,10 @@ static const hki_setting table[] = {
     {"HOCKET_STATS", HKI_SETTING_SWITCH, .default_value = "off",
      .help = "Each rank prints a table of operations, waits and bytes when it destroys a "
              "communicator."},
-    {"HOCKET_REPLACE", CHOICE("off", "gloo"), .default_value = "off", .on = "gloo", .off = "off",
-     .must_agree = true,
-     .help = "PyTorch programs that ask for gloo, or for no backend, use hocket."},
+    {"HOCKET_REPLACE", CHOICE("off", "gloo", "gloo:cpu"), .default_value = "off", .on = "gloo",
+     .off = "off", .must_agree = true,
+     .help = "PyTorch programs that ask for gloo, or for no backend, use hocket. gloo:cpu "
+             "leaves CUDA tensors to Gloo."},
     {"HOCKET_TORCH_BACKEND", CHOICE("auto", "native", "python"), .default_value = "auto",
      .help = "Implementation of the PyTorch backend. auto is native if every rank has it or can "
              "compile it, and otherwise python, with a warning."},

@@ -12,15 +12,27 @@
 #ifndef HKI_STAGING_H
 #define HKI_STAGING_H
 
-#include "device/gpu.h"
+#include "device/pinning.h"
 #include "task/task.h"
 
 #define HKI_WINDOW_BUFFERS 6 /* per channel, each 1/16 of the pool */
 #define HKI_P2P_BUFFERS 8    /* per direction, each 1/64 of the pool */
+#define HKI_POOL_BUFFERS (HKI_CHANNELS * HKI_WINDOW_BUFFERS + HKI_DIRECTIONS * HKI_P2P_BUFFERS)
+
+/* What a communicator has on one GPU or context. An event serves only its own context's streams. */
+typedef struct hki_staging_device {
+    struct hki_staging_device *next;
+    hki_gpu gpu;
+    void *buffer_events[HKI_POOL_BUFFERS];
+    void *idle_events[HKI_DIRECTIONS]; /* behind the copies of failed operations */
+    bool busy[HKI_DIRECTIONS];         /* such copies were still in flight */
+    struct hki_staged *free;
+} hki_staging_device;
 
 typedef struct hki_pinned_buffer {
     uint8_t *host;
-    void *event; /* follows its last copy */
+    int index;
+    void *event; /* follows its last copy: that device's buffer_events[index] */
     /* Point-to-point only. */
     hk_request *owner;    /* NULL: it is free */
     size_t offset, bytes; /* the part of the owner's message that it holds */
@@ -53,9 +65,10 @@ typedef struct hki_stream_transfer {
 typedef struct hki_staged {
     struct hki_staged *next; /* in the free list or in `polled` */
     hk_request *task;
+    hki_staging_device *device;
     void *stream, *event; /* the caller's stream, and the event that the call recorded on it */
     uint64_t record;      /* the position of that event among the communicator's */
-    bool queried, ready;  /* that event has been queried; and reached */
+    bool queried, ready;  /* that event has been queried; it is reached and the pool is usable */
     bool polled;
     size_t *arrays; /* 4 * ranks entries, or NULL */
     hki_store backlog;
@@ -67,18 +80,17 @@ typedef struct hki_staged {
 
 /* Per communicator, from its first call on GPU buffers. */
 typedef struct hki_staging {
-    hki_gpu gpu;
-    uint8_t *pool;
-    bool pinned;
-    bool busy; /* copies were still in flight after a failure */
+    hki_staging_device *devices; /* the first one pins the pool */
+    uint8_t *pool;               /* shared by all of them */
+    hki_pinning *pinning;
+    uint64_t pin_deadline_us; /* after it, copies no longer wait for the pinning */
+    bool abandoned;           /* the driver may use the pool after the communicator's end */
     size_t window_bytes, p2p_bytes;
     hki_pinned_buffer windows[HKI_CHANNELS][HKI_WINDOW_BUFFERS];
     hki_pinned_buffer p2p[HKI_DIRECTIONS][HKI_P2P_BUFFERS];
-    void *idle_events[HKI_DIRECTIONS];
     size_t *counts;   /* 2 * ranks entries: those of the window that is being planned */
     uint64_t open;    /* tasks that use it */
     uint64_t records; /* events that calls have recorded */
-    hki_staged *free;
     hki_staged *polled, **polled_end; /* sends and receives that wait for the GPU, oldest first */
     char reason[HKI_GPU_TEXT + 20];   /* of a fault */
 } hki_staging;
@@ -91,17 +103,25 @@ hk_status hki_staging_attach(hk_request *, const hki_location *, void *stream, c
 void hki_staging_detach(hk_request *);
 /* Waits briefly for all queued copies, so that none touches the buffers of a failed task. */
 void hki_staging_flush(hki_tasks *);
+/* Returns whether copies that a flush gave up on may still be queued. */
+bool hki_staging_busy(hki_tasks *);
+/* Precedes hki_staging_close. Drops the lock, and waits for the GPU with a timeout. No other thread
+ * may use these tasks any more. */
+void hki_staging_unpin(hki_tasks *);
 void hki_staging_close(hki_tasks *);
-/* Records a fault for the driver's last error. Returns false. */
-bool hki_staging_fail(hki_tasks *);
+/* Returns whether copies may use the pool. If not, the engine polls again soon. */
+bool hki_staging_pool_ready(hki_tasks *);
+/* Records a fault for the driver's last error on this task's GPU. Returns false. */
+bool hki_staging_fail(const hk_request *);
 /* Records a buffer's event behind the copies queued so far. Returns false after a fault. */
-bool hki_staging_mark(hki_tasks *, hki_pinned_buffer *, hki_direction);
+bool hki_staging_mark(const hk_request *, hki_pinned_buffer *, hki_direction);
 
 /* Returns whether the GPU has reached the event. If not, the engine polls again soon. */
-static inline bool hki_staging_reached(hki_tasks *tasks, void *event)
+static inline bool hki_staging_reached(const hk_request *t, void *event)
 {
+    hki_tasks *tasks = t->tasks;
     bool finished;
-    if (!hki_gpu_query(&tasks->staging->gpu, event, &finished)) return hki_staging_fail(tasks);
+    if (!hki_gpu_query(&t->staged->device->gpu, event, &finished)) return hki_staging_fail(t);
     tasks->engine->polls_gpu |= !finished;
     tasks->engine->progress += finished;
     return finished;

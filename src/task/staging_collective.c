@@ -184,7 +184,7 @@ static bool copies(const hk_request *t, hki_direction d)
 static bool copy_range(const hk_request *t, hki_direction d, uint8_t *host, size_t offset,
                        size_t bytes)
 {
-    hki_gpu *gpu = &t->tasks->staging->gpu;
+    hki_gpu *gpu = &t->staged->device->gpu;
     if (!bytes) return true;
     return d == HKI_TO_HOST ? hki_gpu_copy(gpu, d, host, t->in + offset, bytes)
                             : hki_gpu_copy(gpu, d, t->out + offset, host, bytes);
@@ -206,15 +206,15 @@ static bool copy_window(const hk_request *t, size_t k, hki_direction d)
         const size_t more = clip(w, length_of(&side, b), k) * elem;
         const size_t offset = ((side.displs ? side.displs[b] : packed) + k * w->width) * elem;
         if (more && offset != begin + bytes) {
-            if (!copy_range(t, d, host, begin, bytes)) return hki_staging_fail(t->tasks);
+            if (!copy_range(t, d, host, begin, bytes)) return hki_staging_fail(t);
             host += bytes;
             begin = offset;
             bytes = 0;
         }
         bytes += more;
     }
-    if (!copy_range(t, d, host, begin, bytes)) return hki_staging_fail(t->tasks);
-    return hki_staging_mark(t->tasks, buffer, d);
+    if (!copy_range(t, d, host, begin, bytes)) return hki_staging_fail(t);
+    return hki_staging_mark(t, buffer, d);
 }
 
 /* Frees the buffers of windows that are in device memory, and fills them with later windows. */
@@ -223,7 +223,7 @@ static void refill(const hk_request *t)
     hki_windows *w = &t->staged->windows;
     while (w->retired < w->ran &&
            (!copies(t, HKI_TO_DEVICE) ||
-            hki_staging_reached(t->tasks, buffer_of(t, w->retired, HKI_TO_DEVICE)->event)))
+            hki_staging_reached(t, buffer_of(t, w->retired, HKI_TO_DEVICE)->event)))
         w->retired++;
     while (w->fetched < hki_min(w->total, w->retired + depth_of(w)) && !hki_stopped(t->tasks) &&
            copy_window(t, w->fetched, HKI_TO_HOST))
@@ -258,7 +258,7 @@ static bool begin_window(hk_request *t)
     const size_t k = w->ran;
     if (k == w->fetched) return false;
     const hki_pinned_buffer *in = buffer_of(t, k, HKI_TO_HOST);
-    if (copies(t, HKI_TO_HOST) && !hki_staging_reached(t->tasks, in->event)) return false;
+    if (copies(t, HKI_TO_HOST) && !hki_staging_reached(t, in->event)) return false;
     const hki_call c = window_call(t->tasks->staging, w, k);
     if (!plan_window(t, &c)) return false;
     const hki_encoded earlier = t->run.coding;
@@ -294,7 +294,8 @@ hki_run_state hki_staging_run(hk_request *t)
     hki_staged *op = t->staged;
     hki_windows *w = &op->windows;
     if (!op->queried) op->queried = hki_task_clear(t);
-    if (op->queried && !op->ready) op->ready = hki_staging_reached(tasks, op->event);
+    if (op->queried && !op->ready)
+        op->ready = hki_staging_pool_ready(tasks) && hki_staging_reached(t, op->event);
     while (op->ready) {
         refill(t);
         if (hki_stopped(tasks)) break;

@@ -28,7 +28,9 @@ static void poll_later(hk_request *t)
 static bool is_ready(hki_staged *op)
 {
     op->queried = true;
-    if (!op->ready) op->ready = hki_staging_reached(op->task->tasks, op->event);
+    if (!op->ready)
+        op->ready = hki_staging_pool_ready(op->task->tasks) &&
+                    hki_staging_reached(op->task, op->event);
     return op->ready;
 }
 
@@ -57,12 +59,12 @@ static hki_pinned_buffer *take_buffer(hk_request *t, hki_direction d)
 static bool queue_copy(hki_pinned_buffer *b, hki_direction d)
 {
     const hk_request *t = b->owner;
-    hki_gpu *gpu = &t->tasks->staging->gpu;
+    hki_gpu *gpu = &t->staged->device->gpu;
     b->copying = true;
     const bool queued = d == HKI_TO_HOST
                             ? hki_gpu_copy(gpu, d, b->host, t->in + b->offset, b->bytes)
                             : hki_gpu_copy(gpu, d, t->out + b->offset, b->host, b->bytes);
-    return queued ? hki_staging_mark(t->tasks, b, d) : hki_staging_fail(t->tasks);
+    return queued ? hki_staging_mark(t, b, d) : hki_staging_fail(t);
 }
 
 /* ---- Sends */
@@ -86,7 +88,7 @@ const uint8_t *hki_staging_payload(hk_request *t, size_t *bytes)
     for (hki_pinned_buffer *b = buffers; b < buffers + HKI_P2P_BUFFERS; b++)
         if (b->owner == t && b->offset <= moved) current = b;
     if (!current || hki_stopped(t->tasks)) return NULL;
-    if (current->copying && !hki_staging_reached(t->tasks, current->event)) return NULL;
+    if (current->copying && !hki_staging_reached(t, current->event)) return NULL;
     current->copying = false;
     *bytes = hki_min(*bytes, current->offset + current->bytes - moved);
     return current->host + (moved - current->offset);
@@ -98,7 +100,8 @@ static void free_copied_buffers(hki_tasks *tasks)
 {
     hki_pinned_buffer *buffers = tasks->staging->p2p[HKI_TO_DEVICE];
     for (hki_pinned_buffer *b = buffers; b < buffers + HKI_P2P_BUFFERS; b++)
-        if (b->owner && b->copying && !hki_stopped(tasks) && hki_staging_reached(tasks, b->event))
+        if (b->owner && b->copying && !hki_stopped(tasks) &&
+            hki_staging_reached(b->owner, b->event))
             b->owner = NULL;
 }
 
@@ -206,8 +209,8 @@ static bool drain_backlog(hki_staged *op)
 /* Returns whether the GPU is known to reach the event of `op` after that of `other`. */
 static bool is_behind(const hki_staged *op, const hki_staged *other)
 {
-    return op->stream == other->stream && (uintptr_t)op->stream != HKI_PER_THREAD_STREAM &&
-           op->record > other->record;
+    return op->device == other->device && op->stream == other->stream &&
+           (uintptr_t)op->stream != HKI_PER_THREAD_STREAM && op->record > other->record;
 }
 
 /* Returns whether the task has stopped waiting. `late` is the last one whose stream was late: its

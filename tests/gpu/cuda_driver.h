@@ -24,7 +24,8 @@
 #define MOCK_CUDA_FUNCTIONS(F)                                                                     \
     F(mock_cuda_read_counters) F(mock_cuda_reset_peak) F(mock_cuda_set_delay) F(mock_cuda_hang)    \
     F(mock_cuda_release) F(mock_cuda_backing) F(mock_cuda_fail) F(mock_cuda_failed_function)       \
-    F(mock_cuda_fail_function) F(mock_cuda_place)
+    F(mock_cuda_fail_function) F(mock_cuda_place) F(mock_cuda_get_profile)                         \
+    F(mock_cuda_hold_copies)
 /* clang-format on */
 
 /* NOLINTNEXTLINE(bugprone-macro-parentheses): `name` is a declarator */

@@ -36,8 +36,22 @@ static void mix_within_rank(gpu_rank *r)
     check_still_usable(r);
 }
 
+static void mix_managed_with_host(gpu_rank *r)
+{
+    CUdeviceptr address;
+    float host[COUNT] = {0};
+    GPU_CUDA(r, cuda.cuMemAllocManaged(&address, sizeof host, CU_MEM_ATTACH_GLOBAL));
+    float *managed = gpu_pointer(address);
+    GPU_EXPECT(r, sum(r, managed, host, &r->options), HK_INVALID, "send is managed");
+    GPU_EXPECT(r, sum(r, host, managed, &r->options), HK_INVALID, "recv is managed");
+    host[0] = 1;
+    GPU_OK(r, sum(r, host, managed, NULL));
+    GPU_CHECK(r, managed[0] == 2);
+}
+
 static void test_one_buffer_on_host(void **state)
 {
+    gpu_run((gpu_job){mix_managed_with_host, .ranks = 2, .processes = true});
     gpu_run((gpu_job){mix_within_rank, .ranks = 2});
 }
 
@@ -204,7 +218,7 @@ static void *allocate_on_second_gpu(gpu_rank *r, uint8_t value)
 static void use_two_gpus(gpu_rank *r)
 {
     gpu_operation o;
-    hk_request *request = NULL;
+    hk_request *requests[3];
     uint8_t *other = allocate_on_second_gpu(r, 1);
     GPU_OK(r, hk_all_reduce(other, other, COUNT, HK_U8, HK_SUM, r->comm, NULL, NULL));
     gpu_prepare(r, gpu_simple_case(HKI_ALL_REDUCE, COUNT, 0), &o);
@@ -213,20 +227,49 @@ static void use_two_gpus(gpu_rank *r)
     GPU_EXPECT(r, sum(r, other, other, &r->options), HK_INVALID, "options.stream");
     r->violations = 1;
 
-    if (r->rank == 0) { /* its operation cannot finish before rank 1 has passed the barrier */
-        GPU_OK(r, gpu_start(&o, r->comm, &r->options, &request));
-        GPU_EXPECT(r, sum(r, other, other, NULL), HK_UNSUPPORTED, "unfinished");
-    }
-    gpu_barrier(r);
-    GPU_OK(r, r->rank ? gpu_start(&o, r->comm, &r->options, NULL) : hk_wait(&request));
+    /* Rank 0 has operations on both GPUs in flight before rank 1 starts any. */
+    if (r->rank == 1) gpu_barrier(r);
+    GPU_OK(r, gpu_start(&o, r->comm, &r->options, &requests[0]));
+    for (int i = 1; i < 3; i++)
+        GPU_OK(r, hk_all_reduce(other, other, COUNT, HK_U8, HK_SUM, r->comm, NULL, &requests[i]));
+    if (r->rank == 0) gpu_barrier(r);
+    GPU_OK(r, hk_wait_all(requests, 3));
     gpu_verify(r);
 
     /* The ranks may use different GPUs. */
     uint8_t *result = gpu_allocate(r, COUNT, 0);
     gpu_upload(r, r->stream);
-    if (r->rank == 1) memset(gpu_expected(r, result), r->ranks, COUNT);
+    if (r->rank == 1) memset(gpu_expected(r, result), 2 * 2 * 2, COUNT);
     GPU_OK(r, hk_broadcast(other, r->rank ? result : other, COUNT, HK_U8, 0, r->comm,
                            r->rank ? &r->options : NULL, NULL));
+    gpu_verify(r);
+    GPU_OK(r, hk_comm_destroy(r->comm));
+    r->comm = NULL;
+    GPU_CUDA(r, cuda.cuDevicePrimaryCtxRelease(1));
+}
+
+/* The NULL stream is another one on each GPU, so a send on GPU 1 passes one that waits on GPU 0. */
+static void send_past_hung_gpu(gpu_rank *r)
+{
+    hk_request *request;
+    hk_options tagged = HK_OPTIONS_INIT;
+    tagged.tag = 1;
+    uint8_t *first = r->rank ? gpu_incoming(r, COUNT, 0) : gpu_outgoing(r, COUNT, 0);
+    uint8_t *second = allocate_on_second_gpu(r, r->rank ? 0 : 7);
+    gpu_upload(r, NULL);
+    if (r->rank == 0) {
+        GPU_CUDA(r, cuda.mock_cuda_hang(NULL));
+        GPU_OK(r, hk_send(first, COUNT, HK_U8, 1, r->comm, NULL, &request));
+        GPU_OK(r, hk_send(second, COUNT, HK_U8, 1, r->comm, &tagged, NULL));
+        GPU_CUDA(r, cuda.mock_cuda_release(NULL));
+    } else {
+        GPU_OK(r, hk_recv(first, COUNT, HK_U8, 0, r->comm, NULL, &request));
+        GPU_OK(r, hk_recv(second, COUNT, HK_U8, 0, r->comm, &tagged, NULL));
+    }
+    GPU_OK(r, hk_wait(&request));
+    const uint8_t *received = cuda.mock_cuda_backing(second);
+    for (size_t i = 0; i < COUNT; i++)
+        GPU_CHECK(r, received[i] == 7);
     gpu_verify(r);
     GPU_OK(r, hk_comm_destroy(r->comm));
     r->comm = NULL;
@@ -248,6 +291,9 @@ static void test_two_gpus(void **state)
     SKIP_IF(!has_two_gpus(), "this machine has one GPU");
     gpu_run(
         (gpu_job){use_two_gpus, .ranks = 2, .processes = true, .caller_delay_us = LONG_DELAY_US});
+    if (gpu_is_mock())
+        gpu_run((gpu_job){send_past_hung_gpu, .ranks = 2, .processes = true,
+                          .caller_delay_us = LONG_DELAY_US});
 }
 
 /* ---- Functions that take only host memory */

@@ -119,11 +119,10 @@ static void hang_last_rank(gpu_rank *r)
     GPU_EXPECT(r, status, HK_TIMEOUT, "rank 2");
     if (r->options.timeout_us && r->rank == last_rank(r))
         GPU_EXPECT(r, status, HK_TIMEOUT, "CUDA stream");
-    /* A real driver may wait for all streams when it unpins memory. */
-    if (gpu_is_mock()) gpu_destroy_broken(r);
+    gpu_destroy_broken(r);
+    r->may_leak_driver_objects = !gpu_is_mock(); /* its unpinning may wait for the stream */
     sem_post(&release);
     gpu_free_all(r);
-    if (r->comm) gpu_destroy_broken(r);
 }
 
 /* The copies never start, so hocket must give up its pool rather than wait for them. */
@@ -203,6 +202,7 @@ typedef struct driver_function {
     const char *name;
     bool polled;   /* the number of calls depends on timing */
     bool releases; /* what it fails to release may leak, and the error may go unreported */
+    bool pins;     /* after its error the pool may stay unpinned, with only a warning */
 } driver_function;
 
 /* All that hocket calls, except cuGetErrorName. */
@@ -211,16 +211,16 @@ static const driver_function functions[] = {
     {.name = "cuDeviceGet"},
     {.name = "cuDevicePrimaryCtxRetain"},
     {.name = "cuStreamCreate"},
-    {.name = "cuMemHostRegister"},
+    {.name = "cuMemHostRegister", .pins = true},
     {.name = "cuStreamIsCapturing"},
     {.name = "cuEventCreate"},
     {.name = "cuEventRecord"},
     {.name = "cuMemcpyDtoHAsync"},
     {.name = "cuMemcpyHtoDAsync"},
     {.name = "cuEventQuery", .polled = true},
-    {.name = "cuCtxPushCurrent", .polled = true, .releases = true},
+    {.name = "cuCtxPushCurrent", .polled = true, .releases = true, .pins = true},
     {.name = "cuCtxPopCurrent", .polled = true, .releases = true},
-    {.name = "cuThreadExchangeStreamCaptureMode", .polled = true, .releases = true},
+    {.name = "cuThreadExchangeStreamCaptureMode", .polled = true, .releases = true, .pins = true},
     {.name = "cuEventDestroy", .releases = true},
     {.name = "cuStreamDestroy", .releases = true},
     {.name = "cuMemHostUnregister", .releases = true},
@@ -289,6 +289,7 @@ static void fail_on_last_rank(gpu_rank *r)
     }
     if (!victim) return;
     shared->injected |= cuda.mock_cuda_failed_function() != NULL;
+    r->may_stay_unpinned = shared->injected && (shared->persistent || shared->function->pins);
     r->may_leak_driver_objects = shared->injected &&
                                  (shared->persistent || shared->function->releases);
     cuda.mock_cuda_fail(0, ERROR, false);
@@ -304,7 +305,8 @@ static bool run_trial(trial *shared, trial t)
     assert_int_equal(shared->statuses[0], shared->statuses[1]);
     /* The first queries are about the two count arrays, which the CPU can read anyway. */
     const bool harmless = t.kind == ALL_TO_ALL_V && t.function == functions && t.call <= 2;
-    if (!shared->injected || harmless)
+    const bool only_unpinned = t.function->pins && !t.function->releases && !t.persistent;
+    if (!shared->injected || harmless || only_unpinned)
         assert_true(shared->statuses[0] == HK_OK && !shared->refused);
     else if (!t.function->releases && !shared->refused && !shared->statuses[0])
         fail_msg("workload %d: call %d of %s failed unreported", t.kind, (int)t.call,

@@ -187,7 +187,9 @@ static void check_counters(const gpu_rank *r, int ranks, const mock_cuda_counter
     const mock_cuda_counters after = cuda.mock_cuda_read_counters();
     const uint64_t pools = (uint64_t)ranks * r->job->communicators;
     GPU_CHECK(r, after.violations == r->violations);
-    GPU_CHECK(r, after.pageable_copies == 0);
+    const mock_cuda_profile *profile = cuda.mock_cuda_get_profile();
+    if (!r->may_stay_unpinned && !profile->registration_error && !profile->registration_waits)
+        GPU_CHECK(r, after.pageable_copies == 0);
     if (r->may_leak_driver_objects) return;
     GPU_CHECK(r, after.peak_pinned_bytes - before->pinned_bytes <= pools * r->job->pool_bytes);
     GPU_CHECK(r, after.streams == before->streams);
@@ -207,6 +209,7 @@ static void start_driver(const gpu_job *job)
 {
     set_number("HOCKET_DEVICE_POOL", job->pool_bytes);
     set_number("MOCK_CUDA_LATE_US", job->library_delay_us);
+    if (job->profile) setenv("MOCK_CUDA_PROFILE", job->profile, 1);
     MUST(cuda_load(gpu_driver_file()));
     MUST(cuda_use_device(0));
     MUST(cuda.cuCtxGetCurrent(&job_context) == CUDA_SUCCESS);
@@ -233,6 +236,10 @@ static void run_process(const gpu_job *job, int first, pthread_barrier_t *barrie
     if (gpu_is_mock()) before = cuda.mock_cuda_read_counters();
     run_in_threads(run_rank, ranks, sizeof *ranks, n);
     if (gpu_is_mock()) check_counters(ranks, n, &before);
+    /* An abandoned pinning thread frees its state when the driver returns. */
+    for (int i = 0; ranks->may_leak_driver_objects && hki_alloc_live() != allocations && i < 10000;
+         i++)
+        usleep(1000);
     GPU_CHECK(ranks, hki_alloc_live() == allocations);
 }
 

@@ -38,6 +38,7 @@ typedef struct gpu_job {
     unsigned communicators;    /* of each rank that use device memory; default: 1 */
     uint64_t caller_delay_us;  /* before each upload on the caller's stream */
     uint64_t library_delay_us; /* of the streams that hocket creates; ignored on a GPU */
+    const char *profile;       /* of the mock; default: MOCK_CUDA_PROFILE */
     bool last_rank_is_killed;  /* it must end with SIGKILL */
     hk_config config;          /* without `size` and `transport` */
 } gpu_job;
@@ -51,6 +52,7 @@ struct gpu_rank {
     char context[200];   /* printed with a failed check */
     uint64_t violations; /* set by `run`: driver rules that the process breaks on purpose */
     bool may_leak_driver_objects; /* set by `run` if the driver refused to release them */
+    bool may_stay_unpinned;       /* set by `run` if it made pinning fail */
 
     /* The arena: device memory, and host copies with the same offsets. */
     uint8_t *device, *initial, *expected, *actual;

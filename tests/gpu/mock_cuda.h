@@ -8,6 +8,7 @@
  * MOCK_CUDA_MB_S     The rate of host-device copies in 10^6 bytes/s, per direction and process,
  *                    read by cuInit. Default: unlimited.
  * MOCK_CUDA_INIT_ERROR  The CUresult with which cuInit fails, such as 100 for no device.
+ * MOCK_CUDA_PROFILE  A way in which real drivers differ: see `profiles` in mock_driver.c.
  *
  * All functions are thread-safe. A NULL stream is the current context's legacy default stream. */
 #ifndef TEST_MOCK_CUDA_H
@@ -39,6 +40,18 @@ typedef struct mock_cuda_counters {
     uint64_t violations;      /* calls that broke a rule; each also prints a line to stderr */
 } mock_cuda_counters;
 
+typedef struct mock_cuda_profile {
+    const char *name;
+    bool registration_waits;     /* pinning and unpinning wait for the context's work */
+    CUresult registration_error; /* of cuMemHostRegister */
+    bool adjacent_allocations;   /* each device allocation begins on the page after the last */
+    bool without_context;        /* device memory belongs to no context */
+    CUresult every_error;        /* of all functions */
+} mock_cuda_profile;
+
+/* Returns the profile that was selected when the driver was first called. */
+const mock_cuda_profile *mock_cuda_get_profile(void);
+
 mock_cuda_counters mock_cuda_read_counters(void);
 void mock_cuda_reset_peak(void);
 
@@ -49,6 +62,9 @@ CUresult mock_cuda_set_delay(CUstream stream, uint64_t delay_us);
 /* Queues work that does not complete until mock_cuda_release is called for this stream. */
 CUresult mock_cuda_hang(CUstream stream);
 CUresult mock_cuda_release(CUstream stream);
+
+/* While this is set, no stream starts a copy. */
+void mock_cuda_hold_copies(bool hold);
 
 /* Queues a kernel: the stream's thread calls kernel(arg), which must not call the driver. */
 CUresult mock_cuda_launch(CUstream stream, void (*kernel)(void *), void *arg);

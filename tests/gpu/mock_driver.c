@@ -27,6 +27,39 @@ static _Atomic CUresult injected_error;
 static atomic_bool failure_persists;
 static const char *_Atomic failed_function;
 
+/* cmake/gpu_tests.cmake reads these names, and adds a conformance run for each. */
+static const mock_cuda_profile profiles[] = {
+    {.name = "default"},
+    /* CUDA's "API synchronization behavior" lets any call block. */
+    {.name = "registration_waits", .registration_waits = true},
+    /* CU_DEVICE_ATTRIBUTE_HOST_REGISTER_SUPPORTED is 0. */
+    {.name = "no_registration", .registration_error = CUDA_ERROR_NOT_SUPPORTED},
+    /* cuMemAlloc promises no gap between allocations. */
+    {.name = "adjacent_allocations", .adjacent_allocations = true},
+    /* Memory from pools and from cuMemMap. */
+    {.name = "without_context", .without_context = true},
+    /* The toolkit's stubs/libcuda.so. */
+    {.name = "stub", .every_error = CUDA_ERROR_STUB_LIBRARY},
+};
+static const mock_cuda_profile *profile = profiles;
+
+static void select_profile(void)
+{
+    const char *name = getenv("MOCK_CUDA_PROFILE");
+    while (name && strcmp(name, profile->name) != 0) {
+        if (++profile < profiles + sizeof profiles / sizeof *profiles) continue;
+        fprintf(stderr, "mock CUDA driver: MOCK_CUDA_PROFILE=%s is unknown\n", name);
+        abort();
+    }
+}
+
+const mock_cuda_profile *mock_cuda_get_profile(void)
+{
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    pthread_once(&once, select_profile);
+    return profile;
+}
+
 CUresult mock_unlock(CUresult result)
 {
     pthread_mutex_unlock(&mock_lock);
@@ -68,6 +101,7 @@ CUresult mock_enter(const char *function, bool needs_context)
     /* Relaxed, so that ThreadSanitizer does not take driver calls for synchronization. */
     atomic_fetch_add_explicit(&calls, 1, memory_order_relaxed);
     entered_function = function;
+    MOCK_TRY(mock_cuda_get_profile()->every_error);
     if (must_fail(function)) {
         if (!failure_persists) return injected_error;
         pthread_mutex_lock(&mock_lock);

@@ -6,6 +6,7 @@
 
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <unistd.h>
 
 typedef enum range_kind { DEVICE, POOL, MANAGED, HOST_ALLOCATED, HOST_REGISTERED } range_kind;
 
@@ -16,6 +17,7 @@ typedef struct mock_range {
     size_t bytes;
     CUcontext context;
     bool portable;
+    bool reserved;           /* `start` is from take_adjacent */
     unsigned pending_copies; /* of pinned memory */
 } mock_range;
 
@@ -59,7 +61,7 @@ static void *map(void *at, size_t bytes, int access)
 static void unmap(const mock_range *r)
 {
     if (r->kind == HOST_REGISTERED) return;
-    if (r->start) munmap(r->start, r->bytes);
+    if (r->start && !r->reserved) munmap(r->start, r->bytes);
     if (r->backing && r->backing != r->start) munmap(r->backing, r->bytes);
 }
 
@@ -94,11 +96,26 @@ static CUresult remove_range(mock_range *r)
     return CUDA_SUCCESS;
 }
 
+/* Returns the next pages of one reservation. Addresses are never reused. */
+static void *take_adjacent(size_t bytes)
+{
+    static size_t left = (size_t)8 << 30;
+    static uint8_t *next;
+    if (!next) next = map(NULL, left, PROT_NONE);
+    if (!next || bytes > left) return NULL;
+    const size_t page = (size_t)getpagesize(), step = (bytes + page - 1) / page * page;
+    left -= step;
+    next += step;
+    return next - step;
+}
+
 static CUresult allocate_device(CUdeviceptr *address, size_t bytes, range_kind kind)
 {
     if (!bytes) return CUDA_ERROR_INVALID_VALUE;
     mock_range r = {.kind = kind, .bytes = bytes};
-    r.start = map(next_address, bytes, kind == MANAGED ? PROT_READ | PROT_WRITE : PROT_NONE);
+    const int access = kind == MANAGED ? PROT_READ | PROT_WRITE : PROT_NONE;
+    r.reserved = mock_cuda_get_profile()->adjacent_allocations && kind != MANAGED && !next_address;
+    r.start = r.reserved ? take_adjacent(bytes) : map(next_address, bytes, access);
     r.backing = kind == MANAGED ? r.start : map(NULL, bytes, PROT_READ | PROT_WRITE);
     next_address = NULL;
     *address = (uintptr_t)r.start;
@@ -123,6 +140,8 @@ static CUresult free_range(void *start, bool host)
 
 static CUresult register_host(void *start, size_t bytes, unsigned flags)
 {
+    MOCK_TRY(mock_cuda_get_profile()->registration_error);
+    if (mock_cuda_get_profile()->registration_waits) mock_wait_for_context(mock_current_context());
     if (!start || !bytes ||
         flags & ~(unsigned)(CU_MEMHOSTREGISTER_PORTABLE | CU_MEMHOSTREGISTER_DEVICEMAP))
         return mock_violation(CUDA_ERROR_INVALID_VALUE, "an empty range or unknown flags");
@@ -138,6 +157,7 @@ static CUresult register_host(void *start, size_t bytes, unsigned flags)
 
 static CUresult unregister_host(void *start)
 {
+    if (mock_cuda_get_profile()->registration_waits) mock_wait_for_context(mock_current_context());
     mock_range *r = find_range(start, 1);
     if (!r || r->start != start || r->kind != HOST_REGISTERED)
         return mock_violation(CUDA_ERROR_HOST_MEMORY_NOT_REGISTERED, "no such registration");
@@ -146,7 +166,8 @@ static CUresult unregister_host(void *start)
 
 CUresult cuMemAlloc(CUdeviceptr *dptr, size_t bytesize)
 {
-    MOCK_LOCKED(allocate_device(dptr, bytesize, DEVICE));
+    const range_kind kind = mock_cuda_get_profile()->without_context ? POOL : DEVICE;
+    MOCK_LOCKED(allocate_device(dptr, bytesize, kind));
 }
 
 /* Allocates at once, on the current context's device. Pool memory belongs to no context. */

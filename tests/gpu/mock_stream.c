@@ -27,6 +27,7 @@ static mock_stream streams[STREAMS_MAX];
 static size_t slots_used;
 static pthread_cond_t progress = PTHREAD_COND_INITIALIZER;
 static unsigned running_copies;
+static bool copies_held;
 static uint64_t copy_mb_s, link_idle_since_ns[2];
 static _Thread_local CUstream per_thread_streams[MOCK_CUDA_DEVICES];
 
@@ -122,6 +123,8 @@ static void run_job(mock_stream *s, const mock_job *job)
             sleep_until(job->earliest_ns);
             pthread_mutex_lock(&mock_lock);
         }
+        while (copies_held && job->kind == MOCK_COPY)
+            pthread_cond_wait(&progress, &mock_lock);
         if (job->canceled) return;
         due_ns = reserve_link(s, job);
         running_copies += job->kind == MOCK_COPY;
@@ -437,6 +440,14 @@ CUresult mock_cuda_release(CUstream stream)
         pthread_cond_signal(&s->wakeup);
     }
     return mock_unlock(result);
+}
+
+void mock_cuda_hold_copies(bool hold)
+{
+    pthread_mutex_lock(&mock_lock);
+    copies_held = hold;
+    pthread_cond_broadcast(&progress);
+    pthread_mutex_unlock(&mock_lock);
 }
 
 CUresult mock_cuda_set_delay(CUstream stream, uint64_t delay_us)
