@@ -167,10 +167,12 @@ rdma-check: all
 
 # make gpu-check [ARGS=--mock]: tests operations on device memory, on this host's GPU or else on the
 # mock driver, and says which. Then builds the CUDA example with nvcc, and runs it on a GPU only.
+# CUDA_TORCH=1 also installs the CUDA build of PyTorch, and runs it on the mock against Gloo.
 gpu-check: all
 	@tests/gpu/check --build $(BUILD_DIR) $(ARGS)
 	@tests/gpu/cuda_example.sh $(BUILD_DIR)/bin
 	@scripts/with_torch $(BUILD_DIR) python/tests/gpu_check.py $(ARGS)
+	@$(if $(filter-out 0,$(CUDA_TORCH)),tests/gpu/cuda_torch/run $(BUILD_DIR))
 
 # Opens the pages of `hocket show` and `hocket trace` in a browser, and checks their figures.
 show-check: all

@@ -10,6 +10,7 @@ import contract  # noqa: E402
 import ranks as launcher  # noqa: E402
 
 import hocket.torch  # noqa: E402
+from hocket.torch import _gpu  # noqa: E402
 from hocket.torch._group import Group  # noqa: E402
 
 
@@ -20,7 +21,10 @@ def cuda_backend(group):
 
 
 def on_gpu_machine(rank, ranks, place, name, cuda_version):
-    torch.version.cuda, torch.cuda.is_available = cuda_version, lambda: True
+    torch.version.cuda, torch.version.hip = cuda_version, None if cuda_version else "7.0"
+    torch.cuda._device_count_nvml = torch.cuda.device_count = lambda: 1
+    torch.cuda.is_available = lambda: pytest.fail("this initializes CUDA")
+    _gpu._find_gpu.cache_clear()
     del dist.Backend._plugins["HOCKET"]
     hocket.torch._register()
     hocket.torch.replace("gloo")
@@ -49,6 +53,11 @@ def on_gpu_machine(rank, ranks, place, name, cuda_version):
 )
 def test_native_backend(tmp_path, name, cuda_version, expected):
     assert contract.run(2, tmp_path, on_gpu_machine, name, cuda_version) == [{expected}] * 2
+
+
+def test_cpu_only_replacement(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOCKET_REPLACE", "gloo:cpu")
+    assert contract.run(2, tmp_path, on_gpu_machine, "gloo", "13.0") == [{"gloo"}] * 2
 
 
 def test_python_backend_leaves_cuda_to_gloo(tmp_path, monkeypatch):

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The operations of the native backend on GPU tensors. `make gpu-check` runs these tests."""
 
+import ctypes
+import gc
 import threading
 
 import gpu_device
@@ -9,6 +11,7 @@ import torch
 import torch.distributed as dist
 import torch.distributed._functional_collectives as functional
 from gpu_device import delay, run
+from ranks import wait_for
 from torch.distributed.device_mesh import init_device_mesh
 
 import hocket
@@ -350,6 +353,60 @@ def aborted(rank, ranks, device):
 
 def test_failed_operation_fails_its_future(tmp_path):
     run(2, tmp_path, aborted, "hocket")
+
+
+def adjacent_list(rank, ranks, device):
+    outputs = [torch.empty(1 << 16, device=device) for _ in range(ranks)]
+    assert outputs[0].data_ptr() + outputs[0].nbytes == outputs[1].data_ptr()
+    for _ in range(2):
+        dist.all_gather(outputs, torch.full((1 << 16,), rank + 1.0).to(device))
+    assert [t.cpu().unique().tolist() for t in outputs] == [[1.0], [2.0]]
+
+
+def test_list_of_adjacent_allocations(tmp_path, monkeypatch):
+    monkeypatch.setenv("MOCK_CUDA_PROFILE", "adjacent_allocations")
+    run(2, tmp_path, adjacent_list, "hocket")
+
+
+def test_one_notice(tmp_path, capfd):
+    run(2, tmp_path, lambda *_: dist.all_reduce(torch.ones(1)), "gloo")
+    assert "experimental" not in capfd.readouterr().err
+    run(2, tmp_path, lambda rank, ranks, device: types(rank, ranks, Tensors(device)), "gloo")
+    text = capfd.readouterr().err
+    assert text.count("experimental") == 1 and "HOCKET_REPLACE=gloo:cpu" in text
+
+
+def driver_faults(rank, ranks, device):
+    class Counters(ctypes.Structure):  # mock_cuda_counters
+        _fields_ = [
+            ("_", ctypes.c_uint64 * 8),
+            ("to_host", ctypes.c_uint64),
+            ("__", ctypes.c_uint64 * 3),
+        ]
+
+    driver = ctypes.CDLL("libcuda.so.1")
+    driver.mock_cuda_read_counters.restype = Counters
+    x = torch.empty(1000, device=device)
+    driver.mock_cuda_fail_function(b"cuPointerGetAttributes", ctypes.c_uint64(1), 700, False)
+    with pytest.raises(hocket.SystemFailure, match="CUDA_ERROR_ILLEGAL_ADDRESS"):
+        dist.all_reduce(x)
+
+    driver.mock_cuda_hold_copies(True)
+    work, address = dist.all_reduce(x, async_op=True), x.data_ptr()
+    wait_for(lambda: driver.mock_cuda_read_counters().to_host)
+    dist.group.WORLD.abort()
+    with pytest.raises(hocket.Aborted):
+        work.wait()
+    del work, x
+    gc.collect()
+    assert torch.empty(1000, device=device).data_ptr() != address  # a copy is still queued
+    driver.mock_cuda_hold_copies(False)
+
+
+def test_driver_faults(tmp_path):
+    if gpu_device.device_type() != gpu_device.MOCK:
+        pytest.skip("fault injection needs the mock driver")
+    run(1, tmp_path, driver_faults, "hocket")
 
 
 def refused(rank, ranks, device):

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Training on GPU tensors reaches the losses of one CPU process. `make gpu-check` runs this."""
 
+import time
+
 import pytest
 import torch
 import torch.distributed as dist
@@ -68,6 +70,17 @@ def ddp_unused(rank, ranks, device):
     return losses
 
 
+def ddp_two_gpus(rank, ranks, device):
+    """Rank 1 is late, so rank 0 has buckets of both GPUs in flight."""
+    other = torch.device(device.type, (device.index + 1) % torch.accelerator.device_count())
+    model = network().to(device)
+    model[2].to(other)
+    model[2].register_forward_pre_hook(lambda _, inputs: inputs[0].cpu().to(other))
+    model[2].register_forward_hook(lambda _, __, output: output.cpu().to(device))
+    model = nn.parallel.DistributedDataParallel(model)
+    return train(model, rank, ranks, device, lambda: time.sleep(0.05 * rank))
+
+
 def ddp_fp16(rank, ranks, device):
     return ddp(rank, ranks, device, None, fp16_compress_hook)
 
@@ -117,7 +130,7 @@ def hierarchical(rank, ranks, device):
     return ddp(rank, ranks, device, state, hocket.torch.hierarchical_hook)
 
 
-METHODS = ddp, ddp_fp16, ddp_int8, ddp_unused, fsdp2, pipeline, local_sgd
+METHODS = ddp, ddp_fp16, ddp_int8, ddp_unused, ddp_two_gpus, fsdp2, pipeline, local_sgd
 ROUNDING = {ddp_fp16: 1e-4, ddp_int8: 1e-4, ddp_unused: 1e-4}
 
 

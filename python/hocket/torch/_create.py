@@ -5,17 +5,16 @@ from __future__ import annotations
 
 from typing import Any
 
-import torch
 import torch.distributed as dist
 
-from . import _lifetime, _patches, _python_group, _reconfigure
+from . import _gpu, _lifetime, _patches, _python_group, _reconfigure
 from ._connect import connect
 from ._group import Group, Joined
 
 
 def is_idle_nccl(backend: str) -> bool:
     """Returns whether this is NCCL on a machine without a GPU, where torch cannot create it."""
-    return backend == "nccl" and not torch.cuda.is_available()
+    return backend == "nccl" and not _gpu.has_gpu()
 
 
 def create(o: Any, pg_options: Any = None, called: str = "hocket") -> Any:
@@ -52,7 +51,7 @@ def new_backend(o: Any, joined: Joined, is_native: bool, called: str, is_mixed: 
         return NativeBackend(o, joined, called)
     if is_mixed and _python_group._Beside is not None:
         return _python_group._Beside(o, joined, called)
-    if is_mixed and called == "gloo" and torch.cuda.is_available():
+    if is_mixed and called == "gloo" and _gpu.has_gpu():
         # This torch would let the Python backend serve the GPU too, so Gloo has to stay.
         joined[0].destroy(0.0)
         return dist.ProcessGroupGloo(o.store, o.group_rank, o.group_size, o.timeout)

@@ -16,16 +16,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-import torch
 import torch.distributed as dist
 
 from .. import _values
-from . import _patches, _standalone
+from . import _gpu, _patches, _standalone
 from ._create import create, is_idle_nccl
 from ._errors import Invalid
 from ._registry import is_cuda_build, register
 
 VARIABLE = "HOCKET_REPLACE"
+_CPU_ONLY = "gloo:cpu"
 _STAND_IN = "hocket-as-gloo"  # the plugin's name
 _c10d: Any = dist.distributed_c10d
 _original = False  # inside original()
@@ -33,13 +33,14 @@ _installed = False
 
 
 def replace(name: str) -> None:
-    """From here on hocket takes the place of the backend ``name``, which must be "gloo".
+    """From here on hocket takes the place of Gloo. ``name`` is "gloo", or "gloo:cpu" to leave CUDA
+    tensors to Gloo. HOCKET_REPLACE=gloo:cpu takes precedence over "gloo".
 
     It holds for groups that this process makes later, and for processes that it starts later:
     it sets HOCKET_REPLACE, which does the same from outside. Raises Invalid for another name.
     """
-    _check(name)
-    os.environ[VARIABLE] = "gloo"
+    choice = _check(name)
+    os.environ[VARIABLE] = _CPU_ONLY if _is_cpu_only() else choice
     install()
 
 
@@ -54,12 +55,18 @@ def original() -> Iterator[None]:
         _original = before
 
 
-def _check(name: str) -> None:
-    if name != "gloo" and _values.choice(VARIABLE, str(name)) != "gloo":
+def _check(name: str) -> str:
+    choice = name if name == "gloo" else _values.choice(VARIABLE, str(name))
+    if choice is None or choice == "off":
         raise Invalid(
             f"{VARIABLE}={name}: hocket can take the place of gloo only: "
-            f"set {VARIABLE}=gloo, or unset it"
+            f"set {VARIABLE}=gloo, or unset it. {_CPU_ONLY} leaves CUDA tensors to Gloo"
         )
+    return choice
+
+
+def _is_cpu_only() -> bool:
+    return VARIABLE in os.environ and _values.choice(VARIABLE) == _CPU_ONLY
 
 
 def _wanted(backends: dict[str, str]) -> bool:
@@ -84,7 +91,7 @@ def install() -> None:
     _installed = True
     register(_STAND_IN, _create)
     _patches.apply("backend_config", lambda *_: _Config)
-    _standalone.replace_gloo_constructor(lambda: _wanted({"cpu": "gloo"}))
+    _standalone.replace_gloo_constructor(lambda: _wanted({"cpu": "gloo"}), _is_cpu_only)
     _add_ray_callback()
 
 
@@ -102,7 +109,8 @@ def _create(o: Any, options: Any) -> Any:
     if isinstance(config, _Config):
         config.serves_cuda = is_cuda_build() and getattr(group, "is_native", False)
     if o.group_rank == 0 and not o.global_ranks_in_group:
-        _say(f"hocket is in gloo's place for {o.group_size} ranks ({VARIABLE}=gloo)")
+        setting = f"{VARIABLE}={_values.choice(VARIABLE)}"
+        _say(f"hocket is in gloo's place for {o.group_size} ranks ({setting})")
     return group
 
 
@@ -127,7 +135,11 @@ class _Config(_c10d.BackendConfig):  # type: ignore[misc]
         backends = super().get_device_backend_map()
         if not _wanted(backends):
             return backends
+        if _is_cpu_only():  # also without a GPU: other ranks may have one, and wait in Gloo
+            return {
+                d: _STAND_IN if d == "cpu" or is_idle_nccl(b) else b for d, b in backends.items()
+            }
         # Gloo keeps the GPUs that hocket cannot serve. Without any, no Gloo group is created.
-        if torch.cuda.is_available() and not self.serves_cuda:
+        if not self.serves_cuda and _gpu.has_gpu():
             return {**backends, "cpu": _STAND_IN}
         return {d: _STAND_IN if b == "gloo" or is_idle_nccl(b) else b for d, b in backends.items()}

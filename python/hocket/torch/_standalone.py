@@ -12,7 +12,7 @@ from typing import Any
 
 import torch.distributed as dist
 
-from . import _connect, _create, _patches
+from . import _connect, _create, _gpu, _patches
 from ._errors import Invalid
 from ._group import Options, process_group_of
 
@@ -77,7 +77,9 @@ def _in_place_of_gloo(
     return backend or _warn_once("hocket's native backend is not in use")
 
 
-def replace_gloo_constructor(is_wanted: Callable[[], bool]) -> None:
+def replace_gloo_constructor(
+    is_wanted: Callable[[], bool], is_cpu_only: Callable[[], bool]
+) -> None:
     """Makes ProcessGroupGloo(...) return hocket's backend whenever ``is_wanted()``."""
 
     def replacement(original: Callable[..., Any], _name: str) -> Any:
@@ -88,6 +90,9 @@ def replace_gloo_constructor(is_wanted: Callable[[], bool]) -> None:
                 return original(cls)
             if cls is not dist.ProcessGroupGloo:
                 _warn_once(f"{cls.__name__} is a subclass of it")
+                return original(cls)
+            if is_cpu_only() and _gpu.is_gpu_build():
+                _warn_once("it may get CUDA tensors, which HOCKET_REPLACE=gloo:cpu leaves to Gloo")
                 return original(cls)
             # Python calls __init__ only on an object of the class itself.
             return _in_place_of_gloo(*args, **kwargs) or original(cls)

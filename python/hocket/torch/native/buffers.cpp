@@ -44,6 +44,8 @@ bool are_adjacent(at::TensorList tensors)
     for (const at::Tensor &tensor : tensors) {
         if (!is_plain(tensor) || (&tensor != tensors.begin() && tensor.const_data_ptr() != next))
             return false;
+        // One CUDA copy must not span two allocations, even if they touch.
+        if (!tensor.is_cpu() && !tensor.storage().is_alias_of(tensors[0].storage())) return false;
         next = static_cast<const char *>(tensor.const_data_ptr()) + tensor.nbytes();
     }
     return true;
@@ -122,7 +124,7 @@ void check_cuda_memory(const Caller &caller, const at::Tensor &tensor)
     // For a tensor without memory of its own, the device's allocator answers.
     const bool has_memory = tensor.numel() && !is_wrapper(tensor);
     const at::Tensor sample = has_memory ? tensor : allocate(1, tensor.device());
-    if (!is_cuda_memory(sample.const_data_ptr())) refuse_device(caller, tensor.device());
+    if (!is_cuda_memory(caller, sample.const_data_ptr())) refuse_device(caller, tensor.device());
 }
 
 } // namespace
@@ -279,6 +281,13 @@ void Buffers::copy_back()
     const c10::StreamGuard guard(stream);
     run_copies();
     stream.synchronize();
+}
+
+void Buffers::leak_if_gpu_busy(hk_comm *comm)
+{
+    if (device_.is_cpu() || !hk_comm_gpu_busy(comm)) return;
+    for (c10::Storage &storage : storages_)
+        storage.unsafeReleaseStorageImpl();
 }
 
 void Buffers::run_copies() const

@@ -54,6 +54,8 @@ class Buffers {
     bool needs_copy_back() const { return !copies_.empty(); }
     // Call it once, in any thread, after the operation has succeeded. It waits for its copies.
     void copy_back();
+    // Call it after a failure. Memory that a queued copy may write must not go to another tensor.
+    void leak_if_gpu_busy(hk_comm *);
 
   private:
     struct Copy {

@@ -3,6 +3,7 @@
 #include <c10/core/impl/VirtualGuardImpl.h>
 
 #include <atomic>
+#include <cstdio>
 #include <dlfcn.h>
 
 namespace hocket {
@@ -12,30 +13,57 @@ namespace {
 constexpr int attribute_memory_type = 2; // CU_POINTER_ATTRIBUTE_MEMORY_TYPE
 constexpr int attribute_is_managed = 8;  // CU_POINTER_ATTRIBUTE_IS_MANAGED
 constexpr unsigned memory_type_device = 2;
+constexpr int error_not_initialized = 3, error_stub_library = 34;
 constexpr uintptr_t stream_legacy = 1;
 using GetAttributes = int (*)(unsigned count, const int *attributes, void **values, uint64_t at);
+using GetErrorName = int (*)(int error, const char **name);
 
-// Returns cuPointerGetAttributes, or NULL if the program has not loaded the driver.
+// Returns NULL if the program has not loaded the driver.
+void *find_function(const char *name)
+{
+    void *driver = dlopen("libcuda.so.1", RTLD_LAZY | RTLD_NOLOAD);
+    return driver ? dlsym(driver, name) : nullptr;
+}
+
 GetAttributes find_get_attributes()
 {
     static std::atomic<GetAttributes> found{nullptr};
-    if (!found)
-        if (void *driver = dlopen("libcuda.so.1", RTLD_LAZY | RTLD_NOLOAD))
-            found = reinterpret_cast<GetAttributes>(dlsym(driver, "cuPointerGetAttributes"));
+    if (!found) found = reinterpret_cast<GetAttributes>(find_function("cuPointerGetAttributes"));
     return found;
+}
+
+std::string error_name(int error)
+{
+    const auto get_name = reinterpret_cast<GetErrorName>(find_function("cuGetErrorName"));
+    const char *name = nullptr;
+    return get_name && !get_name(error, &name) && name ? name : c10::str("CUDA error ", error);
 }
 
 } // namespace
 
-bool is_cuda_memory(const void *address)
+bool is_cuda_memory(const Caller &caller, const void *address)
 {
     unsigned type = 0, is_managed = 0;
     const int attributes[] = {attribute_memory_type, attribute_is_managed};
     void *values[] = {&type, &is_managed};
     const GetAttributes get_attributes = find_get_attributes();
-    return get_attributes &&
-           !get_attributes(2, attributes, values, reinterpret_cast<uintptr_t>(address)) &&
-           (type == memory_type_device || is_managed);
+    if (!get_attributes) return false;
+    const int error = get_attributes(2, attributes, values, reinterpret_cast<uintptr_t>(address));
+    if (error && error != error_not_initialized && error != error_stub_library)
+        caller.fail(HK_SYSTEM, "the CUDA driver failed when asked about a tensor on ",
+                    caller.device, ": ", error_name(error),
+                    " in cuPointerGetAttributes. Check earlier CUDA calls for errors");
+    return !error && (type == memory_type_device || is_managed);
+}
+
+void print_gpu_notice(bool replaces_gloo)
+{
+    static std::atomic<bool> printed{false};
+    if (printed.exchange(true)) return;
+    std::fprintf(stderr,
+                 "hocket: support for CUDA tensors is experimental, and was tested only on a mock "
+                 "driver. %s leaves them to Gloo\n",
+                 replaces_gloo ? "HOCKET_REPLACE=gloo:cpu" : "The backend 'cpu:hocket,cuda:gloo'");
 }
 
 c10::Stream side_stream(c10::Device device)

@@ -1,13 +1,19 @@
 // GPU tensors, through torch's device-generic API. The build needs no CUDA headers.
 #pragma once
 
+#include "error.hpp"
+
 #include <c10/core/Stream.h>
 
 namespace hocket {
 
 // Returns whether the CUDA driver reports this address as device or managed memory. The device type
 // does not tell: ROCm's is "cuda" too, and the library would take its pointers for host memory.
-bool is_cuda_memory(const void *);
+// Throws the driver's error, which may be that of an earlier kernel.
+bool is_cuda_memory(const Caller &, const void *);
+
+// Prints, once per process, that GPU tensors are experimental.
+void print_gpu_notice(bool replaces_gloo);
 
 // Returns a stream for work that follows an operation, and must not queue behind the program's.
 c10::Stream side_stream(c10::Device);

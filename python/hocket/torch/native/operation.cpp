@@ -69,7 +69,10 @@ BaseWorkPtr Operation::issue(Issue call)
         communicator.release_finished();
         hk_options options = HK_OPTIONS_INIT;
         if (mode_.timeout.count() >= 0) options.timeout_us = to_timeout_us(mode_.timeout);
-        if (!device.is_cpu()) options.stream = current_stream_handle(device);
+        if (!device.is_cpu()) {
+            options.stream = current_stream_handle(device);
+            if (rank == 0) print_gpu_notice(communicator.replaces_gloo);
+        }
         for (const at::Tensor &tensor : inputs_)
             work.bytes += tensor.nbytes();
         work.sequence_number = ++backend_.sequence_number;
@@ -89,6 +92,7 @@ BaseWorkPtr Operation::issue(Issue call)
         if (lock) lock.unlock();
         if (status && !work.request) {
             if (work.record_id) FlightRecorder::instance().retire(work.record_id, false);
+            work.buffers.leak_if_gpu_busy(communicator.comm);
             throw communicator.error(status);
         }
         work.start();

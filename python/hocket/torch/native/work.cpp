@@ -87,7 +87,10 @@ void Work::resolve(std::exception_ptr error)
 
 void Work::settle(hk_status status)
 {
-    if (status) error_ = std::make_exception_ptr(communicator_->error(status));
+    if (status) {
+        error_ = std::make_exception_ptr(communicator_->error(status));
+        buffers.leak_if_gpu_busy(communicator_->comm);
+    }
     if (!error_) error_ = predecessor_error_;
     try {
         if (!error_) buffers.copy_back();
