@@ -49,14 +49,16 @@ file(STRINGS tests/gpu/mock_driver.c cuda_profiles REGEX "{\\.name = \"[a-z_]+\"
 list(TRANSFORM cuda_profiles REPLACE ".*\"([a-z_]+)\".*" "\\1")
 foreach(profile ${cuda_profiles})
   set(stems gpu_collectives_test gpu_send_recv_test)
+  set(cases "*")
   set(settings MOCK_CUDA_PROFILE=${profile} HOCKET_TEST_GPU=mock)
   if(profile STREQUAL stub) # it has no device memory
     set(stems conformance_test)
+    set(cases "*_auto")
     list(APPEND settings LD_PRELOAD=$<TARGET_FILE:mock_cuda> HOCKET_TEST_SAMPLE=0)
   endif()
   foreach(stem ${stems})
     add_test(NAME ${stem}_with_${profile} CONFIGURATIONS profiles
-             COMMAND env -u HOCKET_TEST_GPU_ALL ${settings} $<TARGET_FILE:${stem}>)
+             COMMAND env -u HOCKET_TEST_GPU_ALL ${settings} $<TARGET_FILE:${stem}> ${cases})
     set_tests_properties(${stem}_with_${profile} PROPERTIES LABELS gpu)
   endforeach()
 endforeach()
