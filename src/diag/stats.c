@@ -25,11 +25,13 @@ hki_stats *hki_stats_new(bool table, const char *folder, const hk_tool_trace *he
     s->table = table;
     if (table) s->interfaces = hki_interfaces(s->before, HKI_INTERFACES);
     s->from_ns = head->from_ns;
+    if (s->trace) hki_stats_flush_periodically(s, true);
     return s;
 }
 
 void hki_stats_free(hki_stats *s)
 {
+    if (s->trace) hki_stats_flush_periodically(s, false);
     hki_trace_free(s->trace);
     hki_free(s);
 }

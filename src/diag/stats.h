@@ -40,6 +40,7 @@ typedef struct hki_stats {
     hki_interface before[HKI_INTERFACES]; /* for the table */
     size_t interfaces;
     hki_trace *trace; /* NULL: none */
+    struct hki_stats *next_traced;
     uint64_t no_room; /* spans that could not be kept */
     uint64_t calls, in_calls_ns, waited_ns, wait_cpu_ns, span_ns;
     uint32_t open;
@@ -55,6 +56,8 @@ typedef struct hki_stats_wait {
  * trace, `trace` is NULL. */
 hki_stats *hki_stats_new(bool table, const char *folder, const hk_tool_trace *head);
 void hki_stats_free(hki_stats *); /* nobody else knows it any more */
+/* trace_flush.c: starts or ends the periodic flush of its trace. */
+void hki_stats_flush_periodically(hki_stats *, bool on);
 /* Adds what is known here to what others have counted. */
 void hki_stats_read(hki_stats *, hk_stats_t *);
 /* The communicator ends: open spans end here, the trace is told what moved over the links and is

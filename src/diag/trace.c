@@ -27,8 +27,9 @@ hki_trace *hki_trace_open(const char *folder, const hk_tool_trace *head)
     return t;
 }
 
-static void flush(hki_trace *t)
+void hki_trace_flush(hki_trace *t)
 {
+    if (!t->used) return;
     for (size_t i = 0; i < t->used; i++)
         hki_trace_seal(t->room[i]);
     const int error = t->fd < 0 ? 0 : hki_file_write(t->fd, t->room, t->used * HKI_TRACE_EVENT);
@@ -43,7 +44,7 @@ static void flush(hki_trace *t)
 void hki_trace_put(hki_trace *t, const hk_tool_event *e)
 {
     HKI_ASSERT(t->used <= HKI_TRACE_ROOM && !t->ended);
-    if (t->used == HKI_TRACE_ROOM) flush(t);
+    if (t->used == HKI_TRACE_ROOM) hki_trace_flush(t);
     hki_trace_pack_event(e, t->room[t->used++]);
 }
 
@@ -51,7 +52,7 @@ void hki_trace_end(hki_trace *t, uint64_t to_ns)
 {
     uint8_t end[HKI_TRACE_EVENT];
     HKI_ASSERT(!t->ended);
-    flush(t);
+    hki_trace_flush(t);
     t->ended = true;
     if (t->fd < 0) return;
     hki_trace_pack_end(t->from_ns, to_ns, t->written, t->dropped, t->link_mb_per_s, end);

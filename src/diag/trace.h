@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Writes a trace file (diag/trace_form.h). Events are kept in a buffer of fixed size, and written
- * when it is full and at the end. Events that cannot be written are counted, and the first error is
+ * when it is full or is flushed. Events that cannot be written are counted, and the first error is
  * kept. It has no lock: only one thread may use it at a time. */
 #ifndef HKI_TRACE_H
 #define HKI_TRACE_H
@@ -25,6 +25,7 @@ typedef struct hki_trace {
  * failure. Strings are copied. */
 hki_trace *hki_trace_open(const char *folder, const hk_tool_trace *head);
 void hki_trace_put(hki_trace *, const hk_tool_event *);
+void hki_trace_flush(hki_trace *);
 /* Writes the rest; what was written and dropped, and the failure, are final after: no event may
  * follow. */
 void hki_trace_end(hki_trace *, uint64_t to_ns);
