@@ -157,8 +157,9 @@ why-check: all
 	@scripts/with_torch $(BUILD_DIR) bench/faults/why --build $(BUILD_DIR) $(ARGS)
 
 # Runs `hocket doctor` on planted faults, and 20 times in a row on healthy jobs.
-doctor-check: all
-	@$(PYTEST) tests/diagnosis/test_doctor.py tests/diagnosis/test_trace_checks.py --rounds 20
+doctor-check: all test-python
+	@$(PYTEST) tests/diagnosis/test_doctor.py tests/diagnosis/test_trace_checks.py \
+		tests/diagnosis/test_trace_ddp.py --rounds 20
 
 # make rdma-check [ARGS=--quick] [ARGS="--remote 'ssh HOST' --address ADDRESS"]: tests the RDMA
 # transport on this host's device, or else on Soft-RoCE in two virtual machines.

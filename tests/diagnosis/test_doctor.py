@@ -28,7 +28,7 @@ from isolation import block, hosts, isolated, need, shell
 
 CHECKS = (
     "versions cpu_quota cpu_binding numa open_files shared_memory locked_memory reachability "
-    "bandwidth network rdma placement"
+    "bandwidth network rdma placement cpu_load"
 ).split()
 PORT = 29500  # only on emulated hosts
 # The cases on emulated hosts that mostly wait for a timeout or measure a link.
@@ -227,6 +227,29 @@ def test_command_line() -> None:
         document = json.loads(done.stdout)
         assert "straggler" in [item["name"] for item in document["checks"]], document
         assert done.returncode == min(document["problems"], 1), done
+
+
+@isolated
+def test_other_programs_take_the_cpu() -> None:
+    need("umount /proc/stat", "mount namespaces")
+    os.sched_setaffinity(0, two_cpus()[:1])
+    with job.Job() as others:
+        for _ in range(3):
+            others.start(["sh", "-c", "while :; do :; done"])
+        local().expect(cpu_load=r"other programs use (100|9\d) % .* of rank 0")
+
+
+@pytest.mark.full
+@pytest.mark.timed
+@isolated
+def test_idle_host_and_low_priority_load(rounds: int) -> None:
+    need("umount /proc/stat", "mount namespaces")
+    for _ in range(rounds):
+        local(options="-n 2").expect().says(cpu_load="^ok")
+    os.sched_setaffinity(0, two_cpus()[:1])
+    with job.Job() as others:
+        others.start(["nice", "-n", "19", "sh", "-c", "while :; do :; done"])
+        local().expect().says(cpu_load=r"^ok other programs use (100|9\d) %")
 
 
 # ---- Versions

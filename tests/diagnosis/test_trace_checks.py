@@ -192,3 +192,40 @@ def test_partial(live_trace: Trace) -> None:
     expect(doctor(folder, "--partial"), "straggler", "skipped", "partial")
     file.unlink()
     expect(doctor(folder), "straggler", "skipped", "files of some ranks are missing")
+
+
+@pytest.mark.parametrize("end", ["sigkill", "return"])
+def test_trace_of_a_job_that_never_destroys(end: str, tmp_path: Path) -> None:
+    script = ["1:compute size=40", "all_reduce size=4096", "repeat size=2 times=11"]
+    script += ["await_signal", "sigkill"] if end == "sigkill" else ["return"]
+
+    def report() -> str:
+        return job.run([HOCKET, "trace", tmp_path, "--partial"]).stdout
+
+    with job.Job({"HOCKET_TRACE": tmp_path}) as ranks:
+        ranks.start_ranks([BUILD / "tests/scripted_rank", *script], [job.local] * 2)
+        if end == "return":
+            assert ranks.wait() == [0, 0]
+        job.wait_until(report, re.compile(r"waiting for rank 1.*\nall_reduce +12 ", re.S).search)
+    assert "waiting for rank 1" in report()
+
+
+def test_no_verdict_without_operations(tmp_path: Path) -> None:
+    with job.Job({"HOCKET_TRACE": tmp_path}) as ranks:
+        ranks.start_ranks([BUILD / "tests/scripted_rank", "sigkill"], [job.local])
+        ranks.wait()
+    assert job.run([HOCKET, "trace", tmp_path, "--partial"]).stdout.startswith("# No finding")
+    last = job.run([HOCKET, "doctor", tmp_path, "--partial"]).stdout.splitlines()[-1]
+    assert last.startswith("no verdict: ")
+
+
+def test_other_files_are_skipped(live_trace: Trace) -> None:
+    folder = live_trace("-n 2", "layers=1 steps=2")
+    before = job.run([HOCKET, "trace", folder]).stdout
+    (folder / "empty.hktrace").touch()
+    (folder / "._copy.hktrace").write_bytes(bytes(4096))
+    (folder / "folder.hktrace").mkdir()
+    (folder / "link.hktrace").symlink_to("nowhere")
+    os.mkfifo(folder / "fifo.hktrace")
+    done = job.run([HOCKET, "trace", folder], split_errors=True)
+    assert (done.returncode, done.stdout, done.stderr.count(": skipped ")) == (0, before, 5)

@@ -72,10 +72,16 @@ static const char doc[] =
 static void print(const checklist *list)
 {
     const size_t problems = checklist_problems(list);
+    size_t checked = 0;
+    for (size_t i = 0; i < list->n; i++)
+        checked += list->items[i].verdict != CHECKLIST_SKIPPED;
     if (given.json) {
-        printf("{\"problems\": %zu, \"checks\": ", problems);
+        printf("{\"problems\": %zu, \"checked\": %zu, \"checks\": ", problems, checked);
         checklist_json(list, stdout);
         puts("}");
+    } else if (!checked) {
+        checklist_print(list, stdout);
+        printf("no verdict: %s\n", list->items->measured);
     } else {
         checklist_print(list, stdout);
         printf("%zu problem%s\n", problems, problems == 1 ? "" : "s");
@@ -132,20 +138,13 @@ static void examine(doctor_job *job, const doctor_version *version)
     if (doctor_other_version(job)) return;
     doctor_facts facts = {.process = job->self, .given_link = given.trace.link};
     doctor_read_facts(&facts);
+    doctor_measure_load(job, &facts);
     job->facts = tool_alloc(ranks * sizeof *job->facts);
     job->results = tool_alloc(ranks * sizeof *job->results);
     job->hosts = tool_alloc(ranks * sizeof *job->hosts);
     if (!doctor_all_gather(job, &facts, job->facts, sizeof facts)) return;
     doctor_accept_facts(job);
     doctor_probe(job);
-}
-
-/* A launcher ends the job when the first rank fails, so none may exit before rank 0 has printed. */
-static void wait_for_report(doctor_job *job)
-{
-    char *all = tool_alloc(job->self.ranks);
-    if (!doctor_all_gather(job, "", all, 1) && job->self.rank) usleep(500000);
-    free(all);
 }
 
 static int check_job(void)
@@ -171,7 +170,8 @@ static int check_job(void)
         print(&list);
     else if (*job.error && !strstr(job.error, "did not arrive"))
         output_line(stderr, "hocket doctor: bootstrap failed at %s", job.error);
-    wait_for_report(&job);
+    /* A launcher ends the job when a rank fails, so none may exit before rank 0 has printed. */
+    if (!doctor_barrier(&job) && job.self.rank) usleep(500000);
     hk_tool_bootstrap_close(job.bootstrap);
     if (!checklist_problems(&list)) return TOOL_OK;
     if (given.verdict_fd < 0) return DOCTOR_PROBLEMS;

@@ -14,6 +14,7 @@
 #include <sched.h>
 
 enum { DOCTOR_NETWORKS = 16, DOCTOR_NAMED = 4 /* most entries of a list in a message */ };
+enum { DOCTOR_BUSY_PERCENT = 25 }; /* from here on, the load of other programs counts */
 
 /* The first exchange. All releases must keep this layout. */
 typedef struct doctor_version {
@@ -40,6 +41,8 @@ typedef struct doctor_facts {
     uint64_t numa_nodes;   /* a bit for each node with an allowed CPU */
     uint32_t threads;      /* OMP_NUM_THREADS, or 1 */
     uint32_t online_cores;
+    uint32_t busy_percent;            /* of `cpus`, by other programs; UINT32_MAX: unknown */
+    uint32_t wait_percent;            /* of the time in which the rank then tried to compute */
     uint64_t quota_millicpus, cgroup; /* see hk_tool_quota */
     uint64_t open_files, file_bytes, address_bytes, locked_bytes;
     uint64_t given_link; /* --link, in bytes per second; 0: not given */
@@ -80,7 +83,7 @@ typedef struct doctor_job {
 
 /* ---- doctor_facts.c */
 void doctor_read_version(const hk_tool_process *, doctor_version *);
-/* Fills all but `process` and `given_link`. */
+/* Fills all but `process`, `given_link` and the load. */
 void doctor_read_facts(doctor_facts *);
 /* Reads how long the calling thread has run, and waited for a CPU; both -1 if unknown. */
 void doctor_read_cpu_times(long *run_ns, long *wait_ns);
@@ -107,12 +110,15 @@ doctor_text doctor_cpus_text(const cpu_set_t *);                 /* "0-3,8" */
 
 /* ---- doctor_probe.c. All ranks call these. They set job->error if a rank is lost */
 bool doctor_all_gather(doctor_job *, const void *own, void *all, size_t bytes);
+bool doctor_barrier(doctor_job *);
+void doctor_measure_load(doctor_job *, doctor_facts *); /* in doctor_load.c */
 void doctor_probe(doctor_job *);
 
 /* ---- The checks: each appends one item */
 void doctor_check_versions(const doctor_job *, checklist *);
 void doctor_check_cpu_quota(const doctor_job *, checklist *);
 void doctor_check_cpu_binding(const doctor_job *, checklist *);
+void doctor_check_cpu_load(const doctor_job *, checklist *);
 void doctor_check_numa(const doctor_job *, checklist *);
 void doctor_check_open_files(const doctor_job *, checklist *);
 void doctor_check_shared_memory(const doctor_job *, checklist *);

@@ -224,3 +224,32 @@ void doctor_check_numa(const doctor_job *job, checklist *list)
     else
         checklist_add(list, "numa", CHECKLIST_SKIPPED, "the kernel lists no NUMA nodes");
 }
+
+/* One thread of a rank with several may have found a free CPU, while the others would not. */
+static bool is_slowed(const doctor_facts *f)
+{
+    if (f->busy_percent < DOCTOR_BUSY_PERCENT || f->busy_percent > 100) return false;
+    const double free_cpus = CPU_COUNT(&f->cpus) * (100 - f->busy_percent) / 100.0;
+    return f->wait_percent >= DOCTOR_BUSY_PERCENT ||
+           (f->threads > 1 && free_cpus < 0.75 * f->threads);
+}
+
+void doctor_check_cpu_load(const doctor_job *job, checklist *list)
+{
+    const doctor_facts *worst = NULL;
+    for (const doctor_facts *f = job->facts; f < job->facts + job->self.ranks; f++)
+        if (f->busy_percent <= 100 && (!worst || 100 * is_slowed(f) + f->busy_percent >
+                                                     100 * is_slowed(worst) + worst->busy_percent))
+            worst = f;
+    if (!worst) {
+        checklist_add(list, "cpu_load", CHECKLIST_SKIPPED, "/proc/stat does not show the CPUs");
+        return;
+    }
+    checklist_item *item = checklist_add(
+        list, "cpu_load", is_slowed(worst) ? CHECKLIST_PROBLEM : CHECKLIST_OK,
+        "other programs use %u %% of the CPUs (%s) of %s", worst->busy_percent,
+        doctor_cpus_text(&worst->cpus).s, doctor_rank_text(job, (uint32_t)(worst - job->facts)).s);
+    if (is_slowed(worst))
+        checklist_remedy(item, "a rank that waits for a CPU stalls all others. Find the programs "
+                               "with `top` on that host, or give the job CPUs of its own");
+}

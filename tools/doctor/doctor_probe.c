@@ -32,6 +32,14 @@ bool doctor_all_gather(doctor_job *job, const void *own, void *all, size_t bytes
     return false;
 }
 
+bool doctor_barrier(doctor_job *job)
+{
+    char *all = tool_alloc(job->self.ranks);
+    const bool ok = doctor_all_gather(job, "", all, 1);
+    free(all);
+    return ok;
+}
+
 /* Exchanges the results, and returns whether all ranks have succeeded. */
 static bool agree(doctor_job *job, const doctor_result *own, doctor_result *all)
 {

@@ -121,6 +121,8 @@ static void word_finding(const trace_job *job, trace_analysis *a)
                  "; %.0f %% of that was waiting for other ranks, and none stands out", waiting);
     snprintf(a->finding, sizeof a->finding, "%.0f %% of the time was communication%s",
              trace_percent(exposed_ns, a->total.time_ns), cause);
+    if (!a->total.in_flight_ns && !exposed_ns)
+        snprintf(a->finding, sizeof a->finding, "No finding: the trace has no completed operation");
 }
 
 /* One pause, as for loading data or a checkpoint, needs another remedy than a slow rank. */

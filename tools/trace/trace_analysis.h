@@ -38,7 +38,8 @@ typedef struct trace_figures {
 
 typedef struct trace_rank {
     trace_figures figures;
-    uint64_t started_ns; /* entry into its first collective; UINT64_MAX if there is none */
+    uint64_t started_ns;     /* entry into its first collective; UINT64_MAX if there is none */
+    uint64_t ddp_step_bytes; /* of the gradients of one step; 0: unknown, or no DDP */
     trace_intervals in_flight, exposed, waits; /* each sorted and disjoint; waits are exposed */
 } trace_rank;
 
@@ -74,8 +75,11 @@ uint64_t trace_intervals_flatten(trace_intervals *);
 /* Returns the parts of `a` that lie in `b`. Both are flat. The caller frees `at`. */
 trace_intervals trace_intervals_intersect(const trace_intervals *a, const trace_intervals *b);
 
-/* Fills exposed, exposed_ns, inferred_ns and steps from a rank's events, sorted by start. */
+/* Fills exposed, exposed_ns, inferred_ns, steps and ddp_step_bytes from events sorted by start. */
 void trace_find_exposed(const trace_use *events, size_t n, uint32_t main_thread, trace_rank *);
+/* Returns how often a sequence of reductions of so many bytes repeats in a step of DDP, or 0 if
+ * that is unknown. */
+size_t trace_ddp_repeats(const trace_rank *, uint64_t bytes);
 /* Fills the waits of each rank, their figures, the matrix and `unmatched`. Needs `exposed`. */
 void trace_find_waits(const trace_job *, trace_analysis *);
 

@@ -177,8 +177,10 @@ static void add_delays(const trace_checker *c, const trace_step *step, double *d
     free(entries);
 }
 
-/* Marks the stragglers and returns their number. `worst` is the latest rank in any case. */
-static uint32_t find_stragglers(trace_checker *c, uint32_t *worst, double *worst_ns)
+/* Marks the stragglers and returns their number. `worst` is the latest rank in any case. `at_times`
+ * counts the ranks that are late in several steps. */
+static uint32_t find_stragglers(trace_checker *c, uint32_t *worst, double *worst_ns,
+                                uint32_t *at_times)
 {
     const size_t ranks = c->steps.ranks, n = c->steps.nsample;
     double *delay_ns = tool_alloc(ranks * n * sizeof *delay_ns);
@@ -189,10 +191,16 @@ static uint32_t find_stragglers(trace_checker *c, uint32_t *worst, double *worst
     *worst = 0;
     *worst_ns = 0;
     for (uint32_t rank = 0; rank < ranks; rank++) {
-        for (size_t i = 0; i < n; i++)
+        double on_time = 0;
+        for (size_t i = 0; i < n; i++) {
             own[i] = delay_ns[i * ranks + rank];
+            on_time += own[i] <= 0;
+        }
+        /* A sign test at three standard deviations: by chance, a rank is late in half the steps. */
+        const bool significant = !on_time || (double)n - 2 * on_time >= 3 * sqrt((double)n);
         qsort(own, n, sizeof *own, tool_ascending);
-        c->stragglers[rank] = own[n / 4] > LATE_STEP_SHARE * c->steps.step_ns;
+        c->stragglers[rank] = significant && own[n / 4] > LATE_STEP_SHARE * c->steps.step_ns;
+        *at_times += own[n - 2] > LATE_STEP_SHARE * c->steps.step_ns;
         count += c->stragglers[rank];
         if (own[n / 2] <= *worst_ns) continue;
         *worst = rank;
@@ -208,9 +216,21 @@ static void check_straggler(trace_checker *c, const char *name)
     for (size_t i = 0; i < c->job->nclocks; i++)
         if (!c->job->clocks[i].tied && skip(c, name, "the hosts' clocks could not be aligned"))
             return;
-    uint32_t worst;
+    uint32_t worst, at_times = 0;
     double late_ns;
-    const uint32_t count = find_stragglers(c, &worst, &late_ns);
+    const uint32_t count = find_stragglers(c, &worst, &late_ns, &at_times);
+    const double waiting = trace_percent(c->analysis->total.wait_ns, c->analysis->total.time_ns);
+    if (!count && at_times > 1) {
+        checklist_item *turns = checklist_add(
+            c->list, name, CHECKLIST_OK,
+            "%u ranks take turns at being late, and %zu steps show no straggler; waiting took "
+            "%.0f %% of the time",
+            at_times, c->steps.nsample, waiting);
+        if (waiting >= 100 * LATE_STEP_SHARE)
+            checklist_remedy(turns, "even out the steps on all ranks: prefetch input with more "
+                                    "DataLoader workers, and batch samples of similar size");
+        return;
+    }
     const uint32_t owner = c->job->files[c->steps.collectives->uses[worst].file].owner;
     const trace_owner *who = &c->job->owners[owner];
     char others[48] = "", group[64] = "";

@@ -31,7 +31,8 @@ typedef struct trace_cycles {
 
 typedef struct trace_search {
     trace_steps *steps;
-    size_t *collective; /* of each marker */
+    const trace_rank *rank; /* the first of the communicator */
+    size_t *collective;     /* of each marker */
     size_t n;
     uint64_t *prefix, *power; /* of a polynomial hash of the signatures */
 } trace_search;
@@ -209,15 +210,16 @@ static double pause_after(const trace_search *search, size_t marker)
     return c->waits ? pause_ns - c->transfer_ns : pause_ns / 4;
 }
 
-/* Returns the offset in the cycle with the most time in pauses, apart from its longest one. */
-static size_t longest_pause(const trace_search *search, const trace_cycles *cycles)
+/* Returns the offset in a step of `period` cycles with the most time in pauses, apart from its
+ * longest one. */
+static size_t longest_pause(const trace_search *search, const trace_cycles *cycles, size_t period)
 {
     double most_ns = 0;
     size_t best = 0;
-    for (size_t offset = 0; offset < cycles->length; offset++) {
+    for (size_t offset = 0; offset < period * cycles->length; offset++) {
         double sum_ns = 0, longest_ns = 0;
-        for (size_t i = 0; i < cycles->n; i++) {
-            const double pause_ns = pause_after(search, cycles->start[i] + offset);
+        for (size_t i = offset / cycles->length; i < cycles->n; i += period) {
+            const double pause_ns = pause_after(search, cycles->start[i] + offset % cycles->length);
             sum_ns += pause_ns;
             longest_ns = fmax(longest_ns, pause_ns);
         }
@@ -289,7 +291,9 @@ static void keep_sample(trace_steps *s)
     if (n < TRACE_MIN_STEPS) n = TRACE_MIN_STEPS;
     s->nsample = n < s->regular ? n : s->regular;
     for (size_t i = 0; i < s->nsample; i++) {
-        s->sample[i] = s->sample[i * s->regular / s->nsample];
+        /* A fixed stride could always meet the same one of several ranks that take turns. */
+        const size_t jitter = (size_t)(i * HASH_BASE >> 32) % (s->regular / s->nsample);
+        s->sample[i] = s->sample[i * s->regular / s->nsample + jitter];
         if (s->sample[i].n > s->longest) s->longest = s->sample[i].n;
     }
 }
@@ -297,9 +301,13 @@ static void keep_sample(trace_steps *s)
 static void list_steps(const trace_search *search, const trace_cycles *cycles)
 {
     trace_steps *s = search->steps;
-    size_t phase;
-    const size_t offset = longest_pause(search, cycles);
-    const size_t period = cycles_per_step(search, cycles, offset, &phase);
+    uint64_t bytes = 0;
+    for (size_t i = 0; i < cycles->length; i++)
+        bytes += marked(search, cycles->start[0] + i)->uses->event->bytes;
+    size_t period = trace_ddp_repeats(search->rank, bytes);
+    const size_t pause = longest_pause(search, cycles, period ? period : 1);
+    size_t phase = pause / cycles->length, offset = pause % cycles->length;
+    if (!period) period = cycles_per_step(search, cycles, offset, &phase);
     s->sample = tool_alloc(cycles->n * sizeof *s->sample);
     for (size_t i = phase; i + period < cycles->n; i += period) {
         const size_t before = cycles->start[i] + offset, end = cycles->start[i + period] + offset;
@@ -328,9 +336,11 @@ const char *trace_steps_find(const trace_job *job, const trace_analysis *analysi
     if (!s->ncollectives)
         return analysis->missing_files ? "the trace is partial: the files of some ranks are missing"
                                        : "the trace has no collectives of several ranks";
-    find_waits(s, &analysis->ranks[job->files[s->collectives->uses->file].owner].exposed);
+    const trace_rank *rank = &analysis->ranks[job->files[s->collectives->uses->file].owner];
+    find_waits(s, &rank->exposed);
     const size_t capacity = s->ncollectives + 1;
     trace_search search = {.steps = s,
+                           .rank = rank,
                            .collective = tool_alloc(capacity * sizeof *search.collective),
                            .prefix = tool_alloc(capacity * sizeof *search.prefix),
                            .power = tool_alloc(capacity * sizeof *search.power)};

@@ -128,6 +128,33 @@ static size_t size_period(const trace_bucket *buckets, size_t n, size_t *explain
     return best;
 }
 
+/* Pauses cannot tell a step's end from a periodic delay of the data loader. But DDP shows the size
+ * of a step: after its first, it broadcasts the order of the buckets, or reduces the map of used
+ * parameters, both as int32. With a static graph the map comes first, and two steps follow. */
+static uint64_t ddp_step_bytes(const trace_use *events, size_t n)
+{
+    uint64_t bytes = 0, steps = 1;
+    bool constructed = false; /* the constructor broadcasts the parameters' shapes as int64 */
+    for (size_t i = 0; i < n; i++) {
+        const hk_tool_event *e = events[i].event;
+        if (!is_collective(e)) continue;
+        const bool broadcasts = !strcmp(trace_op_name(e->op), "broadcast");
+        constructed |= broadcasts && e->dtype == HK_I64;
+        if (!constructed) continue;
+        if (e->dtype == HK_I32 && bytes) return bytes / (broadcasts ? steps : 1);
+        if (e->dtype == HK_I32 && !broadcasts) steps = 2;
+        if (e->dtype != HK_I32 && !strcmp(trace_op_name(e->op), "all_reduce")) bytes += e->bytes;
+    }
+    return 0;
+}
+
+size_t trace_ddp_repeats(const trace_rank *rank, uint64_t bytes)
+{
+    if (!rank->ddp_step_bytes || !bytes) return 0;
+    const uint64_t repeats = (rank->ddp_step_bytes + bytes / 2) / bytes;
+    return repeats > MAX_BUCKETS ? 0 : repeats + !repeats;
+}
+
 static uint64_t pause_after(const trace_bucket *bucket)
 {
     return bucket[1].issued_ns > bucket->done_ns ? bucket[1].issued_ns - bucket->done_ns : 0;
@@ -156,7 +183,11 @@ static void infer_waits(const trace_bucket *buckets, size_t n, trace_rank *rank)
 {
     for (size_t at = 0, explained; at < n; at += explained) {
         const size_t period = size_period(buckets + at, n - at, &explained);
-        const size_t length = step_length(buckets + at, explained, period);
+        uint64_t bytes = 0;
+        for (size_t i = at; i < at + period; i++)
+            bytes += buckets[i].bytes;
+        size_t length = period * trace_ddp_repeats(rank, bytes);
+        if (!length || length > explained) length = step_length(buckets + at, explained, period);
         explained -= explained % length;
         for (size_t i = at + length - 1; i < at + explained; i += length) {
             /* A program that issues the next one earlier has not waited. */
@@ -180,6 +211,7 @@ void trace_find_exposed(const trace_use *events, size_t n, uint32_t main_thread,
     }
     const uint64_t in_calls_ns = trace_intervals_flatten(&rank->exposed);
     trace_bucket *buckets = tool_alloc(n * sizeof *buckets);
+    rank->ddp_step_bytes = ddp_step_bytes(events, n);
     if (has_futures) infer_waits(buckets, find_buckets(events, n, completes, left, buckets), rank);
     rank->figures.exposed_ns = trace_intervals_flatten(&rank->exposed);
     rank->figures.inferred_ns = rank->figures.exposed_ns - in_calls_ns;

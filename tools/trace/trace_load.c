@@ -3,6 +3,8 @@
  * communicator, and matches the operations of all ranks. */
 #include "trace.h"
 
+#include "common/output.h"
+
 #include <dirent.h>
 #include <errno.h>
 #include <fnmatch.h>
@@ -27,16 +29,18 @@ static void refuse(const char *path, const char *format, ...)
 static uint8_t *contents(const char *path, size_t *len)
 {
     struct stat s;
+    *len = 0;
+    if (stat(path, &s) || !S_ISREG(s.st_mode)) return NULL;
     FILE *f = fopen(path, "rb");
-    if (!f || fstat(fileno(f), &s)) refuse(path, "%s", strerror(errno));
-    if (!S_ISREG(s.st_mode)) refuse(path, "this is no file");
+    if (!f) refuse(path, "%s", strerror(errno));
     uint8_t *bytes = tool_alloc((size_t)s.st_size);
     *len = fread(bytes, 1, (size_t)s.st_size, f);
     fclose(f);
     return bytes;
 }
 
-static void read_file(trace_file *file, bool partial)
+/* Returns false, with a warning, for a file without a valid header. */
+static bool read_file(trace_file *file, bool partial)
 {
     char error[HK_TOOL_TEXT];
     size_t len;
@@ -44,9 +48,11 @@ static void read_file(trace_file *file, bool partial)
     hk_tool_trace *h = &file->head;
     if (!hk_tool_trace_read(bytes, len, partial, h, error)) {
         char worse[HK_TOOL_TEXT];
-        refuse(file->path, "%s%s", error,
-               hk_tool_trace_read(bytes, len, 1, h, worse) ? "; --partial takes what is there"
-                                                           : "");
+        if (hk_tool_trace_read(bytes, len, 1, h, worse))
+            refuse(file->path, "%s; --partial takes what is there", error);
+        output_line(stderr, "%s: skipped %s: %s", tool_name(), file->path, error);
+        free(bytes);
+        return false;
     }
     file->events = tool_alloc(h->events * sizeof *file->events);
     for (size_t i = 0; i < h->events; i++) {
@@ -55,6 +61,7 @@ static void read_file(trace_file *file, bool partial)
     }
     if (h->to_ns < h->from_ns) h->to_ns = h->from_ns;
     free(bytes);
+    return true;
 }
 
 static int is_trace(const struct dirent *e) { return !fnmatch("*.hktrace", e->d_name, 0); }
@@ -66,18 +73,17 @@ static void read_folder(trace_job *j, const trace_options *o)
     if (n < 0) refuse(o->folder, "%s", strerror(errno));
     j->files = tool_alloc((size_t)n * sizeof *j->files);
     for (int i = 0; i < n; i++) {
-        trace_file *f = &j->files[j->nfiles++];
+        trace_file *f = &j->files[j->nfiles];
         const int length = snprintf(f->path, sizeof f->path, "%s/%s", o->folder, names[i]->d_name);
         if (length >= (int)sizeof f->path) refuse(o->folder, "its name is too long");
         free(names[i]);
+        j->nfiles += read_file(f, o->partial);
     }
     free(names);
     if (!j->nfiles)
         refuse(o->folder,
                "no trace files (*.hktrace): to write some, run a job with HOCKET_TRACE=%s",
                o->folder);
-    for (size_t i = 0; i < j->nfiles; i++)
-        read_file(&j->files[i], o->partial);
 }
 
 /* ---- Owners and jobs */

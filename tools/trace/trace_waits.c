@@ -148,6 +148,7 @@ void trace_find_waits(const trace_job *job, trace_analysis *analysis)
                 finder.clocks[owner] = &job->clocks[c];
     for (size_t at = 0, n; (n = trace_instance(job, at)); at += n) {
         const trace_use *last = &job->uses[trace_last(job, at, n)];
+        if (n < job->files[last->file].head.ranks) continue; /* a missing rank may have been last */
         const trace_rank *late = &analysis->ranks[job->files[last->file].owner];
         for (size_t i = at; i < at + n; i++)
             add_wait(&finder, &job->uses[i], last, last->event->begin_ns == late->started_ns);

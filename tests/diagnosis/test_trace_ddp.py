@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`hocket doctor DIR` on real DDP jobs whose data loaders deliver in bursts."""
+
+import os
+import random
+import time
+
+import job
+import pytest
+from test_trace_checks import doctor, expect
+
+pytestmark = pytest.mark.unsanitized
+STEPS, BURST_S = 37, 0.06
+# Whether a rank's loader stalls before a step.
+LOADERS = {
+    "in turn": lambda rank, ranks, step: step % ranks == rank,
+    "all every fourth": lambda rank, ranks, step: step % 4 == 1,
+    "staggered": lambda rank, ranks, step: step % 6 == rank,
+    "random": lambda rank, ranks, step: random.Random(100 * step + rank).random() < 0.4,
+}
+# Layers, options of DDP, and all_reduces of gradients in a step.
+MODELS = {
+    "one bucket": (1, {}, 1),
+    "equal buckets": (3, {"bucket_cap_mb": 1}, 3),
+    "unused parameters": (1, {"find_unused_parameters": True}, 1),
+    "static graph": (1, {"static_graph": True}, 1),
+    "logs its loss": (1, {}, 1),
+}
+
+
+def train(folder, ranks, model, pause_s):
+    torch = pytest.importorskip("torch")
+    for module in "hocket.torch", "torch._dynamo":  # once, instead of in each rank
+        __import__(module)
+    dist = torch.distributed
+    layers, options, _ = MODELS[model]
+
+    def work():
+        rank = int(os.environ["RANK"])
+        dist.init_process_group("hocket", f"file://{folder}/store", rank=rank, world_size=ranks)
+        net = torch.nn.Sequential(*(torch.nn.Linear(512, 512, bias=False) for _ in range(layers)))
+        net = torch.nn.parallel.DistributedDataParallel(net, **options)
+        for step in range(STEPS):
+            time.sleep(0.02 + pause_s(rank, step))
+            loss = net(torch.ones(1, 512)).sum()
+            loss.backward()
+            if model == "logs its loss":
+                dist.all_reduce(loss.detach())
+        dist.destroy_process_group()
+
+    with job.Job({"HOCKET_TRACE": folder}) as processes:
+        for rank in range(ranks):
+            processes.fork(work, {"RANK": rank})
+        assert processes.wait(900) == [0] * ranks  # the first may build the extension
+    return doctor(folder)
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("model", MODELS)
+@pytest.mark.parametrize("loader", LOADERS)
+def test_healthy_job_with_bursty_loader(loader, model, tmp_path):
+    ranks = 2 + (list(LOADERS).index(loader) + list(MODELS).index(model)) % 3
+    stalls = LOADERS[loader]
+    checks = train(tmp_path, ranks, model, lambda rank, step: BURST_S * stalls(rank, ranks, step))
+    expect(checks, "straggler", "ok", "" if loader == "all every fourth" else "take turns")
+    expect(checks, "bucket-size", checks["bucket-size"]["verdict"], f" in {MODELS[model][2]} all_")
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("model", MODELS)
+def test_straggler_among_bursty_loaders(model, tmp_path):
+    def pause_s(rank, step):
+        return BURST_S * (LOADERS["random"](rank, 3, step) + 2 * (rank == 1))
+
+    expect(train(tmp_path, 3, model, pause_s), "straggler", "problem", "give rank 1")
