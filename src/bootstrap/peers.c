@@ -273,6 +273,29 @@ static void open_port(hki_handshake *h, hki_handshake_outcome *mine)
     hki_lock_give(&h->engine->lock);
 }
 
+/* Lets the transport select a network that all ranks have, and gathers their outcomes. */
+static hk_status select_network(hki_handshake *h, hki_handshake_outcome *mine,
+                                hki_handshake_outcome *all, char text[HKI_RENDEZVOUS_TEXT])
+{
+    hki_end *end = h->transport_end;
+    uint8_t offer[HKI_OFFER_BYTES], *offers = hki_alloc_unset(h->ranks * sizeof offer);
+    if (!offers) return hki_no_memory(text);
+    char error[160] = "";
+    uint32_t local_rank = 0;
+    for (uint32_t r = 0; r < h->rank; r++)
+        local_rank += h->hellos[r].machine == h->hellos[h->rank].machine;
+    hki_lock_take(&h->engine->lock);
+    end->ops->offer(end, offer);
+    hki_lock_give(&h->engine->lock);
+    const hk_status status = hki_peers_all_gather(h, offer, offers, sizeof offer, text);
+    hki_lock_take(&h->engine->lock);
+    mine->ok = !status && end->ops->select(end, offers, h->ranks, local_rank, error);
+    hki_lock_give(&h->engine->lock);
+    hki_free(offers);
+    snprintf(mine->error, sizeof mine->error, "%.*s", (int)sizeof mine->error - 1, error);
+    return status ? status : hki_peers_all_gather(h, mine, all, sizeof *mine, text);
+}
+
 static void unmap_peer(hki_handshake *h, hki_peer *peer)
 {
     if (!peer->view) return;
@@ -317,6 +340,9 @@ static hk_status exchange_outcomes(hki_handshake *h, hki_handshake_outcome *mine
         }
     open_port(h, mine);
     status = hki_peers_all_gather(h, mine, all, sizeof *mine, text);
+    if (!status) status = hki_handshake_ports(all, h->ranks, network, h->peers, text);
+    if (status || !h->transport_end || !h->transport_end->ops->offer) return status;
+    status = select_network(h, mine, all, text);
     return status ? status : hki_handshake_ports(all, h->ranks, network, h->peers, text);
 }
 

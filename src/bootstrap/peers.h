@@ -5,7 +5,7 @@
  *   2. Ranks of one host map each other's memory (share_memory.c).
  *   3. All ranks say whether this succeeded. If one rank of a host could not do it, the ranks of
  *      that host reach each other as if they were on different hosts. If any two ranks need a
- *      transport between hosts, all ranks say their ports.
+ *      transport between hosts, all ranks say their ports, and then select its network.
  * A rank that fails says so in round 3, and then all ranks fail together. In large jobs the
  * tables are relayed (relay.h).
  *
@@ -36,7 +36,7 @@ typedef struct hki_handshake {
     hki_job *job;                /* who takes over the peers takes it too */
     hki_peer *peers;             /* who takes them over, with their views, sets this to NULL */
     int *descriptors;            /* two by rank, for hki_share_memory: it must not fail half-way */
-    const hki_end *transport_end; /* of the transport between hosts; NULL: it has none */
+    hki_end *transport_end;      /* of the transport between hosts; NULL: it has none */
 } hki_handshake;
 
 /* Meets the other ranks and fills hellos and peers; text says why not. host: this rank listens, at

@@ -32,6 +32,8 @@ typedef struct hki_end {
     uint32_t mb_per_s, latency_ns; /* of its link, nominal; latency 0: links are probed instead */
 } hki_end;
 
+#define HKI_OFFER_BYTES 768
+
 typedef struct hki_end_ops {
     /* Opens it; NULL with text. epoll: descriptors in this set wake a sleeping rank; a transport
      * registers them with data 0. token: names this process. rank: in its first communicator. here:
@@ -48,6 +50,11 @@ typedef struct hki_end_ops {
     bool (*progress)(hki_end *);
     /* Makes whatever happens from now on wake the epoll set. `progress` follows. Optional. */
     void (*prepare_to_sleep)(hki_end *);
+    /* Optional, as a pair: describes the networks that this process can use, and then selects one
+     * from the unchecked offers of all ranks of a bootstrap. */
+    void (*offer)(hki_end *, uint8_t out[HKI_OFFER_BYTES]);
+    bool (*select)(hki_end *, const uint8_t *offers, uint32_t ranks, uint32_t local_rank,
+                   char error[160]);
 } hki_end_ops;
 
 /* What a transport may use for a communicator. All of it, but this struct itself, stays where it is
