@@ -131,6 +131,15 @@ if(TARGET rdma_test)
     set_tests_properties(${stem}_on_rdma PROPERTIES LABELS threads
                          ENVIRONMENT "${on_mock};HOCKET_TEST_NETWORK=ib")
   endforeach()
+  set(profile_table ${PROJECT_SOURCE_DIR}/tests/rdma/mock_verbs.h)
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${profile_table})
+  file(STRINGS ${profile_table} profile_rows REGEX "^    {\"")
+  foreach(row ${profile_rows})
+    string(REGEX MATCH "[a-z_]+" profile "${row}")
+    add_test(NAME conformance_on_rdma_${profile} COMMAND conformance_test rdma_3)
+    set_tests_properties(conformance_on_rdma_${profile} PROPERTIES
+                         ENVIRONMENT "${on_mock};MOCK_VERBS_PROFILE=${profile}")
+  endforeach()
   hocket_script_test(rdma/run_rdma_cli ${PROJECT_BINARY_DIR}/bin)
 endif()
 

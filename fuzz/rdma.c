@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * What an RDMA peer controls: setup messages, immediate data and the contents of the receive ring.
+ * What an RDMA peer controls: offers, setup messages, immediate data and the receive ring.
  * The input is a script of the peer's writes and this rank's calls. Whatever it says, messages must
  * lie in the ring or in a granted window, and the work queues must not overflow. */
 #include "base/wire.h"
 #include "net/ib/ib_fifo.h"
-#include "net/ib/ib_ports.h"
+#include "net/ib/ib_sources.h"
 
 #include <stdlib.h>
 
@@ -87,9 +87,13 @@ static void step(hki_ib_fifo *f, const uint8_t in[STEP_BYTES])
     if (action == PEER_WRITES) write_valid(f, m, in[3]);
     if (action <= PEER_WRITES_JUNK) {
         receives--;
+        const uint32_t immediate = action == PEER_WRITES ? hki_ib_immediate_pack(m) : hki_get32(in);
+        const bool truncated = in[3] == UINT8_MAX;
+        const uint32_t bytes = hki_ib_write_bytes(hki_ib_immediate_parse(immediate)) - truncated;
         complete(f, (hki_ibv_wc){.opcode = HKI_IBV_WC_RECV_RDMA_WITH_IMM,
-                                 .imm_data = action == PEER_WRITES ? hki_ib_immediate_pack(m)
-                                                                   : hki_get32(in)});
+                                 .byte_len = bytes,
+                                 .imm_data = immediate});
+        require(!truncated || f->fault);
     } else if (action == WRITE_COMPLETES && queued) {
         queued--;
         complete(f, (hki_ibv_wc){.wr_id = queued_ids[first_queued++ % DEPTH]});
@@ -142,6 +146,19 @@ static void fuzz_setup(const uint8_t *data, size_t size)
     require(!memcmp(first, second, sizeof first));
 }
 
+static void fuzz_offers(const uint8_t *data, size_t size)
+{
+    static const hki_ib_sources own = {
+        {{.network.prefix_bits = 64}, {.network = {.prefix_bits = 80, .flags = HKI_IB_INFINIBAND}}},
+        2};
+    uint8_t offers[2 * HKI_OFFER_BYTES] = {0};
+    for (size_t r = 0; size && r < 2; r++)
+        memcpy(offers + r * HKI_OFFER_BYTES, data + r * (size / 2),
+               hki_min(size / 2, HKI_OFFER_BYTES));
+    const hki_ib_source *selected = hki_ib_select_source(&own, offers, 2, (uint32_t)size);
+    require(selected == &own.at[0] || selected == &own.at[1]);
+}
+
 static void fuzz_filter(const uint8_t *data, size_t size)
 {
     const hki_ib_port port = {.device = "mlx5_0", .number = 1};
@@ -155,6 +172,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     fuzz_fifo(data, size);
     fuzz_setup(data, size);
+    fuzz_offers(data, size);
     fuzz_filter(data, size);
     return 0;
 }

@@ -127,11 +127,18 @@ static const hki_setting table[] = {
      .help = "Socket buffer size. auto leaves it to the kernel."},
     {"HOCKET_IB_HCA",
      TEXT("a list of NAME[:PORT] with name prefixes; ^ excludes, = matches whole names"),
-     .help = "RDMA ports to choose from. Unset: all. Each rank takes the nearest active one."},
+     .help = "RDMA ports to choose from. Unset: all. Ranks select a network that all have."},
     {"HOCKET_IB_GID_INDEX", TEXT("an index into the port's GID table, or auto or -1"),
      .default_value = "auto",
-     .help = "Source address of RDMA traffic. auto prefers RoCE v2 to v1, then IPv4 to IPv6 to "
-             "link-local addresses."},
+     .help = "Source address of RoCE traffic; ignored on InfiniBand. auto prefers routable "
+             "addresses, RoCE v2 to v1, and IPv4 to IPv6."},
+    {"HOCKET_IB_ADDR_RANGE", TEXT("a list of subnets such as 10.1.0.0/16; ^ excludes"),
+     .help = "Source addresses of RoCE traffic to choose from. Unset: all."},
+    {"HOCKET_IB_MTU", SIZE(256, 4096), .default_value = "4096",
+     .help = "Upper limit of the RDMA path MTU, for switches with a lower MTU than the ports. It "
+             "is rounded down to a power of two."},
+    {"HOCKET_IB_PCI_RELAXED_ORDERING", HKI_SETTING_SWITCH, .default_value = "on",
+     .help = "Registers memory with PCIe relaxed ordering, where libibverbs supports it."},
     {"HOCKET_IB_TIMEOUT", INTEGER(0, 31), .default_value = "20",
      .help = "An RDMA packet is retransmitted after 4.096 us times 2 to this power; 20 is 4.3 s. "
              "With 0, it never is."},
@@ -140,8 +147,9 @@ static const hki_setting table[] = {
     {"HOCKET_IB_SL", INTEGER(0, 15), .default_value = "0", .help = "InfiniBand service level."},
     {"HOCKET_IB_TC", INTEGER(0, 255), .default_value = "0",
      .help = "Traffic class of RDMA packets; on RoCE v2, the IP header's DSCP and ECN byte."},
-    {"HOCKET_IB_PKEY", INTEGER(0, 65535), .default_value = "0",
-     .help = "Index of the InfiniBand partition key in the port's table; not the key itself."},
+    {"HOCKET_IB_PKEY", TEXT("an index into the port's key table, a key such as 0x8012, or auto"),
+     .default_value = "auto",
+     .help = "InfiniBand partition. auto prefers the first in which all ranks are full members."},
     {"HOCKET_LIBIBVERBS", PATH("a file name, on or off"), .default_value = "on",
      .help = "The libibverbs to load. on is the system's."},
     {"HOCKET_TUNE", PATH("a file name, on or off"), .default_value = "on",

@@ -482,9 +482,10 @@ static void network_sockets(void **state)
 /* On the mock libibverbs in `make check`, and on a device in `make rdma-check`. */
 static void sweep_rdma(int ranks, const char *executor, bool lends)
 {
-    static hki_ib_port ports[HKI_IB_MAX_PORTS];
+    size_t ports;
     char error[160];
-    SKIP_IF(!hki_ib_list_ports(ports, error), error);
+    hki_free(hki_ib_list_ports(&ports, error));
+    SKIP_IF(!ports, error);
     const long calls = run(ranks, "ib", executor, lends, 0, false);
     print_message("%d ranks: %ld calls, %" PRIu64 " messages and %" PRIu64 " bytes by %s\n", ranks,
                   calls, remote.messages_sent, remote.bytes_sent, remote.transport);

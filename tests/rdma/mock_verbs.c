@@ -20,7 +20,12 @@
 #define EXPORT __attribute__((visibility("default")))
 #define REQUIRE(x) ((x) ? (void)0 : (fprintf(stderr, "mock verbs: not %s\n", #x), abort()))
 
-enum { MAX_OBJECTS = 4096, MAX_DEPTH = 260, MAX_INLINE = 96, GIDS = 4 };
+enum { MAX_OBJECTS = 4096, MAX_DEPTH = 260, MAX_INLINE = 96, GIDS = 4, VECTORS = 2 };
+
+typedef struct mock_context {
+    struct ibv_context context;
+    struct ibv_async_event event;
+} mock_context;
 
 typedef struct mock_pd {
     struct ibv_pd pd;
@@ -51,11 +56,12 @@ typedef struct mock_qp {
     struct ibv_qp_cap cap;
     struct ibv_qp_attr rtr;
     mock_write writes[MAX_DEPTH];
-    uint32_t first, queued, unpolled, receives, sq_psn;
+    uint32_t first, queued, unpolled, receives, sq_psn, lookups;
+    uint16_t pkey;
     uint64_t receive_id;
 } mock_qp;
 
-EXPORT mock_verbs_control mock_verbs;
+EXPORT mock_verbs_control mock_verbs = {.lid = 7};
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 /* Keys and queue pair numbers are not reused; they index these tables modulo their size. */
@@ -63,6 +69,7 @@ static mock_mr *regions[MAX_OBJECTS];
 static mock_qp *pairs[MAX_OBJECTS];
 static mock_cq *queues[MAX_OBJECTS];
 static uint32_t last_key, last_pair, last_queue, max_queue;
+static _Atomic unsigned gid_moves;
 static struct ibv_device devices[] = {{.name = "mock1", .ibdev_path = MOCK_SYSFS "/mock1"},
                                       {.name = "mock0", .ibdev_path = MOCK_SYSFS "/mock0"}};
 
@@ -95,6 +102,42 @@ static int destroy(void *object)
 }
 
 static bool is_roce(const struct ibv_context *context) { return context->device == &devices[1]; }
+
+/* ---- Profiles and asynchronous events */
+
+static void raise_async_event(void *context, int type, void *element)
+{
+    LOCKED;
+    mock_context *c = context;
+    c->event = (struct ibv_async_event){.element.qp = element, .event_type = type};
+    if (!element) c->event.element.port_num = 1;
+    eventfd_write(c->context.async_fd, 1);
+}
+
+__attribute__((constructor)) static void select_profile(void)
+{
+    const char *name = getenv("MOCK_VERBS_PROFILE");
+    for (size_t i = 0; name && i < sizeof mock_verbs_profiles / sizeof *mock_verbs_profiles; i++)
+        if (!strcmp(name, mock_verbs_profiles[i].name)) mock_verbs.profile = mock_verbs_profiles[i];
+    REQUIRE(!name || mock_verbs.profile.name);
+    mock_verbs.raise_event = raise_async_event;
+}
+
+EXPORT int ibv_get_async_event(struct ibv_context *context, struct ibv_async_event *event)
+{
+    if (eventfd_read(context->async_fd, &(eventfd_t){0})) return -1;
+    LOCKED;
+    *event = ((mock_context *)context)->event;
+    mock_verbs.objects++;
+    return 0;
+}
+
+EXPORT void ibv_ack_async_event(struct ibv_async_event *event) { mock_verbs.objects--; }
+
+EXPORT const char *ibv_event_type_str(enum ibv_event_type event)
+{
+    return event == IBV_EVENT_CQ_ERR ? "CQ error" : "other event";
+}
 
 /* ---- Data path */
 
@@ -130,7 +173,8 @@ static enum ibv_wc_status deliver(const mock_qp *q, const mock_write *w)
 {
     mock_qp *peer = peer_of(q);
     if (q->qp.state == IBV_QPS_ERR) return IBV_WC_WR_FLUSH_ERR;
-    if (!peer || mock_verbs.drop_packets) return IBV_WC_RETRY_EXC_ERR;
+    if (!peer || mock_verbs.drop_packets || !((q->pkey | peer->pkey) & 0x8000))
+        return IBV_WC_RETRY_EXC_ERR;
     REQUIRE(peer->qp.state >= IBV_QPS_RTR && peer_of(peer) == q && peer->rtr.rq_psn == q->sq_psn);
     REQUIRE(peer->receives);
     size_t bytes = 0;
@@ -142,8 +186,9 @@ static enum ibv_wc_status deliver(const mock_qp *q, const mock_write *w)
         void *to = access_memory(peer, w->wr.wr.rdma.rkey, w->wr.wr.rdma.remote_addr + bytes,
                                  s->length, IBV_ACCESS_REMOTE_WRITE);
         if (!from || !to) return from ? IBV_WC_REM_ACCESS_ERR : IBV_WC_LOC_PROT_ERR;
-        memcpy(to, from, s->length);
-        bytes += s->length;
+        const bool truncated = mock_verbs.truncate_from && s->length >= mock_verbs.truncate_from;
+        memcpy(to, from, s->length - truncated);
+        bytes += s->length - truncated;
     }
     peer->receives--;
     complete(queue_of(peer), (struct ibv_wc){.wr_id = peer->receive_id,
@@ -163,6 +208,7 @@ static void run_writes(mock_qp *q)
         if (status || !mock_verbs.drop_acks)
             complete(queue_of(q), (struct ibv_wc){.wr_id = w->wr.wr_id,
                                                   .status = status,
+                                                  .vendor_err = status ? 0x81 : 0,
                                                   .opcode = IBV_WC_RDMA_WRITE});
     }
 }
@@ -184,6 +230,7 @@ static int post_send(struct ibv_qp *qp, struct ibv_send_wr *wr, struct ibv_send_
     mock_write *w = &q->writes[(q->first + q->queued++) % MAX_DEPTH];
     q->unpolled++;
     w->wr = *wr;
+    if (mock_verbs.profile.inlines_one_piece && wr->send_flags & IBV_SEND_INLINE) w->wr.num_sge = 1;
     for (size_t i = 0, bytes = 0; i < (size_t)wr->num_sge; bytes += wr->sg_list[i++].length) {
         const struct ibv_sge s = w->pieces[i] = wr->sg_list[i];
         REQUIRE(s.length); /* devices take 0 for 2 GiB */
@@ -258,8 +305,11 @@ EXPORT void ibv_ack_cq_events(struct ibv_cq *cq, unsigned int nevents)
 EXPORT struct ibv_device **ibv_get_device_list(int *num_devices)
 {
     struct ibv_device **list = create(3 * sizeof(struct ibv_device *));
-    for (int i = 0; list && i < 2; i++)
+    for (int i = 0; list && i < 2; i++) {
         list[i] = &devices[i];
+        if (list[i]->transport_type != mock_verbs.transport_type)
+            list[i]->transport_type = mock_verbs.transport_type;
+    }
     if (num_devices) *num_devices = 2;
     return list;
 }
@@ -268,9 +318,11 @@ EXPORT void ibv_free_device_list(struct ibv_device **list) { destroy(list); }
 
 EXPORT struct ibv_context *ibv_open_device(struct ibv_device *device)
 {
-    struct ibv_context *context = create(sizeof *context);
+    struct ibv_context *context = create(sizeof(mock_context));
     if (context)
         *context = (struct ibv_context){.device = device,
+                                        .async_fd = eventfd(0, EFD_CLOEXEC),
+                                        .num_comp_vectors = VECTORS,
                                         .ops = {.poll_cq = poll_cq,
                                                 .req_notify_cq = req_notify_cq,
                                                 .post_send = post_send,
@@ -278,30 +330,41 @@ EXPORT struct ibv_context *ibv_open_device(struct ibv_device *device)
     return context;
 }
 
-EXPORT int ibv_close_device(struct ibv_context *context) { return destroy(context); }
+EXPORT int ibv_close_device(struct ibv_context *context)
+{
+    close(context->async_fd);
+    return destroy(context);
+}
 
 EXPORT int ibv_query_device(struct ibv_context *context, struct ibv_device_attr *device_attr)
 {
     *device_attr = (struct ibv_device_attr){.phys_port_cnt = is_roce(context) ? 1 : 2};
+    if (mock_verbs.profile.foreign_ports && !is_roce(context)) device_attr->phys_port_cnt = 100;
     return fails() ? EIO : 0;
 }
 
 EXPORT int ibv_query_port(struct ibv_context *context, uint8_t port_num,
                           struct _compat_ibv_port_attr *port_attr)
 {
-    const bool roce = is_roce(context);
+    const bool roce = is_roce(context) || mock_verbs.profile.foreign_ports;
+    const bool active = roce || (port_num == 1 && !mock_verbs.profile.roce_only);
     *(struct ibv_port_attr *)port_attr = (struct ibv_port_attr){
-        .state = port_num == 1 ? IBV_PORT_ACTIVE : IBV_PORT_DOWN,
+        .state = active ? IBV_PORT_ACTIVE : IBV_PORT_DOWN,
         .active_mtu = IBV_MTU_4096,
         .gid_tbl_len = GIDS,
         .pkey_tbl_len = 2,
-        .lid = roce ? 0 : 7,
+        .lid = roce ? 0 : (uint16_t)mock_verbs.lid,
+        .flags = mock_verbs.profile.needs_grh ? IBV_QPF_GRH_REQUIRED : 0,
         .link_layer = roce ? IBV_LINK_LAYER_ETHERNET : IBV_LINK_LAYER_INFINIBAND};
     return fails() ? EIO : 0;
 }
 
 static union ibv_gid gid_at(const struct ibv_context *context, int index)
 {
+    /* Some drivers show an unused entry like this. */
+    if (mock_verbs.profile.foreign_ports && !is_roce(context))
+        return (union ibv_gid){.raw = {0xfe, 0x80}};
+    if (mock_verbs.profile.gid_moves && gid_moves % 2 && index % 2) index = GIDS - index;
     if (index == 0) return (union ibv_gid){.raw = {0xfe, 0x80, [15] = 1}};
     if (index == 1 || !is_roce(context)) return (union ibv_gid){0};
     return (union ibv_gid){.raw = {[10] = 0xff, 0xff, 192, 0, 2, 1}};
@@ -311,6 +374,19 @@ EXPORT int ibv_query_gid(struct ibv_context *context, uint8_t port_num, int inde
                          union ibv_gid *gid)
 {
     *gid = gid_at(context, index);
+    return fails() ? -1 : 0;
+}
+
+static uint16_t pkey_at(int index)
+{
+    return index != mock_verbs.keys_swapped ? 0x8012
+           : mock_verbs.profile.partitioned ? 0x7fff
+                                            : 0xffff;
+}
+
+EXPORT int ibv_query_pkey(struct ibv_context *context, uint8_t port_num, int index, __be16 *pkey)
+{
+    *pkey = htobe16(pkey_at(index));
     return fails() ? -1 : 0;
 }
 
@@ -352,7 +428,17 @@ EXPORT struct ibv_mr *ibv_reg_mr(struct ibv_pd *pd, void *addr, size_t length, i
     *m = (mock_mr){{pd->context, pd, addr, length, 0, last_key, last_key}, access};
     regions[last_key % MAX_OBJECTS] = m;
     *pinned += length;
+    mock_verbs.relaxed_regions += !!(access & IBV_ACCESS_RELAXED_ORDERING);
     return &m->mr;
+}
+
+EXPORT struct ibv_mr *ibv_reg_mr_iova2(struct ibv_pd *pd, void *addr, size_t length, uint64_t iova,
+                                       unsigned int access)
+{
+    REQUIRE(iova == (uintptr_t)addr);
+    errno = EINVAL;
+    if (mock_verbs.profile.strict_ordering && access & IBV_ACCESS_RELAXED_ORDERING) return NULL;
+    return ibv_reg_mr(pd, addr, length, (int)access);
 }
 
 EXPORT int ibv_dereg_mr(struct ibv_mr *mr)
@@ -384,7 +470,8 @@ EXPORT struct ibv_cq *ibv_create_cq(struct ibv_context *context, int cqe, void *
     LOCKED;
     mock_cq *c = create(sizeof *c);
     if (!c) return NULL;
-    REQUIRE(cqe <= 2 * MAX_DEPTH);
+    REQUIRE(cqe <= 2 * MAX_DEPTH && comp_vector < context->num_comp_vectors);
+    mock_verbs.vectors |= 1U << comp_vector;
     for (last_queue = 0; queues[last_queue];)
         last_queue++;
     if (last_queue > max_queue) max_queue = last_queue;
@@ -416,6 +503,7 @@ EXPORT struct ibv_qp *ibv_create_qp(struct ibv_pd *pd, struct ibv_qp_init_attr *
     const struct ibv_qp_init_attr *a = qp_init_attr;
     REQUIRE(a->qp_type == IBV_QPT_RC && a->send_cq == a->recv_cq && a->sq_sig_all);
     REQUIRE(a->cap.max_send_wr <= MAX_DEPTH && a->cap.max_send_sge <= 2);
+    if (mock_verbs.profile.grants_less_inline) qp_init_attr->cap.max_inline_data = 32;
     errno = EINVAL;
     mock_qp *q = a->cap.max_inline_data > MAX_INLINE ? NULL : create(sizeof *q);
     if (!q) return NULL;
@@ -437,8 +525,11 @@ static void connect_pair(mock_qp *q, const struct ibv_qp_attr *attr)
     if (is_roce(q->qp.context))
         REQUIRE(route->is_global && route->grh.hop_limit && !memcmp(&route->grh.dgid, &gid, 16));
     else
-        REQUIRE(route->dlid == 7);
-    REQUIRE(route->port_num == 1 && attr->path_mtu == IBV_MTU_4096);
+        REQUIRE(route->dlid == mock_verbs.lid &&
+                (route->is_global || !mock_verbs.profile.needs_grh));
+    REQUIRE(route->port_num == 1 && attr->path_mtu <= IBV_MTU_4096);
+    mock_verbs.path_mtu = attr->path_mtu;
+    gid_moves++;
     q->rtr = *attr;
     mock_verbs.service_level = route->sl;
     mock_verbs.traffic_class = route->grh.traffic_class;
@@ -458,9 +549,16 @@ EXPORT int ibv_modify_qp(struct ibv_qp *qp, struct ibv_qp_attr *attr, int attr_m
     if (fails()) return EIO;
     REQUIRE(attr->qp_state == qp->state + 1 && attr->qp_state <= IBV_QPS_RTS);
     REQUIRE(attr_mask == (IBV_QP_STATE | masks[attr->qp_state]));
+    if (attr->qp_state == IBV_QPS_RTR && is_roce(qp->context)) {
+        if (!gid_at(qp->context, attr->ah_attr.grh.sgid_index).global.interface_id) return ENODATA;
+        if (mock_verbs.lookups_fail ||
+            (mock_verbs.profile.slow_lookup && ((mock_qp *)qp)->lookups++ < 4))
+            return ETIMEDOUT;
+    }
     qp->state = attr->qp_state;
     if (qp->state == IBV_QPS_INIT) {
         REQUIRE(attr->qp_access_flags == IBV_ACCESS_REMOTE_WRITE);
+        ((mock_qp *)qp)->pkey = pkey_at(attr->pkey_index);
         mock_verbs.pkey_index = attr->pkey_index;
     } else if (qp->state == IBV_QPS_RTR) {
         connect_pair((mock_qp *)qp, attr);

@@ -3,6 +3,8 @@
 #include "mock_verbs.h"
 #include "rdma_support.h"
 
+#include "os/os.h"
+
 #include <dlfcn.h>
 #include <sys/resource.h>
 
@@ -35,15 +37,20 @@ static void sum_body(member *s)
 static void settings_reach_the_queue_pair(void **state)
 {
     static const char *const settings[][2] = {
-        {"HOCKET_IB_HCA", "^mock1"}, {"HOCKET_IB_TIMEOUT", "14"}, {"HOCKET_IB_RETRY_CNT", "3"},
-        {"HOCKET_IB_SL", "5"},       {"HOCKET_IB_TC", "106"},     {"HOCKET_IB_PKEY", "1"}};
+        {"HOCKET_IB_HCA", "^mock1"},  {"HOCKET_IB_TIMEOUT", "14"},
+        {"HOCKET_IB_RETRY_CNT", "3"}, {"HOCKET_IB_SL", "5"},
+        {"HOCKET_IB_TC", "106"},      {"HOCKET_IB_PKEY", "1"},
+        {"HOCKET_IB_MTU", "1500"},    {"HOCKET_IB_PCI_RELAXED_ORDERING", "0"}};
     with_transport(2, "ib", sum_body);
     assert_true(mock->timeout == 20 && mock->retry_count == 6 && mock->gid_index == 0);
+    assert_true(mock->path_mtu == HKI_IBV_MTU_4096 && mock->vectors == 3 && mock->relaxed_regions);
+    mock->relaxed_regions = 0;
     for (size_t i = 0; i < HKI_COUNT(settings); i++)
         setenv(settings[i][0], settings[i][1], 1);
     with_transport(2, "ib", sum_body);
     assert_true(mock->timeout == 14 && mock->retry_count == 3 && mock->gid_index == 3);
     assert_true(mock->service_level == 5 && mock->traffic_class == 106 && mock->pkey_index == 1);
+    assert_true(128 << mock->path_mtu == 1024 && !mock->relaxed_regions);
     setenv("HOCKET_IB_GID_INDEX", "2", 1);
     with_transport(2, "ib", sum_body);
     assert_int_equal(mock->gid_index, 2);
@@ -78,15 +85,17 @@ static void a_blocked_network_names_device_and_gids(void **state)
 {
     setenv("HOCKET_IB_HCA", "mock0", 1);
     mock->drop_packets = true;
-    expect_failure(failing_body, "RDMA from mock0:1 (GID 3, 192.0.2.1) to GID 192.0.2.1: transport "
-                                 "retry counter exceeded. Check that HOCKET_IB_HCA and");
+    expect_failure(failing_body,
+                   "RDMA from mock0:1 (GID 3, 192.0.2.1) to GID 192.0.2.1: transport "
+                   "retry counter exceeded (vendor error 0x81). Check that HOCKET_IB_HCA and");
     unsetenv("HOCKET_IB_HCA");
 }
 
 static void other_link_layer_body(member *s)
 {
     hki_lock_take(&s->comm->engine->lock);
-    if (s->rank) transport_of(s->comm)->device->port.attr.link_layer = HKI_IBV_LINK_LAYER_ETHERNET;
+    if (s->rank)
+        transport_of(s->comm)->device->source.port.attr.link_layer = HKI_IBV_LINK_LAYER_ETHERNET;
     hki_lock_give(&s->comm->engine->lock);
     pthread_barrier_wait(s->barrier);
     failing_body(s);
@@ -95,6 +104,155 @@ static void other_link_layer_body(member *s)
 static void mixed_link_layers_are_refused(void **state)
 {
     expect_failure(other_link_layer_body, "one port is InfiniBand and the other RoCE");
+}
+
+static void other_subnet_body(member *s)
+{
+    hki_lock_take(&s->comm->engine->lock);
+    hki_ib_source *source = &transport_of(s->comm)->device->source;
+    source->gid_index = 1; /* unused, so that the prefix is not read again */
+    source->gid.gid.raw[7] = (uint8_t)s->rank;
+    hki_lock_give(&s->comm->engine->lock);
+    pthread_barrier_wait(s->barrier);
+    failing_body(s);
+}
+
+static void infiniband_errors_name_lids(void **state)
+{
+    expect_failure(other_subnet_body, "InfiniBand routers are not supported");
+    mock->drop_packets = true;
+    expect_failure(failing_body, "mock1:1 (LID 7, fe80::1, partition 0xffff) to LID 7 (fe80::1)");
+}
+
+static void short_tails_body(member *s)
+{
+    int32_t *data;
+    OK(s, hk_mem_alloc(s->comm, COUNT * sizeof *data, (void **)&data));
+    for (int tail = 1; tail <= 16; tail++)
+        for (size_t slots = 0; slots <= 4; slots += 2)
+            CHECK(s, sums_correctly(s, data, slots * HKI_IB_SLOT_BYTES / 4 + (size_t)tail, tail));
+}
+
+static void every_profile_delivers_short_tails(void **state)
+{
+    for (size_t i = 0; i < HKI_COUNT(mock_verbs_profiles); i++) {
+        mock->profile = mock_verbs_profiles[i];
+        print_message("%s\n", mock->profile.name);
+        with_transport(2, "ib", short_tails_body);
+    }
+}
+
+static void sum_with(const char *variable, const char *value)
+{
+    setenv(variable, value, 1);
+    with_transport(2, "ib", sum_body);
+    unsetenv(variable);
+}
+
+static void gid_and_partition_settings_are_checked(void **state)
+{
+    sum_with("HOCKET_IB_GID_INDEX", "3");
+    assert_true(mock->gid_index == 0 && mock->pkey_index == 0);
+    sum_with("HOCKET_IB_PKEY", "0x12");
+    assert_int_equal(mock->pkey_index, 1);
+    expect_refusal("HOCKET_IB_PKEY", "0x8013", "0x8013 selects no partition of mock1:1");
+    expect_refusal("HOCKET_IB_PKEY", "0x12z", "is no partition key index");
+    mock->profile.roce_only = true;
+    sum_with("HOCKET_IB_ADDR_RANGE", "10.0.0.0/8,fe80::/10");
+    assert_int_equal(mock->gid_index, 0);
+    expect_refusal("HOCKET_IB_ADDR_RANGE", "10.0.0.0/8", "mock0:1: give the subnet of 192.0.2.1");
+    expect_refusal("HOCKET_IB_GID_INDEX", "255", "HOCKET_IB_GID_INDEX=255 is no GID of mock0:1");
+    expect_refusal("HOCKET_IB_GID_INDEX", "first", ": unset it, or use 3 (192.0.2.1)");
+    mock->profile.foreign_ports = true;
+    expect_refusal("HOCKET_IB_HCA", "mock1:100", "mock1:100 has no GID");
+}
+
+static void an_unsupported_device_is_named(void **state)
+{
+    mock->transport_type = HKI_IBV_TRANSPORT_IWARP;
+    expect_refusal("HOCKET_IB_HCA", "mock", "mock0 is an iWARP device");
+}
+
+static void short_direct_write_body(member *s)
+{
+    int32_t *data;
+    OK(s, hk_mem_alloc(s->comm, COUNT * sizeof *data, (void **)&data));
+    const hk_status status = hk_broadcast(data, data, COUNT, HK_I32, 0, s->comm, NULL, NULL);
+    pthread_barrier_wait(s->barrier);
+    CHECK(s, !s->rank || status == HK_CORRUPT);
+}
+
+static void a_short_write_is_corrupt(void **state)
+{
+    mock->truncate_from = 1;
+    expect_failure(failing_body, "sent invalid data");
+    mock->truncate_from = 1024;
+    with_transport(2, "ib", short_direct_write_body);
+}
+
+static void reconfigured_body(member *s)
+{
+    mock->lid = 9;
+    mock->keys_swapped = true;
+    mock->raise_event(transport_of(s->comm)->device->context, HKI_IBV_EVENT_PORT_ERR, NULL);
+    hki_lock_take(&s->comm->engine->lock);
+    hki_ib_events_read(transport_of(s->comm)->device, hki_now_us() + 1000000);
+    hki_lock_give(&s->comm->engine->lock);
+    sum_body(s);
+}
+
+static void new_connections_follow_the_subnet_manager(void **state)
+{
+    mock->profile.partitioned = true;
+    with_transport(2, "ib", reconfigured_body);
+    assert_int_equal(mock->pkey_index, 0);
+}
+
+static void cancelled_lookup_body(member *s)
+{
+    hk_options options = HK_OPTIONS_INIT;
+    options.timeout_us = 100000;
+    CHECK(s, hk_barrier(s->comm, &options, NULL) == HK_TIMEOUT);
+}
+
+static void a_lookup_is_not_retried_forever(void **state)
+{
+    mock->profile.roce_only = true;
+    mock->lookups_fail = true;
+    setenv("HOCKET_IB_TIMEOUT", "10", 1);
+    expect_failure(failing_body, "timed out. Check that HOCKET_IB_HCA");
+    setenv("HOCKET_IB_TIMEOUT", "31", 1); /* hours */
+    with_transport(2, "ib", cancelled_lookup_body);
+    unsetenv("HOCKET_IB_TIMEOUT");
+}
+
+static int event_type;
+
+static void event_body(member *s)
+{
+    char token = 0;
+    if (s->rank) OK(s, hk_recv(&token, 1, HK_U8, 0, s->comm, NULL, NULL));
+    if (!s->rank) OK(s, hk_send(&token, 1, HK_U8, 1, s->comm, NULL, NULL));
+    pthread_barrier_wait(s->barrier);
+    hk_status status = HK_OK;
+    if (s->rank) {
+        const hki_ib_fifo *f = &transport_of(s->comm)->connections->fifo;
+        mock->raise_event(f->qp->context, event_type,
+                          event_type == HKI_IBV_EVENT_CQ_ERR ? (void *)f->cq : f->qp);
+        status = hk_recv(&token, 1, HK_U8, 0, s->comm, NULL, NULL);
+    }
+    pthread_barrier_wait(s->barrier);
+    CHECK(s, !s->rank || (status && strstr(hk_last_error(s->comm), expected)));
+}
+
+static void fatal_events_fail_a_waiting_call(void **state)
+{
+    event_type = HKI_IBV_EVENT_DEVICE_FATAL;
+    expect_failure(event_body, "mock1:1, whose device reported a fatal error");
+    event_type = HKI_IBV_EVENT_CQ_ERR;
+    expect_failure(event_body, "a queue pair on mock1:1: CQ error");
+    while (++event_type <= HKI_IBV_EVENT_QP_ACCESS_ERR)
+        expect_failure(event_body, "a queue pair on mock1:1: other event");
 }
 
 static void set_pin_limit(size_t bytes)
@@ -219,6 +377,11 @@ static int reset_mock(void **state)
     mock->fail_in = 0;
     mock->drop_packets = mock->drop_acks = false;
     mock->max_pinned = 0;
+    mock->profile = (mock_verbs_profile){0};
+    mock->keys_swapped = mock->lookups_fail = false;
+    mock->truncate_from = 0;
+    mock->transport_type = HKI_IBV_TRANSPORT_IB;
+    mock->lid = 7;
     return mock->objects != 0;
 }
 
@@ -231,6 +394,14 @@ int main(int argc, char **argv)
         TEST(an_inactive_port_is_refused),
         TEST(a_blocked_network_names_device_and_gids),
         TEST(mixed_link_layers_are_refused),
+        TEST(every_profile_delivers_short_tails),
+        TEST(gid_and_partition_settings_are_checked),
+        TEST(an_unsupported_device_is_named),
+        TEST(a_short_write_is_corrupt),
+        TEST(new_connections_follow_the_subnet_manager),
+        TEST(a_lookup_is_not_retried_forever),
+        TEST(fatal_events_fail_a_waiting_call),
+        TEST(infiniband_errors_name_lids),
         TEST(a_low_pin_limit_is_explained),
         TEST(a_pinned_buffer_gives_way_to_connections),
         TEST(a_send_completes_if_only_its_acknowledgement_is_lost),

@@ -4,7 +4,8 @@
  * hk_mem_alloc. Half-way, the last rank injects a fault. Prints one line: its traffic, or its
  * error.
  *
- * usage: rdma_rank STEPS [kill|pause|fork|fork-kill] */
+ * usage: rdma_rank STEPS [kill|pause|fork|fork-kill]
+ *        rdma_rank STEPS run PROGRAM ARGUMENT...   afterwards, all ranks make new connections */
 #include <hocket/hocket.h>
 #include <inttypes.h>
 #include <signal.h>
@@ -61,6 +62,24 @@ static void inject(const char *fault, const int32_t *shared, int gate[2])
     if (strstr(fault, "kill")) raise(SIGKILL);
 }
 
+/* Runs a command on the last rank, and continues on a duplicate that connects only afterwards. The
+ * old communicator stays open and unused, since the command may break its connections. */
+static bool run_and_reconnect(hk_comm **comm, char **command)
+{
+    hk_comm *copy;
+    if (hk_comm_dup(*comm, &copy) || hk_barrier(*comm, NULL, NULL)) return false;
+    *comm = copy;
+    const int last = hk_comm_ranks(copy) - 1;
+    int status = 1;
+    if (hk_comm_rank(copy) == last) {
+        if (!fork()) _exit(execvp(*command, command));
+        wait(&status);
+        if (status) exit(1);
+    }
+    return !hk_broadcast(&status, &status, 1, HK_I32, last, copy, NULL, NULL) &&
+           sum(copy, ordinary, MAX_COUNT, 1);
+}
+
 static int report_error(hk_comm *comm)
 {
     printf("%s\n", hk_last_error(comm));
@@ -84,6 +103,7 @@ int main(int argc, char **argv)
         if (!sum(comm, step % 2 ? shared : ordinary, counts[step % 5], step))
             return report_error(comm);
     }
+    if (argc > 3 && !run_and_reconnect(&comm, argv + 3)) return report_error(comm);
     if (gate[1] >= 0) close(gate[1]);
     wait(&child_status);
     hk_stats_t stats = {.size = sizeof stats};

@@ -37,4 +37,15 @@ static inline void assert_contains(const char *text, const char *part)
     if (!strstr(text, part)) fail_msg("'%s' lacks '%s'", text, part);
 }
 
+static inline void expect_refusal(const char *variable, const char *value, const char *text)
+{
+    hk_comm *comms[2];
+    setenv(variable, value, 1);
+    const hk_status status = create_pair(comms);
+    unsetenv(variable);
+    assert_int_not_equal(status, HK_OK);
+    assert_contains(hk_last_error(NULL), "rank 0");
+    assert_contains(hk_last_error(NULL), text);
+}
+
 #endif

@@ -303,23 +303,10 @@ static void a_message_wakes_the_completion_channel(void **state)
     with_transport(2, "ib", wakeup_body);
 }
 
-static void expect_refusal(const char *variable, const char *value, const char *text)
-{
-    hk_comm *comms[2];
-    setenv(variable, value, 1);
-    const hk_status status = create_pair(comms);
-    unsetenv(variable);
-    assert_int_not_equal(status, HK_OK);
-    assert_contains(hk_last_error(NULL), "rank 0");
-    assert_contains(hk_last_error(NULL), text);
-}
-
 static void unusable_settings_are_refused(void **state)
 {
     expect_refusal("HOCKET_SECURITY", "private", " is not encrypted");
     expect_refusal("HOCKET_PACE", "1gbit", " has no rate limit: unset HOCKET_PACE");
-    expect_refusal("HOCKET_IB_GID_INDEX", "255", "HOCKET_IB_GID_INDEX=255 is no GID of ");
-    expect_refusal("HOCKET_IB_GID_INDEX", "first", ": unset it, or use ");
     expect_refusal("HOCKET_IB_HCA", "absent", "HOCKET_IB_HCA=absent selects no port: name one of ");
     expect_refusal("HOCKET_IB_HCA", "a:b", "is invalid: write");
     expect_refusal("HOCKET_IB_PKEY", "65535", "is no partition key index");
@@ -328,9 +315,10 @@ static void unusable_settings_are_refused(void **state)
 
 static int require_port(void **state)
 {
-    static hki_ib_port ports[HKI_IB_MAX_PORTS];
+    size_t ports;
     char error[160];
-    if (hki_ib_list_ports(ports, error)) return 0;
+    hki_free(hki_ib_list_ports(&ports, error));
+    if (ports) return 0;
     print_error("%s; `make check` runs this test on a mock\n", error);
     return 1;
 }

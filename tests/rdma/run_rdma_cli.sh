@@ -29,8 +29,13 @@ refused() {
 refused 'no libibverbs with HOCKET_LIBIBVERBS=off: unset it' HOCKET_LIBIBVERBS=off
 refused 'no libibverbs with HOCKET_LIBIBVERBS=libm.so.6' HOCKET_LIBIBVERBS=libm.so.6
 refused 'no active port among mock1:2: check the link and the subnet manager' HOCKET_IB_HCA=mock1:2
-refused 'HOCKET_IB_GID_INDEX=1 is no GID of mock1:1: unset it, or use 0 (fe80::1)' \
+HOCKET_IB_HCA=mock0 refused \
+    'HOCKET_IB_GID_INDEX=1 is no GID of mock0:1: unset it, or use 3 (192.0.2.1)' \
     HOCKET_IB_GID_INDEX=1
+# shellcheck disable=SC2016
+expect 0 'RDMA uses mock0:1, because not all ranks are in the subnet of the faster mock1:1' \
+    'rank 1 lacks InfiniBand' hocket run -n 2 --transport ib -- \
+    sh -c '[ "$HOCKET_RANK" = 0 ] || export MOCK_VERBS_PROFILE=container; exec rdma_rank 0'
 expect 3 'rank [01] of 2: RDMA on mock1:1 is not encrypted.*HOCKET_SECURITY=secret' private \
     env HOCKET_SECURITY=private hocket run -n 2 --transport ib -- rdma_rank 1
 expect 0 'whose link has 50000 MB/s' 'nominal rate' \

@@ -189,7 +189,8 @@ def blocked_roce(cluster: Cluster) -> str:
 
 def unroutable_gid(cluster: Cluster) -> str:
     command = f"{cluster.program('tests/rdma_rank')} 10"
-    results = cluster.job(command, (0, 1), {}, {"HOCKET_IB_GID_INDEX": 0})
+    settings = [{"HOCKET_IB_GID_INDEX": index, "HOCKET_IB_TIMEOUT": 14} for index in (1, 0)]
+    results = cluster.job(command, (0, 1), *settings)
     return first_error(results, "rxe0:1", "fe80::", "HOCKET_IB_GID_INDEX")
 
 
@@ -201,6 +202,61 @@ def inactive_port(cluster: Cluster) -> str:
             result.expect(0, "correct")
         results = cluster.job(command, (0, 1), {}, {"HOCKET_IB_HCA": "rxe1"})
     return first_error(results, "rank 1 cannot use RDMA: no active port among rxe1:1")
+
+
+def with_host_number(command: str) -> str:
+    """Sets $n to 1 on the first guest and to 2 on the second."""
+    return f"n=$(($(tr -dc 0-9 < /proc/sys/kernel/hostname) + 1)) && {command}"
+
+
+def selected_sources(cluster: Cluster, arguments: str = "5", **env: object) -> list[str]:
+    """Runs a job, and returns each host's port and address."""
+    command = f"{cluster.program('tests/rdma_rank')} {arguments}"
+    results = cluster.job(command, (0, 1), {"HOCKET_DEBUG": "INFO", **env})
+    pattern = r"RDMA port (\S+): .* GID \d+ \((\S+)\)"
+    return [" ".join(re.findall(pattern, r.expect(0, "correct"))[0]) for r in results]
+
+
+def unreachable_port(cluster: Cluster, address: str) -> str:
+    """Each host gets an active port that leads nowhere, and comes first by name."""
+    add = "ip link add rail0 type veth peer name rail1 && ip link set rail1 up"
+    add += " && ip link set rail0 up && rdma link add rail type rxe netdev rail0"
+    if address:
+        add += f" && ip address add {address} dev rail0"
+    with changed(cluster, with_host_number(add), "rdma link del rail && ip link del rail0"):
+        ports = cluster.hosts[0].run(f"{cluster.program('bin/hocket')} info rdma").expect()
+        assert re.search(r"rail:1.* active", ports), ports
+        sources = selected_sources(cluster)
+    assert sources == ["rxe0:1 192.0.2.1", "rxe0:1 192.0.2.2"], sources
+    return ", ".join(sources)
+
+
+def subnet_per_host(cluster: Cluster) -> str:
+    change = (
+        "ip address {0} 198.18.$n.1/24 dev eth0 && "
+        "ip route {0} 198.18.$((3 - n)).0/24 via 192.0.2.$((3 - n))"
+    )
+    with changed(cluster, *(with_host_number(change.format(verb)) for verb in ("add", "del"))):
+        sources = selected_sources(cluster, HOCKET_IB_ADDR_RANGE="198.18.0.0/16")
+    assert sources == ["rxe0:1 198.18.1.1", "rxe0:1 198.18.2.1"], sources
+    return ", ".join(sources)
+
+
+def moved_gid(cluster: Cluster) -> str:
+    """Live queue pairs keep the entry of a removed address, so it returns at another index."""
+    add, remove = (
+        with_host_number(f"ip address {v} 198.18.0.$n/24 dev eth0") for v in ("add", "del")
+    )
+    entry = "grep -ls ffff:c612:0002 /sys/class/infiniband/rxe0/ports/1/gids/* | grep ."
+    present = f"until {entry}; do sleep 0.1; done"
+    flap = f"{remove} && while {entry}; do sleep 0.1; done && {add} && {present}"
+    with changed(cluster, add, remove):
+        before = Path(cluster.hosts[1].run(present).expect().strip()).name
+        arguments = f"5 run sh -c {shlex.quote(flap)}"
+        selected_sources(cluster, arguments, HOCKET_IB_ADDR_RANGE="198.18.0.0/24")
+        after = Path(cluster.hosts[1].run(present).expect().strip()).name
+    assert before != after, f"the GID stayed at index {before}"
+    return f"from index {before} to {after}"
 
 
 def case(name, function, /, *marks, **arguments):
@@ -230,6 +286,10 @@ CASES = [
     case("RoCE blocked", blocked_roce, VM_ONLY),
     case("unroutable GID", unroutable_gid, VM_ONLY),
     case("inactive port", inactive_port, VM_ONLY),
+    case("port without address", unreachable_port, VM_ONLY, address=""),
+    case("port on a private subnet", unreachable_port, VM_ONLY, address="198.19.$n.1/24"),
+    case("a subnet per host", subnet_per_host, VM_ONLY),
+    case("GID moves", moved_gid, VM_ONLY),
     case("PyTorch", pytorch, FULL_ONLY),
     case("speed", speed.bandwidth, FULL_ONLY),
 ]

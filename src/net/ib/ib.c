@@ -12,12 +12,12 @@ static bool accepts(const hki_joining *j, const hki_ib_device *d)
         return hki_reject(j->error, 160,
                           "RDMA on %s is not encrypted, as HOCKET_SECURITY=private demands: use "
                           "HOCKET_TRANSPORT=auto, or HOCKET_SECURITY=secret",
-                          d->port.name);
+                          d->source.port.name);
     if (j->rate)
         return hki_reject(j->error, 160,
                           "RDMA on %s has no rate limit: unset HOCKET_PACE, or use "
                           "HOCKET_TRANSPORT=auto",
-                          d->port.name);
+                          d->source.port.name);
     return true;
 }
 
@@ -52,6 +52,7 @@ static void *join(const hki_joining *j)
     }
     for (uint32_t r = 0; r < shape->ranks; r++)
         c->remote_ranks += j->peers[r]->group != j->peers[shape->rank]->group;
+    hki_ib_device_fix_source(d);
     hki_ib_memory_open(d, j->segment);
     d->comms = c;
     hki_ib_memory_make_room(d);

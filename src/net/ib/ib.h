@@ -11,12 +11,11 @@
 
 #include "net/control/board.h"
 #include "net/ib/ib_fifo.h"
-#include "net/ib/ib_ports.h"
+#include "net/ib/ib_sources.h"
 #include "net/ib/ib_worker.h"
 
 /* With 8 slots, both rings and the queues of a connection then pin less than 1 MiB. */
 #define HKI_IB_SLOT_BYTES ((size_t)60 << 10)
-#define HKI_IB_GID_TEXT 64
 
 typedef struct hki_ib_comm hki_ib_comm;
 
@@ -32,11 +31,15 @@ typedef struct hki_ib_registration {
 typedef struct hki_ib_device {
     hki_end end; /* first */
     const hki_verbs *verbs;
-    hki_ib_port port;
-    hki_ibv_gid gid;
-    uint8_t gid_index, timeout, retry_count, service_level, traffic_class;
-    uint16_t pkey_index;
-    hki_ibv_context *context;
+    uint32_t rank; /* in its first communicator */
+    hki_ib_sources candidates;
+    hki_ib_source source; /* as it was listed: connections look up what can change */
+    bool source_fixed;
+    uint8_t timeout, retry_count, service_level, traffic_class, max_mtu;
+    bool relaxed_ordering;
+    bool failed; /* it has reported a fatal event */
+    uint64_t next_events_us;
+    hki_ibv_context *context; /* NULL: the selected port could not be opened */
     hki_ibv_pd *pd;
     /* Every completion queue is armed, or has an unread event here. */
     hki_ibv_comp_channel *events;
@@ -103,8 +106,16 @@ extern const hki_transport hki_transport_ib;
 
 /* ---- ib_device.c */
 extern const hki_end_ops hki_ib_device_ops;
+/* Keeps the current source until the device is closed, and logs it. */
+void hki_ib_device_fix_source(hki_ib_device *);
+
+/* ---- ib_events.c */
+/* Records fatal asynchronous events in the device or their connection, and logs all. */
+void hki_ib_events_read(hki_ib_device *, uint64_t now_us);
 
 /* ---- ib_memory.c */
+/* Registers memory as ibv_reg_mr does, with relaxed ordering if possible. */
+hki_ibv_mr *hki_ib_register(const hki_ib_device *, void *memory, size_t bytes, int access);
 /* Returns the region that covers this memory of hk_mem_alloc, and registers its whole allocation on
  * first use. NULL: it is other memory, or cannot be pinned. */
 const hki_ibv_mr *hki_ib_region(hki_ib_device *, const void *memory, size_t bytes);

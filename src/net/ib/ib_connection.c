@@ -48,7 +48,8 @@ hki_ib_connection *hki_ib_connection_to(hki_ib_comm *c, uint32_t peer, uint32_t 
 
 /* ---- Setup */
 
-/* Devices do not report how much they can send inline, so this tries ever less. */
+/* Devices do not report how much they can send inline, so this tries ever less. Some grant less
+ * than they accept. */
 static hki_ibv_qp *create_queue_pair(const hki_ib_device *d, hki_ib_fifo *f)
 {
     for (uint32_t bytes = MAX_INLINE_BYTES;; bytes = bytes > 32 ? bytes / 2 : 0) {
@@ -59,9 +60,28 @@ static hki_ibv_qp *create_queue_pair(const hki_ib_device *d, hki_ib_fifo *f)
             .qp_type = HKI_IBV_QPT_RC,
             .sq_sig_all = 1};
         hki_ibv_qp *qp = d->verbs->create_qp(d->pd, &attr);
-        f->inline_bytes = bytes;
+        f->inline_bytes = (uint32_t)hki_min(bytes, attr.cap.max_inline_data);
         if (qp || !bytes) return qp;
     }
+}
+
+/* Returns the source as it is now: the subnet manager can change LID, prefix and key table. What
+ * cannot be read, as during a link flap, keeps its first value. The worker looks up a RoCE GID. */
+static hki_ib_source current_source(const hki_ib_device *d)
+{
+    hki_ib_source s = d->source;
+    hki_ibv_port_attr attr = {0};
+    if (!d->verbs->query_port(d->context, s.port.number, &attr) &&
+        attr.state == HKI_IBV_PORT_ACTIVE) {
+        s.port.attr.lid = attr.lid;
+        s.port.attr.active_mtu = attr.active_mtu;
+    }
+    if (hki_ib_is_roce(&s.port)) return s;
+    hki_ib_gid gid;
+    if (hki_ib_read_gid(d->context, &s.port, s.gid_index, &gid)) s.gid = gid;
+    const int index = hki_ib_find_pkey(d->context, &s.port, s.network.pkey, s.pkey_index);
+    if (index >= 0) s.pkey_index = (uint16_t)index;
+    return s;
 }
 
 static void create(hki_ib_connection *k)
@@ -69,19 +89,23 @@ static void create(hki_ib_connection *k)
     const hki_ib_device *d = k->comm->device;
     const hki_verbs *verbs = d->verbs;
     hki_ib_fifo *f = &k->fifo;
+    const hki_ib_source source = current_source(d);
+    const int vectors = d->context->num_comp_vectors;
     const int entries = (int)(hki_ib_send_depth(f) + hki_ib_receive_depth(f));
-    if (!(k->send_mr = verbs->reg_mr(d->pd, f->send_ring, ring_bytes(f), 0)) ||
-        !(k->receive_mr = verbs->reg_mr(d->pd, f->receive_ring, ring_bytes(f),
-                                        HKI_IBV_ACCESS_LOCAL_WRITE | HKI_IBV_ACCESS_REMOTE_WRITE)))
+    if (!(k->send_mr = hki_ib_register(d, f->send_ring, ring_bytes(f), 0)) ||
+        !(k->receive_mr = hki_ib_register(d, f->receive_ring, ring_bytes(f),
+                                          HKI_IBV_ACCESS_LOCAL_WRITE |
+                                              HKI_IBV_ACCESS_REMOTE_WRITE)))
         return hki_ib_fifo_fail(f, HKI_IB_CANNOT_PIN, errno);
     /* Hardware queues are pinned too. */
-    if (!(f->cq = verbs->create_cq(d->context, entries, k, d->events, 0)) ||
+    if (!(f->cq = verbs->create_cq(d->context, entries, k, d->events,
+                                   vectors > 0 ? (int)d->rank % vectors : 0)) ||
         !(f->qp = create_queue_pair(d, f)))
         return hki_ib_fifo_fail(f, errno == ENOMEM ? HKI_IB_CANNOT_PIN : HKI_IB_VERB_FAILED, errno);
     hki_ibv_qp_attr attr = {.qp_state = HKI_IBV_QPS_INIT,
                             .qp_access_flags = HKI_IBV_ACCESS_REMOTE_WRITE,
-                            .pkey_index = d->pkey_index,
-                            .port_num = d->port.number};
+                            .pkey_index = source.pkey_index,
+                            .port_num = d->source.port.number};
     int error = verbs->modify_qp(f->qp, &attr,
                                  HKI_IBV_QP_STATE | HKI_IBV_QP_ACCESS_FLAGS |
                                      HKI_IBV_QP_PKEY_INDEX | HKI_IBV_QP_PORT);
@@ -92,15 +116,16 @@ static void create(hki_ib_connection *k)
     hki_random(random, sizeof random);
     f->lkey = k->send_mr->lkey;
     f->seed = random[0];
-    k->address = (hki_ib_address){.gid = d->gid,
-                                  .ring = (uintptr_t)f->receive_ring,
-                                  .rkey = k->receive_mr->rkey,
-                                  .qpn = f->qp->qp_num,
-                                  .psn = random[1] >> 8,
-                                  .seed = f->seed,
-                                  .lid = d->port.attr.lid,
-                                  .mtu = (uint8_t)d->port.attr.active_mtu,
-                                  .roce = hki_ib_is_roce(&d->port)};
+    k->address = (hki_ib_address){
+        .gid = source.gid.gid,
+        .ring = (uintptr_t)f->receive_ring,
+        .rkey = k->receive_mr->rkey,
+        .qpn = f->qp->qp_num,
+        .psn = random[1] >> 8,
+        .seed = f->seed,
+        .lid = source.port.attr.lid,
+        .mtu = (uint8_t)hki_min((uint8_t)source.port.attr.active_mtu, d->max_mtu),
+        .roce = hki_ib_is_roce(&d->source.port)};
     k->state = HKI_IB_CREATED;
 }
 
@@ -109,7 +134,9 @@ static void begin_transition(hki_ib_connection *k)
     hki_ib_device *d = k->comm->device;
     const hki_ib_address *own = &k->address, *peer = &k->fifo.peer;
     if (own->roce != peer->roce) return hki_ib_fifo_fail(&k->fifo, HKI_IB_OTHER_LINK_LAYER, 0);
-    const bool other_subnet = memcmp(own->gid.raw, peer->gid.raw, 8) != 0;
+    if (!own->roce && memcmp(own->gid.raw, peer->gid.raw, 8) != 0)
+        return hki_ib_fifo_fail(&k->fifo, HKI_IB_OTHER_SUBNET, 0);
+    k->transition.source = &d->source;
     k->transition.qp = k->fifo.qp;
     k->transition.attr = (hki_ibv_qp_attr){
         .path_mtu = (int)hki_min(own->mtu, peer->mtu),
@@ -121,14 +148,14 @@ static void begin_transition(hki_ib_connection *k)
         .timeout = d->timeout,
         .retry_cnt = d->retry_count,
         .ah_attr = {.grh = {.dgid = peer->gid,
-                            .sgid_index = d->gid_index,
+                            .sgid_index = d->source.gid_index,
                             .hop_limit = HOP_LIMIT,
                             .traffic_class = d->traffic_class},
                     .dlid = peer->lid,
                     .sl = d->service_level,
-                    .is_global = own->roce || other_subnet ||
-                                 (d->port.attr.flags & HKI_IBV_QPF_GRH_REQUIRED),
-                    .port_num = d->port.number}};
+                    .is_global = own->roce ||
+                                 (d->source.port.attr.flags & HKI_IBV_QPF_GRH_REQUIRED),
+                    .port_num = d->source.port.number}};
     hki_ib_worker_submit(&d->worker, &k->transition);
     k->state = HKI_IB_CONNECTING;
 }

@@ -9,59 +9,37 @@
 
 static bool read_settings(hki_ib_device *d, char error[160])
 {
-    uint64_t timeout, retries, level, class, pkey;
+    uint64_t timeout, retries, level, class, mtu, relaxed;
     if (!hki_env_value("HOCKET_IB_TIMEOUT", NULL, &timeout, error) ||
         !hki_env_value("HOCKET_IB_RETRY_CNT", NULL, &retries, error) ||
         !hki_env_value("HOCKET_IB_SL", NULL, &level, error) ||
         !hki_env_value("HOCKET_IB_TC", NULL, &class, error) ||
-        !hki_env_value("HOCKET_IB_PKEY", NULL, &pkey, error))
+        !hki_env_value("HOCKET_IB_MTU", NULL, &mtu, error) ||
+        !hki_env_value("HOCKET_IB_PCI_RELAXED_ORDERING", NULL, &relaxed, error))
         return false;
     d->timeout = (uint8_t)timeout;
     d->retry_count = (uint8_t)retries;
     d->service_level = (uint8_t)level;
     d->traffic_class = (uint8_t) class;
-    d->pkey_index = (uint16_t)pkey;
-    if (!pkey || pkey < d->port.attr.pkey_tbl_len) return true;
-    return hki_reject(error, 160, "HOCKET_IB_PKEY=%u is no partition key index of %s: use 0 to %d",
-                      d->pkey_index, d->port.name, d->port.attr.pkey_tbl_len - 1);
+    d->relaxed_ordering = relaxed;
+    for (d->max_mtu = HKI_IBV_MTU_256; mtu >= 512; mtu /= 2)
+        d->max_mtu++;
+    return true;
 }
 
-static bool select_port(hki_ib_device *d, uint32_t rank, char error[160])
+/* Begins with the source that suits this host alone. Ranks that are threads keep it. */
+static bool list_candidates(hki_ib_device *d, char error[160])
 {
-    const char *filter;
-    if (!hki_ib_filter_read(&filter, error)) return false;
-    hki_ib_port *ports = hki_alloc(HKI_IB_MAX_PORTS * sizeof *ports);
-    if (!ports) return hki_reject(error, 160, "out of memory");
-    const size_t n = hki_ib_list_ports(ports, error);
-    const hki_ib_port *port = n ? hki_ib_select_port(ports, n, filter, rank, error) : NULL;
-    const bool found = port;
-    if (found) d->port = *port;
+    hki_ib_filters filters;
+    if (!hki_ib_filters_read(&filters, error)) return false;
+    size_t n;
+    hki_ib_port *ports = hki_ib_list_ports(&n, error);
+    const bool found = ports && hki_ib_list_sources(ports, n, &filters, &d->candidates, error);
     hki_free(ports);
-    return found;
-}
-
-static bool select_gid(hki_ib_device *d, char error[160])
-{
-    hki_ib_gid gids[HKI_IB_MAX_GIDS];
-    const size_t n = hki_ib_list_gids(d->context, &d->port, gids);
-    const int best = hki_ib_select_gid(gids, n, hki_ib_is_roce(&d->port));
-    if (best < 0)
-        return hki_reject(error, 160, "%s has no GID: give its network interface an IP address",
-                          d->port.name);
-    const char *given = hki_env_text("HOCKET_IB_GID_INDEX", NULL);
-    const bool automatic = hki_name_is(given, "auto") || hki_name_is(given, "default") ||
-                           !strcmp(given, "-1");
-    uint64_t index = (uint64_t)best;
-    if (!automatic &&
-        (!hki_parse_integer(given, 0, n - 1, &index) || !hki_ib_gid_valid(&gids[index]))) {
-        char text[HKI_IB_GID_TEXT];
-        hki_address_unpack(gids[best].gid.raw, text);
-        return hki_reject(error, 160,
-                          "HOCKET_IB_GID_INDEX=%.12s is no GID of %s: unset it, or use %d (%s)",
-                          given, d->port.name, best, text);
-    }
-    d->gid_index = (uint8_t)index;
-    d->gid = gids[index].gid;
+    if (!found) return false;
+    uint8_t offer[HKI_OFFER_BYTES];
+    hki_ib_offer_pack(d->candidates.at, d->candidates.n, offer);
+    d->source = *hki_ib_select_source(&d->candidates, offer, 1, 0);
     return true;
 }
 
@@ -69,23 +47,17 @@ static bool fail(const hki_ib_device *d, const char *action, int code, char erro
 {
     char why[HKI_WHY];
     hki_why_text(-code, why);
-    return hki_reject(error, 160, "cannot %s %s: %s", action, d->port.name, why);
+    return hki_reject(error, 160, "cannot %s %s: %s", action, d->source.port.name, why);
 }
 
 static bool open_context(hki_ib_device *d, char error[160])
 {
-    hki_ibv_device **devices = d->verbs->get_device_list(NULL);
-    errno = ENODEV;
-    for (size_t i = 0; devices && devices[i] && !d->context; i++)
-        if (!strcmp(devices[i]->name, d->port.device))
-            d->context = d->verbs->open_device(devices[i]);
-    const int code = errno;
-    if (devices) d->verbs->free_device_list(devices);
-    if (!d->context) return fail(d, "open", code, error);
+    if (!(d->context = hki_ib_open_port(&d->source.port))) return fail(d, "open", errno, error);
     if (!(d->pd = d->verbs->alloc_pd(d->context)) ||
         !(d->events = d->verbs->create_comp_channel(d->context)))
         return fail(d, "set up", errno, error);
     int result = hki_set_nonblocking(d->events->fd);
+    if (!result) result = hki_set_nonblocking(d->context->async_fd);
     if (!result) result = hki_epoll_add(d->epoll, d->events->fd, true, false, 0);
     if (!result) result = hki_epoll_add(d->epoll, d->worker.doorbell, true, false, 0);
     return !result || fail(d, "wait for", -result, error);
@@ -99,19 +71,27 @@ static bool check_memory_limit(hki_ib_device *d, char error[160])
     return !code;
 }
 
-static void close_device(hki_end *end)
+static void close_context(hki_ib_device *d)
 {
-    hki_ib_device *d = (hki_ib_device *)end;
-    HKI_ASSERT(!d->comms);
-    hki_ib_memory_close(d);
     if (d->events) {
         hki_epoll_del(d->epoll, d->events->fd);
         hki_epoll_del(d->epoll, d->worker.doorbell);
         d->verbs->destroy_comp_channel(d->events);
     }
-    hki_ib_worker_stop(&d->worker);
     if (d->pd) d->verbs->dealloc_pd(d->pd);
     if (d->context) d->verbs->close_device(d->context);
+    d->events = NULL;
+    d->pd = NULL;
+    d->context = NULL;
+}
+
+static void close_device(hki_end *end)
+{
+    hki_ib_device *d = (hki_ib_device *)end;
+    HKI_ASSERT(!d->comms);
+    hki_ib_memory_close(d);
+    close_context(d);
+    hki_ib_worker_stop(&d->worker);
     hki_free(d);
 }
 
@@ -130,22 +110,61 @@ static hki_end *open_device(int epoll, uint64_t token, uint32_t rank, bool here,
         return NULL;
     }
     d->epoll = epoll;
+    d->rank = rank;
     d->verbs = hki_verbs_load();
     if (d->verbs) protect_from_fork(d->verbs);
     const int worker = hki_ib_worker_start(&d->worker);
-    if (!select_port(d, rank, error) || !d->verbs ||
+    if (!list_candidates(d, error) || !d->verbs ||
         (worker && !fail(d, "start a thread for", -worker, error)) || !read_settings(d, error) ||
-        !open_context(d, error) || !select_gid(d, error) || !check_memory_limit(d, error)) {
+        !open_context(d, error) || !check_memory_limit(d, error)) {
         close_device(&d->end);
         return NULL;
     }
-    char gid[HKI_IB_GID_TEXT];
-    hki_address_unpack(d->gid.raw, gid);
-    d->end.mb_per_s = d->port.mb_per_s;
-    d->end.latency_ns = hki_ib_latency_ns(&d->port);
-    HKI_LOG(INFO, INIT, rank, "RDMA port %s: %s, %u MB/s, GID %u (%s)", d->port.name,
-            hki_ib_link_layer(&d->port), d->port.mb_per_s, d->gid_index, gid);
     return &d->end;
+}
+
+void hki_ib_device_fix_source(hki_ib_device *d)
+{
+    if (d->source_fixed) return;
+    d->source_fixed = true;
+    const hki_ib_port *port = &d->source.port, *best = &d->candidates.at->port;
+    char gid[HKI_IB_GID_TEXT];
+    hki_address_unpack(d->source.gid.gid.raw, gid);
+    d->end.mb_per_s = port->mb_per_s;
+    d->end.latency_ns = hki_ib_latency_ns(port);
+    HKI_LOG(INFO, INIT, d->rank, "RDMA port %s: %s, %u MB/s, GID %u (%s), partition index %u",
+            port->name, hki_ib_link_layer(port), port->mb_per_s, d->source.gid_index, gid,
+            d->source.pkey_index);
+    if (best->mb_per_s > port->mb_per_s)
+        HKI_LOG(WARN, NET, d->rank,
+                "RDMA uses %s, because not all ranks are in the subnet of the faster %s. If that "
+                "is routed, select it with HOCKET_IB_HCA",
+                port->name, best->name);
+}
+
+static void offer_sources(hki_end *end, uint8_t out[HKI_OFFER_BYTES])
+{
+    const hki_ib_device *d = (hki_ib_device *)end;
+    if (d->source_fixed)
+        hki_ib_offer_pack(&d->source, 1, out);
+    else
+        hki_ib_offer_pack(d->candidates.at, d->candidates.n, out);
+}
+
+static bool select_source(hki_end *end, const uint8_t *offers, uint32_t ranks, uint32_t local_rank,
+                          char error[160])
+{
+    hki_ib_device *d = (hki_ib_device *)end;
+    if (d->source_fixed) return true;
+    const hki_ib_source *source = hki_ib_select_source(&d->candidates, offers, ranks, local_rank);
+    if (strcmp(source->port.device, d->source.port.device) != 0) close_context(d);
+    d->source = *source;
+    if (!d->context && !open_context(d, error)) {
+        close_context(d);
+        return false;
+    }
+    hki_ib_device_fix_source(d);
+    return true;
 }
 
 static bool progress(hki_end *end)
@@ -162,6 +181,7 @@ static bool progress(hki_end *end)
 static void prepare_to_sleep(hki_end *end)
 {
     const hki_ib_device *d = (hki_ib_device *)end;
+    if (!d->context) return;
     hki_ibv_cq *cq;
     for (void *connection; !d->verbs->get_cq_event(d->events, &cq, &connection);) {
         d->verbs->ack_cq_events(cq, 1);
@@ -183,4 +203,6 @@ const hki_end_ops hki_ib_device_ops = {.open = open_device,
                                        .close = close_device,
                                        .announce_exit = announce_exit,
                                        .progress = progress,
-                                       .prepare_to_sleep = prepare_to_sleep};
+                                       .prepare_to_sleep = prepare_to_sleep,
+                                       .offer = offer_sources,
+                                       .select = select_source};

@@ -58,14 +58,15 @@ static bool can_post(const hki_ib_fifo *f)
 static void post_write(hki_ib_fifo *f, hki_ib_kind kind, uint32_t value, hki_ibv_sge *pieces, int n,
                        uint64_t address, uint32_t rkey)
 {
-    const size_t bytes = (n > 0 ? pieces[0].length : 0) + (size_t)(n > 1 ? pieces[1].length : 0);
+    /* irdma in rdma-core 37 to 43 sends only the first piece of an inline request. */
+    const bool inlined = n == 1 && pieces->length <= f->inline_bytes;
     hki_ibv_send_wr *bad;
     hki_ibv_send_wr wr = {
         .wr_id = kind == HKI_IB_EAGER || kind == HKI_IB_DIRECT ? WR_MESSAGE : WR_CONTROL,
         .sg_list = pieces,
         .num_sge = n,
         .opcode = HKI_IBV_WR_RDMA_WRITE_WITH_IMM,
-        .send_flags = bytes && bytes <= f->inline_bytes ? HKI_IBV_SEND_INLINE : 0,
+        .send_flags = inlined ? HKI_IBV_SEND_INLINE : 0,
         .imm_data = hki_ib_immediate_pack((hki_ib_immediate){kind, f->credits_due, value}),
         .remote_addr = address,
         .rkey = rkey};
@@ -200,7 +201,10 @@ static bool on_write(hki_ib_fifo *f, hki_ib_immediate m)
 
 static void on_completion(hki_ib_fifo *f, const hki_ibv_wc *wc)
 {
-    if (wc->status) return hki_ib_fifo_fail(f, HKI_IB_WORK_FAILED, wc->status);
+    if (wc->status) {
+        f->vendor_error = wc->vendor_err;
+        return hki_ib_fifo_fail(f, HKI_IB_WORK_FAILED, wc->status);
+    }
     if (wc->wr_id != WR_RECEIVE) {
         f->work_requests--;
         if (wc->wr_id == WR_MESSAGE)
@@ -208,8 +212,10 @@ static void on_completion(hki_ib_fifo *f, const hki_ibv_wc *wc)
         return;
     }
     f->writable = true; /* the write may have overtaken the peer's setup message */
-    if (wc->opcode == HKI_IBV_WC_RECV_RDMA_WITH_IMM &&
-        on_write(f, hki_ib_immediate_parse(wc->imm_data)))
+    const hki_ib_immediate m = hki_ib_immediate_parse(wc->imm_data);
+    if (wc->byte_len != hki_ib_write_bytes(m))
+        hki_ib_fifo_fail(f, HKI_IB_WRONG_LENGTH, (int)wc->byte_len);
+    else if (wc->opcode == HKI_IBV_WC_RECV_RDMA_WITH_IMM && on_write(f, m))
         post_receive(f);
     else
         hki_ib_fifo_fail(f, HKI_IB_CORRUPT, 0);

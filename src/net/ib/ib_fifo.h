@@ -32,7 +32,10 @@ typedef enum hki_ib_fault {
     HKI_IB_VERB_FAILED,  /* `code` is an errno value */
     HKI_IB_CANNOT_PIN,   /* the same for the registration of the rings */
     HKI_IB_CANNOT_ROUTE, /* the same for connecting the queue pair */
-    HKI_IB_OTHER_LINK_LAYER
+    HKI_IB_WRONG_LENGTH, /* a write had `code` bytes, unlike what its immediate data says */
+    HKI_IB_FATAL_EVENT,  /* `code` is the type of an asynchronous event */
+    HKI_IB_OTHER_LINK_LAYER,
+    HKI_IB_OTHER_SUBNET
 } hki_ib_fault;
 
 typedef struct hki_ib_fifo {
@@ -50,6 +53,7 @@ typedef struct hki_ib_fifo {
     /* The first fault ends all activity. */
     hki_ib_fault fault;
     int code;
+    uint32_t vendor_error; /* of a failed work completion */
     /* Sender. */
     uint64_t committed, posted, completed;
     uint64_t confirmed;        /* messages that the peer received before it finalized */

@@ -12,6 +12,17 @@
 
 #define QUEUE_BYTES ((size_t)56 << 10) /* that hardware pins for a connection, estimated */
 
+/* Relaxed ordering is safe, because nothing is read before its completion. */
+hki_ibv_mr *hki_ib_register(const hki_ib_device *d, void *memory, size_t bytes, int access)
+{
+    if (d->relaxed_ordering && d->verbs->reg_mr_iova2) {
+        hki_ibv_mr *mr = d->verbs->reg_mr_iova2(d->pd, memory, bytes, (uintptr_t)memory,
+                                                (unsigned)access | HKI_IBV_ACCESS_RELAXED_ORDERING);
+        if (mr || errno == ENOMEM) return mr;
+    }
+    return d->verbs->reg_mr(d->pd, memory, bytes, access);
+}
+
 int hki_ib_try_pinning(const hki_ib_device *d, size_t bytes)
 {
     void *memory = hki_map_for_pinning(bytes);
@@ -57,17 +68,17 @@ void hki_ib_pin_error(const hki_ib_device *d, int error, size_t bytes, char *out
     const unsigned long long limit_kib = limit >> 10;
     const unsigned long long needed_kib = limit_kib + hki_round_up(bytes, (size_t)1 << 20) / 1024;
     if (limit == UINT64_MAX || (error != ENOMEM && error != EPERM))
-        snprintf(out, cap, "cannot register memory with %s: %s: see `dmesg`", d->port.name,
+        snprintf(out, cap, "cannot register memory with %s: %s: see `dmesg`", d->source.port.name,
                  strerror(error));
     else if (bytes)
         snprintf(out, cap,
                  "cannot pin memory for %s: raise `ulimit -l` from %llu to %llu or unlimited",
-                 d->port.name, limit_kib, needed_kib);
+                 d->source.port.name, limit_kib, needed_kib);
     else
         snprintf(out, cap,
                  "cannot pin memory for %s: raise `ulimit -l` from %llu to 3072 per peer, or "
                  "unlimited",
-                 d->port.name, limit_kib);
+                 d->source.port.name, limit_kib);
 }
 
 static void remove_registration(hki_ib_device *d, hki_ib_registration **at)
@@ -107,8 +118,8 @@ static hki_ib_registration *add_registration(hki_ib_device *d, const void *memor
     if (!r) return NULL;
     uint8_t *start = d->segment->base + piece->offset;
     *r = (hki_ib_registration){.start = start, .bytes = piece->bytes};
-    r->mr = d->verbs->reg_mr(d->pd, start, r->bytes,
-                             HKI_IBV_ACCESS_LOCAL_WRITE | HKI_IBV_ACCESS_REMOTE_WRITE);
+    r->mr = hki_ib_register(d, start, r->bytes,
+                            HKI_IBV_ACCESS_LOCAL_WRITE | HKI_IBV_ACCESS_REMOTE_WRITE);
     const int error = r->mr ? ENOMEM : errno;
     if (r->mr && !leaves_room(d)) {
         d->verbs->dereg_mr(r->mr);

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Lists RDMA ports through libibverbs and sysfs, and selects among them. */
+ * Lists RDMA ports through libibverbs and sysfs, and reads their tables. */
 #include "net/ib/ib_ports.h"
 
 #include "os/numa.h"
 #include "os/os.h"
 
+#include <endian.h>
 #include <stdlib.h>
 
 enum { PATH_BYTES = 320 };
@@ -26,16 +27,27 @@ static void read_sysfs(hki_ib_port *port)
     port->distance = hki_numa_distance(HKI_NUMA_FOLDER, port->numa_node, &cpus);
 }
 
+static int grow_list(hki_ib_port **ports, size_t n, size_t more)
+{
+    hki_ib_port *grown = hki_alloc((n + more) * sizeof *grown);
+    if (!grown) return ENOMEM;
+    if (n) memcpy(grown, *ports, n * sizeof *grown);
+    hki_free(*ports);
+    *ports = grown;
+    return 0;
+}
+
 /* Appends a device's ports, and returns 0 or an errno value. */
-static int list_device(const hki_verbs *verbs, hki_ibv_device *device, hki_ib_port *ports,
+static int list_device(const hki_verbs *verbs, hki_ibv_device *device, hki_ib_port **ports,
                        size_t *n)
 {
     hki_ibv_context *context = verbs->open_device(device);
     if (!context) return errno ? errno : EIO;
     hki_ibv_device_attr attr = {0};
-    const int error = verbs->query_device(context, &attr);
-    for (unsigned k = 1; !error && k <= attr.phys_port_cnt && *n < HKI_IB_MAX_PORTS; k++) {
-        hki_ib_port *port = &ports[*n];
+    int error = verbs->query_device(context, &attr);
+    if (!error) error = grow_list(ports, *n, attr.phys_port_cnt);
+    for (unsigned k = 1; !error && k <= attr.phys_port_cnt; k++) {
+        hki_ib_port *port = *ports + *n;
         *port = (hki_ib_port){.number = (uint8_t)k};
         if (verbs->query_port(context, port->number, &port->attr)) continue;
         snprintf(port->device, sizeof port->device, "%s", device->name);
@@ -55,7 +67,7 @@ static int compare_ports(const void *a, const void *b)
     return order ? order : x->number - y->number;
 }
 
-size_t hki_ib_list_ports(hki_ib_port ports[HKI_IB_MAX_PORTS], char error[160])
+static size_t list_devices(hki_ib_port **ports, char error[160])
 {
     const hki_verbs *verbs = hki_verbs_load();
     if (!verbs) {
@@ -74,15 +86,47 @@ size_t hki_ib_list_ports(hki_ib_port ports[HKI_IB_MAX_PORTS], char error[160])
     hki_ibv_device **devices = verbs->get_device_list(NULL);
     for (size_t i = 0; devices && devices[i]; i++) {
         /* iWARP needs a connection manager, and EFA has no reliable connections. */
-        if (devices[i]->transport_type != HKI_IBV_TRANSPORT_IB) continue;
+        if (devices[i]->transport_type != HKI_IBV_TRANSPORT_IB) {
+            hki_reject(error, 160, "%.24s is %s, not InfiniBand or RoCE: use HOCKET_TRANSPORT=auto",
+                       devices[i]->name,
+                       devices[i]->transport_type == HKI_IBV_TRANSPORT_IWARP
+                           ? "an iWARP device"
+                           : "a device such as EFA or usNIC");
+            continue;
+        }
         const int failure = list_device(verbs, devices[i], ports, &n);
         if (failure)
             hki_reject(error, 160, "cannot open %.24s (%s): check the access to /dev/infiniband",
                        devices[i]->name, strerror(failure));
     }
     if (devices) verbs->free_device_list(devices);
-    qsort(ports, n, sizeof *ports, compare_ports);
     return n;
+}
+
+hki_ib_port *hki_ib_list_ports(size_t *n, char error[160])
+{
+    hki_ib_port *ports = NULL;
+    *n = list_devices(&ports, error);
+    if (!ports || !*n) {
+        hki_free(ports);
+        return NULL;
+    }
+    qsort(ports, *n, sizeof *ports, compare_ports);
+    return ports;
+}
+
+hki_ibv_context *hki_ib_open_port(const hki_ib_port *port)
+{
+    const hki_verbs *verbs = hki_verbs_load();
+    hki_ibv_device **devices = verbs->get_device_list(NULL);
+    hki_ibv_context *context = NULL;
+    errno = ENODEV;
+    for (size_t i = 0; devices && devices[i] && !context; i++)
+        if (!strcmp(devices[i]->name, port->device)) context = verbs->open_device(devices[i]);
+    const int code = errno;
+    if (devices) verbs->free_device_list(devices);
+    errno = code;
+    return context;
 }
 
 /* ---- HOCKET_IB_HCA: [^][=]NAME[:PORT],... */
@@ -127,16 +171,6 @@ bool hki_ib_filter_valid(const char *filter)
     return true;
 }
 
-bool hki_ib_filter_read(const char **filter, char error[160])
-{
-    *filter = hki_env("HOCKET_IB_HCA");
-    if (!*filter || hki_ib_filter_valid(*filter)) return true;
-    return hki_reject(error, 160,
-                      "HOCKET_IB_HCA='%.30s' is invalid: write [^][=]NAME[:PORT],... such as "
-                      "mlx5_0:1,mlx5_1",
-                      *filter);
-}
-
 bool hki_ib_filter_selects(const char *filter, const hki_ib_port *port)
 {
     if (!filter) return true;
@@ -149,58 +183,9 @@ bool hki_ib_filter_selects(const char *filter, const hki_ib_port *port)
     return excludes;
 }
 
-/* ---- Selection */
+/* ---- GIDs and partition keys */
 
-/* Returns 0 for a port that cannot be used, and more for better ones. */
-static uint64_t preference(const hki_ib_port *port, const char *filter)
-{
-    if (port->attr.state != HKI_IBV_PORT_ACTIVE || !hki_ib_filter_selects(filter, port)) return 0;
-    const uint64_t link_layer = hki_ib_is_roce(port) ? 1 : 2;
-    return link_layer << 48 | (UINT16_MAX - hki_min(port->distance, UINT16_MAX)) << 32 |
-           port->mb_per_s;
-}
-
-static void explain_no_port(const hki_ib_port *ports, size_t n, const char *filter, char error[160])
-{
-    char names[48] = "";
-    hki_writer list = {names, sizeof names, 0};
-    bool selects = false;
-    for (size_t i = 0; i < n; i++)
-        selects |= hki_ib_filter_selects(filter, &ports[i]);
-    for (size_t i = 0; i < n; i++)
-        if (!selects || hki_ib_filter_selects(filter, &ports[i]))
-            hki_append(&list, "%s%s", list.len ? ", " : "", ports[i].name);
-    if (list.len >= sizeof names) memcpy(names + sizeof names - 4, "...", 4);
-    if (selects)
-        hki_reject(error, 160, "no active port among %s: check the link and the subnet manager",
-                   names);
-    else
-        hki_reject(error, 160, "HOCKET_IB_HCA=%.24s selects no port: name one of %s", filter,
-                   names);
-}
-
-const hki_ib_port *hki_ib_select_port(const hki_ib_port *ports, size_t n, const char *filter,
-                                      uint32_t rank, char error[160])
-{
-    const hki_ib_port *equal[HKI_IB_MAX_PORTS];
-    size_t equals = 0;
-    uint64_t best = 1;
-    HKI_ASSERT(n && n <= HKI_IB_MAX_PORTS);
-    for (size_t i = 0; i < n; i++) {
-        const uint64_t score = preference(&ports[i], filter);
-        if (score > best) equals = 0;
-        if (score < best) continue;
-        best = score;
-        equal[equals++] = &ports[i];
-    }
-    if (equals) return equal[rank % equals];
-    explain_no_port(ports, n, filter, error);
-    return NULL;
-}
-
-/* ---- GIDs */
-
-bool hki_ib_gid_valid(const hki_ib_gid *entry)
+static bool is_used(const hki_ib_gid *entry)
 {
     static const uint8_t none[8];
     /* Some drivers show an unused entry as fe80::. */
@@ -209,39 +194,40 @@ bool hki_ib_gid_valid(const hki_ib_gid *entry)
     return !no_prefix || memcmp(raw + 8, none, sizeof none) != 0;
 }
 
-size_t hki_ib_list_gids(hki_ibv_context *context, const hki_ib_port *port,
-                        hki_ib_gid gids[HKI_IB_MAX_GIDS])
+bool hki_ib_read_gid(hki_ibv_context *context, const hki_ib_port *port, int index, hki_ib_gid *out)
 {
-    const size_t n = hki_min((size_t)port->attr.gid_tbl_len, HKI_IB_MAX_GIDS);
-    for (size_t i = 0; i < n; i++) {
-        char path[PATH_BYTES];
-        int version = 0;
-        if (hki_verbs_load()->query_gid(context, port->number, (int)i, &gids[i].gid))
-            gids[i].gid = (hki_ibv_gid){0};
-        snprintf(path, sizeof path, "%s/ports/%u/gid_attrs/types/%zu", port->sysfs, port->number,
-                 i);
-        if (hki_ib_gid_valid(&gids[i])) hki_file_scan(path, "RoCE v%d", &version);
-        gids[i].roce_v2 = version == 2;
-    }
-    return n;
+    if (hki_verbs_load()->query_gid(context, port->number, index, &out->gid) || !is_used(out))
+        return false;
+    char path[PATH_BYTES];
+    int version = 0;
+    snprintf(path, sizeof path, "%s/ports/%u/gid_attrs/types/%d", port->sysfs, port->number, index);
+    if (hki_ib_is_roce(port)) hki_file_scan(path, "RoCE v%d", &version);
+    out->roce_v2 = version == 2;
+    return true;
 }
 
-static int gid_preference(const hki_ib_gid *entry)
+uint16_t hki_ib_read_pkey(hki_ibv_context *context, const hki_ib_port *port, int index)
 {
-    static const uint8_t ipv4_prefix[12] = {[10] = 0xff, [11] = 0xff};
-    const uint8_t *raw = entry->gid.raw;
-    const bool ipv4 = !memcmp(raw, ipv4_prefix, sizeof ipv4_prefix);
-    const bool link_local = ipv4 ? raw[12] == 169 && raw[13] == 254
-                                 : raw[0] == 0xfe && (raw[1] & 0xc0) == 0x80;
-    return 4 * entry->roce_v2 + 2 * !link_local + ipv4;
+    uint16_t key;
+    if (hki_verbs_load()->query_pkey(context, port->number, index, &key)) return 0;
+    return be16toh(key) == HKI_IB_FULL_MEMBER ? 0 : be16toh(key);
 }
 
-int hki_ib_select_gid(const hki_ib_gid *gids, size_t n, bool roce)
+int hki_ib_find_gid(hki_ibv_context *context, const hki_ib_port *port, const hki_ib_gid *wanted,
+                    int hint)
 {
-    int best = -1;
-    for (int i = 0; i < (int)n; i++)
-        if (hki_ib_gid_valid(&gids[i]) &&
-            (best < 0 || (roce && gid_preference(&gids[i]) > gid_preference(&gids[best]))))
-            best = i;
-    return best;
+    hki_ib_gid entry;
+    for (int i = 0, n = hki_ib_gid_count(port); i < n; i++)
+        if (hki_ib_read_gid(context, port, (hint + i) % n, &entry) &&
+            entry.roce_v2 == wanted->roce_v2 &&
+            !memcmp(entry.gid.raw, wanted->gid.raw, sizeof entry.gid))
+            return (hint + i) % n;
+    return -1;
+}
+
+int hki_ib_find_pkey(hki_ibv_context *context, const hki_ib_port *port, uint16_t key, int hint)
+{
+    for (int i = 0, n = port->attr.pkey_tbl_len; i < n; i++)
+        if (hki_ib_read_pkey(context, port, (hint + i) % n) == key) return (hint + i) % n;
+    return -1;
 }

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Lists the RDMA ports of this host, and selects a port and a GID. Thread-safe. */
+ * Lists the RDMA ports of this host, and reads their tables. Thread-safe. */
 #ifndef HKI_IB_PORTS_H
 #define HKI_IB_PORTS_H
 
 #include "net/ib/verbs.h"
 
-#define HKI_IB_MAX_PORTS 64
-#define HKI_IB_MAX_GIDS 256 /* an address vector has one byte for the index */
+#define HKI_IB_FULL_MEMBER 0x8000 /* bit of a partition key */
+#define HKI_IB_MAX_GIDS 256       /* an address vector has one byte for the index */
 
 typedef struct hki_ib_port {
     char device[64];
@@ -20,31 +20,33 @@ typedef struct hki_ib_port {
 } hki_ib_port;
 
 typedef struct hki_ib_gid {
-    hki_ibv_gid gid; /* zero: a hole in the table */
+    hki_ibv_gid gid;
     bool roce_v2;
 } hki_ib_gid;
 
-/* Fills `ports` with the InfiniBand and RoCE ports that this process can open, sorted by name.
- * Returns their number; if that is 0, `error` says why and what to do. */
-size_t hki_ib_list_ports(hki_ib_port ports[HKI_IB_MAX_PORTS], char error[160]);
+/* Returns the InfiniBand and RoCE ports that this process can open, sorted by name; the caller
+ * frees them. If there is none, returns NULL, and `error` says why and what to do. */
+hki_ib_port *hki_ib_list_ports(size_t *n, char error[160]);
+/* Opens a port's device. Returns NULL and sets errno on failure. */
+hki_ibv_context *hki_ib_open_port(const hki_ib_port *);
 
 /* Returns whether `filter` has the syntax of HOCKET_IB_HCA. */
 bool hki_ib_filter_valid(const char *filter);
-/* Reads that variable; NULL: unset. Returns false and `error` if it is invalid. */
-bool hki_ib_filter_read(const char **filter, char error[160]);
 /* Returns whether a valid filter selects the port. NULL selects all. */
 bool hki_ib_filter_selects(const char *filter, const hki_ib_port *);
-/* Among the active ports that the filter selects, prefers InfiniBand to RoCE, then the nearest,
- * then the fastest. Ranks are spread over equal ones. Returns NULL and `error` if there is none. */
-const hki_ib_port *hki_ib_select_port(const hki_ib_port *, size_t n, const char *filter,
-                                      uint32_t rank, char error[160]);
 
-/* Reads the GID table of a port of an open device, and returns its length. */
-size_t hki_ib_list_gids(hki_ibv_context *, const hki_ib_port *, hki_ib_gid gids[HKI_IB_MAX_GIDS]);
-bool hki_ib_gid_valid(const hki_ib_gid *);
-/* Returns the index of the GID to use, or -1. On RoCE it prefers v2 to v1, then IPv4 to IPv6 to
- * link-local addresses. */
-int hki_ib_select_gid(const hki_ib_gid *, size_t n, bool roce);
+/* Reads an entry of the GID table. Returns false if it is unused. */
+bool hki_ib_read_gid(hki_ibv_context *, const hki_ib_port *, int index, hki_ib_gid *);
+/* Reads an entry of the partition key table. Returns 0 if it is unused. */
+uint16_t hki_ib_read_pkey(hki_ibv_context *, const hki_ib_port *, int index);
+/* Entries move. These return the current index of one that was last at `hint`, or -1. */
+int hki_ib_find_gid(hki_ibv_context *, const hki_ib_port *, const hki_ib_gid *, int hint);
+int hki_ib_find_pkey(hki_ibv_context *, const hki_ib_port *, uint16_t key, int hint);
+
+static inline int hki_ib_gid_count(const hki_ib_port *port)
+{
+    return (int)hki_min((size_t)port->attr.gid_tbl_len, HKI_IB_MAX_GIDS);
+}
 
 static inline bool hki_ib_is_roce(const hki_ib_port *port)
 {

@@ -77,4 +77,11 @@ typedef struct hki_ib_window {
 void hki_ib_grant_pack(uint32_t seed, const hki_ib_window *, uint8_t out[HKI_IB_GRANT_BYTES]);
 bool hki_ib_grant_parse(uint32_t seed, const uint8_t in[HKI_IB_GRANT_BYTES], hki_ib_window *);
 
+/* Returns the length of the write that carries this immediate data. */
+static inline uint32_t hki_ib_write_bytes(hki_ib_immediate m)
+{
+    if (m.kind == HKI_IB_EAGER) return HKI_IB_HEADER_BYTES + m.value;
+    return m.kind == HKI_IB_DIRECT ? m.value : m.kind == HKI_IB_GRANT ? HKI_IB_GRANT_BYTES : 0;
+}
+
 #endif

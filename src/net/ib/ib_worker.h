@@ -5,18 +5,23 @@
 #ifndef HKI_IB_WORKER_H
 #define HKI_IB_WORKER_H
 
-#include "net/ib/verbs.h"
+#include "net/ib/ib_sources.h"
 
 #include <pthread.h>
 #include <stdatomic.h>
 
 enum { HKI_IB_PENDING = -1 };
 
-/* Takes a queue pair from INIT through RTR to RTS. */
+/* Takes a queue pair from INIT through RTR to RTS. If an address lookup times out or the own
+ * GID is missing, it is retried for as long as `attr` would let a packet be retransmitted. */
 typedef struct hki_ib_transition {
     struct hki_ib_transition *next;
     hki_ibv_qp *qp;
     hki_ibv_qp_attr attr;
+    const hki_ib_source *source;
+    bool cancelled;
+    uint32_t attempts;
+    uint64_t retry_us, deadline_us;
     _Atomic int result; /* HKI_IB_PENDING, 0 or an errno value */
 } hki_ib_transition;
 
@@ -35,7 +40,7 @@ int hki_ib_worker_start(hki_ib_worker *);
 void hki_ib_worker_stop(hki_ib_worker *);
 /* The transition stays the caller's, and must stay in place while it is pending. */
 void hki_ib_worker_submit(hki_ib_worker *, hki_ib_transition *);
-/* Withdraws a transition, or waits for it if it has begun. */
-void hki_ib_worker_cancel(hki_ib_worker *, const hki_ib_transition *);
+/* Withdraws a transition, or waits for its current attempt. */
+void hki_ib_worker_cancel(hki_ib_worker *, hki_ib_transition *);
 
 #endif

@@ -24,6 +24,10 @@ static void load(void)
         FUNCTION(query_device, "1.1"),
         FUNCTION(query_port, "1.1"),
         FUNCTION(query_gid, "1.1"),
+        FUNCTION(query_pkey, "1.1"),
+        FUNCTION(get_async_event, "1.1"),
+        FUNCTION(ack_async_event, "1.1"),
+        FUNCTION(event_type_str, "1.1"),
         FUNCTION(alloc_pd, "1.1"),
         FUNCTION(dealloc_pd, "1.1"),
         FUNCTION(reg_mr, "1.1"),
@@ -39,6 +43,7 @@ static void load(void)
         FUNCTION(destroy_qp, "1.1"),
         FUNCTION(wc_status_str, "1.1"),
         FUNCTION(fork_init, "1.1"),
+        {&verbs.reg_mr_iova2, "ibv_reg_mr_iova2", true},
         {&verbs.is_fork_initialized, "ibv_is_fork_initialized", true}};
 #undef FUNCTION
     loaded = hki_library("HOCKET_LIBIBVERBS", names, functions, HKI_COUNT(functions));

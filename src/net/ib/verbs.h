@@ -16,6 +16,15 @@ enum { HKI_IBV_QPS_INIT = 1, HKI_IBV_QPS_RTR = 2, HKI_IBV_QPS_RTS = 3 };
 enum { HKI_IBV_WR_RDMA_WRITE_WITH_IMM = 1, HKI_IBV_SEND_INLINE = 8 };
 enum { HKI_IBV_WC_RETRY_EXC_ERR = 12, HKI_IBV_WC_RECV_RDMA_WITH_IMM = 129 };
 enum { HKI_IBV_FORK_DISABLED = 0 };
+enum { HKI_IBV_TRANSPORT_IWARP = 1, HKI_IBV_ACCESS_RELAXED_ORDERING = 1 << 20 };
+enum {
+    HKI_IBV_EVENT_CQ_ERR = 0,
+    HKI_IBV_EVENT_QP_FATAL = 1,
+    HKI_IBV_EVENT_QP_REQ_ERR = 2,
+    HKI_IBV_EVENT_QP_ACCESS_ERR = 3,
+    HKI_IBV_EVENT_DEVICE_FATAL = 8,
+    HKI_IBV_EVENT_PORT_ERR = 10
+};
 enum {
     HKI_IBV_QP_STATE = 1 << 0,
     HKI_IBV_QP_ACCESS_FLAGS = 1 << 3,
@@ -146,6 +155,15 @@ typedef struct hki_ibv_wc {
     uint8_t unused[20];
 } hki_ibv_wc;
 
+typedef struct hki_ibv_async_event {
+    union {
+        hki_ibv_cq *cq;
+        hki_ibv_qp *qp;
+        int port_num;
+    } element;
+    int event_type;
+} hki_ibv_async_event;
+
 /* The data path has no symbols: the library's inline functions call through this table. */
 struct hki_ibv_context {
     hki_ibv_device *device;
@@ -156,7 +174,9 @@ struct hki_ibv_context {
         void *unused2[12];
         int (*post_send)(hki_ibv_qp *, hki_ibv_send_wr *, hki_ibv_send_wr **bad);
         int (*post_recv)(hki_ibv_qp *, hki_ibv_recv_wr *, hki_ibv_recv_wr **bad);
+        void *unused3[5];
     } ops;
+    int cmd_fd, async_fd, num_comp_vectors;
 };
 
 /* Each is the function ibv_NAME. */
@@ -168,6 +188,10 @@ typedef struct hki_verbs {
     int (*query_device)(hki_ibv_context *, hki_ibv_device_attr *);
     int (*query_port)(hki_ibv_context *, uint8_t port, hki_ibv_port_attr *);
     int (*query_gid)(hki_ibv_context *, uint8_t port, int index, hki_ibv_gid *);
+    int (*query_pkey)(hki_ibv_context *, uint8_t port, int index, uint16_t *big_endian);
+    int (*get_async_event)(hki_ibv_context *, hki_ibv_async_event *);
+    void (*ack_async_event)(hki_ibv_async_event *);
+    const char *(*event_type_str)(int);
     hki_ibv_pd *(*alloc_pd)(hki_ibv_context *);
     int (*dealloc_pd)(hki_ibv_pd *);
     hki_ibv_mr *(*reg_mr)(hki_ibv_pd *, void *, size_t, int access);
@@ -183,7 +207,9 @@ typedef struct hki_verbs {
     int (*destroy_qp)(hki_ibv_qp *);
     const char *(*wc_status_str)(int);
     int (*fork_init)(void);
-    int (*is_fork_initialized)(void); /* NULL in old libraries */
+    /* NULL in old libraries: */
+    int (*is_fork_initialized)(void);
+    hki_ibv_mr *(*reg_mr_iova2)(hki_ibv_pd *, void *, size_t, uint64_t iova, unsigned access);
 } hki_verbs;
 
 /* Loads libibverbs once. Returns NULL if it is missing or turned off. Thread-safe. */

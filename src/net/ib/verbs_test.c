@@ -39,6 +39,14 @@ static void constants_are_equal(void **state)
                                    PAIR(WC_RETRY_EXC_ERR),
                                    PAIR(WC_RECV_RDMA_WITH_IMM),
                                    PAIR(FORK_DISABLED),
+                                   PAIR(TRANSPORT_IWARP),
+                                   PAIR(ACCESS_RELAXED_ORDERING),
+                                   PAIR(EVENT_CQ_ERR),
+                                   PAIR(EVENT_QP_FATAL),
+                                   PAIR(EVENT_QP_REQ_ERR),
+                                   PAIR(EVENT_QP_ACCESS_ERR),
+                                   PAIR(EVENT_DEVICE_FATAL),
+                                   PAIR(EVENT_PORT_ERR),
                                    PAIR(QP_STATE),
                                    PAIR(QP_ACCESS_FLAGS),
                                    PAIR(QP_PKEY_INDEX),
@@ -71,12 +79,18 @@ static void devices_are_laid_out_alike(void **state)
     SAME(port_attr, gid_tbl_len);
     SAME(port_attr, pkey_tbl_len);
     SAME(port_attr, lid);
+    SAME(port_attr, sm_lid);
     SAME(port_attr, link_layer);
     SAME(port_attr, flags);
     SAME(context, ops.poll_cq);
     SAME(context, ops.req_notify_cq);
     SAME(context, ops.post_send);
     SAME(context, ops.post_recv);
+    SAME(context, async_fd);
+    SAME(context, num_comp_vectors);
+    SAME_SIZE(async_event);
+    SAME(async_event, element.port_num);
+    SAME(async_event, event_type);
     SAME(mr, length);
     SAME(mr, lkey);
     SAME(mr, rkey);
@@ -137,6 +151,8 @@ static void work_requests_are_laid_out_alike(void **state)
     SAME_SIZE(wc);
     SAME(wc, status);
     SAME(wc, opcode);
+    SAME(wc, vendor_err);
+    SAME(wc, byte_len);
     SAME(wc, imm_data);
 }
 
