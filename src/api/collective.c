@@ -194,6 +194,18 @@ static hk_status launch(hk_comm *comm, const call_args *g, hki_entry *e, size_t 
              : hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
 }
 
+/* Like launch, but the task first waits for options.stream. */
+static hk_status launch_after_stream(hk_comm *comm, const call_args *g, hki_entry *e,
+                                     const hki_call *c, const hki_location *gpu,
+                                     const hk_options *o, hk_request **request)
+{
+    hk_request *t =
+        hki_collective_new(&comm->tasks, e, g->send, g->recv, hki_in_bytes(c), hki_out_bytes(c));
+    if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
+    const hk_status status = hki_stage(comm, t, NULL, 0, gpu, o);
+    return status ? status : issue(comm, t, o, request);
+}
+
 static hk_status launch_on_gpu(hk_comm *comm, const call_args *g, const hki_call *c, hki_wish wish,
                                const hki_location *gpu, const hk_options *o, hk_request **request)
 {
@@ -294,12 +306,14 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
     if (!status) status = wished_algorithm(comm, c.op, &o, &wish);
     if (!status) status = hki_wire_choose(comm, o.wire, wish, &c);
     if (status) return status;
-    if (where.gpu != HKI_HOST) return launch_on_gpu(comm, g, &c, wish, &where, &o, request);
+    if (where.gpu != HKI_HOST && !where.host_access)
+        return launch_on_gpu(comm, g, &c, wish, &where, &o, request);
     hki_entry *e = (request && !g->try_now ? hki_cache_get_exact : hki_cache_get)(
         &comm->tasks.cache, &c, wish, o.tag, &status, error);
     if (!e)
         return hki_error(comm, status, "%s",
                          status == HK_NO_MEMORY ? "out of memory for a plan" : error);
+    if (where.gpu != HKI_HOST) return launch_after_stream(comm, g, e, &c, &where, &o, request);
     if (!options && !e->stray && (!g->redop || hki_redop_number(g->redop) < HK_REDOPS)) {
         hki_memo *m = &comm->memo[g->op];
         *m = (hki_memo){.entry = e,

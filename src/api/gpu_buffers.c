@@ -75,11 +75,11 @@ hk_status hki_query_buffers(hk_comm *comm, hki_op op, const void *send, const vo
     const bool some_host = (send && in.gpu == HKI_HOST) || (recv && out.gpu == HKI_HOST);
     if (!is_device_memory(where) && !has_stream) where->gpu = HKI_HOST;
     if (where->gpu == HKI_HOST) return HK_OK;
-    if (some_host && where->managed)
-        return hki_error(comm, HK_INVALID,
-                         "%s: %s is managed memory and options.stream is set, but %s is in host "
-                         "memory: put both on one GPU, or synchronize and pass no stream",
-                         call, in.managed ? "send" : "recv", in.managed ? "recv" : "send");
+    where->host_access = has_stream && some_host && where->managed;
+    if (where->host_access) {
+        hki_gpu_locate_stream(o->stream, where);
+        return HK_OK;
+    }
     if (some_host || (is_device_memory(&in) && is_device_memory(&out) && in.gpu != out.gpu))
         return different_places(comm, call, &in, &out);
     if (o && o->after_count)

@@ -34,6 +34,7 @@ static inline const void **hki_device_slot(hki_device *d, const void *at)
 typedef struct hki_location {
     int gpu; /* its ordinal, or HKI_HOST */
     bool managed;
+    bool host_access; /* the call waits for its stream, and then uses it as host memory */
     void *context; /* NULL: it belongs to none */
     int error;     /* of the driver, about memory that the CPU cannot read; `gpu` is 0 then */
 } hki_location;

@@ -16,6 +16,8 @@ enum { CAPTURE_MODE_RELAXED = 2 };
     F(cuDeviceGet, int *, int)                                                                     \
     F(cuDevicePrimaryCtxRetain, void **, int)                                                      \
     F(cuDevicePrimaryCtxRelease_v2, int)                                                           \
+    F(cuCtxGetDevice, int *)                                                                       \
+    F(cuStreamGetCtx, void *, void **)                                                             \
     F(cuCtxPushCurrent_v2, void *)                                                                 \
     F(cuCtxPopCurrent_v2, void **)                                                                 \
     F(cuThreadExchangeStreamCaptureMode, int *)                                                    \
@@ -100,6 +102,20 @@ static bool retain_primary_context(hki_gpu *gpu)
     gpu->retained = CALL(gpu, cuDeviceGet, &gpu->handle, gpu->ordinal) &&
                     CALL(gpu, cuDevicePrimaryCtxRetain, &gpu->context, gpu->handle);
     return gpu->retained;
+}
+
+void hki_gpu_locate_stream(void *stream, hki_location *where)
+{
+    void *context;
+    int device;
+    if (hki_gpu_load_driver() || cuda.cuStreamGetCtx(stream, &context) ||
+        context == where->context || cuda.cuCtxPushCurrent_v2(context))
+        return;
+    if (!cuda.cuCtxGetDevice(&device)) {
+        where->gpu = device;
+        where->context = context;
+    }
+    cuda.cuCtxPopCurrent_v2(&(void *){NULL});
 }
 
 bool hki_gpu_open(hki_gpu *gpu, const hki_location *where)

@@ -28,6 +28,8 @@ const char *hki_gpu_load_driver(void);
 /* Writes the name of a driver error, such as CUDA_ERROR_INVALID_VALUE. */
 void hki_gpu_error_name(int code, char *out, size_t cap);
 
+/* Sets the GPU and context to those of a stream. Changes nothing if the driver cannot tell. */
+void hki_gpu_locate_stream(void *stream, hki_location *);
 /* Creates the copy streams on the GPU that has this memory. The driver's functions are loaded.
  * Close it in any case. */
 bool hki_gpu_open(hki_gpu *, const hki_location *);

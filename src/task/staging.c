@@ -61,7 +61,12 @@ static hk_status open_staging(hki_tasks *tasks, char error[160])
     if (!s) return no_memory(error);
     s->polled_end = &s->polled;
     s->counts = hki_alloc(sizeof *s->counts * 2 * tasks->routes->shape.ranks);
-    if (!s->counts) return no_memory(error);
+    return s->counts ? HK_OK : no_memory(error);
+}
+
+static hk_status allocate_pool(hki_tasks *tasks, char error[160])
+{
+    hki_staging *s = tasks->staging;
     /* It is shared memory, so that ranks of this host read it in place and RDMA sends from it. */
     s->pool = hki_segment_alloc(tasks->engine->segment, tasks->device_pool_bytes);
     if (!s->pool) {
@@ -153,7 +158,9 @@ static hk_status prepare(hki_tasks *tasks, const hki_location *where, hki_stagin
     }
     hki_staging *s = tasks->staging;
     status = select_device(s, where, device, error);
-    if (status || s->pinning) return status;
+    if (status || s->pinning || where->host_access) return status;
+    if (!s->pool) status = allocate_pool(tasks, error);
+    if (status) return status;
     s->pin_deadline_us = hki_now_us() + PIN_US;
     s->pinning = hki_pinning_start(&s->devices->gpu, s->pool, tasks->device_pool_bytes);
     if (s->pinning) return HK_OK;
@@ -202,6 +209,7 @@ hk_status hki_staging_attach(hk_request *t, const hki_location *where, void *str
                        .stream = stream,
                        .event = op->event,
                        .record = s->records++,
+                       .host_access = where->host_access,
                        .arrays = op->arrays,
                        .backlog = op->backlog};
     if (t->kind != HKI_TASK_COLLECTIVE) op->transfer = (hki_stream_transfer){0};
@@ -209,6 +217,15 @@ hk_status hki_staging_attach(hk_request *t, const hki_location *where, void *str
     s->open++;
     hki_engine_wake(tasks->engine); /* a sleeping thread has to poll from now on */
     return hki_gpu_record(gpu, &op->event, stream) ? HK_OK : stream_error(gpu, error);
+}
+
+bool hki_staging_poll_stream(hk_request *t)
+{
+    hki_staged *op = t->staged;
+    if (!op->queried) op->queried = hki_task_clear(t);
+    if (!op->queried || !hki_staging_reached(t, op->event)) return false;
+    hki_staging_detach(t);
+    return true;
 }
 
 void hki_staging_detach(hk_request *t)

@@ -70,6 +70,7 @@ typedef struct hki_staged {
     uint64_t record;      /* the position of that event among the communicator's */
     bool queried, ready;  /* that event has been queried; it is reached and the pool is usable */
     bool polled;
+    bool host_access; /* see hki_location */
     size_t *arrays; /* 4 * ranks entries, or NULL */
     hki_store backlog;
     union {
@@ -99,6 +100,9 @@ typedef struct hki_staging {
 /* Makes a new task one on GPU buffers, and records its event on `stream`. After an error, which
  * `error` describes, the caller refuses the task. */
 hk_status hki_staging_attach(hk_request *, const hki_location *, void *stream, char error[160]);
+/* For a collective with `host_access`: returns whether its stream has reached the call. The task is
+ * then detached, and runs on host memory. */
+bool hki_staging_poll_stream(hk_request *);
 /* Gives back what a finished or refused task holds. */
 void hki_staging_detach(hk_request *);
 /* Waits briefly for all queued copies, so that none touches the buffers of a failed task. */

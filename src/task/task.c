@@ -92,7 +92,7 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
     if (HKI_UNLIKELY(tasks->stats != NULL)) hki_task_stats_issued(t);
     if (t->kind == HKI_TASK_COLLECTIVE) {
         number(tasks, t,
-               HKI_UNLIKELY(t->staged != NULL)
+               HKI_UNLIKELY(t->staged != NULL) && !t->staged->host_access
                    ? hki_signature_fingerprint(tasks->cache.uid, t->signature)
                    : t->entry->fingerprint);
         publish(tasks, t);
@@ -348,7 +348,10 @@ static void send_ahead(hki_tasks *tasks, hki_channel *ch)
 static inline hki_run_state run_head(hki_tasks *tasks, hki_channel *ch)
 {
     hk_request *t = ch->head;
-    if (HKI_UNLIKELY(t->staged != NULL)) return hki_staging_run(t);
+    if (HKI_UNLIKELY(t->staged != NULL)) {
+        if (!t->staged->host_access) return hki_staging_run(t);
+        if (!hki_staging_poll_stream(t)) return HKI_RUN_BLOCKED;
+    }
     if (!t->started) {
         if (!t->sends_first && !hki_task_clear(t)) return HKI_RUN_BLOCKED;
         start(tasks, t);

@@ -289,12 +289,43 @@ static void reduce_after_memset(gpu_rank *r, CUdeviceptr send, CUdeviceptr recv,
         GPU_CHECK(r, r->initial[i] == value * r->ranks);
 }
 
+/* Rank 0 sends from managed memory, and then receives into it. All other buffers are the host's. */
+static void mix_managed_with_host(gpu_rank *r, CUdeviceptr managed, size_t bytes)
+{
+    for (uint8_t value = 1; value <= 2; value++) {
+        uint8_t *send = !r->rank && value == 1 ? gpu_pointer(managed) : r->initial;
+        uint8_t *recv = !r->rank && value == 2 ? gpu_pointer(managed) : r->actual;
+        memset(r->initial, value, bytes);
+        gpu_delay(r, r->stream);
+        GPU_CUDA(r, cuda.cuMemsetD8Async(managed, value, bytes, r->stream));
+        GPU_OK(r, hk_all_reduce(send, recv, bytes, HK_U8, HK_SUM, r->comm, &r->options, NULL));
+        GPU_CUDA(r, cuda.cuStreamSynchronize(r->stream));
+        for (size_t i = 0; i < bytes; i++)
+            GPU_CHECK(r, recv[i] == value * r->ranks);
+    }
+}
+
+static void use_managed_memory_of_other_gpu(gpu_rank *r)
+{
+    CUcontext own, other;
+    CUdeviceptr managed;
+    GPU_CUDA(r, cuda.cuCtxGetCurrent(&own));
+    GPU_CUDA(r, cuda.cuDevicePrimaryCtxRetain(&other, 1));
+    GPU_CUDA(r, cuda.cuCtxSetCurrent(other));
+    GPU_CUDA(r, cuda.cuMemAllocManaged(&managed, 8, CU_MEM_ATTACH_GLOBAL));
+    GPU_CUDA(r, cuda.cuCtxSetCurrent(own));
+    mix_managed_with_host(r, managed, 8);
+    GPU_CUDA(r, cuda.cuMemFree(managed));
+    GPU_CUDA(r, cuda.cuDevicePrimaryCtxRelease(1));
+}
+
 static void use_managed_and_pool_memory(gpu_rank *r)
 {
     enum { BYTES = 20000 };
     CUdeviceptr managed, pooled, device = (uintptr_t)r->device;
     GPU_CUDA(r, cuda.cuMemAllocManaged(&managed, BYTES, CU_MEM_ATTACH_GLOBAL));
     GPU_CUDA(r, cuda.cuMemAllocAsync(&pooled, BYTES, r->stream));
+    mix_managed_with_host(r, managed, BYTES);
     reduce_after_memset(r, pooled, pooled, BYTES, r->stream);
     reduce_after_memset(r, device, pooled, BYTES, r->stream);
     reduce_after_memset(r, managed, managed, BYTES, r->stream);
@@ -310,6 +341,9 @@ static void use_managed_and_pool_memory(gpu_rank *r)
 
 static void test_managed_and_pool_memory(void **state)
 {
+    if (gpu_is_mock())
+        gpu_run((gpu_job){use_managed_memory_of_other_gpu, .ranks = 2, .processes = true,
+                          .caller_delay_us = LONG_DELAY_US});
     gpu_run((gpu_job){use_managed_and_pool_memory, .ranks = 2, .processes = true,
                       .caller_delay_us = LONG_DELAY_US});
 }

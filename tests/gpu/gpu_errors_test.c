@@ -36,22 +36,8 @@ static void mix_within_rank(gpu_rank *r)
     check_still_usable(r);
 }
 
-static void mix_managed_with_host(gpu_rank *r)
-{
-    CUdeviceptr address;
-    float host[COUNT] = {0};
-    GPU_CUDA(r, cuda.cuMemAllocManaged(&address, sizeof host, CU_MEM_ATTACH_GLOBAL));
-    float *managed = gpu_pointer(address);
-    GPU_EXPECT(r, sum(r, managed, host, &r->options), HK_INVALID, "send is managed");
-    GPU_EXPECT(r, sum(r, host, managed, &r->options), HK_INVALID, "recv is managed");
-    host[0] = 1;
-    GPU_OK(r, sum(r, host, managed, NULL));
-    GPU_CHECK(r, managed[0] == 2);
-}
-
 static void test_one_buffer_on_host(void **state)
 {
-    gpu_run((gpu_job){mix_managed_with_host, .ranks = 2, .processes = true});
     gpu_run((gpu_job){mix_within_rank, .ranks = 2});
 }
 

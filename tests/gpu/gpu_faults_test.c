@@ -125,6 +125,31 @@ static void hang_last_rank(gpu_rank *r)
     gpu_free_all(r);
 }
 
+/* Rank 1 has a managed and a host buffer. The wait for its stream must end with job->arg. */
+static void hang_before_managed_buffer(gpu_rank *r)
+{
+    const hk_status wanted = *(const hk_status *)r->job->arg;
+    CUdeviceptr managed;
+    hk_request *request;
+    sem_t release;
+    int host = 0;
+    sem_init(&release, 0, 0);
+    GPU_CUDA(r, cuda.cuMemAllocManaged(&managed, sizeof host, CU_MEM_ATTACH_GLOBAL));
+    GPU_CUDA(r, cuda.cuLaunchHostFunc(r->stream, wait_on_stream, &release));
+    if (r->rank && wanted == HK_TIMEOUT) r->options.timeout_us = 150000;
+    for (int turn = 0; turn < r->ranks; turn++) {
+        if (turn == r->rank)
+            GPU_OK(r, hk_all_reduce(r->rank ? gpu_pointer(managed) : &host, &host, 1, HK_I32,
+                                    HK_SUM, r->comm, &r->options, &request));
+        gpu_barrier(r);
+    }
+    if (r->rank && wanted == HK_ABORTED) hk_comm_abort(r->comm);
+    GPU_EXPECT(r, hk_wait(&request), wanted, r->options.timeout_us ? "CUDA stream" : "rank 1");
+    gpu_destroy_broken(r);
+    sem_post(&release);
+    gpu_free_all(r);
+}
+
 /* The copies never start, so hocket must give up its pool rather than wait for them. */
 static void time_out_in_copy(gpu_rank *r)
 {
@@ -139,6 +164,9 @@ static void time_out_in_copy(gpu_rank *r)
 
 static void test_hung_stream(void **state)
 {
+    const hk_status ends[] = {HK_TIMEOUT, HK_ABORTED};
+    for (int i = 0; i < 2; i++)
+        gpu_run((gpu_job){hang_before_managed_buffer, &ends[i], .ranks = 2, .processes = true});
     for (workload kind = 0; kind < WORKLOADS; kind++) {
         const gpu_job job = {hang_last_rank, &kind, .ranks = 3, .processes = true};
         if (gpu_all_combinations())

@@ -380,6 +380,21 @@ static CUresult query_capture(CUstream handle, CUstreamCaptureStatus *status)
     return CUDA_SUCCESS;
 }
 
+static CUresult query_context(CUstream handle, CUcontext *context)
+{
+    mock_stream *s;
+    MOCK_TRY(find_stream(handle, &s));
+    *context = s->context;
+    return CUDA_SUCCESS;
+}
+
+CUresult cuStreamGetCtx(CUstream hStream, CUcontext *pctx)
+{
+    MOCK_TRY(mock_enter(__func__, false));
+    pthread_mutex_lock(&mock_lock);
+    return mock_unlock(query_context(hStream, pctx));
+}
+
 CUresult cuStreamBeginCapture(CUstream hStream, CUstreamCaptureMode mode)
 {
     MOCK_LOCKED(set_capturing(hStream, true));
