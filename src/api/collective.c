@@ -199,8 +199,8 @@ static hk_status launch_after_stream(hk_comm *comm, const call_args *g, hki_entr
                                      const hki_call *c, const hki_location *gpu,
                                      const hk_options *o, hk_request **request)
 {
-    hk_request *t =
-        hki_collective_new(&comm->tasks, e, g->send, g->recv, hki_in_bytes(c), hki_out_bytes(c));
+    hk_request *t = hki_collective_new(&comm->tasks, e, g->send, g->recv, hki_in_bytes(c),
+                                       hki_out_bytes(c));
     if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
     const hk_status status = hki_stage(comm, t, NULL, 0, gpu, o);
     return status ? status : issue(comm, t, o, request);

@@ -116,5 +116,9 @@ HK_API void hk_tool_routes_read(hk_comm *comm, hk_tool_routes *out)
         if (l->comm == tcp && l->out && l->state == HKI_UP &&
             routes->peers[l->peer]->machine != self->machine)
             hki_tcp_ends(l->fd, out->address, (char[64]){0});
+    char why[HKI_DIAL_TEXT];
+    for (uint32_t r = 0; r < routes->shape.ranks && !*out->unconnected; r++)
+        if (routes->remote->ops->explain_unconnected(routes->remote, r, why))
+            snprintf(out->unconnected, sizeof out->unconnected, "rank %u at %s", r, why);
     hki_lock_give(&comm->engine->lock);
 }

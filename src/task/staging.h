@@ -71,7 +71,7 @@ typedef struct hki_staged {
     bool queried, ready;  /* that event has been queried; it is reached and the pool is usable */
     bool polled;
     bool host_access; /* see hki_location */
-    size_t *arrays; /* 4 * ranks entries, or NULL */
+    size_t *arrays;   /* 4 * ranks entries, or NULL */
     hki_store backlog;
     union {
         hki_windows windows;

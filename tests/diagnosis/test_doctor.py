@@ -404,6 +404,7 @@ def test_pair_blocked() -> None:
     block(2, f"-s {testbed.address(1)} -j DROP")
     report = on_hosts([0, 1, 2], "export HOCKET_INIT_TIMEOUT=2")
     report.expect(reachability=r"between rank 1 \(host host1\) and rank 2 \(host host2\) \|")
+    report.says(reachability=r"rank 2 at 10.77.0.3 port \d+ .*HOCKET_ADVERTISE_ADDR")
 
 
 @slow
@@ -415,6 +416,7 @@ def test_data_ports_refused() -> None:
         report = on_hosts([0, 1], f"export HOCKET_INIT_TIMEOUT=2 HOCKET_FLIGHT_RECORDER={folder}")
         assert not os.listdir(folder), "doctor has left a flight record"
     report.expect(reachability=r"rank 1 \(host host1.*HOCKET_PORT_RANGE")
+    report.says(reachability=r"rank 1 at 10.77.0.2 port \d+ \(Connection refused\)")
 
 
 @slow

@@ -52,6 +52,12 @@ void doctor_check_reachability(const doctor_job *job, checklist *list)
                       doctor_rank_text(job, (uint32_t)(first - job->results)).s, first->error);
     else
         report_pairs(job, list);
+    for (uint32_t r = 0; r < job->self.ranks; r++) {
+        const char *peer = job->results[r].routes.unconnected;
+        if (!*peer || (first && first != &job->results[r])) continue;
+        checklist_remedy(&list->items[list->n - 1], "let rank %u connect to %s", r, peer);
+        return;
+    }
     const char *remedy = "let the hosts connect to each other's ephemeral TCP ports, or open a "
                          "range and set HOCKET_PORT_RANGE. Also check HOCKET_SOCKET_IFNAME, the "
                          "routes, and that all interfaces have the same MTU";

@@ -141,10 +141,10 @@ static bool connects(doctor_job *job, uint64_t wait_us, doctor_result *all)
     uint8_t *buffers = tool_alloc((size_t)job->nhosts * MESSAGE_BYTES);
     hk_comm *comm = create(job, false, &own);
     bool ok = agree(job, &own, all);
-    if (ok && leads_host(job)) {
+    if (ok && leads_host(job))
         exchange(job, comm, buffers, least(job->self.init_timeout_us, wait_us), &own);
-        hk_tool_routes_read(comm, &own.routes);
-    }
+    /* A buffered send completes before its connection fails, so wait for the receivers. */
+    if (ok && doctor_barrier(job) && leads_host(job)) hk_tool_routes_read(comm, &own.routes);
     ok = ok && agree(job, &own, all);
     if (ok) reduce(job, comm, &own);
     ok = ok && agree(job, &own, all);

@@ -93,7 +93,10 @@ void hki_link_record_success(hki_link *l)
 bool hki_tcp_explain_unconnected(const hki_tcp_comm *c, uint32_t peer, char text[HKI_DIAL_TEXT])
 {
     const hki_link *l = c->out[hki_tcp_at(c, hki_tcp_control(c), peer, 0)];
-    if (!l || c->others[peer].address) return false;
+    if (c->others[peer].address) return false;
+    for (const hki_link *data = c->tcp->links; data && !l; data = data->next)
+        if (data->comm == c && data->out && data->peer == peer) l = data;
+    if (!l) return false;
     char address[64];
     hki_writer out = {text, HKI_DIAL_TEXT, 0};
     const uint32_t tried = (uint32_t)hki_min(l->address, hki_link_addresses(l));
