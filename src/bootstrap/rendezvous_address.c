@@ -324,7 +324,7 @@ static void explain(const hki_rendezvous_address *p, int error, uint32_t other,
     if (*p->host && !hki_address_is_numeric(p->host))
         snprintf(means, sizeof means, "%.45s%s: ", p->ip[0],
                  hki_address_is_local(p->ip[0]) ? ", this host itself" : "");
-    snprintf(text, HKI_RENDEZVOUS_TEXT, "no answer from %.80s (%s%s): check the address, %s",
+    snprintf(text, HKI_RENDEZVOUS_TEXT, "no answer from %.70s (%s%s): check the address, %s",
              p->shown, means, strerror(-error),
              p->made ? "the firewall (HOCKET_PORT_RANGE) and NAT (HOCKET_ADVERTISE_ADDR)"
                      : "and whether rank 0 has started");
