@@ -11,6 +11,7 @@ job cannot show that much, these rules apply:
    waiting.
 4. A cut separates two hosts, and all ranks beyond it are victims. With the records of both hosts,
    either side is beyond it.
+5. An answer before the last one may also name no rank, or call the victim late.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ VARIANTS = {
     "died": ["sigkill", "segfault", "exception", "exit", "killed_running"],
     "stopped": ["sigstop", "stopped_running"],
     "unreachable": ["both directions", "both directions", "to it", "from it"],
-    "late": ["sleep", "sleep", "sleep", "spin"],
+    "late": ["sleep", "sleep", "spin", "before_init", "in_teardown", "behind_queue"],
     "different_call": ["operation", "count", "dtype", "reduction", "root", "tag"],
     "missing_call": [
         "skip_collective",
@@ -35,7 +36,7 @@ VARIANTS = {
         "leave_to_barrier",
     ],
     "wait_cycle": ["order", "order", "order", "recv", "recv", "send"],
-    "none": ["steady", "slow_rank", "all_compute", "recovered"],
+    "none": ["steady", "slow_rank", "all_compute", "recovered", "long_queue"],
 }
 # The calls at which a variant is possible, if not at all of them.
 TARGETS = {
@@ -51,6 +52,8 @@ TARGETS = {
     "recv": ("send",),
     "send": ("recv",),
 }
+# More pending calls than a flight record holds.
+QUEUE = [Line("all_reduce", size=1, mode=script.NONBLOCKING)] * 1100 + [Line("wait")]
 BY_DRIVER = ("killed_running", "stopped_running", *VARIANTS["unreachable"])
 
 
@@ -81,6 +84,8 @@ class Fault:
     @property
     def wait_s(self) -> float:
         """How long the job hangs. Peers notice silence after 3 s (docs/failures.md)."""
+        if self.variant == "in_teardown":  # it first spends up to 1 s on the subgroups
+            return 2.5
         return 3.5 if self.cause in ("stopped", "unreachable") else 1.5
 
     def __str__(self) -> str:
@@ -165,6 +170,8 @@ def _inject(rng: Random, fault: Fault, loop: Loop, lines: list[Line], at: int) -
     elif fault.cause == "missing_call":
         del lines[at]
         _accept_omission(fault, loop, call, lines[at:])
+    elif variant in ("before_init", "in_teardown", "behind_queue"):
+        lines.insert(at, Line("sleep"))
     elif variant == "recovered":
         lines.insert(at, Line("compute", size=1500))
     elif fault.cause != "none" and variant not in BY_DRIVER:
@@ -179,7 +186,8 @@ def _write_scripts(rng: Random, fault: Fault) -> bool:
     victim = fault.victim = rng.randrange(ranks)
     targets = TARGETS.get(variant, script.CALLS)
     places = [i for i, line in enumerate(loop.step[victim]) if line.name in targets]
-    if not places:
+    # Without rank 0, nothing tells a C program where the missing ranks run.
+    if not places or (variant, fault.program, victim) == ("before_init", "c", 0):
         return False
     at = places[0] if variant.startswith("leave") else rng.choice(places)
     # 400 steps overwrite the oldest of the 1,024 recorded calls. Small ones keep that short.
@@ -200,10 +208,18 @@ def _write_scripts(rng: Random, fault: Fault) -> bool:
         if endless:
             pause_ms = 300 if variant == "slow_rank" and rank == victim else rng.randint(5, 20)
             body = [Line("compute", size=600000 if variant == "all_compute" else pause_ms), *step]
+            body += QUEUE * (variant == "long_queue")
             rest = [*step, *body, Line("repeat", size=len(body))]
         else:
             answer = Line("send", size=1, peer=(rank + 1) % ranks, tag=99)
             rest = step * 4 + [Line("barrier")] + [answer] * listens
+        if variant == "behind_queue":
+            rest, at = QUEUE + rest, rng.randrange(50)
+        elif variant == "in_teardown":  # the others destroy the communicator with a send pending
+            rest, at = (
+                [*rest, Line("send", size=50000, peer=victim, mode=script.NONBLOCKING)],
+                len(rest),
+            )
         if rank == victim:
             if not _inject(rng, fault, loop, rest, at):
                 return False
@@ -243,9 +259,13 @@ def draw(seed: int, number: int) -> Fault:
         variant=rng.choice(VARIANTS[cause]),
         program=rng.choice(["c", "c", "c", "torch", "torch", "ddp"]),
         hosts=hosts,
-        ending="live" if cause == "none" else ending,
+        ending="SIGTERM" if (cause, ending) == ("none", "failure") else ending,
         grace_s=rng.choice([0.1, 1.0]),  # torchrun looks at its workers every 0.1 s
     )
+    if fault.variant in ("before_init", "in_teardown") and ending == "failure":
+        fault.ending = "SIGTERM"  # the script's timeout covers neither start-up nor teardown
+    if fault.variant == "before_init":
+        fault.hosts = [0] * ranks
     while not _write_scripts(rng, fault):
         pass
     _choose_observer(rng, fault)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 import os
 import resource
 import signal
@@ -17,6 +18,7 @@ import job
 import testbed
 from why_faults import Fault
 
+ASK_INTERVAL_S = 0.3
 GRACE_S = 0.5  # between a launcher's SIGTERM and its SIGKILL
 
 
@@ -27,9 +29,11 @@ class NotInjected(Exception):
 class Job(job.Job):
     """Keeps scripts, logs and a folder of records per host in its folder."""
 
-    def __init__(self, fault: Fault, parent: Path, c_program: Path) -> None:
+    def __init__(self, fault: Fault, parent: Path, c_program: Path, hocket: Path) -> None:
         super().__init__(parent=str(parent))
-        self.fault, self.c_program = fault, c_program
+        self.fault, self.c_program, self.hocket = fault, c_program, hocket
+        self.earlier_answers: list[str] = []
+        self._ask_at = math.inf
         self.records = [self.folder / f"host{host}" for host in sorted(set(fault.hosts))]
 
     def launch(self) -> None:
@@ -54,6 +58,13 @@ class Job(job.Job):
         os.environ["HOCKET_FLIGHT_RECORDER"] = str(self.records[fault.hosts[rank]])
         if fault.two_hosts:
             testbed.enter(fault.hosts[rank])
+        else:
+            os.environ.update(LOCAL_RANK=str(rank), LOCAL_WORLD_SIZE=str(len(fault.hosts)))
+        if fault.variant == "before_init" and rank == fault.victim:
+            others = len(fault.hosts) - 1
+            job.wait_until(lambda: len(list(self.records[0].glob("*.hkflight"))) == others)
+            os.write(os.open(position, os.O_WRONLY), struct.pack("i", fault.line))
+            signal.pause()
         if fault.program == "c":
             os.execv(self.c_program, [str(self.c_program), "--position", str(position), *script])
         import why_torch
@@ -69,8 +80,16 @@ class Job(job.Job):
         return [process.code for process in self.processes]
 
     def _expect(self, what: str, done: Callable[[], bool]) -> None:
+        def check() -> bool:
+            if done():
+                return True
+            if time.monotonic() >= self._ask_at:
+                self.earlier_answers.append(self.ask("--json"))
+                self._ask_at = time.monotonic() + ASK_INTERVAL_S
+            return False
+
         try:
-            job.wait_until(done, what=what, interval_s=0.02)
+            job.wait_until(check, what=what, interval_s=0.02)
         except TimeoutError as error:
             raise NotInjected(str(error)) from None
 
@@ -97,8 +116,10 @@ class Job(job.Job):
             else:
                 number = signal.SIGKILL if fault.cause == "died" else signal.SIGSTOP
                 self.processes[fault.victim].signal(number)
+        self._ask_at = time.monotonic() + ASK_INTERVAL_S
         if fault.cause == "none":
-            time.sleep(fault.wait_s)
+            until = time.monotonic() + fault.wait_s
+            self._expect("a healthy period", lambda: time.monotonic() > until)
         elif fault.ending == "failure":
             # An omitted call can also let all ranks finish, with a warning.
             self._expect("a failure", lambda: any(self.exit_codes()) or not self.running())
@@ -110,14 +131,14 @@ class Job(job.Job):
                 victim = self.processes[fault.victim]
                 self._expect("the victim to end", lambda: victim.code is not None)
             self._await_hang()
-            if fault.ending != "live":
-                self.kill(GRACE_S if fault.ending == "SIGTERM" else 0)
+        if fault.ending.startswith("SIG"):
+            self.kill(GRACE_S if fault.ending == "SIGTERM" else 0)
 
-    def ask(self, hocket: Path, *options: str) -> str:
+    def ask(self, *options: str) -> str:
         """Returns what `hocket why` prints on the observer's host, or its error."""
         fault = self.fault
         both = fault.two_hosts and not self.running() and not fault.local_only
-        command = [hocket, "why", *options, *(self.records if both else [])]
+        command = [self.hocket, "why", *options, *(self.records if both else [])]
         variables = {"HOCKET_FLIGHT_RECORDER": self.records[fault.asked_on]}
         host = job.emulated(fault.asked_on) if fault.two_hosts else job.local
         try:

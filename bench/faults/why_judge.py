@@ -23,6 +23,8 @@ PHRASES = {
 class Verdict(NamedTuple):
     cause: str  # what the tool said
     complaint: str  # empty if that is right
+    names_innocent: bool = False
+    answers: int = 1
 
 
 def read_sentence(sentence: str) -> tuple[str, set[int]]:
@@ -44,7 +46,7 @@ def _complaint(fault: Fault, cause: str, culprits: set[int]) -> str:
     return ""
 
 
-def judge(fault: Fault, text: str, json_text: str) -> Verdict:
+def _judge_last(fault: Fault, text: str, json_text: str) -> Verdict:
     """Requires a right answer in both the JSON and the first line of the text."""
     try:
         jobs = json.loads(json_text)["jobs"]
@@ -57,3 +59,19 @@ def judge(fault: Fault, text: str, json_text: str) -> Verdict:
         return Verdict(cause, complaint)
     complaint = _complaint(fault, *read_sentence(text.partition("\n")[0]))
     return Verdict(cause, complaint and f"the first line {complaint}")
+
+
+def judge(fault: Fault, text: str, json_text: str, earlier: list[str]) -> Verdict:
+    """Judges the last answer, and by rule 5 those that were given while the job hung."""
+    verdict = _judge_last(fault, text, json_text)._replace(answers=len(earlier) + 1)
+    implicated = set().union(*fault.accepted.values())
+    for answer in [*earlier, json_text]:
+        for found in json.loads(answer)["jobs"] if answer.startswith("{") else []:
+            cause, culprits = found["cause"], set(found["culprits"])
+            if culprits - implicated:
+                complaint = f"names an innocent rank: {found['summary']}"
+                return verdict._replace(complaint=complaint, names_innocent=True)
+            is_early = not culprits or (cause == "late" and culprits <= fault.victims)
+            if not is_early and not verdict.complaint and _complaint(fault, cause, culprits):
+                verdict = verdict._replace(complaint=f"said earlier: {found['summary']}")
+    return verdict

@@ -301,6 +301,11 @@ HK_API hk_status hk_fail(const char *reason);
  * hk_comm_destroy, so that they do not take its end for a crash. exit() does this by itself; call
  * it before _exit() or exec. It first waits, within the timeout, until sent data is delivered. */
 HK_API void hk_announce_exit(void);
+/* Shows `hocket why` a stage of a framework's own start-up, until a call with a NULL stage. Repeat
+ * it to record that the process still waits. `job` is any text that is equal on its ranks; if NULL,
+ * the numbers are ignored. The last two give the ranks that are known to run on this host. */
+HK_API void hk_announce_startup(const char *stage, const char *job, int rank, int ranks,
+                                int first_local_rank, int local_ranks);
 
 HK_API int hk_comm_rank(const hk_comm *comm);
 HK_API int hk_comm_ranks(const hk_comm *comm);

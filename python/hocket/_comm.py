@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from . import _arrays, _errors, _recovery
+from . import _arrays, _errors, _recovery, _uncaught
 from ._handle import EXIT_SECONDS, Handle, Request, note_exit
 from ._library import Options
 from ._tables import BOOLEAN_OPS, DTYPES, Op
@@ -320,6 +320,7 @@ class Comm:
 
         A blocking barrier also waits for the collectives whose calls Ctrl-C has interrupted.
         """
+        _uncaught.note_current()
         earlier = () if async_op else self._handle.pending_collectives()
         work = self._go("hk_barrier", (), (), None, async_op, timeout)
         for request in earlier:

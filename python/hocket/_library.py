@@ -130,6 +130,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_comm_set_failure_scope": (_I, [_P, _I]),
     "hk_comm_set_timeout": (_I, [_P, c_uint64, _I]),
     "hk_announce_exit": (None, []),
+    "hk_announce_startup": (None, [c_char_p, c_char_p, _I, _I, _I, _I]),
     "hk_tool_flight_exception": (None, [c_char_p]),
     "hk_tool_flight_exiting": (None, []),
     "hk_comm_in_flight": (_I, [ctypes.c_void_p]),

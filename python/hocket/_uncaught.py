@@ -64,7 +64,7 @@ def _truncate(text: str, limit: int) -> bytes:
 
 
 def note_current() -> None:
-    """Writes the exception in flight to the flight record, for ``finally: destroy()``."""
+    """Writes the exception in flight to the flight record, for calls in ``finally``."""
     kind, exception, trace = sys.exc_info()
     if kind is None or exception is None:
         return

@@ -15,7 +15,9 @@ RANK = [sys.executable, Path(__file__).with_name("blocked_job.py")]
 WRAPPERS = {
     "shell": ["sh", "-c", '"$@"; exit', "sh"],
     "python": [sys.executable, "-c", "import subprocess, sys; subprocess.run(sys.argv[1:])"],
-    "launcher_without_tables": ["env", "-u", "HOCKET_STATUS_FILE"],
+    "without_files": ["env", "HOCKET_FLIGHT_RECORDER=off"],
+    "own_process_group": ["sh", "-c", 'timeout 60 "$@"; exit', "sh"],
+    "older_launcher": ["env", "-u", "HOCKET_STATUS_FILE"],
 }
 ALL_REDUCE = r"all_reduce #\d+ f32\[7\]"
 

@@ -49,7 +49,7 @@ void *hki_join_request_create(const char *dir, hki_join_request *r)
 {
     r->machine = hki_machine_key();
     hki_random(&r->token, sizeof r->token);
-    return hki_record_file_create(path_of(dir, REQUEST, r, (char[PATH_MAX]){0}), 1);
+    return hki_record_file_create(path_of(dir, REQUEST, r, (char[PATH_MAX]){0}), 1, NULL);
 }
 
 /* Unlike stat, open makes an NFS client ask the server. */

@@ -32,7 +32,7 @@ uint32_t hki_launcher_env_number(const char *name, uint32_t fallback)
 bool hki_launcher_env_job_is_generated(void)
 {
     const char *job = HKI_LAUNCHER_ENV("HOCKET_JOB"), *launch = HKI_LAUNCHER_ENV("HOCKET_LAUNCH");
-    return job && launch && !strcmp(job, launch);
+    return job && launch && strstr(job, launch) == job;
 }
 
 bool hki_launcher_env_in_slurm_step(void)

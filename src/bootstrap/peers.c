@@ -128,7 +128,7 @@ static void fill_hello(const hki_handshake *h, const char *address, hki_handshak
     mine->shares = e->segment->fd >= 0 && e->fd_listener >= 0 && !hki_life_lock(e->segment->fd);
     mine->host_key = hki_host_key();
     mine->machine = hki_machine_key();
-    mine->job_rank = hki_status_job_rank();
+    mine->job_rank = hki_launcher_rank();
     mine->pids = hki_pid_namespace();
     mine->token = e->segment->token;
     mine->heads = hki_engine_heads(e);

@@ -6,7 +6,6 @@
 #include "comm/membership.h"
 #include "diag/log.h"
 #include "engine/fence.h"
-#include "task/task_status.h"
 
 #include <stdio.h>
 
@@ -271,8 +270,7 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
     if (rank == 0 && !e->pollers) warn_ignored_settings(); /* once in a process */
     hk_status status = HK_NO_MEMORY;
     if (!hki_comm_know_hosts(comm) || !open_tasks(comm, leaves_host) ||
-        !open_routes(comm, leaves_host, &status, error) || !start_thread(comm, error) ||
-        !hki_task_status_open(&comm->tasks)) {
+        !open_routes(comm, leaves_host, &status, error) || !start_thread(comm, error)) {
         hki_comm_free(comm);
         hki_lock_give(&e->lock);
         return status;

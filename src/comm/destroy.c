@@ -107,6 +107,8 @@ static void leave_together(hk_comm *comm)
 static void drain(hk_comm *comm)
 {
     comm->poller.leaving = true;
+    for (hk_request *t = comm->tasks.first; t; t = t->next)
+        t->record.awaited_us = HKI_AWAITED_NOW;
     do {
         if (!comm->tasks.broken &&
             !hki_engine_wait(comm->engine, drained, comm, hki_now_us() + comm->settings.timeout_us))

@@ -4,7 +4,6 @@
 #include "bootstrap/join_dir.h"
 #include "comm/lifecycle.h"
 #include "diag/log.h"
-#include "diag/status.h"
 #include "failure/members.h"
 
 #define POLL_US 20000
@@ -59,15 +58,6 @@ static hk_status await_offer(const char *dir, uint64_t deadline_us, hki_join_off
     return HK_OK;
 }
 
-/* `hocket run` counts a process as a member once its status table names a communicator. */
-static void clear_launcher_status(void)
-{
-    const hki_status_ref table = hki_status_launcher_table();
-    for (uint32_t i = 0; i < table.location.capacity && table.entries[i].version; i++)
-        if (!table.entries[i].open)
-            hki_status_copy(&table.entries[i], &(hk_status_entry){.version = HK_STATUS_VERSION});
-}
-
 hk_status hki_comm_join(hk_comm **comm, const hk_config *given)
 {
     char error[HKI_TEXT];
@@ -81,16 +71,16 @@ hk_status hki_comm_join(hk_comm **comm, const hk_config *given)
     snprintf(error, sizeof error,
              "check that the job is running, uses the same folder and calls hk_comm_admit");
     hki_join_offer offer = {0};
+    hki_launcher_record *launcher = hki_launcher();
+    const uint64_t joined = launcher ? launcher->status.uid : 0;
     hk_status status;
     for (uint64_t pause_us = FIRST_PAUSE_US; !(status = await_offer(dir, deadline_us, &offer));
          pause_us = hki_min(2 * pause_us, LAST_PAUSE_US)) {
         config.init_timeout_us = bootstrap_timeout_us(offer.ranks);
         status = hki_comm_grow(NULL, offer.ranks, &offer.id, offer.rank, comm, &config);
-        hki_launcher_record *launcher = status ? NULL : hki_launcher();
-        if (launcher) HKI_STATUS_SET(&launcher->status, uid, (*comm)->routes.shape.uid);
         if (status != HK_BOOT && !hk_breaks(status)) return status;
         snprintf(error, sizeof error, "%s", hki_last_error(NULL));
-        clear_launcher_status();
+        if (launcher) HKI_STATUS_SET(&launcher->status, uid, joined); /* it was not admitted */
         pause_until(hki_min(deadline_us, hki_now_us() + pause_us));
     }
     if (status != HK_TIMEOUT) return status;

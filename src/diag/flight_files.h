@@ -3,11 +3,10 @@
 #ifndef HKI_FLIGHT_FILES_H
 #define HKI_FLIGHT_FILES_H
 
-#include "base/base.h"
+#include "os/record_file.h"
 
 #include <limits.h>
 
-#define HKI_FLIGHT_RECORD ".hkflight"
 #define HKI_FLIGHT_PEERS ".hkpeers"
 /* Of the files that ended processes have left in a folder, a new process keeps at most: */
 #define HKI_FLIGHT_KEPT_BYTES (16 << 20)
@@ -20,6 +19,7 @@ typedef struct hki_flight_file {
     struct hki_flight_file *next; /* of the process */
     void *at;
     size_t bytes;
+    int reader; /* a descriptor, if it has `finalize`; the creator closes it */
     hki_flight_finalize_fn *finalize; /* NULL: it is never kept */
     char path[PATH_MAX];
 } hki_flight_file;

@@ -3,7 +3,6 @@
 
 #include "base/wire.h"
 #include "os/os.h"
-#include "os/record_file.h"
 #include "os/thread.h"
 #include "plan/call.h"
 
@@ -69,6 +68,9 @@ static void write_header(hk_flight_header *h, uint64_t token)
         h->process_group = (int32_t)getpgrp();
         hki_hostname(h->host);
         program_name(h->program, sizeof h->program);
+        const char *name = hki_env("HOCKET_JOB"), *generated = hki_env("HOCKET_LAUNCH");
+        if (name && generated && strstr(name, generated) == name) name += strlen(generated);
+        if (name) hki_put_text((uint8_t *)h->name, name, sizeof h->name);
     }
     __atomic_signal_fence(__ATOMIC_RELEASE);
     memcpy(h->magic, HK_FLIGHT_MAGIC, sizeof h->magic);
@@ -101,11 +103,14 @@ bool hki_recorder_open(hki_recorder *r, uint64_t token)
 {
     char name[32];
     snprintf(name, sizeof name, "%016" PRIx64 HKI_FLIGHT_RECORD, token);
-    *r = (hki_recorder){.countdown = 1, .stride = 1};
+    *r = (hki_recorder){.countdown = 1, .stride = 1, .fd = -1};
     bool no_memory = false;
     if (token) r->file = hki_flight_file_create(name, sizeof *r->record, finalize, &no_memory);
     if (no_memory) return false;
-    r->record = r->file ? r->file->at : hki_map_private(sizeof *r->record);
+    if (r->file) r->fd = r->file->reader;
+    if (token)
+        r->record = r->file ? r->file->at : hki_record_file_create(NULL, sizeof *r->record, &r->fd);
+    if (!r->record) r->record = hki_map_private(sizeof *r->record);
     if (!r->record) return false;
     r->next = r->record->ring;
     write_header(&r->record->header, token);
@@ -115,6 +120,7 @@ bool hki_recorder_open(hki_recorder *r, uint64_t token)
 
 void hki_recorder_close(hki_recorder *r)
 {
+    if (r->record) hki_close(r->fd);
     if (r->file)
         hki_flight_file_close(r->file);
     else if (r->record)
@@ -127,6 +133,9 @@ void hki_recorder_exiting(hki_recorder *r) { HKI_STATUS_SET(&r->record->header, 
 void hki_recorder_exception(hki_recorder *r, const char *text)
 {
     hk_flight_header *h = &r->record->header;
+    /* The error of a barrier in `finally` must not replace the exception that led there. */
+    if (*h->exception && h->failure.status && h->failure.calls - h->exception_calls == 1) return;
+    h->raised_first = !h->failure.status;
     hki_put_text((uint8_t *)h->exception, text, sizeof h->exception);
     h->exception_calls = h->now.calls;
 }

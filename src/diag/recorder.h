@@ -9,13 +9,13 @@
 #define HKI_RECORDER_H
 
 #include "diag/flight_files.h"
-#include "diag/status.h"
 
 #include <hocket/unstable/flight_record.h>
 
 #include <pthread.h>
 #include <time.h>
 
+#define HKI_STATUS_SET(to, field, value) __atomic_store_n(&(to)->field, value, __ATOMIC_RELAXED)
 #define HKI_RECORDER_TIMED_BYTES (16 << 10) /* calls from this size on are always timed */
 
 typedef struct hki_flight_record {
@@ -29,7 +29,8 @@ typedef struct hki_recorder {
     hk_flight_call *next;       /* in the ring */
     uint32_t countdown, stride; /* calls until the next sample; between two samples */
     uint64_t sampled_ns;
-    hki_flight_file *file; /* NULL: the record is private memory */
+    hki_flight_file *file; /* NULL: the record is a memfd, or private memory */
+    int fd;                /* by which the launcher and local peers find the record; may be -1 */
     uint64_t closed_comms;
 
     /* PyTorch's future threads wait while the program computes. So a wait in a thread other than
@@ -41,8 +42,8 @@ typedef struct hki_recorder {
     uint64_t long_waits_ns;
 } hki_recorder;
 
-/* Returns false without memory. A record that finds no room in a file is private memory, and so is
- * one whose token is 0. */
+/* Returns false without memory. A record that finds no room in a file is a memfd. One whose
+ * token is 0 is private memory. */
 bool hki_recorder_open(hki_recorder *, uint64_t token);
 /* Keeps the file if a communicator has failed or a call is pending. Accepts a zeroed recorder. */
 void hki_recorder_close(hki_recorder *);

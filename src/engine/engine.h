@@ -113,12 +113,11 @@ typedef struct hki_engine {
     uint32_t cpus;       /* of this machine */
     bool oversubscribed; /* more ranks on this host than CPUs */
     uint64_t progress;   /* grows whenever something moved */
-    uint64_t status_order;         /* the last `order` of a status entry */
-    hki_status_ref status_table;   /* in the segment; unused if the launcher provides one */
     uint64_t waits, sleeps;
     uint32_t left_alone; /* 2 for each communicator left alone, less 1 for each left together */
     hki_device device; /* which memory is a GPU's */
     hki_recorder recorder;
+    bool is_starting; /* hk_announce_startup holds a reference */
     hki_poll_backoff poll;
 } hki_engine;
 
@@ -136,9 +135,6 @@ hki_engine *hki_engine_present(void);
 void hki_engine_announce_exit(void);
 /* This process's record in the launcher's file; NULL: there is none. */
 hki_launcher_record *hki_launcher(void);
-/* Presents that record as a status table of one entry. Returns false if it is in use, or if a
- * communicator of so many ranks cannot span the job. */
-bool hki_launcher_record_table(uint32_t ranks, hki_status_ref *);
 /* Which file has the heads of all segments whose processes the launcher has started; 0: there is
  * none, or this process is not in it. */
 uint64_t hki_engine_heads(const hki_engine *);

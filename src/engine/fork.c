@@ -43,10 +43,10 @@ static void in_parent(void)
 static void in_child(void)
 {
     hki_fork_memory_child();
-    hki_status_after_fork();
     hki_flight_files_after_fork();
     if (still) {
         hki_close(hki_process.engine->fd_listener);
+        hki_close(hki_process.engine->recorder.fd);
         for (hki_end *end = hki_process.engine->ends; end; end = end->next)
             if (end->ops->forked) end->ops->forked(end);
     }

@@ -4,12 +4,12 @@
 #ifndef HKI_ENGINE_LAUNCHER_H
 #define HKI_ENGINE_LAUNCHER_H
 
-#include "diag/status.h"
+#include "diag/recorder.h"
 
 /* What `hocket run` reads of this process: laid out as hk_tool_activity. */
 typedef struct hki_launcher_record {
     union {
-        hk_status_entry status; /* used if the launcher has no file for status tables */
+        hk_status_entry status; /* `uid` is set once the process has joined other ranks */
         struct {
             char pad[offsetof(hk_status_entry, padding)];
             _Atomic uint64_t token;
@@ -22,6 +22,10 @@ typedef struct hki_launcher_record {
     char reason[116];         /* why this process ends */
 } hki_launcher_record;
 
+/* Returns this process's rank in the launcher's job, or HK_STATUS_NO_RANK. */
+uint32_t hki_launcher_rank(void);
+/* Returns where a launcher of 0.3 or earlier looks for this process's wait, or NULL. */
+hk_status_entry *hki_launcher_legacy_status(void);
 /* Tell the launcher that this process begins to join a job, that it has joined, and that a shrink
  * has excluded another one. A token is that of the process's segment. */
 void hki_launcher_set_joining(uint64_t token);

@@ -9,7 +9,7 @@
 static struct {
     hki_launcher_record *launcher, *records; /* of this process, of all */
     size_t nrecords;
-    hki_status_location record_location;
+    bool is_legacy;
     uint8_t *heads;    /* a page for the segment of each of these processes; NULL: there are none */
     uint64_t heads_id; /* of that file */
 } process;
@@ -23,15 +23,34 @@ static int inherited(const char *variable, const char *name)
     return fd >= 0 && hki_memfd_is(fd, name) ? fd : -1;
 }
 
+enum { LAUNCHER_PID, LAUNCHER_FD, JOB_RANK };
+
+static uint32_t status_field(int field)
+{
+    const char *text = hki_env("HOCKET_STATUS_FILE");
+    while (text && field-- && (text = strchr(text, ':')))
+        text++;
+    return text ? (uint32_t)strtoul(text, NULL, 10) : HK_STATUS_NO_RANK;
+}
+
+uint32_t hki_launcher_rank(void) { return status_field(JOB_RANK); }
+
 /* One file has a record for each rank, the other one a page. */
 static void map_launcher(void)
 {
-    const char *slot = hki_env("HOCKET_ACTIVITY_SLOT");
+    const char *slot = hki_env("HOCKET_ACTIVITY_SLOT"), *number = hki_env("HOCKET_ACTIVITY_FD");
+    if (!number) return;
     const int activity = inherited("HOCKET_ACTIVITY_FD", "hocket-activity"),
               heads = inherited("HOCKET_HEADS_FD", "hocket-heads");
     size_t bytes = 0;
-    if (activity < 0) return;
-    hki_launcher_record *records = hki_map_shared_if_sealed(activity, SIZE_MAX, &bytes);
+    const uint32_t theirs = (uint32_t)strtoul(number, NULL, 10);
+    /* Wrappers such as Python's subprocess close inherited descriptors. */
+    const int fd = activity >= 0 ? activity
+                                 : hki_open_descriptor_of(status_field(LAUNCHER_PID), theirs,
+                                                          "/memfd:hocket-activity");
+    if (fd < 0) return;
+    hki_launcher_record *records = hki_map_shared_if_sealed(fd, SIZE_MAX, &bytes);
+    if (activity < 0) hki_close(fd);
     const size_t n = bytes / sizeof *records, at = slot ? strtoul(slot, NULL, 10) : n;
     if (!records || at >= n) {
         hki_unmap(records, bytes);
@@ -40,9 +59,7 @@ static void map_launcher(void)
     process.records = records;
     process.nrecords = n;
     process.launcher = &records[at];
-    process.record_location = (hki_status_location){hki_inode(activity), at * sizeof *records,
-                                                    activity, 1};
-    HKI_STATUS_SET(&records[at].status, open, 0); /* an earlier program may have left it set */
+    process.is_legacy = status_field(LAUNCHER_FD) != theirs;
     if (heads < 0) return;
     process.heads = hki_map_shared_if_sealed(heads, SIZE_MAX, &bytes);
     process.heads_id = hki_inode(heads);
@@ -63,12 +80,9 @@ hki_launcher_record *hki_launcher(void)
     return record;
 }
 
-bool hki_launcher_record_table(uint32_t ranks, hki_status_ref *table)
+hk_status_entry *hki_launcher_legacy_status(void)
 {
-    hki_launcher_record *record = hki_launcher();
-    if (!record || record->status.open || ranks < process.nrecords) return false;
-    *table = (hki_status_ref){&record->status, process.record_location};
-    return true;
+    return hki_launcher() && process.is_legacy ? &process.launcher->status : NULL;
 }
 
 int32_t hki_launcher_end(int32_t pid)

@@ -5,7 +5,6 @@
 
 #include "diag/log.h"
 #include "os/os.h"
-#include "task/task_status.h"
 
 #include <stdio.h>
 
@@ -43,13 +42,12 @@ static bool look_after(hki_failure *f, hki_tasks *tasks, const hk_request *t, ui
  * each call as it makes it, once it was asked. */
 static bool has_not_entered(hki_tasks *tasks, uint32_t rank, uint64_t seq, uint64_t now_us)
 {
-    hki_call_record r;
-    if (hki_rank_entered(tasks, rank, seq, &r)) return false; /* no need to ask the kernel */
-    bool told = hki_routes_local(tasks->routes, rank) &&
-                !hki_peer_gone(tasks->routes, rank, now_us);
-    for (uint64_t k = 1; k < hki_min(seq, HKI_KNOWN) && !told; k++)
-        told = hki_rank_entered(tasks, rank, seq - k, &r);
-    return told;
+    uint64_t entered = 0, finished;
+    hki_peer_calls(tasks->routes, rank, &entered, &finished);
+    if (entered >= seq || rank == tasks->routes->shape.rank) return false;
+    if (hki_routes_local(tasks->routes, rank)) return !hki_peer_gone(tasks->routes, rank, now_us);
+    return entered && seq - entered < HKI_KNOWN &&
+           hki_rank_entered(tasks, rank, entered, &(hki_call_record){0});
 }
 
 /* A rank that has not made that call and does not wait, or UINT32_MAX. */
@@ -67,7 +65,7 @@ static uint32_t absent_from(hki_tasks *tasks, uint64_t seq, uint64_t now_us)
  * that itself waits is not the cause, but the rank for which it waits can be. A rank may wait for
  * several and tells of one, so this can lead in a circle. Then it is a rank outside the circle that
  * has not made the call, or the one that has been silent for longest: it may have stopped since. */
-static uint32_t root_of(hki_tasks *tasks, uint64_t seq, uint32_t rank, uint64_t now_us)
+uint32_t hki_failure_root_of(hki_tasks *tasks, uint64_t seq, uint32_t rank, uint64_t now_us)
 {
     const uint32_t ranks = tasks->routes->shape.ranks;
     uint32_t at = rank, next, silent = rank;
@@ -84,11 +82,6 @@ static uint32_t root_of(hki_tasks *tasks, uint64_t seq, uint32_t rank, uint64_t 
     }
     const uint32_t absent = seq ? absent_from(tasks, seq, now_us) : UINT32_MAX;
     return absent < ranks ? absent : silent;
-}
-
-uint32_t hki_failure_root_of(hki_tasks *tasks, uint64_t seq, uint32_t rank, uint64_t now_us)
-{
-    return root_of(tasks, seq, rank, now_us);
 }
 
 /* Returns the rank to name in a timeout. If the chain of waiting ends at no rank, or at one that
@@ -108,7 +101,7 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
     char what[112], who[160], late[112];
     hki_signature_text(t->signature, t->seq, what, sizeof what);
     hki_rank_text(tasks->routes->peers, tasks->routes->shape.ranks, rank, who, sizeof who);
-    hki_failure_detail c = {.seq = t->seq, .mine = *t->signature};
+    hki_failure_detail c = {.seq = t->seq, .mine = *t->signature, .late.entered = UINT64_MAX};
     if (rank < tasks->routes->shape.ranks && rank != tasks->routes->shape.rank)
         hki_failure_describe_delay(tasks, rank, now_us, &c);
     hki_late_text(&c, late, sizeof late);
@@ -143,6 +136,16 @@ static bool is_untimed(const hki_tasks *tasks, const hk_request *t)
            tasks->channels[t->channel].head != t;
 }
 
+/* Tells the failure detectors of local peers. */
+static void publish_wait(const hk_request *t, uint32_t rank, uint64_t monotonic_us)
+{
+    hki_activity *activity = &t->tasks->routes->bulletin->activity;
+    t->tasks->shown = t;
+    atomic_store_explicit(&activity->waiting_for, rank, memory_order_relaxed);
+    atomic_store_explicit(&activity->checked_us, monotonic_us, memory_order_relaxed);
+    atomic_store_explicit(&activity->state, HK_STATUS_WAITING, memory_order_relaxed);
+}
+
 /* is_first: no earlier task is active, so the others may know what this one waits for. A later one
  * may wait for a rank that has only to finish an earlier one. false: the communicator broke. */
 static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_first,
@@ -154,9 +157,9 @@ static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_
     const hki_routes *routes = tasks->routes;
     const uint32_t rank = hki_failure_waited_for(t), ranks = routes->shape.ranks;
     const uint64_t seq = t->kind == HKI_TASK_COLLECTIVE ? t->seq : tasks->seq;
-    const uint32_t root = rank < ranks ? root_of(tasks, seq, rank, now_us) : rank;
+    const uint32_t root = rank < ranks ? hki_failure_root_of(tasks, seq, rank, now_us) : rank;
     if (is_active(t)) {
-        if (is_first) hki_task_status_waiting(t, rank, now_us, f->clock_offset_us);
+        if (is_first) publish_wait(t, rank, now_us + f->clock_offset_us);
         if (is_first && routes->remote && rank < ranks)
             routes->remote->ops->tell_wait(routes->remote, root, now_us);
         if (!hki_p2p_has_buffered(t) && !look_after(f, tasks, t, rank, now_us)) return false;
@@ -315,7 +318,7 @@ void hki_failure_not_drained(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
     if (hki_failure_accept(f, tasks, now_us)) return;
     hki_failure_break(f, tasks, HK_TIMEOUT,
                       reader < tasks->routes->shape.ranks
-                          ? root_of(tasks, tasks->seq, reader, now_us)
+                          ? hki_failure_root_of(tasks, tasks->seq, reader, now_us)
                           : tasks->routes->shape.rank,
                       tasks->first, now_us);
 }

@@ -2,11 +2,10 @@
  * Writes a communicator's long waits to the flight record. */
 #include "failure/failure.h"
 
-#include "task/task_status.h"
-
-#define WAIT_US 20000      /* a shorter wait is not recorded, and a longer one at most this often */
-#define AWAITED_US 250000  /* a program that polls, or waits in slices, comes back within this */
-#define SCANNED_TASKS 1024 /* half from each end of the queue */
+#define WAIT_US 20000     /* a shorter wait is not recorded, and a longer one at most this often */
+#define AWAITED_US 250000 /* a program that polls, or waits in slices, comes back within this */
+#define EXIT_WAIT_US 3000000 /* in a process that exits, a shorter wait is only its clean-up */
+#define SCANNED_TASKS 1024   /* half from each end of the queue */
 
 /* Returns when the program last waited for the task, or 0 if that is too long ago. Waits for an
  * event are not seen, so a task that has one always counts. */
@@ -30,7 +29,7 @@ static hk_request *oldest_collective(const hki_tasks *tasks)
 
 /* Returns the task that holds up the program. A receive that was posted early must not hide it, so
  * collectives come first, and then what was waited for last. */
-static hk_request *blocking_task(const hki_tasks *tasks, uint64_t now_us, bool *awaited)
+static const hk_request *blocking_task(const hki_tasks *tasks, uint64_t now_us, bool *awaited)
 {
     hk_request *collective = oldest_collective(tasks), *latest = NULL, *t = tasks->last;
     uint64_t latest_us = 0;
@@ -45,6 +44,9 @@ static hk_request *blocking_task(const hki_tasks *tasks, uint64_t now_us, bool *
         t = n < SCANNED_TASKS / 2 ? t->prev : n == SCANNED_TASKS / 2 ? tasks->first : t->next;
     }
     *awaited = latest != NULL;
+    /* Polling several requests in turn is one wait. */
+    const hk_request *shown = tasks->record.waiter;
+    if (shown && latest_us != HKI_AWAITED_NOW && awaited_us(shown, now_us) > 1) return shown;
     return latest ? latest : collective ? collective : tasks->first;
 }
 
@@ -65,16 +67,35 @@ static void begin_wait(hki_tasks *tasks, const hk_request *t, uint64_t offset_us
     tasks->record.waiter = t;
 }
 
+static void describe_wait(hk_status_entry *s, const hk_request *t, uint32_t rank,
+                          uint64_t offset_us)
+{
+    const hki_routes *routes = t->tasks->routes;
+    const bool collective = t->kind == HKI_TASK_COLLECTIVE;
+    const bool is_process = rank < routes->shape.ranks && !t->tasks->engine->thread_group;
+    s->seq = collective ? t->seq : t->id;
+    s->op = hki_op_numbers[t->signature->op];
+    s->dtype = t->signature->dtype;
+    s->count = t->signature->count;
+    s->bytes = hki_max(t->in_bytes, t->out_bytes);
+    s->step = collective && t->started ? t->run.steps_done : 0;
+    s->steps = collective ? t->entry->program.chunks * t->entry->plan.nsteps : 1;
+    s->waiting_for = rank;
+    s->waiting_for_job_rank = is_process ? routes->peers[rank]->job_rank : HK_STATUS_NO_RANK;
+    s->since_us = t->issued_us + offset_us;
+    __atomic_store_n(&s->state, HK_STATUS_WAITING, __ATOMIC_RELEASE);
+}
+
 void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t now_us)
 {
     if (tasks->broken || now_us < tasks->record.next_wait_us) return;
     tasks->record.next_wait_us = now_us + WAIT_US;
     const uint64_t now_ns = (now_us + f->clock_offset_us) * 1000;
     hki_task_record_update(tasks, now_ns);
-    if (hki_recorder_is_exiting(&tasks->engine->recorder)) return; /* it only cleans up */
+    const uint64_t us = hki_recorder_is_exiting(&tasks->engine->recorder) ? EXIT_WAIT_US : WAIT_US;
     bool awaited;
     const hk_request *t = blocking_task(tasks, now_us, &awaited);
-    if (!t || !t->signature || !t->issued_us || now_us < t->issued_us + WAIT_US) return;
+    if (!t || !t->signature || !t->issued_us || now_us < t->issued_us + us) return;
 
     const hki_routes *routes = tasks->routes;
     const uint32_t rank = hki_failure_waited_for(t);
@@ -94,5 +115,7 @@ void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t no
     entry->awaited = awaited;
     entry->waits_for_gpu = hki_failure_gpu_wait(t) != HKI_NO_GPU_WAIT;
     entry->checked_ns = now_ns;
-    hki_task_status_describe_wait(&entry->status, t, rank, f->clock_offset_us);
+    describe_wait(&entry->status, t, rank, f->clock_offset_us);
+    if (tasks->record.legacy && awaited)
+        memcpy(tasks->record.legacy, &entry->status, offsetof(hk_status_entry, uid));
 }

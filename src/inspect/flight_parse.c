@@ -100,6 +100,8 @@ HK_API hk_flight *hk_tool_flight_parse(const void *bytes, size_t len, char error
     SANITIZE(h.host);
     SANITIZE(h.program);
     SANITIZE(h.exception);
+    SANITIZE(h.name);
+    SANITIZE(h.stage);
     SANITIZE(h.failure.reason);
     SANITIZE(h.failure.text);
     check_peer(&h.failure.culprit);

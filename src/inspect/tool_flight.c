@@ -3,7 +3,6 @@
 #include "comm/comm.h"
 #include "net/control/query.h"
 #include "os/os.h"
-#include "os/record_file.h"
 
 #include <hocket/unstable/flight.h>
 

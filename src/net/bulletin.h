@@ -9,7 +9,6 @@
 #define HKI_BULLETIN_H
 
 #include "base/rank_set.h"
-#include "diag/status.h"
 #include "net/net.h"
 
 #include <stdatomic.h>
@@ -27,8 +26,7 @@ typedef struct hki_activity {
     _Atomic uint32_t waiting_for; /* a rank, UINT32_MAX none */
     _Atomic uint32_t state;       /* HK_STATUS_WAITING or HK_STATUS_IDLE */
     _Atomic uint64_t checked_us;  /* when a wait was last looked after */
-    hki_status_location status;   /* valid once has_status is set */
-    _Atomic uint32_t has_status;
+    _Atomic int32_t record_fd;    /* the owner's descriptor of its flight record */
     /* By operation: how payload is to travel (task/ways.c). Off the cache line of `finished`. */
     _Alignas(64) _Atomic uint16_t ways[24];
 } hki_activity;

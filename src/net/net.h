@@ -21,7 +21,7 @@
 typedef struct hki_peer {
     char host[64];
     int32_t pid;
-    uint32_t job_rank; /* its hki_status_job_rank */
+    uint32_t job_rank;       /* its hki_launcher_rank */
     uint32_t bootstrap_rank; /* in the communicator from which the others derive */
     uint64_t host_key,
         token;        /* token: names the process's segment, proves that it is the one meant */

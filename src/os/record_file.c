@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "os/record_file.h"
 
+#include "base/decimal.h"
+
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -40,21 +42,40 @@ static void *lock_and_map(int fd, size_t bytes)
     return at;
 }
 
-void *hki_record_file_create(const char *path, size_t bytes)
+void *hki_record_file_create(const char *path, size_t bytes, int *reader)
 {
     struct rlimit limit;
     if (!getrlimit(RLIMIT_FSIZE, &limit) && bytes > limit.rlim_cur) {
         errno = EFBIG; /* without SIGXFSZ */
         return NULL;
     }
-    const int fd = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    const int fd = path ? open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600)
+                        : memfd_create(HKI_FLIGHT_RECORD, MFD_CLOEXEC);
     if (fd < 0) return NULL;
     void *at = lock_and_map(fd, bytes);
     const int error = errno;
-    if (!at) unlink(path);
+    if (!at && path) unlink(path);
+    if (at && reader) *reader = path ? open(path, O_CLOEXEC) : fcntl(fd, F_DUPFD_CLOEXEC, 0);
     close(fd);
     errno = error;
     return at;
+}
+
+int hki_open_descriptor_of(uint32_t pid, uint32_t fd, const char *name)
+{
+    char path[64], target[1024] = "", digits[HKI_DECIMAL_BYTES];
+    char *end = stpcpy(stpcpy(path, "/proc/"), hki_decimal(pid, digits));
+    stpcpy(stpcpy(end, "/fd/"), hki_decimal(fd, digits));
+    if (readlink(path, target, sizeof target - 1) < 0 || !strstr(target, name)) return -1;
+    return open(path, O_RDWR | O_CLOEXEC | O_NONBLOCK);
+}
+
+void *hki_record_file_map(int fd, size_t bytes)
+{
+    struct stat s;
+    if (fstat(fd, &s) || (size_t)s.st_size != bytes) return NULL;
+    void *at = mmap(NULL, bytes, PROT_READ, MAP_SHARED, fd, 0);
+    return at == MAP_FAILED ? NULL : at;
 }
 
 bool hki_record_file_in_use(const char *path)
@@ -67,6 +88,7 @@ bool hki_record_file_in_use(const char *path)
 }
 
 void hki_record_file_remove(const char *path) { unlink(path); }
+void hki_record_file_touch(const char *path) { utimensat(AT_FDCWD, path, NULL, 0); }
 
 int hki_record_file_list(const char *folder, const char *pattern,
                          void (*visit)(const hki_record_file *, void *arg), void *arg)

@@ -5,13 +5,22 @@
 
 #include "base/base.h"
 
+#define HKI_FLIGHT_RECORD ".hkflight"
+
 /* Creates a new file of zeros with mode 0600, and maps it. Its blocks are allocated, so no store
- * can raise SIGBUS. The mapping needs no descriptor, and forked children do not inherit it. Returns
- * NULL with errno. Release it with hki_unmap. */
-void *hki_record_file_create(const char *path, size_t bytes);
+ * can raise SIGBUS. Forked children do not inherit the mapping. Returns NULL with errno. Release it
+ * with hki_unmap. `reader` gets a descriptor that holds no lock, or -1. Without a path, the file is
+ * a memfd. */
+void *hki_record_file_create(const char *path, size_t bytes, int *reader);
+/* Opens descriptor `fd` of process `pid` through /proc, if its name contains `name`. Returns a
+ * descriptor or -1. Async-signal-safe. */
+int hki_open_descriptor_of(uint32_t pid, uint32_t fd, const char *name);
+/* Maps a file of that size for reading, or returns NULL. Async-signal-safe. */
+void *hki_record_file_map(int fd, size_t bytes);
 /* Returns whether the process that created the file still maps it. */
 bool hki_record_file_in_use(const char *path);
 void hki_record_file_remove(const char *path);
+void hki_record_file_touch(const char *path);
 
 typedef struct hki_record_file {
     const char *path;

@@ -181,10 +181,10 @@ static const hki_setting table[] = {
     {"HOCKET_LIBRARY", TEXT("a file name"),
      .help = "The library that the Python package loads instead of its own."},
     {"HOCKET_STATUS_FILE", TEXT("PID:FD:RANK"),
-     .help = "Where each process publishes its status table. Set by `hocket run`."},
+     .help = "Leads to HOCKET_ACTIVITY_FD if a wrapper has closed it. Set by `hocket run`."},
     {"HOCKET_ACTIVITY_FD", TEXT("a file descriptor"),
-     .help = "Where each rank publishes why it exits and, without HOCKET_STATUS_FILE, its current "
-             "operation. Set by `hocket run`."},
+     .help =
+         "Where each rank publishes that it has joined, and why it exits. Set by `hocket run`."},
     {"HOCKET_ACTIVITY_SLOT", TEXT("a number"),
      .help = "This rank's record in HOCKET_ACTIVITY_FD. Set by `hocket run`."},
     {"HOCKET_HEADS_FD", TEXT("a file descriptor"),

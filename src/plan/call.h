@@ -87,7 +87,7 @@ typedef struct hki_op_row {
 } hki_op_row;
 extern const hki_op_row hki_ops[HKI_OPS];
 
-/* Each operation's number in traces, the status table and hk_tool_op_at. Unlike hki_op, it is the
+/* Each operation's number in traces, status entries and hk_tool_op_at. Unlike hki_op, it is the
  * same in all releases. */
 extern const uint8_t hki_op_numbers[HKI_OPS];
 /* Returns the operation with that number, or HKI_OPS. */

@@ -34,15 +34,13 @@ static inline bool may_overtake(const hki_tasks *tasks, const uint8_t *buffer, s
 }
 
 static __attribute__((noinline)) void record_timed(hki_tasks *tasks, const hki_signature *call,
-                                                   size_t bytes, hk_flight_call *entry,
-                                                   uint64_t since_ns)
+                                                   size_t bytes, uint64_t since_ns)
 {
-    hki_recorder *recorder = &tasks->engine->recorder;
     hki_op_record op;
-    hki_task_record_begin_timed(tasks, &op, call, tasks->p2p.next_id, bytes);
-    if (since_ns) hki_task_record_block(recorder, &op, op.begin_ns = since_ns);
-    hki_task_record_attach(recorder, &op, entry);
-    hki_task_record_end_timed(tasks, &op, HK_OK);
+    hki_observe_begin(tasks, &op, call, ++tasks->p2p.next_id, bytes, true, false);
+    if (since_ns) op.call->begin_ns = op.begin_ns = since_ns;
+    if (since_ns) hki_task_record_block(&tasks->engine->recorder, &op, since_ns);
+    hki_observe_end(tasks, &op, bytes, HK_OK, true);
 }
 
 /* Records a call that has completed without a task. `since_ns`: when it began to wait, if that was
@@ -50,13 +48,11 @@ static __attribute__((noinline)) void record_timed(hki_tasks *tasks, const hki_s
 static HKI_INLINED void record(hki_tasks *tasks, const hki_signature *call, size_t bytes,
                                uint64_t since_ns)
 {
-    hki_recorder *recorder = &tasks->engine->recorder;
-    hk_flight_call *entry = hki_recorder_append(recorder, tasks->routes->shape.uid,
-                                                ++tasks->p2p.next_id, call, bytes);
-    HKI_STATUS_SET(entry, status, HK_OK);
-    tasks->operations++;
-    tasks->operation_bytes += bytes;
-    if (hki_recorder_is_due(recorder, bytes)) record_timed(tasks, call, bytes, entry, since_ns);
+    if (hki_recorder_is_due(&tasks->engine->recorder, bytes))
+        return record_timed(tasks, call, bytes, since_ns);
+    hki_op_record op;
+    hki_observe_begin(tasks, &op, call, ++tasks->p2p.next_id, bytes, false, false);
+    hki_observe_end(tasks, &op, bytes, HK_OK, true);
 }
 
 static bool send_in_pieces(const hki_p2p *p2p, hki_p2p_peer *peer, const void *header,
@@ -199,7 +195,8 @@ hk_request *hki_p2p_try_post(hki_tasks *tasks, const hki_signature *call, void *
     hki_task_number_p2p(tasks, t);
     hki_task_enlist(tasks, t);
     hki_p2p_activate(p2p, peer);
-    hki_task_record_call(tasks, t);
+    hki_observe_begin(tasks, &t->record, call, t->id, bytes, hki_observe_is_timed(tasks, bytes),
+                      false);
     hki_p2p_insert_by_tag(&p2p->receives, t);
     if (!peer->candidate) hki_p2p_set_candidate(peer, t);
     return t;

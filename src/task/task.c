@@ -17,7 +17,6 @@
 bool hki_tasks_open(hki_tasks *tasks)
 {
     const uint32_t ranks = tasks->routes->shape.ranks;
-    tasks->status = &tasks->private_status;
     tasks->record.entry = &tasks->record.private_entry;
     for (uint8_t c = 0; c < HKI_CHANNELS; c++) {
         hki_channel *ch = &tasks->channels[c];
@@ -47,8 +46,8 @@ void hki_tasks_close(hki_tasks *tasks)
         hki_free(ch->marks);
     }
     hki_staging_close(tasks);
-    hki_task_status_close(tasks);
-    hki_task_record_close(tasks);
+    if (tasks->record.entry)
+        hki_recorder_remove_comm(&tasks->engine->recorder, tasks->record.entry);
     hki_cache_free(&tasks->cache);
     hki_p2p_free(&tasks->p2p);
     while (tasks->free) {
@@ -67,6 +66,7 @@ hk_request *hki_task_new(hki_tasks *tasks, hki_task_kind kind)
 
 static inline void publish(hki_tasks *tasks, const hk_request *t)
 {
+    tasks->record.entry->entered = t->seq;
     if (HKI_UNLIKELY(tasks->stats != NULL))
         hki_task_stats_enter(t);
     else
@@ -99,7 +99,10 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
     } else if (t->kind != HKI_TASK_GROUP) {
         hki_task_number_p2p(tasks, t);
     }
-    if (t->kind != HKI_TASK_GROUP) hki_task_record_call(tasks, t);
+    const size_t bytes = hki_max(t->in_bytes, t->out_bytes);
+    if (t->kind != HKI_TASK_GROUP)
+        hki_observe_begin(tasks, &t->record, t->signature, t->channel == HKI_P2P ? t->id : t->seq,
+                          bytes, hki_observe_is_timed(tasks, bytes), t->record.awaited_us != 0);
     hki_task_enlist(tasks, t);
     if (t->channel == HKI_P2P) hki_p2p_submit(t);
 }
@@ -183,14 +186,11 @@ static void show_finished(hki_tasks *tasks, uint64_t seq)
 {
     hki_bulletin *bulletin = tasks->routes->bulletin; /* there others look if this rank has died */
     atomic_store_explicit(&bulletin->activity.finished, seq, memory_order_relaxed);
-    HKI_STATUS_SET(tasks->status, finished, seq);
 }
 
 static inline void count(hki_tasks *tasks, const hk_request *t)
 {
     if (HKI_UNLIKELY(tasks->ways.seq != 0)) hki_ways_end(tasks, t);
-    tasks->operations++;
-    tasks->operation_bytes += hki_max(t->in_bytes, t->out_bytes);
     if (t->kind != HKI_TASK_COLLECTIVE || !t->run.coding.now_ns) return;
     hki_encoded *all = &tasks->encoded;
     const hki_encoded *last = &t->run.coding;
@@ -256,8 +256,8 @@ void hki_task_finish(hk_request *t, hk_status status)
     t->status = status;
     if (HKI_UNLIKELY(tasks->stats != NULL)) hki_task_stats_finished(t, status);
     if (t->kind != HKI_TASK_GROUP)
-        hki_task_record_end(tasks, &tasks->engine->recorder, &t->record, status);
-    if (HKI_UNLIKELY(tasks->record.waiter == t)) hki_task_record_end_wait(tasks);
+        hki_observe_end(tasks, &t->record, hki_max(t->in_bytes, t->out_bytes), status, false);
+    if (HKI_UNLIKELY(tasks->record.waiter == t || tasks->shown == t)) hki_task_record_end_wait(t);
     if (HKI_UNLIKELY(t->stalls) && !status) tell_that_it_went_on(t);
     hki_dependency_remove(t);
     if (t->blocked && !status) hki_p2p_unblock(t);
@@ -277,7 +277,6 @@ void hki_task_finish(hk_request *t, hk_status status)
         hki_cache_unpin(t->entry);
         show_finished(tasks, hki_tasks_finished(tasks));
     }
-    if (tasks->shown == t) hki_task_status_advance(tasks);
     if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) tasks->p2p.open--;
     if (t->kind != HKI_TASK_GROUP && !status) count(tasks, t);
     if (t->group && status && !t->group->status) t->group->status = status;
@@ -436,10 +435,10 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     hk_request *t = &tasks->fast_path[(tasks->seq + 1) % HKI_CHANNELS];
     __asm__("" : "+r"(t)); /* GCC would otherwise compute this address again at most uses */
-    hki_recorder *recorder = &tasks->engine->recorder;
     const size_t bytes = hki_max(in_bytes, out_bytes);
     number(tasks, t, e->fingerprint);
-    hki_task_record_begin(tasks, recorder, &t->record, &e->signature, t->seq, bytes, true);
+    const bool timed = hki_observe_is_timed(tasks, bytes);
+    if (timed) hki_observe_begin(tasks, &t->record, &e->signature, t->seq, bytes, true, true);
     if (HKI_UNLIKELY(tasks->stats != NULL)) {
         t->signature = &e->signature;
         hki_task_stats_issued(t);
@@ -451,10 +450,7 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     /* Send first what can be sent. There is time for the rest while it travels. */
     hki_run_state state = hki_run_inline(&t->run);
     if (HKI_LIKELY(!tasks->stats)) publish(tasks, t);
-    hki_task_status_running(tasks, t);
-    hk_flight_call *call = hki_recorder_append(recorder, tasks->routes->shape.uid, t->seq,
-                                               &e->signature, bytes);
-    tasks->record.entry->entered = t->seq;
+    if (!timed) hki_observe_begin(tasks, &t->record, &e->signature, t->seq, bytes, false, true);
     for (uint32_t spin = tasks->engine->spins; state == HKI_RUN_BLOCKED && spin; spin--) {
         state = hki_run_await(&t->run, 8);
         if (state == HKI_RUN_BLOCKED) hki_pause();
@@ -465,17 +461,11 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     }
     if (HKI_LIKELY(state == HKI_RUN_DONE)) {
         if (HKI_UNLIKELY(tasks->stats != NULL)) hki_task_stats_finished(t, HK_OK);
-        HKI_STATUS_SET(call, status, HK_OK);
-        if (HKI_UNLIKELY(t->record.weight)) {
-            hki_task_record_attach(recorder, &t->record, call);
-            hki_task_record_end_timed(tasks, &t->record, HK_OK);
-        }
+        hki_observe_end(tasks, &t->record, bytes, HK_OK, true);
         show_finished(tasks, t->seq);
-        HKI_STATUS_SET(tasks->status, state, HK_STATUS_IDLE);
         count(tasks, t);
         return true;
     }
-    hki_task_record_attach(recorder, &t->record, call);
     e->pins++;
     *task = hki_task_new(tasks, HKI_TASK_COLLECTIVE);
     **task = *t;

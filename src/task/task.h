@@ -58,8 +58,7 @@ struct hki_tasks {
     uint64_t stall_us;          /* after which a task that waits gets a warning */
     hki_stats *stats;           /* NULL unless statistics or a trace are wanted */
     uint64_t seq, history_hash; /* collectives issued; the fingerprint of all of them */
-    hk_status_entry *status;    /* in the status table, or else `private_status` */
-    const hk_request *shown;    /* the unfinished task that `status` describes, or NULL */
+    const hk_request *shown;    /* the task whose wait the status block shows, or NULL */
     hki_channel channels[HKI_CHANNELS];
     hk_request *first, *last; /* unfinished, in issue order */
     hk_request *free;
@@ -80,7 +79,6 @@ struct hki_tasks {
     bool broken;
     bool collectives_failed; /* set with `broken`, or alone under HK_SCOPE_PEER */
     hki_fault fault;
-    hk_status_entry private_status;
     hki_comm_record record;
     size_t device_pool_bytes;
     struct hki_staging *staging; /* NULL until a call has GPU buffers */

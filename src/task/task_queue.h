@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The steps of hki_task_new and hki_task_submit, inline for the fast paths. The engine's lock is
- * held. */
+ * The steps of hki_task_new and hki_task_submit, and the observer hooks, inline for the fast paths.
+ * The engine's lock is held. */
 #ifndef HKI_TASK_QUEUE_H
 #define HKI_TASK_QUEUE_H
 
-#include "task/task_status.h"
+#include "task/task.h"
 
 /* Returns the first recycled task, which must exist, as a new one. */
 static HKI_INLINED hk_request *hki_task_reuse(hki_tasks *tasks, hki_task_kind kind)
@@ -50,23 +50,39 @@ static HKI_INLINED void hki_task_enlist(hki_tasks *tasks, hk_request *t)
     tasks->last = t;
     tasks->unfinished++;
     tasks->engine->unfinished++;
-    if (!tasks->shown && t->kind != HKI_TASK_GROUP) {
-        tasks->shown = t;
-        hki_task_status_running(tasks, t);
-    }
 }
 
-static HKI_INLINED void hki_task_record_call(hki_tasks *tasks, hk_request *t)
+/* Returns whether the next call is to be timed. Ask once per call. */
+static HKI_INLINED bool hki_observe_is_timed(hki_tasks *tasks, size_t bytes)
 {
-    hki_recorder *recorder = &tasks->engine->recorder;
-    const uint64_t seq = t->channel == HKI_P2P ? t->id : t->seq;
-    const size_t bytes = hki_max(t->in_bytes, t->out_bytes);
-    hki_task_record_begin(tasks, recorder, &t->record, t->signature, seq, bytes,
-                          t->record.awaited_us != 0);
-    hki_task_record_attach(
-        recorder, &t->record,
-        hki_recorder_append(recorder, tasks->routes->shape.uid, seq, t->signature, bytes));
-    if (t->kind == HKI_TASK_COLLECTIVE) tasks->record.entry->entered = seq;
+    return hki_recorder_is_due(&tasks->engine->recorder, bytes) || hki_probes_enabled();
+}
+
+/* Every call passes these two hooks, which feed the flight record, the profilers and hk_stats. */
+static HKI_INLINED void hki_observe_begin(hki_tasks *tasks, hki_op_record *op,
+                                          const hki_signature *call, uint64_t seq, size_t bytes,
+                                          bool timed, bool blocking)
+{
+    hki_recorder *r = &tasks->engine->recorder;
+    op->call = hki_recorder_append(r, tasks->routes->shape.uid, seq, call, bytes);
+    op->number = r->record->header.now.calls;
+    op->weight = 0;
+    if (HKI_LIKELY(!timed)) return;
+    hki_task_record_begin_timed(tasks, op, call, seq, bytes);
+    if (blocking) hki_task_record_block(r, op, op->begin_ns);
+}
+
+/* `is_last`: no call has begun since this one. */
+static HKI_INLINED void hki_observe_end(hki_tasks *tasks, hki_op_record *op, size_t bytes,
+                                        hk_status status, bool is_last)
+{
+    const bool timed = op->weight; /* known at compile time only before the atomic store */
+    if (is_last || HKI_LIKELY(hki_task_record_in_ring(&tasks->engine->recorder, op)))
+        HKI_STATUS_SET(op->call, status, status);
+    if (HKI_UNLIKELY(timed)) hki_task_record_end_timed(tasks, op, status);
+    if (status) return;
+    tasks->operations++;
+    tasks->operation_bytes += bytes;
 }
 
 #endif

@@ -17,12 +17,10 @@ void hki_task_record_open(hki_tasks *tasks)
     hk_flight_comm *entry = hki_recorder_add_comm(&tasks->engine->recorder, shape->uid, shape->rank,
                                                   shape->ranks);
     if (entry) tasks->record.entry = entry;
-}
-
-void hki_task_record_close(hki_tasks *tasks)
-{
-    if (tasks->record.entry)
-        hki_recorder_remove_comm(&tasks->engine->recorder, tasks->record.entry);
+    atomic_store(&tasks->routes->bulletin->activity.record_fd, tasks->engine->recorder.fd);
+    hki_launcher_record *launcher = shape->ranks > 1 ? hki_launcher() : NULL;
+    if (launcher) HKI_STATUS_SET(&launcher->status, uid, shape->uid);
+    if (!tasks->engine->thread_group) tasks->record.legacy = hki_launcher_legacy_status();
 }
 
 void hki_task_record_update(hki_tasks *tasks, uint64_t now_ns)
@@ -51,7 +49,7 @@ static hki_probe_operation probe_of(const hki_tasks *tasks, const hki_op_record 
 void hki_task_record_begin_timed(hki_tasks *tasks, hki_op_record *op, const hki_signature *call,
                                  uint64_t seq, size_t bytes)
 {
-    op->begin_ns = hki_now_ns();
+    op->call->begin_ns = op->begin_ns = hki_now_ns();
     op->weight = hki_recorder_sample(&tasks->engine->recorder, op->begin_ns);
     op->blocks = op->has_future = false;
     op->range = 0;
@@ -103,8 +101,15 @@ void hki_task_record_future(hk_request *t)
     hki_recorder_begin_wait(&t->tasks->engine->recorder, false, now_ns);
 }
 
-void hki_task_record_end_wait(hki_tasks *tasks)
+void hki_task_record_end_wait(const hk_request *t)
 {
+    hki_tasks *tasks = t->tasks;
+    if (tasks->shown == t) {
+        tasks->shown = NULL;
+        atomic_store(&tasks->routes->bulletin->activity.state, HK_STATUS_IDLE);
+    }
+    if (tasks->record.waiter != t) return;
+    if (tasks->record.legacy) tasks->record.legacy->state = HK_STATUS_IDLE;
     tasks->record.waiter = NULL;
     if (!tasks->broken) HKI_STATUS_SET(&tasks->record.entry->status, state, HK_STATUS_IDLE);
 }

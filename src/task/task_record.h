@@ -33,16 +33,16 @@ typedef struct hki_comm_record {
     const struct hk_request *waiter; /* the task that `entry` shows as waiting, or NULL */
     uint64_t next_wait_us;           /* when to describe a wait again */
     uint64_t sent_bytes;             /* that the record's counter includes */
+    hk_status_entry *legacy;         /* hki_launcher_legacy_status */
     hk_flight_comm private_entry;
 } hki_comm_record;
 
 /* Gives the communicator an entry in the flight record, until it is closed. */
 void hki_task_record_open(struct hki_tasks *);
-void hki_task_record_close(struct hki_tasks *);
 /* Updates the record's counters. The communicator's ports must be open. */
 void hki_task_record_update(struct hki_tasks *, uint64_t now_ns);
 
-/* The timed halves of the inline functions below. */
+/* The timed halves of the observer hooks (task_queue.h). */
 void hki_task_record_begin_timed(struct hki_tasks *, hki_op_record *, const hki_signature *,
                                  uint64_t seq, size_t bytes);
 void hki_task_record_end_timed(struct hki_tasks *, hki_op_record *, hk_status);
@@ -53,39 +53,12 @@ void hki_task_record_block(hki_recorder *, hki_op_record *, uint64_t now_ns);
 void hki_task_record_unblock(struct hki_tasks *, hki_op_record *);
 /* Counts the rest of a collective as a wait of another thread, which sleeps on its event. */
 void hki_task_record_future(struct hk_request *);
-/* Called when the task in `waiter` finishes. The wait of a failed communicator stays recorded. */
-void hki_task_record_end_wait(struct hki_tasks *);
-
-/* Precedes hki_recorder_append, which the fast path calls only after it has sent. */
-static inline void hki_task_record_begin(struct hki_tasks *tasks, hki_recorder *r,
-                                         hki_op_record *op, const hki_signature *signature,
-                                         uint64_t seq, size_t bytes, bool blocking)
-{
-    op->weight = 0;
-    if (!hki_recorder_is_due(r, bytes) && !hki_probes_enabled()) return;
-    hki_task_record_begin_timed(tasks, op, signature, seq, bytes);
-    if (blocking) hki_task_record_block(r, op, op->begin_ns);
-}
-
-/* `call` is the one that was appended last. */
-static inline void hki_task_record_attach(const hki_recorder *r, hki_op_record *op,
-                                          hk_flight_call *call)
-{
-    op->call = call;
-    op->number = r->record->header.now.calls;
-    if (HKI_UNLIKELY(op->weight)) op->call->begin_ns = op->begin_ns;
-}
+/* Withdraws the waits of a task that has finished. That of a failed communicator stays recorded. */
+void hki_task_record_end_wait(const struct hk_request *);
 
 static inline bool hki_task_record_in_ring(const hki_recorder *r, const hki_op_record *op)
 {
     return r->record->header.now.calls - op->number < HK_FLIGHT_RING;
-}
-
-static inline void hki_task_record_end(struct hki_tasks *tasks, hki_recorder *r, hki_op_record *op,
-                                       hk_status status)
-{
-    if (HKI_LIKELY(hki_task_record_in_ring(r, op))) HKI_STATUS_SET(op->call, status, status);
-    if (HKI_UNLIKELY(op->weight)) hki_task_record_end_timed(tasks, op, status);
 }
 
 #endif

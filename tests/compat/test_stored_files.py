@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from releases import HERE, Release
+from releases import HERE, Release, build_release
 
 
 def test_plans(old: Release, new: Release) -> None:
@@ -116,3 +116,17 @@ def test_checks_of_a_trace(old: Release, new: Release) -> None:
     measured = {check["name"]: check["measured"] for check in checks}
     assert "in 8 all_reduces" in measured["bucket-size"]
     assert ("one host" if old.version == "0.3" else "older trace") in measured["topology"]
+
+
+def test_flight_records(new: Release) -> None:
+    old = build_release("0.3", new.build / "releases")
+    rank = old.compile("binary", HERE.parent / "support/scripted_rank.c")
+    script = ["barrier", "repeat size=1 times=1100", "1:sigkill", "all_reduce size=7"]
+    old.launch("sh", "-c", '"$@"; true', "sh", rank, *script, HOCKET_FLIGHT_RECORDER="records")
+    before, after = (
+        json.loads(release.hocket("why", "records", "--json", "--calls", 1024))["jobs"][0]
+        for release in (old, new)
+    )
+    assert (after["cause"], after["culprits"], after["partial"]) == ("died", [1], None)
+    for theirs, ours in zip(before["ranks"], after["ranks"]):
+        assert len(ours["calls"]) == 1024 and theirs.items() <= ours.items()

@@ -81,7 +81,7 @@ def await_cause(ask, cause, culprits, words="", previous="none"):
         return answer and (answer["cause"], set(answer["culprits"])) == (cause, set(culprits))
 
     def is_unknown(answer):
-        if not answer or (answer["cause"], answer["culprits"]) == ("none", []):
+        if not answer or (answer["cause"] in ("none", previous) and not answer["culprits"]):
             return True
         return answer["cause"] in (cause, previous) and set(answer["culprits"]) == set(culprits)
 

@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 import pytest
-from flight_jobs import HOCKET, Job
+from flight_jobs import HOCKET, SCRIPTED_RANK, Job
 from job import wait_until
 
 # Fault of rank 2: cause, culprits, and words of the first sentence.
@@ -21,7 +21,7 @@ HANGS = {
     "order": (
         "wait_cycle",
         {0, 2},
-        "communicators: rank 2 waits for rank 0 (in barrier #21",
+        "communicators: rank 2 waits in barrier #21",
     ),
     "no_send": ("missing_call", {2}, "it skipped send f32[4] to rank 3 and went on"),
     "tag": ("different_call", {2, 3}, "with another tag"),
@@ -204,3 +204,50 @@ def test_another_user():
                 check=False,
             )
             assert said in done.stdout + done.stderr, done
+
+
+def start_script(job, *lines, ranks=2):
+    for rank in range(ranks):
+        job.start([SCRIPTED_RANK, *lines], job.environment() | job.rank_variables(rank, ranks))
+
+
+def test_a_terminated_job_blames_no_rank():
+    with Job() as job:
+        start_script(job, "barrier", "0:recv size=1 peer=1 mode=2", "print ready", "sleep")
+        job.await_output()
+        for rank in job.processes:  # so that none sees another one end
+            rank.signal(signal.SIGSTOP)
+        job.kill()
+        job.await_cause("none", set(), "The job was terminated")
+
+
+def test_an_idle_job_and_its_name():
+    with Job() as job:
+        command = [HOCKET, "run", "-n", 2, "--", SCRIPTED_RANK, "barrier", "sleep"]
+        job.start(command, job.environment() | {"HOCKET_JOB": "sweep 7"})
+        answer = job.await_cause("none", set(), "the last call was", "sweep 7")
+        assert all(rank["idle_seconds"] >= 1 for rank in answer["ranks"])
+        assert job.hocket("top", "sweep 7").count(" s ago: barrier #1") == 2
+        assert "named sweep 7" in job.hocket("why", "--list")
+
+
+def test_a_stall_warning_behind_a_long_queue():
+    with Job(HOCKET_STALL="1s", HOCKET_TRANSPORT="tcp", HOCKET_PACE="1mbit") as job:
+        start_script(job, "all_reduce size=65536 mode=1", "repeat size=1 times=99", "wait", ranks=4)
+        job.await_output("has waited")
+        for rank, process in enumerate(job.processes):
+            assert f"for rank {rank} " not in process.output
+
+
+def test_the_job_that_ended_last_is_pruned_last():
+    with Job("die") as job:
+        job.wait()
+        for file in job.records().iterdir():
+            os.utime(file, (0, 0))  # on tmpfs, a file keeps the time of its creation
+        for i in range(17):
+            (filler := job.records() / f"hocket-{i}.hkpeers").write_bytes(bytes(1 << 20))
+            os.utime(filler, (time.time() - 600,) * 2)
+        start_script(job, "barrier", ranks=1)
+        job.wait()
+        assert len(list(job.records().glob("*.hkpeers"))) == 15
+        expect(job, *FAILURES["die"])

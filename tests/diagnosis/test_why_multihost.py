@@ -31,11 +31,11 @@ def test_a_stopped_rank_behind_a_slow_link():
     with Job("late", victim=1, hosts=[10, 11]) as job:
         job.await_output()
         job.await_cause("late", [1])
-        # In a copy the job has ended, so a wait that its record shows as short looks like a death.
-        await_cause(lambda: answer_from_copy(job), "late", [1], previous="died")
+        # The copy lacks the record that shows that rank 1 is not blocked itself.
+        await_cause(lambda: answer_from_copy(job), "other", [], "waited for rank 1")
         testbed.shape(10, "80kbit", burst="150")  # a second frame waits for 10 ms
         job.processes[1].signal(signal.SIGSTOP)
-        await_cause(lambda: answer_from_copy(job), "stopped", [1], previous="late")
+        await_cause(lambda: answer_from_copy(job), "stopped", [1], previous="other")
         for _ in range(40):
             assert answer_from_copy(job)["cause"] == "stopped"
             time.sleep(0.05)

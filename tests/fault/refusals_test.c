@@ -99,6 +99,7 @@ static const fallible_call fallible[] = {
     CALL(socket, EMFILE, ENOBUFS, EAFNOSUPPORT),
     CALL(statx, EACCES),
     CALL(unlinkat, EROFS),
+    CALL(utimensat, EROFS),
     CALL(write, EINTR, EIO, EPIPE),
 #ifdef SYS_epoll_wait /* x86-64 has it */
     CALL(epoll_wait, EINTR),

@@ -34,7 +34,7 @@
 
 #define MAX_RANKS 64
 #define MAX_COMMS 4
-#define MAX_PENDING 32
+#define MAX_PENDING 2048
 
 enum { BLOCKING, NONBLOCKING, BACKGROUND };
 

@@ -48,9 +48,10 @@ static void end_job(launch_job *j, int code, int sig)
 static void on_stop_signal(launch_job *j, int sig)
 {
     j->broken_off = true;
+    /* A scheduler signals all processes, and a rank may have got it first. */
+    if (!j->ending || j->code == TOOL_SIGNAL + sig) launch_flight_note_interrupt(j);
     if (j->ending) return kill_all(j);
     fprintf(stderr, "%s: signal %d: ending the ranks (once more kills them)\n", j->o->name, sig);
-    launch_flight_note_interrupt(j);
     end_job(j, TOOL_SIGNAL + sig, sig);
 }
 
@@ -443,7 +444,7 @@ int launch(const launch_options *o)
     name_job(&j);
     j.master_port = find_master_port(o);
     launch_activity_open(&j);
-    if (o->min_ranks && j.status_fd < 0)
+    if (o->min_ranks && !j.activity)
         tool_fail(TOOL_COMMUNICATOR, "--min-ranks needs a memfd: raise `ulimit -f`");
     say_settings(&j);
     take_signals(&j, &old);

@@ -10,6 +10,7 @@
 
 #include "common/tool.h"
 #include "launch_cpus.h"
+#include "why/job.h"
 
 #include <limits.h>
 #include <poll.h>
@@ -51,12 +52,11 @@ typedef struct launch_line {
 
 typedef struct launch_rank {
     pid_t pid;
-    bool ended, named; /* named: its end has been reported */
-    int code;          /* exit code, 128 + n for signal n */
-    int signal;        /* that killed it; 0: it exited */
-    bool tolerated;    /* it failed, and the job continued */
-    int slot;          /* its activity record and head; from o->ranks on for replacements */
-    uint64_t started_us;
+    bool ended, named;  /* named: its end has been reported */
+    int code;           /* exit code, 128 + n for signal n */
+    int signal;         /* that killed it; 0: it exited */
+    bool tolerated;     /* it failed, and the job continued */
+    int slot;           /* its activity record and head; from o->ranks on for replacements */
     launch_line out[2]; /* --prefix: its standard output and error; fd -1 otherwise */
 } launch_rank;
 
@@ -84,7 +84,6 @@ typedef struct launch_job {
     int exec_error[2]; /* pipe: errno of a rank that could not run the program */
     struct pollfd *polls;
     int activity_fd, heads_fd;  /* heads_fd: a page for each slot; -1 if the kernel refuses */
-    int status_fd;              /* the status tables; -1 if the kernel refuses */
     hk_tool_activity *activity; /* one a slot; NULL if the kernel refuses */
     launch_cpus *cpus;          /* of each rank */
     char id[33];                /* HOCKET_JOB */
@@ -109,14 +108,14 @@ void launch_keep_end(launch_job *);
 void launch_output_open(launch_rank *, int write_end[2]);
 void launch_output_drain(launch_job *, int i);
 void launch_output_close(launch_job *, int i);
-/* launch_activity.c */
-void launch_activity_open(launch_job *);
 /* launch_join.c: returns the user's HOCKET_JOIN_DIR, or NULL. */
 const char *launch_join_dir_given(void);
 /* Creates join_dir if --respawn needs it. Returns false after printing an error. */
 bool launch_join_dir_create(launch_job *);
 void launch_join_dir_remove(const launch_job *);
-/* launch_excluded.c: returns whether a shrink has excluded the current process of rank i. */
+/* launch_activity.c */
+void launch_activity_open(launch_job *);
+/* Returns whether a shrink has excluded the current process of rank i. */
 bool launch_is_excluded(const launch_job *, int i);
 /* Reports a tolerated failure that no shrink has followed. Returns its exit code, or TOOL_OK. */
 int launch_check_failures(const launch_job *);
@@ -126,11 +125,13 @@ void launch_flight_print_cause(const launch_job *, FILE *);
 void launch_flight_note_end(const launch_job *, int i);
 /* Writes that the launcher is about to end the ranks, so that none is taken for the cause. */
 void launch_flight_note_interrupt(const launch_job *);
-/* launch_status.c */
-void launch_status_print(const launch_job *, FILE *);
 /* Returns whether the current process of rank i has had a communicator of the job. */
 bool launch_status_has_joined(const launch_job *, int i);
 /* Returns whether a signal or a debugger has stopped a process of rank i that uses hocket. */
 bool launch_status_is_stopped(const launch_job *, int i);
+/* Returns the records of the ranks' running processes. Each `rank` is an index into the job's. */
+flight_job launch_flight_read(const launch_job *);
+/* launch_status.c */
+void launch_status_print(const launch_job *, FILE *);
 
 #endif

@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Creates the files that the launcher shares with its ranks. */
+ * Creates the files that the launcher shares with its ranks, and reads exclusions from them. */
 #include "launch.h"
-
-#include <hocket/unstable/status.h>
 
 #include <fcntl.h>
 #include <sys/mman.h>
@@ -28,7 +26,6 @@ void launch_activity_open(launch_job *j)
     /* Other ranks still read a dead rank's slot, so each replacement gets a new one. */
     const size_t ranks = (size_t)j->o->ranks, slots = ranks + (size_t)j->o->max_respawns;
     const size_t bytes = slots * sizeof(hk_tool_activity);
-    j->status_fd = -1;
     j->activity_fd = inherited("hocket-activity", bytes);
     if (j->activity_fd < 0) return;
     void *p = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, j->activity_fd, 0);
@@ -38,6 +35,27 @@ void launch_activity_open(launch_job *j)
     }
     j->activity = p;
     j->heads_fd = inherited("hocket-heads", slots * (size_t)sysconf(_SC_PAGESIZE));
-    j->status_fd = inherited(HK_STATUS_FILE,
-                             ranks * HK_STATUS_TABLES_PER_RANK * HK_STATUS_TABLE_BYTES);
+}
+
+bool launch_is_excluded(const launch_job *j, int i)
+{
+    return j->activity && j->activity[j->ranks[i].slot].excluded;
+}
+
+/* `member` is 0 for a replacement that has not joined, for the library of release 0.3, and behind a
+ * wrapper that closes descriptors. */
+int launch_check_failures(const launch_job *j)
+{
+    const launch_failure *first = NULL;
+    for (int k = 0; j->activity && k < j->nfailures; k++) {
+        const hk_tool_activity *a = &j->activity[j->failures[k].slot];
+        if (!a->member || a->excluded) continue;
+        if (!first || (j->activity[first->slot].suffers && !a->suffers)) first = &j->failures[k];
+    }
+    if (!first) return TOOL_OK;
+    fprintf(stderr,
+            "%s: rank %d (pid %d) failed, and no hk_comm_shrink excluded it: the job has failed, "
+            "because no other rank took over its work\n",
+            j->o->name, first->rank, (int)first->pid);
+    return first->code;
 }

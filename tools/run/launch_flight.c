@@ -6,9 +6,13 @@
 #include "why/cause.h"
 
 #include <fcntl.h>
+#include <glob.h>
+#include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
 
 #define QUERY_TIMEOUT_US 750000
+#define RECORD_BYTES (256 << 10)
 
 /* Each rank leads a process group, which also holds the processes of a wrapper script. */
 static bool belongs_to(const launch_job *j, int i, const flight_rank *r)
@@ -23,6 +27,65 @@ static bool has_launched(const launch_job *j, const flight_job *job)
         for (int i = 0; i < j->o->ranks; i++)
             if (belongs_to(j, i, r)) return true;
     return false;
+}
+
+static size_t read_file(const char *path, char *out, size_t capacity)
+{
+    const int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    const ssize_t n = fd < 0 ? 0 : read(fd, out, capacity);
+    if (fd >= 0) close(fd);
+    return n > 0 ? (size_t)n : 0;
+}
+
+/* Returns the running rank that has started the process, or -1. `state` is as in `ps`. */
+static int rank_of_process(const launch_job *j, long pid, char *state)
+{
+    char path[40], text[128] = "";
+    snprintf(path, sizeof path, "/proc/%ld/stat", pid);
+    char *at = read_file(path, text, sizeof text - 4) ? strrchr(text, ')') : NULL;
+    if (!at) return -1;
+    *state = at[2];
+    const long parent = strtol(at + 3, &at, 10), group = strtol(at, NULL, 10);
+    for (int i = 0; i < j->o->ranks; i++)
+        if (j->ranks[i].pid == group && !j->ranks[i].ended) return i;
+    return rank_of_process(j, parent, &(char){0});
+}
+
+/* A process keeps its record open, which also leads to a memfd or to a folder of its own. */
+flight_job launch_flight_read(const launch_job *j)
+{
+    flight_job job = {0};
+    glob_t processes = {0};
+    char *bytes = tool_alloc(RECORD_BYTES), text[HK_TOOL_TEXT], state = 0;
+    glob("/proc/[0-9]*", 0, NULL, &processes);
+    for (size_t p = 0; p < processes.gl_pathc; p++) {
+        const long pid = strtol(processes.gl_pathv[p] + strlen("/proc/"), NULL, 10);
+        const int rank = rank_of_process(j, pid, &state);
+        glob_t files = {0};
+        snprintf(text, sizeof text, "/proc/%ld/fd/*", pid);
+        if (rank < 0 || glob(text, GLOB_NOSORT, NULL, &files)) continue;
+        for (char **path = files.gl_pathv; *path; path++) {
+            const ssize_t n = readlink(*path, bytes, PATH_MAX);
+            if (n < 0 || !memmem(bytes, (size_t)n, ".hkflight", strlen(".hkflight"))) continue;
+            hk_flight *f = hk_tool_flight_parse(bytes, read_file(*path, bytes, RECORD_BYTES), text);
+            if (f) f->state = state == 'T' || state == 't' ? HK_FLIGHT_STOPPED : HK_FLIGHT_RUNNING;
+            if (f) flight_job_add(&job, f, NULL)->rank = (uint32_t)rank;
+        }
+        globfree(&files);
+    }
+    globfree(&processes);
+    free(bytes);
+    return job;
+}
+
+bool launch_status_is_stopped(const launch_job *j, int i)
+{
+    flight_job job = launch_flight_read(j);
+    bool stopped = false;
+    for (size_t k = 0; k < job.n; k++)
+        stopped |= job.ranks[k].rank == (uint32_t)i && job.ranks[k].state == HK_FLIGHT_STOPPED;
+    flight_job_free(&job);
+    return stopped;
 }
 
 void launch_flight_print_cause(const launch_job *j, FILE *to)
@@ -40,34 +103,42 @@ void launch_flight_print_cause(const launch_job *j, FILE *to)
     flight_jobs_free(&jobs);
 }
 
-static bool write_field(const char *path, off_t offset, int32_t value)
+/* Writes a field of the header, if rank i has died. -1 stands for all ranks, dead or not. Returns
+ * whether the rank has a record with a communicator. Value 0 is not written. */
+static bool mark(const launch_job *j, int i, off_t offset, int32_t value)
 {
-    const int fd = open(path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW);
-    if (fd < 0) return false;
-    const ssize_t n = pwrite(fd, &value, sizeof value, offset);
-    close(fd);
-    return n == sizeof value;
+    bool found = false;
+    flight_jobs jobs;
+    flight_jobs_load(&jobs, NULL, 0);
+    for (const flight_job *job = jobs.at; job < jobs.at + jobs.n; job++)
+        for (size_t k = has_launched(j, job) ? job->n : 0; k-- > 0;) {
+            const flight_rank *r = &job->ranks[k];
+            if (i < 0 ? !r->path : !belongs_to(j, i, r)) continue;
+            found |= r->record->ncomms > 0;
+            if (!value || (i >= 0 && r->state != HK_FLIGHT_DEAD)) continue;
+            const int fd = open(r->path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW);
+            (void)!pwrite(fd, &value, sizeof value, offset);
+            if (fd >= 0) close(fd);
+        }
+    flight_jobs_free(&jobs);
+    return found;
 }
 
 void launch_flight_note_end(const launch_job *j, int i)
 {
-    const int32_t end = j->ranks[i].signal ? j->ranks[i].signal : -1 - j->ranks[i].code;
-    flight_jobs jobs;
-    flight_jobs_load(&jobs, NULL, 0);
-    for (const flight_job *job = jobs.at; job < jobs.at + jobs.n; job++)
-        for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
-            if (belongs_to(j, i, r) && r->state == HK_FLIGHT_DEAD)
-                write_field(r->path, offsetof(hk_flight_header, end), end);
-    flight_jobs_free(&jobs);
+    const launch_rank *r = &j->ranks[i];
+    mark(j, i, offsetof(hk_flight_header, end), r->signal ? r->signal : -1 - r->code);
+}
+
+/* The library of 0.3 sets the uid only in a replacement. */
+bool launch_status_has_joined(const launch_job *j, int i)
+{
+    hk_status_entry s;
+    memcpy(&s, &j->activity[j->ranks[i].slot], sizeof s);
+    return s.uid || (!launch_is_replacement(j, i) && (j->ranks[i].tolerated || mark(j, i, 0, 0)));
 }
 
 void launch_flight_note_interrupt(const launch_job *j)
 {
-    flight_jobs jobs;
-    flight_jobs_load(&jobs, NULL, 0);
-    for (const flight_job *job = jobs.at; job < jobs.at + jobs.n; job++)
-        for (size_t k = has_launched(j, job) ? job->n : 0; k-- > 0;)
-            if (job->ranks[k].path)
-                write_field(job->ranks[k].path, offsetof(hk_flight_header, interrupted), 1);
-    flight_jobs_free(&jobs);
+    mark(j, -1, offsetof(hk_flight_header, interrupted), 1);
 }

@@ -27,7 +27,10 @@ static void set_rendezvous_address(const launch_job *j)
         setenv("HOCKET_ADDR", j->o->addr, 1);
         setenv("HOCKET_PORT", j->o->port, 1);
     } else {
-        setenv("HOCKET_JOB", j->id, 1);
+        const char *name = getenv("HOCKET_JOB");
+        char job[100];
+        snprintf(job, sizeof job, "%s%.63s", j->id, name ? name : "");
+        setenv("HOCKET_JOB", job, 1);
     }
     if (!j->master_port) return;
     setenv("MASTER_ADDR", j->o->nodes > 1 ? j->o->addr : "127.0.0.1", 1);
@@ -50,7 +53,7 @@ static void set_environment(const launch_job *j, int i)
 {
     /* The user's HOCKET_JOB holds across machines, but not one that an outer launcher generated. */
     const char *job = getenv("HOCKET_JOB"), *outer = getenv("HOCKET_LAUNCH");
-    if (job && outer && !strcmp(job, outer)) unsetenv("HOCKET_JOB");
+    if (job && outer && *outer && strstr(job, outer) == job) unsetenv("HOCKET_JOB");
     set_join_variables(j, i);
     setenv("HOCKET_LAUNCH", j->id, 1);
     const launch_options *o = j->o;
@@ -70,9 +73,8 @@ static void set_environment(const launch_job *j, int i)
         setenv("HOCKET_HOST_KEY", key, 1);
     }
     char status[40];
-    snprintf(status, sizeof status, "%d:%d:%d", (int)getppid(), j->status_fd, j->first_rank + i);
-    unsetenv("HOCKET_STATUS_FILE");
-    if (j->status_fd >= 0) setenv("HOCKET_STATUS_FILE", status, 1);
+    snprintf(status, sizeof status, "%d:%d:%d", (int)getppid(), j->activity_fd, j->first_rank + i);
+    setenv("HOCKET_STATUS_FILE", status, 1);
     if (j->activity) {
         set_number("HOCKET_ACTIVITY_FD", j->activity_fd);
         set_number("HOCKET_ACTIVITY_SLOT", j->ranks[i].slot);
@@ -119,7 +121,6 @@ bool launch_start(launch_job *j, int i)
     int out[2] = {-1, -1};
     const pid_t launcher = getpid();
     if (j->o->prefix) launch_output_open(&j->ranks[i], out);
-    j->ranks[i].started_us = tool_now_ns() / 1000;
     const pid_t pid = fork();
     if (pid == 0) become(j, i, launcher, out);
     const int error = errno;

@@ -1,121 +1,68 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Prints what each rank is doing, stragglers first, from the status tables of its processes. */
+ * Prints what each rank is doing, stragglers first, from the flight records of its processes. */
 #include "launch.h"
 
-#include <hocket/unstable/status.h>
-
-#include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
-
-#define COMPARE(a, b) (((a) > (b)) - ((a) < (b)))
 
 typedef struct status_row {
     const launch_rank *process;
     hk_status_entry status;
     bool joining;      /* it is a replacement that has not been admitted */
+    bool has_left;     /* it has joined, but has no record */
     uint64_t delay_us; /* how long others have waited for this rank; 0: they have not */
 } status_row;
 
 /* Begins with one row per rank. A rank that is busy on several communicators has further rows. */
 typedef struct status_rows {
     status_row *at;
-    size_t n, capacity;
+    size_t n;
 } status_rows;
 
-/* A library that has no status table writes its rank's hk_tool_activity instead. */
+/* A library of 0.3 or earlier writes its rank's hk_tool_activity instead. */
 static status_row first_row(const launch_job *j, int i)
 {
     hk_status_entry s = {.job_rank = (uint32_t)(j->first_rank + i)};
-    if (j->activity) memcpy(&s, &j->activity[j->ranks[i].slot], offsetof(hk_status_entry, uid));
+    if (j->activity) memcpy(&s, &j->activity[j->ranks[i].slot], offsetof(hk_status_entry, owner));
     s.waiting_for_job_rank = s.waiting_for;
-    const bool joining = launch_is_replacement(j, i) && !launch_status_has_joined(j, i);
-    return (status_row){.process = &j->ranks[i], .status = s, .joining = joining};
+    const bool joined = s.uid;
+    s.uid = 0;
+    return (status_row){&j->ranks[i], s, launch_is_replacement(j, i) && !joined, joined, 0};
 }
 
-/* A replacement's tables may still hold the entries of the process that it replaces. */
-static bool belongs_to(const launch_job *j, int i, const hk_status_entry *s)
+static void add_entry(status_rows *rows, uint32_t i, hk_status_entry s)
 {
-    return s->job_rank == (uint32_t)(j->first_rank + i) &&
-           (!launch_is_replacement(j, i) || s->since_us >= j->ranks[i].started_us);
+    status_row *row = &rows->at[i];
+    s.job_rank = row->status.job_rank;
+    if (row->status.state && !row->status.version) return; /* first_row has shown its wait */
+    if (row->status.state == HK_STATUS_IDLE)
+        row->status = s;
+    else if (s.state != HK_STATUS_IDLE)
+        rows->at[rows->n++] = (status_row){.process = row->process, .status = s};
 }
 
-static bool read_entry(const launch_job *j, size_t table, size_t i, hk_status_entry *s)
+/* Adds the long waits of a process, or else its oldest pending call, or else its last one. */
+static void add_record(status_rows *rows, const flight_rank *r)
 {
-    const off_t offset = (off_t)(table * HK_STATUS_TABLE_BYTES + i * sizeof *s);
-    return i < HK_STATUS_ENTRIES && pread(j->status_fd, s, sizeof *s, offset) == sizeof *s &&
-           s->version == HK_STATUS_VERSION;
-}
-
-bool launch_status_has_joined(const launch_job *j, int i)
-{
-    const size_t first = (size_t)i * HK_STATUS_TABLES_PER_RANK;
-    hk_status_entry s = {0};
-    /* A replacement may create a communicator of its own while it waits. Once admitted, it may also
-     * shrink to one rank, so hk_comm_create_env notes the admission in its activity record. */
-    const uint32_t least = launch_is_replacement(j, i) ? 2 : 1;
-    if (j->activity) memcpy(&s, &j->activity[j->ranks[i].slot], sizeof s);
-    if (s.uid) return true;
-    for (size_t table = first; table < first + HK_STATUS_TABLES_PER_RANK; table++)
-        for (size_t k = 0; read_entry(j, table, k, &s); k++)
-            if (s.uid && s.ranks >= least && belongs_to(j, i, &s)) return true;
-    return false;
-}
-
-static bool is_stopped(pid_t pid)
-{
-    char path[32], text[128] = "";
-    snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
-    const int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0) return false;
-    const char *name_end = read(fd, text, sizeof text - 1) > 0 ? strrchr(text, ')') : NULL;
-    close(fd);
-    return name_end && name_end[1] && (name_end[2] == 'T' || name_end[2] == 't');
-}
-
-/* Returns the process that has locked a table, 0 if none has, or -1 if that is not known. */
-static pid_t table_owner(const launch_job *j, size_t table)
-{
-    struct flock lock = {.l_type = F_WRLCK,
-                         .l_start = (off_t)(table * HK_STATUS_TABLE_BYTES),
-                         .l_len = 1};
-    if (fcntl(j->status_fd, F_GETLK, &lock)) return -1;
-    if (lock.l_type == F_UNLCK) return 0;
-    return lock.l_pid > 0 ? lock.l_pid : -1;
-}
-
-bool launch_status_is_stopped(const launch_job *j, int i)
-{
-    for (size_t k = 0; k < HK_STATUS_TABLES_PER_RANK; k++) {
-        const pid_t pid = table_owner(j, (size_t)i * HK_STATUS_TABLES_PER_RANK + k);
-        if (pid > 0 && is_stopped(pid)) return true;
+    const hk_flight *f = r->record;
+    rows->at[r->rank].has_left = false;
+    const hk_flight_call *call = f->ncalls ? f->calls : NULL;
+    for (const hk_flight_comm *c = f->comms; c < f->comms + f->ncomms; c++) {
+        if (c->status.state != HK_STATUS_WAITING || c->failed) continue;
+        add_entry(rows, r->rank, c->status);
+        call = NULL;
     }
-    return false;
-}
-
-static void add_entry(status_rows *rows, const launch_job *j, const hk_status_entry *s)
-{
-    const uint32_t i = s->job_rank - (uint32_t)j->first_rank;
-    if (i >= (uint32_t)j->o->ranks || j->ranks[i].ended || !s->seq) return;
-    if (!belongs_to(j, (int)i, s)) return;
-    hk_status_entry *first = &rows->at[i].status;
-    if (first->state == HK_STATUS_IDLE) {
-        if (s->state != HK_STATUS_IDLE || s->order > first->order) *first = *s;
-        return;
-    }
-    if (s->state != HK_STATUS_IDLE && rows->n < rows->capacity)
-        rows->at[rows->n++] = (status_row){.process = &j->ranks[i], .status = *s};
-}
-
-static void add_table(status_rows *rows, const launch_job *j, size_t table)
-{
-    hk_status_entry s;
-    for (size_t i = 0; read_entry(j, table, i, &s); i++) {
-        if (!table_owner(j, table))
-            s.state = HK_STATUS_IDLE; /* its process has ended, but not the rank's wrapper */
-        add_entry(rows, j, &s);
-    }
+    if (!call) return;
+    while (call->status != HK_FLIGHT_PENDING && call + 1 < f->calls + f->ncalls)
+        call++;
+    const hk_flight_comm *comm = flight_rank_comm(r, call->comm);
+    hk_status_entry s = comm ? comm->status : (hk_status_entry){.version = HK_STATUS_VERSION};
+    s.state = call->status == HK_FLIGHT_PENDING ? HK_STATUS_RUNNING : HK_STATUS_IDLE;
+    s.seq = call->seq;
+    s.op = call->signature.op;
+    s.dtype = call->signature.dtype;
+    s.count = call->signature.count;
+    add_entry(rows, r->rank, s);
 }
 
 static uint64_t waited_us(const hk_status_entry *s, uint64_t now_us)
@@ -148,7 +95,7 @@ static int slowest_first(const void *a, const void *b)
         COMPARE(right->delay_us, left->delay_us),
         COMPARE(x->seq != 0, y->seq != 0),
         COMPARE(x->uid, y->uid),
-        COMPARE(x->finished, y->finished),
+        COMPARE(x->seq, y->seq),
         COMPARE(x->state != HK_STATUS_IDLE, y->state != HK_STATUS_IDLE),
         COMPARE(x->step, y->step),
     };
@@ -190,7 +137,7 @@ static void print_row(const status_row *r, bool name_communicator, uint64_t now_
     else if (r->joining)
         fputs("replacement, not admitted yet", to);
     else if (!s->seq)
-        fputs("no operation yet", to);
+        fputs(r->has_left ? "has no communicator now" : "no operation yet", to);
     else
         print_operation(r, now_us, to);
     if (r->process->tolerated) fputs(" (tolerated by --min-ranks)", to);
@@ -216,12 +163,13 @@ static bool only_job_communicator(const status_rows *rows, const launch_job *j)
 void launch_status_print(const launch_job *j, FILE *to)
 {
     const size_t ranks = (size_t)j->o->ranks;
-    status_rows rows = {.n = ranks, .capacity = ranks + HK_STATUS_ENTRIES};
-    rows.at = tool_alloc(rows.capacity * sizeof *rows.at);
+    flight_job job = launch_flight_read(j);
+    status_rows rows = {tool_alloc((ranks + job.n * HK_FLIGHT_COMMS) * sizeof *rows.at), ranks};
     for (size_t i = 0; i < ranks; i++)
         rows.at[i] = first_row(j, (int)i);
-    for (size_t i = 0; i < ranks * HK_STATUS_TABLES_PER_RANK; i++)
-        add_table(&rows, j, i);
+    for (size_t i = 0; i < job.n; i++)
+        add_record(&rows, &job.ranks[i]);
+    flight_job_free(&job);
     const uint64_t now_us = tool_now_ns() / 1000;
     set_delays(&rows, j, now_us);
     qsort(rows.at, rows.n, sizeof *rows.at, slowest_first);

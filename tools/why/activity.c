@@ -7,16 +7,12 @@
 #define FEW_CALLS 3     /* more show that a program has continued after a failure or a wait */
 #define RECENT_CALLS 32 /* in which a rank may have deviated before it blocked */
 #define LEAST_EVIDENCE 3
+#define MONITORED_TAGS (INT32_MIN + (2 << 20)) /* see hocket/torch/_messages.py */
 
 hk_tool_op flight_op(const hk_flight_signature *call)
 {
     hk_tool_op op;
     return hk_tool_op_at(call->op, &op) ? op : (hk_tool_op){.name = ""};
-}
-
-bool flight_is_send(const hk_flight_signature *call)
-{
-    return strcmp(flight_op(call).name, "send") == 0;
 }
 
 bool flight_is_destroy(const hk_flight_signature *call)
@@ -36,6 +32,7 @@ const char *flight_call_text(const flight_job *job, uint32_t comm, const hk_flig
                              uint64_t seq, char out[HK_TOOL_TEXT])
 {
     hk_tool_flight_call_text(call, seq, out);
+    if (call->tag < MONITORED_TAGS) snprintf(out, HK_TOOL_TEXT, "monitored_barrier");
     const size_t n = strlen(out);
     if (comm != (uint32_t)(job->header->job >> 32))
         snprintf(out + n, HK_TOOL_TEXT - n, " on communicator %08x", comm);
@@ -72,11 +69,6 @@ static uint32_t calls_until(const hk_flight *f, uint64_t calls)
     return later < f->ncalls ? f->ncalls - (uint32_t)later : 0;
 }
 
-static uint32_t calls_before_failure(const hk_flight *f)
-{
-    return calls_until(f, f->header.failure.calls);
-}
-
 const char *flight_rank_exception(const flight_rank *r)
 {
     const hk_flight *f = r->record;
@@ -86,12 +78,37 @@ const char *flight_rank_exception(const flight_rank *r)
     return f->header.exception;
 }
 
+bool flight_rank_unwinds(const flight_rank *r)
+{
+    const hk_flight *f = r->record;
+    if (!f || !*f->header.exception || !f->header.raised_first) return false;
+    const hk_flight_call *next = f->calls + calls_until(f, f->header.exception_calls);
+    return next == flight_rank_last_call(r) && next->status != HK_OK;
+}
+
+uint64_t flight_rank_idle_ns(const flight_rank *r)
+{
+    const hk_flight *f = r->record;
+    if (!f || !f->ncalls || f->header.waiting || flight_rank_wait(r)) return 0;
+    uint64_t last_ns = f->header.created_ns;
+    for (const hk_flight_call *call = f->calls; call < f->calls + f->ncalls; call++) {
+        if (call->begin_ns > last_ns) last_ns = call->begin_ns;
+        if (call->end_ns > last_ns) last_ns = call->end_ns;
+    }
+    return f->now_ns > last_ns ? f->now_ns - last_ns : 0;
+}
+
+const char *flight_rank_idle_bound(const flight_rank *r)
+{
+    return r->record->calls[r->record->ncalls - 1].begin_ns ? "" : "at most ";
+}
+
 const hk_flight_failure *flight_rank_failure(const flight_rank *r)
 {
     if (!r->record || !r->record->header.failure.status) return NULL;
     const hk_flight *f = r->record;
     uint32_t succeeded = 0;
-    for (uint32_t i = calls_before_failure(f); i < f->ncalls; i++)
+    for (uint32_t i = calls_until(f, f->header.failure.calls); i < f->ncalls; i++)
         succeeded += f->calls[i].status == HK_OK && !flight_is_destroy(&f->calls[i].signature);
     return succeeded < FEW_CALLS ? &f->header.failure : NULL;
 }
@@ -142,7 +159,8 @@ const hk_flight_comm *flight_rank_wait(const flight_rank *r)
 const hk_flight_call *flight_rank_last_call(const flight_rank *r)
 {
     if (!r->record) return NULL;
-    uint32_t n = flight_rank_failure(r) ? calls_before_failure(r->record) : r->record->ncalls;
+    uint32_t n = flight_rank_failure(r) ? calls_until(r->record, r->record->header.failure.calls)
+                                        : r->record->ncalls;
     while ((r->record->header.end || *r->record->header.exception) && n &&
            flight_is_destroy(&r->record->calls[n - 1].signature))
         n--; /* the runtime's clean-up after an error */
@@ -158,7 +176,7 @@ uint64_t flight_rank_entered(const flight_rank *r, const hk_flight_comm *comm)
 {
     const hk_flight *f = r->record;
     if (!f->header.failure.status || !flight_rank_failure(r)) return comm->entered;
-    for (uint32_t i = calls_before_failure(f); i < f->ncalls; i++)
+    for (uint32_t i = calls_until(f, f->header.failure.calls); i < f->ncalls; i++)
         if (is_collective_of(&f->calls[i], flight_comm_id(comm))) return f->calls[i].seq - 1;
     return comm->entered;
 }

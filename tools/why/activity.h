@@ -28,6 +28,12 @@ const hk_flight_call *flight_rank_last_call(const flight_rank *);
 const hk_flight_failure *flight_rank_failure(const flight_rank *);
 /* Returns the exception with which the rank left the job, or NULL. */
 const char *flight_rank_exception(const flight_rank *);
+/* Returns whether it made its last call, which has not succeeded, while it handled an exception. */
+bool flight_rank_unwinds(const flight_rank *);
+/* Returns the time since its last timed call, or 0 if it is in a call. */
+uint64_t flight_rank_idle_ns(const flight_rank *);
+/* Returns "at most " if later calls were not timed, and otherwise "". */
+const char *flight_rank_idle_bound(const flight_rank *);
 /* Returns how many collectives it had entered on the communicator before any failure. */
 uint64_t flight_rank_entered(const flight_rank *, const hk_flight_comm *);
 /* Returns its collective `seq` of a communicator, or NULL. */
@@ -48,7 +54,6 @@ flight_deviation flight_rank_deviation(const flight_rank *);
 /* Returns an operation without a name if it is unknown. */
 hk_tool_op flight_op(const hk_flight_signature *);
 bool flight_is_destroy(const hk_flight_signature *);
-bool flight_is_send(const hk_flight_signature *);
 bool flight_same_call(const hk_flight_signature *, const hk_flight_signature *);
 /* Describes a call, and its communicator unless that is the job's. Returns `out`. */
 const char *flight_call_text(const flight_job *, uint32_t comm, const hk_flight_signature *,

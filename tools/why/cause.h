@@ -7,6 +7,7 @@
 
 #define CAUSE_HANG_NS 1000000000U /* a shorter wait is no hang */
 #define CAUSE_TEXT 2048
+#define CAUSE_HOPS 4 /* of a wait cycle, that are named */
 
 typedef enum cause_kind {
     CAUSE_NONE,
@@ -20,16 +21,56 @@ typedef enum cause_kind {
     CAUSE_OTHER /* an abort, or invalid data */
 } cause_kind;
 
+/* What the evidence shows. cause_text.c gives each its kind, sentence and advice. */
+typedef enum cause_finding {
+    FOUND_NOTHING,
+    FOUND_IDLE,
+    FOUND_SLOW_CALL,
+    FOUND_STARTING,
+    FOUND_INTERRUPTED,
+    FOUND_TERMINATED,
+    FOUND_DEATH,
+    FOUND_SIGNAL,
+    FOUND_EXIT_CODE,
+    FOUND_EXCEPTION,
+    FOUND_UNREACHABLE,
+    FOUND_STOPPED,
+    FOUND_LATE,
+    FOUND_TIMEOUT,
+    FOUND_NOT_JOINED,
+    FOUND_DIFFERENT,
+    FOUND_DISAGREEMENT,
+    FOUND_UNKNOWN_DIFFERENCE,
+    FOUND_TAGS,
+    FOUND_SKIPPED,
+    FOUND_EXIT,
+    FOUND_EXIT_PENDING,
+    FOUND_LEFT,
+    FOUND_CYCLE,
+    FOUND_UNEXPLAINED,
+    FOUND_ERROR,
+    FOUND_UNCLEAN_EXIT
+} cause_finding;
+
 typedef struct cause {
     const flight_job *job;
+    cause_finding finding;
+    bool *is_culprit, *is_waiter; /* by index in job->ranks; waiters are in calls[0] */
+    /* The facts that the finding's sentence needs. */
+    uint32_t ranks[CAUSE_HOPS + 1];
+    hk_flight_call calls[CAUSE_HOPS];
+    const hk_flight_call *expected; /* by the earlier calls of ranks[0]; may be NULL */
+    uint64_t ns;
+    int number;
+    const char *text;
+    bool was_killed;                   /* the job, while it hung */
+    const hk_flight_header *no_quorum; /* of a rank that has got HK_NO_QUORUM, or NULL */
+
     cause_kind kind;
-    bool *is_culprit;      /* by index in job->ranks */
-    uint32_t missing_rank; /* a culprit that has not joined the job, or HK_STATUS_NO_RANK */
     char sentence[CAUSE_TEXT];
     char advice[CAUSE_TEXT];          /* may be empty */
     char partial[CAUSE_TEXT];         /* what the analysis lacked; empty if nothing */
     const hk_flight_failure *failure; /* the first one; may be NULL */
-    bool no_quorum;                   /* hk_comm_shrink has returned HK_NO_QUORUM on a rank */
 } cause;
 
 /* Also corrects the states of the job's ranks by what their peers have seen. */
@@ -44,6 +85,8 @@ void cause_from_failure(cause *);
 bool cause_from_first_end(cause *, bool only_killed);
 
 /* ---- cause_states.c */
+/* Adds the ranks that a start-up waits for, and that have no record. */
+void cause_add_missing_ranks(flight_job *);
 bool cause_from_bootstrap(cause *);
 void cause_from_states(cause *);
 
@@ -56,22 +99,15 @@ const flight_rank *cause_waits_for(const flight_job *, const flight_rank *r,
                                    const hk_flight_comm *);
 
 /* ---- cause_text.c */
-/* Appends to a text of CAUSE_TEXT bytes. */
-__attribute__((format(printf, 2, 3))) void cause_say(char *text, const char *format, ...);
-/* Appends "rank 2 (host b, pid 77)" or "ranks 0-2, 5", capitalized at the start of the text.
- * Returns how many there are. `with_host`: say where they run, if that is one host. */
-size_t cause_say_ranks(char *text, const flight_job *, const bool *selected, bool with_host);
-void cause_say_rank(char *text, const flight_rank *);
+/* Sets the kind and the texts from the finding. */
+void cause_describe(cause *);
 /* Returns "14 s", "3.2 ms" or "12 min", in `out`. */
 const char *cause_duration(double seconds, char out[24]);
-/* Makes the rank a culprit. */
-static inline void cause_blame(cause *c, const flight_rank *r)
+/* Sets the finding, and adds a culprit unless it is NULL. */
+static inline void cause_blame(cause *c, cause_finding finding, const flight_rank *r)
 {
-    c->is_culprit[r - c->job->ranks] = true;
+    c->finding = finding;
+    if (r) c->is_culprit[r - c->job->ranks] = true;
 }
-/* Sets the kind, and begins the sentence with the culprits and the verb that agrees with them. */
-void cause_begin(cause *, cause_kind, const char *singular, const char *plural);
-/* Sets the advice that follows from the kind and the first culprit. */
-void cause_advise(cause *);
 
 #endif

@@ -2,117 +2,101 @@
  * Explains a job that has neither a recorded failure nor a long wait. */
 #include "why/cause.h"
 
-#include <string.h>
+#define MAX_MISSING_RANK 8192
 
 /* Only its kernel's word counts here, because a busy rank may miss a query. */
-static bool blame_state(cause *c, hk_flight_state state)
+static bool blame_state(cause *c, hk_flight_state state, cause_finding finding)
 {
-    bool any = false;
-    for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
-        if (!r->record || r->record->state != state) continue;
-        cause_blame(c, r);
-        any = true;
+    for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
+        if (r->record && r->record->state == state) cause_blame(c, finding, r);
+    return c->finding == finding;
+}
+
+static uint64_t starting_ns(const flight_rank *r)
+{
+    const hk_flight_header *h = r->record ? &r->record->header : NULL;
+    const uint64_t since_ns = !h ? 0 : h->bootstrap_ns ? h->bootstrap_ns : h->stage_ns;
+    return since_ns && r->record->now_ns > since_ns ? r->record->now_ns - since_ns : 0;
+}
+
+/* Returns the rank that has been starting for long, and rather one that knows who is missing. */
+static const flight_rank *starting_rank(const flight_job *job)
+{
+    const flight_rank *found = NULL;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
+        if (starting_ns(r) >= CAUSE_HANG_NS &&
+            (!found || r->record->header.missing_rank != HK_STATUS_NO_RANK))
+            found = r;
+    return found;
+}
+
+/* A smaller communicator numbers its ranks differently from the job. */
+static bool is_missed(const hk_flight *f, uint32_t rank, bool has_record)
+{
+    const hk_flight_header *h = &f->header;
+    if (!has_record && !f->ncomms && rank - h->first_local_rank < h->local_ranks) return true;
+    return h->bootstrap_ns && h->missing_rank == rank && h->bootstrap_ranks >= h->ranks;
+}
+
+void cause_add_missing_ranks(flight_job *job)
+{
+    const flight_rank *waiter = starting_rank(job);
+    if (!waiter) return;
+    const hk_flight *f = waiter->record;
+    for (uint32_t rank = 0, i = 0, known = (uint32_t)job->n; rank < MAX_MISSING_RANK; rank++) {
+        while (i < known && job->ranks[i].rank < rank)
+            i++;
+        if ((i == known || job->ranks[i].rank != rank) && is_missed(f, rank, false))
+            *flight_job_append(job) = (flight_rank){~(uint64_t)rank, rank, .host = "?"};
     }
-    return any;
+    flight_job_complete(job);
 }
 
 bool cause_from_bootstrap(cause *c)
 {
-    const flight_rank *waiter = NULL;
-    for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
-        const hk_flight_header *h = r->record ? &r->record->header : NULL;
-        if (!h || !h->bootstrap_ns || r->record->now_ns - h->bootstrap_ns < CAUSE_HANG_NS) continue;
-        if (!waiter || h->missing_rank != HK_STATUS_NO_RANK) waiter = r;
-    }
+    const flight_rank *waiter = starting_rank(c->job);
     if (!waiter) return false;
     const hk_flight_header *h = &waiter->record->header;
-    char time[24];
-    cause_duration((double)(waiter->record->now_ns - h->bootstrap_ns) / 1e9, time);
-    if (h->missing_rank == HK_STATUS_NO_RANK) {
-        cause_say(c->sentence, "Rank %u has been in bootstrap for %s.", waiter->rank, time);
-        cause_say(c->advice, "Run `hocket why` on the host of rank 0, which knows who is missing.");
-        return true;
-    }
-    c->kind = CAUSE_LATE;
-    c->missing_rank = h->missing_rank;
-    cause_say(c->sentence, "Rank %u %s late: rank %u %swaited %s for it to join %s of %u ranks.",
-              h->missing_rank, c->job->running ? "is" : "was", waiter->rank,
-              c->job->running ? "has " : "", time,
-              waiter->record->ncomms ? "a new communicator" : "the bootstrap", h->bootstrap_ranks);
-    cause_say(c->advice, "Check that it was started, and that it can reach %s.", waiter->host);
+    c->finding = FOUND_STARTING;
+    c->ranks[0] = waiter->rank;
+    c->ns = starting_ns(waiter);
+    c->number = (int)(h->bootstrap_ns ? h->bootstrap_ranks : h->ranks);
+    c->text = h->stage_ns ? h->stage : "the bootstrap";
+    /* A rank that has a record may only be waiting for one that has none. */
+    for (int has_record = 0; has_record < 2 && c->finding == FOUND_STARTING; has_record++)
+        for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
+            if (has_record == !!r->record && is_missed(waiter->record, r->rank, has_record))
+                cause_blame(c, FOUND_NOT_JOINED, r);
     return true;
 }
 
 static void explain_healthy(cause *c)
 {
-    const flight_rank *waiter = NULL;
-    uint64_t longest_ns = CAUSE_HANG_NS;
+    const flight_rank *latest = NULL;
     for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
+        if (r->record && (!latest || flight_rank_idle_ns(r) < flight_rank_idle_ns(latest)))
+            latest = r;
         const hk_flight_comm *wait = flight_rank_wait(r);
-        if (!wait || !wait->awaited || flight_waited_ns(r, wait) < longest_ns) continue;
-        waiter = r;
-        longest_ns = flight_waited_ns(r, wait);
+        const uint64_t ns = wait && wait->awaited ? flight_waited_ns(r, wait) : 0;
+        if (ns < CAUSE_HANG_NS || ns < c->ns) continue;
+        c->finding = FOUND_SLOW_CALL;
+        c->ranks[0] = r->rank;
+        c->calls[0] = wait->call;
+        c->ns = ns;
     }
-    cause_say(c->sentence, "No rank %s", waiter ? "is missing from a call" : "is blocked.");
-    if (waiter) {
-        const hk_flight_call *call = &flight_rank_wait(waiter)->call;
-        char text[HK_TOOL_TEXT], time[24];
-        cause_say(c->sentence, ", but rank %u has been in %s for %s.", waiter->rank,
-                  flight_call_text(c->job, call->comm, &call->signature, call->seq, text),
-                  cause_duration((double)longest_ns / 1e9, time));
-    }
-    cause_say(c->advice, "If the job is slow, see `hocket top` and `hocket doctor`.");
-}
-
-/* Returns the only rank that was not in a call, or else the only one that had not begun to wait. */
-static const flight_rank *odd_rank(const flight_job *job)
-{
-    const flight_rank *outside = NULL, *brief = NULL;
-    size_t outsiders = 0, briefs = 0;
-    for (flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
-        const hk_flight_call *last = flight_rank_last_call(r);
-        const hk_flight_comm *wait = flight_rank_wait(r);
-        if (wait) continue;
-        if (last && last->status == HK_FLIGHT_PENDING) {
-            brief = r;
-            briefs++;
-        } else {
-            outside = r;
-            outsiders++;
-        }
-    }
-    if (job->n < 2) return NULL;
-    return outsiders == 1 ? outside : !outsiders && briefs == 1 ? brief : NULL;
-}
-
-/* Launchers kill all ranks when one dies, often before any has noticed the death. */
-static void explain_killed(cause *c)
-{
-    const flight_rank *first = odd_rank(c->job);
-    if (first && first->state != HK_FLIGHT_EXITED) {
-        memset(c->is_culprit, 0, c->job->n);
-        cause_blame(c, first);
-        cause_begin(c, CAUSE_DIED, "probably died first", "");
-        cause_say(c->sentence, ": the job was killed while all other ranks waited for it.");
-    } else {
-        cause_begin(c, CAUSE_DIED, "died", "died");
-        cause_say(c->sentence, ", and no rank had noticed a failure or waited long.");
-    }
-    cause_say(c->advice, "The launcher's output tells whether a rank ended first, or the job was "
-                         "killed as a whole. Look for the OOM killer in `dmesg` too.");
+    if (c->finding || !latest || (c->ns = flight_rank_idle_ns(latest)) < CAUSE_HANG_NS) return;
+    c->finding = FOUND_IDLE;
+    c->text = flight_rank_idle_bound(latest);
 }
 
 void cause_from_states(cause *c)
 {
-    if (blame_state(c, HK_FLIGHT_STOPPED)) {
-        cause_begin(c, CAUSE_STOPPED, "is stopped.", "are stopped.");
-    } else if (blame_state(c, HK_FLIGHT_DEAD)) {
-        if (!c->job->running) return explain_killed(c);
-        cause_begin(c, CAUSE_DIED, "died.", "died.");
-    } else if (!c->job->running && blame_state(c, HK_FLIGHT_EXITED)) {
-        cause_begin(c, CAUSE_OTHER, "exited", "exited");
-        cause_say(c->sentence, " with a call pending, or after an earlier failure.");
-    } else if (!cause_from_bootstrap(c)) {
-        explain_healthy(c);
-    }
+    bool all_killed = c->job->size > 1;
+    for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
+        all_killed &= !r->record || r->record->state == HK_FLIGHT_DEAD;
+    if (all_killed) return cause_blame(c, FOUND_TERMINATED, NULL);
+    if (blame_state(c, HK_FLIGHT_STOPPED, FOUND_STOPPED)) return;
+    if (blame_state(c, HK_FLIGHT_DEAD, FOUND_DEATH)) return;
+    if (!c->job->running && blame_state(c, HK_FLIGHT_EXITED, FOUND_UNCLEAN_EXIT)) return;
+    if (!cause_from_bootstrap(c)) explain_healthy(c);
 }

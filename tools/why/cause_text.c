@@ -2,11 +2,88 @@
  * Words the result of the analysis. */
 #include "why/cause.h"
 
+#include <signal.h>
 #include <stdarg.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #define NAMED_RANGES 8
+
+static const char if_slow[] = "If the job is slow, see `hocket top` and `hocket doctor`.";
+static const char if_killed[] = "See its output. If it was killed, look for the OOM killer in "
+                                "`dmesg` on $host, and for a limit in the scheduler's log.";
+static const char if_differs[] = "Look for an error in the output, or for a condition, a shape or "
+                                 "a number of batches that differs between ranks.";
+
+/* $NAME is a fact (see say_fact), and the brackets hold [singular|plural] and <present|past>. */
+static const struct {
+    cause_kind kind;
+    const char *sentence, *advice;
+} findings[] = {
+    [FOUND_NOTHING] = {CAUSE_NONE, "No rank is blocked.", if_slow},
+    [FOUND_IDLE] = {CAUSE_NONE, "No rank is blocked, and the last call was $text$time ago.",
+                    "The ranks compute, or wait outside hocket, such as for a file system."},
+    [FOUND_SLOW_CALL] =
+        {CAUSE_NONE,
+         "No rank is missing from a call, but rank $rank0 has been in $call0 for $time.", if_slow},
+    [FOUND_STARTING] =
+        {CAUSE_NONE, "Rank $rank0 <has been|was> in $text for $time.",
+         "There is too little data here to name a rank. Ask on the job's other hosts too."},
+    [FOUND_INTERRUPTED] = {CAUSE_NONE, "The job was interrupted while no rank was blocked.", NULL},
+    [FOUND_TERMINATED] =
+        {CAUSE_NONE, "The job was terminated, and no rank had noticed a failure or waited long.",
+         "The launcher's output tells whether a rank ended first. Look for a limit in the "
+         "scheduler's log, and for the OOM killer in `dmesg`."},
+    [FOUND_DEATH] = {CAUSE_DIED, "$who died$last$reason$waiters.", if_killed},
+    [FOUND_SIGNAL] = {CAUSE_DIED, "$who died$last: it was killed by signal $number.", if_killed},
+    [FOUND_EXIT_CODE] = {CAUSE_DIED, "$who died$last: it exited with code $number.", NULL},
+    [FOUND_EXCEPTION] = {CAUSE_DIED, "$who died$last: it ended with $text.", NULL},
+    [FOUND_UNREACHABLE] =
+        {CAUSE_UNREACHABLE, "$who $is unreachable$waiters.",
+         "Check that $host is up, and the network and firewalls on the way to it."},
+    [FOUND_STOPPED] = {CAUSE_STOPPED, "$who $is stopped$waiters.", NULL},
+    [FOUND_LATE] = {CAUSE_LATE, "$who $is late$waiters.", NULL},
+    [FOUND_TIMEOUT] = {CAUSE_LATE,
+                       "$who was late: rank $rank0 waited for it in $call0 until the timeout.",
+                       NULL},
+    [FOUND_NOT_JOINED] =
+        {CAUSE_LATE,
+         "$who $is late: rank $rank0 <has |>waited $time for [it|them] to join $text of $number "
+         "ranks.",
+         "Check that [it was|they were] started, what runs before that call, and the network."},
+    [FOUND_DIFFERENT] = {CAUSE_DIFFERENT_CALL,
+                         "$who made a different call: $call1 instead of $call0.", NULL},
+    [FOUND_DISAGREEMENT] =
+        {CAUSE_DIFFERENT_CALL,
+         "$who made different calls: rank $rank0 called $call0, and rank $rank1 $call1.", NULL},
+    [FOUND_UNKNOWN_DIFFERENCE] = {CAUSE_DIFFERENT_CALL, "$who made different calls in $call0.",
+                                  NULL},
+    [FOUND_TAGS] = {CAUSE_DIFFERENT_CALL,
+                    "$who made different calls: rank $rank0 waits in $call0, and rank $rank1 in "
+                    "$call1, with another tag.",
+                    "Give the send and the receive the same tag."},
+    [FOUND_SKIPPED] =
+        {CAUSE_MISSING_CALL,
+         "$who [is|are] missing a call: [it|they] skipped $call0 and went on to $call1.", NULL},
+    [FOUND_EXIT] = {CAUSE_MISSING_CALL, "$who exited with a missing call$waiters.", NULL},
+    [FOUND_EXIT_PENDING] = {CAUSE_MISSING_CALL,
+                            "$who is missing a call: it exited with $call0 pending.", NULL},
+    [FOUND_LEFT] =
+        {CAUSE_MISSING_CALL,
+         "$who [is|are] missing a call: [it|they] $text while rank $rank0 was still in $call0.",
+         NULL},
+    [FOUND_CYCLE] = {CAUSE_WAIT_CYCLE, "$who [is|are] in a wait cycle$cycle.",
+                     "Reorder these calls so that each meets its counterpart, or issue all of them "
+                     "before waiting for any."},
+    [FOUND_UNEXPLAINED] = {CAUSE_OTHER,
+                           "There is too little data for a verdict: $call0 <waits|waited> for rank "
+                           "$rank1, which may have been held up itself.",
+                           NULL},
+    [FOUND_ERROR] = {CAUSE_OTHER, "$who $error.", NULL},
+    [FOUND_UNCLEAN_EXIT] = {CAUSE_OTHER,
+                            "$who exited with a call pending, or after an earlier failure.", NULL},
+};
 
 const char *cause_name(cause_kind kind)
 {
@@ -16,7 +93,8 @@ const char *cause_name(cause_kind kind)
     return names[kind];
 }
 
-void cause_say(char *text, const char *format, ...)
+/* Appends to a text of CAUSE_TEXT bytes. */
+__attribute__((format(printf, 2, 3))) static void say(char *text, const char *format, ...)
 {
     const size_t n = strlen(text);
     va_list args;
@@ -40,12 +118,8 @@ const char *cause_duration(double seconds, char out[24])
     return out;
 }
 
-void cause_say_rank(char *text, const flight_rank *r)
-{
-    cause_say(text, "%s %u (host %s, pid %d)", *text ? "rank" : "Rank", r->rank, r->host, r->pid);
-}
-
-size_t cause_say_ranks(char *text, const flight_job *job, const bool *selected, bool with_host)
+/* Appends "rank 2 (host b, pid 77)" or "ranks 0-2, 5". Returns how many there are. */
+static size_t say_ranks(char *text, const flight_job *job, const bool *selected, bool with_host)
 {
     const flight_rank *first = NULL;
     size_t n = 0, ranges = 0;
@@ -55,11 +129,7 @@ size_t cause_say_ranks(char *text, const flight_job *job, const bool *selected, 
         if (!n++) first = &job->ranks[i];
         one_host &= strcmp(first->host, job->ranks[i].host) == 0;
     }
-    if (n == 1 && with_host) {
-        cause_say_rank(text, first);
-        return n;
-    }
-    cause_say(text, "%s%s", *text ? "rank" : "Rank", n == 1 ? "" : "s");
+    say(text, "%s%s", *text ? "rank" : "Rank", n == 1 ? "" : "s");
     for (size_t i = 0; i < job->n && ranges <= NAMED_RANGES; i++) {
         if (!selected[i]) continue;
         const uint32_t from = job->ranks[i].rank;
@@ -67,73 +137,178 @@ size_t cause_say_ranks(char *text, const flight_job *job, const bool *selected, 
                job->ranks[i + 1].rank <= job->ranks[i].rank + 1)
             i++;
         if (ranges++ == NAMED_RANGES)
-            cause_say(text, " and others (%zu in all)", n);
+            say(text, " and others (%zu in all)", n);
         else if (job->ranks[i].rank > from)
-            cause_say(text, "%s %u-%u", ranges > 1 ? "," : "", from, job->ranks[i].rank);
+            say(text, "%s %u-%u", ranges > 1 ? "," : "", from, job->ranks[i].rank);
         else
-            cause_say(text, "%s %u", ranges > 1 ? "," : "", from);
+            say(text, "%s %u", ranges > 1 ? "," : "", from);
     }
-    if (n && one_host && with_host) cause_say(text, " (host %s)", first->host);
+    if (n && one_host && with_host && first->pid)
+        say(text, n == 1 ? " (host %s, pid %d)" : " (host %s)", first->host, first->pid);
     return n;
 }
 
-void cause_begin(cause *c, cause_kind kind, const char *singular, const char *plural)
+static void say_call(const cause *c, char *text, const char *before, const hk_flight_call *call)
 {
-    c->kind = kind;
-    const size_t n = cause_say_ranks(c->sentence, c->job, c->is_culprit, true);
-    cause_say(c->sentence, " %s", n == 1 ? singular : plural);
+    char name[HK_TOOL_TEXT] = "a call";
+    if (call->comm) flight_call_text(c->job, call->comm, &call->signature, call->seq, name);
+    say(text, "%s%s", before, name);
 }
 
-static void advise_late(cause *c, const flight_rank *r)
+/* Returns the first culprit, or else any rank. */
+static const flight_rank *subject(const cause *c)
 {
-    const hk_flight_call *last = flight_rank_last_call(r);
-    char text[HK_TOOL_TEXT];
-    if (last)
-        cause_say(c->advice, "The last call of rank %u was %s. ", r->rank,
-                  flight_call_text(c->job, last->comm, &last->signature, last->seq, text));
-    if (flight_rank_waits_for_gpu(r))
-        cause_say(c->advice, "Its call waits for its GPU: look for a slow or hanging kernel.");
-    else if (!c->job->running || !flight_rank_lives(r))
-        cause_say(c->advice,
-                  "Look at what the program does before the call that the others are in, "
-                  "such as loading data or saving a checkpoint.");
-    else
-        cause_say(c->advice, "To see where it is, run `%s %d` on %s.",
-                  strncmp(c->job->header->program, "python", 6) ? "gdb -batch -ex bt -p"
-                                                                : "py-spy dump --pid",
-                  r->pid, r->host);
+    const bool *first = memchr(c->is_culprit, true, c->job->n);
+    return c->job->ranks + (first ? first - c->is_culprit : 0);
 }
 
-void cause_advise(cause *c)
+static void say_cycle(const cause *c, char *text)
 {
-    size_t i = 0;
-    while (i < c->job->n && !c->is_culprit[i])
-        i++;
-    if (*c->advice || i == c->job->n) return;
-    const flight_rank *r = &c->job->ranks[i];
-    if (c->kind == CAUSE_DIED && strstr(c->sentence, ": it ") && !strstr(c->sentence, "signal 9") &&
-        !strstr(c->sentence, "firewall"))
-        cause_say(c->advice, "See its output.");
-    else if (c->kind == CAUSE_DIED)
-        cause_say(c->advice,
-                  "See its output. If it was killed, look for the OOM killer in `dmesg` "
-                  "on %s, and for a limit in the scheduler's log.",
-                  r->host);
+    bool across = false;
+    for (int k = 0; k < c->number && k < CAUSE_HOPS; k++)
+        across |= c->calls[k].comm != c->calls[0].comm;
+    say(text, "%s: rank %u", across ? " across communicators" : "", c->ranks[0]);
+    for (int k = 0; k < c->number && k < CAUSE_HOPS; k++) {
+        say_call(c, text, k ? ", which waits in " : " waits in ", &c->calls[k]);
+        say(text, " for rank %u", c->ranks[k + 1]);
+    }
+    if (c->number > CAUSE_HOPS) say(text, ", and so on");
+}
+
+static void expand(const cause *, char *text, const char *pattern);
+
+static void say_fact(const cause *c, char *text, const char *name)
+{
+#define IS(fact) (strncmp(name, fact, strlen(fact)) == 0)
+    const hk_flight_call *last = flight_rank_last_call(subject(c));
+    if (IS("who")) say_ranks(text, c->job, c->is_culprit, true);
+    if (IS("is")) expand(c, text, "<[is|are]|[was|were]>");
+    if (IS("host")) say(text, "%s", subject(c)->host);
+    if (IS("pid")) say(text, "%d", subject(c)->pid);
+    if (IS("rank")) say(text, "%u", c->ranks[name[4] - '0']);
+    if (IS("call")) say_call(c, text, "", &c->calls[name[4] - '0']);
+    if (IS("time")) say(text, "%s", cause_duration((double)c->ns / 1e9, (char[24]){0}));
+    if (IS("number")) say(text, "%d", c->number);
+    if (IS("text")) say(text, "%s", c->text);
+    if (IS("reason") && *c->text) say(text, ": it %s", c->text);
+    if (IS("last") && last) say_call(c, text, last->status ? " in " : " after ", last);
+    if (IS("cycle")) say_cycle(c, text);
+    if (IS("error"))
+        say(text, "%s (%s)",
+            c->number == HK_ABORTED   ? "aborted its communicator"
+            : c->number == HK_CORRUPT ? "sent invalid data"
+                                      : "failed",
+            hk_status_name((hk_status)c->number));
+    if (!IS("waiters") || !c->ns) return;
+    say(text, ": ");
+    expand(c, text, say_ranks(text, c->job, c->is_waiter, false) == 1 ? "< has|>" : "< have|>");
+    expand(c, text, " waited $time for [it|them] in $call0");
+}
+
+static void expand(const cause *c, char *text, const char *pattern)
+{
+    const bool plural = say_ranks((char[CAUSE_TEXT]){0}, c->job, c->is_culprit, false) > 1;
+    const bool past = !c->job->running || c->failure;
+    unsigned hidden = 0; /* a bit per open bracket, set in the alternative that does not apply */
+    for (const char *at = pattern; *at; at++) {
+        if (*at == '[' || *at == '<') hidden = 2 * hidden + (*at == '[' ? plural : past);
+        if (*at == '|') hidden ^= 1;
+        if (*at == ']' || *at == '>') hidden >>= 1;
+        if (!hidden && !strchr("[<|>]$", *at)) say(text, "%c", *at);
+        if (hidden || *at != '$') continue;
+        say_fact(c, text, at + 1);
+        at += strspn(at + 1, "abcdefghijklmnopqrstuvwxyz01");
+    }
+}
+
+/* Returns the pattern of the advice. */
+static const char *advice_of(const cause *c, const flight_rank *r)
+{
+    const bool runs = c->job->running && flight_rank_lives(r);
+    const bool crashed = c->finding == FOUND_SIGNAL && c->number != SIGKILL;
+    if (findings[c->finding].advice && !crashed) return findings[c->finding].advice;
+    if (c->kind == CAUSE_DIED) return "See its output.";
+    if (c->kind == CAUSE_DIFFERENT_CALL || c->kind == CAUSE_MISSING_CALL) return if_differs;
     if (c->kind == CAUSE_STOPPED && !memchr(c->is_culprit, false, c->job->n))
-        cause_say(c->advice, "The whole job is suspended: resume it with `fg`, or the scheduler.");
-    else if (c->kind == CAUSE_STOPPED && flight_rank_lives(r) && c->job->running)
-        cause_say(c->advice,
-                  "A signal or a debugger has stopped it: `kill -CONT %d` on %s resumes "
-                  "it.",
-                  r->pid, r->host);
-    if (c->kind == CAUSE_UNREACHABLE)
-        cause_say(c->advice, "Check that %s is up, and the network and firewalls on the way to it.",
-                  r->host);
-    if (c->kind == CAUSE_LATE) advise_late(c, r);
-    if (c->kind == CAUSE_DIFFERENT_CALL || c->kind == CAUSE_MISSING_CALL)
-        cause_say(c->advice, "Look for a condition, a shape or a number of batches that differs "
-                             "between ranks.");
-    if (c->kind == CAUSE_WAIT_CYCLE)
-        cause_say(c->advice, "Reorder these calls so that each meets its counterpart, or issue all "
-                             "of them before waiting for any.");
+        return "The whole job is suspended: resume it with `fg`, or the scheduler.";
+    if (c->kind == CAUSE_STOPPED && runs)
+        return "A signal or a debugger has stopped it: `kill -CONT $pid` on $host resumes it.";
+    if (c->kind != CAUSE_LATE) return "";
+    if (flight_rank_waits_for_gpu(r))
+        return "Its call waits for its GPU: look for a slow or hanging kernel.";
+    if (!runs)
+        return "Look at what the program does before the call that the others are in, such as "
+               "loading data or saving a checkpoint.";
+    return strncmp(c->job->header->program, "python", 6)
+               ? "To see where it is, run `gdb -batch -ex bt -p $pid` on $host."
+               : "To see where it is, run `py-spy dump --pid $pid` on $host.";
+}
+
+static void advise(cause *c, const flight_rank *r)
+{
+    const hk_flight_call *call = c->kind == CAUSE_LATE ? flight_rank_last_call(r) : NULL;
+    char name[HK_TOOL_TEXT];
+    if (call)
+        say(c->advice, "The last call of rank %u was %s. ", r->rank,
+            flight_call_text(c->job, call->comm, &call->signature, call->seq, name));
+    if (c->finding == FOUND_CYCLE && (call = c->expected))
+        say(c->advice, "Rank %u has left the order of its earlier calls, in which %s came next. ",
+            c->ranks[0], flight_call_text(c->job, call->comm, &call->signature, 0, name));
+    expand(c, c->advice, advice_of(c, r));
+    if (c->was_killed && c->kind > CAUSE_DIED && *c->advice)
+        say(c->advice, " The job was killed in that state. If its launcher says that one rank died "
+                       "first, that is why it ended.");
+}
+
+static void say_quorum(cause *c, const hk_flight_header *h)
+{
+    if (c->kind == CAUSE_NONE) {
+        c->kind = CAUSE_OTHER;
+        *c->sentence = 0;
+    }
+    say(c->sentence, "%sRank %u has no quorum: ", *c->sentence ? " " : "", h->rank);
+    if (h->no_quorum == HK_FLIGHT_MINORITY)
+        say(c->sentence,
+            "hk_comm_shrink reached only %u of %u ranks, and needs more than half, or half with "
+            "rank 0.",
+            h->quorum_reached, h->quorum_of);
+    else if (h->no_quorum == HK_FLIGHT_STATELESS)
+        say(c->sentence, "only new ranks are left, and none has the state.");
+    else
+        say(c->sentence, "other ranks have excluded it.");
+    say(c->advice, "%sUnless other ranks have continued, restart from a checkpoint.",
+        *c->advice ? " " : "");
+}
+
+static void note_gaps(cause *c)
+{
+    const flight_job *job = c->job;
+    bool *truncated = tool_alloc(job->n), any = false, omitted = false;
+    size_t records = 0;
+    for (flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
+        records += r->record != NULL;
+        any |= truncated[r - job->ranks] = r->record && r->record->truncated;
+        omitted |= r->record && r->record->header.omitted_comms;
+    }
+    if (records < job->size)
+        say(c->partial, "there are records of only %zu of %u ranks (%s)", records, job->size,
+            job->running ? "the others have not started, do not answer, or have exited"
+                         : "the others ran on other hosts, or exited cleanly");
+    if (any) {
+        say(c->partial, "%sthe record is truncated or damaged for ", *c->partial ? "; " : "");
+        say_ranks(c->partial, job, truncated, false);
+    }
+    if (omitted)
+        say(c->partial, "%sa record holds only %d communicators", *c->partial ? "; " : "",
+            HK_FLIGHT_COMMS);
+    free(truncated);
+}
+
+void cause_describe(cause *c)
+{
+    c->kind = findings[c->finding].kind;
+    expand(c, c->sentence, findings[c->finding].sentence);
+    advise(c, subject(c));
+    if (c->no_quorum) say_quorum(c, c->no_quorum);
+    note_gaps(c);
 }

@@ -6,9 +6,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define COMPARE(a, b) (((a) > (b)) - ((a) < (b)))
+#define STAGE_NS 250000000U /* between two calls of hk_announce_startup */
 
-static flight_rank *append(flight_job *job)
+flight_rank *flight_job_append(flight_job *job)
 {
     if (job->n == job->capacity) {
         job->capacity = 2 * job->capacity + 4;
@@ -38,7 +38,7 @@ flight_rank *flight_job_add(flight_job *job, hk_flight *record, const char *path
 {
     const hk_flight_header *h = &record->header;
     flight_rank *r = flight_job_find(job, h->token);
-    if (!r) r = append(job);
+    if (!r) r = flight_job_append(job);
     if (r->record && r->record->now_ns > record->now_ns && path) { /* an older copy */
         hk_tool_flight_free(record);
         return r;
@@ -55,7 +55,7 @@ static flight_rank *add_peer(flight_job *job, const hk_flight_peer *peer)
 {
     flight_rank *r = flight_job_find(job, peer->token);
     if (r || !peer->token) return r;
-    r = append(job);
+    r = flight_job_append(job);
     *r = (flight_rank){.token = peer->token, .rank = peer->rank, .pid = peer->pid};
     snprintf(r->host, sizeof r->host, "%s", peer->host);
     return r;
@@ -175,6 +175,7 @@ void flight_job_free(flight_job *job)
 
 bool flight_job_matches(const flight_job *job, const char *word)
 {
+    if (*word && strncmp(job->header->name, word, sizeof job->header->name - 1) == 0) return true;
     if (strlen(word) >= 4 && strncasecmp(job->name, word, strlen(word)) == 0) return true;
     char *end;
     const long pid = strtol(word, &end, 10);
@@ -205,51 +206,37 @@ static void take_file(const char *path, hk_flight *record, const char *error, vo
                                    (record->state == HK_FLIGHT_DEAD ||
                                     record->state == HK_FLIGHT_EXITED);
     if (is_past_bootstrap) h->job = h->token;
-    if (!h->ranks || (is_past_bootstrap && h->missing_rank == HK_STATUS_NO_RANK))
+    if (!h->ranks || (is_past_bootstrap && !h->startup_key && h->missing_rank == HK_STATUS_NO_RANK))
         hk_tool_flight_free(record);
     else
         flight_job_add(&loader->all, record, path);
 }
 
-typedef struct membership {
-    uint64_t uid;
-    size_t rank;
-} membership;
-
-static int by_uid(const void *a, const void *b)
+static bool are_peers(const hk_flight *a, const hk_flight *b)
 {
-    return COMPARE(((const membership *)a)->uid, ((const membership *)b)->uid);
+    const hk_flight_header *x = &a->header, *y = &b->header;
+    if (x->job == y->job) return true;
+    for (uint32_t i = 0; i < a->ncomms; i++)
+        for (uint32_t k = 0; k < b->ncomms; k++)
+            if (a->comms[i].status.uid == b->comms[k].status.uid) return true;
+    /* Other runs may start with the same key, but not at the same time. */
+    return x->startup_key && x->startup_key == y->startup_key && x->rank != y->rank &&
+           (!a->ncomms || !b->ncomms) &&
+           x->created_unix_ns <= y->created_unix_ns + (b->now_ns - y->created_ns) + STAGE_NS &&
+           y->created_unix_ns <= x->created_unix_ns + (a->now_ns - x->created_ns) + STAGE_NS;
 }
 
-static size_t representative(size_t *parent, size_t i)
+/* Moves a rank from `all` to `job`, with its peers and theirs. */
+static void take_job(flight_job *job, flight_job *all)
 {
-    while (parent[i] != i)
-        i = parent[i] = parent[parent[i]];
-    return i;
-}
-
-/* Returns a union-find forest over the ranks. */
-static size_t *connect_ranks(const flight_job *all)
-{
-    size_t *parent = tool_alloc(all->n * sizeof *parent), n = all->n;
-    for (size_t i = 0; i < all->n; i++)
-        n += all->ranks[i].record->ncomms;
-    membership *members = tool_alloc(n * sizeof *members), *next = members;
-    for (size_t i = 0; i < all->n; i++) {
-        const hk_flight *f = all->ranks[i].record;
-        parent[i] = i;
-        *next++ = (membership){f->header.job, i};
-        for (uint32_t k = 0; k < f->ncomms; k++)
-            *next++ = (membership){f->comms[k].status.uid, i};
-    }
-    qsort(members, n, sizeof *members, by_uid);
-    for (size_t i = 1; i < n; i++) {
-        if (members[i].uid != members[i - 1].uid) continue;
-        const size_t root = representative(parent, members[i - 1].rank);
-        parent[representative(parent, members[i].rank)] = root;
-    }
-    free(members);
-    return parent;
+    *flight_job_append(job) = all->ranks[--all->n];
+    for (size_t i = 0; i < job->n; i++)
+        for (size_t k = all->n; k-- > 0;) {
+            if (!are_peers(job->ranks[i].record, all->ranks[k].record)) continue;
+            *flight_job_append(job) = all->ranks[k];
+            all->ranks[k] = all->ranks[--all->n];
+        }
+    flight_job_complete(job);
 }
 
 static int running_and_newest_first(const void *a, const void *b)
@@ -269,19 +256,11 @@ void flight_jobs_load(flight_jobs *jobs, char *const *folders, size_t nfolders)
         const int error = hk_tool_flight_scan(folder, take_file, &loader);
         if (error) tool_fail(TOOL_USAGE, "%s: %s", folder ? folder : "records", strerror(-error));
     }
-    const flight_job *all = &loader.all;
-    size_t *parent = connect_ranks(all);
-    jobs->at = tool_alloc(all->n * sizeof *jobs->at);
-    for (size_t i = 0; i < all->n; i++)
-        *append(&jobs->at[representative(parent, i)]) = all->ranks[i];
-    for (size_t i = 0; i < all->n; i++) {
-        if (!jobs->at[i].n) continue;
-        jobs->at[jobs->n] = jobs->at[i];
-        flight_job_complete(&jobs->at[jobs->n++]);
-    }
+    jobs->at = tool_alloc(loader.all.n * sizeof *jobs->at);
+    while (loader.all.n)
+        take_job(&jobs->at[jobs->n++], &loader.all);
     qsort(jobs->at, jobs->n, sizeof *jobs->at, running_and_newest_first);
-    free(parent);
-    free(all->ranks);
+    free(loader.all.ranks);
 }
 
 void flight_jobs_free(flight_jobs *jobs)

@@ -8,6 +8,8 @@
 
 #include <hocket/unstable/flight.h>
 
+#define COMPARE(a, b) (((a) > (b)) - ((a) < (b)))
+
 typedef struct flight_rank {
     uint64_t token;
     uint32_t rank; /* in its largest communicator, or in what that was shrunk to */
@@ -39,9 +41,11 @@ typedef struct flight_jobs {
  * cannot be read. */
 void flight_jobs_load(flight_jobs *, char *const *folders, size_t nfolders);
 void flight_jobs_free(flight_jobs *);
-/* Returns whether `word` is a prefix of the job's name, or the pid of one of its ranks. */
+/* Returns whether `word` is its HOCKET_JOB, a prefix of its name, or the pid of one of its ranks.
+ */
 bool flight_job_matches(const flight_job *, const char *word);
 
+flight_rank *flight_job_append(flight_job *);
 /* Adds a record, which becomes the job's. */
 flight_rank *flight_job_add(flight_job *, hk_flight *, const char *path);
 /* Fetches the records of a running job's ranks on other hosts. */

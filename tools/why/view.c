@@ -18,6 +18,7 @@ static const char *state_name(const flight_job *job, const flight_rank *r, bool 
     if (!r->record || r->state != HK_FLIGHT_RUNNING) return names[r->state];
     if (flight_rank_failure(r)) return "failed";
     if (r->record->header.bootstrap_ns) return "bootstrap";
+    if (r->record->header.stage_ns && !waits) return "starting";
     const hk_flight_call *last = flight_rank_last_call(r);
     if (waits) return "waiting";
     const bool pending = last && last->status == HK_FLIGHT_PENDING && !flight_rank_wait(r);
@@ -32,6 +33,8 @@ view_row view_row_of(const flight_job *job, const flight_rank *r, uint64_t link)
                     .rates = flight_rank_rates(r),
                     .link_utilization = -1};
     if (call) flight_call_text(job, call->comm, &call->signature, call->seq, row.call);
+    if (!wait && r->record && r->record->header.stage_ns)
+        snprintf(row.call, sizeof row.call, "%s", r->record->header.stage);
     if (wait) {
         row.peer = cause_waits_for(job, r, wait);
         row.waited_s = (double)flight_waited_ns(r, wait) / 1e9;
@@ -49,7 +52,7 @@ static size_t count_hosts(const flight_job *job)
         size_t k = i;
         while (k > 0 && strcmp(job->ranks[k - 1].host, job->ranks[i].host) != 0)
             k--;
-        hosts += k == 0;
+        hosts += k == 0 && job->ranks[i].pid;
     }
     return hosts;
 }
@@ -65,9 +68,10 @@ void view_title(const flight_job *job, FILE *to)
                  cause_duration(idle_s > 1 ? idle_s : 1, idle));
     struct tm local;
     if (localtime_r(&started, &local)) strftime(date, sizeof date, "%F %T", &local);
-    output_line(to, "job %s: %s, %u rank%s on %s%zu host%s, started %s, %s", job->name,
+    output_line(to, "job %s: %s, %u rank%s on %s%zu host%s, started %s, %s%s%s", job->name,
                 job->header->program, job->size, job->size == 1 ? "" : "s",
-                job->n < job->size ? "at least " : "", hosts, hosts == 1 ? "" : "s", date, state);
+                job->n < job->size ? "at least " : "", hosts, hosts == 1 ? "" : "s", date, state,
+                *job->header->name ? ", named " : "", job->header->name);
 }
 
 /* Returns "12.3M", or "-" for a negative value. */
@@ -154,7 +158,12 @@ static void print_row(const flight_rank *r, const view_row *row, const table_lay
         percent(row->link_utilization, text[LINK]),
         rates->latency_s < 0 ? "-" : cause_duration(rates->latency_s, text[LATENCY]),
         percent(rates->computing, text[COMPUTE])};
-    print_cells(layout, cells, *row->call ? row->call : "-", to);
+    char call[2 * HK_TOOL_TEXT], ago[24];
+    const double idle_s = (double)flight_rank_idle_ns(r) / 1e9;
+    if (idle_s >= 1)
+        snprintf(call, sizeof call, "%s%s ago: %s", flight_rank_idle_bound(r),
+                 cause_duration(idle_s, ago), row->call);
+    print_cells(layout, cells, idle_s >= 1 ? call : *row->call ? row->call : "-", to);
 }
 
 /* Returns the order in which ranks get the available rows. */
@@ -235,6 +244,7 @@ static void json_rank(const flight_job *job, const flight_rank *r, uint64_t link
     json_text(to, "call", row.call);
     json_number(to, "waits_for", row.peer ? (double)row.peer->rank : -1);
     json_number(to, "waited_seconds", row.waited_s);
+    json_number(to, "idle_seconds", r->record ? (double)flight_rank_idle_ns(r) / 1e9 : -1);
     json_number(to, "calls_per_second", row.rates.calls_per_s);
     json_number(to, "bytes_per_second", row.rates.bytes_per_s);
     json_number(to, "network_bytes_per_second", row.rates.sent_bytes_per_s);
@@ -261,11 +271,11 @@ void view_json(const cause *c, uint64_t link, size_t calls, FILE *to)
     const flight_job *job = c->job;
     fprintf(to, "{\"job\": \"%s\", \"running\": %s, \"size\": %u", job->name,
             job->running ? "true" : "false", job->size);
+    json_text(to, "name", job->header->name);
     json_text(to, "program", job->header->program);
     json_text(to, "cause", cause_name(c->kind));
     fputs(", \"culprits\": [", to);
     const char *separator = "";
-    if (c->missing_rank != HK_STATUS_NO_RANK) fprintf(to, "%u", c->missing_rank);
     for (size_t i = 0; i < job->n; i++) {
         if (!c->is_culprit[i]) continue;
         fprintf(to, "%s%u", separator, job->ranks[i].rank);

@@ -32,8 +32,6 @@ static void take_argument(struct argp_state *state, char *text)
     }
     if (exists && strchr(text, '.'))
         argp_error(state, "'%s' is a file: give the folder that has the records", text);
-    if (text[strspn(text, "0123456789abcdefABCDEF")])
-        argp_error(state, "'%s' is no folder, job name or pid: see `hocket why --list`", text);
     if (given.job) argp_error(state, "only one job is possible: remove '%s'", text);
     given.job = text;
 }
@@ -50,7 +48,8 @@ static const char doc[] =
     "Names the cause of a hang or a failure, and the rank: died, stopped, unreachable, late, "
     "different call, missing call or wait cycle. It needs no setting, and works under any launcher."
     "\vWithout arguments it explains your running jobs, or else the one that ended last. JOB is "
-    "a name from --list, or the pid of a rank. Each DIR is a folder of flight records, such as "
+    "a name from --list, a value of HOCKET_JOB, or the pid of a rank. Each DIR is a folder of "
+    "flight records, such as "
     "copies from several hosts. docs/troubleshooting.md has more.\n\n"
     "Examples:\n"
     "  hocket why\n"
@@ -90,8 +89,10 @@ static bool is_selected(const flight_jobs *jobs, size_t i, bool found_cause)
 
 static _Noreturn void fail_without_job(const flight_jobs *jobs)
 {
-    if (given.job && jobs->n)
-        tool_fail(TOOL_USAGE, "no job has the name or pid %s: see `hocket why --list`", given.job);
+    if (given.job)
+        tool_fail(TOOL_USAGE,
+                  "no job has the name or pid %s, and it is no folder: see `hocket why --list`",
+                  given.job);
     if (jobs->unreadable) tool_fail(TOOL_USAGE, "%s", jobs->problem);
     if (given.nfolders)
         tool_fail(TOOL_USAGE,

@@ -61,7 +61,7 @@ typedef struct hk_flight_peer {
 } hk_flight_peer;
 
 typedef struct hk_flight_comm {
-    /* As in the status table. It is HK_STATUS_WAITING if `call` has been pending for a while, and
+    /* It is HK_STATUS_WAITING if `call` has been pending for a while, and
      * stays so if that call fails. Otherwise only uid, rank, ranks and open are valid. */
     hk_status_entry status;
     hk_flight_call call;   /* the one that holds up the program, or else the oldest */
@@ -141,7 +141,14 @@ typedef struct hk_flight_header {
     uint32_t no_quorum;      /* an hk_flight_no_quorum */
     uint32_t quorum_reached; /* ranks, this one included; valid with HK_FLIGHT_MINORITY */
     uint32_t quorum_of;      /* the size of which they needed a quorum */
-    uint8_t padding[1348];
+    uint32_t raised_first;   /* `exception` came before any failure */
+    char name[64];           /* HOCKET_JOB */
+    /* From hk_announce_startup. */
+    char stage[48];
+    uint64_t stage_ns;    /* its start; 0: none is in progress */
+    uint64_t startup_key; /* equal on the ranks, and perhaps in other runs; 0: none */
+    uint32_t first_local_rank, local_ranks;
+    uint8_t padding[1208];
 } hk_flight_header;
 
 #endif

@@ -291,8 +291,8 @@ HK_API int hk_tool_rate(const char *text, uint64_t *bytes_per_s);
 /* The launcher creates a memory file with one of these records for each of its ranks. The ranks
  * inherit it: HOCKET_ACTIVITY_FD is its descriptor, and HOCKET_ACTIVITY_SLOT the index of the
  * rank's own record. The library writes what the launcher reads, but for two fields. There is no
- * lock, so a reader may see some fields before a change and others after it. A launcher that sets
- * HOCKET_STATUS_FILE finds the fields before `pad` in the status tables instead (status.h). */
+ * lock, so a reader may see some fields before a change and others after it. The fields before
+ * `pad` describe long waits, and only for a launcher of 0.3 or earlier. */
 enum { HK_ACTIVITY_OUTSIDE, HK_ACTIVITY_RUNNING, HK_ACTIVITY_WAITING };
 #define HK_ACTIVITY_NOBODY UINT32_MAX
 #define HK_TOOL_REASON 116

@@ -1,14 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The layout of a process's status table, for hocket's own tools. May change with any release.
- *
- * A table has one entry per communicator, and ends at the first entry of another version. Only its
- * process writes it. Readers take no lock, so they may see an entry in the middle of a change.
- *
- * A launcher provides a sealed memfd with room for HK_STATUS_TABLES_PER_RANK tables per rank, and
- * sets HOCKET_STATUS_FILE to "PID:FD:RANK": its pid, the descriptor, and the job rank of the child.
- * A process claims a table with a record lock on its first byte. An unlocked table is unused, or
- * that of a process that has ended. */
+ * The status of a communicator in a flight record, for hocket's own tools. May change with any
+ * release. The constants of status tables remain for the tools of 0.3; nothing writes such a table.
+ */
 #ifndef HOCKET_UNSTABLE_STATUS_H
 #define HOCKET_UNSTABLE_STATUS_H
 
@@ -23,7 +17,7 @@
 
 enum { HK_STATUS_IDLE, HK_STATUS_RUNNING, HK_STATUS_WAITING };
 
-/* Describes the oldest unfinished operation, or else the last one. The fields before `uid` are laid
+/* Describes a long wait. The fields before `uid` are laid
  * out as in hk_tool_activity. */
 typedef struct hk_status_entry {
     uint64_t seq;      /* of the operation; sends and receives count separately; 0: none yet */
@@ -37,7 +31,7 @@ typedef struct hk_status_entry {
 
     uint64_t uid;   /* of the communicator, equal on its ranks */
     uint64_t owner; /* tells apart ranks that are threads of one process */
-    uint64_t order; /* highest in the entry that was used last */
+    uint64_t order; /* highest in the entry that was closed last */
     uint32_t version;
     uint32_t open;                           /* 0: the communicator was destroyed */
     uint32_t rank, ranks;                    /* in the communicator */

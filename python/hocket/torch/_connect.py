@@ -20,7 +20,7 @@ import torch.distributed as dist
 from .. import _bootstrap, _identity
 from .._errors import BootFailed
 from .._library import Config
-from . import _gloo_settings, _group, _rendezvous, _selection, _tree
+from . import _diagnosis, _gloo_settings, _group, _rendezvous, _selection, _tree
 from ._errors import BY_STATUS
 from ._group import Group, Joined, Options
 
@@ -150,6 +150,7 @@ def connect(o: Any, pg_options: Any, called: str) -> tuple[Joined, bool]:
     _selection.requested()  # a wrong value fails before any rank waits
     handle, name = bootstrap(o, pg_options, called)
     try:
+        _diagnosis.end()
         handle.set_timeout(o.timeout.total_seconds())
         return (handle, name), parent.is_native if parent else _selection.use_native(handle, name)
     except BaseException:

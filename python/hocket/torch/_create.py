@@ -7,7 +7,7 @@ from typing import Any
 
 import torch.distributed as dist
 
-from . import _gpu, _lifetime, _patches, _python_group, _reconfigure
+from . import _diagnosis, _gpu, _lifetime, _patches, _python_group, _reconfigure
 from ._connect import connect
 from ._group import Group, Joined
 
@@ -32,9 +32,12 @@ def create(o: Any, pg_options: Any = None, called: str = "hocket") -> Any:
         found["pg"]._set_default_backend(dist.ProcessGroup.BackendType.CUSTOM)
     # torch cannot reconfigure a group of several backends.
     if getattr(o, "enable_reconfigure", False) and len(backends) <= 1:
+        _diagnosis.end()
         joined, is_native = _reconfigure.unconnected(o, pg_options, called)
     else:
-        with _lifetime.starting_anew():
+        with _lifetime.starting_anew(), _diagnosis.ending():
+            if not dist.is_initialized():
+                _diagnosis.begin_with_store(o.store, o.group_rank, o.group_size)
             joined, is_native = connect(o, pg_options, called)
     backend = new_backend(o, joined, is_native, called, len(backends) > 1)
     if isinstance(backend, Group):

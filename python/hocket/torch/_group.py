@@ -15,7 +15,7 @@ import torch.distributed as dist
 from .. import _uncaught
 from .._handle import Handle
 from .._memory import Memory
-from . import _callbacks, _monitored, _shared_storage
+from . import _callbacks, _diagnosis, _monitored, _shared_storage
 from ._errors import Invalid, PeerLeft, PeerLost
 from ._lifetime import Lifetime, sweep_after
 from ._registry import device_types
@@ -55,6 +55,7 @@ class Group:
         self._members = list(o.global_ranks_in_group)  # empty if they are 0 to size - 1
         self._attach(joined)
         _callbacks.install()
+        _diagnosis.watch_barriers()
 
     def _attach(self, joined: Joined) -> None:
         """Sets all state that belongs to one communicator."""
@@ -130,6 +131,7 @@ class Group:
         # Gloo's other ranks wait for rank 0 as long as for any message.
         for_root = max(limit, self._timeout) if self._called == "gloo" else limit
         seconds = limit.total_seconds(), for_root.total_seconds()
+        _uncaught.note_current()
         _monitored.barrier(self._handle, next(self._monitored_barriers), *seconds, wait_all_ranks)
 
     def __repr__(self) -> str:

@@ -16,14 +16,16 @@ from collections.abc import Callable, Iterator
 from datetime import timedelta
 from typing import Any
 
+import torch
 import torch.distributed as dist
 
 from .. import _bootstrap
 from .._comm import Comm
 from .._library import library
-from . import _patches
+from . import _diagnosis, _patches
 from ._default_group import must_join
 from ._errors import BY_STATUS
+from ._replace import _wanted
 
 _TORCH_VARIABLES = ("RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT")
 _LAUNCHER_VARIABLES = ("SLURM_PROCID", "OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK")
@@ -80,6 +82,22 @@ def _is_for_hocket() -> bool:
     return "hocket" in backend
 
 
+def _is_for_replaced_gloo() -> bool:
+    backend = str(_patches.locals_of("init").get("backend"))
+    by_default = backend == "undefined" and not torch.cuda.is_available()
+    return (by_default or backend == "gloo" or "cpu:gloo" in backend) and _wanted({"cpu": "gloo"})
+
+
+def _recorded(original: Callable[..., Rendezvous], url: str, options: dict[str, Any]) -> Rendezvous:
+    """The stage lasts until the backend has its communicator."""
+    _diagnosis.begin_rendezvous(url)
+    with _diagnosis.ending(on_success=False):
+        results = original(url, **options)
+        first = next(results)
+    yield first
+    yield from results
+
+
 def _with_one_rank(original: Callable[..., Any], name: str) -> Callable[..., Any]:
     keyword, alone = ("group_size", 1) if name == "new_subgroups" else ("ranks", [0])
 
@@ -112,6 +130,8 @@ def _handle(original: Callable[..., Rendezvous], url: str, **options: Any) -> Re
         and _is_for_hocket()
     ):
         return _rendezvous(options["timeout"])
+    if _is_for_hocket() or _is_for_replaced_gloo():
+        return _recorded(original, url, options)
     return original(url, **options)
 
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from .. import _values
 from .._handle import Handle
-from . import _build, _tree
+from . import _build, _diagnosis, _tree
 from ._errors import Invalid, Unsupported
 from ._messages import NO_TIMEOUT
 
@@ -82,7 +82,9 @@ def use_native(handle: Handle, job: str) -> bool:
             )
         return False
     if "unbuilt" in first and "unavailable" not in first:
-        state = _state(lambda: _build.build(earlier=earlier, job=job))
+        _diagnosis.begin("the first-use build of the PyTorch backend")
+        with _diagnosis.ending():
+            state = _state(lambda: _build.build(earlier=earlier, job=job))
         first.update(_first_ranks(handle, {state}, NO_TIMEOUT))
     if "unavailable" not in first:
         return True

@@ -1,0 +1,88 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`hocket why` on PyTorch jobs that hang in start-up, in a monitored barrier or in `finally`."""
+
+import functools
+import json
+import os
+import signal
+import subprocess
+import time
+
+import pytest
+from job import Job, wait_until
+from ranks import hocket_command
+
+torch = pytest.importorskip("torch")
+
+import torch.distributed as dist  # noqa: E402
+
+import hocket.torch  # noqa: E402
+
+
+@pytest.fixture
+def job(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOCKET_FLIGHT_RECORDER", str(tmp_path))
+    with Job() as job:
+        yield job
+        print(job.log())
+
+
+def start(job, ranks, body=lambda rank: None, url=None):
+    def main(rank):
+        dist.init_process_group("hocket", url or f"file://{job.folder}/s", rank=rank, world_size=3)
+        body(rank)
+        signal.pause()
+
+    for rank in ranks:
+        job.fork(functools.partial(main, rank))
+
+
+def expect(cause, culprits, words):
+    def ask():
+        text = subprocess.run([hocket_command(), "why", "--json"], capture_output=True).stdout
+        return json.loads(text)["jobs"] if text else []
+
+    def accept(jobs):
+        found = [(j["cause"], j["culprits"], words in j["summary"]) for j in jobs]
+        return found == [(cause, culprits, True)]
+
+    wait_until(ask, accept, interval_s=0.1)
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("present", [[0], [1, 2]])
+def test_ranks_never_reach_the_store(job, present):
+    start(job, present, url=f"tcp://127.0.0.1:{job.reserve_port()}")
+    missing = sorted({0, 1, 2} - set(present))
+    expect("late", missing, "has waited")
+    time.sleep(1)  # the record of a killed rank ends at its last update
+    job.kill()
+    expect("late", missing, "to join init_process_group of 3 ranks")
+
+
+def test_a_rank_that_may_run_elsewhere_is_not_blamed(job):
+    assert "LOCAL_WORLD_SIZE" not in os.environ
+    start(job, [1, 2])
+    expect("none", [], "has been in init_process_group")
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("late", [0, 2])
+def test_a_monitored_barrier(job, late):
+    start(job, range(3), lambda rank: rank == late or hocket.torch.monitored_barrier())
+    expect("late", [late], "in monitored_barrier")
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("call", [dist.all_reduce, functools.partial(dist.recv, src=1)])
+def test_an_exception_before_a_barrier(job, call):
+    def body(rank):
+        try:
+            if rank == 1:
+                raise ValueError("bad label")
+            call(torch.ones(1))
+        finally:
+            dist.barrier()
+
+    start(job, range(3), body)
+    expect("died", [1], "ValueError: bad label")
