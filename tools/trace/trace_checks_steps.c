@@ -304,6 +304,7 @@ static void list_steps(const trace_search *search, const trace_cycles *cycles)
     uint64_t bytes = 0;
     for (size_t i = 0; i < cycles->length; i++)
         bytes += marked(search, cycles->start[0] + i)->uses->event->bytes;
+    if (!cycles->length) return;
     size_t period = trace_ddp_repeats(search->rank, bytes);
     const size_t pause = longest_pause(search, cycles, period ? period : 1);
     size_t phase = pause / cycles->length, offset = pause % cycles->length;
