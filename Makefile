@@ -17,7 +17,7 @@ DEMO = $(filter demo,$(MAKECMDGOALS))
 SETUP = $(if $(MORE)$(DEMO),scripts/setup $(if $(MORE),,demo),NO_INSTALL=1 scripts/setup build)
 # After the first `make check` every `make` builds the tests too.
 NEED_TESTS = check check-full test-programs bless rdma-check gpu-check show-check pictures \
-	doctor-check benchmarks recovery why-check
+	doctor-check benchmarks recovery why-check jax-check
 TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON \
 	-DCMAKE_C_COMPILER_LAUNCHER="$$(command -v ccache)")
 # So that builds in different folders share their objects.
@@ -42,7 +42,7 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	bench faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz \
 	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
-	test-python test-setup fuzz-check recovery-loops torchft
+	test-python test-setup fuzz-check recovery-loops torchft jax-check
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -151,6 +151,11 @@ recovery-loops: all test-python
 # make torchft [ARGS=--quick]: hocket.torchft under torchft, whose HSDP must survive 20 kills.
 torchft: all
 	@scripts/with_torch $(BUILD_DIR) tests/torchft/main.py $(BUILD_DIR) -s $(ARGS)
+
+# make jax-check [ARGS=--quick] [JAX="0.12.2"]: hocket.jax against Gloo, on the two newest releases.
+jax-check: all
+	@scripts/setup python lab
+	@JAX="$(JAX)" tests/jax/check $(BUILD_DIR) $(ARGS)
 
 # make why-check [ARGS=--quick]: injects 300 faults, and checks what `hocket why` says of each.
 why-check: all

@@ -42,3 +42,10 @@ foreach(t hocket hocket_static)
                              $<INSTALL_INTERFACE:include>)
   target_link_libraries(${t} PUBLIC Threads::Threads ${CMAKE_DL_LIBS} m)
 endforeach()
+
+# The XLA handler of hocket.jax. It takes its symbols from the libhocket that Python has loaded.
+if(top_level)
+  add_library(hocket_xla MODULE ${PROJECT_SOURCE_DIR}/python/hocket/jax/native/handler.c)
+  target_include_directories(hocket_xla PRIVATE ${PROJECT_SOURCE_DIR}/include)
+  target_link_libraries(hocket_xla PRIVATE Threads::Threads)
+endif()

@@ -7,10 +7,12 @@ set(here "${CMAKE_SYSTEM_NAME} ${CMAKE_SYSTEM_PROCESSOR}")
 if(NOT here MATCHES "^Linux (x86_64|AMD64|aarch64|arm64)$" OR NOT HOCKET_GLIBC)
   message(FATAL_ERROR "hocket runs on Linux x86-64 and aarch64 with glibc; this is ${here}.")
 endif()
-foreach(t hocket hocket_command)
+foreach(t hocket hocket_command hocket_xla)
   target_link_options(${t} PRIVATE -s -Wl,--build-id=sha1) # perf finds probes by build id
 endforeach()
 install(PROGRAMS $<TARGET_FILE:hocket> DESTINATION hocket/lib RENAME libhocket.so)
+install(PROGRAMS $<TARGET_FILE:hocket_xla> DESTINATION hocket/lib)
+install(FILES python/hocket_jax.pth DESTINATION .)
 # The native PyTorch backend is compiled against this header when it is first used.
 install(FILES include/hocket/hocket.h DESTINATION hocket/include/hocket)
 install(PROGRAMS $<TARGET_FILE:hocket_command> DESTINATION hocket/bin RENAME hocket)

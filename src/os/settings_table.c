@@ -172,6 +172,10 @@ static const hki_setting table[] = {
      .off = "off", .must_agree = true,
      .help = "PyTorch programs that ask for gloo, or for no backend, use hocket. gloo:cpu "
              "leaves CUDA tensors to Gloo."},
+    {"HOCKET_JAX", CHOICE("off", "on", "force"), .default_value = "off", .on = "on", .off = "off",
+     .must_agree = true,
+     .help = "JAX's collectives between CPU devices use hocket. force does so on an untested JAX "
+             "release too."},
     {"HOCKET_TORCH_BACKEND", CHOICE("auto", "native", "python"), .default_value = "auto",
      .help = "Implementation of the PyTorch backend. auto is native if every rank has it or can "
              "compile it, and otherwise python, with a warning."},

@@ -1,0 +1,36 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs JAX's collectives between CPU devices on hocket: see docs/jax.md.
+
+    HOCKET_JAX=1 hocket run -n 4 -- python train.py
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+
+from . import _plugin, _private
+
+__all__ = ["enable", "module_counts"]
+
+
+def enable(force: bool = False) -> None:
+    """Does what HOCKET_JAX=1 does. All processes call it, before JAX first uses a device.
+
+    On an untested JAX release it only warns, unless ``force`` is set.
+    """
+    _plugin.enable(force)
+
+
+def module_counts() -> dict[str, int]:
+    """Returns how many compiled modules communicate by "hocket", and how many stayed on "gloo".
+
+    Modules from the persistent compilation cache are not counted.
+    """
+    return dict(_plugin.module_counts)
+
+
+if "HOCKET_LAUNCH" in os.environ:
+    # On a release without these names, JAX asks for the arguments as usual.
+    with contextlib.suppress(ImportError, AttributeError):
+        _private.register_launcher()

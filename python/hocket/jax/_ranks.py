@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Creates one rank for each local device, and gives it to the handler."""
+
+from __future__ import annotations
+
+import atexit
+import ctypes
+import functools
+import os
+import re
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+from .. import _bootstrap, _errors, _exit, _handle, _uncaught
+from .._library import Config, library
+from . import _private
+
+_XLA_TIMEOUT_S = 1800
+_ID_TIMEOUT_MS = 300_000
+_ID_KEY = "hocket/id"
+
+
+@functools.cache
+def handler() -> ctypes.CDLL:
+    core = library().path
+    ctypes.CDLL(core, ctypes.RTLD_GLOBAL)  # the handler's symbols resolve to this copy
+    loaded = ctypes.CDLL(str(Path(core).with_name("libhocket_xla.so")))
+    loaded.hocket_xla_attach.argtypes = ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p
+    _handle.exit_hooks.append(loaded.hocket_xla_detach)
+    atexit.register(library().hold.hk_tool_flight_exiting)
+    return loaded
+
+
+def _config() -> Config:
+    flags = re.findall(r"xla_cpu_collective_timeout_seconds=(\d+)", os.getenv("XLA_FLAGS", ""))
+    seconds = int(flags[-1]) if flags else _XLA_TIMEOUT_S
+    given = os.getenv("HOCKET_TIMEOUT", "").strip()
+    return _bootstrap.config(None if given else seconds, None, None, None, None)
+
+
+def _check(status: int) -> None:
+    if status:
+        raise _errors.BY_STATUS.get(status, _errors.Error)(library().last_error())
+
+
+def _create(ranks: list[int], total: int) -> Any:
+    comms, config = (ctypes.c_void_p * len(ranks))(), _config()
+    store, process, processes = _private.coordinator()
+    if processes == 1:
+        _check(library().free.hk_comm_create_local_config(comms, total, ctypes.byref(config)))
+        return comms
+    if process == 0:
+        store.key_value_set_bytes(_ID_KEY, _bootstrap.create_id())
+    job = store.blocking_key_value_get_bytes(_ID_KEY, _ID_TIMEOUT_MS)
+
+    def join(index: int) -> None:
+        at = ctypes.addressof(comms) + index * ctypes.sizeof(ctypes.c_void_p)
+        _check(_bootstrap.create_at(at, ranks[index], total, job, config))
+
+    with ThreadPoolExecutor(len(ranks)) as pool:
+        list(pool.map(join, range(len(ranks))))
+    if process == 0:
+        store.key_value_delete(_ID_KEY)
+    _uncaught.watch()
+    _exit.install()
+    return comms
+
+
+def attach(client: Any, rank_of_device: Mapping[int, int]) -> None:
+    """Replaces the ranks of an earlier client, if any. All processes call it."""
+    handler().hocket_xla_detach()
+    local = [device.id for device in client.local_devices()]
+    comms = _create([rank_of_device[device] for device in local], len(rank_of_device))
+    for device, comm in zip(local, comms):
+        handler().hocket_xla_attach(device, comm, _process_table(client))
+
+
+def _process_table(client: Any) -> Any:
+    devices = sorted(client.devices(), key=lambda device: device.id)
+    return _permanent_array(tuple(device.process_index for device in devices))
+
+
+@functools.cache
+def _permanent_array(values: tuple[int, ...]) -> Any:
+    return (ctypes.c_int * len(values))(*values)

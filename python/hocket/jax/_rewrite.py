@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Replaces the collectives of a partitioned XLA module."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Mapping
+
+from . import _calls, _hlo
+from ._hlo import Message, UnsupportedModule
+from ._order import OrderedComputation
+
+
+def _ranks_of(module: Message, rank_of_device: Mapping[int, int]) -> list[int]:
+    _hlo.check_fields(module.assignment, nested=True)
+    devices = [partition.ids[0] for partition in module.assignment.devices]
+    if module.assignment.replicas != 1 or not set(devices) <= set(rank_of_device):
+        raise UnsupportedModule("several replicas, or devices that are not this job's")
+    return [rank_of_device[device] for device in devices]
+
+
+def rewrite(module: Message, rank_of_device: Mapping[int, int]) -> bool:
+    """Returns whether the module had collectives. After an exception, discard the module."""
+    computations = {c.id: c for c in module.computations if not c.is_fusion}
+    opcodes = {op.opcode for c in computations.values() for op in c.instructions}
+    if unknown := opcodes - _hlo.LOCAL_OPCODES - set(_calls.KINDS):
+        raise UnsupportedModule(f"unknown operation {min(unknown)}")
+    if opcodes.isdisjoint(_calls.KINDS):
+        return False
+    _hlo.check_fields(module, _hlo.MODULE_FIELDS)
+    ranks, numbers = _ranks_of(module, rank_of_device), itertools.count()
+    communicates: dict[int, bool] = {c.id: False for c in module.computations if c.is_fusion}
+    for computation in computations.values():  # callees come first
+        _hlo.check_fields(computation, _hlo.COMPUTATION_FIELDS)
+        result = OrderedComputation(computation, computations)
+        for op in computation.instructions:
+            _hlo.check_fields(op, _hlo.INSTRUCTION_FIELDS)
+            if op.opcode in _calls.KINDS:
+                identity = b"%s %d" % (module.name, next(numbers))
+                call = _calls.replace_collective(op, ranks, computations, identity)
+                result.append_communicating(call)
+            elif any(communicates[callee] for callee in op.called):
+                result.append_communicating(op)
+            else:
+                result.instructions.append(op)
+        communicates[computation.id] = result.last is not None
+        if result.last is not None:
+            old = len(computation.instructions)
+            computation.instructions.extend(result.instructions)
+            del computation.instructions[:old]
+    return True

@@ -1,0 +1,147 @@
+# SPDX-License-Identifier: Apache-2.0
+"""scenarios.py NAME [ARGUMENT...]: one process of a job. It does not import hocket."""
+
+import os
+import signal
+import sys
+import time
+
+import jax
+import jax.extend.backend
+import jax.numpy as jnp
+import numpy as np
+from jax import lax
+from jax.sharding import Mesh, NamedSharding
+from jax.sharding import PartitionSpec as P
+
+
+def say(*words):
+    os.write(1, f"process {jax.process_index()}: {' '.join(map(str, words))}\n".encode())
+
+
+def compiled(f, devices=None, width=1, dtype=np.float32):
+    """Returns a function that applies f to rows filled with 1, 2, ..., one on each device."""
+    devices = np.array(jax.devices() if devices is None else devices)
+    mesh = Mesh(devices, ("x", "y")[: devices.ndim])
+    spec = P(mesh.axis_names)
+    data = np.arange(1, devices.size + 1).astype(dtype)[:, None].repeat(width, 1)
+    x = jax.make_array_from_callback(data.shape, NamedSharding(mesh, spec), data.__getitem__)
+    mapped = jax.shard_map(f, mesh=mesh, in_specs=spec, out_specs=spec, check_vma=False)
+    executable = jax.jit(mapped).lower(x).compile()
+
+    def run():
+        return np.asarray(executable(x).block_until_ready().addressable_data(0))[0, 0]
+
+    run.route = "hocket" if "hocket_collective" in executable.as_text() else "gloo"
+    run.dispatch = lambda: executable(x)
+    return run
+
+
+def psum(x):
+    return lax.psum(x, "x")
+
+
+def total(width=1):
+    run = compiled(psum, width=int(width))
+    say(run.route, round(run()))
+
+
+def lifecycle():
+    """Some of the devices, a module for Gloo between others, and a second backend."""
+    some = jax.devices()[:3][::-1]
+    if any(device.process_index == jax.process_index() for device in some):
+        assert compiled(psum, some)() == 6
+    numbers = compiled(lambda x: x, dtype=np.complex64).dispatch()
+    for _ in range(2):
+        assert jax.jit(lambda x: x.prod())(numbers) == np.arange(1, jax.device_count() + 1).prod()
+    total()
+    if jax.process_count() == 1:  # several would need a new coordinator
+        jax.extend.backend.clear_backends()
+    total()
+
+
+def delayed(x, device):
+    """Returns x, much later on one device."""
+    trips = jnp.where(lax.axis_index("x") == device, 5, 0)
+    square = lax.fori_loop(0, trips, lambda _, v: jnp.minimum(v @ v, v), x.reshape(256, 256))
+    return square.reshape(x.shape)
+
+
+def independent(kind, ordered):
+    """The inputs of equal collectives become ready in an order that depends on timing."""
+    if ordered == "no":
+        from hocket.jax._order import OrderedComputation
+
+        wait = OrderedComputation._make_wait
+        OrderedComputation._make_wait = lambda c, op, after: op.opcode == kind or wait(c, op, after)
+    communicate = {
+        "custom-call": psum,
+        "while": lambda x: lax.fori_loop(0, 2, lambda i, v: psum(v) / (i + 1), x),
+        "conditional": lambda x: lax.cond(x[0, 0] > 0, psum, jnp.cos, x),
+    }[kind]
+
+    def program(*inputs):
+        """Returns the products too, because XLA would order instructions that share a buffer."""
+        products = [x.reshape(256, 256) @ x.reshape(256, 256) for x in inputs]
+        return [(communicate if k == 6 else psum)(v) for k, v in enumerate(products)], products
+
+    x = compiled(lambda x: x, width=1 << 16).dispatch()
+    inputs, specs = [x * k for k in range(1, 13)], {"in_specs": P("x"), "out_specs": P("x")}
+    run = jax.jit(jax.shard_map(program, mesh=x.sharding.mesh, check_vma=False, **specs))
+    for _ in range(100 if ordered == "yes" else 1000):
+        for k, result in enumerate(jax.block_until_ready(run(*inputs))[0], 1):
+            assert np.asarray(result.addressable_data(0)).min() == 1280 * k * k, "wrong data"
+    say("ordered")
+
+
+def dispatched():
+    """Runs of different modules keep their order, although nobody waits in between."""
+    slow = compiled(lambda x: psum(delayed(x, 0)), width=1 << 16)
+    fast = compiled(psum)
+    results = [run.dispatch() for _ in range(5) for run in (slow, fast)]
+    say({float(np.asarray(result.addressable_data(0))[0, 0]) for result in results})
+
+
+def failure(kind):
+    """The last process dies or differs. Some others wait only for ranks that wait for it."""
+    is_last = jax.process_index() == jax.process_count() - 1
+    first = {"max": lambda x: lax.pmax(x, "x"), "permute": lambda x: lax.ppermute(x, "x", [(0, 1)])}
+    first = first.get(kind, psum) if is_last else psum
+    run = compiled(lambda x: lax.psum(jnp.sin(first(x)), "y"), np.reshape(jax.devices(), (2, -1)))
+    compiled(psum)()
+    begin = time.monotonic()
+    if is_last and kind == "kill":
+        os.kill(os.getpid(), signal.SIGKILL)
+    if is_last and kind == "hang":
+        time.sleep(600)
+    try:
+        run()
+    except Exception as error:
+        say(f"after {time.monotonic() - begin:.2f} s:", error)
+    time.sleep(600)  # so that no survivor learns of the failure from this one's exit
+
+
+def netket():
+    import netket as nk
+
+    graph = nk.graph.Chain(12)
+    spins = nk.hilbert.Spin(0.5, graph.n_nodes)
+    sampler = nk.sampler.MetropolisLocal(spins, n_chains=16)
+    state = nk.vqs.MCState(sampler, nk.models.RBM(), n_samples=512, seed=1, sampler_seed=2)
+    driver = nk.driver.VMC(
+        nk.operator.IsingJax(spins, graph, h=1.0),
+        nk.optimizer.Sgd(0.02),
+        variational_state=state,
+        preconditioner=nk.optimizer.SR(diag_shift=0.01),
+    )
+    driver.run(20, show_progress=False)
+    say("energy", float(driver.energy.mean.real), sys.modules["hocket.jax"].module_counts())
+
+
+if __name__ == "__main__":
+    if "HOCKET_LAUNCH" in os.environ:
+        jax.distributed.initialize()
+    elif "HOCKET_RANKS" in os.environ:
+        ranks, rank = (int(os.environ[name]) for name in ("HOCKET_RANKS", "HOCKET_RANK"))
+        jax.distributed.initialize(num_processes=ranks, process_id=rank)
+    globals()[sys.argv[1]](*sys.argv[2:])
