@@ -116,9 +116,17 @@ HK_API void hk_tool_routes_read(hk_comm *comm, hk_tool_routes *out)
         if (l->comm == tcp && l->out && l->state == HKI_UP &&
             routes->peers[l->peer]->machine != self->machine)
             hki_tcp_ends(l->fd, out->address, (char[64]){0});
+    hki_lock_give(&comm->engine->lock);
+}
+
+void hk_tool_failed_dial(hk_comm *comm, char text[HK_TOOL_DIAL_BYTES])
+{
+    const hki_routes *routes = &comm->routes;
     char why[HKI_DIAL_TEXT];
-    for (uint32_t r = 0; r < routes->shape.ranks && !*out->unconnected; r++)
+    *text = 0;
+    hki_lock_take(&comm->engine->lock);
+    for (uint32_t r = 0; r < routes->shape.ranks && routes->remote && !*text; r++)
         if (routes->remote->ops->explain_unconnected(routes->remote, r, why))
-            snprintf(out->unconnected, sizeof out->unconnected, "rank %u at %s", r, why);
+            snprintf(text, HK_TOOL_DIAL_BYTES, "rank %u at %s", r, why);
     hki_lock_give(&comm->engine->lock);
 }

@@ -57,6 +57,7 @@ typedef struct doctor_result {
     uint32_t unreachable, unreachable_ranks[DOCTOR_NAMED];
     uint32_t cpu_wait_percent; /* of the time in which it was runnable */
     hk_tool_routes routes;
+    char failed_dial[HK_TOOL_DIAL_BYTES];
 } doctor_result;
 
 typedef struct doctor_host {

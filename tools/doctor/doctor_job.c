@@ -39,7 +39,7 @@ void doctor_accept_results(const doctor_job *job, doctor_result *results)
     for (doctor_result *result = results; result < results + job->self.ranks; result++) {
         TERMINATE(result->error);
         TERMINATE(result->routes.address);
-        TERMINATE(result->routes.unconnected);
+        TERMINATE(result->failed_dial);
         for (int i = 0; i < DOCTOR_NAMED; i++)
             result->unreachable_ranks[i] %= job->self.ranks;
     }

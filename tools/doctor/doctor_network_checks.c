@@ -53,7 +53,7 @@ void doctor_check_reachability(const doctor_job *job, checklist *list)
     else
         report_pairs(job, list);
     for (uint32_t r = 0; r < job->self.ranks; r++) {
-        const char *peer = job->results[r].routes.unconnected;
+        const char *peer = job->results[r].failed_dial;
         if (!*peer || (first && first != &job->results[r])) continue;
         checklist_remedy(&list->items[list->n - 1], "let rank %u connect to %s", r, peer);
         return;

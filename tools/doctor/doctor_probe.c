@@ -144,7 +144,10 @@ static bool connects(doctor_job *job, uint64_t wait_us, doctor_result *all)
     if (ok && leads_host(job))
         exchange(job, comm, buffers, least(job->self.init_timeout_us, wait_us), &own);
     /* A buffered send completes before its connection fails, so wait for the receivers. */
-    if (ok && doctor_barrier(job) && leads_host(job)) hk_tool_routes_read(comm, &own.routes);
+    if (ok && doctor_barrier(job) && leads_host(job)) {
+        hk_tool_routes_read(comm, &own.routes);
+        hk_tool_failed_dial(comm, own.failed_dial);
+    }
     ok = ok && agree(job, &own, all);
     if (ok) reduce(job, comm, &own);
     ok = ok && agree(job, &own, all);

@@ -46,9 +46,11 @@ typedef struct hk_tool_routes {
     uint32_t shared_ranks;  /* that share memory with it, itself included */
     uint32_t link_mb_per_s; /* of its host: probed with TCP, nominal with RDMA; 0: unknown */
     char address[64];       /* its end of a TCP connection to another machine; "": none is open */
-    char unconnected[328];  /* "rank N at ADDRESS port P (ERROR). REMEDY" of a failed dial, or "" */
 } hk_tool_routes;
 HK_API void hk_tool_routes_read(hk_comm *, hk_tool_routes *);
+/* Writes "rank N at ADDRESS port P (ERROR). REMEDY" of a failed dial, or "". Not exported. */
+#define HK_TOOL_DIAL_BYTES 328
+void hk_tool_failed_dial(hk_comm *, char text[HK_TOOL_DIAL_BYTES]);
 
 #ifdef __cplusplus
 }
