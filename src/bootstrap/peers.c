@@ -312,9 +312,15 @@ static hk_status exchange_outcomes(hki_handshake *h, hki_handshake_outcome *mine
     hk_status status = hki_peers_all_gather(h, mine, all, sizeof *mine, text);
     if (status) return status;
     const bool apart = hki_handshake_group(h->hellos, all, h->ranks, h->peers);
-    for (uint32_t r = 0; r < h->ranks; r++)
-        if (r != h->rank && h->peers[r].group != h->peers[h->rank].group)
+    hki_share_views(h);
+    for (uint32_t r = 0; r < h->ranks; r++) {
+        if (h->peers[r].group != h->peers[h->rank].group) {
             unmap_peer(h, &h->peers[r]);
+        } else if (!h->peers[r].view) {
+            snprintf(text, HKI_RENDEZVOUS_TEXT, "the first rank of this process has failed");
+            return HK_BOOT;
+        }
+    }
     if (!apart) return HK_OK;
     if (!hki_transport_allowed(HKI_BETWEEN_HOSTS, wanted)) {
         snprintf(text, HKI_RENDEZVOUS_TEXT,

@@ -61,7 +61,10 @@ void hki_peers_free(hki_handshake *);
 void hki_order_addresses(uint8_t address[HKI_ADDRESSES][16], const uint8_t met[16],
                          const hki_network *own, size_t networks, uint32_t local_rank);
 
-/* Maps the memory of the other ranks on this host. false: not all of it. */
+/* Maps the memory of the other ranks on this host. false: not all of it. Only the first rank of a
+ * process does so; the others call hki_share_views after the next round. */
 bool hki_share_memory(hki_handshake *);
+/* Takes the missing views of this host from those that the process has. false: it lacks one. */
+bool hki_share_views(hki_handshake *);
 
 #endif

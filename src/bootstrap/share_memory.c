@@ -56,15 +56,18 @@ static void map_peer_segment(hki_handshake *h, int fd, uint32_t r)
     hki_lock_give(&h->engine->lock);
 }
 
-/* Its process may have sent one for another of its ranks. */
-static void share_view(hki_handshake *h, uint32_t r)
+/* Another rank of this process may have mapped a segment, and for another rank of that process. */
+bool hki_share_views(hki_handshake *h)
 {
-    uint32_t first = 0;
-    while (h->hellos[first].token != h->hellos[r].token)
-        first++;
+    bool all = true;
     hki_lock_take(&h->engine->lock);
-    if ((h->peers[r].view = h->peers[first].view)) h->peers[r].view->users++;
+    for (uint32_t r = 0; r < h->ranks; r++) {
+        if (!same_host(h, r) || h->peers[r].view) continue;
+        h->peers[r].view = hki_engine_view(h->engine, -1, h->hellos[r].token, h->hellos[r].bell);
+        all &= h->peers[r].view != NULL;
+    }
     hki_lock_give(&h->engine->lock);
+    return all;
 }
 
 /* This process has too few descriptors: it gives back those that it received. */
@@ -251,9 +254,8 @@ bool hki_share_memory(hki_handshake *h)
         else
             exchange_descriptors(h, leader);
     }
-    for (uint32_t r = 0; r < h->ranks; r++) {
-        if (possible && same_host(h, r) && !h->peers[r].view) share_view(h, r);
+    if (possible) return !speaks_for_process(h, h->rank) || hki_share_views(h);
+    for (uint32_t r = 0; r < h->ranks; r++)
         all &= !same_host(h, r) || h->peers[r].view;
-    }
     return all;
 }
