@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Data-parallel training in JAX, which checks its losses against those of a single device.
 
-    HOCKET_JAX=1 hocket run -n 2 -- python examples/jax_train.py
+HOCKET_JAX=1 hocket run -n 2 -- python examples/jax_train.py
 """
 
 from __future__ import annotations

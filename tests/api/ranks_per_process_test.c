@@ -38,7 +38,7 @@ static void *run_rank(void *rank)
     return !hk_comm_destroy(comm) && ok ? rank : NULL;
 }
 
-static int run_process(int process, int out)
+static int run_process(int process, int processes, int out)
 {
     pthread_t threads[THREADS];
     int ranks[THREADS], passed = 0;

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""random_programs.py FIRST_SEED COUNT FOLDER: runs seeded programs, and saves this process's shards.
+"""random_programs.py FIRST_SEED COUNT FOLDER: runs seeded programs, and saves the local shards.
 
 Each program transforms floats, which stay bounded, and small integers, which are exact in any type.
 """

@@ -108,7 +108,10 @@ def failure(kind):
     first = {"max": lambda x: lax.pmax(x, "x"), "permute": lambda x: lax.ppermute(x, "x", [(0, 1)])}
     first = first.get(kind, psum) if is_last else psum
     run = compiled(lambda x: lax.psum(jnp.sin(first(x)), "y"), np.reshape(jax.devices(), (2, -1)))
+    if kind == "hang":
+        run()  # the other cases fail in the first use of their groups
     compiled(psum)()
+    say("ready")
     begin = time.monotonic()
     if is_last and kind == "kill":
         os.kill(os.getpid(), signal.SIGKILL)

@@ -62,7 +62,15 @@ def expect_gloo(module, caplog, why):
 def test_unknown_field(where, caplog):
     module, op = parse("mesh['a'=8] {'a'}")
     main = module.computations[-1]
-    places = module, main, main.instructions[0], op, op.shape, op.mesh_groups.mesh, module.assignment
+    places = (
+        module,
+        main,
+        main.instructions[0],
+        op,
+        op.shape,
+        op.mesh_groups.mesh,
+        module.assignment,
+    )
     places[where].MergeFromString(NEW_FIELD)
     expect_gloo(module, caplog, "unknown field 200")
 

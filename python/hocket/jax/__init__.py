@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs JAX's collectives between CPU devices on hocket: see docs/jax.md.
 
-    HOCKET_JAX=1 hocket run -n 4 -- python train.py
+HOCKET_JAX=1 hocket run -n 4 -- python train.py
 """
 
 from __future__ import annotations

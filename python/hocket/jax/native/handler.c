@@ -102,6 +102,22 @@ static int index_of(const int *ranks, int size, int rank)
     return -1;
 }
 
+/* A rank that fails before it has created a group cannot tell that group. So the members first wait
+ * for each other in the world, where they hear of every failure. */
+static hk_status wait_for_members(hk_comm *world, const int *ranks, int size)
+{
+    hk_options o = HK_OPTIONS_INIT;
+    for (int i = 0; i < size; i++)
+        o.tag = (31 * o.tag + ranks[i] + 1) % 16777213;
+    const bool leads = ranks[0] == hk_comm_rank(world);
+    hk_status status = HK_OK;
+    for (int answer = 0; answer < 2; answer++)
+        for (int i = leads; i < (leads ? size : 1) && !status; i++)
+            status = leads == answer ? hk_send(NULL, 0, HK_U8, ranks[i], world, &o, NULL)
+                                     : hk_recv(NULL, 0, HK_U8, ranks[i], world, &o, NULL);
+    return status;
+}
+
 static hk_status get_group(device *d, const int *ranks, int size, const group **found)
 {
     const size_t bytes = (size_t)size * sizeof *ranks;
@@ -114,12 +130,14 @@ static hk_status get_group(device *d, const int *ranks, int size, const group **
     if (!g) return HK_NO_MEMORY;
     *g = (group){d->groups, d->world, size};
     memcpy(g->ranks, ranks, bytes);
-    const hk_status status = is_world ? HK_OK
-                                      : hk_comm_create_group(d->world, ranks, size, 0, &g->comm);
-    if (status)
+    hk_status status = is_world ? HK_OK : hk_comm_create_group(d->world, ranks, size, 0, &g->comm);
+    if (status) {
         free(g);
-    else
-        *found = d->groups = g;
+        return status;
+    }
+    d->groups = g;
+    if (!is_world) status = wait_for_members(d->world, ranks, size);
+    if (!status) *found = g;
     return status;
 }
 
@@ -207,24 +225,41 @@ static hk_status run(const xla_frame *f, const group *g)
 
 /* ---- Errors */
 
+#define MISMATCH "a mismatch: different operations in JAX processes "
+
 static void *make_error(const xla_frame *f, const char *message)
 {
     xla_error_args args = {{sizeof args, NULL}, message, XLA_UNKNOWN_ERROR};
     return f->api->create_error(&args);
 }
 
+/* Returns an error without the ranks that have passed it on, as hk_fail keeps only 100 bytes. */
+static const char *root_cause(const char *error)
+{
+    static const char relayed[] = " ended with ";
+    const char *rest = strstr(error, ": ");
+    if (rest) error = rest + 2;
+    rest = strstr(error, relayed);
+    rest = rest ? rest + strlen(relayed) : "";
+    return !strncmp(rest, "rank ", 5) || !strncmp(rest, MISMATCH, strlen(MISMATCH)) ? rest : error;
+}
+
 /* XLA skips the device's remaining calls, so its peers in all other groups must fail too. */
 static void *fail(const xla_frame *f, const device *d, const group *g, hk_status status)
 {
-    const char *cause = hk_last_error(g ? g->comm : d->world);
-    if (!*cause) cause = hk_status_string(status);
+    if (status == HK_PEER_LOST && *hk_last_error(d->world)) g = NULL; /* it has the first cause */
+    const hk_comm *comm = g ? g->comm : d->world;
+    const char *cause = *hk_last_error(comm) ? hk_last_error(comm) : hk_status_string(status);
+    char processes[256] = "", mismatch[320];
+    for (int i = 0, n = 0; i < hk_comm_ranks(comm) && n < (int)sizeof processes - 16; i++)
+        n += snprintf(processes + n, 16, "%s%d", i ? ", " : "", d->process_of[g ? g->ranks[i] : i]);
+    snprintf(mismatch, sizeof mismatch, MISMATCH "%s", processes);
     pthread_mutex_lock(&error_lock);
     if (!*first_error) {
-        int n = snprintf(first_error, ERROR_BYTES, "hocket: %.1100s", cause);
-        for (int i = 0; g && i < g->size && n < ERROR_BYTES - 64; i++)
-            n += snprintf(first_error + n, ERROR_BYTES - (size_t)n, "%s%d",
-                          i ? ", " : ". JAX process of each rank: ", d->process_of[g->ranks[i]]);
-        if (d->process_of[hk_comm_ranks(d->world) - 1] > 0) hk_fail(cause);
+        snprintf(first_error, ERROR_BYTES, "hocket: %.1024s. JAX process of each rank: %s", cause,
+                 processes);
+        const bool has_peers = d->process_of[hk_comm_ranks(d->world) - 1] > 0;
+        if (has_peers) hk_fail(status == HK_MISMATCH ? mismatch : root_cause(cause));
     }
     void *error = make_error(f, first_error);
     pthread_mutex_unlock(&error_lock);
