@@ -41,7 +41,6 @@ class _Routes(ctypes.Structure):
         ("shared_ranks", ctypes.c_uint32),
         ("link_mb_per_s", ctypes.c_uint32),
         ("address", ctypes.c_char * 64),
-        ("unconnected", ctypes.c_char * 328),
     )
 
 
