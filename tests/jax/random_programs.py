@@ -43,7 +43,7 @@ def manual_step(rng, mesh):
             ("sum", lambda v: lax.psum(v, axes)),
             ("order", lambda v: lax.pmax(lax.stop_gradient(v), axes)),
             ("order", lambda v: lax.pmin(lax.stop_gradient(v), axes)),
-            ("move", lambda v: lax.ppermute(v, axes, pairs)),
+            ("move", lambda v: lax.ppermute(v, tuple(sorted(axes)), pairs)),
             ("move", lambda v: lax.all_gather(v, axes, axis=dim).reshape(*v.shape, n)[..., -1]),
             ("move", lambda v: lax.all_to_all(v, axes, dim, 1 - dim, tiled=True).reshape(v.shape)),
             (
