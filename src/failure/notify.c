@@ -75,7 +75,10 @@ static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report 
     if (suffers || !is_intended)
         HKI_LOG(WARN, COLL, tasks->routes->shape.rank, "%s", text);
     hki_launcher_record *launcher = hki_launcher();
-    if (launcher && suffers)
+    hki_peer *const *peers = tasks->routes->peers; /* the culprit may be another rank in here */
+    if (launcher && suffers &&
+        (n->culprit >= tasks->routes->shape.ranks ||
+         peers[n->culprit]->token != peers[tasks->routes->shape.rank]->token))
         atomic_store(&launcher->suffers, process_here(tasks->routes, n->culprit));
     hki_failure_record(f, tasks);
 }

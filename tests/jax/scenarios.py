@@ -94,6 +94,23 @@ def independent(kind, ordered):
     say("ordered")
 
 
+def reordered():
+    """A constant that differs makes XLA list two collectives in another order in each process."""
+
+    def program(x):
+        a, b = (lax.ppermute(v, "x", [(0, 1), (1, 0)]) for v in (x, x * x))
+        return jnp.where(jax.process_index() == 0, a - b, b - 2 * a)
+
+    say(compiled(program, width=4)())
+
+
+def exception():
+    total()
+    if jax.process_index() == 1:
+        raise ValueError("bad batch")
+    total()
+
+
 def dispatched():
     """Runs of different modules keep their order, although nobody waits in between."""
     slow = compiled(lambda x: psum(delayed(x, 0)), width=1 << 16)

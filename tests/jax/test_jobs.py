@@ -96,6 +96,10 @@ def test_independent_collectives_are_ordered(kind):
     assert "They differ in tag" in swapped and "AssertionError" not in swapped
 
 
+def test_modules_in_different_orders_are_a_mismatch():
+    assert "They differ in tag" in launch([*SCENARIO, "reordered"], succeeds=False)
+
+
 def test_modules_keep_the_order_of_their_dispatch():
     assert launch([*SCENARIO, "dispatched"], options=["--bind", "none"]).count("{3.0}") == 2
 
@@ -132,8 +136,14 @@ def test_why_and_top_see_a_hang(processes, devices, tmp_path):
         *_, last = start_by_hand(ranks, processes, ["failure", "hang"], lambda rank: {})
         job.wait_until(lambda: "ready" in last.output)
         names_it = re.compile(rf"Rank \d \(host \S+ pid {last.pid}\)").search
-        print(job.wait_until(lambda: job.run(["hocket", "why"], records).stdout, names_it))
+        answer = job.wait_until(lambda: job.run(["hocket", "why"], records).stdout, names_it)
+        assert "partial" not in answer
         assert str(last.pid) in job.run(["hocket", "top", "--once"], records).stdout
+
+
+def test_launcher_names_the_process_that_raised():
+    output = launch([*SCENARIO, "exception"], 2, 2, succeeds=False)
+    assert re.search(r"hocket run: rank 1 \(pid \d+\) ended with ValueError: bad batch", output)
 
 
 def test_processes_must_agree():

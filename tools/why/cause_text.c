@@ -286,7 +286,10 @@ static void note_gaps(cause *c)
     bool *truncated = tool_alloc(job->n), any = false, omitted = false;
     size_t records = 0;
     for (flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
-        records += r->record != NULL;
+        size_t ranks = 0; /* a process may have several */
+        for (uint32_t k = 0; r->record && k < r->record->ncomms; k++)
+            ranks += r->record->comms[k].status.uid == r->record->header.job;
+        records += ranks ? ranks : r->record != NULL;
         any |= truncated[r - job->ranks] = r->record && r->record->truncated;
         omitted |= r->record && r->record->header.omitted_comms;
     }

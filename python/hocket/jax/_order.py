@@ -72,7 +72,7 @@ class OrderedComputation:
         if op.opcode == "while" and op.shape.type == _hlo.TUPLE:
             return self._element(op, self._loop_variable(op))
         if not any(map(_hlo.elements, _hlo.leaves(op.shape))):
-            raise UnsupportedModule(f"a {op.opcode} that communicates, but returns no array")
+            raise UnsupportedModule(f"a {op.opcode} returns no array: move its collectives out")
         return op
 
     def _make_wait(self, op: Message, after: Message) -> None:

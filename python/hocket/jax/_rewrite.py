@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Mapping
 
 from . import _calls, _hlo
@@ -28,7 +27,7 @@ def rewrite(module: Message, rank_of_device: Mapping[int, int]) -> bool:
     if opcodes.isdisjoint(_calls.KINDS):
         return False
     _hlo.check_fields(module, _hlo.MODULE_FIELDS)
-    ranks, numbers = _ranks_of(module, rank_of_device), itertools.count()
+    ranks = _ranks_of(module, rank_of_device)
     communicates: dict[int, bool] = {c.id: False for c in module.computations if c.is_fusion}
     for computation in computations.values():  # callees come first
         _hlo.check_fields(computation, _hlo.COMPUTATION_FIELDS)
@@ -36,7 +35,7 @@ def rewrite(module: Message, rank_of_device: Mapping[int, int]) -> bool:
         for op in computation.instructions:
             _hlo.check_fields(op, _hlo.INSTRUCTION_FIELDS)
             if op.opcode in _calls.KINDS:
-                identity = b"%s %d" % (module.name, next(numbers))
+                identity = b"%s %s" % (module.name, op.name)
                 call = _calls.replace_collective(op, ranks, computations, identity)
                 result.append_communicating(call)
             elif any(communicates[callee] for callee in op.called):
