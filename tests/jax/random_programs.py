@@ -119,6 +119,7 @@ def random_block(rng, mesh, manual, depth):
 def run(seed):
     rng = random.Random(seed)
     mesh, manual = random_mesh(rng), rng.random() < 0.6
+    manual |= {2, 3} <= set(mesh.axis_sizes)  # on such meshes, XLA's partitioner can abort
     block = random_block(rng, mesh, manual, rng.choice([1, 2, 2, 2]))
     shape, sharding = (24, rng.choice([24, 48, 960 if manual else 72])), random_sharding(rng, mesh)
     if manual:
