@@ -9,16 +9,11 @@
 static char *read_all(const char *path, size_t *len)
 {
     FILE *f = strcmp(path, "-") ? fopen(path, "r") : stdin;
-    size_t room = 1 << 16, got;
-    char *text = tool_alloc(room);
+    char *text = tool_grow(NULL, 0, 1);
     *len = 0;
     if (!f) tool_fail(TOOL_USAGE, "%s: neither an operation nor a file: %s", path, strerror(errno));
-    while ((got = fread(text + *len, 1, room - *len, f)) > 0) {
-        *len += got;
-        if (*len < room) continue;
-        text = realloc(text, room *= 2);
-        if (!text) tool_fail(TOOL_COMMUNICATOR, "out of memory");
-    }
+    for (int c; (c = getc(f)) != EOF; text = tool_grow(text, *len, 1))
+        text[(*len)++] = (char)c;
     if (ferror(f)) tool_fail(TOOL_USAGE, "%s: %s", path, strerror(errno));
     if (f != stdin) fclose(f);
     return text;

@@ -221,6 +221,8 @@ static void store(struct argp_state *state, const tool_option *o, char *text)
     if (o->redop) *o->redop = tool_redop(state, text);
     if (o->microseconds) *o->microseconds = tool_microseconds(state, name, text);
     if (o->gb_per_s) *o->gb_per_s = tool_gb_per_s(state, name, text);
+    if (o->bytes_per_s && !hk_tool_rate(text, o->bytes_per_s))
+        argp_error(state, "--%s %s: give a rate such as 10gbit, 100mbit or 125M", o->name, text);
     if (o->integer) *o->integer = (int)tool_number(state, name, text, o->low, o->high);
     if (o->number) *o->number = (uint32_t)tool_number(state, name, text, o->low, o->high);
     if (o->parse) o->parse(state, text);
@@ -283,6 +285,13 @@ void *tool_alloc(size_t bytes)
     if (p) return p;
     fprintf(stderr, "hocket: out of memory for %zu bytes\n", bytes);
     exit(TOOL_COMMUNICATOR);
+}
+
+void *tool_grow(void *array, size_t n, size_t element_bytes)
+{
+    if ((n & (n - 1)) == 0) array = reallocarray(array, 2 * n + 1, element_bytes);
+    if (!array) tool_fail(TOOL_COMMUNICATOR, "out of memory");
+    return array;
 }
 
 uint64_t tool_now_ns(void)

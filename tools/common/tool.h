@@ -56,6 +56,7 @@ typedef struct tool_option {
     hk_dtype *dtype;
     hk_redop *redop;
     double *microseconds, *gb_per_s;
+    uint64_t *bytes_per_s;
     int *integer;
     uint32_t *number;
     long low, high;                                 /* the range of an integer or a number */
@@ -102,6 +103,8 @@ const char *tool_name(void); /* "hocket COMMAND", once its arguments are parsed 
 __attribute__((format(printf, 2, 3), noreturn)) void tool_fail(int code, const char *format, ...);
 /* Allocates or ends the process. */
 void *tool_alloc(size_t bytes);
+/* Returns `array` with room for element n. It must have grown only this way, from NULL. */
+void *tool_grow(void *array, size_t n, size_t element_bytes);
 
 uint64_t tool_now_ns(void); /* monotonic */
 /* Compares doubles, for qsort. */

@@ -22,12 +22,6 @@ static struct {
     bool json;
 } given = {.verdict_fd = -1};
 
-static void take_link(struct argp_state *state, char *text)
-{
-    if (!hk_tool_rate(text, &given.trace.link) || !given.trace.link)
-        argp_error(state, "--link %s: give a rate such as 10gbit, 100mbit or 125M", text);
-}
-
 static void take_folder(struct argp_state *state, char *text)
 {
     if (given.trace.folder) argp_error(state, "only one folder is possible: remove '%s'", text);
@@ -49,7 +43,7 @@ static const tool_option options[] = {
      "process alone",
      'n', .integer = &given.ranks, .low = 1, .high = 4096},
     {"link", "RATE", 1, "nominal rate of the links (10gbit, or bytes a second)",
-     .parse = take_link},
+     .bytes_per_s = &given.trace.link},
     {"json", NULL, 1, "print JSON instead of text", .flag = &given.json},
     {"job", "K", 2, "choose a job, if the folder has files of several", .integer = &given.trace.job,
      .low = 1, .high = 1000000},
@@ -94,7 +88,6 @@ static int check_trace(void)
     static checklist list;
     trace_job job = {0};
     trace_load(&job, &given.trace);
-    trace_align(&job);
     trace_analysis analysis;
     trace_analyze(&job, &analysis);
     trace_checklist(&job, &analysis, &given.trace, &list);

@@ -44,7 +44,7 @@ typedef struct perf_run {
     double bus_factor; /* busbw = algbw * that */
     perf_gpu *gpus;    /* by rank, with --device cuda */
     perf_result *results;
-    size_t n, room;
+    size_t n;
 } perf_run;
 
 /* A buffer of a case. Inputs are written and results are checked in host memory. */

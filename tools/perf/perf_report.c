@@ -54,11 +54,7 @@ void perf_report_begin(const perf_run *r)
 
 static void keep(perf_run *r, const perf_result *x)
 {
-    if (r->n == r->room) {
-        r->room = r->room ? 2 * r->room : 32;
-        r->results = realloc(r->results, r->room * sizeof *x);
-        if (!r->results) perf_must(NULL, "results", HK_NO_MEMORY);
-    }
+    r->results = tool_grow(r->results, r->n, sizeof *x);
     r->results[r->n++] = *x;
 }
 

@@ -27,12 +27,6 @@ typedef struct top_snapshot {
     size_t n;
 } top_snapshot;
 
-static void take_link(struct argp_state *state, char *text)
-{
-    if (!hk_tool_rate(text, &given.link))
-        argp_error(state, "--link %s: give a rate such as 10gbit, 100mbit or 125M", text);
-}
-
 static void take_interval(struct argp_state *state, char *text)
 {
     char *end;
@@ -61,7 +55,7 @@ static const tool_option options[] = {
      .flag = &given.prometheus},
     {"interval", "TIME", 1, "between two refreshes (default 1s)", .parse = take_interval},
     {"link", "RATE", 1, "rate of each host's link (default: as the job has measured it)",
-     .parse = take_link},
+     .bytes_per_s = &given.link},
     {0},
 };
 

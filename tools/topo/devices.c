@@ -52,9 +52,7 @@ static topo_device *device_at(topo_devices *devices, pci_address address, topo_k
     for (int i = 0; i < devices->count; i++)
         if (devices->all[i].address == address && devices->all[i].kind == kind)
             return &devices->all[i];
-    topo_device *all = realloc(devices->all, ((size_t)devices->count + 1) * sizeof *all);
-    if (!all) tool_fail(TOOL_COMMUNICATOR, "out of memory");
-    devices->all = all;
+    topo_device *all = devices->all = tool_grow(devices->all, (size_t)devices->count, sizeof *all);
     devices->gpus += kind == GPU;
     all[devices->count] = (topo_device){.kind = kind, .address = address};
     return &all[devices->count++];

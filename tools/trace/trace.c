@@ -11,12 +11,6 @@ static trace_options given;
 static bool wants_page;
 static const char *page_path; /* NULL: in the folder */
 
-static void take_link(struct argp_state *state, char *text)
-{
-    if (!hk_tool_rate(text, &given.link))
-        argp_error(state, "--link %s: give a rate such as 10gbit, 100mbit or 125M", text);
-}
-
 static void take_folder(struct argp_state *state, char *text)
 {
     if (given.folder)
@@ -40,7 +34,7 @@ static const tool_option options[] = {
     {"link", "RATE", 1,
      "rate of each rank's link (10gbit, or bytes a second): bandwidth is also given in percent of "
      "it",
-     .parse = take_link},
+     .bytes_per_s = &given.link},
     {"job", "K", 1, "choose a job, if the folder has files of several", .integer = &given.job,
      .low = 1, .high = 1000000},
     {"partial", NULL, 1, "read files without an end, or with a damaged one, as far as possible",
@@ -102,7 +96,6 @@ static int run(int argc, char **argv)
     int code = TOOL_OK;
     tool_parse_syntax(&syntax, argc, argv, 0);
     trace_load(&job, &given);
-    trace_align(&job);
     trace_analyze(&job, &analysis);
     if (wants_page)
         code = report_with_page(&job, &analysis);

@@ -18,7 +18,7 @@ typedef struct trace_interval {
 
 typedef struct trace_intervals {
     trace_interval *at;
-    size_t n, capacity;
+    size_t n;
 } trace_intervals;
 
 /* Of one rank, or summed over all ranks. */
@@ -58,7 +58,7 @@ typedef struct trace_analysis {
     size_t nnotes;
 } trace_analysis;
 
-/* Analyzes a job after trace_load and trace_align. Release the result with trace_analysis_free. */
+/* Analyzes a job after trace_load. Release the result with trace_analysis_free. */
 void trace_analyze(const trace_job *, trace_analysis *);
 void trace_analysis_free(trace_analysis *);
 /* Returns link_bytes per second in flight. */

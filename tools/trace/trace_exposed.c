@@ -34,7 +34,7 @@ static bool is_wait(const hk_tool_event *e)
     return e->kind == HK_EVENT_CALL && !strncmp(e->name, "wait", 4);
 }
 
-static bool is_collective(const hk_tool_event *e)
+bool trace_is_collective(const hk_tool_event *e)
 {
     hk_tool_op op;
     return e->kind == HK_EVENT_OPERATION && hk_tool_op_at(e->op, &op) && op.collective;
@@ -65,7 +65,7 @@ static bool classify(const trace_use *events, size_t n, uint32_t main_thread, bo
     size_t *order = tool_alloc(n * sizeof *order), count = 0;
     bool several_threads = false, found = false;
     for (size_t i = 0; i < n; i++) {
-        if (!is_call(events[i].event) && !is_collective(events[i].event)) continue;
+        if (!is_call(events[i].event) && !trace_is_collective(events[i].event)) continue;
         order[count++] = i;
         several_threads |= events[i].event->thread != events[order[0]].event->thread;
     }
@@ -100,7 +100,7 @@ static size_t find_buckets(const trace_use *events, size_t n, const bool *comple
     uint64_t done_ns = 0;
     for (size_t i = 0; i < n; i++) {
         const hk_tool_event *e = events[i].event;
-        if (!is_collective(e)) continue;
+        if (!trace_is_collective(e)) continue;
         if (!completes[e->thread % THREAD_IDS]) {
             if (!left[i]) continue;
             buckets[count++] = (trace_bucket){.bytes = e->bytes, .issued_ns = e->begin_ns};
@@ -137,7 +137,7 @@ static uint64_t ddp_step_bytes(const trace_use *events, size_t n)
     bool constructed = false; /* the constructor broadcasts the parameters' shapes as int64 */
     for (size_t i = 0; i < n; i++) {
         const hk_tool_event *e = events[i].event;
-        if (!is_collective(e)) continue;
+        if (!trace_is_collective(e)) continue;
         const bool broadcasts = !strcmp(trace_op_name(e->op), "broadcast");
         constructed |= broadcasts && e->dtype == HK_I64;
         if (!constructed) continue;

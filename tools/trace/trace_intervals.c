@@ -7,11 +7,7 @@
 void trace_intervals_append(trace_intervals *set, trace_interval interval)
 {
     if (interval.to <= interval.from) return;
-    if (set->n == set->capacity) {
-        set->capacity = set->capacity ? 2 * set->capacity : 64;
-        set->at = realloc(set->at, set->capacity * sizeof *set->at);
-        if (!set->at) tool_fail(TOOL_COMMUNICATOR, "out of memory: trace a shorter run");
-    }
+    set->at = tool_grow(set->at, set->n, sizeof *set->at);
     set->at[set->n++] = interval;
 }
 

@@ -8,21 +8,9 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fnmatch.h>
-#include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
-
-static void refuse(const char *, const char *, ...) __attribute__((format(printf, 2, 3), noreturn));
-static void refuse(const char *path, const char *format, ...)
-{
-    va_list args;
-    va_start(args, format);
-    fprintf(stderr, "%s: %s: ", tool_name(), path);
-    vfprintf(stderr, format, args);
-    fputs("\n", stderr);
-    exit(TOOL_USAGE);
-}
 
 /* ---- One file */
 
@@ -32,7 +20,7 @@ static uint8_t *contents(const char *path, size_t *len)
     *len = 0;
     if (stat(path, &s) || !S_ISREG(s.st_mode)) return NULL;
     FILE *f = fopen(path, "rb");
-    if (!f) refuse(path, "%s", strerror(errno));
+    if (!f) tool_fail(TOOL_USAGE, "%s: %s", path, strerror(errno));
     uint8_t *bytes = tool_alloc((size_t)s.st_size);
     *len = fread(bytes, 1, (size_t)s.st_size, f);
     fclose(f);
@@ -49,7 +37,7 @@ static bool read_file(trace_file *file, bool partial)
     if (!hk_tool_trace_read(bytes, len, partial, h, error)) {
         char worse[HK_TOOL_TEXT];
         if (hk_tool_trace_read(bytes, len, 1, h, worse))
-            refuse(file->path, "%s; --partial takes what is there", error);
+            tool_fail(TOOL_USAGE, "%s: %s; --partial takes what is there", file->path, error);
         output_line(stderr, "%s: skipped %s: %s", tool_name(), file->path, error);
         free(bytes);
         return false;
@@ -70,20 +58,21 @@ static void read_folder(trace_job *j, const trace_options *o)
 {
     struct dirent **names;
     const int n = scandir(o->folder, &names, is_trace, alphasort);
-    if (n < 0) refuse(o->folder, "%s", strerror(errno));
+    if (n < 0) tool_fail(TOOL_USAGE, "%s: %s", o->folder, strerror(errno));
     j->files = tool_alloc((size_t)n * sizeof *j->files);
     for (int i = 0; i < n; i++) {
         trace_file *f = &j->files[j->nfiles];
         const int length = snprintf(f->path, sizeof f->path, "%s/%s", o->folder, names[i]->d_name);
-        if (length >= (int)sizeof f->path) refuse(o->folder, "its name is too long");
+        if (length >= (int)sizeof f->path)
+            tool_fail(TOOL_USAGE, "%s: its name is too long", o->folder);
         free(names[i]);
         j->nfiles += read_file(f, o->partial);
     }
     free(names);
     if (!j->nfiles)
-        refuse(o->folder,
-               "no trace files (*.hktrace): to write some, run a job with HOCKET_TRACE=%s",
-               o->folder);
+        tool_fail(TOOL_USAGE,
+                  "%s: no trace files (*.hktrace): to write some, run a job with HOCKET_TRACE=%s",
+                  o->folder, o->folder);
 }
 
 /* ---- Owners and jobs */
@@ -141,8 +130,8 @@ static bool same_rank_twice(const trace_job *j, size_t i)
         const hk_tool_trace *g = &j->files[k].head;
         if (g->uid != h->uid) continue;
         if (g->ranks != h->ranks)
-            refuse(j->files[i].path, "it has %u ranks, but %s of the same communicator has %u",
-                   h->ranks, j->files[k].path, g->ranks);
+            tool_fail(TOOL_USAGE, "%s: it has %u ranks, but %s of the same communicator has %u",
+                      j->files[i].path, h->ranks, j->files[k].path, g->ranks);
         if (g->rank == h->rank) return true;
     }
     return false;
@@ -175,7 +164,8 @@ static uint32_t choose_job(const trace_job *j, const trace_options *o)
     for (uint32_t id = 0; id < j->nowners; id++)
         if (j->owners[id].job == id && (++njobs == o->job || !o->job)) chosen = id;
     if (!o->job && njobs > 1) list_jobs(j, o, njobs);
-    if (chosen == UINT32_MAX) refuse(o->folder, "there is no job %d: it has %ld", o->job, njobs);
+    if (chosen == UINT32_MAX)
+        tool_fail(TOOL_USAGE, "%s: there is no job %d: it has %ld", o->folder, o->job, njobs);
     return chosen;
 }
 
@@ -223,25 +213,17 @@ static int by_instance(const void *a, const void *b, void *files)
     return f->rank < g->rank ? -1 : f->rank > g->rank;
 }
 
-static bool collective(const hk_tool_event *e)
-{
-    hk_tool_op op;
-    return e->kind == HK_EVENT_OPERATION && !e->status && hk_tool_op_at(e->op, &op) &&
-           op.collective;
-}
+static bool collective(const hk_tool_event *e) { return !e->status && trace_is_collective(e); }
 
 static void match(trace_job *j)
 {
-    size_t n = 0;
     for (size_t i = 0; i < j->nfiles; i++)
-        for (size_t k = 0; k < j->files[i].head.events; k++)
-            n += collective(&j->files[i].events[k]);
-    j->uses = tool_alloc(n * sizeof *j->uses);
-    for (size_t i = 0; i < j->nfiles; i++)
-        for (size_t k = 0; k < j->files[i].head.events; k++)
-            if (collective(&j->files[i].events[k]))
-                j->uses[j->nuses++] = (trace_use){(uint32_t)i, &j->files[i].events[k]};
-    qsort_r(j->uses, n, sizeof *j->uses, by_instance, j->files);
+        for (size_t k = 0; k < j->files[i].head.events; k++) {
+            if (!collective(&j->files[i].events[k])) continue;
+            j->uses = tool_grow(j->uses, j->nuses, sizeof *j->uses);
+            j->uses[j->nuses++] = (trace_use){(uint32_t)i, &j->files[i].events[k]};
+        }
+    if (j->nuses) qsort_r(j->uses, j->nuses, sizeof *j->uses, by_instance, j->files);
 }
 
 static int by_begin(const void *a, const void *b)
@@ -305,11 +287,13 @@ void trace_load(trace_job *j, const trace_options *o)
     read_folder(j, o);
     for (size_t i = 0; i < j->nfiles; i++)
         if (same_rank_twice(j, i))
-            refuse(j->files[i].path, "another file is of the same rank of the same communicator");
+            tool_fail(TOOL_USAGE, "%s: another file is of the same rank of the same communicator",
+                      j->files[i].path);
     join_owners(j);
     join_jobs(j);
     keep_job(j, choose_job(j, o));
     match(j);
+    trace_align(j);
 }
 
 void trace_free(trace_job *j)

@@ -9,17 +9,12 @@
 
 typedef struct samples {
     double *v;
-    size_t n, room, sorted;
+    size_t n, sorted;
 } samples; /* microseconds */
 
 static void keep(samples *s, uint64_t ns)
 {
-    if (s->n == s->room) {
-        double *more = tool_alloc((s->room = s->room ? 2 * s->room : 64) * sizeof *more);
-        if (s->n) memcpy(more, s->v, s->n * sizeof *more);
-        free(s->v);
-        s->v = more;
-    }
+    s->v = tool_grow(s->v, s->n, sizeof *s->v);
     s->v[s->n++] = (double)ns / 1e3;
 }
 
@@ -78,7 +73,6 @@ static void keep_use(kind *k, const trace_use *u, bool alone, uint64_t last)
 
 static void count_kinds(const trace_job *j, kind *kinds)
 {
-    hk_tool_op op;
     for (size_t at = 0, n; (n = trace_instance(j, at)); at += n) {
         kind *k = &kinds[j->uses[at].event->op % OPS];
         const uint64_t last = j->uses[trace_last(j, at, n)].event->begin_ns;
@@ -91,10 +85,10 @@ static void count_kinds(const trace_job *j, kind *kinds)
         for (size_t e = 0; e < j->files[i].head.events;
              e++) { /* sends and receives have no others to compare with */
             const hk_tool_event *v = &j->files[i].events[e];
-            if (v->kind != HK_EVENT_OPERATION || !hk_tool_op_at(v->op, &op)) continue;
+            if (v->kind != HK_EVENT_OPERATION) continue;
             kind *k = &kinds[v->op % OPS];
             k->failed += v->status != 0;
-            if (op.collective || v->status) continue;
+            if (trace_is_collective(v) || v->status) continue;
             k->count++;
             k->bytes += (double)v->bytes;
             keep_use(k, &(trace_use){(uint32_t)i, v}, true, 0);

@@ -53,27 +53,23 @@ static int by_pair_and_order(const void *a, const void *b)
     return x->use.event->seq < y->use.event->seq ? -1 : x->use.event->seq > y->use.event->seq;
 }
 
-/* Counts the completed sends and receives, and stores them unless `messages` is NULL. */
-static size_t list_messages(const trace_job *job, trace_message *messages)
+/* Appends the completed sends and receives, and returns their number. */
+static size_t list_messages(const trace_job *job, trace_message **messages)
 {
     size_t n = 0;
     for (uint32_t file = 0; file < job->nfiles; file++) {
         const hk_tool_trace *head = &job->files[file].head;
         for (size_t i = 0; i < head->events; i++) {
             const hk_tool_event *e = &job->files[file].events[i];
-            hk_tool_op op;
-            if (e->kind != HK_EVENT_OPERATION || e->status || !hk_tool_op_at(e->op, &op) ||
-                op.collective)
-                continue;
-            const bool is_receive = !strcmp(op.name, "recv");
+            if (e->kind != HK_EVENT_OPERATION || e->status || trace_is_collective(e)) continue;
+            const bool is_receive = !strcmp(trace_op_name(e->op), "recv");
             const int64_t rank = head->rank, peer = e->root;
-            if (messages)
-                messages[n] = (trace_message){head->uid,
-                                              is_receive ? rank : peer,
-                                              is_receive ? peer : rank,
-                                              is_receive,
-                                              {file, e}};
-            n++;
+            *messages = tool_grow(*messages, n, sizeof **messages);
+            (*messages)[n++] = (trace_message){head->uid,
+                                               is_receive ? rank : peer,
+                                               is_receive ? peer : rank,
+                                               is_receive,
+                                               {file, e}};
         }
     }
     return n;
@@ -98,10 +94,9 @@ static size_t match_pair(const wait_finder *finder, const trace_message *pair, s
 
 static void find_message_waits(const wait_finder *finder)
 {
-    const size_t n = list_messages(finder->job, NULL);
+    trace_message *messages = NULL;
+    const size_t n = list_messages(finder->job, &messages);
     if (!n) return;
-    trace_message *messages = tool_alloc(n * sizeof *messages);
-    list_messages(finder->job, messages);
     qsort(messages, n, sizeof *messages, by_pair_and_order);
     finder->analysis->unmatched = n;
     const trace_message *wildcard = NULL; /* its receiver may have taken anyone's message */

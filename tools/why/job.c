@@ -10,13 +10,7 @@
 
 flight_rank *flight_job_append(flight_job *job)
 {
-    if (job->n == job->capacity) {
-        job->capacity = 2 * job->capacity + 4;
-        flight_rank *ranks = tool_alloc(job->capacity * sizeof *ranks);
-        if (job->n) memcpy(ranks, job->ranks, job->n * sizeof *ranks);
-        free(job->ranks);
-        job->ranks = ranks;
-    }
+    job->ranks = tool_grow(job->ranks, job->n, sizeof *job->ranks);
     return &job->ranks[job->n++];
 }
 
@@ -38,7 +32,7 @@ flight_rank *flight_job_add(flight_job *job, hk_flight *record, const char *path
 {
     const hk_flight_header *h = &record->header;
     flight_rank *r = flight_job_find(job, h->token);
-    if (!r) r = flight_job_append(job);
+    if (!r) r = memset(flight_job_append(job), 0, sizeof *r);
     if (r->record && r->record->now_ns > record->now_ns && path) { /* an older copy */
         hk_tool_flight_free(record);
         return r;

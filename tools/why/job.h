@@ -22,7 +22,7 @@ typedef struct flight_rank {
 
 typedef struct flight_job {
     flight_rank *ranks; /* by rank */
-    size_t n, capacity;
+    size_t n;
     uint32_t size;                  /* ranks, including those that nobody has named */
     char name[9];                   /* equal on all hosts */
     const hk_flight_header *header; /* of its lowest rank with a file */
