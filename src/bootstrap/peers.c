@@ -317,6 +317,7 @@ static hk_status exchange_outcomes(hki_handshake *h, hki_handshake_outcome *mine
         if (h->peers[r].group != h->peers[h->rank].group) {
             unmap_peer(h, &h->peers[r]);
         } else if (!h->peers[r].view) {
+            if (r == h->rank) return hki_no_memory(text);
             snprintf(text, HKI_RENDEZVOUS_TEXT, "the first rank of this process has failed");
             return HK_BOOT;
         }
