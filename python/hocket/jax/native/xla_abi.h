@@ -13,10 +13,19 @@ enum { XLA_MAJOR = 0, XLA_MINOR = 3, XLA_METADATA = 1, XLA_UNKNOWN_ERROR = 2 };
 #define XLA_TYPES(X)                                                                               \
     X(PRED, 1, HK_U8, 1)                                                                           \
     X(S8, 2, HK_I8, 1)                                                                             \
-    X(S16, 3, HK_I16, 1) X(S32, 4, HK_I32, 1) X(S64, 5, HK_I64, 1) X(U8, 6, HK_U8, 1)              \
-        X(U16, 7, HK_U16, 1) X(U32, 8, HK_U32, 1) X(U64, 9, HK_U64, 1) X(F16, 10, HK_F16, 1)       \
-            X(F32, 11, HK_F32, 1) X(F64, 12, HK_F64, 1) X(C64, 15, HK_F32, 2)                      \
-                X(BF16, 16, HK_BF16, 1) X(C128, 18, HK_F64, 2)
+    X(S16, 3, HK_I16, 1)                                                                           \
+    X(S32, 4, HK_I32, 1)                                                                           \
+    X(S64, 5, HK_I64, 1)                                                                           \
+    X(U8, 6, HK_U8, 1)                                                                             \
+    X(U16, 7, HK_U16, 1)                                                                           \
+    X(U32, 8, HK_U32, 1)                                                                           \
+    X(U64, 9, HK_U64, 1)                                                                           \
+    X(F16, 10, HK_F16, 1)                                                                          \
+    X(F32, 11, HK_F32, 1)                                                                          \
+    X(F64, 12, HK_F64, 1)                                                                          \
+    X(C64, 15, HK_F32, 2)                                                                          \
+    X(BF16, 16, HK_BF16, 1)                                                                        \
+    X(C128, 18, HK_F64, 2)
 
 typedef struct xla_header {
     size_t size;
