@@ -26,6 +26,7 @@ WAITS = {
     "hki_staging_reached": [
         ("gpu_collectives_test", "test_waits_for_streams"),
         ("gpu_send_recv_test", "test_waits_for_streams"),
+        ("gpu_collectives_test", "test_managed_and_pool_memory"),
     ],
     "flush_stream": [("gpu_faults_test", "test_no_copies_after_failure")],
 }
