@@ -105,7 +105,7 @@ benchmarks: all
 	@bench/regenerate --build $(BUILD_DIR) $(ARGS)
 
 # make ladder [LADDER_ARGS="--rounds 2 --parts rungs,overlap"]: what each way of reducing gradients
-# gives, by wall clock (docs/train.md).
+# gives, by wall clock (docs/guides/buckets.md).
 ladder: all
 	@bench/training/ladder --build $(BUILD_DIR) $(LADDER_ARGS)
 
@@ -119,7 +119,7 @@ lab-check: all
 	@bench/collectives/lab --build $(BUILD_DIR) --quick
 
 # make wire [ARGS=--quick]: trains two models over links of 100 Mbit/s, with and without what makes
-# that faster (docs/slow-networks.md). Needs root.
+# that faster (docs/guides/slow-networks.md). Needs root.
 wire: all
 	@scripts/setup lab
 	@bench/training/wire --build $(BUILD_DIR) $(ARGS)
@@ -190,7 +190,7 @@ aarch64:
 	@tests/packaging/aarch64 build-aarch64
 
 # make compat [ARGS="-k trace"]: programs, binaries and files of earlier releases, against this
-# build (docs/compatibility.md). Needs the git history.
+# build (docs/reference/compatibility.md). Needs the git history.
 compat: all
 	@scripts/setup compat
 	@scripts/with_torch $(BUILD_DIR) tests/compat/main.py $(ARGS)
@@ -219,7 +219,7 @@ wheel:
 	@scripts/wheel $(BUILD_DIR)
 
 # make torch-suite [ARGS="--quick"] [ARGS="--backend gloo"]: PyTorch's own tests of
-# torch.distributed (docs/torch.md, python/suite).
+# torch.distributed (docs/guides/pytorch.md, python/suite).
 torch-suite: all
 	@scripts/with_torch $(BUILD_DIR) python/suite/suite.py --log $(BUILD_DIR)/torch-suite $(ARGS)
 
@@ -228,7 +228,7 @@ torch-differential: all
 	@scripts/with_torch $(BUILD_DIR) python/differential/main.py $(ARGS)
 
 # make clients [ARGS="--quick"]: programs that know gloo only, on hocket in its place
-# (docs/torch.md#tested-frameworks).
+# (docs/guides/pytorch.md#tested-frameworks).
 clients: all
 	@scripts/with_torch $(BUILD_DIR) python/clients/clients.py $(BUILD_DIR) $(ARGS)
 

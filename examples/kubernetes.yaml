@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# Trains torch_ddp.py with one rank in each of 3 pods. See docs/kubernetes.md.
+# Trains torch_ddp.py with one rank in each of 3 pods. See docs/guides/kubernetes.md.
 apiVersion: v1
 kind: Secret
 metadata:

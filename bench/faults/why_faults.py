@@ -83,7 +83,7 @@ class Fault:
 
     @property
     def wait_s(self) -> float:
-        """How long the job hangs. Peers notice silence after 3 s (docs/failures.md)."""
+        """How long the job hangs. Peers notice silence after 3 s (docs/reference/failures.md)."""
         if self.variant == "in_teardown":  # it first spends up to 1 s on the subgroups
             return 2.5
         return 3.5 if self.cause in ("stopped", "unreachable") else 1.5

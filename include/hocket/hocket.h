@@ -16,8 +16,8 @@
  *   - Counts are numbers of elements (size_t), never bytes. A buffer must be aligned for its
  *     element type.
  *   - Buffers are in host memory or, experimentally, in that of a CUDA GPU: see hk_options.stream
- *     and docs/gpu.md. Pinned memory is host memory, and so is managed memory in a call without a
- *     stream: wait for the GPU before the call.
+ *     and docs/guides/gpu.md. Pinned memory is host memory, and so is managed memory in a call
+ * without a stream: wait for the GPU before the call.
  *   - If `request` is NULL, the call blocks until the operation has finished. Otherwise it returns
  *     at once, and the operation owns its buffers and count arrays until the request has finished.
  *   - If an operation uses the buffers of an earlier unfinished one on the same communicator, it
@@ -48,7 +48,7 @@ extern "C" {
 #define HK_VERSION (HK_VERSION_MAJOR * 10000 + HK_VERSION_MINOR * 100 + HK_VERSION_PATCH)
 
 /* -DHK_API_VERSION=100 selects the declarations of release 0.1 where later ones differ: hk_redop,
- * hk_link_stats and hk_stats_t. The library accepts both (docs/compatibility.md). */
+ * hk_link_stats and hk_stats_t. The library accepts both (docs/reference/compatibility.md). */
 #ifndef HK_API_VERSION
 #define HK_API_VERSION HK_VERSION
 #endif
@@ -172,7 +172,7 @@ typedef struct hk_config {
     const char *determinism; /* "run" (default: same calls, same bits) or "strict" (independent of
                                 algorithm and transport) */
     const char *wire; /* how sums of 64 KiB and more travel between hosts: "off" (default: as they
-                         are), "auto" or a wire format (docs/slow-networks.md); HOCKET_WIRE.
+                         are), "auto" or a wire format (docs/guides/slow-networks.md); HOCKET_WIRE.
                          It also quantizes averaged weights, which can stop learning */
     /* Fail-fast: a rank that is stopped or unreachable for this long fails the operations that need
      * it. UINT64_MAX: off, so only timeout_us ends them. Default off, HOCKET_HEARTBEAT_TIMEOUT. */
@@ -196,7 +196,7 @@ HK_API hk_status hk_id_create(hk_id *id);
 HK_API hk_status hk_comm_create(hk_comm **comm, int ranks, int rank, const hk_id *id,
                                 const hk_config *config);
 /* Does the same, and reads rank, number of ranks and rendezvous address from the environment, which
- * hocket run, torchrun, srun and mpirun set: docs/launch.md. */
+ * hocket run, torchrun, srun and mpirun set: docs/reference/launchers.md. */
 HK_API hk_status hk_comm_create_env(hk_comm **comm, const hk_config *config);
 /* An out-of-band all-gather, such as MPI_Allgather: blocks until `recv` (ranks * bytes) holds every
  * rank's `send` (bytes), in rank order. Returns 0, or any other number on failure. */
@@ -237,9 +237,10 @@ typedef struct hk_agreement {
     }
 
 /* Creates a communicator of the ranks of `comm` that survive a failure, in the same order: see
- * docs/recovery.md. All survivors call it, with the number of steps that they have completed. It
- * aborts `comm` if that still works, and hk_comm_abort(comm) cancels it. Destroy `comm` afterwards.
- * `agreement` may be NULL. On failure *newcomm is NULL, and hk_last_error(NULL) says why. */
+ * docs/guides/recovery.md. All survivors call it, with the number of steps that they have
+ * completed. It aborts `comm` if that still works, and hk_comm_abort(comm) cancels it. Destroy
+ * `comm` afterwards. `agreement` may be NULL. On failure *newcomm is NULL, and hk_last_error(NULL)
+ * says why. */
 HK_API hk_status hk_comm_shrink(hk_comm *comm, uint64_t step, hk_comm **newcomm,
                                 hk_agreement *agreement);
 /* Creates a communicator of `ranks` ranks: the members of `comm`, then new ones. A member passes
@@ -250,8 +251,8 @@ HK_API hk_status hk_comm_shrink(hk_comm *comm, uint64_t step, hk_comm **newcomm,
 HK_API hk_status hk_comm_grow(hk_comm *comm, int ranks, const hk_id *id, int rank,
                               hk_comm **newcomm, const hk_config *config);
 /* Admits processes that wait in hk_comm_create_env with HOCKET_JOIN=1, up to a size of `max_ranks`:
- * see docs/recovery-launch.md. All ranks call it between steps. It returns as hk_comm_grow, but
- * with HK_OK and *newcomm NULL if nobody joined. It does not communicate if `comm` is full or
+ * see docs/guides/recovery-launch.md. All ranks call it between steps. It returns as hk_comm_grow,
+ * but with HK_OK and *newcomm NULL if nobody joined. It does not communicate if `comm` is full or
  * HOCKET_JOIN_DIR is unset. */
 HK_API hk_status hk_comm_admit(hk_comm *comm, int max_ranks, hk_comm **newcomm);
 
@@ -277,7 +278,7 @@ typedef enum hk_timeout_from {
  * later. UINT64_MAX: none. */
 HK_API hk_status hk_comm_set_timeout(hk_comm *comm, uint64_t timeout_us, hk_timeout_from from);
 
-/* What fails when a rank dies, or leaves while it is needed: see docs/failures.md. */
+/* What fails when a rank dies, or leaves while it is needed: see docs/reference/failures.md. */
 typedef enum hk_failure_scope {
     HK_SCOPE_COMM, /* the default: every operation */
     HK_SCOPE_PEER  /* collectives, and sends and receives that name that rank, as in Gloo */
@@ -580,7 +581,7 @@ typedef struct hk_stats_t {
     /* part of links[0].bytes_sent, and with RDMA of links[1]'s: read or written in place by the
      * other rank or this one, without a copy */
     HK_ALIASES(uint64_t zero_copy_bytes, bytes_lent;);
-    /* The rest is 0 without HOCKET_STATS=1 or HOCKET_TRACE. docs/profiling.md explains each
+    /* The rest is 0 without HOCKET_STATS=1 or HOCKET_TRACE. docs/reference/metrics.md explains each
      * figure. */
     HK_ALIASES(uint64_t elapsed_ns, seen_ns;); /* since the communicator was created */
     uint64_t span_ns;            /* time of the program's threads in spans */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Creates a hocket communicator from an MPI communicator; see docs/mpi.md. This header is compiled
- * with your program, so it works with any MPI, and libhocket links to none. */
+ * Creates a hocket communicator from an MPI communicator; see docs/guides/mpi.md. This header is
+ * compiled with your program, so it works with any MPI, and libhocket links to none. */
 #ifndef HOCKET_MPI_H
 #define HOCKET_MPI_H
 

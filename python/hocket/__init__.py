@@ -6,8 +6,8 @@
         x = numpy.full(1000, comm.rank + 1.0)
         comm.all_reduce(x, out=x)                # the sum over ranks, on every rank
 
-``import hocket.torch`` makes it a backend of torch.distributed. docs/python.md and docs/torch.md
-explain both.
+``import hocket.torch`` makes it a backend of torch.distributed. docs/guides/python.md and
+docs/guides/pytorch.md explain both.
 """
 
 from . import _library, _tables

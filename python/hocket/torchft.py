@@ -3,7 +3,7 @@
 
     manager = torchft.Manager(pg=hocket.torchft.ProcessGroupHocket(), ...)
 
-See docs/torchft.md.
+See docs/guides/torchft.md.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ import hocket.torch  # noqa: E402
 from hocket.torch import FaultTolerant  # noqa: E402
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/recovery-torch.md").read_text()
+PAGE = (ROOT / "docs/guides/recovery-pytorch.md").read_text()
 PLAIN, TOLERANT = re.findall(r"```python\n(.*?)```", PAGE, re.S)[:2]
 STEPS = 6
 BACKENDS = sorted({os.environ.get("HOCKET_TORCH_BACKEND", "native"), "python"})

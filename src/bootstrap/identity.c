@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads and compares job identities; docs/launch.md#job-identity gives the rules. Launchers nest,
- * and the ranks of one job need not all see the same ones. So an identity has a field for each kind
- * of launcher, and two ranks compare the fields that both have. */
+ * Reads and compares job identities; docs/reference/launchers.md#job-identity gives the rules.
+ * Launchers nest, and the ranks of one job need not all see the same ones. So an identity has a
+ * field for each kind of launcher, and two ranks compare the fields that both have. */
 #include "bootstrap/identity.h"
 
 #include "base/wire.h"

@@ -97,13 +97,14 @@ static void warn_open(const hki_handshake *h, uint16_t port)
         HKI_LOG(WARN, BOOTSTRAP, h->rank,
                 "ranks on %u hosts, and %.40s has no libsodium: whoever reaches the ports of this "
                 "job can take a rank's place. To prevent it, install it there (Debian and Ubuntu: "
-                "libsodium23), and put the same secret file on each host (docs/launch.md#secret)",
+                "libsodium23), and put the same secret file on each host "
+                "(docs/reference/launchers.md#secret)",
                 hosts, without);
     else
         HKI_LOG(WARN, BOOTSTRAP, h->rank,
                 "ranks on %u hosts and no secret: until all have come, whoever reaches port %u can "
                 "take a rank's place. To prevent it, put the same secret file on each host "
-                "(docs/launch.md#secret)",
+                "(docs/reference/launchers.md#secret)",
                 hosts, port);
 }
 

@@ -144,10 +144,11 @@ hki_pmi_result hki_pmix_broadcast(uint32_t rank, char value[HKI_PMI_VALUE_BYTES]
     }
     int status = pmix.Init(&root, NULL, 0);
     if (status) {
-        snprintf(text, HKI_RENDEZVOUS_TEXT,
-                 "PMIx_Init failed (%.24s): use an MPI_Comm (docs/mpi.md), or set HOCKET_LIBPMIX "
-                 "if the launcher has its own libpmix",
-                 pmix.Error_string(status));
+        snprintf(
+            text, HKI_RENDEZVOUS_TEXT,
+            "PMIx_Init failed (%.24s): use an MPI_Comm (docs/guides/mpi.md), or set HOCKET_LIBPMIX "
+            "if the launcher has its own libpmix",
+            pmix.Error_string(status));
         return HKI_PMI_UNAVAILABLE;
     }
     root.rank = 0;

@@ -262,7 +262,7 @@ static void object(hki_rendezvous *rdzv, const connection *c)
     snprintf(rdzv->turned_away, sizeof rdzv->turned_away, "a process at %s: %s",
              there + (v4 ? 7 : 0), c->stream.objection);
     if (!rdzv->objected)
-        HKI_LOG(WARN, BOOTSTRAP, rdzv->rank, "refused %s (docs/launch.md#secret)",
+        HKI_LOG(WARN, BOOTSTRAP, rdzv->rank, "refused %s (docs/reference/launchers.md#secret)",
                 rdzv->turned_away);
     rdzv->objected = true;
 }

@@ -355,7 +355,7 @@ static bool turned_away(const hki_rendezvous_address *p, int error, uint32_t *ti
     snprintf(
         text, HKI_RENDEZVOUS_TEXT,
         "the rank at %.80s does not accept this one: %s. Put the same secret file on each host "
-        "(docs/launch.md#secret)",
+        "(docs/reference/launchers.md#secret)",
         p->shown,
         p->proof->file ? "it has another secret, or none" : "it has a secret, this one has none");
     return true;

@@ -27,7 +27,7 @@ hk_status hki_proof_read(hki_proof *p, const hki_rendezvous_address *address, hk
     snprintf(
         text, HKI_RENDEZVOUS_TEXT,
         "HOCKET_SECURITY is set, but ranks on several hosts have no secret: put the same secret "
-        "file on each host (docs/launch.md#secret)");
+        "file on each host (docs/reference/launchers.md#secret)");
     return HK_INVALID;
 }
 

@@ -41,7 +41,7 @@ static void warn_if_lossy(const hk_comm *comm, const hki_codec *automatic)
     HKI_LOG(WARN, INIT, 0,
             "HOCKET_WIRE turns on lossy %s compression of large sums between hosts. It also "
             "quantizes averaged weights, which can stop learning: if this program averages "
-            "weights, unset it or use hocket's local SGD (docs/slow-networks.md)",
+            "weights, unset it or use hocket's local SGD (docs/guides/slow-networks.md)",
             codec->name);
 }
 

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Translates the names, numbers and struct layouts of release 0.1 (docs/compatibility.md). The
- * functions keep no state and allocate nothing; any thread may call them. */
+ * Translates the names, numbers and struct layouts of release 0.1
+ * (docs/reference/compatibility.md). The functions keep no state and allocate nothing; any thread
+ * may call them. */
 #ifndef HKI_COMPAT_H
 #define HKI_COMPAT_H
 

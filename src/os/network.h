@@ -25,7 +25,8 @@ const hki_network *hki_network_of(const hki_network *, size_t n, const uint8_t a
  * pass: `first` if it is one of them, those that probably lead here, all others, loopback. If the
  * system does not list them, `first` and loopback. The advertised address precedes them all. */
 int hki_own_addresses(char out[][64], int max, const char *first);
-/* Is the interface, or its address, in a list as of HOCKET_SOCKET_IFNAME (docs/transports.md)? */
+/* Is the interface, or its address, in a list as of HOCKET_SOCKET_IFNAME
+ * (docs/reference/transports.md)? */
 bool hki_interface_passes(const char *list, const char *name, const uint8_t address[16]);
 /* Resolves HOCKET_ADVERTISE_ADDR, to "" if it is unset. Returns false with an error if other hosts
  * cannot connect to it. */

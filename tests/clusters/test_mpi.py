@@ -116,7 +116,7 @@ def test_mpi4py(mpi: Mpi) -> None:
 @pytest.mark.parametrize("file", RECIPES)
 def test_recipe_of_the_manual(mpi: Mpi, file: str) -> None:
     """Saves and runs the two code blocks that follow the file's name in the manual."""
-    page = (SOURCE / "docs/mpi.md").read_text().split(f"`{file}`:")[1]
+    page = (SOURCE / "docs/guides/mpi.md").read_text().split(f"`{file}`:")[1]
     program, commands = re.findall(r"```\w+\n(.*?)```", page, re.DOTALL)[:2]
     (mpi.folder / file).write_text(program)
     output, expected = mpi.run(commands), RECIPES[file]

@@ -57,7 +57,7 @@ def test_three_programs_in_a_row(mpirun: Mpirun) -> None:
 
 @each_mpi
 def test_mpi_linked_but_unused(mpirun: Mpirun, mpi: str) -> None:
-    """Under PMIx such a program must be the task's last (docs/launch.md)."""
+    """Under PMIx such a program must be the task's last (docs/reference/launchers.md)."""
     run_programs(mpirun, *(("./rank", f"./rank.{mpi}") if mpi == "openmpi" else (f"./rank.{mpi}",)))
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs Ray Train, ray.util.collective and the recipes of docs/ray.md on a two-node Ray cluster."""
+"""Runs Ray Train, ray.util.collective and the recipes of the Ray guide on a two-node cluster."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import ray_cluster
 from nodes import Nodes
 from ray_cluster import ROOT
 
-PAGE = (ROOT / "docs/ray.md").read_text()
+PAGE = (ROOT / "docs/guides/ray.md").read_text()
 TRAINING = "python -m ray_training"
 
 

@@ -52,7 +52,7 @@ def completed_output(slurm: Slurm, job: str) -> str:
 
 
 def test_recipe_of_the_manual(slurm: Slurm) -> None:
-    page = (common.SOURCE / "docs/slurm.md").read_text()
+    page = (common.SOURCE / "docs/guides/slurm.md").read_text()
     folder = slurm.nodes.folder
     (folder / "train.sbatch").write_text(re.findall(r"```sh\n(#!.*?)```", page, re.S)[0])
     (folder / "train.py").symlink_to(common.TRAIN[1])

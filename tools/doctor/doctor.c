@@ -57,7 +57,7 @@ static const char doc[] =
     "Answers a tuning checklist, with the measured value and a remedy for each item. Start it in "
     "place of your program to check hosts, limits and network, or give it the folder of a trace."
     "\vThe exit code is 1 if it finds a problem. HOCKET_INIT_TIMEOUT bounds the wait for other "
-    "ranks. docs/doctor.md lists the checks.\n\n"
+    "ranks. docs/troubleshooting/doctor.md lists the checks.\n\n"
     "Examples:\n"
     "  hocket doctor -n 2\n"
     "  torchrun --nproc-per-node 2 --no-python hocket doctor --json\n"

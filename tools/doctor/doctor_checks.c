@@ -89,13 +89,15 @@ static uint32_t blamed_rank(const doctor_job *job)
 static void report_bootstrap(const doctor_job *job, const char *name, checklist *list)
 {
     const uint32_t rank = job->versions ? blamed_rank(job) : 0;
-    const char *remedy = "check that every rank has started, with hocket 0.3 or later, and reaches "
-                         "rank 0's address and port (docs/launch.md#bootstrap). A rank that cannot "
-                         "connect prints its host on its standard error";
+    const char *remedy =
+        "check that every rank has started, with hocket 0.3 or later, and reaches "
+        "rank 0's address and port (docs/reference/launchers.md#bootstrap). A rank that cannot "
+        "connect prints its host on its standard error";
     if (job->versions)
         remedy = "all ranks had connected. Unless one has died or is stopped, large packets are "
                  "lost: check that all interfaces and switches have the same MTU";
-    if (!job->bootstrap) remedy = "correct this setting or address: docs/launch.md#bootstrap";
+    if (!job->bootstrap)
+        remedy = "correct this setting or address: docs/reference/launchers.md#bootstrap";
     if (doctor_version_refused(job)) remedy = same_release;
     checklist_item *item = checklist_add(
         list, name, CHECKLIST_PROBLEM, "bootstrap failed at %s%s%s", job->error,

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Checks the resource limits of the ranks against what docs/launch.md says that hocket uses. */
+ * Checks the resource limits of the ranks against what docs/reference/launchers.md says that hocket
+ * uses. */
 #include "doctor.h"
 
 #include <inttypes.h>

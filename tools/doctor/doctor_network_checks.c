@@ -116,7 +116,7 @@ static doctor_text link_text(const doctor_job *job, const doctor_host *host)
 static const char slow_link[] = "check the path for a slower hop, other traffic, packet loss "
                                 "(`ip -s link`), shaping (`tc qdisc`, HOCKET_PACE) and encryption "
                                 "(HOCKET_SECURITY). If the rate is what it should be, compress: "
-                                "docs/slow-networks.md";
+                                "docs/guides/slow-networks.md";
 
 /* Reports a host whose link is slower than that of another, by nominal or by measured rates. */
 static bool report_slow_host(const doctor_job *job, bool nominal, checklist *list)

@@ -81,7 +81,7 @@ static void wire(void)
          "hk_options.residual, or "
          "the hooks of hocket.torch\n"
          "Choose one with --wire, HOCKET_WIRE, hk_config.wire or hk_options.wire. "
-         "docs/slow-networks.md helps to choose.\n"
+         "docs/guides/slow-networks.md helps to choose.\n"
          "HOCKET_WIRE and hk_config.wire also quantize averaged weights, which can stop learning.");
 }
 
@@ -198,9 +198,9 @@ static void single_copy(void)
         printf("single copy not allowed: kernel.yama.ptrace_scope is %d, and would have to be 0\n",
                scope);
     else
-        printf(
-            "single copy not allowed (process_vm_readv: %s): see docs/transports.md#single-copy\n",
-            strerror(error));
+        printf("single copy not allowed (process_vm_readv: %s): see "
+               "docs/reference/transports.md#single-copy\n",
+               strerror(error));
 }
 
 static void machine(void)
@@ -218,7 +218,8 @@ static void machine(void)
     printf("memory      %.1f GiB\n",
            (double)sysconf(_SC_PHYS_PAGES) * (double)sysconf(_SC_PAGESIZE) / (1 << 30));
     const char *sodium = hk_tool_libsodium();
-    printf("libsodium   %s\n", sodium ? sodium : "not found: see docs/launch.md#secret");
+    printf("libsodium   %s\n",
+           sodium ? sodium : "not found: see docs/reference/launchers.md#secret");
     printf("NVTX ranges %s\n", HOCKET_NVTX ? "built in" : "not built in: see docs/install.md");
     printf("USDT probes %s\n", HOCKET_USDT ? "built in" : "not built in: see docs/install.md");
     single_copy();

@@ -48,7 +48,7 @@ static const char doc[] =
     "\vThe report opens with the share of communication and the straggler, if there is one. It "
     "shows for each rank the time in flight and exposed, the overlap and the bandwidth. For each "
     "operation it shows the duration, divided into waiting for the last rank and transfer. Then it "
-    "lists which rank was last how often, sizes and spans. docs/profiling.md explains each "
+    "lists which rank was last how often, sizes and spans. docs/reference/metrics.md explains each "
     "figure.\n\n"
     "Example:\n"
     "  HOCKET_TRACE=t hocket run -n 4 -- ./train\n"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The figures of a trace that the report, the page and the checks share. docs/profiling.md defines
- * them. Arrays "by owner" are indexed like trace_job.owners. */
+ * The figures of a trace that the report, the page and the checks share. docs/reference/metrics.md
+ * defines them. Arrays "by owner" are indexed like trace_job.owners. */
 #ifndef HOCKET_TRACE_ANALYSIS_H
 #define HOCKET_TRACE_ANALYSIS_H
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Each check proposes a change, and reports a problem if the replay predicts that it is worth it.
- * docs/profiling.md describes the checks. */
+ * docs/reference/metrics.md describes the checks. */
 #include "trace/trace_checks.h"
 
 #include "trace/trace_checks_replay.h"
@@ -376,7 +376,7 @@ static void check_compression(trace_checker *c, const char *name)
     checklist_remedy(item,
                      "set HOCKET_WIRE=%s%s. If the program also averages weights, use "
                      "hocket.torch.wire_hook or hk_buckets_config.wire instead. This changes the "
-                     "numerics, so compare the loss (docs/slow-networks.md)%s",
+                     "numerics, so compare the loss (docs/guides/slow-networks.md)%s",
                      wire, forced ? " and unset HOCKET_ALGO" : "", alternative);
 }
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Prints the report of hocket trace. docs/profiling.md explains each figure. */
+ * Prints the report of hocket trace. docs/reference/metrics.md explains each figure. */
 #include "trace_analysis.h"
 
 #include "common/output.h"

@@ -50,7 +50,7 @@ static const char doc[] =
     "\vWithout arguments it explains your running jobs, or else the one that ended last. JOB is "
     "a name from --list, a value of HOCKET_JOB, or the pid of a rank. Each DIR is a folder of "
     "flight records, such as "
-    "copies from several hosts. docs/troubleshooting.md has more.\n\n"
+    "copies from several hosts. docs/troubleshooting/hangs.md has more.\n\n"
     "Examples:\n"
     "  hocket why\n"
     "  hocket why 1a2b3c4d --calls 20";

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs JAX's collectives between CPU devices on hocket: see docs/jax.md.
+"""Runs JAX's collectives between CPU devices on hocket: see docs/guides/jax.md.
 
 HOCKET_JAX=1 hocket run -n 4 -- python train.py
 """

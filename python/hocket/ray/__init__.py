@@ -4,7 +4,7 @@
     collective.init_collective_group(world_size, rank, hocket.ray.BACKEND)    # in an actor
     TorchTrainer(train, torch_config=hocket.ray.TorchConfig())                # Ray Train
 
-See docs/ray.md.
+See docs/guides/ray.md.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@
     dist.init_process_group("hocket")    # or "cpu:hocket"
 
 Everything of torch.distributed on CPU tensors, DDP and FSDP2 included, and experimentally on CUDA
-tensors. docs/torch.md says what differs from other backends.
+tensors. docs/guides/pytorch.md says what differs from other backends.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ class FaultTolerant:
     ``objects``: the models, their optimizers, and whatever else has a state_dict() that is equal on
     all ranks. A failure rolls them back to a snapshot, which is taken every ``snapshot_every``
     steps. ``on_recovery()`` runs on all ranks whenever the default group has been replaced.
-    Raises Unsupported for sharded state. See docs/recovery-torch.md.
+    Raises Unsupported for sharded state. See docs/guides/recovery-pytorch.md.
     """
 
     def __init__(

@@ -66,7 +66,7 @@ def check_objects(objects: Sequence[Any]) -> None:
         if any(isinstance(part, sharded) for part in parts):
             _unsupported(
                 f"{name} shards the state, so a rank's shard is lost with that rank. With replicas "
-                "of each shard, hocket.torchft recovers it: see docs/torchft.md"
+                "of each shard, hocket.torchft recovers it: see docs/guides/torchft.md"
             )
 
 

@@ -52,7 +52,7 @@ static void tell_why(const shm_port *p, uint32_t peer, int error)
     hki_why_text(error, why);
     HKI_LOG(INFO, SHM, p->port.rank,
             "rank %u may not read the memory of rank %u (%s): large messages are copied twice. See "
-            "docs/transports.md#single-copy",
+            "docs/reference/transports.md#single-copy",
             p->port.rank, peer, why);
 }
 
