@@ -101,7 +101,7 @@ static const hki_setting table[] = {
      .help = "Network interfaces to use. Unset: all, or those of GLOO_SOCKET_IFNAME when hocket "
              "replaces Gloo."},
     {"HOCKET_HOST_KEY", TEXT("any text"),
-     .help = "Ranks with equal keys count as one host. Set by `hocket run --hosts-of`. "
+     .help = "Ranks with equal keys count as one host. Set by `hocket run --ranks-per-host`. "
              "Unset: each machine is one host."},
     {"HOCKET_SECURITY", CHOICE("default", "secret", "private"), .default_value = "default",
      .must_agree = true,

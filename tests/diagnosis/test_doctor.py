@@ -175,7 +175,7 @@ def test_healthy_on_two_hosts(rounds: int) -> None:
     for _ in range(rounds):
         on_hosts([0, 1, 0, 1]).expect().says(
             reachability="^ok 4 ranks on 2 hosts",
-            bandwidth="^skipped eth0 of .* achieves .*bit/s.*give --link",
+            bandwidth="^skipped eth0 of .* achieves .*bit/s.*give --link-rate",
             network=r"^ok .*10.77.0.0/24 \(eth0\).*10.88.0.0/24 \(eth1\)",
             placement="^ok 2 ranks on each of 2 hosts, interleaved",
         )
@@ -460,7 +460,7 @@ def test_busy_hosts() -> None:
     os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
     with job.Job() as load:
         load.start(["sh", "-c", "while :; do :; done"])
-        report = on_hosts([0, 1], "renice 5 $$ > /dev/null", "--link 1gbit")
+        report = on_hosts([0, 1], "renice 5 $$ > /dev/null", "--link-rate 1gbit")
     report.expect().says(bandwidth="^skipped .* waited for a CPU")
 
 

@@ -29,6 +29,12 @@ FOUR_RANKS = "-n 4 --hosts-of 2 --pace 200mbit"
 RECORDINGS = Path(__file__).with_name("traces")
 
 
+def unpack(recording: Path, folder: Path) -> None:
+    with tarfile.open(recording) as archive:
+        for member in archive:
+            (folder / member.name).write_bytes(archive.extractfile(member).read())
+
+
 @pytest.fixture
 def live_trace(tmp_path_factory: pytest.TempPathFactory) -> Trace:
     def run(launch: str, settings: str = "", **variables: str) -> Path:
@@ -53,9 +59,7 @@ def trace(request: pytest.FixtureRequest, live_trace: Trace, tmp_path: Path) -> 
         if request.param == "live":
             folders.append(live_trace(*arguments, **variables))
             return folders[-1]
-        with tarfile.open(recording) as archive:
-            for member in archive:
-                (tmp_path / member.name).write_bytes(archive.extractfile(member).read())
+        unpack(recording, tmp_path)
         return tmp_path
 
     yield get
@@ -98,6 +102,13 @@ def test_healthy_hosts(trace: Trace, rounds: int) -> None:
         # The layers are equal, so only the pauses tell the steps apart.
         expect(checks, "bucket-size", "ok", r"0\.5 MiB per step in 8 all_reduces")
         expect(checks, "topology", "ok", "on 2 hosts, with 1.00 times")
+
+
+def test_link_rate_is_per_host(tmp_path: Path) -> None:
+    unpack(RECORDINGS / "healthy_hosts.tar.xz", tmp_path)  # two ranks per host
+    checks = doctor(tmp_path, "--link-rate", "1400mbit")
+    assert checks == doctor(tmp_path, "--link", "700mbit")
+    assert checks != doctor(tmp_path, "--link", "1400mbit")
 
 
 def test_healthy_single_host(trace: Trace, rounds: int) -> None:

@@ -27,6 +27,17 @@ uint32_t plan_hosts(struct argp_state *state, const char *text)
     return ranks;
 }
 
+void plan_place(struct argp_state *state, hk_tool_call *call, plan_placement p)
+{
+    static char hosts[HK_TOOL_HOSTS_TEXT];
+    if (!p.per_host) return;
+    if (call->hosts) argp_error(state, "--hosts or --ranks-per-host, not both");
+    if (!hk_tool_uniform_hosts(call->ranks, p.per_host, p.round_robin, hosts) && !p.any_ranks)
+        argp_error(state, "--ranks %u is not a multiple of --ranks-per-host %u", call->ranks,
+                   p.per_host);
+    call->hosts = hosts;
+}
+
 hk_tool_plans *plan_read(const char *path)
 {
     char error[HK_TOOL_TEXT];

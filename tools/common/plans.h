@@ -16,6 +16,7 @@ enum { PLAN_LIST = 16 };
     "instead of --ranks: how many ranks are on each host, such as 3+2+1, or the host of each "     \
     "rank, such as \"0 1 0 2 1 0\""
 
+#define PLAN_PER_HOST_HELP "with --ranks: consecutive ranks on each host (all)"
 #define PLAN_NUMA_HELP "consecutive ranks of a host on each NUMA node (all)"
 #define PLAN_L3_HELP "consecutive ranks of a host that share an L3 cache (all of a NUMA node)"
 
@@ -36,6 +37,13 @@ void plan_print_traffic_header(void);
 void plan_print_traffic(const char *name, const hk_tool_traffic *);
 /* How many ranks the value of --hosts has. */
 uint32_t plan_hosts(struct argp_state *, const char *text);
+typedef struct plan_placement {
+    uint32_t per_host; /* --ranks-per-host; 0: not given */
+    bool round_robin;
+    bool any_ranks; /* the ranks need not be a multiple of per_host */
+} plan_placement;
+/* Points the call's hosts to a static text, unless per_host is 0. */
+void plan_place(struct argp_state *, hk_tool_call *, plan_placement);
 /* Plans of all ranks from a file, or - for standard input. Ends the process if there are none. */
 hk_tool_plans *plan_read(const char *path);
 /* Builds and checks the plans of all ranks, for hosts with so many CPUs (0: one for each rank).

@@ -75,6 +75,14 @@ double tool_gb_per_s(struct argp_state *state, const char *option, const char *t
     return rate;
 }
 
+uint64_t tool_rate(struct argp_state *state, const char *option, const char *text)
+{
+    uint64_t rate = 0;
+    if (!hk_tool_rate(text, &rate))
+        argp_error(state, "%s %s: give a rate such as 10gbit, 100mbit or 125M", option, text);
+    return rate;
+}
+
 bool tool_is_off(const char *text)
 {
     int on;
@@ -221,8 +229,7 @@ static void store(struct argp_state *state, const tool_option *o, char *text)
     if (o->redop) *o->redop = tool_redop(state, text);
     if (o->microseconds) *o->microseconds = tool_microseconds(state, name, text);
     if (o->gb_per_s) *o->gb_per_s = tool_gb_per_s(state, name, text);
-    if (o->bytes_per_s && !hk_tool_rate(text, o->bytes_per_s))
-        argp_error(state, "--%s %s: give a rate such as 10gbit, 100mbit or 125M", o->name, text);
+    if (o->bytes_per_s) *o->bytes_per_s = tool_rate(state, name, text);
     if (o->integer) *o->integer = (int)tool_number(state, name, text, o->low, o->high);
     if (o->number) *o->number = (uint32_t)tool_number(state, name, text, o->low, o->high);
     if (o->parse) o->parse(state, text);

@@ -63,6 +63,9 @@ typedef struct tool_option {
     void (*parse)(struct argp_state *, char *text); /* for any other kind of value */
 } tool_option;
 
+/* Keeps an abbreviation of the preceding option that a newer option would make ambiguous. */
+#define TOOL_ABBREVIATION(name) name, .flags = OPTION_ALIAS | OPTION_HIDDEN
+
 /* A command line. Help texts can have <operations>, <types> and <reductions> in them, which become
  * the names of those that the library has. */
 typedef struct tool_syntax {
@@ -84,6 +87,8 @@ const char *tool_size_text(size_t bytes, char text[32]); /* 65536 as "64K" */
 /* Parse a positive duration or rate. A number without a unit is in the unit of the result. */
 double tool_microseconds(struct argp_state *, const char *option, const char *text);
 double tool_gb_per_s(struct argp_state *, const char *option, const char *text);
+/* Parses a rate with a unit, or in bytes per second. Returns bytes per second. */
+uint64_t tool_rate(struct argp_state *, const char *option, const char *text);
 bool tool_is_off(const char *text);
 /* Index of text in words[0..n). */
 size_t tool_word(struct argp_state *, const char *option, const char *text,

@@ -16,7 +16,7 @@
 enum { DOCTOR_PROBLEMS = 1 }; /* the exit code */
 
 static struct {
-    trace_options trace; /* its `link` is also for a job */
+    trace_options trace; /* its link rates are also for a job */
     int ranks;
     int verdict_fd; /* of ranks that -n has started; -1 otherwise */
     bool json;
@@ -42,8 +42,13 @@ static const tool_option options[] = {
      "start N ranks. Without -n, doctor is a rank of the job that started it, or checks this "
      "process alone",
      'n', .integer = &given.ranks, .low = 1, .high = 4096},
-    {"link", "RATE", 1, "nominal rate of the links (10gbit, or bytes a second)",
+    {"link-rate", "RATE", 1, "nominal rate of each host's link, such as 10gbit",
+     .bytes_per_s = &given.trace.host_link},
+    {"link", "RATE", 1, "older form of --link-rate; per rank if a trace is given",
      .bytes_per_s = &given.trace.link},
+    {TOOL_ABBREVIATION("l")},
+    {TOOL_ABBREVIATION("li")},
+    {TOOL_ABBREVIATION("lin")},
     {"json", NULL, 1, "print JSON instead of text", .flag = &given.json},
     {"job", "K", 2, "choose a job, if the folder has files of several", .integer = &given.trace.job,
      .low = 1, .high = 1000000},
@@ -61,7 +66,7 @@ static const char doc[] =
     "Examples:\n"
     "  hocket doctor -n 2\n"
     "  torchrun --nproc-per-node 2 --no-python hocket doctor --json\n"
-    "  hocket doctor t --link 1gbit";
+    "  hocket doctor t --link-rate 1gbit";
 
 static void print(const checklist *list)
 {
@@ -130,6 +135,7 @@ static void examine(doctor_job *job, const doctor_version *version)
     doctor_accept_versions(job);
     if (doctor_other_version(job)) return;
     doctor_facts facts = {.process = job->self, .given_link = given.trace.link};
+    if (given.trace.host_link) facts.given_link = given.trace.host_link;
     doctor_read_facts(&facts);
     doctor_measure_load(job, &facts);
     job->facts = tool_alloc(ranks * sizeof *job->facts);

@@ -45,7 +45,7 @@ typedef struct doctor_facts {
     uint32_t wait_percent;            /* of the time in which the rank then tried to compute */
     uint64_t quota_millicpus, cgroup; /* see hk_tool_quota */
     uint64_t open_files, file_bytes, address_bytes, locked_bytes;
-    uint64_t given_link; /* --link, in bytes per second; 0: not given */
+    uint64_t given_link; /* --link-rate, in bytes per second; 0: not given */
     doctor_rdma_port selected_port, fastest_port;
     doctor_network networks[DOCTOR_NETWORKS]; /* unused ones have no interface */
 } doctor_facts;

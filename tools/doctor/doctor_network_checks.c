@@ -163,9 +163,10 @@ void doctor_check_bandwidth(const doctor_job *job, checklist *list)
     }
     if (!worst) {
         if (report_slow_host(job, false, list)) return;
-        checklist_add(list, "bandwidth", CHECKLIST_SKIPPED,
-                      "%s achieves %s. It is virtual or states no speed: give --link to compare",
-                      link_text(job, slowest).s, doctor_rate_text(slowest->mb_per_s).s);
+        checklist_add(
+            list, "bandwidth", CHECKLIST_SKIPPED,
+            "%s achieves %s. It is virtual or states no speed: give --link-rate to compare",
+            link_text(job, slowest).s, doctor_rate_text(slowest->mb_per_s).s);
         return;
     }
     const double nominal = nominal_of(job, worst);

@@ -16,6 +16,7 @@ typedef struct explain_options {
     hk_tool_locality locality;
     char *layout; /* the hosts with their levels */
     uint32_t hosts;
+    plan_placement placement;
     char links[2048];
     size_t bytes;
 } explain_options;
@@ -37,13 +38,13 @@ static void take_links(struct argp_state *state, char *text)
     explain_options *o = &given;
     char copy[1024], *rest = copy, *item;
     size_t n = 0;
-    if (strlen(text) >= sizeof copy) argp_error(state, "--links: that list is too long");
+    if (strlen(text) >= sizeof copy) argp_error(state, "--link-rate: that list is too long");
     snprintf(copy, sizeof copy, "%s", text);
     while ((item = strsep(&rest, ","))) {
         uint64_t rate;
-        if (o->hosts == MOST_RANKS) argp_error(state, "--links: that list is too long");
+        if (o->hosts == MOST_RANKS) argp_error(state, "--link-rate: that list is too long");
         if (!hk_tool_rate(item, &rate) || rate < 1000000)
-            argp_error(state, "--links %s: give rates such as 1gbit or 100mbit", item);
+            argp_error(state, "--link-rate %s: give rates such as 1gbit or 100mbit", item);
         if (!o->hosts++) o->rates.link_gb_per_s = (double)rate / 1e9;
         n += (size_t)snprintf(o->links + n, sizeof o->links - n, "%.3f ", (double)rate / 1e9);
     }
@@ -91,12 +92,13 @@ static void check(struct argp_state *state)
     if (state->arg_num < 2)
         argp_error(state, "give an operation and a size: hocket explain all_reduce 16M");
     if (o->call.ranks > MOST_RANKS) argp_error(state, "%d ranks at most", MOST_RANKS);
+    plan_place(state, &given.call, o->placement);
     describe_layout(state, &given);
     if (hk_tool_hosts(o->call.hosts, host, MOST_RANKS, error))
         for (uint32_t r = 0; r < o->call.ranks; r++)
             last = host[r] > last ? host[r] : last;
     if (o->hosts > 1 && o->hosts != last + 1)
-        argp_error(state, "--links has %u rates, but there are %u hosts", o->hosts, last + 1);
+        argp_error(state, "--link-rate has %u rates, but there are %u hosts", o->hosts, last + 1);
 }
 
 static void take_hosts(struct argp_state *state, char *text)
@@ -108,19 +110,26 @@ static void take_hosts(struct argp_state *state, char *text)
 static void take_one_machine(struct argp_state *state, char *text) { given.rates.one_machine = 1; }
 
 static const tool_option options[] = {
-    {"ranks", "N", 1, "number of ranks on one host (4)", .number = &given.call.ranks, .low = 1,
+    {"ranks", "N", 1, "number of ranks (4)", .number = &given.call.ranks, .low = 1,
      .high = MOST_RANKS},
+    {TOOL_ABBREVIATION("r")},
+    {TOOL_ABBREVIATION("ra")},
+    {TOOL_ABBREVIATION("ran")},
+    {TOOL_ABBREVIATION("rank")},
     {"wire", "FORMAT", 1, "compress inter-host traffic (`hocket info wire`)",
      .wire = &given.call.wire},
     {"hosts", "HOSTS", 1, PLAN_HOSTS_HELP, .parse = take_hosts},
+    {"ranks-per-host", "N", 1, PLAN_PER_HOST_HELP, .number = &given.placement.per_host, .low = 1,
+     .high = MOST_RANKS},
     {"ranks-per-numa", "N", 1, PLAN_NUMA_HELP, .number = &given.locality.ranks_per_numa, .low = 1,
      .high = MOST_RANKS},
     {"ranks-per-l3", "N", 1, PLAN_L3_HELP, .number = &given.locality.ranks_per_l3, .low = 1,
      .high = MOST_RANKS},
-    {"links", "RATES", 1,
-     "rate of the hosts' links (1gbit), or a list with one for each host, such as "
+    {"link-rate", "RATE,...", 1,
+     "rate of each host's link (1gbit), or a list with one for each host, such as "
      "1gbit,1gbit,100mbit",
      .parse = take_links},
+    {"links", .flags = OPTION_ALIAS},
     {"cpus", "N", 1, "CPUs of each host (one for each rank)", .integer = &given.rates.cpus,
      .low = 1, .high = 4096},
     {"one-machine", NULL, 1, "with --cpus: all hosts share these CPUs, as network namespaces do",
@@ -211,7 +220,7 @@ static const char doc[] =
     "  hocket explain all_reduce 16M --hosts 3+2+1\n"
     "  hocket explain all_reduce 16M --ranks 64 --ranks-per-numa 32 --ranks-per-l3 8\n"
     "  hocket explain all_gather 16M --hosts '12 numa 7+5 l3 4+3+3+2'\n"
-    "  hocket explain all_reduce 16M --hosts 1+1+1+1 --links 1gbit,1gbit,1gbit,100mbit";
+    "  hocket explain all_reduce 16M --hosts 1+1+1+1 --link-rate 1gbit,1gbit,1gbit,100mbit";
 
 static int run(int argc, char **argv)
 {

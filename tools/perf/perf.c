@@ -138,7 +138,7 @@ static const char doc[] =
     "  hocket perf all_reduce -n 2 -b 8 -e 64M -f 8\n"
     "  hocket perf all_gather -n 4 --algo ring --transport tcp --json out.json\n"
     "  hocket perf all_reduce -n 2 --device cuda -b 1M -e 64M\n"
-    "  hocket run -n 4 --hosts-of 2 -- hocket perf all_reduce\n"
+    "  hocket run -n 4 --ranks-per-host 2 -- hocket perf all_reduce\n"
     "  hocket perf send_recv -n 4 --matrix -b 64K -e 64K";
 
 /* Runs itself as the ranks of a job; the arguments are the same. */

@@ -26,19 +26,6 @@ static void take_name(struct argp_state *state, plan_options *o, const char *tex
     }
 }
 
-/* Turns --per-host and --dealt into the hosts of the call. */
-static void place_ranks(struct argp_state *state, plan_options *o)
-{
-    static char hosts[HK_TOOL_HOSTS_TEXT];
-    if (o->round_robin && !o->per_host) argp_error(state, "--dealt needs --per-host");
-    if (!o->per_host) return;
-    if (o->call.hosts) argp_error(state, "--hosts or --per-host, not both");
-    if (!hk_tool_uniform_hosts(o->ranks[0], o->per_host, o->round_robin, hosts) && !o->compare)
-        argp_error(state, "--ranks %u is not a multiple of --per-host %u", o->ranks[0],
-                   o->per_host);
-    o->call.hosts = hosts;
-}
-
 static void check(struct argp_state *state)
 {
     plan_options *o = &given;
@@ -47,6 +34,7 @@ static void check(struct argp_state *state)
     const bool looks = o->check || o->cost || o->showing;
     hk_tool_op op;
     if (!o->nranks) o->ranks[o->nranks++] = 4;
+    o->call.ranks = o->ranks[0];
     if (!n) argp_error(state, "no operation: try `hocket plan all_reduce ring --ranks 4`");
     if (n == 1 && looks && !o->compare && !tool_op(words[0], &op)) {
         o->file = words[0];
@@ -54,7 +42,8 @@ static void check(struct argp_state *state)
     }
     for (unsigned i = 0; i < n; i++)
         take_name(state, o, words[i]);
-    place_ranks(state, o);
+    if (o->round_robin && !o->per_host) argp_error(state, "--dealt needs --ranks-per-host");
+    plan_place(state, &o->call, (plan_placement){o->per_host, o->round_robin, o->compare});
     if (o->compare && (n > 1 || looks))
         argp_error(state, "--compare is for an operation alone: hocket plan OP --compare");
     if (!o->compare && n == 1)
@@ -113,9 +102,10 @@ static const tool_option options[] = {
     {"redop", "OP", 1, "<reductions> (sum)", .redop = &given.call.redop},
     {"root", "R", 1, "root of rooted operations (0)", .number = &given.call.root, .high = 4095},
     {"hosts", "HOSTS", 1, PLAN_HOSTS_HELP, .parse = take_hosts},
-    {"per-host", "N", 1, "with --ranks: N consecutive ranks on every host",
-     .number = &given.per_host, .low = 1, .high = 4096},
-    {"dealt", NULL, 1, "with --per-host: round-robin placement", .flag = &given.round_robin},
+    {"ranks-per-host", "N", 1, PLAN_PER_HOST_HELP, .number = &given.per_host, .low = 1,
+     .high = 4096},
+    {"per-host", .flags = OPTION_ALIAS},
+    {"dealt", NULL, 1, "with --ranks-per-host: round-robin placement", .flag = &given.round_robin},
     {"rates", "RATES", 1,
      "how fast the link of each host is, in any unit, such as 1,1,1,0.1 (all alike)",
      .text = &given.call.rates},
@@ -309,7 +299,6 @@ static int run(int argc, char **argv)
         plan_compare(&given);
         return TOOL_OK;
     }
-    given.call.ranks = given.ranks[0];
     if (!given.file) {
         const size_t each = 250 * hk_dtype_size(given.call.dtype);
         given.call.count = given.counted

@@ -88,6 +88,9 @@ static void take_program(struct argp_state *state, char *text)
 static const tool_option options[] = {
     {"ranks", "N", 1, "ranks to start on this machine", 'n', .integer = &given.ranks, .low = 1,
      .high = 4096},
+    {TOOL_ABBREVIATION("ra")},
+    {TOOL_ABBREVIATION("ran")},
+    {TOOL_ABBREVIATION("rank")},
     {"timeout", "S", 1, "end the job after this time (seconds, or 300ms, 5min) with exit code 124",
      .parse = take_timeout},
     {"prefix", NULL, 1, "write \"[rank] \" before each line of output", .flag = &given.prefix},
@@ -98,8 +101,10 @@ static const tool_option options[] = {
      .parse = take_bind},
     {"transport", "NAME", 2, "how ranks exchange data: auto, or one of `hocket info transports`",
      .transport = &given.transport},
-    {"hosts-of", "K", 2, "emulate hosts of K ranks each: TCP between them, shared memory inside",
+    {"ranks-per-host", "N", 2,
+     "emulate hosts of N ranks each: TCP between them, shared memory inside",
      .integer = &given.hosts_of, .low = 1, .high = 4096},
+    {"hosts-of", .flags = OPTION_ALIAS},
     {"pace", "RATE", 2, "limit the TCP rate of each rank: 1gbit, 100mbit, or bytes per second",
      .parse = take_pace},
     {"nodes", "M", 3, "number of machines; run the same command on each, with its own --node",
@@ -130,7 +135,7 @@ static const char doc[] =
     "launcher. The first rank reads standard input, unless that is a terminal.\n\n"
     "Examples:\n"
     "  hocket run -n 4 -- ./train --epochs 3\n"
-    "  hocket run -n 4 --hosts-of 2 --pace 1gbit -- ./train\n"
+    "  hocket run -n 4 --ranks-per-host 2 --pace 1gbit -- ./train\n"
     "  hocket run -n 8 --nodes 2 --node 0 --master 10.0.0.1:29500 -- ./train\n"
     "The second example emulates two hosts with a slow network between them. The third runs on "
     "two machines; give --node 1 on the other one.";

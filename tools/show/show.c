@@ -21,6 +21,7 @@ typedef struct show_options {
     const char *other;    /* --compare-with */
     const char *language;
     hk_tool_rates rates;
+    plan_placement placement;
     char **argv;
     /* What is on the page */
     hk_tool_plans *plans[MOST_ALGORITHMS];
@@ -248,16 +249,23 @@ static void take_word(struct argp_state *state, char *text)
 static void check(struct argp_state *state)
 {
     if (!given.words[0]) argp_error(state, "no operation: try `hocket show all_reduce > a.html`");
+    plan_place(state, &given.call, given.placement);
 }
 
 static const tool_option options[] = {
     {"ranks", "N", 1, "number of ranks, 2 to 32 (8)", .number = &given.call.ranks, .low = 2,
+     .high = MOST_RANKS},
+    {TOOL_ABBREVIATION("ra")},
+    {TOOL_ABBREVIATION("ran")},
+    {TOOL_ABBREVIATION("rank")},
+    {"ranks-per-host", "N", 1, PLAN_PER_HOST_HELP, .number = &given.placement.per_host, .low = 1,
      .high = MOST_RANKS},
     {"compare-with", "ALGO", 1, "show this algorithm beside the first one", .text = &given.other},
     {"root", "R", 1, "root of rooted operations (0)", .number = &given.call.root,
      .high = MOST_RANKS - 1},
     {"hosts", "HOSTS", 1, PLAN_HOSTS_HELP, .parse = take_hosts},
     {"lang", "LANG", 1, "language when the page opens: en or zh (en)", .parse = take_language},
+    {TOOL_ABBREVIATION("l")},
     {0},
 };
 

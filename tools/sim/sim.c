@@ -97,6 +97,11 @@ static void take_bytes(struct argp_state *state, char *text)
     given.nbytes = plan_size_list(state, text, given.bytes);
 }
 
+static void take_link_rate(struct argp_state *state, char *text)
+{
+    given.cluster.rates.link_gb_per_s = (double)tool_rate(state, "--link-rate", text) / 1e9;
+}
+
 static void take_slow(struct argp_state *state, char *text)
 {
     hk_tool_cluster *c = &given.cluster;
@@ -113,6 +118,11 @@ static const tool_option options[] = {
     {"ranks", "N,...", 1, "numbers of ranks, up to 1048576 (1024)", .parse = take_ranks},
     {"ranks-per-host", "N", 1, "consecutive ranks on each host (1)",
      .number = &given.cluster.ranks_per_host, .low = 1, .high = 1024},
+    {TOOL_ABBREVIATION("ranks-")},
+    {TOOL_ABBREVIATION("ranks-p")},
+    {TOOL_ABBREVIATION("ranks-pe")},
+    {TOOL_ABBREVIATION("ranks-per")},
+    {TOOL_ABBREVIATION("ranks-per-")},
     {"ranks-per-numa", "N", 1, PLAN_NUMA_HELP, .number = &given.locality.ranks_per_numa, .low = 1,
      .high = 1024},
     {"ranks-per-l3", "N", 1, PLAN_L3_HELP, .number = &given.locality.ranks_per_l3, .low = 1,
@@ -124,7 +134,8 @@ static const tool_option options[] = {
      .parse = take_network},
     {"latency", "US", 2, "microseconds of a message between hosts (20)",
      .microseconds = &given.cluster.rates.far.latency_us},
-    {"bandwidth", "GB/S", 2, "bandwidth of a link (12.5)",
+    {"link-rate", "RATE", 2, "rate of each host's link (100gbit)", .parse = take_link_rate},
+    {"bandwidth", "GB/S", 2, "older form of --link-rate",
      .gb_per_s = &given.cluster.rates.link_gb_per_s},
     {"message", "US", 2, "CPU time to send a message to another host, and to read one (10)",
      .microseconds = &given.cluster.rates.far.message_us},

@@ -54,8 +54,9 @@ static const tool_option options[] = {
     {"prometheus", NULL, 1, "print once, in the text format of Prometheus",
      .flag = &given.prometheus},
     {"interval", "TIME", 1, "between two refreshes (default 1s)", .parse = take_interval},
-    {"link", "RATE", 1, "rate of each host's link (default: as the job has measured it)",
+    {"link-rate", "RATE", 1, "rate of each host's link (default: as the job has measured it)",
      .bytes_per_s = &given.link},
+    {"link", .flags = OPTION_ALIAS},
     {0},
 };
 

@@ -31,10 +31,11 @@ static const tool_option options[] = {
     {"output", "FILE", 1,
      "write the timeline there as JSON: open it in ui.perfetto.dev or chrome://tracing", 'o',
      .text = &given.json},
-    {"link", "RATE", 1,
-     "rate of each rank's link (10gbit, or bytes a second): bandwidth is also given in percent of "
+    {"link-rate", "RATE", 1,
+     "rate of each host's link, such as 10gbit: each rank's bandwidth is also given in percent of "
      "it",
      .bytes_per_s = &given.link},
+    {"link", .flags = OPTION_ALIAS},
     {"job", "K", 1, "choose a job, if the folder has files of several", .integer = &given.job,
      .low = 1, .high = 1000000},
     {"partial", NULL, 1, "read files without an end, or with a damaged one, as far as possible",

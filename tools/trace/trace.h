@@ -18,6 +18,7 @@ typedef struct trace_options {
     uint64_t link;             /* bytes a second, 0: not given */
     int job;                   /* 0: there must be one only */
     bool partial;
+    uint64_t host_link; /* of a whole host; overrides `link` in the checks */
 } trace_options;
 
 typedef struct trace_owner {

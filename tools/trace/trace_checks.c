@@ -447,7 +447,7 @@ void trace_checklist(const trace_job *job, const trace_analysis *analysis,
     const char *without_steps = trace_steps_find(job, analysis, &c->steps);
     if (!without_steps) {
         c->stragglers = tool_alloc(c->steps.ranks * sizeof *c->stragglers);
-        trace_network_fit(job, &c->steps, options->link, &c->network);
+        trace_network_fit(job, &c->steps, options, &c->network);
         find_gradients(c);
     }
     for (size_t i = 0; i < sizeof checks / sizeof *checks; i++)

@@ -226,19 +226,21 @@ static void solve(const trace_fit *fit, double link, trace_network *net)
     net->byte_ns = x > 0 && y > 0 ? (y - net->latency_ns) / x : least_byte_ns;
 }
 
-void trace_network_fit(const trace_job *job, const trace_steps *s, uint64_t link,
+void trace_network_fit(const trace_job *job, const trace_steps *s, const trace_options *options,
                        trace_network *net)
 {
     *net = (trace_network){.ranks = s->ranks};
     find_hosts(job, s->collectives->uses, net);
-    const double recorded = recorded_link(job, s->collectives->uses, net);
+    double link = recorded_link(job, s->collectives->uses, net);
+    if (options->link) link = (double)options->link * net->ranks / net->hosts;
+    if (options->host_link) link = (double)options->host_link;
     double *times = tool_alloc(s->nsample * sizeof *times);
     trace_fit fit = {.least_x = INFINITY};
     for (size_t back = 0; back < s->longest; back++)
         add_position(s, back, net, &fit, times);
     free(times);
     fit.small_ns = small_collective_ns(s);
-    solve(&fit, link ? (double)link * net->ranks / net->hosts : recorded, net);
+    solve(&fit, link, net);
 }
 
 void trace_network_free(trace_network *net) { free(net->layout); }

@@ -32,8 +32,10 @@ typedef struct trace_network {
     size_t nroutes;
 } trace_network;
 
-/* `link` is in bytes per second and rank, or 0. Release the result with trace_network_free. */
-void trace_network_fit(const trace_job *, const trace_steps *, uint64_t link, trace_network *);
+/* A link rate in the options overrides the recorded one. Release the result with
+ * trace_network_free. */
+void trace_network_fit(const trace_job *, const trace_steps *, const trace_options *,
+                       trace_network *);
 void trace_network_free(trace_network *);
 /* The result is valid until the next call. */
 const trace_route *trace_network_route(trace_network *, const hk_tool_event *, bool automatic,

@@ -207,7 +207,9 @@ def main() -> int:
         help="put before each rank's command, {} being its host: 'ip netns exec host-{}'",
     )
     p.add_argument(
+        "--ranks-per-host",
         "--per-host",
+        dest="per_host",
         type=int,
         default=1,
         metavar="N",
