@@ -7,6 +7,7 @@ import math
 import os
 import re
 import shlex
+import shutil
 import statistics
 import subprocess
 import sys
@@ -31,14 +32,21 @@ def output(command: Iterable[object], **env: str) -> str:
     return done.stdout
 
 
-def virtualenv(folder: Path, *packages: str) -> Path:
-    """Installs the packages into a virtual environment, once."""
+def virtualenv(folder: Path, *packages: str, conda: bool = False) -> Path:
+    """Installs the packages from PyPI or conda-forge into their own environment, once."""
     if not (folder / "complete").exists():
         if os.environ.get("NO_INSTALL"):
             sys.exit(f"bench: needs {' '.join(packages)}: run once without NO_INSTALL")
         print(f"bench: installing {' '.join(packages)} in {folder}", file=sys.stderr)
-        output([sys.executable, "-m", "venv", "--clear", folder])
-        output([folder / "bin/pip", "install", "-q", *packages])
+        shutil.rmtree(folder, ignore_errors=True)
+        if not conda:
+            output([sys.executable, "-m", "venv", folder])
+            output([folder / "bin/pip", "install", "-q", *packages])
+        elif tool := shutil.which("micromamba") or shutil.which("conda"):
+            channel = ["--override-channels", "-c", "conda-forge"]
+            output([tool, "create", "-q", "-y", "-p", folder, *channel, *packages])
+        else:
+            sys.exit("needs micromamba or conda")
         (folder / "complete").touch()
     return folder
 
@@ -126,11 +134,11 @@ def table(caption: str, header: Sequence[str], rows: Iterable[Sequence[object]])
     """Formats a Markdown table, aligned so that it is also readable in a terminal."""
     cells = [[number(c) if isinstance(c, float) else str(c) for c in r] for r in [header, *rows]]
     widths = [max(3, *(len(row[i]) for row in cells)) for i in range(len(header))]
-    cells.insert(1, ["-" * widths[0], *("-" * (width - 1) + ":" for width in widths[1:])])
-    lines = (
-        " | ".join(f"{c:{'>' if i else '<'}{widths[i]}}" for i, c in enumerate(r)) for r in cells
-    )
-    return textwrap.fill(f"{caption}:", 100) + "\n\n" + "".join(f"| {line} |\n" for line in lines)
+    lines = [
+        "|".join(f" {c:{'>' if i else '<'}{widths[i]}} " for i, c in enumerate(r)) for r in cells
+    ]
+    lines.insert(1, "|".join("-" * (w + 1) + (":" if i else "-") for i, w in enumerate(widths)))
+    return textwrap.fill(f"{caption}:", 100) + "\n\n" + "".join(f"|{line}|\n" for line in lines)
 
 
 def plot(path: Path, panels: dict[str, dict[str, dict[float, float]]], **axis: str) -> None:

@@ -9,7 +9,7 @@ import sys
 from argparse import Namespace
 from collections.abc import Collection, Iterable
 from pathlib import Path
-from statistics import geometric_mean, median
+from statistics import median
 
 from common import Speedup, cpu, number, output, size_text, speedup, table, tally
 from latency_match import Case, Sample, collect
@@ -125,17 +125,11 @@ def times_table(results: Results, libraries: list[str], compare: bool, args: Nam
 
 
 def speedup_table(results: Results, libraries: list[str], args: Namespace) -> str:
-    rows, cases = [], []
-    for pattern, by_size in results.items():
-        cells = [""] * len(SIZES)
-        best = [versus_best(samples) for samples in by_size.values()]
-        for i, samples in enumerate(by_size.values()):
-            cells[i] = f"{best[i]} ({number(median(samples['hocket']))})"
-        rows.append([pattern, *cells, geometric_mean(case.ratio for case in best)])
-        cases += best
-    rival = args.base or "the fastest MPI"
-    caption = f"Speedup over {rival} (hocket's mean us per step), {setting(args)}"
-    text = table(caption, ["", *map(size_text, SIZES), "geometric mean"], rows)
+    best = {name: list(map(versus_best, by_size.values())) for name, by_size in results.items()}
+    cases = [case for row in best.values() for case in row]
+    rows = ([name, *row, *[""] * (len(SIZES) - len(row))] for name, row in best.items())
+    caption = f"Speedup over {args.base or 'the fastest MPI'}, {setting(args)}"
+    text = table(caption, ["", *map(size_text, SIZES)], rows)
     peers = "" if args.base else f"MPIs: {', '.join(libraries[1:])}.\n"
     return f"{text}\n{tally(cases)}{peers}"
 
