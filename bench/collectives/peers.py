@@ -33,7 +33,7 @@ class Peer:
         self.kind = kind.removeprefix("debian-")
         if kind == "mvapich":
             self.root, self.suffix = virtualenv(folder / kind, *packages, conda=True), ""
-            version = output([self.tool("mpichversion"), "--version"]).split()[-1]
+            version = output([self.tool("mpichversion")]).splitlines()[0].split()[-1]
         elif packages:
             self.root, self.suffix = virtualenv(folder / kind, *packages), ""
             (info,) = self.root.glob(f"lib/*/site-packages/{packages[0]}-*.dist-info")
