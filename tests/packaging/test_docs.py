@@ -32,7 +32,8 @@ def expect(tree, status, script, *args, **variables):
 
 def test_stale_pages_fail_until_regenerated(tree, build):
     hocket = build / "bin/hocket"
-    shutil.copytree(ROOT / "docs", tree / "docs")
+    for folder in "docs", "include", "python/hocket":
+        shutil.copytree(ROOT / folder, tree / folder)
     write(tree, "src/ROOMS", (ROOT / "src/ROOMS").read_text() + "# New\nnew : base\n")
     edits = {"algorithms": "`ring`", "api": "HK_I8", "cli": "--bind", "environment": "5min"}
     for name, word in edits.items():
@@ -42,6 +43,13 @@ def test_stale_pages_fail_until_regenerated(tree, build):
     assert re.findall(r"(\w+)\.md is stale", report) == [*edits, "architecture"]
     expect(tree, 0, "docs", hocket, HOCKET_TIMEOUT="7s", ARGP_HELP_FMT="rmargin=40")
     expect(tree, 0, "docs", hocket, "--check")
+    for name, word, message in [
+        ("python/hocket/jax/__init__.py", "force", "python.md is stale"),
+        ("include/hocket/hocket.h", "int color", "api.md is stale"),
+        ("include/hocket/hocket.h", "hk_scan", "add or remove hk_scan, hk_scan2"),
+    ]:
+        write(tree, name, (tree / name).read_text().replace(word, f"{word}2"))
+        assert message in expect(tree, 1, "docs", hocket, "--check")
 
 
 def test_each_broken_reference_fails(tree):
@@ -78,5 +86,5 @@ def test_each_broken_reference_fails(tree):
 def test_api_page_lists_every_function():
     headers = "".join((ROOT / "include/hocket" / h).read_text() for h in ("hocket.h", "train.h"))
     declared = re.findall(r"^HK_API .*?(hk_\w+)\(", headers, re.M)
-    listed = re.findall(r"`(hk_\w+)\(", (ROOT / "docs/reference/api.md").read_text())
-    assert set(declared) == set(listed)
+    listed = re.findall(r"(hk_\w+)\(", (ROOT / "docs/reference/api.md").read_text())
+    assert {*declared, "hk_comm_create_mpi"} == set(listed)
