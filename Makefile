@@ -219,7 +219,7 @@ wheel:
 	@scripts/wheel $(BUILD_DIR)
 
 # make torch-suite [ARGS="--quick"] [ARGS="--backend gloo"]: PyTorch's own tests of
-# torch.distributed (docs/guides/pytorch.md, python/suite).
+# torch.distributed (docs/reference/pytorch.md, python/suite).
 torch-suite: all
 	@scripts/with_torch $(BUILD_DIR) python/suite/suite.py --log $(BUILD_DIR)/torch-suite $(ARGS)
 
@@ -228,7 +228,7 @@ torch-differential: all
 	@scripts/with_torch $(BUILD_DIR) python/differential/main.py $(ARGS)
 
 # make clients [ARGS="--quick"]: programs that know gloo only, on hocket in its place
-# (docs/guides/pytorch.md#tested-frameworks).
+# (docs/reference/pytorch.md#tested-frameworks).
 clients: all
 	@scripts/with_torch $(BUILD_DIR) python/clients/clients.py $(BUILD_DIR) $(ARGS)
 

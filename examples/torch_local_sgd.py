@@ -8,7 +8,7 @@
 Each rank takes every n-th digit of a batch. Rank 0 prints the accuracy on digits that were held
 out. With --check it trains once more in one process, and the exit code is 1 if that is clearly
 better, or if the ranks end with different parameters. The outer optimizer of DiLoCo takes larger
-steps and needs a smaller rate: docs/guides/buckets.md explains why.
+steps and needs a smaller rate: docs/guides/local-sgd.md explains why.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * For programs that train one model on several ranks: gradient buckets, and below them local SGD,
- * which communicates less often. docs/guides/buckets.md explains who needs which.
+ * which communicates less often. docs/guides/slow-networks.md explains who needs which.
  *
  * Gradient buckets average many small gradients by a few large all_reduces, and start these while
  * backward still runs.

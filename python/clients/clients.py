@@ -47,7 +47,7 @@ sys.path.append(str(HERE.parents[1] / "tests" / "support"))
 from sample import sample  # noqa: E402
 
 SAMPLED_CLIENTS = 2  # with --quick
-PAGE = HERE.parent.parent / "docs/guides/pytorch.md"
+PAGE = HERE.parent.parent / "docs/reference/pytorch.md"
 TORCH = f"torch=={version('torch')}"
 BLOCK = r"^# /// script\n((?:#.*\n)+?)# ///\n"
 LIMIT_S = 3600  # of one command
@@ -268,7 +268,7 @@ def main() -> int:
     p.add_argument("--only", default="", help="names of clients, as lightning_digits")
     either = p.add_mutually_exclusive_group()
     either.add_argument("--quick", action="store_true", help="a sample, on hocket alone")
-    either.add_argument("--write", action="store_true", help="update docs/guides/pytorch.md")
+    either.add_argument("--write", action="store_true", help="update docs/reference/pytorch.md")
     either.add_argument("--install", action="store_true", help="only create the environments")
     a = p.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that end_group is called

@@ -409,7 +409,7 @@ class LocalSGD(Meetings):
     ``arrays``: NumPy arrays of floats, which are written in place; all ranks get rank 0's.
     ``lr``, ``momentum`` and ``nesterov`` belong to the outer optimizer: as they are, it averages,
     and ``**hocket.DILOCO`` makes it DiLoCo. The first ``warmup`` steps are each followed by a plain
-    average. docs/guides/buckets.md says when this helps.
+    average. docs/guides/local-sgd.md says when this helps.
     ``detect_replacement=False`` counts every change of the weights as training.
     """
 

@@ -15,7 +15,7 @@ from ranks import ctrl_c, run, say, wait_until, when_blocked
 
 import hocket
 
-PAGE = Path(__file__).parents[2] / "docs/guides/recovery-pytorch.md"
+PAGE = Path(__file__).parents[2] / "docs/guides/python.md"
 
 
 def die():

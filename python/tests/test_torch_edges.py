@@ -310,7 +310,7 @@ REDUCED = {**F, **BITS, OP.AVG: None}
 
 
 def defined(dtype):
-    """The reductions of a type that docs/guides/pytorch.md promises."""
+    """The reductions of a type that docs/reference/pytorch.md promises."""
     if dtype is torch.bool:
         return set(REDUCED) - {OP.AVG}
     if dtype.is_complex:

@@ -40,7 +40,7 @@ class LocalSGD(Meetings):
     All ranks get rank 0's parameters. Those that require no gradient are then left alone.
     ``lr``, ``momentum`` and ``nesterov`` belong to the outer optimizer: as they are, it averages,
     and ``**hocket.DILOCO`` makes it DiLoCo. The first ``warmup`` steps are each followed by a plain
-    average. docs/guides/pytorch.md says what to do about buffers, docs/guides/buckets.md when this
+    average. docs/guides/local-sgd.md says what to do about buffers, and when this
     helps. ``detect_replacement=False`` counts every change of the weights as training.
     """
 
