@@ -10,6 +10,7 @@ from argparse import Namespace
 from collections.abc import Collection, Iterable
 from pathlib import Path
 from statistics import median
+from textwrap import fill
 
 from common import Speedup, cpu, number, output, size_text, speedup, table, tally
 from latency_match import Case, Sample, collect
@@ -130,7 +131,7 @@ def speedup_table(results: Results, libraries: list[str], args: Namespace) -> st
     rows = ([name, *row, *[""] * (len(SIZES) - len(row))] for name, row in best.items())
     caption = f"Speedup over {args.base or 'the fastest MPI'}, {setting(args)}"
     text = table(caption, ["", *map(size_text, SIZES)], rows)
-    peers = "" if args.base else f"MPIs: {', '.join(libraries[1:])}.\n"
+    peers = "" if args.base else fill(f"MPIs: {', '.join(libraries[1:])}.", 100) + "\n"
     return f"{text}\n{tally(cases)}{peers}"
 
 
