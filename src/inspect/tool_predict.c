@@ -88,7 +88,7 @@ HK_API const char *hk_tool_choice(const hk_tool_call *call, int cpus)
     return algo ? algo->name : NULL;
 }
 
-HK_API uint32_t hk_tool_slots(const hk_tool_call *call, int cpus)
+uint32_t hk_tool_slots(const hk_tool_call *call, int cpus)
 {
     hki_layout *layout;
     hki_call c;

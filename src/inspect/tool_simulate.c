@@ -60,10 +60,9 @@ HK_API hk_status hk_tool_simulate(const hk_tool_call *call, const hk_tool_cluste
     return hk_tool_simulate_locality(call, cluster, &(hk_tool_locality){0}, result, &unused, error);
 }
 
-HK_API hk_status hk_tool_simulate_locality(const hk_tool_call *call, const hk_tool_cluster *cluster,
-                                           const hk_tool_locality *locality,
-                                           hk_tool_simulation *result, hk_tool_traffic *traffic,
-                                           char error[HK_TOOL_TEXT])
+hk_status hk_tool_simulate_locality(const hk_tool_call *call, const hk_tool_cluster *cluster,
+                                    const hk_tool_locality *locality, hk_tool_simulation *result,
+                                    hk_tool_traffic *traffic, char error[HK_TOOL_TEXT])
 {
     const hki_where where = hki_where_of(call->ranks > cluster->ranks_per_host, false);
     const size_t slot = cluster->slot_bytes ? cluster->slot_bytes : hki_usual_slot_bytes(where);

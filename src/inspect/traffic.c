@@ -15,7 +15,7 @@ void hki_traffic_add(hk_tool_traffic *t, const hki_layout *l, uint32_t from, uin
     if (hki_layout_separates(l->level[HKI_L3], from, to)) t->l3 += bytes;
 }
 
-HK_API void hk_tool_plans_traffic(const hk_tool_plans *plans, hk_tool_traffic *traffic)
+void hk_tool_plans_traffic(const hk_tool_plans *plans, hk_tool_traffic *traffic)
 {
     *traffic = (hk_tool_traffic){0};
     for (uint32_t r = 0; r < plans->ranks; r++) {

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Plans of many ranks per host, for hocket's own tools. May change with any release.
+ * Only the static library has these functions.
  * hk_tool_call.hosts can name NUMA nodes and L3 groups: see docs/internals/plan.md. */
 #ifndef HOCKET_LOCALITY_H
 #define HOCKET_LOCALITY_H
@@ -24,16 +25,15 @@ typedef struct hk_tool_traffic {
 
 /* Returns the slots that a default communicator gives call->algorithm, if each host has so many
  * CPUs (0: one for each rank). More than HK_TOOL_USUAL_SLOTS make the messages shorter. */
-HK_API uint32_t hk_tool_slots(const hk_tool_call *call, int cpus);
+uint32_t hk_tool_slots(const hk_tool_call *call, int cpus);
 
 /* Counts the traffic of the plans of all ranks. */
-HK_API void hk_tool_plans_traffic(const hk_tool_plans *plans, hk_tool_traffic *traffic);
+void hk_tool_plans_traffic(const hk_tool_plans *plans, hk_tool_traffic *traffic);
 
 /* Does what hk_tool_simulate does, on hosts with NUMA nodes and L3 groups. */
-HK_API hk_status hk_tool_simulate_locality(const hk_tool_call *call, const hk_tool_cluster *cluster,
-                                           const hk_tool_locality *locality,
-                                           hk_tool_simulation *result, hk_tool_traffic *traffic,
-                                           char error[HK_TOOL_TEXT]);
+hk_status hk_tool_simulate_locality(const hk_tool_call *call, const hk_tool_cluster *cluster,
+                                    const hk_tool_locality *locality, hk_tool_simulation *result,
+                                    hk_tool_traffic *traffic, char error[HK_TOOL_TEXT]);
 
 #ifdef __cplusplus
 }
