@@ -2,14 +2,22 @@
  * Reads how much the network interfaces of the machine have moved, from the kernel's counters. */
 #include "os/os.h"
 
+#include <hocket/unstable/host.h>
+
 #include <stdio.h>
+
+long hk_tool_link_mbit(const char *name)
+{
+    char path[128];
+    long mbit;
+    snprintf(path, sizeof path, "/sys/class/net/%s/speed", name);
+    return hki_file_scan(path, "%ld", &mbit) == 1 ? mbit : -1;
+}
 
 uint64_t hki_link_rate(const char *name)
 {
-    char path[64];
-    long mbit = 0;
-    snprintf(path, sizeof path, "/sys/class/net/%s/speed", name);
-    return hki_file_scan(path, "%ld", &mbit) == 1 && mbit > 0 ? (uint64_t)mbit * 125000 : 0;
+    const long mbit = hk_tool_link_mbit(name);
+    return mbit > 0 ? (uint64_t)mbit * 125000 : 0;
 }
 
 size_t hki_interfaces(hki_interface *out, size_t max)

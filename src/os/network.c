@@ -5,6 +5,8 @@
 
 #include "os/os.h"
 
+#include <hocket/unstable/host.h>
+
 #include <arpa/inet.h>
 #include <dirent.h>
 #include <ifaddrs.h>
@@ -71,21 +73,31 @@ bool hki_interface_passes(const char *list, const char *name, const uint8_t addr
 
 static bool has_attribute(const char *name, const char *attribute)
 {
-    char path[64];
+    char path[128];
     struct stat file;
-    snprintf(path, sizeof path, "/sys/class/net/%.15s/%s", name, attribute);
+    snprintf(path, sizeof path, "/sys/class/net/%.90s/%s", name, attribute);
     return !stat(path, &file);
 }
 
-/* Returns whether the interface is an adapter, or a bond, VLAN or bridge over one. */
-static bool has_adapter(const char *name, int depth)
+/* Returns whether the interface is an adapter, or a bond, VLAN or bridge over one. `fastest`, if
+ * given, gets the rate and NUMA node of the fastest adapter, as a connection uses only one. */
+static bool has_adapter(const char *name, int depth, hk_tool_network *fastest)
 {
-    char path[64];
+    char path[128];
     bool found = has_attribute(name, "device");
-    snprintf(path, sizeof path, "/sys/class/net/%.15s", name);
-    DIR *folder = found || !depth ? NULL : opendir(path);
-    for (const struct dirent *e; folder && !found && (e = readdir(folder));)
-        found = !strncmp(e->d_name, "lower_", 6) && has_adapter(e->d_name + 6, depth - 1);
+    const long mbit = found && fastest ? hk_tool_link_mbit(name) : 0;
+    if (fastest && mbit / 8 > fastest->nominal_mb_per_s && mbit <= INT32_MAX) {
+        fastest->nominal_mb_per_s = (uint32_t)(mbit / 8);
+        snprintf(path, sizeof path, "/sys/class/net/%.90s/device/numa_node", name);
+        if (hki_file_scan(path, "%d", &fastest->numa_node) != 1) fastest->numa_node = -1;
+    }
+    snprintf(path, sizeof path, "/sys/class/net/%.90s", name);
+    DIR *folder = (found && !fastest) || !depth ? NULL : opendir(path);
+    for (const struct dirent *e; folder && (e = readdir(folder));) {
+        if (strncmp(e->d_name, "lower_", 6)) continue;
+        snprintf(path, sizeof path, "%.60s/%.21s", name, e->d_name);
+        found |= has_adapter(path, depth - 1, fastest);
+    }
     if (folder) closedir(folder);
     return found;
 }
@@ -108,7 +120,7 @@ static hki_network_kind kind_of(const struct ifaddrs *i, uint64_t rate)
 {
     const uint64_t veth_rate = 10000 * UINT64_C(125000);
     if (is_tunnel(i)) return HKI_NETWORK_OVERLAY;
-    if (has_adapter(i->ifa_name, 3)) return HKI_NETWORK_PHYSICAL;
+    if (has_adapter(i->ifa_name, 3, NULL)) return HKI_NETWORK_PHYSICAL;
     if (has_attribute(i->ifa_name, "bridge")) return HKI_NETWORK_OVERLAY;
     return rate == veth_rate ? HKI_NETWORK_VIRTUAL : HKI_NETWORK_PHYSICAL;
 }
@@ -200,6 +212,38 @@ size_t hki_networks(hki_network *out, size_t max)
     }
     freeifaddrs(list);
     return n;
+}
+
+static bool describe(const struct ifaddrs *i, bool v4, hk_tool_network *out)
+{
+    uint8_t address[16], mask[16], bits = 0;
+    char text[64];
+    if ((i->ifa_flags & (IFF_UP | IFF_LOOPBACK)) != IFF_UP || !bytes_of(i->ifa_addr, address) ||
+        !bytes_of(i->ifa_netmask, mask) || is_v4(address) != v4 || order_of(i, address) < 0)
+        return false;
+    *out = (hk_tool_network){.numa_node = -1};
+    snprintf(out->interface, sizeof out->interface, "%s", i->ifa_name);
+    hki_address_unpack(address, text);
+    snprintf(out->address, sizeof out->address, "%.45s", text);
+    for (int k = v4 ? 12 : 0; k < 16; k++) {
+        address[k] &= mask[k];
+        bits += (uint8_t)__builtin_popcount(mask[k]);
+    }
+    hki_address_unpack(address, text);
+    snprintf(out->subnet, sizeof out->subnet, "%.45s/%u", text, bits);
+    if (sscanf(i->ifa_name, "%15[^:]", text) == 1) has_adapter(text, 3, out); /* without an alias */
+    return true;
+}
+
+void hk_tool_networks(hk_tool_network *networks, uint32_t capacity)
+{
+    struct ifaddrs *list;
+    uint32_t n = 0;
+    if (getifaddrs(&list)) return;
+    for (int v4 = 1; v4 >= 0; v4--)
+        for (const struct ifaddrs *i = list; i && n < capacity; i = i->ifa_next)
+            n += describe(i, v4, &networks[n]);
+    freeifaddrs(list);
 }
 
 const hki_network *hki_network_of(const hki_network *networks, size_t n, const uint8_t address[16])

@@ -275,17 +275,6 @@ void tool_parse_syntax(tool_syntax *s, int argc, char **argv, unsigned flags)
     tool_parse(&argp, argc, argv, flags, s);
 }
 
-bool tool_in_job(void)
-{
-    static const char *const names[] = {"HOCKET_RANK", "RANK", "OMPI_COMM_WORLD_RANK", "PMI_RANK",
-                                        "PMIX_RANK"};
-    for (unsigned i = 0; i < sizeof names / sizeof *names; i++)
-        if (getenv(names[i])) return true;
-    /* A batch script has SLURM_PROCID too, but no step id. An salloc shell has a reserved one. */
-    const char *step = getenv("SLURM_STEP_ID");
-    return getenv("SLURM_PROCID") && step && strtoul(step, NULL, 10) <= 0xfffffff0U;
-}
-
 void *tool_alloc(size_t bytes)
 {
     void *p = calloc(1, bytes ? bytes : 1);

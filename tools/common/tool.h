@@ -7,6 +7,7 @@
 #define HOCKET_TOOL_H
 
 #include <hocket/hocket.h>
+#include <hocket/unstable/host.h>
 #include <hocket/unstable/plan.h>
 #include <hocket/unstable/settings.h>
 
@@ -101,8 +102,6 @@ size_t tool_algos(const char *op, const char *names[64]);
 /* A wire format that the library has; NULL for off. */
 const char *tool_wire(struct argp_state *, const char *text);
 
-/* Did a launcher start this process as a rank? */
-bool tool_in_job(void);
 const char *tool_name(void); /* "hocket COMMAND", once its arguments are parsed */
 /* Prints "hocket COMMAND: " and the message as a line, and exits with `code`. */
 __attribute__((format(printf, 2, 3), noreturn)) void tool_fail(int code, const char *format, ...);

@@ -187,7 +187,7 @@ static int run(int argc, char **argv)
     tool_parse_syntax(&syntax, argc, argv, 0);
     if (given.trace.folder) return check_trace();
     if (given.ranks && given.verdict_fd < 0) return start_ranks(argc, argv);
-    if (!tool_in_job()) {
+    if (!hk_tool_in_job()) {
         setenv("HOCKET_RANK", "0", 1);
         setenv("HOCKET_RANKS", "1", 1);
     }

@@ -22,12 +22,6 @@ typedef struct doctor_version {
     uint32_t protocol;
 } doctor_version;
 
-typedef struct doctor_network {
-    char interface[16], address[46], subnet[50];
-    uint32_t nominal_mb_per_s; /* 0: the interface is virtual, or states none */
-    int32_t numa_node;         /* -1: unknown */
-} doctor_network;
-
 typedef struct doctor_rdma_port {
     char name[28];     /* "": none */
     uint32_t mb_per_s; /* nominal */
@@ -47,7 +41,7 @@ typedef struct doctor_facts {
     uint64_t open_files, file_bytes, address_bytes, locked_bytes;
     uint64_t given_link; /* --link-rate, in bytes per second; 0: not given */
     doctor_rdma_port selected_port, fastest_port;
-    doctor_network networks[DOCTOR_NETWORKS]; /* unused ones have no interface */
+    hk_tool_network networks[DOCTOR_NETWORKS]; /* unused ones have no interface */
 } doctor_facts;
 
 /* One rank's result of a probe. */
@@ -76,9 +70,9 @@ typedef struct doctor_job {
     doctor_result *results; /* of the connection probe */
     doctor_host *hosts;
     uint32_t nhosts;
-    uint32_t cpu_wait_percent;     /* of the busiest host, in the least disturbed link probe */
-    uint32_t other_networks;       /* that all hosts have, and that were probed */
-    const doctor_network *fastest; /* of these; NULL: none connects all hosts */
+    uint32_t cpu_wait_percent;      /* of the busiest host, in the least disturbed link probe */
+    uint32_t other_networks;        /* that all hosts have, and that were probed */
+    const hk_tool_network *fastest; /* of these; NULL: none connects all hosts */
     uint32_t fastest_mb_per_s;
 } doctor_job;
 
@@ -98,7 +92,7 @@ void doctor_accept_results(const doctor_job *, doctor_result *);
 /* Returns whether any rank has an error or an unreachable peer. */
 bool doctor_failed(const doctor_job *, const doctor_result *);
 /* Returns the network that a host uses to reach the others, or NULL. */
-const doctor_network *doctor_used_network(const doctor_job *, const doctor_host *);
+const hk_tool_network *doctor_used_network(const doctor_job *, const doctor_host *);
 uint32_t doctor_slowest_mb_per_s(const doctor_job *);
 
 /* Texts for the arguments of printf. */

@@ -5,13 +5,7 @@
 #include <hocket/unstable/cpus.h>
 #include <hocket/unstable/rdma.h>
 
-#include <arpa/inet.h>
-#include <glob.h>
-#include <ifaddrs.h>
-#include <limits.h>
 #include <linux/capability.h>
-#include <net/if.h>
-#include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
@@ -30,24 +24,6 @@ void doctor_read_version(const hk_tool_process *self, doctor_version *version)
     *version = (doctor_version){.protocol = self->protocol};
     snprintf(version->release, sizeof version->release, "%s", release);
     gethostname(version->host, sizeof version->host - 1);
-}
-
-/* Returns the number at the start of a file's word `word` (0 or 1), or -1 if there is none. */
-__attribute__((format(printf, 2, 3))) static long read_number(int word, const char *format, ...)
-{
-    char path[PATH_MAX], line[64], *end;
-    va_list args;
-    va_start(args, format);
-    vsnprintf(path, sizeof path, format, args);
-    va_end(args);
-    FILE *file = fopen(path, "re");
-    if (!file) return -1;
-    const char *at = fgets(line, sizeof line, file);
-    fclose(file);
-    if (at && word) at = strchr(at, ' ');
-    if (!at) return -1;
-    const long number = strtol(at, &end, 10);
-    return end == at ? -1 : number;
 }
 
 /* ---- CPUs */
@@ -75,8 +51,8 @@ static void read_cpus(doctor_facts *facts)
 
 void doctor_read_cpu_times(long *run_ns, long *wait_ns)
 {
-    *run_ns = read_number(0, "/proc/thread-self/schedstat");
-    *wait_ns = read_number(1, "/proc/thread-self/schedstat");
+    *run_ns = *wait_ns = -1;
+    hk_tool_file_scan("/proc/thread-self/schedstat", "%ld %ld", run_ns, wait_ns);
 }
 
 /* ---- Limits */
@@ -102,70 +78,6 @@ static bool may_lock_anything(void)
 
 /* ---- Networks */
 
-/* Only a device has a line rate: a veth claims 10 Gbit/s whatever carries its traffic. A VLAN,
- * bridge or bond takes that of its fastest device, as one connection uses only one of them. */
-static void read_device(const char *interface, doctor_network *network)
-{
-    char pattern[96];
-    glob_t found;
-    const int length = (int)strcspn(interface, ":"); /* without an alias */
-    for (int depth = 0; depth < 4; depth++) {
-        snprintf(pattern, sizeof pattern, "/sys/class/net/%.*s/%.*sdevice", length, interface,
-                 8 * depth, "lower_*/lower_*/lower_*/");
-        const size_t n = glob(pattern, 0, NULL, &found) ? 0 : found.gl_pathc;
-        for (size_t i = 0; i < n; i++) {
-            const char *device = found.gl_pathv[i];
-            const int folder = (int)(strrchr(device, '/') - device);
-            const long mbit = read_number(0, "%.*s/speed", folder, device);
-            if (mbit / 8 <= network->nominal_mb_per_s || mbit > INT_MAX) continue;
-            network->nominal_mb_per_s = (uint32_t)(mbit / 8);
-            network->numa_node = (int32_t)read_number(0, "%s/numa_node", device);
-        }
-        globfree(&found);
-    }
-}
-
-static const uint8_t *address_bytes(const struct sockaddr *address, int family)
-{
-    return family == AF_INET ? (const uint8_t *)&((const struct sockaddr_in *)address)->sin_addr
-                             : ((const struct sockaddr_in6 *)address)->sin6_addr.s6_addr;
-}
-
-static bool read_network(const struct ifaddrs *entry, int family, doctor_network *network)
-{
-    if (!entry->ifa_addr || !entry->ifa_netmask || entry->ifa_addr->sa_family != family ||
-        (entry->ifa_flags & (IFF_UP | IFF_LOOPBACK)) != IFF_UP)
-        return false;
-    const uint8_t *address = address_bytes(entry->ifa_addr, family);
-    const uint8_t *mask = address_bytes(entry->ifa_netmask, family);
-    if (family == AF_INET6 && IN6_IS_ADDR_LINKLOCAL((const struct in6_addr *)address)) return false;
-    uint8_t prefix[16], bits = 0;
-    char text[INET6_ADDRSTRLEN];
-    for (int i = 0; i < (family == AF_INET ? 4 : 16); i++) {
-        prefix[i] = address[i] & mask[i];
-        bits += (uint8_t)__builtin_popcount(mask[i]);
-    }
-    network->numa_node = -1;
-    snprintf(network->interface, sizeof network->interface, "%s", entry->ifa_name);
-    inet_ntop(family, address, network->address, sizeof network->address);
-    inet_ntop(family, prefix, text, sizeof text);
-    snprintf(network->subnet, sizeof network->subnet, "%s/%u", text, bits);
-    read_device(entry->ifa_name, network);
-    return true;
-}
-
-static void read_networks(doctor_facts *facts)
-{
-    static const int families[] = {AF_INET, AF_INET6};
-    struct ifaddrs *list;
-    size_t n = 0;
-    if (getifaddrs(&list)) return;
-    for (size_t f = 0; f < 2; f++)
-        for (const struct ifaddrs *i = list; i && n < DOCTOR_NETWORKS; i = i->ifa_next)
-            n += read_network(i, families[f], &facts->networks[n]);
-    freeifaddrs(list);
-}
-
 static void take_rdma_port(const hk_tool_rdma_port *port, void *arg)
 {
     doctor_facts *facts = arg;
@@ -184,6 +96,6 @@ void doctor_read_facts(doctor_facts *facts)
     facts->file_bytes = limit_of(RLIMIT_FSIZE, false);
     facts->address_bytes = limit_of(RLIMIT_AS, false);
     facts->locked_bytes = may_lock_anything() ? UINT64_MAX : limit_of(RLIMIT_MEMLOCK, false);
-    read_networks(facts);
+    hk_tool_networks(facts->networks, DOCTOR_NETWORKS);
     hk_tool_rdma_ports(take_rdma_port, facts, (char[HK_TOOL_TEXT]){0});
 }

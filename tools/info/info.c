@@ -189,9 +189,7 @@ static void single_copy(void)
 {
     const int error = read_of_other();
     int scope = 0;
-    FILE *f = error ? fopen("/proc/sys/kernel/yama/ptrace_scope", "r") : NULL;
-    if (f && fscanf(f, "%d", &scope) != 1) scope = 0;
-    if (f) fclose(f);
+    if (error) hk_tool_file_scan("/proc/sys/kernel/yama/ptrace_scope", "%d", &scope);
     if (!error)
         puts("single copy possible");
     else if (scope)

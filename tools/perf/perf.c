@@ -182,7 +182,7 @@ static int run(int argc, char **argv)
                           .doc = doc};
     tool_parse_syntax(&syntax, argc, argv, 0);
     if (given.ranks && !given.joined) return start_ranks(&given, argc, argv);
-    if (!tool_in_job())
+    if (!hk_tool_in_job())
         tool_fail(TOOL_USAGE,
                   "no job: give -n (`hocket perf %s -n 2`), or start it with `hocket run`",
                   given.name);

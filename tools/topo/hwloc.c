@@ -62,7 +62,7 @@ static void walk(topo_node *parent, hwloc_object *o, int depth)
         } else if (!strcmp(object.type, "OSDev")) {
             char speed[24];
             object.os_device = o->attr->os_device;
-            snprintf(speed, sizeof speed, "%ld", speed_of(object.name));
+            snprintf(speed, sizeof speed, "%ld", hk_tool_link_mbit(object.name));
             if (*speed != '-') set_info(o, "Speed", speed);
         }
         topo_node *node = add_object(parent, &object);

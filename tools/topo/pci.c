@@ -94,7 +94,7 @@ static void write_interfaces(FILE *out, const glob_t *interfaces, int type, cons
             continue;
         fprintf(out, "<object type=\"OSDev\" osdev_type=\"%d\" gp_index=\"%zu\"", type, i);
         write_attribute(out, "name", name);
-        fprintf(out, "><info name=\"Speed\" value=\"%ld\"/></object>\n", speed_of(name));
+        fprintf(out, "><info name=\"Speed\" value=\"%ld\"/></object>\n", hk_tool_link_mbit(name));
         *link = 0;
     }
 }

@@ -166,7 +166,7 @@ static int run(int argc, char **argv)
     size_t room = 0;
     bool is_local = true;
     tool_parse_syntax(&syntax, argc, argv, 0);
-    if (tool_in_job() && add_ranks(&root)) return TOOL_OK; /* rank 0 draws */
+    if (hk_tool_in_job() && add_ranks(&root)) return TOOL_OK; /* rank 0 draws */
     hk_tool_tuned_links(add_link, &root);
     FILE *f = given.from ? fopen(given.from, "re") : NULL;
     if (!given.from)

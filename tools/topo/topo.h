@@ -35,8 +35,6 @@ topo_node *add(topo_node *parent, topo_node child);
 /* Returns the parent if this object is not drawn. */
 topo_node *add_object(topo_node *parent, const topo_object *object);
 void add_info(topo_node *o, const char *name, const char *value);
-/* In Mbit/s; -1: not known. */
-long speed_of(const char *network);
 
 /* Prints `what` and the members as in "0-3,8", or nothing if there are none. Returns the number of
  * characters. */

@@ -105,21 +105,14 @@ static bool read_numbers(long value[2], const char *folder, const char *name, co
     char text[TEXT], *at = text;
     glob_t found;
     snprintf(text, sizeof text, "/sys/%s/%s/%s", folder, name, file);
-    FILE *f = glob(text, 0, NULL, &found) ? NULL : fopen(found.gl_pathv[0], "re");
+    const bool read = !glob(text, 0, NULL, &found) &&
+                      hk_tool_file_scan(found.gl_pathv[0], "%99[^\n]", text) == 1;
     globfree(&found);
-    const bool read = f && fgets(text, sizeof text, f);
     for (int i = 0; read && i < 2; i++) {
         at += strcspn(at, "-0123456789");
         value[i] = strtol(at, &at, 10);
     }
-    if (f) fclose(f);
     return read;
-}
-
-long speed_of(const char *network)
-{
-    long value[2];
-    return read_numbers(value, "class/net", network, "speed") ? value[0] : -1;
 }
 
 /* In the form of hwloc, but the way to each CPU is written in full: `add` joins them. */
