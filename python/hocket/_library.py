@@ -107,6 +107,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_version": (_I, []),
     "hk_tool_name_is": (_I, [c_char_p, c_char_p]),
     "hk_tool_size": (_I, [c_char_p, _P]),
+    "hk_tool_switch": (_I, [c_char_p, _P]),
     "hk_tool_time": (_I, [c_char_p, _P]),
     "hk_tool_setting_choice": (c_char_p, [c_char_p, c_char_p]),
     "hk_tool_wire_name": (c_char_p, [c_char_p]),

@@ -30,6 +30,14 @@ def size(text: str) -> int:
     return value.value
 
 
+def is_on(variable: str) -> bool:
+    """Returns whether a switch in the environment is on."""
+    text, on = os.environ.get(variable), ctypes.c_int()
+    if text:
+        library().hold.hk_tool_switch(_encode(text), ctypes.byref(on))
+    return bool(on.value)
+
+
 def seconds(variable: str) -> float | None:
     """Returns the timeout that a variable sets, infinite for "off"; None if unset or invalid."""
     text, us = os.environ.get(variable, ""), ctypes.c_uint64()

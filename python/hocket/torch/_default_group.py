@@ -5,13 +5,12 @@ from __future__ import annotations
 
 import ctypes
 import math
-import os
 import sys
 from typing import NoReturn
 
 import torch.distributed as dist
 
-from .. import _bootstrap
+from .. import _bootstrap, _values
 from .._errors import Broken
 from .._handle import Handle
 from .._library import library
@@ -19,7 +18,6 @@ from ._connect import Connected, settings_of
 from ._errors import BY_STATUS, Unsupported
 from ._group import Group, backend_of
 
-_ON = ("on", "1", "true", "yes", "y", "enable", "enabled")  # as the library reads a switch
 _has_joined = False
 
 
@@ -97,8 +95,7 @@ def replace_default_group(handle: Handle) -> None:
 
 def must_join() -> bool:
     """Returns whether this is a respawned process that the job has not admitted yet."""
-    value = os.environ.get("HOCKET_JOIN", "").strip().lower()
-    return value in _ON and not _has_joined
+    return _values.is_on("HOCKET_JOIN") and not _has_joined
 
 
 def join() -> None:
