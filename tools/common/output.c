@@ -42,6 +42,22 @@ void output_line(FILE *stream, const char *format, ...)
     free(line);
 }
 
+char *output_ranges(char *text, size_t bytes, const bool *has, int n, int shortest)
+{
+    size_t used = 0;
+    for (int i = 0; i < n && used + 32 < bytes; i++) {
+        int run = 0;
+        while (i + run < n && has[i + run])
+            run++;
+        if (run) used += (size_t)snprintf(text + used, 16, "%s%d", used ? "," : "", i);
+        if (run < shortest) continue;
+        i += run - 1;
+        used += (size_t)snprintf(text + used, 16, "-%d", i);
+    }
+    snprintf(text + used, 4, "%s", used + 32 < bytes ? "" : "...");
+    return text;
+}
+
 static ssize_t write_lines(void *stream, const char *text, size_t bytes)
 {
     for (size_t done = 0; done < bytes;) {

@@ -5,6 +5,7 @@
 
 #include <hocket/unstable/escape.h>
 
+#include <stdbool.h>
 #include <stdio.h>
 
 /* Writes `text`, escaped for `syntax`. Returns the number of characters written. */
@@ -13,6 +14,9 @@ int output_text(FILE *stream, const char *text, hk_tool_syntax syntax);
 void output_json(FILE *stream, const char *text);
 /* Formats one line, escapes it for a terminal and appends a newline. */
 __attribute__((format(printf, 2, 3))) void output_line(FILE *stream, const char *format, ...);
+/* Formats the indices that are set in has[n] as "0,2,5-7", with a hyphen for runs of `shortest` or
+ * more. Stops with "..." 32 bytes before the end of `text`, which it returns. */
+char *output_ranges(char *text, size_t bytes, const bool *has, int n, int shortest);
 /* Replaces stderr by a line-buffered stream that escapes everything but newlines. This covers the
  * messages of argp and getopt too. The file descriptor, which ranks inherit, is not affected. */
 void output_escape_stderr(void);

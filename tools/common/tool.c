@@ -32,13 +32,6 @@ void tool_fail(int code, const char *format, ...)
     exit(code);
 }
 
-void tool_parse(const struct argp *argp, int argc, char **argv, unsigned flags, void *input)
-{
-    command = argv[0];
-    argp_err_exit_status = TOOL_USAGE;
-    if (argp_parse(argp, argc, argv, flags, NULL, input)) exit(TOOL_USAGE);
-}
-
 long tool_number(struct argp_state *state, const char *option, const char *text, long low,
                  long high)
 {
@@ -272,7 +265,9 @@ void tool_parse_syntax(tool_syntax *s, int argc, char **argv, unsigned flags)
     }
     const struct argp argp = {n ? rows : NULL, dispatch,    s->args_doc,
                               s->doc,          s->children, .help_filter = tool_help};
-    tool_parse(&argp, argc, argv, flags, s);
+    command = argv[0];
+    argp_err_exit_status = TOOL_USAGE;
+    if (argp_parse(&argp, argc, argv, flags, NULL, s)) exit(TOOL_USAGE);
 }
 
 void *tool_alloc(size_t bytes)

@@ -79,7 +79,6 @@ typedef struct tool_syntax {
 } tool_syntax;
 
 /* argp_parse with exit code 2 for a wrong command line. */
-void tool_parse(const struct argp *, int argc, char **argv, unsigned flags, void *input);
 void tool_parse_syntax(tool_syntax *, int argc, char **argv, unsigned flags);
 long tool_number(struct argp_state *, const char *option, const char *text, long low, long high);
 /* "64", "4K", "16M", "1G": bytes in powers of 1024. */

@@ -2,6 +2,8 @@
  * Validates what the ranks have sent, and answers the queries that several checks share. */
 #include "doctor.h"
 
+#include "common/output.h"
+
 #include <string.h>
 
 #define TERMINATE(text) ((text)[sizeof(text) - 1] = 0)
@@ -87,16 +89,10 @@ doctor_text doctor_rate_text(double mb_per_s)
 
 doctor_text doctor_cpus_text(const cpu_set_t *cpus)
 {
-    doctor_text text = {""};
-    size_t used = 0;
-    for (int cpu = 0; cpu < CPU_SETSIZE && used < 64; cpu++) {
-        if (!CPU_ISSET(cpu, cpus)) continue;
-        const int first = cpu;
-        while (cpu + 1 < CPU_SETSIZE && CPU_ISSET(cpu + 1, cpus))
-            cpu++;
-        used += (size_t)snprintf(text.s + used, 16, "%s%d", used ? "," : "", first);
-        if (cpu > first) used += (size_t)snprintf(text.s + used, 16, "-%d", cpu);
-    }
-    if (used >= 64) snprintf(text.s + used, 16, "...");
+    doctor_text text;
+    bool has[CPU_SETSIZE];
+    for (int cpu = 0; cpu < CPU_SETSIZE; cpu++)
+        has[cpu] = CPU_ISSET(cpu, cpus);
+    output_ranges(text.s, 96, has, CPU_SETSIZE, 2);
     return text;
 }

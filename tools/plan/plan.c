@@ -2,6 +2,8 @@
  * hocket plan: prints plans, proves them, counts their cost and shows what each rank holds. */
 #include "plan.h"
 
+#include "common/output.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -182,22 +184,12 @@ static void print_proven(const hk_tool_call *call, const hk_tool_report *report,
 /* {0,2,5-7} */
 static const char *set_text(uint64_t set, char text[256])
 {
-    size_t n = 0;
-    if (!set) return "-";
-    for (unsigned r = 0; r < 64; r++) {
-        unsigned last = r;
-        if (!(set >> r & 1)) continue;
-        while (last < 63 && set >> (last + 1) & 1)
-            last++;
-        n += (size_t)snprintf(text + n, 256 - n,
-                              last > r + 1 ? "%s%u-%u"
-                              : last > r   ? "%s%u,%u"
-                                           : "%s%u",
-                              n ? "," : "{", r, last);
-        r = last;
-    }
-    snprintf(text + n, 256 - n, "}");
-    return text;
+    char ranges[224];
+    bool has[64];
+    for (unsigned r = 0; r < 64; r++)
+        has[r] = set >> r & 1;
+    snprintf(text, 256, "{%s}", output_ranges(ranges, sizeof ranges, has, 64, 3));
+    return set ? text : "-";
 }
 
 static int show(const plan_options *o, const hk_tool_plans *plans, const hk_tool_call *call,

@@ -31,15 +31,8 @@ topo_node *add(topo_node *parent, topo_node child)
 
 int print_numbers(FILE *out, const char *what, const bool has[MOST])
 {
-    int printed = 0;
-    for (int i = 0, first; i < MOST; i++) {
-        if (!has[i]) continue;
-        for (first = i; i + 1 < MOST && has[i + 1];)
-            i++;
-        printed += fprintf(out, first < i ? "%s%d-%d" : "%s%d", what, first, i);
-        what = ",";
-    }
-    return printed;
+    char text[5 * MOST];
+    return *output_ranges(text, sizeof text, has, MOST, 2) ? fprintf(out, "%s%s", what, text) : 0;
 }
 
 /* What CPUs can share, from the outermost to the innermost, and the files of a CPU that say it. The
