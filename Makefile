@@ -107,6 +107,7 @@ benchmarks: all
 # make ladder [LADDER_ARGS="--rounds 2 --parts rungs,overlap"]: what each way of reducing gradients
 # gives, by wall clock (docs/guides/buckets.md).
 ladder: all
+	@cmake --build $(BUILD_DIR) --target ladder
 	@bench/training/ladder --build $(BUILD_DIR) $(LADDER_ARGS)
 
 # A cluster of network namespaces with shaped links; needs root. lab-check: its checks alone.

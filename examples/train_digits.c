@@ -11,20 +11,17 @@
  * With --overlap, the gradients of a layer travel while backward computes the layers before it.
  * Gradient buckets (train.h) do this, and the progress thread of hocket moves the data. The losses
  * are the same. */
+#define PROGRAM "train_digits"
+#include "mlp.h"
+
 #include <hocket/hocket.h>
 #include <hocket/train.h>
 
 #include <errno.h>
 #include <getopt.h>
-#include <math.h>
-#include <stdint.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-#include <time.h>
 #include <unistd.h>
 
-enum { PIXELS = 64, CLASSES = 10, LAYERS_MAX = 3, BATCH_MAX = 4096, ROWS_MAX = 1 << 24 };
+enum { PIXELS = 64, LAYERS_MAX = 3, BATCH_MAX = 4096, ROWS_MAX = 1 << 24 };
 
 typedef struct data {
     int rows, train;
@@ -50,13 +47,6 @@ typedef struct settings {
     const char *data, *losses;
 } settings;
 
-static double now(void)
-{
-    struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC, &t);
-    return (double)t.tv_sec + 1e-9 * (double)t.tv_nsec;
-}
-
 static _Noreturn void fail(const hk_comm *comm, const char *what)
 {
     fprintf(stderr, "train_digits: %s: %s\n", what, hk_last_error(comm));
@@ -67,22 +57,6 @@ static _Noreturn void fail_buckets(const char *what)
 {
     fprintf(stderr, "train_digits: %s: %s\n", what, hk_buckets_last_error());
     exit(3);
-}
-
-static void *take(size_t bytes)
-{
-    void *p = aligned_alloc(64, (bytes + 63) / 64 * 64);
-    if (!p) {
-        fprintf(stderr, "train_digits: out of memory\n");
-        exit(3);
-    }
-    return memset(p, 0, bytes);
-}
-
-static uint64_t next_random(uint64_t *state)
-{
-    *state = *state * 6364136223846793005u + 1442695040888963407u;
-    return *state >> 33;
 }
 
 /* The same on all ranks, since it depends on the seed only. */
@@ -124,8 +98,8 @@ static const char *copy_text(const char *path, FILE *out)
 }
 
 typedef struct csv_row {
-    int columns, numbers; /* columns: up to the last one that is not empty */
-    int label_column;     /* of a header that names it, from 1; else 0 */
+    int columns, numbers;     /* columns: up to the last one that is not empty */
+    int label_column;         /* of a header that names it, from 1; else 0 */
     double value[PIXELS + 1]; /* NAN: not a number */
 } csv_row;
 
@@ -274,43 +248,6 @@ static int load(hk_comm *comm, const char *given, data *d)
     return d->rows > 0;
 }
 
-/* ---- Matrices, row-major */
-
-/* c[m][n] += a[m][k] b[k][n]. The inner loop runs along rows, so that compilers vectorize it; four
- * rows of c share a row of b. */
-__attribute__((optimize("O3"))) static void multiply(float *restrict c, const float *restrict a,
-                                                     const float *restrict b, int m, int k, int n)
-{
-    int i = 0;
-    for (; i + 4 <= m; i += 4) {
-        float *c0 = c + (size_t)i * n, *c1 = c0 + n, *c2 = c1 + n, *c3 = c2 + n;
-        for (int p = 0; p < k; p++) {
-            const float *row = b + (size_t)p * n, *col = a + (size_t)i * k + p;
-            const float a0 = col[0], a1 = col[k], a2 = col[2 * k], a3 = col[3 * k];
-            for (int j = 0; j < n; j++) {
-                c0[j] += a0 * row[j];
-                c1[j] += a1 * row[j];
-                c2[j] += a2 * row[j];
-                c3[j] += a3 * row[j];
-            }
-        }
-    }
-    for (; i < m; i++)
-        for (int p = 0; p < k; p++)
-            for (int j = 0; j < n; j++)
-                c[(size_t)i * n + j] += a[(size_t)i * k + p] * b[(size_t)p * n + j];
-}
-
-/* out[n][m] = in[m][n] */
-static void transpose(float *restrict out, const float *restrict in, int m, int n)
-{
-    for (int i0 = 0; i0 < m; i0 += 16)
-        for (int j0 = 0; j0 < n; j0 += 16)
-            for (int i = i0; i < m && i < i0 + 16; i++)
-                for (int j = j0; j < n && j < j0 + 16; j++)
-                    out[(size_t)j * m + i] = in[(size_t)i * n + j];
-}
-
 /* ---- The network */
 
 static float *weights(const net *w, float *base, int layer)
@@ -380,28 +317,6 @@ static void forward(net *w, int rows)
         for (int i = 0; i < rows * out; i++)
             y[i] = tanhf(y[i]);
     }
-}
-
-/* Softmax and cross-entropy: the loss of the rows, and its derivative / batch in delta of the last
- * layer. */
-static double loss_of(net *w, const int *label, int rows, int batch, int *right)
-{
-    double loss = 0;
-    for (int i = 0; i < rows; i++) {
-        const float *y = w->act[w->layers] + i * CLASSES;
-        float *d = w->delta[w->layers] + i * CLASSES;
-        int best = 0;
-        double sum = 0;
-        for (int c = 1; c < CLASSES; c++)
-            if (y[c] > y[best]) best = c;
-        for (int c = 0; c < CLASSES; c++)
-            sum += exp((double)y[c] - (double)y[best]);
-        for (int c = 0; c < CLASSES; c++)
-            d[c] = (float)((exp((double)y[c] - (double)y[best]) / sum - (c == label[i])) / batch);
-        loss += log(sum) + (double)y[best] - (double)y[label[i]];
-        *right += best == label[i];
-    }
-    return loss;
 }
 
 /* Adds to the gradients. *in_comm: seconds in hocket. */
@@ -494,7 +409,8 @@ static double epoch(net *w, const data *d, hk_comm *comm, const settings *s, con
                 "forward and backward"); /* seen by `hocket trace`; otherwise next to nothing */
             gather_rows(w, d, order + at, mine, label);
             forward(w, mine.rows);
-            loss += loss_of(w, label, mine.rows, batch, &right);
+            loss += loss_of(w->act[w->layers], w->delta[w->layers], label, mine.rows, batch,
+                            &right);
             backward(w, mine.rows, scratch, in_comm);
             hk_span_end(comm);
             const double begin = now();
@@ -516,7 +432,7 @@ static int held_out_right(net *w, const data *d, hk_comm *comm, int rows_max)
                   n = mine.rows - at < rows_max ? mine.rows - at : rows_max;
         memcpy(w->act[0], d->x + first * PIXELS, sizeof(float) * (size_t)n * PIXELS);
         forward(w, n);
-        loss_of(w, d->label + first, n, 1, &right);
+        loss_of(w->act[w->layers], w->delta[w->layers], d->label + first, n, 1, &right);
     }
     return right;
 }

@@ -8,18 +8,16 @@
  * on all ranks; each takes its own rows. A run ends with one line of figures from rank 0: per
  * optimizer step, the time and bytes of the rank with most of them, the ranks' average of time
  * inside hocket and of CPU. */
+#define PROGRAM "ladder"
+#include "mlp.h"
+
 #include <hocket/hocket.h>
 #include <hocket/train.h>
 
 #include <getopt.h>
-#include <math.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 #include <sys/resource.h>
-#include <time.h>
 
-enum { INPUTS = 64, CLASSES = 10, LAYERS_MAX = 32, POOL = 4096, JUDGED = 256 };
+enum { INPUTS = 64, LAYERS_MAX = 32, POOL = 4096, JUDGED = 256 };
 
 /* COMPUTE reduces nothing, COMM computes nothing. */
 typedef enum how { COMPUTE, COMM, TENSORS, BUCKETS, OVERLAP } how;
@@ -62,13 +60,6 @@ typedef struct model {
     double blocked; /* seconds inside hocket */
 } model;
 
-static double now(void)
-{
-    struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC, &t);
-    return (double)t.tv_sec + 1e-9 * (double)t.tv_nsec;
-}
-
 static double cpu(void)
 {
     struct rusage u;
@@ -83,13 +74,6 @@ static _Noreturn void fail(const char *what, const char *why)
     exit(3);
 }
 
-static void *take(size_t bytes)
-{
-    void *p = aligned_alloc(64, (bytes + 63) / 64 * 64);
-    if (!p) fail("memory", "there is not enough");
-    return memset(p, 0, bytes);
-}
-
 static void pass(double seconds)
 {
     const struct timespec t = {(time_t)seconds, (long)(1e9 * (seconds - (double)(time_t)seconds))};
@@ -97,48 +81,7 @@ static void pass(double seconds)
 }
 
 /* Uniform, -1 to 1. */
-static float drawn(uint64_t *state)
-{
-    *state = *state * 6364136223846793005u + 1442695040888963407u;
-    return (float)(*state >> 40) / 8388608.0f - 1;
-}
-
-/* ---- Matrices, row-major; inner loops run along rows and vectorize */
-
-/* c[m][n] += a[m][k] b[k][n]; four rows of c share a row of b. */
-__attribute__((optimize("O3"))) static void multiply(float *restrict c, const float *restrict a,
-                                                     const float *restrict b, int m, int k, int n)
-{
-    int i = 0;
-    for (; i + 4 <= m; i += 4) {
-        float *c0 = c + (size_t)i * (size_t)n, *c1 = c0 + n, *c2 = c1 + n, *c3 = c2 + n;
-        for (int p = 0; p < k; p++) {
-            const float *row = b + (size_t)p * (size_t)n, *col = a + (size_t)i * (size_t)k + p;
-            const float a0 = col[0], a1 = col[k], a2 = col[2 * k], a3 = col[3 * k];
-            for (int j = 0; j < n; j++) {
-                c0[j] += a0 * row[j];
-                c1[j] += a1 * row[j];
-                c2[j] += a2 * row[j];
-                c3[j] += a3 * row[j];
-            }
-        }
-    }
-    for (; i < m; i++)
-        for (int p = 0; p < k; p++)
-            for (int j = 0; j < n; j++)
-                c[(size_t)i * (size_t)n + j] += a[(size_t)i * (size_t)k + p] *
-                                                b[(size_t)p * (size_t)n + j];
-}
-
-/* out[n][m] = in[m][n] */
-static void transpose(float *restrict out, const float *restrict in, int m, int n)
-{
-    for (int i0 = 0; i0 < m; i0 += 16)
-        for (int j0 = 0; j0 < n; j0 += 16)
-            for (int i = i0; i < m && i < i0 + 16; i++)
-                for (int j = j0; j < n && j < j0 + 16; j++)
-                    out[(size_t)j * (size_t)m + i] = in[(size_t)i * (size_t)n + j];
-}
+static float drawn(uint64_t *state) { return (float)(next_random(state) >> 7) / 8388608.0f - 1; }
 
 /* x / (1 + |x|): smooth, so that two orders of adding up stay close, and without a call. */
 __attribute__((optimize("O3"))) static void squash(float *y, size_t n)
@@ -234,25 +177,6 @@ static void forward(model *m, int rows)
     }
 }
 
-/* Cross-entropy, summed over rows; its derivative / share in the last delta. */
-static double loss_of(model *m, const int *label, int rows, int share)
-{
-    double loss = 0;
-    for (int i = 0; i < rows; i++) {
-        const float *y = m->act[m->layers] + i * CLASSES;
-        float *d = m->delta[m->layers] + i * CLASSES;
-        double sum = 0, top = y[0];
-        for (int c = 1; c < CLASSES; c++)
-            top = y[c] > top ? y[c] : top;
-        for (int c = 0; c < CLASSES; c++)
-            sum += exp(y[c] - top);
-        for (int c = 0; c < CLASSES; c++)
-            d[c] = (float)((exp(y[c] - top) / sum - (c == label[i])) / share);
-        loss += log(sum) + top - y[label[i]];
-    }
-    return loss;
-}
-
 static void mark(model *m, size_t i)
 {
     const double begin = now();
@@ -327,7 +251,8 @@ static void micro_batch(model *m, const settings *s, int first)
     for (int i = 0; i < s->batch; i++)
         label[i] = m->label[(first + i) % POOL];
     forward(m, s->batch);
-    loss_of(m, label, s->batch, s->batch * s->rung->micro);
+    loss_of(m->act[m->layers], m->delta[m->layers], label, s->batch, s->batch * s->rung->micro,
+            &(int){0});
     backward(m, s->batch, way == OVERLAP);
 }
 
@@ -363,7 +288,7 @@ static double judge(model *m)
 {
     memcpy(m->act[0], m->x, sizeof(float) * JUDGED * INPUTS);
     forward(m, JUDGED);
-    return loss_of(m, m->label, JUDGED, 1) / JUDGED;
+    return loss_of(m->act[m->layers], m->delta[m->layers], m->label, JUDGED, 1, &(int){0}) / JUDGED;
 }
 
 static void reduced(model *m, double *v, size_t n, hk_redop op)
