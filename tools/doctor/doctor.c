@@ -4,7 +4,7 @@
 
 #include "common/output.h"
 #include "run/launch.h"
-#include "trace/trace_checks.h"
+#include "doctor/trace_checks.h"
 
 #include <errno.h>
 #include <fcntl.h>

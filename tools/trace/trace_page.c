@@ -4,7 +4,7 @@
 #include "trace_page.h"
 
 #include "common/output.h"
-#include "trace_checks.h"
+#include "doctor/trace_checks.h"
 
 #include <assert.h>
 #include <inttypes.h>

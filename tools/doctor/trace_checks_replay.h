@@ -3,7 +3,7 @@
 #ifndef HOCKET_TRACE_CHECKS_REPLAY_H
 #define HOCKET_TRACE_CHECKS_REPLAY_H
 
-#include "trace/trace_checks_network.h"
+#include "doctor/trace_checks_network.h"
 
 /* All zero: no change. */
 typedef struct trace_change {

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Each check proposes a change, and reports a problem if the replay predicts that it is worth it.
  * docs/reference/metrics.md describes the checks. */
-#include "trace/trace_checks.h"
+#include "doctor/trace_checks.h"
 
-#include "trace/trace_checks_replay.h"
+#include "doctor/trace_checks_replay.h"
 
 #include <math.h>
 #include <stdlib.h>

@@ -4,7 +4,7 @@
  * are too few of those. The markers are split at each occurrence of one signature. If most pieces
  * are equal, that piece is the cycle; start-up, logging and evaluation do not match it. A step ends
  * where the cycle has its longest pause. */
-#include "trace/trace_checks_steps.h"
+#include "doctor/trace_checks_steps.h"
 
 #include <math.h>
 #include <stdlib.h>

@@ -6,7 +6,7 @@
 #ifndef HOCKET_TRACE_CHECKS_NETWORK_H
 #define HOCKET_TRACE_CHECKS_NETWORK_H
 
-#include "trace/trace_checks_steps.h"
+#include "doctor/trace_checks_steps.h"
 
 #define TRACE_PLANNED_RANKS 256 /* plans of more ranks take too long to check */
 #define TRACE_ROUTES 128

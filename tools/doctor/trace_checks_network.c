@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "trace/trace_checks_network.h"
+#include "doctor/trace_checks_network.h"
 
 #include <math.h>
 #include <stdlib.h>

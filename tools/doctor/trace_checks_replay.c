@@ -3,7 +3,7 @@
  * The replay has one program and one link. The program computes for the recorded time between two
  * collectives; the link transfers one collective at a time. The CPU time of a transfer is not
  * hidden by overlap. */
-#include "trace/trace_checks_replay.h"
+#include "doctor/trace_checks_replay.h"
 
 #include <math.h>
 #include <stdlib.h>
