@@ -194,7 +194,7 @@ def test_partial_trace(open_page, tmp_path):
 
 def test_empty_trace(open_page, tmp_path):
     write(tmp_path / "t", [Rank()], 0)
-    assert open_page().inner_text("h1") == "0 % of the time was communication."
+    assert open_page().inner_text("h1") == "No finding: the trace has no completed operation."
 
 
 def draw_picture(browser: Any, picture: str) -> None:

@@ -23,7 +23,8 @@ plain_make() {
 checkout="$work/my checkout"
 build="$checkout/my build"
 mkdir "$work/bin" "$checkout"
-cp -r "$source"/{Makefile,CMakeLists.txt,bench,cmake,examples,include,scripts,src,tools} "$checkout"
+cp -r "$source"/{Makefile,CMakeLists.txt,bench,cmake,examples,include,python,scripts,src,tools} \
+    "$checkout"
 have sh sed id make nproc cat rm cc as ld ar ranlib
 plain_make && fail "it builds without CMake"
 grep -q 'apt-get install cmake ninja-build$' "$work/out" \
