@@ -219,7 +219,7 @@ def tests(report: Path) -> tuple[Counter[str], Counter[str]]:
 
 def operations(trace: Path) -> tuple[int, int]:
     """Counts the collectives and the sends in the ranks' traces (src/diag/trace_form.h)."""
-    operation, send = 1, 14  # an event's kind; hki_op_numbers[HKI_SEND], after the collectives
+    operation, send = 1, 14  # an event's kind; HKI_SEND, after the collectives
     collectives = sends = 0
     for file in trace.glob("*.hktrace"):
         data = file.read_bytes()

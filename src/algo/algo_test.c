@@ -123,7 +123,7 @@ static void check_op(const hki_algo *a, hki_op op, uint32_t P)
 static void test_every_algorithm(void **state)
 {
     for (const hki_algo *const *a = hki_algos; *a; a++)
-        for (unsigned op = 0; op < HKI_COLLECTIVES; op++) {
+        HKI_EACH_COLLECTIVE (op) {
             const clock_t start = clock();
             const uint64_t before = checked;
             if (!((*a)->ops & HKI_OP_BIT(op))) continue;
@@ -184,7 +184,7 @@ static void test_numa_nodes_and_l3_groups(void **state)
         hki_layout_set_locality(l, node, l3);
         if (i % 10 == 9) hki_layout_set_rates(l, (const uint32_t[]){1000, 100, 500});
         for (const hki_algo *const *a = hki_algos; *a; a++)
-            for (unsigned op = 0; op < HKI_COLLECTIVES; op++)
+            HKI_EACH_COLLECTIVE (op)
                 if (((*a)->ops & HKI_OP_BIT(op)) && (((*a)->traits & HKI_BY_HOST) || (*a)->fan_in))
                     check_levels(*a, (hki_op)op, l, (seed = hki_mix(seed, op)) >> 8);
         hki_free(l);

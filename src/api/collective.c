@@ -507,7 +507,7 @@ HK_API hk_status hk_barrier(hk_comm *comm, const hk_options *options, hk_request
 /* hk_operation has the values of hki_op, without the vector variants and scans. */
 enum { UNEVEN_FORMS = (int)HKI_BARRIER - (int)HK_BARRIER };
 _Static_assert((int)HK_ALL_TO_ALL == HKI_ALL_TO_ALL && HK_ALL_TO_ALL + 1 == HK_BARRIER,
-               "the vector variants and scans are between all_to_all and barrier");
+               "the vector variants are between all_to_all and barrier");
 
 /* What the operation does not have is 0, whatever is in the record: it must be alike on all ranks.
  */

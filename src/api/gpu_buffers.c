@@ -62,7 +62,7 @@ hk_status hki_query_buffers(hk_comm *comm, hki_op op, const void *send, const vo
                             const hk_options *o, hki_location *where)
 {
     const char *call = hki_op_name(op);
-    const bool p2p = op >= HKI_COLLECTIVES;
+    const bool p2p = !hki_op_is_collective(op);
     hki_location in;
     hki_location out;
     hk_status status = locate(comm, call, p2p ? "buf" : "send", send, &in);

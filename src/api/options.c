@@ -52,7 +52,7 @@ hk_status hki_options_read(hk_comm *comm, hki_op op, const void *p2p_buf,
                            const hk_options **options, hk_options *storage)
 {
     const hk_options *o = *options;
-    const bool collective = op < HKI_COLLECTIVES;
+    const bool collective = hki_op_is_collective(op);
     if (collective && (o->size < MIN_BYTES || o->size > MAX_BYTES))
         return hki_error(comm, HK_INVALID, "%s: options.size is %zu: start from HK_OPTIONS_INIT",
                          hki_op_name(op), o->size);

@@ -68,7 +68,7 @@ struct hk_comm {
     hki_failure failure;
     hki_group *groups;
     hki_group *spare_group; /* for the next hk_group_start, or NULL */
-    hki_memo memo[HKI_COLLECTIVES];
+    hki_memo memo[HKI_OPS];
     const size_t *host_arrays[4]; /* counts and displacements of the last vector variant */
     /* derived communicators */
     uint64_t splits;

@@ -59,7 +59,7 @@ void hki_stats_operation(hki_stats *s, const hk_tool_event *e, bool timed, uint6
 {
     HKI_ASSERT(e->op < HKI_OPS);
     hki_lock_take(&s->lock);
-    if (!e->status) count(&s->tally[hki_op_of_number(e->op)], e, timed, last_entry_ns);
+    if (!e->status) count(&s->tally[e->op], e, timed, last_entry_ns);
     tell(s, e);
     hki_lock_give(&s->lock);
 }

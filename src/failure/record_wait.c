@@ -74,7 +74,7 @@ static void describe_wait(hk_status_entry *s, const hk_request *t, uint32_t rank
     const bool collective = t->kind == HKI_TASK_COLLECTIVE;
     const bool is_process = rank < routes->shape.ranks && !t->tasks->engine->thread_group;
     s->seq = collective ? t->seq : t->id;
-    s->op = hki_op_numbers[t->signature->op];
+    s->op = t->signature->op;
     s->dtype = t->signature->dtype;
     s->count = t->signature->count;
     s->bytes = hki_max(t->in_bytes, t->out_bytes);

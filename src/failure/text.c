@@ -56,7 +56,7 @@ void hki_signature_text(const hki_signature *d, uint64_t seq, char *out, size_t 
         snprintf(root, sizeof root, " from any rank");
     else if (d->op == HKI_RECV)
         snprintf(root, sizeof root, " from rank %d", d->root);
-    else if (d->op < HKI_COLLECTIVES && hki_op_rooted((hki_op)d->op))
+    else if (hki_op_is_collective(d->op) && hki_op_rooted((hki_op)d->op))
         snprintf(root, sizeof root, " root %d", d->root);
     if (d->tag) snprintf(tag, sizeof tag, " tag %d", d->tag);
     const uint8_t codec = d->wire & ~HKI_ON_GPU;
@@ -64,9 +64,9 @@ void hki_signature_text(const hki_signature *d, uint64_t seq, char *out, size_t 
     if (codec) snprintf(wire, sizeof wire, " as %s", hki_codec_name(codec));
     if (hki_signature_leaves(d))
         snprintf(out, cap, "hk_comm_destroy");
-    else if (d->op < HKI_COLLECTIVES && !hki_op_moves((hki_op)d->op))
+    else if (hki_op_is_collective(d->op) && !hki_op_moves((hki_op)d->op))
         snprintf(out, cap, "%s%s%s", op, number, tag);
-    else if (d->op < HKI_COLLECTIVES && hki_op_has_counts((hki_op)d->op))
+    else if (hki_op_is_collective(d->op) && hki_op_has_counts((hki_op)d->op))
         snprintf(out, cap, "%s%s %s (counts %08x)%s%s%s", op, number, dtype, (unsigned)d->count,
                  redop, tag, place);
     else
@@ -150,7 +150,7 @@ static const char *const fields[] = {
 
 static uint32_t differences(const hki_signature *a, const hki_signature *b)
 {
-    const bool p2p = a->op >= HKI_COLLECTIVES, scales = a->redop == HKI_PREMUL_SUM,
+    const bool p2p = !hki_op_is_collective(a->op), scales = a->redop == HKI_PREMUL_SUM,
                made_other = a->redop == b->redop && a->reduction != b->reduction;
     const bool other_memory = (a->wire ^ b->wire) & HKI_ON_GPU; /* windows choose by their size */
     if (!p2p && a->op != b->op) return 1;
@@ -215,7 +215,7 @@ static unsigned long long bytes_of(const hki_signature *call)
 static void mismatch_text(const hki_failure_detail *c, uint32_t culprit, hki_peer *const *peers,
                           uint32_t ranks, hki_writer *out)
 {
-    const bool p2p = c->mine.op >= HKI_COLLECTIVES && c->mine.op < HKI_OPS;
+    const bool p2p = !hki_op_is_collective(c->mine.op) && c->mine.op < HKI_OPS;
     char who[200];
     uint32_t differ = differences(&c->mine, &c->theirs);
     hki_append(out, "ranks called different operations: ");
@@ -325,7 +325,7 @@ void hki_late_text(const hki_failure_detail *c, char *out, size_t cap)
         snprintf(out, cap, ", which is stopped");
     else if (c->late.presence == HKI_UNREACHABLE)
         snprintf(out, cap, ", which is not reachable");
-    else if (c->mine.op >= HKI_COLLECTIVES || entered >= c->seq)
+    else if (!hki_op_is_collective(c->mine.op) || entered >= c->seq)
         return;
     else if (!entered)
         snprintf(out, cap, ", which is alive, but has not called a collective yet");

@@ -31,7 +31,7 @@ static void map_ops(const hk_flight_header *h, uint8_t ops[UINT8_MAX + 1])
     for (uint32_t stored = 0; stored < HK_FLIGHT_OPS; stored++)
         for (uint32_t op = 0; op < HKI_OPS; op++)
             if (strncmp(h->ops[stored], hki_op_name((hki_op)op), sizeof *h->ops) == 0)
-                ops[stored] = hki_op_numbers[op];
+                ops[stored] = (uint8_t)op;
 }
 
 static bool read_header(const uint8_t *bytes, size_t len, hk_flight_header *h, char *error)
@@ -123,7 +123,6 @@ HK_API void hk_tool_flight_call_text(const hk_flight_signature *call, uint64_t s
 {
     hki_signature signature;
     memcpy(&signature, call, sizeof signature);
-    signature.op = (uint8_t)hki_op_of_number(call->op);
     if (signature.op < HKI_OPS)
         hki_signature_text(&signature, seq, out, HK_TOOL_TEXT);
     else

@@ -268,7 +268,7 @@ static bool header(parser *c)
     uint32_t span = 0, slots = 0;
     if (!take(c, "plan")) return expected(c, "'plan OPERATION ALGORITHM, rank R of P, ...'");
     if (!word(c, "an operation", name)) return false;
-    if (!hki_op_parse(name, &call.op) || call.op >= HKI_COLLECTIVES)
+    if (!hki_op_parse(name, &call.op) || !hki_op_is_collective(call.op))
         return bad(c, "no operation '%s' has plans", name);
     if (!word(c, "the algorithm's name", name) || !need(c, ",") || !need(c, "rank") ||
         !number32(c, "the rank", HKI_TEXT_RANKS, &call.rank) || !need(c, "of") ||

@@ -213,7 +213,7 @@ static void test_the_choice_is_among_the_fastest(void **state)
         assert_non_null(l);
         const unsigned period = hosts[i] > 64 ? 7 : hosts[i] > 9 && INSTRUMENTED ? 3 : 1;
         for (size_t bytes = 4 << 10, size = 0; bytes <= 64 * MIB; bytes *= 4, size++)
-            for (unsigned op = 0; op < HKI_COLLECTIVES; op++)
+            HKI_EACH_COLLECTIVE (op)
                 for (int narrow = 0; narrow < 2; narrow++) {
                     const hk_dtype dtype = narrow ? HK_BF16 : HK_F32;
                     const hki_call call = call_of((hki_op)op, l, dtype, bytes);

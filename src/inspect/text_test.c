@@ -48,7 +48,7 @@ static void test_every_algorithm_reads_back(void **state)
 {
     static const uint32_t ranks[] = {1, 2, 3, 5, 8, 13};
     for (const hki_algo *const *a = hki_algos; *a; a++)
-        for (unsigned op = 0; op < HKI_COLLECTIVES; op++)
+        HKI_EACH_COLLECTIVE (op)
             for (size_t i = 0; i < HKI_COUNT(ranks) && ((*a)->ops & HKI_OP_BIT(op)); i++) {
                 world_call w = {.call = {.op = (hki_op)op,
                                          .ranks = ranks[i],

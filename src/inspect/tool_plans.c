@@ -89,7 +89,7 @@ const char *hki_tool_call(const hk_tool_call *t, uint32_t most, hki_call *c, hki
                     .redop = t->redop,
                     .in_place = t->in_place != 0,
                     .slots = t->slots};
-    if (!hki_op_parse(t->op, &c->op) || c->op >= HKI_COLLECTIVES) return "no such operation";
+    if (!hki_op_parse(t->op, &c->op) || !hki_op_is_collective(c->op)) return "no such operation";
     if (!t->ranks || t->ranks > most) return "1 to 4096 ranks are possible";
     if (!hk_dtype_size(t->dtype)) return "no such element type";
     if (hki_op_reduces(c->op) && (hki_redop_number(t->redop) == HK_REDOPS ||

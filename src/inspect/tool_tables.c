@@ -30,10 +30,10 @@ _Static_assert((int)HK_TOOL_ALL == HKI_ALL_RANKS && (int)HK_TOOL_INCLUSIVE == HK
 HK_API int hk_tool_op_at(size_t i, hk_tool_op *op)
 {
     if (i >= HKI_OPS) return 0;
-    const hki_op o = hki_op_of_number((uint32_t)i);
+    const hki_op o = (hki_op)i;
     const hki_op_row *row = &hki_ops[o];
     *op = (hk_tool_op){.name = row->name,
-                       .collective = o < HKI_COLLECTIVES,
+                       .collective = hki_op_is_collective(o),
                        .reduces = row->reduces,
                        .rooted = hki_op_rooted(o),
                        .has_counts = hki_op_has_counts(o),
@@ -63,7 +63,7 @@ HK_API int hk_tool_algo_at(size_t i, hk_tool_algo *algo)
         [HKI_SPAN_ALL] = "all",    [HKI_SPAN_VECTOR] = "vector", [HKI_SPAN_HALF] = "half",
         [HKI_SPAN_ONE] = "one",    [HKI_SPAN_HOSTS] = "hosts",   [HKI_SPAN_ROWS] = "rows",
         [HKI_SPAN_SHARE] = "share"};
-    for (unsigned op = 0; op < HKI_COLLECTIVES; op++) {
+    HKI_EACH_COLLECTIVE (op) {
         for (const hki_algo *const *p = hki_algos; *p; p++) {
             const hki_algo *a = *p;
             if (!(a->ops & HKI_OP_BIT(op)) || i--) continue;
@@ -137,7 +137,7 @@ static const hki_algo *algorithm_of(hk_comm *comm, const char *op, size_t count,
     c->dtype = dtype;
     c->redop = redop;
     c->count = count;
-    if (!hki_op_parse(op, &c->op) || c->op >= HKI_COLLECTIVES) return NULL;
+    if (!hki_op_parse(op, &c->op) || !hki_op_is_collective(c->op)) return NULL;
     if (hki_op_reduces(c->op) && !hki_redop_resolve(redop, c->ranks, &c->red)) return NULL;
     const hki_wish wish = comm->settings.forced.by_op[c->op];
     if (hki_wire_choose(comm, wire, wish, c)) return NULL;

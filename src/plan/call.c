@@ -7,24 +7,8 @@
 const hki_op_row hki_ops[HKI_OPS] = {
     [HKI_SEND] = {"send"}, [HKI_RECV] = {"recv"}, [HKI_GROUP] = {"group"}, HKI_OPERATIONS(ROW)};
 
-const uint8_t hki_op_numbers[HKI_OPS] = {
-    [HKI_ALL_REDUCE] = 0,       [HKI_ALL_GATHER] = 1,       [HKI_REDUCE_SCATTER] = 2,
-    [HKI_BROADCAST] = 3,        [HKI_REDUCE] = 4,           [HKI_GATHER] = 5,
-    [HKI_SCATTER] = 6,          [HKI_ALL_TO_ALL] = 7,       [HKI_ALL_GATHER_V] = 8,
-    [HKI_REDUCE_SCATTER_V] = 9, [HKI_ALL_TO_ALL_V] = 10,    [HKI_GATHER_V] = 11,
-    [HKI_SCATTER_V] = 12,       [HKI_BARRIER] = 13,         [HKI_SEND] = 14,
-    [HKI_RECV] = 15,            [HKI_GROUP] = 16,           [HKI_SCAN] = 17,
-    [HKI_EXSCAN] = 18,
-};
-_Static_assert(HKI_OPS == 19, "give the new operation the next number");
-
-hki_op hki_op_of_number(uint32_t number)
-{
-    hki_op op = 0;
-    while (op < HKI_OPS && hki_op_numbers[op] != number)
-        op++;
-    return op;
-}
+#define NUMBER(NAME, ...) HKI_##NAME,
+const hki_op hki_collectives[] = {HKI_OPERATIONS(NUMBER) HKI_OPS};
 
 const char *hki_op_name(hki_op op) { return (unsigned)op < HKI_OPS ? hki_ops[op].name : "?"; }
 

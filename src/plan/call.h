@@ -41,10 +41,16 @@ typedef enum __attribute__((packed)) hki_reduces {
     HKI_EXCLUSIVE  /* the ranks before this one, so rank 0 has no output */
 } hki_reduces;
 
+/* Traces, status entries and hk_tool_op_at use these numbers, so append new operations. */
 /* clang-format off */
+typedef enum hki_op {
+    HKI_ALL_REDUCE, HKI_ALL_GATHER, HKI_REDUCE_SCATTER, HKI_BROADCAST, HKI_REDUCE, HKI_GATHER,
+    HKI_SCATTER, HKI_ALL_TO_ALL, HKI_ALL_GATHER_V, HKI_REDUCE_SCATTER_V, HKI_ALL_TO_ALL_V,
+    HKI_GATHER_V, HKI_SCATTER_V, HKI_BARRIER, HKI_SEND, HKI_RECV, HKI_GROUP, HKI_SCAN, HKI_EXSCAN,
+    HKI_OPS
+} hki_op;
 
-/* The collective operations: names, hki_reduces, input, output. Numbers that ranks exchange
- * follow this order. */
+/* The collective operations: names, hki_reduces, input, output. Barrier stays last. */
 #define HKI_OPERATIONS(ROW)                                                                        \
     ROW(ALL_REDUCE,       all_reduce,       1, {HKI_VECTOR}, {HKI_VECTOR})                         \
     ROW(ALL_GATHER,       all_gather,       0, {HKI_BLOCK}, {HKI_BLOCKS})                          \
@@ -68,15 +74,6 @@ typedef enum __attribute__((packed)) hki_reduces {
 
 /* clang-format on */
 
-#define HKI_ENUM(NAME, ...) HKI_##NAME,
-typedef enum hki_op {
-    HKI_OPERATIONS(HKI_ENUM) HKI_COLLECTIVES,
-    HKI_SEND = HKI_COLLECTIVES,
-    HKI_RECV,
-    HKI_GROUP,
-    HKI_OPS
-} hki_op;
-#undef HKI_ENUM
 #define HKI_OP_BIT(op) (1u << (op))
 
 /* All that tells one operation from another, except what its algorithms do. */
@@ -87,11 +84,18 @@ typedef struct hki_op_row {
 } hki_op_row;
 extern const hki_op_row hki_ops[HKI_OPS];
 
-/* Each operation's number in traces, status entries and hk_tool_op_at. Unlike hki_op, it is the
- * same in all releases. */
-extern const uint8_t hki_op_numbers[HKI_OPS];
-/* Returns the operation with that number, or HKI_OPS. */
-hki_op hki_op_of_number(uint32_t number);
+/* The collectives in the order of HKI_OPERATIONS, which tools print, and then HKI_OPS. */
+enum { HKI_COLLECTIVES = HKI_OPS - 3, HKI_DATA_COLLECTIVES = HKI_COLLECTIVES - 1 };
+extern const hki_op hki_collectives[HKI_COLLECTIVES + 1];
+#define HKI_UNTIL(op, end) for (unsigned i_ = 0, op; ((op) = hki_collectives[i_]) != (end); i_++)
+#define HKI_EACH_COLLECTIVE(op) HKI_UNTIL(op, HKI_OPS)
+#define HKI_EACH_DATA_COLLECTIVE(op) HKI_UNTIL(op, HKI_BARRIER)
+
+/* Accepts any number, such as one from a peer. */
+static inline bool hki_op_is_collective(unsigned op)
+{
+    return op < HKI_OPS && op != HKI_SEND && op != HKI_RECV && op != HKI_GROUP;
+}
 
 /* A call whose ranks give their own counts can be split: see task/staging_collective.c. */
 typedef enum __attribute__((packed)) hki_phase {

@@ -685,7 +685,7 @@ static void test_mutants(void **state)
 {
     hki_prng g = {.state = 20240917};
     for (const hki_algo *const *a = hki_algos; *a; a++)
-        for (unsigned op = 0; op < HKI_COLLECTIVES; op++)
+        HKI_EACH_COLLECTIVE (op)
             if ((*a)->ops & HKI_OP_BIT(op)) mutants_of(*a, (hki_op)op, &g);
 }
 

@@ -65,7 +65,8 @@ void hki_plan_lay_out(hki_plan *p, const hki_call *c)
 
 void hki_plan_begin(hki_plan *p, const hki_call *call, const char *algorithm, uint32_t span)
 {
-    HKI_ASSERT(call->op < HKI_COLLECTIVES && call->rank < call->ranks && call->root < call->ranks);
+    HKI_ASSERT(hki_op_is_collective(call->op) && call->rank < call->ranks &&
+               call->root < call->ranks);
     p->status = HK_OK;
     p->error = NULL;
     p->call = *call;

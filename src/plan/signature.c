@@ -16,7 +16,7 @@ void hki_signature_of(const hki_call *c, int tag, uint64_t count, uint64_t reduc
                       uint32_t algorithm, hki_signature *d)
 {
     HKI_DEBUG_ASSERT(c->op < HKI_OPS);
-    const bool reduces = c->op < HKI_COLLECTIVES && hki_op_reduces(c->op);
+    const bool reduces = hki_op_is_collective(c->op) && hki_op_reduces(c->op);
     const unsigned number = hki_redop_number(c->redop);
     *d = (hki_signature){.op = (uint8_t)c->op,
                          .dtype = (uint8_t)c->dtype,
@@ -37,7 +37,8 @@ uint64_t hki_signature_seed(uint64_t uid, const hki_signature *d)
     hki_signature uncounted = *d;
     uncounted.count = 0;
     /* In these operations a rank may have no buffers at all. */
-    if (d->op < HKI_COLLECTIVES && hki_op_own_counts((hki_op)d->op)) uncounted.wire &= ~HKI_ON_GPU;
+    if (hki_op_is_collective(d->op) && hki_op_own_counts((hki_op)d->op))
+        uncounted.wire &= ~HKI_ON_GPU;
     return hki_hash_bytes(uid, &uncounted, sizeof uncounted);
 }
 

@@ -150,7 +150,7 @@ static uint64_t compare_on_random_hosts(hki_op op, const hki_algo *forced)
 
 static void a_resized_plan_equals_a_new_one(void **state)
 {
-    for (hki_op op = 0; op < HKI_BARRIER; op++)
+    HKI_EACH_DATA_COLLECTIVE (op)
         for (const hki_algo *const *a = hki_algos; *a; a++) {
             uint64_t resizes = 0;
             if (!((*a)->ops & HKI_OP_BIT(op))) continue;
@@ -162,7 +162,7 @@ static void a_resized_plan_equals_a_new_one(void **state)
 
 static void a_resized_plan_follows_the_choice_of_algorithm(void **state)
 {
-    for (hki_op op = 0; op < HKI_BARRIER; op++)
+    HKI_EACH_DATA_COLLECTIVE (op)
         for (int i = 0; i < rounds(INSTRUMENTED ? 20 : 300); i++)
             compare_on_random_hosts(op, NULL);
 }

@@ -54,7 +54,7 @@ void hki_task_record_begin_timed(hki_tasks *tasks, hki_op_record *op, const hki_
     op->blocks = op->has_future = false;
     op->range = 0;
     if (!hki_probes_enabled()) return;
-    const bool has_peer = call->op >= HKI_COLLECTIVES || hki_op_rooted((hki_op)call->op);
+    const bool has_peer = !hki_op_is_collective(call->op) || hki_op_rooted((hki_op)call->op);
     op->op = (uint8_t)call->op;
     op->seq = seq;
     op->bytes = bytes;

@@ -57,7 +57,7 @@ void hki_task_stats_finished(const hk_request *t, hk_status status)
                        .seq = t->seq,
                        .started_ns = t->started_ns ? t->started_ns : t->issued_ns,
                        .bytes = hki_max(t->in_bytes, t->out_bytes),
-                       .op = hki_op_numbers[t->signature->op],
+                       .op = t->signature->op,
                        .dtype = t->signature->dtype,
                        .root = t->signature->root,
                        .status = status};

@@ -207,7 +207,9 @@ hki_way hki_ways_begin(hki_tasks *tasks, const hk_request *t)
     /* Between hosts short tasks may send first, and never ask. */
     if (by_size && bytes < (tasks->routes->remote ? HKI_AHEAD + 1 : LEAST)) return HKI_WAY_RING;
     const uint32_t size = by_size ? size_of(bytes) : 0;
-    hki_trial *trial = &ways->trials[c->op * HKI_WAY_SIZES + size];
+    /* The status block has no room for rows of send, receive and group. */
+    const size_t row = c->op - (c->op > HKI_GROUP ? HKI_OPS - HKI_COLLECTIVES : 0);
+    hki_trial *trial = &ways->trials[row * HKI_WAY_SIZES + size];
     /* Nearly all calls have nothing to find out. */
     if (HKI_LIKELY(hki_trial_rests(trial))) {
         trial->calls++;

@@ -74,7 +74,7 @@ static void test_there_is_one(void **state)
     for (uint32_t ranks = 1; ranks <= 33; ranks++)
         for (uint32_t q = 1; q <= ranks; q++) {
             hki_layout *l = hosts_of(ranks, q);
-            for (unsigned op = 0; op < HKI_COLLECTIVES; op++)
+            HKI_EACH_COLLECTIVE (op)
                 for (unsigned where = HKI_LOCAL; where <= HKI_REMOTE_OVERSUBSCRIBED; where *= 2)
                     for (size_t bytes = 8; bytes <= 64 << 20; bytes *= 8)
                         for (unsigned k = 0; k < 16; k++)

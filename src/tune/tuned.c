@@ -112,7 +112,7 @@ static const char *parse_line(hki_tuned_reader *r)
     if (hki_name_is(first, "hocket") && hki_name_is(next_word(&rest), "tune"))
         return parse_header(r, rest);
     if (r->version > HKI_TUNED_VERSION) return NULL;
-    if (hki_op_parse(first, &op) && op < HKI_COLLECTIVES) return parse_choice(r, op, rest);
+    if (hki_op_parse(first, &op) && hki_op_is_collective(op)) return parse_choice(r, op, rest);
     return "expected `HOST RATE` such as `node1 12.5 MB/s`, or a choice for a known operation";
 }
 

@@ -45,7 +45,7 @@ static bool add(hki_wish *w, const hki_algo *a, bool not )
 static bool take_name(hki_forced *f, hki_op only, const char *name, bool not, char error[160])
 {
     bool any = false;
-    for (unsigned op = 0; op < HKI_COLLECTIVES; op++) {
+    HKI_EACH_COLLECTIVE (op) {
         const hki_algo *a = only == HKI_OPS || only == op ? hki_algo_find((hki_op)op, name) : NULL;
         if (!a) continue;
         any = true;
@@ -71,7 +71,7 @@ static bool take_list(char *list, hki_forced *specific, hki_forced *general, cha
             *colon = 0;
             exclude = false;
             name = hki_strip(name);
-            if (!hki_op_parse(name, &only) || only >= HKI_COLLECTIVES)
+            if (!hki_op_parse(name, &only) || !hki_op_is_collective(only))
                 return hki_reject(error, 160, "unknown operation '%.40s' in algorithm choice",
                                   name);
             name = colon + 1;
@@ -99,7 +99,7 @@ bool hki_forced_parse(const char *text, hki_forced *f, char error[160])
     while (rest)
         if (!take_list(strsep(&rest, ";"), f, &general, error)) return false;
     /* General names follow an operation's own, unless only one of the two lists has ^. */
-    for (unsigned op = 0; op < HKI_COLLECTIVES; op++) {
+    HKI_EACH_COLLECTIVE (op) {
         const hki_wish names = general.by_op[op];
         for (unsigned k = 0; hki_wish_at(names, k); k++)
             add(&f->by_op[op], hki_wish_at(names, k), names >= HKI_WISH_NOT);

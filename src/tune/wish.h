@@ -19,7 +19,7 @@ bool hki_wish_excludes(hki_wish, const hki_algo *);
  * "all_reduce:ring,direct;broadcast:binomial", "all_reduce:^ring". Names given for one operation
  * are tried first. Letter case and spaces around names are ignored. */
 typedef struct hki_forced {
-    hki_wish by_op[HKI_COLLECTIVES];
+    hki_wish by_op[HKI_OPS];
 } hki_forced;
 
 /* false, and the offending part in error, if a name is unknown. NULL wishes nothing. */

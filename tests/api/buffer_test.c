@@ -28,7 +28,7 @@ static hk_status call(hk_comm *comm, hki_op op, const void *in, void *out, size_
 static void no_buffers(member *s)
 {
     for (int k = 0; k < 3; k++)
-        for (unsigned op = 0; op < HKI_COLLECTIVES; op++)
+        HKI_EACH_COLLECTIVE (op)
             for (int root = 0; root < s->ranks; root++)
                 OK(s, call(s->comm, (hki_op)op, NULL, NULL, 0, HK_I32, root));
     const int right = (s->rank + 1) % s->ranks, left = (s->rank + s->ranks - 1) % s->ranks;
@@ -50,7 +50,7 @@ static void odd_addresses(member *s)
 {
     enum { N = 100 };
     _Alignas(16) char in[RANKS_MAX * N * 4 + 16] = {0}, out[RANKS_MAX * N * 4 + 16];
-    for (unsigned op = 0; op < HKI_BARRIER; op++)
+    HKI_EACH_DATA_COLLECTIVE (op)
         for (int by = 1; by < 4; by++) {
             OK(s, call(s->comm, (hki_op)op, in + by, out + (3 - by), N, HK_U8, 0));
             const hk_status status = call(s->comm, (hki_op)op, in + by, out + by, N, HK_I32, 0);
@@ -68,7 +68,7 @@ static void overlaps(member *s)
     enum { N = 16 };
     int32_t x[(RANKS_MAX + 2) * N] = {0}, *whole = x + N, *own = whole + s->rank * N,
                                 *other = whole + (s->rank + 1) % s->ranks * N;
-    for (unsigned op = 0; op < HKI_BARRIER; op++) {
+    HKI_EACH_DATA_COLLECTIVE (op) {
         const bool many_in = hki_ops[op].in.is == HKI_BLOCKS,
                    many_out = hki_ops[op].out.is == HKI_BLOCKS;
         const bool gathers = many_out && !many_in, parts = many_out != many_in;

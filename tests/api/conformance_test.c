@@ -335,10 +335,8 @@ static void *rank_body(void *arg)
     j->recv = buffer(j, lent_recv);
     j->want = malloc(j->capacity);
     j->copy = malloc(j->capacity);
-    for (unsigned op = 0; j->plain && op < HKI_COLLECTIVES; op++)
-        sweep_plain(j, (hki_op)op);
-    for (unsigned op = 0; !j->plain && op < HKI_COLLECTIVES; op++)
-        sweep_operation(j, (hki_op)op);
+    HKI_EACH_COLLECTIVE (op)
+        (j->plain ? sweep_plain : sweep_operation)(j, (hki_op)op);
     hk_stats_t stats = {.size = sizeof stats};
     if (!hk_stats(j->comm, &stats)) j->remote = stats.links[1];
     if (hk_comm_destroy(j->comm) && !j->wrong) {

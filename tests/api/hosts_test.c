@@ -99,7 +99,7 @@ static void test_layouts(void **state)
     for (uint64_t i = layouts.first; i < layouts.end; i++) {
         chance.state = seed ? strtoull(seed, NULL, 10) : i;
         hki_layout *l = layout_by_chance();
-        for (unsigned op = 0; op < HKI_COLLECTIVES; op++)
+        HKI_EACH_COLLECTIVE (op)
             try_operation(l, (hki_op)op);
         hki_free(l);
     }

@@ -105,8 +105,7 @@ static void operation_numbers_are_stable(void **state)
         assert_true(hk_tool_op_at(12 + i, &op));
         assert_string_equal(op.name, last[i]);
     }
-    for (hki_op each = 0; each < HKI_OPS; each++)
-        assert_int_equal(hki_op_of_number(hki_op_numbers[each]), each);
+    assert_int_equal(hki_collectives[HKI_DATA_COLLECTIVES], HKI_BARRIER);
 }
 
 int main(void)

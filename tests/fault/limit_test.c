@@ -11,8 +11,8 @@ enum { SHORT_US = 400000, LONG_US = 60000000, COUNT = 1000 };
 
 /* What has a limit: collectives, and what follows here. Creating a communicator has that of its
  * parent. */
-enum { SEND = HKI_COLLECTIVES, RECV, GROUP, SPLIT, DUP, WHATS };
-static const char *const more[] = {"send", "recv", "group", "split", "dup"};
+enum { SEND = HKI_SEND, RECV, GROUP, SPLIT = HKI_OPS, DUP, WHATS };
+static const char *const more[] = {"split", "dup"};
 
 typedef struct trial {
     int what;
@@ -29,8 +29,7 @@ typedef struct trial {
 
 static const char *name_of(const trial *t)
 {
-    return t->what < HKI_COLLECTIVES ? hki_op_name((hki_op)t->what)
-                                     : more[t->what - HKI_COLLECTIVES];
+    return t->what < HKI_OPS ? hki_op_name((hki_op)t->what) : more[t->what - HKI_OPS];
 }
 
 static hk_status send_and_recv(hk_comm *comm, float *in, float *out, const hk_options *o,
@@ -59,7 +58,7 @@ static hk_status call(trial *t, int rank, const hk_options *o, hk_request **requ
     static const size_t counts[] = {COUNT, COUNT};
     hk_comm *comm = t->comms[rank];
     float *out = t->out[rank];
-    if (t->what < HKI_COLLECTIVES) {
+    if (hki_op_is_collective((hki_op)t->what)) {
         const hki_call c = {.op = (hki_op)t->what,
                             .root = hki_ops[t->what].in.on_root ? 1 : 0,
                             .dtype = HK_F32,
@@ -124,7 +123,7 @@ static void begin(trial *t)
     config.transport = t->transport;
     config.timeout_us = t->in_time || t->what >= SPLIT ? SHORT_US : LONG_US;
     assert_int_equal(hk_comm_create_local_config(t->comms, 2, &config), HK_OK);
-    if (t->what < HKI_COLLECTIVES && hki_op_scans((hki_op)t->what)) {
+    if (hki_op_is_collective((hki_op)t->what) && hki_op_scans((hki_op)t->what)) {
         hk_comm *first = t->comms[0]; /* in a scan, the higher rank is the one that waits */
         t->comms[0] = t->comms[1];
         t->comms[1] = first;

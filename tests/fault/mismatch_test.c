@@ -238,7 +238,9 @@ static shot other_call(const member *m)
     shot s = usual_call(m);
     switch (t->kind) {
     case OPERATION:
-        s.op = (hki_op)((t->op + 1 + (unsigned)t->ranks % 3) % HKI_COLLECTIVES);
+        for (int i = 0; i < HKI_COLLECTIVES; i++)
+            if (hki_collectives[i] == t->op)
+                s.op = hki_collectives[(i + 1 + t->ranks % 3) % HKI_COLLECTIVES];
         s.algo = NULL;
         break;
     case TYPE:
@@ -625,7 +627,7 @@ static void list_trials(unsigned one_in)
     list = to;
     listed = 0;
     for (int k = 0; k < ALL_KINDS; k++) {
-        for (unsigned op = 0; op < HKI_COLLECTIVES; op++)
+        HKI_EACH_COLLECTIVE (op)
             for (const hki_algo *const *a = hki_algos; *a; a++)
                 if ((*a)->ops & HKI_OP_BIT(op)) add_trials((hki_op)op, *a, (kind)k, one_in, to);
         add_trials(HKI_SEND, &none, (kind)k, one_in, to);

@@ -120,7 +120,7 @@ static void test_plans(void **state)
 {
     static size_t counts[] = {3, 0, 7, 40, 1, 9, 2};
     for (const hki_algo *const *a = hki_algos; *a; a++)
-        for (unsigned op = 0; op < HKI_COLLECTIVES; op++) {
+        HKI_EACH_COLLECTIVE (op) {
             if (!((*a)->ops & HKI_OP_BIT(op))) continue;
             char name[96];
             snprintf(name, sizeof name, "%s by %s", hki_op_name((hki_op)op), (*a)->name);

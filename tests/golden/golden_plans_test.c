@@ -54,7 +54,7 @@ static bool also_at_5(const char *name)
 static void test_golden_plans(void **state)
 {
     for (const hki_algo *const *a = hki_algos; *a; a++)
-        for (unsigned op = 0; op < HKI_COLLECTIVES; op++) {
+        HKI_EACH_COLLECTIVE (op) {
             if (!((*a)->ops & HKI_OP_BIT(op))) continue;
             const bool by_host = (*a)->traits & HKI_BY_HOST;
             compare(*a, (hki_op)op, 4, by_host ? 2 : 0);

@@ -16,7 +16,7 @@ static size_t window_count(const gpu_rank *r, hki_op op, hk_dtype dtype)
 
 static void each_operation_once(gpu_rank *r)
 {
-    for (hki_op op = 0; op < HKI_BARRIER; op++)
+    HKI_EACH_DATA_COLLECTIVE (op)
         gpu_run_case(r, gpu_simple_case(op, 7 * window_count(r, op, HK_I32), 5 * (int)op + 1));
 }
 
@@ -82,10 +82,10 @@ static void sweep(gpu_rank *r)
     enum { REDOPS = 6 };
     static const hk_redop redops[REDOPS] = {HK_SUM, HK_AVG, HK_MAX, HK_SUM, HK_PROD, HK_MIN};
     const sample *s = r->job->arg;
-    for (uint32_t i = 0; i < HKI_BARRIER * HKI_COUNT(sizes) * 2; i++) {
+    for (uint32_t i = 0; i < HKI_DATA_COLLECTIVES * HKI_COUNT(sizes) * 2; i++) {
         const uint32_t random = hash(i + 1000 * s->seed), size = i / 2 % HKI_COUNT(sizes);
         if ((i + s->seed) % s->one_in) continue;
-        gpu_case c = {.op = i / 2 / HKI_COUNT(sizes),
+        gpu_case c = {.op = hki_collectives[i / 2 / HKI_COUNT(sizes)],
                       .dtype = random % HK_DTYPES,
                       .redop = redops[(random >> 8) % REDOPS],
                       .salt = (int)(random >> 20),

@@ -22,10 +22,11 @@ static hk_status sum(gpu_rank *r, const void *send, void *recv, const hk_options
 /* Each rank makes the call as the root, which has both buffers. */
 static void mix_within_rank(gpu_rank *r)
 {
-    for (int i = 0; i < 2 * HKI_BARRIER; i++) {
+    for (int i = 0; i < 2 * HKI_DATA_COLLECTIVES; i++) {
         gpu_operation o;
-        if (i / 2 == HKI_EXSCAN && r->rank == 0) continue; /* it has one buffer */
-        gpu_prepare(r, gpu_simple_case(i / 2, COUNT, r->rank ? 1 : 10), &o);
+        const hki_op op = hki_collectives[i / 2];
+        if (op == HKI_EXSCAN && r->rank == 0) continue; /* it has one buffer */
+        gpu_prepare(r, gpu_simple_case(op, COUNT, r->rank ? 1 : 10), &o);
         gpu_side *side = i % 2 ? &o.send : &o.recv;
         GPU_CHECK(r, o.send.buffer && o.recv.buffer);
         side->buffer = gpu_expected(r, side->buffer);
@@ -60,9 +61,9 @@ static void mix_between_ranks(gpu_rank *r)
 
 static void test_ranks_disagree(void **state)
 {
-    for (hki_op op = 0; op < HKI_BARRIER; op += gpu_all_combinations() ? 1 : 10) {
+    for (int i = 0; i < HKI_DATA_COLLECTIVES; i += gpu_all_combinations() ? 1 : 10) {
         for (size_t count = 2; count <= COUNT; count += COUNT - 2) {
-            const gpu_case c = gpu_simple_case(op, count, 10);
+            const gpu_case c = gpu_simple_case(hki_collectives[i], count, 10);
             gpu_run_on_transports((gpu_job){mix_between_ranks, &c, .ranks = 2});
         }
     }

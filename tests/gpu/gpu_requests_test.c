@@ -15,26 +15,27 @@ static void run_everywhere(gpu_job job)
 
 static void prepare_all(gpu_rank *r, gpu_operation *operations, int salt)
 {
-    for (hki_op op = 0; op < HKI_BARRIER; op++)
-        gpu_prepare(r, gpu_simple_case(op, op % 3 ? COUNT : 3, salt + (int)op), &operations[op]);
+    for (int i = 0; i < HKI_DATA_COLLECTIVES; i++)
+        gpu_prepare(r, gpu_simple_case(hki_collectives[i], i % 3 ? COUNT : 3, salt + i),
+                    &operations[i]);
     gpu_upload(r, r->stream);
 }
 
 /* Collectives on host memory and barriers run between them. */
 static void wait_in_reverse(gpu_rank *r)
 {
-    gpu_operation operations[HKI_BARRIER];
-    hk_request *requests[HKI_BARRIER], *host_requests[HKI_BARRIER];
-    int host[HKI_BARRIER];
+    gpu_operation operations[HKI_DATA_COLLECTIVES];
+    hk_request *requests[HKI_DATA_COLLECTIVES], *host_requests[HKI_DATA_COLLECTIVES];
+    int host[HKI_DATA_COLLECTIVES];
     prepare_all(r, operations, 0);
-    for (int i = 0; i < HKI_BARRIER; i++) {
+    for (int i = 0; i < HKI_DATA_COLLECTIVES; i++) {
         host[i] = i;
         GPU_OK(r, gpu_start(&operations[i], r->comm, &r->options, &requests[i]));
         GPU_OK(r, hk_all_reduce(&host[i], &host[i], 1, HK_I32, HK_SUM, r->comm, NULL,
                                 &host_requests[i]));
         if (i == 5) GPU_OK(r, hk_barrier(r->comm, NULL, NULL));
     }
-    for (int i = HKI_BARRIER - 1; i >= 0; i--) {
+    for (int i = HKI_DATA_COLLECTIVES - 1; i >= 0; i--) {
         GPU_OK(r, hk_wait(&requests[i]));
         gpu_verify_range(r, operations[i].recv.buffer, operations[i].recv.bytes);
         GPU_OK(r, hk_wait(&host_requests[i]));
@@ -50,14 +51,14 @@ static void test_many_requests(void **state)
 
 static void run_groups(gpu_rank *r)
 {
-    gpu_operation operations[HKI_BARRIER];
+    gpu_operation operations[HKI_DATA_COLLECTIVES];
     for (int blocking = 0; blocking < 2; blocking++) {
         hk_request *request = NULL;
         void *out = gpu_outgoing(r, COUNT, r->rank), *in = gpu_incoming(r, COUNT, r->rank ^ 1);
         prepare_all(r, operations, blocking);
         GPU_OK(r, hk_group_start(r->comm));
         GPU_OK(r, hk_recv(in, COUNT, HK_U8, r->rank ^ 1, r->comm, &r->options, NULL));
-        for (int i = 0; i < HKI_BARRIER; i++)
+        for (int i = 0; i < HKI_DATA_COLLECTIVES; i++)
             GPU_OK(r, gpu_start(&operations[i], r->comm, &r->options, NULL));
         GPU_OK(r, hk_send(out, COUNT, HK_U8, r->rank ^ 1, r->comm, &r->options, NULL));
         GPU_OK(r, hk_group_end(r->comm, blocking ? NULL : &request));

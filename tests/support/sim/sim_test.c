@@ -382,7 +382,7 @@ static void test_every_algorithm(void **state)
     static const uint32_t ranks[] = {2, 3, 4, 5, 7, 8, 9, 17, 33};
     worlds = 0;
     for (const hki_algo *const *a = hki_algos; *a; a++)
-        for (unsigned op = 0; op < HKI_COLLECTIVES; op++) {
+        HKI_EACH_COLLECTIVE (op) {
             const clock_t start = clock();
             if (!((*a)->ops & HKI_OP_BIT(op))) continue;
             for (unsigned i = 0; i < HKI_COUNT(ranks); i++)
@@ -410,7 +410,7 @@ static void test_inline_slots(void **state)
 {
     hki_check_report m;
     for (const hki_algo *const *a = hki_algos; *a; a++)
-        for (unsigned op = 0; op < HKI_COLLECTIVES; op++)
+        HKI_EACH_COLLECTIVE (op)
             for (uint32_t P = 2; P <= 9 && ((*a)->ops & HKI_OP_BIT(op)); P++) {
                 const world_call w = call_of((hki_op)op, P, HK_I32, 5 * P, 2);
                 if (!set_scene(*a, &w, (size_t)P * 1024)) continue;
@@ -502,7 +502,7 @@ static void test_thousand_seeds(void **state)
 static void each_small_call(void (*body)(hki_sim *, uint64_t seed))
 {
     for (const hki_algo *const *a = hki_algos; *a; a++)
-        for (unsigned op = 0; op < HKI_COLLECTIVES; op++)
+        HKI_EACH_COLLECTIVE (op)
             for (uint32_t P = 3; P <= 8 && ((*a)->ops & HKI_OP_BIT(op)); P += P == 3 ? 2 : 3) {
                 const world_call w = call_of((hki_op)op, P, P == 5 ? HK_F32 : HK_I32,
                                              many_chunks(*a, (hki_op)op, P, HKI_LINE), 2);

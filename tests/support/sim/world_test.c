@@ -282,7 +282,9 @@ static void make_collective(world_step *s, uint32_t number)
     static const size_t counts[] = {1, 3, 17, 40, 700};
     const hk_redop redops[] = {HK_SUM, HK_MAX, HK_MIN};
     hki_call *c = &s->call;
-    *c = (hki_call){.op = (hki_op)below(HKI_COLLECTIVES), .ranks = h.ranks, .dtype = HK_I32};
+    *c = (hki_call){.op = hki_collectives[below(HKI_COLLECTIVES)],
+                    .ranks = h.ranks,
+                    .dtype = HK_I32};
     c->layout = world.layout;
     c->slots = world.rank[0].routes.shape.slots;
     c->count = hki_op_moves(c->op) ? counts[below(HKI_COUNT(counts))] : 0;
