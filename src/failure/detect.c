@@ -105,8 +105,8 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
     if (rank < tasks->routes->shape.ranks && rank != tasks->routes->shape.rank)
         hki_failure_describe_delay(tasks, rank, now_us, &c);
     hki_late_text(&c, late, sizeof late);
-    if (hki_failure_gpu_wait(t)) {
-        snprintf(who, sizeof who, "%s", hki_gpu_wait_text(hki_failure_gpu_wait(t)));
+    if (hki_payload_wait_reason(t)) {
+        snprintf(who, sizeof who, "%s", hki_wait_reason_text(hki_payload_wait_reason(t)));
         *late = 0;
     }
     const uint32_t steps = t->entry ? t->entry->program.chunks * t->entry->plan.nsteps : 1;
@@ -121,7 +121,7 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
 static bool is_active(const hk_request *t)
 {
     return t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV || t->started ||
-           hki_failure_gpu_wait(t);
+           hki_payload_wait_reason(t);
 }
 
 static bool may_stall(const hk_request *t)

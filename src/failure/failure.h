@@ -9,7 +9,7 @@
 #define HKI_FAILURE_H
 
 #include "failure/text.h"
-#include "task/staging.h"
+#include "task/payload.h"
 
 /* Why a communicator broke; valid once tasks->collectives_failed is set. */
 typedef struct hki_failure {
@@ -35,15 +35,9 @@ typedef struct hki_failure {
 /* Returns the rank that a task waits for, or UINT32_MAX. */
 static inline uint32_t hki_failure_waited_for(const hk_request *t)
 {
-    if (hki_staging_waits_for_gpu(t)) return UINT32_MAX;
+    if (hki_payload_is_pending(t)) return UINT32_MAX;
     if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) return t->peer;
     return t->started ? t->run.waiting_for : UINT32_MAX;
-}
-
-static inline hki_gpu_wait hki_failure_gpu_wait(const hk_request *t)
-{
-    if (!hki_staging_waits_for_gpu(t) || !t->staged->queried) return HKI_NO_GPU_WAIT;
-    return t->staged->ready ? HKI_COPY_WAIT : HKI_STREAM_WAIT;
 }
 
 /* ---- detect.c */

@@ -46,19 +46,19 @@ static hki_loss loss_of(const hki_routes *routes, const hki_failure_report *n)
 }
 
 /* Another rank that reports a timeout cannot know that this one is waiting for its GPU. */
-static void append_gpu_wait(const hki_tasks *tasks, const hki_failure_report *n,
-                            char text[HKI_TEXT])
+static void append_wait_reason(const hki_tasks *tasks, const hki_failure_report *n,
+                               char text[HKI_TEXT])
 {
     const uint32_t rank = tasks->routes->shape.rank;
     const hk_request *t = tasks->first;
     hki_failure_detail c;
     memcpy(&c, n->body, sizeof c);
-    if (n->status != HK_TIMEOUT || n->culprit != rank || c.late.gpu_wait) return;
-    while (t && !hki_failure_gpu_wait(t))
+    if (n->status != HK_TIMEOUT || n->culprit != rank || c.late.wait_reason) return;
+    while (t && !hki_payload_wait_reason(t))
         t = t->next;
     if (t)
         hki_append(&(hki_writer){text, HKI_TEXT, strlen(text)}, ". Rank %u is waiting for %s", rank,
-                   hki_gpu_wait_text(hki_failure_gpu_wait(t)));
+                   hki_wait_reason_text(hki_payload_wait_reason(t)));
 }
 
 /* Words the failure, and tells the log, the launcher and the flight recorder. */
@@ -67,7 +67,7 @@ static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report 
     char text[HKI_TEXT];
     hki_failure_text(n, tasks->routes->peers, tasks->routes->shape.ranks, tasks->routes->shape.rank,
                      text);
-    append_gpu_wait(tasks, n, text);
+    append_wait_reason(tasks, n, text);
     const int prefix = snprintf(f->text, sizeof f->text, "rank %u: ", tasks->routes->shape.rank);
     hki_escape(f->text + prefix, sizeof f->text - (size_t)prefix, text);
     const bool suffers = n->culprit != tasks->routes->shape.rank;
@@ -217,7 +217,7 @@ static void compare_memory(hki_tasks *tasks, uint32_t culprit, const hk_request 
     hki_signature theirs;
     bool differs = c->sent && c->sent == c->expected;
     /* A rank without data counts as being on the host, so only the host's side can compare. */
-    if (!t->staged && (t->in_bytes || t->out_bytes) &&
+    if (hki_payload_is_direct(t) && (t->in_bytes || t->out_bytes) &&
         hki_rank_entered(tasks, culprit, t->seq, &record)) {
         memcpy(&theirs, record.body, sizeof theirs);
         differs = theirs.wire & HKI_ON_GPU;
@@ -277,7 +277,8 @@ static void report(hki_failure *f, hki_tasks *tasks, const hki_fault *fault, uin
         c.lost.finished = hki_tasks_finished(tasks);
     if (fault->status == HK_TIMEOUT && another)
         hki_failure_describe_delay(tasks, n.culprit, now_us, &c);
-    if (fault->status == HK_TIMEOUT && !another && t) c.late.gpu_wait = hki_failure_gpu_wait(t);
+    if (fault->status == HK_TIMEOUT && !another && t)
+        c.late.wait_reason = hki_payload_wait_reason(t);
     memcpy(n.body, &c, sizeof c);
     break_for(f, tasks, &n);
 }

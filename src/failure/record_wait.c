@@ -113,7 +113,7 @@ void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t no
                                      hki_flight_state_of((hki_presence)detail.late.presence));
     entry->peer_entered = detail.late.entered;
     entry->awaited = awaited;
-    entry->waits_for_gpu = hki_failure_gpu_wait(t) != HKI_NO_GPU_WAIT;
+    entry->waits_for_gpu = hki_payload_wait_reason(t) != HKI_NO_LOCAL_WAIT;
     entry->checked_ns = now_ns;
     describe_wait(&entry->status, t, rank, f->clock_offset_us);
     if (tasks->record.legacy && awaited)

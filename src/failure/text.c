@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "failure/text.h"
 
+#include "task/payload.h"
+
 #include "base/wire.h"
 
 #include <stdio.h>
@@ -334,10 +336,10 @@ void hki_late_text(const hki_failure_detail *c, char *out, size_t cap)
                  finished < entered ? "is in" : "finished", entered);
 }
 
-const char *hki_gpu_wait_text(hki_gpu_wait wait)
+const char *hki_wait_reason_text(unsigned reason)
 {
-    return wait == HKI_STREAM_WAIT ? "earlier work on its CUDA stream"
-                                   : "a copy to or from its GPU";
+    return reason == HKI_STREAM_WAIT ? "earlier work on its CUDA stream"
+                                     : "a copy to or from its GPU";
 }
 
 static const char send_advice[] = "A send waits for a receive with its tag, unless it is within "
@@ -356,11 +358,11 @@ void hki_failure_text(const hki_failure_report *n, hki_peer *const *peers, uint3
     switch (n->status) {
     case HK_TIMEOUT:
         hki_late_text(&c, late, sizeof late);
-        if (c.late.gpu_wait)
+        if (c.late.wait_reason)
             snprintf(out, HKI_TEXT,
                      "time limit passed: %s: %s has waited %.1f s for %s. Look for a kernel that "
                      "hangs",
-                     who, what, c.waited_ms / 1e3, hki_gpu_wait_text(c.late.gpu_wait));
+                     who, what, c.waited_ms / 1e3, hki_wait_reason_text(c.late.wait_reason));
         else if (c.seq && (c.mine.op == HKI_SEND || c.mine.op == HKI_RECV))
             snprintf(out, HKI_TEXT, "time limit passed: %s: %s has waited %.1f s for %s%s. %s",
                      reporter, what, c.waited_ms / 1e3,

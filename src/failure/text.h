@@ -18,8 +18,6 @@
 enum { HKI_SET_MINE, HKI_SET_THEIRS, HKI_SET_MORE };
 enum { HKI_SET_LOST, HKI_SET_WITNESSES };
 
-typedef enum hki_gpu_wait { HKI_NO_GPU_WAIT, HKI_STREAM_WAIT, HKI_COPY_WAIT } hki_gpu_wait;
-
 /* The body of a failure report. */
 typedef struct hki_failure_detail {
     uint32_t reporter;    /* who noticed */
@@ -46,7 +44,7 @@ typedef struct hki_failure_detail {
         struct { /* HK_TIMEOUT: what the culprit was doing */
             uint64_t entered, finished;
             uint8_t presence;
-            uint8_t gpu_wait; /* hki_gpu_wait of the reporter, which is the culprit then */
+            uint8_t wait_reason; /* hki_wait_reason of the reporter, which is the culprit then */
         } late;
     };
     union {
@@ -89,7 +87,7 @@ void hki_rank_text(hki_peer *const *peers, uint32_t ranks, uint32_t rank, char *
  * it: it finished #811"; "" if it has called it. */
 void hki_late_text(const hki_failure_detail *, char *out, size_t cap);
 /* Names what such a wait is for. */
-const char *hki_gpu_wait_text(hki_gpu_wait);
+const char *hki_wait_reason_text(unsigned reason);
 /* The sentence for a broken communicator, as seen by `me`. */
 void hki_failure_text(const hki_failure_report *, hki_peer *const *peers, uint32_t ranks,
                       uint32_t me, char out[HKI_TEXT]);

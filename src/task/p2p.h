@@ -20,7 +20,7 @@
 #define HKI_P2P_H
 
 #include "task/p2p_peer.h"
-#include "task/staging.h"
+#include "task/payload.h"
 
 /* ---- p2p_in.c */
 /* Takes a peer's messages while a task may need them or, with `all`, until there are none. */
@@ -121,9 +121,7 @@ static inline bool hki_p2p_has_output(const hki_p2p_peer *peer)
 static inline void hki_p2p_finish(hk_request *t, hki_p2p_peer *peer)
 {
     peer->open--;
-    if (HKI_UNLIKELY(t->staged != NULL) && t->kind == HKI_TASK_RECV)
-        return hki_staging_end_receive(t);
-    hki_task_finish(t, HK_OK);
+    hki_payload_finish(t);
 }
 
 /* Returns a record with the task's envelope: its type, length and tag. */

@@ -41,7 +41,7 @@ void hki_p2p_copy_begin(hki_p2p_peer *peer, hk_request *t)
     hki_transfer *x = &t->transfer;
     hki_port *port = peer->port;
     x->way = HKI_WAY_RING;
-    if (t->staged) return;
+    if (!hki_payload_is_direct(t)) return;
     /* A zero-copy send waits for its receiver, or over TCP for its socket. So the receiver must be
      * known to read, and a buffered send within a host must not wait at all. */
     const bool may_wait = x->kind == HKI_RECORD_ANNOUNCE ||

@@ -205,8 +205,8 @@ hk_request *hki_p2p_try_post(hki_tasks *tasks, const hki_signature *call, void *
 hki_p2p_attempt hki_p2p_try_finish(hk_request *t)
 {
     hki_tasks *tasks = t->tasks;
-    if (t->kind != HKI_TASK_RECV || t->prev || t->p2p != HKI_P2P_CLEAR || t->staged ||
-        hki_stopped(tasks))
+    if (t->kind != HKI_TASK_RECV || t->prev || t->p2p != HKI_P2P_CLEAR ||
+        !hki_payload_is_direct(t) || hki_stopped(tasks))
         return HKI_P2P_DECLINED;
     hki_p2p_peer *peer = eligible_peer(tasks, t->peer, t->out_bytes);
     if (!is_next_in_fifo(&tasks->p2p, peer)) return HKI_P2P_DECLINED;

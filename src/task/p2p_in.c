@@ -92,14 +92,10 @@ static hk_status on_piece(hki_tasks *tasks, hki_p2p_peer *peer, uint32_t ordinal
     }
     hk_request *r = receive_of(tasks, peer, ordinal);
     if (!r || !m->bytes || m->bytes > r->out_bytes - r->transfer.moved) return HK_CORRUPT;
-    if (HKI_UNLIKELY(r->staged != NULL)) {
-        if (m->placed) return HK_CORRUPT;
-        if (!hki_staging_has_room(r, m->bytes)) return HK_NO_MEMORY;
-        hki_staging_receive(r, m->data, m->bytes);
-    } else if (!m->placed) {
-        const bool streams = peer->local && r->out_bytes > tasks->cache_bytes;
-        (streams ? hki_copy_streaming : hki_copy)(r->out + r->transfer.moved, m->data, m->bytes);
-    }
+    if (m->placed && !hki_payload_is_direct(r)) return HK_CORRUPT;
+    if (!hki_payload_has_room(r, m->bytes)) return HK_NO_MEMORY;
+    const bool streams = peer->local && r->out_bytes > tasks->cache_bytes;
+    if (!m->placed) hki_payload_store(r, r->transfer.moved, m->data, m->bytes, streams);
     r->transfer.moved += m->bytes;
     peer->receiving = r;
     return HK_OK;
@@ -121,7 +117,8 @@ void hki_p2p_expect(hki_tasks *tasks, hki_p2p_peer *peer)
     if (!r && p2p->granted)
         r = hki_p2p_task(hki_tree_lower_bound(p2p->granted, hki_ordinal_key(peer->rank, 0)));
     if (!r || r->peer != peer->rank) r = peer->advanced;
-    if (!r || r->out_bytes < EXPECT_BYTES || r->staged || !peer->port->ops->expect) return;
+    if (!r || r->out_bytes < EXPECT_BYTES || !hki_payload_is_direct(r) || !peer->port->ops->expect)
+        return;
     const uint32_t ordinal = r == peer->advanced ? hki_next_ordinal(peer->arrived)
                                                  : r->transfer.ordinal;
     const size_t left = r->out_bytes - r->transfer.moved;

@@ -44,10 +44,7 @@ void hki_p2p_match(hk_request *r, hki_p2p_peer *peer, const hki_record *a, uint3
     if (is_short) hki_dependency_shorten_output(r, a->bytes);
     if (!hki_record_fits(a, r)) return refuse(tasks, HK_MISMATCH, r, peer->rank, a);
     hki_p2p_set_matched(r);
-    if (HKI_UNLIKELY(r->staged != NULL))
-        hki_staging_receive(r, payload, n);
-    else
-        hki_copy_any(r->out, payload, n);
+    hki_payload_store(r, 0, payload, n, false);
     r->transfer = (hki_transfer){.moved = n, .ordinal = ordinal, .kind = a->kind};
     if (n < r->out_bytes)
         hki_tree_insert(&p2p->granted, &r->match_node, hki_ordinal_key(r->peer, ordinal), r->order,

@@ -155,8 +155,7 @@ static bool put_piece(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
         o.fetched = x->way == HKI_WAY_FETCHED;
         o.stored = x->kind == HKI_RECORD_ANNOUNCE;
     }
-    const uint8_t *from = HKI_UNLIKELY(t->staged != NULL) ? hki_staging_payload(t, &o.bytes)
-                                                          : t->in + x->moved;
+    const uint8_t *from = hki_payload_source(t, &o.bytes);
     void *at[2];
     hki_places places = {.at = at};
     if (!from || port->ops->reserve(port, &o, &places) != HKI_GO) return false;
@@ -215,7 +214,7 @@ static uint8_t choose_protocol(hki_tasks *tasks, hki_p2p_peer *peer, const hk_re
     if (hki_p2p_buffers(tasks, peer, bytes))
         return can_buffer(tasks, peer, bytes) ? HKI_RECORD_BUFFERED : HKI_RECORD_ANNOUNCE;
     /* Its pinned buffers must not wait for a receiver that may not be reading. */
-    if (HKI_UNLIKELY(t->staged != NULL)) return HKI_RECORD_ANNOUNCE;
+    if (!hki_payload_is_direct(t)) return HKI_RECORD_ANNOUNCE;
     const size_t most = peer->local ? LOCAL_EAGER_BYTES : EAGER_BYTES;
     const bool is_small = bytes <= hki_min(most, EAGER_PIECES * per_peer);
     /* Only an announcement can carry answers, and a separate message costs more than its copies. */
@@ -246,7 +245,8 @@ static bool announce(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
         *x = (hki_transfer){.kind = announced_as, .ordinal = hki_next_ordinal(peer->announced)};
     if (kind) {
         const size_t room = piece_bytes(peer, t) - HKI_RECORD_BYTES;
-        const bool fits = kind != HKI_RECORD_ANNOUNCE && t->in_bytes <= room && !t->staged;
+        const bool fits = kind != HKI_RECORD_ANNOUNCE && t->in_bytes <= room &&
+                          hki_payload_is_direct(t);
         const size_t n = fits ? t->in_bytes : 0;
         const size_t spare = kind == HKI_RECORD_ANNOUNCE
                                  ? peer->port->per_peer_bytes - HKI_RECORD_BYTES

@@ -38,7 +38,7 @@ void hki_p2p_start_or_block(hk_request *t)
         blocker->blocked = t;
         return;
     }
-    if (HKI_UNLIKELY(t->staged != NULL) && !hki_staging_may_start(t)) return;
+    if (!hki_payload_ready(t)) return;
     t->p2p = HKI_P2P_CLEAR;
     if (t->kind == HKI_TASK_SEND) return enqueue_clear_sends(p2p, t->peer, t->tag);
     if (t->peer != HKI_ANY_RANK && !p2p->peers[t->peer].candidate)

@@ -28,7 +28,8 @@ bool hki_tasks_can_fail(const hki_tasks *tasks, uint32_t rank)
     const hki_port *remote = tasks->routes->remote_port[HKI_P2P];
     if (remote && !remote->ops->drop) return false;
     for (const hk_request *t = tasks->first; t; t = t->next)
-        if (is_selected(t, rank) ? t->staged != NULL : sends_failed_output(t, rank)) return false;
+        if (is_selected(t, rank) ? !hki_payload_is_direct(t) : sends_failed_output(t, rank))
+            return false;
     return true;
 }
 

@@ -61,9 +61,9 @@ static void pump_active(hki_tasks *tasks, bool poll)
         }
 }
 
-static void poll_gpu(hki_tasks *tasks)
+static void poll_payloads(hki_tasks *tasks)
 {
-    for (hk_request *t = hki_staging_poll(tasks), *next; t; t = next) {
+    for (hk_request *t = hki_payload_poll(tasks), *next; t; t = next) {
         next = t->queue;
         if (t->p2p == HKI_P2P_NEW)
             hki_p2p_make_ready(t);
@@ -76,7 +76,7 @@ void hki_p2p_pump(hki_tasks *tasks)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     hki_p2p *p2p = &tasks->p2p;
-    if (HKI_UNLIKELY(tasks->staging != NULL)) poll_gpu(tasks);
+    poll_payloads(tasks);
     /* Every message is taken, so that a receive from any rank gets the oldest and none starves. */
     if (p2p->any_source) poll_all(tasks);
     if (p2p->ready) start_ready(tasks);

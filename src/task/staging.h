@@ -131,14 +131,6 @@ static inline bool hki_staging_reached(const hk_request *t, void *event)
     return finished;
 }
 
-/* Returns whether the task needs nothing from other ranks now. */
-static inline bool hki_staging_waits_for_gpu(const hk_request *t)
-{
-    const hki_staged *s = t->staged;
-    if (HKI_LIKELY(!s)) return false;
-    return t->kind == HKI_TASK_COLLECTIVE ? !s->windows.running : !s->ready || s->transfer.received;
-}
-
 /* ---- staging_collective.c */
 /* Gives an attached task the signature and first plan of a valid call. Errors are as above. */
 hk_status hki_staging_plan(hk_request *, const hki_call *, hki_wish, int tag, char error[160]);

@@ -5,7 +5,7 @@
 
 #include "diag/log.h"
 #include "os/os.h"
-#include "task/staging.h"
+#include "task/payload.h"
 #include "task/task_queue.h"
 #include "task/task_stats.h"
 
@@ -307,7 +307,7 @@ static bool may_send_first(const hki_channel *ch, hk_request *t)
     const hki_program *g = &t->entry->program;
     const size_t most = t->tasks->routes->port[t->channel]->ops->hold ? HKI_AHEAD : HKI_LEND - 1;
     return t->sends_first ||
-           (g->first_sends && !t->staged && t->tasks->executor != HKI_EVENT &&
+           (g->first_sends && hki_payload_is_direct(t) && t->tasks->executor != HKI_EVENT &&
             t->seq - ch->head->seq <= (uint64_t)AHEAD * HKI_CHANNELS &&
             hki_max(t->in_bytes, t->out_bytes) <= most &&
             hki_channel_temp_bytes(g) <= ch->temp.bytes &&
@@ -391,7 +391,7 @@ void hki_task_run_channel(hki_tasks *tasks, uint32_t channel)
 void hki_task_post(hki_tasks *tasks, hk_request *t)
 {
     hki_channel *ch = &tasks->channels[t->channel];
-    if (hki_stopped(tasks) || tasks->executor == HKI_EVENT || t->staged ||
+    if (hki_stopped(tasks) || tasks->executor == HKI_EVENT || !hki_payload_is_direct(t) ||
         t->seq - ch->head->seq > BATCH * HKI_CHANNELS || !t->entry->program.first_sends ||
         hki_max(t->in_bytes, t->out_bytes) > HKI_AHEAD)
         return hki_task_run_channel(tasks, t->channel);
@@ -487,8 +487,7 @@ void hki_task_pump(hki_tasks *tasks)
         const bool was_blocked = t->started && !t->run.event;
         hki_task_run_channel(tasks, c);
         if (was_blocked && ch->head == t && t->run.steps_done == done && !hki_stopped(tasks) &&
-            tasks->executor != HKI_INLINE && !hki_staging_waits_for_gpu(t) &&
-            !hki_run_ends(&t->run)) {
+            tasks->executor != HKI_INLINE && !hki_payload_is_pending(t) && !hki_run_ends(&t->run)) {
             hki_run_hand_over(&ch->head->run);
             tasks->engine->progress++; /* more may go now: no reason to sleep */
         }
