@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The names of join requests and the contents of offers. */
-#include "bootstrap/join_dir.h"
+#include "comm/recovery/join_dir.h"
 
 #include "base/wire.h"
 

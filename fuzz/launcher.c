@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * What a PMI-1 socket holds when a program starts. The input is tried as all of it, and as the
  * value in a reply that is otherwise right. */
-#include "bootstrap/pmi.h"
+#include "bootstrap/launchers/pmi.h"
 #include "os/os.h"
 
 #include <stdio.h>

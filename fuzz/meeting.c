@@ -2,7 +2,7 @@
  * What a rank is answered where ranks meet. The input comes from the host over a local socket, as
  * it is and after a head that is right, and as the answer to the proof over TCP. */
 #include "bootstrap/handshake.h"
-#include "bootstrap/identity_exchange.h"
+#include "bootstrap/launchers/identity_exchange.h"
 #include "bootstrap/stream.h"
 #include "os/os.h"
 

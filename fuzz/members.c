@@ -5,7 +5,7 @@
  *
  * A rank takes 8 bytes: flags, step, attempt, epoch, its three sets, and a byte that fills their
  * other words. */
-#include "failure/members.h"
+#include "comm/recovery/members.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -6,7 +6,7 @@
  * The first byte chooses the eager limit. Each step then has an action and an argument (see step),
  * and a message of records is followed by its bytes. */
 #include "sim/world.h"
-#include "task/p2p.h"
+#include "task/p2p/p2p.h"
 
 #include <stdlib.h>
 #include <string.h>

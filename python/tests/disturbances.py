@@ -60,12 +60,12 @@ def lag(place):
 
 def lead(place):
     """Releases the ranks that lag, once this one is past the check for failures of its step."""
-    finish = hocket.torch._default_group.finish_collectives
+    finish = hocket.torch.recovery._default_group.finish_collectives
 
     def finish_and_say():
-        hocket.torch._default_group.finish_collectives = finish
+        hocket.torch.recovery._default_group.finish_collectives = finish
         failures = finish()
         say(place + ".led")
         return failures
 
-    hocket.torch._default_group.finish_collectives = finish_and_say
+    hocket.torch.recovery._default_group.finish_collectives = finish_and_say

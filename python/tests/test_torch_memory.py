@@ -23,7 +23,8 @@ import hocket  # noqa: E402
 import hocket.torch as ht  # noqa: E402
 
 pytestmark = pytest.mark.skipif(
-    ht._work._OLD, reason="before torch 2.7 tensors of the latest operations live longer"
+    ht.fallback._work._OLD,
+    reason="before torch 2.7 tensors of the latest operations live longer"
 )
 MANY = 1 << 18
 

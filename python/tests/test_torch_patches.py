@@ -75,8 +75,10 @@ def test_nothing_else_is_patched():
 def test_the_package_has_no_import_cycle():
     def imports(file):
         for node in ast.walk(ast.parse(file.read_text())):
-            if isinstance(node, ast.ImportFrom) and node.level == 1:
-                yield from [node.module] if node.module else (alias.name for alias in node.names)
+            if isinstance(node, ast.ImportFrom) and node.level:
+                module = file.parents[node.level - 1].joinpath(*(node.module or "").split("."))
+                yield from [module, *(module / alias.name for alias in node.names)]
 
-    graph = {file.stem: set(imports(file)) for file in Path(_patches.__file__).parent.glob("*.py")}
-    assert "_native" in list(TopologicalSorter(graph).static_order())
+    package = Path(_patches.__file__).parent
+    graph = {file.with_suffix(""): set(imports(file)) for file in package.rglob("*.py")}
+    assert package / "_native" in list(TopologicalSorter(graph).static_order())

@@ -2,7 +2,7 @@
  * The public functions of a communicator's life: creation, rank, size, errors, abort, destroy. */
 #include "api/check.h"
 
-#include "comm/join.h"
+#include "comm/recovery/join.h"
 #include "comm/lifecycle.h"
 
 #include <errno.h>

@@ -3,9 +3,9 @@
  * they report through hk_last_error(NULL). */
 #include "api/check.h"
 
-#include "comm/join.h"
+#include "comm/recovery/join.h"
 #include "comm/lifecycle.h"
-#include "comm/membership.h"
+#include "comm/recovery/membership.h"
 
 static hk_status refuse(const hk_comm *comm, const char *call, const char *why)
 {

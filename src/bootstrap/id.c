@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Ids are rendezvous addresses that users pass on. The process that creates an id keeps its
  * listening sockets until its communicator is created. */
-#include "bootstrap/launch.h"
+#include "bootstrap/launchers/launch.h"
 #include "bootstrap/rendezvous.h"
 
 #include "base/wire.h"

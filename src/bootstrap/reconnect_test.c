@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * A rank or its bootstrap root pauses before the rank has joined, for longer than the root keeps
  * such a connection. All cases run at once, so the test takes one pause. */
-#include "bootstrap/identity.h"
+#include "bootstrap/launchers/identity.h"
 #include "bootstrap/stream.h"
 #include "os/os.h"
 #include "test.h"

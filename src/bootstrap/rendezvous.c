@@ -4,7 +4,7 @@
 #include "base/wire.h"
 #include "bootstrap/stream.h"
 #include "bootstrap/handshake.h"
-#include "bootstrap/identity_exchange.h"
+#include "bootstrap/launchers/identity_exchange.h"
 #include "diag/log.h"
 #include "os/os.h"
 

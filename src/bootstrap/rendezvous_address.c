@@ -2,7 +2,7 @@
  * Listens at a rendezvous address, or connects to it. */
 #include "bootstrap/rendezvous.h"
 
-#include "bootstrap/identity_exchange.h"
+#include "bootstrap/launchers/identity_exchange.h"
 #include "bootstrap/stream.h"
 #include "diag/log.h"
 #include "os/network.h"

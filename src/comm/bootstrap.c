@@ -3,7 +3,7 @@
  * launcher gives. */
 #include "comm/lifecycle.h"
 
-#include "bootstrap/launch.h"
+#include "bootstrap/launchers/launch.h"
 #include "comm/links.h"
 #include "diag/log.h"
 #include "net/control/query.h"

@@ -2,8 +2,8 @@
  * Creates and frees communicators. The constructors of lifecycle.h determine their members. */
 #include "comm/comm.h"
 
-#include "bootstrap/launch.h"
-#include "comm/membership.h"
+#include "bootstrap/launchers/launch.h"
+#include "comm/recovery/membership.h"
 #include "diag/log.h"
 #include "engine/fence.h"
 

@@ -4,7 +4,7 @@
 #include "comm/comm.h"
 
 #include "plan/reduction.h"
-#include "task/staging.h"
+#include "task/staging/staging.h"
 
 #define LAZY_P2P_TASKS 8 /* with more, each call makes progress on them */
 

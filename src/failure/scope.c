@@ -6,7 +6,7 @@
 #include "failure/failure.h"
 
 #include "os/os.h"
-#include "task/p2p.h"
+#include "task/p2p/p2p.h"
 
 #include <string.h>
 

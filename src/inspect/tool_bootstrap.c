@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Exports the bootstrap connections and a communicator's routes to tools. */
-#include "bootstrap/launch.h"
+#include "bootstrap/launchers/launch.h"
 #include "bootstrap/stream.h"
 #include "comm/lifecycle.h"
 #include "net/control/remote.h"

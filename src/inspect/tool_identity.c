@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Exports the job identity to language bindings. */
-#include "bootstrap/identity.h"
+#include "bootstrap/launchers/identity.h"
 
 HK_API void hk_tool_identity_read(uint32_t rank, uint32_t ranks,
                                   uint8_t identity[HK_TOOL_IDENTITY_BYTES])

@@ -97,7 +97,7 @@ static inline bool hki_op_is_collective(unsigned op)
     return op < HKI_OPS && op != HKI_SEND && op != HKI_RECV && op != HKI_GROUP;
 }
 
-/* A call whose ranks give their own counts can be split: see task/staging_collective.c. */
+/* A call whose ranks give their own counts can be split: see task/staging/staging_collective.c. */
 typedef enum __attribute__((packed)) hki_phase {
     HKI_WHOLE_CALL,
     HKI_COUNTS_ONLY, /* a token takes the place of every transfer */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Fails the tasks that need a lost rank, and leaves the others running (HK_SCOPE_PEER). */
-#include "task/p2p.h"
+#include "task/p2p/p2p.h"
 
 static bool is_p2p(const hk_request *t)
 {

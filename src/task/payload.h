@@ -5,7 +5,7 @@
 #ifndef HKI_PAYLOAD_H
 #define HKI_PAYLOAD_H
 
-#include "task/staging.h"
+#include "task/staging/staging.h"
 
 /* Returns whether the CPU and the transports may access `in` and `out` directly. */
 static inline bool hki_payload_is_direct(const hk_request *t) { return HKI_LIKELY(!t->staged); }

@@ -6,7 +6,7 @@
 #include "engine/engine.h"
 #include "task/event.h"
 #include "task/plan_cache.h"
-#include "task/send_recv.h"
+#include "task/p2p/send_recv.h"
 #include "task/task_record.h"
 
 typedef enum hki_task_kind {

@@ -3,7 +3,7 @@
  * both. Mostly rank 0 sends to all others. */
 #include "stages.h"
 
-#include "task/p2p.h"
+#include "task/p2p/p2p.h"
 
 #include <sys/prctl.h>
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Compiles and exits with 0 only if hocket's declarations of the PMIx ABI match pmix.h. */
-#include "bootstrap/pmix_abi.h"
+#include "bootstrap/launchers/pmix_abi.h"
 
 #if __has_include(<pmix.h>)
 #include <pmix.h>

@@ -2,7 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Shows that the tests notice each missing wait for a CUDA stream.
 
-For each wait in src/task/staging*.c, compiles that file with the call replaced by `true`, links it
+For each wait in src/task/staging/*.c, compiles that file with the call replaced by `true`, links it
 to the tests of stream order, and requires one of them to fail on the mock driver.
 
 usage: remove_waits.py BUILD
@@ -40,7 +40,7 @@ class Site(NamedTuple):
 
 def find_sites(function: str) -> list[Site]:
     sites = []
-    for file in sorted(ROOT.glob("src/task/staging*.c")):
+    for file in sorted(ROOT.glob("src/task/staging/*.c")):
         text = file.read_text()
         for call in re.finditer(rf"(?<!bool )\b{function}\(", text):
             source = f"{text[: call.start()]}REMOVED_WAIT({text[call.end() :]}"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * hk_comm_shrink and hk_comm_grow (src/comm/shrink.c, src/comm/grow.c, src/failure/members.c) in a
+ * hk_comm_shrink and hk_comm_grow (src/comm/recovery) in a
  * training loop. Ranks keep their first numbers, and a set of ranks is a bit mask. Checks that
  *   - two sides of a partition never both complete a step, and no step is lost;
  *   - all members enter a step with the same history;

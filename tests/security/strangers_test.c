@@ -5,7 +5,7 @@
 #include "processes.h"
 
 #include "bootstrap/handshake.h"
-#include "bootstrap/launch.h"
+#include "bootstrap/launchers/launch.h"
 #include "engine/engine.h"
 #include "os/os.h"
 

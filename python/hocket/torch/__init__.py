@@ -18,7 +18,7 @@ import torch.distributed as dist
 
 from ._compile import leave_alone
 from ._create import create
-from ._fault_tolerant import FaultTolerant
+from .recovery._fault_tolerant import FaultTolerant
 from ._group import Options, backend_of
 from ._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
 from ._launcher import extend_rendezvous

@@ -7,9 +7,10 @@ from typing import Any
 
 import torch.distributed as dist
 
-from . import _diagnosis, _gpu, _lifetime, _patches, _python_group, _reconfigure
+from . import _diagnosis, _gpu, _lifetime, _patches, _reconfigure
 from ._connect import connect
 from ._group import Group, Joined
+from .fallback import _python_group
 
 
 def is_idle_nccl(backend: str) -> bool:

@@ -23,9 +23,9 @@ from .. import _bootstrap
 from .._comm import Comm
 from .._library import library
 from . import _diagnosis, _patches
-from ._default_group import must_join
 from ._errors import BY_STATUS
 from ._replace import _wanted
+from .recovery._default_group import must_join
 
 _TORCH_VARIABLES = ("RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT")
 _LAUNCHER_VARIABLES = ("SLURM_PROCID", "OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK")

@@ -27,9 +27,9 @@ from . import (
     _sparse,
 )
 from ._background import THREAD_NAME, BackgroundRequest
-from ._collectives import _block
 from ._errors import BY_STATUS, Invalid
 from ._group import Group, Joined
+from .fallback._collectives import _block
 
 extension: Any = _build.load_cached()
 

@@ -18,7 +18,7 @@ from torch import Tensor
 from .._library import library
 from .._tables import BOOLEAN_OPS, CODES, SIZES, Op
 from ._errors import BY_STATUS, Invalid, Unsupported
-from ._guards import USE_NATIVE
+from .fallback._guards import USE_NATIVE
 
 Post = Callable[[], None]
 

@@ -6,7 +6,7 @@
 #define TEST_TRANSCRIPT_H
 
 #include "sim/world.h"
-#include "task/p2p.h"
+#include "task/p2p/p2p.h"
 #include "test.h"
 
 enum { SLOT_BYTES = 64, TRANSCRIPT_BYTES = 1 << 16 };

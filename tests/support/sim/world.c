@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "sim/world.h"
 
-#include "task/p2p.h"
+#include "task/p2p/p2p.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -88,7 +88,7 @@ static void say_records(hki_world *w, const uint8_t *data, size_t bytes)
     say(w, "\n");
 }
 
-/* Decodes the point-to-point messages of task/p2p.h. */
+/* Decodes the point-to-point messages of task/p2p/p2p.h. */
 static void sent(void *arg, const hki_sim_message *m)
 {
     hki_world *w = arg;

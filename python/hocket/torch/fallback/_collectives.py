@@ -1,0 +1,845 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What torch.distributed asks of a group, operation by operation, on a hocket communicator.
+
+Each method checks its tensors, finds the memory, issues one operation of the library and returns a
+Work. ``opts.asyncOp`` False (torch 2.6 or later, when the caller does not want a Work) runs it to
+its end at once. Ranks are ranks of the group; T is a tensor, LT a list of them, LLT a list of
+lists. Errors in the arguments are raised here and break nothing; failures come out of the Work, or
+of the call that runs to its end.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
+from datetime import timedelta
+from types import GeneratorType
+from typing import Any, NoReturn
+
+import torch
+from torch import Tensor
+from torch._C import _distributed_c10d as _c10d
+
+from ..._handle import Handle, Request
+from ..._library import Options
+from ..._tables import CODES
+from .. import _callbacks, _patches, _sparse
+from .._background import BackgroundRequest
+from .._errors import Invalid
+from ._guards import Form, guarded, unsupported
+from .._messages import ANY_SOURCE
+from .._tensors import (
+    MAX,
+    NUMBERS,
+    OPS,
+    SUM,
+    Post,
+    alike,
+    check,
+    joined,
+    movable,
+    reduction,
+    sizes,
+    source,
+    spread,
+    storages,
+    target,
+    writable,
+)
+from ._work import (
+    DONE,
+    HocketWork,
+    event,
+    finish_in_background,
+    for_reducer,
+    register_in_flight,
+    work,
+)
+
+LT = list[Tensor]
+LLT = list[list[Tensor]]
+_AllreduceOptions = _c10d.AllreduceOptions
+_SUM, _HK_SUM = _c10d.ReduceOp.SUM, OPS[SUM]
+_STRIDED = torch.strided
+_profiled: Callable[[], bool] = torch.autograd._profiler_enabled  # type: ignore[attr-defined]
+_PLAIN = {torchs: ours for torchs, ours in OPS.items() if torchs <= MAX}  # for all NUMBERS
+
+
+def _us(limit: timedelta) -> int:
+    return max(int(limit.total_seconds() * 1e6), 1)
+
+
+def _block() -> Any:
+    """The generator that torch's _coalescing_manager is, if that has called start_coalescing."""
+    generator = getattr(_patches.locals_of("coalescing", 3).get("self"), "gen", None)
+    return generator if isinstance(generator, GeneratorType) else None
+
+
+def _counts_joined_ranks() -> bool:
+    """Returns whether DDP's join made this all_reduce call to get the divisor of the gradients."""
+    joinable = _patches.locals_of("join", 9).get("joinable")  # a few decorators lie between
+    return not getattr(joinable, "_divide_by_initial_world_size", True)
+
+
+def _with_tag(options: int | None, tag: int, keep: list[Any]) -> int | None:
+    """Returns the address of hk_options that are like these, but have that tag."""
+    if not tag:
+        return options
+    tagged = Options(ctypes.sizeof(Options))
+    if options:
+        ctypes.memmove(ctypes.addressof(tagged), options, ctypes.sizeof(Options))
+    tagged.tag = tag
+    keep.append(tagged)
+    return ctypes.addressof(tagged)
+
+
+class _OptionsAddress(int):
+    """The address of an hk_options that lives as long as this number does."""
+
+    def __new__(cls, timeout_us: int, tag: int = 0) -> _OptionsAddress:
+        options = Options(ctypes.sizeof(Options), timeout_us)
+        options.tag = tag
+        address = super().__new__(cls, ctypes.addressof(options))
+        address.options = options
+        return address
+
+
+class Collectives:
+    """The operations. ``_begin`` must have been called. May be used from several threads."""
+
+    _handle: Handle
+    _buckets: Any  # _shared_storage.Buckets where DDP's are to be registered
+    _title = "hocket"  # of events under a profiler
+
+    def _begin(self, handle: Handle, like_gloo: bool) -> None:
+        self._handle, self._like_gloo = handle, like_gloo
+        self._order = _callbacks.IssueOrder(handle)
+        self._rank, self._size = handle.rank, handle.ranks
+        self._count = 0
+        self._limits: dict[int, _OptionsAddress] = {}
+        self._tags: dict[int, _OptionsAddress] = {}
+        self._local = threading.local()
+        self._collecting = 0  # threads between start_coalescing and end_coalescing
+        self._in_flight: deque[Request] = deque()  # asynchronous collectives, for barrier
+        self._in_flight_lock = threading.Lock()
+        hold = handle.lib.hold
+        self._point_to_point = (hold.hk_send, hold.hk_recv, hold.hk_recv_max)
+        self._all_reduce = hold.hk_all_reduce
+
+    def _limited(self, us: int) -> int:
+        """The address of hk_options with that time limit and nothing else."""
+        o = self._limits.get(us)
+        if o is None:
+            if len(self._limits) > 1000:
+                self._limits = {}
+            o = self._limits[us] = _OptionsAddress(us)
+        return o
+
+    def _options(self, opts: Any) -> int | None:
+        """hk_options for a call, or None: those of the communicator."""
+        limit = opts if isinstance(opts, timedelta) else getattr(opts, "timeout", None)
+        return None if limit is None or limit.days < 0 else self._limited(_us(limit))
+
+    def _go(
+        self,
+        opts: Any,
+        function: Callable[..., int],
+        call: tuple[Any, ...],
+        result: LT,
+        keep: Any = None,
+        post: Post | None = None,
+        options: int | None = -1,
+        source: Any = None,
+        inputs: LT | None = None,
+        name: str = "",
+    ) -> HocketWork:
+        """Issues, or with asyncOp False runs, one operation.
+
+        Under a profiler it is seen as hocket:all_reduce and so on, with the shapes of ``inputs``
+        (None: of ``result``).
+        """
+        if options == -1:
+            options = self._options(opts)
+        if not _profiled():
+            return self._issue(opts, function, call, result, keep, post, options, source)
+        name = name or function.__name__.removeprefix("hk_").removesuffix("_v")
+        with event(f"{self._title}:{name}", result if inputs is None else inputs):
+            return self._issue(opts, function, call, result, keep, post, options, source)
+
+    def _issue(
+        self,
+        opts: Any,
+        function: Callable[..., int],
+        call: tuple[Any, ...],
+        result: LT,
+        keep: Any,
+        post: Post | None,
+        options: int | None,
+        source: Any,
+    ) -> HocketWork:
+        self._count += 1
+        collected = self._collected() if self._collecting else None
+        if collected is not None:
+            collected.append(((function, *call, options), storages(keep), post, result))
+            return work(None, result, source)
+        is_async = getattr(opts, "asyncOp", True)
+        if is_async or _callbacks.program_key:
+            is_collective, kept = function not in self._point_to_point, [storages(keep)]
+            with self._order.lock:
+                if is_collective:
+                    options = _with_tag(options, self._order.next_tag(), kept)
+                request = self._handle.submit(
+                    function, *call, options=options, keep=kept, post=post
+                )
+            if is_async:
+                self._track(request, result, is_collective)
+            else:
+                request.wait()
+            return work(request, result, source, None if is_collective else self)
+        self._handle.call(function, *call, options=options, keep=(keep, result))
+        if post is not None:
+            post()
+        return work(None, result, source)
+
+    def _track(self, request: Request, result: LT, collective: bool) -> None:
+        """Makes an asynchronous operation known to wait_tensor, and a collective to barrier."""
+        register_in_flight(request, result)
+        if request.needs_post():
+            finish_in_background(request)
+        if collective:
+            request.is_collective = True
+            with self._in_flight_lock:
+                while self._in_flight and self._in_flight[0].done:
+                    self._in_flight.popleft()
+                self._in_flight.append(request)
+
+    def _call(self, name: str) -> Callable[..., int]:
+        return getattr(self._handle.lib.hold, name)
+
+    def _type(self, t: Tensor) -> tuple[int, int]:
+        """Like movable(). In Gloo's place, an operation without data has one type on all ranks."""
+        return (CODES["u8"], 1) if self._like_gloo and not t.numel() else movable(t)
+
+    def _reduction(self, opts: Any, t: Tensor, what: str, count: int) -> tuple[int, int, int]:
+        """Likewise for reduction(), in an operation of ``count`` elements."""
+        checked = reduction(opts.reduceOp, t, what)
+        return (CODES["u8"], 1, _HK_SUM) if self._like_gloo and not count else checked
+
+    def _own_count_type(self, tensors: Sequence[Tensor], what: str) -> tuple[int, int]:
+        """Checks the tensors of a collective in which ranks give their own counts.
+
+        In Gloo's place it moves bytes, because a rank without data need not know the others' type.
+        """
+        if not self._like_gloo:
+            alike(tensors, what)
+            return movable(tensors[0])
+        for t in tensors:
+            check(t, what)
+        filled = [t for t in tensors if t.numel()]
+        alike(filled, what)
+        return CODES["u8"], filled[0].element_size() if filled else 1
+
+    def _by_blocks(self, name: str, counts: list[int], parts: int) -> tuple[Any, Any, Any]:
+        """Returns the function, or its vector variant if the counts differ, its count arguments,
+        and the array that these point to.
+        """
+        if len(set(counts)) == 1:
+            return self._call(name), (counts[0] * parts,), None
+        array, place = sizes(counts, parts)
+        return self._call(name + "_v"), (place, None), array
+
+    # ---- Reductions
+
+    @guarded("all_reduce", tensors=Form.SINGLE_OR_LIST)
+    def allreduce(self, tensors: LT | Tensor, opts: Any = None) -> HocketWork:
+        """In place."""
+        if type(tensors) is not list:
+            tensors = [tensors] if isinstance(tensors, Tensor) else list(tensors)
+        if opts is None:
+            opts = _AllreduceOptions()
+        t = tensors[0]
+        code = NUMBERS.get(t.dtype)
+        op = _HK_SUM if opts.reduceOp == _SUM else _PLAIN.get(opts.reduceOp.op.value)
+        if (
+            code is None
+            or op is None
+            or len(tensors) != 1
+            or not t.is_cpu
+            or t.layout is not _STRIDED
+            or not t.is_contiguous()
+            or t.is_neg()
+            or not t.numel()
+        ):
+            return self._allreduce_any(tensors, opts)
+        at = t.data_ptr()
+        is_async = getattr(opts, "asyncOp", True)
+        if self._collecting or is_async or _callbacks.program_key or _profiled():
+            if self._buckets is not None and is_async:
+                self._buckets.see(t)
+            count = t.numel()
+            issued = self._go(opts, self._all_reduce, (at, at, count, code, op), tensors, t)
+            return for_reducer(issued) if count == 1 and _counts_joined_ranks() else issued
+        # The commonest call, as short as it can be: a small all_reduce is mostly interpreter.
+        limit = opts.timeout
+        self._count += 1
+        self._handle.call(
+            self._all_reduce,
+            at,
+            at,
+            t.numel(),
+            code,
+            op,
+            options=None if limit.days < 0 else self._limited(_us(limit)),
+            keep=t,
+        )
+        return DONE
+
+    def _allreduce_any(self, tensors: LT, opts: Any) -> HocketWork:
+        t = tensors[0]
+        if len(tensors) != 1:
+            # Gloo also reduces across a list of like tensors, and rejects any other list.
+            if all(u.dtype is t.dtype and u.shape == t.shape for u in tensors):
+                feature = f"{len(tensors)} entries in 'tensors'"
+                remedy = "call allreduce_coalesced to reduce each by itself"
+                raise unsupported(self._rank, "all_reduce", feature, remedy)
+            return self.allreduce_coalesced(tensors, opts)
+        if t.is_sparse:
+            finish = _sparse.start(self, tensors, opts)
+            if not getattr(opts, "asyncOp", True):
+                finish()
+                return work(None, tensors)
+            request = BackgroundRequest(self._handle, finish)
+            self._track(request, tensors, True)
+            return work(request, tensors)
+        call, keep, post = self._reduced(t, opts, "all_reduce")
+        return self._go(opts, self._all_reduce, call, tensors, keep, post)
+
+    def _reduced(self, t: Tensor, opts: Any, what: str) -> tuple[tuple[Any, ...], Any, Post | None]:
+        check(t, what)
+        code, parts, op = self._reduction(opts, t, what, t.numel())
+        x, post = target(t, True, what)
+        return (x.data_ptr(), x.data_ptr(), x.numel() * parts, code, op), x, post
+
+    @guarded("all_reduce_coalesced", tensors=Form.LIST)
+    def allreduce_coalesced(self, tensors: LT, opts: Any = None) -> HocketWork:
+        """Each in place, all at once."""
+        opts = opts if opts is not None else _c10d.AllreduceCoalescedOptions()
+        options = self._options(opts)
+        calls, keep, posts = [], [], []
+        for t in tensors:
+            call, x, post = self._reduced(t, opts, "all_reduce")
+            calls.append((self._all_reduce, *call, options))
+            keep.append(x)
+            posts.append(post)
+        return self._together(opts, calls, keep, posts, tensors, tensors, "hk_all_reduce")
+
+    def _together(
+        self,
+        opts: Any,
+        calls: list[tuple[Any, ...]],
+        keep: Any,
+        posts: Sequence[Post | None],
+        result: LT,
+        inputs: LT,
+        name: str = "",
+    ) -> HocketWork:
+        """Several operations behind one Work.
+
+        Without a ``name`` a profiler has seen each of them already.
+        """
+        some = [p for p in posts if p is not None]
+
+        def after() -> None:
+            for p in some:
+                p()
+
+        self._count += len(calls)
+        collected = self._collected() if self._collecting else None
+        if collected is not None:
+            collected.extend((call, None, None, []) for call in calls[1:])
+            collected.append((calls[0], storages((keep, result)), after if some else None, result))
+            return work(None, result)
+        with (
+            event(f"{self._title}:{name.removeprefix('hk_')}", inputs)
+            if name and _profiled()
+            else nullcontext()
+        ):
+            kept = [storages((keep, result))]
+            is_collective = all(call[0] not in self._point_to_point for call in calls)
+            with self._order.lock:
+                if is_collective and (tag := self._order.next_tag()):
+                    calls = [(*call, _with_tag(options, tag, kept)) for *call, options in calls]
+                request = self._handle.submit_group(calls, keep=kept, post=after if some else None)
+            if not getattr(opts, "asyncOp", True):
+                request.wait()
+            else:
+                self._track(request, result, is_collective)
+        return work(request, result, None, None if is_collective else self)
+
+    @guarded("reduce", tensors=Form.SINGLE)
+    def reduce(self, tensors: LT | Tensor, opts: Any = None) -> HocketWork:
+        """In place on the root; the others' tensors stay as they are."""
+        t = tensors if isinstance(tensors, Tensor) else tensors[0]
+        opts = opts if opts is not None else _c10d.ReduceOptions()
+        check(t, "reduce")
+        writable(t, "reduce")  # on every rank alike: else the others would be left in it
+        code, parts, op = self._reduction(opts, t, "reduce", t.numel())
+        root = opts.rootRank
+        x, post = target(t, True, "reduce") if root == self._rank else (source(t), None)
+        call = (
+            x.data_ptr(),
+            x.data_ptr() if root == self._rank else 0,
+            x.numel() * parts,
+            code,
+            op,
+            root,
+        )
+        return self._go(opts, self._call("hk_reduce"), call, [t], x, post)
+
+    @guarded("reduce_scatter", output_tensors=Form.LIST_OF_ONE, input_tensors=Form.ONE_LIST)
+    def reduce_scatter(self, outs: LT, ins: LLT, opts: Any = None) -> HocketWork:
+        """outs[0] becomes the reduction of ins[0][this rank]; the parts may differ in size."""
+        opts = opts if opts is not None else _c10d.ReduceScatterOptions()
+        parts, out = ins[0], outs[0]
+        self._parts(parts, "reduce_scatter")
+        alike([out, *parts], "reduce_scatter")
+        counts = [t.numel() for t in parts]
+        if out.numel() != counts[self._rank]:
+            raise Invalid(
+                f"rank {self._rank}: reduce_scatter: the output has {out.numel()} elements, "
+                f"this rank's part {counts[self._rank]}"
+            )
+        code, of, op = self._reduction(opts, out, "reduce_scatter", sum(counts))
+        at, held = joined(parts)
+        y, post = target(out, False, "reduce_scatter")
+        function, blocks, array = self._by_blocks("hk_reduce_scatter", counts, of)
+        call = (at, y.data_ptr(), *blocks, code, op)
+        return self._go(opts, function, call, outs, (held, y, array), post, inputs=parts)
+
+    @guarded("reduce_scatter_tensor", output=Form.TENSOR, input=Form.TENSOR)
+    def reduce_scatter_single(self, out: Tensor, in_: Tensor, opts: Any = None) -> HocketWork:
+        """out becomes chunk ``rank`` of the reduction of in_, both taken as flat."""
+        opts = opts if opts is not None else _c10d.ReduceScatterOptions()
+        call, keep, post = self._reduce_scattered(out, in_, opts)
+        return self._go(
+            opts, self._call("hk_reduce_scatter"), call, [out], keep, post, inputs=[in_]
+        )
+
+    def _reduce_scattered(
+        self, out: Tensor, in_: Tensor, opts: Any
+    ) -> tuple[tuple[Any, ...], Any, Post | None]:
+        alike([out, in_], "reduce_scatter_tensor")
+        self._whole(in_, out, "reduce_scatter_tensor", "input", "output")
+        code, of, op = self._reduction(opts, out, "reduce_scatter_tensor", out.numel())
+        x = source(in_)
+        y, post = target(out, False, "reduce_scatter_tensor")
+        return (x.data_ptr(), y.data_ptr(), y.numel() * of, code, op), (x, y), post
+
+    @guarded("reduce_scatter_tensor", outputs=Form.LIST, inputs=Form.LIST)
+    def reduce_scatter_single_coalesced(self, outs: LT, ins: LT, opts: Any = None) -> HocketWork:
+        """Pairwise."""
+        opts = opts if opts is not None else _c10d.ReduceScatterOptions()
+        return self._pairs(
+            "hk_reduce_scatter",
+            [self._reduce_scattered(o, i, opts) for o, i in zip(outs, ins)],
+            outs,
+            ins,
+            opts,
+        )
+
+    def _pairs(
+        self,
+        name: str,
+        issued: list[tuple[tuple[Any, ...], Any, Post | None]],
+        outs: LT,
+        ins: LT,
+        opts: Any,
+    ) -> HocketWork:
+        if len(outs) != len(ins):
+            raise Invalid(
+                f"rank {self._rank}: {name.removeprefix('hk_')}: "
+                f"{len(outs)} outputs for {len(ins)} inputs"
+            )
+        options, function = self._options(opts), self._call(name)
+        if len(issued) == 1:
+            call, keep, post = issued[0]
+            return self._go(opts, function, call, outs, keep, post, inputs=ins)
+        return self._together(
+            opts,
+            [(function, *call, options) for call, _, _ in issued],
+            [k for _, k, _ in issued],
+            [p for _, _, p in issued],
+            outs,
+            ins,
+            name,
+        )
+
+    # ---- Movement
+
+    def _parts(self, tensors: Sequence[Tensor], what: str) -> None:
+        if len(tensors) != self._size:
+            raise Invalid(
+                f"rank {self._rank}: {what}: a list of {len(tensors)} tensors for {self._size} "
+                "ranks"
+            )
+
+    def _whole(self, whole: Tensor, part: Tensor, what: str, of_whole: str, of_part: str) -> None:
+        if whole.numel() != part.numel() * self._size:
+            raise Invalid(
+                f"rank {self._rank}: {what}: the {of_whole} has {whole.numel()} elements, "
+                f"it needs {self._size} times the "
+                f"{part.numel()} of the {of_part}"
+            )
+
+    def _own_size(self, t: Tensor, of_all: LT, what: str, side: str, other: str) -> None:
+        if t.numel() != of_all[self._rank].numel():
+            raise Invalid(
+                f"rank {self._rank}: {what}: the {side} has {t.numel()} elements, "
+                f"this rank's {other} {of_all[self._rank].numel()}"
+            )
+
+    @guarded("broadcast", tensors=Form.SINGLE)
+    def broadcast(self, tensors: LT | Tensor, opts: Any = None) -> HocketWork:
+        """In place."""
+        t = tensors if isinstance(tensors, Tensor) else tensors[0]
+        root = 0
+        if isinstance(opts, int):
+            root, opts = opts, None
+        elif opts is not None:
+            root = opts.rootRank
+        check(t, "broadcast")
+        writable(t, "broadcast")
+        code, parts = self._type(t)
+        x, post = (source(t), None) if root == self._rank else target(t, False, "broadcast")
+        at = x.data_ptr()
+        return self._go(
+            opts, self._call("hk_broadcast"), (at, at, x.numel() * parts, code, root), [t], x, post
+        )
+
+    @guarded("all_gather", output_tensors=Form.ONE_LIST, input_tensors=Form.LIST_OF_ONE)
+    def allgather(self, outs: LLT, ins: LT, opts: Any = None) -> HocketWork:
+        """outs[0][r] becomes rank r's ins[0]; sizes may differ between ranks."""
+        into, t = outs[0], ins[0]
+        self._parts(into, "all_gather")
+        alike([t, *into], "all_gather")
+        self._own_size(t, into, "all_gather", "input", "output")
+        counts = [o.numel() for o in into]
+        code, parts = movable(t) if any(counts) else self._type(t)
+        x = source(t)
+        at, held, post = spread(into, "all_gather")
+        function, blocks, array = self._by_blocks("hk_all_gather", counts, parts)
+        call = (x.data_ptr(), at, *blocks, code)
+        return self._go(opts, function, call, into, (x, held, array), post, inputs=ins)
+
+    @guarded("all_gather_coalesced", output_lists=Form.LISTS, input_list=Form.LIST)
+    def allgather_coalesced(self, outs: LLT, ins: LT, opts: Any = None) -> HocketWork:
+        """outs[r][i] becomes rank r's ins[i]."""
+        flat = [t for of_rank in outs for t in of_rank]
+        calls, keep, posts = [], [], []
+        options, function = self._options(opts), self._call("hk_all_gather")
+        for i, t in enumerate(ins):
+            into = [of_rank[i] for of_rank in outs]
+            self._parts(into, "all_gather_coalesced")
+            alike([t, *into], "all_gather_coalesced")
+            if any(o.numel() != t.numel() for o in into):
+                raise Invalid(
+                    f"rank {self._rank}: all_gather_coalesced: "
+                    f"outputs of another size than input {i}"
+                )
+            code, parts = self._type(t)
+            x = source(t)
+            at, held, post = spread(into, "all_gather_coalesced")
+            calls.append((function, x.data_ptr(), at, t.numel() * parts, code, options))
+            keep.append((x, held))
+            posts.append(post)
+        return self._together(opts, calls, keep, posts, flat, ins, "hk_all_gather")
+
+    @guarded("all_gather_into_tensor", output=Form.TENSOR, input=Form.TENSOR)
+    def all_gather_single(self, out: Tensor, in_: Tensor, opts: Any = None) -> HocketWork:
+        """out becomes every rank's in_ in rank order, both taken as flat."""
+        call, keep, post = self._gathered(out, in_)
+        return self._go(opts, self._call("hk_all_gather"), call, [out], keep, post, inputs=[in_])
+
+    def _gathered(self, out: Tensor, in_: Tensor) -> tuple[tuple[Any, ...], Any, Post | None]:
+        alike([out, in_], "all_gather_into_tensor")
+        self._whole(out, in_, "all_gather_into_tensor", "output", "input")
+        code, parts = self._type(in_)
+        x = source(in_)
+        y, post = target(out, False, "all_gather_into_tensor")
+        return (x.data_ptr(), y.data_ptr(), x.numel() * parts, code), (x, y), post
+
+    @guarded("all_gather_into_tensor", outputs=Form.LIST, inputs=Form.LIST)
+    def all_gather_single_coalesced(self, outs: LT, ins: LT, opts: Any = None) -> HocketWork:
+        """Pairwise."""
+        return self._pairs(
+            "hk_all_gather", [self._gathered(o, i) for o, i in zip(outs, ins)], outs, ins, opts
+        )
+
+    @guarded("gather", output_tensors=Form.ONE_LIST, input_tensors=Form.LIST_OF_ONE)
+    def gather(self, outs: LLT, ins: LT, opts: Any = None) -> HocketWork:
+        """On the root outs[0][r] becomes rank r's ins[0]; outs is empty elsewhere. Sizes may differ
+        between ranks.
+        """
+        opts = opts if opts is not None else _c10d.GatherOptions()
+        t, root = ins[0], opts.rootRank
+        code, parts = self._own_count_type([t, *(outs[0] if root == self._rank else ())], "gather")
+        x, at, held, post, into = source(t), 0, None, None, []
+        array, place = None, None
+        if root == self._rank:
+            into = outs[0]
+            self._parts(into, "gather")
+            self._own_size(t, into, "gather", "input", "output")
+            at, held, post = spread(into, "gather")
+            array, place = sizes([o.numel() for o in into], parts)
+        return self._go(
+            opts,
+            self._call("hk_gather_v"),
+            (x.data_ptr(), t.numel() * parts, at, place, None, code, root),
+            into,
+            (x, held, array),
+            post,
+            inputs=ins,
+        )
+
+    @guarded("scatter", output_tensors=Form.LIST_OF_ONE, input_tensors=Form.ONE_LIST)
+    def scatter(self, outs: LT, ins: LLT, opts: Any = None) -> HocketWork:
+        """outs[0] becomes the root's ins[0][this rank]; ins is empty elsewhere. Sizes may differ
+        between ranks.
+        """
+        opts = opts if opts is not None else _c10d.ScatterOptions()
+        out, root, at, held = outs[0], opts.rootRank, 0, None
+        array, place = None, None
+        blocks = ins[0] if root == self._rank else []
+        code, parts = self._own_count_type([out, *blocks], "scatter")
+        if root == self._rank:
+            self._parts(ins[0], "scatter")
+            self._own_size(out, ins[0], "scatter", "output", "input")
+            at, held = joined(ins[0])
+            array, place = sizes([i.numel() for i in ins[0]], parts)
+        y, post = target(out, False, "scatter")
+        return self._go(
+            opts,
+            self._call("hk_scatter_v"),
+            (at, place, None, y.data_ptr(), y.numel() * parts, code, root),
+            outs,
+            (held, y, array),
+            post,
+            inputs=[t for of_root in ins for t in of_root],
+        )
+
+    @guarded("all_to_all_single", output=Form.TENSOR, input=Form.TENSOR)
+    def all_to_all_single(
+        self,
+        out: Tensor,
+        in_: Tensor,
+        out_splits: list[int],
+        in_splits: list[int],
+        opts: Any = None,
+    ) -> HocketWork:
+        """Rows of dimension 0, split evenly or as given: part q of in_ goes to rank q, part q of
+        out is from it.
+        """
+        code, parts = self._own_count_type([out, in_], "all_to_all_single")
+        x = source(in_)
+        y, post = target(out, False, "all_to_all_single")
+        # With Gloo, other ranks may pass split sizes where this one does not.
+        if not (self._like_gloo or out_splits or in_splits) and x.numel() == y.numel():
+            self._rows(x, [], "input")
+            call = (x.data_ptr(), y.data_ptr(), x.numel() // self._size * parts, code)
+            return self._go(
+                opts, self._call("hk_all_to_all"), call, [out], (x, y), post, inputs=[in_]
+            )
+        sent, sent_at = sizes(self._rows(x, in_splits, "input"), parts)
+        got, got_at = sizes(self._rows(y, out_splits, "output"), parts)
+        call = (x.data_ptr(), sent_at, None, y.data_ptr(), got_at, None, code)
+        return self._go(
+            opts, self._call("hk_all_to_all_v"), call, [out], (x, y, sent, got), post, inputs=[in_]
+        )
+
+    def _rows(self, t: Tensor, splits: list[int], side: str) -> list[int]:
+        """Elements for each rank."""
+        rows = t.size(0) if t.dim() else 1
+        if not splits:
+            if rows % self._size:
+                raise Invalid(
+                    f"rank {self._rank}: all_to_all_single: {rows} rows of the {side} are not "
+                    f"split evenly by {self._size} ranks"
+                )
+            return [t.numel() // self._size] * self._size
+        if len(splits) != self._size or sum(splits) != rows:
+            raise Invalid(
+                f"rank {self._rank}: all_to_all_single: the {side}'s splits {splits} are to be "
+                f"{self._size} numbers with sum {rows}"
+            )
+        return [s * (t.numel() // rows if rows else 0) for s in splits]
+
+    @guarded("all_to_all", output_tensors=Form.LIST, input_tensors=Form.LIST)
+    def alltoall(self, outs: LT, ins: LT, opts: Any = None) -> HocketWork:
+        """ins[q] goes to rank q, outs[q] is from it; sizes may differ."""
+        self._parts(outs, "all_to_all")
+        self._parts(ins, "all_to_all")
+        code, parts = self._own_count_type([*outs, *ins], "all_to_all")
+        from_, held = joined(ins)
+        to, room, post = spread(outs, "all_to_all")
+        sent, sent_at = sizes([t.numel() for t in ins], parts)
+        got, got_at = sizes([t.numel() for t in outs], parts)
+        call = (from_, sent_at, None, to, got_at, None, code)
+        return self._go(
+            opts,
+            self._call("hk_all_to_all_v"),
+            call,
+            outs,
+            (held, room, sent, got),
+            post,
+            inputs=ins,
+        )
+
+    @guarded("barrier")
+    def barrier(self, opts: Any = None, timeout: timedelta | None = None) -> HocketWork:
+        """Finished when every rank has entered, and this rank's earlier collectives are."""
+        with self._in_flight_lock:
+            earlier = [request for request in self._in_flight if not request.done]
+
+        def complete_earlier() -> None:
+            # Every rank has called these by now, so only their data is outstanding.
+            for request in earlier:
+                request.wait()
+
+        opts = opts if opts is not None else timeout
+        post = complete_earlier if earlier else None
+        return self._go(opts, self._call("hk_barrier"), (), [], post=post)
+
+    # ---- Point to point
+
+    @guarded("send", tensors=Form.SINGLE)
+    def send(self, tensors: LT | Tensor, dst: int, tag: int = 0) -> HocketWork:
+        """Matched in order by (source, tag)."""
+        t = tensors if isinstance(tensors, Tensor) else tensors[0]
+        check(t, "send")
+        code, parts = movable(t)
+        x = source(t)
+        call = (x.data_ptr(), x.numel() * parts, code, dst)
+        return self._go(None, self._call("hk_send"), call, [t], x, options=self._tagged(tag))
+
+    @guarded("recv", tensors=Form.SINGLE)
+    def recv(self, tensors: LT | Tensor, src: int, tag: int = 0) -> HocketWork:
+        """Fills the tensor."""
+        t = tensors if isinstance(tensors, Tensor) else tensors[0]
+        function, call, y, post = self._receive(t, src)
+        options = self._tagged(tag)
+        return self._go(None, function, call, [t], y, post, options, source=src, name="recv")
+
+    def _receive(self, t: Tensor, src: int) -> tuple[Any, tuple[Any, ...], Tensor, Post | None]:
+        """With Gloo a message may be shorter, and leaves the rest of the tensor as it is."""
+        check(t, "recv")
+        code, parts = movable(t)
+        y, post = target(t, self._like_gloo, "recv")
+        call = (y.data_ptr(), y.numel() * parts, code, src)
+        if self._like_gloo:
+            return self._call("hk_recv_max"), (*call, None), y, post
+        return self._call("hk_recv"), call, y, post
+
+    @guarded("recv", tensors=Form.SINGLE)
+    def recv_anysource(self, tensors: LT | Tensor, tag: int = 0) -> HocketWork:
+        """From whoever is first; the Work's source_rank() tells."""
+        t = tensors if isinstance(tensors, Tensor) else tensors[0]
+        function, call, y, post = self._receive(t, ANY_SOURCE)
+        found = ctypes.c_int(-1)
+        self._tagged(tag)  # is it one?
+        options = Options(ctypes.sizeof(Options))
+        options.tag, options.source = tag, ctypes.addressof(found)
+        return self._go(
+            None,
+            function,
+            call,
+            [t],
+            (y, found, options),
+            post,
+            options=ctypes.addressof(options),
+            source=found,
+            name="recvAnySource",
+        )
+
+    def _tagged(self, tag: int) -> int | None:
+        """hk_options with a tag."""
+        if not tag:
+            return None
+        o = self._tags.get(tag)
+        if o is None:
+            if len(self._tags) > 4096:
+                self._tags = {}
+            if not -1 << 31 <= tag < 1 << 31:  # ctypes would cut it off
+                raise Invalid(f"rank {self._rank}: tag {tag} does not fit into 32 bits")
+            o = self._tags[tag] = _OptionsAddress(0, tag)
+        return o
+
+    # ---- Several operations as one
+
+    def _collected(self) -> list[Any] | None:
+        """What this thread collects.
+
+        None: nothing, also when an error ended torch's with block, which then does not call
+        end_coalescing.
+        """
+        collected = getattr(self._local, "collected", None)
+        if (
+            collected is not None
+            and self._local.block is not None
+            and self._local.block.gi_frame is None
+        ):
+            self._collect_no_more()
+            return None
+        return collected
+
+    def _collect_no_more(self) -> None:
+        self._local.collected = self._local.block = None
+        self._collecting -= 1
+
+    def start_coalescing(self, device: Any = None) -> None:
+        """Operations of this thread are collected from here on."""
+        if self._collected() is None:
+            self._collecting += 1
+        self._local.collected, self._local.block = [], _block()
+
+    def end_coalescing(self, device: Any = None) -> HocketWork:
+        """Issues what was collected, together; the Work stands for all."""
+        collected = self._collected()
+        if collected is None:
+            raise Invalid(f"rank {self._rank}: end_coalescing without start_coalescing")
+        self._collect_no_more()
+        if not collected:  # as when torch aborts the group
+            return work(None, [])
+        result = [t for *_, tensors in collected for t in tensors]
+        return self._together(
+            None,
+            [call for call, *_ in collected],
+            [keep for _, keep, *_ in collected],
+            [post for _, _, post, _ in collected],
+            result,
+            [],
+        )
+
+    # ---- Methods that would crash in torch's base class, which has no store and no backends
+
+    def split_group(self, *args: Any, **kwargs: Any) -> NoReturn:
+        raise unsupported(self._rank, "split_group", "splitting a group", "call dist.new_group")
+
+    def merge_remote_group(self, *args: Any, **kwargs: Any) -> NoReturn:
+        raise unsupported(
+            self._rank, "merge_remote_group", "merging groups", "start all ranks in one job"
+        )
+
+    splitGroup, mergeRemoteGroup = split_group, merge_remote_group  # as C++ calls them
+
+    # Names of other versions of torch.
+    _allgather_base = all_gather_single
+    _reduce_scatter_base = reduce_scatter_single
+    alltoall_base = all_to_all_single
+    allgather_into_tensor_coalesced = all_gather_single_coalesced
+    reduce_scatter_tensor_coalesced = reduce_scatter_single_coalesced
+    recvAnysource = recv_anysource
+    _start_coalescing = start_coalescing
+    _end_coalescing = end_coalescing

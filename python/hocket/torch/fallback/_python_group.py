@@ -1,0 +1,187 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The two shapes of the Python backend.
+
+A backend in Python is a ProcessGroup, which then is the group, whatever other devices were named
+beside; from torch 2.14 on it can be a Backend inside torch's own group instead. There C++ stands
+between the program and its Work, and knows neither is_completed nor source_rank of it. So it is a
+Backend only in a group that has other devices too.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Any
+
+import torch
+from torch._C import _distributed_c10d as _c10d
+
+from ... import _library
+from ..._handle import exit_hooks
+from .. import _reconfigure, _shrink
+from .._group import Group, Joined
+from .._tensors import NUMBERS, OPS, SUM, check
+from . import _work
+from ._collectives import Collectives
+
+exit_hooks.append(_work.stop)  # after the groups have been closed
+
+
+class PythonGroup(Group, Collectives):
+    """The Python backend, common to both shapes."""
+
+    supports_shrinking = True
+
+    def _settle(self, o: Any, joined: Joined, called: str) -> None:
+        self._timeout = o.timeout
+        super()._settle(o, joined, called)
+        self._title, self._name, self._desc = called, self._key, "undefined"
+
+    def _attach(self, joined: Joined) -> None:
+        super()._attach(joined)
+        self._begin(self._handle, self._called == "gloo")
+        self.set_timeout(self._timeout)
+
+    def getBackendName(self) -> str:
+        """For C++, which takes a group that says gloo for one of gloo's class."""
+        return "hocket"
+
+    def rank(self) -> int:
+        return self._rank
+
+    def size(self) -> int:
+        return self._size
+
+    getRank, getSize = rank, size
+
+    def set_timeout(self, timeout: timedelta) -> None:
+        """The limit of each later operation that has none of its own."""
+        self._timeout = timeout
+        self._handle.set_timeout(timeout.total_seconds())
+
+    _set_default_timeout = setTimeout = set_timeout
+
+    def abort(self) -> None:
+        """Ends what is under way, on all ranks, with Aborted. From any thread; never blocks."""
+        if os.getpid() == self._pid:
+            self._handle.abort()
+
+    def shrink(
+        self, ranks_to_exclude: Sequence[int], shrink_flags: int = 0, opts_override: Any = None
+    ) -> ProcessGroup:
+        return _shrink.shrink(self, ProcessGroup, ranks_to_exclude, shrink_flags, opts_override)
+
+    def all_reduce_encoded(
+        self, parts: Sequence[tuple[torch.Tensor, str, torch.Tensor]], result: torch.Tensor
+    ) -> Any:
+        """Sums each (tensor, wire format, residual) in place, behind one Work."""
+        calls, keep = [], []
+        for t, wire, residual in parts:
+            check(t, "all_reduce")
+            options = _library.Options(ctypes.sizeof(_library.Options))
+            options.wire = wire.encode()
+            options.residual = residual.data_ptr() or None
+            at = t.data_ptr()
+            call = (self._all_reduce, at, at, t.numel(), NUMBERS[t.dtype], OPS[SUM])
+            calls.append((*call, ctypes.addressof(options)))
+            keep.append((t, residual, options))
+        return self._together(None, calls, keep, [], [result], [result], "hk_all_reduce")
+
+    def _set_sequence_number_for_group(self) -> None:
+        self._count = 0
+
+    def _get_sequence_number_for_group(self) -> int:
+        return self._count
+
+    def _wait_for_pending_works(self) -> None:
+        self._handle.finish(self._timeout.total_seconds())
+
+    def _enable_collectives_timing(self) -> None:
+        return None
+
+
+class ProcessGroup(PythonGroup, _c10d.ProcessGroup):  # type: ignore[misc]
+    """The shape of a group for the CPU alone, and of every group until torch 2.13."""
+
+    bound_device_id = None
+    supports_splitting = supports_time_estimate = supports_window = False
+    supports_reconfigure = _reconfigure.IS_AVAILABLE
+    supports_coalescing = True
+
+    def __init__(self, o: Any, joined: Joined, called: str) -> None:
+        _c10d.ProcessGroup.__init__(self, o.group_rank, o.group_size)
+        self._settle(o, joined, called)
+        self._membership = _reconfigure.Membership(self._rank, is_native=False)
+
+    def get_reconfigure_handle(self) -> str:
+        return self._membership.handle
+
+    def reconfigure(self, opts: Any) -> Any:
+        self._membership.reconfigure(self, opts)
+        return _work.work(None, [])
+
+    def getGroupName(self) -> str:
+        return self._name
+
+    def setGroupName(self, name: str) -> None:
+        self._name = name
+
+    def getGroupDesc(self) -> str:
+        return self._desc
+
+    def setGroupDesc(self, desc: str) -> None:
+        self._desc = desc
+
+    _set_group_name, _set_group_desc = setGroupName, setGroupDesc
+
+    @property
+    def group_name(self) -> str:
+        return self._name
+
+    @property
+    def group_desc(self) -> str:
+        return self._desc
+
+    @property
+    def _device_types(self) -> list[torch.device]:
+        return [torch.device("cpu")]
+
+    def _get_backend(self, device: Any) -> ProcessGroup:
+        return self
+
+    def _get_backend_name(self) -> str:
+        return self._called
+
+    def _has_hooks(self) -> bool:
+        return False
+
+
+def _takes_backends() -> bool:
+    """Can a Python class be a Backend?"""
+    try:
+        type("_Probe", (_c10d.Backend,), {})(0, 1)
+    except Exception:  # no constructor
+        return False
+    return True
+
+
+_Beside: Any = None
+if _takes_backends():
+
+    class Backend(PythonGroup, _c10d.Backend):  # type: ignore[misc]
+        """The shape in a group that has other devices too."""
+
+        supports_splitting = supports_time_estimate = False
+        supports_coalescing = True
+
+        def __init__(self, o: Any, joined: Joined, called: str) -> None:
+            _c10d.Backend.__init__(self, o.group_rank, o.group_size)
+            self._settle(o, joined, called)
+
+        @property
+        def options(self) -> Any:
+            return _c10d.Backend.Options("hocket", self._timeout)
+
+    _Beside = Backend

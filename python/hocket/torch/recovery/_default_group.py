@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Replaces torch's default process group with one on a given communicator, without a store."""
+
+from __future__ import annotations
+
+import ctypes
+import math
+import sys
+from typing import NoReturn
+
+import torch.distributed as dist
+
+from ... import _bootstrap, _values
+from ..._errors import Broken
+from ..._handle import Handle
+from ..._library import library
+from .._connect import Connected, settings_of
+from .._errors import BY_STATUS, Unsupported
+from .._group import Group, backend_of
+
+_has_joined = False
+
+
+class _NoStore(dist.Store):  # type: ignore[misc]
+    """The original store may have died with rank 0. This one fails instead of blocking."""
+
+    def _refuse(self, *_: object) -> NoReturn:
+        raise Unsupported(
+            "after a recovery the process group has no store: create only hocket groups without "
+            "pg_options"
+        )
+
+    set = get = add = wait = check = compare_set = delete_key = num_keys = _refuse
+
+
+_no_store = _NoStore()  # C++ does not keep the Python object alive
+
+
+def default_backend() -> Group:
+    backend = backend_of(dist.group.WORLD)
+    assert backend is not None
+    return backend
+
+
+def all_backends() -> list[Group]:
+    backends = map(backend_of, dist.distributed_c10d._world.pg_names)
+    return [backend for backend in backends if backend is not None]
+
+
+def failure_of(handle: Handle) -> Broken | None:
+    """Returns what is known to have broken the communicator. Sends nothing."""
+    try:
+        if handle.at:
+            handle.submit_group([]).wait()
+    except Broken as failure:
+        return failure
+    return None
+
+
+def finish_collectives() -> list[Broken]:
+    """Waits for the collectives of all groups, and returns the failures of the broken ones."""
+    handles = [backend._handle for backend in all_backends() if backend._handle.at]
+    for handle in handles:
+        handle.finish(0.0, collectives=math.inf)
+    return [failure for failure in map(failure_of, handles) if failure]
+
+
+def abort_all_groups() -> None:
+    """Releases the ranks that wait for this one in a subgroup, which a failure may have spared."""
+    for backend in all_backends():
+        backend._handle.abort()
+
+
+def replace_default_group(handle: Handle) -> None:
+    """Destroys all process groups, and creates the default one on ``handle``. Sends nothing."""
+    old, name = default_backend(), dist.get_backend()
+    timeout, watched = old._timeout, old._buckets is not None
+    handle.set_timeout(timeout.total_seconds())
+    for backend in all_backends():
+        backend._lifetime.close(deliver=False)
+    dist.destroy_process_group()
+    excepthook = sys.excepthook  # each init_process_group would add a prefix to tracebacks
+    dist.init_process_group(
+        name,
+        store=_no_store,
+        rank=handle.rank,
+        world_size=handle.ranks,
+        timeout=timeout,
+        pg_options=Connected((handle, old._rendezvous_name), old.is_native),
+    )
+    sys.excepthook = excepthook
+    if watched:
+        default_backend().watch_buckets()
+
+
+def must_join() -> bool:
+    """Returns whether this is a respawned process that the job has not admitted yet."""
+    return _values.is_on("HOCKET_JOIN") and not _has_joined
+
+
+def join() -> None:
+    """Waits until the running job admits this process, and makes that job the default group."""
+    global _has_joined
+    backend = default_backend()
+    settings = settings_of(backend._timeout, backend._pg_options)
+    create = library().free.hk_comm_create_env
+    replace_default_group(_bootstrap.meet(lambda at: create(at, ctypes.byref(settings)), BY_STATUS))
+    _has_joined = True

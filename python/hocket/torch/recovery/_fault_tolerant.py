@@ -1,0 +1,325 @@
+# SPDX-License-Identifier: Apache-2.0
+"""FaultTolerant: a data-parallel training loop that continues after ranks have died."""
+
+from __future__ import annotations
+
+import contextlib
+import warnings
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from types import TracebackType
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from ... import _errors, _recovery
+from ..._comm import Comm
+from .. import _sampler
+from .._errors import BY_STATUS
+from . import _cancelled_work, _default_group, _replica_checks, _state_transfer
+from ._default_group import default_backend, failure_of, replace_default_group
+from ._replica import Replica
+from ._replica_checks import reject
+from ._replica_state import ReplicaState
+
+_STEP_BITS = 39
+_NO_STATE = 0  # the progress of a new rank
+_MAX_RETRIES = 3  # of a step that fails although no rank is lost
+_STALE_GROUP_TEXTS = ("communicator has been destroyed", "not initialized in the world group map")
+
+
+def _is_recoverable(error: BaseException) -> bool:
+    if isinstance(error, _errors.Error):
+        return isinstance(error, (_errors.PeerLost, _errors.Timeout, _errors.Aborted))
+    if not isinstance(error, RuntimeError):
+        return False
+    # A future's callback, as in DDP's hooks, turns an exception into a RuntimeError with its text.
+    for handle in (backend._handle for backend in _default_group.all_backends()):
+        if (cause := failure_of(handle)) and handle.lib.last_error(handle.at) in str(error):
+            return _is_recoverable(cause)
+    return False
+
+
+def _weight(share: int, batch: int) -> float:
+    return share * int(dist.get_world_size()) / batch  # DDP divides by the number of ranks
+
+
+class FaultTolerant:
+    """Repairs the default process group and the training state after a failure.
+
+        training = hocket.torch.FaultTolerant(model, optimizer, scheduler)
+        for step in training.steps(1000):
+            with training:
+                x, y = training.shard(*global_batch(step))
+                loss = loss_function(model(x), y) * training.weight
+                ...
+
+    ``objects``: the models, their optimizers, and whatever else has a state_dict() that is equal on
+    all ranks. A failure rolls them back to a snapshot, which is taken every ``snapshot_every``
+    steps. ``on_recovery()`` runs on all ranks whenever the default group has been replaced.
+    Raises Unsupported for sharded state. See docs/guides/recovery-pytorch.md.
+    """
+
+    def __init__(
+        self,
+        *objects: Any,
+        snapshot_every: int = 1,
+        on_recovery: Callable[[], object] | None = None,
+    ) -> None:
+        _replica_checks.check_default_group()
+        _replica_checks.check_objects(objects)
+        if not isinstance(snapshot_every, int) or snapshot_every < 1:
+            reject(f"snapshot_every is {snapshot_every!r}: pass a number of steps, 1 or more")
+        if on_recovery is not None and not callable(on_recovery):
+            reject(f"on_recovery is {on_recovery!r}: pass a function without arguments")
+        self._replica = Replica(objects)
+        _replica_checks.check_replica(self._replica)
+        self._snapshot_every, self._on_recovery = snapshot_every, on_recovery
+        self.weight = 1.0  # the factor for a mean loss over the latest share
+        self._max_ranks: int = dist.get_world_size()
+        self._snapshot_step: int | None = None  # None until this rank has the job's state
+        self._failure: BaseException | None = None
+        self._blocks = 0  # `with` blocks entered in this iteration
+        self._has_started = self._has_resumed = self._has_checked_samplers = False
+        self._retries: Counter[int] = Counter()  # recoveries that removed no rank, by progress
+
+    def shard(self, *batches: Any) -> Any:
+        """Returns this rank's share of a global batch, or a tuple for several, and sets ``weight``.
+
+        A batch is a tensor, or a sequence such as a list of sample indices.
+        """
+        if any(isinstance(batch, Mapping) for batch in batches):
+            reject("shard: a batch is a dictionary: pass its values as separate arguments")
+        rank, ranks = dist.get_rank(), dist.get_world_size()
+        lengths = sorted({len(batch) for batch in batches})
+        if len(lengths) != 1 or lengths[0] < ranks:
+            reject(f"shard: the lengths are {lengths}: pass batches of one length, {ranks} or more")
+        shares = tuple(batch[rank::ranks] for batch in batches)
+        self.weight = _weight(len(shares[0]), lengths[0])
+        return shares if len(shares) > 1 else shares[0]
+
+    def __enter__(self) -> None:
+        self._blocks += 1
+        if self._snapshot_step is None or self._blocks > 1:
+            reject("use `with` exactly once in each iteration of steps()")
+
+    def __exit__(self, kind: object, error: BaseException | None, _: TracebackType | None) -> bool:
+        if isinstance(error, RuntimeError) and _cancelled_work.is_handled(error):
+            reject("a recovery has cancelled the operation of this future: use Work.wait() instead")
+        if self._has_resumed and any(text in str(error) for text in _STALE_GROUP_TEXTS):
+            reject(
+                "a recovery has destroyed this group: create subgroups in on_recovery, do not "
+                f"cache dist.group.WORLD, and create no DDP model in the loop. {error}"
+            )
+        if error is not None and _is_recoverable(error):
+            self._failure = error
+        return self._failure is not None
+
+    def steps(self, stop: int, *, start: int = 0) -> Iterator[int]:
+        """Yields the numbers of the steps that this rank must run, from ``start`` to ``stop - 1``.
+
+        After a failure it repeats numbers, or skips those whose result another rank has sent. It
+        ends when all ranks have finished. Raises NoQuorum if this rank must not continue.
+        """
+        for name, value in (("stop", stop), ("start", start)):
+            _recovery.check_unsigned(f"FaultTolerant: steps: {name}", value, _STEP_BITS)
+        if self._has_started:
+            reject("steps() was called before: use one loop for the steps of all epochs")
+        _replica_checks.check_replica(self._replica)  # a hook may have been added since
+        self._has_started = True
+        return self._run(start, stop)
+
+    def batches(self, loader: Any, epochs: int, *, start: int = 0) -> Iterator[tuple[int, Any]]:
+        """Like steps(), but also yields this rank's batch for each step, and sets ``weight``.
+
+        ``loader`` is a DataLoader whose batch_sampler is an ElasticBatchSampler.
+        """
+        if not isinstance(getattr(loader, "batch_sampler", None), _sampler.ElasticBatchSampler):
+            reject(
+                "batches: loader cannot follow a change of ranks: create it with "
+                "DataLoader(dataset, batch_sampler=hocket.torch.ElasticBatchSampler(dataset, size))"
+            )
+        if not getattr(loader, "in_order", True):
+            reject("batches: loader has in_order=False: a step needs the batch with its number")
+        _recovery.check_unsigned("FaultTolerant: batches: epochs", epochs)
+        loader.batch_sampler._check(self._max_ranks)
+        return self._with_batches(self.steps(epochs * len(loader), start=start), loader)
+
+    def _with_batches(self, steps: Iterator[int], loader: Any) -> Iterator[tuple[int, Any]]:
+        sampler, expected = loader.batch_sampler, None
+        for step in steps:
+            handle, index = default_backend()._handle, step % len(sampler)
+            if not index or (step, handle) != expected:  # what the workers have prefetched is void
+                sampler._seek(step, self._max_ranks)
+                # An iterator draws a seed, which it would not do here in a run without failures.
+                is_extra = bool(index or loader.persistent_workers)
+                with torch.random.fork_rng(devices=[], enabled=is_extra):
+                    iterator = iter(loader)
+            expected, positions = (step + 1, handle), sampler._positions(index)
+            self.weight = _weight(len(positions[handle.rank :: handle.ranks]), len(positions))
+            yield step, next(iterator)
+
+    def _run(self, start: int, stop: int) -> Iterator[int]:
+        with contextlib.ExitStack() as hooks:
+            for hook in self._replica.add_hooks():
+                hooks.enter_context(hook)
+            self._state = ReplicaState(self._replica)
+            self._replica.snapshot()
+            if _default_group.must_join():
+                _default_group.join()
+                with self._catching():
+                    self._resume(root=0, is_stale=True)
+            else:
+                self._snapshot_step = start
+            while True:
+                if self._failure is not None:
+                    self._recover()
+                yield from self._run_until_failure(stop)
+                if self._failure is None and self._finish():
+                    return
+
+    @contextlib.contextmanager
+    def _catching(self) -> Iterator[None]:
+        try:
+            yield
+        except RuntimeError as error:
+            if not _is_recoverable(error):
+                raise
+            self._failure = error
+
+    def _run_until_failure(self, stop: int) -> Iterator[int]:
+        assert self._snapshot_step is not None
+        for step in range(self._snapshot_step, stop):
+            if step == self._snapshot_step and dist.get_world_size() < self._max_ranks:
+                with self._catching():
+                    self._admit()
+                if self._failure is not None:
+                    return
+            self._blocks = 0
+            yield step
+            if self._failure is not None:
+                return
+            if not self._blocks:
+                reject("use `with` exactly once in each iteration of steps()")
+            is_due = step + 1 - self._snapshot_step >= self._snapshot_every
+            if step == stop - 1 or (is_due and self._replica.is_replicated()):
+                with self._catching():
+                    self._commit(step, is_last=step == stop - 1)
+                if self._failure is not None:
+                    return
+
+    def _commit(self, step: int, is_last: bool) -> None:
+        """Takes a snapshot, unless an operation has failed, even one that nobody waited for."""
+        for outer in self._replica.local_sgd if is_last else ():
+            outer.finish()
+        for failure in _default_group.finish_collectives():
+            if _is_recoverable(failure):
+                raise failure
+        self._replica.snapshot()
+        self._snapshot_step = step + 1
+
+    def _admit(self) -> None:
+        """Repeats until nobody joins, because a new rank also begins its first step here."""
+        while grown := _recovery.admit(default_backend()._handle, self._max_ranks):
+            replace_default_group(grown)
+            self._resume(root=0, is_stale=False)
+
+    def _finish(self) -> bool:
+        """Returns whether all ranks have the final state.
+
+        A rank that fails in the first barrier knows that none has left the second one. So all will
+        take part in its recovery.
+        """
+        comm = Comm(default_backend()._handle)
+        with self._catching():
+            comm.barrier()
+        if self._failure is not None:
+            return False
+        with self._catching():
+            comm.barrier()
+        if self._failure is None:
+            return True
+        with contextlib.suppress(_errors.NoQuorum):  # most ranks have finished and left
+            self._recover()
+            return False
+        return True
+
+    def _recover(self) -> None:
+        while self._failure is not None:
+            old = default_backend()._handle
+            progress = _NO_STATE if self._snapshot_step is None else self._snapshot_step + 1
+            _default_group.abort_all_groups()
+            _cancelled_work.note_failures()
+            new, agreement = _recovery.shrink(old, progress)
+            replace_default_group(new)
+            failure, self._failure = self._failure, None
+            self._retries[agreement.most] += new.ranks == old.ranks
+            if self._retries[agreement.most] > _MAX_RETRIES:
+                raise failure
+            if agreement.most == _NO_STATE:
+                text = "all ranks that had the training state are lost: restart from a checkpoint"
+                reject(text, BY_STATUS[_errors.NoQuorum.status])
+            root = agreement.newest if agreement.least < agreement.most else None
+            with self._catching():
+                self._resume(root, is_stale=progress < agreement.most)
+        if not self._has_checked_samplers and dist.get_world_size() < self._max_ranks:
+            self._has_checked_samplers = True
+            _sampler.warn_of_distributed_samplers()
+
+    def _resume(self, root: int | None, is_stale: bool) -> None:
+        """Prepares a step on a new group. ``root`` broadcasts its state, if any rank needs it."""
+        self._has_resumed = True
+        self._replica.roll_back()
+        comm = Comm(default_backend()._handle)
+        self._state.generators.compare(comm, is_new=self._snapshot_step is None)
+        if root is not None:
+            self._transfer(comm, root, is_stale)
+        self._verify(comm, root or 0)
+        self._replica.use_default_group()
+        if self._on_recovery is not None:
+            self._on_recovery()
+
+    def _verify(self, comm: Comm, preferred: int) -> None:
+        if not (found := _state_transfer.compare(comm, self._state.replicated(), preferred)):
+            return
+        self._transfer(comm, found.root, comm.rank in found.ranks)
+        trained = self._state.replicated(with_others=False)
+        if left := _state_transfer.compare(comm, trained, found.root):
+            reject(
+                f"ranks {left.ranks} differ from rank {left.root} in {left.names}, even with its "
+                "state: make load_state_dict() restore all that state_dict() returns"
+            )
+        warnings.warn(
+            f"FaultTolerant: rank {comm.rank}: after a recovery, ranks {found.ranks} differed from "
+            f"rank {found.root} in {found.names}. They have taken its state. Make every rank apply "
+            "the same changes",
+            stacklevel=2,
+        )
+
+    def _transfer(self, comm: Comm, root: int, is_receiver: bool) -> None:
+        """Loads nothing until all has arrived, as the root may die during the broadcast."""
+        is_native = default_backend().is_native
+
+        def own_state() -> Any:
+            _replica_checks.check_parameters(self._replica)  # add_param_group may have added some
+            return (self._snapshot_step, self._max_ranks, is_native), self._state.save()
+
+        data = _state_transfer.broadcast(comm, root, lambda: _state_transfer.serialize(own_state()))
+        if not is_receiver:
+            return
+        allowed = _state_transfer.classes_beside(self._replica.optimizers)
+        job, state = _state_transfer.deserialize(data, own_state, allowed)
+        step, max_ranks, job_is_native = job
+        if job_is_native != is_native:
+            wanted = "native" if job_is_native else "python"
+            reject(f"the job uses the {wanted} backend: set HOCKET_TORCH_BACKEND={wanted}")
+        try:
+            self._state.load(state)
+        except (RuntimeError, LookupError) as error:
+            reject(
+                f"the state of rank {root} does not fit: add all modules, parameters and buffers "
+                f"before the loop, as a new rank has only those. {error}"
+            )
+        self._replica.snapshot()
+        self._snapshot_step, self._max_ranks = step, max_ranks

@@ -1,0 +1,69 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The global random number generators of Python, NumPy and PyTorch's CPU."""
+
+from __future__ import annotations
+
+import array
+import hashlib
+import pickle
+import random
+import sys
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+from ..._comm import Comm
+
+_NAMES = ("python", "torch", "numpy")
+
+
+def _generators() -> dict[str, tuple[Callable[[], Any], Callable[[Any], Any]]]:
+    found: dict[str, Any] = {
+        "python": (random.getstate, random.setstate),
+        "torch": (torch.get_rng_state, torch.set_rng_state),
+    }
+    if module := sys.modules.get("numpy.random"):
+        found["numpy"] = (lambda: module.get_state(legacy=False), module.set_state)
+    return found
+
+
+def save() -> dict[str, Any]:
+    return {name: get() for name, (get, _) in _generators().items()}
+
+
+def restore(states: dict[str, Any]) -> None:
+    for name, (_, put) in _generators().items():
+        if name in states:
+            put(states[name])
+
+
+def _digest(state: Any) -> int:
+    data = pickle.dumps(state.tolist() if isinstance(state, torch.Tensor) else state)
+    return 1 + int.from_bytes(hashlib.blake2b(data, digest_size=7).digest(), "little")
+
+
+class SharedGenerators:
+    """Finds the generators that all ranks have seeded alike. A transfer carries only those."""
+
+    def __init__(self) -> None:
+        self._seeds = {name: _digest(state) for name, state in save().items()}
+        self._shared: list[str] | None = None  # None: no two ranks of the job have compared theirs
+
+    def compare(self, comm: Comm, is_new: bool) -> None:
+        """A collective. The seeds of a new rank do not count: it made them as rank 0 of 1."""
+        own = [0 if is_new else self._seeds.get(name, 1) for name in _NAMES]
+        table = comm.all_gather(array.array("Q", own))
+        columns = [[seed for seed in table[k :: len(own)] if seed] for k in range(len(own))]
+        if self._shared is None and len(columns[0]) > 1:
+            self._shared = [name for name, seeds in zip(_NAMES, columns) if len(set(seeds)) == 1]
+
+    def save(self) -> Any:
+        return self._seeds, self._shared, save()
+
+    def load(self, saved: Any) -> None:
+        seeds, shared, states = saved
+        if shared is None:
+            shared = [name for name, seed in seeds.items() if self._seeds.get(name) == seed]
+        self._shared = shared
+        restore({name: state for name, state in states.items() if name in shared})

@@ -1,0 +1,181 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "comm/recovery/join.h"
+
+#include "comm/recovery/join_dir.h"
+#include "comm/lifecycle.h"
+#include "diag/log.h"
+#include "comm/recovery/members.h"
+
+#define POLL_US 20000
+#define FIRST_PAUSE_US 100000 /* after a failed attempt; it doubles */
+#define LAST_PAUSE_US 60000000
+
+/* The new ranks are already waiting, so a bootstrap that takes longer has stalled. */
+static uint64_t bootstrap_timeout_us(uint32_t ranks) { return 3000000 + 20000 * (uint64_t)ranks; }
+
+hk_status hki_join_settings(bool *joins)
+{
+    char error[160];
+    uint64_t on;
+    const char *dir = hki_env_path("HOCKET_JOIN_DIR");
+    if (!hki_env_value("HOCKET_JOIN", NULL, &on, error) || (dir && !hki_join_dir_check(dir, error)))
+        return hki_error(NULL, HK_INVALID, "%s", error);
+    *joins = on;
+    if (dir || !on) return HK_OK;
+    return hki_error(NULL, HK_INVALID,
+                     "HOCKET_JOIN is on, but HOCKET_JOIN_DIR is not set: set it as in the job");
+}
+
+/* ---- The new process */
+
+static void pause_until(uint64_t until_us)
+{
+    while (hki_now_us() < until_us)
+        hki_sleep_us(-1, POLL_US);
+}
+
+/* Returns HK_OK, HK_TIMEOUT, or HK_SYSTEM with text. */
+static hk_status await_offer(const char *dir, uint64_t deadline_us, hki_join_offer *offer)
+{
+    for (bool offered = false; !offered;) {
+        hki_join_request request;
+        if (hki_now_us() >= deadline_us) return HK_TIMEOUT;
+        void *lock = hki_join_request_create(dir, &request);
+        if (!lock)
+            return hki_error(NULL, HK_SYSTEM,
+                             "cannot create and lock a file in HOCKET_JOIN_DIR='%.80s': %s: use "
+                             "a file system that supports flock",
+                             dir, strerror(errno));
+        bool pending;
+        do {
+            hki_sleep_us(-1, POLL_US);
+            pending = hki_join_request_pending(dir, &request);
+        } while (pending && hki_now_us() < deadline_us);
+        offered = !pending && hki_join_offer_read(dir, &request, offer) &&
+                  offer->ranks <= HKI_MAX_MEMBERS;
+        hki_join_request_close(dir, &request, lock);
+    }
+    return HK_OK;
+}
+
+hk_status hki_comm_join(hk_comm **comm, const hk_config *given)
+{
+    char error[HKI_TEXT];
+    hki_settings s;
+    if (hki_settings_read(&s, given, error)) return hki_error(NULL, HK_INVALID, "%s", error);
+    hk_config config = HK_CONFIG_INIT;
+    if (given) memcpy(&config, given, hki_min(sizeof config, given->size));
+    config.size = sizeof config;
+    const char *dir = hki_env_path("HOCKET_JOIN_DIR");
+    const uint64_t deadline_us = hki_now_us() + s.timeout_us;
+    snprintf(error, sizeof error,
+             "check that the job is running, uses the same folder and calls hk_comm_admit");
+    hki_join_offer offer = {0};
+    hki_launcher_record *launcher = hki_launcher();
+    const uint64_t joined = launcher ? launcher->status.uid : 0;
+    hk_status status;
+    for (uint64_t pause_us = FIRST_PAUSE_US; !(status = await_offer(dir, deadline_us, &offer));
+         pause_us = hki_min(2 * pause_us, LAST_PAUSE_US)) {
+        config.init_timeout_us = bootstrap_timeout_us(offer.ranks);
+        status = hki_comm_grow(NULL, offer.ranks, &offer.id, offer.rank, comm, &config);
+        if (status != HK_BOOT && !hk_breaks(status)) return status;
+        snprintf(error, sizeof error, "%s", hki_last_error(NULL));
+        if (launcher) HKI_STATUS_SET(&launcher->status, uid, joined); /* it was not admitted */
+        pause_until(hki_min(deadline_us, hki_now_us() + pause_us));
+    }
+    if (status != HK_TIMEOUT) return status;
+    return hki_error(NULL, HK_BOOT, "not admitted through HOCKET_JOIN_DIR='%.60s' in %g s: %s", dir,
+                     (double)s.timeout_us / 1e6, error);
+}
+
+/* ---- The members */
+
+typedef struct admit_call {
+    const char *dir;
+    hki_join_request *requests; /* rank 0 only, like the other fields */
+    uint32_t n;
+    hk_id id;
+} admit_call;
+
+/* A failure here recurs in every step, and must not end the job. */
+static void warn_once(const char *what, const char *why)
+{
+    static atomic_bool warned;
+    if (!atomic_exchange(&warned, true))
+        HKI_LOG(WARN, BOOTSTRAP, 0, "hk_comm_admit admits nobody: %s%s", what, why);
+}
+
+static bool on_one_machine(const hk_comm *comm, const admit_call *a)
+{
+    const uint64_t here = comm->routes.peers[0]->machine;
+    bool all = true;
+    for (uint32_t r = 0; r < comm->routes.shape.ranks; r++)
+        all &= comm->routes.peers[r]->machine == here;
+    for (uint32_t i = 0; i < a->n; i++)
+        all &= a->requests[i].machine == here;
+    return all;
+}
+
+/* Returns how many processes have an offer. */
+static uint32_t write_offers(const hk_comm *comm, admit_call *a, uint32_t most)
+{
+    char error[160];
+    if (!hki_join_dir_check(a->dir, error)) {
+        warn_once("", error);
+        return 0;
+    }
+    a->requests = hki_alloc(most * sizeof *a->requests);
+    if (!a->requests || !(a->n = hki_join_requests_list(a->dir, a->requests, most))) return 0;
+    const uint32_t members = comm->routes.shape.ranks;
+    int r = hki_id_create_for(&a->id, on_one_machine(comm, a));
+    if (r) warn_once("cannot listen on a port: ", strerror(-r));
+    for (uint32_t i = 0; !r && i < a->n; i++) {
+        const hki_join_offer offer = {a->id, members + i, members + a->n};
+        r = hki_join_offer_write(a->dir, &a->requests[i], &offer);
+        if (r) warn_once("cannot write to HOCKET_JOIN_DIR: ", strerror(-r));
+    }
+    return r ? 0 : a->n;
+}
+
+static void clean_up(admit_call *a)
+{
+    hki_id_close(&a->id);
+    for (uint32_t i = 0; i < a->n; i++)
+        hki_join_offer_remove(a->dir, &a->requests[i]);
+    hki_free(a->requests);
+}
+
+static hk_status grow(hk_comm *comm, const admit_call *a, uint32_t ranks, hk_comm **out)
+{
+    const uint32_t rank = comm->routes.shape.rank, added = ranks - comm->routes.shape.ranks;
+    for (uint32_t i = 0; i < a->n; i++)
+        hki_join_request_remove(a->dir, &a->requests[i]);
+    hk_config config = HK_CONFIG_INIT;
+    config.init_timeout_us = bootstrap_timeout_us(ranks);
+    const hk_status status = hki_comm_grow(comm, ranks, rank ? NULL : &a->id, rank, out, &config);
+    if (hk_breaks(status)) return status;
+    if (!rank && status) HKI_LOG(WARN, BOOTSTRAP, 0, "nobody joined: %s", hki_last_error(NULL));
+    if (!rank && !status)
+        HKI_LOG(WARN, BOOTSTRAP, 0, "continuing with %u ranks, of which %u joined", ranks, added);
+    return HK_OK;
+}
+
+hk_status hki_comm_admit(hk_comm *comm, const char *dir, uint32_t max_ranks, hk_comm **out)
+{
+    const uint32_t members = comm->routes.shape.ranks;
+    admit_call a = {.dir = dir};
+    const uint32_t mine = comm->routes.shape.rank ? 0 : write_offers(comm, &a, max_ranks - members);
+    uint32_t offers;
+    hk_status status = hki_comm_collective(comm, HKI_ALL_REDUCE, &mine, &offers, 1, HK_U32, HK_MAX);
+    if (status)
+        hki_error(NULL, status, "%s", hki_last_error(comm));
+    else if (offers > max_ranks - members)
+        status = hki_error(NULL, HK_INVALID,
+                           "rank %u: hk_comm_admit: max_ranks is less than on rank 0: pass the "
+                           "same on all ranks",
+                           comm->routes.shape.rank);
+    else if (offers)
+        status = grow(comm, &a, members + offers, out);
+    clean_up(&a);
+    return status;
+}

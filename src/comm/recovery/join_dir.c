@@ -1,0 +1,154 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "comm/recovery/join_dir.h"
+
+#include "base/wire.h"
+#include "bootstrap/rendezvous.h"
+#include "os/os.h"
+#include "os/record_file.h"
+
+#include <inttypes.h>
+#include <limits.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#define REQUEST "request"
+#define OFFER "offer"
+#define NAME_FORMAT "%s-%016" PRIx64 "-%016" PRIx64
+#define NAME_BYTES 48
+#define MAGIC 0x31306f6au /* "jo01" */
+
+enum { RANK_AT = 4, RANKS_AT = 8, ID_AT = 12, CHECKSUM_AT = ID_AT + sizeof(hk_id) };
+_Static_assert(CHECKSUM_AT + 8 == HKI_JOIN_OFFER_BYTES, "the checksum comes last");
+
+static const char *path_of(const char *dir, const char *kind, const hki_join_request *r,
+                           char path[PATH_MAX])
+{
+    snprintf(path, PATH_MAX, "%s/" NAME_FORMAT, dir, kind, r->machine, r->token);
+    return path;
+}
+
+bool hki_join_dir_check(const char *dir, char error[160])
+{
+    char path[PATH_MAX - NAME_BYTES];
+    hki_file_facts facts;
+    const bool fits = snprintf(path, sizeof path, "%s/.", dir) < (int)sizeof path;
+    const ssize_t r = fits ? hki_file_read(path, NULL, 0, &facts) : -ENAMETOOLONG;
+    const char *why = NULL;
+    if (r < 0)
+        why = strerror((int)-r);
+    else if (facts.owner != geteuid())
+        why = "it belongs to another user";
+    else if ((facts.mode & 0777) != 0700)
+        why = "its mode is not 700";
+    return !why ||
+           hki_reject(error, 160, "HOCKET_JOIN_DIR='%.60s': %s: create a folder with `mktemp -d`",
+                      dir, why);
+}
+
+void *hki_join_request_create(const char *dir, hki_join_request *r)
+{
+    r->machine = hki_machine_key();
+    hki_random(&r->token, sizeof r->token);
+    return hki_record_file_create(path_of(dir, REQUEST, r, (char[PATH_MAX]){0}), 1, NULL);
+}
+
+/* Unlike stat, open makes an NFS client ask the server. */
+bool hki_join_request_pending(const char *dir, const hki_join_request *r)
+{
+    hki_file_facts facts;
+    return hki_file_read(path_of(dir, REQUEST, r, (char[PATH_MAX]){0}), NULL, 0, &facts) >= 0;
+}
+
+void hki_join_request_remove(const char *dir, const hki_join_request *r)
+{
+    hki_record_file_remove(path_of(dir, REQUEST, r, (char[PATH_MAX]){0}));
+}
+
+void hki_join_offer_remove(const char *dir, const hki_join_request *r)
+{
+    hki_record_file_remove(path_of(dir, OFFER, r, (char[PATH_MAX]){0}));
+}
+
+void hki_join_request_close(const char *dir, const hki_join_request *r, void *lock)
+{
+    hki_unmap(lock, 1);
+    hki_join_request_remove(dir, r);
+    hki_join_offer_remove(dir, r);
+}
+
+bool hki_join_request_parse(const char *name, hki_join_request *r)
+{
+    char *end, again[NAME_BYTES];
+    const char *dash = strchr(name, '-');
+    if (!dash) return false;
+    r->machine = strtoull(dash + 1, &end, 16);
+    r->token = *end ? strtoull(end + 1, NULL, 16) : 0;
+    snprintf(again, sizeof again, NAME_FORMAT, REQUEST, r->machine, r->token);
+    return strcmp(name, again) == 0;
+}
+
+typedef struct request_list {
+    const char *dir;
+    hki_join_request *at;
+    uint32_t n, most;
+} request_list;
+
+static void add_request(const hki_record_file *file, void *arg)
+{
+    request_list *list = arg;
+    hki_join_request r;
+    if (!file->own || !hki_join_request_parse(strrchr(file->path, '/') + 1, &r)) return;
+    if (!hki_record_file_in_use(file->path)) {
+        hki_join_request_remove(list->dir, &r);
+        hki_join_offer_remove(list->dir, &r);
+    } else if (list->n < list->most) {
+        list->at[list->n++] = r;
+    }
+}
+
+uint32_t hki_join_requests_list(const char *dir, hki_join_request *out, uint32_t most)
+{
+    request_list list = {.dir = dir, .at = out, .most = most};
+    hki_record_file_list(dir, REQUEST "-*", add_request, &list);
+    return list.n;
+}
+
+void hki_join_offer_pack(const hki_join_offer *offer, uint8_t out[HKI_JOIN_OFFER_BYTES])
+{
+    hki_put32(out, MAGIC);
+    hki_put32(out + RANK_AT, offer->rank);
+    hki_put32(out + RANKS_AT, offer->ranks);
+    memcpy(out + ID_AT, &offer->id, sizeof offer->id);
+    hki_put64(out + CHECKSUM_AT, hki_hash_bytes(MAGIC, out, CHECKSUM_AT));
+}
+
+bool hki_join_offer_parse(const uint8_t *bytes, size_t n, hki_join_offer *offer)
+{
+    if (n != HKI_JOIN_OFFER_BYTES || hki_get32(bytes) != MAGIC ||
+        hki_get64(bytes + CHECKSUM_AT) != hki_hash_bytes(MAGIC, bytes, CHECKSUM_AT))
+        return false;
+    offer->rank = hki_get32(bytes + RANK_AT);
+    offer->ranks = hki_get32(bytes + RANKS_AT);
+    memcpy(&offer->id, bytes + ID_AT, sizeof offer->id);
+    hki_rendezvous_address address;
+    return offer->rank && offer->rank < offer->ranks && hki_id_read(&offer->id, &address);
+}
+
+int hki_join_offer_write(const char *dir, const hki_join_request *r, const hki_join_offer *offer)
+{
+    uint8_t bytes[HKI_JOIN_OFFER_BYTES];
+    hki_join_offer_pack(offer, bytes);
+    const int fd = hki_file_create(path_of(dir, OFFER, r, (char[PATH_MAX]){0}));
+    const int result = fd < 0 ? fd : hki_file_write(fd, bytes, sizeof bytes);
+    hki_close(fd);
+    return result;
+}
+
+bool hki_join_offer_read(const char *dir, const hki_join_request *r, hki_join_offer *offer)
+{
+    uint8_t bytes[HKI_JOIN_OFFER_BYTES + 1];
+    hki_file_facts facts;
+    const char *path = path_of(dir, OFFER, r, (char[PATH_MAX]){0});
+    const ssize_t n = hki_file_read(path, bytes, sizeof bytes, &facts);
+    return n > 0 && facts.owner == geteuid() && hki_join_offer_parse(bytes, (size_t)n, offer);
+}

@@ -1,0 +1,340 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Sends point-to-point messages: chooses each send's protocol, and piggybacks grants and credits on
+ * announcements. */
+#include "task/p2p/p2p.h"
+
+/* A send that waits for its match is eager up to this size, or this many per-peer buffers of the
+ * transport, and while so much credit is in use. */
+#define EAGER_BYTES ((size_t)64 << 10)
+#define LOCAL_EAGER_BYTES ((size_t)8 << 10)
+#define EAGER_PIECES 4
+#define EAGER_CREDIT_BYTES ((size_t)256 << 10)
+#define POLL_FIRST_BYTES ((size_t)16 << 10) /* from which an advance grant is worth a look */
+#define MAX_ANSWERS 8                       /* records before an announcement */
+
+/* Records that answer the peer's sends. They take effect when their message is committed. */
+typedef struct answers {
+    uint32_t grants;
+    bool advance, credit;
+} answers;
+
+static size_t bytes_of(answers a) { return (a.grants + a.advance + a.credit) * HKI_RECORD_BYTES; }
+
+static bool can_advance(const hki_tasks *tasks, const hki_p2p_peer *peer)
+{
+    const hk_request *r = peer->candidate;
+    return r && !peer->advanced && hki_p2p_receiver(&tasks->p2p, peer->rank, r->tag) == r;
+}
+
+static answers pending_answers(const hki_tasks *tasks, const hki_p2p_peer *peer, size_t room)
+{
+    answers a = {0};
+    const size_t most = hki_min(room / HKI_RECORD_BYTES, MAX_ANSWERS);
+    for (const hk_request *r = peer->grants.head; r && a.grants < most; r = r->queue)
+        a.grants++;
+    a.advance = a.grants < most && can_advance(tasks, peer);
+    a.credit = a.grants + a.advance < most && peer->credit_due >= HKI_CREDIT_BATCH;
+    return a;
+}
+
+static uint8_t *write_answers(const hki_p2p_peer *peer, answers a, uint8_t *to)
+{
+    const hk_request *r = peer->grants.head;
+    for (uint32_t k = 0; k < a.grants; k++, r = r->queue, to += HKI_RECORD_BYTES)
+        hki_record_put(to, (hki_record){.kind = HKI_RECORD_GRANT, .number = r->transfer.ordinal});
+    if (a.advance) {
+        hki_record advance = hki_record_of(peer->candidate, HKI_RECORD_ADVANCE,
+                                           hki_next_ordinal(peer->arrived));
+        if (peer->candidate->max.enabled) advance.dtype = HKI_ANY_DTYPE;
+        hki_record_put(to, advance);
+        to += HKI_RECORD_BYTES;
+    }
+    if (!a.credit) return to;
+    hki_record_put(to, (hki_record){.kind = HKI_RECORD_CREDIT, .bytes = peer->credit_due});
+    return to + HKI_RECORD_BYTES;
+}
+
+/* Returns whether a teardown need not wait until the peer has read these. A rendezvous ends only
+ * with its payload, which a resumed send delivers without the grant. */
+static bool may_stay_unread(const hki_p2p_peer *peer, answers a)
+{
+    const hk_request *r = peer->grants.head;
+    for (uint32_t k = 0; k < a.grants; k++, r = r->queue)
+        if (r->transfer.kind != HKI_RECORD_ANNOUNCE || !r->out_bytes) return false;
+    return !a.advance;
+}
+
+static void answered(hki_tasks *tasks, hki_p2p_peer *peer, answers a)
+{
+    for (uint32_t k = 0; k < a.grants; k++) {
+        hk_request *r = peer->grants.head;
+        peer->grants.head = r->queue;
+        r->p2p = HKI_P2P_MOVING;
+        if (r->transfer.moved == r->out_bytes) hki_p2p_finish(r, peer);
+    }
+    if (a.advance) {
+        peer->advanced = peer->candidate;
+        peer->candidate = NULL;
+    }
+    if (a.credit) peer->credit_due = 0;
+    if (a.grants || a.advance) hki_p2p_expect(tasks, peer);
+}
+
+static uint64_t commit(hki_tasks *tasks, hki_p2p_peer *peer, const hki_outgoing *o)
+{
+    _Atomic uint32_t *sends = &tasks->routes->bulletin->sends;
+    if (HKI_UNLIKELY(!atomic_load_explicit(sends, memory_order_relaxed))) atomic_store(sends, 1U);
+    peer->optional_last = 0;
+    tasks->engine->progress++;
+    return peer->port->ops->commit(peer->port, o);
+}
+
+/* Sends the answers and, unless t is NULL, t's announcement with n bytes of its payload. Returns
+ * false if there is no room. */
+static bool put_records(hki_tasks *tasks, hki_p2p_peer *peer, answers a, const hk_request *t,
+                        size_t n)
+{
+    const hki_outgoing o = {.peers = &peer->rank,
+                            .n = 1,
+                            .bytes = bytes_of(a) + (t ? HKI_RECORD_BYTES + n : 0),
+                            .fingerprint = tasks->p2p.fingerprint};
+    void *at[2];
+    hki_places places = {.at = at};
+    if (peer->port->ops->reserve(peer->port, &o, &places) != HKI_GO) return false;
+    uint8_t *to = write_answers(peer, a, at[0]);
+    if (t) {
+        const hki_transfer *x = &t->transfer;
+        const uint32_t number = x->kind == HKI_RECORD_RESUME ? x->ordinal : t->id;
+        hki_record_put(to, hki_record_of(t, x->kind, number));
+        hki_copy_any(to + HKI_RECORD_BYTES, t->in, n);
+    }
+    const uint32_t optional = !t && may_stay_unread(peer, a) ? peer->optional_last + 1 : 0;
+    commit(tasks, peer, &o);
+    peer->optional_last = optional;
+    answered(tasks, peer, a);
+    return true;
+}
+
+static void put_answers(hki_tasks *tasks, hki_p2p_peer *peer)
+{
+    for (;;) {
+        const answers a = pending_answers(tasks, peer, peer->port->per_peer_bytes);
+        if (!bytes_of(a) || !put_records(tasks, peer, a, NULL, 0)) return;
+    }
+}
+
+/* ---- Payload */
+
+/* Returns the size of a send's messages. Unless the receiver is known to take them, they must not
+ * use buffers that messages to other ranks need. */
+static size_t piece_bytes(const hki_p2p_peer *peer, const hk_request *t)
+{
+    const hki_port *port = peer->port;
+    const bool unsolicited = t->transfer.kind != HKI_RECORD_ANNOUNCE &&
+                             t->in_bytes <= EAGER_PIECES * port->per_peer_bytes;
+    const size_t most = unsolicited ? port->per_peer_bytes : port->slot_bytes;
+    return peer->local ? hki_min(most, hki_p2p_pipeline_bytes(t->in_bytes)) : most;
+}
+
+/* Sends the next piece of payload. Returns false if there is no room. */
+static bool put_piece(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
+{
+    hki_port *port = peer->port;
+    hki_transfer *x = &t->transfer;
+    const size_t left = t->in_bytes - x->moved;
+    hki_outgoing o = {.peers = &peer->rank,
+                      .n = 1,
+                      .bytes = hki_min(left, piece_bytes(peer, t)),
+                      .fingerprint = hki_piece_fingerprint(&tasks->p2p, x->ordinal)};
+    if (!x->way) hki_p2p_copy_begin(peer, t);
+    port->streams = x->way == HKI_WAY_STREAMED;
+    if (x->zero_copy) {
+        o.lent = t->in + x->moved;
+        o.bytes = hki_min(left, port->slot_bytes);
+        o.ahead = left - o.bytes;
+        o.fetched = x->way == HKI_WAY_FETCHED;
+        o.stored = x->kind == HKI_RECORD_ANNOUNCE;
+    }
+    const uint8_t *from = hki_payload_source(t, &o.bytes);
+    void *at[2];
+    hki_places places = {.at = at};
+    if (!from || port->ops->reserve(port, &o, &places) != HKI_GO) return false;
+    if (places.n) (places.cached ? hki_copy : hki_copy_streaming)(at[0], from, o.bytes);
+    const uint64_t mark = commit(tasks, peer, &o);
+    if (mark) x->mark = mark;
+    x->moved += o.bytes;
+    return true;
+}
+
+/* Returns whether all zero-copy pieces up to this mark have left. Parallel sockets reorder them,
+ * and marks also count the pieces for other ranks, which may never read. */
+static bool is_settled(const hki_tasks *tasks, const hki_p2p_peer *peer, uint64_t mark)
+{
+    hki_port *port = peer->port;
+    if (!port->ops->settled(port, mark, false)) return false;
+    if (peer->local || hki_streams(&tasks->routes->shape, tasks->routes->peers) <= 1) return true;
+    return !port->ops->unread(port, peer->rank) || port->ops->settled(port, mark, true);
+}
+
+/* Sends the rest of the payload. Returns true once the send's buffer is no longer needed. */
+static bool put_payload(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
+{
+    while (t->transfer.moved < t->in_bytes)
+        if (!put_piece(tasks, peer, t)) return false;
+    if (t->transfer.mark && !is_settled(tasks, peer, t->transfer.mark)) return false;
+    if (HKI_UNLIKELY(t->transfer.timed_ns)) hki_p2p_copy_end(peer, &t->transfer, t->in_bytes);
+    return true;
+}
+
+/* ---- Announcements */
+
+static bool can_buffer(hki_tasks *tasks, hki_p2p_peer *peer, size_t bytes)
+{
+    /* A rank that left without ever communicating has withdrawn its FIFOs, and with them the
+     * evidence of a lost message. */
+    if (!peer->announced && peer->local && hki_peer_gone(tasks->routes, peer->rank, 0))
+        return false;
+    if (HKI_LIKELY(hki_p2p_has_credit(peer, bytes))) return true;
+    hki_p2p_poll(tasks, peer, true);
+    if (hki_p2p_has_credit(peer, bytes)) return true;
+    peer->lacks_credit = true;
+    return false;
+}
+
+static bool is_granted(const hki_p2p_peer *peer, const hk_request *t)
+{
+    return peer->advance.kind && hki_record_fits(&peer->advance, t);
+}
+
+/* Returns the kind of a send's announcement, or 0 if its first piece of payload replaces it. */
+static uint8_t choose_protocol(hki_tasks *tasks, hki_p2p_peer *peer, const hk_request *t)
+{
+    const size_t bytes = t->in_bytes;
+    const size_t per_peer = peer->port->per_peer_bytes;
+    if (hki_p2p_buffers(tasks, peer, bytes))
+        return can_buffer(tasks, peer, bytes) ? HKI_RECORD_BUFFERED : HKI_RECORD_ANNOUNCE;
+    /* Its pinned buffers must not wait for a receiver that may not be reading. */
+    if (!hki_payload_is_direct(t)) return HKI_RECORD_ANNOUNCE;
+    const size_t most = peer->local ? LOCAL_EAGER_BYTES : EAGER_BYTES;
+    const bool is_small = bytes <= hki_min(most, EAGER_PIECES * per_peer);
+    /* Only an announcement can carry answers, and a separate message costs more than its copies. */
+    const bool piggybacks = is_small && (peer->grants.head || peer->candidate);
+    if (bytes >= POLL_FIRST_BYTES && !piggybacks && !peer->advance.kind)
+        hki_p2p_poll(tasks, peer, false);
+    if (is_granted(peer, t)) {
+        const bool fits = bytes + HKI_RECORD_BYTES <= per_peer;
+        return fits && is_small && (piggybacks || bytes < POLL_FIRST_BYTES) ? HKI_RECORD_EAGER : 0;
+    }
+    const bool eager = is_small && peer->eager_credit + hki_p2p_cost(bytes) <= EAGER_CREDIT_BYTES &&
+                       hki_p2p_has_credit(peer, bytes);
+    return eager ? HKI_RECORD_EAGER : HKI_RECORD_ANNOUNCE;
+}
+
+/* Returns false if there is no room. */
+static bool announce(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
+{
+    hki_transfer *x = &t->transfer;
+    /* Ordinals in use must stay distinct, so they get at most 2^30 ahead of an unmatched send. */
+    const uint32_t lapped = hki_next_ordinal(peer->announced) ^ (HKI_ORDINAL_MASK / 2 + 1);
+    if (hki_tree_find(tasks->p2p.announced, hki_ordinal_key(peer->rank, lapped))) return false;
+    const uint8_t kind = choose_protocol(tasks, peer, t);
+    if (hki_stopped(tasks)) return false;
+    const bool granted = kind == HKI_RECORD_BUFFERED || is_granted(peer, t);
+    const uint8_t announced_as = kind ? kind : HKI_RECORD_ANNOUNCE;
+    if (x->kind != announced_as)
+        *x = (hki_transfer){.kind = announced_as, .ordinal = hki_next_ordinal(peer->announced)};
+    if (kind) {
+        const size_t room = piece_bytes(peer, t) - HKI_RECORD_BYTES;
+        const bool fits = kind != HKI_RECORD_ANNOUNCE && t->in_bytes <= room &&
+                          hki_payload_is_direct(t);
+        const size_t n = fits ? t->in_bytes : 0;
+        const size_t spare = kind == HKI_RECORD_ANNOUNCE
+                                 ? peer->port->per_peer_bytes - HKI_RECORD_BYTES
+                                 : room - n;
+        if (!put_records(tasks, peer, pending_answers(tasks, peer, spare), t, n)) return false;
+        x->moved = n;
+    } else {
+        put_answers(tasks, peer); /* the peer's payload need not wait for this one */
+        if (!put_piece(tasks, peer, t)) return false;
+    }
+    peer->announced = x->ordinal;
+    peer->advance.kind = 0;
+    const bool unsolicited = kind == HKI_RECORD_EAGER && !granted;
+    if (unsolicited) peer->eager_credit += hki_p2p_cost(t->in_bytes);
+    if (unsolicited || kind == HKI_RECORD_BUFFERED) peer->credit_used += hki_p2p_cost(t->in_bytes);
+    t->p2p = granted ? HKI_P2P_MOVING : HKI_P2P_ANNOUNCED;
+    if (!granted)
+        hki_tree_insert(&tasks->p2p.announced, &t->match_node, hki_ordinal_key(t->peer, x->ordinal),
+                        t->order, 0);
+    return true;
+}
+
+/* A send leaves the queue after its announcement and its eager payload. */
+static void put_announcements(hki_tasks *tasks, hki_p2p_peer *peer)
+{
+    for (hk_request *t = peer->announcements.head; t; t = peer->announcements.head) {
+        if (t->p2p == HKI_P2P_CLEAR && !announce(tasks, peer, t)) return;
+        if (HKI_UNLIKELY(t->transfer.kind == HKI_RECORD_RESUME)) {
+            if (!put_records(tasks, peer, (answers){0}, t, 0)) return;
+            t->transfer.kind = HKI_RECORD_BUFFERED;
+        }
+        const bool eager = t->transfer.kind != HKI_RECORD_ANNOUNCE;
+        if (eager && !put_payload(tasks, peer, t)) return;
+        peer->announcements.head = t->queue;
+        if (t->p2p != HKI_P2P_MOVING) continue;
+        if (eager)
+            hki_p2p_finish(t, peer);
+        else
+            hki_queue_push(&peer->data, t);
+    }
+}
+
+void hki_p2p_flush(hki_tasks *tasks, hki_p2p_peer *peer)
+{
+    if (HKI_UNLIKELY(peer->cut_off)) return;
+    if (peer->announcements.head) put_announcements(tasks, peer);
+    if (hki_stopped(tasks)) return;
+    if (hki_p2p_has_answers(peer)) put_answers(tasks, peer);
+    for (hk_request *t = peer->data.head; t && put_payload(tasks, peer, t); t = peer->data.head) {
+        peer->data.head = t->queue;
+        hki_p2p_finish(t, peer);
+    }
+}
+
+/* ---- Grants */
+
+static hk_request *announced_send(const hki_p2p *p2p, const hki_p2p_peer *peer, uint32_t ordinal)
+{
+    return hki_p2p_task(hki_tree_find(p2p->announced, hki_ordinal_key(peer->rank, ordinal)));
+}
+
+static void grant(hki_p2p *p2p, hki_p2p_peer *peer, hk_request *t)
+{
+    hki_tree_remove(&p2p->announced, &t->match_node);
+    t->p2p = HKI_P2P_MOVING;
+    if (t->transfer.kind == HKI_RECORD_ANNOUNCE) return hki_queue_push(&peer->data, t);
+    peer->eager_credit -= hki_p2p_cost(t->in_bytes);
+    hki_p2p_regain_credit(t->tasks, peer, hki_p2p_cost(t->in_bytes));
+    if (t != peer->announcements.head) hki_p2p_finish(t, peer);
+}
+
+hk_status hki_p2p_on_grant(hki_tasks *tasks, hki_p2p_peer *peer, uint32_t ordinal)
+{
+    hk_request *t = announced_send(&tasks->p2p, peer, ordinal);
+    if (!t && !peer->void_grants) return HK_CORRUPT;
+    if (t)
+        grant(&tasks->p2p, peer, t);
+    else
+        peer->void_grants--;
+    return HK_OK;
+}
+
+hk_status hki_p2p_on_advance(hki_tasks *tasks, hki_p2p_peer *peer, const hki_record *r)
+{
+    const uint32_t behind = (hki_next_ordinal(peer->announced) - r->number) & HKI_ORDINAL_MASK;
+    if (r->number > HKI_ORDINAL_MASK || behind > HKI_ORDINAL_MASK / 2) return HK_CORRUPT;
+    if (!behind) peer->advance = *r;
+    hk_request *t = announced_send(&tasks->p2p, peer, r->number);
+    if (t && hki_record_fits(r, t)) grant(&tasks->p2p, peer, t);
+    return HK_OK;
+}
