@@ -25,7 +25,11 @@ from torch.utils.data import DataLoader, DistributedSampler  # noqa: E402
 from hocket.torch import ElasticBatchSampler, FaultTolerant, LocalSGD  # noqa: E402
 from hocket.torch.recovery._replica import Replica  # noqa: E402
 from hocket.torch.recovery._replica_state import ReplicaState  # noqa: E402
-from hocket.torch.recovery._state_transfer import classes_beside, deserialize, serialize  # noqa: E402
+from hocket.torch.recovery._state_transfer import (  # noqa: E402
+    classes_beside,
+    deserialize,
+    serialize,
+)
 
 
 def linear():

@@ -10,6 +10,7 @@ import logging
 import os
 import signal
 import socket
+import time
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -66,6 +67,17 @@ def resources() -> dict[str, int]:
     }
 
 
+def open_control_connections(store: Any, rank: int) -> None:
+    """Over TCP, a rank's first long wait for a peer opens one, which would count as a leak."""
+    for straggler in range(SHARDS):
+        if rank == straggler:
+            store.wait([f"waiting for {straggler}"])
+            time.sleep(0.3)
+        else:
+            store.set(f"waiting for {straggler}", "")
+        dist.barrier()
+
+
 def die_in(owner: Any, method: str, when: Path) -> None:
     """Makes this process kill itself in that method, once the file exists."""
     original = getattr(owner, method)
@@ -93,6 +105,7 @@ def main(replica: int, rank: int, listener: socket.socket, lighthouse: str, fold
         listener.close()
     store = dist.TCPStore("127.0.0.1", port, SHARDS, rank == 0, LONG, **server)
     dist.init_process_group("hocket", store=store, rank=rank, world_size=SHARDS, timeout=LONG)
+    open_control_connections(store, rank)
     model, mesh = create_model(), init_device_mesh("cpu", (SHARDS,))
     sharded = model[0], model[2], model
     for module in sharded:
