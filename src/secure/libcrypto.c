@@ -2,7 +2,7 @@
 #include "secure/libcrypto.h"
 
 #include "os/os.h"
-#include "secure/library.h"
+#include "os/library.h"
 
 enum { SHORT = 2048 }; /* bytes; below, libsodium is faster, as OpenSSL prepares each text longer */
 

@@ -2,7 +2,7 @@
 #include "secure/sodium.h"
 
 #include "os/os.h"
-#include "secure/library.h"
+#include "os/library.h"
 
 #include <stdio.h>
 #include <sys/auxv.h>

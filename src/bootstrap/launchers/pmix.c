@@ -10,7 +10,7 @@
 #include "bootstrap/launchers/pmi.h"
 #include "bootstrap/launchers/pmix_abi.h"
 #include "os/os.h"
-#include "secure/library.h"
+#include "os/library.h"
 
 #include <dlfcn.h>
 #include <limits.h>

@@ -2,7 +2,7 @@
  * Loads libibverbs at run time. */
 #include "net/ib/verbs.h"
 
-#include "secure/library.h"
+#include "os/library.h"
 
 #include <pthread.h>
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "secure/library.h"
+#include "os/library.h"
 
 #include "os/env.h"
 
