@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the code blocks of README.md in a copy of the sources, after `make` and `make python`.
+"""Runs the manual's code blocks in a copy of the sources, after `make` and `make python`.
 
-A C or Python block is saved under the name in its first line, and a later command must use it.
+It takes all of README.md, which installs hocket, then each guide up to its first section.
+A block that starts with a file name in a comment is saved, and a later command must use it.
 Each line of a shell block must succeed, and print TEXT if it ends in "# prints TEXT". A make
 command is not run again, but must be a stage in .ci/stages. Any other block is an error.
 
-usage: readme.py BUILD [PAGE]
+usage: readme.py BUILD [PAGE...]
 """
 
 import os
@@ -19,6 +20,9 @@ import venv
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+README = ROOT / "README.md"
+# These need more than BUILD has: see make clusters, jax-check, gpu-check, rdma-check and torchft.
+TESTED_ELSEWHERE = {"kubernetes", "mpi", "ray", "slurm", "jax", "gpu", "rdma", "torchft"}
 
 
 def run(line: str, work: Path) -> None:
@@ -45,24 +49,36 @@ def check(page: str, work: Path) -> None:
         sys.exit("FAIL: the page has no code blocks")
     unused: set[str] = set()
     for language, code in blocks:
-        if language == "sh":
-            for line in filter(str.strip, code.splitlines()):
-                run(line, work)
-                unused -= set(line.split())
-        elif name := re.match(r"(?://|#) (\w+\.(?:c|py))\n", code):
+        if name := re.match(r"(?://|#) (\w+\.(?:c|py|sh))\n", code):
             (work / name[1]).write_text(code)
             unused.add(name[1])
+        elif language == "sh":
+            for line in filter(str.strip, code.replace("\\\n", "").splitlines()):
+                run(line, work)
+                unused -= set(line.split())
         else:
             sys.exit(f"FAIL: neither shell commands nor a named program:\n{code}")
     if unused:
         sys.exit(f"FAIL: no command uses {', '.join(sorted(unused))}")
 
 
+def check_guides(pages: list[Path], build: Path, work: Path) -> None:
+    """Runs the opening of each page, in a home folder that cannot hold the user's secret."""
+    os.environ.setdefault("XDG_CACHE_HOME", str(Path.home() / ".cache"))
+    os.environ["HOME"] = str(work.parent)
+    os.environ["PATH"] = f"{build}/bin:{build}/venv/bin:{os.environ['PATH']}"
+    for page in pages:
+        print(f"# {page.name}", flush=True)
+        check(page.read_text().partition("\n## ")[0], work)
+
+
 def main() -> None:
     if len(sys.argv) < 2:
         sys.exit(__doc__)
     build = Path(sys.argv[1]).resolve()
-    page = Path(sys.argv[2]) if len(sys.argv) > 2 else ROOT / "README.md"
+    guides = [p for p in sorted(ROOT.glob("docs/guides/*.md")) if p.stem not in TESTED_ELSEWHERE]
+    pages = [Path(p).resolve() for p in sys.argv[2:]]
+    pages = pages or [README, ROOT / "docs/concepts.md", *guides]
     os.environ["RES_OPTIONS"] = "timeout:1 attempts:1"  # see scripts/python_env.sh
     os.environ["SKBUILD_CMAKE_BUILD_TYPE"] = "None"  # unoptimized, so that pip compiles quickly
     os.environ.pop("HOCKET_LIBRARY", None)
@@ -74,7 +90,9 @@ def main() -> None:
         work = Path(folder) / "hocket"
         shutil.copytree(ROOT, work, ignore=shutil.ignore_patterns(".*", "build", "build-*"))
         (work / "build").symlink_to(build)
-        check(page.read_text(), work)
+        if README in pages:
+            check(README.read_text(), work)
+        check_guides([page for page in pages if page != README], build, work)
 
 
 if __name__ == "__main__":
