@@ -46,6 +46,10 @@ def total(width=1):
     say(run.route, round(run()))
 
 
+def route():
+    say(compiled(psum).route, "compiled")
+
+
 def lifecycle():
     """Some of the devices, a module for Gloo between others, and a second backend."""
     some = jax.devices()[:3][::-1]
