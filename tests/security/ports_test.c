@@ -29,7 +29,7 @@ static void tell(const int ends[2]) { MUST(write(ends[1], "", 1) == 1); }
 static void wait_for(const int ends[2])
 {
     char byte;
-    MUST(!hki_pipe_read(ends[0], &byte, 1, soon()));
+    MUST(!hki_read_full(ends[0], &byte, 1, soon()));
 }
 
 /* ---- The ranks */
@@ -211,7 +211,8 @@ static void run(world *w, void (*what)(void), bool proofs)
     while (recv(wire, packet, sizeof packet, MSG_DONTWAIT) > 0) {
     }
     attack = what;
-    assert_int_equal(pipe(to_stranger) | pipe(to_ranks), 0);
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM, 0, to_stranger), 0);
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM, 0, to_ranks), 0);
     run_world(w, RANKS + 1, with_strangers);
     close_pair(to_stranger);
     close_pair(to_ranks);

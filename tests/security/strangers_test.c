@@ -24,14 +24,14 @@ static bool at_memory; /* the place is where rank 0 gives memory away, not where
 static bool before;    /* the stranger is there before rank 0 */
 static int to_stranger[2], to_ranks[2];
 
-static void tell(const int pipe_ends[2], const void *bytes, size_t n)
+static void tell(const int ends[2], const void *bytes, size_t n)
 {
-    MUST(write(pipe_ends[1], bytes, n) == (ssize_t)n);
+    MUST(write(ends[1], bytes, n) == (ssize_t)n);
 }
 
-static void hear_of(const int pipe_ends[2], void *bytes, size_t n)
+static void hear_of(const int ends[2], void *bytes, size_t n)
 {
-    MUST(!hki_pipe_read(pipe_ends[0], bytes, n, hki_now_us() + LIMIT_US));
+    MUST(!hki_read_full(ends[0], bytes, n, hki_now_us() + LIMIT_US));
 }
 
 /* Where the ranks of this job meet. */
@@ -101,8 +101,8 @@ static void run(world *w, act what, int user)
 {
     attack = what;
     who = user;
-    assert_int_equal(pipe(to_stranger), 0);
-    assert_int_equal(pipe(to_ranks), 0);
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM, 0, to_stranger), 0);
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM, 0, to_ranks), 0);
     run_world(w, RANKS + 1, with_a_stranger);
     close_pair(to_stranger);
     close_pair(to_ranks);
