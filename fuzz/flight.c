@@ -3,6 +3,7 @@
  * Flight records, peer files and query replies. Each input is parsed as it is. It is also applied
  * as a list of changes to the records of a valid job, which is then analyzed and printed. */
 #include "diag/recorder.h"
+#include "must.h"
 #include "net/control/query.h"
 #include "plan/call.h"
 #include "why/view.h"
@@ -20,24 +21,19 @@ typedef struct small_record {
     hk_flight_call ring[RING];
 } small_record;
 
-static void must(bool holds)
-{
-    if (!holds) abort();
-}
-
 static void parse_peer_file(const uint8_t *data, size_t size)
 {
     hki_peer_file_header header;
     for (size_t n = hki_peer_file_parse(data, size, &header); n-- > 0;) {
         hki_peer_file_entry entry;
         hki_peer_file_entry_at(data, n, &entry);
-        must(memchr(entry.peer.host, 0, sizeof entry.peer.host));
+        MUST(memchr(entry.peer.host, 0, sizeof entry.peer.host));
     }
     uint8_t *reply = malloc(size + 1);
-    must(reply);
+    MUST(reply);
     if (size) memcpy(reply, data, size);
     if (hki_sodium_get())
-        must(!hki_query_decrypt(hki_sodium_get(), (uint8_t[HKI_KEY]){0}, reply, size));
+        MUST(!hki_query_decrypt(hki_sodium_get(), (uint8_t[HKI_KEY]){0}, reply, size));
     free(reply);
 }
 
@@ -77,7 +73,7 @@ static void add(flight_job *job, const void *bytes, size_t size, uint8_t state)
 {
     char error[HK_TOOL_TEXT] = "";
     hk_flight *f = hk_tool_flight_parse(bytes, size, error);
-    must(f ? f->ncalls <= HK_FLIGHT_CALLS && f->ncomms <= HK_FLIGHT_COMMS : *error != 0);
+    MUST(f ? f->ncalls <= HK_FLIGHT_CALLS && f->ncomms <= HK_FLIGHT_COMMS : *error != 0);
     if (!f) return;
     f->state = (hk_flight_state)(state % HK_FLIGHT_STATES);
     flight_job_add(job, f, NULL);
@@ -90,7 +86,7 @@ static void analyze(flight_job *job)
     char *text = NULL;
     size_t bytes;
     FILE *to = open_memstream(&text, &bytes);
-    must(to);
+    MUST(to);
     flight_job_complete(job);
     cause_find(&c, job);
     view_title(job, to);
@@ -98,7 +94,7 @@ static void analyze(flight_job *job)
     view_calls(job, job->ranks, RING, to);
     view_json(&c, 0, RING, to);
     fclose(to);
-    must(*c.sentence && !memchr(text, '\033', bytes));
+    MUST(*c.sentence && !memchr(text, '\033', bytes));
     free(text);
     cause_free(&c);
     flight_job_free(job);

@@ -4,28 +4,22 @@
  * which chance would not find. */
 #include "base/wire.h"
 #include "bootstrap/handshake.h"
-
-#include <stdlib.h>
+#include "must.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 enum { MOST_RANKS = 6, ROW = HKI_HANDSHAKE_HELLO };
-
-static void check(bool holds)
-{
-    if (!holds) abort();
-}
 
 static void check_hello(const hki_handshake_hello *h)
 {
     uint8_t packed[ROW], repacked[ROW];
     hki_handshake_hello again;
     char reason[160];
-    check(memchr(h->host, 0, sizeof h->host) && memchr(h->bell, 0, sizeof h->bell));
+    MUST(memchr(h->host, 0, sizeof h->host) && memchr(h->bell, 0, sizeof h->bell));
     hki_handshake_pack_hello(h, packed);
-    check(!hki_handshake_read_hellos(packed, ROW, 1, 0, packed, &again, reason));
+    MUST(!hki_handshake_read_hellos(packed, ROW, 1, 0, packed, &again, reason));
     hki_handshake_pack_hello(&again, repacked);
-    check(!memcmp(packed, repacked, ROW));
+    MUST(!memcmp(packed, repacked, ROW));
 }
 
 /* The outcomes are the last bytes of the table, which are as good as any. */
@@ -38,14 +32,14 @@ static void check_outcomes(const hki_handshake_hello *hellos, const uint8_t *tab
     memcpy(outcomes, table + ranks * (ROW - sizeof *outcomes), ranks * sizeof *outcomes);
     const bool network = hki_handshake_group(hellos, outcomes, ranks, peers);
     for (uint32_t r = 0; r < ranks; r++) {
-        check(peers[r].group <= r && peers[peers[r].group].group == peers[r].group);
+        MUST(peers[r].group <= r && peers[peers[r].group].group == peers[r].group);
         apart |= peers[r].group != 0;
     }
-    check(network == apart);
+    MUST(network == apart);
     const hk_status status = hki_handshake_ports(outcomes, ranks, "TCP", peers, reason);
     for (uint32_t r = 0; !status && r < ranks; r++)
-        check(peers[r].port);
-    check(!status == !*reason && memchr(reason, 0, sizeof reason));
+        MUST(peers[r].port);
+    MUST(!status == !*reason && memchr(reason, 0, sizeof reason));
 }
 
 static void read_table(const uint8_t *table, size_t size, uint32_t ranks)
@@ -55,7 +49,7 @@ static void read_table(const uint8_t *table, size_t size, uint32_t ranks)
     const uint32_t rank = ranks - 1;
     const hk_status status = hki_handshake_read_hellos(table, size, ranks, rank, table + rank * ROW,
                                                        hellos, reason);
-    check(!status == !*reason && memchr(reason, 0, sizeof reason));
+    MUST(!status == !*reason && memchr(reason, 0, sizeof reason));
     if (status) return;
     for (uint32_t r = 0; r < ranks; r++)
         check_hello(&hellos[r]);
@@ -70,8 +64,8 @@ static void read_head(const uint8_t bytes[HKI_HANDSHAKE_HEAD])
     char reason[160] = "";
     hki_handshake_read_head(bytes, &join);
     const hk_status status = hki_handshake_admit(&join, &host, "here", reason);
-    check(!status == !*reason && memchr(reason, 0, sizeof reason));
-    check(status || (join.rank < host.ranks && join.bytes == host.bytes));
+    MUST(!status == !*reason && memchr(reason, 0, sizeof reason));
+    MUST(status || (join.rank < host.ranks && join.bytes == host.bytes));
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)

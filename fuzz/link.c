@@ -3,11 +3,11 @@
  * Nobody who does not know the key gets beyond the door. A rank may say anything, and does no more
  * than end the communicator. Checksums are put right, which chance would not find. */
 #include "base/wire.h"
+#include "must.h"
 #include "net/control/board.h"
 #include "net/tcp/tcp_door.h"
 #include "os/os.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -16,19 +16,13 @@ enum { COMM = 5, PROCESS = 1000, SLOT_BYTES = 4096, ROOM = 8192 };
 
 static const uint8_t job_key[HKI_KEY] = {7};
 
-static void require(bool holds)
-{
-    if (!holds) abort();
-}
-
 /* One more connection, as if the listener had accepted it. */
 static int connect_to(hki_tcp *t)
 {
     int fd[2];
-    require(!socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd));
+    MUST(!socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd));
     hki_guest *g = &t->door->guests[0];
-    require(g->fd < 0 &&
-            !hki_epoll_add(t->epoll, fd[0], true, false, (uintptr_t)g | HKI_READY_GUEST));
+    MUST(g->fd < 0 && !hki_epoll_add(t->epoll, fd[0], true, false, (uintptr_t)g | HKI_READY_GUEST));
     g->fd = fd[0];
     g->since_us = hki_now_us();
     t->door->n++;
@@ -50,27 +44,27 @@ static void serve(const uint8_t *bytes, size_t n, const hki_sodium *sodium)
     const int epoll = hki_epoll();
     hki_job *job = hki_job_new(sodium, NULL, job_key, true);
     hki_end *end = hki_control_plane.open(epoll, PROCESS, 0, true, error);
-    require(job && end);
+    MUST(job && end);
     end->jobs = job;
     memset(&bulletin, 0, sizeof bulletin);
     hki_bulletin_open(&bulletin, COMM);
     const hki_joining with = {.job = job, .shape = &shape, .peers = peers};
     hki_board *board = hki_control_join_remote(&with, end, &bulletin);
-    require(board);
+    MUST(board);
     hki_tcp *t = (hki_tcp *)end;
     const int fd = connect_to(t);
     hki_sock_write(fd, bytes, n);
     for (int k = 0; k < 4; k++)
         hki_control_plane.progress(end);
-    require(!sodium || !t->links);
+    MUST(!sodium || !t->links);
     hki_port *port = hki_tcp_port(board->context, 0);
-    require(port);
+    MUST(port);
     for (hki_msg m; port->ops->peek(port, 1, &m) == HKI_GO; port->ops->release(port, 1))
-        require(m.bytes <= SLOT_BYTES);
+        MUST(m.bytes <= SLOT_BYTES);
     port->ops->close(port);
     hki_failure_report report;
     if (board->ops->failed(board, &report, hki_now_us()))
-        require(hki_failure_report_valid(&report, shape.ranks));
+        MUST(hki_failure_report_valid(&report, shape.ranks));
     hki_close(fd); /* so nobody waits for it when the communicator is left */
     board->ops->leave(board);
     end->ops->close(end);

@@ -5,6 +5,7 @@
  *
  * The first byte chooses the eager limit. Each step then has an action and an argument (see step),
  * and a message of records is followed by its bytes. */
+#include "must.h"
 #include "sim/world.h"
 #include "task/p2p/p2p.h"
 
@@ -19,11 +20,6 @@ enum { RECORDS, PIECE, SEND, RECEIVE, RECEIVE_ANY, FAIL_ALLOCATION, ACTIONS };
 static hki_world world;
 static void *buffers[MAX_CALLS];
 static size_t calls;
-
-static void require(bool holds)
-{
-    if (!holds) abort();
-}
 
 static uint64_t ignore_all(void *arg, uint64_t now_us) { return HKI_SIM_NEVER; }
 
@@ -46,7 +42,7 @@ static void call(hki_op op, int peer, int32_t tag, uint8_t argument)
     const hki_signature s = {.op = op, .dtype = HK_U8, .root = peer, .tag = tag, .count = bytes};
     if (calls == MAX_CALLS) return;
     void *buffer = buffers[calls++] = calloc(hki_max(bytes, 1), 1);
-    require(buffer);
+    MUST(buffer);
     hki_world_issue(&world, 0, s, buffer, buffer);
 }
 
@@ -87,11 +83,11 @@ static void settle(void)
     hki_world_run(&world, 10);
     while (port->ops->peek(port, 0, &m) == HKI_GO)
         port->ops->release(port, 0);
-    require(victim->tasks.p2p.peers[FORGER].stored <= HKI_CREDIT_BYTES);
-    require(victim->tasks.p2p.peers[FORGER].credit_used <= HKI_CREDIT_BYTES);
+    MUST(victim->tasks.p2p.peers[FORGER].stored <= HKI_CREDIT_BYTES);
+    MUST(victim->tasks.p2p.peers[FORGER].credit_used <= HKI_CREDIT_BYTES);
     if (!victim->tasks.broken) return;
-    require(report->culprit == FORGER);
-    require(report->status == HK_CORRUPT || report->status == HK_MISMATCH);
+    MUST(report->culprit == FORGER);
+    MUST(report->status == HK_CORRUPT || report->status == HK_MISMATCH);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
@@ -105,7 +101,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (!size) return 0;
     setenv("HOCKET_DEBUG_FILE", "/dev/null", 0); /* most inputs break the communicator */
     const uint64_t live = hki_alloc_live();
-    require(hki_world_open(&world, &params));
+    MUST(hki_world_open(&world, &params));
     hki_world_set_eager_limit(&world, limits[data[0] % HKI_COUNT(limits)]);
     hki_sim_act(world.sim, FORGER, ignore_all, NULL);
     atomic_store(&world.rank[FORGER].bulletin.sends, 1U);
@@ -117,6 +113,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     hki_world_close(&world);
     while (calls)
         free(buffers[--calls]);
-    require(hki_alloc_live() == live);
+    MUST(hki_alloc_live() == live);
     return 0;
 }

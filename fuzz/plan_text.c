@@ -1,18 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Any bytes are a plan or an error; a plan that was read prints to what reads as the same plan; and
  * whatever was read, the passes and the checker can take. */
-#include "plan/check.h"
 #include "inspect/holds.h"
 #include "inspect/text.h"
+#include "must.h"
+#include "plan/check.h"
 
 #include <stdlib.h>
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
-
-static void demand(bool holds)
-{
-    if (!holds) abort();
-}
 
 enum { RANKS = 5 };
 
@@ -24,9 +20,9 @@ static void round_trip(const hki_plan *p)
     size_t end = 0;
     hki_plan again;
     hki_plan_init(&again);
-    demand(text && hki_plan_print(p, text, len + 1) == len);
-    demand(!hki_plan_parse(text, len, &end, &again, error) && end == len);
-    demand(hki_plan_equal(p, &again));
+    MUST(text && hki_plan_print(p, text, len + 1) == len);
+    MUST(!hki_plan_parse(text, len, &end, &again, error) && end == len);
+    MUST(hki_plan_equal(p, &again));
     hki_plan_fini(&again);
     free(text);
 }
@@ -44,7 +40,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         hki_plan_init(at[r] = &plans[r]);
     while (n < RANKS && used < size &&
            !hki_plan_parse((const char *)data, size, &used, at[n], error)) {
-        demand(used <= size);
+        MUST(used <= size);
         round_trip(at[n]);
         if (n == 0) ranks = plans[0].call.ranks;
         whole = whole && plans[n].call.ranks == ranks && plans[n].call.rank == n &&
@@ -53,14 +49,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     }
     if (n && whole && n == ranks) {
         uint64_t *sets = calloc((size_t)ranks * plans[0].blocks[HKI_OUT].n + 1, sizeof *sets);
-        demand(sets);
+        MUST(sets);
         const bool right = !hki_check(at, ranks, 2, &report);
         const hk_status walked = hki_plan_holds(at, ranks, 2, sets);
-        demand(!right || !report.inline_slots || !walked);
+        MUST(!right || !report.inline_slots || !walked);
         free(sets);
     }
     for (uint32_t r = 0; r < n; r++) {
-        demand(!hki_plan_hazards(at[r]));
+        MUST(!hki_plan_hazards(at[r]));
         hki_plan_fuse(at[r]);
     }
     for (uint32_t r = 0; r < RANKS; r++)

@@ -4,6 +4,7 @@
  * The input is a script of the peer's writes and this rank's calls. Whatever it says, messages must
  * lie in the ring or in a granted window, and the work queues must not overflow. */
 #include "base/wire.h"
+#include "must.h"
 #include "net/ib/ib_fifo.h"
 #include "net/ib/ib_sources.h"
 
@@ -23,11 +24,6 @@ static bool has_completion;
 static uint64_t queued_ids[DEPTH];
 static uint32_t first_queued, queued, receives;
 
-static void require(bool holds)
-{
-    if (!holds) abort();
-}
-
 static int poll_cq(hki_ibv_cq *cq, int most, hki_ibv_wc *out)
 {
     const int n = has_completion;
@@ -38,14 +34,14 @@ static int poll_cq(hki_ibv_cq *cq, int most, hki_ibv_wc *out)
 
 static int post_send(hki_ibv_qp *qp, hki_ibv_send_wr *wr, hki_ibv_send_wr **bad)
 {
-    require(queued < DEPTH);
+    MUST(queued < DEPTH);
     queued_ids[(first_queued + queued++) % DEPTH] = wr->wr_id;
     return 0;
 }
 
 static int post_recv(hki_ibv_qp *qp, hki_ibv_recv_wr *wr, hki_ibv_recv_wr **bad)
 {
-    require(receives++ <= 4 * CREDITS);
+    MUST(receives++ <= 4 * CREDITS);
     return 0;
 }
 
@@ -75,7 +71,7 @@ static void receive(hki_ib_fifo *f, const uint8_t *window)
     const uint8_t *start = m->placed ? window : f->receive_ring;
     const size_t room = m->placed ? WINDOW_BYTES : RING_BYTES;
     const size_t offset = (uintptr_t)m->data - (uintptr_t)start;
-    require(m->bytes <= SLOT_BYTES && offset <= room && m->bytes <= room - offset);
+    MUST(m->bytes <= SLOT_BYTES && offset <= room && m->bytes <= room - offset);
     hki_ib_fifo_release(f);
 }
 
@@ -93,7 +89,7 @@ static void step(hki_ib_fifo *f, const uint8_t in[STEP_BYTES])
         complete(f, (hki_ibv_wc){.opcode = HKI_IBV_WC_RECV_RDMA_WITH_IMM,
                                  .byte_len = bytes,
                                  .imm_data = immediate});
-        require(!truncated || f->fault);
+        MUST(!truncated || f->fault);
     } else if (action == WRITE_COMPLETES && queued) {
         queued--;
         complete(f, (hki_ibv_wc){.wr_id = queued_ids[first_queued++ % DEPTH]});
@@ -107,7 +103,7 @@ static void step(hki_ib_fifo *f, const uint8_t in[STEP_BYTES])
     } else if (action == RECEIVE) {
         receive(f, window);
     }
-    require(f->arrived - f->released <= CREDITS && f->posted - f->credited <= CREDITS);
+    MUST(f->arrived - f->released <= CREDITS && f->posted - f->credited <= CREDITS);
 }
 
 static void fuzz_fifo(const uint8_t *data, size_t size)
@@ -124,7 +120,7 @@ static void fuzz_fifo(const uint8_t *data, size_t size)
                      .writable = true,
                      .outbound = (hki_ib_outbound[CREDITS]){{0}},
                      .inbound = (hki_msg[CREDITS]){{0}}};
-    require(f.send_ring && f.receive_ring && hki_ib_ring_bytes(&f) == RING_BYTES);
+    MUST(f.send_ring && f.receive_ring && hki_ib_ring_bytes(&f) == RING_BYTES);
     first_queued = queued = receives = 0;
     hki_ib_fifo_start(&f);
     for (size_t at = 0; at + STEP_BYTES <= size && !f.fault; at += STEP_BYTES)
@@ -139,11 +135,11 @@ static void fuzz_setup(const uint8_t *data, size_t size)
     hki_ib_setup setup;
     if (size) memcpy(message, data, hki_min(size, sizeof message));
     if (!hki_ib_setup_parse(message, 3, &setup)) return;
-    require(setup.channel < 3);
+    MUST(setup.channel < 3);
     hki_ib_setup_pack(&setup, first);
-    require(hki_ib_setup_parse(first, 3, &setup));
+    MUST(hki_ib_setup_parse(first, 3, &setup));
     hki_ib_setup_pack(&setup, second);
-    require(!memcmp(first, second, sizeof first));
+    MUST(!memcmp(first, second, sizeof first));
 }
 
 static void fuzz_offers(const uint8_t *data, size_t size)
@@ -156,7 +152,7 @@ static void fuzz_offers(const uint8_t *data, size_t size)
         memcpy(offers + r * HKI_OFFER_BYTES, data + r * (size / 2),
                hki_min(size / 2, HKI_OFFER_BYTES));
     const hki_ib_source *selected = hki_ib_select_source(&own, offers, 2, (uint32_t)size);
-    require(selected == &own.at[0] || selected == &own.at[1]);
+    MUST(selected == &own.at[0] || selected == &own.at[1]);
 }
 
 static void fuzz_filter(const uint8_t *data, size_t size)
@@ -165,7 +161,7 @@ static void fuzz_filter(const uint8_t *data, size_t size)
     char excluding[130] = "^";
     if (size) memcpy(excluding + 1, data, hki_min(size, sizeof excluding - 2));
     if (!hki_ib_filter_valid(excluding + 1) || excluding[1] == '^') return;
-    require(hki_ib_filter_selects(excluding + 1, &port) != hki_ib_filter_selects(excluding, &port));
+    MUST(hki_ib_filter_selects(excluding + 1, &port) != hki_ib_filter_selects(excluding, &port));
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)

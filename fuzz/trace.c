@@ -4,6 +4,7 @@
  * would not find. */
 #include "base/wire.h"
 #include "diag/trace_form.h"
+#include "must.h"
 #include "plan/call.h"
 
 #include <stdlib.h>
@@ -11,27 +12,22 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-static void must(bool holds)
-{
-    if (!holds) abort();
-}
-
 static void events(const uint8_t *file, size_t size, const hk_tool_trace *t)
 {
     hk_tool_event e;
-    must(t->events <= size / HKI_TRACE_EVENT && t->ranks && t->rank < t->ranks);
-    must(memchr(t->host, 0, sizeof t->host) && t->host_id <= t->ranks);
+    MUST(t->events <= size / HKI_TRACE_EVENT && t->ranks && t->rank < t->ranks);
+    MUST(memchr(t->host, 0, sizeof t->host) && t->host_id <= t->ranks);
     for (size_t i = 0; i < t->events; i++) {
         uint8_t again[HKI_TRACE_EVENT];
-        must(hki_trace_event(file, size, i, &e));
-        must(e.begin_ns <= e.started_ns && e.started_ns <= e.end_ns && e.op < HKI_OPS &&
+        MUST(hki_trace_event(file, size, i, &e));
+        MUST(e.begin_ns <= e.started_ns && e.started_ns <= e.end_ns && e.op < HKI_OPS &&
              e.dtype < HK_DTYPES);
-        must(e.kind >= HK_EVENT_OPERATION && e.kind <= HK_EVENT_SENT &&
+        MUST(e.kind >= HK_EVENT_OPERATION && e.kind <= HK_EVENT_SENT &&
              memchr(e.name, 0, sizeof e.name));
         hki_trace_pack_event(&e, again);
         hki_trace_seal(again);
     }
-    must(!hki_trace_event(file, size, SIZE_MAX / HKI_TRACE_EVENT, &e));
+    MUST(!hki_trace_event(file, size, SIZE_MAX / HKI_TRACE_EVENT, &e));
 }
 
 static void try(const uint8_t *file, size_t size)
@@ -42,7 +38,7 @@ static void try(const uint8_t *file, size_t size)
         if (hki_trace_read(file, size, partial != 0, &t, error))
             events(file, size, &t);
         else
-            must(*error && memchr(error, 0, sizeof error));
+            MUST(*error && memchr(error, 0, sizeof error));
     }
 }
 
@@ -51,7 +47,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     try(data, size);
     if (size < HKI_TRACE_HEAD) return 0;
     uint8_t *copy = malloc(size);
-    must(copy != NULL);
+    MUST(copy != NULL);
     memcpy(copy, data, size);
     hki_put32(copy + 124, (uint32_t)hki_hash_bytes(HKI_TRACE_EVENT, copy, 124));
     for (size_t at = HKI_TRACE_HEAD; at + HKI_TRACE_EVENT <= size; at += HKI_TRACE_EVENT)

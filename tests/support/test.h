@@ -19,6 +19,7 @@
 #include <cmocka.h>
 
 #include "case_filter.h"
+#include "must.h"
 #include "sample.h"
 
 /* Skips a cmocka test with a reason, which `make check` prints in its summary.
@@ -30,9 +31,6 @@
             skip();                                                                                \
         }                                                                                          \
     } while (0)
-
-/* An assertion for other threads and child processes, which must not longjmp into cmocka. */
-#define MUST(x) ((x) ? (void)0 : (fprintf(stderr, "%s:%d: %s\n", __FILE__, __LINE__, #x), abort()))
 
 /* How often a test repeats what depends on chance. ROUNDS=1000 build/tests/NAME_test repeats it
  * more often. */
