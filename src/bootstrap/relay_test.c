@@ -6,7 +6,6 @@
 #include "test.h"
 
 #include <errno.h>
-#include <sys/mman.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
 
@@ -217,9 +216,7 @@ int main(void)
         cmocka_unit_test(all_ranks_name_a_dead_relay),
         cmocka_unit_test(all_ranks_name_an_unreachable_relay),
     };
-    results = mmap(NULL, RANKS * sizeof *results, PROT_READ | PROT_WRITE,
-                   MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    MUST(results != MAP_FAILED);
+    results = map_shared(RANKS * sizeof *results);
     setenv("HOCKET_SOCKET_IFNAME", "lo", 1);
     setenv("HOCKET_SECRET_FILE", "off", 1);
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -2,7 +2,6 @@
  * Bootstrap by all-gather callback. Ranks are processes, and the callback uses shared memory. */
 #include "processes.h"
 
-#include <sys/mman.h>
 #include <sys/resource.h>
 
 enum { RANKS = 3 };
@@ -101,7 +100,7 @@ static void arguments_are_checked(void **state)
 int main(void)
 {
     pthread_barrierattr_t attributes;
-    shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    shared = map_shared(sizeof *shared);
     pthread_barrierattr_init(&attributes);
     pthread_barrierattr_setpshared(&attributes, PTHREAD_PROCESS_SHARED);
     pthread_barrier_init(&shared->barrier, &attributes, RANKS);

@@ -198,8 +198,6 @@ int main(void)
     };
     for (int r = 0; r < RANKS; r++)
         wakeups[r] = eventfd(0, EFD_NONBLOCK);
-    network = mmap(NULL, HKI_PORTS * sizeof *network, PROT_READ | PROT_WRITE,
-                   MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
-    MUST(network != MAP_FAILED);
+    network = map_shared(HKI_PORTS * sizeof *network);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -476,17 +476,10 @@ static void in_world(world *w, int number, int rank, const char *transport)
     _exit(hk_comm_destroy(all) != HK_OK);
 }
 
-static void *shared(size_t bytes)
-{
-    void *p = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    assert_ptr_not_equal(p, MAP_FAILED);
-    return p;
-}
-
 static void run_worlds(const char *transport)
 {
     pid_t pids[WORLDS][RANKS];
-    world *worlds = shared(WORLDS * sizeof *worlds);
+    world *worlds = map_shared(WORLDS * sizeof *worlds);
     pthread_barrierattr_t between;
     pthread_barrierattr_init(&between);
     pthread_barrierattr_setpshared(&between, PTHREAD_PROCESS_SHARED);
@@ -693,7 +686,7 @@ int main(int argc, char **argv)
     everything = argc > 1 && !strcmp(argv[1], "all");
     if (argc > 1 && !everything) seed = strtoull(argv[1], NULL, 0);
     if (argc > 2) cmocka_set_test_filter(argv[2]);
-    total = shared(sizeof *total);
+    total = map_shared(sizeof *total);
     setenv("HOCKET_DEBUG", "VERSION", 1); /* quiet: hundreds of expected WARN lines */
     setenv("HOCKET_DEBUG_FILE", "/dev/null", 1);
     set("HOCKET_SLOT_BYTES", SLOT_BYTES);

@@ -553,9 +553,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(every_allocation_may_fail),
         cmocka_unit_test(every_system_call_may_fail),
     };
-    jobs = mmap(NULL, JOBS * sizeof *jobs, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1,
-                0);
-    if (jobs == MAP_FAILED) return 1;
+    jobs = map_shared(JOBS * sizeof *jobs);
     prints = argc > 1;
     quiet = argc <= 2;
     if (argc <= 2) return cmocka_run_group_tests(tests, NULL, NULL);

@@ -345,7 +345,7 @@ static bool run_trial(trial *shared, trial t)
 static void fail_each_call(workload kind, bool persistent)
 {
     const bool all = gpu_all_combinations();
-    trial *shared = gpu_shared_memory(sizeof *shared);
+    trial *shared = map_shared(sizeof *shared);
     for (const driver_function *f = functions; f < functions + HKI_COUNT(functions); f++) {
         /* Polling makes any number of calls: take each of the first ones, then ever fewer. */
         const uint64_t each_until = !all ? 1 : f->polled ? 32 : UINT64_MAX;

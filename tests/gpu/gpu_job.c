@@ -25,13 +25,6 @@ const char *gpu_driver_file(void) { return gpu_is_mock() ? MOCK_CUDA_LIBRARY : "
 
 bool gpu_all_combinations(void) { return getenv("HOCKET_TEST_GPU_ALL"); }
 
-void *gpu_shared_memory(size_t bytes)
-{
-    void *at = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    assert_ptr_not_equal(at, MAP_FAILED);
-    return at;
-}
-
 void gpu_fail(const gpu_rank *r, const char *file, int line, const char *format, ...)
 {
     char text[2000];
@@ -262,7 +255,7 @@ static pid_t start_process(const gpu_job *job, int first, pthread_barrier_t *bar
 
 static pthread_barrier_t *create_barrier(int ranks)
 {
-    pthread_barrier_t *barrier = gpu_shared_memory(sizeof *barrier);
+    pthread_barrier_t *barrier = map_shared(sizeof *barrier);
     pthread_barrierattr_t attributes;
     pthread_barrierattr_init(&attributes);
     pthread_barrierattr_setpshared(&attributes, PTHREAD_PROCESS_SHARED);

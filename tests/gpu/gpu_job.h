@@ -77,9 +77,6 @@ void gpu_run_on_transports(gpu_job job);
 /* Runs a job with a late caller's stream and then, on the mock, with late streams in hocket. */
 void gpu_run_with_late_streams(gpu_job job, uint64_t delay_us);
 
-/* Returns zeroed memory that the ranks of later jobs share with the caller. */
-void *gpu_shared_memory(size_t bytes);
-
 /* ---- For ranks */
 
 __attribute__((noreturn, format(printf, 4, 5))) void gpu_fail(const gpu_rank *r, const char *file,

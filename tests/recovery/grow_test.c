@@ -5,8 +5,6 @@
 
 #include "base/base.h"
 
-#include <sys/mman.h>
-
 enum { MEMBERS = 3, RANKS = 4 };
 
 static struct {
@@ -254,8 +252,7 @@ static void one_of_two_ranks_on_a_host_continues_alone(void **state)
 int main(int argc, char **argv)
 {
     if (argc > 1) stride = 1;
-    shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    if (shared == MAP_FAILED) return 1;
+    shared = map_shared(sizeof *shared);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(members_keep_their_ranks_and_settings),
         cmocka_unit_test(a_new_rank_that_fails_harms_nobody),

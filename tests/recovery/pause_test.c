@@ -5,8 +5,6 @@
 
 #include "os/os.h"
 
-#include <sys/mman.h>
-
 enum { NOBODY = -1 };
 
 static _Atomic pid_t *paused_pid;
@@ -79,9 +77,7 @@ static void after_an_operation_timeout_all_wait_for_the_coordinator(void **state
 
 int main(void)
 {
-    paused_pid = mmap(NULL, sizeof *paused_pid, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS,
-                      -1, 0);
-    if (paused_pid == MAP_FAILED) return 1;
+    paused_pid = map_shared(sizeof *paused_pid);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_resumed_coordinator_resigns),
         cmocka_unit_test(another_resumed_rank_is_excluded),

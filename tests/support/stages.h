@@ -8,7 +8,6 @@
 #include "processes.h"
 
 #include <stdatomic.h>
-#include <sys/mman.h>
 
 /* MIXED has three ranks or more, of which rank 2 is on another host. */
 typedef enum placement { OVER_SHM, OVER_TCP, MIXED, PLACEMENTS } placement;
@@ -32,10 +31,7 @@ static inline void next_stage(void) { atomic_fetch_add(&shared->stage, 1); }
 
 static inline void start_placed(world *w, placement where, int ranks, body run)
 {
-    if (!shared)
-        shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1,
-                      0);
-    assert_true(shared != MAP_FAILED);
+    if (!shared) shared = map_shared(sizeof *shared);
     memset(shared, 0, sizeof *shared);
     placed = where;
     start(w, where == MIXED && ranks < 3 ? 3 : ranks, run);
