@@ -57,6 +57,26 @@ static inline hki_go send_message(hki_port *p, uint32_t to, uint32_t number, siz
     return send_to(p, &to, 1, number, bytes);
 }
 
+/* Offers `bytes` at `memory` to rank 1, perhaps to be fetched; returns the mark, 0 if it has
+ * left already. */
+static inline uint64_t offer(hki_port *p, const void *memory, size_t bytes, uint32_t number,
+                             bool fetched, size_t ahead)
+{
+    const uint32_t to = 1;
+    void *at[2];
+    hki_places places = {.at = at};
+    const hki_outgoing o = {.peers = &to,
+                            .n = 1,
+                            .bytes = bytes,
+                            .fingerprint = number,
+                            .lent = memory,
+                            .fetched = fetched,
+                            .ahead = ahead};
+    assert_int_equal(p->ops->reserve(p, &o, &places), HKI_GO);
+    assert_int_equal(places.n, 0);
+    return p->ops->commit(p, &o);
+}
+
 /* Takes the next message from that rank, which must be this one. */
 static inline hki_go take_message(hki_port *p, uint32_t from, uint32_t number, size_t bytes)
 {

@@ -192,15 +192,6 @@ static void back_to_back(void **state)
 }
 
 /* ---- Many outstanding operations take little memory each. */
-static size_t resident_bytes(void)
-{
-    unsigned long pages = 0, skipped;
-    FILE *f = fopen("/proc/self/statm", "r");
-    if (!f || fscanf(f, "%lu %lu", &skipped, &pages) != 2) pages = 0;
-    if (f) fclose(f);
-    return pages * (size_t)sysconf(_SC_PAGESIZE);
-}
-
 static void pool_body(member *j)
 {
     enum { N = 20000, ELEMS = 16 };
@@ -211,11 +202,11 @@ static void pool_body(member *j)
         request[k] = NULL;
     }
     MUST(hk_barrier(j->comm, NULL, NULL) == HK_OK); /* all ranks have touched their buffers */
-    const size_t before = resident_bytes();
+    const size_t before = (size_t)memory_kib("VmRSS:") * 1024;
     for (int k = 0; k < N; k++)
         MUST(hk_all_reduce(v + k * ELEMS, v + k * ELEMS, ELEMS, HK_F32, HK_SUM, j->comm, NULL,
                            &request[k]) == HK_OK);
-    const size_t after = resident_bytes();
+    const size_t after = (size_t)memory_kib("VmRSS:") * 1024;
     if (!INSTRUMENTED &&
         after > before + ((size_t)16 << 20) * (size_t)j->ranks) /* all ranks are in this process */
     {

@@ -6,7 +6,7 @@ import re
 import job
 import pytest
 import testbed
-from isolation import block, hosts, isolated, shell
+from isolation import block, hosts, isolated, second_network, shell
 
 SUM = ["hocket", "perf", "all_reduce", "-b", "64K", "-e", "64K"]
 RANGE = {"HOCKET_PORT_RANGE": "5000-5009"}
@@ -23,12 +23,6 @@ def run(placement, variables, command=SUM, each=lambda rank: {}, succeeds=True):
 
 def last_lines(outputs):
     return [output.splitlines()[-1] for output in outputs]
-
-
-def second_network():
-    shell("ip -n host0 link add eth1 type veth peer name eth1 netns host1")
-    for h in 0, 1:
-        shell(f"ip -n host{h} addr add 10.88.0.{h + 1}/24 dev eth1; ip -n host{h} link set eth1 up")
 
 
 def with_speed(folder, interface, mbit, command):

@@ -24,7 +24,7 @@ import job
 import pytest
 import testbed
 from flight_jobs import BUILD, HOCKET
-from isolation import block, hosts, isolated, need, shell
+from isolation import block, hosts, isolated, need, second_network, shell
 
 CHECKS = (
     "versions cpu_quota cpu_binding numa open_files shared_memory locked_memory reachability "
@@ -51,14 +51,6 @@ def prioritize() -> None:
     """Keeps other tests from delaying the ranks: doctor does not blame a link on busy hosts."""
     with contextlib.suppress(PermissionError):
         os.setpriority(os.PRIO_PROCESS, 0, -15)
-
-
-def second_network() -> None:
-    """Connects hosts 0 and 1 directly, as 10.88.0.0/24 on eth1."""
-    shell("ip -n host0 link add eth1 type veth peer name eth1 netns host1")
-    for host in range(2):
-        shell(f"ip -n host{host} addr add 10.88.0.{host + 1}/24 dev eth1")
-        shell(f"ip -n host{host} link set eth1 up")
 
 
 def mock_folder(folder: str, files: dict[str, object]) -> str:

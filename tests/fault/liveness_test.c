@@ -5,14 +5,6 @@
 
 #include <sys/ptrace.h>
 
-#define CHECK(comm, call)                                                                          \
-    do {                                                                                           \
-        if (call) {                                                                                \
-            say(out, "%s: %s", #call, hk_last_error(comm));                                        \
-            return FAILED;                                                                         \
-        }                                                                                          \
-    } while (0)
-
 /* Longer than all grace periods of failure detection, so a false alarm has time to occur. */
 #define STRAGGLE_US 700000
 
@@ -46,12 +38,12 @@ static int gated_sum(int rank, int ranks, int out)
     hk_comm *comm;
     int32_t x = 1;
     dup2(out, STDERR_FILENO);
-    CHECK(NULL, hk_comm_create_env(&comm, &config));
-    CHECK(comm, hk_barrier(comm, NULL, NULL));
+    TRY(NULL, hk_comm_create_env(&comm, &config));
+    TRY(comm, hk_barrier(comm, NULL, NULL));
     say(out, "up\n");
     if (rank == 1 && !pass_gate()) return FAILED;
-    CHECK(comm, hk_all_reduce(&x, &x, 1, HK_I32, HK_SUM, comm, NULL, NULL));
-    CHECK(NULL, hk_comm_destroy(comm));
+    TRY(comm, hk_all_reduce(&x, &x, 1, HK_I32, HK_SUM, comm, NULL, NULL));
+    TRY(NULL, hk_comm_destroy(comm));
     return x == ranks ? FINE : FAILED;
 }
 
@@ -130,23 +122,23 @@ static int worker_exits(int rank, int ranks, int out)
 {
     hk_comm *comm = join(out);
     int32_t x = rank, all[3] = {0};
-    CHECK(comm, hk_barrier(comm, NULL, NULL));
-    if (rank == 0) CHECK(comm, hk_recv(all, 1, HK_I32, 1, comm, NULL, NULL));
-    if (rank == 1) CHECK(comm, hk_send(&x, 1, HK_I32, 0, comm, NULL, NULL));
+    TRY(comm, hk_barrier(comm, NULL, NULL));
+    if (rank == 0) TRY(comm, hk_recv(all, 1, HK_I32, 1, comm, NULL, NULL));
+    if (rank == 1) TRY(comm, hk_send(&x, 1, HK_I32, 0, comm, NULL, NULL));
     if (rank == 2) usleep(STRAGGLE_US);
-    CHECK(comm, hk_gather(&x, all, 1, HK_I32, 0, comm, NULL, NULL));
+    TRY(comm, hk_gather(&x, all, 1, HK_I32, 0, comm, NULL, NULL));
     if (rank == 1) {
         if (announces) hk_announce_exit();
         return FINE;
     }
     if (rank == 2) {
         usleep(STRAGGLE_US / 2);
-        CHECK(comm, hk_send(&x, 1, HK_I32, 0, comm, NULL, NULL));
+        TRY(comm, hk_send(&x, 1, HK_I32, 0, comm, NULL, NULL));
     } else {
-        CHECK(comm, hk_recv(&x, 1, HK_I32, source, comm, NULL, NULL));
+        TRY(comm, hk_recv(&x, 1, HK_I32, source, comm, NULL, NULL));
         if (x != 2 || all[1] != 1 || all[2] != 2) return FAILED;
     }
-    CHECK(NULL, hk_comm_destroy(comm));
+    TRY(NULL, hk_comm_destroy(comm));
     return FINE;
 }
 
@@ -182,7 +174,7 @@ static int receives_in_vain(int rank, int ranks, int out)
 {
     hk_comm *comm = join(out);
     int32_t x;
-    CHECK(comm, hk_barrier(comm, NULL, NULL));
+    TRY(comm, hk_barrier(comm, NULL, NULL));
     if (rank == 1 && announces) hk_announce_exit();
     if (rank == 1) return FINE;
     const hk_status status = hk_recv(&x, 1, HK_I32, rank ? 0 : HK_ANY_SOURCE, comm, NULL, NULL);
@@ -208,14 +200,14 @@ static void receive_from_any_source_does_not_hang(void **state)
 static int late_receiver(int rank, int ranks, int out)
 {
     hk_comm *comm = join(out);
-    CHECK(comm, hk_barrier(comm, NULL, NULL));
+    TRY(comm, hk_barrier(comm, NULL, NULL));
     if (rank == 1) usleep(STRAGGLE_US);
     for (int32_t k = 1; k <= 7; k++) {
         int32_t x = rank ? 0 : k;
-        CHECK(comm, hk_broadcast(&x, &x, 1, HK_I32, 0, comm, NULL, NULL));
+        TRY(comm, hk_broadcast(&x, &x, 1, HK_I32, 0, comm, NULL, NULL));
         if (x != k) return FAILED;
     }
-    if (rank == 1) CHECK(NULL, hk_comm_destroy(comm));
+    if (rank == 1) TRY(NULL, hk_comm_destroy(comm));
     return FINE;
 }
 

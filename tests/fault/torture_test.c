@@ -28,14 +28,7 @@ static void complain(const char *name, uint64_t k, const char *what)
 }
 
 /* MiB of address space: a lost segment is gigabytes. */
-static long address_space(void)
-{
-    long pages = 0;
-    FILE *f = fopen("/proc/self/statm", "r");
-    assert_true(f && fscanf(f, "%ld", &pages) == 1);
-    fclose(f);
-    return pages / 256;
-}
+static long address_space(void) { return memory_kib("VmSize:") / 1024; }
 
 static struct {
     uint64_t first, k;

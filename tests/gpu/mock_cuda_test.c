@@ -2,12 +2,12 @@
  * The mock CUDA driver catches each fault that mock_internal.h lists, and its controls work. */
 #include "mock_cuda.h"
 
+#include "os/os.h"
 #include "test.h"
 
 #include <errno.h>
 #include <signal.h>
 #include <sys/mman.h>
-#include <time.h>
 
 enum { BYTES = 1 << 20, MB_S = 100 };
 
@@ -26,13 +26,6 @@ static CUevent event;
     } while (0)
 
 static void *pointer_of(CUdeviceptr address) { return (void *)(uintptr_t)address; }
-
-static uint64_t now_us(void)
-{
-    struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC, &t);
-    return (uint64_t)t.tv_sec * 1000000 + (uint64_t)t.tv_nsec / 1000;
-}
 
 /* Returns the first word of `device`, as a copy on that stream sees it. */
 static uint32_t read_on(CUstream on)
@@ -283,16 +276,16 @@ static void test_delay_and_rate(void **state)
     OK(cuStreamCreate(&late, CU_STREAM_NON_BLOCKING));
     unsetenv("MOCK_CUDA_LATE_US");
     OK(mock_cuda_set_delay(stream, DELAY_US));
-    uint64_t start_us = now_us();
+    uint64_t start_us = hki_now_ns() / 1000;
     read_on(late);
     read_on(stream);
-    assert_true(now_us() - start_us >= 2 * (uint64_t)DELAY_US);
+    assert_true(hki_now_ns() / 1000 - start_us >= 2 * (uint64_t)DELAY_US);
 
-    start_us = now_us();
+    start_us = hki_now_ns() / 1000;
     OK(cuMemcpyDtoHAsync(pinned, device, BYTES / 2, other_stream));
     OK(cuMemcpyDtoHAsync(pinned + BYTES / 8, device, BYTES / 2, NULL));
     OK(cuCtxSynchronize());
-    assert_true(now_us() - start_us >= BYTES / MB_S); /* the streams share the link */
+    assert_true(hki_now_ns() / 1000 - start_us >= BYTES / MB_S); /* the streams share the link */
 }
 
 static void test_fault_injection(void **state)

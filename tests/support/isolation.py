@@ -73,6 +73,14 @@ def shell(command: str) -> None:
     subprocess.run(["bash", "-ec", command], check=True)
 
 
+def second_network() -> None:
+    """Connects hosts 0 and 1 directly, as 10.88.0.0/24 on eth1."""
+    shell("ip -n host0 link add eth1 type veth peer name eth1 netns host1")
+    for host in range(2):
+        shell(f"ip -n host{host} addr add 10.88.0.{host + 1}/24 dev eth1")
+        shell(f"ip -n host{host} link set eth1 up")
+
+
 def need(command: str, what: str) -> None:
     if subprocess.run(["bash", "-ec", command], capture_output=True, check=False).returncode:
         pytest.skip(f"needs {what}")

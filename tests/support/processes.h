@@ -155,10 +155,13 @@ static inline int say_error(int out, const hk_comm *comm)
     return FAILED;
 }
 
+/* Ends the rank with the communicator's last error unless the call succeeds. */
+#define TRY(comm, call) ((call) == HK_OK ? (void)0 : _exit(say_error(out, comm)))
+
 static inline hk_comm *join(int out)
 {
     hk_comm *comm;
-    if (hk_comm_create_env(&comm, NULL)) _exit(say_error(out, NULL));
+    TRY(NULL, hk_comm_create_env(&comm, NULL));
     return comm;
 }
 

@@ -18,9 +18,6 @@ static struct shared_state {
     atomic_long sent;
 } * shared;
 
-/* Ends the rank with the communicator's last error unless the call succeeds. */
-#define TRY(comm, call) ((call) == HK_OK ? (void)0 : _exit(say_error(out, comm)))
-
 static inline void await_stage(int stage)
 {
     while (atomic_load(&shared->stage) < stage)

@@ -121,7 +121,7 @@ static void an_id_from_a_step_of_one_task_can_leave_the_host(void **state)
 /* This process acts as the launcher, and as a rank whose parent differs from its child's. */
 static void a_wrapper_does_not_change_the_socket_name(void **state)
 {
-    int pmi[2], status = -1;
+    int pmi[2];
     char fd[16];
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM, 0, pmi), 0);
     snprintf(fd, sizeof fd, "%d", pmi[0]);
@@ -132,10 +132,8 @@ static void a_wrapper_does_not_change_the_socket_name(void **state)
         MUST(hki_launch_read(&other, (char[512]){0}));
         _exit(strcmp(own.address.local, other.address.local) != 0);
     }
-    waitpid(child, &status, 0);
-    assert_int_equal(status, 0);
-    close(pmi[0]);
-    close(pmi[1]);
+    assert_int_equal(exit_code(child), 0);
+    close_pair(pmi);
 }
 
 int main(void)

@@ -91,12 +91,7 @@ static pid_t start(int rank, const char *variables, const char *error)
     _exit(0);
 }
 
-static void expect_success(pid_t pid)
-{
-    int status = -1;
-    waitpid(pid, &status, 0);
-    assert_int_equal(status, 0);
-}
+static void expect_success(pid_t pid) { assert_int_equal(exit_code(pid), 0); }
 
 /* The ranks' own listeners must not take the bootstrap port from the range. */
 static void one_session_serves_all_communicators_and_programs(void **state)

@@ -255,28 +255,9 @@ static void too_many_communicators_are_named(void **state)
 
 /* ---- Without a copy */
 
-/* Offers `bytes` at `memory` of rank 0 to rank 1, perhaps to be fetched; returns the mark. */
-static uint64_t offer(const void *memory, size_t bytes, uint32_t number, bool fetched, size_t ahead)
-{
-    const uint32_t to = 1;
-    void *at[2];
-    hki_places places = {.at = at};
-    hki_port *p = w.port[0];
-    const hki_outgoing o = {.peers = &to,
-                            .n = 1,
-                            .bytes = bytes,
-                            .fingerprint = number,
-                            .lent = memory,
-                            .fetched = fetched,
-                            .ahead = ahead};
-    assert_int_equal(p->ops->reserve(p, &o, &places), HKI_GO);
-    assert_int_equal(places.n, 0);
-    return p->ops->commit(p, &o);
-}
-
 static uint64_t lend(const void *memory, size_t bytes, uint32_t number)
 {
-    return offer(memory, bytes, number, false, 0);
+    return offer(w.port[0], memory, bytes, number, false, 0);
 }
 
 static void lent_memory_is_read_where_it_lies(void **state)
@@ -319,7 +300,7 @@ static void ordinary_memory_is_fetched_to_where_it_belongs(void **state)
     hki_msg m;
     write_message(ordinary, SLOT, 0, 3);
     assert_true(from->ops->lendable(from, ordinary, SLOT, true));
-    const uint64_t mark = offer(ordinary, SLOT, 3, true, 0);
+    const uint64_t mark = offer(w.port[0], ordinary, SLOT, 3, true, 0);
     at->ops->expect(at, 0, place, SLOT, 0, 3);
     assert_int_equal(at->ops->peek(at, 0, &m), HKI_GO);
     assert_true(m.placed);
@@ -340,7 +321,7 @@ static void several_messages_are_fetched_at_a_time(void **state)
     for (size_t k = 0; k < 4; k++) {
         const size_t after = SLOT - (k + 1) * PIECE;
         uint8_t *to = k < 3 ? place + k * PIECE : place;
-        offer(ordinary + k * PIECE, PIECE, 3, true, after);
+        offer(w.port[0], ordinary + k * PIECE, PIECE, 3, true, after);
         at->ops->expect(at, 0, to, PIECE, k ? after : after - PIECE, 3);
         assert_int_equal(at->ops->peek(at, 0, &m), HKI_GO);
         assert_true(m.placed);
@@ -358,7 +339,7 @@ static void what_has_no_place_yet_is_copied_by_its_sender(void **state)
     hki_msg m;
     for (uint32_t k = 0; k < 20; k++) { /* more than fit the ring */
         write_message(ordinary, SLOT, 0, k);
-        const uint64_t mark = offer(ordinary, SLOT, k, true, 0);
+        const uint64_t mark = offer(w.port[0], ordinary, SLOT, k, true, 0);
         assert_int_equal(at->ops->peek(at, 0, &m), HKI_NOT_YET);
         assert_int_equal(at->ops->peek(at, 0, &m), HKI_NOT_YET);
         assert_false(from->ops->settled(from, mark, true));
@@ -372,7 +353,7 @@ static void nothing_is_fetched_from_a_failed_thread(void **state)
     hki_port *at = w.port[1];
     hki_msg m;
     memset(place, 7, SLOT);
-    offer(ordinary, SLOT, 3, true, 0);
+    offer(w.port[0], ordinary, SLOT, 3, true, 0);
     break_rank(0, &(hki_failure_report){.status = HK_TIMEOUT});
     at->ops->expect(at, 0, place, SLOT, 0, 3);
     assert_int_equal(at->ops->peek(at, 0, &m), HKI_NOT_YET);

@@ -91,31 +91,14 @@ static void a_full_lane_names_its_reader(void **state)
     UNTIL(send_message(w.port[0], 1, sent, SLOT) == HKI_GO);
 }
 
-/* Offers `memory` of rank 0 to rank 1; returns the mark, 0 if it has left already. */
-static uint64_t lend(const uint8_t *memory, uint32_t number)
-{
-    const uint32_t to = 1;
-    void *at[2];
-    hki_places places = {.at = at};
-    hki_port *p = w.port[0];
-    const hki_outgoing o = {.peers = &to,
-                            .n = 1,
-                            .bytes = SLOT,
-                            .fingerprint = number,
-                            .lent = memory};
-    assert_int_equal(p->ops->reserve(p, &o, &places), HKI_GO);
-    assert_int_equal(places.n, 0);
-    return p->ops->commit(p, &o);
-}
-
 /* Until one cannot leave, as nobody reads; returns its mark. */
 static uint64_t lend_until_full(const uint8_t *memory, uint32_t *sent)
 {
-    uint64_t mark = lend(memory, 0); /* dials */
+    uint64_t mark = offer(w.port[0], memory, SLOT, 0, false, 0); /* dials */
     UNTIL(w.port[0]->ops->settled(w.port[0], mark, true));
     mark = 0;
     for (*sent = 1; !mark; ++*sent)
-        mark = lend(memory, *sent);
+        mark = offer(w.port[0], memory, SLOT, *sent, false, 0);
     return mark;
 }
 
