@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Calls the public function of any collective. */
+ * Calls the public function of any collective, and defines its result. */
 #ifndef TEST_COLLECTIVES_H
 #define TEST_COLLECTIVES_H
 
@@ -49,6 +49,38 @@ static inline hk_status call_collective(const hki_call *c, const void *in, void 
         return hk_exscan(in, out, c->count, c->dtype, c->redop, comm, o, request);
     default:
         return hk_barrier(comm, o, request);
+    }
+}
+
+/* An output block is the reduction of input block `block` over the ranks [first, end). */
+typedef struct block_sources {
+    uint32_t first, end, block;
+} block_sources;
+
+/* Shares no code with the algorithms. Ignores c->rank. */
+static inline block_sources sources_of(const hki_call *c, uint32_t rank, uint32_t out_block)
+{
+    switch (c->op) {
+    case HKI_ALL_REDUCE:
+    case HKI_REDUCE:
+        return (block_sources){0, c->ranks, 0};
+    case HKI_SCAN:
+        return (block_sources){0, rank + 1, 0};
+    case HKI_EXSCAN:
+        return (block_sources){0, rank, 0};
+    case HKI_REDUCE_SCATTER:
+    case HKI_REDUCE_SCATTER_V:
+        return (block_sources){0, c->ranks, rank};
+    case HKI_BROADCAST:
+        return (block_sources){c->root, c->root + 1, 0};
+    case HKI_SCATTER:
+    case HKI_SCATTER_V:
+        return (block_sources){c->root, c->root + 1, rank};
+    case HKI_ALL_TO_ALL:
+    case HKI_ALL_TO_ALL_V:
+        return (block_sources){out_block, out_block + 1, rank};
+    default:
+        return (block_sources){out_block, out_block + 1, 0};
     }
 }
 

@@ -8,6 +8,7 @@
 #include "plan/check.h"
 #include "values.h"
 #include "files.h"
+#include "collectives.h"
 #include "test.h"
 
 #include <math.h>
@@ -78,41 +79,15 @@ static bool in_parts(hki_op op)
     return hki_ops[op].in.is == HKI_VECTOR;
 }
 
-static double sum(uint32_t ranks, size_t block, size_t i)
-{
-    const bool max = sc.w.call.red.op == HKI_MAX;
-    double v = given(0, block, i);
-    for (uint32_t r = 1; r < ranks; r++)
-        v = max ? fmax(v, given(r, block, i)) : v + given(r, block, i);
-    return v;
-}
-
 /* Element i of block b of rank me's output. */
 static double wanted(uint32_t me, size_t b, size_t i)
 {
-    const uint32_t root = sc.w.call.root;
-    switch (sc.w.call.op) {
-    case HKI_ALL_REDUCE:
-    case HKI_REDUCE:
-        return sum(sc.w.call.ranks, 0, i);
-    case HKI_SCAN:
-        return sum(me + 1, 0, i);
-    case HKI_EXSCAN:
-        return sum(me, 0, i);
-    case HKI_REDUCE_SCATTER:
-    case HKI_REDUCE_SCATTER_V:
-        return sum(sc.w.call.ranks, me, i);
-    case HKI_BROADCAST:
-        return given(root, 0, i);
-    case HKI_SCATTER:
-    case HKI_SCATTER_V:
-        return given(root, me, i);
-    case HKI_ALL_TO_ALL:
-    case HKI_ALL_TO_ALL_V:
-        return given((uint32_t)b, me, i);
-    default:
-        return given((uint32_t)b, 0, i);
-    }
+    const block_sources from = sources_of(&sc.w.call, me, (uint32_t)b);
+    const bool max = sc.w.call.red.op == HKI_MAX;
+    double v = given(from.first, from.block, i);
+    for (uint32_t r = from.first + 1; r < from.end; r++)
+        v = max ? fmax(v, given(r, from.block, i)) : v + given(r, from.block, i);
+    return v;
 }
 
 static size_t end_of(const hki_blocks *t)

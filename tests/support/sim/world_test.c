@@ -12,6 +12,7 @@
 #include "sim/world.h"
 
 #include "plan/reduction.h"
+#include "collectives.h"
 #include "test.h"
 
 enum { SEEDS = INSTRUMENTED ? 200 : 1000 };
@@ -182,43 +183,18 @@ static int32_t given(const world_step *s, uint32_t rank, uint32_t block, size_t 
     return at[i];
 }
 
-static int32_t reduced(const world_step *s, uint32_t ranks, uint32_t block, size_t i)
+/* Element i of that block of a rank's output. */
+static int32_t wanted(const world_step *s, uint32_t rank, uint32_t block, size_t i)
 {
-    int32_t v = given(s, 0, block, i);
-    for (uint32_t r = 1; r < ranks; r++) {
-        const int32_t w = given(s, r, block, i);
+    const block_sources from = sources_of(&s->call, rank, block);
+    int32_t v = given(s, from.first, from.block, i);
+    for (uint32_t r = from.first + 1; r < from.end; r++) {
+        const int32_t w = given(s, r, from.block, i);
         v = s->call.redop == HK_SUM                ? (int32_t)((uint32_t)v + (uint32_t)w)
             : (v < w) == (s->call.redop == HK_MAX) ? w
                                                    : v;
     }
     return v;
-}
-
-/* Element i of that block of a rank's output. */
-static int32_t wanted(const world_step *s, uint32_t rank, uint32_t block, size_t i)
-{
-    switch (s->call.op) {
-    case HKI_ALL_REDUCE:
-    case HKI_REDUCE:
-        return reduced(s, h.ranks, 0, i);
-    case HKI_SCAN:
-        return reduced(s, rank + 1, 0, i);
-    case HKI_EXSCAN:
-        return reduced(s, rank, 0, i);
-    case HKI_REDUCE_SCATTER:
-    case HKI_REDUCE_SCATTER_V:
-        return reduced(s, h.ranks, rank, i);
-    case HKI_BROADCAST:
-        return given(s, s->call.root, 0, i);
-    case HKI_SCATTER:
-    case HKI_SCATTER_V:
-        return given(s, s->call.root, rank, i);
-    case HKI_ALL_TO_ALL:
-    case HKI_ALL_TO_ALL_V:
-        return given(s, block, rank, i);
-    default:
-        return given(s, block, 0, i);
-    }
 }
 
 static void fill_wanted(world_step *s, uint32_t rank)
