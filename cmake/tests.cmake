@@ -214,6 +214,7 @@ foreach(f ${RANK_PROGRAMS} tests/cli/bad_calls.c tests/deployment/denied.c tests
   target_compile_definitions(${program} PRIVATE _GNU_SOURCE)
   target_link_libraries(${program} PRIVATE hocket_static)
 endforeach()
+target_include_directories(rdma_stream PRIVATE bench)
 
 # Multi-process tests: scripts over the command and the examples.
 foreach(script api/run_single_copy security/run_secret

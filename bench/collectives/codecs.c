@@ -5,22 +5,15 @@
  * counts. HOCKET_ISA forces an instruction set. */
 #include "codec/codec.h"
 #include "kern/kern.h"
+#include "os/os.h"
 
 #include <stdio.h>
 #include <stdlib.h>
-#include <time.h>
 
 enum { ROUNDS = 300, REPEATS = 64, CODECS = 16, COUNT = HKI_CODEC_PIECE };
 
 static float a[COUNT], b[COUNT], c[COUNT];
 static uint8_t bytes[sizeof a];
-
-static double now(void)
-{
-    struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC, &t);
-    return (double)t.tv_sec + (double)t.tv_nsec / 1e9;
-}
 
 static void sum(const hki_codec *none)
 {
@@ -36,10 +29,10 @@ static void decode(const hki_codec *codec) { codec->decode(a, bytes, COUNT); }
 /* Repeats `work`, and keeps the best speed in GB/s of f32. */
 static void measure(double *best, void (*work)(const hki_codec *), const hki_codec *codec)
 {
-    const double begin = now();
+    const uint64_t begin = hki_now_ns();
     for (int i = 0; i < REPEATS; i++)
         work(codec);
-    const double speed = REPEATS * sizeof a / (now() - begin) / 1e9;
+    const double speed = REPEATS * sizeof a / (double)(hki_now_ns() - begin);
     if (speed > *best) *best = speed;
 }
 

@@ -69,7 +69,7 @@ static int finalize(void) { return hk_comm_destroy(comm); }
 #endif
 
 /* Returns the maximum over the ranks. Also serves as a barrier. */
-static double max_of_ranks(double value)
+static inline double max_of_ranks(double value)
 {
     require(!maximum(&value), "all_reduce failed");
     return value;
