@@ -51,6 +51,5 @@ int main(int argc, char **argv)
     for (size_t i = 0; i < WINDOW * bytes; i++)
         correct &= buffer[i] == 1 + i % 251;
     if (!rank) printf("%.2f MB/s%s\n", (double)bytes * messages / us, correct ? "" : ", WRONG");
-    finalize();
-    return !correct;
+    return !correct || finalize();
 }
