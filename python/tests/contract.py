@@ -49,6 +49,13 @@ def run(n: int, place: Path, body: Callable[..., Any], *args: Any, **kwargs: Any
     return launcher.run(n, place, body, *args, **kwargs)
 
 
+def run_on_backend(
+    n: int, place: Path, body: Callable[..., Any], backend: str, *args: Any, **kwargs: Any
+) -> list[Any]:
+    """Like ranks.run, for a body that takes "native" or "python" first."""
+    return (run if backend == "native" else launcher.run)(n, place, body, backend, *args, **kwargs)
+
+
 def select(name: str, backend: str = "native") -> str:
     """Prepares this rank, and returns the backend to ask torch for.
 

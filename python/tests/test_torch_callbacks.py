@@ -6,8 +6,6 @@ import pytest
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
-pytest.importorskip("torch._dynamo")  # DDP imports it; here that happens once
-
 from contract import both_backends, both_names, run, start  # noqa: E402
 from torch.distributed.algorithms.ddp_comm_hooks import powerSGD_hook  # noqa: E402
 

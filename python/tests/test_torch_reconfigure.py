@@ -13,7 +13,7 @@ torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
 import ranks as launcher  # noqa: E402
-from contract import LONG, require_native, select, start  # noqa: E402
+from contract import LONG, run_on_backend, select, start  # noqa: E402
 
 import hocket.torch  # noqa: E402
 from hocket._handle import _handles  # noqa: E402
@@ -23,12 +23,6 @@ from hocket.torch._reconfigure import IS_AVAILABLE  # noqa: E402
 needs_2_14 = pytest.mark.skipif(not IS_AVAILABLE, reason="reconfigure needs torch 2.14")
 backends = pytest.mark.parametrize("backend", [pytest.param("native", marks=needs_2_14), "python"])
 names = pytest.mark.parametrize("name", ["hocket", "gloo"])
-
-
-def run(n, place, body, backend, *arguments, **options):
-    if backend == "native":
-        require_native()
-    return launcher.run(n, place, body, backend, *arguments, **options)
 
 
 def total(value, group=None):
@@ -83,7 +77,7 @@ def changing(rank, ranks, place, backend, name):
 @backends
 @names
 def test_members_die_leave_and_return(tmp_path, backend, name):
-    run(4, tmp_path, changing, backend, name, lost=(0,))
+    run_on_backend(4, tmp_path, changing, backend, name, lost=(0,))
 
 
 def deferred(rank, ranks, place, backend, name):
@@ -112,7 +106,7 @@ def deferred(rank, ranks, place, backend, name):
 @backends
 @names
 def test_enable_reconfigure_defers_the_bootstrap(tmp_path, backend, name):
-    run(2, tmp_path, deferred, backend, name)
+    run_on_backend(2, tmp_path, deferred, backend, name)
 
 
 def standalone(rank, ranks, place, backend):
@@ -135,7 +129,7 @@ def standalone(rank, ranks, place, backend):
 
 @backends
 def test_pending_operations_end_and_an_aborted_group_recovers(tmp_path, backend):
-    run(2, tmp_path, standalone, backend)
+    run_on_backend(2, tmp_path, standalone, backend)
 
 
 def with_bad_arguments(rank, ranks, place, backend):
@@ -162,4 +156,4 @@ def with_bad_arguments(rank, ranks, place, backend):
 
 @backends
 def test_a_failed_call_leaves_the_group_intact(tmp_path, backend):
-    run(2, tmp_path, with_bad_arguments, backend)
+    run_on_backend(2, tmp_path, with_bad_arguments, backend)

@@ -7,7 +7,6 @@ import os
 import subprocess
 import sys
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 from ranks import reserved_port, run, start
@@ -20,7 +19,6 @@ import hocket  # noqa: E402
 import hocket.torch  # noqa: E402
 from hocket.torch._group import Group, backend_of  # noqa: E402
 
-HERE = Path(__file__).parent
 
 
 def begin(rank, ranks, place, backend):

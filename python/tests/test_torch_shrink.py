@@ -14,10 +14,8 @@ dist = pytest.importorskip("torch.distributed")
 if not hasattr(dist, "shrink_group"):
     pytest.skip("this torch has no shrink_group", allow_module_level=True)
 
-pytest.importorskip("torch._dynamo")  # DDP imports it; here that happens once
-
 import ranks as launcher  # noqa: E402
-from contract import CPU, LONG, require_native, select, start  # noqa: E402
+from contract import CPU, LONG, run_on_backend, select, start  # noqa: E402
 
 import hocket.torch  # noqa: E402
 from hocket._handle import _handles  # noqa: E402
@@ -29,12 +27,6 @@ names = pytest.mark.parametrize("name", ["hocket", "gloo"])
 flags = pytest.mark.parametrize("flag", [DEFAULT, ABORT])
 transports = pytest.mark.parametrize("transport", ["auto", "tcp"])
 pytestmark = pytest.mark.sampled(8, group="shrink_group")
-
-
-def run(n, place, body, backend, *arguments, **options):
-    if backend == "native":
-        require_native()
-    return launcher.run(n, place, body, backend, *arguments, **options)
 
 
 def total(value, group=None):
@@ -84,7 +76,9 @@ def without_dead_rank_0(rank, ranks, place, backend, name, flag, transport, port
 @transports
 def test_the_default_group_survives_rank_0(tmp_path, backend, name, flag, transport):
     port = launcher.reserved_port()
-    run(4, tmp_path, without_dead_rank_0, backend, name, flag, transport, port, lost=(0,))
+    run_on_backend(
+        4, tmp_path, without_dead_rank_0, backend, name, flag, transport, port, lost=(0,)
+    )
 
 
 def twice_without_live_ranks(rank, ranks, place, backend, name, flag):
@@ -108,7 +102,7 @@ def twice_without_live_ranks(rank, ranks, place, backend, name, flag):
 @names
 @flags
 def test_the_default_group_shrinks_twice(tmp_path, backend, name, flag):
-    run(4, tmp_path, twice_without_live_ranks, backend, name, flag)
+    run_on_backend(4, tmp_path, twice_without_live_ranks, backend, name, flag)
 
 
 def of_subgroup(rank, ranks, place, backend, flag, is_dead):
@@ -138,7 +132,7 @@ def of_subgroup(rank, ranks, place, backend, flag, is_dead):
 @flags
 @pytest.mark.parametrize("is_dead", [False, True])
 def test_a_subgroup_shrinks(tmp_path, backend, flag, is_dead):
-    run(4, tmp_path, of_subgroup, backend, flag, is_dead, lost=(2,) * is_dead)
+    run_on_backend(4, tmp_path, of_subgroup, backend, flag, is_dead, lost=(2,) * is_dead)
 
 
 def without_stopped_rank(rank, ranks, place, backend, name, transport):
@@ -169,7 +163,7 @@ def without_stopped_rank(rank, ranks, place, backend, name, transport):
 @names
 @transports
 def test_the_abort_flag_ends_pending_operations(tmp_path, backend, name, transport):
-    run(3, tmp_path, without_stopped_rank, backend, name, transport, lost=(2,))
+    run_on_backend(3, tmp_path, without_stopped_rank, backend, name, transport, lost=(2,))
 
 
 def with_second_death(rank, ranks, place, backend):
@@ -187,7 +181,7 @@ def with_second_death(rank, ranks, place, backend):
 
 @backends
 def test_a_further_dead_rank_fails_the_new_group(tmp_path, backend):
-    run(4, tmp_path, with_second_death, backend, lost=(2, 3))
+    run_on_backend(4, tmp_path, with_second_death, backend, lost=(2, 3))
 
 
 def with_options(rank, ranks, place, backend):
@@ -204,7 +198,7 @@ def with_options(rank, ranks, place, backend):
 
 @backends
 def test_options_apply_to_the_new_group(tmp_path, backend):
-    run(3, tmp_path, with_options, backend)
+    run_on_backend(3, tmp_path, with_options, backend)
 
 
 def with_bad_arguments(rank, ranks, place, backend):
@@ -227,4 +221,4 @@ def with_bad_arguments(rank, ranks, place, backend):
 
 @backends
 def test_a_failed_call_leaves_the_group_intact(tmp_path, backend):
-    run(3, tmp_path, with_bad_arguments, backend)
+    run_on_backend(3, tmp_path, with_bad_arguments, backend)

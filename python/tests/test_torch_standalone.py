@@ -10,8 +10,6 @@ import pytest
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
-pytest.importorskip("torch._dynamo")  # DDP imports it; here that happens once
-
 from contract import CPU, LONG, both_backends, run, select  # noqa: E402
 
 import hocket.torch  # noqa: E402
