@@ -4,7 +4,7 @@
 #ifndef TEST_VALUES_H
 #define TEST_VALUES_H
 
-#include "plan/call.h"
+#include "collectives.h"
 
 #include <hocket/hocket.h>
 #include <stdbool.h>
@@ -46,18 +46,14 @@ static inline bool has_result(hki_op op, int me, int root)
 static inline int64_t expected_at(hki_op op, int ranks, int me, int root, int b, size_t i, int salt,
                                 hk_redop redop)
 {
-    const bool whole = hki_ops[op].in.is == HKI_VECTOR;
-    const int terms = op == HKI_SCAN ? me + 1 : op == HKI_EXSCAN ? me : ranks;
-    if (hki_op_reduces(op)) {
-        int64_t v = given_at(0, whole ? 0 : me, i, salt, redop);
-        for (int r = 1; r < terms; r++)
-            v = combine(redop, v, given_at(r, whole ? 0 : me, i, salt, redop));
-        return v;
-    }
-    if (op == HKI_BROADCAST) return given_at(root, 0, i, salt, redop);
-    if (op == HKI_SCATTER || op == HKI_SCATTER_V) return given_at(root, me, i, salt, redop);
-    if (op == HKI_ALL_TO_ALL || op == HKI_ALL_TO_ALL_V) return given_at(b, me, i, salt, redop);
-    return given_at(b, b, i, salt, redop); /* gathers: rank b's own block */
+    const hki_call call = {.op = op, .ranks = (uint32_t)ranks, .root = (uint32_t)root};
+    const block_sources from = sources_of(&call, (uint32_t)me, (uint32_t)b);
+    /* In gathers, rank b's only input is numbered b. */
+    const int block = hki_ops[op].in.is == HKI_BLOCK ? b : (int)from.block;
+    int64_t v = given_at((int)from.first, block, i, salt, redop);
+    for (uint32_t r = from.first + 1; r < from.end; r++)
+        v = combine(redop, v, given_at((int)r, block, i, salt, redop));
+    return v;
 }
 
 static inline uint16_t bf16_bits(float f)
