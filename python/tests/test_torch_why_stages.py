@@ -60,6 +60,19 @@ def test_ranks_never_reach_the_store(job, present):
     expect("late", missing, "to join init_process_group of 3 ranks")
 
 
+def test_a_rank_that_fails_to_join_is_not_late(job, monkeypatch):
+    def fail():
+        def create(*arguments):
+            raise ValueError("bad secret")
+
+        monkeypatch.setattr(hocket._bootstrap, "create_at", create)
+        dist.init_process_group("hocket", f"file://{job.folder}/s", rank=1, world_size=3)
+
+    start(job, [0, 2])
+    job.fork(fail)
+    expect("died", [1], "bad secret")
+
+
 def test_a_rank_that_may_run_elsewhere_is_not_blamed(job):
     assert "LOCAL_WORLD_SIZE" not in os.environ
     start(job, [1, 2])

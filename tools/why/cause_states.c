@@ -67,6 +67,12 @@ bool cause_from_bootstrap(cause *c)
         for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
             if (has_record == !!r->record && is_missed(waiter->record, r->rank, has_record))
                 cause_blame(c, FOUND_NOT_JOINED, r);
+    for (size_t i = 0; i < c->job->n; i++) { /* it has tried, but with a wrong secret, say */
+        const flight_rank *r = &c->job->ranks[i];
+        if (!c->is_culprit[i] || flight_rank_lives(r) || !flight_rank_exception(r)) continue;
+        c->finding = FOUND_EXCEPTION;
+        c->text = flight_rank_exception(r);
+    }
     return true;
 }
 

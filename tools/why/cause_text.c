@@ -296,7 +296,7 @@ static void note_gaps(cause *c)
     if (records < job->size)
         say(c->partial, "there are records of only %zu of %u ranks (%s)", records, job->size,
             job->running ? "the others have not started, do not answer, or have exited"
-                         : "the others ran on other hosts, or exited cleanly");
+                         : "the others ran on other hosts, never joined, or exited cleanly");
     if (any) {
         say(c->partial, "%sthe record is truncated or damaged for ", *c->partial ? "; " : "");
         say_ranks(c->partial, job, truncated, false);
