@@ -14,7 +14,7 @@ from job import wait_until
 ROOT = Path(__file__).resolve().parents[2]
 STAGES = r"""
 first  setup   60 true
-shared bad     60 false
+shared bad     60 echo FAIL: the cause; seq 100; false
 shared good    60 echo tier=$HOCKET_TEST_SAMPLE --quick
 shared allowed 60 echo SKIP: needs a GPU
 alone  script  60 echo SKIP: needs root
@@ -48,6 +48,7 @@ def test_all_stages_run_after_a_failure(ci):
     assert done.returncode == 1
     assert [name for name in table if table[name] == "ok"] == ["setup", "good", "allowed", "last"]
     assert done.stdout.endswith("stages: 4 passed, 7 failed\n")
+    assert "FAIL: the cause\n93\n" in done.stdout.partition("=== last: ok")[2]
 
 
 def test_named_stages_run_after_the_first_ones(ci):
