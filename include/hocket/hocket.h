@@ -17,7 +17,7 @@
  *     element type.
  *   - Buffers are in host memory or, experimentally, in that of a CUDA GPU: see hk_options.stream
  *     and docs/guides/gpu.md. Pinned memory is host memory, and so is managed memory in a call
- * without a stream: wait for the GPU before the call.
+ *     without a stream: wait for the GPU before the call.
  *   - If `request` is NULL, the call blocks until the operation has finished. Otherwise it returns
  *     at once, and the operation owns its buffers and count arrays until the request has finished.
  *   - If an operation uses the buffers of an earlier unfinished one on the same communicator, it

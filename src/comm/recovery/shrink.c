@@ -3,8 +3,8 @@
  * Lets the survivors of a failure agree on a new communicator, in rounds. The coordinator is the
  * lowest rank that a rank has not excluded.
  *   1. Each rank sends a report, and the coordinator answers with a proposal
- * (comm/recovery/members.h). If it was paused and some ranks have excluded it meanwhile, it resigns
- * instead.
+ *      (comm/recovery/members.h). If it was paused and some ranks have excluded it meanwhile, it
+ *      resigns instead.
  *   2. Each member excludes all other ranks, creates the communicator and says that it is ready.
  *   3. If all are ready the coordinator commits. Otherwise another round begins.
  * A commit need not reach everybody: a rank that misses it aborts the new communicator, so the
