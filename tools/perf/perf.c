@@ -23,9 +23,9 @@ static void take_op(struct argp_state *state, char *text)
     names[n++] = "send_recv";
     names[n++] = "init";
     if (o->name) argp_error(state, "only one operation is possible: remove '%s'", text);
-    const size_t i = tool_word(state, "operation", text, names, n);
-    o->name = names[i];
-    if (i < perf_ops_n && tool_op(o->name, &o->is)) o->op = &perf_ops[i];
+    o->name = names[tool_word(state, "operation", text, names, n)];
+    o->op = perf_op_find(o->name);
+    if (o->op) tool_op(o->name, &o->is);
 }
 
 /* The algorithms of an operation are what can be forced. */

@@ -76,6 +76,7 @@ struct perf_op {
 
 extern const perf_op perf_ops[];
 extern const size_t perf_ops_n;
+const perf_op *perf_op_find(const char *name); /* NULL if there is none */
 /* Times and verifies o->op at every size. */
 void perf_collective(perf_run *);
 

@@ -59,6 +59,13 @@ const perf_op perf_ops[] = {
 };
 const size_t perf_ops_n = sizeof perf_ops / sizeof *perf_ops;
 
+const perf_op *perf_op_find(const char *name)
+{
+    for (size_t i = 0; i < perf_ops_n; i++)
+        if (!strcmp(perf_ops[i].name, name)) return &perf_ops[i];
+    return NULL;
+}
+
 static bool moves_nothing(const hk_tool_op *op) { return op->in.holds == HK_TOOL_NOTHING; }
 /* Is the full vector made of one block for each rank? */
 static bool split(const hk_tool_op *op)

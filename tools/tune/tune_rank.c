@@ -2,6 +2,8 @@
  * The ranks of hocket tune. All do the same, and decide by times on which they have agreed. */
 #include "tune.h"
 
+#include "perf/perf.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -25,66 +27,21 @@ enum { TIMES = sizeof ends / sizeof *ends };
 
 /* ---- Operations: f32, and rank 0 is the root */
 
-typedef hk_status (*tune_call)(const float *, float *, size_t count, hk_comm *);
-
-static hk_status all_reduce(const float *s, float *r, size_t count, hk_comm *c)
-{
-    return hk_all_reduce(s, r, count, HK_F32, HK_SUM, c, NULL, NULL);
-}
-
-static hk_status all_gather(const float *s, float *r, size_t count, hk_comm *c)
-{
-    return hk_all_gather(s, r, count, HK_F32, c, NULL, NULL);
-}
-
-static hk_status reduce_scatter(const float *s, float *r, size_t count, hk_comm *c)
-{
-    return hk_reduce_scatter(s, r, count, HK_F32, HK_SUM, c, NULL, NULL);
-}
-
-static hk_status all_to_all(const float *s, float *r, size_t count, hk_comm *c)
-{
-    return hk_all_to_all(s, r, count, HK_F32, c, NULL, NULL);
-}
-
-/* Without the barriers some ranks would be many calls ahead, and what they do would not count. */
-static hk_status broadcast(const float *s, float *r, size_t count, hk_comm *c)
-{
-    const hk_status status = hk_broadcast(s, r, count, HK_F32, 0, c, NULL, NULL);
-    return status ? status : hk_barrier(c, NULL, NULL);
-}
-
-static hk_status reduce(const float *s, float *r, size_t count, hk_comm *c)
-{
-    const hk_status status = hk_reduce(s, r, count, HK_F32, HK_SUM, 0, c, NULL, NULL);
-    return status ? status : hk_barrier(c, NULL, NULL);
-}
-
-static hk_status scan(const float *s, float *r, size_t count, hk_comm *c)
-{
-    const hk_status status = hk_scan(s, r, count, HK_F32, HK_SUM, c, NULL, NULL);
-    return status ? status : hk_barrier(c, NULL, NULL);
-}
-
-static hk_status exscan(const float *s, float *r, size_t count, hk_comm *c)
-{
-    const hk_status status = hk_exscan(s, r, count, HK_F32, HK_SUM, c, NULL, NULL);
-    return status ? status : hk_barrier(c, NULL, NULL);
-}
-
 static const struct {
     const char *name;
-    tune_call call;
     bool blocks; /* `count` is that of a rank's block */
+    /* Without the barriers some ranks would be many calls ahead, and what they do would not count.
+     */
+    bool barrier;
 } ops[] = {
-    {"all_reduce", all_reduce, false},
-    {"all_gather", all_gather, true},
-    {"reduce_scatter", reduce_scatter, true},
-    {"broadcast", broadcast, false},
-    {"reduce", reduce, false},
-    {"all_to_all", all_to_all, true},
-    {"scan", scan, false},
-    {"exscan", exscan, false},
+    {.name = "all_reduce"},
+    {.name = "all_gather", .blocks = true},
+    {.name = "reduce_scatter", .blocks = true},
+    {.name = "broadcast", .barrier = true},
+    {.name = "reduce", .barrier = true},
+    {.name = "all_to_all", .blocks = true},
+    {.name = "scan", .barrier = true},
+    {.name = "exscan", .barrier = true},
 };
 enum { OPS = sizeof ops / sizeof *ops, CASES = OPS * SIZES };
 
@@ -173,15 +130,19 @@ static void time_in_turn(const tune_job *j, const tune_case *c, const size_t *wh
                          size_t rounds, size_t calls, double *us)
 {
     double times[ALGOS][ROUNDS];
-    const size_t count = count_of(j, c);
+    const perf_op *op = perf_op_find(ops[c->op].name);
+    perf_run run = {.o = &(perf_options){.dtype = HK_F32, .redop = HK_SUM}};
+    perf_case args = {.run = &run, .count = count_of(j, c), .send = j->send, .recv = j->recv};
     for (size_t k = 0; k < rounds; k++)
         for (size_t i = 0; i < n; i++) {
             const size_t a = (i + k) % n;
-            hk_comm *comm = j->by[which[a]];
+            hk_comm *comm = run.comm = j->by[which[a]];
             must(comm, hk_barrier(comm, NULL, NULL));
             const uint64_t begin = tool_now_ns();
-            for (size_t call = 0; call < calls; call++)
-                must(comm, ops[c->op].call(j->send, j->recv, count, comm));
+            for (size_t call = 0; call < calls; call++) {
+                must(comm, op->call(&args));
+                if (ops[c->op].barrier) must(comm, hk_barrier(comm, NULL, NULL));
+            }
             times[a][k] = (double)(tool_now_ns() - begin) / 1e3 / (double)calls;
         }
     for (size_t a = 0; a < n; a++) {
