@@ -111,14 +111,7 @@ static int start_ranks(int argc, char **argv)
     int verdict[2];
     if (pipe2(verdict, O_NONBLOCK)) tool_fail(TOOL_COMMUNICATOR, "pipe: %s", strerror(errno));
     snprintf(option, sizeof option, "--verdict-fd=%d", verdict[1]);
-    char **args = tool_alloc((size_t)(argc + 3) * sizeof *args);
-    args[0] = launch_self();
-    args[1] = (char *)"doctor";
-    args[2] = option;
-    memcpy(args + 3, argv + 1, (size_t)(argc - 1) * sizeof *args);
-    const int code = launch(
-        &(launch_options){.name = "hocket doctor", .ranks = given.ranks, .nodes = 1, .argv = args});
-    free(args);
+    const int code = launch_command(given.ranks, option, argc, argv);
     return !code && read(verdict[0], &byte, 1) == 1 ? DOCTOR_PROBLEMS : code;
 }
 

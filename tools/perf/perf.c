@@ -141,20 +141,6 @@ static const char doc[] =
     "  hocket run -n 4 --ranks-per-host 2 -- hocket perf all_reduce\n"
     "  hocket perf send_recv -n 4 --matrix -b 64K -e 64K";
 
-/* Runs itself as the ranks of a job; the arguments are the same. */
-static int start_ranks(const perf_options *o, int argc, char **argv)
-{
-    char **args = tool_alloc((size_t)(argc + 3) * sizeof *args);
-    args[0] = launch_self();
-    args[1] = (char *)"perf";
-    args[2] = (char *)"--joined";
-    memcpy(args + 3, argv + 1, (size_t)(argc - 1) * sizeof *args);
-    const int code = launch(
-        &(launch_options){.name = "hocket perf", .ranks = o->ranks, .nodes = 1, .argv = args});
-    free(args);
-    return code;
-}
-
 static void meet(perf_run *r)
 {
     char forced[128];
@@ -181,7 +167,7 @@ static int run(int argc, char **argv)
                           .args_doc = "OPERATION",
                           .doc = doc};
     tool_parse_syntax(&syntax, argc, argv, 0);
-    if (given.ranks && !given.joined) return start_ranks(&given, argc, argv);
+    if (given.ranks && !given.joined) return launch_command(given.ranks, "--joined", argc, argv);
     if (!hk_tool_in_job())
         tool_fail(TOOL_USAGE,
                   "no job: give -n (`hocket perf %s -n 2`), or start it with `hocket run`",

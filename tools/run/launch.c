@@ -473,3 +473,16 @@ int launch(const launch_options *o)
     free(j.cpus);
     return j.code;
 }
+
+int launch_command(int ranks, const char *option, int argc, char **argv)
+{
+    char **args = tool_alloc((size_t)(argc + 3) * sizeof *args);
+    args[0] = launch_self();
+    args[1] = argv[0] + strlen("hocket ");
+    args[2] = (char *)option;
+    memcpy(args + 3, argv + 1, (size_t)(argc - 1) * sizeof *args);
+    const int code = launch(
+        &(launch_options){.name = argv[0], .ranks = ranks, .nodes = 1, .argv = args});
+    free(args);
+    return code;
+}

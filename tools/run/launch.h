@@ -41,6 +41,8 @@ typedef struct launch_options {
 int launch(const launch_options *);
 /* The path of this program, which starts itself as ranks. Exits if it is unknown. */
 char *launch_self(void);
+/* Runs the current sub-command as the ranks of a job, with `option` before its arguments. */
+int launch_command(int ranks, const char *option, int argc, char **argv);
 
 /* ---- Between the parts of the launcher */
 
