@@ -96,7 +96,7 @@ static void set_issuer(hki_recorder *r)
 {
     r->issuer = pthread_self();
     r->issuer_clock = hki_thread_clock();
-    if (r->record->header.waiting) r->issuer_cpu_ns = hki_thread_clock_ns(r->issuer_clock);
+    if (r->record->header.waiting) r->issuer_cpu_ns = hki_clock_ns(r->issuer_clock);
 }
 
 bool hki_recorder_open(hki_recorder *r, uint64_t token)
@@ -242,7 +242,7 @@ void hki_recorder_update(hki_recorder *r, uint64_t now_ns)
         uint64_t ns = now_ns - h->now.at_ns;
         r->long_waits_ns += ns;
         if (!r->issuer_waits) {
-            const uint64_t cpu_ns = hki_thread_clock_ns(r->issuer_clock);
+            const uint64_t cpu_ns = hki_clock_ns(r->issuer_clock);
             if (cpu_ns > r->issuer_cpu_ns) ns -= hki_min(ns, cpu_ns - r->issuer_cpu_ns);
             r->issuer_cpu_ns = cpu_ns;
         }
@@ -259,7 +259,7 @@ void hki_recorder_begin_wait(hki_recorder *r, bool is_issuer, uint64_t now_ns)
 {
     hki_recorder_update(r, now_ns);
     if (!r->record->header.waiting++ && !is_issuer)
-        r->issuer_cpu_ns = hki_thread_clock_ns(r->issuer_clock);
+        r->issuer_cpu_ns = hki_clock_ns(r->issuer_clock);
     r->issuer_waits += is_issuer;
 }
 
@@ -267,8 +267,7 @@ void hki_recorder_end_wait(hki_recorder *r, bool is_issuer, uint64_t now_ns)
 {
     hki_recorder_update(r, now_ns);
     r->issuer_waits -= is_issuer;
-    if (--r->record->header.waiting && is_issuer)
-        r->issuer_cpu_ns = hki_thread_clock_ns(r->issuer_clock);
+    if (--r->record->header.waiting && is_issuer) r->issuer_cpu_ns = hki_clock_ns(r->issuer_clock);
 }
 
 void hki_recorder_export(hki_recorder *r, uint32_t calls,

@@ -11,20 +11,21 @@
 
 static _Atomic uint64_t offset_us, last_us;
 
-static uint64_t clock_ns(clockid_t which)
+uint64_t hki_clock_ns(clockid_t which)
 {
     struct timespec t;
-    clock_gettime(which, &t);
+    if (clock_gettime(which, &t)) return 0;
     return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
 }
 
-uint64_t hki_now_ns(void) { return clock_ns(CLOCK_MONOTONIC); }
-uint64_t hki_thread_cpu_ns(void) { return clock_ns(CLOCK_THREAD_CPUTIME_ID); }
+uint64_t hki_now_ns(void) { return hki_clock_ns(CLOCK_MONOTONIC); }
+uint64_t hki_unix_ns(void) { return hki_clock_ns(CLOCK_REALTIME); }
+uint64_t hki_thread_cpu_ns(void) { return hki_clock_ns(CLOCK_THREAD_CPUTIME_ID); }
 
 uint64_t hki_cpu_ns_of(pthread_t thread)
 {
     clockid_t clock;
-    return pthread_getcpuclockid(thread, &clock) ? 0 : clock_ns(clock);
+    return pthread_getcpuclockid(thread, &clock) ? 0 : hki_clock_ns(clock);
 }
 
 uint64_t hki_now_us(void)

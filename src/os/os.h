@@ -22,6 +22,8 @@
 /* ---- Time, chance, processors */
 uint64_t hki_now_us(void);         /* for timeouts: stands still in a suspension (os/clock.h) */
 uint64_t hki_now_ns(void);         /* CLOCK_MONOTONIC */
+uint64_t hki_unix_ns(void);        /* CLOCK_REALTIME */
+uint64_t hki_clock_ns(clockid_t);  /* 0 for the CPU-time clock of a thread that has ended */
 uint64_t hki_thread_cpu_ns(void);  /* CPU time of the calling thread; a system call */
 uint64_t hki_cpu_ns_of(pthread_t); /* of another, which has not been joined */
 static inline void hki_pause(void)

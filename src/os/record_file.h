@@ -33,6 +33,4 @@ typedef struct hki_record_file {
 int hki_record_file_list(const char *folder, const char *pattern,
                          void (*visit)(const hki_record_file *, void *arg), void *arg);
 
-uint64_t hki_unix_ns(void); /* CLOCK_REALTIME */
-
 #endif

@@ -20,10 +20,3 @@ clockid_t hki_thread_clock(void)
     pthread_getcpuclockid(pthread_self(), &clock);
     return clock;
 }
-
-uint64_t hki_thread_clock_ns(clockid_t clock)
-{
-    struct timespec t;
-    if (clock_gettime(clock, &t)) return 0;
-    return (uint64_t)t.tv_sec * 1000000000U + (uint64_t)t.tv_nsec;
-}

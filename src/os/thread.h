@@ -13,7 +13,5 @@ int hki_thread_start(pthread_t *, void *(*run)(void *), void *arg);
 
 /* Returns the CPU-time clock of the calling thread, without a system call. */
 clockid_t hki_thread_clock(void);
-/* Reads such a clock in any thread. Returns 0 if its thread has ended. */
-uint64_t hki_thread_clock_ns(clockid_t);
 
 #endif
