@@ -43,10 +43,7 @@ static const char *read_stat(int pid, char text[STAT_BYTES])
 {
     char path[32];
     snprintf(path, sizeof path, "/proc/%d/stat", pid);
-    const int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0) return "";
-    const ssize_t n = read(fd, text, STAT_BYTES - 1);
-    close(fd);
+    const ssize_t n = hki_file_read(path, text, STAT_BYTES - 1, &(hki_file_facts){0});
     text[n > 0 ? n : 0] = 0;
     const char *end = strrchr(text, ')');
     return end && end[1] == ' ' ? end + 2 : "";
@@ -105,8 +102,7 @@ int hki_file_write(int fd, const void *bytes, size_t n)
 {
     const uint8_t *p = bytes;
     while (n) {
-        const ssize_t r = write(fd, p, n);
-        if (r < 0 && errno == EINTR) continue;
+        const ssize_t r = HKI_RETRY(write(fd, p, n));
         if (r <= 0) return r ? -errno : -EIO;
         p += r;
         n -= (size_t)r;
@@ -127,10 +123,10 @@ ssize_t hki_file_read(const char *path, void *bytes, size_t most, hki_file_facts
                               .regular = S_ISREG(s.st_mode),
                               .bytes = (size_t)s.st_size};
     while (!error && facts->regular && got < most) {
-        const ssize_t n = read(fd, (char *)bytes + got, most - got);
+        const ssize_t n = HKI_RETRY(read(fd, (char *)bytes + got, most - got));
         if (n == 0) break;
         if (n > 0) got += (size_t)n;
-        if (n < 0 && errno != EINTR) error = errno;
+        if (n < 0) error = errno;
     }
     close(fd);
     return error ? -error : (ssize_t)got;

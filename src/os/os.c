@@ -28,8 +28,7 @@ void hki_random(void *buf, size_t n)
 {
     unsigned char *p = buf;
     while (n) {
-        const ssize_t got = getrandom(p, n, 0);
-        if (got < 0 && errno == EINTR) continue;
+        const ssize_t got = HKI_RETRY(getrandom(p, n, 0));
         HKI_ASSERT(got > 0);
         p += got;
         n -= (size_t)got;

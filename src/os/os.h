@@ -19,6 +19,16 @@
 #include <sys/socket.h>
 #include <sys/types.h>
 
+/* Repeats a system call that a signal has interrupted. Only glibc has TEMP_FAILURE_RETRY. */
+#define HKI_RETRY(call)                                                                            \
+    __extension__({                                                                                \
+        ssize_t result_;                                                                           \
+        do                                                                                         \
+            result_ = (call);                                                                      \
+        while (result_ < 0 && errno == EINTR);                                                     \
+        result_;                                                                                   \
+    })
+
 /* ---- Time, chance, processors */
 uint64_t hki_now_us(void);         /* for timeouts: stands still in a suspension (os/clock.h) */
 uint64_t hki_now_ns(void);         /* CLOCK_MONOTONIC */

@@ -148,10 +148,7 @@ int hki_recv_fds(int sock, int *fds, size_t count, void *note, size_t n, uint64_
     for (size_t i = 0; i < count; i++)
         fds[i] = -1;
     if (hki_poll_fd(sock, false, deadline_us) != 1) return -ETIMEDOUT;
-    ssize_t r;
-    do
-        r = recvmsg(sock, &m, MSG_CMSG_CLOEXEC);
-    while (r < 0 && errno == EINTR);
+    const ssize_t r = HKI_RETRY(recvmsg(sock, &m, MSG_CMSG_CLOEXEC));
     if (r < 0) return -errno;
     take_fds(&m, fds, count);
     return r == (ssize_t)n ? 0 : r == 0 ? -EPIPE : -EMSGSIZE;
@@ -418,22 +415,14 @@ static ssize_t moved(ssize_t r)
 
 ssize_t hki_sock_read(int fd, void *buf, size_t n)
 {
-    ssize_t r;
-    do
-        r = recv(fd, buf, n, MSG_DONTWAIT);
-    while (r < 0 && errno == EINTR);
-    return moved(r);
+    return moved(HKI_RETRY(recv(fd, buf, n, MSG_DONTWAIT)));
 }
 
 ssize_t hki_sock_read2(int fd, void *a, size_t an, void *b, size_t bn)
 {
     struct iovec io[2] = {{a, an}, {b, bn}};
     struct msghdr m = {.msg_iov = io, .msg_iovlen = 2};
-    ssize_t r;
-    do
-        r = recvmsg(fd, &m, MSG_DONTWAIT);
-    while (r < 0 && errno == EINTR);
-    return moved(r);
+    return moved(HKI_RETRY(recvmsg(fd, &m, MSG_DONTWAIT)));
 }
 
 ssize_t hki_sock_write(int fd, const void *buf, size_t n)
@@ -446,11 +435,7 @@ ssize_t hki_sock_write2(int fd, const void *a, size_t an, const void *b, size_t 
     struct iovec io[2] = {{(void *)(uintptr_t)a, an}, {(void *)(uintptr_t)b, bn}};
     struct msghdr m = {.msg_iov = io, .msg_iovlen = 2};
     const int flags = MSG_DONTWAIT | MSG_NOSIGNAL;
-    ssize_t r;
-    do
-        r = bn ? sendmsg(fd, &m, flags) : send(fd, a, an, flags);
-    while (r < 0 && errno == EINTR);
-    return moved(r);
+    return moved(HKI_RETRY(bn ? sendmsg(fd, &m, flags) : send(fd, a, an, flags)));
 }
 
 int hki_read_full(int fd, void *buf, size_t n, uint64_t deadline_us)

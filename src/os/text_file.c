@@ -23,9 +23,8 @@ static int read_text(int fd, struct stat *s, char **text)
     if (!bytes) return -ENOMEM;
     int error = 0;
     for (off_t at = 0; !error && at < s->st_size;) {
-        const ssize_t n = pread(fd, bytes + at, (size_t)(s->st_size - at), at);
+        const ssize_t n = HKI_RETRY(pread(fd, bytes + at, (size_t)(s->st_size - at), at));
         if (n == 0) break;
-        if (n < 0 && errno == EINTR) continue;
         error = n < 0 ? -errno : memchr(bytes + at, 0, (size_t)n) ? -EILSEQ : 0;
         at += n;
     }
