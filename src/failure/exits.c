@@ -156,9 +156,8 @@ uint32_t hki_failure_missing_peer(hki_failure *f, const hki_tasks *tasks, uint64
 static uint64_t finished_in(const hki_failure_report *n)
 {
     hki_failure_farewell farewell;
-    hki_failure_detail c;
+    const hki_failure_detail c = hki_failure_detail_of(n);
     memcpy(&farewell, n->body, sizeof farewell);
-    memcpy(&c, n->body, sizeof c);
     if (hki_failure_reason(n, (char[HKI_REASON]){0})) return farewell.finished;
     return n->status == HK_PEER_LOST || n->status == HK_PEER_LEFT ? c.lost.finished : 0;
 }

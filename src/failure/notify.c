@@ -37,8 +37,7 @@ static uint32_t rank_of(const hki_routes *routes, uint64_t token)
 /* What a report about a lost rank means to other communicators. */
 static hki_loss loss_of(const hki_routes *routes, const hki_failure_report *n)
 {
-    hki_failure_detail c;
-    memcpy(&c, n->body, sizeof c);
+    const hki_failure_detail c = hki_failure_detail_of(n);
     const bool known = c.reporter < routes->shape.ranks;
     return (hki_loss){.lost = routes->peers[n->culprit]->token,
                       .noticed_by = known ? routes->peers[c.reporter]->token : 0,
@@ -51,8 +50,7 @@ static void append_wait_reason(const hki_tasks *tasks, const hki_failure_report 
 {
     const uint32_t rank = tasks->routes->shape.rank;
     const hk_request *t = tasks->first;
-    hki_failure_detail c;
-    memcpy(&c, n->body, sizeof c);
+    const hki_failure_detail c = hki_failure_detail_of(n);
     if (n->status != HK_TIMEOUT || n->culprit != rank || c.late.wait_reason) return;
     while (t && !hki_payload_wait_reason(t))
         t = t->next;
@@ -94,8 +92,7 @@ void hki_failure_resume(hki_failure *f, hki_tasks *tasks)
 
 uint32_t hki_failure_ended_rank(const hki_failure_report *n)
 {
-    hki_failure_detail c;
-    memcpy(&c, n->body, sizeof c);
+    const hki_failure_detail c = hki_failure_detail_of(n);
     if (n->status == HK_PEER_LOST || n->status == HK_PEER_LEFT) return n->culprit;
     const bool is_own = n->status == HK_TIMEOUT ||
                         (n->status == HK_MISMATCH && c.mine.op == HKI_RECV);
@@ -352,8 +349,7 @@ bool hki_failure_settled(hki_failure *f, uint64_t now_us)
 /* Has the rank gone, and is not known from which operation it is missing? */
 static bool is_bare(const hki_failure_report *n)
 {
-    hki_failure_detail c;
-    memcpy(&c, n->body, sizeof c);
+    const hki_failure_detail c = hki_failure_detail_of(n);
     return (n->status == HK_PEER_LOST || n->status == HK_PEER_LEFT) && !c.mine.op && !c.seq &&
            c.lost.presence != HKI_NO_DATA_PATH && !hki_failure_reason(n, (char[HKI_REASON]){0});
 }
@@ -361,8 +357,7 @@ static bool is_bare(const hki_failure_report *n)
 /* Does this rank see itself what has become of the lost one, or does the report not say it? */
 static bool sees_more(const hki_tasks *tasks, const hki_failure_report *n, uint64_t now_us)
 {
-    hki_failure_detail c;
-    memcpy(&c, n->body, sizeof c);
+    const hki_failure_detail c = hki_failure_detail_of(n);
     return !c.lost.presence || (n->culprit != tasks->routes->shape.rank &&
                                 presence_of(tasks, n->culprit, 0, now_us));
 }

@@ -67,8 +67,7 @@ void hki_failure_record(const hki_failure *f, hki_tasks *tasks)
                              .calls = header->now.calls,
                              .interrupted = header->interrupted != 0,
                              .exiting = hki_recorder_is_exiting(&tasks->engine->recorder)};
-    hki_failure_detail detail;
-    memcpy(&detail, report->body, sizeof detail);
+    hki_failure_detail detail = hki_failure_detail_of(report);
     hk_flight_state state = report->status == HK_PEER_LEFT ? HK_FLIGHT_EXITED : HK_FLIGHT_RUNNING;
     if (hki_failure_reason(report, out.reason)) {
         state = HK_FLIGHT_DEAD;

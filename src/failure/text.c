@@ -25,15 +25,12 @@ static void reduction_text(const hki_signature *d, char *out, size_t cap)
 
 uint32_t hki_failure_reporter(const hki_failure_report *report)
 {
-    hki_failure_detail detail;
-    memcpy(&detail, report->body, sizeof detail);
-    return detail.reporter;
+    return hki_failure_detail_of(report).reporter;
 }
 
 hki_presence hki_failure_presence(const hki_failure_report *report)
 {
-    hki_failure_detail detail;
-    memcpy(&detail, report->body, sizeof detail);
+    const hki_failure_detail detail = hki_failure_detail_of(report);
     if (report->status == HK_TIMEOUT) return (hki_presence)detail.late.presence;
     if (report->status != HK_PEER_LOST || hki_failure_reason(report, (char[HKI_REASON]){0}))
         return HKI_PRESENT;
@@ -348,10 +345,9 @@ static const char send_advice[] = "A send waits for a receive with its tag, unle
 void hki_failure_text(const hki_failure_report *n, hki_peer *const *peers, uint32_t ranks,
                       uint32_t me, char out[HKI_TEXT])
 {
-    hki_failure_detail c;
+    const hki_failure_detail c = hki_failure_detail_of(n);
     hki_writer text = {out, HKI_TEXT, 0};
     char who[160], what[112] = "no operation", reporter[32], late[112], reason[HKI_REASON];
-    memcpy(&c, n->body, sizeof c);
     hki_rank_text(peers, ranks, n->culprit, who, sizeof who);
     if (c.seq) hki_signature_text(&c.mine, c.seq, what, sizeof what);
     snprintf(reporter, sizeof reporter, "rank %u", c.reporter);

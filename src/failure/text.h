@@ -58,6 +58,13 @@ typedef struct hki_failure_detail {
 _Static_assert(sizeof(hki_failure_detail) == sizeof(((hki_failure_report *)0)->body),
                "fills a failure report");
 
+static inline hki_failure_detail hki_failure_detail_of(const hki_failure_report *report)
+{
+    hki_failure_detail detail;
+    memcpy(&detail, report->body, sizeof detail);
+    return detail;
+}
+
 #define HKI_REASON 116
 
 /* The body of HK_PEER_LOST if the rank itself reports why it cannot go on: "ended with no data". */
