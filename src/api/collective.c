@@ -185,24 +185,14 @@ static hk_status issue(hk_comm *comm, hk_request *t, const hk_options *o, hk_req
     return status ? status : hki_issue(comm, t, request);
 }
 
-/* The entry is pinned. */
-static hk_status launch(hk_comm *comm, const call_args *g, hki_entry *e, size_t in, size_t out,
-                        const hk_options *o, hk_request **request)
+/* The entry is pinned. Unless `gpu` is NULL, the task first waits for options.stream. */
+static HKI_INLINED hk_status launch(hk_comm *comm, const call_args *g, hki_entry *e, size_t in,
+                                    size_t out, const hki_location *gpu, const hk_options *o,
+                                    hk_request **request)
 {
     hk_request *t = hki_collective_new(&comm->tasks, e, g->send, g->recv, in, out);
-    return t ? issue(comm, t, o, request)
-             : hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
-}
-
-/* Like launch, but the task first waits for options.stream. */
-static hk_status launch_after_stream(hk_comm *comm, const call_args *g, hki_entry *e,
-                                     const hki_call *c, const hki_location *gpu,
-                                     const hk_options *o, hk_request **request)
-{
-    hk_request *t = hki_collective_new(&comm->tasks, e, g->send, g->recv, hki_in_bytes(c),
-                                       hki_out_bytes(c));
     if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
-    const hk_status status = hki_stage(comm, t, NULL, 0, gpu, o);
+    const hk_status status = gpu ? hki_stage(comm, t, NULL, 0, gpu, o) : HK_OK;
     return status ? status : issue(comm, t, o, request);
 }
 
@@ -313,7 +303,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
     if (!e)
         return hki_error(comm, status, "%s",
                          status == HK_NO_MEMORY ? "out of memory for a plan" : error);
-    if (where.gpu != HKI_HOST) return launch_after_stream(comm, g, e, &c, &where, &o, request);
+    if (where.gpu != HKI_HOST) return launch(comm, g, e, in, out, &where, &o, request);
     if (!options && !e->stray && (!g->redop || hki_redop_number(g->redop) < HK_REDOPS)) {
         hki_memo *m = &comm->memo[g->op];
         *m = (hki_memo){.entry = e,
@@ -328,7 +318,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
                         .in_place = c.in_place};
     }
     if (options || e->stray || !fast_path_ok(comm, g, e, request))
-        return launch(comm, g, e, in, out, options, request);
+        return launch(comm, g, e, in, out, NULL, options, request);
     hki_cache_unpin(e);
     return fast_path(comm, g, e, in, out, request);
 }
@@ -343,7 +333,7 @@ static HKI_INLINED hk_status with_defaults(hk_comm *comm, const call_args *g, hk
     if (fast_path_ok(comm, g, e, request))
         return fast_path(comm, g, e, m->in_bytes, m->out_bytes, request);
     e->pins++;
-    return launch(comm, g, e, m->in_bytes, m->out_bytes, NULL, request);
+    return launch(comm, g, e, m->in_bytes, m->out_bytes, NULL, NULL, request);
 }
 
 static __attribute__((noinline)) hk_status with_options(hk_comm *comm, const call_args *g,
