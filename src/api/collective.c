@@ -300,9 +300,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
         return launch_on_gpu(comm, g, &c, wish, &where, &o, request);
     hki_entry *e = (request && !g->try_now ? hki_cache_get_exact : hki_cache_get)(
         &comm->tasks.cache, &c, wish, o.tag, &status, error);
-    if (!e)
-        return hki_error(comm, status, "%s",
-                         status == HK_NO_MEMORY ? "out of memory for a plan" : error);
+    if (!e) return hki_error(comm, status, "%s", error);
     if (where.gpu != HKI_HOST) return launch(comm, g, e, in, out, &where, &o, request);
     if (!options && !e->stray && (!g->redop || hki_redop_number(g->redop) < HK_REDOPS)) {
         hki_memo *m = &comm->memo[g->op];

@@ -154,9 +154,7 @@ static hk_status run_collective(hk_comm *comm, const hki_call *c, const void *in
     if (status) return status;
     hki_entry *e = hki_cache_get(&comm->tasks.cache, c, comm->settings.forced.by_op[c->op], 0,
                                  &status, error);
-    if (!e)
-        return hki_error(comm, status, "%s",
-                         status == HK_NO_MEMORY ? "out of memory for a plan" : error);
+    if (!e) return hki_error(comm, status, "%s", error);
     hk_request *t = hki_collective_new(&comm->tasks, e, in, out, hki_in_bytes(c), hki_out_bytes(c));
     if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
     return hki_issue(comm, t, NULL);

@@ -134,6 +134,7 @@ static hki_entry *add(hki_cache *cache, hki_entry **at, const hki_key *key, cons
     *status = e ? build(cache, e, key, c, error) : HK_NO_MEMORY;
     if (at) *at = e;
     if (*status) {
+        if (*status == HK_NO_MEMORY) snprintf(error, 160, "out of memory for a plan");
         if (!at) entry_free(e);
         return NULL;
     }

@@ -60,7 +60,7 @@ typedef struct hki_cache {
 } hki_cache;
 
 /* The plan for a call, by an algorithm that is wished. It is pinned: it stays
- * until hki_cache_unpin. NULL with status: HK_NO_MEMORY, or HK_UNSUPPORTED with text. */
+ * until hki_cache_unpin. NULL with status and text: HK_NO_MEMORY or HK_UNSUPPORTED. */
 hki_entry *hki_cache_get(hki_cache *, const hki_call *, hki_wish wish, int tag, hk_status *,
                          char error[160]);
 /* The same for requests. How many are in flight together depends on timing, so each count keeps an
