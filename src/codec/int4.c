@@ -35,15 +35,10 @@ static inline void encode_block(uint8_t *restrict to, const hki_any_f32 *restric
     if (half < second) to[half] = code(from[half], levels);
 }
 
-static inline void decode_block(hki_any_f32 *restrict to, const uint8_t *restrict from, size_t n)
+static inline void decode_block(hki_any_f32 *restrict to, const uint8_t *restrict from, size_t n,
+                                uint32_t scale)
 {
     const size_t half = n / 2, second = n - half;
-    const uint32_t scale = hki_get16(from);
-    from += HKI_SCALE_BYTES;
-    if (!hki_scale_finite(scale)) {
-        hki_fill_nan(to, n);
-        return;
-    }
     const float level = bf16_widen(scale) / LEVELS;
 #pragma GCC unroll 1
     for (size_t i = 0; i < second; i++)

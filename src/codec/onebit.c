@@ -48,14 +48,9 @@ static inline void encode_block(uint8_t *restrict to, const hki_any_f32 *restric
             to[i] |= (uint8_t)(bits32(from[at + i]) >> 31 << bit);
 }
 
-static inline void decode_block(hki_any_f32 *restrict to, const uint8_t *restrict from, size_t n)
+static inline void decode_block(hki_any_f32 *restrict to, const uint8_t *restrict from, size_t n,
+                                uint32_t scale)
 {
-    const uint32_t scale = hki_get16(from);
-    from += HKI_SCALE_BYTES;
-    if (!hki_scale_finite(scale)) {
-        hki_fill_nan(to, n);
-        return;
-    }
     const size_t part = (n + 7) / 8;
     for (size_t bit = 0, at = 0; at < n; bit++, at += part)
         for (size_t i = 0; i < hki_min(part, n - at); i++)

@@ -47,8 +47,8 @@ typedef uint16_t __attribute__((aligned(1), may_alias)) hki_any_u16;
         hki_any_f32 *out = to;                                                                     \
         const uint8_t *in = from;                                                                  \
         for (; count >= BLOCK; count -= BLOCK, out += BLOCK, in += BYTES)                          \
-            DECODE(out, in, BLOCK);                                                                \
-        if (count) DECODE(out, in, count);                                                         \
+            hki_decode_block(DECODE, out, in, BLOCK);                                              \
+        if (count) hki_decode_block(DECODE, out, in, count);                                       \
     }                                                                                              \
     HKI_CONVERSION(encode, void, float, encode_all, encode_all)                                    \
     HKI_CONVERSION(decode, float, void, decode_all, decode_all)
@@ -78,10 +78,17 @@ static inline uint32_t hki_scale_of(const hki_any_f32 *from, size_t n)
  * constant has no room for a fraction. */
 static inline uint32_t hki_nearest(float v) { return bits32(v + 0x1.8p23f); }
 
-static inline void hki_fill_nan(hki_any_f32 *to, size_t n)
+/* `decode` gets the bytes after the scale, and only if that is finite. */
+static HKI_INLINED void hki_decode_block(void decode(hki_any_f32 *, const uint8_t *, size_t,
+                                                     uint32_t),
+                                         hki_any_f32 *to, const uint8_t *from, size_t n)
 {
-    for (size_t i = 0; i < n; i++)
-        to[i] = float32(HKI_QNAN32);
+    const uint32_t scale = hki_get16(from);
+    if (hki_scale_finite(scale))
+        decode(to, from + HKI_SCALE_BYTES, n, scale);
+    else
+        for (size_t i = 0; i < n; i++)
+            to[i] = float32(HKI_QNAN32);
 }
 
 /* Bytes of `count` values in blocks of a scale and `bits` for each value. */
