@@ -61,6 +61,7 @@ from ._work import (
 
 LT = list[Tensor]
 LLT = list[list[Tensor]]
+Prepared = tuple[tuple[Any, ...], Any, "Post | None"]  # a call, what it keeps alive, what follows
 _AllreduceOptions = _c10d.AllreduceOptions
 _SUM, _HK_SUM = _c10d.ReduceOp.SUM, OPS[SUM]
 _STRIDED = torch.strided
@@ -317,7 +318,7 @@ class Collectives:
         call, keep, post = self._reduced(t, opts, "all_reduce")
         return self._go(opts, self._all_reduce, call, tensors, keep, post)
 
-    def _reduced(self, t: Tensor, opts: Any, what: str) -> tuple[tuple[Any, ...], Any, Post | None]:
+    def _reduced(self, t: Tensor, opts: Any, what: str) -> Prepared:
         check(t, what)
         code, parts, op = self._reduction(opts, t, what, t.numel())
         x, post = target(t, True, what)
@@ -327,21 +328,20 @@ class Collectives:
     def allreduce_coalesced(self, tensors: LT, opts: Any = None) -> HocketWork:
         """Each in place, all at once."""
         opts = opts if opts is not None else _c10d.AllreduceCoalescedOptions()
-        options = self._options(opts)
-        calls, keep, posts = [], [], []
-        for t in tensors:
-            call, x, post = self._reduced(t, opts, "all_reduce")
-            calls.append((self._all_reduce, *call, options))
-            keep.append(x)
-            posts.append(post)
-        return self._together(opts, calls, keep, posts, tensors, tensors, "hk_all_reduce")
+        issued = [self._reduced(t, opts, "all_reduce") for t in tensors]
+        return self._coalesced("hk_all_reduce", issued, tensors, tensors, opts)
+
+    def _coalesced(
+        self, name: str, issued: list[Prepared], outs: LT, ins: LT, opts: Any
+    ) -> HocketWork:
+        options, function = self._options(opts), self._call(name)
+        batch = [((function, *call, options), keep, post) for call, keep, post in issued]
+        return self._together(opts, batch, outs, ins, name)
 
     def _together(
         self,
         opts: Any,
-        calls: list[tuple[Any, ...]],
-        keep: Any,
-        posts: Sequence[Post | None],
+        batch: Sequence[Prepared],
         result: LT,
         inputs: LT,
         name: str = "",
@@ -350,7 +350,8 @@ class Collectives:
 
         Without a ``name`` a profiler has seen each of them already.
         """
-        some = [p for p in posts if p is not None]
+        calls, keep = [call for call, _, _ in batch], [k for _, k, _ in batch]
+        some = [p for _, _, p in batch if p is not None]
 
         def after() -> None:
             for p in some:
@@ -428,9 +429,7 @@ class Collectives:
             opts, self._call("hk_reduce_scatter"), call, [out], keep, post, inputs=[in_]
         )
 
-    def _reduce_scattered(
-        self, out: Tensor, in_: Tensor, opts: Any
-    ) -> tuple[tuple[Any, ...], Any, Post | None]:
+    def _reduce_scattered(self, out: Tensor, in_: Tensor, opts: Any) -> Prepared:
         alike([out, in_], "reduce_scatter_tensor")
         self._whole(in_, out, "reduce_scatter_tensor", "input", "output")
         code, of, op = self._reduction(opts, out, "reduce_scatter_tensor", out.numel())
@@ -453,7 +452,7 @@ class Collectives:
     def _pairs(
         self,
         name: str,
-        issued: list[tuple[tuple[Any, ...], Any, Post | None]],
+        issued: list[Prepared],
         outs: LT,
         ins: LT,
         opts: Any,
@@ -463,19 +462,10 @@ class Collectives:
                 f"rank {self._rank}: {name.removeprefix('hk_')}: "
                 f"{len(outs)} outputs for {len(ins)} inputs"
             )
-        options, function = self._options(opts), self._call(name)
         if len(issued) == 1:
             call, keep, post = issued[0]
-            return self._go(opts, function, call, outs, keep, post, inputs=ins)
-        return self._together(
-            opts,
-            [(function, *call, options) for call, _, _ in issued],
-            [k for _, k, _ in issued],
-            [p for _, _, p in issued],
-            outs,
-            ins,
-            name,
-        )
+            return self._go(opts, self._call(name), call, outs, keep, post, inputs=ins)
+        return self._coalesced(name, issued, outs, ins, opts)
 
     # ---- Movement
 
@@ -538,8 +528,7 @@ class Collectives:
     def allgather_coalesced(self, outs: LLT, ins: LT, opts: Any = None) -> HocketWork:
         """outs[r][i] becomes rank r's ins[i]."""
         flat = [t for of_rank in outs for t in of_rank]
-        calls, keep, posts = [], [], []
-        options, function = self._options(opts), self._call("hk_all_gather")
+        issued: list[Prepared] = []
         for i, t in enumerate(ins):
             into = [of_rank[i] for of_rank in outs]
             self._parts(into, "all_gather_coalesced")
@@ -552,10 +541,8 @@ class Collectives:
             code, parts = self._type(t)
             x = source(t)
             at, held, post = spread(into, "all_gather_coalesced")
-            calls.append((function, x.data_ptr(), at, t.numel() * parts, code, options))
-            keep.append((x, held))
-            posts.append(post)
-        return self._together(opts, calls, keep, posts, flat, ins, "hk_all_gather")
+            issued.append(((x.data_ptr(), at, t.numel() * parts, code), (x, held), post))
+        return self._coalesced("hk_all_gather", issued, flat, ins, opts)
 
     @guarded("all_gather_into_tensor", output=Form.TENSOR, input=Form.TENSOR)
     def all_gather_single(self, out: Tensor, in_: Tensor, opts: Any = None) -> HocketWork:
@@ -563,7 +550,7 @@ class Collectives:
         call, keep, post = self._gathered(out, in_)
         return self._go(opts, self._call("hk_all_gather"), call, [out], keep, post, inputs=[in_])
 
-    def _gathered(self, out: Tensor, in_: Tensor) -> tuple[tuple[Any, ...], Any, Post | None]:
+    def _gathered(self, out: Tensor, in_: Tensor) -> Prepared:
         alike([out, in_], "all_gather_into_tensor")
         self._whole(out, in_, "all_gather_into_tensor", "output", "input")
         code, parts = self._type(in_)
@@ -813,14 +800,7 @@ class Collectives:
         if not collected:  # as when torch aborts the group
             return work(None, [])
         result = [t for *_, tensors in collected for t in tensors]
-        return self._together(
-            None,
-            [call for call, *_ in collected],
-            [keep for _, keep, *_ in collected],
-            [post for _, _, post, _ in collected],
-            result,
-            [],
-        )
+        return self._together(None, [entry[:3] for entry in collected], result, [])
 
     # ---- Methods that would crash in torch's base class, which has no store and no backends
 

@@ -77,7 +77,7 @@ class PythonGroup(Group, Collectives):
         self, parts: Sequence[tuple[torch.Tensor, str, torch.Tensor]], result: torch.Tensor
     ) -> Any:
         """Sums each (tensor, wire format, residual) in place, behind one Work."""
-        calls, keep = [], []
+        batch = []
         for t, wire, residual in parts:
             check(t, "all_reduce")
             options = _library.Options(ctypes.sizeof(_library.Options))
@@ -85,9 +85,8 @@ class PythonGroup(Group, Collectives):
             options.residual = residual.data_ptr() or None
             at = t.data_ptr()
             call = (self._all_reduce, at, at, t.numel(), NUMBERS[t.dtype], OPS[SUM])
-            calls.append((*call, ctypes.addressof(options)))
-            keep.append((t, residual, options))
-        return self._together(None, calls, keep, [], [result], [result], "hk_all_reduce")
+            batch.append(((*call, ctypes.addressof(options)), (t, residual, options), None))
+        return self._together(None, batch, [result], [result], "hk_all_reduce")
 
     def _set_sequence_number_for_group(self) -> None:
         self._count = 0
