@@ -45,7 +45,9 @@ def hocket(folder: Path, *args: object, **env: str) -> str:
 def trace_straggler(folder: Path) -> None:
     """Traces four ranks on slow links, of which rank 3 is late in every step."""
     launch = ["run", "-n", 4, "--transport", "tcp", "--pace", "1gbit", "--timeout", 120, "--"]
-    job = [BUILD / "tests/trace_steps_rank", STEPS, 1 << 18, 20_000, 3, 1000 * DELAY_MS]
+    model = f"steps={STEPS} layers=4 kib=1024 forward_ms=40 backward_ms=80 spans=1"
+    straggler = f"regular=1 slow_from=3 slow_ms={DELAY_MS}"
+    job = [BUILD / "tests/training_rank", *model.split(), *straggler.split()]
     hocket(folder, *launch, *job, HOCKET_TRACE="t")
 
 

@@ -200,7 +200,9 @@ class TestTrace:
         assert sum(data["wait_ns"]) == total["wait_ns"]
 
     def test_real_job(self) -> None:
-        job = [BUILD / "tests/trace_steps_rank", 6, 1000, 0, 1, 60_000]
+        model = "steps=6 layers=4 floats=1000 forward_ms=0 backward_ms=0 spans=1"
+        straggler = "regular=1 slow_from=1 slow_to=1 slow_ms=60"
+        job = [BUILD / "tests/training_rank", *model.split(), *straggler.split()]
         self.hocket("run", "-n", 3, "--timeout", 60, "--", *job, HOCKET_TRACE="t")
         data = self.analyze()
         assert re.search(r"^\d+ % of the time .* was waiting for rank 1\.$", self.finding)
