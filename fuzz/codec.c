@@ -5,10 +5,7 @@
 #include "codec/codec.h"
 
 #include "kern/kern.h"
-
-#include <stdlib.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 /* The most values that `bytes` can hold. */
 static size_t values_in(const hki_codec *c, size_t bytes)

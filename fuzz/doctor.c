@@ -1,11 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Whatever the ranks of `hocket doctor` send, its checks give a complete list. */
 #include "doctor/doctor.h"
-
-#include <stdlib.h>
-#include <string.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 enum { MOST_RANKS = 4 };
 

@@ -3,15 +3,10 @@
  * Flight records, peer files and query replies. Each input is parsed as it is. It is also applied
  * as a list of changes to the records of a valid job, which is then analyzed and printed. */
 #include "diag/recorder.h"
-#include "must.h"
 #include "net/control/query.h"
 #include "plan/call.h"
 #include "why/view.h"
-
-#include <stdlib.h>
-#include <string.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 enum { RANKS = 3, COMMS = 2, RING = 13 };
 

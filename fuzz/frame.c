@@ -4,30 +4,21 @@
  * would not find. */
 #include "base/wire.h"
 #include "net/tcp/frame.h"
-
-#include <stdlib.h>
-#include <string.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 enum { MOST = 1 << 20 };
-
-static void need(bool holds)
-{
-    if (!holds) abort();
-}
 
 static void frame(const uint8_t head[HKI_FRAME_HEAD])
 {
     uint8_t packed[HKI_FRAME_HEAD];
     hki_frame a = {0}, b = {0};
     if (!hki_frame_parse(head, MOST, &a)) return;
-    need(a.bytes <= MOST);
+    MUST(a.bytes <= MOST);
     hki_frame_pack(&a, packed);
-    need(hki_frame_parse(packed, MOST, &b));
-    need(a.kind == b.kind && a.bytes == b.bytes && a.seq == b.seq &&
+    MUST(hki_frame_parse(packed, MOST, &b));
+    MUST(a.kind == b.kind && a.bytes == b.bytes && a.seq == b.seq &&
          a.fingerprint == b.fingerprint);
-    need(!memcmp(a.signature, b.signature, sizeof a.signature));
+    MUST(!memcmp(a.signature, b.signature, sizeof a.signature));
 }
 
 static void hello(const uint8_t head[HKI_HELLO])
@@ -36,9 +27,9 @@ static void hello(const uint8_t head[HKI_HELLO])
     hki_hello a = {0}, b = {0};
     if (!hki_hello_parse(head, &a)) return;
     hki_hello_pack(&a, packed);
-    need(hki_hello_parse(packed, &b));
-    need(a.uid == b.uid && a.token == b.token && a.from == b.from && a.to == b.to);
-    need(a.channel == b.channel && a.welcome == b.welcome);
+    MUST(hki_hello_parse(packed, &b));
+    MUST(a.uid == b.uid && a.token == b.token && a.from == b.from && a.to == b.to);
+    MUST(a.channel == b.channel && a.welcome == b.welcome);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)

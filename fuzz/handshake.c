@@ -4,9 +4,7 @@
  * which chance would not find. */
 #include "base/wire.h"
 #include "bootstrap/handshake.h"
-#include "must.h"
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 enum { MOST_RANKS = 6, ROW = HKI_HANDSHAKE_HELLO };
 

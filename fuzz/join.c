@@ -3,10 +3,7 @@
 #include "comm/recovery/join_dir.h"
 
 #include "base/wire.h"
-
-#include <stdlib.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 static void check_offer(const uint8_t *data, size_t size)
 {

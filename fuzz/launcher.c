@@ -3,12 +3,7 @@
  * value in a reply that is otherwise right. */
 #include "bootstrap/launchers/pmi.h"
 #include "os/os.h"
-
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 static const char before[] = "cmd=get_result rc=0 value=", after[] = "\ncmd=finalize_ack\n";
 

@@ -3,14 +3,10 @@
  * Nobody who does not know the key gets beyond the door. A rank may say anything, and does no more
  * than end the communicator. Checksums are put right, which chance would not find. */
 #include "base/wire.h"
-#include "must.h"
 #include "net/control/board.h"
 #include "net/tcp/tcp_door.h"
 #include "os/os.h"
-
-#include <string.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 enum { COMM = 5, PROCESS = 1000, SLOT_BYTES = 4096, ROOM = 8192 };
 

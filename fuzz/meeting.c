@@ -5,20 +5,11 @@
 #include "bootstrap/launchers/identity_exchange.h"
 #include "bootstrap/stream.h"
 #include "os/os.h"
+#include "target.h"
 
 #include <errno.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 enum { MEMBERS = 3, BLOB = 16, WHOLE = MEMBERS * BLOB };
-
-static void ensure(bool holds)
-{
-    if (!holds) abort();
-}
 
 static bool nothing_else(void *arg) { return false; }
 
@@ -39,21 +30,21 @@ static void meet(const uint8_t *data, size_t size, bool good_head)
     int error;
     if (listening[0] < 0) {
         hki_random(&address.job, sizeof address.job);
-        ensure(!hki_rendezvous_listen_new(&address, true, listening));
+        MUST(!hki_rendezvous_listen_new(&address, true, listening));
     }
     hki_rendezvous *r = hki_rendezvous_join(&address, MEMBERS, 1, idle, UINT64_MAX, &error, text);
-    ensure(r != NULL);
+    MUST(r != NULL);
     const int host = hki_accept(listening[0]);
-    ensure(host >= 0);
+    MUST(host >= 0);
     put_table_head(head);
     if (good_head) hki_sock_write(host, head, sizeof head);
     hki_sock_write(host, data, size);
     shutdown(host, SHUT_WR);
     const hk_status status = hki_rendezvous_all_gather(r, mine, table, BLOB, UINT64_MAX / 2, text);
-    ensure(!status == !*text && memchr(text, 0, sizeof text));
-    ensure(status || hki_rendezvous_host_rank(r) < MEMBERS);
-    ensure(!good_head || !status == (size >= WHOLE));
-    if (good_head && !status) ensure(!memcmp(table, data, WHOLE));
+    MUST(!status == !*text && memchr(text, 0, sizeof text));
+    MUST(status || hki_rendezvous_host_rank(r) < MEMBERS);
+    MUST(!good_head || !status == (size >= WHOLE));
+    if (good_head && !status) MUST(!memcmp(table, data, WHOLE));
     hki_rendezvous_close(r);
     hki_close(host);
 }
@@ -70,8 +61,8 @@ static void prove(const uint8_t *data, size_t size, const hki_sodium *sodium, bo
     hki_sock_write(fd[1], data, size);
     shutdown(fd[1], SHUT_WR);
     const int r = hki_stream_dial(&stream, fd[0], &proof, idle, UINT64_MAX, text);
-    ensure(memchr(text, 0, sizeof text) && (r != -EPROTO || *text));
-    ensure(!needed || r);
+    MUST(memchr(text, 0, sizeof text) && (r != -EPROTO || *text));
+    MUST(!needed || r);
     if (!r) hki_stream_read_full(&stream, part, sizeof part, UINT64_MAX);
     hki_close(fd[0]);
     hki_close(fd[1]);
@@ -86,15 +77,15 @@ static void identify(const uint8_t *data, size_t size, bool good_head)
     int fd[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd)) return;
     memcpy(peer, data, hki_min(size, sizeof peer));
-    if (good_head) ensure(!hki_identity_send(&(hki_stream){.fd = fd[1]}, peer, UINT64_MAX));
+    if (good_head) MUST(!hki_identity_send(&(hki_stream){.fd = fd[1]}, peer, UINT64_MAX));
     hki_sock_write(fd[1], data, size);
     shutdown(fd[1], SHUT_WR);
     hki_stream stream = {.fd = fd[0]};
     const int r = hki_identity_exchange(&stream, &address, idle, UINT64_MAX, text);
-    ensure((r == -EBUSY || r == -EPROTO) == (*text != 0));
+    MUST((r == -EBUSY || r == -EPROTO) == (*text != 0));
     for (const char *c = text; *c; c++)
-        ensure((uint8_t)*c >= ' ');
-    if (good_head) ensure((r == -EBUSY) == hk_tool_identity_conflict(peer, own, text));
+        MUST((uint8_t)*c >= ' ');
+    if (good_head) MUST((r == -EBUSY) == hk_tool_identity_conflict(peer, own, text));
     hki_close(fd[0]);
     hki_close(fd[1]);
 }

@@ -6,11 +6,7 @@
  * A rank takes 8 bytes: flags, step, attempt, epoch, its three sets, and a byte that fills their
  * other words. */
 #include "comm/recovery/members.h"
-
-#include <stdlib.h>
-#include <string.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 enum { RANKS = 8, BYTES = 8 };
 

@@ -1,11 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  * What an all-gather callback returns to hk_comm_create_oob. Rank 1 always reports a failure, so
  * nothing connects to an id made of these bytes. */
-#include <hocket/hocket.h>
-#include <stdlib.h>
-#include <string.h>
+#include "target.h"
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include <hocket/hocket.h>
 
 enum { RANK_OFFSET = 4, FAILED_OFFSET = 8 };
 

@@ -5,14 +5,9 @@
  *
  * The first byte chooses the eager limit. Each step then has an action and an argument (see step),
  * and a message of records is followed by its bytes. */
-#include "must.h"
 #include "sim/world.h"
 #include "task/p2p/p2p.h"
-
-#include <stdlib.h>
-#include <string.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 enum { SLOT_BYTES = 256, MAX_CALLS = 32, FORGER = 1 };
 enum { RECORDS, PIECE, SEND, RECEIVE, RECEIVE_ANY, FAIL_ALLOCATION, ACTIONS };

@@ -3,12 +3,8 @@
  * whatever was read, the passes and the checker can take. */
 #include "inspect/holds.h"
 #include "inspect/text.h"
-#include "must.h"
 #include "plan/check.h"
-
-#include <stdlib.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 enum { RANKS = 5 };
 

@@ -4,13 +4,9 @@
  * The input is a script of the peer's writes and this rank's calls. Whatever it says, messages must
  * lie in the ring or in a granted window, and the work queues must not overflow. */
 #include "base/wire.h"
-#include "must.h"
 #include "net/ib/ib_fifo.h"
 #include "net/ib/ib_sources.h"
-
-#include <stdlib.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 enum { SLOTS = 4, CREDITS = 8, SLOT_BYTES = 128, WINDOW_BYTES = 300, STEP_BYTES = 4 };
 enum {

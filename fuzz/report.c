@@ -1,11 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Any body of a failure report, rank sets included, gives a terminated message. */
 #include "failure/text.h"
-
-#include <stdlib.h>
-#include <string.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {

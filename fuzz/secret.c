@@ -4,16 +4,12 @@
 #include "secure/secret.h"
 
 #include "base/value.h"
+#include "target.h"
 
 #include <fcntl.h>
-#include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <unistd.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 /* Hashes binary data as it is, and text without the white space that docs/internals/protocol.md
  * names. */

@@ -5,16 +5,7 @@
 #include "bootstrap/stream.h"
 #include "net/tcp/tcp_seal.h"
 #include "os/os.h"
-
-#include <stdlib.h>
-#include <string.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
-
-static void insist(bool holds)
-{
-    if (!holds) abort();
-}
+#include "target.h"
 
 static const uint8_t key[HKI_KEY] = {1}, secret[HKI_KEY] = {2}, other[HKI_KEY] = {3};
 
@@ -28,16 +19,16 @@ static void exchange(const hki_sodium *sodium, const uint8_t *data, size_t size)
     memcpy(one, data, hki_min(size, sizeof one));
     memcpy(two, data, hki_min(size, sizeof two));
     memcpy(three, data, hki_min(size, sizeof three));
-    insist(!hki_noise_hear(&listener, sodium, key, one));
+    MUST(!hki_noise_hear(&listener, sodium, key, one));
     /* The input is the hello of a rank that knows the key. */
     hki_noise_dial(&dialer, sodium, key, secret, one, sent);
-    insist(hki_noise_hear(&listener, sodium, key, sent));
-    insist(hki_noise_answer(&listener, other, one, answered, &theirs));
-    insist(!hki_noise_admit(sodium, &theirs, three));
+    MUST(hki_noise_hear(&listener, sodium, key, sent));
+    MUST(hki_noise_answer(&listener, other, one, answered, &theirs));
+    MUST(!hki_noise_admit(sodium, &theirs, three));
     hki_noise copy = dialer;
-    insist(!hki_noise_finish(&copy, two, answer, proof, &ours));
-    insist(hki_noise_finish(&dialer, answered, answer, proof, &ours));
-    insist(!memcmp(answer, one, sizeof answer) && hki_noise_admit(sodium, &theirs, proof));
+    MUST(!hki_noise_finish(&copy, two, answer, proof, &ours));
+    MUST(hki_noise_finish(&dialer, answered, answer, proof, &ours));
+    MUST(!memcmp(answer, one, sizeof answer) && hki_noise_admit(sodium, &theirs, proof));
 }
 
 /* The input arrives on a socket: where ranks meet, and as records of a link that is encrypted. */
@@ -50,15 +41,15 @@ static void arrive(const hki_sodium *sodium, const uint8_t *data, size_t size)
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd)) return;
     hki_stream stream = {.fd = fd[0]};
     hki_sock_write(fd[1], data, size);
-    insist(hki_stream_let_in(&stream, &proof) != HKI_READ_ALL);
+    MUST(hki_stream_let_in(&stream, &proof) != HKI_READ_ALL);
     stream = (hki_stream){.fd = fd[0], .stage = HKI_OPEN, .sodium = sodium, .keys = keys};
     hki_sock_write(fd[1], data, size);
-    insist(hki_stream_read(&stream, text, sizeof text) != HKI_READ_ALL);
+    MUST(hki_stream_read(&stream, text, sizeof text) != HKI_READ_ALL);
     while (hki_sock_read(fd[0], text, sizeof text) > 0) {
     }
     hki_seal *seal = hki_seal_new(sodium, &sodium->chacha, &keys);
     hki_sock_write(fd[1], data, size);
-    insist(!seal || hki_seal_read(seal, fd[0], text, sizeof text) <= 0);
+    MUST(!seal || hki_seal_read(seal, fd[0], text, sizeof text) <= 0);
     hki_seal_free(seal);
     hki_close(fd[0]);
     hki_close(fd[1]);
@@ -70,9 +61,9 @@ static void read_id(const uint8_t *data, size_t size)
     hki_rendezvous_address address;
     memcpy(id.bytes, data, hki_min(size, sizeof id.bytes));
     if (!hki_id_read(&id, &address)) return;
-    insist(address.ips <= HKI_RENDEZVOUS_IPS && memchr(address.shown, 0, sizeof address.shown));
+    MUST(address.ips <= HKI_RENDEZVOUS_IPS && memchr(address.shown, 0, sizeof address.shown));
     for (int i = 0; i < HKI_RENDEZVOUS_IPS; i++)
-        insist(memchr(address.ip[i], 0, sizeof address.ip[i]) != NULL);
+        MUST(memchr(address.ip[i], 0, sizeof address.ip[i]) != NULL);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)

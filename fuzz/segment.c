@@ -5,12 +5,9 @@
 #include "net/segment.h"
 
 #include "os/os.h"
+#include "target.h"
 
-#include <stdlib.h>
-#include <string.h>
 #include <unistd.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 enum { AREA = 256, CHANGE = 10, GOOD = 5, TOKEN = 8 /* where it is in a head */ };
 

@@ -1,11 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Any text can be read as a topology capture. */
 #include "topo/devices.h"
-
-#include <stdlib.h>
-#include <string.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 static void free_nodes(topo_node *node)
 {

@@ -4,13 +4,8 @@
  * would not find. */
 #include "base/wire.h"
 #include "diag/trace_form.h"
-#include "must.h"
 #include "plan/call.h"
-
-#include <stdlib.h>
-#include <string.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 static void events(const uint8_t *file, size_t size, const hk_tool_trace *t)
 {

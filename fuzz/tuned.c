@@ -1,10 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The tune file: what is read survives being written, and a merge keeps every existing line. */
 #include "tune/tuned.h"
-
-#include <stdlib.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {

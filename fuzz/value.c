@@ -1,11 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Typed values: every setting stays in its range, and white space changes no result. */
 #include "os/env.h"
-
-#include <stdio.h>
-#include <stdlib.h>
-
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+#include "target.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
