@@ -35,15 +35,10 @@ static int open_place(void **state)
 
 static uint64_t soon(void) { return hki_now_us() + LIMIT_US; }
 
-static void must(bool done)
-{
-    if (!done) _exit(1);
-}
-
 static int dial(void)
 {
     const int fd = hki_tcp_dial("127.0.0.1", place.port);
-    must(fd >= 0 && hki_poll_fd(fd, true, soon()) && !hki_tcp_connected(fd));
+    MUST(fd >= 0 && hki_poll_fd(fd, true, soon()) && !hki_tcp_connected(fd));
     return fd;
 }
 
@@ -57,7 +52,7 @@ static void come_as_rank_1(const hki_proof *proof)
     *place.local = 0;
     place.proof = proof;
     hki_rendezvous *rdzv = hki_rendezvous_join(&place, 2, 1, idle, soon(), &error, text);
-    must(rdzv && !hki_rendezvous_all_gather(rdzv, &mine, all, 1, soon(), text) && all[0] == 7);
+    MUST(rdzv && !hki_rendezvous_all_gather(rdzv, &mine, all, 1, soon(), text) && all[0] == 7);
 }
 
 /* secret: rank 0 and rank 1 have a secret file. */
@@ -93,8 +88,8 @@ static void claim_99_ranks(void)
     uint8_t head[HKI_HANDSHAKE_HEAD];
     const int fd = dial();
     hki_handshake_pack_head(&join, head);
-    must(!hki_write_full(fd, head, sizeof head, soon()));
-    must(hki_read_full(fd, head, sizeof head, soon()) || hki_get64(head + 8) == 0);
+    MUST(!hki_write_full(fd, head, sizeof head, soon()));
+    MUST(hki_read_full(fd, head, sizeof head, soon()) || hki_get64(head + 8) == 0);
     hki_close(fd);
 }
 
@@ -102,7 +97,7 @@ static void claim_99_ranks(void)
 static void hold_many(void)
 {
     for (int i = 0; i < 400; i++)
-        must(!hki_write_full(dial(), "HBOT\2", 5, soon()));
+        MUST(!hki_write_full(dial(), "HBOT\2", 5, soon()));
 }
 
 /* The same, and each that is closed comes again, for as long as there is a port. */
@@ -150,8 +145,8 @@ static void guess(void)
         hki_noise noise;
         const int fd = dial();
         hki_noise_dial(&noise, hki_sodium_get(), key, secret, hello, one);
-        must(!hki_write_full(fd, one, sizeof one, soon()));
-        must(hki_read_full(fd, &byte, 1, soon())); /* no answer */
+        MUST(!hki_write_full(fd, one, sizeof one, soon()));
+        MUST(hki_read_full(fd, &byte, 1, soon())); /* no answer */
         hki_close(fd);
     }
 }

@@ -9,14 +9,6 @@ static hk_request *requests[3 * PENDING];
 static size_t posted;
 static hk_comm *comm;
 
-#define REQUIRE(x) require(x, #x, __LINE__)
-static void require(bool holds, const char *what, int line)
-{
-    if (holds) return;
-    fprintf(stderr, "%s:%d: %s: %s\n", __FILE__, line, what, hk_last_error(comm));
-    _exit(FAILED);
-}
-
 static void post(bool send, int32_t *x, int peer, int tag, hk_event *after)
 {
     hk_options o = HK_OPTIONS_INIT;

@@ -705,73 +705,65 @@ static long checked(hk_comm *comm, float *x, float *y, float salt)
     return (long)(after.zero_copy_bytes - before.zero_copy_bytes);
 }
 
-#define NEED(condition)                                                                            \
-    do {                                                                                           \
-        if (!(condition)) {                                                                        \
-            say(out, "line %d: %s", __LINE__, hk_last_error(comm));                                \
-            return FAILED;                                                                         \
-        }                                                                                          \
-    } while (0)
-
 static int registers(int rank, int ranks, int out)
 {
     hk_comm *comm = join(out);
     char small[64], *odd = malloc(BYTES);
     float *x = pages(NULL), *y = pages(NULL), *z = malloc(BYTES);
-    NEED(x && y && z && odd);
-    NEED(hk_mem_register(comm, small, sizeof small) == HK_UNSUPPORTED &&
+    REQUIRE(x && y && z && odd);
+    REQUIRE(hk_mem_register(comm, small, sizeof small) == HK_UNSUPPORTED &&
          strstr(hk_last_error(comm), "no whole page"));
     float *file = mmap(NULL, BYTES, PROT_READ, MAP_PRIVATE, open("/proc/self/exe", O_RDONLY), 0);
-    NEED(file != MAP_FAILED && hk_mem_register(comm, file, 65536) == HK_UNSUPPORTED &&
+    REQUIRE(file != MAP_FAILED && hk_mem_register(comm, file, 65536) == HK_UNSUPPORTED &&
          strstr(hk_last_error(comm), "not plain memory"));
-    NEED(hk_mem_deregister(comm, small) == HK_INVALID);
-    NEED(checked(comm, x, y, 1) == 0);
+    REQUIRE(hk_mem_deregister(comm, small) == HK_INVALID);
+    REQUIRE(checked(comm, x, y, 1) == 0);
     for (int i = 0; i < FLOATS; i++)
         y[i] = (float)i;
-    NEED(hk_mem_register(comm, x, BYTES) == HK_OK && hk_mem_register(comm, y, BYTES) == HK_OK &&
+    REQUIRE(hk_mem_register(comm, x, BYTES) == HK_OK && hk_mem_register(comm, y, BYTES) == HK_OK &&
          hk_mem_register(comm, odd, BYTES) == HK_OK);
-    NEED(hk_mem_register(comm, x, 8192) == HK_UNSUPPORTED &&
+    REQUIRE(hk_mem_register(comm, x, 8192) == HK_UNSUPPORTED &&
          strstr(hk_last_error(comm), "already"));
     for (int i = 0; i < FLOATS; i++)
-        NEED(y[i] == (float)i);
-    NEED(checked(comm, x, y, 2) > 0);
-    NEED(checked(comm, x, z, 3) > 0 && checked(comm, z, y, 4) > 0);
+        REQUIRE(y[i] == (float)i);
+    REQUIRE(checked(comm, x, y, 2) > 0);
+    REQUIRE(checked(comm, x, z, 3) > 0 && checked(comm, z, y, 4) > 0);
     float *inner = (float *)(void *)
         odd; /* from malloc: its first and last page are not whole, the rest lends all the same */
-    NEED(checked(comm, inner, y, 5) > 0 && checked(comm, x, inner, 6) > 0);
+    REQUIRE(checked(comm, inner, y, 5) > 0 && checked(comm, x, inner, 6) > 0);
     /* Freed, and something else at the same address: the same call, the pages that peers knew are
      * no longer meant. */
     const int stale = rank != 1; /* not on all ranks */
-    if (stale) NEED(munmap(x, BYTES) == 0 && pages(x) == x);
+    if (stale) REQUIRE(munmap(x, BYTES) == 0 && pages(x) == x);
     const long lent = checked(comm, x, z, 7);
-    NEED(stale ? lent == 0 : lent > 0);
+    REQUIRE(stale ? lent == 0 : lent > 0);
     if (stale)
-        NEED(hk_mem_deregister(comm, x) == HK_INVALID && hk_mem_register(comm, x, BYTES) == HK_OK);
-    NEED(checked(comm, x, z, 8) > 0);
+        REQUIRE(hk_mem_deregister(comm, x) == HK_INVALID && hk_mem_register(comm, x, BYTES) == HK_OK);
+    REQUIRE(checked(comm, x, z, 8) > 0);
     /* Moved elsewhere, as realloc does: it keeps its contents whatever happens to its old address.
      */
     float *moved = mremap(y, BYTES, BYTES, MREMAP_MAYMOVE | MREMAP_FIXED, pages(NULL));
-    NEED(moved != MAP_FAILED && pages(y) == y);
+    REQUIRE(moved != MAP_FAILED && pages(y) == y);
     for (int i = 0; i < FLOATS; i++)
         moved[i] = (float)(2 * i);
-    NEED(checked(comm, x, y, 9) >= 0 && checked(comm, y, z, 10) == 0);
-    NEED(hk_mem_register(comm, y, BYTES) == HK_OK && checked(comm, y, z, 11) > 0);
+    REQUIRE(checked(comm, x, y, 9) >= 0 && checked(comm, y, z, 10) == 0);
+    REQUIRE(hk_mem_register(comm, y, BYTES) == HK_OK && checked(comm, y, z, 11) > 0);
     for (int i = 0; i < FLOATS; i++)
-        NEED(moved[i] == (float)(2 * i));
-    NEED(hk_mem_deregister(comm, y) == HK_OK && hk_mem_deregister(comm, y) == HK_INVALID);
+        REQUIRE(moved[i] == (float)(2 * i));
+    REQUIRE(hk_mem_deregister(comm, y) == HK_OK && hk_mem_deregister(comm, y) == HK_INVALID);
     for (int i = 0; i < FLOATS; i++)
-        NEED(y[i] == (float)(rank + 1) * (float)(i % 1000) + 11);
-    NEED(checked(comm, y, z, 12) == 0);
+        REQUIRE(y[i] == (float)(rank + 1) * (float)(i % 1000) + 11);
+    REQUIRE(checked(comm, y, z, 12) == 0);
     /* While an operation is under way its memory stays where it is; other memory may come and go.
      */
     hk_request *request;
-    NEED(hk_recv(z, FLOATS, HK_F32, (rank + ranks - 1) % ranks, comm, NULL, &request) == HK_OK);
-    NEED(hk_mem_register(comm, z, BYTES) == HK_INVALID && strstr(hk_last_error(comm), "under way"));
-    NEED(hk_mem_register(comm, y, BYTES) == HK_OK && hk_mem_deregister(comm, y) == HK_OK);
-    NEED(hk_send(x, FLOATS, HK_F32, (rank + 1) % ranks, comm, NULL, NULL) == HK_OK &&
+    REQUIRE(hk_recv(z, FLOATS, HK_F32, (rank + ranks - 1) % ranks, comm, NULL, &request) == HK_OK);
+    REQUIRE(hk_mem_register(comm, z, BYTES) == HK_INVALID && strstr(hk_last_error(comm), "under way"));
+    REQUIRE(hk_mem_register(comm, y, BYTES) == HK_OK && hk_mem_deregister(comm, y) == HK_OK);
+    REQUIRE(hk_send(x, FLOATS, HK_F32, (rank + 1) % ranks, comm, NULL, NULL) == HK_OK &&
          hk_wait(&request) == HK_OK);
     for (int i = 0; i < FLOATS; i++)
-        NEED(z[i] == (float)((rank + ranks - 1) % ranks + 1) * (float)(i % 1000) + 9);
+        REQUIRE(z[i] == (float)((rank + ranks - 1) % ranks + 1) * (float)(i % 1000) + 9);
     free(odd);
     free(z);
     return hk_comm_destroy(comm) ? FAILED : FINE;

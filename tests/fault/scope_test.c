@@ -9,13 +9,6 @@
 #include <sys/syscall.h>
 
 #define LARGE ((size_t)3 << 20)
-#define REQUIRE(condition)                                                                         \
-    do {                                                                                           \
-        if (!(condition)) {                                                                        \
-            say(out, "line %d: %s", __LINE__, hk_last_error(comm));                                \
-            _exit(FAILED);                                                                         \
-        }                                                                                          \
-    } while (0)
 
 typedef enum ending { KILLED, EXITS, FAILS, LEAVES, ENDINGS } ending;
 

@@ -158,6 +158,14 @@ static inline int say_error(int out, const hk_comm *comm)
 /* Ends the rank with the communicator's last error unless the call succeeds. */
 #define TRY(comm, call) ((call) == HK_OK ? (void)0 : _exit(say_error(out, comm)))
 
+/* Ends the rank with the last error of the variable `comm` unless the condition holds. */
+#define REQUIRE(x) ((x) ? (void)0 : fail_rank(comm, #x, __LINE__))
+static inline _Noreturn void fail_rank(const hk_comm *comm, const char *what, int line)
+{
+    fprintf(stderr, "line %d: %s: %s\n", line, what, hk_last_error(comm));
+    _exit(FAILED);
+}
+
 static inline hk_comm *join(int out)
 {
     hk_comm *comm;
