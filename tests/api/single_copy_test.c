@@ -11,7 +11,6 @@
 #include <linux/seccomp.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
-#include <sys/uio.h>
 
 #define RANKS 3
 #define CALLS 120
@@ -108,19 +107,10 @@ static int loop(int rank, int ranks, int out)
     return FINE;
 }
 
-/* Tries CMA on the parent process: Yama restricts that as it does a read of another rank. */
-static int read_parent(int rank, int ranks, int out)
-{
-    const struct iovec bytes = {&since, sizeof since};
-    return process_vm_readv(getppid(), &bytes, 1, &bytes, 1, 0) < 0 ? FAILED : FINE;
-}
-
 static void require_cma(void)
 {
-    world w;
     assert_true(drop_capabilities());
-    run_world(&w, 1, read_parent);
-    SKIP_IF(w.code[0] == FAILED, "this machine denies process_vm_readv");
+    skip_without_cma();
 }
 
 static void killed(void **state)

@@ -67,11 +67,7 @@ static int report(const char *arguments, char *out, size_t cap)
     char command[600];
     snprintf(command, sizeof command, "\"%s/bin/hocket\" trace %s %s 2>&1", BINARY_DIR, folder,
              arguments);
-    FILE *p = popen(command, "r");
-    assert_non_null(p);
-    const size_t n = fread(out, 1, cap - 1, p);
-    out[n] = 0;
-    return WEXITSTATUS(pclose(p));
+    return run_shell(command, out, cap);
 }
 
 /* The number-th number after a line's first word. */

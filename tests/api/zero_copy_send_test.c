@@ -3,8 +3,6 @@
  * memory by CMA with HOCKET_SINGLE_COPY=on. A sender that fails never delivers wrong data. */
 #include "stages.h"
 
-#include <sys/uio.h>
-
 enum { COUNT = 1 << 20, BYTES = COUNT * sizeof(int32_t) };
 
 static bool registered; /* the sender's buffer is from hk_mem_alloc */
@@ -115,18 +113,9 @@ static void registered_memory_is_read_in_place(void **state)
     }
 }
 
-/* Yama restricts a read of the parent as it does a read of another rank. */
-static int read_parent(int rank, int ranks, int out)
-{
-    const struct iovec bytes = {&registered, sizeof registered};
-    return process_vm_readv(getppid(), &bytes, 1, &bytes, 1, 0) < 0 ? FAILED : FINE;
-}
-
 static void other_memory_is_read_by_cma(void **state)
 {
-    world w;
-    run_world(&w, 1, read_parent);
-    SKIP_IF(w.code[0] == FAILED, "this machine denies process_vm_readv");
+    skip_without_cma();
     registered = false;
     single_copy = true;
     check_sends();

@@ -110,12 +110,7 @@ static int command(const char *args)
 {
     char line[1024];
     snprintf(line, sizeof line, "\"%s/bin/hocket\" %s 2>&1", BINARY_DIR, args);
-    FILE *f = popen(line, "r");
-    assert_non_null(f);
-    const size_t n = fread(text, 1, sizeof text - 1, f);
-    text[n] = 0;
-    const int status = pclose(f);
-    return WIFEXITED(status) ? WEXITSTATUS(status) : 128;
+    return run_shell(line, text, sizeof text);
 }
 
 static void expect(int code, const char *args, const char *part)

@@ -2,6 +2,7 @@
  *
  * Ranks as processes: what the others say of a rank that leaves, never comes or comes wrongly;
  * fork; exit without destroy. */
+#include "os/os.h"
 #include "processes.h"
 
 #include <errno.h>
@@ -403,9 +404,7 @@ static void init_again(void **state) { all_fine(3, again_and_again); }
 static double run_queue_seconds(void)
 {
     double ns = 0;
-    FILE *f = fopen("/proc/thread-self/schedstat", "r");
-    if (f && fscanf(f, "%*f %lf", &ns) != 1) ns = 0;
-    if (f) fclose(f);
+    hki_file_scan("/proc/thread-self/schedstat", "%*f %lf", &ns);
     return ns / 1e9;
 }
 

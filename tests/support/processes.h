@@ -11,6 +11,7 @@
 #include <fcntl.h>
 #include <hocket/hocket.h>
 #include <signal.h>
+#include <sys/uio.h>
 #include <time.h>
 
 #define MAX 16
@@ -171,6 +172,20 @@ static inline hk_comm *join(int out)
     hk_comm *comm;
     TRY(NULL, hk_comm_create_env(&comm, NULL));
     return comm;
+}
+
+/* Tries CMA on the parent process: Yama restricts that as it does a read of another rank. */
+static inline int read_parent(int rank, int ranks, int out)
+{
+    const struct iovec bytes = {pipes, sizeof *pipes};
+    return process_vm_readv(getppid(), &bytes, 1, &bytes, 1, 0) < 0 ? FAILED : FINE;
+}
+
+static inline void skip_without_cma(void)
+{
+    world w;
+    run_world(&w, 1, read_parent);
+    SKIP_IF(w.code[0] == FAILED, "this machine denies process_vm_readv");
 }
 
 #endif

@@ -106,4 +106,14 @@ static inline unsigned open_descriptors(void)
     return count;
 }
 
+/* Runs a shell command, and stores its output in text[cap]. Returns its exit code, or 128. */
+static inline int run_shell(const char *command, char *text, size_t cap)
+{
+    FILE *output = popen(command, "r");
+    assert_non_null(output);
+    text[fread(text, 1, cap - 1, output)] = 0;
+    const int status = pclose(output);
+    return WIFEXITED(status) ? WEXITSTATUS(status) : 128;
+}
+
 #endif

@@ -8,10 +8,7 @@
 static const char *output_of(const char *command)
 {
     static char text[8192];
-    FILE *pipe = popen(command, "r");
-    assert_non_null(pipe);
-    text[fread(text, 1, sizeof text - 1, pipe)] = 0;
-    pclose(pipe);
+    run_shell(command, text, sizeof text);
     return text;
 }
 
