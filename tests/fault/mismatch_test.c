@@ -19,6 +19,7 @@
 #include "os/os.h"
 #include "values.h"
 #include "collectives.h"
+#include "launch_env.h"
 #include "test.h"
 
 #include <sys/mman.h>
@@ -441,13 +442,6 @@ typedef struct world {
     outcome said[RANKS];
     _Atomic size_t now; /* the trial */
 } world;
-
-static void set(const char *name, int value)
-{
-    char text[16];
-    snprintf(text, sizeof text, "%d", value);
-    setenv(name, text, 1);
-}
 
 static void in_world(world *w, int number, int rank, const char *transport)
 {

@@ -3,6 +3,7 @@
 #include "gpu_job.h"
 
 #include "base/base.h"
+#include "launch_env.h"
 
 #include <signal.h>
 #include <sys/mman.h>
@@ -191,17 +192,10 @@ static void check_counters(const gpu_rank *r, int ranks, const mock_cuda_counter
     GPU_CHECK(r, after.context_retains == before->context_retains);
 }
 
-static void set_number(const char *name, uint64_t value)
-{
-    char text[24];
-    snprintf(text, sizeof text, "%llu", (unsigned long long)value);
-    setenv(name, text, 1);
-}
-
 static void start_driver(const gpu_job *job)
 {
-    set_number("HOCKET_DEVICE_POOL", job->pool_bytes);
-    set_number("MOCK_CUDA_LATE_US", job->library_delay_us);
+    set("HOCKET_DEVICE_POOL", (long)job->pool_bytes);
+    set("MOCK_CUDA_LATE_US", (long)job->library_delay_us);
     if (job->profile) setenv("MOCK_CUDA_PROFILE", job->profile, 1);
     MUST(cuda_load(gpu_driver_file()));
     MUST(cuda_use_device(0));
@@ -218,8 +212,8 @@ static void run_process(const gpu_job *job, int first, pthread_barrier_t *barrie
     mock_cuda_counters before = {0};
     MUST(n > 0 && n <= GPU_RANKS_MAX);
     start_driver(job);
-    set_number("HOCKET_RANK", (uint64_t)first);
-    set_number("HOCKET_RANKS", (uint64_t)job->ranks);
+    set("HOCKET_RANK", first);
+    set("HOCKET_RANKS", job->ranks);
     GPU_OK(ranks, job->processes ? hk_comm_create_env(comms, &job->config)
                                  : hk_comm_create_local_config(comms, n, &job->config));
     for (int i = 0; i < n; i++) {

@@ -18,4 +18,11 @@ static inline void set_environment(const char *common, const char *own, const ch
     }
 }
 
+static inline void set(const char *name, long value)
+{
+    char text[24];
+    snprintf(text, sizeof text, "%ld", value);
+    setenv(name, text, 1);
+}
+
 #endif

@@ -6,6 +6,7 @@
 #define TEST_PROCESSES_H
 
 #include "algo/algo.h"
+#include "launch_env.h"
 #include "test.h"
 
 #include <fcntl.h>
@@ -42,13 +43,6 @@ static inline void say(int out, const char *format, ...)
     const int n = vsnprintf(line, sizeof line, format, args);
     va_end(args);
     if (write(out, line, (size_t)(n < (int)sizeof line ? n : (int)sizeof line - 1)) < 0) _exit(99);
-}
-
-static inline void set(const char *name, int value)
-{
-    char text[16];
-    snprintf(text, sizeof text, "%d", value);
-    setenv(name, text, 1);
 }
 
 static int pipes[MAX];
