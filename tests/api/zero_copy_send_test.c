@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Large sends within a host are read in the sender's buffer: registered memory always, and other
  * memory by CMA with HOCKET_SINGLE_COPY=on. A sender that fails never delivers wrong data. */
+#include "collectives.h"
 #include "stages.h"
 
 enum { COUNT = 1 << 20, BYTES = COUNT * sizeof(int32_t) };
@@ -19,13 +20,6 @@ static hk_comm *join_with_buffer(int rank, int32_t **data, int out)
     return comm;
 }
 
-static uint64_t zero_copy_bytes(hk_comm *comm)
-{
-    hk_stats_t stats = {.size = sizeof stats};
-    MUST(hk_stats(comm, &stats) == HK_OK);
-    return stats.zero_copy_bytes;
-}
-
 /* The send comes first in even rounds, and the receive in odd ones. */
 static int transfer(int rank, int ranks, int out)
 {
@@ -33,7 +27,7 @@ static int transfer(int rank, int ranks, int out)
     hk_comm *comm = join_with_buffer(rank, &data, out);
     for (int round = 0; round < 4 && rank < 2; round++) {
         hk_request *request;
-        const uint64_t before = zero_copy_bytes(comm);
+        const uint64_t before = stats_of(comm).zero_copy_bytes;
         if (rank == 0) fill_message(data, COUNT, round);
         await_stage(2 * round + (rank != round % 2));
         TRY(comm, rank ? hk_recv(data, COUNT, HK_I32, 0, comm, NULL, &request)
@@ -41,7 +35,7 @@ static int transfer(int rank, int ranks, int out)
         next_stage();
         TRY(comm, hk_wait(&request));
         MUST(is_message(data, COUNT, round));
-        MUST(rank || zero_copy_bytes(comm) - before == BYTES);
+        MUST(rank || stats_of(comm).zero_copy_bytes - before == BYTES);
         memset(data, 0xff, BYTES);
     }
     TRY(comm, hk_barrier(comm, NULL, NULL));
@@ -69,7 +63,7 @@ static int fail_in_transfer(int rank, int ranks, int out)
     fill_message(data, COUNT, 1);
     await_stage(1);
     TRY(comm, hk_send(data, COUNT, HK_I32, 1, comm, NULL, &request));
-    while (!zero_copy_bytes(comm))
+    while (!stats_of(comm).zero_copy_bytes)
         TRY(comm, hk_test(&request, &done));
     MUST(!done);
     if (sender_dies) raise(SIGKILL);

@@ -100,12 +100,6 @@ typedef struct member {
     outcome *said;
 } member;
 
-static void add(void *acc, const void *src, size_t count, hk_dtype dtype, void *arg)
-{
-    for (size_t i = 0; i < count; i++)
-        ((float *)acc)[i] += ((const float *)src)[i];
-}
-
 static void keep_larger(void *acc, const void *src, size_t count, hk_dtype dtype, void *arg)
 {
     for (size_t i = 0; i < count; i++)
@@ -336,7 +330,7 @@ static void equip(member *m)
         m->room = hki_max(m->room, (list[k].count + 2) * 4 * RANKS);
     m->in = calloc(1, m->room);
     m->out = calloc(1, m->room);
-    if (!m->in || !m->out || hk_op_create(add, NULL, 1, &m->add) ||
+    if (!m->in || !m->out || hk_op_create(add_floats, NULL, 1, &m->add) ||
         hk_op_create(keep_larger, NULL, 1, &m->larger) || hk_op_premul_sum(0.25, &m->quarter) ||
         hk_op_premul_sum(0.5, &m->half))
         abort();

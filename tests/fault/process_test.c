@@ -2,6 +2,7 @@
  *
  * Ranks as processes: what the others say of a rank that leaves, never comes or comes wrongly;
  * fork; exit without destroy. */
+#include "collectives.h"
 #include "os/os.h"
 #include "processes.h"
 
@@ -115,12 +116,6 @@ static void machines_differ(void **state) { all_fine(4, on_another_machine); }
 
 /* ---- Calls that agree but for what only their two ends, or only their makers, can know */
 
-static void add(void *acc, const void *src, size_t count, hk_dtype dtype, void *arg)
-{
-    for (size_t i = 0; i < count; i++)
-        ((float *)acc)[i] += ((const float *)src)[i];
-}
-
 static void subtract(void *acc, const void *src, size_t count, hk_dtype dtype, void *arg)
 {
     for (size_t i = 0; i < count; i++)
@@ -139,7 +134,7 @@ static int other_function(int rank, int ranks, int out)
     hk_comm *comm = join(out);
     hk_redop op[2];
     float x = (float)rank, y;
-    if (hk_op_create(add, NULL, 1, &op[0]) || hk_op_create(subtract, NULL, 1, &op[1]))
+    if (hk_op_create(add_floats, NULL, 1, &op[0]) || hk_op_create(subtract, NULL, 1, &op[1]))
         return FAILED;
     return ends_in_mismatch(comm, hk_all_reduce(&x, &y, 1, HK_F32, op[rank == 1], comm, NULL, NULL),
                             out);
@@ -234,7 +229,7 @@ static void add_late(void *acc, const void *src, size_t count, hk_dtype dtype, v
     char byte;
     int *waits = arg;
     if (*waits && read(given_up[0], &byte, 1) == 1) *waits = 0;
-    add(acc, src, count, dtype, NULL);
+    add_floats(acc, src, count, dtype, NULL);
 }
 
 static int leaves_early(int rank, int ranks, int out)
@@ -711,18 +706,18 @@ static int registers(int rank, int ranks, int out)
     float *x = pages(NULL), *y = pages(NULL), *z = malloc(BYTES);
     REQUIRE(x && y && z && odd);
     REQUIRE(hk_mem_register(comm, small, sizeof small) == HK_UNSUPPORTED &&
-         strstr(hk_last_error(comm), "no whole page"));
+            strstr(hk_last_error(comm), "no whole page"));
     float *file = mmap(NULL, BYTES, PROT_READ, MAP_PRIVATE, open("/proc/self/exe", O_RDONLY), 0);
     REQUIRE(file != MAP_FAILED && hk_mem_register(comm, file, 65536) == HK_UNSUPPORTED &&
-         strstr(hk_last_error(comm), "not plain memory"));
+            strstr(hk_last_error(comm), "not plain memory"));
     REQUIRE(hk_mem_deregister(comm, small) == HK_INVALID);
     REQUIRE(checked(comm, x, y, 1) == 0);
     for (int i = 0; i < FLOATS; i++)
         y[i] = (float)i;
     REQUIRE(hk_mem_register(comm, x, BYTES) == HK_OK && hk_mem_register(comm, y, BYTES) == HK_OK &&
-         hk_mem_register(comm, odd, BYTES) == HK_OK);
+            hk_mem_register(comm, odd, BYTES) == HK_OK);
     REQUIRE(hk_mem_register(comm, x, 8192) == HK_UNSUPPORTED &&
-         strstr(hk_last_error(comm), "already"));
+            strstr(hk_last_error(comm), "already"));
     for (int i = 0; i < FLOATS; i++)
         REQUIRE(y[i] == (float)i);
     REQUIRE(checked(comm, x, y, 2) > 0);
@@ -737,7 +732,8 @@ static int registers(int rank, int ranks, int out)
     const long lent = checked(comm, x, z, 7);
     REQUIRE(stale ? lent == 0 : lent > 0);
     if (stale)
-        REQUIRE(hk_mem_deregister(comm, x) == HK_INVALID && hk_mem_register(comm, x, BYTES) == HK_OK);
+        REQUIRE(hk_mem_deregister(comm, x) == HK_INVALID &&
+                hk_mem_register(comm, x, BYTES) == HK_OK);
     REQUIRE(checked(comm, x, z, 8) > 0);
     /* Moved elsewhere, as realloc does: it keeps its contents whatever happens to its old address.
      */
@@ -757,10 +753,11 @@ static int registers(int rank, int ranks, int out)
      */
     hk_request *request;
     REQUIRE(hk_recv(z, FLOATS, HK_F32, (rank + ranks - 1) % ranks, comm, NULL, &request) == HK_OK);
-    REQUIRE(hk_mem_register(comm, z, BYTES) == HK_INVALID && strstr(hk_last_error(comm), "under way"));
+    REQUIRE(hk_mem_register(comm, z, BYTES) == HK_INVALID &&
+            strstr(hk_last_error(comm), "under way"));
     REQUIRE(hk_mem_register(comm, y, BYTES) == HK_OK && hk_mem_deregister(comm, y) == HK_OK);
     REQUIRE(hk_send(x, FLOATS, HK_F32, (rank + 1) % ranks, comm, NULL, NULL) == HK_OK &&
-         hk_wait(&request) == HK_OK);
+            hk_wait(&request) == HK_OK);
     for (int i = 0; i < FLOATS; i++)
         REQUIRE(z[i] == (float)((rank + ranks - 1) % ranks + 1) * (float)(i % 1000) + 9);
     free(odd);

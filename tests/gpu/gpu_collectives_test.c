@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Collectives on device memory give the right results, whichever stream is late. */
+#include "collectives.h"
 #include "gpu_operation.h"
 
 #include <math.h>
@@ -219,24 +220,18 @@ static void test_user_reduction(void **state)
 
 /* ---- Compression */
 
-static uint64_t encoded_bytes(gpu_rank *r)
-{
-    hk_stats_t stats = {.size = sizeof stats};
-    GPU_OK(r, hk_stats(r->comm, &stats));
-    return stats.encoded_bytes;
-}
-
 /* The values are small integers, which bf16 holds exactly. */
 static void compress_exactly(gpu_rank *r)
 {
     static const hki_op ops[] = {HKI_ALL_REDUCE, HKI_REDUCE_SCATTER, HKI_REDUCE};
     r->options.wire = "bf16";
     for (size_t i = 0; i < HKI_COUNT(ops); i++) {
-        const uint64_t before = encoded_bytes(r);
+        const uint64_t before = stats_of(r->comm).encoded_bytes;
         gpu_case c = gpu_simple_case(ops[i], 5001, 0);
         c.dtype = HK_F32;
         gpu_run_case(r, c);
-        GPU_CHECK(r, encoded_bytes(r) > before || (ops[i] == HKI_REDUCE && r->rank == 0));
+        GPU_CHECK(r, stats_of(r->comm).encoded_bytes > before ||
+                         (ops[i] == HKI_REDUCE && r->rank == 0));
     }
 }
 

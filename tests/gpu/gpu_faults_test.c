@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * A killed rank, a hung stream or a driver error gives a named error, with no leak and no hang. */
+#include "collectives.h"
 #include "gpu_operation.h"
 
 #include <semaphore.h>
@@ -56,8 +57,7 @@ static hk_status finish(hk_status started, hk_request *requests[2])
 
 static uint64_t bytes_sent(gpu_rank *r)
 {
-    hk_stats_t stats = {.size = sizeof stats};
-    GPU_OK(r, hk_stats(r->comm, &stats));
+    const hk_stats_t stats = stats_of(r->comm);
     return stats.links[0].bytes_sent + stats.links[1].bytes_sent;
 }
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The RDMA transport on any device, real or mock. Work requests are counted by wrapping the
  * provider's post_send. */
+#include "collectives.h"
 #include "rdma_support.h"
 
 #include "os/os.h"
@@ -70,13 +71,6 @@ static counts take_counts(member *s)
     return c;
 }
 
-static hk_stats_t stats_of(const member *s)
-{
-    hk_stats_t stats = {.size = sizeof stats};
-    MUST(!hk_stats(s->comm, &stats));
-    return stats;
-}
-
 static void small_messages_body(member *s)
 {
     int32_t data[2];
@@ -85,8 +79,8 @@ static void small_messages_body(member *s)
     for (int i = 0; i < SMALL_CALLS; i++)
         CHECK(s, sums_correctly(s, data, 2, i));
     const counts c = take_counts(s);
-    CHECK(s, !strcmp(stats_of(s).links[1].transport, "ib"));
-    CHECK(s, stats_of(s).links[1].messages_sent == SMALL_CALLS);
+    CHECK(s, !strcmp(stats_of(s->comm).links[1].transport, "ib"));
+    CHECK(s, stats_of(s->comm).links[1].messages_sent == SMALL_CALLS);
     CHECK(s, c.requests == SMALL_CALLS && c.inlined == SMALL_CALLS);
     if (!s->rank) printf("count: %d small messages, %ld work requests\n", SMALL_CALLS, c.requests);
 }
@@ -142,7 +136,7 @@ static void zero_copy_body(member *s)
     for (operation op = BROADCAST; op <= ALL_REDUCE; op++) {
         memset(out, 0, bytes);
         take_counts(s);
-        const hk_stats_t before = stats_of(s);
+        const hk_stats_t before = stats_of(s->comm);
         OK(s, run_operation(s, op, in, out));
         const counts c = take_counts(s);
         for (size_t i = 0; i < bytes; i++) {
@@ -153,7 +147,7 @@ static void zero_copy_body(member *s)
                               : op == SHIFT   ? 1
                                               : (size_t)s->ranks - 1;
         CHECK(s, c.direct == blocks * BLOCK_BYTES);
-        CHECK(s, stats_of(s).zero_copy_bytes - before.zero_copy_bytes == c.direct);
+        CHECK(s, stats_of(s->comm).zero_copy_bytes - before.zero_copy_bytes == c.direct);
         /* Reductions read their operands in the ring, and write partial sums to it. */
         CHECK(s, c.into_ring == (op == ALL_REDUCE ? c.direct : 0));
         CHECK(s, c.from_ring == (op == ALL_REDUCE ? c.direct - BLOCK_BYTES : 0));
@@ -195,9 +189,9 @@ static void reallocation_body(member *s)
         int32_t *data;
         OK(s, hk_mem_alloc(s->comm, 8 * BLOCK_BYTES, (void **)&data));
         if (!first) first = data;
-        const uint64_t before = stats_of(s).zero_copy_bytes;
+        const uint64_t before = stats_of(s->comm).zero_copy_bytes;
         CHECK(s, data == first && sums_correctly(s, data, 2 * BLOCK_BYTES, round));
-        CHECK(s, stats_of(s).zero_copy_bytes > before);
+        CHECK(s, stats_of(s->comm).zero_copy_bytes > before);
         OK(s, hk_mem_free(s->comm, data));
         CHECK(s, !transport_of(s->comm)->device->registrations);
     }

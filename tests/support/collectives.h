@@ -3,6 +3,7 @@
 #ifndef TEST_COLLECTIVES_H
 #define TEST_COLLECTIVES_H
 
+#include "must.h"
 #include "plan/call.h"
 
 #include <hocket/hocket.h>
@@ -82,6 +83,20 @@ static inline block_sources sources_of(const hki_call *c, uint32_t rank, uint32_
     default:
         return (block_sources){out_block, out_block + 1, 0};
     }
+}
+
+static inline hk_stats_t stats_of(hk_comm *comm)
+{
+    hk_stats_t stats = {.size = sizeof stats};
+    MUST(!hk_stats(comm, &stats));
+    return stats;
+}
+
+/* A user-defined reduction. */
+static inline void add_floats(void *acc, const void *src, size_t count, hk_dtype dtype, void *arg)
+{
+    for (size_t i = 0; i < count; i++)
+        ((float *)acc)[i] += ((const float *)src)[i];
 }
 
 #endif
