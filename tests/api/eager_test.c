@@ -241,13 +241,6 @@ static void unread_credit_loses_no_message(void **state)
     }
 }
 
-static int say_status(hk_comm *comm, hk_status status, int out)
-{
-    say(out, "%s %s", hk_status_name(status), hk_last_error(comm));
-    hk_comm_destroy(comm);
-    return FINE;
-}
-
 static int stream(int rank, int ranks, int out)
 {
     hk_comm *comm = join_placed(rank, LIMIT, out);

@@ -102,9 +102,7 @@ static int loop(int rank, int ranks, int out)
     say(out, "up\n");
     while (!status)
         status = hk_all_to_all(in, got, COUNT, HK_I32, comm, NULL, NULL);
-    say(out, "%s %s", hk_status_name(status), hk_last_error(comm));
-    hk_comm_destroy(comm);
-    return FINE;
+    return say_status(comm, status, out);
 }
 
 static void require_cma(void)

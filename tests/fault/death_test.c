@@ -228,8 +228,7 @@ static int different_calls(int rank, int ranks, int out)
         else
             status = hk_all_reduce(x, y, k % 4 == 1 ? 1 : N, HK_F32, HK_SUM, comm, NULL, NULL);
     }
-    say(out, "%s %s", hk_status_name(status), hk_last_error(comm));
-    hk_comm_destroy(comm);
+    say_status(comm, status, out);
     return status == HK_PEER_LOST ? FINE : FAILED;
 }
 

@@ -182,4 +182,11 @@ static inline void skip_without_cma(void)
     SKIP_IF(w.code[0] == FAILED, "this machine denies process_vm_readv");
 }
 
+static inline int say_status(hk_comm *comm, hk_status status, int out)
+{
+    say(out, "%s %s", hk_status_name(status), hk_last_error(comm));
+    hk_comm_destroy(comm);
+    return FINE;
+}
+
 #endif
