@@ -88,6 +88,12 @@ def check_backend(group: Any) -> None:
     assert (type(backend) is dist.ProcessGroupGloo) == ON_GLOO, type(backend)
 
 
+def summed(value: float, group: Any = None) -> Any:
+    """Like total(), but through dist.all_reduce and with the timeout of the group."""
+    dist.all_reduce(x := torch.tensor([value]), group=group)
+    return x.item()
+
+
 def total(value: float, group: Any = None) -> float:
     """Returns the sum of ``value`` over the group."""
     x = torch.tensor([float(value)])

@@ -13,7 +13,7 @@ torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
 import ranks as launcher  # noqa: E402
-from contract import LONG, run_on_backend, select, start  # noqa: E402
+from contract import LONG, run_on_backend, select, start, summed  # noqa: E402
 
 import hocket.torch  # noqa: E402
 from hocket._handle import _handles  # noqa: E402
@@ -23,11 +23,6 @@ from hocket.torch._reconfigure import IS_AVAILABLE  # noqa: E402
 needs_2_14 = pytest.mark.skipif(not IS_AVAILABLE, reason="reconfigure needs torch 2.14")
 backends = pytest.mark.parametrize("backend", [pytest.param("native", marks=needs_2_14), "python"])
 names = pytest.mark.parametrize("name", ["hocket", "gloo"])
-
-
-def total(value, group=None):
-    dist.all_reduce(x := torch.tensor([value]), group=group)
-    return x.item()
 
 
 def reconfigure(uuid, handles, timeout=None, group=None):
@@ -70,7 +65,7 @@ def changing(rank, ranks, place, backend, name):
     dist.all_reduce(memory.add_(1))
     assert memory[-1] == 3
     pair = dist.new_group([0, 2])
-    assert rank == 2 or total(rank, pair) == 4
+    assert rank == 2 or summed(rank, pair) == 4
     launcher.stop()
 
 
@@ -117,11 +112,11 @@ def standalone(rank, ranks, place, backend):
     reconfigure(0, handles[::-1], group=group)
     with pytest.raises(hocket.Aborted):
         pending.wait()
-    assert group.rank() == 1 - rank and total(1, group) == 2
+    assert group.rank() == 1 - rank and summed(1, group) == 2
     launcher.file_barrier(rank, range(ranks), place + ".done")
     group.abort()
     reconfigure(1, [handles[rank]], group=group)
-    assert group.size() == 1 and total(1, group) == 1 and len(_handles) == 1
+    assert group.size() == 1 and summed(1, group) == 1 and len(_handles) == 1
     group.shutdown()
     with pytest.raises(hocket.Invalid, match="reconfigure: the group has been destroyed"):
         reconfigure(2, [handles[rank]], group=group)

@@ -15,7 +15,7 @@ if not hasattr(dist, "shrink_group"):
     pytest.skip("this torch has no shrink_group", allow_module_level=True)
 
 import ranks as launcher  # noqa: E402
-from contract import CPU, LONG, run_on_backend, select, start  # noqa: E402
+from contract import CPU, LONG, run_on_backend, select, start, summed  # noqa: E402
 
 import hocket.torch  # noqa: E402
 from hocket._handle import _handles  # noqa: E402
@@ -27,11 +27,6 @@ names = pytest.mark.parametrize("name", ["hocket", "gloo"])
 flags = pytest.mark.parametrize("flag", [DEFAULT, ABORT])
 transports = pytest.mark.parametrize("transport", ["auto", "tcp"])
 pytestmark = pytest.mark.sampled(8, group="shrink_group")
-
-
-def total(value, group=None):
-    dist.all_reduce(x := torch.tensor([value]), group=group)
-    return x.item()
 
 
 def die():
@@ -66,7 +61,7 @@ def without_dead_rank_0(rank, ranks, place, backend, name, flag, transport, port
     torch.nn.parallel.DistributedDataParallel(layer)(torch.full((1, 2), 1.0)).sum().backward()
     assert layer.weight.grad.tolist() == [[1, 1]]
     pair = dist.new_group([0, 2])
-    assert rank == 2 or total(rank, pair) == 4
+    assert rank == 2 or summed(rank, pair) == 4
     launcher.stop()
 
 
@@ -118,13 +113,13 @@ def of_subgroup(rank, ranks, place, backend, flag, is_dead):
         assert (dist.get_rank(group), dist.get_rank()) == (rank // 2, rank)
         x = torch.tensor([rank])
         dist.broadcast(x, src=3, group=group)
-        assert x.item() == 3 and total(rank, group) == total(rank, twin) == 4
+        assert x.item() == 3 and summed(rank, group) == summed(rank, twin) == 4
         assert len(_handles) == 3
         dist.destroy_process_group(twin)
         dist.destroy_process_group(group)
         assert len(_handles) == 1
     if not is_dead:
-        assert total(1) == ranks
+        assert summed(1) == ranks
         launcher.stop()
 
 
@@ -153,7 +148,7 @@ def without_stopped_rank(rank, ranks, place, backend, name, transport):
     if pending is not None:
         with pytest.raises(hocket.Aborted):
             pending.wait()
-    assert total(1) == 2
+    assert summed(1) == 2
     launcher.stop()
     if rank == 0:
         os.kill(pids[2], signal.SIGKILL)
@@ -215,7 +210,7 @@ def with_bad_arguments(rank, ranks, place, backend):
         with pytest.raises(hocket.Timeout, match=r"is \[2\]: pass the same list"):
             dist.shrink_group([2], pg_options=options)
         assert len(_handles) == 1
-    assert total(1) == ranks
+    assert summed(1) == ranks
     launcher.stop()
 
 
