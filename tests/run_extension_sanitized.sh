@@ -33,6 +33,7 @@ reports=$(mktemp -d)
 trap 'rm -rf "$reports"' EXIT
 export ASAN_OPTIONS=log_path=$reports/asan:handle_abort=1:detect_leaks=0:malloc_context_size=8
 ASAN_OPTIONS+=:quarantine_size_mb=32 # a larger one slows each fork
+ASAN_OPTIONS+=:allocator_may_return_null=1 # a test asks for 4 PiB, which then logs only a warning
 export UBSAN_OPTIONS=log_path=$reports/ubsan:abort_on_error=1
 # ASan intercepts __cxa_throw only if libstdc++ is loaded at startup.
 runtimes=$(for name in asan ubsan stdc++; do g++ "-print-file-name=lib$name.so"; done | xargs)
@@ -58,8 +59,7 @@ fi
 code=0
 LD_PRELOAD=$runtimes "$python" -m pytest -p no:cacheprovider -p no:faulthandler -ra --color=no \
     -m 'not unsanitized' "$@" || code=$?
-if compgen -G "$reports/*" > /dev/null; then
-    cat "$reports"/*
+if grep -rahv 'WARNING: AddressSanitizer failed to allocate 0x10000000000000 ' "$reports"; then
     echo "FAILED: the sanitizers reported errors"
     exit 1
 fi
