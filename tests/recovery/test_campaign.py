@@ -197,7 +197,8 @@ def test_cycles(program: Path, chance: random.Random, quick: bool, placement: st
     # The slack covers connections that are still opening.
     slacks = {"descriptors": 4, "mappings": 4, "heap bytes": 16 << 10, "resident": 1 << 20}
     for column, (kind, slack) in enumerate(slacks.items()):
-        before, after = (min(sample[column] for sample in part) for part in (early, late))
+        # Not the minimum: a rare sample precedes some connections, and lacks megabytes of buffers.
+        before, after = (sorted(s[column] for s in part)[quarter // 5] for part in (early, late))
         require(after <= before + slack, f"{kind} grew from {before} to {after}")
         text.append(f"{kind} {before} -> {after}")
     print(f"cycles, {placement}: {rounds} of shrink and grow;", ", ".join(text))
