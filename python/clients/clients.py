@@ -111,7 +111,8 @@ class Client:
     def environment(self) -> dict[str, str]:
         """Returns the variables of all its commands."""
         path = f"{self.place}/venv/bin:{os.environ['PATH']}"
-        return {**os.environ, **NO_TELEMETRY, "FILE": str(self.file), "PATH": path}
+        own = {"FILE": str(self.file), "PATH": path, "SLURM_CONF": str(HERE / "slurm.conf")}
+        return {**os.environ, **NO_TELEMETRY, **own}
 
     def fetch(self) -> None:
         """Runs the download command on the host's network."""
