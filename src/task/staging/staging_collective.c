@@ -72,10 +72,9 @@ static hki_entry *plan(hki_tasks *tasks, const hki_call *c, hki_wish wish, int t
                        hk_status *status, char error[160])
 {
     hki_entry *e = hki_cache_get_exact(&tasks->cache, c, wish, tag, status, error);
-    if (e && hki_task_prepare(tasks, e)) return e;
-    if (e) hki_cache_unpin(e);
-    if (e) *status = HK_NO_MEMORY;
-    if (*status == HK_NO_MEMORY) snprintf(error, 160, "out of memory for a plan");
+    if (!e || hki_task_prepare(tasks, e)) return e;
+    hki_cache_unpin(e);
+    *status = hki_no_memory(error);
     return NULL;
 }
 
