@@ -176,6 +176,7 @@ target_link_libraries(placement_test PRIVATE mock_host)
 add_dependencies(placement_test mock_host_hocket)
 target_link_libraries(membarrier_test PRIVATE mock_host)
 target_link_options(membarrier_test PRIVATE LINKER:--wrap=hki_fence_all)
+target_link_options(shrink_test PRIVATE LINKER:--wrap=hki_comm_break)
 
 # Only this test's own copy of the handshake reads HOCKET_WIRE_VERSION.
 target_sources(process_test PRIVATE ${PROJECT_SOURCE_DIR}/src/bootstrap/peers.c)

@@ -99,6 +99,16 @@ static void ranks_that_do_not_call_are_excluded_at_the_timeout(void **state)
 }
 
 static hk_comm *_Atomic waiting;
+static bool aborts_at_break;
+
+/* Aborts at the first moment at which another thread can know that the shrink has begun. */
+void __real_hki_comm_break(hk_comm *comm);
+void __wrap_hki_comm_break(hk_comm *comm);
+void __wrap_hki_comm_break(hk_comm *comm)
+{
+    __real_hki_comm_break(comm);
+    if (aborts_at_break && comm == waiting) hk_comm_abort(comm);
+}
 
 static void cancel(member *s)
 {
@@ -111,14 +121,20 @@ static void cancel(member *s)
         return;
     }
     const hk_status status = hk_barrier(s->comm, NULL, NULL); /* until rank 1 is in its call */
-    hk_comm_abort(waiting);
+    if (!aborts_at_break) hk_comm_abort(waiting);
     pthread_barrier_wait(s->barrier);
+    waiting = NULL;
     CHECK(s, status == HK_ABORTED);
     OK(s, shrink(s, 0, NULL));
     CHECK(s, hk_comm_ranks(s->comm) == 1);
 }
 
-static void abort_cancels_the_call(void **state) { with_config(2, cancel, member_config()); }
+static void abort_cancels_the_call(void **state)
+{
+    with_config(2, cancel, member_config());
+    aborts_at_break = true;
+    with_config(2, cancel, member_config());
+}
 
 static void pass_bad_arguments(member *s)
 {

@@ -332,8 +332,9 @@ hk_status hki_comm_shrink(hk_comm *comm, uint64_t step, hk_comm **out, hk_agreem
         s.m->settings = comm->settings;
         s.m->state.step = step;
         s.m->state.stateless = s.m->joined && !step;
+        /* From now on an abort cancels this call. Others can react as soon as it breaks. */
+        atomic_store(&comm->tasks.aborted, false);
         hki_comm_break(comm);
-        atomic_store(&comm->tasks.aborted, false); /* from now on it cancels this call */
     }
     hki_lock_give(&comm->engine->lock);
     if (!s.status) exclude_known_failures(&s);
