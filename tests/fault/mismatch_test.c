@@ -386,11 +386,12 @@ static bool is_right(const trial *t, const char *text)
     return second && strstr(second, alone);
 }
 
-/* If the ranks leave directly, one that comes to it half a second after the others meets nobody.
- * last_us: when the last one came. */
+/* If only the destroy can show the difference, a rank that comes to it late meets nobody. That is
+ * so if no call follows, or if a message is unreceived. last_us: when the last rank came. */
 static bool left_alone(const trial *t, const outcome *o, uint64_t last_us)
 {
-    return !o->status && t->ends && (o->told_us < last_us || o->told_us - o->began_us > 50000);
+    const bool at_destroy = t->ends || (t->op == HKI_SEND && t->kind >= SKIPPED);
+    return !o->status && at_destroy && (o->told_us < last_us || o->told_us - o->began_us > 50000);
 }
 
 /* Counts of all_to_all_v can differ in several pairs of ranks, and so can sends and receives. Then
