@@ -185,7 +185,10 @@ hki_link_result hki_link_probe(hk_comm *comm, uint64_t timeout_us)
     if (first && !hki_comm_derive(comm, &settings, first, l->hosts, uid, &c)) {
         hki_comm_abort_with(c, comm->failure.parent_aborted);
         result = run_rounds(c);
-        hki_comm_destroy(c);
+        if (result.mb_per_s)
+            hki_comm_destroy(c);
+        else
+            hki_comm_discard(c); /* does not wait for unreachable hosts */
     }
     hki_free(first);
     return result;

@@ -95,9 +95,19 @@ static hk_status probe_links(hk_comm *comm, hki_handshake *h, uint32_t *all,
     h->deadline_us = hki_max(h->deadline_us,
                              begin_us + hki_min(comm->settings.init_timeout_us, MIN_PROBE_US));
     /* It must time out before the ranks that wait for its result do. */
-    const hki_link_result own = hki_link_probe(comm, (h->deadline_us - begin_us) / 4 * 3);
-    if (own.mb_per_s || own.timed_out) h->deadline_us += hki_now_us() - begin_us;
+    const uint64_t quarter_us = (h->deadline_us - begin_us) / 4;
+    const hki_link_result own = hki_link_probe(comm, 3 * quarter_us);
+    if (own.mb_per_s) h->deadline_us += hki_now_us() - begin_us;
+    if (own.timed_out) h->deadline_us = hki_max(h->deadline_us, hki_now_us() + quarter_us);
     hk_status status = hki_peers_all_gather(h, &own, results, sizeof own, text);
+    bool timed_out = false;
+    for (uint32_t r = 0; !status && r < h->ranks; r++)
+        timed_out |= results[r].timed_out != 0;
+    if (timed_out) {
+        /* A host that can send but no longer receive misses this round, whose error names it. */
+        h->deadline_us = hki_now_us() + quarter_us;
+        status = hki_peers_all_gather(h, &own, results, sizeof own, text);
+    }
     hki_lock_take(&comm->engine->lock);
     for (uint32_t r = 0; !status && r < h->ranks; r++) {
         if (all[r] == UNKNOWN) all[r] = results[r].mb_per_s;

@@ -2,6 +2,7 @@
 """Jobs on emulated hosts with firewalls, NAT, tunnels, several networks and per-flow limits."""
 
 import re
+import subprocess
 
 import job
 import pytest
@@ -75,6 +76,19 @@ def test_path_that_drops_large_packets():
     block(1, "-p tcp --dport 5000:5009 -m length --length 1400: -j DROP")
     for line in last_lines(run([0, 0, 1], {**RANGE, "HOCKET_INIT_TIMEOUT": 4}, succeeds=False)):
         assert re.search("link probe timed out.*MTU", line), line
+
+
+@isolated
+def test_host_that_stops_receiving_during_the_probe():
+    hosts(2)
+    block(1, "-p tcp --dport 5000:5009 -m length --length 1400: -j DROP")
+    counters = testbed.on(1, "iptables", "-v", "-S", "INPUT", "1")
+    with job.Job({**job.bootstrap_on(0), **RANGE, "HOCKET_INIT_TIMEOUT": 8}) as ranks:
+        first, _ = ranks.start_ranks(SUM, [job.emulated(0), job.emulated(1)])
+        job.wait_until(lambda: re.search(b"-c [1-9]", subprocess.check_output(counters)))
+        testbed.cut(1, "to it")
+        assert all(ranks.wait())
+        assert re.search("does not respond.*: rank 1 ", first.output), first.output
 
 
 def containers():
