@@ -176,11 +176,11 @@ def work_together(model: nn.Module, way: Way, groups: dict[str, Any]) -> tuple[n
 # ---- Training
 
 
-def batches(task: Task, steps: int) -> Iterator[tuple[Tensor, Tensor]]:
+def batches(task: Task, steps: int, seed: int) -> Iterator[tuple[Tensor, Tensor]]:
     """This rank's share of each step's batch."""
     rank, ranks = dist.get_rank(), dist.get_world_size()
     x, y = task.samples
-    order = torch.Generator().manual_seed(1)
+    order = torch.Generator().manual_seed(seed)
     for _ in range(steps):
         mine = torch.randint(len(x), (task.batch,), generator=order)[rank::ranks]
         yield x[mine], y[mine].flatten()
@@ -205,16 +205,16 @@ def sent() -> int:
     return int(SENT.read_text()) if SENT.exists() else 0
 
 
-def train(task: Task, way: Way, steps: int, groups: dict[str, Any]) -> dict[str, Any]:
+def train(task: Task, way: Way, steps: int, groups: dict[str, Any], run: int) -> dict[str, Any]:
     """curve: [step, seconds, loss, accuracy] of each look. sent: bytes of the busiest host."""
-    torch.manual_seed(0)
+    torch.manual_seed(2 * run)
     model = task.network()
     shared, after = work_together(model, way, groups)
     optimizer = torch.optim.SGD(model.parameters(), lr=0, momentum=MOMENTUM)
     look = max(1, task.steps // LOOKS)
     curve, total = [[0, 0.0, *evaluate(model, task)]], torch.zeros(2, dtype=torch.float64)
     begin, before = time.perf_counter(), sent()
-    for step, (x, y) in enumerate(batches(task, steps), 1):
+    for step, (x, y) in enumerate(batches(task, steps, 2 * run + 1), 1):
         # A short warm-up, then down to zero: so the last losses are no matter of luck.
         for group in optimizer.param_groups:
             group["lr"] = task.lr * way.lr * min(1, step / 20, (steps + 1 - step) / (0.7 * steps))
@@ -249,11 +249,12 @@ def rank_main(a: argparse.Namespace) -> None:
         task, found[name] = TASKS[name](), {}
         for way in a.ways:
             steps = a.steps or round(task.steps * WAYS[way].steps)
-            one = train(task, WAYS[way], steps, groups)
-            found[name][way] = one
+            runs = [train(task, WAYS[way], steps, groups, run) for run in range(a.seeds)]
+            found[name][way] = one = runs[0]
+            one["mean"] = torch.tensor([run["curve"][-1][2:] for run in runs]).mean(0).tolist()
             if a.rank == 0:
                 Path(a.out).write_text(json.dumps(found))
-                step, seconds, loss, _ = one["curve"][-1]
+                (step, seconds, _, _), loss = one["curve"][-1], one["mean"][0]
                 print(
                     f"wire: {name}, {way}: {step} steps, {seconds:.1f} s, loss {loss:.4f}",
                     file=sys.stderr,
@@ -271,6 +272,7 @@ def main() -> int:
     p.add_argument("--tasks", nargs="+", choices=TASKS, default=list(TASKS))
     p.add_argument("--ways", nargs="+", choices=WAYS, default=list(WAYS))
     p.add_argument("--steps", type=int, help="instead of each task's own number")
+    p.add_argument("--seeds", type=int, default=1, help="for the mean final loss and accuracy (1)")
     p.add_argument("--rank", type=int, help=argparse.SUPPRESS)
     p.add_argument("--meet", help=argparse.SUPPRESS)
     a = p.parse_args()
