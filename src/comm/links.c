@@ -8,6 +8,7 @@
 #include "diag/log.h"
 
 #define MIN_PROBE_US 10000000 /* timeout of the probe, if the init timeout allows it */
+#define MAX_GRACE_US 500000   /* for the other hosts' probes to time out too */
 
 /* Instead of a rate in MB/s, when ranks say what they know. */
 enum { UNKNOWN = 0, OFF = UINT32_MAX };
@@ -98,7 +99,9 @@ static hk_status probe_links(hk_comm *comm, hki_handshake *h, uint32_t *all,
     const uint64_t quarter_us = (h->deadline_us - begin_us) / 4;
     const hki_link_result own = hki_link_probe(comm, 3 * quarter_us);
     if (own.mb_per_s) h->deadline_us += hki_now_us() - begin_us;
-    if (own.timed_out) h->deadline_us = hki_max(h->deadline_us, hki_now_us() + quarter_us);
+    /* The grace period is short, because the ranks that do not probe keep their deadline. */
+    const uint64_t grace_us = hki_min(quarter_us, MAX_GRACE_US);
+    if (own.timed_out) h->deadline_us = hki_max(h->deadline_us, hki_now_us() + grace_us);
     hk_status status = hki_peers_all_gather(h, &own, results, sizeof own, text);
     bool timed_out = false;
     for (uint32_t r = 0; !status && r < h->ranks; r++)

@@ -3,6 +3,7 @@
 
 import re
 import subprocess
+import time
 
 import job
 import pytest
@@ -78,17 +79,26 @@ def test_path_that_drops_large_packets():
         assert re.search("link probe timed out.*MTU", line), line
 
 
+@pytest.mark.parametrize("how", ["to it", "both directions"])
 @isolated
-def test_host_that_stops_receiving_during_the_probe():
+def test_host_that_is_cut_off_during_the_probe(how):
+    def iptables(arguments):
+        return subprocess.check_output(testbed.on(1, "iptables", *arguments.split()), text=True)
+
     hosts(2)
-    block(1, "-p tcp --dport 5000:5009 -m length --length 1400: -j DROP")
-    counters = testbed.on(1, "iptables", "-v", "-S", "INPUT", "1")
-    with job.Job({**job.bootstrap_on(0), **RANGE, "HOCKET_INIT_TIMEOUT": 8}) as ranks:
-        first, _ = ranks.start_ranks(SUM, [job.emulated(0), job.emulated(1)])
-        job.wait_until(lambda: re.search(b"-c [1-9]", subprocess.check_output(counters)))
-        testbed.cut(1, "to it")
+    large = "-p tcp -m multiport --ports 5000:5009 -m length --length 1400:"
+    block(1, f"{large} -j DROP")
+    with job.Job({**job.bootstrap_on(0), **RANGE, "HOCKET_INIT_TIMEOUT": 12}) as ranks:
+        *healthy, _ = ranks.start_ranks(SUM, [job.emulated(h) for h in (0, 0, 1)])
+        job.wait_until(lambda: "-c 0 0" not in iptables("-v -S INPUT 1"))
+        time.sleep(1)  # makes the probe's first transfer slow; a later one never ends
+        iptables(f"-I INPUT {large} -m quota --quota 20000 -j ACCEPT")
+        iptables("-Z INPUT 2")
+        job.wait_until(lambda: "-c 0 0" not in iptables("-v -S INPUT 2"))
+        testbed.cut(1, how)
         assert all(ranks.wait())
-        assert re.search("does not respond.*: rank 1 ", first.output), first.output
+        for rank in healthy:
+            assert re.search("does not respond.*: rank 2 ", rank.output), rank.output
 
 
 def containers():
