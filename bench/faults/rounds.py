@@ -156,6 +156,8 @@ class Killed:
         culprit = re.search(r"(?<!^)rank (\d+)", line.text)  # the first one is who speaks
         noticed_by = re.search(r"noticed by rank (\d+)", line.text)
         ranks = [int(m[1]) if m else line.rank for m in (culprit, noticed_by)]
+        if "arrived, but does not respond" in line.text:
+            ranks[1] = 0  # all ranks repeat what the bootstrap's root has noticed
         right = bool(culprit) and self.right(*ranks)
         return Report(fault, self.joined, self.doing, seconds, right)
 
