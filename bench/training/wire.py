@@ -153,6 +153,7 @@ WAYS = {
     "PowerSGD": Way(power=4),
     "local SGD": Way(every=8, lr=1.5, steps=1.2),
     "local SGD, int8": Way("int8", every=8, lr=1.5, steps=1.2),
+    "local SGD, int4": Way("int4", every=8, lr=1.5, steps=1.2),
     "DiLoCo": Way(every=8, outer=DILOCO),
 }
 
@@ -241,7 +242,9 @@ def train(task: Task, way: Way, steps: int, groups: dict[str, Any], run: int) ->
 def rank_main(a: argparse.Namespace) -> None:
     torch.set_num_threads(1)
     dist.init_process_group("hocket", init_method=f"file://{a.meet}", rank=a.rank, world_size=a.n)
-    groups = {"off": None, "int8": dist.new_group(pg_options=hocket.torch.Options(wire="int8"))}
+    groups = {"off": None}
+    for wire in "int8", "int4":
+        groups[wire] = dist.new_group(pg_options=hocket.torch.Options(wire=wire))
     for group in groups.values():
         dist.all_reduce(torch.zeros(1 << 18), group=group)  # connects the ranks
     found: dict[str, Any] = {}
