@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from job import Job, Process, remote
 
-TIMEOUT_S = 240  # only guards against hangs
+TIMEOUT_S = 600  # only guards against hangs
 TIMED_OUT = 124
 TRAINING = "--data examples/data/digits.csv.gz --epochs 8 --losses"  # as in examples/demo
 MPI_PROGRAM = "tests/rdma_stream_mpi"

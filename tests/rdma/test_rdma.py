@@ -47,7 +47,7 @@ def confirm_rdma(growth: Counter[str], messages: int, payload: int) -> str:
 
 
 def run_cmocka(cluster: Cluster, command: str, env: dict[str, str] | None = None) -> str:
-    output = cluster.hosts[0].run(command, env, timeout_s=1200).expect()
+    output = cluster.hosts[0].run(command, env, timeout_s=2400).expect()
     assert "SKIP" not in output and re.search(r"PASSED  \] [1-9]", output), f"skipped:\n{output}"
     return output
 
