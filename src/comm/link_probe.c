@@ -168,7 +168,7 @@ static hki_link_result run_rounds(hk_comm *c)
     return result;
 }
 
-hki_link_result hki_link_probe(hk_comm *comm, uint64_t timeout_us)
+hki_link_result hki_link_probe(hk_comm *comm, uint32_t attempt, uint64_t timeout_us)
 {
     const hki_layout *l = comm->layout;
     const uint32_t me = comm->routes.shape.rank;
@@ -181,7 +181,8 @@ hki_link_result hki_link_probe(hk_comm *comm, uint64_t timeout_us)
     hki_settings settings = comm->settings;
     settings.unrecorded = true;
     settings.timeout_us = timeout_us;
-    const uint64_t uid = hki_mix(comm->routes.shape.uid, UINT64_MAX); /* no split or group has it */
+    /* No split or group has this uid. */
+    const uint64_t uid = hki_mix(comm->routes.shape.uid, UINT64_MAX - attempt);
     if (first && !hki_comm_derive(comm, &settings, first, l->hosts, uid, &c)) {
         hki_comm_abort_with(c, comm->failure.parent_aborted);
         result = run_rounds(c);

@@ -13,7 +13,7 @@ typedef struct hki_link_result {
 } hki_link_result;
 
 /* All ranks call this without the lock, but only the first of each host takes part and gets a
- * result. `timeout_us` is that of each transfer. */
-hki_link_result hki_link_probe(hk_comm *, uint64_t timeout_us);
+ * result. Each `attempt` has its own connections. `timeout_us` is that of each transfer. */
+hki_link_result hki_link_probe(hk_comm *, uint32_t attempt, uint64_t timeout_us);
 
 #endif

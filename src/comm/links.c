@@ -86,31 +86,40 @@ static hk_status exchange_nominal(hk_comm *comm, hki_handshake *h, uint32_t *all
     return status;
 }
 
+/* Probes the links, and gathers the results of all ranks. */
+static hk_status probe_once(hk_comm *comm, hki_handshake *h, uint32_t attempt,
+                            hki_link_result *results, bool *timed_out, char text[HKI_LINKS_TEXT])
+{
+    const uint64_t begin_us = hki_now_us();
+    h->deadline_us = hki_max(h->deadline_us,
+                             begin_us + hki_min(comm->settings.init_timeout_us, MIN_PROBE_US));
+    /* It must time out before the ranks that wait for its result do. */
+    const uint64_t quarter_us = (h->deadline_us - begin_us) / 4;
+    const hki_link_result own = hki_link_probe(comm, attempt, 3 * quarter_us);
+    if (own.mb_per_s) h->deadline_us += hki_now_us() - begin_us;
+    /* The grace period is short, because the ranks that do not probe keep their deadline. */
+    const uint64_t grace_us = hki_min(quarter_us, MAX_GRACE_US);
+    if (own.timed_out) h->deadline_us = hki_max(h->deadline_us, hki_now_us() + grace_us);
+    const hk_status status = hki_peers_all_gather(h, &own, results, sizeof own, text);
+    *timed_out = false;
+    for (uint32_t r = 0; !status && r < h->ranks; r++)
+        *timed_out |= results[r].timed_out != 0;
+    if (!*timed_out) return status;
+    /* A host that can send but no longer receive misses this round, whose error names it. */
+    h->deadline_us = hki_now_us() + quarter_us;
+    return hki_peers_all_gather(h, &own, results, sizeof own, text);
+}
+
 /* Probes the links, and fills in the rates of all[] that are unknown. */
 static hk_status probe_links(hk_comm *comm, hki_handshake *h, uint32_t *all,
                              char text[HKI_LINKS_TEXT])
 {
     hki_link_result *results = hki_alloc(h->ranks * sizeof *results);
     if (!results) return hki_no_memory(text);
-    const uint64_t begin_us = hki_now_us();
-    h->deadline_us = hki_max(h->deadline_us,
-                             begin_us + hki_min(comm->settings.init_timeout_us, MIN_PROBE_US));
-    /* It must time out before the ranks that wait for its result do. */
-    const uint64_t quarter_us = (h->deadline_us - begin_us) / 4;
-    const hki_link_result own = hki_link_probe(comm, 3 * quarter_us);
-    if (own.mb_per_s) h->deadline_us += hki_now_us() - begin_us;
-    /* The grace period is short, because the ranks that do not probe keep their deadline. */
-    const uint64_t grace_us = hki_min(quarter_us, MAX_GRACE_US);
-    if (own.timed_out) h->deadline_us = hki_max(h->deadline_us, hki_now_us() + grace_us);
-    hk_status status = hki_peers_all_gather(h, &own, results, sizeof own, text);
-    bool timed_out = false;
-    for (uint32_t r = 0; !status && r < h->ranks; r++)
-        timed_out |= results[r].timed_out != 0;
-    if (timed_out) {
-        /* A host that can send but no longer receive misses this round, whose error names it. */
-        h->deadline_us = hki_now_us() + quarter_us;
-        status = hki_peers_all_gather(h, &own, results, sizeof own, text);
-    }
+    bool timed_out;
+    hk_status status = probe_once(comm, h, 0, results, &timed_out, text);
+    /* TCP's backoff can stall a connection for long after an outage, so try new connections. */
+    if (!status && timed_out) status = probe_once(comm, h, 1, results, &timed_out, text);
     hki_lock_take(&comm->engine->lock);
     for (uint32_t r = 0; !status && r < h->ranks; r++) {
         if (all[r] == UNKNOWN) all[r] = results[r].mb_per_s;

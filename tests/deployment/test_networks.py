@@ -71,6 +71,21 @@ def test_firewall_that_opens_late():
         assert ranks.wait() == [0, 0]
 
 
+def iptables(arguments):
+    return subprocess.check_output(testbed.on(1, "iptables", *arguments.split()), text=True)
+
+
+def large_packets(ports="5000:5009"):
+    return f"-p tcp -m multiport --ports {ports} -m length --length 1400:"
+
+
+def start_stalled_probe(ranks):
+    block(1, f"{large_packets()} -j DROP")
+    started = ranks.start_ranks(["all_reduce"], [job.emulated(h) for h in (0, 0, 1)])
+    job.wait_until(lambda: "-c 0 0" not in iptables("-v -S INPUT 1"))
+    return started
+
+
 @isolated
 def test_path_that_drops_large_packets():
     hosts(2)
@@ -79,20 +94,27 @@ def test_path_that_drops_large_packets():
         assert re.search("link probe timed out.*MTU", line), line
 
 
+@isolated
+def test_probe_replaces_a_stalled_connection():
+    """After an outage, TCP's backoff stalls the old connections, while new ones work."""
+    hosts(2)
+    with job.Job({**job.bootstrap_on(0), **RANGE, "HOCKET_INIT_TIMEOUT": 8}) as ranks:
+        first, *_ = start_stalled_probe(ranks)
+        sockets = subprocess.check_output(testbed.on(1, "ss", "-Htn"), text=True)
+        ephemeral = ",".join(set(re.findall(r":(\d{5})\b", sockets)))
+        iptables(f"-R INPUT 1 {large_packets(ephemeral)} -j DROP")
+        assert ranks.wait() == [0, 0, 0]
+        assert "time limit passed" in first.output
+
+
 @pytest.mark.parametrize("how", ["to it", "both directions"])
 @isolated
 def test_host_that_is_cut_off_during_the_probe(how):
-    def iptables(arguments):
-        return subprocess.check_output(testbed.on(1, "iptables", *arguments.split()), text=True)
-
     hosts(2)
-    large = "-p tcp -m multiport --ports 5000:5009 -m length --length 1400:"
-    block(1, f"{large} -j DROP")
     with job.Job({**job.bootstrap_on(0), **RANGE, "HOCKET_INIT_TIMEOUT": 12}) as ranks:
-        *healthy, _ = ranks.start_ranks(SUM, [job.emulated(h) for h in (0, 0, 1)])
-        job.wait_until(lambda: "-c 0 0" not in iptables("-v -S INPUT 1"))
+        *healthy, _ = start_stalled_probe(ranks)
         time.sleep(1)  # makes the probe's first transfer slow; a later one never ends
-        iptables(f"-I INPUT {large} -m quota --quota 20000 -j ACCEPT")
+        iptables(f"-I INPUT {large_packets()} -m quota --quota 20000 -j ACCEPT")
         iptables("-Z INPUT 2")
         job.wait_until(lambda: "-c 0 0" not in iptables("-v -S INPUT 2"))
         testbed.cut(1, how)
