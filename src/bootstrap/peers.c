@@ -83,17 +83,25 @@ hk_status hki_peers_all_gather(hki_handshake *h, const void *mine, void *all, si
 }
 
 /* Says once who else could have taken part, and what to do. */
-static void warn_open(const hki_handshake *h, uint16_t port)
+static void warn_open(const hki_handshake *h, const hki_rendezvous_address *address)
 {
     uint32_t hosts = 0;
     const char *without = NULL;
-    if (!hki_rendezvous_is_open(h->rendezvous) || h->engine->told_open) return;
+    const bool only_id = h->rank == 0 && address->from_program && !h->job->here &&
+                         h->proof->security != HKI_DEFAULT && !h->proof->file;
+    if (!(only_id || hki_rendezvous_is_open(h->rendezvous)) || h->engine->told_open) return;
     h->engine->told_open = true;
     for (uint32_t r = 0; r < h->ranks; r++) {
         hosts += hki_handshake_leader(h->hellos, r) == r;
         if (!(h->hellos[r].can & HKI_CAN_PROVE)) without = h->hellos[r].host;
     }
-    if (without)
+    if (only_id)
+        HKI_LOG(WARN, BOOTSTRAP, h->rank,
+                "ranks on %u hosts and no secret file: whoever can read the job's id, as in "
+                "PyTorch's store, can take a rank's place. To prevent it, put the same secret file "
+                "on each host (docs/reference/launchers.md#secret)",
+                hosts);
+    else if (without)
         HKI_LOG(WARN, BOOTSTRAP, h->rank,
                 "ranks on %u hosts, and %.40s has no libsodium: whoever reaches the ports of this "
                 "job can take a rank's place. To prevent it, install it there (Debian and Ubuntu: "
@@ -105,7 +113,7 @@ static void warn_open(const hki_handshake *h, uint16_t port)
                 "ranks on %u hosts and no secret: until all have come, whoever reaches port %u can "
                 "take a rank's place. To prevent it, put the same secret file on each host "
                 "(docs/reference/launchers.md#secret)",
-                hosts, port);
+                hosts, address->port);
 }
 
 /* ---- Round 1: hellos */
@@ -374,7 +382,7 @@ hk_status hki_peers_meet(hki_handshake *h, hki_rendezvous_address *address, bool
     status = h->hellos && h->peers && h->descriptors && all ? exchange_hellos(h, mine, text)
                                                             : hki_no_memory(text);
     if (!status) {
-        warn_open(h, address->port);
+        warn_open(h, address);
         outcome.shares = hki_share_memory(h);
         status = exchange_outcomes(h, &outcome, all, text);
     }

@@ -46,6 +46,7 @@ typedef struct hki_rendezvous_address {
     bool tcp_optional;       /* ranks of one host meet even if `host` and `port` are unusable */
     bool relay;              /* of a relay (bootstrap/relay.h): rank numbers are not the job's */
     bool skips_link_check;   /* the caller tests the connections between hosts itself */
+    bool from_program;       /* the program has distributed the id, over a channel of its choice */
 } hki_rendezvous_address;
 
 /* Called again and again while a rendezvous waits; true: there is something to keep moving, call

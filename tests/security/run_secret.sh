@@ -63,6 +63,14 @@ on 1 HOCKET_SECURITY=secret
 ended "a secret is wanted, and there is none" 3 3
 said 0 "HOCKET_SECURITY is set, but ranks on several hosts have no secret: put the same secret file"
 said 1 "HOCKET_SECURITY is set, but ranks on several hosts have no secret: put the same secret file"
+for file in off "$work/one"; do
+    for n in 0 1; do
+        rank ip netns exec host$n env HOCKET_SECURITY=secret HOCKET_SECRET_FILE="$file" \
+            by_id $n 2 "$work/${file##*/}.id"
+    done
+    ended "an id, and the secret file $file" 0 0
+    if [ "$file" = off ]; then said 0 "no secret file: whoever can read"; else quiet 0; fi
+done
 mkdir -p "$HOME/.config/hocket"
 cp "$work/one" "$HOME/.config/hocket/secret"
 on 0 HOCKET_SECURITY=secret
