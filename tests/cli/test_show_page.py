@@ -190,7 +190,7 @@ def test_wrong_plans(browser, tmp_path):
     said = tab.inner_text("#finding")
     moved = tab.evaluate("whereIs(plays[0], now)[0]")
     tab.close()
-    assert said and moved > 0 and not errors
+    assert "wrong. ring: " in said and moved > 0 and not errors
 
 
 # What is wrong with a page; the text, and what takes its place.

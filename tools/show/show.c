@@ -26,7 +26,7 @@ typedef struct show_options {
     /* What is on the page */
     hk_tool_plans *plans[MOST_ALGORITHMS];
     size_t n;
-    char finding[HK_TOOL_TEXT]; /* why the first plans are wrong; "" if they are right */
+    char finding[HK_TOOL_TEXT]; /* the checker's first objection; "" if all plans are right */
 } show_options;
 
 /* ---- Text in a page */
@@ -101,11 +101,12 @@ static void put_prediction(const show_options *o, const hk_tool_plans *plans, si
 }
 
 /* Writes the rows that page/times.js reads: one for each position of the size slider, and one for
- * the size of built plans. Plans from a file come first, and may never finish or do nothing. */
+ * the size of built plans. Writes none if any plans never finish or do nothing. */
 static void put_times(const show_options *o, const hk_tool_plans *plans)
 {
     const size_t own = sizeof(float) * BLOCK_COUNT * o->call.ranks;
-    if (hk_tool_plans_estimate(o->plans[0], &o->rates, MIN_BYTES, HK_TERM_ALL) <= 0) return;
+    for (size_t i = 0; i < o->n; i++)
+        if (hk_tool_plans_estimate(o->plans[i], &o->rates, MIN_BYTES, HK_TERM_ALL) <= 0) return;
     for (size_t bytes = MIN_BYTES; bytes <= MAX_BYTES; bytes *= 2) {
         put_prediction(o, plans, bytes);
         if (bytes < own && own < 2 * bytes) put_prediction(o, plans, own);
@@ -164,16 +165,26 @@ static void put_page(const show_options *o)
 
 /* ---- Which plans */
 
+/* Plans that are wrong are shown too: whoever writes an algorithm wants to see why. */
+static void add_plans(show_options *o, hk_tool_plans *plans)
+{
+    hk_tool_report report;
+    o->plans[o->n++] = plans;
+    hk_tool_plans_check(plans, &report); /* the predictor requires it too */
+    if (!report.status || *o->finding) return;
+    snprintf(o->finding, sizeof o->finding, "%.40s: %.*s", call_of(plans).algorithm,
+             HK_TOOL_TEXT - 43, report.finding);
+    argp_failure(NULL, 0, 0, "the plans are wrong: %s", o->finding);
+}
+
 /* Adds the plans of an algorithm; ends the process if it must have some. */
 static void add(show_options *o, const char *algorithm, bool must)
 {
     char error[HK_TOOL_TEXT];
-    hk_tool_report report;
     hk_tool_call call = o->call;
     call.algorithm = algorithm;
     hk_tool_plans *plans = hk_tool_plans_build(&call, HK_TOOL_ALL_RANKS, error);
-    if (plans) hk_tool_plans_check(plans, &report); /* the predictor requires it */
-    if (plans && o->n < MOST_ALGORITHMS) o->plans[o->n++] = plans;
+    if (plans && o->n < MOST_ALGORITHMS) add_plans(o, plans);
     if (!plans && must) tool_fail(TOOL_USAGE, "%s", error);
 }
 
@@ -190,16 +201,6 @@ static void add_all(show_options *o)
             add(o, a.name, false);
 }
 
-/* Plans that are wrong are shown too: whoever writes an algorithm wants to see why. */
-static void read_file(show_options *o)
-{
-    hk_tool_report report;
-    o->plans[o->n++] = plan_read(o->words[0]);
-    hk_tool_plans_check(o->plans[0], &report);
-    if (report.status) snprintf(o->finding, sizeof o->finding, "%s", report.finding);
-    o->call = call_of(o->plans[0]);
-}
-
 static void collect(show_options *o)
 {
     hk_tool_op op;
@@ -208,7 +209,8 @@ static void collect(show_options *o)
         o->call.op = op.name;
         o->call.count = plan_count(&op, HK_F32, o->call.ranks, bytes);
     } else {
-        read_file(o);
+        add_plans(o, plan_read(o->words[0]));
+        o->call = call_of(o->plans[0]);
     }
     if (!strcmp(o->call.op, "barrier"))
         tool_fail(TOOL_USAGE, "a barrier moves no data: there is nothing to show");
