@@ -58,9 +58,10 @@ def _line(
 
 
 def _truncate(text: str, limit: int) -> bytes:
-    """Encodes text as a C string of at most ``limit`` bytes, cut between characters."""
+    """Encodes text as a C string of at most ``limit`` bytes, and marks a cut."""
     encoded = text.replace("\0", "\\x00").encode(errors="backslashreplace")
-    return encoded[:limit].decode(errors="ignore").encode()
+    cut = encoded[: limit - 3].decode(errors="ignore").encode() + b"..."
+    return encoded if len(encoded) <= limit else cut
 
 
 def note_current() -> None:

@@ -63,7 +63,7 @@ def test_ranks_never_reach_the_store(job, present):
 def test_a_rank_that_fails_to_join_is_not_late(job, monkeypatch):
     def fail():
         def create(*arguments):
-            raise ValueError("bad secret")
+            raise ValueError("bad secret" + "!" * 200)
 
         monkeypatch.setattr(hocket._bootstrap, "create_at", create)
         dist.init_process_group("hocket", f"file://{job.folder}/s", rank=1, world_size=3)
@@ -71,6 +71,7 @@ def test_a_rank_that_fails_to_join_is_not_late(job, monkeypatch):
     start(job, [0, 2])
     job.fork(fail)
     expect("died", [1], "bad secret")
+    expect("died", [1], "!...")
 
 
 def test_a_rank_that_may_run_elsewhere_is_not_blamed(job):
