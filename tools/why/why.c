@@ -103,7 +103,8 @@ static _Noreturn void fail_without_job(const flight_jobs *jobs)
         TOOL_USAGE,
         "no job of this user has a flight record here. Run it as the job's user on one of its "
         "hosts, in the same container and with the same HOCKET_FLIGHT_RECORDER, which must "
-        "not be off. A rank appears when it starts to create a communicator");
+        "not be off. A rank appears when it starts to create a communicator. A program on Gloo has "
+        "no record: restart it with HOCKET_REPLACE=gloo");
 }
 
 static void print_cause(const cause *c, bool is_first)
