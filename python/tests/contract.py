@@ -101,6 +101,12 @@ def total(value: float, group: Any = None) -> float:
     return float(x.item())
 
 
+def same_everywhere(x: torch.Tensor, group: Any = None) -> bool:
+    every = [torch.empty_like(x) for _ in range(dist.get_world_size(group))]
+    dist.all_gather(every, x, group=group)
+    return all(torch.equal(every[0], one) for one in every)
+
+
 def times_out() -> Any:
     """Expects the error of an expired timeout."""
     return pytest.raises(RuntimeError, match="(?i)timed out|timeout")

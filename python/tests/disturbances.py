@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Kills, delays and replaces ranks of jobs that use FaultTolerant."""
+"""Delays and replaces ranks of jobs that use FaultTolerant."""
 
 import os
-import signal
 from datetime import timedelta
 from pathlib import Path
 
@@ -11,10 +10,6 @@ import torch.distributed as dist
 from ranks import file_barrier, say, wait_until
 
 import hocket.torch
-
-
-def die(*_):
-    os.kill(os.getpid(), signal.SIGKILL)
 
 
 def init(rank, ranks, place, port, replacements=0):

@@ -157,6 +157,10 @@ def stop():
     torch.distributed.destroy_process_group()
 
 
+def die(*_: object) -> None:
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
 def say(place: str) -> None:
     """Lets others go on that wait_until(place)."""
     Path(place + ".said").touch()

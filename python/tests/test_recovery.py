@@ -11,15 +11,11 @@ from pathlib import Path
 
 import numpy
 import pytest
-from ranks import ctrl_c, run, say, wait_until, when_blocked
+from ranks import ctrl_c, die, run, say, wait_until, when_blocked
 
 import hocket
 
 PAGE = Path(__file__).parents[2] / "docs/guides/python.md"
-
-
-def die():
-    os.kill(os.getpid(), signal.SIGKILL)
 
 
 def total(comm):

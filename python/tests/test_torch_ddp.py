@@ -12,6 +12,7 @@ from ranks import run, start, stop
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
+from contract import same_everywhere  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.nn.parallel import DistributedDataParallel as DDP  # noqa: E402
 
@@ -109,9 +110,7 @@ def hooked(rank, ranks, place):
     state = powerSGD_hook.PowerSGDState(None, matrix_approximation_rank=2, start_powerSGD_iter=2)
     low = gradients(lambda model: model.register_comm_hook(state, powerSGD_hook.powerSGD_hook), 25)
     assert torch.isfinite(low).all()
-    every = [torch.empty_like(low) for _ in range(ranks)]
-    dist.all_gather(every, low)
-    assert all(torch.equal(low, e) for e in every)
+    assert same_everywhere(low)
     # An embedding with sparse gradients.
     model = DDP(nn.Embedding(10, 3, sparse=True))
     model(torch.tensor([rank, 9])).sum().backward()

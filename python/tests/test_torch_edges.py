@@ -15,6 +15,7 @@ from test_torch import BITS, FLOATS, INTS, OP, UNSIGNED, F, group, of_rank
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
+from contract import same_everywhere  # noqa: E402
 
 import hocket  # noqa: E402
 import hocket.torch  # noqa: E402
@@ -199,12 +200,6 @@ def nothing(rank, ranks):
             dist.barrier(other)
 
 
-def same_everywhere(x, ranks, among=None):
-    every = [torch.empty_like(x).view(torch.uint8) for _ in range(ranks)]
-    dist.all_gather(every, x.view(torch.uint8), group=among)
-    return all(torch.equal(e, every[0]) for e in every)
-
-
 @group
 def not_a_number(rank, ranks):
     placed = list(itertools.permutations([1.0, float("nan"), 3.0, 4.0]))
@@ -225,7 +220,7 @@ def not_a_number(rank, ranks):
             dist.all_reduce(x, op)
             assert (x == (min if op == OP.MIN else max)(values)).all(), (dtype, op, values)
             found.append(x)
-        assert same_everywhere(torch.cat(found), ranks), (dtype, op)
+        assert same_everywhere(torch.cat(found).view(torch.uint8)), (dtype, op)
 
 
 @group
@@ -247,7 +242,7 @@ def halves(rank, ranks):
         assert (x == 30000.0).all()
         x = torch.full((n,), 10000.0, dtype=half)
         dist.all_reduce(x)
-        assert x.isinf().all() and same_everywhere(x, ranks)
+        assert x.isinf().all() and same_everywhere(x.view(torch.uint8))
 
 
 @group
@@ -289,7 +284,7 @@ def same_bits(rank, ranks):
             if rank < size:
                 x = torch.randn(n, generator=g).to(dtype)
                 dist.all_reduce(x, group=among)
-                assert same_everywhere(x, size, among), (dtype, n, size)
+                assert same_everywhere(x.view(torch.uint8), among), (dtype, n, size)
     if rank < 4:
         value = (1e8, 1.0, -1e8, 1.0)[rank]
         found = set()

@@ -14,14 +14,14 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from ranks import reserved_port, run, say, start, wait_until
+from ranks import die, reserved_port, run, say, start, wait_until
 
 import hocket
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
-from disturbances import await_set_up, die, init, lag, lead  # noqa: E402
+from disturbances import await_set_up, init, lag, lead  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.distributed.algorithms.ddp_comm_hooks import default_hooks, powerSGD_hook  # noqa: E402
 from torch.nn.functional import cross_entropy  # noqa: E402

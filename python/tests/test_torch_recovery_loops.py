@@ -8,11 +8,11 @@ import random
 import warnings
 
 import pytest
-from ranks import reserved_port, run, say
+from ranks import die, reserved_port, run, say
 
 dist = pytest.importorskip("torch.distributed")
 
-from disturbances import await_set_up, die, init, lag  # noqa: E402
+from disturbances import await_set_up, init, lag  # noqa: E402
 from training_loop import Loop, Recipe  # noqa: E402
 
 RANKS = 3

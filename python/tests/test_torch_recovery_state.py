@@ -10,14 +10,14 @@ from collections import Counter, deque
 
 import numpy
 import pytest
-from ranks import file_barrier, reserved_port, run, say, start, wait_until
+from ranks import die, file_barrier, reserved_port, run, say, start, wait_until
 
 import hocket
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
-from disturbances import await_set_up, die, init, lag  # noqa: E402
+from disturbances import await_set_up, init, lag  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.nn.parallel import DistributedDataParallel  # noqa: E402
 from torch.utils.data import DataLoader, DistributedSampler  # noqa: E402

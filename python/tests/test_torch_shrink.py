@@ -29,10 +29,6 @@ transports = pytest.mark.parametrize("transport", ["auto", "tcp"])
 pytestmark = pytest.mark.sampled(8, group="shrink_group")
 
 
-def die():
-    os.kill(os.getpid(), signal.SIGKILL)
-
-
 def check_world(old_rank, kept, name="hocket"):
     """The default group consists of these initial ranks, and is the only communicator."""
     rank, size = kept.index(old_rank), len(kept)
@@ -51,7 +47,7 @@ def without_dead_rank_0(rank, ranks, place, backend, name, flag, transport, port
     dist.new_group([0, 1, 2])
     launcher.file_barrier(rank, range(ranks), place)
     if rank == 0:
-        die()
+        launcher.die()
     with pytest.raises(hocket.PeerLost):
         dist.all_reduce(torch.ones(1))
     assert dist.shrink_group([0], shrink_flags=flag) is dist.group.WORLD
@@ -105,7 +101,7 @@ def of_subgroup(rank, ranks, place, backend, flag, is_dead):
     group, twin = dist.new_group([1, 2, 3]), dist.new_group([1, 2, 3])
     launcher.file_barrier(rank, range(ranks), place)
     if rank == 2 and is_dead:
-        die()
+        launcher.die()
     if rank in (1, 3):
         group = dist.shrink_group([1], group, flag)  # a rank of the group, not a global one
         twin = dist.shrink_group([1], twin, flag)
@@ -165,7 +161,7 @@ def with_second_death(rank, ranks, place, backend):
     start(rank, ranks, place, "hocket", backend)
     launcher.file_barrier(rank, range(ranks), place)
     if rank >= 2:
-        die()
+        launcher.die()
     dist.shrink_group([3])
     with pytest.raises((hocket.PeerLost, hocket.Aborted)):
         dist.all_reduce(torch.ones(1))

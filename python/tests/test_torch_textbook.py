@@ -10,6 +10,7 @@ from ranks import run, start, stop
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
+from contract import same_everywhere  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.distributed.algorithms.ddp_comm_hooks import (
     debugging_hooks,
@@ -110,9 +111,7 @@ def by_hand(rank, ranks, place):
     train(rounded, ranks, exchange=lambda model: rounded_shares(model, next(steps), ranks))
     assert torch.allclose(flat(model), flat(rounded), atol=1e-4)
     assert torch.allclose(flat(model), flat(whole), atol=1e-3)
-    everyone = [torch.empty_like(flat(model)) for _ in range(ranks)]
-    dist.all_gather(everyone, flat(model))
-    assert all(torch.equal(one, everyone[0]) for one in everyone)
+    assert same_everywhere(flat(model))
     stop()
 
 

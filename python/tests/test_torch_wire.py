@@ -13,6 +13,7 @@ from ranks import run, start, stop
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
+from contract import same_everywhere  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.nn.parallel import DistributedDataParallel as DDP  # noqa: E402
 
@@ -24,12 +25,6 @@ RANKS = 3
 STEPS = 20
 # By how much 20 steps move the parameters elsewhere than plain DDP does, of all they move.
 FORMATS = {"off": 1e-5, "f16": 1e-4, "bf16": 1e-3, "int8": 5e-3, "int4": 0.05, "onebit": 0.4}
-
-
-def same_everywhere(t):
-    every = [torch.empty_like(t) for _ in range(dist.get_world_size())]
-    dist.all_gather(every, t)
-    return all(torch.equal(every[0], e) for e in every)
 
 
 # ---- Training

@@ -3,7 +3,7 @@
  * bits from all. */
 #include "codec/codec.h"
 
-#include "kern/kern.h"
+#include "kern/elem.h"
 #include "environment.h"
 #include "test.h"
 
@@ -22,20 +22,6 @@ static void *room_for(size_t bytes)
     void *p = malloc(bytes ? bytes : 1);
     assert_non_null(p);
     return p;
-}
-
-static uint32_t bits_of(float v)
-{
-    uint32_t b;
-    memcpy(&b, &v, 4);
-    return b;
-}
-
-static float of_bits(uint32_t b)
-{
-    float v;
-    memcpy(&v, &b, 4);
-    return v;
 }
 
 /* Normal values: the sum of twelve uniform ones has a variance of one. */
@@ -235,15 +221,15 @@ static void halves_keep_special_values(void **state)
                 v[k] = facts[i].in;
             pass(hki_codec_find(facts[i].codec), v, v, 9);
             for (int k = 0; k < 9; k++)
-                assert_int_equal(bits_of(v[k]), bits_of(facts[i].out));
+                assert_int_equal(bits32(v[k]), bits32(facts[i].out));
         }
         for (uint32_t nan = 0x7f800001; nan > 0x7f000000; nan += 0x7ffff) { /* to 0xffffffff */
-            if (!isnan(of_bits(nan))) continue;
-            float v[9] = {1, 1, 1, of_bits(nan), 1, 1, 1, 1, of_bits(nan)}, w[9];
+            if (!isnan(float32(nan))) continue;
+            float v[9] = {1, 1, 1, float32(nan), 1, 1, 1, 1, float32(nan)}, w[9];
             pass(hki_codec_find("bf16"), w, v, 9);
-            assert_true(w[2] == 1 && bits_of(w[3]) == 0x7fc00000 && bits_of(w[8]) == 0x7fc00000);
+            assert_true(w[2] == 1 && bits32(w[3]) == 0x7fc00000 && bits32(w[8]) == 0x7fc00000);
             pass(hki_codec_find("f16"), w, v, 9);
-            assert_true(w[2] == 1 && bits_of(w[3]) == 0x7fc00000 && bits_of(w[8]) == 0x7fc00000);
+            assert_true(w[2] == 1 && bits32(w[3]) == 0x7fc00000 && bits32(w[8]) == 0x7fc00000);
         }
     }
 }
@@ -266,7 +252,7 @@ static void blocks_with_special_values(void **state)
                 pass(*c, v, v, count);
                 for (size_t i = 0; i < count; i++)
                     if (i / block == bad / block)
-                        assert_int_equal(bits_of(v[i]), 0x7fc00000);
+                        assert_int_equal(bits32(v[i]), 0x7fc00000);
                     else
                         assert_true(v[i] == (i % 2 ? 2 : -2));
             }
@@ -336,8 +322,8 @@ static float draw(hki_prng *g, int kind)
     if (kind == 0) return normal(g);
     if (kind == 1) return ldexpf(normal(g), (int)(r % 280) - 150);
     if (kind == 2 && r % 64) return normal(g); /* most blocks are finite */
-    if (kind <= 3 && r % 2) return of_bits(special[(r >> 8) % HKI_COUNT(special)]);
-    return of_bits((uint32_t)(r >> 32));
+    if (kind <= 3 && r % 2) return float32(special[(r >> 8) % HKI_COUNT(special)]);
+    return float32((uint32_t)(r >> 32));
 }
 
 static void compare(const hki_codec *c, const float *in, size_t count, size_t shift)
