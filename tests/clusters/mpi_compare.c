@@ -266,6 +266,15 @@ static hk_status start_in_hocket(const comparison *c, const void *in, void *out,
     }
 }
 
+/* A peer can still be in the last MPI call, and need this rank's MPI to make progress. */
+static hk_status wait_with_mpi(const comparison *c, hk_request **request)
+{
+    hk_status status;
+    while ((status = hk_wait_for(request, 1000)) == HK_WAIT_EXPIRED)
+        MPI_Iprobe(MPI_ANY_SOURCE, MPI_ANY_TAG, c->mpi, &(int){0}, MPI_STATUS_IGNORE);
+    return status;
+}
+
 static char *allocate(size_t bytes)
 {
     char *buffer = malloc(bytes + 1);
@@ -289,7 +298,7 @@ static void compare_in_place(const comparison *c, const char *input, const char 
     char *in = buffer + (gathers ? own : 0), *out = buffer + (scatters ? own : 0);
     hk_request *requests[2] = {NULL, NULL};
     memcpy(in, input, c->send.bytes);
-    if (start_in_hocket(c, in, out, requests) || hk_wait_all(requests, 2))
+    if (start_in_hocket(c, in, out, requests) || wait_with_mpi(c, requests))
         fail(c, hk_last_error(c->comm));
     if (has_result(c) && memcmp(out, expected, c->recv.bytes) != 0)
         fail(c, "in place, the results differ");
@@ -308,7 +317,8 @@ static void compare(comparison *c)
     fill(c, in);
     if (start_in_hocket(c, in, out, requests)) fail(c, hk_last_error(c->comm));
     run_in_mpi(c, in, expected);
-    if (hk_wait_all(requests, 2)) fail(c, hk_last_error(c->comm));
+    if (wait_with_mpi(c, requests) || wait_with_mpi(c, requests + 1))
+        fail(c, hk_last_error(c->comm));
     if (!has_result(c)) memset(expected, UNWRITTEN, c->recv.bytes); /* MPI leaves it undefined */
     if (memcmp(out, expected, c->recv.bytes + 1) != 0) fail(c, "the results differ");
     if (operations[c->op].in_place) compare_in_place(c, in, expected);
@@ -357,7 +367,9 @@ static void compare_in_groups(int world_rank, int group_size)
         compare_operation(&c);
     c.op = 0;
     hk_stats_t stats = {.size = sizeof stats};
-    if (hk_barrier(c.comm, NULL, NULL) || hk_stats(c.comm, &stats)) fail(&c, hk_last_error(c.comm));
+    hk_request *last = NULL;
+    if (hk_barrier(c.comm, NULL, &last) || wait_with_mpi(&c, &last) || hk_stats(c.comm, &stats))
+        fail(&c, hk_last_error(c.comm));
     if (hk_comm_destroy(c.comm)) fail(&c, hk_last_error(NULL));
     if (c.rank == 0)
         printf("size %d: %ld calls equal, %s\n", c.ranks, c.calls,
