@@ -101,6 +101,10 @@ def total(value: float, group: Any = None) -> float:
     return float(x.item())
 
 
+def flat(model: torch.nn.Module) -> torch.Tensor:
+    return torch.cat([p.detach().reshape(-1) for p in model.parameters()])
+
+
 def same_everywhere(x: torch.Tensor, group: Any = None) -> bool:
     every = [torch.empty_like(x) for _ in range(dist.get_world_size(group))]
     dist.all_gather(every, x, group=group)

@@ -2,12 +2,11 @@
 """Gloo's rules for messages: their sizes and types, and ranks that end while others go on."""
 
 import os
-import signal
 import time
 from datetime import timedelta
 
 import pytest
-from ranks import file_barrier, say, wait_for, wait_until
+from ranks import die, file_barrier, say, wait_for, wait_until
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -114,7 +113,7 @@ def test_an_asynchronous_sparse_all_reduce_returns_at_once(tmp_path, name, backe
 
 def end(how, place):
     if how == "kill":
-        os.kill(os.getpid(), signal.SIGKILL)
+        die()
     if how == "destroy":
         dist.irecv(torch.zeros(1), 0, tag=5)  # stays posted
         dist.destroy_process_group()
@@ -169,7 +168,7 @@ def monitored_death(rank, ranks, place, name):
     file_barrier(rank, range(ranks), place)
     if rank == 2:
         time.sleep(0.3)
-        os.kill(os.getpid(), signal.SIGKILL)
+        die()
     text = "Rank 2 failed to pass monitoredBarrier" if rank == 0 else None
     with pytest.raises(RuntimeError, match=text):
         group.monitored_barrier(timedelta(seconds=600))

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Backend.reconfigure of torch 2.14. On older versions, the Python backend is called directly."""
 
-import os
-import signal
 from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
@@ -53,7 +51,7 @@ def changing(rank, ranks, place, backend, name):
     memory = hocket.torch.zeros(1 << 16)
     handles = exchange(rank, range(ranks), place)
     if rank == 0:
-        os.kill(os.getpid(), signal.SIGKILL)
+        launcher.die()
     with pytest.raises((hocket.PeerLost, hocket.Aborted)):
         dist.all_reduce(torch.ones(1))
     for uuid, members in enumerate([[3, 1, 2], [2, 3], [1, 2, 3]]):

@@ -10,7 +10,7 @@ from ranks import run, start, stop
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
-from contract import same_everywhere  # noqa: E402
+from contract import flat, same_everywhere  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.distributed.algorithms.ddp_comm_hooks import (
     debugging_hooks,
@@ -53,10 +53,6 @@ def train(model, ranks, rank=None, exchange=lambda model: None, lr=0.1):
         optimizer.step()
         losses.append(loss.item())
     return losses
-
-
-def flat(model):
-    return torch.cat([p.detach().reshape(-1) for p in model.parameters()])
 
 
 # ---- By hand

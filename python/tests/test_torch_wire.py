@@ -13,7 +13,7 @@ from ranks import run, start, stop
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
-from contract import same_everywhere  # noqa: E402
+from contract import flat, same_everywhere  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.nn.parallel import DistributedDataParallel as DDP  # noqa: E402
 
@@ -40,10 +40,6 @@ def network():
         nn.Tanh(),
         nn.Linear(64, 3),
     )
-
-
-def flat(model):
-    return torch.cat([p.detach().reshape(-1) for p in model.parameters()])
 
 
 def train(model, optimizer, steps):
