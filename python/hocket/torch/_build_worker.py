@@ -52,7 +52,8 @@ def main(folder: Path, target: Path, log: Path, command: list[str]) -> None:
     except OSError as error:
         if folder.exists():  # else another process has taken over
             log.write_text(f"{shlex.join(command)}\n{error}\n", "utf-8", errors="replace")
-    shutil.rmtree(folder, ignore_errors=True)
+    if folder.exists():  # renamed first, so that no waiter sees a lock that is half removed
+        shutil.rmtree(folder.rename(f"{folder}.{os.getpid()}"), ignore_errors=True)
 
 
 if __name__ == "__main__":
