@@ -9,7 +9,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from releases import HERE, Release, build_release
+import pytest
+from releases import COMMITS, HERE, Release, build_release
 
 
 def test_plans(old: Release, new: Release) -> None:
@@ -115,11 +116,12 @@ def test_checks_of_a_trace(old: Release, new: Release) -> None:
     checks = json.loads(done.stdout)["checks"]
     measured = {check["name"]: check["measured"] for check in checks}
     assert "in 8 all_reduces" in measured["bucket-size"]
-    assert ("one host" if old.version == "0.3" else "older trace") in measured["topology"]
+    assert ("older trace" if old.version in ("0.1", "0.2") else "one host") in measured["topology"]
 
 
-def test_flight_records(new: Release) -> None:
-    old = build_release("0.3", new.build / "releases")
+@pytest.mark.parametrize("version", [v for v in COMMITS if v not in ("0.1", "0.2")])
+def test_flight_records(version: str, new: Release) -> None:
+    old = build_release(version, new.build / "releases")
     rank = old.compile("binary", HERE.parent / "support/scripted_rank.c")
     script = ["barrier", "repeat size=1 times=1100", "1:sigkill", "all_reduce size=7"]
     old.launch("sh", "-c", '"$@"; true', "sh", rank, *script, HOCKET_FLIGHT_RECORDER="records")
