@@ -182,6 +182,11 @@ target_link_options(shrink_test PRIVATE LINKER:--wrap=hki_comm_break)
 target_sources(process_test PRIVATE ${PROJECT_SOURCE_DIR}/src/bootstrap/peers.c)
 target_compile_definitions(process_test PRIVATE HOCKET_FAULTS)
 
+# Only the barrier in hk_comm_destroy reveals some mismatches. On a busy host a rank can miss its
+# short timeout, so this test's copy waits longer.
+target_sources(mismatch_test PRIVATE ${PROJECT_SOURCE_DIR}/src/comm/destroy.c)
+target_compile_definitions(mismatch_test PRIVATE LEAVE_US=20000000u LEAVE_THREADS_US=10000000u)
+
 # A build with planted faults must be caught by perf, the training example and the conformance
 # suite.
 add_library(hocket_faulty STATIC ${PROJECT_SOURCE_DIR}/src/exec/step.c
@@ -273,6 +278,10 @@ hocket_python_tests(run_python_torch_contract "torch_(build|contract)")
 hocket_python_tests(run_python_torch_a_h "torch(\\.|_[a-h])")
 hocket_python_tests(run_python_torch "torch")
 hocket_python_tests(run_python "")
+
+# Long tests start first, so that no CPU is idle at the end. A new build has no times to go by.
+set_tests_properties(fault_test run_networks run_single_copy run_why run_why_multihost
+                     PROPERTIES COST 50)
 
 # No test chooses by what was tuned on this machine.
 get_property(tests DIRECTORY PROPERTY TESTS)

@@ -4,11 +4,13 @@
 
 #include "base/escape.h"
 
+#ifndef LEAVE_US                /* mismatch_test sets both */
 #define LEAVE_US 500000u        /* for the other ranks to leave too; less if they often do not */
 #define LEAVE_THREADS_US 60000u /* of threads: one may destroy the communicators of all */
-#define LEFT_ALONE 8            /* communicators, until their memory is given back at once */
-#define TELL_US 800000u         /* for ranks on other hosts to hear why a communicator broke */
-#define HEAR_US 200000u         /* for those of this one: a launcher ends them once this rank has */
+#endif
+#define LEFT_ALONE 8    /* communicators, until their memory is given back at once */
+#define TELL_US 800000u /* for ranks on other hosts to hear why a communicator broke */
+#define HEAR_US 200000u /* for those of this one: a launcher ends them once this rank has */
 
 /* ---- The end: what it has sent is taken, what it has called back has returned */
 

@@ -344,8 +344,7 @@ static const char *const faults[] = {"wrong results", "hung", "wrong reports", "
 /* Shared by all processes. */
 typedef struct tally {
     _Atomic long trials, bad[FAULTS];
-    _Atomic long alone; /* ranks that came late to the last barrier, or earlier than the others */
-    _Atomic long slow;  /* told 250 ms after the last rank had called, or later */
+    _Atomic long slow; /* told 250 ms after the last rank had called, or later */
     _Atomic uint64_t slowest_us;
     _Atomic int complaints;
     char first[8][1400];
@@ -386,14 +385,6 @@ static bool is_right(const trial *t, const char *text)
     return second && strstr(second, alone);
 }
 
-/* If only the destroy can show the difference, a rank that comes to it late meets nobody. That is
- * so if no call follows, or if a message is unreceived. last_us: when the last rank came. */
-static bool left_alone(const trial *t, const outcome *o, uint64_t last_us)
-{
-    const bool at_destroy = t->ends || (t->op == HKI_SEND && t->kind >= SKIPPED);
-    return !o->status && at_destroy && (o->told_us < last_us || o->told_us - o->began_us > 50000);
-}
-
 /* Counts of all_to_all_v can differ in several pairs of ranks, and so can sends and receives. Then
  * two ranks can report two pairs at the same time. */
 static bool says_the_same(const char *a, const char *b)
@@ -401,25 +392,20 @@ static bool says_the_same(const char *a, const char *b)
     return is_pair(a) ? is_pair(b) : !strcmp(a, b);
 }
 
-/* Returns false if a rank left alone, so that the reports could not be judged. */
-static bool judge(const trial *t, const char *transport, const outcome *said)
+static void judge(const trial *t, const char *transport, const outcome *said)
 {
     uint64_t last_us = 0;
     const char *text = NULL;
-    bool alone = false;
     total->trials++;
     for (int r = 0; r < t->ranks; r++)
         last_us = hki_max(last_us, said[r].began_us);
-    for (int r = 0; r < t->ranks; r++)
-        alone |= left_alone(t, &said[r], last_us);
-    total->alone += alone;
     for (int r = 0; r < t->ranks; r++) {
         const outcome *o = &said[r];
         const char *says = strchr(o->text, ':'); /* after "rank 0" */
         if (*o->wrong) complain(t, transport, WRONG_DATA, r, o);
         if (o->status == HK_TIMEOUT) complain(t, transport, HUNG, r, o);
-        if (!o->status && !alone) complain(t, transport, SILENT, r, o);
-        if (!o->status || o->status == HK_TIMEOUT || alone) continue;
+        if (!o->status) complain(t, transport, SILENT, r, o);
+        if (!o->status || o->status == HK_TIMEOUT) continue;
         if (!says || (text && !says_the_same(text, says)) || !is_right(t, says))
             complain(t, transport, BLAMED, r, o);
         text = says;
@@ -427,7 +413,6 @@ static bool judge(const trial *t, const char *transport, const outcome *said)
         if (took > 250000) total->slow++;
         if (took > total->slowest_us) total->slowest_us = took;
     }
-    return !alone;
 }
 
 /* ---- Worlds of processes */
@@ -498,19 +483,14 @@ static void *thread_rank(void *arg)
     return NULL;
 }
 
-typedef struct queue {
-    _Atomic size_t taken, inconclusive;
-    trial *again; /* those in which a rank left alone */
-} queue;
-
 static void *worker(void *arg)
 {
-    queue *q = arg;
+    _Atomic size_t *taken = arg;
     outcome said[RANKS];
     member m[RANKS] = {0};
     for (int r = 0; r < RANKS; r++)
         equip(&m[r]);
-    for (size_t k; (k = q->taken++) < listed;) {
+    for (size_t k; (k = (*taken)++) < listed;) {
         const trial *t = &list[k];
         hk_comm *comms[RANKS];
         hk_config config = HK_CONFIG_INIT;
@@ -523,7 +503,7 @@ static void *worker(void *arg)
             m[r].said = &said[r];
         }
         run_in_threads(thread_rank, m, sizeof *m, t->ranks);
-        if (!judge(t, config.transport, said)) q->again[q->inconclusive++] = *t;
+        judge(t, config.transport, said);
     }
     for (int r = 0; r < RANKS; r++) {
         free(m[r].in);
@@ -623,16 +603,16 @@ static void list_trials(unsigned one_in)
 
 static void report(const char *transport)
 {
-    print_message(
-        "%s: %ld trials: %ld %s, %ld %s, %ld %s, %ld %s. In %ld of them ranks left alone. "
-        "%ld ranks were told after more than 250 ms, the last one after %.0f ms\n",
-        transport, (long)total->trials, (long)total->bad[0], faults[0], (long)total->bad[1],
-        faults[1], (long)total->bad[2], faults[2], (long)total->bad[3], faults[3],
-        (long)total->alone, (long)total->slow, (double)total->slowest_us / 1e3);
+    print_message("%s: %ld trials: %ld %s, %ld %s, %ld %s, %ld %s. "
+                  "%ld ranks were told after more than 250 ms, the last one after %.0f ms\n",
+                  transport, (long)total->trials, (long)total->bad[0], faults[0],
+                  (long)total->bad[1], faults[1], (long)total->bad[2], faults[2],
+                  (long)total->bad[3], faults[3], (long)total->slow,
+                  (double)total->slowest_us / 1e3);
     for (int k = 0; k < total->complaints && k < (int)HKI_COUNT(total->first); k++)
         print_message("  %s\n", total->first[k]);
     assert_int_equal(total->complaints, 0);
-    assert_true(total->trials && total->alone <= total->trials / 10);
+    assert_true(total->trials);
 }
 
 static void matrix(const char *transport, unsigned one_in)
@@ -654,19 +634,10 @@ static void threads(void **state)
 {
     memset(total, 0, sizeof *total);
     list_trials(INSTRUMENTED ? 160 : 40);
-    queue q = {.again = calloc(listed, sizeof(trial))};
+    _Atomic size_t taken = 0;
     /* ThreadSanitizer does not see the lock that orders dlopen and dl_iterate_phdr. */
     if (!strcmp(test_network(), "ib")) hki_verbs_load();
-    run_in_threads(worker, &q, 0, INSTRUMENTED ? WORLDS / 4 : WORLDS);
-    /* Threads wait 60 ms for each other at destroy, and trials that run at once can delay one for
-     * longer. Such trials are run again one by one. Every complaint of the first round stands. */
-    free((void *)(uintptr_t)list);
-    list = q.again;
-    listed = q.inconclusive;
-    total->trials -= total->alone;
-    total->alone = 0;
-    q.taken = q.inconclusive = 0;
-    worker(&q);
+    run_in_threads(worker, (void *)&taken, 0, INSTRUMENTED ? WORLDS / 4 : WORLDS);
     report("threads");
 }
 
