@@ -24,11 +24,10 @@ LAYOUTS = [(p, d, 1) for p in (2, 3, 4) for d in (1, 2)] + [(2, 2, 2), (4, 1, 2)
 def launch(command, processes=2, devices=1, options=(), succeeds=True, **variables):
     variables = {"HOCKET_JAX": 1, "JAX_NUM_CPU_DEVICES": devices, **variables}
     launcher = ["hocket", "run", "-n", processes, *options, "--"] if processes else []
-    for _ in range(2):  # on a busy host, JAX's coordinator can abort while it shuts down
-        done = job.run([*launcher, *command], variables, timeout_s=120 + 2 * PROGRAMS)
-        if "grpc_core::Server::~Server" not in done.stdout:
-            break
-        print("repeated after:", done.stdout)
+    # JAX's preemption service has calls in flight at exit. The coordinator does not drain its gRPC
+    # completion queue, and gRPC aborts if that is not empty when the server is destroyed.
+    variables["JAX_ENABLE_PREEMPTION_SERVICE"] = 0
+    done = job.run([*launcher, *command], variables, timeout_s=120 + 2 * PROGRAMS)
     assert (done.returncode == 0) == succeeds, done.stdout
     return done.stdout
 
