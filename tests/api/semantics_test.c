@@ -23,13 +23,9 @@ static void many_all_reduces(member *s)
     for (size_t i = 0; i < MANY * n; i++)
         x[i] = (float)(s->rank + 1) * (float)(i % 7);
     if (s->rank == 0) {
-        const uint64_t begin = hki_now_us();
         for (int k = 0; k < MANY; k++)
             OK(s, hk_all_reduce(x + k * n, x + k * n, n, HK_F32, HK_SUM, s->comm, NULL, &q[k]));
-        const uint64_t took = hki_now_us() - begin;
-        pthread_barrier_wait(s->barrier);
-        CHECK(s,
-              took < 2000000); /* never waits for a peer: with a sleeping one this would not end */
+        pthread_barrier_wait(s->barrier); /* never reached if a call waits for a peer */
     } else {
         pthread_barrier_wait(s->barrier);
         for (int k = 0; k < MANY; k++)

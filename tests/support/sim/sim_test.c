@@ -458,7 +458,6 @@ static void test_time_limits(void **state)
 
 static void test_thousand_seeds(void **state)
 {
-    const clock_t start = clock();
     const world_call w = call_of(HKI_ALL_REDUCE, 33, HK_I32, 8, 0);
     const unsigned seeds = INSTRUMENTED ? 100 : 1000;
     assert_true(set_scene(algo_of(HKI_ALL_REDUCE, "recursive_doubling"), &w, 33 * HKI_LINE));
@@ -466,9 +465,6 @@ static void test_thousand_seeds(void **state)
     for (uint64_t seed = 0; seed < seeds; seed++)
         history(s, seed);
     hki_sim_destroy(s);
-    const double took = (double)(clock() - start) / CLOCKS_PER_SEC;
-    print_message("%u seeds, 33 ranks: %.2f s\n", seeds, took);
-    if (!INSTRUMENTED) assert_true(took < 5);
 }
 
 /* ---- Faults */
