@@ -100,13 +100,20 @@ static void put_prediction(const show_options *o, const hk_tool_plans *plans, si
     putchar(']');
 }
 
+/* Returns false if any plans never finish or do nothing. */
+static bool has_predictions(const show_options *o)
+{
+    for (size_t i = 0; i < o->n; i++)
+        if (hk_tool_plans_estimate(o->plans[i], &o->rates, MIN_BYTES, HK_TERM_ALL) <= 0)
+            return false;
+    return true;
+}
+
 /* Writes the rows that page/times.js reads: one for each position of the size slider, and one for
- * the size of built plans. Writes none if any plans never finish or do nothing. */
+ * the size of built plans. */
 static void put_times(const show_options *o, const hk_tool_plans *plans)
 {
     const size_t own = sizeof(float) * BLOCK_COUNT * o->call.ranks;
-    for (size_t i = 0; i < o->n; i++)
-        if (hk_tool_plans_estimate(o->plans[i], &o->rates, MIN_BYTES, HK_TERM_ALL) <= 0) return;
     for (size_t bytes = MIN_BYTES; bytes <= MAX_BYTES; bytes *= 2) {
         put_prediction(o, plans, bytes);
         if (bytes < own && own < 2 * bytes) put_prediction(o, plans, own);
@@ -115,13 +122,14 @@ static void put_times(const show_options *o, const hk_tool_plans *plans)
 
 static void put_plans(const show_options *o)
 {
+    const bool with_times = has_predictions(o);
     for (size_t i = 0; i < o->n; i++) {
         const hk_tool_call call = call_of(o->plans[i]);
         printf("<script type=\"text/plain\" class=\"plans\" data-name=\"%s\" data-about=\"",
                call.algorithm);
         put_escaped(summary_of(&call));
         fputs("\" data-times=\"[", stdout);
-        put_times(o, o->plans[i]);
+        if (with_times) put_times(o, o->plans[i]);
         puts("]\">");
         for (uint32_t rank = 0; rank < call.ranks; rank++)
             plan_write(o->plans[i], rank, 0, 0, stdout);
