@@ -7,7 +7,6 @@ import array
 import ctypes
 import os
 import re
-import signal
 import subprocess
 import sys
 import threading
@@ -16,7 +15,17 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from ranks import LIMIT_S, ctrl_c, file_barrier, hocket_command, run, say, wait_until, when_blocked
+from ranks import (
+    LIMIT_S,
+    ctrl_c,
+    die,
+    file_barrier,
+    hocket_command,
+    run,
+    say,
+    wait_until,
+    when_blocked,
+)
 
 import hocket
 from hocket import _arrays, _bootstrap, _library, _tables
@@ -317,7 +326,7 @@ def dead(rank, ranks, place):
     comm.barrier()
     file_barrier(rank, range(ranks), place)
     if rank == 1:
-        os.kill(os.getpid(), signal.SIGKILL)
+        die()
     with pytest.raises(hocket.PeerLost, match="rank 1"):
         comm.all_reduce(np.zeros(10))
     comm.destroy()

@@ -35,7 +35,7 @@ import torch.distributed as dist
 
 import hocket
 import hocket.torch
-from hocket.torch import _build, _build_lock, _selection
+from hocket.torch import _build, _build_lock, _build_worker, _selection
 from hocket.torch._group import backend_of
 
 BACKEND, CACHE = "HOCKET_TORCH_BACKEND", "HOCKET_TORCH_CACHE"
@@ -251,6 +251,13 @@ def test_a_lock_is_taken_over_once_and_only_without_a_heartbeat(tmp_path, monkey
     now += _build_lock.HEARTBEAT_TIMEOUT_SECONDS
     assert [second.try_acquire()] == list(tmp_path.iterdir()) != [folder]
     assert third.try_acquire() is None
+
+
+def test_no_waiter_sees_a_lock_that_is_half_removed(tmp_path, monkeypatch, capsys):
+    owner, waiter = (_build_lock.BuildLock(tmp_path, "build-", "same") for _ in range(2))
+    monkeypatch.setattr(shutil, "rmtree", lambda folder, **_: (folder / "job-same").unlink())
+    _build_worker.main(owner.try_acquire(), tmp_path / "target", tmp_path / "log", ["false"])
+    assert waiter.try_acquire() and "waiting for" not in capsys.readouterr().err
 
 
 def test_headers_are_found_beside_the_libraries(tmp_path, monkeypatch):

@@ -16,6 +16,7 @@ import pytest
 from ranks import (
     LIMIT_S,
     ctrl_c,
+    die,
     file_barrier,
     on_monitored_arrival,
     run,
@@ -170,7 +171,7 @@ def dead(rank, ranks, place):
     dist.barrier()
     file_barrier(rank, range(ranks), place)
     if rank == 1:
-        os.kill(os.getpid(), signal.SIGKILL)
+        die()
     begin = time.monotonic()
     with pytest.raises(hocket.PeerLost, match="rank 1") as e:
         dist.all_reduce(torch.zeros(10))

@@ -267,12 +267,17 @@ static hk_status start_in_hocket(const comparison *c, const void *in, void *out,
 }
 
 /* A peer can still be in the last MPI call, and need this rank's MPI to make progress. */
-static hk_status wait_with_mpi(const comparison *c, hk_request **request)
+static hk_status wait_with_mpi(const comparison *c, hk_request **requests, size_t count)
 {
-    hk_status status;
-    while ((status = hk_wait_for(request, 1000)) == HK_WAIT_EXPIRED)
-        MPI_Iprobe(MPI_ANY_SOURCE, MPI_ANY_TAG, c->mpi, &(int){0}, MPI_STATUS_IGNORE);
-    return status;
+    for (size_t i = 0; i < count; i++) {
+        hk_event *finished = NULL;
+        if (!requests[i]) continue;
+        if (hk_request_event(requests[i], &finished)) fail(c, hk_last_error(c->comm));
+        while (hk_event_wait(finished, 1000) == HK_WAIT_EXPIRED)
+            MPI_Iprobe(MPI_ANY_SOURCE, MPI_ANY_TAG, c->mpi, &(int){0}, MPI_STATUS_IGNORE);
+        hk_event_destroy(finished);
+    }
+    return hk_wait_all(requests, count);
 }
 
 static char *allocate(size_t bytes)
@@ -298,7 +303,7 @@ static void compare_in_place(const comparison *c, const char *input, const char 
     char *in = buffer + (gathers ? own : 0), *out = buffer + (scatters ? own : 0);
     hk_request *requests[2] = {NULL, NULL};
     memcpy(in, input, c->send.bytes);
-    if (start_in_hocket(c, in, out, requests) || wait_with_mpi(c, requests))
+    if (start_in_hocket(c, in, out, requests) || wait_with_mpi(c, requests, 2))
         fail(c, hk_last_error(c->comm));
     if (has_result(c) && memcmp(out, expected, c->recv.bytes) != 0)
         fail(c, "in place, the results differ");
@@ -317,8 +322,7 @@ static void compare(comparison *c)
     fill(c, in);
     if (start_in_hocket(c, in, out, requests)) fail(c, hk_last_error(c->comm));
     run_in_mpi(c, in, expected);
-    if (wait_with_mpi(c, requests) || wait_with_mpi(c, requests + 1))
-        fail(c, hk_last_error(c->comm));
+    if (wait_with_mpi(c, requests, 2)) fail(c, hk_last_error(c->comm));
     if (!has_result(c)) memset(expected, UNWRITTEN, c->recv.bytes); /* MPI leaves it undefined */
     if (memcmp(out, expected, c->recv.bytes + 1) != 0) fail(c, "the results differ");
     if (operations[c->op].in_place) compare_in_place(c, in, expected);
@@ -368,7 +372,7 @@ static void compare_in_groups(int world_rank, int group_size)
     c.op = 0;
     hk_stats_t stats = {.size = sizeof stats};
     hk_request *last = NULL;
-    if (hk_barrier(c.comm, NULL, &last) || wait_with_mpi(&c, &last) || hk_stats(c.comm, &stats))
+    if (hk_barrier(c.comm, NULL, &last) || wait_with_mpi(&c, &last, 1) || hk_stats(c.comm, &stats))
         fail(&c, hk_last_error(c.comm));
     if (hk_comm_destroy(c.comm)) fail(&c, hk_last_error(NULL));
     if (c.rank == 0)

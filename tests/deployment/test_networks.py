@@ -89,7 +89,7 @@ def start_stalled_probe(ranks):
 @isolated
 def test_path_that_drops_large_packets():
     hosts(2)
-    block(1, "-p tcp --dport 5000:5009 -m length --length 1400: -j DROP")
+    block(1, f"{large_packets()} -j DROP")
     for line in last_lines(run([0, 0, 1], {**RANGE, "HOCKET_INIT_TIMEOUT": 4}, succeeds=False)):
         assert re.search("link probe timed out.*MTU", line), line
 
