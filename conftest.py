@@ -8,11 +8,15 @@ import re
 from pathlib import Path
 
 import pytest
-from sample import FULL, sample
+from sample import FULL, sample, shard
 
 SKIPPED = 77  # the exit code that CTest takes for a skip
 TIMED_FOLDER = Path(__file__).parent / "tests/diagnosis"  # see cmake/tests.cmake
 _is_all_left_out = False
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--shard", type=shard, default="1/1", metavar="K/N", help="every Nth case")
 
 
 @pytest.fixture(scope="session")  # type: ignore[untyped-decorator]
@@ -53,6 +57,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     dropped = set() if FULL or named_exactly(config) else outside_sample(items)
     if is_sanitized():
         dropped |= {item for item in items if item.get_closest_marker("unsanitized")}
+    # By name, since the order of parameters from a set differs between processes.
+    by_name = sorted(items, key=lambda item: item.nodeid)
+    dropped |= set(items) - set(by_name[config.getoption("shard")])
     config.hook.pytest_deselected(items=[item for item in items if item in dropped])
     items[:] = [item for item in items if item not in dropped]
     _is_all_left_out = bool(dropped) and not items

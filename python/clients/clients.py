@@ -44,7 +44,7 @@ from xml.etree import ElementTree
 HERE = Path(__file__).parent
 sys.path.append(str(HERE.parents[1] / "tests" / "support"))
 
-from sample import sample  # noqa: E402
+from sample import sample, shard  # noqa: E402
 
 SAMPLED_CLIENTS = 2  # with --quick
 PAGE = HERE.parent.parent / "docs/reference/pytorch.md"
@@ -267,6 +267,7 @@ def main() -> int:
     p = argparse.ArgumentParser(description="Programs that know gloo only, on hocket")
     p.add_argument("build", type=Path)
     p.add_argument("--only", default="", help="names of clients, as lightning_digits")
+    p.add_argument("--shard", type=shard, default="1/1", metavar="K/N", help="every Nth command")
     either = p.add_mutually_exclusive_group()
     either.add_argument("--quick", action="store_true", help="a sample, on hocket alone")
     either.add_argument("--write", action="store_true", help="update docs/reference/pytorch.md")
@@ -287,11 +288,14 @@ def main() -> int:
     elif a.quick:
         names = sample(names, SAMPLED_CLIENTS, "clients")
 
+    runs = [(known[n], run) for n in names for run in (known[n].quick if a.quick else known[n].run)]
     results = []
     for client in (known[name] for name in names):
         commands = client.quick if a.quick else client.run
-        if commands:
-            client.install()
+        commands = {name: commands[name] for owner, name in runs[a.shard] if owner is client}
+        if not commands:
+            continue
+        client.install()
         if a.install:
             continue
         client.fetch()

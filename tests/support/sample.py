@@ -6,8 +6,10 @@ A sample is a subset of what the full tier runs, so no seed fails where the full
 
 from __future__ import annotations
 
+import argparse
 import os
 import random
+import re
 from collections.abc import Iterable
 from typing import TypeVar
 
@@ -26,3 +28,11 @@ def sample(items: Iterable[T], count: int, salt: str = "") -> list[T]:
         return population
     chosen = random.Random(f"{SETTING} {salt}").sample(range(len(population)), count)
     return [population[index] for index in sorted(chosen)]
+
+
+def shard(text: str) -> slice:
+    """Parses the K/N of --shard: every Nth item, starting with the Kth."""
+    match = re.fullmatch(r"(\d+)/(\d+)", text)
+    if not match or not 1 <= int(match[1]) <= int(match[2]):
+        raise argparse.ArgumentTypeError(f"{text}: give K/N with K from 1 to N, such as 2/3")
+    return slice(int(match[1]) - 1, None, int(match[2]))
