@@ -77,6 +77,8 @@ test-python: setup
 
 # `make asan GOAL=test-programs` only builds.
 # The tests know from the compiler that they are sanitized, and take fewer combinations.
+# With CCACHE_BASEDIR, clones share the objects too.
+sanitized: export CCACHE_BASEDIR = $(CURDIR)
 sanitized:
 	@$(MAKE) --no-print-directory $(or $(GOAL),check) BUILD=build-$(NAME) \
 		CMAKE_FLAGS="-DHOCKET_SANITIZE=$(SANITIZE)" \
@@ -165,7 +167,7 @@ why-check: all
 # Runs `hocket doctor` on planted faults, and 20 times in a row on healthy jobs.
 doctor-check: all test-python
 	@$(PYTEST) tests/diagnosis/test_doctor.py tests/diagnosis/test_trace_checks.py \
-		tests/diagnosis/test_trace_ddp.py --rounds 20
+		tests/diagnosis/test_trace_ddp.py --rounds 20 $(ARGS)
 
 # make rdma-check [ARGS=--quick] [ARGS="--remote 'ssh HOST' --address ADDRESS"]: tests the RDMA
 # transport on this host's device, or else on Soft-RoCE in two virtual machines.

@@ -31,7 +31,7 @@ def run(line: str, work: Path) -> None:
     command, _, comment = (part.strip() for part in line.partition(" #"))
     if command.split()[0] == "make":
         stages = (ROOT / ".ci/stages").read_text()
-        if command not in re.findall(r"^[a-z]+ +\S+ +\d+ +(.*)", stages, re.M):
+        if command not in re.findall(r"^command = (?:.* && )?(.*)", stages, re.M):
             sys.exit("FAIL: no stage in .ci/stages has this command")
         return
     result = subprocess.run(

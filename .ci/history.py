@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What has changed, according to git, and what has passed, according to the stored verdicts."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import subprocess
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+from config import Job
+
+FULL_VERDICTS = ".ci/verdicts"
+HEADER = "# Written by .ci/run: name, hash of its command and paths, result, seconds, UTC\n"
+RECENT_HOURS = 4
+FAILED_BEFORE, NEVER_RUN = "failed last time", "never run"
+
+
+def git(*arguments: str, check: bool = True) -> str:
+    done = subprocess.run(["git", *arguments], capture_output=True)
+    if check and done.returncode:
+        raise ValueError(f"git {arguments[0]}: {os.fsdecode(done.stderr).strip()}")
+    return os.fsdecode(done.stdout).rstrip("\n")
+
+
+def files(command: list[str], paths: list[str]) -> list[str]:
+    return git(*command, "-z", "--", *paths, f":!{FULL_VERDICTS}").split("\0")[:-1]
+
+
+def changed_files(base: str, paths: list[str]) -> list[str]:
+    """Includes changes that are not committed."""
+    new = files(["ls-files", "--others", "--exclude-standard"], paths)
+    return files(["diff", "--name-only", "--no-renames", base], paths) + new
+
+
+def default_base() -> str:
+    """Returns the revision after which changes count as recent."""
+    pushed = git("merge-base", "HEAD", "@{upstream}", check=False)
+    if pushed and changed_files(pushed, ["."]):
+        return pushed
+    # A fresh clone does not show where the last push began.
+    newest = time.time() if changed_files("HEAD", ["."]) else git("log", "-1", "--format=%ct")
+    limit = int(newest) - 3600 * RECENT_HOURS
+    older = git("rev-list", "-1", "--first-parent", f"--min-age={limit}", "HEAD")
+    return older or git("hash-object", "-t", "tree", os.devnull)
+
+
+def input_hash(job: Job) -> str:
+    digest = hashlib.sha256(job.command.encode())
+    names = files(["ls-files", "--cached", "--others", "--exclude-standard"], job.paths)
+    for name in filter(os.path.isfile, sorted(names)):
+        content = Path(name).read_bytes()
+        digest.update(repr((name, os.access(name, os.X_OK), len(content))).encode() + content)
+    return digest.hexdigest()[:16]
+
+
+class Verdict(NamedTuple):
+    inputs: str
+    result: str
+    seconds: str
+    date: str
+
+
+class Verdicts:
+    """The last verdict of each job, compared with its inputs at the start of this run.
+
+    Those of the full tier are in the repository, so that another machine can resume. Those of the
+    sampled tier are in the user's cache, so that they outlast a clone.
+    """
+
+    def __init__(self, jobs: list[Job], full: bool) -> None:
+        cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+        self.file = Path(FULL_VERDICTS) if full else cache / "hocket-ci/verdicts"
+        self.inputs = {job.name: input_hash(job) for job in jobs}
+        self.last = self._read()
+
+    def _read(self) -> dict[str, Verdict]:
+        """Ignores a damaged line, so its job counts as never run."""
+        text = self.file.read_text("utf-8", "replace") if self.file.exists() else ""
+        rows = re.findall(r"^(\S+) +(\w+) +(passed|failed) +(\d+) +(\S+)$", text, re.M)
+        return {name: Verdict(*fields) for name, *fields in rows if name in self.inputs}
+
+    def why_pending(self, job: Job) -> str:
+        """Returns an empty string if the job has passed on the present inputs."""
+        last = self.last.get(job.name)
+        if not last:
+            return NEVER_RUN
+        if last.result == "failed":
+            return FAILED_BEFORE
+        return "" if last.inputs == self.inputs[job.name] else "changed since it passed"
+
+    def store(self, job: Job, passed: bool, seconds: int) -> None:
+        inputs = self.inputs[job.name]
+        if passed and inputs != input_hash(job):
+            print(f"=== {job.name}: its paths changed during the run, so the pass is not stored")
+            return
+        date = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime())
+        new = Verdict(inputs, "passed" if passed else "failed", str(seconds), date)
+        rows = sorted((self._read() | {job.name: new}).items())
+        text = "".join("{:20} {} {} {:>5} {}\n".format(name, *fields) for name, fields in rows)
+        self.file.parent.mkdir(parents=True, exist_ok=True)
+        partial = self.file.with_suffix(f".{os.getpid()}")
+        partial.write_text(HEADER + text)
+        partial.replace(self.file)

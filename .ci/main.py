@@ -1,0 +1,147 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs the stages of .ci/stages, and ends with a table of what ran, what did not, and why.
+
+By default it runs the stages marked `always`, those whose paths changed, and then others in
+rotation while time is left. Logs are in build/ci. See docs/internals/testing.md.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import random
+import subprocess
+import sys
+
+from config import BUILD, Job, read_jobs
+from history import FAILED_BEFORE, NEVER_RUN, Verdicts, changed_files, default_base
+from scheduler import SHARD_LIMIT_S, Scheduler
+
+BUDGET_MINUTES, DOCS_BUDGET_MINUTES = 30, 20
+NOT_DOCS = [".", ":!docs", ":!*.md"]
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(".ci/run", description=__doc__)
+    add = parser.add_argument
+    add("names", nargs="*", metavar="STAGE", help="only these stages, or shards such as check.2")
+    add("--full", action="store_true", help="run the pending shards of the full tier")
+    add("--pending", action="store_true", help="list those shards; exit code 1 if there are any")
+    add("--again", action="store_true", help="with --full: also run shards that have passed")
+    add("--since", metavar="REVISION", help="run each stage whose paths changed after it")
+    add("--minutes", type=int, metavar="N", help="the time budget; 0 turns the rotation off")
+    add("--dry-run", action="store_true", help="say what would run, and why")
+    add("--list", action="store_true", help="print the names of all stages or shards")
+    args = parser.parse_intermixed_args()
+    if args.again and (args.pending or not args.full):
+        parser.error("--again goes only with --full")
+    args.full |= args.pending
+    if (args.full or args.names) and (args.since or args.minutes is not None):
+        parser.error("--since and --minutes do not apply to the full tier or to named stages")
+    return args
+
+
+def named_jobs(jobs: list[Job], names: list[str]) -> list[Job]:
+    for name in names:
+        matches = [job for job in jobs if name in (job.name, job.stage)]
+        if not matches:
+            raise ValueError(f"there is no '{name}'; stages: {' '.join(job.name for job in jobs)}")
+        if not matches[0].command:
+            raise ValueError(f"only the full tier has {name}: add --full")
+    return [job for job in jobs if not names or {job.name, job.stage} & set(names)]
+
+
+def why_required(job: Job, args: argparse.Namespace, verdicts: Verdicts, base: str) -> str:
+    """Returns an empty string if the job need not run."""
+    pending = verdicts.why_pending(job)
+    if args.full:
+        return pending or ("--again" if args.again else "")
+    if args.names:
+        return "named"
+    if "always" in job.flags:
+        return "always"
+    if (args.since or pending == NEVER_RUN) and (changed := changed_files(base, job.paths)):
+        return f"{changed[0]} changed"
+    return "" if pending == NEVER_RUN else pending
+
+
+def rotation(jobs: list[Job], verdicts: Verdicts, seed: str) -> list[Job]:
+    """Puts first what has waited longest. On a new machine the seed decides."""
+    dates = {name: verdict.date for name, verdict in verdicts.last.items()}
+    shuffled = random.Random(seed).sample(jobs, len(jobs))
+    return sorted(shuffled, key=lambda job: dates.get(job.name, ""))
+
+
+def report(jobs: list[Job], reasons: dict[str, str], scheduler: Scheduler, summary: str) -> int:
+    """Prints the table, and returns the exit code."""
+    failed = [process for process in scheduler.ended.values() if process.result != "ok"]
+    for failure in failed:  # CI services show only the end of a long log
+        failure.print_cause()
+    print(f"\n{'stage':20} seconds  result")
+    for job in jobs:
+        why = scheduler.not_run.get(job.name, reasons[job.name])
+        if process := scheduler.ended.get(job.name):
+            if scheduler.full and process.seconds > SHARD_LIMIT_S:
+                why += f"; over {SHARD_LIMIT_S // 60} minutes: split it"
+            print(f"{job.name:20} {process.seconds:7}  {process.result} ({why})")
+        else:
+            print(f"{job.name:20} {'-':>7}  not run: {why}")
+    print(f"{'total':20} {scheduler.elapsed_s():7.0f}  {summary}")
+    passed, skipped = len(scheduler.ended) - len(failed), len(jobs) - len(scheduler.ended)
+    print(f"stages: {passed} passed, {len(failed)} failed, {skipped} skipped")
+    return 130 if scheduler.is_interrupted else int(bool(failed))
+
+
+def main() -> int:
+    args = parse_arguments()
+    build, *others = read_jobs(args.full)
+    jobs = named_jobs([build, *others], args.names)
+    if args.list:
+        print(*(job.name for job in jobs if job.command), sep="\n")
+        return 0
+    jobs = [job for job in jobs if job is not build]
+    seed = "all" if args.full else os.environ.get("HOCKET_TEST_SAMPLE")
+    seed = seed or subprocess.getoutput("scripts/seed")
+    if not (args.full or seed.isdecimal()):
+        raise ValueError(f"HOCKET_TEST_SAMPLE={seed}: give a number, or use --full")
+    verdicts, base = Verdicts(others, args.full), args.since or default_base()
+    reasons = {job.name: job.command and why_required(job, args, verdicts, base) for job in jobs}
+    required = [job for job in jobs if reasons[job.name]]
+    required.sort(key=lambda job: reasons[job.name] != FAILED_BEFORE)
+    if args.pending:
+        for job in required:
+            print(f"{job.name:20} {reasons[job.name]:24} {job.command}")
+        print(f"{len(required)} of {len(jobs)} shards are pending")
+        return int(bool(required))
+
+    unchanged = [job for job in jobs if job.command and job not in required]
+    optional = [] if args.full else rotation(unchanged, verdicts, seed)
+    for job in jobs:
+        default = "passed since its paths last changed" if args.full else "rotation"
+        reasons[job.name] = reasons[job.name] or (default if job.command else "only with --full")
+    if BUILD in args.names or any("no-build" not in job.flags for job in required + optional):
+        jobs, required, reasons[BUILD] = [build, *jobs], [build, *required], "prerequisite"
+    minutes = args.minutes
+    if minutes is None:
+        minutes = BUDGET_MINUTES if changed_files(base, NOT_DOCS) else DOCS_BUDGET_MINUTES
+    summary = f"HOCKET_TEST_SAMPLE={seed}"
+    if not (args.full or args.names):
+        summary += f", budget {60 * minutes} s, changes since {args.since or base[:8]}"
+    print(f"=== {summary}")
+    if args.dry_run:
+        for job in required + optional:
+            print(f"{job.name:20} {reasons[job.name]}{', if time is left' * (job in optional)}")
+        return 0
+
+    os.environ.update(HOCKET_TEST_SAMPLE=seed, HOCKET_WERROR="1", CCACHE_NOHASHDIR="1")
+    scheduler = Scheduler(verdicts, args.full, 60 * minutes)
+    scheduler.run(required, optional)
+    return report(jobs, reasons, scheduler, summary)
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except ValueError as error:
+        print(f".ci/run: {error}", file=sys.stderr)
+        sys.exit(2)
