@@ -27,7 +27,10 @@ def git(*arguments: str, check: bool = True) -> str:
 
 
 def files(command: list[str], paths: list[str]) -> list[str]:
-    return git(*command, "-z", "--", *paths, f":!{FULL_VERDICTS}").split("\0")[:-1]
+    """Leaves out the verdicts. Naming them to git keeps the paths from having a common prefix,
+    with which git 2.39 misapplies exclusions."""
+    names = git(*command, "-z", "--", *paths, FULL_VERDICTS).split("\0")[:-1]
+    return [name for name in names if name != FULL_VERDICTS]
 
 
 def changed_files(base: str, paths: list[str]) -> list[str]:
@@ -38,9 +41,10 @@ def changed_files(base: str, paths: list[str]) -> list[str]:
 
 def default_base() -> str:
     """Returns the revision after which changes count as recent."""
-    pushed = git("merge-base", "HEAD", "@{upstream}", check=False)
-    if pushed and changed_files(pushed, ["."]):
-        return pushed
+    for branch in "@{upstream}", "origin/HEAD":
+        pushed = git("merge-base", "HEAD", branch, check=False)
+        if pushed and changed_files(pushed, ["."]):
+            return pushed
     # A fresh clone does not show where the last push began.
     newest = time.time() if changed_files("HEAD", ["."]) else git("log", "-1", "--format=%ct")
     limit = int(newest) - 3600 * RECENT_HOURS
@@ -78,9 +82,10 @@ class Verdicts:
         self.last = self._read()
 
     def _read(self) -> dict[str, Verdict]:
-        """Ignores a damaged line, so its job counts as never run."""
+        """Ignores damaged lines. Where a merge has left two verdicts, the newer one counts."""
         text = self.file.read_text("utf-8", "replace") if self.file.exists() else ""
         rows = re.findall(r"^(\S+) +(\w+) +(passed|failed) +(\d+) +(\S+)$", text, re.M)
+        rows.sort(key=lambda row: row[-1])
         return {name: Verdict(*fields) for name, *fields in rows if name in self.inputs}
 
     def why_pending(self, job: Job) -> str:
@@ -101,7 +106,10 @@ class Verdicts:
         new = Verdict(inputs, "passed" if passed else "failed", str(seconds), date)
         rows = sorted((self._read() | {job.name: new}).items())
         text = "".join("{:20} {} {} {:>5} {}\n".format(name, *fields) for name, fields in rows)
-        self.file.parent.mkdir(parents=True, exist_ok=True)
         partial = self.file.with_suffix(f".{os.getpid()}")
-        partial.write_text(HEADER + text)
-        partial.replace(self.file)
+        try:
+            self.file.parent.mkdir(parents=True, exist_ok=True)
+            partial.write_text(HEADER + text)
+            partial.replace(self.file)
+        except OSError as error:
+            print(f"=== {job.name}: the verdict is not stored: {error}")

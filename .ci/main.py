@@ -14,7 +14,8 @@ import subprocess
 import sys
 
 from config import BUILD, Job, read_jobs
-from history import FAILED_BEFORE, NEVER_RUN, Verdicts, changed_files, default_base
+from history import FAILED_BEFORE, NEVER_RUN, Verdicts, changed_files, default_base, git
+from process import lock_logs
 from scheduler import SHARD_LIMIT_S, Scheduler
 
 BUDGET_MINUTES, DOCS_BUDGET_MINUTES = 30, 20
@@ -24,7 +25,7 @@ NOT_DOCS = [".", ":!docs", ":!*.md"]
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(".ci/run", description=__doc__)
     add = parser.add_argument
-    add("names", nargs="*", metavar="STAGE", help="only these stages, or shards such as check.2")
+    add("names", nargs="*", metavar="STAGE", help="only these; with --full also shards, as asan.2")
     add("--full", action="store_true", help="run the pending shards of the full tier")
     add("--pending", action="store_true", help="list those shards; exit code 1 if there are any")
     add("--again", action="store_true", help="with --full: also run shards that have passed")
@@ -38,6 +39,10 @@ def parse_arguments() -> argparse.Namespace:
     args.full |= args.pending
     if (args.full or args.names) and (args.since or args.minutes is not None):
         parser.error("--since and --minutes do not apply to the full tier or to named stages")
+    if (args.minutes or 0) < 0:
+        parser.error("--minutes must be 0 or more")
+    if args.since is not None and not git("cat-file", "-t", args.since, check=False):
+        parser.error(f"--since '{args.since}' is not in this clone: fetch it, or omit the option")
     return args
 
 
@@ -133,7 +138,8 @@ def main() -> int:
             print(f"{job.name:20} {reasons[job.name]}{', if time is left' * (job in optional)}")
         return 0
 
-    os.environ.update(HOCKET_TEST_SAMPLE=seed, HOCKET_WERROR="1", CCACHE_NOHASHDIR="1")
+    os.environ["HOCKET_TEST_SAMPLE"] = seed
+    lock_logs()
     scheduler = Scheduler(verdicts, args.full, 60 * minutes)
     scheduler.run(required, optional)
     return report(jobs, reasons, scheduler, summary)
@@ -142,6 +148,6 @@ def main() -> int:
 if __name__ == "__main__":
     try:
         sys.exit(main())
-    except ValueError as error:
+    except (ValueError, OSError) as error:
         print(f".ci/run: {error}", file=sys.stderr)
         sys.exit(2)

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import re
 import shutil
@@ -17,6 +18,26 @@ from config import Job
 
 LOGS = Path("build/ci")
 TIMED_OUT = 124  # the exit code of timeout(1)
+# With these a job could pass on fewer tests, or on another build.
+IGNORED_VARIABLES = re.compile(
+    r"ARGS|BUILD|GOAL|JAX|JAX_PROGRAMS|ROUNDS|MAKEFLAGS|C(MAKE|TEST)_FLAGS|PYTEST_ADDOPTS"
+    r"|HOCKET_TORCH_BACKEND|HOCKET_TEST_(?!SAMPLE).*"
+)
+
+
+def lock_logs() -> None:
+    """Keeps other runs out of this checkout until this process ends."""
+    LOGS.mkdir(parents=True, exist_ok=True)
+    try:
+        fcntl.flock(os.open(LOGS, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise ValueError("another run uses this checkout: wait, or use another clone") from None
+
+
+def environment() -> dict[str, str]:
+    kept = {name: os.environ[name] for name in os.environ if not IGNORED_VARIABLES.fullmatch(name)}
+    ccache = {"CMAKE_C_COMPILER_LAUNCHER": shutil.which("ccache") or "", "CCACHE_NOHASHDIR": "1"}
+    return kept | ccache | {"HOCKET_WERROR": "1"}
 
 
 def unexpected_skips(stage: str, output: str) -> list[str]:
@@ -43,8 +64,8 @@ class Process:
             # The build is up to date, and two processes must not check that at once.
             command = re.sub("^make ", "make -o all -o setup -o test-python ", command)
         print(f"=== {job.name}: {job.command}")
-        timeout = ["timeout", "--kill-after=10", str(timeout_s)]
-        LOGS.mkdir(parents=True, exist_ok=True)
+        # If this process is killed, timeout gets a signal and passes it to the group.
+        timeout = ["setpriv", "--pdeathsig=TERM", "timeout", "--kill-after=10", str(timeout_s)]
         self.log.unlink(missing_ok=True)
         with self.log.open("ab") as log:
             self._child = subprocess.Popen(
@@ -52,7 +73,7 @@ class Process:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                env=os.environ | {"CMAKE_C_COMPILER_LAUNCHER": shutil.which("ccache") or ""},
+                env=environment(),
                 preexec_fn=os.setpgrp,
             )
 

@@ -71,7 +71,7 @@ class Scheduler:
                 busy = {process.job.stage for process in self.running}
                 job = next((job for job in queue if job.stage not in busy), None)
                 if job and job in optional and (reason := self._lack_of_time(job)):
-                    self.not_run[job.name] = f"unchanged, and {reason}"
+                    self.not_run[job.name] = f"no recent change; {reason}"
                     queue.remove(job)
                 elif job and not self._must_wait(job):
                     # Timeouts only guard against hangs.

@@ -121,7 +121,7 @@ def test_recent_commits_select_stages():
     done = ci("--minutes=0")
     assert set(done.ran) == {"first", "last", "moved", "lint"}
     assert done.table["first"] == "ok (first/file changed)"
-    assert done.table["old"].startswith("not run: unchanged, and needs")
+    assert done.table["old"].startswith("not run: no recent change; needs")
     assert required() == {"lint"}
     assert required("--since", "HEAD~") == {"last", "lint"}
     commit("last", hour=13)
@@ -137,6 +137,7 @@ def test_changes_that_are_not_pushed_select_stages_and_the_budget(monkeypatch):
     assert "pushed changed" in ci("--dry-run").stdout
     commit("docs/tour.md", "README.md", hour=10)
     assert "budget 1200 s" in ci("--dry-run").stdout
+    git("checkout", "-qb", "without-upstream")
     commit("committed", hour=11)
     change("edited")
     change("new")
@@ -191,15 +192,43 @@ def test_only_a_full_pass_on_unchanged_files_counts():
     assert pending() == ["sampled", "edited"]
 
 
-@pytest.mark.parametrize("flags, number", [("alone", signal.SIGINT), ("", signal.SIGTERM)])
+def test_paths_with_a_common_prefix_and_an_exclusion():
+    define(stage("a", paths="a/long/common/prefix/folder :!b"))
+    commit("a/long/common/prefix/folder/file", hour=1)
+    ci("--full")
+    change("a/long/common/prefix/folder/file")
+    assert pending() == ["a"]
+
+
+def test_the_newer_verdict_of_a_merge_counts():
+    define(stage("a"))
+    ci("--full")
+    file = Path(".ci/verdicts")
+    file.write_text("a 0 failed 1 9999-01-01T00:00:00\n=======\n" + file.read_text())
+    assert pending() == ["a"]
+
+
+def test_a_stage_ignores_the_callers_options_and_a_broken_cache(monkeypatch):
+    define(stage("a", "test -z $ARGS"))
+    monkeypatch.setenv("ARGS", "--quick")
+    monkeypatch.setenv("XDG_CACHE_HOME", os.devnull)
+    done = ci("a")
+    assert done.returncode == 0 and "the verdict is not stored" in done.stdout
+
+
+@pytest.mark.parametrize(
+    "flags, number", [("alone", signal.SIGINT), ("", signal.SIGTERM), ("", signal.SIGKILL)]
+)
 def test_an_interrupted_run_ends_its_shard_and_resumes_there(flags, number):
     slow = "test -e began || flock lock sh -c 'touch began; sleep 600'"
     define(stage("a", full=f"true\n  {slow}\n  touch next", flags=flags))
     command = ["env", "--default-signal", "bash", ".ci/run", "--full"]
     with subprocess.Popen(command, start_new_session=True) as process:
         wait_until(Path("began").exists)
+        second = ci("--full")
         os.killpg(process.pid, number)
-        assert process.wait(60) == 130
+        assert process.wait(60) in (130, -signal.SIGKILL)
+    assert second.returncode == 2 and "another run" in second.stderr
     subprocess.run(["flock", "--timeout", "60", "lock", "true"], check=True)
     assert not Path("next").exists()
     assert ci("--full").ran == ["a.2", "a.3"]
