@@ -7,6 +7,9 @@ import sys
 import tempfile
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
+
+from sample import shard
 from spin import errors
 
 # Configurations, as macro definitions. The model has 3 members unless they say otherwise.
@@ -39,13 +42,13 @@ PLANTED = {
 }
 
 
-def check(large: bool, folder: str) -> int:
+def check(large: bool, part: slice, folder: str) -> int:
     """Prints one line for each run, and returns the number of wrong results."""
     model = Path(__file__).resolve().with_suffix(".pml")
     # Partial order reduction gains little, as nearly all state is global.
     cflags = "-DNOREDUCE" + (" -O2 -DCOLLAPSE -DMEMLIM=6000" if large else "")
     wrong = 0
-    for macros in LARGE if large else SMALL:
+    for macros in (LARGE if large else SMALL)[part]:
         found, states = errors(model, macros, folder, cflags)
         verdict = "does not hold" if found else f"{states} states"
         print(f"{model.name}: {macros}: {verdict}", flush=True)
@@ -60,5 +63,7 @@ def check(large: bool, folder: str) -> int:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--large", action="store_true", help="larger configurations (minutes)")
+    parser.add_argument("--shard", type=shard, default="1/1", metavar="K/N", help="every Nth one")
+    args = parser.parse_args()
     with tempfile.TemporaryDirectory() as scratch:
-        sys.exit(check(parser.parse_args().large, scratch) > 0)
+        sys.exit(check(args.large, args.shard, scratch) > 0)
