@@ -49,6 +49,8 @@ def test_tool_header(old: Release, new: Release) -> None:
     generated = [f for name in ("tool", "show", "trace") for f in old.build.glob(f"gen/{name}_*.c")]
     sources = [*old.source.glob("tools/**/*.c"), *generated, f"-I{old.source}/tools"]
     sources += ["-DHOCKET_NVTX=0", "-DHOCKET_USDT=0"]
+    if old.version not in ("0.1", "0.2", "0.3"):  # it calls functions that were never exported
+        sources.append(new.build / "libhocket.a")
     command = new.compile("hocket", *sources, old.api_flag, "-Wno-format-truncation", "-ldl")
     hosts = ["--per-host", 2, "--dealt"] if old.version == "0.1" else ["--hosts", "0 1 0 1"]
     plan = ["plan", "all_reduce", "ring", *hosts]
