@@ -80,7 +80,7 @@ static void settle(void)
         port->ops->release(port, 0);
     MUST(victim->tasks.p2p.peers[FORGER].stored <= HKI_CREDIT_BYTES);
     MUST(victim->tasks.p2p.peers[FORGER].credit_used <= HKI_CREDIT_BYTES);
-    if (!victim->tasks.broken) return;
+    if (!hki_is_broken(&victim->tasks)) return;
     MUST(report->culprit == FORGER);
     MUST(report->status == HK_CORRUPT || report->status == HK_MISMATCH);
 }
@@ -100,7 +100,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     hki_world_set_eager_limit(&world, limits[data[0] % HKI_COUNT(limits)]);
     hki_sim_act(world.sim, FORGER, ignore_all, NULL);
     atomic_store(&world.rank[FORGER].bulletin.sends, 1U);
-    for (size_t at = 1; at + 2 <= size && !world.rank[0].tasks.broken; at += 2) {
+    for (size_t at = 1; at + 2 <= size && !hki_is_broken(&world.rank[0].tasks); at += 2) {
         at += step(data[at], data[at + 1], data + at + 2, size - at - 2);
         settle();
     }

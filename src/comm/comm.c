@@ -152,14 +152,15 @@ static void free_last(hk_comm *comm)
 bool hki_comm_pump(hk_comm *comm)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&comm->engine->lock));
-    const bool leaving = comm->poller.leaving;
-    if ((!comm->tasks.unfinished && !leaving) || comm->tasks.broken) return false;
+    const bool leaving = comm->tasks.teardown != HKI_IN_USE;
+    if ((!comm->tasks.unfinished && !leaving) || hki_is_broken(&comm->tasks)) return false;
     const uint64_t before = comm->engine->progress;
     hki_task_pump(&comm->tasks);
     if (comm->tasks.p2p.open && !hki_stopped(&comm->tasks)) hki_p2p_pump(&comm->tasks);
     if (leaving) hki_p2p_drain(&comm->tasks);
     /* A buffered send does not hold up the last barrier until the next check. */
-    if (comm->tasks.parting && comm->settings.eager_limit) hki_p2p_leave(&comm->tasks);
+    if (comm->tasks.teardown >= HKI_PARTING && comm->settings.eager_limit)
+        hki_p2p_leave(&comm->tasks);
     hki_comm_handle_fault(comm);
     return comm->engine->progress != before;
 }
@@ -187,7 +188,7 @@ static void free_retired(hki_poller *p) { free_last(hki_comm_of(p)); }
 static uint64_t linger_us(hki_poller *p)
 {
     const hk_comm *comm = hki_comm_of(p);
-    if (comm->tasks.broken) return 0;
+    if (hki_is_broken(&comm->tasks)) return 0;
     const bool in_flight = unsent(p) || hki_routes_undelivered(&comm->routes) != UINT32_MAX;
     return in_flight ? comm->settings.timeout_us : 0;
 }
@@ -195,7 +196,7 @@ static uint64_t linger_us(hki_poller *p)
 static void drain(hki_poller *p)
 {
     hk_comm *comm = hki_comm_of(p);
-    if (!comm->settings.eager_limit || comm->tasks.broken) return;
+    if (!comm->settings.eager_limit || hki_is_broken(&comm->tasks)) return;
     hki_p2p_drain(&comm->tasks);
     hki_comm_handle_fault(comm);
 }

@@ -172,16 +172,16 @@ static inline void hki_comm_handle_fault(hk_comm *comm)
 static inline void hki_comm_check(hk_comm *comm, uint64_t now_us)
 {
     comm->failure.clock_offset_us = hki_clock_offset_us();
-    if (HKI_UNLIKELY(comm->tasks.collectives_failed))
-        hki_failure_check_peers(&comm->failure, &comm->tasks, comm->poller.leaving, now_us);
-    hki_failure_check(&comm->failure, &comm->tasks, comm->poller.leaving, now_us);
+    if (HKI_UNLIKELY(hki_has_failed(&comm->tasks)))
+        hki_failure_check_peers(&comm->failure, &comm->tasks, now_us);
+    hki_failure_check(&comm->failure, &comm->tasks, now_us);
     if (comm->tasks.first) hki_failure_record_wait(&comm->failure, &comm->tasks, now_us);
 }
 /* HK_OK, or why it can run no collectives. */
 static inline hk_status hki_comm_status(const hk_comm *comm)
 {
-    return HKI_UNLIKELY(comm->tasks.collectives_failed) ? (hk_status)comm->failure.report.status
-                                                        : HK_OK;
+    return HKI_UNLIKELY(hki_has_failed(&comm->tasks)) ? (hk_status)comm->failure.report.status
+                                                      : HK_OK;
 }
 /* The same before a call. Every 16th also looks at the other ranks, which costs a load or two for
  * each, and a system call with TCP. */
@@ -189,15 +189,15 @@ static inline hk_status hki_comm_poll_failure(hk_comm *comm, uint64_t calls)
 {
     const bool look = calls % 16 == 0 ||
                       atomic_load_explicit(&comm->tasks.aborted, memory_order_relaxed);
-    if (HKI_UNLIKELY(look && !comm->tasks.broken && hki_failure_alarmed(&comm->tasks)))
+    if (HKI_UNLIKELY(look && !hki_is_broken(&comm->tasks) && hki_failure_alarmed(&comm->tasks)))
         hki_comm_check(comm, hki_now_us());
-    if (HKI_UNLIKELY(comm->tasks.collectives_failed)) hki_error_forget(comm);
+    if (HKI_UNLIKELY(hki_has_failed(&comm->tasks))) hki_error_forget(comm);
     return hki_comm_status(comm);
 }
 /* Does anything that can still be sent wait for room in the kernel's buffers? */
 static inline bool hki_comm_unsent(const hk_comm *comm)
 {
-    return !comm->tasks.broken && hki_routes_unsent(&comm->routes);
+    return !hki_is_broken(&comm->tasks) && hki_routes_unsent(&comm->routes);
 }
 /* Implements hk_comm_in_flight. */
 bool hki_comm_in_flight(const hk_comm *);

@@ -9,7 +9,6 @@
 #define LEAVE_THREADS_US 60000u /* of threads: one may destroy the communicators of all */
 #endif
 #define LEFT_ALONE 8    /* communicators, until their memory is given back at once */
-#define TELL_US 800000u /* for ranks on other hosts to hear why a communicator broke */
 #define HEAR_US 200000u /* for those of this one: a launcher ends them once this rank has */
 
 /* ---- The end: what it has sent is taken, what it has called back has returned */
@@ -25,7 +24,7 @@ static bool all_told(void *arg)
 static bool drained(void *arg)
 {
     hk_comm *comm = arg;
-    return comm->tasks.broken ||
+    return hki_is_broken(&comm->tasks) ||
            (!comm->tasks.unfinished && hki_p2p_undrained(&comm->tasks) == UINT32_MAX);
 }
 
@@ -33,7 +32,7 @@ static bool drained(void *arg)
 static bool decided(void *arg)
 {
     const hk_comm *comm = arg;
-    return comm->tasks.broken || !comm->tasks.fault.status;
+    return hki_is_broken(&comm->tasks) || !comm->tasks.fault.status;
 }
 
 static bool called_back(void *arg) { return !((const hk_comm *)arg)->tasks.calls; }
@@ -58,14 +57,14 @@ static bool acknowledged(void *arg)
 static bool delivered(void *arg)
 {
     const hk_comm *comm = arg;
-    return comm->tasks.broken || acknowledged(arg);
+    return hki_is_broken(&comm->tasks) || acknowledged(arg);
 }
 
 /* A completed barrier proves delivery. Without it, wait for the acknowledgements: a closed socket
  * answers the peer's next byte with a reset, which discards the data in flight. */
 static void deliver(hk_comm *comm)
 {
-    comm->tasks.parting = true;
+    hki_advance_teardown(&comm->tasks, HKI_PARTING);
     if (!hki_engine_wait(comm->engine, delivered, comm, hki_now_us() + comm->settings.timeout_us))
         hki_failure_not_drained(&comm->failure, &comm->tasks, hki_now_us());
 }
@@ -86,18 +85,18 @@ static void leave_together(hk_comm *comm)
     hk_request *t = e ? hki_collective_new(tasks, e, NULL, NULL, 0, 0) : NULL;
     if (!t) return;                             /* without memory it leaves at once */
     const bool was_delivered = delivered(comm); /* the barrier's own messages need not arrive */
-    tasks->parting = true;
-    tasks->alone = comes_last(&comm->routes);
+    const bool is_last = comes_last(&comm->routes);
+    hki_advance_teardown(tasks, is_last ? HKI_ALONE : HKI_PARTING);
     hki_task_submit(tasks, t);
     const uint64_t most_us = engine->thread_group ? LEAVE_THREADS_US : LEAVE_US,
-                   limit_us = tasks->alone ? 0 : most_us >> hki_min(engine->left_alone / 4, 20);
+                   limit_us = is_last ? 0 : most_us >> hki_min(engine->left_alone / 4, 20);
     const bool together = hki_engine_wait(engine, drained, comm, hki_now_us() + limit_us) &&
-                          !tasks->alone;
+                          tasks->teardown != HKI_ALONE;
     if (!decided(comm)) hki_engine_wait(engine, decided, comm, UINT64_MAX);
     /* The waits become shorter even if only every second one is in vain. */
     engine->left_alone = together ? engine->left_alone - !!engine->left_alone
                                   : engine->left_alone + 2;
-    if (tasks->collectives_failed || together) return;
+    if (hki_has_failed(tasks) || together) return;
     hki_tasks_fail(tasks, HK_PEER_LEFT);
     if (engine->left_alone <= 2 * LEFT_ALONE)
         atomic_store(&comm->routes.bulletin->state, HKI_RANK_LEFT);
@@ -108,11 +107,11 @@ static void leave_together(hk_comm *comm)
  * any other. Callbacks have no time limit, and may have issued more operations. */
 static void drain(hk_comm *comm)
 {
-    comm->poller.leaving = true;
+    hki_advance_teardown(&comm->tasks, HKI_DRAINING);
     for (hk_request *t = comm->tasks.first; t; t = t->next)
         t->record.awaited_us = HKI_AWAITED_NOW;
     do {
-        if (!comm->tasks.broken &&
+        if (!hki_is_broken(&comm->tasks) &&
             !hki_engine_wait(comm->engine, drained, comm, hki_now_us() + comm->settings.timeout_us))
             hki_failure_not_drained(&comm->failure, &comm->tasks, hki_now_us());
         if (comm->tasks.calls) hki_engine_wait(comm->engine, called_back, comm, UINT64_MAX);
@@ -122,14 +121,14 @@ static void drain(hk_comm *comm)
     if (!decided(comm)) hki_engine_wait(comm->engine, decided, comm, UINT64_MAX);
     if (comm->failure.isolated) return deliver(comm);
     const bool was_used = comm->tasks.seq || comm->tasks.p2p.next_id;
-    if (!comm->tasks.collectives_failed && was_used && comm->routes.shape.ranks > 1)
+    if (!hki_has_failed(&comm->tasks) && was_used && comm->routes.shape.ranks > 1)
         leave_together(comm);
-    if (comm->tasks.collectives_failed && !comm->tasks.broken) {
+    if (comm->tasks.health == HKI_COLLECTIVES_FAILED) {
         deliver(comm);
         hki_comm_break(comm);
     }
-    if (comm->tasks.broken && comm->routes.remote)
-        hki_engine_wait(comm->engine, all_told, comm, hki_now_us() + TELL_US);
+    if (hki_is_broken(&comm->tasks) && comm->routes.remote)
+        hki_engine_wait(comm->engine, all_told, comm, hki_now_us() + HKI_REPORT_US);
 }
 
 /* Nothing else is left that knows it when the ranks meet again. */
@@ -146,7 +145,9 @@ hk_status hki_comm_destroy(hk_comm *comm)
 {
     hki_engine *e = comm->engine;
     hki_lock_take(&e->lock);
+    e->draining++;
     drain(comm);
+    e->draining--;
     const bool isolated = comm->failure.isolated, recovered = comm->recovered;
     if (!isolated) remember_who_was_lost(&comm->routes);
     const hk_status status = hki_comm_status(comm);
@@ -184,7 +185,7 @@ static bool collectives_drained(void *arg)
 {
     const hk_comm *comm = arg;
     const hki_routes *routes = &comm->routes;
-    for (uint32_t c = 0; c < HKI_CHANNELS && !comm->tasks.collectives_failed; c++)
+    for (uint32_t c = 0; c < HKI_CHANNELS && !hki_has_failed(&comm->tasks); c++)
         for (uint32_t r = 0; r < routes->shape.ranks; r++)
             if (r != routes->shape.rank && routes->port[c]->ops->unread(routes->port[c], r) &&
                 !hki_peer_gone(routes, r, hki_now_us()))
@@ -195,7 +196,7 @@ static bool collectives_drained(void *arg)
 /* The data of an unfinished collective may never be taken. */
 static bool can_drain(const hk_comm *comm)
 {
-    return !comm->tasks.broken && hki_tasks_finished(&comm->tasks) == comm->tasks.seq;
+    return !hki_is_broken(&comm->tasks) && hki_tasks_finished(&comm->tasks) == comm->tasks.seq;
 }
 
 void hki_comm_leave(hk_comm *comm)
@@ -231,7 +232,7 @@ static bool all_told_everywhere(void *arg)
 {
     bool told = true;
     for (hki_poller *p = ((const hki_engine *)arg)->pollers; p; p = p->next)
-        if (hki_comm_of(p)->tasks.broken) told &= all_told(hki_comm_of(p));
+        if (hki_is_broken(&hki_comm_of(p)->tasks)) told &= all_told(hki_comm_of(p));
     return told;
 }
 
@@ -266,10 +267,10 @@ void hki_fail(const char *reason)
     if (!e) return;
     hki_lock_take(&e->lock);
     hki_recorder_exiting(&e->recorder);
-    hki_engine_wait(e, drained_everywhere, e, hki_now_us() + TELL_US);
+    hki_engine_wait(e, drained_everywhere, e, hki_now_us() + HKI_REPORT_US);
     for (hki_poller *p = e->pollers; p; p = p->next)
         hki_failure_end(&hki_comm_of(p)->failure, &hki_comm_of(p)->tasks, reason);
-    hki_engine_wait(e, all_told_everywhere, e, hki_now_us() + TELL_US);
+    hki_engine_wait(e, all_told_everywhere, e, hki_now_us() + HKI_REPORT_US);
     hki_engine_wait(e, all_heard_here, e, hki_now_us() + HEAR_US);
     hki_lock_give(&e->lock);
     hki_engine_put(e);

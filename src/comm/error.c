@@ -34,9 +34,9 @@ void hki_error_forget(const hk_comm *comm)
 const char *hki_last_error(const hk_comm *comm)
 {
     if (!comm || comm->engine->generation != hki_fork_generation()) return thread_error;
-    if (comm->tasks.broken) return comm->failure.text;
+    if (hki_is_broken(&comm->tasks)) return comm->failure.text;
     if (complaint_of == comm) return complaint;
-    return comm->tasks.collectives_failed ? comm->failure.text : "";
+    return hki_has_failed(&comm->tasks) ? comm->failure.text : "";
 }
 
 hk_status hki_error_lost_peer(hk_comm *comm, const hki_signature *call, uint64_t seq, uint32_t peer)

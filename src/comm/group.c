@@ -21,9 +21,9 @@ hk_status hki_group_start(hk_comm *comm)
 
 static bool has_failed(const hki_tasks *tasks, const hki_group *g)
 {
-    for (const hk_request *t = g->first; t && tasks->collectives_failed; t = t->queue)
+    for (const hk_request *t = g->first; t && hki_has_failed(tasks); t = t->queue)
         if (t->kind == HKI_TASK_COLLECTIVE) return true;
-    return tasks->broken;
+    return hki_is_broken(tasks);
 }
 
 /* All collected calls become members of one group task, and are submitted together. */

@@ -52,7 +52,7 @@ static hk_status admit(hk_comm *comm, hk_request *t, bool on_its_own)
     if (!hki_progress_start(comm->engine))
         return hki_refuse(
             t, hki_error(comm, HK_SYSTEM, "cannot start the progress thread: check `ulimit -u`"));
-    return comm->tasks.broken ? hki_refuse(t, hki_comm_status(comm)) : HK_OK;
+    return hki_is_broken(&comm->tasks) ? hki_refuse(t, hki_comm_status(comm)) : HK_OK;
 }
 
 /* If a wait is about to follow, messages are left to it so that they can travel together: a
@@ -127,7 +127,7 @@ hk_status hki_issue_p2p(hk_comm *comm, const hki_signature *call, const void *in
                         hk_request **request)
 {
     if (HKI_UNLIKELY(hki_comm_status(comm))) {
-        if (comm->tasks.broken) return hki_comm_status(comm);
+        if (hki_is_broken(&comm->tasks)) return hki_comm_status(comm);
         if (call->op == HKI_SEND && hki_p2p_lost(&comm->tasks.p2p, (uint32_t)call->root))
             return hki_error_lost_peer(comm, call, comm->tasks.p2p.next_id + 1,
                                        (uint32_t)call->root);
@@ -148,7 +148,7 @@ hk_status hki_issue_p2p(hk_comm *comm, const hki_signature *call, const void *in
 static hk_status run_collective(hk_comm *comm, const hki_call *c, const void *in, void *out)
 {
     char error[160];
-    if (!comm->tasks.broken && hki_failure_alarmed(&comm->tasks))
+    if (!hki_is_broken(&comm->tasks) && hki_failure_alarmed(&comm->tasks))
         hki_comm_check(comm, hki_now_us());
     hk_status status = hki_comm_status(comm);
     if (status) return status;

@@ -36,7 +36,7 @@ hk_status hki_request_collect(hk_request **request)
     hk_request *t = *request;
     HKI_DEBUG_ASSERT(hki_task_over(t) && t->held);
     const hk_status status = t->status;
-    if (HKI_UNLIKELY(status) && !t->tasks->broken) explain(t);
+    if (HKI_UNLIKELY(status) && !hki_is_broken(t->tasks)) explain(t);
     *request = NULL;
     hki_task_recycle(t);
     return status;

@@ -58,7 +58,6 @@ typedef struct hki_poller_ops {
 struct hki_poller {
     const hki_poller_ops *ops;
     hki_poller *next;
-    bool leaving; /* it waits for peers that do not always ring the bell for it */
 };
 
 /* A user's function that is due. Whoever drives the engine runs it, without the lock. */
@@ -80,6 +79,7 @@ typedef struct hki_engine {
     int bell, epoll, fd_listener;
     char bell_name[32];
     hki_end *ends;       /* of the control plane and transports, once a peer is remote */
+    uint32_t draining;   /* communicators that are being destroyed */
     bool paced;          /* something waits for the rate limit */
     bool polls_gpu;      /* something waits for a GPU event, which wakes nobody */
     bool recheck;        /* a peer is silent: check again when the wait ends, to log its return */

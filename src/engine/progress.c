@@ -4,12 +4,12 @@
  * waiting threads of this process. */
 #include "engine/engine.h"
 
+#include "net/control/intervals.h"
 #include "os/os.h"
 
 /* Every LIVES_US some processes are looked at: all, if they are no more than LIVES_AT_ONCE, and all
  * within LIVES_TURNS. */
 #define LIVES_US 45000
-#define CHECK_US 50000 /* between two checks of those who wait, if nothing calls for one */
 #define LIVES_TURNS 4
 #define LIVES_AT_ONCE 8
 
@@ -69,7 +69,7 @@ static void look_after_lives(hki_engine *e, uint64_t now_us)
 void hki_engine_check(hki_engine *e, uint64_t now_us)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
-    e->check_us = now_us + CHECK_US;
+    e->check_us = now_us + HKI_CHECK_US;
     look_after_lives(e, now_us);
     for (hki_poller *p = e->pollers; p; p = p->next)
         p->ops->check(p, now_us);

@@ -52,19 +52,12 @@ void hki_set_spins(hki_engine *e)
 }
 
 /* A rank that leaves waits until its last message was received. The other rank does not always ring
- * the bell for this, so it looks by itself, more and more rarely. */
-static bool somebody_leaves(const hki_engine *e)
-{
-    for (const hki_poller *p = e->pollers; p; p = p->next)
-        if (p->leaving) return true;
-    return false;
-}
-
-/* sleeps: so many before this one were in vain. */
+ * the bell for this, so it looks by itself, more and more rarely.
+ * sleeps: so many before this one were in vain. */
 static uint32_t slice_ms(const hki_engine *e, uint32_t sleeps, uint64_t give_up_us, uint64_t now)
 {
     if (give_up_us <= now) return 0;
-    const uint32_t most = e->paced ? 1 : somebody_leaves(e) ? sleeps + 1 : SLICE_MS;
+    const uint32_t most = e->paced ? 1 : e->draining ? sleeps + 1 : SLICE_MS;
     return (uint32_t)hki_min(hki_min(most, SLICE_MS), (give_up_us - now) / 1000 + 1);
 }
 

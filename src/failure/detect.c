@@ -10,12 +10,8 @@
 
 #define WATCH_US 50000 /* between two looks at ranks on other hosts that nobody here waits for */
 #define WATCHED 64     /* such ranks at most: each takes a connection */
-/* Who waits for longer says so again every 200 to 250 ms. Who does not may compute, and watch
- * nobody. */
-#define SAYS_AGAIN_US 250000
 #define BACKLOG_FROM 1024 /* unfinished tasks ahead of one that counts as backlog */
-#define LONG_QUEUE 16 /* unfinished tasks above which the cost of a check is limited */
-#define LONG_QUEUE_MAX_US 150000 /* between two checks of such a queue */
+#define LONG_QUEUE 16     /* unfinished tasks above which the cost of a check is limited */
 
 static void compare_histories(hki_tasks *tasks)
 {
@@ -31,7 +27,7 @@ static bool look_after(hki_failure *f, hki_tasks *tasks, const hk_request *t, ui
                        uint64_t now_us)
 {
     if (rank >= tasks->routes->shape.ranks || rank == tasks->routes->shape.rank) return true;
-    if (tasks->collectives_failed) return true; /* see hki_failure_check_peers */
+    if (hki_has_failed(tasks)) return true; /* see hki_failure_check_peers */
     const hk_status gone = hki_peer_gone(tasks->routes, rank, now_us);
     if (!gone || (gone == HK_PEER_LOST && !hki_failure_settled(f, now_us))) return true;
     if (!hki_failure_accept(f, tasks, now_us)) hki_failure_break(f, tasks, gone, rank, t, now_us);
@@ -211,7 +207,7 @@ static bool check_is_due(hki_failure *f, const hki_tasks *tasks, uint64_t now_us
 {
     if (tasks->unfinished <= LONG_QUEUE || tasks->fault.status) return true;
     if (now_us < f->next_check_us && !hki_failure_alarmed(tasks)) return false;
-    f->next_check_us = now_us + hki_min(1000 + 2 * tasks->unfinished, LONG_QUEUE_MAX_US);
+    f->next_check_us = now_us + hki_min(1000 + 2 * tasks->unfinished, HKI_LONG_QUEUE_CHECK_US);
     return true;
 }
 
@@ -228,7 +224,7 @@ void hki_failure_watch(hki_failure *f, const hki_tasks *tasks, uint64_t now_us)
         const uint32_t rank = (routes->shape.rank + k) % routes->shape.ranks;
         if (hki_routes_local(routes, rank) || remote->ops->gone(remote, rank, now_us)) continue;
         watched++;
-        if (now_us < remote->ops->waits(remote, rank, now_us, &waiting_for) + SAYS_AGAIN_US)
+        if (now_us < remote->ops->waits(remote, rank, now_us, &waiting_for) + HKI_WAIT_VALID_US)
             f->watched = watched;
     }
 }
@@ -249,7 +245,7 @@ static void part(hki_tasks *tasks, uint64_t now_us)
     const uint32_t rank = tasks->first ? hki_failure_waited_for(tasks->first) : UINT32_MAX;
     if (rank >= tasks->routes->shape.ranks) return;
     if (!hki_peer_gone(tasks->routes, rank, now_us)) return;
-    tasks->alone = true;
+    hki_advance_teardown(tasks, HKI_ALONE);
     hki_tasks_fail(tasks, HK_PEER_LEFT);
 }
 
@@ -267,10 +263,10 @@ static void await_delivery(hki_failure *f, hki_tasks *tasks, uint32_t rank, uint
     check_heartbeats(f, tasks, rank, now_us);
 }
 
-void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t now_us)
+void hki_failure_check(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
-    if (tasks->broken || !check_is_due(f, tasks, now_us)) return;
+    if (hki_is_broken(tasks) || !check_is_due(f, tasks, now_us)) return;
     if (atomic_load(&tasks->aborted) || (f->parent_aborted && atomic_load(f->parent_aborted))) {
         hki_failure_break(f, tasks, HK_ABORTED, tasks->routes->shape.rank, tasks->first, now_us);
         return;
@@ -281,13 +277,14 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
     if (hki_failure_accept(f, tasks, now_us) || hki_failure_check_transport(f, tasks, now_us))
         return;
     hki_heartbeat_recheck(tasks, now_us);
-    if (!tasks->collectives_failed) compare_histories(tasks);
+    if (!hki_has_failed(tasks)) compare_histories(tasks);
+    const bool leaving = tasks->teardown >= HKI_DRAINING;
     if (leaving) hki_p2p_leave(tasks);
     if (tasks->fault.status) {
         hki_failure_handle(f, tasks, now_us);
         return;
     }
-    if (tasks->parting) {
+    if (tasks->teardown >= HKI_PARTING) {
         part(tasks, now_us);
         await_delivery(f, tasks, hki_routes_undelivered(tasks->routes), now_us);
         return;
@@ -300,8 +297,8 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
         return;
     }
     check_heartbeats(f, tasks, undrained, now_us);
-    if (tasks->broken) return;
-    if (!tasks->collectives_failed) {
+    if (hki_is_broken(tasks)) return;
+    if (!hki_has_failed(tasks)) {
         const uint32_t missing = hki_failure_missing_peer(f, tasks, now_us);
         if (!look_after(f, tasks, tasks->first, missing, now_us)) return;
         hki_failure_watch(f, tasks, now_us);
@@ -312,8 +309,8 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t 
 
 void hki_failure_not_drained(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
 {
-    const uint32_t reader = tasks->parting ? hki_routes_undelivered(tasks->routes)
-                                           : hki_p2p_undrained(tasks);
+    const uint32_t reader = tasks->teardown >= HKI_PARTING ? hki_routes_undelivered(tasks->routes)
+                                                           : hki_p2p_undrained(tasks);
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     if (hki_failure_accept(f, tasks, now_us)) return;
     hki_failure_break(f, tasks, HK_TIMEOUT,
@@ -327,5 +324,5 @@ bool hki_failure_alarmed(const hki_tasks *tasks)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     return atomic_load_explicit(&tasks->aborted, memory_order_relaxed) ||
-           (!tasks->collectives_failed && hki_routes_alarmed(tasks->routes));
+           (!hki_has_failed(tasks) && hki_routes_alarmed(tasks->routes));
 }

@@ -47,7 +47,7 @@ static exit_kind classify(const hki_failure *f, const hki_tasks *tasks, uint32_t
     }
     const int32_t status = exit_status(tasks->routes, rank);
     if (status) return status == -1 ? CLEAN : CRASH;
-    if (tasks->parting) return UNKNOWN; /* its goodbye may have been lost */
+    if (tasks->teardown >= HKI_PARTING) return UNKNOWN; /* its goodbye may have been lost */
     if (f->silence_us) return CRASH;    /* fail-fast */
     /* Another machine sees no exit status. There a process has crashed if a stream ends without
      * an announcement. A reset proves nothing: after an outage it discards the announcement. */
@@ -165,7 +165,7 @@ static uint64_t finished_in(const hki_failure_report *n)
 bool hki_failure_defers(hki_failure *f, const hki_tasks *tasks, uint64_t now_us)
 {
     hki_failure_report n;
-    if (tasks->collectives_failed || tasks->fault.status || f->isolated) return false;
+    if (hki_has_failed(tasks) || tasks->fault.status || f->isolated) return false;
     const uint64_t seq = hki_tasks_finished(tasks) + 1;
     /* HK_SCOPE_PEER also spares one that is yet to be called: in Gloo its sender would wait. */
     if (seq > tasks->seq && !atomic_load(&tasks->routes->bulletin->keeps_p2p)) return false;

@@ -11,7 +11,7 @@
 #include "failure/text.h"
 #include "task/payload.h"
 
-/* Why a communicator broke; valid once tasks->collectives_failed is set. */
+/* Why a communicator broke; valid once hki_has_failed. */
 typedef struct hki_failure {
     uint64_t silence_us; /* after which a rank that is stopped or unreachable is lost; 0: never */
     uint64_t lost_us;    /* when a lost rank was noticed first; 0: none was */
@@ -42,9 +42,8 @@ static inline uint32_t hki_failure_waited_for(const hk_request *t)
 
 /* ---- detect.c */
 /* Looks after time limits, dead peers, reports of other ranks and calls that differ; warns of
- * stalls. leaving: this rank calls nothing more, and waits until the others have taken what it
- * sent. */
-void hki_failure_check(hki_failure *, hki_tasks *, bool leaving, uint64_t now_us);
+ * stalls. */
+void hki_failure_check(hki_failure *, hki_tasks *, uint64_t now_us);
 /* The communicator could not end within its time limit: others have not taken what this rank sent.
  * Breaks it because of the rank that holds them up. */
 void hki_failure_not_drained(hki_failure *, hki_tasks *, uint64_t now_us);
@@ -104,7 +103,7 @@ void hki_failure_check_receivers(hki_failure *, hki_tasks *, hki_op, uint32_t ro
                                  const size_t *counts);
 /* Once only collectives have failed, this fails the sends and receives whose peers are gone.
  * hki_failure_check follows, with the same arguments. */
-void hki_failure_check_peers(hki_failure *, hki_tasks *, bool leaving, uint64_t now_us);
+void hki_failure_check_peers(hki_failure *, hki_tasks *, uint64_t now_us);
 /* Describes why such a call has failed, and returns its status. */
 hk_status hki_failure_peer_text(const hki_failure *, const hki_tasks *, const hki_signature *,
                                 uint64_t seq, uint32_t peer, char out[HKI_TEXT]);

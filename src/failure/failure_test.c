@@ -145,8 +145,8 @@ static int start_with(const hki_routes *given)
     receive->timeout_us = LIMIT_US;
     receive->held = true;
     hki_task_submit(&tasks, receive);
-    hki_failure_check(&failure, &tasks, false, BEGIN_US);
-    return tasks.broken;
+    hki_failure_check(&failure, &tasks, BEGIN_US);
+    return hki_is_broken(&tasks);
 }
 
 static int start(void **state) { return start_with(&routes); }
@@ -163,15 +163,15 @@ static int end(void **state)
 
 static void expect_intact_at(uint64_t now_us)
 {
-    hki_failure_check(&failure, &tasks, false, now_us);
-    assert_false(tasks.broken);
+    hki_failure_check(&failure, &tasks, now_us);
+    assert_false(hki_is_broken(&tasks));
 }
 
 /* The receive has ended with that status. The other ranks are told why, and the caller in a
  * sentence that has `text` in it. */
 static void expect_broken(hk_status status, uint32_t culprit, const char *text)
 {
-    assert_true(tasks.broken);
+    assert_true(hki_is_broken(&tasks));
     assert_true(receive->finished);
     assert_int_equal(receive->status, status);
     assert_int_equal(others.told.status, status);
@@ -183,7 +183,7 @@ static void a_time_limit_blames_who_does_not_wait(void **state)
 {
     others.waits_for[1] = 2;
     expect_intact_at(BEGIN_US + LIMIT_US - 1);
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + LIMIT_US);
+    hki_failure_check(&failure, &tasks, BEGIN_US + LIMIT_US);
     expect_broken(HK_TIMEOUT, 2, "recv #1 f32[10] from rank 1 has waited 1.0 s for rank 2");
 }
 
@@ -194,7 +194,7 @@ static void a_circle_of_waiting_blames_who_is_absent(void **state)
     others.known = 9;
     others.calls[0] = others.calls[1] = tasks.seq = 6;
     others.calls[2] = 5;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + LIMIT_US);
+    hki_failure_check(&failure, &tasks, BEGIN_US + LIMIT_US);
     expect_broken(HK_TIMEOUT, 2, "recv #1 f32[10] from rank 1 has waited 1.0 s for rank 2");
 }
 
@@ -205,7 +205,7 @@ static void a_circle_of_waiting_blames_who_is_silent(void **state)
     others.waits_for[2] = 1;
     others.silent_us[1] = 200000;
     others.silent_us[2] = 50000;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + LIMIT_US);
+    hki_failure_check(&failure, &tasks, BEGIN_US + LIMIT_US);
     expect_broken(HK_TIMEOUT, 1, "recv #1 f32[10] from rank 1 has waited 1.0 s for rank 1");
 }
 
@@ -217,7 +217,7 @@ static void a_stall_names_who_does_not_wait(void **state)
     assert_true(file && dup2(fileno(file), STDERR_FILENO) >= 0);
     others.waits_for[1] = 2;
     receive->next_stall_us = BEGIN_US + 1;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 1);
     hki_task_finish(receive, HK_OK);
     dup2(error, STDERR_FILENO);
     close(error);
@@ -237,7 +237,7 @@ static void a_dead_rank_is_noticed_before_the_limit(void **state)
     others.presence[1] = HKI_DIED;
     expect_intact_at(BEGIN_US + 2); /* others may have died with it */
     others.presence[2] = HKI_DIED;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 2 + SETTLE_US);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 2 + SETTLE_US);
     expect_broken(HK_PEER_LOST, 1,
                   "rank 1 (host b, pid 71) died; noticed by rank 0 in recv #1 f32[10] from rank 1. "
                   "Lost in the same way: rank 2 (host c, pid 72)");
@@ -251,7 +251,7 @@ static void silent(hki_presence presence, const char *text)
     others.presence[2] = presence;
     others.since_us = BEGIN_US;
     expect_intact_at(BEGIN_US + failure.silence_us - 1);
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + failure.silence_us);
+    hki_failure_check(&failure, &tasks, BEGIN_US + failure.silence_us);
     expect_broken(HK_PEER_LOST, 2, text);
 }
 
@@ -280,9 +280,10 @@ static void destroy_waits_for_the_heartbeat_timeout(void **state)
     others.presence[2] = HKI_STOPPED;
     others.since_us = BEGIN_US;
     receive->timeout_us = 10 * LIMIT_US;
-    hki_failure_check(&failure, &tasks, true, BEGIN_US + failure.silence_us - 1);
-    assert_false(tasks.broken);
-    hki_failure_check(&failure, &tasks, true, BEGIN_US + failure.silence_us);
+    hki_advance_teardown(&tasks, HKI_DRAINING);
+    hki_failure_check(&failure, &tasks, BEGIN_US + failure.silence_us - 1);
+    assert_false(hki_is_broken(&tasks));
+    hki_failure_check(&failure, &tasks, BEGIN_US + failure.silence_us);
     expect_broken(HK_PEER_LOST, 2, "rank 2 (host c, pid 72) is stopped");
     tasks.routes = &routes;
 }
@@ -303,7 +304,7 @@ static void a_rank_that_has_finished_can_be_missed(void **state)
     others.presence[2] = HKI_UNREACHABLE;
     expect_intact_at(BEGIN_US + failure.silence_us);
     others.presence[1] = HKI_UNREACHABLE;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + failure.silence_us);
+    hki_failure_check(&failure, &tasks, BEGIN_US + failure.silence_us);
     expect_broken(HK_PEER_LOST, 1, "rank 1 (host b, pid 71) is not reachable from rank 0");
 }
 
@@ -332,7 +333,7 @@ static void a_debugger_may_stop_a_rank(void **state)
     others.presence[1] = HKI_STOPPED;
     others.since_us = BEGIN_US;
     expect_intact_at(BEGIN_US + LIMIT_US - 1);
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + LIMIT_US);
+    hki_failure_check(&failure, &tasks, BEGIN_US + LIMIT_US);
     expect_broken(HK_TIMEOUT, 1, "for rank 1 (host b, pid 71), which is stopped");
 }
 
@@ -340,7 +341,7 @@ static void the_report_of_another_rank_comes_first(void **state)
 {
     others.gone[1] = HK_PEER_LEFT;
     others.failed = (hki_failure_report){.status = HK_ABORTED, .culprit = 2};
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + LIMIT_US);
+    hki_failure_check(&failure, &tasks, BEGIN_US + LIMIT_US);
     expect_broken(HK_ABORTED, 2, "aborted by rank 2");
 }
 
@@ -357,7 +358,7 @@ static void a_report_is_deferred_for_a_finished_collective(void **state)
     memcpy(others.failed.body, &c, sizeof c);
     expect_intact_at(BEGIN_US + 1);
     expect_intact_at(BEGIN_US + DEFER_US);
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + DEFER_US + 1);
+    hki_failure_check(&failure, &tasks, BEGIN_US + DEFER_US + 1);
     expect_broken(HK_PEER_LEFT, 2, "rank 2 (host c, pid 72) has left");
 }
 
@@ -372,8 +373,8 @@ static void who_cannot_end_listens_first(void **state)
 static void others_may_lose_this_rank(void **state)
 {
     others.failed = (hki_failure_report){.status = HK_PEER_LOST};
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1 + SETTLE_US);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 1);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 1 + SETTLE_US);
     expect_broken(HK_PEER_LOST, 0, "rank 0 (host a, pid 70) ");
 }
 
@@ -403,8 +404,8 @@ static void who_is_lost_is_so_in_all_its_communicators(void **state)
     hki_poller another = {.ops = &listens};
     hki_poller_add(tasks.engine, &another);
     others.failed = not_reached();
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1 + SETTLE_US);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 1);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 1 + SETTLE_US);
     hki_poller_remove(tasks.engine, &another);
     expect_broken(HK_PEER_LOST, 0, NOT_REACHED "; noticed by rank 2");
     assert_int_equal(heard.lost, 900);
@@ -423,8 +424,8 @@ static void a_group_with_a_lost_rank_is_broken(void **state)
     const hki_failure its = {.report = not_reached()};
     hki_tasks parent = {.routes = &routes};
     hki_failure_inherit(&failure, &tasks, &its, &parent);
-    assert_false(tasks.broken);
-    parent.broken = parent.collectives_failed = true;
+    assert_false(hki_is_broken(&tasks));
+    hki_advance_health(&parent, HKI_ALL_FAILED);
     hki_failure_inherit(&failure, &tasks, &its, &parent);
     expect_broken(HK_PEER_LOST, 0, NOT_REACHED "; noticed by rank 2");
 }
@@ -447,10 +448,10 @@ static void every_rank_is_watched_by_one_that_waits(void **state)
         peer[r].group = r;
     others.waits_for[1] = 0; /* so it watches rank 2 */
     for (uint64_t k = 1; k < 9; k++)
-        hki_failure_check(&failure, &tasks, false, BEGIN_US + k * LIMIT_US / 10);
+        hki_failure_check(&failure, &tasks, BEGIN_US + k * LIMIT_US / 10);
     assert_int_equal(others.watched[2], 0);
     others.silent_us[1] = 300000; /* it may compute since */
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + LIMIT_US - 1);
+    hki_failure_check(&failure, &tasks, BEGIN_US + LIMIT_US - 1);
     assert_true(others.watched[2] > 0);
     hki_tasks_fail(&tasks, HK_ABORTED); /* the receive */
     tasks.routes = &routes;
@@ -464,8 +465,8 @@ static void a_death_concerns_who_waits_for_another(void **state)
     finish_all_calls();
     expect_intact_at(BEGIN_US + 1);
     tasks.p2p.open = 1;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 2);
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 2 + SETTLE_US);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 2);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 2 + SETTLE_US);
     expect_broken(HK_PEER_LOST, 2, "noticed by rank 0 in recv #1 f32[10] from rank 1");
 }
 
@@ -476,7 +477,7 @@ static void the_report_of_a_death_concerns_everybody(void **state)
     finish_all_calls();
     others.failed = (hki_failure_report){.status = HK_PEER_LOST, .culprit = 2};
     memcpy(others.failed.body, &c, sizeof c);
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 1);
     expect_broken(HK_PEER_LOST, 2, "rank 2 (host c, pid 72) died; noticed by rank 1");
 }
 
@@ -487,7 +488,7 @@ static void others_learn_what_the_first_operation_waits_for(void **state)
     later->peer = 2;
     later->timeout_us = LIMIT_US;
     hki_task_submit(&tasks, later);
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 1);
     assert_int_equal(atomic_load(&bulletin.activity.waiting_for), 1);
     hki_tasks_fail(&tasks, HK_ABORTED);
 }
@@ -509,7 +510,7 @@ static void the_first_call_that_differs_is_named(void **state)
     all_enter(9, 9);
     expect_intact_at(BEGIN_US + 1);
     others.differs = 7;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 2);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 2);
     expect_broken(HK_MISMATCH, 1, BOTH_CALLS);
 }
 
@@ -517,7 +518,7 @@ static void a_third_call_is_named_too(void **state)
 {
     all_enter(7, 7);
     others.differs = others.differs_again = 7;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 1);
     expect_broken(HK_MISMATCH, 1,
                   "rank 0 (host a, pid 70): all_reduce #7 f32[10] sum; rank 1 (host b, pid 71): "
                   "f64[10] sum; rank 2 (host c, pid 72): i32[10] sum. They differ in type.");
@@ -528,7 +529,7 @@ static void who_leaves_before_a_call_is_named(void **state)
 {
     all_enter(7, 7);
     others.leaves = 7;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 1);
     expect_broken(HK_PEER_LEFT, 1,
                   "rank 1 (host b, pid 71) has left (destroyed its communicator); ranks 0, 2 still "
                   "need it in all_reduce #7 f32[10] sum");
@@ -542,7 +543,7 @@ static void a_later_call_shows_a_difference(void **state)
     others.differs = 7;
     expect_intact_at(BEGIN_US + 1);
     others.known = 2;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 2);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 2);
     expect_broken(HK_MISMATCH, 1, BOTH_CALLS);
 }
 
@@ -551,7 +552,7 @@ static void one_known_call_is_enough(void **state)
 {
     all_enter(7, 1);
     others.differs = 7;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 1);
     expect_broken(HK_MISMATCH, 1, BOTH_CALLS);
 }
 
@@ -562,7 +563,7 @@ static void a_report_waits_for_the_calls_of_all_ranks(void **state)
     others.calls[2] = 6;
     expect_intact_at(BEGIN_US + 1);
     others.calls[2] = 7;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 2);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 2);
     expect_broken(HK_MISMATCH, 1, BOTH_CALLS);
 }
 
@@ -579,7 +580,7 @@ static void counts_differ_only_in_the_same_call(void **state)
     tasks.fault = (hki_fault){.status = HK_MISMATCH, .culprit = 2, .task = &t};
     expect_intact_at(BEGIN_US + 1);
     others.calls[2] = 7;
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 2);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 2);
     expect_broken(HK_MISMATCH, 2, "rank 2 sends 5 elements to rank 0, which expects 6");
 }
 
@@ -589,7 +590,7 @@ static void a_report_does_not_wait_for_long(void **state)
     others.differs = 7;
     others.calls[2] = 6;
     expect_intact_at(BEGIN_US + 1);
-    hki_failure_check(&failure, &tasks, false, BEGIN_US + 1000001);
+    hki_failure_check(&failure, &tasks, BEGIN_US + 1000001);
     expect_broken(HK_MISMATCH, 1, "rank 0 (host a, pid 70): all_reduce #7 f32[10] sum; rank 1 (");
 }
 

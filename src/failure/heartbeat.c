@@ -73,7 +73,7 @@ uint32_t hki_heartbeat_check(const hki_failure *f, hki_tasks *tasks, uint32_t un
             if (!unreachable) unreachable = memset(&storage, 0, sizeof storage);
             hki_rank_set_add(unreachable, r);
         }
-        if (r != undrained && (tasks->parting || !is_needed(tasks, r))) continue;
+        if (r != undrained && (tasks->teardown >= HKI_PARTING || !is_needed(tasks, r))) continue;
         if (f->silence_us && now_us >= since_us + f->silence_us)
             lost = (uint32_t)hki_min(lost, r);
         else if (now_us >= since_us + SUSPECT_US && !routes->peers[r]->suspected_us && !f->isolated)

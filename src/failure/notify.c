@@ -11,7 +11,7 @@
 #include <string.h>
 
 /* For all ranks to make their call and to tell it, once calls are known to differ. */
-#define TELL_US 1000000
+#define MISMATCH_US 1000000
 /* From noticing a lost rank to reporting it. Others may have been lost with it, and its launcher
  * may say how it ended. */
 #define SETTLE_US 50000
@@ -87,7 +87,7 @@ void hki_failure_resume(hki_failure *f, hki_tasks *tasks)
     f->isolated = false;
     if (launcher) atomic_store(&launcher->suffers, 0u);
     atomic_store(&hki_segment_head_of(tasks->engine->segment->base)->failed, 0u);
-    if (tasks->collectives_failed) announce(f, tasks, &f->report);
+    if (hki_has_failed(tasks)) announce(f, tasks, &f->report);
 }
 
 uint32_t hki_failure_ended_rank(const hki_failure_report *n)
@@ -104,19 +104,18 @@ static bool spares_p2p(const hki_failure *f, const hki_tasks *tasks, const hki_f
 {
     const hki_routes *routes = tasks->routes;
     const uint32_t ended = hki_failure_ended_rank(n);
-    return atomic_load(&routes->bulletin->keeps_p2p) && !f->isolated &&
-           !tasks->collectives_failed && ended < routes->shape.ranks &&
-           ended != routes->shape.rank && hki_tasks_can_fail(tasks, HKI_ALL_COLLECTIVES);
+    return atomic_load(&routes->bulletin->keeps_p2p) && !f->isolated && !hki_has_failed(tasks) &&
+           ended < routes->shape.ranks && ended != routes->shape.rank &&
+           hki_tasks_can_fail(tasks, HKI_ALL_COLLECTIVES);
 }
 
 static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report *n)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
-    if (tasks->broken) return;
+    if (hki_is_broken(tasks)) return;
     const bool keeps_p2p = spares_p2p(f, tasks, n);
-    const bool is_cause = !tasks->collectives_failed || n->status != HK_ABORTED;
-    tasks->broken = !keeps_p2p;
-    tasks->collectives_failed = true;
+    const bool is_cause = !hki_has_failed(tasks) || n->status != HK_ABORTED;
+    hki_advance_health(tasks, keeps_p2p ? HKI_COLLECTIVES_FAILED : HKI_ALL_FAILED);
     tasks->fault = (hki_fault){0}; /* one that waited for the calls of others */
     atomic_store(&tasks->routes->bulletin->keeps_p2p, keeps_p2p);
     if (is_cause) f->report = *n;
@@ -143,7 +142,7 @@ void hki_failure_learn(hki_failure *f, hki_tasks *tasks, const hki_loss *loss)
     hki_failure_report n = {.status = loss->report->status, .culprit = rank_of(routes, loss->lost)};
     hki_failure_detail theirs, mine = {.reporter = rank_of(routes, loss->noticed_by)};
     hki_failure_farewell farewell = {.reporter = n.culprit, .finished = hki_tasks_finished(tasks)};
-    if (tasks->collectives_failed || f->isolated) return;
+    if (hki_has_failed(tasks) || f->isolated) return;
     if (routes->shape.ranks == 1 || n.culprit == routes->shape.ranks) return;
     memcpy(&theirs, loss->report->body, sizeof theirs);
     mine.lost.presence = theirs.lost.presence;
@@ -162,7 +161,7 @@ void hki_failure_learn(hki_failure *f, hki_tasks *tasks, const hki_loss *loss)
 void hki_failure_inherit(hki_failure *f, hki_tasks *tasks, const hki_failure *its,
                          const hki_tasks *parent)
 {
-    if (!parent->collectives_failed || its->report.status != HK_PEER_LOST) return;
+    if (!hki_has_failed(parent) || its->report.status != HK_PEER_LOST) return;
     const hki_loss loss = loss_of(parent->routes, &its->report);
     hki_failure_learn(f, tasks, &loss);
 }
@@ -288,7 +287,7 @@ void hki_failure_break(hki_failure *f, hki_tasks *tasks, hk_status status, uint3
 
 void hki_failure_leave(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
 {
-    if (tasks->broken) return;
+    if (hki_is_broken(tasks)) return;
     f->has_left = true;
     hki_failure_break(f, tasks, HK_ABORTED, tasks->routes->shape.rank, tasks->first, now_us);
 }
@@ -374,7 +373,7 @@ bool hki_failure_accept(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     hki_board *remote = tasks->routes->remote;
     hki_failure_report n;
-    if (tasks->collectives_failed || !hki_routes_failed(tasks->routes, &n, now_us)) return false;
+    if (hki_has_failed(tasks) || !hki_routes_failed(tasks->routes, &n, now_us)) return false;
     if (is_unreported(&n) && !hki_failure_crashed(f, tasks, n.culprit, now_us)) {
         if (!remote || !remote->ops->failed(remote, &n, now_us)) return false;
         if (is_unreported(&n) && !hki_failure_crashed(f, tasks, n.culprit, now_us)) return false;
@@ -400,7 +399,7 @@ static bool is_known(hki_tasks *tasks, uint64_t now_us)
     hki_failure_detail c;
     uint32_t culprit;
     if (!tasks->fault.since_us) tasks->fault.since_us = now_us;
-    if (now_us >= tasks->fault.since_us + TELL_US) return true;
+    if (now_us >= tasks->fault.since_us + MISMATCH_US) return true;
     /* If only counts differ, both ranks have made the call. */
     if (hki_mismatch_find(tasks, &c, &culprit) &&
         (c.their_seq || !t || hki_mismatch_agrees(tasks, tasks->fault.culprit, t->seq)))
@@ -429,22 +428,22 @@ void hki_failure_handle(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
     if (tasks->fault.reason) return give_up(f, tasks, "", tasks->fault.reason);
     if (is_void(tasks, &tasks->fault, now_us)) {
         tasks->fault.status = HK_PEER_LEFT;
-        if (tasks->parting) {
+        if (tasks->teardown >= HKI_PARTING) {
             tasks->fault = (hki_fault){0};
-            tasks->alone = true;
+            hki_advance_teardown(tasks, HKI_ALONE);
             hki_tasks_fail(tasks, HK_PEER_LEFT);
             return;
         }
     }
-    if (tasks->fault.status == HK_MISMATCH && !tasks->fault.their_seq && !tasks->broken &&
+    if (tasks->fault.status == HK_MISMATCH && !tasks->fault.their_seq && !hki_is_broken(tasks) &&
         (hki_failure_accept(f, tasks, now_us) || !is_known(tasks, now_us)))
         return;
-    const bool had_failed = tasks->collectives_failed;
+    const bool had_failed = hki_has_failed(tasks);
     const hki_fault fault = tasks->fault;
     tasks->fault = (hki_fault){0};
     /* A rank that has failed takes back the memory that it had lent. So the cause is the one that
      * it reports. */
     if (fault.status == HK_ABORTED && !hki_failure_accept(f, tasks, now_us))
-        hki_failure_check(f, tasks, false, now_us);
-    if (!tasks->broken && tasks->collectives_failed == had_failed) report(f, tasks, &fault, 0);
+        hki_failure_check(f, tasks, now_us);
+    if (!hki_is_broken(tasks) && hki_has_failed(tasks) == had_failed) report(f, tasks, &fault, 0);
 }

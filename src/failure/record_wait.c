@@ -88,7 +88,7 @@ static void describe_wait(hk_status_entry *s, const hk_request *t, uint32_t rank
 
 void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t now_us)
 {
-    if (tasks->broken || now_us < tasks->record.next_wait_us) return;
+    if (hki_is_broken(tasks) || now_us < tasks->record.next_wait_us) return;
     tasks->record.next_wait_us = now_us + WAIT_US;
     const uint64_t now_ns = (now_us + f->clock_offset_us) * 1000;
     hki_task_record_update(tasks, now_ns);

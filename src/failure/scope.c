@@ -16,7 +16,7 @@
 /* A rank beyond the heartbeat timeout may resume, and read buffers that were reused. */
 void hki_failure_set_scope(const hki_failure *f, hki_tasks *tasks, hk_failure_scope scope)
 {
-    if (tasks->collectives_failed) return;
+    if (hki_has_failed(tasks)) return;
     atomic_store(&tasks->routes->bulletin->keeps_p2p, scope == HK_SCOPE_PEER && !f->silence_us);
 }
 
@@ -28,7 +28,7 @@ typedef struct receiver {
 static bool has_verdict(void *arg)
 {
     const receiver *r = arg;
-    return r->tasks->collectives_failed || hki_peer_gone(r->tasks->routes, r->rank, hki_now_us());
+    return hki_has_failed(r->tasks) || hki_peer_gone(r->tasks->routes, r->rank, hki_now_us());
 }
 
 /* A remote rank counts as gone only a moment after its connection has ended. */
@@ -69,10 +69,10 @@ void hki_failure_check_receivers(hki_failure *f, hki_tasks *tasks, hki_op op, ui
     if (!only_sends(op, shape->rank, root, counts, shape->ranks) || hki_now_us() < f->receivers_us)
         return;
     if (tasks->routes->remote) hki_routes_alarmed(tasks->routes); /* polls the sockets */
-    for (uint32_t r = 0; r < shape->ranks && !tasks->collectives_failed; r++) {
+    for (uint32_t r = 0; r < shape->ranks && !hki_has_failed(tasks); r++) {
         if (r == shape->rank || !is_receiver(op, r, root, counts)) continue;
         const hk_status gone = receiver_gone(tasks, r);
-        if (gone && !tasks->collectives_failed && !hki_failure_accept(f, tasks, hki_now_us()))
+        if (gone && !hki_has_failed(tasks) && !hki_failure_accept(f, tasks, hki_now_us()))
             hki_failure_break(f, tasks, gone, r, NULL, hki_now_us());
     }
     f->receivers_us = hki_now_us() + (uint64_t)RECEIVERS_US * shape->ranks;
@@ -128,9 +128,10 @@ static void check_peer(hki_failure *f, hki_tasks *tasks, uint32_t rank, uint64_t
         hki_failure_break(f, tasks, HK_ABORTED, tasks->routes->shape.rank, NULL, now_us);
 }
 
-void hki_failure_check_peers(hki_failure *f, hki_tasks *tasks, bool leaving, uint64_t now_us)
+void hki_failure_check_peers(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
 {
     if (hki_stopped(tasks)) return;
+    const bool leaving = tasks->teardown >= HKI_DRAINING;
     const uint32_t undrained = leaving ? hki_p2p_undrained(tasks) : UINT32_MAX;
     hki_board *remote = tasks->routes->remote;
     if (remote) remote->ops->failed(remote, &(hki_failure_report){0}, now_us); /* redials */

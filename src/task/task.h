@@ -48,6 +48,20 @@ typedef struct hki_fault {
     uint64_t since_us; /* when it was first looked at; 0: not yet */
 } hki_fault;
 
+/* A communicator has two states, which only advance. */
+typedef enum __attribute__((packed)) hki_health {
+    HKI_WORKING,
+    HKI_COLLECTIVES_FAILED, /* sends and receives continue, under HK_SCOPE_PEER */
+    HKI_ALL_FAILED          /* it is broken */
+} hki_health;
+
+typedef enum __attribute__((packed)) hki_teardown {
+    HKI_IN_USE,
+    HKI_DRAINING, /* this rank calls nothing more, and waits until peers have taken its data */
+    HKI_PARTING,  /* it has called the last barrier, or waits for acknowledgements instead */
+    HKI_ALONE     /* a peer has gone before that barrier, which is no failure */
+} hki_teardown;
+
 /* The operations of a communicator. */
 struct hki_tasks {
     hki_engine *engine;
@@ -74,10 +88,8 @@ struct hki_tasks {
     hki_p2p p2p;
     hki_dependencies dependencies;
     _Atomic bool aborted;
-    bool parting; /* this rank has called the last barrier */
-    bool alone;   /* another has gone before it came to that: it is not missed */
-    bool broken;
-    bool collectives_failed; /* set with `broken`, or alone under HK_SCOPE_PEER */
+    hki_health health;     /* set only by hki_advance_health */
+    hki_teardown teardown; /* set only by hki_advance_teardown */
     hki_fault fault;
     hki_comm_record record;
     size_t device_pool_bytes;
@@ -163,10 +175,22 @@ void hki_task_pump(hki_tasks *);
 
 /* Channels overtake each other: the last collective up to which all have finished. */
 uint64_t hki_tasks_finished(const hki_tasks *);
+
+static inline bool hki_is_broken(const hki_tasks *tasks) { return tasks->health == HKI_ALL_FAILED; }
+/* Returns whether at least its collectives have failed. */
+static inline bool hki_has_failed(const hki_tasks *tasks) { return tasks->health != HKI_WORKING; }
+static inline void hki_advance_health(hki_tasks *tasks, hki_health health)
+{
+    if (health > tasks->health) tasks->health = health;
+}
+static inline void hki_advance_teardown(hki_tasks *tasks, hki_teardown teardown)
+{
+    if (teardown > tasks->teardown) tasks->teardown = teardown;
+}
 /* Do tasks stand still, since the communicator is broken or is about to be? */
 static inline bool hki_stopped(const hki_tasks *tasks)
 {
-    return tasks->broken || tasks->fault.status;
+    return hki_is_broken(tasks) || tasks->fault.status;
 }
 /* The first fault counts. The caller's caller breaks the communicator for it. */
 static inline void hki_record_fault(hki_tasks *tasks, hk_status status, uint32_t culprit,

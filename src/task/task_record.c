@@ -111,7 +111,7 @@ void hki_task_record_end_wait(const hk_request *t)
     if (tasks->record.waiter != t) return;
     if (tasks->record.legacy) tasks->record.legacy->state = HK_STATUS_IDLE;
     tasks->record.waiter = NULL;
-    if (!tasks->broken) HKI_STATUS_SET(&tasks->record.entry->status, state, HK_STATUS_IDLE);
+    if (!hki_is_broken(tasks)) HKI_STATUS_SET(&tasks->record.entry->status, state, HK_STATUS_IDLE);
 }
 
 void hki_task_record_end_timed(hki_tasks *tasks, hki_op_record *op, hk_status status)

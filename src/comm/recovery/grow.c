@@ -170,7 +170,7 @@ static void abandon(grow_call *g, bool was_decided)
     if (!g->old) return;
     hki_lock_take(&g->old->engine->lock);
     if (was_decided) hki_comm_break(g->old);
-    if (!g->old->tasks.collectives_failed) hki_failure_resume(&g->old->failure, &g->old->tasks);
+    if (!hki_has_failed(&g->old->tasks)) hki_failure_resume(&g->old->failure, &g->old->tasks);
     hki_lock_give(&g->old->engine->lock);
 }
 

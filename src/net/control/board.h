@@ -7,6 +7,7 @@
 #ifndef HKI_BOARD_H
 #define HKI_BOARD_H
 
+#include "net/control/intervals.h"
 #include "net/transport.h"
 
 /* What has become of a rank. */

@@ -4,9 +4,6 @@
 
 #include "os/os.h"
 
-/* Between two times that a rank tells that it still waits for the same one. */
-#define TELL_US 200000
-
 /* Tells the other end of a link which calls this rank has entered since it was last told. ask: it
  * shall tell its own, once it has entered the same. */
 void hki_remote_send_calls(hki_link *l, bool ask)
@@ -101,7 +98,7 @@ static hki_link *up(const hki_remote *c, uint32_t rank)
 void hki_remote_send_wait(hki_board *b, uint32_t waiting_for, uint64_t now_us)
 {
     hki_remote *c = hki_remote_of(b);
-    if (waiting_for == c->told_wait_for && now_us - c->told_wait_us < TELL_US) return;
+    if (waiting_for == c->told_wait_for && now_us - c->told_wait_us < HKI_WAIT_REPEAT_US) return;
     c->told_wait_us = now_us;
     c->told_wait_for = waiting_for;
     const hki_frame f = {.kind = HKI_FRAME_WAIT,
@@ -134,7 +131,7 @@ uint64_t hki_remote_waits(hki_board *b, uint32_t rank, uint64_t now_us, uint32_t
 {
     hki_remote_peer *k = &hki_remote_of(b)->others[rank];
     *waiting_for = k->waiting_for;
-    if (now_us >= k->waits_us + 3 * TELL_US) return 0;
+    if (now_us >= k->waits_us + 3 * HKI_WAIT_REPEAT_US) return 0;
     k->followed_us = now_us;
     return k->waits_us;
 }

@@ -5,11 +5,10 @@
 
 #include "os/os.h"
 
-/* Who has waited for another rank for LOOK_US connects to it, and asks every ASK_US whether it is
- * alive, or every ASK_AGAIN_US while there is no answer. After a pause of HKI_REST_US it waits
- * anew. */
+/* Who has waited for another rank for LOOK_US connects to it, and asks every HKI_HEARTBEAT_US
+ * whether it is alive, or every ASK_AGAIN_US while there is no answer. After a pause of HKI_REST_US
+ * it waits anew. */
 #define LOOK_US 20000
-#define ASK_US 250000
 #define ASK_AGAIN_US 1000000
 #define DELAYED_ACK_US 400000 /* longer than a host delays an acknowledgement */
 #define REFUSALS_US 3000000   /* the longest that refusals delay the report of a broken link */
@@ -72,7 +71,7 @@ void hki_remote_on_heartbeat(hki_link *l, const hki_frame *f)
 /* Who asks for a communicator that does not exist here yet learns that this process lives. */
 void hki_remote_greet_parked(hki_control *t, uint64_t now_us)
 {
-    if (now_us < t->reassured_us + ASK_US / 2) return;
+    if (now_us < t->reassured_us + HKI_HEARTBEAT_US / 2) return;
     t->reassured_us = now_us;
     for (hki_link *l = t->tcp.links; l; l = l->next)
         if (l->state == HKI_PARKED) hki_link_greet(l, 3);
@@ -135,7 +134,7 @@ void hki_remote_probe_broken(hki_remote *c)
 
 static void count_monitored(hki_remote *c, const hki_remote_peer *k, uint64_t now_us)
 {
-    if (now_us >= c->period_us + ASK_US) {
+    if (now_us >= c->period_us + HKI_HEARTBEAT_US) {
         c->monitored_before = now_us < c->period_us + HKI_REST_US ? c->monitored : 0;
         c->monitored = 0;
         c->period_us = now_us;
@@ -149,11 +148,11 @@ static void count_monitored(hki_remote *c, const hki_remote_peer *k, uint64_t no
 static uint64_t interval_us(const hki_remote *c, uint32_t rank, uint64_t now_us)
 {
     const hki_remote_peer *k = &c->others[rank];
-    if (now_us < k->followed_us + ASK_US) return ASK_US;
+    if (now_us < k->followed_us + HKI_HEARTBEAT_US) return HKI_HEARTBEAT_US;
     const bool delegated = now_us < k->delegated_us + HKI_REST_US;
-    if (!delegated && rank == c->told_wait_for) return ASK_US;
+    if (!delegated && rank == c->told_wait_for) return HKI_HEARTBEAT_US;
     const uint64_t sharing = delegated ? c->tcp.shape.ranks : c->monitored_before;
-    return hki_max(ASK_US, ASK_US * sharing / HKI_FULL_RATE_PEERS);
+    return hki_max(HKI_HEARTBEAT_US, HKI_HEARTBEAT_US * sharing / HKI_FULL_RATE_PEERS);
 }
 
 /* Tells rank which calls this one has entered, and asks for its own; asks whether it is alive. */
@@ -174,7 +173,7 @@ static void look(hki_remote *c, uint32_t rank, uint64_t now_us)
     const uint64_t every_us = interval_us(c, rank, now_us);
     const bool due = !k->answered_us || now_us >= k->answered_us + every_us;
     if (!s && due) s = hki_silence_begin(c->control, token, now_us);
-    if (l->state != HKI_UP || (!s && every_us > ASK_US)) return;
+    if (l->state != HKI_UP || (!s && every_us > HKI_HEARTBEAT_US)) return;
     hki_remote_send_calls(l, true);
     if (!s || (k->sent_us >= s->asked_us && now_us < k->sent_us + ASK_AGAIN_US)) return;
     k->sent_us = now_us;

@@ -6,8 +6,6 @@
 #include "os/clock.h"
 #include "os/os.h"
 
-#define SEEN_US 250000 /* how old the news may be that a rank waits */
-
 typedef struct local_board {
     hki_board board; /* first */
     hki_shm_area area;
@@ -40,7 +38,8 @@ static uint64_t waits(hki_board *b, uint32_t rank, uint64_t now_us, uint32_t *wa
     *waiting_for = atomic_load(&its->activity.waiting_for);
     const uint64_t checked_us = atomic_load(&its->activity.checked_us),
                    said_us = checked_us - hki_min(checked_us, hki_clock_offset_us());
-    return atomic_load(&its->activity.state) == 2 && said_us + SEEN_US >= now_us ? said_us : 0;
+    return atomic_load(&its->activity.state) == 2 && said_us + HKI_WAIT_VALID_US >= now_us ? said_us
+                                                                                           : 0;
 }
 
 static bool is_dead(const hki_shm_area *a, uint32_t rank)

@@ -11,10 +11,6 @@
 
 #define HKI_ENDED 64
 #define HKI_SILENT 64 /* processes that are asked at a time, at most */
-/* Nobody has waited for a process for so long: the next wait and its question begin anew. */
-#define HKI_REST_US 1000000
-/* Between a broken link and blaming its rank: the cause may be on its way from another. */
-#define HKI_GRACE_US 150000
 /* Peers that get heartbeats at the full rate. More of them share the traffic of so many. */
 #define HKI_FULL_RATE_PEERS 8
 

@@ -351,7 +351,7 @@ static bool resume_beside_grants(size_t n, uint64_t delay_us)
         assert_done(calls[i]);
     assert_received(SENDS * n);
     assert_said("0 -> 1  resume @2");
-    assert_false(large->over || world.rank[0].tasks.broken);
+    assert_false(large->over || hki_is_broken(&world.rank[0].tasks));
     assert_int_equal(peer_state(0, 1)->credit_used, peer_state(1, 0)->credit_due);
     assert_int_equal(peer_state(1, 0)->stored, 0);
     return strstr(world.transcript, "grant") != NULL;

@@ -100,7 +100,7 @@ void hki_p2p_drain(hki_tasks *tasks)
 uint32_t hki_p2p_undrained(const hki_tasks *tasks)
 {
     const hki_routes *routes = tasks->routes;
-    for (uint32_t c = tasks->collectives_failed ? HKI_P2P : 0; c < routes->shape.channels; c++)
+    for (uint32_t c = hki_has_failed(tasks) ? HKI_P2P : 0; c < routes->shape.channels; c++)
         for (uint32_t r = 0; r < routes->shape.ranks; r++) {
             const uint32_t optional = c == HKI_P2P ? tasks->p2p.peers[r].optional_last : 0;
             hki_port *port = routes->port[c];

@@ -323,23 +323,23 @@ static void check(hki_world_rank *k, uint64_t now_us)
     k->next_check_us = now_us + k->world->check_us;
     k->turn = (k->turn + 1) % k->world->ranks;
     lives(k, k->turn);
-    hki_failure_check(&k->failure, &k->tasks, k->leaving, BEGIN_US + now_us);
+    hki_failure_check(&k->failure, &k->tasks, BEGIN_US + now_us);
 }
 
 /* The end of hk_comm_destroy. */
 static void leave(hki_world_rank *k, uint64_t now_us)
 {
     hki_tasks *tasks = &k->tasks;
-    if (!tasks->broken && (tasks->unfinished || hki_p2p_undrained(tasks) != UINT32_MAX)) {
+    if (!hki_is_broken(tasks) && (tasks->unfinished || hki_p2p_undrained(tasks) != UINT32_MAX)) {
         if (now_us >= k->leave_by_us)
             hki_failure_not_drained(&k->failure, tasks, BEGIN_US + now_us);
         return;
     }
     check(k, now_us);
-    if (!tasks->broken && tasks->fault.status) return;
+    if (!hki_is_broken(tasks) && tasks->fault.status) return;
     say(k->world, "%u       leaves\n", k->routes.shape.rank);
     k->leaving = false;
-    if (tasks->broken) return; /* its memory stays as long as others may need it */
+    if (hki_is_broken(tasks)) return; /* its memory stays as long as others may need it */
     k->left = true;
     hki_sim_leave(k->world->sim, k->routes.shape.rank);
     atomic_store(&k->bulletin.uid, 0);
@@ -354,7 +354,7 @@ static uint64_t act(void *arg, uint64_t now_us)
     uint64_t before;
     do {
         before = k->engine.progress;
-        if (!tasks->broken) hki_task_pump(tasks);
+        if (!hki_is_broken(tasks)) hki_task_pump(tasks);
         if (tasks->p2p.open && !hki_stopped(tasks)) hki_p2p_pump(tasks);
         if ((tasks->p2p.eager_limit || k->leaving) && !hki_stopped(tasks)) hki_p2p_drain(tasks);
         if (hki_sim_killed(k->world->sim, k->routes.shape.rank)) return HKI_SIM_NEVER;
@@ -395,7 +395,8 @@ static hki_world_call *new_call(hki_world *w, uint32_t rank, const hki_signature
     w->calls = c;
     hki_signature_text(signature, number, text, sizeof text);
     say(w, "%u       %s\n", rank, text);
-    if (w->rank[rank].tasks.broken) ended(c, (hk_status)w->rank[rank].failure.report.status);
+    if (hki_is_broken(&w->rank[rank].tasks))
+        ended(c, (hk_status)w->rank[rank].failure.report.status);
     return c;
 }
 
@@ -449,8 +450,8 @@ const hki_world_call *hki_world_collect(hki_world *w, const hki_call *call, cons
     hki_tasks *tasks = &k->tasks;
     char error[160];
     hk_status status;
-    if (tasks->seq % ALARM_CALLS == 0 && !tasks->broken && hki_failure_alarmed(tasks))
-        hki_failure_check(&k->failure, tasks, false, BEGIN_US + hki_sim_now(w->sim));
+    if (tasks->seq % ALARM_CALLS == 0 && !hki_is_broken(tasks) && hki_failure_alarmed(tasks))
+        hki_failure_check(&k->failure, tasks, BEGIN_US + hki_sim_now(w->sim));
     hki_entry *e = hki_cache_get(&tasks->cache, call, hki_wish_for(forced), 0, &status, error);
     if (!e) return NULL;
     hki_world_call *c = new_call(w, call->rank, &e->signature, tasks->seq + 1);
@@ -469,6 +470,7 @@ const hki_world_call *hki_world_collect(hki_world *w, const hki_call *call, cons
 void hki_world_leave(hki_world *w, uint32_t rank)
 {
     w->rank[rank].leaving = true;
+    hki_advance_teardown(&w->rank[rank].tasks, HKI_DRAINING);
     w->rank[rank].leave_by_us = hki_sim_now(w->sim) + w->rank[rank].tasks.timeout_us;
     hki_sim_wake(w->sim, rank);
 }
@@ -477,7 +479,7 @@ void hki_world_abort(hki_world *w, uint32_t rank)
 {
     hki_world_rank *k = &w->rank[rank];
     atomic_store(&k->tasks.aborted, true);
-    hki_failure_check(&k->failure, &k->tasks, k->leaving, BEGIN_US + hki_sim_now(w->sim));
+    hki_failure_check(&k->failure, &k->tasks, BEGIN_US + hki_sim_now(w->sim));
     hki_sim_wake(w->sim, rank);
 }
 

@@ -577,7 +577,7 @@ static void check_reports(void)
     for (uint32_t r = 0; r < h.ranks; r++) {
         const hki_world_rank *k = &world.rank[r];
         const hki_failure_report *n = &k->failure.report, **first = &of_side[is_on_island(r)];
-        if (!k->tasks.broken || hki_sim_killed(world.sim, r)) continue;
+        if (!hki_is_broken(&k->tasks) || hki_sim_killed(world.sim, r)) continue;
         if (!is_right(r, n))
             complain(r, h.next[r], "blames the wrong rank, or for the wrong reason");
         if (*first && !same_cause(*first, n)) complain(r, h.next[r], "reports another cause");
