@@ -81,7 +81,7 @@ typedef struct hki_engine {
     hki_end *ends;       /* of the control plane and transports, once a peer is remote */
     uint32_t draining;   /* communicators that are being destroyed */
     bool paced;          /* something waits for the rate limit */
-    bool polls_gpu;      /* something waits for a GPU event, which wakes nobody */
+    bool polls;          /* a GPU event or a transmission is awaited, which wakes nobody */
     bool recheck;        /* a peer is silent: check again when the wait ends, to log its return */
     bool buffered_sends; /* peers may wait for this rank to take unexpected messages */
     bool told_open;      /* it was said that strangers could take part */

@@ -28,8 +28,8 @@ typedef struct policy {
  * late, and then makes the others sleep at the next call. */
 #define YIELD_US 1000
 #define DRAIN_AFTER 4 /* yields: a buffered send that stays in its FIFO until then saves a copy */
-#define GPU_POLL_US 20 /* the first sleep between two looks at a GPU event; later ones grow */
-#define GPU_POLL_MAX_US 500
+#define POLL_US 20    /* the first sleep while hki_engine.polls; later ones grow */
+#define POLL_MAX_US 500
 #define STORE_VISIBLE_US 100 /* far longer than a store stays in the buffer of its CPU */
 #define FUTEX_US 100
 #define FUTEX_SLEEPS 8 /* until it waits for the lock after all */
@@ -78,12 +78,12 @@ static bool poll_and_sleep(hki_engine *e, bool (*done)(void *), void *arg, uint3
         e->sleepers++;
         const uint32_t round = e->wake_round;
         const int ms = (int)slice_ms(e, sleeps, give_up_us, hki_now_us());
-        const bool polls_gpu = e->polls_gpu && ms;
-        *news &= !polls_gpu;
+        const bool polls = e->polls && ms;
+        *news &= !polls;
         hki_lock_give(&e->lock);
         uint64_t ready[16];
-        if (polls_gpu)
-            hki_sleep_us(e->epoll, (uint32_t)hki_min(GPU_POLL_US + 4ull * sleeps, GPU_POLL_MAX_US));
+        if (polls)
+            hki_sleep_us(e->epoll, (uint32_t)hki_min(POLL_US + 4ull * sleeps, POLL_MAX_US));
         else
             quiet = !hki_epoll_wait(e->epoll, ready, HKI_COUNT(ready), ms);
         hki_lock_take(&e->lock);

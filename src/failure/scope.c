@@ -17,6 +17,7 @@
 void hki_failure_set_scope(const hki_failure *f, hki_tasks *tasks, hk_failure_scope scope)
 {
     if (hki_has_failed(tasks)) return;
+    tasks->scope = scope;
     atomic_store(&tasks->routes->bulletin->keeps_p2p, scope == HK_SCOPE_PEER && !f->silence_us);
 }
 
@@ -115,12 +116,26 @@ static hk_status all_peers_gone(const hki_failure *f, const hki_tasks *tasks, ui
     return (hk_status)f->report.status;
 }
 
+/* Takes the last messages of a rank, or of all ranks. Returns whether there were any. */
+static bool take_last_messages(hki_tasks *tasks, uint32_t rank)
+{
+    hki_board *remote = tasks->routes->remote;
+    const uint64_t before = tasks->engine->progress;
+    if (remote) remote->ops->alarmed(remote); /* polls the sockets */
+    if (rank == HKI_ANY_RANK)
+        hki_p2p_drain(tasks);
+    else
+        hki_p2p_poll(tasks, hki_p2p_peer_of(tasks, rank), true);
+    return tasks->engine->progress != before;
+}
+
 static void check_peer(hki_failure *f, hki_tasks *tasks, uint32_t rank, uint64_t now_us)
 {
     const hk_status status = rank == HKI_ANY_RANK ? all_peers_gone(f, tasks, now_us)
                                                   : peer_gone(f, tasks, rank, now_us);
-    if (!status) return;
-    hki_p2p_pump(tasks); /* its last messages may complete some */
+    /* More may wait in a socket, so the next check decides. */
+    if (!status || take_last_messages(tasks, rank)) return;
+    hki_p2p_pump(tasks);
     if (hki_stopped(tasks)) return;
     if (hki_tasks_can_fail(tasks, rank))
         hki_tasks_fail_peer(tasks, rank, status);

@@ -121,6 +121,9 @@ typedef struct hki_port_ops {
      * transport that has it has space for small_bytes in 8 messages whenever none is unread. */
     bool (*inject)(hki_port *, uint32_t peer, const void *header, const void *payload, size_t bytes,
                    uint64_t fingerprint);
+    /* Returns whether all messages to peer have left this host, or never will. NULL: the end of
+     * this process discards none, or the transport has no `drop`. */
+    bool (*transmitted)(hki_port *, uint32_t peer);
 } hki_port_ops;
 
 struct hki_port {

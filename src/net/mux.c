@@ -147,8 +147,8 @@ static void close_port(hki_port *port)
     hki_free(m);
 }
 
-static const hki_port_ops ops = {reserve, NULL,    commit, settled,    lendable, peek, NULL,
-                                 expect,  release, unread, close_port, hold,     NULL, NULL};
+static const hki_port_ops ops = {reserve, NULL,   commit,     settled, lendable, peek, NULL, expect,
+                                 release, unread, close_port, hold,    NULL,     NULL, NULL};
 
 hki_port *hki_mux_port(hki_port *local, hki_port *remote, hki_peer *const *peers)
 {

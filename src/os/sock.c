@@ -290,6 +290,12 @@ size_t hki_tcp_unsent(int fd)
     return ioctl(fd, SIOCOUTQ, &n) || n < 0 ? 0 : (size_t)n;
 }
 
+bool hki_tcp_untransmitted(int fd)
+{
+    int n = 0;
+    return !ioctl(fd, SIOCOUTQNSD, &n) && n > 0;
+}
+
 void hki_tcp_probe(int fd)
 {
     const int second = 1;

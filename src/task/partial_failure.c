@@ -7,10 +7,23 @@ static bool is_p2p(const hk_request *t)
     return t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV;
 }
 
+/* Returns whether it is a receive that will take a stored message once its buffer is free. */
+static bool has_message(const hk_request *t)
+{
+    if (t->kind != HKI_TASK_RECV || t->p2p > HKI_P2P_CLEAR) return false;
+    return t->peer == HKI_ANY_RANK ? hki_p2p_has_buffered(t)
+                                   : !!hki_tree_find(t->tasks->p2p.waiting, t->match_node.key);
+}
+
 static bool is_selected(const hk_request *t, uint32_t rank)
 {
     if (rank == HKI_ALL_COLLECTIVES) return t->kind == HKI_TASK_COLLECTIVE;
     return is_p2p(t) && t->peer == rank;
+}
+
+static bool fails(const hk_request *t, uint32_t rank)
+{
+    return is_selected(t, rank) && !has_message(t);
 }
 
 /* Such a send has no valid data, and its receiver would take the next message in its place. */
@@ -50,13 +63,13 @@ static void fail_selected(hki_tasks *tasks, uint32_t rank, hk_status status)
 {
     for (hk_request *t = tasks->first; t; t = t->next)
         for (hk_request **at = &t->blocked; *at;)
-            if (is_selected(*at, rank))
+            if (fails(*at, rank))
                 *at = (*at)->queue;
             else
                 at = &(*at)->queue;
     for (hk_request *t = tasks->first, *next; t; t = next) {
         next = hki_task_next(t);
-        if (!is_selected(t, rank)) continue;
+        if (!fails(t, rank)) continue;
         if (is_p2p(t)) remove_from_trees(&tasks->p2p, t);
         hki_p2p_unblock(t);
         hki_task_finish(t, status);
@@ -71,15 +84,19 @@ void hki_tasks_fail_collectives(hki_tasks *tasks, hk_status status)
         tasks->channels[c].head = tasks->channels[c].tail = tasks->channels[c].ahead = NULL;
 }
 
-/* Keeps the messages whose sends have completed, which a later receive may still take. */
+/* Discards the incomplete messages of a rank, unless a complete one with the same tag follows. Such
+ * a message keeps its place in the order, and fails the receive that matches it. */
 static void discard_unexpected(hki_p2p *p2p, uint32_t rank)
 {
     hki_tree_node *kept = NULL;
     while (p2p->waiting) {
-        hki_unexpected *u = hki_unexpected_of(p2p->waiting);
-        hki_tree_remove(&p2p->waiting, &u->node);
-        if (u->from != rank || hki_unexpected_is_complete(u))
-            hki_tree_insert(&kept, &u->node, u->node.key, u->node.order, 0);
+        hki_tree_node *last = p2p->waiting;
+        while (last->right)
+            last = last->right;
+        hki_unexpected *u = hki_unexpected_of(last);
+        hki_tree_remove(&p2p->waiting, last);
+        if (u->from != rank || hki_unexpected_is_complete(u) || hki_tree_find(kept, last->key))
+            hki_tree_insert(&kept, last, last->key, last->order, 0);
         else
             hki_p2p_recycle(p2p, u);
     }
@@ -88,9 +105,8 @@ static void discard_unexpected(hki_p2p *p2p, uint32_t rank)
 
 void hki_tasks_fail_peer(hki_tasks *tasks, uint32_t rank, hk_status status)
 {
-    if (rank == HKI_ANY_RANK) {
-        tasks->p2p.any_source = 0;
-    } else {
+    uint64_t *open = &tasks->p2p.any_source;
+    if (rank != HKI_ANY_RANK) {
         hki_p2p_peer *peer = hki_p2p_peer_of(tasks, rank);
         if (!peer->lost) {
             peer->port->ops->drop(peer->port, rank);
@@ -100,8 +116,12 @@ void hki_tasks_fail_peer(hki_tasks *tasks, uint32_t rank, hk_status status)
         peer->cut_off = true;
         peer->filling = NULL;
         hki_p2p_forget_peer_tasks(peer);
+        open = &peer->open;
     }
     fail_selected(tasks, rank, status);
+    *open = 0;
+    for (const hk_request *t = tasks->first; t; t = t->next)
+        *open += is_p2p(t) && t->peer == rank;
 }
 
 hk_status hki_p2p_lost(const hki_p2p *p2p, uint32_t rank)

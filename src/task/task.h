@@ -69,6 +69,7 @@ struct hki_tasks {
     hki_executor executor;
     uint64_t timeout_us;        /* of a task that has no limit of its own */
     hk_timeout_from timeout_from;
+    hk_failure_scope scope;
     uint64_t stall_us;          /* after which a task that waits gets a warning */
     hki_stats *stats;           /* NULL unless statistics or a trace are wanted */
     uint64_t seq, history_hash; /* collectives issued; the fingerprint of all of them */

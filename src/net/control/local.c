@@ -162,8 +162,8 @@ static bool fail(hki_board *b, const hki_failure_report *n)
 }
 
 /* A rank may still read messages of one that failed or left before it, or come to look at the
- * failure report or the calls; not once every rank that sees it has failed too, has left or is
- * dead. */
+ * failure report or the calls; not once every rank that sees it is broken too, has left or is
+ * dead. Under HK_SCOPE_PEER a failed rank still receives. */
 static bool needed(hki_board *b)
 {
     hki_shm_area *a = area_of(b);
@@ -171,7 +171,8 @@ static bool needed(hki_board *b)
     for (uint32_t r = 0; r < a->shape.ranks; r++) {
         const bool may_read = r != a->shape.rank && a->peers[r]->view && !has_left(a, r) &&
                               !is_dead(a, r);
-        if (may_read && !failed_one(a, r)) return true;
+        const hki_bulletin *its = may_read ? failed_one(a, r) : NULL;
+        if (may_read && (!its || atomic_load(&its->keeps_p2p))) return true;
     }
     return false;
 }

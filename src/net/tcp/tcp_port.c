@@ -127,6 +127,22 @@ static uint32_t unread(hki_port *port, uint32_t peer)
     return n;
 }
 
+static bool holds_data(const hki_link *l)
+{
+    return l && l->state == HKI_UP && !l->write_failed &&
+           ((l->seal && hki_seal_unsent(l->seal)) || hki_tcp_untransmitted(l->fd));
+}
+
+/* A socket that is closed with unread input, or gets input later, discards what it still holds. */
+static bool transmitted(hki_port *port, uint32_t peer)
+{
+    const hki_tcp_port_t *p = (hki_tcp_port_t *)port;
+    if (unread(port, peer) || (port->rank > peer && holds_data(accepted(p, peer, 0)))) return false;
+    for (uint32_t k = 0; k < p->comm->sockets; k++)
+        if (holds_data(dialed(p, peer, k))) return false;
+    return true;
+}
+
 /* What was lent is settled once the kernel has it. */
 static bool settled(hki_port *port, uint64_t mark, bool up_to)
 {
@@ -288,8 +304,9 @@ static void close_port(hki_port *port)
     hki_free(port);
 }
 
-static const hki_port_ops ops = {reserve, NULL,    commit, settled,    lendable, peek, NULL,
-                                 expect,  release, unread, close_port, hold,     drop, NULL};
+static const hki_port_ops ops = {reserve,    NULL, commit, settled, lendable,
+                                 peek,       NULL, expect, release, unread,
+                                 close_port, hold, drop,   NULL,    transmitted};
 
 hki_port *hki_tcp_port(void *context, uint32_t channel)
 {

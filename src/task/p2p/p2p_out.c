@@ -161,7 +161,9 @@ static bool put_piece(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
     if (!from || port->ops->reserve(port, &o, &places) != HKI_GO) return false;
     if (places.n) (places.cached ? hki_copy : hki_copy_streaming)(at[0], from, o.bytes);
     const uint64_t mark = commit(tasks, peer, &o);
-    if (mark) x->mark = mark;
+    /* If this rank ends, its peer cannot read past an unread zero-copy piece. */
+    if (mark && peer->local && tasks->scope == HK_SCOPE_PEER) peer->mark = mark;
+    if (mark | peer->mark) x->mark = mark ? mark : peer->mark;
     x->moved += o.bytes;
     return true;
 }
@@ -176,12 +178,22 @@ static bool is_settled(const hki_tasks *tasks, const hki_p2p_peer *peer, uint64_
     return !port->ops->unread(port, peer->rank) || port->ops->settled(port, mark, true);
 }
 
+/* Under HK_SCOPE_PEER a finished send must arrive even if this process is killed next. */
+static bool awaits_transmission(const hki_tasks *tasks, const hki_p2p_peer *peer)
+{
+    return HKI_UNLIKELY(tasks->scope == HK_SCOPE_PEER) && peer->port->ops->transmitted;
+}
+
 /* Sends the rest of the payload. Returns true once the send's buffer is no longer needed. */
 static bool put_payload(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
 {
     while (t->transfer.moved < t->in_bytes)
         if (!put_piece(tasks, peer, t)) return false;
     if (t->transfer.mark && !is_settled(tasks, peer, t->transfer.mark)) return false;
+    if (awaits_transmission(tasks, peer) && !peer->port->ops->transmitted(peer->port, peer->rank)) {
+        tasks->engine->polls = true;
+        return false;
+    }
     if (HKI_UNLIKELY(t->transfer.timed_ns)) hki_p2p_copy_end(peer, &t->transfer, t->in_bytes);
     return true;
 }
@@ -253,6 +265,7 @@ static bool announce(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
                                  : room - n;
         if (!put_records(tasks, peer, pending_answers(tasks, peer, spare), t, n)) return false;
         x->moved = n;
+        x->mark = peer->mark;
     } else {
         put_answers(tasks, peer); /* the peer's payload need not wait for this one */
         if (!put_piece(tasks, peer, t)) return false;
@@ -269,10 +282,30 @@ static bool announce(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
     return true;
 }
 
+/* Finishes the oldest granted send if all of its payload has left, and returns whether it has. */
+static bool put_granted(hki_tasks *tasks, hki_p2p_peer *peer)
+{
+    hk_request *t = peer->data.head;
+    if (!put_payload(tasks, peer, t)) return false;
+    peer->data.head = t->queue;
+    hki_p2p_finish(t, peer);
+    return true;
+}
+
+/* Granted payload is transmitted first. Its sends would otherwise wait for later eager payload too,
+ * which the peer need not read. */
+static bool may_announce(hki_tasks *tasks, hki_p2p_peer *peer)
+{
+    while (awaits_transmission(tasks, peer) && peer->data.head)
+        if (!put_granted(tasks, peer)) return false;
+    return true;
+}
+
 /* A send leaves the queue after its announcement and its eager payload. */
 static void put_announcements(hki_tasks *tasks, hki_p2p_peer *peer)
 {
     for (hk_request *t = peer->announcements.head; t; t = peer->announcements.head) {
+        if (!may_announce(tasks, peer)) return;
         if (t->p2p == HKI_P2P_CLEAR && !announce(tasks, peer, t)) return;
         if (HKI_UNLIKELY(t->transfer.kind == HKI_RECORD_RESUME)) {
             if (!put_records(tasks, peer, (answers){0}, t, 0)) return;
@@ -295,9 +328,7 @@ void hki_p2p_flush(hki_tasks *tasks, hki_p2p_peer *peer)
     if (peer->announcements.head) put_announcements(tasks, peer);
     if (hki_stopped(tasks)) return;
     if (hki_p2p_has_answers(peer)) put_answers(tasks, peer);
-    for (hk_request *t = peer->data.head; t && put_payload(tasks, peer, t); t = peer->data.head) {
-        peer->data.head = t->queue;
-        hki_p2p_finish(t, peer);
+    while (peer->data.head && put_granted(tasks, peer)) {
     }
 }
 

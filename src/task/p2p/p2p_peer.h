@@ -37,6 +37,7 @@ typedef struct hki_p2p_peer {
     bool lacks_credit;                /* an announced send may be waiting for it */
     uint64_t void_grants;             /* at most so many may still come for resumed sends */
     uint32_t optional_last;           /* how many of the last messages to it may stay unread */
+    uint64_t mark;                    /* of its last zero-copy piece, if later sends wait for it */
     hki_trial *trials;                /* of copy protocols; NULL before the first large send */
     /* As a receiver. */
     hki_task_queue grants;

@@ -175,7 +175,7 @@ bool hki_staging_pool_ready(hki_tasks *tasks)
     if (!hki_pinning_test(tasks->staging->pinning, &error)) {
         /* The driver may be waiting for a kernel that waits for this operation. */
         if (hki_now_us() >= tasks->staging->pin_deadline_us) return true;
-        tasks->engine->polls_gpu = true;
+        tasks->engine->polls = true;
         return false;
     }
     if (error && !atomic_exchange(&warned, true))

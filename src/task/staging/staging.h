@@ -126,7 +126,7 @@ static inline bool hki_staging_reached(const hk_request *t, void *event)
     hki_tasks *tasks = t->tasks;
     bool finished;
     if (!hki_gpu_query(&t->staged->device->gpu, event, &finished)) return hki_staging_fail(t);
-    tasks->engine->polls_gpu |= !finished;
+    tasks->engine->polls |= !finished;
     tasks->engine->progress += finished;
     return finished;
 }

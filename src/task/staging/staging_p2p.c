@@ -17,7 +17,7 @@ static void poll_later(hk_request *t)
 {
     hki_staging *s = t->tasks->staging;
     hki_staged *op = t->staged;
-    t->tasks->engine->polls_gpu = true;
+    t->tasks->engine->polls = true;
     if (op->polled) return;
     op->polled = true;
     op->next = NULL;
