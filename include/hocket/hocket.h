@@ -285,6 +285,17 @@ typedef enum hk_failure_scope {
 } hk_failure_scope;
 /* Sets the scope on `comm`, and on communicators derived from it later. Call it on all ranks. */
 HK_API hk_status hk_comm_set_failure_scope(hk_comm *comm, hk_failure_scope scope);
+/* Flags that give a communicator further properties of Gloo: see docs/reference/api.md. */
+#define HK_SYNC_ROOTED 1u   /* senders in broadcast, scatter, gather and reduce wait for receivers \
+                             */
+#define HK_NO_SELF_SENDS 2u /* no send to self comes once a receive from any source is waited for  \
+                             */
+/* Replaces the flags of `comm`, which communicators derived from it later inherit. Call it on all
+ * ranks, between the same two collectives. */
+HK_API hk_status hk_comm_set_flags(hk_comm *comm, unsigned flags);
+/* Announces that this rank is about to destroy `comm`. Returns 1 while a send is pending whose
+ * receiver has not announced that too, else 0. A hint for whether to wait; it fails nothing. */
+HK_API int hk_comm_closing(hk_comm *comm);
 /* Ends this rank's pending and later operations with HK_ABORTED. Unlike hk_comm_abort, it first
  * delivers the data of finished operations, and to other ranks it is like hk_comm_destroy. Destroy
  * the communicator afterwards. */

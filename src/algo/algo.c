@@ -85,6 +85,8 @@ hk_status hki_algo_plan(const hki_algo *a, const hki_call *c, hki_plan *p)
     if (p->status) return p->status; /* algorithms count on the blocks being there */
     if (c->ranks == 1)
         emit_alone(p, &cut);
+    else if (c->synchronous && c->phase != HKI_PAYLOAD_ONLY)
+        hki_emit_synchronous(a, p, &cut);
     else
         a->emit(p, &cut);
     hki_plan_end(p);

@@ -81,5 +81,7 @@ uint32_t hki_algo_span(const hki_algo *, const hki_call *);
  * noticed: the results would be wrong. Returns plan->status: HK_NO_MEMORY, or HK_INVALID if the
  * algorithm is wrong. */
 hk_status hki_algo_plan(const hki_algo *, const hki_call *, hki_plan *);
+/* Emits the steps of a rooted collective, and the tokens that HK_SYNC_ROOTED adds. */
+void hki_emit_synchronous(const hki_algo *, hki_plan *, const hki_call *);
 
 #endif

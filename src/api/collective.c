@@ -153,6 +153,7 @@ static hk_status check(hk_comm *comm, const call_args *g, hki_call *c, size_t *i
     c->dtype = g->dtype;
     c->redop = g->redop;
     c->count = g->count;
+    c->synchronous = comm->settings.flags & HK_SYNC_ROOTED && hki_op_rooted(g->op);
     c->red.commutes = true;
     const hk_status uneven = g->v ? check_counts(comm, g, c) : HK_OK;
     if (uneven) return uneven;

@@ -153,8 +153,35 @@ HK_API hk_status hk_comm_set_failure_scope(hk_comm *comm, hk_failure_scope scope
     hki_lock_take(&comm->engine->lock);
     comm->settings.failure_scope = scope;
     hki_failure_set_scope(&comm->failure, &comm->tasks, scope);
+    if (scope == HK_SCOPE_COMM && comm->tasks.health == HKI_COLLECTIVES_FAILED)
+        hki_comm_break(comm);
     hki_lock_give(&comm->engine->lock);
     return HK_OK;
+}
+
+HK_API hk_status hk_comm_set_flags(hk_comm *comm, unsigned flags)
+{
+    const hk_status status = hki_comm_usable(comm);
+    if (status) return status;
+    if (flags & ~(HK_SYNC_ROOTED | HK_NO_SELF_SENDS))
+        return hki_error(comm, HK_INVALID,
+                         "hk_comm_set_flags: flags is %#x: combine HK_SYNC_ROOTED and "
+                         "HK_NO_SELF_SENDS, or pass 0",
+                         flags);
+    hki_lock_take(&comm->engine->lock);
+    comm->settings.flags = comm->tasks.flags = flags;
+    memset(comm->memo, 0, sizeof comm->memo);
+    hki_lock_give(&comm->engine->lock);
+    return HK_OK;
+}
+
+HK_API int hk_comm_closing(hk_comm *comm)
+{
+    if (hki_comm_usable(comm)) return 0;
+    hki_lock_take(&comm->engine->lock);
+    const bool waits = hki_comm_closing(comm);
+    hki_lock_give(&comm->engine->lock);
+    return waits;
 }
 
 HK_API hk_status hk_comm_leave(hk_comm *comm)

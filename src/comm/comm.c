@@ -126,6 +126,7 @@ static bool open_tasks(hk_comm *comm, bool leaves_host)
     tasks->executor = comm->settings.executor;
     tasks->timeout_us = comm->settings.timeout_us;
     tasks->timeout_from = comm->settings.timeout_from;
+    tasks->flags = comm->settings.flags;
     tasks->stall_us = comm->settings.stall_us;
     tasks->p2p.eager_limit = comm->settings.eager_limit;
     tasks->device_pool_bytes = (size_t)1 << comm->settings.device_pool_log2;
@@ -158,6 +159,7 @@ bool hki_comm_pump(hk_comm *comm)
     hki_task_pump(&comm->tasks);
     if (comm->tasks.p2p.open && !hki_stopped(&comm->tasks)) hki_p2p_pump(&comm->tasks);
     if (leaving) hki_p2p_drain(&comm->tasks);
+    if (comm->tasks.teardown == HKI_CLOSING) hki_p2p_announce_closing(&comm->tasks);
     /* A buffered send does not hold up the last barrier until the next check. */
     if (comm->tasks.teardown >= HKI_PARTING && comm->settings.eager_limit)
         hki_p2p_leave(&comm->tasks);

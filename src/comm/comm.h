@@ -20,6 +20,7 @@ typedef struct hki_settings {
     uint64_t timeout_us, init_timeout_us, stall_us, pace;
     hk_timeout_from timeout_from;
     hk_failure_scope failure_scope;
+    unsigned flags;      /* of hk_comm_set_flags */
     uint64_t silence_us; /* 0: none */
     uint32_t transport; /* see hki_transport_name */
     hki_executor executor;
@@ -199,8 +200,6 @@ static inline bool hki_comm_unsent(const hk_comm *comm)
 {
     return !hki_is_broken(&comm->tasks) && hki_routes_unsent(&comm->routes);
 }
-/* Implements hk_comm_in_flight. */
-bool hki_comm_in_flight(const hk_comm *);
 
 /* ---- wait.c; the lock is held before and after, but not all the time between */
 /* The status of a request that is over; the request is NULL then. */

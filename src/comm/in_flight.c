@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Tells operations that wait for the network from those that wait for a peer's call. */
-#include "comm/comm.h"
+#include "comm/lifecycle.h"
 
 /* Returns true if a responsive rank is known not to have called the collective `seq`. */
 static bool has_straggler(const hki_routes *routes, uint64_t seq, uint64_t now_us)
@@ -31,4 +31,12 @@ bool hki_comm_in_flight(const hk_comm *comm)
     while (t && !in_flight(&comm->routes, t, now_us))
         t = t->next;
     return t != NULL;
+}
+
+bool hki_comm_closing(hk_comm *comm)
+{
+    hki_advance_teardown(&comm->tasks, HKI_CLOSING);
+    hki_engine_pump(comm->engine);
+    hki_progress_need(comm->engine);
+    return hki_p2p_may_be_received(&comm->tasks);
 }

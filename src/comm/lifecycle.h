@@ -39,5 +39,8 @@ hk_status hki_comm_destroy(hk_comm *);
 void hki_comm_abort(hk_comm *);
 void hki_comm_leave(hk_comm *);
 void hki_fail(const char *reason);
+/* Implement hk_comm_in_flight and hk_comm_closing. The lock is held. */
+bool hki_comm_in_flight(const hk_comm *);
+bool hki_comm_closing(hk_comm *);
 
 #endif

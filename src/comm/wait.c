@@ -65,8 +65,12 @@ static HKI_INLINED hk_status wait_for(hk_request **request, uint64_t give_up_us,
 {
     hk_comm *comm = hki_comm_of_request(*request);
     if (give_up_us == UINT64_MAX && !(*request)->finished) await_message(comm, *request, blocking);
-    if (!finished(*request) && !hki_engine_wait(comm->engine, finished, *request, give_up_us))
-        return HK_WAIT_EXPIRED;
+    if (!finished(*request)) {
+        comm->tasks.blocked_on = give_up_us == UINT64_MAX ? *request : NULL;
+        const bool is_over = hki_engine_wait(comm->engine, finished, *request, give_up_us);
+        comm->tasks.blocked_on = NULL;
+        if (!is_over) return HK_WAIT_EXPIRED;
+    }
     if (comm->routes.remote && !flush(comm, *request, give_up_us)) return HK_WAIT_EXPIRED;
     return hki_request_collect(request);
 }

@@ -18,16 +18,6 @@ static bool sends_to(const hki_plan *plan, const hki_step *s, uint32_t peer)
     return false;
 }
 
-static bool receives_from(const hki_plan *plan, const hki_step *s, uint32_t peer)
-{
-    if (s->kind == HKI_STEP_RECV || s->kind == HKI_STEP_AWAIT) return s->peer == peer;
-    for (uint32_t k = 0; k < s->nsrc; k++) {
-        const hki_slice src = plan->srcs[s->src + k];
-        if (src.buf == HKI_MSG && src.first == peer) return true;
-    }
-    return false;
-}
-
 static bool is_done(const hki_run *r, uint32_t chunk, uint32_t step)
 {
     return r->event ? r->done[chunk % HKI_DEPTH][step] : chunk == r->chunk && step < r->step;
@@ -42,7 +32,7 @@ bool hki_run_needs(const hki_run *r, uint32_t peer)
             const hki_step *s = &g->plan->steps[i];
             if (is_done(r, c, i)) continue;
             if (sends_to(g->plan, s, peer) && transfers(g, s, c)) return true;
-            receives |= receives_from(g->plan, s, peer) && transfers(g, s, c);
+            receives |= hki_step_receives_from(g->plan, s, peer) && transfers(g, s, c);
         }
     hki_msg message;
     return receives && r->port->ops->peek(r->port, peer, &message) != HKI_GO;

@@ -92,6 +92,10 @@ static inline uint64_t counts_told(const hki_program *g, const hki_step *s)
     const bool sends = s->kind == HKI_STEP_SEND || s->kind == HKI_STEP_POST,
                hears = s->kind == HKI_STEP_RECV || s->kind == HKI_STEP_AWAIT;
     if (!hki_op_own_counts(p->call.op) || !(sends || hears)) return 0;
+    /* The tokens of a synchronous call go against the direction of its data. */
+    if (p->call.synchronous &&
+        sends == (hki_ops[p->call.op].out.on_root == (p->call.rank == p->call.root)))
+        return 0;
     const uint32_t peer = sends ? p->peers[s->to] : s->peer;
     const size_t to_peer = hki_plan_between(p, HKI_IN, peer),
                  from_peer = hki_plan_between(p, HKI_OUT, peer);

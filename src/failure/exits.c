@@ -8,6 +8,7 @@
 
 #include "diag/log.h"
 #include "os/os.h"
+#include "os/thread.h"
 
 #include <string.h>
 
@@ -115,6 +116,29 @@ static bool all_peers_gone(const hki_tasks *tasks, uint64_t now_us)
     return true;
 }
 
+/* Returns whether the program waits for a receive from any source that nobody can complete. Peers
+ * that have destroyed the communicator cannot, but this rank may still send to itself. */
+static bool has_no_sender(const hki_tasks *tasks, uint64_t now_us)
+{
+    const bool is_promised = tasks->flags & HK_NO_SELF_SENDS && tasks->teardown == HKI_IN_USE;
+    bool waits = false;
+    if (!tasks->p2p.any_source || tasks->p2p.ranks == 1 || !all_peers_gone(tasks, now_us))
+        return false;
+    for (const hk_request *t = tasks->first; t; t = t->next) {
+        const hk_request *whole = t->group ? t->group : t;
+        if (t->kind == HKI_TASK_SEND) return false;
+        if (t->kind != HKI_TASK_RECV || t->peer != HKI_ANY_RANK || hki_p2p_has_buffered(t))
+            continue;
+        waits |= is_promised ? whole->record.awaited_us == HKI_AWAITED_NOW || whole->event
+                             : whole == tasks->blocked_on;
+    }
+    if (!waits || is_promised) return waits;
+    /* A callback could send, also one of another communicator. */
+    const hki_engine *e = tasks->engine;
+    return e->unfinished == tasks->unfinished && !e->called && !e->calling &&
+           hki_program_threads() == 1;
+}
+
 static void warn_unknown_exit(const hki_routes *routes, uint32_t rank, uint64_t now_us)
 {
     char who[160];
@@ -149,6 +173,7 @@ uint32_t hki_failure_missing_peer(hki_failure *f, const hki_tasks *tasks, uint64
         if (r != routes->shape.rank && is_needed(f, tasks, r, now_us) &&
             hki_peer_gone(tasks->routes, r, now_us))
             return r;
+    if (has_no_sender(tasks, now_us)) return !routes->shape.rank; /* the first other rank */
     f->scan_us = now_us + SCAN_US;
     return UINT32_MAX;
 }

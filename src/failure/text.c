@@ -143,9 +143,18 @@ static uint32_t group_text(const hki_failure_detail *c, uint32_t which, uint32_t
 }
 
 /* In what calls differ: a bit for each. */
-static const char *const fields[] = {
-    "operation", "type", "count",       "reduction", "factor", "function of the reduction",
-    "root",      "tag",  "wire format", "algorithm", "memory (GPU or host)"};
+static const char *const fields[] = {"operation",
+                                     "type",
+                                     "count",
+                                     "reduction",
+                                     "factor",
+                                     "function of the reduction",
+                                     "root",
+                                     "tag",
+                                     "wire format",
+                                     "algorithm",
+                                     "memory (GPU or host)",
+                                     "HK_SYNC_ROOTED"};
 
 static uint32_t differences(const hki_signature *a, const hki_signature *b)
 {
@@ -162,8 +171,9 @@ static uint32_t differences(const hki_signature *a, const hki_signature *b)
                             !p2p && a->root != b->root,
                             a->tag != b->tag,
                             (a->wire ^ b->wire) & ~HKI_ON_GPU,
-                            a->algorithm != b->algorithm && !other_memory,
-                            other_memory && !a->count == !b->count}; /* no data is in neither */
+                            (a->algorithm ^ b->algorithm) > 1 && !other_memory,
+                            other_memory && !a->count == !b->count, /* no data is in neither */
+                            (a->algorithm ^ b->algorithm) == 1};
     uint32_t bits = 0;
     for (unsigned i = 0; i < HKI_COUNT(fields); i++)
         bits |= (uint32_t)differs[i] << i;

@@ -115,6 +115,7 @@ typedef struct hki_call {
                                             displs NULL = packed */
     const size_t *out_counts, *out_displs;
     bool in_place;
+    bool synchronous; /* a rooted collective under HK_SYNC_ROOTED */
     hki_phase phase;
     const hki_layout *layout; /* who is on which host; NULL: not known */
     const hki_codec *codec;   /* how values travel between hosts; NULL: as they are */

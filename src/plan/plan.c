@@ -301,3 +301,13 @@ void hki_plan_sent(const hki_plan *p, uint64_t *messages, uint64_t *elems)
         *elems += s->nto * hki_slice_elems(p, s->slice);
     }
 }
+
+bool hki_step_receives_from(const hki_plan *plan, const hki_step *s, uint32_t peer)
+{
+    if (s->kind == HKI_STEP_RECV || s->kind == HKI_STEP_AWAIT) return s->peer == peer;
+    for (uint32_t k = 0; k < s->nsrc; k++) {
+        const hki_slice src = plan->srcs[s->src + k];
+        if (src.buf == HKI_MSG && src.first == peer) return true;
+    }
+    return false;
+}

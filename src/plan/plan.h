@@ -190,6 +190,7 @@ static inline bool hki_step_encodes(const hki_plan *p, const hki_step *s)
 {
     return s->nto && s->kind < HKI_STEP_POST && hki_call_encodes(&p->call, p->peers[s->to]);
 }
+bool hki_step_receives_from(const hki_plan *, const hki_step *, uint32_t peer);
 /* Derives plan->hazards: per block, write after read or write, read after write; tokens likewise.
  * Does nothing if they are ready. HK_NO_MEMORY, or plan->status. */
 hk_status hki_plan_hazards(hki_plan *);

@@ -28,7 +28,7 @@ void hki_signature_of(const hki_call *c, int tag, uint64_t count, uint64_t reduc
                          .root = (int32_t)c->root,
                          .count = count,
                          .tag = tag,
-                         .algorithm = algorithm,
+                         .algorithm = algorithm ^ c->synchronous,
                          .reduction = reduction};
 }
 

@@ -19,7 +19,7 @@ typedef struct hki_signature {
     int32_t root;   /* or peer, for send and recv */
     uint64_t count; /* vector variants: a hash of the counts that must agree */
     int32_t tag;
-    uint32_t algorithm; /* hash of its name */
+    uint32_t algorithm; /* hash of its name; HK_SYNC_ROOTED inverts the lowest bit */
     uint64_t
         reduction; /* of one that the user made: what can be compared of it (hki_reduction_mark) */
 } hki_signature;

@@ -17,7 +17,7 @@
 /* The arguments of a call, without its counts. */
 typedef struct hki_key {
     uint8_t op, dtype, size_class;
-    uint8_t form; /* in_place and phase */
+    uint8_t form; /* in_place, phase and synchronous */
     uint32_t root;
     uintptr_t redop;
     int64_t tag;

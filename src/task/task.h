@@ -57,6 +57,7 @@ typedef enum __attribute__((packed)) hki_health {
 
 typedef enum __attribute__((packed)) hki_teardown {
     HKI_IN_USE,
+    HKI_CLOSING,  /* after hk_comm_closing; calls still work */
     HKI_DRAINING, /* this rank calls nothing more, and waits until peers have taken its data */
     HKI_PARTING,  /* it has called the last barrier, or waits for acknowledgements instead */
     HKI_ALONE     /* a peer has gone before that barrier, which is no failure */
@@ -70,6 +71,7 @@ struct hki_tasks {
     uint64_t timeout_us;        /* of a task that has no limit of its own */
     hk_timeout_from timeout_from;
     hk_failure_scope scope;
+    unsigned flags;             /* of hk_comm_set_flags */
     uint64_t stall_us;          /* after which a task that waits gets a warning */
     hki_stats *stats;           /* NULL unless statistics or a trace are wanted */
     uint64_t seq, history_hash; /* collectives issued; the fingerprint of all of them */
@@ -94,6 +96,7 @@ struct hki_tasks {
     hki_fault fault;
     hki_comm_record record;
     size_t device_pool_bytes;
+    const hk_request *blocked_on; /* what a thread waits for without a limit, or NULL */
     struct hki_staging *staging; /* NULL until a call has GPU buffers */
 };
 

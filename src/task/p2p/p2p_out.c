@@ -15,7 +15,7 @@
 /* Records that answer the peer's sends. They take effect when their message is committed. */
 typedef struct answers {
     uint32_t grants;
-    bool advance, credit;
+    bool advance, credit, closing;
 } answers;
 
 static size_t bytes_of(answers a) { return (a.grants + a.advance + a.credit) * HKI_RECORD_BYTES; }
@@ -50,7 +50,9 @@ static uint8_t *write_answers(const hki_p2p_peer *peer, answers a, uint8_t *to)
         to += HKI_RECORD_BYTES;
     }
     if (!a.credit) return to;
-    hki_record_put(to, (hki_record){.kind = HKI_RECORD_CREDIT, .bytes = peer->credit_due});
+    hki_record_put(
+        to,
+        (hki_record){.kind = HKI_RECORD_CREDIT, .bytes = peer->credit_due, .number = a.closing});
     return to + HKI_RECORD_BYTES;
 }
 
@@ -120,6 +122,19 @@ static void put_answers(hki_tasks *tasks, hki_p2p_peer *peer)
     for (;;) {
         const answers a = pending_answers(tasks, peer, peer->port->per_peer_bytes);
         if (!bytes_of(a) || !put_records(tasks, peer, a, NULL, 0)) return;
+    }
+}
+
+void hki_p2p_announce_closing(hki_tasks *tasks)
+{
+    const answers closing = {.credit = true, .closing = true};
+    for (uint64_t key = 0; !hki_stopped(tasks);) {
+        const hki_unexpected *u = hki_unexpected_of(hki_tree_lower_bound(tasks->p2p.waiting, key));
+        if (!u) return;
+        key = u->node.key + 1;
+        hki_p2p_peer *peer = &tasks->p2p.peers[u->from];
+        if (!peer->told_closing && !peer->cut_off)
+            peer->told_closing = put_records(tasks, peer, closing, NULL, 0);
     }
 }
 

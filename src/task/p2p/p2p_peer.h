@@ -35,6 +35,7 @@ typedef struct hki_p2p_peer {
     hki_record advance;               /* its grant for the next one; kind 0: none */
     size_t credit_used, eager_credit; /* the latter: its part for sends that wait for a grant */
     bool lacks_credit;                /* an announced send may be waiting for it */
+    bool is_closing;                  /* it has called hk_comm_closing */
     uint64_t void_grants;             /* at most so many may still come for resumed sends */
     uint32_t optional_last;           /* how many of the last messages to it may stay unread */
     uint64_t mark;                    /* of its last zero-copy piece, if later sends wait for it */
@@ -48,6 +49,7 @@ typedef struct hki_p2p_peer {
     hk_request *receiving;   /* the receive that got the last piece */
     hki_unexpected *filling; /* an unexpected message whose payload is still arriving */
     size_t stored, credit_due;
+    bool told_closing;
 } hki_p2p_peer;
 
 #endif

@@ -13,7 +13,7 @@ enum {
     HKI_RECORD_EAGER,    /* payload follows at once */
     HKI_RECORD_BUFFERED, /* likewise, and no grant is wanted */
     HKI_RECORD_ADVANCE,  /* grants the announcement of this ordinal if it has this envelope */
-    HKI_RECORD_CREDIT,   /* returns the credit of buffered messages */
+    HKI_RECORD_CREDIT,   /* returns the credit of buffered messages; number 1: closing */
     HKI_RECORD_RESUME    /* turns the announcement of this ordinal into a buffered one */
 };
 

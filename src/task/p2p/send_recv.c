@@ -97,6 +97,15 @@ void hki_p2p_drain(hki_tasks *tasks)
     pump_active(tasks, false);
 }
 
+bool hki_p2p_may_be_received(const hki_tasks *tasks)
+{
+    for (const hk_request *t = tasks->first; t; t = t->next)
+        if (t->kind == HKI_TASK_SEND &&
+            (t->p2p == HKI_P2P_MOVING || !tasks->p2p.peers[t->peer].is_closing))
+            return true;
+    return false;
+}
+
 uint32_t hki_p2p_undrained(const hki_tasks *tasks)
 {
     const hki_routes *routes = tasks->routes;

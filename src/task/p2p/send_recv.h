@@ -87,6 +87,10 @@ struct hk_request *hki_p2p_try_post(hki_tasks *, const hki_signature *, void *ou
 /* Polls briefly for the message of an unfinished task. Only if declined is hki_p2p_pump needed. */
 typedef enum hki_p2p_attempt { HKI_P2P_DONE, HKI_P2P_NOT_YET, HKI_P2P_DECLINED } hki_p2p_attempt;
 hki_p2p_attempt hki_p2p_try_finish(struct hk_request *);
+/* Tells the senders of unexpected messages, once, that this rank is closing. */
+void hki_p2p_announce_closing(hki_tasks *);
+/* Returns whether a send is pending whose receiver is not known to be closing. */
+bool hki_p2p_may_be_received(const hki_tasks *);
 /* This rank calls nothing more. Records a fault if a message has come that nobody takes. */
 void hki_p2p_leave(hki_tasks *);
 /* Returns whether the task is a receive whose message is stored here, so its sender may be gone. */
