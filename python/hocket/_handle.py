@@ -29,6 +29,7 @@ from . import _clock, _compat, _errors, _exit, _uncaught
 from ._library import FROM_START, WAIT_EXPIRED, Frame, Library, library
 
 SLICE_US = 200_000
+_SEND_POLL_SECONDS = 0.02
 _UNUSED = ctypes.c_int()
 _UNUSED_AT = ctypes.addressof(_UNUSED)
 _POLLED_IN_ORDER = 256  # up to this many requests, only the oldest is polled
@@ -346,8 +347,8 @@ class Handle:
 
     def set_peer_scope(self, enabled: bool) -> None:
         """Chooses between HK_SCOPE_PEER and HK_SCOPE_COMM."""
-        self.leaves = enabled
-        self.lib.hold.hk_comm_set_failure_scope(self.at, enabled)
+        if self.at:
+            self.lib.hold.hk_comm_set_failure_scope(self.at, enabled)
 
     def keep_until_exit(self) -> bool:
         """Lets native code destroy an idle communicator after the interpreter, if it can.
@@ -368,14 +369,27 @@ class Handle:
         if self.at:
             self.lib.hold.hk_comm_abort(self.at)
 
-    def finish(self, seconds: float, sends: float = 0.0, collectives: float = 0.0) -> bool:
+    def finish_sends(self, seconds: float) -> None:
+        """Before destroy(): waits for sends, unless their receivers have called this too."""
+        end = _clock.now() + seconds
+        while self._awaits_receivers() and _clock.now() < end:
+            self.finish(_SEND_POLL_SECONDS)
+
+    def _awaits_receivers(self) -> bool:
+        with self._lock:  # keeps destroy() out
+            if not (self.at and self.lib.hold.hk_comm_closing(self.at)):
+                return False
+            sends = any(request.sends for request in self._pending.copy().values())
+            return sends or (self.backend is not None and bool(self.backend.has_sends()))
+
+    def finish(self, seconds: float, collectives: float = 0.0) -> bool:
         """Waits up to ``seconds`` for all unfinished requests, or the larger limit for their kind;
         their failures are left to those who hold them. True: none is left.
         """
         begin = _clock.now()
-        finished = self.backend is None or bool(self.backend.finish(seconds, sends, collectives))
+        finished = self.backend is None or bool(self.backend.finish(seconds, collectives))
         for request in list(self._pending.copy().values()):
-            own = sends if request.sends else collectives if request.is_collective else 0.0
+            own = collectives if request.is_collective else 0.0
             left = max(0.0, begin + max(seconds, own) - _clock.now())
             finished &= request.outlast(left if left < math.inf else None) or request.poll()
         self._sweep()
@@ -384,7 +398,6 @@ class Handle:
     def destroy(
         self,
         seconds: float,
-        sends: float = 0.0,
         last: Callable[[], None] | None = None,
         deliver: bool = True,
     ) -> None:
@@ -396,10 +409,10 @@ class Handle:
         if self.at:
             _uncaught.note_current()
         with self._lock:
-            if self not in _handles or not self._finish_or_abort(seconds, sends, deliver):
+            if self not in _handles or not self._finish_or_abort(seconds, deliver):
                 return
             self.open = False
-            if not self._frames_back() or not self._finish_or_abort(seconds, sends, deliver):
+            if not self._frames_back() or not self._finish_or_abort(seconds, deliver):
                 return
             if last is not None:
                 last()
@@ -407,11 +420,11 @@ class Handle:
             _handles.discard(self)
             _aside(lambda: self.lib.free.hk_comm_destroy(at))
 
-    def _finish_or_abort(self, seconds: float, sends: float, deliver: bool) -> bool:
+    def _finish_or_abort(self, seconds: float, deliver: bool) -> bool:
         """False: not even then, as in a child of fork, or because something else waits on it:
         better leaked than freed under it.
         """
-        if self.finish(seconds, sends):
+        if self.finish(seconds):
             return True
         while deliver and self.lib.free.hk_comm_in_flight(self.at):
             if self.finish(SLICE_US / 1e6):

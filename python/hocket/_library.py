@@ -21,6 +21,7 @@ from . import _errors
 
 WAIT_EXPIRED = _errors.WaitExpired.status
 FROM_START = 1  # hk_timeout_from
+SYNC_ROOTED, NO_SELF_SENDS = 1, 2  # of hk_comm_set_flags
 
 
 class Config(ctypes.Structure):
@@ -129,6 +130,8 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_comm_abort": (_I, [_P]),
     "hk_comm_leave": (_I, [_P]),
     "hk_comm_set_failure_scope": (_I, [_P, _I]),
+    "hk_comm_set_flags": (_I, [_P, _I]),
+    "hk_comm_closing": (_I, [_P]),
     "hk_comm_set_timeout": (_I, [_P, c_uint64, _I]),
     "hk_announce_exit": (None, []),
     "hk_announce_startup": (None, [c_char_p, c_char_p, _I, _I, _I, _I]),

@@ -7,7 +7,6 @@ between groups, except in Gloo's place. Any other group bootstraps through torch
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import os
 import time
@@ -21,6 +20,7 @@ from .. import _bootstrap, _identity
 from .._errors import BootFailed
 from .._library import Config
 from . import _diagnosis, _gloo_settings, _group, _rendezvous, _selection, _tree
+from ._behavior import Behavior, recovery_loops
 from ._errors import BY_STATUS
 from ._group import Group, Joined, Options
 
@@ -77,7 +77,7 @@ def settings_of(timeout: timedelta, pg_options: Any) -> Config:
     )
 
 
-def _bootstrap_through_store(o: Any, pg_options: Any, called: str) -> Joined:
+def _bootstrap_through_store(o: Any, pg_options: Any, behavior: Behavior) -> Joined:
     settings = settings_of(o.timeout, pg_options)
     made = _bootstrap.create_id() if o.group_rank == 0 else b""
     identity = _job_identity(o)
@@ -97,9 +97,9 @@ def _bootstrap_through_store(o: Any, pg_options: Any, called: str) -> Joined:
     except BootFailed as error:
         if answers.refused:
             raise type(error)(f"{error}. Refused: {answers.refused}") from None
-        if called == "gloo" and time.monotonic() >= deadline:  # programs look for these words
+        if time.monotonic() >= deadline:
             ms = round(o.timeout.total_seconds() * 1000)
-            raise type(error)(f"{error} (wait timeout after {ms}ms)") from None
+            error.args = (f"{error}{behavior.bootstrap_timeout_suffix.format(ms=ms)}",)
         raise
     return handle, hashlib.blake2b(made, digest_size=8).hexdigest()
 
@@ -109,27 +109,27 @@ def digest(value: object) -> str:
     return hashlib.blake2b(repr(value).encode(), digest_size=8).hexdigest()
 
 
-def bootstrap(o: Any, pg_options: Any, called: str) -> Joined:
+def bootstrap(o: Any, pg_options: Any, behavior: Behavior) -> Joined:
     """Returns a communicator that shares nothing with earlier ones."""
-    with _gloo_settings.applied(o.group_rank) if called == "gloo" else contextlib.nullcontext():
-        handle, name = _bootstrap_through_store(o, pg_options, called)
+    with _gloo_settings.applied(behavior, o.group_rank):
+        handle, name = _bootstrap_through_store(o, pg_options, behavior)
         if _gloo_settings.is_private():
             _encrypted.add(name)
     return handle, name
 
 
-def derive(parent: Group, ranks: list[int], timeout: timedelta, called: str) -> Joined:
+def derive(parent: Group, ranks: list[int], timeout: timedelta, behavior: Behavior) -> Joined:
     """Returns a communicator of these ranks of ``parent``.
 
     In Gloo's place it waits for them, since programs rely on that of Gloo's bootstrap.
     """
     name = parent._rendezvous_name
-    if called == "gloo" and _gloo_settings.wants_tls() and name not in _encrypted:
+    if behavior.reads_gloo_variables and _gloo_settings.wants_tls() and name not in _encrypted:
         raise _gloo_settings.unencrypted_parent(parent._rank)
     # No tag: groups of the same ranks are told apart by how many there were before. torch's
     # names would not do, since with use_local_synchronization they differ between ranks.
     handle = parent._handle.group(ranks)
-    if called == "gloo" and not _gloo_settings.connects_lazily():
+    if behavior.new_group_waits and not recovery_loops and not _gloo_settings.connects_lazily():
         try:
             handle.set_timeout(timeout.total_seconds())
             _tree.barrier(handle)
@@ -139,16 +139,16 @@ def derive(parent: Group, ranks: list[int], timeout: timedelta, called: str) -> 
     return handle, name
 
 
-def connect(o: Any, pg_options: Any, called: str) -> tuple[Joined, bool]:
+def connect(o: Any, pg_options: Any, behavior: Behavior) -> tuple[Joined, bool]:
     """Returns a new communicator, and whether its ranks use the native backend."""
     if isinstance(pg_options, Connected):
         return pg_options
     members = list(o.global_ranks_in_group)
     parent = _parent(members)
     if parent is not None and pg_options is None:
-        return derive(parent, members, o.timeout, called), parent.is_native
+        return derive(parent, members, o.timeout, behavior), parent.is_native
     _selection.requested()  # a wrong value fails before any rank waits
-    handle, name = bootstrap(o, pg_options, called)
+    handle, name = bootstrap(o, pg_options, behavior)
     try:
         _diagnosis.end()
         handle.set_timeout(o.timeout.total_seconds())

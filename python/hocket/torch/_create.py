@@ -8,6 +8,7 @@ from typing import Any
 import torch.distributed as dist
 
 from . import _diagnosis, _gpu, _lifetime, _patches, _reconfigure
+from ._behavior import HOCKET, Behavior
 from ._connect import connect
 from ._group import Group, Joined
 from .fallback import _python_group
@@ -18,8 +19,8 @@ def is_idle_nccl(backend: str) -> bool:
     return backend == "nccl" and not _gpu.has_gpu()
 
 
-def create(o: Any, pg_options: Any = None, called: str = "hocket") -> Any:
-    """What torch calls on the members of a new group. ``called`` is the backend's name in Python.
+def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
+    """What torch calls on the members of a new group.
 
     Raises BootFailed, naming who is missing; Invalid; Unsupported.
     """
@@ -34,13 +35,13 @@ def create(o: Any, pg_options: Any = None, called: str = "hocket") -> Any:
     # torch cannot reconfigure a group of several backends.
     if getattr(o, "enable_reconfigure", False) and len(backends) <= 1:
         _diagnosis.end()
-        joined, is_native = _reconfigure.unconnected(o, pg_options, called)
+        joined, is_native = _reconfigure.unconnected(o, pg_options, behavior)
     else:
         with _lifetime.starting_anew(), _diagnosis.ending():
             if not dist.is_initialized():
                 _diagnosis.begin_with_store(o.store, o.group_rank, o.group_size)
-            joined, is_native = connect(o, pg_options, called)
-    backend = new_backend(o, joined, is_native, called, len(backends) > 1)
+            joined, is_native = connect(o, pg_options, behavior)
+    backend = new_backend(o, joined, is_native, behavior, len(backends) > 1)
     if isinstance(backend, Group):
         backend._pg_options = pg_options
     if is_native and "pg" in found:
@@ -48,15 +49,15 @@ def create(o: Any, pg_options: Any = None, called: str = "hocket") -> Any:
     return backend
 
 
-def new_backend(o: Any, joined: Joined, is_native: bool, called: str, is_mixed: bool) -> Any:
+def new_backend(o: Any, joined: Joined, is_native: bool, behavior: Behavior, is_mixed: bool) -> Any:
     if is_native:
         from ._native import NativeBackend
 
-        return NativeBackend(o, joined, called)
+        return NativeBackend(o, joined, behavior)
     if is_mixed and _python_group._Beside is not None:
-        return _python_group._Beside(o, joined, called)
-    if is_mixed and called == "gloo" and _gpu.has_gpu():
+        return _python_group._Beside(o, joined, behavior)
+    if is_mixed and behavior.falls_back_to_gloo and _gpu.has_gpu():
         # This torch would let the Python backend serve the GPU too, so Gloo has to stay.
         joined[0].destroy(0.0)
         return dist.ProcessGroupGloo(o.store, o.group_rank, o.group_size, o.timeout)
-    return _python_group.ProcessGroup(o, joined, called)
+    return _python_group.ProcessGroup(o, joined, behavior)

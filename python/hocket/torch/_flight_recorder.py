@@ -37,7 +37,7 @@ class _GroupInfo:
 
     def refresh(self) -> None:
         if (backend := self.backend()) is not None:
-            backend._communicator.finish(0, 0, 0)  # which retires those that nobody has waited for
+            backend._communicator.finish(0, 0)  # which retires those that nobody has waited for
             self.description = backend._desc
 
 

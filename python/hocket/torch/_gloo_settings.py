@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 from .. import _values
 from .._errors import Error
+from ._behavior import Behavior
 from ._errors import Invalid
 
 _IFNAME, _GLOO_IFNAME = "HOCKET_SOCKET_IFNAME", "GLOO_SOCKET_IFNAME"
@@ -39,8 +40,11 @@ def connects_lazily() -> bool:
 
 
 @contextlib.contextmanager
-def applied(rank: int) -> Iterator[None]:
-    """Translates Gloo's variables to hocket's for a bootstrap. Raises Invalid."""
+def applied(behavior: Behavior, rank: int) -> Iterator[None]:
+    """Translates Gloo's variables to hocket's for a bootstrap, if they apply. Raises Invalid."""
+    if not behavior.reads_gloo_variables:
+        yield
+        return
     with _interfaces(rank), _encryption(rank):
         yield
 

@@ -16,6 +16,7 @@ from .. import _uncaught
 from .._handle import Handle
 from .._memory import Memory
 from . import _callbacks, _diagnosis, _monitored, _shared_storage
+from ._behavior import Behavior, recovery_loops
 from ._errors import Invalid, PeerLeft, PeerLost
 from ._lifetime import Lifetime, sweep_after
 from ._registry import device_types
@@ -48,9 +49,8 @@ class Group:
     _pg_options: Any = None
     _is_shut_down = False
 
-    def _settle(self, o: Any, joined: Joined, called: str) -> None:
-        """``called``: the backend's name as Python hears it."""
-        self._called = called
+    def _settle(self, o: Any, joined: Joined, behavior: Behavior) -> None:
+        self._behavior = behavior
         self._key, self._store = str(o.group_id), o.store
         self._members = list(o.global_ranks_in_group)  # empty if they are 0 to size - 1
         self._attach(joined)
@@ -65,12 +65,17 @@ class Group:
         self._buckets: Any = None
         self.memory = Memory(self._handle)
         self._monitored_barriers = itertools.count()
-        like_gloo = self._called == "gloo"
-        self._handle.set_peer_scope(like_gloo)
-        if like_gloo:  # programs look for these words
-            for loss in PeerLost, PeerLeft:
-                self._handle.error_suffixes[loss.status] = " (Connection closed by peer)"
-        self._lifetime = Lifetime(self, self._handle, self.memory, like_gloo)
+        handle, behavior = self._handle, self._behavior
+        if handle.at:
+            handle.lib.hold.hk_comm_set_flags(handle.at, behavior.flags)
+        self._update_scope()
+        handle.leaves = behavior.peer_scope
+        for loss in PeerLost, PeerLeft:
+            handle.error_suffixes[loss.status] = behavior.lost_peer_suffix
+        self._lifetime = Lifetime(self, handle, self.memory, behavior.outlives_shutdown)
+
+    def _update_scope(self) -> None:
+        self._handle.set_peer_scope(self._behavior.peer_scope and not recovery_loops)
 
     def _switch_to(self, joined: Joined) -> None:
         """Aborts and destroys the communicator, and continues on another."""
@@ -85,7 +90,7 @@ class Group:
             self.watch_buckets()
 
     def name(self) -> str:
-        return self._called
+        return self._behavior.name
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:
@@ -129,7 +134,7 @@ class Group:
             limit = timedelta(seconds=limit)
         limit = self._timeout if limit is None or limit.days < 0 else limit
         # Gloo's other ranks wait for rank 0 as long as for any message.
-        for_root = max(limit, self._timeout) if self._called == "gloo" else limit
+        for_root = max(limit, self._timeout) if self._behavior.waits_long_for_root else limit
         seconds = limit.total_seconds(), for_root.total_seconds()
         _uncaught.note_current()
         _monitored.barrier(self._handle, next(self._monitored_barriers), *seconds, wait_all_ranks)

@@ -29,8 +29,10 @@ _SWEEP_SECONDS = 0.25
 class Lifetime:
     """Closes one communicator. It does not refer to the group, so it can be its finalizer."""
 
-    def __init__(self, group: object, handle: Handle, memory: Memory, like_gloo: bool) -> None:
-        self._handle, self._memory, self._like_gloo = handle, memory, like_gloo
+    def __init__(
+        self, group: object, handle: Handle, memory: Memory, outlives_shutdown: bool
+    ) -> None:
+        self._handle, self._memory, self._outlives_shutdown = handle, memory, outlives_shutdown
         self._timeout_seconds = math.inf
         self.is_released = False  # torch's table of groups does not keep it
         self.is_shut_down = False
@@ -47,16 +49,16 @@ class Lifetime:
 
     def _deliver(self) -> None:
         """Waits for collectives until their timeout, as Gloo's destructor does."""
-        if not self._like_gloo or (self.is_abandoned and self.is_shut_down):
+        if not self._outlives_shutdown or (self.is_abandoned and self.is_shut_down):
             return
-        send_seconds = 0.0 if self.is_shut_down else self._limit(SEND_SECONDS)
-        self._handle.finish(0.0, send_seconds, ABANDONED_SECONDS if self.is_abandoned else math.inf)
+        self._handle.finish_sends(0.0 if self.is_shut_down else self._limit(SEND_SECONDS))
+        self._handle.finish(0.0, ABANDONED_SECONDS if self.is_abandoned else math.inf)
 
     def shutdown(self, timeout_seconds: float, in_exception: bool) -> None:
         if not self._is_usable():
             return
         self._timeout_seconds, self.is_abandoned = timeout_seconds, in_exception
-        if not self._like_gloo:
+        if not self._outlives_shutdown:
             return self.close()
         self._deliver()
         self.is_shut_down = True
@@ -74,16 +76,21 @@ class Lifetime:
         if self._is_usable():
             if deliver:
                 self._deliver()
-            send_seconds = 0.0 if self._like_gloo else self._limit(SEND_SECONDS)
-            self._handle.destroy(self._limit(CLOSE_SECONDS), send_seconds, self._memory.close)
+            if not self._outlives_shutdown:
+                self._handle.finish_sends(self._limit(SEND_SECONDS))
+            self._handle.destroy(self._limit(CLOSE_SECONDS), self._memory.close)
         self._finalizer.detach()  # a reconfigured group outlives its communicators
         _open.discard(self)
+
+    def announce_exit(self) -> None:
+        if self._is_usable():
+            self._handle.finish_sends(0.0)
 
     def close_at_exit(self) -> None:
         if self._is_usable():
             self._deliver()
             # Destructors that run after this may still communicate.
-            if not (self._like_gloo and self._handle.keep_until_exit()):
+            if not (self._outlives_shutdown and self._handle.keep_until_exit()):
                 self._handle.destroy(EXIT_SECONDS)
         _open.discard(self)
 
@@ -175,6 +182,8 @@ def _close_shut_down() -> None:
 def _close_at_exit() -> None:
     # Never released: no thread may be inside the library when the interpreter ends.
     _sweep_lock.acquire(timeout=EXIT_SECONDS)
+    for lifetime in _open.copy():  # first, since ranks close their groups in different orders
+        lifetime.announce_exit()
     for lifetime in _open.copy():
         lifetime.close_at_exit()
 

@@ -27,6 +27,7 @@ from . import (
     _sparse,
 )
 from ._background import THREAD_NAME, BackgroundRequest
+from ._behavior import Behavior
 from ._errors import BY_STATUS, Invalid
 from ._group import Group, Joined
 from .fallback._collectives import _block
@@ -57,10 +58,10 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
 
     is_native = True
 
-    def __init__(self, o: Any, joined: Joined, called: str) -> None:
+    def __init__(self, o: Any, joined: Joined, behavior: Behavior) -> None:
         handle = joined[0]
-        extension.Backend.__init__(self, handle.at, handle.rank, handle.ranks, called, o.timeout)
-        self._settle(o, joined, called)
+        extension.Backend.__init__(self, handle.at, handle.rank, handle.ranks, behavior, o.timeout)
+        self._settle(o, joined, behavior)
         self._local = threading.local()
         self._membership = _reconfigure.Membership(self._rank, is_native=True)
         _lifetime.retain(self)
@@ -126,7 +127,7 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
 
     @property
     def options(self) -> _Options:
-        options = _Options(self._called, self._timeout)
+        options = _Options(self.name(), self._timeout)
         options.group_name = super().options.group_name
         return options
 
@@ -140,11 +141,11 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
         own = ranks.index(self._rank)
         o = _connect.describe(store, own, len(ranks), options._timeout, options.group_name)
         o.global_ranks_in_group = [self._global_ranks[rank] for rank in ranks]
-        return self._child(o, _connect.derive(self, ranks, o.timeout, self._called))
+        return self._child(o, _connect.derive(self, ranks, o.timeout, self._behavior))
 
     def _merge(self, store: Any, options: Any, rank: int, size: int) -> NativeBackend:
         o = _connect.describe(store, rank, size, options._timeout, options.group_name)
-        joined, is_native = _connect.connect(o, None, self._called)
+        joined, is_native = _connect.connect(o, None, self._behavior)
         if not is_native:
             joined[0].destroy(0.0)
             raise Invalid(f"rank {rank}: merge_remote_group: all ranks need the native backend")
@@ -156,7 +157,7 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
         return _shrink.shrink(self, NativeBackend, ranks_to_exclude, shrink_flags, opts_override)
 
     def _child(self, o: Any, joined: Joined) -> NativeBackend:
-        child = NativeBackend(o, joined, self._called)
+        child = NativeBackend(o, joined, self._behavior)
         child._lifetime.release()
         return child
 

@@ -15,6 +15,7 @@ from torch._C import _distributed_c10d as _c10d
 from .. import _errors
 from .._handle import Handle, _handles
 from . import _connect
+from ._behavior import Behavior
 from ._errors import BY_STATUS, Invalid
 from ._group import Group, Joined
 
@@ -40,14 +41,11 @@ class _Unconnected(Handle):
     def set_timeout(self, seconds: float) -> None:
         pass
 
-    def set_peer_scope(self, enabled: bool) -> None:
-        pass
 
-
-def unconnected(o: Any, pg_options: Any, called: str) -> tuple[Joined, bool]:
+def unconnected(o: Any, pg_options: Any, behavior: Behavior) -> tuple[Joined, bool]:
     """Like connect(), for enable_reconfigure=True. Each process chooses its backend alone."""
     alone = _connect.describe(dist.HashStore(), 0, 1, o.timeout)
-    (handle, name), is_native = _connect.connect(alone, pg_options, called)
+    (handle, name), is_native = _connect.connect(alone, pg_options, behavior)
     handle.destroy(0.0)
     return (_Unconnected(o.group_rank, o.group_size), name), is_native
 
@@ -96,5 +94,5 @@ class Membership:
             len(handles),
             options.timeout or backend._timeout,
         )
-        joined = _connect.bootstrap(o, backend._pg_options, backend._called)
+        joined = _connect.bootstrap(o, backend._pg_options, backend._behavior)
         backend._switch_to(joined)

@@ -20,6 +20,7 @@ import torch.distributed as dist
 
 from .. import _values
 from . import _gpu, _patches, _standalone
+from ._behavior import GLOO
 from ._create import create, is_idle_nccl
 from ._errors import Invalid
 from ._registry import is_cuda_build, register
@@ -104,7 +105,7 @@ def _add_ray_callback() -> None:
 
 
 def _create(o: Any, options: Any) -> Any:
-    group = create(o, options, "gloo")
+    group = create(o, options, GLOO)
     config = _patches.locals_of("new_group").get("backend_config")
     if isinstance(config, _Config):
         config.serves_cuda = is_cuda_build() and getattr(group, "is_native", False)

@@ -18,6 +18,7 @@ from .. import _errors
 from .._comm import Comm
 from .._handle import Handle
 from . import _connect, _patches
+from ._behavior import Behavior
 from ._errors import Invalid, Timeout
 from ._group import Group, Joined, Options, backend_of, process_group_of
 from .recovery._default_group import abort_all_groups
@@ -59,7 +60,7 @@ def _wait_for_members(handle: Handle, timeout: timedelta, what: str) -> None:
 
 def shrink(
     parent: Group,
-    backend_class: Callable[[Any, Joined, str], _Backend],
+    backend_class: Callable[[Any, Joined, Behavior], _Backend],
     excluded: Sequence[int],
     flags: int,
     options: Any,
@@ -78,12 +79,12 @@ def shrink(
     o.global_ranks_in_group = [parent._members[rank] for rank in kept] if parent._members else []
     if isinstance(options, Options):
         o.store = dist.PrefixStore(f"shrink/{_connect.digest(kept)}", parent._store)
-        joined = _connect.bootstrap(o, options, parent._called)
+        joined = _connect.bootstrap(o, options, parent._behavior)
     else:
         joined, options = (parent._handle.group(kept), parent._rendezvous_name), parent._pg_options
         what = f"rank {parent._rank}: shrink_group: ranks_to_exclude is {list(excluded)}"
         _wait_for_members(joined[0], timeout, what)
-    backend = backend_class(o, joined, parent._called)
+    backend = backend_class(o, joined, parent._behavior)
     backend._pg_options = options
     return backend
 

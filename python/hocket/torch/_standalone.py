@@ -13,6 +13,7 @@ from typing import Any
 import torch.distributed as dist
 
 from . import _connect, _create, _gpu, _patches
+from ._behavior import GLOO, HOCKET, Behavior
 from ._errors import Invalid
 from ._group import Options, process_group_of
 
@@ -21,14 +22,14 @@ DEFAULT_TIMEOUT = timedelta(minutes=30)  # as Gloo's
 _REAL_GLOO_CALLERS = ("torch.distributed.distributed_c10d", _create.__name__)
 
 
-def _new_backend(description: Any, options: Options | None, called: str) -> Any:
+def _new_backend(description: Any, options: Options | None, behavior: Behavior) -> Any:
     """Returns None in Gloo's place if the ranks have no native backend."""
-    joined, is_native = _connect.connect(description, options, called)
-    if called == "gloo" and not is_native:
+    joined, is_native = _connect.connect(description, options, behavior)
+    if behavior.falls_back_to_gloo and not is_native:
         joined[0].destroy(0.0)
         return None
     description.group_id = joined[1]
-    backend = _create.new_backend(description, joined, is_native, called, is_mixed=False)
+    backend = _create.new_backend(description, joined, is_native, behavior, is_mixed=False)
     backend._pg_options = options
     backend._lifetime.release()
     return backend
@@ -52,7 +53,7 @@ def create_group(
         raise Invalid(f"rank {rank}: create_group: timeout is {timeout!r}: pass a timedelta")
     if not isinstance(store, dist.Store):
         raise Invalid(f"rank {rank}: create_group: store is {store!r}: pass a torch Store")
-    backend = _new_backend(_connect.describe(store, rank, size, timeout), options, "hocket")
+    backend = _new_backend(_connect.describe(store, rank, size, timeout), options, HOCKET)
     return process_group_of(backend, store)
 
 
@@ -73,7 +74,7 @@ def _in_place_of_gloo(
         return _warn_once("hocket cannot read the network devices in its options")
     if not isinstance(timeout, timedelta):
         timeout = timedelta(seconds=timeout)
-    backend = _new_backend(_connect.describe(store, rank, size, timeout), None, "gloo")
+    backend = _new_backend(_connect.describe(store, rank, size, timeout), None, GLOO)
     return backend or _warn_once("hocket's native backend is not in use")
 
 

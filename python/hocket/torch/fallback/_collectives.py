@@ -28,6 +28,7 @@ from ..._library import Options
 from ..._tables import CODES
 from .. import _callbacks, _patches, _sparse
 from .._background import BackgroundRequest
+from .._behavior import Behavior
 from .._errors import Invalid
 from ._guards import Form, guarded, unsupported
 from .._messages import ANY_SOURCE
@@ -112,11 +113,12 @@ class Collectives:
     """The operations. ``_begin`` must have been called. May be used from several threads."""
 
     _handle: Handle
+    _behavior: Behavior
     _buckets: Any  # _shared_storage.Buckets where DDP's are to be registered
     _title = "hocket"  # of events under a profiler
 
-    def _begin(self, handle: Handle, like_gloo: bool) -> None:
-        self._handle, self._like_gloo = handle, like_gloo
+    def _begin(self, handle: Handle) -> None:
+        self._handle = handle
         self._order = _callbacks.IssueOrder(handle)
         self._rank, self._size = handle.rank, handle.ranks
         self._count = 0
@@ -222,19 +224,27 @@ class Collectives:
 
     def _type(self, t: Tensor) -> tuple[int, int]:
         """Like movable(). In Gloo's place, an operation without data has one type on all ranks."""
-        return (CODES["u8"], 1) if self._like_gloo and not t.numel() else movable(t)
+        return (
+            (CODES["u8"], 1)
+            if self._behavior.untyped_empty_tensors and not t.numel()
+            else movable(t)
+        )
 
     def _reduction(self, opts: Any, t: Tensor, what: str, count: int) -> tuple[int, int, int]:
         """Likewise for reduction(), in an operation of ``count`` elements."""
         checked = reduction(opts.reduceOp, t, what)
-        return (CODES["u8"], 1, _HK_SUM) if self._like_gloo and not count else checked
+        return (
+            (CODES["u8"], 1, _HK_SUM)
+            if self._behavior.untyped_empty_tensors and not count
+            else checked
+        )
 
     def _own_count_type(self, tensors: Sequence[Tensor], what: str) -> tuple[int, int]:
         """Checks the tensors of a collective in which ranks give their own counts.
 
         In Gloo's place it moves bytes, because a rank without data need not know the others' type.
         """
-        if not self._like_gloo:
+        if not self._behavior.untyped_empty_tensors:
             alike(tensors, what)
             return movable(tensors[0])
         for t in tensors:
@@ -633,7 +643,10 @@ class Collectives:
         x = source(in_)
         y, post = target(out, False, "all_to_all_single")
         # With Gloo, other ranks may pass split sizes where this one does not.
-        if not (self._like_gloo or out_splits or in_splits) and x.numel() == y.numel():
+        if (
+            not (self._behavior.optional_splits or out_splits or in_splits)
+            and x.numel() == y.numel()
+        ):
             self._rows(x, [], "input")
             call = (x.data_ptr(), y.data_ptr(), x.numel() // self._size * parts, code)
             return self._go(
@@ -723,9 +736,9 @@ class Collectives:
         """With Gloo a message may be shorter, and leaves the rest of the tensor as it is."""
         check(t, "recv")
         code, parts = movable(t)
-        y, post = target(t, self._like_gloo, "recv")
+        y, post = target(t, self._behavior.short_messages, "recv")
         call = (y.data_ptr(), y.numel() * parts, code, src)
-        if self._like_gloo:
+        if self._behavior.short_messages:
             return self._call("hk_recv_max"), (*call, None), y, post
         return self._call("hk_recv"), call, y, post
 

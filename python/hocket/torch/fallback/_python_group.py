@@ -21,6 +21,7 @@ from torch._C import _distributed_c10d as _c10d
 from ... import _library
 from ..._handle import exit_hooks
 from .. import _reconfigure, _shrink
+from .._behavior import Behavior
 from .._group import Group, Joined
 from .._tensors import NUMBERS, OPS, SUM, check
 from . import _work
@@ -34,14 +35,14 @@ class PythonGroup(Group, Collectives):
 
     supports_shrinking = True
 
-    def _settle(self, o: Any, joined: Joined, called: str) -> None:
+    def _settle(self, o: Any, joined: Joined, behavior: Behavior) -> None:
         self._timeout = o.timeout
-        super()._settle(o, joined, called)
-        self._title, self._name, self._desc = called, self._key, "undefined"
+        super()._settle(o, joined, behavior)
+        self._title, self._name, self._desc = behavior.name, self._key, "undefined"
 
     def _attach(self, joined: Joined) -> None:
         super()._attach(joined)
-        self._begin(self._handle, self._called == "gloo")
+        self._begin(self._handle)
         self.set_timeout(self._timeout)
 
     def getBackendName(self) -> str:
@@ -109,9 +110,9 @@ class ProcessGroup(PythonGroup, _c10d.ProcessGroup):  # type: ignore[misc]
     supports_reconfigure = _reconfigure.IS_AVAILABLE
     supports_coalescing = True
 
-    def __init__(self, o: Any, joined: Joined, called: str) -> None:
+    def __init__(self, o: Any, joined: Joined, behavior: Behavior) -> None:
         _c10d.ProcessGroup.__init__(self, o.group_rank, o.group_size)
-        self._settle(o, joined, called)
+        self._settle(o, joined, behavior)
         self._membership = _reconfigure.Membership(self._rank, is_native=False)
 
     def get_reconfigure_handle(self) -> str:
@@ -151,7 +152,7 @@ class ProcessGroup(PythonGroup, _c10d.ProcessGroup):  # type: ignore[misc]
         return self
 
     def _get_backend_name(self) -> str:
-        return self._called
+        return self._behavior.name
 
     def _has_hooks(self) -> bool:
         return False
@@ -175,9 +176,9 @@ if _takes_backends():
         supports_splitting = supports_time_estimate = False
         supports_coalescing = True
 
-        def __init__(self, o: Any, joined: Joined, called: str) -> None:
+        def __init__(self, o: Any, joined: Joined, behavior: Behavior) -> None:
             _c10d.Backend.__init__(self, o.group_rank, o.group_size)
-            self._settle(o, joined, called)
+            self._settle(o, joined, behavior)
 
         @property
         def options(self) -> Any:

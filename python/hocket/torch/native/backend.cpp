@@ -25,9 +25,9 @@ uint64_t to_timeout_us(std::chrono::milliseconds timeout)
     return std::clamp<int64_t>(timeout.count(), 1, INT64_MAX / 1000) * 1000;
 }
 
-Backend::Backend(hk_comm *comm, int rank, int size, std::string name,
+Backend::Backend(hk_comm *comm, int rank, int size, Behavior behavior,
                  std::chrono::milliseconds timeout)
-    : c10d::Backend(rank, size), name(std::move(name)), number(backends_created++)
+    : c10d::Backend(rank, size), behavior(std::move(behavior)), number(backends_created++)
 {
     set_communicator(comm, rank, size, timeout);
 }
@@ -40,7 +40,7 @@ void Backend::set_communicator(hk_comm *comm, int rank, int size, std::chrono::m
 #else
     TORCH_INTERNAL_ASSERT(rank == rank_ && size == size_);
 #endif
-    communicators_.push_back(std::make_shared<Communicator>(comm, rank, name == "gloo"));
+    communicators_.push_back(std::make_shared<Communicator>(comm, rank, behavior));
     communicator_ = &communicators_.back();
     sequence_number = collective_number = 0; // as on a rank that has just joined
     Backend::setTimeout(timeout);
@@ -63,7 +63,7 @@ void Backend::setTimeout(std::chrono::milliseconds timeout)
 // Returns a copy, because ProcessGroup::splitGroup overwrites it.
 c10::intrusive_ptr<c10d::Backend::Options> Backend::getBackendOptions()
 {
-    auto options = c10::make_intrusive<Options>(name, timeout());
+    auto options = c10::make_intrusive<Options>(behavior.name, timeout());
     options->group_name = getGroupUid();
     options->group_desc = getGroupDesc();
     return options;
@@ -71,7 +71,7 @@ c10::intrusive_ptr<c10d::Backend::Options> Backend::getBackendOptions()
 
 void Backend::waitForPendingWorks()
 {
-    communicator()->finish(std::chrono::duration<double>(timeout()).count(), 0, 0);
+    communicator()->finish(std::chrono::duration<double>(timeout()).count(), 0);
 }
 
 void Backend::abort()
@@ -136,14 +136,14 @@ BaseWorkPtr Backend::receive(const char *name, c10d::OpType op_type, Tensors &te
     check_tensors(op, tensors, tensors[0]);
     const ElementType type = element_type(tensors[0].scalar_type());
     // With Gloo a message may be shorter, and leaves the rest of the tensor as it is.
-    void *data = replaces_gloo() ? op.buffers().input_output(op, tensors[0])
-                                 : op.buffers().output(op, tensors);
+    void *data = behavior.short_messages ? op.buffers().input_output(op, tensors[0])
+                                         : op.buffers().output(op, tensors);
     op.work().source = source;
     return op.issue([&](hk_comm *comm, const hk_options *common, hk_request **request) {
         hk_options options = untimed(common, tag);
         if (source == HK_ANY_SOURCE) options.source = &op.work().source;
         const size_t count = type.count(tensors[0]);
-        if (!replaces_gloo())
+        if (!behavior.short_messages)
             return hk_recv(data, count, type.dtype, source, comm, &options, request);
         return hk_recv_max(data, count, type.dtype, source, nullptr, comm, &options, request);
     });

@@ -21,10 +21,10 @@ class Backend : public c10d::Backend {
     // One part of allreduce_encoded(). An empty residual turns error feedback off.
     using EncodedPart = std::tuple<at::Tensor, std::string, at::Tensor>;
 
-    Backend(hk_comm *, int rank, int size, std::string name, std::chrono::milliseconds timeout);
+    Backend(hk_comm *, int rank, int size, Behavior, std::chrono::milliseconds timeout);
 
-    const std::string name; // "hocket", or "gloo" as its replacement
-    const int64_t number;   // unique in this process
+    const Behavior behavior;
+    const int64_t number; // unique in this process
     std::atomic<uint64_t> sequence_number{0}, collective_number{0};
     std::atomic<int> coalescing_threads{0};
     std::atomic<bool> watches_buckets{false};
@@ -46,7 +46,6 @@ class Backend : public c10d::Backend {
     // Returns the Work of a collective that Python runs, and ends with Work::resolve().
     WorkPtr defer(Tensors outputs);
     std::chrono::milliseconds timeout() const;
-    bool replaces_gloo() const { return communicator()->replaces_gloo; }
 
     // Never "gloo": DDP would cast this object to ProcessGroupGloo.
     const std::string getBackendName() const override { return "hocket"; }

@@ -44,8 +44,8 @@ Communicator::Use::Use(Communicator &communicator) : communicator_(communicator)
                 c10::str("rank ", communicator.rank, ": this communicator has been destroyed"));
 }
 
-Communicator::Communicator(hk_comm *comm, int rank, bool replaces_gloo)
-    : comm(comm), rank(rank), replaces_gloo(replaces_gloo)
+Communicator::Communicator(hk_comm *comm, int rank, Behavior behavior)
+    : comm(comm), rank(rank), behavior(std::move(behavior))
 {}
 
 void Communicator::check_process() const
@@ -63,8 +63,7 @@ Error Communicator::error(hk_status status) const
     if (status == HK_MISMATCH && order.has_callback_collectives)
         text += ". Collectives in a future's callback race with the others of their group: wait "
                 "for the future first";
-    if (replaces_gloo && (status == HK_PEER_LOST || status == HK_PEER_LEFT))
-        text += " (Connection closed by peer)"; // programs look for these words
+    if (status == HK_PEER_LOST || status == HK_PEER_LEFT) text += behavior.lost_peer_suffix;
     return {status, text};
 }
 
@@ -98,6 +97,14 @@ bool Communicator::has_referenced_works()
     const std::lock_guard lock(mutex_);
     return std::any_of(pending_.begin(), pending_.end(),
                        [](const WorkPtr &work) { return work.use_count() > 1; });
+}
+
+bool Communicator::has_sends()
+{
+    const std::lock_guard lock(mutex_);
+    return std::any_of(pending_.begin(), pending_.end(), [](const WorkPtr &work) {
+        return work->retrieveOpType() == c10d::OpType::SEND;
+    });
 }
 
 // Testing a request that is not finished costs system calls. So the whole list is tested only when
@@ -172,7 +179,7 @@ void Communicator::poll()
     }
 }
 
-bool Communicator::finish(double seconds, double send_seconds, double collective_seconds)
+bool Communicator::finish(double seconds, double collective_seconds)
 {
     if (is_inherited()) return false;
     Stopwatch stopwatch;
@@ -180,9 +187,7 @@ bool Communicator::finish(double seconds, double send_seconds, double collective
     // A callback of one operation may issue the next.
     for (auto works = pending(); finished && !works.empty(); works = pending()) {
         for (const WorkPtr &work : works) {
-            const double own = work->retrieveOpType() == c10d::OpType::SEND ? send_seconds
-                               : work->is_collective()                      ? collective_seconds
-                                                                            : 0;
+            const double own = work->is_collective() ? collective_seconds : 0;
             finished &= work->wait_until(stopwatch, std::max(seconds, own));
         }
     }

@@ -3,6 +3,7 @@
 // hk_comm, and destroys it only after close() and finish() have succeeded.
 #pragma once
 
+#include "behavior.hpp"
 #include "error.hpp"
 #include "issue_order.hpp"
 
@@ -40,11 +41,11 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
         Communicator &communicator_;
     };
 
-    Communicator(hk_comm *, int rank, bool replaces_gloo);
+    Communicator(hk_comm *, int rank, Behavior);
 
     hk_comm *const comm; // NULL in a group that waits for its first reconfigure
     const int rank;
-    const bool replaces_gloo;
+    const Behavior behavior;
     std::atomic<uint64_t> timeout_us{0};
     std::mutex issue_mutex; // guards `order`, and is held until the collective is issued
     IssueOrder order;
@@ -61,6 +62,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     size_t pending_count() const { return pending_count_; }
     // Returns whether the program, or a future, still refers to a pending operation.
     bool has_referenced_works();
+    bool has_sends();
     // Releases the buffers of operations that have finished, in amortized constant time.
     void release_finished();
     // Writes the staged outputs of finished operations whose sequence number is below this one.
@@ -70,7 +72,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
 
     // Waits for pending operations: up to `seconds`, or the larger limit for their kind. Their
     // errors stay in their Works. Returns whether all have finished.
-    bool finish(double seconds, double send_seconds, double collective_seconds);
+    bool finish(double seconds, double collective_seconds);
     // Refuses later calls. Returns whether the calls of other threads have left the library.
     bool close();
     // Like close(), except for the calling thread. If it succeeds, the hk_comm is no longer

@@ -56,14 +56,14 @@ bool is_cuda_memory(const Caller &caller, const void *address)
     return !error && (type == memory_type_device || is_managed);
 }
 
-void print_gpu_notice(bool replaces_gloo)
+void print_gpu_notice(const char *cpu_only_setting)
 {
     static std::atomic<bool> printed{false};
     if (printed.exchange(true)) return;
     std::fprintf(stderr,
                  "hocket: support for CUDA tensors is experimental, and was tested only on a mock "
                  "driver. %s leaves them to Gloo\n",
-                 replaces_gloo ? "HOCKET_REPLACE=gloo:cpu" : "The backend 'cpu:hocket,cuda:gloo'");
+                 cpu_only_setting);
 }
 
 c10::Stream side_stream(c10::Device device)

@@ -13,7 +13,7 @@ namespace hocket {
 bool is_cuda_memory(const Caller &, const void *);
 
 // Prints, once per process, that GPU tensors are experimental.
-void print_gpu_notice(bool replaces_gloo);
+void print_gpu_notice(const char *cpu_only_setting);
 
 // Returns a stream for work that follows an operation, and must not queue behind the program's.
 c10::Stream side_stream(c10::Device);

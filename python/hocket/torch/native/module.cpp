@@ -223,17 +223,32 @@ void bind_communicator(py::module_ &module)
         .def("finish", &Communicator::finish, WithoutGil())
         .def("close", &Communicator::close, WithoutGil())
         .def("has_referenced_works", &Communicator::has_referenced_works)
+        .def("has_sends", &Communicator::has_sends)
         .def("keep_until_exit", keep_until_exit);
+}
+
+Behavior to_behavior(const py::object &record)
+{
+    const auto flag = [&](const char *name) { return record.attr(name).cast<bool>(); };
+    const auto text = [&](const char *name) { return record.attr(name).cast<std::string>(); };
+    return {.name = text("name"),
+            .short_messages = flag("short_messages"),
+            .untyped_empty_tensors = flag("untyped_empty_tensors"),
+            .optional_splits = flag("optional_splits"),
+            .results_by_rank = flag("results_by_rank"),
+            .waits_for_callbacks = flag("waits_for_callbacks"),
+            .lost_peer_suffix = text("lost_peer_suffix"),
+            .cpu_only_setting = text("cpu_only_setting")};
 }
 
 void bind_backend(py::module_ &module)
 {
     using Self = PythonBackend;
     py::class_<Self, c10d::Backend, c10::intrusive_ptr<Self>>(module, "Backend")
-        .def(py::init([](uintptr_t comm, int rank, int size, const std::string &name,
+        .def(py::init([](uintptr_t comm, int rank, int size, const py::object &behavior,
                          std::chrono::milliseconds timeout) {
-            return c10::make_intrusive<Self>(reinterpret_cast<hk_comm *>(comm), rank, size, name,
-                                             timeout);
+            return c10::make_intrusive<Self>(reinterpret_cast<hk_comm *>(comm), rank, size,
+                                             to_behavior(behavior), timeout);
         }))
         .def("_set_communicator",
              [](Self &self, uintptr_t comm, int rank, int size) {

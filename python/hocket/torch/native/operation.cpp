@@ -20,7 +20,7 @@ Operation::Operation(Backend &backend, const char *name, c10d::OpType type, at::
     : Caller{backend.getRank(), name, device_of_first(inputs, outputs)}, backend_(backend),
       communicator_(backend.communicator()), inputs_(inputs), outputs_(outputs), mode_(mode),
       is_coalesced_(backend.coalescing_threads && backend.is_coalescing()),
-      event_(backend.name, name, inputs),
+      event_(backend.behavior.name, name, inputs),
       work_(c10::make_intrusive<Work>(communicator_, type, outputs.vec()))
 {
     if (!device.is_cpu()) work_->buffers = Buffers(device);
@@ -49,13 +49,13 @@ int Operation::checked_root(int64_t root) const
 
 ElementType Operation::own_count_type(const at::Tensor &tensor)
 {
-    moves_bytes = backend_.replaces_gloo();
+    moves_bytes = backend_.behavior.untyped_empty_tensors;
     return moves_bytes ? ElementType{HK_U8, 0} : element_type(tensor.scalar_type());
 }
 
 void Operation::untype_if_empty(hk_call &call) const
 {
-    if (call.count || !backend_.replaces_gloo()) return;
+    if (call.count || !backend_.behavior.untyped_empty_tensors) return;
     call.dtype = HK_U8;
     if (call.op) call.op = HK_SUM;
 }
@@ -71,7 +71,7 @@ BaseWorkPtr Operation::issue(Issue call)
         if (mode_.timeout.count() >= 0) options.timeout_us = to_timeout_us(mode_.timeout);
         if (!device.is_cpu()) {
             options.stream = current_stream_handle(device);
-            if (rank == 0) print_gpu_notice(communicator.replaces_gloo);
+            if (rank == 0) print_gpu_notice(backend_.behavior.cpu_only_setting.c_str());
         }
         for (const at::Tensor &tensor : inputs_)
             work.bytes += tensor.nbytes();

@@ -158,7 +158,8 @@ BaseWorkPtr Backend::allgather_coalesced(TensorLists &output_lists, Tensors &inp
     Operation op(*this, "all_gather", c10d::OpType::ALLGATHER_COALESCED, inputs, outputs, options);
     for (const Tensors &list : output_lists)
         check_pairs(op, list, inputs);
-    if (replaces_gloo() && size_ > 1) op.work().row_length = static_cast<int64_t>(inputs.size());
+    if (behavior.results_by_rank && size_ > 1)
+        op.work().row_length = static_cast<int64_t>(inputs.size());
     c10::SmallVector<hk_call, 4> calls;
     for (size_t i = 0; i < inputs.size(); i++) {
         Tensors column;
@@ -176,7 +177,7 @@ BaseWorkPtr Backend::_allgather_base(at::Tensor &output, at::Tensor &input,
 {
     Operation op(*this, "all_gather", c10d::OpType::_ALLGATHER_BASE, input, output, options);
     check_whole(op, output, "output", input, "input", size_);
-    if (replaces_gloo() && have_whole_rows(output, size_)) op.work().chunks = size_;
+    if (behavior.results_by_rank && have_whole_rows(output, size_)) op.work().chunks = size_;
     return op.issue(all_gather_call(op, output, input, size_));
 }
 
@@ -185,7 +186,7 @@ BaseWorkPtr Backend::allgather_into_tensor_coalesced(Tensors &outputs, Tensors &
 {
     Operation op(*this, "all_gather", c10d::OpType::ALLGATHER_COALESCED, inputs, outputs, options);
     check_pairs(op, outputs, inputs);
-    if (replaces_gloo() && size_ > 1 && have_whole_rows(outputs, size_)) {
+    if (behavior.results_by_rank && size_ > 1 && have_whole_rows(outputs, size_)) {
         op.work().chunks = size_;
         op.work().row_length = static_cast<int64_t>(outputs.size());
     }
@@ -288,7 +289,7 @@ BaseWorkPtr Backend::alltoall_base(at::Tensor &output, at::Tensor &input,
     const size_t *send_counts = split_counts(op, input, "input", input_splits, type, size_);
     const Transfer data = exchange_buffers(op, output, input, type);
     // With Gloo, other ranks may pass split sizes where this one does not.
-    if (!replaces_gloo() && output_splits.empty() && input_splits.empty() &&
+    if (!behavior.optional_splits && output_splits.empty() && input_splits.empty() &&
         input.numel() == output.numel())
         return op.issue({.send = data.send,
                          .recv = data.recv,

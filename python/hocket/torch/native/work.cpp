@@ -196,7 +196,8 @@ void Work::block(std::chrono::milliseconds timeout)
 void Work::wait_for_future(double seconds)
 {
     if (!has_future_ || communicator_->is_inherited()) return;
-    const bool with_callbacks = communicator_->replaces_gloo && !FutureThreads::is_current();
+    const bool with_callbacks = communicator_->behavior.waits_for_callbacks &&
+                                !FutureThreads::is_current();
     const auto is_ready = [&] { return with_callbacks ? callbacks_done_ : future_->completed(); };
     for (Stopwatch stopwatch; stopwatch.seconds() < seconds; check_signals()) {
         std::unique_lock lock(mutex_);

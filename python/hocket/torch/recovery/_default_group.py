@@ -3,17 +3,21 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import math
 import sys
+from collections.abc import Iterator
 from typing import NoReturn
 
 import torch.distributed as dist
 
-from ... import _bootstrap, _values
+from ... import _bootstrap, _recovery, _values
 from ..._errors import Broken
 from ..._handle import Handle
 from ..._library import library
+from .. import _gloo_settings
+from .._behavior import recovery_loops
 from .._connect import Connected, settings_of
 from .._errors import BY_STATUS, Unsupported
 from .._group import Group, backend_of
@@ -45,6 +49,20 @@ def default_backend() -> Group:
 def all_backends() -> list[Group]:
     backends = map(backend_of, dist.distributed_c10d._world.pg_names)
     return [backend for backend in backends if backend is not None]
+
+
+@contextlib.contextmanager
+def recovery_loop() -> Iterator[None]:
+    """Meanwhile a lost rank fails all operations of its groups, in Gloo's place too."""
+    recovery_loops.add(loop := object())
+    try:
+        for backend in all_backends():
+            backend._update_scope()
+        yield
+    finally:
+        recovery_loops.remove(loop)
+        for backend in [] if sys.is_finalizing() else all_backends():
+            backend._update_scope()
 
 
 def failure_of(handle: Handle) -> Broken | None:
@@ -98,11 +116,20 @@ def must_join() -> bool:
     return _values.is_on("HOCKET_JOIN") and not _has_joined
 
 
+def admit(max_ranks: int) -> Handle | None:
+    """Returns a larger communicator than the default group's, if processes wait in join()."""
+    backend = default_backend()
+    with _gloo_settings.applied(backend._behavior, backend._rank):
+        return _recovery.admit(backend._handle, max_ranks)
+
+
 def join() -> None:
     """Waits until the running job admits this process, and makes that job the default group."""
     global _has_joined
     backend = default_backend()
     settings = settings_of(backend._timeout, backend._pg_options)
     create = library().free.hk_comm_create_env
-    replace_default_group(_bootstrap.meet(lambda at: create(at, ctypes.byref(settings)), BY_STATUS))
+    with _gloo_settings.applied(backend._behavior, backend._rank):
+        handle = _bootstrap.meet(lambda at: create(at, ctypes.byref(settings)), BY_STATUS)
+    replace_default_group(handle)
     _has_joined = True

@@ -161,7 +161,7 @@ class FaultTolerant:
             yield step, next(iterator)
 
     def _run(self, start: int, stop: int) -> Iterator[int]:
-        with contextlib.ExitStack() as hooks:
+        with _default_group.recovery_loop(), contextlib.ExitStack() as hooks:
             for hook in self._replica.add_hooks():
                 hooks.enter_context(hook)
             self._state = ReplicaState(self._replica)
@@ -221,7 +221,7 @@ class FaultTolerant:
 
     def _admit(self) -> None:
         """Repeats until nobody joins, because a new rank also begins its first step here."""
-        while grown := _recovery.admit(default_backend()._handle, self._max_ranks):
+        while grown := _default_group.admit(self._max_ranks):
             replace_default_group(grown)
             self._resume(root=0, is_stale=False)
 

@@ -12,6 +12,7 @@ from typing import Any, NoReturn
 import torch.distributed as dist
 from torch import nn
 
+from ... import _values
 from .._errors import Invalid, Unsupported
 from .._group import backend_of
 from .._wire import WireState
@@ -48,6 +49,11 @@ def check_default_group() -> None:
     if os.environ.get("TORCH_DIST_INIT_BARRIER") == "1":
         reject("TORCH_DIST_INIT_BARRIER=1 needs a store, which may die with rank 0: unset it")
     if any(world._get_backend(device) is not backend_of(world) for device in world._device_types):
+        if _values.choice("HOCKET_REPLACE") == "gloo:cpu" and "hocket" not in dist.get_backend():
+            reject(
+                "HOCKET_REPLACE=gloo:cpu adds a Gloo group for CUDA tensors, which cannot shrink: "
+                "set HOCKET_REPLACE=gloo"
+            )
         reject(f'"{dist.get_backend()}" has a backend that cannot shrink: use "hocket"')
 
 

@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Every way in which a group behaves differently as Gloo's replacement. Both backends read it."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from .._library import NO_SELF_SENDS, SYNC_ROOTED
+
+
+class Behavior(NamedTuple):
+    """The defaults are those of the name "hocket". native/behavior.hpp copies some fields."""
+
+    name: str = "hocket"  # in Python
+
+    # Creation
+    reads_gloo_variables: bool = False  # see _gloo_settings.py
+    falls_back_to_gloo: bool = False  # where the Python backend cannot serve
+    new_group_waits: bool = False  # for its other ranks
+
+    # Operations
+    flags: int = 0  # of hk_comm_set_flags
+    short_messages: bool = False  # a receive takes fewer bytes than it has room for, of any dtype
+    untyped_empty_tensors: bool = False  # a rank without data need not know the others' dtype
+    optional_splits: bool = False  # only some ranks may give all_to_all_single split sizes
+    results_by_rank: bool = False  # the value of an all_gather's future has an entry per rank
+    waits_for_callbacks: bool = False  # Work.wait does, for those of its future
+    waits_long_for_root: bool = False  # in monitored_barrier, for the group's timeout
+
+    # Failure and teardown
+    peer_scope: bool = False  # HK_SCOPE_PEER
+    outlives_shutdown: bool = False  # see _lifetime.py
+
+    # Texts. Programs look for Gloo's words in errors.
+    lost_peer_suffix: str = ""
+    bootstrap_timeout_suffix: str = ""
+    cpu_only_setting: str = "The backend 'cpu:hocket,cuda:gloo'"
+
+
+HOCKET = Behavior()
+GLOO = Behavior(
+    name="gloo",
+    reads_gloo_variables=True,
+    falls_back_to_gloo=True,
+    new_group_waits=True,
+    flags=SYNC_ROOTED | NO_SELF_SENDS,
+    short_messages=True,
+    untyped_empty_tensors=True,
+    optional_splits=True,
+    results_by_rank=True,
+    waits_for_callbacks=True,
+    waits_long_for_root=True,
+    peer_scope=True,
+    outlives_shutdown=True,
+    lost_peer_suffix=" (Connection closed by peer)",
+    bootstrap_timeout_suffix=" (wait timeout after {ms}ms)",
+    cpu_only_setting="HOCKET_REPLACE=gloo:cpu",
+)
+
+# The running loops of FaultTolerant. There any failure must release every rank, so peer_scope and
+# new_group_waits do not apply.
+recovery_loops: set[object] = set()
