@@ -161,6 +161,7 @@ def given_back(rank, ranks, place):
         dist.barrier()
         before = held() if before is None else before
         assert held() < before + 32 * MANY  # half a block: what else lies there varies
+        dist.barrier()  # held() also counts the segments of the other ranks
     dist.destroy_process_group()
     return True
 
