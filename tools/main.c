@@ -4,6 +4,7 @@
 
 #include "common/output.h"
 
+#include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -102,6 +103,9 @@ static int unknown(const char *word)
 
 int main(int argc, char **argv)
 {
+    /* The launcher's shared memory must not take the place of a closed standard descriptor. */
+    for (int fd = 0; fd <= 2; fd++)
+        if (fcntl(fd, F_GETFD) < 0 && open("/dev/null", O_RDONLY) < 0) break;
     output_escape_stderr();
     if (argc < 2 || !strcmp(argv[1], "--help") || !strcmp(argv[1], "-h") ||
         !strcmp(argv[1], "help")) {

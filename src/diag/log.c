@@ -54,6 +54,7 @@ static void open_file(const char *pattern)
             path[n++] = *c;
     }
     path[n] = 0;
+    hki_reserve_stdio();
     FILE *f = fopen(path, "ae");
     if (f) out_fd = fileno(f); /* stays open for the life of the process */
 }

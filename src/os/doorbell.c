@@ -11,6 +11,7 @@
 
 int hki_bell_open(char name[32])
 {
+    hki_reserve_stdio();
     const int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0) return -errno;
     /* gVisor cannot autobind. Nobody can guess this name and take it first. */

@@ -94,6 +94,7 @@ int hki_folder_make(const char *path)
 
 int hki_file_create(const char *path)
 {
+    hki_reserve_stdio();
     const int fd = open(path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0666);
     return fd < 0 ? -errno : fd;
 }

@@ -90,6 +90,16 @@ void hki_allow_descriptors(void)
     setrlimit(RLIMIT_NOFILE, &files);
 }
 
+/* Like a closed descriptor, the placeholder fails reads and writes with EBADF. */
+void hki_reserve_stdio(void)
+{
+    for (int fd = 0; fd <= STDERR_FILENO; fd++) {
+        if (fcntl(fd, F_GETFD) >= 0) continue;
+        const int placeholder = open("/", O_PATH | O_CLOEXEC);
+        if (placeholder > STDERR_FILENO) close(placeholder); /* another thread was first */
+    }
+}
+
 uint64_t hki_descriptor_limit(void)
 {
     struct rlimit files = {0};
@@ -120,6 +130,7 @@ void hki_why_text(int error, char out[HKI_WHY])
 
 int hki_memfd(size_t bytes)
 {
+    hki_reserve_stdio();
     int fd = memfd_create("hocket", MFD_CLOEXEC | MFD_ALLOW_SEALING | MFD_NOEXEC_SEAL);
     if (fd < 0 && errno == EINVAL) fd = memfd_create("hocket", MFD_CLOEXEC | MFD_ALLOW_SEALING);
     if (fd < 0) return -errno;

@@ -68,6 +68,8 @@ uint32_t hki_thread_id(void);   /* as the system names it */
 
 /* Raises the soft limit of open files (`ulimit -Sn`) of this process to the hard one. */
 void hki_allow_descriptors(void);
+/* Precedes the creation of a descriptor, which must not become standard input, output or error. */
+void hki_reserve_stdio(void);
 /* Does that error of a call say that no descriptor is left? */
 static inline bool hki_no_descriptor(int error) { return error == -EMFILE || error == -ENFILE; }
 /* What to do if `more` are needed, in a message's words: "raise `ulimit -n` from 64 to 106". */

@@ -3,6 +3,8 @@
 
 #include "base/decimal.h"
 
+#include "os/os.h"
+
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -41,6 +43,7 @@ void *hki_record_file_create(const char *path, size_t bytes, int *reader)
         errno = EFBIG; /* without SIGXFSZ */
         return NULL;
     }
+    hki_reserve_stdio();
     const int fd = path ? open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600)
                         : memfd_create(HKI_FLIGHT_RECORD, MFD_CLOEXEC);
     if (fd < 0) return NULL;
@@ -59,6 +62,7 @@ int hki_open_descriptor_of(uint32_t pid, uint32_t fd, const char *name)
     char *end = stpcpy(stpcpy(path, "/proc/"), hki_decimal(pid, digits));
     stpcpy(stpcpy(end, "/fd/"), hki_decimal(fd, digits));
     if (readlink(path, target, sizeof target - 1) < 0 || !strstr(target, name)) return -1;
+    hki_reserve_stdio();
     return open(path, O_RDWR | O_CLOEXEC | O_NONBLOCK);
 }
 

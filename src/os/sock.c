@@ -46,6 +46,7 @@ int hki_unix_listen(const char *name, int backlog)
 {
     struct sockaddr_un a;
     const socklen_t n = hki_unix_name(&a, name);
+    hki_reserve_stdio();
     const int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0) return -errno;
     if (bind(fd, (struct sockaddr *)&a, n) || listen(fd, backlog)) return failed(fd);
@@ -56,6 +57,7 @@ int hki_unix_connect(const char *name)
 {
     struct sockaddr_un a;
     const socklen_t n = hki_unix_name(&a, name);
+    hki_reserve_stdio();
     const int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0) return -errno;
     if (connect(fd, (struct sockaddr *)&a, n))
@@ -148,6 +150,7 @@ int hki_recv_fds(int sock, int *fds, size_t count, void *note, size_t n, uint64_
     for (size_t i = 0; i < count; i++)
         fds[i] = -1;
     if (hki_poll_fd(sock, false, deadline_us) != 1) return -ETIMEDOUT;
+    hki_reserve_stdio();
     const ssize_t r = HKI_RETRY(recvmsg(sock, &m, MSG_CMSG_CLOEXEC));
     if (r < 0) return -errno;
     take_fds(&m, fds, count);
@@ -200,6 +203,7 @@ static int listen_on(const char *addr, uint16_t wanted, int backlog, uint16_t *p
     socklen_t n;
     if (!numeric(addr, wanted, &a, &n)) return -EINVAL;
     const int one = 1, no = 0, silent = SILENT_S;
+    hki_reserve_stdio();
     const int fd = socket(a.ss_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0) return -errno;
     setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &one, sizeof one);
@@ -257,6 +261,7 @@ int hki_tcp_dial(const char *addr, uint16_t port)
     struct sockaddr_storage a;
     socklen_t n;
     if (!numeric(addr, port, &a, &n)) return -EINVAL;
+    hki_reserve_stdio();
     const int fd = socket(a.ss_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0) return -errno;
     hki_tcp_tune(fd, 0);
@@ -277,6 +282,7 @@ int hki_tcp_connected(int fd)
 
 int hki_accept(int fd)
 {
+    hki_reserve_stdio();
     int s;
     do
         s = accept4(fd, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK);
@@ -403,6 +409,7 @@ bool hki_address_is_local(const char *addr)
     struct sockaddr_storage a;
     socklen_t n;
     if (!numeric(addr, 0, &a, &n)) return false;
+    hki_reserve_stdio();
     const int fd = socket(a.ss_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0) return false;
     const bool ok = !bind(fd, (struct sockaddr *)&a, n);
@@ -472,6 +479,7 @@ int hki_write_full(int fd, const void *buf, size_t n, uint64_t deadline_us)
 
 int hki_epoll(void)
 {
+    hki_reserve_stdio();
     const int ep = epoll_create1(EPOLL_CLOEXEC);
     return ep < 0 ? -errno : ep;
 }

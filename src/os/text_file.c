@@ -52,6 +52,7 @@ static int open_locked(const char *path)
 {
     for (const uint64_t deadline_us = hki_now_us() + LOCK_TIMEOUT_US; hki_now_us() < deadline_us;) {
         struct stat opened, named;
+        hki_reserve_stdio();
         const int fd = open(path, O_RDWR | O_CREAT | OPEN_FLAGS, 0666);
         if (fd < 0) return -errno;
         const bool busy = flock(fd, LOCK_EX | LOCK_NB) && errno == EWOULDBLOCK;
@@ -72,6 +73,7 @@ static int replace_file(const char *path, const struct stat *old, const char *te
         !realpath(path, target))
         return -ENOTSUP;
     snprintf(temporary, sizeof temporary, "%s.XXXXXX", target);
+    hki_reserve_stdio();
     const int fd = mkostemp(temporary, O_CLOEXEC);
     if (fd < 0) return -ENOTSUP;
     int error = hki_file_write(fd, text, strlen(text));

@@ -31,4 +31,6 @@ check inherited "rank 0 of 2: sum 3, 0 wrong" \
     "exec 3< /dev/null; hocket run -n 2 --transport=shm -- bash -c '
     [ \$HOCKET_RANK = 0 ] || for f in /proc/self/fd/*; do n=\${f##*/}
     [ \$n -le 2 ] || eval \"exec \$n>&-\"; done; exec all_reduce'"
+check closed_stdio "^exit code 0" "hocket run -n 2 -- sh -c 'head -c 99999 /dev/urandom >&2
+    exec all_reduce > /dev/null' <&- >&- 2>&-; echo exit code \$?"
 check address_space "raise \`ulimit -v\`" "ulimit -v 150000; hocket run -n 2 -- all_reduce" 3
