@@ -70,6 +70,10 @@ done
 for command in {doctor,explain,plan,show,sim,top,trace}' --link-rate' {doctor,top,trace}' --li'; do
     check "$command" 'fast: give .*rate' "hocket $command fast" 2
 done
+for command in 'explain all_reduce 1M' 'sim all_reduce'; do
+    check "$command" '10G is read as .* 80 Gbit/s' "hocket $command --link-rate 10G"
+done
+check bytes '10 is read as 10 bytes per second' 'hocket plan all_reduce ring --link-rate 10'
 for command in 'explain all_reduce 1M' {plan,show}' all_reduce ring'; do
     check "$command" 'not a multiple' "hocket $command --ranks-per-host 3" 2
     check "$command" 'not both' "hocket $command --ranks-per-host 2 --hosts 2+2" 2

@@ -73,6 +73,11 @@ uint64_t tool_rate(struct argp_state *state, const char *option, const char *tex
     uint64_t rate = 0;
     if (!hk_tool_rate(text, &rate))
         argp_error(state, "%s %s: give a rate such as 10gbit, 100mbit or 125M", option, text);
+    if (!strpbrk(text, "bB")) /* network speeds are usually quoted in bits */
+        fprintf(stderr,
+                "%s: %s %s is read as %llu bytes per second, or %g Gbit/s. For bits, write a unit "
+                "such as gbit\n",
+                state->name, option, text, (unsigned long long)rate, (double)rate * 8 / 1e9);
     return rate;
 }
 

@@ -41,9 +41,9 @@ static void take_links(struct argp_state *state, char *text)
     if (strlen(text) >= sizeof copy) argp_error(state, "--link-rate: that list is too long");
     snprintf(copy, sizeof copy, "%s", text);
     while ((item = strsep(&rest, ","))) {
-        uint64_t rate;
+        const uint64_t rate = tool_rate(state, "--link-rate", item);
         if (o->hosts == MOST_RANKS) argp_error(state, "--link-rate: that list is too long");
-        if (!hk_tool_rate(item, &rate) || rate < 1000000)
+        if (rate < 1000000)
             argp_error(state, "--link-rate %s: give rates such as 1gbit or 100mbit", item);
         if (!o->hosts++) o->rates.link_gb_per_s = (double)rate / 1e9;
         n += (size_t)snprintf(o->links + n, sizeof o->links - n, "%.3f ", (double)rate / 1e9);
