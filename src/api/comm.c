@@ -152,7 +152,7 @@ HK_API hk_status hk_comm_set_failure_scope(hk_comm *comm, hk_failure_scope scope
             (int)scope);
     hki_lock_take(&comm->engine->lock);
     comm->settings.failure_scope = scope;
-    hki_failure_set_scope(&comm->failure, &comm->tasks, scope);
+    hki_failure_set_scope(&comm->tasks, scope);
     if (scope == HK_SCOPE_COMM && comm->tasks.health == HKI_COLLECTIVES_FAILED)
         hki_comm_break(comm);
     hki_lock_give(&comm->engine->lock);

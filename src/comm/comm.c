@@ -278,7 +278,7 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
         hki_lock_give(&e->lock);
         return status;
     }
-    hki_failure_set_scope(&comm->failure, &comm->tasks, settings->failure_scope);
+    hki_failure_set_scope(&comm->tasks, settings->failure_scope);
     if (!settings->unrecorded) hki_task_record_open(&comm->tasks);
     hki_comm_stats_open(comm);
     hki_set_spins(e);

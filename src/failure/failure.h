@@ -96,7 +96,7 @@ uint32_t hki_failure_missing_peer(hki_failure *, const hki_tasks *, uint64_t now
 bool hki_failure_defers(hki_failure *, const hki_tasks *, uint64_t now_us);
 
 /* ---- scope.c */
-void hki_failure_set_scope(const hki_failure *, hki_tasks *, hk_failure_scope);
+void hki_failure_set_scope(hki_tasks *, hk_failure_scope);
 /* A rank that only sends in a collective would finish it without its receivers. Before such a call,
  * this reports one that is gone. `counts`: of a vector variant, by rank. */
 void hki_failure_check_receivers(hki_failure *, hki_tasks *, hki_op, uint32_t root,

@@ -59,6 +59,26 @@ static void append_wait_reason(const hki_tasks *tasks, const hki_failure_report 
                    hki_wait_reason_text(hki_payload_wait_reason(t)));
 }
 
+/* Returns whether a rank was lost to the heartbeat timeout. It may resume, and read buffers that
+ * were reused. */
+static bool is_silent(const hki_failure *f, const hki_failure_report *n)
+{
+    return f->silence_us && n->status == HK_PEER_LOST &&
+           !hki_failure_reason(n, (char[HKI_REASON]){0}) &&
+           hki_failure_detail_of(n).lost.presence >= HKI_STOPPED;
+}
+
+/* Names the setting that keeps HK_SCOPE_PEER from taking effect, if one does. */
+static void explain_scope(const hki_tasks *tasks, bool by_heartbeat)
+{
+    const hki_port *remote = tasks->routes->remote_port[HKI_P2P];
+    if (tasks->scope != HK_SCOPE_PEER || !(by_heartbeat || (remote && !remote->ops->drop))) return;
+    HKI_LOG(WARN, COLL, tasks->routes->shape.rank,
+            "with %s, that fails all sends and receives, even under HK_SCOPE_PEER or "
+            "HOCKET_REPLACE=gloo",
+            by_heartbeat ? "HOCKET_HEARTBEAT_TIMEOUT" : "HOCKET_TRANSPORT=ib");
+}
+
 /* Words the failure, and tells the log, the launcher and the flight recorder. */
 static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report *n)
 {
@@ -70,8 +90,12 @@ static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report 
     hki_escape(f->text + prefix, sizeof f->text - (size_t)prefix, text);
     const bool suffers = n->culprit != tasks->routes->shape.rank;
     const bool is_intended = f->has_left || hki_failure_reason(n, (char[HKI_REASON]){0});
-    if (suffers || !is_intended)
+    /* torchft aborts a healthy group for each new quorum. A later call would still say why. */
+    const bool is_harmless = n->status == HK_ABORTED &&
+                             (!tasks->first || tasks->teardown >= HKI_PARTING);
+    if (!is_harmless && (suffers || !is_intended))
         HKI_LOG(WARN, COLL, tasks->routes->shape.rank, "%s", text);
+    if (suffers && n->status == HK_PEER_LOST) explain_scope(tasks, is_silent(f, n));
     hki_launcher_record *launcher = hki_launcher();
     hki_peer *const *peers = tasks->routes->peers; /* the culprit may be another rank in here */
     if (launcher && suffers &&
@@ -105,7 +129,7 @@ static bool spares_p2p(const hki_failure *f, const hki_tasks *tasks, const hki_f
     const hki_routes *routes = tasks->routes;
     const uint32_t ended = hki_failure_ended_rank(n);
     return atomic_load(&routes->bulletin->keeps_p2p) && !f->isolated && !hki_has_failed(tasks) &&
-           ended < routes->shape.ranks && ended != routes->shape.rank &&
+           ended < routes->shape.ranks && ended != routes->shape.rank && !is_silent(f, n) &&
            hki_tasks_can_fail(tasks, HKI_ALL_COLLECTIVES);
 }
 

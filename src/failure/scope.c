@@ -13,12 +13,11 @@
 #define RECEIVERS_US 200 /* between two looks, per rank, each of which takes system calls */
 #define VERDICT_US 1000000
 
-/* A rank beyond the heartbeat timeout may resume, and read buffers that were reused. */
-void hki_failure_set_scope(const hki_failure *f, hki_tasks *tasks, hk_failure_scope scope)
+void hki_failure_set_scope(hki_tasks *tasks, hk_failure_scope scope)
 {
     if (hki_has_failed(tasks)) return;
     tasks->scope = scope;
-    atomic_store(&tasks->routes->bulletin->keeps_p2p, scope == HK_SCOPE_PEER && !f->silence_us);
+    atomic_store(&tasks->routes->bulletin->keeps_p2p, scope == HK_SCOPE_PEER);
 }
 
 typedef struct receiver {

@@ -6,6 +6,7 @@
 
 #include <errno.h>
 #include <poll.h>
+#include <pthread.h>
 #include <sys/syscall.h>
 
 #define LARGE ((size_t)3 << 20)
@@ -240,6 +241,79 @@ static void a_report_spares_finished_collectives(void **state)
     run_on("tcp", fails_after_a_broadcast, 2, 2);
 }
 
+/* Rank 1 dies after a large send that has not finished, and a buffered one that has. */
+static int receives_after_the_death(int rank, int ranks, int out)
+{
+    hk_comm *comm = join_with_scope(out);
+    uint8_t *buffer = allocate(comm, out);
+    hk_request *requests[3];
+    size_t bytes = 0;
+    if (rank == 1) {
+        REQUIRE(!hk_send(buffer, LARGE, HK_U8, 0, comm, NULL, &requests[0]));
+        REQUIRE(!hk_send("end", 4, HK_U8, 0, comm, NULL, NULL));
+        raise(SIGKILL);
+    }
+    hk_options other = HK_OPTIONS_INIT;
+    other.tag = 1;
+    REQUIRE(is_loss(hk_recv(buffer, 1, HK_U8, 1, comm, &other, NULL)));
+    for (int k = 0; k < 3; k++) /* each waits for the buffer of the one before */
+        REQUIRE(!hk_recv_max(buffer, LARGE, HK_U8, 1, &bytes, comm, NULL, &requests[k]));
+    REQUIRE(is_loss(hk_wait(&requests[0])) && !hk_wait(&requests[1]));
+    REQUIRE(is_loss(hk_wait(&requests[2])) && bytes == 4 && !memcmp(buffer, "end", 4));
+    hk_comm_destroy(comm);
+    return FINE;
+}
+
+static void a_lost_message_keeps_its_place(void **state)
+{
+    setenv("HOCKET_EAGER_LIMIT", "1K", 1);
+    expect_survivors(2, receives_after_the_death, 1, NULL);
+    unsetenv("HOCKET_EAGER_LIMIT");
+}
+
+static void *send_to_self(void *comm)
+{
+    usleep(400000);
+    REQUIRE(!hk_send(&(int32_t){42}, 1, HK_I32, 0, comm, NULL, &(hk_request *){NULL}));
+    return NULL;
+}
+
+static int outlasts_its_peer(int rank, int ranks, int out)
+{
+    hk_comm *comm = join_with_scope(out);
+    int32_t x = getpid();
+    hk_request *request;
+    pthread_t thread;
+    REQUIRE(!hk_broadcast(&x, &x, 1, HK_I32, 1, comm, NULL, NULL));
+    if (rank == 1) return hk_comm_destroy(comm) ? FAILED : FINE;
+    REQUIRE(await_end(x) && !hk_recv(&x, 1, HK_I32, HK_ANY_SOURCE, comm, NULL, &request));
+    REQUIRE(hk_wait_for(&request, 400000) == HK_WAIT_EXPIRED);
+    REQUIRE(!pthread_create(&thread, NULL, send_to_self, comm) && !hk_wait(&request) && x == 42);
+    pthread_join(thread, NULL);
+    REQUIRE(hk_recv(&x, 1, HK_I32, HK_ANY_SOURCE, comm, NULL, NULL) == HK_PEER_LEFT);
+    return FINE;
+}
+
+static void any_source_waits_only_while_a_send_to_self_can_come(void **state)
+{
+    expect_survivors(2, outlasts_its_peer, -1, NULL);
+}
+
+static int sets_other_flags(int rank, int ranks, int out)
+{
+    hk_comm *comm = join(out);
+    int32_t x = 0;
+    REQUIRE(hk_comm_set_flags(comm, 4) == HK_INVALID);
+    REQUIRE(!hk_broadcast(&x, &x, 1, HK_I32, 0, comm, NULL, NULL));
+    REQUIRE(!hk_comm_set_flags(comm, rank ? 0 : HK_SYNC_ROOTED));
+    return say_status(comm, hk_broadcast(&x, &x, 1, HK_I32, 0, comm, NULL, NULL), out);
+}
+
+static void different_flags_are_a_mismatch(void **state)
+{
+    expect_survivors(2, sets_other_flags, -1, "HK_SYNC_ROOTED");
+}
+
 static unsigned sender_case;
 
 static hk_status call_as_sender(hk_comm *comm)
@@ -339,14 +413,18 @@ int main(int argc, char **argv)
     if (argc > 1) cmocka_set_test_filter(argv[1]);
     setenv("HOCKET_DEBUG", "VERSION", 0);
     setenv("HOCKET_TIMEOUT", "30", 1);
-    const struct CMUnitTest tests[] = {cmocka_unit_test(survivors_go_on),
-                                       cmocka_unit_test(a_peer_that_was_never_used),
-                                       cmocka_unit_test(a_failed_result_is_not_sent),
-                                       cmocka_unit_test(leaving_delivers_finished_collectives),
-                                       cmocka_unit_test(a_report_spares_finished_collectives),
-                                       cmocka_unit_test(a_collective_that_only_sends_fails_too),
-                                       cmocka_unit_test(a_timeout_or_mismatch_ends_one_rank),
-                                       cmocka_unit_test(it_can_still_shrink),
-                                       cmocka_unit_test(an_unknown_scope_is_refused)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(survivors_go_on),
+        cmocka_unit_test(a_peer_that_was_never_used),
+        cmocka_unit_test(a_failed_result_is_not_sent),
+        cmocka_unit_test(leaving_delivers_finished_collectives),
+        cmocka_unit_test(a_report_spares_finished_collectives),
+        cmocka_unit_test(a_collective_that_only_sends_fails_too),
+        cmocka_unit_test(a_timeout_or_mismatch_ends_one_rank),
+        cmocka_unit_test(a_lost_message_keeps_its_place),
+        cmocka_unit_test(any_source_waits_only_while_a_send_to_self_can_come),
+        cmocka_unit_test(different_flags_are_a_mismatch),
+        cmocka_unit_test(it_can_still_shrink),
+        cmocka_unit_test(an_unknown_scope_is_refused)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -48,7 +48,7 @@ class Pair:
         assert len(_handles) == 2 and not any(group.errored() for group in self.groups)
 
 
-def run(body: Callable[[Pair], None], backend: str) -> None:
+def run(body: Callable[[Pair], None], backend: str) -> str:
     def main() -> None:
         pair = Pair()
         body(pair)
@@ -58,6 +58,7 @@ def run(body: Callable[[Pair], None], backend: str) -> None:
     with job.Job({"HOCKET_TORCH_BACKEND": backend}) as ranks:
         process = ranks.fork(main)
         assert process.wait() == 0, process.output
+        return process.output
 
 
 @backends
@@ -67,7 +68,7 @@ def test_torchfts_own_checks_of_each_operation(backend: str) -> None:
             pair.configure(quorum)
             pair.each(lambda group, rank, check=check: check(group, rank, torch.tensor([rank + 1])))
 
-    run(body, backend)
+    assert "hocket WARN" not in run(body, backend)  # although each new quorum aborts the group
 
 
 @backends
