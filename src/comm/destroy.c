@@ -207,6 +207,9 @@ void hki_comm_leave(hk_comm *comm)
     const uint64_t deadline_us = hki_now_us() + comm->settings.timeout_us;
     const bool waits = can_drain(comm);
     if (waits) hki_engine_wait(e, collectives_drained, comm, deadline_us);
+    /* RDMA closes its connections next, which discards what is in flight. */
+    const hki_port *remote = comm->routes.remote_port[HKI_P2P];
+    if (waits && remote && !remote->ops->drop) hki_engine_wait(e, delivered, comm, deadline_us);
     hki_failure_leave(&comm->failure, tasks, hki_now_us());
     if (waits) hki_engine_wait(e, acknowledged, comm, deadline_us);
     hki_lock_give(&e->lock);

@@ -120,7 +120,12 @@ static bool has_received(hki_ib_connection *k)
     return k->activity != before;
 }
 
-static bool undelivered(void *c, uint32_t rank) { return any_connection(c, rank, is_undelivered); }
+/* A closed connection gets no more acknowledgements. */
+static bool undelivered(void *c, uint32_t rank)
+{
+    return !((hki_ib_comm *)c)->revoked && any_connection(c, rank, is_undelivered);
+}
+
 static bool dropped(void *c, uint32_t rank) { return any_connection(c, rank, has_dropped); }
 static bool receiving(void *c, uint32_t rank) { return any_connection(c, rank, has_received); }
 
