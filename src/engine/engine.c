@@ -99,6 +99,7 @@ static void engine_free(hki_engine *e)
     hki_close(e->epoll);
     hki_close(e->fd_listener);
     if (e->thread_group) {
+        atomic_store(&hki_segment_head_of(e->segment->base)->exited, HKI_THREAD_EXITED);
         if (atomic_fetch_sub(&e->thread_group->users, 1) == 1) thread_group_free(e->thread_group);
     } else {
         hki_close(e->bell);

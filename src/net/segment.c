@@ -513,7 +513,8 @@ hki_view *hki_view_of(const hki_segment *s, const char *bell)
 static int owner(hki_view *v)
 {
     if (v->died || v->exited) return 0;
-    const int pid = v->fd < 0 ? -1 : hki_life_holder(v->fd);
+    int pid = v->fd < 0 ? -1 : hki_life_holder(v->fd);
+    if (v->fd < 0 && atomic_load(&v->head->exited) == HKI_THREAD_EXITED) pid = 0;
     v->exited = !pid && atomic_load(&v->head->exited);
     v->died = !pid && !v->exited;
     return pid;

@@ -32,6 +32,7 @@ typedef struct hki_segment_head {
                                 that of others */
     _Atomic uint32_t failed; /* a communicator of the owner broke: if it dies now, that is why */
     _Atomic uint32_t exited; /* the program ended by itself, with communicators left */
+#define HKI_THREAD_EXITED 2u /* or the rank is a thread, and has destroyed its last one */
     _Atomic uint32_t looks;  /* grows whenever the owner looks after others: it runs */
     uint64_t address;        /* of this head in the owner; 0: the owner fetches no messages */
     _Alignas(HKI_LINE) _Atomic uint32_t
