@@ -20,8 +20,7 @@ const char *hki_algo_objection(const hki_algo *a, const hki_call *c)
 {
     if (!(a->ops & HKI_OP_BIT(c->op))) return "it does not do this operation";
     if (c->codec && c->ranks > 1 && !(a->traits & HKI_ENCODES))
-        return "its ranks pass on what they receive, which would be rounded each time to fit the "
-               "wire format";
+        return "its ranks pass on values, which would be rounded each time to fit the wire format";
     if (c->codec && c->ranks > 1 && (a->traits & HKI_BY_HOST) && !c->layout)
         return "the hosts are not known, between which values are encoded";
     if (hki_op_scans(c->op) && c->red.scaling) return "a scan cannot use avg or premul_sum";

@@ -55,7 +55,8 @@ static bool forced_settings(hki_settings *s, const hk_config *c, bool strict, ch
     const bool known = hki_wire_parse(wire, &s->wire);
     if (known && !(strict && (s->wire.codec || s->wire.automatic))) return true;
     return hki_reject(error, 160, "wire format '%.40s' %s", wire,
-                      known ? "rounds values between hosts, which strict determinism excludes"
+                      known ? "(HOCKET_WIRE) rounds values, which strict determinism "
+                              "(HOCKET_DETERMINISM) excludes: turn one off"
                             : "is unknown: write off, auto, or one that `hocket info wire` lists");
 }
 

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import torch.distributed as dist
 
 from .. import _bootstrap, _identity
-from .._errors import BootFailed
+from .._errors import BootFailed, Invalid, Unsupported
 from .._library import Config
 from . import _diagnosis, _gloo_settings, _group, _rendezvous, _selection, _tree
 from ._behavior import Behavior, recovery_loops
@@ -94,6 +94,10 @@ def _bootstrap_through_store(o: Any, pg_options: Any, behavior: Behavior) -> Joi
     answers = _rendezvous.Answers(o.store, o.group_size, made, identity)
     try:
         handle = _bootstrap.meet(join, BY_STATUS, answers if made and not is_basic else lambda: 0.2)
+    except (Invalid, Unsupported):
+        if o.group_rank == 0 and not is_basic:
+            answers.finish()  # the others check their settings only once they have the id
+        raise
     except BootFailed as error:
         if answers.refused:
             raise type(error)(f"{error}. Refused: {answers.refused}") from None

@@ -30,6 +30,7 @@ from ._errors import BY_STATUS
 _REQUESTS = "hocket/requests"  # the names of all requests, in order
 _ID = "hocket/id"  # in a basic store
 _DONE = b"done"  # replaces a request that needs no more replies
+_FINISH_SECONDS = 5.0
 _REFUSED_SECONDS = 2.0  # how long a refused rank waits for its own rank 0 to use the same store
 _used: set[tuple[bytes, int]] = set()  # ids that this process has used, and as which rank
 
@@ -114,6 +115,8 @@ class Answers:
         self._store, self._made, self._identity = store, made, identity
         self._recent = 4 * ranks + 1024  # requests to read; older ones are of earlier rounds
         self._answered = 0
+        self._peers = ranks - 1
+        self._given: list[str] = []  # the keys of ids, which their readers delete
         self._pause = 0.0005
         self.refused = ""  # the last other job that asked
 
@@ -124,6 +127,7 @@ class Answers:
         conflict = _identity.conflict(self._identity, peer)
         if not conflict:
             self._store.set(f"hocket/id/{name}", self._made)
+            self._given.append(f"hocket/id/{name}")
         elif conflict != self.refused:
             self.refused = conflict
             logging.getLogger("hocket").warning("hocket: rank 0 refused a rank of %s", conflict)
@@ -138,3 +142,11 @@ class Answers:
             self._answered = len(names)
         self._pause = min(self._pause * 1.5, 0.05)
         return self._pause
+
+    def finish(self) -> None:
+        """Goes on for a moment after rank 0 has failed, until all ranks have read the id."""
+        deadline = time.monotonic() + _FINISH_SECONDS
+        while time.monotonic() < deadline and (
+            len(self._given) < self._peers or any(self._store.check([k]) for k in self._given)
+        ):
+            time.sleep(self())
