@@ -212,7 +212,7 @@ hocket_script_test(fault/fault_test ${PROJECT_BINARY_DIR})
 
 # The programs that scripts run: each NAME_rank.c of these folders, and those listed.
 file(GLOB RANK_PROGRAMS CONFIGURE_DEPENDS tests/diagnosis/*_rank.c tests/rdma/*_rank.c
-     tests/recovery/*_rank.c tests/support/*_rank.c)
+     tests/combinations/*_rank.c tests/recovery/*_rank.c tests/support/*_rank.c)
 foreach(f ${RANK_PROGRAMS} tests/cli/bad_calls.c tests/deployment/denied.c tests/support/by_id.c
         bench/rdma/rdma_stream.c)
   get_filename_component(program ${f} NAME_WE)
@@ -232,7 +232,7 @@ hocket_script_test(cli/run_many_ranks ${PROJECT_BINARY_DIR}/tests)
 hocket_script_test(diagnosis/run_stats_summary ${PROJECT_BINARY_DIR}/bin)
 # Each test_NAME.py of these folders is the test run_NAME.
 file(GLOB PYTEST_FILES CONFIGURE_DEPENDS tests/deployment/test_*.py tests/diagnosis/test_*.py
-     tests/topo/test_*.py)
+     tests/combinations/test_*.py tests/topo/test_*.py)
 foreach(f ${PYTEST_FILES})
   string(REGEX REPLACE ".*/test_(.*)\\.py$" "run_\\1" name ${f})
   hocket_pytest(${name} ${f} -m "not timed")

@@ -11,3 +11,4 @@ import sys
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[1] / "tests"))  # for ranks.py
+sys.path.append(str(Path(__file__).parents[2] / "tests/support"))  # for configurations.py

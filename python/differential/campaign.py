@@ -22,8 +22,10 @@ MAX_REPORTED_DIFFERENCES = 4
 class Difference(Exception):
     """The candidate failed, or gave other results, on a program that Gloo completed."""
 
-    def __init__(self, program: Program, details: str, by_name: bool) -> None:
-        options = "--by-name --replay" if by_name else "--replay"
+    def __init__(self, program: Program, details: str, candidate: Backend) -> None:
+        options = "--by-name --replay" if candidate.by_name else "--replay"
+        if candidate.settings:
+            options = f"--settings {shlex.quote(candidate.settings)} {options}"
         replay = f"python/differential/main.py {options} {shlex.quote(program.to_json())}"
         super().__init__(f"{details}\nReplay with:\n  scripts/with_torch build {replay}")
         self.program = program
@@ -64,7 +66,7 @@ class Campaign(contextlib.ExitStack):
 
     def __init__(self, candidate: Backend, operations: Sequence[str] = tuple(OPERATIONS)) -> None:
         super().__init__()
-        self._by_name = candidate.by_name
+        self._candidate, self._by_name = candidate, candidate.by_name
         if self._by_name:
             operations = [name for name in operations if not OPERATIONS[name].replacement_only]
         self.tally = Tally(operations, self._by_name)
@@ -88,13 +90,13 @@ class Campaign(contextlib.ExitStack):
         try:
             actual = self._candidates[program.ranks].run(program, expected)
         except RankFailure as failure:
-            raise Difference(program, str(failure), self._by_name) from None
+            raise Difference(program, str(failure), self._candidate) from None
         if self._by_name:
             _discard_all_gather_futures(program, expected + actual)
         if differences := _differences(expected, actual):
             self._candidates[program.ranks].stop()  # its state may affect later programs
             details = "\n".join(differences[:MAX_REPORTED_DIFFERENCES])
-            raise Difference(program, details, self._by_name)
+            raise Difference(program, details, self._candidate)
         self.tally.add(program, actual)
 
     def run(self, programs: int, seed: int) -> None:

@@ -16,14 +16,17 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 from multiprocessing.connection import Connection, wait
+from pathlib import Path
 from typing import Any
 
 import torch
 import torch._dynamo  # functional collectives import it, which would take each rank seconds
 import torch.distributed as dist
+from configurations import Configuration
 from ranks import LIMIT_S, Ranks  # type: ignore[import-not-found, unused-ignore]
 
 import hocket.torch
+from differential import tensors
 from differential.checkpoints import Checkpoints
 from differential.interpreter import Interpreter, Observations
 from differential.operations.lifecycle import EXIT_CODES
@@ -41,6 +44,7 @@ class Backend:
     timeout_s: float = 20.0
     checkpoint_timeout_s: float = 25.0  # the backend's own error says more, so it comes first
     by_name: bool = False  # the ranks ask for "hocket", not for "gloo"
+    settings: str = ""  # a Configuration
 
 
 class RankFailure(Exception):
@@ -53,10 +57,19 @@ def _detach_inherited_finalizers() -> None:
         finalizer.detach()
 
 
+def _registered(tensor: torch.Tensor) -> torch.Tensor:
+    return (
+        hocket.torch.empty_like(tensor).copy_(tensor) if dist.is_initialized() else tensor.clone()
+    )
+
+
 def _serve(
     pipe: Connection, backend: Backend, rank: int, ranks: int, store: str, checkpoints: Checkpoints
 ) -> None:
-    os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+    settings = Configuration.parse(backend.settings or "interface=gloo")
+    os.environ.update(settings.variables(Path(store).parent, rank))
+    if settings.get("buffers") == "registered":
+        tensors.to_memory = _registered
     warnings.simplefilter("ignore")
     _detach_inherited_finalizers()
     torch.set_num_threads(1)

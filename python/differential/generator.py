@@ -6,7 +6,7 @@ from __future__ import annotations
 import functools
 import math
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -45,11 +45,14 @@ def _placements(name: str, world: World) -> Sequence[Step]:
 
 
 class _Generator:
-    def __init__(self, draw: Any, operations: Sequence[str], by_name: bool) -> None:
+    def __init__(
+        self, draw: Any, operations: Sequence[str], by_name: bool, settings: Mapping[str, str]
+    ) -> None:
         self._draw = draw
+        self._settings = settings
         self._by_name = by_name
         self._operations = [n for n in operations if _bare(n).kind not in EVENTS]
-        event = self._choice(EVENTS)
+        event = self._choice(EVENTS + ("leave",) * 8 if settings else EVENTS)
         self._events = [name for name in operations if _bare(name).kind == event]
         self._world = World(self._choice((2, 3, 3, 3, 4, 4, 4) if self._events else (2, 3, 4)))
         self._steps: list[Step] = []
@@ -83,6 +86,8 @@ class _Generator:
 
     def _place(self, name: str) -> Step | None:
         steps = _placements(name, self._world)
+        if self._settings.get("subgroups") == "off":
+            steps = [step for step in steps if not step.group]
         if self._world.departed:
             raises = self._chance(3)
             steps = [step for step in steps if self._raises(step) == raises] or steps
@@ -158,6 +163,8 @@ class _Generator:
         if mixed:
             shape = self._choice(((0,), (0,), (0, 3), (2, 0)))
         subclass = self._choice(("tensor", *gloo_limits.subclasses(name)))
+        if self._settings.get("backend") == "python" and subclass == "async_collective":
+            subclass = "tensor"
         source = None if mixed or raises else self._source(name, dtypes)
         if source is not None:
             earlier = self._steps[source]
@@ -213,15 +220,17 @@ def generate(
     limit: int,
     check: Callable[[Program], bool],
     by_name: bool = False,
+    settings: Mapping[str, str] | None = None,
 ) -> None:
     """Passes up to `limit` programs of the named operations to `check`, until it returns True.
 
     With `by_name`, sizes and dtypes agree between ranks, as hocket requires under its own name.
+    `settings` is a configuration of tests/support/configurations.py.
     """
     previous, count = Program(0, ()), 0
 
     def draw_program(draw: Any) -> Program:
-        return _Generator(draw, operations, by_name).program()
+        return _Generator(draw, operations, by_name, settings or {}).program()
 
     def example(program: Program) -> None:
         nonlocal previous, count
@@ -234,7 +243,7 @@ def generate(
         except Exception as error:
             raise _Stop from error
 
-    settings = hypothesis.settings(
+    limits = hypothesis.settings(
         max_examples=20 * limit,
         phases=[hypothesis.Phase.generate],
         database=None,
@@ -242,7 +251,7 @@ def generate(
         suppress_health_check=list(hypothesis.HealthCheck),
     )
     programs = hypothesis.strategies.composite(draw_program)()
-    test = hypothesis.seed(seed)(settings(hypothesis.given(programs)(example)))
+    test = hypothesis.seed(seed)(limits(hypothesis.given(programs)(example)))
     with tempfile.TemporaryDirectory(prefix="hypothesis-") as home:
         hypothesis.configuration.set_hypothesis_home_dir(home)  # not the working directory
         try:

@@ -22,6 +22,7 @@ def main() -> int:
         "--only", nargs="+", default=["*"], metavar="GLOB", help="operations, such as 'all_*'"
     )
     parser.add_argument("--by-name", action="store_true", help='use hocket under the name "hocket"')
+    parser.add_argument("--settings", default="", help="such as 'transport=tcp eager=1024'")
     parser.add_argument("--no-shrink", action="store_true", help="report a difference as found")
     parser.add_argument("--replay", type=Program.from_json, metavar="JSON", help="run one program")
     parser.add_argument(
@@ -37,7 +38,9 @@ def main() -> int:
         parser.error(f"--only matches none of: {' '.join(OPERATIONS)}")
 
     start = time.monotonic()
-    candidate = Backend(args.backend, reference=args.backend == "gloo", by_name=args.by_name)
+    candidate = Backend(
+        args.backend, reference=args.backend == "gloo", by_name=args.by_name, settings=args.settings
+    )
     with Campaign(candidate, operations) as campaign:
         implementation = "C++" if campaign.candidate_is_native() else "Python"
         print(f"Gloo against {args.backend} ({implementation}), seed {args.seed}", flush=True)

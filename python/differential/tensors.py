@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -16,6 +16,7 @@ from differential import values
 GUARD_ELEMENTS = 3
 
 PlainSubclass: Any = type("PlainSubclass", (torch.Tensor,), {})
+to_memory: Callable[[torch.Tensor], torch.Tensor] = torch.clone  # of a contiguous buffer
 
 
 @dataclass
@@ -43,7 +44,7 @@ def _strides(shape: Sequence[int], layout: str) -> list[int]:
 def allocate(content: torch.Tensor, layout: str, rng: random.Random) -> Buffer:
     """Copies `content` into a new tensor. An expanded tensor repeats the first row."""
     if layout == "contiguous":
-        base = content.clone()
+        base = to_memory(content)
         return Buffer(base, base)
     shape, strides = content.shape, _strides(content.shape, layout)
     extent = 1 + sum(max(0, shape[dim] - 1) * strides[dim] for dim in range(len(shape)))

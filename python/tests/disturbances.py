@@ -12,7 +12,7 @@ from ranks import file_barrier, say, wait_until
 import hocket.torch
 
 
-def init(rank, ranks, place, port, replacements=0):
+def init(rank, ranks, place, port, replacements=0, name="hocket"):
     """As under a launcher: rank 0 hosts the store. A process beyond `ranks` is a replacement."""
     if replacements:
         os.environ["HOCKET_JOIN_DIR"] = str(Path(place).parent)
@@ -23,7 +23,7 @@ def init(rank, ranks, place, port, replacements=0):
         _await_replacement(place)
     os.environ.update(MASTER_ADDR="127.0.0.1", MASTER_PORT=str(port), WORLD_SIZE=str(ranks))
     torch.set_num_threads(1)
-    dist.init_process_group("hocket", timeout=timedelta(seconds=30))
+    dist.init_process_group(name, timeout=timedelta(seconds=30))
 
 
 def _await_replacement(place):

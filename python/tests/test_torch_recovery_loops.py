@@ -2,19 +2,30 @@
 """Random training loops lose a rank at a random collective, and must end as if they had not.
 
 In some, a replacement joins. In some, two ranks fall behind and receive the state of the third.
+Their configurations have every pair of settings in configurations.py.
 """
 
+import os
 import random
+import sys
 import warnings
+from pathlib import Path
 
+import configurations as table
 import pytest
-from ranks import die, reserved_port, run, say
+from ranks import die, file_barrier, reserved_port, run, say
 
+torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
+from contract import require_native  # noqa: E402
 from disturbances import await_set_up, init, lag  # noqa: E402
 from training_loop import Loop, Recipe  # noqa: E402
 
+import hocket.torch  # noqa: E402
+
+SPACE = table.Space(table.LOOPS)
+COVERING = list(SPACE.covering())
 RANKS = 3
 TOLERANCE = 1e-5
 
@@ -27,9 +38,24 @@ def undisturbed(rank, ranks, place, port, recipe):
     return Loop(recipe, points.append).run(), len(points)
 
 
-def disturbed(rank, processes, place, port, recipe, victim, fatal_point, lag_step):
+def configure(rank, place, settings):
+    """Returns the name of the backend."""
+    os.environ.update(settings.variables(Path(place).parent, rank))
+    if settings["name"] == "hocket":
+        return "hocket"
+    hocket.torch.replace("gloo")  # torch was imported before the variable was set
+    return "gloo"
+
+
+def fail():
+    """Ends the process as an uncaught exception does."""
+    sys.excepthook(ValueError, ValueError("a bad batch"), None)
+    os._exit(1)
+
+
+def disturbed(rank, processes, place, port, settings, recipe, victim, fatal_point, lag_step):
     warnings.filterwarnings("error", ".* differed from rank")
-    init(rank, RANKS, place, port, processes - RANKS)
+    init(rank, RANKS, place, port, processes - RANKS, configure(rank, place, settings))
     points, has_lagged = 0, False
 
     def reach(point):
@@ -45,9 +71,11 @@ def disturbed(rank, processes, place, port, recipe, victim, fatal_point, lag_ste
         # It dies only after the others have received its state.
         if rank == victim and points >= fatal_point and (lag_step is None or has_lagged):
             if lag_step is None or loop.step > lag_step + 1:
-                die()
+                (die if settings["ending"] == "kill" else fail)()
 
     loop = Loop(recipe, reach)
+    if settings["buffers"] == "registered":
+        hocket.torch.register_ddp_buckets(loop.model)
     await_set_up(rank, place)
     result = loop.run()
     assert dist.get_world_size() == processes - 1
@@ -61,14 +89,37 @@ def test_loop(tmp_path, seed):
     tmp_path.chmod(0o700)
     chance = random.Random(seed)
     recipe = Recipe.draw(chance)
+    settings = COVERING[seed] if seed < len(COVERING) else SPACE.draw(chance)
+    if settings["backend"] == "native":
+        require_native()
+    if settings["subgroups"] == "on":
+        recipe.habits |= {"subgroup"}
     ((expected, points),) = run(1, tmp_path, undisturbed, reserved_port(), recipe)
-    victim, replacements = chance.randrange(RANKS), chance.random() < 0.3
+    victim, replacements = chance.randrange(RANKS), settings["recovery"] == "respawn"
     # A replacement needs a step to join in.
     fatal_point = chance.randint(1, points * 3 // 4 if replacements else points)
     lag_step = chance.randrange(8) if chance.random() < 0.3 else None
-    arguments = reserved_port(), recipe, victim, fatal_point, lag_step
-    print(*arguments[1:], replacements)
+    arguments = reserved_port(), settings, recipe, victim, fatal_point, lag_step
+    print(*arguments[1:])
     results = run(RANKS + replacements, tmp_path, disturbed, *arguments, lost=(victim,))
     assert results.pop(victim) is None
     assert all(result == results[0] for result in results)
     assert results[0] == pytest.approx(expected, abs=TOLERANCE, rel=0)
+
+
+def refusal(rank, ranks, place, port, settings):
+    with pytest.raises(hocket.Error) as raised:
+        init(rank, ranks, place, port, name=configure(rank, place, settings))
+        Loop(Recipe("sgd", frozenset()), print)
+        dist.all_reduce(torch.ones(1 << 16))
+    file_barrier(rank, range(ranks), f"{place}.{port}")  # rank 0 has the store
+    return str(raised.value)
+
+
+@pytest.mark.parametrize("text", SPACE.refused())
+def test_a_refused_pair_is_named(tmp_path, text):
+    require_native()
+    for pair in table.pairs_in(text):
+        settings = table.Configuration.parse(" ".join(["name=gloo transport=tcp", *pair]))
+        for error in run(3, tmp_path, refusal, reserved_port(), settings):
+            assert all(name in error for name in table.REFUSED[text]), error

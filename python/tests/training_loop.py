@@ -54,12 +54,13 @@ HABITS = (
     "late_wait",
     "loader",
     "logging",
+    "messages",
     "random_numbers",
+    "rooted",
     "scheduler",
     "sharpness_aware",
     "skipped_updates",
     "slow_optimizer",
-    "subgroup",
     "swapped_data",
 )
 
@@ -121,6 +122,9 @@ class Loop:
         )
         self.average = swa_utils.AveragedModel(net)
         self.pending = None
+        self.histogram = torch.zeros(
+            1 << 16
+        )  # large enough to be compressed, striped or registered
         self.group = dist.new_group([0, 1]) if self.has("subgroup") else None
         objects = self.model, self.optimizer, self.slow, self.scheduler, self.scaler, self.average
         self.training = FaultTolerant(
@@ -152,6 +156,7 @@ class Loop:
                 self.reach("start")
                 self.prepare()
                 self.train(x, y)
+                self.share_metrics()
                 self.report(x, y)
                 self.reach("end")
         if self.pending:
@@ -210,6 +215,26 @@ class Loop:
         if self.has(habit):
             self.reach(habit)
             dist.all_reduce(torch.ones(1), group=group)
+
+    def share_metrics(self):
+        rank, ranks = dist.get_rank(), dist.get_world_size()
+        if self.step % 3 == 0:
+            self.reach("histogram")
+            dist.all_reduce(self.histogram.fill_(self.step), async_op=True).wait()
+            assert torch.allclose(self.histogram, torch.tensor(1.0 * ranks * self.step), rtol=0.02)
+        if self.has("rooted"):
+            self.reach("rooted")
+            dist.reduce(total := torch.ones(1), self.step % ranks)
+            dist.broadcast(total, self.step % ranks)
+            assert total == ranks
+        if self.has("messages"):  # in a chain, so a survivor may wait for another survivor
+            self.reach("messages")
+            count = torch.zeros(1)
+            if rank:
+                dist.recv(count, rank - 1)
+            if rank + 1 < ranks:
+                dist.send(count + 1, rank + 1)
+            assert count == rank
 
     def report(self, x, y):
         self.all_reduce_if("logging")

@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Compares random programs with Gloo under every pair of settings in configurations.py."""
+
+import math
+from dataclasses import replace
+
+import configurations as table
+import pytest
+
+torch = pytest.importorskip("torch")
+pytest.importorskip("hypothesis")
+
+from contract import require_native  # noqa: E402
+from differential.campaign import Campaign  # noqa: E402
+from differential.cluster import Backend  # noqa: E402
+from differential.generator import generate  # noqa: E402
+from differential.operations import OPERATIONS  # noqa: E402
+from differential.program import Step  # noqa: E402
+from sample import FULL  # noqa: E402
+
+COVERING = list(table.Space(table.DIFFERENTIAL).covering())
+PROGRAMS = 16 if FULL else 3
+LEAVE = {
+    "kill": "leave.kill",
+    "fail": "leave.raise",
+    "exit": "leave.exit",
+    "leave": "leave.destroy",
+}
+COMPRESSED_BYTES = 64 << 10
+
+
+def is_supported(name, settings):
+    step = Step(name)
+    if settings["name"] == "hocket" and OPERATIONS[name].replacement_only:
+        return False
+    if step.kind == "leave":
+        return name == LEAVE.get(settings["ending"])
+    if name == "departed_peer.send" and settings["eager"] != "0":
+        return False  # an eager send finishes without its receiver
+    # See the known issues of the Python backend.
+    return settings["backend"] == "native" or not step.form.startswith(("short", "multi"))
+
+
+def may_be_rounded(step):
+    """Everything else must stay exact under compression. A call has at most 16 such tensors."""
+    size = 16 * math.prod(step.shape) * getattr(torch, step.dtype).itemsize
+    is_sum = OPERATIONS[step.operation].reduces and step.op in ("SUM", "AVG")
+    has_codec = step.dtype in ("float32", "float16", "bfloat16", "complex64")
+    return is_sum and has_codec and size >= COMPRESSED_BYTES
+
+
+def programs_for(settings, seed):
+    programs = []
+
+    def take(program):
+        if settings["compression"] != "off" and any(map(may_be_rounded, program.steps)):
+            return False
+        world = program.worlds()[-1]
+        # Under its own name, hocket is like Gloo only if a rank leaves after its last step.
+        if settings["ending"] in LEAVE and len(programs) % 4 == 2 and not world.departed:
+            if world.destroyed:
+                return False
+            leave = Step(LEAVE[settings["ending"]], root=seed % program.ranks)
+            program = replace(program, steps=(*program.steps, leave))
+        if program not in programs:
+            programs.append(program)
+        return len(programs) == PROGRAMS
+
+    operations = [name for name in OPERATIONS if is_supported(name, settings)]
+    generate(operations, seed, 1000, take, settings["name"] == "hocket", settings)
+    return programs
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("seed", range(len(COVERING)))
+def test_every_pair_gives_the_results_of_gloo(seed):
+    settings = COVERING[seed]
+    if settings["backend"] == "native":
+        require_native()
+    candidate = Backend("hocket", by_name=settings["name"] == "hocket", settings=str(settings))
+    with Campaign(candidate) as campaign:
+        for program in programs_for(settings, seed):
+            campaign.compare(program)
+    # Gloo itself may fail once.
+    assert len(campaign.tally.programs) >= PROGRAMS - 1, campaign.tally.report()

@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs random C programs under the configurations of configurations.py, and checks that table."""
+
+import ast
+import itertools
+import random
+import re
+import shlex
+from pathlib import Path
+
+import configurations as table
+import job
+import pytest
+from configurations import Configuration, Space
+
+SOURCE = Path(__file__).parents[2]
+SPACE = Space(table.C)
+COVERING = list(SPACE.covering())
+PEER_SCOPE = (
+    "scope=peer ranks=processes transport=shm,shm,tcp,hosts recovery=none "
+    "ending=kill,kill,leave,leave,exit,fail,timeout"
+)
+
+
+def run(build, folder, seed, configuration):
+    variables = configuration.variables(folder)
+    if not Path(variables.get("HOCKET_LIBIBVERBS", ".")).exists():
+        pytest.skip("the mock RDMA device needs infiniband/verbs.h")
+    command = [str(build / "tests/random_rank"), str(seed), *str(configuration).split()]
+    print("replay:", shlex.join(job.local(command, variables)))
+    result = job.run(command, variables)
+    print(result.stdout)
+    return result
+
+
+@pytest.mark.sampled(6)
+@pytest.mark.parametrize("seed", range(4 * len(COVERING)))
+def test_every_pair(build, tmp_path, seed):
+    assert run(build, tmp_path, seed, COVERING[seed % len(COVERING)]).returncode == 0
+
+
+@pytest.mark.sampled(6)
+@pytest.mark.parametrize("seed", range(500))
+def test_peer_scope_loses_nothing(build, tmp_path, seed):
+    result = run(build, tmp_path, seed, SPACE.draw(random.Random(seed), PEER_SCOPE))
+    assert result.returncode == 0 and "outlived their senders" in result.stdout
+
+
+@pytest.mark.parametrize("text", SPACE.refused())
+def test_a_refused_pair_is_named(build, tmp_path, text):
+    for pair in table.pairs_in(text):
+        configuration = Configuration.parse(" ".join(["transport=tcp ending=none", *pair]))
+        result = run(build, tmp_path, 15, configuration)  # that program has large sums
+        error = re.search("(hk_comm_create_env|HK_UNSUPPORTED).*", result.stdout)
+        assert error and all(name in error[0] for name in table.REFUSED[text])
+
+
+@pytest.mark.parametrize("generator", [table.C, table.DIFFERENTIAL, table.LOOPS])
+def test_the_configurations_have_exactly_the_valid_pairs(generator):
+    space = Space(generator)
+    rows = [str(configuration).split() for configuration in space.covering()]
+    assert {frozenset(p) for row in rows for p in itertools.combinations(row, 2)} == space.pairs()
+
+
+def switches():
+    """Returns the variables, setters and options that the sources define."""
+    torch = SOURCE / "python/hocket/torch"
+    header = re.sub(r"(?s)/\*.*?\*/", "", (SOURCE / "include/hocket/hocket.h").read_text())
+    found = re.findall(r'{"(HOCKET_\w+)"', (SOURCE / "src/os/settings_table.c").read_text())
+    found += re.findall(r'"(\w*GLOO_\w+)"', (torch / "_gloo_settings.py").read_text())
+    found += re.findall(r"hk_comm_set_\w+", header)
+    for name, body in re.findall(r"struct (hk_config|hk_options) {([^}]*)", header):
+        found += [f"{name}.{field}" for field in re.findall(r"(\w+)(?:\)\(.*\))?;", body)]
+    for name, file in ("Options", "_group.py"), ("FaultTolerant", "recovery/_fault_tolerant.py"):
+        node = ast.parse((torch / file).read_text())
+        for part in name, "__init__":
+            node = next(child for child in node.body if getattr(child, "name", "") == part)
+        found += [f"{name}.{argument.arg}" for argument in node.args.kwonlyargs]
+    return set(found)
+
+
+def test_every_switch_is_in_the_table_or_excused():
+    values = [value for setting in table.SETTINGS.values() for value in setting.values()]
+    drawn = Configuration.parse(" ".join(value.variables for value in values))
+    listed = {*drawn, *" ".join([table.COVERED, *table.EXCUSED.values()]).split()}
+    assert switches() == listed, "update tests/support/configurations.py"
