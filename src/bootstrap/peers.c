@@ -362,6 +362,14 @@ static hk_status exchange_outcomes(hki_handshake *h, hki_handshake_outcome *mine
     return status ? status : hki_handshake_ports(all, h->ranks, network, h->peers, text);
 }
 
+static hk_status refuse_user(const hki_handshake *h, char text[HKI_RENDEZVOUS_TEXT])
+{
+    snprintf(text, HKI_RENDEZVOUS_TEXT,
+             "rank %u runs on this host as another user: start all ranks as one user",
+             hki_handshake_leader(h->hellos, h->rank));
+    return HK_BOOT;
+}
+
 /* ---- All together */
 
 hk_status hki_peers_meet(hki_handshake *h, hki_rendezvous_address *address, bool host,
@@ -384,7 +392,8 @@ hk_status hki_peers_meet(hki_handshake *h, hki_rendezvous_address *address, bool
     if (!status) {
         warn_open(h, address);
         outcome.shares = hki_share_memory(h);
-        status = exchange_outcomes(h, &outcome, all, text);
+        status = h->is_other_user ? refuse_user(h, text)
+                                  : exchange_outcomes(h, &outcome, all, text);
     }
     hki_free(all);
     return status;

@@ -37,6 +37,7 @@ typedef struct hki_handshake {
     hki_peer *peers;             /* who takes them over, with their views, sets this to NULL */
     int *descriptors;            /* two by rank, for hki_share_memory: it must not fail half-way */
     hki_end *transport_end;      /* of the transport between hosts; NULL: it has none */
+    bool is_other_user;          /* than the lowest rank of this host; set by hki_share_memory */
 } hki_handshake;
 
 /* Meets the other ranks and fills hellos and peers; text says why not. host: this rank listens, at

@@ -175,15 +175,17 @@ static void pass_descriptors(hki_handshake *h)
 
 /* Gives it the descriptor of this process. Returns the connection, or -1 if it is not to be: it
  * waits for this rank, so this rank tries until then. */
-static int hand_in(const hki_handshake *h, const char *name)
+static int hand_in(hki_handshake *h, const char *name)
 {
     uint32_t uid;
     while (hki_now_us() < h->deadline_us && !hki_rendezvous_interrupted(h->rendezvous)) {
         const int s = hki_unix_connect(name);
-        if (s >= 0 && hki_same_user(s, &uid) &&
+        h->is_other_user = s >= 0 && !hki_same_user(s, &uid);
+        if (s >= 0 && !h->is_other_user &&
             !hki_send_fds(s, &h->engine->segment->fd, 1, &h->rank, sizeof h->rank))
             return s;
         hki_close(s);
+        if (h->is_other_user) break;
         hki_poll_fd(-1, false, hki_now_us() + 1000);
     }
     return -1;

@@ -518,6 +518,21 @@ def test_unused_rdma_port() -> None:
 
 
 @isolated
+def test_two_users_on_one_host() -> None:
+    """Both have the secret, so the refusal comes only when they are to share memory."""
+    other = "setpriv --reuid 65534 --inh-caps +dac_read_search --ambient-caps +dac_read_search"
+    need(f"{other} true", "a second user")
+    private_mounts()
+    hosts(1)
+    prepare = (
+        "export HOCKET_SECRET_FILE=/mnt/$HOCKET_RANK; umask 077; seq 40 > $HOCKET_SECRET_FILE; "
+        f"if [ $HOCKET_RANK = 1 ]; then chown 65534 /mnt/1; exec {other} hocket doctor; fi"
+    )
+    report = on_hosts([0, 0], prepare)
+    assert "start all ranks as one user" in report.errors
+
+
+@isolated
 def test_rdma_settings() -> None:
     """`ulimit -l` is real. Mock: libibverbs. It cannot connect processes, so a GID is wrong."""
     two_cpus()
