@@ -6,6 +6,7 @@ Its agent keeps the store while ranks end and are started again.
 
 from __future__ import annotations
 
+import functools
 import multiprocessing
 import os
 import threading
@@ -68,9 +69,11 @@ def again(rank, ranks, place, port):
             works(rank, ranks, dist.new_group())
             works(rank, ranks, dist.new_group(pg_options=hocket.torch.Options()))
         wait_for_all(rank, ranks, port, turn)
-        if rank != turn % ranks:  # would pass by the keys of an earlier round
-            present = set(range(ranks)) - {turn % ranks}
-            on_monitored_arrival(lambda: file_barrier(rank, present, f"{place}{turn}"))
+        arrive = functools.partial(file_barrier, rank, range(ranks), f"{place}{turn}")
+        if rank == turn % ranks:
+            arrive()  # an earlier abort would keep a rank from arriving
+        else:  # would pass by the keys of an earlier round
+            on_monitored_arrival(arrive)
             with pytest.raises(RuntimeError, match=f"Rank {turn % ranks}"):
                 hocket.torch.monitored_barrier(timeout=0.05)
         end = dist.destroy_process_group
