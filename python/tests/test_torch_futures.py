@@ -14,7 +14,7 @@ import pytest
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
-from contract import CPU, require_native, run, start  # noqa: E402
+from contract import CPU, both_backends, require_native, run, start  # noqa: E402
 from ranks import hocket_command, say, stop, wait_until  # noqa: E402
 
 import hocket  # noqa: E402
@@ -45,8 +45,8 @@ def test_more_blocked_callbacks_than_threads(tmp_path):
     run(2, tmp_path, callbacks_wait_for_a_later_future)
 
 
-def slow_callback(rank, ranks, place):
-    start(rank, ranks, place, "gloo")
+def slow_callback(rank, ranks, place, backend):
+    start(rank, ranks, place, "gloo", backend)
     x, threads = torch.ones(1), []
 
     def halve(_):
@@ -65,8 +65,9 @@ def slow_callback(rank, ranks, place):
     stop()
 
 
-def test_wait_covers_callbacks_that_run_in_another_thread(tmp_path):
-    run(2, tmp_path, slow_callback)
+@both_backends
+def test_wait_covers_callbacks_that_run_in_another_thread(tmp_path, backend):
+    run(2, tmp_path, slow_callback, backend)
 
 
 def unmatched_receive(rank, ranks, place, how):

@@ -49,7 +49,7 @@ static exit_kind classify(const hki_failure *f, const hki_tasks *tasks, uint32_t
     const int32_t status = exit_status(tasks->routes, rank);
     if (status) return status == -1 ? CLEAN : CRASH;
     if (tasks->teardown >= HKI_PARTING) return UNKNOWN; /* its goodbye may have been lost */
-    if (f->silence_us) return CRASH;    /* fail-fast */
+    if (f->silence_us) return CRASH;                    /* fail-fast */
     /* Another machine sees no exit status. There a process has crashed if a stream ends without
      * an announcement. A reset proves nothing: after an outage it discards the announcement. */
     const bool unannounced = state == HKI_REFUSES && tasks->routes->peers[rank]->unannounced &&

@@ -50,7 +50,9 @@ def test_peer_scope_loses_nothing(build, tmp_path, seed):
 def test_a_refused_pair_is_named(build, tmp_path, text):
     for pair in table.pairs_in(text):
         configuration = Configuration.parse(" ".join(["transport=tcp ending=none", *pair]))
-        result = run(build, tmp_path, 15, configuration)  # that program has large sums
+        # An algorithm is refused only in a program with a large sum.
+        results = (run(build, tmp_path, seed, configuration) for seed in range(100))
+        result = next(result for result in results if result.returncode)
         error = re.search("(hk_comm_create_env|HK_UNSUPPORTED).*", result.stdout)
         assert error and all(name in error[0] for name in table.REFUSED[text])
 

@@ -201,7 +201,7 @@ class Collectives:
                 self._track(request, result, is_collective)
             else:
                 request.wait()
-            return work(request, result, source, None if is_collective else self)
+            return work(request, result, source, None if is_collective else self, self._behavior)
         self._handle.call(function, *call, options=options, keep=(keep, result))
         if post is not None:
             post()
@@ -324,7 +324,7 @@ class Collectives:
                 return work(None, tensors)
             request = BackgroundRequest(self._handle, finish)
             self._track(request, tensors, True)
-            return work(request, tensors)
+            return work(request, tensors, behavior=self._behavior)
         call, keep, post = self._reduced(t, opts, "all_reduce")
         return self._go(opts, self._all_reduce, call, tensors, keep, post)
 
@@ -388,7 +388,7 @@ class Collectives:
                 request.wait()
             else:
                 self._track(request, result, is_collective)
-        return work(request, result, None, None if is_collective else self)
+        return work(request, result, None, None if is_collective else self, self._behavior)
 
     @guarded("reduce", tensors=Form.SINGLE)
     def reduce(self, tensors: LT | Tensor, opts: Any = None) -> HocketWork:
@@ -552,13 +552,22 @@ class Collectives:
             x = source(t)
             at, held, post = spread(into, "all_gather_coalesced")
             issued.append(((x.data_ptr(), at, t.numel() * parts, code), (x, held), post))
-        return self._coalesced("hk_all_gather", issued, flat, ins, opts)
+        w = self._coalesced("hk_all_gather", issued, flat, ins, opts)
+        return self._by_rank(w, 0, len(ins))
+
+    def _by_rank(self, w: HocketWork, chunks: int, row_length: int) -> HocketWork:
+        """In Gloo's place, gives the result of an all_gather an entry per rank."""
+        if self._behavior.results_by_rank and self._size > 1 and w is not DONE:
+            if not chunks or all(t.dim() and t.size(0) % chunks == 0 for t in w._result):
+                w._chunks, w._row_length = chunks, row_length
+        return w
 
     @guarded("all_gather_into_tensor", output=Form.TENSOR, input=Form.TENSOR)
     def all_gather_single(self, out: Tensor, in_: Tensor, opts: Any = None) -> HocketWork:
         """out becomes every rank's in_ in rank order, both taken as flat."""
         call, keep, post = self._gathered(out, in_)
-        return self._go(opts, self._call("hk_all_gather"), call, [out], keep, post, inputs=[in_])
+        w = self._go(opts, self._call("hk_all_gather"), call, [out], keep, post, inputs=[in_])
+        return self._by_rank(w, self._size, 0)
 
     def _gathered(self, out: Tensor, in_: Tensor) -> Prepared:
         alike([out, in_], "all_gather_into_tensor")
@@ -571,9 +580,10 @@ class Collectives:
     @guarded("all_gather_into_tensor", outputs=Form.LIST, inputs=Form.LIST)
     def all_gather_single_coalesced(self, outs: LT, ins: LT, opts: Any = None) -> HocketWork:
         """Pairwise."""
-        return self._pairs(
+        w = self._pairs(
             "hk_all_gather", [self._gathered(o, i) for o, i in zip(outs, ins)], outs, ins, opts
         )
+        return self._by_rank(w, self._size, len(outs))
 
     @guarded("gather", output_tensors=Form.ONE_LIST, input_tensors=Form.LIST_OF_ONE)
     def gather(self, outs: LLT, ins: LT, opts: Any = None) -> HocketWork:

@@ -26,8 +26,10 @@ from torch._C._distributed_c10d import Work as _Base
 from torch.futures import Future
 
 from ..._handle import Request
+from .._behavior import HOCKET, Behavior
 
 _ZERO = timedelta(0)
+_THREAD_NAME = "hocket-futures"
 # Before 2.7 C++ does not keep a Python Work alive that it was given, so the latest are kept, the
 # results of a few only.
 _OLD = tuple(int(v) for v in torch.__version__.split(".")[:2]) < (2, 7)
@@ -64,19 +66,23 @@ class HocketWork(_Base):
     _future: Future[Any] | None = None
     _source: Any = None
     _group: object = None
+    _behavior = HOCKET
+    _callbacks_done: threading.Event | None = None
+    _chunks = 0  # the result has each output in this many pieces
+    _row_length = 0  # the future's value is a list of lists of this length
 
     def wait(self, timeout: timedelta | float | None = _ZERO) -> bool:
         """True when it is there; raises its failure.
 
         ``timeout`` 0: only the operation's own limit. Expiry harms nothing.
         """
-        request = self._request
-        if timeout is _ZERO or not timeout:
-            request.wait()
-        else:
-            request.wait(
-                timeout.total_seconds() if isinstance(timeout, timedelta) else float(timeout)
-            )
+        seconds = None
+        if timeout is not _ZERO and timeout:
+            seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else float(timeout)
+        self._request.wait(seconds)
+        # A callback never waits for callbacks, since they may include itself.
+        if self._callbacks_done and threading.current_thread().name != _THREAD_NAME:
+            self._callbacks_done.wait(seconds)
         return True
 
     def synchronize(self) -> None:
@@ -92,7 +98,10 @@ class HocketWork(_Base):
         return self._request.failure()
 
     def result(self) -> list[torch.Tensor]:
-        return self._result
+        if not self._chunks:
+            return self._result
+        rows = zip(*(t.tensor_split(self._chunks) for t in self._result))
+        return [piece for row in rows for piece in row]
 
     def source_rank(self) -> int:
         """Of a receive: whose message it was, as a rank of the group."""
@@ -106,7 +115,10 @@ class HocketWork(_Base):
         """Completed with the list of result tensors, or with the failure."""
         future = self._future
         if future is None:
-            request, result = self._request, self._result
+            request, n = self._request, self._row_length
+            result: list[Any] = self.result()
+            if n:
+                result = [result[i : i + n] for i in range(0, len(result), n)]
             base: Future[Any] = Future()
             if request.done and request.failure() is None:
                 base.set_result(result)
@@ -116,6 +128,9 @@ class HocketWork(_Base):
                 if request.done:
                     base.set_result(None)
                 else:
+                    if self._behavior.waits_for_callbacks:
+                        done = self._callbacks_done = threading.Event()
+                        base.add_done_callback(lambda _: done.set())
                     _completers.add(request, base)
             self._future = future
         return future
@@ -129,14 +144,18 @@ def _outcome(request: Request, result: list[torch.Tensor]) -> list[torch.Tensor]
 
 
 def work(
-    request: Any, result: list[torch.Tensor], source: Any = None, group: object = None
+    request: Any,
+    result: list[torch.Tensor],
+    source: Any = None,
+    group: object = None,
+    behavior: Behavior = HOCKET,
 ) -> HocketWork:
     """A Work for a request; without one, of an operation that has ended well.
 
     It keeps ``group`` from being closed.
     """
     w = HocketWork()
-    w._group = group
+    w._group, w._behavior = group, behavior
     w._request = request if request is not None else _FINISHED
     w._result = result
     if source is not None:
@@ -210,7 +229,7 @@ class _Completers:
         with self._lock:
             self._open += 1
             if self._open > len(self._threads) and len(self._threads) < self.LIMIT:
-                thread = threading.Thread(target=self._body, name="hocket-futures", daemon=True)
+                thread = threading.Thread(target=self._body, name=_THREAD_NAME, daemon=True)
                 self._threads.append(thread)
                 thread.start()
         self._queue.put((request, base))
