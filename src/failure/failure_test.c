@@ -255,6 +255,15 @@ static void silent(hki_presence presence, const char *text)
     expect_broken(HK_PEER_LOST, 2, text);
 }
 
+static void a_short_silence_does_not_explain_a_death(void **state)
+{
+    failure.silence_us = 60000000;
+    others.presence[2] = HKI_STOPPED;
+    others.since_us = BEGIN_US;
+    hki_failure_break(&failure, &tasks, HK_PEER_LOST, 2, receive, BEGIN_US + 1);
+    expect_broken(HK_PEER_LOST, 2, "rank 2 (host c, pid 72) died");
+}
+
 static void a_stopped_rank_is_lost(void **state)
 {
     silent(HKI_STOPPED, "rank 2 (host c, pid 72) is stopped");
@@ -727,6 +736,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(a_circle_of_waiting_blames_who_is_silent, start, end),
         cmocka_unit_test_setup_teardown(a_stall_names_who_does_not_wait, start, end),
         cmocka_unit_test_setup_teardown(a_dead_rank_is_noticed_before_the_limit, start, end),
+        cmocka_unit_test_setup_teardown(a_short_silence_does_not_explain_a_death, start, end),
         cmocka_unit_test_setup_teardown(a_stopped_rank_is_lost, start, end),
         cmocka_unit_test_setup_teardown(a_rank_that_cannot_be_reached_is_lost, start, end),
         cmocka_unit_test_setup_teardown(destroy_waits_for_the_heartbeat_timeout, start, end),

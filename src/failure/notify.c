@@ -199,13 +199,28 @@ static hki_presence presence_of(const hki_tasks *tasks, uint32_t rank, uint64_t 
     return presence < HKI_STOPPED || now_us >= since_us + moment_us ? presence : HKI_PRESENT;
 }
 
+static uint64_t least_silence_us(const hki_failure *f)
+{
+    return f->silence_us ? f->silence_us / 2 : SILENT_US;
+}
+
+/* Another rank may report a death before it shows here. A short silence is not the cause then. */
+static hki_presence presence_of_lost(const hki_failure *f, const hki_tasks *tasks, uint32_t rank,
+                                     uint64_t now_us)
+{
+    const hki_presence presence = presence_of(tasks, rank, 0, now_us);
+    if (!f->silence_us && presence == HKI_UNREACHABLE && hki_peer_gone(tasks->routes, rank, now_us))
+        return presence;
+    return presence_of(tasks, rank, least_silence_us(f), now_us);
+}
+
 /* What has become of a lost rank, who was lost in the same way, and who cannot reach it either. */
 void hki_failure_describe_loss(const hki_failure *f, const hki_tasks *tasks, uint32_t culprit,
                                uint64_t now_us, hki_failure_detail *c)
 {
     const hki_routes *routes = tasks->routes;
-    const hki_presence presence = presence_of(tasks, culprit, 0, now_us);
-    const uint64_t moment_us = f->silence_us ? f->silence_us / 2 : SILENT_US;
+    const hki_presence presence = presence_of_lost(f, tasks, culprit, now_us);
+    const uint64_t moment_us = least_silence_us(f);
     c->lost.presence = presence;
     c->lost.end = hki_launcher_end(routes->peers[culprit]->pid);
     if (routes->peers[culprit]->exit_code) c->lost.end = -1 - routes->peers[culprit]->exit_code;
@@ -378,11 +393,12 @@ static bool is_bare(const hki_failure_report *n)
 }
 
 /* Does this rank see itself what has become of the lost one, or does the report not say it? */
-static bool sees_more(const hki_tasks *tasks, const hki_failure_report *n, uint64_t now_us)
+static bool sees_more(const hki_failure *f, const hki_tasks *tasks, const hki_failure_report *n,
+                      uint64_t now_us)
 {
     const hki_failure_detail c = hki_failure_detail_of(n);
     return !c.lost.presence || (n->culprit != tasks->routes->shape.rank &&
-                                presence_of(tasks, n->culprit, 0, now_us));
+                                presence_of_lost(f, tasks, n->culprit, now_us));
 }
 
 /* Is it all that is known that the rank has gone, and has no rank broken the communicator for it?
@@ -407,7 +423,7 @@ bool hki_failure_accept(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
         return true;
     }
     if (is_unreported(&n) && !hki_failure_settled(f, now_us)) return false;
-    if (is_bare(&n) && sees_more(tasks, &n, now_us))
+    if (is_bare(&n) && sees_more(f, tasks, &n, now_us))
         hki_failure_break(f, tasks, (hk_status)n.status, n.culprit, tasks->first, now_us);
     else
         break_for(f, tasks, &n);
