@@ -147,6 +147,16 @@ def test_a_rank_without_tls_is_refused(tmp_path):
     assert "TCP_TLS means HOCKET_SECURITY=private" in with_tls and without
 
 
+def with_a_misspelled_transport(rank, ranks, place):
+    with pytest.warns(UserWarning, match="ignores GLOO_DEVICE_TRANSPORT=TLS"):
+        return with_variables(rank, ranks, place, [{"GLOO_DEVICE_TRANSPORT": "TLS"}])
+
+
+@hocket_only
+def test_an_unknown_transport_causes_a_warning(tmp_path):
+    assert run(1, tmp_path, with_a_misspelled_transport) == [None]
+
+
 @hocket_only
 def test_tls_contradicts_a_weaker_setting(tmp_path):
     (error,) = run(1, tmp_path, with_variables, [{**TLS, "HOCKET_SECURITY": "secret"}])

@@ -367,10 +367,12 @@ hk_status hki_choose(const hki_call *c, hki_where where, const hki_tuned *tuned,
     if (*algo) return HK_OK;
     const char *why = forced ? hki_algo_objection(forced, c)
                              : "no algorithm of this build can do it";
-    snprintf(
-        error, 160, "%s%s: %.90s%s%s", hki_op_name(c->op), forced ? " by the forced algorithm" : "",
-        why ? why : "it depends on the ranks' order of arrival, which strict determinism excludes",
-        a ? "; use " : "", a ? a->name : "");
+    snprintf(error, 160, "%s%s: %.90s%s%s", hki_op_name(c->op),
+             forced ? " by the forced algorithm" : "",
+             why ? why
+                 : "strict determinism excludes its order of summation (HOCKET_DETERMINISM, "
+                   "HOCKET_ALGO)",
+             a ? "; use " : "", a ? a->name : "");
     return HK_UNSUPPORTED;
 }
 

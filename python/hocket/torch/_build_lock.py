@@ -19,7 +19,8 @@ HEARTBEAT_TIMEOUT_SECONDS = 20.0
 
 def report(text: str) -> None:
     # One write, so that the output of other ranks cannot split the line.
-    print(f"hocket: {text}\n", end="", file=sys.stderr, flush=True)
+    with contextlib.suppress(OSError):  # the descriptor may be closed
+        print(f"hocket: {text}\n", end="", file=sys.stderr, flush=True)
 
 
 class BuildLock:

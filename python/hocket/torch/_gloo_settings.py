@@ -6,6 +6,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+import warnings
 from collections.abc import Iterator
 
 from .. import _values
@@ -80,6 +81,9 @@ def _interfaces(rank: int) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _encryption(rank: int) -> Iterator[None]:
+    if (name := os.environ.get("GLOO_DEVICE_TRANSPORT") or "TCP") not in ("TCP", "TCP_TLS"):
+        text = f"hocket ignores GLOO_DEVICE_TRANSPORT={name}: for encryption, set it to TCP_TLS"
+        warnings.warn(text, stacklevel=1)
     if not wants_tls() or is_private():
         yield
         return

@@ -10,8 +10,8 @@ for gloo.
 
 from __future__ import annotations
 
+import contextlib
 import os
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -118,11 +118,9 @@ def _create(o: Any, options: Any) -> Any:
 def _say(text: str) -> None:
     """A line of the log's level INFO."""
     if _values.choice("HOCKET_DEBUG") in ("INFO", "TRACE"):
-        print(
-            f"{os.uname().nodename}:{os.getpid()} [0] hocket INFO {text}",
-            file=sys.stderr,
-            flush=True,
-        )
+        line = f"{os.uname().nodename}:{os.getpid()} [0] hocket INFO {text}\n"
+        with contextlib.suppress(OSError):  # the descriptor may be closed
+            os.write(2, line.encode())
 
 
 class _Config(_c10d.BackendConfig):  # type: ignore[misc]
