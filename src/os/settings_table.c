@@ -176,6 +176,10 @@ static const hki_setting table[] = {
      .must_agree = true,
      .help = "JAX's collectives between CPU devices use hocket. force does so on an untested JAX "
              "release too."},
+    {"HOCKET_CHECK_REPLICAS", CHOICE("auto", "on", "off"), .default_value = "auto", .on = "on",
+     .off = "off", .must_agree = true,
+     .help = "Compares the replicas of DDP models during training. auto does so in FaultTolerant, "
+             "and on in every program."},
     {"HOCKET_TORCH_BACKEND", CHOICE("auto", "native", "python"), .default_value = "auto",
      .help = "Implementation of the PyTorch backend. auto is native if every rank has it or can "
              "compile it, and otherwise python, with a warning."},

@@ -87,6 +87,7 @@ SETTINGS: dict[str, dict[str, Value]] = {
         "on": Value("HOCKET_FLIGHT_RECORDER={folder}"),
         "off": Value("HOCKET_FLIGHT_RECORDER=off"),
     },
+    "replicas": {n: Value(f"HOCKET_CHECK_REPLICAS={n}", LOOPS) for n in ("auto", "on", "off")},
     "buffers": {"plain": Value(), "registered": Value()},
     "subgroups": {"off": Value(), "on": Value()},
     "recovery": {

@@ -18,6 +18,7 @@ import torch.distributed as dist
 
 from ._compile import leave_alone
 from ._create import create
+from ._divergence import apply_variable, check_replicas
 from .recovery._fault_tolerant import FaultTolerant
 from ._group import Options, backend_of
 from ._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
@@ -37,6 +38,7 @@ __all__ = [
     "LocalSGD",
     "Options",
     "WireState",
+    "check_replicas",
     "create_group",
     "empty",
     "empty_like",
@@ -82,3 +84,4 @@ _register()
 extend_rendezvous()
 if os.environ.get(VARIABLE):
     install()
+apply_variable()

@@ -90,6 +90,11 @@ PATCHES = {
         (f"{_BINDINGS}:_dump_fr_trace", f"{_BINDINGS}:_dump_fr_trace_json"),
         "Extensions cannot write to PyTorch's flight recorder.",
     ),
+    # With check_replicas or its variable.
+    "replica_check": Patch(
+        ("torch.nn.parallel:DistributedDataParallel._post_forward",),
+        "A global forward hook would slow down every module, and a model's own would be pickled.",
+    ),
     # With the first shrink_group.
     "shrunk_group": Patch(
         (f"{_C10D}:_create_shrunk_process_group",),

@@ -1,0 +1,189 @@
+# SPDX-License-Identifier: Apache-2.0
+"""check_replicas finds planted differences, and none in programs whose ranks differ by design."""
+
+import contextlib
+import copy
+import functools
+import os
+import pickle
+import subprocess
+import sys
+
+import pytest
+from ranks import RUN_LIMIT_S, hocket_command
+
+torch = pytest.importorskip("torch")
+dist = pytest.importorskip("torch.distributed")
+
+from contract import both_backends, both_names, run, start  # noqa: E402
+from torch import nn  # noqa: E402
+from torch.distributed.algorithms.ddp_comm_hooks import (  # noqa: E402
+    post_localSGD_hook,
+    powerSGD_hook,
+)
+from torch.nn.parallel import DistributedDataParallel  # noqa: E402
+
+import hocket.torch  # noqa: E402
+
+
+class Training:
+    def __init__(self, ignored=(), **options):
+        self.net = nn.Sequential(
+            nn.Linear(8, 40), nn.BatchNorm1d(40), nn.Linear(40, 40), nn.Tanh(), nn.Linear(40, 8)
+        )
+        self.net.frozen = nn.Parameter(torch.randn(999).bfloat16(), requires_grad=False)
+        DistributedDataParallel._set_params_and_buffers_to_ignore_for_model(self.net, ignored)
+        self.model = DistributedDataParallel(self.net, **options)
+        self.optimizer = torch.optim.SGD(self.net.parameters(), 1e-3, momentum=0.9)
+        self.group, self.weight = self.optimizer.param_groups[0], self.net[2].weight
+        hocket.torch.check_replicas(self.model)
+
+    def loss(self):
+        return self.model(torch.randn(4, 8)).square().mean()
+
+    def step(self, before_update=lambda training: None, loss=None):
+        self.optimizer.zero_grad()
+        (self.loss() if loss is None else loss).backward()
+        before_update(self)
+        self.optimizer.step()
+
+
+def flip(tensor, bit):
+    tensor.data.view(torch.uint8).flatten()[80 + bit // 8] ^= 1 << bit % 8
+
+
+def momentum(t):
+    return t.optimizer.state[t.weight]["momentum_buffer"]
+
+
+# What one rank does once before its update, and the first tensor that differs then.
+PLANTED = {
+    "lowest bit": (lambda t: flip(t.weight, 0), "2.weight"),
+    "sign bit": (lambda t: flip(t.net[4].weight, 31), "4.weight"),
+    "bit of a bias": (lambda t: flip(t.net[2].bias, 9), "2.bias"),
+    "bit of a frozen tensor": (lambda t: flip(t.net.frozen, 0), "frozen"),
+    "bit of a gradient": (lambda t: flip(t.weight.grad, 23), "2.weight"),
+    "bit of the momentum": (lambda t: flip(momentum(t), 22), "2.weight"),
+    "learning rate": (lambda t: t.group.update(lr=1.01e-3), "0.weight"),
+    "weight decay": (lambda t: t.group.update(weight_decay=1e-2), "0.weight"),
+    "momentum": (lambda t: t.group.update(momentum=0.8), "0.weight"),
+    "skipped update": (lambda t: t.optimizer.zero_grad(), "0.weight"),
+    "second update": (lambda t: t.optimizer.step(), "0.weight"),
+    "lost optimizer state": (lambda t: t.optimizer.state.clear(), "0.weight"),
+    "clipping": (lambda t: nn.utils.clip_grad_norm_(t.net.parameters(), 1e-3), "0.weight"),
+    "gradient noise": (lambda t: t.weight.grad.add_(torch.randn(40) / 100), "2.weight"),
+    "pass without DDP": (lambda t: t.net(torch.randn(4, 8)).sum().backward(), "0.weight"),
+    "new layer weights": (lambda t: t.net[4].reset_parameters(), "4.weight"),
+    "rounded checkpoint": (lambda t: t.weight.data.copy_(t.weight.half()), "2.weight"),
+    "swapped rows": (lambda t: t.weight.data.copy_(t.weight.flip(0)), "2.weight"),
+    "replaced data": (lambda t: setattr(t.weight, "data", t.weight.data * 1.001), "2.weight"),
+    "untrained tensor": (lambda t: t.group["params"].pop(), "4.bias"),
+}
+
+
+def planting(rank, ranks, place, name, backend):
+    start(rank, ranks, place, name, backend)
+    torch.manual_seed(rank)
+    for case, (label, (plant, tensor)) in enumerate(PLANTED.items()):
+        training, bad_rank, bad_step = Training(), case % ranks, 1 + case
+        with pytest.raises(hocket.Mismatch) as raised:
+            for step in range(bad_step + 100):
+                training.step(plant if (rank, step) == (bad_rank, bad_step) else id)
+        expected = (
+            f"step {step}: ranks [{bad_rank}] differ from rank {int(not bad_rank)} in {tensor}"
+        )
+        assert step > bad_step and expected in str(raised.value), label
+        print(f"{label}: found after {step - bad_step} steps")
+
+
+@pytest.mark.sampled(1)
+@both_names
+@both_backends
+def test_planted_differences(tmp_path, name, backend):
+    run(3, tmp_path, planting, name, backend)
+
+
+def by_design(rank, ranks, place, name, backend):
+    from torch.distributed.optim import ZeroRedundancyOptimizer
+
+    start(rank, ranks, place, name, backend)
+    torch.manual_seed(rank)
+    plain, sharded, compressed, post_local, local, uneven = (Training() for _ in range(6))
+    sharded.optimizer = ZeroRedundancyOptimizer(sharded.net[:].parameters(), torch.optim.Adam)
+    state = powerSGD_hook.PowerSGDState(None, start_powerSGD_iter=2)
+    compressed.model.register_comm_hook(state, powerSGD_hook.powerSGD_hook)
+    state = post_localSGD_hook.PostLocalSGDState(None, dist.new_subgroups(1)[0], 3)
+    post_local.model.register_comm_hook(state, post_localSGD_hook.post_localSGD_hook)
+    others = [Training(["2.bias"]), Training(static_graph=True), sharded, compressed, post_local]
+    lone = Training(broadcast_buffers=False, find_unused_parameters=True)
+    for step in range(24):
+        for training in others:
+            training.step()
+        with local.model.no_sync() if step % 2 else contextlib.nullcontext():
+            local.step()
+        loss = plain.loss()
+        if rank:
+            torch.autograd.grad(loss, plain.weight, retain_graph=True)
+            loss = 0 * sum(p.sum() for p in plain.net.parameters())  # as for a bad batch
+        plain.step(loss=loss)
+        lone.step()
+        if rank:
+            lone.loss()
+    with uneven.model.join():
+        for _ in range(5 + 20 * rank):
+            uneven.step()
+    for training in (*others, plain, local, lone, uneven):
+        hocket.torch.check_replicas(training.model)
+    assert not copy.deepcopy(plain.model)._forward_hooks
+    assert b"hocket" not in pickle.dumps(plain.net)
+
+
+@pytest.mark.sampled(1)
+@both_names
+@both_backends
+def test_no_false_alarm(tmp_path, name, backend):
+    run(2, tmp_path, by_design, name, backend)
+
+
+def in_a_subgroup(rank, ranks, place):
+    start(rank, ranks, place)
+    group = dist.new_group([1, 2])
+    if rank:
+        training = Training(process_group=group)
+        check = functools.partial(hocket.torch.check_replicas, nn.Sequential(training.model))
+        flip(training.weight, rank)
+        with pytest.raises(hocket.Mismatch, match=r"\[2\] differ from rank 1 \(no state has a maj"):
+            check()
+        with pytest.raises(hocket.Invalid, match="model has type Sequential"):
+            hocket.torch.check_replicas(training.net)
+    dist.barrier()
+
+
+def test_a_call_compares_at_once_and_names_global_ranks(tmp_path):
+    run(3, tmp_path, in_a_subgroup)
+
+
+UNCHANGED = """
+import torch, torch.distributed as dist
+dist.init_process_group("gloo")
+model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(2, 2))
+optimizer = torch.optim.SGD(model.parameters(), 0.1 + dist.get_rank())
+model = {wrapped}
+for _ in range(20):
+    model(torch.ones(2)).sum().backward()
+    optimizer.step()
+"""
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("wrapped", ["model", "torch.compile(model, backend='aot_eager')"])
+def test_the_variable_checks_an_unchanged_program_on_gloo(wrapped):
+    program = [sys.executable, "-c", UNCHANGED.format(wrapped=wrapped)]
+    result = subprocess.run(
+        [hocket_command(), "run", "-n", "2", "--", *program],
+        env={**os.environ, "HOCKET_CHECK_REPLICAS": "1", "GLOO_SOCKET_IFNAME": "lo"},
+        capture_output=True,
+        text=True,
+        timeout=RUN_LIMIT_S,
+    )
+    assert result.returncode and "DDP replicas differ in step 10" in result.stderr, result.stderr
