@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One rank of bench/faults/recovery. Usage: recovery_job.py tolerant|restart|overhead FOLDER"""
+"""One rank of bench/faults/recovery.
+
+Usage: recovery_job.py tolerant|restart|overhead|checks FOLDER
+"""
 
 from __future__ import annotations
 
@@ -18,12 +21,15 @@ from torch.nn.functional import cross_entropy, mse_loss
 
 import hocket.torch
 from hocket.bench._train import KINDS
+from hocket.torch._divergence import _Check
+from hocket.torch.recovery._comparison import Comparison
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from common import interleave
 
 FOREVER = 10**9
-OVERHEAD_ROUNDS, OVERHEAD_STEPS, OVERHEAD_ROWS = 11, 5, 8
+OVERHEAD_ROUNDS, OVERHEAD_STEPS, OVERHEAD_ROWS = 11, 10, 8
+CHECK_STEPS = 161  # two rotations
 
 
 class Trainer:
@@ -116,8 +122,45 @@ def overhead(trainer: Trainer) -> None:
         (trainer.folder / "overhead.json").write_text(json.dumps(times))
 
 
+def checks(trainer: Trainer) -> None:
+    """Times the comparison of replicas directly, since it is below the noise of a step."""
+    seconds: list[float] = []
+
+    def timed(function: Any) -> Any:
+        def call(*arguments: Any) -> None:
+            begin = time.perf_counter()
+            function(*arguments)
+            seconds.append(time.perf_counter() - begin)
+
+        return call
+
+    names = "after_forward", "_in_backward", "_after_backward", "after_update"
+    for owner, name in [(Comparison, "before_step"), *((_Check, name) for name in names)]:
+        setattr(owner, name, timed(getattr(owner, name)))
+    make, shape, _ = KINDS["ddp-transformer"]
+    x, y = torch.randn(2, OVERHEAD_ROWS, *shape)
+    rows = []
+    for name in ("FaultTolerant", "check_replicas"):
+        model = nn.parallel.DistributedDataParallel(make())
+        optimizer = torch.optim.AdamW(model.parameters(), lr=1e-4)
+        training = hocket.torch.FaultTolerant(model, optimizer) if name == "FaultTolerant" else None
+        if not training:
+            hocket.torch.check_replicas(model)
+        seconds.clear()
+        begin = time.perf_counter()
+        for _ in (training.steps if training else range)(CHECK_STEPS):
+            with training or contextlib.nullcontext():
+                optimizer.zero_grad()
+                mse_loss(model(x), y).backward()
+                optimizer.step()
+        step, check = (1000 * s / CHECK_STEPS for s in (time.perf_counter() - begin, sum(seconds)))
+        rows.append([name, step, check, 100 * check / step])
+    if dist.get_rank() == 0:
+        (trainer.folder / "checks.json").write_text(json.dumps(rows))
+
+
 if __name__ == "__main__":
     dist.init_process_group("hocket")
-    mode = {"tolerant": tolerant, "restart": restart, "overhead": overhead}[sys.argv[1]]
-    mode(Trainer(Path(sys.argv[2])))
+    modes = {"tolerant": tolerant, "restart": restart, "overhead": overhead, "checks": checks}
+    modes[sys.argv[1]](Trainer(Path(sys.argv[2])))
     dist.destroy_process_group()

@@ -20,7 +20,7 @@ dist = pytest.importorskip("torch.distributed")
 
 from contract import require_native  # noqa: E402
 from disturbances import await_set_up, init, lag  # noqa: E402
-from training_loop import Loop, Recipe  # noqa: E402
+from training_loop import BUGS, SCALED_SETTINGS, CarelessLoop, Loop, Recipe  # noqa: E402
 
 import hocket.torch  # noqa: E402
 
@@ -41,6 +41,7 @@ def undisturbed(rank, ranks, place, port, recipe):
 def configure(rank, place, settings):
     """Returns the name of the backend."""
     os.environ.update(settings.variables(Path(place).parent, rank))
+    hocket.torch.apply_variable()
     if settings["name"] == "hocket":
         return "hocket"
     hocket.torch.replace("gloo")  # torch was imported before the variable was set
@@ -105,6 +106,63 @@ def test_loop(tmp_path, seed):
     assert results.pop(victim) is None
     assert all(result == results[0] for result in results)
     assert results[0] == pytest.approx(expected, abs=TOLERANCE, rel=0)
+
+
+def careless_alone(rank, ranks, place, port, recipe):
+    init(rank, ranks, place, port)
+    return CarelessLoop(recipe, lambda point: None, 0, RANKS).run()
+
+
+def careless(rank, processes, place, port, settings, recipe, death, bad_step):
+    """Returns the result or the error, and the warnings."""
+    if "update_skipped_by_one" in recipe.habits:
+        hocket.torch.recovery._job_settings._UPDATE_SECONDS = 1.0
+    init(rank, RANKS, place, port, 1, configure(rank, place, settings))
+
+    def reach(point):
+        if (rank, loop.step, point) == death:
+            die()
+
+    loop = CarelessLoop(recipe, reach, dist.get_rank(), dist.get_world_size(), bad_step)
+    await_set_up(rank, place)
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        try:
+            result = loop.run()[:-2]  # without the scaler, which may be forgotten
+        except RuntimeError as error:
+            result = str(error)
+    file_barrier(rank, set(range(processes)) - {death[0]}, place + ".ended")
+    return result, [str(w.message) for w in caught if "FaultTolerant" in str(w.message)]
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize("seed", range(300))
+def test_careless_loop_ends_equal_or_raises(tmp_path, seed):
+    tmp_path.chmod(0o700)
+    chance = random.Random(seed)
+    recipe = Recipe.draw(chance)
+    bugs = chance.sample(BUGS, seed % 3)
+    recipe.habits |= {"scheduler", *bugs, *chance.sample(SCALED_SETTINGS, chance.randint(1, 4))}
+    needs = {"forgotten_scaler": "grad_scaler", "forgotten_optimizer": "slow_optimizer"}
+    recipe.habits |= {needs[bug] for bug in bugs if bug in needs}
+    settings = SPACE.draw(chance, "recovery=respawn replicas=auto,on")
+    if settings["backend"] == "native":
+        require_native()
+    death = chance.randrange(RANKS), chance.randrange(8), chance.choice(("backward", "end"))
+    arguments = reserved_port(), settings, recipe, death, chance.randrange(9, 36)
+    print(*arguments[1:])
+    ends = run(RANKS + 1, tmp_path, careless, *arguments, lost=death[:1])
+    results, warned = zip(*filter(None, ends))
+    if bugs and isinstance(results[0], str):
+        print("raised:", results[0])
+        assert all("again, in" in text for text in results)
+        return
+    is_repaired = any("differed from rank" in text for text in warned[0])
+    print("repaired" if is_repaired else "equal", warned[-1])
+    assert len(set(map(repr, results))) == 1  # some recipes end with NaN
+    if not bugs:
+        (expected,) = run(1, tmp_path, careless_alone, reserved_port(), recipe)
+        assert not is_repaired and results[0] == pytest.approx(expected[:-2], abs=TOLERANCE, rel=0)
 
 
 def refusal(rank, ranks, place, port, settings):

@@ -3,7 +3,7 @@
 
 import contextlib
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy
 import prodigyopt
@@ -122,14 +122,16 @@ class Loop:
         )
         self.average = swa_utils.AveragedModel(net)
         self.pending = None
-        self.histogram = torch.zeros(
-            1 << 16
-        )  # large enough to be compressed, striped or registered
+        self.histogram = torch.zeros(1 << 16)  # large enough to be compressed or striped
         self.group = dist.new_group([0, 1]) if self.has("subgroup") else None
-        objects = self.model, self.optimizer, self.slow, self.scheduler, self.scaler, self.average
+        self.steps, self.epochs = STEPS, EPOCHS
+        self.sampler = ElasticBatchSampler(self.data, BATCH)
         self.training = FaultTolerant(
-            *objects, snapshot_every=recipe.snapshot_every, on_recovery=self.create_group
+            *self.objects(), snapshot_every=recipe.snapshot_every, on_recovery=self.create_group
         )
+
+    def objects(self):
+        return self.model, self.optimizer, self.slow, self.scheduler, self.scaler, self.average
 
     def create_group(self):
         if self.has("subgroup"):
@@ -142,12 +144,11 @@ class Loop:
 
     def batches(self):
         if not self.has("loader"):
-            for step in self.training.steps(STEPS):
-                yield step, self.training.shard(*self.data[step : step + BATCH])
+            for step in self.training.steps(self.steps):
+                yield step, self.training.shard(*self.data[step % STEPS : step % STEPS + BATCH])
             return
-        sampler = ElasticBatchSampler(self.data, BATCH)
-        loader = DataLoader(self.data, batch_sampler=sampler)
-        yield from self.training.batches(loader, EPOCHS)
+        loader = DataLoader(self.data, batch_sampler=self.sampler)
+        yield from self.training.batches(loader, self.epochs)
 
     def run(self):
         for step, (x, y) in self.batches():
@@ -194,8 +195,7 @@ class Loop:
             self.backward_with_perturbed_weights(x, y)
         self.scaler.unscale_(self.inner)
         self.all_reduce_if("logging")
-        if not (self.has("skipped_updates") and self.step % 5 == 3):
-            self.optimizer.step()
+        self.update()
         self.scaler.update()
         self.optimizer.zero_grad(set_to_none=not self.has("bucket_views"))
         if self.has("slow_optimizer") and self.step % 4 == 3:
@@ -203,6 +203,10 @@ class Loop:
             self.slow.zero_grad()
         if self.has("scheduler"):
             self.scheduler.step()
+
+    def update(self):
+        if not (self.has("skipped_updates") and self.step % 5 == 3):
+            self.optimizer.step()
 
     def backward_with_perturbed_weights(self, x, y):
         weight = self.net.middle.weight
@@ -262,3 +266,59 @@ class Loop:
         if self.has("late_wait"):
             self.reach("late_wait")
             self.pending = dist.all_reduce(torch.ones(1), async_op=True)
+
+
+# A replacement computes these differently, and must use the job's.
+SCALED_SETTINGS = ("batches", "length", "rate", "schedule", "snapshots")
+# These may make the replicas differ.
+BUGS = (
+    "flipped_bit",
+    "forgotten_optimizer",
+    "forgotten_scaler",
+    "forgotten_scheduler",
+    "rank_dependent_rate",
+    "scaled_average",
+    "scaled_clipping",
+    "update_skipped_by_one",
+)
+
+
+class CarelessLoop(Loop):
+    """Its set-up depends on `rank` and `ranks`, which are 0 and 1 in a replacement."""
+
+    def __init__(self, recipe, reach, rank, ranks, bad_step=None):
+        self.rank, self.ranks, self.bad_step = rank, ranks, bad_step
+        if "snapshots" in recipe.habits:
+            recipe = replace(recipe, snapshot_every=ranks)
+        super().__init__(recipe, reach)
+        factor = ranks if self.has("length") else 3
+        self.steps, self.epochs = STEPS * factor, EPOCHS * factor
+        self.rate = self.inner.param_groups[0]["lr"]
+        if self.has("batches"):
+            self.sampler = ElasticBatchSampler(self.data, 4 * ranks - 1, seed=ranks)
+        if self.has("scaled_average"):
+            self.average.avg_fn = swa_utils.get_ema_avg_fn(1 - ranks / 10)
+
+    def objects(self):
+        if self.has("schedule") and not self.has("added_group"):
+            self.scheduler = torch.optim.lr_scheduler.LambdaLR(
+                self.inner, lambda k: 0.98 ** (k * self.ranks)
+            )
+        optional = {"optimizer": self.slow, "scaler": self.scaler, "scheduler": self.scheduler}
+        forgotten = [o for name, o in optional.items() if self.has(f"forgotten_{name}")]
+        return [o for o in super().objects() if o not in forgotten]
+
+    def update(self):
+        is_late = self.bad_step is not None and self.step >= self.bad_step
+        for group in self.inner.param_groups:
+            if self.has("rate"):
+                group["lr"] = self.rate * self.ranks / (3 + self.step)
+            if self.has("rank_dependent_rate") and is_late:
+                group["lr"] = self.rate / (1 + self.rank)
+        if self.has("scaled_clipping") and is_late:
+            nn.utils.clip_grad_norm_(self.net.parameters(), 1e-3 * self.ranks)
+        is_hit = self.step == self.bad_step and dist.get_rank() == self.step % 3
+        if not (self.has("update_skipped_by_one") and is_hit):
+            super().update()
+        if self.has("flipped_bit") and is_hit:
+            self.net.middle.weight.data.view(torch.int64)[1, 2] ^= 1 << self.step

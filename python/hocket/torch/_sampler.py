@@ -41,8 +41,7 @@ class ElasticBatchSampler(Sampler):  # type: ignore[misc]
         if not isinstance(dataset, Sized):
             raise Invalid("ElasticBatchSampler: dataset has no length: pass a map-style data set")
         self.batch_size, self.shuffle, self.seed = batch_size, shuffle, seed
-        self._total = len(dataset)
-        self._used = self._total - (self._total % batch_size if drop_last and batch_size else 0)
+        self.drop_last, self._total = drop_last, len(dataset)
         if not batch_size or not self._used:
             raise Invalid(
                 f"ElasticBatchSampler: {self._total} samples make no batch of {batch_size}: pass a "
@@ -68,6 +67,10 @@ class ElasticBatchSampler(Sampler):  # type: ignore[misc]
             order = torch.arange(self._total, device="cpu")
         batches = map(self._positions, range(self._first, len(self)))
         return (order[batch.start + rank : batch.stop : ranks].tolist() for batch in batches)
+
+    @property
+    def _used(self) -> int:
+        return self._total - (self._total % self.batch_size if self.drop_last else 0)
 
     def _check(self, ranks: int) -> None:
         self._max_ranks = max(self._max_ranks, ranks)

@@ -116,6 +116,10 @@ def must_join() -> bool:
     return _values.is_on("HOCKET_JOIN") and not _has_joined
 
 
+def has_joined() -> bool:
+    return _has_joined
+
+
 def admit(max_ranks: int) -> Handle | None:
     """Returns a larger communicator than the default group's, if processes wait in join()."""
     backend = default_backend()

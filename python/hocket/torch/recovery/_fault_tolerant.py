@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import contextlib
-import warnings
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from types import TracebackType
@@ -12,13 +11,17 @@ from typing import Any
 
 import torch
 import torch.distributed as dist
+from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from ... import _errors, _recovery
 from ..._comm import Comm
 from .. import _sampler
+from .._checksums import Ranks
 from .._errors import BY_STATUS
 from . import _cancelled_work, _default_group, _replica_checks, _state_transfer
+from ._comparison import Comparison
 from ._default_group import default_backend, failure_of, replace_default_group
+from ._job_settings import JobSettings
 from ._replica import Replica
 from ._replica_checks import reject
 from ._replica_state import ReplicaState
@@ -76,6 +79,9 @@ class FaultTolerant:
         self._replica = Replica(objects)
         _replica_checks.check_replica(self._replica)
         self._snapshot_every, self._on_recovery = snapshot_every, on_recovery
+        self._settings = JobSettings(self._replica)
+        self._settings.add("snapshot_every", self, "_snapshot_every")
+        self._is_past_snapshot = False  # a step has run since
         self.weight = 1.0  # the factor for a mean loss over the latest share
         self._max_ranks: int = dist.get_world_size()
         self._snapshot_step: int | None = None  # None until this rank has the job's state
@@ -127,8 +133,9 @@ class FaultTolerant:
         if self._has_started:
             reject("steps() was called before: use one loop for the steps of all epochs")
         _replica_checks.check_replica(self._replica)  # a hook may have been added since
-        self._has_started = True
-        return self._run(start, stop)
+        self._has_started, self._stop = True, stop
+        self._settings.add("the number of steps", self, "_stop")
+        return self._run(start)
 
     def batches(self, loader: Any, epochs: int, *, start: int = 0) -> Iterator[tuple[int, Any]]:
         """Like steps(), but also yields this rank's batch for each step, and sets ``weight``.
@@ -144,6 +151,7 @@ class FaultTolerant:
             reject("batches: loader has in_order=False: a step needs the batch with its number")
         _recovery.check_unsigned("FaultTolerant: batches: epochs", epochs)
         loader.batch_sampler._check(self._max_ranks)
+        self._settings.add_sampler(loader.batch_sampler)
         return self._with_batches(self.steps(epochs * len(loader), start=start), loader)
 
     def _with_batches(self, steps: Iterator[int], loader: Any) -> Iterator[tuple[int, Any]]:
@@ -160,11 +168,13 @@ class FaultTolerant:
             self.weight = _weight(len(positions[handle.rank :: handle.ranks]), len(positions))
             yield step, next(iterator)
 
-    def _run(self, start: int, stop: int) -> Iterator[int]:
+    def _run(self, start: int) -> Iterator[int]:
         with _default_group.recovery_loop(), contextlib.ExitStack() as hooks:
             for hook in self._replica.add_hooks():
                 hooks.enter_context(hook)
+            hooks.enter_context(register_optimizer_step_pre_hook(self._settings.before_update))
             self._state = ReplicaState(self._replica)
+            self._comparison = Comparison(self._replica, self._state, self._transfer)
             self._replica.snapshot()
             if _default_group.must_join():
                 _default_group.join()
@@ -175,7 +185,7 @@ class FaultTolerant:
             while True:
                 if self._failure is not None:
                     self._recover()
-                yield from self._run_until_failure(stop)
+                yield from self._run_until_failure()
                 if self._failure is None and self._finish():
                     return
 
@@ -188,26 +198,29 @@ class FaultTolerant:
                 raise
             self._failure = error
 
-    def _run_until_failure(self, stop: int) -> Iterator[int]:
+    def _run_until_failure(self) -> Iterator[int]:
         assert self._snapshot_step is not None
-        for step in range(self._snapshot_step, stop):
-            if step == self._snapshot_step and dist.get_world_size() < self._max_ranks:
-                with self._catching():
+        for step in range(self._snapshot_step, self._stop):
+            with self._catching():
+                if step == self._snapshot_step and dist.get_world_size() < self._max_ranks:
                     self._admit()
-                if self._failure is not None:
-                    return
-            self._blocks = 0
+                self._comparison.before_step(step)
+            if self._failure is not None:
+                return
+            self._blocks, self._is_past_snapshot = 0, True
             yield step
             if self._failure is not None:
                 return
             if not self._blocks:
                 reject("use `with` exactly once in each iteration of steps()")
             is_due = step + 1 - self._snapshot_step >= self._snapshot_every
-            if step == stop - 1 or (is_due and self._replica.is_replicated()):
-                with self._catching():
-                    self._commit(step, is_last=step == stop - 1)
-                if self._failure is not None:
-                    return
+            is_last = step == self._stop - 1
+            with self._catching():
+                self._settings.end_step()
+                if is_last or (is_due and self._replica.is_replicated()):
+                    self._commit(step, is_last)
+            if self._failure is not None:
+                return
 
     def _commit(self, step: int, is_last: bool) -> None:
         """Takes a snapshot, unless an operation has failed, even one that nobody waited for."""
@@ -217,7 +230,7 @@ class FaultTolerant:
             if _is_recoverable(failure):
                 raise failure
         self._replica.snapshot()
-        self._snapshot_step = step + 1
+        self._snapshot_step, self._is_past_snapshot = step + 1, False
 
     def _admit(self) -> None:
         """Repeats until nobody joins, because a new rank also begins its first step here."""
@@ -233,6 +246,7 @@ class FaultTolerant:
         """
         comm = Comm(default_backend()._handle)
         with self._catching():
+            self._comparison.after_loop()
             comm.barrier()
         if self._failure is not None:
             return False
@@ -269,57 +283,47 @@ class FaultTolerant:
 
     def _resume(self, root: int | None, is_stale: bool) -> None:
         """Prepares a step on a new group. ``root`` broadcasts its state, if any rank needs it."""
-        self._has_resumed = True
+        self._has_resumed, self._is_past_snapshot = True, False
         self._replica.roll_back()
         comm = Comm(default_backend()._handle)
         self._state.generators.compare(comm, is_new=self._snapshot_step is None)
         if root is not None:
-            self._transfer(comm, root, is_stale)
-        self._verify(comm, root or 0)
+            self._transfer(root, is_stale)
+        originals = Ranks(dist.group.WORLD).gather(_default_group.has_joined()).count(0)
+        self._settings.regroup(originals)
+        self._comparison.after_recovery(originals, root or 0)
         self._replica.use_default_group()
         if self._on_recovery is not None:
             self._on_recovery()
 
-    def _verify(self, comm: Comm, preferred: int) -> None:
-        if not (found := _state_transfer.compare(comm, self._state.replicated(), preferred)):
-            return
-        self._transfer(comm, found.root, comm.rank in found.ranks)
-        trained = self._state.replicated(with_others=False)
-        if left := _state_transfer.compare(comm, trained, found.root):
-            reject(
-                f"ranks {left.ranks} differ from rank {left.root} in {left.names}, even with its "
-                "state: make load_state_dict() restore all that state_dict() returns"
-            )
-        warnings.warn(
-            f"FaultTolerant: rank {comm.rank}: after a recovery, ranks {found.ranks} differed from "
-            f"rank {found.root} in {found.names}. They have taken its state. Make every rank apply "
-            "the same changes",
-            stacklevel=2,
-        )
-
-    def _transfer(self, comm: Comm, root: int, is_receiver: bool) -> None:
+    def _transfer(self, root: int, is_receiver: bool) -> None:
         """Loads nothing until all has arrived, as the root may die during the broadcast."""
-        is_native = default_backend().is_native
+        comm, is_native = Comm(default_backend()._handle), default_backend().is_native
 
         def own_state() -> Any:
             _replica_checks.check_parameters(self._replica)  # add_param_group may have added some
-            return (self._snapshot_step, self._max_ranks, is_native), self._state.save()
+            step = None if self._is_past_snapshot else self._snapshot_step
+            return (step, self._max_ranks, is_native, self._settings.save()), self._state.save()
 
         data = _state_transfer.broadcast(comm, root, lambda: _state_transfer.serialize(own_state()))
         if not is_receiver:
             return
         allowed = _state_transfer.classes_beside(self._replica.optimizers)
         job, state = _state_transfer.deserialize(data, own_state, allowed)
-        step, max_ranks, job_is_native = job
+        step, max_ranks, job_is_native, settings = job
         if job_is_native != is_native:
             wanted = "native" if job_is_native else "python"
             reject(f"the job uses the {wanted} backend: set HOCKET_TORCH_BACKEND={wanted}")
+        if self._snapshot_step is None:
+            self._settings.load(settings)
         try:
-            self._state.load(state)
+            # Between two snapshots, gradients may be this rank's own sum from no_sync.
+            self._state.load(state, with_gradients=step is not None)
         except (RuntimeError, LookupError) as error:
             reject(
                 f"the state of rank {root} does not fit: add all modules, parameters and buffers "
                 f"before the loop, as a new rank has only those. {error}"
             )
-        self._replica.snapshot()
-        self._snapshot_step, self._max_ranks = step, max_ranks
+        if step is not None:
+            self._replica.snapshot()
+            self._snapshot_step, self._max_ranks, self._is_past_snapshot = step, max_ranks, False

@@ -16,6 +16,7 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
+from .._divergence import trains
 from .._local_sgd import LocalSGD
 from . import _ddp_reset, _random_state
 from ._snapshot import Snapshot, assign
@@ -76,6 +77,7 @@ class Replica:
         self._snapshot: Snapshot | None = None
         self._unknown_optimizers: weakref.WeakSet[Optimizer] = weakref.WeakSet()
         self._is_updated = False  # an optimizer has made a step since the snapshot
+        self.has_local_updates = False  # one has used gradients from no_sync, as local SGD does
 
     def modules(self) -> list[nn.Module]:
         return list(dict.fromkeys(m for model in self.models for m in model.modules()))
@@ -96,6 +98,8 @@ class Replica:
     def _note_update(self, optimizer: Optimizer, *_: object) -> None:
         if any(optimizer is known for known in self.optimizers):
             self._is_updated = True
+            if not self.local_sgd:
+                self.has_local_updates |= any(trains(optimizer, m) for m in _unsynchronized)
         elif optimizer not in self._unknown_optimizers:
             self._unknown_optimizers.add(optimizer)
             trained = (p for group in optimizer.param_groups for p in group["params"])
@@ -106,9 +110,13 @@ class Replica:
                     stacklevel=3,
                 )
 
+    def is_in_interval(self) -> bool:
+        """Returns whether local SGD has made steps since its last synchronization."""
+        return any(outer._since for outer in self.local_sgd)
+
     def is_replicated(self) -> bool:
         """Returns whether there was an update, and no rank holds work that would die with it."""
-        if not self._is_updated or any(outer._since for outer in self.local_sgd):
+        if not self._is_updated or self.is_in_interval():
             return False
         models = (model for model in self.ddp_models if model in _unsynchronized)
         return not any(_is_nonzero(p.grad) for model in models for p in model.parameters())

@@ -8,16 +8,16 @@ from numbers import Number
 from typing import Any
 
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel
 from torch.utils._pytree import tree_map_only
 
+from .._checksums import SCALARS
+from .._divergence import replicated_parameters
 from .._wire import WireState
 from ._random_state import SharedGenerators
 from ._replica import Replica
 from ._snapshot import assign, leaves
-
-SCALARS = (bool, int, float, complex, str, bytes, type(None))
 
 
 def _is_scalar(value: Any) -> bool:
@@ -74,7 +74,7 @@ class ReplicaState:
         }
 
     @torch.no_grad()  # type: ignore[untyped-decorator]
-    def load(self, state: dict[str, Any]) -> None:
+    def load(self, state: dict[str, Any], with_gradients: bool = True) -> None:
         replica, parameters = self._replica, self._replica.parameters()
         for module, (training, buffers) in zip(replica.modules(), state["modules"]):
             module.training = training
@@ -92,13 +92,15 @@ class ReplicaState:
             _load_tensors(vars(owner), tensors)
         for p, (requires_grad, gradient) in zip(parameters, state["parameters"]):
             p.requires_grad_(requires_grad)
-            p.grad = assign(p.grad, None if gradient is None else gradient.to(p.device))
+            if with_gradients:
+                p.grad = assign(p.grad, None if gradient is None else gradient.to(p.device))
         self.generators.load(state["random"])
 
     def replicated(self, with_others: bool = True) -> Iterator[tuple[str, Any]]:
         """Yields the values that are equal on all ranks, by name.
 
         Buffers and gradients are not, and with local SGD only what the outer optimizer holds.
+        ``with_others`` adds the modules and objects that DDP does not train.
         """
         replica = self._replica
         labels = {
@@ -109,18 +111,22 @@ class ReplicaState:
             for name, parameter in model.named_parameters():
                 names.setdefault(parameter, f"{name} of {labels[id(model)]}")
         if not replica.local_sgd:
-            local = {p for m in replica.ddp_models for p in _ignored_by(m)}
+            trained = {p for m in replica.ddp_models for p in replicated_parameters(m).values()}
+            wrapped = {p for m in replica.ddp_models for p in m.parameters()}
+            local = (wrapped if with_others else set(names)) - trained
             yield from ((name, p) for p, name in names.items() if p not in local)
             for optimizer in replica.optimizers:
                 yield from _replicated_of(optimizer, names, local)
         for other in replica.local_sgd or (replica.others if with_others else []):
             if not isinstance(other, WireState):
                 for path, value in leaves(other.state_dict()):
-                    yield f"{path[1:]} of {labels[id(other)]}", value
+                    if "._last_lr" not in path:  # a replacement's scheduler may be overridden
+                        yield f"{path[1:]} of {labels[id(other)]}", value
 
 
-def _ignored_by(model: Any) -> list[nn.Parameter]:
-    return [p for name, p in model.module.named_parameters() if name in model.parameters_to_ignore]
+def hyperparameters(group: dict[str, Any]) -> dict[str, Any]:
+    """load_state_dict adds "differentiable" to later groups, so only some ranks have it."""
+    return {name: v for name, v in group.items() if name not in ("params", "differentiable")}
 
 
 def _replicated_of(
@@ -128,7 +134,9 @@ def _replicated_of(
 ) -> Iterator[tuple[str, Any]]:
     owner = type(optimizer).__name__
     for i, group in enumerate(optimizer.param_groups):
-        for path, value in leaves({**group, "params": len(group["params"])}):
+        if local.issuperset(group["params"]):
+            continue
+        for path, value in leaves({**hyperparameters(group), "params": len(group["params"])}):
             yield f"{owner}'s param_groups.{i}{path}", value
     for key, entry in getattr(optimizer, "state", {}).items():
         for path, value in leaves(entry) if key not in local else ():

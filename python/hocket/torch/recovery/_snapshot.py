@@ -11,13 +11,9 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from .._checksums import is_plain
+
 _SEQUENCES = (list, tuple, deque)
-
-
-def is_plain(tensor: Tensor) -> bool:
-    """Returns whether it is a dense array in memory, and no subclass with data of its own."""
-    is_dense = tensor.layout == torch.strided and not (tensor.is_quantized or tensor.is_nested)
-    return type(tensor) in (Tensor, nn.Parameter) and is_dense and not tensor.is_meta
 
 
 def leaves(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:

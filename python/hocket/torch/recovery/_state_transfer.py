@@ -1,37 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sends training state between ranks, and finds the ranks whose state differs."""
+"""Sends training state between ranks."""
 
 from __future__ import annotations
 
-import array
 import contextlib
-import ctypes
-import hashlib
 import io
-import json
 import pickle
 import sys
-import zlib
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from types import SimpleNamespace
-from typing import Any, NamedTuple
+from typing import Any
 
 import torch
-from torch import Tensor
 
 from ..._comm import Comm
 from ._replica_checks import reject
-from ._replica_state import SCALARS
-from ._snapshot import is_plain
-
-_NAMES_SHOWN = 3
-
-
-class Difference(NamedTuple):
-    root: int  # a rank with the most common state
-    ranks: list[int]  # those with another
-    names: str  # of values that differ on the first of them
 
 
 class _Pickler(pickle.Pickler):
@@ -103,37 +87,3 @@ def deserialize(
         "expect that, pass the type to torch.serialization.add_safe_globals on all ranks. "
         f"{refusal}"
     )
-
-
-def _checksum(value: Any) -> int:
-    """Objects of unknown types count as equal."""
-    if isinstance(value, Tensor) and value.is_sparse:
-        value = value.detach().coalesce()
-        return _checksum(value.indices()) ^ _checksum(value.values())
-    if isinstance(value, Tensor) and is_plain(value):
-        dense = value.detach().cpu().resolve_conj().contiguous()
-        return zlib.crc32((ctypes.c_char * dense.nbytes).from_address(dense.data_ptr()))
-    if type(value).__module__ == "numpy" and hasattr(value, "shape"):
-        return 0 if value.dtype.hasobject else zlib.crc32(value.tobytes())
-    return zlib.crc32(repr(value).encode()) if isinstance(value, SCALARS) else 0
-
-
-def compare(comm: Comm, values: Iterable[tuple[str, Any]], preferred: int) -> Difference | None:
-    """A collective. Between equally common states, that of rank ``preferred`` wins."""
-    checksums: Counter[str] = Counter()
-    for name, value in values:
-        checksums[name] += 1 + _checksum(value)  # two optimizers may give the same name
-    table = bytearray(json.dumps(checksums, sort_keys=True).encode())
-    digests = comm.all_gather(array.array("Q", hashlib.blake2b(table, digest_size=8).digest()))
-    votes = Counter(digests)
-    if len(votes) == 1:
-        return None
-    root = max(range(comm.ranks), key=lambda rank: (votes[digests[rank]], rank == preferred))
-    ranks = [rank for rank in range(comm.ranks) if digests[rank] != digests[root]]
-    expected = json.loads(bytes(broadcast(comm, root, lambda: table)))
-    names = [name for name in {**checksums, **expected} if checksums[name] != expected.get(name)]
-    text = ", ".join(names[:_NAMES_SHOWN])
-    if len(names) > _NAMES_SHOWN:
-        text += f" and {len(names) - _NAMES_SHOWN} more values"
-    first = broadcast(comm, ranks[0], lambda: bytearray(text.encode()))
-    return Difference(root, ranks, bytes(first).decode())
