@@ -34,11 +34,19 @@ static void derive(const hki_sodium *sodium, const hki_cipher *cipher, const uin
     sodium->hmac_sha256(out, (const uint8_t *)cipher->name, strlen(cipher->name), key);
 }
 
+/* LeakSanitizer, if the program has it, would miss the pointers to the contexts in mapped memory.
+ */
+extern void add_leak_roots(const void *, size_t) __asm__("__lsan_register_root_region")
+    __attribute__((weak));
+extern void remove_leak_roots(const void *, size_t) __asm__("__lsan_unregister_root_region")
+    __attribute__((weak));
+
 hki_seal *hki_seal_new(const hki_sodium *sodium, const hki_cipher *cipher,
                        const hki_noise_keys *keys)
 {
     hki_seal *s = hki_map_keys(sizeof *s);
     if (!s) return NULL;
+    if (add_leak_roots) add_leak_roots(s, sizeof *s);
     s->cipher = cipher;
     derive(sodium, cipher, keys->out, s->out.key);
     derive(sodium, cipher, keys->in, s->in.key);
@@ -56,6 +64,7 @@ void hki_seal_free(hki_seal *s)
         s->cipher->context_free(s->out.context);
         s->cipher->context_free(s->in.context);
     }
+    if (s && remove_leak_roots) remove_leak_roots(s, sizeof *s);
     hki_unmap_keys(s, sizeof *s);
 }
 
