@@ -18,6 +18,7 @@ dist = pytest.importorskip("torch.distributed")
 from contract import both_backends, both_names, run, start  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.distributed.algorithms.ddp_comm_hooks import (  # noqa: E402
+    default_hooks,
     post_localSGD_hook,
     powerSGD_hook,
 )
@@ -113,14 +114,17 @@ def by_design(rank, ranks, place, name, backend):
     state = powerSGD_hook.PowerSGDState(None, start_powerSGD_iter=2)
     compressed.model.register_comm_hook(state, powerSGD_hook.powerSGD_hook)
     state = post_localSGD_hook.PostLocalSGDState(None, dist.new_subgroups(1)[0], 3)
-    post_local.model.register_comm_hook(state, post_localSGD_hook.post_localSGD_hook)
+    hook = default_hooks.fp16_compress_wrapper(post_localSGD_hook.post_localSGD_hook)
+    post_local.model.register_comm_hook(state, hook)
     others = [Training(["2.bias"]), Training(static_graph=True), sharded, compressed, post_local]
     lone = Training(broadcast_buffers=False, find_unused_parameters=True)
-    for step in range(24):
+    with pytest.warns(UserWarning, match="stops comparing"):
+        for step in range(24):
+            with local.model.no_sync() if step % 2 else contextlib.nullcontext():
+                local.step()
+    for _ in range(24):
         for training in others:
             training.step()
-        with local.model.no_sync() if step % 2 else contextlib.nullcontext():
-            local.step()
         loss = plain.loss()
         if rank:
             torch.autograd.grad(loss, plain.weight, retain_graph=True)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import functools
 import os
+import warnings
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -31,7 +32,6 @@ REMEDY = (
     "for a faulty host: see docs/troubleshooting/replicas.md"
 )
 Mismatch = BY_STATUS[_errors.Mismatch.status]
-_LOCAL_HOOKS = ("post_localSGD_hook", "noop_hook")  # PyTorch's that do not average over all ranks
 
 
 def setting() -> str:
@@ -48,6 +48,14 @@ def replicated_parameters(model: Any) -> dict[str, Tensor]:
 def trains(optimizer: Any, model: Any) -> bool:
     own = set(replicated_parameters(model).values())
     return any(p in own for group in optimizer.param_groups for p in group["params"])
+
+
+def _has_local_hook(model: Any) -> bool:
+    """Recognizes PyTorch's hooks that do not average over all ranks, even inside a wrapper."""
+    return any(
+        hasattr(state, "start_localSGD_iter") or getattr(hook, "__name__", "") == "noop_hook"
+        for hook, state in model._comm_hooks
+    )
 
 
 class _Check:
@@ -100,9 +108,16 @@ class _Check:
         if self._is_off or not (found := ranks.compare(replicated_parameters(model).items())):
             return
         rank = dist.get_rank() if dist.is_initialized() else ranks.group.rank()
-        hooks = (getattr(hook, "__name__", "") for hook, _ in model._comm_hooks)
-        if any(ranks.gather(self._has_local_updates or any(h in _LOCAL_HOOKS for h in hooks))):
+        self._is_off = _has_local_hook(model)
+        if not self._is_off and any(ranks.gather(self._has_local_updates)):
             self._is_off = True
+            warnings.warn(
+                f"rank {rank}: hocket stops comparing this DDP model, because an optimizer has "
+                "used gradients from no_sync(). Unless this is local SGD, run the last backward "
+                "pass before each update outside of no_sync()",
+                stacklevel=2,
+            )
+        if self._is_off:
             return
         numbers = ranks.gather(rank)
         is_tie = 2 * len(found.ranks) >= len(numbers)
