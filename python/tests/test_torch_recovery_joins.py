@@ -61,6 +61,27 @@ def test_the_settings_of_the_job_win(tmp_path, is_local):
     assert "Adam's betas is [0.5, 0.99], not [0.25, 0.99]" in of_optimizer
 
 
+def accumulating(rank, processes, place, port):
+    init(rank, 2, place, port, replacements=1)
+    model, optimizer = with_sgd(DistributedDataParallel(linear()))
+    every, training = 2 // dist.get_world_size(), FaultTolerant(model, optimizer)
+    await_set_up(rank, place)
+    with pytest.raises(RuntimeError, match="WORLD_SIZE" if rank else "different operations"):
+        for step in training.steps(12):
+            with training:
+                if (rank, step) == (1, 3):
+                    die()
+                with model.no_sync() if step % every else contextlib.nullcontext():
+                    model(torch.ones_like(model.module.weight)).sum().backward()
+                if not step % every:
+                    optimizer.step()
+
+
+def test_a_replacement_that_accumulates_over_other_steps_does_not_hang(tmp_path):
+    tmp_path.chmod(0o700)
+    run(3, tmp_path, accumulating, reserved_port(), lost=(1,))
+
+
 def drifting(rank, ranks, place):
     start(rank, ranks, place)
 

@@ -13,7 +13,7 @@ from torch import Tensor
 
 from ..._handle import Request
 from .._checksums import Ranks
-from .._divergence import trains
+from .._divergence import Mismatch, trains
 from .._messages import HYPERPARAMETERS, Messages
 from ._default_group import default_backend
 from ._replica import Replica
@@ -144,13 +144,22 @@ class JobSettings:
         if not dist.get_rank():
             common = [i for i, o in enumerate(replica.optimizers) if self._is_common(o)]
             self._send(common, is_last=True)
-            while self._pending:
-                self._pending.pop().wait()
+        if not replica.local_sgd:
+            self._check_collectives()
+        while self._pending and not dist.get_rank():
+            self._pending.pop().wait()
         while self._is_follower and not self._has_step_ended:
             self._receive(None)
         self._has_step_ended = False
         if not self._is_shared_per_update:
             self._choose_frequency()
+
+    def _check_collectives(self) -> None:
+        """A follower would wait forever for a rank 0 that has one more collective in this step."""
+        try:
+            dist.barrier()
+        except Mismatch as error:
+            reject(f"the ranks ran different collectives in one step. {_REMEDY}. {error}", Mismatch)
 
     def _is_common(self, optimizer: Any) -> bool:
         replica = self._replica
