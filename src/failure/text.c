@@ -4,6 +4,7 @@
 #include "task/payload.h"
 
 #include "base/wire.h"
+#include "diag/tag_names.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -45,6 +46,7 @@ bool hki_failure_is_stall(const hki_failure_report *report)
 
 void hki_signature_text(const hki_signature *d, uint64_t seq, char *out, size_t cap)
 {
+    if (hki_tag_name_get(d->tag, out, cap)) return;
     char number[24] = "", redop[48] = "", root[24] = "", tag[24] = "", wire[24] = "";
     const char *dtype = hk_dtype_name((hk_dtype)d->dtype), *op = hki_op_name((hki_op)d->op);
     if (seq) snprintf(number, sizeof number, " #%llu", (unsigned long long)seq);
@@ -58,6 +60,7 @@ void hki_signature_text(const hki_signature *d, uint64_t seq, char *out, size_t 
     else if (hki_op_is_collective(d->op) && hki_op_rooted((hki_op)d->op))
         snprintf(root, sizeof root, " root %d", d->root);
     if (d->tag) snprintf(tag, sizeof tag, " tag %d", d->tag);
+    if (HK_FLIGHT_IS_HANDSHAKE(d->tag)) snprintf(tag, sizeof tag, " (handshake)");
     const uint8_t codec = d->wire & ~HKI_ON_GPU;
     const char *place = d->wire & HKI_ON_GPU ? " on GPU" : "";
     if (codec) snprintf(wire, sizeof wire, " as %s", hki_codec_name(codec));
@@ -190,6 +193,8 @@ static void append_differences(hki_writer *out, uint32_t bits)
     }
 }
 
+static bool is_named(const hki_signature *call) { return hki_tag_name_get(call->tag, NULL, 0); }
+
 /* "; rank 1 (host b, pid 71): f64[1000] sum". like: a call that was named before. */
 static void append_callers(hki_writer *out, const char *who, const hki_signature *called,
                            uint64_t seq, const hki_signature *like)
@@ -198,7 +203,7 @@ static void append_callers(hki_writer *out, const char *who, const hki_signature
     if (called->op < HKI_OPS) hki_signature_text(called, seq, call, sizeof call);
     /* The same operation is not named again, if more is to be said. */
     const char *number = like && called->op == like->op ? strchr(call, ' ') : NULL,
-               *rest = number ? strchr(number + 1, ' ') : NULL;
+               *rest = number && !is_named(called) ? strchr(number + 1, ' ') : NULL;
     hki_append(out, "%s%s: %s", like ? "; " : "", who, rest ? rest + 1 : call);
 }
 
@@ -240,7 +245,7 @@ static void mismatch_text(const hki_failure_detail *c, uint32_t culprit, hki_pee
     if (p2p && c->their_seq && c->is_recv_max)
         return hki_append(out, ". The message has %llu bytes, but the receive has room for %llu",
                           bytes_of(&c->theirs), bytes_of(&c->mine));
-    if (c->mine.op < HKI_OPS && c->theirs.op < HKI_OPS && c->their_seq) {
+    if (c->mine.op < HKI_OPS && c->theirs.op < HKI_OPS && c->their_seq && !is_named(&c->mine)) {
         hki_append(out, ". They differ in ");
         append_differences(out, differ);
     }
@@ -369,7 +374,8 @@ void hki_failure_text(const hki_failure_report *n, hki_peer *const *peers, uint3
                      "time limit passed: %s: %s has waited %.1f s for %s. Look for a kernel that "
                      "hangs",
                      who, what, c.waited_ms / 1e3, hki_wait_reason_text(c.late.wait_reason));
-        else if (c.seq && (c.mine.op == HKI_SEND || c.mine.op == HKI_RECV))
+        else if (c.seq && (c.mine.op == HKI_SEND || c.mine.op == HKI_RECV) &&
+                 !HK_FLIGHT_IS_HANDSHAKE(c.mine.tag))
             snprintf(out, HKI_TEXT, "time limit passed: %s: %s has waited %.1f s for %s%s. %s",
                      reporter, what, c.waited_ms / 1e3,
                      c.mine.root == HK_ANY_SOURCE && n->culprit == c.reporter ? "a message" : who,

@@ -102,6 +102,8 @@ HK_API hk_flight *hk_tool_flight_parse(const void *bytes, size_t len, char error
     SANITIZE(h.exception);
     SANITIZE(h.name);
     SANITIZE(h.stage);
+    for (size_t i = 0; i < HK_FLIGHT_TAG_NAMES; i++)
+        SANITIZE(h.tag_names[i].name);
     SANITIZE(h.failure.reason);
     SANITIZE(h.failure.text);
     check_peer(&h.failure.culprit);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Fetches flight records for tools: from files, and from ranks on other hosts. */
 #include "comm/comm.h"
+#include "diag/tag_names.h"
 #include "net/control/query.h"
 #include "os/os.h"
 
@@ -85,6 +86,11 @@ HK_API void hk_tool_flight_query(const char *path, uint32_t calls, uint64_t time
 }
 
 HK_API void hk_tool_flight_exiting(void) { hki_flight_files_defer(); }
+
+HK_API void hk_tool_name_tag(hk_comm *comm, int tag, const char *name)
+{
+    hki_tag_name_set(&comm->engine->recorder, tag, name);
+}
 
 HK_API void hk_tool_flight_exception(const char *text)
 {

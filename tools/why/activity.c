@@ -28,11 +28,23 @@ bool flight_same_call(const hk_flight_signature *a, const hk_flight_signature *b
     return memcmp(&anywhere, b, sizeof *b) == 0;
 }
 
+static const char *tag_name(const flight_job *job, int32_t tag)
+{
+    for (const flight_rank *r = job->ranks; tag && r < job->ranks + job->n; r++)
+        for (size_t i = 0; r->record && i < HK_FLIGHT_TAG_NAMES; i++) {
+            const hk_flight_tag_name *entry = &r->record->header.tag_names[i];
+            if (entry->tag == tag && *entry->name) return entry->name;
+        }
+    return NULL;
+}
+
 const char *flight_call_text(const flight_job *job, uint32_t comm, const hk_flight_signature *call,
                              uint64_t seq, char out[HK_TOOL_TEXT])
 {
     hk_tool_flight_call_text(call, seq, out);
     if (call->tag < MONITORED_TAGS) snprintf(out, HK_TOOL_TEXT, "monitored_barrier");
+    const char *name = tag_name(job, call->tag);
+    if (name) snprintf(out, HK_TOOL_TEXT, "%s", name);
     const size_t n = strlen(out);
     if (comm != (uint32_t)(job->header->job >> 32))
         snprintf(out + n, HK_TOOL_TEXT - n, " on communicator %08x", comm);

@@ -309,7 +309,9 @@ static void explain_cycle(const wait_graph *g, size_t on_cycle)
     i = c->expected ? deviating : first;
     c->ranks[0] = g->ranks[i].rank;
     for (; !c->is_culprit[i]; c->number++, i = g->nodes[i].next) {
-        cause_blame(c, differs_in_tags(g, i) ? FOUND_TAGS : FOUND_CYCLE, &g->ranks[i]);
+        const bool is_handshake = HK_FLIGHT_IS_HANDSHAKE(g->nodes[i].next_in->call.signature.tag);
+        cause_blame(c, differs_in_tags(g, i) && !is_handshake ? FOUND_TAGS : FOUND_CYCLE,
+                    &g->ranks[i]);
         if (c->number >= CAUSE_HOPS) continue;
         c->calls[c->number] = g->nodes[i].next_in->call;
         c->ranks[c->number + 1] = g->ranks[g->nodes[i].next].rank;

@@ -212,6 +212,7 @@ void view_calls(const flight_job *job, const flight_rank *r, size_t calls, FILE 
     fprintf(to, "\nLast calls of rank %u:\n", r->rank);
     for (uint32_t i = first_shown(r, calls); i < r->record->ncalls; i++) {
         const hk_flight_call *call = &r->record->calls[i];
+        if (call->status == HK_OK && HK_FLIGHT_IS_HANDSHAKE(call->signature.tag)) continue;
         char text[HK_TOOL_TEXT], took[24] = "";
         if (call->begin_ns && call->end_ns >= call->begin_ns)
             cause_duration((double)(call->end_ns - call->begin_ns) / 1e9, took);

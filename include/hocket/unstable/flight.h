@@ -49,6 +49,10 @@ HK_API void hk_tool_flight_exiting(void);
  * record. Another call, or a new communicator, shows that the program has continued. */
 HK_API void hk_tool_flight_exception(const char *text);
 
+/* Makes messages and `hocket why` show `name` in place of calls with this tag. Only the latest
+ * names are kept, so repeat it before each call. NULL removes the name from the flight record. */
+HK_API void hk_tool_name_tag(hk_comm *, int tag, const char *name);
+
 /* Writes "all_reduce #812 f32[1000] sum", without the number if seq is 0. */
 HK_API void hk_tool_flight_call_text(const hk_flight_signature *, uint64_t seq,
                                      char out[HK_TOOL_TEXT]);

@@ -17,6 +17,10 @@
 #define HK_FLIGHT_RING (HK_FLIGHT_CALLS + 1)
 #define HK_FLIGHT_COMMS 256
 #define HK_FLIGHT_OPS 32
+#define HK_FLIGHT_TAG_NAMES 12
+/* Tags of a framework's calls that only agree on its next one. `hocket why` omits finished ones. */
+#define HK_FLIGHT_HANDSHAKE(hash) ((int32_t)((uint32_t)(hash) % (1U << 29) | 5U << 29))
+#define HK_FLIGHT_IS_HANDSHAKE(tag) ((uint32_t)(tag) >> 29 == 5)
 #define HK_FLIGHT_PENDING 1             /* the status of a call that has not finished */
 #define HK_FLIGHT_WINDOW_NS 2000000000U /* the least time between two checkpoints */
 
@@ -108,6 +112,11 @@ typedef enum hk_flight_no_quorum {
     HK_FLIGHT_STATELESS /* only new ranks were left */
 } hk_flight_no_quorum;
 
+typedef struct hk_flight_tag_name {
+    int32_t tag;
+    char name[92]; /* empty: none */
+} hk_flight_tag_name;
+
 typedef struct hk_flight_header {
     char magic[8];
     uint32_t version;
@@ -148,7 +157,8 @@ typedef struct hk_flight_header {
     uint64_t stage_ns;    /* its start; 0: none is in progress */
     uint64_t startup_key; /* equal on the ranks, and perhaps in other runs; 0: none */
     uint32_t first_local_rank, local_ranks;
-    uint8_t padding[1208];
+    hk_flight_tag_name tag_names[HK_FLIGHT_TAG_NAMES]; /* from hk_tool_name_tag */
+    uint8_t padding[56];
 } hk_flight_header;
 
 #endif
