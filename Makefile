@@ -155,7 +155,7 @@ recovery-loops: all test-python
 torchft: all
 	@scripts/with_torch $(BUILD_DIR) tests/torchft/main.py $(BUILD_DIR) -s $(ARGS)
 
-# make jax-check [ARGS=--quick] [JAX="0.12.2"]: hocket.jax against Gloo, on the two newest releases.
+# make jax-check [ARGS=--quick] [JAX="0.12.2"]: hocket.jax against Gloo, newest and oldest release.
 jax-check: all
 	@scripts/setup python lab
 	@JAX="$(JAX)" tests/jax/check $(BUILD_DIR) $(ARGS)

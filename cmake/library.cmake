@@ -45,7 +45,8 @@ endforeach()
 
 # The XLA handler of hocket.jax. It takes its symbols from the libhocket that Python has loaded.
 if(top_level)
-  add_library(hocket_xla MODULE ${PROJECT_SOURCE_DIR}/python/hocket/jax/native/handler.c)
+  file(GLOB xla_sources CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/python/hocket/jax/native/*.c)
+  add_library(hocket_xla MODULE ${xla_sources})
   target_include_directories(hocket_xla PRIVATE ${PROJECT_SOURCE_DIR}/include)
   target_link_libraries(hocket_xla PRIVATE Threads::Threads)
 endif()

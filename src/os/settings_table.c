@@ -174,8 +174,8 @@ static const hki_setting table[] = {
              "leaves CUDA tensors to Gloo."},
     {"HOCKET_JAX", CHOICE("off", "on", "force"), .default_value = "off", .on = "on", .off = "off",
      .must_agree = true,
-     .help = "JAX's collectives between CPU devices use hocket. force does so on an untested JAX "
-             "release too."},
+     .help = "JAX's collectives between CPU devices use hocket. force skips the self-test "
+             "and the check of the JAX release."},
     {"HOCKET_CHECK_REPLICAS", CHOICE("auto", "on", "off"), .default_value = "auto", .on = "on",
      .off = "off", .must_agree = true,
      .help = "Compares the replicas of DDP models during training. auto does so in FaultTolerant, "

@@ -2,11 +2,16 @@
 """random_programs.py FIRST_SEED COUNT FOLDER: runs seeded programs, and saves the local shards.
 
 Each program transforms floats, which stay bounded, and small integers, which are exact in any type.
+Executions on hocket overlap with each other, and in the second half of the seeds come from two
+threads. On Gloo, the oracle, they run one by one.
 """
 
 import json
+import os
 import random
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import jax
 import jax.numpy as jnp
@@ -21,16 +26,22 @@ TYPES = """int8 uint8 int16 uint16 int32 uint32 int64 uint64 float16 bfloat16 fl
     complex64 complex128 float8_e4m3fn uint4""".split()
 
 
-def random_mesh(rng):
+def random_meshes(rng):
+    """Returns one mesh, or two that differ only in their devices, and so in no cache key of JAX."""
     devices, shape = list(jax.devices()), [1] * rng.randint(1, 3)
-    rest = len(devices)
+    kind = rng.choice(["all", "all", "some", "some", "local"])
+    if kind == "local" and jax.local_device_count() > 1:
+        devices = list(jax.local_devices())
+    sizes = [size for size in (2, 3, 4, 6, 8) if size <= len(devices)]
+    size = rest = rng.choice(sizes) if kind == "some" else len(devices)
     for factor in 2, 2, 2, 3:
         if rest % factor == 0:
             rest //= factor
             shape[rng.randrange(len(shape))] *= factor
+    lists = [rng.sample(devices, size) for _ in range(1 + (rng.random() < 0.3))]
     if rng.random() < 0.5:
-        rng.shuffle(devices)
-    return Mesh(np.array(devices).reshape(shape), tuple("xyz"[: len(shape)]))
+        lists[0].sort(key=devices.index)
+    return [Mesh(np.array(some).reshape(shape), tuple("xyz"[: len(shape)])) for some in lists]
 
 
 def manual_step(rng, mesh):
@@ -116,9 +127,12 @@ def random_block(rng, mesh, manual, depth):
     }[kind]
 
 
-def run(seed):
-    rng = random.Random(seed)
-    mesh, manual = random_mesh(rng), rng.random() < 0.6
+def prepare(seed, mesh):
+    """Returns two calls of one program, with different inputs."""
+    if not mesh.local_devices:
+        return [tuple, tuple]
+    rng = random.Random(f"program {seed}")
+    manual = rng.random() < 0.6
     manual |= {2, 3} <= set(mesh.axis_sizes)  # on such meshes, XLA's partitioner can abort
     block = random_block(rng, mesh, manual, rng.choice([1, 2, 2, 2]))
     shape, sharding = (24, rng.choice([24, 48, 960 if manual else 72])), random_sharding(rng, mesh)
@@ -134,21 +148,37 @@ def run(seed):
     data = np.random.default_rng(seed)
     inputs = [
         jax.make_array_from_callback(shape, sharding, values.__getitem__)
+        for _ in range(2)
         for values in (data.uniform(-1, 1, shape), data.integers(0, 101, shape, np.int32))
     ]
     program = jax.jit(gradient if rng.random() < 0.3 else block)
-    return [program(*inputs) for _ in range(2)][-1]
+    return [partial(program, *inputs[:2]), partial(program, *inputs[2:])]
+
+
+def run(calls, rng, thread):
+    """Makes each call three times, in the same order in all processes."""
+    results = []
+    for call in rng.sample(3 * calls, 3 * len(calls)):
+        if os.environ["HOCKET_JAX"] == "off":
+            results += jax.block_until_ready(call())
+        else:
+            results += thread.submit(call).result() if thread and rng.random() < 0.5 else call()
+    shards = [np.asarray(shard.data) for array in results for shard in array.addressable_shards]
+    # Weighted sums of rows keep the files small, and still change if values move.
+    return np.concatenate([[], *(s @ np.linspace(1, 2, s.shape[1]) for s in shards)])
 
 
 def main():
     jax.config.update("jax_enable_x64", True)
     jax.distributed.initialize()
     first, count = map(int, sys.argv[1:3])
-    results = {str(seed): run(seed) for seed in range(first, first + count)}
-    shards = {
-        seed: np.concatenate([np.ravel(s.data) for array in pair for s in array.addressable_shards])
-        for seed, pair in results.items()
-    }
+    shards, earlier = {}, []
+    with ThreadPoolExecutor(1) as thread:
+        for seed in range(first, first + count):
+            rng, has_threads = random.Random(seed), seed >= first + count // 2
+            calls = [call for mesh in random_meshes(rng) for call in prepare(seed, mesh)]
+            shards[str(seed)] = run(calls + earlier, rng, has_threads and thread)
+            earlier = calls[:1]
     np.savez(f"{sys.argv[3]}/{jax.process_index()}", **shards)
     if jax.process_index() == 0:
         print(json.dumps(hocket.jax.module_counts()))

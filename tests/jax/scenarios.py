@@ -2,15 +2,19 @@
 """scenarios.py NAME [ARGUMENT...]: one process of a job. It does not import hocket."""
 
 import os
+import pickle
 import signal
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import jax
 import jax.extend.backend
 import jax.numpy as jnp
 import numpy as np
 from jax import lax
+from jax.experimental import serialize_executable
 from jax.sharding import Mesh, NamedSharding
 from jax.sharding import PartitionSpec as P
 
@@ -33,7 +37,7 @@ def compiled(f, devices=None, width=1, dtype=np.float32):
         return np.asarray(executable(x).block_until_ready().addressable_data(0))[0, 0]
 
     run.route = "hocket" if "hocket_collective" in executable.as_text() else "gloo"
-    run.dispatch = lambda: executable(x)
+    run.dispatch, run.executable, run.input = lambda: executable(x), executable, x
     return run
 
 
@@ -77,11 +81,18 @@ def independent(kind, ordered):
         from hocket.jax._order import OrderedComputation
 
         wait = OrderedComputation._make_wait
-        OrderedComputation._make_wait = lambda c, op, after: op.opcode == kind or wait(c, op, after)
+        free = "conditional" if kind == "print" else kind
+        OrderedComputation._make_wait = lambda c, op, after: op.opcode == free or wait(c, op, after)
+
+    def report(x):
+        lax.cond(x[0, 0] > 0, lambda: jax.debug.callback(id, psum(x @ x)), lambda: None)
+        return psum(x)
+
     communicate = {
         "custom-call": psum,
         "while": lambda x: lax.fori_loop(0, 2, lambda i, v: psum(v) / (i + 1), x),
         "conditional": lambda x: lax.cond(x[0, 0] > 0, psum, jnp.cos, x),
+        "print": report,
     }[kind]
 
     def program(*inputs):
@@ -121,6 +132,55 @@ def dispatched():
     fast = compiled(psum)
     results = [run.dispatch() for _ in range(5) for run in (slow, fast)]
     say({float(np.asarray(result.addressable_data(0))[0, 0]) for result in results})
+
+
+def crossed():
+    """Two functions of one name, which each process starts in another order and thread."""
+    n, grid = jax.device_count(), np.reshape(jax.devices(), (2, -1))
+
+    def function(k):
+        def step(_, x):
+            square = x.reshape(256, 256)
+            x = jnp.minimum(square @ square, square).reshape(x.shape)
+            return lax.pmax(lax.ppermute(psum(x), "x", [(0, 1), (1, 0)]), "y")
+
+        return compiled(lambda x: lax.fori_loop(0, k, step, x), grid, width=1 << 16)
+
+    runs = {k: function(k) for k in (2, 2, 3)}  # one process may get a module from the cache
+    with ThreadPoolExecutor(1) as thread:
+        for step in range(20):
+            a, b = (2, 3) if (step + jax.process_index()) % 2 else (3, 2)
+            first = thread.submit(runs[a])
+            time.sleep(0.01 * (step % 3))
+            assert (runs[b](), first.result()) == (3 * n * 2 ** (b - 2), 3 * n * 2 ** (a - 2))
+    say("right")
+
+
+def constants():
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(compiled(jnp.sin)).result()
+    say(compiled(lambda x: psum(x * (2 + jax.process_index())))())
+
+
+def stored(folder):
+    """Loads an executable of the first job, exports a function, and makes a call of release 0.4."""
+    devices = [jax.local_devices(process)[i] for i in (1, 0) for process in (1, 0)]
+    run = compiled(lambda x: lax.all_gather(x, "x", axis=1, tiled=True), devices)
+    if not (file := Path(folder, str(jax.process_index()))).exists():
+        file.write_bytes(pickle.dumps(serialize_executable.serialize(run.executable)))
+    parts = pickle.loads(file.read_bytes())
+    loaded = serialize_executable.deserialize_and_load(*parts, execution_devices=devices)
+    for shard in loaded(run.input).addressable_shards:
+        assert shard.data.tolist() == [[1, 2, 3, 4]]
+    whole = NamedSharding(run.input.sharding.mesh, P())
+    exported = jax.export.export(jax.jit(lambda x: 2 * x, out_shardings=whole))(run.input)
+    result = exported.call(compiled(psum, devices[::-1]).input)
+    assert np.ravel(result.addressable_data(0)).tolist() == [2, 4, 6, 8]
+    n = jax.device_count()
+    old = {"call": np.int32([1, 0, 7]), "groups": np.int32([n, *range(n)]), "pairs": np.int32([0])}
+    run = compiled(lambda x: jax.ffi.ffi_call("hocket_collective_v1", x)(x, **old))
+    assert run() == n * (n + 1) / 2
+    say("right")
 
 
 def failure(kind):

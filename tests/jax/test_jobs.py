@@ -4,6 +4,7 @@
 import json
 import os
 import re
+import shutil
 import sys
 from importlib.metadata import version
 from pathlib import Path
@@ -14,6 +15,8 @@ import pytest
 import testbed
 from sample import FULL
 
+import hocket
+
 HERE = Path(__file__).parent
 SCENARIO = [sys.executable, HERE / "scenarios.py"]
 PROGRAMS = int(os.environ.get("JAX_PROGRAMS", 500 if FULL else 48))
@@ -22,7 +25,7 @@ LAYOUTS = [(p, d, 1) for p in (2, 3, 4) for d in (1, 2)] + [(2, 2, 2), (4, 1, 2)
 
 
 def launch(command, processes=2, devices=1, options=(), succeeds=True, **variables):
-    variables = {"HOCKET_JAX": 1, "JAX_NUM_CPU_DEVICES": devices, **variables}
+    variables = {"HOCKET_JAX": 1, "HOCKET_TIMEOUT": 90, "JAX_NUM_CPU_DEVICES": devices, **variables}
     launcher = ["hocket", "run", "-n", processes, *options, "--"] if processes else []
     # JAX's preemption service has calls in flight at exit. The coordinator does not drain its gRPC
     # completion queue, and gRPC aborts if that is not empty when the server is destroyed.
@@ -30,6 +33,10 @@ def launch(command, processes=2, devices=1, options=(), succeeds=True, **variabl
     done = job.run([*launcher, *command], variables, timeout_s=120 + 2 * PROGRAMS)
     assert (done.returncode == 0) == succeeds, done.stdout
     return done.stdout
+
+
+def cache_in(folder):
+    return {"JAX_COMPILATION_CACHE_DIR": folder, "JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS": 0}
 
 
 def start_by_hand(ranks, count, arguments, variables):
@@ -65,7 +72,8 @@ def test_random_programs_match_gloo(processes, devices, hosts, on_two_hosts, tmp
     for mode in "off", "on":
         (tmp_path / mode).mkdir()
         command = [sys.executable, HERE / "random_programs.py", first, count, tmp_path / mode]
-        output = start(command, processes, devices, HOCKET_JAX=mode, XLA_FLAGS=COMPILE_FAST)
+        variables = {"XLA_FLAGS": COMPILE_FAST, **(cache_in(tmp_path) if mode == "on" else {})}
+        output = start(command, processes, devices, HOCKET_JAX=mode, **variables)
     for process in range(processes):
         gloo, ours = (np.load(tmp_path / mode / f"{process}.npz") for mode in ("off", "on"))
         assert len(gloo) == len(ours) == count
@@ -86,18 +94,36 @@ def test_netket_reaches_the_energy_of_gloo():
 
 
 @pytest.mark.sampled(1)
-@pytest.mark.parametrize("kind", ["custom-call", "while", "conditional"])
+@pytest.mark.parametrize("kind", ["custom-call", "while", "conditional", "print"])
 def test_independent_collectives_are_ordered(kind):
     command, unbound = [*SCENARIO, "independent", kind], ["--bind", "none"]
     # XLA would merge the sums into one.
     command = ["env", "XLA_FLAGS=--xla_disable_hlo_passes=cpu-all-reduce-combiner", *command]
     assert launch([*command, "yes"], options=unbound, PJRT_NPROC=4).count(": ordered") == 2
     swapped = launch([*command, "no"], options=unbound, PJRT_NPROC=4, succeeds=False)
-    assert "They differ in tag" in swapped and "AssertionError" not in swapped
+    assert "different operations" in swapped and "AssertionError" not in swapped
 
 
 def test_modules_in_different_orders_are_a_mismatch():
-    assert "They differ in tag" in launch([*SCENARIO, "reordered"], succeeds=False)
+    output = launch([*SCENARIO, "reordered"], succeeds=False)
+    assert re.search(r"different operations(.*permute f32\[4\] in jit_program){2}", output)
+    assert " tag" not in output
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("processes", [2, 4])
+def test_threads_start_functions_in_any_order(processes, tmp_path):
+    output = launch([*SCENARIO, "crossed"], processes, **cache_in(tmp_path))
+    assert output.count(": right") == processes
+
+
+def test_without_threads_that_communicate_constants_may_differ():
+    assert launch([*SCENARIO, "constants"]).count(": 8.0") == 2
+
+
+def test_stored_modules_run_in_a_job_with_other_ranks(tmp_path):
+    for devices in 2, 3:
+        assert launch([*SCENARIO, "stored", tmp_path], 2, devices).count(": right") == 2
 
 
 def test_modules_keep_the_order_of_their_dispatch():
@@ -138,6 +164,7 @@ def test_why_and_top_see_a_hang(processes, devices, tmp_path):
         names_it = re.compile(rf"Rank \d \(host \S+ pid {last.pid}\)").search
         answer = job.wait_until(lambda: job.run(["hocket", "why"], records).stdout, names_it)
         assert "partial" not in answer
+        assert "all-reduce f32[1] in jit__lambda" in answer and " tag" not in answer
         assert str(last.pid) in job.run(["hocket", "top", "--once"], records).stdout
 
 
@@ -155,7 +182,7 @@ def test_processes_must_agree():
 
 
 def test_compilation_cache_keeps_the_routes_apart(tmp_path):
-    cache = {"JAX_COMPILATION_CACHE_DIR": tmp_path, "JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS": 0}
+    cache = cache_in(tmp_path)
     # Gloo hangs in a cached module of jaxlib 0.12.1, also without hocket.
     cached = ("route", "gloo compiled") if version("jaxlib") == "0.12.1" else ("total", "gloo 3")
     for mode, scenario, expected, entries in [
@@ -197,8 +224,10 @@ def test_example():
     [
         ("", "", "assert 'libhocket' not in open('/proc/self/maps').read()", "^process 0: gloo 3"),
         ("", "import hocket.jax; hocket.jax.enable()", "", "^process 0: hocket 3"),
-        ("1", "jax.__version__ = '9.0'", "", "^hocket.jax: everything stays on Gloo.*\n.*gloo 3"),
-        ("force", "jax.__version__ = '9.0'", "", "^process 0: hocket 3"),
+        ("1", "jax.__version__ = '9.0'", "", "^process 0: hocket 3"),
+        ("1", "jax.__version__ = '0.9.2'", "", "^hocket.jax: every.* or later\n.*gloo 3"),
+        ("1", "del jax._src.lib._xla.register_xla_transform", "", "^hocket.jax: every.*\n.*gloo 3"),
+        ("force", "jax.__version__ = '0.9.2'", "", "^process 0: hocket 3"),
         ("", "", "import hocket.jax; hocket.jax.enable()", "Invalid: call .* before JAX first"),
         ("maybe", "", "", "HOCKET_JAX='maybe' must be on, off or force"),
     ],
@@ -207,3 +236,24 @@ def test_switches(variable, before, after, expected):
     script = f"import jax, scenarios\n{before}\nscenarios.total()\n{after}"
     options = {"HOCKET_JAX": variable, "PYTHONPATH": HERE, "succeeds": expected.startswith("^")}
     assert re.search(expected, launch([sys.executable, "-c", script], 0, 2, **options))
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize(
+    ("file", "old", "new", "reason"),
+    [
+        ("_calls", '"add": 0, "multiply": 1', '"add": 1, "multiply": 1', "psum gave a wrong"),
+        ("_private", "suffix(ids)", "suffix([])", "gave a wrong result"),
+        ("_private", "include_in_jit_key=True", "", "another thread went unnoticed"),
+        ("_private", "_xla.register_xla_transform(", "_xla.renamed(", "no attribute 'renamed'"),
+        ("_ranks", "handler().hocket_xla_detach()", "os.kill(os.getpid(), 9)", "exit code -9"),
+    ],
+)
+def test_self_test_leaves_a_faulty_plugin_off(file, old, new, reason, tmp_path):
+    package = shutil.copytree(Path(hocket.__file__).parent, tmp_path / "hocket")
+    variables = {"PYTHONPATH": tmp_path, "XDG_CACHE_HOME": tmp_path / "cache"}
+    assert "hocket 3" in launch([*SCENARIO, "total"], 0, 2, **variables)
+    source = package / f"jax/{file}.py"
+    source.write_text(source.read_text().replace(old, new))
+    output = launch([*SCENARIO, "total"], **variables)
+    assert output.count(": gloo 3") == output.count("hocket.jax") == output.count(reason) == 2

@@ -31,7 +31,7 @@ def parse(groups="{{0,1,2,3},{4,5,6,7}}", reduction="add(a, b)"):
 
 @pytest.fixture(autouse=True)
 def eight_devices(monkeypatch):
-    monkeypatch.setattr(_plugin, "_rank_of_device", {device: device for device in range(8)})
+    monkeypatch.setattr(_plugin, "_devices", set(range(8)))
     _plugin._warn_once.cache_clear()
 
 
@@ -105,7 +105,9 @@ ABI = {
     "array Array": "count=size data=data",
     "error_args Error_Create_Args": "message=message code=errc",
     "ordinal_args DeviceOrdinal_Get_Args": "context=ctx ordinal=device_ordinal",
-    "api Api": "create_error=XLA_FFI_Error_Create device_ordinal=XLA_FFI_DeviceOrdinal_Get",
+    "run_id_args RunId_Get_Args": "context=ctx id=run_id",
+    "api Api": """create_error=XLA_FFI_Error_Create device_ordinal=XLA_FFI_DeviceOrdinal_Get
+        run_id=XLA_FFI_RunId_Get""",
     "frame CallFrame": """header.extension=extension_start api=api context=ctx operands.at=args.args
         results.count=rets.size results.at=rets.rets attributes.count=attrs.size
         attributes.at=attrs.attrs""",

@@ -17,7 +17,7 @@ __all__ = ["enable", "module_counts"]
 def enable(force: bool = False) -> None:
     """Does what HOCKET_JAX=1 does. All processes call it, before JAX first uses a device.
 
-    On an untested JAX release it only warns, unless ``force`` is set.
+    If JAX is too old or fails the self-test, it only warns. ``force`` skips both checks.
     """
     _plugin.enable(force)
 

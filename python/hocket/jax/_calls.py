@@ -11,8 +11,8 @@ from ._groups import groups_of
 from ._hlo import Message, UnsupportedModule
 
 # The number changes with the meaning of the attributes, since compiled modules are stored.
-TARGET = "hocket_collective_v1"
-FENCE = 0
+TARGET, OLD_TARGET = "hocket_collective_v2", "hocket_collective_v1"
+FENCE, RUN_ID = 0, 6
 KINDS = {
     "all-reduce": 1,
     "all-gather": 2,
@@ -33,12 +33,19 @@ _REDUCTIONS = {
 
 
 def custom_call(
-    shape: Message, call: Sequence[int], groups: Sequence[int] = (), pairs: Sequence[int] = ()
+    shape: Message,
+    call: Sequence[int],
+    groups: Sequence[int] = (),
+    pairs: Sequence[int] = (),
+    text: str = "",
 ) -> Message:
     """Returns an instruction without name, id and operands."""
     attributes = ", ".join(
         f"{name} = array<i32{': ' if values else ''}{', '.join(map(str, values))}>"
         for name, values in (("call", call), ("groups", groups), ("pairs", pairs))
+    )
+    attributes += (
+        f", text = array<i8: {', '.join(map(str, [*text.encode('ascii', 'replace'), 0]))}>"
     )
     return _hlo.Instruction(
         opcode="custom-call",
@@ -61,15 +68,16 @@ def _reduction(computation: Message, types: set[int]) -> int:
     return numbers.pop()
 
 
-def replace_collective(
-    op: Message, ranks: Sequence[int], computations: Mapping[int, Message], identity: bytes
-) -> Message:
-    """Returns the call for a collective. ``ranks`` is indexed by partition.
+def _hash(value: object) -> int:
+    return zlib.crc32(repr(value).encode()) >> 1
 
-    ``identity`` tells the instruction from all others, and is equal in all processes.
-    """
+
+def replace_collective(
+    op: Message, devices: Sequence[int], computations: Mapping[int, Message], function: str
+) -> Message:
+    """Returns the call for a collective. ``devices`` has the device id of each partition."""
     _hlo.check_fields(op, _hlo.COLLECTIVE_FIELDS, nested=True)
-    results, partitions = _hlo.leaves(op.shape), groups_of(op, len(ranks))
+    results, partitions = _hlo.leaves(op.shape), groups_of(op, len(devices))
     if not all(map(_hlo.elements, results)):
         raise UnsupportedModule(f"{op.opcode} of an empty or dynamic shape, or an unknown type")
     one_for_each_peer = not op.dimensions and all(len(g) == len(results) for g in partitions)
@@ -79,13 +87,16 @@ def replace_collective(
     reduction = _reduction(computations[op.called[0]], types) if op.called else 0
     groups = []
     for group in partitions:
-        members = [ranks[partition] for partition in group]
+        members = [devices[partition] for partition in group]
         if op.opcode in ("all-reduce", "collective-permute"):
             members.sort()  # so that more calls share a communicator
         groups += [len(members), *members]
-    pairs = [ranks[partition] for pair in op.pairs for partition in (pair.source, pair.target)]
-    tag = zlib.crc32(repr((identity, op.opcode, pairs)).encode()) >> 1
-    call = custom_call(op.shape, [KINDS[op.opcode], reduction, tag], groups, pairs)
+    pairs = [devices[partition] for pair in op.pairs for partition in (pair.source, pair.target)]
+    data = f"{_hlo.TYPES[results[0].type]}[{sum(map(_hlo.elements, results))}]"
+    text = f"{op.opcode} {data} in {function} ({op.name.decode()})"
+    tag = _hash((text, reduction, pairs))
+    numbers = KINDS[op.opcode], reduction, tag, _hash(sorted(devices))
+    call = custom_call(op.shape, numbers, groups, pairs, text)
     call.name, call.id, call.metadata = op.name, op.id, op.metadata
     call.operands[:], call.after[:] = op.operands, op.after
     return call

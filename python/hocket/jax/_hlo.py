@@ -22,7 +22,8 @@ _SCHEMA = {
     "Instruction": """name=1:bytes opcode=2:string shape=3:Shape metadata=7:bytes tuple_index=13
         *dimensions=14 channel=26 target=28:string id=35 *operands=36 *after=37 *called=38
         config=43:bytes *groups=49:Ids *pairs=52:Pair has_side_effect=65 global_ids=71 api=77
-        group_list=87:GroupList iota_groups=92:IotaGroups mesh_groups=93:MeshGroups""",
+        group_list=87:GroupList iota_groups=92:IotaGroups mesh_groups=93:MeshGroups
+        *aliases=74:bytes""",
     "Shape": "type=2 *dimensions=3 *elements=4:Shape layout=5:bytes *is_dynamic=6",
     "Assignment": "replicas=1 partitions=2 *devices=3:Ids",
     "Ids": "*ids=1",
@@ -61,7 +62,8 @@ LOCAL_OPCODES = frozenset(
 PRED, TUPLE = 1, 13
 INTEGERS, FLOATS, COMPLEX = set(range(2, 10)), {10, 11, 12, 16}, {15, 18}
 # XLA widens types of fewer bits before it communicates.
-TYPES = {PRED} | INTEGERS | FLOATS | COMPLEX
+_TYPE_NAMES = "bool i8 i16 i32 i64 u8 u16 u32 u64 f16 f32 f64 c64 bf16 c128".split()
+TYPES = dict(zip(sorted({PRED} | INTEGERS | FLOATS | COMPLEX), _TYPE_NAMES))
 
 
 class UnsupportedModule(Exception):

@@ -4,7 +4,8 @@
 XLA's runtime orders two instructions only if one writes a buffer that the other uses. A loop or
 branch counts as one instruction, with all buffers of its body. So each must use a buffer that its
 predecessor writes. A call takes it as an extra operand. A loop or branch gets one of its inputs
-through a fence: a call that copies that input, and has the extra operand.
+through a fence: a call that copies that input, and has the extra operand. A branch that returns no
+array still reads its index. So a second fence overwrites that, and stands for the branch.
 """
 
 from __future__ import annotations
@@ -16,6 +17,10 @@ from . import _calls, _hlo
 from ._hlo import Message, UnsupportedModule, local_id
 
 _WITHOUT_BUFFER = ("get-tuple-element", "parameter", "bitcast", "tuple", "constant")
+
+
+def _has_array(op: Message) -> bool:
+    return any(map(_hlo.elements, _hlo.leaves(op.shape)))
 
 
 class OrderedComputation:
@@ -31,13 +36,22 @@ class OrderedComputation:
     def append_communicating(self, op: Message) -> None:
         if self.last is not None:
             self._make_wait(op, self._written_by(self.last))
-        self.instructions.append(op)
-        self.last = op
+        if op.opcode == "conditional" and not _has_array(op):
+            index = self._fence(self._ops[local_id(op.operands[0])])
+            op.operands[0] = index.id
+            self.instructions.append(op)
+            self.last = self._fence(index)
+            self.last.aliases.append(b"")  # the result is the first operand's buffer
+            self.last.after.append(op.id)
+        else:
+            self.instructions.append(op)
+            self.last = op
 
     def _add(self, op: Message, *operands: Message) -> Message:
         op.id = next(self._ids)
         op.name = b"%s.%d" % (self._prefix, local_id(op.id))
         op.operands[:] = [operand.id for operand in operands]
+        self._ops[local_id(op.id)] = op
         self.instructions.append(op)
         return op
 
@@ -48,10 +62,10 @@ class OrderedComputation:
         get = _hlo.Instruction(opcode="get-tuple-element", shape=shape, tuple_index=index)
         return self._add(get, of)
 
-    def _fence(self, value: Message, after: Message) -> Message:
+    def _fence(self, value: Message, *after: Message) -> Message:
         if not _hlo.elements(value.shape):
             raise UnsupportedModule("a loop without an array in its state")
-        return self._add(_calls.custom_call(value.shape, [_calls.FENCE]), value, after)
+        return self._add(_calls.custom_call(value.shape, [_calls.FENCE]), value, *after)
 
     def _loop_variable(self, loop: Message) -> int:
         """Returns the index of the smallest element of the state that the body writes."""
@@ -71,7 +85,7 @@ class OrderedComputation:
     def _written_by(self, op: Message) -> Message:
         if op.opcode == "while" and op.shape.type == _hlo.TUPLE:
             return self._element(op, self._loop_variable(op))
-        if not any(map(_hlo.elements, _hlo.leaves(op.shape))):
+        if not _has_array(op):
             raise UnsupportedModule(f"a {op.opcode} returns no array: move its collectives out")
         return op
 

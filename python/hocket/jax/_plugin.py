@@ -4,9 +4,11 @@
 from __future__ import annotations
 
 import functools
+import hashlib
 import logging
 import os
-import zlib
+import re
+import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -19,8 +21,10 @@ from . import _private
 
 _log = logging.getLogger("hocket.jax")
 _KEYS = "hocket/plugin/"
-_enabled = False
-_rank_of_device: dict[int, int] = {}
+_EXECUTIONS = 3  # that may overlap on a device, at least
+_FAILED = "failed: "
+_enabled = _is_forced = False
+_devices: set[int] = set()
 module_counts = {"hocket": 0, "gloo": 0}
 
 
@@ -36,7 +40,7 @@ def _transform(data: bytes) -> bytes | None:
     try:
         module.ParseFromString(data)
         is_local = (module.assignment.replicas, module.assignment.partitions) == (1, 1)
-        if is_local or not _rewrite.rewrite(module, _rank_of_device):
+        if is_local or not _rewrite.rewrite(module, _devices):
             return None
     except Exception as error:  # two blocking libraries in one module could deadlock
         module_counts["gloo"] += 1
@@ -47,48 +51,101 @@ def _transform(data: bytes) -> bytes | None:
     return bytes(module.SerializeToString())
 
 
-def _cache_suffix() -> str:
-    return f"-hocket{zlib.crc32(repr((hocket.__version__, _rank_of_device)).encode()):08x}"
+def _cache_suffix(devices: list[int]) -> str:
+    """A module has the ids of its devices, since XLA does not tell a custom call its peers."""
+    key = hocket.__version__, devices if len(devices) > 1 else None
+    return f"-hocket{hashlib.sha256(repr(key).encode()).hexdigest()[:16]}"
+
+
+def _stay_on_gloo(why: str) -> None:
+    _warn_once(f"everything stays on Gloo under {_private.VERSIONS}: {why}")
 
 
 @functools.cache
 def _register() -> None:
-    try:
-        from . import _calls, _ranks
-    except ImportError as error:
-        raise _errors.Unsupported(f"hocket.jax: {error}: run `pip install hocket[jax]`") from None
-    jax.ffi.register_ffi_target(_calls.TARGET, jax.ffi.pycapsule(_ranks.handler().hocket_xla_call))
+    from . import _calls, _ranks
+
+    for target in _calls.TARGET, _calls.OLD_TARGET:
+        jax.ffi.register_ffi_target(target, jax.ffi.pycapsule(_ranks.handler().hocket_xla_call))
     _private.register_transformation(_transform)
     _private.extend_cache_key(_cache_suffix)
+    has_threads = _ranks.has_threads()
+    has_threads.value = threading.current_thread() is not threading.main_thread()
+
+    def in_another_thread(executable: Any) -> None:
+        if not has_threads and "hocket_collective" in executable.get_hlo_text():
+            has_threads.value = True
+
+    _private.watch_threads(in_another_thread)
 
 
-def _check_agreement(store: Any, processes: int) -> None:
-    entries = dict(store.key_value_dir_get(_KEYS))
-    states = [entries.get(f"{_KEYS}{process}", "not enabled") for process in range(processes)]
+def _own_state() -> str:
+    try:
+        from . import _hlo, _self_test  # noqa: F401
+    except ImportError as error:
+        raise _errors.Unsupported(f"hocket.jax: {error}: run `pip install hocket[jax]`") from None
+    if not _is_forced and (failure := _self_test.failure()):
+        return _FAILED + failure
+    return f"enabled (hocket {hocket.__version__}, {_private.VERSIONS})"
+
+
+def _all_have_passed(states: list[str]) -> bool:
+    """Raises if the processes differ in anything but the result of the self-test."""
+    for process, state in enumerate(states):
+        if state.startswith(_FAILED):
+            _stay_on_gloo(f"the self-test of process {process} {state}. HOCKET_JAX=force skips it")
+            return False
     for process, state in enumerate(states):
         if state != states[0]:
             raise _errors.Mismatch(
                 f"hocket.jax is {states[0]} in process 0, but {state} in process {process}: "
                 "give all processes the same HOCKET_JAX and the same releases"
             )
+    return True
+
+
+def _create_with_spare_threads(create: Callable[[], Any]) -> Any:
+    """XLA has a thread per CPU, and an execution keeps one for each device while it waits.
+
+    With too few, processes that begin two executions in different orders would deadlock.
+    """
+    flags = re.findall(r"host_platform_device_count=(\d+)", os.getenv("XLA_FLAGS", ""))
+    threads = _EXECUTIONS * max(1, jax.config.jax_num_cpu_devices, *map(int, flags))
+    if (
+        "PJRT_NPROC" in os.environ
+        or "NPROC" in os.environ
+        or len(os.sched_getaffinity(0)) >= threads
+    ):
+        return create()
+    os.environ["PJRT_NPROC"] = str(threads)
+    try:
+        return create()
+    finally:
+        del os.environ["PJRT_NPROC"]
 
 
 def _create_client(create: Callable[[], Any]) -> Any:
     store, process, processes = _private.coordinator()
     if store and _enabled:
-        state = f"enabled (hocket {hocket.__version__}, {_private.VERSIONS})"
-        store.key_value_set(f"{_KEYS}{process}", state, allow_overwrite=True)
-    client = create()  # waits for all processes, so their keys are set
+        store.key_value_set(f"{_KEYS}{process}", _own_state(), allow_overwrite=True)
+    # This waits for all processes, so their keys are set.
+    client = _create_with_spare_threads(create) if _enabled and processes > 1 else create()
+    is_needed = _enabled and len(client.devices()) > 1
     if store:
-        _check_agreement(store, processes)
-    if _enabled and len(client.devices()) > 1:
+        entries = dict(store.key_value_dir_get(_KEYS))
+        states = [entries.get(f"{_KEYS}{process}", "not enabled") for process in range(processes)]
+    else:
+        states = [_own_state()] if is_needed else []
+    if _all_have_passed(states) and is_needed:
         from . import _ranks
 
         _register()
-        _rank_of_device.clear()
-        for rank, device in enumerate(sorted(device.id for device in client.devices())):
-            _rank_of_device[device] = rank
-        _ranks.attach(client, _rank_of_device)
+        if processes > 1 and _private.is_before("0.12.2"):
+            # Run ids must agree. There they depend on source lines, which differ with the cache.
+            jax.config.update("jax_traceback_in_locations_limit", 0)
+        _devices.clear()
+        _devices.update(device.id for device in client.devices())
+        _ranks.attach(client)
     return client
 
 
@@ -102,14 +159,12 @@ def _mode() -> str | None:
 
 
 def enable(force: bool) -> None:
-    global _enabled
+    global _enabled, _is_forced
+    _is_forced |= force or _mode() == "force"
     if _enabled:
         return
-    if not (force or _mode() == "force" or _private.is_tested()):
-        _warn_once(
-            f"everything stays on Gloo, because {_private.VERSIONS} is untested. Install one of "
-            f"{', '.join(_private.TESTED)}, or set HOCKET_JAX=force"
-        )
+    if not _is_forced and (why := _private.incompatibility()):
+        _stay_on_gloo(why)
         return
     if _private.backends_exist():
         raise _errors.Invalid("call hocket.jax.enable() before JAX first uses a device")
@@ -127,5 +182,5 @@ def initialize() -> None:
         _private.wrap_cpu_factory(_reject_variable)
     elif _mode() != "off":
         enable(force=False)
-    elif _private.is_tested():
+    elif not _private.incompatibility():
         _wrap_factory()  # only to notice processes that have enabled it

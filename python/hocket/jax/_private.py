@@ -3,19 +3,52 @@
 
 from __future__ import annotations
 
+import operator
 import os
+import re
+import weakref
 from collections.abc import Callable
+from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 import jax
 import jaxlib
 
-TESTED = ("0.12.0.1", "0.12.1", "0.12.2")
+LOWEST = "0.10.2"
 VERSIONS = f"jax {jax.__version__} with jaxlib {jaxlib.__version__}"
+_NAMES = {
+    "jax._src.xla_bridge": "backends_are_initialized _backend_factories",
+    "jax._src.distributed": "global_state.client global_state.process_id global_state.num_processes",
+    "jax._src.lib": "_xla.register_xla_transform",
+    "jax._src.cache_key": "get",
+    "jax._src.config": "config_ext.Config",
+    "jax._src.interpreters.pxla": "ExecuteReplicated.xla_executable",
+    "jax.extend.xla": "PipelineStage.PRE_SCHEDULER",
+}
 
 
-def is_tested() -> bool:
-    return jax.__version__ in TESTED and jaxlib.__version__ in TESTED
+def is_before(release: str) -> bool:
+    texts = release, jax.__version__, jaxlib.__version__
+    limit, *installed = ([int(number) for number in re.findall(r"\d+", text)] for text in texts)
+    return min(installed) < limit
+
+
+def incompatibility() -> str | None:
+    """Returns why the functions below cannot work, if that shows without calling them."""
+    if is_before(LOWEST):
+        return f"hocket needs JAX {LOWEST} or later, and so Python 3.11 or later"
+    try:
+        for module, names in _NAMES.items():
+            operator.attrgetter(*names.split())(import_module(module))
+        _ = import_module("jax._src.xla_bridge")._backend_factories["cpu"].factory
+    except (ImportError, AttributeError, KeyError) as error:
+        return f"{error}. Install a newer hocket, or an older JAX"
+    return None
+
+
+def files() -> list[Path]:
+    return [Path(str(import_module(module).__file__)) for module in ("jaxlib", *_NAMES)]
 
 
 def backends_exist() -> bool:
@@ -49,12 +82,42 @@ def register_transformation(transform: Callable[[bytes], bytes | None]) -> None:
     _xla.register_xla_transform("hocket", PipelineStage.PRE_SCHEDULER.value, transform)
 
 
-def extend_cache_key(suffix: Callable[[], str]) -> None:
-    """The persistent cache ignores transformations. Its custom_hook is the program's to replace."""
+def extend_cache_key(suffix: Callable[[list[int]], str]) -> None:
+    """Appends ``suffix(device ids)``, since the key omits both the devices and transformations.
+
+    The cache's custom_hook is the program's to replace.
+    """
     from jax._src import cache_key
 
     original = cache_key.get
-    cache_key.get = lambda *args, **kwargs: original(*args, **kwargs) + suffix()
+
+    def get(module: Any, devices: Any, *args: Any, **kwargs: Any) -> Any:
+        ids = [device.id for device in getattr(devices, "flat", devices)]
+        return original(module, devices, *args, **kwargs) + suffix(ids)
+
+    cache_key.get = get
+
+
+def watch_threads(notify: Callable[[Any], None]) -> None:
+    """Calls ``notify(executable)`` before any thread but the calling one first starts it.
+
+    jit dispatches a known call in C++. A thread-local part of its key sends the first call from
+    another thread through Python, without tracing or compiling again.
+    """
+    from jax._src.config import config_ext
+    from jax._src.interpreters.pxla import ExecuteReplicated
+
+    is_own_thread = config_ext.Config("hocket_thread", False, include_in_jit_key=True)
+    is_own_thread.set_local(True)
+    original, seen = ExecuteReplicated.__call__, weakref.WeakSet[Any]()
+
+    def call(self: Any, *args: Any, **kwargs: Any) -> Any:
+        if not is_own_thread.value and self not in seen:
+            notify(self.xla_executable)
+            seen.add(self)
+        return original(self, *args, **kwargs)
+
+    ExecuteReplicated.__call__ = call
 
 
 def register_launcher() -> None:

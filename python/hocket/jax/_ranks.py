@@ -8,7 +8,6 @@ import ctypes
 import functools
 import os
 import re
-from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -31,6 +30,10 @@ def handler() -> ctypes.CDLL:
     _handle.exit_hooks.append(loaded.hocket_xla_detach)
     atexit.register(library().hold.hk_tool_flight_exiting)
     return loaded
+
+
+def has_threads() -> ctypes.c_bool:
+    return ctypes.c_bool.in_dll(handler(), "hocket_xla_has_threads")
 
 
 def _config() -> Config:
@@ -68,18 +71,15 @@ def _create(ranks: list[int], total: int) -> Any:
     return comms
 
 
-def attach(client: Any, rank_of_device: Mapping[int, int]) -> None:
+def attach(client: Any) -> None:
     """Replaces the ranks of an earlier client, if any. All processes call it."""
     handler().hocket_xla_detach()
     local = [device.id for device in client.local_devices()]
-    comms = _create([rank_of_device[device] for device in local], len(rank_of_device))
+    process_of = dict(sorted((device.id, device.process_index) for device in client.devices()))
+    table = _permanent_array(tuple(value for entry in process_of.items() for value in entry))
+    comms = _create([list(process_of).index(device) for device in local], len(process_of))
     for device, comm in zip(local, comms):
-        handler().hocket_xla_attach(device, comm, _process_table(client))
-
-
-def _process_table(client: Any) -> Any:
-    devices = sorted(client.devices(), key=lambda device: device.id)
-    return _permanent_array(tuple(device.process_index for device in devices))
+        handler().hocket_xla_attach(device, comm, table)
 
 
 @functools.cache

@@ -3,22 +3,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection
 
 from . import _calls, _hlo
 from ._hlo import Message, UnsupportedModule
 from ._order import OrderedComputation
 
 
-def _ranks_of(module: Message, rank_of_device: Mapping[int, int]) -> list[int]:
+def _devices_of(module: Message, job_devices: Collection[int]) -> list[int]:
     _hlo.check_fields(module.assignment, nested=True)
     devices = [partition.ids[0] for partition in module.assignment.devices]
-    if module.assignment.replicas != 1 or not set(devices) <= set(rank_of_device):
+    if module.assignment.replicas != 1 or not set(devices) <= set(job_devices):
         raise UnsupportedModule("several replicas, or devices that are not this job's")
-    return [rank_of_device[device] for device in devices]
+    return devices
 
 
-def rewrite(module: Message, rank_of_device: Mapping[int, int]) -> bool:
+def rewrite(module: Message, job_devices: Collection[int]) -> bool:
     """Returns whether the module had collectives. After an exception, discard the module."""
     computations = {c.id: c for c in module.computations if not c.is_fusion}
     opcodes = {op.opcode for c in computations.values() for op in c.instructions}
@@ -27,7 +27,7 @@ def rewrite(module: Message, rank_of_device: Mapping[int, int]) -> bool:
     if opcodes.isdisjoint(_calls.KINDS):
         return False
     _hlo.check_fields(module, _hlo.MODULE_FIELDS)
-    ranks = _ranks_of(module, rank_of_device)
+    devices = _devices_of(module, job_devices)
     communicates: dict[int, bool] = {c.id: False for c in module.computations if c.is_fusion}
     for computation in computations.values():  # callees come first
         _hlo.check_fields(computation, _hlo.COMPUTATION_FIELDS)
@@ -35,8 +35,7 @@ def rewrite(module: Message, rank_of_device: Mapping[int, int]) -> bool:
         for op in computation.instructions:
             _hlo.check_fields(op, _hlo.INSTRUCTION_FIELDS)
             if op.opcode in _calls.KINDS:
-                identity = b"%s %s" % (module.name, op.name)
-                call = _calls.replace_collective(op, ranks, computations, identity)
+                call = _calls.replace_collective(op, devices, computations, module.name.decode())
                 result.append_communicating(call)
             elif any(communicates[callee] for callee in op.called):
                 result.append_communicating(op)

@@ -1,155 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Runs the custom calls that _rewrite.py makes of XLA's collectives. Each local device is one rank.
- * A call has three attributes, all arrays of i32:
- *     call    kind, reduction, tag
- *     groups  for each group, its size and then its ranks
- *     pairs   of a permute: source and target ranks
+ * Runs the custom calls that _rewrite.py makes of XLA's collectives. Their attributes are arrays:
+ *     call    kind, reduction, tag, device set
+ *     groups  for each group, its size and then its device ids
+ *     pairs   of a permute: source and target device ids
+ *     text    the characters of its name, and a zero
+ * Modules of release 0.4 have no device set and no text, and ranks in place of device ids.
  * Operands beyond the number of results only order the calls, and are never read. */
+#include "matching.h"
 #include "xla_abi.h"
 
-#include <hocket/hocket.h>
-
-#include <pthread.h>
-#include <stdatomic.h>
-#include <stdbool.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
-/* Takes `world` over as the communicator of a device. `process_of`, by rank, must outlive it. */
-HK_API void hocket_xla_attach(int device_id, hk_comm *world, const int *process_of);
-/* Destroys the communicators of all devices, and aborts calls in progress. */
-HK_API void hocket_xla_detach(void);
 /* The handler. Returns an error object of XLA, or NULL. */
 HK_API void *hocket_xla_call(xla_frame *);
 
-enum { FENCE, ALL_REDUCE, ALL_GATHER, REDUCE_SCATTER, ALL_TO_ALL, PERMUTE };
-enum { CALL, GROUPS, PAIRS, ATTRIBUTES };
-enum { DEVICES_PER_PROCESS = 2048, ERROR_BYTES = 1400 }; /* XLA's stride of device ids */
-
-typedef struct group {
-    struct group *next;
-    hk_comm *comm;
-    int size, ranks[];
-} group;
-
-typedef struct device {
-    pthread_mutex_t lock; /* held during a call */
-    hk_comm *world;
-    const int *process_of;
-    group *_Atomic groups;
-} device;
-
-static device devices[DEVICES_PER_PROCESS];
-static pid_t owner; /* a forked child leaves them alone */
-
-/* The first error of any device. Later ones are its consequences. */
-static pthread_mutex_t error_lock = PTHREAD_MUTEX_INITIALIZER;
-static char first_error[ERROR_BYTES];
-
-static device *device_of(int id) { return &devices[(unsigned)id % DEVICES_PER_PROCESS]; }
-
-static void abort_device(const device *d)
-{
-    hk_comm_abort(d->world);
-    for (const group *g = d->groups; g; g = g->next)
-        hk_comm_abort(g->comm);
-}
-
-void hocket_xla_attach(int device_id, hk_comm *world, const int *process_of)
-{
-    *device_of(device_id) = (device){PTHREAD_MUTEX_INITIALIZER, world, process_of, NULL};
-    *first_error = 0;
-    owner = getpid();
-}
-
-static void *detach(void *arg)
-{
-    device *d = arg;
-    if (pthread_mutex_trylock(&d->lock)) {
-        abort_device(d);
-        pthread_mutex_lock(&d->lock);
-    }
-    for (group *g; (g = d->groups); free(g)) {
-        d->groups = g->next;
-        if (g->comm != d->world) hk_comm_destroy(g->comm);
-    }
-    hk_comm_destroy(d->world);
-    d->world = NULL;
-    pthread_mutex_unlock(&d->lock);
-    return NULL;
-}
-
-/* hk_comm_destroy waits briefly for the other ranks, so each gets a thread. */
-void hocket_xla_detach(void)
-{
-    pthread_t threads[DEVICES_PER_PROCESS];
-    int n = 0;
-    for (device *d = devices; owner == getpid() && d < devices + DEVICES_PER_PROCESS; d++)
-        if (d->world && !pthread_create(&threads[n], NULL, detach, d)) n++;
-    while (n > 0)
-        pthread_join(threads[--n], NULL);
-}
-
-/* ---- Groups */
-
-static int index_of(const int *ranks, int size, int rank)
-{
-    for (int i = 0; i < size; i++)
-        if (ranks[i] == rank) return i;
-    return -1;
-}
-
-/* A rank that fails before it has created a group cannot tell that group. So the members first wait
- * for each other in the world, where they hear of every failure. */
-static hk_status wait_for_members(hk_comm *world, const int *ranks, int size)
-{
-    hk_options o = HK_OPTIONS_INIT;
-    for (int i = 0; i < size; i++)
-        o.tag = (31 * o.tag + ranks[i] + 1) % 16777213;
-    const bool leads = ranks[0] == hk_comm_rank(world);
-    hk_status status = HK_OK;
-    for (int answer = 0; answer < 2; answer++)
-        for (int i = leads; i < (leads ? size : 1) && !status; i++)
-            status = leads == answer ? hk_send(NULL, 0, HK_U8, ranks[i], world, &o, NULL)
-                                     : hk_recv(NULL, 0, HK_U8, ranks[i], world, &o, NULL);
-    return status;
-}
-
-static hk_status get_group(device *d, const int *ranks, int size, const group **found)
-{
-    const size_t bytes = (size_t)size * sizeof *ranks;
-    for (*found = d->groups; *found; *found = (*found)->next)
-        if ((*found)->size == size && !memcmp((*found)->ranks, ranks, bytes)) return HK_OK;
-    bool is_world = size == hk_comm_ranks(d->world);
-    for (int i = 0; i < size; i++)
-        is_world &= ranks[i] == i;
-    group *g = malloc(sizeof *g + bytes);
-    if (!g) return HK_NO_MEMORY;
-    *g = (group){d->groups, d->world, size};
-    memcpy(g->ranks, ranks, bytes);
-    hk_status status = is_world ? HK_OK : hk_comm_create_group(d->world, ranks, size, 0, &g->comm);
-    if (status) {
-        free(g);
-        return status;
-    }
-    d->groups = g;
-    if (!is_world) status = wait_for_members(d->world, ranks, size);
-    if (!status) *found = g;
-    return status;
-}
-
-static hk_status own_group(device *d, const xla_array *groups, const group **found)
-{
-    for (const int *at = groups->data; at < groups->data + groups->count; at += 1 + *at)
-        if (index_of(at + 1, *at, hk_comm_rank(d->world)) >= 0)
-            return get_group(d, at + 1, *at, found);
-    return HK_INVALID;
-}
-
-/* ---- Operations */
+enum { FENCE, ALL_REDUCE, ALL_GATHER, REDUCE_SCATTER, ALL_TO_ALL, PERMUTE, RUN_ID };
+enum { CALL, GROUPS, PAIRS, TEXT };
 
 typedef struct view {
     void *data;
@@ -186,11 +53,11 @@ static hk_status exchange(view in, view out, int to, int from, hk_comm *comm, co
 static hk_status permute(view in, view out, const xla_array *pairs, const group *g,
                          const hk_options *options)
 {
-    const int rank = g->ranks[hk_comm_rank(g->comm)];
+    const int own = g->members[hk_comm_rank(g->comm)];
     int to = -1, from = -1;
     for (const int *pair = pairs->data; pair < pairs->data + pairs->count; pair += 2) {
-        if (pair[0] == rank) to = index_of(g->ranks, g->size, pair[1]);
-        if (pair[1] == rank) from = index_of(g->ranks, g->size, pair[0]);
+        if (pair[0] == own) to = index_of(g->members, g->size, pair[1]);
+        if (pair[1] == own) from = index_of(g->members, g->size, pair[0]);
     }
     return exchange(in, out, to, from, g->comm, options);
 }
@@ -204,8 +71,6 @@ static hk_status run(const xla_frame *f, const group *g)
     hk_comm *comm = g->comm;
     hk_status status = uses_p2p ? hk_group_start(comm) : HK_OK;
     if (status) return status;
-    /* Sends with different tags would wait for each other, while barriers report the mismatch. */
-    if (uses_p2p) status = hk_barrier(comm, o, NULL);
     for (int i = 0; i < f->results.count && !status; i++) {
         const view in = view_of(f->operands.at[i]), out = view_of(f->results.at[i]);
         if (kind == ALL_REDUCE)
@@ -223,47 +88,43 @@ static hk_status run(const xla_frame *f, const group *g)
     return status ? status : end;
 }
 
-/* ---- Errors */
-
-#define MISMATCH "a mismatch: different operations in JAX processes "
-
 static void *make_error(const xla_frame *f, const char *message)
 {
     xla_error_args args = {{sizeof args, NULL}, message, XLA_UNKNOWN_ERROR};
     return f->api->create_error(&args);
 }
 
-/* Returns an error without the ranks that have passed it on, as hk_fail keeps only 100 bytes. */
-static const char *root_cause(const char *error)
+static int device_set_of(const xla_frame *f)
 {
-    static const char relayed[] = " ended with ";
-    const char *rest = strstr(error, ": ");
-    if (rest) error = rest + 2;
-    rest = strstr(error, relayed);
-    rest = rest ? rest + strlen(relayed) : "";
-    return !strncmp(rest, "rank ", 5) || !strncmp(rest, MISMATCH, strlen(MISMATCH)) ? rest : error;
+    return f->attributes.count > TEXT ? f->attributes.at[CALL]->data[3] : SET_OF_RANKS;
 }
 
-/* XLA skips the device's remaining calls, so its peers in all other groups must fail too. */
-static void *fail(const xla_frame *f, const device *d, const group *g, hk_status status)
+/* Returns the text of an error, or NULL. */
+static const char *communicate(const xla_frame *f, device *d, uint32_t run_id)
 {
-    if (status == HK_PEER_LOST && *hk_last_error(d->world)) g = NULL; /* it has the first cause */
-    const hk_comm *comm = g ? g->comm : d->world;
-    const char *cause = *hk_last_error(comm) ? hk_last_error(comm) : hk_status_string(status);
-    char processes[256] = "", mismatch[320];
-    for (int i = 0, n = 0; i < hk_comm_ranks(comm) && n < (int)sizeof processes - 16; i++)
-        n += snprintf(processes + n, 16, "%s%d", i ? ", " : "", d->process_of[g ? g->ranks[i] : i]);
-    snprintf(mismatch, sizeof mismatch, MISMATCH "%s", processes);
-    pthread_mutex_lock(&error_lock);
-    if (!*first_error) {
-        snprintf(first_error, ERROR_BYTES, "hocket: %.1024s. JAX process of each rank: %s", cause,
-                 processes);
-        const bool has_peers = d->process_of[hk_comm_ranks(d->world) - 1] > 0;
-        if (has_peers) hk_fail(status == HK_MISMATCH ? mismatch : root_cause(cause));
-    }
-    void *error = make_error(f, first_error);
-    pthread_mutex_unlock(&error_lock);
-    abort_device(d);
+    if (!d->world) return "hocket: the backend of this computation has been shut down";
+    const int32_t *call = f->attributes.at[CALL]->data;
+    const xla_array *groups = f->attributes.at[GROUPS];
+    const bool is_old = f->attributes.count == TEXT;
+    const call_id id = {call[2], run_id,
+                        is_old ? "a collective" : (const char *)f->attributes.at[TEXT]->data};
+    group *g = NULL;
+    hk_status status = device_group(d, device_set_of(f), groups->data, groups->count, &g);
+    if (status) return device_fail(d, NULL, id.name, status);
+    status = matching_begin(d, g, &id);
+    if (!status) status = run(f, g);
+    const char *error = status ? device_fail(d, g, id.name, status) : NULL;
+    matching_end(g, status);
+    return error;
+}
+
+static void *collective(const xla_frame *f, int device_id, uint32_t run_id)
+{
+    device *d = device_of(device_id);
+    pthread_rwlock_rdlock(&d->in_use);
+    const char *text = communicate(f, d, run_id);
+    void *error = text ? make_error(f, text) : NULL;
+    pthread_rwlock_unlock(&d->in_use);
     return error;
 }
 
@@ -275,25 +136,20 @@ void *hocket_xla_call(xla_frame *f)
         query->metadata->traits = 0;
         return NULL;
     }
-    if (f->attributes.count != ATTRIBUTES) return make_error(f, "hocket: malformed custom call");
+    if (f->attributes.count < TEXT) return make_error(f, "hocket: malformed custom call");
     if (f->attributes.at[CALL]->data[0] == FENCE) {
         const view in = view_of(f->operands.at[0]);
         memmove(f->results.at[0]->data, in.data, in.bytes);
         return NULL;
     }
     xla_ordinal_args own = {{sizeof own, NULL}, f->context, 0};
+    xla_run_id_args execution = {{sizeof execution, NULL}, f->context, 0};
     void *error = f->api->device_ordinal(&own);
+    if (!error) error = f->api->run_id(&execution);
     if (error) return error;
-    device *d = device_of(own.ordinal);
-    pthread_mutex_lock(&d->lock);
-    if (d->world) {
-        const group *g = NULL;
-        hk_status status = own_group(d, f->attributes.at[GROUPS], &g);
-        if (!status) status = run(f, g);
-        if (status) error = fail(f, d, g, status);
-    } else {
-        error = make_error(f, "hocket: the backend of this computation has been shut down");
+    if (f->attributes.at[CALL]->data[0] == RUN_ID) { /* for the self-test */
+        *(uint32_t *)f->results.at[0]->data = (uint32_t)execution.id;
+        return NULL;
     }
-    pthread_mutex_unlock(&d->lock);
-    return error;
+    return collective(f, own.ordinal, (uint32_t)execution.id);
 }

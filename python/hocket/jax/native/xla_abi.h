@@ -89,13 +89,20 @@ typedef struct xla_ordinal_args {
     int32_t ordinal;
 } xla_ordinal_args;
 
+typedef struct xla_run_id_args {
+    xla_header header;
+    void *context;
+    int64_t id;
+} xla_run_id_args;
+
 /* These return an error object, or NULL. */
 typedef struct xla_api {
     xla_header header;
     xla_version version;
     void *internal;
     void *(*create_error)(xla_error_args *);
-    void *unused[16];
+    void *unused[15];
+    void *(*run_id)(xla_run_id_args *);
     void *(*device_ordinal)(xla_ordinal_args *);
 } xla_api;
 

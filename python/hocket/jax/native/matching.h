@@ -1,0 +1,30 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Makes the members of a group run the same collective of the same execution.
+ *
+ * XLA orders the executions that one thread starts on one set of devices. So calls match by arrival
+ * while only main threads start any. That reports a mismatch at once, and works for programs that
+ * differ slightly between processes, whose run ids differ too. Once any member has seen another
+ * thread, the group matches by run id, and its first rank chooses the order. */
+#ifndef HOCKET_XLA_MATCHING_H
+#define HOCKET_XLA_MATCHING_H
+
+#include "devices.h"
+
+#include <stdatomic.h>
+
+typedef struct call_id {
+    int tag;          /* of the instruction */
+    uint32_t run_id;  /* of the execution */
+    const char *name; /* for messages */
+} call_id;
+
+/* Python sets it before a thread other than the main one starts a module with collectives. */
+HK_API extern atomic_bool hocket_xla_has_threads;
+
+/* Waits until all members have this call, and it is its turn. Locks the group, even on failure. */
+hk_status matching_begin(const device *, group *, const call_id *);
+/* Unlocks the group. After a failure, abort its communicator first. */
+void matching_end(group *, hk_status);
+
+#endif
