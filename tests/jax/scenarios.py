@@ -135,16 +135,16 @@ def dispatched():
 
 
 def crossed():
-    """Two functions of one name, which each process starts in another order and thread."""
+    """Two functions differ only in a constant. Each process starts them in another order."""
     n, grid = jax.device_count(), np.reshape(jax.devices(), (2, -1))
 
     def function(k):
         def step(_, x):
             square = x.reshape(256, 256)
             x = jnp.minimum(square @ square, square).reshape(x.shape)
-            return lax.pmax(lax.ppermute(psum(x), "x", [(0, 1), (1, 0)]), "y")
+            return lax.pmax(lax.ppermute(psum(k * x), "x", [(0, 1), (1, 0)]), "y")
 
-        return compiled(lambda x: lax.fori_loop(0, k, step, x), grid, width=1 << 16)
+        return compiled(lambda x: lax.fori_loop(0, 2, step, x), grid, width=1 << 16)
 
     runs = {k: function(k) for k in (2, 2, 3)}  # one process may get a module from the cache
     with ThreadPoolExecutor(1) as thread:
@@ -152,7 +152,7 @@ def crossed():
             a, b = (2, 3) if (step + jax.process_index()) % 2 else (3, 2)
             first = thread.submit(runs[a])
             time.sleep(0.01 * (step % 3))
-            assert (runs[b](), first.result()) == (3 * n * 2 ** (b - 2), 3 * n * 2 ** (a - 2))
+            assert (runs[b](), first.result()) == (3 * n * b * b, 3 * n * a * a)
     say("right")
 
 

@@ -73,6 +73,7 @@ def test_random_programs_match_gloo(processes, devices, hosts, on_two_hosts, tmp
         (tmp_path / mode).mkdir()
         command = [sys.executable, HERE / "random_programs.py", first, count, tmp_path / mode]
         variables = {"XLA_FLAGS": COMPILE_FAST, **(cache_in(tmp_path) if mode == "on" else {})}
+        variables["PJRT_NPROC"] = 3 * devices  # for overlapping executions
         output = start(command, processes, devices, HOCKET_JAX=mode, **variables)
     for process in range(processes):
         gloo, ours = (np.load(tmp_path / mode / f"{process}.npz") for mode in ("off", "on"))
@@ -113,8 +114,14 @@ def test_modules_in_different_orders_are_a_mismatch():
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("processes", [2, 4])
 def test_threads_start_functions_in_any_order(processes, tmp_path):
-    output = launch([*SCENARIO, "crossed"], processes, **cache_in(tmp_path))
+    output = launch([*SCENARIO, "crossed"], processes, PJRT_NPROC=2, **cache_in(tmp_path))
     assert output.count(": right") == processes
+
+
+def test_too_few_threads_of_xla_are_named():
+    one_cpu = ["taskset", "-c", min(os.sched_getaffinity(0))]
+    output = launch([*one_cpu, *SCENARIO, "crossed"], HOCKET_TIMEOUT=3, succeeds=False)
+    assert "set PJRT_NPROC=2" in output and "time limit passed" in output
 
 
 def test_without_threads_that_communicate_constants_may_differ():

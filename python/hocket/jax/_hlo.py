@@ -23,7 +23,8 @@ _SCHEMA = {
         *dimensions=14 channel=26 target=28:string id=35 *operands=36 *after=37 *called=38
         config=43:bytes *groups=49:Ids *pairs=52:Pair has_side_effect=65 global_ids=71 api=77
         group_list=87:GroupList iota_groups=92:IotaGroups mesh_groups=93:MeshGroups
-        *aliases=74:bytes""",
+        literal=8:bytes *aliases=74:bytes""",
+    "Literal": "shape=1:Shape *i32=4",
     "Shape": "type=2 *dimensions=3 *elements=4:Shape layout=5:bytes *is_dynamic=6",
     "Assignment": "replicas=1 partitions=2 *devices=3:Ids",
     "Ids": "*ids=1",
@@ -59,7 +60,7 @@ LOCAL_OPCODES = frozenset(
     stochastic-convert subtract tan tanh topk transpose triangular-solve tuple while xor""".split()
 )
 
-PRED, TUPLE = 1, 13
+PRED, I32, TUPLE = 1, 4, 13
 INTEGERS, FLOATS, COMPLEX = set(range(2, 10)), {10, 11, 12, 16}, {15, 18}
 # XLA widens types of fewer bits before it communicates.
 _TYPE_NAMES = "bool i8 i16 i32 i64 u8 u16 u32 u64 f16 f32 f64 c64 bf16 c128".split()
@@ -99,6 +100,12 @@ def check_fields(message: Message, known: Container[int] = (), nested: bool = Fa
         if field.message_type:
             for child in [value] if hasattr(value, "DESCRIPTOR") else value:
                 check_fields(child, nested=True)
+
+
+def constant(value: int) -> Message:
+    shape = _classes["Shape"](type=I32, layout=b"")
+    literal = _classes["Literal"](shape=shape, i32=[value]).SerializeToString()
+    return Instruction(opcode="constant", shape=shape, literal=literal)
 
 
 def local_id(number: int) -> int:

@@ -47,6 +47,9 @@ class OrderedComputation:
             self.instructions.append(op)
             self.last = op
 
+    def add_constant(self, value: int) -> Message:
+        return self._add(_hlo.constant(value))
+
     def _add(self, op: Message, *operands: Message) -> Message:
         op.id = next(self._ids)
         op.name = b"%s.%d" % (self._prefix, local_id(op.id))

@@ -7,7 +7,6 @@ import functools
 import hashlib
 import logging
 import os
-import re
 import threading
 from collections.abc import Callable
 from typing import Any
@@ -21,7 +20,6 @@ from . import _private
 
 _log = logging.getLogger("hocket.jax")
 _KEYS = "hocket/plugin/"
-_EXECUTIONS = 3  # that may overlap on a device, at least
 _FAILED = "failed: "
 _enabled = _is_forced = False
 _devices: set[int] = set()
@@ -61,6 +59,17 @@ def _stay_on_gloo(why: str) -> None:
     _warn_once(f"everything stays on Gloo under {_private.VERSIONS}: {why}")
 
 
+def _check_thread_pool() -> None:
+    """More threads than CPUs can halve XLA's speed, so the program has to ask for them."""
+    needed = 2 * jax.local_device_count("cpu")
+    is_default = not {"PJRT_NPROC", "NPROC"} & set(os.environ)
+    if is_default and _private.coordinator()[2] > 1 and len(os.sched_getaffinity(0)) < needed:
+        _warn_once(
+            "a second thread communicates, but XLA has too few threads for two computations at "
+            f"once. If they overlap, they can deadlock: set PJRT_NPROC={needed} or more"
+        )
+
+
 @functools.cache
 def _register() -> None:
     from . import _calls, _ranks
@@ -75,6 +84,7 @@ def _register() -> None:
     def in_another_thread(executable: Any) -> None:
         if not has_threads and "hocket_collective" in executable.get_hlo_text():
             has_threads.value = True
+            _check_thread_pool()
 
     _private.watch_threads(in_another_thread)
 
@@ -104,32 +114,11 @@ def _all_have_passed(states: list[str]) -> bool:
     return True
 
 
-def _create_with_spare_threads(create: Callable[[], Any]) -> Any:
-    """XLA has a thread per CPU, and an execution keeps one for each device while it waits.
-
-    With too few, processes that begin two executions in different orders would deadlock.
-    """
-    flags = re.findall(r"host_platform_device_count=(\d+)", os.getenv("XLA_FLAGS", ""))
-    threads = _EXECUTIONS * max(1, jax.config.jax_num_cpu_devices, *map(int, flags))
-    if (
-        "PJRT_NPROC" in os.environ
-        or "NPROC" in os.environ
-        or len(os.sched_getaffinity(0)) >= threads
-    ):
-        return create()
-    os.environ["PJRT_NPROC"] = str(threads)
-    try:
-        return create()
-    finally:
-        del os.environ["PJRT_NPROC"]
-
-
 def _create_client(create: Callable[[], Any]) -> Any:
     store, process, processes = _private.coordinator()
     if store and _enabled:
         store.key_value_set(f"{_KEYS}{process}", _own_state(), allow_overwrite=True)
-    # This waits for all processes, so their keys are set.
-    client = _create_with_spare_threads(create) if _enabled and processes > 1 else create()
+    client = create()  # waits for all processes, so their keys are set
     is_needed = _enabled and len(client.devices()) > 1
     if store:
         entries = dict(store.key_value_dir_get(_KEYS))

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Collection
 
 from . import _calls, _hlo
@@ -18,6 +19,18 @@ def _devices_of(module: Message, job_devices: Collection[int]) -> list[int]:
     return devices
 
 
+def _checksum(module: Message) -> int:
+    """Covers what XLA leaves out when it derives run ids: the name, and most constants.
+
+    Without it as an integer operand, two functions could share their run ids and mix their data.
+    """
+    value = zlib.crc32(module.name)
+    for computation in module.computations:
+        for op in computation.instructions:
+            value = zlib.crc32(op.literal, value)
+    return value >> 1
+
+
 def rewrite(module: Message, job_devices: Collection[int]) -> bool:
     """Returns whether the module had collectives. After an exception, discard the module."""
     computations = {c.id: c for c in module.computations if not c.is_fusion}
@@ -28,6 +41,7 @@ def rewrite(module: Message, job_devices: Collection[int]) -> bool:
         return False
     _hlo.check_fields(module, _hlo.MODULE_FIELDS)
     devices = _devices_of(module, job_devices)
+    checksum = _checksum(module)
     communicates: dict[int, bool] = {c.id: False for c in module.computations if c.is_fusion}
     for computation in computations.values():  # callees come first
         _hlo.check_fields(computation, _hlo.COMPUTATION_FIELDS)
@@ -36,6 +50,8 @@ def rewrite(module: Message, job_devices: Collection[int]) -> bool:
             _hlo.check_fields(op, _hlo.INSTRUCTION_FIELDS)
             if op.opcode in _calls.KINDS:
                 call = _calls.replace_collective(op, devices, computations, module.name.decode())
+                if result.last is None:
+                    call.operands.append(result.add_constant(checksum).id)
                 result.append_communicating(call)
             elif any(communicates[callee] for callee in op.called):
                 result.append_communicating(op)

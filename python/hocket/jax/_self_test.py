@@ -17,7 +17,7 @@ from . import _private
 
 _TIMEOUT_S = 90  # JAX's processes wait 2 minutes for each other
 _FAILURE_KEPT_S = 60  # for the host's other processes; its cause may be temporary
-_PASSED = "passed"
+_PASSED, _FAILED = "passed", "failed: "
 
 
 def _cache_file() -> Path:
@@ -74,11 +74,11 @@ def _verdict() -> str:
                     break
                 time.sleep(0.05)
             file.seek(0)
-            verdict = file.read()
+            verdict = text if (text := file.read()) == _PASSED else text.partition(_FAILED)[2]
             if not verdict or abs(time.time() - path.stat().st_mtime) > _FAILURE_KEPT_S:
                 verdict = _run()
                 file.truncate(0)
-                file.write(verdict)
+                file.write(verdict if verdict == _PASSED else _FAILED + verdict)
     return verdict or _run()
 
 

@@ -6,7 +6,7 @@
  *     pairs   of a permute: source and target device ids
  *     text    the characters of its name, and a zero
  * Modules of release 0.4 have no device set and no text, and ranks in place of device ids.
- * Operands beyond the number of results only order the calls, and are never read. */
+ * Operands beyond the number of results only order or identify the calls, and are never read. */
 #include "matching.h"
 #include "xla_abi.h"
 

@@ -64,12 +64,12 @@ static hk_status report_mismatch(const group *g, const call_id *call)
 static hk_status match_by_arrival(group *g, const call_id *call)
 {
     const hk_options o = named(g->comm, HK_FLIGHT_HANDSHAKE(g->tag), call->name);
-    int32_t highest[] = {hocket_xla_has_threads, call->tag, ~call->tag};
-    const hk_status status = hk_all_reduce(highest, highest, 3, HK_I32, HK_MAX, g->comm, &o, NULL);
+    int32_t highest[] = {call->tag, hocket_xla_has_threads ? 0 : ~call->tag}; /* tags are >= 0 */
+    const hk_status status = hk_all_reduce(highest, highest, 2, HK_I32, HK_MAX, g->comm, &o, NULL);
     if (status) return status;
     hk_tool_name_tag(g->comm, o.tag, NULL); /* on a rank that is ahead, it names another call */
-    if (highest[0]) g->state = BY_RUN_ID;
-    return highest[0] || highest[1] == ~highest[2] ? HK_OK : report_mismatch(g, call);
+    if (!highest[1]) g->state = BY_RUN_ID;
+    return !highest[1] || highest[0] == ~highest[1] ? HK_OK : report_mismatch(g, call);
 }
 
 static hk_status match_by_run_id(group *g, const call_id *call)
