@@ -158,6 +158,9 @@ def prepare(seed, mesh):
 def run(calls, rng, thread):
     """Makes each call three times, in the same order in all processes."""
     results = []
+    # While it connects a group, the Gloo of JAX 0.10.2 can swap independent collectives.
+    for call in calls * (os.environ["HOCKET_JAX"] == "off"):
+        jax.block_until_ready(call())
     for call in rng.sample(3 * calls, 3 * len(calls)):
         if os.environ["HOCKET_JAX"] == "off":
             results += jax.block_until_ready(call())

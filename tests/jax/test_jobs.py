@@ -72,8 +72,9 @@ def test_random_programs_match_gloo(processes, devices, hosts, on_two_hosts, tmp
     for mode in "off", "on":
         (tmp_path / mode).mkdir()
         command = [sys.executable, HERE / "random_programs.py", first, count, tmp_path / mode]
-        variables = {"XLA_FLAGS": COMPILE_FAST, **(cache_in(tmp_path) if mode == "on" else {})}
-        variables["PJRT_NPROC"] = 3 * devices  # for overlapping executions
+        variables = {"XLA_FLAGS": COMPILE_FAST}
+        if mode == "on":
+            variables |= {"PJRT_NPROC": 3 * devices, **cache_in(tmp_path)}
         output = start(command, processes, devices, HOCKET_JAX=mode, **variables)
     for process in range(processes):
         gloo, ours = (np.load(tmp_path / mode / f"{process}.npz") for mode in ("off", "on"))
@@ -250,7 +251,12 @@ def test_switches(variable, before, after, expected):
     ("file", "old", "new", "reason"),
     [
         ("_calls", '"add": 0, "multiply": 1', '"add": 1, "multiply": 1', "psum gave a wrong"),
-        ("_private", "suffix(ids)", "suffix([])", "gave a wrong result"),
+        (
+            "_private",
+            "original(module, devices, *args, **kwargs) + suffix(ids)",
+            "'key'",
+            "self-test",
+        ),
         ("_private", "include_in_jit_key=True", "", "another thread went unnoticed"),
         ("_private", "_xla.register_xla_transform(", "_xla.renamed(", "no attribute 'renamed'"),
         ("_ranks", "handler().hocket_xla_detach()", "os.kill(os.getpid(), 9)", "exit code -9"),
