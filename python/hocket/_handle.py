@@ -25,7 +25,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from . import _clock, _compat, _errors, _exit, _uncaught
+from . import _call_site, _clock, _compat, _errors, _exit, _monitor, _uncaught
 from ._library import FROM_START, WAIT_EXPIRED, Frame, Library, library
 
 SLICE_US = 200_000
@@ -61,6 +61,7 @@ def _finish_dropped() -> None:
     for handle in list(_handles):
         if handle._pending and handle.pid == os.getpid():
             handle.destroy(EXIT_SECONDS)
+    _monitor.stop()
 
 
 class _LastExitHandler:
@@ -99,6 +100,8 @@ class Handle:
         "backend",
         "leaves",
         "error_suffixes",
+        "identity",
+        "job_ranks",
         "_run",
         "_wait_now",
         "_wait_free",
@@ -132,12 +135,22 @@ class Handle:
         self.backend: Any = None  # native code that issues operations, with finish() and close()
         self.leaves = False  # destroy() ends unfinished operations without aborting other ranks
         self.error_suffixes: dict[int, str] = {}  # by status
+        self.identity = object()
+        self.job_ranks: Sequence[int] = range(self.ranks)  # as its messages give them
         _handles.add(self)
+        _monitor.start()
+
+    def name_group(self, name: str, job_ranks: Sequence[int]) -> None:
+        if self.at and len(job_ranks) == self.ranks:
+            self.job_ranks, numbers = job_ranks, (ctypes.c_int * self.ranks)(*job_ranks)
+            self.lib.hold.hk_tool_name_group(self.at, name.encode(errors="replace"), numbers)
 
     def error(self, status: int) -> _errors.Error:
         """The exception for a failed call on this communicator."""
         text = self.lib.last_error(self.at or None)
         text = (text or self.lib.last_error()) + self.error_suffixes.get(status, "")
+        if status == _errors.Mismatch.status:
+            text += self.lib.hold.hk_tool_mismatch_lines(self.at).decode(errors="replace")
         return _compat.exception(self.errors, status, text)
 
     def gone(self) -> _errors.Error:
@@ -151,6 +164,7 @@ class Handle:
         if not self.at:
             raise self.gone()
         new = ctypes.c_void_p()
+        _call_site.record(self)
         if status := function(self.at, *arguments, ctypes.addressof(new)):
             raise self.error(status)
         return Handle(new.value, self.errors) if new.value else None
@@ -178,6 +192,7 @@ class Handle:
         try:
             if not self.open:
                 raise self.gone()
+            _call_site.record(self)
             record = function.record
             if record is not None:
                 pack, code = record
@@ -250,6 +265,7 @@ class Handle:
         try:
             if not self.open:
                 raise self.gone()
+            _call_site.record(self)
             status = function(*arguments, self.at, options, frame.place)
             if status:
                 raise self.error(status)
@@ -277,6 +293,7 @@ class Handle:
             self._drop(frame)
             raise self.gone()
         try:
+            _call_site.record(self)
             status = hold.hk_group_start(self.at)
             if status:
                 raise self.error(status)
@@ -419,6 +436,8 @@ class Handle:
             at, self.at, self.backend = self.at, 0, None
             _handles.discard(self)
             _aside(lambda: self.lib.free.hk_comm_destroy(at))
+        if not _handles:
+            _monitor.stop()
 
     def _finish_or_abort(self, seconds: float, deliver: bool) -> bool:
         """False: not even then, as in a child of fork, or because something else waits on it:

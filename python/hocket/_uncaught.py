@@ -7,12 +7,16 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import functools
 import os
 import sys
+import threading
 import traceback
+from collections.abc import Callable
 from types import TracebackType
+from typing import Any, NoReturn
 
-from . import _exit
+from . import _call_site, _exit
 from ._library import library
 
 _LONGEST = 104  # bytes that the library passes on, after "ended with "
@@ -27,7 +31,25 @@ def watch() -> None:
     if not _watched_by:
         _previous, sys.excepthook = sys.excepthook, _hook
         atexit.register(_tell)
+        sys.exit = _recording_exit(sys.exit)
     _watched_by = os.getpid()
+
+
+def _recording_exit(original: Callable[[Any], NoReturn]) -> Any:
+    """No hook sees a SystemExit, and the exit code is known only after the communicators' end."""
+
+    @functools.wraps(original)
+    def record_and_exit(status: object = None, /) -> NoReturn:
+        is_main = (
+            _watched_by == os.getpid() and threading.current_thread() is threading.main_thread()
+        )
+        if is_main and isinstance(status, (int, str)) and status and sys.exc_info()[0] is None:
+            code = int(status) if isinstance(status, int) else 1
+            line = _call_site.find(sys._getframe())[1].rpartition(b" in ")[0]
+            library().free.hk_tool_flight_exception(b"exit code %d (%s)" % (code, line))
+        original(status)
+
+    return record_and_exit
 
 
 def _hook(kind: type[BaseException], exception: BaseException, trace: TracebackType | None) -> None:

@@ -76,13 +76,15 @@ def test_a_straggler_and_then_a_hang(job, tmp_path):
     (tmp_path / "stop").touch()
     answer = job("why", lambda job: job["cause"] != "none")
     assert (answer["cause"], answer["culprits"]) == ("late", [1])
-    assert "for it in all_reduce" in answer["summary"] and "py-spy" in answer["advice"]
+    assert "for it in all_reduce" in answer["summary"]
+    assert "It is sleeping at train.py:22 in <module>" in answer["advice"]
+    assert answer["ranks"][0]["line"] == "train.py:12 in <module>"
 
 
 @pytest.mark.parametrize(
     ("job", "reason"),
     [
-        ("exit", "exited with code 4"),
+        ("exit", r"ended with exit code 4 \(train.py:22\)"),
         ("finally", r"ended with ValueError: a long .*\(train.py:\d+\)"),
         ("raise", r"ended with ValueError: a long .*\(train.py:\d+\)"),
     ],

@@ -143,6 +143,7 @@ static void free_last(hk_comm *comm)
 {
     hki_routes_free(&comm->routes);
     hki_free(comm->routes.peers);
+    hki_free(comm->routes.job_ranks);
     hki_peer_block_put(comm->engine, comm->peer_block);
     hki_free(comm->layout);
     hki_free(comm);

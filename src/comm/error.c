@@ -15,7 +15,10 @@ static _Thread_local char complaint[HKI_TEXT];
 hk_status hki_error(hk_comm *comm, hk_status status, const char *format, ...)
 {
     char *text = comm ? complaint : thread_error;
-    int n = comm ? snprintf(text, HKI_TEXT, "rank %u: ", comm->routes.shape.rank) : 0;
+    int n = comm
+                ? snprintf(text, HKI_TEXT,
+                           "rank %u: ", hki_routes_job_rank(&comm->routes, comm->routes.shape.rank))
+                : 0;
     char raw[HKI_TEXT];
     va_list args;
     va_start(args, format);

@@ -3,6 +3,7 @@
 
 #include "base/wire.h"
 #include "os/os.h"
+#include "os/sigterm.h"
 #include "os/thread.h"
 #include "plan/call.h"
 
@@ -121,6 +122,7 @@ bool hki_recorder_open(hki_recorder *r, uint64_t token)
 void hki_recorder_close(hki_recorder *r)
 {
     if (r->record) hki_close(r->fd);
+    if (r->record) hki_sigterm_forget(&r->record->context.got_sigterm);
     if (r->file)
         hki_flight_file_close(r->file);
     else if (r->record)
@@ -289,4 +291,6 @@ void hki_recorder_export(hki_recorder *r, uint32_t calls,
         write(arg, exists ? &record->ring[(h.now.calls - age) % HK_FLIGHT_RING] : &none,
               sizeof none);
     }
+    if (record->context.nsites || record->context.monitored_ns)
+        write(arg, &record->context, sizeof record->context);
 }

@@ -22,6 +22,7 @@ typedef struct hki_flight_record {
     hk_flight_header header;
     hk_flight_comm comms[HK_FLIGHT_COMMS];
     hk_flight_call ring[HK_FLIGHT_RING];
+    hk_flight_context context;
 } hki_flight_record;
 
 typedef struct hki_recorder {
@@ -41,6 +42,9 @@ typedef struct hki_recorder {
     uint32_t issuer_waits;
     uint64_t issuer_cpu_ns; /* at the last update, while only other threads wait */
     uint64_t long_waits_ns;
+
+    pthread_t user_thread; /* the last one to make a call from a line of the user */
+    int user_thread_id;
 } hki_recorder;
 
 /* Returns false without memory. A record that finds no room in a file is a memfd. One whose

@@ -3,7 +3,7 @@
  * operation has passed. Whoever waits checks this every 50 ms. */
 #include "failure/failure.h"
 
-#include "diag/log.h"
+#include "diag/call_sites.h"
 #include "os/os.h"
 
 #include <stdio.h>
@@ -95,7 +95,10 @@ static uint32_t timeout_cause(hki_tasks *tasks, uint32_t root, uint64_t now_us)
 static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t now_us)
 {
     char what[112], who[160], late[112];
-    hki_signature_text(t->signature, t->seq, what, sizeof what);
+    const hk_flight_site *site = hki_site_of_own_call(
+        &tasks->engine->recorder, tasks->routes->shape.uid, t->signature->op,
+        t->kind == HKI_TASK_COLLECTIVE ? t->seq : t->id);
+    hki_call_text(t->signature, t->seq, site, what, sizeof what);
     hki_rank_text(tasks->routes->peers, tasks->routes->shape.ranks, rank, who, sizeof who);
     hki_failure_detail c = {.seq = t->seq, .mine = *t->signature, .late.entered = UINT64_MAX};
     if (rank < tasks->routes->shape.ranks && rank != tasks->routes->shape.rank)
@@ -106,10 +109,11 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
         *late = 0;
     }
     const uint32_t steps = t->entry ? t->entry->program.chunks * t->entry->plan.nsteps : 1;
-    HKI_LOG(WARN, COLL, tasks->routes->shape.rank,
-            "rank %u: %s has waited %.0f s for %s%s, %u of %u steps done",
-            tasks->routes->shape.rank, what, (double)(now_us - t->issued_us) / 1e6, who, late,
-            t->started ? t->run.steps_done : 0, steps);
+    hki_failure_warn(tasks->routes,
+                     "rank %u: %s has waited %.0f s for %s%s, %u of %u steps done%s%s",
+                     tasks->routes->shape.rank, what, (double)(now_us - t->issued_us) / 1e6, who,
+                     late, t->started ? t->run.steps_done : 0, steps,
+                     site && *site->line ? ", at " : "", site ? site->line : "");
     t->stalls++;
     t->next_stall_us = t->stalls < 3 ? t->issued_us + (tasks->stall_us << t->stalls) : UINT64_MAX;
 }

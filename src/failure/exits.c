@@ -147,8 +147,8 @@ static void warn_unknown_exit(const hki_routes *routes, uint32_t rank, uint64_t 
     if (now_us < peer->warn_exit_us) return;
     peer->warn_exit_us = UINT64_MAX;
     hki_rank_text(routes->peers, routes->shape.ranks, rank, who, sizeof who);
-    HKI_LOG(WARN, COLL, routes->shape.rank,
-            "%s is gone and may have crashed: operations that need it will fail", who);
+    hki_failure_warn(routes, "%s is gone and may have crashed: operations that need it will fail",
+                     who);
 }
 
 static bool is_needed(const hki_failure *f, const hki_tasks *tasks, uint32_t rank, uint64_t now_us)

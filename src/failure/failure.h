@@ -74,6 +74,13 @@ void hki_failure_record_wait(const hki_failure *, hki_tasks *, uint64_t now_us);
 /* Records why it broke, before its tasks fail. */
 void hki_failure_record(const hki_failure *, hki_tasks *);
 
+/* ---- group_names.c */
+/* Replaces the ranks in a message by the job's, and names the group, if it has a name. */
+void hki_use_job_ranks(const hki_routes *, char text[HKI_TEXT]);
+/* Logs a warning in that form. */
+void hki_failure_warn(const hki_routes *, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+
 /* ---- heartbeat.c */
 /* Warns of needed peers that are silent. Returns one beyond the heartbeat timeout, or UINT32_MAX.
  * `undrained`: a rank that has yet to take data of finished operations, or UINT32_MAX. */

@@ -26,11 +26,11 @@ static void suspect(const hki_failure *f, hki_tasks *tasks, uint32_t rank, hki_p
     routes->peers[rank]->suspected_us = since_us;
     tasks->engine->recheck = true;
     hki_rank_text(routes->peers, routes->shape.ranks, rank, who, sizeof who);
-    HKI_LOG(WARN, COLL, routes->shape.rank, "%s %s: silent for %.0f s. Waiting for it until the %s",
-            who, state == HKI_STOPPED ? "is stopped" : "is not reachable",
-            (double)(now_us - since_us) / 1e6,
-            f->silence_us ? "heartbeat timeout"
-                          : "operation's timeout; set HOCKET_HEARTBEAT_TIMEOUT to fail sooner");
+    hki_failure_warn(
+        routes, "%s %s: silent for %.0f s. Waiting for it until the %s", who,
+        state == HKI_STOPPED ? "is stopped" : "is not reachable", (double)(now_us - since_us) / 1e6,
+        f->silence_us ? "heartbeat timeout"
+                      : "operation's timeout; set HOCKET_HEARTBEAT_TIMEOUT to fail sooner");
     char why[HKI_DIAL_TEXT];
     if (state == HKI_UNREACHABLE && !hki_routes_local(routes, rank) &&
         routes->remote->ops->explain_unconnected(routes->remote, rank, why))
@@ -51,8 +51,8 @@ void hki_heartbeat_recheck(hki_tasks *tasks, uint64_t now_us)
         if (state != HKI_PRESENT && state != HKI_EXITED) continue;
         hki_rank_text(routes->peers, routes->shape.ranks, r, who, sizeof who);
         if (gone != HK_PEER_LOST || state == HKI_EXITED)
-            HKI_LOG(WARN, COLL, routes->shape.rank, "%s is back after %.1f s", who,
-                    (double)(now_us - peer->suspected_us) / 1e6);
+            hki_failure_warn(routes, "%s is back after %.1f s", who,
+                             (double)(now_us - peer->suspected_us) / 1e6);
         peer->suspected_us = 0;
     }
 }

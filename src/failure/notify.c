@@ -86,15 +86,16 @@ static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report 
     hki_failure_text(n, tasks->routes->peers, tasks->routes->shape.ranks, tasks->routes->shape.rank,
                      text);
     append_wait_reason(tasks, n, text);
-    const int prefix = snprintf(f->text, sizeof f->text, "rank %u: ", tasks->routes->shape.rank);
+    hki_use_job_ranks(tasks->routes, text);
+    const uint32_t rank = hki_routes_job_rank(tasks->routes, tasks->routes->shape.rank);
+    const int prefix = snprintf(f->text, sizeof f->text, "rank %u: ", rank);
     hki_escape(f->text + prefix, sizeof f->text - (size_t)prefix, text);
     const bool suffers = n->culprit != tasks->routes->shape.rank;
     const bool is_intended = f->has_left || hki_failure_reason(n, (char[HKI_REASON]){0});
     /* torchft aborts a healthy group for each new quorum. A later call would still say why. */
     const bool is_harmless = n->status == HK_ABORTED &&
                              (!tasks->first || tasks->teardown >= HKI_PARTING);
-    if (!is_harmless && (suffers || !is_intended))
-        HKI_LOG(WARN, COLL, tasks->routes->shape.rank, "%s", text);
+    if (!is_harmless && (suffers || !is_intended)) HKI_LOG(WARN, COLL, rank, "%s", text);
     if (suffers && n->status == HK_PEER_LOST) explain_scope(tasks, is_silent(f, n));
     hki_launcher_record *launcher = hki_launcher();
     hki_peer *const *peers = tasks->routes->peers; /* the culprit may be another rank in here */

@@ -109,6 +109,8 @@ void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t no
     hk_flight_comm *entry = tasks->record.entry;
     if (tasks->record.waiter != t || (awaited && !entry->awaited))
         begin_wait(tasks, t, f->clock_offset_us, now_ns);
+    else if (*tasks->engine->recorder.record->header.exception || us == EXIT_WAIT_US)
+        awaited |= entry->awaited != 0; /* until Ctrl-C */
     entry->peer = hki_flight_peer_of(routes, cause,
                                      hki_flight_state_of((hki_presence)detail.late.presence));
     entry->peer_entered = detail.late.entered;

@@ -167,5 +167,6 @@ hk_status hki_failure_peer_text(const hki_failure *f, const hki_tasks *tasks,
         memcpy(n.body, &c, sizeof c);
     }
     hki_failure_text(&n, routes->peers, routes->shape.ranks, routes->shape.rank, out);
+    hki_use_job_ranks(routes, out);
     return (hk_status)n.status;
 }

@@ -46,9 +46,16 @@ bool hki_failure_is_stall(const hki_failure_report *report)
 
 void hki_signature_text(const hki_signature *d, uint64_t seq, char *out, size_t cap)
 {
+    hki_call_text(d, seq, NULL, out, cap);
+}
+
+void hki_call_text(const hki_signature *d, uint64_t seq, const hk_flight_site *site, char *out,
+                   size_t cap)
+{
     if (hki_tag_name_get(d->tag, out, cap)) return;
     char number[24] = "", redop[48] = "", root[24] = "", tag[24] = "", wire[24] = "";
     const char *dtype = hk_dtype_name((hk_dtype)d->dtype), *op = hki_op_name((hki_op)d->op);
+    if (site && *site->function) op = site->function;
     if (seq) snprintf(number, sizeof number, " #%llu", (unsigned long long)seq);
     reduction_text(d, redop, sizeof redop);
     if (d->op == HKI_SEND)
@@ -66,6 +73,13 @@ void hki_signature_text(const hki_signature *d, uint64_t seq, char *out, size_t 
     if (codec) snprintf(wire, sizeof wire, " as %s", hki_codec_name(codec));
     if (hki_signature_leaves(d))
         snprintf(out, cap, "hk_comm_destroy");
+    else if (strstr(op, "_group")) /* new_group, for example, whose messages are internal */
+        snprintf(out, cap, "%s", op);
+    else if (strstr(op, "_object"))
+        snprintf(out, cap, "%s%s%s", op, number, root);
+    else if (site && *site->data)
+        snprintf(out, cap, "%s%s %s%s%s%s%s%s", op, number, site->data, redop, root, wire, tag,
+                 place);
     else if (hki_op_is_collective(d->op) && !hki_op_moves((hki_op)d->op))
         snprintf(out, cap, "%s%s%s", op, number, tag);
     else if (hki_op_is_collective(d->op) && hki_op_has_counts((hki_op)d->op))

@@ -10,6 +10,8 @@
 #include "net/control/board.h"
 #include "plan/signature.h"
 
+#include <hocket/unstable/flight_record.h>
+
 #define HKI_TEXT 1024
 #define HKI_UNKNOWN_OP 0xff /* hki_signature.op of a call that is not known */
 
@@ -88,6 +90,9 @@ hki_presence hki_failure_presence(const hki_failure_report *);
 bool hki_failure_is_stall(const hki_failure_report *);
 /* "all_reduce #812 f32[1000] sum", "broadcast #3 f32[5] root 1"; without the number if seq is 0 */
 void hki_signature_text(const hki_signature *, uint64_t seq, char *out, size_t cap);
+/* The same with the function and data that the program has used, if `site` is not NULL. */
+void hki_call_text(const hki_signature *, uint64_t seq, const hk_flight_site *site, char *out,
+                   size_t cap);
 /* "rank 2 (host b, pid 77)" */
 void hki_rank_text(hki_peer *const *peers, uint32_t ranks, uint32_t rank, char *out, size_t cap);
 /* What holds up a rank for which others wait in that call: ", which is alive, but has not called

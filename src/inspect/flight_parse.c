@@ -81,13 +81,28 @@ static void read_calls(hk_flight *f, const uint8_t *ring, size_t n, const uint8_
     }
 }
 
+static void read_context(hk_flight_context *c, const uint8_t *bytes)
+{
+    memcpy(c, bytes, sizeof *c);
+    SANITIZE(c->activity);
+    SANITIZE(c->line);
+    c->stack[sizeof c->stack - 1] = 0; /* it has several lines, which are escaped when printed */
+    for (hk_flight_site *site = c->sites; site < c->sites + HK_FLIGHT_SITES; site++) {
+        SANITIZE(site->function);
+        SANITIZE(site->data);
+        SANITIZE(site->group);
+        SANITIZE(site->line);
+    }
+}
+
 HK_API hk_flight *hk_tool_flight_parse(const void *bytes, size_t len, char error[HK_TOOL_TEXT])
 {
     hk_flight_header h = {0};
     if (!read_header(bytes, len, &h, error)) return NULL;
     const uint8_t *comms = (const uint8_t *)bytes + sizeof h;
     const size_t ring_offset = sizeof h + h.comms * sizeof(hk_flight_comm);
-    const bool whole = len >= ring_offset + h.ring * sizeof(hk_flight_call);
+    const size_t ring_end = ring_offset + h.ring * sizeof(hk_flight_call);
+    const bool whole = len >= ring_end;
     const size_t ncomms = hki_min(h.comms, (len - sizeof h) / sizeof(hk_flight_comm));
     const size_t ncalls = whole ? hki_min(h.now.calls, h.ring - 1) : 0;
     hk_flight *f = hki_alloc(sizeof *f + ncomms * sizeof *f->comms + ncalls * sizeof *f->calls);
@@ -115,6 +130,8 @@ HK_API hk_flight *hk_tool_flight_parse(const void *bytes, size_t len, char error
     f->calls = (hk_flight_call *)(f->comms + ncomms);
     read_comms(f, comms, ncomms, ops);
     if (whole) read_calls(f, (const uint8_t *)bytes + ring_offset, ncalls, ops);
+    if (len >= ring_end + sizeof f->context)
+        read_context(&f->context, (const uint8_t *)bytes + ring_end);
     return f;
 }
 
@@ -123,10 +140,16 @@ HK_API void hk_tool_flight_free(hk_flight *f) { hki_free(f); }
 HK_API void hk_tool_flight_call_text(const hk_flight_signature *call, uint64_t seq,
                                      char out[HK_TOOL_TEXT])
 {
+    hk_tool_flight_site_text(call, seq, NULL, out);
+}
+
+void hk_tool_flight_site_text(const hk_flight_signature *call, uint64_t seq,
+                              const hk_flight_site *site, char out[HK_TOOL_TEXT])
+{
     hki_signature signature;
     memcpy(&signature, call, sizeof signature);
     if (signature.op < HKI_OPS)
-        hki_signature_text(&signature, seq, out, HK_TOOL_TEXT);
+        hki_call_text(&signature, seq, site, out, HK_TOOL_TEXT);
     else
         snprintf(out, HK_TOOL_TEXT, "an unknown call");
 }

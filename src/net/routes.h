@@ -20,7 +20,15 @@ typedef struct hki_routes {
     hki_bulletin *bulletin;    /* where this rank publishes what it does */
     hki_port *port[HKI_PORTS]; /* by channel, to all ranks */
     hki_port *local_port[HKI_PORTS], *remote_port[HKI_PORTS];
+    uint32_t *job_ranks; /* with the name, from hk_tool_name_group; may be NULL */
+    char group_name[24];
 } hki_routes;
+
+/* Returns the number by which the user knows a rank. */
+static inline uint32_t hki_routes_job_rank(const hki_routes *routes, uint32_t rank)
+{
+    return routes->job_ranks ? routes->job_ranks[rank] : rank;
+}
 
 /* Is any rank not local? Equal on all ranks; needs `shape` and `peers` alone. */
 bool hki_routes_leave_host(const hki_routes *);

@@ -239,7 +239,7 @@ static void call_back(hk_request *t)
 /* The end of what the warnings of a stall began. */
 static __attribute__((cold, noinline)) void tell_that_it_went_on(const hk_request *t)
 {
-    const uint32_t rank = t->tasks->routes->shape.rank;
+    const uint32_t rank = hki_routes_job_rank(t->tasks->routes, t->tasks->routes->shape.rank);
     HKI_LOG(WARN, COLL, rank, "rank %u: %s #%llu went on: it took %.1f s", rank,
             hki_op_name((hki_op)t->signature->op), (unsigned long long)t->seq,
             (double)(hki_now_us() - t->issued_us) / 1e6);
@@ -257,7 +257,8 @@ void hki_task_finish(hk_request *t, hk_status status)
     if (HKI_UNLIKELY(tasks->stats != NULL)) hki_task_stats_finished(t, status);
     if (t->kind != HKI_TASK_GROUP)
         hki_observe_end(tasks, &t->record, hki_max(t->in_bytes, t->out_bytes), status, false);
-    if (HKI_UNLIKELY(tasks->record.waiter == t || tasks->shown == t)) hki_task_record_end_wait(t);
+    if (HKI_UNLIKELY(tasks->record.waiter == t || tasks->shown == t))
+        hki_task_record_end_wait(t, status);
     if (HKI_UNLIKELY(t->stalls) && !status) tell_that_it_went_on(t);
     hki_dependency_remove(t);
     if (t->blocked && !status) hki_p2p_unblock(t);

@@ -101,7 +101,7 @@ void hki_task_record_future(hk_request *t)
     hki_recorder_begin_wait(&t->tasks->engine->recorder, false, now_ns);
 }
 
-void hki_task_record_end_wait(const hk_request *t)
+void hki_task_record_end_wait(const hk_request *t, hk_status status)
 {
     hki_tasks *tasks = t->tasks;
     if (tasks->shown == t) {
@@ -111,7 +111,8 @@ void hki_task_record_end_wait(const hk_request *t)
     if (tasks->record.waiter != t) return;
     if (tasks->record.legacy) tasks->record.legacy->state = HK_STATUS_IDLE;
     tasks->record.waiter = NULL;
-    if (!hki_is_broken(tasks)) HKI_STATUS_SET(&tasks->record.entry->status, state, HK_STATUS_IDLE);
+    if (!status || !hki_has_failed(tasks))
+        HKI_STATUS_SET(&tasks->record.entry->status, state, HK_STATUS_IDLE);
 }
 
 void hki_task_record_end_timed(hki_tasks *tasks, hki_op_record *op, hk_status status)

@@ -54,7 +54,7 @@ void hki_task_record_unblock(struct hki_tasks *, hki_op_record *);
 /* Counts the rest of a collective as a wait of another thread, which sleeps on its event. */
 void hki_task_record_future(struct hk_request *);
 /* Withdraws the waits of a task that has finished. That of a failed communicator stays recorded. */
-void hki_task_record_end_wait(const struct hk_request *);
+void hki_task_record_end_wait(const struct hk_request *, hk_status);
 
 static inline bool hki_task_record_in_ring(const hki_recorder *r, const hki_op_record *op)
 {

@@ -112,7 +112,10 @@ static void print_wrapped(const char *text, int columns, FILE *to)
 /* `rows` and `columns` are 0 without a limit. */
 static void print_tables(const top_snapshot *s, int rows, int columns, FILE *to)
 {
-    if (!s->n) fputs("No job of this user is running on this host with hocket.\n", to);
+    if (!s->n)
+        fputs("No job of this user is running on this host with hocket.\n"
+              "If one has hung or failed, `hocket why` gives the cause.\n",
+              to);
     for (size_t i = 0; i < s->n; i++) {
         const cause *c = &s->causes[i];
         const int share = rows / (int)s->n - LINES_PER_JOB;

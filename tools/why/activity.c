@@ -1,13 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "why/activity.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #define FEW_CALLS 3     /* more show that a program has continued after a failure or a wait */
 #define RECENT_CALLS 32 /* in which a rank may have deviated before it blocked */
 #define LEAST_EVIDENCE 3
-#define MONITORED_TAGS (INT32_MIN + (2 << 20)) /* see hocket/torch/_messages.py */
 
 hk_tool_op flight_op(const hk_flight_signature *call)
 {
@@ -26,29 +24,6 @@ bool flight_same_call(const hk_flight_signature *a, const hk_flight_signature *b
     hk_flight_signature anywhere = *a;
     anywhere.codec = (uint8_t)((a->codec & ~HK_FLIGHT_ON_GPU) | (b->codec & HK_FLIGHT_ON_GPU));
     return memcmp(&anywhere, b, sizeof *b) == 0;
-}
-
-static const char *tag_name(const flight_job *job, int32_t tag)
-{
-    for (const flight_rank *r = job->ranks; tag && r < job->ranks + job->n; r++)
-        for (size_t i = 0; r->record && i < HK_FLIGHT_TAG_NAMES; i++) {
-            const hk_flight_tag_name *entry = &r->record->header.tag_names[i];
-            if (entry->tag == tag && *entry->name) return entry->name;
-        }
-    return NULL;
-}
-
-const char *flight_call_text(const flight_job *job, uint32_t comm, const hk_flight_signature *call,
-                             uint64_t seq, char out[HK_TOOL_TEXT])
-{
-    hk_tool_flight_call_text(call, seq, out);
-    if (call->tag < MONITORED_TAGS) snprintf(out, HK_TOOL_TEXT, "monitored_barrier");
-    const char *name = tag_name(job, call->tag);
-    if (name) snprintf(out, HK_TOOL_TEXT, "%s", name);
-    const size_t n = strlen(out);
-    if (comm != (uint32_t)(job->header->job >> 32))
-        snprintf(out + n, HK_TOOL_TEXT - n, " on communicator %08x", comm);
-    return out;
 }
 
 flight_rates flight_rank_rates(const flight_rank *r)
@@ -173,7 +148,8 @@ const hk_flight_call *flight_rank_last_call(const flight_rank *r)
     if (!r->record) return NULL;
     uint32_t n = flight_rank_failure(r) ? calls_until(r->record, r->record->header.failure.calls)
                                         : r->record->ncalls;
-    while ((r->record->header.end || *r->record->header.exception) && n &&
+    const bool has_runtime = r->record->context.nsites && !flight_rank_lives(r);
+    while ((r->record->header.end || *r->record->header.exception || has_runtime) && n &&
            flight_is_destroy(&r->record->calls[n - 1].signature))
         n--; /* the runtime's clean-up after an error */
     return n ? &r->record->calls[n - 1] : NULL;
@@ -187,10 +163,15 @@ static bool is_collective_of(const hk_flight_call *call, uint32_t comm)
 uint64_t flight_rank_entered(const flight_rank *r, const hk_flight_comm *comm)
 {
     const hk_flight *f = r->record;
-    if (!f->header.failure.status || !flight_rank_failure(r)) return comm->entered;
+    const hk_flight_call *last = f->context.nsites && !flight_rank_lives(r)
+                                     ? flight_rank_collective(r, flight_comm_id(comm),
+                                                              comm->entered)
+                                     : NULL;
+    const uint64_t entered = comm->entered - (last && flight_is_destroy(&last->signature));
+    if (!f->header.failure.status || !flight_rank_failure(r)) return entered;
     for (uint32_t i = calls_until(f, f->header.failure.calls); i < f->ncalls; i++)
         if (is_collective_of(&f->calls[i], flight_comm_id(comm))) return f->calls[i].seq - 1;
-    return comm->entered;
+    return entered;
 }
 
 const hk_flight_call *flight_rank_collective(const flight_rank *r, uint32_t comm, uint64_t seq)
@@ -248,7 +229,7 @@ flight_deviation flight_rank_deviation(const flight_rank *r)
         size_t at = 0;
         const size_t run = find_precedent(history, i, &at);
         if (run >= LEAST_EVIDENCE && run > found.evidence && !same_entry(history[at], history[i]))
-            found = (flight_deviation){run, history[at]};
+            found = (flight_deviation){run, history[at], history[i]};
     }
     return found;
 }

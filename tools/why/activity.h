@@ -47,6 +47,7 @@ bool flight_rank_predict(const flight_rank *, uint32_t comm, uint64_t seq,
 typedef struct flight_deviation {
     size_t evidence; /* how many calls before it had followed the pattern; 0: there is none */
     const hk_flight_call *expected; /* as it was made before */
+    const hk_flight_call *actual;
 } flight_deviation;
 
 flight_deviation flight_rank_deviation(const flight_rank *);
@@ -58,5 +59,8 @@ bool flight_same_call(const hk_flight_signature *, const hk_flight_signature *);
 /* Describes a call, and its communicator unless that is the job's. Returns `out`. */
 const char *flight_call_text(const flight_job *, uint32_t comm, const hk_flight_signature *,
                              uint64_t seq, char out[HK_TOOL_TEXT]);
+
+/* Returns whether it is a finished call of a start-up or a handshake, which lists omit. */
+bool flight_is_internal(const flight_rank *, const hk_flight_call *);
 
 #endif

@@ -73,6 +73,8 @@ static void explain(cause *c)
     if (!c->job->header->now.calls && !c->job->running && cause_from_bootstrap(c)) return;
     if (was_interrupted(c)) {
         if (!cause_from_waits(c, CAUSE_HANG_NS, false)) c->finding = FOUND_INTERRUPTED;
+    } else if (cause_from_sigterm(c)) {
+        return;
     } else if (c->failure) {
         cause_from_failure(c);
     } else if (!cause_from_first_end(c, true) && !cause_from_waits(c, CAUSE_HANG_NS, false) &&
@@ -107,6 +109,16 @@ static void require_evidence(cause *c)
     if (!memchr(c->is_culprit, true, c->job->n)) c->finding = FOUND_UNEXPLAINED;
 }
 
+static void add_earlier_hang(cause *c)
+{
+    cause hang = {.job = c->job, .is_culprit = tool_alloc(2 * c->job->n), .failure = c->failure};
+    hang.is_waiter = hang.is_culprit + c->job->n;
+    cause_from_waits(&hang, CAUSE_HANG_NS, false);
+    if (hang.finding == FOUND_LATE) require_evidence(&hang);
+    if (hang.finding == FOUND_LATE || hang.finding == FOUND_CYCLE) cause_add_earlier(c, &hang);
+    cause_free(&hang);
+}
+
 void cause_find(cause *c, flight_job *job)
 {
     cause_add_missing_ranks(job);
@@ -124,6 +136,7 @@ void cause_find(cause *c, flight_job *job)
             c->no_quorum = &r->record->header;
     }
     cause_describe(c);
+    if (c->kind == CAUSE_DIED) add_earlier_hang(c);
 }
 
 void cause_free(cause *c) { free(c->is_culprit); }

@@ -46,6 +46,8 @@ typedef enum cause_finding {
     FOUND_EXIT,
     FOUND_EXIT_PENDING,
     FOUND_LEFT,
+    FOUND_EXTRA,
+    FOUND_EXTRA_OR_MISSING,
     FOUND_CYCLE,
     FOUND_UNEXPLAINED,
     FOUND_ERROR,
@@ -60,6 +62,7 @@ typedef struct cause {
     uint32_t ranks[CAUSE_HOPS + 1];
     hk_flight_call calls[CAUSE_HOPS];
     const hk_flight_call *expected; /* by the earlier calls of ranks[0]; may be NULL */
+    const hk_flight_site *instead;  /* of the call in its place; may be NULL */
     uint64_t ns;
     int number;
     const char *text;
@@ -83,6 +86,8 @@ const hk_flight_failure *cause_first_failure(const flight_job *);
 void cause_from_failure(cause *);
 /* Explains a rank whose record has its signal or exit code, if there is one. */
 bool cause_from_first_end(cause *, bool only_killed);
+/* Explains ranks that died without the SIGTERM that has ended the others, if there are any. */
+bool cause_from_sigterm(cause *);
 
 /* ---- cause_states.c */
 /* Adds the ranks that a start-up waits for, and that have no record. */
@@ -101,6 +106,10 @@ const flight_rank *cause_waits_for(const flight_job *, const flight_rank *r,
 /* ---- cause_text.c */
 /* Sets the kind and the texts from the finding. */
 void cause_describe(cause *);
+/* Adds the hang that a death has ended to the advice. */
+void cause_add_earlier(cause *, const cause *hang);
+/* Appends "rank 2 (host b, pid 77)" or "ranks 0-2, 5". Returns how many there are. */
+size_t cause_say_ranks(char *text, const flight_job *, const bool *selected, bool with_host);
 /* Returns "14 s", "3.2 ms" or "12 min", in `out`. */
 const char *cause_duration(double seconds, char out[24]);
 /* Sets the finding, and adds a culprit unless it is NULL. */

@@ -47,10 +47,45 @@ static void explain_disagreement(cause *c)
     if (!f->their_seq || strcmp(mine, theirs) == 0) c->finding = FOUND_UNKNOWN_DIFFERENCE;
 }
 
+static const hk_flight_site *site_of(const cause *c, const hk_flight_peer *peer)
+{
+    const flight_rank *r = flight_job_find(c->job, peer->token);
+    return r ? hk_tool_flight_site(r->record, &c->calls[0]) : NULL;
+}
+
+/* Returns whether each half of the ranks has called from another line. Earlier calls do not decide
+ * that: an evaluation on one rank looks like one more training step. */
+static bool is_split(const cause *c)
+{
+    const hk_flight_failure *f = c->failure;
+    const hk_flight_site *a = site_of(c, &f->reporter), *b = site_of(c, &f->culprit);
+    if (a && b ? strcmp(a->line, b->line) == 0 : !a && !b) return false;
+    const flight_rank *r = flight_job_find(c->job, a ? f->reporter.token : f->culprit.token);
+    const hk_flight_comm *comm = flight_rank_comm(r, f->comm);
+    return comm && (comm->status.ranks == 2 ||
+                    (f->callers == f->their_callers && 2 * f->callers == comm->status.ranks));
+}
+
+/* Returns whether one of two ranks is in a broadcast that DDP has made for a new line. */
+static bool evaluates_alone(const cause *c)
+{
+    const hk_flight_site *site = site_of(c, &c->failure->reporter);
+    if (!site || *site->function || !is_split(c) ||
+        strcmp(flight_op(&c->failure->call).name, "broadcast") != 0)
+        return false;
+    const hk_flight_site *all =
+        flight_job_find(c->job, c->failure->reporter.token)->record->context.sites;
+    size_t earlier = 0;
+    for (const hk_flight_site *at = all; at < all + HK_FLIGHT_SITES; at++)
+        earlier += at->first_call < site->first_call && strcmp(at->line, site->line) == 0;
+    return !earlier;
+}
+
 static void explain_mismatch(cause *c)
 {
     const hk_flight_failure *f = c->failure;
-    if (!f->their_seq || !flight_op(&f->call).collective) return explain_disagreement(c);
+    if (!f->their_seq || !flight_op(&f->call).collective || is_split(c))
+        return explain_disagreement(c);
     hk_flight_signature usual[2];
     bool predicted = false;
     for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
@@ -95,6 +130,31 @@ bool cause_from_first_end(cause *c, bool only_killed)
     return explain_end(c, first);
 }
 
+static bool got_sigterm(const flight_rank *r)
+{
+    return r && r->record && r->record->context.got_sigterm;
+}
+
+static bool died_without_sigterm(const flight_rank *r)
+{
+    return r->state == HK_FLIGHT_DEAD && r->record && r->record->context.watches_sigterm &&
+           !got_sigterm(r) && !r->record->header.copied_unix_ns && !flight_rank_failure(r);
+}
+
+bool cause_from_sigterm(cause *c)
+{
+    const flight_job *job = c->job;
+    const hk_flight_failure *f = c->failure;
+    if (f && (f->status != HK_PEER_LOST || !got_sigterm(flight_job_find(job, f->culprit.token))))
+        return false;
+    bool any = false;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
+        any |= got_sigterm(r);
+    for (const flight_rank *r = job->ranks; any && r < job->ranks + job->n; r++)
+        if (died_without_sigterm(r) && !explain_end(c, r)) cause_blame(c, FOUND_DEATH, r);
+    return c->finding;
+}
+
 static void explain_early_end(cause *c)
 {
     const hk_flight_failure *f = c->failure;
@@ -107,6 +167,15 @@ static void explain_early_end(cause *c)
     }
     c->finding = f->status == HK_ABORTED ? FOUND_EXIT_PENDING : FOUND_LEFT;
     c->text = f->status == HK_PEER_LEFT ? "destroyed the communicator" : "exited";
+    const flight_rank *caller = flight_job_find(c->job, f->reporter.token);
+    if (c->finding != FOUND_LEFT || !site_of(c, &f->reporter)) return;
+    if (evaluates_alone(c)) return cause_blame(c, FOUND_EXTRA_OR_MISSING, caller);
+    size_t finished = 0;
+    for (size_t i = 0; i < c->job->n; i++)
+        finished += c->is_culprit[i];
+    if (finished < 2 || finished + 1 != c->job->size) return;
+    memset(c->is_culprit, 0, c->job->n);
+    cause_blame(c, FOUND_EXTRA, caller);
 }
 
 static void explain_loss(cause *c)
@@ -144,7 +213,16 @@ static bool may_end_a_hang(const cause *c)
     if (culprit && flight_rank_exception(culprit)) return false;
     if (f->status == HK_ABORTED)
         return f->culprit.state != HK_FLIGHT_EXITED && (!culprit || flight_rank_wait(culprit));
-    bool all_killed = culprit && flight_rank_wait(culprit) && !culprit->record->header.end;
+    /* A program may swallow Ctrl-C, as mp.spawn does. Then a rank exits from within its wait. */
+    const flight_rank *reporter = flight_job_find(c->job, f->reporter.token);
+    const hk_flight_failure *its = reporter ? flight_rank_failure(reporter) : NULL;
+    if (got_sigterm(culprit) || (its && its->exiting && reporter->record->context.nsites &&
+                                 f->culprit.state == HK_FLIGHT_EXITED))
+        return true;
+    const bool is_copy = culprit && culprit->record && culprit->record->header.copied_unix_ns;
+    bool all_killed = is_copy
+                          ? !strstr(f->reason, "ended with")
+                          : culprit && flight_rank_wait(culprit) && !culprit->record->header.end;
     for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
         all_killed &= !r->record || r->record->state == HK_FLIGHT_DEAD;
     return all_killed;

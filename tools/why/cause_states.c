@@ -8,7 +8,8 @@
 static bool blame_state(cause *c, hk_flight_state state, cause_finding finding)
 {
     for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
-        if (r->record && r->record->state == state) cause_blame(c, finding, r);
+        if (r->record && r->record->state == state && !r->record->header.copied_unix_ns)
+            cause_blame(c, finding, r);
     return c->finding == finding;
 }
 
@@ -95,12 +96,28 @@ static void explain_healthy(cause *c)
     c->text = flight_rank_idle_bound(latest);
 }
 
+/* For a long wait whose peer has no record here. */
+static bool explain_remote_wait(cause *c)
+{
+    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
+        const hk_flight_comm *wait = flight_rank_wait(r);
+        const flight_rank *peer = wait ? flight_job_find(c->job, wait->peer.token) : NULL;
+        if (!peer || peer->record || !wait->awaited || flight_waited_ns(r, wait) < CAUSE_HANG_NS)
+            continue;
+        c->calls[0] = wait->call;
+        c->ranks[1] = peer->rank;
+        return true;
+    }
+    return false;
+}
+
 void cause_from_states(cause *c)
 {
     bool all_killed = c->job->size > 1;
     for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
         all_killed &= !r->record || r->record->state == HK_FLIGHT_DEAD;
-    if (all_killed) return cause_blame(c, FOUND_TERMINATED, NULL);
+    if (all_killed)
+        return cause_blame(c, explain_remote_wait(c) ? FOUND_UNEXPLAINED : FOUND_TERMINATED, NULL);
     if (blame_state(c, HK_FLIGHT_STOPPED, FOUND_STOPPED)) return;
     if (blame_state(c, HK_FLIGHT_DEAD, FOUND_DEATH)) return;
     if (!c->job->running && blame_state(c, HK_FLIGHT_EXITED, FOUND_UNCLEAN_EXIT)) return;

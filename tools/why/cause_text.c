@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Words the result of the analysis. */
-#include "why/cause.h"
+#include "why/lines.h"
 
 #include <signal.h>
 #include <stdarg.h>
@@ -56,7 +56,9 @@ static const struct {
                          "$who made a different call: $call1 instead of $call0.", NULL},
     [FOUND_DISAGREEMENT] =
         {CAUSE_DIFFERENT_CALL,
-         "$who made different calls: rank $rank0 called $call0, and rank $rank1 $call1.", NULL},
+         "$who made different calls: rank $rank0 called $call0, and rank $rank1 $call1.",
+         "Neither call has a majority, so either may be the wrong one. Look for a condition, a "
+         "shape or a number of batches that differs between ranks."},
     [FOUND_UNKNOWN_DIFFERENCE] = {CAUSE_DIFFERENT_CALL, "$who made different calls in $call0.",
                                   NULL},
     [FOUND_TAGS] = {CAUSE_DIFFERENT_CALL,
@@ -73,6 +75,13 @@ static const struct {
         {CAUSE_MISSING_CALL,
          "$who [is|are] missing a call: [it|they] $text while rank $rank0 was still in $call0.",
          NULL},
+    [FOUND_EXTRA] = {CAUSE_DIFFERENT_CALL,
+                     "$who made a different call: $call0, when all other ranks had finished.",
+                     NULL},
+    [FOUND_EXTRA_OR_MISSING] =
+        {CAUSE_DIFFERENT_CALL,
+         "$who made different calls: rank $rank0 called $call0, and rank $rank1 $text.",
+         "Either may be wrong. To run a DDP model on one rank alone, call model.module."},
     [FOUND_CYCLE] = {CAUSE_WAIT_CYCLE, "$who [is|are] in a wait cycle$cycle.",
                      "Reorder these calls so that each meets its counterpart, or issue all of them "
                      "before waiting for any."},
@@ -118,8 +127,7 @@ const char *cause_duration(double seconds, char out[24])
     return out;
 }
 
-/* Appends "rank 2 (host b, pid 77)" or "ranks 0-2, 5". Returns how many there are. */
-static size_t say_ranks(char *text, const flight_job *job, const bool *selected, bool with_host)
+size_t cause_say_ranks(char *text, const flight_job *job, const bool *selected, bool with_host)
 {
     const flight_rank *first = NULL;
     size_t n = 0, ranges = 0;
@@ -181,7 +189,7 @@ static void say_fact(const cause *c, char *text, const char *name)
 {
 #define IS(fact) (strncmp(name, fact, strlen(fact)) == 0)
     const hk_flight_call *last = flight_rank_last_call(subject(c));
-    if (IS("who")) say_ranks(text, c->job, c->is_culprit, true);
+    if (IS("who")) cause_say_ranks(text, c->job, c->is_culprit, true);
     if (IS("is")) expand(c, text, "<[is|are]|[was|were]>");
     if (IS("host")) say(text, "%s", subject(c)->host);
     if (IS("pid")) say(text, "%d", subject(c)->pid);
@@ -192,6 +200,11 @@ static void say_fact(const cause *c, char *text, const char *name)
     if (IS("text")) say(text, "%s", c->text);
     if (IS("reason") && *c->text) say(text, ": it %s", c->text);
     if (IS("last") && last) say_call(c, text, last->status ? " in " : " after ", last);
+    if (IS("place")) {
+        const rank_place place = lines_place(c->job, subject(c));
+        expand(c, text, "It <is|was> ");
+        say(text, "%s%sat %s.", place.activity, *place.activity ? " " : "", place.line);
+    }
     if (IS("cycle")) say_cycle(c, text);
     if (IS("error"))
         say(text, "%s (%s)",
@@ -201,13 +214,14 @@ static void say_fact(const cause *c, char *text, const char *name)
             hk_status_name((hk_status)c->number));
     if (!IS("waiters") || !c->ns) return;
     say(text, ": ");
-    expand(c, text, say_ranks(text, c->job, c->is_waiter, false) == 1 ? "< has|>" : "< have|>");
+    expand(c, text,
+           cause_say_ranks(text, c->job, c->is_waiter, false) == 1 ? "< has|>" : "< have|>");
     expand(c, text, " waited $time for [it|them] in $call0");
 }
 
 static void expand(const cause *c, char *text, const char *pattern)
 {
-    const bool plural = say_ranks((char[CAUSE_TEXT]){0}, c->job, c->is_culprit, false) > 1;
+    const bool plural = cause_say_ranks((char[CAUSE_TEXT]){0}, c->job, c->is_culprit, false) > 1;
     const bool past = !c->job->running || c->failure;
     unsigned hidden = 0; /* a bit per open bracket, set in the alternative that does not apply */
     for (const char *at = pattern; *at; at++) {
@@ -226,6 +240,8 @@ static const char *advice_of(const cause *c, const flight_rank *r)
 {
     const bool runs = c->job->running && flight_rank_lives(r);
     const bool crashed = c->finding == FOUND_SIGNAL && c->number != SIGKILL;
+    if (c->finding == FOUND_CYCLE && HK_FLIGHT_IS_HANDSHAKE(c->calls[0].signature.tag))
+        return "See the rules for threads and several meshes in docs/guides/jax.md.";
     if (findings[c->finding].advice && !crashed) return findings[c->finding].advice;
     if (c->kind == CAUSE_DIED) return "See its output.";
     if (c->kind == CAUSE_DIFFERENT_CALL || c->kind == CAUSE_MISSING_CALL) return if_differs;
@@ -236,6 +252,12 @@ static const char *advice_of(const cause *c, const flight_rank *r)
     if (c->kind != CAUSE_LATE) return "";
     if (flight_rank_waits_for_gpu(r))
         return "Its call waits for its GPU: look for a slow or hanging kernel.";
+    const rank_place place = lines_place(c->job, r);
+    if (*place.stack && !strstr(place.activity, "GIL")) return "$place";
+    if (*place.activity)
+        return runs ? "Native code holds its GIL, so hocket cannot take its stack: try `py-spy "
+                      "dump --pid $pid` on $host."
+                    : "Native code held its GIL, so hocket could not take its stack.";
     if (!runs)
         return "Look at what the program does before the call that the others are in, such as "
                "loading data or saving a checkpoint.";
@@ -248,12 +270,14 @@ static void advise(cause *c, const flight_rank *r)
 {
     const hk_flight_call *call = c->kind == CAUSE_LATE ? flight_rank_last_call(r) : NULL;
     char name[HK_TOOL_TEXT];
-    if (call)
+    if (call && !flight_is_internal(r, call))
         say(c->advice, "The last call of rank %u was %s. ", r->rank,
             flight_call_text(c->job, call->comm, &call->signature, call->seq, name));
     if (c->finding == FOUND_CYCLE && (call = c->expected))
         say(c->advice, "Rank %u has left the order of its earlier calls, in which %s came next. ",
             c->ranks[0], flight_call_text(c->job, call->comm, &call->signature, 0, name));
+    if (c->finding == FOUND_CYCLE && c->instead && *c->instead->line)
+        say(c->advice, "It did so at %s. ", c->instead->line);
     expand(c, c->advice, advice_of(c, r));
     if (c->was_killed && c->kind > CAUSE_DIED && *c->advice)
         say(c->advice, " The job was killed in that state. If its launcher says that one rank died "
@@ -299,7 +323,7 @@ static void note_gaps(cause *c)
                          : "the others ran on other hosts, never joined, or exited cleanly");
     if (any) {
         say(c->partial, "%sthe record is truncated or damaged for ", *c->partial ? "; " : "");
-        say_ranks(c->partial, job, truncated, false);
+        cause_say_ranks(c->partial, job, truncated, false);
     }
     if (omitted)
         say(c->partial, "%sa record holds only %d communicators", *c->partial ? "; " : "",
@@ -314,4 +338,12 @@ void cause_describe(cause *c)
     advise(c, subject(c));
     if (c->no_quorum) say_quorum(c, c->no_quorum);
     note_gaps(c);
+}
+
+void cause_add_earlier(cause *c, const cause *hang)
+{
+    say(c->advice, " The job was held up before that. ");
+    char sentence[CAUSE_TEXT] = "";
+    expand(hang, sentence, findings[hang->finding].sentence);
+    say(c->advice, "%s", sentence);
 }

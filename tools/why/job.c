@@ -28,12 +28,18 @@ const hk_flight_comm *flight_rank_comm(const flight_rank *r, uint32_t id)
     return NULL;
 }
 
+static bool is_better(const hk_flight *a, const hk_flight *b)
+{
+    const bool is_original = !a->header.copied_unix_ns;
+    return is_original == !b->header.copied_unix_ns ? a->now_ns > b->now_ns : is_original;
+}
+
 flight_rank *flight_job_add(flight_job *job, hk_flight *record, const char *path)
 {
     const hk_flight_header *h = &record->header;
     flight_rank *r = flight_job_find(job, h->token);
     if (!r) r = memset(flight_job_append(job), 0, sizeof *r);
-    if (r->record && r->record->now_ns > record->now_ns && path) { /* an older copy */
+    if (r->record && path && is_better(r->record, record)) {
         hk_tool_flight_free(record);
         return r;
     }
@@ -220,6 +226,21 @@ static bool are_peers(const hk_flight *a, const hk_flight *b)
            y->created_unix_ns <= x->created_unix_ns + (a->now_ns - x->created_ns) + STAGE_NS;
 }
 
+/* Copies of remote records count only once the ranks here have ended, and cannot ask any more. */
+static void drop_unneeded_copies(flight_job *job)
+{
+    size_t originals = 0, running = 0;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
+        originals += !r->record->header.copied_unix_ns;
+        running += flight_rank_lives(r);
+    }
+    for (size_t i = running || !originals ? job->n : 0; i-- > 0;) {
+        if (!job->ranks[i].record->header.copied_unix_ns) continue;
+        free_rank(&job->ranks[i]);
+        job->ranks[i] = job->ranks[--job->n];
+    }
+}
+
 /* Moves a rank from `all` to `job`, with its peers and theirs. */
 static void take_job(flight_job *job, flight_job *all)
 {
@@ -230,7 +251,8 @@ static void take_job(flight_job *job, flight_job *all)
             *flight_job_append(job) = all->ranks[k];
             all->ranks[k] = all->ranks[--all->n];
         }
-    flight_job_complete(job);
+    drop_unneeded_copies(job);
+    if (job->n) flight_job_complete(job);
 }
 
 static int running_and_newest_first(const void *a, const void *b)
@@ -251,8 +273,14 @@ void flight_jobs_load(flight_jobs *jobs, char *const *folders, size_t nfolders)
         if (error) tool_fail(TOOL_USAGE, "%s: %s", folder ? folder : "records", strerror(-error));
     }
     jobs->at = tool_alloc(loader.all.n * sizeof *jobs->at);
-    while (loader.all.n)
-        take_job(&jobs->at[jobs->n++], &loader.all);
+    while (loader.all.n) {
+        flight_job job = {0};
+        take_job(&job, &loader.all);
+        if (job.n)
+            jobs->at[jobs->n++] = job;
+        else
+            flight_job_free(&job);
+    }
     qsort(jobs->at, jobs->n, sizeof *jobs->at, running_and_newest_first);
     free(loader.all.ranks);
 }

@@ -2,6 +2,7 @@
 #include "why/view.h"
 
 #include "common/output.h"
+#include "why/lines.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -15,6 +16,7 @@ static const char *state_name(const flight_job *job, const flight_rank *r, bool 
     static const char *const names[] = {"unknown",     "computing", "stopped",
                                         "unreachable", "dead",      "exited"};
     if (!r->record && r->state == HK_FLIGHT_DEAD && job->running) return "gone";
+    if (r->record && r->record->header.copied_unix_ns && r->state == HK_FLIGHT_DEAD) return *names;
     if (!r->record || r->state != HK_FLIGHT_RUNNING) return names[r->state];
     if (flight_rank_failure(r)) return "failed";
     if (r->record->header.bootstrap_ns) return "bootstrap";
@@ -33,6 +35,14 @@ view_row view_row_of(const flight_job *job, const flight_rank *r, uint64_t link)
                     .rates = flight_rank_rates(r),
                     .link_utilization = -1};
     if (call) flight_call_text(job, call->comm, &call->signature, call->seq, row.call);
+    const rank_place place = lines_place(job, r);
+    row.line = place.line;
+    row.activity = place.activity;
+    if (!strcmp(row.state, "computing") && flight_rank_idle_ns(r) >= CAUSE_HANG_NS &&
+        *row.activity && strcmp(row.activity, "computing") != 0 && !strstr(row.activity, "GIL")) {
+        row.state = strcmp(row.activity, "sleeping") ? "blocked" : "sleeping";
+        row.rates.computing = 0;
+    }
     if (!wait && r->record && r->record->header.stage_ns)
         snprintf(row.call, sizeof row.call, "%s", r->record->header.stage);
     if (wait) {
@@ -158,12 +168,14 @@ static void print_row(const flight_rank *r, const view_row *row, const table_lay
         percent(row->link_utilization, text[LINK]),
         rates->latency_s < 0 ? "-" : cause_duration(rates->latency_s, text[LATENCY]),
         percent(rates->computing, text[COMPUTE])};
-    char call[2 * HK_TOOL_TEXT], ago[24];
+    char call[3 * HK_TOOL_TEXT], ago[48] = "";
     const double idle_s = (double)flight_rank_idle_ns(r) / 1e9;
     if (idle_s >= 1)
-        snprintf(call, sizeof call, "%s%s ago: %s", flight_rank_idle_bound(r),
-                 cause_duration(idle_s, ago), row->call);
-    print_cells(layout, cells, idle_s >= 1 ? call : *row->call ? row->call : "-", to);
+        snprintf(ago, sizeof ago, "%s%s ago: ", flight_rank_idle_bound(r),
+                 cause_duration(idle_s, (char[24]){0}));
+    const char *line = layout->widths[COMPUTE] ? row->line : ""; /* `why` lists the lines apart */
+    snprintf(call, sizeof call, "%s%s%s%s", line, *line ? "; " : "", ago, row->call);
+    print_cells(layout, cells, *call ? call : "-", to);
 }
 
 /* Returns the order in which ranks get the available rows. */
@@ -209,15 +221,17 @@ static uint32_t first_shown(const flight_rank *r, size_t calls)
 void view_calls(const flight_job *job, const flight_rank *r, size_t calls, FILE *to)
 {
     if (!r->record || !r->record->ncalls || !calls) return;
-    fprintf(to, "\nLast calls of rank %u:\n", r->rank);
-    for (uint32_t i = first_shown(r, calls); i < r->record->ncalls; i++) {
+    for (uint32_t i = first_shown(r, calls), shown = 0; i < r->record->ncalls; i++) {
         const hk_flight_call *call = &r->record->calls[i];
-        if (call->status == HK_OK && HK_FLIGHT_IS_HANDSHAKE(call->signature.tag)) continue;
+        if (flight_is_internal(r, call)) continue;
+        if (!shown++) fprintf(to, "\nLast calls of rank %u:\n", r->rank);
+        const hk_flight_site *site = hk_tool_flight_site(r->record, call);
         char text[HK_TOOL_TEXT], took[24] = "";
         if (call->begin_ns && call->end_ns >= call->begin_ns)
             cause_duration((double)(call->end_ns - call->begin_ns) / 1e9, took);
-        output_line(to, "  %-12s %7s  %s", status_text(call), took,
-                    flight_call_text(job, call->comm, &call->signature, call->seq, text));
+        output_line(to, "  %-12s %7s  %s%s%s", status_text(call), took,
+                    flight_call_text(job, call->comm, &call->signature, call->seq, text),
+                    site && *site->line ? " at " : "", site ? site->line : "");
     }
 }
 
@@ -243,6 +257,9 @@ static void json_rank(const flight_job *job, const flight_rank *r, uint64_t link
     json_text(to, "host", r->host);
     json_text(to, "state", row.state);
     json_text(to, "call", row.call);
+    json_text(to, "line", row.line);
+    json_text(to, "activity", row.activity);
+    json_text(to, "stack", lines_place(job, r).stack);
     json_number(to, "waits_for", row.peer ? (double)row.peer->rank : -1);
     json_number(to, "waited_seconds", row.waited_s);
     json_number(to, "idle_seconds", r->record ? (double)flight_rank_idle_ns(r) / 1e9 : -1);
@@ -259,8 +276,10 @@ static void json_rank(const flight_job *job, const flight_rank *r, uint64_t link
         const hk_flight_call *call = &r->record->calls[i];
         char text[HK_TOOL_TEXT];
         hk_tool_flight_call_text(&call->signature, call->seq, text);
+        const hk_flight_site *site = hk_tool_flight_site(r->record, call);
         fprintf(to, "%s{\"communicator\": \"%08x\"", i > first ? ", " : "", call->comm);
         json_text(to, "call", text);
+        json_text(to, "line", site ? site->line : NULL);
         json_text(to, "status", status_text(call));
         fputc('}', to);
     }

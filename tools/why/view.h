@@ -14,7 +14,8 @@ typedef struct view_row {
     const flight_rank *peer; /* that it waits for; may be NULL */
     double waited_s;         /* 0: it does not wait */
     flight_rates rates;
-    double link_utilization; /* its share of its host's link; negative: not known */
+    double link_utilization;     /* its share of its host's link; negative: not known */
+    const char *line, *activity; /* see rank_place */
 } view_row;
 
 /* `link`: bytes per second, or 0 for the rate that the job has measured. */

@@ -3,6 +3,7 @@
 #include "why/view.h"
 
 #include "common/output.h"
+#include "why/lines.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -61,11 +62,13 @@ static void print_text(const cause *c)
     output_line(stdout, "%s", c->sentence);
     if (*c->advice) output_line(stdout, "%s", c->advice);
     if (*c->partial) output_line(stdout, "This answer is partial: %s.", c->partial);
-    if (c->failure && c->failure->comm == (uint32_t)(job->header->job >> 32))
+    if (c->failure && (c->failure->comm == (uint32_t)(job->header->job >> 32) ||
+                       strstr(c->failure->text, " (in group ")))
         output_line(stdout, "First error: %s", c->failure->text);
     else if (c->failure)
         output_line(stdout, "First error, with the ranks of communicator %08x: %s",
                     c->failure->comm, c->failure->text);
+    lines_print(c, stdout);
     putchar('\n');
     view_title(job, stdout);
     view_ranks(c, &(view_table){.rows = given.calls < 0 ? SHOWN_RANKS : SIZE_MAX}, stdout);
@@ -103,7 +106,8 @@ static _Noreturn void fail_without_job(const flight_jobs *jobs)
         TOOL_USAGE,
         "no job of this user has a flight record here. Run it as the job's user on one of its "
         "hosts, in the same container and with the same HOCKET_FLIGHT_RECORDER, which must "
-        "not be off. A rank appears when it starts to create a communicator. A program on Gloo has "
+        "not be off. A rank appears when it starts to create a communicator, and removes its "
+        "record if it ends well. A program on Gloo has "
         "no record: restart it with HOCKET_REPLACE=gloo");
 }
 

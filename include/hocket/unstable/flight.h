@@ -22,6 +22,7 @@ typedef struct hk_flight {
     uint64_t now_ns;       /* the writer's clock now, or at its last update if it has ended */
     int same_pids;         /* header.pid names the process here too */
     int same_machine;
+    hk_flight_context context; /* zero if the record has none */
 } hk_flight;
 
 /* Returns NULL with an error if the bytes are no record. */
@@ -53,9 +54,14 @@ HK_API void hk_tool_flight_exception(const char *text);
  * names are kept, so repeat it before each call. NULL removes the name from the flight record. */
 HK_API void hk_tool_name_tag(hk_comm *, int tag, const char *name);
 
+/* Returns where the program has made that call, or NULL. The record may be NULL. */
+const hk_flight_site *hk_tool_flight_site(const hk_flight *, const hk_flight_call *);
 /* Writes "all_reduce #812 f32[1000] sum", without the number if seq is 0. */
 HK_API void hk_tool_flight_call_text(const hk_flight_signature *, uint64_t seq,
                                      char out[HK_TOOL_TEXT]);
+/* The same with the function and data of a site, unless that is NULL. */
+void hk_tool_flight_site_text(const hk_flight_signature *, uint64_t seq, const hk_flight_site *,
+                              char out[HK_TOOL_TEXT]);
 
 #ifdef __cplusplus
 }

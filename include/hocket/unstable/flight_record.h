@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The format of a flight record: a header, `comms` communicators, and a ring of `ring` calls.
+ * An hk_flight_context may follow, which releases before 0.5 neither write nor read.
  * Integers are little-endian, times are the writer's CLOCK_MONOTONIC, and unused bytes are zero.
  * The C names may change with any release; a new layout needs a new HK_FLIGHT_VERSION.
  *
@@ -16,6 +17,7 @@
 #define HK_FLIGHT_CALLS 1024 /* that a reader gets; the ring also has the entry being written */
 #define HK_FLIGHT_RING (HK_FLIGHT_CALLS + 1)
 #define HK_FLIGHT_COMMS 256
+#define HK_FLIGHT_SITES 64
 #define HK_FLIGHT_OPS 32
 #define HK_FLIGHT_TAG_NAMES 12
 /* Tags of a framework's calls that only agree on its next one. `hocket why` omits finished ones. */
@@ -158,7 +160,25 @@ typedef struct hk_flight_header {
     uint64_t startup_key; /* equal on the ranks, and perhaps in other runs; 0: none */
     uint32_t first_local_rank, local_ranks;
     hk_flight_tag_name tag_names[HK_FLIGHT_TAG_NAMES]; /* from hk_tool_name_tag */
-    uint8_t padding[56];
+    uint64_t copied_unix_ns; /* not 0: a rank on another host has saved this copy, by its clock */
+    uint8_t padding[48];
 } hk_flight_header;
+
+/* From hk_tool_call_site. It holds for a communicator's calls until its next site. */
+typedef struct hk_flight_site {
+    uint64_t first_call; /* hk_flight_counters.calls at that time */
+    uint32_t comm;
+    char function[28], data[40], group[24], line[152];
+} hk_flight_site;
+
+/* What a language binding knows of the program: see call_site.h. */
+typedef struct hk_flight_context {
+    uint64_t nsites;       /* site number n, from 0, is at n % HK_FLIGHT_SITES */
+    uint64_t monitored_ns; /* the last turn of the monitor thread; 0: none is running */
+    uint64_t stack_calls;  /* hk_flight_counters.calls when `stack` was taken */
+    uint32_t watches_sigterm, got_sigterm;
+    char activity[40], line[152], stack[3872];
+    hk_flight_site sites[HK_FLIGHT_SITES];
+} hk_flight_context;
 
 #endif

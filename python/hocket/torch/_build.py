@@ -34,6 +34,7 @@ from ._build_lock import BuildLock, report
 CACHE_VARIABLE = "HOCKET_TORCH_CACHE"
 OLDEST_TORCH = (2, 13)
 _NEWEST_TESTED_TORCH = (2, 14)
+_HEADERS = ("hocket/hocket.h", "hocket/unstable/call_site.h")
 # Stands in for ATen/ATen.h, which c10d includes: its 4000 other headers take a fifth of the build.
 _SHORT_ATEN = (
     *("Context", "DeviceGuard", "core/Tensor", "core/ivalue"),
@@ -61,7 +62,7 @@ def _include_folder() -> Path:
 @functools.cache
 def _key() -> str:
     """Names everything that the binary depends on. A compiler need not exist to use it."""
-    files = [*sorted(_SOURCES.iterdir()), _include_folder() / "hocket" / "hocket.h"]
+    files = [*sorted(_SOURCES.iterdir()), *(_include_folder() / name for name in _HEADERS)]
     versions = (torch.version.git_version, _flags(), os.confstr("CS_GNU_LIBC_VERSION"))
     digest = hashlib.sha256(repr(versions).encode())
     for file in files:

@@ -41,6 +41,8 @@ def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
             if not dist.is_initialized():
                 _diagnosis.begin_with_store(o.store, o.group_rank, o.group_size)
             joined, is_native = connect(o, pg_options, behavior)
+    name = found.get("group_desc") or "undefined"
+    joined[0].name_group(str(o.group_id) if name == "undefined" else name, o.global_ranks_in_group)
     backend = new_backend(o, joined, is_native, behavior, len(backends) > 1)
     if isinstance(backend, Group):
         backend._pg_options = pg_options

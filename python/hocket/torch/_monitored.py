@@ -62,7 +62,7 @@ def _arrive(handle: Handle, number: int, seconds: float, root_seconds: float) ->
         if not missing:
             reply.wait()
     except Error as error:
-        lost = _named([_lost_rank(error, 0)])
+        lost = _named([_lost_rank(handle, error, 0)])
         raise type(error)(f"{text} {lost} failed to pass it: {error}") from None
     if missing := missing or is_missing.nonzero().flatten().tolist():
         raise RuntimeError(f"{text} {_named(missing)} failed to pass it")
@@ -105,7 +105,7 @@ def _collect(handle: Handle, number: int, seconds: float, wait_all_ranks: bool) 
     try:
         arrivals = {r: messages.receive(_bytes(1), r) for r in range(1, handle.ranks)}
     except Error as error:
-        lost = _named([_lost_rank(error, 0)])
+        lost = _named([_lost_rank(handle, error, 0)])
         raise type(error)(f"{lost} failed to pass monitoredBarrier in {ms} ms: {error}") from None
     waiting, errors = dict(arrivals), {}
     while waiting and (wait_all_ranks or not errors):
@@ -113,7 +113,7 @@ def _collect(handle: Handle, number: int, seconds: float, wait_all_ranks: bool) 
         _comes(next(iter(waiting.values())), min(left, _POLL_SECONDS))
         for r in [r for r, arrival in waiting.items() if arrival.poll()]:
             if failure := waiting.pop(r).failure():
-                errors[_lost_rank(failure, r)] = failure
+                errors[_lost_rank(handle, failure, r)] = failure
         if left <= 0:
             break
     missing = sorted({*errors, *waiting}) if wait_all_ranks else sorted(errors or waiting)[:1]
@@ -133,10 +133,11 @@ def _collect(handle: Handle, number: int, seconds: float, wait_all_ranks: bool) 
     raise RuntimeError(text)
 
 
-def _lost_rank(error: BaseException, peer: int) -> int:
+def _lost_rank(handle: Handle, error: BaseException, peer: int) -> int:
     """A loss that breaks the group fails the messages of all ranks. Its text names the cause."""
     match = re.search(r"rank (\d+) \(host", str(error))
-    return int(match[1]) if match else peer
+    ranks = handle.job_ranks
+    return ranks.index(int(match[1])) if match and int(match[1]) in ranks else peer
 
 
 def _reply(messages: Messages, arrivals: dict[int, Request], missing: list[int]) -> None:

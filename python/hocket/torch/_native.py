@@ -14,7 +14,7 @@ import torch
 from torch import Tensor
 from torch._C._distributed_c10d import AllgatherOptions, Backend
 
-from .. import _compat, _errors
+from .. import _call_site, _compat, _errors
 from .. import _handle as _handles
 from . import (
     _build,
@@ -33,6 +33,7 @@ from ._group import Group, Joined
 from .fallback._collectives import _block
 
 extension: Any = _build.load_cached()
+extension.set_call_site_rules(*_call_site.rules())
 
 
 def exception(status: int, message: bytes) -> _errors.Error:

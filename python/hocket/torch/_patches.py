@@ -122,7 +122,7 @@ ADDED_TO_GROUPS = (
 FRAMES = {
     "new_group": Frame(
         f"{_C10D}:_new_process_group_helper",
-        ("backend_config", "pg"),
+        ("backend_config", "pg", "group_desc"),
         "A backend is told neither its group nor that group's other backends.",
     ),
     "init": Frame(

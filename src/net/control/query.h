@@ -47,8 +47,9 @@ size_t hki_query_decrypt(const hki_sodium *, const uint8_t key[HKI_KEY], uint8_t
                          size_t len);
 
 typedef void hki_query_reply_fn(const hk_flight_peer *, const void *reply, size_t len, void *arg);
-/* Implements hk_tool_flight_query. A reply is not parsed, and may be empty. */
-void hki_query_peers(const char *record_path, uint32_t calls, uint64_t timeout_us,
+/* Implements hk_tool_flight_query. A reply is not parsed, and may be empty. `token` selects
+ * one peer, or all if it is 0. */
+void hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, uint64_t timeout_us,
                      hki_query_reply_fn *, void *arg);
 
 #endif

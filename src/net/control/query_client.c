@@ -29,6 +29,7 @@ typedef struct peer_query {
 typedef struct query_client {
     peer_query *queries;
     uint32_t n, capacity, pending;
+    uint64_t token;
     uint32_t calls;
     int epoll;
     const hki_sodium *sodium;
@@ -92,6 +93,7 @@ static void read_peer_file(const hki_record_file *file, void *arg)
     const uint32_t earlier = c->n;
     for (size_t i = 0; i < n && HKI_RESERVE(c->queries, c->n, 1, c->capacity); i++) {
         hki_peer_file_entry_at(bytes, i, &query.entry);
+        if (c->token && c->token != query.entry.peer.token) continue;
         if (!is_listed(c, earlier, query.entry.peer.token)) c->queries[c->n++] = query;
     }
     hki_free(bytes);
@@ -221,14 +223,14 @@ static void read_peer_files(query_client *c, const char *record_path)
     hki_record_file_list(folder, pattern, read_peer_file, c);
 }
 
-void hki_query_peers(const char *record_path, uint32_t calls, uint64_t timeout_us,
+void hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, uint64_t timeout_us,
                      hki_query_reply_fn *on_reply, void *arg)
 {
     const uint64_t deadline_us = hki_now_us() + timeout_us;
-    query_client c = {.calls = calls, .report = on_reply, .arg = arg};
+    query_client c = {.token = token, .calls = calls, .report = on_reply, .arg = arg};
     read_peer_files(&c, record_path);
-    if (!c.n) return;
-    hki_allow_descriptors();
+    if (!c.n) return hki_free(c.queries);
+    if (!token) hki_allow_descriptors();
     c.sodium = hki_sodium_get();
     c.epoll = hki_epoll();
     c.pending = c.n;

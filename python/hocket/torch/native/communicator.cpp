@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "communicator.hpp"
 
+#include "call_site.hpp"
 #include "future_threads.hpp"
 #include "work.hpp"
 
@@ -63,6 +64,7 @@ Error Communicator::error(hk_status status) const
     if (status == HK_MISMATCH && order.has_callback_collectives)
         text += ". Collectives in a future's callback race with the others of their group: wait "
                 "for the future first";
+    if (status == HK_MISMATCH) text += hk_tool_mismatch_lines(comm);
     if (status == HK_PEER_LOST || status == HK_PEER_LEFT) text += behavior.lost_peer_suffix;
     return {status, text};
 }

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// The Python module. No other file uses Python or takes the GIL.
+// The Python module. No other file takes the GIL.
 #include "backend.hpp"
+#include "call_site.hpp"
 #include "flight_recorder.hpp"
 #include "future_threads.hpp"
 #include "math_bits.hpp"
@@ -296,6 +297,7 @@ PYBIND11_MODULE(hocket_torch_native, module)
     module.def("configure_flight_recorder", [](size_t capacity, bool tracebacks) {
         FlightRecorder::instance().configure(capacity, tracebacks);
     });
+    module.def("set_call_site_rules", set_call_site_rules);
     module.def("before_free", before_free);
     module.def("flight_records", flight_records);
     module.def(

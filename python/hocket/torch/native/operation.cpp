@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "operation.hpp"
 
+#include "call_site.hpp"
 #include "device.hpp"
 #include "flight_recorder.hpp"
 
@@ -86,6 +87,7 @@ BaseWorkPtr Operation::issue(Issue call)
             lock.lock();
             options.tag = communicator.order.next_tag();
         }
+        record_call_site(communicator.comm, inputs_);
         const bool has_options = options.timeout_us || options.stream || options.tag;
         const hk_status status = call(communicator.comm, has_options ? &options : nullptr,
                                       &work.request);

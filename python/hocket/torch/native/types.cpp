@@ -109,6 +109,12 @@ Reduction reduction(const Caller &caller, at::ScalarType type, const c10d::Reduc
     return {element, premul_sum(caller, reduce_op)};
 }
 
+const char *short_type_name(at::ScalarType type)
+{
+    const hk_dtype own = numeric_type(type);
+    return own == HK_DTYPES ? c10::toString(type) : hk_dtype_name(own);
+}
+
 std::string type_name(at::ScalarType type)
 {
     return c10::str("torch.", c10::getDtypeNames(type).first);

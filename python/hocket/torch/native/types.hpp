@@ -31,5 +31,7 @@ Reduction reduction(const Caller &, at::ScalarType, const c10d::ReduceOp &);
 
 // Returns the name that Python prints, such as "torch.float32".
 std::string type_name(at::ScalarType);
+// Returns hocket's name, such as "f32", or else torch's.
+const char *short_type_name(at::ScalarType);
 
 } // namespace hocket

@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Errors and `hocket why` use a PyTorch program's lines and names, under real launchers."""
+
+import json
+import os
+import re
+import signal
+import sys
+
+import job
+import pytest
+from ranks import file_barrier, hocket_command
+
+torch = pytest.importorskip("torch")
+dist = pytest.importorskip("torch.distributed")
+
+from contract import both_backends, both_names, run, start  # noqa: E402
+
+import hocket  # noqa: E402
+
+
+def differing(rank, ranks, place, name, backend):
+    start(rank, ranks, place, name, backend)
+    group = dist.new_group([1, 2], group_desc="experts")
+    if rank:
+        line = sys._getframe().f_lineno
+        with pytest.raises(hocket.Mismatch) as raised:
+            if rank == 1:
+                dist.all_reduce(torch.ones(2, 3), group=group)
+            dist.all_gather_object([0, 0], 0, group)
+        text = str(raised.value)
+        assert text.startswith(f"rank {rank}: ") and "(in group experts" in text, text
+        assert sorted(re.findall(r"rank (\d) \(host", text)) == ["1", "2"]
+        shape, file = " with f32[2, 3]" * (backend == "native"), os.path.basename(__file__)
+        assert f"Rank 1 called all_reduce{shape} at {file}:{line + 3} in differing" in text, text
+        assert re.search(rf"Rank 2 called all_gather_object.* at {file}:{line + 4} in", text), text
+    file_barrier(rank, range(ranks), place + ".ended")
+
+
+@pytest.mark.sampled(1)
+@both_names
+@both_backends
+def test_a_mismatch_in_a_subgroup(tmp_path, name, backend):
+    run(3, tmp_path, differing, name, backend)
+
+
+PROGRAM = """import os, resource, sys, time, torch, torch.distributed as dist
+def hang(batch):
+    time.sleep(999)
+def work(rank):
+    os.environ["RANK"], os.environ["WORLD_SIZE"] = str(rank), "2"
+    dist.init_process_group("gloo")
+    model = torch.nn.parallel.DistributedDataParallel(torch.nn.BatchNorm1d(4))
+    for step in range(10):
+        if (rank, step) == (1, 5): {fault}
+        model(torch.randn(3, 4)).sum().backward()
+    if rank == 0:
+        model.eval()(torch.randn(3, 4))
+    {end}
+if __name__ == "__main__":
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    if "RANK" in os.environ:
+        work(int(os.environ["RANK"]))
+    else:
+        torch.multiprocessing.spawn(work, nprocs=2)
+"""
+LOADING = "list(torch.utils.data.DataLoader([0], num_workers=1, collate_fn=hang))"
+
+
+def launch(ranks, launcher, fault="pass", end="pass"):
+    (script := ranks.folder / "train.py").write_text(PROGRAM.format(fault=fault, end=end))
+    port = ranks.reserve_port()
+    ranks.variables |= {"HOCKET_REPLACE": "gloo", "HOCKET_FLIGHT_RECORDER": ranks.folder}
+    torchrun = [sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2"]
+    commands = {
+        "torchrun": [*torchrun, f"--master-port={port}"],
+        "mp.spawn": ["env", "MASTER_ADDR=127.0.0.1", f"MASTER_PORT={port}", sys.executable],
+        "hocket run": [hocket_command(), "run", "-n", 2, "--", sys.executable],
+    }
+    return ranks.start([*commands[launcher], script])
+
+
+def answer_when(ranks, accept):
+    def ask():
+        text = job.run([hocket_command(), "why", "--json", ranks.folder], split_errors=True).stdout
+        return json.loads(text)["jobs"][0] if text else None
+
+    return job.wait_until(ask, lambda a: a and accept(a), timeout_s=150, interval_s=0.2)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("launcher", ["torchrun", "mp.spawn", "hocket run"])
+@pytest.mark.parametrize("ending", ["SIGINT", "SIGTERM", "SIGKILL", "SIGSEGV"])
+def test_endings(launcher, ending):
+    number, is_crash = signal.Signals[ending], ending in ("SIGKILL", "SIGSEGV")
+    with job.Job() as ranks:
+        parent = launch(
+            ranks, launcher, f"os.kill(os.getpid(), {number:d})" if is_crash else LOADING
+        )
+        if not is_crash:
+            live = answer_when(ranks, lambda a: "DataLoader worker" in (a["advice"] or ""))
+            for rank in live["ranks"] * (launcher == "mp.spawn"):  # it forwards no signal
+                os.kill(rank["pid"], number)
+            if launcher != "mp.spawn":
+                parent.signal(number)
+        parent.wait(150)
+        answer = answer_when(ranks, lambda a: not a["running"])
+        assert (answer["cause"], answer["culprits"]) == ("died" if is_crash else "late", [1]), (
+            answer
+        )
+        assert answer["ranks"][0]["line"] == "train.py:10 in work"
+        assert is_crash or "a DataLoader worker at train.py:9 in work" in answer["advice"], answer
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("end", ["dist.barrier()", "dist.destroy_process_group()"])
+def test_an_evaluation_on_rank_0_is_a_tie(end):
+    with job.Job() as ranks:
+        launch(ranks, "hocket run", end=end).wait(150)
+        answer = answer_when(ranks, lambda a: not a["running"])
+        assert answer["culprits"] == [0, 1] and "ither may be" in answer["advice"], answer
+        assert answer["ranks"][0]["line"] == "train.py:12 in work"

@@ -1,0 +1,14 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Gives a rank the flight records of its peers. That of a remote peer is saved beside its own, so
+ * that this host can explain the job after its end. Call these without the engine's lock. */
+#ifndef HKI_PEER_RECORDS_H
+#define HKI_PEER_RECORDS_H
+
+#include <hocket/unstable/flight.h>
+
+/* Returns a record to free, or NULL. `own_path` is this rank's record. A remote peer is asked only
+ * if the saved copy is older than `max_age_ns`. */
+hk_flight *hki_peer_record(const char *own_path, uint64_t token, uint64_t max_age_ns);
+void hki_peer_record_remove_copy(const char *own_path, uint64_t token);
+
+#endif

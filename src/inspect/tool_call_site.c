@@ -1,0 +1,104 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Records the lines and names of a program's calls, and finds them again. */
+#include "base/wire.h"
+#include "comm/comm.h"
+#include "diag/call_sites.h"
+#include "inspect/peer_records.h"
+#include "os/os.h"
+
+#include <hocket/unstable/call_site.h>
+
+#define COPY_TEXT(field, text) strncpy(field, text, sizeof(field) - 1)
+
+static bool is_usable(const hk_comm *comm) { return !hki_comm_usable(comm) && !hki_in_callback(); }
+
+HK_API void hk_tool_call_site(hk_comm *comm, const char *function, const char *data,
+                              const char *line)
+{
+    if (!is_usable(comm)) return;
+    hki_recorder *r = &comm->engine->recorder;
+    hk_flight_context *c = &r->record->context;
+    hk_flight_site site = {.comm = (uint32_t)(comm->routes.shape.uid >> 32)};
+    COPY_TEXT(site.function, function);
+    COPY_TEXT(site.data, data);
+    COPY_TEXT(site.line, line);
+    memcpy(site.group, comm->routes.group_name, sizeof site.group);
+    hki_lock_take(&comm->engine->lock);
+    const hk_flight_site *last = &c->sites[(c->nsites - 1) % HK_FLIGHT_SITES];
+    site.first_call = last->first_call;
+    if (memcmp(&site, last, sizeof site) != 0) {
+        site.first_call = r->record->header.now.calls;
+        c->sites[c->nsites++ % HK_FLIGHT_SITES] = site;
+    }
+    if (*line && !pthread_equal(r->user_thread, pthread_self())) {
+        r->user_thread = pthread_self();
+        r->user_thread_id = (int)hki_thread_id();
+    }
+    hki_lock_give(&comm->engine->lock);
+}
+
+HK_API void hk_tool_name_group(hk_comm *comm, const char *name, const int *ranks)
+{
+    if (!is_usable(comm)) return;
+    hki_routes *routes = &comm->routes;
+    hki_lock_take(&comm->engine->lock);
+    if (!routes->job_ranks) routes->job_ranks = hki_alloc(routes->shape.ranks * sizeof *ranks);
+    for (uint32_t r = 0; routes->job_ranks && r < routes->shape.ranks; r++)
+        routes->job_ranks[r] = (uint32_t)ranks[r] % HKI_MAX_RANKS;
+    hki_put_text((uint8_t *)routes->group_name, name, sizeof routes->group_name);
+    hki_lock_give(&comm->engine->lock);
+}
+
+const hk_flight_site *hk_tool_flight_site(const hk_flight *f, const hk_flight_call *call)
+{
+    for (uint32_t age = 1; f && f->context.nsites && age <= f->ncalls; age++) {
+        const hk_flight_call *own = &f->calls[f->ncalls - age];
+        if (!hki_is_call(own, call->comm, call->signature.op, call->seq)) continue;
+        hki_signature signature;
+        memcpy(&signature, &own->signature, sizeof signature);
+        if (hki_signature_leaves(&signature)) return NULL;
+        return hki_site_of_number(&f->context, call->comm, f->header.now.calls - age);
+    }
+    return NULL;
+}
+
+static void append_line(hki_writer *out, uint32_t rank, const hk_flight_site *site)
+{
+    if (!site || !*site->line) return;
+    hki_append(out, ". Rank %u %s%s%s%s at %s", rank, *site->function ? "called " : "made its call",
+               site->function, *site->data ? " with " : "", site->data, site->line);
+}
+
+/* Names this rank, and the two that stand for the differing calls. */
+HK_API const char *hk_tool_mismatch_lines(hk_comm *comm)
+{
+    static _Thread_local char text[HKI_TEXT];
+    static _Thread_local uint64_t text_uid; /* each pending call asks */
+    if (!is_usable(comm)) return "";
+    const hki_routes *routes = &comm->routes;
+    const hki_recorder *r = &comm->engine->recorder;
+    const uint64_t uid = routes->shape.uid;
+    if (text_uid == uid) return text;
+    hki_writer out = {text, sizeof text, 0};
+    *text = 0;
+    hki_lock_take(&comm->engine->lock);
+    const hki_failure_report report = comm->failure.report;
+    const hki_failure_detail c = hki_failure_detail_of(&report);
+    const uint32_t self = routes->shape.rank, ranks[] = {c.reporter, report.culprit};
+    hk_flight_call calls[2] = {{c.seq, (uint32_t)(uid >> 32), .signature.op = c.mine.op}};
+    calls[1] = c.their_seq ? (hk_flight_call){c.their_seq, calls->comm, .signature.op = c.theirs.op}
+                           : *calls;
+    const hk_flight_call *own = &calls[self == ranks[1]];
+    text_uid = report.status == HK_MISMATCH ? uid : 0;
+    if (text_uid && (hki_op_is_collective(c.mine.op) || self == ranks[0] || self == ranks[1]))
+        append_line(&out, hki_routes_job_rank(routes, self),
+                    hki_site_of_own_call(r, uid, own->signature.op, own->seq));
+    hki_lock_give(&comm->engine->lock);
+    for (int i = 0; i < 2 && text_uid && r->file; i++) {
+        if (ranks[i] == self || ranks[i] >= routes->shape.ranks) continue;
+        hk_flight *f = hki_peer_record(r->file->path, routes->peers[ranks[i]]->token, 0);
+        append_line(&out, hki_routes_job_rank(routes, ranks[i]), hk_tool_flight_site(f, &calls[i]));
+        hk_tool_flight_free(f);
+    }
+    return text;
+}

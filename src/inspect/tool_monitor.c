@@ -1,0 +1,152 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * The work of a binding's monitor thread: keeps what `hocket why` needs after the job has ended. */
+#include "base/wire.h"
+#include "comm/comm.h"
+#include "inspect/peer_records.h"
+#include "os/os.h"
+#include "os/sigterm.h"
+#include "os/thread_activity.h"
+
+#include <hocket/unstable/call_site.h>
+
+#define LONG_WAIT_NS 500000000ULL
+#define MAX_COPY_AGE_NS 10000000000ULL
+#define FEW_CALLS 3 /* more show that the program has continued after an error */
+#define PUT_TEXT(field, text) hki_put_text((uint8_t *)(field), text, sizeof(field))
+
+/* The ranks for which this one waits, directly or through remote ones. */
+typedef struct wait_chain {
+    uint64_t tokens[8], longest_ns;
+    uint32_t n;
+} wait_chain;
+
+static _Thread_local wait_chain saved;
+static _Thread_local char *own_path;
+static _Thread_local uint64_t last_calls;
+
+static hki_engine *lock_engine(void)
+{
+    hki_engine *e = hki_engine_present();
+    if (e) hki_lock_take(&e->lock);
+    return e;
+}
+
+static void unlock_engine(hki_engine *e)
+{
+    hki_lock_give(&e->lock);
+    hki_engine_put(e);
+}
+
+static bool contains(const wait_chain *chain, uint64_t token)
+{
+    for (uint32_t i = 0; i < chain->n; i++)
+        if (chain->tokens[i] == token) return true;
+    return false;
+}
+
+static void add_waits(wait_chain *chain, const hk_flight_comm *comms, uint32_t n)
+{
+    for (const hk_flight_comm *c = comms; c < comms + n && c->status.version; c++) {
+        if (c->status.state != HK_STATUS_WAITING || c->failed || !c->peer.token ||
+            c->checked_ns < c->call.begin_ns + LONG_WAIT_NS ||
+            !(c->awaited || hki_op_is_collective(c->call.signature.op)))
+            continue;
+        chain->longest_ns = hki_max(chain->longest_ns, c->checked_ns - c->call.begin_ns);
+        if (chain->n < HKI_COUNT(chain->tokens) && !contains(chain, c->peer.token))
+            chain->tokens[chain->n++] = c->peer.token;
+    }
+}
+
+static void save_copies(wait_chain chain)
+{
+    const uint64_t max_age_ns = hki_min(chain.longest_ns / 3, MAX_COPY_AGE_NS);
+    /* A wait names the missing ranks in turn, so the earlier ones stay for as long as it lasts. */
+    for (uint32_t i = 0; i < saved.n && chain.n && chain.n < HKI_COUNT(chain.tokens) - 2; i++)
+        if (!contains(&chain, saved.tokens[i])) chain.tokens[chain.n++] = saved.tokens[i];
+    for (uint32_t i = 0; i < chain.n; i++) {
+        hk_flight *f = hki_peer_record(own_path, chain.tokens[i], max_age_ns);
+        if (f && f->header.copied_unix_ns) add_waits(&chain, f->comms, f->ncomms);
+        hk_tool_flight_free(f);
+    }
+    for (uint32_t i = 0; i < saved.n; i++)
+        if (!contains(&chain, saved.tokens[i]))
+            hki_peer_record_remove_copy(own_path, saved.tokens[i]);
+    saved = chain;
+}
+
+/* The program's clean-up must not replace the evidence. */
+static bool is_ending(const hk_flight_header *h)
+{
+    if (strstr(h->exception, "KeyboardInterrupt") && h->now.calls < h->exception_calls + FEW_CALLS)
+        return true;
+    return h->interrupted || (h->failure.status && h->now.calls < h->failure.calls + FEW_CALLS);
+}
+
+HK_API int hk_tool_monitor_start(void)
+{
+    hki_engine *e = lock_engine();
+    if (!e) return 0;
+    hk_flight_context *c = &e->recorder.record->context;
+    const bool has_file = e->recorder.file;
+    if (has_file) hki_sigterm_watch(&c->got_sigterm);
+    if (has_file) c->monitored_ns = hki_now_ns();
+    c->watches_sigterm = hki_sigterm_is_watched();
+    unlock_engine(e);
+    return has_file;
+}
+
+HK_API void hk_tool_monitor_stop(void)
+{
+    hki_engine *e = lock_engine();
+    bool is_needed = true;
+    if (e) {
+        hki_flight_record *record = e->recorder.record;
+        wait_chain chain = {0};
+        add_waits(&chain, record->comms, HK_FLIGHT_COMMS);
+        is_needed = chain.n || is_ending(&record->header);
+        record->context.monitored_ns = 0;
+        unlock_engine(e);
+    } else if (saved.n) {
+        hk_flight_header h = {0};
+        hki_file_read(own_path, &h, sizeof h, &(hki_file_facts){0});
+        is_needed = is_ending(&h);
+    }
+    if (!is_needed) save_copies((wait_chain){0});
+    hki_free(own_path);
+    own_path = NULL;
+}
+
+HK_API int hk_tool_monitor(void)
+{
+    hki_engine *e = lock_engine();
+    if (!e) return 0;
+    const hki_recorder *r = &e->recorder;
+    const hk_flight_header *h = &r->record->header;
+    r->record->context.monitored_ns = hki_now_ns();
+    r->record->context.watches_sigterm = hki_sigterm_is_watched();
+    if (!own_path) own_path = hki_alloc(PATH_MAX);
+    const bool is_active = own_path && r->file && !is_ending(h);
+    const int thread = r->user_thread_id ? r->user_thread_id : h->pid;
+    const bool is_idle = h->now.calls == last_calls;
+    last_calls = h->now.calls;
+    wait_chain chain = {0};
+    add_waits(&chain, r->record->comms, HK_FLIGHT_COMMS);
+    if (is_active) snprintf(own_path, PATH_MAX, "%s", r->file->path);
+    unlock_engine(e);
+    if (is_active) save_copies(chain);
+    return is_active && is_idle ? thread : 0;
+}
+
+HK_API void hk_tool_monitor_stack(int thread, const char *activity, const char *line,
+                                  const char *stack)
+{
+    if (!*activity) activity = hki_thread_activity(thread);
+    hki_engine *e = lock_engine();
+    if (!e) return;
+    hk_flight_context *c = &e->recorder.record->context;
+    c->stack_calls = last_calls;
+    PUT_TEXT(c->activity, activity);
+    PUT_TEXT(c->line, line);
+    PUT_TEXT(c->stack, stack);
+    unlock_engine(e);
+}

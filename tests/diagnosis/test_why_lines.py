@@ -1,0 +1,143 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`hocket why` gives the lines and stacks of Python ranks, also after the job has ended."""
+
+import functools
+import json
+import signal
+import socket
+import sys
+from pathlib import Path
+
+import pytest
+import testbed
+from flight_jobs import HOCKET
+from job import Job, bootstrap_on, emulated, local, run, wait_until
+
+PROGRAM = """import array, ctypes, os, signal, sys, threading, time, hocket
+comm, x = hocket.init(), array.array("f", [1])
+def fault(secret):
+    {fault}
+for step in range(20):
+    if (comm.rank, step) == (1, 10):
+        fault("hunter" + str(2))
+    comm.all_reduce(x, out=x)
+comm.destroy()
+"""
+FAULT, CALL = "job.py:4 in fault", "job.py:8 in <module>"
+
+
+PYTHON = ["env", f"PYTHONPATH={Path(__file__).parents[2] / 'python'}", sys.executable]
+
+
+@functools.cache
+def two_hosts():
+    try:
+        testbed.create(2)
+    except SystemExit:
+        pytest.skip("emulated hosts need root and iproute2")
+    return [emulated(rank % 2) for rank in range(3)]
+
+
+def start(job, fault, hosts=1):
+    (script := job.folder / "job.py").write_text(PROGRAM.format(fault=fault))
+    job.placement = two_hosts() if hosts > 1 else [local] * 3
+    job.variables |= bootstrap_on(0) if hosts > 1 else {}
+
+    def variables(rank):
+        return {"HOCKET_FLIGHT_RECORDER": job.folder / f"host{rank % hosts}"}
+
+    return job.start_ranks([*PYTHON, script], job.placement, variables)
+
+
+def ask(job, *command):
+    return run(
+        [HOCKET, *command],
+        {"HOCKET_FLIGHT_RECORDER": job.folder / "host0"},
+        getattr(job, "placement", [local])[0],
+    ).stdout
+
+
+def await_text(job, text):
+    return wait_until(lambda: ask(job, "why"), lambda answer: text in answer, interval_s=0.1)
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize(
+    ("fault", "advice"),
+    [
+        ("time.sleep(99)", f"It is sleeping at {FAULT}."),
+        ("while True: pass", f"It is computing at {FAULT}."),
+        ("os.mkfifo(p := __file__ + '_'); os.read(os.open(p, 2), 1)", f"a file at {FAULT}."),
+        ("threading.Event().wait()", f"It is waiting for a lock or thread at {FAULT}."),
+        ("ctypes.PyDLL(None).sleep(99)", "Native code holds its GIL"),
+    ],
+)
+def test_activity_of_the_late_rank(fault, advice):
+    with Job({"HOCKET_STALL": "1s"}) as job:
+        waiter, *_ = start(job, fault)
+        assert f"ranks 0, 2: called at {CALL}" in await_text(job, advice)
+        assert CALL in ask(job, "top", "--once")
+        wait_until(lambda: f"steps done, at {CALL}" in waiter.output)
+        assert [b"hunter2" in f.read_bytes() for f in job.folder.glob("*/*flight")] == [False] * 3
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("hosts", [1, 2])
+@pytest.mark.parametrize("ending", ["SIGINT", "SIGTERM", "SIGKILL"])
+def test_one_host_answers_after_the_end(ending, hosts):
+    with Job({"HOCKET_STALL": "1500ms"}) as job:
+        ranks = start(job, "time.sleep(99)", hosts)
+        await_text(job, "It is sleeping")
+        wait_until(lambda: "has waited" in ranks[0].output)
+        wait_until(
+            lambda: any(b"sleeping" in f.read_bytes() for f in job.folder.glob("*0/*flight"))
+        )
+        for rank in 0, 2, 1:
+            ranks[rank].signal(signal.Signals[ending])
+        assert job.wait() == [-signal.Signals[ending]] * 3
+        (answer,) = json.loads(ask(job, "why", "--json"))["jobs"]
+        assert (answer["cause"], answer["culprits"]) == ("late", [1]), answer
+        assert [rank["line"] for rank in answer["ranks"]] == [CALL, FAULT, CALL]
+        assert "`hocket why`" in ask(job, "top", "--once")
+
+
+def test_a_crash_that_no_rank_has_noticed():
+    with Job() as job:
+        (script := job.folder / "job.py").write_text(
+            "import hocket, time; c = hocket.init(); c.barrier(); print(flush=True); time.sleep(99)"
+        )
+        job.variables["HOCKET_FLIGHT_RECORDER"] = job.folder / "host0"
+        ranks = job.start_ranks([*PYTHON, script], [local] * 3)
+        wait_until(lambda: all(rank.output for rank in ranks))
+        ranks[1].signal(signal.SIGKILL)
+        job.kill(grace_s=30)
+        assert f"Rank 1 (host {socket.gethostname()}, pid {ranks[1].pid}) died" in ask(job, "why")
+
+
+@pytest.mark.full
+def test_a_wait_that_ends_leaves_no_copy():
+    with Job() as job:
+        start(job, "while not os.path.exists(__file__ + '_'): time.sleep(0.01)", hosts=2)
+        wait_until(lambda: list(job.folder.glob("host0/*copy*")))
+        (job.folder / "job.py_").touch()
+        assert job.wait() == [0] * 3 and not list(job.folder.glob("host?/*"))
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("hosts", [1, 2])
+def test_a_mismatch_gives_both_lines(hosts):
+    with Job() as job:
+        first, *_ = start(
+            job, "import atexit; atexit.register(time.sleep, 99); comm.barrier()", hosts
+        )
+        first.wait()
+        assert f"Rank 0 made its call at {CALL}" in first.output
+        assert f"Rank 1 made its call at {FAULT}" in first.output
+
+
+def test_an_extra_call_that_matches_for_a_while():
+    with Job() as job:
+        start(job, "comm.all_reduce(x, out=x)")
+        job.wait()
+        answer = ask(job, "why")
+        assert answer.startswith("Rank 1 ") and f"all_reduce #11 at {FAULT}" in answer, answer

@@ -1,0 +1,81 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Words a recorded call with the user's names: function, shape, group, and the job's ranks. */
+#include "why/activity.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#define MONITORED_TAGS (INT32_MIN + (2 << 20)) /* see hocket/torch/_messages.py */
+
+static const char *tag_name(const flight_job *job, int32_t tag)
+{
+    for (const flight_rank *r = job->ranks; tag && r < job->ranks + job->n; r++)
+        for (size_t i = 0; r->record && i < HK_FLIGHT_TAG_NAMES; i++) {
+            const hk_flight_tag_name *entry = &r->record->header.tag_names[i];
+            if (entry->tag == tag && *entry->name) return entry->name;
+        }
+    return NULL;
+}
+
+/* Returns the site of any rank that has made this call. */
+static const hk_flight_site *any_site(const flight_job *job, uint32_t comm,
+                                      const hk_flight_signature *call, uint64_t seq)
+{
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
+        for (uint32_t i = r->record && r->record->context.nsites ? r->record->ncalls : 0;
+             i-- > 0;) {
+            const hk_flight_call *its = &r->record->calls[i];
+            if (its->comm == comm && (!seq || its->seq == seq) &&
+                flight_same_call(&its->signature, call))
+                return hk_tool_flight_site(r->record, its);
+        }
+    return NULL;
+}
+
+static const char *group_name(const flight_job *job, uint32_t comm)
+{
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
+        for (size_t i = 0; r->record && i < HK_FLIGHT_SITES; i++) {
+            const hk_flight_site *site = &r->record->context.sites[i];
+            if (site->comm == comm && *site->group) return site->group;
+        }
+    return NULL;
+}
+
+/* Replaces the root or peer by its rank in the job. Returns false if that is not known. */
+static bool use_job_rank(const flight_job *job, uint32_t comm, hk_flight_signature *call)
+{
+    if (call->peer < 0 || (flight_op(call).collective && !flight_op(call).rooted)) return true;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
+        const hk_flight_comm *its = flight_rank_comm(r, comm);
+        if (!its || its->status.rank != (uint32_t)call->peer) continue;
+        call->peer = (int32_t)r->rank;
+        return true;
+    }
+    return false;
+}
+
+const char *flight_call_text(const flight_job *job, uint32_t comm, const hk_flight_signature *call,
+                             uint64_t seq, char out[HK_TOOL_TEXT])
+{
+    const bool is_group = comm != (uint32_t)(job->header->job >> 32);
+    const char *group = is_group ? group_name(job, comm) : NULL, *name = tag_name(job, call->tag);
+    hk_flight_signature shown = *call;
+    const bool has_job_ranks = group && use_job_rank(job, comm, &shown);
+    hk_tool_flight_site_text(&shown, seq, any_site(job, comm, call, seq), out);
+    if (call->tag < MONITORED_TAGS) name = "monitored_barrier";
+    if (name) snprintf(out, HK_TOOL_TEXT, "%s", name);
+    const size_t n = strlen(out);
+    if (group)
+        snprintf(out + n, HK_TOOL_TEXT - n, " %s group %s", has_job_ranks ? "in" : "of", group);
+    else if (is_group)
+        snprintf(out + n, HK_TOOL_TEXT - n, " on communicator %08x", comm);
+    return out;
+}
+
+bool flight_is_internal(const flight_rank *r, const hk_flight_call *call)
+{
+    const hk_flight_site *site = hk_tool_flight_site(r->record, call);
+    return call->status == HK_OK && (HK_FLIGHT_IS_HANDSHAKE(call->signature.tag) ||
+                                     (site && strstr(site->function, "_group")));
+}

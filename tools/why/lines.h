@@ -1,0 +1,22 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Finds and shows where the ranks are in the user's program. */
+#ifndef HOCKET_FLIGHT_LINES_H
+#define HOCKET_FLIGHT_LINES_H
+
+#include "why/cause.h"
+
+#include <stdio.h>
+
+typedef struct rank_place {
+    const char *line;     /* "train.py:31 in main"; may be empty, as the other texts */
+    const char *activity; /* "sleeping", if it is in no call */
+    const char *stack;
+    bool is_call; /* `line` is where it has made its blocked or failed call */
+    bool is_past; /* `line` is only where it has made its last call */
+} rank_place;
+
+rank_place lines_place(const flight_job *, const flight_rank *);
+/* Prints each place with its ranks, and the stacks of the first culprits. */
+void lines_print(const cause *, FILE *to);
+
+#endif
