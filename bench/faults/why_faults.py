@@ -12,6 +12,10 @@ job cannot show that much, these rules apply:
 4. A cut separates two hosts, and all ranks beyond it are victims. With the records of both hosts,
    either side is beyond it.
 5. An answer before the last one may also name no rank, or call the victim late.
+
+In a PyTorch job, the answer must also give the line of the script at which the victim is late,
+raises or differs. For an omitted call, that is where another rank makes its counterpart, or where
+the victim has gone on. A rank that is killed, stopped or cut off has no faulty line.
 """
 
 from __future__ import annotations
@@ -54,6 +58,8 @@ TARGETS = {
 }
 # More pending calls than a flight record holds.
 QUEUE = [Line("all_reduce", size=1, mode=script.NONBLOCKING)] * 1100 + [Line("wait")]
+# How long a launcher lets the other ranks run after the first has failed.
+GRACE_S = {"mp.spawn": 0.0, "torchrun": 0.1, "hocket run": 1.0}
 BY_DRIVER = ("killed_running", "stopped_running", *VARIANTS["unreachable"])
 
 
@@ -64,18 +70,24 @@ class Fault:
     variant: str
     program: str  # c, torch or ddp
     hosts: list[int]  # by rank
-    # live: the job still runs. SIGKILL, SIGTERM: it was killed as a whole. failure: a rank ended,
+    # live: the job still runs. SIG...: all ranks got that signal. failure: a rank ended,
     # by an error or a timeout, and `grace_s` later the launcher ended the others.
     ending: str
-    grace_s: float
+    launcher: str  # whose timing the driver imitates
+    backend: str
     victim: int = 0
     asked_on: int = 0
     local_only: bool = False  # `why` does not get the other host's folder
     scripts: list[list[Line]] = field(default_factory=list)
     line: int = 0  # the fault has begun when the victim reaches this line
     detail: str = ""
+    call: Line = Line("")  # the victim's, before the fault
     victims: set[int] = field(default_factory=set)  # at least one must be named
     accepted: dict[str, set[int]] = field(default_factory=dict)  # cause: possible culprits
+
+    @property
+    def grace_s(self) -> float:
+        return GRACE_S[self.launcher]
 
     @property
     def two_hosts(self) -> bool:
@@ -92,7 +104,8 @@ class Fault:
         where = f"hosts {self.hosts}, asked on {self.asked_on}" if self.two_hosts else "one host"
         return (
             f"{self.cause} ({self.variant}) of rank {self.victim} of {len(self.hosts)}, "
-            f"{self.program}, {where}{' alone' * self.local_only}, {self.ending}, {self.detail}"
+            f"{self.program}, {where}{' alone' * self.local_only}, {self.ending}, {self.detail}, "
+            f"{self.launcher}, {self.backend}"
         )
 
 
@@ -198,6 +211,7 @@ def _write_scripts(rng: Random, fault: Fault) -> bool:
     listens = fault.cause != "missing_call" and rng.random() < 0.15
     fault.victims = set() if fault.cause == "none" else {victim}
     fault.accepted, fault.scripts = {fault.cause: set(fault.victims)}, []
+    fault.call = loop.step[victim][at]
     fault.detail = f"step {steps}, at {loop.step[victim][at].name}"
     for rank, step in enumerate(loop.step):
         # A receive that stays posted for the whole job, as for a request to stop.
@@ -234,6 +248,8 @@ def _choose_observer(rng: Random, fault: Fault) -> None:
     if fault.two_hosts and fault.ending == "failure" and fault.cause in ("died", "unreachable"):
         # The ranks of any host get an error that names the victim, if they live long enough.
         fault.local_only = fault.grace_s >= 1 and rng.random() < 0.5
+    if fault.two_hosts and fault.cause == "late" and fault.program != "c":
+        fault.local_only = rng.random() < 0.5
     if fault.cause == "unreachable":  # rule 4
         fault.asked_on = 1 - victim_host
         one_side = fault.ending == "live" or fault.local_only
@@ -250,18 +266,21 @@ def draw(seed: int, number: int) -> Fault:
     if cause == "unreachable" or rng.random() < 0.45:
         split = rng.randint(1, ranks - 1)
         hosts = rng.choice([[0] * split + [1] * (ranks - split), [r % 2 for r in range(ranks)]])
-    ending = rng.choice(["live", "live", "live", "failure", "failure", "SIGKILL", "SIGTERM"])
+    ending = rng.choice(["live", "failure"] * 2 + ["SIGINT", "SIGTERM", "SIGKILL", "SIGSEGV"])
     if cause in ("died", "different_call") and rng.random() < 0.5:
         ending = "failure"  # few programs outlive these errors
     fault = Fault(
         name=f"seed{seed}-fault{number}",
         cause=cause,
         variant=rng.choice(VARIANTS[cause]),
-        program=rng.choice(["c", "c", "c", "torch", "torch", "ddp"]),
+        program=rng.choice(["c", "c", "torch", "torch", "torch", "ddp"]),
         hosts=hosts,
         ending="SIGTERM" if (cause, ending) == ("none", "failure") else ending,
-        grace_s=rng.choice([0.1, 1.0]),  # torchrun looks at its workers every 0.1 s
+        launcher=rng.choice(list(GRACE_S)),
+        backend=rng.choice(["hocket", "gloo"]),
     )
+    if fault.program == "c":
+        fault.backend, fault.launcher = "hocket", fault.launcher.replace("mp.spawn", "torchrun")
     if fault.variant in ("before_init", "in_teardown") and ending == "failure":
         fault.ending = "SIGTERM"  # the script's timeout covers neither start-up nor teardown
     if fault.variant == "before_init":

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import functools
 import math
 import os
@@ -20,6 +21,18 @@ from why_faults import Fault
 
 ASK_INTERVAL_S = 0.3
 GRACE_S = 0.5  # between a launcher's SIGTERM and its SIGKILL
+NOBODY, PR_SET_DUMPABLE = 65534, 4
+AS_NOBODY = ["setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
+
+
+def drop_root(home: Path) -> None:
+    """Root only sets the hosts up."""
+    if not os.getuid():
+        os.environ["HOME"] = str(home)
+        os.setgroups([])
+        os.setgid(NOBODY)
+        os.setuid(NOBODY)
+        ctypes.CDLL(None).prctl(PR_SET_DUMPABLE, 1, 0, 0, 0)  # as after an exec
 
 
 class NotInjected(Exception):
@@ -50,6 +63,10 @@ class Job(job.Job):
             script = [line.argument() for line in lines]
             (self.folder / f"script{rank}").write_text("\n".join(script) + "\n")
             (position := self.folder / f"position{rank}").write_bytes(struct.pack("i", -1))
+            for path in (
+                () if os.getuid() else (self.folder.parent, self.folder, position, *self.records)
+            ):
+                os.chown(path, NOBODY, NOBODY)
             variables = {"RANK": rank, "WORLD_SIZE": len(fault.hosts)}
             self.fork(functools.partial(self._run_rank, rank, position, script), variables)
 
@@ -60,6 +77,8 @@ class Job(job.Job):
             testbed.enter(fault.hosts[rank])
         else:
             os.environ.update(LOCAL_RANK=str(rank), LOCAL_WORLD_SIZE=str(len(fault.hosts)))
+        drop_root(self.folder)
+        signal.signal(signal.SIGINT, signal.default_int_handler)
         if fault.variant == "before_init" and rank == fault.victim:
             others = len(fault.hosts) - 1
             job.wait_until(lambda: len(list(self.records[0].glob("*.hkflight"))) == others)
@@ -70,7 +89,7 @@ class Job(job.Job):
         import why_torch
 
         store = "env://" if fault.two_hosts else f"file://{self.folder}/store"
-        why_torch.main(fault.scripts[rank], position, store)
+        why_torch.main(fault.scripts[rank], position, store, fault.backend)
 
     def positions(self) -> list[int]:
         files = (self.folder / f"position{rank}" for rank in range(len(self.fault.hosts)))
@@ -89,7 +108,7 @@ class Job(job.Job):
             return False
 
         try:
-            job.wait_until(check, what=what, interval_s=0.02)
+            job.wait_until(check, what=what, interval_s=0.005)
         except TimeoutError as error:
             raise NotInjected(str(error)) from None
 
@@ -131,6 +150,11 @@ class Job(job.Job):
                 victim = self.processes[fault.victim]
                 self._expect("the victim to end", lambda: victim.code is not None)
             self._await_hang()
+        if fault.ending in ("SIGINT", "SIGSEGV"):
+            for process in self.running():
+                process.signal(signal.Signals[fault.ending])
+            with contextlib.suppress(TimeoutError):
+                self.wait(4 * GRACE_S)
         if fault.ending.startswith("SIG"):
             self.kill(GRACE_S if fault.ending == "SIGTERM" else 0)
 
@@ -142,7 +166,9 @@ class Job(job.Job):
         variables = {"HOCKET_FLIGHT_RECORDER": self.records[fault.asked_on]}
         host = job.emulated(fault.asked_on) if fault.two_hosts else job.local
         try:
-            done = job.run(command, variables, host, split_errors=True)
+            done = job.run(
+                [*AS_NOBODY * (not os.getuid()), *command], variables, host, split_errors=True
+            )
         except TimeoutError:
             return f"no answer within {job.TIMEOUT_S:g} s"
         return done.stderr if done.returncode else done.stdout

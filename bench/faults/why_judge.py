@@ -25,6 +25,7 @@ class Verdict(NamedTuple):
     complaint: str  # empty if that is right
     names_innocent: bool = False
     answers: int = 1
+    has_line: bool | None = None  # None: the fault has none
 
 
 def read_sentence(sentence: str) -> tuple[str, set[int]]:
@@ -46,6 +47,26 @@ def _complaint(fault: Fault, cause: str, culprits: set[int]) -> str:
     return ""
 
 
+def has_line(fault: Fault, text: str, json_text: str) -> bool | None:
+    is_judged = fault.cause in ("late", "different_call", "missing_call", "wait_cycle")
+    if fault.program == "c" or fault.variant == "before_init":
+        return None
+    script = fault.scripts[fault.victim]
+    faulty = fault.line + (fault.line < len(script) and script[fault.line].name == "defer")
+    if not is_judged:
+        return f"(line{faulty}.py:" in text if fault.variant in ("exception", "exit") else None
+    for rank in json.loads(json_text)["jobs"][0]["ranks"] if json_text.startswith("{") else []:
+        if not (found := re.match(r"line(\d+)", rank["line"] or "")) or rank["line"] not in text:
+            continue
+        if (rank["rank"], int(found[1])) == (fault.victim, faulty):
+            return True
+        its, omitted = fault.scripts[rank["rank"]][int(found[1])], fault.call
+        counterpart = {"send": "recv", "recv": "send"}.get(omitted.name, omitted.name)
+        if fault.cause == "missing_call" and (its.name, its.comm) == (counterpart, omitted.comm):
+            return True
+    return False
+
+
 def _judge_last(fault: Fault, text: str, json_text: str) -> Verdict:
     """Requires a right answer in both the JSON and the first line of the text."""
     try:
@@ -64,6 +85,7 @@ def _judge_last(fault: Fault, text: str, json_text: str) -> Verdict:
 def judge(fault: Fault, text: str, json_text: str, earlier: list[str]) -> Verdict:
     """Judges the last answer, and by rule 5 those that were given while the job hung."""
     verdict = _judge_last(fault, text, json_text)._replace(answers=len(earlier) + 1)
+    verdict = verdict._replace(has_line=has_line(fault, text, json_text))
     implicated = set().union(*fault.accepted.values())
     for answer in [*earlier, json_text]:
         for found in json.loads(answer)["jobs"] if answer.startswith("{") else []:

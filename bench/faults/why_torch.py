@@ -12,6 +12,7 @@ import time
 import traceback
 from datetime import timedelta
 from pathlib import Path
+from types import FunctionType
 from typing import Any, NoReturn
 
 import torch
@@ -20,7 +21,7 @@ import torch.distributed as dist
 import why_script as script
 from why_script import Line
 
-from hocket.torch import _build
+from hocket.torch import _build, replace
 
 DTYPES = [torch.float32, torch.int32, torch.float64, torch.int64]
 REDUCTIONS = [dist.ReduceOp.SUM, dist.ReduceOp.MAX, dist.ReduceOp.MIN]
@@ -67,13 +68,18 @@ def start(line: Line, group: Any) -> Any:
     raise ValueError(f"unknown instruction {line.name}")
 
 
+def at_line(function: Any, number: int) -> Any:
+    """Returns a copy whose file name tells the judge the line of the script."""
+    return FunctionType(function.__code__.replace(co_filename=f"line{number}.py"), globals())
+
+
 class Rank:
     def __init__(self, lines: list[Line], position: Path) -> None:
         self.lines, self.position = lines, os.open(position, os.O_WRONLY)
         self.groups = {script.WORLD: dist.group.WORLD}
         self.works: dict[int, list[Any]] = {script.NONBLOCKING: [], script.BACKGROUND: []}
         self.lingers = False
-        self.deferred: list[Line] = []
+        self.deferred: list[int] = []
         if any(line.name == "ddp" for line in lines):
             layers = torch.nn.Sequential(*(torch.nn.Linear(WIDTH, WIDTH) for _ in range(4)))
             layers[1].weight.register_hook(lambda _: self.run_deferred())
@@ -81,13 +87,14 @@ class Rank:
 
     def run_deferred(self) -> None:
         while self.deferred:
-            self.execute(self.deferred.pop())
+            at_line(Rank.execute, self.deferred[-1])(self, self.deferred.pop())
 
     def wait(self, mode: int) -> None:
         while self.works[mode]:
             self.works[mode].pop(0).wait()
 
-    def execute(self, line: Line) -> None:
+    def execute(self, number: int) -> None:
+        line = self.lines[number]
         if line.name in SIGNALS:
             signal.raise_signal(SIGNALS[line.name])
         elif line.name == "exception":
@@ -116,7 +123,7 @@ class Rank:
         elif line.name == "ddp":
             self.model(torch.ones(2, WIDTH)).sum().backward()
         else:
-            work = start(line, self.groups[line.comm])
+            work = at_line(start, number)(line, self.groups[line.comm])
             if line.mode != script.BLOCKING:
                 self.works[line.mode].append(work)
 
@@ -127,10 +134,10 @@ class Rank:
                 if self.lines[i].name == "repeat":
                     i -= self.lines[i].size
                 if self.lines[i].name == "defer":
-                    self.deferred.append(self.lines[i + 1])
+                    self.deferred.append(i + 1)
                     i += 2
                 os.pwrite(self.position, struct.pack("i", i), 0)
-                self.execute(self.lines[i])
+                at_line(Rank.execute, i)(self, i)
                 i += 1
             self.wait(script.BACKGROUND)
         except RuntimeError:
@@ -140,17 +147,19 @@ class Rank:
             signal.pause()
 
 
-def main(lines: list[Line], position: Path, store: str) -> NoReturn:
+def main(lines: list[Line], position: Path, store: str, backend: str) -> NoReturn:
     """Ends as the interpreter would end a program, but without unwinding the parent's frames."""
     code = 0
     try:
         rank, size = int(os.environ["RANK"]), int(os.environ["WORLD_SIZE"])
-        dist.init_process_group("hocket", store, rank=rank, world_size=size)
+        if backend == "gloo":
+            replace("gloo")
+        dist.init_process_group(backend, store, rank=rank, world_size=size)
         Rank(lines, position).run()
         dist.destroy_process_group()
     except SystemExit:
         code = 1
-    except Exception as error:
+    except BaseException as error:
         sys.excepthook(type(error), error, error.__traceback__)
         code = 1
     ctypes.pythonapi.Py_Exit(code)
