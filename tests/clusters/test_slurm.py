@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import re
+import sys
 import time
 from pathlib import Path
 
@@ -202,3 +203,22 @@ def test_requeue(slurm: Slurm) -> None:
 @each_plugin
 def test_training_matches_and_a_killed_rank_is_named(slurm: Slurm, plugin: str) -> None:
     common.check_training_and_kill(srun(slurm, plugin, *common.TRAIN_AND_KILL))
+
+
+HANG = """import time, hocket
+comm = hocket.init()
+comm.barrier()
+time.sleep(999 * (comm.rank == 3))
+comm.barrier()
+"""
+
+
+@pytest.mark.full
+def test_why_on_another_node_after_scancel(slurm: Slurm) -> None:
+    (slurm.nodes.folder / "hang.py").write_text(HANG)
+    job = slurm.submit(*SHAPE, "--wrap", f"HOCKET_STALL=3s srun {sys.executable} hang.py")
+    slurm.wait_until(lambda: "has waited" in slurm.output(job), "the hang")
+    slurm.check("scancel", job)
+    slurm.wait(job)
+    answer = slurm.check(Path(sys.executable).with_name("hocket"), "why")
+    assert re.match(r"Rank 3 \(host host1.* was late.*\n.*sleeping at hang.py:4", answer), answer
