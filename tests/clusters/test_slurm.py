@@ -214,11 +214,11 @@ comm.barrier()
 
 
 @pytest.mark.full
-def test_why_on_another_node_after_scancel(slurm: Slurm) -> None:
+def test_why_on_another_node_after_scancel(slurm: Slurm, build: Path) -> None:
     (slurm.nodes.folder / "hang.py").write_text(HANG)
     job = slurm.submit(*SHAPE, "--wrap", f"HOCKET_STALL=3s srun {sys.executable} hang.py")
     slurm.wait_until(lambda: "has waited" in slurm.output(job), "the hang")
     slurm.check("scancel", job)
     slurm.wait(job)
-    answer = slurm.check(Path(sys.executable).with_name("hocket"), "why")
+    answer = slurm.check(build / "bin/hocket", "why")
     assert re.match(r"Rank 3 \(host host1.* was late.*\n.*sleeping at hang.py:4", answer), answer
