@@ -279,7 +279,7 @@ static void json_rank(const flight_job *job, const flight_rank *r, uint64_t link
         const hk_flight_site *site = hk_tool_flight_site(r->record, call);
         fprintf(to, "%s{\"communicator\": \"%08x\"", i > first ? ", " : "", call->comm);
         json_text(to, "call", text);
-        json_text(to, "line", site ? site->line : NULL);
+        if (site) json_text(to, "line", site->line);
         json_text(to, "status", status_text(call));
         fputc('}', to);
     }
