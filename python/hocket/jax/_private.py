@@ -19,7 +19,9 @@ LOWEST = "0.10.2"
 VERSIONS = f"jax {jax.__version__} with jaxlib {jaxlib.__version__}"
 _NAMES = {
     "jax._src.xla_bridge": "backends_are_initialized _backend_factories",
-    "jax._src.distributed": "global_state.client global_state.process_id",
+    "jax._src.distributed": (
+        "global_state.client global_state.process_id global_state.num_processes"
+    ),
     "jax._src.lib": "_xla.register_xla_transform",
     "jax._src.cache_key": "get",
     "jax._src.config": "config_ext.Config",
