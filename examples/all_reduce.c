@@ -27,6 +27,7 @@ int main(void)
     for (int i = 0; i < 1000; i++)
         wrong += x[i] != (float)(ranks * (ranks + 1) / 2);
     printf("rank %d of %d: sum %g, %d wrong\n", rank, ranks, x[0], wrong);
+    fflush(stdout); /* once a rank has exited with an error, the launcher ends the others */
     hk_comm_destroy(comm);
     return wrong > 0;
 }

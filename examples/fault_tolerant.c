@@ -151,6 +151,7 @@ int main(int argc, char **argv)
         comm = next;
     }
     const int wrong = check(&m, comm);
+    fflush(stdout); /* once a rank has exited with an error, the launcher ends the others */
     hk_comm_destroy(comm);
     return wrong;
 }

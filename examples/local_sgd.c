@@ -90,6 +90,7 @@ int main(int argc, char **argv)
         printf("local_sgd: %d ranks met %d times in %d steps, %d weights differ between ranks, "
                "at most %.0e from the truth\n",
                ranks, meetings, STEPS, differ, away);
+    fflush(stdout); /* once a rank has exited with an error, the launcher ends the others */
     hk_comm_destroy(comm);
     return differ || !(away < 1e-4);
 }

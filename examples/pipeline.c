@@ -244,6 +244,7 @@ int main(void)
                "bubble (S-1)/(M+S-1) = %.1f %%, a rank waited up to %.1f %% of the time\n",
                STAGES, nreplicas, MICRO, worst[0], 100.0 * (STAGES - 1) / (MICRO + STAGES - 1),
                100 * worst[1]);
+    fflush(stdout); /* once a rank has exited with an error, the launcher ends the others */
     free(whole[0]);
     free(whole[1]);
     free(w);

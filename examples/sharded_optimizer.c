@@ -102,6 +102,7 @@ int main(void)
                "parameters differ, "
                "%.3f from the optimum\n",
                ranks, 2 * shard, 2 * PARAMS, wrong[0], PARAMS, wrong[1]);
+    fflush(stdout); /* once a rank has exited with an error, the launcher ends the others */
     free_adam(&part);
     free_adam(&full);
     free(param);

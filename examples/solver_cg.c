@@ -163,6 +163,7 @@ int main(void)
                "%.1e of one rank's, "
                "x within %.1e\n",
                ranks, N, N, steps, alone_steps, both[0], both[1]);
+    fflush(stdout); /* once a rank has exited with an error, the launcher ends the others */
     free_strip(&mine);
     free_strip(&alone);
     hk_comm_destroy(comm);

@@ -85,6 +85,7 @@ int main(void)
                "whole layer: %g, "
                "gradients: %g\n",
                ranks, to - from, OUT, wrong[0], wrong[1]);
+    fflush(stdout); /* once a rank has exited with an error, the launcher ends the others */
     free(counts);
     hk_comm_destroy(comm);
     return wrong[0] + wrong[1] != 0;
