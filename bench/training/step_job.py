@@ -9,6 +9,7 @@ A variant is DDP on hocket with PyTorch's defaults, changed by words joined with
 rmsprop, and the names of `hocket doctor`'s checks, with "=MB" if the remedy gives a bucket size.
 `limit` communicates nothing, and updates only this rank's share of the parameters.
 `collects` runs Python's garbage collector in every fourth step, on each rank in turn.
+`loads` waits 50 ms for each batch in a DataLoader.
 """
 
 from __future__ import annotations
@@ -24,10 +25,21 @@ import torch
 import torch.distributed as dist
 from step_models import MODELS
 from torch import nn
+from torch.distributed.optim import ZeroRedundancyOptimizer
+from torch.utils.data import DataLoader
 
 import hocket.torch
 
 WARM_UP_STEPS = 3
+
+
+class SlowSamples:
+    def __len__(self) -> int:
+        return 10**6
+
+    def __getitem__(self, index: int) -> int:
+        time.sleep(0.05)
+        return index
 
 
 def share_of(model: Any) -> list[nn.Parameter]:
@@ -68,22 +80,22 @@ def build(name: str, variant: str) -> Callable[[int], float]:
     model, blocks, loss = MODELS[name]()
     kind: Any = torch.optim.RMSprop if "rmsprop" in settings else torch.optim.AdamW
     options: dict[str, Any] = {"lr": 5e-5} | ({"fused": True} if "fused-adam" in settings else {})
-    optimizer: Any
     if "limit" in settings:
         optimizer = kind(share_of(model), **options)
-    elif "zero-optimizer" in settings:
-        from torch.distributed.optim import ZeroRedundancyOptimizer
-
-        model = distribute(model, blocks, group, settings)
-        optimizer = ZeroRedundancyOptimizer(model.parameters(), kind, group, **options)
     else:
         model = distribute(model, blocks, group, settings)
         optimizer = kind(model.parameters(), **options)
+        if "zero-optimizer" in settings:
+            optimizer = ZeroRedundancyOptimizer(optimizer.param_groups, kind, group)
+    workers = 2 * ("input" in settings)
+    samples = DataLoader(SlowSamples(), num_workers=workers) if "loads" in settings else ()
+    batches = iter(samples)
     if "gc" in settings:
         gc.collect()
         gc.freeze()
 
     def step(number: int) -> float:
+        next(batches, None)
         value = loss(model, torch.Generator().manual_seed(number * 1000 + dist.get_rank()))
         value.backward()
         optimizer.step()

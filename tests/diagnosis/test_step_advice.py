@@ -114,6 +114,12 @@ CASES = {
     "oversubscribed": ({"counters": {"threads": 2}, "running": 0.5}, {"threads": "THREADS=1 "}),
     "idle cores": ({"counters": {"cpus": 16, "cores": 8}}, {"threads": "THREADS=4 "}),
     "CPU quota": ({"counters": {"cores": 8}}, {}),
+    "loader that waits": ({"phases": {"DataLoader": 90}, "running": 0.1}, {"input": "num_workers"}),
+    "loader that computes": ({"phases": {"DataLoader": 90}}, {}),
+    "slow workers": (
+        {"phases": SLOW_UPDATE | {"DataLoader workers": 200}, "counters": UNFUSED, "running": 0.1},
+        {"input": "double its workers"},
+    ),
     "collections": ({"counters": GC}, {"gc": "gc.freeze()"}),
     "frozen": ({"counters": GC | {"gc frozen": 1}}, {}),
     "pauses in turn": (

@@ -16,8 +16,8 @@
 #define WORTHWHILE_LOSSY 1.20
 #define MICRO_BATCHES 4
 #define SMALLEST_BUCKET_MIB 0.25
-#define BUCKET_SIZES 11     /* each twice the one before */
-#define LATE_STEP_SHARE 0.1 /* by which a straggler is late in three steps of four */
+#define BUCKET_SIZES 11      /* each twice the one before */
+#define LATE_STEP_SHARE 0.1  /* by which a straggler is late in three steps of four */
 #define PAUSE_STEP_SHARE 0.3 /* by which a rank is late after a pause; less is jitter */
 
 /* The gradient reductions of the median sampled step. */
@@ -216,6 +216,18 @@ static uint32_t find_stragglers(trace_checker *c, uint32_t *worst, double *worst
     return count;
 }
 
+/* Entry times overstate a delay if ranks run ahead, as the roots of broadcasts do. Traced steps
+ * show how long anyone has really waited. */
+static double bounded_delay_ns(const trace_checker *c, double delay_ns)
+{
+    const trace_training *t = &c->analysis->training;
+    if (!t->steps || c->network.hosts > 1) return delay_ns; /* links can hide part of a wait */
+    double share = 0;
+    for (size_t k = 0; k < c->analysis->nranks; k++)
+        share += c->analysis->ranks[k].training.part_ns[PART_WAIT] / t->step_ns;
+    return fmin(delay_ns, share * c->steps.step_ns);
+}
+
 static void check_straggler(trace_checker *c, const char *name)
 {
     for (size_t i = 0; i < c->job->nclocks; i++)
@@ -224,6 +236,7 @@ static void check_straggler(trace_checker *c, const char *name)
     uint32_t worst, at_times = 0;
     double late_ns;
     const uint32_t count = find_stragglers(c, &worst, &late_ns, &at_times);
+    late_ns = bounded_delay_ns(c, late_ns);
     const double waiting = trace_percent(c->analysis->total.wait_ns, c->analysis->total.time_ns);
     if (!count && at_times > 1) {
         checklist_item *turns = checklist_add(
@@ -281,7 +294,8 @@ static double check_pauses(trace_checker *c)
     }
     free(pauses);
     free(delay_ns);
-    const double share = fmin(0.99, sum_ns / (double)c->steps.nsample / c->steps.step_ns);
+    const double share = fmin(0.99, bounded_delay_ns(c, sum_ns / (double)c->steps.nsample) /
+                                        c->steps.step_ns);
     if (pausing < 2 || 1 / (1 - share) < WORTHWHILE_LOSSY) return 1;
     checklist_item *item = checklist_add(
         c->list, "pauses", CHECKLIST_PROBLEM,

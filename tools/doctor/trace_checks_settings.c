@@ -15,14 +15,15 @@
 #define PARALLEL_COMPUTE_NS 30e6 /* shorter passes have too little work for more threads */
 #define BUCKET_NS 200e3          /* of thread switches, at most */
 #define BROADCAST_NS 60e3        /* ZeroRedundancyOptimizer's cost for each parameter */
+#define INPUT_SHARE 0.2          /* of a step, from which the DataLoader counts as the bottleneck */
 #define DDP_MODEL_COPIES 6       /* parameters, gradients, buckets, Adam's state, and a margin */
 
-enum { THREADS, FUSED, ALLOCATOR, GC, RESHARDING, SHARDING, BUCKETS, ZERO, REMEDIES };
+enum { THREADS, FUSED, ALLOCATOR, GC, RESHARDING, SHARDING, BUCKETS, ZERO, INPUT, REMEDIES };
 #define HAS(set, remedy) ((set) >> (remedy)&1U)
 
-static const char *const names[REMEDIES] = {"threads",    "fused-adam",    "allocator",
-                                            "gc",         "resharding",    "sharding",
-                                            "ddp-copies", "zero-optimizer"};
+static const char *const names[REMEDIES] = {"threads",    "fused-adam",     "allocator",
+                                            "gc",         "resharding",     "sharding",
+                                            "ddp-copies", "zero-optimizer", "input"};
 
 typedef struct step_model {
     const trace_training *t; /* the mean of the ranks */
@@ -33,6 +34,8 @@ typedef struct step_model {
     double transfer_ns; /* per step, hidden or not */
     bool is_ddp, is_fsdp, is_one_host;
 } step_model;
+
+static bool is_input(int phase) { return phase >= PHASE_INPUT && phase <= PHASE_WORKERS; }
 
 static double busy_ns(const step_phase *p) { return p->own_ns + p->transfer_ns; }
 
@@ -52,10 +55,23 @@ static double best_threads(const step_model *m)
     return fmax(1, floor(m->cores / m->sharing_ranks));
 }
 
+static bool has_spare_core(const step_model *m)
+{
+    return (m->threads + 1) * m->sharing_ranks <= m->cores;
+}
+
+/* Without a spare core, workers can only hide the time in which loading uses no CPU. */
+static double hideable_input_ns(const step_model *m)
+{
+    const step_phase *loader = &m->t->phases[PHASE_LOADER], *workers = &m->t->phases[PHASE_WORKERS];
+    return loader->own_ns - (has_spare_core(m) ? 0 : loader->cpu_ns) + workers->own_ns -
+           workers->cpu_ns;
+}
+
 /* Within a host, a reduction is CPU time, which overlap takes from the backward pass. */
 static bool prefers_one_bucket(const step_model *m)
 {
-    return m->is_one_host && m->ranks > 1 && (m->threads + 1) * m->sharing_ranks > m->cores;
+    return m->is_one_host && m->ranks > 1 && !has_spare_core(m);
 }
 
 static bool fits_in_memory(const step_model *m, double model_copies)
@@ -82,6 +98,7 @@ static unsigned possible_remedies(const step_model *m)
         [BUCKETS] = m->is_ddp && (p[PHASE_FROM_BUCKET].own_ns > 0 ||
                                   (prefers_one_bucket(m) && m->t->buckets > 2.5)),
         [ZERO] = m->is_ddp && m->ranks > 1 && counters[COUNTER_SHARDABLE],
+        [INPUT] = hideable_input_ns(m) >= INPUT_SHARE * m->t->step_ns,
     };
     unsigned set = 0;
     for (int remedy = 0; remedy < REMEDIES; remedy++)
@@ -111,7 +128,7 @@ static void remove_faults(step_phase *p, double share)
 static void change_threads(const step_model *m, step_phase *p)
 {
     for (int k = 0; k < STEP_PHASES; k++) {
-        if (k == PHASE_INPUT || busy_ns(&p[k]) <= 0) continue;
+        if (is_input(k) || busy_ns(&p[k]) <= 0) continue;
         const double running = fmin(1, p[k].cpu_ns / busy_ns(&p[k]));
         if (is_oversubscribed(m)) {
             scale(&p[k], fmax(running, 0.5) * fmax(running, best_threads(m) / m->threads));
@@ -170,7 +187,7 @@ static double predict_ns(const step_model *m, unsigned set)
         p[PHASE_OPTIMIZER].own_ns *= 1 - fmin(share, 1) * (1 - FUSED_SHARE);
     }
     for (int k = 0; HAS(set, ALLOCATOR) && k < STEP_PHASES; k++)
-        if (k != PHASE_INPUT) remove_faults(&p[k], 1); /* input may come from mapped files */
+        if (!is_input(k)) remove_faults(&p[k], 1); /* input may come from mapped files */
     if (HAS(set, RESHARDING)) scale(&p[PHASE_FSDP_BACKWARD], 0);
     if (HAS(set, SHARDING)) replace_fsdp(m, p);
     if (HAS(set, BUCKETS)) change_buckets(m, p);
@@ -182,6 +199,10 @@ static double predict_ns(const step_model *m, unsigned set)
         ns -= (t->phases[PHASE_FSDP_BACKWARD].wait_ns + t->phases[PHASE_FSDP_REDUCE].wait_ns) / 2;
     if (HAS(set, GC))
         ns -= t->full_gc_ns + fmin(t->part_ns[PART_WAIT], (m->ranks - 1) * t->full_gc_ns);
+    if (HAS(set, INPUT)) ns = fmax(ns - hideable_input_ns(m), t->part_ns[PART_INPUT] / 2);
+    /* Workers that cannot keep up set the rate of the steps. */
+    if (t->phases[PHASE_WORKERS].own_ns >= INPUT_SHARE * t->step_ns && !is_oversubscribed(m))
+        ns = fmax(ns, t->step_ns / (1 + HAS(set, INPUT)));
     /* A faster backward pass hides less of the transfer. */
     if (m->is_ddp && !m->is_one_host) ns = fmax(ns, m->transfer_ns + p[PHASE_OPTIMIZER].own_ns);
     return fmax(ns, t->step_ns / 100);
@@ -223,6 +244,7 @@ static checklist_item *add_evidence(const step_model *m, int remedy, checklist *
         double ns;
     } evidence[REMEDIES] = {
         [FUSED] = {optimizer_ns > 0, "the optimizer takes", optimizer_ns},
+        [INPUT] = {t->part_ns[PART_INPUT] > 0, "input takes", t->part_ns[PART_INPUT]},
         [ALLOCATOR] = {true, "page faults take", t->fault_ns},
         [GC] = {true, "Python's garbage collection takes", t->gc_ns},
         [RESHARDING] = {m->is_fsdp, "gathering parameters again for backward takes",
@@ -247,10 +269,13 @@ static void add_remedy(const step_model *m, int remedy, checklist_item *item)
         [GC] = "import gc; gc.collect(); gc.freeze()  # once, just before the training loop",
         [RESHARDING] = "fully_shard(module, reshard_after_forward=False)  "
                        "# in each call; ranks then hold all parameters until backward",
-        [FUSED] = "fused=True  # add it to the arguments of Adam or AdamW",
+        [FUSED] = "fused=True  # add it to the arguments of Adam or AdamW, and remove any foreach",
+        [INPUT] = "num_workers=2, persistent_workers=True  # in the DataLoader, or double its "
+                  "workers; if they compute, they need free cores",
         [ZERO] = "from torch.distributed.optim import ZeroRedundancyOptimizer; optimizer = "
-                 "ZeroRedundancyOptimizer(model.parameters(), OPTIMIZER_CLASS, ITS_OPTIONS)  "
-                 "# all ranks must call consolidate_state_dict() before a checkpoint",
+                 "ZeroRedundancyOptimizer(optimizer.param_groups, type(optimizer))  "
+                 "# right after its creation; all ranks must call consolidate_state_dict() before "
+                 "a checkpoint",
     };
     char one_bucket[96] = ")";
     if (prefers_one_bucket(m))
@@ -270,7 +295,8 @@ static void add_remedy(const step_model *m, int remedy, checklist_item *item)
                          "gradient_as_bucket_view=True%s  # in place of %s",
                          prefers_one_bucket(m) ? "import hocket.torch; " : "", one_bucket,
                          remedy == SHARDING ? "fully_shard; the whole model fits on every rank"
-                                            : "the present wrapper; keep its other arguments");
+                                            : "the present wrapper; keep its other arguments. For "
+                                              "trainers, see docs/guides/cpu-training.md");
 }
 
 static step_model model_of(const trace_job *job, const trace_analysis *a, const trace_network *net)
@@ -305,7 +331,13 @@ static step_model model_of(const trace_job *job, const trace_analysis *a, const 
 double trace_check_settings(const trace_job *job, const trace_analysis *analysis,
                             const trace_network *network, checklist *list)
 {
-    if (analysis->training.steps < TRACE_MIN_STEPS || analysis->missing_files) return 1;
+    if (analysis->training.steps < TRACE_MIN_STEPS || analysis->missing_files) {
+        if (analysis->training.steps || analysis->ranks->ddp_step_bytes)
+            checklist_add(list, "settings", CHECKLIST_SKIPPED,
+                          "PyTorch's settings need a trace of all ranks with 8 steps of an "
+                          "optimizer on the CPU that is not compiled");
+        return 1;
+    }
     const step_model m = model_of(job, analysis, network);
     const unsigned advised = choose_remedies(&m);
     for (int remedy = 0; remedy < REMEDIES; remedy++) {

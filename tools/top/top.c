@@ -136,7 +136,7 @@ static void print_tables(const top_snapshot *s, int rows, int columns, FILE *to)
         if (!rows) table.rows = SIZE_MAX;
         if (i) fputc('\n', to);
         char title[2 * HK_TOOL_TEXT];
-        print_wrapped(view_title(c->job, title), columns, to);
+        output_line(to, "%.*s", columns ? columns : -1, view_title(c->job, title));
         if (c->kind != CAUSE_NONE) print_wrapped(c->sentence, columns, to);
         view_ranks(c, &table, to);
     }

@@ -20,6 +20,8 @@ static const struct {
 } phases[STEP_PHASES] = {
     [PHASE_OTHER] = {"other", PART_OTHER},
     [PHASE_INPUT] = {"input", PART_INPUT},
+    [PHASE_LOADER] = {"DataLoader", PART_INPUT},
+    [PHASE_WORKERS] = {"DataLoader workers", PART_INPUT},
     [PHASE_COMPUTE] = {"forward and backward", PART_COMPUTE},
     [PHASE_OPTIMIZER] = {"optimizer", PART_OPTIMIZER},
     [PHASE_ZERO_GRAD] = {"zero_grad", PART_OPTIMIZER},
@@ -168,9 +170,9 @@ static void add_share(trace_training *mean, const trace_training *t, double shar
 
 void trace_training_divide(const trace_job *job, trace_analysis *a)
 {
-    double training_ranks = 0;
+    double all_steps = 0;
     for (size_t owner = 0; owner < a->nranks; owner++)
-        training_ranks += a->ranks[owner].training.steps > 0;
+        all_steps += (double)a->ranks[owner].training.steps;
     for (uint32_t owner = 0; owner < a->nranks; owner++) {
         trace_rank *rank = &a->ranks[owner];
         if (!rank->training.steps) continue;
@@ -179,7 +181,7 @@ void trace_training_divide(const trace_job *job, trace_analysis *a)
         sum_phases(events, n, rank);
         free(events);
         sum_parts(&rank->training);
-        add_share(&a->training, &rank->training, 1 / training_ranks);
+        add_share(&a->training, &rank->training, (double)rank->training.steps / all_steps);
     }
     sum_parts(&a->training);
 }

@@ -22,6 +22,8 @@ typedef enum step_part {
 enum {
     PHASE_OTHER,
     PHASE_INPUT,
+    PHASE_LOADER,
+    PHASE_WORKERS,
     PHASE_COMPUTE,
     PHASE_OPTIMIZER,
     PHASE_ZERO_GRAD,

@@ -31,6 +31,9 @@ from ._behavior import recovery_loops
 
 WARM_UP_STEPS = 3  # they create the optimizer's state, and rebuild and register DDP's buckets
 FROZEN_BY_PYTHON = 10_000  # at most so many objects, without a call of gc.freeze()
+ADAMS = torch.optim.Adam, torch.optim.AdamW
+# ZeroRedundancyOptimizer needs one dtype, and updates that do not depend on other parameters.
+ELEMENTWISE = *ADAMS, torch.optim.SGD, torch.optim.RMSprop
 
 
 def _host_counters() -> dict[str, int]:
@@ -68,18 +71,16 @@ def _cgroup_available_bytes() -> list[int]:
 
 def _optimizer_counters(optimizers: list[Any]) -> dict[str, int]:
     """A wrapper and its inner optimizer have the same parameters, which count once."""
-    sizes, unfused = {}, set()
+    sizes: dict[int, int] = {}
+    unfused: set[int] = set()
+    kinds: set[object] = set()
     for optimizer in optimizers:
-        is_adam = type(optimizer) in (torch.optim.Adam, torch.optim.AdamW)
-        for group in optimizer.param_groups:
-            for p in group["params"]:
-                sizes[id(p)] = p.numel() * p.element_size() * p.requires_grad
-                if is_adam and p.is_floating_point() and not group.get("fused"):
-                    unfused.add(id(p))
-    # ZeroRedundancyOptimizer needs one dtype, and updates that do not depend on other parameters.
-    elementwise = torch.optim.Adam, torch.optim.AdamW, torch.optim.SGD, torch.optim.RMSprop
-    kinds = {(type(p), p.dtype) for o in optimizers for g in o.param_groups for p in g["params"]}
-    is_shardable = len(kinds) == 1 and all(type(o) in elementwise for o in optimizers)
+        own = [(p, group) for group in optimizer.param_groups for p in group["params"]]
+        sizes |= {id(p): p.numel() * p.element_size() * p.requires_grad for p, _ in own}
+        kinds |= {(id(optimizer), type(p), p.dtype) for p, _ in own}
+        if type(optimizer) in ADAMS and all(p.is_floating_point() for p, _ in own):
+            unfused |= {id(p) for p, g in own if not (g.get("fused") or g.get("differentiable"))}
+    is_shardable = len(kinds) == 1 and type(optimizers[0]) in ELEMENTWISE
     is_sharded = any(hasattr(o, "consolidate_state_dict") for o in optimizers)
     return {
         "parameters": len(sizes),

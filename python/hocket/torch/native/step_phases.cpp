@@ -17,8 +17,9 @@ constexpr Phase input_phase = "input", compute_phase = "forward and backward",
                 optimizer_phase = "optimizer", other_phase = "other";
 
 // Everything inside a range whose name begins like this belongs to the phase.
-constexpr std::array<std::pair<std::string_view, Phase>, 8> range_phases{{
-    {"enumerate(DataLoader)", input_phase},
+constexpr std::array<std::pair<std::string_view, Phase>, 9> range_phases{{
+    {"enumerate(DataLoader)#_Multi", "DataLoader workers"},
+    {"enumerate(DataLoader)", "DataLoader"},
     {"Optimizer.zero_grad", "zero_grad"},
     {"torch::distributed::reducer::", "DDP copy to bucket"},
     {"torch.distributed.ddp.reducer::copy_bucket", "DDP copy from bucket"},
@@ -40,9 +41,12 @@ class StepPhases {
         } else if (starts("Optimizer.step")) {
             if (!optimizer_) optimizer_ = range.handle();
             set_base(optimizer_phase);
+        } else if (starts("DistributedDataParallel.forward") || starts("FSDP::root_pre_forward")) {
+            has_wrapper_ = true;
+            if (c10::GradMode::is_enabled()) base_ = compute_phase;
         } else if (base_ != compute_phase) {
-            // A forward pass shows itself by creating a node of the autograd graph.
-            if (at::sequence_number::peek() != nodes_ || starts("DistributedDataParallel.forward"))
+            // Any other forward pass shows itself by creating a node of the autograd graph.
+            if (!has_wrapper_ && at::sequence_number::peek() != nodes_)
                 base_ = compute_phase;
             else if (base_ == input_phase && !c10::GradMode::is_enabled())
                 base_ = other_phase; // evaluation
@@ -87,6 +91,7 @@ class StepPhases {
     at::RecordFunctionHandle range_ = 0, optimizer_ = 0;
     uint64_t nodes_ = at::sequence_number::peek();
     int backward_pass_ = -1;
+    bool has_wrapper_ = false;
 };
 
 thread_local StepPhases *step_phases;
