@@ -11,6 +11,8 @@ foreach(t hocket hocket_command hocket_xla)
   target_link_options(${t} PRIVATE -s -Wl,--build-id=sha1) # perf finds probes by build id
 endforeach()
 install(PROGRAMS $<TARGET_FILE:hocket> DESTINATION hocket/lib RENAME libhocket.so)
+# A linked C program asks for the soname, and a wheel cannot hold a symbolic link.
+install(PROGRAMS $<TARGET_FILE:hocket> DESTINATION hocket/lib RENAME libhocket.so.0)
 install(PROGRAMS $<TARGET_FILE:hocket_xla> DESTINATION hocket/lib)
 install(FILES python/hocket_jax.pth DESTINATION .)
 # The native PyTorch backend is compiled against this header when it is first used.

@@ -84,7 +84,7 @@ static void analyze(flight_job *job)
     MUST(to);
     flight_job_complete(job);
     cause_find(&c, job);
-    view_title(job, to);
+    fputs(view_title(job, (char[2 * HK_TOOL_TEXT]){0}), to);
     view_ranks(&c, &(view_table){.rates = true, .rows = 2, .columns = 120}, to);
     view_calls(job, job->ranks, RING, to);
     view_json(&c, 0, RING, to);

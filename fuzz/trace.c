@@ -17,7 +17,7 @@ static void events(const uint8_t *file, size_t size, const hk_tool_trace *t)
         MUST(hki_trace_event(file, size, i, &e));
         MUST(e.begin_ns <= e.started_ns && e.started_ns <= e.end_ns && e.op < HKI_OPS &&
              e.dtype < HK_DTYPES);
-        MUST(e.kind >= HK_EVENT_OPERATION && e.kind <= HK_EVENT_SENT &&
+        MUST(e.kind >= HK_EVENT_OPERATION && e.kind <= HK_EVENT_COUNTER &&
              memchr(e.name, 0, sizeof e.name));
         hki_trace_pack_event(&e, again);
         hki_trace_seal(again);

@@ -13,7 +13,7 @@ def main() -> None:
     """Becomes the command; returns only if it is not there, with exit code 127."""
     path = find().parent.parent / "bin" / "hocket"
     try:
-        os.execv(path, ["hocket", *sys.argv[1:]])
+        os.execve(path, ["hocket", *sys.argv[1:]], {"HOCKET_PYTHON": sys.executable, **os.environ})
     except OSError as e:
         print(f"hocket: {path}: {e.strerror}", file=sys.stderr)
         sys.exit(127)

@@ -143,6 +143,8 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_monitor_stop": (None, []),
     "hk_tool_monitor": (_I, []),
     "hk_tool_monitor_stack": (None, [_I, c_char_p, c_char_p, c_char_p]),
+    "hk_tool_trace_phase": (None, [c_char_p]),
+    "hk_tool_trace_counter": (None, [c_char_p, ctypes.c_uint64]),
     "hk_tool_flight_exiting": (None, []),
     "hk_comm_in_flight": (_I, [ctypes.c_void_p]),
     "hk_fail": (_I, [c_char_p]),

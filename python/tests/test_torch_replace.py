@@ -20,7 +20,6 @@ import hocket.torch  # noqa: E402
 from hocket.torch._group import Group, backend_of  # noqa: E402
 
 
-
 def begin(rank, ranks, place, backend):
     hocket.torch.replace("gloo")
     start(rank, ranks, place, name=backend)
@@ -217,3 +216,23 @@ def test_unchanged_program(tmp_path):
     assert done.returncode == 0, done.stderr
     assert done.stderr.count("hocket is in gloo's place for 2 ranks") == 3, done.stderr
     assert sum(operations > 9 for operations in served(trace).values()) == 2, served(trace)
+
+
+def confirmations(rank, ranks, place, quiet, is_terminal):
+    os.environ["HOCKET_QUIET"] = quiet
+    screen, output = os.openpty() if is_terminal else os.pipe()
+    saved = os.dup(2)
+    os.dup2(output, 2)
+    begin(rank, ranks, place, "gloo")
+    dist.new_group()
+    os.dup2(saved, 2)
+    os.write(output, b"the end")
+    text = b""
+    while not text.endswith(b"the end"):
+        text += os.read(screen, 4096)
+    assert text.count(b"Gloo's replacement") == (rank == 0 and is_terminal and quiet == "0"), text
+
+
+@pytest.mark.parametrize("quiet, is_terminal", [("0", True), ("1", True), ("0", False)])
+def test_rank_0_confirms_once_on_a_terminal(quiet, is_terminal):
+    run(confirmations, 2, quiet, is_terminal, join=False)

@@ -62,6 +62,7 @@ static void write_header(hk_flight_header *h, uint64_t token)
     h->created_ns = h->now.at_ns = hki_now_ns();
     h->created_unix_ns = hki_unix_ns();
     h->checkpoints[0] = h->checkpoints[1] = h->now;
+    h->checkpoint_cpu_ns[0] = h->checkpoint_cpu_ns[1] = hki_clock_ns(CLOCK_PROCESS_CPUTIME_ID);
     if (token) {
         h->machine = hki_machine_key();
         h->pid_namespace = hki_recorder_pid_namespace();
@@ -255,6 +256,8 @@ void hki_recorder_update(hki_recorder *r, uint64_t now_ns)
     if (now_ns - h->checkpoints[0].at_ns < HK_FLIGHT_WINDOW_NS) return;
     h->checkpoints[1] = h->checkpoints[0];
     h->checkpoints[0] = h->now;
+    h->checkpoint_cpu_ns[1] = h->checkpoint_cpu_ns[0];
+    h->checkpoint_cpu_ns[0] = hki_clock_ns(CLOCK_PROCESS_CPUTIME_ID);
 }
 
 void hki_recorder_begin_wait(hki_recorder *r, bool is_issuer, uint64_t now_ns)
@@ -279,6 +282,7 @@ void hki_recorder_export(hki_recorder *r, uint32_t calls,
     const hki_flight_record *record = r->record;
     hk_flight_header h = record->header;
     h.ring = hki_min(calls, HK_FLIGHT_CALLS) + 1;
+    h.cpu_ns = hki_clock_ns(CLOCK_PROCESS_CPUTIME_ID);
     h.comms = 0;
     while (h.comms < HK_FLIGHT_COMMS && record->comms[h.comms].status.version)
         h.comms++;

@@ -58,6 +58,8 @@ hki_stats *hki_stats_new(bool table, const char *folder, const hk_tool_trace *he
 void hki_stats_free(hki_stats *); /* nobody else knows it any more */
 /* trace_flush.c: starts or ends the periodic flush of its trace. */
 void hki_stats_flush_periodically(hki_stats *, bool on);
+/* Adds an event of the whole process to the oldest trace that is open, if there is one. */
+void hki_stats_process_event(const hk_tool_event *);
 /* Adds what is known here to what others have counted. */
 void hki_stats_read(hki_stats *, hk_stats_t *);
 /* The communicator ends: open spans end here, the trace is told what moved over the links and is

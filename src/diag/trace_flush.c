@@ -60,3 +60,16 @@ void hki_stats_flush_periodically(hki_stats *s, bool on)
     }
     hki_lock_give(&flusher.lifecycle);
 }
+
+void hki_stats_process_event(const hk_tool_event *e)
+{
+    bool written = false;
+    hki_lock_take(&flusher.lock);
+    for (hki_stats *s = flusher.list; s && !written; s = s->next_traced) {
+        hki_lock_take(&s->lock);
+        written = !s->trace->ended && e->begin_ns >= s->from_ns;
+        if (written) hki_trace_put(s->trace, e);
+        hki_lock_give(&s->lock);
+    }
+    hki_lock_give(&flusher.lock);
+}

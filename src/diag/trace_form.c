@@ -119,7 +119,7 @@ static bool parse(const uint8_t i[HKI_TRACE_EVENT], hk_tool_event *e)
     if (e->begin_ns > e->started_ns || e->started_ns > e->end_ns ||
         (e->end_ns | e->bytes) >> HKI_TRACE_BITS)
         return false;
-    return e->kind == END || (e->kind >= HK_EVENT_OPERATION && e->kind <= HK_EVENT_SENT &&
+    return e->kind == END || (e->kind >= HK_EVENT_OPERATION && e->kind <= HK_EVENT_COUNTER &&
                               e->op < HKI_OPS && e->dtype < HK_DTYPES);
 }
 

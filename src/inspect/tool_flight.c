@@ -27,6 +27,9 @@ static void find_state(hk_flight *f, bool in_use)
     const uint64_t now_ns = f->same_pids ? hki_now_ns()
                                          : h->created_ns + (hki_unix_ns() - h->created_unix_ns);
     f->now_ns = hki_max(f->now_ns, now_ns);
+    clockid_t clock;
+    if (f->same_pids && !clock_getcpuclockid(h->pid, &clock))
+        f->header.cpu_ns = hki_clock_ns(clock);
 }
 
 /* The lock is tested first: a process that has ended by then has made its last update. */

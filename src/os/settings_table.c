@@ -172,6 +172,8 @@ static const hki_setting table[] = {
      .off = "off", .must_agree = true,
      .help = "PyTorch programs that ask for gloo, or for no backend, use hocket. gloo:cpu "
              "leaves CUDA tensors to Gloo."},
+    {"HOCKET_QUIET", HKI_SETTING_SWITCH, .default_value = "off",
+     .help = "Omits the line with which rank 0 confirms on a terminal that hocket replaces Gloo."},
     {"HOCKET_JAX", CHOICE("off", "on", "force"), .default_value = "off", .on = "on", .off = "off",
      .must_agree = true,
      .help = "JAX's collectives between CPU devices use hocket. force skips the self-test "
@@ -188,6 +190,9 @@ static const hki_setting table[] = {
              "environment, hocket/torch in the user's cache, then a folder in TMPDIR."},
     {"HOCKET_LIBRARY", TEXT("a file name"),
      .help = "The library that the Python package loads instead of its own."},
+    {"HOCKET_PYTHON", TEXT("a program"),
+     .help = "The interpreter with which `hocket run` starts a Python file. Unset: the one for "
+             "which pip has installed the command, or else python3."},
     {"HOCKET_STATUS_FILE", TEXT("PID:FD:RANK"),
      .help = "Leads to HOCKET_ACTIVITY_FD if a wrapper has closed it. Set by `hocket run`."},
     {"HOCKET_ACTIVITY_FD", TEXT("a file descriptor"),

@@ -90,6 +90,15 @@ expect 124 'time limit of 0.3 s passed' 'time limit' "$hocket" run -n 2 --timeou
 expect 127 "cannot run 'no-such-program-here'" 'no such program' \
     "$hocket" run -n 2 -- no-such-program-here
 expect 126 "cannot run '/etc/passwd'" 'not executable' "$hocket" run -n 2 -- /etc/passwd
+echo 'import os, sys; os.write(1, f"{sys.argv[1:]}\n".encode())' > "$work/train.py"
+expect 0 "'--lr', '3'" 'a Python file' env -C "$work" "$hocket" run -n 2 train.py --lr 3
+chmod +x "$work/train.py"
+expect 0 "'a'" 'an executable Python file' "$hocket" run -n 2 "$work/train.py" a
+expect 127 'set HOCKET_PYTHON' 'no Python' \
+    env HOCKET_PYTHON=no-such-python "$hocket" run -n 2 "$work/train.py"
+printf '#!/bin/sh\necho own interpreter\n' > "$work/train.py"
+expect 0 'own interpreter' 'a Python file with #!' "$hocket" run -n 2 "$work/train.py"
+expect 127 "cannot run 'missing.py'" 'no such Python file' "$hocket" run -n 2 missing.py
 
 # ---- Environment and output
 expect 0 '^2 3 2 3 fake-0.1$' 'environment' \

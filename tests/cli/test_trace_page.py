@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 from playwright.sync_api import sync_playwright
-from trace_files import SPAN, Rank, write
+from trace_files import COUNTER, PHASE, SPAN, Rank, write
 
 BUILD = Path(os.environ["HOCKET_LIBRARY"]).parent
 STEPS, DELAY_MS = 8, 60
@@ -124,6 +124,26 @@ def test_planted_straggler(open_page, tmp_path):
     sizes = tab.eval_on_selector("#sizes", TABLE)
     assert [row[:3] for row in sizes] == [["all_reduce", "1 MiB", f"{4 * STEPS}"]]
     assert "rank 3" in tab.locator("#checks .problem").all_inner_texts()[0]
+
+
+def test_training_steps(open_page, tmp_path):
+    ranks = [Rank(), Rank()]
+    for number, rank in enumerate(ranks):
+        for at in range(1000, 2000, 100):
+            loaded = at + 10 + 40 * number
+            rank.event(COUNTER, b"step", (at, at))
+            rank.event(PHASE, b"input", (at, loaded))
+            rank.event(PHASE, b"forward and backward", (loaded, at + 80))
+            rank.operation("all_reduce", loaded + 25, at + 80)
+            rank.event(PHASE, b"optimizer", (at + 80, at + 100))
+    write(tmp_path / "t", ranks, 3000)
+    tab = open_page()
+    widths = "bars => bars.map(bar => [...bar.children].map(part => parseFloat(part.style.width)))"
+    _, first, second = tab.eval_on_selector_all("#steps .bar", widths)
+    assert first == pytest.approx([10, 25, 20, 0, 5, 40, 0], abs=0.01)
+    assert second == pytest.approx([50, 25, 20, 0, 5, 0, 0], abs=0.01)
+    assert tab.inner_text("#part-input") == "30.0 %"
+    assert open_page(width=400).is_visible("#steps")
 
 
 def test_zoom_and_tooltip(open_page, tmp_path):

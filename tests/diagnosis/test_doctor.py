@@ -333,6 +333,16 @@ def test_binding() -> None:
 
 
 @isolated
+def test_default_threads_of_pytorch() -> None:
+    """Mock: two cores in a private /sys."""
+    private_mounts()
+    shell(mock_cpus(cores=[0, 1], nodes=[0, 0]))
+    spawned = "unset OMP_NUM_THREADS; export MASTER_ADDR=127.0.0.1"
+    by_hand(spawned, spawned).expect(cpu_binding="4 threads on 2 CPUs.*OMP_NUM_THREADS=1")
+    by_hand(*[f"{spawned} OMP_NUM_THREADS=1"] * 2).expect()
+
+
+@isolated
 def test_cpu_topology() -> None:
     """Mock: hardware threads and NUMA nodes in a private /sys."""
     private_mounts()

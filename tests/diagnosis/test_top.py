@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`hocket top` on one host, also in a terminal (tmux)."""
 
+import contextlib
 import os
 import re
 import shutil
@@ -35,6 +36,27 @@ def test_rates():
         one_call = 1 / (WINDOW_S * r["calls_per_second"])
         assert abs(r["traffic"] / (4 / 3) - 1) < 0.05 + one_call, r
         assert r["sleeping"] - 0.1 < r["computing"] < 1, r
+        assert 0 < r["cpus"] < 1.1 - r["sleeping"] + one_call, r
+
+
+def test_straggler_is_marked_in_80_columns():
+    def on_terminal(**variables):
+        master, slave = os.openpty()  # of unknown size, which counts as 80 columns
+        env = os.environ | job.environment() | {"TERM": "xterm", "NO_COLOR": ""} | variables
+        subprocess.run([HOCKET, "top", "--once"], stdout=slave, env=env, check=True)
+        os.close(slave)
+        text = b""
+        with open(master, "rb", 0) as screen, contextlib.suppress(OSError):
+            while piece := screen.read(4096):
+                text += piece
+        return text.decode()
+
+    with Job("loop", ranks=2) as job:
+        job.await_output("steady")
+        wait_until(lambda: job.ask("top"), lambda answer: answer.get("straggler") == 1)
+        wait_until(on_terminal, lambda text: re.search(r"\033\[33m +1 .*% +\* all_reduce", text))
+        plain = on_terminal(NO_COLOR="1")
+    assert "\033" not in plain and max(map(len, plain.splitlines())) <= 80, plain
 
 
 @pytest.mark.full

@@ -68,7 +68,8 @@ class TestTrace:
 
     def test_straggler(self) -> None:
         job = late_job(3, {2: 30})
-        job[0].event(SENT, b"tcp", (1000, 1000), seq=1, size=4_000_000)
+        for rank in job:
+            rank.event(SENT, b"tcp", (1000, 1000), seq=1, size=4_000_000)
         job[0].event(SENT, b"shm", (1000, 1000), seq=1, size=1_000_000)
         write(self.folder, job, 1000)
         data = self.analyze()
@@ -78,7 +79,8 @@ class TestTrace:
         self.assert_matrix(data, [0, 0, 300, 0, 0, 300, 0, 0, 0])
         self.assert_ms(data["total"], time=3000, exposed=900, wait=600, hidden=0)
         self.assert_ms(data["sizes"][0], transfer=100)
-        assert re.search(r"\n0 +1.000 +0.0 +40.0 +40.0 +0.0 +5.00 +0.010 ", self.report)
+        assert re.search(r"\n0 +1.000 +0.0 +40.0 +40.0 +0.0 +5.00 +0.040 ", self.report)
+        assert data["ranks"][2]["rate"] == pytest.approx(data["ranks"][0]["rate"])
 
     def test_two_stragglers(self) -> None:
         job = late_job(4, {})

@@ -151,14 +151,15 @@ EXCUSED = {
     "it only sets how long a wait may take": """
         HOCKET_TIMEOUT HOCKET_INIT_TIMEOUT HOCKET_STALL hk_config.timeout_us
         hk_config.init_timeout_us hk_comm_set_timeout""",
-    "it only changes the log": "HOCKET_DEBUG HOCKET_DEBUG_SUBSYS HOCKET_DEBUG_FILE",
+    "it only changes the log": "HOCKET_DEBUG HOCKET_DEBUG_SUBSYS HOCKET_DEBUG_FILE HOCKET_QUIET",
     "a launcher sets it; see tests/clusters": """
         HOCKET_RANK HOCKET_RANKS HOCKET_JOB HOCKET_STATUS_FILE HOCKET_ACTIVITY_FD
         HOCKET_ACTIVITY_SLOT HOCKET_HEADS_FD HOCKET_LAUNCH""",
     "it selects addresses, and needs the emulated hosts of tests/deployment": """
         HOCKET_ADDR HOCKET_PORT HOCKET_PORT_RANGE HOCKET_ADVERTISE_ADDR""",
-    "it only says where a library is": """
-        HOCKET_LIBCRYPTO HOCKET_LIBPMIX HOCKET_LIBSODIUM HOCKET_LIBRARY HOCKET_TORCH_CACHE""",
+    "it only says where a library or program is": """
+        HOCKET_LIBCRYPTO HOCKET_LIBPMIX HOCKET_LIBSODIUM HOCKET_LIBRARY HOCKET_TORCH_CACHE
+        HOCKET_PYTHON""",
     "it is passed on to the RDMA device; see tests/rdma": """
         HOCKET_IB_HCA HOCKET_IB_GID_INDEX HOCKET_IB_ADDR_RANGE HOCKET_IB_MTU HOCKET_IB_TIMEOUT
         HOCKET_IB_PCI_RELAXED_ORDERING HOCKET_IB_RETRY_CNT HOCKET_IB_SL HOCKET_IB_TC

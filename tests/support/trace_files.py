@@ -6,7 +6,7 @@ from __future__ import annotations
 import struct
 from pathlib import Path
 
-OPERATION, SPAN, CALL, ISSUE, WAIT, SENT, END = 1, 2, 3, 4, 5, 6, 0x7F
+OPERATION, SPAN, CALL, ISSUE, WAIT, SENT, PHASE, COUNTER, END = 1, 2, 3, 4, 5, 6, 7, 8, 0x7F
 OPS = {"all_reduce": 0, "broadcast": 3, "send": 14, "recv": 15}
 MAIN = 100  # the process id, and so that of its main thread
 MASK = (1 << 64) - 1
@@ -45,9 +45,21 @@ class Rank:
         size: int = 0,
         op: int = 0,
         peer: int = 0,
+        cpu_ms: float = 0,
     ) -> None:
         begin, end = (round(1e6 * time) for time in times)
-        fields = kind, op, thread, peer, begin, begin, end, seq, size, name
+        fields = (
+            kind,
+            op,
+            thread,
+            peer,
+            begin,
+            min(begin + round(1e6 * cpu_ms), end),
+            end,
+            seq,
+            size,
+            name,
+        )
         self.events.append(sealed(struct.pack("<BB6xIi5Q36s", *fields)))
 
     def operation(

@@ -6,6 +6,7 @@
 #include <assert.h>
 #include <math.h>
 #include <stdarg.h>
+#include <string.h>
 
 static const char *const verdicts[] = {"ok", "problem", "skipped"};
 
@@ -36,6 +37,23 @@ size_t checklist_problems(const checklist *list)
     for (size_t i = 0; i < list->n; i++)
         n += list->items[i].verdict == CHECKLIST_PROBLEM;
     return n;
+}
+
+static double sort_key(const checklist_item *item)
+{
+    if (!strcmp(item->name, "combined")) return 0;
+    return item->verdict == CHECKLIST_PROBLEM ? item->speedup : INFINITY;
+}
+
+void checklist_sort(checklist *list)
+{
+    for (size_t i = 1; i < list->n; i++) {
+        const checklist_item item = list->items[i];
+        size_t at = i;
+        for (; at && sort_key(&list->items[at - 1]) < sort_key(&item); at--)
+            list->items[at] = list->items[at - 1];
+        list->items[at] = item;
+    }
 }
 
 static int has_prediction(const checklist_item *item)

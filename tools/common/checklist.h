@@ -35,6 +35,8 @@ __attribute__((format(printf, 4, 5))) checklist_item *checklist_add(checklist *,
 __attribute__((format(printf, 2, 3))) void checklist_remedy(checklist_item *, const char *format,
                                                             ...);
 size_t checklist_problems(const checklist *);
+/* Moves the problems to the end, by falling speedup. "combined" stays last. */
+void checklist_sort(checklist *);
 void checklist_print(const checklist *, FILE *to);
 /* Writes a JSON array of objects with the keys name, verdict, measured, remedy and speedup. */
 void checklist_json(const checklist *, FILE *to);

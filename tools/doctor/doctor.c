@@ -96,6 +96,7 @@ static int check_trace(void)
     trace_analysis analysis;
     trace_analyze(&job, &analysis);
     trace_checklist(&job, &analysis, &given.trace, &list);
+    if (analysis.training.steps && !given.json) checklist_sort(&list);
     trace_analysis_free(&analysis);
     print(&list);
     trace_free(&job);

@@ -33,7 +33,7 @@ typedef struct doctor_facts {
     hk_tool_process process;
     cpu_set_t cpus, cores; /* allowed; a core has the number of its first CPU */
     uint64_t numa_nodes;   /* a bit for each node with an allowed CPU */
-    uint32_t threads;      /* OMP_NUM_THREADS, or 1 */
+    uint32_t threads;      /* OMP_NUM_THREADS, or else PyTorch's default, or 1 */
     uint32_t online_cores;
     uint32_t busy_percent;            /* of `cpus`, by other programs; UINT32_MAX: unknown */
     uint32_t wait_percent;            /* of the time in which the rank then tried to compute */

@@ -44,6 +44,9 @@ static void read_cpus(doctor_facts *facts)
         CPU_SET(cpu->core, &facts->cores);
     }
     free(cpus);
+    /* A PyTorch rank then starts a thread for each core, as under mp.spawn. */
+    if (!omp && getenv("MASTER_ADDR") && CPU_COUNT(&facts->cores))
+        facts->threads = (uint32_t)CPU_COUNT(&facts->cores);
     const hk_tool_quota quota = hk_tool_cpu_quota();
     facts->quota_millicpus = quota.millicpus;
     facts->cgroup = quota.cgroup;

@@ -4,6 +4,7 @@
 #include "doctor/trace_checks.h"
 
 #include "doctor/trace_checks_replay.h"
+#include "doctor/trace_checks_settings.h"
 
 #include <math.h>
 #include <stdlib.h>
@@ -15,8 +16,9 @@
 #define WORTHWHILE_LOSSY 1.20
 #define MICRO_BATCHES 4
 #define SMALLEST_BUCKET_MIB 0.25
-#define BUCKET_SIZES 11     /* each twice the one before */
-#define LATE_STEP_SHARE 0.1 /* by which a straggler is late in three steps of four */
+#define BUCKET_SIZES 11      /* each twice the one before */
+#define LATE_STEP_SHARE 0.1  /* by which a straggler is late in three steps of four */
+#define PAUSE_STEP_SHARE 0.3 /* by which a rank is late after a pause; less is jitter */
 
 /* The gradient reductions of the median sampled step. */
 typedef struct trace_gradients {
@@ -29,14 +31,13 @@ typedef struct trace_gradients {
 typedef struct trace_checker {
     const trace_job *job;
     checklist *list;
+    checklist settings; /* follow the other checks, whose places scripts may rely on */
     const trace_analysis *analysis;
     trace_steps steps;
     trace_network network;
     trace_gradients gradients;
     bool *stragglers;     /* by rank */
     trace_change advised; /* the remedies of all problems */
-    char problems[128];   /* their names */
-    size_t nproblems;
 } trace_checker;
 
 static trace_gain gain_of(trace_checker *c, trace_change change)
@@ -56,12 +57,9 @@ static trace_gain gain_over(trace_gain gain, trace_gain base)
 }
 
 /* Makes the item a problem if the gain is worthwhile. Returns whether it is. */
-static bool judge(trace_checker *c, checklist_item *item, trace_gain gain, double speedup)
+static bool judge(checklist_item *item, trace_gain gain, double speedup)
 {
     if (!worthwhile(gain, speedup)) return false;
-    const size_t used = strlen(c->problems);
-    snprintf(c->problems + used, sizeof c->problems - used, "%s%s", used ? ", " : "", item->name);
-    c->nproblems++;
     item->verdict = CHECKLIST_PROBLEM;
     item->speedup = gain.speedup;
     return true;
@@ -71,6 +69,13 @@ static bool skip(trace_checker *c, const char *name, const char *reason)
 {
     if (reason) checklist_add(c->list, name, CHECKLIST_SKIPPED, "%s", reason);
     return reason;
+}
+
+static bool has_verdict(const checklist *list, const char *name, checklist_verdict verdict)
+{
+    for (size_t i = 0; i < list->n; i++)
+        if (!strcmp(list->items[i].name, name)) return list->items[i].verdict == verdict;
+    return false;
 }
 
 /* ---- Gradients */
@@ -211,6 +216,18 @@ static uint32_t find_stragglers(trace_checker *c, uint32_t *worst, double *worst
     return count;
 }
 
+/* Entry times overstate a delay if ranks run ahead, as the roots of broadcasts do. Traced steps
+ * show how long anyone has really waited. */
+static double bounded_delay_ns(const trace_checker *c, double delay_ns)
+{
+    const trace_training *t = &c->analysis->training;
+    if (!t->steps || c->network.hosts > 1) return delay_ns; /* links can hide part of a wait */
+    double share = 0;
+    for (size_t k = 0; k < c->analysis->nranks; k++)
+        share += c->analysis->ranks[k].training.part_ns[PART_WAIT] / t->step_ns;
+    return fmin(delay_ns, share * c->steps.step_ns);
+}
+
 static void check_straggler(trace_checker *c, const char *name)
 {
     for (size_t i = 0; i < c->job->nclocks; i++)
@@ -219,6 +236,7 @@ static void check_straggler(trace_checker *c, const char *name)
     uint32_t worst, at_times = 0;
     double late_ns;
     const uint32_t count = find_stragglers(c, &worst, &late_ns, &at_times);
+    late_ns = bounded_delay_ns(c, late_ns);
     const double waiting = trace_percent(c->analysis->total.wait_ns, c->analysis->total.time_ns);
     if (!count && at_times > 1) {
         checklist_item *turns = checklist_add(
@@ -249,12 +267,45 @@ static void check_straggler(trace_checker *c, const char *name)
     /* The replay also drops the stragglers' jitter, which no remedy removes. */
     if (late_ns < c->steps.step_ns)
         gain.speedup = fmin(gain.speedup, c->steps.step_ns / (c->steps.step_ns - late_ns));
-    if (!judge(c, item, gain, WORTHWHILE)) return;
+    if (!judge(item, gain, WORTHWHILE)) return;
     c->advised.stragglers = c->stragglers;
     checklist_remedy(item,
                      "give rank %u (host %s, pid %d) no more work than the others, such as input "
                      "or logging, and check its CPU binding and its host's load",
                      who->rank, who->host, who->pid);
+}
+
+/* Reports pauses that hit different ranks in different steps. Returns the predicted speedup. */
+static double check_pauses(trace_checker *c)
+{
+    const size_t ranks = c->steps.ranks;
+    double *delay_ns = tool_alloc(ranks * sizeof *delay_ns), sum_ns = 0;
+    size_t *pauses = tool_alloc(ranks * sizeof *pauses), steps = 0, pausing = 0;
+    for (size_t i = 0; i < c->steps.nsample; i++) {
+        memset(delay_ns, 0, ranks * sizeof *delay_ns);
+        add_delays(c, &c->steps.sample[i], delay_ns);
+        size_t last = 0;
+        for (size_t rank = 1; rank < ranks; rank++)
+            if (delay_ns[rank] > delay_ns[last]) last = rank;
+        if (c->stragglers[last] || delay_ns[last] < PAUSE_STEP_SHARE * c->steps.step_ns) continue;
+        sum_ns += delay_ns[last];
+        steps++;
+        pausing += ++pauses[last] == 2;
+    }
+    free(pauses);
+    free(delay_ns);
+    const double share = fmin(0.99, bounded_delay_ns(c, sum_ns / (double)c->steps.nsample) /
+                                        c->steps.step_ns);
+    if (pausing < 2 || 1 / (1 - share) < WORTHWHILE_LOSSY) return 1;
+    checklist_item *item = checklist_add(
+        c->list, "pauses", CHECKLIST_PROBLEM,
+        "%zu ranks pause in turn, for %.1f ms in %zu of %zu steps, and all others wait", pausing,
+        sum_ns / (double)steps / 1e6, steps, c->steps.nsample);
+    checklist_remedy(item,
+                     "remove the pauses, or let all ranks take them in the same step. Common "
+                     "causes are garbage collection (call gc.freeze() before the loop), input "
+                     "(add DataLoader workers) and batches of unequal size");
+    return item->speedup = 1 / (1 - share);
 }
 
 static const hk_tool_event *largest_collective(const trace_step *step)
@@ -285,7 +336,7 @@ static void check_topology(trace_checker *c, const char *name)
         "%s ran as %s on %u hosts, with %.2f times the link traffic of the default, %s",
         trace_op_name(e->op), ran.algorithm, c->network.hosts,
         best.traffic > 0 ? ran.traffic / best.traffic : 1, best.algorithm);
-    if (!judge(c, item, gain_of(c, (trace_change){.automatic = true}), WORTHWHILE)) return;
+    if (!judge(item, gain_of(c, (trace_change){.automatic = true}), WORTHWHILE)) return;
     c->advised.automatic = true;
     checklist_remedy(item,
                      "unset HOCKET_ALGO, or the algorithm option of the group or call. "
@@ -306,13 +357,18 @@ static void check_bucket_size(trace_checker *c, const char *name)
     /* Blocking calls gain only from fusion, and a single one stays as it is. */
     if (g->blocking && g->count == 1) return;
     trace_change change = {0};
-    if (!judge(c, item, choose_bucket(c, &change), WORTHWHILE)) return;
+    const trace_gain gain = choose_bucket(c, &change);
+    const bool larger = change.bucket_bytes > g->bytes / (double)g->count;
+    /* Within a host, the traced phases show better what overlap costs. */
+    if (c->network.hosts == 1 && c->analysis->training.steps &&
+        (!larger || has_verdict(&c->settings, "ddp-copies", CHECKLIST_PROBLEM)))
+        return;
+    if (!judge(item, gain, WORTHWHILE)) return;
     c->advised.bucket_bytes = change.bucket_bytes;
     checklist_remedy(item,
                      "use %s gradient buckets: DistributedDataParallel(bucket_cap_mb=%g), or in C "
                      "hk_buckets_config.bucket_bytes = %.0f (hocket/train.h)",
-                     change.bucket_bytes > g->bytes / (double)g->count ? "larger" : "smaller",
-                     change.bucket_bytes / MIB, change.bucket_bytes);
+                     larger ? "larger" : "smaller", change.bucket_bytes / MIB, change.bucket_bytes);
 }
 
 static void check_overlap(trace_checker *c, const char *name)
@@ -335,8 +391,7 @@ static void check_overlap(trace_checker *c, const char *name)
     trace_change change = {.overlapped = true};
     const trace_gain gain = choose_bucket(c, &change);
     const trace_gain fused = gain_of(c, (trace_change){.bucket_bytes = c->advised.bucket_bytes});
-    if (!worthwhile(gain_over(gain, fused), WORTHWHILE) || !judge(c, item, gain, WORTHWHILE))
-        return;
+    if (!worthwhile(gain_over(gain, fused), WORTHWHILE) || !judge(item, gain, WORTHWHILE)) return;
     c->advised.overlapped = true;
     c->advised.bucket_bytes = change.bucket_bytes;
     checklist_remedy(item,
@@ -362,7 +417,7 @@ static void check_compression(trace_checker *c, const char *name)
                                                : (trace_gain){1, 1};
     const bool half_suffices = worthwhile(half, WORTHWHILE_LOSSY) &&
                                int8.speedup < WORTHWHILE * half.speedup;
-    if (!judge(c, item, half_suffices ? half : int8, WORTHWHILE_LOSSY)) return;
+    if (!judge(item, half_suffices ? half : int8, WORTHWHILE_LOSSY)) return;
     const char *wire = c->advised.wire = half_suffices ? "bf16" : "int8";
     const trace_route ran = *trace_network_route(&c->network, e, false, NULL);
     const bool forced = strcmp(ran.algorithm,
@@ -390,13 +445,15 @@ static void check_accumulation(trace_checker *c, const char *name)
         "reducing and applying gradients takes %.0f %% of a step of %.1f ms (%zu steps%s)",
         100 * fmin(share, 1), c->steps.step_ns / 1e6, c->steps.regular,
         c->analysis->partial ? " of a partial trace" : "");
+    /* Within a host, the program's settings gain more, and do not change the training. */
+    if (c->analysis->training.steps && c->network.hosts == 1) return;
     item->speedup = gain.speedup;
     const trace_gain others = gain_of(c, c->advised);
     trace_change all = c->advised;
     all.micro_batches = MICRO_BATCHES;
     /* It is the last resort: no problem if the other remedies leave too little to gain. */
     if (!worthwhile(gain_over(gain_of(c, all), others), WORTHWHILE_LOSSY) ||
-        !judge(c, item, gain, WORTHWHILE_LOSSY)) {
+        !judge(item, gain, WORTHWHILE_LOSSY)) {
         if (worthwhile(gain, WORTHWHILE_LOSSY))
             checklist_remedy(item,
                              "no_sync over %d micro-batches would change the batch size, and "
@@ -412,16 +469,31 @@ static void check_accumulation(trace_checker *c, const char *name)
                      MICRO_BATCHES, MICRO_BATCHES);
 }
 
-/* Speedups do not multiply, because the remedies shorten the same transfers. */
-static void add_combination(trace_checker *c)
+/* Returns the speedup of two changes that save different parts of a step. */
+static double combine(double a, double b) { return 1 / fmax(1 / a + 1 / b - 1, 0.5 / (a * b)); }
+
+/* `local` is the speedup of the remedies that the replay does not model. */
+static double total_speedup(trace_checker *c, trace_change change, double local)
 {
+    const double replayed = c->stragglers ? gain_of(c, change).speedup : 1;
+    return change.micro_batches ? fmax(replayed, local) : combine(replayed, local);
+}
+
+/* Speedups do not multiply, because the remedies shorten the same transfers. */
+static void add_combination(trace_checker *c, double local)
+{
+    char problems[256] = "";
+    for (size_t i = 0, used = 0; i < c->list->n; i++, used = strlen(problems))
+        if (c->list->items[i].verdict == CHECKLIST_PROBLEM)
+            snprintf(problems + used, sizeof problems - used, "%s%s", used ? ", " : "",
+                     c->list->items[i].name);
     trace_change exact = c->advised;
     exact.wire = NULL;
     exact.micro_batches = 0;
     checklist_item *item = checklist_add(c->list, "combined", CHECKLIST_PROBLEM, "%zu problems: %s",
-                                         c->nproblems, c->problems);
-    item->speedup = gain_of(c, c->advised).speedup;
-    const double exact_speedup = gain_of(c, exact).speedup;
+                                         checklist_problems(c->list), problems);
+    item->speedup = total_speedup(c, c->advised, local);
+    const double exact_speedup = total_speedup(c, exact, local);
     if (exact_speedup >= WORTHWHILE && exact_speedup < item->speedup)
         checklist_remedy(item,
                          "apply all remedies above; without compression and accumulation, the "
@@ -450,9 +522,17 @@ void trace_checklist(const trace_job *job, const trace_analysis *analysis,
         trace_network_fit(job, &c->steps, options, &c->network);
         find_gradients(c);
     }
+    double local = trace_check_settings(job, analysis, &c->network, &c->settings);
     for (size_t i = 0; i < sizeof checks / sizeof *checks; i++)
         if (!skip(c, checks[i].name, without_steps)) checks[i].run(c, checks[i].name);
-    if (c->nproblems > 1) add_combination(c);
+    const bool pauses_have_cause = has_verdict(&c->settings, "gc", CHECKLIST_PROBLEM) ||
+                                   has_verdict(&c->settings, "threads", CHECKLIST_PROBLEM);
+    if (!without_steps && !has_verdict(list, "straggler", CHECKLIST_SKIPPED) && !pauses_have_cause)
+        local = combine(local, check_pauses(c));
+    checklist_sort(&c->settings);
+    for (size_t i = 0; i < c->settings.n; i++)
+        list->items[list->n++] = c->settings.items[i];
+    if (checklist_problems(list) > 1) add_combination(c, local);
     free(c->stragglers);
     trace_network_free(&c->network);
     trace_steps_free(&c->steps);

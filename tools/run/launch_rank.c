@@ -4,6 +4,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
@@ -98,6 +99,31 @@ static void set_streams(int i, const int out[2])
     if (out[1] >= 0) dup2(out[1], STDERR_FILENO);
 }
 
+/* As execvp, but a Python file that is no program by itself gets an interpreter, as in torchrun. */
+static void execute(char *const *argv)
+{
+    const char *chosen = getenv("HOCKET_PYTHON"), *suffix = strrchr(argv[0], '.');
+    char python[PATH_MAX];
+    snprintf(python, sizeof python, "%s", chosen && *chosen ? chosen : "python3");
+    unsetenv("HOCKET_PYTHON"); /* a rank may start the command of another environment */
+    FILE *script = suffix && !strcmp(suffix, ".py") ? fopen(argv[0], "re") : NULL;
+    /* execvp would pass an executable file without "#!" to the shell. */
+    if (!script || !strchr(argv[0], '/') || (getc(script) == '#' && getc(script) == '!'))
+        execvp(argv[0], argv);
+    if (!script) return;
+    size_t n = 0;
+    while (argv[n])
+        n++;
+    char **words = tool_alloc((n + 3) * sizeof *words);
+    words[0] = python;
+    words[1] = (char[]){"-u"};
+    memcpy(words + 2, argv, n * sizeof *words);
+    execvp(python, words);
+    dprintf(STDERR_FILENO, "hocket run: cannot start Python: %s; set HOCKET_PYTHON\n",
+            strerror(errno));
+    _exit(TOOL_NOT_FOUND);
+}
+
 static _Noreturn void become(const launch_job *j, int i, pid_t launcher, const int out[2])
 {
     sigset_t none;
@@ -110,7 +136,7 @@ static _Noreturn void become(const launch_job *j, int i, pid_t launcher, const i
     launch_cpus_bind(j->cpus, i);
     sigemptyset(&none);
     sigprocmask(SIG_SETMASK, &none, NULL);
-    execvp(j->o->argv[0], j->o->argv);
+    execute(j->o->argv);
     const int error = errno;
     if (write(j->exec_error[1], &error, sizeof error) < 0) _exit(TOOL_CANNOT_RUN);
     _exit(error == ENOENT ? TOOL_NOT_FOUND : TOOL_CANNOT_RUN);

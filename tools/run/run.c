@@ -126,7 +126,8 @@ static const tool_option options[] = {
 
 static const char doc[] =
     "Starts N ranks of a program on this machine, and waits until all have ended. Each rank finds "
-    "its number, the number of ranks and the bootstrap address in its environment."
+    "its number, the number of ranks and the bootstrap address in its environment. The program may "
+    "be a Python file."
     "\vWhen a rank fails, hocket run ends the others (SIGTERM, after 5 s SIGKILL) and returns the "
     "exit code of that rank, unless --min-ranks lets the job continue "
     "(docs/guides/recovery-launch.md). "

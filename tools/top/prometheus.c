@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-enum { UP, CALLS, BYTES, SENT, BLOCKED, WAITED, PEER, LATENCY, COMPUTING, LINK, METRICS };
+enum { UP, CALLS, BYTES, SENT, BLOCKED, WAITED, PEER, LATENCY, COMPUTING, LINK, CPUS, METRICS };
 
 static const struct {
     const char *name, *help;
@@ -18,6 +18,7 @@ static const struct {
     [LATENCY] = {"latency_seconds", "Mean duration of recent calls."},
     [COMPUTING] = {"computing_ratio", "Recent share of time not spent waiting for communication."},
     [LINK] = {"link_utilization_ratio", "Recent share of its host's link that it used to send."},
+    [CPUS] = {"cpus", "Recent CPU use of all its threads, in CPUs."},
 };
 
 /* Returns a negative value if it is not known. */
@@ -31,7 +32,7 @@ static double value_of(int metric, const flight_rank *r, const view_row *row)
         [SENT] = (double)total->sent_bytes, [BLOCKED] = (double)total->blocked_ns / 1e9,
         [WAITED] = row->waited_s,           [PEER] = row->peer ? (double)row->peer->rank : -1,
         [LATENCY] = row->rates.latency_s,   [COMPUTING] = row->rates.computing,
-        [LINK] = row->link_utilization};
+        [LINK] = row->link_utilization,     [CPUS] = row->rates.cpus};
     return values[metric];
 }
 

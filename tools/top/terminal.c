@@ -77,7 +77,7 @@ void terminal_draw(const char *text)
         if (row == 1)
             printf("\033[7m%-*.*s\033[m", columns, shown, text);
         else
-            printf("%.*s", shown, text);
+            printf("%.*s\033[m", length, text); /* it may have colors; the terminal cuts it */
         text += length + (text[length] != 0);
     }
     fflush(stdout);

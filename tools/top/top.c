@@ -12,7 +12,7 @@
 #define QUERY_BUDGET_US 600000
 #define LEAST_QUERY_US 300000
 #define QUERIED_CALLS 64
-#define LINES_PER_JOB 5 /* beside its ranks */
+#define LINES_PER_JOB 6 /* beside its ranks */
 
 static struct {
     const char *job;
@@ -62,7 +62,8 @@ static const tool_option options[] = {
 
 static const char doc[] =
     "Shows each rank of your running jobs, on all their hosts: its call, the peer that it waits "
-    "for, bandwidth, link utilization, latency, and the share of time that it computes."
+    "for, bandwidth, link utilization, latency, the share of time that it computes, and its CPU "
+    "use. A * marks a straggler."
     "\vRun it on any host of the job. JOB is a job's name, or the pid of a rank. Rates cover the "
     "last 2 to 4 s. Press q to quit.\n\n"
     "Examples:\n"
@@ -109,6 +110,18 @@ static void print_wrapped(const char *text, int columns, FILE *to)
     output_line(to, "%s", text);
 }
 
+static bool is_terminal(void)
+{
+    const char *name = getenv("TERM");
+    return isatty(STDOUT_FILENO) && !(name && strcmp(name, "dumb") == 0);
+}
+
+static bool uses_color(void)
+{
+    const char *off = getenv("NO_COLOR");
+    return is_terminal() && !(off && *off);
+}
+
 /* `rows` and `columns` are 0 without a limit. */
 static void print_tables(const top_snapshot *s, int rows, int columns, FILE *to)
 {
@@ -119,10 +132,11 @@ static void print_tables(const top_snapshot *s, int rows, int columns, FILE *to)
     for (size_t i = 0; i < s->n; i++) {
         const cause *c = &s->causes[i];
         const int share = rows / (int)s->n - LINES_PER_JOB;
-        view_table table = {true, given.link, share > 2 ? (size_t)share : 2, columns};
+        view_table table = {true, given.link, share > 2 ? (size_t)share : 2, columns, uses_color()};
         if (!rows) table.rows = SIZE_MAX;
         if (i) fputc('\n', to);
-        view_title(c->job, to);
+        char title[2 * HK_TOOL_TEXT];
+        output_line(to, "%.*s", columns ? columns : -1, view_title(c->job, title));
         if (c->kind != CAUSE_NONE) print_wrapped(c->sentence, columns, to);
         view_ranks(c, &table, to);
     }
@@ -157,9 +171,7 @@ static int run(int argc, char **argv)
                           .args_doc = "[JOB]",
                           .doc = doc};
     tool_parse_syntax(&syntax, argc, argv, 0);
-    const char *terminal = getenv("TERM");
-    const bool once = given.once || given.json || given.prometheus || !isatty(STDOUT_FILENO) ||
-                      (terminal && strcmp(terminal, "dumb") == 0);
+    const bool once = given.once || given.json || given.prometheus || !is_terminal();
     static top_snapshot s;
     if (once || given.job) take_snapshot(&s);
     if (given.job && !s.n)
@@ -175,7 +187,9 @@ static int run(int argc, char **argv)
     } else if (given.prometheus) {
         prometheus_write(s.causes, s.n, given.link, stdout);
     } else if (once) {
-        print_tables(&s, 0, 0, stdout);
+        int rows, columns = 0;
+        if (isatty(STDOUT_FILENO)) terminal_size(&rows, &columns);
+        print_tables(&s, 0, columns, stdout);
     }
     free_snapshot(&s);
     if (!once) refresh();

@@ -18,7 +18,7 @@ double trace_percent(uint64_t part, uint64_t whole)
 
 double trace_rate(const trace_figures *f)
 {
-    return f->in_flight_ns ? 1e9 * (double)f->link_bytes / (double)f->in_flight_ns : 0;
+    return f->transfer_ns ? 1e9 * (double)f->link_bytes / (double)f->transfer_ns : 0;
 }
 
 /* ---- Figures */
@@ -28,7 +28,7 @@ static void analyze_rank(const trace_job *job, uint32_t owner, trace_rank *rank)
     trace_figures *f = &rank->figures;
     trace_intervals spans = {0};
     size_t n;
-    trace_use *events = trace_events(job, owner, HK_EVENT_OPERATION, HK_EVENT_SENT, &n);
+    trace_use *events = trace_events(job, owner, HK_EVENT_OPERATION, HK_EVENT_PHASE, &n);
     for (size_t i = 0; i < n; i++) {
         const hk_tool_event *e = events[i].event;
         const trace_interval interval = {.from = e->begin_ns, .to = e->end_ns};
@@ -42,6 +42,7 @@ static void analyze_rank(const trace_job *job, uint32_t owner, trace_rank *rank)
     f->time_ns = job->owners[owner].to - job->owners[owner].from;
     f->span_ns = trace_intervals_flatten(&spans);
     f->in_flight_ns = trace_intervals_flatten(&rank->in_flight);
+    trace_training_find(job, owner, &rank->training);
     trace_find_exposed(events, n, (uint32_t)job->owners[owner].pid, rank);
     trace_intervals both = trace_intervals_intersect(&rank->in_flight, &rank->exposed);
     f->hidden_ns = f->in_flight_ns - trace_intervals_flatten(&both);
@@ -55,6 +56,7 @@ static void add_figures(trace_figures *sum, const trace_figures *f)
     sum->time_ns += f->time_ns;
     sum->span_ns += f->span_ns;
     sum->in_flight_ns += f->in_flight_ns;
+    sum->transfer_ns += f->transfer_ns;
     sum->exposed_ns += f->exposed_ns;
     sum->hidden_ns += f->hidden_ns;
     sum->inferred_ns += f->inferred_ns;
@@ -90,23 +92,36 @@ __attribute__((format(printf, 2, 3))) static void note(trace_analysis *a, const 
 }
 
 /* Returns the owner that caused the most waiting, and sets `straggler` if it stands out. */
-static uint32_t find_straggler(trace_analysis *a)
+static uint32_t find_straggler(trace_analysis *a, uint64_t exposed_ns)
 {
     uint32_t worst = 0;
     for (uint32_t k = 1; k < a->nranks; k++)
         if (a->ranks[k].figures.caused_ns > a->ranks[worst].figures.caused_ns) worst = k;
     const uint64_t most = a->ranks[worst].figures.caused_ns;
-    bool stands_out = trace_percent(most, a->total.exposed_ns) >= STRAGGLER_PERCENT;
+    bool stands_out = trace_percent(most, exposed_ns) >= STRAGGLER_PERCENT;
     for (uint32_t k = 0; k < a->nranks; k++)
         if (k != worst && 3 * a->ranks[k].figures.caused_ns > 2 * most) stands_out = false;
     a->straggler = stands_out ? worst : TRACE_NO_PEER;
     return worst;
 }
 
+/* Returns all of the exposed time for a rank without training steps. */
+static uint64_t exposed_in_steps_ns(const trace_rank *rank)
+{
+    if (!rank->training.steps) return rank->figures.exposed_ns;
+    trace_interval steps = {.from = rank->training.from_ns, .to = rank->training.to_ns};
+    trace_intervals both = trace_intervals_intersect(&rank->exposed, &(trace_intervals){&steps, 1});
+    const uint64_t ns = trace_intervals_flatten(&both);
+    free(both.at);
+    return ns;
+}
+
 static void word_finding(const trace_job *job, trace_analysis *a)
 {
-    const uint32_t worst = find_straggler(a), rank = job->owners[worst].rank;
-    const uint64_t exposed_ns = a->total.exposed_ns;
+    uint64_t exposed_ns = 0;
+    for (const trace_rank *r = a->ranks; r < a->ranks + a->nranks; r++)
+        exposed_ns += exposed_in_steps_ns(r);
+    const uint32_t worst = find_straggler(a, exposed_ns), rank = job->owners[worst].rank;
     const double waiting = trace_percent(a->total.wait_ns, exposed_ns);
     const double for_worst = trace_percent(a->ranks[worst].figures.caused_ns, exposed_ns);
     char cause[128] = "";
@@ -119,8 +134,11 @@ static void word_finding(const trace_job *job, trace_analysis *a)
     else if (waiting >= 0.5)
         snprintf(cause, sizeof cause,
                  "; %.0f %% of that was waiting for other ranks, and none stands out", waiting);
+    const trace_training *t = &a->training;
     snprintf(a->finding, sizeof a->finding, "%.0f %% of the time was communication%s",
-             trace_percent(exposed_ns, a->total.time_ns), cause);
+             t->steps ? 100 * (t->part_ns[PART_TRANSFER] + t->part_ns[PART_WAIT]) / t->step_ns
+                      : trace_percent(exposed_ns, a->total.time_ns),
+             cause);
     if (!a->total.in_flight_ns && !exposed_ns)
         snprintf(a->finding, sizeof a->finding, "No finding: the trace has no completed operation");
 }
@@ -165,6 +183,21 @@ static void note_long_setup(const trace_job *job, trace_analysis *a)
              share, trace_percent(a->total.exposed_ns - exposed_ns, a->total.time_ns - setup_ns));
 }
 
+static void note_training(trace_analysis *a)
+{
+    const trace_training *t = &a->training;
+    note(a, "This covers %zu training steps of %.1f ms, without start-up, warm-up and exit",
+         t->steps, t->step_ns / 1e6);
+    if (t->part_ns[PART_INPUT] <= 0)
+        note(a, "Input, forward, backward and copies were not measured, and count as \"other\": "
+                "they need the native PyTorch backend");
+    else if (t->part_ns[PART_OTHER] >= 0.05 * t->step_ns)
+        note(a,
+             "%.0f %% of a step was not measured, and counts as \"other\": work after backward "
+             "or without gradients, such as clipping or evaluation",
+             100 * t->part_ns[PART_OTHER] / t->step_ns);
+}
+
 static void write_notes(const trace_job *job, trace_analysis *a)
 {
     const double startup = trace_percent(a->total.startup_ns, a->total.exposed_ns);
@@ -173,14 +206,17 @@ static void write_notes(const trace_job *job, trace_analysis *a)
     for (size_t c = 0; c < job->nclocks; c++)
         comparable &= job->clocks[c].tied;
     if (a->partial) note(a, "The trace is partial: the figures cover only what was recorded");
-    note_long_setup(job, a);
+    if (a->training.steps)
+        note_training(a);
+    else
+        note_long_setup(job, a);
     if (a->straggler != TRACE_NO_PEER) note_single_delay(job, a);
-    if (startup >= 5)
+    if (startup >= 5 && !a->training.steps)
         note(a,
              "%.0f %% of the communication was start-up: waiting for a rank's first collective or "
              "message, which is not counted against that rank",
              startup);
-    if (inferred >= 1)
+    if (inferred >= 1 && a->training.part_ns[PART_COMPUTE] <= 0)
         note(a,
              "%.0f %% of the communication is an estimate: the program waited for futures outside "
              "hocket, as DDP does",
@@ -206,6 +242,7 @@ void trace_analyze(const trace_job *job, trace_analysis *a)
         if (use->event->begin_ns < *started_ns) *started_ns = use->event->begin_ns;
     }
     trace_find_waits(job, a);
+    trace_training_divide(job, a);
     for (size_t owner = 0; owner < a->nranks; owner++)
         add_figures(&a->total, &a->ranks[owner].figures);
     count_communicators(job, a);

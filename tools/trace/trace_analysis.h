@@ -4,16 +4,16 @@
 #ifndef HOCKET_TRACE_ANALYSIS_H
 #define HOCKET_TRACE_ANALYSIS_H
 
-#include "trace.h"
+#include "trace_training.h"
 
 #define TRACE_NO_PEER UINT32_MAX
-#define TRACE_NOTES 8
+#define TRACE_NOTES 10
 #define TRACE_SENTENCE 256
 
 typedef struct trace_interval {
     uint64_t from, to;
     uint32_t peer; /* of a wait: the owner that was late */
-    bool startup;  /* of a wait: it was for that owner's first collective or message */
+    bool startup; /* of a wait: for that owner's first collective or message, or outside of steps */
 } trace_interval;
 
 typedef struct trace_intervals {
@@ -25,6 +25,7 @@ typedef struct trace_intervals {
 typedef struct trace_figures {
     uint64_t time_ns, span_ns;
     uint64_t in_flight_ns; /* at least one operation is in flight */
+    uint64_t transfer_ns;  /* the same, counting each from the entry of its last rank */
     uint64_t exposed_ns;   /* the program is blocked by communication */
     uint64_t hidden_ns;    /* in flight, but not exposed */
     uint64_t inferred_ns;  /* part of exposed: estimated waits on futures, outside hocket */
@@ -41,12 +42,14 @@ typedef struct trace_rank {
     uint64_t started_ns;     /* entry into its first collective; UINT64_MAX if there is none */
     uint64_t ddp_step_bytes; /* of the gradients of one step; 0: unknown, or no DDP */
     trace_intervals in_flight, exposed, waits; /* each sorted and disjoint; waits are exposed */
+    trace_training training;
 } trace_rank;
 
 typedef struct trace_analysis {
     size_t nranks;
     trace_rank *ranks; /* by owner */
     trace_figures total;
+    trace_training training;
     uint64_t end_ns;
     uint64_t *wait_ns;  /* [waiting owner * nranks + late owner]; exposed, without start-up */
     uint32_t straggler; /* the owner that clearly caused the most waiting, or TRACE_NO_PEER */
@@ -61,7 +64,7 @@ typedef struct trace_analysis {
 /* Analyzes a job after trace_load. Release the result with trace_analysis_free. */
 void trace_analyze(const trace_job *, trace_analysis *);
 void trace_analysis_free(trace_analysis *);
-/* Returns link_bytes per second in flight. */
+/* Returns link_bytes per second of transfer. */
 double trace_rate(const trace_figures *);
 /* Returns 100 * part / whole, or 0 if whole is 0. */
 double trace_percent(uint64_t part, uint64_t whole);

@@ -199,6 +199,39 @@ static void infer_waits(const trace_bucket *buckets, size_t n, trace_rank *rank)
     }
 }
 
+/* Traced phases show where backward ends, so nothing needs to be inferred from the first of them
+ * on. Returns the number of earlier buckets. */
+static size_t add_traced_waits(const trace_use *events, size_t n, const trace_bucket *buckets,
+                               size_t nbuckets, trace_rank *rank)
+{
+    trace_intervals after_backward = {0}, in_flight = {0};
+    uint64_t from_ns = UINT64_MAX;
+    for (size_t i = 0; i < n; i++) {
+        const hk_tool_event *e = events[i].event;
+        if (e->kind != HK_EVENT_PHASE) continue;
+        const int phase = trace_phase_of(e);
+        if (phase == PHASE_COMPUTE && e->begin_ns < from_ns) from_ns = e->begin_ns;
+        if (phase == PHASE_OTHER || phase == PHASE_FROM_BUCKET || phase == PHASE_OPTIMIZER)
+            trace_intervals_append(&after_backward,
+                                   (trace_interval){.from = e->begin_ns, .to = e->end_ns});
+    }
+    for (; nbuckets && buckets[nbuckets - 1].issued_ns >= from_ns; nbuckets--) {
+        const trace_bucket *b = &buckets[nbuckets - 1];
+        trace_intervals_append(&in_flight,
+                               (trace_interval){.from = b->issued_ns, .to = b->done_ns});
+    }
+    trace_intervals_flatten(&in_flight);
+    trace_intervals_flatten(&after_backward);
+    const trace_intervals waits = trace_intervals_intersect(&in_flight, &after_backward);
+    for (size_t i = 0; i < waits.n; i++)
+        trace_intervals_append(&rank->exposed, waits.at[i]);
+    if (waits.n) rank->figures.steps += rank->training.steps;
+    free(waits.at);
+    free(in_flight.at);
+    free(after_backward.at);
+    return nbuckets;
+}
+
 void trace_find_exposed(const trace_use *events, size_t n, uint32_t main_thread, trace_rank *rank)
 {
     bool *completes = tool_alloc(THREAD_IDS), *left = tool_alloc(n);
@@ -212,7 +245,8 @@ void trace_find_exposed(const trace_use *events, size_t n, uint32_t main_thread,
     const uint64_t in_calls_ns = trace_intervals_flatten(&rank->exposed);
     trace_bucket *buckets = tool_alloc(n * sizeof *buckets);
     rank->ddp_step_bytes = ddp_step_bytes(events, n);
-    if (has_futures) infer_waits(buckets, find_buckets(events, n, completes, left, buckets), rank);
+    const size_t nbuckets = has_futures ? find_buckets(events, n, completes, left, buckets) : 0;
+    infer_waits(buckets, add_traced_waits(events, n, buckets, nbuckets, rank), rank);
     rank->figures.exposed_ns = trace_intervals_flatten(&rank->exposed);
     rank->figures.inferred_ns = rank->figures.exposed_ns - in_calls_ns;
     free(buckets);

@@ -145,6 +145,22 @@ static void write_threads(json_writer *w, const trace_job *j, uint32_t pid)
     free(all);
 }
 
+static void write_phases(json_writer *w, const trace_job *j, uint32_t pid)
+{
+    size_t n;
+    trace_use *all = trace_events(j, pid, HK_EVENT_PHASE, HK_EVENT_PHASE, &n);
+    if (n) name_track(w, pid, SPANS, "training steps", 0);
+    for (size_t i = 0; i < n; i++) {
+        const hk_tool_event *e = all[i].event;
+        begin(w, "X", pid, SPANS, e->name);
+        stamp(w, "ts", e->begin_ns);
+        stamp(w, "dur", e->end_ns - e->begin_ns);
+        fprintf(w->f, ",\"cat\":\"phase\",\"args\":{\"page_faults\":%llu}}",
+                (unsigned long long)e->seq);
+    }
+    free(all);
+}
+
 /* ---- Arrows */
 
 static void write_arrow(json_writer *w, const trace_job *j, const trace_use *u, const char *phase,
@@ -176,6 +192,7 @@ bool trace_write_json(const trace_job *j, const char *path)
     fputs("{\"displayTimeUnit\":\"ms\",\"traceEvents\":[\n", w.f);
     for (uint32_t k = 0; k < j->nowners; k++) {
         name_process(&w, k, &j->owners[k]);
+        write_phases(&w, j, k);
         write_threads(&w, j, k);
         write_operations(&w, j, k);
     }

@@ -26,10 +26,21 @@ static void write_figures(const trace_figures *f, FILE *to)
             f->caused_ns, f->sent_bytes, trace_rate(f));
 }
 
+static void write_step(const trace_training *t, FILE *to)
+{
+    if (!t->steps) return;
+    fprintf(to, ",\"step\":{\"ns\":%.0f,\"fault_ns\":%.0f,\"gc_ns\":%.0f,\"part_ns\":", t->step_ns,
+            t->fault_ns, t->gc_ns);
+    for (int part = 0; part < STEP_PARTS; part++)
+        fprintf(to, "%c%.0f", part ? ',' : '[', t->part_ns[part]);
+    fputs("]}", to);
+}
+
 static void write_ranks(const trace_job *job, const trace_analysis *a, FILE *to)
 {
     fputs("\"total\":{", to);
     write_figures(&a->total, to);
+    write_step(&a->training, to);
     fputs("},\"ranks\":[", to);
     for (size_t k = 0; k < a->nranks; k++) {
         const trace_owner *owner = &job->owners[k];
@@ -38,6 +49,7 @@ static void write_ranks(const trace_job *job, const trace_analysis *a, FILE *to)
         output_json(to, owner->host);
         fputc(',', to);
         write_figures(&a->ranks[k].figures, to);
+        write_step(&a->ranks[k].training, to);
         fputc('}', to);
     }
     fputs("],\n", to);

@@ -51,6 +51,31 @@ static void ranks(const trace_job *j, const trace_analysis *a, const trace_optio
     }
 }
 
+/* ---- Training steps */
+
+static void print_step(const char *rank, const trace_training *t, FILE *to)
+{
+    fprintf(to, "%-11s %8.1f", rank, t->step_ns / 1e6);
+    for (int part = 0; part < STEP_PARTS; part++)
+        fprintf(to, " %*.1f", part == PART_OPTIMIZER ? 9 : 8, t->part_ns[part] / 1e6);
+    fprintf(to, " | %6.1f %6.1f\n", t->fault_ns / 1e6, t->gc_ns / 1e6);
+}
+
+static void steps(const trace_job *j, const trace_analysis *a, FILE *to)
+{
+    if (!a->training.steps) return;
+    fprintf(to, "\n%-11s %8s", "ms per step", "total");
+    for (int part = 0; part < STEP_PARTS; part++)
+        fprintf(to, " %8s", step_part_names[part]);
+    fprintf(to, " | %6s %6s\n", "faults", "gc");
+    for (size_t k = 0; k < a->nranks; k++) {
+        char rank[24];
+        snprintf(rank, sizeof rank, "rank %u", j->owners[k].rank);
+        if (a->ranks[k].training.steps) print_step(rank, &a->ranks[k].training, to);
+    }
+    print_step("mean", &a->training, to);
+}
+
 /* ---- Operations */
 
 enum { OPS = 256 };
@@ -293,4 +318,5 @@ void trace_report(const trace_job *j, const trace_analysis *a, const trace_optio
     last_arrivals(j, to);
     sizes(j, to);
     spans(j, to);
+    steps(j, a, to);
 }

@@ -12,6 +12,7 @@ typedef struct wait_finder {
     const trace_job *job;
     trace_analysis *analysis;
     const trace_clock **clocks; /* by owner */
+    uint64_t **late_ns;         /* by file and event: until its last rank entered */
 } wait_finder;
 
 static void add_wait(const wait_finder *finder, const trace_use *waiting, const trace_use *late,
@@ -23,6 +24,10 @@ static void add_wait(const wait_finder *finder, const trace_use *waiting, const 
     const uint64_t entry_ns = late->event->begin_ns;
     if (owner == peer || !trace_late(waiting, entry_ns)) return;
     if (ours != theirs && !(ours->tied && theirs->tied)) return;
+    const ptrdiff_t event = waiting->event - finder->job->files[waiting->file].events;
+    finder->late_ns[waiting->file][event] = trace_late(waiting, entry_ns);
+    const trace_training *t = &finder->analysis->ranks[owner].training;
+    startup |= t->steps && (waiting->event->begin_ns < t->from_ns || entry_ns > t->to_ns);
     trace_intervals_append(&finder->analysis->ranks[owner].waits,
                            (trace_interval){waiting->event->begin_ns, entry_ns, peer, startup});
 }
@@ -134,9 +139,28 @@ static void sum_waits(trace_analysis *analysis, size_t owner)
     }
 }
 
+static void sum_transfers(const wait_finder *finder, size_t owner)
+{
+    trace_intervals all = {0};
+    for (size_t k = 0; k < finder->job->nfiles; k++) {
+        const trace_file *file = &finder->job->files[k];
+        for (size_t i = 0; file->owner == owner && i < file->head.events; i++) {
+            const hk_tool_event *e = &file->events[i];
+            const uint64_t from_ns = e->begin_ns + finder->late_ns[k][i];
+            if (e->kind == HK_EVENT_OPERATION)
+                trace_intervals_append(&all, (trace_interval){.from = from_ns, .to = e->end_ns});
+        }
+    }
+    finder->analysis->ranks[owner].figures.transfer_ns = trace_intervals_flatten(&all);
+    free(all.at);
+}
+
 void trace_find_waits(const trace_job *job, trace_analysis *analysis)
 {
-    const wait_finder finder = {job, analysis, tool_alloc(job->nowners * sizeof(trace_clock *))};
+    const wait_finder finder = {job, analysis, tool_alloc(job->nowners * sizeof(trace_clock *)),
+                                tool_alloc(job->nfiles * sizeof(uint64_t *))};
+    for (size_t k = 0; k < job->nfiles; k++)
+        finder.late_ns[k] = tool_alloc(job->files[k].head.events * sizeof(uint64_t));
     for (size_t owner = 0; owner < job->nowners; owner++)
         for (size_t c = 0; c < job->nclocks; c++)
             if (job->clocks[c].key == job->owners[owner].clock)
@@ -150,7 +174,12 @@ void trace_find_waits(const trace_job *job, trace_analysis *analysis)
     }
     find_message_waits(&finder);
     analysis->wait_ns = tool_alloc(job->nowners * job->nowners * sizeof *analysis->wait_ns);
-    for (size_t owner = 0; owner < job->nowners; owner++)
+    for (size_t owner = 0; owner < job->nowners; owner++) {
         sum_waits(analysis, owner);
+        sum_transfers(&finder, owner);
+    }
+    for (size_t k = 0; k < job->nfiles; k++)
+        free(finder.late_ns[k]);
+    free(finder.late_ns);
     free(finder.clocks);
 }

@@ -28,12 +28,15 @@ bool flight_same_call(const hk_flight_signature *a, const hk_flight_signature *b
 
 flight_rates flight_rank_rates(const flight_rank *r)
 {
-    flight_rates rates = {-1, -1, -1, -1, -1};
+    flight_rates rates = {-1, -1, -1, -1, -1, -1};
     if (!r->record) return rates;
     const hk_flight_header *h = &r->record->header;
     const uint64_t now_ns = r->record->now_ns;
     const hk_flight_counters *to = &h->now, *from = &h->checkpoints[1];
     if (now_ns - h->checkpoints[0].at_ns >= HK_FLIGHT_WINDOW_NS) from = &h->checkpoints[0];
+    const uint64_t cpu_ns = h->checkpoint_cpu_ns[from - h->checkpoints];
+    if (cpu_ns && h->cpu_ns >= cpu_ns && now_ns > from->at_ns)
+        rates.cpus = (double)(h->cpu_ns - cpu_ns) / (double)(now_ns - from->at_ns);
     if (now_ns - to->at_ns >= HK_FLIGHT_WINDOW_NS) from = to;
     if (now_ns <= from->at_ns) return rates;
     const double seconds = (double)(now_ns - from->at_ns) / 1e9;

@@ -10,6 +10,7 @@ typedef struct flight_rates {
     double calls_per_s, bytes_per_s, sent_bytes_per_s;
     double latency_s; /* the mean duration of the timed calls */
     double computing; /* the share of time in which the program was not blocked in hocket */
+    double cpus;      /* in use by all its threads */
 } flight_rates;
 
 flight_rates flight_rank_rates(const flight_rank *);

@@ -4,12 +4,14 @@
 #include "common/output.h"
 #include "why/lines.h"
 
+#include <math.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
 #define HOST_COLUMNS 20
-#define LEAST_CALL_COLUMNS 14
+#define LEAST_CALL_COLUMNS 28
+#define STRAGGLER_SHARE 0.2 /* of the time, by which each other rank is blocked longer */
 
 static const char *state_name(const flight_job *job, const flight_rank *r, bool waits)
 {
@@ -67,7 +69,7 @@ static size_t count_hosts(const flight_job *job)
     return hosts;
 }
 
-void view_title(const flight_job *job, FILE *to)
+const char *view_title(const flight_job *job, char out[2 * HK_TOOL_TEXT])
 {
     const time_t started = (time_t)(job->header->created_unix_ns / 1000000000);
     const size_t hosts = count_hosts(job);
@@ -78,10 +80,12 @@ void view_title(const flight_job *job, FILE *to)
                  cause_duration(idle_s > 1 ? idle_s : 1, idle));
     struct tm local;
     if (localtime_r(&started, &local)) strftime(date, sizeof date, "%F %T", &local);
-    output_line(to, "job %s: %s, %u rank%s on %s%zu host%s, started %s, %s%s%s", job->name,
-                job->header->program, job->size, job->size == 1 ? "" : "s",
-                job->n < job->size ? "at least " : "", hosts, hosts == 1 ? "" : "s", date, state,
-                *job->header->name ? ", named " : "", job->header->name);
+    snprintf(out, 2 * (size_t)HK_TOOL_TEXT,
+             "job %s: %s, %u rank%s on %s%zu host%s, started %s, %s%s%s", job->name,
+             job->header->program, job->size, job->size == 1 ? "" : "s",
+             job->n < job->size ? "at least " : "", hosts, hosts == 1 ? "" : "s", date, state,
+             *job->header->name ? ", named " : "", job->header->name);
+    return out;
 }
 
 /* Returns "12.3M", or "-" for a negative value. */
@@ -101,14 +105,29 @@ static const char *percent(double share, char out[24])
     return share < 0 ? "-" : out;
 }
 
-enum { RANK, HOST, PID, STATE, PEER, WAITED, CALLS, BYTES, SENT, LINK, LATENCY, COMPUTE, COLUMNS };
+enum {
+    RANK,
+    HOST,
+    PID,
+    STATE,
+    PEER,
+    WAITED,
+    CALLS,
+    BYTES,
+    SENT,
+    LINK,
+    LATENCY,
+    COMPUTE,
+    CPU,
+    COLUMNS
+};
 
 static const struct {
     const char *title;
     int width; /* negative: aligned left */
-} columns[COLUMNS] = {{"rank", 4},    {"host", -4},  {"pid", 7},     {"state", -11},
-                      {"peer", 4},    {"waited", 7}, {"calls/s", 7}, {"B/s", 6},
-                      {"net B/s", 7}, {"link", 4},   {"latency", 7}, {"compute", 7}};
+} columns[COLUMNS] = {{"rank", 4},    {"host", -4},   {"pid", 7}, {"state", -11}, {"peer", 4},
+                      {"waited", 7},  {"calls/s", 7}, {"B/s", 6}, {"net B/s", 7}, {"link", 4},
+                      {"latency", 7}, {"compute", 7}, {"cpu", 5}};
 
 typedef struct table_layout {
     int widths[COLUMNS]; /* 0: the column is left out */
@@ -118,7 +137,7 @@ typedef struct table_layout {
 /* A narrow terminal drops columns, so that there is room for the call. */
 static table_layout layout_of(const flight_job *job, const view_table *table)
 {
-    static const int dispensable[] = {PID, CALLS, SENT, HOST};
+    static const int dispensable[] = {PID, CALLS, SENT, LATENCY, HOST, LINK};
     table_layout layout = {.call = table->columns ? table->columns - 1 : HK_TOOL_TEXT};
     for (int k = 0; k < (table->rates ? COLUMNS : CALLS); k++)
         layout.widths[k] = columns[k].width;
@@ -128,10 +147,12 @@ static table_layout layout_of(const flight_job *job, const view_table *table)
     }
     for (int k = 0; k < COLUMNS; k++)
         layout.call -= layout.widths[k] ? abs(layout.widths[k]) + 1 : 0;
-    for (size_t i = 0; i < 4 && layout.call < LEAST_CALL_COLUMNS; i++) {
+    for (size_t i = 0;
+         i < sizeof dispensable / sizeof *dispensable && layout.call < LEAST_CALL_COLUMNS; i++) {
         layout.call += abs(layout.widths[dispensable[i]]) + 1;
         layout.widths[dispensable[i]] = 0;
     }
+    if (layout.call < 0) layout.call = 0;
     return layout;
 }
 
@@ -148,7 +169,7 @@ static void print_cells(const table_layout *layout, const char *const *cells, co
 }
 
 static void print_row(const flight_rank *r, const view_row *row, const table_layout *layout,
-                      FILE *to)
+                      bool is_straggler, FILE *to)
 {
     char text[COLUMNS][24];
     snprintf(text[RANK], sizeof *text, "%u", r->rank);
@@ -167,15 +188,34 @@ static void print_row(const flight_rank *r, const view_row *row, const table_lay
         scaled(rates->sent_bytes_per_s, text[SENT]),
         percent(row->link_utilization, text[LINK]),
         rates->latency_s < 0 ? "-" : cause_duration(rates->latency_s, text[LATENCY]),
-        percent(rates->computing, text[COMPUTE])};
+        percent(rates->computing, text[COMPUTE]),
+        percent(rates->cpus, text[CPU])};
     char call[3 * HK_TOOL_TEXT], ago[48] = "";
     const double idle_s = (double)flight_rank_idle_ns(r) / 1e9;
     if (idle_s >= 1)
         snprintf(ago, sizeof ago, "%s%s ago: ", flight_rank_idle_bound(r),
                  cause_duration(idle_s, (char[24]){0}));
     const char *line = layout->widths[COMPUTE] ? row->line : ""; /* `why` lists the lines apart */
-    snprintf(call, sizeof call, "%s%s%s%s", line, *line ? "; " : "", ago, row->call);
+    snprintf(call, sizeof call, "%s%s%s%s%s", is_straggler ? "* " : "", line, *line ? "; " : "",
+             ago, row->call);
     print_cells(layout, cells, *call ? call : "-", to);
+}
+
+/* Returns the rank that slows down a job which still makes progress, or NULL. */
+static const flight_rank *find_straggler(const cause *c)
+{
+    const flight_rank *busiest = NULL;
+    double most = 0, second = 0;
+    if (c->kind != CAUSE_NONE || !c->job->running || c->job->n < 2) return NULL;
+    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
+        const double share = flight_rank_rates(r).computing;
+        if (share < 0) return NULL;
+        second = fmax(second, fmin(share, most));
+        if (share <= most) continue;
+        most = share;
+        busiest = r;
+    }
+    return most - second >= STRAGGLER_SHARE ? busiest : NULL;
 }
 
 /* Returns the order in which ranks get the available rows. */
@@ -194,16 +234,22 @@ void view_ranks(const cause *c, const view_table *table, FILE *to)
     print_cells(&layout, titles, "call", to);
     const size_t shown = job->n <= table->rows ? job->n : table->rows - (table->rows > 1);
     bool *selected = tool_alloc(job->n);
+    const flight_rank *straggler = table->rates ? find_straggler(c) : NULL;
     size_t n = 0;
     for (int level = 0; level < 3; level++)
         for (size_t i = 0; i < job->n && n < shown; i++)
-            if (urgency(c, i) == level) n += selected[i] = true;
+            if ((&job->ranks[i] == straggler ? 0 : urgency(c, i)) == level) n += selected[i] = true;
     for (size_t i = 0; i < job->n; i++) {
         if (!selected[i]) continue;
         const view_row row = view_row_of(job, &job->ranks[i], table->link);
-        print_row(&job->ranks[i], &row, &layout, to);
+        const bool is_straggler = &job->ranks[i] == straggler;
+        const bool colored = table->color && (is_straggler || c->is_culprit[i]);
+        if (colored) fputs(is_straggler ? "\033[33m" : "\033[31m", to); /* yellow, red */
+        print_row(&job->ranks[i], &row, &layout, is_straggler, to);
+        if (colored) fputs("\033[m", to);
     }
     if (shown < job->n) fprintf(to, "and %zu more ranks\n", job->n - shown);
+    if (straggler) fprintf(to, "* straggler: the others wait for rank %u\n", straggler->rank);
     free(selected);
 }
 
@@ -269,6 +315,7 @@ static void json_rank(const flight_job *job, const flight_rank *r, uint64_t link
     json_number(to, "link_utilization", row.link_utilization);
     json_number(to, "latency_seconds", row.rates.latency_s);
     json_number(to, "computing", row.rates.computing);
+    if (row.rates.cpus >= 0) json_number(to, "cpus", row.rates.cpus);
     json_text(to, "record", r->path);
     if (calls) fputs(", \"calls\": [", to);
     const uint32_t first = r->record ? first_shown(r, calls) : 0;
@@ -302,6 +349,8 @@ void view_json(const cause *c, uint64_t link, size_t calls, FILE *to)
         separator = ", ";
     }
     fputc(']', to);
+    const flight_rank *straggler = find_straggler(c);
+    if (straggler) json_number(to, "straggler", straggler->rank);
     fprintf(to, ", \"no_quorum\": %s", c->no_quorum ? "true" : "false");
     json_text(to, "summary", c->sentence);
     json_text(to, "advice", c->advice);

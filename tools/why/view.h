@@ -20,14 +20,15 @@ typedef struct view_row {
 
 /* `link`: bytes per second, or 0 for the rate that the job has measured. */
 view_row view_row_of(const flight_job *, const flight_rank *, uint64_t link);
-/* Prints "job 1a2b3c4d: train, 4 ranks on 2 hosts, running for 3 min". */
-void view_title(const flight_job *, FILE *to);
+/* Writes "job 1a2b3c4d: train, 4 ranks on 2 hosts, running for 3 min". Returns `out`. */
+const char *view_title(const flight_job *, char out[2 * HK_TOOL_TEXT]);
 
 typedef struct view_table {
     bool rates;    /* show the columns of `hocket top` */
     uint64_t link; /* as for view_row_of */
     size_t rows;   /* at most; culprits and waiting ranks come first if some do not fit */
     int columns;   /* to fit the call into; 0: any */
+    bool color;
 } view_table;
 
 void view_ranks(const cause *, const view_table *, FILE *to);

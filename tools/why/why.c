@@ -70,7 +70,7 @@ static void print_text(const cause *c)
                     c->failure->comm, c->failure->text);
     lines_print(c, stdout);
     putchar('\n');
-    view_title(job, stdout);
+    output_line(stdout, "%s", view_title(job, (char[2 * HK_TOOL_TEXT]){0}));
     view_ranks(c, &(view_table){.rows = given.calls < 0 ? SHOWN_RANKS : SIZE_MAX}, stdout);
     for (size_t i = 0, shown = 0; i < job->n; i++) {
         if (given.calls >= 0)
@@ -117,7 +117,7 @@ static void print_cause(const cause *c, bool is_first)
         if (!is_first) puts(",");
         view_json(c, 0, given.calls < 0 ? 0 : (size_t)given.calls, stdout);
     } else if (given.list) {
-        view_title(c->job, stdout);
+        output_line(stdout, "%s", view_title(c->job, (char[2 * HK_TOOL_TEXT]){0}));
         output_line(stdout, "  %s", c->sentence);
     } else {
         if (!is_first) putchar('\n');

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Lets a language binding describe the program in its user's terms, for messages and `hocket why`.
- * May change with any release. */
+ * Lets a language binding describe the program in its user's terms, for messages, traces and
+ * `hocket why`. May change with any release. */
 #ifndef HOCKET_UNSTABLE_CALL_SITE_H
 #define HOCKET_UNSTABLE_CALL_SITE_H
 
@@ -34,6 +34,11 @@ HK_API int hk_tool_monitor(void);
  * one. If `activity` is empty, the thread's system call gives it. */
 HK_API void hk_tool_monitor_stack(int thread, const char *activity, const char *line,
                                   const char *stack);
+
+/* These write to the oldest open trace of the process, if there is one.
+ * tools/trace/trace_training.c lists the names. A phase lasts until its thread begins the next. */
+HK_API void hk_tool_trace_phase(const char *name);
+HK_API void hk_tool_trace_counter(const char *name, uint64_t value);
 
 #ifdef __cplusplus
 }

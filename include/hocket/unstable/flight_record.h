@@ -161,7 +161,9 @@ typedef struct hk_flight_header {
     uint32_t first_local_rank, local_ranks;
     hk_flight_tag_name tag_names[HK_FLIGHT_TAG_NAMES]; /* from hk_tool_name_tag */
     uint64_t copied_unix_ns; /* not 0: a rank on another host has saved this copy, by its clock */
-    uint8_t padding[48];
+    /* CPU time of the process; 0: not known. Whoever reads or sends the record sets the first. */
+    uint64_t cpu_ns, checkpoint_cpu_ns[2];
+    uint8_t padding[24];
 } hk_flight_header;
 
 /* From hk_tool_call_site. It holds for a communicator's calls until its next site. */

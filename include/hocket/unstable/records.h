@@ -43,7 +43,11 @@ enum {
     HK_EVENT_CALL,
     HK_EVENT_ISSUE,
     HK_EVENT_WAIT,
-    HK_EVENT_SENT
+    HK_EVENT_SENT,
+    /* A part of a training step. seq: its thread's page faults; bytes: its system time in ns;
+     * started_ns - begin_ns: its CPU time. */
+    HK_EVENT_PHASE,
+    HK_EVENT_COUNTER /* bytes: the value */
 };
 typedef struct hk_tool_event {
     uint32_t kind; /* HK_EVENT_*: an operation, a user's span, a call that blocked, a call that did

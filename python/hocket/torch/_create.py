@@ -7,7 +7,7 @@ from typing import Any
 
 import torch.distributed as dist
 
-from . import _diagnosis, _gpu, _lifetime, _patches, _reconfigure
+from . import _diagnosis, _gpu, _lifetime, _patches, _reconfigure, _step_trace
 from ._behavior import HOCKET, Behavior
 from ._connect import connect
 from ._group import Group, Joined
@@ -52,6 +52,7 @@ def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
 
 
 def new_backend(o: Any, joined: Joined, is_native: bool, behavior: Behavior, is_mixed: bool) -> Any:
+    _step_trace.install()
     if is_native:
         from ._native import NativeBackend
 

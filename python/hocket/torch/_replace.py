@@ -11,6 +11,7 @@ for gloo.
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -112,7 +113,16 @@ def _create(o: Any, options: Any) -> Any:
     if o.group_rank == 0 and not o.global_ranks_in_group:
         setting = f"{VARIABLE}={_values.choice(VARIABLE)}"
         _say(f"hocket is in gloo's place for {o.group_size} ranks ({setting})")
+        _confirm()
     return group
+
+
+@functools.cache
+def _confirm() -> None:
+    """Prints once, and only for a person: logs and pipes stay as they were on Gloo."""
+    if os.isatty(2) and not _values.is_on("HOCKET_QUIET"):
+        with contextlib.suppress(OSError):
+            os.write(2, b"hocket: running as Gloo's replacement (HOCKET_QUIET=1 hides this line)\n")
 
 
 def _say(text: str) -> None:

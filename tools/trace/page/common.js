@@ -10,6 +10,13 @@ const STATES = {
   wait: 'waiting for a rank', startup: 'start-up wait',
 };
 
+// The parts of a training step, in the order of the data, by color.
+const PARTS = {
+  input: 'input', model: 'forward and backward', optimizer: 'optimizer',
+  copies: "the framework's copies", transfer: 'transfer', wait: 'waiting for a rank',
+  compute: 'other',
+};
+
 function statesOf(figures) {
   const {time_ns, exposed_ns, hidden_ns, wait_ns, startup_ns} = figures;
   return {

@@ -8,6 +8,14 @@ function bar(values, whole) {
   ));
 }
 
+function legend(prefix, names, values, whole) {
+  return Object.entries(names).map(([color, name]) => {
+    const swatch = element('i', {style: `background: var(--${color})`});
+    const share = element('b', {id: `${prefix}-${color}`}, percent(values[color], whole));
+    return element('span', {}, swatch, `${name} `, share);
+  });
+}
+
 function tableRow(cells, className = '') {
   return element('tr', {className}, ...cells.map(cell => element('td', {}, cell)));
 }
@@ -62,11 +70,25 @@ function showSummary() {
 
   const states = statesOf(data.total);
   $('shares').append(bar(states, data.total.time_ns));
-  for (const [state, name] of Object.entries(STATES)) {
-    const swatch = element('i', {style: `background: var(--${state})`});
-    const share = element('b', {id: `share-${state}`}, percent(states[state], data.total.time_ns));
-    $('legend').append(element('span', {}, swatch, `${name} `, share));
-  }
+  $('legend').append(...legend('share', STATES, states, data.total.time_ns));
+}
+
+function showSteps() {
+  const mean = data.total.step;
+  if (!mean) return;
+  const partsOf = step =>
+    Object.fromEntries(Object.keys(PARTS).map((color, i) => [color, step.part_ns[i]]));
+  const longest = largest(data.ranks.map(rank => rank.step?.ns ?? 0));
+  $('training').hidden = false;
+  $('parts').append(...legend('part', PARTS, partsOf(mean), mean.ns));
+  fillRankTable('steps', ['Step', '', 'Page faults', 'Garbage collection'], ({step}) => {
+    if (!step) return ['–'];
+    const parts = bar(partsOf(step), longest);
+    const lines = Object.values(PARTS).map((name, i) => `${name}: ${duration(step.part_ns[i])}`);
+    parts.onpointermove = event => showTooltip(event, lines);
+    parts.onpointerleave = event => showTooltip(event, null);
+    return [duration(step.ns), parts, duration(step.fault_ns), duration(step.gc_ns)];
+  });
 }
 
 function showMatrix() {
@@ -136,6 +158,7 @@ function showChecks() {
 }
 
 showSummary();
+showSteps();
 showMatrix();
 showBandwidth();
 showOverlap();

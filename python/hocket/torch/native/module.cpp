@@ -5,6 +5,7 @@
 #include "flight_recorder.hpp"
 #include "future_threads.hpp"
 #include "math_bits.hpp"
+#include "step_phases.hpp"
 #include "work.hpp"
 
 #include <torch/csrc/utils/pybind.h>
@@ -298,6 +299,7 @@ PYBIND11_MODULE(hocket_torch_native, module)
         FlightRecorder::instance().configure(capacity, tracebacks);
     });
     module.def("set_call_site_rules", set_call_site_rules);
+    module.def("trace_step_phases", trace_step_phases);
     module.def("before_free", before_free);
     module.def("flight_records", flight_records);
     module.def(

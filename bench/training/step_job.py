@@ -1,0 +1,131 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A training script for bench/training/steps.
+
+usage: step_job.py MODEL VARIANT
+Rank 0 prints the losses of the warm-up. Then it reads numbers of steps from standard input, and
+prints the mean ms of each batch.
+
+A variant is DDP on hocket with PyTorch's defaults, changed by words joined with "+": gloo, fsdp,
+rmsprop, and the names of `hocket doctor`'s checks, with "=MB" if the remedy gives a bucket size.
+`limit` communicates nothing, and updates only this rank's share of the parameters.
+`collects` runs Python's garbage collector in every fourth step, on each rank in turn.
+`loads` waits 50 ms for each batch in a DataLoader.
+"""
+
+from __future__ import annotations
+
+import gc
+import itertools
+import sys
+import time
+from collections.abc import Callable
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from step_models import MODELS
+from torch import nn
+from torch.distributed.optim import ZeroRedundancyOptimizer
+from torch.utils.data import DataLoader
+
+import hocket.torch
+
+WARM_UP_STEPS = 3
+
+
+class SlowSamples:
+    def __len__(self) -> int:
+        return 10**6
+
+    def __getitem__(self, index: int) -> int:
+        time.sleep(0.05)
+        return index
+
+
+def share_of(model: Any) -> list[nn.Parameter]:
+    """Returns 1/N of each parameter, with a fixed gradient. The real gradients are dropped."""
+    parts = []
+    for p in model.parameters():
+        parts.append(nn.Parameter(p.detach().view(-1).chunk(dist.get_world_size())[0]))
+        parts[-1].grad = torch.full_like(parts[-1], 1e-3)
+        p.register_post_accumulate_grad_hook(lambda p: setattr(p, "grad", None))
+    return parts
+
+
+def distribute(model: Any, blocks: Any, group: Any, settings: dict[str, str]) -> Any:
+    if "fsdp" in settings and "sharding" not in settings:
+        from torch.distributed.fsdp import fully_shard
+
+        mesh = dist.DeviceMesh.from_group(group, "cpu")
+        for block in [*blocks, model]:
+            fully_shard(block, mesh=mesh, reshard_after_forward="resharding" not in settings)
+        return model
+    bucket_mb = settings.get("ddp-copies", settings.get("sharding"))
+    model = nn.parallel.DistributedDataParallel(
+        model,
+        process_group=group,
+        gradient_as_bucket_view=bucket_mb is not None,
+        bucket_cap_mb=int(bucket_mb) if bucket_mb else None,
+    )
+    if bucket_mb and "gloo" not in settings:
+        hocket.torch.register_ddp_buckets(model)
+    return model
+
+
+def build(name: str, variant: str) -> Callable[[int], float]:
+    """Returns a function that runs step number N, and returns its loss."""
+    settings = dict(word.partition("=")[::2] for word in variant.split("+"))
+    group = dist.new_group(backend="gloo") if "gloo" in settings else dist.group.WORLD
+    torch.manual_seed(0)
+    model, blocks, loss = MODELS[name]()
+    kind: Any = torch.optim.RMSprop if "rmsprop" in settings else torch.optim.AdamW
+    options: dict[str, Any] = {"lr": 5e-5} | ({"fused": True} if "fused-adam" in settings else {})
+    if "limit" in settings:
+        optimizer = kind(share_of(model), **options)
+    else:
+        model = distribute(model, blocks, group, settings)
+        optimizer = kind(model.parameters(), **options)
+        if "zero-optimizer" in settings:
+            optimizer = ZeroRedundancyOptimizer(optimizer.param_groups, kind, group)
+    workers = 2 * ("input" in settings)
+    samples = DataLoader(SlowSamples(), num_workers=workers) if "loads" in settings else ()
+    batches = iter(samples)
+    if "gc" in settings:
+        gc.collect()
+        gc.freeze()
+
+    def step(number: int) -> float:
+        next(batches, None)
+        value = loss(model, torch.Generator().manual_seed(number * 1000 + dist.get_rank()))
+        value.backward()
+        optimizer.step()
+        model.zero_grad()
+        if "collects" in settings and number % 4 == dist.get_rank():
+            gc.collect()
+        return float(value.detach())
+
+    return step
+
+
+def main() -> None:
+    dist.init_process_group("hocket")
+    step, is_first = build(*sys.argv[1:]), dist.get_rank() == 0
+    results = [step(number) for number in range(WARM_UP_STEPS)]
+    numbers = itertools.count(WARM_UP_STEPS)
+    while True:
+        if is_first:
+            print(*results, flush=True)
+        steps = torch.tensor(int(sys.stdin.readline() or 0) if is_first else 0)
+        dist.all_reduce(steps)
+        if not steps:
+            break
+        begin = time.perf_counter()
+        for _ in range(steps):
+            step(next(numbers))
+        dist.barrier()
+        results = [1000 * (time.perf_counter() - begin) / int(steps)]
+    dist.destroy_process_group()
+
+
+if __name__ == "__main__":
+    main()

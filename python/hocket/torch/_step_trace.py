@@ -1,0 +1,175 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Adds the training steps of a program to its trace, for `hocket trace` and `hocket doctor`.
+
+The optimizer's hooks show where a step ends. native/step_phases.cpp divides it into phases; without
+the extension, only the optimizer is measured. tools/trace/trace_training.c reads both.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import gc
+import os
+import re
+import sys
+import threading
+import time
+import weakref
+import zlib
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch.optim.optimizer import (
+    register_optimizer_step_post_hook,
+    register_optimizer_step_pre_hook,
+)
+
+from .._library import library
+from ._behavior import recovery_loops
+
+WARM_UP_STEPS = 3  # they create the optimizer's state, and rebuild and register DDP's buckets
+FROZEN_BY_PYTHON = 10_000  # at most so many objects, without a call of gc.freeze()
+ADAMS = torch.optim.Adam, torch.optim.AdamW
+# ZeroRedundancyOptimizer needs one dtype, and updates that do not depend on other parameters.
+ELEMENTWISE = *ADAMS, torch.optim.SGD, torch.optim.RMSprop
+
+
+def _host_counters() -> dict[str, int]:
+    cpus = sorted(os.sched_getaffinity(0))
+    counters = {
+        "cpu set": zlib.crc32(str(cpus).encode()),
+        "gc frozen": gc.get_freeze_count() > FROZEN_BY_PYTHON,
+    }
+    with contextlib.suppress(OSError, IndexError):
+        settings = " ".join([*os.environ, os.environ.get("GLIBC_TUNABLES", "")]).lower()
+        counters["default malloc"] = not (
+            re.search("malloc.mmap_max", settings)
+            or re.search(rb"lib(tc|je|mi)malloc", Path("/proc/self/maps").read_bytes())
+        )
+        available_kib = re.findall(r"MemAvailable: *(\d+)", Path("/proc/meminfo").read_text())[0]
+        counters["available bytes"] = min([int(available_kib) * 1024, *_cgroup_available_bytes()])
+        siblings = "/sys/devices/system/cpu/cpu{}/topology/thread_siblings_list"
+        counters["cores"] = len({Path(siblings.format(cpu)).read_text() for cpu in cpus})
+    return counters
+
+
+def _cgroup_available_bytes() -> list[int]:
+    """Returns what each memory limit of this process's cgroup and its ancestors leaves."""
+    found = []
+    for line in Path("/proc/self/cgroup").read_text().splitlines():
+        _, controller, group = line.split(":", 2)
+        names = ("limit_in_bytes", "usage_in_bytes") if controller else ("max", "current")
+        folder = Path(f"/sys/fs/cgroup/{controller}{group}")
+        for level in folder, *folder.parents:
+            with contextlib.suppress(OSError, ValueError):
+                limit, used = (int((level / f"memory.{name}").read_text()) for name in names)
+                found.append(max(0, limit - used))
+    return found
+
+
+def _optimizer_counters(optimizers: list[Any]) -> dict[str, int]:
+    """A wrapper and its inner optimizer have the same parameters, which count once."""
+    sizes: dict[int, int] = {}
+    unfused: set[int] = set()
+    kinds: set[object] = set()
+    for optimizer in optimizers:
+        own = [(p, group) for group in optimizer.param_groups for p in group["params"]]
+        sizes |= {id(p): p.numel() * p.element_size() * p.requires_grad for p, _ in own}
+        kinds |= {(id(optimizer), type(p), p.dtype) for p, _ in own}
+        if type(optimizer) in ADAMS and all(p.is_floating_point() for p, _ in own):
+            unfused |= {id(p) for p, g in own if not (g.get("fused") or g.get("differentiable"))}
+    is_shardable = len(kinds) == 1 and type(optimizers[0]) in ELEMENTWISE
+    is_sharded = any(hasattr(o, "consolidate_state_dict") for o in optimizers)
+    return {
+        "parameters": len(sizes),
+        "parameter bytes": sum(sizes.values()),
+        "largest parameter bytes": max(sizes.values(), default=0),
+        "unfused Adam bytes": sum(sizes[p] for p in (sizes if is_sharded and unfused else unfused)),
+        "shardable optimizer": is_shardable and not recovery_loops,
+    }
+
+
+class _Steps:
+    """Follows the first thread that calls an optimizer."""
+
+    def __init__(self) -> None:
+        self._library = library().hold
+        self._thread: int | None = None
+        self._steps = 0
+        self._updated: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
+        self._last: int | None = None  # the optimizer that has ended the last step
+        self._is_traced = self._marks_phases = False
+        self._gc_began_ns = self._gc_ns = self._full_gc_ns = 0
+
+    def before_update(self, _optimizer: Any, arguments: Any, keywords: Any) -> None:
+        if not torch.compiler.is_compiling() and self._marks_phases and self._is_own_thread():
+            # A closure runs the forward and backward pass inside the optimizer.
+            if not any(map(callable, [*arguments[1:], *keywords.values()])):
+                self._library.hk_tool_trace_phase(b"optimizer")
+
+    def after_update(self, optimizer: Any, *_: object) -> None:
+        if torch.compiler.is_compiling() or not self._is_own_thread():
+            return
+        if self._marks_phases:
+            self._library.hk_tool_trace_phase(b"other")
+        # With several optimizers, the one that is called most often ends the steps.
+        ends_step = self._last in (None, id(optimizer)) or id(optimizer) in self._updated
+        self._updated[id(optimizer)] = optimizer
+        if ends_step:
+            self._end_step(list(self._updated.values()))
+            self._last = id(optimizer)
+            self._updated.clear()
+
+    def _is_own_thread(self) -> bool:
+        self._thread = self._thread or threading.get_ident()
+        return self._thread == threading.get_ident()
+
+    def _end_step(self, optimizers: list[Any]) -> None:
+        self._steps += 1
+        if self._steps == WARM_UP_STEPS:
+            self._start(optimizers)
+        if not self._is_traced:
+            return
+        if not self._steps & (self._steps + 1):  # in steps 3, 7, 15, ..., since settings can change
+            self._write(_optimizer_counters(optimizers) | {"threads": torch.get_num_threads()})
+        self._write({"gc ns": self._gc_ns, "full gc ns": self._full_gc_ns, "step": self._steps})
+        self._gc_ns = self._full_gc_ns = 0
+
+    def _start(self, optimizers: list[Any]) -> None:
+        # A GPU works asynchronously, so the host's phases would not show its time.
+        if not all(p.is_cpu for o in optimizers for g in o.param_groups for p in g["params"]):
+            return
+        self._is_traced = True
+        self._write(_host_counters())
+        gc.callbacks.append(self._on_collection)
+        if native := sys.modules.get(f"{__package__}._native"):
+            native.extension.trace_step_phases()
+        else:
+            self._marks_phases = True
+            self._library.hk_tool_trace_phase(b"other")
+
+    def _on_collection(self, event: str, info: dict[str, int]) -> None:
+        if event == "start":
+            self._gc_began_ns = time.monotonic_ns()
+        elif self._gc_began_ns:
+            pause_ns = time.monotonic_ns() - self._gc_began_ns
+            self._gc_ns += pause_ns
+            self._full_gc_ns += pause_ns * (info["generation"] == 2)
+
+    def _write(self, counters: dict[str, int]) -> None:
+        for name, value in counters.items():
+            self._library.hk_tool_trace_counter(name.encode(), value)
+
+
+@functools.cache
+def _add_hooks() -> None:
+    steps = _Steps()
+    register_optimizer_step_pre_hook(steps.before_update)
+    register_optimizer_step_post_hook(steps.after_update)
+
+
+def install() -> None:
+    if os.environ.get("HOCKET_TRACE"):
+        _add_hooks()
