@@ -234,5 +234,5 @@ def confirmations(rank, ranks, place, quiet, is_terminal):
 
 
 @pytest.mark.parametrize("quiet, is_terminal", [("0", True), ("1", True), ("0", False)])
-def test_rank_0_confirms_once_on_a_terminal(quiet, is_terminal):
-    run(confirmations, 2, quiet, is_terminal, join=False)
+def test_rank_0_confirms_once_on_a_terminal(tmp_path, quiet, is_terminal):
+    run(2, tmp_path, confirmations, quiet, is_terminal)

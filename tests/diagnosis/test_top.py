@@ -126,7 +126,7 @@ def test_terminal():
             job.processes[3].signal(signal.SIGSTOP)
             await_screen(r"Rank 3 .* is stopped")
             tmux("resize-window", "-x", 80, "-y", 8)
-            await_screen(r"\n +3 .* stopped .* all_reduce.*\nand \d more ranks")
+            await_screen(r"\n +3 stopped .* all_reduce.*\nand \d more ranks")
             killed = True
             job.kill()
             await_screen("No job of this user")

@@ -188,7 +188,7 @@ static void infer_waits(const trace_bucket *buckets, size_t n, trace_rank *rank)
             bytes += buckets[i].bytes;
         size_t length = period * trace_ddp_repeats(rank, bytes);
         if (!length || length > explained) length = step_length(buckets + at, explained, period);
-        explained -= explained % length;
+        explained -= explained % length; // NOLINT(clang-analyzer-core.DivideZero): period > 0
         for (size_t i = at + length - 1; i < at + explained; i += length) {
             /* A program that issues the next one earlier has not waited. */
             if (i + 1 < n && buckets[i + 1].issued_ns < buckets[i].done_ns) continue;
