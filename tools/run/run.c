@@ -116,10 +116,9 @@ static const tool_option options[] = {
      "continue after a rank fails while N ranks remain on this machine. The program must call "
      "hk_comm_shrink",
      .integer = &given.min_ranks, .low = 1, .high = 4096},
-    {"respawn", NULL, 4,
-     "start a replacement for each failed rank. The program must call hk_comm_admit",
+    {"respawn", NULL, 4, "respawn each failed rank. The program must call hk_comm_admit",
      .flag = &respawn},
-    {"max-respawns", "K", 4, "start at most K replacements on this machine (default 10)",
+    {"max-respawns", "K", 4, "respawn at most K ranks on this machine (default 10)",
      .integer = &given.max_respawns, .low = 1, .high = 4096},
     {0},
 };
