@@ -5,7 +5,8 @@
 It takes all of README.md, which installs hocket, then each guide up to its first section.
 A block that starts with a file name in a comment is saved, and a later command must use it.
 Each line of a shell block must succeed, and print TEXT if it ends in "# prints TEXT". A make
-command is not run again, but must be a stage in .ci/stages. Any other block is an error.
+command is not run again, but must be a stage in .ci/stages. A `text` block shows output.
+Any other block is an error.
 
 usage: readme.py BUILD [PAGE...]
 """
@@ -56,7 +57,7 @@ def check(page: str, work: Path) -> None:
             for line in filter(str.strip, code.replace("\\\n", "").splitlines()):
                 run(line, work)
                 unused -= set(line.split())
-        else:
+        elif language != "text":
             sys.exit(f"FAIL: neither shell commands nor a named program:\n{code}")
     if unused:
         sys.exit(f"FAIL: no command uses {', '.join(sorted(unused))}")
