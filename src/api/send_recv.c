@@ -50,8 +50,8 @@ static HKI_INLINED hk_status issue(hki_op op, const void *in, void *out, size_t 
                                 .count = count,
                                 .tag = options ? options->tag : 0};
     if (HKI_LIKELY(intact && where.gpu == HKI_HOST &&
-                   hki_issue_fast(comm, op, &call, in, out, max, options, request)))
-        return HK_OK;
+                   hki_issue_fast(comm, op, &call, in, out, max, options, request, &status)))
+        return status;
     return hki_issue_p2p(comm, &call, in, out, max, where.gpu == HKI_HOST ? NULL : &where, options,
                          request);
 }

@@ -49,9 +49,7 @@ static HKI_INLINED void await_message(hk_comm *comm, hk_request *t, bool blockin
 {
     hki_engine *e = comm->engine;
     hki_tasks *tasks = &comm->tasks;
-    if (!comm->fast_path || e->unfinished != tasks->p2p.open || e->sleepers || e->called ||
-        tasks->stats)
-        return;
+    if (!comm->fast_path || e->unfinished != tasks->p2p.open || e->sleepers || e->called) return;
     hki_spin spin = hki_spin_begin(e, blocking && t->in_bytes + t->out_bytes <= PING_PONG_BYTES);
     do {
         if (hki_p2p_try_finish(t) == HKI_P2P_DECLINED) hki_p2p_pump(tasks);

@@ -24,7 +24,8 @@ static inline hki_spin hki_spin_begin(const hki_engine *e, bool ping_pong)
 {
     const bool tries = ping_pong && e->oversubscribed &&
                        e->failed_spins % HKI_SPIN_PROBE_EVERY == 0;
-    return (hki_spin){.spins = tries ? HKI_SHARED_CPU_SPINS : e->spins - 1, .adapts = ping_pong};
+    const uint32_t usual = e->spins ? e->spins - 1 : 0;
+    return (hki_spin){.spins = tries ? HKI_SHARED_CPU_SPINS : usual, .adapts = ping_pong};
 }
 
 /* Returns whether to poll once more, after yielding if the spins are used up. */

@@ -28,6 +28,8 @@
 
 #include "base/base.h"
 
+#include <string.h>
+
 typedef enum hki_go { HKI_GO, HKI_NOT_YET, HKI_BROKEN } hki_go;
 
 /* A message as its reader sees it. What identifies it: 64 bits over everything both ends must agree
@@ -44,25 +46,25 @@ typedef struct hki_msg {
 typedef struct hki_outgoing {
     const uint32_t *peers;
     uint32_t n;
+    bool fetched;  /* lent even if its readers have to fetch it */
+    bool stored;   /* with `lent`, a hint: its readers store it, and so call `expect` */
+    bool bypasses; /* with puts: they are too much for the caches */
+    bool holds;    /* the sender has peeked, and reads for this message, the oldest one from each of
+                      peers */
     size_t bytes;
     uint64_t fingerprint;
     const void *lent; /* where the payload lies once it is committed, and stays until settled; NULL:
                          nowhere that lasts */
-    bool fetched;     /* lent even if its readers have to fetch it */
-    bool stored;      /* with `lent`, a hint: its readers store it, and so call `expect` */
     size_t ahead;     /* bytes behind `lent` that later messages to the same peers carry. They are
                          as they will be, and lent from now on */
     /* Messages of one run that go from one rank to another are told apart by chunk and ordinal. */
-    uint32_t chunk;
+    uint32_t chunk, posted_ordinal;
     const uint32_t *ordinal; /* of this message, per peer; NULL: no puts */
-    bool bypasses;           /* with puts: they are too much for the caches */
-    bool holds;   /* the sender has peeked, and reads for this message, the oldest one from each of
-                     peers */
     void *posted; /* where message `posted_ordinal` of that chunk from peers[0] may be stored;
                      NULL: nowhere */
     size_t posted_bytes;
-    uint32_t posted_ordinal;
 } hki_outgoing;
+_Static_assert(sizeof(hki_outgoing) <= 80, "GCC clears a larger one with a slow `rep stos`");
 
 /* Where the payload must be stored: at every one of n places, at most one for each peer. Streaming
  * stores suit all but the first `cached` of them. */
@@ -73,7 +75,7 @@ typedef struct hki_places {
 
 typedef struct hki_port hki_port;
 
-#define HKI_INJECT_HEADER 16
+#define HKI_INJECT_HEADER 16 /* bytes by which a message of `inject` may exceed slot_bytes */
 
 /* `send` and `glance` may be missing where small_bytes is 0. */
 typedef struct hki_port_ops {
@@ -116,11 +118,10 @@ typedef struct hki_port_ops {
     /* Ends all access to the callers' buffers for a peer that is gone, and frees what its unread
      * messages hold. Optional; a transport that has it also honors `keeps_p2p` in revoke. */
     void (*drop)(hki_port *, uint32_t peer);
-    /* Sends HKI_INJECT_HEADER bytes and up to small_bytes of payload as one message, which `glance`
-     * can find. Returns false if there is no space. Optional, and only for point-to-point. A
-     * transport that has it has space for small_bytes in 8 messages whenever none is unread. */
-    bool (*inject)(hki_port *, uint32_t peer, const void *header, const void *payload, size_t bytes,
-                   uint64_t fingerprint);
+    /* Sends a header, in whole 8-byte words, and payload as one message, which `glance` can find.
+     * Returns false if there is no space. Optional, and only for point-to-point. */
+    bool (*inject)(hki_port *, uint32_t peer, const void *header, size_t header_bytes,
+                   const void *payload, size_t bytes, uint64_t fingerprint);
     /* Returns whether all messages to peer have left this host, or never will. NULL: the end of
      * this process discards none, or the transport has no `drop`. */
     bool (*transmitted)(hki_port *, uint32_t peer);
@@ -148,6 +149,27 @@ static inline void hki_port_break(hki_port *p, hk_status status, uint32_t culpri
     if (p->status) return;
     p->status = status;
     p->culprit = culprit;
+}
+
+/* `inject` for any transport. */
+static HKI_INLINED bool hki_port_inject(hki_port *port, uint32_t peer, const void *header,
+                                        size_t header_bytes, const void *payload, size_t bytes,
+                                        uint64_t fingerprint)
+{
+    if (HKI_LIKELY(port->ops->inject))
+        return port->ops->inject(port, peer, header, header_bytes, payload, bytes, fingerprint);
+    const uint32_t peers[] = {peer};
+    const hki_outgoing o = {.peers = peers,
+                            .n = 1,
+                            .bytes = header_bytes + bytes,
+                            .fingerprint = fingerprint};
+    void *at[2];
+    hki_places places = {.at = at};
+    if (port->ops->reserve(port, &o, &places) != HKI_GO) return false;
+    memcpy(at[0], header, header_bytes);
+    if (bytes) memcpy((uint8_t *)at[0] + header_bytes, payload, bytes);
+    port->ops->commit(port, &o);
+    return true;
 }
 
 #endif

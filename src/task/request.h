@@ -42,7 +42,6 @@ struct hk_request {
     struct hki_staged *staged; /* NULL unless its buffers are on a GPU */
     uint64_t issued_us, next_stall_us;
     uint32_t stalls;
-    uint32_t thread;
     hki_tasks *tasks; /* the fields before this one are zero in a new task */
     uint64_t timeout_us;
     uint64_t order; /* of submission, among all tasks of the communicator */
@@ -62,7 +61,6 @@ struct hk_request {
             int32_t tag;
         };
     };
-    uint64_t issued_ns, started_ns;  /* comm->tasks.stats only */
     hki_tree_node in_node, out_node; /* see hki_dependencies */
     hki_op_record record;
 };

@@ -4,6 +4,7 @@
 #include "task/task.h"
 
 #include "diag/log.h"
+#include "engine/spin.h"
 #include "os/os.h"
 #include "task/payload.h"
 #include "task/task_queue.h"
@@ -89,20 +90,19 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     HKI_DEBUG_ASSERT(!t->started && !t->finished);
     HKI_DEBUG_ASSERT(t->kind != HKI_TASK_COLLECTIVE || (t->entry && t->entry->pins));
-    if (HKI_UNLIKELY(tasks->stats != NULL)) hki_task_stats_issued(t);
     if (t->kind == HKI_TASK_COLLECTIVE) {
         number(tasks, t,
                HKI_UNLIKELY(t->staged != NULL) && !t->staged->host_access
                    ? hki_signature_fingerprint(tasks->cache.uid, t->signature)
                    : t->entry->fingerprint);
-        publish(tasks, t);
     } else if (t->kind != HKI_TASK_GROUP) {
         hki_task_number_p2p(tasks, t);
     }
     const size_t bytes = hki_max(t->in_bytes, t->out_bytes);
     if (t->kind != HKI_TASK_GROUP)
         hki_observe_begin(tasks, &t->record, t->signature, t->channel == HKI_P2P ? t->id : t->seq,
-                          bytes, hki_observe_is_timed(tasks, bytes), t->record.awaited_us != 0);
+                          bytes, hki_observe_is_timed(tasks, bytes), t->record.awaited_us != 0, 0);
+    if (t->kind == HKI_TASK_COLLECTIVE) publish(tasks, t);
     hki_task_enlist(tasks, t);
     if (t->channel == HKI_P2P) hki_p2p_submit(t);
 }
@@ -158,7 +158,7 @@ static uint32_t streams_from(const hki_tasks *tasks, const hk_request *t)
 static void begin_run(hki_tasks *tasks, hk_request *t)
 {
     hki_task_begin_run(t, t->in, t->out);
-    if (HKI_UNLIKELY(tasks->stats != NULL)) t->started_ns = hki_now_ns();
+    if (HKI_UNLIKELY(tasks->stats != NULL)) t->record.started_ns = hki_now_ns();
     t->run.streams_from = streams_from(tasks, t);
     if (!t->run.streams_from) t->run.fast_path = false;
 }
@@ -254,7 +254,6 @@ void hki_task_finish(hk_request *t, hk_status status)
     HKI_DEBUG_ASSERT(t->kind != HKI_TASK_GROUP || !t->pending);
     t->finished = true;
     t->status = status;
-    if (HKI_UNLIKELY(tasks->stats != NULL)) hki_task_stats_finished(t, status);
     if (t->kind != HKI_TASK_GROUP)
         hki_observe_end(tasks, &t->record, hki_max(t->in_bytes, t->out_bytes), status, false);
     if (HKI_UNLIKELY(tasks->record.waiter == t || tasks->shown == t))
@@ -439,10 +438,9 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     const size_t bytes = hki_max(in_bytes, out_bytes);
     number(tasks, t, e->fingerprint);
     const bool timed = hki_observe_is_timed(tasks, bytes);
-    if (timed) hki_observe_begin(tasks, &t->record, &e->signature, t->seq, bytes, true, true);
-    if (HKI_UNLIKELY(tasks->stats != NULL)) {
+    if (timed) {
+        hki_observe_begin(tasks, &t->record, &e->signature, t->seq, bytes, true, true, 0);
         t->signature = &e->signature;
-        hki_task_stats_issued(t);
         /* This happens before the task runs, because a peer that has finished it reads when this
          * rank entered. */
         publish(tasks, t);
@@ -450,18 +448,16 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     begin(tasks, t, e, in, out, in_bytes, out_bytes);
     /* Send first what can be sent. There is time for the rest while it travels. */
     hki_run_state state = hki_run_inline(&t->run);
-    if (HKI_LIKELY(!tasks->stats)) publish(tasks, t);
-    if (!timed) hki_observe_begin(tasks, &t->record, &e->signature, t->seq, bytes, false, true);
-    for (uint32_t spin = tasks->engine->spins; state == HKI_RUN_BLOCKED && spin; spin--) {
-        state = hki_run_await(&t->run, 8);
-        if (state == HKI_RUN_BLOCKED) hki_pause();
+    if (!timed) {
+        publish(tasks, t);
+        hki_observe_begin(tasks, &t->record, &e->signature, t->seq, bytes, false, true, 0);
     }
-    for (uint32_t yields = tasks->engine->yields; state == HKI_RUN_BLOCKED && yields; yields--) {
-        hki_yield();
-        state = hki_run_await(&t->run, 1);
+    for (hki_spin spin = hki_spin_begin(tasks->engine, false); state == HKI_RUN_BLOCKED;
+         hki_pause()) {
+        state = hki_run_await(&t->run, spin.round > spin.spins ? 1 : 8);
+        if (state != HKI_RUN_BLOCKED || !hki_spin_again(tasks->engine, &spin)) break;
     }
     if (HKI_LIKELY(state == HKI_RUN_DONE)) {
-        if (HKI_UNLIKELY(tasks->stats != NULL)) hki_task_stats_finished(t, HK_OK);
         hki_observe_end(tasks, &t->record, bytes, HK_OK, true);
         show_finished(tasks, t->seq);
         count(tasks, t);

@@ -55,20 +55,22 @@ static HKI_INLINED void hki_task_enlist(hki_tasks *tasks, hk_request *t)
 /* Returns whether the next call is to be timed. Ask once per call. */
 static HKI_INLINED bool hki_observe_is_timed(hki_tasks *tasks, size_t bytes)
 {
-    return hki_recorder_is_due(&tasks->engine->recorder, bytes) || hki_probes_enabled();
+    return hki_recorder_is_due(&tasks->engine->recorder, bytes) || hki_probes_enabled() ||
+           HKI_UNLIKELY(tasks->stats != NULL);
 }
 
-/* Every call passes these two hooks, which feed the flight record, the profilers and hk_stats. */
+/* Every call passes these two hooks, which feed the flight record, the profilers, the
+ * statistics and the trace. `since_ns` is when a timed call began, or 0 for now. */
 static HKI_INLINED void hki_observe_begin(hki_tasks *tasks, hki_op_record *op,
                                           const hki_signature *call, uint64_t seq, size_t bytes,
-                                          bool timed, bool blocking)
+                                          bool timed, bool blocking, uint64_t since_ns)
 {
     hki_recorder *r = &tasks->engine->recorder;
     op->call = hki_recorder_append(r, tasks->routes->shape.uid, seq, call, bytes);
     op->number = r->record->header.now.calls;
     op->weight = 0;
     if (HKI_LIKELY(!timed)) return;
-    hki_task_record_begin_timed(tasks, op, call, seq, bytes);
+    hki_task_record_begin_timed(tasks, op, call, seq, bytes, since_ns);
     if (blocking) hki_task_record_block(r, op, op->begin_ns);
 }
 
@@ -79,7 +81,7 @@ static HKI_INLINED void hki_observe_end(hki_tasks *tasks, hki_op_record *op, siz
     const bool timed = op->weight; /* known at compile time only before the atomic store */
     if (is_last || HKI_LIKELY(hki_task_record_in_ring(&tasks->engine->recorder, op)))
         HKI_STATUS_SET(op->call, status, status);
-    if (HKI_UNLIKELY(timed)) hki_task_record_end_timed(tasks, op, status);
+    if (HKI_UNLIKELY(timed)) hki_task_record_end_timed(tasks, op, bytes, status);
     if (status) return;
     tasks->operations++;
     tasks->operation_bytes += bytes;

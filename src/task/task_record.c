@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "task/task.h"
+#include "task/task_stats.h"
 
 /* Beyond this, a sampled call was preempted, and does not stand for the other calls. */
 #define SAMPLE_LIMIT_NS 100000
@@ -47,17 +47,20 @@ static hki_probe_operation probe_of(const hki_tasks *tasks, const hki_op_record 
 }
 
 void hki_task_record_begin_timed(hki_tasks *tasks, hki_op_record *op, const hki_signature *call,
-                                 uint64_t seq, size_t bytes)
+                                 uint64_t seq, size_t bytes, uint64_t since_ns)
 {
-    op->call->begin_ns = op->begin_ns = hki_now_ns();
+    op->call->begin_ns = op->started_ns = op->begin_ns = since_ns ? since_ns : hki_now_ns();
     op->weight = hki_recorder_sample(&tasks->engine->recorder, op->begin_ns);
     op->blocks = op->has_future = false;
     op->range = 0;
-    if (!hki_probes_enabled()) return;
-    const bool has_peer = !hki_op_is_collective(call->op) || hki_op_rooted((hki_op)call->op);
     op->op = (uint8_t)call->op;
+    op->dtype = call->dtype;
+    op->root = call->root;
     op->seq = seq;
     op->bytes = bytes;
+    if (tasks->stats) op->thread = hki_thread_id();
+    if (!hki_probes_enabled()) return;
+    const bool has_peer = !hki_op_is_collective(call->op) || hki_op_rooted((hki_op)call->op);
     hki_probe_operation probe = probe_of(tasks, op);
     probe.dtype = call->dtype;
     probe.peer = has_peer ? call->root : -1;
@@ -115,11 +118,12 @@ void hki_task_record_end_wait(const hk_request *t, hk_status status)
         HKI_STATUS_SET(&tasks->record.entry->status, state, HK_STATUS_IDLE);
 }
 
-void hki_task_record_end_timed(hki_tasks *tasks, hki_op_record *op, hk_status status)
+void hki_task_record_end_timed(hki_tasks *tasks, hki_op_record *op, size_t bytes, hk_status status)
 {
     hki_recorder *r = &tasks->engine->recorder;
     hk_flight_counters *counters = &r->record->header.now;
     const uint64_t now_ns = hki_now_ns();
+    if (tasks->stats) hki_task_stats_finished(tasks, op, bytes, status, now_ns);
     if (op->range) {
         const hki_probe_operation probe = probe_of(tasks, op);
         hki_probe_end(&probe, op->range, status);

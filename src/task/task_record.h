@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Reports operations to the flight recorder and to profilers. The engine's lock is held. */
+ * Reports operations to the flight recorder, to profilers and to the statistics. The engine's lock
+ * is held. */
 #ifndef HKI_TASK_RECORD_H
 #define HKI_TASK_RECORD_H
 
@@ -20,11 +21,13 @@ typedef struct hki_op_record {
     uint32_t weight;     /* 0: it is not timed, and the fields below are unset */
     bool blocks;         /* the issuing thread has been blocked in it since `blocked_ns` */
     bool has_future;     /* a thread may be waiting for its event */
-    uint8_t op;
-    uint64_t begin_ns;
+    uint8_t op, dtype;
+    int32_t root;
+    uint32_t thread;
+    uint64_t begin_ns, started_ns;
     uint64_t blocked_ns; /* on a clock that excludes long waits */
     uint64_t range;      /* of the profilers; 0: none */
-    uint64_t seq, bytes; /* with `op`, for the end of that range */
+    uint64_t seq, bytes;
 } hki_op_record;
 
 /* Per communicator. */
@@ -44,8 +47,8 @@ void hki_task_record_update(struct hki_tasks *, uint64_t now_ns);
 
 /* The timed halves of the observer hooks (task_queue.h). */
 void hki_task_record_begin_timed(struct hki_tasks *, hki_op_record *, const hki_signature *,
-                                 uint64_t seq, size_t bytes);
-void hki_task_record_end_timed(struct hki_tasks *, hki_op_record *, hk_status);
+                                 uint64_t seq, size_t bytes, uint64_t since_ns);
+void hki_task_record_end_timed(struct hki_tasks *, hki_op_record *, size_t bytes, hk_status);
 /* Notes that the calling thread blocks until a timed operation ends. */
 void hki_task_record_block(hki_recorder *, hki_op_record *, uint64_t now_ns);
 

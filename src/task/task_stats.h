@@ -5,9 +5,10 @@
 
 #include "task/task.h"
 
-void hki_task_stats_issued(hk_request *);
 /* Publishes the call's record, with the time at which it was issued, in the rank's status block. */
 void hki_task_stats_enter(const hk_request *);
-void hki_task_stats_finished(const hk_request *, hk_status);
+/* The record of a collective must be that of its task. */
+void hki_task_stats_finished(hki_tasks *, const hki_op_record *, size_t bytes, hk_status,
+                             uint64_t now_ns);
 
 #endif

@@ -188,38 +188,38 @@ hki_go hki_shm_send_small(hki_port *port, const uint32_t *peers, uint32_t n, con
 }
 
 static __attribute__((noinline)) bool inject_by_ring(shm_port *p, uint32_t peer, const void *header,
-                                                     const void *payload, size_t bytes,
-                                                     uint64_t fingerprint)
+                                                     size_t header_bytes, const void *payload,
+                                                     size_t bytes, uint64_t fingerprint)
 {
     payload_ring *ring = p->pairs[peer].ring_out;
-    const size_t total = HKI_INJECT_HEADER + bytes;
+    const size_t total = header_bytes + bytes;
     if (!hki_shm_make_room(p, ring, lines_for(total))) return false;
     uint8_t *to = head_of(p, ring);
-    if (p->port.streams) {
-        hki_copy_streaming_message(to, header, HKI_INJECT_HEADER, payload, bytes);
+    if (p->port.streams && header_bytes < HKI_LINE) {
+        hki_copy_streaming_message(to, header, header_bytes, payload, bytes);
     } else {
-        memcpy(to, header, HKI_INJECT_HEADER);
-        hki_copy(to + HKI_INJECT_HEADER, payload, bytes);
+        copy_words(to, header, header_bytes);
+        hki_copy(to + header_bytes, payload, bytes);
     }
     commit_ring(
         p, &(hki_outgoing){.peers = &peer, .n = 1, .bytes = total, .fingerprint = fingerprint});
     return true;
 }
 
-bool hki_shm_inject(hki_port *port, uint32_t peer, const void *header, const void *payload,
-                    size_t bytes, uint64_t fingerprint)
+bool hki_shm_inject(hki_port *port, uint32_t peer, const void *header, size_t header_bytes,
+                    const void *payload, size_t bytes, uint64_t fingerprint)
 {
     shm_port *p = (shm_port *)port;
     pair *q = &p->pairs[peer];
-    const size_t total = HKI_INJECT_HEADER + bytes;
+    const size_t total = header_bytes + bytes;
     if (is_full(p, peer)) return false;
     if (total <= HKI_SHM_OVERFLOW) {
         const uint32_t seq = ++q->sent;
         uint8_t *to = beside(&q->out[seq % HKI_SHM_CELLS], q->overflow_out, seq, total);
-        hki_copy_any(to + HKI_INJECT_HEADER, payload, bytes);
-        memcpy(to, header, HKI_INJECT_HEADER);
+        hki_copy_any(to + header_bytes, payload, bytes);
+        copy_words(to, header, header_bytes);
         publish_beside(p, q, seq, total, fingerprint);
-    } else if (!inject_by_ring(p, peer, header, payload, bytes, fingerprint)) {
+    } else if (!inject_by_ring(p, peer, header, header_bytes, payload, bytes, fingerprint)) {
         return false;
     }
     port->stats.messages_sent++;

@@ -35,14 +35,6 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
     return HKI_GO;
 }
 
-/* Word by word, as the scratch was written: a wider load would wait for the narrower stores before
- * it. */
-static void copy_words(uint8_t *to, const uint8_t *from, size_t bytes)
-{
-    for (size_t at = 0; at < bytes; at += 8)
-        memcpy(to + at, from + at, 8);
-}
-
 static void commit_beside(shm_port *p, const hki_outgoing *o)
 {
     for (uint32_t i = 0; i < o->n; i++) {

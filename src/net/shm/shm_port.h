@@ -95,8 +95,8 @@ uint64_t hki_shm_touch_ring(const shm_port *p, const uint8_t *ring, uint64_t tou
 void hki_shm_commit_ring(shm_port *p, const hki_outgoing *o);
 hki_go hki_shm_send_small(hki_port *port, const uint32_t *peers, uint32_t n, const void *payload,
                           size_t bytes, uint64_t fingerprint);
-bool hki_shm_inject(hki_port *port, uint32_t peer, const void *header, const void *payload,
-                    size_t bytes, uint64_t fingerprint);
+bool hki_shm_inject(hki_port *port, uint32_t peer, const void *header, size_t header_bytes,
+                    const void *payload, size_t bytes, uint64_t fingerprint);
 bool hki_shm_settled(hki_port *port, uint64_t mark, bool up_to);
 const void *hki_shm_glance(hki_port *port, uint32_t peer, size_t bytes, uint64_t fingerprint);
 void hki_shm_release(hki_port *port, uint32_t peer);
@@ -179,6 +179,14 @@ static inline uint8_t *beside(hki_shm_cell *c, hki_shm_overflow *overflow, uint3
                               size_t bytes)
 {
     return bytes <= HKI_SHM_INLINE ? c->payload : overflow[seq % HKI_SHM_CELLS].payload;
+}
+
+/* Word by word, as the source was written: a wider load would wait for the narrower stores before
+ * it. */
+static inline void copy_words(uint8_t *to, const uint8_t *from, size_t bytes)
+{
+    for (size_t at = 0; at < bytes; at += 8)
+        memcpy(to + at, from + at, 8);
 }
 
 /* Publishes message seq, whose payload is in its cell or overflow cell. */

@@ -22,6 +22,9 @@
 #include "task/p2p/p2p_peer.h"
 #include "task/payload.h"
 
+#define HKI_P2P_TIMED_BYTES ((size_t)2 << 10)  /* from which local copies are timed */
+#define HKI_P2P_PIECE_BYTES ((size_t)16 << 10) /* above which they are pipelined */
+
 /* ---- p2p_in.c */
 /* Takes a peer's messages while a task may need them or, with `all`, until there are none. */
 void hki_p2p_poll(hki_tasks *, hki_p2p_peer *, bool all);
@@ -31,6 +34,11 @@ void hki_p2p_expect(hki_tasks *, hki_p2p_peer *);
 /* ---- p2p_out.c */
 /* Sends what is queued for a peer, as far as there is room. */
 void hki_p2p_flush(hki_tasks *, hki_p2p_peer *);
+/* Sends one record. Returns false if there is no room. */
+bool hki_p2p_put_record(hki_tasks *, hki_p2p_peer *, hki_record);
+/* Sends a call that fits one message. Returns its state, HKI_P2P_CLEAR if nothing was sent. */
+hki_p2p_state hki_p2p_put_eager(hki_tasks *, hki_p2p_peer *, const hki_signature *, const void *in,
+                                size_t bytes);
 /* Handle the records that answer this rank's sends. An impossible one is HK_CORRUPT. */
 hk_status hki_p2p_on_grant(hki_tasks *, hki_p2p_peer *, uint32_t ordinal);
 hk_status hki_p2p_on_advance(hki_tasks *, hki_p2p_peer *, const hki_record *);
@@ -44,8 +52,7 @@ hk_status hki_p2p_on_resume(hki_tasks *, hki_p2p_peer *, const hki_record *);
 /* ---- p2p_copy.c */
 /* Chooses a send's copy protocol, before its first piece. */
 void hki_p2p_copy_begin(hki_p2p_peer *, hk_request *);
-/* The part of that which times protocols, for a local send of at least HKI_P2P_TIMED_BYTES. */
-#define HKI_P2P_TIMED_BYTES ((size_t)2 << 10)
+/* The same for local payload of at least HKI_P2P_TIMED_BYTES. `cma`: it may be read in place. */
 void hki_p2p_copy_choose(const hki_tasks *, hki_p2p_peer *, hki_transfer *, size_t bytes, bool cma);
 /* Records the time of a timed send, once its buffer is free. */
 void hki_p2p_copy_end(hki_p2p_peer *, const hki_transfer *, size_t bytes);
@@ -136,13 +143,6 @@ static inline bool hki_record_fits(const hki_record *r, const hk_request *t)
            (r->dtype == t->own_signature.dtype || r->dtype == HKI_ANY_DTYPE || t->max.enabled);
 }
 
-/* In shared memory the receiver copies one piece while the sender copies the next. */
-static inline size_t hki_p2p_pipeline_bytes(size_t bytes)
-{
-    enum { PIECES = 4, MIN_BYTES = 16 << 10 };
-    return hki_max(hki_round_up(bytes / PIECES, HKI_LINE), MIN_BYTES);
-}
-
 static inline uint64_t hki_piece_fingerprint(const hki_p2p *p2p, uint32_t ordinal)
 {
     return p2p->fingerprint ^ (ordinal << 1 | 1);
@@ -179,9 +179,20 @@ static inline void hki_p2p_set_matched(hk_request *r)
     hki_tree_remove(&r->tasks->p2p.receives, &r->match_node);
 }
 
-/* Describes a new send or receive, apart from its buffer. */
-static inline void hki_p2p_init(hk_request *t, const hki_signature *call)
+/* Counts an announcement that was taken from the peer's FIFO. It voids the advance grant. */
+static inline void hki_p2p_count_taken(hki_p2p_peer *peer)
 {
+    peer->arrived = hki_next_ordinal(peer->arrived);
+    peer->advanced = NULL;
+}
+
+/* Describes a new send of `in` or receive into `out`. */
+static inline void hki_p2p_init(hk_request *t, const hki_signature *call, const void *in, void *out,
+                                size_t bytes)
+{
+    t->in = in;
+    t->out = out;
+    *(t->kind == HKI_TASK_SEND ? &t->in_bytes : &t->out_bytes) = bytes;
     t->p2p = HKI_P2P_NEW;
     t->peer = call->root == HK_ANY_SOURCE ? HKI_ANY_RANK : (uint32_t)call->root;
     t->tag = call->tag;
@@ -196,6 +207,12 @@ static inline void hki_p2p_init(hk_request *t, const hki_signature *call)
 static inline uint64_t hki_ordinal_key(uint32_t peer, uint32_t ordinal)
 {
     return (uint64_t)peer << 32 | ordinal;
+}
+
+static inline void hki_p2p_insert_by_ordinal(hki_tree_node **tree, hk_request *t)
+{
+    const uint64_t key = hki_ordinal_key(t->peer, t->transfer.ordinal);
+    hki_tree_insert(tree, &t->match_node, key, t->order, 0);
 }
 
 static inline hk_request *hki_p2p_task(hki_tree_node *node)

@@ -14,8 +14,8 @@
 static hki_trial *trial_of(const hki_p2p_peer *peer, const hki_transfer *x, size_t bytes)
 {
     const int doublings = __builtin_clzll(HKI_P2P_TIMED_BYTES) - __builtin_clzll(bytes);
-    const bool buffered = x->kind == HKI_RECORD_BUFFERED;
-    return &peer->trials[2 * hki_min((size_t)doublings / 3, SIZES - 1) + buffered];
+    const bool eager = x->kind != HKI_RECORD_ANNOUNCE;
+    return &peer->trials[2 * hki_min((size_t)doublings / 3, SIZES - 1) + eager];
 }
 
 void hki_p2p_copy_choose(const hki_tasks *tasks, hki_p2p_peer *peer, hki_transfer *x, size_t bytes,

@@ -18,20 +18,18 @@ static hk_status on_announcement(hki_tasks *tasks, hki_p2p_peer *peer, const hki
 {
     hki_p2p *p2p = &tasks->p2p;
     if (!is_valid_announcement(tasks, peer, a, n)) return HK_CORRUPT;
-    const uint32_t ordinal = hki_next_ordinal(peer->arrived);
     /* It may not overtake an unexpected message of the same source and tag. */
     hk_request *r = hki_tree_find(p2p->waiting, hki_tag_key(a->tag, peer->rank))
                         ? NULL
                         : hki_p2p_receiver(p2p, peer->rank, a->tag);
     if (r)
-        hki_p2p_match(r, peer, a, ordinal, payload, n);
+        hki_p2p_match(r, peer, a, hki_next_ordinal(peer->arrived), payload, n);
     else if (a->kind != HKI_RECORD_ANNOUNCE &&
              peer->stored + hki_p2p_cost(a->bytes) > HKI_CREDIT_BYTES)
         return HK_CORRUPT;
     else if (!hki_p2p_store(p2p, peer, a, payload, n))
         return HK_NO_MEMORY;
-    peer->arrived = ordinal;
-    peer->advanced = NULL;
+    hki_p2p_count_taken(peer);
     return HK_OK;
 }
 

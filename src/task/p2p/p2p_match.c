@@ -46,9 +46,7 @@ void hki_p2p_match(hk_request *r, hki_p2p_peer *peer, const hki_record *a, uint3
     hki_p2p_set_matched(r);
     hki_payload_store(r, 0, payload, n, false);
     r->transfer = (hki_transfer){.moved = n, .ordinal = ordinal, .kind = a->kind};
-    if (n < r->out_bytes)
-        hki_tree_insert(&p2p->granted, &r->match_node, hki_ordinal_key(r->peer, ordinal), r->order,
-                        0);
+    if (n < r->out_bytes) hki_p2p_insert_by_ordinal(&p2p->granted, r);
     if (!peer->candidate || peer->candidate == r)
         hki_p2p_set_candidate(
             peer, hki_p2p_task(hki_tree_find(p2p->receives, hki_tag_key(r->tag, r->peer))));

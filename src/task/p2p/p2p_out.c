@@ -3,11 +3,11 @@
  * announcements. */
 #include "task/p2p/p2p.h"
 
-/* A send that waits for its match is eager up to this size, or this many per-peer buffers of the
- * transport, and while so much credit is in use. */
+/* A send that waits for its match is eager up to this size, or this many of the transport's
+ * messages, and while so much credit is in use. */
 #define EAGER_BYTES ((size_t)64 << 10)
-#define LOCAL_EAGER_BYTES ((size_t)8 << 10)
-#define EAGER_PIECES 4
+#define LOCAL_EAGER_BYTES ((size_t)8 << 10) /* where a rendezvous may need only one copy */
+#define PIECES 4
 #define EAGER_CREDIT_BYTES ((size_t)256 << 10)
 #define POLL_FIRST_BYTES ((size_t)16 << 10) /* from which an advance grant is worth a look */
 #define MAX_ANSWERS 8                       /* records before an announcement */
@@ -37,7 +37,7 @@ static answers pending_answers(const hki_tasks *tasks, const hki_p2p_peer *peer,
     return a;
 }
 
-static uint8_t *write_answers(const hki_p2p_peer *peer, answers a, uint8_t *to)
+static void write_answers(const hki_p2p_peer *peer, answers a, uint8_t *to)
 {
     const hk_request *r = peer->grants.head;
     for (uint32_t k = 0; k < a.grants; k++, r = r->queue, to += HKI_RECORD_BYTES)
@@ -49,11 +49,8 @@ static uint8_t *write_answers(const hki_p2p_peer *peer, answers a, uint8_t *to)
         hki_record_put(to, advance);
         to += HKI_RECORD_BYTES;
     }
-    if (!a.credit) return to;
-    hki_record_put(
-        to,
-        (hki_record){.kind = HKI_RECORD_CREDIT, .bytes = peer->credit_due, .number = a.closing});
-    return to + HKI_RECORD_BYTES;
+    if (a.credit)
+        hki_record_put(to, (hki_record){HKI_RECORD_CREDIT, 0, peer->credit_due, a.closing, 0});
 }
 
 /* Returns whether a teardown need not wait until the peer has read these. A rendezvous ends only
@@ -82,46 +79,44 @@ static void answered(hki_tasks *tasks, hki_p2p_peer *peer, answers a)
     if (a.grants || a.advance) hki_p2p_expect(tasks, peer);
 }
 
-static uint64_t commit(hki_tasks *tasks, hki_p2p_peer *peer, const hki_outgoing *o)
+static inline void publish_sending(hki_tasks *tasks)
 {
     _Atomic uint32_t *sends = &tasks->routes->bulletin->sends;
     if (HKI_UNLIKELY(!atomic_load_explicit(sends, memory_order_relaxed))) atomic_store(sends, 1U);
-    peer->optional_last = 0;
-    tasks->engine->progress++;
-    return peer->port->ops->commit(peer->port, o);
 }
 
-/* Sends the answers and, unless t is NULL, t's announcement with n bytes of its payload. Returns
- * false if there is no room. */
-static bool put_records(hki_tasks *tasks, hki_p2p_peer *peer, answers a, const hk_request *t,
-                        size_t n)
+/* Sends the answers, then `last` (or NULL) and n bytes of payload. Returns false without room. */
+static HKI_INLINED bool put_records(hki_tasks *tasks, hki_p2p_peer *peer, answers a,
+                                    const hki_record *last, const uint8_t *payload, size_t n)
 {
-    const hki_outgoing o = {.peers = &peer->rank,
-                            .n = 1,
-                            .bytes = bytes_of(a) + (t ? HKI_RECORD_BYTES + n : 0),
-                            .fingerprint = tasks->p2p.fingerprint};
-    void *at[2];
-    hki_places places = {.at = at};
-    if (peer->port->ops->reserve(peer->port, &o, &places) != HKI_GO) return false;
-    uint8_t *to = write_answers(peer, a, at[0]);
-    if (t) {
-        const hki_transfer *x = &t->transfer;
-        const uint32_t number = x->kind == HKI_RECORD_RESUME ? x->ordinal : t->id;
-        hki_record_put(to, hki_record_of(t, x->kind, number));
-        hki_copy_any(to + HKI_RECORD_BYTES, t->in, n);
-    }
-    const uint32_t optional = !t && may_stay_unread(peer, a) ? peer->optional_last + 1 : 0;
-    commit(tasks, peer, &o);
-    peer->optional_last = optional;
-    answered(tasks, peer, a);
+    uint8_t header[(MAX_ANSWERS + 1) * HKI_RECORD_BYTES];
+    if (bytes_of(a)) write_answers(peer, a, header);
+    if (last) hki_record_put(header + bytes_of(a), *last);
+    hki_transfer x = {.kind = HKI_RECORD_EAGER};
+    if (n >= HKI_P2P_TIMED_BYTES && peer->local) hki_p2p_copy_choose(tasks, peer, &x, n, false);
+    peer->port->streams = x.way == HKI_WAY_STREAMED;
+    publish_sending(tasks);
+    if (!hki_port_inject(peer->port, peer->rank, header,
+                         bytes_of(a) + (last ? HKI_RECORD_BYTES : 0), payload, n,
+                         tasks->p2p.fingerprint))
+        return false;
+    if (HKI_UNLIKELY(x.timed_ns)) hki_p2p_copy_end(peer, &x, n);
+    peer->optional_last = !last && may_stay_unread(peer, a) ? peer->optional_last + 1 : 0;
+    tasks->engine->progress++;
+    if (bytes_of(a)) answered(tasks, peer, a);
     return true;
+}
+
+bool hki_p2p_put_record(hki_tasks *tasks, hki_p2p_peer *peer, hki_record r)
+{
+    return put_records(tasks, peer, (answers){0}, &r, NULL, 0);
 }
 
 static void put_answers(hki_tasks *tasks, hki_p2p_peer *peer)
 {
     for (;;) {
         const answers a = pending_answers(tasks, peer, peer->port->per_peer_bytes);
-        if (!bytes_of(a) || !put_records(tasks, peer, a, NULL, 0)) return;
+        if (!bytes_of(a) || !put_records(tasks, peer, a, NULL, NULL, 0)) return;
     }
 }
 
@@ -134,21 +129,21 @@ void hki_p2p_announce_closing(hki_tasks *tasks)
         key = u->node.key + 1;
         hki_p2p_peer *peer = &tasks->p2p.peers[u->from];
         if (!peer->told_closing && !peer->cut_off)
-            peer->told_closing = put_records(tasks, peer, closing, NULL, 0);
+            peer->told_closing = put_records(tasks, peer, closing, NULL, NULL, 0);
     }
 }
 
 /* ---- Payload */
 
-/* Returns the size of a send's messages. Unless the receiver is known to take them, they must not
- * use buffers that messages to other ranks need. */
+/* Returns the size of a send's messages. In shared memory the receiver copies one piece while the
+ * sender copies the next, unless it is busy with an eager send of its own. */
 static size_t piece_bytes(const hki_p2p_peer *peer, const hk_request *t)
 {
-    const hki_port *port = peer->port;
-    const bool unsolicited = t->transfer.kind != HKI_RECORD_ANNOUNCE &&
-                             t->in_bytes <= EAGER_PIECES * port->per_peer_bytes;
-    const size_t most = unsolicited ? port->per_peer_bytes : port->slot_bytes;
-    return peer->local ? hki_min(most, hki_p2p_pipeline_bytes(t->in_bytes)) : most;
+    const bool eager = t->transfer.kind != HKI_RECORD_ANNOUNCE;
+    const size_t most = eager ? peer->port->per_peer_bytes : peer->port->slot_bytes;
+    if (!peer->local || (eager && t->prev)) return most;
+    const size_t part = hki_round_up(t->in_bytes / PIECES, HKI_LINE);
+    return hki_min(most, hki_max(part, HKI_P2P_PIECE_BYTES));
 }
 
 /* Sends the next piece of payload. Returns false if there is no room. */
@@ -175,7 +170,10 @@ static bool put_piece(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
     hki_places places = {.at = at};
     if (!from || port->ops->reserve(port, &o, &places) != HKI_GO) return false;
     if (places.n) (places.cached ? hki_copy : hki_copy_streaming)(at[0], from, o.bytes);
-    const uint64_t mark = commit(tasks, peer, &o);
+    publish_sending(tasks);
+    const uint64_t mark = port->ops->commit(port, &o);
+    peer->optional_last = 0;
+    tasks->engine->progress++;
     /* If this rank ends, its peer cannot read past an unread zero-copy piece. */
     if (mark && peer->local && tasks->scope == HK_SCOPE_PEER) peer->mark = mark;
     if (mark | peer->mark) x->mark = mark ? mark : peer->mark;
@@ -215,46 +213,74 @@ static bool put_payload(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
 
 /* ---- Announcements */
 
-static bool can_buffer(hki_tasks *tasks, hki_p2p_peer *peer, size_t bytes)
+static inline bool is_granted(const hki_p2p_peer *peer, const hki_record *a)
 {
-    /* A rank that left without ever communicating has withdrawn its FIFOs, and with them the
-     * evidence of a lost message. */
-    if (!peer->announced && peer->local && hki_peer_gone(tasks->routes, peer->rank, 0))
-        return false;
-    if (HKI_LIKELY(hki_p2p_has_credit(peer, bytes))) return true;
-    hki_p2p_poll(tasks, peer, true);
-    if (hki_p2p_has_credit(peer, bytes)) return true;
-    peer->lacks_credit = true;
-    return false;
+    const hki_record *g = &peer->advance;
+    return g->kind && g->tag == a->tag && g->bytes == a->bytes &&
+           (g->dtype == a->dtype || g->dtype == HKI_ANY_DTYPE);
 }
 
-static bool is_granted(const hki_p2p_peer *peer, const hk_request *t)
+/* Only an announcement can carry answers, and a separate message costs more than its copies. */
+static inline bool prefers_advance_grant(const hki_p2p_peer *peer, size_t bytes)
 {
-    return peer->advance.kind && hki_record_fits(&peer->advance, t);
+    return bytes > EAGER_BYTES || (bytes >= POLL_FIRST_BYTES && !hki_p2p_has_answers(peer));
 }
 
-/* Returns the kind of a send's announcement, or 0 if its first piece of payload replaces it. */
-static uint8_t choose_protocol(hki_tasks *tasks, hki_p2p_peer *peer, const hk_request *t)
+/* Returns the kind of announcement for a send with this envelope. */
+static HKI_INLINED uint8_t choose_protocol(const hki_tasks *tasks, hki_p2p_peer *peer,
+                                           const hki_record *a, bool is_staged)
 {
-    const size_t bytes = t->in_bytes;
-    const size_t per_peer = peer->port->per_peer_bytes;
-    if (hki_p2p_buffers(tasks, peer, bytes))
-        return can_buffer(tasks, peer, bytes) ? HKI_RECORD_BUFFERED : HKI_RECORD_ANNOUNCE;
-    /* Its pinned buffers must not wait for a receiver that may not be reading. */
-    if (!hki_payload_is_direct(t)) return HKI_RECORD_ANNOUNCE;
-    const size_t most = peer->local ? LOCAL_EAGER_BYTES : EAGER_BYTES;
-    const bool is_small = bytes <= hki_min(most, EAGER_PIECES * per_peer);
-    /* Only an announcement can carry answers, and a separate message costs more than its copies. */
-    const bool piggybacks = is_small && (peer->grants.head || peer->candidate);
-    if (bytes >= POLL_FIRST_BYTES && !piggybacks && !peer->advance.kind)
-        hki_p2p_poll(tasks, peer, false);
-    if (is_granted(peer, t)) {
-        const bool fits = bytes + HKI_RECORD_BYTES <= per_peer;
-        return fits && is_small && (piggybacks || bytes < POLL_FIRST_BYTES) ? HKI_RECORD_EAGER : 0;
+    if (hki_p2p_buffers(tasks, peer, a->bytes)) {
+        const bool has_credit = hki_p2p_has_credit(peer, a->bytes);
+        /* A rank that left without ever communicating has withdrawn its FIFOs, and with them the
+         * evidence of a lost message. */
+        const bool gone = !peer->announced && peer->local &&
+                          hki_peer_gone(tasks->routes, peer->rank, 0);
+        if (HKI_UNLIKELY(!has_credit)) peer->lacks_credit = true;
+        return has_credit && !gone ? HKI_RECORD_BUFFERED : HKI_RECORD_ANNOUNCE;
     }
-    const bool eager = is_small && peer->eager_credit + hki_p2p_cost(bytes) <= EAGER_CREDIT_BYTES &&
-                       hki_p2p_has_credit(peer, bytes);
+    const bool copies_once = tasks->engine->shares_memory || tasks->ways.mode == HKI_COPY_ONCE;
+    const size_t most = peer->local && copies_once ? LOCAL_EAGER_BYTES : EAGER_BYTES;
+    /* Pinned buffers must not wait for a receiver that may not be reading. */
+    if (is_staged || a->bytes > hki_min(most, PIECES * peer->port->per_peer_bytes))
+        return HKI_RECORD_ANNOUNCE;
+    const bool eager = is_granted(peer, a)
+                           ? a->bytes <= peer->inline_bytes &&
+                                 !prefers_advance_grant(peer, a->bytes)
+                           : hki_p2p_has_credit(peer, a->bytes) &&
+                                 peer->eager_credit + hki_p2p_cost(a->bytes) <= EAGER_CREDIT_BYTES;
     return eager ? HKI_RECORD_EAGER : HKI_RECORD_ANNOUNCE;
+}
+
+static HKI_INLINED bool put_announcement(hki_tasks *tasks, hki_p2p_peer *peer, const hki_record *a,
+                                         const uint8_t *payload, size_t n)
+{
+    if (HKI_LIKELY(!hki_p2p_has_answers(peer)))
+        return put_records(tasks, peer, (answers){0}, a, payload, n);
+    return put_records(tasks, peer, pending_answers(tasks, peer, peer->inline_bytes - n), a,
+                       payload, n);
+}
+
+/* Counts an announcement that has left, and returns the state of its send. */
+static inline hki_p2p_state count_sent(hki_p2p_peer *peer, const hki_record *a)
+{
+    const bool waits = a->kind != HKI_RECORD_BUFFERED && !is_granted(peer, a);
+    const bool unsolicited = waits && a->kind == HKI_RECORD_EAGER;
+    if (unsolicited) peer->eager_credit += hki_p2p_cost(a->bytes);
+    if (unsolicited || a->kind == HKI_RECORD_BUFFERED) peer->credit_used += hki_p2p_cost(a->bytes);
+    peer->announced = hki_next_ordinal(peer->announced);
+    peer->advance.kind = 0;
+    return waits ? HKI_P2P_ANNOUNCED : HKI_P2P_MOVING;
+}
+
+hki_p2p_state hki_p2p_put_eager(hki_tasks *tasks, hki_p2p_peer *peer, const hki_signature *call,
+                                const void *in, size_t bytes)
+{
+    if (bytes > HKI_P2P_PIECE_BYTES && !tasks->first) return HKI_P2P_CLEAR; /* see piece_bytes */
+    hki_record a = {0, call->dtype, bytes, tasks->p2p.next_id + 1, call->tag};
+    a.kind = choose_protocol(tasks, peer, &a, false);
+    const bool sent = a.kind != HKI_RECORD_ANNOUNCE && put_announcement(tasks, peer, &a, in, bytes);
+    return sent ? count_sent(peer, &a) : HKI_P2P_CLEAR;
 }
 
 /* Returns false if there is no room. */
@@ -264,36 +290,28 @@ static bool announce(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
     /* Ordinals in use must stay distinct, so they get at most 2^30 ahead of an unmatched send. */
     const uint32_t lapped = hki_next_ordinal(peer->announced) ^ (HKI_ORDINAL_MASK / 2 + 1);
     if (hki_tree_find(tasks->p2p.announced, hki_ordinal_key(peer->rank, lapped))) return false;
-    const uint8_t kind = choose_protocol(tasks, peer, t);
+    hki_record a = hki_record_of(t, 0, t->id);
+    const bool buffers = hki_p2p_buffers(tasks, peer, a.bytes), direct = hki_payload_is_direct(t);
+    if (buffers ? !hki_p2p_has_credit(peer, a.bytes)
+                : !peer->advance.kind && prefers_advance_grant(peer, a.bytes))
+        hki_p2p_poll(tasks, peer, buffers);
     if (hki_stopped(tasks)) return false;
-    const bool granted = kind == HKI_RECORD_BUFFERED || is_granted(peer, t);
-    const uint8_t announced_as = kind ? kind : HKI_RECORD_ANNOUNCE;
-    if (x->kind != announced_as)
-        *x = (hki_transfer){.kind = announced_as, .ordinal = hki_next_ordinal(peer->announced)};
-    if (kind) {
-        const size_t room = piece_bytes(peer, t) - HKI_RECORD_BYTES;
-        const bool fits = kind != HKI_RECORD_ANNOUNCE && t->in_bytes <= room &&
-                          hki_payload_is_direct(t);
-        const size_t n = fits ? t->in_bytes : 0;
-        const size_t spare = kind == HKI_RECORD_ANNOUNCE
-                                 ? peer->port->per_peer_bytes - HKI_RECORD_BYTES
-                                 : room - n;
-        if (!put_records(tasks, peer, pending_answers(tasks, peer, spare), t, n)) return false;
-        x->moved = n;
-        x->mark = peer->mark;
-    } else {
+    a.kind = choose_protocol(tasks, peer, &a, !direct);
+    if (x->kind != a.kind)
+        *x = (hki_transfer){.kind = a.kind, .ordinal = hki_next_ordinal(peer->announced)};
+    const bool eager = a.kind != HKI_RECORD_ANNOUNCE;
+    if (!eager && direct && !buffers && is_granted(peer, &a)) {
         put_answers(tasks, peer); /* the peer's payload need not wait for this one */
-        if (!put_piece(tasks, peer, t)) return false;
+        if (!put_piece(tasks, peer, t)) return false; /* it stands for the announcement */
+    } else {
+        const bool fits = eager && direct &&
+                          a.bytes <= hki_min(peer->inline_bytes, piece_bytes(peer, t));
+        if (!put_announcement(tasks, peer, &a, t->in, fits ? a.bytes : 0)) return false;
+        x->moved = fits ? a.bytes : 0;
+        x->mark = peer->mark;
     }
-    peer->announced = x->ordinal;
-    peer->advance.kind = 0;
-    const bool unsolicited = kind == HKI_RECORD_EAGER && !granted;
-    if (unsolicited) peer->eager_credit += hki_p2p_cost(t->in_bytes);
-    if (unsolicited || kind == HKI_RECORD_BUFFERED) peer->credit_used += hki_p2p_cost(t->in_bytes);
-    t->p2p = granted ? HKI_P2P_MOVING : HKI_P2P_ANNOUNCED;
-    if (!granted)
-        hki_tree_insert(&tasks->p2p.announced, &t->match_node, hki_ordinal_key(t->peer, x->ordinal),
-                        t->order, 0);
+    t->p2p = count_sent(peer, &a);
+    if (t->p2p == HKI_P2P_ANNOUNCED) hki_p2p_insert_by_ordinal(&tasks->p2p.announced, t);
     return true;
 }
 
@@ -323,7 +341,8 @@ static void put_announcements(hki_tasks *tasks, hki_p2p_peer *peer)
         if (!may_announce(tasks, peer)) return;
         if (t->p2p == HKI_P2P_CLEAR && !announce(tasks, peer, t)) return;
         if (HKI_UNLIKELY(t->transfer.kind == HKI_RECORD_RESUME)) {
-            if (!put_records(tasks, peer, (answers){0}, t, 0)) return;
+            const hki_record resume = hki_record_of(t, HKI_RECORD_RESUME, t->transfer.ordinal);
+            if (!hki_p2p_put_record(tasks, peer, resume)) return;
             t->transfer.kind = HKI_RECORD_BUFFERED;
         }
         const bool eager = t->transfer.kind != HKI_RECORD_ANNOUNCE;

@@ -9,8 +9,10 @@ void hki_p2p_connect(const hki_tasks *tasks, hki_p2p_peer *peer, uint32_t rank)
     peer->rank = rank;
     peer->local = hki_routes_local(routes, rank);
     peer->port = (peer->local ? routes->local_port : routes->remote_port)[HKI_P2P];
-    if (!hki_p2p_buffers(tasks, peer, 0) || !peer->port->ops->inject) return;
-    peer->fast_below = (uint32_t)hki_min(peer->port->small_bytes, tasks->p2p.eager_limit) + 1;
+    if (!peer->port) return;
+    const bool injects = peer->port->ops->inject;
+    peer->inline_bytes = (uint32_t)(peer->port->per_peer_bytes - (injects ? 0 : HKI_RECORD_BYTES));
+    if (injects && rank != routes->shape.rank) peer->fast_below = peer->inline_bytes + 1;
 }
 
 void hki_p2p_make_ready(hk_request *t)

@@ -4,15 +4,8 @@
 
 hk_request *hki_p2p_new(hki_tasks *tasks, const hki_signature *call, const void *in, void *out)
 {
-    const bool sends = call->op == HKI_SEND;
-    hk_request *t = hki_task_new(tasks, sends ? HKI_TASK_SEND : HKI_TASK_RECV);
-    if (!t) return NULL;
-    const size_t bytes = call->count * hki_dtype_size((hk_dtype)call->dtype);
-    hki_p2p_init(t, call);
-    t->in = in;
-    t->out = out;
-    t->in_bytes = sends ? bytes : 0;
-    t->out_bytes = sends ? 0 : bytes;
+    hk_request *t = hki_task_new(tasks, call->op == HKI_SEND ? HKI_TASK_SEND : HKI_TASK_RECV);
+    if (t) hki_p2p_init(t, call, in, out, call->count * hki_dtype_size((hk_dtype)call->dtype));
     return t;
 }
 

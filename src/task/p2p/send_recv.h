@@ -77,11 +77,11 @@ void hki_p2p_pump(hki_tasks *);
 void hki_p2p_start_send(struct hk_request *);
 /* Takes the messages of all ranks, also those that no receive waits for. */
 void hki_p2p_drain(hki_tasks *);
-/* The fast path, for calls without events, callback, group, statistics or profiler. There must be a
- * recycled task. These do a whole send, do a whole receive, or submit a held receive. If the call
- * is not simple enough, they return false or NULL and change nothing. */
+/* The fast path, for calls without events, callback, group or profiler. There must be a recycled
+ * task. These start a send, do a whole receive, or submit a held receive, or else return false or
+ * NULL and change nothing. A send yields a held task, unless it is blocking and has finished. */
 bool hki_p2p_try_send(hki_tasks *, const hki_signature *, const void *in, size_t bytes,
-                      struct hk_request **request);
+                      bool blocking, struct hk_request **task);
 bool hki_p2p_try_recv(hki_tasks *, const hki_signature *, void *out, size_t bytes);
 struct hk_request *hki_p2p_try_post(hki_tasks *, const hki_signature *, void *out, size_t bytes);
 /* Polls briefly for the message of an unfinished task. Only if declined is hki_p2p_pump needed. */

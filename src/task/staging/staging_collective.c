@@ -280,7 +280,7 @@ static bool begin_next_run(hk_request *t)
         hki_task_begin_run(t, NULL, NULL);
     else if (!begin_window(t))
         return false;
-    if (HKI_UNLIKELY(tasks->stats != NULL) && !t->started) t->started_ns = hki_now_ns();
+    if (HKI_UNLIKELY(tasks->stats != NULL) && !t->started) t->record.started_ns = hki_now_ns();
     t->run.port->streams = false;
     t->started = w->running = true;
     if (tasks->executor == HKI_EVENT) hki_run_hand_over(&t->run);
