@@ -131,7 +131,7 @@ wire: all
 # others report.
 faults: all
 	@scripts/setup faults
-	@bench/faults/run --build $(BUILD_DIR) $(ARGS)
+	@tests/campaigns/run --build $(BUILD_DIR) $(ARGS)
 
 # make clusters [ARGS="--quick slurm ray"]: starts Slurm, Open MPI, MPICH and Ray on emulated hosts,
 # runs jobs under them, and replays a Kubernetes start-up. Needs root.
@@ -162,7 +162,7 @@ jax-check: all
 
 # make why-check [ARGS=--quick]: injects 300 faults, and checks what `hocket why` says of each.
 why-check: all
-	@scripts/with_torch $(BUILD_DIR) bench/faults/why --build $(BUILD_DIR) $(ARGS)
+	@scripts/with_torch $(BUILD_DIR) tests/campaigns/why --build $(BUILD_DIR) $(ARGS)
 	@$(if $(ARGS),,$(MAKE) -s test-python && HOCKET_TEST_SAMPLE=all \
 		tests/run_python.sh $(BUILD_DIR) python/tests/test_torch_why*.py)
 

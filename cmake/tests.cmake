@@ -190,7 +190,8 @@ target_compile_definitions(mismatch_test PRIVATE LEAVE_US=20000000u LEAVE_THREAD
 # A build with planted faults must be caught by perf, the training example and the conformance
 # suite.
 add_library(hocket_faulty STATIC ${PROJECT_SOURCE_DIR}/src/exec/step.c
-            $<FILTER:$<TARGET_OBJECTS:hocket_objects>,EXCLUDE,src/exec/step\\.c>)
+            ${PROJECT_SOURCE_DIR}/src/exec/small_step.c
+            $<FILTER:$<TARGET_OBJECTS:hocket_objects>,EXCLUDE,src/exec/[a-z_]*step\\.c>)
 target_include_directories(hocket_faulty PUBLIC ${PROJECT_SOURCE_DIR}/include
                            PRIVATE ${PROJECT_SOURCE_DIR}/src)
 target_compile_definitions(hocket_faulty PRIVATE _GNU_SOURCE HOCKET_BUILD HOCKET_FAULTS)

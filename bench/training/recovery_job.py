@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One rank of bench/faults/recovery.
+"""One rank of bench/training/recovery.
 
 Usage: recovery_job.py tolerant|restart|overhead|checks FOLDER
 """

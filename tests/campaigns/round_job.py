@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The job of one round of bench/faults/run, and the events that its ranks (rank.py) report."""
+"""The job of one round of tests/campaigns/run, and the events that its ranks (rank.py) report."""
 
 from __future__ import annotations
 

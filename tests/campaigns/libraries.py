@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The libraries that bench/faults/run can hurt: where each is, and how its jobs start."""
+"""The libraries that tests/campaigns/run can hurt: where each is, and how its jobs start."""
 
 import collections, pathlib, subprocess, sys, venv
 

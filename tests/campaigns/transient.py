@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Rounds of bench/faults/run in which the fault ends after 1 to 30 s. The job runs at default
+"""Rounds of tests/campaigns/run in which the fault ends after 1 to 30 s. The job runs at default
 settings, and must finish with correct sums.
 """
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Draws the faults of bench/faults/why. The right answers follow from the injected fault alone.
+"""Draws the faults of tests/campaigns/why. The right answers follow from the injected fault alone.
 
 The right answer is the fault's cause, with the victim as the only culprit. Where the records of a
 job cannot show that much, these rules apply:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the job of one fault of bench/faults/why until the moment at which a user would ask."""
+"""Runs the job of one fault of tests/campaigns/why until the moment at which a user would ask."""
 
 from __future__ import annotations
 
