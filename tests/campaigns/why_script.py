@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Random training loops for tests/campaigns/why, as scripts for scripted_rank.c and why_torch.py."""
+"""Random training loops for the why campaign, as scripts for scripted_rank.c and why_torch.py."""
 
 from __future__ import annotations
 

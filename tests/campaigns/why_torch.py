@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The PyTorch rank of tests/campaigns/why. It runs a script of why_script.py in a forked process."""
+"""The PyTorch rank of the why campaign. It runs a script of why_script.py in a forked process."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ typedef struct hki_task_queue {
 typedef struct hki_p2p_peer {
     hki_port *port; /* NULL until it is first used */
     uint32_t rank;
-    uint32_t fast_below; /* bytes below which messages to and from it can take the fast path */
+    uint32_t fast_below;   /* bytes below which messages to and from it can take the fast path */
     uint32_t inline_bytes; /* of payload and answers that fit the message of an announcement */
     bool local;
     bool cut_off;   /* no message is taken from it or sent to it any more */
