@@ -181,8 +181,7 @@ static inline uint8_t *beside(hki_shm_cell *c, hki_shm_overflow *overflow, uint3
     return bytes <= HKI_SHM_INLINE ? c->payload : overflow[seq % HKI_SHM_CELLS].payload;
 }
 
-/* Word by word, as the source was written: a wider load would wait for the narrower stores before
- * it. */
+/* Word by word, as the source was written: a wider load would wait for the narrower stores. */
 static inline void copy_words(uint8_t *to, const uint8_t *from, size_t bytes)
 {
     for (size_t at = 0; at < bytes; at += 8)

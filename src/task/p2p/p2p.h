@@ -231,11 +231,4 @@ static inline bool hki_unexpected_is_complete(const hki_unexpected *u)
     return u->record.kind == HKI_RECORD_BUFFERED && u->filled == u->record.bytes;
 }
 
-static inline void hki_queue_push(hki_task_queue *q, hk_request *t)
-{
-    t->queue = NULL;
-    *(q->head ? &q->tail->queue : &q->head) = t;
-    q->tail = t;
-}
-
 #endif

@@ -34,9 +34,10 @@ static inline bool may_overtake(const hki_tasks *tasks, const uint8_t *buffer, s
 }
 
 /* Calls are recorded after their message has moved. Returns the time if the next will be timed. */
-static inline uint64_t start_ns(const hki_tasks *tasks)
+static inline uint64_t start_ns(const hki_tasks *tasks, size_t bytes)
 {
-    return HKI_UNLIKELY(tasks->engine->recorder.countdown == 1 || tasks->stats) ? hki_now_ns() : 0;
+    const bool is_due = tasks->engine->recorder.countdown == 1 || bytes >= HKI_RECORDER_TIMED_BYTES;
+    return HKI_UNLIKELY(is_due || tasks->stats) ? hki_now_ns() : 0;
 }
 
 /* Records a call that has completed without a task. */
@@ -69,7 +70,8 @@ bool hki_p2p_try_send(hki_tasks *tasks, const hki_signature *call, const void *i
 {
     hki_p2p_peer *peer = eligible_peer(tasks, (uint32_t)call->root, bytes);
     if (!peer || (tasks->first && !may_overtake(tasks, in, bytes, false))) return false;
-    const uint64_t since_ns = start_ns(tasks);
+    if (bytes > HKI_P2P_PIECE_BYTES && !tasks->first) return false; /* it is pipelined */
+    const uint64_t since_ns = start_ns(tasks, bytes);
     const hki_p2p_state state = hki_p2p_put_eager(tasks, peer, call, in, bytes);
     if (state == HKI_P2P_CLEAR) return false;
     if (state == HKI_P2P_MOVING) record(tasks, call, bytes, since_ns);
@@ -138,7 +140,7 @@ bool hki_p2p_try_recv(hki_tasks *tasks, const hki_signature *call, void *out, si
     hki_p2p_peer *peer = eligible_peer(tasks, (uint32_t)call->root, bytes);
     if (!is_next_in_fifo(&tasks->p2p, peer) || tasks->first || bytes >= HKI_RECORDER_TIMED_BYTES)
         return false;
-    const uint64_t since_ns = start_ns(tasks);
+    const uint64_t since_ns = start_ns(tasks, bytes);
     hki_spin spin = hki_spin_begin(e, true);
     hki_p2p_attempt attempt;
     do

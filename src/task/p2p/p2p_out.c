@@ -276,7 +276,6 @@ static inline hki_p2p_state count_sent(hki_p2p_peer *peer, const hki_record *a)
 hki_p2p_state hki_p2p_put_eager(hki_tasks *tasks, hki_p2p_peer *peer, const hki_signature *call,
                                 const void *in, size_t bytes)
 {
-    if (bytes > HKI_P2P_PIECE_BYTES && !tasks->first) return HKI_P2P_CLEAR; /* see piece_bytes */
     hki_record a = {0, call->dtype, bytes, tasks->p2p.next_id + 1, call->tag};
     a.kind = choose_protocol(tasks, peer, &a, false);
     const bool sent = a.kind != HKI_RECORD_ANNOUNCE && put_announcement(tasks, peer, &a, in, bytes);

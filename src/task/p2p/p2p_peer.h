@@ -21,6 +21,13 @@ typedef struct hki_task_queue {
     hk_request *head, *tail;
 } hki_task_queue;
 
+static inline void hki_queue_push(hki_task_queue *q, hk_request *t)
+{
+    t->queue = NULL;
+    *(q->head ? &q->tail->queue : &q->head) = t;
+    q->tail = t;
+}
+
 typedef struct hki_p2p_peer {
     hki_port *port; /* NULL until it is first used */
     uint32_t rank;
