@@ -67,6 +67,13 @@ void *hki_alloc(size_t bytes)
     return p ? memset(p, 0, hki_round_up(bytes, HKI_LINE)) : NULL;
 }
 
+void *hki_alloc_unaligned(size_t bytes)
+{
+    void *p = must_fail() ? NULL : calloc(1, bytes);
+    if (p) atomic_fetch_add_explicit(&live, 1, memory_order_relaxed);
+    return p;
+}
+
 void *hki_grow(void *old, size_t old_bytes, size_t new_bytes)
 {
     void *p = hki_alloc(new_bytes);

@@ -87,6 +87,8 @@ uint64_t hki_prng_below(hki_prng *, uint64_t n);
 void *hki_alloc(size_t bytes);                                 /* zeroed, 64-byte aligned */
 void *hki_alloc_unset(size_t bytes);                           /* not zeroed: for large tables */
 void *hki_grow(void *old, size_t old_bytes, size_t new_bytes); /* frees old, but not on NULL */
+/* Zeroed. For numerous objects, since glibc spends two cache lines on each aligned one. */
+void *hki_alloc_unaligned(size_t bytes);
 void hki_free(void *);
 /* Grows *array, of which `used` elements are valid, to hold `more` further ones. Returns false
  * without memory, and leaves it unchanged. */

@@ -61,7 +61,7 @@ void hki_tasks_close(hki_tasks *tasks)
 hk_request *hki_task_new(hki_tasks *tasks, hki_task_kind kind)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
-    if (!tasks->free) tasks->free = hki_alloc(sizeof *tasks->free);
+    if (!tasks->free) tasks->free = hki_alloc_unaligned(sizeof *tasks->free);
     return tasks->free ? hki_task_reuse(tasks, kind) : NULL;
 }
 
