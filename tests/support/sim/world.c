@@ -353,6 +353,7 @@ static uint64_t act(void *arg, uint64_t now_us)
     hki_tasks *tasks = &k->tasks;
     uint64_t before;
     do {
+        if (k->left) return HKI_SIM_NEVER; /* its peers may overwrite what it has not read */
         before = k->engine.progress;
         if (!hki_is_broken(tasks)) hki_task_pump(tasks);
         if (tasks->p2p.open && !hki_stopped(tasks)) hki_p2p_pump(tasks);
