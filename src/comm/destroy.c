@@ -96,7 +96,11 @@ static void leave_together(hk_comm *comm)
     /* The waits become shorter even if only every second one is in vain. */
     engine->left_alone = together ? engine->left_alone - !!engine->left_alone
                                   : engine->left_alone + 2;
-    if (hki_has_failed(tasks) || together) return;
+    if (hki_has_failed(tasks)) return;
+    /* A rank that was paused may finish the barrier before it answers a heartbeat. */
+    for (uint32_t r = 0; together && r < comm->routes.shape.ranks; r++)
+        hki_heartbeat_log_return(&comm->routes, r, hki_now_us());
+    if (together) return;
     hki_tasks_fail(tasks, HK_PEER_LEFT);
     if (engine->left_alone <= 2 * LEFT_ALONE)
         atomic_store(&comm->routes.bulletin->state, HKI_RANK_LEFT);

@@ -85,6 +85,8 @@ void hki_failure_warn(const hki_routes *, const char *format, ...)
 /* Warns of needed peers that are silent. Returns one beyond the heartbeat timeout, or UINT32_MAX.
  * `undrained`: a rank that has yet to take data of finished operations, or UINT32_MAX. */
 uint32_t hki_heartbeat_check(const hki_failure *, hki_tasks *, uint32_t undrained, uint64_t now_us);
+/* Logs that a peer is back, if it was warned of. */
+void hki_heartbeat_log_return(const hki_routes *, uint32_t rank, uint64_t now_us);
 /* Probes the peers that were warned of, and logs their return. */
 void hki_heartbeat_recheck(hki_tasks *, uint64_t now_us);
 

@@ -37,6 +37,17 @@ static void suspect(const hki_failure *f, hki_tasks *tasks, uint32_t rank, hki_p
         HKI_LOG(WARN, NET, routes->shape.rank, "cannot connect to rank %u at %s", rank, why);
 }
 
+void hki_heartbeat_log_return(const hki_routes *routes, uint32_t rank, uint64_t now_us)
+{
+    hki_peer *peer = routes->peers[rank];
+    if (!peer->suspected_us) return;
+    char who[160];
+    hki_rank_text(routes->peers, routes->shape.ranks, rank, who, sizeof who);
+    hki_failure_warn(routes, "%s is back after %.1f s", who,
+                     (double)(now_us - peer->suspected_us) / 1e6);
+    peer->suspected_us = 0;
+}
+
 void hki_heartbeat_recheck(hki_tasks *tasks, uint64_t now_us)
 {
     const hki_routes *routes = tasks->routes;
@@ -44,15 +55,12 @@ void hki_heartbeat_recheck(hki_tasks *tasks, uint64_t now_us)
         hki_peer *peer = routes->peers[r];
         if (!peer->suspected_us) continue;
         uint64_t since_us = 0;
-        char who[160];
         const hk_status gone = hki_peer_gone(routes, r, now_us); /* keeps probing it */
         const hki_presence state = hki_peer_state(routes, r, now_us, &since_us);
         tasks->engine->recheck |= state >= HKI_STOPPED;
         if (state != HKI_PRESENT && state != HKI_EXITED) continue;
-        hki_rank_text(routes->peers, routes->shape.ranks, r, who, sizeof who);
         if (gone != HK_PEER_LOST || state == HKI_EXITED)
-            hki_failure_warn(routes, "%s is back after %.1f s", who,
-                             (double)(now_us - peer->suspected_us) / 1e6);
+            hki_heartbeat_log_return(routes, r, now_us);
         peer->suspected_us = 0;
     }
 }
