@@ -13,6 +13,8 @@ SAME_CONSTANT(ERR_TYPE_MISMATCH);
 SAME_CONSTANT(MODEL_DECLARED);
 SAME_CONSTANT(BOOL);
 SAME_CONSTANT(STRING);
+SAME_CONSTANT(SCOPE);
+SAME_CONSTANT(REMOTE);
 SAME_CONSTANT(GLOBAL);
 
 #define SAME_MEMBER(type, member)                                                                  \
@@ -25,6 +27,7 @@ SAME_MEMBER(proc, nspace);
 SAME_MEMBER(proc, rank);
 SAME_MEMBER(value, type);
 SAME_MEMBER(value, data.flag);
+SAME_MEMBER(value, data.scope);
 SAME_MEMBER(value, data.string);
 SAME_MEMBER(info, key);
 SAME_MEMBER(info, flags);
@@ -37,6 +40,7 @@ HKI_PMIX_FUNCTIONS(SAME_FUNCTION, pmix_proc_t, pmix_value_t, pmix_info_t)
 int main(void)
 {
     return strcmp(HKI_PMIX_COLLECT_DATA, PMIX_COLLECT_DATA) != 0 ||
+           strcmp(HKI_PMIX_DATA_SCOPE, PMIX_DATA_SCOPE) != 0 ||
            strcmp(HKI_PMIX_EVENT_HDLR_FIRST, PMIX_EVENT_HDLR_FIRST) != 0 ||
            strcmp(HKI_PMIX_IMMEDIATE, PMIX_IMMEDIATE) != 0;
 }

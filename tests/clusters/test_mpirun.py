@@ -57,8 +57,14 @@ def test_three_programs_in_a_row(mpirun: Mpirun) -> None:
 
 @each_mpi
 def test_mpi_linked_but_unused(mpirun: Mpirun, mpi: str) -> None:
-    """Under PMIx such a program must be the task's last (docs/reference/launchers.md)."""
-    run_programs(mpirun, *(("./rank", f"./rank.{mpi}") if mpi == "openmpi" else (f"./rank.{mpi}",)))
+    run_programs(mpirun, f"./rank.{mpi}", f"./rank.{mpi}")
+
+
+@each_mpi
+def test_a_later_program_needs_no_fence(mpirun: Mpirun) -> None:
+    """So it reaches the bootstrap, which can name the missing ranks."""
+    script = "./rank sum && { [ $(hostname) != host0 ] || HOCKET_INIT_TIMEOUT=2 ./rank sum; }"
+    check_failure(mpirun("sh", "-c", script), "did not arrive in time: rank ")
 
 
 @each_mpi

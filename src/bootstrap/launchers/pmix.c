@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * A PMIx client for Open MPI's mpirun and `srun --mpi=pmix`, through libpmix. Rank 0 puts a key,
- * all ranks pass a fence, and the others get the key.
+ * all ranks pass a fence, and the others get the key. Each then puts a copy, which the task's later
+ * programs read without a fence. A later fence is unreliable: PMIx 4's server may count a client
+ * that has just finalized as lost, and then stops waiting for its rank.
  *
  * libpmix counts its users. hocket drops its reference at once, so the process may exit in any way,
  * and MPI_Finalize stops libpmix's thread before it unloads the plugin that this thread calls. Only
@@ -80,18 +82,33 @@ static void on_value(int status, hki_pmix_value *value, void *unused)
 
 /* Leaves `value` unchanged on failure. Unless `cached`, the server may ask another node and wait,
  * which PMIx 5 needs even after a collecting fence. */
-static int get(const hki_pmix_proc *root, bool cached, char value[HKI_PMI_VALUE_BYTES],
+static int get(const hki_pmix_proc *owner, bool cached, char value[HKI_PMI_VALUE_BYTES],
                uint64_t deadline_us)
 {
-    static const hki_pmix_info immediate = {HKI_PMIX_IMMEDIATE, 0, {HKI_PMIX_BOOL, {true}}};
+    /* Asks for the server's own copy: a second session may get another shared-memory store. */
+    static const hki_pmix_info from_cache[2] = {
+        {HKI_PMIX_IMMEDIATE, 0, {HKI_PMIX_BOOL, {true}}},
+        {HKI_PMIX_DATA_SCOPE, 0, {HKI_PMIX_SCOPE, {.scope = HKI_PMIX_REMOTE}}}};
     atomic_store(&request.status, PENDING);
     const int status = wait_for_callback(
-        pmix.Get_nb(root, HKI_PMI_KEY, cached ? &immediate : NULL, cached, on_value, NULL),
+        pmix.Get_nb(owner, HKI_PMI_KEY, cached ? from_cache : NULL, cached ? 2 : 0, on_value, NULL),
         deadline_us);
     if (status) return status;
     memcpy(value, request.value, sizeof request.value);
     explicit_bzero(request.value, sizeof request.value);
     return HKI_PMIX_SUCCESS;
+}
+
+static int exchange(const hki_pmix_proc *self, uint32_t rank, char value[HKI_PMI_VALUE_BYTES],
+                    uint64_t deadline_us)
+{
+    static hki_pmix_proc root;
+    memcpy(root.nspace, self->nspace, sizeof root.nspace);
+    int status = rank ? HKI_PMIX_SUCCESS : put(value);
+    if (!status) status = fence(deadline_us);
+    if (status || rank == 0) return status;
+    status = get(&root, false, value, deadline_us);
+    return status ? status : put(value);
 }
 
 static void finalize(void)
@@ -135,14 +152,14 @@ static bool keep_session_for_mpi(void)
 hki_pmi_result hki_pmix_broadcast(uint32_t rank, char value[HKI_PMI_VALUE_BYTES],
                                   uint64_t deadline_us, char text[HKI_RENDEZVOUS_TEXT])
 {
-    static hki_pmix_proc root;
+    static hki_pmix_proc self;
     if (!load()) {
         snprintf(text, HKI_RENDEZVOUS_TEXT,
                  "cannot load libpmix.so.2: install it (Debian: libpmix2), or set HOCKET_LIBPMIX "
                  "to the launcher's");
         return HKI_PMI_UNAVAILABLE;
     }
-    int status = pmix.Init(&root, NULL, 0);
+    int status = pmix.Init(&self, NULL, 0);
     if (status) {
         snprintf(
             text, HKI_RENDEZVOUS_TEXT,
@@ -151,14 +168,7 @@ hki_pmi_result hki_pmix_broadcast(uint32_t rank, char value[HKI_PMI_VALUE_BYTES]
             pmix.Error_string(status));
         return HKI_PMI_UNAVAILABLE;
     }
-    root.rank = 0;
-    if (rank == 0) {
-        /* Servers cache the value of an earlier program, so it must not change. */
-        get(&root, true, value, deadline_us);
-        status = put(value);
-    }
-    if (!status) status = fence(deadline_us);
-    if (!status && rank != 0) status = get(&root, false, value, deadline_us);
+    if (get(&self, true, value, deadline_us)) status = exchange(&self, rank, value, deadline_us);
     if (status == HKI_PMIX_ERR_TIMEOUT)
         snprintf(text, HKI_RENDEZVOUS_TEXT,
                  "some rank did not reach the launcher's PMIx fence within HOCKET_INIT_TIMEOUT");

@@ -13,9 +13,12 @@ enum {
     HKI_PMIX_MODEL_DECLARED = -147, /* an event, which MPI_Init causes */
     HKI_PMIX_BOOL = 1,
     HKI_PMIX_STRING = 3,
+    HKI_PMIX_SCOPE = 32,
+    HKI_PMIX_REMOTE = 2,
     HKI_PMIX_GLOBAL = 3,
 };
 #define HKI_PMIX_COLLECT_DATA "pmix.collect"
+#define HKI_PMIX_DATA_SCOPE "pmix.scope"
 #define HKI_PMIX_EVENT_HDLR_FIRST "pmix.evfirst"
 #define HKI_PMIX_IMMEDIATE "pmix.immediate"
 
@@ -28,6 +31,7 @@ typedef struct hki_pmix_value {
     uint16_t type;
     union {
         bool flag;
+        uint8_t scope;
         char *string;
         void *largest[3];
     } data;
