@@ -116,12 +116,14 @@ static bool has_broken(const hki_remote *c, uint32_t rank)
 
 /* The link without messages; dialed again if it broke, unless nobody listens there any more. An
  * attempt to connect that failed is repeated after a while (sweep), and at once if its process may
- * have died. NULL without memory. */
+ * have died. No sweep runs after a failure, so its report repeats the attempt here. NULL without
+ * memory. */
 hki_link *hki_remote_link(hki_remote *c, uint32_t rank)
 {
     hki_link *l = hki_tcp_dial_rank(&c->tcp, rank, hki_tcp_control(&c->tcp), 0);
     if (!l || l->fd >= 0 || l->goodbye || c->others[rank].refused_us) return l;
-    if (l->state == HKI_CLOSED || has_broken(c, rank)) hki_tcp_dial_next(l);
+    const bool report_is_due = c->tcp.failed && hki_now_us() > l->since_us + LOOK_US;
+    if (l->state == HKI_CLOSED || has_broken(c, rank) || report_is_due) hki_tcp_dial_next(l);
     return l;
 }
 

@@ -44,13 +44,18 @@ static int open_ranks(void **state)
     return 0;
 }
 
+static void close_rank(uint32_t r)
+{
+    w.board[r]->ops->leave(w.board[r]);
+    w.end[r]->ops->close(w.end[r]);
+    hki_close(w.epoll[r]);
+    w.board[r] = NULL;
+}
+
 static int close_ranks(void **state)
 {
-    for (uint32_t r = 0; r < RANKS; r++) {
-        w.board[r]->ops->leave(w.board[r]);
-        w.end[r]->ops->close(w.end[r]);
-        hki_close(w.epoll[r]);
-    }
+    for (uint32_t r = 0; r < RANKS; r++)
+        if (w.board[r]) close_rank(r);
     return 0;
 }
 
@@ -106,9 +111,31 @@ static void a_straggler_is_not_flooded(void **state)
 
 static void monitored_peers_share_the_traffic(void **state) { expect_bounded(rank_0_monitors_all); }
 
+/* The peer's kernel accepts the connection, and resets it when the peer exits. */
+static void a_report_redials_a_peer_that_has_exited(void **state)
+{
+    const hki_failure_report report = {.status = HK_ABORTED};
+    hki_remote *remote = hki_remote_of(w.board[0]);
+    for (uint32_t r = 2; r < RANKS; r++)
+        remote->others[r].left = true;
+    const hki_link *link = hki_remote_link(remote, 1);
+    while (link->state == HKI_DIALING)
+        w.end[0]->ops->progress(w.end[0]);
+    close_rank(1);
+    while (link->fd >= 0)
+        w.end[0]->ops->progress(w.end[0]);
+    for (int turns = 0; !hki_remote_fail(w.board[0], &report); turns++, usleep(1000)) {
+        assert_in_range(turns, 0, 5000);
+        w.end[0]->ops->progress(w.end[0]);
+    }
+    assert_true(remote->others[1].refused_us);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup_teardown(a_report_redials_a_peer_that_has_exited, open_ranks,
+                                        close_ranks),
         cmocka_unit_test_setup_teardown(a_straggler_is_not_flooded, open_ranks, close_ranks),
         cmocka_unit_test_setup_teardown(monitored_peers_share_the_traffic, open_ranks,
                                         close_ranks)};
