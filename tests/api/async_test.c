@@ -325,6 +325,7 @@ static void aborted_body(member *j)
         MUST(hk_wait(&request) == HK_ABORTED);
         MUST(atomic_load(&c.called) == 1 && c.status == HK_ABORTED);
     }
+    pthread_barrier_wait(j->barrier); /* a peer that left first would end the receive */
 }
 
 static void callback_aborted(void **state) { with_transport(2, "auto", aborted_body); }
