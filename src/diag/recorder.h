@@ -75,9 +75,17 @@ static inline bool hki_recorder_is_exiting(const hki_recorder *r)
 }
 
 /* Returns whether the call that is about to start must be timed with hki_recorder_sample. */
+static inline bool hki_recorder_is_next(const hki_recorder *r, size_t bytes)
+{
+    return HKI_UNLIKELY(r->countdown == 1 || bytes >= HKI_RECORDER_TIMED_BYTES);
+}
+
+/* The same, and counts the call. */
 static inline bool hki_recorder_is_due(hki_recorder *r, size_t bytes)
 {
-    return HKI_UNLIKELY(--r->countdown == 0 || bytes >= HKI_RECORDER_TIMED_BYTES);
+    const bool is_due = hki_recorder_is_next(r, bytes);
+    r->countdown--;
+    return is_due;
 }
 /* Returns the call's weight. */
 uint32_t hki_recorder_sample(hki_recorder *, uint64_t now_ns);

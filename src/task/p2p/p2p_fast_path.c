@@ -36,8 +36,7 @@ static inline bool may_overtake(const hki_tasks *tasks, const uint8_t *buffer, s
 /* Calls are recorded after their message has moved. Returns the time if the next will be timed. */
 static inline uint64_t start_ns(const hki_tasks *tasks, size_t bytes)
 {
-    const bool is_due = tasks->engine->recorder.countdown == 1 || bytes >= HKI_RECORDER_TIMED_BYTES;
-    return HKI_UNLIKELY(is_due || tasks->stats) ? hki_now_ns() : 0;
+    return hki_recorder_is_next(&tasks->engine->recorder, bytes) || tasks->stats ? hki_now_ns() : 0;
 }
 
 /* Records a call that has completed without a task. */
@@ -117,8 +116,10 @@ static HKI_INLINED hki_p2p_attempt take(hki_tasks *tasks, hki_p2p_peer *peer,
     const hki_record grant = {.kind = HKI_RECORD_GRANT, .number = hki_next_ordinal(peer->arrived)};
     if (r.kind != (buffered ? HKI_RECORD_BUFFERED : HKI_RECORD_EAGER) || r.bytes != bytes ||
         r.dtype != call->dtype || r.tag != call->tag ||
-        (is_granted ? first.kind != HKI_RECORD_ADVANCE || hki_p2p_on_advance(tasks, peer, &first)
-                    : !buffered && !hki_p2p_put_record(tasks, peer, grant)))
+        (is_granted && first.kind != HKI_RECORD_ADVANCE))
+        return HKI_P2P_DECLINED;
+    if (is_granted && hki_p2p_on_advance(tasks, peer, &first)) return HKI_P2P_DECLINED;
+    if (!is_granted && !buffered && !hki_p2p_put_record(tasks, peer, grant))
         return HKI_P2P_DECLINED;
     hki_copy_any(out, data + at + HKI_RECORD_BYTES, bytes);
     port->ops->release(port, peer->rank);
