@@ -90,7 +90,10 @@ def answer_when(ranks, accept):
 
 @pytest.mark.full
 @pytest.mark.parametrize("launcher", ["torchrun", "mp.spawn", "hocket run"])
-@pytest.mark.parametrize("ending", ["SIGINT", "SIGTERM", "SIGKILL", "SIGSEGV"])
+@pytest.mark.parametrize(  # ASan would report the deliberate SIGSEGV
+    "ending",
+    ["SIGINT", "SIGTERM", "SIGKILL", pytest.param("SIGSEGV", marks=pytest.mark.unsanitized)],
+)
 def test_endings(launcher, ending):
     number, is_crash = signal.Signals[ending], ending in ("SIGKILL", "SIGSEGV")
     with job.Job() as ranks:
