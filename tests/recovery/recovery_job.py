@@ -117,6 +117,15 @@ class Job(job.Job):
 
         self.follow(settled, "the next step")
 
+    def _binding_steps(self, process: Rank) -> dict[int, str]:
+        """Leaves out a killed rank's last step if it failed on a peer: survivors may repeat it."""
+        steps = dict(process.steps)
+        if steps and (process.code or 0) < 0:
+            last = max(steps)
+            if sum(p.steps.get(last) == steps[last] for p in self._ranks) < process.ranks:
+                del steps[last]
+        return steps
+
     def finish_any(self) -> list[Rank]:
         """Ends the job, and returns the ranks that reached its end: they form one communicator."""
         (self.folder / "stop").touch()
@@ -124,7 +133,7 @@ class Job(job.Job):
         history: dict[int, str] = {}
         for process in self._ranks:
             require(process.code != 1, "a rank has found a wrong result")
-            for step, value in process.steps.items():
+            for step, value in self._binding_steps(process).items():
                 require(history.setdefault(step, value) == value, f"ranks differ at step {step}")
         require(all(p.code in (0, NO_QUORUM) for p in self.members()), "a rank has failed")
         finished = [p for p in self._ranks if p.last == "end"]
