@@ -199,6 +199,11 @@ inline accuse(r)
     accusers[r] = accusers[r] | ((r) < me) << me
 }
 
+inline revert_failed_grow()
+{
+    if :: p.revert -> self.joining = 0 :: else fi
+}
+
 inline accept_proposal()
 {
     assert((p.members & ~self.trusted) == 0);
@@ -207,7 +212,7 @@ inline accept_proposal()
 #ifndef STALE_LINKS
     self.trusted = p.members;
 #endif
-    if :: p.revert -> self.joining = 0 :: else fi
+    revert_failed_grow()
 }
 
 inline commit(set)
@@ -407,6 +412,7 @@ coordinate:
            :: !p.members -> goto stop
            :: p.members -> accept_proposal()
            :: p.members & GONE -> /* a send has failed */
+               revert_failed_grow();
                self.trusted = self.trusted & ~lowest(p.members & GONE); p.members = 0
            fi;
            break }

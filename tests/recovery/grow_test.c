@@ -4,12 +4,13 @@
 #include "survivor.h"
 
 #include "base/base.h"
+#include "comm/recovery/membership.h"
 
 enum { MEMBERS = 3, RANKS = 4 };
 
 static struct {
     hk_id id;
-    _Atomic bool has_id, may_abort;
+    _Atomic bool has_id, may_abort, has_report;
     _Atomic int returned; /* members */
 } * shared;
 static int victim;
@@ -24,16 +25,21 @@ static hk_config short_bootstrap(void)
 }
 
 /* The last process of the job is the new rank, and gets NULL. */
-static hk_comm *create(int rank, const hk_config *config, int out)
+static hk_comm *create_among(int members, int rank, const hk_config *config, int out)
 {
     hk_comm *comm = NULL;
-    set("HOCKET_RANKS", MEMBERS);
-    if (rank < MEMBERS && hk_comm_create_env(&comm, config)) _exit(say_error(out, NULL));
+    set("HOCKET_RANKS", members);
+    if (rank < members && hk_comm_create_env(&comm, config)) _exit(say_error(out, NULL));
     if (rank == 0 && hk_id_create(&shared->id)) _exit(say_error(out, NULL));
     if (rank == 0) shared->has_id = true;
     while (!shared->has_id)
         usleep(1000);
     return comm;
+}
+
+static hk_comm *create(int rank, const hk_config *config, int out)
+{
+    return create_among(MEMBERS, rank, config, out);
 }
 
 static hk_status grow(hk_comm **comm, const hk_config *config)
@@ -77,7 +83,7 @@ static int never_arrive(int rank, int ranks, int out)
 
 static void run(world *w, int ranks, body program)
 {
-    shared->has_id = shared->may_abort = false;
+    shared->has_id = shared->may_abort = shared->has_report = false;
     shared->returned = 0;
     run_world(w, ranks, program);
 }
@@ -99,6 +105,12 @@ static void a_new_rank_that_fails_harms_nobody(void **state)
     expect_others(&w, MEMBERS, FINE, "ranks 7");
 }
 
+static void wait_for_returns(int count)
+{
+    while (shared->returned < count)
+        usleep(1000);
+}
+
 static void *abort_when_ready(void *comm)
 {
     while (!shared->may_abort)
@@ -118,8 +130,7 @@ static int cancel_grow(int rank, int ranks, int out)
         if (bootstraps && hk_comm_create(&comm, RANKS, rank, &shared->id, &config))
             return say_error(out, NULL);
         shared->may_abort = true;
-        while (shared->returned < MEMBERS)
-            usleep(1000);
+        wait_for_returns(MEMBERS);
         return ENDED;
     }
     const bool aborts = rank == victim;
@@ -233,6 +244,73 @@ static void a_new_rank_does_not_continue_without_the_state(void **state)
     expect(&w, MEMBERS, ENDED, "none has the state");
 }
 
+/* Runs on the coordinator, until it has rank 1's report and waits for rank 2's. */
+static void *watch_reports(void *membership)
+{
+    hki_membership *m = membership;
+    while (!shared->has_report) {
+        usleep(1000);
+        hki_lock_take(&m->engine->lock);
+        shared->has_report = m->member[2].recv && !m->member[1].recv;
+        hki_lock_give(&m->engine->lock);
+    }
+    return NULL;
+}
+
+static void *abort_after_report(void *comm)
+{
+    while (!shared->has_report)
+        usleep(1000);
+    hk_comm_abort(comm);
+    return NULL;
+}
+
+/* Puts two members and a new rank where a grow leaves them if only rank 0 passes its first barrier.
+ * Rank 1 reports that the grow has failed, and leaves before the proposal. */
+static int leave_after_reporting_a_failed_grow(int rank, int ranks, int out)
+{
+    hk_comm *comm = create_among(2, rank, NULL, out), *next;
+    if (hk_comm_grow(comm, ranks, &shared->id, comm ? -1 : rank, &next, NULL))
+        return say_error(out, NULL);
+    shared->returned++;
+    wait_for_returns(ranks);
+    if (!comm) {
+        wait_for_returns(ranks + 1);
+        hki_pair_exclude_from(next->membership, 0);
+        return ENDED;
+    }
+    pthread_t thread;
+    if (rank == 0) {
+        hki_lock_take(&next->engine->lock);
+        hki_membership_free(next->membership);
+        next->membership = hki_membership_new(next, comm->membership);
+        hki_lock_give(&next->engine->lock);
+        if (pthread_create(&thread, NULL, watch_reports, next->membership)) return FAILED;
+        const hk_status status = shrink(&next);
+        pthread_join(thread, NULL);
+        return status ? say_error(out, NULL) : sum_and_end(next, rank, out);
+    }
+    hki_pair_exclude(next->membership, 2);
+    comm->replaced = comm->recovered = false;
+    if (pthread_create(&thread, NULL, abort_after_report, comm)) return FAILED;
+    const hk_status status = shrink(&comm);
+    pthread_join(thread, NULL);
+    shared->returned++;
+    return status == HK_ABORTED ? ENDED : say_error(out, NULL);
+}
+
+static void a_failed_grow_needs_no_quorum_in_later_rounds(void **state)
+{
+    for (int tcp = 0; tcp < 2; tcp++) {
+        world w;
+        setenv("HOCKET_TRANSPORT", tcp ? test_network() : "auto", 1);
+        run(&w, 3, leave_after_reporting_a_failed_grow);
+        unsetenv("HOCKET_TRANSPORT");
+        expect(&w, 0, FINE, "ranks 1");
+        expect_others(&w, 0, ENDED, NULL);
+    }
+}
+
 static int fail_as_rank_0(int rank, int ranks, int out)
 {
     hk_comm *comm = join(out);
@@ -258,6 +336,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_new_rank_that_fails_harms_nobody),
         cmocka_unit_test(abort_cancels_the_call_on_all_members),
         cmocka_unit_test(a_new_rank_does_not_continue_without_the_state),
+        cmocka_unit_test(a_failed_grow_needs_no_quorum_in_later_rounds),
         cmocka_unit_test(one_of_two_ranks_on_a_host_continues_alone),
         cmocka_unit_test(a_rank_may_fail_at_any_point)};
     return cmocka_run_group_tests(tests, NULL, NULL);

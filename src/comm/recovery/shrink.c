@@ -114,12 +114,21 @@ static bool await_all(shrink_call *s)
     return all && !s->status;
 }
 
+/* Returns to the earlier membership if the proposal shows that a grow has failed. */
+static void revert_failed_grow(const shrink_call *s)
+{
+    hki_membership *m = s->m;
+    hki_lock_take(&m->engine->lock);
+    if (m->previous && s->proposal.bootstrap == m->previous_bootstrap) hki_membership_revert(m);
+    hki_lock_give(&m->engine->lock);
+}
+
 static void create_next(shrink_call *s)
 {
     hki_membership *m = s->m;
     hki_members members = {.uid = s->proposal.uid, .isolated = true};
+    revert_failed_grow(s);
     hki_lock_take(&m->engine->lock);
-    if (m->previous && s->proposal.bootstrap == m->previous_bootstrap) hki_membership_revert(m);
     /* A copy, so that the memory of dead ranks is unmapped with the old communicator. */
     members.block = hki_peer_block_new(m->block, m->n);
     for (uint32_t r = 0; members.block && r < m->block->n; r++) {
@@ -218,7 +227,10 @@ static void coordinate(shrink_call *s)
         return;
     }
     send_to_all(s, &s->proposal, sizeof s->proposal);
-    if (await_all(s) || (!s->status && s->proposal.lacks_quorum_of)) accept_proposal(s);
+    if (await_all(s) || (!s->status && s->proposal.lacks_quorum_of))
+        accept_proposal(s);
+    else
+        revert_failed_grow(s); /* its new ranks leave, and the next round must not need them */
     for (uint32_t r = 0; !s->status && r < m->n; r++)
         if (is_trusted_peer(m, r)) hki_pair_recv(m, r, &s->commit, 0);
     if (await_all(s) && s->next) s->commit = s->proposal.uid;
