@@ -12,13 +12,14 @@ from pathlib import Path
 import pytest
 from ranks import RUN_LIMIT_S
 
-pytest.importorskip("torch")
+torch = pytest.importorskip("torch")
 
 from contract import require_native  # noqa: E402
 
 from hocket.torch import _patches  # noqa: E402
 
 NAMES = [name for patch in _patches.PATCHES.values() for name in patch.names]
+REMOVED_IN = {"ProcessGroup._set_sequence_number_for_group": (2, 14)}
 CHANGES = """
 import sys
 import torch, torch.distributed as dist, torch.nn.parallel
@@ -51,7 +52,8 @@ for key, value in snapshot().items():
 
 @pytest.mark.parametrize("name", NAMES)
 def test_a_patched_name_exists(name):
-    assert hasattr(*_patches.resolve(name))
+    removed_in = REMOVED_IN.get(name.partition(":")[2])
+    assert hasattr(*_patches.resolve(name)) == (not removed_in or torch.__version__ < removed_in)
 
 
 @pytest.mark.parametrize("frame", _patches.FRAMES.values(), ids=_patches.FRAMES)
