@@ -315,6 +315,27 @@ def mixed(rank, ranks, place):
     dist.destroy_process_group()
 
 
+def mixed_python_works(rank, ranks, place):
+    os.environ["HOCKET_TORCH_BACKEND"] = "python"
+    start(rank, ranks, place, name="cpu:hocket,cuda:gloo")
+    gloo, x = dist.new_group(backend="gloo"), torch.full((5,), float(rank))
+    work = dist.irecv(x) if rank == 0 else None
+    assert rank or not work.is_completed()
+    dist.barrier(group=gloo)
+    work = work or dist.isend(x, 0)
+    while not work.is_completed():
+        time.sleep(0.001)
+    assert rank or (work._source_rank() == 1 and (x == 1).all())
+    for group in None, gloo:
+        work = dist.all_reduce(torch.ones(5), group=group, async_op=True)
+        assert work.wait() and work.is_completed() and (work.result()[0] == ranks).all()
+        if rank == 0:
+            assert dist.recv(x, group=group) == 1
+        else:
+            dist.send(x, 0, group=group)
+    dist.destroy_process_group()
+
+
 @pytest.mark.parametrize(
     "body, ranks",
     [
@@ -330,6 +351,7 @@ def mixed(rank, ranks, place):
         (at_its_beginning, 2),
         (forked, 2),
         (mixed, 2),
+        (mixed_python_works, 2),
     ],
 )
 def test(body, ranks, tmp_path):

@@ -90,6 +90,15 @@ PATCHES = {
         (f"{_BINDINGS}:_dump_fr_trace", f"{_BINDINGS}:_dump_fr_trace_json"),
         "Extensions cannot write to PyTorch's flight recorder.",
     ),
+    # With the first Python backend in a group that has other backends too.
+    "wrapped_work": Patch(
+        tuple(
+            f"{_BINDINGS}:Work.{method}"
+            for method in ("is_completed", "is_success", "exception", "result", "synchronize")
+            + ("source_rank", "_source_rank")
+        ),
+        "The C++ wrapper around a Python backend's Work forwards only wait and get_future.",
+    ),
     # With check_replicas or its variable.
     "replica_check": Patch(
         ("torch.nn.parallel:DistributedDataParallel._post_forward",),

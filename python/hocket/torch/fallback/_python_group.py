@@ -3,7 +3,7 @@
 
 A backend in Python is a ProcessGroup, which then is the group, whatever other devices were named
 beside; from torch 2.14 on it can be a Backend inside torch's own group instead. There C++ stands
-between the program and its Work, and knows neither is_completed nor source_rank of it. So it is a
+between the program and its Work, and is_completed and source_rank need a patch. So it is a
 Backend only in a group that has other devices too.
 """
 
@@ -178,6 +178,7 @@ if _takes_backends():
 
         def __init__(self, o: Any, joined: Joined, behavior: Behavior) -> None:
             _c10d.Backend.__init__(self, o.group_rank, o.group_size)
+            _work.forward_through_wrappers()
             self._settle(o, joined, behavior)
 
         @property

@@ -10,11 +10,12 @@ wait for another operation (PowerSGD's does).
 
 from __future__ import annotations
 
+import functools
 import os
 import sys
 import threading
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from queue import SimpleQueue
@@ -26,6 +27,7 @@ from torch._C._distributed_c10d import Work as _Base
 from torch.futures import Future
 
 from ..._handle import Request
+from .. import _patches
 from .._behavior import HOCKET, Behavior
 
 _ZERO = timedelta(0)
@@ -113,6 +115,8 @@ class HocketWork(_Base):
 
     def get_future(self) -> Future[Any]:
         """Completed with the list of result tensors, or with the failure."""
+        if _thread.unwraps:
+            raise _Unwrapped(self)
         future = self._future
         if future is None:
             request, n = self._request, self._row_length
@@ -134,6 +138,49 @@ class HocketWork(_Base):
                     _completers.add(request, base)
             self._future = future
         return future
+
+
+class _Thread(threading.local):
+    unwraps = False
+
+
+class _Unwrapped(Exception):
+    """Carries a HocketWork out through torch's wrapper."""
+
+
+_thread = _Thread()
+
+
+def _unwrap(wrapper: _Base) -> Any:
+    """Returns the HocketWork inside, or None for a Work of another backend.
+
+    It asks by get_future, which the wrapper forwards and which never waits. No future is made,
+    since each one occupies a thread.
+    """
+    _thread.unwraps = True
+    try:
+        wrapper.get_future()
+    except _Unwrapped as found:
+        return found.args[0]
+    except RuntimeError:
+        pass  # Gloo's sends and receives have no future
+    finally:
+        _thread.unwraps = False
+    return None
+
+
+def _forwarded(original: Callable[[Any], Any], name: str) -> Callable[[Any], Any]:
+    def method(wrapper: Any) -> Any:
+        inner = _unwrap(wrapper) if type(wrapper) is _Base else None
+        return original(wrapper) if inner is None else getattr(inner, name)()
+
+    return method
+
+
+@functools.cache
+def forward_through_wrappers() -> None:
+    """Makes all methods work on the Works that torch returns for a Backend written in Python."""
+    _patches.apply("wrapped_work", _forwarded)
 
 
 def _outcome(request: Request, result: list[torch.Tensor]) -> list[torch.Tensor]:
