@@ -137,6 +137,14 @@ def _changed(rng: Random, loop: Loop, call: Line, variant: str) -> Line:
     return call._replace(tag=call.tag + 1)
 
 
+def _gloo_allows(call: Line, changed: Line) -> bool:
+    """Gloo compares only bytes, and a message may be shorter than its receive."""
+    before, after = (line.size * script.DTYPE_BYTES[line.dtype] for line in (call, changed))
+    if call.name not in script.POINT_TO_POINT or call.tag != changed.tag:
+        return False
+    return after <= before if call.name == "send" else after >= before
+
+
 def _accept_omission(fault: Fault, loop: Loop, omitted: Line, later: list[Line]) -> None:
     """Rule 3. `later` is what the victim does instead."""
     calls = [line for line in later if line.name in script.CALLS]
@@ -172,6 +180,8 @@ def _inject(rng: Random, fault: Fault, loop: Loop, lines: list[Line], at: int) -
         return _swap(fault, loop, lines, at)
     if fault.cause == "different_call":
         lines[at] = _changed(rng, loop, call, variant)
+        if fault.backend == "gloo" and _gloo_allows(call, lines[at]):
+            return False
         fault.accepted[fault.cause] = _disagreeing(loop, fault.victim, call)
     elif variant == "leave":
         lines[at:] = [Line("wait")]

@@ -7,7 +7,8 @@ from random import Random
 from typing import NamedTuple
 
 BLOCKING, NONBLOCKING, BACKGROUND = range(3)
-DTYPES, REDUCTIONS = 4, 3
+DTYPE_BYTES = 4, 4, 8, 8
+DTYPES, REDUCTIONS = len(DTYPE_BYTES), 3
 WORLD, COPY, SUBGROUP = range(3)
 SYNCHRONIZING = ("all_reduce", "all_gather", "reduce_scatter", "all_to_all", "barrier")
 ROOTED = ("broadcast", "reduce")
