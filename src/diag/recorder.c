@@ -141,6 +141,7 @@ void hki_recorder_exception(hki_recorder *r, const char *text)
     h->raised_first = !h->failure.status;
     hki_put_text((uint8_t *)h->exception, text, sizeof h->exception);
     h->exception_calls = h->now.calls;
+    h->exception_ns = hki_now_ns();
 }
 
 /* Takes an unused entry, or else the one that was closed first. */

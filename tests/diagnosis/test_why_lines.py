@@ -101,6 +101,23 @@ def test_one_host_answers_after_the_end(ending, hosts):
         assert "`hocket why`" in ask(job, "top", "--once")
 
 
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize(
+    ("fault", "cause"),
+    [
+        ("threading.Thread(target=time.sleep, args=[99]).start(); sys.exit(3)", "died"),
+        ("signal.signal(signal.SIGTERM, lambda *_: sys.exit(3)); time.sleep(99)", "late"),
+    ],
+)
+def test_an_exit_before_or_after_the_timeout(fault, cause):
+    with Job({"HOCKET_TIMEOUT": "2s"}) as job:
+        start(job, fault)[0].wait()
+        job.kill(grace_s=30)
+        (answer,) = json.loads(ask(job, "why", "--json"))["jobs"]
+        assert (answer["cause"], answer["culprits"]) == (cause, [1]), answer
+        assert ("exit code 3 (job.py:4)" in answer["summary"]) == (cause == "died")
+
+
 def test_a_crash_that_no_rank_has_noticed():
     with Job() as job:
         (script := job.folder / "job.py").write_text(

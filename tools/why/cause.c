@@ -136,7 +136,7 @@ void cause_find(cause *c, flight_job *job)
             c->no_quorum = &r->record->header;
     }
     cause_describe(c);
-    if (c->kind == CAUSE_DIED) add_earlier_hang(c);
+    if (c->kind == CAUSE_DIED && c->finding != FOUND_SLOW_EXIT) add_earlier_hang(c);
 }
 
 void cause_free(cause *c) { free(c->is_culprit); }

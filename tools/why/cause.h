@@ -33,6 +33,7 @@ typedef enum cause_finding {
     FOUND_SIGNAL,
     FOUND_EXIT_CODE,
     FOUND_EXCEPTION,
+    FOUND_SLOW_EXIT,
     FOUND_UNREACHABLE,
     FOUND_STOPPED,
     FOUND_LATE,

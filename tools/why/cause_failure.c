@@ -18,6 +18,11 @@ static int precedence(const flight_job *job, const hk_flight_failure *f)
     return f->status == HK_PEER_LEFT ? 3 : 2;
 }
 
+static uint64_t unix_ns(const flight_rank *r, uint64_t ns)
+{
+    return r->record->header.created_unix_ns + (ns - r->record->header.created_ns);
+}
+
 const hk_flight_failure *cause_first_failure(const flight_job *job)
 {
     const hk_flight_failure *first = NULL;
@@ -25,8 +30,7 @@ const hk_flight_failure *cause_first_failure(const flight_job *job)
     for (flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
         const hk_flight_failure *f = flight_rank_failure(r);
         if (!f) continue;
-        const hk_flight_header *h = &r->record->header;
-        const uint64_t ns = h->created_unix_ns + (f->at_ns - h->created_ns);
+        const uint64_t ns = unix_ns(r, f->at_ns);
         const int order = first ? precedence(job, f) - precedence(job, first) : -1;
         if (order > 0 || (order == 0 && ns >= first_ns)) continue;
         first = f;
@@ -228,6 +232,25 @@ static bool may_end_a_hang(const cause *c)
     return all_killed;
 }
 
+/* A rank that is slow to exit looks late. But a late rank also exits after the others' timeout,
+ * when a launcher ends it. Half of the wait separates the two, even if the clocks differ. */
+static void prefer_slow_exit(cause *c)
+{
+    const flight_rank *const ranks = c->job->ranks, *const end = ranks + c->job->n;
+    uint64_t timeout_ns = 0;
+    for (const flight_rank *r = ranks; r < end; r++)
+        if (flight_rank_failure(r) == c->failure) timeout_ns = unix_ns(r, c->failure->at_ns);
+    for (const flight_rank *r = ranks; c->finding == FOUND_LATE && r < end; r++) {
+        if (!c->is_culprit[r - ranks] || flight_rank_lives(r) || !flight_rank_exception(r))
+            continue;
+        const uint64_t exit_ns = r->record->header.exception_ns;
+        if (!exit_ns || unix_ns(r, exit_ns) + c->ns / 2 > timeout_ns) continue;
+        memset(c->is_culprit, 0, c->job->n);
+        c->text = flight_rank_exception(r);
+        cause_blame(c, FOUND_SLOW_EXIT, r);
+    }
+}
+
 void cause_from_failure(cause *c)
 {
     const hk_flight_failure *f = c->failure;
@@ -236,7 +259,8 @@ void cause_from_failure(cause *c)
     c->calls[0] = (hk_flight_call){f->seq, f->seq ? f->comm : 0, .signature = f->call};
     c->calls[1] = (hk_flight_call){f->their_seq, f->comm, .signature = f->theirs};
     if (f->status == HK_MISMATCH) return explain_mismatch(c);
-    if (f->status == HK_TIMEOUT && cause_from_waits(c, SHORT_HANG_NS, true)) return;
+    if (f->status == HK_TIMEOUT && cause_from_waits(c, SHORT_HANG_NS, true))
+        return prefer_slow_exit(c);
     if (may_end_a_hang(c) && cause_from_waits(c, CAUSE_HANG_NS, false)) return;
     explain_loss(c);
 }

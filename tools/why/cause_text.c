@@ -39,6 +39,9 @@ static const struct {
     [FOUND_SIGNAL] = {CAUSE_DIED, "$who died$last: it was killed by signal $number.", if_killed},
     [FOUND_EXIT_CODE] = {CAUSE_DIED, "$who died$last: it exited with code $number.", NULL},
     [FOUND_EXCEPTION] = {CAUSE_DIED, "$who died$last: it ended with $text.", NULL},
+    [FOUND_SLOW_EXIT] = {CAUSE_DIED, "$who died$last: it ended with $text.",
+                         "See its output. The others timed out while it was exiting: look for a "
+                         "thread or an exit handler that delays its exit."},
     [FOUND_UNREACHABLE] =
         {CAUSE_UNREACHABLE, "$who $is unreachable$waiters.",
          "Check that $host is up, and the network and firewalls on the way to it."},

@@ -163,7 +163,8 @@ typedef struct hk_flight_header {
     uint64_t copied_unix_ns; /* not 0: a rank on another host has saved this copy, by its clock */
     /* CPU time of the process; 0: not known. Whoever reads or sends the record sets the first. */
     uint64_t cpu_ns, checkpoint_cpu_ns[2];
-    uint8_t padding[24];
+    uint64_t exception_ns; /* when `exception` was recorded; 0: not known */
+    uint8_t padding[16];
 } hk_flight_header;
 
 /* From hk_tool_call_site. It holds for a communicator's calls until its next site. */
