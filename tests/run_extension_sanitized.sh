@@ -53,7 +53,7 @@ if [ $# = 0 ] && [ "${HOCKET_TEST_SAMPLE:-}" = all ]; then
         [[ $file =~ test_torch_(build|fallback|gpu) ]] || set -- "$@" "$file"
     done
 elif [ $# = 0 ]; then
-    set -- python/tests/test_torch{,_buffer_lifetime,_contract_*,_fork,_futures,_life}.py
+    set -- python/tests/test_torch{,_allocator,_buffer_lifetime,_contract_*,_fork,_futures,_life}.py
 fi
 # Python's faulthandler would keep ASan from printing the stack of an abort.
 code=0

@@ -16,6 +16,7 @@ A client is a file beside this one with a block `# /// script`, written in TOML:
 
 A command that runs pytest has the results of its tests, any other has one, its exit code. Exit code
 1 if something that passes on gloo fails on hocket, or if hocket served no operation in a run.
+HOCKET_OPTIMIZE applies only to the runs on hocket.
 
 Commands run with telemetry off, in a network namespace that has only loopback. If the system allows
 no namespace, the runner warns and uses the host's network.
@@ -169,6 +170,7 @@ def run(client: Client, name: str, backend: str, command: str) -> Result:
         "HF_HUB_OFFLINE": "1",
         "PYTEST_ADDOPTS": f"--color=no --junitxml={report}",
         "HOCKET_REPLACE": "gloo" if backend == "hocket" else "",
+        "HOCKET_OPTIMIZE": os.environ.get("HOCKET_OPTIMIZE", "") if backend == "hocket" else "",
         "HOCKET_TRACE": str(trace),
     }
     folder = next((client.place / "source").iterdir()) if client.source else client.place

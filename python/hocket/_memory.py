@@ -56,9 +56,11 @@ class Memory:
         self._live = self._most = 0  # bytes of blocks in use, now and at most
         _memories.add(self)
 
-    def take(self, size: int) -> memoryview | None:
+    def take(self, size: int, is_temporary: bool = False) -> memoryview | None:
         """A block of ``size`` bytes or some more, its contents anything, while the view lives; None
         where ranks cannot share memory, as in a child of fork, where idle blocks are the parent's.
+
+        A temporary buffer may get a block of any size, so a few blocks serve all sizes.
         """
         if os.getpid() != self._handle.pid:
             return None
@@ -70,8 +72,9 @@ class Memory:
                     self._idle.append(back)
                 else:  # a child may use it: the library keeps the pages until that has ended
                     self._hide(back.at, self._mine.get(back.at, 0))
+            largest = self._most if is_temporary else size + size // 4 + mmap.PAGESIZE
             block = min(
-                (b for b in self._idle if size <= b.size <= size + size // 4 + mmap.PAGESIZE),
+                (b for b in self._idle if size <= b.size <= largest),
                 key=lambda b: b.size,
                 default=None,
             )
@@ -85,7 +88,7 @@ class Memory:
                     return None
                 if self._show(block.at, block.size) is not None:
                     return None
-                self._handle.lib.hold.hk_mem_share_on_fork(self._handle.at, block.at)
+                self.share_on_fork(block.at)
             block.epoch = _fork_epoch
             self._live += block.size
             self._most = max(self._most, self._live)
@@ -114,6 +117,10 @@ class Memory:
                 self._owners[serial] = weakref.ref(owner)
                 weakref.finalize(owner, self._hide, at, serial).atexit = False
         return why
+
+    def share_on_fork(self, at: int) -> None:
+        """Lets forked children share registered pages, which they must never reuse."""
+        self._handle.lib.hold.hk_mem_share_on_fork(self._handle.at, at)
 
     def look_after(self) -> None:
         """Takes back what its owner has given up without dying, as a storage does that is resized

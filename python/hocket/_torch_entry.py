@@ -23,7 +23,8 @@ def autoload() -> None:
         if not dist.is_available():
             return
         finds_us = hasattr(dist.Backend, "_ensure_backend_registered")  # where hocket is named
-        if not finds_us or any(map(os.environ.get, ("HOCKET_REPLACE", "HOCKET_CHECK_REPLICAS"))):
+        variables = "HOCKET_REPLACE", "HOCKET_CHECK_REPLICAS", "HOCKET_OPTIMIZE"
+        if not finds_us or any(map(os.environ.get, variables)):
             register()
     except Exception as e:  # a torch without distributed, or a later one that differs
         import warnings

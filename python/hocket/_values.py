@@ -30,12 +30,17 @@ def size(text: str) -> int:
     return value.value
 
 
+def switch(text: str) -> bool | None:
+    """Returns whether the text says on or off, or None if it says neither."""
+    on = ctypes.c_int()
+    is_switch = library().hold.hk_tool_switch(_encode(text), ctypes.byref(on))
+    return bool(on.value) if is_switch else None
+
+
 def is_on(variable: str) -> bool:
     """Returns whether a switch in the environment is on."""
-    text, on = os.environ.get(variable), ctypes.c_int()
-    if text:
-        library().hold.hk_tool_switch(_encode(text), ctypes.byref(on))
-    return bool(on.value)
+    text = os.environ.get(variable)
+    return bool(text and switch(text))
 
 
 def seconds(variable: str) -> float | None:

@@ -22,7 +22,7 @@ NAMES = [name for patch in _patches.PATCHES.values() for name in patch.names]
 REMOVED_IN = {"ProcessGroup._set_sequence_number_for_group": (2, 14)}
 CHANGES = """
 import sys
-import torch, torch.distributed as dist, torch.nn.parallel
+import torch, torch.distributed as dist, torch.distributed.fsdp, torch.nn.parallel
 
 def snapshot():
     modules = [m for name, m in sys.modules.items() if name.partition(".")[0] == "torch"]
@@ -35,6 +35,7 @@ before = snapshot()
 import hocket.torch
 from hocket.torch import _patches
 hocket.torch.replace("gloo")
+hocket.torch.optimize()
 dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
 dist.all_reduce(torch.ones(1))
 names = [name for patch in _patches.PATCHES.values() for name in patch.names]

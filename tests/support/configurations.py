@@ -88,6 +88,7 @@ SETTINGS: dict[str, dict[str, Value]] = {
         "off": Value("HOCKET_FLIGHT_RECORDER=off"),
     },
     "replicas": {n: Value(f"HOCKET_CHECK_REPLICAS={n}", LOOPS) for n in ("auto", "on", "off")},
+    "optimize": {n: Value(f"HOCKET_OPTIMIZE={n}", TORCH) for n in ("off", "on")},
     "buffers": {"plain": Value(), "registered": Value()},
     "subgroups": {"off": Value(), "on": Value()},
     "recovery": {

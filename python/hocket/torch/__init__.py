@@ -30,6 +30,7 @@ from ._replace import VARIABLE, install, original, replace
 from ._sampler import ElasticBatchSampler
 from ._standalone import create_group
 from ._wire import WireState, wire_hook
+from .optimization._switch import optimize, optimize_by_variable
 
 __all__ = [
     "ElasticBatchSampler",
@@ -45,6 +46,7 @@ __all__ = [
     "hierarchical_groups",
     "hierarchical_hook",
     "monitored_barrier",
+    "optimize",
     "original",
     "register_",
     "register_ddp_buckets",
@@ -85,3 +87,4 @@ extend_rendezvous()
 if os.environ.get(VARIABLE):
     install()
 apply_variable()
+optimize_by_variable()

@@ -28,9 +28,11 @@ from . import (
 )
 from ._background import THREAD_NAME, BackgroundRequest
 from ._behavior import Behavior
+from ._compile import leave_alone
 from ._errors import BY_STATUS, Invalid
 from ._group import Group, Joined
 from .fallback._collectives import _block
+from .optimization._zero_copy import PrivateBuckets, is_private_bucket
 
 extension: Any = _build.load_cached()
 extension.set_call_site_rules(*_call_site.rules())
@@ -74,6 +76,7 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
         super()._attach(joined)
         self._global_ranks = self._members or list(range(handle.ranks))
         handle.backend = self._communicator
+        self._private_buckets = PrivateBuckets(self.memory)
         _flight_recorder.add_group(self)
 
     def is_used_natively(self) -> bool:
@@ -92,8 +95,12 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
         self._watch_buckets()
 
     def _watch_bucket(self, tensor: Tensor) -> None:
-        if tensor.is_cpu and tensor.layout is torch.strided:
+        if not tensor.is_cpu or tensor.layout is not torch.strided:
+            return
+        if self._buckets is not None:
             self._buckets.see(tensor)
+        elif self._size > 1 and is_private_bucket():
+            self._private_buckets.see(tensor)
 
     def all_reduce_encoded(
         self, parts: Sequence[tuple[Tensor, str, Tensor]], result: Tensor
@@ -205,6 +212,7 @@ def _stop_threads() -> None:
     extension.stop_future_threads(_handles.EXIT_SECONDS)
 
 
+leave_alone(__name__)
 _handles.exit_hooks.append(_stop_threads)
 _flight_recorder.install(extension)
 _process_group.install()

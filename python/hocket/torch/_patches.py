@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 _C10D = "torch.distributed.distributed_c10d"
 _BINDINGS = "torch._C._distributed_c10d"
+_FSDP = "torch.distributed.fsdp._fully_shard._fsdp_collectives"
 
 
 class Patch(NamedTuple):
@@ -104,6 +105,19 @@ PATCHES = {
         ("torch.nn.parallel:DistributedDataParallel._post_forward",),
         "A global forward hook would slow down every module, and a model's own would be pickled.",
     ),
+    # With optimize or its variable.
+    "default_group": Patch(
+        (f"{_C10D}:_update_default_pg",),
+        "Nothing else shows that a job begins or ends, on whichever backend.",
+    ),
+    "fused_adam": Patch(
+        ("torch.optim.adam:adam",),
+        "The option `fused` would be saved in checkpoints, and apply to unsuitable tensors.",
+    ),
+    "fsdp_buffers": Patch(
+        (f"{_FSDP}:DefaultAllocMixin.allocate",),
+        "FSDP2's own setting is made for each module, and puts the gradients in shared memory too.",
+    ),
     # With the first shrink_group.
     "shrunk_group": Patch(
         (f"{_C10D}:_create_shrunk_process_group",),
@@ -143,6 +157,19 @@ FRAMES = {
         "torch.distributed.algorithms.join:Join.notify_join_context",
         ("joinable",),
         "The Python backend must give DDP's reducer a C++ Work for this one all_reduce.",
+    ),
+    "fsdp_all_gather": Frame(
+        f"{_FSDP}:foreach_all_gather", ("group",), "An allocation is not told its group."
+    ),
+    "fsdp_reduce": Frame(
+        f"{_FSDP}:foreach_reduce",
+        ("reduce_scatter_group", "reduce_scatter_input"),
+        "An allocation is not told its group, nor whether it is the input or the output.",
+    ),
+    "backward": Frame(
+        "torch.autograd.graph:_engine_run_backward",
+        ("t_outputs",),
+        "A backend is not told that an all_reduce comes from DDP's reducer.",
     ),
     "coalescing": Frame(
         "contextlib:_GeneratorContextManager.__enter__",

@@ -77,6 +77,9 @@ class Buckets:
         if storage in self._settled or storage.nbytes() < WORTH_BYTES:
             return
         if storage in self._seen:
-            _register(self._memory, storage)  # or not: it works as well, and slower
+            self.register(storage)
             self._settled.add(storage)
         self._seen.add(storage)
+
+    def register(self, storage: torch.UntypedStorage) -> None:
+        _register(self._memory, storage)  # or not: it works as well, and slower

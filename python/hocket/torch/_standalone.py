@@ -16,6 +16,7 @@ from . import _connect, _create, _gpu, _patches
 from ._behavior import GLOO, HOCKET, Behavior
 from ._errors import Invalid
 from ._group import Options, process_group_of
+from .optimization import _switch
 
 DEFAULT_TIMEOUT = timedelta(minutes=30)  # as Gloo's
 # They construct Gloo where it is meant to stay: inside original(), for GPUs, and for DETAIL.
@@ -54,6 +55,8 @@ def create_group(
     if not isinstance(store, dist.Store):
         raise Invalid(f"rank {rank}: create_group: store is {store!r}: pass a torch Store")
     backend = _new_backend(_connect.describe(store, rank, size, timeout), options, HOCKET)
+    if not dist.is_initialized():
+        _switch.start(backend, rank)
     return process_group_of(backend, store)
 
 

@@ -28,6 +28,8 @@ class Backend : public c10d::Backend {
     std::atomic<uint64_t> sequence_number{0}, collective_number{0};
     std::atomic<int> coalescing_threads{0};
     std::atomic<bool> watches_buckets{false};
+    // HOCKET_OPTIMIZE watches tensors from this size, in all groups.
+    static inline std::atomic<int64_t> min_watched_bytes{INT64_MAX};
 
     // Returns whether the calling thread is between startCoalescing() and endCoalescing().
     virtual bool is_coalescing() = 0;

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // The Python module. No other file takes the GIL.
+#include "allocator.hpp"
 #include "backend.hpp"
 #include "call_site.hpp"
 #include "flight_recorder.hpp"
@@ -301,6 +302,9 @@ PYBIND11_MODULE(hocket_torch_native, module)
     module.def("set_call_site_rules", set_call_site_rules);
     module.def("trace_step_phases", trace_step_phases);
     module.def("before_free", before_free);
+    module.def("install_allocator", install_allocator);
+    module.def("release_cached_memory", release_cached_memory);
+    module.def("watch_reducers", [](int64_t bytes) { Backend::min_watched_bytes = bytes; });
     module.def("flight_records", flight_records);
     module.def(
         "stop_future_threads", [](double seconds) { FutureThreads::instance().stop(seconds); },

@@ -68,7 +68,9 @@ BaseWorkPtr Backend::allreduce(Tensors &tensors, const c10d::AllreduceOptions &o
     if (!tensors.empty() && tensors[0].is_sparse()) return allreduce_sparse(tensors, options);
     // Gloo refuses such lists. Release 0.2 reduced each tensor by itself.
     if (tensors.empty() || !are_alike(tensors)) return allreduce_coalesced(tensors, {options});
-    if (watches_buckets && options.asyncOp) watch_bucket(tensors[0]);
+    if (options.asyncOp &&
+        (watches_buckets || tensors[0].numel() * tensors[0].element_size() >= min_watched_bytes))
+        watch_bucket(tensors[0]);
     Operation op(*this, "all_reduce", c10d::OpType::ALLREDUCE, tensors, tensors, options);
     if (tensors.size() == 1) return op.issue(all_reduce_call(op, tensors[0], options.reduceOp));
     // As in Gloo, each tensor receives the reduction of all tensors of all ranks.

@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""HOCKET_OPTIMIZE: speeds up the training steps of an unchanged program."""

@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Moves DDP's buckets and FSDP2's buffers into shared memory, if the program cannot see them."""
+
+from __future__ import annotations
+
+import functools
+import os
+import weakref
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from .. import _patches
+from .._group import backend_of
+from .._shared_storage import Buckets, _register
+
+MIN_BYTES = 1 << 20  # on an AMD EPYC (Zen 3), a smaller copy is about as fast as this module's code
+
+
+def is_private_bucket() -> bool:
+    """Returns whether DDP's reducer makes this all_reduce, and no gradient is a view of the tensor.
+
+    The reducer is a C++ hook of a parameter's node. The program's own hooks have a Python frame.
+    """
+    if not _patches.locals_of("backward", 2):
+        return False
+    parameter = getattr(torch._C._current_autograd_node(), "variable", None)
+    if parameter is None or (gradient := parameter.grad) is None:
+        return False
+    return gradient.layout is torch.strided and not gradient._is_view()
+
+
+@functools.cache
+def _inherited() -> weakref.WeakSet[Any]:
+    """Returns storages that a forked child keeps forever. Reusing them would overwrite ours."""
+    storages: weakref.WeakSet[Any] = weakref.WeakSet()
+    kept: list[Any] = []
+    os.register_at_fork(after_in_child=lambda: kept.extend(storages))
+    return storages
+
+
+class PrivateBuckets(Buckets):
+    """A forked child cannot use them. So it gets no copy, which each DataLoader worker would."""
+
+    def register(self, storage: torch.UntypedStorage) -> None:
+        if _register(self._memory, storage) is None:
+            _inherited().add(storage)
+            self._memory.share_on_fork(storage.data_ptr())
+
+
+def _fsdp_group() -> Any:
+    """Returns the group of the buffer that FSDP2 is allocating, unless it will hold gradients."""
+    found = _patches.locals_of("fsdp_all_gather", 2) or _patches.locals_of("fsdp_reduce", 2)
+    if "reduce_scatter_input" in found:
+        return None
+    return found.get("group", found.get("reduce_scatter_group"))
+
+
+def _with_shared_memory(original: Callable[..., Tensor], _name: str) -> Callable[..., Tensor]:
+    def allocate(self: Any, size: Sequence[int], *, dtype: torch.dtype, device: Any) -> Tensor:
+        if (
+            not torch.compiler.is_compiling()
+            and not torch._C._len_torch_dispatch_stack()  # as with fake tensors
+            and device.type == "cpu"
+            and size[0] * dtype.itemsize >= MIN_BYTES
+            and (group := _fsdp_group()) is not None
+            and group.size() > 1
+            and (backend := backend_of(group)) is not None
+            and (view := backend.memory.take(size[0] * dtype.itemsize, is_temporary=True))
+        ):
+            return torch.frombuffer(view, dtype=dtype, count=size[0])
+        return original(self, size, dtype=dtype, device=device)
+
+    return allocate
+
+
+def install(extension: Any) -> None:
+    extension.watch_reducers(MIN_BYTES)
+    _patches.apply("fsdp_buffers", _with_shared_memory)

@@ -1,0 +1,239 @@
+# SPDX-License-Identifier: Apache-2.0
+"""HOCKET_OPTIMIZE: its report, the fused Adam and zero-copy buffers."""
+
+import ctypes
+import gc
+import os
+import resource
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+torch = pytest.importorskip("torch")
+dist = pytest.importorskip("torch.distributed")
+
+from contract import both_names, require_native, run, select  # noqa: E402
+from ranks import RUN_LIMIT_S, start, stop  # noqa: E402
+from test_torch_memory import seen  # noqa: E402
+from torch import nn  # noqa: E402
+from torch.distributed.fsdp import fully_shard  # noqa: E402
+
+import hocket.torch  # noqa: E402
+from hocket import _memory  # noqa: E402
+from hocket.torch import _patches  # noqa: E402
+from hocket.torch.optimization import _switch  # noqa: E402
+
+ALL = "on: allocator, fused-adam, zero-copy\n"
+
+
+def preload_allocator(place):
+    source = "int mallctl(void) { return 0; }"
+    subprocess.run(["cc", "-shared", "-xc", "-", "-o", place], input=source, text=True, check=True)
+    ctypes.CDLL(place, ctypes.RTLD_GLOBAL)
+
+
+REPORTS = [
+    ("1", "hocket", None, ALL),
+    ("0", "hocket", None, ""),
+    (" Fused_Adam, ALLOCATOR,\r", "hocket", None, "on: allocator, fused-adam\n"),
+    ("", "hocket", lambda _: hocket.torch.optimize(["zero-copy"]), "on: zero-copy\n"),
+    ("true", "gloo", None, "zero-copy is not available, because the backend is not hocket"),
+    ("1", "hocket", lambda _: os.environ.update(HOCKET_QUIET="1"), ""),
+    ("1", "hocket", lambda _: select("hocket", "python"), "on: fused-adam; allocator is not"),
+    ("1", "hocket", preload_allocator, "allocator is not available, because jemalloc is preloaded"),
+    ("1", "hocket", lambda _: resource.setrlimit(resource.RLIMIT_FSIZE, (2**30, -1)), "ulimit -f"),
+]
+
+
+@pytest.mark.parametrize("value, name, prepare, line", REPORTS)
+def test_rank_0_reports_once(tmp_path, capfd, value, name, prepare, line):
+    def body(rank, ranks, place):
+        os.environ.update(HOCKET_OPTIMIZE=value, GLOO_SOCKET_IFNAME="lo")
+        hocket.torch.optimize_by_variable()
+        if prepare:
+            prepare(f"{place}{rank}.so")
+        for job in "ab":
+            start(rank, ranks, place + job, name=name)
+            stop()
+        for patch in ("default_group", "fused_adam", "fsdp_buffers") * (value == "0"):
+            function = getattr(*_patches.resolve(*_patches.PATCHES[patch].names))
+            assert function.__globals__["__name__"].startswith("torch.")
+
+    run(2, tmp_path, body)
+    output = capfd.readouterr().err
+    assert line in output and output.count("optimizations") == bool(line)
+
+
+def test_an_unknown_name_is_refused(tmp_path):
+    def body(rank, ranks, place):
+        with pytest.raises(hocket.Invalid, match="optimize: .* 'adam': use .* fused-adam"):
+            hocket.torch.optimize("allocator", "adam")
+        os.environ["HOCKET_OPTIMIZE"] = "fast"
+        hocket.torch.optimize_by_variable()
+        with pytest.raises(hocket.Invalid, match="rank 0: HOCKET_OPTIMIZE=fast: "):
+            start(rank, ranks, place)
+        assert not _switch.installed
+
+    run(1, tmp_path, body)
+
+
+def test_the_variable_needs_no_import_and_torchscript_still_compiles_adam():
+    require_native()
+    program = """import torch, torch.distributed as dist
+dist.init_process_group("hocket", store=dist.HashStore(), rank=0, world_size=1)
+import torch.distributed.optim
+torch.jit.script(torch.optim._functional.adam)"""
+    done = subprocess.run(
+        [sys.executable, "-c", program],
+        env=os.environ | {"HOCKET_OPTIMIZE": "1"},
+        capture_output=True,
+        text=True,
+        timeout=RUN_LIMIT_S,
+    )
+    assert done.returncode == 0 and ALL in done.stderr, done.stderr
+
+
+def updates(weight=lambda t: t, gradient=torch.randn_like, copies=1, **options):
+    """Returns whether the fused kernel ran, and all that the program can see."""
+    torch.manual_seed(0)
+    whole = torch.randn(6, 5, 3, 3)
+    p = nn.Parameter(weight(whole))
+    optimizer = torch.optim.AdamW([p] * copies, **{"lr": 0.1, "weight_decay": 0.5} | options)
+    hooks, calls, kernel = [], [], torch._fused_adamw_
+    optimizer.register_step_post_hook(lambda *_: hooks.append(p._version))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(torch, "_fused_adamw_", lambda *a, **k: calls.append(kernel(*a, **k)))
+        for _ in range(3):
+            p.grad = gradient(p)
+            optimizer.step()
+    layouts = [(t._version, t.stride()) for t in (p.grad, *optimizer.state[p].values())]
+    return bool(calls), [whole, p, p.grad, hooks, layouts, optimizer.state_dict()]
+
+
+FUSED = {
+    "default": {},
+    "options": {"amsgrad": True, "maximize": True, "weight_decay": 0, "betas": (0.0, 0.3)},
+    "tensor rate": {"lr": torch.tensor(0.1)},
+    "explicit": {"fused": True},
+    "listed twice": {"copies": 2},
+    "float64": {"weight": torch.Tensor.double},
+    "scalar": {"weight": torch.sum},
+    "empty": {"weight": lambda t: t[:0]},
+    "channels last": {"weight": lambda t: t.to(memory_format=torch.channels_last)},
+    "transposed": {"weight": lambda t: t.mT, "gradient": lambda p: torch.randn(p.shape)},
+    "expanded gradient": {"gradient": lambda p: torch.randn(3).expand_as(p)},
+}
+UNFUSED = {
+    "fused=False": {"fused": False},
+    "foreach=False": {"foreach": False},
+    "foreach=True": {"foreach": True},
+    "slice": {"weight": lambda t: t[:, :2]},
+    "bfloat16": {"weight": torch.Tensor.bfloat16},
+    "complex": {"weight": torch.Tensor.cfloat},
+    "subclass": {"weight": lambda t: t.as_subclass(type("Mine", (torch.Tensor,), {}))},
+    "own gradient": {"gradient": torch.detach},
+    "negative view": {"gradient": lambda p: torch.randn_like(p)._neg_view()},
+}
+
+
+@pytest.mark.filterwarnings("ignore:optimizer contains a parameter group with duplicate")
+def test_adam_is_fused_where_that_is_safe(tmp_path):
+    def body(*_):
+        cases = FUSED | UNFUSED
+        expected = {name: updates(**case)[1] for name, case in cases.items()}
+        hocket.torch.optimize("fused-adam")
+        for name, case in cases.items():
+            is_fused, found = updates(**case)
+            assert is_fused == (name in FUSED), name
+            found, wanted = (plain(each) for each in (found, expected[name]))
+            torch.testing.assert_close({name: found}, {name: wanted})
+
+    def plain(tree):
+        return torch.utils._pytree.tree_map_only(
+            torch.Tensor, lambda t: t.as_subclass(torch.Tensor), tree
+        )
+
+    run(1, tmp_path, body)
+
+
+def test_adam_refuses_state_of_another_shape(tmp_path):
+    def body(*_):
+        hocket.torch.optimize("fused-adam")
+        optimizer = torch.optim.Adam([p := nn.Parameter(torch.ones(4))])
+        p.grad = torch.ones(4)
+        optimizer.step()
+        p.data, p.grad = torch.ones(2, 4000)
+        with pytest.raises(RuntimeError, match="must match the size"):
+            optimizer.step()
+
+    run(1, tmp_path, body)
+
+
+def test_replicas_with_different_thread_counts_stay_equal(tmp_path):
+    def body(rank, *_):
+        hocket.torch.optimize("fused-adam")
+        torch.set_num_threads(1 + 2 * rank)
+        return updates(lambda _: torch.randn(70001))[1][1].tolist()
+
+    first, second = run(2, tmp_path, body)
+    assert first == second
+
+
+def train(model, steps=4):
+    optimizer = torch.optim.Adam(model.parameters())
+    for _ in range(steps):
+        optimizer.zero_grad()
+        model(torch.randn(2, 800)).sum().backward()
+        optimizer.step()
+
+
+@both_names
+def test_only_buckets_that_the_program_cannot_see_are_shared(tmp_path, name):
+    def body(rank, ranks, place):
+        start(rank, ranks, place, name=select(name))
+        hocket.torch.optimize()
+        net, own = nn.Linear(800, 800), torch.zeros(1 << 20)
+        net.weight.register_post_accumulate_grad_hook(
+            lambda _: dist.all_reduce(own, async_op=True).wait() and None
+        )
+        train(nn.parallel.DistributedDataParallel(net, gradient_as_bucket_view=True))
+        assert not _memory._shown
+        train(model := nn.parallel.DistributedDataParallel(nn.Linear(800, 800)))
+        ((address, size),) = _memory._shown.items()
+        gradient = model.module.weight.grad
+        assert not seen(gradient) and not gradient._is_view()
+        content = ctypes.string_at(address, size)
+        if not (pid := os.fork()):
+            del model, gradient
+            gc.collect()
+            _reuse = [torch.ones(1 << 15) for _ in range(400)]
+            maps = Path("/proc/self/maps").read_text().partition(f"\n{address:x}-")[2]
+            os._exit(maps.split()[1:2] != ["rw-s"])  # a copy would be private
+        assert os.waitpid(pid, 0)[1] == 0 and ctypes.string_at(address, size) == content
+        stop()
+        assert name == "gloo" or not _memory._shown
+
+    run(2, tmp_path, body)
+
+
+@both_names
+def test_fsdp_reuses_shared_buffers_and_keeps_gradients_private(tmp_path, name):
+    def body(rank, ranks, place):
+        hocket.torch.optimize()
+        start(rank, ranks, place, name=select(name))
+        net = nn.Sequential(nn.Linear(800, 1200), nn.Linear(1200, 500), nn.Linear(500, 600))
+        for module in *net, net:
+            fully_shard(module)
+        train(net)
+        memory = hocket.torch._memory.of(None, "a test").memory
+        registered = dict(memory._mine)
+        with torch.profiler.profile() as profile:
+            train(net, 1)
+        assert registered and memory._mine == registered
+        assert not any(seen(p.grad.to_local()) for p in net.parameters())
+        assert sum(event.name == "aten::_fused_adam_" for event in profile.events()) == 6
+        stop()
+
+    run(2, tmp_path, body)
