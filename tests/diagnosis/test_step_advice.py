@@ -81,6 +81,7 @@ def test_parts_and_finding_leave_out_startup_and_exit(tmp_path):
     assert report(folder).startswith(finding)
 
 
+SWITCH = "export HOCKET_OPTIMIZE=1 "
 GC = {"gc ns": 10**7, "full gc ns": 10**7}
 SLOW_UPDATE = {"optimizer": 40}
 # The arguments of trace(), and the advice in its order, with a part of each line.
@@ -93,11 +94,11 @@ CASES = {
             "counters": UNFUSED,
             "faults": {COMPUTE: 12, "optimizer": 10},
         },
-        {"fused-adam": "fused=True", "allocator": "MALLOC_", "ddp-copies": "bucket_cap_mb=101"},
+        {"fused-adam": SWITCH, "allocator": SWITCH, "ddp-copies": "bucket_cap_mb=101"},
     ),
     "faults only in the optimizer": (
         {"phases": SLOW_UPDATE, "counters": UNFUSED, "faults": {"optimizer": 15}},
-        {"fused-adam": "fused=True"},
+        {"fused-adam": SWITCH},
     ),
     "another allocator": ({"faults": {COMPUTE: 20}, "counters": {"default malloc": 0}}, {}),
     "not Adam": ({"phases": SLOW_UPDATE}, {"zero-optimizer": "ZeroRedundancyOptimizer("}),
@@ -108,6 +109,10 @@ CASES = {
     "FSDP": ({"phases": FSDP}, {"sharding": "in place of fully_shard"}),
     "FSDP, some memory": (
         {"phases": FSDP, "counters": {"available bytes": 500 * MB}},
+        {"resharding": "reshard_after_forward=False"},
+    ),
+    "FSDP on subgroups": (
+        {"phases": FSDP, "counters": {"not fully sharded": 1}},
         {"resharding": "reshard_after_forward=False"},
     ),
     "FSDP, no memory": ({"phases": FSDP, "counters": {"available bytes": 100 * MB}}, {}),

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The parts of a training step in traces of real PyTorch programs."""
 
-import copy
 import gc
 import json
 import os
@@ -9,7 +8,7 @@ import time
 
 import job
 import pytest
-from test_step_advice import SLOW_UPDATE, checks_of, parts_of, report, trace
+from test_step_advice import checks_of, parts_of, report
 
 pytestmark = pytest.mark.unsanitized
 WARM_UP, STEPS, PAUSE_MS = 3, 6, 20
@@ -149,25 +148,3 @@ def test_evaluation_and_logging_are_no_forward_pass(torch, tmp_path):
 
     parts = run(torch, tmp_path, train, HOCKET_TORCH_BACKEND="native")
     assert parts["input"] >= PAUSE_MS and parts["other"] >= PAUSE_MS / 2, parts
-
-
-def test_pasted_lines_keep_the_results(torch, tmp_path):
-    checks = checks_of(trace(tmp_path, SLOW_UPDATE | {"DDP copy from bucket": 20}))
-    advised = checks["ddp-copies"]["remedy"], checks["zero-optimizer"]["remedy"]
-
-    def weights(net, rank, wrap, shard):
-        groups = [{"params": net[0].parameters(), "lr": 0.1}, {"params": net[1:].parameters()}]
-        names = {"torch": torch, "model": net, "optimizer": torch.optim.AdamW(groups, eps=0.1)}
-        exec(f"{wrap}\n{shard}", names)
-        for _ in range(WARM_UP + 1):
-            names["model"](torch.full((8, 600), rank + 1.0)).mean().backward()
-            names["optimizer"].step()
-            names["optimizer"].zero_grad()
-        return list(net.parameters())
-
-    def train(net, rank):
-        default = "model = torch.nn.parallel.DistributedDataParallel(model)", ""
-        expected = weights(copy.deepcopy(net), rank, *default)
-        torch.testing.assert_close(weights(net, rank, *advised), expected)
-
-    run(torch, tmp_path, train)

@@ -94,7 +94,8 @@ static unsigned possible_remedies(const step_model *m)
         [ALLOCATOR] = counters[COUNTER_DEFAULT_MALLOC],
         [GC] = !counters[COUNTER_GC_FROZEN],
         [RESHARDING] = p[PHASE_FSDP_BACKWARD].operation_bytes > 0 && fits_in_memory(m, 2 * copies),
-        [SHARDING] = m->is_fsdp && fits_in_memory(m, DDP_MODEL_COPIES + copies - 1),
+        [SHARDING] = m->is_fsdp && !counters[COUNTER_NOT_FULLY_SHARDED] &&
+                     fits_in_memory(m, DDP_MODEL_COPIES + copies - 1),
         [BUCKETS] = m->is_ddp && (p[PHASE_FROM_BUCKET].own_ns > 0 ||
                                   (prefers_one_bucket(m) && m->t->buckets > 2.5)),
         [ZERO] = m->is_ddp && m->ranks > 1 && counters[COUNTER_SHARDABLE],
@@ -261,27 +262,42 @@ static checklist_item *add_evidence(const step_model *m, int remedy, checklist *
                          100 * evidence[remedy].ns / t->step_ns);
 }
 
+/* Each DataLoader worker would get a copy of registered buckets. */
+static void add_ddp_remedy(const step_model *m, checklist_item *item, const char *place)
+{
+    const bool registers = prefers_one_bucket(m) && m->t->phases[PHASE_WORKERS].own_ns <= 0;
+    char size[48] = "";
+    if (prefers_one_bucket(m))
+        snprintf(size, sizeof size, ", bucket_cap_mb=%.0f", floor(m->parameter_bytes / MIB) + 1);
+    checklist_remedy(item,
+                     "%smodel = torch.nn.parallel.DistributedDataParallel(model, "
+                     "gradient_as_bucket_view=True%s)%s  # clone() each gradient that you keep "
+                     "until another backward pass. Put this in place of %s",
+                     registers ? "import hocket.torch; " : "", size,
+                     registers ? "; hocket.torch.register_ddp_buckets(model)" : "", place);
+}
+
+/* A line states each condition that the trace cannot check. See test_advice_safety.py. */
 static void add_remedy(const step_model *m, int remedy, checklist_item *item)
 {
     static const char *const lines[REMEDIES] = {
-        [ALLOCATOR] = "export MALLOC_MMAP_MAX_=0 MALLOC_TRIM_THRESHOLD_=1000000000000  "
-                      "# before the launch; ranks then keep their peak memory",
-        [GC] = "import gc; gc.collect(); gc.freeze()  # once, just before the training loop",
-        [RESHARDING] = "fully_shard(module, reshard_after_forward=False)  "
-                       "# in each call; ranks then hold all parameters until backward",
-        [FUSED] = "fused=True  # add it to the arguments of Adam or AdamW, and remove any foreach",
-        [INPUT] = "num_workers=2, persistent_workers=True  # in the DataLoader, or double its "
-                  "workers; if they compute, they need free cores",
-        [ZERO] = "from torch.distributed.optim import ZeroRedundancyOptimizer; optimizer = "
-                 "ZeroRedundancyOptimizer(optimizer.param_groups, type(optimizer))  "
-                 "# right after its creation; all ranks must call consolidate_state_dict() before "
-                 "a checkpoint",
+        [ALLOCATOR] = "export HOCKET_OPTIMIZE=1  # before the launch",
+        [GC] = "import gc; gc.collect(); gc.freeze()  # just before the training loop; call "
+               "gc.unfreeze() after it if the program goes on with another model",
+        [RESHARDING] = "fully_shard(module, reshard_after_forward=False)  # in each call; ranks "
+                       "then hold all parameters until backward. After a forward pass without "
+                       "backward, call reshard() on each module, or it misses the next update",
+        [FUSED] = "export HOCKET_OPTIMIZE=1  # before the launch; remove any foreach or fused from "
+                  "the arguments of Adam or AdamW",
+        [INPUT] = "num_workers=2  # in the DataLoader, or double its workers; if they compute, "
+                  "they need free cores. An IterableDataset must divide its samples by "
+                  "get_worker_info(), or each worker repeats them",
+        [ZERO] = "from torch.distributed.optim import ZeroRedundancyOptimizer; unsharded = "
+                 "optimizer; optimizer = ZeroRedundancyOptimizer(unsharded.param_groups, "
+                 "type(unsharded)); optimizer.defaults.update(unsharded.defaults)  # right after "
+                 "its creation, and only if all ranks keep the same parameters; all must call "
+                 "consolidate_state_dict() before a checkpoint",
     };
-    char one_bucket[96] = ")";
-    if (prefers_one_bucket(m))
-        snprintf(one_bucket, sizeof one_bucket,
-                 ", bucket_cap_mb=%.0f); hocket.torch.register_ddp_buckets(model)",
-                 floor(m->parameter_bytes / MIB) + 1);
     if (lines[remedy])
         checklist_remedy(item, "%s", lines[remedy]);
     else if (remedy == THREADS)
@@ -289,14 +305,14 @@ static void add_remedy(const step_model *m, int remedy, checklist_item *item)
                          "export OMP_NUM_THREADS=%.0f  # before the launch, unless the program "
                          "calls torch.set_num_threads",
                          best_threads(m));
+    else if (remedy == SHARDING)
+        add_ddp_remedy(m, item,
+                       "fully_shard; the whole model fits on every rank. DDP has no mp_policy, and "
+                       "gives all ranks the buffers of rank 0");
     else
-        checklist_remedy(item,
-                         "%smodel = torch.nn.parallel.DistributedDataParallel(model, "
-                         "gradient_as_bucket_view=True%s  # in place of %s",
-                         prefers_one_bucket(m) ? "import hocket.torch; " : "", one_bucket,
-                         remedy == SHARDING ? "fully_shard; the whole model fits on every rank"
-                                            : "the present wrapper; keep its other arguments. For "
-                                              "trainers, see docs/guides/cpu-training.md");
+        add_ddp_remedy(m, item,
+                       "the present wrapper, and keep its other arguments. For trainers, see "
+                       "docs/guides/cpu-training.md");
 }
 
 static step_model model_of(const trace_job *job, const trace_analysis *a, const trace_network *net)

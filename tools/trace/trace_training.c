@@ -48,6 +48,7 @@ static const char *const counter_names[STEP_COUNTERS] = {
     [COUNTER_LARGEST_BYTES] = "largest parameter bytes",
     [COUNTER_UNFUSED_BYTES] = "unfused Adam bytes",
     [COUNTER_SHARDABLE] = "shardable optimizer",
+    [COUNTER_NOT_FULLY_SHARDED] = "not fully sharded",
 };
 
 void trace_training_find(const trace_job *job, uint32_t owner, trace_training *t)
@@ -151,6 +152,8 @@ static void sum_parts(trace_training *t)
 static void add_share(trace_training *mean, const trace_training *t, double share)
 {
     if (!mean->steps) memcpy(mean->counters, t->counters, sizeof t->counters);
+    mean->counters[COUNTER_SHARDABLE] &= t->counters[COUNTER_SHARDABLE];
+    mean->counters[COUNTER_NOT_FULLY_SHARDED] |= t->counters[COUNTER_NOT_FULLY_SHARDED];
     if (t->steps > mean->steps) mean->steps = t->steps;
     mean->step_ns += share * t->step_ns;
     mean->buckets += share * t->buckets;

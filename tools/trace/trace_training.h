@@ -51,6 +51,7 @@ enum {
     COUNTER_LARGEST_BYTES,
     COUNTER_UNFUSED_BYTES,
     COUNTER_SHARDABLE,
+    COUNTER_NOT_FULLY_SHARDED, /* FSDP2 does not shard every parameter over all ranks */
     STEP_COUNTERS
 };
 

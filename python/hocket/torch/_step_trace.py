@@ -21,6 +21,8 @@ from pathlib import Path
 from typing import Any
 
 import torch
+import torch.distributed as dist
+from torch.nn.modules.module import register_module_module_registration_hook
 from torch.optim.optimizer import (
     register_optimizer_step_post_hook,
     register_optimizer_step_pre_hook,
@@ -28,6 +30,8 @@ from torch.optim.optimizer import (
 
 from .._library import library
 from ._behavior import recovery_loops
+from ._divergence import replicated_parameters
+from .optimization import _fused_adam, _switch
 
 WARM_UP_STEPS = 3  # they create the optimizer's state, and rebuild and register DDP's buckets
 FROZEN_BY_PYTHON = 10_000  # at most so many objects, without a call of gc.freeze()
@@ -41,13 +45,9 @@ def _host_counters() -> dict[str, int]:
     counters = {
         "cpu set": zlib.crc32(str(cpus).encode()),
         "gc frozen": gc.get_freeze_count() > FROZEN_BY_PYTHON,
+        "default malloc": "allocator" not in _switch.installed and not _switch.why_no_allocator(),
     }
     with contextlib.suppress(OSError, IndexError):
-        settings = " ".join([*os.environ, os.environ.get("GLIBC_TUNABLES", "")]).lower()
-        counters["default malloc"] = not (
-            re.search("malloc.mmap_max", settings)
-            or re.search(rb"lib(tc|je|mi)malloc", Path("/proc/self/maps").read_bytes())
-        )
         available_kib = re.findall(r"MemAvailable: *(\d+)", Path("/proc/meminfo").read_text())[0]
         counters["available bytes"] = min([int(available_kib) * 1024, *_cgroup_available_bytes()])
         siblings = "/sys/devices/system/cpu/cpu{}/topology/thread_siblings_list"
@@ -69,7 +69,36 @@ def _cgroup_available_bytes() -> list[int]:
     return found
 
 
-def _optimizer_counters(optimizers: list[Any]) -> dict[str, int]:
+def _could_fuse(parameter: Any, group: dict[str, Any]) -> bool:
+    """Returns whether doctor's remedy would change the kernel of Adam's update."""
+    if "fused-adam" in _switch.installed and _fused_adam.has_default_kernel(group):
+        return False
+    is_excluded = group.get("fused") or group.get("differentiable") or not _fused_adam.IS_SUPPORTED
+    return parameter.dtype in _fused_adam.DTYPES and not is_excluded
+
+
+def _averages_over_all_ranks(ddp: Any) -> bool:
+    """Returns whether all ranks got the same gradients in this step. A hook might not average."""
+    return bool(
+        hasattr(ddp, "_comm_hooks")  # or else its constructor has failed
+        and dist.is_initialized()
+        and ddp.process_group.size() == dist.get_world_size()
+        and ddp.require_forward_param_sync  # false after no_sync
+        and not (ddp._comm_hooks or ddp._join_config.enable)
+    )
+
+
+def _is_fully_sharded(parameter: Any) -> bool:
+    """Returns whether it spans all ranks as in FSDP2 or HSDP, without tensor parallelism."""
+    return (
+        hasattr(parameter, "placements")
+        and dist.is_initialized()
+        and parameter.device_mesh.size() == dist.get_world_size()
+        and all(placement.is_replicate() for placement in parameter.placements[:-1])
+    )
+
+
+def _optimizer_counters(optimizers: list[Any], ddp_models: list[Any]) -> dict[str, int]:
     """A wrapper and its inner optimizer have the same parameters, which count once."""
     sizes: dict[int, int] = {}
     unfused: set[int] = set()
@@ -78,9 +107,13 @@ def _optimizer_counters(optimizers: list[Any]) -> dict[str, int]:
         own = [(p, group) for group in optimizer.param_groups for p in group["params"]]
         sizes |= {id(p): p.numel() * p.element_size() * p.requires_grad for p, _ in own}
         kinds |= {(id(optimizer), type(p), p.dtype) for p, _ in own}
-        if type(optimizer) in ADAMS and all(p.is_floating_point() for p, _ in own):
-            unfused |= {id(p) for p, g in own if not (g.get("fused") or g.get("differentiable"))}
+        if type(optimizer) in ADAMS:
+            unfused |= {id(p) for p, group in own if _could_fuse(p, group)}
+    # ZeroRedundancyOptimizer overwrites each parameter with that of one rank.
+    replicated = {id(p) for model in ddp_models for p in replicated_parameters(model).values()}
     is_shardable = len(kinds) == 1 and type(optimizers[0]) in ELEMENTWISE
+    is_shardable = is_shardable and replicated.issuperset(sizes)
+    parameters = (p for o in optimizers for group in o.param_groups for p in group["params"])
     is_sharded = any(hasattr(o, "consolidate_state_dict") for o in optimizers)
     return {
         "parameters": len(sizes),
@@ -88,6 +121,7 @@ def _optimizer_counters(optimizers: list[Any]) -> dict[str, int]:
         "largest parameter bytes": max(sizes.values(), default=0),
         "unfused Adam bytes": sum(sizes[p] for p in (sizes if is_sharded and unfused else unfused)),
         "shardable optimizer": is_shardable and not recovery_loops,
+        "not fully sharded": not all(map(_is_fully_sharded, parameters)),
     }
 
 
@@ -102,6 +136,11 @@ class _Steps:
         self._last: int | None = None  # the optimizer that has ended the last step
         self._is_traced = self._marks_phases = False
         self._gc_began_ns = self._gc_ns = self._full_gc_ns = 0
+        self._ddp_models: weakref.WeakSet[Any] = weakref.WeakSet()  # whose replicas stay equal
+
+    def on_submodule(self, parent: Any, *_: object) -> None:
+        if isinstance(parent, torch.nn.parallel.DistributedDataParallel):
+            self._ddp_models.add(parent)
 
     def before_update(self, _optimizer: Any, arguments: Any, keywords: Any) -> None:
         if not torch.compiler.is_compiling() and self._marks_phases and self._is_own_thread():
@@ -128,12 +167,14 @@ class _Steps:
 
     def _end_step(self, optimizers: list[Any]) -> None:
         self._steps += 1
+        self._ddp_models -= {m for m in self._ddp_models if not _averages_over_all_ranks(m)}
         if self._steps == WARM_UP_STEPS:
             self._start(optimizers)
         if not self._is_traced:
             return
         if not self._steps & (self._steps + 1):  # in steps 3, 7, 15, ..., since settings can change
-            self._write(_optimizer_counters(optimizers) | {"threads": torch.get_num_threads()})
+            counters = _optimizer_counters(optimizers, list(self._ddp_models))
+            self._write(counters | {"threads": torch.get_num_threads()})
         self._write({"gc ns": self._gc_ns, "full gc ns": self._full_gc_ns, "step": self._steps})
         self._gc_ns = self._full_gc_ns = 0
 
@@ -166,6 +207,7 @@ class _Steps:
 @functools.cache
 def _add_hooks() -> None:
     steps = _Steps()
+    register_module_module_registration_hook(steps.on_submodule)
     register_optimizer_step_pre_hook(steps.before_update)
     register_optimizer_step_post_hook(steps.after_update)
 
