@@ -6,7 +6,8 @@ Rank 0 prints the losses of the warm-up. Then it reads numbers of steps from sta
 prints the mean ms of each batch.
 
 A variant is DDP on hocket with PyTorch's defaults, changed by words joined with "+": gloo, fsdp,
-rmsprop, and the names of `hocket doctor`'s checks, with "=MB" if the remedy gives a bucket size.
+rmsprop, fused, and the names of `hocket doctor`'s checks, with "=MB" for a remedy's bucket size.
+`trainer` leaves DistilBERT's loop and optimizer to Transformers' Trainer.
 `limit` communicates nothing, and updates only this rank's share of the parameters.
 `collects` runs Python's garbage collector in every fourth step, on each rank in turn.
 `loads` waits 50 ms for each batch in a DataLoader.
@@ -14,11 +15,14 @@ rmsprop, and the names of `hocket doctor`'s checks, with "=MB" if the remedy giv
 
 from __future__ import annotations
 
+import functools
 import gc
 import itertools
+import os
 import sys
+import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
@@ -30,7 +34,7 @@ from torch.utils.data import DataLoader
 
 import hocket.torch
 
-WARM_UP_STEPS = 3
+WARM_UP_STEPS = 4
 
 
 class SlowSamples:
@@ -52,18 +56,17 @@ def share_of(model: Any) -> list[nn.Parameter]:
     return parts
 
 
-def distribute(model: Any, blocks: Any, group: Any, settings: dict[str, str]) -> Any:
+def distribute(model: Any, blocks: Any, settings: dict[str, str]) -> Any:
     if "fsdp" in settings and "sharding" not in settings:
         from torch.distributed.fsdp import fully_shard
 
-        mesh = dist.DeviceMesh.from_group(group, "cpu")
+        mesh = dist.DeviceMesh.from_group(dist.group.WORLD, "cpu")
         for block in [*blocks, model]:
             fully_shard(block, mesh=mesh, reshard_after_forward="resharding" not in settings)
         return model
     bucket_mb = settings.get("ddp-copies", settings.get("sharding"))
     model = nn.parallel.DistributedDataParallel(
         model,
-        process_group=group,
         gradient_as_bucket_view=bucket_mb is not None,
         bucket_cap_mb=int(bucket_mb) if bucket_mb else None,
     )
@@ -72,21 +75,19 @@ def distribute(model: Any, blocks: Any, group: Any, settings: dict[str, str]) ->
     return model
 
 
-def build(name: str, variant: str) -> Callable[[int], float]:
+def build(name: str, settings: dict[str, str]) -> Callable[[int], float]:
     """Returns a function that runs step number N, and returns its loss."""
-    settings = dict(word.partition("=")[::2] for word in variant.split("+"))
-    group = dist.new_group(backend="gloo") if "gloo" in settings else dist.group.WORLD
     torch.manual_seed(0)
     model, blocks, loss = MODELS[name]()
     kind: Any = torch.optim.RMSprop if "rmsprop" in settings else torch.optim.AdamW
-    options: dict[str, Any] = {"lr": 5e-5} | ({"fused": True} if "fused-adam" in settings else {})
+    options: dict[str, Any] = {"lr": 5e-5} | ({"fused": True} if "fused" in settings else {})
     if "limit" in settings:
         optimizer = kind(share_of(model), **options)
     else:
-        model = distribute(model, blocks, group, settings)
+        model = distribute(model, blocks, settings)
         optimizer = kind(model.parameters(), **options)
         if "zero-optimizer" in settings:
-            optimizer = ZeroRedundancyOptimizer(optimizer.param_groups, kind, group)
+            optimizer = ZeroRedundancyOptimizer(optimizer.param_groups, kind)
     workers = 2 * ("input" in settings)
     samples = DataLoader(SlowSamples(), num_workers=workers) if "loads" in settings else ()
     batches = iter(samples)
@@ -107,23 +108,65 @@ def build(name: str, variant: str) -> Callable[[int], float]:
     return step
 
 
-def main() -> None:
-    dist.init_process_group("hocket")
-    step, is_first = build(*sys.argv[1:]), dist.get_rank() == 0
-    results = [step(number) for number in range(WARM_UP_STEPS)]
-    numbers = itertools.count(WARM_UP_STEPS)
+def timed_steps(losses: list[float]) -> Iterator[None]:
+    """Yields before each step. The caller appends the step's loss."""
+    yield from itertools.repeat(None, WARM_UP_STEPS)
+    results, is_first = losses, dist.get_rank() == 0
     while True:
         if is_first:
-            print(*results, flush=True)
+            print(*results, file=sys.__stdout__, flush=True)
         steps = torch.tensor(int(sys.stdin.readline() or 0) if is_first else 0)
         dist.all_reduce(steps)
         if not steps:
-            break
+            return
         begin = time.perf_counter()
-        for _ in range(steps):
-            step(next(numbers))
+        yield from itertools.repeat(None, int(steps))
         dist.barrier()
         results = [1000 * (time.perf_counter() - begin) / int(steps)]
+
+
+def run_trainer(name: str, settings: dict[str, str], losses: list[float]) -> None:
+    from transformers import Trainer, TrainerCallback, TrainingArguments
+
+    steps = timed_steps(losses)
+
+    class Timer(TrainerCallback):  # type: ignore[misc]
+        def on_step_end(self, _arguments: Any, _state: Any, control: Any, **_: Any) -> None:
+            control.should_training_stop = next(steps, True) is not None
+
+    if "ddp-copies" in settings:  # the Trainer has no argument for it
+        ddp = nn.parallel.DistributedDataParallel
+        ddp.__init__ = functools.partialmethod(ddp.__init__, gradient_as_bucket_view=True)
+    torch.manual_seed(0)
+    model = MODELS[name]().model
+    model.register_forward_hook(lambda _model, _input, output: losses.append(output.loss.item()))
+    rows = [{"input_ids": x, "labels": x[0] % 2} for x in torch.randint(1000, (4000, 64))]
+    next(steps)
+    with tempfile.TemporaryDirectory() as folder:
+        arguments = TrainingArguments(
+            folder,
+            use_cpu=True,
+            per_device_train_batch_size=2,
+            save_strategy="no",
+            disable_tqdm=True,
+        )
+        Trainer(model, arguments, train_dataset=rows, callbacks=[Timer()]).train()
+
+
+def main() -> None:
+    name, variant = sys.argv[1:]
+    settings = dict(word.partition("=")[::2] for word in variant.split("+"))
+    sys.stdout = sys.stderr  # the driver expects only numbers
+    dist.init_process_group("gloo" if "gloo" in settings else "hocket")
+    losses: list[float] = []
+    if "trainer" in settings:
+        run_trainer(name, settings, losses)
+    else:
+        step = build(name, settings)
+        for number, _ in enumerate(timed_steps(losses)):
+            losses.append(step(number))
+    if "gloo" in settings:
+        os._exit(0)  # Gloo's destructor can hold the GIL while it joins a thread that needs it
     dist.destroy_process_group()
 
 

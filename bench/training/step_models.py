@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The models of the step benchmark, each with a batch of 128 tokens or 32 images per rank."""
+"""The models of the step benchmark, by default with 128 tokens or 32 images per rank."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ def resnet() -> Workload:
     return Workload(model, model.resnet.encoder.stages, loss)
 
 
-def distilbert() -> Workload:
+def distilbert(batch: int = 2) -> Workload:
     from transformers import DistilBertConfig, DistilBertForSequenceClassification
 
     config = DistilBertConfig(dropout=0, attention_dropout=0, seq_classif_dropout=0)
     model = DistilBertForSequenceClassification(config)
 
     def loss(model: Any, random: torch.Generator) -> Any:
-        x = torch.randint(1000, (2, 64), generator=random)
+        x = torch.randint(1000, (batch, 64), generator=random)
         return model(x, labels=x[:, 0] % 2).loss
 
     return Workload(model, model.distilbert.transformer.layer, loss)
@@ -66,4 +66,34 @@ def smollm() -> Workload:
     return Workload(model, model.model.layers, loss)
 
 
-MODELS = {make.__name__: make for make in (transformer, resnet, distilbert, smollm)}
+def distilbert8() -> Workload:
+    return distilbert(16)
+
+
+def tiny() -> Workload:
+    model = nn.Sequential(nn.Linear(64, 64), nn.ReLU(), nn.Linear(64, 10))
+
+    def loss(model: Any, random: torch.Generator) -> Any:
+        return model(torch.randn(32, 64, generator=random)).square().mean()
+
+    return Workload(model, [], loss)
+
+
+def varying() -> Workload:
+    """Batches vary in length, and small results are kept. That fragments a heap."""
+    model, kept = nn.Sequential(nn.Embedding(30000, 8), nn.Linear(8, 30000)), []
+
+    def loss(model: Any, random: torch.Generator) -> Any:
+        length = int(torch.randint(20, 400, (), generator=random))
+        tokens = torch.randint(30000, (length,), generator=random)
+        logits = model(tokens)
+        kept.append(logits.detach().amax(1))
+        return nn.functional.cross_entropy(logits, tokens)
+
+    return Workload(model, [], loss)
+
+
+MODELS: dict[str, Callable[[], Workload]] = {
+    make.__name__: make
+    for make in (transformer, resnet, distilbert, smollm, distilbert8, tiny, varying)
+}
