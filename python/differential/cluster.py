@@ -32,7 +32,6 @@ from differential.interpreter import Interpreter, Observations
 from differential.operations.lifecycle import EXIT_CODES
 from differential.program import Program
 from hocket.torch._group import backend_of
-from hocket.torch.optimization._switch import optimize_by_variable
 
 STARTUP_TIMEOUT_S = 600.0  # includes building the native backend
 
@@ -69,7 +68,6 @@ def _serve(
 ) -> None:
     settings = Configuration.parse(backend.settings or "interface=gloo")
     os.environ.update(settings.variables(Path(store).parent, rank))
-    optimize_by_variable()
     if settings.get("buffers") == "registered":
         tensors.to_memory = _registered
     warnings.simplefilter("ignore")

@@ -75,6 +75,26 @@ def test_fragmentation_is_bounded(_):
 
 
 @in_process
+def test_a_larger_tensor_takes_over_the_cached_pages(_):
+    before = fill_cache()
+    assert torch.empty(150 * MIB, dtype=torch.uint8)[MIB : 90 * MIB].min() == 1
+    assert mapped() < before + 160 * MIB
+
+
+@in_process
+def test_pages_that_were_freed_while_registered_are_not_extended(place):
+    start(0, 1, place)
+    fill_cache()
+    registered, handle = filled(100 * MIB), hocket.torch._memory.of(None, "a test")._handle
+    assert not handle.lib.hold.hk_mem_register(handle.at, registered.data_ptr(), 100 * MIB)
+    del registered
+    front, back = filled(60 * MIB), filled(40 * MIB)
+    del front
+    filled(80 * MIB, 2)
+    assert back.max() == 1
+
+
+@in_process
 def test_threads_and_forks_keep_their_data(_):
     shared, done = [], threading.Event()
 
@@ -123,7 +143,11 @@ def test_many_tensors_leave_mappings_to_the_program(_):
 @pytest.mark.unsanitized
 @in_process
 def test_the_cache_is_released_before_memory_runs_out(_):
-    resource.setrlimit(resource.RLIMIT_AS, (fill_cache() + 180 * MIB, -1))
+    before = mapped()
+    for _ in range(3):
+        [filled(10 * MIB) for _ in range(10)]
+    assert mapped() > before + 90 * MIB
+    resource.setrlimit(resource.RLIMIT_AS, (before + 180 * MIB, -1))
     assert filled(150 * MIB)[-1] == 1
     with pytest.raises(RuntimeError, match="DefaultCPUAllocator: can't allocate memory"):
         filled(400 * MIB)

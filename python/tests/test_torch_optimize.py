@@ -51,7 +51,8 @@ REPORTS = [
 def test_rank_0_reports_once(tmp_path, capfd, value, name, prepare, line):
     def body(rank, ranks, place):
         os.environ.update(HOCKET_OPTIMIZE=value, GLOO_SOCKET_IFNAME="lo")
-        hocket.torch.optimize_by_variable()
+        if name == "gloo":
+            hocket.torch.optimize_by_variable()  # as `import torch` does
         if prepare:
             prepare(f"{place}{rank}.so")
         for job in "ab":
@@ -71,7 +72,6 @@ def test_an_unknown_name_is_refused(tmp_path):
         with pytest.raises(hocket.Invalid, match="optimize: .* 'adam': use .* fused-adam"):
             hocket.torch.optimize("allocator", "adam")
         os.environ["HOCKET_OPTIMIZE"] = "fast"
-        hocket.torch.optimize_by_variable()
         with pytest.raises(hocket.Invalid, match="rank 0: HOCKET_OPTIMIZE=fast: "):
             start(rank, ranks, place)
         assert not _switch.installed
@@ -234,6 +234,8 @@ def test_fsdp_reuses_shared_buffers_and_keeps_gradients_private(tmp_path, name):
         assert registered and memory._mine == registered
         assert not any(seen(p.grad.to_local()) for p in net.parameters())
         assert sum(event.name == "aten::_fused_adam_" for event in profile.events()) == 6
+        fully_shard(nn.Linear(800, 11000))(torch.ones(800))
+        assert memory._mine == registered  # a large buffer is not kept
         stop()
 
     run(2, tmp_path, body)

@@ -30,6 +30,16 @@ SPACE = table.Space(table.LOOPS)
 HABITS = "amsgrad clipping compiled decay kept maximize resumed scheduler workers zeroed".split()
 DDP_HABITS = """accumulation assigned bucket_views compiled_update odd_state odd_weights scaler
     unused zero""".split()
+alive = []  # Gloo can deadlock if a model's destructor releases its group
+
+
+@pytest.fixture(scope="module", autouse=True)
+def compiler():
+    """Loads what torch.compile needs, once for all ranks."""
+    optimizer = torch.optim.Adam([weight := nn.Parameter(torch.ones(1))])
+    weight.grad = torch.ones(1)
+    torch.compile(optimizer.step, backend="eager")()
+    torch.compiler.reset()
 
 
 def restrided(t, chance):
@@ -93,13 +103,13 @@ class Loop:
         return kept
 
     def update(self, step):
+        if self.has("clipping"):  # not by the norm, whose rounding depends on each rank's strides
+            nn.utils.clip_grad_value_(self.net.parameters(), 0.01)
         for weight in (layer.weight for layer in self.layers):
             if self.has("assigned"):
                 weight.grad = restrided(weight.grad / 2, self.own_chance)
             if self.has("odd_state") and (state := self.inner.state.get(weight)):
                 state["exp_avg"] = restrided(state["exp_avg"], self.own_chance)
-        if self.has("clipping"):
-            nn.utils.clip_grad_norm_(self.net.parameters(), 0.5)
         if self.has("scaler") and step == 2:
             self.layers[0].bias.grad[0] = torch.inf
         if self.has("scheduler"):
@@ -115,11 +125,10 @@ def train(rank, ranks, place, seed, label, settings=None, other=None):
     os.environ["GLOO_SOCKET_IFNAME"] = "lo"
     if settings:
         os.environ.update(settings.variables(Path(place).parent, rank))
-        hocket.torch.optimize_by_variable()
         hocket.torch.replace("gloo")
     start(rank, ranks, place + label, 100, settings["name"] if settings else "gloo")
     assert ("fused-adam" in hocket.torch.optimization._switch.installed) == bool(settings)
-    loop = Loop(seed, rank)
+    alive.append(loop := Loop(seed, rank))
     objects = loop.net, loop.inner, loop.scaler
     loop.epoch()
     torch.save([each.state_dict() for each in objects], f"{place}{label}{rank}.pt")

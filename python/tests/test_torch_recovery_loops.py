@@ -42,7 +42,6 @@ def configure(rank, place, settings):
     """Returns the name of the backend."""
     os.environ.update(settings.variables(Path(place).parent, rank))
     hocket.torch.apply_variable()
-    hocket.torch.optimize_by_variable()
     if settings["name"] == "hocket":
         return "hocket"
     hocket.torch.replace("gloo")  # torch was imported before the variable was set

@@ -174,7 +174,7 @@ static const hki_setting table[] = {
              "leaves CUDA tensors to Gloo."},
     {"HOCKET_QUIET", HKI_SETTING_SWITCH, .default_value = "off",
      .help = "Omits the lines with which rank 0 confirms HOCKET_REPLACE and HOCKET_OPTIMIZE."},
-    {"HOCKET_OPTIMIZE", TEXT("on, off, or a list of allocator, fused-adam and zero-copy"),
+    {"HOCKET_OPTIMIZE", TEXT("on (1), off (0), or a list of allocator, fused-adam and zero-copy"),
      .default_value = "off", .on = "on", .off = "off", .must_agree = true,
      .help = "Speeds up PyTorch's training steps on CPUs. Results change only by rounding."},
     {"HOCKET_JAX", CHOICE("off", "on", "force"), .default_value = "off", .on = "on", .off = "off",

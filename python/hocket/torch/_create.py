@@ -12,6 +12,7 @@ from ._behavior import HOCKET, Behavior
 from ._connect import connect
 from ._group import Group, Joined
 from .fallback import _python_group
+from .optimization._switch import optimize_by_variable
 
 
 def is_idle_nccl(backend: str) -> bool:
@@ -53,6 +54,7 @@ def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
 
 def new_backend(o: Any, joined: Joined, is_native: bool, behavior: Behavior, is_mixed: bool) -> Any:
     _step_trace.install()
+    optimize_by_variable()  # the program may have set it after importing torch
     if is_native:
         from ._native import NativeBackend
 

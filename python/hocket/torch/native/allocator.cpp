@@ -39,11 +39,13 @@ class BlockCache {
         const size_t bytes = round_up(tensor_bytes + padding_bytes, page_bytes);
         if (free_.lower_bound({bytes, nullptr}) == free_.end() && !grow(bytes)) return nullptr;
         const auto [found_bytes, data] = *free_.lower_bound({bytes, nullptr});
-        if (found_bytes > bytes) list(add(data + bytes, found_bytes - bytes));
-        unlist(blocks_.find(data))->second.bytes = bytes;
+        const auto block = blocks_.find(data);
+        if (found_bytes > bytes)
+            list(add(data + bytes, found_bytes - bytes, block->second.mapping));
+        unlist(block)->second.bytes = bytes;
         live_bytes_ += bytes;
         peak_bytes_ = std::max(peak_bytes_, live_bytes_);
-        trim(peak_bytes_ - live_bytes_ + peak_bytes_ / 6 + huge_page_bytes);
+        trim(peak_bytes_ - live_bytes_ + peak_bytes_ / 6 + chunk_bytes);
         ASAN_UNPOISON_MEMORY_REGION(data, tensor_bytes);
         return data;
     }
@@ -55,7 +57,7 @@ class BlockCache {
         if (block == blocks_.end()) return false;
         live_bytes_ -= block->second.bytes;
         coalesce(block);
-        trim(capacity_bytes_ + 4 * huge_page_bytes);
+        trim(capacity_bytes_ + 4 * chunk_bytes);
         return true;
     }
 
@@ -67,22 +69,23 @@ class BlockCache {
     }
 
   private:
-    static constexpr size_t huge_page_bytes = size_t{2} << 20;
+    static constexpr size_t chunk_bytes = size_t{2} << 20;
     static constexpr size_t padding_bytes = 64; // XNNPACK's kernels read beyond a tensor's end
 
     using FreeBlocks = std::set<std::pair<size_t, char *>>;
     struct Block {
         size_t bytes;
+        uint64_t mapping; // its serial number; mremap cannot extend a range that spans two
         FreeBlocks::node_type node; // empty while it is in free_
     };
     using Position = std::map<char *, Block>::iterator;
 
     static size_t round_up(size_t bytes, size_t unit) { return (bytes + unit - 1) / unit * unit; }
 
-    Position add(char *data, size_t bytes)
+    Position add(char *data, size_t bytes, uint64_t mapping)
     {
         FreeBlocks one{{bytes, data}};
-        return blocks_.emplace(data, Block{bytes, one.extract(one.begin())}).first;
+        return blocks_.emplace(data, Block{bytes, mapping, one.extract(one.begin())}).first;
     }
 
     void list(Position block)
@@ -105,6 +108,7 @@ class BlockCache {
         ASAN_POISON_MEMORY_REGION(block->first, block->second.bytes);
         const auto merge = [&](Position low, Position high) {
             if (low->second.node || high->second.node) return;
+            if (low->second.mapping != high->second.mapping) return;
             if (low->first + low->second.bytes != high->first) return;
             unlist(low)->second.bytes += high->second.bytes;
             blocks_.erase(unlist(high));
@@ -115,17 +119,32 @@ class BlockCache {
         if (block != blocks_.begin()) merge(std::prev(block), block);
     }
 
+    // Extends the largest free block to a mapping of `bytes`, which keeps its pages.
+    void *remap_largest(size_t bytes)
+    {
+        if (free_.empty()) return MAP_FAILED;
+        const auto [old_bytes, old_data] = *free_.rbegin();
+        // This fails for pages that were freed while registered, whose file has other data too.
+        if (madvise(old_data, page_bytes, MADV_FREE)) return MAP_FAILED;
+        ASAN_UNPOISON_MEMORY_REGION(old_data, old_bytes);
+        void *data = mremap(old_data, old_bytes, bytes, MREMAP_MAYMOVE);
+        if (data != MAP_FAILED) blocks_.erase(unlist(blocks_.find(old_data)));
+        return data;
+    }
+
+    // Asks for no huge pages: they would multiply the memory of a sparsely written tensor.
     bool grow(size_t bytes)
     {
-        bytes = round_up(bytes, huge_page_bytes);
-        void *data = mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1,
-                          0);
+        const size_t earlier_bytes = cached_bytes_;
+        bytes = round_up(bytes, chunk_bytes);
+        void *data = remap_largest(bytes);
+        if (data == MAP_FAILED)
+            data = mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
         if (data == MAP_FAILED) return false;
-        madvise(data, bytes, MADV_HUGEPAGE);
-        coalesce(add(static_cast<char *>(data), bytes));
+        coalesce(add(static_cast<char *>(data), bytes, ++mappings_));
         // The cache grows by what was unmapped and is needed again. So memory that a program uses
         // only once, as for loading its data, is not kept.
-        const size_t repeated_bytes = std::min(bytes, unmapped_bytes_);
+        const size_t repeated_bytes = std::min(cached_bytes_ - earlier_bytes, unmapped_bytes_);
         unmapped_bytes_ -= repeated_bytes;
         capacity_bytes_ += repeated_bytes;
         return true;
@@ -136,7 +155,7 @@ class BlockCache {
     void trim(size_t limit_bytes)
     {
         while (cached_bytes_ > limit_bytes) {
-            const size_t excess_bytes = round_up(cached_bytes_ - limit_bytes, huge_page_bytes);
+            const size_t excess_bytes = round_up(cached_bytes_ - limit_bytes, chunk_bytes);
             const auto block = unlist(blocks_.find(free_.begin()->second));
             const size_t bytes = std::min(excess_bytes, block->second.bytes);
             block->second.bytes -= bytes;
@@ -156,6 +175,7 @@ class BlockCache {
     FreeBlocks free_;
     size_t live_bytes_ = 0, peak_bytes_ = 0, cached_bytes_ = 0;
     size_t capacity_bytes_ = 0, unmapped_bytes_ = 0;
+    uint64_t mappings_ = 0;
 };
 
 BlockCache &block_cache()

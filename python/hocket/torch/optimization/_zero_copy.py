@@ -17,6 +17,7 @@ from .._group import backend_of
 from .._shared_storage import Buckets, _register
 
 MIN_BYTES = 1 << 20  # on an AMD EPYC (Zen 3), a smaller copy is about as fast as this module's code
+MAX_FSDP_BYTES = 32 << 20  # other tensors cannot reuse an idle buffer, so it adds to the peak
 
 
 def is_private_bucket() -> bool:
@@ -64,7 +65,7 @@ def _with_shared_memory(original: Callable[..., Tensor], _name: str) -> Callable
             not torch.compiler.is_compiling()
             and not torch._C._len_torch_dispatch_stack()  # as with fake tensors
             and device.type == "cpu"
-            and size[0] * dtype.itemsize >= MIN_BYTES
+            and MIN_BYTES <= size[0] * dtype.itemsize <= MAX_FSDP_BYTES
             and (group := _fsdp_group()) is not None
             and group.size() > 1
             and (backend := backend_of(group)) is not None
