@@ -15,7 +15,8 @@ torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
 from contract import both_names, require_native, run, select  # noqa: E402
-from ranks import RUN_LIMIT_S, start, stop  # noqa: E402
+from disturbances import init  # noqa: E402
+from ranks import RUN_LIMIT_S, die, reserved_port, start, stop  # noqa: E402
 from test_torch_memory import seen  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.distributed.fsdp import fully_shard  # noqa: E402
@@ -239,3 +240,27 @@ def test_fsdp_reuses_shared_buffers_and_keeps_gradients_private(tmp_path, name):
         stop()
 
     run(2, tmp_path, body)
+
+
+@both_names
+def test_buckets_are_shared_again_after_a_recovery(tmp_path, name):
+    def body(rank, ranks, place, port):
+        os.environ["HOCKET_OPTIMIZE"] = "1" if ranks > 1 else "0"
+        init(rank, ranks, place, port, name=select(name))
+        torch.manual_seed(0)
+        model = nn.parallel.DistributedDataParallel(nn.Linear(800, 800))
+        optimizer, x = torch.optim.Adam(model.parameters(), eps=1e-3), torch.randn(2, 800)
+        training = hocket.torch.FaultTolerant(model, optimizer)
+        for step in training.steps(10):
+            with training:
+                if (rank, step) == (1, 5):
+                    die()
+                optimizer.zero_grad()
+                model(x).square().mean().backward()
+                optimizer.step()
+        assert len(_memory._shown) == (ranks > 1)
+        return model.module.weight[400].tolist()
+
+    (expected,) = run(1, tmp_path, body, reserved_port())
+    first, _, last = run(3, tmp_path, body, reserved_port(), lost=(1,))
+    assert first == last == pytest.approx(expected, abs=1e-6)

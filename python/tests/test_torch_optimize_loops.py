@@ -63,6 +63,8 @@ class Loop:
         self.net = net = nn.Sequential(self.layers[0], nn.Tanh(), *self.layers[1:]).to(dtype)
         for layer in self.layers * has("odd_weights"):
             layer.weight.data = restrided(layer.weight.data, chance)
+            if has("zero"):  # Gloo broadcasts a tensor with gaps wrongly
+                layer.weight.data = layer.weight.data.clone()
         if has("unused"):
             net.spare = nn.Parameter(torch.ones(5, dtype=dtype))
         if is_fsdp:
