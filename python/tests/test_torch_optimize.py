@@ -85,7 +85,9 @@ def test_the_variable_needs_no_import_and_torchscript_still_compiles_adam():
     program = """import torch, torch.distributed as dist
 dist.init_process_group("hocket", store=dist.HashStore(), rank=0, world_size=1)
 import torch.distributed.optim
-torch.jit.script(torch.optim._functional.adam)"""
+assert torch.optim._functional.adam.__globals__["__name__"].startswith("torch.")
+if torch.__version__ < (2, 14):  # which cannot compile its own function
+    torch.jit.script(torch.optim._functional.adam)"""
     done = subprocess.run(
         [sys.executable, "-c", program],
         env=os.environ | {"HOCKET_OPTIMIZE": "1"},
