@@ -94,8 +94,7 @@ def test_pages_that_were_freed_while_registered_are_not_extended(place):
     assert back.max() == 1
 
 
-@in_process
-def test_threads_and_forks_keep_their_data(_):
+def allocate_in_threads(forks):
     shared, done = [], threading.Event()
 
     def churn(seed, rounds):
@@ -114,13 +113,24 @@ def test_threads_and_forks_keep_their_data(_):
         codes = []
         while len(shared) < 30:  # so no thread is inside a first-use initialization of torch's
             os.sched_yield()
-        for value in range(8):
+        for value in range(forks):
             if not (pid := os.fork()):
                 shared.clear()
                 os._exit(filled(5 * MIB, value).untyped_storage()[MIB])
             codes.append(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
         done.set()
-    assert [future.result() for future in futures] and codes == list(range(8))
+    assert [future.result() for future in futures] and codes == list(range(forks))
+
+
+@in_process
+def test_threads_keep_their_data(_):
+    allocate_in_threads(forks=0)
+
+
+@pytest.mark.unsanitized  # ASan's own malloc can deadlock in the child of such a fork
+@in_process
+def test_a_fork_while_threads_allocate(_):
+    allocate_in_threads(forks=8)
 
 
 @in_process
