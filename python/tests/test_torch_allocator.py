@@ -108,11 +108,14 @@ def allocate_in_threads(forks):
                 assert tensor.data_ptr() % 64 == 0
                 assert tensor.resize_(2 * size)[:size].aminmax() == (value, value)
 
+    # An operator's first call takes glibc's atexit lock, which a child could inherit while held.
+    done.set()
+    churn(0, 50)
+    assert filled(MIB).untyped_storage()[0] == 1
+    done.clear()
     with ThreadPoolExecutor(3) as pool:
         futures = [pool.submit(churn, seed, 300) for seed in range(3)]
         codes = []
-        while len(shared) < 30:  # so no thread is inside a first-use initialization of torch's
-            os.sched_yield()
         for value in range(forks):
             if not (pid := os.fork()):
                 shared.clear()
