@@ -16,7 +16,7 @@ from .. import _patches
 from .._group import backend_of
 from .._shared_storage import Buckets, _register
 
-MIN_BYTES = 1 << 20  # on an AMD EPYC (Zen 3), a smaller copy is about as fast as this module's code
+MIN_BYTES = 1 << 20  # an estimate of where the saved copy outweighs a call into Python
 MAX_FSDP_BYTES = 32 << 20  # other tensors cannot reuse an idle buffer, so it adds to the peak
 
 
