@@ -4,12 +4,12 @@
 from __future__ import annotations
 
 import weakref
-from typing import Any
 
 import torch
 from torch import Tensor
 
 from .._memory import Memory
+from .._weak import WeakTable
 from . import _build
 
 WORTH_BYTES = 16384  # of less, operations copy anyway
@@ -68,8 +68,8 @@ class Buckets:
 
     def __init__(self, memory: Memory) -> None:
         self._memory = memory
-        self._seen: weakref.WeakSet[Any] = weakref.WeakSet()
-        self._settled: weakref.WeakSet[Any] = weakref.WeakSet()
+        self._seen = WeakTable()
+        self._settled = WeakTable()
 
     def see(self, t: Tensor) -> None:
         """Before an all_reduce of ``t``."""

@@ -5,13 +5,13 @@ from __future__ import annotations
 
 import functools
 import os
-import weakref
 from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
 from torch import Tensor
 
+from ..._weak import WeakTable
 from .. import _patches
 from .._group import backend_of
 from .._shared_storage import Buckets, _register
@@ -34,9 +34,9 @@ def is_private_bucket() -> bool:
 
 
 @functools.cache
-def _inherited() -> weakref.WeakSet[Any]:
+def _inherited() -> WeakTable:
     """Returns storages that a forked child keeps forever. Reusing them would overwrite ours."""
-    storages: weakref.WeakSet[Any] = weakref.WeakSet()
+    storages = WeakTable()
     kept: list[Any] = []
     os.register_at_fork(after_in_child=lambda: kept.extend(storages))
     return storages

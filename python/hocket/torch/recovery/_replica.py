@@ -6,7 +6,6 @@ from __future__ import annotations
 import contextlib
 import copy
 import warnings
-import weakref
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
@@ -16,13 +15,14 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
+from ..._weak import WeakTable
 from .._divergence import trains
 from .._local_sgd import LocalSGD
 from . import _ddp_reset, _random_state
 from ._snapshot import Snapshot, assign
 
 _STATE_METHODS = ("state_dict", "get_extra_state", "_save_to_state_dict")
-_unsynchronized: weakref.WeakSet[nn.Module] = weakref.WeakSet()  # last trained under no_sync
+_unsynchronized = WeakTable()  # last trained under no_sync
 
 
 def _is_optimizer(value: Any) -> bool:
@@ -50,9 +50,10 @@ def _has_own_state_dict(value: Any) -> bool:
 
 def _note_forward(model: Any, _inputs: object) -> None:
     if torch.is_grad_enabled():
-        (_unsynchronized.discard if model.require_backward_grad_sync else _unsynchronized.add)(
-            model
-        )
+        if model.require_backward_grad_sync:
+            _unsynchronized.discard(model)
+        else:
+            _unsynchronized.add(model)
 
 
 def _is_nonzero(gradient: Tensor | None) -> bool:
@@ -75,7 +76,7 @@ class Replica:
         }
         self._with_state_dict = list(filter(_has_own_state_dict, objects))
         self._snapshot: Snapshot | None = None
-        self._unknown_optimizers: weakref.WeakSet[Optimizer] = weakref.WeakSet()
+        self._unknown_optimizers = WeakTable()
         self._is_updated = False  # an optimizer has made a step since the snapshot
         self.has_local_updates = False  # one has used gradients from no_sync, as local SGD does
 
