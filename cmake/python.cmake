@@ -17,7 +17,8 @@ install(PROGRAMS $<TARGET_FILE:hocket_xla> DESTINATION hocket/lib)
 install(FILES python/hocket_jax.pth DESTINATION .)
 # The native PyTorch backend is compiled against this header when it is first used.
 install(FILES include/hocket/hocket.h DESTINATION hocket/include/hocket)
-install(FILES include/hocket/unstable/call_site.h DESTINATION hocket/include/hocket/unstable)
+install(FILES include/hocket/unstable/call_site.h include/hocket/unstable/python.h
+        DESTINATION hocket/include/hocket/unstable)
 install(PROGRAMS $<TARGET_FILE:hocket_command> DESTINATION hocket/bin RENAME hocket)
 
 # NVTX is compiled in, so the wheel has its notice: the header's first comment, and the text of the

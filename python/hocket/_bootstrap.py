@@ -8,12 +8,11 @@ import ctypes
 import math
 import os
 import tempfile
-import threading
 import time
 from collections.abc import Callable
 from typing import Any
 
-from . import _clock, _errors, _values
+from . import _clock, _errors, _threads, _values
 from ._comm import Comm
 from ._handle import Handle
 from ._library import Config, Id, library
@@ -74,7 +73,7 @@ def meet(
     It does so in a thread, so that Ctrl-C works. ``meanwhile`` is called again and again until
     then, each time after the seconds that it returned.
     """
-    at, lib, done = ctypes.c_void_p(), library(), threading.Event()
+    at, lib = ctypes.c_void_p(), library()
     outcome: list[tuple[int, str]] = []
     raised: list[BaseException] = []
 
@@ -84,22 +83,19 @@ def meet(
             outcome.append((status, lib.last_error() if status else ""))
         except BaseException as e:  # raised again by the caller
             raised.append(e)
-        finally:
-            done.set()
 
     def discard() -> None:
-        done.wait()  # after Ctrl-C, Thread.join may return too early
+        done.wait()
         if at.value:
             lib.free.hk_comm_abort(at.value)
             lib.free.hk_comm_destroy(at.value)
 
-    thread = threading.Thread(target=body, name="hocket-meet", daemon=True)
-    thread.start()
+    done = _threads.start(body)
     try:
-        while thread.is_alive():
-            thread.join(meanwhile())
+        while not done.is_set:
+            done.wait(meanwhile())
     except BaseException:  # the bootstrap cannot be cancelled, and may still succeed
-        threading.Thread(target=discard, name="hocket-discard", daemon=True).start()
+        _threads.start(discard)
         raise
     if raised:
         raise raised[0]

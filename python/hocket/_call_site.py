@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds the line of the user's program that makes a call.
 
-torch/native/call_site.cpp applies the same rules without the GIL.
+find() does what hk_tool_python_site_add does, without a call of the library for each frame.
 """
 
 from __future__ import annotations
@@ -11,24 +11,23 @@ import sys
 from types import CodeType, FrameType
 from typing import Any
 
-_OWN, _STANDARD = (os.path.dirname(file) + "/" for file in (__file__, os.__file__))
-_SKIPPED_PARTS = ("-packages/torch/", "/typing_extensions.py", "/torchinductor_", "<eval_with_key>")
+from ._library import library
+
 _PACKAGES = "-packages/"
-_SKIPPED, _C10D, _PACKAGE, _USER = range(4)
+_SKIPPED, _C10D, _PACKAGE, _USER = range(4)  # hk_python_file
 _MAX_LINES = 4096
 
 
-def rules() -> tuple[str, list[str]]:
-    """Returns the standard library's folder, and the parts of other paths that are skipped."""
-    torch = getattr(sys.modules.get("torch"), "__path__", ())
-    return _STANDARD, [_OWN, *_SKIPPED_PARTS, "<frozen ", *(f"{p}/" for p in torch)]
+def set_folders() -> None:
+    """Tells the library which files are not the user's."""
+    files = os.__file__, __file__, getattr(sys.modules.get("torch"), "__file__", None) or ""
+    folders = (os.path.join(os.path.dirname(file), "").encode(errors="replace") for file in files)
+    library().hold.hk_tool_python_folders(*folders)
 
 
 class _Kinds(dict[str, int]):
     def __missing__(self, path: str) -> int:
-        kind = _PACKAGE if _PACKAGES in path else _SKIPPED if path.startswith(_STANDARD) else _USER
-        if any(part in path for part in rules()[1]):
-            kind = _C10D if path.endswith("/distributed_c10d.py") else _SKIPPED
+        kind = library().hold.hk_tool_python_file(path.encode(errors="replace"))
         return self.setdefault(path, kind)
 
 
@@ -37,7 +36,7 @@ _lines: dict[tuple[int, int], tuple[bytes, CodeType]] = {}  # the code keeps its
 _last: object = None
 
 
-def frame_text(frame: FrameType, path: str) -> bytes:
+def _frame_text(frame: FrameType, path: str) -> bytes:
     text = f"{path.rpartition(_PACKAGES)[2]}:{frame.f_lineno} in {frame.f_code.co_name}"
     return text.encode(errors="replace")
 
@@ -56,12 +55,12 @@ def find(frame: FrameType | None) -> tuple[str, bytes]:
             if (known := _lines.get(key := (id(code), frame.f_lasti))) is None:
                 if len(_lines) > _MAX_LINES:
                     _lines.clear()
-                known = _lines[key] = frame_text(frame, os.path.basename(code.co_filename)), code
+                known = _lines[key] = _frame_text(frame, os.path.basename(code.co_filename)), code
             return function, in_package + b", from " + known[0] if in_package else known[0]
         elif not in_package and kind == _C10D:
             function = code.co_name
         elif not in_package:
-            in_package = frame_text(frame, code.co_filename)
+            in_package = _frame_text(frame, code.co_filename)
         frame = frame.f_back
     return function, in_package
 

@@ -23,19 +23,26 @@ def prepare_abrupt_exit() -> None:
         hook()
 
 
-@functools.cache
-def install() -> None:
-    """Wraps os._exit, once. In a process without communicators the wrapper changes nothing."""
-    original, announce = os._exit, library().hold.hk_announce_exit
+class _Exit:
+    """Unlike a Python function, and like the original, it does not bind as a class attribute."""
 
-    def announce_and_exit(status: int) -> NoReturn:
+    def __init__(self, original: Callable[[int], NoReturn]) -> None:
+        functools.update_wrapper(self, original)
+        self._original, self.__module__ = original, "os"
+
+    def __call__(self, status: int) -> NoReturn:
         try:
             if status == 0:
                 prepare_abrupt_exit()
-                announce()
+                library().hold.hk_announce_exit()
         finally:
-            original(status)
+            self._original(status)
 
-    # Pickle finds a function by these names.
-    announce_and_exit.__module__, announce_and_exit.__qualname__ = "os", "_exit"
-    os._exit = announce_and_exit
+    def __reduce__(self) -> str:
+        return "_exit"
+
+
+@functools.cache
+def install() -> None:
+    """Wraps os._exit, once. In a process without communicators the wrapper changes nothing."""
+    os._exit = _Exit(os._exit)

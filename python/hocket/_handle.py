@@ -19,13 +19,12 @@ import ctypes
 import math
 import os
 import struct
-import threading
-import time
+import sys
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from . import _call_site, _clock, _compat, _errors, _exit, _monitor, _uncaught
+from . import _call_site, _clock, _compat, _errors, _exit, _threads, _uncaught
 from ._library import FROM_START, WAIT_EXPIRED, Frame, Library, library
 
 SLICE_US = 200_000
@@ -43,6 +42,7 @@ _handles: set[Handle] = set()
 # communicate.
 exit_hooks: list[Callable[[], None]] = []
 exiting = False
+_has_gil: Callable[[], bool] = getattr(sys, "_is_gil_enabled", lambda: True)
 
 
 def note_exit() -> None:
@@ -61,7 +61,9 @@ def _finish_dropped() -> None:
     for handle in list(_handles):
         if handle._pending and handle.pid == os.getpid():
             handle.destroy(EXIT_SECONDS)
-    _monitor.stop()
+    if _handles:
+        library().free.hk_tool_python_monitor_stop(True)
+    _threads.refuse_new()
 
 
 class _LastExitHandler:
@@ -131,14 +133,16 @@ class Handle:
         # Owns the unfinished requests. Only a request that has finished removes its entry.
         self._pending: dict[Frame, Request] = {}
         self._to_poll: deque[Request] = deque()  # the order in which _sweep visits them
-        self._lock = threading.Lock()
+        self._lock = _threads.Lock()
         self.backend: Any = None  # native code that issues operations, with finish() and close()
         self.leaves = False  # destroy() ends unfinished operations without aborting other ranks
         self.error_suffixes: dict[int, str] = {}  # by status
         self.identity = object()
         self.job_ranks: Sequence[int] = range(self.ranks)  # as its messages give them
         _handles.add(self)
-        _monitor.start()
+        _call_site.set_folders()
+        if not exiting:
+            self.lib.free.hk_tool_python_monitor_start(at, _has_gil())
 
     def name_group(self, name: str, job_ranks: Sequence[int]) -> None:
         if self.at and len(job_ranks) == self.ranks:
@@ -437,7 +441,7 @@ class Handle:
             _handles.discard(self)
             _aside(lambda: self.lib.free.hk_comm_destroy(at))
         if not _handles:
-            _monitor.stop()
+            self.lib.free.hk_tool_python_monitor_stop(exiting)
 
     def _finish_or_abort(self, seconds: float, deliver: bool) -> bool:
         """False: not even then, as in a child of fork, or because something else waits on it:
@@ -465,7 +469,7 @@ class Handle:
             return False
         end = _clock.now() + 5.0
         while len(self._frames) < len(self._all_frames) and _clock.now() < end:
-            time.sleep(0)
+            _threads.sleep(0)
         return len(self._frames) >= len(self._all_frames)
 
 
@@ -473,14 +477,12 @@ def _aside(call: Callable[[], object]) -> None:
     """Runs what may block for long, as long as a peer does not take what was sent, in a thread, so
     that Ctrl-C works meanwhile.
     """
-    thread = threading.Thread(target=call, name="hocket-leave", daemon=True)
     try:
-        thread.start()
+        ended = _threads.start(call)
     except RuntimeError:  # late in the end of an interpreter there are no more threads
         call()
         return
-    while thread.is_alive():
-        thread.join(0.2)
+    ended.wait()
 
 
 class Request:
@@ -517,7 +519,7 @@ class Request:
         self._post = post
         self.sends = sends
         self.is_collective = False
-        self._lock = threading.Lock()
+        self._lock = _threads.Lock()
         self._failure: BaseException | None = None
         self._status = [0]  # of the latest call
         self.done = False  # finished, and post has run

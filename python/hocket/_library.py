@@ -13,11 +13,10 @@ import os
 import platform
 import struct
 import sys
-import threading
 from ctypes import c_char_p, c_int, c_size_t, c_uint64, c_void_p
 from pathlib import Path
 
-from . import _errors
+from . import _errors, _threads
 
 WAIT_EXPIRED = _errors.WaitExpired.status
 FROM_START = 1  # hk_timeout_from
@@ -139,10 +138,12 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_call_site": (None, [_P, c_char_p, c_char_p, c_char_p]),
     "hk_tool_name_group": (None, [_P, c_char_p, _P]),
     "hk_tool_mismatch_lines": (c_char_p, [_P]),
-    "hk_tool_monitor_start": (_I, []),
-    "hk_tool_monitor_stop": (None, []),
-    "hk_tool_monitor": (_I, []),
-    "hk_tool_monitor_stack": (None, [_I, c_char_p, c_char_p, c_char_p]),
+    "hk_tool_python_folders": (None, [c_char_p, c_char_p, c_char_p]),
+    "hk_tool_python_file": (_I, [c_char_p]),
+    "hk_tool_python_monitor_start": (None, [_P, _I]),
+    "hk_tool_python_monitor_stop": (None, [_I]),
+    "hk_tool_python_gc_callback": (None, [ctypes.py_object, ctypes.py_object]),
+    "hk_tool_python_gc_trace": (None, []),
     "hk_tool_trace_phase": (None, [c_char_p]),
     "hk_tool_trace_counter": (None, [c_char_p, ctypes.c_uint64]),
     "hk_tool_flight_exiting": (None, []),
@@ -210,7 +211,7 @@ class Library:
 
 
 _loaded: Library | None = None
-_lock = threading.Lock()
+_lock = _threads.Lock()
 
 
 def find() -> Path:

@@ -13,12 +13,12 @@ import functools
 import itertools
 import mmap
 import os
-import threading
 import weakref
 from collections import deque
 from collections.abc import Callable
 from typing import Any
 
+from . import _threads
 from ._handle import Handle
 
 BeforeFree = Callable[[Any, Callable[[], None]], None]  # takes an owner and a callback
@@ -47,12 +47,14 @@ class Memory:
 
     def __init__(self, handle: Handle) -> None:
         self._handle = handle
-        self._lock = threading.Lock()
+        self._lock = _threads.Lock()
         self._mine: dict[int, int] = {}  # address -> serial of its registration
         self._owners: dict[int, weakref.ref[Any]] = {}  # by serial, of what was not made here
         self._idle: list[_Block] = []  # blocks that nobody uses, oldest first
-        # Blocks that finalizers gave back. These may run anywhere, and so take no lock.
-        self._back: deque[_Block] = deque()
+        self._used: dict[int, tuple[_Block, object]] = {}  # by id of a weak reference to its view
+        # References whose views have died. That may happen anywhere, so it takes no lock. It also
+        # runs no Python code, in which a signal handler's exception would be lost.
+        self._back: deque[object] = deque()
         self._live = self._most = 0  # bytes of blocks in use, now and at most
         _memories.add(self)
 
@@ -66,7 +68,7 @@ class Memory:
             return None
         with self._lock:
             while self._back:
-                back = self._back.popleft()
+                back, _ = self._used.pop(id(self._back.popleft()))
                 self._live -= back.size
                 if back.epoch == _fork_epoch:
                     self._idle.append(back)
@@ -94,7 +96,8 @@ class Memory:
             self._most = max(self._most, self._live)
             self._trim()
         view = memoryview(block.pages)
-        weakref.finalize(view, self._back.append, block).atexit = False
+        reference = weakref.ref(view, self._back.append)
+        self._used[id(reference)] = block, reference
         return view
 
     def register(self, owner: Any, before_free: BeforeFree | None = None) -> str | None:

@@ -6,11 +6,10 @@ from __future__ import annotations
 import ctypes
 import operator
 import os
-import threading
 from collections.abc import Callable
 from typing import NamedTuple
 
-from . import _errors
+from . import _errors, _threads
 from ._handle import Handle
 from ._library import Config, Id
 
@@ -53,7 +52,7 @@ def parse_id(what: str, data: bytes) -> Id:
 
 def _replace(old: Handle, call: Callable[[int], int]) -> Handle | None:
     """Runs ``call(address of an hk_comm *)`` in a thread, so that Ctrl-C can abort ``old``."""
-    new, done = ctypes.c_void_p(), threading.Event()
+    new = ctypes.c_void_p()
     errors: list[BaseException] = []
 
     def body() -> None:
@@ -65,15 +64,12 @@ def _replace(old: Handle, call: Callable[[int], int]) -> Handle | None:
                     raise old.errors.get(status, _errors.Error)(old.lib.last_error())
         except BaseException as e:  # raised again by the caller
             errors.append(e)
-        finally:
-            done.set()
 
-    threading.Thread(target=body, name="hocket-recover", daemon=True).start()
+    done = _threads.start(body)
     try:
-        while not done.wait(_POLL_SECONDS):
-            pass
+        done.wait()
     except BaseException:
-        while not done.is_set():
+        while not done.is_set:
             old.abort()  # repeated, because a shrink ignores those from before its start
             done.wait(_POLL_SECONDS)
         if new.value:

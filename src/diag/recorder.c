@@ -3,7 +3,6 @@
 
 #include "base/wire.h"
 #include "os/os.h"
-#include "os/sigterm.h"
 #include "os/thread.h"
 #include "plan/call.h"
 
@@ -123,7 +122,6 @@ bool hki_recorder_open(hki_recorder *r, uint64_t token)
 void hki_recorder_close(hki_recorder *r)
 {
     if (r->record) hki_close(r->fd);
-    if (r->record) hki_sigterm_forget(&r->record->context.got_sigterm);
     if (r->file)
         hki_flight_file_close(r->file);
     else if (r->record)
@@ -142,6 +140,16 @@ void hki_recorder_exception(hki_recorder *r, const char *text)
     hki_put_text((uint8_t *)h->exception, text, sizeof h->exception);
     h->exception_calls = h->now.calls;
     h->exception_ns = hki_now_ns();
+}
+
+void hki_recorder_peer_exit(hki_recorder *r, hk_flight_exit seen)
+{
+    hk_flight_header *h = &r->record->header;
+    if (h->first_exit.token && h->first_exit.token != seen.token &&
+        h->now.calls <= r->first_exit_calls + HKI_FEW_CALLS)
+        return;
+    h->first_exit = seen.end == -1 ? (hk_flight_exit){0} : seen;
+    r->first_exit_calls = h->now.calls;
 }
 
 /* Takes an unused entry, or else the one that was closed first. */

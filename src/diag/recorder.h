@@ -17,6 +17,7 @@
 
 #define HKI_STATUS_SET(to, field, value) __atomic_store_n(&(to)->field, value, __ATOMIC_RELAXED)
 #define HKI_RECORDER_TIMED_BYTES (16 << 10) /* calls from this size on are always timed */
+#define HKI_FEW_CALLS 3 /* more show that the program has continued after an error */
 
 typedef struct hki_flight_record {
     hk_flight_header header;
@@ -45,6 +46,7 @@ typedef struct hki_recorder {
 
     pthread_t user_thread; /* the last one to make a call from a line of the user */
     int user_thread_id;
+    uint64_t first_exit_calls; /* hk_flight_counters.calls at hk_flight_header.first_exit */
 } hki_recorder;
 
 /* Returns false without memory. A record that finds no room in a file is a memfd. One whose
@@ -69,6 +71,9 @@ void hki_recorder_end_bootstrap(hki_recorder *, bool succeeded, uint32_t link_mb
 /* Notes that the program is ending by its own decision. */
 void hki_recorder_exiting(hki_recorder *);
 void hki_recorder_exception(hki_recorder *, const char *text);
+/* Notes the end of a local rank, or more about it. An earlier one stays, unless the program has
+ * continued without that rank. */
+void hki_recorder_peer_exit(hki_recorder *, hk_flight_exit);
 static inline bool hki_recorder_is_exiting(const hki_recorder *r)
 {
     return __atomic_load_n(&r->record->header.exited, __ATOMIC_RELAXED);

@@ -4,9 +4,13 @@
 #include "comm/comm.h"
 #include "diag/call_sites.h"
 #include "inspect/peer_records.h"
+#include "inspect/python/stack.h"
 #include "os/os.h"
 
 #include <hocket/unstable/call_site.h>
+
+#include <sys/syscall.h>
+#include <unistd.h>
 
 #define COPY_TEXT(field, text) strncpy(field, text, sizeof(field) - 1)
 
@@ -32,7 +36,8 @@ HK_API void hk_tool_call_site(hk_comm *comm, const char *function, const char *d
     }
     if (*line && !pthread_equal(r->user_thread, pthread_self())) {
         r->user_thread = pthread_self();
-        r->user_thread_id = (int)hki_thread_id();
+        r->user_thread_id = (int)syscall(SYS_gettid);
+        hki_python_note_caller();
     }
     hki_lock_give(&comm->engine->lock);
 }

@@ -4,14 +4,12 @@
 #include "comm/comm.h"
 #include "inspect/peer_records.h"
 #include "os/os.h"
-#include "os/sigterm.h"
 #include "os/thread_activity.h"
 
 #include <hocket/unstable/call_site.h>
 
 #define LONG_WAIT_NS 500000000ULL
 #define MAX_COPY_AGE_NS 10000000000ULL
-#define FEW_CALLS 3 /* more show that the program has continued after an error */
 #define PUT_TEXT(field, text) hki_put_text((uint8_t *)(field), text, sizeof(field))
 
 /* The ranks for which this one waits, directly or through remote ones. */
@@ -77,9 +75,10 @@ static void save_copies(wait_chain chain)
 /* The program's clean-up must not replace the evidence. */
 static bool is_ending(const hk_flight_header *h)
 {
-    if (strstr(h->exception, "KeyboardInterrupt") && h->now.calls < h->exception_calls + FEW_CALLS)
+    if (strstr(h->exception, "KeyboardInterrupt") &&
+        h->now.calls < h->exception_calls + HKI_FEW_CALLS)
         return true;
-    return h->interrupted || (h->failure.status && h->now.calls < h->failure.calls + FEW_CALLS);
+    return h->interrupted || (h->failure.status && h->now.calls < h->failure.calls + HKI_FEW_CALLS);
 }
 
 HK_API int hk_tool_monitor_start(void)
@@ -88,9 +87,7 @@ HK_API int hk_tool_monitor_start(void)
     if (!e) return 0;
     hk_flight_context *c = &e->recorder.record->context;
     const bool has_file = e->recorder.file;
-    if (has_file) hki_sigterm_watch(&c->got_sigterm);
     if (has_file) c->monitored_ns = hki_now_ns();
-    c->watches_sigterm = hki_sigterm_is_watched();
     unlock_engine(e);
     return has_file;
 }
@@ -123,7 +120,6 @@ HK_API int hk_tool_monitor(void)
     const hki_recorder *r = &e->recorder;
     const hk_flight_header *h = &r->record->header;
     r->record->context.monitored_ns = hki_now_ns();
-    r->record->context.watches_sigterm = hki_sigterm_is_watched();
     if (!own_path) own_path = hki_alloc(PATH_MAX);
     const bool is_active = own_path && r->file && !is_ending(h);
     const int thread = r->user_thread_id ? r->user_thread_id : h->pid;

@@ -3,6 +3,7 @@
  * the kernel says of other processes. */
 #include "os/clock.h"
 #include "os/os.h"
+#include "os/process.h"
 
 #include <hocket/unstable/host.h>
 
@@ -64,14 +65,13 @@ int32_t hki_exit_status(int pid)
     for (int field = STATE_FIELD; at && field < EXIT_CODE_FIELD; field++)
         at = strchr(at + 1, ' ');
     if (!at) return 0;
-    const int status = (int)strtol(at, NULL, 10);
-    return WIFSIGNALED(status) ? WTERMSIG(status) : -1 - WEXITSTATUS(status);
+    return hki_from_wait_status((int)strtol(at, NULL, 10));
 }
 
 bool hki_process_ended(int pid)
 {
-    const int fd = (int)syscall(SYS_pidfd_open, pid, 0);
-    if (fd < 0) return errno == ESRCH;
+    const int fd = hki_pidfd_open(pid);
+    if (fd < 0) return fd == -ESRCH;
     const bool ended = hki_poll_fd(fd, false, 0);
     close(fd);
     return ended;

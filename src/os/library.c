@@ -25,7 +25,11 @@ bool hki_library(const char *variable, const char *const *names, const hki_funct
     void *handle = wanted ? dlopen(wanted, RTLD_NOW | RTLD_LOCAL) : NULL;
     for (; !wanted && !handle && *names; names++)
         handle = dlopen(*names, RTLD_NOW | RTLD_LOCAL);
-    if (!handle) return false;
+    return handle && hki_library_functions(handle, functions, n);
+}
+
+bool hki_library_functions(void *handle, const hki_function *functions, size_t n)
+{
     for (size_t i = 0; i < n; i++) {
         void *found = find_symbol(handle, functions[i].name);
         memcpy(functions[i].at, &found, sizeof found);

@@ -15,5 +15,7 @@ typedef struct hki_function {
 /* Loads the library that the variable names, or else the first available of the NULL-terminated
  * `names`. It stays loaded. Returns false if it is off or missing, or lacks a function. */
 bool hki_library(const char *variable, const char *const *names, const hki_function *, size_t n);
+/* Sets the functions from a handle of dlsym. Returns false if it lacks one. */
+bool hki_library_functions(void *handle, const hki_function *, size_t n);
 
 #endif

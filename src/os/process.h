@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Memory of other processes. Any thread may call this. */
+ * Memory and exit status of other processes. Any thread may call this. */
 #ifndef HKI_PROCESS_H
 #define HKI_PROCESS_H
 
@@ -10,5 +10,12 @@
  * is no such process; -EFAULT: it has no ordinary memory there. */
 int hki_process_read(int pid, uint64_t at, void *to, size_t bytes, uint64_t mark_at,
                      uint64_t *mark);
+
+/* Returns a descriptor that is readable once the process has ended, or -errno. Needs Linux 5.3. */
+int hki_pidfd_open(int pid);
+/* Like hki_exit_status. From Linux 6.15 on, it also knows a process that has been reaped. */
+int32_t hki_pidfd_exit_status(int pidfd, int pid);
+/* Converts a status of waitpid to one of hki_exit_status. */
+int32_t hki_from_wait_status(int status);
 
 #endif

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import atexit
 import ctypes
 import os
 import signal
@@ -21,6 +22,7 @@ import torch.distributed as dist
 import why_script as script
 from why_script import Line
 
+from hocket import _uncaught
 from hocket.torch import _build, replace
 
 DTYPES = [torch.float32, torch.int32, torch.float64, torch.int64]
@@ -161,6 +163,7 @@ def main(lines: list[Line], position: Path, store: str, backend: str) -> NoRetur
         code = 1
     except BaseException as error:
         sys.excepthook(type(error), error, error.__traceback__)
+        atexit.register(_uncaught.report, error)
         code = 1
     ctypes.pythonapi.Py_Exit(code)
     raise AssertionError("Py_Exit returned")

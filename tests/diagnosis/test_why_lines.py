@@ -3,8 +3,10 @@
 
 import functools
 import json
+import os
 import signal
 import socket
+import struct
 import sys
 from pathlib import Path
 
@@ -103,32 +105,54 @@ def test_one_host_answers_after_the_end(ending, hosts):
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(
-    ("fault", "cause"),
+    ("fault", "place"),
     [
-        ("threading.Thread(target=time.sleep, args=[99]).start(); sys.exit(3)", "died"),
-        ("signal.signal(signal.SIGTERM, lambda *_: sys.exit(3)); time.sleep(99)", "late"),
+        ("threading.Thread(target=time.sleep, args=[99]).start(); sys.exit(3)", "threads to exit"),
+        ("signal.signal(signal.SIGTERM, lambda *_: sys.exit(3)); time.sleep(99)", FAULT),
     ],
 )
-def test_an_exit_before_or_after_the_timeout(fault, cause):
+def test_an_exit_before_or_after_the_timeout(fault, place):
     with Job({"HOCKET_TIMEOUT": "2s"}) as job:
         start(job, fault)[0].wait()
         job.kill(grace_s=30)
         (answer,) = json.loads(ask(job, "why", "--json"))["jobs"]
-        assert (answer["cause"], answer["culprits"]) == (cause, [1]), answer
-        assert ("exit code 3 (job.py:4)" in answer["summary"]) == (cause == "died")
+        assert (answer["cause"], answer["culprits"]) == ("late", [1]), answer
+        assert place in answer["advice"], answer
 
 
-def test_a_crash_that_no_rank_has_noticed():
+def first_exits(job):
+    """Returns hk_flight_header.first_exit of each record."""
+    files = job.folder.glob("host0/*flight")
+    return [struct.unpack_from("QiI", file.read_bytes(), 4096 - 16) for file in files]
+
+
+@pytest.mark.parametrize(
+    ("first", "is_outlived", "verdict"),
+    [
+        ("SIGKILL", True, "Rank 1 {} died"),
+        ("SIGSEGV", False, "Rank 1 {} died"),
+        ("SIGKILL", False, "whole job: rank 1 {} ended first on its host, by signal 9."),
+        ("SIGTERM", True, "The job was terminated"),
+    ],
+)
+def test_an_end_that_no_call_has_noticed(first, is_outlived, verdict):
     with Job() as job:
         (script := job.folder / "job.py").write_text(
             "import hocket, time; c = hocket.init(); c.barrier(); print(flush=True); time.sleep(99)"
         )
         job.variables["HOCKET_FLIGHT_RECORDER"] = job.folder / "host0"
-        ranks = job.start_ranks([*PYTHON, script], [local] * 3)
+        ranks = job.start_ranks(["prlimit", "--core=0", *PYTHON, script], [local] * 3)
         wait_until(lambda: all(rank.output for rank in ranks))
-        ranks[1].signal(signal.SIGKILL)
-        job.kill(grace_s=30)
-        assert f"Rank 1 (host {socket.gethostname()}, pid {ranks[1].pid}) died" in ask(job, "why")
+        if not is_outlived:  # to the records, this is as if it had ended at once
+            ranks[2].signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, ranks[2].pid, os.WSTOPPED)
+        ranks[1].signal(signal.Signals[first])
+        wait_until(lambda: sum(outlived for *_, outlived in first_exits(job)) == 1 + is_outlived)
+        job.kill()
+        (answer,) = json.loads(ask(job, "why", "--json"))["jobs"]
+        who = f"(host {socket.gethostname()}, pid {ranks[1].pid})"
+        assert verdict.format(who) in answer["summary"]
+        assert answer["culprits"] == [1] * ("died" in verdict)
 
 
 @pytest.mark.full

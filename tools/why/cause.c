@@ -73,7 +73,7 @@ static void explain(cause *c)
     if (!c->job->header->now.calls && !c->job->running && cause_from_bootstrap(c)) return;
     if (was_interrupted(c)) {
         if (!cause_from_waits(c, CAUSE_HANG_NS, false)) c->finding = FOUND_INTERRUPTED;
-    } else if (cause_from_sigterm(c)) {
+    } else if (cause_from_exit_order(c)) {
         return;
     } else if (c->failure) {
         cause_from_failure(c);

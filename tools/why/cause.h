@@ -29,6 +29,7 @@ typedef enum cause_finding {
     FOUND_STARTING,
     FOUND_INTERRUPTED,
     FOUND_TERMINATED,
+    FOUND_FIRST_EXIT,
     FOUND_DEATH,
     FOUND_SIGNAL,
     FOUND_EXIT_CODE,
@@ -64,6 +65,7 @@ typedef struct cause {
     hk_flight_call calls[CAUSE_HOPS];
     const hk_flight_call *expected; /* by the earlier calls of ranks[0]; may be NULL */
     const hk_flight_site *instead;  /* of the call in its place; may be NULL */
+    const flight_rank *first;       /* to end, but not blamed; may be NULL */
     uint64_t ns;
     int number;
     const char *text;
@@ -85,10 +87,18 @@ const char *cause_name(cause_kind); /* "wait_cycle" */
 /* ---- cause_failure.c */
 const hk_flight_failure *cause_first_failure(const flight_job *);
 void cause_from_failure(cause *);
+
+/* ---- cause_exits.c */
+/* Explains a rank whose own record says that it ended with a signal or an error. */
+bool cause_from_end(cause *, const flight_rank *);
 /* Explains a rank whose record has its signal or exit code, if there is one. */
 bool cause_from_first_end(cause *, bool only_killed);
-/* Explains ranks that died without the SIGTERM that has ended the others, if there are any. */
-bool cause_from_sigterm(cause *);
+/* Explains a death that came before the others, if no call has failed of it. */
+bool cause_from_exit_order(cause *);
+/* Explains a job whose ranks were all killed. It blames nobody. */
+void cause_from_termination(cause *);
+/* Returns whether SIGTERM is known to have ended the rank, which may be NULL. */
+bool cause_got_sigterm(const flight_job *, const flight_rank *);
 
 /* ---- cause_states.c */
 /* Adds the ranks that a start-up waits for, and that have no record. */

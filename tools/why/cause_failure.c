@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Explains the failures that ranks have recorded, and the ends of their processes. */
+ * Explains the failures that ranks have recorded. */
 #include "why/cause.h"
 
 #include <string.h>
@@ -111,54 +111,6 @@ static void explain_mismatch(cause *c)
     }
 }
 
-/* Explains a rank whose own record says that it ended with a signal or an error. */
-static bool explain_end(cause *c, const flight_rank *r)
-{
-    const int32_t end = r && r->record ? r->record->header.end : 0;
-    if (end == 0 || end == -1) return false;
-    c->number = end > 0 ? end : -1 - end;
-    c->text = flight_rank_exception(r) ? r->record->header.exception : "";
-    cause_blame(c, end > 0 ? FOUND_SIGNAL : *c->text ? FOUND_EXCEPTION : FOUND_EXIT_CODE, r);
-    return true;
-}
-
-/* `hocket run` marks only the ranks that died first. Several ranks may exit with an error. */
-bool cause_from_first_end(cause *c, bool only_killed)
-{
-    const flight_rank *first = NULL;
-    for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
-        if (!r->record || r->record->header.end == 0 || flight_rank_failure(r)) continue;
-        if (only_killed && r->record->header.exited) continue;
-        if (!first || r->record->header.now.at_ns < first->record->header.now.at_ns) first = r;
-    }
-    return explain_end(c, first);
-}
-
-static bool got_sigterm(const flight_rank *r)
-{
-    return r && r->record && r->record->context.got_sigterm;
-}
-
-static bool died_without_sigterm(const flight_rank *r)
-{
-    return r->state == HK_FLIGHT_DEAD && r->record && r->record->context.watches_sigterm &&
-           !got_sigterm(r) && !r->record->header.copied_unix_ns && !flight_rank_failure(r);
-}
-
-bool cause_from_sigterm(cause *c)
-{
-    const flight_job *job = c->job;
-    const hk_flight_failure *f = c->failure;
-    if (f && (f->status != HK_PEER_LOST || !got_sigterm(flight_job_find(job, f->culprit.token))))
-        return false;
-    bool any = false;
-    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
-        any |= got_sigterm(r);
-    for (const flight_rank *r = job->ranks; any && r < job->ranks + job->n; r++)
-        if (died_without_sigterm(r) && !explain_end(c, r)) cause_blame(c, FOUND_DEATH, r);
-    return c->finding;
-}
-
 static void explain_early_end(cause *c)
 {
     const hk_flight_failure *f = c->failure;
@@ -195,7 +147,7 @@ static void explain_loss(cause *c)
     if (c->text) return cause_blame(c, FOUND_EXCEPTION, culprit);
     /* Its exit code may only follow from the error that it got. */
     const hk_flight_failure *own = culprit ? flight_rank_failure(culprit) : NULL;
-    if (ended && (!own || own->exiting) && explain_end(c, culprit)) return;
+    if (ended && (!own || own->exiting) && cause_from_end(c, culprit)) return;
     c->text = f->reason;
     c->number = f->status;
     cause_blame(c, FOUND_ERROR, culprit);
@@ -220,13 +172,14 @@ static bool may_end_a_hang(const cause *c)
     /* A program may swallow Ctrl-C, as mp.spawn does. Then a rank exits from within its wait. */
     const flight_rank *reporter = flight_job_find(c->job, f->reporter.token);
     const hk_flight_failure *its = reporter ? flight_rank_failure(reporter) : NULL;
-    if (got_sigterm(culprit) || (its && its->exiting && reporter->record->context.nsites &&
-                                 f->culprit.state == HK_FLIGHT_EXITED))
+    if (cause_got_sigterm(c->job, culprit) ||
+        (its && its->exiting && reporter->record->context.nsites &&
+         f->culprit.state == HK_FLIGHT_EXITED))
         return true;
     const bool is_copy = culprit && culprit->record && culprit->record->header.copied_unix_ns;
-    bool all_killed = is_copy
-                          ? !strstr(f->reason, "ended with")
-                          : culprit && flight_rank_wait(culprit) && !culprit->record->header.end;
+    bool all_killed = is_copy ? !strstr(f->reason, "ended with")
+                              : culprit && culprit->record && flight_rank_wait(culprit) &&
+                                    !culprit->record->header.end;
     for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
         all_killed &= !r->record || r->record->state == HK_FLIGHT_DEAD;
     return all_killed;

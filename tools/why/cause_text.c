@@ -35,6 +35,12 @@ static const struct {
         {CAUSE_NONE, "The job was terminated, and no rank had noticed a failure or waited long.",
          "The launcher's output tells whether a rank ended first. Look for a limit in the "
          "scheduler's log, and for the OOM killer in `dmesg`."},
+    [FOUND_FIRST_EXIT] =
+        {CAUSE_NONE,
+         "The records cannot tell a crash from a termination of the whole job: rank $first ended "
+         "first on its host$status.",
+         "The launcher's output tells which it was. Look for a limit in the scheduler's log, and "
+         "for the OOM killer in `dmesg`."},
     [FOUND_DEATH] = {CAUSE_DIED, "$who died$last$reason$waiters.", if_killed},
     [FOUND_SIGNAL] = {CAUSE_DIED, "$who died$last: it was killed by signal $number.", if_killed},
     [FOUND_EXIT_CODE] = {CAUSE_DIED, "$who died$last: it exited with code $number.", NULL},
@@ -200,6 +206,10 @@ static void say_fact(const cause *c, char *text, const char *name)
     if (IS("call")) say_call(c, text, "", &c->calls[name[4] - '0']);
     if (IS("time")) say(text, "%s", cause_duration((double)c->ns / 1e9, (char[24]){0}));
     if (IS("number")) say(text, "%d", c->number);
+    if (IS("first"))
+        say(text, "%u (host %s, pid %d)", c->first->rank, c->first->host, c->first->pid);
+    if (IS("status") && c->number > 0) say(text, ", by signal %d", c->number);
+    if (IS("status") && c->number < 0) say(text, ", with exit code %d", -1 - c->number);
     if (IS("text")) say(text, "%s", c->text);
     if (IS("reason") && *c->text) say(text, ": it %s", c->text);
     if (IS("last") && last) say_call(c, text, last->status ? " in " : " after ", last);

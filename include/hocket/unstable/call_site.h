@@ -23,7 +23,6 @@ HK_API void hk_tool_name_group(hk_comm *comm, const char *name, const int *ranks
 HK_API const char *hk_tool_mismatch_lines(hk_comm *comm);
 
 /* Start and end the time in which one thread calls hk_tool_monitor four times per second. The start
- * also makes SIGTERM leave a mark in the flight record, unless the program handles that signal. It
  * returns 0 if there is no record. */
 HK_API int hk_tool_monitor_start(void);
 HK_API void hk_tool_monitor_stop(void);

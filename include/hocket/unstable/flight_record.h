@@ -119,6 +119,15 @@ typedef struct hk_flight_tag_name {
     char name[92]; /* empty: none */
 } hk_flight_tag_name;
 
+#define HK_FLIGHT_OUTLIVED_US 20000
+
+/* The first local rank that a Python rank has seen end, other than with exit code 0. */
+typedef struct hk_flight_exit {
+    uint64_t token;    /* 0: none */
+    int32_t end;       /* as hk_flight_header.end */
+    uint32_t outlived; /* the writer was still running HK_FLIGHT_OUTLIVED_US later */
+} hk_flight_exit;
+
 typedef struct hk_flight_header {
     char magic[8];
     uint32_t version;
@@ -163,8 +172,8 @@ typedef struct hk_flight_header {
     uint64_t copied_unix_ns; /* not 0: a rank on another host has saved this copy, by its clock */
     /* CPU time of the process; 0: not known. Whoever reads or sends the record sets the first. */
     uint64_t cpu_ns, checkpoint_cpu_ns[2];
-    uint64_t exception_ns; /* when `exception` was recorded; 0: not known */
-    uint8_t padding[16];
+    uint64_t exception_ns;     /* when `exception` was recorded; 0: not known */
+    hk_flight_exit first_exit; /* releases before 0.6 leave it 0 */
 } hk_flight_header;
 
 /* From hk_tool_call_site. It holds for a communicator's calls until its next site. */
@@ -179,7 +188,7 @@ typedef struct hk_flight_context {
     uint64_t nsites;       /* site number n, from 0, is at n % HK_FLIGHT_SITES */
     uint64_t monitored_ns; /* the last turn of the monitor thread; 0: none is running */
     uint64_t stack_calls;  /* hk_flight_counters.calls when `stack` was taken */
-    uint32_t watches_sigterm, got_sigterm;
+    uint32_t watches_sigterm, got_sigterm; /* only release 0.5 sets them, with a signal handler */
     char activity[40], line[152], stack[3872];
     hk_flight_site sites[HK_FLIGHT_SITES];
 } hk_flight_context;

@@ -3,10 +3,9 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
 
-from .. import _clock
+from .. import _clock, _threads
 from .._handle import SLICE_US, Handle, Request
 from .._library import Frame
 
@@ -24,11 +23,10 @@ class BackgroundRequest(Request):
     ) -> None:
         super().__init__(handle, Frame(), None)
         self.is_collective = True
-        self._ended = threading.Event()
+        self._ended = _threads.Event()
         handle._pending[self._frame] = self
-        thread = threading.Thread(None, self._run, THREAD_NAME, (steps, on_end), daemon=True)
         try:
-            thread.start()
+            _threads.start(lambda: self._run(steps, on_end), THREAD_NAME)
         except RuntimeError:  # no thread can start while the interpreter ends
             self._run(steps, on_end)
 

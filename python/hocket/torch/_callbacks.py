@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
+from .. import _threads
 from .._errors import Mismatch
 from .._handle import Handle
 from . import _build, _patches
@@ -49,7 +50,7 @@ class IssueOrder:
 
     def __init__(self, handle: Handle) -> None:
         self._handle = handle
-        self.lock = threading.RLock()  # held from next_tag() until the collective is issued
+        self.lock = _threads.RLock()  # held from next_tag() until the collective is issued
         self._keys: deque[int] = deque(maxlen=_HISTORY)
 
     def next_tag(self) -> int:

@@ -1,24 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells the flight record what the library cannot see: start-up, and exceptions in flight."""
+"""Tells the flight record about PyTorch's start-up, which the library cannot see."""
 
 from __future__ import annotations
 
 import contextlib
-import functools
 import os
-import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
-from .. import _uncaught
+from .. import _threads, _uncaught
 from .._library import library
-from . import _patches
 
 _INIT = "init_process_group"
 _UPDATE_SECONDS = 0.2
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
-_updaters: list[tuple[threading.Thread, threading.Event]] = []
+_updaters: list[tuple[_threads.Event, _threads.Event]] = []  # the ends of thread and stage
+os.register_at_fork(after_in_child=_updaters.clear)
 
 
 def _local_ranks(host: str | None, rank: int, size: int) -> tuple[int, int]:
@@ -34,28 +32,26 @@ def _local_ranks(host: str | None, rank: int, size: int) -> tuple[int, int]:
 
 def begin(stage: str, job: str = "", host: str | None = None, rank: int = 0, size: int = 0) -> None:
     """Starts a stage, unless one is in progress. A thread keeps the record's time current."""
-    if any(thread.is_alive() for thread, _ in _updaters):
+    if _updaters:
         return
     key = os.fsencode(f"{job} {os.environ.get('HOCKET_JOB')}") if job else None
     arguments = stage.encode(), key, rank, size, *_local_ranks(host, rank, size)
-    announce, ended = library().free.hk_announce_startup, threading.Event()
+    announce, ended = library().free.hk_announce_startup, _threads.Event()
 
     def update() -> None:
         while not ended.wait(_UPDATE_SECONDS):
             announce(*arguments)
 
-    thread = threading.Thread(target=update, name="hocket-startup", daemon=True)
     with contextlib.suppress(RuntimeError):  # the process may start no thread
-        thread.start()
-        _updaters.append((thread, ended))
+        _updaters.append((_threads.start(update), ended))
         announce(*arguments)
 
 
 def end() -> None:
     while _updaters:
-        thread, ended = _updaters.pop()
+        thread_ended, ended = _updaters.pop()
         ended.set()
-        thread.join()
+        thread_ended.wait()
         library().free.hk_announce_startup(None, None, 0, 0, 0, 0)
 
 
@@ -90,18 +86,3 @@ def ending(on_success: bool = True) -> Iterator[None]:
         raise
     if on_success:
         end()
-
-
-def _noting_exceptions(original: Callable[..., Any]) -> Callable[..., Any]:
-    @functools.wraps(original)
-    def barrier(*arguments: Any, **keywords: Any) -> Any:
-        _uncaught.note_current()
-        return original(*arguments, **keywords)
-
-    return barrier
-
-
-@functools.cache
-def watch_barriers() -> None:
-    wrap = functools.cache(_noting_exceptions)  # both names keep referring to one function
-    _patches.apply("barrier", lambda original, _: wrap(original))

@@ -15,7 +15,7 @@ import torch.distributed as dist
 from .. import _uncaught
 from .._handle import Handle
 from .._memory import Memory
-from . import _callbacks, _diagnosis, _monitored, _shared_storage
+from . import _callbacks, _monitored, _shared_storage
 from ._behavior import Behavior, recovery_loops
 from ._errors import Invalid, PeerLeft, PeerLost
 from ._lifetime import Lifetime, sweep_after
@@ -55,7 +55,6 @@ class Group:
         self._members = list(o.global_ranks_in_group)  # empty if they are 0 to size - 1
         self._attach(joined)
         _callbacks.install()
-        _diagnosis.watch_barriers()
 
     def _attach(self, joined: Joined) -> None:
         """Sets all state that belongs to one communicator."""

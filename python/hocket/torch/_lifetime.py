@@ -10,13 +10,11 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-import threading
-import time
 import weakref
 from collections.abc import Iterator
 from typing import Any
 
-from .. import _exit
+from .. import _exit, _threads
 from .._handle import EXIT_SECONDS, Handle, exit_hooks
 from .._memory import Memory
 
@@ -98,7 +96,7 @@ class Lifetime:
 _open: set[Lifetime] = set()
 # Native backends. C++ calls their methods, so they must live as long as it refers to them.
 _retained: set[Any] = set()
-_sweep_lock = threading.Lock()
+_sweep_lock = _threads.Lock()
 _sweeper_pid = 0  # of the process in which that thread runs
 
 
@@ -136,7 +134,7 @@ def _start_sweeping() -> None:
         return
     _sweeper_pid = os.getpid()
     try:
-        threading.Thread(target=_keep_sweeping, name="hocket-release", daemon=True).start()
+        _threads.start_loop(_keep_sweeping, _threads.ticks(_SWEEP_SECONDS))
     except RuntimeError:  # the interpreter is ending, and will close them
         _sweeper_pid = 0
 
@@ -145,29 +143,32 @@ def _any_released() -> bool:
     return any(lifetime.is_released for lifetime in _open.copy())
 
 
-def _keep_sweeping() -> None:
+def _keep_sweeping(_tick: None) -> bool:
     global _sweeper_pid
-    while _any_released():
-        time.sleep(_SWEEP_SECONDS)
-        sweep()
+    sweep()
+    if _any_released():
+        return True
     _sweeper_pid = 0
     if _any_released():
         _start_sweeping()
+    return False
 
 
 @contextlib.contextmanager
 def starting_anew() -> Iterator[None]:
     """Surrounds a bootstrap. If that takes long, ranks may still wait in an abandoned group."""
-    timer = threading.Timer(ABANDONED_SECONDS, _close_abandoned)
+    ended = _threads.Event()
     if any(lifetime.is_abandoned for lifetime in _open.copy()):
-        timer.start()
+        _threads.start(lambda: _close_abandoned(ended))
     try:
         yield
     finally:
-        timer.cancel()
+        ended.set()
 
 
-def _close_abandoned() -> None:
+def _close_abandoned(bootstrap_ended: _threads.Event) -> None:
+    if bootstrap_ended.wait(ABANDONED_SECONDS):
+        return
     for lifetime in _open.copy():
         if lifetime.is_abandoned:
             lifetime.close()
@@ -190,7 +191,7 @@ def _close_at_exit() -> None:
 
 def _after_fork() -> None:
     global _sweep_lock
-    _sweep_lock = threading.Lock()
+    _sweep_lock = _threads.Lock()
 
 
 os.register_at_fork(after_in_child=_after_fork)

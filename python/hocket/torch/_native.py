@@ -14,7 +14,7 @@ import torch
 from torch import Tensor
 from torch._C._distributed_c10d import AllgatherOptions, Backend
 
-from .. import _call_site, _compat, _errors
+from .. import _compat, _errors, _threads, _uncaught
 from .. import _handle as _handles
 from . import (
     _build,
@@ -35,13 +35,12 @@ from .fallback._collectives import _block
 from .optimization._zero_copy import PrivateBuckets, is_private_bucket
 
 extension: Any = _build.load_cached()
-extension.set_call_site_rules(*_call_site.rules())
 
 
 def exception(status: int, message: bytes) -> _errors.Error:
     """Returns the Python exception for a C++ one."""
-    thread = threading.current_thread()
-    if _handles.exiting and thread.daemon and thread.name != THREAD_NAME:  # exit waits for those
+    is_awaited = _threads.current_name() == THREAD_NAME  # by the exit
+    if _handles.exiting and not is_awaited and threading.current_thread().daemon:
         # If it retried, Python would end it inside C++, which aborts the process.
         threading.Event().wait()
     return _compat.exception(BY_STATUS, status, message.decode(errors="replace"))
@@ -60,6 +59,7 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
     """The backend for CPU and CUDA tensors inside one of torch's own process groups."""
 
     is_native = True
+    _note_exception = staticmethod(_uncaught.note_current)
 
     def __init__(self, o: Any, joined: Joined, behavior: Behavior) -> None:
         handle = joined[0]

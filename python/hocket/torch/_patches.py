@@ -62,10 +62,6 @@ PATCHES = {
         ("torch._C:Future.then", "torch._C:Future.add_done_callback"),
         "A backend cannot see when a callback is attached, or that it is called from one.",
     ),
-    "barrier": Patch(
-        (f"{_C10D}:barrier", "torch.distributed:barrier"),
-        "The native backend cannot see the exception that has led to a barrier in `finally`.",
-    ),
     # With the first native backend.
     "group_name": Patch(
         _of_groups("name", "_get_backend_name"),

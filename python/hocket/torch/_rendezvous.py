@@ -23,7 +23,7 @@ from typing import Any
 
 import torch.distributed as dist
 
-from .. import _identity
+from .. import _threads, _identity
 from .._errors import BootFailed
 from ._errors import BY_STATUS
 
@@ -65,7 +65,7 @@ def share(store: Any, rank: int, limit: timedelta, made: bytes) -> bytes:
                 f"rank {rank}: rank 0 has not created the group in {limit.total_seconds():g} s: "
                 "check that it runs, or raise the timeout"
             )
-        time.sleep(0.05)
+        _threads.sleep(0.05)
     _used.add((made, rank))
     return made
 
@@ -100,7 +100,7 @@ def _appears(store: Any, key: str, seconds: float) -> bool:
         while not store.check([key]):
             if time.monotonic() >= deadline:
                 return False
-            time.sleep(0.05)
+            _threads.sleep(0.05)
     except RuntimeError:  # the other job has ended, and its store with it
         return False
     return True
@@ -149,4 +149,4 @@ class Answers:
         while time.monotonic() < deadline and (
             len(self._given) < self._peers or any(self._store.check([k]) for k in self._given)
         ):
-            time.sleep(self())
+            _threads.sleep(self())

@@ -12,7 +12,9 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import importlib.util
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -94,7 +96,8 @@ def install() -> None:
     register(_STAND_IN, _create)
     _patches.apply("backend_config", lambda *_: _Config)
     _standalone.replace_gloo_constructor(lambda: _wanted({"cpu": "gloo"}), _is_cpu_only)
-    _add_ray_callback()
+    if "ray" in sys.modules or importlib.util.find_spec("ray"):
+        _add_ray_callback()
 
 
 def _add_ray_callback() -> None:

@@ -8,13 +8,13 @@ back after: the ``post`` of an operation.
 from __future__ import annotations
 
 import ctypes
-import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
 from torch import Tensor
 
+from .. import _threads
 from .._library import library
 from .._tables import BOOLEAN_OPS, CODES, SIZES, Op
 from ._errors import BY_STATUS, Invalid, Unsupported
@@ -114,7 +114,7 @@ def reduction(reduce_op: Any, t: Tensor, what: str) -> tuple[int, int, int]:
 
 
 _premuls: dict[float, int] = {}
-_premuls_lock = threading.Lock()
+_premuls_lock = _threads.Lock()
 _PREMULS = 1024  # kept for good: a training loop uses one or two factors
 
 

@@ -23,6 +23,7 @@ import torch
 from torch import Tensor
 from torch._C import _distributed_c10d as _c10d
 
+from ... import _threads, _uncaught
 from ..._handle import Handle, Request
 from ..._library import Options
 from ..._tables import CODES
@@ -127,7 +128,7 @@ class Collectives:
         self._local = threading.local()
         self._collecting = 0  # threads between start_coalescing and end_coalescing
         self._in_flight: deque[Request] = deque()  # asynchronous collectives, for barrier
-        self._in_flight_lock = threading.Lock()
+        self._in_flight_lock = _threads.Lock()
         hold = handle.lib.hold
         self._point_to_point = (hold.hk_send, hold.hk_recv, hold.hk_recv_max)
         self._all_reduce = hold.hk_all_reduce
@@ -710,6 +711,7 @@ class Collectives:
     @guarded("barrier")
     def barrier(self, opts: Any = None, timeout: timedelta | None = None) -> HocketWork:
         """Finished when every rank has entered, and this rank's earlier collectives are."""
+        _uncaught.note_current()
         with self._in_flight_lock:
             earlier = [request for request in self._in_flight if not request.done]
 

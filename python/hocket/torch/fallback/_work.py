@@ -14,11 +14,11 @@ import functools
 import os
 import sys
 import threading
+from _queue import SimpleQueue  # gevent replaces that of `queue`
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
-from queue import SimpleQueue
 from typing import Any
 
 import torch
@@ -26,6 +26,7 @@ from torch._C import _distributed_c10d as _c10d
 from torch._C._distributed_c10d import Work as _Base
 from torch.futures import Future
 
+from ... import _threads
 from ..._handle import Request
 from .. import _patches
 from .._behavior import HOCKET, Behavior
@@ -69,7 +70,7 @@ class HocketWork(_Base):
     _source: Any = None
     _group: object = None
     _behavior = HOCKET
-    _callbacks_done: threading.Event | None = None
+    _callbacks_done: _threads.Event | None = None
     _chunks = 0  # the result has each output in this many pieces
     _row_length = 0  # the future's value is a list of lists of this length
 
@@ -83,7 +84,7 @@ class HocketWork(_Base):
             seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else float(timeout)
         self._request.wait(seconds)
         # A callback never waits for callbacks, since they may include itself.
-        if self._callbacks_done and threading.current_thread().name != _THREAD_NAME:
+        if self._callbacks_done and _threads.current_name() != _THREAD_NAME:
             self._callbacks_done.wait(seconds)
         return True
 
@@ -133,7 +134,7 @@ class HocketWork(_Base):
                     base.set_result(None)
                 else:
                     if self._behavior.waits_for_callbacks:
-                        done = self._callbacks_done = threading.Event()
+                        done = self._callbacks_done = _threads.Event()
                         base.add_done_callback(lambda _: done.set())
                     _completers.add(request, base)
             self._future = future
@@ -267,8 +268,8 @@ class _Completers:
 
     def __init__(self) -> None:
         self._queue: SimpleQueue[tuple[Request, Future[Any]] | None] = SimpleQueue()
-        self._lock = threading.Lock()
-        self._threads: list[threading.Thread] = []
+        self._lock = _threads.Lock()
+        self._threads: list[_threads.Event] = []  # their ends
         self._open = 0  # futures that wait for completion
 
     def add(self, request: Request, base: Future[Any]) -> None:
@@ -276,27 +277,23 @@ class _Completers:
         with self._lock:
             self._open += 1
             if self._open > len(self._threads) and len(self._threads) < self.LIMIT:
-                thread = threading.Thread(target=self._body, name=_THREAD_NAME, daemon=True)
-                self._threads.append(thread)
-                thread.start()
+                items = iter(self._queue.get, object())
+                self._threads.append(_threads.start_loop(self._complete, items, _THREAD_NAME))
         self._queue.put((request, base))
 
-    def _body(self) -> None:
-        while True:
-            item = self._queue.get()
-            if item is None:
-                return
-            request, base = item
-            del item
-            request.rest()
-            try:
-                base.set_result(None)
-            except RuntimeError:
-                pass  # a continuation raised: that is in its own future
-            finally:
-                with self._lock:
-                    self._open -= 1
-            del request, base
+    def _complete(self, item: tuple[Request, Future[Any]] | None) -> bool:
+        if item is None:
+            return False
+        request, base = item
+        request.rest()
+        try:
+            base.set_result(None)
+        except RuntimeError:
+            pass  # a continuation raised: that is in its own future
+        finally:
+            with self._lock:
+                self._open -= 1
+        return True
 
     def stop(self, seconds: float) -> None:
         """Ends the threads, those that are idle at once; the groups are to be shut down before."""
@@ -305,7 +302,7 @@ class _Completers:
         for _ in threads:
             self._queue.put(None)
         for thread in threads:
-            thread.join(seconds)
+            thread.wait(seconds)
 
 
 _completers = _Completers()
@@ -334,9 +331,7 @@ def event(title: str, inputs: list[torch.Tensor]) -> Iterator[None]:
     try:
         yield
     finally:
-        ender = threading.Thread(target=base.set_result, args=(None,), name="hocket-profiled")
-        ender.start()
-        ender.join()
+        _threads.start(lambda: base.set_result(None)).wait()
 
 
 def _after_fork() -> None:

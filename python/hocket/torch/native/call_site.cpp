@@ -6,45 +6,24 @@
 #include "python_frames.hpp"
 #include "types.hpp"
 
+#include <hocket/unstable/python.h>
+
 #include <charconv>
 
 namespace hocket {
 namespace {
 
-struct Rules {
-    std::string standard_library;
-    std::vector<std::string> skipped;
-};
-Rules &site_rules = *new Rules; // other threads may still make calls at exit
-
-struct Site {
+struct Site : hk_python_site {
     uint64_t key;
-    std::array<char, 32> function;
-    std::array<char, 160> line;
 };
 
 void find_site(Site &site)
 {
-    constexpr std::string_view packages = "-packages/";
-    std::string function, line;
     visit_python_frames([&](const PythonFrame &frame) {
         if (frame.line() < 0) return true; // the interpreter has added it
-        const std::string path = frame.path();
-        const auto has = [&](std::string_view part) { return path.find(part) != path.npos; };
-        if (std::any_of(site_rules.skipped.begin(), site_rules.skipped.end(), has)) {
-            if (line.empty() && has("/distributed_c10d.py")) function = frame.function();
-            return true;
-        }
-        if (has(packages) ? !line.empty() : !path.rfind(site_rules.standard_library, 0))
-            return true;
-        const size_t from = has(packages) ? path.rfind(packages) + packages.size()
-                                          : path.rfind('/') + 1;
-        line += c10::str(line.empty() ? "" : ", from ", path.substr(from), ":", frame.line(),
-                         " in ", frame.function());
-        return has(packages);
+        return hk_tool_python_site_add(&site, frame.path().c_str(), frame.line(),
+                                       frame.function().c_str()) != 0;
     });
-    function.copy(site.function.data(), site.function.size() - 1);
-    line.copy(site.line.data(), site.line.size() - 1);
 }
 
 const Site &current_site()
@@ -56,7 +35,7 @@ const Site &current_site()
         return true;
     });
     Site &site = cache[key >> 58];
-    if (site.key != key) find_site(site = Site{key, {}, {}});
+    if (site.key != key) find_site(site = Site{{}, key});
     return site;
 }
 
@@ -76,17 +55,12 @@ void write_shape(const at::Tensor &tensor, std::array<char, 40> &text)
 
 } // namespace
 
-void set_call_site_rules(std::string standard_library, std::vector<std::string> skipped)
-{
-    site_rules = {std::move(standard_library), std::move(skipped)};
-}
-
 void record_call_site(hk_comm *comm, at::TensorList tensors)
 {
     const Site &site = current_site();
     std::array<char, 40> data{};
     if (tensors.size() == 1) write_shape(tensors[0], data);
-    hk_tool_call_site(comm, site.function.data(), data.data(), site.line.data());
+    hk_tool_call_site(comm, site.function, data.data(), site.line);
 }
 
 } // namespace hocket

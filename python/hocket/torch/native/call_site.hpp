@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Finds the line of the user's program that makes a call, by the rules of _call_site.py.
+// Finds the line of the user's program that makes a call.
 #pragma once
 
 #include <hocket/unstable/call_site.h>
@@ -8,8 +8,6 @@
 
 namespace hocket {
 
-// Call it before the first operation.
-void set_call_site_rules(std::string standard_library, std::vector<std::string> skipped);
 // Describes the next call on `comm`, whose data is `tensors`. It needs no GIL.
 void record_call_site(hk_comm *comm, at::TensorList tensors);
 

@@ -2,7 +2,6 @@
 // The Python module. No other file takes the GIL.
 #include "allocator.hpp"
 #include "backend.hpp"
-#include "call_site.hpp"
 #include "flight_recorder.hpp"
 #include "future_threads.hpp"
 #include "math_bits.hpp"
@@ -21,6 +20,15 @@ namespace {
 using WithoutGil = py::call_guard<py::gil_scoped_release>;
 using BackendPtr = c10::intrusive_ptr<c10d::Backend>;
 using StorePtr = c10::intrusive_ptr<c10d::Store>;
+
+// Needs no GIL, since only this thread changes the answer.
+bool is_handling_exception()
+{
+    const PyThreadState *thread = Py_IsInitialized() ? PyGILState_GetThisThreadState() : nullptr;
+    for (const auto *item = thread ? thread->exc_info : nullptr; item; item = item->previous_item)
+        if (item->exc_value && item->exc_value != Py_None) return true;
+    return false;
+}
 
 // The base class of NativeBackend in _native.py, whose methods it calls.
 class PythonBackend final : public Backend {
@@ -41,6 +49,11 @@ class PythonBackend final : public Backend {
     BaseWorkPtr allreduce_sparse(Tensors &tensors, const c10d::AllreduceOptions &options) override
     {
         return call<WorkPtr>("_allreduce_sparse", tensors, options);
+    }
+    BaseWorkPtr barrier(const c10d::BarrierOptions &options) override
+    {
+        if (is_handling_exception()) call("_note_exception");
+        return Backend::barrier(options);
     }
     void monitoredBarrier(const c10d::BarrierOptions &options, bool wait_all_ranks) override
     {
@@ -299,7 +312,6 @@ PYBIND11_MODULE(hocket_torch_native, module)
     module.def("configure_flight_recorder", [](size_t capacity, bool tracebacks) {
         FlightRecorder::instance().configure(capacity, tracebacks);
     });
-    module.def("set_call_site_rules", set_call_site_rules);
     module.def("trace_step_phases", trace_step_phases);
     module.def("before_free", before_free);
     module.def("install_allocator", install_allocator);
