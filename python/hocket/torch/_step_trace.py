@@ -14,9 +14,8 @@ import os
 import re
 import sys
 import threading
-import time
-import weakref
 import zlib
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -28,19 +27,53 @@ from torch.optim.optimizer import (
     register_optimizer_step_pre_hook,
 )
 
+from .. import _threads
 from .._library import library
+from .._weak import WeakTable
 from ._behavior import recovery_loops
 from ._divergence import replicated_parameters
 from .optimization import _fused_adam, _switch
 
 WARM_UP_STEPS = 3  # they create the optimizer's state, and rebuild and register DDP's buckets
 FROZEN_BY_PYTHON = 10_000  # at most so many objects, without a call of gc.freeze()
+COLLECT_SECONDS = 2.0  # an optimizer's property might wait for a lock that the program holds
 ADAMS = torch.optim.Adam, torch.optim.AdamW
 # ZeroRedundancyOptimizer needs one dtype, and updates that do not depend on other parameters.
 ELEMENTWISE = *ADAMS, torch.optim.SGD, torch.optim.RMSprop
 
 
-def _host_counters() -> dict[str, int]:
+def _collect(read: Callable[[], dict[str, int]]) -> dict[str, int]:
+    """Returns the counters, or none if the program's objects make ``read`` fail.
+
+    It runs in another thread. In this one, an exception could also be a signal handler's.
+    """
+    counters: dict[str, int] = {}
+
+    def try_to_read() -> None:
+        with contextlib.suppress(Exception):
+            counters.update(read())
+
+    try:
+        ended = _threads.start(try_to_read)
+    except RuntimeError:  # the process may start no thread
+        return {}
+    try:
+        ended.wait(COLLECT_SECONDS)
+    finally:  # an exit must not end the thread inside PyTorch
+        ended.wait(COLLECT_SECONDS)
+    return counters.copy()
+
+
+def _parameters(optimizer: Any) -> list[tuple[Any, dict[str, Any]]]:
+    """Returns those that exist by now, with their groups."""
+    pairs = ((p, group) for group in optimizer.param_groups for p in group["params"])
+    return [(p, group) for p, group in pairs if not torch.nn.parameter.is_lazy(p)]
+
+
+def _host_counters(optimizers: list[Any]) -> dict[str, int]:
+    # A GPU works asynchronously, so the host's phases would not show its time.
+    if not all(p.is_cpu for optimizer in optimizers for p, _ in _parameters(optimizer)):
+        return {}
     cpus = sorted(os.sched_getaffinity(0))
     counters = {
         "cpu set": zlib.crc32(str(cpus).encode()),
@@ -77,14 +110,13 @@ def _could_fuse(parameter: Any, group: dict[str, Any]) -> bool:
     return parameter.dtype in _fused_adam.DTYPES and not is_excluded
 
 
-def _averages_over_all_ranks(ddp: Any) -> bool:
-    """Returns whether all ranks got the same gradients in this step. A hook might not average."""
-    return bool(
-        hasattr(ddp, "_comm_hooks")  # or else its constructor has failed
-        and dist.is_initialized()
-        and ddp.process_group.size() == dist.get_world_size()
-        and ddp.require_forward_param_sync  # false after no_sync
-        and not (ddp._comm_hooks or ddp._join_config.enable)
+def _has_averaged(ddp: Any) -> bool:
+    """Returns whether its ranks got the same gradients in this step. A hook might not average."""
+    state = vars(ddp)  # incomplete if its constructor has failed
+    return (
+        state.get("_comm_hooks") == []
+        and bool(state.get("require_forward_param_sync"))  # false after no_sync
+        and not getattr(state.get("_join_config"), "enable", True)
     )
 
 
@@ -104,16 +136,18 @@ def _optimizer_counters(optimizers: list[Any], ddp_models: list[Any]) -> dict[st
     unfused: set[int] = set()
     kinds: set[object] = set()
     for optimizer in optimizers:
-        own = [(p, group) for group in optimizer.param_groups for p in group["params"]]
+        own = _parameters(optimizer)
         sizes |= {id(p): p.numel() * p.element_size() * p.requires_grad for p, _ in own}
         kinds |= {(id(optimizer), type(p), p.dtype) for p, _ in own}
         if type(optimizer) in ADAMS:
             unfused |= {id(p) for p, group in own if _could_fuse(p, group)}
     # ZeroRedundancyOptimizer overwrites each parameter with that of one rank.
+    ranks = dist.get_world_size() if dist.is_initialized() else 0
+    ddp_models = [model for model in ddp_models if model.process_group.size() == ranks]
     replicated = {id(p) for model in ddp_models for p in replicated_parameters(model).values()}
     is_shardable = len(kinds) == 1 and type(optimizers[0]) in ELEMENTWISE
     is_shardable = is_shardable and replicated.issuperset(sizes)
-    parameters = (p for o in optimizers for group in o.param_groups for p in group["params"])
+    parameters = (p for optimizer in optimizers for p, _ in _parameters(optimizer))
     is_sharded = any(hasattr(o, "consolidate_state_dict") for o in optimizers)
     return {
         "parameters": len(sizes),
@@ -132,11 +166,10 @@ class _Steps:
         self._library = library().hold
         self._thread: int | None = None
         self._steps = 0
-        self._updated: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
+        self._updated = WeakTable()
         self._last: int | None = None  # the optimizer that has ended the last step
         self._is_traced = self._marks_phases = False
-        self._gc_began_ns = self._gc_ns = self._full_gc_ns = 0
-        self._ddp_models: weakref.WeakSet[Any] = weakref.WeakSet()  # whose replicas stay equal
+        self._ddp_models = WeakTable()  # whose replicas stay equal
 
     def on_submodule(self, parent: Any, *_: object) -> None:
         if isinstance(parent, torch.nn.parallel.DistributedDataParallel):
@@ -154,10 +187,10 @@ class _Steps:
         if self._marks_phases:
             self._library.hk_tool_trace_phase(b"other")
         # With several optimizers, the one that is called most often ends the steps.
-        ends_step = self._last in (None, id(optimizer)) or id(optimizer) in self._updated
-        self._updated[id(optimizer)] = optimizer
+        ends_step = self._last in (None, id(optimizer)) or optimizer in self._updated
+        self._updated.add(optimizer)
         if ends_step:
-            self._end_step(list(self._updated.values()))
+            self._end_step(list(self._updated))
             self._last = id(optimizer)
             self._updated.clear()
 
@@ -167,37 +200,30 @@ class _Steps:
 
     def _end_step(self, optimizers: list[Any]) -> None:
         self._steps += 1
-        self._ddp_models -= {m for m in self._ddp_models if not _averages_over_all_ranks(m)}
+        for model in self._ddp_models:
+            if not _has_averaged(model):
+                self._ddp_models.discard(model)
         if self._steps == WARM_UP_STEPS:
             self._start(optimizers)
         if not self._is_traced:
             return
         if not self._steps & (self._steps + 1):  # in steps 3, 7, 15, ..., since settings can change
-            counters = _optimizer_counters(optimizers, list(self._ddp_models))
+            counters = _collect(lambda: _optimizer_counters(optimizers, list(self._ddp_models)))
             self._write(counters | {"threads": torch.get_num_threads()})
-        self._write({"gc ns": self._gc_ns, "full gc ns": self._full_gc_ns, "step": self._steps})
-        self._gc_ns = self._full_gc_ns = 0
+        self._library.hk_tool_python_gc_trace()
+        self._write({"step": self._steps})
 
     def _start(self, optimizers: list[Any]) -> None:
-        # A GPU works asynchronously, so the host's phases would not show its time.
-        if not all(p.is_cpu for o in optimizers for g in o.param_groups for p in g["params"]):
+        if not (counters := _collect(lambda: _host_counters(optimizers))):
             return
         self._is_traced = True
-        self._write(_host_counters())
-        gc.callbacks.append(self._on_collection)
+        self._write(counters)
+        gc.callbacks.append(self._library.hk_tool_python_gc_callback)
         if native := sys.modules.get(f"{__package__}._native"):
             native.extension.trace_step_phases()
         else:
             self._marks_phases = True
             self._library.hk_tool_trace_phase(b"other")
-
-    def _on_collection(self, event: str, info: dict[str, int]) -> None:
-        if event == "start":
-            self._gc_began_ns = time.monotonic_ns()
-        elif self._gc_began_ns:
-            pause_ns = time.monotonic_ns() - self._gc_began_ns
-            self._gc_ns += pause_ns
-            self._full_gc_ns += pause_ns * (info["generation"] == 2)
 
     def _write(self, counters: dict[str, int]) -> None:
         for name, value in counters.items():
