@@ -8,6 +8,7 @@ import os
 import pickle
 import subprocess
 import sys
+import warnings
 
 import pytest
 from ranks import RUN_LIMIT_S, hocket_command
@@ -23,6 +24,7 @@ from torch.distributed.algorithms.ddp_comm_hooks import (  # noqa: E402
     powerSGD_hook,
 )
 from torch.nn.parallel import DistributedDataParallel  # noqa: E402
+from torch.utils.checkpoint import checkpoint  # noqa: E402
 
 import hocket.torch  # noqa: E402
 
@@ -147,6 +149,101 @@ def by_design(rank, ranks, place, name, backend):
 @both_backends
 def test_no_false_alarm(tmp_path, name, backend):
     run(2, tmp_path, by_design, name, backend)
+
+
+@contextlib.contextmanager
+def perturbed(t, offset):
+    saved = [(p, p.detach().clone()) for p in t.net.parameters()]
+    for p, _ in saved:
+        p.data += offset(p) / 100
+    yield
+    for p, value in saved:
+        p.data.copy_(value)
+
+
+def sharpness_aware(t):
+    with t.model.no_sync():
+        t.loss().backward()
+    with perturbed(t, lambda p: 0 if p.grad is None else p.grad):
+        t.optimizer.zero_grad()
+        t.loss().backward()
+    t.optimizer.step()
+
+
+def weight_noise(t):
+    for _ in range(3):
+        with perturbed(t, torch.randn_like):
+            t.loss().backward()
+    t.optimizer.step()
+
+
+def broadcast_after_update(t):
+    t.step(lambda t: t.net[2].bias.grad.mul_(dist.get_rank() == 0))
+    dist.broadcast(t.net[2].bias.data, 0)
+
+
+def checkpointed(t):
+    """Each rank checkpoints other layers, and some of them twice."""
+
+    def forward(x):
+        for layer in t.net:
+            for _ in range(torch.randint(3, ())):
+                layer = functools.partial(checkpoint, layer, use_reentrant=True)
+            x = layer(x)
+        return x
+
+    t.net.forward = forward
+    t.step(loss=t.model(torch.randn(4, 8, requires_grad=True)).square().mean())
+
+
+def vectorized(t):
+    t.net.eval()
+    t.step(loss=torch.vmap(t.model)(torch.randn(3, 4, 8)).square().mean())
+
+
+def local_update(t):
+    t.loss().backward()
+    with t.model.no_sync():
+        t.step()
+
+
+def train(t, loop, count, is_fault_tolerant=False):
+    context, steps = contextlib.nullcontext(), range(count)
+    if is_fault_tolerant:
+        context = hocket.torch.FaultTolerant(t.model, t.optimizer)
+        steps = context.steps(count)
+    for _ in steps:
+        with context:
+            loop(t)
+            t.optimizer.zero_grad()
+
+
+def unusual_loops(rank, ranks, place, name, backend):
+    start(rank, ranks, place, name, backend)
+    torch.manual_seed(rank)
+    warnings.filterwarnings("error", ".*(comparing|differ)")
+    for loop in sharpness_aware, weight_noise, broadcast_after_update, checkpointed, vectorized:
+        train(t := Training(), loop, 25)
+        hocket.torch.check_replicas(t.model)
+        t.group["lr"] *= 1 + (rank == 2)
+        with pytest.raises(hocket.Mismatch, match=r"ranks \[2\] differ"):
+            train(t, loop, 13)
+    for loop in sharpness_aware, weight_noise, checkpointed, vectorized:
+        train(Training(), loop, 12, is_fault_tolerant=True)
+    for is_fault_tolerant in False, True:
+        with pytest.warns(UserWarning, match="stops comparing") as said:
+            train(Training(), local_update, 25, is_fault_tolerant)
+        assert sum("comparing" in str(warning.message) for warning in said) == 1
+    (t := Training()).optimizer.step = lambda: None
+    with pytest.warns(UserWarning, match="seen no optimizer"):
+        train(t, weight_noise, 8)
+
+
+@pytest.mark.sampled(1)
+@both_names
+@both_backends
+def test_unusual_loops_pass_until_they_diverge(tmp_path, name, backend):
+    run(3, tmp_path, unusual_loops, name, backend)
 
 
 def in_a_subgroup(rank, ranks, place):

@@ -43,11 +43,11 @@ def part_of(values: Values, turn: int) -> Iterator[tuple[str, Any]]:
             yield name, value
 
 
-def _checksum(value: Any) -> int:
+def checksum(value: Any) -> int:
     """Objects of unknown types count as equal."""
     if isinstance(value, Tensor) and value.is_sparse:
         value = value.detach().coalesce()
-        return _checksum(value.indices()) ^ _checksum(value.values())
+        return checksum(value.indices()) ^ checksum(value.values())
     if isinstance(value, Tensor) and is_plain(value):
         dense = value.detach().cpu().resolve_conj().contiguous()
         return zlib.crc32((ctypes.c_char * dense.nbytes).from_address(dense.data_ptr()))
@@ -84,7 +84,7 @@ class Ranks(NamedTuple):
             return None
         checksums: Counter[str] = Counter()
         for name, value in values:
-            checksums[name] += 1 + _checksum(value)  # two optimizers may give the same name
+            checksums[name] += 1 + checksum(value)  # two optimizers may give the same name
         table = json.dumps(checksums, sort_keys=True)
         digests = self.gather(int(hashlib.blake2b(table.encode(), digest_size=7).hexdigest(), 16))
         votes, trusted_votes = Counter(digests), Counter(digests[:trusted])

@@ -3,15 +3,20 @@
 
 The ranks compare at the end of a backward pass that has averaged gradients. Only that point is
 reached by all of them: one rank alone may run a forward pass, or skip its optimizer's step.
+
+A parameter must differ both there and after the last update. Sharpness-aware training and weight
+noise change it only for the pass. A sharded optimizer may broadcast it only after its step.
 """
 
 from __future__ import annotations
 
 import functools
+import itertools
 import os
+import threading
 import warnings
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import torch
@@ -21,9 +26,10 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from .. import _errors, _values
+from .._weak import WeakTable
 from . import _patches
 from ._behavior import recovery_loops
-from ._checksums import INTERVAL_STEPS, Ranks, part_of
+from ._checksums import INTERVAL_STEPS, Difference, Ranks, checksum, part_of
 from ._errors import BY_STATUS, Invalid
 
 VARIABLE = "HOCKET_CHECK_REPLICAS"
@@ -45,9 +51,12 @@ def replicated_parameters(model: Any) -> dict[str, Tensor]:
     return {name: p for name, p in named if name not in model.parameters_to_ignore}
 
 
+def _optimized(optimizer: Any) -> set[int]:
+    return {id(p) for group in getattr(optimizer, "param_groups", ()) for p in group["params"]}
+
+
 def trains(optimizer: Any, model: Any) -> bool:
-    own = set(replicated_parameters(model).values())
-    return any(p in own for group in optimizer.param_groups for p in group["params"])
+    return not _optimized(optimizer).isdisjoint(map(id, replicated_parameters(model).values()))
 
 
 def _has_local_hook(model: Any) -> bool:
@@ -58,73 +67,144 @@ def _has_local_hook(model: Any) -> bool:
     )
 
 
+def _global_rank(ranks: Ranks) -> int:
+    return int(dist.get_rank() if dist.is_initialized() else ranks.group.rank())
+
+
+def stops_comparing(ranks: Ranks, models: Iterable[Any], has_local_updates: bool) -> bool:
+    """Returns whether a difference may be intended, and then warns. It is a collective."""
+    if any(map(_has_local_hook, models)):
+        reason = "its communication hook does not average over all ranks"
+    elif any(ranks.gather(has_local_updates)):
+        reason = (
+            "an optimizer has used gradients from no_sync(). Unless this is local SGD, run the "
+            "last backward pass before each update outside of no_sync()"
+        )
+    else:
+        return False
+    text = f"rank {_global_rank(ranks)}: hocket stops comparing this DDP model, because {reason}"
+    warnings.warn(text, stacklevel=2)
+    return True
+
+
+def _queue(callback: Callable[[], None]) -> None:
+    """Calls it at the end of the current backward pass."""
+    torch.autograd.Variable._execution_engine.queue_callback(callback)
+
+
+class _Due(threading.local):
+    def __init__(self) -> None:
+        self.checks: set[_Check] = set()  # of the backward pass that ends in this thread
+
+    def run(self) -> None:
+        checks, self.checks = self.checks, set()
+        for check in sorted(checks, key=lambda check: check.number):  # the same on all ranks
+            check.after_backward()
+
+
 class _Check:
+    _numbers = itertools.count()
+
     def __init__(self, model: Any) -> None:
+        self.number = next(self._numbers)
         self._model = weakref.ref(model)
         self._step = 0  # backward passes that have averaged gradients
+        self._due_step = self._turn = 0  # of the next comparison
         self._is_pending = False  # such a pass may follow
         self._is_synchronized = True  # the last forward pass was outside of no_sync
-        self._has_local_updates = False
-        self._is_off = self._has_hooks = False
+        self._has_local_updates = self._has_optimizer = self._has_warned = self._is_off = False
+        self._updated: dict[str, int] | None = None  # checksums, if an update came while it was due
+        self._outer_hooks: list[Any] = []
+        # These are the autograd nodes that trigger DDP's reducer, which keeps them alive.
+        with torch.inference_mode(False), torch.enable_grad():
+            for p in replicated_parameters(model).values():
+                if p.is_leaf and not p.is_inference() and (p.is_floating_point() or p.is_complex()):
+                    flag = p.requires_grad  # it may be frozen for now
+                    node = torch.autograd.graph.get_gradient_edge(p.requires_grad_()).node
+                    node.register_hook(self._in_backward)
+                    p.requires_grad_(flag)
+
+    def _part(self, model: Any) -> Iterable[tuple[str, Tensor]]:
+        return part_of(replicated_parameters(model).items(), self._turn)
 
     def after_forward(self, model: Any) -> None:
         self._is_synchronized = model.require_backward_grad_sync
         # Under join(), ranks that have run out of input would miss the comparison.
         is_possible = not self._is_off and not model._join_config.enable
         self._is_pending = is_possible and (self._is_pending or self._is_synchronized)
-        if not self._has_hooks:
-            self._has_hooks = True
-            self._add_hooks(model)
-
-    def _add_hooks(self, model: Any) -> None:
-        """Uses the autograd nodes that trigger DDP's reducer, which keeps them alive."""
-        for p in replicated_parameters(model).values():
-            if p.is_leaf and (p.is_floating_point() or p.is_complex()):
-                flag = p.requires_grad  # it may be frozen for this pass only
-                node = torch.autograd.graph.get_gradient_edge(p.requires_grad_()).node
-                node.register_hook(self._in_backward)
-                p.requires_grad_(flag)
 
     def after_update(self, model: Any, optimizer: Any) -> None:
         if not self._is_synchronized and not self._has_local_updates:
             self._has_local_updates = trains(optimizer, model)
+        is_due = self._step >= max(self._due_step, 1) and not model._join_config.enable
+        if is_due and not self._is_off and trains(optimizer, model):
+            own, known = _optimized(optimizer), self._updated or {}
+            changed = [(n, p) for n, p in self._part(model) if id(p) in own or n not in known]
+            self._updated = known | {name: checksum(p) for name, p in changed}
+            self._has_optimizer = True
 
     def _in_backward(self, *_: object) -> None:
         if self._is_pending and not recovery_loops:
             self._is_pending = False
-            queue = torch.autograd.Variable._execution_engine.queue_callback
-            queue(lambda: queue(self._after_backward))  # after the callback of DDP's reducer
+            _queue(self._end_pass)
 
-    def _after_backward(self) -> None:
-        turn, rest = divmod(self._step, INTERVAL_STEPS)
-        if not rest and (model := self._model()) is not None:
-            part = part_of(replicated_parameters(model).items(), turn)
-            if _ranks_of(model).compare(part):
-                self.compare_all(model)
+    def _end_pass(self) -> None:
+        """Waits for the outermost pass. Reentrant checkpointing nests others, maybe on one rank."""
+        while self._outer_hooks:
+            self._outer_hooks.pop().remove()
+        outer = getattr(torch._C._current_autograd_node(), "next_functions", ())
+        self._outer_hooks = [n.register_prehook(self._in_backward) for n, _ in outer if n]
+        if self._outer_hooks:
+            self._is_pending = True
+        else:
+            _due.checks.add(self)
+            _queue(_due.run)  # after the callback of DDP's reducer
+
+    def after_backward(self) -> None:
+        model = self._model()
+        if self._step >= self._due_step and model is not None and self._compare_part(model):
+            self._due_step = self._step - self._step % INTERVAL_STEPS + INTERVAL_STEPS
+            self._turn += 1
         self._step += 1
 
-    def compare_all(self, model: Any) -> None:
+    def _compare_part(self, model: Any) -> bool:
+        """Returns false if only the next update can decide."""
+        ranks, updated, self._updated = _ranks_of(model), self._updated, None
+        checksums = updated or {name: checksum(p) for name, p in self._part(model)}
+        if not (found := ranks.compare(checksums.items())):
+            return True
+        if any(ranks.gather(updated is not None)):
+            if ranks.compare(self._part(model)):
+                self.compare_all(model, found)
+            return True
+        if self._step < self._due_step + INTERVAL_STEPS or any(ranks.gather(self._has_optimizer)):
+            return False
+        if not self._has_warned:
+            self._has_warned = True
+            warnings.warn(
+                f"{self._describe(ranks, found)}. This may be temporary, since hocket has seen no "
+                "optimizer.step(): call hocket.torch.check_replicas(model) after an update",
+                stacklevel=2,
+            )
+        return True
+
+    def compare_all(self, model: Any, after_update: Difference | None = None) -> None:
         ranks = _ranks_of(model)
         if self._is_off or not (found := ranks.compare(replicated_parameters(model).items())):
             return
-        rank = dist.get_rank() if dist.is_initialized() else ranks.group.rank()
-        self._is_off = _has_local_hook(model)
-        if not self._is_off and any(ranks.gather(self._has_local_updates)):
-            self._is_off = True
-            warnings.warn(
-                f"rank {rank}: hocket stops comparing this DDP model, because an optimizer has "
-                "used gradients from no_sync(). Unless this is local SGD, run the last backward "
-                "pass before each update outside of no_sync()",
-                stacklevel=2,
-            )
-        if self._is_off:
-            return
-        numbers = ranks.gather(rank)
+        if after_update and len(after_update.ranks) < len(found.ranks):
+            found = after_update  # the others differ only during this pass
+        self._is_off = stops_comparing(ranks, [model], self._has_local_updates)
+        if not self._is_off:
+            raise Mismatch(f"{self._describe(ranks, found)}. {REMEDY}")
+
+    def _describe(self, ranks: Ranks, found: Difference) -> str:
+        numbers = ranks.gather(rank := _global_rank(ranks))
         is_tie = 2 * len(found.ranks) >= len(numbers)
-        raise Mismatch(
+        return (
             f"rank {rank}: DDP replicas differ in step {self._step}: ranks "
             f"{[numbers[r] for r in found.ranks]} differ from rank {numbers[found.root]}"
-            f"{' (no state has a majority)' if is_tie else ''} in {found.names}. {REMEDY}"
+            f"{' (no state has a majority)' if is_tie else ''} in {found.names}"
         )
 
 
@@ -132,15 +212,23 @@ def _ranks_of(model: Any) -> Ranks:
     return Ranks(model.process_group, model.device)
 
 
-_checks: weakref.WeakKeyDictionary[Any, _Check] = weakref.WeakKeyDictionary()
+_checks, _due = WeakTable(), _Due()
 _checks_all = False
 
 
 def _check_of(model: Any) -> _Check:
-    return _checks.get(model) or _checks.setdefault(model, _Check(model))
+    check = _checks.get(model) or _Check(model)
+    _checks.add(model, check)
+    return check
 
 
-def _with_check(original: Callable[[Any, Any], Any], _name: str) -> Callable[[Any, Any], Any]:
+def _with_check(original: Callable[..., Any], name: str) -> Callable[..., Any]:
+    # A forward pass cannot add hooks: under vmap or functional_call, it has other tensors.
+    def _ddp_init_helper(model: Any, *arguments: Any, **keywords: Any) -> None:
+        original(model, *arguments, **keywords)
+        if _checks_all:
+            _check_of(model)
+
     def _post_forward(model: Any, output: Any) -> Any:
         output = original(model, output)
         # FaultTolerant compares by itself, and repairs.
@@ -149,13 +237,13 @@ def _with_check(original: Callable[[Any, Any], Any], _name: str) -> Callable[[An
                 _check_of(model).after_forward(model)
         return output
 
-    return _post_forward
+    return _post_forward if name == "_post_forward" else _ddp_init_helper
 
 
 def _after_update(optimizer: Any, *_: object) -> None:
-    if not torch.compiler.is_compiling():
-        for model, check in list(_checks.items()):
-            check.after_update(model, optimizer)
+    if not torch.compiler.is_compiling() and not recovery_loops:
+        for model in _checks:
+            _checks.get(model).after_update(model, optimizer)
 
 
 @functools.cache

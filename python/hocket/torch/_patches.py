@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 _C10D = "torch.distributed.distributed_c10d"
 _BINDINGS = "torch._C._distributed_c10d"
+_DDP = "torch.nn.parallel:DistributedDataParallel"
 _FSDP = "torch.distributed.fsdp._fully_shard._fsdp_collectives"
 
 
@@ -76,7 +77,7 @@ PATCHES = {
         "DDP casts a backend that was registered as GLOO to Gloo's class.",
     ),
     "ddp_logging_data": Patch(
-        ("torch.nn.parallel:DistributedDataParallel._get_ddp_logging_data",),
+        (f"{_DDP}._get_ddp_logging_data",),
         'It reports the backend as "custom".',
     ),
     "split_source": Patch(
@@ -98,7 +99,7 @@ PATCHES = {
     ),
     # With check_replicas or its variable.
     "replica_check": Patch(
-        ("torch.nn.parallel:DistributedDataParallel._post_forward",),
+        (f"{_DDP}._ddp_init_helper", f"{_DDP}._post_forward"),
         "A global forward hook would slow down every module, and a model's own would be pickled.",
     ),
     # With optimize or its variable.

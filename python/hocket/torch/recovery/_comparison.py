@@ -59,12 +59,13 @@ class Comparison:
 
     def after_loop(self) -> None:
         self._with_others = True
-        if self._is_on and self._compare(self._state.replicated()):
+        if self._is_on and self._with_trained and self._compare(self._state.replicated()):
             self._handle("after the last step")
 
     def _handle(self, when: str) -> None:
-        self._with_trained = not _on_any_rank(self._replica.has_local_updates)
-        if not self._with_trained:
+        ranks, replica = Ranks(dist.group.WORLD), self._replica
+        if _divergence.stops_comparing(ranks, replica.ddp_models, replica.has_local_updates):
+            self._with_trained = False
             return
         if found := self._compare(self._state.replicated(with_others=False)):
             if _on_any_rank(self._was_repaired and dist.get_rank() in found.ranks):
