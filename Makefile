@@ -42,7 +42,7 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	bench faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz \
 	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
-	test-python test-setup fuzz-check recovery-loops torchft jax-check
+	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -165,6 +165,13 @@ why-check: all
 	@scripts/with_torch $(BUILD_DIR) tests/campaigns/why --build $(BUILD_DIR) $(ARGS)
 	@$(if $(ARGS),,$(MAKE) -s test-python && HOCKET_TEST_SAMPLE=all \
 		tests/run_python.sh $(BUILD_DIR) python/tests/test_torch_why*.py)
+
+# make side-effects [PYTHONS='3.9 3.15']: ends 300 jobs on each Python while their stacks are taken,
+# and compares processes on hocket with one on Gloo.
+PYTHONS ?= 3.9 3.15
+side-effects: all test-python
+	@HOCKET_TEST_SAMPLE=all HOCKET_TEST_PYTHONS='$(PYTHONS)' tests/run_python.sh $(BUILD_DIR) \
+		tests/diagnosis/test_monitor.py python/tests/test_torch_side_effects.py $(ARGS)
 
 # Runs `hocket doctor` on planted faults, and 20 times in a row on healthy jobs.
 doctor-check: all test-python

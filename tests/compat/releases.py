@@ -11,7 +11,13 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
-COMMITS = {"0.1": "420d4a1", "0.2": "13db3b5", "0.3": "51d4faa", "0.4": "eed77bf5"}
+COMMITS = {
+    "0.1": "420d4a1",
+    "0.2": "13db3b5",
+    "0.3": "51d4faa",
+    "0.4": "eed77bf5",
+    "0.5": "b865d0c8",
+}
 
 
 def run(*command: object, **variables: object) -> str:
