@@ -1,9 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Reads and writes whole files, names the process and the thread that writes them, and reads what
- * the kernel says of other processes. */
+ * Reads and writes whole files, and names the process and the thread that writes them. */
 #include "os/clock.h"
 #include "os/os.h"
-#include "os/process.h"
 
 #include <hocket/unstable/host.h>
 
@@ -16,7 +14,6 @@
 #include <sys/auxv.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 uint32_t hki_thread_id(void)
@@ -34,47 +31,6 @@ uint64_t hki_process_key(void)
     const void *chance = (const void *)getauxval(AT_RANDOM); /* NOLINT: an address by contract */
     const uint64_t h = chance ? hki_hash_bytes(7, chance, 16) : 0;
     return hki_mix(h, (uint64_t)getpid());
-}
-
-enum { STAT_BYTES = 2048, STATE_FIELD = 3, EXIT_CODE_FIELD = 52 }; /* proc_pid_stat(5) */
-
-/* Reads "77 (name) T ..." and returns it from the state on, or "". The name may contain anything,
- * also parentheses. */
-static const char *read_stat(int pid, char text[STAT_BYTES])
-{
-    char path[32];
-    snprintf(path, sizeof path, "/proc/%d/stat", pid);
-    const ssize_t n = hki_file_read(path, text, STAT_BYTES - 1, &(hki_file_facts){0});
-    text[n > 0 ? n : 0] = 0;
-    const char *end = strrchr(text, ')');
-    return end && end[1] == ' ' ? end + 2 : "";
-}
-
-bool hki_process_stopped(int pid)
-{
-    char text[STAT_BYTES];
-    const char state = *read_stat(pid, text);
-    return state == 'T' || state == 't';
-}
-
-int32_t hki_exit_status(int pid)
-{
-    char text[STAT_BYTES];
-    const char *at = read_stat(pid, text);
-    if (*at != 'Z') return 0;
-    for (int field = STATE_FIELD; at && field < EXIT_CODE_FIELD; field++)
-        at = strchr(at + 1, ' ');
-    if (!at) return 0;
-    return hki_from_wait_status((int)strtol(at, NULL, 10));
-}
-
-bool hki_process_ended(int pid)
-{
-    const int fd = hki_pidfd_open(pid);
-    if (fd < 0) return fd == -ESRCH;
-    const bool ended = hki_poll_fd(fd, false, 0);
-    close(fd);
-    return ended;
 }
 
 uint64_t hki_pid_namespace(void)

@@ -4,6 +4,8 @@
 #include "os/os.h"
 
 #include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
 #include <sys/ioctl.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
@@ -20,9 +22,50 @@ int hki_process_read(int pid, uint64_t at, void *to, size_t bytes, uint64_t mark
     return (size_t)n == bytes + sizeof *mark ? 0 : -EFAULT;
 }
 
-int32_t hki_from_wait_status(int status)
+enum { STAT_BYTES = 2048, STATE_FIELD = 3, EXIT_CODE_FIELD = 52 }; /* proc_pid_stat(5) */
+
+/* Reads "77 (name) T ..." and returns it from the state on, or "". The name may contain anything,
+ * also parentheses. */
+static const char *read_stat(int pid, char text[STAT_BYTES])
+{
+    char path[32];
+    snprintf(path, sizeof path, "/proc/%d/stat", pid);
+    const ssize_t n = hki_file_read(path, text, STAT_BYTES - 1, &(hki_file_facts){0});
+    text[n > 0 ? n : 0] = 0;
+    const char *end = strrchr(text, ')');
+    return end && end[1] == ' ' ? end + 2 : "";
+}
+
+bool hki_process_stopped(int pid)
+{
+    char text[STAT_BYTES];
+    const char state = *read_stat(pid, text);
+    return state == 'T' || state == 't';
+}
+
+static int32_t from_wait_status(int status)
 {
     return WIFSIGNALED(status) ? WTERMSIG(status) : -1 - WEXITSTATUS(status);
+}
+
+int32_t hki_exit_status(int pid)
+{
+    char text[STAT_BYTES];
+    const char *at = read_stat(pid, text);
+    if (*at != 'Z') return 0;
+    for (int field = STATE_FIELD; at && field < EXIT_CODE_FIELD; field++)
+        at = strchr(at + 1, ' ');
+    if (!at) return 0;
+    return from_wait_status((int)strtol(at, NULL, 10));
+}
+
+bool hki_process_ended(int pid)
+{
+    const int fd = hki_pidfd_open(pid);
+    if (fd < 0) return fd == -ESRCH;
+    const bool ended = hki_poll_fd(fd, false, 0);
+    close(fd);
+    return ended;
 }
 
 int hki_pidfd_open(int pid)
@@ -42,7 +85,7 @@ static int32_t reaped_status(int pidfd)
         int32_t status;
     } info = {.mask = has_status};
     const bool is_known = !ioctl(pidfd, _IOWR(0xFF, 11, info), &info) && info.mask & has_status;
-    return is_known ? hki_from_wait_status(info.status) : 0;
+    return is_known ? from_wait_status(info.status) : 0;
 }
 
 int32_t hki_pidfd_exit_status(int pidfd, int pid)
