@@ -145,9 +145,11 @@ void hki_recorder_exception(hki_recorder *r, const char *text)
 void hki_recorder_peer_exit(hki_recorder *r, hk_flight_exit seen)
 {
     hk_flight_header *h = &r->record->header;
-    if (h->first_exit.token && h->first_exit.token != seen.token &&
-        h->now.calls <= r->first_exit_calls + HKI_FEW_CALLS)
-        return;
+    const bool is_consequence = (h->first_exit.token &&
+                                 h->now.calls <= r->first_exit_calls + HKI_FEW_CALLS) ||
+                                (h->failure.status && h->failure.culprit.token != seen.token &&
+                                 h->now.calls <= h->failure.calls + HKI_FEW_CALLS);
+    if (is_consequence && h->first_exit.token != seen.token) return;
     h->first_exit = seen.end == -1 ? (hk_flight_exit){0} : seen;
     r->first_exit_calls = h->now.calls;
 }

@@ -71,8 +71,8 @@ void hki_recorder_end_bootstrap(hki_recorder *, bool succeeded, uint32_t link_mb
 /* Notes that the program is ending by its own decision. */
 void hki_recorder_exiting(hki_recorder *);
 void hki_recorder_exception(hki_recorder *, const char *text);
-/* Notes the end of a local rank, or more about it. An earlier one stays, unless the program has
- * continued without that rank. */
+/* Notes the end of a local rank, or more about it. Ignores one that follows another rank's end or
+ * failure, unless the program has continued since. */
 void hki_recorder_peer_exit(hki_recorder *, hk_flight_exit);
 static inline bool hki_recorder_is_exiting(const hki_recorder *r)
 {

@@ -155,6 +155,49 @@ def test_an_end_that_no_call_has_noticed(first, is_outlived, verdict):
         assert answer["culprits"] == [1] * ("died" in verdict)
 
 
+ENDING = """import hocket, os, signal, sys, time
+comm = hocket.init()
+def on_sigterm(*_):
+    {handler}
+if comm.rank == 0 or {all_handle}:
+    signal.signal(signal.SIGTERM, on_sigterm)
+signal.signal(signal.SIGINT, signal.default_int_handler)
+signal.signal(signal.SIGUSR1, lambda *_: {{}}["label"])
+try:
+    comm.barrier()
+    print(flush=True)
+    time.sleep(99)
+finally:
+    {clean_up}
+"""
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize(
+    ("first", "handler", "clean_up", "culprits", "words"),
+    [
+        ("SIGUSR1", "os._exit(1)", "comm.destroy()", [1], "KeyError: 'label' (job.py:8)"),
+        ("SIGINT", "os._exit(1)", "comm.destroy()", [], "interrupted"),
+        ("SIGKILL", "raise OSError", "pass", [1], "signal 9"),
+        ("SIGTERM", "comm.barrier()", "pass", [], "ended first on its host, by signal 15"),
+        ("SIGTERM", "sys.exit(2)", "pass", [], "terminated"),
+        ("SIGTERM", "sys.exit(1)", "pass", [], "All ranks ended alike, with exit code 1"),
+    ],
+)
+def test_the_clean_up_of_other_ranks_is_no_cause(first, handler, clean_up, culprits, words):
+    with Job() as job:
+        program = ENDING.format(handler=handler, clean_up=clean_up, all_handle="All" in words)
+        (script := job.folder / "job.py").write_text(program)
+        job.variables["HOCKET_FLIGHT_RECORDER"] = job.folder / "host0"
+        ranks = job.start_ranks([*PYTHON, script], [local] * 2)
+        wait_until(lambda: all(rank.output for rank in ranks))
+        ranks[1].signal(signal.Signals[first])
+        wait_until(lambda: any(outlived for *_, outlived in first_exits(job)))
+        job.kill(grace_s=30)
+        (answer,) = json.loads(ask(job, "why", "--json"))["jobs"]
+        assert answer["culprits"] == culprits and words in answer["summary"], answer["summary"]
+
+
 @pytest.mark.full
 def test_a_wait_that_ends_leaves_no_copy():
     with Job() as job:

@@ -61,8 +61,11 @@ static bool was_interrupted(const cause *c)
     const char *exception = culprit ? flight_rank_exception(culprit) : NULL;
     if (f && strstr(exception ? exception : f->reason, "KeyboardInterrupt")) return true;
     size_t handled = 0; /* ranks that have exited as a handler of SIGTERM does */
-    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
+    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
         handled += r->record && r->record->header.end == -1 - (TOOL_SIGNAL + SIGTERM);
+        exception = f ? NULL : flight_rank_exception(r);
+        if (exception && strstr(exception, "KeyboardInterrupt")) return true;
+    }
     if (handled == c->job->n) return true;
     const int32_t end = culprit && culprit->record ? culprit->record->header.end : 0;
     return c->job->header->interrupted && (!f || f->interrupted || end == SIGTERM);

@@ -30,6 +30,7 @@ typedef enum cause_finding {
     FOUND_INTERRUPTED,
     FOUND_TERMINATED,
     FOUND_FIRST_EXIT,
+    FOUND_COMMON_EXIT,
     FOUND_DEATH,
     FOUND_SIGNAL,
     FOUND_EXIT_CODE,
@@ -91,12 +92,12 @@ void cause_from_failure(cause *);
 /* ---- cause_exits.c */
 /* Explains a rank whose own record says that it ended with a signal or an error. */
 bool cause_from_end(cause *, const flight_rank *);
-/* Explains a rank whose record has its signal or exit code, if there is one. */
+/* Explains a rank whose record has its signal, exit code or exception, if there is one. */
 bool cause_from_first_end(cause *, bool only_killed);
-/* Explains a death that came before the others, if no call has failed of it. */
+/* Explains a death that came before the others, unless the first failure already shows it. */
 bool cause_from_exit_order(cause *);
-/* Explains a job whose ranks were all killed. It blames nobody. */
-void cause_from_termination(cause *);
+/* Explains an ended job whose first death is known, but may be no crash. It blames nobody. */
+bool cause_from_termination(cause *);
 /* Returns whether SIGTERM is known to have ended the rank, which may be NULL. */
 bool cause_got_sigterm(const flight_job *, const flight_rank *);
 

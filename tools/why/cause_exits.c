@@ -4,6 +4,7 @@
 #include "why/cause.h"
 
 #include <signal.h>
+#include <string.h>
 
 static bool blame_end(cause *c, const flight_rank *r, int32_t end)
 {
@@ -20,16 +21,62 @@ bool cause_from_end(cause *c, const flight_rank *r)
     return r && r->record && blame_end(c, r, r->record->header.end);
 }
 
-/* `hocket run` marks only the ranks that died first. Several ranks may exit with an error. */
+static bool are_local(const flight_rank *a, const flight_rank *b)
+{
+    return a->record && b->record && a->record->header.machine == b->record->header.machine &&
+           a->record->header.pid_namespace == b->record->header.pid_namespace;
+}
+
+/* Returns what the other ranks of its host have seen, if `r` died before them and without a failure
+ * of its own. `outlived` is set if it holds for all of them. */
+static hk_flight_exit first_exit_of(const flight_job *job, const flight_rank *r)
+{
+    hk_flight_exit found = {.outlived = 1};
+    if (!r || !r->record || r->record->state != HK_FLIGHT_DEAD ||
+        r->record->header.copied_unix_ns || flight_rank_failure(r) ||
+        flight_job_find(job, r->record->header.first_exit.token))
+        return found;
+    for (const flight_rank *peer = job->ranks; peer < job->ranks + job->n; peer++) {
+        if (peer == r || !are_local(peer, r)) continue;
+        const hk_flight_exit *seen = &peer->record->header.first_exit;
+        found.outlived &= seen->token == r->token && seen->outlived;
+        if (seen->token != r->token) continue;
+        found.token = r->token;
+        if (seen->end) found.end = seen->end;
+    }
+    return found;
+}
+
+static bool have_all_exited_like(const flight_job *job, const hk_flight_header *h)
+{
+    uint32_t alike = 0;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
+        alike += r->record && r->record->header.exited && r->record->header.end == h->end &&
+                 strcmp(r->record->header.exception, h->exception) == 0;
+    return alike > 1 && alike == job->size;
+}
+
+/* `hocket run` marks only the ranks that died first. Several ranks may exit with an error. One that
+ * has destroyed its communicators in `finally` has its exception, but no exit code. */
 bool cause_from_first_end(cause *c, bool only_killed)
 {
     const flight_rank *first = NULL;
     for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
-        if (!r->record || r->record->header.end == 0 || flight_rank_failure(r)) continue;
-        if (only_killed && r->record->header.exited) continue;
-        if (!first || r->record->header.now.at_ns < first->record->header.now.at_ns) first = r;
+        const hk_flight_header *h = r->record ? &r->record->header : NULL;
+        if (!h || flight_rank_failure(r)) continue;
+        if (!h->end && (r->state != HK_FLIGHT_EXITED || !flight_rank_exception(r))) continue;
+        const flight_rank *earlier = flight_job_find(c->job, h->first_exit.token);
+        if (h->exited && (only_killed || first_exit_of(c->job, earlier).token)) continue;
+        if (!first || h->now.at_ns < first->record->header.now.at_ns) first = r;
     }
-    return cause_from_end(c, first);
+    if (!first) return false;
+    const hk_flight_header *h = &first->record->header;
+    const bool is_common = have_all_exited_like(c->job, h);
+    if (h->end && !is_common) return cause_from_end(c, first);
+    c->text = h->exception;
+    c->number = h->end;
+    cause_blame(c, is_common ? FOUND_COMMON_EXIT : FOUND_EXCEPTION, is_common ? NULL : first);
+    return true;
 }
 
 static bool got_sigterm(const flight_rank *r)
@@ -58,31 +105,6 @@ static bool explain_by_sigterm(cause *c)
     return c->finding;
 }
 
-static bool are_local(const flight_rank *a, const flight_rank *b)
-{
-    return a->record && b->record && a->record->header.machine == b->record->header.machine &&
-           a->record->header.pid_namespace == b->record->header.pid_namespace;
-}
-
-/* Returns what the other ranks of its host have seen, if `r` died before them and without a failure
- * of its own. `outlived` is set if it holds for all of them. */
-static hk_flight_exit first_exit_of(const flight_job *job, const flight_rank *r)
-{
-    hk_flight_exit found = {.outlived = 1};
-    if (!r->record || r->record->state != HK_FLIGHT_DEAD || r->record->header.copied_unix_ns ||
-        flight_rank_failure(r) || flight_job_find(job, r->record->header.first_exit.token))
-        return found;
-    for (const flight_rank *peer = job->ranks; peer < job->ranks + job->n; peer++) {
-        if (peer == r || !are_local(peer, r)) continue;
-        const hk_flight_exit *seen = &peer->record->header.first_exit;
-        found.outlived &= seen->token == r->token && seen->outlived;
-        if (seen->token != r->token) continue;
-        found.token = r->token;
-        if (seen->end) found.end = seen->end;
-    }
-    return found;
-}
-
 static bool is_termination(int32_t end)
 {
     const int32_t number = end > 0 ? end : -1 - end - TOOL_SIGNAL;
@@ -99,7 +121,14 @@ static bool is_crash(hk_flight_exit seen)
 
 bool cause_got_sigterm(const flight_job *job, const flight_rank *r)
 {
-    return r && (got_sigterm(r) || first_exit_of(job, r).end == SIGTERM);
+    return got_sigterm(r) || first_exit_of(job, r).end == SIGTERM;
+}
+
+static void name_first(cause *c, const flight_rank *r)
+{
+    c->finding = FOUND_FIRST_EXIT;
+    c->first = r;
+    c->number = first_exit_of(c->job, r).end;
 }
 
 bool cause_from_exit_order(cause *c)
@@ -108,29 +137,31 @@ bool cause_from_exit_order(cause *c)
     const flight_job *job = c->job;
     const hk_flight_failure *f = c->failure;
     const flight_rank *lost = f ? flight_job_find(job, f->culprit.token) : NULL;
-    if (f && (f->status != HK_PEER_LOST || !lost || !lost->record ||
-              lost->record->state != HK_FLIGHT_DEAD || first_exit_of(job, lost).token))
+    if (f && (!lost || !lost->record || f->status == HK_TIMEOUT || f->status == HK_MISMATCH))
         return false;
-    bool was_lost_later = false;
+    const flight_rank *first = NULL;
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
         const hk_flight_exit seen = first_exit_of(job, r);
-        if (!seen.token || (lost && !are_local(r, lost))) continue;
+        if (!seen.token || (lost && r != lost && lost->record->header.first_exit.token != r->token))
+            continue;
+        /* A rank that handles SIGTERM lives long enough to notice one that does not. */
+        if (lost && r == lost &&
+            (job->running || !is_termination(seen.end) || lost->record->header.end))
+            return false;
         if (cause_from_end(c, r) || (is_crash(seen) && blame_end(c, r, seen.end))) return true;
-        was_lost_later = lost && lost->record->header.first_exit.token == r->token;
+        first = r;
     }
-    if (was_lost_later && !cause_from_waits(c, CAUSE_HANG_NS, false)) cause_from_termination(c);
-    return was_lost_later;
+    if (!f || !first) return false;
+    if (!cause_from_waits(c, CAUSE_HANG_NS, false)) name_first(c, first);
+    return true;
 }
 
-void cause_from_termination(cause *c)
+bool cause_from_termination(cause *c)
 {
-    c->finding = FOUND_TERMINATED;
     for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
         const hk_flight_exit seen = first_exit_of(c->job, r);
-        if (!seen.token || is_termination(seen.end)) continue;
-        c->finding = FOUND_FIRST_EXIT;
-        c->first = r;
-        c->number = seen.end;
-        if (seen.end) return;
+        if (seen.token && !c->finding) c->finding = FOUND_TERMINATED;
+        if (seen.token && !is_termination(seen.end) && (seen.end || !c->first)) name_first(c, r);
     }
+    return c->finding;
 }

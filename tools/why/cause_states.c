@@ -117,7 +117,8 @@ void cause_from_states(cause *c)
     for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
         all_killed &= !r->record || r->record->state == HK_FLIGHT_DEAD;
     if (all_killed && explain_remote_wait(c)) return cause_blame(c, FOUND_UNEXPLAINED, NULL);
-    if (all_killed) return cause_from_termination(c);
+    if (!c->job->running && cause_from_termination(c)) return;
+    if (all_killed) return cause_blame(c, FOUND_TERMINATED, NULL);
     if (blame_state(c, HK_FLIGHT_STOPPED, FOUND_STOPPED)) return;
     if (blame_state(c, HK_FLIGHT_DEAD, FOUND_DEATH)) return;
     if (!c->job->running && blame_state(c, HK_FLIGHT_EXITED, FOUND_UNCLEAN_EXIT)) return;

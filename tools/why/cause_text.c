@@ -11,8 +11,9 @@
 #define NAMED_RANGES 8
 
 static const char if_slow[] = "If the job is slow, see `hocket top` and `hocket doctor`.";
-static const char if_killed[] = "See its output. If it was killed, look for the OOM killer in "
-                                "`dmesg` on $host, and for a limit in the scheduler's log.";
+static const char if_killed[] =
+    "See [its|their] output. If [it was|they were] killed, look for the OOM killer in "
+    "`dmesg` on $host, and for a limit in the scheduler's log.";
 static const char if_differs[] = "Look for an error in the output, or for a condition, a shape or "
                                  "a number of batches that differs between ranks.";
 
@@ -41,6 +42,8 @@ static const struct {
          "first on its host$status.",
          "The launcher's output tells which it was. Look for a limit in the scheduler's log, and "
          "for the OOM killer in `dmesg`."},
+    [FOUND_COMMON_EXIT] = {CAUSE_NONE, "All ranks ended alike$status$exception.",
+                           "See their output. They may have handled SIGTERM or Ctrl-C."},
     [FOUND_DEATH] = {CAUSE_DIED, "$who died$last$reason$waiters.", if_killed},
     [FOUND_SIGNAL] = {CAUSE_DIED, "$who died$last: it was killed by signal $number.", if_killed},
     [FOUND_EXIT_CODE] = {CAUSE_DIED, "$who died$last: it exited with code $number.", NULL},
@@ -210,6 +213,7 @@ static void say_fact(const cause *c, char *text, const char *name)
         say(text, "%u (host %s, pid %d)", c->first->rank, c->first->host, c->first->pid);
     if (IS("status") && c->number > 0) say(text, ", by signal %d", c->number);
     if (IS("status") && c->number < 0) say(text, ", with exit code %d", -1 - c->number);
+    if (IS("exception") && *c->text) say(text, ", after %s", c->text);
     if (IS("text")) say(text, "%s", c->text);
     if (IS("reason") && *c->text) say(text, ": it %s", c->text);
     if (IS("last") && last) say_call(c, text, last->status ? " in " : " after ", last);
