@@ -134,7 +134,8 @@ def checks(trainer: Trainer) -> None:
 
         return call
 
-    names = "after_forward", "_in_backward", "_end_pass", "after_backward", "after_update"
+    names = ["after_forward", "_in_backward", "_end_pass", "after_backward"]
+    names += ["before_update", "after_update"]
     for owner, name in [(Comparison, "before_step"), *((_Check, name) for name in names)]:
         setattr(owner, name, timed(getattr(owner, name)))
     make, shape, _ = KINDS["ddp-transformer"]

@@ -177,6 +177,22 @@ def weight_noise(t):
     t.optimizer.step()
 
 
+def inner_optimizer(t):
+    with perturbed(t, torch.zeros_like):
+        t.net[2].bias.grad = torch.randn(40)
+        torch.optim.SGD([t.net[2].bias]).step()
+        t.loss().backward()
+    t.optimizer.step()
+
+
+def restored_by_optimizer(t):
+    def closure():
+        with perturbed(t, torch.randn_like):
+            t.loss().backward()
+
+    t.optimizer.step(closure)
+
+
 def broadcast_after_update(t):
     t.step(lambda t: t.net[2].bias.grad.mul_(dist.get_rank() == 0))
     dist.broadcast(t.net[2].bias.data, 0)
@@ -222,13 +238,14 @@ def unusual_loops(rank, ranks, place, name, backend):
     start(rank, ranks, place, name, backend)
     torch.manual_seed(rank)
     warnings.filterwarnings("error", ".*(comparing|differ)")
-    for loop in sharpness_aware, weight_noise, broadcast_after_update, checkpointed, vectorized:
+    loops = sharpness_aware, weight_noise, restored_by_optimizer, checkpointed, vectorized
+    for loop in *loops, inner_optimizer, broadcast_after_update:
         train(t := Training(), loop, 25)
         hocket.torch.check_replicas(t.model)
         t.group["lr"] *= 1 + (rank == 2)
         with pytest.raises(hocket.Mismatch, match=r"ranks \[2\] differ"):
             train(t, loop, 13)
-    for loop in sharpness_aware, weight_noise, checkpointed, vectorized:
+    for loop in loops:
         train(Training(), loop, 12, is_fault_tolerant=True)
     for is_fault_tolerant in False, True:
         with pytest.warns(UserWarning, match="stops comparing") as said:

@@ -46,7 +46,8 @@ BY_VARIABLE = {
     "HOCKET_TRACE": "gc.callbacks _global_module_registration_hooks _global_optimizer_pre_hooks "
     "_global_optimizer_post_hooks",
     "HOCKET_CHECK_REPLICAS": "DistributedDataParallel._ddp_init_helper "
-    "DistributedDataParallel._post_forward _global_optimizer_post_hooks",
+    "DistributedDataParallel._post_forward _global_optimizer_pre_hooks "
+    "_global_optimizer_post_hooks",
     "HOCKET_OPTIMIZE": "torch.distributed.distributed_c10d._update_default_pg",
 }
 on_gloo = functools.cache(states_on_gloo)

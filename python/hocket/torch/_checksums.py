@@ -97,5 +97,5 @@ class Ranks(NamedTuple):
         names = [n for n in {**checksums, **expected} if checksums[n] != expected.get(n)]
         text = ", ".join(names[:_NAMES_SHOWN])
         if len(names) > _NAMES_SHOWN:
-            text += f" and {len(names) - _NAMES_SHOWN} more values"
+            text += f" and {len(names) - _NAMES_SHOWN} more"
         return Difference(root, ranks, self._broadcast(text, ranks[0]))

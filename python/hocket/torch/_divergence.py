@@ -4,8 +4,8 @@
 The ranks compare at the end of a backward pass that has averaged gradients. Only that point is
 reached by all of them: one rank alone may run a forward pass, or skip its optimizer's step.
 
-A parameter must differ both there and after the last update. Sharpness-aware training and weight
-noise change it only for the pass. A sharded optimizer may broadcast it only after its step.
+The weights must also differ before and after the last updates. Sharpness-aware training and weight
+noise change them only for the pass, and a sharded optimizer may broadcast them after its step.
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ import torch
 import torch.distributed as dist
 from torch import Tensor, nn
 from torch.nn.parallel import DistributedDataParallel
-from torch.optim.optimizer import register_optimizer_step_post_hook
+from torch.optim.optimizer import (
+    register_optimizer_step_post_hook,
+    register_optimizer_step_pre_hook,
+)
 
 from .. import _errors, _values
 from .._weak import WeakTable
@@ -113,7 +116,9 @@ class _Check:
         self._is_pending = False  # such a pass may follow
         self._is_synchronized = True  # the last forward pass was outside of no_sync
         self._has_local_updates = self._has_optimizer = self._has_warned = self._is_off = False
-        self._updated: dict[str, int] | None = None  # checksums, if an update came while it was due
+        # Checksums around the updates since the last pass, if a comparison is due.
+        self._before: dict[str, int] | None = None
+        self._after: dict[str, int] = {}
         self._outer_hooks: list[Any] = []
         # These are the autograd nodes that trigger DDP's reducer, which keeps them alive.
         with torch.inference_mode(False), torch.enable_grad():
@@ -127,21 +132,28 @@ class _Check:
     def _part(self, model: Any) -> Iterable[tuple[str, Tensor]]:
         return part_of(replicated_parameters(model).items(), self._turn)
 
+    def _checksums(self, model: Any) -> dict[str, int]:
+        return {name: checksum(p) for name, p in self._part(model)}
+
     def after_forward(self, model: Any) -> None:
         self._is_synchronized = model.require_backward_grad_sync
         # Under join(), ranks that have run out of input would miss the comparison.
         is_possible = not self._is_off and not model._join_config.enable
         self._is_pending = is_possible and (self._is_pending or self._is_synchronized)
 
+    def before_update(self, model: Any, optimizer: Any) -> None:
+        is_due = self._step >= max(self._due_step, 1) and not self._is_off
+        if is_due and self._before is None and trains(optimizer, model):
+            self._before = self._checksums(model)
+            self._after, self._has_optimizer = self._before.copy(), True
+
     def after_update(self, model: Any, optimizer: Any) -> None:
         if not self._is_synchronized and not self._has_local_updates:
             self._has_local_updates = trains(optimizer, model)
-        is_due = self._step >= max(self._due_step, 1) and not model._join_config.enable
-        if is_due and not self._is_off and trains(optimizer, model):
-            own, known = _optimized(optimizer), self._updated or {}
-            changed = [(n, p) for n, p in self._part(model) if id(p) in own or n not in known]
-            self._updated = known | {name: checksum(p) for name, p in changed}
-            self._has_optimizer = True
+        self.before_update(model, optimizer)  # a closure may have run a pass since
+        if self._before is not None and not self._is_off and not model._join_config.enable:
+            own = _optimized(optimizer)
+            self._after |= {name: checksum(p) for name, p in self._part(model) if id(p) in own}
 
     def _in_backward(self, *_: object) -> None:
         if self._is_pending and not recovery_loops:
@@ -169,13 +181,14 @@ class _Check:
 
     def _compare_part(self, model: Any) -> bool:
         """Returns false if only the next update can decide."""
-        ranks, updated, self._updated = _ranks_of(model), self._updated, None
-        checksums = updated or {name: checksum(p) for name, p in self._part(model)}
-        if not (found := ranks.compare(checksums.items())):
+        ranks, before, self._before = _ranks_of(model), self._before, None
+        after = self._checksums(model) if before is None else self._after
+        if not (found := ranks.compare(after.items())):
             return True
-        if any(ranks.gather(updated is not None)):
-            if ranks.compare(self._part(model)):
-                self.compare_all(model, found)
+        if any(ranks.gather(before is not None)):
+            earlier = ranks.compare((before or after).items())
+            if earlier and ranks.compare(self._part(model)):
+                self.compare_all(model, earlier, found)
             return True
         if self._step < self._due_step + INTERVAL_STEPS or any(ranks.gather(self._has_optimizer)):
             return False
@@ -188,12 +201,12 @@ class _Check:
             )
         return True
 
-    def compare_all(self, model: Any, after_update: Difference | None = None) -> None:
+    def compare_all(self, model: Any, *around_updates: Difference) -> None:
         ranks = _ranks_of(model)
         if self._is_off or not (found := ranks.compare(replicated_parameters(model).items())):
             return
-        if after_update and len(after_update.ranks) < len(found.ranks):
-            found = after_update  # the others differ only during this pass
+        # Further ranks may differ only temporarily.
+        found = min([found, *around_updates], key=lambda difference: len(difference.ranks))
         self._is_off = stops_comparing(ranks, [model], self._has_local_updates)
         if not self._is_off:
             raise Mismatch(f"{self._describe(ranks, found)}. {REMEDY}")
@@ -240,16 +253,17 @@ def _with_check(original: Callable[..., Any], name: str) -> Callable[..., Any]:
     return _post_forward if name == "_post_forward" else _ddp_init_helper
 
 
-def _after_update(optimizer: Any, *_: object) -> None:
+def _on_update(method: str, optimizer: Any) -> None:
     if not torch.compiler.is_compiling() and not recovery_loops:
         for model in _checks:
-            _checks.get(model).after_update(model, optimizer)
+            getattr(_checks.get(model), method)(model, optimizer)
 
 
 @functools.cache
 def _install() -> None:
     _patches.apply("replica_check", _with_check)
-    register_optimizer_step_post_hook(_after_update)
+    register_optimizer_step_pre_hook(lambda optimizer, *_: _on_update("before_update", optimizer))
+    register_optimizer_step_post_hook(lambda optimizer, *_: _on_update("after_update", optimizer))
 
 
 def apply_variable() -> None:
