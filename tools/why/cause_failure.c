@@ -6,6 +6,12 @@
 
 #define SHORT_HANG_NS 100000000U /* a wait that a rank was last seen in before a timeout */
 
+/* Returns whether a rank has ended with the error that another rank's end gave it. */
+static bool is_secondary(const hk_flight_failure *f)
+{
+    return strstr(f->reason, "ended with PeerLost") || strstr(f->reason, "ended with PeerLeft");
+}
+
 /* A failure spreads: ranks that see it exit or destroy their communicators, and others report that.
  * So the kind decides which one came first, and clocks only break ties. */
 static int precedence(const flight_job *job, const hk_flight_failure *f)
@@ -14,7 +20,7 @@ static int precedence(const flight_job *job, const hk_flight_failure *f)
     if (f->status == HK_MISMATCH) return 1;
     const flight_rank *culprit = flight_job_find(job, f->culprit.token);
     const hk_flight_failure *its = culprit ? flight_rank_failure(culprit) : NULL;
-    if (its && its->culprit.token != f->culprit.token) return 4;
+    if (its ? its->culprit.token != f->culprit.token : is_secondary(f)) return 4;
     return f->status == HK_PEER_LEFT ? 3 : 2;
 }
 
@@ -142,7 +148,7 @@ static void explain_loss(cause *c)
     const bool ended = f->culprit.state == HK_FLIGHT_DEAD || f->culprit.state == HK_FLIGHT_EXITED;
     c->text = culprit && (ended || f->status == HK_ABORTED) ? flight_rank_exception(culprit) : NULL;
     if (!c->text && strstr(f->reason, given) == f->reason) c->text = f->reason + strlen(given);
-    if (c->text && strstr(c->text, "time limit passed")) /* it had waited for another rank */
+    if (c->text && (strstr(c->text, "time limit passed") || is_secondary(f))) /* it had waited */
         return cause_blame(c, FOUND_UNEXPLAINED, NULL);
     if (c->text) return cause_blame(c, FOUND_EXCEPTION, culprit);
     /* Its exit code may only follow from the error that it got. */
