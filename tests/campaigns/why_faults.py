@@ -12,6 +12,9 @@ job cannot show that much, these rules apply:
 4. A cut separates two hosts, and all ranks beyond it are victims. With the records of both hosts,
    either side is beyond it.
 5. An answer before the last one may also name no rank, or call the victim late.
+6. No hook sees a sys.exit. So it has no line, and is a missing call until the exit code is known.
+7. SIGKILL looks like the start of a termination if the launcher ends the others at once. The answer
+   may then blame nobody, but must say that the victim ended first.
 
 In a PyTorch job, the answer must also give the line of the script at which the victim is late,
 raises or differs. For an omitted call, that is where another rank makes its counterpart, or where

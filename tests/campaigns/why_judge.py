@@ -54,7 +54,7 @@ def has_line(fault: Fault, text: str, json_text: str) -> bool | None:
     script = fault.scripts[fault.victim]
     faulty = fault.line + (fault.line < len(script) and script[fault.line].name == "defer")
     if not is_judged:
-        return f"(line{faulty}.py:" in text if fault.variant in ("exception", "exit") else None
+        return f"(line{faulty}.py:" in text if fault.variant == "exception" else None
     for rank in json.loads(json_text)["jobs"][0]["ranks"] if json_text.startswith("{") else []:
         if not (found := re.match(r"line(\d+)", rank["line"] or "")) or rank["line"] not in text:
             continue
@@ -76,6 +76,9 @@ def _judge_last(fault: Fault, text: str, json_text: str) -> Verdict:
     if len(jobs) != 1:
         return Verdict("error", f"finds {len(jobs)} jobs, not one")
     cause = jobs[0]["cause"]
+    is_killed = fault.variant in ("sigkill", "killed_running") and not fault.grace_s
+    if is_killed and re.match(rf".* rank {fault.victim} \(.*\) ended first", text):
+        return Verdict(cause, "blames a rank" if jobs[0]["culprits"] else "")
     if complaint := _complaint(fault, cause, set(jobs[0]["culprits"])):
         return Verdict(cause, complaint)
     complaint = _complaint(fault, *read_sentence(text.partition("\n")[0]))
@@ -87,13 +90,15 @@ def judge(fault: Fault, text: str, json_text: str, earlier: list[str]) -> Verdic
     verdict = _judge_last(fault, text, json_text)._replace(answers=len(earlier) + 1)
     verdict = verdict._replace(has_line=has_line(fault, text, json_text))
     implicated = set().union(*fault.accepted.values())
+    is_sys_exit = fault.variant == "exit" and fault.program != "c"
+    early_causes = ("late", "missing_call") if is_sys_exit else ("late",)
     for answer in [*earlier, json_text]:
         for found in json.loads(answer)["jobs"] if answer.startswith("{") else []:
             cause, culprits = found["cause"], set(found["culprits"])
             if culprits - implicated:
                 complaint = f"names an innocent rank: {found['summary']}"
                 return verdict._replace(complaint=complaint, names_innocent=True)
-            is_early = not culprits or (cause == "late" and culprits <= fault.victims)
+            is_early = not culprits or (cause in early_causes and culprits <= fault.victims)
             if not is_early and not verdict.complaint and _complaint(fault, cause, culprits):
                 verdict = verdict._replace(complaint=f"said earlier: {found['summary']}")
     return verdict
