@@ -198,6 +198,14 @@ def test_the_clean_up_of_other_ranks_is_no_cause(first, handler, clean_up, culpr
         assert answer["culprits"] == culprits and words in answer["summary"], answer["summary"]
 
 
+def test_a_remote_rank_that_passes_on_a_failure_is_not_blamed():
+    with Job() as job:
+        start(job, "raise hocket.PeerLost('rank 7 died')", hosts=2)
+        job.wait()
+        (answer,) = json.loads(ask(job, "why", "--json"))["jobs"]
+        assert not answer["culprits"] and "rank 7 died" in answer["error"], answer
+
+
 @pytest.mark.full
 def test_a_wait_that_ends_leaves_no_copy():
     with Job() as job:
