@@ -124,6 +124,9 @@ def by_design(rank, ranks, place, name, backend):
         for step in range(24):
             with local.model.no_sync() if step % 2 else contextlib.nullcontext():
                 local.step()
+    masked = DistributedDataParallel(nn.Linear(2, 2))
+    masked.module.mask = nn.Parameter(torch.eye(2).to_sparse(), requires_grad=False)
+    hocket.torch.check_replicas(masked)
     for _ in range(24):
         for training in others:
             training.step()

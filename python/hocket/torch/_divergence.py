@@ -32,7 +32,7 @@ from .. import _errors, _values
 from .._weak import WeakTable
 from . import _patches
 from ._behavior import recovery_loops
-from ._checksums import INTERVAL_STEPS, Difference, Ranks, checksum, part_of
+from ._checksums import INTERVAL_STEPS, Difference, Ranks, checksum, is_plain, part_of
 from ._errors import BY_STATUS, Invalid
 
 VARIABLE = "HOCKET_CHECK_REPLICAS"
@@ -123,7 +123,8 @@ class _Check:
         # These are the autograd nodes that trigger DDP's reducer, which keeps them alive.
         with torch.inference_mode(False), torch.enable_grad():
             for p in replicated_parameters(model).values():
-                if p.is_leaf and not p.is_inference() and (p.is_floating_point() or p.is_complex()):
+                is_float = is_plain(p) and (p.is_floating_point() or p.is_complex())
+                if p.is_leaf and not p.is_inference() and (p.requires_grad or is_float):
                     flag = p.requires_grad  # it may be frozen for now
                     node = torch.autograd.graph.get_gradient_edge(p.requires_grad_()).node
                     node.register_hook(self._in_backward)
