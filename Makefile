@@ -166,12 +166,12 @@ why-check: all
 	@$(if $(ARGS),,$(MAKE) -s test-python && HOCKET_TEST_SAMPLE=all \
 		tests/run_python.sh $(BUILD_DIR) python/tests/test_torch_why*.py)
 
-# make side-effects [PYTHONS='3.9 3.15']: ends 300 jobs on each Python while their stacks are taken,
-# and compares processes on hocket with one on Gloo.
+# make side-effects [ARGS=--quick] [PYTHONS='3.9 3.15']: ends 300 jobs on each Python while their
+# stacks are taken, and compares processes on hocket with one on Gloo.
 PYTHONS ?= 3.9 3.15
 side-effects: all test-python
-	@HOCKET_TEST_SAMPLE=all HOCKET_TEST_PYTHONS='$(PYTHONS)' tests/run_python.sh $(BUILD_DIR) \
-		tests/diagnosis/test_monitor.py python/tests/test_torch_side_effects.py $(ARGS)
+	@HOCKET_TEST_PYTHONS='$(PYTHONS)' tests/run_python.sh $(BUILD_DIR) $(ARGS:--quick=) \
+		tests/diagnosis/test_monitor.py python/tests/test_torch_side_effects.py
 
 # Runs `hocket doctor` on planted faults, and 20 times in a row on healthy jobs.
 doctor-check: all test-python

@@ -234,6 +234,7 @@ hocket_script_test(diagnosis/run_stats_summary ${PROJECT_BINARY_DIR}/bin)
 # Each test_NAME.py of these folders is the test run_NAME.
 file(GLOB PYTEST_FILES CONFIGURE_DEPENDS tests/deployment/test_*.py tests/diagnosis/test_*.py
      tests/combinations/test_*.py tests/topo/test_*.py)
+list(FILTER PYTEST_FILES EXCLUDE REGEX "/test_monitor.py$") # `make side-effects` runs it
 foreach(f ${PYTEST_FILES})
   string(REGEX REPLACE ".*/test_(.*)\\.py$" "run_\\1" name ${f})
   hocket_pytest(${name} ${f} -m "not timed")
@@ -253,7 +254,7 @@ set_tests_properties(bench run_bench_patterns PROPERTIES LABELS unsanitized)
 # The seconds in docs/tour.md are those of an ordinary build.
 set_tests_properties(run_tour PROPERTIES LABELS unsanitized)
 # Python cannot load a sanitized library.
-set_tests_properties(run_advice_safety run_monitor run_trace_ddp run_trace_steps run_why_lines
+set_tests_properties(run_advice_safety run_trace_ddp run_trace_steps run_why_lines
                      PROPERTIES LABELS unsanitized)
 # Sanitizers need more address space, and more system calls, than they leave.
 set_tests_properties(run_limits run_containers PROPERTIES LABELS unsanitized)
@@ -268,6 +269,7 @@ endif()
 # to the first test whose pattern it matches.
 file(GLOB python_files CONFIGURE_DEPENDS python/tests/test_*.py)
 list(FILTER python_files EXCLUDE REGEX "/test_torch_gpu[^/]*$") # `make gpu-check` runs them
+list(FILTER python_files EXCLUDE REGEX "_side_effects.py$") # `make side-effects` runs it
 function(hocket_python_tests name pattern)
   set(files ${python_files})
   list(FILTER files INCLUDE REGEX "/test_${pattern}[^/]*$")

@@ -62,10 +62,10 @@ def variables_for(name, backend, folder=None):
     return variables | (hooks if folder else {})
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(2)
 @both_names
 @both_backends
-@pytest.mark.parametrize("has_hooks", [False, pytest.param(True, marks=pytest.mark.full)])
+@pytest.mark.parametrize("has_hooks", [False, True])
 def test_the_process_is_as_on_gloo(tmp_path, name, backend, has_hooks):
     variables = variables_for(name, backend, has_hooks and tmp_path)
     allowed = " ".join([*ALWAYS.values(), *(BY_VARIABLE.get(v, "") for v in variables)])
@@ -100,7 +100,7 @@ dist.destroy_process_group()
 GEVENT = "import gevent.monkey; gevent.monkey.patch_all()"
 
 
-@pytest.mark.full
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("name", "backend"), [("gloo", "native"), ("hocket", "python")])
 @pytest.mark.parametrize(
     ("before", "after"),
@@ -127,7 +127,7 @@ def profiled(rank, ranks, place, name, backend):
         assert waits == ["<built-in function sleep>"] and threading.active_count() == 1, waits
 
 
-@pytest.mark.full
+@pytest.mark.sampled(1)
 @both_names
 @both_backends
 def test_the_profiler_sees_no_waiting_thread(tmp_path, name, backend):
@@ -174,6 +174,8 @@ def traced(rank, ranks, place, name, backend):
     Unsized.element_size = lambda _: ctypes.pythonapi.PyErr_SetInterrupt()
     with pytest.raises(TimeoutError):
         optimizer.step()  # the 15th reads the parameters again
+    # After any torch.compile, it has a Python callback for each module, which loses signals too.
+    torch._dynamo.mutation_guard.GenerationTracker.generation_values.clear()
     gc.collect()
     with_pending_signal(gc.collect)
     (second := torch.optim.SGD(model.parameters(), 0.1)).step()
