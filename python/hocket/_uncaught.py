@@ -9,20 +9,36 @@ import atexit
 import os
 import sys
 import traceback
+from types import TracebackType
 
 from . import _exit
 from ._library import library
 
 _LONGEST = 104  # bytes that the library passes on, after "ended with "
 _watched_by = 0  # the process that called watch() last
+_previous_hook = sys.excepthook
+_from_runner: BaseException | None = None
 
 
 def watch() -> None:
     """From now on the exception that ends this process is told."""
-    global _watched_by
+    global _watched_by, _previous_hook
     if not _watched_by:
+        _previous_hook, sys.excepthook = sys.excepthook, _hook
         atexit.register(_tell)
     _watched_by = os.getpid()
+
+
+def _hook(kind: type[BaseException], exception: BaseException, trace: TracebackType | None) -> None:
+    """A runner such as `coverage run` catches the script's exception, and only calls this hook."""
+    global _from_runner
+    running = {frame for frame, _ in traceback.walk_stack(sys._getframe())}
+    for frame, _ in traceback.walk_tb(trace):
+        code, is_main = frame.f_code, frame.f_globals.get("__name__") == "__main__"
+        is_script = is_main and code.co_name == "<module>" and not code.co_filename.startswith("<")
+        if is_script and frame not in running:
+            _from_runner = exception
+    _previous_hook(kind, exception, trace)
 
 
 def _line(exception: BaseException) -> bytes:
@@ -71,6 +87,8 @@ def _tell() -> None:
     # An interactive interpreter has gone on. A forked child has no part in the job.
     if hasattr(sys, "ps1") or _watched_by != os.getpid():
         return
+    if _from_runner is not None:
+        return report(_from_runner)
     # Python keeps the uncaught exception here. pytest and IPython put caught ones there too.
     trace, exception = getattr(sys, "last_traceback", None), getattr(sys, "last_value", None)
     if trace and exception is not None and trace.tb_frame.f_back is None:

@@ -29,6 +29,7 @@ from hocket.torch import _patches  # noqa: E402
 # The differences that docs/reference/side-effects.md explains, by a name in their row.
 ALWAYS = {
     "os._exit": "os._exit",
+    "sys.excepthook": "sys.excepthook",
     "ulimit -Sn": "Max_open_files",
     "Backend": "Backend.HOCKET Backend._plugins",
     "Future.then": "Future.then Future.add_done_callback",

@@ -58,8 +58,9 @@ while len(os.listdir("/proc/self/task")) > 1:
     time.sleep(0.01)
 """,
     "exit functions": """
-assert (sys.exit, sys.excepthook) == before[:2]
-assert pickle.loads(pickle.dumps((before, os._exit))) == (before, os._exit)
+assert sys.exit is before[0]
+functions = *before, os._exit, sys.excepthook
+assert pickle.loads(pickle.dumps(functions)) == functions
 type("Trainer", (), {"stop": os._exit})().stop(0)
 """,
     "caught errors": """
@@ -68,11 +69,15 @@ try:
     sys.exit(2)
 except SystemExit:
     sys.excepthook(ValueError, ValueError("only logged"), None)
-code.InteractiveInterpreter().runsource("1 / 0")
+try:
+    1 / 0
+except ArithmeticError:
+    sys.excepthook(*sys.exc_info())
+code.InteractiveInterpreter(globals()).runsource("1 / 0")
 """,
 }
 PROLOGUE = """import os, pickle, sys, threading, time
-before = sys.exit, sys.excepthook, os._exit
+before = sys.exit, os._exit
 import hocket
 comm = hocket.init()
 comm.barrier()
@@ -93,3 +98,20 @@ def test_peers_get_an_uncaught_exception_under_any_hook(python, arguments):
         (job.folder / "job.py").write_text(PROLOGUE + fault)
         first, _ = start(job, "env", "-C", job.folder, python, *arguments.split())
         assert job.wait() == [1, 1] and "KeyError: 'label' (job.py:6)" in first.output
+
+
+RUNNER = """import sys
+try:
+    exec(compile(open("job.py").read(), "job.py", "exec"), {"__name__": "__main__"})
+except Exception:
+    sys.excepthook(*sys.exc_info())
+    sys.exit(1)
+"""
+
+
+def test_peers_get_the_exception_that_a_runner_catches(python):
+    with Job() as job:
+        (job.folder / "job.py").write_text(PROLOGUE + "if comm.rank: {}['label']\ncomm.barrier()")
+        first, _ = start(job, "env", "-C", job.folder, python, "-c", RUNNER)
+        assert job.wait() == [1, 1]
+        assert "PeerLost" in first.output and "KeyError: 'label' (job.py:6)" in first.output
