@@ -87,8 +87,7 @@ void hki_comm_stats_close(hk_comm *comm)
     warn_of_losses(comm, s->trace);
     total = (hk_stats_t){.size = sizeof total};
     hki_comm_stats(comm, &total);
-    hki_rank_text(comm->routes.peers, comm->routes.shape.ranks, comm->routes.shape.rank, who,
-                  sizeof who);
+    hki_rank_text(&comm->routes, comm->routes.shape.rank, who, sizeof who);
     if (s->table) hki_stats_print(s, &total, who, comm->routes.shape.ranks);
     comm->tasks.stats = NULL;
     hki_stats_free(s);

@@ -98,8 +98,9 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
     const hk_flight_site *site = hki_site_of_own_call(
         &tasks->engine->recorder, tasks->routes->shape.uid, t->signature->op,
         t->kind == HKI_TASK_COLLECTIVE ? t->seq : t->id);
-    hki_call_text(t->signature, t->seq, site, what, sizeof what);
-    hki_rank_text(tasks->routes->peers, tasks->routes->shape.ranks, rank, who, sizeof who);
+    const hki_signature call = hki_with_job_rank(tasks->routes, t->signature);
+    hki_call_text(&call, t->seq, site, what, sizeof what);
+    hki_rank_text(tasks->routes, rank, who, sizeof who);
     hki_failure_detail c = {.seq = t->seq, .mine = *t->signature, .late.entered = UINT64_MAX};
     if (rank < tasks->routes->shape.ranks && rank != tasks->routes->shape.rank)
         hki_failure_describe_delay(tasks, rank, now_us, &c);
@@ -109,11 +110,11 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
         *late = 0;
     }
     const uint32_t steps = t->entry ? t->entry->program.chunks * t->entry->plan.nsteps : 1;
-    hki_failure_warn(tasks->routes,
-                     "rank %u: %s has waited %.0f s for %s%s, %u of %u steps done%s%s",
-                     tasks->routes->shape.rank, what, (double)(now_us - t->issued_us) / 1e6, who,
-                     late, t->started ? t->run.steps_done : 0, steps,
-                     site && *site->line ? ", at " : "", site ? site->line : "");
+    hki_failure_warn(
+        tasks->routes, "rank %u: %s has waited %.0f s for %s%s, %u of %u steps done%s%s",
+        hki_routes_job_rank(tasks->routes, tasks->routes->shape.rank), what,
+        (double)(now_us - t->issued_us) / 1e6, who, late, t->started ? t->run.steps_done : 0, steps,
+        site && *site->line ? ", at " : "", site ? site->line : "");
     t->stalls++;
     t->next_stall_us = t->stalls < 3 ? t->issued_us + (tasks->stall_us << t->stalls) : UINT64_MAX;
 }

@@ -146,7 +146,7 @@ static void warn_unknown_exit(const hki_routes *routes, uint32_t rank, uint64_t 
     if (!peer->warn_exit_us) peer->warn_exit_us = now_us + WARN_US;
     if (now_us < peer->warn_exit_us) return;
     peer->warn_exit_us = UINT64_MAX;
-    hki_rank_text(routes->peers, routes->shape.ranks, rank, who, sizeof who);
+    hki_rank_text(routes, rank, who, sizeof who);
     hki_failure_warn(routes, "%s is gone and may have crashed: operations that need it will fail",
                      who);
 }

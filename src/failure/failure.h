@@ -75,8 +75,8 @@ void hki_failure_record_wait(const hki_failure *, hki_tasks *, uint64_t now_us);
 void hki_failure_record(const hki_failure *, hki_tasks *);
 
 /* ---- group_names.c */
-/* Replaces the ranks in a message by the job's, and names the group, if it has a name. */
-void hki_use_job_ranks(const hki_routes *, char text[HKI_TEXT]);
+/* Names the group at the end of a message, if it has a name. */
+void hki_append_group(const hki_routes *, char text[HKI_TEXT]);
 /* Logs a warning in that form. */
 void hki_failure_warn(const hki_routes *, const char *format, ...)
     __attribute__((format(printf, 2, 3)));

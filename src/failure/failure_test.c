@@ -625,7 +625,7 @@ static void expect_text(hki_signature odd, uint64_t most, uint32_t most_ranks, c
     put_set(&c, HKI_SET_MINE, most, most_ranks);
     hki_failure_report n = {.status = HK_MISMATCH, .culprit = 1};
     memcpy(n.body, &c, sizeof c);
-    hki_failure_text(&n, peers, RANKS, 0, said);
+    hki_failure_text(&n, &routes, said);
     if (!strstr(said, text)) fail_msg("no '%s' in '%s'", text, said);
 }
 
@@ -669,7 +669,7 @@ static void all_groups_are_named(void **state)
     c.more[0].count = 5;
     hki_failure_report n = {.status = HK_MISMATCH, .culprit = 1};
     memcpy(n.body, &c, sizeof c);
-    hki_failure_text(&n, peers, RANKS, 0, said);
+    hki_failure_text(&n, &routes, said);
     assert_string_equal(said,
                         "ranks called different operations: ranks 0, 2: all_reduce #4 "
                         "f32[1000] sum; rank 1 (host b, pid 71): f64[1000] sum; ranks 3, 5, "
@@ -678,8 +678,15 @@ static void all_groups_are_named(void **state)
                         "rank call the same operations in the same order");
     c.more[1] = c.more[0]; /* an unknown call is no evidence of another operation */
     memcpy(n.body, &c, sizeof c);
-    hki_failure_text(&n, peers, RANKS, 0, said);
+    hki_failure_text(&n, &routes, said);
     assert_non_null(strstr(said, "They differ in type and count."));
+    hki_routes group = routes;
+    group.job_ranks = (uint32_t[]){9, 7, 8};
+    c.theirs = (hki_signature){.op = HKI_BROADCAST, .dtype = HK_F32, .count = 1, .root = 2};
+    memcpy(n.body, &c, sizeof c);
+    hki_failure_text(&n, &group, said);
+    assert_non_null(strstr(said, "ranks 8, 9: all_reduce #4 f32[1000] sum; rank 7 (host b, pid 71)"
+                                 ": broadcast #4 f32[1] sum root 8;"));
 }
 
 static void a_mismatch_names_the_ranks_that_agree(void **state)

@@ -25,7 +25,7 @@ static void suspect(const hki_failure *f, hki_tasks *tasks, uint32_t rank, hki_p
     char who[160];
     routes->peers[rank]->suspected_us = since_us;
     tasks->engine->recheck = true;
-    hki_rank_text(routes->peers, routes->shape.ranks, rank, who, sizeof who);
+    hki_rank_text(routes, rank, who, sizeof who);
     hki_failure_warn(
         routes, "%s %s: silent for %.0f s. Waiting for it until the %s", who,
         state == HKI_STOPPED ? "is stopped" : "is not reachable", (double)(now_us - since_us) / 1e6,
@@ -42,7 +42,7 @@ void hki_heartbeat_log_return(const hki_routes *routes, uint32_t rank, uint64_t 
     hki_peer *peer = routes->peers[rank];
     if (!peer->suspected_us) return;
     char who[160];
-    hki_rank_text(routes->peers, routes->shape.ranks, rank, who, sizeof who);
+    hki_rank_text(routes, rank, who, sizeof who);
     hki_failure_warn(routes, "%s is back after %.1f s", who,
                      (double)(now_us - peer->suspected_us) / 1e6);
     peer->suspected_us = 0;

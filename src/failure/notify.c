@@ -55,7 +55,8 @@ static void append_wait_reason(const hki_tasks *tasks, const hki_failure_report 
     while (t && !hki_payload_wait_reason(t))
         t = t->next;
     if (t)
-        hki_append(&(hki_writer){text, HKI_TEXT, strlen(text)}, ". Rank %u is waiting for %s", rank,
+        hki_append(&(hki_writer){text, HKI_TEXT, strlen(text)}, ". Rank %u is waiting for %s",
+                   hki_routes_job_rank(tasks->routes, rank),
                    hki_wait_reason_text(hki_payload_wait_reason(t)));
 }
 
@@ -83,10 +84,9 @@ static void explain_scope(const hki_tasks *tasks, bool by_heartbeat)
 static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report *n)
 {
     char text[HKI_TEXT];
-    hki_failure_text(n, tasks->routes->peers, tasks->routes->shape.ranks, tasks->routes->shape.rank,
-                     text);
+    hki_failure_text(n, tasks->routes, text);
     append_wait_reason(tasks, n, text);
-    hki_use_job_ranks(tasks->routes, text);
+    hki_append_group(tasks->routes, text);
     const uint32_t rank = hki_routes_job_rank(tasks->routes, tasks->routes->shape.rank);
     const int prefix = snprintf(f->text, sizeof f->text, "rank %u: ", rank);
     hki_escape(f->text + prefix, sizeof f->text - (size_t)prefix, text);

@@ -166,7 +166,7 @@ hk_status hki_failure_peer_text(const hki_failure *f, const hki_tasks *tasks,
         if (n.status == HK_PEER_LOST) hki_failure_describe_loss(f, tasks, peer, hki_now_us(), &c);
         memcpy(n.body, &c, sizeof c);
     }
-    hki_failure_text(&n, routes->peers, routes->shape.ranks, routes->shape.rank, out);
-    hki_use_job_ranks(routes, out);
+    hki_failure_text(&n, routes, out);
+    hki_append_group(routes, out);
     return (hk_status)n.status;
 }

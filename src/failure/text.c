@@ -90,32 +90,48 @@ void hki_call_text(const hki_signature *d, uint64_t seq, const hk_flight_site *s
                  (unsigned long long)d->count, redop, root, wire, tag, place);
 }
 
-void hki_rank_text(hki_peer *const *peers, uint32_t ranks, uint32_t rank, char *out, size_t cap)
+hki_signature hki_with_job_rank(const hki_routes *routes, const hki_signature *call)
 {
-    if (rank >= ranks)
+    hki_signature shown = *call;
+    shown.root = (int32_t)hki_routes_job_rank(routes, (uint32_t)call->root);
+    return shown;
+}
+
+static void job_call_text(const hki_routes *routes, const hki_signature *call, uint64_t seq,
+                          char *out, size_t cap)
+{
+    const hki_signature shown = hki_with_job_rank(routes, call);
+    hki_signature_text(&shown, seq, out, cap);
+}
+
+void hki_rank_text(const hki_routes *routes, uint32_t rank, char *out, size_t cap)
+{
+    if (rank >= routes->shape.ranks)
         snprintf(out, cap, "any rank");
     else
-        snprintf(out, cap, "rank %u (host %.40s, pid %d)", rank, peers[rank]->host,
-                 peers[rank]->pid);
+        snprintf(out, cap, "rank %u (host %.40s, pid %d)", hki_routes_job_rank(routes, rank),
+                 routes->peers[rank]->host, routes->peers[rank]->pid);
 }
 
 /* The counts that two ranks gave for the elements between them. */
-static void counts_text(const hki_failure_detail *c, uint32_t culprit, uint64_t seq,
+static void counts_text(const hki_failure_detail *c, uint32_t culprit, const hki_routes *routes,
                         hki_writer *out)
 {
     const uint32_t from = c->to_culprit ? c->reporter : culprit,
                    to = c->to_culprit ? culprit : c->reporter;
+    const uint32_t sender = hki_routes_job_rank(routes, from),
+                   receiver = hki_routes_job_rank(routes, to);
     const hki_op op = (hki_op)c->mine.op;
     hki_append(out, "%s #%llu: rank %u sends %llu elements to rank %u, which expects %llu. ",
-               hki_op_name(op), (unsigned long long)seq, from, (unsigned long long)c->sent, to,
-               (unsigned long long)c->expected);
+               hki_op_name(op), (unsigned long long)c->seq, sender, (unsigned long long)c->sent,
+               receiver, (unsigned long long)c->expected);
     if (op == HKI_GATHER_V || op == HKI_SCATTER_V)
         hki_append(out, "Make count of rank %u and counts[%u] of rank %u, the root, equal",
-                   op == HKI_GATHER_V ? from : to, op == HKI_GATHER_V ? from : to,
-                   op == HKI_GATHER_V ? to : from);
+                   op == HKI_GATHER_V ? sender : receiver, op == HKI_GATHER_V ? from : to,
+                   op == HKI_GATHER_V ? receiver : sender);
     else
         hki_append(out, "Make sendcounts[%u] of rank %u and recvcounts[%u] of rank %u equal", to,
-                   from, from, to);
+                   sender, from, receiver);
 }
 
 static uint32_t more_groups(const hki_failure_detail *c)
@@ -147,15 +163,19 @@ void hki_failure_get_set(const hki_failure_detail *c, uint32_t which, hki_rank_s
 /* Writes "rank 5 (host b, pid 77)" or "ranks 0-4, 6, 7", and returns the size of the set.
  * `single`, if it is a rank, is named in place of a set with fewer than two members. */
 static uint32_t group_text(const hki_failure_detail *c, uint32_t which, uint32_t single,
-                           hki_peer *const *peers, uint32_t ranks, char out[200])
+                           const hki_routes *routes, char out[200])
 {
-    hki_rank_set set;
+    hki_rank_set set, shown = {0};
     const size_t k = (size_t)snprintf(out, 200, "ranks ");
     hki_failure_get_set(c, which, &set);
+    for (uint32_t r = 0; (r = hki_rank_set_next(&set, r)) < HKI_MAX_RANKS; r++)
+        hki_rank_set_add(&shown, hki_routes_job_rank(routes, r));
+    shown.count = set.count;
     if (set.count > 1)
-        hki_rank_set_text(&set, &(hki_writer){out, 200, k});
+        hki_rank_set_text(&shown, &(hki_writer){out, 200, k});
     else
-        hki_rank_text(peers, ranks, single < ranks ? single : hki_rank_set_next(&set, 0), out, 200);
+        hki_rank_text(routes, single < routes->shape.ranks ? single : hki_rank_set_next(&set, 0),
+                      out, 200);
     return set.count;
 }
 
@@ -210,27 +230,27 @@ static void append_differences(hki_writer *out, uint32_t bits)
 static bool is_named(const hki_signature *call) { return hki_tag_name_get(call->tag, NULL, 0); }
 
 /* "; rank 1 (host b, pid 71): f64[1000] sum". like: a call that was named before. */
-static void append_callers(hki_writer *out, const char *who, const hki_signature *called,
-                           uint64_t seq, const hki_signature *like)
+static void append_callers(const hki_routes *routes, hki_writer *out, const char *who,
+                           const hki_signature *called, uint64_t seq, const hki_signature *like)
 {
     char call[112] = "something else";
-    if (called->op < HKI_OPS) hki_signature_text(called, seq, call, sizeof call);
+    if (called->op < HKI_OPS) job_call_text(routes, called, seq, call, sizeof call);
     /* The same operation is not named again, if more is to be said. */
     const char *number = like && called->op == like->op ? strchr(call, ' ') : NULL,
                *rest = number && !is_named(called) ? strchr(number + 1, ' ') : NULL;
     hki_append(out, "%s%s: %s", like ? "; " : "", who, rest ? rest + 1 : call);
 }
 
-static void left_text(const hki_failure_detail *c, uint32_t culprit, hki_peer *const *peers,
-                      uint32_t ranks, hki_writer *out)
+static void left_text(const hki_failure_detail *c, uint32_t culprit, const hki_routes *routes,
+                      hki_writer *out)
 {
     char us[200], them[200], call[112];
-    const uint32_t staying = group_text(c, HKI_SET_MINE, c->reporter, peers, ranks, us);
-    const bool one = group_text(c, HKI_SET_THEIRS, culprit, peers, ranks, them) <= 1;
+    const uint32_t staying = group_text(c, HKI_SET_MINE, c->reporter, routes, us);
+    const bool one = group_text(c, HKI_SET_THEIRS, culprit, routes, them) <= 1;
     hki_append(out, "%s %s (destroyed %s)", them, one ? "has left" : "have left",
                one ? "its communicator" : "their communicators");
     if (!c->seq) return hki_append(out, " without receiving all that %s sent", us);
-    hki_signature_text(&c->mine, c->seq, call, sizeof call);
+    job_call_text(routes, &c->mine, c->seq, call, sizeof call);
     hki_append(out, "; %s still need%s %s in %s", us, staying > 1 ? "" : "s", one ? "it" : "them",
                call);
 }
@@ -240,20 +260,20 @@ static unsigned long long bytes_of(const hki_signature *call)
     return call->count * hk_dtype_size((hk_dtype)call->dtype);
 }
 
-static void mismatch_text(const hki_failure_detail *c, uint32_t culprit, hki_peer *const *peers,
-                          uint32_t ranks, hki_writer *out)
+static void mismatch_text(const hki_failure_detail *c, uint32_t culprit, const hki_routes *routes,
+                          hki_writer *out)
 {
     const bool p2p = !hki_op_is_collective(c->mine.op) && c->mine.op < HKI_OPS;
     char who[200];
     uint32_t differ = differences(&c->mine, &c->theirs);
     hki_append(out, "ranks called different operations: ");
-    group_text(c, HKI_SET_MINE, c->reporter, peers, ranks, who);
-    append_callers(out, who, &c->mine, c->seq, NULL);
-    group_text(c, HKI_SET_THEIRS, culprit, peers, ranks, who);
-    append_callers(out, who, &c->theirs, c->their_seq, &c->mine);
+    group_text(c, HKI_SET_MINE, c->reporter, routes, who);
+    append_callers(routes, out, who, &c->mine, c->seq, NULL);
+    group_text(c, HKI_SET_THEIRS, culprit, routes, who);
+    append_callers(routes, out, who, &c->theirs, c->their_seq, &c->mine);
     for (uint32_t i = 0; i < more_groups(c); i++) {
-        group_text(c, HKI_SET_MORE + i, UINT32_MAX, peers, ranks, who);
-        append_callers(out, who, &c->more[i], c->their_seq, &c->mine);
+        group_text(c, HKI_SET_MORE + i, UINT32_MAX, routes, who);
+        append_callers(routes, out, who, &c->more[i], c->their_seq, &c->mine);
         if (c->more[i].op < HKI_OPS) differ |= differences(&c->mine, &c->more[i]);
     }
     if (p2p && c->their_seq && c->is_recv_max)
@@ -278,8 +298,8 @@ bool hki_failure_reason(const hki_failure_report *n, char out[HKI_REASON])
 }
 
 /* What has become of a rank that is lost. */
-static void loss_text(const hki_failure_detail *c, const char *who, hki_peer *const *peers,
-                      uint32_t ranks, hki_writer *out)
+static void loss_text(const hki_failure_detail *c, const char *who, const hki_routes *routes,
+                      hki_writer *out)
 {
     char from[200];
     if (c->lost.end > 0) {
@@ -311,11 +331,11 @@ static void loss_text(const hki_failure_detail *c, const char *who, hki_peer *co
             who);
         break;
     case HKI_UNREACHABLE:
-        if (c->reporter >= ranks) {
+        if (c->reporter >= routes->shape.ranks) {
             hki_append(out, "%s is not reachable", who);
             break;
         }
-        group_text(c, HKI_SET_WITNESSES, c->reporter, peers, ranks, from);
+        group_text(c, HKI_SET_WITNESSES, c->reporter, routes, from);
         hki_append(out, "%s is not reachable from %s", who, from);
         break;
     default:
@@ -324,24 +344,25 @@ static void loss_text(const hki_failure_detail *c, const char *who, hki_peer *co
     }
 }
 
-static void data_path_text(const hki_failure_detail *c, const char *who, hki_peer *const *peers,
-                           uint32_t ranks, hki_writer *out)
+static void data_path_text(const hki_failure_detail *c, const char *who, const hki_routes *routes,
+                           hki_writer *out)
 {
     char from[160] = "a rank of another communicator", cause[sizeof c->cause];
-    if (c->reporter < ranks) hki_rank_text(peers, ranks, c->reporter, from, sizeof from);
+    if (c->reporter < routes->shape.ranks) hki_rank_text(routes, c->reporter, from, sizeof from);
     hki_get_text((const uint8_t *)c->cause, cause, sizeof cause);
     hki_append(out, "%s is not reachable from %s: %s", who, from, cause);
 }
 
 static void lost_text(const hki_failure_detail *c, const char *who, const char *what,
-                      hki_peer *const *peers, uint32_t ranks, hki_writer *out)
+                      const hki_routes *routes, hki_writer *out)
 {
     char others[200], reporter[32] = "another communicator";
-    if (c->lost.presence == HKI_NO_DATA_PATH) return data_path_text(c, who, peers, ranks, out);
-    loss_text(c, who, peers, ranks, out);
-    if (c->reporter < ranks) snprintf(reporter, sizeof reporter, "rank %u", c->reporter);
+    if (c->lost.presence == HKI_NO_DATA_PATH) return data_path_text(c, who, routes, out);
+    loss_text(c, who, routes, out);
+    if (c->reporter < routes->shape.ranks)
+        snprintf(reporter, sizeof reporter, "rank %u", hki_routes_job_rank(routes, c->reporter));
     hki_append(out, "; noticed by %s%s%s", reporter, c->seq ? " in " : "", c->seq ? what : "");
-    if (group_text(c, HKI_SET_LOST, UINT32_MAX, peers, ranks, others))
+    if (group_text(c, HKI_SET_LOST, UINT32_MAX, routes, others))
         hki_append(out, ". Lost in the same way: %s", others);
 }
 
@@ -371,15 +392,14 @@ const char *hki_wait_reason_text(unsigned reason)
 static const char send_advice[] = "A send waits for a receive with its tag, unless it is within "
                                   "HOCKET_EAGER_LIMIT and the receiver has room";
 
-void hki_failure_text(const hki_failure_report *n, hki_peer *const *peers, uint32_t ranks,
-                      uint32_t me, char out[HKI_TEXT])
+void hki_failure_text(const hki_failure_report *n, const hki_routes *routes, char out[HKI_TEXT])
 {
     const hki_failure_detail c = hki_failure_detail_of(n);
     hki_writer text = {out, HKI_TEXT, 0};
     char who[160], what[112] = "no operation", reporter[32], late[112], reason[HKI_REASON];
-    hki_rank_text(peers, ranks, n->culprit, who, sizeof who);
-    if (c.seq) hki_signature_text(&c.mine, c.seq, what, sizeof what);
-    snprintf(reporter, sizeof reporter, "rank %u", c.reporter);
+    hki_rank_text(routes, n->culprit, who, sizeof who);
+    if (c.seq) job_call_text(routes, &c.mine, c.seq, what, sizeof what);
+    snprintf(reporter, sizeof reporter, "rank %u", hki_routes_job_rank(routes, c.reporter));
     switch (n->status) {
     case HK_TIMEOUT:
         hki_late_text(&c, late, sizeof late);
@@ -406,18 +426,18 @@ void hki_failure_text(const hki_failure_report *n, hki_peer *const *peers, uint3
         break;
     case HK_MISMATCH:
         if (!c.their_seq && c.sent != c.expected)
-            counts_text(&c, n->culprit, c.seq, &text);
+            counts_text(&c, n->culprit, routes, &text);
         else
-            mismatch_text(&c, n->culprit, peers, ranks, &text);
+            mismatch_text(&c, n->culprit, routes, &text);
         break;
     case HK_PEER_LOST:
         if (hki_failure_reason(n, reason))
             snprintf(out, HKI_TEXT, "%s %s", who, reason);
         else
-            lost_text(&c, who, what, peers, ranks, &text);
+            lost_text(&c, who, what, routes, &text);
         break;
     case HK_PEER_LEFT:
-        left_text(&c, n->culprit, peers, ranks, &text);
+        left_text(&c, n->culprit, routes, &text);
         break;
     case HK_ABORTED:
         snprintf(out, HKI_TEXT, "aborted by %s", who);

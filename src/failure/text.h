@@ -7,7 +7,7 @@
 #define HKI_FAILURE_TEXT_H
 
 #include "base/rank_set.h"
-#include "net/control/board.h"
+#include "net/routes.h"
 #include "plan/signature.h"
 
 #include <hocket/unstable/flight_record.h>
@@ -93,15 +93,16 @@ void hki_signature_text(const hki_signature *, uint64_t seq, char *out, size_t c
 /* The same with the function and data that the program has used, if `site` is not NULL. */
 void hki_call_text(const hki_signature *, uint64_t seq, const hk_flight_site *site, char *out,
                    size_t cap);
+/* Returns a call with its root or peer as the user knows it. */
+hki_signature hki_with_job_rank(const hki_routes *, const hki_signature *);
 /* "rank 2 (host b, pid 77)" */
-void hki_rank_text(hki_peer *const *peers, uint32_t ranks, uint32_t rank, char *out, size_t cap);
+void hki_rank_text(const hki_routes *, uint32_t rank, char *out, size_t cap);
 /* What holds up a rank for which others wait in that call: ", which is alive, but has not called
  * it: it finished #811"; "" if it has called it. */
 void hki_late_text(const hki_failure_detail *, char *out, size_t cap);
 /* Names what such a wait is for. */
 const char *hki_wait_reason_text(unsigned reason);
-/* The sentence for a broken communicator, as seen by `me`. */
-void hki_failure_text(const hki_failure_report *, hki_peer *const *peers, uint32_t ranks,
-                      uint32_t me, char out[HKI_TEXT]);
+/* The sentence for a broken communicator. */
+void hki_failure_text(const hki_failure_report *, const hki_routes *, char out[HKI_TEXT]);
 
 #endif

@@ -24,10 +24,10 @@ typedef struct hki_routes {
     char group_name[24];
 } hki_routes;
 
-/* Returns the number by which the user knows a rank. */
+/* Returns the number by which the user knows a rank. Any other value stays as it is. */
 static inline uint32_t hki_routes_job_rank(const hki_routes *routes, uint32_t rank)
 {
-    return routes->job_ranks ? routes->job_ranks[rank] : rank;
+    return routes->job_ranks && rank < routes->shape.ranks ? routes->job_ranks[rank] : rank;
 }
 
 /* Is any rank not local? Equal on all ranks; needs `shape` and `peers` alone. */

@@ -78,9 +78,10 @@ static void warn_waiting(shrink_call *s, uint32_t rank)
 {
     char who[160];
     s->warn_us = UINT64_MAX;
-    hki_rank_text(s->old->routes.peers, s->m->n, rank, who, sizeof who);
-    HKI_LOG(WARN, COLL, s->m->self, "rank %u: hk_comm_shrink has waited %.0f s for %s", s->m->self,
-            (double)s->m->settings.stall_us / 1e6, who);
+    hki_rank_text(&s->old->routes, rank, who, sizeof who);
+    hki_failure_warn(&s->old->routes, "rank %u: hk_comm_shrink has waited %.0f s for %s",
+                     hki_routes_job_rank(&s->old->routes, s->m->self),
+                     (double)s->m->settings.stall_us / 1e6, who);
 }
 
 /* Completes the messages with a rank. Returns false if it was excluded or the call has ended. */

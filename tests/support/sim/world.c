@@ -250,7 +250,7 @@ static bool fail(hki_board *b, const hki_failure_report *n)
     const hki_world_rank *k = rank_of(b);
     char text[HKI_TEXT];
     if (atomic_load(&b->bulletin->state) == HKI_RANK_FAILED) return true;
-    hki_failure_text(n, k->routes.peers, k->world->ranks, k->routes.shape.rank, text);
+    hki_failure_text(n, &k->routes, text);
     say(k->world, "%u       broken: %s\n", k->routes.shape.rank, text);
     b->bulletin->failure_report = *n;
     atomic_store(&b->bulletin->state, (uint32_t)HKI_RANK_FAILED);
