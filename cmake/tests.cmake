@@ -254,7 +254,7 @@ set_tests_properties(bench run_bench_patterns PROPERTIES LABELS unsanitized)
 # The seconds in docs/tour.md are those of an ordinary build.
 set_tests_properties(run_tour PROPERTIES LABELS unsanitized)
 # Python cannot load a sanitized library.
-set_tests_properties(run_advice_safety run_trace_ddp run_trace_steps run_why_lines
+set_tests_properties(run_advice_safety run_trace_ddp run_trace_steps run_why_history run_why_lines
                      PROPERTIES LABELS unsanitized)
 # Sanitizers need more address space, and more system calls, than they leave.
 set_tests_properties(run_limits run_containers PROPERTIES LABELS unsanitized)

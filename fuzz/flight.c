@@ -5,6 +5,7 @@
 #include "diag/recorder.h"
 #include "net/control/query.h"
 #include "plan/call.h"
+#include "why/lines.h"
 #include "why/view.h"
 #include "target.h"
 
@@ -74,6 +75,35 @@ static void add(flight_job *job, const void *bytes, size_t size, uint8_t state)
     flight_job_add(job, f, NULL);
 }
 
+/* Adds a Python rank's record. The changes also apply to its waits, first sample and first stack.
+ */
+static void add_with_history(flight_job *job, const small_record *start, uint32_t rank,
+                             const uint8_t *data, size_t size)
+{
+    static struct {
+        small_record start;
+        hk_flight_context context;
+        hk_flight_history history;
+    } r;
+    enum { STACK_BYTES = offsetof(hk_flight_stack, frames) + 64 };
+    hk_flight_history *h = &r.history;
+    r.start = *start;
+    r.context.nsites = 1;
+    r.context.sites[0] = (hk_flight_site){.comm = 1, .line = "a.py:1 in f"};
+    memset(h, 0, offsetof(hk_flight_history, samples));
+    h->interrupt_ns = start->header.now.at_ns;
+    h->waits[0] = start->comms[!rank];
+    h->samples[0] = (hk_flight_sample){
+        1,  h->interrupt_ns, RING - 1,
+        "", "a.py:1 in f",   {rank + 1, {1, 1, 2}, "p/b.py:3 in _h\np/c.py:2 in g\n/a.py:1 in f"}};
+    for (size_t i = RANKS + 3 * rank; i + 3 <= size; i += 3 * (size_t)RANKS)
+        ((uint8_t *)h)[(data[i] | (size_t)data[i + 1] << 8) %
+                       (offsetof(hk_flight_history, samples[0].stack) + STACK_BYTES)] = data[i + 2];
+    h->stacks[0] = h->samples[0].stack;
+    h->site_stacks[0] = h->stacks[0].key;
+    add(job, &r, sizeof r - data[rank], data[rank]);
+}
+
 static void analyze(flight_job *job)
 {
     if (!job->n) return;
@@ -86,6 +116,8 @@ static void analyze(flight_job *job)
     cause_find(&c, job);
     fputs(view_title(job, (char[2 * HK_TOOL_TEXT]){0}), to);
     view_ranks(&c, &(view_table){.rates = true, .rows = 2, .columns = 120}, to);
+    lines_print(&c, to);
+    lines_print_stacks(&c, to);
     view_calls(job, job->ranks, RING, to);
     view_json(&c, 0, RING, to);
     fclose(to);
@@ -115,6 +147,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     job = (flight_job){0};
     for (uint32_t r = 0; r < RANKS; r++)
         add(&job, &records[r], sizes[r], data[r]);
+    analyze(&job);
+    job = (flight_job){0};
+    for (uint32_t r = 0; r < RANKS; r++)
+        add_with_history(&job, &records[r], r, data, size);
     analyze(&job);
     return 0;
 }

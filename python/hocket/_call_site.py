@@ -1,77 +1,84 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the line of the user's program that makes a call.
-
-find() does what hk_tool_python_site_add does, without a call of the library for each frame.
-"""
+"""Tells the library the stack with which the user's program makes a call."""
 
 from __future__ import annotations
 
+import contextlib
+import ctypes
+import functools
 import os
+import re
 import sys
-from types import CodeType, FrameType
+import traceback
+from collections.abc import Iterable
 from typing import Any
 
 from ._library import library
 
-_PACKAGES = "-packages/"
-_SKIPPED, _C10D, _PACKAGE, _USER = range(4)  # hk_python_file
-_MAX_LINES = 4096
+_MAX_SITES = 512
+_sites: dict[int, tuple[Any, object]] = {}  # with their code, whose addresses are in the key
+_last: object = None
+
+
+class _Site(ctypes.Structure):
+    """hk_python_site"""
+
+    _fields_ = (
+        ("function", ctypes.c_char * 32),
+        ("line", ctypes.c_char * 160),
+        ("rest", ctypes.c_uint64 * 501),
+    )
+
+
+@functools.cache
+def _installed_program() -> bytes:
+    """Returns "app/" under `python -m app.train`, or under pip's script for that package."""
+    path = os.fsencode(getattr(sys.modules.get("__main__"), "__file__", None) or "")
+    if found := re.match(rb".*-packages/([^/]+/?)", path):
+        return found[1]
+    if os.path.dirname(path).endswith(b"/bin") and not path.endswith(b".py"):
+        with contextlib.suppress(OSError), open(path, "rb") as file:
+            if found := re.search(rb"from (\w+)\S* import \w+\s+if __name__", file.read(1024)):
+                return found[1] + b"/"
+    return b""
 
 
 def set_folders() -> None:
     """Tells the library which files are not the user's."""
     files = os.__file__, __file__, getattr(sys.modules.get("torch"), "__file__", None) or ""
     folders = (os.path.join(os.path.dirname(file), "").encode(errors="replace") for file in files)
-    library().hold.hk_tool_python_folders(*folders)
+    library().hold.hk_tool_python_folders(*folders, _installed_program())
 
 
-class _Kinds(dict[str, int]):
-    def __missing__(self, path: str) -> int:
-        kind = library().hold.hk_tool_python_file(path.encode(errors="replace"))
-        return self.setdefault(path, kind)
+def _site_of(frames: Iterable[tuple[str, int, str]]) -> Any:
+    site = _Site()
+    add = functools.partial(library().hold.hk_tool_python_site_add, ctypes.byref(site))
+    for path, line, function in frames:
+        add(path.encode(errors="replace"), line or 0, function.encode(errors="replace"))
+    add(None, 0, None)
+    return site
 
 
-_kinds = _Kinds()
-_lines: dict[tuple[int, int], tuple[bytes, CodeType]] = {}  # the code keeps its id in use
-_last: object = None
+def user_line(frames: Iterable[tuple[str, int]]) -> str:
+    """Returns "train.py:31", or "". Takes files and lines, innermost first."""
+    set_folders()
+    line: bytes = _site_of((path, number, "") for path, number in frames).line
+    return line.decode(errors="replace").rpartition(", from ")[2].removesuffix(" in ")
 
 
-def _frame_text(frame: FrameType, path: str) -> bytes:
-    text = f"{path.rpartition(_PACKAGES)[2]}:{frame.f_lineno} in {frame.f_code.co_name}"
-    return text.encode(errors="replace")
-
-
-def find(frame: FrameType | None) -> tuple[str, bytes]:
-    """Returns the function of torch.distributed that the program has called, if any, and its line.
-
-    A line in an installed package, such as a trainer, is followed by the user's own.
-    """
-    function, in_package = "", b""
-    while frame is not None:
-        code = frame.f_code
-        if not (kind := _kinds[code.co_filename]):
-            pass
-        elif kind == _USER:
-            if (known := _lines.get(key := (id(code), frame.f_lasti))) is None:
-                if len(_lines) > _MAX_LINES:
-                    _lines.clear()
-                known = _lines[key] = _frame_text(frame, os.path.basename(code.co_filename)), code
-            return function, in_package + b", from " + known[0] if in_package else known[0]
-        elif not in_package and kind == _C10D:
-            function = code.co_name
-        elif not in_package:
-            in_package = _frame_text(frame, code.co_filename)
-        frame = frame.f_back
-    return function, in_package
+def _add_site(key: int) -> Any:
+    frames = [(f.f_code, line) for f, line in traceback.walk_stack(sys._getframe(2)) if key]
+    site = _site_of((code.co_filename, line, code.co_name) for code, line in frames)
+    if len(_sites) > _MAX_SITES:
+        _sites.clear()
+    return _sites.setdefault(key, (ctypes.byref(site), frames))
 
 
 def record(handle: Any) -> None:
-    """Tells the library who has called the calling method of ``handle``."""
+    """Describes the next call of ``handle``."""
     global _last
-    try:
-        site = find(sys._getframe(2)), handle.identity
-    except ValueError:  # native code has called it
-        site = ("", b""), handle.identity
-    if site != _last or handle.backend is not None:
-        _last = site
-        handle.lib.hold.hk_tool_call_site(handle.at, site[0][0].encode(), b"", site[0][1])
+    key = handle.lib.hold.hk_tool_python_stack_key()
+    if (key, handle.identity) != _last or handle.backend is not None:
+        _last = key, handle.identity
+        site, _ = _sites.get(key) or _add_site(key)
+        handle.lib.hold.hk_tool_python_call_site(handle.at, site, b"")

@@ -16,6 +16,7 @@ from ._library import library
 
 # Run before os._exit(0), and before an uncaught exception is reported to the other ranks.
 before_abrupt_exit: list[Callable[[], None]] = []
+before_error_exit: list[Callable[[], None]] = []  # before os._exit with another code
 
 
 def prepare_abrupt_exit() -> None:
@@ -35,6 +36,9 @@ class _Exit:
             if status == 0:
                 prepare_abrupt_exit()
                 library().hold.hk_announce_exit()
+            else:
+                for hook in before_error_exit:
+                    hook()
         finally:
             self._original(status)
 

@@ -155,6 +155,7 @@ class Handle:
         text = (text or self.lib.last_error()) + self.error_suffixes.get(status, "")
         if status == _errors.Mismatch.status:
             text += self.lib.hold.hk_tool_mismatch_lines(self.at).decode(errors="replace")
+        self.lib.hold.hk_tool_python_check_interrupt(True)
         return _compat.exception(self.errors, status, text)
 
     def gone(self) -> _errors.Error:
@@ -580,6 +581,9 @@ class Request:
                     break
             if held[0]:
                 self._outlast(end)
+        except KeyboardInterrupt:
+            self._handle.lib.hold.hk_tool_python_interrupt()
+            raise
         finally:
             if held[0]:
                 self._lock.release()

@@ -6,32 +6,43 @@ why this rank ended.
 from __future__ import annotations
 
 import atexit
+import contextlib
 import os
+import pickle
+import re
 import sys
 import traceback
 from types import TracebackType
 
-from . import _exit
+from . import _call_site, _exit
 from ._library import library
 
 _LONGEST = 104  # bytes that the library passes on, after "ended with "
 _watched_by = 0  # the process that called watch() last
 _previous_hook = sys.excepthook
 _from_runner: BaseException | None = None
+_error_file = ""  # where torch.multiprocessing.spawn puts the exception of this process
 
 
 def watch() -> None:
     """From now on the exception that ends this process is told."""
-    global _watched_by, _previous_hook
+    global _watched_by, _previous_hook, _error_file
     if not _watched_by:
         _previous_hook, sys.excepthook = sys.excepthook, _hook
         atexit.register(_tell)
+        _exit.before_error_exit.append(_note_spawned)
     _watched_by = os.getpid()
+    for frame, _ in traceback.walk_stack(sys._getframe()):
+        if frame.f_globals.get("__name__") == "torch.multiprocessing.spawn":
+            _error_file = frame.f_locals.get("error_file", "")
+            break
 
 
 def _hook(kind: type[BaseException], exception: BaseException, trace: TracebackType | None) -> None:
     """A runner such as `coverage run` catches the script's exception, and only calls this hook."""
     global _from_runner
+    if isinstance(exception, KeyboardInterrupt):
+        library().hold.hk_tool_python_interrupt()
     running = {frame for frame, _ in traceback.walk_stack(sys._getframe())}
     for frame, _ in traceback.walk_tb(trace):
         code, is_main = frame.f_code, frame.f_globals.get("__name__") == "__main__"
@@ -49,14 +60,13 @@ def _line(exception: BaseException) -> bytes:
     except Exception:  # of its __str__
         text = ""
     what = f"{kind.__name__}: {text}" if text else kind.__name__
-    installed = os.path.dirname(os.__file__), os.path.dirname(__file__)
-    places = [
-        f" ({os.path.basename(frame.f_code.co_filename)}:{line})"
-        for frame, line in traceback.walk_tb(trace)
-        if not frame.f_code.co_filename.startswith(installed)
-        and "-packages" not in frame.f_code.co_filename
-    ]
-    where = _truncate(places[-1], _LONGEST // 2) if places else b""
+    return _with_place(what, [(f.f_code.co_filename, n) for f, n in traceback.walk_tb(trace)])
+
+
+def _with_place(what: str, frames: list[tuple[str, int]]) -> bytes:
+    """Takes the files and lines of a traceback, outermost first."""
+    line = _call_site.user_line(frames[::-1])
+    where = _truncate(f" ({line})", _LONGEST // 2) if line else b""
     return _truncate(what, _LONGEST - len(where)) + where
 
 
@@ -67,11 +77,26 @@ def _truncate(text: str, limit: int) -> bytes:
     return encoded if len(encoded) <= limit else cut
 
 
+def _note_spawned() -> None:
+    """No hook sees a worker's exception. PyTorch saves its text for the parent, and exits."""
+    if not _error_file or _watched_by != os.getpid():
+        return
+    with contextlib.suppress(Exception), open(_error_file, "rb") as file:
+        if os.fstat(file.fileno()).st_uid != os.geteuid():  # its folder is open to all users
+            return
+        text = re.split(r"(?:\A|\n\n)Traceback .*\n", pickle.load(file))[-1]
+        stack, kind, message, *_ = re.split(r"(?m)^([^\s:]+)(.*)", text)
+        frames = [(p, int(n)) for p, n in re.findall(r'(?m)^  File "(.*)", line (\d+)', stack)]
+        what = kind.rpartition(".")[2] + message
+        library().free.hk_tool_flight_exception(_with_place(what, frames))
+
+
 def note_current() -> None:
     """Writes the exception in flight to the flight record, for calls in ``finally``."""
     kind, exception, _ = sys.exc_info()
     if exception is None:
         return
+    library().hold.hk_tool_python_check_interrupt(False)
     if isinstance(exception, GeneratorExit) or (kind is SystemExit and not any(exception.args)):
         return
     library().free.hk_tool_flight_exception(_line(exception))
@@ -87,6 +112,7 @@ def _tell() -> None:
     # An interactive interpreter has gone on. A forked child has no part in the job.
     if hasattr(sys, "ps1") or _watched_by != os.getpid():
         return
+    _note_spawned()
     if _from_runner is not None:
         return report(_from_runner)
     # Python keeps the uncaught exception here. pytest and IPython put caught ones there too.

@@ -128,3 +128,50 @@ def test_an_evaluation_on_rank_0_is_a_tie(end):
         answer = answer_when(ranks, lambda a: not a["running"])
         assert answer["culprits"] == [0, 1] and "ither may be" in answer["advice"], answer
         assert answer["ranks"][0]["line"] == "train.py:12 in work"
+
+
+SPAWNED = """import os, signal, sys, time, torch, torch.distributed as dist, hocket.torch
+def step(model):
+    model(torch.ones(4)).sum().backward()
+def work(rank):
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    dist.init_process_group("{name}", f"file://{{__file__}}.store", rank=rank, world_size=2)
+    model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(4, 4))
+    dist.all_gather_object(pids := [0, 0], os.getpid())
+    try:
+        for number in range(9):
+            if (rank, number) == (1, 5): {fault}
+            step(model)
+    except KeyboardInterrupt:
+        sys.exit({code})
+if __name__ == "__main__":
+    context = torch.multiprocessing.start_processes(work, (), 2, False, start_method="{method}")
+    for worker in context.processes:
+        worker.join()
+"""
+CTRL_C = "time.sleep({}); os.kill(pids[0], 2); os.kill(pids[1], 2)"
+
+
+@pytest.mark.sampled(1)
+@both_names
+@both_backends
+@pytest.mark.parametrize(
+    ("method", "fault", "code", "words"),
+    [
+        ("spawn", "{}['label']", 1, "KeyError: 'label' (train.py:11)"),
+        ("fork", "{}['label']", 1, "KeyError: 'label' (train.py:11)"),
+        ("spawn", "step(model)", 1, "via work (train.py:11)"),
+        ("spawn", CTRL_C.format(3), 1, "It was sleeping at train.py:11"),
+        ("spawn", CTRL_C.format(0.05), 1, "interrupted while no rank was blocked"),
+        ("spawn", CTRL_C.format(0.05), 0, "interrupted while no rank was blocked"),
+        ("fork", CTRL_C.format(0.05), 1, "interrupted while no rank was blocked"),
+    ],
+)
+def test_workers_of_multiprocessing(name, backend, method, fault, code, words):
+    with job.Job({"HOCKET_REPLACE": "gloo", "HOCKET_TORCH_BACKEND": backend}) as ranks:
+        program = SPAWNED.format(name=name, method=method, fault=fault, code=code)
+        (script := ranks.folder / "train.py").write_text(program)
+        variables = {"HOCKET_FLIGHT_RECORDER": ranks.folder, "TMPDIR": ranks.folder}
+        ranks.start([sys.executable, script], variables).wait(150)
+        head = "\n".join(job.run([hocket_command(), "why", ranks.folder]).stdout.splitlines()[:10])
+        assert words in head and "train.py, ended" in head, head

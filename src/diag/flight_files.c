@@ -60,6 +60,7 @@ static void collect(const hki_record_file *file, void *arg)
     kept_file *kept = &files->at[files->n];
     *kept = (kept_file){"", file->bytes, h.now.calls ? h.job : 0,
                         hki_max(file->modified_unix_ns, updated_ns)};
+    if (h.exited == HK_FLIGHT_CLOSED_CLEANLY) kept->job = kept->ended_unix_ns = 0;
     for (kept_file *peer = files->at; kept->job && peer < kept; peer++)
         if (peer->job == kept->job)
             peer->ended_unix_ns = kept->ended_unix_ns = hki_max(peer->ended_unix_ns,
@@ -110,6 +111,25 @@ static bool create_in(hki_flight_file *file, const char *folder, const char *nam
                                               file->finalize ? &file->reader : NULL));
 }
 
+static void finalize_file(const hki_flight_file *file, int exit_code)
+{
+    const bool keep = file->is_closed ? ((hk_flight_header *)file->at)->exited == HK_FLIGHT_CLOSED
+                                      : file->finalize && file->finalize(file->at, exit_code);
+    if (!keep) hki_record_file_remove(file->path);
+}
+
+/* Needs the lock. */
+static void release(hki_flight_file *file)
+{
+    hki_flight_file **at = &open_files;
+    while (*at != file)
+        at = &(*at)->next;
+    *at = file->next;
+    finalize_file(file, 0);
+    hki_unmap(file->at, file->bytes);
+    hki_free(file);
+}
+
 hki_flight_file *hki_flight_file_create(const char *name, size_t bytes,
                                         hki_flight_finalize_fn *finalize, bool *no_memory)
 {
@@ -120,6 +140,10 @@ hki_flight_file *hki_flight_file_create(const char *name, size_t bytes,
     file->bytes = bytes;
     file->finalize = finalize;
     pthread_mutex_lock(&lock);
+    for (hki_flight_file *old = open_files, *next; old; old = next) {
+        next = old->next;
+        if (old->is_closed) release(old);
+    }
     for (size_t i = 0; !file->at && hki_flight_folder(i); i++) {
         const char *folder = hki_flight_folder(i);
         if (create_in(file, folder, name, no_memory) || *no_memory) break;
@@ -141,23 +165,17 @@ hki_flight_file *hki_flight_file_create(const char *name, size_t bytes,
     return NULL;
 }
 
-static void finalize_file(const hki_flight_file *file, int exit_code)
-{
-    if (!file->finalize || !file->finalize(file->at, exit_code)) hki_record_file_remove(file->path);
-}
-
 void hki_flight_file_close(hki_flight_file *file)
 {
     if (!file || (file->finalize && deferred)) return;
     pthread_mutex_lock(&lock);
-    hki_flight_file **at = &open_files;
-    while (*at != file)
-        at = &(*at)->next;
-    *at = file->next;
+    if ((file->is_closed = file->finalize && file->lasts_until_exit)) {
+        const bool keep = file->finalize(file->at, 0);
+        ((hk_flight_header *)file->at)->exited = keep ? HK_FLIGHT_CLOSED : HK_FLIGHT_CLOSED_CLEANLY;
+    } else {
+        release(file);
+    }
     pthread_mutex_unlock(&lock);
-    finalize_file(file, 0);
-    hki_unmap(file->at, file->bytes);
-    hki_free(file);
 }
 
 void hki_flight_files_defer(void)
@@ -165,7 +183,7 @@ void hki_flight_files_defer(void)
     pthread_mutex_lock(&lock);
     deferred = true;
     for (const hki_flight_file *file = open_files; file; file = file->next)
-        if (file->finalize) file->finalize(file->at, 0);
+        if (file->finalize && !file->is_closed) file->finalize(file->at, 0);
     pthread_mutex_unlock(&lock);
 }
 

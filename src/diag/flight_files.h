@@ -21,6 +21,8 @@ typedef struct hki_flight_file {
     size_t bytes;
     int reader; /* a descriptor, if it has `finalize`; the creator closes it */
     hki_flight_finalize_fn *finalize; /* NULL: it is never kept */
+    /* A closed record stays locked until the process exits, or creates another file. */
+    bool lasts_until_exit, is_closed;
     char path[PATH_MAX];
 } hki_flight_file;
 

@@ -2,6 +2,7 @@
 #include "diag/recorder.h"
 
 #include "base/wire.h"
+#include "diag/history.h"
 #include "os/os.h"
 #include "os/thread.h"
 #include "plan/call.h"
@@ -26,11 +27,14 @@ static const char *base_name(const char *path)
 }
 
 /* Names the program and, for Python, its script. Other arguments may hold secrets. */
-static void program_name(char *out, size_t capacity)
+static void program_name(int pid, char *out, size_t capacity)
 {
-    char line[1024] = "";
-    const ssize_t n = hki_file_read("/proc/self/cmdline", line, sizeof line - 1,
-                                    &(hki_file_facts){0});
+    static const char worker[] = "--multiprocessing-fork"; /* its parent has the script */
+    char line[1024] = "", path[32] = "/proc/self/cmdline";
+    if (pid) snprintf(path, sizeof path, "/proc/%d/cmdline", pid);
+    const ssize_t n = hki_file_read(path, line, sizeof line - 1, &(hki_file_facts){0});
+    if (!pid && getppid() && memmem(line, sizeof line, worker, sizeof worker))
+        return program_name(getppid(), out, capacity);
     const char *program = base_name(line), *script = line + strlen(line) + 1;
     while (script < line + n && *script == '-' && strcmp(script, "-c") != 0)
         script += strlen(script) + 1;
@@ -68,7 +72,7 @@ static void write_header(hk_flight_header *h, uint64_t token)
         h->pid = (int32_t)getpid();
         h->process_group = (int32_t)getpgrp();
         hki_hostname(h->host);
-        program_name(h->program, sizeof h->program);
+        program_name(0, h->program, sizeof h->program);
         const char *name = hki_env("HOCKET_JOB"), *generated = hki_env("HOCKET_LAUNCH");
         if (name && generated && strstr(name, generated) == name) name += strlen(generated);
         if (name) hki_put_text((uint8_t *)h->name, name, sizeof h->name);
@@ -82,12 +86,14 @@ static bool finalize(void *at, int exit_code)
 {
     hki_flight_record *record = at;
     HKI_STATUS_SET(&record->header, exited, 1);
+    if (!record->history.exit_ns) record->history.exit_ns = hki_now_ns();
     if (exit_code) HKI_STATUS_SET(&record->header, end, -1 - exit_code);
     bool keep = exit_code || __atomic_load_n(&record->header.failure.status, __ATOMIC_RELAXED);
     const hk_flight_header *h = &record->header;
     keep |= __atomic_load_n(&h->no_quorum, __ATOMIC_RELAXED) != HK_FLIGHT_HAS_QUORUM;
     const uint64_t calls = __atomic_load_n(&h->now.calls, __ATOMIC_RELAXED);
     keep |= *h->exception && calls - h->exception_calls <= 1; /* the barrier of its destruction */
+    keep |= hki_history_is_interrupted(record);
     for (size_t i = 0; i < HK_FLIGHT_RING; i++)
         keep |= __atomic_load_n(&record->ring[i].status, __ATOMIC_RELAXED) == HK_FLIGHT_PENDING;
     return keep;
@@ -115,6 +121,7 @@ bool hki_recorder_open(hki_recorder *r, uint64_t token)
     if (!r->record) return false;
     r->next = r->record->ring;
     write_header(&r->record->header, token);
+    if (token) r->record->history.parent_pid = getppid();
     set_issuer(r);
     return true;
 }
@@ -122,6 +129,7 @@ bool hki_recorder_open(hki_recorder *r, uint64_t token)
 void hki_recorder_close(hki_recorder *r)
 {
     if (r->record) hki_close(r->fd);
+    if (r->record && r->file) hki_recorder_update(r, hki_now_ns());
     if (r->file)
         hki_flight_file_close(r->file);
     else if (r->record)
@@ -152,6 +160,7 @@ void hki_recorder_peer_exit(hki_recorder *r, hk_flight_exit seen)
     if (is_consequence && h->first_exit.token != seen.token) return;
     h->first_exit = seen.end == -1 ? (hk_flight_exit){0} : seen;
     r->first_exit_calls = h->now.calls;
+    r->record->history.first_exit_ns = hki_now_ns();
 }
 
 /* Takes an unused entry, or else the one that was closed first. */
@@ -306,6 +315,11 @@ void hki_recorder_export(hki_recorder *r, uint32_t calls,
         write(arg, exists ? &record->ring[(h.now.calls - age) % HK_FLIGHT_RING] : &none,
               sizeof none);
     }
-    if (record->context.nsites || record->context.monitored_ns)
-        write(arg, &record->context, sizeof record->context);
+    if (!record->context.nsites && !record->context.monitored_ns) return;
+    write(arg, &record->context, sizeof record->context);
+    size_t stacks = 0;
+    while (calls >= HK_FLIGHT_CALLS && stacks < HK_FLIGHT_STACKS && r->stack_sites[stacks])
+        stacks++;
+    write(arg, &record->history,
+          offsetof(hk_flight_history, stacks) + stacks * sizeof(hk_flight_stack));
 }

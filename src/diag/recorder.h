@@ -10,7 +10,7 @@
 
 #include "diag/flight_files.h"
 
-#include <hocket/unstable/flight_record.h>
+#include <hocket/unstable/flight_history.h>
 
 #include <pthread.h>
 #include <time.h>
@@ -24,6 +24,7 @@ typedef struct hki_flight_record {
     hk_flight_comm comms[HK_FLIGHT_COMMS];
     hk_flight_call ring[HK_FLIGHT_RING];
     hk_flight_context context;
+    hk_flight_history history;
 } hki_flight_record;
 
 typedef struct hki_recorder {
@@ -47,6 +48,7 @@ typedef struct hki_recorder {
     pthread_t user_thread; /* the last one to make a call from a line of the user */
     int user_thread_id;
     uint64_t first_exit_calls; /* hk_flight_counters.calls at hk_flight_header.first_exit */
+    uint64_t stack_sites[HK_FLIGHT_STACKS]; /* hk_flight_context.nsites after their last use */
 } hki_recorder;
 
 /* Returns false without memory. A record that finds no room in a file is a memfd. One whose

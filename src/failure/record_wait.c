@@ -2,6 +2,8 @@
  * Writes a communicator's long waits to the flight record. */
 #include "failure/failure.h"
 
+#include "diag/history.h"
+
 #define WAIT_US 20000     /* a shorter wait is not recorded, and a longer one at most this often */
 #define AWAITED_US 250000 /* a program that polls, or waits in slices, comes back within this */
 #define EXIT_WAIT_US 3000000 /* in a process that exits, a shorter wait is only its clean-up */
@@ -118,6 +120,7 @@ void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t no
     entry->waits_for_gpu = hki_payload_wait_reason(t) != HKI_NO_LOCAL_WAIT;
     entry->checked_ns = now_ns;
     describe_wait(&entry->status, t, rank, f->clock_offset_us);
+    hki_history_add_wait(tasks->engine->recorder.record, entry);
     if (tasks->record.legacy && awaited)
         memcpy(tasks->record.legacy, &entry->status, offsetof(hk_status_entry, uid));
 }

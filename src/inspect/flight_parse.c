@@ -84,15 +84,57 @@ static void read_calls(hk_flight *f, const uint8_t *ring, size_t n, const uint8_
 static void read_context(hk_flight_context *c, const uint8_t *bytes)
 {
     memcpy(c, bytes, sizeof *c);
-    SANITIZE(c->activity);
-    SANITIZE(c->line);
-    c->stack[sizeof c->stack - 1] = 0; /* it has several lines, which are escaped when printed */
     for (hk_flight_site *site = c->sites; site < c->sites + HK_FLIGHT_SITES; site++) {
         SANITIZE(site->function);
         SANITIZE(site->data);
         SANITIZE(site->group);
         SANITIZE(site->line);
     }
+}
+
+/* Stacks have several lines, which are escaped when printed. */
+static void read_history(hk_flight *f, const uint8_t *bytes, size_t len, const uint8_t *ops)
+{
+    hk_flight_history *h = &f->history;
+    hk_flight_sample *s = h->samples;
+    s->calls = f->context.stack_calls;
+    memcpy(s->activity, f->context.activity, sizeof s->activity);
+    memcpy(s->line, f->context.line, sizeof s->line);
+    memcpy(s->stack.frames, f->context.stack, sizeof s->stack.frames);
+    memcpy(h, bytes, hki_min(len, sizeof *h));
+    for (; s < h->samples + HK_FLIGHT_SAMPLES; s++) {
+        SANITIZE(s->activity);
+        SANITIZE(s->line);
+        s->stack.frames[sizeof s->stack.frames - 1] = 0;
+        if (s->last_ns > h->samples[f->sample].last_ns) f->sample = (uint32_t)(s - h->samples);
+    }
+    for (hk_flight_stack *stack = h->stacks; stack < h->stacks + HK_FLIGHT_STACKS; stack++)
+        stack->frames[sizeof stack->frames - 1] = 0;
+    for (hk_flight_comm *wait = h->waits; wait < h->waits + HK_FLIGHT_WAITS; wait++) {
+        wait->call.signature.op = ops[wait->call.signature.op];
+        check_peer(&wait->peer);
+    }
+}
+
+/* Records and failure reports have only the text of an exception. So these words, which releases
+ * since 0.3 write, are part of the format. */
+static hk_flight_exception classify(const char *text)
+{
+    if (strstr(text, "KeyboardInterrupt")) return HK_FLIGHT_INTERRUPT;
+    if (strstr(text, "SystemExit") == text) return HK_FLIGHT_SYSTEM_EXIT;
+    if (strstr(text, "PeerLost") == text || strstr(text, "PeerLeft") == text ||
+        strstr(text, "time limit passed"))
+        return HK_FLIGHT_SECONDARY_ERROR;
+    return *text ? HK_FLIGHT_OWN_ERROR : HK_FLIGHT_NO_EXCEPTION;
+}
+
+static void classify_exceptions(hk_flight *f)
+{
+    static const char prefix[] = "ended with "; /* precedes the text of hk_fail */
+    f->exception = classify(f->header.exception);
+    if (strncmp(f->header.failure.reason, prefix, strlen(prefix)) != 0) return;
+    f->reason_offset = strlen(prefix);
+    f->reason = classify(f->header.failure.reason + f->reason_offset);
 }
 
 HK_API hk_flight *hk_tool_flight_parse(const void *bytes, size_t len, char error[HK_TOOL_TEXT])
@@ -125,13 +167,18 @@ HK_API hk_flight *hk_tool_flight_parse(const void *bytes, size_t len, char error
     check_peer(&h.failure.reporter);
     h.failure.call.op = ops[h.failure.call.op];
     h.failure.theirs.op = ops[h.failure.theirs.op];
-    *f = (hk_flight){.header = h, .truncated = !whole, .now_ns = h.now.at_ns};
+    f->header = h;
+    f->truncated = !whole;
+    f->now_ns = h.now.at_ns;
     f->comms = (hk_flight_comm *)(f + 1);
     f->calls = (hk_flight_call *)(f->comms + ncomms);
     read_comms(f, comms, ncomms, ops);
     if (whole) read_calls(f, (const uint8_t *)bytes + ring_offset, ncalls, ops);
-    if (len >= ring_end + sizeof f->context)
-        read_context(&f->context, (const uint8_t *)bytes + ring_end);
+    classify_exceptions(f);
+    const size_t context_end = ring_end + sizeof f->context;
+    if (len < context_end) return f;
+    read_context(&f->context, (const uint8_t *)bytes + ring_end);
+    read_history(f, (const uint8_t *)bytes + context_end, len - context_end, ops);
     return f;
 }
 

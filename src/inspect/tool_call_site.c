@@ -3,6 +3,7 @@
 #include "base/wire.h"
 #include "comm/comm.h"
 #include "diag/call_sites.h"
+#include "diag/history.h"
 #include "inspect/peer_records.h"
 #include "inspect/python/stack.h"
 #include "os/os.h"
@@ -13,26 +14,32 @@
 #include <unistd.h>
 
 #define COPY_TEXT(field, text) strncpy(field, text, sizeof(field) - 1)
+#define HAS_TEXT(field, text) (strncmp(field, text, sizeof(field) - 1) == 0)
 
 static bool is_usable(const hk_comm *comm) { return !hki_comm_usable(comm) && !hki_in_callback(); }
 
-HK_API void hk_tool_call_site(hk_comm *comm, const char *function, const char *data,
-                              const char *line)
+static void add_site(hk_comm *comm, const char *function, const char *data, const char *line,
+                     const hk_flight_stack *stack)
 {
     if (!is_usable(comm)) return;
     hki_recorder *r = &comm->engine->recorder;
     hk_flight_context *c = &r->record->context;
-    hk_flight_site site = {.comm = (uint32_t)(comm->routes.shape.uid >> 32)};
-    COPY_TEXT(site.function, function);
-    COPY_TEXT(site.data, data);
-    COPY_TEXT(site.line, line);
-    memcpy(site.group, comm->routes.group_name, sizeof site.group);
+    const uint32_t id = (uint32_t)(comm->routes.shape.uid >> 32);
     hki_lock_take(&comm->engine->lock);
-    const hk_flight_site *last = &c->sites[(c->nsites - 1) % HK_FLIGHT_SITES];
-    site.first_call = last->first_call;
-    if (memcmp(&site, last, sizeof site) != 0) {
-        site.first_call = r->record->header.now.calls;
-        c->sites[c->nsites++ % HK_FLIGHT_SITES] = site;
+    const size_t last = (c->nsites - 1) % HK_FLIGHT_SITES;
+    hk_flight_site *site = &c->sites[last];
+    if (site->comm != id || r->record->history.site_stacks[last] != stack->key ||
+        !HAS_TEXT(site->data, data) ||
+        (!stack->key && !(HAS_TEXT(site->function, function) && HAS_TEXT(site->line, line)))) {
+        site = &c->sites[c->nsites % HK_FLIGHT_SITES];
+        site->first_call = r->record->header.now.calls;
+        site->comm = id;
+        COPY_TEXT(site->function, function);
+        COPY_TEXT(site->data, data);
+        COPY_TEXT(site->line, line);
+        memcpy(site->group, comm->routes.group_name, sizeof site->group);
+        hki_history_add_stack(r, stack);
+        c->nsites++;
     }
     if (*line && !pthread_equal(r->user_thread, pthread_self())) {
         r->user_thread = pthread_self();
@@ -40,6 +47,18 @@ HK_API void hk_tool_call_site(hk_comm *comm, const char *function, const char *d
         hki_python_note_caller();
     }
     hki_lock_give(&comm->engine->lock);
+}
+
+HK_API void hk_tool_call_site(hk_comm *comm, const char *function, const char *data,
+                              const char *line)
+{
+    static const hk_flight_stack none;
+    add_site(comm, function, data, line, &none);
+}
+
+HK_API void hk_tool_python_call_site(hk_comm *comm, const hk_python_site *site, const char *data)
+{
+    add_site(comm, site->function, data, site->line, &site->stack);
 }
 
 HK_API void hk_tool_name_group(hk_comm *comm, const char *name, const int *ranks)

@@ -2,6 +2,7 @@
  * Fetches flight records for tools: from files, and from ranks on other hosts. */
 #include "comm/comm.h"
 #include "diag/tag_names.h"
+#include "inspect/tool_monitor.h"
 #include "net/control/query.h"
 #include "os/os.h"
 
@@ -19,7 +20,8 @@ static void find_state(hk_flight *f, bool in_use)
     const hk_flight_header *h = &f->header;
     f->same_pids = h->pid_namespace == hki_recorder_pid_namespace();
     f->same_machine = h->machine == hki_machine_key();
-    if (!in_use) {
+    f->outlives_job = in_use && h->exited >= HK_FLIGHT_CLOSED;
+    if (!in_use || f->outlives_job) {
         f->state = h->exited ? HK_FLIGHT_EXITED : HK_FLIGHT_DEAD;
         return;
     }
@@ -97,10 +99,8 @@ HK_API void hk_tool_name_tag(hk_comm *comm, int tag, const char *name)
 
 HK_API void hk_tool_flight_exception(const char *text)
 {
-    hki_engine *e = hki_in_callback() ? NULL : hki_engine_present();
+    hki_engine *e = hki_monitor_lock();
     if (!e) return;
-    hki_lock_take(&e->lock);
     hki_recorder_exception(&e->recorder, text);
-    hki_lock_give(&e->lock);
-    hki_engine_put(e);
+    hki_monitor_unlock(e);
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The work of a binding's monitor thread: keeps what `hocket why` needs after the job has ended. */
+#include "inspect/tool_monitor.h"
+
 #include "base/wire.h"
-#include "comm/comm.h"
 #include "inspect/peer_records.h"
 #include "os/os.h"
 #include "os/thread_activity.h"
@@ -22,14 +23,14 @@ static _Thread_local wait_chain saved;
 static _Thread_local char *own_path;
 static _Thread_local uint64_t last_calls;
 
-static hki_engine *lock_engine(void)
+hki_engine *hki_monitor_lock(void)
 {
-    hki_engine *e = hki_engine_present();
+    hki_engine *e = hki_in_callback() ? NULL : hki_engine_present();
     if (e) hki_lock_take(&e->lock);
     return e;
 }
 
-static void unlock_engine(hki_engine *e)
+void hki_monitor_unlock(hki_engine *e)
 {
     hki_lock_give(&e->lock);
     hki_engine_put(e);
@@ -75,38 +76,36 @@ static void save_copies(wait_chain chain)
 /* The program's clean-up must not replace the evidence. */
 static bool is_ending(const hk_flight_header *h)
 {
-    if (strstr(h->exception, "KeyboardInterrupt") &&
-        h->now.calls < h->exception_calls + HKI_FEW_CALLS)
-        return true;
     return h->interrupted || (h->failure.status && h->now.calls < h->failure.calls + HKI_FEW_CALLS);
 }
 
 HK_API int hk_tool_monitor_start(void)
 {
-    hki_engine *e = lock_engine();
+    hki_engine *e = hki_monitor_lock();
     if (!e) return 0;
     hk_flight_context *c = &e->recorder.record->context;
     const bool has_file = e->recorder.file;
     if (has_file) c->monitored_ns = hki_now_ns();
-    unlock_engine(e);
+    if (has_file) e->recorder.file->lasts_until_exit = true;
+    hki_monitor_unlock(e);
     return has_file;
 }
 
 HK_API void hk_tool_monitor_stop(void)
 {
-    hki_engine *e = lock_engine();
+    hki_engine *e = hki_monitor_lock();
     bool is_needed = true;
     if (e) {
         hki_flight_record *record = e->recorder.record;
         wait_chain chain = {0};
         add_waits(&chain, record->comms, HK_FLIGHT_COMMS);
-        is_needed = chain.n || is_ending(&record->header);
+        is_needed = chain.n || is_ending(&record->header) || hki_history_is_interrupted(record);
         record->context.monitored_ns = 0;
-        unlock_engine(e);
+        hki_monitor_unlock(e);
     } else if (saved.n) {
         hk_flight_header h = {0};
         hki_file_read(own_path, &h, sizeof h, &(hki_file_facts){0});
-        is_needed = is_ending(&h);
+        is_needed = is_ending(&h) || h.exited == HK_FLIGHT_CLOSED;
     }
     if (!is_needed) save_copies((wait_chain){0});
     hki_free(own_path);
@@ -115,34 +114,42 @@ HK_API void hk_tool_monitor_stop(void)
 
 HK_API int hk_tool_monitor(void)
 {
-    hki_engine *e = lock_engine();
+    hki_engine *e = hki_monitor_lock();
     if (!e) return 0;
     const hki_recorder *r = &e->recorder;
     const hk_flight_header *h = &r->record->header;
     r->record->context.monitored_ns = hki_now_ns();
     if (!own_path) own_path = hki_alloc(PATH_MAX);
     const bool is_active = own_path && r->file && !is_ending(h);
+    const bool saves_copies = is_active && !hki_history_is_interrupted(r->record);
     const int thread = r->user_thread_id ? r->user_thread_id : h->pid;
     const bool is_idle = h->now.calls == last_calls;
     last_calls = h->now.calls;
     wait_chain chain = {0};
     add_waits(&chain, r->record->comms, HK_FLIGHT_COMMS);
     if (is_active) snprintf(own_path, PATH_MAX, "%s", r->file->path);
-    unlock_engine(e);
-    if (is_active) save_copies(chain);
+    hki_monitor_unlock(e);
+    if (saves_copies) save_copies(chain);
     return is_active && is_idle ? thread : 0;
+}
+
+void hki_monitor_sample(int thread, const char *activity, const char *line,
+                        const hk_flight_stack *stack)
+{
+    const uint64_t now_ns = hki_now_ns();
+    hk_flight_sample sample = {now_ns, now_ns, last_calls, .stack = *stack};
+    PUT_TEXT(sample.activity, *activity ? activity : hki_thread_activity(thread));
+    PUT_TEXT(sample.line, line);
+    hki_engine *e = hki_monitor_lock();
+    if (!e) return;
+    hki_history_add_sample(e->recorder.record, &sample);
+    hki_monitor_unlock(e);
 }
 
 HK_API void hk_tool_monitor_stack(int thread, const char *activity, const char *line,
                                   const char *stack)
 {
-    if (!*activity) activity = hki_thread_activity(thread);
-    hki_engine *e = lock_engine();
-    if (!e) return;
-    hk_flight_context *c = &e->recorder.record->context;
-    c->stack_calls = last_calls;
-    PUT_TEXT(c->activity, activity);
-    PUT_TEXT(c->line, line);
-    PUT_TEXT(c->stack, stack);
-    unlock_engine(e);
+    hk_flight_stack frames = {0};
+    PUT_TEXT(frames.frames, stack);
+    hki_monitor_sample(thread, activity, line, &frames);
 }

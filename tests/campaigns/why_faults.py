@@ -4,7 +4,8 @@
 The right answer is the fault's cause, with the victim as the only culprit. Where the records of a
 job cannot show that much, these rules apply:
 
-1. If the call has only two participants, a disagreement may name both.
+1. If the call has only two participants, a disagreement may name both. So may a missing call
+   in a job of two ranks, since it looks like an extra one.
 2. A wait cycle may name every rank that is part of it.
 3. A rank that omits a call and goes on to another one has also made a different call, if the two
    calls meet on one communicator. Otherwise it may be in a wait cycle with the ranks that it left
@@ -300,5 +301,7 @@ def draw(seed: int, number: int) -> Fault:
         fault.hosts = [0] * ranks
     while not _write_scripts(rng, fault):
         pass
+    if ranks == 2 and cause == "missing_call":  # rule 1
+        fault.accepted[cause] = {0, 1}
     _choose_observer(rng, fault)
     return fault

@@ -32,7 +32,7 @@ def read_sentence(sentence: str) -> tuple[str, set[int]]:
     """Returns the first cause that a sentence names, and the ranks that it lists before that."""
     found = [(m.start(), cause) for cause, p in PHRASES.items() if (m := re.search(p, sentence))]
     start, cause = min(found, default=(0, "none"))
-    subject = re.sub(r"\(.*?\)", "", sentence[:start])  # without host and pid
+    subject = re.sub(r"\(.*?\)|[Jj]ob \w+", "", sentence[:start])  # without host, pid and job
     spans = re.findall(r"(\d+)(?:-(\d+))?", subject)
     return cause, {r for low, high in spans for r in range(int(low), int(high or low) + 1)}
 
@@ -95,6 +95,8 @@ def judge(fault: Fault, text: str, json_text: str, earlier: list[str]) -> Verdic
     for answer in [*earlier, json_text]:
         for found in json.loads(answer)["jobs"] if answer.startswith("{") else []:
             cause, culprits = found["cause"], set(found["culprits"])
+            if is_sys_exit and cause == "missing_call" and len(fault.hosts) == len(culprits) == 2:
+                continue  # rules 1 and 6
             if culprits - implicated:
                 complaint = f"names an innocent rank: {found['summary']}"
                 return verdict._replace(complaint=complaint, names_innocent=True)

@@ -57,6 +57,8 @@ flight_deviation flight_rank_deviation(const flight_rank *);
 hk_tool_op flight_op(const hk_flight_signature *);
 bool flight_is_destroy(const hk_flight_signature *);
 bool flight_same_call(const hk_flight_signature *, const hk_flight_signature *);
+/* Returns the name from hk_tool_name_group, or NULL. */
+const char *flight_group_name(const flight_job *, uint32_t comm);
 /* Describes a call, and its communicator unless that is the job's. Returns `out`. */
 const char *flight_call_text(const flight_job *, uint32_t comm, const hk_flight_signature *,
                              uint64_t seq, char out[HK_TOOL_TEXT]);

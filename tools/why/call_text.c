@@ -32,7 +32,7 @@ static const hk_flight_site *any_site(const flight_job *job, uint32_t comm,
     return NULL;
 }
 
-static const char *group_name(const flight_job *job, uint32_t comm)
+const char *flight_group_name(const flight_job *job, uint32_t comm)
 {
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
         for (size_t i = 0; r->record && i < HK_FLIGHT_SITES; i++) {
@@ -59,7 +59,8 @@ const char *flight_call_text(const flight_job *job, uint32_t comm, const hk_flig
                              uint64_t seq, char out[HK_TOOL_TEXT])
 {
     const bool is_group = comm != (uint32_t)(job->header->job >> 32);
-    const char *group = is_group ? group_name(job, comm) : NULL, *name = tag_name(job, call->tag);
+    const char *group = is_group ? flight_group_name(job, comm) : NULL,
+               *name = tag_name(job, call->tag);
     hk_flight_signature shown = *call;
     const bool has_job_ranks = group && use_job_rank(job, comm, &shown);
     hk_tool_flight_site_text(&shown, seq, any_site(job, comm, call, seq), out);

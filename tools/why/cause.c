@@ -56,18 +56,21 @@ static void apply_views(flight_job *job)
 static bool was_interrupted(const cause *c)
 {
     const hk_flight_failure *f = c->failure;
+    if (c->interrupt_ns) return true;
     if (f && (f->status == HK_TIMEOUT || f->status == HK_MISMATCH)) return false;
     const flight_rank *culprit = f ? flight_job_find(c->job, f->culprit.token) : NULL;
-    const char *exception = culprit ? flight_rank_exception(culprit) : NULL;
-    if (f && strstr(exception ? exception : f->reason, "KeyboardInterrupt")) return true;
+    const hk_flight_exception exception = f ? cause_exception(c, NULL) : HK_FLIGHT_NO_EXCEPTION;
+    if (exception == HK_FLIGHT_INTERRUPT) return true;
+    const int32_t end = culprit && culprit->record ? culprit->record->header.end : 0;
+    if ((!exception || exception == HK_FLIGHT_SYSTEM_EXIT) && cause_is_shutdown(c)) return true;
     size_t handled = 0; /* ranks that have exited as a handler of SIGTERM does */
     for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
-        handled += r->record && r->record->header.end == -1 - (TOOL_SIGNAL + SIGTERM);
-        exception = f ? NULL : flight_rank_exception(r);
-        if (exception && strstr(exception, "KeyboardInterrupt")) return true;
+        if (!r->record) continue;
+        handled += r->record->header.end == -1 - (TOOL_SIGNAL + SIGTERM);
+        if (!f && flight_rank_exception(r) && r->record->exception == HK_FLIGHT_INTERRUPT)
+            return true;
     }
     if (handled == c->job->n) return true;
-    const int32_t end = culprit && culprit->record ? culprit->record->header.end : 0;
     return c->job->header->interrupted && (!f || f->interrupted || end == SIGTERM);
 }
 
@@ -75,7 +78,11 @@ static void explain(cause *c)
 {
     if (!c->job->header->now.calls && !c->job->running && cause_from_bootstrap(c)) return;
     if (was_interrupted(c)) {
-        if (!cause_from_waits(c, CAUSE_HANG_NS, false)) c->finding = FOUND_INTERRUPTED;
+        if (!c->interrupt_ns && cause_from_waits(c, CAUSE_HANG_NS, false) &&
+            !cause_is_exit_delay(c))
+            return;
+        memset(c->is_culprit, 0, c->job->n);
+        c->finding = FOUND_INTERRUPTED;
     } else if (cause_from_exit_order(c)) {
         return;
     } else if (c->failure) {
@@ -90,7 +97,7 @@ static void explain(cause *c)
  */
 static void prefer_exception(cause *c)
 {
-    const bool mismatch = c->failure && c->failure->status == HK_MISMATCH;
+    const bool mismatch = !c->interrupt_ns && c->failure && c->failure->status == HK_MISMATCH;
     const bool deadlock = c->finding == FOUND_CYCLE || c->finding == FOUND_SKIPPED;
     for (size_t i = 0; i < c->job->n; i++) {
         const flight_rank *r = &c->job->ranks[i];
@@ -98,6 +105,36 @@ static void prefer_exception(cause *c)
         memset(c->is_culprit, 0, c->job->n);
         c->text = r->record->header.exception;
         return cause_blame(c, FOUND_EXCEPTION, r);
+    }
+}
+
+/* If all ranks but one have finished, that one may have made a call too many. A Python rank can
+ * take seconds to exit, and looks late meanwhile. */
+static void consider_extra_call(cause *c)
+{
+    const flight_job *job = c->job;
+    const bool has_left = c->finding == FOUND_LEFT;
+    if (!has_left && c->finding != FOUND_EXIT &&
+        (c->finding != FOUND_LATE || !job->running || c->failure))
+        return;
+    const flight_rank *caller = NULL;
+    size_t finished = 0;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
+        if (!c->is_culprit[r - job->ranks])
+            caller = r;
+        else
+            finished += has_left ||
+                        (r->record && r->record->header.exited && !flight_rank_exception(r));
+    }
+    if (!caller || finished + 1 != job->size) return;
+    if (job->size == 2) {
+        c->ranks[0] = caller->rank;
+        c->ranks[1] = job->ranks[caller == job->ranks].rank;
+        if (!has_left) c->text = "has finished";
+        cause_blame(c, FOUND_EXTRA_OR_MISSING, caller);
+    } else if (hk_tool_flight_site(caller->record, c->calls)) {
+        memset(c->is_culprit, 0, job->n);
+        cause_blame(c, FOUND_EXTRA, caller);
     }
 }
 
@@ -112,34 +149,75 @@ static void require_evidence(cause *c)
     if (!memchr(c->is_culprit, true, c->job->n)) c->finding = FOUND_UNEXPLAINED;
 }
 
+static cause new_cause(const flight_job *job)
+{
+    cause c = {.job = job, .latest = job, .is_culprit = tool_alloc(2 * job->n), .text = ""};
+    c.is_waiter = c.is_culprit + job->n;
+    c.failed = cause_first_failed(job);
+    c.failure = c.failed ? &c.failed->header.failure : NULL;
+    c.interrupt_ns = cause_interrupt_ns(&c);
+    return c;
+}
+
+/* Returns whether the job has ended, but not by a fault of its own. */
+static bool was_ended(const cause *c)
+{
+    if (c->finding == FOUND_FIRST_EXIT) return c->number == SIGTERM;
+    if (c->finding == FOUND_COMMON_EXIT) return c->first->record->exception != HK_FLIGHT_OWN_ERROR;
+    return c->finding == FOUND_INTERRUPTED || c->finding == FOUND_TERMINATED;
+}
+
+/* A clean-up may have finished the call of a hang, or have moved the late rank to another line. */
+static void prefer_history(cause *c)
+{
+    const bool is_late = c->finding == FOUND_LATE && (c->failure || !c->job->running);
+    if (!is_late && !was_ended(c)) return;
+    cause hang = new_cause(c->job);
+    const bool is_found = cause_from_history(&hang, is_late) && !cause_is_exit_delay(&hang) &&
+                          (!is_late || memcmp(hang.is_culprit, c->is_culprit, c->job->n) == 0);
+    cause_free(is_found ? c : &hang);
+    if (is_found) *c = hang;
+}
+
 static void add_earlier_hang(cause *c)
 {
-    cause hang = {.job = c->job, .is_culprit = tool_alloc(2 * c->job->n), .failure = c->failure};
-    hang.is_waiter = hang.is_culprit + c->job->n;
-    cause_from_waits(&hang, CAUSE_HANG_NS, false);
+    cause hang = new_cause(c->job);
+    hang.interrupt_ns = cause_ending_ns(c->job); /* the wait must have lasted until then */
+    if (!cause_from_history(&hang, false) && c->kind == CAUSE_DIED)
+        cause_from_waits(&hang, CAUSE_HANG_NS, false);
     if (hang.finding == FOUND_LATE) require_evidence(&hang);
-    if (hang.finding == FOUND_LATE || hang.finding == FOUND_CYCLE) cause_add_earlier(c, &hang);
+    if (hang.finding == FOUND_LATE ? !cause_is_exit_delay(&hang) : hang.finding == FOUND_CYCLE)
+        cause_add_earlier(c, &hang);
     cause_free(&hang);
 }
 
 void cause_find(cause *c, flight_job *job)
 {
     cause_add_missing_ranks(job);
-    *c = (cause){.job = job, .is_culprit = tool_alloc(2 * job->n), .text = ""};
-    c->is_waiter = c->is_culprit + job->n;
     apply_views(job);
-    c->failure = cause_first_failure(job);
+    *c = new_cause(job);
     explain(c);
     prefer_exception(c);
+    consider_extra_call(c);
+    const bool was_killed = !c->failure && !job->has_processes && !was_interrupted(c) &&
+                            !was_ended(c);
+    prefer_history(c);
     if (c->finding == FOUND_LATE || c->finding == FOUND_TIMEOUT) require_evidence(c);
-    c->was_killed = !c->failure && !job->running && !was_interrupted(c) && job->header->now.calls;
+    c->was_killed = was_killed && job->header->now.calls;
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
         const uint32_t why = r->record ? r->record->header.no_quorum : HK_FLIGHT_HAS_QUORUM;
         if (why > (c->no_quorum ? c->no_quorum->no_quorum : 0) && why <= HK_FLIGHT_STATELESS)
             c->no_quorum = &r->record->header;
     }
     cause_describe(c);
-    if (c->kind == CAUSE_DIED && c->finding != FOUND_SLOW_EXIT) add_earlier_hang(c);
+    const bool is_mismatch = c->failure && !c->rewound &&
+                             (c->kind == CAUSE_DIFFERENT_CALL || c->kind == CAUSE_MISSING_CALL);
+    if (is_mismatch || (c->kind == CAUSE_DIED && c->finding != FOUND_SLOW_EXIT))
+        add_earlier_hang(c);
 }
 
-void cause_free(cause *c) { free(c->is_culprit); }
+void cause_free(cause *c)
+{
+    free(c->is_culprit);
+    cause_free_history(c);
+}

@@ -5,7 +5,7 @@
 
 #include "why/activity.h"
 
-#define CAUSE_HANG_NS 1000000000U /* a shorter wait is no hang */
+#define CAUSE_HANG_NS HK_FLIGHT_LONG_WAIT_NS /* a shorter wait is no hang */
 #define CAUSE_TEXT 2048
 #define CAUSE_HOPS 4 /* of a wait cycle, that are named */
 
@@ -27,6 +27,7 @@ typedef enum cause_finding {
     FOUND_IDLE,
     FOUND_SLOW_CALL,
     FOUND_STARTING,
+    FOUND_STILL_RUNNING,
     FOUND_INTERRUPTED,
     FOUND_TERMINATED,
     FOUND_FIRST_EXIT,
@@ -58,7 +59,9 @@ typedef enum cause_finding {
 } cause_finding;
 
 typedef struct cause {
-    const flight_job *job;
+    const flight_job *job, *latest; /* the first one is `rewound`, unless that is NULL */
+    flight_job *rewound;
+    uint64_t interrupt_ns; /* the Unix time of a Ctrl-C that has ended the job; 0: not known */
     cause_finding finding;
     bool *is_culprit, *is_waiter; /* by index in job->ranks; waiters are in calls[0] */
     /* The facts that the finding's sentence needs. */
@@ -75,9 +78,11 @@ typedef struct cause {
 
     cause_kind kind;
     char sentence[CAUSE_TEXT];
+    size_t subject_bytes;             /* of the ranks with which it begins */
     char advice[CAUSE_TEXT];          /* may be empty */
     char partial[CAUSE_TEXT];         /* what the analysis lacked; empty if nothing */
     const hk_flight_failure *failure; /* the first one; may be NULL */
+    const hk_flight *failed;          /* the record that has it */
 } cause;
 
 /* Also corrects the states of the job's ranks by what their peers have seen. */
@@ -86,8 +91,20 @@ void cause_free(cause *);
 const char *cause_name(cause_kind); /* "wait_cycle" */
 
 /* ---- cause_failure.c */
-const hk_flight_failure *cause_first_failure(const flight_job *);
+const hk_flight *cause_first_failed(const flight_job *);
+/* Returns what the culprit of the first failure has ended with. `text` may be NULL. */
+hk_flight_exception cause_exception(const cause *, const char **text);
 void cause_from_failure(cause *);
+
+/* ---- cause_history.c */
+/* Returns the Unix time of the first failure or death, and else that of the last activity. */
+uint64_t cause_ending_ns(const flight_job *);
+uint64_t cause_interrupt_ns(const cause *);
+/* Explains the longest, or the latest, of the long waits just before the job's end. */
+bool cause_from_history(cause *, bool takes_latest);
+/* Returns whether the late ranks were only exiting, which takes a Python rank a few seconds. */
+bool cause_is_exit_delay(const cause *);
+void cause_free_history(cause *);
 
 /* ---- cause_exits.c */
 /* Explains a rank whose own record says that it ended with a signal or an error. */
@@ -98,6 +115,9 @@ bool cause_from_first_end(cause *, bool only_killed);
 bool cause_from_exit_order(cause *);
 /* Explains an ended job whose first death is known, but may be no crash. It blames nobody. */
 bool cause_from_termination(cause *);
+/* Returns whether Python ranks have ended as they do when they handle a signal: no error has
+ * reached the program, and all have exited alike, or were killed by the rank that started them. */
+bool cause_is_shutdown(const cause *);
 /* Returns whether SIGTERM is known to have ended the rank, which may be NULL. */
 bool cause_got_sigterm(const flight_job *, const flight_rank *);
 
@@ -120,6 +140,8 @@ const flight_rank *cause_waits_for(const flight_job *, const flight_rank *r,
 void cause_describe(cause *);
 /* Adds the hang that a death has ended to the advice. */
 void cause_add_earlier(cause *, const cause *hang);
+/* Appends to a text of CAUSE_TEXT bytes. */
+__attribute__((format(printf, 2, 3))) void cause_say(char *text, const char *format, ...);
 /* Appends "rank 2 (host b, pid 77)" or "ranks 0-2, 5". Returns how many there are. */
 size_t cause_say_ranks(char *text, const flight_job *, const bool *selected, bool with_host);
 /* Returns "14 s", "3.2 ms" or "12 min", in `out`. */

@@ -47,12 +47,18 @@ static hk_flight_exit first_exit_of(const flight_job *job, const flight_rank *r)
     return found;
 }
 
-static bool have_all_exited_like(const flight_job *job, const hk_flight_header *h)
+/* A SystemExit says no more than the exit code, and is recorded only on ranks that make a call. */
+static const char *exit_reason(const hk_flight *f)
+{
+    return f->header.end && f->exception == HK_FLIGHT_SYSTEM_EXIT ? "" : f->header.exception;
+}
+
+static bool have_all_exited_like(const flight_job *job, const hk_flight *f)
 {
     uint32_t alike = 0;
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
-        alike += r->record && r->record->header.exited && r->record->header.end == h->end &&
-                 strcmp(r->record->header.exception, h->exception) == 0;
+        alike += r->record && r->record->header.exited && r->record->header.end == f->header.end &&
+                 strcmp(exit_reason(r->record), exit_reason(f)) == 0;
     return alike > 1 && alike == job->size;
 }
 
@@ -71,10 +77,11 @@ bool cause_from_first_end(cause *c, bool only_killed)
     }
     if (!first) return false;
     const hk_flight_header *h = &first->record->header;
-    const bool is_common = have_all_exited_like(c->job, h);
+    const bool is_common = have_all_exited_like(c->job, first->record);
     if (h->end && !is_common) return cause_from_end(c, first);
     c->text = h->exception;
     c->number = h->end;
+    c->first = first;
     cause_blame(c, is_common ? FOUND_COMMON_EXIT : FOUND_EXCEPTION, is_common ? NULL : first);
     return true;
 }
@@ -122,6 +129,42 @@ static bool is_crash(hk_flight_exit seen)
 bool cause_got_sigterm(const flight_job *job, const flight_rank *r)
 {
     return got_sigterm(r) || first_exit_of(job, r).end == SIGTERM;
+}
+
+static bool has_exited_by_itself(const flight_rank *r)
+{
+    const hk_flight *f = r->record;
+    return f && f->header.exited && f->context.nsites && f->history.parent_pid &&
+           f->history.error != HK_FLIGHT_RAISED &&
+           (!flight_rank_exception(r) || f->exception == HK_FLIGHT_SYSTEM_EXIT);
+}
+
+/* Lightning's rank 0 kills the others on Ctrl-C. */
+static bool was_killed_by(const flight_job *job, const flight_rank *r, const flight_rank *parent)
+{
+    const int32_t end = first_exit_of(job, r).end;
+    return are_local(r, parent) && r->record->history.parent_pid == parent->pid &&
+           !r->record->header.end && (!end || end == SIGKILL) && parent->record->header.end &&
+           (r->record->state == HK_FLIGHT_DEAD || has_exited_by_itself(r));
+}
+
+bool cause_is_shutdown(const cause *c)
+{
+    const flight_rank *const end = c->job->ranks + c->job->n, *first = c->job->ranks;
+    while (!first->record)
+        first++;
+    if (c->job->running || !has_exited_by_itself(first)) return false;
+    const int32_t code = first->record->header.end;
+    bool has_evidence = c->failure && code; /* with code 0, a call may just never be waited for */
+    for (const flight_rank *r = c->job->ranks; r < end; r++) {
+        const bool was_killed = was_killed_by(c->job, r, first);
+        const bool is_alike = r->record ? has_exited_by_itself(r) && r->record->header.end == code
+                                        : !code && c->failure &&
+                                              c->failure->culprit.state == HK_FLIGHT_EXITED;
+        if (!was_killed && !is_alike) return false;
+        has_evidence |= was_killed || (r->record && r->record->history.error == HK_FLIGHT_DROPPED);
+    }
+    return has_evidence;
 }
 
 static void name_first(cause *c, const flight_rank *r)

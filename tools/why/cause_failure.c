@@ -1,48 +1,50 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Explains the failures that ranks have recorded. */
-#include "why/cause.h"
+#include "why/stacks.h"
 
 #include <string.h>
 
 #define SHORT_HANG_NS 100000000U /* a wait that a rank was last seen in before a timeout */
 
-/* Returns whether a rank has ended with the error that another rank's end gave it. */
-static bool is_secondary(const hk_flight_failure *f)
-{
-    return strstr(f->reason, "ended with PeerLost") || strstr(f->reason, "ended with PeerLeft");
-}
-
 /* A failure spreads: ranks that see it exit or destroy their communicators, and others report that.
  * So the kind decides which one came first, and clocks only break ties. */
-static int precedence(const flight_job *job, const hk_flight_failure *f)
+static int precedence(const flight_job *job, const hk_flight *failed)
 {
+    const hk_flight_failure *f = &failed->header.failure;
     if (f->status == HK_TIMEOUT) return 0;
     if (f->status == HK_MISMATCH) return 1;
     const flight_rank *culprit = flight_job_find(job, f->culprit.token);
     const hk_flight_failure *its = culprit ? flight_rank_failure(culprit) : NULL;
-    if (its ? its->culprit.token != f->culprit.token : is_secondary(f)) return 4;
+    if (its ? its->culprit.token != f->culprit.token : failed->reason == HK_FLIGHT_SECONDARY_ERROR)
+        return 4;
     return f->status == HK_PEER_LEFT ? 3 : 2;
 }
 
-static uint64_t unix_ns(const flight_rank *r, uint64_t ns)
+const hk_flight *cause_first_failed(const flight_job *job)
 {
-    return r->record->header.created_unix_ns + (ns - r->record->header.created_ns);
-}
-
-const hk_flight_failure *cause_first_failure(const flight_job *job)
-{
-    const hk_flight_failure *first = NULL;
+    const hk_flight *first = NULL;
     uint64_t first_ns = 0;
     for (flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
-        const hk_flight_failure *f = flight_rank_failure(r);
-        if (!f) continue;
-        const uint64_t ns = unix_ns(r, f->at_ns);
+        const hk_flight *f = r->record;
+        if (!flight_rank_failure(r)) continue;
+        const uint64_t ns = flight_unix_ns(f, f->header.failure.at_ns);
         const int order = first ? precedence(job, f) - precedence(job, first) : -1;
         if (order > 0 || (order == 0 && ns >= first_ns)) continue;
         first = f;
         first_ns = ns;
     }
     return first;
+}
+
+hk_flight_exception cause_exception(const cause *c, const char **text)
+{
+    const hk_flight_failure *f = c->failure;
+    const flight_rank *culprit = flight_job_find(c->job, f->culprit.token);
+    const bool has_ended = f->culprit.state == HK_FLIGHT_DEAD ||
+                           f->culprit.state == HK_FLIGHT_EXITED || f->status == HK_ABORTED;
+    const char *own = culprit && has_ended ? flight_rank_exception(culprit) : NULL;
+    if (text) *text = own ? own : f->reason + c->failed->reason_offset;
+    return own ? culprit->record->exception : c->failed->reason;
 }
 
 /* For calls that differ without a majority or a precedent to say which one is right. */
@@ -57,38 +59,22 @@ static void explain_disagreement(cause *c)
     if (!f->their_seq || strcmp(mine, theirs) == 0) c->finding = FOUND_UNKNOWN_DIFFERENCE;
 }
 
-static const hk_flight_site *site_of(const cause *c, const hk_flight_peer *peer)
-{
-    const flight_rank *r = flight_job_find(c->job, peer->token);
-    return r ? hk_tool_flight_site(r->record, &c->calls[0]) : NULL;
-}
-
-/* Returns whether each half of the ranks has called from another line. Earlier calls do not decide
- * that: an evaluation on one rank looks like one more training step. */
+/* Returns whether each half of the ranks has called from another place, or one of two ranks another
+ * operation. Earlier calls do not decide that: an evaluation on one rank looks like one more step.
+ */
 static bool is_split(const cause *c)
 {
     const hk_flight_failure *f = c->failure;
-    const hk_flight_site *a = site_of(c, &f->reporter), *b = site_of(c, &f->culprit);
-    if (a && b ? strcmp(a->line, b->line) == 0 : !a && !b) return false;
-    const flight_rank *r = flight_job_find(c->job, a ? f->reporter.token : f->culprit.token);
-    const hk_flight_comm *comm = flight_rank_comm(r, f->comm);
-    return comm && (comm->status.ranks == 2 ||
-                    (f->callers == f->their_callers && 2 * f->callers == comm->status.ranks));
-}
-
-/* Returns whether one of two ranks is in a broadcast that DDP has made for a new line. */
-static bool evaluates_alone(const cause *c)
-{
-    const hk_flight_site *site = site_of(c, &c->failure->reporter);
-    if (!site || *site->function || !is_split(c) ||
-        strcmp(flight_op(&c->failure->call).name, "broadcast") != 0)
-        return false;
-    const hk_flight_site *all =
-        flight_job_find(c->job, c->failure->reporter.token)->record->context.sites;
-    size_t earlier = 0;
-    for (const hk_flight_site *at = all; at < all + HK_FLIGHT_SITES; at++)
-        earlier += at->first_call < site->first_call && strcmp(at->line, site->line) == 0;
-    return !earlier;
+    const flight_rank *a = flight_job_find(c->job, f->reporter.token),
+                      *b = flight_job_find(c->job, f->culprit.token);
+    if (!a || !b) return false;
+    const hk_flight_comm *comm = flight_rank_comm(a->record ? a : b, f->comm);
+    const bool lacks_site = !hk_tool_flight_site(a->record, c->calls) !=
+                            !hk_tool_flight_site(b->record, c->calls);
+    if (!comm || (!lacks_site && !stacks_differ_in_call(a, b, c->calls)))
+        return c->job->size == 2 && f->call.op != f->theirs.op;
+    return comm->status.ranks == 2 ||
+           (f->callers == f->their_callers && 2 * f->callers == comm->status.ranks);
 }
 
 static void explain_mismatch(cause *c)
@@ -129,28 +115,16 @@ static void explain_early_end(cause *c)
     }
     c->finding = f->status == HK_ABORTED ? FOUND_EXIT_PENDING : FOUND_LEFT;
     c->text = f->status == HK_PEER_LEFT ? "destroyed the communicator" : "exited";
-    const flight_rank *caller = flight_job_find(c->job, f->reporter.token);
-    if (c->finding != FOUND_LEFT || !site_of(c, &f->reporter)) return;
-    if (evaluates_alone(c)) return cause_blame(c, FOUND_EXTRA_OR_MISSING, caller);
-    size_t finished = 0;
-    for (size_t i = 0; i < c->job->n; i++)
-        finished += c->is_culprit[i];
-    if (finished < 2 || finished + 1 != c->job->size) return;
-    memset(c->is_culprit, 0, c->job->n);
-    cause_blame(c, FOUND_EXTRA, caller);
 }
 
 static void explain_loss(cause *c)
 {
-    static const char given[] = "ended with "; /* precedes the text of hk_fail */
     const hk_flight_failure *f = c->failure;
     const flight_rank *culprit = flight_job_find(c->job, f->culprit.token);
     const bool ended = f->culprit.state == HK_FLIGHT_DEAD || f->culprit.state == HK_FLIGHT_EXITED;
-    c->text = culprit && (ended || f->status == HK_ABORTED) ? flight_rank_exception(culprit) : NULL;
-    if (!c->text && strstr(f->reason, given) == f->reason) c->text = f->reason + strlen(given);
-    if (c->text && (strstr(c->text, "time limit passed") || is_secondary(f))) /* it had waited */
-        return cause_blame(c, FOUND_UNEXPLAINED, NULL);
-    if (c->text) return cause_blame(c, FOUND_EXCEPTION, culprit);
+    const hk_flight_exception exception = cause_exception(c, &c->text);
+    if (exception == HK_FLIGHT_SECONDARY_ERROR) return cause_blame(c, FOUND_UNEXPLAINED, NULL);
+    if (exception) return cause_blame(c, FOUND_EXCEPTION, culprit);
     /* Its exit code may only follow from the error that it got. */
     const hk_flight_failure *own = culprit ? flight_rank_failure(culprit) : NULL;
     if (ended && (!own || own->exiting) && cause_from_end(c, culprit)) return;
@@ -183,7 +157,7 @@ static bool may_end_a_hang(const cause *c)
          f->culprit.state == HK_FLIGHT_EXITED))
         return true;
     const bool is_copy = culprit && culprit->record && culprit->record->header.copied_unix_ns;
-    bool all_killed = is_copy ? !strstr(f->reason, "ended with")
+    bool all_killed = is_copy ? !c->failed->reason
                               : culprit && culprit->record && flight_rank_wait(culprit) &&
                                     !culprit->record->header.end;
     for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
@@ -196,14 +170,12 @@ static bool may_end_a_hang(const cause *c)
 static void prefer_slow_exit(cause *c)
 {
     const flight_rank *const ranks = c->job->ranks, *const end = ranks + c->job->n;
-    uint64_t timeout_ns = 0;
-    for (const flight_rank *r = ranks; r < end; r++)
-        if (flight_rank_failure(r) == c->failure) timeout_ns = unix_ns(r, c->failure->at_ns);
+    const uint64_t timeout_ns = flight_unix_ns(c->failed, c->failure->at_ns);
     for (const flight_rank *r = ranks; c->finding == FOUND_LATE && r < end; r++) {
         if (!c->is_culprit[r - ranks] || flight_rank_lives(r) || !flight_rank_exception(r))
             continue;
         const uint64_t exit_ns = r->record->header.exception_ns;
-        if (!exit_ns || unix_ns(r, exit_ns) + c->ns / 2 > timeout_ns) continue;
+        if (!exit_ns || flight_unix_ns(r->record, exit_ns) + c->ns / 2 > timeout_ns) continue;
         memset(c->is_culprit, 0, c->job->n);
         c->text = flight_rank_exception(r);
         cause_blame(c, FOUND_SLOW_EXIT, r);

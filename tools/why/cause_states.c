@@ -8,7 +8,8 @@
 static bool blame_state(cause *c, hk_flight_state state, cause_finding finding)
 {
     for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
-        if (r->record && r->record->state == state && !r->record->header.copied_unix_ns)
+        if (r->record && r->record->state == state && !r->record->header.copied_unix_ns &&
+            r->record->header.exited != HK_FLIGHT_CLOSED_CLEANLY)
             cause_blame(c, finding, r);
     return c->finding == finding;
 }
@@ -122,5 +123,10 @@ void cause_from_states(cause *c)
     if (blame_state(c, HK_FLIGHT_STOPPED, FOUND_STOPPED)) return;
     if (blame_state(c, HK_FLIGHT_DEAD, FOUND_DEATH)) return;
     if (!c->job->running && blame_state(c, HK_FLIGHT_EXITED, FOUND_UNCLEAN_EXIT)) return;
+    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
+        if (!c->job->running && r->record && r->record->outlives_job) {
+            c->first = r;
+            return cause_blame(c, FOUND_STILL_RUNNING, NULL);
+        }
     if (!cause_from_bootstrap(c)) explain_healthy(c);
 }

@@ -31,6 +31,10 @@ static const struct {
     [FOUND_STARTING] =
         {CAUSE_NONE, "Rank $rank0 <has been|was> in $text for $time.",
          "There is too little data here to name a rank. Ask on the job's other hosts too."},
+    [FOUND_STILL_RUNNING] = {CAUSE_NONE,
+                             "Rank $first is still running, but has destroyed its communicators.",
+                             "If it should have ended, look for a thread or an exit handler: "
+                             "`py-spy dump --pid $pid` shows them."},
     [FOUND_INTERRUPTED] = {CAUSE_NONE, "The job was interrupted while no rank was blocked.", NULL},
     [FOUND_TERMINATED] =
         {CAUSE_NONE, "The job was terminated, and no rank had noticed a failure or waited long.",
@@ -91,9 +95,10 @@ static const struct {
                      "$who made a different call: $call0, when all other ranks had finished.",
                      NULL},
     [FOUND_EXTRA_OR_MISSING] =
-        {CAUSE_DIFFERENT_CALL,
-         "$who made different calls: rank $rank0 called $call0, and rank $rank1 $text.",
-         "Either may be wrong. To run a DDP model on one rank alone, call model.module."},
+        {CAUSE_MISSING_CALL,
+         "$who have an extra or a missing call: rank $rank0 called $call0, and rank $rank1 $text.",
+         "Either may be wrong. Look for a condition or a number of batches that differs between "
+         "ranks. To run a DDP model on one rank alone, call model.module."},
     [FOUND_CYCLE] = {CAUSE_WAIT_CYCLE, "$who [is|are] in a wait cycle$cycle.",
                      "Reorder these calls so that each meets its counterpart, or issue all of them "
                      "before waiting for any."},
@@ -114,8 +119,7 @@ const char *cause_name(cause_kind kind)
     return names[kind];
 }
 
-/* Appends to a text of CAUSE_TEXT bytes. */
-__attribute__((format(printf, 2, 3))) static void say(char *text, const char *format, ...)
+void cause_say(char *text, const char *format, ...)
 {
     const size_t n = strlen(text);
     va_list args;
@@ -149,7 +153,7 @@ size_t cause_say_ranks(char *text, const flight_job *job, const bool *selected, 
         if (!n++) first = &job->ranks[i];
         one_host &= strcmp(first->host, job->ranks[i].host) == 0;
     }
-    say(text, "%s%s", *text ? "rank" : "Rank", n == 1 ? "" : "s");
+    cause_say(text, "%s%s", *text ? "rank" : "Rank", n == 1 ? "" : "s");
     for (size_t i = 0; i < job->n && ranges <= NAMED_RANGES; i++) {
         if (!selected[i]) continue;
         const uint32_t from = job->ranks[i].rank;
@@ -157,14 +161,14 @@ size_t cause_say_ranks(char *text, const flight_job *job, const bool *selected, 
                job->ranks[i + 1].rank <= job->ranks[i].rank + 1)
             i++;
         if (ranges++ == NAMED_RANGES)
-            say(text, " and others (%zu in all)", n);
+            cause_say(text, " and others (%zu in all)", n);
         else if (job->ranks[i].rank > from)
-            say(text, "%s %u-%u", ranges > 1 ? "," : "", from, job->ranks[i].rank);
+            cause_say(text, "%s %u-%u", ranges > 1 ? "," : "", from, job->ranks[i].rank);
         else
-            say(text, "%s %u", ranges > 1 ? "," : "", from);
+            cause_say(text, "%s %u", ranges > 1 ? "," : "", from);
     }
     if (n && one_host && with_host && first->pid)
-        say(text, n == 1 ? " (host %s, pid %d)" : " (host %s)", first->host, first->pid);
+        cause_say(text, n == 1 ? " (host %s, pid %d)" : " (host %s)", first->host, first->pid);
     return n;
 }
 
@@ -172,14 +176,14 @@ static void say_call(const cause *c, char *text, const char *before, const hk_fl
 {
     char name[HK_TOOL_TEXT] = "a call";
     if (call->comm) flight_call_text(c->job, call->comm, &call->signature, call->seq, name);
-    say(text, "%s%s", before, name);
+    cause_say(text, "%s%s", before, name);
 }
 
-/* Returns the first culprit, or else any rank. */
+/* Returns the first culprit, or else the rank that is named, or any. */
 static const flight_rank *subject(const cause *c)
 {
     const bool *first = memchr(c->is_culprit, true, c->job->n);
-    return c->job->ranks + (first ? first - c->is_culprit : 0);
+    return first ? &c->job->ranks[first - c->is_culprit] : c->first ? c->first : c->job->ranks;
 }
 
 static void say_cycle(const cause *c, char *text)
@@ -187,12 +191,12 @@ static void say_cycle(const cause *c, char *text)
     bool across = false;
     for (int k = 0; k < c->number && k < CAUSE_HOPS; k++)
         across |= c->calls[k].comm != c->calls[0].comm;
-    say(text, "%s: rank %u", across ? " across communicators" : "", c->ranks[0]);
+    cause_say(text, "%s: rank %u", across ? " across communicators" : "", c->ranks[0]);
     for (int k = 0; k < c->number && k < CAUSE_HOPS; k++) {
         say_call(c, text, k ? ", which waits in " : " waits in ", &c->calls[k]);
-        say(text, " for rank %u", c->ranks[k + 1]);
+        cause_say(text, " for rank %u", c->ranks[k + 1]);
     }
-    if (c->number > CAUSE_HOPS) say(text, ", and so on");
+    if (c->number > CAUSE_HOPS) cause_say(text, ", and so on");
 }
 
 static void expand(const cause *, char *text, const char *pattern);
@@ -203,34 +207,34 @@ static void say_fact(const cause *c, char *text, const char *name)
     const hk_flight_call *last = flight_rank_last_call(subject(c));
     if (IS("who")) cause_say_ranks(text, c->job, c->is_culprit, true);
     if (IS("is")) expand(c, text, "<[is|are]|[was|were]>");
-    if (IS("host")) say(text, "%s", subject(c)->host);
-    if (IS("pid")) say(text, "%d", subject(c)->pid);
-    if (IS("rank")) say(text, "%u", c->ranks[name[4] - '0']);
+    if (IS("host")) cause_say(text, "%s", subject(c)->host);
+    if (IS("pid")) cause_say(text, "%d", subject(c)->pid);
+    if (IS("rank")) cause_say(text, "%u", c->ranks[name[4] - '0']);
     if (IS("call")) say_call(c, text, "", &c->calls[name[4] - '0']);
-    if (IS("time")) say(text, "%s", cause_duration((double)c->ns / 1e9, (char[24]){0}));
-    if (IS("number")) say(text, "%d", c->number);
+    if (IS("time")) cause_say(text, "%s", cause_duration((double)c->ns / 1e9, (char[24]){0}));
+    if (IS("number")) cause_say(text, "%d", c->number);
     if (IS("first"))
-        say(text, "%u (host %s, pid %d)", c->first->rank, c->first->host, c->first->pid);
-    if (IS("status") && c->number > 0) say(text, ", by signal %d", c->number);
-    if (IS("status") && c->number < 0) say(text, ", with exit code %d", -1 - c->number);
-    if (IS("exception") && *c->text) say(text, ", after %s", c->text);
-    if (IS("text")) say(text, "%s", c->text);
-    if (IS("reason") && *c->text) say(text, ": it %s", c->text);
+        cause_say(text, "%u (host %s, pid %d)", c->first->rank, c->first->host, c->first->pid);
+    if (IS("status") && c->number > 0) cause_say(text, ", by signal %d", c->number);
+    if (IS("status") && c->number < 0) cause_say(text, ", with exit code %d", -1 - c->number);
+    if (IS("exception") && *c->text) cause_say(text, ", after %s", c->text);
+    if (IS("text")) cause_say(text, "%s", c->text);
+    if (IS("reason") && *c->text) cause_say(text, ": it %s", c->text);
     if (IS("last") && last) say_call(c, text, last->status ? " in " : " after ", last);
     if (IS("place")) {
         const rank_place place = lines_place(c->job, subject(c));
         expand(c, text, "It <is|was> ");
-        say(text, "%s%sat %s.", place.activity, *place.activity ? " " : "", place.line);
+        cause_say(text, "%s%sat %s.", place.activity, *place.activity ? " " : "", place.line);
     }
     if (IS("cycle")) say_cycle(c, text);
     if (IS("error"))
-        say(text, "%s (%s)",
-            c->number == HK_ABORTED   ? "aborted its communicator"
-            : c->number == HK_CORRUPT ? "sent invalid data"
-                                      : "failed",
-            hk_status_name((hk_status)c->number));
+        cause_say(text, "%s (%s)",
+                  c->number == HK_ABORTED   ? "aborted its communicator"
+                  : c->number == HK_CORRUPT ? "sent invalid data"
+                                            : "failed",
+                  hk_status_name((hk_status)c->number));
     if (!IS("waiters") || !c->ns) return;
-    say(text, ": ");
+    cause_say(text, ": ");
     expand(c, text,
            cause_say_ranks(text, c->job, c->is_waiter, false) == 1 ? "< has|>" : "< have|>");
     expand(c, text, " waited $time for [it|them] in $call0");
@@ -245,7 +249,7 @@ static void expand(const cause *c, char *text, const char *pattern)
         if (*at == '[' || *at == '<') hidden = 2 * hidden + (*at == '[' ? plural : past);
         if (*at == '|') hidden ^= 1;
         if (*at == ']' || *at == '>') hidden >>= 1;
-        if (!hidden && !strchr("[<|>]$", *at)) say(text, "%c", *at);
+        if (!hidden && !strchr("[<|>]$", *at)) cause_say(text, "%c", *at);
         if (hidden || *at != '$') continue;
         say_fact(c, text, at + 1);
         at += strspn(at + 1, "abcdefghijklmnopqrstuvwxyz01");
@@ -270,7 +274,7 @@ static const char *advice_of(const cause *c, const flight_rank *r)
     if (flight_rank_waits_for_gpu(r))
         return "Its call waits for its GPU: look for a slow or hanging kernel.";
     const rank_place place = lines_place(c->job, r);
-    if (*place.stack && !strstr(place.activity, "GIL")) return "$place";
+    if (place.is_sampled && !place.holds_gil) return "$place";
     if (*place.activity)
         return runs ? "Native code holds its GIL, so hocket cannot take its stack: try `py-spy "
                       "dump --pid $pid` on $host."
@@ -288,17 +292,23 @@ static void advise(cause *c, const flight_rank *r)
     const hk_flight_call *call = c->kind == CAUSE_LATE ? flight_rank_last_call(r) : NULL;
     char name[HK_TOOL_TEXT];
     if (call && !flight_is_internal(r, call))
-        say(c->advice, "The last call of rank %u was %s. ", r->rank,
-            flight_call_text(c->job, call->comm, &call->signature, call->seq, name));
+        cause_say(c->advice, "The last call of rank %u was %s. ", r->rank,
+                  flight_call_text(c->job, call->comm, &call->signature, call->seq, name));
     if (c->finding == FOUND_CYCLE && (call = c->expected))
-        say(c->advice, "Rank %u has left the order of its earlier calls, in which %s came next. ",
-            c->ranks[0], flight_call_text(c->job, call->comm, &call->signature, 0, name));
+        cause_say(c->advice,
+                  "Rank %u has left the order of its earlier calls, in which %s came next. ",
+                  c->ranks[0], flight_call_text(c->job, call->comm, &call->signature, 0, name));
     if (c->finding == FOUND_CYCLE && c->instead && *c->instead->line)
-        say(c->advice, "It did so at %s. ", c->instead->line);
+        cause_say(c->advice, "It did so at %s. ", c->instead->line);
     expand(c, c->advice, advice_of(c, r));
+    if (c->rewound && !c->was_killed && (!c->failure || c->failure->status != HK_TIMEOUT))
+        cause_say(c->advice, "%sThe job was %s.", *c->advice ? " " : "",
+                  c->interrupt_ns ? "interrupted in that state"
+                                  : "ended in that state, or soon after");
     if (c->was_killed && c->kind > CAUSE_DIED && *c->advice)
-        say(c->advice, " The job was killed in that state. If its launcher says that one rank died "
-                       "first, that is why it ended.");
+        cause_say(c->advice,
+                  " The job was killed in that state. If its launcher says that one rank died "
+                  "first, that is why it ended.");
 }
 
 static void say_quorum(cause *c, const hk_flight_header *h)
@@ -307,18 +317,19 @@ static void say_quorum(cause *c, const hk_flight_header *h)
         c->kind = CAUSE_OTHER;
         *c->sentence = 0;
     }
-    say(c->sentence, "%sRank %u has no quorum: ", *c->sentence ? " " : "", h->rank);
+    cause_say(c->sentence, "%sRank %u has no quorum: ", *c->sentence ? " " : "", h->rank);
     if (h->no_quorum == HK_FLIGHT_MINORITY)
-        say(c->sentence,
+        cause_say(
+            c->sentence,
             "hk_comm_shrink reached only %u of %u ranks, and needs more than half, or half with "
             "rank 0.",
             h->quorum_reached, h->quorum_of);
     else if (h->no_quorum == HK_FLIGHT_STATELESS)
-        say(c->sentence, "only new ranks are left, and none has the state.");
+        cause_say(c->sentence, "only new ranks are left, and none has the state.");
     else
-        say(c->sentence, "other ranks have excluded it.");
-    say(c->advice, "%sUnless other ranks have continued, restart from a checkpoint.",
-        *c->advice ? " " : "");
+        cause_say(c->sentence, "other ranks have excluded it.");
+    cause_say(c->advice, "%sUnless other ranks have continued, restart from a checkpoint.",
+              *c->advice ? " " : "");
 }
 
 static void note_gaps(cause *c)
@@ -335,16 +346,16 @@ static void note_gaps(cause *c)
         omitted |= r->record && r->record->header.omitted_comms;
     }
     if (records < job->size)
-        say(c->partial, "there are records of only %zu of %u ranks (%s)", records, job->size,
-            job->running ? "the others have not started, do not answer, or have exited"
-                         : "the others ran on other hosts, never joined, or exited cleanly");
+        cause_say(c->partial, "there are records of only %zu of %u ranks (%s)", records, job->size,
+                  job->running ? "the others have not started, do not answer, or have exited"
+                               : "the others ran on other hosts, never joined, or exited cleanly");
     if (any) {
-        say(c->partial, "%sthe record is truncated or damaged for ", *c->partial ? "; " : "");
+        cause_say(c->partial, "%sthe record is truncated or damaged for ", *c->partial ? "; " : "");
         cause_say_ranks(c->partial, job, truncated, false);
     }
     if (omitted)
-        say(c->partial, "%sa record holds only %d communicators", *c->partial ? "; " : "",
-            HK_FLIGHT_COMMS);
+        cause_say(c->partial, "%sa record holds only %d communicators", *c->partial ? "; " : "",
+                  HK_FLIGHT_COMMS);
     free(truncated);
 }
 
@@ -352,6 +363,11 @@ void cause_describe(cause *c)
 {
     c->kind = findings[c->finding].kind;
     expand(c, c->sentence, findings[c->finding].sentence);
+    if (*findings[c->finding].sentence == '$') {
+        char who[CAUSE_TEXT] = "";
+        expand(c, who, "$who");
+        c->subject_bytes = strlen(who);
+    }
     advise(c, subject(c));
     if (c->no_quorum) say_quorum(c, c->no_quorum);
     note_gaps(c);
@@ -359,8 +375,10 @@ void cause_describe(cause *c)
 
 void cause_add_earlier(cause *c, const cause *hang)
 {
-    say(c->advice, " The job was held up before that. ");
+    cause_say(c->advice, " The job was held up before that. ");
     char sentence[CAUSE_TEXT] = "";
     expand(hang, sentence, findings[hang->finding].sentence);
-    say(c->advice, "%s", sentence);
+    if (hang->finding == FOUND_LATE && lines_place(hang->job, subject(hang)).is_sampled)
+        expand(hang, sentence, " $place");
+    cause_say(c->advice, "%s", sentence);
 }

@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define STAGE_NS 250000000U /* between two calls of hk_announce_startup */
 
@@ -151,13 +152,16 @@ void flight_job_complete(flight_job *job)
     }
     qsort(job->ranks, job->n, sizeof *job->ranks, by_rank);
     job->header = NULL;
-    job->running = false;
+    job->running = job->has_processes = false;
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
         if (!r->record) continue;
-        const hk_flight_header *h = &r->record->header;
-        const uint64_t updated_ns = h->created_unix_ns + (h->now.at_ns - h->created_ns);
-        if (updated_ns > job->updated_unix_ns) job->updated_unix_ns = updated_ns;
+        const hk_flight *f = r->record;
+        const uint64_t seen_ns = MAX(f->history.samples[f->sample].last_ns,
+                                     f->history.interrupt_ns);
+        job->updated_unix_ns = MAX(job->updated_unix_ns,
+                                   flight_unix_ns(f, MAX(f->header.now.at_ns, seen_ns)));
         job->running |= flight_rank_lives(r);
+        job->has_processes |= job->running || f->outlives_job;
         if (!job->header || r->record->header.ranks > job->header->ranks)
             job->header = &r->record->header;
     }
@@ -206,7 +210,9 @@ static void take_file(const char *path, hk_flight *record, const char *error, vo
                                    (record->state == HK_FLIGHT_DEAD ||
                                     record->state == HK_FLIGHT_EXITED);
     if (is_past_bootstrap) h->job = h->token;
-    if (!h->ranks || (is_past_bootstrap && !h->startup_key && h->missing_rank == HK_STATUS_NO_RANK))
+    const bool is_stale = h->exited == HK_FLIGHT_CLOSED_CLEANLY && !record->outlives_job;
+    if (!h->ranks || is_stale ||
+        (is_past_bootstrap && !h->startup_key && h->missing_rank == HK_STATUS_NO_RANK))
         hk_tool_flight_free(record);
     else
         flight_job_add(&loader->all, record, path);
@@ -259,6 +265,7 @@ static int running_and_newest_first(const void *a, const void *b)
 {
     const flight_job *x = a, *y = b;
     if (x->running != y->running) return COMPARE(y->running, x->running);
+    if (x->has_processes != y->has_processes) return COMPARE(y->has_processes, x->has_processes);
     if (!x->running) return COMPARE(y->updated_unix_ns, x->updated_unix_ns);
     return COMPARE(y->header->created_unix_ns, x->header->created_unix_ns);
 }

@@ -28,6 +28,7 @@ typedef struct flight_job {
     const hk_flight_header *header; /* of its lowest rank with a file */
     uint64_t updated_unix_ns;       /* its last recorded activity */
     bool running;
+    bool has_processes; /* it is running, or some rank has outlived its communicators */
 } flight_job;
 
 typedef struct flight_jobs {
@@ -61,6 +62,14 @@ const hk_flight_comm *flight_rank_comm(const flight_rank *, uint32_t id);
 static inline uint32_t flight_comm_id(const hk_flight_comm *comm)
 {
     return (uint32_t)(comm->status.uid >> 32);
+}
+
+/* Converts a time of a record. That of a copy is by the clock of the host that saved it. */
+static inline uint64_t flight_unix_ns(const hk_flight *f, uint64_t ns)
+{
+    const hk_flight_header *h = &f->header;
+    return ns + (h->copied_unix_ns ? h->copied_unix_ns - h->now.at_ns
+                                   : h->created_unix_ns - h->created_ns);
 }
 
 static inline bool flight_rank_lives(const flight_rank *r)

@@ -2,6 +2,7 @@
 #include "why/lines.h"
 
 #include "common/output.h"
+#include "why/stacks.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -47,34 +48,41 @@ static const hk_flight_call *mismatched_call(const flight_rank *r, hk_flight_cal
 
 rank_place lines_place(const flight_job *job, const flight_rank *r)
 {
-    rank_place place = {"", "", "", false, false};
+    rank_place place = {"", "", .stack = stack_of_site(NULL, NULL)};
     if (!r->record) return place;
-    const hk_flight_context *c = &r->record->context;
+    const hk_flight_sample *s = &r->record->history.samples[r->record->sample];
     const hk_flight_comm *wait = flight_rank_wait(r);
     const hk_flight_call *last = flight_rank_last_call(r),
                          *call = mismatched_call(r, &(hk_flight_call){0});
     const uint64_t later = last ? r->record->ncalls - 1 - (uint64_t)(last - r->record->calls) : 0;
-    const bool is_current = *c->line && c->stack_calls >= r->record->header.now.calls - later;
+    const bool is_current = *s->line && s->calls >= r->record->header.now.calls - later;
     if (!call && wait && wait->awaited) call = &wait->call;
     if (!call && !is_current && last && last->status != HK_OK) call = last;
     const hk_flight_site *site = call || last ? hk_tool_flight_site(r->record, call ? call : last)
                                               : NULL;
-    if (is_current) place = (rank_place){c->line, call ? "" : c->activity, c->stack, false, false};
-    if (site && *site->line && (call || !is_current)) place.line = site->line;
+    if (is_current)
+        place = (rank_place){s->line, call ? "" : s->activity, &s->stack, .is_sampled = true};
+    if (site && *site->line && (call || !is_current)) {
+        const hk_flight_stack *stack = stack_of_site(r->record, site);
+        place.line = site->line;
+        if (stack->key) place.stack = stack;
+    }
     place.is_call = call != NULL;
     place.is_past = !call && !is_current;
-    if (!call && holds_gil(job, r)) place.activity = "holding the GIL";
+    place.holds_gil = !call && holds_gil(job, r);
+    if (place.holds_gil) place.activity = "holding the GIL";
     return place;
 }
 
 static bool same_place(rank_place a, rank_place b)
 {
     return a.is_call == b.is_call && a.is_past == b.is_past && strcmp(a.line, b.line) == 0 &&
-           strcmp(a.activity, b.activity) == 0;
+           strcmp(a.activity, b.activity) == 0 && !stacks_differ(a.stack, b.stack);
 }
 
 /* Prints the ranks that are where rank `first` is, and clears their lines. */
-static void print_place(const flight_job *job, rank_place *places, size_t first, FILE *to)
+static void print_place(const flight_job *job, rank_place *places, size_t first,
+                        common_frames common, FILE *to)
 {
     const rank_place p = places[first];
     bool *selected = tool_alloc(job->n);
@@ -82,17 +90,19 @@ static void print_place(const flight_job *job, rank_place *places, size_t first,
         if ((selected[i] = same_place(p, places[i]))) places[i].line = "";
     char ranks[CAUSE_TEXT] = "  ";
     cause_say_ranks(ranks, job, selected, false);
-    const char *relation = p.is_call                   ? "called at"
-                           : p.is_past                 ? "after a call at"
-                           : strstr(p.activity, "GIL") ? "after"
-                                                       : "at";
+    const char *relation = p.is_call     ? "called at"
+                           : p.is_past   ? "after a call at"
+                           : p.holds_gil ? "after"
+                                         : "at";
     output_line(to, "%s: %s%s%s %s", ranks, p.activity, *p.activity ? " " : "", relation, p.line);
+    char path[CAUSE_TEXT];
+    if (stack_path(p.stack, common, p.line, path)) output_line(to, "    via %s", path);
     free(selected);
 }
 
 static void print_stack(const flight_rank *r, const char *stack, FILE *to)
 {
-    fprintf(to, "\nLast stack of rank %u, innermost first:\n", r->rank);
+    fprintf(to, "\nStack of rank %u, innermost first:\n", r->rank);
     for (const char *at = stack; *at; at += *at == '\n') {
         const int n = (int)strcspn(at, "\n");
         output_line(to, "  %.*s", n, at);
@@ -101,21 +111,44 @@ static void print_stack(const flight_rank *r, const char *stack, FILE *to)
 }
 
 /* One extra collective pairs each later one with the wrong line, until their arguments differ.
- * Programs do call a rooted one from two lines on purpose. */
-static void print_first_difference(const flight_job *job, const hk_flight_failure *f, FILE *to)
+ * Returns the start of the last run of such calls. Programs do call a barrier or a rooted
+ * collective from two lines on purpose, so those count only just before the failure. */
+static const hk_flight_call *first_difference(const flight_rank *a, const flight_rank *b,
+                                              const hk_flight_failure *f)
 {
-    const flight_rank *a = flight_job_find(job, f->reporter.token),
-                      *b = flight_job_find(job, f->culprit.token);
-    for (uint32_t i = 0; a && b && a->record && i < a->record->ncalls; i++) {
+    const hk_flight_call *found = NULL;
+    for (uint32_t i = a && a->record ? a->record->ncalls : 0; i-- > 0;) {
         const hk_flight_call *call = &a->record->calls[i];
         const hk_tool_op op = flight_op(&call->signature);
-        if (call->comm != f->comm || call->seq >= f->seq || !op.collective || op.rooted) continue;
-        const hk_flight_site *x = hk_tool_flight_site(a->record, call),
-                             *y = hk_tool_flight_site(b->record, call);
-        if (!x || !y || !*x->line || !*y->line || strcmp(x->line, y->line) == 0) continue;
-        return output_line(to, "  Earlier, rank %u made %s #%llu at %s, but rank %u at %s.",
-                           a->rank, op.name, (unsigned long long)call->seq, x->line, b->rank,
-                           y->line);
+        if (call->comm != f->comm || call->seq >= f->seq || !op.collective) continue;
+        const bool counts = found || call->seq + 1 == f->seq ||
+                            (!op.rooted && call->signature.count);
+        if (counts && stacks_differ_in_call(a, b, call))
+            found = call;
+        else if (found)
+            break;
+    }
+    return found;
+}
+
+static void print_first_difference(const flight_job *job, const hk_flight_failure *f, FILE *to)
+{
+    const flight_rank *ranks[] = {flight_job_find(job, f->reporter.token),
+                                  flight_job_find(job, f->culprit.token)};
+    const hk_flight_call *call = first_difference(ranks[0], ranks[1], f);
+    if (!call) return;
+    const hk_flight_site *sites[2];
+    const hk_flight_stack *stacks[2];
+    for (int i = 0; i < 2; i++) {
+        sites[i] = hk_tool_flight_site(ranks[i]->record, call);
+        stacks[i] = stack_of_site(ranks[i]->record, sites[i]);
+    }
+    for (int i = 0; i < 2; i++) {
+        char path[CAUSE_TEXT];
+        const bool has_path = stack_path(stacks[i], stacks_common(stacks, 2), sites[i]->line, path);
+        output_line(to, "  %s rank %u made %s #%llu at %s%s%s", i ? "but" : "Earlier,",
+                    ranks[i]->rank, flight_op(&call->signature).name, (unsigned long long)call->seq,
+                    sites[i]->line, has_path ? ", via " : "", has_path ? path : "");
     }
 }
 
@@ -123,24 +156,35 @@ void lines_print(const cause *c, FILE *to)
 {
     const flight_job *job = c->job;
     rank_place *places = tool_alloc(job->n * sizeof *places);
-    for (size_t i = 0; i < job->n; i++)
+    const hk_flight_stack **stacks = tool_alloc(job->n * sizeof(void *));
+    for (size_t i = 0; i < job->n; i++) {
         places[i] = lines_place(job, &job->ranks[i]);
+        stacks[i] = places[i].stack;
+    }
+    const common_frames common = stacks_common(stacks, job->n);
     size_t shown = 0;
     for (int others = 0; others < 2; others++)
         for (size_t i = 0; i < job->n && shown < SHOWN_PLACES; i++) {
             if (!*places[i].line || !(others || c->is_culprit[i])) continue;
             if (!shown++) fputs("\nIn the program:\n", to);
-            print_place(job, places, i, to);
+            print_place(job, places, i, common, to);
         }
     if (c->failure && (c->kind == CAUSE_DIFFERENT_CALL || c->kind == CAUSE_MISSING_CALL))
         print_first_difference(job, c->failure, to);
+    free(stacks);
+    free(places);
+}
+
+void lines_print_stacks(const cause *c, FILE *to)
+{
+    const flight_job *job = c->job;
     const char *previous = "";
     const bool has_culprit = memchr(c->is_culprit, true, job->n);
-    for (size_t i = shown = 0; i < job->n && shown < SHOWN_STACKS && c->finding; i++) {
-        const char *stack = places[i].stack;
+    for (size_t i = 0, shown = 0; i < job->n && shown < SHOWN_STACKS && c->finding; i++) {
+        const rank_place place = lines_place(job, &job->ranks[i]);
+        const char *stack = place.is_past ? "" : place.stack->frames;
         if ((has_culprit && !c->is_culprit[i]) || !*stack || strcmp(stack, previous) == 0) continue;
         print_stack(&job->ranks[i], previous = stack, to);
         shown++;
     }
-    free(places);
 }

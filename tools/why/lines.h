@@ -8,15 +8,19 @@
 #include <stdio.h>
 
 typedef struct rank_place {
-    const char *line;     /* "train.py:31 in main"; may be empty, as the other texts */
-    const char *activity; /* "sleeping", if it is in no call */
-    const char *stack;
+    const char *line;             /* "train.py:31 in main"; may be empty, as the other texts */
+    const char *activity;         /* "sleeping", if it is in no call */
+    const hk_flight_stack *stack; /* at `line` */
+    bool is_sampled;              /* the monitor thread has seen it since its last call */
+    bool holds_gil;
     bool is_call; /* `line` is where it has made its blocked or failed call */
     bool is_past; /* `line` is only where it has made its last call */
 } rank_place;
 
 rank_place lines_place(const flight_job *, const flight_rank *);
-/* Prints each place with its ranks, and the stacks of the first culprits. */
+/* Prints each place with its ranks, and where their stacks differ. */
 void lines_print(const cause *, FILE *to);
+/* Prints the whole stacks of the first culprits. */
+void lines_print_stacks(const cause *, FILE *to);
 
 #endif

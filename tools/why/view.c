@@ -19,6 +19,7 @@ static const char *state_name(const flight_job *job, const flight_rank *r, bool 
                                         "unreachable", "dead",      "exited"};
     if (!r->record && r->state == HK_FLIGHT_DEAD && job->running) return "gone";
     if (r->record && r->record->header.copied_unix_ns && r->state == HK_FLIGHT_DEAD) return *names;
+    if (r->record && r->record->outlives_job) return "running";
     if (!r->record || r->state != HK_FLIGHT_RUNNING) return names[r->state];
     if (flight_rank_failure(r)) return "failed";
     if (r->record->header.bootstrap_ns) return "bootstrap";
@@ -41,7 +42,7 @@ view_row view_row_of(const flight_job *job, const flight_rank *r, uint64_t link)
     row.line = place.line;
     row.activity = place.activity;
     if (!strcmp(row.state, "computing") && flight_rank_idle_ns(r) >= CAUSE_HANG_NS &&
-        *row.activity && strcmp(row.activity, "computing") != 0 && !strstr(row.activity, "GIL")) {
+        *row.activity && strcmp(row.activity, "computing") != 0 && !place.holds_gil) {
         row.state = strcmp(row.activity, "sleeping") ? "blocked" : "sleeping";
         row.rates.computing = 0;
     }
@@ -69,15 +70,18 @@ static size_t count_hosts(const flight_job *job)
     return hosts;
 }
 
+const char *view_age(const flight_job *job, char out[24])
+{
+    return cause_duration(fmax((double)time(NULL) - (double)job->updated_unix_ns / 1e9, 1), out);
+}
+
 const char *view_title(const flight_job *job, char out[2 * HK_TOOL_TEXT])
 {
     const time_t started = (time_t)(job->header->created_unix_ns / 1000000000);
     const size_t hosts = count_hosts(job);
-    const double idle_s = (double)time(NULL) - (double)job->updated_unix_ns / 1e9;
-    char date[32] = "?", state[48] = "running", idle[24];
-    if (!job->running)
-        snprintf(state, sizeof state, "ended, last active %s ago",
-                 cause_duration(idle_s > 1 ? idle_s : 1, idle));
+    char date[32] = "?", state[48] = "running";
+    if (!job->has_processes)
+        snprintf(state, sizeof state, "ended, last active %s ago", view_age(job, (char[24]){0}));
     struct tm local;
     if (localtime_r(&started, &local)) strftime(date, sizeof date, "%F %T", &local);
     snprintf(out, 2 * (size_t)HK_TOOL_TEXT,
@@ -295,9 +299,11 @@ static void json_number(FILE *to, const char *key, double value)
     fprintf(to, value < 0 ? ", \"%s\": null" : ", \"%s\": %.10g", key, value);
 }
 
-static void json_rank(const flight_job *job, const flight_rank *r, uint64_t link, size_t calls,
-                      FILE *to)
+static void json_rank(const cause *c, size_t index, uint64_t link, size_t calls, FILE *to)
 {
+    const flight_job *job = c->job;
+    const flight_rank *r = &job->ranks[index];
+    const rank_place place = lines_place(job, r);
     const view_row row = view_row_of(job, r, link);
     fprintf(to, "\n{\"rank\": %u, \"pid\": %d", r->rank, r->pid);
     json_text(to, "host", r->host);
@@ -305,7 +311,7 @@ static void json_rank(const flight_job *job, const flight_rank *r, uint64_t link
     json_text(to, "call", row.call);
     json_text(to, "line", row.line);
     json_text(to, "activity", row.activity);
-    json_text(to, "stack", lines_place(job, r).stack);
+    json_text(to, "stack", place.is_past ? NULL : place.stack->frames);
     json_number(to, "waits_for", row.peer ? (double)row.peer->rank : -1);
     json_number(to, "waited_seconds", row.waited_s);
     json_number(to, "idle_seconds", r->record ? (double)flight_rank_idle_ns(r) / 1e9 : -1);
@@ -318,6 +324,7 @@ static void json_rank(const flight_job *job, const flight_rank *r, uint64_t link
     if (row.rates.cpus >= 0) json_number(to, "cpus", row.rates.cpus);
     json_text(to, "record", r->path);
     if (calls) fputs(", \"calls\": [", to);
+    r = &c->latest->ranks[index];
     const uint32_t first = r->record ? first_shown(r, calls) : 0;
     for (uint32_t i = first; r->record && i < r->record->ncalls; i++) {
         const hk_flight_call *call = &r->record->calls[i];
@@ -337,7 +344,7 @@ void view_json(const cause *c, uint64_t link, size_t calls, FILE *to)
 {
     const flight_job *job = c->job;
     fprintf(to, "{\"job\": \"%s\", \"running\": %s, \"size\": %u", job->name,
-            job->running ? "true" : "false", job->size);
+            job->has_processes ? "true" : "false", job->size);
     json_text(to, "name", job->header->name);
     json_text(to, "program", job->header->program);
     json_text(to, "cause", cause_name(c->kind));
@@ -359,7 +366,7 @@ void view_json(const cause *c, uint64_t link, size_t calls, FILE *to)
     fputs(", \"ranks\": [", to);
     for (size_t i = 0; i < job->n; i++) {
         if (i) fputc(',', to);
-        json_rank(job, &job->ranks[i], link, calls, to);
+        json_rank(c, i, link, calls, to);
     }
     fputs("]}", to);
 }

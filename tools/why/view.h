@@ -20,6 +20,8 @@ typedef struct view_row {
 
 /* `link`: bytes per second, or 0 for the rate that the job has measured. */
 view_row view_row_of(const flight_job *, const flight_rank *, uint64_t link);
+/* Returns the time since the job was last active, in `out`. */
+const char *view_age(const flight_job *, char out[24]);
 /* Writes "job 1a2b3c4d: train, 4 ranks on 2 hosts, running for 3 min". Returns `out`. */
 const char *view_title(const flight_job *, char out[2 * HK_TOOL_TEXT]);
 

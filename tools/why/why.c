@@ -56,25 +56,44 @@ static const char doc[] =
     "  hocket why\n"
     "  hocket why 1a2b3c4d --calls 20";
 
-static void print_text(const cause *c)
+/* Names the job, unless it is running and the only one. A single answer begins with its ranks. */
+static void print_sentence(const cause *c, size_t shown_jobs, size_t all_jobs)
 {
     const flight_job *job = c->job;
-    output_line(stdout, "%s", c->sentence);
+    if (job->has_processes && all_jobs == 1) return output_line(stdout, "%s", c->sentence);
+    char name[CAUSE_TEXT] = "";
+    cause_say(name, "%s (%s, ", job->name, job->header->program);
+    if (job->has_processes)
+        cause_say(name, "running)");
+    else
+        cause_say(name, "ended %s ago)", view_age(job, (char[24]){0}));
+    if (shown_jobs > 1 || !c->subject_bytes)
+        output_line(stdout, "Job %s: %s", name, c->sentence);
+    else
+        output_line(stdout, "%.*s of job %s%s", (int)c->subject_bytes, c->sentence, name,
+                    c->sentence + c->subject_bytes);
+}
+
+static void print_details(const cause *c)
+{
+    const flight_job *job = c->job;
     if (*c->advice) output_line(stdout, "%s", c->advice);
     if (*c->partial) output_line(stdout, "This answer is partial: %s.", c->partial);
+    lines_print(c, stdout);
+    if (c->failure) putchar('\n');
     if (c->failure && (c->failure->comm == (uint32_t)(job->header->job >> 32) ||
-                       strstr(c->failure->text, " (in group ")))
+                       flight_group_name(job, c->failure->comm)))
         output_line(stdout, "First error: %s", c->failure->text);
     else if (c->failure)
         output_line(stdout, "First error, with the ranks of communicator %08x: %s",
                     c->failure->comm, c->failure->text);
-    lines_print(c, stdout);
+    lines_print_stacks(c, stdout);
     putchar('\n');
     output_line(stdout, "%s", view_title(job, (char[2 * HK_TOOL_TEXT]){0}));
     view_ranks(c, &(view_table){.rows = given.calls < 0 ? SHOWN_RANKS : SIZE_MAX}, stdout);
     for (size_t i = 0, shown = 0; i < job->n; i++) {
         if (given.calls >= 0)
-            view_calls(job, &job->ranks[i], (size_t)given.calls, stdout);
+            view_calls(c->latest, &c->latest->ranks[i], (size_t)given.calls, stdout);
         else if (c->is_culprit[i] && shown++ < 2)
             view_calls(job, &job->ranks[i], SHOWN_CALLS, stdout);
     }
@@ -85,9 +104,18 @@ static bool is_selected(const flight_jobs *jobs, size_t i, bool found_cause)
 {
     const flight_job *job = &jobs->at[i];
     if (given.job) return flight_job_matches(job, given.job);
-    if (given.list || job->running || i == 0) return true;
-    return jobs->at[i - 1].running && !found_cause &&
-           (uint64_t)time(NULL) < job->updated_unix_ns / 1000000000 + RECENT_S;
+    if (given.list || job->has_processes || i == 0) return true;
+    if (!jobs->at[i - 1].has_processes) return false;
+    if (!jobs->at->running && job->updated_unix_ns > jobs->at->updated_unix_ns) return true;
+    return !found_cause && (uint64_t)time(NULL) < job->updated_unix_ns / 1000000000 + RECENT_S;
+}
+
+/* Jobs with a cause come first, unless they were over before another one began. */
+static int order_of(const cause *c, const cause *all, size_t n)
+{
+    for (size_t i = 0; i < n && !c->job->running; i++)
+        if (c->job->updated_unix_ns < all[i].job->header->created_unix_ns) return 2;
+    return c->kind == CAUSE_NONE;
 }
 
 static _Noreturn void fail_without_job(const flight_jobs *jobs)
@@ -111,7 +139,7 @@ static _Noreturn void fail_without_job(const flight_jobs *jobs)
         "no record: restart it with HOCKET_REPLACE=gloo");
 }
 
-static void print_cause(const cause *c, bool is_first)
+static void print_cause(const cause *c, bool is_first, size_t shown_jobs, size_t all_jobs)
 {
     if (given.json) {
         if (!is_first) puts(",");
@@ -121,7 +149,8 @@ static void print_cause(const cause *c, bool is_first)
         output_line(stdout, "  %s", c->sentence);
     } else {
         if (!is_first) putchar('\n');
-        print_text(c);
+        print_sentence(c, shown_jobs, all_jobs);
+        print_details(c);
     }
 }
 
@@ -149,9 +178,9 @@ static int run(int argc, char **argv)
     if (!n) fail_without_job(&jobs);
     if (given.json) fputs("{\"jobs\": [", stdout);
     size_t printed = 0;
-    for (int healthy = 0; healthy < 2; healthy++)
+    for (int order = 0; order < 3; order++)
         for (c = causes; c < causes + n; c++)
-            if ((c->kind == CAUSE_NONE) == healthy) print_cause(c, !printed++);
+            if (order_of(c, causes, n) == order) print_cause(c, !printed++, n, jobs.n);
     if (given.json) puts("]}");
     if (!given.json && !given.job && n < jobs.n)
         printf("\n`hocket why --list` shows %zu more job%s.\n", jobs.n - n,

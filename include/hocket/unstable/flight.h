@@ -3,12 +3,21 @@
 #ifndef HOCKET_UNSTABLE_FLIGHT_H
 #define HOCKET_UNSTABLE_FLIGHT_H
 
-#include <hocket/unstable/flight_record.h>
+#include <hocket/unstable/flight_history.h>
 #include <hocket/unstable/plan.h>
 
 #ifdef __cplusplus
 extern "C" {
 #endif
+
+/* What a process has ended with. */
+typedef enum hk_flight_exception {
+    HK_FLIGHT_NO_EXCEPTION,
+    HK_FLIGHT_OWN_ERROR,
+    HK_FLIGHT_SECONDARY_ERROR, /* of a call that timed out, or whose peer had ended */
+    HK_FLIGHT_INTERRUPT,
+    HK_FLIGHT_SYSTEM_EXIT
+} hk_flight_exception;
 
 /* A checked copy of a record: texts are terminated and escaped, and operations are numbered as in
  * hk_tool_op_at. Other numbers are the writer's word. */
@@ -23,6 +32,12 @@ typedef struct hk_flight {
     int same_pids;         /* header.pid names the process here too */
     int same_machine;
     hk_flight_context context; /* zero if the record has none */
+    hk_flight_history history;
+    uint32_t sample;               /* the latest one of history.samples */
+    int outlives_job;              /* the process still runs, but without a communicator */
+    hk_flight_exception exception; /* in header.exception */
+    hk_flight_exception reason;    /* in header.failure.reason, after `reason_offset` bytes */
+    uint32_t reason_offset;
 } hk_flight;
 
 /* Returns NULL with an error if the bytes are no record. */

@@ -2,6 +2,7 @@
  *
  * The format of a flight record: a header, `comms` communicators, and a ring of `ring` calls.
  * An hk_flight_context may follow, which releases before 0.5 neither write nor read.
+ * After that comes an hk_flight_history (flight_history.h).
  * Integers are little-endian, times are the writer's CLOCK_MONOTONIC, and unused bytes are zero.
  * The C names may change with any release; a new layout needs a new HK_FLIGHT_VERSION.
  *
@@ -128,6 +129,10 @@ typedef struct hk_flight_exit {
     uint32_t outlived; /* the writer was still running HK_FLIGHT_OUTLIVED_US later */
 } hk_flight_exit;
 
+/* Values of hk_flight_header.exited besides 0 and 1. A Python process keeps its record locked
+ * after its last communicator is gone, so that it is known to run. */
+enum { HK_FLIGHT_CLOSED = 2, HK_FLIGHT_CLOSED_CLEANLY /* the record ends with the process */ };
+
 typedef struct hk_flight_header {
     char magic[8];
     uint32_t version;
@@ -187,9 +192,11 @@ typedef struct hk_flight_site {
 typedef struct hk_flight_context {
     uint64_t nsites;       /* site number n, from 0, is at n % HK_FLIGHT_SITES */
     uint64_t monitored_ns; /* the last turn of the monitor thread; 0: none is running */
-    uint64_t stack_calls;  /* hk_flight_counters.calls when `stack` was taken */
-    uint32_t watches_sigterm, got_sigterm; /* only release 0.5 sets them, with a signal handler */
+    /* Only release 0.5 sets these: its last stack sample, and the marks of its signal handler. */
+    uint64_t stack_calls;
+    uint32_t watches_sigterm, got_sigterm;
     char activity[40], line[152], stack[3872];
+
     hk_flight_site sites[HK_FLIGHT_SITES];
 } hk_flight_context;
 

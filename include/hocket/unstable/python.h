@@ -5,30 +5,37 @@
 #define HOCKET_UNSTABLE_PYTHON_H
 
 #include <hocket/hocket.h>
+#include <hocket/unstable/flight_history.h>
 
 #ifdef __cplusplus
 extern "C" {
 #endif
 
-typedef enum hk_python_file {
-    HK_PYTHON_SKIPPED, /* of hocket, PyTorch or the standard library */
-    HK_PYTHON_C10D,    /* has the functions of torch.distributed */
-    HK_PYTHON_PACKAGE,
-    HK_PYTHON_USER
-} hk_python_file;
-
-/* The arguments of hk_tool_call_site. */
 typedef struct hk_python_site {
-    char function[32], line[160];
+    char function[32], line[160]; /* as for hk_tool_call_site */
+    hk_flight_stack stack;        /* of the runtime's frames, it has only the innermost ones */
+    uint16_t nframes, seen, is_in_program, is_complete;
 } hk_python_site;
 
-/* Sets folders, each with a final slash. The first one that is not empty stays. Needs the GIL. */
-HK_API void hk_tool_python_folders(const char *standard, const char *hocket, const char *torch);
-HK_API hk_python_file hk_tool_python_file(const char *path);
-/* Adds the next frame, from the innermost one on, to a site that began as zeros. Returns 0 once the
- * site is complete. A line in an installed package is followed by the user's own. */
+/* Sets folders, each with a final slash. The first one that is not empty stays. `program` is that
+ * of a program that is installed itself, within site-packages. Needs the GIL. */
+HK_API void hk_tool_python_folders(const char *standard, const char *hocket, const char *torch,
+                                   const char *program);
+/* Adds the next frame, from the innermost one on, to a site that began as zeros. A NULL path
+ * completes it. Returns 0 once it is complete. A line in an installed package is followed by the
+ * user's own. */
 HK_API int hk_tool_python_site_add(hk_python_site *, const char *path, int line,
                                    const char *function);
+/* Is hk_tool_call_site with a stack. */
+HK_API void hk_tool_python_call_site(hk_comm *, const hk_python_site *, const char *data);
+/* Returns a hash of this thread's code objects and its places in them, or 0. Needs the GIL. */
+HK_API uint64_t hk_tool_python_stack_key(void);
+
+/* Records that the program is handling Ctrl-C. */
+HK_API void hk_tool_python_interrupt(void);
+/* Does so if that turns out to be true when the main thread continues. `after_error`: the program
+ * is about to get an error. Needs no GIL. */
+HK_API void hk_tool_python_check_interrupt(int after_error);
 
 /* Starts the monitor thread unless it runs, and has it watch the local ranks of `comm`. Call both
  * functions without the GIL. Stacks can only be taken in an interpreter that has one. */

@@ -34,7 +34,8 @@ from ._build_lock import BuildLock, report
 CACHE_VARIABLE = "HOCKET_TORCH_CACHE"
 OLDEST_TORCH = (2, 13)
 _NEWEST_TESTED_TORCH = (2, 14)
-_HEADERS = ("hocket/hocket.h", "hocket/unstable/call_site.h", "hocket/unstable/python.h")
+_UNSTABLE = ("call_site", "flight_history", "flight_record", "python", "status")
+_HEADERS = ("hocket/hocket.h", *(f"hocket/unstable/{name}.h" for name in _UNSTABLE))
 # Stands in for ATen/ATen.h, which c10d includes: its 4000 other headers take a fifth of the build.
 _SHORT_ATEN = (
     *("Context", "DeviceGuard", "core/Tensor", "core/ivalue"),

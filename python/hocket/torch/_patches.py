@@ -150,6 +150,11 @@ FRAMES = {
         ("backend",),
         "A rendezvous handler is not told the backend.",
     ),
+    "spawn": Frame(  # hocket/_uncaught.py reads it, since a worker may use only the binding
+        "torch.multiprocessing.spawn:_wrap",
+        ("error_file",),
+        "No hook sees the exception of a worker.",
+    ),
     "join": Frame(
         "torch.distributed.algorithms.join:Join.notify_join_context",
         ("joinable",),

@@ -12,9 +12,14 @@ static bool is_found;
 static void find_functions(void)
 {
 #define REQUIRED(result, name, ...) {&api.name, #name, false},
-    const hki_function functions[] = {{&api.PyGC_Disable, "PyGC_Disable", true},
-                                      {&api.PyGC_Enable, "PyGC_Enable", true},
-                                      HKI_CPYTHON_FUNCTIONS(REQUIRED)};
+    const hki_function functions[] = {
+        {&api.PyGC_Disable, "PyGC_Disable", true},
+        {&api.PyGC_Enable, "PyGC_Enable", true},
+        {&api.PyFrame_GetLasti, "PyFrame_GetLasti", true},
+        {&api.PyExc_BaseException, "PyExc_BaseException", false},
+        {&api.PyExc_KeyboardInterrupt, "PyExc_KeyboardInterrupt", false},
+        {&api.PyExc_SystemExit, "PyExc_SystemExit", false},
+        HKI_CPYTHON_FUNCTIONS(REQUIRED)};
     is_found = hki_library_functions(RTLD_DEFAULT, functions, HKI_COUNT(functions));
 }
 

@@ -8,12 +8,16 @@
 
 #define HKI_CPYTHON_FUNCTIONS(X)                                                                   \
     X(int, Py_IsInitialized, void)                                                                 \
+    X(int, Py_AddPendingCall, int (*)(void *), void *)                                             \
     X(void, Py_DecRef, void *)                                                                     \
     X(char *, PyBytes_AsString, void *)                                                            \
     X(void *, PyDict_GetItemString, void *, const char *)                                          \
     X(void, PyErr_Clear, void)                                                                     \
+    X(void, PyErr_GetExcInfo, void **, void **, void **)                                           \
+    X(int, PyErr_GivenExceptionMatches, void *, void *)                                            \
     X(void, PyEval_RestoreThread, void *)                                                          \
     X(void *, PyEval_SaveThread, void)                                                             \
+    X(void *, PyException_GetContext, void *)                                                      \
     X(void *, PyFrame_GetBack, void *)                                                             \
     X(void *, PyFrame_GetCode, void *)                                                             \
     X(int, PyFrame_GetLineNumber, void *)                                                          \
@@ -25,6 +29,7 @@
     X(long, PyLong_AsLong, void *)                                                                 \
     X(void *, PyObject_GetAttr, void *, void *)                                                    \
     X(void *, PySys_GetObject, const char *)                                                       \
+    X(void *, PyThreadState_Get, void)                                                             \
     X(void *, PyThreadState_GetFrame, void *)                                                      \
     X(uint64_t, PyThreadState_GetID, void *)                                                       \
     X(void *, PyThreadState_Next, void *)                                                          \
@@ -36,6 +41,8 @@ typedef struct hki_cpython {
 #define HKI_CPYTHON_FIELD(result, name, ...) result (*(name))(__VA_ARGS__);
     HKI_CPYTHON_FUNCTIONS(HKI_CPYTHON_FIELD)
     int (*PyGC_Disable)(void), (*PyGC_Enable)(void); /* NULL in 3.9 */
+    int (*PyFrame_GetLasti)(void *);                 /* NULL before 3.11 */
+    void **PyExc_BaseException, **PyExc_KeyboardInterrupt, **PyExc_SystemExit;
 } hki_cpython;
 
 /* Returns NULL unless the process runs a CPython that has not begun to finalize. */

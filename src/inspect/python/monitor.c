@@ -3,9 +3,9 @@
  *
  * It holds no lock while it waits for the GIL. So a finalizing interpreter may end or block it
  * there, as it does with a daemon thread. */
-#include "comm/comm.h"
 #include "inspect/python/cpython.h"
 #include "inspect/python/stack.h"
+#include "inspect/tool_monitor.h"
 #include "os/os.h"
 #include "os/process.h"
 #include "os/thread.h"
@@ -50,12 +50,10 @@ static void watch_peer(const hki_peer *peer)
 
 static void record_exit(uint64_t token, int32_t end, bool is_outlived)
 {
-    hki_engine *e = hki_engine_present();
+    hki_engine *e = hki_monitor_lock();
     if (!e) return;
-    hki_lock_take(&e->lock);
     hki_recorder_peer_exit(&e->recorder, (hk_flight_exit){token, end, is_outlived});
-    hki_lock_give(&e->lock);
-    hki_engine_put(e);
+    hki_monitor_unlock(e);
 }
 
 /* Records each fact as soon as it is known, because the launcher is about to end this rank. */

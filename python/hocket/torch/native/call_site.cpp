@@ -6,16 +6,14 @@
 #include "python_frames.hpp"
 #include "types.hpp"
 
-#include <hocket/unstable/python.h>
-
 #include <charconv>
+#include <unordered_map>
 
 namespace hocket {
 namespace {
 
-struct Site : hk_python_site {
-    uint64_t key;
-};
+using Site = hk_python_site;
+constexpr size_t max_sites = 512;
 
 void find_site(Site &site)
 {
@@ -24,19 +22,23 @@ void find_site(Site &site)
         return hk_tool_python_site_add(&site, frame.path().c_str(), frame.line(),
                                        frame.function().c_str()) != 0;
     });
+    hk_tool_python_site_add(&site, nullptr, 0, nullptr);
 }
 
 const Site &current_site()
 {
-    thread_local std::array<Site, 64> cache;
     uint64_t key = 1;
     visit_python_frames([&](const PythonFrame &frame) {
         key = (key ^ key >> 29 ^ frame.key()) * 0x9e3779b97f4a7c15;
         return true;
     });
-    Site &site = cache[key >> 58];
-    if (site.key != key) find_site(site = Site{{}, key});
-    return site;
+    static const Site none{};
+    if (key == 1) return none;
+    thread_local std::unordered_map<uint64_t, Site> cache;
+    if (cache.size() > max_sites) cache.clear();
+    const auto [entry, is_new] = cache.try_emplace(key);
+    if (is_new) find_site(entry->second);
+    return entry->second;
 }
 
 // Writes "f32[4, 8]", or nothing if that is too long.
@@ -60,7 +62,7 @@ void record_call_site(hk_comm *comm, at::TensorList tensors)
     const Site &site = current_site();
     std::array<char, 40> data{};
     if (tensors.size() == 1) write_shape(tensors[0], data);
-    hk_tool_call_site(comm, site.function, data.data(), site.line);
+    hk_tool_python_call_site(comm, &site, data.data());
 }
 
 } // namespace hocket

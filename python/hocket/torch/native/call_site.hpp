@@ -3,6 +3,7 @@
 #pragma once
 
 #include <hocket/unstable/call_site.h>
+#include <hocket/unstable/python.h>
 
 #include <ATen/core/Tensor.h>
 

@@ -2,6 +2,7 @@
 // The Python module. No other file takes the GIL.
 #include "allocator.hpp"
 #include "backend.hpp"
+#include "call_site.hpp"
 #include "flight_recorder.hpp"
 #include "future_threads.hpp"
 #include "math_bits.hpp"
@@ -294,7 +295,9 @@ void check_signals()
 {
     if (syscall(SYS_gettid) != getpid() || !Py_IsInitialized()) return;
     const py::gil_scoped_acquire gil;
-    if (PyErr_CheckSignals()) throw py::error_already_set();
+    if (!PyErr_CheckSignals()) return;
+    if (PyErr_ExceptionMatches(PyExc_KeyboardInterrupt)) hk_tool_python_interrupt();
+    throw py::error_already_set();
 }
 
 } // namespace hocket

@@ -1,0 +1,59 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The last part of a flight record, which follows its hk_flight_context: whole stacks, and the
+ * evidence that a program's clean-up must not overwrite. Releases before 0.6 neither write nor read
+ * it. It may be cut off anywhere, and the rest is then zero. */
+#ifndef HOCKET_UNSTABLE_FLIGHT_HISTORY_H
+#define HOCKET_UNSTABLE_FLIGHT_HISTORY_H
+
+#include <hocket/unstable/flight_record.h>
+
+#define HK_FLIGHT_FRAMES 120
+#define HK_FLIGHT_WAITS 4
+#define HK_FLIGHT_SAMPLES 6
+#define HK_FLIGHT_STACKS 14
+#define HK_FLIGHT_LONG_WAIT_NS 1000000000U
+#define HK_FLIGHT_CLEAN_UP_CALLS 16 /* more show that the program has continued after Ctrl-C */
+
+typedef enum hk_flight_file {
+    HK_FLIGHT_RUNTIME_FILE, /* of hocket, PyTorch or the standard library; or not known */
+    HK_FLIGHT_PACKAGE_FILE,
+    HK_FLIGHT_USER_FILE
+} hk_flight_file;
+
+typedef struct hk_flight_stack {
+    uint64_t key;                    /* a hash of `frames`; 0: none */
+    uint8_t files[HK_FLIGHT_FRAMES]; /* an hk_flight_file per frame */
+    char frames[3872];               /* one per line, innermost first: "a/train.py:31 in main" */
+} hk_flight_stack;
+
+/* A line at which the monitor thread has seen the program, between the same two calls. */
+typedef struct hk_flight_sample {
+    uint64_t first_ns, last_ns;
+    uint64_t calls; /* hk_flight_counters.calls */
+    char activity[40], line[152];
+    hk_flight_stack stack;
+} hk_flight_sample;
+
+/* What has become of the error from a Python rank's failure. */
+typedef enum hk_flight_error {
+    HK_FLIGHT_NOT_RAISED,
+    HK_FLIGHT_RAISED,
+    HK_FLIGHT_DROPPED /* the program exited at once, as it may if a signal was pending */
+} hk_flight_error;
+
+typedef struct hk_flight_history {
+    uint64_t interrupt_ns;    /* when the program began to handle Ctrl-C; 0: never */
+    uint64_t interrupt_calls; /* hk_flight_counters.calls when it was last seen doing so */
+    uint64_t first_exit_ns;   /* of hk_flight_header.first_exit */
+    uint64_t exit_ns;         /* when the process began to exit; 0: not known */
+    uint32_t error;           /* an hk_flight_error */
+    int32_t parent_pid;
+    /* The longest of the recent ones, in no order. A wait's `calls` is that of its last check. */
+    hk_flight_comm waits[HK_FLIGHT_WAITS];
+    hk_flight_sample samples[HK_FLIGHT_SAMPLES];
+    uint64_t site_stacks[HK_FLIGHT_SITES];    /* keys, by index in hk_flight_context.sites */
+    hk_flight_stack stacks[HK_FLIGHT_STACKS]; /* of the latest sites */
+} hk_flight_history;
+
+#endif

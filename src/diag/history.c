@@ -1,0 +1,79 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "diag/history.h"
+
+#include "plan/call.h"
+
+#define SAME_INTERRUPT_NS 10000000000ULL
+
+/* At exit this runs without the engine's lock. */
+bool hki_history_is_interrupted(const hki_flight_record *r)
+{
+    return r->history.interrupt_ns && __atomic_load_n(&r->header.now.calls, __ATOMIC_RELAXED) <=
+                                          r->history.interrupt_calls + HK_FLIGHT_CLEAN_UP_CALLS;
+}
+
+void hki_history_interrupt(hki_flight_record *r, uint64_t since_ns)
+{
+    hk_flight_history *h = &r->history;
+    const bool is_new = !hki_history_is_interrupted(r) &&
+                        (!h->interrupt_ns || since_ns > h->interrupt_ns + SAME_INTERRUPT_NS);
+    if (is_new || since_ns < h->interrupt_ns) h->interrupt_ns = since_ns;
+    h->interrupt_calls = r->header.now.calls;
+}
+
+/* The entry of the lowest priority is replaced. After Ctrl-C, earlier entries do not age. */
+static double priority(const hki_flight_record *r, uint64_t first_ns, uint64_t last_ns,
+                       uint64_t now_ns)
+{
+    if (!last_ns) return -1;
+    if (hki_history_is_interrupted(r)) now_ns = r->history.interrupt_ns;
+    if (first_ns >= now_ns) return 0;
+    const uint64_t age_ns = now_ns - hki_min(now_ns, last_ns);
+    return (double)(last_ns - first_ns) / (double)(age_ns + HK_FLIGHT_LONG_WAIT_NS);
+}
+
+void hki_history_add_wait(hki_flight_record *r, const hk_flight_comm *wait)
+{
+    const uint64_t now_ns = wait->checked_ns, calls = r->header.now.calls;
+    const bool holds_up = hki_op_is_collective(wait->call.signature.op) ||
+                          (wait->awaited && calls <= wait->calls + HKI_FEW_CALLS);
+    if (!holds_up || now_ns < wait->call.begin_ns + HK_FLIGHT_LONG_WAIT_NS) return;
+    hk_flight_comm *entry = r->history.waits;
+    bool is_same = false;
+    for (hk_flight_comm *c = entry; !is_same && c < r->history.waits + HK_FLIGHT_WAITS; c++) {
+        is_same = c->call.comm == wait->call.comm && c->call.begin_ns == wait->call.begin_ns;
+        if (is_same || priority(r, c->call.begin_ns, c->checked_ns, now_ns) <
+                           priority(r, entry->call.begin_ns, entry->checked_ns, now_ns))
+            entry = c;
+    }
+    if (is_same && entry->awaited && !wait->awaited) return; /* an exception has ended it */
+    *entry = *wait;
+    entry->calls = calls;
+}
+
+void hki_history_add_sample(hki_flight_record *r, const hk_flight_sample *sample)
+{
+    hk_flight_sample *entry = r->history.samples;
+    bool is_same = false;
+    for (hk_flight_sample *s = entry; !is_same && s < r->history.samples + HK_FLIGHT_SAMPLES; s++) {
+        is_same = s->last_ns && s->calls == sample->calls && strcmp(s->line, sample->line) == 0;
+        if (is_same || priority(r, s->first_ns, s->last_ns, sample->last_ns) <
+                           priority(r, entry->first_ns, entry->last_ns, sample->last_ns))
+            entry = s;
+    }
+    const uint64_t first_ns = is_same ? entry->first_ns : sample->first_ns;
+    *entry = *sample;
+    entry->first_ns = first_ns;
+}
+
+void hki_history_add_stack(hki_recorder *r, const hk_flight_stack *stack)
+{
+    hk_flight_history *h = &r->record->history;
+    const uint64_t site = r->record->context.nsites;
+    if (!(h->site_stacks[site % HK_FLIGHT_SITES] = stack->key)) return;
+    size_t i = 0, oldest = 0;
+    for (; i < HK_FLIGHT_STACKS && h->stacks[i].key != stack->key; i++)
+        if (r->stack_sites[i] < r->stack_sites[oldest]) oldest = i;
+    if (i == HK_FLIGHT_STACKS) h->stacks[i = oldest] = *stack;
+    r->stack_sites[i] = site + 1;
+}

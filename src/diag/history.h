@@ -1,0 +1,19 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Writes the history of a flight record. The engine's lock guards it. */
+#ifndef HKI_HISTORY_H
+#define HKI_HISTORY_H
+
+#include "diag/recorder.h"
+
+/* Adds or updates a wait, if it is long. */
+void hki_history_add_wait(hki_flight_record *, const hk_flight_comm *);
+/* Adds a sample, or extends the one with the same line and calls. */
+void hki_history_add_sample(hki_flight_record *, const hk_flight_sample *);
+/* Sets the stack of the site that is about to be added. */
+void hki_history_add_stack(hki_recorder *, const hk_flight_stack *);
+/* Notes that the program has been handling Ctrl-C since then. */
+void hki_history_interrupt(hki_flight_record *, uint64_t since_ns);
+/* Returns whether it may still be doing so. */
+bool hki_history_is_interrupted(const hki_flight_record *);
+
+#endif

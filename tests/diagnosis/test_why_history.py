@@ -1,0 +1,184 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`hocket why` shows where stacks differ, sees through a clean-up, and says which job it means."""
+
+import json
+import re
+import signal
+
+import pytest
+from job import Job, bootstrap_on, local, wait_until
+from test_why_lines import PYTHON, ask, await_text, two_hosts
+
+PROLOGUE = """import hocket, os, signal, sys, threading, time
+signal.signal(signal.SIGINT, signal.default_int_handler); comm = hocket.init()
+"""
+
+
+def start(job, program, hosts=1, file="job.py"):
+    (job.folder / file).write_text(PROLOGUE + program)
+    job.placement = two_hosts()[:2] if hosts > 1 else [local] * 2
+    job.variables |= bootstrap_on(0) if hosts > 1 else {}
+    command = ["env", "-C", job.folder, *PYTHON, file]
+    return job.start_ranks(
+        command,
+        job.placement,
+        lambda r: {"HOCKET_FLIGHT_RECORDER": f"host{r % hosts}"},
+    )
+
+
+def verdict(job):
+    (answer,) = json.loads(ask(job, "why", "--json"))["jobs"]
+    return answer
+
+
+def await_wait(job, seconds):
+    await_text(job, "is late")
+    wait_until(lambda: verdict(job)["ranks"][0]["waited_seconds"] > seconds, interval_s=0.1)
+
+
+HANG = """signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+def read_batch():
+    time.sleep(99)
+def flush(seconds, lines=1):
+    for line in range(lines): exec("\\n" * line + "time.sleep(seconds)")
+try:
+    comm.barrier()
+    if comm.rank: read_batch()
+    comm.barrier()
+{clean_up}
+"""
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize(
+    ("ending", "clean_up", "hosts"),
+    [
+        ("SIGINT", "except KeyboardInterrupt: sys.exit(1)", 1),
+        ("SIGINT", "except KeyboardInterrupt: pass", 1),
+        ("SIGINT", "finally: time.sleep(4)", 1),
+        ("SIGINT", "finally: flush(0.7, lines=8)", 1),
+        ("SIGINT", "finally: comm.rank and comm.barrier(); flush(1)", 1),
+        ("SIGINT", "finally: comm.rank and comm.barrier(); flush(1)", 2),
+        ("SIGINT", "finally: [comm.barrier() for _ in range(2000 + comm.rank)]", 1),
+        (
+            "SIGINT",
+            "finally: comm.barrier() if comm.rank else flush(3); comm.barrier()",
+            1,
+        ),
+        ("SIGINT", "finally: comm.broadcast(bytearray(1), 0)", 1),
+        ("SIGINT", "finally: flush(1); raise OSError", 1),
+        ("SIGTERM", "finally: flush(1)", 1),
+        ("SIGTERM", "finally: flush(comm.rank); comm.destroy()", 1),
+        ("SIGTERM", "finally: comm.rank and comm.barrier(); flush(1)", 1),
+    ],
+)
+def test_a_hang_outlasts_the_clean_up(ending, clean_up, hosts):
+    with Job() as job:
+        ranks = start(job, HANG.format(clean_up=clean_up), hosts)
+        await_wait(job, 2.5)
+        for rank in ranks:
+            rank.signal(signal.Signals[ending])
+        job.wait()
+        first, second, *_ = (answer := ask(job, "why")).splitlines()
+        assert re.match(r"Rank 1 .* \(python\S* job.py, ended .* ago\) was late", first), answer
+        assert "sleeping at job.py:5 in read_batch" in second, answer
+        assert "rank 0: called at job.py:11" in answer
+
+
+HEALTHY = """signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+time.sleep(1.3 * comm.rank)
+try:
+    for step in range(10**6):
+        comm.barrier()
+        if step == 20: print(flush=True)
+        time.sleep(0.04 * comm.rank)
+except KeyboardInterrupt:
+    time.sleep({seconds} * comm.rank)
+    sys.exit(1)
+"""
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize(("ending", "seconds"), [("SIGINT", 0), ("SIGINT", 3), ("SIGTERM", 0)])
+def test_a_handled_signal_is_no_death(ending, seconds):
+    with Job() as job:
+        ranks = start(job, HEALTHY.format(seconds=seconds))
+        wait_until(lambda: ranks[0].output)
+        for rank in ranks:
+            rank.signal(signal.Signals[ending])
+        assert job.wait() == [1, 1]
+        assert verdict(job)["cause"] == "none", ask(job, "why")
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        "try: sys.exit(1) if comm.rank else comm.barrier()\nexcept hocket.Error: sys.exit(1)",
+        "try: signal.raise_signal(2)\nexcept KeyboardInterrupt: comm.barrier()\n"
+        "for step in range(99): comm.barrier(); assert (comm.rank, step) != (1, 50)",
+    ],
+    ids=["the peer exits alike", "the program continues after Ctrl-C"],
+)
+def test_a_death_is_no_interrupt(program):
+    with Job() as job:
+        start(job, program)
+        assert job.wait() == [1, 1]
+        assert (verdict(job)["cause"], verdict(job)["culprits"]) == ("died", [1]), ask(job, "why")
+
+
+WRAPPED = """def average(n, depth={depth}):
+    average(n, depth - 1) if depth else comm.all_reduce(x := bytearray(n), out=x)
+def validate():
+    average({size})
+def main():
+    for step in range(20):
+        exec("\\n" * step + "comm.barrier()")
+    for step in range(4):
+        average(1)
+        if (comm.rank, step) == (0, 1): validate()
+"""
+
+
+@pytest.mark.parametrize(("size", "depth"), [(2, 0), (2, 500), (1, 0)])
+def test_the_callers_of_a_common_function(size, depth):
+    with Job() as job:
+        start(job, WRAPPED.format(size=size, depth=depth) + "main()")
+        job.wait()
+        head = "\n".join(ask(job, "why").splitlines()[:10])
+        assert head.startswith("Ranks 0-1 ") and "via main (job.py:11)" in head, head
+        assert "via main (job.py:12) > validate (job.py:6)" in head, head
+
+
+@pytest.mark.parametrize("arguments", ["-m app.train", "bin/train"])
+def test_an_installed_program(arguments):
+    with Job() as job:
+        for folder in "site-packages/app", "bin":
+            (job.folder / folder).mkdir(parents=True)
+        (job.folder / "site-packages/trainer.py").write_text("def wait(comm): comm.barrier()")
+        (job.folder / "bin/train").write_text("from app.train import main\nif __name__: main()")
+        program = "def main(): import trainer; comm.rank or trainer.wait(comm)\n"
+        (job.folder / "site-packages/app/train.py").write_text(
+            PROLOGUE + program + "if __name__ == '__main__': main()"
+        )
+        job.variables["HOCKET_FLIGHT_RECORDER"] = job.folder / "host0"
+        python = ["env", "-C", job.folder, f"{PYTHON[1]}:{job.folder}/site-packages", PYTHON[2]]
+        job.start_ranks([*python, *arguments.split()], [local] * 2)
+        job.wait()
+        assert verdict(job)["ranks"][0]["line"] == "trainer.py:1 in wait, from train.py:3 in main"
+
+
+@pytest.mark.parametrize("ending", ["SIGTERM", "SIGKILL"])
+def test_a_process_that_outlives_its_communicators(ending):
+    with Job() as job:
+        start(job, "assert comm.rank; comm.barrier()", file="old.py")
+        job.wait()
+        program = "comm.destroy(); hocket.init().destroy(); comm.rank or time.sleep(99)"
+        first, second = start(job, "signal.signal(15, lambda *_: sys.exit(3))\n" + program)
+        second.wait()
+        answer = await_text(job, f"pid {first.pid}) is still running")
+        titles = re.findall(r"^Job \w+ \(python\S* (\S+), (\w+)", answer, re.MULTILINE)
+        assert titles == [("job.py", "running"), ("old.py", "ended")], answer
+        first.signal(signal.Signals[ending])
+        first.wait()
+        assert verdict(job)["program"].endswith("old.py")
+        assert ending == "SIGKILL" or len(list(job.folder.glob("host0/*"))) == 2

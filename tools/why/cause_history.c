@@ -1,0 +1,209 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Explains a job by its state before its clean-up. It rewinds copies of the records to a long wait,
+ * and analyzes them as those of a running job. All times here are Unix times. */
+#include "why/cause.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#define SLACK_NS 500000000U        /* two turns of a monitor thread */
+#define SOON_NS 10000000000ULL     /* after a wait, or as long as it lasted, up to: */
+#define CLEAN_UP_NS 60000000000ULL /* a program that runs for longer has continued */
+
+typedef struct time_span {
+    uint64_t begin_ns, end_ns;
+} time_span;
+
+uint64_t cause_ending_ns(const flight_job *job)
+{
+    uint64_t ns = job->updated_unix_ns;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
+        const hk_flight *f = r->record;
+        if (flight_rank_failure(r)) ns = MIN(ns, flight_unix_ns(f, f->header.failure.at_ns));
+        if (f && f->history.first_exit_ns && flight_job_find(job, f->header.first_exit.token))
+            ns = MIN(ns, flight_unix_ns(f, f->history.first_exit_ns));
+    }
+    return ns;
+}
+
+/* A rank may notice Ctrl-C only after a peer has exited on it. An error of the program follows from
+ * Ctrl-C only if it comes just after it. */
+uint64_t cause_interrupt_ns(const cause *c)
+{
+    const hk_flight_failure *f = c->failure;
+    if (c->job->running && !f) return 0;
+    const bool is_error = f && (f->status == HK_MISMATCH || f->status == HK_TIMEOUT ||
+                                cause_exception(c, NULL) == HK_FLIGHT_OWN_ERROR);
+    const uint64_t end_ns = cause_ending_ns(c->job);
+    uint64_t first_ns = 0;
+    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
+        const hk_flight *its = r->record;
+        if (!its || !its->history.interrupt_ns) continue;
+        const uint64_t ns = flight_unix_ns(its, its->history.interrupt_ns);
+        const bool has_continued = its->header.now.calls >
+                                       its->history.interrupt_calls + HK_FLIGHT_CLEAN_UP_CALLS &&
+                                   (is_error || end_ns > ns + CLEAN_UP_NS);
+        if (has_continued || ns > end_ns + (is_error ? SLACK_NS / 2 : 2 * SLACK_NS)) continue;
+        if (!first_ns || ns < first_ns) first_ns = ns;
+    }
+    return first_ns;
+}
+
+static time_span span_of(const hk_flight *f, const hk_flight_comm *wait)
+{
+    if (wait->status.state != HK_STATUS_WAITING) return (time_span){0};
+    return (time_span){flight_unix_ns(f, wait->call.begin_ns), flight_unix_ns(f, wait->checked_ns)};
+}
+
+/* Finds a long wait that Ctrl-C has ended, or after which the job has done little. */
+static time_span find_hang(const cause *c, bool takes_latest)
+{
+    time_span best = {0};
+    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
+        for (size_t i = 0; r->record && i < HK_FLIGHT_WAITS; i++) {
+            const hk_flight_comm *wait = &r->record->history.waits[i];
+            time_span s = span_of(r->record, wait);
+            if (c->interrupt_ns) s.end_ns = MIN(s.end_ns, c->interrupt_ns);
+            if (s.end_ns < s.begin_ns + CAUSE_HANG_NS) continue;
+            const uint64_t ns = s.end_ns - s.begin_ns, soon_ns = MIN(MAX(ns, SOON_NS), CLEAN_UP_NS);
+            const bool is_last = c->interrupt_ns
+                                     ? s.end_ns + SLACK_NS >= c->interrupt_ns
+                                     : r->record->header.now.calls <=
+                                               wait->calls + HK_FLIGHT_CLEAN_UP_CALLS &&
+                                           (takes_latest ||
+                                            s.end_ns + soon_ns >= c->job->updated_unix_ns);
+            const bool is_later = takes_latest && s.end_ns > best.end_ns + SLACK_NS,
+                       is_earlier = takes_latest && best.end_ns > s.end_ns + SLACK_NS;
+            if (is_last && !is_earlier && (is_later || ns > best.end_ns - best.begin_ns)) best = s;
+        }
+    return best;
+}
+
+/* Selects the sample that covers most of a span, of those since call number `calls`. */
+static void select_sample(hk_flight *f, time_span span, uint64_t calls)
+{
+    int64_t most = INT64_MIN;
+    for (uint32_t i = 0; i < HK_FLIGHT_SAMPLES; i++) {
+        hk_flight_sample *s = &f->history.samples[i];
+        const uint64_t first_ns = flight_unix_ns(f, s->first_ns);
+        if (s->last_ns && first_ns >= span.end_ns) *s->line = 0;
+        const int64_t ns = (int64_t)(MIN(flight_unix_ns(f, s->last_ns), span.end_ns) -
+                                     MAX(first_ns, span.begin_ns));
+        if (!*s->line || s->calls < calls || ns <= most) continue;
+        most = ns;
+        f->sample = i;
+    }
+}
+
+/* Small calls have no time, so a sample tells best how many had been made. */
+static void drop_later_calls(hk_flight *f, uint64_t at_ns)
+{
+    uint64_t later = f->ncalls;
+    for (const hk_flight_call *call = f->calls; later; call++, later--)
+        if (call->begin_ns && flight_unix_ns(f, call->begin_ns) > at_ns) break;
+    for (const hk_flight_sample *s = f->history.samples; s < f->history.samples + HK_FLIGHT_SAMPLES;
+         s++)
+        if (s->last_ns && flight_unix_ns(f, s->last_ns) >= at_ns && s->calls <= f->header.now.calls)
+            later = MAX(later, f->header.now.calls - s->calls);
+    f->header.now.calls -= later;
+    for (; later && f->ncalls; later--) {
+        const hk_flight_call *call = &f->calls[--f->ncalls];
+        for (hk_flight_comm *comm = f->comms; comm < f->comms + f->ncomms; comm++)
+            if (flight_comm_id(comm) == call->comm && flight_op(&call->signature).collective)
+                comm->entered = call->seq - 1;
+    }
+}
+
+static bool contains(time_span span, uint64_t ns)
+{
+    return span.begin_ns < ns && ns <= span.end_ns;
+}
+
+static hk_flight *rewind_record(const cause *c, const hk_flight *latest, time_span hang)
+{
+    const size_t comms_bytes = latest->ncomms * sizeof *latest->comms;
+    hk_flight *f = memcpy(tool_alloc(sizeof *f + comms_bytes), latest, sizeof *f);
+    f->comms = memcpy(f + 1, latest->comms, comms_bytes);
+    f->header.failure.status = HK_OK;
+    *f->header.exception = 0;
+    f->now_ns = MIN(f->now_ns, hang.end_ns - flight_unix_ns(f, 0));
+    if (f->header.copied_unix_ns && f->header.copied_unix_ns < hang.end_ns) return f;
+    const uint64_t at_ns = hang.end_ns - SLACK_NS;
+    drop_later_calls(f, at_ns);
+    for (hk_flight_comm *comm = f->comms; comm < f->comms + f->ncomms; comm++) {
+        const uint64_t entered = comm->entered;
+        for (const hk_flight_comm *w = f->history.waits; w < f->history.waits + HK_FLIGHT_WAITS;
+             w++)
+            if (w->status.uid == comm->status.uid && contains(span_of(f, w), at_ns)) *comm = *w;
+        if (!contains(span_of(f, comm), at_ns)) comm->status.state = HK_STATUS_IDLE;
+        comm->entered = entered;
+        comm->checked_ns = MIN(comm->checked_ns, f->now_ns);
+        comm->failed = 0;
+    }
+    /* The end of the wait has no clean-up if that is known to have begun later. */
+    if ((c->interrupt_ns && f->history.interrupt_ns) ||
+        (c->failure && c->failure->status == HK_TIMEOUT))
+        hang.begin_ns = MAX(hang.begin_ns, hang.end_ns - CAUSE_HANG_NS);
+    select_sample(f, hang, f->header.now.calls);
+    return f;
+}
+
+/* A waiter knows how far its peer was, even if the peer's ring has lost those calls. */
+static void apply_peer_counts(const flight_job *job)
+{
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
+        const hk_flight_comm *wait = flight_rank_wait(r);
+        const flight_rank *peer = wait ? flight_job_find(job, wait->peer.token) : NULL;
+        for (uint32_t k = 0; peer && peer->record && k < peer->record->ncomms; k++) {
+            hk_flight_comm *its = &peer->record->comms[k];
+            if (its->status.uid == wait->status.uid && its->status.state != HK_STATUS_WAITING)
+                its->entered = MIN(its->entered, wait->peer_entered);
+        }
+    }
+}
+
+bool cause_from_history(cause *c, bool takes_latest)
+{
+    const time_span hang = find_hang(c, takes_latest);
+    if (!hang.end_ns) return false;
+    const flight_job *latest = c->job;
+    const size_t ranks_bytes = latest->n * sizeof *latest->ranks;
+    flight_job *job = memcpy(tool_alloc(sizeof *job + ranks_bytes), latest, sizeof *job);
+    job->ranks = memcpy(job + 1, latest->ranks, ranks_bytes);
+    for (flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
+        if (r->record) r->record = rewind_record(c, r->record, hang);
+        if (!flight_rank_lives(r)) r->state = HK_FLIGHT_RUNNING;
+    }
+    apply_peer_counts(job);
+    c->job = c->rewound = job;
+    cause_from_waits(c, CAUSE_HANG_NS, false);
+    for (size_t i = 0; i < job->n; i++)
+        job->ranks[i].state = latest->ranks[i].state;
+    return c->finding;
+}
+
+bool cause_is_exit_delay(const cause *c)
+{
+    const bool *is_waiter = memchr(c->is_waiter, true, c->job->n);
+    if (c->finding != FOUND_LATE || !is_waiter || c->ns > SOON_NS) return false;
+    const flight_rank *waiter = &c->job->ranks[is_waiter - c->is_waiter];
+    const hk_flight_comm *wait = flight_rank_comm(waiter, c->calls[0].comm);
+    const uint64_t hang_ns = wait ? span_of(waiter->record, wait).end_ns - c->ns + CAUSE_HANG_NS
+                                  : 0;
+    for (size_t i = 0; i < c->job->n; i++) {
+        const hk_flight *f = c->job->ranks[i].record;
+        if (c->is_culprit[i] &&
+            !(f && f->history.exit_ns && flight_unix_ns(f, f->history.exit_ns) < hang_ns))
+            return false;
+    }
+    return true;
+}
+
+void cause_free_history(cause *c)
+{
+    for (size_t i = 0; c->rewound && i < c->rewound->n; i++)
+        free(c->rewound->ranks[i].record);
+    free(c->rewound);
+}
