@@ -161,10 +161,12 @@ jax-check: all
 	@JAX="$(JAX)" tests/jax/check $(BUILD_DIR) $(ARGS)
 
 # make why-check [ARGS=--quick]: injects 300 faults, and checks what `hocket why` says of each.
+# Without ARGS it also runs jobs on real trainers, which it installs.
 why-check: all
 	@scripts/with_torch $(BUILD_DIR) tests/campaigns/why --build $(BUILD_DIR) $(ARGS)
 	@$(if $(ARGS),,$(MAKE) -s test-python && HOCKET_TEST_SAMPLE=all \
-		tests/run_python.sh $(BUILD_DIR) python/tests/test_torch_why*.py)
+		tests/run_python.sh $(BUILD_DIR) python/tests/test_torch_why*.py \
+		&& scripts/with_torch $(BUILD_DIR) tests/campaigns/why_trainers.py)
 
 # make side-effects [ARGS=--quick] [PYTHONS='3.9 3.15']: ends 300 jobs on each Python while their
 # stacks are taken, and compares processes on hocket with one on Gloo.

@@ -122,6 +122,14 @@ class Client:
             subprocess.run(command, cwd=self.place, env=self.environment(), check=True)
 
 
+def find(build: Path) -> dict[str, Client]:
+    return {
+        file.stem: Client(file, block[1], build)
+        for file in sorted(HERE.glob("*.py"))
+        if (block := re.search(BLOCK, file.read_text(), re.MULTILINE))
+    }
+
+
 # ---- One command
 
 
@@ -277,11 +285,7 @@ def main() -> int:
     a = p.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that end_group is called
 
-    known = {
-        file.stem: Client(file, block[1], a.build.resolve())
-        for file in sorted(HERE.glob("*.py"))
-        if (block := re.search(BLOCK, file.read_text(), re.MULTILINE))
-    }
+    known = find(a.build.resolve())
     names = [name for name, client in known.items() if client.quick or not a.quick]
     if a.only:
         if unknown := set(a.only.split(",")) - set(names):
