@@ -30,17 +30,19 @@ class _Site(ctypes.Structure):
     )
 
 
+def _file_of(module: str) -> bytes:
+    return os.fsencode(getattr(sys.modules.get(module), "__file__", None) or "")
+
+
 @functools.cache
 def _installed_program() -> bytes:
     """Returns "app/" under `python -m app.train`, or under pip's script for that package."""
-    path = os.fsencode(getattr(sys.modules.get("__main__"), "__file__", None) or "")
-    if found := re.match(rb".*-packages/([^/]+/?)", path):
-        return found[1]
+    path = _file_of("__main__")
     if os.path.dirname(path).endswith(b"/bin") and not path.endswith(b".py"):
         with contextlib.suppress(OSError), open(path, "rb") as file:
-            if found := re.search(rb"from (\w+)\S* import \w+\s+if __name__", file.read(1024)):
-                return found[1] + b"/"
-    return b""
+            if found := re.search(rb"from ([\w.]+) import \w+\s+if __name__", file.read(1024)):
+                path = _file_of(found[1].decode())
+    return found[1] if (found := re.match(rb".*-packages/([^/]+/?)", path)) else b""
 
 
 def set_folders() -> None:

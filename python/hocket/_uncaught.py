@@ -43,11 +43,11 @@ def _hook(kind: type[BaseException], exception: BaseException, trace: TracebackT
     global _from_runner
     if isinstance(exception, KeyboardInterrupt):
         library().hold.hk_tool_python_interrupt()
-    running = {frame for frame, _ in traceback.walk_stack(sys._getframe())}
+    running = {id(frame) for frame, _ in traceback.walk_stack(sys._getframe())}
     for frame, _ in traceback.walk_tb(trace):
         code, is_main = frame.f_code, frame.f_globals.get("__name__") == "__main__"
         is_script = is_main and code.co_name == "<module>" and not code.co_filename.startswith("<")
-        if is_script and frame not in running:
+        if is_script and id(frame) not in running:
             _from_runner = exception
     _previous_hook(kind, exception, trace)
 

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "diag/history.h"
 
+#include "os/os.h"
 #include "plan/call.h"
 
-#define SAME_INTERRUPT_NS 10000000000ULL
+#define SAME_INTERRUPT_NS 10000000000ULL /* if many calls lie in between */
 
 /* At exit this runs without the engine's lock. */
 bool hki_history_is_interrupted(const hki_flight_record *r)
@@ -12,16 +13,19 @@ bool hki_history_is_interrupted(const hki_flight_record *r)
                                           r->history.interrupt_calls + HK_FLIGHT_CLEAN_UP_CALLS;
 }
 
-void hki_history_interrupt(hki_flight_record *r, uint64_t since_ns)
+void hki_history_interrupt(hki_flight_record *r, int signal, uint64_t since_ns)
 {
     hk_flight_history *h = &r->history;
-    const bool is_new = !hki_history_is_interrupted(r) &&
-                        (!h->interrupt_ns || since_ns > h->interrupt_ns + SAME_INTERRUPT_NS);
-    if (is_new || since_ns < h->interrupt_ns) h->interrupt_ns = since_ns;
+    const uint64_t ns = hki_history_is_interrupted(r) ? HK_FLIGHT_CLEAN_UP_NS : SAME_INTERRUPT_NS;
+    if (!h->interrupt_ns || since_ns > h->interrupt_seen_ns + ns || since_ns < h->interrupt_ns) {
+        h->interrupt_ns = since_ns;
+        h->interrupt_signal = (uint16_t)signal;
+    }
+    h->interrupt_seen_ns = hki_now_ns();
     h->interrupt_calls = r->header.now.calls;
 }
 
-/* The entry of the lowest priority is replaced. After Ctrl-C, earlier entries do not age. */
+/* The entry of the lowest priority is replaced. After a signal, earlier entries do not age. */
 static double priority(const hki_flight_record *r, uint64_t first_ns, uint64_t last_ns,
                        uint64_t now_ns)
 {

@@ -11,8 +11,8 @@ void hki_history_add_wait(hki_flight_record *, const hk_flight_comm *);
 void hki_history_add_sample(hki_flight_record *, const hk_flight_sample *);
 /* Sets the stack of the site that is about to be added. */
 void hki_history_add_stack(hki_recorder *, const hk_flight_stack *);
-/* Notes that the program has been handling Ctrl-C since then. */
-void hki_history_interrupt(hki_flight_record *, uint64_t since_ns);
+/* Notes that the program has been handling a signal since then. */
+void hki_history_interrupt(hki_flight_record *, int signal, uint64_t since_ns);
 /* Returns whether it may still be doing so. */
 bool hki_history_is_interrupted(const hki_flight_record *);
 

@@ -158,9 +158,9 @@ void hki_recorder_peer_exit(hki_recorder *r, hk_flight_exit seen)
                                 (h->failure.status && h->failure.culprit.token != seen.token &&
                                  h->now.calls <= h->failure.calls + HKI_FEW_CALLS);
     if (is_consequence && h->first_exit.token != seen.token) return;
+    if (h->first_exit.token != seen.token) r->record->history.first_exit_ns = hki_now_ns();
     h->first_exit = seen.end == -1 ? (hk_flight_exit){0} : seen;
     r->first_exit_calls = h->now.calls;
-    r->record->history.first_exit_ns = hki_now_ns();
 }
 
 /* Takes an unused entry, or else the one that was closed first. */

@@ -59,6 +59,12 @@ hk_flight *hki_peer_record(const char *own_path, uint64_t token, uint64_t max_ag
     return read_record(path, token);
 }
 
+void hki_peer_record_keep(const char *own_path, uint64_t token)
+{
+    (void)!link(path_of(own_path, token, HKI_FLIGHT_RECORD, (char[PATH_MAX]){0}),
+                path_of(own_path, token, COPY, (char[PATH_MAX]){0}));
+}
+
 void hki_peer_record_remove_copy(const char *own_path, uint64_t token)
 {
     hki_record_file_remove(path_of(own_path, token, COPY, (char[PATH_MAX]){0}));

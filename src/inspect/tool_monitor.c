@@ -73,6 +73,13 @@ static void save_copies(wait_chain chain)
     saved = chain;
 }
 
+/* A late rank may not notice the signal that ends its job. */
+static void keep_local_records(void)
+{
+    for (uint32_t i = 0; i < saved.n; i++)
+        hki_peer_record_keep(own_path, saved.tokens[i]);
+}
+
 /* The program's clean-up must not replace the evidence. */
 static bool is_ending(const hk_flight_header *h)
 {
@@ -94,20 +101,23 @@ HK_API int hk_tool_monitor_start(void)
 HK_API void hk_tool_monitor_stop(void)
 {
     hki_engine *e = hki_monitor_lock();
-    bool is_needed = true;
+    bool is_needed = true, is_interrupted = false;
     if (e) {
         hki_flight_record *record = e->recorder.record;
         wait_chain chain = {0};
         add_waits(&chain, record->comms, HK_FLIGHT_COMMS);
-        is_needed = chain.n || is_ending(&record->header) || hki_history_is_interrupted(record);
+        is_needed = chain.n || is_ending(&record->header);
+        is_interrupted = hki_history_is_interrupted(record);
         record->context.monitored_ns = 0;
         hki_monitor_unlock(e);
     } else if (saved.n) {
         hk_flight_header h = {0};
         hki_file_read(own_path, &h, sizeof h, &(hki_file_facts){0});
-        is_needed = is_ending(&h) || h.exited == HK_FLIGHT_CLOSED;
+        is_needed = is_ending(&h);
+        is_interrupted = !is_needed && h.exited == HK_FLIGHT_CLOSED;
     }
-    if (!is_needed) save_copies((wait_chain){0});
+    if (is_interrupted) keep_local_records();
+    if (!is_needed && !is_interrupted) save_copies((wait_chain){0});
     hki_free(own_path);
     own_path = NULL;
 }
@@ -121,7 +131,7 @@ HK_API int hk_tool_monitor(void)
     r->record->context.monitored_ns = hki_now_ns();
     if (!own_path) own_path = hki_alloc(PATH_MAX);
     const bool is_active = own_path && r->file && !is_ending(h);
-    const bool saves_copies = is_active && !hki_history_is_interrupted(r->record);
+    const bool is_interrupted = hki_history_is_interrupted(r->record);
     const int thread = r->user_thread_id ? r->user_thread_id : h->pid;
     const bool is_idle = h->now.calls == last_calls;
     last_calls = h->now.calls;
@@ -129,7 +139,8 @@ HK_API int hk_tool_monitor(void)
     add_waits(&chain, r->record->comms, HK_FLIGHT_COMMS);
     if (is_active) snprintf(own_path, PATH_MAX, "%s", r->file->path);
     hki_monitor_unlock(e);
-    if (saves_copies) save_copies(chain);
+    if (is_interrupted) keep_local_records();
+    if (is_active && !is_interrupted) save_copies(chain);
     return is_active && is_idle ? thread : 0;
 }
 

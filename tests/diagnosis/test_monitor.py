@@ -51,6 +51,18 @@ profile.runcall(time.sleep, 0.8)
 assert all(isinstance(entry.code, str) for entry in profile.getstats()), profile.getstats()
 assert set(events) <= {"sys.setprofile", "sys.monitoring.register_callback", "time.sleep"}, events
 """,
+    "signal handlers and their attributes": """
+import signal
+class Handler:
+    def __getattr__(self, name): os._exit(5)
+    def __call__(self, number, frame): time.sleep(0.6); seen.append(number)
+seen = []
+signal.signal(signal.SIGTERM, Handler())
+threading.Timer(0.6, os.kill, (os.getpid(), signal.SIGTERM)).start()
+while not seen: time.sleep(0.7)
+assert seen == [signal.SIGTERM] and signal.set_wakeup_fd(-1) == -1
+for _ in range(20): comm.barrier()
+""",
     "no thread stays": """
 assert threading.active_count() == 1
 comm.destroy()

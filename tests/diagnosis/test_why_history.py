@@ -85,6 +85,41 @@ def test_a_hang_outlasts_the_clean_up(ending, clean_up, hosts):
         assert "rank 0: called at job.py:11" in answer
 
 
+HANDLED = """class Handler:
+    def __call__(self, *_):
+        {action}
+import functools; stop = threading.Event()
+signal.signal(signal.{ending}, {handler})
+while comm.rank and not stop.is_set(): time.sleep({seconds})
+comm.barrier()
+comm.destroy()
+"""
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("ending", ["SIGINT", "SIGTERM"])
+@pytest.mark.parametrize(
+    ("handler", "action", "seconds"),
+    [
+        ("Handler()", "comm.broadcast(bytearray(1), 0)", 99),
+        ("Handler().__call__", "time.sleep(4 * comm.rank); sys.exit(comm.rank)", 99),
+        ("functools.partial(Handler.__call__, 0)", "sys.exit(0)", 99),
+        ("lambda *_: Handler()()", "stop.set(); time.sleep(1 - comm.rank)", 0.001),
+    ],
+)
+def test_a_hang_outlasts_a_signal_handler(ending, handler, action, seconds):
+    with Job() as job:
+        program = HANDLED.format(ending=ending, handler=handler, action=action, seconds=seconds)
+        ranks = start(job, program)
+        await_wait(job, 2)
+        for rank in ranks:
+            rank.signal(signal.Signals[ending])
+        job.wait()
+        answer = verdict(job)
+        assert (answer["cause"], answer["culprits"]) == ("late", [1]), ask(job, "why")
+        assert answer["ranks"][1]["line"] == "job.py:8 in <module>"
+
+
 HEALTHY = """signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
 time.sleep(1.3 * comm.rank)
 try:
@@ -116,8 +151,10 @@ def test_a_handled_signal_is_no_death(ending, seconds):
         "try: sys.exit(1) if comm.rank else comm.barrier()\nexcept hocket.Error: sys.exit(1)",
         "try: signal.raise_signal(2)\nexcept KeyboardInterrupt: comm.barrier()\n"
         "for step in range(99): comm.barrier(); assert (comm.rank, step) != (1, 50)",
+        "def clean_up(*_): time.sleep(1)\nsignal.signal(2, clean_up)\n"
+        "try: assert not comm.rank; comm.barrier()\nfinally: clean_up(2, None)",
     ],
-    ids=["the peer exits alike", "the program continues after Ctrl-C"],
+    ids=["the peer exits alike", "it continues after Ctrl-C", "it calls its own handler"],
 )
 def test_a_death_is_no_interrupt(program):
     with Job() as job:

@@ -61,7 +61,7 @@ typedef enum cause_finding {
 typedef struct cause {
     const flight_job *job, *latest; /* the first one is `rewound`, unless that is NULL */
     flight_job *rewound;
-    uint64_t interrupt_ns; /* the Unix time of a Ctrl-C that has ended the job; 0: not known */
+    uint64_t interrupt_ns; /* the Unix time of a signal that has ended the job; 0: not known */
     cause_finding finding;
     bool *is_culprit, *is_waiter; /* by index in job->ranks; waiters are in calls[0] */
     /* The facts that the finding's sentence needs. */

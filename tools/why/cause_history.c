@@ -4,13 +4,16 @@
  * and analyzes them as those of a running job. All times here are Unix times. */
 #include "why/cause.h"
 
+#include <signal.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
 #define SLACK_NS 500000000U        /* two turns of a monitor thread */
-#define SOON_NS 10000000000ULL     /* after a wait, or as long as it lasted, up to: */
-#define CLEAN_UP_NS 60000000000ULL /* a program that runs for longer has continued */
+#define EXIT_NS 10000000000ULL     /* that an interpreter may take to exit */
+/* Without a known signal, a wait counts if the job does no more than this after it. */
+#define SOON_NS 30000000000ULL
+#define SOON_CALLS 4
 
 typedef struct time_span {
     uint64_t begin_ns, end_ns;
@@ -28,8 +31,25 @@ uint64_t cause_ending_ns(const flight_job *job)
     return ns;
 }
 
+/* A launcher also sends SIGTERM after a crash, and a scheduler may preempt only some ranks. */
+static bool has_terminated_job(const cause *c, uint64_t sigterm_ns)
+{
+    const bool is_loss = c->failure && c->failure->status != HK_MISMATCH;
+    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
+        const hk_flight *f = r->record;
+        if (!f) continue;
+        if (is_loss && f->history.error == HK_FLIGHT_RAISED && !f->history.interrupt_ns)
+            return false;
+        if (flight_job_find(c->job, f->header.first_exit.token) &&
+            flight_unix_ns(f, f->history.first_exit_ns) <
+                sigterm_ns + HK_FLIGHT_OUTLIVED_US * 1000ULL)
+            return false;
+    }
+    return !is_loss || sigterm_ns < flight_unix_ns(c->failed, c->failure->at_ns);
+}
+
 /* A rank may notice Ctrl-C only after a peer has exited on it. An error of the program follows from
- * Ctrl-C only if it comes just after it. */
+ * a signal only if it comes just after it. */
 uint64_t cause_interrupt_ns(const cause *c)
 {
     const hk_flight_failure *f = c->failure;
@@ -42,9 +62,12 @@ uint64_t cause_interrupt_ns(const cause *c)
         const hk_flight *its = r->record;
         if (!its || !its->history.interrupt_ns) continue;
         const uint64_t ns = flight_unix_ns(its, its->history.interrupt_ns);
-        const bool has_continued = its->header.now.calls >
-                                       its->history.interrupt_calls + HK_FLIGHT_CLEAN_UP_CALLS &&
-                                   (is_error || end_ns > ns + CLEAN_UP_NS);
+        const uint64_t calls = its->header.now.calls - its->history.interrupt_calls;
+        const bool is_old = end_ns > flight_unix_ns(its, its->history.interrupt_seen_ns) +
+                                         HK_FLIGHT_CLEAN_UP_NS;
+        const bool has_continued = is_old ? is_error || calls > SOON_CALLS
+                                          : is_error && calls > HK_FLIGHT_CLEAN_UP_CALLS;
+        if (its->history.interrupt_signal == SIGTERM && !has_terminated_job(c, ns)) continue;
         if (has_continued || ns > end_ns + (is_error ? SLACK_NS / 2 : 2 * SLACK_NS)) continue;
         if (!first_ns || ns < first_ns) first_ns = ns;
     }
@@ -57,7 +80,7 @@ static time_span span_of(const hk_flight *f, const hk_flight_comm *wait)
     return (time_span){flight_unix_ns(f, wait->call.begin_ns), flight_unix_ns(f, wait->checked_ns)};
 }
 
-/* Finds a long wait that Ctrl-C has ended, or after which the job has done little. */
+/* Finds a long wait that a signal has ended, or after which the job has done little. */
 static time_span find_hang(const cause *c, bool takes_latest)
 {
     time_span best = {0};
@@ -67,13 +90,12 @@ static time_span find_hang(const cause *c, bool takes_latest)
             time_span s = span_of(r->record, wait);
             if (c->interrupt_ns) s.end_ns = MIN(s.end_ns, c->interrupt_ns);
             if (s.end_ns < s.begin_ns + CAUSE_HANG_NS) continue;
-            const uint64_t ns = s.end_ns - s.begin_ns, soon_ns = MIN(MAX(ns, SOON_NS), CLEAN_UP_NS);
+            const uint64_t ns = s.end_ns - s.begin_ns;
             const bool is_last = c->interrupt_ns
                                      ? s.end_ns + SLACK_NS >= c->interrupt_ns
-                                     : r->record->header.now.calls <=
-                                               wait->calls + HK_FLIGHT_CLEAN_UP_CALLS &&
+                                     : r->record->header.now.calls <= wait->calls + SOON_CALLS &&
                                            (takes_latest ||
-                                            s.end_ns + soon_ns >= c->job->updated_unix_ns);
+                                            s.end_ns + SOON_NS >= c->job->updated_unix_ns);
             const bool is_later = takes_latest && s.end_ns > best.end_ns + SLACK_NS,
                        is_earlier = takes_latest && best.end_ns > s.end_ns + SLACK_NS;
             if (is_last && !is_earlier && (is_later || ns > best.end_ns - best.begin_ns)) best = s;
@@ -187,7 +209,7 @@ bool cause_from_history(cause *c, bool takes_latest)
 bool cause_is_exit_delay(const cause *c)
 {
     const bool *is_waiter = memchr(c->is_waiter, true, c->job->n);
-    if (c->finding != FOUND_LATE || !is_waiter || c->ns > SOON_NS) return false;
+    if (c->finding != FOUND_LATE || !is_waiter || c->ns > EXIT_NS) return false;
     const flight_rank *waiter = &c->job->ranks[is_waiter - c->is_waiter];
     const hk_flight_comm *wait = flight_rank_comm(waiter, c->calls[0].comm);
     const uint64_t hang_ns = wait ? span_of(waiter->record, wait).end_ns - c->ns + CAUSE_HANG_NS

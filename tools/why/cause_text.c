@@ -263,6 +263,8 @@ static const char *advice_of(const cause *c, const flight_rank *r)
     const bool crashed = c->finding == FOUND_SIGNAL && c->number != SIGKILL;
     if (c->finding == FOUND_CYCLE && HK_FLIGHT_IS_HANDSHAKE(c->calls[0].signature.tag))
         return "See the rules for threads and several meshes in docs/guides/jax.md.";
+    if (c->finding == FOUND_COMMON_EXIT && r->record->exception == HK_FLIGHT_OWN_ERROR)
+        return "See their output.";
     if (findings[c->finding].advice && !crashed) return findings[c->finding].advice;
     if (c->kind == CAUSE_DIED) return "See its output.";
     if (c->kind == CAUSE_DIFFERENT_CALL || c->kind == CAUSE_MISSING_CALL) return if_differs;
@@ -304,7 +306,7 @@ static void advise(cause *c, const flight_rank *r)
     if (c->rewound && !c->was_killed && (!c->failure || c->failure->status != HK_TIMEOUT))
         cause_say(c->advice, "%sThe job was %s.", *c->advice ? " " : "",
                   c->interrupt_ns ? "interrupted in that state"
-                                  : "ended in that state, or soon after");
+                                  : "ended during that wait, or soon after it");
     if (c->was_killed && c->kind > CAUSE_DIED && *c->advice)
         cause_say(c->advice,
                   " The job was killed in that state. If its launcher says that one rank died "

@@ -157,7 +157,7 @@ void flight_job_complete(flight_job *job)
         if (!r->record) continue;
         const hk_flight *f = r->record;
         const uint64_t seen_ns = MAX(f->history.samples[f->sample].last_ns,
-                                     f->history.interrupt_ns);
+                                     f->history.interrupt_seen_ns);
         job->updated_unix_ns = MAX(job->updated_unix_ns,
                                    flight_unix_ns(f, MAX(f->header.now.at_ns, seen_ns)));
         job->running |= flight_rank_lives(r);
@@ -210,9 +210,7 @@ static void take_file(const char *path, hk_flight *record, const char *error, vo
                                    (record->state == HK_FLIGHT_DEAD ||
                                     record->state == HK_FLIGHT_EXITED);
     if (is_past_bootstrap) h->job = h->token;
-    const bool is_stale = h->exited == HK_FLIGHT_CLOSED_CLEANLY && !record->outlives_job;
-    if (!h->ranks || is_stale ||
-        (is_past_bootstrap && !h->startup_key && h->missing_rank == HK_STATUS_NO_RANK))
+    if (!h->ranks || (is_past_bootstrap && !h->startup_key && h->missing_rank == HK_STATUS_NO_RANK))
         hk_tool_flight_free(record);
     else
         flight_job_add(&loader->all, record, path);
@@ -261,6 +259,14 @@ static void take_job(flight_job *job, flight_job *all)
     if (job->n) flight_job_complete(job);
 }
 
+/* A process that is killed after a clean end of its job cannot remove its record. */
+static bool has_ended_cleanly(const flight_job *job)
+{
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
+        if (r->record && r->record->header.exited != HK_FLIGHT_CLOSED_CLEANLY) return false;
+    return !job->has_processes;
+}
+
 static int running_and_newest_first(const void *a, const void *b)
 {
     const flight_job *x = a, *y = b;
@@ -283,7 +289,7 @@ void flight_jobs_load(flight_jobs *jobs, char *const *folders, size_t nfolders)
     while (loader.all.n) {
         flight_job job = {0};
         take_job(&job, &loader.all);
-        if (job.n)
+        if (job.n && !has_ended_cleanly(&job))
             jobs->at[jobs->n++] = job;
         else
             flight_job_free(&job);

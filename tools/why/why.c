@@ -83,7 +83,8 @@ static void print_details(const cause *c)
     if (c->failure) putchar('\n');
     if (c->failure && (c->failure->comm == (uint32_t)(job->header->job >> 32) ||
                        flight_group_name(job, c->failure->comm)))
-        output_line(stdout, "First error: %s", c->failure->text);
+        output_line(stdout, "First error%s: %s", c->interrupt_ns ? ", after the signal" : "",
+                    c->failure->text);
     else if (c->failure)
         output_line(stdout, "First error, with the ranks of communicator %08x: %s",
                     c->failure->comm, c->failure->text);

@@ -13,7 +13,9 @@
 #define HK_FLIGHT_SAMPLES 6
 #define HK_FLIGHT_STACKS 14
 #define HK_FLIGHT_LONG_WAIT_NS 1000000000U
-#define HK_FLIGHT_CLEAN_UP_CALLS 16 /* more show that the program has continued after Ctrl-C */
+/* A program that does more than this after handling a signal has continued. */
+#define HK_FLIGHT_CLEAN_UP_CALLS 16
+#define HK_FLIGHT_CLEAN_UP_NS 60000000000ULL
 
 typedef enum hk_flight_file {
     HK_FLIGHT_RUNTIME_FILE, /* of hocket, PyTorch or the standard library; or not known */
@@ -43,11 +45,13 @@ typedef enum hk_flight_error {
 } hk_flight_error;
 
 typedef struct hk_flight_history {
-    uint64_t interrupt_ns;    /* when the program began to handle Ctrl-C; 0: never */
-    uint64_t interrupt_calls; /* hk_flight_counters.calls when it was last seen doing so */
+    /* When the program began to handle SIGINT or SIGTERM; 0: never. Then the time and
+     * hk_flight_counters.calls when it was last seen doing so. */
+    uint64_t interrupt_ns, interrupt_seen_ns, interrupt_calls;
     uint64_t first_exit_ns;   /* of hk_flight_header.first_exit */
     uint64_t exit_ns;         /* when the process began to exit; 0: not known */
-    uint32_t error;           /* an hk_flight_error */
+    uint16_t interrupt_signal;
+    uint16_t error; /* an hk_flight_error */
     int32_t parent_pid;
     /* The longest of the recent ones, in no order. A wait's `calls` is that of its last check. */
     hk_flight_comm waits[HK_FLIGHT_WAITS];

@@ -33,8 +33,8 @@ HK_API uint64_t hk_tool_python_stack_key(void);
 
 /* Records that the program is handling Ctrl-C. */
 HK_API void hk_tool_python_interrupt(void);
-/* Does so if that turns out to be true when the main thread continues. `after_error`: the program
- * is about to get an error. Needs no GIL. */
+/* Records whether the main thread handles SIGINT or SIGTERM when it continues. `after_error`: the
+ * program is about to get an error. Needs no GIL. */
 HK_API void hk_tool_python_check_interrupt(int after_error);
 
 /* Starts the monitor thread unless it runs, and has it watch the local ranks of `comm`. Call both

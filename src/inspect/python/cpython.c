@@ -29,3 +29,12 @@ const hki_cpython *hki_python(void)
     pthread_once(&once, find_functions);
     return is_found && api.Py_IsInitialized() ? &api : NULL;
 }
+
+void *hki_python_attribute(void *object, const char *name)
+{
+    void *key = api.PyUnicode_InternFromString(name);
+    void *value = key ? api.PyObject_GenericGetAttr(object, key) : NULL;
+    api.Py_DecRef(key);
+    api.PyErr_Clear();
+    return value;
+}

@@ -26,13 +26,17 @@
     X(void, PyGILState_Release, int)                                                               \
     X(void *, PyInterpreterState_Get, void)                                                        \
     X(void *, PyInterpreterState_ThreadHead, void *)                                               \
+    X(void *, PyList_GetItem, void *, ptrdiff_t)                                                   \
     X(long, PyLong_AsLong, void *)                                                                 \
-    X(void *, PyObject_GetAttr, void *, void *)                                                    \
+    X(void *, PyMapping_Values, void *)                                                            \
+    X(void *, PyObject_CallMethod, void *, const char *, const char *, ...)                        \
+    X(void *, PyObject_GenericGetAttr, void *, void *)                                             \
     X(void *, PySys_GetObject, const char *)                                                       \
     X(void *, PyThreadState_Get, void)                                                             \
     X(void *, PyThreadState_GetFrame, void *)                                                      \
     X(uint64_t, PyThreadState_GetID, void *)                                                       \
     X(void *, PyThreadState_Next, void *)                                                          \
+    X(void *, PyTuple_GetItem, void *, ptrdiff_t)                                                  \
     X(void *, PyUnicode_AsEncodedString, void *, const char *, const char *)                       \
     X(int, PyUnicode_CompareWithASCIIString, void *, const char *)                                 \
     X(void *, PyUnicode_InternFromString, const char *)
@@ -47,5 +51,7 @@ typedef struct hki_cpython {
 
 /* Returns NULL unless the process runs a CPython that has not begun to finalize. */
 const hki_cpython *hki_python(void);
+/* Returns a new reference, or NULL without an error. Calls no __getattr__. Needs the GIL. */
+void *hki_python_attribute(void *object, const char *name);
 
 #endif

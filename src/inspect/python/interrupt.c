@@ -1,27 +1,30 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Notices that a Python program handles Ctrl-C, without a signal handler.
+ * Notices that a Python program handles SIGINT or SIGTERM, without a handler of our own.
  *
- * A pending call runs when the main thread next calls a function or repeats a loop. If Ctrl-C ends
- * a blocking call, that is in an `except` or `finally` block, where the exception can be read. */
+ * A pending call runs when the main thread next calls a function or repeats a loop. If a signal
+ * ends a blocking call, that is in its handler, or in a block that handles the KeyboardInterrupt.
+ */
 #include "inspect/python/cpython.h"
 #include "inspect/python/stack.h"
 #include "inspect/tool_monitor.h"
 #include "os/os.h"
 
+#include <signal.h>
+
 #define MAX_CONTEXTS 16 /* a program can make them form a cycle */
 
 static _Atomic bool is_queued, has_error;
 
-static void record_interrupt(uint64_t since_ns)
+static void record_interrupt(int signal, uint64_t since_ns)
 {
     hki_engine *e = hki_monitor_lock();
     if (!e) return;
-    hki_history_interrupt(e->recorder.record, since_ns);
+    hki_history_interrupt(e->recorder.record, signal, since_ns);
     hki_monitor_unlock(e);
 }
 
-HK_API void hk_tool_python_interrupt(void) { record_interrupt(hki_now_ns()); }
+HK_API void hk_tool_python_interrupt(void) { record_interrupt(SIGINT, hki_now_ns()); }
 
 /* Takes over the reference. */
 static bool follows_interrupt(const hki_cpython *py, void *exception)
@@ -37,6 +40,58 @@ static bool follows_interrupt(const hki_cpython *py, void *exception)
     return is_found;
 }
 
+/* Returns a new reference to the code of a signal's handler, or to another object, or NULL. Looks
+ * through functools.partial, callable objects and methods. */
+static void *handler_code(const hki_cpython *py, int signal)
+{
+    static const char *const names[] = {"func",     "__func__", "__code__",
+                                        "__call__", "__func__", "__code__"};
+    void *modules = py->PySys_GetObject("modules");
+    void *module = modules ? py->PyDict_GetItemString(modules, "_signal") : NULL;
+    void *found = module ? py->PyObject_CallMethod(module, "getsignal", "i", signal) : NULL;
+    for (size_t i = 0; found && i < HKI_COUNT(names); i++) {
+        void *inner = hki_python_attribute(found, names[i]);
+        if (!inner) continue;
+        py->Py_DecRef(found);
+        found = inner;
+    }
+    py->PyErr_Clear();
+    return found;
+}
+
+/* Only a signal passes a handler its caller's frame. The program may also call it, to clean up. */
+static bool has_argument(const hki_cpython *py, void *frame, void *wanted)
+{
+    void *locals = hki_python_attribute(frame, "f_locals");
+    void *values = locals ? py->PyMapping_Values(locals) : NULL, *value;
+    bool is_found = false;
+    for (ptrdiff_t i = 0; values && !is_found && (value = py->PyList_GetItem(values, i)); i++) {
+        is_found = value == wanted || py->PyTuple_GetItem(value, 1) == wanted; /* *args */
+        py->PyErr_Clear();
+    }
+    py->PyErr_Clear();
+    py->Py_DecRef(values);
+    py->Py_DecRef(locals);
+    return is_found;
+}
+
+static bool is_in_handler(const hki_cpython *py, int signal)
+{
+    void *handler = handler_code(py, signal);
+    bool is_found = false;
+    for (void *frame = py->PyThreadState_GetFrame(py->PyThreadState_Get()), *back; frame;
+         frame = back) {
+        void *code = py->PyFrame_GetCode(frame);
+        back = py->PyFrame_GetBack(frame);
+        is_found |= code == handler && back && has_argument(py, frame, back);
+        py->Py_DecRef(code);
+        py->Py_DecRef(frame);
+    }
+    py->Py_DecRef(handler);
+    py->PyErr_Clear();
+    return is_found;
+}
+
 static void record_error(bool is_raised)
 {
     hki_engine *e = hki_monitor_lock();
@@ -48,7 +103,7 @@ static void record_error(bool is_raised)
     hki_monitor_unlock(e);
 }
 
-static int check_exception(void *unused)
+static int check_main_thread(void *unused)
 {
     const hki_cpython *py = hki_python();
     is_queued = false;
@@ -63,10 +118,13 @@ static int check_exception(void *unused)
         record_error(is_handling
                          ? !py->PyErr_GivenExceptionMatches(exception, *py->PyExc_SystemExit)
                          : py->PySys_GetObject("last_value") || hki_python_is_in_program());
-    if (!is_handling)
-        py->Py_DecRef(exception);
-    else if (follows_interrupt(py, exception))
-        record_interrupt(hki_python_stack_since_ns());
+    if (!is_handling) py->Py_DecRef(exception);
+    const bool has_interrupt = is_handling && follows_interrupt(py, exception);
+    /* SIGTERM comes first if one function handles both, since it may only follow from a crash. */
+    if (!has_interrupt && is_in_handler(py, SIGTERM))
+        record_interrupt(SIGTERM, hki_python_stack_since_ns());
+    else if (has_interrupt || is_in_handler(py, SIGINT))
+        record_interrupt(SIGINT, hki_python_stack_since_ns());
     return 0;
 }
 
@@ -74,6 +132,6 @@ HK_API void hk_tool_python_check_interrupt(int after_error)
 {
     const hki_cpython *py = hki_python();
     if (after_error) has_error = true;
-    if (py && !atomic_exchange(&is_queued, true) && py->Py_AddPendingCall(check_exception, NULL))
+    if (py && !atomic_exchange(&is_queued, true) && py->Py_AddPendingCall(check_main_thread, NULL))
         is_queued = false;
 }

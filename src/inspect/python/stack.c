@@ -32,10 +32,8 @@ static void add_frame(python_stack *s, const char *path, int line, const char *f
 /* Returns a new bytes object, or NULL. */
 static void *encode_attribute(const hki_cpython *py, void *code, const char *name)
 {
-    void *key = py->PyUnicode_InternFromString(name);
-    void *text = key ? py->PyObject_GetAttr(code, key) : NULL;
+    void *text = hki_python_attribute(code, name);
     void *bytes = text ? py->PyUnicode_AsEncodedString(text, NULL, "replace") : NULL;
-    py->Py_DecRef(key);
     py->Py_DecRef(text);
     py->PyErr_Clear();
     return bytes;
