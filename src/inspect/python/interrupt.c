@@ -114,17 +114,17 @@ static int check_main_thread(void *unused)
     const bool is_handling = py->PyErr_GivenExceptionMatches(exception, *py->PyExc_BaseException);
     py->Py_DecRef(type);
     py->Py_DecRef(traceback);
-    if (had_error)
-        record_error(is_handling
-                         ? !py->PyErr_GivenExceptionMatches(exception, *py->PyExc_SystemExit)
-                         : py->PySys_GetObject("last_value") || hki_python_is_in_program());
+    const bool is_exit = py->PyErr_GivenExceptionMatches(exception, *py->PyExc_SystemExit);
     if (!is_handling) py->Py_DecRef(exception);
-    const bool has_interrupt = is_handling && follows_interrupt(py, exception);
+    int signal = is_handling && follows_interrupt(py, exception) ? SIGINT : 0;
     /* SIGTERM comes first if one function handles both, since it may only follow from a crash. */
-    if (!has_interrupt && is_in_handler(py, SIGTERM))
-        record_interrupt(SIGTERM, hki_python_stack_since_ns());
-    else if (has_interrupt || is_in_handler(py, SIGINT))
-        record_interrupt(SIGINT, hki_python_stack_since_ns());
+    if (!signal && is_in_handler(py, SIGTERM)) signal = SIGTERM;
+    if (!signal && is_in_handler(py, SIGINT)) signal = SIGINT;
+    if (signal) record_interrupt(signal, hki_python_stack_since_ns());
+    if (had_error)
+        record_error(
+            !signal && !is_exit &&
+            (is_handling || py->PySys_GetObject("last_value") || hki_python_is_in_program()));
     return 0;
 }
 

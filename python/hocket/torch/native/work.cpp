@@ -145,11 +145,13 @@ bool Work::advance(int64_t wait_us)
 
 bool Work::wait_until(Stopwatch &stopwatch, double seconds)
 {
-    for (;;) {
+    for (bool is_long = false;; is_long = true) {
         const double left = seconds - stopwatch.seconds();
         if (left <= 0) return test();
-        if (advance(static_cast<int64_t>(std::min(left, slice_seconds) * 1e6))) return true;
-        check_signals();
+        const bool is_done = advance(static_cast<int64_t>(std::min(left, slice_seconds) * 1e6));
+        // Ctrl-C may have ended a long wait, through the clean-up of the late rank.
+        if (!is_done || is_long) check_signals();
+        if (is_done) return true;
     }
 }
 
