@@ -151,7 +151,8 @@ const hk_flight_call *flight_rank_last_call(const flight_rank *r)
     if (!r->record) return NULL;
     uint32_t n = flight_rank_failure(r) ? calls_until(r->record, r->record->header.failure.calls)
                                         : r->record->ncalls;
-    const bool has_runtime = r->record->context.nsites && !flight_rank_lives(r);
+    const bool has_runtime = r->record->context.nsites &&
+                             (!flight_rank_lives(r) || r->record->header.exited);
     while ((r->record->header.end || *r->record->header.exception || has_runtime) && n &&
            flight_is_destroy(&r->record->calls[n - 1].signature))
         n--; /* the runtime's clean-up after an error */
