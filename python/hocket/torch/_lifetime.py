@@ -10,11 +10,12 @@ from __future__ import annotations
 import contextlib
 import math
 import os
+import sys
 import weakref
 from collections.abc import Iterator
 from typing import Any
 
-from .. import _exit, _threads
+from .. import _clock, _exit, _threads
 from .._handle import EXIT_SECONDS, Handle, exit_hooks
 from .._memory import Memory
 
@@ -180,13 +181,29 @@ def _close_shut_down() -> None:
             lifetime.close()
 
 
+def _await_woken_threads() -> None:
+    """Lets daemon threads return from the calls that closing has ended.
+
+    One that retakes the GIL inside PyTorch during finalization aborts the process.
+    """
+    end, pause = _clock.now() + EXIT_SECONDS, _threads.Event()
+    while _clock.now() < end and any(
+        frame.f_code.co_filename.endswith("distributed_c10d.py")
+        for frame in sys._current_frames().values()
+    ):
+        pause.wait(0.005)
+
+
 def _close_at_exit() -> None:
     # Never released: no thread may be inside the library when the interpreter ends.
     _sweep_lock.acquire(timeout=EXIT_SECONDS)
+    had_groups = bool(_open)
     for lifetime in _open.copy():  # first, since ranks close their groups in different orders
         lifetime.announce_exit()
     for lifetime in _open.copy():
         lifetime.close_at_exit()
+    if had_groups:
+        _await_woken_threads()
 
 
 def _after_fork() -> None:
