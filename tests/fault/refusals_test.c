@@ -40,7 +40,7 @@ static const uint32_t harmless[] = {
     SYS_getgid,       SYS_getpid,        SYS_gettid,          SYS_getuid,
     SYS_munmap,       SYS_rseq,          SYS_rt_sigaction,    SYS_rt_sigprocmask,
     SYS_rt_sigreturn, SYS_sched_yield,   SYS_set_robust_list, SYS_sysinfo,
-    SYS_uname,        SYS_getpgid,
+    SYS_uname,        SYS_getpgid,       SYS_getppid,
 #ifdef SYS_getpgrp
     SYS_getpgrp,
 #endif
