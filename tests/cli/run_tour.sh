@@ -29,6 +29,7 @@ awk -v dir="$work" '
 mask() {
     sed -E 's/ +/ /g; s/^ //; s/host [^ ,]+,/host HOST,/g; s/pid [0-9]+/pid PID/g
         s/waited [0-9.]+ s/waited TIME/g; s/[0-9]+ of [0-9]+ steps/N steps/
+        s/job [0-9a-f]{8}/job JOB/; s/ended [0-9.]+ s ago/ended TIME ago/
         s/noticed by rank [0-9]+/noticed by RANK/; s/^train_digits: [a-z ]+:/train_digits:/
         /waited|noticed/ s/[a-z_]+ (#[0-9]+ )?f(32|64)\[[0-9]+\]( sum)?( #[0-9]+)?/CALL/' "$1"
 }
