@@ -48,8 +48,8 @@ typedef struct hk_flight_history {
     /* When the program began to handle SIGINT or SIGTERM; 0: never. Then the time and
      * hk_flight_counters.calls when it was last seen doing so. */
     uint64_t interrupt_ns, interrupt_seen_ns, interrupt_calls;
-    uint64_t first_exit_ns;   /* of hk_flight_header.first_exit */
-    uint64_t exit_ns;         /* when the process began to exit; 0: not known */
+    uint64_t first_exit_ns; /* of hk_flight_header.first_exit */
+    uint64_t exit_ns;       /* when the process began to exit; 0: not known */
     uint16_t interrupt_signal;
     uint16_t error; /* an hk_flight_error */
     int32_t parent_pid;
