@@ -88,8 +88,8 @@ static bool links_differ(const hk_comm *comm, const hki_layout *l, uint32_t *rat
         best = (uint32_t)hki_max(best, rate[h]);
     }
     for (uint32_t h = 0; h < l->hosts; h++)
-        if (rate[h] >= best / 4 * 3) rate[h] = best;
-    return least && least < best / 4 * 3;
+        if (!hki_link_is_slower(rate[h], best)) rate[h] = best;
+    return least && hki_link_is_slower(least, best);
 }
 
 bool hki_comm_know_hosts(hk_comm *comm)

@@ -2,7 +2,10 @@
  *
  * In round k, all hosts h send to host h + 2^k at the same time, with sizes that double until a
  * transfer is long enough to time. A host's rate is the best of its rounds, so one slow partner
- * does not count against it. Round 0 also chooses the number of streams for the whole job. */
+ * does not count against it. Round 0 also chooses the number of streams for the whole job.
+ *
+ * On a busy host, a scheduling delay is as long as a transfer. So rates that differ enough to
+ * change the plans are measured again, with longer transfers. */
 #include "comm/link_probe.h"
 
 #include "comm/lifecycle.h"
@@ -15,6 +18,7 @@ enum {
     VERY_SLOW_US = 300000,
     ENOUGH_US = 10000,    /* for the fastest host */
     TOO_LONG_US = 100000, /* for the slowest */
+    CONFIRM_US = 200000,  /* for the slowest, if the rates differ */
     FIRST_STREAMS = 4,    /* the gain of two is too close to noise */
     SAMPLES = 3           /* of a rate that seems too low, since noise only lowers rates */
 };
@@ -141,29 +145,56 @@ static uint32_t choose_streams(probe *p, timing *best)
     return streams;
 }
 
-static hki_link_result run_rounds(hk_comm *c)
+/* Sets this host's rate from the rounds of all hosts, and whether the hosts' rates differ. */
+static hk_status exchange_rates(hk_comm *c, const timing rounds[ROUNDS], uint32_t *own,
+                                bool *differ)
 {
-    const int hosts = (int)c->routes.shape.ranks, me = (int)c->routes.shape.rank;
-    hki_link_result result = {0};
-    probe p = {.comm = c};
-    uint32_t received[ROUNDS] = {0};
-    for (int k = 0; 1 << k < hosts && k < ROUNDS; k++) {
-        p.distance = 1 << k;
-        timing t = measure(&p, FIRST_BYTES);
-        if (k == 0) result.streams = choose_streams(&p, &t);
-        use_streams(&p, result.streams);
-        if (t.bytes) received[k] = (uint32_t)hki_max(t.bytes / t.own_us, 1);
-    }
-    hki_free(p.buffer);
+    const int hosts = (int)c->routes.shape.ranks;
+    uint32_t received[ROUNDS] = {0}, least = UINT32_MAX, best = 0;
+    for (int k = 0; k < ROUNDS; k++)
+        if (rounds[k].bytes) received[k] = (uint32_t)hki_max(rounds[k].bytes / rounds[k].own_us, 1);
     uint32_t *all = hki_alloc((size_t)hosts * sizeof received);
     const hk_status status = all ? hki_comm_collective(c, HKI_ALL_GATHER, received, all, ROUNDS,
                                                        HK_U32, NULL)
                                  : HK_NO_MEMORY;
-    for (int k = 0; !status && 1 << k < hosts && k < ROUNDS; k++) {
-        const uint32_t sent = all[(me + (1 << k)) % hosts * ROUNDS + k];
-        result.mb_per_s = (uint32_t)hki_max(result.mb_per_s, hki_max(received[k], sent));
+    *own = 0;
+    for (int host = 0; !status && host < hosts; host++) {
+        uint32_t rate = 0;
+        for (int k = 0; 1 << k < hosts && k < ROUNDS; k++) {
+            const uint32_t sent = all[(host + (1 << k)) % hosts * ROUNDS + k];
+            rate = (uint32_t)hki_max(rate, hki_max(all[host * ROUNDS + k], sent));
+        }
+        if (host == (int)c->routes.shape.rank) *own = rate;
+        least = (uint32_t)hki_min(least, rate);
+        best = (uint32_t)hki_max(best, rate);
     }
     hki_free(all);
+    *differ = hki_link_is_slower(least, best);
+    return status;
+}
+
+static hki_link_result run_rounds(hk_comm *c)
+{
+    const int hosts = (int)c->routes.shape.ranks;
+    hki_link_result result = {0};
+    probe p = {.comm = c};
+    timing rounds[ROUNDS] = {0};
+    for (int k = 0; 1 << k < hosts && k < ROUNDS; k++) {
+        p.distance = 1 << k;
+        rounds[k] = measure(&p, FIRST_BYTES);
+        if (k == 0) result.streams = choose_streams(&p, &rounds[k]);
+        use_streams(&p, result.streams);
+    }
+    bool differ;
+    hk_status status = exchange_rates(c, rounds, &result.mb_per_s, &differ);
+    for (int k = 0; differ && k < ROUNDS; k++) {
+        p.distance = 1 << k;
+        for (timing *t = &rounds[k];
+             t->bytes && t->bytes < MAX_BYTES && t->longest_us < CONFIRM_US;)
+            *t = transfer(&p, 2 * t->bytes);
+    }
+    if (differ) status = exchange_rates(c, rounds, &result.mb_per_s, &differ);
+    hki_free(p.buffer);
     result.timed_out = status == HK_TIMEOUT;
     return result;
 }
