@@ -38,12 +38,20 @@ bool hki_handshake_read_head(const uint8_t p[HKI_HANDSHAKE_HEAD], hki_handshake_
     return hki_get32(p) == MAGIC;
 }
 
+static const char *releases_with(unsigned version)
+{
+    static const char *const releases[] = {"unknown", "0.1", "0.2", "0.3", "0.4 or later"};
+    _Static_assert(HKI_COUNT(releases) == HKI_HANDSHAKE_VERSION + 1, "one for each version");
+    return releases[version < HKI_COUNT(releases) ? version : 0];
+}
+
 void hki_handshake_version_text(unsigned joining, unsigned root, char reason[160])
 {
-    snprintf(reason, 160,
-             "rendezvous version %u on the joining rank, %u on the bootstrap root: use the same "
-             "release of hocket on all ranks",
-             joining, root);
+    snprintf(
+        reason, 160,
+        "rendezvous version %u (release %s) on the joining rank, %u (%s) on the bootstrap root: "
+        "use the same release of hocket on all ranks",
+        joining, releases_with(joining), root, releases_with(root));
 }
 
 hk_status hki_handshake_admit(const hki_handshake_head *join, const hki_handshake_head *host,
@@ -148,14 +156,26 @@ static const char *transport_name(uint32_t wanted)
     return name ? name : "unknown";
 }
 
+/* Bindings change their calls between minor releases, also where the wire version stays. */
+static bool is_same_release(const hki_handshake_hello *x, const hki_handshake_hello *y)
+{
+    return x->version / 100 == y->version / 100 && x->wire == y->wire;
+}
+
+static void version_text(const hki_handshake_hello *h, char text[40])
+{
+    snprintf(text, 40, "%u.%u.%u (wire %u)", h->version / 10000, h->version / 100 % 100,
+             h->version % 100, h->wire);
+}
+
 /* The first setting in which y differs from x, and both values; NULL: none. */
 static const char *difference(const hki_handshake_hello *x, const hki_handshake_hello *y,
                               char a[40], char b[40])
 {
-    if (x->wire != y->wire) {
-        snprintf(a, 40, "%u", x->wire);
-        snprintf(b, 40, "%u", y->wire);
-        return "wire version";
+    if (!is_same_release(x, y)) {
+        version_text(x, a);
+        version_text(y, b);
+        return "hocket version";
     }
     if (x->forced_hash != y->forced_hash) {
         snprintf(a, 40, "'%.30s'", x->forced);
@@ -221,8 +241,11 @@ hk_status hki_handshake_read_hellos(const uint8_t *table, size_t bytes, uint32_t
         char a[40], b[40];
         const char *what = difference(&hellos[0], &hellos[r], a, b);
         if (!what) continue;
-        snprintf(reason, 160, "%s differs: %.30s on rank 0 (%.16s), %.30s on rank %u (%.16s)", what,
-                 a, hellos[0].host, b, r, hellos[r].host);
+        const int n = snprintf(reason, 160,
+                               "%s differs: %.30s on rank 0 (%.16s), %.30s on rank %u (%.16s)",
+                               what, a, hellos[0].host, b, r, hellos[r].host);
+        if (!is_same_release(&hellos[0], &hellos[r]) && n < 160)
+            snprintf(reason + n, 160 - (size_t)n, ": install one release everywhere");
         return HK_BOOT;
     }
     return HK_OK;

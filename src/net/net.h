@@ -14,7 +14,7 @@
 #define HKI_ADDRESSES 16
 #define HKI_SOCKETS 16    /* most TCP streams from one rank to another, for each channel */
 #define HKI_DIAL_TEXT 304 /* bytes that explain why a rank cannot be connected to */
-#define HKI_WIRE_VERSION 3
+#define HKI_WIRE_VERSION 4
 #define HKI_SETUP_BYTES 64 /* of a message by which a transport sets up its connections */
 
 /* What a rank tells the others of itself when they meet. */

@@ -66,7 +66,7 @@ def test_launchers(old: Release, new: Release) -> None:
 
 
 @pytest.mark.parametrize("new_rank", [0, 1])
-def test_mixed_job_works_or_is_refused(old: Release, new: Release, new_rank: int) -> None:
+def test_mixed_job_is_refused(old: Release, new: Release, new_rank: int) -> None:
     binary = old.compile("binary", old.source / "examples/all_reduce.c")
     job = {"HOCKET_JOB": f"mixed{os.getpid()}", "HOCKET_RANKS": "2", "HOCKET_INIT_TIMEOUT": "2"}
     ranks = []
@@ -76,7 +76,11 @@ def test_mixed_job_works_or_is_refused(old: Release, new: Release, new_rank: int
         ranks.append(subprocess.Popen([binary], env=env, stderr=subprocess.PIPE, text=True))
     errors = [process.communicate(timeout=60)[1] for process in ranks]
     codes = [process.returncode for process in ranks]
-    assert codes == [0, 0] or (codes == [3, 3] and "version" in errors[new_rank]), errors
+    assert codes == [3, 3] and "version" in errors[new_rank], errors
+    if old.version not in ("0.1", "0.2", "0.3"):  # whose bootstrap root words the error itself
+        assert re.search(
+            rf"{old.version}\.\d+ \(wire \d+\) on rank {1 - new_rank}", errors[new_rank]
+        )
 
 
 def test_python_api(old: Release, new: Release) -> None:

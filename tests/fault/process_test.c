@@ -81,7 +81,7 @@ static int other_version(int rank, int ranks, int out)
 static void settings_differ(void **state)
 {
     expect_job(3, other_algorithm, FAILED, "HOCKET_ALGO differs: 'all_reduce:ring' on rank 0");
-    expect_job(2, other_version, FAILED, "wire version differs: 3 on rank 0");
+    expect_job(2, other_version, FAILED, "(wire 7) on rank 1");
 }
 
 /* Ranks with other CPUs, kernels and executors than the rest choose the same algorithms. */
