@@ -162,6 +162,46 @@ def constants():
     say(compiled(lambda x: psum(x * (2 + jax.process_index())))())
 
 
+def printing(x):
+    result = psum(x)
+    if jax.process_index() == 0:
+        jax.debug.callback(id, result)
+    return result
+
+
+def prefetch():
+    """device_put compares the processes' values by an all-gather."""
+    n = jax.device_count()
+    rows = NamedSharding(Mesh(np.array(jax.devices()), "x"), P("x"))
+    step = compiled(printing).executable
+
+    def load(k):
+        # Once, the processes wait for each other's threads for longer than a mismatch takes.
+        time.sleep(7 * (k == 3 and jax.process_index() == 0))
+        return jax.device_put(np.full((n, 1), k, np.float32), rows)
+
+    with ThreadPoolExecutor(1) as thread:
+        batch = thread.submit(load, 0)
+        for k in range(50):
+            x, batch = batch.result(), thread.submit(load, k + 1)
+            time.sleep(7 * (k == 2 and jax.process_index() == 1))
+            assert np.asarray(step(x).addressable_data(0)) == n * k
+    say("right")
+
+
+def unmatched(where):
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(compiled(printing if where == "worker" else psum)).result()
+    compiled(lambda x: (lax.pmax if jax.process_index() else lax.pmin)(x, "x"))()
+
+
+def out_of_order():
+    step, other = compiled(psum), compiled(lambda x: lax.pmax(x, "x"))
+    with ThreadPoolExecutor(1) as thread:
+        calls = [step, lambda: thread.submit(other).result()]
+        calls[jax.process_index()]()
+
+
 def stored(folder):
     """Loads an executable of the first job, exports a function, and makes a call of release 0.4."""
     devices = [jax.local_devices(process)[i] for i in (1, 0) for process in (1, 0)]

@@ -119,6 +119,25 @@ def test_threads_start_functions_in_any_order(processes, tmp_path):
     assert output.count(": right") == processes
 
 
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("processes", [2, 3])
+def test_a_step_beside_a_prefetch_thread_may_differ(processes):
+    assert launch([*SCENARIO, "prefetch"], processes, PJRT_NPROC=2).count(": right") == processes
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize(
+    ("scenario", "devices", "text"),
+    [
+        ("unmatched worker", 1, "only from the main thread"),
+        ("unmatched main", 1, "rank 1 called all-reduce f32[1] in jit_"),
+        ("out_of_order", 2, "XLA runs one function at a time"),
+    ],
+)
+def test_a_mismatch_with_threads_is_no_timeout(scenario, devices, text):
+    assert text in launch([*SCENARIO, *scenario.split()], 2, devices, succeeds=False)
+
+
 def test_too_few_threads_of_xla_are_named():
     one_cpu = ["taskset", "-c", min(os.sched_getaffinity(0))]
     output = launch([*one_cpu, *SCENARIO, "crossed"], HOCKET_TIMEOUT=3, succeeds=False)

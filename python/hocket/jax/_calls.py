@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections.abc import Mapping, Sequence
 
@@ -57,6 +58,12 @@ def custom_call(
     )
 
 
+def keys_in(module_text: str) -> set[int]:
+    """Returns the tags of a compiled module's calls, and its checksum."""
+    calls = re.findall(r"hocket_collective.*?\bcall = array<i32: ([\d, ]+)>", module_text)
+    return {int(number) for call in calls for number in call.split(",")[2::2]}
+
+
 def _reduction(computation: Message, types: set[int]) -> int:
     ops = _hlo.index(computation)
     root = ops[_hlo.local_id(computation.root)]
@@ -73,7 +80,11 @@ def _hash(value: object) -> int:
 
 
 def replace_collective(
-    op: Message, devices: Sequence[int], computations: Mapping[int, Message], function: str
+    op: Message,
+    devices: Sequence[int],
+    computations: Mapping[int, Message],
+    function: str,
+    checksum: int,
 ) -> Message:
     """Returns the call for a collective. ``devices`` has the device id of each partition."""
     _hlo.check_fields(op, _hlo.COLLECTIVE_FIELDS, nested=True)
@@ -95,7 +106,7 @@ def replace_collective(
     data = f"{_hlo.TYPES[results[0].type]}[{sum(map(_hlo.elements, results))}]"
     text = f"{op.opcode} {data} in {function} ({op.name.decode()})"
     tag = _hash((text, reduction, pairs))
-    numbers = KINDS[op.opcode], reduction, tag, _hash(sorted(devices))
+    numbers = KINDS[op.opcode], reduction, tag, _hash(sorted(devices)), checksum
     call = custom_call(op.shape, numbers, groups, pairs, text)
     call.name, call.id, call.metadata = op.name, op.id, op.metadata
     call.operands[:], call.after[:] = op.operands, op.after

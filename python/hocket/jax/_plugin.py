@@ -82,7 +82,10 @@ def _register() -> None:
     has_threads.value = threading.current_thread() is not threading.main_thread()
 
     def in_another_thread(executable: Any) -> None:
-        if not has_threads and "hocket_collective" in executable.get_hlo_text():
+        keys = _calls.keys_in(executable.get_hlo_text())
+        if any(map(_ranks.handler().hocket_xla_add_worker_key, keys)):
+            raise MemoryError
+        if keys and not has_threads:
             has_threads.value = True
             _check_thread_pool()
 

@@ -27,7 +27,7 @@ def _checksum(module: Message) -> int:
     value = zlib.crc32(module.name)
     for computation in module.computations:
         for op in computation.instructions:
-            value = zlib.crc32(op.literal, value)
+            value = zlib.crc32(op.opcode.encode() + op.literal, value)
     return value >> 1
 
 
@@ -41,7 +41,7 @@ def rewrite(module: Message, job_devices: Collection[int]) -> bool:
         return False
     _hlo.check_fields(module, _hlo.MODULE_FIELDS)
     devices = _devices_of(module, job_devices)
-    checksum = _checksum(module)
+    name, checksum = module.name.decode(), _checksum(module)
     communicates: dict[int, bool] = {c.id: False for c in module.computations if c.is_fusion}
     for computation in computations.values():  # callees come first
         _hlo.check_fields(computation, _hlo.COMPUTATION_FIELDS)
@@ -49,7 +49,7 @@ def rewrite(module: Message, job_devices: Collection[int]) -> bool:
         for op in computation.instructions:
             _hlo.check_fields(op, _hlo.INSTRUCTION_FIELDS)
             if op.opcode in _calls.KINDS:
-                call = _calls.replace_collective(op, devices, computations, module.name.decode())
+                call = _calls.replace_collective(op, devices, computations, name, checksum)
                 if result.last is None:
                     call.operands.append(result.add_constant(checksum).id)
                 result.append_communicating(call)

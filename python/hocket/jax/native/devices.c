@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "devices.h"
 
+#include "announcements.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -38,11 +40,13 @@ static void *detach(void *arg)
         abort_device(d);
         pthread_rwlock_wrlock(&d->in_use);
     }
+    for (const group *g = d->groups; g; g = g->next)
+        if (g->comm != d->world) hk_comm_destroy(g->comm);
+    hk_comm_destroy(d->world);
     for (group *g; (g = d->groups); free(g)) {
         d->groups = g->next;
-        if (g->comm != d->world) hk_comm_destroy(g->comm);
+        announcements_free(g);
     }
-    hk_comm_destroy(d->world);
     d->world = NULL;
     pthread_rwlock_unlock(&d->in_use);
     return NULL;
@@ -73,7 +77,8 @@ static int rank_of(const device *d, int device_id)
     return entry ? (int)(entry - d->table) : -1;
 }
 
-static hk_status get_group(device *d, int device_set, const int *members, int size, group **found)
+static hk_status get_group(device *d, int device_set, bool is_serial, const int *members, int size,
+                           group **found)
 {
     const size_t bytes = (size_t)size * sizeof *members;
     for (*found = d->groups; *found; *found = (*found)->next)
@@ -85,8 +90,9 @@ static hk_status get_group(device *d, int device_set, const int *members, int si
     *g = (group){.next = d->groups,
                  .comm = d->world,
                  .device_set = device_set,
+                 .is_serial = is_serial,
                  .lock = PTHREAD_MUTEX_INITIALIZER,
-                 .turn_changed = PTHREAD_COND_INITIALIZER,
+                 .changed = PTHREAD_COND_INITIALIZER,
                  .size = size,
                  .ranks = g->members + size};
     bool is_world = size == hk_comm_ranks(d->world) && device_set != SET_OF_RANKS;
@@ -112,10 +118,15 @@ hk_status device_group(device *d, int device_set, const int *lists, size_t count
 {
     const int rank = hk_comm_rank(d->world);
     const int own = device_set == SET_OF_RANKS ? rank : d->table[rank].device_id;
+    int local = 0;
+    for (const int *at = lists; at < lists + count && device_set != SET_OF_RANKS; at += 1 + *at)
+        for (int i = 1; i <= *at; i++)
+            local += at[i] / DEVICES_PER_PROCESS == own / DEVICES_PER_PROCESS;
     hk_status status = HK_INVALID;
     pthread_mutex_lock(&d->lock);
     for (const int *at = lists; at < lists + count && status; at += 1 + *at)
-        if (index_of(at + 1, *at, own) >= 0) status = get_group(d, device_set, at + 1, *at, found);
+        if (index_of(at + 1, *at, own) >= 0)
+            status = get_group(d, device_set, local > 1, at + 1, *at, found);
     pthread_mutex_unlock(&d->lock);
     return status;
 }
@@ -138,8 +149,8 @@ static const char *root_cause(const char *error)
 static const char *remedy(const group *g, hk_status status)
 {
     if (!g && status == HK_INVALID) return ". Compile the function again for these devices";
-    if (!g || status != HK_TIMEOUT || g->state != BY_RUN_ID) return "";
-    return ". With threads, all processes must compile exactly the same function: see "
+    if (!g || status != HK_TIMEOUT || g->state != BY_ANNOUNCEMENT) return "";
+    return ". With threads, all processes must call the same functions: see "
            "docs/guides/jax.md. If they do, raise PJRT_NPROC";
 }
 
@@ -150,6 +161,7 @@ const char *device_fail(const device *d, const group *g, const char *call, hk_st
     if (status == HK_PEER_LOST && *hk_last_error(d->world)) g = NULL; /* it has the first cause */
     const hk_comm *comm = g ? g->comm : d->world;
     const char *cause = *hk_last_error(comm) ? hk_last_error(comm) : hk_status_string(status);
+    if (g && *g->mismatch) cause = g->mismatch;
     char processes[256] = "", mismatch[320];
     for (int i = 0, n = 0; i < hk_comm_ranks(comm) && n < (int)sizeof processes - 16; i++)
         n += snprintf(processes + n, 16, "%s%d", i ? ", " : "",

@@ -21,11 +21,14 @@ typedef struct group {
     hk_comm *comm;
     int device_set; /* a hash of the module's devices */
     int tag;        /* a hash of that and the members */
+    bool is_serial; /* the set has several local devices, so XLA runs one module at a time */
 
     pthread_mutex_t lock; /* of the following; held while a collective runs */
-    pthread_cond_t turn_changed;
+    pthread_cond_t changed;
     uint32_t turn; /* the number of finished collectives */
-    enum { UNCONNECTED, BY_ARRIVAL, BY_RUN_ID, FAILED } state;
+    enum { UNCONNECTED, BY_ARRIVAL, BY_ANNOUNCEMENT, FAILED } state;
+    struct received **received; /* on the first rank: each member's announcements */
+    char mismatch[320];         /* the text of an error that the library has not seen */
 
     int size, *ranks, members[]; /* ranks in the world; device ids */
 } group;

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Runs the custom calls that _rewrite.py makes of XLA's collectives. Their attributes are arrays:
- *     call    kind, reduction, tag, device set
+ *     call    kind, reduction, tag, device set, checksum of the module
  *     groups  for each group, its size and then its device ids
  *     pairs   of a permute: source and target device ids
  *     text    the characters of its name, and a zero
  * Modules of release 0.4 have no device set and no text, and ranks in place of device ids.
+ * Those of 0.4 and 0.5 have no checksum.
  * Operands beyond the number of results only order or identify the calls, and are never read. */
 #include "matching.h"
 #include "xla_abi.h"
@@ -106,7 +107,7 @@ static const char *communicate(const xla_frame *f, device *d, uint32_t run_id)
     const int32_t *call = f->attributes.at[CALL]->data;
     const xla_array *groups = f->attributes.at[GROUPS];
     const bool is_old = f->attributes.count == TEXT;
-    const call_id id = {call[2], run_id,
+    const call_id id = {call[2], call[f->attributes.at[CALL]->count > 4 ? 4 : 2], run_id,
                         is_old ? "a collective" : (const char *)f->attributes.at[TEXT]->data};
     group *g = NULL;
     hk_status status = device_group(d, device_set_of(f), groups->data, groups->count, &g);

@@ -1,33 +1,38 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "matching.h"
 
-#include <hocket/unstable/flight.h>
+#include "announcements.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 
 atomic_bool hocket_xla_has_threads;
 
-static hk_options named(hk_comm *comm, int tag, const char *name)
+hk_options matching_options(hk_comm *comm, int tag, const char *name)
 {
     hk_tool_name_tag(comm, tag, name);
     return (hk_options){.size = sizeof(hk_options), .tag = tag};
 }
 
+void matching_check_name(hk_flight_tag_name *tag)
+{
+    for (char *c = tag->name; c < tag->name + sizeof tag->name; c++)
+        if (*c < ' ' || *c > '~' || c == tag->name + sizeof tag->name - 1) *c = 0;
+}
+
 typedef enum direction { TO_FIRST, FROM_FIRST } direction;
 
-/* Passes a value between the first member and each other one. `comm` is the group's or the world.
- * Unlike collectives, messages with different tags may overtake each other. */
-static hk_status pass(const group *g, hk_comm *comm, direction way, uint32_t *value,
-                      const hk_options *o)
+/* Passes a message between the first member and each other one. Unlike collectives, messages with
+ * different tags may overtake each other. */
+static hk_status pass(const group *g, hk_comm *world, direction way, const hk_options *o)
 {
     const bool is_first = hk_comm_rank(g->comm) == 0;
+    uint32_t unused = 0;
     hk_status status = HK_OK;
-    for (int i = is_first; i < (is_first ? g->size : 1) && !status; i++) {
-        const int peer = comm == g->comm ? i : g->ranks[i];
-        status = is_first == (way == FROM_FIRST) ? hk_send(value, 1, HK_U32, peer, comm, o, NULL)
-                                                 : hk_recv(value, 1, HK_U32, peer, comm, o, NULL);
-    }
+    for (int i = is_first; i < (is_first ? g->size : 1) && !status; i++)
+        status = is_first == (way == FROM_FIRST)
+                     ? hk_send(&unused, 1, HK_U32, g->ranks[i], world, o, NULL)
+                     : hk_recv(&unused, 1, HK_U32, g->ranks[i], world, o, NULL);
     return status;
 }
 
@@ -35,11 +40,10 @@ static hk_status pass(const group *g, hk_comm *comm, direction way, uint32_t *va
  * for each other in the world, where they hear of every failure. */
 static hk_status wait_for_members(const device *d, group *g, const call_id *call)
 {
-    const hk_options o = named(d->world, HK_FLIGHT_HANDSHAKE(g->tag), call->name);
-    uint32_t unused = 0;
+    const hk_options o = matching_options(d->world, HK_FLIGHT_HANDSHAKE(g->tag), call->name);
     hk_status status = HK_OK;
     for (direction way = TO_FIRST; way <= FROM_FIRST && g->comm != d->world && !status; way++)
-        status = pass(g, d->world, way, &unused, &o);
+        status = pass(g, d->world, way, &o);
     if (!status) g->state = BY_ARRIVAL;
     return status;
 }
@@ -52,40 +56,23 @@ static hk_status report_mismatch(const group *g, const call_id *call)
     snprintf(own.name, sizeof own.name, "%s", call->name);
     const hk_status status = hk_all_gather(&own, all, sizeof own, HK_U8, g->comm, NULL, NULL);
     for (hk_flight_tag_name *at = all; at < all + g->size; at++) {
-        for (char *c = at->name; c < at->name + sizeof at->name; c++)
-            if (*c < ' ' || *c > '~' || c == at->name + sizeof at->name - 1) *c = 0;
+        matching_check_name(at);
         hk_tool_name_tag(g->comm, at->tag, at->name);
     }
     free(all);
-    const hk_options o = named(g->comm, call->tag, call->name);
+    const hk_options o = matching_options(g->comm, call->tag, call->name);
     return status ? status : hk_barrier(g->comm, &o, NULL);
 }
 
 static hk_status match_by_arrival(group *g, const call_id *call)
 {
-    const hk_options o = named(g->comm, HK_FLIGHT_HANDSHAKE(g->tag), call->name);
+    const hk_options o = matching_options(g->comm, HK_FLIGHT_HANDSHAKE(g->tag), call->name);
     int32_t highest[] = {call->tag, hocket_xla_has_threads ? 0 : ~call->tag}; /* tags are >= 0 */
     const hk_status status = hk_all_reduce(highest, highest, 2, HK_I32, HK_MAX, g->comm, &o, NULL);
     if (status) return status;
     hk_tool_name_tag(g->comm, o.tag, NULL); /* on a rank that is ahead, it names another call */
-    if (!highest[1]) g->state = BY_RUN_ID;
+    if (!highest[1]) g->state = BY_ANNOUNCEMENT;
     return !highest[1] || highest[0] == ~highest[1] ? HK_OK : report_mismatch(g, call);
-}
-
-static hk_status match_by_run_id(group *g, const call_id *call)
-{
-    const int tag = HK_FLIGHT_HANDSHAKE((uint32_t)call->tag + call->run_id);
-    const hk_options o = named(g->comm, tag, call->name);
-    const bool is_first = hk_comm_rank(g->comm) == 0;
-    uint32_t turn = 0;
-    pthread_mutex_unlock(&g->lock);
-    hk_status status = pass(g, g->comm, TO_FIRST, &turn, &o);
-    if (!status && !is_first) status = pass(g, g->comm, FROM_FIRST, &turn, &o);
-    pthread_mutex_lock(&g->lock);
-    if (!status && is_first) return pass(g, g->comm, FROM_FIRST, &g->turn, &o);
-    while (!status && g->turn != turn && g->state != FAILED)
-        pthread_cond_wait(&g->turn_changed, &g->lock);
-    return status;
 }
 
 hk_status matching_begin(const device *d, group *g, const call_id *call)
@@ -93,7 +80,7 @@ hk_status matching_begin(const device *d, group *g, const call_id *call)
     pthread_mutex_lock(&g->lock);
     hk_status status = g->state == UNCONNECTED ? wait_for_members(d, g, call) : HK_OK;
     if (g->state == BY_ARRIVAL) status = match_by_arrival(g, call);
-    if (g->state == BY_RUN_ID) status = match_by_run_id(g, call);
+    if (g->state == BY_ANNOUNCEMENT) status = announcements_match(g, call);
     hk_tool_name_tag(g->comm, call->tag, call->name);
     return g->state == FAILED ? HK_ABORTED : status;
 }
@@ -102,6 +89,6 @@ void matching_end(group *g, hk_status status)
 {
     g->turn++;
     if (status) g->state = FAILED;
-    pthread_cond_broadcast(&g->turn_changed);
+    pthread_cond_broadcast(&g->changed);
     pthread_mutex_unlock(&g->lock);
 }

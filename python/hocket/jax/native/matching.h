@@ -5,16 +5,19 @@
  * XLA orders the executions that one thread starts on one set of devices. So calls match by arrival
  * while only main threads start any. That reports a mismatch at once, and works for programs that
  * differ slightly between processes, whose run ids differ too. Once any member has seen another
- * thread, the group matches by run id, and its first rank chooses the order. */
+ * thread, the group uses announcements.h. */
 #ifndef HOCKET_XLA_MATCHING_H
 #define HOCKET_XLA_MATCHING_H
 
 #include "devices.h"
 
+#include <hocket/unstable/flight.h>
+
 #include <stdatomic.h>
 
 typedef struct call_id {
     int tag;          /* of the instruction */
+    int module;       /* its checksum */
     uint32_t run_id;  /* of the execution */
     const char *name; /* for messages */
 } call_id;
@@ -26,5 +29,10 @@ HK_API extern atomic_bool hocket_xla_has_threads;
 hk_status matching_begin(const device *, group *, const call_id *);
 /* Unlocks the group. After a failure, abort its communicator first. */
 void matching_end(group *, hk_status);
+
+/* Returns options with this tag, which messages then call by that name. */
+hk_options matching_options(hk_comm *, int tag, const char *name);
+/* Ends a name from a peer at its first unprintable character. */
+void matching_check_name(hk_flight_tag_name *);
 
 #endif
