@@ -32,7 +32,7 @@ from .._library import library
 from ._build_lock import BuildLock, report
 
 CACHE_VARIABLE = "HOCKET_TORCH_CACHE"
-OLDEST_TORCH = (2, 13)
+OLDEST_TORCH = (2, 9)
 _NEWEST_TESTED_TORCH = (2, 14)
 _UNSTABLE = ("call_site", "flight_history", "flight_record", "python", "status")
 _HEADERS = ("hocket/hocket.h", *(f"hocket/unstable/{name}.h" for name in _UNSTABLE))
@@ -94,7 +94,7 @@ def _library_folders() -> list[Path]:
 def _torch_headers() -> Path:
     """Returns the include folder beside torch's libraries. Raises BuildError if there is none."""
     folders = dict.fromkeys(folder.parent / "include" for folder in _library_folders())
-    for folder in folders:
+    for folder in reversed(folders):  # conda's package may link to some of them, but not pybind11
         if (folder / "torch/csrc/distributed/c10d/Backend.hpp").exists():
             return folder
     raise BuildError(
@@ -110,13 +110,13 @@ def compile_flags() -> list[str]:
     return [*_flags(), f"-I{_include_folder()}", *(f"-isystem{folder}" for folder in system)]
 
 
-def _torch_version() -> tuple[int, ...]:
+def torch_version() -> tuple[int, ...]:
     return tuple(int(part) for part in torch.__version__.split(".")[:2])
 
 
 def _compiler() -> list[str]:
     """Returns the compiler's command. Raises BuildError if a build cannot succeed."""
-    if _torch_version() < OLDEST_TORCH:
+    if torch_version() < OLDEST_TORCH:
         oldest = ".".join(map(str, OLDEST_TORCH))
         raise BuildError(f"torch {torch.__version__} is too old: install {oldest} or later")
     try:
@@ -224,7 +224,7 @@ def _compile(folder: Path, target: Path, log: Path) -> None:
     # One translation unit, since most of the time goes into torch's headers.
     names = sorted(file.name for file in _SOURCES.glob("*.cpp"))
     source.write_text("".join(f'#include "{name}"\n' for name in names))
-    if _torch_version() <= _NEWEST_TESTED_TORCH:
+    if torch_version() <= _NEWEST_TESTED_TORCH:
         (folder / "ATen").mkdir()
         includes = "".join(f"#include <ATen/{name}.h>\n" for name in _SHORT_ATEN)
         (folder / "ATen" / "ATen.h").write_text(includes)

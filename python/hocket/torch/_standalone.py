@@ -95,8 +95,9 @@ def replace_gloo_constructor(
             if cls is not dist.ProcessGroupGloo:
                 _warn_once(f"{cls.__name__} is a subclass of it")
                 return original(cls)
-            if is_cpu_only() and _gpu.is_gpu_build():
-                _warn_once("it may get CUDA tensors, which HOCKET_REPLACE=gloo:cpu leaves to Gloo")
+            if (is_cpu_only() or not _gpu.IS_SUPPORTED) and _gpu.is_gpu_build():
+                cause = "HOCKET_REPLACE=gloo:cpu" if is_cpu_only() else "PyTorch before 2.13"
+                _warn_once(f"it may get CUDA tensors, which {cause} leaves to Gloo")
                 return original(cls)
             # Python calls __init__ only on an object of the class itself.
             return _in_place_of_gloo(*args, **kwargs) or original(cls)

@@ -65,7 +65,9 @@ c10::intrusive_ptr<c10d::Backend::Options> Backend::getBackendOptions()
 {
     auto options = c10::make_intrusive<Options>(behavior.name, timeout());
     options->group_name = getGroupUid();
+#if HOCKET_HAS_GROUP_DESC
     options->group_desc = getGroupDesc();
+#endif
     return options;
 }
 

@@ -4,9 +4,7 @@
 #pragma once
 
 #include "communicator.hpp"
-
-#include <torch/csrc/distributed/c10d/Backend.hpp>
-#include <torch/version.h>
+#include "torch_versions.hpp"
 
 namespace hocket {
 
@@ -53,7 +51,6 @@ class Backend : public c10d::Backend {
     const std::string getBackendName() const override { return "hocket"; }
     c10::intrusive_ptr<Options> getBackendOptions() override;
     bool supportsSplitting() const override { return true; }
-    bool supportsShrinking() const override { return true; }
     void setTimeout(std::chrono::milliseconds) override;
     void setSequenceNumberForGroup() override {}
     uint64_t getSequenceNumberForGroup() override { return sequence_number; }
@@ -82,7 +79,7 @@ class Backend : public c10d::Backend {
     BaseWorkPtr allgather_into_tensor_coalesced(Tensors &, Tensors &,
                                                 const c10d::AllgatherOptions &) override;
     BaseWorkPtr gather(TensorLists &, Tensors &, const c10d::GatherOptions &) override;
-#if TORCH_VERSION_MAJOR > 2 || TORCH_VERSION_MINOR >= 14
+#if HOCKET_HAS_GATHER_SINGLE
     BaseWorkPtr gather_single(at::Tensor &, at::Tensor &, const c10d::GatherOptions &) override;
 #endif
     BaseWorkPtr scatter(Tensors &, TensorLists &, const c10d::ScatterOptions &) override;

@@ -1,5 +1,7 @@
 #include "device.hpp"
 
+#include "torch_versions.hpp"
+
 #include <c10/core/impl/VirtualGuardImpl.h>
 
 #include <atomic>
@@ -74,7 +76,7 @@ c10::Stream side_stream(c10::Device device)
 
 void *current_stream_handle(c10::Device device)
 {
-    void *handle = c10::impl::VirtualGuardImpl(device.type()).getStream(device).native_handle();
+    void *handle = native_handle(c10::impl::VirtualGuardImpl(device.type()).getStream(device));
     return handle ? handle : reinterpret_cast<void *>(stream_legacy);
 }
 

@@ -6,6 +6,8 @@
 #include <torch/csrc/distributed/c10d/ProcessGroup.hpp>
 #include <torch/library.h>
 
+#include <algorithm>
+
 namespace hocket {
 namespace {
 
@@ -23,7 +25,7 @@ bool is_for_hocket(const c10::OperatorHandle &op, const torch::jit::Stack &stack
             return false;
         });
     }
-    return group && group->hasBackendForDeviceType(type) &&
+    return group && std::ranges::count(group->getDeviceTypes(), c10::Device(type)) &&
            group->getBackend(type)->getBackendName() == "hocket";
 }
 

@@ -70,11 +70,14 @@ class PythonBackend final : public Backend {
     {
         return call<BackendPtr>("_merge", store, options, rank, size);
     }
+#if HOCKET_HAS_SHRINK
+    bool supportsShrinking() const override { return true; }
     BackendPtr shrink(const std::vector<int64_t> &excluded, int flags,
                       const c10::intrusive_ptr<Options> &options) override
     {
         return call<BackendPtr>("shrink", excluded, flags, options);
     }
+#endif
 #ifdef C10D_BACKEND_HAS_RECONFIGURE
     bool supportsReconfigure() const override { return true; }
     c10d::ReconfigureHandle get_reconfigure_handle() const override

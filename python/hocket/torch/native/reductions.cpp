@@ -172,8 +172,7 @@ BaseWorkPtr Backend::_reduce_scatter_base(at::Tensor &output, at::Tensor &input,
 BaseWorkPtr Backend::reduce_scatter_tensor_coalesced(Tensors &outputs, Tensors &inputs,
                                                      const c10d::ReduceScatterOptions &options)
 {
-    Operation op(*this, "reduce_scatter", c10d::OpType::REDUCE_SCATTER_TENSOR_COALESCED, inputs,
-                 outputs, options);
+    Operation op(*this, "reduce_scatter", reduce_scatter_coalesced_type, inputs, outputs, options);
     check_pairs(op, outputs, inputs);
     c10::SmallVector<hk_call, 4> calls;
     for (size_t i = 0; i < inputs.size(); i++)

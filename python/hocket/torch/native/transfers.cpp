@@ -225,7 +225,7 @@ BaseWorkPtr Backend::gather(TensorLists &output_lists, Tensors &inputs,
     });
 }
 
-#if TORCH_VERSION_MAJOR > 2 || TORCH_VERSION_MINOR >= 14
+#if HOCKET_HAS_GATHER_SINGLE
 BaseWorkPtr Backend::gather_single(at::Tensor &output, at::Tensor &input,
                                    const c10d::GatherOptions &options)
 {

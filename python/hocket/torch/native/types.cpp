@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "types.hpp"
 
+#include "torch_versions.hpp"
+
 #include <cmath>
 #include <map>
 #include <mutex>
@@ -47,7 +49,7 @@ hk_redop premul_sum(const Caller &caller, const c10d::ReduceOp &op)
     constexpr size_t max_factors = 1024;
     static std::mutex mutex;
     static std::map<double, hk_redop> handles;
-    const auto *given = dynamic_cast<const c10d::PreMulSumSupplement *>(op.supplement_.get());
+    const auto *given = dynamic_cast<const PreMulSumSupplement *>(op.supplement_.get());
     if (!given) caller.fail(HK_INVALID, "ReduceOp.PREMUL_SUM has no factor");
     const double factor = given->tensor_factor.defined() ? given->tensor_factor.item<double>()
                                                          : given->double_factor;

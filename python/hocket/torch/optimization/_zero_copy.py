@@ -38,7 +38,14 @@ def _inherited() -> WeakTable:
     """Returns storages that a forked child keeps forever. Reusing them would overwrite ours."""
     storages = WeakTable()
     kept: list[Any] = []
-    os.register_at_fork(after_in_child=lambda: kept.extend(storages))
+
+    def keep() -> None:
+        for storage in storages:
+            # Up to torch 2.9, an object from a weak reference does not own its memory.
+            getattr(storage, "_fix_weakref", lambda: None)()
+            kept.append(storage)
+
+    os.register_at_fork(after_in_child=keep)
     return storages
 
 

@@ -1,0 +1,29 @@
+// SPDX-License-Identifier: Apache-2.0
+// What differs between the releases of PyTorch. No other file compares versions.
+#pragma once
+
+#include <torch/csrc/distributed/c10d/Backend.hpp>
+#include <torch/version.h>
+
+#define HOCKET_TORCH_FROM(minor) (TORCH_VERSION_MAJOR > 2 || TORCH_VERSION_MINOR >= (minor))
+
+// Members of c10d::Backend and its options.
+#define HOCKET_HAS_SHRINK HOCKET_TORCH_FROM(10)
+#define HOCKET_HAS_GROUP_DESC HOCKET_TORCH_FROM(12)
+#define HOCKET_HAS_GATHER_SINGLE HOCKET_TORCH_FROM(14)
+
+namespace hocket {
+
+constexpr bool supports_gpus = HOCKET_TORCH_FROM(13);
+
+#if HOCKET_TORCH_FROM(13)
+using PreMulSumSupplement = c10d::PreMulSumSupplement;
+constexpr auto reduce_scatter_coalesced_type = c10d::OpType::REDUCE_SCATTER_TENSOR_COALESCED;
+inline void *native_handle(const c10::Stream &stream) { return stream.native_handle(); }
+#else
+using PreMulSumSupplement = c10d::NCCLPreMulSumSupplement;
+constexpr auto reduce_scatter_coalesced_type = c10d::OpType::COALESCED;
+inline void *native_handle(const c10::Stream &) { TORCH_INTERNAL_ASSERT(false, "no GPU support"); }
+#endif
+
+} // namespace hocket
