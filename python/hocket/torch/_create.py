@@ -30,7 +30,7 @@ def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
     if is_idle_nccl(devices.get("cuda", "")):
         devices["cuda"] = devices["cpu"]  # so "cpu:hocket,cuda:nccl" runs on any machine
     backends = set(devices.values())
-    if "pg" in found and not backends & {"nccl", "xccl"}:
+    if hasattr(found.get("pg"), "_set_default_backend") and not backends & {"nccl", "xccl"}:
         # torch has chosen the type by name. For "gloo", DDP would cast ours to Gloo's class.
         found["pg"]._set_default_backend(dist.ProcessGroup.BackendType.CUSTOM)
     # torch cannot reconfigure a group of several backends.

@@ -68,9 +68,11 @@ def _rendezvous(timeout: timedelta) -> Rendezvous:
             endpoint[:] = f"{host} {listener.getsockname()[1]}".encode().ljust(_ENDPOINT_BYTES)
         host, port = comm.broadcast(endpoint).decode().split()
     descriptor = listener.detach() if listener else None
-    store = dist.TCPStore(
-        host, int(port), comm.ranks, comm.rank == 0, timeout, master_listen_fd=descriptor
-    )
+    arguments = host, int(port), comm.ranks, comm.rank == 0, timeout
+    try:
+        store = dist.TCPStore(*arguments, master_listen_fd=descriptor)
+    except NotImplementedError:  # in older releases, the default server takes no descriptor
+        store = dist.TCPStore(*arguments, master_listen_fd=descriptor, use_libuv=False)
     yield store, comm.rank, comm.ranks
 
 

@@ -41,6 +41,11 @@ PATCHES = {
         'Up to 2.13, any registered plugin leaves a group such as "cpu:gloo" without a default '
         "backend.",
     ),
+    "self_recording": Patch(
+        (f"{_C10D}:_FR_SELF_RECORDING_BACKENDS",),
+        "From 2.15, PyTorch adds a flight recorder hook to other backends. It fails on the Python "
+        "backend, and the native one has its own records.",
+    ),
     "rendezvous": Patch(
         ("torch.distributed.rendezvous:_rendezvous_handlers",),
         "A handler cannot be replaced. srun and mpirun set none of the variables of env://, and a "
@@ -87,6 +92,10 @@ PATCHES = {
     "flight_recorder": Patch(
         (f"{_BINDINGS}:_dump_fr_trace", f"{_BINDINGS}:_dump_fr_trace_json"),
         "Extensions cannot write to PyTorch's flight recorder.",
+    ),
+    # With the first Python backend.
+    "shutdown": Patch(
+        (f"{_C10D}:_shutdown_backend",), "Up to 2.6, destroy_process_group shuts down only NCCL."
     ),
     # With the first Python backend in a group that has other backends too.
     "wrapped_work": Patch(

@@ -42,4 +42,5 @@ def register(name: str, create: Callable[..., Any]) -> None:
     if not _registered and not hasattr(backend, "_ensure_backend_registered"):
         _patches.apply("plugins", lambda plugins, _: _Plugins(plugins))
     _registered.add(name.upper())
+    _patches.apply("self_recording", lambda names, _: names | {name})
     backend.register_backend(name, create, extended_api=True, devices=device_types())

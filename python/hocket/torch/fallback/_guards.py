@@ -20,7 +20,10 @@ from .. import _compile
 from .._errors import Invalid, Unsupported
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
-USE_NATIVE = "use the native backend (install a C++ compiler and unset HOCKET_TORCH_BACKEND)"
+USE_NATIVE = (
+    "use the native backend (install PyTorch 2.9 or later and a C++ compiler, and unset "
+    "HOCKET_TORCH_BACKEND)"
+)
 _REDUCE_OPS = (torch.distributed.ReduceOp, torch.distributed.ReduceOp.RedOpType)
 _PLAIN_TYPES = (Tensor, torch.nn.Parameter)
 _PRE_DISPATCH = torch._C.DispatchKey.PreDispatch
@@ -86,11 +89,8 @@ def _check_tracing(rank: int, what: str) -> None:
         )
     # With pre_dispatch=True, the tracer's mode is on a separate stack.
     if torch._C._len_torch_dispatch_stack() or _key_included(_PRE_DISPATCH):
-        tracer = sys.modules.get("torch.fx.experimental.proxy_tensor")
-        find_mode = getattr(tracer, "get_proxy_mode", None) or getattr(
-            tracer, "get_innermost_proxy_mode", None
-        )
-        if find_mode is not None and find_mode() is not None:
+        key = torch._C._TorchDispatchModeKey.PROXY
+        if torch._C._get_dispatch_mode(key) or torch._ops._get_dispatch_mode_pre_dispatch(key):
             raise unsupported(
                 rank,
                 what,

@@ -10,8 +10,9 @@ Backend only in a group that has other devices too.
 from __future__ import annotations
 
 import ctypes
+import functools
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Any
 
@@ -20,7 +21,7 @@ from torch._C import _distributed_c10d as _c10d
 
 from ... import _library
 from ..._handle import exit_hooks
-from .. import _reconfigure, _shrink
+from .. import _patches, _reconfigure, _shrink
 from .._behavior import Behavior
 from .._group import Group, Joined
 from .._tensors import NUMBERS, OPS, SUM, check
@@ -102,6 +103,14 @@ class PythonGroup(Group, Collectives):
         return None
 
 
+@functools.cache
+def _receive_shutdown() -> None:
+    def replacement(original: Callable[[Any], None], _name: str) -> Callable[[Any], None]:
+        return lambda group: group.shutdown() if isinstance(group, Group) else original(group)
+
+    _patches.apply("shutdown", replacement)
+
+
 class ProcessGroup(PythonGroup, _c10d.ProcessGroup):  # type: ignore[misc]
     """The shape of a group for the CPU alone, and of every group until torch 2.13."""
 
@@ -112,6 +121,7 @@ class ProcessGroup(PythonGroup, _c10d.ProcessGroup):  # type: ignore[misc]
 
     def __init__(self, o: Any, joined: Joined, behavior: Behavior) -> None:
         _c10d.ProcessGroup.__init__(self, o.group_rank, o.group_size)
+        _receive_shutdown()
         self._settle(o, joined, behavior)
         self._membership = _reconfigure.Membership(self._rank, is_native=False)
 

@@ -30,12 +30,13 @@ from ... import _threads
 from ..._handle import Request
 from .. import _patches
 from .._behavior import HOCKET, Behavior
+from .._build import torch_version
 
 _ZERO = timedelta(0)
 _THREAD_NAME = "hocket-futures"
 # Before 2.7 C++ does not keep a Python Work alive that it was given, so the latest are kept, the
 # results of a few only.
-_OLD = tuple(int(v) for v in torch.__version__.split(".")[:2]) < (2, 7)
+_OLD = torch_version() < (2, 7)
 _kept: deque[HocketWork] = deque(maxlen=65536)
 _fresh: deque[HocketWork] = deque()
 
