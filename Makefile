@@ -42,7 +42,7 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	bench faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz \
 	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
-	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects
+	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects torch-versions
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -236,6 +236,11 @@ wheel:
 # torch.distributed (docs/reference/pytorch.md, python/suite).
 torch-suite: all
 	@scripts/with_torch $(BUILD_DIR) python/suite/suite.py --log $(BUILD_DIR)/torch-suite $(ARGS)
+
+# make torch-versions [ARGS=--quick] [ARGS="2.4 2.9"]: the README's job and a short set of tests on
+# each supported PyTorch release. Needs micromamba or conda.
+torch-versions: all test-python
+	@tests/packaging/torch_versions.py $(BUILD_DIR) $(ARGS:--quick=)
 
 # make torch-differential [ARGS="--programs 200 --seed 7"]: random programs on Gloo and on hocket.
 torch-differential: all

@@ -24,7 +24,8 @@ LONG = timedelta(seconds=600)  # beyond the limit of a test, so it never expires
 CPU = torch.device("cpu")
 # Runs a test with hocket under its own name, and as the replacement of Gloo.
 both_names = pytest.mark.parametrize("name", ["gloo"] if ON_GLOO else ["hocket", "gloo"])
-both_backends = pytest.mark.parametrize("backend", ["native"] if ON_GLOO else ["native", "python"])
+_BACKENDS = ["python"] if os.getenv("HOCKET_TORCH_BACKEND") == "python" else ["native", "python"]
+both_backends = pytest.mark.parametrize("backend", ["native"] if ON_GLOO else _BACKENDS)
 
 
 def require_native() -> None:

@@ -438,14 +438,14 @@ def test_without_a_compiler_the_fallback_warns_once(machine, environment, cause)
 
 
 def job_on_an_old_torch(rank, ranks, place):
-    torch.__version__ = type(torch.__version__)("2.9.1+cpu")
+    torch.__version__ = type(torch.__version__)("2.8.0+cpu")
     return job(rank, ranks, place)
 
 
 def test_with_an_old_torch_the_fallback_warns_once(machine):
     assert machine.run(job_on_an_old_torch, {}, {}) == ["python"] * 2
     machine.assert_printed(FALLBACK)
-    assert "torch 2.9.1+cpu is too old" in machine.lines[0] and machine.compiles == 0
+    assert "torch 2.8.0+cpu is too old" in machine.lines[0] and machine.compiles == 0
 
 
 def job_with_a_straggler(rank, ranks, place):

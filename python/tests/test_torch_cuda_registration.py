@@ -13,6 +13,8 @@ import hocket.torch  # noqa: E402
 from hocket.torch import _gpu  # noqa: E402
 from hocket.torch._group import Group  # noqa: E402
 
+IF_REPLACED = "hocket" if torch.__version__ >= (2, 13) else "gloo"
+
 
 def cuda_backend(group):
     if torch.device("cuda") not in group._device_types:
@@ -26,6 +28,7 @@ def on_gpu_machine(rank, ranks, place, name, cuda_version):
     torch.cuda.is_available = lambda: pytest.fail("this initializes CUDA")
     _gpu._find_gpu.cache_clear()
     del dist.Backend._plugins["HOCKET"]
+    del dist.Backend.HOCKET
     hocket.torch._register()
     hocket.torch.replace("gloo")
     launcher.start(rank, ranks, place, name=name)
@@ -43,8 +46,8 @@ def on_gpu_machine(rank, ranks, place, name, cuda_version):
     "name, cuda_version, expected",
     [
         ("hocket", "13.0", "hocket"),
-        ("gloo", "13.0", "hocket"),
-        ("cuda:gloo,cpu:gloo", "13.0", "hocket"),
+        ("gloo", "13.0", IF_REPLACED),
+        ("cuda:gloo,cpu:gloo", "13.0", IF_REPLACED),
         ("cpu:hocket", "13.0", None),
         ("cpu:hocket,cuda:gloo", "13.0", "gloo"),
         ("hocket", None, None),  # ROCm

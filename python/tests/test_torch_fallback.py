@@ -282,7 +282,7 @@ def barrier_completes_collectives(rank, ranks, place):
         overloads,
         strided_tensors,
         barrier_timeout,
-        wait_tensor_in_flight,
+        *[wait_tensor_in_flight] * hasattr(funcol, "allow_inflight_collective_as_graph_input_ctx"),
         join_with_effective_world_size,
         barrier_completes_collectives,
     ],

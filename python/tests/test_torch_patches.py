@@ -19,7 +19,8 @@ from contract import require_native  # noqa: E402
 from hocket.torch import _patches  # noqa: E402
 
 NAMES = [name for patch in _patches.PATCHES.values() for name in patch.names]
-REMOVED_IN = {"ProcessGroup._set_sequence_number_for_group": (2, 14)}
+REMOVED_IN = {"ProcessGroup._set_sequence_number_for_group": (2, 14), "_shutdown_backend": (2, 7)}
+ADDED_IN = {"_create_shrunk_process_group": (2, 10), "_FR_SELF_RECORDING_BACKENDS": (2, 15)}
 CHANGES = """
 import sys
 import torch, torch.distributed as dist, torch.distributed.fsdp, torch.nn.parallel
@@ -53,8 +54,9 @@ for key, value in snapshot().items():
 
 @pytest.mark.parametrize("name", NAMES)
 def test_a_patched_name_exists(name):
-    removed_in = REMOVED_IN.get(name.partition(":")[2])
-    assert hasattr(*_patches.resolve(name)) == (not removed_in or torch.__version__ < removed_in)
+    attribute = name.partition(":")[2]
+    first, end = ADDED_IN.get(attribute, (0,)), REMOVED_IN.get(attribute, (99,))
+    assert hasattr(*_patches.resolve(name)) == (first <= torch.__version__ < end)
 
 
 @pytest.mark.parametrize("frame", _patches.FRAMES.values(), ids=_patches.FRAMES)

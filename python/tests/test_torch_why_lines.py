@@ -14,12 +14,12 @@ from ranks import file_barrier, hocket_command
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
-from contract import both_backends, both_names, run, start  # noqa: E402
+from contract import both_backends, both_names, run_on_backend, start  # noqa: E402
 
 import hocket  # noqa: E402
 
 
-def differing(rank, ranks, place, name, backend):
+def differing(rank, ranks, place, backend, name):
     start(rank, ranks, place, name, backend)
     group = dist.new_group([1, 2], group_desc="experts")
     if rank:
@@ -41,7 +41,7 @@ def differing(rank, ranks, place, name, backend):
 @both_names
 @both_backends
 def test_a_mismatch_in_a_subgroup(tmp_path, name, backend):
-    run(3, tmp_path, differing, name, backend)
+    run_on_backend(3, tmp_path, differing, backend, name)
 
 
 PROGRAM = """import os, resource, sys, time, torch, torch.distributed as dist
