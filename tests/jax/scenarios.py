@@ -196,9 +196,11 @@ def unmatched(where):
 
 
 def out_of_order():
-    step, other = compiled(psum), compiled(lambda x: lax.pmax(x, "x"))
+    step, batch = compiled(psum), np.ones((jax.device_count(), 1))
     with ThreadPoolExecutor(1) as thread:
-        calls = [step, lambda: thread.submit(other).result()]
+        calls = [step, lambda: thread.submit(jax.device_put, batch, step.input.sharding).result()]
+        for call in calls:
+            call()
         calls[jax.process_index()]()
 
 

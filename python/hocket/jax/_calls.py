@@ -79,6 +79,12 @@ def _hash(value: object) -> int:
     return zlib.crc32(repr(value).encode()) >> 1
 
 
+def barrier(shape: Message, devices: Sequence[int], text: str, checksum: int) -> Message:
+    """Returns an all-reduce of all devices, without name, id and operand."""
+    numbers = KINDS["all-reduce"], _BITWISE["or"], _hash(text), _hash(sorted(devices)), checksum
+    return custom_call(shape, numbers, [len(devices), *sorted(devices)], text=text)
+
+
 def replace_collective(
     op: Message,
     devices: Sequence[int],

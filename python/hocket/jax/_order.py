@@ -50,6 +50,9 @@ class OrderedComputation:
     def add_constant(self, value: int) -> Message:
         return self._add(_hlo.constant(value))
 
+    def begin_with(self, call: Message, operand: Message) -> None:
+        self.last = self._add(call, operand)
+
     def _add(self, op: Message, *operands: Message) -> Message:
         op.id = next(self._ids)
         op.name = b"%s.%d" % (self._prefix, local_id(op.id))

@@ -7,8 +7,12 @@ import zlib
 from collections.abc import Collection
 
 from . import _calls, _hlo
+from ._groups import groups_of
 from ._hlo import Message, UnsupportedModule
 from ._order import OrderedComputation
+
+# It gathers in subgroups. A barrier first shows it to devices that have started a step instead.
+_PROCESS_ALLGATHER = "jit__identity_fn"
 
 
 def _devices_of(module: Message, job_devices: Collection[int]) -> list[int]:
@@ -51,7 +55,12 @@ def rewrite(module: Message, job_devices: Collection[int]) -> bool:
             if op.opcode in _calls.KINDS:
                 call = _calls.replace_collective(op, devices, computations, name, checksum)
                 if result.last is None:
-                    call.operands.append(result.add_constant(checksum).id)
+                    constant = result.add_constant(checksum)
+                    call.operands.append(constant.id)
+                    if name == _PROCESS_ALLGATHER and len(groups_of(op, len(devices))) > 1:
+                        text = f"device_put or process_allgather ({name})"
+                        barrier = _calls.barrier(constant.shape, devices, text, checksum)
+                        result.begin_with(barrier, constant)
                 result.append_communicating(call)
             elif any(communicates[callee] for callee in op.called):
                 result.append_communicating(op)

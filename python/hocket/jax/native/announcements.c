@@ -115,7 +115,8 @@ static hk_status receive(group *g, int member, const call_id *call)
 
 static hk_status report_mismatch(group *g, int member, announcement *a, const call_id *call)
 {
-    const char *remedy = "Make the main threads of all processes call the same functions";
+    const char *remedy = "Make the main threads of all processes call the same functions, with the "
+                         "same shapes and types";
     if (!conflicts(a, call))
         remedy = "With several devices in a process, XLA runs one function at a time. So threads "
                  "must start functions, and device_put, in the same order in all processes";
