@@ -114,11 +114,17 @@ def torch_version() -> tuple[int, ...]:
     return tuple(int(part) for part in torch.__version__.split(".")[:2])
 
 
+def why_too_old() -> str | None:
+    if torch_version() >= OLDEST_TORCH:
+        return None
+    oldest = ".".join(map(str, OLDEST_TORCH))
+    return f"torch {torch.__version__} is too old: install {oldest} or later"
+
+
 def _compiler() -> list[str]:
     """Returns the compiler's command. Raises BuildError if a build cannot succeed."""
-    if torch_version() < OLDEST_TORCH:
-        oldest = ".".join(map(str, OLDEST_TORCH))
-        raise BuildError(f"torch {torch.__version__} is too old: install {oldest} or later")
+    if too_old := why_too_old():
+        raise BuildError(too_old)
     try:
         given = shlex.split(os.environ.get("CXX", ""))
     except ValueError as error:

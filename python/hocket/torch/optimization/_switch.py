@@ -30,6 +30,8 @@ _last_report = ""
 
 def _why_no_extension() -> str | None:
     """Never builds it, since the other ranks would not wait for that."""
+    if too_old := _build.why_too_old():
+        return too_old
     if _selection.requested() == "python":
         return f"{_selection.VARIABLE}=python turns off the C++ extension"
     if not _build.load_cached():
@@ -57,7 +59,7 @@ def _install_allocator(_backend: Any) -> str | None:
 
 def _install_zero_copy(backend: Any) -> str | None:
     if backend is None:
-        return "the backend is not hocket: set HOCKET_REPLACE=gloo"
+        return _build.why_too_old() or "the backend is not hocket: set HOCKET_REPLACE=gloo"
     if not backend.is_native:
         return _why_no_extension() or "another rank lacks the C++ extension"
     for flag, limit in ("-v", resource.RLIMIT_AS), ("-f", resource.RLIMIT_FSIZE):
