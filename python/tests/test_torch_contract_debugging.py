@@ -229,5 +229,6 @@ def analyzed(rank, ranks, place, name):
 
 @both_names
 def test_torchs_analyzer_finds_the_missing_rank(tmp_path, name):
-    pytest.importorskip("torch.distributed.flight_recorder")
+    if torch.__version__ < (2, 12):
+        pytest.skip("the analyzer takes Gloo's records from torch 2.12 on")
     run(2, tmp_path, analyzed, name)

@@ -306,7 +306,7 @@ def functional_errors(rank, ranks, place):
     world = start(rank, ranks, place)
     rejected, slow = dist.new_group(), dist.new_group()
     # Later releases convert the errors of a call, but not those of a wait.
-    with raises(hocket.Unsupported if torch.__version__ < (2, 16) else dist.DistBackendError):
+    with raises(hocket.Unsupported if torch.__version__ < (2, 15) else dist.DistBackendError):
         funcol.wait_tensor(funcol.all_reduce(torch.ones(1), "band", rejected))
     total(0)
     if rank == 1:

@@ -58,7 +58,7 @@ def inside(rank, ranks, place):
             try:
                 dist.all_reduce(torch.ones(10))
             except Exception as e:
-                raised.append(e)
+                raised.append(e.__context__ or e)  # up to 2.5, torch fails while it logs the error
 
         thread = threading.Thread(target=body)
         thread.start()
@@ -69,7 +69,7 @@ def inside(rank, ranks, place):
         dist.destroy_process_group()
         assert time.monotonic() - begin < LIMIT_S / 2
         thread.join(LIMIT_S)
-        assert isinstance(raised[0], hocket.Aborted)
+        assert isinstance(raised[0], hocket.Aborted), raised
         say(place)
     else:
         wait_until(place)

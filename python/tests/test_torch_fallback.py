@@ -143,6 +143,8 @@ def tracing(rank, ranks, place):
     for options in {}, {"pre_dispatch": True}, {"tracing_mode": "fake"}:
         with unsupported("make_fx"):
             make_fx(summed, **options)(torch.ones(2))
+        if "pre_dispatch" in options and torch.__version__ < (2, 5):
+            continue  # torch cannot trace the functional one
         assert make_fx(functional, **options)(torch.ones(2))(torch.ones(2)).tolist() == [2, 2]
     with pytest.raises(hocket.Unsupported, match="torch.jit.trace"):
         torch.jit.trace(summed, torch.ones(2))

@@ -7,7 +7,6 @@ The sampled tier takes one of conda-forge's builds, since those of PyPI have 5 G
 
 import argparse
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -41,7 +40,7 @@ RELEASES = {
 TESTS = {
     "native": "contract_* why_lines patches optimize cuda_registration",
     "python": "contract_lifetimes contract_messages contract_waiting why_lines "
-    "ddp ends fallback launcher replace textbook",
+    "ddp ends fallback launcher replace textbook upper",
 }
 
 
@@ -54,7 +53,7 @@ def pip(python, *arguments):
 
 def install(build, release, wheel):
     patch, python, variant = RELEASES[release]
-    packages = [f"python={python}", "pip", "numpy", "pytest"]
+    packages = [f"python={python}", "pip", "numpy", "pytest", "importlib_metadata"]
     packages += [f"pytorch={release}.{patch}=cpu_{variant}*"] if variant else []
     python = virtualenv(build / "torch" / release, *packages, conda=True) / "bin/python"
     if not variant and not any(python.parents[1].glob(f"lib/*/*/torch-{release}.{patch}.*")):
@@ -70,7 +69,8 @@ def run_readme(python, backend, variables):
     switches = {"HOCKET_REPLACE": "gloo", "HOCKET_OPTIMIZE": 1, "HOCKET_DEBUG": "INFO"}
     done = job.run([*command, "--check"], variables | switches, timeout_s=900)
     assert done.returncode == 0 and "held-out accuracy" in done.stdout, done.stdout
-    expected = "on: allocator, fused-adam, zero-copy" if backend == "native" else "Python backend"
+    assert "hocket.torch build" not in done.stdout, done.stdout
+    expected = "on: allocator, fused-adam, zero-copy" if backend == "native" else "because torch 2."
     assert "in gloo's place" in done.stdout and expected in done.stdout, done.stdout
 
 
