@@ -303,20 +303,22 @@ def raises(kind):
 
 
 def functional_errors(rank, ranks, place):
+    def converted(kind):  # from 2.15, by torch's dispatcher
+        return kind if torch.__version__ < (2, 15) else dist.DistBackendError
+
     world = start(rank, ranks, place)
     rejected, slow = dist.new_group(), dist.new_group()
-    # Later releases convert the errors of a call, but not those of a wait.
-    with raises(hocket.Unsupported if torch.__version__ < (2, 15) else dist.DistBackendError):
+    with raises(converted(hocket.Unsupported)):
         funcol.wait_tensor(funcol.all_reduce(torch.ones(1), "band", rejected))
     total(0)
     if rank == 1:
         wait_until(place)
         os._exit(0)
     slow.set_timeout(timedelta(seconds=0.2))
-    with raises(hocket.Timeout) as timeout:
+    with raises(converted(hocket.Timeout)) as timeout:
         funcol.all_reduce(torch.ones(1), "sum", slow).tolist()
     say(place)
-    with raises(hocket.PeerLost) as lost:
+    with raises(converted(hocket.PeerLost)) as lost:
         funcol.wait_tensor(funcol.all_reduce(torch.ones(1), "sum", world))
     for error in timeout.value, lost.value:
         assert ON_GLOO or isinstance(error, dist.DistBackendError)
