@@ -82,7 +82,7 @@ void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSH
 {
     const uint32_t halves = h->strict | (uint32_t)h->device_pool_log2 << 16;
     const uint32_t words[] = {h->version,   h->wire, (uint32_t)h->pid, h->quota_cpus,
-                              h->transport, halves,  h->slots,         h->shares};
+                              h->transport, halves,  h->slots};
     const uint64_t longs[] = {h->host_key, h->token, h->nonce};
     _Static_assert(232 + sizeof h->address == 488, "the mask follows the addresses");
     memset(p, 0, HKI_HANDSHAKE_HELLO);
@@ -90,6 +90,8 @@ void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSH
         hki_put32(p + 4 * i, words[i]);
     for (size_t i = 0; i < HKI_COUNT(longs); i++)
         hki_put64(p + 32 + 8 * i, longs[i]);
+    hki_put16(p + 28, h->shares);
+    hki_put16(p + 30, h->copy_profile);
     hki_put32(p + 56, h->slot_bytes);
     hki_put32(p + 60, h->eager_limit);
     hki_put64(p + 64, h->machine);
@@ -119,8 +121,9 @@ static uint32_t get_locality(const uint8_t *p)
 static void unpack(const uint8_t p[HKI_HANDSHAKE_HELLO], hki_handshake_hello *h)
 {
     uint32_t halves;
-    uint32_t *const words[] = {&h->version,   &h->wire, (uint32_t *)&h->pid, &h->quota_cpus,
-                               &h->transport, &halves,  &h->slots,           &h->shares};
+    uint32_t *const words[] = {&h->version,    &h->wire,      (uint32_t *)&h->pid,
+                               &h->quota_cpus, &h->transport, &halves,
+                               &h->slots};
     uint64_t *const longs[] = {&h->host_key, &h->token, &h->nonce};
     for (size_t i = 0; i < HKI_COUNT(words); i++)
         *words[i] = hki_get32(p + 4 * i);
@@ -128,6 +131,8 @@ static void unpack(const uint8_t p[HKI_HANDSHAKE_HELLO], hki_handshake_hello *h)
         *longs[i] = hki_get64(p + 32 + 8 * i);
     h->strict = (uint16_t)halves;
     h->device_pool_log2 = (uint16_t)(halves >> 16);
+    h->shares = hki_get16(p + 28);
+    h->copy_profile = hki_get16(p + 30);
     h->slot_bytes = hki_get32(p + 56);
     h->eager_limit = hki_get32(p + 60);
     h->machine = hki_get64(p + 64);

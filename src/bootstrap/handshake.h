@@ -51,7 +51,8 @@ typedef struct hki_handshake_hello {
     uint32_t transport;
     uint16_t strict, device_pool_log2;
     uint32_t slots;
-    uint32_t shares; /* has a memory file that others can map */
+    uint16_t shares; /* has a memory file that others can map */
+    uint16_t copy_profile;
     uint32_t slot_bytes, eager_limit;
     uint64_t host_key, token, nonce, machine, forced_hash;
     char host[64], bell[32], forced[48];

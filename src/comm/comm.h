@@ -112,8 +112,6 @@ hk_status hki_comm_create(hk_comm **, hki_engine *, const hki_settings *, const 
 /* Learns which ranks share a host, that is, reach each other through memory, and what the peers say
  * of links. Nothing has been called yet. false: no memory, and it is as before. */
 bool hki_comm_know_hosts(hk_comm *);
-/* Returns whether plans treat a link of this rate as slower than the best. */
-static inline bool hki_link_is_slower(uint32_t rate, uint32_t best) { return rate < best / 4 * 3; }
 /* The lock is held, and the communicator is no poller of its engine any more. Its use of the
  * engine is the caller's again. */
 void hki_comm_free(hk_comm *);

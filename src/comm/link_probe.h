@@ -16,4 +16,7 @@ typedef struct hki_link_result {
  * result. Each `attempt` has its own connections. `timeout_us` is that of each transfer. */
 hki_link_result hki_link_probe(hk_comm *, uint32_t attempt, uint64_t timeout_us);
 
+/* Returns whether plans treat a link of this rate as slower than the best. */
+static inline bool hki_link_is_slower(uint32_t rate, uint32_t best) { return rate < best / 4 * 3; }
+
 #endif

@@ -74,6 +74,7 @@ static inline void address(const hki_run *r, const hki_step *s, size_t bytes, ui
     o->fingerprint = fingerprint;
     o->lent = o->posted = NULL;
     o->ordinal = NULL;
+    o->stored = o->marked = false;
 }
 
 /* Lets go of what was read and sends what was written. */

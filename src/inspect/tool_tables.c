@@ -105,6 +105,18 @@ HK_API int hk_tool_kernel_at(size_t i, hk_tool_kernel *kernel)
     return 0;
 }
 
+HK_API int hk_tool_copy_profile_at(size_t i, hk_tool_copy_profile *profile)
+{
+    const bool is_known = hki_copy_profile_select(hki_env_text("HOCKET_COPY_PROFILE", NULL));
+    for (const hki_copy_profile *p = hki_copy_profiles; p->name; p++) {
+        if (i--) continue;
+        *profile = (hk_tool_copy_profile){p->name, p->measured_on,
+                                          is_known && p == hki_copy_profile_in_use()};
+        return 1;
+    }
+    return 0;
+}
+
 HK_API int hk_tool_wire_at(size_t i, hk_tool_wire *wire)
 {
     for (size_t k = 0; hki_codecs[k]; k++) {

@@ -7,7 +7,6 @@
 #include <stdatomic.h>
 #include <string.h>
 #if defined(__x86_64__)
-#include <cpuid.h>
 #include <xmmintrin.h>
 #endif
 
@@ -15,7 +14,6 @@ extern const hki_few_fn hki_few[HK_DTYPES][HKI_ROPS];
 extern const hki_isa hki_isa_ref; /* fills every entry that another lacks */
 
 static const hki_isa *_Atomic chosen; /* NULL until first use */
-static _Atomic size_t string_copy_from = SIZE_MAX;
 
 static const hki_isa *best(const char *force)
 {
@@ -28,28 +26,10 @@ static const hki_isa *best(const char *force)
     return found;
 }
 
-/* On Zen 5, `rep movsb` writes whole cache lines without first fetching them from the core that
- * has read them. Earlier AMD CPUs run it very slowly at some alignments, and sanitizers cannot
- * check it. */
-static bool has_fast_string_copy(void)
-{
-#if defined(__x86_64__) && !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)
-    unsigned a, b, c, d;
-    __builtin_cpu_init();
-    return __builtin_cpu_is("amd") && __get_cpuid(1, &a, &b, &c, &d) &&
-           (a >> 8 & 0xf) + (a >> 20 & 0xff) >= 0x1a;
-#else
-    return false;
-#endif
-}
-
 const char *hki_kern_init(const char *force)
 {
     const hki_isa *const isa = best(force);
     if (!isa) return NULL;
-    const bool strings = isa != &hki_isa_ref && has_fast_string_copy();
-    atomic_store_explicit(&string_copy_from, strings ? HKI_LONG_COPY : SIZE_MAX,
-                          memory_order_relaxed);
     atomic_store_explicit(&chosen, isa, memory_order_release);
     return isa->name;
 }
@@ -155,7 +135,12 @@ void hki_convert(hki_convert_fn plain, hki_convert_fn vectors, void *to, const v
 
 bool hki_copy_skips_fetch(size_t bytes)
 {
-    return bytes >= atomic_load_explicit(&string_copy_from, memory_order_relaxed);
+#if defined(__x86_64__) && !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)
+    return bytes >= HKI_LONG_COPY && hki_copy_profile_in_use()->rep_movsb &&
+           current() != &hki_isa_ref;
+#else
+    return false; /* sanitizers cannot check `rep movsb` */
+#endif
 }
 
 void hki_copy(void *dst, const void *src, size_t bytes)
@@ -184,7 +169,7 @@ static hki_copy_fn streaming(void)
     return isa->stream ? isa->stream : isa->copy ? isa->copy : hki_isa_ref.copy;
 }
 
-bool hki_copy_streams(void) { return base()->stream; }
+bool hki_copy_streams(void) { return base()->stream && hki_copy_profile_in_use()->non_temporal; }
 
 void hki_copy_streaming(void *dst, const void *src, size_t bytes)
 {

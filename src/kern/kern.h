@@ -28,7 +28,7 @@
 #ifndef HKI_KERN_H
 #define HKI_KERN_H
 
-#include "base/base.h"
+#include "kern/copy_profile.h"
 
 #define HKI_FOLD_MAX_DST 4 /* destinations of one fold */
 
@@ -117,7 +117,7 @@ bool hki_copy_skips_fetch(size_t bytes);
 void hki_fold_streaming(hki_folder, size_t elem_bytes, void *cached, void *const *streamed,
                         unsigned nstreamed, const void *const *src, unsigned nsrc, size_t count,
                         const hki_reduction *r, bool apply_scaling);
-bool hki_copy_streams(void); /* false: it is the plain copy */
+bool hki_copy_streams(void); /* false: it is the plain copy, or never pays for a ring */
 void hki_copy_streaming(void *dst, const void *src, size_t bytes);
 /* Streams a header of less than a cache line and at least a line of payload to the start of a line.
  * It overwrites the rest of the last line, since a partial line would have to be fetched. */

@@ -718,6 +718,12 @@ static void copies(void **state)
                     copy_one(edges[e], offsets[a], offsets[b]);
         for (size_t n = 2040; n < 2320; n++)
             copy_one(n, n % 7, n % 64);
+        for (const hki_copy_profile *profile = hki_copy_profiles; profile->name; profile++) {
+            assert_true(hki_copy_profile_select(profile->name));
+            for (size_t e = 0; e < HKI_COUNT(edges); e++)
+                copy_one(edges[e], e % 7, offsets[e % HKI_COUNT(offsets)]);
+        }
+        assert_true(hki_copy_profile_select("generic"));
     }
 }
 

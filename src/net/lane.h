@@ -46,11 +46,12 @@ typedef struct hki_msg {
 typedef struct hki_outgoing {
     const uint32_t *peers;
     uint32_t n;
-    bool fetched;  /* lent even if its readers have to fetch it */
-    bool stored;   /* with `lent`, a hint: its readers store it, and so call `expect` */
-    bool bypasses; /* with puts: they are too much for the caches */
-    bool holds;    /* the sender has peeked, and reads for this message, the oldest one from each of
-                      peers */
+    bool fetched;    /* lent even if its readers have to fetch it */
+    bool stored : 1; /* a hint: its readers wait to store it, and so call `expect` */
+    bool marked : 1; /* a hint: `commit` returns a mark, although it has copied the payload */
+    bool bypasses;   /* with puts: they are too much for the caches */
+    bool holds;      /* the sender has peeked, and reads for this message, the oldest one from each
+                        of peers */
     size_t bytes;
     uint64_t fingerprint;
     const void *lent; /* where the payload lies once it is committed, and stays until settled; NULL:

@@ -63,13 +63,18 @@ static const hki_setting table[] = {
      .help = "With strict, results do not depend on algorithm, chunking or transport."},
     {"HOCKET_ISA", TEXT("auto, or a name from `hocket info kernels`"), .default_value = "auto",
      .help = "Instruction set of the reduction kernels. auto is the best that this CPU has."},
+    {"HOCKET_COPY_PROFILE", TEXT("auto, or a name from `hocket info kernels`"),
+     .default_value = "auto",
+     .help = "Parameters of copies through shared memory. auto chooses by the CPU's model. "
+             "`hocket tune` times all profiles."},
     {"HOCKET_SLOT_BYTES", SIZE(4096, 4 << 20), .default_value = "auto", .must_agree = true,
-     .help = "Larger transfers are split into messages of this size. auto is 64 KiB; with TCP it "
-             "is 512 KiB, or 256 KiB if the CPUs are oversubscribed; with RDMA, 60 KiB."},
+     .help = "Larger transfers are split into messages of this size. auto follows the copy "
+             "profile; with TCP it is 512 KiB, or 256 KiB if the CPUs are oversubscribed; with "
+             "RDMA, 60 KiB."},
     {"HOCKET_SLOTS", INTEGER(2, 64), .default_value = STRING(HK_TOOL_USUAL_SLOTS),
      .must_agree = true,
      .help = "Messages in flight per channel. Reductions over more local ranks use more, shorter "
-             "messages."},
+             "messages. For two ranks, the copy profile may lower the default."},
     {"HOCKET_DEVICE_POOL", SIZE(64 << 10, 1 << 30), .default_value = "32M", .must_agree = true,
      .help = "Pinned host memory per communicator for staging GPU buffers, rounded down to a power "
              "of two. It is allocated at the first call on such buffers."},

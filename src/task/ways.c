@@ -7,8 +7,7 @@
 
 #include <string.h>
 
-#define LEAST 4096     /* bytes of a call that is worth a trial */
-#define FETCHED_FROM 2 /* the size from which a system call is worth it: 64 KiB */
+#define LEAST 4096 /* bytes of a call that is worth a trial */
 /* Calls of each way in a bout. They take two channels in turn: on one alone, the ring would be
  * smaller, and slower, than it is. */
 #define CALLS 2
@@ -171,7 +170,8 @@ static void hear(const hki_tasks *tasks, const hki_call *c, hki_trial *t)
 static unsigned possible(const hki_tasks *tasks, hki_op op, uint32_t size)
 {
     const bool fetches = tasks->ways.mode == HKI_COPY_MEASURED && !hki_op_reduces(op) &&
-                         (size >= FETCHED_FROM || hki_op_own_counts(op));
+                         ((size_t)LEAST << 2 * size >= hki_copy_profile_in_use()->cma_bytes ||
+                          hki_op_own_counts(op));
     return 1u << HKI_WAY_RING | hki_copy_streams() << HKI_WAY_STREAMED | fetches << HKI_WAY_FETCHED;
 }
 

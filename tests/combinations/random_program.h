@@ -50,6 +50,7 @@ typedef struct random_program {
 typedef struct program_limits {
     size_t eager_bytes;
     bool has_subgroup, has_victims, keeps_majority;
+    bool has_fewest_ranks;
 } program_limits;
 
 static inline int draw(random_program *p, int below)
@@ -116,7 +117,8 @@ static inline void draw_program(random_program *p, uint64_t seed, const program_
 {
     p->state = seed * 0x9e3779b97f4a7c15U;
     const int least = limits->keeps_majority ? 3 : 2;
-    const int n = p->ranks[0] = least + draw(p, MAX_RANKS + 1 - least);
+    const int n = p->ranks[0] = least +
+                                draw(p, limits->has_fewest_ranks ? 1 : MAX_RANKS + 1 - least);
     const int first = draw(p, n);
     p->ranks[1] = 2 + draw(p, n - 1);
     p->last_rank = draw(p, n);

@@ -296,6 +296,8 @@ static void run_processes(void)
         prctl(PR_SET_PDEATHSIG, SIGKILL);
         set_number("HOCKET_RANK", ranks[r].rank = r);
         if (has("transport=hosts")) set_number("HOCKET_HOST_KEY", r % 2);
+        if (has("copy_profile=mixed") && r)
+            setenv("HOCKET_COPY_PROFILE", r % 2 ? "generic" : "zen5", 1);
         MUST(hk_comm_create_env(&ranks[r].comms[0], NULL), NULL);
         run_rank(&ranks[r]);
         exit(0);
@@ -347,6 +349,7 @@ int main(int argc, char **argv)
     settings = argv + 2;
     const char *eager = getenv("HOCKET_EAGER_LIMIT");
     const program_limits limits = {.eager_bytes = eager ? strtoul(eager, NULL, 10) : 0,
+                                   .has_fewest_ranks = has("size=least"),
                                    .has_subgroup = has("subgroups=on"),
                                    .has_victims = !has("ending=none"),
                                    .keeps_majority = has("recovery=shrink")};

@@ -22,11 +22,11 @@ PEER_SCOPE = (
 )
 
 
-def run(build, folder, seed, configuration):
+def run(build, folder, seed, configuration, *words):
     variables = configuration.variables(folder)
     if not Path(variables.get("HOCKET_LIBIBVERBS", ".")).exists():
         pytest.skip("the mock RDMA device needs infiniband/verbs.h")
-    command = [str(build / "tests/random_rank"), str(seed), *str(configuration).split()]
+    command = [str(build / "tests/random_rank"), str(seed), *str(configuration).split(), *words]
     print("replay:", shlex.join(job.local(command, variables)))
     result = job.run(command, variables)
     print(result.stdout)
@@ -44,6 +44,21 @@ def test_every_pair(build, tmp_path, seed):
 def test_peer_scope_loses_nothing(build, tmp_path, seed):
     result = run(build, tmp_path, seed, SPACE.draw(random.Random(seed), PEER_SCOPE))
     assert result.returncode == 0 and "outlived their senders" in result.stdout
+
+
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize("profile", table.SETTINGS["copy_profile"])
+@pytest.mark.parametrize("seed", range(40))
+def test_copy_profiles(build, tmp_path, seed, profile):
+    """Two ranks, since fragments and ring limits do not apply to oversubscribed ones."""
+    given = f"copy_profile={profile} transport=shm slots=default ending=none recovery=none"
+    configuration = SPACE.draw(random.Random(seed), given)
+    assert run(build, tmp_path, seed, configuration, "size=least").returncode == 0
+
+
+def test_every_copy_profile_is_in_the_table(build):
+    listing = job.run([build / "bin/hocket", "info", "kernels"]).stdout
+    assert set(re.findall(r"(\w+) .*measured on", listing)) == set(table.COPY_PROFILES)
 
 
 @pytest.mark.parametrize("text", SPACE.refused())

@@ -29,6 +29,7 @@ class Value(NamedTuple):
 
 
 SECRET = "HOCKET_SECRET_FILE={folder}/secret"
+COPY_PROFILES = "skylake", "generic", "zen5"
 SETTINGS: dict[str, dict[str, Value]] = {
     "name": {
         "hocket": Value("", TORCH),
@@ -77,6 +78,10 @@ SETTINGS: dict[str, dict[str, Value]] = {
     },
     "executor": {name: Value(f"HOCKET_EXECUTOR={name}") for name in ("auto", "inline", "event")},
     "single_copy": {name: Value(f"HOCKET_SINGLE_COPY={name}") for name in ("auto", "on", "off")},
+    "copy_profile": {
+        **{n: Value(f"HOCKET_COPY_PROFILE={n}", C | DIFFERENTIAL) for n in COPY_PROFILES},
+        "mixed": Value("HOCKET_COPY_PROFILE={profile}", C | DIFFERENTIAL),
+    },
     "slots": {"default": Value(), "few": Value("HOCKET_SLOTS=2 HOCKET_SLOT_BYTES=16K")},
     "tracing": {
         "off": Value(),
@@ -114,7 +119,7 @@ NEEDS = {
     **dict.fromkeys(("streams", "sockets", "interface", "security"), "transport=tcp,hosts"),
     **dict.fromkeys(("tls", "lazy_init"), "name=gloo,gloo:cpu"),
     "compression": "transport=tcp,hosts,ib",
-    "single_copy": "transport=shm,hosts",
+    **dict.fromkeys(("single_copy", "copy_profile"), "transport=shm,hosts"),
 }
 
 # Pairs that cannot work, and the two names in the error with which they are refused at once.
@@ -132,6 +137,8 @@ REFUSED = {
 # Pairs that some generators cannot run.
 NOT_RUN = {
     "ranks=threads ending=kill,fail,exit": (C, "these end the whole process"),
+    "ranks=threads copy_profile=mixed": (C, "a process has one profile"),
+    "transport=ib copy_profile=mixed": (C, "the mock device connects only threads"),
     "ranks=threads transport=hosts": (C, "a process has one host key"),
     "ranks=processes transport=ib": (C, "the mock device connects only threads"),
     "transport=ib ending=kill,fail,exit": (C, "the mock device connects only threads"),
@@ -193,8 +200,9 @@ class Configuration(dict[str, str]):
             file.write("a secret for tests of 32 characters or more")
         build = Path(os.environ["HOCKET_LIBRARY"]).parent
         words = " ".join(SETTINGS[name][value].variables for name, value in self.items())
+        profile = COPY_PROFILES[rank % len(COPY_PROFILES)]
         return {
-            name: text.format(folder=folder, build=build, host=rank % 2)
+            name: text.format(folder=folder, build=build, host=rank % 2, profile=profile)
             for name, text in self.parse(words).items()
         }
 

@@ -93,7 +93,11 @@ static void kernels(void)
                k.in_use   ? "in use"
                : k.usable ? "this CPU has it"
                           : "this CPU does not have it");
-    puts("HOCKET_ISA chooses another.");
+    puts("HOCKET_ISA chooses another.\n\ncopy profiles");
+    hk_tool_copy_profile p;
+    for (size_t i = 0; hk_tool_copy_profile_at(i, &p); i++)
+        printf("  %-8s %smeasured on %s\n", p.name, p.in_use ? "in use; " : "", p.measured_on);
+    puts("HOCKET_COPY_PROFILE chooses another, and `hocket tune` times them.");
 }
 
 static void env(void)

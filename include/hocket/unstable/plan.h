@@ -79,6 +79,13 @@ typedef struct hk_tool_kernel {
 } hk_tool_kernel;
 HK_API int hk_tool_kernel_at(size_t i, hk_tool_kernel *kernel);
 
+/* Parameters of copies through shared memory. */
+typedef struct hk_tool_copy_profile {
+    const char *name, *measured_on;
+    int in_use; /* this process uses it: that of its CPU, or of HOCKET_COPY_PROFILE */
+} hk_tool_copy_profile;
+HK_API int hk_tool_copy_profile_at(size_t i, hk_tool_copy_profile *profile);
+
 /* Wire formats. */
 typedef struct hk_tool_wire {
     const char *name, *summary;

@@ -99,6 +99,7 @@ typedef struct hki_shm_area {
     size_t ring_bytes;                          /* of a channel */
     size_t p2p_ring_bytes;                      /* of each local rank on the last channel */
     size_t ring_usual;                          /* what is used of them unless more is needed */
+    size_t ring_limit;                          /* the most, except for eager messages */
     hki_peer *const *peers;                     /* by rank; view NULL: not by this transport */
     hki_bulletin **there;                       /* by rank: its bulletin, once found */
     bool *left; /* by rank: it had withdrawn its area before this rank looked */

@@ -4,6 +4,7 @@
  * an area that failed, and that nothing in a peer's memory is trusted. */
 #include "net/shm/shm_area.h"
 
+#include "kern/copy_profile.h"
 #include "net/lanes_test.h"
 #include "net/shm/shm_port.h"
 
@@ -58,6 +59,52 @@ static void the_ring_is_prefaulted_before_it_is_written(void **state)
         assert_int_equal(send_message(w.port[0], 1, k, SLOT), HKI_GO);
         assert_in_range(p->rings->touched * HKI_LINE, k * SLOT, k * SLOT + HKI_SHM_RING / 4);
     }
+}
+
+/* Returns how many messages rank 0 can send before rank 1 reads any. */
+static uint32_t unread_messages(const char *profile, uint32_t channel, bool is_awaited)
+{
+    enum { BYTES = 32 << 10 };
+    assert_true(hki_copy_profile_select(profile));
+    lanes_open(&w, 2, BYTES);
+    hki_port *out = hki_shm_port(area_of(0), channel), *in = hki_shm_port(area_of(1), channel);
+    void *at[2];
+    hki_outgoing o = {.peers = &in->rank,
+                      .n = 1,
+                      .bytes = BYTES,
+                      .stored = is_awaited,
+                      .marked = true};
+    uint32_t sent = 0, taken = 0, ahead = 0;
+    uint64_t mark = 0;
+    while (sent < 100) {
+        for (; out->ops->reserve(out, &o, &(hki_places){.at = at}) == HKI_GO;
+             o.fingerprint = ++sent) {
+            write_message(at[0], BYTES, 0, sent);
+            mark = out->ops->commit(out, &o);
+        }
+        ahead = ahead ? ahead : sent;
+        assert_int_equal(sent - taken, ahead);
+        assert_int_equal(take_message(in, 0, taken++, BYTES), HKI_GO);
+    }
+    for (; taken < sent; taken++) {
+        assert_false(out->ops->settled(out, mark, false));
+        assert_int_equal(take_message(in, 0, taken, BYTES), HKI_GO);
+    }
+    assert_true(out->ops->settled(out, mark, false));
+    out->ops->close(out);
+    in->ops->close(in);
+    lanes_close(&w);
+    assert_true(hki_copy_profile_select("generic"));
+    return ahead;
+}
+
+static void a_ring_limit_spares_the_slots_and_eager_messages(void **state)
+{
+    assert_int_equal(unread_messages("generic", LANE_CHANNELS - 1, true), HKI_SHM_CELLS);
+    assert_int_equal(unread_messages("skylake", LANE_CHANNELS - 1, false), HKI_SHM_CELLS);
+    const uint32_t slots = w.shape.slots;
+    assert_int_equal(unread_messages("skylake", LANE_CHANNELS - 1, true), slots + 1);
+    assert_int_equal(unread_messages("skylake", 0, false), slots + 1);
 }
 
 static void a_peer_that_is_creating_its_area_is_not_lost(void **state)
@@ -537,6 +584,7 @@ static void a_cell_is_not_trusted(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_ring_limit_spares_the_slots_and_eager_messages),
         OF_TWO(sizes_of_all_kinds_arrive_in_order),
         OF_TWO(a_peer_that_is_creating_its_area_is_not_lost),
         OF_TWO(a_small_one_needs_one_call_at_each_end),

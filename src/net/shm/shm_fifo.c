@@ -90,7 +90,7 @@ uint64_t hki_shm_touch_ring(const shm_port *p, const uint8_t *ring, uint64_t tou
 
 /* Room for n lines in one piece, at the head or, if they would wrap, at the ring's beginning.
  * false: readers have to go on first. */
-bool hki_shm_make_room(shm_port *p, payload_ring *ring, uint64_t n)
+bool hki_shm_make_room(shm_port *p, payload_ring *ring, uint64_t n, bool is_limited)
 {
     const uint64_t size = p->ring_lines;
     HKI_DEBUG_ASSERT(n <= size);
@@ -101,7 +101,8 @@ bool hki_shm_make_room(shm_port *p, payload_ring *ring, uint64_t n)
         if (ring->first == ring->last) ring->head = hki_round_up(ring->head, size);
     }
     const uint64_t at = ring->head & (size - 1);
-    const uint64_t begin = at + n > size ? ring->head + size - at : ring->head;
+    const uint64_t limit = is_limited ? hki_min(size, p->area->ring_limit / HKI_LINE) : size;
+    const uint64_t begin = at + n > limit ? ring->head + size - at : ring->head;
     while (ring->first != ring->last &&
            (ring->last - ring->first == PARCELS ||
             begin + n - ring->parcels[ring->first % PARCELS].begin > size))
@@ -155,7 +156,7 @@ static __attribute__((noinline)) bool send_by_ring(shm_port *p, const uint32_t *
                                                    uint64_t fingerprint)
 {
     payload_ring *ring = p->pairs[peers[0]].ring_out;
-    if (!hki_shm_make_room(p, ring, lines_for(bytes))) return false;
+    if (!hki_shm_make_room(p, ring, lines_for(bytes), !is_p2p(p))) return false;
     (p->port.streams ? hki_copy_streaming : hki_copy)(head_of(p, ring), payload, bytes);
     commit_ring(
         p, &(hki_outgoing){.peers = peers, .n = n, .bytes = bytes, .fingerprint = fingerprint});
@@ -193,7 +194,7 @@ static __attribute__((noinline)) bool inject_by_ring(shm_port *p, uint32_t peer,
 {
     payload_ring *ring = p->pairs[peer].ring_out;
     const size_t total = header_bytes + bytes;
-    if (!hki_shm_make_room(p, ring, lines_for(total))) return false;
+    if (!hki_shm_make_room(p, ring, lines_for(total), false)) return false;
     uint8_t *to = head_of(p, ring);
     if (p->port.streams && header_bytes < HKI_LINE) {
         hki_copy_streaming_message(to, header, header_bytes, payload, bytes);

@@ -23,7 +23,8 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
     if (!travels_beside(o)) {
         if (o->lent || o->ordinal) return hki_shm_reserve_outside(p, o, places);
         payload_ring *ring = ring_for(p, o);
-        if (!hki_shm_make_room(p, ring, lines_for(o->bytes))) return HKI_NOT_YET;
+        if (!hki_shm_make_room(p, ring, lines_for(o->bytes), !is_p2p(p) || o->stored))
+            return HKI_NOT_YET;
         places->at[0] = head_of(p, ring);
         places->cached = !port->streams;
         return HKI_GO;
@@ -66,7 +67,7 @@ static uint64_t commit(hki_port *port, const hki_outgoing *o)
         return hki_shm_commit_outside(p, o);
     else
         hki_shm_commit_ring(p, o);
-    return 0;
+    return o->marked && !travels_beside(o) ? mark_of(p->rings, ring_for(p, o)) : 0;
 }
 
 static bool lendable(hki_port *port, const void *memory, size_t bytes, bool fetched)

@@ -33,4 +33,10 @@ typedef struct payload_ring {
 
 #define MARK_BITS 48 /* a mark has its ring's `last` in these bits, and the ring's index above */
 
+/* Returns the mark of the last message in `ring`, which is one of `rings`. */
+static inline uint64_t mark_of(const payload_ring *rings, const payload_ring *ring)
+{
+    return ring->last | (uint64_t)(ring - rings) << MARK_BITS;
+}
+
 #endif

@@ -88,7 +88,9 @@ hki_go hki_shm_reserve_outside(shm_port *p, const hki_outgoing *o, hki_places *p
     if (o->lent && o->bytes >= HKI_SHM_LENT) lend(p, o);
     /* Even what is lent or put takes its turn among the parcels. */
     const bool needs_no_room = p->lent_at && p->lent_by == LENT;
-    if (!hki_shm_make_room(p, ring, needs_no_room ? 0 : lines_for(o->bytes))) return HKI_NOT_YET;
+    if (!hki_shm_make_room(p, ring, needs_no_room ? 0 : lines_for(o->bytes),
+                           !p->lent_at && !is_p2p(p)))
+        return HKI_NOT_YET;
     const uint32_t put = find_posted(p, o, places->at + 1);
     if (put == o->n || p->lent_at) { /* no copy of ours */
         memmove(places->at, places->at + 1, put * sizeof *places->at);
@@ -150,7 +152,7 @@ uint64_t hki_shm_commit_outside(shm_port *p, const hki_outgoing *o)
                                                             fetched ? o->lent : NULL};
     if (fetched) ring->fetched = ring->last;
     if (fetched || !p->lent_at) ring->head += lines_for(o->bytes);
-    return p->lent_at ? ring->last | (uint64_t)(ring - p->rings) << MARK_BITS : 0;
+    return p->lent_at ? mark_of(p->rings, ring) : 0;
 }
 
 /* The message is outside its cell and the ring. false: nothing that a peer could have sent in good

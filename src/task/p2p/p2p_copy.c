@@ -2,12 +2,14 @@
  *
  * Chooses the copy protocol of a send within a host. As for collectives (ways.h), a few calls
  * of each size periodically time every protocol. The sender decides alone, for each peer, because
- * the cost depends on which caches the two share. */
+ * the cost depends on which caches the two share.
+ *
+ * A timed rendezvous lasts until the receiver has copied it, so the ring pays for both copies when
+ * it competes with CMA. An eager send must not wait, and never uses CMA. */
 #include "task/p2p/p2p.h"
 
 #include "os/os.h"
 
-#define CMA_BYTES ((size_t)64 << 10)
 #define COLD_BYTES ((size_t)2 << 20) /* the first pass through a ring has page faults */
 #define SIZES 5                      /* from HKI_P2P_TIMED_BYTES, by powers of 8 */
 
@@ -21,13 +23,13 @@ static hki_trial *trial_of(const hki_p2p_peer *peer, const hki_transfer *x, size
 void hki_p2p_copy_choose(const hki_tasks *tasks, hki_p2p_peer *peer, hki_transfer *x, size_t bytes,
                          bool cma)
 {
-    if (tasks->ways.mode == HKI_COPY_BY_RING) return;
+    const unsigned ways = 1U << HKI_WAY_RING | (unsigned)hki_copy_streams() << HKI_WAY_STREAMED |
+                          (unsigned)cma << HKI_WAY_FETCHED;
+    if (tasks->ways.mode == HKI_COPY_BY_RING || ways == 1U << HKI_WAY_RING) return;
     if (!peer->trials) peer->trials = hki_alloc(sizeof *peer->trials * 2 * SIZES);
     if (!peer->trials) return;
     hki_trial *trial = trial_of(peer, x, bytes);
     if (!trial->calls) trial->bout = 1 + COLD_BYTES / bytes;
-    const unsigned ways = 1U << HKI_WAY_RING | (unsigned)hki_copy_streams() << HKI_WAY_STREAMED |
-                          (unsigned)cma << HKI_WAY_FETCHED;
     const hki_way tried = hki_trial_next(trial, ways);
     if (tried) x->timed_ns = hki_now_ns();
     x->way = tried ? tried : ways >> trial->best & 1 ? trial->best : HKI_WAY_RING;
@@ -52,7 +54,8 @@ void hki_p2p_copy_begin(hki_p2p_peer *peer, hk_request *t)
                    (!peer->local || tasks->engine->shares_memory || mode == HKI_COPY_ONCE) &&
                    port->ops->lendable(port, t->in, t->in_bytes, mode == HKI_COPY_ONCE);
     if (x->zero_copy || !peer->local || t->in_bytes < HKI_P2P_TIMED_BYTES) return;
-    const bool cma = may_lend && mode == HKI_COPY_MEASURED && t->in_bytes >= CMA_BYTES;
+    const bool cma = may_lend && mode == HKI_COPY_MEASURED &&
+                     t->in_bytes >= hki_copy_profile_in_use()->cma_bytes;
     hki_p2p_copy_choose(tasks, peer, x, t->in_bytes, cma);
 }
 

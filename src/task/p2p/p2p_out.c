@@ -158,12 +158,13 @@ static bool put_piece(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
                       .fingerprint = hki_piece_fingerprint(&tasks->p2p, x->ordinal)};
     if (!x->way) hki_p2p_copy_begin(peer, t);
     port->streams = x->way == HKI_WAY_STREAMED;
+    o.stored = x->kind == HKI_RECORD_ANNOUNCE && (x->zero_copy || peer->local);
+    o.marked = o.stored && x->timed_ns; /* so its time includes the receiver's copy */
     if (x->zero_copy) {
         o.lent = t->in + x->moved;
         o.bytes = hki_min(left, port->slot_bytes);
         o.ahead = left - o.bytes;
         o.fetched = x->way == HKI_WAY_FETCHED;
-        o.stored = x->kind == HKI_RECORD_ANNOUNCE;
     }
     const uint8_t *from = hki_payload_source(t, &o.bytes);
     void *at[2];
@@ -175,7 +176,7 @@ static bool put_piece(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
     peer->optional_last = 0;
     tasks->engine->progress++;
     /* If this rank ends, its peer cannot read past an unread zero-copy piece. */
-    if (mark && peer->local && tasks->scope == HK_SCOPE_PEER) peer->mark = mark;
+    if (mark && o.lent && peer->local && tasks->scope == HK_SCOPE_PEER) peer->mark = mark;
     if (mark | peer->mark) x->mark = mark ? mark : peer->mark;
     x->moved += o.bytes;
     return true;
