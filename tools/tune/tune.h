@@ -8,6 +8,8 @@
 #include "common/tool.h"
 
 enum { TUNE_COUNTS = 16 };
+/* What counts as a gain is less than noise can be. */
+#define TUNE_CLEARLY_LESS 0.9
 
 typedef struct tune_options {
     int ranks[TUNE_COUNTS], counts; /* numbers of ranks */
@@ -21,5 +23,11 @@ typedef struct tune_options {
 int tune_rank(const tune_options *);
 /* The head of the table that all jobs continue. */
 void tune_print_head(void);
+/* Exits with the communicator's error unless the status is HK_OK. */
+void tune_must(const hk_comm *, hk_status);
+/* Creates a communicator of the job. `algorithms` is as HOCKET_ALGO, or NULL. */
+hk_comm *tune_connect(const char *algorithms);
+/* Times the copy profiles, and has rank 0 recommend one. No communicator may exist. */
+void tune_copies(int rank, int ranks, double limit_us);
 
 #endif

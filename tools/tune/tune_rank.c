@@ -19,10 +19,8 @@ enum {
     WARM_UP = 16,  /* the first calls find cold memory, and try ways to copy */
     BATCH_US = 200 /* calls that take so long are timed together */
 };
-/* What counts as a gain is less than noise can be. */
-#define CLEARLY_LESS 0.9
 /* An algorithm must be faster so many times. Each time ends after this part of the whole. */
-static const double ends[] = {0.6, 0.85, 1};
+static const double ends[] = {0.5, 0.7, 0.85};
 enum { TIMES = sizeof ends / sizeof *ends };
 
 /* ---- Operations: f32, and rank 0 is the root */
@@ -67,14 +65,14 @@ typedef struct tune_job {
     size_t n;
 } tune_job;
 
-static void must(const hk_comm *comm, hk_status status)
+void tune_must(const hk_comm *comm, hk_status status)
 {
     if (status) tool_fail(TOOL_COMMUNICATOR, "%s: %s", hk_status_name(status), hk_last_error(comm));
 }
 
 static void agree(const tune_job *j, double *most, size_t n)
 {
-    must(j->comm, hk_all_reduce(most, most, n, HK_F64, HK_MAX, j->comm, NULL, NULL));
+    tune_must(j->comm, hk_all_reduce(most, most, n, HK_F64, HK_MAX, j->comm, NULL, NULL));
 }
 
 static bool time_is_up(const tune_job *j, double part)
@@ -102,17 +100,22 @@ static hk_comm *meet(const tune_job *j, size_t k)
 {
     char forced[512] = "";
     size_t n = 0;
-    hk_comm *comm;
-    hk_config config = HK_CONFIG_INIT;
     for (size_t op = 0; op < OPS; op++)
         if (k < j->algos[op])
             n += (size_t)snprintf(forced + n, sizeof forced - n, "%s%s:%s", n ? ";" : "",
                                   ops[op].name, j->algo[op][k]);
-    config.algorithm = n ? forced : NULL;
+    return tune_connect(n ? forced : NULL);
+}
+
+hk_comm *tune_connect(const char *algorithms)
+{
+    hk_comm *comm;
+    hk_config config = HK_CONFIG_INIT;
+    config.algorithm = algorithms;
     config.transport = "shm";
     config.determinism = "run";
     config.wire = "off";
-    must(NULL, hk_comm_create_env(&comm, &config));
+    tune_must(NULL, hk_comm_create_env(&comm, &config));
     return comm;
 }
 
@@ -137,11 +140,11 @@ static void time_in_turn(const tune_job *j, const tune_case *c, const size_t *wh
         for (size_t i = 0; i < n; i++) {
             const size_t a = (i + k) % n;
             hk_comm *comm = run.comm = j->by[which[a]];
-            must(comm, hk_barrier(comm, NULL, NULL));
+            tune_must(comm, hk_barrier(comm, NULL, NULL));
             const uint64_t begin = tool_now_ns();
             for (size_t call = 0; call < calls; call++) {
-                must(comm, op->call(&args));
-                if (ops[c->op].barrier) must(comm, hk_barrier(comm, NULL, NULL));
+                tune_must(comm, op->call(&args));
+                if (ops[c->op].barrier) tune_must(comm, hk_barrier(comm, NULL, NULL));
             }
             times[a][k] = (double)(tool_now_ns() - begin) / 1e3 / (double)calls;
         }
@@ -195,7 +198,7 @@ static void compare(const tune_job *j, tune_case *c)
     time_in_turn(j, c, which, n, ROUNDS, calls, us);
     for (size_t a = 1; a < n; a++)
         if (us[a] < us[best]) best = a;
-    if (us[best] < us[0] * CLEARLY_LESS) c->now = which[best];
+    if (us[best] < us[0] * TUNE_CLEARLY_LESS) c->now = which[best];
 }
 
 /* Measures a gain again, and drops it if it is none now. */
@@ -205,7 +208,7 @@ static void confirm(const tune_job *j, tune_case *c)
     double us[2];
     time_in_turn(j, c, which, 2, WARM_UP, 1, us);
     time_in_turn(j, c, which, 2, ROUNDS, calls_in(BATCH_US, us[0]), us);
-    if (us[1] >= us[0] * CLEARLY_LESS) c->now = c->before;
+    if (us[1] >= us[0] * TUNE_CLEARLY_LESS) c->now = c->before;
     c->before_us = us[0];
     c->now_us = us[1];
 }
@@ -264,7 +267,7 @@ static void measure(tune_job *j, size_t most_bytes)
         else
             compare_all(j, most_bytes);
         for (size_t k = 0; k < algos; k++)
-            must(NULL, hk_comm_destroy(j->by[k]));
+            tune_must(NULL, hk_comm_destroy(j->by[k]));
     }
     draw_progress(j, CASES);
 }
@@ -358,8 +361,9 @@ int tune_rank(const tune_options *o)
         j.send[i] = 1;
     measure(&j, most);
     const bool saved = j.rank > 0 || report(&j);
-    must(NULL, hk_comm_destroy(j.comm));
+    tune_must(NULL, hk_comm_destroy(j.comm));
     free(j.send);
     free(j.recv);
+    tune_copies(j.rank, j.ranks, (1 - ends[TIMES - 1]) * (double)o->time_us);
     return saved ? TOOL_OK : TOOL_COMMUNICATOR;
 }
