@@ -11,7 +11,7 @@
 #include <string.h>
 #include <time.h>
 
-enum { PAGE_BYTES = 4096 };
+enum { PAGE_BYTES = 4096, LINE_FLOATS = 16 };
 static int rank, ranks;
 
 static void require(bool ok, const char *what)
@@ -82,6 +82,20 @@ static float *allocate(size_t bytes, bool registered)
                                  : posix_memalign(&p, PAGE_BYTES, bytes);
     require(!error, "out of memory");
     return memset(p, 0, bytes);
+}
+
+/* These access each cache line, which moves it between caches as a program's use of the data would.
+ * The values stay, and little time goes into computing. */
+static inline void write_lines(float *data, int n)
+{
+    for (int i = 0; i < n; i += LINE_FLOATS)
+        ((volatile float *)data)[i] = data[i];
+}
+
+static inline void read_lines(const float *data, int n)
+{
+    for (int i = 0; i < n; i += LINE_FLOATS)
+        (void)((const volatile float *)data)[i];
 }
 
 static double now_us(void)

@@ -46,13 +46,18 @@ static float input_of(int owner, int i)
     return (float)(int)(1 + (random * limit >> 16));
 }
 
-/* Writes inputs that differ from the previous ones, and an output that no pattern produces. */
-static void renew_buffers(void)
+static int elements(void)
 {
     const int vectors = pattern->layout == VECTOR_PER_REQUEST ? MAX_REQUESTS
                         : pattern->layout == VECTOR_PER_RANK  ? ranks
                                                               : 1;
-    const int n = vectors * count;
+    return vectors * count;
+}
+
+/* Writes inputs that differ from the previous ones, and an output that no pattern produces. */
+static void renew_buffers(void)
+{
+    const int n = elements();
     input_version++;
     if (pattern->bf16)
         for (int i = 0; i < n; i++)
@@ -225,9 +230,12 @@ static const call_pattern patterns[] = {
 
 static void run_steps(int steps)
 {
+    const int floats = elements() / (pattern->bf16 ? 2 : 1);
     for (int i = 0; i < steps; i++) {
         step_number++;
+        write_lines(in, floats);
         pattern->step();
+        read_lines(out, floats);
     }
 }
 

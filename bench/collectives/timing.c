@@ -51,24 +51,27 @@ static int collective(void)
 }
 #endif
 
-/* Writes small integers, whose sums are exact in any order. Returns the time taken. */
-static double write_input(void)
+static int inputs(void) { return op == ALL_GATHER ? block : count; }
+static int outputs(void) { return op == REDUCE && rank ? 0 : op == REDUCE_SCATTER ? block : count; }
+
+/* Writes small integers, whose sums are exact in any order. */
+static void write_input(void)
 {
-    const double begin = now_us();
-    const unsigned n = op == ALL_GATHER ? block : count;
+    const unsigned n = inputs();
     for (unsigned i = 0; i < n; i++)
         in[i] = (float)((rank * 7 + i * 3 + i / 16) % 64 + 1);
-    return now_us() - begin;
 }
 
-/* Returns the time of the batch on the slowest rank, without that of rewriting inputs. */
+/* Returns the time of the batch on the slowest rank. */
 static double batch_us(int calls, bool fresh)
 {
+    const bool has_input = rank == 0 || (op != BROADCAST && op != BROADCAST_IN_PLACE);
     max_of_ranks(0);
-    double begin = now_us();
+    const double begin = now_us();
     for (int i = 0; i < calls; i++) {
-        if (fresh) begin += write_input();
+        if (fresh && has_input) write_lines(in, inputs());
         require(!collective(), "the collective failed");
+        if (fresh) read_lines(out, outputs());
     }
     return max_of_ranks(now_us() - begin);
 }
@@ -84,7 +87,7 @@ static double mean_us(bool fresh)
 
 static double checksum(void)
 {
-    const int n = op == REDUCE && rank ? 0 : op == REDUCE_SCATTER ? block : count;
+    const int n = outputs();
     double mine = 0, total = 0;
     for (int i = 0; i < n; i++)
         mine += (double)out[i] * (i % 509 + 1);
