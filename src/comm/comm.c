@@ -60,6 +60,7 @@ static void apply_copy_profile(hki_shape *s, hki_peer *const *peers)
         if (peers[r]->copy_profile != index) return;
     const hki_copy_profile *profile = &hki_copy_profiles[index];
     s->slot_bytes = profile->fragment_bytes;
+    s->eager_bytes = hki_usual_slot_bytes(HKI_LOCAL); /* so a FIFO buffers as much on any CPU */
     /* More ranks need the slots to send to several peers at once. */
     if (profile->ring_limit_bytes && s->ranks == 2 && s->slots == HK_TOOL_USUAL_SLOTS)
         s->slots = (uint32_t)hki_min(s->slots, profile->ring_limit_bytes / s->slot_bytes - 1);

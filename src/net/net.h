@@ -63,6 +63,7 @@ typedef struct hki_shape {
     uint64_t uid; /* names the communicator */
     uint32_t ranks, rank, channels, slots;
     size_t slot_bytes;
+    size_t eager_bytes;  /* of an eager fragment in shared memory, if that is more */
     uint32_t sockets;    /* each way between two ranks on different hosts; 0: hki_peer.streams */
     bool oversubscribed; /* on some host ranks outnumber CPUs */
 } hki_shape;

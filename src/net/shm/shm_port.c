@@ -206,7 +206,7 @@ hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
     p->channel = channel;
     p->port.per_peer_bytes = hki_min(s->slot_bytes, HKI_SHM_OVERFLOW);
     if (is_p2p(p)) {
-        p->port.slot_bytes = hki_min(s->slot_bytes, HKI_SHM_P2P_RING / 2);
+        p->port.slot_bytes = hki_min(hki_max(s->slot_bytes, s->eager_bytes), HKI_SHM_P2P_RING / 2);
         p->port.small_bytes = p->port.per_peer_bytes = p->port.slot_bytes;
     }
     p->pairs = hki_alloc(s->ranks * sizeof *p->pairs);

@@ -140,8 +140,9 @@ void hki_p2p_announce_closing(hki_tasks *tasks)
 static size_t piece_bytes(const hki_p2p_peer *peer, const hk_request *t)
 {
     const bool eager = t->transfer.kind != HKI_RECORD_ANNOUNCE;
-    const size_t most = eager ? peer->port->per_peer_bytes : peer->port->slot_bytes;
+    size_t most = eager ? peer->port->per_peer_bytes : peer->port->slot_bytes;
     if (!peer->local || (eager && t->prev)) return most;
+    if (!eager) most = hki_min(most, t->tasks->routes->shape.slot_bytes);
     const size_t part = hki_round_up(t->in_bytes / PIECES, HKI_LINE);
     return hki_min(most, hki_max(part, HKI_P2P_PIECE_BYTES));
 }
