@@ -25,6 +25,7 @@ grep -qE ' 2  copy profiles, .* skylake [1-9]' "$work/out" \
     || fail "tune: no copy profiles in $(cat "$work/out")"
 [[ $(HOCKET_COPY_PROFILE=Zen5 hocket info kernels) == *'zen5     in use'* ]] || fail 'info: profile'
 [[ $(HOCKET_COPY_PROFILE=z80 hocket tune 2>&1) == *"'z80' is unknown"* ]] || fail 'unknown profile'
+[[ $(HOCKET_COPY_PROFILE=z80 hocket info kernels) == *'names none'* ]] || fail 'info: unknown'
 head=$(head -n 1 "$file")
 [[ $head == 'hocket tune 1, '*' CPUs: '* ]] || fail "tune: wrote $(cat "$file")"
 [ "$(ls "$XDG_CACHE_HOME/hocket")" = tune ] || fail "left behind: $(ls "$XDG_CACHE_HOME/hocket")"

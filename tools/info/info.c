@@ -95,9 +95,13 @@ static void kernels(void)
                           : "this CPU does not have it");
     puts("HOCKET_ISA chooses another.\n\ncopy profiles");
     hk_tool_copy_profile p;
-    for (size_t i = 0; hk_tool_copy_profile_at(i, &p); i++)
+    bool is_known = false;
+    for (size_t i = 0; hk_tool_copy_profile_at(i, &p); i++) {
         printf("  %-8s %smeasured on %s\n", p.name, p.in_use ? "in use; " : "", p.measured_on);
-    puts("HOCKET_COPY_PROFILE chooses another, and `hocket tune` times them.");
+        is_known |= p.in_use;
+    }
+    puts(is_known ? "HOCKET_COPY_PROFILE chooses another, and `hocket tune` times them."
+                  : "HOCKET_COPY_PROFILE names none of these: correct or unset it.");
 }
 
 static void env(void)
