@@ -513,7 +513,7 @@ static bool open_rank(hki_world *w, uint32_t r)
     k->tasks.stall_us = 60000000;
     k->tasks.cache.uid = UID;
     k->tasks.cache.where = HKI_LOCAL;
-    k->tasks.cache.slot_bytes = k->routes.port[0]->slot_bytes;
+    k->tasks.cache.slot_bytes = k->routes.shape.slot_bytes = k->routes.port[0]->slot_bytes;
     k->tasks.local_ranks = w->ranks;
     k->tasks.ways.mode = HKI_COPY_BY_RING; /* else the clock would decide */
     hki_sim_act(w->sim, r, act, k);
