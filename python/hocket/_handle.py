@@ -141,7 +141,7 @@ class Handle:
         self.job_ranks: Sequence[int] = range(self.ranks)  # as its messages give them
         _handles.add(self)
         _call_site.set_folders()
-        if not exiting:
+        if at and not exiting:
             self.lib.free.hk_tool_python_monitor_start(at, _has_gil())
 
     def name_group(self, name: str, job_ranks: Sequence[int]) -> None:
