@@ -20,7 +20,11 @@ from hocket.torch import _patches  # noqa: E402
 
 NAMES = [name for patch in _patches.PATCHES.values() for name in patch.names]
 REMOVED_IN = {"ProcessGroup._set_sequence_number_for_group": (2, 14), "_shutdown_backend": (2, 7)}
-ADDED_IN = {"_create_shrunk_process_group": (2, 10), "_FR_SELF_RECORDING_BACKENDS": (2, 15)}
+ADDED_IN = {
+    "_create_shrunk_process_group": (2, 10),
+    "_cleanup_original_group": (2, 10),
+    "_FR_SELF_RECORDING_BACKENDS": (2, 15),
+}
 CHANGES = """
 import sys
 import torch, torch.distributed as dist, torch.distributed.fsdp, torch.nn.parallel

@@ -80,7 +80,9 @@ def check(build, release, wheel):
     variables = {"GLOO_SOCKET_IFNAME": "lo", "RES_OPTIONS": "timeout:1 attempts:1"}
     variables["HOCKET_TORCH_CACHE"] = str(python.parents[1] / "share/hocket/torch")
     run_readme(python, backend, variables)
-    patterns = [f"python/tests/test_torch_{name}.py" for name in TESTS[backend].split()]
+    names = TESTS[backend].split() + ["shrink"] * (int(release[2:]) >= 10)
+    names += ["reconfigure"] * (int(release[2:]) >= 14)
+    patterns = [f"python/tests/test_torch_{name}.py" for name in names]
     files = sorted(file for pattern in patterns for file in ROOT.glob(pattern))
     command = [ROOT / "tests/run_python.sh", build, "-q", "--tb=short", *files]
     variables |= {"HOCKET_TORCH_BACKEND": backend, "HOCKET_TEST_PYTHON": str(python)}

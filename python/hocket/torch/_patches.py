@@ -130,6 +130,10 @@ PATCHES = {
         "It connects to the store, which may have died with rank 0, refuses the Python backend, "
         "and is given wrong global ranks and a name that may be taken.",
     ),
+    "shrink_cleanup": Patch(
+        (f"{_C10D}:_cleanup_original_group",),
+        "With SHRINK_ABORT, 2.16 aborts the old groups without destroying them, so they stay open.",
+    ),
 }
 
 # Added to ProcessGroup where it lacks them, because release 0.2's groups had them.

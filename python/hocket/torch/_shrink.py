@@ -112,6 +112,16 @@ def _shrunk_group(original: Callable[..., Any], _name: str) -> Callable[..., Any
     return _create_shrunk_process_group
 
 
+def _always_destroying(original: Callable[..., None], _name: str) -> Callable[..., None]:
+    def _cleanup_original_group(group: Any, is_default: bool, *flags: int) -> None:
+        if flags and backend_of(group) is not None:  # shrink() has aborted it already
+            flags = (_SHRINK_DEFAULT,)
+        original(group, is_default, *flags)
+
+    return _cleanup_original_group
+
+
 @functools.cache
 def _install() -> None:
     _patches.apply("shrunk_group", _shrunk_group)
+    _patches.apply("shrink_cleanup", _always_destroying)
