@@ -7,6 +7,7 @@ import itertools
 import os
 import sys
 from datetime import timedelta
+from types import GeneratorType
 from typing import Any
 
 import torch
@@ -15,7 +16,7 @@ import torch.distributed as dist
 from .. import _uncaught
 from .._handle import Handle
 from .._memory import Memory
-from . import _callbacks, _monitored, _shared_storage
+from . import _callbacks, _monitored, _patches, _shared_storage
 from ._behavior import Behavior, recovery_loops
 from ._errors import Invalid, PeerLeft, PeerLost
 from ._lifetime import Lifetime, sweep_after
@@ -171,3 +172,20 @@ def _backend_for(group: Any, device: torch.device) -> Group | None:
         return None
     backend = getattr(backend, "wrapped_pg", backend)  # under TORCH_DISTRIBUTED_DEBUG=DETAIL
     return backend if isinstance(backend, Group) else None
+
+
+def all_backends() -> list[Group]:
+    backends = map(backend_of, dist.distributed_c10d._world.pg_names)
+    return [backend for backend in backends if backend is not None]
+
+
+def abort_all_groups() -> None:
+    """Releases the ranks that wait for this one in a subgroup, which a failure may have spared."""
+    for backend in all_backends():
+        backend._handle.abort()
+
+
+def coalescing_block() -> Any:
+    """The generator that torch's _coalescing_manager is, if that has called start_coalescing."""
+    generator = getattr(_patches.locals_of("coalescing", 3).get("self"), "gen", None)
+    return generator if isinstance(generator, GeneratorType) else None

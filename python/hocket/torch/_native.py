@@ -30,8 +30,7 @@ from ._background import THREAD_NAME, BackgroundRequest
 from ._behavior import Behavior
 from ._compile import leave_alone
 from ._errors import BY_STATUS, Invalid
-from ._group import Group, Joined
-from .fallback._collectives import _block
+from ._group import Group, Joined, coalescing_block
 from .optimization._zero_copy import PrivateBuckets, is_private_bucket
 
 extension: Any = _build.load_cached()
@@ -198,7 +197,7 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
     def start_coalescing(self, device: Any = None) -> None:
         if not self._is_coalescing():
             self._count_coalescing(1)
-        self._local.works, self._local.block = [], _block()
+        self._local.works, self._local.block = [], coalescing_block()
 
     def end_coalescing(self, device: Any = None) -> Any:
         if not self._is_coalescing():

@@ -20,8 +20,7 @@ from .._handle import Handle
 from . import _connect, _patches
 from ._behavior import Behavior
 from ._errors import Invalid, Timeout
-from ._group import Group, Joined, Options, backend_of, process_group_of
-from .recovery._default_group import abort_all_groups
+from ._group import Group, Joined, Options, abort_all_groups, backend_of, process_group_of
 
 _SHRINK_DEFAULT, _SHRINK_ABORT = 0, 1  # as torch's
 _Backend = TypeVar("_Backend", bound=Group)

@@ -16,7 +16,6 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from datetime import timedelta
-from types import GeneratorType
 from typing import Any, NoReturn
 
 import torch
@@ -31,9 +30,10 @@ from .. import _callbacks, _patches, _sparse
 from .._background import BackgroundRequest
 from .._behavior import Behavior
 from .._errors import Invalid
+from .._group import coalescing_block
 from ._guards import Form, guarded, unsupported
 from .._messages import ANY_SOURCE
-from .._tensors import (
+from ._tensors import (
     MAX,
     NUMBERS,
     OPS,
@@ -73,12 +73,6 @@ _PLAIN = {torchs: ours for torchs, ours in OPS.items() if torchs <= MAX}  # for 
 
 def _us(limit: timedelta) -> int:
     return max(int(limit.total_seconds() * 1e6), 1)
-
-
-def _block() -> Any:
-    """The generator that torch's _coalescing_manager is, if that has called start_coalescing."""
-    generator = getattr(_patches.locals_of("coalescing", 3).get("self"), "gen", None)
-    return generator if isinstance(generator, GeneratorType) else None
 
 
 def _counts_joined_ranks() -> bool:
@@ -814,7 +808,7 @@ class Collectives:
         """Operations of this thread are collected from here on."""
         if self._collected() is None:
             self._collecting += 1
-        self._local.collected, self._local.block = [], _block()
+        self._local.collected, self._local.block = [], coalescing_block()
 
     def end_coalescing(self, device: Any = None) -> HocketWork:
         """Issues what was collected, together; the Work stands for all."""

@@ -24,9 +24,9 @@ from ..._handle import exit_hooks
 from .. import _patches, _reconfigure, _shrink
 from .._behavior import Behavior
 from .._group import Group, Joined
-from .._tensors import NUMBERS, OPS, SUM, check
 from . import _work
 from ._collectives import Collectives
+from ._tensors import NUMBERS, OPS, SUM, check
 
 exit_hooks.append(_work.stop)  # after the groups have been closed
 

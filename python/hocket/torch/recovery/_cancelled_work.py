@@ -13,8 +13,9 @@ from typing import Any
 
 from ..._errors import Broken
 from .. import _build
+from .._group import all_backends
 from ..fallback._work import HocketWork
-from ._default_group import all_backends, failure_of
+from ._default_group import failure_of
 
 _handled: set[str] = set()  # the errors of groups that a recovery has destroyed
 

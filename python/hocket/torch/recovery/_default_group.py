@@ -20,7 +20,7 @@ from .. import _gloo_settings
 from .._behavior import recovery_loops
 from .._connect import Connected, settings_of
 from .._errors import BY_STATUS, Unsupported
-from .._group import Group, backend_of
+from .._group import Group, all_backends, backend_of
 
 _has_joined = False
 
@@ -44,11 +44,6 @@ def default_backend() -> Group:
     backend = backend_of(dist.group.WORLD)
     assert backend is not None
     return backend
-
-
-def all_backends() -> list[Group]:
-    backends = map(backend_of, dist.distributed_c10d._world.pg_names)
-    return [backend for backend in backends if backend is not None]
 
 
 @contextlib.contextmanager
@@ -81,12 +76,6 @@ def finish_collectives() -> list[Broken]:
     for handle in handles:
         handle.finish(0.0, collectives=math.inf)
     return [failure for failure in map(failure_of, handles) if failure]
-
-
-def abort_all_groups() -> None:
-    """Releases the ranks that wait for this one in a subgroup, which a failure may have spared."""
-    for backend in all_backends():
-        backend._handle.abort()
 
 
 def replace_default_group(handle: Handle) -> None:

@@ -18,6 +18,7 @@ from ..._comm import Comm
 from .. import _sampler
 from .._checksums import Ranks
 from .._errors import BY_STATUS
+from .._group import abort_all_groups, all_backends
 from . import _cancelled_work, _default_group, _replica_checks, _state_transfer
 from ._comparison import Comparison
 from ._default_group import default_backend, failure_of, replace_default_group
@@ -38,7 +39,7 @@ def _is_recoverable(error: BaseException) -> bool:
     if not isinstance(error, RuntimeError):
         return False
     # A future's callback, as in DDP's hooks, turns an exception into a RuntimeError with its text.
-    for handle in (backend._handle for backend in _default_group.all_backends()):
+    for handle in (backend._handle for backend in all_backends()):
         if (cause := failure_of(handle)) and handle.lib.last_error(handle.at) in str(error):
             return _is_recoverable(cause)
     return False
@@ -263,7 +264,7 @@ class FaultTolerant:
         while self._failure is not None:
             old = default_backend()._handle
             progress = _NO_STATE if self._snapshot_step is None else self._snapshot_step + 1
-            _default_group.abort_all_groups()
+            abort_all_groups()
             _cancelled_work.note_failures()
             new, agreement = _recovery.shrink(old, progress)
             replace_default_group(new)
