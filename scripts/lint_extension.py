@@ -6,10 +6,10 @@ import sys
 import tempfile
 from pathlib import Path
 
-from hocket.torch._build import compile_flags
+from hocket.torch.extension._build import compile_flags
 
 ROOT = Path(__file__).resolve().parent.parent
-SOURCES = ROOT / "python/hocket/torch/native"
+SOURCES = ROOT / "python/hocket/torch/extension/native"
 
 
 def main() -> int:

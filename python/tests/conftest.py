@@ -25,7 +25,7 @@ def with_torch():
     import torch.distributed.fsdp  # noqa: F401  and which DDP does
 
     # Here no test's time limit covers the build, and a failure cannot hide behind the fallback.
-    from hocket.torch import _build, _selection
+    from hocket.torch.extension import _build, _selection
 
     if _selection.requested() != "python":
         _build.load_cached() or _build.build(for_environment=True)

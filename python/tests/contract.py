@@ -34,7 +34,7 @@ def require_native() -> None:
         return
     if os.environ.get("HOCKET_TORCH_BACKEND") == "python":
         pytest.skip("HOCKET_TORCH_BACKEND=python: only the native backend has Gloo's contract")
-    from hocket.torch import _build
+    from hocket.torch.extension import _build
 
     if not _build.load_cached():
         try:

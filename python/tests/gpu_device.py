@@ -25,7 +25,8 @@ import torch.distributed as dist
 
 import hocket.torch
 from hocket._library import find
-from hocket.torch import _build, _group
+from hocket.torch import _group
+from hocket.torch.extension import _build
 
 MOCK = "mockgpu"
 _GPU_TESTS = Path(__file__).parents[2] / "tests" / "gpu"

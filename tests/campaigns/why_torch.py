@@ -23,7 +23,8 @@ import why_script as script
 from why_script import Line
 
 from hocket import _uncaught
-from hocket.torch import _build, replace
+from hocket.torch import replace
+from hocket.torch.extension import _build
 
 DTYPES = [torch.float32, torch.int32, torch.float64, torch.int64]
 REDUCTIONS = [dist.ReduceOp.SUM, dist.ReduceOp.MAX, dist.ReduceOp.MIN]

@@ -7,7 +7,7 @@ import argparse
 import sys
 
 from .._errors import Error
-from . import _build
+from .extension import _build
 
 
 def main() -> int:

@@ -21,7 +21,8 @@ from typing import Any
 from .. import _threads
 from .._errors import Mismatch
 from .._handle import Handle
-from . import _build, _patches
+from . import _patches
+from .extension import _build
 
 _KEYS_PER_CALLBACK = 1 << 20  # for the callbacks that it attaches
 _HISTORY = 256  # as in native/issue_order.hpp

@@ -19,10 +19,11 @@ import torch.distributed as dist
 from .. import _bootstrap, _identity
 from .._errors import BootFailed, Invalid, Unsupported
 from .._library import Config
-from . import _diagnosis, _gloo_settings, _group, _rendezvous, _selection, _tree
+from . import _diagnosis, _gloo_settings, _group, _rendezvous, _tree
 from ._behavior import Behavior, recovery_loops
 from ._errors import BY_STATUS
 from ._group import Group, Joined, Options
+from .extension import _selection
 
 _encrypted: set[str] = set()  # the names of rendezvous, which subgroups share
 

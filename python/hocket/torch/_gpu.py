@@ -13,7 +13,7 @@ import warnings
 
 import torch
 
-from ._build import torch_version
+from .extension._build import torch_version
 
 # As supports_gpus in native/torch_versions.hpp, which may not be compiled yet.
 IS_SUPPORTED = torch_version() >= (2, 13)

@@ -10,7 +10,7 @@ from torch import Tensor
 
 from .._memory import Memory
 from .._weak import WeakTable
-from . import _build
+from .extension import _build
 
 WORTH_BYTES = 16384  # of less, operations copy anyway
 

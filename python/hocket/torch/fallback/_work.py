@@ -30,7 +30,7 @@ from ... import _threads
 from ..._handle import Request
 from .. import _patches
 from .._behavior import HOCKET, Behavior
-from .._build import torch_version
+from ..extension._build import torch_version
 
 _ZERO = timedelta(0)
 _THREAD_NAME = "hocket-futures"

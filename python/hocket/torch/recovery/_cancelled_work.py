@@ -12,8 +12,8 @@ import warnings
 from typing import Any
 
 from ..._errors import Broken
-from .. import _build
 from .._group import all_backends
+from ..extension import _build
 from ..fallback._work import HocketWork
 from ._default_group import failure_of
 

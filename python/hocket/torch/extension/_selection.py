@@ -11,11 +11,12 @@ import logging
 import os
 from collections.abc import Callable
 
-from .. import _values
-from .._handle import Handle
-from . import _build, _diagnosis, _tree
-from ._errors import Invalid, Unsupported
-from ._messages import NO_TIMEOUT
+from ... import _values
+from ..._handle import Handle
+from .. import _diagnosis, _tree
+from .._errors import Invalid, Unsupported
+from .._messages import NO_TIMEOUT
+from . import _build
 
 VARIABLE = "HOCKET_TORCH_BACKEND"
 _CHOICES = ("auto", "native", "python")

@@ -28,7 +28,7 @@ from types import ModuleType
 
 import torch
 
-from .._library import library
+from ..._library import library
 from ._build_lock import BuildLock, report
 
 CACHE_VARIABLE = "HOCKET_TORCH_CACHE"
@@ -55,7 +55,7 @@ class BuildError(Exception):
 
 def _include_folder() -> Path:
     """Returns the folder of hocket/hocket.h, in a wheel or in the source tree."""
-    package = Path(__file__).parents[1]
+    package = Path(__file__).parents[2]
     installed = package / "include"
     return installed if installed.is_dir() else package.parents[1] / "include"
 
