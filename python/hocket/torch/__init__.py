@@ -16,6 +16,7 @@ from typing import Any
 
 import torch.distributed as dist
 
+from . import _pickle_paths
 from ._compile import leave_alone
 from ._create import create
 from ._divergence import apply_variable, check_replicas
@@ -82,6 +83,7 @@ def monitored_barrier(
 
 
 leave_alone("hocket")
+_pickle_paths.install()
 _register()
 extend_rendezvous()
 if os.environ.get(VARIABLE):
