@@ -21,7 +21,7 @@ from torch.nn.functional import cross_entropy, mse_loss
 
 import hocket.torch
 from hocket.bench._train import KINDS
-from hocket.torch._divergence import _Check
+from hocket.torch.diagnosis._divergence import _Check
 from hocket.torch.recovery._comparison import Comparison
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))

@@ -117,7 +117,7 @@ def test_a_difference_is_repaired_once(tmp_path):
 
 def voting(rank, ranks, place):
     start(rank, ranks, place)
-    compare = hocket.torch._checksums.Ranks(dist.group.WORLD).compare
+    compare = hocket.torch.diagnosis._checksums.Ranks(dist.group.WORLD).compare
     return [compare([("x", rank > 0)], trusted=originals).ranks for originals in (0, 1, 2)]
 
 

@@ -19,7 +19,7 @@ import torch.distributed as dist
 from . import _pickle_paths
 from ._compile import leave_alone
 from ._create import create
-from ._divergence import apply_variable, check_replicas
+from .diagnosis._divergence import apply_variable, check_replicas
 from .recovery._fault_tolerant import FaultTolerant
 from ._group import Options, backend_of
 from ._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook

@@ -19,10 +19,11 @@ import torch.distributed as dist
 from .. import _bootstrap, _identity
 from .._errors import BootFailed, Invalid, Unsupported
 from .._library import Config
-from . import _diagnosis, _gloo_settings, _group, _rendezvous, _tree
+from . import _gloo_settings, _group, _rendezvous, _tree
 from ._behavior import Behavior, recovery_loops
 from ._errors import BY_STATUS
 from ._group import Group, Joined, Options
+from .diagnosis import _startup
 from .extension import _selection
 
 _encrypted: set[str] = set()  # the names of rendezvous, which subgroups share
@@ -155,7 +156,7 @@ def connect(o: Any, pg_options: Any, behavior: Behavior) -> tuple[Joined, bool]:
     _selection.requested()  # a wrong value fails before any rank waits
     handle, name = bootstrap(o, pg_options, behavior)
     try:
-        _diagnosis.end()
+        _startup.end()
         handle.set_timeout(o.timeout.total_seconds())
         return (handle, name), parent.is_native if parent else _selection.use_native(handle, name)
     except BaseException:

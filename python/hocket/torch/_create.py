@@ -7,10 +7,11 @@ from typing import Any
 
 import torch.distributed as dist
 
-from . import _diagnosis, _gpu, _lifetime, _patches, _reconfigure, _step_trace
+from . import _gpu, _lifetime, _patches, _reconfigure
 from ._behavior import HOCKET, Behavior
 from ._connect import connect
 from ._group import Group, Joined
+from .diagnosis import _startup, _step_trace
 from .fallback import _python_group
 from .optimization._switch import optimize_by_variable
 
@@ -35,12 +36,12 @@ def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
         found["pg"]._set_default_backend(dist.ProcessGroup.BackendType.CUSTOM)
     # torch cannot reconfigure a group of several backends.
     if getattr(o, "enable_reconfigure", False) and len(backends) <= 1:
-        _diagnosis.end()
+        _startup.end()
         joined, is_native = _reconfigure.unconnected(o, pg_options, behavior)
     else:
-        with _lifetime.starting_anew(), _diagnosis.ending():
+        with _lifetime.starting_anew(), _startup.ending():
             if not dist.is_initialized():
-                _diagnosis.begin_with_store(o.store, o.group_rank, o.group_size)
+                _startup.begin_with_store(o.store, o.group_rank, o.group_size)
             joined, is_native = connect(o, pg_options, behavior)
     name = found.get("group_desc") or "undefined"
     joined[0].name_group(str(o.group_id) if name == "undefined" else name, o.global_ranks_in_group)

@@ -22,9 +22,10 @@ import torch.distributed as dist
 from .. import _bootstrap
 from .._comm import Comm
 from .._library import library
-from . import _diagnosis, _patches
+from . import _patches
 from ._errors import BY_STATUS
 from ._replace import _wanted
+from .diagnosis import _startup
 from .recovery._default_group import must_join
 
 _TORCH_VARIABLES = ("RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT")
@@ -92,8 +93,8 @@ def _is_for_replaced_gloo() -> bool:
 
 def _recorded(original: Callable[..., Rendezvous], url: str, options: dict[str, Any]) -> Rendezvous:
     """The stage lasts until the backend has its communicator."""
-    _diagnosis.begin_rendezvous(url)
-    with _diagnosis.ending(on_success=False):
+    _startup.begin_rendezvous(url)
+    with _startup.ending(on_success=False):
         results = original(url, **options)
         first = next(results)
     yield first

@@ -10,7 +10,9 @@ from __future__ import annotations
 import sys
 
 # The path in pickles, and the subpackage that has the module.
-_SUBPACKAGES = {}
+_SUBPACKAGES = {
+    "_divergence": "diagnosis",
+}
 
 
 def install() -> None:

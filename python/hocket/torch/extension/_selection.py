@@ -13,9 +13,10 @@ from collections.abc import Callable
 
 from ... import _values
 from ..._handle import Handle
-from .. import _diagnosis, _tree
+from .. import _tree
 from .._errors import Invalid, Unsupported
 from .._messages import NO_TIMEOUT
+from ..diagnosis import _startup
 from . import _build
 
 VARIABLE = "HOCKET_TORCH_BACKEND"
@@ -83,8 +84,8 @@ def use_native(handle: Handle, job: str) -> bool:
             )
         return False
     if "unbuilt" in first and "unavailable" not in first:
-        _diagnosis.begin("the first-use build of the PyTorch backend")
-        with _diagnosis.ending():
+        _startup.begin("the first-use build of the PyTorch backend")
+        with _startup.ending():
             state = _state(lambda: _build.build(earlier=earlier, job=job))
         first.update(_first_ranks(handle, {state}, NO_TIMEOUT))
     if "unavailable" not in first:

@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 import torch.distributed as dist
 
-from .. import _divergence
-from .._checksums import INTERVAL_STEPS, Difference, Ranks, Values, part_of
+from ..diagnosis import _divergence
+from ..diagnosis._checksums import INTERVAL_STEPS, Difference, Ranks, Values, part_of
 from ._replica import Replica
 from ._replica_checks import reject
 from ._replica_state import ReplicaState

@@ -12,9 +12,9 @@ import torch.distributed as dist
 from torch import Tensor
 
 from ..._handle import Request
-from .._checksums import Ranks
-from .._divergence import Mismatch, trains
 from .._messages import HYPERPARAMETERS, Messages
+from ..diagnosis._checksums import Ranks
+from ..diagnosis._divergence import Mismatch, trains
 from ._default_group import default_backend
 from ._replica import Replica
 from ._replica_checks import reject

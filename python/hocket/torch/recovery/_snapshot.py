@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from .._checksums import is_plain
+from ..diagnosis._checksums import is_plain
 
 _SEQUENCES = (list, tuple, deque)
 

@@ -27,12 +27,12 @@ from torch.optim.optimizer import (
     register_optimizer_step_pre_hook,
 )
 
-from .. import _threads
-from .._library import library
-from .._weak import WeakTable
-from ._behavior import recovery_loops
+from ... import _threads
+from ..._library import library
+from ..._weak import WeakTable
+from .._behavior import recovery_loops
+from ..optimization import _fused_adam, _switch
 from ._divergence import replicated_parameters
-from .optimization import _fused_adam, _switch
 
 WARM_UP_STEPS = 3  # they create the optimizer's state, and rebuild and register DDP's buckets
 FROZEN_BY_PYTHON = 10_000  # at most so many objects, without a call of gc.freeze()
@@ -219,7 +219,7 @@ class _Steps:
         self._is_traced = True
         self._write(counters)
         gc.callbacks.append(self._library.hk_tool_python_gc_callback)
-        if native := sys.modules.get(f"{__package__}._native"):
+        if native := sys.modules.get("hocket.torch._native"):
             native.extension.trace_step_phases()
         else:
             self._marks_phases = True

@@ -28,12 +28,12 @@ from torch.optim.optimizer import (
     register_optimizer_step_pre_hook,
 )
 
-from .. import _errors, _values
-from .._weak import WeakTable
-from . import _patches
-from ._behavior import recovery_loops
+from ... import _errors, _values
+from ..._weak import WeakTable
+from .. import _patches
+from .._behavior import recovery_loops
+from .._errors import BY_STATUS, Invalid
 from ._checksums import INTERVAL_STEPS, Difference, Ranks, checksum, is_plain, part_of
-from ._errors import BY_STATUS, Invalid
 
 VARIABLE = "HOCKET_CHECK_REPLICAS"
 REMEDY = (

@@ -18,7 +18,7 @@ from typing import Any
 
 import torch
 
-from . import _patches
+from .. import _patches
 
 Dump = dict[str, Any]
 _SIZE_VARIABLES = ("TORCH_FR_BUFFER_SIZE", "TORCH_NCCL_TRACE_BUFFER_SIZE")

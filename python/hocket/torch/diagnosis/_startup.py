@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
-from .. import _threads, _uncaught
-from .._library import library
+from ... import _threads, _uncaught
+from ..._library import library
 
 _INIT = "init_process_group"
 _UPDATE_SECONDS = 0.2
