@@ -85,7 +85,7 @@ def test_a_larger_tensor_takes_over_the_cached_pages(_):
 def test_pages_that_were_freed_while_registered_are_not_extended(place):
     start(0, 1, place)
     fill_cache()
-    registered, handle = filled(100 * MIB), hocket.torch._memory.of(None, "a test")._handle
+    registered, handle = filled(100 * MIB), hocket.torch.training._memory.of(None, "a test")._handle
     assert not handle.lib.hold.hk_mem_register(handle.at, registered.data_ptr(), 100 * MIB)
     del registered
     front, back = filled(60 * MIB), filled(40 * MIB)

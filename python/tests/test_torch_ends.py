@@ -62,7 +62,7 @@ def inside(rank, ranks, place):
 
         thread = threading.Thread(target=body)
         thread.start()
-        backend = hocket.torch._memory.of(None, "a test")
+        backend = hocket.torch.training._memory.of(None, "a test")
         while not (backend if backend.is_native else backend._handle)._pending:
             time.sleep(0.001)
         begin = time.monotonic()

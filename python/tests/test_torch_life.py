@@ -36,7 +36,7 @@ import hocket.torch  # noqa: E402
 
 def pending():
     """Returns the operations in flight in the default group, or their number."""
-    backend = hocket.torch._memory.of(None, "a test")
+    backend = hocket.torch.training._memory.of(None, "a test")
     return (backend if backend.is_native else backend._handle)._pending
 
 

@@ -230,7 +230,7 @@ def test_fsdp_reuses_shared_buffers_and_keeps_gradients_private(tmp_path, name):
         for module in *net, net:
             fully_shard(module)
         train(net)
-        memory = hocket.torch._memory.of(None, "a test").memory
+        memory = hocket.torch.training._memory.of(None, "a test").memory
         registered = dict(memory._mine)
         with torch.profiler.profile() as profile:
             train(net, 1)

@@ -310,7 +310,7 @@ def shared(rank, ranks, place):
         for i, p in enumerate(model.module.all):
             mean = sum(Given.gradients(r, step)[i] for r in range(ranks)) / ranks
             assert torch.allclose(p.grad, mean, atol=1e-4)
-    assert hocket.torch._memory.of(None, "a test").memory._mine
+    assert hocket.torch.training._memory.of(None, "a test").memory._mine
     stop()
 
 

@@ -22,15 +22,15 @@ from ._create import create
 from .diagnosis._divergence import apply_variable, check_replicas
 from .recovery._fault_tolerant import FaultTolerant
 from ._group import Options, backend_of
-from ._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
+from .training._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
 from ._launcher import extend_rendezvous
-from ._local_sgd import LocalSGD
-from ._memory import empty, empty_like, register_, register_ddp_buckets, zeros
+from .training._local_sgd import LocalSGD
+from .training._memory import empty, empty_like, register_, register_ddp_buckets, zeros
 from ._registry import register
 from ._replace import VARIABLE, install, original, replace
-from ._sampler import ElasticBatchSampler
+from .recovery._sampler import ElasticBatchSampler
 from ._standalone import create_group
-from ._wire import WireState, wire_hook
+from .training._wire import WireState, wire_hook
 from .optimization._switch import optimize, optimize_by_variable
 
 __all__ = [

@@ -12,6 +12,12 @@ import sys
 # The path in pickles, and the subpackage that has the module.
 _SUBPACKAGES = {
     "_divergence": "diagnosis",
+    "_hierarchical": "training",
+    "_local_sgd": "training",
+    "_memory": "training",
+    "_saved_group": "training",
+    "_wire": "training",
+    "_sampler": "recovery",
 }
 
 

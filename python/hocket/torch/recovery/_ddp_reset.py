@@ -8,7 +8,7 @@ from typing import Any
 import torch.distributed as dist
 from torch import Tensor
 
-from .._wire import WireState
+from ..training._wire import WireState
 
 
 def reduced_parameters(model: Any) -> set[Tensor] | None:

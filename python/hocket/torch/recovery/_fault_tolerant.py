@@ -15,11 +15,10 @@ from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from ... import _errors, _recovery
 from ..._comm import Comm
-from .. import _sampler
 from .._errors import BY_STATUS
 from .._group import abort_all_groups, all_backends
 from ..diagnosis._checksums import Ranks
-from . import _cancelled_work, _default_group, _replica_checks, _state_transfer
+from . import _cancelled_work, _default_group, _replica_checks, _sampler, _state_transfer
 from ._comparison import Comparison
 from ._default_group import default_backend, failure_of, replace_default_group
 from ._job_settings import JobSettings

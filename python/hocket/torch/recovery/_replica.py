@@ -16,8 +16,8 @@ from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from ..._weak import WeakTable
-from .._local_sgd import LocalSGD
 from ..diagnosis._divergence import trains
+from ..training._local_sgd import LocalSGD
 from . import _ddp_reset, _random_state
 from ._snapshot import Snapshot, assign
 

@@ -15,7 +15,7 @@ from torch import nn
 from ... import _values
 from .._errors import Invalid, Unsupported
 from .._group import backend_of
-from .._wire import WireState
+from ..training._wire import WireState
 from ._replica import Replica
 
 _SHARDED_CLASSES = (

@@ -12,9 +12,9 @@ from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel
 from torch.utils._pytree import tree_map_only
 
-from .._wire import WireState
 from ..diagnosis._checksums import SCALARS
 from ..diagnosis._divergence import replicated_parameters
+from ..training._wire import WireState
 from ._random_state import SharedGenerators
 from ._replica import Replica
 from ._snapshot import assign, leaves

@@ -22,10 +22,10 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from .._state_version import check_version
-from .._values import wire_name
+from ..._state_version import check_version
+from ..._values import wire_name
 from . import _memory
-from ._errors import Invalid
+from .._errors import Invalid
 from ._saved_group import resolve_group, save_group
 from ._usage import Usage
 from ._wire_state_dict import WireStateDict, rank_key, residuals

@@ -11,8 +11,8 @@ import torch
 import torch.distributed as dist
 from torch.utils.data import DistributedSampler, Sampler
 
-from .._recovery import check_unsigned
-from ._errors import Invalid
+from ..._recovery import check_unsigned
+from .._errors import Invalid
 
 
 class ElasticBatchSampler(Sampler):  # type: ignore[misc]

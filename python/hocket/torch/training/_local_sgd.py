@@ -12,9 +12,9 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from .._local_sgd import Meetings
-from .._replacement import sampled_elements, sampled_parameters
-from ._errors import Invalid
+from ..._local_sgd import Meetings
+from ..._replacement import sampled_elements, sampled_parameters
+from .._errors import Invalid
 from ._reassignment import ReassignmentTracker
 from ._saved_group import resolve_group, save_group
 from ._usage import on_backward

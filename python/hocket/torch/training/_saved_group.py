@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import torch.distributed as dist
 
-from ._errors import Invalid
+from .._errors import Invalid
 
 
 class SavedGroup(NamedTuple):

@@ -24,8 +24,8 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from ._errors import Invalid, Unsupported
-from ._group import Options, backend_of
+from .._errors import Invalid, Unsupported
+from .._group import Options, backend_of
 from ._saved_group import resolve_group, save_group
 
 
