@@ -10,7 +10,7 @@ import pytest
 
 from hocket import _values
 
-BOTH = "user.Callback,hocket.torch._ray_workers.ReplaceGloo"
+BOTH = "user.Callback,hocket.torch.replacement._ray_workers.ReplaceGloo"
 
 
 def python(program, **variables):
@@ -35,7 +35,7 @@ def test_replacing_gloo_keeps_other_train_callbacks():
 
 @pytest.mark.parametrize("given", ["user.Callback", BOTH])
 def test_the_train_callback_is_added_once(monkeypatch, with_torch, given):
-    from hocket.torch import _replace
+    from hocket.torch.replacement import _replace
 
     monkeypatch.setenv("RAY_TRAIN_CALLBACKS", given)
     _replace._add_ray_callback()

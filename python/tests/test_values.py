@@ -22,7 +22,7 @@ def test_names():
 @pytest.mark.parametrize("text", ["gloo", "GLOO\r", "1", "True", "off", "0", "False", " "])
 def test_replace(monkeypatch, text):
     pytest.importorskip("torch")
-    from hocket.torch import _replace
+    from hocket.torch.replacement import _replace
 
     monkeypatch.setenv("HOCKET_REPLACE", text)
     assert _replace._wanted({"cpu": "gloo"}) == (text in ["gloo", "GLOO\r", "1", "True"])

@@ -8,7 +8,7 @@ from typing import Any
 
 from ray.train import torch as ray_torch
 
-from ..torch._ray_workers import (
+from ..torch.replacement._ray_workers import (
     await_failure_reports,
     check_worker,
     configure_worker,

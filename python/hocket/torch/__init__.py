@@ -27,9 +27,9 @@ from ._launcher import extend_rendezvous
 from .training._local_sgd import LocalSGD
 from .training._memory import empty, empty_like, register_, register_ddp_buckets, zeros
 from ._registry import register
-from ._replace import VARIABLE, install, original, replace
+from .replacement._replace import VARIABLE, install, original, replace
 from .recovery._sampler import ElasticBatchSampler
-from ._standalone import create_group
+from .replacement._standalone import create_group
 from .training._wire import WireState, wire_hook
 from .optimization._switch import optimize, optimize_by_variable
 

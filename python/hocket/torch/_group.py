@@ -17,7 +17,7 @@ from .. import _uncaught
 from .._handle import Handle
 from .._memory import Memory
 from . import _callbacks, _monitored, _patches, _shared_storage
-from ._behavior import Behavior, recovery_loops
+from .replacement._behavior import Behavior, recovery_loops
 from ._errors import Invalid, PeerLeft, PeerLost
 from ._lifetime import Lifetime, sweep_after
 from ._registry import device_types

@@ -18,6 +18,8 @@ _SUBPACKAGES = {
     "_saved_group": "training",
     "_wire": "training",
     "_sampler": "recovery",
+    "_replace": "replacement",
+    "_standalone": "replacement",
 }
 
 

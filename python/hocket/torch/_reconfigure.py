@@ -15,9 +15,9 @@ from torch._C import _distributed_c10d as _c10d
 from .. import _errors
 from .._handle import Handle, _handles
 from . import _connect
-from ._behavior import Behavior
 from ._errors import BY_STATUS, Invalid
 from ._group import Group, Joined
+from .replacement._behavior import Behavior
 
 IS_AVAILABLE = hasattr(_c10d, "ReconfigureOptions")
 

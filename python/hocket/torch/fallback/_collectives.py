@@ -28,7 +28,7 @@ from ..._library import Options
 from ..._tables import CODES
 from .. import _callbacks, _patches, _sparse
 from .._background import BackgroundRequest
-from .._behavior import Behavior
+from ..replacement._behavior import Behavior
 from .._errors import Invalid
 from .._group import coalescing_block
 from ._guards import Form, guarded, unsupported

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from .._library import NO_SELF_SENDS, SYNC_ROOTED
+from ..._library import NO_SELF_SENDS, SYNC_ROOTED
 
 
 class Behavior(NamedTuple):

@@ -21,12 +21,13 @@ from typing import Any
 
 import torch.distributed as dist
 
-from .. import _values
-from . import _gpu, _patches, _standalone
+from ... import _values
+from . import _standalone
+from .. import _gpu, _patches
 from ._behavior import GLOO
-from ._create import create, is_idle_nccl
-from ._errors import Invalid
-from ._registry import is_cuda_build, register
+from .._create import create, is_idle_nccl
+from .._errors import Invalid
+from .._registry import is_cuda_build, register
 
 VARIABLE = "HOCKET_REPLACE"
 _CPU_ONLY = "gloo:cpu"

@@ -9,10 +9,10 @@ import socket
 import warnings
 from collections.abc import Iterator
 
-from .. import _values
-from .._errors import Error
+from ... import _values
+from ..._errors import Error
+from .._errors import Invalid
 from ._behavior import Behavior
-from ._errors import Invalid
 
 _IFNAME, _GLOO_IFNAME = "HOCKET_SOCKET_IFNAME", "GLOO_SOCKET_IFNAME"
 _SECURITY = "HOCKET_SECURITY"

@@ -12,11 +12,11 @@ from typing import Any
 
 import torch.distributed as dist
 
-from . import _connect, _create, _gpu, _patches
+from .. import _connect, _create, _gpu, _patches
+from .._errors import Invalid
+from .._group import Options, process_group_of
+from ..optimization import _switch
 from ._behavior import GLOO, HOCKET, Behavior
-from ._errors import Invalid
-from ._group import Options, process_group_of
-from .optimization import _switch
 
 DEFAULT_TIMEOUT = timedelta(minutes=30)  # as Gloo's
 # They construct Gloo where it is meant to stay: inside original(), for GPUs, and for DETAIL.
