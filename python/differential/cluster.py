@@ -31,7 +31,7 @@ from differential.checkpoints import Checkpoints
 from differential.interpreter import Interpreter, Observations
 from differential.operations.lifecycle import EXIT_CODES
 from differential.program import Program
-from hocket.torch._group import backend_of
+from hocket.torch.backend._group import backend_of
 
 STARTUP_TIMEOUT_S = 600.0  # includes building the native backend
 

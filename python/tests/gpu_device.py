@@ -25,7 +25,7 @@ import torch.distributed as dist
 
 import hocket.torch
 from hocket._library import find
-from hocket.torch import _group
+from hocket.torch.backend import _group
 from hocket.torch.extension import _build
 
 MOCK = "mockgpu"

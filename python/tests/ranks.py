@@ -198,7 +198,7 @@ def ctrl_c() -> None:
 
 def on_monitored_arrival(action: Callable[[], Any]) -> None:
     """Runs ``action`` once, when this rank has checked in at its next monitored barrier."""
-    from hocket.torch import _monitored
+    from hocket.torch.backend import _monitored
 
     comes = _monitored._comes
 

@@ -21,7 +21,7 @@ dist = pytest.importorskip("torch.distributed")
 import hocket  # noqa: E402
 import hocket.torch  # noqa: E402
 from hocket import _bootstrap  # noqa: E402
-from hocket.torch import _rendezvous  # noqa: E402
+from hocket.torch.backend import _rendezvous  # noqa: E402
 
 LIMIT = timedelta(seconds=20)
 

@@ -35,7 +35,7 @@ import torch.distributed as dist
 
 import hocket
 import hocket.torch
-from hocket.torch._group import backend_of
+from hocket.torch.backend._group import backend_of
 from hocket.torch.extension import _build, _build_lock, _build_worker, _selection
 
 BACKEND, CACHE = "HOCKET_TORCH_BACKEND", "HOCKET_TORCH_CACHE"

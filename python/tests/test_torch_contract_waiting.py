@@ -64,7 +64,7 @@ def test_senders_wait_for_their_receivers(tmp_path, backend, transport):
 
 def leaves_messages_unread(rank, ranks, place, name, backend, transport):
     os.environ["HOCKET_TRANSPORT"] = transport
-    hocket.torch._lifetime.SEND_SECONDS = 600.0
+    hocket.torch.backend._lifetime.SEND_SECONDS = 600.0
     groups = start(rank, ranks, place, name, backend), dist.new_group()
     sends = [dist.isend(torch.ones(100), (rank + 1) % ranks, group) for group in groups]
     dist.barrier()

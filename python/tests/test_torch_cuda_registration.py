@@ -10,8 +10,8 @@ import contract  # noqa: E402
 import ranks as launcher  # noqa: E402
 
 import hocket.torch  # noqa: E402
-from hocket.torch import _gpu  # noqa: E402
-from hocket.torch._group import Group  # noqa: E402
+from hocket.torch.backend import _gpu  # noqa: E402
+from hocket.torch.backend._group import Group  # noqa: E402
 
 IF_REPLACED = "hocket" if torch.__version__ >= (2, 13) else "gloo"
 

@@ -22,7 +22,7 @@ import hocket  # noqa: E402
 import hocket.torch  # noqa: E402
 from hocket._library import find  # noqa: E402
 from hocket.torch import HierarchicalState, hierarchical_groups, hierarchical_hook  # noqa: E402
-from hocket.torch._group import backend_of  # noqa: E402
+from hocket.torch.backend._group import backend_of  # noqa: E402
 
 RANKS = 4
 STEPS = 4

@@ -300,11 +300,11 @@ def forked(rank, ranks, place):
 def mixed(rank, ranks, place):
     start(rank, ranks, place, name="cpu:hocket,cuda:gloo")
     cpu = dist.group.WORLD._get_backend(torch.device("cpu"))
-    beside = hocket.torch.fallback._python_group._Beside
+    beside = hocket.torch.backend.fallback._python_group._Beside
     if cpu.is_native:
         assert dist.group.WORLD._get_backend(torch.device("cuda")).name() == "gloo"
     else:
-        assert isinstance(cpu, beside or hocket.torch.fallback._python_group.ProcessGroup)
+        assert isinstance(cpu, beside or hocket.torch.backend.fallback._python_group.ProcessGroup)
     x = torch.ones(5)
     dist.all_reduce(x)
     work = dist.all_reduce(x, async_op=True)

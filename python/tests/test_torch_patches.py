@@ -90,4 +90,4 @@ def test_the_package_has_no_import_cycle():
 
     package = Path(_patches.__file__).parent
     graph = {file.with_suffix(""): set(imports(file)) for file in package.rglob("*.py")}
-    assert package / "_native" in list(TopologicalSorter(graph).static_order())
+    assert package / "backend/_native" in list(TopologicalSorter(graph).static_order())

@@ -15,8 +15,8 @@ from contract import LONG, run_on_backend, select, start, summed  # noqa: E402
 
 import hocket.torch  # noqa: E402
 from hocket._handle import _handles  # noqa: E402
-from hocket.torch import _lifetime  # noqa: E402
-from hocket.torch._reconfigure import IS_AVAILABLE  # noqa: E402
+from hocket.torch.backend import _lifetime  # noqa: E402
+from hocket.torch.backend._reconfigure import IS_AVAILABLE  # noqa: E402
 
 needs_2_14 = pytest.mark.skipif(not IS_AVAILABLE, reason="reconfigure needs torch 2.14")
 backends = pytest.mark.parametrize("backend", [pytest.param("native", marks=needs_2_14), "python"])

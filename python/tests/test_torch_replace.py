@@ -17,7 +17,7 @@ dist = pytest.importorskip("torch.distributed")
 
 import hocket  # noqa: E402
 import hocket.torch  # noqa: E402
-from hocket.torch._group import Group, backend_of  # noqa: E402
+from hocket.torch.backend._group import Group, backend_of  # noqa: E402
 
 
 def begin(rank, ranks, place, backend):

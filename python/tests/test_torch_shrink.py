@@ -19,7 +19,7 @@ from contract import CPU, LONG, run_on_backend, select, start, summed  # noqa: E
 
 import hocket.torch  # noqa: E402
 from hocket._handle import _handles  # noqa: E402
-from hocket.torch._group import backend_of  # noqa: E402
+from hocket.torch.backend._group import backend_of  # noqa: E402
 
 DEFAULT, ABORT = dist.distributed_c10d.SHRINK_DEFAULT, dist.distributed_c10d.SHRINK_ABORT
 backends = pytest.mark.parametrize("backend", ["native", "python"])

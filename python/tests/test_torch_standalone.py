@@ -13,7 +13,7 @@ dist = pytest.importorskip("torch.distributed")
 from contract import CPU, LONG, both_backends, run, select  # noqa: E402
 
 import hocket.torch  # noqa: E402
-from hocket.torch._group import Group  # noqa: E402
+from hocket.torch.backend._group import Group  # noqa: E402
 
 GLOO = dist.ProcessGroup.BackendType.GLOO
 
@@ -73,7 +73,7 @@ def constructed(rank, ranks, place, registers_first):
     for step in steps[:: -1 if registers_first else 1]:
         step()
     del backend, steps, step
-    hocket.torch._lifetime.sweep()
+    hocket.torch.backend._lifetime.sweep()
     assert group.name() == "gloo"
     trains(group, rank)
     group.monitored_barrier(timedelta(seconds=30))

@@ -26,7 +26,7 @@ from train import train
 
 
 def is_on_hocket(group):
-    module = sys.modules.get("hocket.torch._group")
+    module = sys.modules.get("hocket.torch.backend._group")
     return bool(module and module.backend_of(group))
 
 

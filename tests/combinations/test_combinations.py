@@ -88,7 +88,10 @@ def switches():
     found += re.findall(r"hk_comm_set_\w+", header)
     for name, body in re.findall(r"struct (hk_config|hk_options) {([^}]*)", header):
         found += [f"{name}.{field}" for field in re.findall(r"(\w+)(?:\)\(.*\))?;", body)]
-    for name, file in ("Options", "_group.py"), ("FaultTolerant", "recovery/_fault_tolerant.py"):
+    for name, file in (
+        ("Options", "backend/_group.py"),
+        ("FaultTolerant", "recovery/_fault_tolerant.py"),
+    ):
         node = ast.parse((torch / file).read_text())
         for part in name, "__init__":
             node = next(child for child in node.body if getattr(child, "name", "") == part)

@@ -18,15 +18,15 @@ import torch.distributed as dist
 
 from . import _pickle_paths
 from ._compile import leave_alone
-from ._create import create
+from .backend._create import create
 from .diagnosis._divergence import apply_variable, check_replicas
 from .recovery._fault_tolerant import FaultTolerant
-from ._group import Options, backend_of
+from .backend._group import Options, backend_of
 from .training._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
-from ._launcher import extend_rendezvous
+from .backend._launcher import extend_rendezvous
 from .training._local_sgd import LocalSGD
 from .training._memory import empty, empty_like, register_, register_ddp_buckets, zeros
-from ._registry import register
+from .backend._registry import register
 from .replacement._replace import VARIABLE, install, original, replace
 from .recovery._sampler import ElasticBatchSampler
 from .replacement._standalone import create_group

@@ -150,7 +150,7 @@ ADDED_TO_GROUPS = (
     "_set_default_timeout",
 )
 
-# native/math_bits.cpp also registers dispatcher kernels for the operators of c10d.
+# extension/native/math_bits.cpp also registers dispatcher kernels for the operators of c10d.
 
 FRAMES = {
     "new_group": Frame(

@@ -20,6 +20,7 @@ _SUBPACKAGES = {
     "_sampler": "recovery",
     "_replace": "replacement",
     "_standalone": "replacement",
+    "_group": "backend",
 }
 
 

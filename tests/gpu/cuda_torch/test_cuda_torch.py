@@ -12,8 +12,8 @@ import torch
 import torch.distributed as dist
 
 import hocket.torch
-from hocket.torch import _gpu
-from hocket.torch._group import Group
+from hocket.torch.backend import _gpu
+from hocket.torch.backend._group import Group
 
 host_kernels.install()
 # For each value of HOCKET_REPLACE, the devices that hocket serves. The first is the control.

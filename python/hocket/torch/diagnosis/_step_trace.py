@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Adds the training steps of a program to its trace, for `hocket trace` and `hocket doctor`.
 
-The optimizer's hooks show where a step ends. native/step_phases.cpp divides it into phases; without
+The optimizer's hooks show where a step ends. step_phases.cpp divides it into phases; without
 the extension, only the optimizer is measured. tools/trace/trace_training.c reads both.
 """
 
@@ -219,7 +219,7 @@ class _Steps:
         self._is_traced = True
         self._write(counters)
         gc.callbacks.append(self._library.hk_tool_python_gc_callback)
-        if native := sys.modules.get("hocket.torch._native"):
+        if native := sys.modules.get("hocket.torch.backend._native"):
             native.extension.trace_step_phases()
         else:
             self._marks_phases = True

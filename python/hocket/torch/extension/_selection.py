@@ -13,9 +13,9 @@ from collections.abc import Callable
 
 from ... import _values
 from ..._handle import Handle
-from .. import _tree
 from .._errors import Invalid, Unsupported
-from .._messages import NO_TIMEOUT
+from ..backend import _tree
+from ..backend._messages import NO_TIMEOUT
 from ..diagnosis import _startup
 from . import _build
 

@@ -16,7 +16,7 @@ import torch.distributed as dist
 from ... import _values
 from .. import _patches
 from .._errors import Invalid
-from .._group import backend_of
+from ..backend._group import backend_of
 from ..extension import _build, _selection
 from ..extension._build_lock import report
 from . import _fused_adam, _zero_copy

@@ -13,8 +13,8 @@ from torch import Tensor
 
 from ..._weak import WeakTable
 from .. import _patches
-from .._group import backend_of
-from .._shared_storage import Buckets, _register
+from ..backend._group import backend_of
+from ..backend._shared_storage import Buckets, _register
 
 MIN_BYTES = 1 << 20  # an estimate of where the saved copy outweighs a call into Python
 MAX_FSDP_BYTES = 32 << 20  # other tensors cannot reuse an idle buffer, so it adds to the peak

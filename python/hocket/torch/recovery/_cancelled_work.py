@@ -12,9 +12,9 @@ import warnings
 from typing import Any
 
 from ..._errors import Broken
-from .._group import all_backends
+from ..backend._group import all_backends
+from ..backend.fallback._work import HocketWork
 from ..extension import _build
-from ..fallback._work import HocketWork
 from ._default_group import failure_of
 
 _handled: set[str] = set()  # the errors of groups that a recovery has destroyed

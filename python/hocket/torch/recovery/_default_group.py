@@ -16,9 +16,9 @@ from ... import _bootstrap, _recovery, _values
 from ..._errors import Broken
 from ..._handle import Handle
 from ..._library import library
-from .._connect import Connected, settings_of
 from .._errors import BY_STATUS, Unsupported
-from .._group import Group, all_backends, backend_of
+from ..backend._connect import Connected, settings_of
+from ..backend._group import Group, all_backends, backend_of
 from ..replacement import _gloo_settings
 from ..replacement._behavior import recovery_loops
 

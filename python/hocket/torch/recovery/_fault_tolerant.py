@@ -16,7 +16,7 @@ from torch.optim.optimizer import register_optimizer_step_pre_hook
 from ... import _errors, _recovery
 from ..._comm import Comm
 from .._errors import BY_STATUS
-from .._group import abort_all_groups, all_backends
+from ..backend._group import abort_all_groups, all_backends
 from ..diagnosis._checksums import Ranks
 from . import _cancelled_work, _default_group, _replica_checks, _sampler, _state_transfer
 from ._comparison import Comparison

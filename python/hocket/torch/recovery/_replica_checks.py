@@ -14,7 +14,7 @@ from torch import nn
 
 from ... import _values
 from .._errors import Invalid, Unsupported
-from .._group import backend_of
+from ..backend._group import backend_of
 from ..training._wire import WireState
 from ._replica import Replica
 

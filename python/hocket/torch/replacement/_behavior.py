@@ -9,7 +9,7 @@ from ..._library import NO_SELF_SENDS, SYNC_ROOTED
 
 
 class Behavior(NamedTuple):
-    """The defaults are those of the name "hocket". native/behavior.hpp copies some fields."""
+    """The defaults are those of the name "hocket". behavior.hpp copies some fields."""
 
     name: str = "hocket"  # in Python
 

@@ -18,7 +18,7 @@ from ray.train.v2._internal.execution.callback import WorkerGroupCallback
 
 from ... import _values
 from .._errors import Unsupported
-from .._group import backend_of
+from ..backend._group import backend_of
 from ._replace import VARIABLE, replace
 
 # Variables that describe the driver's own process, launch or installation.

@@ -23,11 +23,12 @@ import torch.distributed as dist
 
 from ... import _values
 from . import _standalone
-from .. import _gpu, _patches
+from .. import _patches
+from ..backend import _gpu
 from ._behavior import GLOO
-from .._create import create, is_idle_nccl
+from ..backend._create import create, is_idle_nccl
 from .._errors import Invalid
-from .._registry import is_cuda_build, register
+from ..backend._registry import is_cuda_build, register
 
 VARIABLE = "HOCKET_REPLACE"
 _CPU_ONLY = "gloo:cpu"

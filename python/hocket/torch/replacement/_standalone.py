@@ -12,9 +12,10 @@ from typing import Any
 
 import torch.distributed as dist
 
-from .. import _connect, _create, _gpu, _patches
+from .. import _patches
 from .._errors import Invalid
-from .._group import Options, process_group_of
+from ..backend import _connect, _create, _gpu
+from ..backend._group import Options, process_group_of
 from ..optimization import _switch
 from ._behavior import GLOO, HOCKET, Behavior
 

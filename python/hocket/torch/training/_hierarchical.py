@@ -25,7 +25,7 @@ import torch.distributed as dist
 from torch import Tensor
 
 from .._errors import Invalid, Unsupported
-from .._group import Options, backend_of
+from ..backend._group import Options, backend_of
 from ._saved_group import resolve_group, save_group
 
 

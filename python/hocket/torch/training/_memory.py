@@ -17,8 +17,8 @@ import torch.distributed as dist
 from torch import Tensor
 
 from .._errors import Invalid, Unsupported
-from .._group import backend_of
-from .._shared_storage import _register, allocate
+from ..backend._group import backend_of
+from ..backend._shared_storage import _register, allocate
 
 
 def of(group: Any, what: str) -> Any:

@@ -109,7 +109,7 @@ class PythonBackend final : public Backend {
 py::object to_python(const Error &error)
 {
     const py::bytes message(error.what());
-    return py::module_::import("hocket.torch._native")
+    return py::module_::import("hocket.torch.backend._native")
         .attr("exception")(static_cast<int>(error.status()), message);
 }
 

@@ -14,9 +14,9 @@ from collections.abc import Iterable
 import torch
 from torch import Tensor
 
-from .. import _clock
-from .._errors import Error
-from .._handle import Handle, Request
+from ... import _clock
+from ..._errors import Error
+from ..._handle import Handle, Request
 from ._messages import ANY_SOURCE, MONITORED_BARRIER, MONITORED_PRESENCE, NO_TIMEOUT, Messages
 
 _REPLY_SECONDS = 10.0  # for a reply between two ranks that have both arrived

@@ -7,13 +7,14 @@ from typing import Any
 
 import torch.distributed as dist
 
-from . import _gpu, _lifetime, _patches, _reconfigure
+from .. import _patches
+from ..diagnosis import _startup, _step_trace
+from ..optimization._switch import optimize_by_variable
+from ..replacement._behavior import HOCKET, Behavior
+from . import _gpu, _lifetime, _reconfigure
 from ._connect import connect
 from ._group import Group, Joined
-from .diagnosis import _startup, _step_trace
 from .fallback import _python_group
-from .optimization._switch import optimize_by_variable
-from .replacement._behavior import HOCKET, Behavior
 
 
 def is_idle_nccl(backend: str) -> bool:

@@ -23,9 +23,9 @@ from typing import Any
 
 import torch.distributed as dist
 
-from .. import _threads, _identity
-from .._errors import BootFailed
-from ._errors import BY_STATUS
+from ... import _threads, _identity
+from ..._errors import BootFailed
+from .._errors import BY_STATUS
 
 _REQUESTS = "hocket/requests"  # the names of all requests, in order
 _ID = "hocket/id"  # in a basic store

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The native backend: a c10d::Backend in C++ (native/), with its rare calls in Python.
+"""The native backend: a c10d::Backend in C++ (extension/native/), with its rare calls in Python.
 
 Import it only after the extension has been built.
 """
@@ -14,17 +14,17 @@ import torch
 from torch import Tensor
 from torch._C._distributed_c10d import AllgatherOptions, Backend
 
-from .. import _compat, _errors, _threads, _uncaught
-from .. import _handle as _handles
+from ... import _compat, _errors, _threads, _uncaught
+from ... import _handle as _handles
+from .._compile import leave_alone
+from .._errors import BY_STATUS, Invalid
+from ..diagnosis import _flight_recorder
+from ..extension import _build
+from ..optimization._zero_copy import PrivateBuckets, is_private_bucket
+from ..replacement._behavior import Behavior
 from . import _connect, _lifetime, _process_group, _reconfigure, _shrink, _sparse
 from ._background import THREAD_NAME, BackgroundRequest
-from ._compile import leave_alone
-from ._errors import BY_STATUS, Invalid
 from ._group import Group, Joined, coalescing_block
-from .diagnosis import _flight_recorder
-from .extension import _build
-from .optimization._zero_copy import PrivateBuckets, is_private_bucket
-from .replacement._behavior import Behavior
 
 extension: Any = _build.load_cached()
 

@@ -22,14 +22,15 @@ import torch
 from torch import Tensor
 from torch._C import _distributed_c10d as _c10d
 
-from ... import _threads, _uncaught
-from ..._handle import Handle, Request
-from ..._library import Options
-from ..._tables import CODES
-from .. import _callbacks, _patches, _sparse
+from .... import _threads, _uncaught
+from ...._handle import Handle, Request
+from ...._library import Options
+from ...._tables import CODES
+from .. import _callbacks, _sparse
+from ... import _patches
 from .._background import BackgroundRequest
-from ..replacement._behavior import Behavior
-from .._errors import Invalid
+from ...replacement._behavior import Behavior
+from ..._errors import Invalid
 from .._group import coalescing_block
 from ._guards import Form, guarded, unsupported
 from .._messages import ANY_SOURCE

@@ -15,9 +15,9 @@ import weakref
 from collections.abc import Iterator
 from typing import Any
 
-from .. import _clock, _exit, _threads
-from .._handle import EXIT_SECONDS, Handle, exit_hooks
-from .._memory import Memory
+from ... import _clock, _exit, _threads
+from ..._handle import EXIT_SECONDS, Handle, exit_hooks
+from ..._memory import Memory
 
 CLOSE_SECONDS = 0.5  # how long close() waits for unfinished operations before it ends them
 SEND_SECONDS = 10.0  # the same for sends, whose receivers may be late but count on them

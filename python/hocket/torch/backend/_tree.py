@@ -10,9 +10,9 @@ import ctypes
 from collections.abc import Sequence
 from typing import Any
 
-from .._handle import Handle
-from .._library import Options
-from .._tables import CODES
+from ..._handle import Handle
+from ..._library import Options
+from ..._tables import CODES
 
 
 def minimum(handle: Handle, values: Sequence[int], timeout_us: int = 0) -> list[int]:

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from .. import _clock, _threads
-from .._handle import SLICE_US, Handle, Request
-from .._library import Frame
+from ... import _clock, _threads
+from ..._handle import SLICE_US, Handle, Request
+from ..._library import Frame
 
 THREAD_NAME = "hocket-steps"
 

@@ -9,7 +9,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
-from . import _patches
+from .. import _patches
 
 _registered: set[str] = set()
 

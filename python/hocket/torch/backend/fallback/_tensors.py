@@ -14,10 +14,10 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from ... import _threads
-from ..._library import library
-from ..._tables import BOOLEAN_OPS, CODES, SIZES, Op
-from .._errors import BY_STATUS, Invalid, Unsupported
+from .... import _threads
+from ...._library import library
+from ...._tables import BOOLEAN_OPS, CODES, SIZES, Op
+from ..._errors import BY_STATUS, Invalid, Unsupported
 from ._guards import USE_NATIVE
 
 Post = Callable[[], None]

@@ -16,8 +16,8 @@ from typing import Any, TypeVar, cast
 import torch
 from torch import Tensor
 
-from .. import _compile
-from .._errors import Invalid, Unsupported
+from ... import _compile
+from ..._errors import Invalid, Unsupported
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
 USE_NATIVE = (

@@ -12,12 +12,12 @@ from typing import Any
 import torch.distributed as dist
 from torch._C import _distributed_c10d as _c10d
 
-from .. import _errors
-from .._handle import Handle, _handles
+from ... import _errors
+from ..._handle import Handle, _handles
+from .._errors import BY_STATUS, Invalid
+from ..replacement._behavior import Behavior
 from . import _connect
-from ._errors import BY_STATUS, Invalid
 from ._group import Group, Joined
-from .replacement._behavior import Behavior
 
 IS_AVAILABLE = hasattr(_c10d, "ReconfigureOptions")
 

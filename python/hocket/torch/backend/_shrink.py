@@ -14,13 +14,14 @@ from typing import Any, TypeVar
 
 import torch.distributed as dist
 
-from .. import _errors
-from .._comm import Comm
-from .._handle import Handle
-from . import _connect, _patches
-from ._errors import Invalid, Timeout
+from ... import _errors
+from ..._comm import Comm
+from ..._handle import Handle
+from .. import _patches
+from .._errors import Invalid, Timeout
+from ..replacement._behavior import Behavior
+from . import _connect
 from ._group import Group, Joined, Options, abort_all_groups, backend_of, process_group_of
-from .replacement._behavior import Behavior
 
 _SHRINK_DEFAULT, _SHRINK_ABORT = 0, 1  # as torch's
 _Backend = TypeVar("_Backend", bound=Group)

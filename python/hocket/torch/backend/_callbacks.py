@@ -18,14 +18,14 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from .. import _threads
-from .._errors import Mismatch
-from .._handle import Handle
-from . import _patches
-from .extension import _build
+from ... import _threads
+from ..._errors import Mismatch
+from ..._handle import Handle
+from .. import _patches
+from ..extension import _build
 
 _KEYS_PER_CALLBACK = 1 << 20  # for the callbacks that it attaches
-_HISTORY = 256  # as in native/issue_order.hpp
+_HISTORY = 256  # as in extension/native/issue_order.hpp
 _HINT = (
     ". Collectives in a future's callback race with the others of their group: wait for the future "
     "first"

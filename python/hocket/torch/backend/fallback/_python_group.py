@@ -19,11 +19,12 @@ from typing import Any
 import torch
 from torch._C import _distributed_c10d as _c10d
 
-from ... import _library
-from ..._handle import exit_hooks
-from .. import _patches, _reconfigure, _shrink
+from .... import _library
+from ...._handle import exit_hooks
+from ... import _patches
+from ...replacement._behavior import Behavior
+from .. import _reconfigure, _shrink
 from .._group import Group, Joined
-from ..replacement._behavior import Behavior
 from . import _work
 from ._collectives import Collectives
 from ._tensors import NUMBERS, OPS, SUM, check

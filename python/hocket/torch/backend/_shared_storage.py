@@ -8,9 +8,9 @@ import weakref
 import torch
 from torch import Tensor
 
-from .._memory import Memory
-from .._weak import WeakTable
-from .extension import _build
+from ..._memory import Memory
+from ..._weak import WeakTable
+from ..extension import _build
 
 WORTH_BYTES = 16384  # of less, operations copy anyway
 

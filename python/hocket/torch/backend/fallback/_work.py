@@ -26,11 +26,11 @@ from torch._C import _distributed_c10d as _c10d
 from torch._C._distributed_c10d import Work as _Base
 from torch.futures import Future
 
-from ... import _threads
-from ..._handle import Request
-from .. import _patches
-from ..replacement._behavior import HOCKET, Behavior
-from ..extension._build import torch_version
+from .... import _threads
+from ...._handle import Request
+from ... import _patches
+from ...replacement._behavior import HOCKET, Behavior
+from ...extension._build import torch_version
 
 _ZERO = timedelta(0)
 _THREAD_NAME = "hocket-futures"

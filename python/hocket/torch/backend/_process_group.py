@@ -13,7 +13,7 @@ from typing import Any
 
 import torch.distributed as dist
 
-from . import _patches
+from .. import _patches
 from ._group import Group, backend_of
 
 _GLOO = dist.ProcessGroup.BackendType.GLOO

@@ -13,12 +13,13 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
-from .. import _uncaught
-from .._handle import Handle
-from .._memory import Memory
-from . import _callbacks, _monitored, _patches, _shared_storage
-from .replacement._behavior import Behavior, recovery_loops
-from ._errors import Invalid, PeerLeft, PeerLost
+from ... import _uncaught
+from ..._handle import Handle
+from ..._memory import Memory
+from . import _callbacks, _monitored, _shared_storage
+from .. import _patches
+from ..replacement._behavior import Behavior, recovery_loops
+from .._errors import Invalid, PeerLeft, PeerLost
 from ._lifetime import Lifetime, sweep_after
 from ._registry import device_types
 

@@ -14,8 +14,8 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from .._handle import Handle
-from ._errors import Invalid, Unsupported
+from ..._handle import Handle
+from .._errors import Invalid, Unsupported
 from ._messages import SPARSE_ALL_REDUCE, Messages
 
 _DIMENSIONS = 64  # so many at most

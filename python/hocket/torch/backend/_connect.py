@@ -16,16 +16,16 @@ from typing import Any, NamedTuple
 
 import torch.distributed as dist
 
-from .. import _bootstrap, _identity
-from .._errors import BootFailed, Invalid, Unsupported
-from .._library import Config
+from ... import _bootstrap, _identity
+from ..._errors import BootFailed, Invalid, Unsupported
+from ..._library import Config
+from .._errors import BY_STATUS
+from ..diagnosis import _startup
+from ..extension import _selection
+from ..replacement import _gloo_settings
+from ..replacement._behavior import Behavior, recovery_loops
 from . import _group, _rendezvous, _tree
-from ._errors import BY_STATUS
 from ._group import Group, Joined, Options
-from .diagnosis import _startup
-from .extension import _selection
-from .replacement import _gloo_settings
-from .replacement._behavior import Behavior, recovery_loops
 
 _encrypted: set[str] = set()  # the names of rendezvous, which subgroups share
 

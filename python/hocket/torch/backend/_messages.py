@@ -8,9 +8,9 @@ from typing import Any
 
 from torch import Tensor
 
-from .._handle import Handle, Request
-from .._library import Options
-from .._tables import CODES
+from ..._handle import Handle, Request
+from ..._library import Options
+from ..._tables import CODES
 
 ANY_SOURCE = -1
 NO_TIMEOUT = 2**64 - 1
