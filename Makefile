@@ -149,7 +149,7 @@ recovery: all
 # 300 random training loops lose a rank each, and must end with the weights of an undisturbed run.
 recovery-loops: all test-python
 	@HOCKET_TEST_SAMPLE=all tests/run_python.sh $(BUILD_DIR) \
-		python/tests/test_torch_recovery_loops.py $(ARGS)
+		tests/python/test_torch_recovery_loops.py $(ARGS)
 
 # make torchft [ARGS=--quick]: hocket.torchft under torchft, whose HSDP must survive 20 kills.
 torchft: all
@@ -165,7 +165,7 @@ jax-check: all
 why-check: all
 	@scripts/with_torch $(BUILD_DIR) tests/campaigns/why --build $(BUILD_DIR) $(ARGS)
 	@$(if $(ARGS),,$(MAKE) -s test-python && HOCKET_TEST_SAMPLE=all \
-		tests/run_python.sh $(BUILD_DIR) python/tests/test_torch_why*.py \
+		tests/run_python.sh $(BUILD_DIR) tests/python/test_torch_why*.py \
 		&& scripts/with_torch $(BUILD_DIR) tests/campaigns/why_trainers.py)
 
 # make side-effects [ARGS=--quick] [PYTHONS='3.9 3.15']: ends 300 jobs on each Python while their
@@ -173,7 +173,7 @@ why-check: all
 PYTHONS ?= 3.9 3.15
 side-effects: all test-python
 	@HOCKET_TEST_PYTHONS='$(PYTHONS)' tests/run_python.sh $(BUILD_DIR) $(ARGS:--quick=) \
-		tests/diagnosis/test_monitor.py python/tests/test_torch_side_effects.py
+		tests/diagnosis/test_monitor.py tests/python/test_torch_side_effects.py
 
 # Runs `hocket doctor` on planted faults, and 20 times in a row on healthy jobs.
 doctor-check: all test-python
@@ -191,7 +191,7 @@ rdma-check: all
 gpu-check: all
 	@tests/gpu/check --build $(BUILD_DIR) $(ARGS)
 	@tests/gpu/cuda_example.sh $(BUILD_DIR)/bin
-	@scripts/with_torch $(BUILD_DIR) python/tests/gpu_check.py $(ARGS)
+	@scripts/with_torch $(BUILD_DIR) tests/python/gpu_check.py $(ARGS)
 	@$(if $(filter-out 0,$(CUDA_TORCH)),tests/gpu/cuda_torch/run $(BUILD_DIR))
 
 # Opens the pages of `hocket show` and `hocket trace` in a browser, and checks their figures.
@@ -233,9 +233,9 @@ wheel:
 	@scripts/wheel $(BUILD_DIR)
 
 # make torch-suite [ARGS="--quick"] [ARGS="--backend gloo"]: PyTorch's own tests of
-# torch.distributed (docs/reference/pytorch.md, python/suite).
+# torch.distributed (docs/reference/pytorch.md, tests/python/suite).
 torch-suite: all
-	@scripts/with_torch $(BUILD_DIR) python/suite/suite.py --log $(BUILD_DIR)/torch-suite $(ARGS)
+	@scripts/with_torch $(BUILD_DIR) tests/python/suite/suite.py --log $(BUILD_DIR)/torch-suite $(ARGS)
 
 # make torch-versions [ARGS=--quick] [ARGS="2.4 2.9"]: the README's job and a short set of tests on
 # each supported PyTorch release. Needs micromamba or conda.
@@ -244,12 +244,12 @@ torch-versions: all test-python
 
 # make torch-differential [ARGS="--programs 200 --seed 7"]: random programs on Gloo and on hocket.
 torch-differential: all
-	@scripts/with_torch $(BUILD_DIR) python/differential/main.py $(ARGS)
+	@scripts/with_torch $(BUILD_DIR) tests/python/differential/main.py $(ARGS)
 
 # make clients [ARGS="--quick"]: programs that know gloo only, on hocket in its place
 # (docs/reference/pytorch.md#tested-frameworks).
 clients: all
-	@scripts/with_torch $(BUILD_DIR) python/clients/clients.py $(BUILD_DIR) $(ARGS)
+	@scripts/with_torch $(BUILD_DIR) tests/python/clients/clients.py $(BUILD_DIR) $(ARGS)
 
 tidy: all
 	@scripts/tidy $(BUILD_DIR)

@@ -267,7 +267,7 @@ endif()
 
 # The tests of the Python package, in a few processes, since each must import PyTorch. A file goes
 # to the first test whose pattern it matches.
-file(GLOB python_files CONFIGURE_DEPENDS python/tests/test_*.py)
+file(GLOB python_files CONFIGURE_DEPENDS tests/python/test_*.py)
 list(FILTER python_files EXCLUDE REGEX "/test_torch_gpu[^/]*$") # `make gpu-check` runs them
 list(FILTER python_files EXCLUDE REGEX "_side_effects.py$") # `make side-effects` runs it
 function(hocket_python_tests name pattern)

@@ -49,11 +49,11 @@ done
 echo "sanitized extension: $extension"
 
 if [ $# = 0 ] && [ "${HOCKET_TEST_SAMPLE:-}" = all ]; then
-    for file in python/tests/test_torch*.py; do
+    for file in tests/python/test_torch*.py; do
         [[ $file =~ test_torch_(build|fallback|gpu) ]] || set -- "$@" "$file"
     done
 elif [ $# = 0 ]; then
-    set -- python/tests/test_torch{,_allocator,_buffer_lifetime,_contract_*,_fork,_futures,_life}.py
+    set -- tests/python/test_torch{,_allocator,_buffer_lifetime,_contract_*,_fork,_futures,_life}.py
 fi
 # Python's faulthandler would keep ASan from printing the stack of an abort.
 code=0

@@ -4,5 +4,5 @@
 # the Python backend.
 # Usage: run_fallback.sh BUILD [PYTEST_ARGUMENT...]
 HOCKET_ISA=ref HOCKET_TORCH_BACKEND=python exec "$(dirname "$0")/run_python.sh" "$@" \
-    python/tests/test_{comm,local_sgd,torch}.py \
-    python/tests/test_torch_{buffer_lifetime,ddp,edges,ends,life,local_sgd,memory,textbook,wire}.py
+    tests/python/test_{comm,local_sgd,torch}.py \
+    tests/python/test_torch_{buffer_lifetime,ddp,edges,ends,life,local_sgd,memory,textbook,wire}.py

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
-sys.path[1:1] = [str(ROOT / "tests/support"), str(ROOT / "python/clients")]
+sys.path[1:1] = [str(ROOT / "tests/support"), str(ROOT / "tests/python/clients")]
 
 import clients  # noqa: E402
 from job import Job, run, wait_until  # noqa: E402

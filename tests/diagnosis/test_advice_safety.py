@@ -2,7 +2,7 @@
 """Each of doctor's remedies for PyTorch's settings, on a program that it could harm.
 
 Either doctor withholds the remedy, or the line states a condition that prevents the harm.
-python/tests/test_torch_optimize*.py and test_torch_allocator.py cover HOCKET_OPTIMIZE.
+tests/python/test_torch_optimize*.py and test_torch_allocator.py cover HOCKET_OPTIMIZE.
 """
 
 import contextlib

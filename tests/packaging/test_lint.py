@@ -47,7 +47,7 @@ def test_clean_files_pass():
         "src/new.c": "int one(void) { return 1; }\n",
         "scripts/new": '#!/bin/sh\necho "$1"\n',
         "python/new.py": "def twice(value: int) -> int:\n    return 2 * value\n",
-        "python/tests/test_new.py": UNTYPED,
+        "tests/python/test_new.py": UNTYPED,
     }
     expect(lint(files), 0, "4 files checked")
 

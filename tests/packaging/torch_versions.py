@@ -82,7 +82,7 @@ def check(build, release, wheel):
     run_readme(python, backend, variables)
     names = TESTS[backend].split() + ["shrink"] * (int(release[2:]) >= 10)
     names += ["reconfigure"] * (int(release[2:]) >= 14)
-    patterns = [f"python/tests/test_torch_{name}.py" for name in names]
+    patterns = [f"tests/python/test_torch_{name}.py" for name in names]
     files = sorted(file for pattern in patterns for file in ROOT.glob(pattern))
     command = [ROOT / "tests/run_python.sh", build, "-q", "--tb=short", *files]
     variables |= {"HOCKET_TORCH_BACKEND": backend, "HOCKET_TEST_PYTHON": str(python)}

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-# The generators: tests/combinations, python/differential and test_torch_recovery_loops.py.
+# The generators: tests/combinations, tests/python/differential and test_torch_recovery_loops.py.
 C, DIFFERENTIAL, LOOPS = frozenset({"c"}), frozenset({"differential"}), frozenset({"loops"})
 TORCH = DIFFERENTIAL | LOOPS
 ALL = C | TORCH

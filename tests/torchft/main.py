@@ -3,7 +3,7 @@
 # dependencies = ["torchft==0.2.0", "opentelemetry-sdk==1.45.3", "parameterized==0.9.0"]
 # [tool.client.run]
 # ///
-"""Runs the tests of this folder as a client of python/clients is run: in an environment of its
+"""Runs the tests of this folder as a client of tests/python/clients is run: in an environment of its
 own, without telemetry, and with no network but loopback.
 
     main.py BUILD [--quick] [PYTEST_ARGUMENT...]
@@ -18,7 +18,7 @@ import sysconfig
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-sys.path.append(str(HERE.parents[1] / "python" / "clients"))
+sys.path.append(str(HERE.parent / "python" / "clients"))
 
 from clients import BLOCK, Client, isolation  # noqa: E402
 

@@ -84,7 +84,7 @@ static void trajectories(member *s)
 
 CASE(test_trajectories, trajectories, 1, 2, 3, 4)
 
-/* ---- The vectors that python/tests/quadratic.py reads too */
+/* ---- The vectors that tests/python/quadratic.py reads too */
 
 static char vector_line[200];
 

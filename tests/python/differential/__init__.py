@@ -10,5 +10,4 @@ campaign.py compares, tally.py counts, shrinker.py minimizes a failure, and main
 import sys
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).parents[1] / "tests"))  # for ranks.py
-sys.path.append(str(Path(__file__).parents[2] / "tests/support"))  # for configurations.py
+sys.path.append(str(Path(__file__).parents[2] / "support"))  # for configurations.py

@@ -43,12 +43,13 @@ from typing import NamedTuple
 from xml.etree import ElementTree
 
 HERE = Path(__file__).parent
-sys.path.append(str(HERE.parents[1] / "tests" / "support"))
+ROOT = HERE.parents[2]
+sys.path.append(str(HERE.parents[1] / "support"))
 
 from sample import sample, shard  # noqa: E402
 
 SAMPLED_CLIENTS = 2  # with --quick
-PAGE = HERE.parent.parent / "docs/reference/pytorch.md"
+PAGE = ROOT / "docs/reference/pytorch.md"
 TORCH = f"torch=={version('torch')}"
 BLOCK = r"^# /// script\n((?:#.*\n)+?)# ///\n"
 LIMIT_S = 3600  # of one command
@@ -91,7 +92,7 @@ class Client:
         env = self.place / "venv"
         venv.create(env, symlinks=True)
         site = next(env.glob("lib/python*/site-packages"))
-        shared = HERE.parent, HERE.parent.parent / "examples", sysconfig.get_path("purelib")
+        shared = ROOT / "python", ROOT / "examples", sysconfig.get_path("purelib")
         (site / "shared.pth").write_text("\n".join(map(str, shared)))
         for command, module in ("torchrun", "torch.distributed.run"), ("pytest", "pytest"):
             script = env / "bin" / command

@@ -30,7 +30,7 @@ from pathlib import Path
 from typing import Any
 
 HERE = Path(__file__).parent
-sys.path.append(str(HERE.parents[1] / "tests" / "support"))
+sys.path.append(str(HERE.parents[1] / "support"))
 
 from sample import sample  # noqa: E402
 

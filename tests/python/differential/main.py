@@ -7,6 +7,9 @@ import argparse
 import fnmatch
 import sys
 import time
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from differential.campaign import Campaign, Difference
 from differential.cluster import Backend

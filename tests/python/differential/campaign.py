@@ -26,7 +26,7 @@ class Difference(Exception):
         options = "--by-name --replay" if candidate.by_name else "--replay"
         if candidate.settings:
             options = f"--settings {shlex.quote(candidate.settings)} {options}"
-        replay = f"python/differential/main.py {options} {shlex.quote(program.to_json())}"
+        replay = f"tests/python/differential/main.py {options} {shlex.quote(program.to_json())}"
         super().__init__(f"{details}\nReplay with:\n  scripts/with_torch build {replay}")
         self.program = program
 
