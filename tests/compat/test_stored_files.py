@@ -109,6 +109,10 @@ def test_python_checkpoints(since_0_2: Release, new: Release) -> None:
     check_resume(since_0_2, new, sys.executable, HERE / "checkpoint.py")
 
 
+def test_pickles(since_0_2: Release, new: Release) -> None:
+    check_resume(since_0_2, new, sys.executable, HERE / "pickles.py")
+
+
 def test_checks_of_a_trace(old: Release, new: Release) -> None:
     program = old.compile("binary", HERE.parent / "diagnosis/training_rank.c")
     old.launch(program, "forward_ms=60", HOCKET_TRACE="trace")

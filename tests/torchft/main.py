@@ -3,8 +3,8 @@
 # dependencies = ["torchft==0.2.0", "opentelemetry-sdk==1.45.3", "parameterized==0.9.0"]
 # [tool.client.run]
 # ///
-"""Runs the tests of this folder as a client of tests/python/clients is run: in an environment of its
-own, without telemetry, and with no network but loopback.
+"""Runs the tests of this folder as a client of tests/python/clients is run: in an environment of
+its own, without telemetry, and with no network but loopback.
 
     main.py BUILD [--quick] [PYTEST_ARGUMENT...]
 """

@@ -16,23 +16,23 @@ from typing import Any
 
 import torch.distributed as dist
 
+
 from . import _pickle_paths
 from ._compile import leave_alone
 from .backend._create import create
-from .diagnosis._divergence import apply_variable, check_replicas
-from .recovery._fault_tolerant import FaultTolerant
 from .backend._group import Options, backend_of
-from .training._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
 from .backend._launcher import extend_rendezvous
+from .backend._registry import register
+from .diagnosis._divergence import apply_variable, check_replicas
+from .optimization._switch import optimize, optimize_by_variable
+from .recovery._fault_tolerant import FaultTolerant
+from .recovery._sampler import ElasticBatchSampler
+from .replacement._replace import VARIABLE, install, original, replace
+from .replacement._standalone import create_group
+from .training._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
 from .training._local_sgd import LocalSGD
 from .training._memory import empty, empty_like, register_, register_ddp_buckets, zeros
-from .backend._registry import register
-from .replacement._replace import VARIABLE, install, original, replace
-from .recovery._sampler import ElasticBatchSampler
-from .replacement._standalone import create_group
 from .training._wire import WireState, wire_hook
-from .optimization._switch import optimize, optimize_by_variable
-
 __all__ = [
     "ElasticBatchSampler",
     "FaultTolerant",

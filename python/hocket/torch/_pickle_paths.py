@@ -17,6 +17,7 @@ _SUBPACKAGES = {
     "_memory": "training",
     "_saved_group": "training",
     "_wire": "training",
+    "_fault_tolerant": "recovery",
     "_sampler": "recovery",
     "_replace": "replacement",
     "_standalone": "replacement",
