@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Lets a framework's binding trace the phases and counters of its training steps. */
 #include "diag/stats.h"
+#include "os/topology.h"
 
 #include <hocket/unstable/call_site.h>
 
@@ -21,6 +22,16 @@ HK_API void hk_tool_trace_counter(const char *name, uint64_t value)
     hki_stats_process_event(&e);
 }
 
+static void trace_resources(void)
+{
+    hki_cpu_set allowed;
+    hki_cpu_set_allowed(&allowed);
+    hk_tool_trace_counter("cpus", hki_cpus());
+    hk_tool_trace_counter("cores", hki_topology_cores(&allowed));
+    hk_tool_trace_counter("cpu set", (uint32_t)hki_hash_bytes(0, &allowed, sizeof allowed));
+    hk_tool_trace_counter("available bytes", hki_available_bytes());
+}
+
 HK_API void hk_tool_trace_phase(const char *name)
 {
     static _Thread_local hk_tool_event open; /* with the thread's totals at its start */
@@ -37,7 +48,7 @@ HK_API void hk_tool_trace_phase(const char *name)
         open.bytes = next.bytes - open.bytes;
         hki_stats_process_event(&open);
     } else {
-        hk_tool_trace_counter("cpus", hki_cpus());
+        trace_resources();
     }
     open = next;
 }

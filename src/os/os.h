@@ -56,6 +56,7 @@ size_t hki_cache_bytes(void);      /* of this CPU's last-level cache, or a guess
 uint32_t hki_cache_cpus(uint32_t *of); /* that share it; UINT32_MAX: not known. of: all CPUs */
 uint32_t hki_affinity(uint64_t *mask); /* mask: NULL, or 16 words that gain CPUs modulo 1024 */
 uint32_t hki_cpu_model(char name[64]); /* returns how many CPUs there are, whoever may use them */
+uint64_t hki_available_bytes(void);    /* of memory, within cgroup limits; 0: not known */
 
 /* ---- Who am I */
 void hki_hostname(char out[64]);

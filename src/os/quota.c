@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Reads the CPU quota of this process's cgroup. */
+ * Reads the CPU quota and the memory limit of this process's cgroup. */
 #include "os/os.h"
 
 #include <hocket/unstable/cpus.h>
@@ -8,9 +8,12 @@
 
 enum { GROUP_BYTES = 1024, PATH_BYTES = GROUP_BYTES + 64 };
 
+typedef void cgroup_reader(const char *group, bool v2, void *result);
+
 /* Takes the quota of one cgroup unless a tighter one is known. */
-static void read_group(const char *group, bool v2, hk_tool_quota *tightest)
+static void read_quota(const char *group, bool v2, void *result)
 {
+    hk_tool_quota *tightest = result;
     char path[PATH_BYTES];
     long long quota_us = 0, period_us = 0; /* stay 0 without the file, or if it says "max" */
     if (v2) {
@@ -32,34 +35,64 @@ static void read_group(const char *group, bool v2, hk_tool_quota *tightest)
     tightest->cgroup = stat(path, &file) ? 0 : hki_mix(file.st_dev, file.st_ino);
 }
 
+/* Lowers the available bytes to what the limit of one cgroup leaves. */
+static void read_memory(const char *group, bool v2, void *result)
+{
+    static const char *const files[2][2] = {{"limit_in_bytes", "usage_in_bytes"},
+                                            {"max", "current"}};
+    unsigned long long bytes[2];
+    for (int i = 0; i < 2; i++) {
+        char path[PATH_BYTES];
+        snprintf(path, sizeof path, "/sys/fs/cgroup%s%s/memory.%s", v2 ? "" : "/memory", group,
+                 files[v2][i]);
+        if (hki_file_scan(path, "%19llu", &bytes[i]) != 1) return;
+    }
+    uint64_t *available = result;
+    *available = hki_min(*available, bytes[0] - hki_min(bytes[0], bytes[1]));
+}
+
 /* In a container, the inner folders may not exist. */
-static void read_ancestors(char *group, bool v2, hk_tool_quota *tightest)
+static void read_ancestors(char *group, bool v2, cgroup_reader *reader, void *result)
 {
     if (!strcmp(group, "/")) *group = 0;
     for (char *slash = group + strlen(group); slash; slash = strrchr(group, '/')) {
         *slash = 0;
-        read_group(group, v2, tightest);
+        reader(group, v2, result);
     }
 }
 
-hk_tool_quota hk_tool_cpu_quota(void)
+static void read_groups(const char *controller, cgroup_reader *reader, void *result)
 {
     char line[GROUP_BYTES];
-    hk_tool_quota tightest = {.millicpus = UINT64_MAX};
     FILE *file = fopen("/proc/self/cgroup", "re");
-    if (!file) return tightest;
+    if (!file) return;
     while (fgets(line, sizeof line, file)) {
         char *group = line;
         line[strcspn(line, "\n")] = 0;
         strsep(&group, ":");
         char *controllers = strsep(&group, ":");
         if (!group) continue;
-        if (!*controllers) read_ancestors(group, true, &tightest);
+        if (!*controllers) read_ancestors(group, true, reader, result);
         for (const char *name; (name = strsep(&controllers, ","));)
-            if (!strcmp(name, "cpu")) read_ancestors(group, false, &tightest);
+            if (!strcmp(name, controller)) read_ancestors(group, false, reader, result);
     }
     fclose(file);
+}
+
+hk_tool_quota hk_tool_cpu_quota(void)
+{
+    hk_tool_quota tightest = {.millicpus = UINT64_MAX};
+    read_groups("cpu", read_quota, &tightest);
     return tightest;
+}
+
+uint64_t hki_available_bytes(void)
+{
+    unsigned long long kib = 0;
+    hki_file_scan("/proc/meminfo", "MemTotal: %*s kB MemFree: %*s kB MemAvailable: %15llu", &kib);
+    uint64_t available = kib * 1024;
+    read_groups("memory", read_memory, &available);
+    return available;
 }
 
 uint32_t hki_cpus(void)

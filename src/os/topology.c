@@ -96,6 +96,16 @@ uint32_t hk_tool_cpu_topology(hk_tool_cpu cpus[HK_TOOL_MAX_CPUS])
     return n;
 }
 
+uint32_t hki_topology_cores(const hki_cpu_set *cpus)
+{
+    hki_cpu_set cores = {0};
+    for (uint32_t cpu = 0; cpu < HK_TOOL_MAX_CPUS; cpu++) {
+        const uint32_t core = hki_cpu_set_has(cpus, cpu) ? core_of(cpu) : UNKNOWN;
+        if (core != UNKNOWN) cores.words[core / 64] |= UINT64_C(1) << core % 64;
+    }
+    return hki_cpu_set_count(&cores);
+}
+
 /* Every rank calls this, so it reads the files of one CPU only. */
 void hki_topology_locate(uint32_t *node, uint32_t *l3)
 {

@@ -11,7 +11,8 @@
  *                  x86, CPU c is on core c mod CORES, and each group has consecutive cores.
  * MOCK_HOST_CPUS   The process's affinity, such as "0-3,64"; all CPUs by default.
  *                  sched_setaffinity sets this variable, so children inherit it.
- * MOCK_HOST_QUOTA  The content of cpu.max. */
+ * MOCK_HOST_QUOTA  The content of cpu.max.
+ * MOCK_HOST_MEMORY The content of memory.max. 1000 bytes are in use. */
 #include <dlfcn.h>
 #include <errno.h>
 #include <glob.h>
@@ -79,7 +80,7 @@ static void cpu_file(char *text, long cpu, const char *name)
 /* Returns whether the path belongs to the mock. The text stays empty if there is no such file. */
 static bool mock_file(const char *path, char *text)
 {
-    const char *quota = getenv("MOCK_HOST_QUOTA");
+    const char *quota = getenv("MOCK_HOST_QUOTA"), *memory = getenv("MOCK_HOST_MEMORY");
     long k = 0;
     const char *name = after_number(path, SYSTEM "cpu/cpu", &k);
     if (name && k < total(CPUS)) cpu_file(text, k, name);
@@ -89,6 +90,9 @@ static bool mock_file(const char *path, char *text)
     if (!strcmp(path, "/proc/self/cgroup")) snprintf(text, TEXT_BYTES, "0::/");
     if (!strcmp(path, "/sys/fs/cgroup/cpu.max"))
         snprintf(text, TEXT_BYTES, "%s", quota ? quota : "max 100000");
+    if (!strcmp(path, "/sys/fs/cgroup/memory.max"))
+        snprintf(text, TEXT_BYTES, "%s", memory ? memory : "max");
+    if (!strcmp(path, "/sys/fs/cgroup/memory.current")) snprintf(text, TEXT_BYTES, "1000");
     return *text || !strncmp(path, SYSTEM, strlen(SYSTEM));
 }
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * What the launcher, doctor and library make of the hosts of tests/support/mock_host.c. */
 #include "comm/comm.h"
+#include "os/topology.h"
 #include "processes.h"
 
 #define HOCKET BINARY_DIR "/tests/mock_host_hocket"
@@ -128,9 +129,28 @@ static void bound_ranks_share_a_quota(void **state)
     expect_job(3, says_if_oversubscribed, FINE, "yes");
 }
 
+static void hardware_threads_share_a_core(void **state)
+{
+    const hki_cpu_set cpus = {{0x3, 0x5}}; /* 0, 1, 64 and 66 */
+    assert_int_equal(hki_topology_cores(&cpus), 3);
+}
+
+static void a_cgroup_limits_the_available_memory(void **state)
+{
+    setenv("MOCK_HOST_MEMORY", "5000", 1);
+    assert_int_equal(hki_available_bytes(), 4000);
+    setenv("MOCK_HOST_MEMORY", "500", 1);
+    assert_int_equal(hki_available_bytes(), 0);
+    unsetenv("MOCK_HOST_MEMORY");
+    const uint64_t total = (uint64_t)(sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE));
+    assert_in_range(hki_available_bytes(), total / 1000, total);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(hardware_threads_share_a_core),
+        cmocka_unit_test(a_cgroup_limits_the_available_memory),
         cmocka_unit_test(ranks_get_whole_cores_of_one_group),
         cmocka_unit_test(ranks_stay_on_the_allowed_cpus),
         cmocka_unit_test(any_level_may_be_unknown),

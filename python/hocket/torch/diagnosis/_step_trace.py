@@ -11,12 +11,9 @@ import contextlib
 import functools
 import gc
 import os
-import re
 import sys
 import threading
-import zlib
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import torch
@@ -74,32 +71,10 @@ def _host_counters(optimizers: list[Any]) -> dict[str, int]:
     # A GPU works asynchronously, so the host's phases would not show its time.
     if not all(p.is_cpu for optimizer in optimizers for p, _ in _parameters(optimizer)):
         return {}
-    cpus = sorted(os.sched_getaffinity(0))
-    counters = {
-        "cpu set": zlib.crc32(str(cpus).encode()),
+    return {
         "gc frozen": gc.get_freeze_count() > FROZEN_BY_PYTHON,
         "default malloc": "allocator" not in _switch.installed and not _switch.why_no_allocator(),
     }
-    with contextlib.suppress(OSError, IndexError):
-        available_kib = re.findall(r"MemAvailable: *(\d+)", Path("/proc/meminfo").read_text())[0]
-        counters["available bytes"] = min([int(available_kib) * 1024, *_cgroup_available_bytes()])
-        siblings = "/sys/devices/system/cpu/cpu{}/topology/thread_siblings_list"
-        counters["cores"] = len({Path(siblings.format(cpu)).read_text() for cpu in cpus})
-    return counters
-
-
-def _cgroup_available_bytes() -> list[int]:
-    """Returns what each memory limit of this process's cgroup and its ancestors leaves."""
-    found = []
-    for line in Path("/proc/self/cgroup").read_text().splitlines():
-        _, controller, group = line.split(":", 2)
-        names = ("limit_in_bytes", "usage_in_bytes") if controller else ("max", "current")
-        folder = Path(f"/sys/fs/cgroup/{controller}{group}")
-        for level in folder, *folder.parents:
-            with contextlib.suppress(OSError, ValueError):
-                limit, used = (int((level / f"memory.{name}").read_text()) for name in names)
-                found.append(max(0, limit - used))
-    return found
 
 
 def _could_fuse(parameter: Any, group: dict[str, Any]) -> bool:
