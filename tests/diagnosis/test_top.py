@@ -2,11 +2,14 @@
 """`hocket top` on one host, also in a terminal (tmux)."""
 
 import contextlib
+import fcntl
 import os
 import re
 import shutil
 import signal
+import struct
 import subprocess
+import termios
 
 import pytest
 from flight_jobs import HOCKET, LOOP_BYTES, Job
@@ -39,24 +42,39 @@ def test_rates():
         assert 0 < r["cpus"] < 1.1 - r["sleeping"] + one_call, r
 
 
-def test_straggler_is_marked_in_80_columns():
-    def on_terminal(**variables):
-        master, slave = os.openpty()  # of unknown size, which counts as 80 columns
-        env = os.environ | job.environment() | {"TERM": "xterm", "NO_COLOR": ""} | variables
-        subprocess.run([HOCKET, "top", "--once"], stdout=slave, env=env, check=True)
-        os.close(slave)
-        text = b""
-        with open(master, "rb", 0) as screen, contextlib.suppress(OSError):
-            while piece := screen.read(4096):
-                text += piece
-        return text.decode()
+def on_terminal(job, columns=0, **variables):
+    master, slave = os.openpty()  # an unknown size counts as 80 columns
+    fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("4H", 24, columns, 0, 0))
+    env = os.environ | job.environment() | {"TERM": "xterm", "NO_COLOR": ""} | variables
+    subprocess.run([HOCKET, "top", "--once"], stdout=slave, env=env, check=True)
+    os.close(slave)
+    text = b""
+    with open(master, "rb", 0) as screen, contextlib.suppress(OSError):
+        while piece := screen.read(4096):
+            text += piece
+    return text.decode()
 
+
+def test_straggler_is_marked_in_80_columns():
     with Job("loop", ranks=2) as job:
         job.await_output("steady")
         wait_until(lambda: job.ask("top"), lambda answer: answer.get("straggler") == 1)
-        wait_until(on_terminal, lambda text: re.search(r"\033\[33m +1 .*% +\* all_reduce", text))
-        plain = on_terminal(NO_COLOR="1")
+        wait_until(lambda: on_terminal(job), re.compile(r"\033\[33m +\*1 .*% +all_reduce").search)
+        plain = on_terminal(job, NO_COLOR="1")
     assert "\033" not in plain and max(map(len, plain.splitlines())) <= 80, plain
+
+
+def test_a_narrow_terminal_drops_columns_and_cuts_none():
+    with Job("stop") as job:
+        job.await_output()
+        ranks = job.await_states(["waiting", "waiting", "stopped", "waiting"])
+        for columns in 30, 55, 100, 200:
+            header, *rows = lines = on_terminal(job, columns, NO_COLOR="1").splitlines()[-5:]
+            assert max(map(len, lines)) <= columns and "stopped" in rows[2], lines
+            assert header.endswith("call") == (columns >= 100), lines
+            for row, rank in zip(rows, ranks):
+                assert row.endswith(rank["call"]) if columns >= 100 else "#" not in row, lines
+            assert ("pid" in header) == (columns == 200), lines
 
 
 @pytest.mark.full

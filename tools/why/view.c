@@ -4,13 +4,14 @@
 #include "common/output.h"
 #include "why/lines.h"
 
+#include <limits.h>
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <time.h>
 
 #define HOST_COLUMNS 20
-#define LEAST_CALL_COLUMNS 28
 #define STRAGGLER_SHARE 0.2 /* of the time, by which each other rank is blocked longer */
 
 static const char *state_name(const flight_job *job, const flight_rank *r, bool waits)
@@ -123,6 +124,8 @@ enum {
     LATENCY,
     COMPUTE,
     CPU,
+    LINE, /* this and the next are printed as one */
+    CALL,
     COLUMNS
 };
 
@@ -131,58 +134,60 @@ static const struct {
     int width; /* negative: aligned left */
 } columns[COLUMNS] = {{"rank", 4},    {"host", -4},   {"pid", 7}, {"state", -11}, {"peer", 4},
                       {"waited", 7},  {"calls/s", 7}, {"B/s", 6}, {"net B/s", 7}, {"link", 4},
-                      {"latency", 7}, {"compute", 7}, {"cpu", 5}};
+                      {"latency", 7}, {"compute", 7}, {"cpu", 5}, {"", 0},        {"call", -4}};
 
-typedef struct table_layout {
-    int widths[COLUMNS]; /* 0: the column is left out */
-    int call;
-} table_layout;
+typedef struct table_row {
+    char cells[COLUMNS][HK_TOOL_TEXT + 48];
+    const char *color;
+} table_row;
 
-/* A narrow terminal drops columns, so that there is room for the call. */
-static table_layout layout_of(const flight_job *job, const view_table *table)
+/* Sets the width of each column, or 0 if the terminal has no room for it. Cells are never cut. */
+static void choose_widths(const table_row *rows, size_t n, const view_table *table, int *widths)
 {
-    static const int dispensable[] = {PID, CALLS, SENT, LATENCY, HOST, LINK};
-    table_layout layout = {.call = table->columns ? table->columns - 1 : HK_TOOL_TEXT};
-    for (int k = 0; k < (table->rates ? COLUMNS : CALLS); k++)
-        layout.widths[k] = columns[k].width;
-    for (size_t i = 0; i < job->n; i++) {
-        const int length = (int)strnlen(job->ranks[i].host, HOST_COLUMNS);
-        if (length > -layout.widths[HOST]) layout.widths[HOST] = -length;
+    static const int by_priority[COLUMNS] = {RANK,  STATE, PEER, WAITED,  LINE, CALL,  COMPUTE, CPU,
+                                             BYTES, LINK,  HOST, LATENCY, SENT, CALLS, PID};
+    static int widest[COLUMNS]; /* so that columns do not come and go with each refresh */
+    int room = table->columns ? table->columns : INT_MAX;
+    for (int i = 0; i < COLUMNS; i++) {
+        const int k = by_priority[i];
+        int width = abs(columns[k].width);
+        for (const table_row *row = rows; row < rows + n; row++)
+            width = MAX(width, (int)strlen(row->cells[k]));
+        const int gap = k == LINE ? 2 : 1;
+        const bool is_wanted = table->rates || k < CALLS || k == CALL; /* `why` lists lines apart */
+        widths[k] = is_wanted && width + gap <= room ? width : 0;
+        if (!widths[k]) continue;
+        widest[k] = MAX(widest[k], width);
+        room -= widest[k] + gap;
     }
-    for (int k = 0; k < COLUMNS; k++)
-        layout.call -= layout.widths[k] ? abs(layout.widths[k]) + 1 : 0;
-    for (size_t i = 0;
-         i < sizeof dispensable / sizeof *dispensable && layout.call < LEAST_CALL_COLUMNS; i++) {
-        layout.call += abs(layout.widths[dispensable[i]]) + 1;
-        layout.widths[dispensable[i]] = 0;
-    }
-    if (layout.call < 0) layout.call = 0;
-    return layout;
 }
 
-static void print_cells(const table_layout *layout, const char *const *cells, const char *call,
-                        FILE *to)
+static void print_row(const table_row *row, const int *widths, FILE *to)
 {
-    for (int k = 0; k < COLUMNS; k++) {
-        const int most = k == HOST ? HOST_COLUMNS : HK_TOOL_TEXT;
-        char cell[64];
-        snprintf(cell, sizeof cell, "%*.*s ", layout->widths[k], most, cells[k]);
-        if (layout->widths[k]) output_text(to, cell, HK_TOOL_TERMINAL);
+    if (row->color) fputs(row->color, to);
+    for (int k = 0; k < LINE; k++) {
+        char cell[sizeof *row->cells + 1];
+        snprintf(cell, sizeof cell, "%*s ", columns[k].width < 0 ? -widths[k] : widths[k],
+                 row->cells[k]);
+        if (widths[k]) output_text(to, cell, HK_TOOL_TERMINAL);
     }
-    output_line(to, " %.*s", layout->call, call);
+    const char *line = widths[LINE] ? row->cells[LINE] : "",
+               *call = widths[CALL] ? row->cells[CALL] : "";
+    output_line(to, "%s%s%s%s", *line || *call ? " " : "", line, *line && *call ? "; " : "", call);
+    if (row->color) fputs("\033[m", to);
 }
 
-static void print_row(const flight_rank *r, const view_row *row, const table_layout *layout,
-                      bool is_straggler, FILE *to)
+static void fill_row(table_row *out, const flight_rank *r, const view_row *row, bool is_straggler)
 {
     char text[COLUMNS][24];
-    snprintf(text[RANK], sizeof *text, "%u", r->rank);
+    snprintf(text[RANK], sizeof *text, "%s%u", is_straggler ? "*" : "", r->rank);
+    snprintf(text[HOST], sizeof *text, "%.*s", HOST_COLUMNS, r->host);
     snprintf(text[PID], sizeof *text, "%d", r->pid);
     if (row->peer) snprintf(text[PEER], sizeof *text, "%u", row->peer->rank);
     const flight_rates *rates = &row->rates;
-    const char *const cells[COLUMNS] = {
+    const char *const cells[CALL] = {
         text[RANK],
-        r->host,
+        text[HOST],
         text[PID],
         row->state,
         row->peer ? text[PEER] : "-",
@@ -193,16 +198,16 @@ static void print_row(const flight_rank *r, const view_row *row, const table_lay
         percent(row->link_utilization, text[LINK]),
         rates->latency_s < 0 ? "-" : cause_duration(rates->latency_s, text[LATENCY]),
         percent(rates->computing, text[COMPUTE]),
-        percent(rates->cpus, text[CPU])};
-    char call[3 * HK_TOOL_TEXT], ago[48] = "";
+        percent(rates->cpus, text[CPU]),
+        row->line};
+    for (int k = 0; k < CALL; k++)
+        snprintf(out->cells[k], sizeof *out->cells, "%s", cells[k]);
+    char ago[48] = "";
     const double idle_s = (double)flight_rank_idle_ns(r) / 1e9;
     if (idle_s >= 1)
         snprintf(ago, sizeof ago, "%s%s ago: ", flight_rank_idle_bound(r),
                  cause_duration(idle_s, (char[24]){0}));
-    const char *line = layout->widths[COMPUTE] ? row->line : ""; /* `why` lists the lines apart */
-    snprintf(call, sizeof call, "%s%s%s%s%s", is_straggler ? "* " : "", line, *line ? "; " : "",
-             ago, row->call);
-    print_cells(layout, cells, *call ? call : "-", to);
+    snprintf(out->cells[CALL], sizeof *out->cells, "%s%s", ago, *row->call ? row->call : "-");
 }
 
 /* Returns the rank that slows down a job which still makes progress, or NULL. */
@@ -231,11 +236,6 @@ static int urgency(const cause *c, size_t i)
 void view_ranks(const cause *c, const view_table *table, FILE *to)
 {
     const flight_job *job = c->job;
-    const table_layout layout = layout_of(job, table);
-    const char *titles[COLUMNS];
-    for (int k = 0; k < COLUMNS; k++)
-        titles[k] = columns[k].title;
-    print_cells(&layout, titles, "call", to);
     const size_t shown = job->n <= table->rows ? job->n : table->rows - (table->rows > 1);
     bool *selected = tool_alloc(job->n);
     const flight_rank *straggler = table->rates ? find_straggler(c) : NULL;
@@ -243,17 +243,25 @@ void view_ranks(const cause *c, const view_table *table, FILE *to)
     for (int level = 0; level < 3; level++)
         for (size_t i = 0; i < job->n && n < shown; i++)
             if ((&job->ranks[i] == straggler ? 0 : urgency(c, i)) == level) n += selected[i] = true;
+    table_row *rows = tool_alloc((n + 1) * sizeof *rows), *next = rows + 1;
+    for (int k = 0; k < COLUMNS; k++)
+        snprintf(rows->cells[k], sizeof *rows->cells, "%s", columns[k].title);
     for (size_t i = 0; i < job->n; i++) {
         if (!selected[i]) continue;
         const view_row row = view_row_of(job, &job->ranks[i], table->link);
         const bool is_straggler = &job->ranks[i] == straggler;
         const bool colored = table->color && (is_straggler || c->is_culprit[i]);
-        if (colored) fputs(is_straggler ? "\033[33m" : "\033[31m", to); /* yellow, red */
-        print_row(&job->ranks[i], &row, &layout, is_straggler, to);
-        if (colored) fputs("\033[m", to);
+        if (colored) next->color = is_straggler ? "\033[33m" : "\033[31m"; /* yellow, red */
+        fill_row(next++, &job->ranks[i], &row, is_straggler);
     }
+    int widths[COLUMNS];
+    choose_widths(rows, n + 1, table, widths);
+    if (!widths[CALL]) snprintf(rows->cells[LINE], sizeof *rows->cells, "line");
+    for (const table_row *row = rows; row < next; row++)
+        print_row(row, widths, to);
     if (shown < job->n) fprintf(to, "and %zu more ranks\n", job->n - shown);
     if (straggler) fprintf(to, "* straggler: the others wait for rank %u\n", straggler->rank);
+    free(rows);
     free(selected);
 }
 
