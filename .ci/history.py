@@ -15,6 +15,7 @@ from config import Job
 
 FULL_VERDICTS = ".ci/verdicts"
 HEADER = "# Written by .ci/run: name, hash of its command and paths, result, seconds, UTC\n"
+CODE = [".", ":!docs", ":!*.md", ":!.ci", ":!.github"]
 RECENT_HOURS = 4
 FAILED_BEFORE, NEVER_RUN = "failed last time", "never run"
 
@@ -52,9 +53,9 @@ def default_base() -> str:
     return older or git("hash-object", "-t", "tree", os.devnull)
 
 
-def input_hash(job: Job) -> str:
-    digest = hashlib.sha256(job.command.encode())
-    names = files(["ls-files", "--cached", "--others", "--exclude-standard"], job.paths)
+def input_hash(paths: list[str], command: str = "") -> str:
+    digest = hashlib.sha256(command.encode())
+    names = files(["ls-files", "--cached", "--others", "--exclude-standard"], paths)
     for name in filter(os.path.isfile, sorted(names)):
         content = Path(name).read_bytes()
         digest.update(repr((name, os.access(name, os.X_OK), len(content))).encode() + content)
@@ -62,7 +63,7 @@ def input_hash(job: Job) -> str:
 
 
 class Verdict(NamedTuple):
-    inputs: str
+    inputs: str  # in the sampled tier, followed by "_" and the hash of all code
     result: str
     seconds: str
     date: str
@@ -78,7 +79,8 @@ class Verdicts:
     def __init__(self, jobs: list[Job], full: bool) -> None:
         cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
         self.file = Path(FULL_VERDICTS) if full else cache / "hocket-ci/verdicts"
-        self.inputs = {job.name: input_hash(job) for job in jobs}
+        self.inputs = {job.name: input_hash(job.paths, job.command) for job in jobs}
+        self.code = "" if full else input_hash(CODE)
         self.last = self._read()
 
     def _read(self) -> dict[str, Verdict]:
@@ -88,20 +90,24 @@ class Verdicts:
         rows.sort(key=lambda row: row[-1])
         return {name: Verdict(*fields) for name, *fields in rows if name in self.inputs}
 
-    def why_pending(self, job: Job) -> str:
+    def why_pending(self, job: Job, on_all_code: bool) -> str:
         """Returns an empty string if the job has passed on the present inputs."""
         last = self.last.get(job.name)
         if not last:
             return NEVER_RUN
         if last.result == "failed":
             return FAILED_BEFORE
-        return "" if last.inputs == self.inputs[job.name] else "changed since it passed"
+        inputs, _, code = last.inputs.partition("_")
+        is_current = inputs == self.inputs[job.name] and (code == self.code or not on_all_code)
+        return "" if is_current else "changed since it passed"
 
     def store(self, job: Job, passed: bool, seconds: int) -> None:
         inputs = self.inputs[job.name]
-        if passed and inputs != input_hash(job):
+        if passed and inputs != input_hash(job.paths, job.command):
             print(f"=== {job.name}: its paths changed during the run, so the pass is not stored")
             return
+        if self.code and self.code == input_hash(CODE):
+            inputs += f"_{self.code}"
         date = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime())
         new = Verdict(inputs, "passed" if passed else "failed", str(seconds), date)
         rows = sorted((self._read() | {job.name: new}).items())

@@ -27,7 +27,8 @@ def parse_arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("names", nargs="*", metavar="STAGE", help="only these; with --full also shards, as asan.2")
     add("--full", action="store_true", help="run the pending shards of the full tier")
-    add("--pending", action="store_true", help="list those shards; exit code 1 if there are any")
+    add("--release", action="store_true", help="run each stage that has not passed on this code")
+    add("--pending", action="store_true", help="list those shards or stages; exit code 1 if any")
     add("--again", action="store_true", help="with --full: also run shards that have passed")
     add("--since", metavar="REVISION", help="run each stage whose paths changed after it")
     add("--minutes", type=int, metavar="N", help="the time budget; 0 turns the rotation off")
@@ -36,9 +37,12 @@ def parse_arguments() -> argparse.Namespace:
     args = parser.parse_intermixed_args()
     if args.again and (args.pending or not args.full):
         parser.error("--again goes only with --full")
-    args.full |= args.pending
-    if (args.full or args.names) and (args.since or args.minutes is not None):
-        parser.error("--since and --minutes do not apply to the full tier or to named stages")
+    if args.full and args.release:
+        parser.error("--release runs the sampled tier: omit --full")
+    args.full |= args.pending and not args.release
+    args.rotates = not (args.full or args.release or args.names)
+    if not args.rotates and (args.since or args.minutes is not None):
+        parser.error("--since and --minutes do not apply to --full, --release or named stages")
     if (args.minutes or 0) < 0:
         parser.error("--minutes must be 0 or more")
     if args.since is not None and not git("cat-file", "-t", args.since, check=False):
@@ -58,8 +62,8 @@ def named_jobs(jobs: list[Job], names: list[str]) -> list[Job]:
 
 def why_required(job: Job, args: argparse.Namespace, verdicts: Verdicts, base: str) -> str:
     """Returns an empty string if the job need not run."""
-    pending = verdicts.why_pending(job)
-    if args.full:
+    pending = verdicts.why_pending(job, args.release)
+    if args.full or args.release:
         return pending or ("--again" if args.again else "")
     if args.names:
         return "named"
@@ -116,13 +120,13 @@ def main() -> int:
     if args.pending:
         for job in required:
             print(f"{job.name:20} {reasons[job.name]:24} {job.command}")
-        print(f"{len(required)} of {len(jobs)} shards are pending")
+        print(f"{len(required)} of {len(jobs)} {'shards' if args.full else 'stages'} are pending")
         return int(bool(required))
 
     unchanged = [job for job in jobs if job.command and job not in required]
-    optional = [] if args.full else rotation(unchanged, verdicts, seed)
+    optional = rotation(unchanged, verdicts, seed) if args.rotates else []
     for job in jobs:
-        default = "passed since its paths last changed" if args.full else "rotation"
+        default = "rotation" if args.rotates else "passed since the last change"
         reasons[job.name] = reasons[job.name] or (default if job.command else "only with --full")
     if BUILD in args.names or any("no-build" not in job.flags for job in required + optional):
         jobs, required, reasons[BUILD] = [build, *jobs], [build, *required], "prerequisite"
@@ -130,7 +134,7 @@ def main() -> int:
     if minutes is None:
         minutes = BUDGET_MINUTES if changed_files(base, NOT_DOCS) else DOCS_BUDGET_MINUTES
     summary = f"HOCKET_TEST_SAMPLE={seed}"
-    if not (args.full or args.names):
+    if args.rotates:
         summary += f", budget {60 * minutes} s, changes since {args.since or base[:8]}"
     print(f"=== {summary}")
     if args.dry_run:

@@ -55,8 +55,8 @@ def required(*arguments):
     return set(ci("--minutes=0", *arguments).ran)
 
 
-def pending():
-    done = ci("--pending")
+def pending(*arguments):
+    done = ci("--pending", *arguments)
     names = [line.split()[0] for line in done.stdout.splitlines()[:-1]]
     assert done.returncode == bool(names) and "are pending" in done.stdout
     return names
@@ -184,6 +184,24 @@ def test_shards_are_pending_until_they_pass_on_the_present_files(monkeypatch):
     assert pending() == ["b"]
 
 
+def test_a_release_needs_each_stage_on_the_final_code():
+    define(stage("a"), stage("b", flags="always"), stage("docs"), stage("long", "", full="true"))
+    ci("a")
+    assert pending("--release") == ["b", "docs"] == sorted(ci("--release").ran)
+    change("docs/page.md")
+    assert ci("--release").ran == ["docs"] and pending("--release") == []
+    change("src/in_the_paths_of_no_stage.c")
+    assert pending("--release") == ["a", "b", "docs"] and required() == {"b"}
+    assert pending("--release") == ["a", "docs"]
+
+
+def test_a_pass_during_a_change_does_not_count_for_a_release():
+    define(stage("a", "touch other"))
+    assert ci("--release").returncode == 0
+    Path("other").unlink()
+    assert pending("--release") == ["a"]
+
+
 def test_only_a_full_pass_on_unchanged_files_counts():
     define(stage("sampled"), stage("edited", "touch edited"))
     Path(".ci/verdicts").write_bytes(b"<<<<<<< \xff\nsampled 12 pass")
@@ -240,6 +258,7 @@ def test_an_interrupted_run_ends_its_shard_and_resumes_there(flags, number):
         (stage("good"), ["goood"], "stages: build good"),
         (stage("good"), [""], "stages: build good"),
         (stage("good"), ["--since", "nowhere"], "nowhere"),
+        (stage("good"), ["--release", "--full"], "omit --full"),
         (stage("a", "", full="true"), ["a"], "add --full"),
         (stage("a", flags="aloen"), [], "[a]: unknown flag aloen"),
         (stage("a", path="src"), [], "[a]: unknown key path"),

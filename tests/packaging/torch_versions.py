@@ -6,6 +6,7 @@ The sampled tier takes one of conda-forge's builds, since those of PyPI have 5 G
 """
 
 import argparse
+import fcntl
 import os
 import shutil
 import subprocess
@@ -28,7 +29,7 @@ RELEASES = {
     "2.6": (0, "3.10", "generic"),
     "2.7": (1, "3.9", "generic"),
     "2.8": (0, "3.13", "generic"),
-    "2.9": (1, "3.12", "generic"),
+    "2.9": (1, "3.10", "generic"),
     "2.10": (0, "3.14", "generic"),
     "2.11": (0, "3.13", None),
     "2.12": (1, "3.11", "mkl"),
@@ -74,7 +75,7 @@ def run_readme(python, backend, variables):
     assert "in gloo's place" in done.stdout and expected in done.stdout, done.stdout
 
 
-def check(build, release, wheel):
+def check(build, release, wheel, tests):
     python = install(build, release, wheel)
     backend = "native" if int(release[2:]) >= 9 else "python"
     variables = {"GLOO_SOCKET_IFNAME": "lo", "RES_OPTIONS": "timeout:1 attempts:1"}
@@ -82,7 +83,7 @@ def check(build, release, wheel):
     run_readme(python, backend, variables)
     names = TESTS[backend].split() + ["shrink"] * (int(release[2:]) >= 10)
     names += ["reconfigure"] * (int(release[2:]) >= 14)
-    patterns = [f"tests/python/test_torch_{name}.py" for name in names]
+    patterns = [f"tests/python/test_torch_{name}.py" for name in tests or names]
     files = sorted(file for pattern in patterns for file in ROOT.glob(pattern))
     command = [ROOT / "tests/run_python.sh", build, "-q", "--tb=short", *files]
     variables |= {"HOCKET_TORCH_BACKEND": backend, "HOCKET_TEST_PYTHON": str(python)}
@@ -97,17 +98,19 @@ def main():
     parser.add_argument("build", type=Path)
     parser.add_argument("releases", nargs="*", help=" ".join(RELEASES))
     parser.add_argument("--shard", type=shard, default="1/1", metavar="K/N")
+    parser.add_argument("--tests", nargs="+", metavar="NAME", help="only test_torch_NAME.py")
     args = parser.parse_args()
     if unknown := set(args.releases) - set(RELEASES):
         parser.error(f"there is no release {min(unknown)}: use {', '.join(RELEASES)}")
     releases = args.releases or sample([r for r in RELEASES if FULL or RELEASES[r][2]], 1, "torch")
     build, failures = args.build.resolve(), 0
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as folder, open(__file__) as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # two stages of CI share the environments
         pip(build / "venv/bin/python", "wheel", "--no-build-isolation", "-w", folder, ROOT)
         for release in releases[args.shard]:
             begin, (patch, python, variant) = time.monotonic(), RELEASES[release]
             try:
-                result = f"ok, {check(build, release, *Path(folder).iterdir())} backend"
+                result = f"ok, {check(build, release, *Path(folder).iterdir(), args.tests)} backend"
             except AssertionError as error:
                 result, failures = f"FAILED: {error}", failures + 1
             name = f"{release}.{patch} from {'conda-forge' if variant else 'PyPI'}, Python {python}"
