@@ -6,6 +6,7 @@ from __future__ import annotations
 import contextlib
 import json
 import multiprocessing
+import os
 import sys
 import tempfile
 import time
@@ -31,6 +32,7 @@ class Config(NamedTuple):
     batch: int = 256  # samples of a rank's micro-batch
     ddp: bool = True  # otherwise one blocking all_reduce per parameter, after backward
     bucket_cap_mb: float | None = None
+    bucket_views: bool = False
     algorithm: str | None = None  # as HOCKET_ALGO, for all_reduce
     wire: str | None = None  # as HOCKET_WIRE
     micro_batches: int = 1
@@ -54,7 +56,10 @@ class Trainer:
             linear.weight.register_hook(lambda _: time.sleep(2 * config.sleep_ms / 1e3))
         if config.ddp:
             self.model = DistributedDataParallel(
-                self.model, process_group=self.group, bucket_cap_mb=config.bucket_cap_mb
+                self.model,
+                process_group=self.group,
+                bucket_cap_mb=config.bucket_cap_mb,
+                gradient_as_bucket_view=config.bucket_views,
             )
         self.optimizer = torch.optim.SGD(self.model.parameters(), lr=0.01)
         torch.manual_seed(dist.get_rank())
@@ -88,6 +93,10 @@ def run_rank(
     rank: int, ranks: int, folder: Path, configs: dict[str, Config], rounds: int, steps: int
 ) -> None:
     testbed.enter(rank * HOSTS // ranks)
+    if not any(config.sleep_ms for config in configs.values()):
+        # Otherwise each emulated host takes the other's CPU for an idle one of its own.
+        cpus = sorted(os.sched_getaffinity(0))
+        os.sched_setaffinity(0, [cpus[rank % len(cpus)]])
     dist.init_process_group("hocket", f"file://{folder}/store", rank=rank, world_size=ranks)
     trainers = {name: Trainer(config) for name, config in configs.items()}
     times = common.interleave(
