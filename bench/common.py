@@ -14,7 +14,7 @@ import sys
 import textwrap
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 ROOT = Path(__file__).resolve().parent.parent
 NOISE = 1.05  # code and memory layout alone change a time by this factor
@@ -141,17 +141,23 @@ def table(caption: str, header: Sequence[str], rows: Iterable[Sequence[object]])
     return textwrap.fill(f"{caption}:", 100) + "\n\n" + "".join(f"|{line}|\n" for line in lines)
 
 
+def new_figure(width_inches: float, height_inches: float) -> Any:
+    """Returns a figure whose SVG is the same in each run."""
+    import matplotlib.figure
+
+    matplotlib.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "hocket"})
+    return matplotlib.figure.Figure((width_inches, height_inches), layout="constrained")
+
+
 def plot(path: Path, panels: dict[str, dict[str, dict[float, float]]], **axis: str) -> None:
     """Draws {title: {label: {x: y}}} as SVG. `axis` holds matplotlib's properties of an axis."""
+    columns = min(len(panels), 3)
+    rows = math.ceil(len(panels) / columns)
     try:
-        import matplotlib.figure
+        figure = new_figure(4 + 2.5 * columns, 1.5 + 2.5 * rows)
     except ImportError:
         print("bench: no plot: matplotlib is missing", file=sys.stderr)
         return
-    matplotlib.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "hocket"})
-    columns = min(len(panels), 3)
-    rows = math.ceil(len(panels) / columns)
-    figure = matplotlib.figure.Figure((4 + 2.5 * columns, 1.5 + 2.5 * rows), layout="constrained")
     for index, (title, curves) in enumerate(panels.items(), 1):
         panel = figure.add_subplot(rows, columns, index, title=title, xscale="log", **axis)
         for label, points in curves.items():
