@@ -25,8 +25,8 @@ from ._replica_state import hyperparameters
 _UPDATE_SECONDS = 10.0
 _SAMPLES = "the data set's length"
 _REMEDY = (
-    "A replacement runs its set-up as rank 0 of 1: compute settings from the variable WORLD_SIZE, "
-    "not from dist.get_world_size(), and pass each scheduler to FaultTolerant"
+    "A respawned rank runs its set-up as rank 0 of 1: compute settings from the variable "
+    "WORLD_SIZE, not from dist.get_world_size(), and pass each scheduler to FaultTolerant"
 )
 
 
@@ -106,8 +106,8 @@ class JobSettings:
         """A collective on a new group, whose first ``originals`` ranks are no replacements."""
         if not dist.get_rank() and self._is_follower and self._has_differed:
             warnings.warn(
-                "FaultTolerant: the job now uses the hyperparameters that a replacement computes, "
-                f"which differed from those of the lost ranks. {_REMEDY}",
+                "FaultTolerant: the job now uses the hyperparameters that a respawned rank "
+                f"computes, which differed from those of the lost ranks. {_REMEDY}",
                 stacklevel=2,
             )
         self._followers = range(max(originals, 1), dist.get_world_size())
