@@ -164,7 +164,7 @@ static const hki_setting table[] = {
     {"HOCKET_SINGLE_COPY", CHOICE("auto", "off", "on"), .default_value = "auto", .on = "on",
      .off = "off",
      .help = "Ranks of a host read large messages from each other's memory (CMA). auto does so "
-             "where it is faster."},
+             "where it has measured a gain."},
     {"HOCKET_TRACE", PATH("a folder name, or off"), .default_value = "off",
      .help = "Folder where each rank writes a trace for `hocket trace`. It is created if needed."},
     {"HOCKET_FLIGHT_RECORDER", PATH("a folder name, on or off"), .default_value = "on",
