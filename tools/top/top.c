@@ -12,7 +12,7 @@
 #define QUERY_BUDGET_US 600000
 #define LEAST_QUERY_US 300000
 #define QUERIED_CALLS 64
-#define LINES_PER_JOB 6 /* beside its ranks */
+#define LINES_PER_JOB 7 /* beside its ranks */
 
 static struct {
     const char *job;
@@ -136,7 +136,7 @@ static void print_tables(const top_snapshot *s, int rows, int columns, FILE *to)
         if (!rows) table.rows = SIZE_MAX;
         if (i) fputc('\n', to);
         char title[2 * HK_TOOL_TEXT];
-        output_line(to, "%.*s", columns ? columns : -1, view_title(c->job, title));
+        print_wrapped(view_title(c->job, title), columns, to);
         if (c->kind != CAUSE_NONE) print_wrapped(c->sentence, columns, to);
         view_ranks(c, &table, to);
     }

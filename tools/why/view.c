@@ -157,7 +157,7 @@ static void choose_widths(const table_row *rows, size_t n, const view_table *tab
         const bool is_wanted = table->rates || k < CALLS || k == CALL; /* `why` lists lines apart */
         widths[k] = is_wanted && width + gap <= room ? width : 0;
         if (!widths[k]) continue;
-        widest[k] = MAX(widest[k], width);
+        if (widest[k] < width || widest[k] + gap > room) widest[k] = width;
         room -= widest[k] + gap;
     }
 }
@@ -248,7 +248,10 @@ void view_ranks(const cause *c, const view_table *table, FILE *to)
         snprintf(rows->cells[k], sizeof *rows->cells, "%s", columns[k].title);
     for (size_t i = 0; i < job->n; i++) {
         if (!selected[i]) continue;
-        const view_row row = view_row_of(job, &job->ranks[i], table->link);
+        view_row row = view_row_of(job, &job->ranks[i], table->link);
+        /* The line in a trainer would take the room of most columns. */
+        const char *own = table->columns ? strstr(row.line, ", from ") : NULL;
+        if (own) row.line = own + strlen(", from ");
         const bool is_straggler = &job->ranks[i] == straggler;
         const bool colored = table->color && (is_straggler || c->is_culprit[i]);
         if (colored) next->color = is_straggler ? "\033[33m" : "\033[31m"; /* yellow, red */
