@@ -215,6 +215,7 @@ def test_a_process_that_outlives_its_communicators(ending):
         answer = await_text(job, f"pid {first.pid}) is still running")
         titles = re.findall(r"^Job \w+ \(python\S* (\S+), (\w+)", answer, re.MULTILINE)
         assert titles == [("job.py", "running"), ("old.py", "ended")], answer
+        assert answer.endswith("has the details of this earlier job.\n"), answer
         first.signal(signal.Signals[ending])
         first.wait()
         assert verdict(job)["program"].endswith("old.py")

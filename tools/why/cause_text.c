@@ -10,12 +10,14 @@
 
 #define NAMED_RANGES 8
 
-static const char if_slow[] = "If the job is slow, see `hocket top` and `hocket doctor`.";
+static const char if_slow[] = "If the job is slow, see `hocket top`, or run it with "
+                              "HOCKET_TRACE=DIR for `hocket doctor DIR`.";
 static const char if_killed[] =
     "See [its|their] output. If [it was|they were] killed, look for the OOM killer in "
     "`dmesg` on $host, and for a limit in the scheduler's log.";
-static const char if_differs[] = "Look for an error in the output, or for a condition, a shape or "
-                                 "a number of batches that differs between ranks.";
+static const char if_differs[] =
+    "Look for an error in the output, or for a condition, a shape, "
+    "a logged metric or a number of batches that differs between ranks.";
 
 /* $NAME is a fact (see say_fact), and the brackets hold [singular|plural] and <present|past>. */
 static const struct {
@@ -74,7 +76,7 @@ static const struct {
         {CAUSE_DIFFERENT_CALL,
          "$who made different calls: rank $rank0 called $call0, and rank $rank1 $call1.",
          "Neither call has a majority, so either may be the wrong one. Look for a condition, a "
-         "shape or a number of batches that differs between ranks."},
+         "shape, a logged metric or a number of batches that differs between ranks."},
     [FOUND_UNKNOWN_DIFFERENCE] = {CAUSE_DIFFERENT_CALL, "$who made different calls in $call0.",
                                   NULL},
     [FOUND_TAGS] = {CAUSE_DIFFERENT_CALL,

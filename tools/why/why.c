@@ -111,12 +111,14 @@ static bool is_selected(const flight_jobs *jobs, size_t i, bool found_cause)
     return !found_cause && (uint64_t)time(NULL) < job->updated_unix_ns / 1000000000 + RECENT_S;
 }
 
+enum { WITH_CAUSE, WITHOUT_CAUSE, EARLIER, ORDERS };
+
 /* Jobs with a cause come first, unless they were over before another one began. */
 static int order_of(const cause *c, const cause *all, size_t n)
 {
     for (size_t i = 0; i < n && !c->job->running; i++)
-        if (c->job->updated_unix_ns < all[i].job->header->created_unix_ns) return 2;
-    return c->kind == CAUSE_NONE;
+        if (c->job->updated_unix_ns < all[i].job->header->created_unix_ns) return EARLIER;
+    return c->kind == CAUSE_NONE ? WITHOUT_CAUSE : WITH_CAUSE;
 }
 
 static _Noreturn void fail_without_job(const flight_jobs *jobs)
@@ -140,7 +142,8 @@ static _Noreturn void fail_without_job(const flight_jobs *jobs)
         "no record: restart it with HOCKET_REPLACE=gloo");
 }
 
-static void print_cause(const cause *c, bool is_first, size_t shown_jobs, size_t all_jobs)
+static void print_cause(const cause *c, int order, bool is_first, size_t shown_jobs,
+                        size_t all_jobs)
 {
     if (given.json) {
         if (!is_first) puts(",");
@@ -151,7 +154,10 @@ static void print_cause(const cause *c, bool is_first, size_t shown_jobs, size_t
     } else {
         if (!is_first) putchar('\n');
         print_sentence(c, shown_jobs, all_jobs);
-        print_details(c);
+        if (order == EARLIER && !given.job && given.calls < 0)
+            printf("`hocket why %s` has the details of this earlier job.\n", c->job->name);
+        else
+            print_details(c);
     }
 }
 
@@ -179,9 +185,9 @@ static int run(int argc, char **argv)
     if (!n) fail_without_job(&jobs);
     if (given.json) fputs("{\"jobs\": [", stdout);
     size_t printed = 0;
-    for (int order = 0; order < 3; order++)
+    for (int order = 0; order < ORDERS; order++)
         for (c = causes; c < causes + n; c++)
-            if (order_of(c, causes, n) == order) print_cause(c, !printed++, n, jobs.n);
+            if (order_of(c, causes, n) == order) print_cause(c, order, !printed++, n, jobs.n);
     if (given.json) puts("]}");
     if (!given.json && !given.job && n < jobs.n)
         printf("\n`hocket why --list` shows %zu more job%s.\n", jobs.n - n,
