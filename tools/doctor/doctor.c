@@ -163,6 +163,10 @@ static int check_job(void)
         print(&list);
     else if (*job.error && !strstr(job.error, "did not arrive"))
         output_line(stderr, "hocket doctor: bootstrap failed at %s", job.error);
+    if (job.self.ranks == 1 && isatty(STDERR_FILENO))
+        fputs("This checked the host, not a job. To check a training loop, run it with "
+              "HOCKET_TRACE=DIR,\nand then `hocket doctor DIR`.\n",
+              stderr);
     /* A launcher ends the job when a rank fails, so none may exit before rank 0 has printed. */
     if (!doctor_barrier(&job) && job.self.rank) usleep(500000);
     hk_tool_bootstrap_close(job.bootstrap);
