@@ -110,11 +110,16 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
         *late = 0;
     }
     const uint32_t steps = t->entry ? t->entry->program.chunks * t->entry->plan.nsteps : 1;
-    hki_failure_warn(
-        tasks->routes, "rank %u: %s has waited %.0f s for %s%s, %u of %u steps done%s%s",
-        hki_routes_job_rank(tasks->routes, tasks->routes->shape.rank), what,
-        (double)(now_us - t->issued_us) / 1e6, who, late, t->started ? t->run.steps_done : 0, steps,
-        site && *site->line ? ", at " : "", site ? site->line : "");
+    char detail[sizeof site->line + 48];
+    if (site && *site->line) /* a training script would take the plan's steps for its own */
+        snprintf(detail, sizeof detail, ". This rank called it at %s. Run `hocket why`",
+                 site->line);
+    else
+        snprintf(detail, sizeof detail, ", %u of %u steps done", t->started ? t->run.steps_done : 0,
+                 steps);
+    hki_failure_warn(tasks->routes, "rank %u: %s has waited %.0f s for %s%s%s",
+                     hki_routes_job_rank(tasks->routes, tasks->routes->shape.rank), what,
+                     (double)(now_us - t->issued_us) / 1e6, who, late, detail);
     t->stalls++;
     t->next_stall_us = t->stalls < 3 ? t->issued_us + (tasks->stall_us << t->stalls) : UINT64_MAX;
 }

@@ -80,7 +80,7 @@ def test_activity_of_the_late_rank(fault, advice):
         waiter, *_ = start(job, fault)
         assert f"ranks 0, 2: called at {CALL}" in await_text(job, advice)
         assert CALL in ask(job, "top", "--once")
-        wait_until(lambda: f"steps done, at {CALL}" in waiter.output)
+        wait_until(lambda: f"This rank called it at {CALL}" in waiter.output)
         assert [b"hunter2" in f.read_bytes() for f in job.folder.glob("*/*flight")] == [False] * 3
 
 
