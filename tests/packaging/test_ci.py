@@ -188,7 +188,7 @@ def test_a_release_needs_each_stage_on_the_final_code():
     define(stage("a"), stage("b", flags="always"), stage("docs"), stage("long", "", full="true"))
     ci("a")
     assert pending("--release") == ["b", "docs"] == sorted(ci("--release").ran)
-    change("docs/page.md")
+    change("docs/tour.md")
     assert ci("--release").ran == ["docs"] and pending("--release") == []
     change("src/in_the_paths_of_no_stage.c")
     assert pending("--release") == ["a", "b", "docs"] and required() == {"b"}

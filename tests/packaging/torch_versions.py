@@ -89,6 +89,8 @@ def check(build, release, wheel, tests):
     variables |= {"HOCKET_TORCH_BACKEND": backend, "HOCKET_TEST_PYTHON": str(python)}
     if FULL:  # of releases, each with another sample of the cases
         variables["HOCKET_TEST_SAMPLE"] = release[2:]
+    if tests:
+        variables["HOCKET_TEST_SAMPLE"] = "all"
     assert subprocess.call(command, env=os.environ | variables) == 0, "pytest failed"
     return backend
 
@@ -98,7 +100,7 @@ def main():
     parser.add_argument("build", type=Path)
     parser.add_argument("releases", nargs="*", help=" ".join(RELEASES))
     parser.add_argument("--shard", type=shard, default="1/1", metavar="K/N")
-    parser.add_argument("--tests", nargs="+", metavar="NAME", help="only test_torch_NAME.py")
+    parser.add_argument("--tests", nargs="+", metavar="NAME", help="all of test_torch_NAME.py")
     args = parser.parse_args()
     if unknown := set(args.releases) - set(RELEASES):
         parser.error(f"there is no release {min(unknown)}: use {', '.join(RELEASES)}")

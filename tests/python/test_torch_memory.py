@@ -23,7 +23,7 @@ import hocket  # noqa: E402
 import hocket.torch as ht  # noqa: E402
 
 pytestmark = pytest.mark.skipif(
-    ht.fallback._work._OLD,
+    ht.backend.fallback._work._OLD,
     reason="before torch 2.7 tensors of the latest operations live longer"
 )
 MANY = 1 << 18
@@ -94,7 +94,7 @@ def fresh(rank, ranks, place):
     assert not seen(ht.empty(10))  # not worth it
     sums(ht.empty(10), rank, ranks)
     # What is dropped is used again, and what is kept is no more than was in use at once.
-    memory = ht._memory.of(None, "a test").memory
+    memory = ht.training._memory.of(None, "a test").memory
     gc.collect()
     places = set()
     for _ in range(10):
@@ -145,11 +145,11 @@ def given_back(rank, ranks, place):
         del a
         a = ht.empty(8 * MANY, group=group)  # another block: one of those stays idle
         del a
-        assert ht._memory.of(group, "a test").memory._idle
+        assert ht.training._memory.of(group, "a test").memory._idle
         if busy:
             dist.irecv(torch.zeros(3), (rank + 1) % ranks, group=group)
         dist.barrier()
-        memory = ht._memory.of(group, "a test").memory
+        memory = ht.training._memory.of(group, "a test").memory
         dist.destroy_process_group(group)
         assert (
             not memory._mine
@@ -180,7 +180,7 @@ def child(rank, ranks, place):
     # Nor does it share what a storage has given up.
     for give_up in (torch.UntypedStorage.share_memory_, lambda s: s.resize_(0)):
         storages = [ht.register_(torch.zeros(MANY // 16)).untyped_storage() for _ in range(8)]
-        addresses, backend = {s.data_ptr() for s in storages}, ht._memory.of(None, "a test")
+        addresses, backend = {s.data_ptr() for s in storages}, ht.training._memory.of(None, "a test")
         for s in storages:
             give_up(s)
         # Later, another thread might be using the freed pages while they are remapped.
@@ -223,7 +223,7 @@ def moved(rank, ranks, place):
     assert (whole[0] == 0).all() and (whole[2:] == 0).all()
     # When the storage dies so does this; what is at the address afterwards is nobody's. On one rank
     # only.
-    memory = ht._memory.of(None, "a test").memory
+    memory = ht.training._memory.of(None, "a test").memory
     known = len(memory._mine)
     for _ in range(5):
         x = ht.register_(torch.zeros(MANY)) if rank == 0 else torch.zeros(MANY)
@@ -288,7 +288,7 @@ def train(model, rank, steps):
 
 def buckets(rank, ranks, place):
     start(rank, ranks, place)
-    memory = ht._memory.of(None, "a test").memory
+    memory = ht.training._memory.of(None, "a test").memory
     for more in ({}, {"gradient_as_bucket_view": True}, {"bucket_cap_mb": 0.1}):
         want = train(DDP(net(), **more), rank, 6)
         model = DDP(net(), **more)
@@ -329,7 +329,7 @@ def sharded(rank, ranks, place):
         return train(model, rank, 5)
 
     want = losses(False)
-    memory = ht._memory.of(None, "a test").memory
+    memory = ht.training._memory.of(None, "a test").memory
     assert memory._most == 0
     assert losses(True) == want
     assert memory._most > 256 * 256 * 4
