@@ -14,7 +14,7 @@ from pages import ORIGINS, cells_of, write_block
 
 PLAIN_WORDS = {
     r", \w+ vs\. .*": "",
-    r"(ping_pong|shift)_eager": r"eager \1",
+    r"(ping_pong|shift)_eager": r"buffered \1",
     "ping_pong": "round trip",
     "shift": "ring exchange",
     "broadcast_in_place": "broadcast",
@@ -68,7 +68,7 @@ ROWS = [
     COLLECTIVES,
     Row("The same over TCP", "tcp patterns-tcp", f"(?!{P2P})"),
     Row("Send and receive in C, vs. MPI", "patterns patterns-tcp", P2P),
-    Row("4 or 8 ranks in C, vs. MPI", "oversubscribed patterns-oversubscribed"),
+    Row("More ranks than CPUs, vs. MPI", "oversubscribed patterns-oversubscribed"),
 ]
 
 

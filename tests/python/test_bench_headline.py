@@ -19,5 +19,5 @@ def test_median_and_worst_case(tmp_path, monkeypatch):
     )
     row = headline.Row("", "tcp")
     assert row.median() == "1.7"
-    assert min(row.cases()) == (0.804, "eager ring exchange of 8 B over TCP", True)
+    assert min(row.cases()) == (0.804, "buffered ring exchange of 8 B over TCP", True)
     assert list(map(headline.two_digits, [0.804, 0.999, 9.96, 127])) == ["0.80", "1.0", "10", "130"]
