@@ -67,6 +67,8 @@ def why_required(job: Job, args: argparse.Namespace, verdicts: Verdicts, base: s
         return pending or ("--again" if args.again else "")
     if args.names:
         return "named"
+    if "release" in job.flags:
+        return ""
     if "always" in job.flags:
         return "always"
     if (args.since or pending == NEVER_RUN) and (changed := changed_files(base, job.paths)):
@@ -123,10 +125,12 @@ def main() -> int:
         print(f"{len(required)} of {len(jobs)} {'shards' if args.full else 'stages'} are pending")
         return int(bool(required))
 
-    unchanged = [job for job in jobs if job.command and job not in required]
+    rotating = [job for job in jobs if job.command and "release" not in job.flags]
+    unchanged = [job for job in rotating if job not in required]
     optional = rotation(unchanged, verdicts, seed) if args.rotates else []
     for job in jobs:
-        default = "rotation" if args.rotates else "passed since the last change"
+        default = "rotation" if job in rotating else "only with --release"
+        default = default if args.rotates else "passed since the last change"
         reasons[job.name] = reasons[job.name] or (default if job.command else "only with --full")
     if BUILD in args.names or any("no-build" not in job.flags for job in required + optional):
         jobs, required, reasons[BUILD] = [build, *jobs], [build, *required], "prerequisite"

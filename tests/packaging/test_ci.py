@@ -195,6 +195,13 @@ def test_a_release_needs_each_stage_on_the_final_code():
     assert pending("--release") == ["a", "docs"]
 
 
+def test_a_stage_can_be_kept_for_releases():
+    define(stage("a", flags="release"))
+    change("a")
+    assert ci().table["a"] == "not run: only with --release"
+    assert ci("--release").ran == ci("a").ran == ["a"]
+
+
 def test_a_pass_during_a_change_does_not_count_for_a_release():
     define(stage("a", "touch other"))
     assert ci("--release").returncode == 0
