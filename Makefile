@@ -235,7 +235,8 @@ wheel:
 # make torch-suite [ARGS="--quick"] [ARGS="--backend gloo"]: PyTorch's own tests of
 # torch.distributed (docs/reference/pytorch.md, tests/python/suite).
 torch-suite: all
-	@scripts/with_torch $(BUILD_DIR) tests/python/suite/suite.py --log $(BUILD_DIR)/torch-suite $(ARGS)
+	@scripts/with_torch $(BUILD_DIR) tests/python/suite/suite.py \
+		--log $(BUILD_DIR)/torch-suite $(ARGS)
 
 # make torch-versions [ARGS=--quick] [ARGS="2.4 2.9"]: the README's job and a short set of tests on
 # each supported PyTorch release. Needs micromamba or conda.

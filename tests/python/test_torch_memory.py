@@ -180,7 +180,8 @@ def child(rank, ranks, place):
     # Nor does it share what a storage has given up.
     for give_up in (torch.UntypedStorage.share_memory_, lambda s: s.resize_(0)):
         storages = [ht.register_(torch.zeros(MANY // 16)).untyped_storage() for _ in range(8)]
-        addresses, backend = {s.data_ptr() for s in storages}, ht.training._memory.of(None, "a test")
+        addresses = {s.data_ptr() for s in storages}
+        backend = ht.training._memory.of(None, "a test")
         for s in storages:
             give_up(s)
         # Later, another thread might be using the freed pages while they are remapped.
