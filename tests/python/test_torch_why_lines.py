@@ -102,6 +102,8 @@ def test_endings(launcher, ending):
         )
         if not is_crash:
             live = answer_when(ranks, lambda a: "DataLoader worker" in (a["advice"] or ""))
+            # The recorded wait lags a little, and counts as a hang from 1 s.
+            answer_when(ranks, lambda a: a["ranks"][0]["waited_seconds"] > 2)
             for rank in live["ranks"] * (launcher == "mp.spawn"):  # it forwards no signal
                 os.kill(rank["pid"], number)
             if launcher != "mp.spawn":

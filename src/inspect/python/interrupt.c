@@ -92,6 +92,23 @@ static bool is_in_handler(const hki_cpython *py, int signal)
     return is_found;
 }
 
+/* Before Python 3.11, a pending call can run as an exception enters its handler, while the frame is
+ * still at the line that raised it. That stack is not yet one of the clean-up. */
+static bool is_at_raising_line(const hki_cpython *py, void *traceback)
+{
+    if (!traceback) return false;
+    void *frame = py->PyThreadState_GetFrame(py->PyThreadState_Get());
+    void *raising = hki_python_attribute(traceback, "tb_frame");
+    void *line = hki_python_attribute(traceback, "tb_lineno");
+    const bool is_same = frame && frame == raising && line &&
+                         py->PyLong_AsLong(line) == py->PyFrame_GetLineNumber(frame);
+    py->PyErr_Clear();
+    py->Py_DecRef(line);
+    py->Py_DecRef(raising);
+    py->Py_DecRef(frame);
+    return is_same;
+}
+
 static void record_error(bool is_raised)
 {
     hki_engine *e = hki_monitor_lock();
@@ -112,6 +129,7 @@ static int check_main_thread(void *unused)
     void *type, *exception, *traceback;
     py->PyErr_GetExcInfo(&type, &exception, &traceback);
     const bool is_handling = py->PyErr_GivenExceptionMatches(exception, *py->PyExc_BaseException);
+    const bool is_new = is_handling && is_at_raising_line(py, traceback);
     py->Py_DecRef(type);
     py->Py_DecRef(traceback);
     const bool is_exit = py->PyErr_GivenExceptionMatches(exception, *py->PyExc_SystemExit);
@@ -120,7 +138,7 @@ static int check_main_thread(void *unused)
     /* SIGTERM comes first if one function handles both, since it may only follow from a crash. */
     if (!signal && is_in_handler(py, SIGTERM)) signal = SIGTERM;
     if (!signal && is_in_handler(py, SIGINT)) signal = SIGINT;
-    if (signal) record_interrupt(signal, hki_python_stack_since_ns());
+    if (signal) record_interrupt(signal, is_new ? hki_now_ns() : hki_python_stack_since_ns());
     if (had_error)
         record_error(
             !signal && !is_exit &&
