@@ -110,7 +110,8 @@ def test_python_checkpoints(since_0_2: Release, new: Release) -> None:
 
 
 def test_pickles(since_0_2: Release, new: Release) -> None:
-    check_resume(since_0_2, new, sys.executable, HERE / "pickles.py")
+    python = "env", "HOCKET_TORCH_BACKEND=python", sys.executable  # saves building an extension
+    check_resume(since_0_2, new, *python, HERE / "pickles.py")
 
 
 def test_checks_of_a_trace(old: Release, new: Release) -> None:
