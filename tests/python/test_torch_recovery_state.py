@@ -162,7 +162,7 @@ def describe(model, optimizer):
     return repr((tensors, flags, optimizer.state_dict()))
 
 
-def test_rollback_and_transfer_restore_everything():
+def restoring(rank, ranks, place):
     root, receiver = with_sgd(Stateful(0)), with_sgd(Stateful(1))
     replica = Replica(root)
     sent, received = ReplicaState(replica), ReplicaState(Replica(receiver))
@@ -179,6 +179,11 @@ def test_rollback_and_transfer_restore_everything():
     received.load(deserialize(serialize(sent.save()), received.save))
     assert describe(*receiver) == before and receiver[0].rank == 1
     assert receiver[1].param_groups[0] is group
+
+
+def test_rollback_and_transfer_restore_everything(tmp_path):
+    """A backward pass in this process could start threads, and break those of later forks."""
+    run(1, tmp_path, restoring)
 
 
 class Projector:
