@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import atexit
 import ctypes
+import itertools
 import math
 import os
 import struct
@@ -591,7 +592,7 @@ class Request:
 
     def _outlast(self, end: float | None) -> None:
         """The lock is held."""
-        handle, status = self._handle, WAIT_EXPIRED
+        handle, status, is_long = self._handle, WAIT_EXPIRED, False
         if handle.spins and self._frame.slot.value is not None:
             status = self._ask(handle._wait_now, 0)
         while not self.done:
@@ -601,7 +602,18 @@ class Request:
             left = SLICE_US if end is None else min(SLICE_US, int((end - _clock.now()) * 1e6))
             if left <= 0 or status not in (0, WAIT_EXPIRED):
                 break
-            status = self._ask(handle._wait_free, left)
+            status = self._wait_again(left) if is_long else self._ask(handle._wait_free, left)
+            is_long = True
+
+    def _wait_again(self, timeout_us: int) -> int:
+        """Like _ask, and queues the check for a signal in the same step of the interpreter.
+
+        So the check runs inside the handler of a signal that arrives during this wait.
+        """
+        check = map(self._handle.lib.hold.hk_tool_python_check_interrupt, (False,))
+        wait = map(self._handle._wait_free, (self._frame.place,), (timeout_us,))
+        self._status[:] = itertools.chain(wait, check)
+        return self._status[0]
 
     def needs_post(self) -> bool:
         """Returns whether its result is complete only after a poll or a wait."""
