@@ -9,7 +9,6 @@
 #include <unistd.h>
 
 #define QUERY_TIMEOUT_US 500000
-#define COPY "-copy" HKI_FLIGHT_RECORD
 
 static const char *path_of(const char *own, uint64_t token, const char *suffix, char out[PATH_MAX])
 {
@@ -43,7 +42,8 @@ static void save_copy(const hk_flight_peer *peer, const void *reply, size_t len,
     memcpy(copy, reply, len);
     copy->copied_unix_ns = hki_unix_ns();
     hki_unmap(copy, len);
-    if (rename(draft, path_of(own_path, peer->token, COPY, path))) hki_record_file_remove(draft);
+    if (rename(draft, path_of(own_path, peer->token, HKI_FLIGHT_COPY, path)))
+        hki_record_file_remove(draft);
 }
 
 hk_flight *hki_peer_record(const char *own_path, uint64_t token, uint64_t max_age_ns)
@@ -51,7 +51,7 @@ hk_flight *hki_peer_record(const char *own_path, uint64_t token, uint64_t max_ag
     char path[PATH_MAX];
     hk_flight *f = read_record(path_of(own_path, token, HKI_FLIGHT_RECORD, path), token);
     if (f || !token) return f;
-    f = read_record(path_of(own_path, token, COPY, path), token);
+    f = read_record(path_of(own_path, token, HKI_FLIGHT_COPY, path), token);
     if (f && hki_unix_ns() - f->header.copied_unix_ns < max_age_ns) return f;
     hk_tool_flight_free(f);
     hki_query_peers(own_path, token, HK_FLIGHT_CALLS, QUERY_TIMEOUT_US, save_copy,
@@ -62,10 +62,10 @@ hk_flight *hki_peer_record(const char *own_path, uint64_t token, uint64_t max_ag
 void hki_peer_record_keep(const char *own_path, uint64_t token)
 {
     (void)!link(path_of(own_path, token, HKI_FLIGHT_RECORD, (char[PATH_MAX]){0}),
-                path_of(own_path, token, COPY, (char[PATH_MAX]){0}));
+                path_of(own_path, token, HKI_FLIGHT_COPY, (char[PATH_MAX]){0}));
 }
 
 void hki_peer_record_remove_copy(const char *own_path, uint64_t token)
 {
-    hki_record_file_remove(path_of(own_path, token, COPY, (char[PATH_MAX]){0}));
+    hki_record_file_remove(path_of(own_path, token, HKI_FLIGHT_COPY, (char[PATH_MAX]){0}));
 }

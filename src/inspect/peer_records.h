@@ -4,12 +4,17 @@
 #ifndef HKI_PEER_RECORDS_H
 #define HKI_PEER_RECORDS_H
 
+#include "diag/flight_files.h"
+
 #include <hocket/unstable/flight.h>
+
+#define HKI_FLIGHT_COPY "-copy" HKI_FLIGHT_RECORD
 
 /* Returns a record to free, or NULL. `own_path` is this rank's record. A remote peer is asked only
  * if the saved copy is older than `max_age_ns`. */
 hk_flight *hki_peer_record(const char *own_path, uint64_t token, uint64_t max_age_ns);
-/* Links a local rank's record as its copy, which stays even if that rank ends well. */
+/* Links a local rank's record as its copy, which stays even if that rank ends well. A late rank
+ * may do so at any moment, without noticing the signal that ends its job. */
 void hki_peer_record_keep(const char *own_path, uint64_t token);
 void hki_peer_record_remove_copy(const char *own_path, uint64_t token);
 

@@ -2,6 +2,7 @@
  * Fetches flight records for tools: from files, and from ranks on other hosts. */
 #include "comm/comm.h"
 #include "diag/tag_names.h"
+#include "inspect/peer_records.h"
 #include "inspect/tool_monitor.h"
 #include "net/control/query.h"
 #include "os/os.h"
@@ -41,6 +42,7 @@ static void read_record(const hki_record_file *file, void *arg)
     if (scan->only_own && !file->own) return;
     char error[HK_TOOL_TEXT] = "";
     const bool in_use = hki_record_file_in_use(file->path);
+    if (in_use && strstr(file->path, HKI_FLIGHT_COPY)) return; /* a link to a live record */
     const ssize_t n = hki_file_read(file->path, scan->buffer, sizeof(hki_flight_record),
                                     &(hki_file_facts){0});
     if (n == -ENOENT) return; /* its process has just ended */

@@ -10,6 +10,9 @@
 #include <hocket/unstable/call_site.h>
 
 #define LONG_WAIT_NS 500000000ULL
+#define SIGNAL_DELAY_NS                                                                            \
+    750000000ULL /* a signal may be noticed after the wait that it has ended                       \
+                  */
 #define MAX_COPY_AGE_NS 10000000000ULL
 #define PUT_TEXT(field, text) hki_put_text((uint8_t *)(field), text, sizeof(field))
 
@@ -21,7 +24,7 @@ typedef struct wait_chain {
 
 static _Thread_local wait_chain saved;
 static _Thread_local char *own_path;
-static _Thread_local uint64_t last_calls;
+static _Thread_local uint64_t last_calls, last_wait_ns;
 
 hki_engine *hki_monitor_lock(void)
 {
@@ -65,19 +68,13 @@ static void save_copies(wait_chain chain)
     for (uint32_t i = 0; i < chain.n; i++) {
         hk_flight *f = hki_peer_record(own_path, chain.tokens[i], max_age_ns);
         if (f && f->header.copied_unix_ns) add_waits(&chain, f->comms, f->ncomms);
+        if (f && !f->header.copied_unix_ns) hki_peer_record_keep(own_path, chain.tokens[i]);
         hk_tool_flight_free(f);
     }
     for (uint32_t i = 0; i < saved.n; i++)
         if (!contains(&chain, saved.tokens[i]))
             hki_peer_record_remove_copy(own_path, saved.tokens[i]);
     saved = chain;
-}
-
-/* A late rank may not notice the signal that ends its job. */
-static void keep_local_records(void)
-{
-    for (uint32_t i = 0; i < saved.n; i++)
-        hki_peer_record_keep(own_path, saved.tokens[i]);
 }
 
 /* The program's clean-up must not replace the evidence. */
@@ -98,26 +95,31 @@ HK_API int hk_tool_monitor_start(void)
     return has_file;
 }
 
+static bool needs_copies(const hki_flight_record *r)
+{
+    return is_ending(&r->header) || hki_history_is_interrupted(r) ||
+           r->header.exited == HK_FLIGHT_CLOSED;
+}
+
 HK_API void hk_tool_monitor_stop(void)
 {
     hki_engine *e = hki_monitor_lock();
-    bool is_needed = true, is_interrupted = false;
+    bool is_needed = true;
     if (e) {
         hki_flight_record *record = e->recorder.record;
         wait_chain chain = {0};
         add_waits(&chain, record->comms, HK_FLIGHT_COMMS);
-        is_needed = chain.n || is_ending(&record->header);
-        is_interrupted = hki_history_is_interrupted(record);
+        is_needed = chain.n || needs_copies(record);
         record->context.monitored_ns = 0;
         hki_monitor_unlock(e);
     } else if (saved.n) {
-        hk_flight_header h = {0};
-        hki_file_read(own_path, &h, sizeof h, &(hki_file_facts){0});
-        is_needed = is_ending(&h);
-        is_interrupted = !is_needed && h.exited == HK_FLIGHT_CLOSED;
+        hki_flight_record *record = hki_alloc(sizeof *record);
+        is_needed = record &&
+                    hki_file_read(own_path, record, sizeof *record, &(hki_file_facts){0}) > 0 &&
+                    needs_copies(record);
+        hki_free(record);
     }
-    if (is_interrupted) keep_local_records();
-    if (!is_needed && !is_interrupted) save_copies((wait_chain){0});
+    if (!is_needed) save_copies((wait_chain){0});
     hki_free(own_path);
     own_path = NULL;
 }
@@ -128,7 +130,8 @@ HK_API int hk_tool_monitor(void)
     if (!e) return 0;
     const hki_recorder *r = &e->recorder;
     const hk_flight_header *h = &r->record->header;
-    r->record->context.monitored_ns = hki_now_ns();
+    const uint64_t now_ns = hki_now_ns();
+    r->record->context.monitored_ns = now_ns;
     if (!own_path) own_path = hki_alloc(PATH_MAX);
     const bool is_active = own_path && r->file && !is_ending(h);
     const bool is_interrupted = hki_history_is_interrupted(r->record);
@@ -139,8 +142,9 @@ HK_API int hk_tool_monitor(void)
     add_waits(&chain, r->record->comms, HK_FLIGHT_COMMS);
     if (is_active) snprintf(own_path, PATH_MAX, "%s", r->file->path);
     hki_monitor_unlock(e);
-    if (is_interrupted) keep_local_records();
-    if (is_active && !is_interrupted) save_copies(chain);
+    if (chain.n) last_wait_ns = now_ns;
+    if (is_active && !is_interrupted && (chain.n || now_ns > last_wait_ns + SIGNAL_DELAY_NS))
+        save_copies(chain);
     return is_active && is_idle ? thread : 0;
 }
 

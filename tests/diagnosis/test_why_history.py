@@ -7,7 +7,7 @@ import signal
 
 import pytest
 from job import Job, bootstrap_on, local, wait_until
-from test_why_lines import PYTHON, ask, await_text, two_hosts
+from test_why_lines import PYTHON, ask, await_text, records, two_hosts
 
 PROLOGUE = """import hocket, os, signal, sys, threading, time
 signal.signal(signal.SIGINT, signal.default_int_handler); comm = hocket.init()
@@ -120,6 +120,27 @@ def test_a_hang_outlasts_a_signal_handler(ending, handler, action, seconds):
         assert answer["ranks"][1]["line"] == "job.py:8 in <module>"
 
 
+STOPPED = """signal.signal(signal.SIGTERM, lambda *_: os.mkdir("stop"))
+while comm.rank and not os.access("stop", os.F_OK): time.sleep(0.001)
+comm.barrier()
+"""
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("delay_s", [0, 0.3, 0.6])
+@pytest.mark.parametrize("end", ["comm.destroy()", "pass", "comm.rank or time.sleep(2)"])
+@pytest.mark.parametrize("hosts", [1, 2])
+def test_a_late_rank_that_exits_cleanly_after_a_signal(hosts, end, delay_s):
+    """Only the waiter gets the signal, at any phase of its wait and of its monitor thread."""
+    with Job() as job:
+        waiter, _ = start(job, STOPPED + end, hosts)
+        await_wait(job, 2 + delay_s)
+        waiter.signal(signal.SIGTERM)
+        assert job.wait() == [0, 0]
+        answer = ask(job, "why")
+        assert re.match(r"Rank 1 .* was late", answer) and "job.py:4 in" in answer, answer
+
+
 HEALTHY = """signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
 time.sleep(1.3 * comm.rank)
 try:
@@ -219,4 +240,4 @@ def test_a_process_that_outlives_its_communicators(ending):
         first.signal(signal.Signals[ending])
         first.wait()
         assert verdict(job)["program"].endswith("old.py")
-        assert ending == "SIGKILL" or len(list(job.folder.glob("host0/*"))) == 2
+        assert ending == "SIGKILL" or len(records(job)) == 2

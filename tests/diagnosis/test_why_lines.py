@@ -60,6 +60,11 @@ def ask(job, *command):
     ).stdout
 
 
+def records(job):
+    """Returns the records of the ranks of host 0, each under its own name."""
+    return [file for file in job.folder.glob("host0/*flight") if "-copy" not in file.name]
+
+
 def await_text(job, text):
     return wait_until(lambda: ask(job, "why"), lambda answer: text in answer, interval_s=0.1)
 
@@ -81,7 +86,7 @@ def test_activity_of_the_late_rank(fault, advice):
         assert f"ranks 0, 2: called at {CALL}" in await_text(job, advice)
         assert CALL in ask(job, "top", "--once")
         wait_until(lambda: f"This rank called it at {CALL}" in waiter.output)
-        assert [b"hunter2" in f.read_bytes() for f in job.folder.glob("*/*flight")] == [False] * 3
+        assert [b"hunter2" in f.read_bytes() for f in records(job)] == [False] * 3
 
 
 @pytest.mark.sampled(1)
@@ -123,8 +128,7 @@ def test_an_exit_before_or_after_the_timeout(fault, place):
 
 def first_exits(job):
     """Returns hk_flight_header.first_exit of each record."""
-    files = job.folder.glob("host0/*flight")
-    return [struct.unpack_from("QiI", file.read_bytes(), 4096 - 16) for file in files]
+    return [struct.unpack_from("QiI", file.read_bytes(), 4096 - 16) for file in records(job)]
 
 
 @pytest.mark.parametrize(
@@ -207,10 +211,11 @@ def test_a_remote_rank_that_passes_on_a_failure_is_not_blamed():
         assert not answer["culprits"] and "rank 7 died" in answer["error"], answer
 
 
-@pytest.mark.full
-def test_a_wait_that_ends_leaves_no_copy():
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("hosts", [1, 2])
+def test_a_wait_that_ends_leaves_no_copy(hosts):
     with Job() as job:
-        start(job, "while not os.path.exists(__file__ + '_'): time.sleep(0.01)", hosts=2)
+        start(job, "while not os.path.exists(__file__ + '_'): time.sleep(0.01)", hosts)
         wait_until(lambda: list(job.folder.glob("host0/*copy*")))
         (job.folder / "job.py_").touch()
         assert job.wait() == [0] * 3 and not list(job.folder.glob("host?/*"))
