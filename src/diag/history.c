@@ -55,7 +55,7 @@ void hki_history_add_wait(hki_flight_record *r, const hk_flight_comm *wait)
     entry->calls = calls;
 }
 
-void hki_history_add_sample(hki_flight_record *r, const hk_flight_sample *sample)
+void hki_history_add_sample(hki_flight_record *r, const hk_flight_sample *sample, bool is_repeated)
 {
     hk_flight_sample *entry = r->history.samples;
     bool is_same = false;
@@ -65,9 +65,10 @@ void hki_history_add_sample(hki_flight_record *r, const hk_flight_sample *sample
                            priority(r, entry->first_ns, entry->last_ns, sample->last_ns))
             entry = s;
     }
-    const uint64_t first_ns = is_same ? entry->first_ns : sample->first_ns;
-    *entry = *sample;
-    entry->first_ns = first_ns;
+    hk_flight_sample merged = *sample;
+    if (is_same) merged.first_ns = entry->first_ns;
+    if (is_same && !is_repeated) memcpy(merged.activity, entry->activity, sizeof merged.activity);
+    *entry = merged;
 }
 
 void hki_history_add_stack(hki_recorder *r, const hk_flight_stack *stack)

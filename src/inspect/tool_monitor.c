@@ -155,9 +155,12 @@ void hki_monitor_sample(int thread, const char *activity, const char *line,
     hk_flight_sample sample = {now_ns, now_ns, last_calls, .stack = *stack};
     PUT_TEXT(sample.activity, *activity ? activity : hki_thread_activity(thread));
     PUT_TEXT(sample.line, line);
+    static _Thread_local char last_activity[sizeof sample.activity];
+    const bool is_repeated = strcmp(last_activity, sample.activity) == 0;
+    memcpy(last_activity, sample.activity, sizeof last_activity);
     hki_engine *e = hki_monitor_lock();
     if (!e) return;
-    hki_history_add_sample(e->recorder.record, &sample);
+    hki_history_add_sample(e->recorder.record, &sample, is_repeated);
     hki_monitor_unlock(e);
 }
 

@@ -7,6 +7,7 @@
 #include "os/os.h"
 #include "os/record_file.h"
 
+#include <hocket/unstable/call_site.h>
 #include <hocket/unstable/flight.h>
 
 #include <fcntl.h>
@@ -274,6 +275,22 @@ static void a_wait_of_another_thread_excludes_computation(void **state)
     }
 }
 
+static void one_sample_does_not_change_the_activity(void **state)
+{
+    hk_id id;
+    hk_comm *comm;
+    MUST(!hk_id_create(&id) && !hk_comm_create(&comm, 1, 0, &id, NULL));
+    static const char *const seen[] = {"sleeping", "computing", "sleeping", "computing",
+                                       "computing"};
+    for (size_t i = 0; i < HKI_COUNT(seen); i++) {
+        hk_tool_monitor_stack(getpid(), seen[i], "job.py:5 in load", "");
+        hk_flight *f = record_of(0);
+        assert_string_equal(f->history.samples[0].activity, i < 4 ? "sleeping" : "computing");
+        hk_tool_flight_free(f);
+    }
+    hk_comm_destroy(comm);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, make_folder, remove_folder)
 
 int main(void)
@@ -283,6 +300,7 @@ int main(void)
         TEST(the_record_survives_sigkill),
         TEST(the_last_1024_calls_are_kept_until_a_clean_end),
         TEST(a_failure_is_kept),
+        TEST(one_sample_does_not_change_the_activity),
         TEST(aborting_an_idle_communicator_is_a_clean_end),
         TEST(old_records_are_bounded),
         TEST(a_job_runs_without_a_file),
