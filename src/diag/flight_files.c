@@ -115,7 +115,9 @@ static void finalize_file(const hki_flight_file *file, int exit_code)
 {
     const bool keep = file->is_closed ? ((hk_flight_header *)file->at)->exited == HK_FLIGHT_CLOSED
                                       : file->finalize && file->finalize(file->at, exit_code);
-    if (!keep) hki_record_file_remove(file->path);
+    if (keep) return;
+    hki_record_file_remove(file->path);
+    if (file->on_removal) file->on_removal(file->path);
 }
 
 /* Needs the lock. */

@@ -14,15 +14,17 @@
     750000000ULL /* a signal may be noticed after the wait that it has ended                       \
                   */
 #define MAX_COPY_AGE_NS 10000000000ULL
+#define MAX_CHAIN 8
 #define PUT_TEXT(field, text) hki_put_text((uint8_t *)(field), text, sizeof(field))
 
 /* The ranks for which this one waits, directly or through remote ones. */
 typedef struct wait_chain {
-    uint64_t tokens[8], longest_ns;
+    uint64_t tokens[MAX_CHAIN], longest_ns;
     uint32_t n;
 } wait_chain;
 
 static _Thread_local wait_chain saved;
+static _Atomic uint64_t saved_tokens[MAX_CHAIN]; /* the same, for the thread that exits */
 static _Thread_local char *own_path;
 static _Thread_local uint64_t last_calls, last_wait_ns;
 
@@ -66,6 +68,7 @@ static void save_copies(wait_chain chain)
     for (uint32_t i = 0; i < saved.n && chain.n && chain.n < HKI_COUNT(chain.tokens) - 2; i++)
         if (!contains(&chain, saved.tokens[i])) chain.tokens[chain.n++] = saved.tokens[i];
     for (uint32_t i = 0; i < chain.n; i++) {
+        saved_tokens[i] = chain.tokens[i];
         hk_flight *f = hki_peer_record(own_path, chain.tokens[i], max_age_ns);
         if (f && f->header.copied_unix_ns) add_waits(&chain, f->comms, f->ncomms);
         if (f && !f->header.copied_unix_ns) hki_peer_record_keep(own_path, chain.tokens[i]);
@@ -74,7 +77,16 @@ static void save_copies(wait_chain chain)
     for (uint32_t i = 0; i < saved.n; i++)
         if (!contains(&chain, saved.tokens[i]))
             hki_peer_record_remove_copy(own_path, saved.tokens[i]);
+    for (uint32_t i = chain.n; i < MAX_CHAIN; i++)
+        saved_tokens[i] = 0;
     saved = chain;
+}
+
+/* os._exit(0) removes the record without stopping the monitor thread. */
+static void remove_copies(const char *record_path)
+{
+    for (uint32_t i = 0; i < MAX_CHAIN; i++)
+        if (saved_tokens[i]) hki_peer_record_remove_copy(record_path, saved_tokens[i]);
 }
 
 /* The program's clean-up must not replace the evidence. */
@@ -89,8 +101,11 @@ HK_API int hk_tool_monitor_start(void)
     if (!e) return 0;
     hk_flight_context *c = &e->recorder.record->context;
     const bool has_file = e->recorder.file;
-    if (has_file) c->monitored_ns = hki_now_ns();
-    if (has_file) e->recorder.file->lasts_until_exit = true;
+    if (has_file) {
+        c->monitored_ns = hki_now_ns();
+        e->recorder.file->lasts_until_exit = true;
+        e->recorder.file->on_removal = remove_copies;
+    }
     hki_monitor_unlock(e);
     return has_file;
 }

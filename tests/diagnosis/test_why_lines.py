@@ -24,7 +24,7 @@ for step in range(20):
     if (comm.rank, step) == (1, 10):
         fault("hunter" + str(2))
     comm.all_reduce(x, out=x)
-comm.destroy()
+{end}
 """
 FAULT, CALL = "job.py:4 in fault", "job.py:8 in <module>"
 
@@ -41,8 +41,8 @@ def two_hosts():
     return [emulated(rank % 2) for rank in range(3)]
 
 
-def start(job, fault, hosts=1):
-    (script := job.folder / "job.py").write_text(PROGRAM.format(fault=fault))
+def start(job, fault, hosts=1, end="comm.destroy()"):
+    (script := job.folder / "job.py").write_text(PROGRAM.format(fault=fault, end=end))
     job.placement = two_hosts() if hosts > 1 else [local] * 3
     job.variables |= bootstrap_on(0) if hosts > 1 else {}
 
@@ -213,9 +213,10 @@ def test_a_remote_rank_that_passes_on_a_failure_is_not_blamed():
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("hosts", [1, 2])
-def test_a_wait_that_ends_leaves_no_copy(hosts):
+@pytest.mark.parametrize("end", ["comm.destroy()", "pass", "os._exit(0)"])
+def test_a_wait_that_ends_leaves_no_copy(hosts, end):
     with Job() as job:
-        start(job, "while not os.path.exists(__file__ + '_'): time.sleep(0.01)", hosts)
+        start(job, "while not os.path.exists(__file__ + '_'): time.sleep(0.01)", hosts, end)
         wait_until(lambda: list(job.folder.glob("host0/*copy*")))
         (job.folder / "job.py_").touch()
         assert job.wait() == [0] * 3 and not list(job.folder.glob("host?/*"))
