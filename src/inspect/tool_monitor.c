@@ -10,9 +10,8 @@
 #include <hocket/unstable/call_site.h>
 
 #define LONG_WAIT_NS 500000000ULL
-#define SIGNAL_DELAY_NS                                                                            \
-    750000000ULL /* a signal may be noticed after the wait that it has ended                       \
-                  */
+/* A signal may be noticed this long after the wait that it has ended. */
+#define SIGNAL_DELAY_NS 750000000ULL
 #define MAX_COPY_AGE_NS 10000000000ULL
 #define MAX_CHAIN 8
 #define PUT_TEXT(field, text) hki_put_text((uint8_t *)(field), text, sizeof(field))
