@@ -20,7 +20,7 @@ typedef struct hki_flight_file {
     void *at;
     size_t bytes;
     int reader; /* a descriptor, if it has `finalize`; the creator closes it */
-    hki_flight_finalize_fn *finalize; /* NULL: it is never kept */
+    hki_flight_finalize_fn *finalize;             /* NULL: it is never kept */
     void (*_Atomic on_removal)(const char *path); /* optional; removes what belongs to the file */
     /* A closed record stays locked until the process exits, or creates another file. */
     bool lasts_until_exit, is_closed;
