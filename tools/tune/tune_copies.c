@@ -6,13 +6,14 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { MAX_PROFILES = 16, ROUNDS = 5, SIZES = 3, MAX_BYTES = 1 << 20, LINE = 64 };
+enum { MAX_PROFILES = 16, ROUNDS = 5, MIN_ROUNDS = 3, SIZES = 3, MAX_BYTES = 1 << 20, LINE = 64 };
 enum { ALL_REDUCE, ALL_GATHER, SHIFT, PATTERNS };
 
 typedef struct steps {
     hk_comm *comm;
     int rank, ranks;
     uint8_t *in, *out;
+    double spent_us; /* equal on all ranks */
 } steps;
 
 static hk_status communicate(const steps *s, int pattern, size_t bytes)
@@ -29,7 +30,7 @@ static hk_status communicate(const steps *s, int pattern, size_t bytes)
 }
 
 /* Returns the time on the slowest rank. */
-static double batch_us(const steps *s, int pattern, size_t bytes, int count)
+static double batch_us(steps *s, int pattern, size_t bytes, int count)
 {
     const uint64_t begin_ns = tool_now_ns();
     for (int step = 0; step < count; step++) {
@@ -40,6 +41,7 @@ static double batch_us(const steps *s, int pattern, size_t bytes, int count)
     }
     double us = (double)(tool_now_ns() - begin_ns) / 1e3;
     tune_must(s->comm, hk_all_reduce(&us, &us, 1, HK_F64, HK_MAX, s->comm, NULL, NULL));
+    s->spent_us += us;
     return us;
 }
 
@@ -65,22 +67,26 @@ void tune_copies(int rank, int ranks, double limit_us)
 {
     hk_tool_copy_profile profiles[MAX_PROFILES];
     double us[MAX_PROFILES][ROUNDS] = {{0}};
-    size_t n = 0, used = 0, best = 0;
+    size_t n = 0, used = 0, best = 0, rounds = 0;
     for (; n < MAX_PROFILES && hk_tool_copy_profile_at(n, &profiles[n]); n++)
         if (profiles[n].in_use) used = n;
-    steps s = {NULL, rank, ranks, tool_alloc(MAX_BYTES), tool_alloc(MAX_BYTES)};
-    for (size_t i = 0; i < n * ROUNDS; i++)
-        us[i % n][i / n] = time_profile(&s, profiles[i % n].name, limit_us / (double)(n * ROUNDS));
+    steps s = {NULL, rank, ranks, tool_alloc(MAX_BYTES), tool_alloc(MAX_BYTES), 0};
+    for (; rounds < ROUNDS && s.spent_us <= limit_us; rounds++)
+        for (size_t i = 0; i < n; i++)
+            us[i][rounds] = time_profile(&s, profiles[i].name, limit_us / (double)(n * ROUNDS));
     free(s.in);
     free(s.out);
     if (rank || !n) return;
     printf("%5d  copy profiles, us per MiB:", ranks);
     for (size_t i = 0; i < n; i++) {
-        qsort(us[i], ROUNDS, sizeof **us, tool_ascending);
-        if (us[i][ROUNDS / 2] < us[best][ROUNDS / 2]) best = i;
-        printf("%s %s %.0f", i ? "," : "", profiles[i].name, us[i][ROUNDS / 2]);
+        qsort(us[i], rounds, sizeof **us, tool_ascending);
+        if (us[i][rounds / 2] < us[best][rounds / 2]) best = i;
+        printf("%s %s %.0f", i ? "," : "", profiles[i].name, us[i][rounds / 2]);
     }
-    if (us[best][ROUNDS / 2] < TUNE_CLEARLY_LESS * us[used][ROUNDS / 2])
+    if (rounds < MIN_ROUNDS)
+        printf("\n%5d  keep the copy profile %s, or compare with a longer --time\n", ranks,
+               profiles[used].name);
+    else if (us[best][rounds / 2] < TUNE_CLEARLY_LESS * us[used][rounds / 2])
         printf("\n%5d  set HOCKET_COPY_PROFILE=%s; this is not saved\n", ranks,
                profiles[best].name);
     else
