@@ -17,7 +17,9 @@ void hki_history_interrupt(hki_flight_record *r, int signal, uint64_t since_ns)
 {
     hk_flight_history *h = &r->history;
     const uint64_t ns = hki_history_is_interrupted(r) ? HK_FLIGHT_CLEAN_UP_NS : SAME_INTERRUPT_NS;
-    if (!h->interrupt_ns || since_ns > h->interrupt_seen_ns + ns || since_ns < h->interrupt_ns) {
+    const bool is_new = !h->interrupt_ns || since_ns > h->interrupt_seen_ns + ns;
+    if (is_new) h->calls_before_interrupt = r->header.now.calls;
+    if (is_new || since_ns < h->interrupt_ns) {
         h->interrupt_ns = since_ns;
         h->interrupt_signal = (uint16_t)signal;
     }

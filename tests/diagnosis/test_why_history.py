@@ -7,7 +7,7 @@ import signal
 
 import pytest
 from job import Job, bootstrap_on, local, wait_until
-from test_why_lines import PYTHON, ask, await_text, records, two_hosts
+from test_why_lines import PYTHON, ask, await_text, two_hosts
 
 PROLOGUE = """import hocket, os, signal, sys, threading, time
 signal.signal(signal.SIGINT, signal.default_int_handler); comm = hocket.init()
@@ -166,6 +166,34 @@ def test_a_handled_signal_is_no_death(ending, seconds):
         assert verdict(job)["cause"] == "none", ask(job, "why")
 
 
+RESUMED = """signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+from array import array
+comm.all_gather(array("i", [os.getpid()]), out=(pids := array("i", [0, 0])))
+time.sleep(2 * comm.rank)
+{wait}
+for step in range(10): comm.barrier()
+if comm.rank:
+    time.sleep({seconds})
+    for rank in {targets}: os.kill(pids[rank], signal.{ending})
+comm.barrier()
+"""
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("seconds", [0, 0.3])
+@pytest.mark.parametrize(
+    ("ending", "targets"), [("SIGINT", [0, 1]), ("SIGINT", [1]), ("SIGTERM", [0, 1])]
+)
+@pytest.mark.parametrize(
+    "wait", ["comm.barrier()", "comm.send(b'x', 0) if comm.rank else comm.recv(bytearray(1), 1)"]
+)
+def test_a_wait_that_ended_just_before_the_signal(wait, ending, targets, seconds):
+    with Job() as job:
+        start(job, RESUMED.format(wait=wait, ending=ending, targets=targets, seconds=seconds))
+        job.wait()
+        assert verdict(job)["cause"] == "none", ask(job, "why")
+
+
 @pytest.mark.parametrize(
     "program",
     [
@@ -240,4 +268,5 @@ def test_a_process_that_outlives_its_communicators(ending):
         first.signal(signal.Signals[ending])
         first.wait()
         assert verdict(job)["program"].endswith("old.py")
-        assert ending == "SIGKILL" or len(records(job)) == 2
+        files = {file.stat().st_ino for file in job.folder.glob("host0/*")}  # a copy is a link
+        assert ending == "SIGKILL" or len(files) == 2

@@ -80,6 +80,26 @@ static time_span span_of(const hk_flight *f, const hk_flight_comm *wait)
     return (time_span){flight_unix_ns(f, wait->call.begin_ns), flight_unix_ns(f, wait->checked_ns)};
 }
 
+/* Returns whether the job had resumed after a wait when the signal came. Times are too coarse for
+ * that, so this counts calls. All ranks that have noticed the signal must agree, since one may
+ * notice it only after another's clean-up has begun. */
+static bool had_resumed(const flight_job *job, time_span wait)
+{
+    bool has_evidence = false;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
+        const hk_flight *f = r->record;
+        for (size_t i = 0; f && f->history.interrupt_ns && i < HK_FLIGHT_SAMPLES; i++) {
+            const hk_flight_sample *s = &f->history.samples[i];
+            if (!s->last_ns || flight_unix_ns(f, s->last_ns) < wait.begin_ns ||
+                flight_unix_ns(f, s->first_ns) > wait.end_ns)
+                continue;
+            if (f->history.calls_before_interrupt <= s->calls + SOON_CALLS) return false;
+            has_evidence = true;
+        }
+    }
+    return has_evidence;
+}
+
 /* Finds a long wait that a signal has ended, or after which the job has done little. */
 static time_span find_hang(const cause *c, bool takes_latest)
 {
@@ -91,11 +111,11 @@ static time_span find_hang(const cause *c, bool takes_latest)
             if (c->interrupt_ns) s.end_ns = MIN(s.end_ns, c->interrupt_ns);
             if (s.end_ns < s.begin_ns + CAUSE_HANG_NS) continue;
             const uint64_t ns = s.end_ns - s.begin_ns;
-            const bool is_last = c->interrupt_ns
-                                     ? s.end_ns + SLACK_NS >= c->interrupt_ns
-                                     : r->record->header.now.calls <= wait->calls + SOON_CALLS &&
-                                           (takes_latest ||
-                                            s.end_ns + SOON_NS >= c->job->updated_unix_ns);
+            const bool has_continued = r->record->header.now.calls > wait->calls + SOON_CALLS;
+            if (has_continued && (!c->interrupt_ns || had_resumed(c->job, s))) continue;
+            const bool is_recent = takes_latest || s.end_ns + SOON_NS >= c->job->updated_unix_ns;
+            const bool is_last = c->interrupt_ns ? s.end_ns + SLACK_NS >= c->interrupt_ns
+                                                 : is_recent;
             const bool is_later = takes_latest && s.end_ns > best.end_ns + SLACK_NS,
                        is_earlier = takes_latest && best.end_ns > s.end_ns + SLACK_NS;
             if (is_last && !is_earlier && (is_later || ns > best.end_ns - best.begin_ns)) best = s;

@@ -58,6 +58,8 @@ typedef struct hk_flight_history {
     hk_flight_sample samples[HK_FLIGHT_SAMPLES];
     uint64_t site_stacks[HK_FLIGHT_SITES];    /* keys, by index in hk_flight_context.sites */
     hk_flight_stack stacks[HK_FLIGHT_STACKS]; /* of the latest sites */
+    /* hk_flight_counters.calls when it was first seen handling that signal */
+    uint64_t calls_before_interrupt;
 } hk_flight_history;
 
 #endif
