@@ -1,187 +1,103 @@
 // SPDX-License-Identifier: Apache-2.0
-// Best fit with splitting and coalescing, over whole pages of private mappings. Unlike in a heap,
-// any free block can be unmapped, so fragmentation cannot exceed the bound: a sixth of the peak
-// of live bytes.
+// Connects the block cache to PyTorch, to fork, and to a thread that purges it.
 #include "allocator.hpp"
 
-#include <c10/core/CPUAllocator.h>
-#include <c10/core/impl/alloc_cpu.h>
+#include "block_cache.hpp"
 
-#include <map>
+#include <c10/core/CPUAllocator.h>
+#include <c10/core/alignment.h>
+#include <c10/core/impl/alloc_cpu.h>
+#include <c10/util/env.h>
+
+#include <csignal>
+#include <cstdlib>
+#include <fcntl.h>
 #include <mutex>
 #include <pthread.h>
-#include <set>
-#include <sys/mman.h>
-#include <unistd.h>
-
-#ifdef __SANITIZE_ADDRESS__
-#include <sanitizer/asan_interface.h>
-#else
-#define ASAN_POISON_MEMORY_REGION(data, bytes) ((void)0)
-#define ASAN_UNPOISON_MEMORY_REGION(data, bytes) ((void)0)
-#endif
+#include <thread>
 
 namespace hocket {
 namespace {
 
-class BlockCache {
-  public:
-    static constexpr size_t min_bytes = size_t{64} << 10; // malloc reuses smaller blocks by itself
-    const size_t page_bytes = sysconf(_SC_PAGESIZE);
-    std::mutex mutex; // held in all calls
+// In this time, a thread can fault in some tens of MiB.
+constexpr std::chrono::milliseconds purge_period{20};
 
-    // Returns nullptr if the tensor is left to PyTorch's allocator.
-    char *allocate(size_t tensor_bytes)
-    {
-        // Each block may be a mapping of its own, and a process has 65530. So the more blocks there
-        // are, the larger a new one must be.
-        if (tensor_bytes >> (blocks_.size() / 4096) < min_bytes) return nullptr;
-        const size_t bytes = round_up(tensor_bytes + padding_bytes, page_bytes);
-        if (free_.lower_bound({bytes, nullptr}) == free_.end() && !grow(bytes)) return nullptr;
-        const auto [found_bytes, data] = *free_.lower_bound({bytes, nullptr});
-        const auto block = blocks_.find(data);
-        if (found_bytes > bytes)
-            list(add(data + bytes, found_bytes - bytes, block->second.mapping));
-        unlist(block)->second.bytes = bytes;
-        live_bytes_ += bytes;
-        peak_bytes_ = std::max(peak_bytes_, live_bytes_);
-        trim(peak_bytes_ - live_bytes_ + peak_bytes_ / 6 + chunk_bytes);
-        ASAN_UNPOISON_MEMORY_REGION(data, tensor_bytes);
-        return data;
-    }
-
-    // Returns false if the memory is not from here. Allocates nothing.
-    bool deallocate(char *data)
-    {
-        const auto block = blocks_.find(data);
-        if (block == blocks_.end()) return false;
-        live_bytes_ -= block->second.bytes;
-        coalesce(block);
-        trim(capacity_bytes_ + 4 * chunk_bytes);
-        return true;
-    }
-
-    void reset()
-    {
-        trim(0);
-        peak_bytes_ = live_bytes_;
-        capacity_bytes_ = unmapped_bytes_ = 0;
-    }
-
-  private:
-    static constexpr size_t chunk_bytes = size_t{2} << 20;
-    static constexpr size_t padding_bytes = 64; // XNNPACK's kernels read beyond a tensor's end
-
-    using FreeBlocks = std::set<std::pair<size_t, char *>>;
-    struct Block {
-        size_t bytes;
-        uint64_t mapping; // its serial number; mremap cannot extend a range that spans two
-        FreeBlocks::node_type node; // empty while it is in free_
-    };
-    using Position = std::map<char *, Block>::iterator;
-
-    static size_t round_up(size_t bytes, size_t unit) { return (bytes + unit - 1) / unit * unit; }
-
-    Position add(char *data, size_t bytes, uint64_t mapping)
-    {
-        FreeBlocks one{{bytes, data}};
-        return blocks_.emplace(data, Block{bytes, mapping, one.extract(one.begin())}).first;
-    }
-
-    void list(Position block)
-    {
-        block->second.node.value().first = block->second.bytes;
-        free_.insert(std::move(block->second.node));
-        cached_bytes_ += block->second.bytes;
-    }
-
-    Position unlist(Position block)
-    {
-        block->second.node = free_.extract({block->second.bytes, block->first});
-        cached_bytes_ -= block->second.bytes;
-        return block;
-    }
-
-    // Lists a block as free, merged with its free neighbors.
-    void coalesce(Position block)
-    {
-        ASAN_POISON_MEMORY_REGION(block->first, block->second.bytes);
-        const auto merge = [&](Position low, Position high) {
-            if (low->second.node || high->second.node) return;
-            if (low->second.mapping != high->second.mapping) return;
-            if (low->first + low->second.bytes != high->first) return;
-            unlist(low)->second.bytes += high->second.bytes;
-            blocks_.erase(unlist(high));
-            list(low);
-        };
-        list(block);
-        if (std::next(block) != blocks_.end()) merge(block, std::next(block));
-        if (block != blocks_.begin()) merge(std::prev(block), block);
-    }
-
-    // Extends the largest free block to a mapping of `bytes`, which keeps its pages.
-    void *remap_largest(size_t bytes)
-    {
-        if (free_.empty()) return MAP_FAILED;
-        const auto [old_bytes, old_data] = *free_.rbegin();
-        // This fails for pages that were freed while registered, whose file has other data too.
-        if (madvise(old_data, page_bytes, MADV_FREE)) return MAP_FAILED;
-        ASAN_UNPOISON_MEMORY_REGION(old_data, old_bytes);
-        void *data = mremap(old_data, old_bytes, bytes, MREMAP_MAYMOVE);
-        if (data != MAP_FAILED) blocks_.erase(unlist(blocks_.find(old_data)));
-        return data;
-    }
-
-    // Asks for no huge pages: they would multiply the memory of a sparsely written tensor.
-    bool grow(size_t bytes)
-    {
-        const size_t earlier_bytes = cached_bytes_;
-        bytes = round_up(bytes, chunk_bytes);
-        void *data = remap_largest(bytes);
-        if (data == MAP_FAILED)
-            data = mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-        if (data == MAP_FAILED) return false;
-        coalesce(add(static_cast<char *>(data), bytes, ++mappings_));
-        // The cache grows by what was unmapped and is needed again. So memory that a program uses
-        // only once, as for loading its data, is not kept.
-        const size_t repeated_bytes = std::min(cached_bytes_ - earlier_bytes, unmapped_bytes_);
-        unmapped_bytes_ -= repeated_bytes;
-        capacity_bytes_ += repeated_bytes;
-        return true;
-    }
-
-    // Unmaps the smallest free blocks, which are the least likely to fit, and of the last one only
-    // the excess.
-    void trim(size_t limit_bytes)
-    {
-        while (cached_bytes_ > limit_bytes) {
-            const size_t excess_bytes = round_up(cached_bytes_ - limit_bytes, chunk_bytes);
-            const auto block = unlist(blocks_.find(free_.begin()->second));
-            const size_t bytes = std::min(excess_bytes, block->second.bytes);
-            block->second.bytes -= bytes;
-            char *const data = block->first + block->second.bytes;
-            ASAN_UNPOISON_MEMORY_REGION(data, bytes);
-            // It fails if the process has no mapping left for the split.
-            if (munmap(data, bytes)) madvise(data, bytes, MADV_DONTNEED);
-            unmapped_bytes_ += bytes;
-            if (block->second.bytes)
-                list(block);
-            else
-                blocks_.erase(block);
-        }
-    }
-
-    std::map<char *, Block> blocks_; // live and free ones
-    FreeBlocks free_;
-    size_t live_bytes_ = 0, peak_bytes_ = 0, cached_bytes_ = 0;
-    size_t capacity_bytes_ = 0, unmapped_bytes_ = 0;
-    uint64_t mappings_ = 0;
+struct ProcessCache {
+    std::mutex mutex; // guards the rest
+    BlockCache blocks;
+    bool is_worker = false, has_thread = false;
+    ReuseHistory::Clock::time_point next_release_at_fork;
 };
 
-BlockCache &block_cache()
+ProcessCache &process_cache()
 {
-    static auto *const cache = new BlockCache; // tensors may outlive static objects
+    static auto *const cache = new ProcessCache; // tensors may outlive static objects
     return *cache;
+}
+
+// Returns 0 without /proc. Allocates nothing.
+size_t private_resident_pages()
+{
+    char text[128] = "", *next = text;
+    const int file = open("/proc/self/statm", O_RDONLY | O_CLOEXEC);
+    if (file < 0) return 0;
+    const bool is_read = read(file, text, sizeof text - 1) > 0;
+    close(file);
+    size_t pages[3]; // mapped, resident, and resident but shared
+    for (size_t &count : pages)
+        count = strtoul(next, &next, 10);
+    return is_read ? pages[1] - pages[2] : 0;
+}
+
+// Ends when little is cached, so that an idle process has no wakeups.
+void *purge_periodically(void *)
+{
+    pthread_setname_np(pthread_self(), "hocket-cache");
+    for (ProcessCache &cache = process_cache();;) {
+        std::this_thread::sleep_for(purge_period);
+        const std::lock_guard lock(cache.mutex);
+        cache.blocks.purge(private_resident_pages() * cache.blocks.page_bytes, cache.is_worker);
+        cache.has_thread = cache.blocks.cached_bytes() > BlockCache::base_bytes;
+        if (!cache.has_thread) return nullptr;
+    }
+}
+
+bool start_purging_thread()
+{
+    pthread_attr_t attributes;
+    pthread_attr_init(&attributes);
+    pthread_attr_setdetachstate(&attributes, PTHREAD_CREATE_DETACHED);
+    pthread_attr_setstacksize(&attributes, size_t{512} << 10);
+    sigset_t all, own;
+    sigfillset(&all);
+    pthread_sigmask(SIG_SETMASK, &all, &own);
+    pthread_t thread;
+    const int error = pthread_create(&thread, &attributes, purge_periodically, nullptr);
+    pthread_sigmask(SIG_SETMASK, &own, nullptr);
+    pthread_attr_destroy(&attributes);
+    return !error;
+}
+
+// Workers need memory before that of the preprocessing has expired. The rate limit spares a loop
+// that forks for each short epoch.
+void lock_cache_for_fork()
+{
+    ProcessCache &cache = process_cache();
+    cache.mutex.lock();
+    const auto now = ReuseHistory::Clock::now();
+    if (!cache.has_thread || now < cache.next_release_at_fork) return;
+    cache.next_release_at_fork = now + std::chrono::minutes(5);
+    cache.blocks.release();
+}
+
+// A child that kept the cached pages would make its parent copy each one that it reuses.
+void reset_cache_in_child()
+{
+    ProcessCache &cache = process_cache();
+    cache.blocks.reset();
+    cache.is_worker = true;
+    cache.has_thread = false;
+    cache.mutex.unlock();
 }
 
 class CachingAllocator final : public c10::Allocator {
@@ -211,8 +127,9 @@ class CachingAllocator final : public c10::Allocator {
     static void *allocate_block(size_t bytes)
     {
         if (bytes < BlockCache::min_bytes || bytes > SIZE_MAX / 2) return nullptr;
-        const std::lock_guard lock(block_cache().mutex);
-        return block_cache().allocate(bytes);
+        ProcessCache &cache = process_cache();
+        const std::lock_guard lock(cache.mutex);
+        return cache.blocks.allocate(bytes);
     }
 
     // Through raw_deleter, it also gets memory of PyTorch's allocator.
@@ -220,8 +137,12 @@ class CachingAllocator final : public c10::Allocator {
     {
         if (!data) return;
         c10::profiledCPUMemoryReporter().Delete(data);
-        const std::lock_guard lock(block_cache().mutex);
-        if (!block_cache().deallocate(static_cast<char *>(data))) c10::free_cpu(data);
+        ProcessCache &cache = process_cache();
+        const std::lock_guard lock(cache.mutex);
+        if (!cache.blocks.deallocate(static_cast<char *>(data))) c10::free_cpu(data);
+        if (cache.has_thread || cache.blocks.cached_bytes() <= BlockCache::base_bytes) return;
+        cache.has_thread = start_purging_thread();
+        if (!cache.has_thread) cache.blocks.release();
     }
 };
 
@@ -231,22 +152,23 @@ bool install_allocator()
 {
     static auto *const allocator = new CachingAllocator;
     if (c10::GetCPUAllocator() == c10::GetDefaultCPUAllocator()) {
-        // A child that kept the cached pages would make its parent copy each one that it reuses.
         [[maybe_unused]] static const int once = pthread_atfork(
-            [] { block_cache().mutex.lock(); }, [] { block_cache().mutex.unlock(); },
-            [] {
-                block_cache().reset();
-                block_cache().mutex.unlock();
-            });
+            lock_cache_for_fork, [] { process_cache().mutex.unlock(); }, reset_cache_in_child);
         c10::SetCPUAllocator(allocator);
     }
+    // Only on request, since huge pages multiply the memory of a sparsely written tensor.
+    const bool wants_huge_pages = c10::utils::get_env("THP_MEM_ALLOC_ENABLE") == "1";
+    ProcessCache &cache = process_cache();
+    const std::lock_guard lock(cache.mutex);
+    cache.is_worker = false;
+    if (wants_huge_pages) cache.blocks.min_huge_bytes = c10::gAlloc_threshold_thp;
     return c10::GetCPUAllocator() == allocator;
 }
 
 void release_cached_memory()
 {
-    const std::lock_guard lock(block_cache().mutex);
-    block_cache().reset();
+    const std::lock_guard lock(process_cache().mutex);
+    process_cache().blocks.reset();
 }
 
 } // namespace hocket
