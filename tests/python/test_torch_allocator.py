@@ -3,8 +3,10 @@
 
 import os
 import random
+import re
 import resource
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -13,7 +15,7 @@ import pytest
 torch = pytest.importorskip("torch")
 
 from contract import run  # noqa: E402
-from ranks import start, stop  # noqa: E402
+from ranks import start, stop, wait_for  # noqa: E402
 
 import hocket.torch  # noqa: E402
 
@@ -40,6 +42,15 @@ def mapped():
     return int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
 
 
+def resident():
+    return int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()
+
+
+def is_cached(size):
+    """New pages would be zero."""
+    return bool(torch.empty(size, dtype=torch.uint8)[size // 2])
+
+
 def fill_cache(size=100 * MIB):
     before = mapped()
     for _ in range(3):
@@ -59,6 +70,103 @@ def test_only_repeated_memory_is_kept_and_only_during_the_job(place):
     start(0, 1, place)
     stop()
     assert torch.empty(90 * MIB, dtype=torch.uint8).max() == 0
+
+
+@in_process
+def test_an_idle_process_releases_the_cache_and_ends_its_thread(_):
+    threads = os.listdir("/proc/self/task")
+    before = fill_cache()
+    wait_for(lambda: mapped() < before + 12 * MIB)
+    wait_for(lambda: os.listdir("/proc/self/task") == threads)
+
+
+@in_process
+def test_a_loop_keeps_only_what_it_uses(_):
+    before = fill_cache(200 * MIB)
+    wait_for(lambda: len(filled(20 * MIB)) and mapped() < before + 40 * MIB)
+    filled(20 * MIB)
+    assert is_cached(20 * MIB)
+
+
+def slow_steps(size):
+    """Afterwards the cache lasts for at least 6 s."""
+    filled(size)
+    time.sleep(3)
+    for _ in range(3):
+        filled(size)
+
+
+@in_process
+def test_a_slow_step_keeps_its_cache(_):
+    slow_steps(100 * MIB)
+    time.sleep(2)
+    assert is_cached(100 * MIB)
+
+
+@pytest.mark.unsanitized
+@in_process
+def test_the_cache_yields_to_other_memory(_):
+    size, before = resident(), mapped()  # so that a sixth of the peak is much less
+    slow_steps(size)
+    other = b"1" * size
+    wait_for(lambda: mapped() < before + 1.6 * len(other))
+    assert mapped() > before + 1.1 * size  # if it had expired, nothing would be left
+
+
+def kept_loss(x):
+    return torch.nn.functional.mse_loss(x + 1, x)
+
+
+def kept_buffer(x):
+    """Its site also allocates a temporary tensor of the same size."""
+    buffer = torch.empty(x.shape)
+    buffer[:100] = torch.empty(x.shape).copy_(x)[:100]
+    return buffer
+
+
+@pytest.mark.unsanitized
+@pytest.mark.parametrize("result, period", [(kept_loss, 1), (kept_loss, 2), (kept_buffer, 1)])
+def test_barely_written_tensors_do_not_pin_cached_pages(tmp_path, result, period):
+    def body(_):
+        whole, kept = torch.ones(10 * MIB), []
+        for step in range(20):
+            x = whole[step * 5000 :]
+            kept += [result(x)] * (step % period == 0)
+            (x + 1) * (x + 2)
+            if step == 3:
+                before = resident()
+        assert resident() < before + 90 * MIB
+        faults = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+        x + 1  # has the same size, and still gets cached pages
+        assert resource.getrusage(resource.RUSAGE_SELF).ru_minflt < faults + 1000
+
+    in_process(body)(tmp_path)
+
+
+@in_process
+def test_outputs_that_are_written_later_use_the_cache(_):
+    fill_cache()
+    outputs = [torch.empty(20 * MIB, dtype=torch.uint8) for _ in range(4)]
+    assert all(output[10 * MIB] for output in outputs)
+
+
+@pytest.mark.parametrize("value", "01")
+def test_huge_pages_follow_the_variable(tmp_path, monkeypatch, value):
+    def body(_):
+        filled(MIB)
+        smaps, table = Path("/proc/self/smaps"), filled(20 * MIB)
+        pattern = r"(?ms)^([0-9a-f]+)-([0-9a-f]+) .*?^VmFlags:(.*?)$"
+        (flags,) = (
+            flags
+            for begin, end, flags in re.findall(pattern, smaps.read_text())
+            if int(begin, 16) <= table.data_ptr() < int(end, 16)
+        )
+        assert ("hg" in flags.split()) == (value == "1")
+
+    if not Path("/sys/kernel/mm/transparent_hugepage").exists():
+        pytest.skip("the kernel has no transparent huge pages")
+    monkeypatch.setenv("THP_MEM_ALLOC_ENABLE", value)
+    in_process(body)(tmp_path)
 
 
 @pytest.mark.unsanitized
@@ -138,10 +246,27 @@ def test_a_fork_while_threads_allocate(_):
 
 @in_process
 def test_a_child_does_not_keep_the_cache(_):
-    before = fill_cache()
-    if not (pid := os.fork()):
-        os._exit(mapped() > before + 20 * MIB)
-    assert os.waitpid(pid, 0)[1] == 0
+    for is_first in True, False:
+        before = fill_cache()
+        if not (pid := os.fork()):
+            os._exit(mapped() > before + 20 * MIB)
+        assert (mapped() < before + 20 * MIB) == is_first  # nor does the parent, once
+        assert os.waitpid(pid, 0)[1] == 0
+
+
+@pytest.mark.unsanitized
+@pytest.mark.parametrize("trains", [False, True])
+def test_an_idle_child_keeps_its_cache_only_if_it_trains(tmp_path, trains):
+    def body(_):
+        if not (pid := os.fork()):
+            if trains:
+                torch.optim.SGD([torch.ones(1)]).step()
+            slow_steps(100 * MIB)
+            time.sleep(2)
+            os._exit(is_cached(100 * MIB) != trains)
+        assert os.waitpid(pid, 0)[1] == 0
+
+    in_process(body)(tmp_path)
 
 
 @pytest.mark.unsanitized

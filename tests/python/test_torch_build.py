@@ -383,19 +383,19 @@ SHORT_S = 2.0
 
 def job_with_a_short_timeout(rank, ranks, place):
     """Shortens the timeout after the bootstrap, which a loaded machine could not finish in time."""
-    select = _selection.use_native
+    select = _selection.select
 
-    def use_native(handle, name):
+    def select_in_time(handle, *arguments):
         launcher.say(f"{place}{rank}")
         for other in range(ranks):
             launcher.wait_until(f"{place}{other}")
         handle.set_timeout(SHORT_S)
-        native = select(handle, name)
+        selected = select(handle, *arguments)
         handle.set_timeout(launcher.LIMIT_S)
-        return native
+        return selected
 
     _build.load_cached()
-    _selection.use_native = use_native
+    _selection.select = select_in_time
     return job(rank, ranks, place)
 
 

@@ -9,17 +9,21 @@ import subprocess
 import sys
 from pathlib import Path
 
+import job
 import pytest
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
-from contract import both_names, require_native, run, select  # noqa: E402
-from disturbances import init  # noqa: E402
+from contract import both_names, flat, require_native, run, same_everywhere, select  # noqa: E402
+from disturbances import await_set_up, init  # noqa: E402
 from ranks import RUN_LIMIT_S, die, reserved_port, start, stop  # noqa: E402
 from test_torch_memory import seen  # noqa: E402
 from torch import nn  # noqa: E402
+from torch.autograd import forward_ad  # noqa: E402
 from torch.distributed.fsdp import fully_shard  # noqa: E402
+from torch.fx.experimental.proxy_tensor import make_fx  # noqa: E402
+from torch.utils.flop_counter import FlopCounterMode  # noqa: E402
 
 import hocket.torch  # noqa: E402
 from hocket import _memory  # noqa: E402
@@ -56,8 +60,8 @@ def test_rank_0_reports_once(tmp_path, capfd, value, name, prepare, line):
             hocket.torch.optimize_by_variable()  # as `import torch` does
         if prepare:
             prepare(f"{place}{rank}.so")
-        for job in "ab":
-            start(rank, ranks, place + job, name=name)
+        for suffix in "ab":
+            start(rank, ranks, place + suffix, name=name)
             stop()
         for patch in ("default_group", "fused_adam", "fsdp_buffers") * (value == "0"):
             function = getattr(*_patches.resolve(*_patches.PATCHES[patch].names))
@@ -98,10 +102,35 @@ if torch.__version__ < (2, 14):  # which cannot compile its own function
     assert done.returncode == 0 and ALL in done.stderr, done.stderr
 
 
+@pytest.mark.parametrize(
+    "value, line",
+    [
+        ("1", "on: allocator, fused-adam; zero-copy is not available, because there is no process"),
+        ("fast", "HOCKET_OPTIMIZE=fast: there is no optimization 'fast'"),
+    ],
+)
+def test_without_a_group_the_first_step_applies_the_variable(tmp_path, capfd, value, line):
+    def body(*_):
+        os.environ["HOCKET_OPTIMIZE"] = value
+        hocket.torch.optimize_by_variable()
+        assert not _switch.installed
+        return updates()[0]
+
+    assert run(1, tmp_path, body) == [value == "1"]
+    assert capfd.readouterr().err.count(line) == 1
+
+
+def test_an_unused_variable_is_reported_but_not_by_the_launcher():
+    script = "import torch"
+    launcher = f"import subprocess, sys, torch; subprocess.run([sys.executable, '-c', {script!r}])"
+    done = job.run([sys.executable, "-c", launcher], {"HOCKET_OPTIMIZE": 1})
+    assert done.returncode == 0 and done.stdout.count("HOCKET_OPTIMIZE had no effect") == 1
+
+
 def updates(weight=lambda t: t, gradient=torch.randn_like, copies=1, **options):
     """Returns whether the fused kernel ran, and all that the program can see."""
     torch.manual_seed(0)
-    whole = torch.randn(6, 5, 3, 3)
+    whole = torch.randn(120, 5, 3, 3)
     p = nn.Parameter(weight(whole))
     optimizer = torch.optim.AdamW([p] * copies, **{"lr": 0.1, "weight_decay": 0.5} | options)
     hooks, calls, kernel = [], [], torch._fused_adamw_
@@ -112,7 +141,7 @@ def updates(weight=lambda t: t, gradient=torch.randn_like, copies=1, **options):
             p.grad = gradient(p)
             optimizer.step()
     layouts = [(t._version, t.stride()) for t in (p.grad, *optimizer.state[p].values())]
-    return bool(calls), [whole, p, p.grad, hooks, layouts, optimizer.state_dict()]
+    return bool(calls), [whole, p, p.grad.clone(), hooks, layouts, optimizer.state_dict()]
 
 
 FUSED = {
@@ -122,13 +151,16 @@ FUSED = {
     "explicit": {"fused": True},
     "listed twice": {"copies": 2},
     "float64": {"weight": torch.Tensor.double},
-    "scalar": {"weight": torch.sum},
-    "empty": {"weight": lambda t: t[:0]},
+    "smallest": {"weight": lambda t: t.flatten()[:2049]},
+    "zero gradient": {"gradient": lambda p: torch._efficientzerotensor(p.shape)},
     "channels last": {"weight": lambda t: t.to(memory_format=torch.channels_last)},
     "transposed": {"weight": lambda t: t.mT, "gradient": lambda p: torch.randn(p.shape)},
     "expanded gradient": {"gradient": lambda p: torch.randn(3).expand_as(p)},
 }
 UNFUSED = {
+    "scalar": {"weight": torch.sum},
+    "empty": {"weight": lambda t: t[:0]},
+    "small": {"weight": lambda t: t.flatten()[:2048], "amsgrad": True, "copies": 2},
     "fused=False": {"fused": False},
     "foreach=False": {"foreach": False},
     "foreach=True": {"foreach": True},
@@ -157,6 +189,65 @@ def test_adam_is_fused_where_that_is_safe(tmp_path):
         return torch.utils._pytree.tree_map_only(
             torch.Tensor, lambda t: t.as_subclass(torch.Tensor), tree
         )
+
+    run(1, tmp_path, body)
+
+
+def stepped(weight):
+    weight = weight * 1
+    optimizer = torch.optim.Adam([weight], 0.1, eps=1)
+    weight.grad = weight.sin()
+    optimizer.step()
+    return weight
+
+
+def tangent(x):
+    with forward_ad.dual_level():
+        return forward_ad.unpack_dual(stepped(forward_ad.make_dual(x, x.cos()))).tangent
+
+
+def traced(x, **options):
+    return make_fx(stepped, _error_on_data_dependent_ops=False, **options)(x).code
+
+
+TRANSFORMS = {
+    "vmap": torch.vmap(stepped),
+    "jvp": lambda x: torch.func.jvp(stepped, (x,), (x.cos(),))[1],
+    "functionalize": torch.func.functionalize(stepped),
+    "forward AD": tangent,
+    "jit": lambda x: torch.jit.trace(stepped, x, check_trace=False)(x + 1),
+    "make_fx": traced,
+    "pre-dispatch": lambda x: traced(x, pre_dispatch=True),
+}
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_transforms_and_tracers_see_the_default_kernel(tmp_path):
+    def body(*_):
+        x = torch.randn(2, 3000)
+        expected = {name: transform(x) for name, transform in TRANSFORMS.items()}
+        hocket.torch.optimize("fused-adam")
+        for name, transform in TRANSFORMS.items():
+            assert torch.as_tensor(transform(x) == expected[name]).all(), name
+        with FlopCounterMode(display=False):  # which only one rank may use
+            assert updates()[0]
+
+    run(1, tmp_path, body)
+
+
+def test_small_and_large_views_are_updated_in_order(tmp_path):
+    def updated():
+        whole = torch.ones(3000)
+        views = [whole[:10], whole[:], whole[:20]]
+        for i, view in enumerate(views):
+            view.grad = torch.full_like(view, i - 0.5)
+        torch.optim.AdamW(views, 0.5, weight_decay=1).step()
+        return whole
+
+    def body(*_):
+        expected = updated()
+        hocket.torch.optimize("fused-adam")
+        torch.testing.assert_close(updated(), expected)
 
     run(1, tmp_path, body)
 
@@ -190,6 +281,70 @@ def train(model, steps=4):
         optimizer.zero_grad()
         model(torch.randn(2, 800)).sum().backward()
         optimizer.step()
+
+
+# Each rank's variable, the ranks that call optimize() in the job, the warning, and who fuses.
+DIFFERENCES = [
+    (["1", ""], [], "rank 0 has fused-adam, but rank 1 does not", False),
+    (["allocator", "1", "1"], [], "has fused-adam, but rank 0 does not", False),
+    (["fused-adam", "1"], [], "rank 1 has allocator, but rank 0 does not", True),
+    (["", ""], [1], "rank 1 has fused-adam, but rank 0 does not", False),
+    (["", ""], [0, 1], None, True),
+    (["1", "1"], [0], None, True),
+    (["1", ""], [0, 1], "", True),
+]
+
+
+@pytest.mark.sampled(6)
+@pytest.mark.parametrize("name", ["hocket", "gloo", "real gloo"])
+@pytest.mark.parametrize("values, callers, warning, is_fused", DIFFERENCES)
+def test_ranks_that_differ_stay_equal(tmp_path, caplog, name, values, callers, warning, is_fused):
+    def body(rank, ranks, place):
+        os.environ.update(HOCKET_OPTIMIZE=values[rank], GLOO_SOCKET_IFNAME="lo")
+        hocket.torch.optimize_by_variable()
+        start(rank, ranks, place, name="gloo" if name == "real gloo" else select(name))
+        if rank in callers:
+            hocket.torch.optimize()
+        train(model := nn.parallel.DistributedDataParallel(nn.Linear(800, 8)))
+        assert same_everywhere(flat(model)) and updates()[0] == is_fused
+        dist.barrier()
+        return caplog.text
+
+    log = "".join(run(len(values), tmp_path, body))
+    assert "HOCKET_OPTIMIZE" not in log if warning is None else warning in log
+
+
+def test_a_group_with_an_outsider_does_not_change_a_job(tmp_path, caplog):
+    def body(rank, _ranks, place):
+        if rank < 2:
+            os.environ["HOCKET_OPTIMIZE"] = "1"
+            start(rank, 2, place)
+        if rank > 0:
+            hocket.torch.create_group(dist.FileStore(place + "b", 2), rank - 1, 2).shutdown()
+        return updates()[0], "would round differently" in caplog.text
+
+    assert run(3, tmp_path, body) == [(True, False), (True, True), (False, False)]
+
+
+@pytest.mark.parametrize("values", ["110", "001", "101"])
+def test_a_respawned_rank_rounds_as_its_job(tmp_path, caplog, values):
+    def body(rank, _processes, place, port):
+        os.environ["HOCKET_OPTIMIZE"] = values[rank]
+        init(rank, 2, place, port, replacements=1)
+        model = nn.parallel.DistributedDataParallel(nn.Linear(800, 8))
+        optimizer = torch.optim.Adam(model.parameters())
+        training = hocket.torch.FaultTolerant(model, optimizer)
+        await_set_up(rank, place)
+        for step in training.steps(6):
+            with training:
+                if (rank, step) == (1, 2):
+                    die()
+                model(torch.randn(2, 800)).sum().backward()
+                optimizer.step()
+        assert updates()[0] == (values == "110") and ("follows it" in caplog.text) == (rank == 2)
+
+    tmp_path.chmod(0o700)
+    run(3, tmp_path, body, reserved_port(), lost=(1,))
 
 
 @both_names
@@ -236,7 +391,7 @@ def test_fsdp_reuses_shared_buffers_and_keeps_gradients_private(tmp_path, name):
             train(net, 1)
         assert registered and memory._mine == registered
         assert not any(seen(p.grad.to_local()) for p in net.parameters())
-        assert sum(event.name == "aten::_fused_adam_" for event in profile.events()) == 6
+        assert sum(event.name == "aten::_fused_adam_" for event in profile.events()) == 3
         fully_shard(nn.Linear(800, 11000))(torch.ones(800))
         assert memory._mine == registered  # a large buffer is not kept
         stop()

@@ -14,9 +14,10 @@ from ranks import RUN_LIMIT_S
 
 torch = pytest.importorskip("torch")
 
-from contract import require_native  # noqa: E402
+from contract import require_native, run, start  # noqa: E402
 
 from hocket.torch import _patches  # noqa: E402
+from hocket.torch.optimization import _fused_adam, _switch, _zero_copy  # noqa: E402
 
 NAMES = [name for patch in _patches.PATCHES.values() for name in patch.names]
 REMOVED_IN = {"ProcessGroup._set_sequence_number_for_group": (2, 14), "_shutdown_backend": (2, 7)}
@@ -67,6 +68,37 @@ def test_a_patched_name_exists(name):
 def test_a_frame_has_its_variables(frame):
     code = inspect.unwrap(getattr(*_patches.resolve(frame.function))).__code__
     assert set(frame.variables) <= {*code.co_varnames, *code.co_cellvars}
+
+
+@pytest.mark.parametrize("item, module", [("fused-adam", _fused_adam), ("zero-copy", _zero_copy)])
+def test_an_item_is_unavailable_without_any_of_its_names(tmp_path, item, module):
+    def expect_missing(text):
+        _switch.optimize(item)
+        assert f"on: none; {item} is not available, because torch" in _switch._last_report
+        assert text in _switch._last_report
+
+    def body(rank, ranks, place):
+        start(rank, ranks, place)
+        for name, variables in module.NEEDS.items():
+            owner, attribute = _patches.resolve(name)
+            with pytest.MonkeyPatch.context() as patch:
+                for variable in variables:
+                    function = inspect.unwrap(getattr(owner, attribute))
+                    renamed = {
+                        key: tuple(
+                            v + "_" * (v == variable) for v in getattr(function.__code__, key)
+                        )
+                        for key in ("co_varnames", "co_cellvars")
+                    }
+                    patch.setattr(function, "__code__", function.__code__.replace(**renamed))
+                    expect_missing(f"`{variable}`")
+                    patch.undo()
+                patch.delattr(owner, attribute)
+                expect_missing(name.replace(":", "."))
+        _switch.optimize(item)
+        assert _switch.installed == {item}
+
+    run(1, tmp_path, body)
 
 
 def test_nothing_else_is_patched():

@@ -49,7 +49,8 @@ BY_VARIABLE = {
     "HOCKET_CHECK_REPLICAS": "DistributedDataParallel._ddp_init_helper "
     "DistributedDataParallel._post_forward _global_optimizer_pre_hooks "
     "_global_optimizer_post_hooks",
-    "HOCKET_OPTIMIZE": "torch.distributed.distributed_c10d._update_default_pg",
+    "HOCKET_OPTIMIZE": "torch.distributed.distributed_c10d._update_default_pg "
+    "_global_optimizer_pre_hooks",
 }
 on_gloo = functools.cache(states_on_gloo)
 

@@ -7,6 +7,7 @@ installed PyTorch, and with what has really changed in it.
 
 from __future__ import annotations
 
+import inspect
 import pkgutil
 import sys
 from collections.abc import Callable
@@ -17,6 +18,7 @@ _C10D = "torch.distributed.distributed_c10d"
 _BINDINGS = "torch._C._distributed_c10d"
 _DDP = "torch.nn.parallel:DistributedDataParallel"
 _FSDP = "torch.distributed.fsdp._fully_shard._fsdp_collectives"
+Needs = dict[str, tuple[str, ...]]  # "MODULE:ATTRIBUTE", and for a function some of its variables
 
 
 class Patch(NamedTuple):
@@ -200,6 +202,26 @@ def resolve(name: str) -> tuple[Any, str]:
     owner, _, attribute = path.rpartition(".")
     found = sys.modules.get(module) or pkgutil.resolve_name(f"{module}:")
     return getattr(found, owner) if owner else found, attribute
+
+
+def _why_missing(name: str, variables: tuple[str, ...]) -> str | None:
+    lacks = f"torch {sys.modules['torch'].__version__} lacks"
+    try:
+        owner, attribute = resolve(name)
+        found = getattr(owner, attribute)
+    except (ImportError, AttributeError):
+        return f"{lacks} {name.replace(':', '.')}"
+    for variable in variables:
+        code = getattr(inspect.unwrap(found), "__code__", None)
+        known = code.co_varnames + code.co_cellvars if code and code.co_name == attribute else ()
+        if variable not in known:
+            return f"{lacks} `{variable}` in {name.replace(':', '.')}"
+    return None
+
+
+def why_missing(needs: Needs) -> str | None:
+    """Names the first of them that PyTorch lacks."""
+    return next(filter(None, (_why_missing(*need) for need in needs.items())), None)
 
 
 def apply(patch: str, replacement: Callable[[Any, str], Any]) -> None:

@@ -22,6 +22,7 @@ from ..._library import Config
 from .._errors import BY_STATUS
 from ..diagnosis import _startup
 from ..extension import _selection
+from ..optimization import _switch
 from ..replacement import _gloo_settings
 from ..replacement._behavior import Behavior, recovery_loops
 from . import _group, _rendezvous, _tree
@@ -58,11 +59,15 @@ def _parent(members: list[int]) -> Group | None:
     return group if usable else None
 
 
+def _is_default(o: Any) -> bool:
+    return not dist.is_initialized() and str(o.group_id) == "0"
+
+
 def _job_identity(o: Any) -> bytes:
     if o.global_ranks_in_group and dist.is_initialized():
         return _identity.read(dist.get_rank(), dist.get_world_size())
-    if dist.is_initialized() or str(o.group_id) != "0":
-        return _identity.NONE  # not a default group: it may connect several jobs on purpose
+    if not _is_default(o):
+        return _identity.NONE  # it may connect several jobs on purpose
     return _identity.read(o.group_rank, o.group_size)
 
 
@@ -159,7 +164,12 @@ def connect(o: Any, pg_options: Any, behavior: Behavior) -> tuple[Joined, bool]:
     try:
         _startup.end()
         handle.set_timeout(o.timeout.total_seconds())
-        return (handle, name), parent.is_native if parent else _selection.use_native(handle, name)
+        if parent:
+            return (handle, name), parent.is_native
+        is_native, optimizes = _selection.select(handle, name, _switch.is_requested())
+        if optimizes:
+            _switch.install_together(handle, is_native, _is_default(o), o.timeout.total_seconds())
+        return (handle, name), is_native
     except BaseException:
         handle.destroy(0.0)
         raise

@@ -38,5 +38,12 @@ def minimum(handle: Handle, values: Sequence[int], timeout_us: int = 0) -> list[
     return list(least)
 
 
+def first_ranks(handle: Handle, facts: dict[str, bool], timeout_us: int = 0) -> dict[str, int]:
+    """Returns, for each fact that holds on some rank, the lowest such rank."""
+    own = [handle.rank if holds else handle.ranks for holds in facts.values()]
+    first = minimum(handle, own, timeout_us)
+    return {fact: rank for fact, rank in zip(facts, first) if rank < handle.ranks}
+
+
 def barrier(handle: Handle) -> None:
     minimum(handle, [0])

@@ -82,7 +82,8 @@ def _could_fuse(parameter: Any, group: dict[str, Any]) -> bool:
     if "fused-adam" in _switch.installed and _fused_adam.has_default_kernel(group):
         return False
     is_excluded = group.get("fused") or group.get("differentiable") or not _fused_adam.IS_SUPPORTED
-    return parameter.dtype in _fused_adam.DTYPES and not is_excluded
+    is_large = parameter.numel() > _fused_adam.MAX_SMALL_ELEMENTS
+    return bool(is_large and parameter.dtype in _fused_adam.DTYPES and not is_excluded)
 
 
 def _has_averaged(ddp: Any) -> bool:

@@ -21,7 +21,7 @@ from . import _build
 
 VARIABLE = "HOCKET_TORCH_BACKEND"
 _CHOICES = ("auto", "native", "python")
-_FACTS = (*_CHOICES, "unbuilt", "unavailable")
+_FACTS = (*_CHOICES, "unbuilt", "unavailable", "optimizes")
 _failure = ""  # why this process has no native backend; it does not try twice
 _warned = False
 
@@ -35,10 +35,7 @@ def requested() -> str:
 
 
 def _first_ranks(handle: Handle, facts: set[str], timeout_us: int = 0) -> dict[str, int]:
-    """Collective. Returns, for each fact that holds on some rank, the lowest such rank."""
-    own = [handle.rank if fact in facts else handle.ranks for fact in _FACTS]
-    first = _tree.minimum(handle, own, timeout_us)
-    return {fact: rank for fact, rank in zip(_FACTS, first) if rank < handle.ranks}
+    return _tree.first_ranks(handle, {fact: fact in facts for fact in _FACTS}, timeout_us)
 
 
 def _state(build: Callable[[], object] = lambda: None) -> str:
@@ -62,15 +59,29 @@ def _warn_once(text: str) -> None:
     _warned = True
 
 
-def use_native(handle: Handle, job: str) -> bool:
+def build_alone() -> None:
+    """Builds the extension for a process without peers, if it can."""
+    if requested() != "python":
+        _state(_build.build)
+
+
+def select(handle: Handle, job: str, optimizes: bool) -> tuple[bool, bool]:
     """Collective. Builds the native backend if all ranks want it and can.
 
+    Returns whether the ranks use it, and whether any ``optimizes``, which saves a second exchange.
     Raises on all ranks if it is required but unavailable, or if ranks require different backends.
     """
     choice = requested()
     # Read before any rank can build, so that a straggler does not repeat a build that failed.
     earlier = _build.build_results()
-    first = _first_ranks(handle, {choice} if choice == "python" else {choice, _state()})
+    own = {choice} if choice == "python" else {choice, _state()}
+    first = _first_ranks(handle, own | {"optimizes"} if optimizes else own)
+    return _use_native(handle, job, first, earlier), "optimizes" in first
+
+
+def _use_native(
+    handle: Handle, job: str, first: dict[str, int], earlier: _build.BuildResults
+) -> bool:
     if "native" in first and "python" in first:
         raise Invalid(
             f"rank {handle.rank}: {VARIABLE} is native on rank {first['native']} and python on "

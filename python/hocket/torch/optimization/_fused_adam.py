@@ -7,13 +7,13 @@ The choice is made below the optimizer, so its options, state and hooks stay as 
 from __future__ import annotations
 
 import functools
-import importlib
 import numbers
 from collections.abc import Callable
 from typing import Any
 
 import torch
 from torch import Tensor
+from torch.autograd import forward_ad
 
 from .. import _patches
 
@@ -22,6 +22,29 @@ IS_SUPPORTED = issubclass(torch.optim.AdamW, torch.optim.Adam)  # so both call o
 DTYPES = torch.float32, torch.float64
 _PLAIN_TYPES = Tensor, torch.nn.Parameter
 _SCALARS = "lr", "beta1", "beta2", "weight_decay", "eps"
+# Up to this size the default kernel uses no threads. The fused one does, so it would hang in a
+# forked child where the default works.
+MAX_SMALL_ELEMENTS = 2048
+_KEYWORDS = *_SCALARS, "amsgrad", "maximize", "decoupled_weight_decay", "fused", "foreach"
+NEEDS: _patches.Needs = {
+    _patches.PATCHES["fused_adam"].names[0]: _KEYWORDS,
+    # It must bind the original before the patch: torch.distributed.optim gives it to TorchScript.
+    "torch.optim._functional:adam": (),
+    "torch:_fused_adam_": (),
+    "torch:_fused_adamw_": (),
+    "torch.autograd.graph:increment_version": (),
+    "torch.autograd.forward_ad:_current_level": (),
+    "torch._C:_are_functorch_transforms_active": (),
+    "torch._C:_dispatch_keys": (),
+    "torch._C:_dispatch_tls_is_dispatch_key_included": (),
+    "torch._C:_get_dispatch_mode": (),
+    "torch._C:_is_alias_of": (),
+    "torch._C:_TorchDispatchModeKey": (),
+    "torch._C:DispatchKey": (),
+    "torch._C:DispatchKeySet": (),
+}
+
+is_allowed = True  # False if another rank lacks the item
 
 
 def has_default_kernel(options: dict[str, Any]) -> bool:
@@ -32,7 +55,9 @@ def has_default_kernel(options: dict[str, Any]) -> bool:
 
 
 def _is_scalar(value: Any) -> bool:
-    return isinstance(value, numbers.Real) or (type(value) is Tensor and value.dtype in DTYPES)
+    if type(value) is Tensor:
+        return value.dtype in DTYPES and not _has_tangent([value])
+    return isinstance(value, (float, numbers.Real))
 
 
 def _local_tensors(tensors: list[Any]) -> list[Tensor]:
@@ -53,37 +78,93 @@ def _is_dense(t: Tensor) -> bool:
     )
 
 
-def _can_fuse(tensors: list[Tensor]) -> bool:
-    """The kernel checks nothing: it takes each tensor for an array of the parameter's size."""
-    parameter = tensors[0]
-    if not all(type(t) in _PLAIN_TYPES and t.layout is torch.strided for t in tensors):
-        return False
-    if parameter.dtype not in DTYPES or parameter.is_nested or not _is_dense(parameter):
-        return False
-    expected = parameter.dtype, parameter.shape, True, False
-    return all((t.dtype, t.shape, t.is_cpu, t.is_neg()) == expected for t in tensors) and not any(
-        torch._C._is_alias_of(t, parameter) for t in tensors[1:]
+@functools.cache
+def _plain_keys() -> Any:
+    keys = torch._C.DispatchKeySet(torch._C.DispatchKey.CPU)
+    for name in "ADInplaceOrView", "AutogradCPU", "AutocastCPU":
+        keys = keys.add(getattr(torch._C.DispatchKey, name))
+    return keys
+
+
+def _is_plain(t: Tensor) -> bool:
+    """Any other dispatch key, as of a sparse, negated or batched tensor, needs a kernel's help."""
+    return bool(torch._C._dispatch_keys(t) | _plain_keys() == _plain_keys())
+
+
+def _is_transformed() -> bool:
+    """A mode that only observes, such as a FLOP counter, does not count: one rank may use it."""
+    tracers = torch._C._TorchDispatchModeKey
+    return bool(
+        torch.jit.is_tracing()
+        or torch._C._are_functorch_transforms_active()
+        or torch._C._dispatch_tls_is_dispatch_key_included(torch._C.DispatchKey.PreDispatch)
+        or any(map(torch._C._get_dispatch_mode, (tracers.PROXY, tracers.FAKE, tracers.FUNCTIONAL)))
     )
 
 
-def _update(tensors: list[Tensor], step: Tensor, is_adamw: bool, options: dict[str, Any]) -> bool:
-    """Takes a parameter, its gradient and its moments. Returns False if it has done nothing."""
-    local = _local_tensors(tensors)
-    if type(step) is not Tensor or not step.is_cpu or not _can_fuse(local):
-        return False
-    # Other strides get a copy, not the default kernel. They may differ between ranks, whose
-    # replicas would then round differently.
-    strides = local[0].stride()
-    arrays = [t if t.stride() == strides else torch.empty_like(local[0]).copy_(t) for t in local]
+def _has_tangent(tensors: list[Tensor]) -> bool:
+    return forward_ad._current_level >= 0 and any(
+        forward_ad.unpack_dual(t).tangent is not None for t in tensors
+    )
+
+
+def _arrays(tensors: list[Tensor]) -> list[Tensor] | None:
+    """Takes a parameter, its gradient and its moments. Returns the fused kernel's arguments.
+
+    The kernel checks nothing: it takes each tensor for an array of the parameter's size.
+    """
+    parameter = tensors[0]
+    if type(parameter) not in _PLAIN_TYPES or parameter.dtype not in DTYPES:
+        return None
+    if not _is_plain(parameter) or not _is_dense(parameter):
+        return None
+    arrays, expected, strides = [parameter], (parameter.dtype, parameter.shape), parameter.stride()
+    for t in tensors[1:]:
+        if type(t) not in _PLAIN_TYPES:
+            return None
+        # A ZeroTensor as the gradient, and other strides, get a copy instead of the default kernel.
+        # They may differ between ranks, whose replicas would then round differently.
+        is_plain = _is_plain(t)
+        if not (is_plain or (t is tensors[1] and t._is_zerotensor())):
+            return None
+        if (t.dtype, t.shape) != expected or torch._C._is_alias_of(t, parameter):
+            return None
+        fits = is_plain and t.stride() == strides
+        arrays.append(t if fits else torch.empty_like(parameter).copy_(t))
+    return None if _has_tangent(tensors) else arrays
+
+
+def _update(original: Callable[..., None], lists: Any, options: dict[str, Any]) -> None:
+    """Keeps the order of the parameters, since they may share their memory or their state."""
+    arguments = {name: float(options[name]) for name in _SCALARS}
+    arguments |= {name: bool(options[name]) for name in ("amsgrad", "maximize")}
+    is_adamw = options.get("decoupled_weight_decay", False)
     kernel = torch._fused_adamw_ if is_adamw else torch._fused_adam_
-    kernel(*([t] for t in arrays[:4]), arrays[4:], [step.add_(1)], **options)
-    for moment, array in zip(local[2:], arrays[2:]):
-        if array is not moment:
-            moment.data.copy_(array)
-    # Autograd detects a stale graph by these counters. The default writes some tensors twice.
-    decayed = tensors[:1] if is_adamw and options["weight_decay"] else []
-    torch.autograd.graph.increment_version([tensors[0], *tensors[2:], tensors[3], *decayed])
-    return True
+    queued: list[list[Tensor]] = []  # for one call of the default kernel
+
+    def flush() -> None:
+        if queued:
+            steps, *columns = map(list, zip(*queued))
+            original(*columns, *[[]] * (5 - len(columns)), steps, **options | {"foreach": False})
+            queued.clear()
+
+    for step, *tensors in zip(lists[5], *lists[: 5 if options["amsgrad"] else 4]):
+        local, arrays = _local_tensors(tensors), None
+        if local[0].numel() > MAX_SMALL_ELEMENTS and type(step) is Tensor and step.is_cpu:
+            flush()
+            arrays = _arrays(local)
+        if arrays:
+            kernel(*([t] for t in arrays[:4]), arrays[4:], [step.add_(1)], **arguments)
+            for moment, array in zip(local[2:], arrays[2:]):
+                if array is not moment:
+                    moment.data.copy_(array)
+        else:
+            queued.append([step, *local])  # DTensor's dispatch would cost more than the update
+        if arrays or local is not tensors:
+            # Autograd detects a stale graph by these counters. The default writes some twice.
+            decayed = tensors[:1] if is_adamw and arguments["weight_decay"] else []
+            torch.autograd.graph.increment_version([tensors[0], *tensors[2:], tensors[3], *decayed])
+    flush()
 
 
 def _with_fused_kernel(original: Callable[..., None], _name: str) -> Callable[..., None]:
@@ -91,20 +172,16 @@ def _with_fused_kernel(original: Callable[..., None], _name: str) -> Callable[..
     def adam(*lists: Any, **options: Any) -> None:
         if (
             torch.compiler.is_compiling()
+            or not is_allowed
             or torch.is_grad_enabled()
             or len(lists) != 6
             or not has_default_kernel(options)
+            or _is_transformed()
             or not all(_is_scalar(options.get(name)) for name in _SCALARS)
             or not all(p.is_cpu for p in lists[0])
         ):
             return original(*lists, **options)
-        arguments = {name: float(options[name]) for name in _SCALARS}
-        arguments |= {name: bool(options[name]) for name in ("amsgrad", "maximize")}
-        is_adamw = options.get("decoupled_weight_decay", False)
-        # One at a time and in order, since parameters may share their memory or their state.
-        for i, tensors in enumerate(zip(*lists[: 5 if options["amsgrad"] else 4])):
-            if not _update(list(tensors), lists[5][i], is_adamw, arguments):
-                original(*(each[i : i + 1] for each in lists), **options)
+        _update(original, lists, options)
 
     return adam
 
@@ -112,7 +189,6 @@ def _with_fused_kernel(original: Callable[..., None], _name: str) -> Callable[..
 def install() -> str | None:
     if not IS_SUPPORTED:
         return f"torch {torch.__version__} is too old"
-    # It must bind the original, which torch.distributed.optim compiles with TorchScript.
-    importlib.import_module("torch.optim._functional")
-    _patches.apply("fused_adam", _with_fused_kernel)
-    return None
+    if not (missing := _patches.why_missing(NEEDS)):
+        _patches.apply("fused_adam", _with_fused_kernel)
+    return missing

@@ -1,32 +1,42 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Selects the optimizations, installs them when a job begins, and reports them."""
+"""Selects the optimizations, installs them when a job or its training begins, and reports them."""
 
 from __future__ import annotations
 
+import atexit
 import ctypes
 import functools
+import logging
+import multiprocessing
 import os
 import re
 import resource
+import sys
 from collections.abc import Callable
 from typing import Any
 
+import torch
 import torch.distributed as dist
+from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from ... import _values
+from ..._handle import Handle, _handles
 from .. import _patches
 from .._errors import Invalid
 from ..backend._group import backend_of
 from ..extension import _build, _selection
 from ..extension._build_lock import report
-from . import _fused_adam, _zero_copy
+from . import _agreement, _fused_adam, _zero_copy
 
 VARIABLE = "HOCKET_OPTIMIZE"
 _MALLOC_SYMBOLS = {"tcmalloc": "tc_malloc", "jemalloc": "mallctl", "mimalloc": "mi_malloc"}
+_LAUNCHER_SECONDS = 0.2  # a launcher's children take more CPU time, and tools such as ldconfig less
 
 installed: set[str] = set()
 _requested: set[str] = set()
 _last_report = ""
+_started_pid = 0  # a forked child starts anew
+_comparison = _agreement.StoreComparison()
 
 
 def _why_no_extension() -> str | None:
@@ -40,38 +50,45 @@ def _why_no_extension() -> str | None:
     return None
 
 
-def why_no_allocator() -> str | None:
+def _why_other_malloc() -> str | None:
     # Two caches could not use each other's free memory.
     for name, symbol in _MALLOC_SYMBOLS.items():
         if hasattr(ctypes.CDLL(None), symbol):
             return f"{name} is preloaded, and manages the memory instead"
-    return _why_no_extension()
+    return None
+
+
+def why_no_allocator() -> str | None:
+    return _why_other_malloc() or _why_no_extension()
 
 
 def _extension() -> Any:
     return _build.loaded()
 
 
-def _install_allocator(_backend: Any) -> str | None:
+def _install_allocator(_backend: str) -> str | None:
     return why_no_allocator() or (
         None if _extension().install_allocator() else "the program has its own CPU allocator"
     )
 
 
-def _install_zero_copy(backend: Any) -> str | None:
-    if backend is None:
+def _install_zero_copy(backend: str) -> str | None:
+    if backend == "none":
+        return "there is no process group"
+    if backend == "other":
         return _build.why_too_old() or "the backend is not hocket: set HOCKET_REPLACE=gloo"
-    if not backend.is_native:
+    if backend == "python":
         return _why_no_extension() or "another rank lacks the C++ extension"
     for flag, limit in ("-v", resource.RLIMIT_AS), ("-f", resource.RLIMIT_FSIZE):
         if resource.getrlimit(limit)[0] != resource.RLIM_INFINITY:
             return f"`ulimit {flag}` limits the shared memory, which later groups may need"
-    _zero_copy.install(_extension())
-    return None
+    if not (missing := _patches.why_missing(_zero_copy.NEEDS)):
+        _zero_copy.install(_extension())
+    return missing
 
 
-# Each takes hocket's backend, if there is one. It returns why it is not available, or None.
-_ITEMS: dict[str, Callable[[Any], str | None]] = {
+# Each takes the backend: native, python, other or none. It returns why it is not available.
+_ITEMS: dict[str, Callable[[str], str | None]] = {
     "allocator": _install_allocator,
     "fused-adam": lambda _backend: _fused_adam.install(),
     "zero-copy": _install_zero_copy,
@@ -90,23 +107,44 @@ def _parse(text: str, origin: str) -> set[str]:
     return names
 
 
-def _install(backend: Any) -> str:
+def is_requested() -> bool:
+    text = os.environ.get(VARIABLE)
+    return bool(_requested or (text and _values.switch(text) is not False))
+
+
+def _read_variable(rank: int) -> None:
+    if text := os.environ.get(VARIABLE):
+        _requested.update(_parse(text, f"rank {rank}: {VARIABLE}={text}"))
+
+
+def _active() -> set[str]:
+    return installed if _fused_adam.is_allowed else installed - {"fused-adam"}
+
+
+def is_adam_fused() -> bool:
+    return "fused-adam" in _active()
+
+
+def _install(backend: str) -> str:
     """Returns the report."""
     reasons = ""
+    if "allocator" in installed:
+        _extension().install_allocator()  # a forked child that trains is no mere worker
     for name, install in _ITEMS.items():
         if name in _requested - installed:
             if reason := install(backend):
                 reasons += f"; {name} is not available, because {reason}"
             else:
                 installed.add(name)
-    return f"optimizations on: {', '.join(sorted(installed)) or 'none'}{reasons}"
+    if installed - _active():
+        reasons += "; fused-adam is not available, because another rank lacks it"
+    return f"optimizations on: {', '.join(sorted(_active())) or 'none'}{reasons}"
 
 
-def start(backend: Any, rank: int) -> None:
-    """Call it with the first group of a job."""
-    global _last_report
-    if text := os.environ.get(VARIABLE):
-        _requested.update(_parse(text, f"rank {rank}: {VARIABLE}={text}"))
+def _start(backend: str, rank: int) -> None:
+    global _last_report, _started_pid
+    _started_pid = os.getpid()
+    _read_variable(rank)
     if _requested and (line := _install(backend)) != _last_report:
         _last_report = line
         # A respawned process is rank 0 until it has joined.
@@ -114,26 +152,107 @@ def start(backend: Any, rank: int) -> None:
             report(line)
 
 
+def start(backend: Any, rank: int) -> None:
+    """Call it with the first group of a job. ``backend`` is None if that is not hocket's."""
+    _start("other" if backend is None else "native" if backend.is_native else "python", rank)
+
+
+def install_together(handle: Handle, is_native: bool, is_default: bool, seconds: float) -> None:
+    """Collective, on a new communicator of which any rank wants an optimization."""
+    _read_variable(handle.rank)
+    _install("native" if is_native else "python")
+    has_other_peers = not is_default and (
+        (dist.is_initialized() and dist.get_world_size() > 1)
+        or any(other.at and other.ranks > 1 for other in list(_handles) if other is not handle)
+    )
+    own = _active() if has_other_peers else installed
+    if (agrees := _agreement.compare(handle, _ITEMS, own, has_other_peers, seconds)) is not None:
+        _fused_adam.is_allowed = agrees
+
+
+def follow_job(is_fused: bool) -> None:
+    """Makes a respawned rank round as the job that it has joined."""
+    if is_fused == is_adam_fused():
+        return
+    _fused_adam.is_allowed = is_fused
+    if "fused-adam" not in installed and not _fused_adam.install():
+        installed.add("fused-adam")
+    logging.getLogger("hocket").warning(
+        f"hocket: rank {dist.get_rank()} has joined a job {'with' if is_fused else 'without'} "
+        f"fused-adam, and {'follows' if is_fused == is_adam_fused() else 'cannot follow'} it. "
+        f"Give all ranks the same {VARIABLE}"
+    )
+
+
 def _with_start(original: Callable[[Any], None], _name: str) -> Callable[[Any], None]:
     def _update_default_pg(group: Any) -> None:
+        _comparison.cancel()
         if group is not None:
             start(backend_of(group), group.rank())
         elif "allocator" in installed:
             _extension().release_cached_memory()
-        original(group)  # last, or modules that start() imports would keep it as a default argument
+        original(group)  # now, or modules that start() imports would keep it as a default argument
+        if group is not None and backend_of(group) is None:
+            _comparison.publish(installed)
 
     return _update_default_pg
 
 
+def _start_at_first_step() -> None:
+    if dist.is_initialized():
+        return start(backend_of(dist.group.WORLD), dist.get_rank())
+    rank, ranks = (os.environ.get(name, "") for name in ("RANK", "WORLD_SIZE"))
+    _read_variable(number := int(rank) if rank.isdecimal() else 0)
+    is_alone = ranks in ("", "1") and not multiprocessing.parent_process()
+    if is_alone and "allocator" in _requested and not _why_other_malloc():
+        _selection.build_alone()
+    _start("none", number)
+
+
+def _before_step(*_: object) -> None:
+    global _started_pid
+    if torch.compiler.is_compiling():
+        return
+    if _started_pid != os.getpid() and not torch.utils.data.get_worker_info():
+        _started_pid = os.getpid()
+        try:
+            _start_at_first_step()
+        except Invalid as error:  # only init_process_group and optimize raise it
+            report(str(error))
+    if (agrees := _comparison.finish()) is not None:
+        _fused_adam.is_allowed = agrees
+
+
+def _report_if_unused(pid: int, earlier_children_seconds: float) -> None:
+    """Runs at exit. Launchers, workers and PyTorch's own tools stay silent."""
+    package = getattr(sys.modules.get("__main__"), "__package__", None) or ""
+    if not (
+        _started_pid
+        or _requested
+        or pid != os.getpid()
+        or multiprocessing.parent_process()
+        or package.partition(".")[0] in ("torch", "hocket")
+        or os.times().children_user - earlier_children_seconds > _LAUNCHER_SECONDS
+        or hasattr(sys, "last_value")
+        or _values.is_on("HOCKET_QUIET")
+    ):
+        report(
+            f"{VARIABLE} had no effect in this process, which had no process group and no "
+            "uncompiled optimizer step: call hocket.torch.optimize() instead"
+        )
+
+
 @functools.cache
-def _watch_default_group() -> None:
+def _add_hooks() -> None:
     _patches.apply("default_group", _with_start)
+    register_optimizer_step_pre_hook(_before_step)
+    atexit.register(_report_if_unused, os.getpid(), os.times().children_user)
 
 
 def optimize_by_variable() -> None:
-    """Launchers import torch too, so nothing else happens before a group exists."""
-    if (text := os.environ.get(VARIABLE)) and _values.switch(text) is not False:
-        _watch_default_group()
+    """Launchers and workers import torch too, so nothing else happens before a group or a step."""
+    if is_requested():
+        _add_hooks()
 
 
 def optimize(*names: str | list[str]) -> None:
@@ -148,8 +267,10 @@ def optimize(*names: str | list[str]) -> None:
     ]
     rank = f"rank {dist.get_rank()}: " if dist.is_initialized() else ""
     _requested.update(_parse(",".join(map(str, words)), f"{rank}optimize") if names else _ITEMS)
-    _watch_default_group()
+    _add_hooks()
     if dist.is_initialized():
+        compared = set(_active())  # the others have these too, even if they do not call this
         start(backend_of(dist.group.WORLD), dist.get_rank())
+        _comparison.publish(installed, compared)
     else:
-        _install(None)
+        _install("none")

@@ -18,6 +18,12 @@ from ..backend._shared_storage import Buckets, _register
 
 MIN_BYTES = 1 << 20  # an estimate of where the saved copy outweighs a call into Python
 MAX_FSDP_BYTES = 32 << 20  # other tensors cannot reuse an idle buffer, so it adds to the peak
+NEEDS: _patches.Needs = {
+    _patches.PATCHES["fsdp_buffers"].names[0]: ("size", "dtype", "device"),
+    **dict(_patches.FRAMES[name][:2] for name in ("backward", "fsdp_all_gather", "fsdp_reduce")),
+    "torch._C:_current_autograd_node": (),
+    "torch._C:_len_torch_dispatch_stack": (),
+}
 
 
 def is_private_bucket() -> bool:

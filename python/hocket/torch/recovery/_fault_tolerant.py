@@ -18,6 +18,7 @@ from ..._comm import Comm
 from .._errors import BY_STATUS
 from ..backend._group import abort_all_groups, all_backends
 from ..diagnosis._checksums import Ranks
+from ..optimization import _switch
 from . import _cancelled_work, _default_group, _replica_checks, _sampler, _state_transfer
 from ._comparison import Comparison
 from ._default_group import default_backend, failure_of, replace_default_group
@@ -303,19 +304,21 @@ class FaultTolerant:
         def own_state() -> Any:
             _replica_checks.check_parameters(self._replica)  # add_param_group may have added some
             step = None if self._is_past_snapshot else self._snapshot_step
-            return (step, self._max_ranks, is_native, self._settings.save()), self._state.save()
+            job = step, self._max_ranks, is_native, _switch.is_adam_fused(), self._settings.save()
+            return job, self._state.save()
 
         data = _state_transfer.broadcast(comm, root, lambda: _state_transfer.serialize(own_state()))
         if not is_receiver:
             return
         allowed = _state_transfer.classes_beside(self._replica.optimizers)
         job, state = _state_transfer.deserialize(data, own_state, allowed)
-        step, max_ranks, job_is_native, settings = job
+        step, max_ranks, job_is_native, is_adam_fused, settings = job
         if job_is_native != is_native:
             wanted = "native" if job_is_native else "python"
             reject(f"the job uses the {wanted} backend: set HOCKET_TORCH_BACKEND={wanted}")
         if self._snapshot_step is None:
             self._settings.load(settings)
+            _switch.follow_job(is_adam_fused)
         try:
             # Between two snapshots, gradients may be this rank's own sum from no_sync.
             self._state.load(state, with_gradients=step is not None)
