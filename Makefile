@@ -238,7 +238,7 @@ torch-suite: all
 	@scripts/with_torch $(BUILD_DIR) tests/python/suite/suite.py \
 		--log $(BUILD_DIR)/torch-suite $(ARGS)
 
-# make torch-versions [ARGS=--quick] [ARGS="2.4 2.9"]: the README's job and a short set of tests on
+# make torch-versions [ARGS=--quick] [ARGS="2.4 2.9"]: a DDP job and a short set of tests on
 # each supported PyTorch release. Needs micromamba or conda.
 torch-versions: all test-python
 	@tests/packaging/torch_versions.py $(BUILD_DIR) $(ARGS:--quick=)

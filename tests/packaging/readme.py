@@ -63,6 +63,21 @@ def check(page: str, work: Path) -> None:
         sys.exit(f"FAIL: no command uses {', '.join(sorted(unused))}")
 
 
+def check_readme(build: Path, work: Path) -> None:
+    """Runs it in the empty environment around `work`. pip takes the same PyTorch as BUILD has."""
+    (info,) = build.glob("venv/lib/*/site-packages/torch-*.dist-info")
+    (constraints := work.parent / "constraints.txt").write_text(info.stem.replace("-", "=="))
+    os.environ["PIP_CONSTRAINT"] = str(constraints)
+    os.environ["PATH"] = f"{work.parent}/bin:{os.environ['PATH']}"
+    check(README.read_text(), work)
+    run(f"command -v torchrun # prints {work.parent}/bin", work)
+    packages = str(next(work.parent.glob("lib/*/site-packages")))
+    shutil.copytree(f"{packages}/hocket", work.parent / "installed/hocket")
+    run("pip uninstall -y hocket", work)
+    run("torchrun --nproc-per-node 2 examples/plain_ddp.py # prints ms per step", work)
+    os.environ["PYTHONPATH"] = str(work.parent / "installed")  # BUILD's hocket may be older
+
+
 def check_guides(pages: list[Path], build: Path, work: Path) -> None:
     """Runs the opening of each page, in a home folder that cannot hold the user's secret."""
     os.environ.setdefault("XDG_CACHE_HOME", str(Path.home() / ".cache"))
@@ -83,16 +98,14 @@ def main() -> None:
     os.environ["RES_OPTIONS"] = "timeout:1 attempts:1"  # see scripts/python_env.sh
     os.environ["SKBUILD_CMAKE_BUILD_TYPE"] = "None"  # unoptimized, so that pip compiles quickly
     os.environ.pop("HOCKET_LIBRARY", None)
+    os.environ.pop("PYTHONPATH", None)
     with tempfile.TemporaryDirectory() as folder:
-        # pip installs into a new environment, from which the torchrun of BUILD imports hocket.
         venv.create(folder, with_pip=True)
-        os.environ["PATH"] = f"{folder}/bin:{build}/venv/bin:{os.environ['PATH']}"
-        os.environ["PYTHONPATH"] = str(next(Path(folder).glob("lib/*/site-packages")))
         work = Path(folder) / "hocket"
         shutil.copytree(ROOT, work, ignore=shutil.ignore_patterns(".*", "build", "build-*"))
         (work / "build").symlink_to(build)
         if README in pages:
-            check(README.read_text(), work)
+            check_readme(build, work)
         check_guides([page for page in pages if page != README], build, work)
 
 

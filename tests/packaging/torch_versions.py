@@ -64,7 +64,7 @@ def install(build, release, wheel):
 
 
 def run_readme(python, backend, variables):
-    """Runs the README's job on the installed package. --check compares it with one process."""
+    """Runs a job with the README's variables, as installed. --check compares with one process."""
     command = [python, "-m", "torch.distributed.run", "--standalone", "--local-addr=127.0.0.1"]
     command += ["--nproc-per-node=2", ROOT / "examples/torch_ddp.py", "--backend=gloo"]
     switches = {"HOCKET_REPLACE": "gloo", "HOCKET_OPTIMIZE": 1, "HOCKET_DEBUG": "INFO"}
