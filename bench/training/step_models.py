@@ -3,11 +3,14 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
+import numpy
 import torch
 from torch import Tensor, nn
+from torch.utils.data import DataLoader
 
 
 class Workload(NamedTuple):
@@ -93,7 +96,55 @@ def varying() -> Workload:
     return Workload(model, [], loss)
 
 
+class Scans:
+    """Normalizes a volume of 128 MiB, and returns a small part."""
+
+    def __len__(self) -> int:
+        return 2
+
+    def __getitem__(self, index: int) -> Tensor:
+        scan = torch.full((128, 512, 512), index, dtype=torch.int16)
+        return ((scan.float().clamp(-1000, 400) + 1000) / 1400)[0, :32, :64].clone()
+
+
+def workers() -> Workload:
+    """Two loaders with persistent workers take turns, as for training and validation."""
+    warnings.filterwarnings("ignore", "This DataLoader will create")  # ranks have one core
+    loaders = [DataLoader(Scans(), num_workers=2, persistent_workers=True) for _ in range(2)]
+
+    def loss(model: Any, _random: torch.Generator) -> Any:
+        loaders.reverse()
+        return model(torch.cat(list(loaders[0]))).square().mean()
+
+    return tiny()._replace(loss=loss)
+
+
+def preprocessed() -> Workload:
+    """Computes statistics with large temporary tensors, and then keeps its data in NumPy."""
+    scale = sum(float((torch.rand(1 << 26) - 0.5).square().mean()) for _ in range(4))
+    data = numpy.full((1 << 21, 64), scale, numpy.float32)
+
+    def loss(model: Any, random: torch.Generator) -> Any:
+        rows = torch.randint(len(data), (32,), generator=random)
+        return model(torch.from_numpy(data)[rows]).square().mean()
+
+    return tiny()._replace(loss=loss)
+
+
+def losses() -> Workload:
+    """Keeps each step's mse_loss, a scalar whose storage has the batch's size."""
+    x, kept = torch.rand(64, 3 * 224 * 224), []
+
+    def loss(model: Any, _random: torch.Generator) -> Any:
+        value = nn.functional.mse_loss(model(x), x)
+        kept.append(value.detach())
+        return value
+
+    return Workload(nn.Sequential(nn.Linear(x.shape[1], 2), nn.Linear(2, x.shape[1])), [], loss)
+
+
 MODELS: dict[str, Callable[[], Workload]] = {
     make.__name__: make
     for make in (transformer, resnet, distilbert, smollm, distilbert8, tiny, varying)
+    + (workers, preprocessed, losses)
 }
