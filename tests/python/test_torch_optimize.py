@@ -4,6 +4,7 @@
 import ctypes
 import gc
 import os
+import random
 import resource
 import subprocess
 import sys
@@ -235,6 +236,31 @@ def test_transforms_and_tracers_see_the_default_kernel(tmp_path):
     run(1, tmp_path, body)
 
 
+def test_many_small_tensors_get_the_bits_of_the_default(tmp_path):
+    def updated(seed):
+        chance = random.Random(seed)
+        torch.manual_seed(seed)
+        dtypes = chance.choices([torch.float32, torch.float64, torch.bfloat16], [9, 3, 1], k=12)
+        weights = [torch.randn(chance.randrange(2049), dtype=dtype) for dtype in dtypes]
+        names = "amsgrad", "maximize", "decoupled_weight_decay"
+        options = {name: chance.random() < 0.5 for name in names}
+        rate = chance.choice([0.1, 0.1, torch.tensor(0.1)])
+        optimizer = torch.optim.Adam(weights, rate, weight_decay=chance.choice([0, 0.3]), **options)
+        for _ in range(3):
+            for weight in weights:
+                weight.grad = torch.randn_like(weight)
+            weights[0].grad = torch._efficientzerotensor(len(weights[0]), dtype=dtypes[0])
+            optimizer.step()
+        return weights, [weight._version for weight in weights], optimizer.state_dict()
+
+    def body(*_):
+        expected = list(map(updated, range(30)))
+        hocket.torch.optimize("fused-adam")
+        torch.testing.assert_close(list(map(updated, range(30))), expected, rtol=0, atol=0)
+
+    run(1, tmp_path, body)
+
+
 def test_small_and_large_views_are_updated_in_order(tmp_path):
     def updated():
         whole = torch.ones(3000)
@@ -391,7 +417,9 @@ def test_fsdp_reuses_shared_buffers_and_keeps_gradients_private(tmp_path, name):
             train(net, 1)
         assert registered and memory._mine == registered
         assert not any(seen(p.grad.to_local()) for p in net.parameters())
-        assert sum(event.name == "aten::_fused_adam_" for event in profile.events()) == 3
+        calls = [event.name for event in profile.events()]
+        assert calls.count("aten::_fused_adam_") == 1
+        assert calls.count("aten::addcdiv_") == 3  # the default kernel, for the biases only
         fully_shard(nn.Linear(800, 11000))(torch.ones(800))
         assert memory._mine == registered  # a large buffer is not kept
         stop()

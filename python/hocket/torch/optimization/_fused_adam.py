@@ -25,6 +25,7 @@ _SCALARS = "lr", "beta1", "beta2", "weight_decay", "eps"
 # Up to this size the default kernel uses no threads. The fused one does, so it would hang in a
 # forked child where the default works.
 MAX_SMALL_ELEMENTS = 2048
+_MIN_FOREACH = 4  # tensors, from which it is faster on a Xeon (model 85)
 _KEYWORDS = *_SCALARS, "amsgrad", "maximize", "decoupled_weight_decay", "fused", "foreach"
 NEEDS: _patches.Needs = {
     _patches.PATCHES["fused_adam"].names[0]: _KEYWORDS,
@@ -38,7 +39,8 @@ NEEDS: _patches.Needs = {
     "torch._C:_dispatch_keys": (),
     "torch._C:_dispatch_tls_is_dispatch_key_included": (),
     "torch._C:_get_dispatch_mode": (),
-    "torch._C:_is_alias_of": (),
+    "torch._C:_has_storage": (),
+    "torch._C:_storage_id": (),
     "torch._C:_TorchDispatchModeKey": (),
     "torch._C:DispatchKey": (),
     "torch._C:DispatchKeySet": (),
@@ -56,7 +58,7 @@ def has_default_kernel(options: dict[str, Any]) -> bool:
 
 def _is_scalar(value: Any) -> bool:
     if type(value) is Tensor:
-        return value.dtype in DTYPES and not _has_tangent([value])
+        return value.dtype in DTYPES
     return isinstance(value, (float, numbers.Real))
 
 
@@ -96,75 +98,109 @@ def _is_transformed() -> bool:
     tracers = torch._C._TorchDispatchModeKey
     return bool(
         torch.jit.is_tracing()
+        or forward_ad._current_level >= 0
         or torch._C._are_functorch_transforms_active()
         or torch._C._dispatch_tls_is_dispatch_key_included(torch._C.DispatchKey.PreDispatch)
         or any(map(torch._C._get_dispatch_mode, (tracers.PROXY, tracers.FAKE, tracers.FUNCTIONAL)))
     )
 
 
-def _has_tangent(tensors: list[Tensor]) -> bool:
-    return forward_ad._current_level >= 0 and any(
-        forward_ad.unpack_dual(t).tangent is not None for t in tensors
-    )
+def _storages(tensors: list[Any], step: Any) -> list[int] | None:
+    """Identifies their memory. Returns None unless they are ordinary tensors of one float type."""
+    dtype = tensors[0].dtype
+    if dtype not in DTYPES or type(step) is not Tensor or step.dtype not in DTYPES:
+        return None
+    for t in tensors:
+        if type(t) not in _PLAIN_TYPES or t.dtype is not dtype or not torch._C._has_storage(t):
+            return None
+    return list(map(torch._C._storage_id, [*tensors, step])) if step.is_cpu else None
 
 
 def _arrays(tensors: list[Tensor]) -> list[Tensor] | None:
-    """Takes a parameter, its gradient and its moments. Returns the fused kernel's arguments.
+    """Returns the fused kernel's arguments: ``tensors`` itself, unless one needs a copy.
 
     The kernel checks nothing: it takes each tensor for an array of the parameter's size.
     """
-    parameter = tensors[0]
-    if type(parameter) not in _PLAIN_TYPES or parameter.dtype not in DTYPES:
-        return None
+    parameter, arrays = tensors[0], tensors
     if not _is_plain(parameter) or not _is_dense(parameter):
         return None
-    arrays, expected, strides = [parameter], (parameter.dtype, parameter.shape), parameter.stride()
-    for t in tensors[1:]:
-        if type(t) not in _PLAIN_TYPES:
-            return None
+    shape, strides = parameter.shape, parameter.stride()
+    for i, t in enumerate(tensors[1:], 1):
         # A ZeroTensor as the gradient, and other strides, get a copy instead of the default kernel.
         # They may differ between ranks, whose replicas would then round differently.
         is_plain = _is_plain(t)
-        if not (is_plain or (t is tensors[1] and t._is_zerotensor())):
+        if not (is_plain or (i == 1 and t._is_zerotensor())) or t.shape != shape:
             return None
-        if (t.dtype, t.shape) != expected or torch._C._is_alias_of(t, parameter):
-            return None
-        fits = is_plain and t.stride() == strides
-        arrays.append(t if fits else torch.empty_like(parameter).copy_(t))
-    return None if _has_tangent(tensors) else arrays
+        if not is_plain or t.stride() != strides:
+            arrays = [*arrays[:i], torch.empty_like(parameter).copy_(t), *arrays[i + 1 :]]
+    return arrays
 
 
-def _update(original: Callable[..., None], lists: Any, options: dict[str, Any]) -> None:
-    """Keeps the order of the parameters, since they may share their memory or their state."""
-    arguments = {name: float(options[name]) for name in _SCALARS}
-    arguments |= {name: bool(options[name]) for name in ("amsgrad", "maximize")}
-    is_adamw = options.get("decoupled_weight_decay", False)
-    kernel = torch._fused_adamw_ if is_adamw else torch._fused_adam_
-    queued: list[list[Tensor]] = []  # for one call of the default kernel
+def _columns(rows: list[list[Tensor]]) -> list[list[Tensor]]:
+    *tensors, steps = map(list, zip(*rows))
+    return [*tensors, steps] if len(tensors) == 5 else [*tensors, [], steps]
 
-    def flush() -> None:
-        if queued:
-            steps, *columns = map(list, zip(*queued))
-            original(*columns, *[[]] * (5 - len(columns)), steps, **options | {"foreach": False})
-            queued.clear()
 
-    for step, *tensors in zip(lists[5], *lists[: 5 if options["amsgrad"] else 4]):
-        local, arrays = _local_tensors(tensors), None
-        if local[0].numel() > MAX_SMALL_ELEMENTS and type(step) is Tensor and step.is_cpu:
-            flush()
-            arrays = _arrays(local)
-        if arrays:
-            kernel(*([t] for t in arrays[:4]), arrays[4:], [step.add_(1)], **arguments)
-            for moment, array in zip(local[2:], arrays[2:]):
-                if array is not moment:
+class _Batch:
+    """Combines updates into few calls. Those that share memory keep their order."""
+
+    def __init__(self, original: Callable[..., None], options: dict[str, Any]) -> None:
+        self._original, self._options = original, options
+        self._is_adamw = options.get("decoupled_weight_decay", False)
+        self._decays = bool(self._is_adamw and options["weight_decay"])
+        self._small: list[list[Tensor]] = []
+        self._fused: list[list[Tensor]] = []
+        self._changed: list[Tensor] = []
+        self._read: set[int] = set()
+        self._written: set[int] = set()
+
+    def add(self, tensors: list[Tensor], step: Tensor) -> None:
+        """Takes a parameter, its gradient and its moments."""
+        local = _local_tensors(tensors)
+        storages = _storages(local, step)
+        if not storages or storages[0] in storages[1:]:
+            return self._update_alone(tensors, step)
+        read, *written = storages.pop(1), *storages
+        if not (self._written.isdisjoint([read, *written]) and self._read.isdisjoint(written)):
+            self.flush()
+        self._read.add(read)
+        self._written.update(written)
+        if local[0].numel() <= MAX_SMALL_ELEMENTS:
+            self._small.append([*local, step])
+            if local is not tensors:
+                self._count_writes(tensors)
+        elif arrays := _arrays(local):
+            self._fused.append([*arrays, step.add_(1)])
+            self._count_writes(tensors)
+            if arrays is not local:
+                self.flush()
+                for moment, array in zip(local[2:], arrays[2:]):
                     moment.data.copy_(array)
         else:
-            queued.append([step, *local])  # DTensor's dispatch would cost more than the update
-        if arrays or local is not tensors:
-            # Autograd detects a stale graph by these counters. The default writes some twice.
-            decayed = tensors[:1] if is_adamw and arguments["weight_decay"] else []
-            torch.autograd.graph.increment_version([tensors[0], *tensors[2:], tensors[3], *decayed])
-    flush()
+            self._update_alone(tensors, step)
+
+    def _count_writes(self, tensors: list[Tensor]) -> None:
+        """Autograd detects a stale graph by these counts. The default writes some tensors twice."""
+        self._changed += *tensors[2:], tensors[3], *[tensors[0]] * (1 + self._decays)
+
+    def _update_alone(self, tensors: list[Tensor], step: Tensor) -> None:
+        self.flush()
+        self._original(*_columns([[*tensors, step]]), **self._options)
+
+    def flush(self) -> None:
+        options = self._options
+        if self._small:
+            # On a CPU, foreach runs the default's operators, in a loop without Python.
+            foreach = len(self._small) >= _MIN_FOREACH and Tensor not in map(type, options.values())
+            self._original(*_columns(self._small), **options | {"foreach": foreach})
+        if self._fused:
+            arguments = {name: float(options[name]) for name in _SCALARS}
+            arguments |= {name: bool(options[name]) for name in ("amsgrad", "maximize")}
+            kernel = torch._fused_adamw_ if self._is_adamw else torch._fused_adam_
+            kernel(*_columns(self._fused), **arguments)
+        torch.autograd.graph.increment_version(self._changed)
+        for each in self._small, self._fused, self._changed, self._read, self._written:
+            each.clear()
 
 
 def _with_fused_kernel(original: Callable[..., None], _name: str) -> Callable[..., None]:
@@ -181,7 +217,10 @@ def _with_fused_kernel(original: Callable[..., None], _name: str) -> Callable[..
             or not all(p.is_cpu for p in lists[0])
         ):
             return original(*lists, **options)
-        _update(original, lists, options)
+        batch = _Batch(original, options)
+        for *tensors, step in zip(*lists[: 5 if options["amsgrad"] else 4], lists[5]):
+            batch.add(tensors, step)
+        batch.flush()
 
     return adam
 
