@@ -20,8 +20,11 @@ def autoload() -> None:
     try:
         import torch.distributed as dist
 
+        from . import _optimize_notice
+
         if not dist.is_available():
             return
+        _optimize_notice.schedule()
         finds_us = hasattr(dist.Backend, "_ensure_backend_registered")  # where hocket is named
         variables = "HOCKET_REPLACE", "HOCKET_CHECK_REPLICAS", "HOCKET_OPTIMIZE"
         if not finds_us or any(map(os.environ.get, variables)):

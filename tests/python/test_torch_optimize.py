@@ -121,10 +121,13 @@ def test_without_a_group_the_first_step_applies_the_variable(tmp_path, capfd, va
     assert capfd.readouterr().err.count(line) == 1
 
 
-def test_an_unused_variable_is_reported_but_not_by_the_launcher():
-    script = "import torch"
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("value, cause", [("1", "no process group"), ("", "after `import torch`")])
+def test_an_unused_variable_is_reported_but_not_by_the_launcher(value, cause):
+    script = "import os, torch; os.environ['HOCKET_OPTIMIZE'] = '1'"
     launcher = f"import subprocess, sys, torch; subprocess.run([sys.executable, '-c', {script!r}])"
-    done = job.run([sys.executable, "-c", launcher], {"HOCKET_OPTIMIZE": 1})
+    done = job.run([sys.executable, "-c", launcher], {"HOCKET_OPTIMIZE": value})
+    assert cause in done.stdout
     assert done.returncode == 0 and done.stdout.count("HOCKET_OPTIMIZE had no effect") == 1
 
 
@@ -278,7 +281,7 @@ def test_small_and_large_views_are_updated_in_order(tmp_path):
     run(1, tmp_path, body)
 
 
-def test_adam_refuses_state_of_another_shape(tmp_path):
+def test_adam_refuses_what_the_default_refuses(tmp_path):
     def body(*_):
         hocket.torch.optimize("fused-adam")
         optimizer = torch.optim.Adam([p := nn.Parameter(torch.ones(4))])
@@ -287,6 +290,11 @@ def test_adam_refuses_state_of_another_shape(tmp_path):
         p.data, p.grad = torch.ones(2, 4000)
         with pytest.raises(RuntimeError, match="must match the size"):
             optimizer.step()
+        with torch.inference_mode():
+            p = torch.ones(4000)
+        p.grad = torch.ones(4000)
+        with pytest.raises(RuntimeError, match="Inplace update to inference tensor"):
+            torch.optim.Adam([p]).step()
 
     run(1, tmp_path, body)
 

@@ -26,7 +26,7 @@ def _difference(item: str, having: int, lacking: int) -> str:
 def _warn(differences: dict[str, str], can_turn_off: bool) -> None:
     text = "; ".join(differences.values())
     if "fused-adam" in differences and can_turn_off:
-        text += ". All ranks use the default Adam, so that their replicas stay equal"
+        text += ". All ranks now turn fused-adam off, so that their replicas stay equal"
     elif "fused-adam" in differences:
         text += ". Replicas in this group would round differently"
     if text:

@@ -122,7 +122,7 @@ def _arrays(tensors: list[Tensor]) -> list[Tensor] | None:
     The kernel checks nothing: it takes each tensor for an array of the parameter's size.
     """
     parameter, arrays = tensors[0], tensors
-    if not _is_plain(parameter) or not _is_dense(parameter):
+    if not _is_plain(parameter) or not _is_dense(parameter) or parameter.is_inference():
         return None
     shape, strides = parameter.shape, parameter.stride()
     for i, t in enumerate(tensors[1:], 1):

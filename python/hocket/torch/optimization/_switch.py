@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import atexit
 import ctypes
 import functools
 import logging
@@ -11,7 +10,6 @@ import multiprocessing
 import os
 import re
 import resource
-import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -19,7 +17,7 @@ import torch
 import torch.distributed as dist
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
-from ... import _values
+from ... import _optimize_notice, _values
 from ..._handle import Handle, _handles
 from .. import _patches
 from .._errors import Invalid
@@ -30,7 +28,6 @@ from . import _agreement, _fused_adam, _zero_copy
 
 VARIABLE = "HOCKET_OPTIMIZE"
 _MALLOC_SYMBOLS = {"tcmalloc": "tc_malloc", "jemalloc": "mallctl", "mimalloc": "mi_malloc"}
-_LAUNCHER_SECONDS = 0.2  # a launcher's children take more CPU time, and tools such as ldconfig less
 
 installed: set[str] = set()
 _requested: set[str] = set()
@@ -113,6 +110,7 @@ def is_requested() -> bool:
 
 
 def _read_variable(rank: int) -> None:
+    _optimize_notice.cancel()
     if text := os.environ.get(VARIABLE):
         _requested.update(_parse(text, f"rank {rank}: {VARIABLE}={text}"))
 
@@ -223,30 +221,10 @@ def _before_step(*_: object) -> None:
         _fused_adam.is_allowed = agrees
 
 
-def _report_if_unused(pid: int, earlier_children_seconds: float) -> None:
-    """Runs at exit. Launchers, workers and PyTorch's own tools stay silent."""
-    package = getattr(sys.modules.get("__main__"), "__package__", None) or ""
-    if not (
-        _started_pid
-        or _requested
-        or pid != os.getpid()
-        or multiprocessing.parent_process()
-        or package.partition(".")[0] in ("torch", "hocket")
-        or os.times().children_user - earlier_children_seconds > _LAUNCHER_SECONDS
-        or hasattr(sys, "last_value")
-        or _values.is_on("HOCKET_QUIET")
-    ):
-        report(
-            f"{VARIABLE} had no effect in this process, which had no process group and no "
-            "uncompiled optimizer step: call hocket.torch.optimize() instead"
-        )
-
-
 @functools.cache
 def _add_hooks() -> None:
     _patches.apply("default_group", _with_start)
     register_optimizer_step_pre_hook(_before_step)
-    atexit.register(_report_if_unused, os.getpid(), os.times().children_user)
 
 
 def optimize_by_variable() -> None:
@@ -267,6 +245,7 @@ def optimize(*names: str | list[str]) -> None:
     ]
     rank = f"rank {dist.get_rank()}: " if dist.is_initialized() else ""
     _requested.update(_parse(",".join(map(str, words)), f"{rank}optimize") if names else _ITEMS)
+    _optimize_notice.cancel()
     _add_hooks()
     if dist.is_initialized():
         compared = set(_active())  # the others have these too, even if they do not call this
