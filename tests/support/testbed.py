@@ -7,18 +7,30 @@
 
 The names exist only in the mount namespace of the creator and its descendants. So testbeds can run
 concurrently, and the kernel removes one when its last process ends, even by SIGKILL.
+
+TESTBED_LINK, such as "delay_ms=10,loss=0.001", is the default `Link` of all hosts.
 """
 
 from __future__ import annotations
 
 import ctypes
+import fcntl
+import json
 import os
 import socket
+import struct
 import subprocess
 import sys
+from collections.abc import Sequence
+
+import delay_switch
+from delay_switch import Link
 
 CLONE_NEWNS, CLONE_NEWUTS, CLONE_NEWNET = 0x00020000, 0x04000000, 0x40000000
+TUNSETIFF, TAP_WITH_VIRTIO_HEADER = 0x400454CA, 0x5002
+TUNSETOFFLOAD, CHECKSUMS_AND_SEGMENTATION = 0x400454D0, 3
 libc = ctypes.CDLL(None, use_errno=True)
+_switches: list[subprocess.Popen[str]] = []
 
 # The iptables rules of a host that is cut off.
 CUTS = {
@@ -48,22 +60,72 @@ def mount_private_tmpfs(folder: str) -> None:
     _run(f"mount -t tmpfs tmpfs {folder}")
 
 
-def create(hosts: int, rate: str | None = None) -> None:
-    """Creates the hosts, or exits with 77. The caller stays in its own network."""
+def _connect_by_bridge(hosts: int) -> None:
+    _run("ip netns add switch")
+    _run("ip -n switch link add br0 up type bridge")
+    for host in range(hosts):
+        veth = f"type veth peer name port{host} netns switch"
+        _run(f"ip -n host{host} link add eth0 up address {_mac(host)} {veth}")
+        _run(f"ip -n switch link set port{host} master br0 up")
+
+
+def _open_tap(host: int) -> int:
+    with open("/proc/thread-self/ns/net") as own, open(f"/run/netns/host{host}") as other:
+        _check(libc.setns(other.fileno(), CLONE_NEWNET))
+        try:
+            tap = os.open("/dev/net/tun", os.O_RDWR)
+        finally:
+            _check(libc.setns(own.fileno(), CLONE_NEWNET))
+    fcntl.ioctl(tap, TUNSETIFF, struct.pack("16sH22x", b"eth0", TAP_WITH_VIRTIO_HEADER))
+    fcntl.ioctl(tap, TUNSETOFFLOAD, CHECKSUMS_AND_SEGMENTATION)
+    _run(f"ip -n host{host} link set eth0 address {_mac(host)} txqueuelen 10000 up")
+    return tap
+
+
+def _connect_with_delay(links: Sequence[Link]) -> None:
+    taps = [_open_tap(host) for host in range(len(links))]
+    command, pipe = [sys.executable, delay_switch.__file__, *map(str, taps)], subprocess.PIPE
+    _switches.append(subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, pass_fds=taps))
+    for tap in taps:
+        os.close(tap)
+    set_links(links)
+
+
+def set_links(links: Sequence[Link]) -> None:
+    """Changes the links with which this process has created its last testbed."""
+    switch = _switches[-1]
+    print(json.dumps(links), file=switch.stdin, flush=True)
+    if not (switch.stdout and switch.stdout.readline()):
+        raise RuntimeError("the testbed's switch has exited")
+
+
+def use_congestion_control(hosts: int, name: str) -> None:
+    """Sets it on the route, because a namespace's default must be one that the machine allows."""
+    for host in range(hosts):
+        _run(f"ip -n host{host} route replace 10.77.0.0/24 dev eth0 congctl {name}")
+
+
+def create(hosts: int, rate: str | None = None, links: Sequence[Link] = ()) -> None:
+    """Creates the hosts, or exits with 77. The caller stays in its own network.
+
+    With `links`, one for each host, a process switches the packets for as long as the caller lives.
+    """
+    if not links and (default := os.environ.get("TESTBED_LINK")):
+        links = [Link.parse(default)] * hosts
     try:
         # Root of a user namespace cannot write to /run.
         if os.access("/run", os.W_OK):
             os.makedirs("/run/netns", exist_ok=True)
         mount_private_tmpfs("/run/netns" if os.path.isdir("/run/netns") else "/run")
-        _run("ip netns add switch")
-        _run("ip -n switch link add br0 up type bridge")
         for host in range(hosts):
             _run(f"ip netns add host{host}")
-            veth = f"type veth peer name port{host} netns switch"
-            _run(f"ip -n host{host} link add eth0 up address {_mac(host)} {veth}")
+        if links:
+            _connect_with_delay(links)
+        else:
+            _connect_by_bridge(hosts)
+        for host in range(hosts):
             _run(f"ip -n host{host} addr add {address(host)}/24 dev eth0")
             _run(f"ip -n host{host} link set lo up")
-            _run(f"ip -n switch link set port{host} master br0 up")
             if rate:
                 shape(host, rate)
     except (OSError, subprocess.CalledProcessError) as error:
@@ -108,7 +170,8 @@ def shape(host: int, rate: str, burst: str = "256k") -> None:
     """Limits a host's link in both directions. The units are those of tc, such as 100mbit."""
     limit = f"root tbf rate {rate} burst {burst} latency 20ms"
     _run(f"tc -n host{host} qdisc replace dev eth0 {limit}")
-    _run(f"tc -n switch qdisc replace dev port{host} {limit}")
+    if os.path.exists("/run/netns/switch"):  # otherwise only `Link.mbit` limits what it receives
+        _run(f"tc -n switch qdisc replace dev port{host} {limit}")
 
 
 def limit_flows(host: int, flow_rate: str, link_rate: str) -> None:
