@@ -85,6 +85,10 @@ extern const hki_end_ops hki_control_plane;
 hki_board *hki_control_join_local(const hki_joining *);
 hki_board *hki_control_join_remote(const hki_joining *, hki_end *control, hki_bulletin *own);
 
+/* Returns the round trip to the most distant peer of this process so far; 0 for NULL or a mock.
+ * The kernel measures it, so it needs no link probe, and differs between ranks. */
+uint64_t hki_control_round_trip_us(hki_board *remote);
+
 static inline void hki_board_revoke(const hki_board *b)
 {
     if (b->transport->revoke)

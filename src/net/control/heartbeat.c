@@ -4,6 +4,7 @@
 #include "net/control/remote.h"
 
 #include "os/os.h"
+#include "os/tcp_rtt.h"
 
 /* Who has waited for another rank for LOOK_US connects to it, and asks every HKI_HEARTBEAT_US
  * whether it is alive, or every ASK_AGAIN_US while there is no answer. After a pause of HKI_REST_US
@@ -191,6 +192,8 @@ uint64_t hki_remote_last_inbound_us(hki_remote *c, uint32_t rank, uint64_t now_u
     return peer->draining_us;
 }
 
+static uint64_t grace_us(const hki_remote *c) { return HKI_GRACE_US + c->control->round_trip_us; }
+
 /* Returns whether the peer's host is refusing connections, but not often enough yet to show a
  * death. On a busy machine or a long link that outlasts the grace period, and would look like an
  * outage. */
@@ -200,7 +203,7 @@ static bool is_being_refused(hki_remote *c, uint32_t rank, uint64_t now_us)
     if (k->left || k->refused_us || now_us > k->lost_us + REFUSALS_US) return false;
     c->control->tcp.end.ops->progress(&c->control->tcp.end);
     const hki_link *l = c->tcp.out[hki_tcp_at(&c->tcp, hki_tcp_control(&c->tcp), rank, 0)];
-    return l && l->state == HKI_DIALING && l->refused && now_us < l->since_us + HKI_GRACE_US;
+    return l && l->state == HKI_DIALING && l->refused && now_us < l->since_us + grace_us(c);
 }
 
 hk_status hki_remote_gone(hki_board *b, uint32_t rank, uint64_t now_us)
@@ -211,8 +214,8 @@ hk_status hki_remote_gone(hki_board *b, uint32_t rank, uint64_t now_us)
     if (ended_us) {
         const uint64_t at = now_us ? now_us : hki_now_us();
         /* If it answers after a link broke, its other links stay open, and data may be lost. */
-        if (!k->left && k->answered_us > ended_us + HKI_GRACE_US) return HK_PEER_LOST;
-        if (at > hki_max(ended_us, hki_remote_last_inbound_us(c, rank, at)) + HKI_GRACE_US &&
+        if (!k->left && k->answered_us > ended_us + grace_us(c)) return HK_PEER_LOST;
+        if (at > hki_max(ended_us, hki_remote_last_inbound_us(c, rank, at)) + grace_us(c) &&
             !(now_us && is_being_refused(c, rank, now_us)))
             return k->left ? HK_PEER_LEFT : HK_PEER_LOST;
     }
@@ -253,11 +256,13 @@ hki_presence hki_remote_presence(hki_board *b, uint32_t rank, uint64_t now_us, u
     if (*since_us) return l->state == HKI_DIALING ? HKI_UNREACHABLE : HKI_DISCONNECTED;
     /* A peer that was never connected and now refuses has died or left. It is not stopped. */
     const hki_remote_peer *k = &c->others[rank];
-    if (k->refused_us && now_us > hki_max(k->refused_us, k->draining_us) + HKI_GRACE_US)
+    if (k->refused_us && now_us > hki_max(k->refused_us, k->draining_us) + grace_us(c))
         return HKI_PRESENT;
     if (!s || hki_no_descriptor(l->fd)) return HKI_PRESENT;
     *since_us = s->asked_us;
-    if (l->state != HKI_DIALING && !hki_tcp_unsent(l->fd)) s->acknowledged_us = now_us;
+    /* On a long link, the next note is sent before the last one is acknowledged. */
+    if (l->state != HKI_DIALING && (!hki_tcp_unsent(l->fd) || hki_tcp_acknowledging(l->fd)))
+        s->acknowledged_us = now_us;
     const bool acknowledges = s->acknowledged_us && now_us < s->acknowledged_us + DELAYED_ACK_US;
     return acknowledges ? HKI_STOPPED : HKI_UNREACHABLE;
 }

@@ -4,6 +4,7 @@
 
 #include "net/control/query.h"
 #include "os/os.h"
+#include "os/tcp_rtt.h"
 
 #include <stdio.h>
 
@@ -17,12 +18,14 @@ static hki_remote_peer *peer_of(const hki_link *l) { return &hki_link_remote(l)-
 
 static void on_event(hki_link *l, hki_link_event event)
 {
+    hki_control *t = hki_link_control(l);
     switch (event) {
     case HKI_LINK_GREETED:
+        t->round_trip_us = hki_max(t->round_trip_us, hki_tcp_least_rtt_us(l->fd));
         hki_remote_send_end(l);
         break;
     case HKI_LINK_ANSWERED:
-        hki_silence_end(hki_link_control(l), l->hello.token);
+        hki_silence_end(t, l->hello.token);
         break;
     case HKI_LINK_DEFERRED:
         hki_remote_record_reply(l, 0, 0);
@@ -224,6 +227,11 @@ static const hki_board_ops ops = {.entered = hki_remote_entered,
                                   .has_ended = has_ended,
                                   .connect = connect_to,
                                   .explain_unconnected = explain_unconnected};
+
+uint64_t hki_control_round_trip_us(hki_board *remote)
+{
+    return remote && remote->ops == &ops ? hki_remote_of(remote)->control->round_trip_us : 0;
+}
 
 hki_board *hki_control_join_remote(const hki_joining *j, hki_end *control, hki_bulletin *own)
 {

@@ -54,7 +54,8 @@ typedef struct hki_control {
         hki_failure_report failure_report;
     } ended[HKI_ENDED];
     uint32_t nended;
-    uint64_t reassured_us; /* when the peers of parked links last heard from it */
+    uint64_t round_trip_us; /* to the most distant peer that was ever connected */
+    uint64_t reassured_us;  /* when the peers of parked links last heard from it */
     /* Tokens of processes with which a link broke without a goodbye, latest HKI_ENDED. */
     uint64_t broken[HKI_ENDED];
     uint32_t nbroken;
