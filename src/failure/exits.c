@@ -17,7 +17,10 @@
 #define PROBE_US 200000
 /* An unexplained exit is logged if no operation has failed of it by then. */
 #define WARN_US 500000
-#define DEFER_US 500000 /* for each collective */
+#define WARN_ROUND_TRIPS 6 /* in addition, for the refusals that show a death */
+#define DEFER_US 500000    /* for each collective */
+/* In addition: its data may pass several new connections, each in slow start. */
+#define DEFER_ROUND_TRIPS 40
 
 typedef enum exit_kind { CLEAN, UNKNOWN, CRASH } exit_kind;
 
@@ -143,7 +146,8 @@ static void warn_unknown_exit(const hki_routes *routes, uint32_t rank, uint64_t 
 {
     char who[160];
     hki_peer *peer = routes->peers[rank];
-    if (!peer->warn_exit_us) peer->warn_exit_us = now_us + WARN_US;
+    const uint64_t rtt_us = hki_control_round_trip_us(routes->remote);
+    if (!peer->warn_exit_us) peer->warn_exit_us = now_us + WARN_US + WARN_ROUND_TRIPS * rtt_us;
     if (now_us < peer->warn_exit_us) return;
     peer->warn_exit_us = UINT64_MAX;
     hki_rank_text(routes, rank, who, sizeof who);
@@ -200,5 +204,6 @@ bool hki_failure_defers(hki_failure *f, const hki_tasks *tasks, uint64_t now_us)
         f->deferred_seq = tasks->first ? seq + tasks->seq : 0;
         f->deferred_us = now_us;
     }
-    return now_us < f->deferred_us + DEFER_US;
+    const uint64_t rtt_us = hki_control_round_trip_us(tasks->routes->remote);
+    return now_us < f->deferred_us + DEFER_US + DEFER_ROUND_TRIPS * rtt_us;
 }
