@@ -6,7 +6,9 @@
 #include "net/tcp/frame.h"
 #include "os/os.h"
 #include "os/record_file.h"
+#include "os/tcp_rtt.h"
 
+#define ROUND_TRIPS 6 /* beyond the timeout: to connect, to ask, and for slow start */
 #define MAX_PEER_FILE_BYTES (16 << 20)
 #define MAX_REPLY_BYTES (sizeof(hki_flight_record) / HKI_QUERY_PIECE * (HKI_QUERY_PIECE + 512))
 
@@ -29,7 +31,7 @@ typedef struct peer_query {
 typedef struct query_client {
     peer_query *queries;
     uint32_t n, capacity, pending;
-    uint64_t token;
+    uint64_t token, extra_us;
     uint32_t calls;
     int epoll;
     const hki_sodium *sodium;
@@ -205,6 +207,7 @@ static void advance(query_client *c, uint64_t which)
         if (error == -EINPROGRESS) return;
         if (error == -ECONNREFUSED) note_state(q, s, HK_FLIGHT_DEAD);
         if (!error) note_state(q, s, HK_FLIGHT_STOPPED); /* until it answers */
+        c->extra_us = hki_max(c->extra_us, ROUND_TRIPS * hki_tcp_least_rtt_us(s->fd));
         s->connected = !error && send_query(c, q, s) &&
                        !hki_epoll_mod(c->epoll, s->fd, true, false, which);
         if (!s->connected) close_socket(q, s);
@@ -236,9 +239,9 @@ void hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, ui
     c.pending = c.n;
     for (uint32_t i = 0; i < c.n; i++)
         dial(&c, i);
-    for (uint64_t now_us; c.pending && (now_us = hki_now_us()) < deadline_us;) {
+    for (uint64_t now_us; c.pending && (now_us = hki_now_us()) < deadline_us + c.extra_us;) {
         uint64_t ready[64];
-        const int ms = (int)hki_min((deadline_us - now_us) / 1000 + 1, 100);
+        const int ms = (int)hki_min((deadline_us + c.extra_us - now_us) / 1000 + 1, 100);
         for (int n = hki_epoll_wait(c.epoll, ready, HKI_COUNT(ready), ms); n-- > 0;)
             advance(&c, ready[n]);
     }
