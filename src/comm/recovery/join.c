@@ -9,9 +9,14 @@
 #define POLL_US 20000
 #define FIRST_PAUSE_US 100000 /* after a failed attempt; it doubles */
 #define LAST_PAUSE_US 60000000
+#define BOOTSTRAP_ROUND_TRIPS 40
+#define ASSUMED_RTT_US 300000 /* by a new rank, which has no connection yet and delays nobody */
 
 /* The new ranks are already waiting, so a bootstrap that takes longer has stalled. */
-static uint64_t bootstrap_timeout_us(uint32_t ranks) { return 3000000 + 20000 * (uint64_t)ranks; }
+static uint64_t bootstrap_timeout_us(uint32_t ranks, uint64_t rtt_us)
+{
+    return 3000000 + 20000 * (uint64_t)ranks + BOOTSTRAP_ROUND_TRIPS * rtt_us;
+}
 
 hk_status hki_join_settings(bool *joins)
 {
@@ -76,7 +81,7 @@ hk_status hki_comm_join(hk_comm **comm, const hk_config *given)
     hk_status status;
     for (uint64_t pause_us = FIRST_PAUSE_US; !(status = await_offer(dir, deadline_us, &offer));
          pause_us = hki_min(2 * pause_us, LAST_PAUSE_US)) {
-        config.init_timeout_us = bootstrap_timeout_us(offer.ranks);
+        config.init_timeout_us = bootstrap_timeout_us(offer.ranks, ASSUMED_RTT_US);
         status = hki_comm_grow(NULL, offer.ranks, &offer.id, offer.rank, comm, &config);
         if (status != HK_BOOT && !hk_breaks(status)) return status;
         snprintf(error, sizeof error, "%s", hki_last_error(NULL));
@@ -151,7 +156,10 @@ static hk_status grow(hk_comm *comm, const admit_call *a, uint32_t ranks, hk_com
     for (uint32_t i = 0; i < a->n; i++)
         hki_join_request_remove(a->dir, &a->requests[i]);
     hk_config config = HK_CONFIG_INIT;
-    config.init_timeout_us = bootstrap_timeout_us(ranks);
+    hki_lock_take(&comm->engine->lock);
+    const uint64_t rtt_us = hki_control_round_trip_us(comm->routes.remote);
+    hki_lock_give(&comm->engine->lock);
+    config.init_timeout_us = bootstrap_timeout_us(ranks, rtt_us);
     const hk_status status = hki_comm_grow(comm, ranks, rank ? NULL : &a->id, rank, out, &config);
     if (hk_breaks(status)) return status;
     if (!rank && status) HKI_LOG(WARN, BOOTSTRAP, 0, "nobody joined: %s", hki_last_error(NULL));
