@@ -17,7 +17,7 @@ DEMO = $(filter demo,$(MAKECMDGOALS))
 SETUP = $(if $(MORE)$(DEMO),scripts/setup $(if $(MORE),,demo),NO_INSTALL=1 scripts/setup build)
 # After the first `make check` every `make` builds the tests too.
 NEED_TESTS = check check-full test-programs bless rdma-check gpu-check show-check pictures \
-	doctor-check benchmarks recovery why-check jax-check
+	doctor-check benchmarks recovery why-check jax-check latency-check
 TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON \
 	-DCMAKE_C_COMPILER_LAUNCHER="$$(command -v ccache)")
 # So that builds in different folders share their objects.
@@ -42,7 +42,8 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	bench faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz \
 	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
-	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects torch-versions
+	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects torch-versions \
+	latency-check
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -132,6 +133,12 @@ wire: all
 faults: all
 	@scripts/setup faults
 	@tests/campaigns/run --build $(BUILD_DIR) $(ARGS)
+
+# make latency-check [ARGS="--quick contract why"]: runs tests between emulated hosts with a round
+# trip of 40 ms. Needs root.
+latency-check: all test-python
+	@scripts/setup faults
+	@tests/latency/run $(BUILD_DIR) $(ARGS:--quick=)
 
 # make clusters [ARGS="--quick slurm ray"]: starts Slurm, Open MPI, MPICH and Ray on emulated hosts,
 # runs jobs under them, and replays a Kubernetes start-up. Needs root.

@@ -9,8 +9,10 @@
 
 #include <hocket/hocket.h>
 
+#include <fcntl.h>
 #include <math.h>
 #include <pthread.h>
+#include <sched.h>
 #include <signal.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -287,6 +289,17 @@ static void set_number(const char *name, int value)
     setenv(name, text, 1);
 }
 
+/* As enter() in tests/support/testbed.py. */
+static void enter_host(int host)
+{
+    char path[32];
+    (void)snprintf(path, sizeof path, "/run/netns/host%d", host);
+    const char *name = strrchr(path, '/') + 1;
+    CHECK(!setns(open(path, O_RDONLY | O_CLOEXEC), CLONE_NEWNET) && !unshare(CLONE_NEWUTS) &&
+              !sethostname(name, strlen(name)),
+          "cannot enter %s", name);
+}
+
 static void run_processes(void)
 {
     set_number("HOCKET_JOB", getpid());
@@ -296,6 +309,7 @@ static void run_processes(void)
         prctl(PR_SET_PDEATHSIG, SIGKILL);
         set_number("HOCKET_RANK", ranks[r].rank = r);
         if (has("transport=hosts")) set_number("HOCKET_HOST_KEY", r % 2);
+        if (has("testbed=on")) enter_host(has("transport=hosts") ? r % 2 : r);
         if (has("copy_profile=mixed") && r)
             setenv("HOCKET_COPY_PROFILE", r % 2 ? "generic" : "zen5", 1);
         MUST(hk_comm_create_env(&ranks[r].comms[0], NULL), NULL);
@@ -350,6 +364,7 @@ int main(int argc, char **argv)
     const char *eager = getenv("HOCKET_EAGER_LIMIT");
     const program_limits limits = {.eager_bytes = eager ? strtoul(eager, NULL, 10) : 0,
                                    .has_fewest_ranks = has("size=least"),
+                                   .has_large_vectors = has("vectors=large"),
                                    .has_subgroup = has("subgroups=on"),
                                    .has_victims = !has("ending=none"),
                                    .keeps_majority = has("recovery=shrink")};
@@ -358,7 +373,7 @@ int main(int argc, char **argv)
                    0);
     CHECK(results != MAP_FAILED, "out of memory");
     (void)signal(SIGALRM, on_alarm);
-    alarm(HANG_SECONDS);
+    alarm(HANG_SECONDS * (has("testbed=on") ? 4 : 1));
     (has("ranks=threads") ? run_threads : run_processes)();
     /* See "Failure scope" in docs/reference/failures.md. */
     const bool fails_all = has("transport=ib") || has("ending=abort");

@@ -24,6 +24,7 @@ from typing import Any
 sys.path.append(str(Path(__file__).parents[2] / "tests" / "support"))  # for use without pytest
 
 import job  # noqa: E402
+import testbed  # noqa: E402
 
 LIMIT_S = 40.0  # of one wait
 RUN_LIMIT_S = 3 * LIMIT_S
@@ -84,6 +85,10 @@ def _child(
         HOCKET_RANKS=str(ranks),
         OMP_NUM_THREADS="1",
     )
+    if hosts := os.environ.get("TESTBED_HOSTS"):  # see tests/latency/run
+        testbed.enter(rank % int(hosts))
+        os.environ.update(GLOO_SOCKET_IFNAME="eth0", HOCKET_ADDR=testbed.address(0))
+        del os.environ["LOCAL_RANK"], os.environ["LOCAL_WORLD_SIZE"]
     try:
         pipe.send((True, body(rank, ranks, place, *arguments)))
     except BaseException:  # told to the test

@@ -83,8 +83,8 @@ class Job(job.Job):
             self._spawn(self.rank_variables(rank, len(placement)) | key, host)
         self.settle(0)
 
-    def add(self) -> Rank:
-        return self._spawn({}, job.local, "new")
+    def add(self, host: job.Host = job.local) -> Rank:
+        return self._spawn({}, host, "new")
 
     def members(self) -> list[Rank]:
         """Returns the processes that should be running, in rank order."""

@@ -113,7 +113,7 @@ static hk_status grow(void)
         unlink("join");
     }
     hk_config config = HK_CONFIG_INIT;
-    config.init_timeout_us = 3000000;
+    config.init_timeout_us = getenv("LONG_LINKS") ? 30000000 : 3000000;
     hk_comm *next;
     begin_call("growing");
     const hk_status status = hk_comm_grow(comm, offer.ranks, invites ? &offer.id : NULL, -1, &next,
