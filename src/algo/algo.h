@@ -70,6 +70,8 @@ typedef struct hki_algo {
     uint32_t (*fan_in)(const hki_call *);
 } hki_algo;
 
+enum { HKI_DIRECT_PEERS = 32 }; /* up to which a high latency repays a connection to each */
+
 extern const hki_algo *const hki_algos[]; /* NULL-terminated, generated */
 
 /* The algorithm of that name for op, or NULL. */

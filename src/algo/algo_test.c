@@ -182,6 +182,7 @@ static void test_numa_nodes_and_l3_groups(void **state)
         hki_layout *l = hki_layout_new(P, host);
         assert_non_null(l);
         hki_layout_set_locality(l, node, l3);
+        if (i % 4 == 1) l->latency_ns = HKI_HIGH_LATENCY_NS;
         if (i % 10 == 9) hki_layout_set_rates(l, (const uint32_t[]){1000, 100, 500});
         for (const hki_algo *const *a = hki_algos; *a; a++)
             HKI_EACH_COLLECTIVE (op)

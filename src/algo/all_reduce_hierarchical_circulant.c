@@ -42,6 +42,7 @@ static void reduce_round(hki_plan *p, const hki_hosts *k, uint32_t j)
             hki_plan_reduce_recv(p, hki_hosts_agent(k, (k->me + H - half) % H, rail), to[i],
                                  from[i]);
     }
+    hki_plan_end_round(p);
 }
 
 static void gather_round(hki_plan *p, const hki_hosts *k, uint32_t j)
@@ -60,6 +61,7 @@ static void gather_round(hki_plan *p, const hki_hosts *k, uint32_t j)
         for (uint32_t i = 0; i < pieces; i++)
             hki_plan_recv(p, hki_hosts_agent(k, (k->me + half) % H, rail), x[i]);
     }
+    hki_plan_end_round(p);
 }
 
 static void emit(hki_plan *p, const hki_call *c)

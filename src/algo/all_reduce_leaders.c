@@ -9,6 +9,7 @@
 static void follow(hki_plan *p, const hki_call *c, uint32_t leader)
 {
     hki_plan_send(p, leader, hki_in(c));
+    hki_plan_end_round(p);
     hki_plan_recv(p, leader, hki_out(c));
 }
 
@@ -40,6 +41,7 @@ static void emit(hki_plan *p, const hki_call *c)
             src[h] = h == k.me ? sum : hki_from(hki_hosts_rank(&k, h, 0));
         hki_plan_reduce(p, hki_out(c), src, k.n);
     }
+    hki_plan_end_round(p);
     hki_plan_multicast(p, here, k.size - 1, hki_out(c));
 }
 

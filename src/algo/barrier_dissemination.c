@@ -25,7 +25,7 @@ static hki_cost cost(const hki_call *c)
 
 const hki_algo hki_algo_barrier_dissemination = {
     .name = "dissemination",
-    .summary = "signals the rank 2^i ahead: fewest rounds",
+    .summary = "signals the rank 2^i ahead: few rounds, few messages",
     .ops = HKI_OP_BIT(HKI_BARRIER),
     .span = HKI_SPAN_ONE,
     .emit = emit,

@@ -285,6 +285,7 @@ void hki_hosts_sum(hki_plan *p, const hki_hosts *k)
     for (uint32_t row = 0; k->size > 1 && row < rows(k); row++)
         for (uint32_t rail = 0; rail < rails_in(k, row); rail += k->size)
             sum_turn(p, k, row, rail);
+    if (!k->layout && k->n < k->call->ranks) hki_plan_end_round(p); /* these are no real hosts */
 }
 
 /* Divides this rank's host at the outermost level whose groups are large enough. Returns
@@ -381,6 +382,11 @@ void hki_hosts_broadcast(hki_plan *p, const hki_hosts *k, uint32_t source, hki_s
 
 /* ---- Between hosts, by a ring */
 
+static void end_round(hki_plan *p, const hki_hosts *k)
+{
+    if (k->n > 1 && !k->outer) hki_plan_end_round(p);
+}
+
 void hki_hosts_reduce_by_ring(hki_plan *p, const hki_hosts *k)
 {
     const uint32_t n = k->n, me = k->me, next = (me + 1) % n, prev = (me + n - 1) % n;
@@ -395,6 +401,7 @@ void hki_hosts_reduce_by_ring(hki_plan *p, const hki_hosts *k)
         for (uint32_t rail = k->place; rail < k->rails; rail += k->size)
             hki_plan_recv_reduce(p, hki_hosts_agent(k, prev, rail), sum_at(k, got, rail, got == me),
                                  own_sum(k, got, rail));
+        end_round(p, k);
     }
 }
 
@@ -410,10 +417,17 @@ void hki_hosts_gather_by_ring(hki_plan *p, const hki_hosts *k)
             hki_plan_send(p, hki_hosts_agent(k, next, rail), share(k, HKI_OUT, given, rail));
         for (uint32_t rail = k->place; rail < k->rails; rail += k->size)
             hki_plan_recv(p, hki_hosts_agent(k, prev, rail), share(k, HKI_OUT, got, rail));
+        end_round(p, k);
     }
 }
 
 /* ---- Between hosts, directly */
+
+static void send_sums(hki_plan *p, const hki_hosts *k, uint32_t to)
+{
+    for (uint32_t rail = k->place; rail < k->rails; rail += k->size)
+        hki_plan_send(p, hki_hosts_agent(k, to, rail), own_sum(k, to, rail));
+}
 
 void hki_hosts_reduce_directly(hki_plan *p, const hki_hosts *k)
 {
@@ -423,11 +437,14 @@ void hki_hosts_reduce_directly(hki_plan *p, const hki_hosts *k)
 
     /* In turn i every host sends to the i-th one after it, so that no link has two senders. What
      * arrives is kept in TEMP at once: a reduction that needed all messages in their slots could
-     * wait in a circle. Only the last one is reduced where it is. */
+     * wait in a circle. Only the last one is reduced where it is. A high latency leaves no time for
+     * turns, so all sends come first. */
+    const bool in_turns = !hki_layout_has_high_latency(k->call->layout);
+    for (uint32_t i = 1; i < n && !in_turns; i++)
+        send_sums(p, k, (me + i) % n);
     for (uint32_t i = 1; i < n; i++) {
-        const uint32_t to = (me + i) % n, from = (me + n - i) % n;
-        for (uint32_t rail = k->place; rail < k->rails; rail += k->size)
-            hki_plan_send(p, hki_hosts_agent(k, to, rail), own_sum(k, to, rail));
+        const uint32_t from = (me + n - i) % n;
+        if (in_turns) send_sums(p, k, (me + i) % n);
         for (uint32_t rail = k->place; i + 1 < n && rail < k->rails; rail += k->size) {
             const hki_slice own = share(k, HKI_IN, me, rail), at = hki_plan_temp(p, own);
             if (i == 1 && rail == k->place) kept = at.first;
@@ -448,6 +465,7 @@ void hki_hosts_reduce_directly(hki_plan *p, const hki_hosts *k)
         at += src[me].n;
         hki_plan_reduce(p, sum_at(k, me, rail, true), src, n);
     }
+    end_round(p, k);
 }
 
 void hki_hosts_gather_directly(hki_plan *p, const hki_hosts *k)
@@ -464,4 +482,5 @@ void hki_hosts_gather_directly(hki_plan *p, const hki_hosts *k)
         for (uint32_t rail = k->place; rail < k->rails; rail += k->size)
             hki_plan_recv(p, hki_hosts_agent(k, (me + n - i) % n, rail),
                           share(k, HKI_OUT, (me + n - i) % n, rail));
+    end_round(p, k);
 }

@@ -47,6 +47,7 @@ void hki_circulant_reduce_scatter(hki_plan *p, const hki_call *c, hki_slice work
             hki_plan_copy(p, turn(p, work, n, 1),
                           hki_in_parts(c, me + n, 1)); /* odd: waits for its turn */
         hki_plan_reduce_recv(p, (me + P - half) % P, half == 1 ? result : turn(p, work, 0, n), low);
+        hki_plan_end_round(p);
     }
 }
 
@@ -61,6 +62,7 @@ void hki_circulant_all_gather(hki_plan *p, const hki_call *c)
                        n = all - half;
         hki_plan_send(p, (me + P - half) % P, hki_out_parts(c, me, n));
         hki_plan_recv(p, (me + half) % P, hki_out_parts(c, me + half, n));
+        hki_plan_end_round(p);
     }
 }
 

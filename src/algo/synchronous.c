@@ -34,7 +34,9 @@ static void await_entry(hki_plan *p, uint32_t peer)
 void hki_emit_synchronous(const hki_algo *a, hki_plan *p, const hki_call *c)
 {
     if (c->op == HKI_REDUCE) { /* Gloo reduces around a ring, in which all ranks wait for all */
-        if (c->count) hki_algo_find(HKI_BARRIER, "dissemination")->emit(p, c);
+        const bool direct = hki_layout_has_high_latency(c->layout) && c->ranks <= HKI_DIRECT_PEERS;
+        const hki_algo *barrier = hki_algo_find(HKI_BARRIER, direct ? "direct" : "dissemination");
+        if (c->count) barrier->emit(p, c);
         return a->emit(p, c);
     }
     for (uint32_t r = 0; r < c->ranks; r++)

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The event-driven executor. Each call goes through the chunks in flight, the oldest first, and
- * through their steps in list order. It runs every step for which this holds:
+ * The event-driven executor. Each call goes through the iterations (plan/pipeline.h) in flight, the
+ * oldest first, and through their steps in list order. It runs every step for which this holds:
+ *   - It is done for all earlier chunks.
  *   - Its hazards in the same chunk are done. Different chunks do not conflict: they contain
  *     different elements, and each has its own temporary blocks.
  *   - If it sends, all earlier sends are done, because sends share one ring of slots.
@@ -9,31 +10,22 @@
  *     first in, first out.
  * While it goes through the steps, it remembers only which sends and receives it has passed over.
  * This is enough to keep the order. */
+#include "exec/operands.h"
 #include "exec/step.h"
 
 #include <string.h>
 
-static void open_chunk(hki_run *r, uint32_t c)
-{
-    const uint32_t n = r->program->plan->nsteps, k = c % HKI_DEPTH;
-    memset(r->done[k], 0, n);
-    if (r->lends) memset(r->lent[k], 0, n * sizeof *r->lent[k]);
-    r->left[k] = n;
-    r->first[k] = 0;
-}
+#define NO_ITERATION UINT32_MAX
 
 void hki_run_hand_over(hki_run *r)
 {
-    const uint32_t n = r->program->plan->nsteps, k = r->chunk % HKI_DEPTH;
-    HKI_DEBUG_ASSERT(!r->event);
+    const uint32_t k = r->chunk % r->program->pipeline.depth;
+    if (r->event) return;
+    for (uint32_t i = 0; i < r->program->plan->nsteps; i++)
+        r->done[i] = hki_step_chunks_done(r, i);
     r->event = true;
     r->fast_path = false;
     if (r->chunk >= r->program->chunks) return; /* only lent memory is waited for */
-    open_chunk(r, r->chunk + 1);
-    memset(r->done[k], 0, n);
-    memset(r->done[k], 1, r->step);
-    r->left[k] = n - r->step;
-    r->first[k] = r->step;
     /* An inline run keeps its temporary blocks in place 0; they move along with a half-done
      * chunk. */
     const size_t temp = r->program->temp_bytes;
@@ -41,11 +33,11 @@ void hki_run_hand_over(hki_run *r)
         memcpy(r->base[HKI_TEMP] + k * temp, r->base[HKI_TEMP], temp);
 }
 
-static bool hazards_done(const hki_run *r, uint32_t k, uint32_t i)
+static bool hazards_done(const hki_run *r, uint32_t chunk, uint32_t i)
 {
     const hki_hazards *h = &r->program->plan->hazards;
     for (uint32_t j = h->at[i]; j < h->at[i + 1]; j++)
-        if (!r->done[k][h->pred[j]]) return false;
+        if (r->done[h->pred[j]] <= chunk) return false;
     return true;
 }
 
@@ -84,61 +76,68 @@ static bool lanes_free(passed *p, const hki_plan *plan, const hki_step *s, bool 
     return all;
 }
 
-/* One scan of one chunk; HKI_BROKEN ends the run. */
-static hki_go scan(hki_run *r, uint32_t c, passed *p, bool *moved)
+static hki_go try_in_order(hki_run *r, uint32_t i, passed *p)
 {
     const hki_plan *plan = r->program->plan;
-    const uint32_t k = c % HKI_DEPTH;
-    bool all = true;
-    for (uint32_t i = r->first[k]; i < plan->nsteps; i++) {
-        if (r->done[k][i]) {
-            if (all) r->first[k] = i + 1;
-            continue;
+    const hki_step *s = &plan->steps[i];
+    const uint32_t chunk = r->done[i], waited = r->waiting_for;
+    const bool to_send = r->waits_to_send;
+    if (chunk >= r->chunk + r->program->pipeline.depth || (s->nto && p->sends) ||
+        !hazards_done(r, chunk, i) || !lanes_free(p, plan, s, false))
+        return HKI_NOT_YET;
+    if (r->lends) marks_of(r, chunk)[i] = 0;
+    const hki_go go = hki_step_try(r, s, chunk);
+    if (go == HKI_NOT_YET && waited != UINT32_MAX) {
+        r->waiting_for = waited;
+        r->waits_to_send = to_send;
+    } /* report the first */
+    return go;
+}
+
+static uint32_t iteration_of(const hki_run *r, uint32_t i)
+{
+    const hki_program *g = r->program;
+    if (r->done[i] >= g->chunks) return NO_ITERATION;
+    return r->done[i] + g->plan->steps[i].stage * g->pipeline.lag;
+}
+
+/* Tries the steps that are due in `*iteration`, and advances it to the next in which any is.
+ * Returns false if the run has failed. */
+static bool scan(hki_run *r, uint32_t *iteration, passed *p)
+{
+    const hki_plan *plan = r->program->plan;
+    uint32_t next = NO_ITERATION, oldest = r->program->chunks;
+    for (uint32_t i = 0; i < plan->nsteps; i++) {
+        if (iteration_of(r, i) == *iteration) {
+            const hki_go go = try_in_order(r, i, p);
+            if (go == HKI_BROKEN) return false;
+            if (go == HKI_GO) {
+                r->done[i]++;
+                r->steps_done++;
+            } else {
+                p->sends |= plan->steps[i].nto != 0;
+                lanes_free(p, plan, &plan->steps[i], true);
+            }
         }
-        const hki_step *s = &plan->steps[i];
-        hki_go go = HKI_NOT_YET;
-        if (hazards_done(r, k, i) && !(s->nto && p->sends) && lanes_free(p, plan, s, false)) {
-            const uint32_t waited = r->waiting_for;
-            const bool to_send = r->waits_to_send;
-            go = hki_step_try(r, s, c);
-            if (go == HKI_NOT_YET && waited != UINT32_MAX) {
-                r->waiting_for = waited;
-                r->waits_to_send = to_send;
-            } /* report the first */
-        }
-        if (go == HKI_BROKEN) return go;
-        if (go == HKI_GO) {
-            HKI_DEBUG_ASSERT(r->left[k]);
-            r->done[k][i] = 1;
-            r->left[k]--;
-            r->steps_done++;
-            if (all) r->first[k] = i + 1;
-            *moved = true;
-        } else {
-            all = false;
-            if (s->nto) p->sends = true;
-            lanes_free(p, plan, s, true);
-        }
+        if (iteration_of(r, i) > *iteration) next = (uint32_t)hki_min(next, iteration_of(r, i));
+        oldest = (uint32_t)hki_min(oldest, r->done[i]);
     }
-    return HKI_GO;
+    r->chunk = oldest;
+    *iteration = next;
+    return true;
 }
 
 hki_run_state hki_run_event(hki_run *r)
 {
     const uint32_t chunks = r->program->chunks;
-    bool moved;
+    uint32_t before;
     HKI_DEBUG_ASSERT(r->event);
     do {
-        moved = false;
+        before = r->steps_done;
         r->waiting_for = UINT32_MAX;
         passed p = new_scan(r);
-        for (uint32_t c = r->chunk; c < chunks && c < r->chunk + HKI_DEPTH; c++)
-            if (scan(r, c, &p, &moved) == HKI_BROKEN) return HKI_RUN_FAILED;
-        while (r->chunk < chunks && r->left[r->chunk % HKI_DEPTH] == 0) {
-            open_chunk(r, r->chunk + HKI_DEPTH);
-            r->chunk++;
-            moved = true;
-        }
-    } while (moved && r->chunk < chunks);
+        for (uint32_t iteration = r->chunk; iteration != NO_ITERATION;)
+            if (!scan(r, &iteration, &p)) return HKI_RUN_FAILED;
+    } while (r->steps_done != before && r->chunk < chunks);
     return r->chunk >= chunks ? hki_run_end(r) : HKI_RUN_BLOCKED;
 }

@@ -9,7 +9,8 @@
  *           blocked. Then hki_run_hand_over continues with the event-driven executor, from that
  *           step.
  *   event   runs any step whose hazards are done, in up to `depth` chunks at once. Sends keep their
- *           list order, and so do the receives of each lane.
+ *           list order, and so do the receives of each lane. A pipelined program (plan/pipeline.h)
+ *           always runs on this one.
  *
  * A chunk is w elements of every block. Temporary blocks have room for `depth` chunks, which take
  * turns.
@@ -26,9 +27,7 @@
 
 #include "kern/kern.h"
 #include "net/lane.h"
-#include "plan/plan.h"
-
-#define HKI_DEPTH 2 /* chunks in flight of an event-driven run */
+#include "plan/pipeline.h"
 
 typedef enum hki_run_state { HKI_RUN_DONE, HKI_RUN_BLOCKED, HKI_RUN_FAILED } hki_run_state;
 
@@ -64,10 +63,12 @@ typedef struct hki_program {
     const hki_plan *plan;
     size_t elem_bytes, slot_bytes, w; /* w: elements of a chunk */
     uint32_t chunks;
+    hki_pipeline pipeline;
     size_t temp_bytes; /* of one chunk */
     bool one_piece;    /* a single chunk: contiguous blocks are one piece */
     bool fast_path;    /* possible: every operand of every step is one piece too */
     uint32_t first_sends; /* the first steps that only send, and need nothing from others */
+    uint32_t first_chunks; /* for which these steps precede all other sends */
     uint32_t last_send; /* index + 1 of the last step that sends */
     hki_folder fold;   /* fn == NULL: the call reduces nothing */
     hki_folder fold_f32;      /* the same for values that are decoded */
@@ -92,8 +93,7 @@ typedef struct hki_run {
     hki_port *port;
     uint8_t *base[HKI_BUFS]; /* IN is never written out of place */
     uint64_t fingerprint;
-    /* Inline: the next step. Event: the oldest chunk in flight and per chunk in flight what is
-     * done. */
+    /* Inline: the next step. Event: the oldest chunk in flight. */
     uint32_t chunk, step;
     uint32_t streams_from; /* results of this chunk and later ones bypass the caches, which have no
                               room for them; UINT32_MAX: none */
@@ -101,11 +101,8 @@ typedef struct hki_run {
     bool fast_path; /* nothing is lent or streamed either: steps are as simple as they get */
     uint8_t lends;  /* bit b: buffer b can be lent */
     bool fetched;   /* even if its readers have to fetch it */
-    uint8_t *done[HKI_DEPTH]; /* nsteps bytes each */
-    uint32_t left[HKI_DEPTH],
-        first[HKI_DEPTH]; /* steps not done; first step that may not be done */
-    uint64_t
-        *lent[HKI_DEPTH]; /* by step: the mark under which it lent its slice; only if `lends` */
+    uint32_t *done; /* event: by step, the chunks that it has finished */
+    uint64_t *lent; /* by chunk in flight and step: the mark of a zero-copy send; only if `lends` */
     uint64_t last_lent;
     /* Working storage of one call, owned by the caller, zeroed when made: 2 * ranks, ranks + 1 and
      * ranks + 1 entries. */
@@ -138,8 +135,13 @@ void hki_program_fini(hki_program *);
 /* Bytes of `done` that a run wants. */
 size_t hki_program_done_bytes(const hki_program *);
 
-/* temp: depth * temp_bytes (HKI_DEPTH for event, 1 for inline alone). done: hki_program_done_bytes,
- * aligned to 8. The caller sets `sources`, `places` and `marks` before the first step. */
+static inline size_t hki_program_temp_bytes(const hki_program *g)
+{
+    return hki_min(g->chunks, g->pipeline.depth) * g->temp_bytes;
+}
+
+/* temp: hki_program_temp_bytes. done: hki_program_done_bytes, aligned to 8.
+ * The caller sets `sources`, `places` and `marks` before the first step. */
 void hki_run_start(hki_run *, const hki_program *, hki_port *, const void *in, void *out,
                    void *temp, void *done, uint64_t fingerprint);
 /* The same program, port and working memory once more, after a run that is done. */
@@ -175,7 +177,7 @@ static inline bool hki_run_ends(const hki_run *r)
     const hki_program *g = r->program;
     return r->chunk + 1 >= g->chunks && r->step + 1 >= g->plan->nsteps;
 }
-/* From here on event-driven; once. It may be blocked or not have begun. */
+/* From here on event-driven. It may be blocked or not have begun. */
 void hki_run_hand_over(hki_run *);
 /* For a run that was handed over. BLOCKED: as above. */
 hki_run_state hki_run_event(hki_run *);

@@ -71,7 +71,7 @@ static void run_all(uint32_t blocks, bool lend, const uint64_t fingerprint[RANKS
     uint32_t marks[RANKS][RANKS + 1] = {0}, blocked[RANKS] = {0};
     for (uint32_t r = 0; r < RANKS; r++) {
         const hki_program *g = &programs[r];
-        storage[r][0] = hki_alloc(HKI_DEPTH * g->temp_bytes + 1);
+        storage[r][0] = hki_alloc(hki_program_temp_bytes(g) + 1);
         storage[r][1] = hki_alloc(hki_program_done_bytes(g));
         hki_run_start(&runs[r], g, w.port[r], in[r], out[r], storage[r][0], storage[r][1],
                       fingerprint[r]);

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Runs steps in list order. This file also has what both executors need to begin and to end. */
+#include "exec/operands.h"
 #include "exec/step.h"
 
 #include <string.h>
@@ -22,10 +23,8 @@ void hki_run_start(hki_run *r, const hki_program *g, hki_port *port, const void 
     r->fast_path = g->fast_path;
     r->lends = 0;
     r->last_lent = 0;
-    for (uint32_t k = 0; k < HKI_DEPTH; k++) {
-        r->lent[k] = (uint64_t *)done + (size_t)k * n;
-        r->done[k] = (uint8_t *)((uint64_t *)done + (size_t)HKI_DEPTH * n) + (size_t)k * n;
-    }
+    r->lent = done;
+    r->done = (uint32_t *)(r->lent + (size_t)g->pipeline.depth * n);
     r->waiting_for = UINT32_MAX;
     r->waits_to_send = false;
     r->status = HK_OK;
@@ -42,7 +41,9 @@ void hki_run_lend(hki_run *r, size_t in_bytes, size_t out_bytes, bool fetched)
     r->fetched = fetched;
     r->lends = (uint8_t)(in << HKI_IN | out << HKI_OUT);
     if (r->lends) r->fast_path = false;
-    if (r->lends) memset(r->lent[0], 0, r->program->plan->nsteps * sizeof *r->lent[0]);
+    const hki_program *g = r->program;
+    const size_t marks = hki_min(g->chunks, g->pipeline.depth) * g->plan->nsteps;
+    if (r->lends) memset(r->lent, 0, marks * sizeof *r->lent);
 }
 
 hki_run_state hki_run_end(hki_run *r)
@@ -67,6 +68,10 @@ hki_run_state hki_run_inline(hki_run *r)
         if (HKI_LIKELY(go == HKI_GO)) return HKI_RUN_DONE;
         return go == HKI_NOT_YET ? HKI_RUN_BLOCKED : HKI_RUN_FAILED;
     }
+    if (r->program->pipeline.lag) {
+        hki_run_hand_over(r);
+        return hki_run_event(r);
+    }
     while (r->chunk < r->program->chunks) {
         for (; r->step < p->nsteps; r->step++) {
             const hki_go go = hki_step_try(r, &p->steps[r->step], r->chunk);
@@ -76,7 +81,7 @@ hki_run_state hki_run_inline(hki_run *r)
         r->chunk++;
         r->step = 0;
         if (r->lends && r->chunk < r->program->chunks)
-            memset(r->lent[r->chunk % HKI_DEPTH], 0, p->nsteps * sizeof *r->lent[0]);
+            memset(marks_of(r, r->chunk), 0, p->nsteps * sizeof *r->lent);
     }
     return hki_run_end(r);
 }
@@ -85,20 +90,28 @@ hki_run_state hki_run_send_first(hki_run *r)
 {
     const hki_program *g = r->program;
     HKI_DEBUG_ASSERT(!r->event && !r->lends && !r->chunk);
-    for (; r->step < g->first_sends; r->step++) {
-        const hki_go go = hki_step_try(r, &g->plan->steps[r->step], 0);
+    while (r->steps_done < hki_min(g->chunks, g->first_chunks) * g->first_sends) {
+        const hki_go go = hki_step_try(r, &g->plan->steps[r->steps_done % g->first_sends],
+                                       r->steps_done / g->first_sends);
         if (go != HKI_GO) return go == HKI_NOT_YET ? HKI_RUN_BLOCKED : HKI_RUN_FAILED;
         r->steps_done++;
+        r->step += !g->pipeline.lag;
     }
     return HKI_RUN_DONE;
+}
+
+uint32_t hki_step_chunks_done(const hki_run *r, uint32_t step)
+{
+    const uint32_t first = r->program->first_sends;
+    if (r->event) return r->done[step];
+    if (!r->program->pipeline.lag) return r->chunk + (step < r->step);
+    return step < first ? (r->steps_done + first - 1 - step) / first : 0; /* it has only sent */
 }
 
 bool hki_run_sent(const hki_run *r)
 {
     const hki_program *g = r->program;
-    if (r->chunk + 1 < g->chunks) return false;
-    if (r->chunk >= g->chunks || !g->last_send) return true;
-    return r->event ? r->done[r->chunk % HKI_DEPTH][g->last_send - 1] : r->step >= g->last_send;
+    return !g->last_send || hki_step_chunks_done(r, g->last_send - 1) >= g->chunks;
 }
 
 hki_run_state hki_run_await(hki_run *r, uint32_t looks)

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Finds out whether a blocked run still depends on a given peer. */
 #include "exec/operands.h"
+#include "exec/step.h"
 
 /* Steps on blocks that ended in an earlier chunk send and receive nothing. */
 static bool transfers(const hki_program *g, const hki_step *s, uint32_t chunk)
@@ -18,22 +19,17 @@ static bool sends_to(const hki_plan *plan, const hki_step *s, uint32_t peer)
     return false;
 }
 
-static bool is_done(const hki_run *r, uint32_t chunk, uint32_t step)
-{
-    return r->event ? r->done[chunk % HKI_DEPTH][step] : chunk == r->chunk && step < r->step;
-}
-
 bool hki_run_needs(const hki_run *r, uint32_t peer)
 {
     const hki_program *g = r->program;
     bool receives = false;
-    for (uint32_t c = r->chunk; c < g->chunks && c < r->chunk + HKI_DEPTH; c++)
-        for (uint32_t i = 0; i < g->plan->nsteps; i++) {
-            const hki_step *s = &g->plan->steps[i];
-            if (is_done(r, c, i)) continue;
-            if (sends_to(g->plan, s, peer) && transfers(g, s, c)) return true;
-            receives |= hki_step_receives_from(g->plan, s, peer) && transfers(g, s, c);
-        }
+    for (uint32_t i = 0; i < g->plan->nsteps; i++) {
+        const hki_step *s = &g->plan->steps[i];
+        const uint32_t c = hki_step_chunks_done(r, i);
+        if (c >= hki_min(g->chunks, r->chunk + g->pipeline.depth) || !transfers(g, s, c)) continue;
+        if (sends_to(g->plan, s, peer)) return true;
+        receives |= hki_step_receives_from(g->plan, s, peer);
+    }
     hki_msg message;
     return receives && r->port->ops->peek(r->port, peer, &message) != HKI_GO;
 }

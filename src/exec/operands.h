@@ -77,6 +77,12 @@ static inline void address(const hki_run *r, const hki_step *s, size_t bytes, ui
     o->stored = o->marked = false;
 }
 
+/* Returns the marks of a chunk's zero-copy sends, by step. */
+static inline uint64_t *marks_of(const hki_run *r, uint32_t chunk)
+{
+    return r->lent + (size_t)(chunk % r->program->pipeline.depth) * r->program->plan->nsteps;
+}
+
 /* Lets go of what was read and sends what was written. */
 static inline hki_go let_go(hki_run *r, const hki_step *s, const hki_outgoing *o, uint32_t chunk)
 {
@@ -89,7 +95,7 @@ static inline hki_go let_go(hki_run *r, const hki_step *s, const hki_outgoing *o
     if (!s->nto) return HKI_GO;
     const uint64_t mark = r->port->ops->commit(r->port, o);
     HKI_DEBUG_ASSERT(!mark || r->lends); /* else there is no room for the mark */
-    if (HKI_UNLIKELY(mark != 0)) r->lent[chunk % HKI_DEPTH][s - p->steps] = r->last_lent = mark;
+    if (HKI_UNLIKELY(mark != 0)) marks_of(r, chunk)[s - p->steps] = r->last_lent = mark;
     return HKI_GO;
 }
 
@@ -100,7 +106,7 @@ static inline uint8_t *here(const hki_run *r, uint8_t buf, size_t at, uint32_t c
     const hki_program *g = r->program;
     if (r->fast_path) return r->base[buf] + at;
     if (buf == HKI_TEMP)
-        return r->base[buf] + (r->event ? chunk % HKI_DEPTH * g->temp_bytes : 0) + at;
+        return r->base[buf] + (r->event ? chunk % g->pipeline.depth * g->temp_bytes : 0) + at;
     return r->base[buf] + at + chunk * g->w * g->elem_bytes;
 }
 
@@ -126,7 +132,7 @@ static inline uint8_t *piece(const hki_run *r, uint8_t buf, uint32_t b, uint32_t
 static inline hki_go reclaimed(hki_run *r, uint32_t i, uint32_t chunk)
 {
     const hki_hazards *h = &r->program->plan->hazards;
-    const uint64_t *lent = r->lent[chunk % HKI_DEPTH];
+    const uint64_t *lent = marks_of(r, chunk);
     HKI_DEBUG_ASSERT(r->lends);
     for (uint32_t j = h->at[i]; j < h->at[i + 1]; j++)
         if (lent[h->pred[j]] && !r->port->ops->settled(r->port, lent[h->pred[j]], false))

@@ -8,7 +8,7 @@
 size_t hki_program_done_bytes(const hki_program *g)
 {
     const size_t n = g->plan->nsteps;
-    return HKI_DEPTH * (n * sizeof(uint64_t) + n) + 1;
+    return n * (g->pipeline.depth * sizeof(uint64_t) + sizeof(uint32_t)) + 1;
 }
 
 static bool room(void *vector, uint32_t want, uint32_t *have, size_t entry)
@@ -237,12 +237,13 @@ static void count_messages(hki_program *g, counts *c, uint32_t i)
     const hki_plan *p = g->plan;
     const hki_step *s = &p->steps[i];
     hki_ready *y = &g->steps[i];
-    y->ahead = goes_ahead(p, i);
+    /* These hints to the transport assume that one chunk follows another. */
+    y->ahead = !g->pipeline.lag && goes_ahead(p, i);
     for (uint32_t j = p->hazards.at[i]; j < p->hazards.at[i + 1]; j++)
         come_after(g, i, p->hazards.pred[j]);
     if (s->kind == HKI_STEP_RECV) {
         y->ordinal = c->got[s->peer]++;
-        post(g, c, i);
+        if (!g->pipeline.lag) post(g, c, i);
     }
     for (uint32_t k = 0; k < s->nsrc; k++) {
         const hki_slice src = p->srcs[s->src + k];
@@ -264,7 +265,7 @@ static void count_messages(hki_program *g, counts *c, uint32_t i)
 /* Does a step send, and read no message and no temporary memory? */
 static bool opens(const hki_plan *p, const hki_step *s)
 {
-    if (!s->nto || s->slice.buf == HKI_TEMP) return false;
+    if (!s->nto || s->stage || s->slice.buf == HKI_TEMP) return false;
     if (s->kind == HKI_STEP_COPY) return p->srcs[s->src].buf < HKI_TEMP;
     return s->kind == HKI_STEP_SEND || s->kind == HKI_STEP_POST;
 }
@@ -273,10 +274,16 @@ static void find_sends(hki_program *g)
 {
     const hki_plan *p = g->plan;
     g->first_sends = g->last_send = 0;
-    while (g->chunks == 1 && g->first_sends < p->nsteps && opens(p, &p->steps[g->first_sends]))
+    while ((g->chunks == 1 || g->pipeline.lag) && g->first_sends < p->nsteps &&
+           opens(p, &p->steps[g->first_sends]))
         g->first_sends++;
-    for (uint32_t i = 0; i < p->nsteps; i++)
-        if (p->steps[i].nto) g->last_send = i + 1;
+    g->first_chunks = UINT32_MAX;
+    for (uint32_t i = 0; i < p->nsteps; i++) {
+        if (!p->steps[i].nto) continue;
+        if (i >= g->first_sends && g->last_send <= g->first_sends)
+            g->first_chunks = p->steps[i].stage * g->pipeline.lag + 1;
+        g->last_send = i + 1;
+    }
 }
 
 static uint32_t chunks_of(const hki_plan *p, size_t w)
@@ -292,9 +299,11 @@ bool hki_program_init(hki_program *g, hki_plan *p, size_t slot_bytes)
     g->plan = p;
     g->elem_bytes = hk_dtype_size(p->call.dtype);
     g->w = hki_plan_chunk(p, slot_bytes);
+    g->pipeline = hki_plan_pipeline(p, g->w);
     g->slot_bytes = slot_bytes;
     g->chunks = chunks_of(p, g->w);
-    g->one_piece = g->fast_path = g->chunks <= 1;
+    g->one_piece = g->chunks <= 1;
+    g->fast_path = g->one_piece && !g->pipeline.lag;
     g->fold = hki_op_reduces(p->call.op) ? hki_fold_find(p->call.dtype, &p->call.red)
                                          : (hki_folder){0};
     if (p->call.codec) {

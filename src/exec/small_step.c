@@ -116,7 +116,7 @@ static inline hki_go await_small(hki_run *r, uint32_t looks)
     const hki_go go = y->small == HKI_SMALL_REDUCE ? reduce_when_there(r, s, y, looks)
                                                    : recv_when_there(r, s, y, looks);
     if (HKI_UNLIKELY(go != HKI_GO)) return go;
-    r->step = i + 1;
+    r->step = r->steps_done = i + 1;
     return HKI_LIKELY(i + 1 == r->program->plan->nsteps) ? end_fast_path(r) : HKI_GO;
 }
 

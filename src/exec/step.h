@@ -16,6 +16,9 @@ hki_go hki_step_await(hki_run *, uint32_t looks);
 /* All steps from run->step on, in order, on the fast path. */
 hki_go hki_steps_fast_path(hki_run *);
 
+/* Returns for how many chunks a step is done, with either executor. */
+uint32_t hki_step_chunks_done(const hki_run *, uint32_t step);
+
 /* After the last step: done once nothing of the run's buffers is lent any more. */
 hki_run_state hki_run_end(hki_run *);
 

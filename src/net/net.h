@@ -14,6 +14,7 @@
 #define HKI_ADDRESSES 16
 #define HKI_SOCKETS 16    /* most TCP streams from one rank to another, for each channel */
 #define HKI_DIAL_TEXT 304 /* bytes that explain why a rank cannot be connected to */
+#define HKI_BULK_CHANNEL 0 /* on high-latency links it is paced, and has the large collectives */
 #define HKI_WIRE_VERSION 4
 #define HKI_SETUP_BYTES 64 /* of a message by which a transport sets up its connections */
 
@@ -34,6 +35,8 @@ typedef struct hki_peer {
     uint32_t numa_node, l3; /* to which it was bound at bootstrap; UINT32_MAX: not known */
     uint32_t link;  /* of its host to others, in MB/s; 0: not known */
     uint32_t latency_ns; /* of that link; 0: not known */
+    uint32_t round_trip_us; /* the longest that was measured for its host; 0: none */
+    uint32_t hop;           /* its host's index in hki_peers.hop_ns */
     uint32_t streams;    /* that it takes to fill that link; 0: not known */
     hki_view *view; /* its segment as seen here; NULL: no shared memory with it */
     uint64_t suspected_us; /* start of a silence that has been logged; 0: none */
@@ -66,6 +69,7 @@ typedef struct hki_shape {
     size_t eager_bytes;  /* of an eager fragment in shared memory, if that is more */
     uint32_t sockets;    /* each way between two ranks on different hosts; 0: hki_peer.streams */
     bool oversubscribed; /* on some host ranks outnumber CPUs */
+    uint32_t latency_ns; /* one way, between its most distant hosts; 0: short, or not known */
 } hki_shape;
 
 /* Returns the number of TCP streams over which this rank stripes a message. 0 counts as 1. */

@@ -162,6 +162,9 @@ static bool take(hki_graph *g, uint32_t n, uint32_t s, uint32_t at, const uint32
         return hki_graph_blame_node(g, HKI_CHECK_MESSAGES, n,
                                     "message %u of rank %u (its step %u) has other block lengths",
                                     k, s, from - g->first[s]);
+    if (sent->stage != read->stage || g->plans[s]->stage != g->plans[d]->stage)
+        return hki_graph_blame_node(g, HKI_CHECK_MESSAGES, n,
+                                    "message %u of rank %u is in another pipeline stage", k, s);
     return true;
 }
 

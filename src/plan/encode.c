@@ -44,6 +44,7 @@ static void part_steps(hki_plan *p)
         if (is_mixed(p, &s)) {
             const uint32_t far = part_peers(p, &s);
             p->steps[--at] = (hki_step){.kind = HKI_STEP_SEND,
+                                        .stage = s.stage,
                                         .slice = s.slice,
                                         .src = s.src,
                                         .to = s.to + far,

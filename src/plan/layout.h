@@ -20,6 +20,7 @@ enum {
 };
 
 #define HKI_LOCALITY_UNKNOWN UINT32_MAX
+#define HKI_HIGH_LATENCY_NS 375000 /* one way; LANs stay well below it */
 
 /* The levels within a host, outermost first. */
 typedef enum hki_level { HKI_NUMA, HKI_L3, HKI_LEVELS } hki_level;
@@ -36,8 +37,9 @@ typedef struct hki_layout {
     uint32_t *share;  /* with rates, hosts + 1 entries: of share[hosts] equal shares of a vector,
                          host h  should own share[h] .. share[h + 1] */
     /* Of the slowest link, in MB/s, and the longest latency; 0: not known. They are no part of the
-     * text, and only select algorithms. */
+     * text, and only select and pipeline algorithms. */
     uint32_t slowest_rate, latency_ns;
+    bool has_sites; /* several hosts are close to each other, and far from several others */
     /* Layouts whose "hosts" are the NUMA nodes and the L3 groups; they have no levels themselves.
      * Groups within one outer group have consecutive numbers. A level that divides nothing points
      * to the one above it, or to this layout. */
@@ -69,6 +71,11 @@ bool hki_layout_same(const hki_layout *, const hki_layout *);
 static inline bool hki_layout_hierarchical(const hki_layout *l)
 {
     return l && l->hosts > 1 && l->hosts < l->ranks;
+}
+
+static inline bool hki_layout_has_high_latency(const hki_layout *l)
+{
+    return l && l->latency_ns >= HKI_HIGH_LATENCY_NS;
 }
 
 static inline bool hki_layout_separates(const hki_layout *l, uint32_t a, uint32_t b)

@@ -89,7 +89,8 @@ void hki_plan_fuse(hki_plan *p)
         const hki_step s = p->steps[i];
         hki_step *last = kept ? &p->steps[kept - 1] : NULL;
         const bool joins = s.kind == HKI_STEP_SEND && last && last->nto == 0 &&
-                           last->kind != HKI_STEP_AWAIT && hki_slice_equal(s.slice, last->slice);
+                           last->stage == s.stage && last->kind != HKI_STEP_AWAIT &&
+                           hki_slice_equal(s.slice, last->slice);
         if (joins) {
             last->to = s.to;
             last->nto = s.nto;

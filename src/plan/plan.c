@@ -73,7 +73,7 @@ void hki_plan_begin(hki_plan *p, const hki_call *call, const char *algorithm, ui
     p->algorithm = algorithm;
     p->span = span ? span : 1;
     p->nsteps = p->nsrcs = p->npeers = p->tokens = p->inline_slots = 0;
-    p->longest = 0;
+    p->longest = p->stage = 0;
     p->hazards.ready = p->wrote = p->lend_safe = false;
     for (int b = 0; b < HKI_BUFS; b++)
         p->blocks[b].n = 0;
@@ -123,8 +123,17 @@ static hki_step *push(hki_plan *p, hki_step_kind kind, hki_slice slice)
     if (!ROOM(p, steps, 1)) return NULL;
     hki_step *s = &p->steps[p->nsteps++];
     *s = (hki_step){.kind = (uint8_t)kind, .slice = slice, .src = p->nsrcs, .to = p->npeers};
+    s->stage = p->stage;
     p->wrote = true;
     return s;
+}
+
+/* No data returns to the sources of a rooted collective, so they run ahead anyway. */
+void hki_plan_end_round(hki_plan *p)
+{
+    if (hki_layout_has_high_latency(p->call.layout) && !hki_op_rooted(p->call.op) &&
+        p->stage < UINT16_MAX)
+        p->stage++;
 }
 
 static bool good_peer(hki_plan *p, uint32_t peer)

@@ -49,6 +49,7 @@ typedef enum hki_step_kind {
 typedef struct hki_step {
     uint8_t kind;
     bool scale;      /* REDUCE, COPY: the value is complete here, apply the reduction's scaling */
+    uint16_t stage;  /* see plan/pipeline.h */
     uint32_t peer;   /* RECV, AWAIT: from whom */
     uint32_t token;  /* POST, AWAIT */
     hki_slice slice; /* SEND: what; RECV, REDUCE, COPY: where to */
@@ -88,6 +89,7 @@ typedef struct hki_plan {
     uint32_t origins_room;
     size_t longest;              /* elements of the longest block: K = ceil(longest / w) */
     uint32_t inline_slots;       /* slots an in-order walk needs; 0 = unknown */
+    uint16_t stage;              /* of the next step */
     bool wrote;                  /* the last builder call added a step */
     bool lend_safe;              /* see hki_plan_lend_safe */
     char name[32];               /* of a parsed plan: what algorithm points to */
@@ -173,6 +175,9 @@ void hki_plan_scale(hki_plan *);
  * it (in place): what it receives was sent after that rank had read what was sent. Only then may
  * such a block be lent: a wait for its reader cannot be a circle. */
 void hki_plan_lend_safe(hki_plan *);
+/* Ends a round of messages between hosts. On high-latency links, later steps form the next stage of
+ * the pipeline. All ranks call it equally often, and never between the two ends of a message. */
+void hki_plan_end_round(hki_plan *);
 /* Tokens move no bytes and take part in hazards: post reads token t, await writes it. */
 void hki_plan_post(hki_plan *, uint32_t token, uint32_t peer);
 void hki_plan_await(hki_plan *, uint32_t token, uint32_t peer);

@@ -22,11 +22,8 @@ typedef struct hki_channel {
     uint32_t *marks;
 } hki_channel;
 
-static inline size_t hki_channel_temp_bytes(const hki_program *g)
-{
-    return (g->chunks < HKI_DEPTH ? 1 : HKI_DEPTH) * g->temp_bytes;
-}
-
+/* Returns the channel of a numbered collective on high-latency links, the same on all ranks. */
+uint8_t hki_channel_by_size(const hk_request *);
 /* Makes sure that a task of that program finds its working memory on any channel: what can fail
  * fails before anything is submitted. false: no memory. */
 bool hki_task_prepare(struct hki_tasks *, hki_entry *);

@@ -75,7 +75,7 @@ bool hki_cache_resize(hki_cache *cache, hki_entry *e, const hki_call *c)
         (e->algo->parts && c->ranks > 1 && e->algo->parts(c) != e->plan.call.parts) ||
         !hki_plan_resizable(&e->plan, c))
         return false;
-    if (e->plan.blocks[HKI_TEMP].n) e->prepared = false;
+    if (e->plan.blocks[HKI_TEMP].n || e->program.pipeline.lag) e->prepared = false;
     const size_t slot_bytes = c->layout && c->layout->hosts > 1 ? message_bytes(cache, e, c)
                                                                 : e->program.slot_bytes;
     if (!hki_plan_resize(&e->plan, c) || !hki_program_resize(&e->program, &e->plan, slot_bytes)) {

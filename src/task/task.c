@@ -95,6 +95,7 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
                HKI_UNLIKELY(t->staged != NULL) && !t->staged->host_access
                    ? hki_signature_fingerprint(tasks->cache.uid, t->signature)
                    : t->entry->fingerprint);
+        if (HKI_UNLIKELY(tasks->routes->shape.latency_ns)) t->channel = hki_channel_by_size(t);
     } else if (t->kind != HKI_TASK_GROUP) {
         hki_task_number_p2p(tasks, t);
     }
@@ -166,10 +167,8 @@ static void begin_run(hki_tasks *tasks, hk_request *t)
 /* The channel is the task's now. */
 static void start(hki_tasks *tasks, hk_request *t)
 {
-    if (!t->sends_first) {
-        begin_run(tasks, t);
-        lend(tasks, t);
-    }
+    if (!t->sends_first) begin_run(tasks, t);
+    if (!t->sends_first || t->entry->program.pipeline.lag) lend(tasks, t);
     t->started = true;
     if (tasks->executor == HKI_EVENT) hki_run_hand_over(&t->run);
 }
@@ -309,8 +308,8 @@ static bool may_send_first(const hki_channel *ch, hk_request *t)
     return t->sends_first ||
            (g->first_sends && hki_payload_is_direct(t) && t->tasks->executor != HKI_EVENT &&
             t->seq - ch->head->seq <= (uint64_t)AHEAD * HKI_CHANNELS &&
-            hki_max(t->in_bytes, t->out_bytes) <= most &&
-            hki_channel_temp_bytes(g) <= ch->temp.bytes &&
+            (g->pipeline.lag || hki_max(t->in_bytes, t->out_bytes) <= most) &&
+            hki_program_temp_bytes(g) <= ch->temp.bytes &&
             hki_program_done_bytes(g) <= ch->done.bytes && hki_task_clear(t));
 }
 
@@ -328,7 +327,8 @@ static bool send_first(hki_tasks *tasks, hk_request *t)
 }
 
 /* Several small operations wait for the channel. They send before the first one reads, so that
- * their messages travel together; again when half of them have been read. */
+ * their messages travel together; again when half of them have been read. On high-latency
+ * links, operations of any size do so. */
 static void send_ahead(hki_tasks *tasks, hki_channel *ch)
 {
     hk_request *t = ch->ahead ? ch->ahead : ch->head;
@@ -408,8 +408,8 @@ static inline void begin(hki_tasks *tasks, hk_request *t, hki_entry *e, const vo
     const hki_channel *ch = &tasks->channels[t->channel];
     const bool only_resized = t->built >= e->first_built && t->entry == e && t->run.fast_path &&
                               e->program.fast_path && !e->program.temp_bytes;
-    if (HKI_LIKELY((t->built == e->built || only_resized) &&
-                   t->run.base[HKI_TEMP] == ch->temp.at && t->run.lent[0] == ch->done.at)) {
+    if (HKI_LIKELY((t->built == e->built || only_resized) && t->run.base[HKI_TEMP] == ch->temp.at &&
+                   t->run.lent == ch->done.at)) {
         t->in = in;
         t->out = out;
         t->in_bytes = in_bytes;

@@ -23,6 +23,9 @@ typedef struct rule {
 /* Rate times latency of the TCP links on which the rules were tuned. */
 #define TUNED_IN_FLIGHT_BYTES KIB(32)
 #define MAX_SCALE 4
+#define DISTANT_NS 7000000
+#define ASSUMED_MB_PER_S                                                                           \
+    25              /* if unknown: low, since too many bytes cost more than one more round */
 #define FEW_RANKS 8 /* local rules for more ranks come from the predictor, not from measurements */
 enum {
     /* Whether or not there is a CPU for each rank. */
@@ -37,7 +40,12 @@ enum {
     PER_RANK = 1 << 12, /* max_bytes are those of a rank's part of the vector */
     SUMMED = 1 << 13,   /* max_bytes are those of all ranks' vectors together */
     MANY = 1 << 14,     /* there are more than FEW_RANKS */
-    GROUPS = 1 << 15    /* the host has NUMA nodes or L3 groups of HKI_LAYOUT_GROUP ranks */
+    GROUPS = 1 << 15,   /* the host has NUMA nodes or L3 groups of HKI_LAYOUT_GROUP ranks */
+    LATENCY = 1 << 16,  /* the links have a high latency */
+    FAR = REMOTE | LATENCY,
+    SCALED = 1 << 17,  /* max_bytes are percent of rate times latency */
+    DISTANT = 1 << 18, /* see is_distant */
+    FLAT = 1 << 19     /* each host has one rank */
 };
 
 /* First match wins; a rule whose algorithm is not there or cannot do the call is passed over. Where
@@ -46,6 +54,39 @@ enum {
  * rounds for short parts (simulated, from 256 hosts on). For long parts it is as good as others on
  * one switch, and better where few links leave a switch. */
 static const rule rules[] = {
+    /* High latency. Measured values vary between runs, so a SCALED reduction gives the same bits
+     * as the rule after it. Large vectors take a ring: it crosses an uplink least often, and does
+     * not wait for the slowest of many competing TCP flows. Tuned on emulated links of 100 Mbit/s
+     * and 1 Gbit/s with CUBIC. */
+    {HKI_ALL_REDUCE, FAR | HOSTS | SCALED | PER_LINK, HKI_DIRECT_PEERS, 100, "leaders"},
+    {HKI_ALL_REDUCE, FAR | HOSTS | PER_HOST, HKI_DIRECT_PEERS, KIB(128), "hierarchical_direct"},
+    {HKI_ALL_REDUCE, FAR | HOSTS | PER_HOST | DISTANT, HKI_DIRECT_PEERS, MIB(1),
+     "hierarchical_direct"},
+    {HKI_ALL_REDUCE, FAR | HOSTS, HKI_DIRECT_PEERS, SIZE_MAX, "hierarchical_ring"},
+    {HKI_ALL_REDUCE, FAR, 2, SIZE_MAX, "one_shot"},
+    {HKI_ALL_REDUCE, FAR | SCALED | SUMMED, HKI_DIRECT_PEERS, 150, "one_shot"},
+    {HKI_ALL_REDUCE, FAR | PER_HOST, HKI_DIRECT_PEERS, KIB(128), "direct"},
+    {HKI_ALL_REDUCE, FAR | PER_HOST | DISTANT, HKI_DIRECT_PEERS, MIB(1), "direct"},
+    {HKI_ALL_REDUCE, FAR, HKI_DIRECT_PEERS, SIZE_MAX, "ring"},
+    {HKI_REDUCE_SCATTER, FAR | HOSTS | PER_HOST, HKI_DIRECT_PEERS, KIB(128), "hierarchical_direct"},
+    {HKI_REDUCE_SCATTER, FAR | HOSTS | PER_HOST | DISTANT, HKI_DIRECT_PEERS, MIB(1),
+     "hierarchical_direct"},
+    {HKI_REDUCE_SCATTER, FAR | PER_HOST, HKI_DIRECT_PEERS, KIB(128), "direct"},
+    {HKI_REDUCE_SCATTER, FAR | PER_HOST | DISTANT, HKI_DIRECT_PEERS, MIB(1), "direct"},
+    {HKI_ALL_GATHER, FAR | SCALED, HKI_DIRECT_PEERS, 100, "direct"},
+    {HKI_ALL_GATHER, FAR | FLAT | SCALED | PER_HOST, HKI_DIRECT_PEERS, 200, "direct"},
+    {HKI_ALL_GATHER, FAR | FLAT, HKI_DIRECT_PEERS, SIZE_MAX, "ring"},
+    {HKI_ALL_TO_ALL, FAR, HKI_DIRECT_PEERS, SIZE_MAX, "direct"},
+    {HKI_BROADCAST, FAR | SCALED | SUMMED, HKI_DIRECT_PEERS, 300, "direct"},
+    {HKI_BROADCAST, FAR | FLAT | SCALED, ANY, 150, "binomial"},
+    {HKI_BROADCAST, FAR | FLAT, 4, SIZE_MAX, "chain"},
+    {HKI_REDUCE, FAR | SUMMED, HKI_DIRECT_PEERS, KIB(64), "direct"},
+    {HKI_REDUCE, FAR | SUMMED | DISTANT, HKI_DIRECT_PEERS, MIB(2), "direct"},
+    {HKI_SCAN, FAR | SUMMED, HKI_DIRECT_PEERS, KIB(64), "direct"},
+    {HKI_EXSCAN, FAR | SUMMED, HKI_DIRECT_PEERS, KIB(64), "direct"},
+    {HKI_BARRIER, FAR, HKI_DIRECT_PEERS, SIZE_MAX, "direct"},
+    {HKI_BARRIER, ALL, ANY, SIZE_MAX, "dissemination"},
+
     {HKI_ALL_REDUCE, REMOTE | HOSTS | PER_LINK, ANY, KIB(64), "leaders"},
     {HKI_ALL_REDUCE, REMOTE | HOSTS, 8, SIZE_MAX, "hierarchical_circulant"},
     {HKI_ALL_REDUCE, REMOTE | HOSTS | PER_HOST, ANY, KIB(64), "hierarchical_circulant"},
@@ -176,10 +217,24 @@ size_t hki_usual_slot_bytes(hki_where where)
     return where & LOCAL ? KIB(64) : where == HKI_REMOTE ? KIB(512) : KIB(256);
 }
 
+/* Returns whether every round is expensive. This changes the order of summation, so it depends only
+ * on what the bootstrap measures precisely. */
+static bool is_distant(const hki_layout *l) { return l->latency_ns >= DISTANT_NS && !l->has_sites; }
+
+/* Returns rate times latency of high-latency links. The limits keep each SCALED reduction within
+ * the sizes of the rules after it. */
+static size_t bytes_in_flight(const hki_layout *l)
+{
+    const uint64_t rate = l->slowest_rate ? l->slowest_rate : ASSUMED_MB_PER_S;
+    return hki_min(rate * (l->latency_ns / 1000), is_distant(l) ? MIB(1) : KIB(256));
+}
+
 /* Bytes of a message on its way between hosts; 0: as many as there is room for. */
 static size_t suits_links(const hki_layout *l, uint32_t link)
 {
     size_t bytes = KIB(32);
+    /* Plans without stages pay their latencies for each chunk. */
+    if (hki_layout_has_high_latency(l)) return 0;
     /* Where links differ, the sums of one chunk travel while the results of the one before return,
      * which takes short chunks. */
     if (l && l->rate) return KIB(64);
@@ -259,7 +314,7 @@ static bool suits(const hki_algo *a, const hki_call *c, hki_wish wish, bool stri
  * bandwidth-delay product. */
 static size_t scale_to_link(size_t bytes, const hki_layout *l)
 {
-    if (!l || !l->latency_ns || bytes == SIZE_MAX) return bytes;
+    if (!l || !l->latency_ns || hki_layout_has_high_latency(l) || bytes == SIZE_MAX) return bytes;
     const uint64_t in_flight = (uint64_t)l->slowest_rate * l->latency_ns / 1000;
     return bytes *
            hki_min(hki_max(in_flight, TUNED_IN_FLIGHT_BYTES / MAX_SCALE),
@@ -273,6 +328,20 @@ static bool has_groups(const hki_layout *l)
     return groups != l && groups->most >= HKI_LAYOUT_GROUP;
 }
 
+static bool fits_high_latency(unsigned where, const hki_call *c)
+{
+    const hki_layout *l = c->layout;
+    if (!hki_layout_has_high_latency(l)) return false;
+    if ((where & DISTANT) && !is_distant(l)) return false;
+    return !(where & FLAT) || !hki_layout_hierarchical(l);
+}
+
+/* Returns whether large calls choose by predicted time. */
+static bool predicts(const hki_call *c)
+{
+    return c->layout && c->layout->rate && !hki_op_has_counts(c->op);
+}
+
 /* Returns the largest size that a rule covers; 0: it is not for this call at any size. */
 static size_t limit_of(const rule *r, const hki_call *c, hki_where where)
 {
@@ -284,7 +353,9 @@ static size_t limit_of(const rule *r, const hki_call *c, hki_where where)
     if ((r->where & GROUPS) && !has_groups(l)) return 0;
     if ((r->where & POWERS) && (c->ranks & (c->ranks - 1))) return 0;
     if ((r->where & HOSTS ? hosts : c->ranks) > r->max_ranks) return 0;
-    const size_t max_bytes = scale_to_link(r->max_bytes, l);
+    if ((r->where & LATENCY) && !fits_high_latency(r->where, c)) return 0;
+    const size_t max_bytes = l && (r->where & SCALED) ? bytes_in_flight(l) * r->max_bytes / 100
+                                                      : scale_to_link(r->max_bytes, l);
     if (r->where & SUMMED) return max_bytes / c->ranks;
     if (r->where & PER_RANK) return max_bytes * c->ranks;
     if (r->where & PER_HOST) return (max_bytes + 1) * hosts - 1;
@@ -334,7 +405,7 @@ static const hki_algo *by_time(const hki_call *c, hki_where where, const hki_alg
 {
     const hki_rates rates = hki_rates_of(c->layout);
     const size_t slot_bytes = hki_message_bytes(c, 0, hki_usual_slot_bytes(where));
-    if (c->ranks > HKI_PREDICTED_RANKS || hki_op_has_counts(c->op)) return usual;
+    if (c->ranks > HKI_PREDICTED_RANKS) return usual;
     const hki_algo *best = usual;
     uint64_t least = hki_predict_call(usual, c, slot_bytes, &rates);
     if (least == UINT64_MAX) return NULL; /* ranks must not choose differently */
@@ -360,7 +431,7 @@ hk_status hki_choose(const hki_call *c, hki_where where, const hki_tuned *tuned,
     if (!a) a = by_rules(c, where, wish, strict);
     if (!a) a = first_able(c, wish, strict);
     *algo = forced ? NULL : a;
-    if (*algo && c->layout && c->layout->rate && hki_choice_bytes(c) >= PREDICTED_BYTES) {
+    if (*algo && predicts(c) && hki_choice_bytes(c) >= PREDICTED_BYTES) {
         *algo = by_time(c, where, a, wish, strict);
         if (!*algo) return HK_NO_MEMORY;
     }
@@ -388,9 +459,8 @@ static void split_at(hki_size_range *range, size_t bytes, size_t last)
 hki_size_range hki_choice_range(const hki_call *c, hki_where where, const hki_tuned *tuned)
 {
     const size_t bytes = hki_choice_bytes(c);
-    const bool predicts = c->layout && c->layout->rate && !hki_op_has_counts(c->op);
-    if (predicts && bytes >= PREDICTED_BYTES) return (hki_size_range){bytes, bytes};
-    hki_size_range range = {0, predicts ? PREDICTED_BYTES - 1 : SIZE_MAX};
+    if (predicts(c) && bytes >= PREDICTED_BYTES) return (hki_size_range){bytes, bytes};
+    hki_size_range range = {0, predicts(c) ? PREDICTED_BYTES - 1 : SIZE_MAX};
     for (size_t i = 0; i < HKI_COUNT(rules); i++) {
         const size_t limit = limit_of(&rules[i], c, where);
         if (limit) split_at(&range, bytes, limit);

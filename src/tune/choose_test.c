@@ -67,6 +67,40 @@ static void test_limits_follow_rate_and_latency(void **state)
     assert_string_equal(chosen_on_link(12500, 2000, 16 << 10), "circulant");
     assert_string_equal(chosen_on_link(12500, 4000, 16 << 10), "recursive_doubling");
     assert_string_equal(chosen_on_link(UINT32_MAX, UINT32_MAX, 16 << 20), "ring");
+    assert_string_equal(chosen_on_link(125, 20000000, 128 << 10), "one_shot");
+    assert_string_equal(chosen_on_link(125, 500000, 128 << 10), "direct");
+    assert_string_equal(chosen_on_link(0, 20000000, 128 << 10), "direct");
+}
+
+/* Algorithms with equal results have equal texts. */
+static const char *summation_order(const hki_algo *a, const hki_layout *l)
+{
+    const bool by_host = !strcmp(a->name, "leaders") || !strcmp(a->name, "hierarchical_direct");
+    if (by_host && hki_layout_hierarchical(l)) return "by host";
+    return by_host || (a->traits & HKI_REDUCES_ONCE) ? "by rank" : a->name;
+}
+
+static void test_measured_values_do_not_change_the_order_of_summation(void **state)
+{
+    static const hki_op ops[] = {HKI_ALL_REDUCE, HKI_REDUCE_SCATTER, HKI_REDUCE, HKI_SCAN};
+    for (uint64_t i = 0; i < 5000; i++) {
+        const uint64_t x = hki_mix(i, 1);
+        const uint32_t ranks = 4 + x % 30;
+        hki_layout *l = hosts_of(ranks, 1 + (x >> 8) % 2);
+        const char *order[2];
+        l->has_sites = x >> 9 & 1;
+        for (uint32_t run = 0; run < 2; run++) {
+            const uint64_t y = hki_mix(x, run);
+            l->latency_ns = (x >> 15 & 1 ? HKI_HIGH_LATENCY_NS : 8000000) << y % 5;
+            l->slowest_rate = (1U << (y >> 8) % 12) - 1;
+            const hki_algo *a = chosen(ops[(x >> 10) % 4], HKI_REMOTE, l,
+                                       x >> 12 & 1 ? HK_F32 : HK_BF16,
+                                       (size_t)256 << (x >> 16) % 18, !(x >> 13 & 3), true);
+            order[run] = summation_order(a, l);
+        }
+        assert_string_equal(order[0], order[1]);
+        hki_free(l);
+    }
 }
 
 static void test_there_is_one(void **state)
@@ -228,12 +262,14 @@ static void test_hosts_that_do_not_matter(void **state)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_there_is_one),
-                                       cmocka_unit_test(test_limits_follow_rate_and_latency),
-                                       cmocka_unit_test(test_averages_of_halves),
-                                       cmocka_unit_test(test_hosts),
-                                       cmocka_unit_test(test_many_hosts),
-                                       cmocka_unit_test(test_messages_along_a_chain),
-                                       cmocka_unit_test(test_hosts_that_do_not_matter)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_there_is_one),
+        cmocka_unit_test(test_measured_values_do_not_change_the_order_of_summation),
+        cmocka_unit_test(test_limits_follow_rate_and_latency),
+        cmocka_unit_test(test_averages_of_halves),
+        cmocka_unit_test(test_hosts),
+        cmocka_unit_test(test_many_hosts),
+        cmocka_unit_test(test_messages_along_a_chain),
+        cmocka_unit_test(test_hosts_that_do_not_matter)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -2,10 +2,11 @@
 #include "tune/predict.h"
 
 #include "plan/check_graph.h"
+#include "plan/pipeline.h"
 
 enum {
-    CHUNKS = 8,   /* so many are played; later ones take as long as the last of these */
-    IN_FLIGHT = 2 /* chunks of a rank, as of an event-driven run */
+    CHUNKS = 8,           /* so many are played; later ones take as long as the last of these */
+    PIPELINED_CHUNKS = 64 /* the same on high-latency links */
 };
 /* Of a larger message the receiver takes the rest while it still arrives. */
 #define TAKEN_LAST 16384
@@ -23,6 +24,7 @@ typedef struct play {
     hki_graph graph;
     uint32_t chunks, steps; /* of all chunks */
     size_t w;
+    hki_pipeline pipeline;
     /* Edges, and per step how many still hold it back, and since when nothing does. */
     uint32_t (*edge)[2], edges, room, *after_at, *after, *waits;
     uint64_t *ready;
@@ -33,7 +35,7 @@ typedef struct play {
         uint64_t free, busy;
     } * group_links[HKI_LEVELS]; /* out of each group, and into it; NULL: no such level */
     uint32_t cpus;
-    uint64_t ended[CHUNKS];
+    uint64_t ended[PIPELINED_CHUNKS];
 } play;
 
 /* ---- The order of time */
@@ -76,36 +78,49 @@ static void edge(play *p, uint32_t from, uint32_t to)
     p->edge[p->edges++][1] = to;
 }
 
-/* Hazards, readings of a lane one after the other, and the end of an earlier chunk, which the last
- * step stands for. Messages are no edges: they take time. */
-static void collect_steps(play *p, uint32_t r, uint32_t c, uint32_t *last)
+/* Appends a step to a sequence, whose last step is `*previous` - 1. */
+static void follow(play *p, uint32_t *previous, uint32_t step)
 {
-    const hki_graph *g = &p->graph;
-    const hki_hazards *h = &g->plans[r]->hazards;
-    const uint32_t base = c * g->nodes, before = base - IN_FLIGHT * g->nodes;
-    for (uint32_t n = g->first[r]; n < g->first[r + 1]; n++) {
-        const uint32_t i = n - g->first[r];
-        for (uint32_t k = h->at[i]; k < h->at[i + 1]; k++)
-            edge(p, base + g->first[r] + h->pred[k], base + n);
-        for (uint32_t k = g->read_at[n]; k < g->read_at[n + 1]; k++) {
-            uint32_t *previous = &last[g->rank_of[g->msgs[g->reads[k]].from]];
-            if (*previous) edge(p, *previous - 1, base + n);
-            *previous = base + n + 1;
-        }
-        if (c >= IN_FLIGHT) edge(p, before + g->first[r + 1] - 1, base + n);
-    }
+    if (*previous) edge(p, *previous - 1, step);
+    *previous = step + 1;
 }
 
-/* The order of a rank's sends, and the slots that they use again. */
-static void collect_sends(play *p, uint32_t r, uint32_t slots)
+/* Hazards, readings of a lane one after the other, and the end of an earlier chunk, which the last
+ * step stands for. Messages are no edges: they take time. */
+static void collect_step(play *p, uint32_t n, uint32_t c, uint32_t *last)
+{
+    const hki_graph *g = &p->graph;
+    const uint32_t r = g->rank_of[n], i = n - g->first[r], base = c * g->nodes,
+                   depth = p->pipeline.depth;
+    const hki_hazards *h = &g->plans[r]->hazards;
+    for (uint32_t k = h->at[i]; k < h->at[i + 1]; k++)
+        edge(p, base + g->first[r] + h->pred[k], base + n);
+    for (uint32_t k = g->read_at[n]; k < g->read_at[n + 1]; k++)
+        follow(p, &last[g->rank_of[g->msgs[g->reads[k]].from]], base + n);
+    if (c >= depth) edge(p, base - depth * g->nodes + g->first[r + 1] - 1, base + n);
+    if (hki_graph_step(g, n)->nto) follow(p, &last[r], base + n);
+}
+
+/* Goes through the iterations. last[] has the last reading from each peer, and the rank's own entry
+ * its last send. */
+static void collect_rank(play *p, uint32_t r, uint32_t *last)
+{
+    const hki_graph *g = &p->graph;
+    const uint32_t lag = (uint32_t)hki_min(p->pipeline.lag, p->chunks);
+    for (uint32_t t = 0; t < p->chunks + g->plans[r]->stage * lag; t++)
+        for (uint32_t n = g->first[r]; n < g->first[r + 1]; n++) {
+            const uint32_t first = hki_graph_step(g, n)->stage * lag;
+            if (t >= first && t - first < p->chunks) collect_step(p, n, t - first, last);
+        }
+}
+
+/* The slots that a rank's sends use again. */
+static void collect_slots(play *p, uint32_t r, uint32_t slots)
 {
     const hki_graph *g = &p->graph;
     const uint32_t first = g->seq_first[r], each = g->seq_first[r + 1] - first;
-    for (uint32_t k = 1; k < each * p->chunks; k++) {
-        const uint32_t to = k / each * g->nodes + g->seq[first + k % each],
-                       previous = (k - 1) / each * g->nodes + g->seq[first + (k - 1) % each];
-        edge(p, previous, to);
-        if (k < slots) continue;
+    for (uint32_t k = slots; k < each * p->chunks; k++) {
+        const uint32_t to = k / each * g->nodes + g->seq[first + k % each];
         const uint32_t c = (k - slots) / each, sent = g->seq[first + (k - slots) % each];
         for (uint32_t m = g->sent_at[sent]; m < g->sent_at[sent + 1]; m++)
             edge(p, c * g->nodes + g->msgs[m].to, to);
@@ -132,9 +147,9 @@ static bool collect(play *p, uint32_t slots)
     if (g->status) return false;
     for (uint32_t r = 0; r < g->ranks; r++) {
         memset(last, 0, g->ranks * sizeof *last);
-        for (uint32_t c = 0; c < p->chunks; c++)
-            collect_steps(p, r, c, last);
-        collect_sends(p, r, slots);
+        collect_rank(p, r, last);
+        /* On high-latency links the sockets' buffers take the messages in flight. */
+        if (!p->pipeline.lag) collect_slots(p, r, slots);
     }
     for (uint32_t k = 0; k < p->edges; k++) {
         p->after_at[p->edge[k][0]]++;
@@ -344,8 +359,14 @@ static uint64_t find_limit(const play *p, uint32_t hosts, uint64_t end, hki_pred
  * than what is busy for `busiest`. */
 static uint64_t extended(const play *p, size_t longest, uint64_t end, uint64_t busiest)
 {
-    const size_t played = CHUNKS * p->w, half = played / 2;
+    const size_t played = p->chunks * p->w, half = played / 2;
     if (longest <= played) return end;
+    if (p->pipeline.lag) { /* each window takes at least as long as a chunk's latencies */
+        const uint64_t latencies = (p->graph.plans[0]->stage + UINT64_C(1)) *
+                                   p->rates->far.latency_ns * 1000;
+        return end + hki_max(busiest / played, latencies / (p->pipeline.depth * p->w)) *
+                         (longest - played);
+    }
     const uint64_t later = (p->ended[CHUNKS - 1] - p->ended[CHUNKS / 2 - 1]) / half;
     return end + hki_max(later, busiest / played) * (longest - played);
 }
@@ -396,9 +417,10 @@ bool hki_predict(hki_plan *const *plans, uint32_t ranks, size_t slot_bytes, cons
     play p = {.rates = rates,
               .layout = plans[0]->call.layout,
               .graph = {.plans = plans, .ranks = ranks, .report = &report},
-              .w = w};
+              .w = w,
+              .pipeline = hki_plan_pipeline(plans[0], w)};
     const size_t all = plans[0]->longest ? (plans[0]->longest + w - 1) / w : 1;
-    p.chunks = (uint32_t)hki_min(all, CHUNKS);
+    p.chunks = (uint32_t)hki_min(all, p.pipeline.lag ? PIPELINED_CHUNKS : CHUNKS);
     *result = (hki_prediction){0};
     bool good = true;
     for (uint32_t r = 0; r < ranks; r++)

@@ -42,13 +42,13 @@ typedef struct hki_rates {
         .link_ps = 8400, .level = HKI_INTERCONNECTS_USUAL                                          \
     }
 
-/* Returns the usual rates, with the layout's latency if it is known. Only RDMA devices state one,
- * and they cost the CPU as little as shared memory. */
+/* Returns the usual rates, with the layout's latency if it is known. Only RDMA devices state a low
+ * one, and they cost the CPU as little as shared memory. */
 static inline hki_rates hki_rates_of(const hki_layout *l)
 {
     hki_rates rates = HKI_RATES_USUAL;
-    if (l->latency_ns)
-        rates.far = (hki_path){rates.near.message_ns, l->latency_ns, rates.near.copy_ps};
+    if (l->latency_ns && !hki_layout_has_high_latency(l)) rates.far = rates.near;
+    if (l->latency_ns) rates.far.latency_ns = l->latency_ns;
     return rates;
 }
 

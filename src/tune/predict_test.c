@@ -15,6 +15,7 @@ static hki_prediction predict_with(hki_op op, const char *name, const char *host
     hki_prediction p;
     assert_int_equal(hki_layout_read(hosts, strlen(hosts), &l, &error), HK_OK);
     if (rates) assert_int_equal(hki_layout_read_rates(rates, strlen(rates), l, &error), HK_OK);
+    l->latency_ns = v->far.latency_ns;
     world_call w = f32_call(op, l->ranks, count, HKI_SCALE_NONE);
     w.call.redop = HK_SUM;
     w.call.layout = l;
@@ -53,6 +54,17 @@ static void test_links(void **state)
     assert_near(crossed.ns, whole * 3, 10); /* each message leaves its host */
     assert_int_not_equal(crossed.limit, HKI_LIMIT_CPU);
     assert_near(predict("hierarchical_ring", "0 1 0 1", count, &links).ns, whole, 15);
+}
+
+static void test_a_pipeline_pays_the_latency_once(void **state)
+{
+    const hki_rates far = {.link_ps = 8000, .far.latency_ns = 20000000};
+    assert_near(predict("ring", "1+1+1+1", 4, &far).ns, UINT64_C(6) * far.far.latency_ns, 1);
+    for (uint64_t bytes = 32 << 20; bytes <= 512 << 20; bytes *= 16) {
+        const uint64_t ns = 12 * bytes + far.far.latency_ns;
+        assert_near(predict("ring", "1+1+1+1", bytes / 4, &far).ns, ns, 3);
+        assert_near(predict("hierarchical_direct", "2+2+2+2", bytes / 4, &far).ns, ns, 5);
+    }
 }
 
 static void test_slow_link(void **state)
@@ -109,7 +121,9 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_links),
                                        cmocka_unit_test(test_slow_link),
-                                       cmocka_unit_test(test_latency), cmocka_unit_test(test_cpus),
+                                       cmocka_unit_test(test_a_pipeline_pays_the_latency_once),
+                                       cmocka_unit_test(test_latency),
+                                       cmocka_unit_test(test_cpus),
                                        cmocka_unit_test(test_extended)};
     return cmocka_run_group_tests(tests, open_plans, close_plans);
 }

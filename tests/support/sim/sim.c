@@ -789,7 +789,7 @@ hk_status hki_sim_load(hki_sim *s, uint32_t r, const hki_program *g, const void 
                        uint64_t fingerprint)
 {
     rank *k = &s->ranks[r];
-    if (!have(&k->temp, &k->temp_bytes, hki_max(1, HKI_DEPTH * g->temp_bytes)) ||
+    if (!have(&k->temp, &k->temp_bytes, hki_max(1, hki_program_temp_bytes(g))) ||
         !have(&k->done, &k->done_bytes, hki_max(1, hki_program_done_bytes(g))))
         return HK_NO_MEMORY;
     hki_run_start(&k->run, g, &k->ports->port, in, out, k->temp, k->done, fingerprint);

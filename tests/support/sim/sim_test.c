@@ -370,6 +370,38 @@ static void test_every_algorithm(void **state)
     assert_true(worlds > (INSTRUMENTED || !full_tier() ? 1000 : 10000));
 }
 
+/* A short lag lets the window wrap around with little data. */
+static void pipelined_call(const hki_algo *a, hki_op op, uint64_t x)
+{
+    const uint32_t P = 2 + x % 7, hosts = 2 + (x >> 8) % (P - 1), lag = 1 + (x >> 16) % 3;
+    uint32_t host[RANKS];
+    hki_check_report report;
+    for (uint32_t r = 0; r < P; r++)
+        host[r] = x >> 24 & 1 ? r % hosts : r * hosts / P;
+    hki_layout *l = hki_layout_new(P, host);
+    l->latency_ns = HKI_HIGH_LATENCY_NS;
+    world_call w = call_of(op, P, HK_F32, (x >> 32) % (10 * many_chunks(a, op, P, HKI_LINE)),
+                           2 + (x >> 25 & 1));
+    w.call.layout = l;
+    w.call.in_place = hki_op_in_place(op) && op != HKI_REDUCE && x >> 26 & 1;
+    w.call.slots = x >> 27 & 1 ? 8 : 2;
+    assert_true(set_scene(a, &w, (size_t)P * HKI_LINE));
+    if (hki_check(plans.at, P, w.call.slots, &report)) complain(report.rank, report.text);
+    for (uint32_t r = 0; r < P; r++)
+        sc.programs[r].pipeline = (hki_pipeline){lag, lag * (plans.plan[r].stage + 1U) + 1};
+    run_scene(1);
+    hki_free(l);
+}
+
+static void test_pipelines(void **state)
+{
+    const sample_range seeds = sample_of(60, INSTRUMENTED ? 1 : 4);
+    for (const hki_algo *const *a = hki_algos; *a; a++)
+        HKI_EACH_COLLECTIVE (op)
+            for (uint64_t i = seeds.first; i < seeds.end && ((*a)->ops & HKI_OP_BIT(op)); i++)
+                pipelined_call(*a, (hki_op)op, hki_mix(stratum_of(*a, (hki_op)op), i));
+}
+
 /* In a single chunk several blocks can be one long message, and end the vector. */
 static void test_long_blocks_in_one_chunk(void **state)
 {
@@ -710,6 +742,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_stall),           cmocka_unit_test(test_kill),
         cmocka_unit_test(test_mismatch),        cmocka_unit_test(test_other_length),
         cmocka_unit_test(test_corrupt),         cmocka_unit_test(test_golden_transcripts),
+        cmocka_unit_test(test_pipelines),
     };
     const int failed = cmocka_run_group_tests(tests, open_plans, close_plans);
     for (uint32_t r = 0; r < RANKS; r++) {
