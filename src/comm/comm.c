@@ -2,11 +2,13 @@
  * Creates and frees communicators. The constructors of lifecycle.h determine their members. */
 #include "comm/comm.h"
 
+#include "comm/latency.h"
 #include "comm/link_probe.h"
 #include "bootstrap/launchers/launch.h"
 #include "comm/recovery/membership.h"
 #include "diag/log.h"
 #include "engine/fence.h"
+#include "os/tcp_info.h"
 
 #include <stdio.h>
 
@@ -106,7 +108,24 @@ static bool links_differ(const hk_comm *comm, const hki_layout *l, uint32_t *rat
     }
     for (uint32_t h = 0; h < l->hosts; h++)
         if (!hki_link_is_slower(rate[h], best)) rate[h] = best;
-    return least && hki_link_is_slower(least, best);
+    /* The stream probe varies too much for that. */
+    return least && hki_link_is_slower(least, best) && l->latency_ns < HKI_STREAM_PROBE_NS;
+}
+
+static uint64_t streams_at(const hki_layout *l, uint64_t mb_per_s)
+{
+    return mb_per_s * (l->latency_ns / 500) / hki_tcp_window_bytes() + 1;
+}
+
+/* Returns enough streams for rate times round trip. A host has several in any case: they shorten
+ * slow start, and a lost packet slows only one of them. More take a measurement, because their
+ * handshakes would congest a slow link. */
+static uint32_t streams_for_latency(const hki_layout *l, uint32_t probed)
+{
+    const uint64_t gigabit = hki_min(streams_at(l, 125), HKI_HOST_STREAMS),
+                   least = hki_max(gigabit, HKI_HOST_STREAMS / (l->hosts - 1)),
+                   measured = hki_max(streams_at(l, l->slowest_rate), probed);
+    return (uint32_t)hki_min(hki_max(least, measured), HKI_SOCKETS);
 }
 
 bool hki_comm_know_hosts(hk_comm *comm)
@@ -122,14 +141,21 @@ bool hki_comm_know_hosts(hk_comm *comm)
     }
     hki_layout *l = hki_layout_new(ranks, of);
     if (l) hki_layout_set_locality(l, node, l3);
-    if (l && links_differ(comm, l, of)) hki_layout_set_rates(l, of);
+    /* Rates between distant hosts say nothing of a group within one site. */
+    const bool has_rates = l &&
+                           (hki_latency_apply(comm, l, of) < HKI_STREAM_PROBE_NS || l->latency_ns);
+    if (has_rates && links_differ(comm, l, of)) hki_layout_set_rates(l, of);
     hki_free(of);
     if (!l) return false;
     hki_free(comm->layout);
     comm->layout = l;
-    comm->tasks.cache.link = l->slowest_rate = l->hosts > 1 ? slowest_link(comm, l) : 0;
-    for (uint32_t r = 0; l->slowest_rate && r < ranks; r++)
-        l->latency_ns = (uint32_t)hki_max(l->latency_ns, comm->routes.peers[r]->latency_ns);
+    comm->tasks.cache.link = l->slowest_rate = has_rates && l->hosts > 1 ? slowest_link(comm, l)
+                                                                         : 0;
+    if (hki_layout_has_high_latency(l)) comm->routes.shape.latency_ns = l->latency_ns;
+    if (l->latency_ns >= HKI_STREAM_PROBE_NS && !comm->settings.sockets)
+        comm->routes.shape.sockets = streams_for_latency(
+            l, comm->routes.peers[comm->routes.shape.rank]->streams);
+    if (comm->routes.remote) hki_control_set_shape(comm->routes.remote, &comm->routes.shape);
     comm->tasks.cache.slot_bytes = comm->routes.shape.slot_bytes;
     return true;
 }

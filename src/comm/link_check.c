@@ -5,28 +5,47 @@
 #include "comm/link_check.h"
 
 #include "base/wire.h"
+#include "comm/latency.h"
+#include "comm/link_probe.h"
 #include "diag/log.h"
 
 #include <stdio.h>
 
 enum {
     ROUND_US = 200000,
-    MORE_HOSTS = 4 /* that a rank dials beyond the next, which bounds a large job's connections */
+    /* That a rank dials beyond the next, which bounds a large job's connections. */
+    MORE_HOSTS = HKI_NEXT_HOSTS - 1
 };
 
 enum { CONNECTED = 0, PENDING = 1, GIVES_UP = 2 }; /* bits of a rank's state */
 
 typedef struct link_check {
     hk_comm *comm;
+    bool measures;
     uint32_t unconnected; /* a rank, or UINT32_MAX */
     bool refused;
+    hki_link_report report;
 } link_check;
+
+/* The kernel times the connection, regardless of how busy the ranks are. */
+static void note_round_trip(link_check *c, uint32_t rank)
+{
+    const hki_layout *l = c->comm->layout;
+    hki_board *control = c->comm->routes.remote;
+    const uint32_t k = (l->host[rank] + l->hosts - l->host[c->comm->routes.shape.rank]) % l->hosts;
+    if (k > HKI_NEXT_HOSTS) return;
+    c->report.us[k - 1] = control->ops->round_trip_us(control, rank);
+    if (k > 1 || c->report.us[0] < HKI_STREAM_PROBE_NS / 500) return;
+    /* The handshakes of the stream probe's connections overlap with this check. */
+    hki_control_dial(control, rank, HKI_BULK_CHANNEL, HKI_HOST_STREAMS);
+}
 
 static void dial(link_check *c, uint32_t rank)
 {
     const hki_routes *routes = &c->comm->routes;
     hki_board *control = routes->remote;
     if (routes->peers[rank]->machine == routes->peers[routes->shape.rank]->machine) return;
+    if (c->measures) note_round_trip(c, rank);
     if (control->ops->connect(control, rank) || c->refused) return;
     c->refused = control->ops->has_ended(control, rank);
     if (c->refused || c->unconnected == UINT32_MAX) c->unconnected = rank;
@@ -56,9 +75,10 @@ static bool dial_all(void *arg)
 }
 
 /* Returns this rank's state, and writes a text if it is PENDING. */
-static uint32_t wait_for_links(hk_comm *comm, uint64_t deadline_us, char text[HKI_LINKS_TEXT])
+static hki_link_report wait_for_links(hk_comm *comm, bool measures, uint64_t deadline_us,
+                                      char text[HKI_LINKS_TEXT])
 {
-    link_check c = {.comm = comm};
+    link_check c = {.comm = comm, .measures = measures};
     const hki_routes *routes = &comm->routes;
     char why[HKI_DIAL_TEXT] = "its port (out of memory)";
     hki_lock_take(&comm->engine->lock);
@@ -74,7 +94,8 @@ static uint32_t wait_for_links(hk_comm *comm, uint64_t deadline_us, char text[HK
     }
     hki_lock_give(&comm->engine->lock);
     const bool is_late = hki_now_us() + 3 * (uint64_t)ROUND_US > deadline_us;
-    return (pending ? PENDING : CONNECTED) | (c.refused || is_late ? GIVES_UP : 0);
+    c.report.state = (pending ? PENDING : CONNECTED) | (c.refused || is_late ? GIVES_UP : 0);
+    return c.report;
 }
 
 /* Gives every rank the text of `reporter`. */
@@ -91,31 +112,32 @@ static hk_status share_error(hki_handshake *h, uint32_t reporter, const char *ow
 }
 
 /* Returns the rank whose error to report, this one if it can, or h->ranks if all are connected. */
-static uint32_t reporter_of(const hki_handshake *h, const uint32_t *states, bool *gives_up)
+static uint32_t reporter_of(const hki_handshake *h, const hki_link_report *states, bool *gives_up)
 {
     uint32_t reporter = h->ranks;
     for (uint32_t k = 0; k < h->ranks; k++) {
         const uint32_t r = (h->rank + k) % h->ranks;
-        *gives_up |= (states[r] & GIVES_UP) != 0;
-        if ((states[r] & PENDING) && (reporter == h->ranks || states[r] > states[reporter]))
+        *gives_up |= (states[r].state & GIVES_UP) != 0;
+        if ((states[r].state & PENDING) &&
+            (reporter == h->ranks || states[r].state > states[reporter].state))
             reporter = r;
     }
     return reporter;
 }
 
-hk_status hki_link_check(hk_comm *comm, hki_handshake *h, char text[HKI_LINKS_TEXT])
+hk_status hki_link_check(hk_comm *comm, hki_handshake *h, bool measures, char text[HKI_LINKS_TEXT])
 {
     if (comm->peer_block->job->here) return HK_OK;
-    uint32_t *states = hki_alloc(h->ranks * sizeof *states);
+    hki_link_report *states = hki_alloc(h->ranks * sizeof *states);
     hk_status status = states ? HK_OK : hki_no_memory(text);
     for (uint64_t warn_us = hki_now_us() + HKI_RENDEZVOUS_TELL_US; !status;) {
         char own[HKI_LINKS_TEXT] = "";
         bool gives_up = false;
-        const uint32_t state = wait_for_links(comm, h->deadline_us, own);
+        const hki_link_report report = wait_for_links(comm, measures, h->deadline_us, own);
         /* A rank that arrived just in time must still be able to report. */
-        if (state & GIVES_UP)
+        if (report.state & GIVES_UP)
             h->deadline_us = hki_max(h->deadline_us, hki_now_us() + 5 * (uint64_t)ROUND_US);
-        status = hki_peers_ready(h, state, states, text);
+        status = hki_peers_all_gather(h, &report, states, sizeof report, text);
         const uint32_t reporter = status ? h->ranks : reporter_of(h, states, &gives_up);
         if (reporter == h->ranks) break;
         if (gives_up) {
@@ -125,6 +147,10 @@ hk_status hki_link_check(hk_comm *comm, hki_handshake *h, char text[HKI_LINKS_TE
             warn_us = UINT64_MAX;
         }
     }
+    hki_lock_take(&comm->engine->lock);
+    if (!status && measures && !(hki_latency_learn(comm, states) && hki_comm_know_hosts(comm)))
+        status = hki_no_memory(text);
+    hki_lock_give(&comm->engine->lock);
     hki_free(states);
     return status;
 }

@@ -54,7 +54,8 @@ static uint64_t send_and_receive(const probe *p, size_t bytes)
     hki_lock_take(&c->engine->lock);
     bool ok = !hki_issue_p2p(c, &send, p->buffer, NULL, NULL, NULL, NULL, &sent) &&
               !hki_issue_p2p(c, &recv, NULL, p->buffer + bytes, NULL, NULL, NULL, NULL);
-    const uint64_t us = (hki_now_ns() - begin) / 1000;
+    const uint64_t ns = hki_now_ns() - begin; /* includes a round trip: the grant, and the data */
+    const uint64_t us = (ns - hki_min(2 * (uint64_t)c->layout->latency_ns, ns / 2)) / 1000;
     if (sent) ok &= !hki_request_wait(&sent, UINT64_MAX);
     hki_lock_give(&c->engine->lock);
     return ok ? hki_max(us, 1) : 0;

@@ -9,6 +9,7 @@
 
 #define MIN_PROBE_US 10000000 /* timeout of the probe, if the init timeout allows it */
 #define MAX_GRACE_US 500000   /* for the other hosts' probes to time out too */
+#define EARLY_STREAMS 12      /* of a rank and channel */
 
 /* Instead of a rate in MB/s, when ranks say what they know. */
 enum { UNKNOWN = 0, OFF = UINT32_MAX };
@@ -86,6 +87,24 @@ static hk_status exchange_nominal(hk_comm *comm, hki_handshake *h, uint32_t *all
     return status;
 }
 
+/* A connection takes three round trips, so a small job opens them while it probes. */
+static void connect_early(hk_comm *comm)
+{
+    const hki_routes *routes = &comm->routes;
+    const uint32_t streams = (uint32_t)hki_min(routes->shape.sockets,
+                                               EARLY_STREAMS / (routes->shape.ranks - 1));
+    hki_lock_take(&comm->engine->lock);
+    for (uint32_t r = 0; r < routes->shape.ranks; r++)
+        for (uint32_t c = 0; c < routes->shape.channels && !hki_routes_local(routes, r); c++)
+            hki_control_dial(routes->remote, r, c, streams);
+    hki_lock_give(&comm->engine->lock);
+}
+
+static bool uses_stream_probe(const hk_comm *comm)
+{
+    return comm->layout->latency_ns >= HKI_STREAM_PROBE_NS;
+}
+
 /* Probes the links, and gathers the results of all ranks. */
 static hk_status probe_once(hk_comm *comm, hki_handshake *h, uint32_t attempt,
                             hki_link_result *results, bool *timed_out, char text[HKI_LINKS_TEXT])
@@ -95,7 +114,9 @@ static hk_status probe_once(hk_comm *comm, hki_handshake *h, uint32_t attempt,
                              begin_us + hki_min(comm->settings.init_timeout_us, MIN_PROBE_US));
     /* It must time out before the ranks that wait for its result do. */
     const uint64_t quarter_us = (h->deadline_us - begin_us) / 4;
-    const hki_link_result own = hki_link_probe(comm, attempt, 3 * quarter_us);
+    const hki_link_result own = uses_stream_probe(comm)
+                                    ? hki_stream_probe(comm, 3 * quarter_us)
+                                    : hki_link_probe(comm, attempt, 3 * quarter_us);
     if (own.mb_per_s) h->deadline_us += hki_now_us() - begin_us;
     /* The grace period is short, because the ranks that do not probe keep their deadline. */
     const uint64_t grace_us = hki_min(quarter_us, MAX_GRACE_US);
@@ -117,13 +138,20 @@ static hk_status probe_links(hk_comm *comm, hki_handshake *h, uint32_t *all,
     hki_link_result *results = hki_alloc(h->ranks * sizeof *results);
     if (!results) return hki_no_memory(text);
     bool timed_out;
+    if (uses_stream_probe(comm)) connect_early(comm);
     hk_status status = probe_once(comm, h, 0, results, &timed_out, text);
     /* TCP's backoff can stall a connection for long after an outage, so try new connections. */
-    if (!status && timed_out) status = probe_once(comm, h, 1, results, &timed_out, text);
+    if (!status && timed_out && !uses_stream_probe(comm))
+        status = probe_once(comm, h, 1, results, &timed_out, text);
     hki_lock_take(&comm->engine->lock);
     for (uint32_t r = 0; !status && r < h->ranks; r++) {
+        const hki_layout *l = comm->layout;
+        const uint32_t next = l->member[l->first[(l->host[r] + 1) % l->hosts]];
         if (all[r] == UNKNOWN) all[r] = results[r].mb_per_s;
-        comm->routes.peers[r]->streams = (uint32_t)hki_min(results[0].streams, HKI_SOCKETS);
+        /* The rates that releases up to 0.6 have stored for such links are wrong. */
+        if (uses_stream_probe(comm)) all[r] = hki_stream_probe_rate(l, results, l->host[r]);
+        comm->routes.peers[r]->streams = (uint32_t)hki_min(
+            results[uses_stream_probe(comm) ? next : 0].streams, HKI_SOCKETS);
         if (!results[r].timed_out) continue;
         status = HK_BOOT;
         snprintf(text, HKI_LINKS_TEXT,
@@ -150,24 +178,30 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, bool check, char text[
         take_choices(comm, tuned, all);
     else
         hki_free(tuned);
-    if (!status && check) status = hki_link_check(comm, h, text);
     const bool nominal = h->transport_end && h->transport_end->latency_ns;
-    if (!status && nominal) status = exchange_nominal(comm, h, all, text);
     bool measures = !status && !nominal && has_links(comm);
     for (uint32_t r = 0; r < h->ranks; r++)
         measures = measures && all[r] != OFF;
-    if (measures && !take_rates(comm, all)) {
+    if (!status && (check || measures)) status = hki_link_check(comm, h, measures, text);
+    if (!status && nominal) status = exchange_nominal(comm, h, all, text);
+    if (!status && h->rank == 0 && hki_layout_has_high_latency(comm->layout))
+        HKI_LOG(INFO, TUNING, 0, "high latency: the round trip is %.1f ms",
+                comm->layout->latency_ns / 5e5);
+    if (!status && measures && (uses_stream_probe(comm) || !take_rates(comm, all))) {
         status = probe_links(comm, h, all, text);
-        const uint32_t streams = hki_streams(&comm->routes.shape, comm->routes.peers);
-        if (!status && h->rank == 0) HKI_LOG(INFO, TUNING, 0, "TCP streams per peer: %u", streams);
         /* The file has no place for streams, so such links are probed every time. */
         if (!status && take_rates(comm, all) && tune && h->rank == 0 &&
             comm->routes.peers[0]->streams == 1)
             hki_tuned_save_rates(tune, comm);
     }
     hki_free(all);
-    const bool learned = !status && comm->routes.peers[h->rank]->link;
+    const bool learned = !status && (measures || comm->routes.peers[h->rank]->link);
+    hki_lock_take(&comm->engine->lock);
     if (learned && !hki_comm_know_hosts(comm)) status = hki_no_memory(text);
+    hki_lock_give(&comm->engine->lock);
+    const uint32_t streams = hki_streams(&comm->routes.shape, comm->routes.peers);
+    if (!status && measures && streams && h->rank == 0)
+        HKI_LOG(INFO, TUNING, 0, "TCP streams per peer: %u", streams);
     if (!status) hki_wire_log(comm);
     return status;
 }

@@ -13,6 +13,7 @@ hki_peers *hki_peer_block_new(hki_peers *from, uint32_t capacity)
                      .peer = peer,
                      .job = from->job,
                      .tuned = from->tuned,
+                     .hop_ns = from->hop_ns,
                      .oversubscribed = from->oversubscribed,
                      .origin = from->origin ? from->origin : from};
     b->origin->copies++;
@@ -43,5 +44,6 @@ void hki_peer_block_put(hki_engine *e, hki_peers *b)
     hki_flight_file_close(origin->peer_file);
     hki_engine_forget_job(e, origin->job);
     hki_free(origin->tuned);
+    hki_free(origin->hop_ns);
     hki_free(origin);
 }

@@ -13,9 +13,10 @@ typedef struct hki_peers {
     hki_job *job;               /* NULL: they are threads */
     hki_flight_file *peer_file; /* for status queries; may be NULL */
     hki_tuned *tuned;           /* the choices that they have agreed on; NULL: none */
+    uint32_t *hop_ns;           /* see comm/latency.c; NULL: not measured */
     bool oversubscribed; /* on some host ranks outnumber CPUs: agreed, since slot sizes depend on
                             it */
-    struct hki_peers *origin; /* of a copy: the block that owns `job` and `tuned` */
+    struct hki_peers *origin; /* of a copy: the block that owns `job`, `tuned` and `hop_ns` */
     uint32_t copies;
 } hki_peers;
 

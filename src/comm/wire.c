@@ -2,6 +2,7 @@
  * Which wire format a call uses: the one that it names, or that of its communicator. */
 #include "comm/comm.h"
 
+#include "comm/link_probe.h"
 #include "diag/log.h"
 
 #include <stdatomic.h>
@@ -26,6 +27,14 @@ const hki_codec *hki_wire_for_link(uint32_t mb_per_s)
     return saved > 2 * CODING_PS ? codec : NULL;
 }
 
+/* The probe's rate on a distant link is only a lower bound, and must not decide the results. */
+static const hki_codec *automatic_codec(const hk_comm *comm)
+{
+    return comm->layout->latency_ns >= HKI_STREAM_PROBE_NS
+               ? hki_codec_find(AUTOMATIC)
+               : hki_wire_for_link(comm->tasks.cache.link);
+}
+
 /* The variable changes the results of a program that knows nothing of it, so each process that is
  * rank 0 of an affected communicator says so once. */
 static void warn_if_lossy(const hk_comm *comm, const hki_codec *automatic)
@@ -47,11 +56,13 @@ static void warn_if_lossy(const hk_comm *comm, const hki_codec *automatic)
 
 void hki_wire_log(const hk_comm *comm)
 {
-    const hki_codec *codec = hki_wire_for_link(comm->tasks.cache.link);
+    const hki_codec *codec = automatic_codec(comm);
     warn_if_lossy(comm, codec);
     if (!comm->settings.wire.automatic || comm->routes.shape.rank) return;
     if (comm->layout->hosts < 2)
         HKI_LOG(INFO, TUNING, 0, "wire format auto: off, since all ranks share memory");
+    else if (comm->layout->latency_ns >= HKI_STREAM_PROBE_NS)
+        HKI_LOG(INFO, TUNING, 0, "wire format auto: " AUTOMATIC ", since the hosts are distant");
     else if (!comm->tasks.cache.link)
         HKI_LOG(INFO, TUNING, 0, "wire format auto: off, since the links were not measured");
     else
@@ -89,8 +100,7 @@ hk_status hki_wire_choose(hk_comm *comm, const char *asked, hki_wish wish, hki_c
         return hki_error(comm, HK_INVALID,
                          "%s: options.wire: no wire format '%.40s'; `hocket info wire` lists them",
                          name, asked);
-    const hki_codec *codec = wire.automatic ? hki_wire_for_link(comm->tasks.cache.link)
-                                            : wire.codec;
+    const hki_codec *codec = wire.automatic ? automatic_codec(comm) : wire.codec;
     if (!codec || (!asked && comm->layout->hosts < 2)) return HK_OK;
     const char *why = comm->settings.strict ? "strict determinism excludes it"
                                             : hki_call_codec_objection(c, codec);

@@ -57,7 +57,8 @@ static const hki_setting table[] = {
              "send waits for its receive."},
     {"HOCKET_EXECUTOR", CHOICE("auto", "inline", "event"), .default_value = "auto",
      .field = "executor",
-     .help = "Runs the steps of a plan in order (inline) or as they become ready (event)."},
+     .help = "Runs the steps of a plan in order (inline) or as they become ready (event). "
+             "High-latency links always use event."},
     {"HOCKET_DETERMINISM", CHOICE("run", "strict"), .default_value = "run", .on = "strict",
      .off = "run", .field = "determinism", .must_agree = true,
      .help = "With strict, results do not depend on algorithm, chunking or transport."},
@@ -127,7 +128,7 @@ static const hki_setting table[] = {
     {"HOCKET_SOCKETS", INTEGER(1, 16), .syntax = "a number from 1 to 16, or auto",
      .default_value = "auto",
      .help = "TCP streams over which a large message is striped. auto takes as many as the link "
-             "probe needs to fill the link, and 1 without a probe."},
+             "probe or the round trip needs to fill the link, and 1 without a probe."},
     {"HOCKET_SOCKBUF", SIZE(1024, 1 << 30), .default_value = "auto", .off = "auto",
      .help = "Socket buffer size. auto leaves it to the kernel."},
     {"HOCKET_IB_HCA",
@@ -160,7 +161,7 @@ static const hki_setting table[] = {
     {"HOCKET_TUNE", PATH("a file name, on or off"), .default_value = "on",
      .help = "File with the choices of `hocket tune` and the link rates of hosts. on reads choices "
              "from hocket/tune in the cache folder and measures links in each job. off uses the "
-             "built-in choices and treats all links as equally fast."},
+             "built-in choices and treats all links as equally fast, with a low latency."},
     {"HOCKET_SINGLE_COPY", CHOICE("auto", "off", "on"), .default_value = "auto", .on = "on",
      .off = "off",
      .help = "Ranks of a host read large messages from each other's memory (CMA). auto does so "

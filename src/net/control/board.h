@@ -22,7 +22,7 @@ typedef enum hki_presence {
     HKI_NO_DATA_PATH  /* only in reports: the transport cannot reach it */
 } hki_presence;
 
-/* Only the local side has `needed`, and only the remote one `tell_wait` and the last five. The
+/* Only the local side has `needed`, and only the remote one `tell_wait` and the last six. The
  * engine's lock is held in all but `bulletin`. None waits, but `fail` and `leave` for a moment.
  * Calls and whom a rank waits for are what it said: they are not validated. */
 typedef struct hki_board hki_board;
@@ -66,6 +66,8 @@ typedef struct hki_board_ops {
     bool (*has_ended)(hki_board *, uint32_t rank);
     /* Dials rank if necessary, and returns whether a connection to it has ever been up. */
     bool (*connect)(hki_board *, uint32_t rank);
+    /* Returns the shortest round trip of that connection, or 0 if it is unknown. */
+    uint32_t (*round_trip_us)(hki_board *, uint32_t rank);
     /* If rank was dialed and never reached, writes "ADDRESS port N (ERROR). REMEDY" and returns
      * true. */
     bool (*explain_unconnected)(hki_board *, uint32_t rank, char text[HKI_DIAL_TEXT]);
@@ -88,6 +90,10 @@ hki_board *hki_control_join_remote(const hki_joining *, hki_end *control, hki_bu
 /* Returns the round trip to the most distant peer of this process so far; 0 for NULL or a mock.
  * The kernel measures it, so it needs no link probe, and differs between ranks. */
 uint64_t hki_control_round_trip_us(hki_board *remote);
+/* Passes on the latency and the streams that the bootstrap has found. */
+void hki_control_set_shape(hki_board *remote, const hki_shape *);
+/* Dials the first `streams` TCP connections of a channel to rank, ahead of their use. */
+void hki_control_dial(hki_board *remote, uint32_t rank, uint32_t channel, uint32_t streams);
 
 static inline void hki_board_revoke(const hki_board *b)
 {

@@ -4,7 +4,7 @@
 #include "net/control/remote.h"
 
 #include "os/os.h"
-#include "os/tcp_rtt.h"
+#include "os/tcp_info.h"
 
 /* Who has waited for another rank for LOOK_US connects to it, and asks every HKI_HEARTBEAT_US
  * whether it is alive, or every ASK_AGAIN_US while there is no answer. After a pause of HKI_REST_US

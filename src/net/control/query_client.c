@@ -6,7 +6,7 @@
 #include "net/tcp/frame.h"
 #include "os/os.h"
 #include "os/record_file.h"
-#include "os/tcp_rtt.h"
+#include "os/tcp_info.h"
 
 #define ROUND_TRIPS 6 /* beyond the timeout: to connect, to ask, and for slow start */
 #define MAX_PEER_FILE_BYTES (16 << 20)
@@ -207,7 +207,7 @@ static void advance(query_client *c, uint64_t which)
         if (error == -EINPROGRESS) return;
         if (error == -ECONNREFUSED) note_state(q, s, HK_FLIGHT_DEAD);
         if (!error) note_state(q, s, HK_FLIGHT_STOPPED); /* until it answers */
-        c->extra_us = hki_max(c->extra_us, ROUND_TRIPS * hki_tcp_least_rtt_us(s->fd));
+        c->extra_us = hki_max(c->extra_us, (uint64_t)ROUND_TRIPS * hki_tcp_least_rtt_us(s->fd));
         s->connected = !error && send_query(c, q, s) &&
                        !hki_epoll_mod(c->epoll, s->fd, true, false, which);
         if (!s->connected) close_socket(q, s);

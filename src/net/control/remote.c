@@ -4,7 +4,7 @@
 
 #include "net/control/query.h"
 #include "os/os.h"
-#include "os/tcp_rtt.h"
+#include "os/tcp_info.h"
 
 #include <stdio.h>
 
@@ -204,6 +204,13 @@ static bool connect_to(hki_board *b, uint32_t rank)
     return hki_remote_of(b)->tcp.others[rank].address != 0;
 }
 
+static uint32_t round_trip_us(hki_board *b, uint32_t rank)
+{
+    const hki_tcp_comm *c = &hki_remote_of(b)->tcp;
+    const hki_link *l = c->out[hki_tcp_at(c, hki_tcp_control(c), rank, 0)];
+    return l && l->fd >= 0 ? hki_tcp_least_rtt_us(l->fd) : 0;
+}
+
 static bool explain_unconnected(hki_board *b, uint32_t rank, char text[HKI_DIAL_TEXT])
 {
     return hki_tcp_explain_unconnected(&hki_remote_of(b)->tcp, rank, text);
@@ -224,6 +231,7 @@ static const hki_board_ops ops = {.entered = hki_remote_entered,
                                   .leave = leave,
                                   .undelivered = undelivered,
                                   .send_setup = send_setup,
+                                  .round_trip_us = round_trip_us,
                                   .has_ended = has_ended,
                                   .connect = connect_to,
                                   .explain_unconnected = explain_unconnected};
@@ -231,6 +239,18 @@ static const hki_board_ops ops = {.entered = hki_remote_entered,
 uint64_t hki_control_round_trip_us(hki_board *remote)
 {
     return remote && remote->ops == &ops ? hki_remote_of(remote)->control->round_trip_us : 0;
+}
+
+void hki_control_set_shape(hki_board *remote, const hki_shape *shape)
+{
+    hki_remote_of(remote)->tcp.shape = *shape;
+}
+
+void hki_control_dial(hki_board *remote, uint32_t rank, uint32_t channel, uint32_t streams)
+{
+    hki_tcp_comm *c = &hki_remote_of(remote)->tcp;
+    for (uint32_t k = 0; k < streams && (!k || c->tcp->streams_left); k++)
+        hki_tcp_dial_rank(c, rank, channel, k);
 }
 
 hki_board *hki_control_join_remote(const hki_joining *j, hki_end *control, hki_bulletin *own)

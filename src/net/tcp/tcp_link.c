@@ -4,6 +4,7 @@
 #include "base/wire.h"
 #include "net/tcp/tcp_address.h"
 #include "os/os.h"
+#include "os/tcp_info.h"
 
 #include <errno.h>
 
@@ -14,6 +15,7 @@
 #define JOINED 32768 /* bytes of small messages that leave by one write */
 /* Without descriptors for longer than this, a communicator waits for them anew. */
 #define FORGET_US 5000000
+#define PACED_US 750 /* round trip from which the bulk channel is paced */
 
 void hki_tcp_listen_on(hki_tcp *t)
 {
@@ -415,6 +417,10 @@ static bool answered(hki_link *l)
     } /* somebody else: the next address is tried (tcp_dial.c) */
     l->state = HKI_UP;
     l->since_us = hki_now_us();
+    /* Any limit makes the kernel spread a window over its round trip. Bursts would delay the
+     * acknowledgements of the opposite direction, and so end its slow start early. */
+    if (l->channel == HKI_BULK_CHANNEL && hki_tcp_least_rtt_us(l->fd) >= PACED_US)
+        hki_tcp_tune(l->fd, UINT64_MAX - 1);
     hki_link_record_success(l);
     hki_link_notify(l, HKI_LINK_GREETED);
     return true;

@@ -7,6 +7,7 @@
 
 /* How long a message waits for the handshake of a new stream. */
 #define HANDSHAKE_US 20000
+#define HANDSHAKE_ROUND_TRIPS 4
 
 static uint32_t wanted_streams(const hki_tcp_comm *c, size_t bytes)
 {
@@ -16,11 +17,12 @@ static uint32_t wanted_streams(const hki_tcp_comm *c, size_t bytes)
 bool hki_stripe_connect(const hki_link *first, size_t bytes)
 {
     hki_tcp_comm *c = first->comm;
+    const uint32_t wait_us = HANDSHAKE_US + HANDSHAKE_ROUND_TRIPS * (c->shape.latency_ns / 500);
     bool ready = true;
     for (uint32_t k = 1; k < wanted_streams(c, bytes); k++) {
         const hki_link *l = c->out[hki_tcp_at(c, first->channel, first->peer, k)];
         if (!l && c->tcp->streams_left) l = hki_tcp_dial_rank(c, first->peer, first->channel, k);
-        if (l && l->state < HKI_UP && hki_now_us() < l->created_us + HANDSHAKE_US) ready = false;
+        if (l && l->state < HKI_UP && hki_now_us() < l->created_us + wait_us) ready = false;
     }
     return ready;
 }

@@ -16,7 +16,7 @@ static inline bool hki_is_striped(const hki_tcp_comm *c, size_t bytes)
 }
 
 /* Dials the streams that such a message needs besides `first`, stream 0. Returns false while it is
- * worth waiting for them, which ends after some milliseconds. */
+ * worth waiting for them, which ends after a few round trips. */
 bool hki_stripe_connect(const hki_link *first, size_t bytes);
 /* Queues such a message, and writes what the sockets take. `first` is stream 0, and must have
  * room for it; its next queue entry holds the payload unless that is zero-copy. Advances

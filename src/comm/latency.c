@@ -1,0 +1,100 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Prim's algorithm adds the hosts to a minimum spanning tree. In that order, the longest hop
+ * between two hosts is the longest by which a host between them was added. */
+#include "comm/latency.h"
+
+#include <stdlib.h>
+
+#define UNREACHED UINT32_MAX
+#define MAX_ROUND_TRIP_US 4000000 /* so that the latency fits 32 bits */
+
+typedef struct vertex {
+    uint32_t next_us[HKI_NEXT_HOSTS];
+    uint32_t hop_us, longest_us, order;
+    bool added;
+} vertex;
+
+static void relax(vertex *v, uint32_t us)
+{
+    if (us) v->hop_us = (uint32_t)hki_min(v->hop_us, us);
+    v->longest_us = (uint32_t)hki_max(v->longest_us, us);
+}
+
+/* Fills hop_ns[] in Prim's order, with 0 for a low latency. Returns the largest entry. */
+static uint32_t span_hosts(vertex *v, uint32_t hosts, uint32_t *hop_ns)
+{
+    uint32_t longest_ns = 0;
+    for (uint32_t order = 0; order < hosts; order++) {
+        uint32_t h = hosts;
+        for (uint32_t k = 0; k < hosts; k++)
+            if (!v[k].added && (h == hosts || v[k].hop_us < v[h].hop_us)) h = k;
+        v[h].added = true;
+        v[h].order = order;
+        const uint32_t ns = v[h].hop_us == UNREACHED ? 0 : v[h].hop_us * 500;
+        hop_ns[order] = ns < HKI_HIGH_LATENCY_NS ? 0 : ns;
+        longest_ns = (uint32_t)hki_max(longest_ns, hop_ns[order]);
+        for (uint32_t k = 0; k < HKI_NEXT_HOSTS && k + 1 < hosts; k++) {
+            vertex *before = &v[(h + hosts - k - 1) % hosts];
+            relax(&v[(h + k + 1) % hosts], v[h].next_us[k]);
+            relax(before, before->next_us[k]);
+        }
+    }
+    return longest_ns;
+}
+
+bool hki_latency_learn(hk_comm *comm, const hki_link_report *all)
+{
+    const hki_layout *l = comm->layout;
+    vertex *v = hki_alloc(l->hosts * sizeof *v);
+    uint32_t *hop_ns = v ? hki_alloc(l->hosts * sizeof *hop_ns) : NULL;
+    for (uint32_t r = 0; hop_ns && r < l->ranks; r++) {
+        v[l->host[r]].hop_us = UNREACHED;
+        for (uint32_t k = 0; k < HKI_NEXT_HOSTS; k++) {
+            uint32_t *least = &v[l->host[r]].next_us[k];
+            const uint32_t us = (uint32_t)hki_min(all[r].us[k], MAX_ROUND_TRIP_US);
+            if (us && (!*least || us < *least)) *least = us;
+        }
+    }
+    const uint32_t longest_ns = hop_ns ? span_hosts(v, l->hosts, hop_ns) : 0;
+    for (uint32_t r = 0; hop_ns && r < l->ranks; r++) {
+        hki_peer *p = comm->routes.peers[r];
+        p->latency_ns = longest_ns;
+        p->round_trip_us = v[l->host[r]].longest_us;
+        p->hop = v[l->host[r]].order;
+    }
+    hki_free(v);
+    comm->peer_block->hop_ns = hop_ns;
+    return hop_ns != NULL;
+}
+
+static int ascending(const void *a, const void *b)
+{
+    const uint32_t x = *(const uint32_t *)a, y = *(const uint32_t *)b;
+    return (x > y) - (x < y);
+}
+
+uint32_t hki_latency_apply(const hk_comm *comm, hki_layout *l, uint32_t *scratch)
+{
+    hki_peer *const *peers = comm->routes.peers;
+    const uint32_t *hop_ns = comm->peer_block->hop_ns;
+    if (!hop_ns) { /* RDMA devices state theirs */
+        for (uint32_t r = 0; l->hosts > 1 && r < l->ranks; r++)
+            l->latency_ns = (uint32_t)hki_max(l->latency_ns, peers[r]->latency_ns);
+        return 0;
+    }
+    for (uint32_t h = 0; h < l->hosts; h++)
+        scratch[h] = peers[l->member[l->first[h]]]->hop;
+    qsort(scratch, l->hosts, sizeof *scratch, ascending);
+    uint32_t site = 1, largest_site = 1;
+    for (uint32_t h = 1; h < l->hosts; h++) {
+        uint32_t ns = 0;
+        for (uint32_t hop = scratch[h - 1] + 1; hop <= scratch[h]; hop++)
+            ns = (uint32_t)hki_max(ns, hop_ns[hop]);
+        l->latency_ns = (uint32_t)hki_max(l->latency_ns, ns);
+        site = ns ? 1 : site + 1;
+        largest_site = (uint32_t)hki_max(largest_site, site);
+    }
+    l->has_sites = largest_site > 1 && largest_site + 1 < l->hosts;
+    return peers[0]->latency_ns;
+}
