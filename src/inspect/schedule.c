@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "inspect/schedule.h"
 
+#include "plan/pipeline.h"
+
 #include <stdlib.h>
 
 /* While schedules are written. */
@@ -91,6 +93,8 @@ static hk_status write_one(scribe *w, uint32_t rank, hki_schedule *to)
         return status;
     }
     w->s->span = p->span;
+    w->s->stages = p->stage + 1U;
+    w->s->blocks = hki_plan_blocks(p);
     w->s->block = p->longest * hk_dtype_size(p->call.dtype);
     hki_free(to->actions);
     *to = (hki_schedule){0};

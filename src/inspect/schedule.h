@@ -46,6 +46,7 @@ typedef struct hki_schedules {
     bool by_bits;      /* peers are moved by the bits of the rank; n is 1 */
     uint32_t readings; /* of the schedule with most */
     uint32_t span;     /* most blocks in a message */
+    uint32_t stages, blocks; /* for hki_pipeline_of */
     size_t block;      /* bytes of the longest block */
     hki_schedule *of;
 } hki_schedules;

@@ -2,12 +2,12 @@
 #include "inspect/simulate.h"
 
 #include "inspect/fabric.h"
+#include "plan/pipeline.h"
 #include "tune/predict.h"
 
 #include <float.h>
 
 enum {
-    DEPTH = 2,   /* chunks under way, as HKI_DEPTH */
     LAST = 16384 /* bytes of a message between hosts that are read once it is there */
 };
 
@@ -299,11 +299,10 @@ static hk_status simulate(simulation *m, const char **why)
 }
 
 /* As hki_plan_chunk and hki_program_init count them. */
-static uint32_t chunks_of(const hki_schedules *s, size_t slot_bytes)
+static size_t chunk_bytes(const hki_schedules *s, size_t slot_bytes)
 {
-    const size_t lines = hki_max(slot_bytes, (size_t)s->ranks * HKI_LINE) / s->span / HKI_LINE,
-                 chunk = hki_max(lines, 1) * HKI_LINE;
-    return (uint32_t)hki_max((s->block + chunk - 1) / chunk, 1);
+    const size_t lines = hki_max(slot_bytes, (size_t)s->ranks * HKI_LINE) / s->span / HKI_LINE;
+    return hki_max(lines, 1) * HKI_LINE;
 }
 
 hk_status hki_simulate(const hki_schedules *s, const hki_layout *layout, const hk_tool_cluster *c,
@@ -311,10 +310,12 @@ hk_status hki_simulate(const hki_schedules *s, const hki_layout *layout, const h
 {
     simulation m = {.s = s, .c = c, .ranks = hosts_alike(s, c) ? c->ranks_per_host : s->ranks};
     m.layout = layout;
-    m.chunks = chunks_of(s, c->slot_bytes);
-    m.depth = m.chunks < DEPTH ? 1 : DEPTH;
+    const size_t chunk = chunk_bytes(s, c->slot_bytes);
+    m.chunks = (uint32_t)hki_max((s->block + chunk - 1) / chunk, 1);
+    m.depth = (uint32_t)hki_min(m.chunks,
+                                hki_pipeline_of(layout, s->stages, s->blocks * chunk).depth);
     const uint64_t readings = (uint64_t)m.ranks * s->readings * m.chunks;
-    if (readings > HKI_SIMULATE_MOST) {
+    if (readings > HKI_SIMULATE_MOST || (uint64_t)m.ranks * m.depth > RUNNERS + 1) {
         *why = "too many messages to simulate one by one. If all hosts do the same, one is enough: "
                "on a star, with no slow host and no late rank";
         return HK_UNSUPPORTED;

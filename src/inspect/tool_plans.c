@@ -106,6 +106,7 @@ const char *hki_tool_call(const hk_tool_call *t, uint32_t most, hki_call *c, hki
         return wrong;
     if (t->wire && !(c->codec = hki_codec_find(t->wire))) return "no such wire format";
     if (c->codec && (wrong = hki_call_codec_objection(c, c->codec))) return wrong;
+    hki_tool_set_latency(*layout, t->latency_us, t->link_gb_per_s);
     c->layout = *layout;
     c->count = hki_op_moves(c->op) ? t->count : 0;
     return *layout && (*layout)->ranks != t->ranks ? "the hosts have another number of ranks"
@@ -243,7 +244,9 @@ HK_API void hk_tool_plans_shape(const hk_tool_plans *t, hk_tool_call *call, uint
                            t->hosts,
                            t->rates,
                            c->codec ? c->codec->name : NULL,
-                           c->slots};
+                           c->slots,
+                           0,
+                           0};
     if (hki_op_has_counts(c->op)) call->count = p->longest;
     *steps = 0;
     for (uint32_t r = 0; r < t->ranks; r++)

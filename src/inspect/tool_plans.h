@@ -21,6 +21,9 @@ struct hk_tool_plans {
  * or NULL. */
 const char *hki_tool_call(const hk_tool_call *, uint32_t most, hki_call *, hki_layout **);
 
+/* Tells the layout of a high latency, as the bootstrap of a job would. */
+void hki_tool_set_latency(hki_layout *, double latency_us, double link_gb_per_s);
+
 /* Derive the predictor's arguments from a tool's. */
 hki_rates hki_tool_rates(const hk_tool_rates *);
 size_t hki_tool_message_bytes(const hki_call *, const hki_rates *);

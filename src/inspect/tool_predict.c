@@ -32,6 +32,15 @@ static uint32_t ns_of(double us)
     return us >= 4e6 ? UINT32_MAX : us > 0 ? (uint32_t)(us * 1000 + 0.5) : 0;
 }
 
+void hki_tool_set_latency(hki_layout *l, double latency_us, double link_gb_per_s)
+{
+    if (!l || l->hosts < 2 || ns_of(latency_us) < HKI_HIGH_LATENCY_NS) return;
+    l->latency_ns = ns_of(latency_us);
+    l->slowest_rate = ps_of(link_gb_per_s) ? 1000000 / ps_of(link_gb_per_s) : 0;
+    for (uint32_t h = 0; l->rate && h < l->hosts; h++)
+        l->slowest_rate = (uint32_t)hki_min(l->slowest_rate, l->rate[h]);
+}
+
 static hki_path path_of(const hk_tool_path *p)
 {
     return (hki_path){ns_of(p->message_us), ns_of(p->latency_us), ps_of(p->gb_per_s)};

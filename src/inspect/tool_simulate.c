@@ -81,6 +81,7 @@ hk_status hk_tool_simulate_locality(const hk_tool_call *call, const hk_tool_clus
     hk_status status = why ? HK_INVALID : HK_OK;
     if (!status) {
         c.layout = layout = equal_hosts(c.ranks, cluster->ranks_per_host, locality);
+        hki_tool_set_latency(layout, cluster->rates.far.latency_us, cluster->rates.link_gb_per_s);
         c.slots = HK_TOOL_USUAL_SLOTS;
         c.slots = hki_window_slots(algo, &c, where, slot);
         why = "out of memory";

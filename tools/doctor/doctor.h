@@ -71,6 +71,7 @@ typedef struct doctor_job {
     doctor_host *hosts;
     uint32_t nhosts;
     uint32_t cpu_wait_percent;      /* of the busiest host, in the least disturbed link probe */
+    uint32_t round_trip_us;         /* the longest between hosts; 0: not measured */
     uint32_t other_networks;        /* that all hosts have, and that were probed */
     const hk_tool_network *fastest; /* of these; NULL: none connects all hosts */
     uint32_t fastest_mb_per_s;

@@ -5,9 +5,10 @@
 #include <string.h>
 
 enum {
-    FASTER = 2,              /* the factor from which a difference in rate is a problem */
-    FASTER_THAN_PEER = 4,    /* the same between two measurements, which are both noisy */
-    CPU_BOUND_MB_PER_S = 625 /* from here on, the one rank of a probe may be the limit */
+    FASTER = 2,                 /* the factor from which a difference in rate is a problem */
+    FASTER_THAN_PEER = 4,       /* the same between two measurements, which are both noisy */
+    LONG_ROUND_TRIP_US = 10000, /* from here on, TCP may not fill the link within a probe */
+    CPU_BOUND_MB_PER_S = 625    /* from here on, the one rank of a probe may be the limit */
 };
 
 /* ---- Reachability */
@@ -38,10 +39,14 @@ static void report_pairs(const doctor_job *job, checklist *list)
 void doctor_check_reachability(const doctor_job *job, checklist *list)
 {
     if (!doctor_failed(job, job->results)) {
+        char latency[64] = "";
+        if (job->round_trip_us)
+            snprintf(latency, sizeof latency, "; the longest round trip is %.*f ms",
+                     job->round_trip_us < 1000 ? 3 : 1, job->round_trip_us / 1e3);
         checklist_add(list, "reachability", CHECKLIST_OK,
-                      "%u rank%s on %u host%s connected and completed an all_reduce",
+                      "%u rank%s on %u host%s connected and completed an all_reduce%s",
                       job->self.ranks, job->self.ranks > 1 ? "s" : "", job->nhosts,
-                      job->nhosts > 1 ? "s" : "");
+                      job->nhosts > 1 ? "s" : "", latency);
         return;
     }
     const doctor_result *first = NULL;
@@ -82,6 +87,8 @@ static bool skip_unmeasured(const doctor_job *job, const char *name, checklist *
         why = "the hosts are not connected";
     else if (job->facts->process.rdma)
         why = "RDMA links are not probed: see `hocket perf send_recv --matrix`";
+    else if (!doctor_slowest_mb_per_s(job) && job->round_trip_us)
+        why = "the probe saw no steady rate: measure with `hocket perf all_reduce -b 64M -e 64M`";
     else if (!doctor_slowest_mb_per_s(job))
         why = "no link was measured: hosts share a machine, or the probe failed";
     if (why) checklist_add(list, name, CHECKLIST_SKIPPED, "%s", why);
@@ -160,6 +167,13 @@ void doctor_check_bandwidth(const doctor_job *job, checklist *list)
         if (nominal <= 0 || (worst && capacity_of(job, host) / nominal >= share)) continue;
         worst = host;
         share = capacity_of(job, host) / nominal;
+    }
+    if (job->round_trip_us >= LONG_ROUND_TRIP_US && share * FASTER < 1) {
+        checklist_add(list, "bandwidth", CHECKLIST_SKIPPED,
+                      "%s achieves at least %s. With this round trip, TCP may need longer than the "
+                      "probe to fill it",
+                      link_text(job, slowest).s, doctor_rate_text(slowest->mb_per_s).s);
+        return;
     }
     if (!worst) {
         if (report_slow_host(job, false, list)) return;

@@ -13,6 +13,8 @@ enum {
     OTHER_CONNECT_US = 2000000,
     OTHER_NETWORKS = 3,
     CONFIRMATIONS = 2, /* of a low rate, each within 10 % */
+    FIRST_PROBES = 4,
+    RETRY_RTT_US = 100000, /* above it, each probe takes several seconds */
     RETRIES = 12,
     RETRY_PAUSE_US = 50000
 };
@@ -183,6 +185,8 @@ static uint32_t measure(doctor_job *job, bool record)
         if (result->cpu_wait_percent > busiest) busiest = result->cpu_wait_percent;
         if (rate < slowest) slowest = rate;
         if (record) record_rate(&job->hosts[h], rate);
+        if (record && result->routes.round_trip_us > job->round_trip_us)
+            job->round_trip_us = result->routes.round_trip_us;
     }
     if (ok && record && busiest < job->cpu_wait_percent) job->cpu_wait_percent = busiest;
     free(all);
@@ -275,9 +279,13 @@ void doctor_probe(doctor_job *job)
     setenv("HOCKET_SOCKET_IFNAME", "", 0);
     const char *user_filter = getenv("HOCKET_SOCKET_IFNAME");
     job->cpu_wait_percent = 99;
-    if (!connects(job, CONNECT_US, job->results) || job->nhosts < 2 || job->facts->process.rdma ||
-        !measure(job, true) || !measure(job, true))
+    if (!connects(job, CONNECT_US, job->results) || job->nhosts < 2 || job->facts->process.rdma)
         return;
+    /* On a high-latency link, a probe may end without a rate. */
+    for (int i = 0; i < FIRST_PROBES && !*job->error && !doctor_slowest_mb_per_s(job); i++)
+        if (!measure(job, true) && (!job->round_trip_us || job->round_trip_us > RETRY_RTT_US))
+            return;
+    if (!doctor_slowest_mb_per_s(job)) return;
     measure_other_networks(job);
     confirm_problems(job, user_filter ? user_filter : "");
 }

@@ -16,9 +16,11 @@ typedef struct explain_options {
     hk_tool_locality locality;
     char *layout; /* the hosts with their levels */
     uint32_t hosts;
+    bool several_hosts;
     plan_placement placement;
     char links[2048];
     size_t bytes;
+    double round_trip_us;
 } explain_options;
 
 typedef struct candidate {
@@ -97,6 +99,9 @@ static void check(struct argp_state *state)
     if (hk_tool_hosts(o->call.hosts, host, MOST_RANKS, error))
         for (uint32_t r = 0; r < o->call.ranks; r++)
             last = host[r] > last ? host[r] : last;
+    given.several_hosts = last > 0;
+    if (o->round_trip_us > 0 && !last)
+        argp_error(state, "--round-trip is that between hosts: add --hosts, such as 1+1");
     if (o->hosts > 1 && o->hosts != last + 1)
         argp_error(state, "--link-rate has %u rates, but there are %u hosts", o->hosts, last + 1);
 }
@@ -130,6 +135,8 @@ static const tool_option options[] = {
      "1gbit,1gbit,100mbit",
      .parse = take_links},
     {"links", .flags = OPTION_ALIAS},
+    {"round-trip", "TIME", 1, "round trip between hosts, such as 40ms (40us)",
+     .microseconds = &given.round_trip_us},
     {"cpus", "N", 1, "CPUs of each host (one for each rank)", .integer = &given.rates.cpus,
      .low = 1, .high = 4096},
     {"one-machine", NULL, 1, "with --cpus: all hosts share these CPUs, as network namespaces do",
@@ -217,7 +224,7 @@ static const char doc[] =
     "\vThe prediction simulates the steps of all ranks in time order. SIZE is that of the full "
     "vector, as in hocket perf.\n\n"
     "Examples:\n"
-    "  hocket explain all_reduce 16M --hosts 3+2+1\n"
+    "  hocket explain all_reduce 16M --hosts 3+2+1 --round-trip 40ms\n"
     "  hocket explain all_reduce 16M --ranks 64 --ranks-per-numa 32 --ranks-per-l3 8\n"
     "  hocket explain all_gather 16M --hosts '12 numa 7+5 l3 4+3+3+2'\n"
     "  hocket explain all_reduce 16M --hosts 1+1+1+1 --link-rate 1gbit,1gbit,1gbit,100mbit";
@@ -232,11 +239,17 @@ static int run(int argc, char **argv)
     candidate candidates[64];
     hk_tool_rates_usual(&given.rates);
     tool_parse_syntax(&syntax, argc, argv, 0);
+    if (given.round_trip_us > 0) given.rates.far.latency_us = given.round_trip_us / 2;
+    given.call.latency_us = given.rates.far.latency_us;
+    given.call.link_gb_per_s = given.rates.link_gb_per_s;
     given.call.count = plan_count(&given.op, given.call.dtype, given.call.ranks, given.bytes);
     const size_t n = predict_all(&given, candidates, sizeof candidates / sizeof *candidates);
     const char *chosen = hk_tool_choice(&given.call, given.rates.cpus);
-    output_line(stdout, "%s of %zu bytes (the full vector), %s, %u ranks, hosts %s", given.call.op,
-                given.bytes, hk_dtype_name(given.call.dtype), given.call.ranks, given.call.hosts);
+    char text[32] = "";
+    if (given.several_hosts) plan_time_text(2 * given.call.latency_us, text);
+    output_line(stdout, "%s of %zu bytes (the full vector), %s, %u ranks, hosts %s%s%s",
+                given.call.op, given.bytes, hk_dtype_name(given.call.dtype), given.call.ranks,
+                given.call.hosts, *text ? ", round trip " : "", text);
     print(candidates, n, chosen);
     print_traffic(candidates, n);
     free(given.layout);

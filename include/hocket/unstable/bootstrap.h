@@ -46,6 +46,7 @@ typedef struct hk_tool_routes {
     uint32_t shared_ranks;  /* that share memory with it, itself included */
     uint32_t link_mb_per_s; /* of its host: probed with TCP, nominal with RDMA; 0: unknown */
     char address[64];       /* its end of a TCP connection to another machine; "": none is open */
+    uint32_t round_trip_us; /* the longest that was measured for its host; 0: none */
 } hk_tool_routes;
 HK_API void hk_tool_routes_read(hk_comm *, hk_tool_routes *);
 /* Writes "rank N at ADDRESS port P (ERROR). REMEDY" of a failed dial, or "". Not exported. */

@@ -156,6 +156,8 @@ typedef struct hk_tool_call {
     const char *rates; /* how fast the link of each host is, "1 1 0.1", in GB/s. NULL: all alike */
     const char *wire;  /* the format in which values travel between hosts. NULL: as they are */
     uint32_t slots;    /* messages of a rank in flight that plans may count on; 0: 2 */
+    /* Of the links between hosts. A high latency changes choice and plans. 0: not known. */
+    double latency_us, link_gb_per_s;
 } hk_tool_call;
 
 /* Reads such a text: fills host[r] for the first `room` ranks and returns how many there are. 0 and

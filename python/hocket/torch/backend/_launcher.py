@@ -42,6 +42,7 @@ class _Routes(ctypes.Structure):
         ("shared_ranks", ctypes.c_uint32),
         ("link_mb_per_s", ctypes.c_uint32),
         ("address", ctypes.c_char * 64),
+        ("round_trip_us", ctypes.c_uint32),
     )
 
 
