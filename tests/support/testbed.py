@@ -84,7 +84,8 @@ def _open_tap(host: int) -> int:
 
 def _connect_with_delay(links: Sequence[Link]) -> None:
     taps = [_open_tap(host) for host in range(len(links))]
-    command, pipe = [sys.executable, delay_switch.__file__, *map(str, taps)], subprocess.PIPE
+    python = ["env", f"MALLOC_TOP_PAD_={64 << 20}", sys.executable]  # no page faults for packets
+    command, pipe = [*python, delay_switch.__file__, *map(str, taps)], subprocess.PIPE
     _switches.append(subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, pass_fds=taps))
     for tap in taps:
         os.close(tap)
@@ -93,6 +94,11 @@ def _connect_with_delay(links: Sequence[Link]) -> None:
 
 def set_links(links: Sequence[Link]) -> None:
     """Changes the links with which this process has created its last testbed."""
+    for host, link in enumerate(links):
+        # TCP sends small packets while its window is small, more than the switch can forward.
+        segments = int(min(max(link.mbit / 25, 2), 40))
+        setting = f"echo {segments} > /proc/sys/net/ipv4/tcp_min_tso_segs"
+        subprocess.run(on(host, "sh", "-c", setting), check=True)
     switch = _switches[-1]
     print(json.dumps(links), file=switch.stdin, flush=True)
     if not (switch.stdout and switch.stdout.readline()):

@@ -1,0 +1,176 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Jobs on emulated hosts whose links have a high latency."""
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+
+import job
+import numpy as np
+import pytest
+import testbed
+from delay_switch import Link
+from isolation import PROGRAMS, block, isolated, need
+
+import hocket
+
+FAR = Link(delay_ms=10, mbit=100)
+VARIABLES = {
+    "HOCKET_LIBRARY": os.environ["HOCKET_LIBRARY"],
+    "HOCKET_DEBUG": "INFO",
+    "HOCKET_DEBUG_SUBSYS": "TUNING",
+}
+
+
+def create(links):
+    need("unshare --net --mount ip tuntap add mode tap", "emulated hosts")
+    testbed.create(len(links), links=links)
+
+
+def start(ranks, placement, work):
+    def main(host):
+        testbed.enter(host)
+        comm = hocket.init()
+        work(comm)
+        comm.destroy()
+
+    variables = [ranks.rank_variables(rank, len(placement)) for rank in range(len(placement))]
+    return [ranks.fork(lambda h=h: main(h), v) for h, v in zip(placement, variables)]
+
+
+def run(placement, work=lambda comm: None, **variables):
+    """Returns the output of rank 0."""
+    with job.Job({**job.bootstrap_on(0), **VARIABLES, **variables}) as ranks:
+        first, *_ = start(ranks, placement, work)
+        assert not any(ranks.wait())
+        return first.output
+
+
+def command(placement, line):
+    with job.Job(job.bootstrap_on(0)) as ranks:
+        first, *_ = ranks.start_ranks(line.split(), [job.emulated(h) for h in placement])
+        ranks.wait()
+        return first.output
+
+
+@isolated
+def test_round_trip_is_measured_and_stored_rates_are_ignored(tmp_path):
+    create([FAR] * 2)
+    stored = "# hocket links 1\nhost0 9585\nhost1 9585\n"
+    (tune := tmp_path / "tune").write_text(stored)
+    output = run([0, 1], HOCKET_TUNE=tune, HOCKET_WIRE="auto")
+    assert float(re.search(r"round trip is ([\d.]+) ms", output)[1]) >= 40
+    assert "9585 MB/s" not in output
+    assert "auto: int8" in output
+    assert tune.read_text() == stored
+
+
+@pytest.mark.sampled(3)
+@isolated
+def test_doctor_shows_the_round_trip():
+    create([FAR] * 2)
+    output = " ".join(command([0, 1], "hocket doctor").split())
+    assert float(re.search(r"longest round trip is ([\d.]+) ms", output)[1]) >= 40
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize(
+    ("sites", "algorithm"), [("0000", "direct"), ("1110", "direct"), ("1122", "ring")]
+)
+@isolated
+def test_algorithms_follow_the_latency(sites, algorithm):
+    create([Link(delay_ms=10, site=int(site)) for site in sites])
+    output = command(range(4), "hocket perf all_reduce -b 2M -e 2M")
+    assert re.search(rf"\b{algorithm}\b", output), output
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize(
+    ("placement", "algorithm", "calls", "mib"),
+    [([0, 1, 2], "ring", 1, 24), ([0, 0, 1, 1], "hierarchical_ring", 1, 16), ([0, 1], "", 64, 16)],
+)
+@isolated
+def test_sends_do_not_wait_for_the_replies_to_earlier_chunks(placement, algorithm, calls, mib):
+    """The other hosts call only after the first has sent 6 MiB, far more than two chunks."""
+    create([Link(delay_ms=10)] * (max(placement) + 1))
+    for host in set(placement):  # the kernel takes the data, although nobody reads it
+        setting = "echo 4096 16777216 16777216 > /proc/sys/net/ipv4/tcp_rmem"
+        subprocess.run(testbed.on(host, "sh", "-c", setting), check=True)
+
+    def work(comm):
+        x = np.random.default_rng(0).integers(1 << 20, size=mib << 17)
+        expected, before = x * comm.ranks, testbed.sent_bytes(0)
+        comm.barrier()
+        if placement[comm.rank]:
+            job.wait_until(lambda: testbed.sent_bytes(0) - before > 6 << 20, timeout_s=30)
+        for request in [
+            comm.all_reduce(part, out=part, async_op=True) for part in np.split(x, calls)
+        ]:
+            request.wait()
+        assert (x == expected).all()
+
+    run(placement, work, HOCKET_ALGO=algorithm)
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize("placement", [[0, 1, 2], [0, 0, 1, 2, 2]])
+@isolated
+def test_sums_do_not_depend_on_the_measured_link(placement):
+    def work(comm):
+        for count in 100, 20_000, 60_000, 200_000:
+            x = np.random.default_rng(comm.rank).standard_normal(count, np.float32)
+            comm.all_reduce(x, out=x)
+            os.write(1, b"sum %d\n" % hash(x.tobytes()))
+
+    create([Link(delay_ms=5, mbit=30)] * 3)
+    slow = re.findall("sum .*", run(placement, work))
+    testbed.set_links([Link(delay_ms=15)] * 3)
+    assert len(slow) == 4
+    assert re.findall("sum .*", run(placement, work)) == slow
+
+
+@pytest.mark.sampled(3)
+@isolated
+def test_a_slow_distant_link_gets_few_streams():
+    create([Link(delay_ms=50, mbit=10)] * 2)
+    assert "streams per peer: 4\n" in run([0, 1])
+
+
+def test_simulator_pays_two_latencies_for_two_rounds():
+    line = "sim all_reduce direct --ranks 16 --latency 20ms --bytes 1K"
+    assert re.search(r"\b40\.\d+ ms", subprocess.getoutput(f"{PROGRAMS}/hocket {line}"))
+
+
+@isolated
+def test_sizes_on_different_channels_are_a_mismatch():
+    def work(comm):
+        with pytest.raises(hocket.Mismatch):
+            comm.all_reduce(np.ones(1 << 22 if comm.rank else 1, np.float32))
+        with contextlib.suppress(hocket.Mismatch):
+            comm.destroy()
+
+    create([FAR] * 2)
+    run([0, 1], work)
+
+
+@pytest.mark.sampled(3)
+@isolated
+def test_probe_reports_lost_large_packets():
+    create([FAR] * 2)
+    block(1, "-p tcp ! --sport 20000:20999 -m length --length 1400: -j DROP")
+    os.environ["HOCKET_INIT_TIMEOUT"] = "5"
+    assert "same MTU" in command([0, 1], "hocket perf barrier")
+
+
+@pytest.mark.sampled(3)
+@isolated
+def test_rank_that_dies_during_the_probe_is_named():
+    create([Link(delay_ms=25, mbit=100)] * 3)
+    with job.Job({**job.bootstrap_on(0), **VARIABLES}) as ranks:
+        first, second, third = start(ranks, range(3), lambda comm: comm.barrier())
+        job.wait_until(lambda: "high latency" in first.output)
+        third.signal(signal.SIGKILL)
+        assert all(ranks.wait())
+        assert all("rank 2" in rank.output.splitlines()[-1] for rank in (first, second))
