@@ -3,14 +3,18 @@
 
 from __future__ import annotations
 
+import gzip
 import warnings
 from collections.abc import Callable, Iterable
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy
 import torch
 from torch import Tensor, nn
 from torch.utils.data import DataLoader
+
+DATA = Path(__file__).resolve().parents[2] / "examples/data"
 
 
 class Workload(NamedTuple):
@@ -67,6 +71,56 @@ def smollm() -> Workload:
         return model(x, labels=x, use_cache=False).loss
 
     return Workload(model, model.model.layers, loss)
+
+
+def text_batches(name: str) -> Callable[[torch.Generator], Tensor]:
+    """Returns a function that draws 256 tokens of Shakespeare."""
+    from transformers import AutoTokenizer
+
+    text = gzip.decompress((DATA / "shakespeare.txt.gz").read_bytes()).decode()[:200_000]
+    tokens = AutoTokenizer.from_pretrained(name)(text, verbose=False).input_ids
+    rows = torch.tensor(tokens[: 512 * 64]).view(-1, 64)
+    return lambda random: rows[torch.randint(len(rows), (4,), generator=random)]
+
+
+def pretrained_bert() -> Workload:
+    from transformers import AutoModelForSequenceClassification
+
+    name = "distilbert/distilbert-base-uncased"
+    model, draw = AutoModelForSequenceClassification.from_pretrained(name), text_batches(name)
+
+    def loss(model: Any, random: torch.Generator) -> Any:
+        return model(x := draw(random), labels=x[:, 0] % 2).loss
+
+    return Workload(model.train(), model.distilbert.transformer.layer, loss)
+
+
+def pretrained_gpt() -> Workload:
+    from transformers import AutoModelForCausalLM
+
+    name = "distilbert/distilgpt2"
+    model, draw = AutoModelForCausalLM.from_pretrained(name), text_batches(name)
+
+    def loss(model: Any, random: torch.Generator) -> Any:
+        return model(x := draw(random), labels=x, use_cache=False).loss
+
+    return Workload(model.train(), model.transformer.h, loss)
+
+
+def pretrained_resnet() -> Workload:
+    """Each batch has 16 handwritten digits, enlarged to 64 x 64."""
+    from transformers import AutoModelForImageClassification
+
+    model = AutoModelForImageClassification.from_pretrained("microsoft/resnet-50")
+    digits = torch.tensor(numpy.loadtxt(DATA / "digits.csv.gz", delimiter=",")).float()
+
+    def loss(model: Any, random: torch.Generator) -> Any:
+        rows = digits[torch.randint(len(digits), (16,), generator=random)]
+        x = nn.functional.interpolate(rows[:, :64].view(-1, 1, 8, 8) / 8 - 1, 64, mode="bilinear")
+        return model(x.expand(-1, 3, -1, -1), labels=rows[:, 64].long()).loss
+
+    blocks = [layer for stage in model.resnet.encoder.stages for layer in stage.layers]
+    return Workload(model.train(), blocks, loss)
 
 
 def distilbert8() -> Workload:
@@ -146,5 +200,5 @@ def losses() -> Workload:
 MODELS: dict[str, Callable[[], Workload]] = {
     make.__name__: make
     for make in (transformer, resnet, distilbert, smollm, distilbert8, tiny, varying)
-    + (workers, preprocessed, losses)
+    + (workers, preprocessed, losses, pretrained_bert, pretrained_gpt, pretrained_resnet)
 }
