@@ -142,8 +142,8 @@ bool hki_comm_know_hosts(hk_comm *comm)
     hki_layout *l = hki_layout_new(ranks, of);
     if (l) hki_layout_set_locality(l, node, l3);
     /* Rates between distant hosts say nothing of a group within one site. */
-    const bool has_rates = l &&
-                           (hki_latency_apply(comm, l, of) < HKI_STREAM_PROBE_NS || l->latency_ns);
+    const bool has_rates = l && (hki_latency_apply(comm, l, of) < HKI_STREAM_PROBE_NS ||
+                                 l->latency_ns >= HKI_STREAM_PROBE_NS);
     if (has_rates && links_differ(comm, l, of)) hki_layout_set_rates(l, of);
     hki_free(of);
     if (!l) return false;

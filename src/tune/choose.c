@@ -24,8 +24,8 @@ typedef struct rule {
 #define TUNED_IN_FLIGHT_BYTES KIB(32)
 #define MAX_SCALE 4
 #define DISTANT_NS 7000000
-#define ASSUMED_MB_PER_S                                                                           \
-    25              /* if unknown: low, since too many bytes cost more than one more round */
+/* If the rate is unknown. It is low, since too many bytes cost more than one more round. */
+#define ASSUMED_MB_PER_S 25
 #define FEW_RANKS 8 /* local rules for more ranks come from the predictor, not from measurements */
 enum {
     /* Whether or not there is a CPU for each rank. */
