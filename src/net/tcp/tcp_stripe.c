@@ -32,6 +32,10 @@ static uint32_t usable_streams(hki_link *first, size_t bytes, hki_link *links[HK
     const hki_tcp_comm *c = first->comm;
     uint32_t n = 0;
     links[n++] = first;
+    /* Sends are not paced, and the bursts of several streams overflow the queue of a high-latency
+     * link. So they are striped only while the first stream's socket buffer is the limit. */
+    const bool is_send = first->channel + 1 == c->shape.channels;
+    if (c->shape.latency_ns && is_send && first->q_used < c->shape.slots / 2) return n;
     for (uint32_t k = 1; k < wanted_streams(c, bytes); k++) {
         hki_link *l = c->out[hki_tcp_at(c, first->channel, first->peer, k)];
         if (l && l->state == HKI_UP && !l->write_failed && l->q_used < c->shape.slots)
