@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`hocket why` and `hocket top` on several hosts."""
 
+import os
 import shutil
 import signal
 import time
@@ -88,8 +89,10 @@ def test_a_partition():
         pytest.skip("needs iptables")
     with Job("loop", hosts=[6, 6, 7, 7]) as job:
         job.await_output()
+        # With a high latency, the probe may leave the rate unknown.
+        top = ["top", "--link-rate=1gbit"] if "TESTBED_LINK" in os.environ else ["top"]
         wait_until(
-            lambda: job.ask("top")["ranks"], lambda r: r[3]["link_utilization"], interval_s=0.1
+            lambda: job.ask(*top)["ranks"], lambda r: r[3]["link_utilization"], interval_s=0.1
         )
         testbed.cut(7)
         assert "(host host7) are unreachable" in job.await_cause("unreachable", [2, 3])["summary"]
