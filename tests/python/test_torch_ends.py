@@ -116,6 +116,7 @@ def objects(rank, ranks, place):
     out = [None] * ranks
     dist.all_gather_object(out, {} if rank == 0 else os.urandom(1000) * 50000)
     assert out[0] == {} and all(len(o) == 50000000 for o in out[1:])
+    out = [None] * ranks  # torch 2.5 logs the arguments of a call that fails, which takes seconds
     begin = time.monotonic()
     if rank == 1:
         with pytest.raises(TypeError, match="pickle"):
