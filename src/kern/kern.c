@@ -56,6 +56,7 @@ static inline const hki_isa *base(void)
 }
 
 const char *hki_kern_isa(void) { return current()->name; }
+bool hki_kern_has_vectors(void) { return base()->converts; }
 
 /* Round to nearest, subnormals kept, exceptions masked: the state a thread starts with. */
 #if defined(__x86_64__)

@@ -57,6 +57,8 @@ extern const hki_isa *const hki_isas[];
  * unknown or unusable (nothing changes then). Safe to call more than once, from several threads. */
 const char *hki_kern_init(const char *force);
 const char *hki_kern_isa(void);
+/* Returns whether the chosen instruction set includes AVX2 or NEON. */
+bool hki_kern_has_vectors(void);
 
 /* Is (dtype, op, scaling) defined at all? BAND, BOR, BXOR: integers; HKI_SCALE_FACTOR: floats;
  * everything else is. */
