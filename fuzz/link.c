@@ -72,10 +72,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static uint8_t bytes[HKI_HELLO + ROOM];
     uint8_t usual[HKI_FRAME_HEAD];
-    const hki_hello hello = {.uid = COMM,
-                             .token = PROCESS,
-                             .from = 1,
-                             .index = size % 2}; /* 1 admits fragments */
+    const hki_hello hello = {.uid = COMM, .token = PROCESS, .from = 1, .index = size % 2};
     const size_t n = hki_min(size, ROOM);
     if (!n) return 0;
     memcpy(bytes + HKI_HELLO, data, n);

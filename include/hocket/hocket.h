@@ -613,6 +613,8 @@ typedef struct hk_stats_t {
     double encoding_error; /* of the last such operation, relative: what encoding changed, measured
                               on a sample of what this rank encoded */
     hk_link_stats self;    /* always zero, as in release 0.1 */
+    /* part of links[1].bytes_sent that lossless compression kept off the network */
+    uint64_t saved_bytes;
 #endif
 } hk_stats_t;
 /* Returns messages, bytes and times since the communicator was created. */

@@ -21,6 +21,7 @@ static bool open_routes(hk_comm *comm, bool leaves_host, hk_status *status, char
                         .bell = e->bell,
                         .rate = comm->settings.pace,
                         .encrypted = comm->settings.security == HKI_PRIVATE,
+                        .lossless = comm->settings.lossless,
                         .error = error,
                         .status = status};
     const uint32_t wanted = comm->settings.transport;
@@ -155,6 +156,8 @@ bool hki_comm_know_hosts(hk_comm *comm)
     if (l->latency_ns >= HKI_STREAM_PROBE_NS && !comm->settings.sockets)
         comm->routes.shape.sockets = streams_for_latency(
             l, comm->routes.peers[comm->routes.shape.rank]->streams);
+    comm->routes.shape.has_link_rates = l->slowest_rate && l->latency_ns < HKI_STREAM_PROBE_NS;
+    comm->routes.shape.local_ranks = comm->tasks.local_ranks;
     if (comm->routes.remote) hki_control_set_shape(comm->routes.remote, &comm->routes.shape);
     comm->tasks.cache.slot_bytes = comm->routes.shape.slot_bytes;
     return true;

@@ -36,6 +36,7 @@ typedef struct hki_settings {
     uint32_t slots;
     uint32_t sockets;
     hki_security security;
+    hki_lossless lossless;
     bool unrecorded; /* for the library's own use: without statistics and traces */
 } hki_settings;
 

@@ -72,6 +72,7 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
         memcpy(&c, given, hki_min(sizeof c, given->size));
     }
     uint64_t executor, level, stats, security, copies, slot_bytes, slots, sockets, device_pool;
+    uint64_t lossless;
     uint64_t sockbuf; /* read where sockets are made, checked here */
     if (!time_setting("HOCKET_TIMEOUT", c.timeout_us, &s->timeout_us, error) ||
         !time_setting("HOCKET_INIT_TIMEOUT", c.init_timeout_us, &s->init_timeout_us, error) ||
@@ -82,6 +83,7 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
         !hki_env_value("HOCKET_EXECUTOR", c.executor, &executor, error) ||
         !hki_env_value("HOCKET_DETERMINISM", c.determinism, &level, error) ||
         !hki_env_value("HOCKET_SECURITY", NULL, &security, error) ||
+        !hki_env_value("HOCKET_LOSSLESS", NULL, &lossless, error) ||
         !hki_env_value("HOCKET_STATS", NULL, &stats, error) ||
         !hki_env_value("HOCKET_SINGLE_COPY", NULL, &copies, error) ||
         !hki_env_value("HOCKET_SLOT_BYTES", NULL, &slot_bytes, error) ||
@@ -125,5 +127,8 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
     s->device_pool_log2 = 63 - (uint32_t)__builtin_clzll(device_pool);
     s->sockets = (uint32_t)sockets;
     s->security = (hki_security)security;
+    /* The lengths of compressed messages reveal something of their contents. */
+    const bool hides_lengths = lossless == HKI_LOSSLESS_AUTO && s->security == HKI_PRIVATE;
+    s->lossless = hides_lengths ? HKI_LOSSLESS_OFF : (hki_lossless)lossless;
     return HK_OK;
 }

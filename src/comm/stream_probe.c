@@ -122,7 +122,9 @@ hki_link_result hki_stream_probe(hk_comm *comm, uint64_t timeout_us)
     if (l->member[l->first[host]] != me) return (hki_link_result){0};
     s.duration_us = hki_min(hki_max(ROUND_TRIPS * s.round_trip_us, MIN_US), timeout_us / 4);
     hki_lock_take(&comm->engine->lock);
+    s.port->probes = true;
     hki_engine_wait(comm->engine, progress, &s, hki_now_us() + timeout_us);
+    s.port->probes = false;
     hki_board *control = comm->routes.remote;
     const bool near = control->ops->round_trip_us(control, s.to) < s.round_trip_us / 4;
     s.port->stats = (hk_link_stats){0};

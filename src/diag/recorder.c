@@ -276,6 +276,8 @@ void hki_recorder_update(hki_recorder *r, uint64_t now_ns)
     if (now_ns - h->checkpoints[0].at_ns < HK_FLIGHT_WINDOW_NS) return;
     h->checkpoints[1] = h->checkpoints[0];
     h->checkpoints[0] = h->now;
+    h->checkpoint_saved_bytes[1] = h->checkpoint_saved_bytes[0];
+    h->checkpoint_saved_bytes[0] = h->saved_bytes;
     h->checkpoint_cpu_ns[1] = h->checkpoint_cpu_ns[0];
     h->checkpoint_cpu_ns[0] = hki_clock_ns(CLOCK_PROCESS_CPUTIME_ID);
 }

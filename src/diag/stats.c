@@ -202,6 +202,9 @@ static void tell_links(hki_stats *s, const hk_stats_t *links, uint64_t now_ns)
         snprintf(e.name, sizeof e.name, "%s", link->transport);
         tell(s, &e);
     }
+    hk_tool_event saved = {.kind = HK_EVENT_COUNTER, .name = HK_COUNTER_SAVED_BYTES};
+    saved.begin_ns = saved.started_ns = saved.end_ns = now_ns;
+    if ((saved.bytes = links->saved_bytes)) tell(s, &saved);
 }
 
 void hki_stats_end(hki_stats *s, const hk_stats_t *links)

@@ -80,6 +80,9 @@ void hki_stats_print(const hki_stats *s, const hk_stats_t *t, const char *who, u
     if (t->zero_copy_bytes)
         hki_append(&p, "  zero-copy: %llu of the bytes sent\n",
                    (unsigned long long)t->zero_copy_bytes);
+    if (t->saved_bytes)
+        hki_append(&p, "  lossless compression: saved %llu of the bytes sent\n",
+                   (unsigned long long)t->saved_bytes);
     if (t->encoded_bytes)
         hki_append(
             &p,

@@ -15,7 +15,7 @@
 #define HKI_SOCKETS 16    /* most TCP streams from one rank to another, for each channel */
 #define HKI_DIAL_TEXT 304 /* bytes that explain why a rank cannot be connected to */
 #define HKI_BULK_CHANNEL 0 /* on high-latency links it is paced, and has the large collectives */
-#define HKI_WIRE_VERSION 4
+#define HKI_WIRE_VERSION 5
 #define HKI_SETUP_BYTES 64 /* of a message by which a transport sets up its connections */
 
 /* What a rank tells the others of itself when they meet. */
@@ -70,6 +70,8 @@ typedef struct hki_shape {
     uint32_t sockets;    /* each way between two ranks on different hosts; 0: hki_peer.streams */
     bool oversubscribed; /* on some host ranks outnumber CPUs */
     uint32_t latency_ns; /* one way, between its most distant hosts; 0: short, or not known */
+    bool has_link_rates; /* hki_peer.link is reliable between its hosts */
+    uint32_t local_ranks; /* on the host of `rank` */
 } hki_shape;
 
 /* Returns the number of TCP streams over which this rank stripes a message. 0 counts as 1. */

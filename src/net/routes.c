@@ -179,6 +179,8 @@ void hki_routes_stats(const hki_routes *r, hk_stats_t *s)
     for (uint32_t c = 0; c < r->shape.channels; c++) {
         add(&s->links[0], &r->local_port[c]->stats);
         s->zero_copy_bytes += r->local_port[c]->lent;
-        if (r->remote) add(&s->links[1], &r->remote_port[c]->stats);
+        if (!r->remote) continue;
+        add(&s->links[1], &r->remote_port[c]->stats);
+        s->saved_bytes += r->remote_port[c]->saved_bytes;
     }
 }

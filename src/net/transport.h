@@ -57,6 +57,9 @@ typedef struct hki_end_ops {
                    char error[160]);
 } hki_end_ops;
 
+/* In the order of HOCKET_LOSSLESS's choices. */
+typedef enum hki_lossless { HKI_LOSSLESS_OFF, HKI_LOSSLESS_ON, HKI_LOSSLESS_AUTO } hki_lossless;
+
 /* What a transport may use for a communicator. All of it, but this struct itself, stays where it is
  * until the rank leaves. */
 typedef struct hki_joining {
@@ -68,6 +71,7 @@ typedef struct hki_joining {
     int bell;               /* to ring others with */
     uint64_t rate;          /* bytes per second that this process may send; 0: no limit */
     bool encrypted;         /* data between hosts must be */
+    hki_lossless lossless;
     struct hki_board *control; /* carries setup messages between hosts */
     char *error;            /* 160 bytes: says "out of memory", unless `join` says more */
     hk_status *status;      /* likewise HK_NO_MEMORY */

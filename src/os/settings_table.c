@@ -129,6 +129,10 @@ static const hki_setting table[] = {
      .default_value = "auto",
      .help = "TCP streams over which a large message is striped. auto takes as many as the link "
              "probe or the round trip needs to fill the link, and 1 without a probe."},
+    {"HOCKET_LOSSLESS", CHOICE("off", "on", "auto"), .default_value = "auto", .on = "on",
+     .off = "off",
+     .help = "Lossless compression of what this rank sends over TCP. auto compresses while the "
+             "program waits for a slow link, and never under HOCKET_SECURITY=private."},
     {"HOCKET_SOCKBUF", SIZE(1024, 1 << 30), .default_value = "auto", .off = "auto",
      .help = "Socket buffer size. auto leaves it to the kernel."},
     {"HOCKET_IB_HCA",

@@ -26,6 +26,13 @@ bool hki_tcp_acknowledging(int fd)
     return !info.tcpi_retransmits && info.tcpi_last_ack_recv < info.tcpi_min_rtt / 1000;
 }
 
+uint64_t hki_tcp_window_rate(int fd)
+{
+    const struct tcp_info info = info_of(fd);
+    const uint64_t window = (uint64_t)info.tcpi_snd_cwnd * info.tcpi_snd_mss;
+    return info.tcpi_rtt ? window * 1000000 / info.tcpi_rtt : 0;
+}
+
 /* Returns the last of the three numbers in tcp_rmem or tcp_wmem (tcp(7)). */
 static size_t autotuning_limit(const char *path)
 {

@@ -11,6 +11,8 @@
 uint32_t hki_tcp_least_rtt_us(int fd);
 /* Returns whether an ACK came within the last round trip, and nothing has timed out. */
 bool hki_tcp_acknowledging(int fd);
+/* Returns the bytes per second that the congestion window allows now, or 0. */
+uint64_t hki_tcp_window_rate(int fd);
 /* Returns how many bytes the socket buffers let one connection keep in flight. */
 size_t hki_tcp_window_bytes(void);
 

@@ -27,11 +27,15 @@ void hki_task_record_update(hki_tasks *tasks, uint64_t now_ns)
 {
     const hki_routes *routes = tasks->routes;
     hki_recorder *r = &tasks->engine->recorder;
-    uint64_t sent_bytes = 0;
-    for (uint32_t c = 0; routes->remote && c < HKI_PORTS && routes->remote_port[c]; c++)
+    uint64_t sent_bytes = 0, saved_bytes = 0;
+    for (uint32_t c = 0; routes->remote && c < HKI_PORTS && routes->remote_port[c]; c++) {
         sent_bytes += routes->remote_port[c]->stats.bytes_sent;
+        saved_bytes += routes->remote_port[c]->saved_bytes;
+    }
     r->record->header.now.sent_bytes += sent_bytes - tasks->record.sent_bytes;
+    r->record->header.saved_bytes += saved_bytes - tasks->record.saved_bytes;
     tasks->record.sent_bytes = sent_bytes;
+    tasks->record.saved_bytes = saved_bytes;
     hki_recorder_update(r, now_ns);
 }
 

@@ -41,6 +41,7 @@ def live_trace(tmp_path_factory: pytest.TempPathFactory) -> Trace:
         folder = tmp_path_factory.mktemp("trace")
         program = [BUILD / "tests/training_rank", *settings.split()]
         command = [HOCKET, "run", *launch.split(), "--bind", "none", "--", *program]
+        variables.setdefault("HOCKET_LOSSLESS", "off")  # its gradients are zeros
         done = job.run(command, {"HOCKET_TRACE": folder, **variables}, timeout_s=120)
         assert done.returncode == 0, done.stdout
         return folder

@@ -234,7 +234,8 @@ def test_an_idle_job_and_its_name():
 
 
 def test_a_stall_warning_behind_a_long_queue():
-    with Job(HOCKET_STALL="1s", HOCKET_TRANSPORT="tcp", HOCKET_PACE="1mbit") as job:
+    slow = {"HOCKET_TRANSPORT": "tcp", "HOCKET_PACE": "1mbit", "HOCKET_LOSSLESS": "off"}
+    with Job(HOCKET_STALL="1s", **slow) as job:
         start_script(job, "all_reduce size=65536 mode=1", "repeat size=1 times=99", "wait", ranks=4)
         job.await_output("has waited")
         for rank, process in enumerate(job.processes):

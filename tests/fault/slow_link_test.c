@@ -62,5 +62,6 @@ int main(void)
                       "echo 4096 2000000 4000000 > /proc/sys/net/ipv4/tcp_wmem && "
                       "tc qdisc add dev lo root tbf rate 2mbit burst 16kb latency 200ms");
     setenv("HOCKET_TRANSPORT", "tcp", 1);
+    setenv("HOCKET_LOSSLESS", "off", 1);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -58,7 +58,7 @@ def destroys_during_transfer(rank, ranks, place):
     import torch
     import torch.distributed as dist
 
-    os.environ.update(HOCKET_TRANSPORT="tcp", HOCKET_PACE="8mbit")
+    os.environ.update(HOCKET_TRANSPORT="tcp", HOCKET_PACE="8mbit", HOCKET_LOSSLESS="off")
     start(rank, ranks, place, 60)
     x = torch.full((400_000,), float(rank == 0))
     dist.barrier()

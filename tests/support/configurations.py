@@ -71,6 +71,7 @@ SETTINGS: dict[str, dict[str, Value]] = {
     "heartbeat": {"off": Value(), "on": Value("HOCKET_HEARTBEAT_TIMEOUT=15")},
     "determinism": {"run": Value(), "strict": Value("HOCKET_DETERMINISM=strict")},
     "compression": {"off": Value(), **{n: Value(f"HOCKET_WIRE={n}") for n in ("bf16", "int8")}},
+    "lossless": {n: Value(f"HOCKET_LOSSLESS={n}") for n in ("auto", "on", "off")},
     "algorithm": {
         "auto": Value(),
         "ring": Value("HOCKET_ALGO=ring;broadcast:chain;reduce:binomial"),
@@ -118,6 +119,7 @@ SETTINGS: dict[str, dict[str, Value]] = {
 NEEDS = {
     **dict.fromkeys(("streams", "sockets", "interface", "security"), "transport=tcp,hosts"),
     **dict.fromkeys(("tls", "lazy_init"), "name=gloo,gloo:cpu"),
+    "lossless": "transport=tcp,hosts",
     "compression": "transport=tcp,hosts,ib",
     **dict.fromkeys(("single_copy", "copy_profile"), "transport=shm,hosts"),
 }

@@ -19,7 +19,7 @@
 #define HK_FLIGHT_RING (HK_FLIGHT_CALLS + 1)
 #define HK_FLIGHT_COMMS 256
 #define HK_FLIGHT_SITES 64
-#define HK_FLIGHT_OPS 32
+#define HK_FLIGHT_OPS 31
 #define HK_FLIGHT_TAG_NAMES 12
 /* Tags of a framework's calls that only agree on its next one. `hocket why` omits finished ones. */
 #define HK_FLIGHT_HANDSHAKE(hash) ((int32_t)((uint32_t)(hash) % (1U << 29) | 5U << 29))
@@ -157,6 +157,8 @@ typedef struct hk_flight_header {
     int32_t end; /* -1 - its exit code, or the signal that `hocket run` saw end it; 0: not known */
     char host[64], program[80];
     char ops[HK_FLIGHT_OPS][24]; /* names */
+    /* The part of `sent_bytes` that lossless compression saved. Releases before 0.7 leave it 0. */
+    uint64_t saved_bytes, checkpoint_saved_bytes[2];
     hk_flight_failure failure;
     char exception[112];      /* in flight when the program destroyed a communicator */
     uint64_t exception_calls; /* hk_flight_counters.calls at that time */

@@ -49,6 +49,7 @@ enum {
     HK_EVENT_PHASE,
     HK_EVENT_COUNTER /* bytes: the value */
 };
+#define HK_COUNTER_SAVED_BYTES "saved bytes" /* hk_stats_t.saved_bytes at the end, unless 0 */
 typedef struct hk_tool_event {
     uint32_t kind; /* HK_EVENT_*: an operation, a user's span, a call that blocked, a call that did
                       not, a wait in a call, a link's total */

@@ -31,6 +31,7 @@ enum { HKI_FRAGMENT_MORE = 1, HKI_FRAGMENT_LAST };
 typedef struct hki_frame {
     uint8_t kind;
     uint8_t fragment;          /* DATA: which part of a striped message it is; 0: a whole message */
+    bool compressed;           /* DATA: the whole message is, by kern/lossless.h */
     uint32_t bytes;            /* of payload: DATA any, else hki_frame_payload_bytes */
     uint64_t seq, fingerprint; /* DATA: of the operation it belongs to; CALL: of the operation
                                   entered; ALIVE: the last operation that the sender has finished */

@@ -211,6 +211,7 @@ void hki_tcp_leave(hki_tcp_comm *c, bool (*keep)(hki_link *))
     hki_free(c->assemblies);
     hki_free(c->expected);
     hki_free(c->others);
+    hki_free(c->compressed);
 }
 
 bool hki_tcp_join(hki_tcp_comm *c, const hki_joining *j)
@@ -219,6 +220,7 @@ bool hki_tcp_join(hki_tcp_comm *c, const hki_joining *j)
     const hki_shape *s = &c->shape;
     c->peers = j->peers;
     c->job = j->job;
+    c->lossless = j->lossless;
     const size_t lanes = (hki_tcp_control(c) + (size_t)1) * s->ranks;
     c->sockets = 1;
     c->out = hki_alloc(lanes * HKI_SOCKETS * sizeof *c->out);

@@ -16,12 +16,12 @@ typedef struct hki_tcp hki_tcp;           /* of a process */
 typedef struct hki_tcp_comm hki_tcp_comm; /* of a communicator */
 typedef struct hki_door hki_door;         /* tcp_door.h */
 
-/* A striped message that is being received. */
+/* A striped or compressed message that is being received. */
 typedef struct hki_assembly {
-    uint8_t *data; /* a slot; NULL until the peer opens a second stream */
+    uint8_t *data; /* a slot, and one for compressed fragments; NULL until the peer connects */
     size_t bytes;  /* 0: there is no such message */
     uint64_t fingerprint;
-    bool complete;
+    bool complete, compressed;
 } hki_assembly;
 
 /* Where a rank wants the message of that number: hki_port_ops.expect. */
@@ -81,7 +81,18 @@ struct hki_tcp_comm {
      * happens again and again. */
     uint64_t starved_us, starving_us;
     bool failed; /* a failure report waits for links that come up */
+    hki_lossless lossless;
+    uint8_t *compressed; /* the output of hki_tcp_compress */
 };
+
+/* Belongs to tcp_lossless.c. */
+typedef struct hki_lossless_state {
+    double codec_ns;            /* per byte */
+    uint32_t messages;          /* until the last calibration */
+    double link_ns, exposed_ns; /* that recent messages took, and the part in which it blocked */
+    uint64_t blocked_ns;        /* the flight recorder's counter at the last message */
+    bool last_paid;             /* so the next message is compressed without a sample */
+} hki_lossless_state;
 
 struct hki_tcp {
     hki_end end; /* first; paced: something waits for the bucket */
@@ -98,6 +109,7 @@ struct hki_tcp {
     uint32_t streams_left; /* links with an index above 0 that may still be opened or accepted */
     /* A token bucket for all that leaves: rate 0 = no limit. */
     uint64_t rate, bucket, filled_us;
+    hki_lossless_state lossless;
 };
 
 /* What epoll says is ready: a link, the listener of an end, or a guest, by the lowest bits. */

@@ -2,6 +2,7 @@
 #include "net/tcp/tcp_link.h"
 
 #include "base/wire.h"
+#include "kern/lossless.h"
 #include "net/tcp/tcp_address.h"
 #include "os/os.h"
 #include "os/tcp_info.h"
@@ -124,9 +125,17 @@ static bool reserve_stream(hki_link *l, hki_tcp_comm *c)
     l->tcp->streams_left--;
     l->extra = true;
     c->sockets = (uint32_t)hki_max(c->sockets, l->index + 1);
-    hki_assembly *a = &c->assemblies[l->channel * c->shape.ranks + l->peer];
-    if (!l->out && !a->data) a->data = hki_alloc_unset(c->shape.slot_bytes);
-    return l->out || a->data;
+    return true;
+}
+
+/* For striping and compression. Their pages are not touched otherwise. */
+static bool allocate_shared_buffers(const hki_link *l, hki_tcp_comm *c)
+{
+    const size_t slot = c->shape.slot_bytes;
+    uint8_t **buffer = l->out ? &c->compressed
+                              : &c->assemblies[l->channel * c->shape.ranks + l->peer].data;
+    if (!*buffer) *buffer = hki_alloc_unset(slot + (l->out ? HKI_LOSSLESS_SLACK : slot));
+    return *buffer;
 }
 
 bool hki_link_attach(hki_link *l, hki_tcp_comm *c)
@@ -136,6 +145,7 @@ bool hki_link_attach(hki_link *l, hki_tcp_comm *c)
     hki_link **at = &(l->out ? c->out : c->in)[hki_tcp_at(c, l->channel, l->peer, l->index)];
     HKI_ASSERT(!l->comm && !*at);
     if (l->index && !reserve_stream(l, c)) return false;
+    if (l->channel < s->channels && !allocate_shared_buffers(l, c)) return false;
     const size_t most = l->channel < s->channels ? s->slot_bytes : HKI_LINE,
                  small = hki_min(most, HKI_BACKWARD);
     l->queue_room = l->out ? most : small;
@@ -449,7 +459,7 @@ static void begin_message(hki_link *l, const hki_frame *f)
     const uint32_t slot = (l->first + l->complete) % HKI_READ_AHEAD;
     hki_expected *e = &l->comm->expected[l->channel * l->comm->shape.ranks + l->peer];
     const bool known = e->place && e->number == f->extra && e->bytes == f->bytes &&
-                       e->fingerprint == f->fingerprint && !f->fragment;
+                       e->fingerprint == f->fingerprint && !f->fragment && !f->compressed;
     l->frame[slot] = *f;
     l->place[slot] = known ? e->place : NULL;
     if (known) {

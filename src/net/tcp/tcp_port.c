@@ -3,6 +3,7 @@
  * into another. */
 #include "net/tcp/tcp_stripe.h"
 
+#include "net/tcp/tcp_lossless.h"
 #include "os/os.h"
 
 #include <string.h>
@@ -83,22 +84,38 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
     return HKI_GO;
 }
 
+/* Compresses the message once for all its peers. Returns its new length, or 0. */
+static size_t compress(hki_tcp_port_t *p, const hki_outgoing *o)
+{
+    if (o->bytes < HKI_LOSSLESS_BYTES || !p->comm->lossless || p->port.probes) return 0;
+    const hki_link *first = dialed(p, o->peers[0], 0);
+    const void *payload = lends(p, o) ? o->lent : hki_link_next_payload(first);
+    const size_t bytes = hki_tcp_compress(first, payload, o->bytes, o->n);
+    for (uint32_t i = 0; bytes && i < o->n; i++) {
+        memcpy(hki_link_next_payload(dialed(p, o->peers[i], 0)), p->comm->compressed, bytes);
+        p->port.saved_bytes += o->bytes - bytes;
+    }
+    return bytes;
+}
+
 static uint64_t commit(hki_port *port, const hki_outgoing *o)
 {
     hki_tcp_port_t *p = (hki_tcp_port_t *)port;
+    const size_t compressed = compress(p, o);
     hki_frame f = {.kind = HKI_FRAME_DATA,
-                   .bytes = (uint32_t)o->bytes,
+                   .compressed = compressed,
+                   .bytes = (uint32_t)(compressed ? compressed : o->bytes),
                    .fingerprint = o->fingerprint};
     HKI_DEBUG_ASSERT(!port->status);
-    const bool lent = lends(p, o);
+    const bool lent = lends(p, o); /* if compressed too: its call ends when the kernel has it */
     uint32_t *unsent = lent ? &p->unsent[++p->mark % LENDS] : NULL;
     if (lent) *unsent = o->n;
     p->comm->tcp->callbacks.describe(p->comm, &f);
-    const hki_parcel payload = {o->bytes, lent ? o->lent : NULL, unsent};
+    const hki_parcel payload = {f.bytes, lent && !compressed ? o->lent : NULL, unsent};
     for (uint32_t i = 0; i < o->n; i++) {
         hki_link *l = route(p, o->peers[i], o->bytes);
         HKI_DEBUG_ASSERT(l && l->q_used < p->comm->shape.slots); /* there was a reserve */
-        if (hki_is_striped(p->comm, o->bytes)) {
+        if (hki_is_striped(p->comm, f.bytes)) {
             hki_stripe_send(l, f, payload, &p->sent[o->peers[i]]);
             continue;
         }
@@ -215,7 +232,7 @@ static hki_assembly *assembly_of(const hki_tcp_port_t *p, uint32_t peer)
     return &p->comm->assemblies[p->channel * p->port.ranks + peer];
 }
 
-static hki_go peek_striped(hki_tcp_port_t *p, uint32_t peer, hki_msg *m)
+static hki_go peek_assembled(hki_tcp_port_t *p, uint32_t peer, hki_msg *m)
 {
     hki_assembly *a = assembly_of(p, peer);
     while (!a->complete) {
@@ -236,10 +253,11 @@ static hki_go peek(hki_port *port, uint32_t peer, hki_msg *m)
 {
     hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     if (is_others_turn(p)) return HKI_NOT_YET;
-    if (assembly_of(p, peer)->bytes) return peek_striped(p, peer, m);
+    if (assembly_of(p, peer)->bytes) return peek_assembled(p, peer, m);
     const hki_link *l = next_frame(p, peer);
     if (!l) return HKI_NOT_YET;
-    if (l->frame[l->first].fragment) return peek_striped(p, peer, m);
+    if (l->frame[l->first].fragment || l->frame[l->first].compressed)
+        return peek_assembled(p, peer, m);
     m->placed = l->place[l->first] != NULL;
     m->data = m->placed ? l->place[l->first] : l->read_ahead + l->first * l->ahead_room;
     m->bytes = l->frame[l->first].bytes;

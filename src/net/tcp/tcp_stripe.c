@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "net/tcp/tcp_stripe.h"
 
+#include "kern/lossless.h"
 #include "os/os.h"
 
 #include <string.h>
@@ -65,11 +66,17 @@ void hki_stripe_send(hki_link *first, hki_frame frame, hki_parcel message, uint3
 
 bool hki_stripe_append(hki_assembly *a, const hki_frame *f, const void *payload, size_t capacity)
 {
-    if (!a->data || !f->fragment || f->bytes > capacity - a->bytes) return false;
-    if (a->bytes && f->fingerprint != a->fingerprint) return false;
-    memcpy(a->data + a->bytes, payload, f->bytes);
-    a->bytes += f->bytes;
-    a->fingerprint = f->fingerprint;
-    a->complete = f->fragment == HKI_FRAGMENT_LAST;
-    return true;
+    if (!a->data || f->bytes > capacity - a->bytes) return false;
+    if (a->bytes &&
+        (!f->fragment || f->fingerprint != a->fingerprint || f->compressed != a->compressed))
+        return false;
+    uint8_t *fragments = a->data + (f->compressed ? capacity : 0);
+    size_t bytes = a->bytes + f->bytes;
+    const bool complete = f->fragment != HKI_FRAGMENT_MORE;
+    if (f->fragment) memcpy(fragments + a->bytes, payload, f->bytes);
+    if (complete && f->compressed)
+        bytes = hki_lossless_decompress(a->data, capacity, f->fragment ? fragments : payload,
+                                        bytes);
+    if (bytes) *a = (hki_assembly){a->data, bytes, f->fingerprint, complete, f->compressed};
+    return bytes;
 }

@@ -22,7 +22,8 @@ bool hki_stripe_connect(const hki_link *first, size_t bytes);
  * room for it; its next queue entry holds the payload unless that is zero-copy. Advances
  * `*number`, the last number sent to that peer. */
 void hki_stripe_send(hki_link *first, hki_frame, hki_parcel, uint32_t *number);
-/* Appends a fragment. Returns false if it cannot belong to the message. */
+/* Appends a fragment or a compressed message, and decompresses a complete one. Returns false if it
+ * cannot belong to the message, or is malformed. */
 bool hki_stripe_append(hki_assembly *, const hki_frame *, const void *payload, size_t capacity);
 
 #endif

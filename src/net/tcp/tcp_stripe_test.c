@@ -80,11 +80,12 @@ static void invalid_fragments_are_rejected(void **state)
     uint8_t data[8] = {0}, payload[8] = {0};
     hki_assembly a = {0};
     const hki_frame first = {.fragment = HKI_FRAGMENT_MORE, .bytes = 5};
-    assert_false(hki_stripe_append(&a, &first, payload, sizeof data)); /* no second stream */
+    assert_false(hki_stripe_append(&a, &first, payload, sizeof data)); /* no accepted link */
     a.data = data;
     assert_true(hki_stripe_append(&a, &first, payload, sizeof data));
     const hki_frame invalid[] = {{.fragment = HKI_FRAGMENT_LAST, .bytes = 4},
                                  {.fragment = HKI_FRAGMENT_LAST, .bytes = 3, .fingerprint = 1},
+                                 {.fragment = HKI_FRAGMENT_MORE, .bytes = 1, .compressed = true},
                                  {.bytes = 3}};
     for (size_t i = 0; i < HKI_COUNT(invalid); i++)
         assert_false(hki_stripe_append(&a, &invalid[i], payload, sizeof data));

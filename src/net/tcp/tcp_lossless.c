@@ -1,0 +1,125 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * `auto` assumes that the codec takes its CPU time from the program. So a message is compressed if
+ * the program would wait longer for the saved bytes than the codec runs. */
+#include "net/tcp/tcp_lossless.h"
+
+#include "diag/recorder.h"
+#include "kern/lossless.h"
+#include "os/os.h"
+#include "os/tcp_info.h"
+
+#define LEAST_SAVING (1.0 / 32)
+#define SAMPLE_BYTES 4096
+#define SAMPLE_STRIDE ((size_t)128 << 10)
+/* The codec must be this much faster than the link, because data with many codes takes over twice
+ * as long as in the calibration (measured on a Skylake Xeon). */
+#define LEAST_SPEED 4
+#define CALIBRATIONS 32 /* the best counts, since a busy core can double the time */
+#define CALIBRATION_STRIDE 32
+#define HALF_LIFE_NS 8e9    /* of the exposure, in time on the link */
+#define BUFFERED_BYTES 16e6 /* that may be sent before any program has to wait */
+
+/* Returns the time that this CPU takes to compress and decompress a byte of dense f32. */
+__attribute__((noinline)) static double calibrate_ns(void)
+{
+    float values[HKI_LOSSLESS_BYTES / sizeof(float)];
+    uint8_t compressed[sizeof values + HKI_LOSSLESS_SLACK];
+    uint64_t least_ns = UINT64_MAX;
+    for (size_t i = 0; i < HKI_COUNT(values); i++)
+        values[i] = (float)(int32_t)hki_mix(i, 1);
+    for (int round = 0; round < 4; round++) {
+        const uint64_t begin_ns = hki_now_ns();
+        hki_lossless_decompress(values, sizeof values, compressed,
+                                hki_lossless_compress(compressed, values, sizeof values));
+        least_ns = hki_min(least_ns, hki_now_ns() - begin_ns);
+    }
+    return (double)(least_ns + 1) / sizeof values;
+}
+
+/* Returns the bytes per second that this rank can send, or 0 if that is not known. Between distant
+ * hosts the probe gives only a lower bound, so the congestion window tells. */
+static uint64_t link_rate(const hki_link *l)
+{
+    const hki_tcp_comm *c = l->comm;
+    const hki_shape *s = &c->shape;
+    const hki_peer *me = c->peers[s->rank], *peer = c->peers[l->peer];
+    uint64_t rate = 0;
+    if (me->host_key == peer->host_key) return c->tcp->rate;
+    if (s->has_link_rates)
+        rate = hki_min(me->link, peer->link) * 1000000 / s->local_ranks;
+    else if (s->latency_ns)
+        rate = hki_tcp_window_rate(l->fd) * hki_max(hki_streams(s, c->peers), 1) *
+               hki_max(s->ranks / s->local_ranks - 1, 1);
+    return rate && c->tcp->rate ? hki_min(rate, c->tcp->rate) : rate + c->tcp->rate;
+}
+
+/* Returns the recent share of the time on the link in which the program was blocked. */
+static double exposure(hki_tcp *t, double byte_ns)
+{
+    hki_lossless_state *s = &t->lossless;
+    hki_recorder_update(t->end.recorder, hki_now_ns());
+    const uint64_t blocked_ns = t->end.recorder->record->header.now.blocked_ns;
+    s->exposed_ns += (double)(blocked_ns - s->blocked_ns);
+    s->blocked_ns = blocked_ns;
+    if (s->exposed_ns > s->link_ns) s->exposed_ns = s->link_ns; /* it waited for something else */
+    if (s->link_ns > 2 * HALF_LIFE_NS) {
+        s->link_ns /= 2;
+        s->exposed_ns /= 2;
+    }
+    return (s->exposed_ns + BUFFERED_BYTES * byte_ns) / (s->link_ns + BUFFERED_BYTES * byte_ns);
+}
+
+/* Returns the share of a message that `auto` must save. */
+static double needed_saving(hki_tcp *t, double byte_ns)
+{
+    hki_lossless_state *s = &t->lossless;
+    if (s->messages < CALIBRATIONS * CALIBRATION_STRIDE &&
+        s->messages++ % CALIBRATION_STRIDE == 0) {
+        const double ns = calibrate_ns();
+        if (s->messages == 1 || ns < s->codec_ns) s->codec_ns = ns;
+    }
+    const double saving = s->codec_ns / byte_ns;
+    if (saving * LEAST_SPEED > 1) return 1;
+    /* A link that is exposed half of the time has a backlog, which every saved byte shortens. */
+    const double weight = 2 * exposure(t, byte_ns);
+    return weight < 1 ? saving / weight : saving;
+}
+
+static bool saves(size_t compressed, size_t bytes, double share)
+{
+    return compressed && (double)(bytes - compressed) >=
+                             (double)bytes * (share > LEAST_SAVING ? share : LEAST_SAVING);
+}
+
+static bool samples_save(uint8_t *scratch, const uint8_t *payload, size_t bytes, double share)
+{
+    const size_t samples = hki_max(bytes / SAMPLE_STRIDE, 1);
+    size_t sum = 0;
+    for (size_t k = 0; k < samples; k++) {
+        const size_t at = bytes * (2 * k + 1) / (2 * samples) / HKI_LINE * HKI_LINE;
+        const size_t n = hki_lossless_compress(scratch, payload + at, SAMPLE_BYTES);
+        sum += n ? n : SAMPLE_BYTES;
+    }
+    return saves(sum, samples * SAMPLE_BYTES, share);
+}
+
+size_t hki_tcp_compress(const hki_link *l, const uint8_t *payload, size_t bytes, uint32_t copies)
+{
+    hki_tcp_comm *c = l->comm;
+    hki_lossless_state *s = &c->tcp->lossless;
+    double byte_ns = 0, share = 0;
+    size_t n = 0;
+    if (c->lossless == HKI_LOSSLESS_AUTO) {
+        const uint64_t rate = link_rate(l);
+        if (!rate) return 0;
+        byte_ns = 1e9 / (double)rate;
+        share = needed_saving(c->tcp, byte_ns);
+    }
+    if (share < 1 && (s->last_paid || samples_save(c->compressed, payload, bytes, share)))
+        n = hki_lossless_compress(c->compressed, payload, bytes);
+    s->last_paid = saves(n, bytes, share);
+    if (!saves(n, bytes, share / 2)) n = 0; /* only the receiver's half of the cost remains */
+    s->link_ns += byte_ns * copies * (double)(n ? n : bytes);
+    return n;
+}

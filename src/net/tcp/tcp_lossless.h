@@ -1,0 +1,16 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * HOCKET_LOSSLESS. The sender alone decides, message by message, before striping and encryption.
+ * The engine's lock is held. */
+#ifndef HKI_TCP_LOSSLESS_H
+#define HKI_TCP_LOSSLESS_H
+
+#include "net/tcp/tcp_link.h"
+
+#define HKI_LOSSLESS_BYTES ((size_t)16 << 10) /* the shortest message that is compressed */
+_Static_assert(HKI_LOSSLESS_BYTES > HKI_BACKWARD, "only accepted links can decompress");
+
+/* Compresses a message for `copies` peers into hki_tcp_comm.compressed, if that saves time on the
+ * link to one of them. Returns its new length, or 0. */
+size_t hki_tcp_compress(const hki_link *, const uint8_t *payload, size_t bytes, uint32_t copies);
+
+#endif
