@@ -56,6 +56,18 @@ static double recorded_link(const trace_job *job, const trace_use *uses, trace_n
     return slowest;
 }
 
+static double recorded_lossless_shrink(const trace_job *job)
+{
+    double left = 0, saved = 0;
+    for (uint32_t owner = 0; owner < job->nowners; owner++) {
+        trace_figures f;
+        trace_count_bytes(job, owner, &f);
+        left += (double)f.link_bytes;
+        saved += (double)f.saved_bytes;
+    }
+    return saved > 0 ? left / (left + saved) : 1;
+}
+
 /* ---- Routes */
 
 static double shrink_of(const char *codec, hk_dtype dtype)
@@ -133,6 +145,12 @@ const trace_route *trace_network_route(trace_network *net, const hk_tool_event *
 
 /* ---- Times */
 
+/* It is not known whether another codec's output would compress further. */
+static double link_bytes(const trace_network *net, const trace_route *route, double bytes)
+{
+    return bytes * route->traffic * route->shrink * (route->wire ? 1 : net->lossless_shrink);
+}
+
 static double coding_ns(const trace_network *net, const trace_route *route, double bytes)
 {
     return route->shrink < 1 ? CODING_NS * bytes * route->traffic * net->hosts / net->ranks : 0;
@@ -140,7 +158,7 @@ static double coding_ns(const trace_network *net, const trace_route *route, doub
 
 double trace_network_ns(const trace_network *net, const trace_route *route, double bytes)
 {
-    const double link_ns = net->byte_ns * bytes * route->traffic * route->shrink;
+    const double link_ns = net->byte_ns * link_bytes(net, route, bytes);
     /* A codec does not shorten the copies and reductions within a host. */
     const double unchanged_ns = fmin(MEMORY_NS, net->byte_ns * route->traffic) * bytes;
     return net->latency_ns + link_ns + coding_ns(net, route, bytes) +
@@ -176,7 +194,7 @@ static void add_position(const trace_steps *s, size_t back, trace_network *net, 
         const trace_collective *c = &step->first[step->n - 1 - back];
         const double bytes = (double)c->uses->event->bytes;
         const trace_route *route = trace_network_route(net, c->uses->event, false, NULL);
-        x += bytes * route->traffic * route->shrink;
+        x += link_bytes(net, route, bytes);
         rounds = route->rounds;
         times[n++] = c->transfer_ns;
     }
@@ -229,7 +247,7 @@ static void solve(const trace_fit *fit, double link, trace_network *net)
 void trace_network_fit(const trace_job *job, const trace_steps *s, const trace_options *options,
                        trace_network *net)
 {
-    *net = (trace_network){.ranks = s->ranks};
+    *net = (trace_network){.ranks = s->ranks, .lossless_shrink = recorded_lossless_shrink(job)};
     find_hosts(job, s->collectives->uses, net);
     double link = recorded_link(job, s->collectives->uses, net);
     if (options->link) link = (double)options->link * net->ranks / net->hosts;

@@ -28,6 +28,7 @@ typedef struct trace_network {
     bool layout_recorded; /* otherwise each machine counts as a host */
     bool unequal_links;
     double latency_ns, byte_ns;
+    double lossless_shrink;           /* what lossless compression left of each recorded byte */
     trace_route routes[TRACE_ROUTES]; /* a cache */
     size_t nroutes;
 } trace_network;

@@ -172,6 +172,7 @@ static int run(int argc, char **argv)
         tool_fail(TOOL_USAGE,
                   "no job: give -n (`hocket perf %s -n 2`), or start it with `hocket run`",
                   given.name);
+    setenv("HOCKET_LOSSLESS", "off", 1); /* the data is artificial */
     perf_run r = {.o = &given};
     if (given.cuda) perf_cuda_load();
     meet(&r);

@@ -3,7 +3,21 @@
 
 #include <string.h>
 
-enum { UP, CALLS, BYTES, SENT, BLOCKED, WAITED, PEER, LATENCY, COMPUTING, LINK, CPUS, METRICS };
+enum {
+    UP,
+    CALLS,
+    BYTES,
+    SENT,
+    SAVED,
+    BLOCKED,
+    WAITED,
+    PEER,
+    LATENCY,
+    COMPUTING,
+    LINK,
+    CPUS,
+    METRICS
+};
 
 static const struct {
     const char *name, *help;
@@ -12,6 +26,7 @@ static const struct {
     [CALLS] = {"calls_total", "Collectives, sends and receives issued."},
     [BYTES] = {"call_bytes_total", "Size of those calls."},
     [SENT] = {"network_sent_bytes_total", "Bytes sent over TCP or RDMA."},
+    [SAVED] = {"network_saved_bytes_total", "The part of them that lossless compression saved."},
     [BLOCKED] = {"blocked_seconds_total", "Time in which the program waited for communication."},
     [WAITED] = {"wait_seconds", "Duration of the current wait."},
     [PEER] = {"waits_for_rank", "The rank that it waits for."},
@@ -27,12 +42,17 @@ static double value_of(int metric, const flight_rank *r, const view_row *row)
     if (metric == UP) return r->state == HK_FLIGHT_RUNNING;
     if (!r->record) return -1;
     const hk_flight_counters *total = &r->record->header.now;
-    const double values[METRICS] = {
-        [CALLS] = (double)total->calls,     [BYTES] = (double)total->bytes,
-        [SENT] = (double)total->sent_bytes, [BLOCKED] = (double)total->blocked_ns / 1e9,
-        [WAITED] = row->waited_s,           [PEER] = row->peer ? (double)row->peer->rank : -1,
-        [LATENCY] = row->rates.latency_s,   [COMPUTING] = row->rates.computing,
-        [LINK] = row->link_utilization,     [CPUS] = row->rates.cpus};
+    const double values[METRICS] = {[CALLS] = (double)total->calls,
+                                    [BYTES] = (double)total->bytes,
+                                    [SENT] = (double)total->sent_bytes,
+                                    [BLOCKED] = (double)total->blocked_ns / 1e9,
+                                    [WAITED] = row->waited_s,
+                                    [PEER] = row->peer ? (double)row->peer->rank : -1,
+                                    [LATENCY] = row->rates.latency_s,
+                                    [COMPUTING] = row->rates.computing,
+                                    [LINK] = row->link_utilization,
+                                    [CPUS] = row->rates.cpus,
+                                    [SAVED] = (double)r->record->header.saved_bytes};
     return values[metric];
 }
 

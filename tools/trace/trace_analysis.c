@@ -23,6 +23,24 @@ double trace_rate(const trace_figures *f)
 
 /* ---- Figures */
 
+void trace_count_bytes(const trace_job *job, uint32_t owner, trace_figures *f)
+{
+    size_t n;
+    trace_use *events = trace_events(job, owner, HK_EVENT_SENT, HK_EVENT_COUNTER, &n);
+    f->sent_bytes = f->link_bytes = f->saved_bytes = 0;
+    for (size_t i = 0; i < n; i++) {
+        const hk_tool_event *e = events[i].event;
+        if (e->kind == HK_EVENT_COUNTER && !strcmp(e->name, HK_COUNTER_SAVED_BYTES))
+            f->saved_bytes += e->bytes;
+        if (e->kind != HK_EVENT_SENT) continue;
+        f->sent_bytes += e->bytes;
+        if (!strcmp(e->name, "tcp") || !strcmp(e->name, "ib")) f->link_bytes += e->bytes;
+    }
+    if (f->saved_bytes >= f->link_bytes) f->saved_bytes = 0; /* an event was lost */
+    f->link_bytes = f->link_bytes ? f->link_bytes - f->saved_bytes : f->sent_bytes;
+    free(events);
+}
+
 static void analyze_rank(const trace_job *job, uint32_t owner, trace_rank *rank)
 {
     trace_figures *f = &rank->figures;
@@ -34,11 +52,8 @@ static void analyze_rank(const trace_job *job, uint32_t owner, trace_rank *rank)
         const trace_interval interval = {.from = e->begin_ns, .to = e->end_ns};
         if (e->kind == HK_EVENT_OPERATION) trace_intervals_append(&rank->in_flight, interval);
         if (e->kind == HK_EVENT_SPAN) trace_intervals_append(&spans, interval);
-        if (e->kind != HK_EVENT_SENT) continue;
-        f->sent_bytes += e->bytes;
-        if (!strcmp(e->name, "tcp") || !strcmp(e->name, "ib")) f->link_bytes += e->bytes;
     }
-    if (!f->link_bytes) f->link_bytes = f->sent_bytes;
+    trace_count_bytes(job, owner, f);
     f->time_ns = job->owners[owner].to - job->owners[owner].from;
     f->span_ns = trace_intervals_flatten(&spans);
     f->in_flight_ns = trace_intervals_flatten(&rank->in_flight);
@@ -66,6 +81,7 @@ static void add_figures(trace_figures *sum, const trace_figures *f)
     sum->steps += f->steps;
     sum->sent_bytes += f->sent_bytes;
     sum->link_bytes += f->link_bytes;
+    sum->saved_bytes += f->saved_bytes;
 }
 
 static void count_communicators(const trace_job *job, trace_analysis *a)
@@ -221,6 +237,10 @@ static void write_notes(const trace_job *job, trace_analysis *a)
              "%.0f %% of the communication is an estimate: the program waited for futures outside "
              "hocket, as DDP does",
              inferred);
+    if (a->total.saved_bytes)
+        note(a, "Lossless compression saved %.1f MB, %.0f %% of the network traffic",
+             (double)a->total.saved_bytes / 1e6,
+             trace_percent(a->total.saved_bytes, a->total.saved_bytes + a->total.link_bytes));
     if (a->unmatched)
         note(a, "%zu sends and receives could not be matched, so their waits count as transfer",
              a->unmatched);

@@ -7,7 +7,7 @@
 #include "trace_training.h"
 
 #define TRACE_NO_PEER UINT32_MAX
-#define TRACE_NOTES 10
+#define TRACE_NOTES 11
 #define TRACE_SENTENCE 256
 
 typedef struct trace_interval {
@@ -35,6 +35,7 @@ typedef struct trace_figures {
     uint64_t steps;        /* groups of operations whose futures the program awaited together */
     uint64_t sent_bytes;
     uint64_t link_bytes; /* sent over the network if it was used, else sent_bytes */
+    uint64_t saved_bytes; /* by lossless compression: part of sent_bytes, but not of link_bytes */
 } trace_figures;
 
 typedef struct trace_rank {
@@ -64,6 +65,8 @@ typedef struct trace_analysis {
 /* Analyzes a job after trace_load. Release the result with trace_analysis_free. */
 void trace_analyze(const trace_job *, trace_analysis *);
 void trace_analysis_free(trace_analysis *);
+/* Sets the three byte counts of a rank. */
+void trace_count_bytes(const trace_job *, uint32_t owner, trace_figures *);
 /* Returns link_bytes per second of transfer. */
 double trace_rate(const trace_figures *);
 /* Returns 100 * part / whole, or 0 if whole is 0. */

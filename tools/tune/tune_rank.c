@@ -343,6 +343,7 @@ int tune_rank(const tune_options *o)
     j.o = o;
     j.begin_ns = tool_now_ns();
     setenv("HOCKET_TUNE", "off", 1);
+    setenv("HOCKET_LOSSLESS", "off", 1); /* the data is artificial */
     unsetenv("HOCKET_ALGO");
     j.comm = meet(&j, 0);
     j.rank = hk_comm_rank(j.comm);

@@ -28,7 +28,7 @@ bool flight_same_call(const hk_flight_signature *a, const hk_flight_signature *b
 
 flight_rates flight_rank_rates(const flight_rank *r)
 {
-    flight_rates rates = {-1, -1, -1, -1, -1, -1};
+    flight_rates rates = {-1, -1, -1, -1, -1, -1, 0};
     if (!r->record) return rates;
     const hk_flight_header *h = &r->record->header;
     const uint64_t now_ns = r->record->now_ns;
@@ -43,6 +43,9 @@ flight_rates flight_rank_rates(const flight_rank *r)
     rates.calls_per_s = (double)(to->calls - from->updated_calls) / seconds;
     rates.bytes_per_s = (double)(to->bytes - from->bytes) / seconds;
     rates.sent_bytes_per_s = (double)(to->sent_bytes - from->sent_bytes) / seconds;
+    const uint64_t saved = from == to ? h->saved_bytes
+                                      : h->checkpoint_saved_bytes[from - h->checkpoints];
+    rates.saved_bytes_per_s = (double)(h->saved_bytes - saved) / seconds;
     if (to->timed_calls > from->timed_calls)
         rates.latency_s = (double)(to->timed_ns - from->timed_ns) / 1e9 /
                           (double)(to->timed_calls - from->timed_calls);

@@ -11,6 +11,7 @@ typedef struct flight_rates {
     double latency_s; /* the mean duration of the timed calls */
     double computing; /* the share of time in which the program was not blocked in hocket */
     double cpus;      /* in use by all its threads */
+    double saved_bytes_per_s; /* of those sent, by lossless compression; never negative */
 } flight_rates;
 
 flight_rates flight_rank_rates(const flight_rank *);

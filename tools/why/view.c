@@ -55,7 +55,8 @@ view_row view_row_of(const flight_job *job, const flight_rank *r, uint64_t link)
     }
     if (!link && r->record) link = r->record->header.link_mb_per_s * 1000000ULL;
     if (link && row.rates.sent_bytes_per_s >= 0)
-        row.link_utilization = row.rates.sent_bytes_per_s / (double)link;
+        row.link_utilization = (row.rates.sent_bytes_per_s - row.rates.saved_bytes_per_s) /
+                               (double)link;
     return row;
 }
 
@@ -120,6 +121,7 @@ enum {
     CALLS,
     BYTES,
     SENT,
+    SAVED,
     LINK,
     LATENCY,
     COMPUTE,
@@ -132,9 +134,10 @@ enum {
 static const struct {
     const char *title;
     int width; /* negative: aligned left */
-} columns[COLUMNS] = {{"rank", 4},    {"host", -4},   {"pid", 7}, {"state", -11}, {"peer", 4},
-                      {"waited", 7},  {"calls/s", 7}, {"B/s", 6}, {"net B/s", 7}, {"link", 4},
-                      {"latency", 7}, {"compute", 7}, {"cpu", 5}, {"", 0},        {"call", -4}};
+} columns[COLUMNS] = {{"rank", 4},    {"host", -4},  {"pid", 7},     {"state", -11},
+                      {"peer", 4},    {"waited", 7}, {"calls/s", 7}, {"B/s", 6},
+                      {"net B/s", 7}, {"saved", 5},  {"link", 4},    {"latency", 7},
+                      {"compute", 7}, {"cpu", 5},    {"", 0},        {"call", -4}};
 
 typedef struct table_row {
     char cells[COLUMNS][HK_TOOL_TEXT + 48];
@@ -144,18 +147,22 @@ typedef struct table_row {
 /* Sets the width of each column, or 0 if the terminal has no room for it. Cells are never cut. */
 static void choose_widths(const table_row *rows, size_t n, const view_table *table, int *widths)
 {
-    static const int by_priority[COLUMNS] = {RANK,  STATE, PEER, WAITED,  LINE, CALL,  COMPUTE, CPU,
-                                             BYTES, LINK,  HOST, LATENCY, SENT, CALLS, PID};
+    static const int by_priority[COLUMNS] = {RANK,    STATE, PEER,  WAITED, LINE,  CALL,
+                                             COMPUTE, CPU,   BYTES, LINK,   SAVED, HOST,
+                                             LATENCY, SENT,  CALLS, PID};
     static int widest[COLUMNS]; /* so that columns do not come and go with each refresh */
     int room = table->columns ? table->columns : INT_MAX;
     for (int i = 0; i < COLUMNS; i++) {
         const int k = by_priority[i];
         int width = abs(columns[k].width);
-        for (const table_row *row = rows; row < rows + n; row++)
+        bool is_used = k != SAVED || widest[k];
+        for (const table_row *row = rows; row < rows + n; row++) {
             width = MAX(width, (int)strlen(row->cells[k]));
+            is_used |= row > rows && *row->cells[k] != '-';
+        }
         const int gap = k == LINE ? 2 : 1;
         const bool is_wanted = table->rates || k < CALLS || k == CALL; /* `why` lists lines apart */
-        widths[k] = is_wanted && width + gap <= room ? width : 0;
+        widths[k] = is_wanted && is_used && width + gap <= room ? width : 0;
         if (!widths[k]) continue;
         if (widest[k] < width || widest[k] + gap > room) widest[k] = width;
         room -= widest[k] + gap;
@@ -195,6 +202,9 @@ static void fill_row(table_row *out, const flight_rank *r, const view_row *row, 
         scaled(rates->calls_per_s, text[CALLS]),
         scaled(rates->bytes_per_s, text[BYTES]),
         scaled(rates->sent_bytes_per_s, text[SENT]),
+        rates->saved_bytes_per_s > 0
+            ? percent(fmin(1, rates->saved_bytes_per_s / rates->sent_bytes_per_s), text[SAVED])
+            : "-",
         percent(row->link_utilization, text[LINK]),
         rates->latency_s < 0 ? "-" : cause_duration(rates->latency_s, text[LATENCY]),
         percent(rates->computing, text[COMPUTE]),
@@ -329,6 +339,8 @@ static void json_rank(const cause *c, size_t index, uint64_t link, size_t calls,
     json_number(to, "calls_per_second", row.rates.calls_per_s);
     json_number(to, "bytes_per_second", row.rates.bytes_per_s);
     json_number(to, "network_bytes_per_second", row.rates.sent_bytes_per_s);
+    if (r->record && r->record->header.saved_bytes)
+        json_number(to, "saved_bytes_per_second", row.rates.saved_bytes_per_s);
     json_number(to, "link_utilization", row.link_utilization);
     json_number(to, "latency_seconds", row.rates.latency_s);
     json_number(to, "computing", row.rates.computing);
