@@ -21,6 +21,9 @@ NOISE = 1.05  # code and memory layout alone change a time by this factor
 Key = TypeVar("Key")
 Result = TypeVar("Result")
 
+# Artificial data would compress far better than real data. Benchmarks of the latter undo this.
+os.environ["HOCKET_LOSSLESS"] = "off"
+
 
 def output(command: Iterable[object], **env: str) -> str:
     """Returns what the command prints, or exits with its messages if it fails."""

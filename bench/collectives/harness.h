@@ -58,6 +58,7 @@ static hk_comm *comm;
 
 static void init(void)
 {
+    setenv("HOCKET_LOSSLESS", "off", 1); /* the data is artificial */
     if (hk_comm_create_env(&comm, NULL)) require(false, hk_last_error(NULL));
     rank = hk_comm_rank(comm);
     ranks = hk_comm_ranks(comm);

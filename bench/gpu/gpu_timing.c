@@ -126,6 +126,7 @@ int main(int argc, char **argv)
 {
     const method *m = argc == 4 ? find_method(argv[1]) : NULL;
     const long bytes = m ? strtol(argv[2], NULL, 10) : 0, calls = m ? strtol(argv[3], NULL, 10) : 0;
+    setenv("HOCKET_LOSSLESS", "off", 1); /* the data is artificial */
     check_hocket(hk_comm_create_env(&comm, NULL));
     if (bytes < 4 || calls < 1 || calls > MAX_CALLS || hk_comm_ranks(comm) != RANKS) {
         fprintf(stderr,
