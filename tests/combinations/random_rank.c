@@ -51,6 +51,7 @@ static random_program program;
 static random_rank ranks[MAX_RANKS];
 static program_results *results;
 static char **settings;
+static bool is_lossy;
 
 #define CHECK(condition, ...)                                                                      \
     ((condition)                                                                                   \
@@ -80,11 +81,22 @@ static size_t blocks(const random_op *op, bool input)
     return all ? (size_t)program.ranks[op->comm] : 1;
 }
 
-/* Sums of these are exact. */
+/* Sums of these are exact. A lossy codec would spread a NaN, and lose the sign of a zero. */
 static float input(int k, int rank, size_t i)
 {
-    return (float)(1 +
-                   ((uint32_t)(i + 1000003 * (size_t)(k * MAX_RANKS + rank)) * 2654435761U >> 22));
+    const uint32_t hash = (uint32_t)(i + 1000003 * (size_t)(k * MAX_RANKS + rank)) * 2654435761U;
+    if (!is_lossy && hash % 101 == 0) return NAN;
+    if (!is_lossy && i % 53 == 7) return -0.0F;
+    return i / 5000 % 7 == 3 ? 0 : (float)(1 + (hash >> 22));
+}
+
+static bool matches(float value, float wanted, bool rounds)
+{
+    const union {
+        float values[2];
+        uint32_t bits[2];
+    } both = {{value, wanted}};
+    return rounds ? fabsf(value - wanted) <= 80 : both.bits[0] == both.bits[1];
 }
 
 static float expected(int k, size_t own, size_t block, size_t i)
@@ -94,7 +106,7 @@ static float expected(int k, size_t own, size_t block, size_t i)
     const size_t at = (blocks(op, true) > 1 ? own * op->count : 0) + i;
     if (op->kind >= GATHER) return input(k, member[block], at);
     if (op->kind == MESSAGE || op->kind >= BROADCAST) return input(k, op->root, at);
-    float sum = 0;
+    float sum = -0.0F;
     for (int r = 0; r < program.ranks[op->comm]; r++)
         sum += input(k, member[r], at);
     return sum;
@@ -108,11 +120,11 @@ static void check_output(const random_rank *me, int k)
     if (op->kind == BARRIER || (me->rank == op->root ? op->kind == MESSAGE : on_root)) return;
     CHECK(!op->recv_max || p->bytes == 4 * op->count, "operation %d has another length", k);
     CHECK(!op->any_source || p->source == rank_in(op->comm, op->root), "source of %d", k);
-    const bool rounds = op->kind != MESSAGE && op->kind < BROADCAST && getenv("HOCKET_WIRE");
+    const bool rounds = op->kind != MESSAGE && op->kind < BROADCAST && is_lossy;
     const size_t own = (size_t)rank_in(op->comm, me->rank);
     for (size_t b = 0; b < blocks(op, false); b++)
         for (size_t i = 0; i < op->count; i++)
-            CHECK(fabsf(p->out[b * op->count + i] - expected(k, own, b, i)) <= (rounds ? 80 : 0),
+            CHECK(matches(p->out[b * op->count + i], expected(k, own, b, i), rounds),
                   "rank %d: operation %d of kind %d has a wrong element %zu", me->rank, k, op->kind,
                   i);
 }
@@ -361,6 +373,7 @@ int main(int argc, char **argv)
 {
     CHECK(argc > 1, "usage: random_rank SEED [SETTING=VALUE...]");
     settings = argv + 2;
+    is_lossy = getenv("HOCKET_WIRE");
     const char *eager = getenv("HOCKET_EAGER_LIMIT");
     const program_limits limits = {.eager_bytes = eager ? strtoul(eager, NULL, 10) : 0,
                                    .has_fewest_ranks = has("size=least"),

@@ -56,6 +56,17 @@ def test_copy_profiles(build, tmp_path, seed, profile):
     assert run(build, tmp_path, seed, configuration, "size=least").returncode == 0
 
 
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize("more", ["streams=4", "security=private", "recovery=shrink ending=kill"])
+@pytest.mark.parametrize("seed", range(40))
+def test_lossless_compression_changes_no_bit(build, tmp_path, seed, more):
+    given = "lossless=on transport=tcp ranks=processes compression=off slots=default tracing=stats"
+    configuration = SPACE.draw(random.Random(seed), f"{given} {more}")
+    result = run(build, tmp_path, seed, configuration)
+    assert result.returncode == 0
+    assert "lossless compression: saved" in result.stdout or configuration["ending"] != "none"
+
+
 def test_every_copy_profile_is_in_the_table(build):
     listing = job.run([build / "bin/hocket", "info", "kernels"]).stdout
     assert set(re.findall(r"(\w+) .*measured on", listing)) == set(table.COPY_PROFILES)

@@ -63,6 +63,12 @@ def on_two_hosts(tmp_path_factory):
     return run
 
 
+def test_a_slow_link_is_compressed():
+    options = "--transport", "tcp", "--pace", "100mbit"
+    output = launch([*SCENARIO, "total", 100_000], options=options, HOCKET_STATS=1)
+    assert output.count("hocket 3") == 2 and "lossless compression: saved" in output
+
+
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(("processes", "devices", "hosts"), LAYOUTS)
 def test_random_programs_match_gloo(processes, devices, hosts, on_two_hosts, tmp_path):

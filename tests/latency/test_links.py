@@ -100,7 +100,7 @@ def test_sends_do_not_wait_for_the_replies_to_earlier_chunks(placement, algorith
         subprocess.run(testbed.on(host, "sh", "-c", setting), check=True)
 
     def work(comm):
-        x = np.random.default_rng(0).integers(1 << 20, size=mib << 17)
+        x = np.random.default_rng(0).integers(1 << 63, size=mib << 17)
         expected, before = x * comm.ranks, testbed.sent_bytes(0)
         comm.barrier()
         if placement[comm.rank]:
@@ -136,6 +136,21 @@ def test_sums_do_not_depend_on_the_measured_link(placement):
 def test_a_slow_distant_link_gets_few_streams():
     create([Link(delay_ms=50, mbit=10)] * 2)
     assert "streams per peer: 4\n" in run([0, 1])
+
+
+@pytest.mark.parametrize("delay_ms", [0, 10])
+@isolated
+def test_data_is_compressed_but_not_the_probe(delay_ms):
+    def work(comm):
+        before = testbed.sent_bytes(0)
+        assert (comm.all_reduce(np.ones(1 << 22, np.float32)) == 2).all()
+        assert testbed.sent_bytes(0) - before < 8 << 20
+
+    create([Link(delay_ms=delay_ms, mbit=100)] * 2)
+    assert "saved" not in run([0, 1], HOCKET_LOSSLESS="on", HOCKET_STATS=1)
+    assert 200_000 < testbed.sent_bytes(0)
+    rates = re.findall(r"(\d+) MB/s", run([0, 1], HOCKET_LOSSLESS="on") + run([0, 1], work))
+    assert (rates or delay_ms) and all(int(rate) < 50 for rate in rates)
 
 
 def test_simulator_pays_two_latencies_for_two_rounds():

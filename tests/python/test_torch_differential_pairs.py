@@ -2,6 +2,7 @@
 """Compares random programs with Gloo under every pair of settings in configurations.py."""
 
 import math
+import random
 from dataclasses import replace
 
 import configurations as table
@@ -74,7 +75,20 @@ def programs_for(settings, seed):
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed", range(len(COVERING)))
 def test_every_pair_gives_the_results_of_gloo(seed):
-    settings = COVERING[seed]
+    compare(COVERING[seed], seed)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("more", ["streams=4", "security=private"])
+@pytest.mark.parametrize("seed", range(3))
+def test_lossless_compression_gives_the_results_of_gloo(seed, more, capfd):
+    given = f"lossless=on transport=tcp compression=off slots=default {more}"
+    given += " tracing=stats ending=leave"  # a rank that leaves prints its statistics
+    compare(table.Space(table.DIFFERENTIAL).draw(random.Random(seed), given), seed)
+    assert "lossless compression: saved" in capfd.readouterr().err
+
+
+def compare(settings, seed):
     if settings["backend"] == "native":
         require_native()
     candidate = Backend("hocket", by_name=settings["name"] == "hocket", settings=str(settings))

@@ -159,7 +159,10 @@ class _Generator:
         dtypes = gloo_limits.dtypes(name, operation.reduces)
         dtype = self._choice(dtypes)
         empty = gloo_limits.accepts_empty(name) and not raises
-        shape = self._shape(dtype, empty, RECEIVE_LIMITS_BYTES if short else SIZE_LIMITS_BYTES)
+        limits: Sequence[int] = RECEIVE_LIMITS_BYTES if short else SIZE_LIMITS_BYTES
+        if self._settings.get("lossless") == "on":
+            limits = limits[-3:]  # it ignores small messages
+        shape = self._shape(dtype, empty, limits)
         if mixed:
             shape = self._choice(((0,), (0,), (0, 3), (2, 0)))
         subclass = self._choice(("tensor", *gloo_limits.subclasses(name)))

@@ -19,12 +19,18 @@ PREVIEW_ELEMENTS = 24
 
 @functools.cache
 def _noise() -> torch.Tensor:
-    return torch.frombuffer(bytearray(random.Random(0).randbytes(NOISE_BYTES)), dtype=torch.uint8)
+    """In parts, many words are zeros, negative zeros and NaNs, which lossless compression takes."""
+    data = torch.frombuffer(bytearray(random.Random(0).randbytes(NOISE_BYTES)), dtype=torch.uint8)
+    words = data.view(torch.int32).view(16, 4, -1)[:, 1:]
+    keys = words & 7
+    for key, value in enumerate((0, -(1 << 31), 0x7FC00000)):
+        words[keys == key] = value
+    return data
 
 
 def _random_bytes(count: int, rng: random.Random) -> torch.Tensor:
     noise = _noise() if count <= NOISE_BYTES // 2 else _noise().repeat(count // NOISE_BYTES + 2)
-    start = rng.randrange(len(noise) - count)
+    start = rng.randrange(0, len(noise) - count, 4)
     return noise[start : start + count].clone()
 
 
