@@ -4,11 +4,13 @@
  * the program would wait longer for the saved bytes than the codec runs. */
 #include "net/tcp/tcp_lossless.h"
 
+#include "base/wire.h"
 #include "diag/recorder.h"
 #include "kern/lossless.h"
 #include "os/os.h"
 #include "os/tcp_info.h"
 
+#define CHECKSUM_BYTES 16
 #define LEAST_SAVING (1.0 / 32)
 #define SAMPLE_BYTES 4096
 #define SAMPLE_STRIDE ((size_t)128 << 10)
@@ -104,6 +106,28 @@ static bool samples_save(uint8_t *scratch, const uint8_t *payload, size_t bytes,
     return saves(sum, samples * SAMPLE_BYTES, share);
 }
 
+/* One flipped bit could spoil thousands of values. Fletcher's sums cost less than CRC32C. */
+static void put_checksum(uint8_t to[CHECKSUM_BYTES], const uint8_t *from, size_t bytes)
+{
+    uint64_t sum = 0, sums = 0;
+    for (; bytes >= 8; from += 8, bytes -= 8)
+        sums += sum += hki_get64(from);
+    while (bytes--)
+        sums += sum += *from++;
+    hki_put64(to, sum);
+    hki_put64(to + 8, sums);
+}
+
+size_t hki_tcp_decompress(uint8_t *to, size_t capacity, const uint8_t *message, size_t bytes)
+{
+    uint8_t checksum[CHECKSUM_BYTES];
+    if (bytes < sizeof checksum) return 0;
+    bytes -= sizeof checksum;
+    put_checksum(checksum, message, bytes);
+    if (memcmp(checksum, message + bytes, sizeof checksum) != 0) return 0;
+    return hki_lossless_decompress(to, capacity, message, bytes);
+}
+
 size_t hki_tcp_compress(const hki_link *l, const uint8_t *payload, size_t bytes, uint32_t copies)
 {
     hki_tcp_comm *c = l->comm;
@@ -121,5 +145,7 @@ size_t hki_tcp_compress(const hki_link *l, const uint8_t *payload, size_t bytes,
     s->last_paid = saves(n, bytes, share);
     if (!saves(n, bytes, share / 2)) n = 0; /* only the receiver's half of the cost remains */
     s->link_ns += byte_ns * copies * (double)(n ? n : bytes);
-    return n;
+    if (!n) return 0;
+    put_checksum(c->compressed + n, c->compressed, n);
+    return n + CHECKSUM_BYTES;
 }

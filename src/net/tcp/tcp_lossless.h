@@ -12,5 +12,7 @@ _Static_assert(HKI_LOSSLESS_BYTES > HKI_BACKWARD, "only accepted links can decom
 /* Compresses a message for `copies` peers into hki_tcp_comm.compressed, if that saves time on the
  * link to one of them. Returns its new length, or 0. */
 size_t hki_tcp_compress(const hki_link *, const uint8_t *payload, size_t bytes, uint32_t copies);
+/* Returns the original length, or 0 if the message is damaged or that exceeds `capacity`. */
+size_t hki_tcp_decompress(uint8_t *to, size_t capacity, const uint8_t *message, size_t bytes);
 
 #endif

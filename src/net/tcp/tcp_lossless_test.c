@@ -46,24 +46,26 @@ static void messages_arrive_unchanged(void **state)
     assert_int_equal(transfer((hki_outgoing){.bytes = SLOT}), 0);
 }
 
-/* A zero byte is a tile of 16 KiB of zeros. Only the first case is valid. */
+/* Each message has 8 bytes: a length and four tiles, of which 0 means zeros. So both sums of its
+ * checksum equal it. Only the first case is valid. */
 static void malformed_messages_are_corrupt(void **state)
 {
     static const struct {
-        uint32_t length, tiles;
-        uint8_t flags;
-    } cases[] = {{32768, 2, 0}, {32768, 1, 0}, {32768, 3, 0},     {32768, 2, 1},
-                 {32768, 2, 8}, {0, 0, 0},     {2 * SLOT, 32, 0}, {UINT32_MAX, 2, 0}};
+        uint32_t length, tiles, flipped, cut;
+    } cases[] = {{65536, 0, 0, 0}, {65536, 0, 1, 0}, {65536, 0, 0, 9}, {65536, 1, 0, 0},
+                 {65536, 8, 0, 0}, {32768, 0, 0, 0}, {SLOT, 0, 0, 0},  {UINT32_MAX, 0, 0, 0}};
     for (size_t k = 0; k < HKI_COUNT(cases); k++) {
-        uint8_t bytes[2 * HKI_FRAME_HEAD] = {[HKI_FRAME_HEAD + 4] = cases[k].flags};
+        uint8_t bytes[HKI_FRAME_HEAD + 24];
         const hki_frame f = {.kind = HKI_FRAME_DATA,
                              .compressed = true,
-                             .bytes = 4 + cases[k].tiles,
+                             .bytes = 24 - cases[k].cut,
                              .extra = 2};
         assert_int_equal(open_two(state), 0);
         deliver(0, 8);
         hki_frame_pack(&f, bytes);
-        hki_put32(bytes + HKI_FRAME_HEAD, cases[k].length);
+        for (size_t at = HKI_FRAME_HEAD; at < sizeof bytes; at += 8)
+            hki_put64(bytes + at, cases[k].length | (uint64_t)cases[k].tiles << 32);
+        bytes[sizeof bytes - 1] ^= (uint8_t)cases[k].flipped;
         const hki_link *l = comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)];
         assert_int_equal(hki_write_full(l->fd, bytes, HKI_FRAME_HEAD + f.bytes, UINT64_MAX), 0);
         UNTIL(w.port[1]->ops->peek(w.port[1], 0, &(hki_msg){0}) != HKI_NOT_YET);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "net/tcp/tcp_stripe.h"
 
-#include "kern/lossless.h"
+#include "net/tcp/tcp_lossless.h"
 #include "os/os.h"
 
 #include <string.h>
@@ -75,8 +75,7 @@ bool hki_stripe_append(hki_assembly *a, const hki_frame *f, const void *payload,
     const bool complete = f->fragment != HKI_FRAGMENT_MORE;
     if (f->fragment) memcpy(fragments + a->bytes, payload, f->bytes);
     if (complete && f->compressed)
-        bytes = hki_lossless_decompress(a->data, capacity, f->fragment ? fragments : payload,
-                                        bytes);
+        bytes = hki_tcp_decompress(a->data, capacity, f->fragment ? fragments : payload, bytes);
     if (bytes) *a = (hki_assembly){a->data, bytes, f->fingerprint, complete, f->compressed};
     return bytes;
 }
