@@ -4,9 +4,8 @@
 
 #include "os/os.h"
 
-#define ASSUMED_MB_PER_S                                                                           \
-    12 /* if unknown: low, since a burst without pacing can overflow a queue                       \
-        */
+/* For an unknown rate. It is low, since a burst without pacing can overflow a queue. */
+#define ASSUMED_MB_PER_S 12
 
 /* If calls alternated, each connection would be idle for long, and TCP would shrink its window
  * (RFC 5681, 4.1). So those that take a round trip or more share one channel. Shorter ones share
