@@ -60,7 +60,9 @@ def test_top_and_trace_show_the_saving(tmp_path):
     assert re.search(r"net B/s saved link(.*\n.* 58 ?%){2}", table), table
     rank = json.loads(answer)["jobs"][0]["ranks"][0]
     sent, saved = rank["network_bytes_per_second"], rank["saved_bytes_per_second"]
-    assert [saved, 1e6 * rank["link_utilization"]] == pytest.approx([0.58 * sent, 0.42 * sent], 0.03)
+    assert [saved, 1e6 * rank["link_utilization"]] == pytest.approx(
+        [0.58 * sent, 0.42 * sent], 0.03
+    )
     report = tool("trace", tmp_path / "trace")
     assert "saved 1.2 MB, 58 % of the network traffic" in report and " 1.05 " in report
 

@@ -34,7 +34,7 @@ typedef struct trace_figures {
     uint64_t caused_ns;    /* the part of the others' wait_ns that was for this rank */
     uint64_t steps;        /* groups of operations whose futures the program awaited together */
     uint64_t sent_bytes;
-    uint64_t link_bytes; /* sent over the network if it was used, else sent_bytes */
+    uint64_t link_bytes;  /* sent over the network if it was used, else sent_bytes */
     uint64_t saved_bytes; /* by lossless compression: part of sent_bytes, but not of link_bytes */
 } trace_figures;
 

@@ -8,9 +8,9 @@
 /* Over the last 2 to 4 s. A negative value is not known. */
 typedef struct flight_rates {
     double calls_per_s, bytes_per_s, sent_bytes_per_s;
-    double latency_s; /* the mean duration of the timed calls */
-    double computing; /* the share of time in which the program was not blocked in hocket */
-    double cpus;      /* in use by all its threads */
+    double latency_s;         /* the mean duration of the timed calls */
+    double computing;         /* the share of time in which the program was not blocked in hocket */
+    double cpus;              /* in use by all its threads */
     double saved_bytes_per_s; /* of those sent, by lossless compression; never negative */
 } flight_rates;
 
