@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import os
 
+_VARIABLES = "HOCKET_REPLACE", "HOCKET_CHECK_REPLICAS", "HOCKET_OPTIMIZE", "HOCKET_GRADIENT_WIRE"
+
 
 def register() -> None:
     """Makes hocket known to torch.distributed."""
@@ -26,8 +28,7 @@ def autoload() -> None:
             return
         _optimize_notice.schedule()
         finds_us = hasattr(dist.Backend, "_ensure_backend_registered")  # where hocket is named
-        variables = "HOCKET_REPLACE", "HOCKET_CHECK_REPLICAS", "HOCKET_OPTIMIZE"
-        if not finds_us or any(map(os.environ.get, variables)):
+        if not finds_us or any(map(os.environ.get, _VARIABLES)):
             register()
     except Exception as e:  # a torch without distributed, or a later one that differs
         import warnings

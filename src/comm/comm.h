@@ -126,9 +126,9 @@ static inline hki_call hki_comm_call(const hk_comm *comm)
 }
 
 /* ---- wire.c */
-/* What `auto` is between hosts with such links; 0: they were not measured. NULL: no codec pays. */
-const hki_codec *hki_wire_for_link(uint32_t mb_per_s);
 void hki_wire_log(const hk_comm *); /* on rank 0: what `auto` has come to */
+/* Returns why `op` cannot use this format here. Or returns NULL, and sets the codec of `auto`. */
+const char *hki_wire_objection(const hk_comm *, hki_op, hki_wire *);
 /* Sets the codec of a call that is described otherwise. asked: the call's own, or NULL. HK_INVALID,
  * HK_UNSUPPORTED with text. */
 hk_status hki_wire_choose(hk_comm *, const char *asked, hki_wish, hki_call *);

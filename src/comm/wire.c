@@ -16,7 +16,8 @@ enum {
 /* What `auto` chooses: the smallest that is right without a residual. */
 #define AUTOMATIC "int8"
 
-const hki_codec *hki_wire_for_link(uint32_t mb_per_s)
+/* What `auto` is between hosts with such links; 0: they were not measured. NULL: no codec pays. */
+static const hki_codec *codec_for_link(uint32_t mb_per_s)
 {
     const hki_codec *codec = hki_codec_find(AUTOMATIC);
     const size_t plain = HKI_CODEC_PIECE * sizeof(float);
@@ -32,7 +33,7 @@ static const hki_codec *automatic_codec(const hk_comm *comm)
 {
     return comm->layout->latency_ns >= HKI_STREAM_PROBE_NS
                ? hki_codec_find(AUTOMATIC)
-               : hki_wire_for_link(comm->tasks.cache.link);
+               : codec_for_link(comm->tasks.cache.link);
 }
 
 /* The variable changes the results of a program that knows nothing of it, so each process that is
@@ -81,6 +82,17 @@ static bool encodes(hki_wish wish, hki_op op)
             !hki_wish_excludes(wish, *a))
             return true;
     return false;
+}
+
+const char *hki_wire_objection(const hk_comm *comm, hki_op op, hki_wire *wire)
+{
+    if (comm->layout->hosts < 2) return "the group's ranks share one host";
+    if (comm->settings.strict) return "strict determinism excludes it";
+    if (!encodes(comm->settings.forced.by_op[op], op)) return "the forced algorithm excludes it";
+    if (wire->automatic) wire->codec = automatic_codec(comm);
+    if (wire->codec) return NULL;
+    if (!wire->automatic) return "it is off";
+    return comm->tasks.cache.link ? "the links are fast" : "the links were not measured";
 }
 
 /* Is it worth it, if nobody asked for this call? Of short vectors the latency counts, and with a

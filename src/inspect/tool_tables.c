@@ -166,6 +166,18 @@ HK_API const char *hk_tool_algorithm(hk_comm *comm, const char *op, size_t count
     return a ? a->name : NULL;
 }
 
+HK_API const char *hk_tool_codec(hk_comm *comm, const char *op, const char *wire, const char **why)
+{
+    hki_op operation;
+    hki_wire format;
+    *why = "there is no such collective or wire format";
+    if (!hki_op_parse(op, &operation) || !hki_op_is_collective(operation) ||
+        !hki_wire_parse(wire, &format))
+        return NULL;
+    *why = hki_wire_objection(comm, operation, &format);
+    return *why ? NULL : format.codec->name;
+}
+
 HK_API double hk_tool_predicted(hk_comm *comm, const char *op, size_t count, hk_dtype dtype,
                                 hk_redop redop, const char *wire)
 {

@@ -49,7 +49,7 @@ static const hki_setting table[] = {
      .field = "wire", .must_agree = true,
      .help = "Lossy compression of sums and averages of 64 KiB and more between hosts. auto is "
              "int8 on slow links. It also quantizes averaged weights, which can stop learning: to "
-             "compress gradients alone, set the format on the DDP hook or the gradient buckets."},
+             "compress gradients alone, use HOCKET_GRADIENT_WIRE or the gradient buckets."},
     {"HOCKET_EAGER_LIMIT", SIZE(0, 1 << 20), .default_value = "0", .off = "0",
      .field = "eager_limit", .must_agree = true,
      .help = "A send of up to this size completes once it is buffered, without waiting for its "
@@ -179,10 +179,15 @@ static const hki_setting table[] = {
      .help = "PyTorch programs that ask for gloo, or for no backend, use hocket. gloo:cpu "
              "leaves CUDA tensors to Gloo."},
     {"HOCKET_QUIET", HKI_SETTING_SWITCH, .default_value = "off",
-     .help = "Omits the lines with which rank 0 confirms HOCKET_REPLACE and HOCKET_OPTIMIZE."},
+     .help = "Omits the lines with which rank 0 confirms HOCKET_REPLACE, HOCKET_OPTIMIZE and "
+             "HOCKET_GRADIENT_WIRE."},
     {"HOCKET_OPTIMIZE", TEXT("on (1), off (0), or a list of allocator, fused-adam and zero-copy"),
      .default_value = "off", .on = "on", .off = "off", .must_agree = true,
      .help = "Speeds up PyTorch's training steps on CPUs. Results change only by rounding."},
+    {"HOCKET_GRADIENT_WIRE", CHOICE("off", "auto", "int8", "bf16"), .default_value = "off",
+     .off = "off", .must_agree = true,
+     .help = "Lossy compression of the gradients of DDP, FSDP2 and HSDP between hosts. auto is "
+             "int8 on slow links."},
     {"HOCKET_JAX", CHOICE("off", "on", "force"), .default_value = "off", .on = "on", .off = "off",
      .must_agree = true,
      .help = "JAX's collectives between CPU devices use hocket. force skips the self-test "

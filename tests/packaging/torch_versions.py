@@ -39,9 +39,9 @@ RELEASES = {
     "2.16": (0, "3.14", None),
 }
 TESTS = {
-    "native": "contract_* why_lines patches optimize cuda_registration",
+    "native": "contract_* why_lines patches optimize cuda_registration gradient_wire",
     "python": "contract_lifetimes contract_messages contract_waiting why_lines "
-    "ddp ends fallback launcher replace textbook upper",
+    "ddp ends fallback gradient_wire launcher replace textbook upper",
 }
 
 

@@ -105,6 +105,7 @@ def test_nothing_else_is_patched():
     require_native()
     environment = {**os.environ, "TORCH_DEVICE_BACKEND_AUTOLOAD": "0"}
     environment["HOCKET_TORCH_BACKEND"] = "native"
+    environment["HOCKET_GRADIENT_WIRE"] = "int8"
     output = subprocess.check_output(
         [sys.executable, "-c", CHANGES], env=environment, text=True, timeout=RUN_LIMIT_S
     )

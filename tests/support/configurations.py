@@ -94,6 +94,7 @@ SETTINGS: dict[str, dict[str, Value]] = {
     },
     "replicas": {n: Value(f"HOCKET_CHECK_REPLICAS={n}", LOOPS) for n in ("auto", "on", "off")},
     "optimize": {n: Value(f"HOCKET_OPTIMIZE={n}", TORCH) for n in ("off", "on")},
+    "gradients": {n: Value(f"HOCKET_GRADIENT_WIRE={n}", LOOPS) for n in ("off", "int8")},
     "buffers": {"plain": Value(), "registered": Value()},
     "subgroups": {"off": Value(), "on": Value()},
     "recovery": {
@@ -119,6 +120,7 @@ NEEDS = {
     **dict.fromkeys(("streams", "sockets", "interface", "security"), "transport=tcp,hosts"),
     **dict.fromkeys(("tls", "lazy_init"), "name=gloo,gloo:cpu"),
     "compression": "transport=tcp,hosts,ib",
+    "gradients": "transport=tcp,hosts",
     **dict.fromkeys(("single_copy", "copy_profile"), "transport=shm,hosts"),
 }
 

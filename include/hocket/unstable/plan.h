@@ -118,6 +118,10 @@ HK_API int hk_tool_status_at(size_t i, hk_tool_status *status);
 HK_API const char *hk_tool_algorithm(hk_comm *comm, const char *op, size_t count, hk_dtype dtype,
                                      hk_redop redop, const char *wire);
 
+/* Returns the codec that `wire` selects for `op` on this communicator, the same on all ranks. Or
+ * returns NULL, and sets `why` to a static text. */
+HK_API const char *hk_tool_codec(hk_comm *comm, const char *op, const char *wire, const char **why);
+
 /* Microseconds that this call should take on a usual machine, with the rates of links that were
  * measured. 0: not known for vector variants and for more than 32 ranks. */
 HK_API double hk_tool_predicted(hk_comm *comm, const char *op, size_t count, hk_dtype dtype,

@@ -29,6 +29,7 @@ from .recovery._fault_tolerant import FaultTolerant
 from .recovery._sampler import ElasticBatchSampler
 from .replacement._replace import VARIABLE, install, original, replace
 from .replacement._standalone import create_group
+from .training._gradient_wire import compress_by_variable
 from .training._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
 from .training._local_sgd import LocalSGD
 from .training._memory import empty, empty_like, register_, register_ddp_buckets, zeros
@@ -90,3 +91,4 @@ if os.environ.get(VARIABLE):
     install()
 apply_variable()
 optimize_by_variable()
+compress_by_variable()

@@ -126,6 +126,16 @@ PATCHES = {
         (f"{_FSDP}:DefaultAllocMixin.allocate",),
         "FSDP2's own setting is made for each module, and puts the gradients in shared memory too.",
     ),
+    # With HOCKET_GRADIENT_WIRE, which needs "default_group" too.
+    "ddp_reducer": Patch((f"{_DDP}._ddp_init_helper",), "Nothing else shows a new reducer."),
+    "ddp_hooks": Patch(
+        ("torch.distributed:_register_comm_hook", "torch.distributed:_register_builtin_comm_hook"),
+        "A reducer's hook cannot be replaced, and the program may register its own at any time.",
+    ),
+    "fsdp_reductions": Patch(
+        (f"{_FSDP}:dist",),
+        "FSDP2's own setting is made for each module, and does not cover HSDP's all_reduce.",
+    ),
     # With the first shrink_group.
     "shrunk_group": Patch(
         (f"{_C10D}:_create_shrunk_process_group",),
@@ -182,6 +192,11 @@ FRAMES = {
         f"{_FSDP}:foreach_reduce",
         ("reduce_scatter_group", "reduce_scatter_input"),
         "An allocation is not told its group, nor whether it is the input or the output.",
+    ),
+    "fsdp_gradients": Frame(
+        f"{_FSDP}:foreach_reduce",
+        ("fsdp_params", "padded_unsharded_sizes", "reduce_scatter_comm", "all_reduce_hook"),
+        "A collective is not told which parameters its buffer holds.",
     ),
     "backward": Frame(
         "torch.autograd.graph:_engine_run_backward",

@@ -11,6 +11,7 @@ from .. import _patches
 from ..diagnosis import _startup, _step_trace
 from ..optimization._switch import optimize_by_variable
 from ..replacement._behavior import HOCKET, Behavior
+from ..training._gradient_wire import compress_by_variable
 from . import _gpu, _lifetime, _reconfigure
 from ._connect import connect
 from ._group import Group, Joined
@@ -57,6 +58,7 @@ def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
 def new_backend(o: Any, joined: Joined, is_native: bool, behavior: Behavior, is_mixed: bool) -> Any:
     _step_trace.install()
     optimize_by_variable()  # the program may have set it after importing torch
+    compress_by_variable()
     if is_native:
         from ._native import NativeBackend
 

@@ -40,6 +40,14 @@ SMALL = 1024  # elements of a parameter that travels exactly
 SHORTENED = {torch.float32: (), torch.float16: ("f16", "bf16"), torch.bfloat16: ("f16", "bf16")}
 
 
+def is_small(parameter: Tensor) -> bool:
+    return parameter.dim() < 2 or parameter.numel() < SMALL
+
+
+def shortens(wire: str, dtype: torch.dtype) -> bool:
+    return wire not in SHORTENED.get(dtype, (wire,))
+
+
 def _nothing(dtype: torch.dtype) -> Tensor:
     return torch.empty(0, dtype=dtype, device="cpu")
 
@@ -62,7 +70,7 @@ class _Bucket:
         self.large: list[tuple[Tensor, slice]] = []
         at, small = 0, []
         for p in parameters:
-            if p.dim() < 2 or p.numel() < SMALL:
+            if is_small(p):
                 small.append(torch.arange(at, at + p.numel(), device="cpu"))
             else:
                 self.large.append((p, slice(at, at + p.numel())))
@@ -213,7 +221,7 @@ def wire_hook(state: WireState, bucket: dist.GradBucket) -> torch.futures.Future
     state._last_index = bucket.index()
     buffer = bucket.buffer()
     name = wire_name(state.wire)
-    if buffer.is_sparse or name in SHORTENED.get(buffer.dtype, (name,)):
+    if buffer.is_sparse or not shortens(name, buffer.dtype):
         work, put_back = group.allreduce([buffer.div_(group.size())]), None
     else:
         known = state._bucket(bucket.index(), bucket.parameters())

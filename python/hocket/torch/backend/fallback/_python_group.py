@@ -91,6 +91,23 @@ class PythonGroup(Group, Collectives):
             batch.append(((*call, ctypes.addressof(options)), (t, residual, options), None))
         return self._together(None, batch, [result], [result], "hk_all_reduce")
 
+    def _reduce_parts(self, parts: Sequence[Any], opts: Any) -> Any:
+        """See reduce_parts in extension/native/backend.hpp. All tensors are contiguous."""
+        result, whole = parts[0][:2]
+        name = "hk_reduce_scatter" if whole.numel() > result.numel() else "hk_all_reduce"
+        code, _, op = self._reduction(opts, result, name, result.numel())
+        batch = []
+        for out, in_, wire, targets in parts:
+            options = _library.Options(ctypes.sizeof(_library.Options))
+            options.wire = wire.encode()
+            call = self._call(name), in_.data_ptr(), out.data_ptr(), out.numel(), code, op
+            post = None
+            if targets:
+                pieces = out.split([t.numel() for t in targets])
+                post = functools.partial(torch._foreach_copy_, targets, pieces)
+            batch.append(((*call, ctypes.addressof(options)), (out, in_, options), post))
+        return self._together(opts, batch, [result], [whole], name)
+
     def _set_sequence_number_for_group(self) -> None:
         self._count = 0
 

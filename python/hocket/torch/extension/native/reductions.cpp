@@ -61,6 +61,23 @@ bool are_alike(at::TensorList tensors)
     });
 }
 
+using EncodedCalls = c10::SmallVector<std::pair<hk_call, hk_options>, 2>;
+
+BaseWorkPtr issue_encoded(Operation &op, EncodedCalls &calls)
+{
+    return op.issue_group([&](hk_comm *comm, const hk_options *common, hk_request **) {
+        for (auto &[call, options] : calls) {
+            options.stream = copy_options(common).stream;
+            options.tag = copy_options(common).tag;
+            const auto reduce = call.operation == HK_ALL_REDUCE ? hk_all_reduce : hk_reduce_scatter;
+            if (const hk_status status = reduce(call.send, call.recv, call.count, call.dtype,
+                                                call.op, comm, &options, nullptr))
+                return status;
+        }
+        return HK_OK;
+    });
+}
+
 } // namespace
 
 BaseWorkPtr Backend::allreduce(Tensors &tensors, const c10d::AllreduceOptions &options)
@@ -97,23 +114,34 @@ BaseWorkPtr Backend::allreduce_encoded(const std::vector<EncodedPart> &parts,
                                        const at::Tensor &result)
 {
     Operation op(*this, "all_reduce", c10d::OpType::ALLREDUCE, result, result, {});
-    c10::SmallVector<std::pair<hk_call, hk_options>, 2> calls;
+    EncodedCalls calls;
     for (const auto &[tensor, wire, residual] : parts) {
         hk_options options = HK_OPTIONS_INIT;
         options.wire = wire.c_str();
         if (residual.numel()) options.residual = op.buffers().residual(op, residual);
         calls.emplace_back(all_reduce_call(op, tensor, c10d::ReduceOp::SUM), options);
     }
-    return op.issue_group([&](hk_comm *comm, const hk_options *common, hk_request **) {
-        for (auto &[call, options] : calls) {
-            options.stream = copy_options(common).stream;
-            options.tag = copy_options(common).tag;
-            if (const hk_status status = hk_all_reduce(call.send, call.recv, call.count, call.dtype,
-                                                       call.op, comm, &options, nullptr))
-                return status;
-        }
-        return HK_OK;
-    });
+    return issue_encoded(op, calls);
+}
+
+BaseWorkPtr Backend::reduce_parts(const std::vector<Part> &parts,
+                                  const c10d::AllreduceOptions &common)
+{
+    const at::Tensor &result = std::get<0>(parts.at(0)), &whole = std::get<1>(parts[0]);
+    const bool scatters = whole.numel() > result.numel();
+    Operation op(*this, scatters ? "reduce_scatter" : "all_reduce",
+                 scatters ? c10d::OpType::_REDUCE_SCATTER_BASE : c10d::OpType::ALLREDUCE, whole,
+                 result, common);
+    EncodedCalls calls;
+    for (const auto &[output, input, wire, targets] : parts) {
+        hk_options options = HK_OPTIONS_INIT;
+        options.wire = wire.c_str();
+        calls.emplace_back(scatters ? reduce_scatter_call(op, output, input, size_, common.reduceOp)
+                                    : all_reduce_call(op, output, common.reduceOp),
+                           options);
+        op.buffers().copy_later(op, calls.back().first.recv, targets);
+    }
+    return issue_encoded(op, calls);
 }
 
 BaseWorkPtr Backend::reduce(Tensors &tensors, const c10d::ReduceOptions &options)

@@ -1,0 +1,304 @@
+# SPDX-License-Identifier: Apache-2.0
+"""HOCKET_GRADIENT_WIRE: compresses the gradients of DDP, FSDP2 and HSDP in an unchanged script.
+
+The codec is an argument of those reductions, so no other call can get it. Each decision depends
+only on the variable, the communicator and the model. Ranks whose variables select different codecs
+make different calls, which raises Mismatch.
+"""
+
+from __future__ import annotations
+
+import atexit
+import ctypes
+import functools
+import os
+import weakref
+from collections.abc import Callable, Sequence
+from types import ModuleType
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+
+from ... import _values
+from ..._weak import WeakTable
+from .. import _patches
+from .._errors import Invalid
+from ..backend._group import _backend_for
+from ..extension._build_lock import report
+from ._wire import is_small, shortens
+
+VARIABLE = "HOCKET_GRADIENT_WIRE"
+BLOCKS = {"int8": 128, "bf16": 1}  # consecutive elements that share a scale
+_CPU = torch.device("cpu")
+_OWN_HOOK = "the program has its own communication hook"
+_FSDP_NEEDS: _patches.Needs = dict(
+    [(_patches.PATCHES["fsdp_reductions"].names[0], ()), _patches.FRAMES["fsdp_gradients"][:2]]
+)
+
+_wire = "off"
+_reporting_pid = 0  # of rank 0, whose forked children stay silent
+_reported: set[str] = set()
+_hooks = WeakTable()  # by reducer
+
+
+def _say(text: str) -> None:
+    if _reporting_pid == os.getpid() and text not in _reported:
+        _reported.add(text)
+        report(f"{VARIABLE}={_wire} {text}")
+
+
+def _decline(what: str, reason: str) -> None:
+    _say(f"does not compress {what}, because {reason}")
+
+
+def _codec(what: str, group: Any, tensor: Tensor) -> str | None:
+    """Returns the codec, or says why there is none. ``what`` ends in the name of the collective."""
+    backend = _backend_for(group, _CPU)
+    if not tensor.is_cpu:
+        _decline(what, "the gradients are not on the CPU")
+    elif backend is None:
+        _decline(what, "the backend is not hocket: set HOCKET_REPLACE=gloo")
+    elif (handle := backend._handle).at:
+        op, why = what.split()[-1].encode(), ctypes.c_char_p()
+        if name := handle.lib.hold.hk_tool_codec(handle.at, op, _wire.encode(), ctypes.byref(why)):
+            return str(name.decode())
+        _decline(what, (why.value or b"").decode())
+    return None
+
+
+def _codec_for_buffer(what: str, group: Any, buffer: Tensor) -> str | None:
+    codec = _codec(what, group, buffer)
+    if codec and (buffer.is_sparse or not shortens(codec, buffer.dtype)):
+        kind = "sparse tensors" if buffer.is_sparse else buffer.dtype
+        _decline(f"{what} of {kind}", f"{codec} does not apply to that type")
+        return None
+    return codec
+
+
+def _exact_ranges(layout: Sequence[tuple[Tensor, int]], block: int) -> list[slice]:
+    """Returns the small parameters, and the first elements of each large one that follows another.
+
+    So two parameters never share a scale, wherever the algorithm starts its blocks.
+    """
+    ranges, start, at, free = [], 0, 0, 0  # a block from `free` on has no earlier parameter
+    for parameter, count in layout:
+        first, at = max(at, free), at + count
+        if first < at and not is_small(parameter):
+            ranges.append(slice(start, first))
+            start, free = at, at + block - 1
+    return [part for part in (*ranges, slice(start, at)) if part.start < part.stop]
+
+
+def _reduce(
+    what: str,
+    group: Any,
+    codec: str,
+    output: Tensor,
+    source: Tensor,
+    layout: Sequence[tuple[Tensor, int]],
+    op: Any,
+) -> Any:
+    """Starts a reduce_scatter that overwrites ``source``, or an all_reduce if that is ``output``.
+
+    ``layout`` has each parameter and its number of elements in ``output``. Returns the Work.
+    """
+    ranges = _exact_ranges(layout, BLOCKS[codec])
+    if 2 * sum(part.stop - part.start for part in ranges) >= len(output):
+        codec, ranges = "off", []  # the zeros in their place would cost what the codec saves
+    else:
+        _say(f"compresses the gradients in {what} between hosts to {codec}, which is lossy")
+    parts: list[Any] = [(output, source, codec, [])]
+    if ranges:
+        shards = source.view(-1, len(output))
+        pieces = [shards[:, part] for part in ranges]
+        exact = torch.cat(pieces, dim=1)
+        torch._foreach_zero_(pieces)
+        own = exact[0 if source is output else group.rank()]
+        parts.append((own, exact.view(-1), "off", [output[part] for part in ranges]))
+    options = dist.AllreduceOptions()
+    options.reduceOp = op
+    backend: Any = _backend_for(group, _CPU)
+    return backend._reduce_parts(parts, options)
+
+
+# ---- DDP
+
+_DDP = "DDP's all_reduce"
+
+
+class _Hook:
+    """The communication hook of one reducer. The model does not list it, so no pickle has it."""
+
+    def __init__(self, model: Any) -> None:
+        self.model: Any = weakref.proxy(model)
+        self.own: Callable[[Any], Any] | None = None  # the program's hook
+        self._active_ranks = 0
+
+    def _divisor(self, bucket: Any, is_in_backward: bool) -> int:
+        """DDP does not tell a hook how many ranks have not joined yet."""
+        group = self.model.process_group
+        if getattr(self.model, "_divide_by_initial_world_size", True):
+            return int(group.size())
+        if bucket.index() == 0:
+            dist.all_reduce(active := torch.tensor([int(is_in_backward)], device=_CPU), group=group)
+            self._active_ranks = int(active)
+        return self._active_ranks
+
+    def _start(self, bucket: Any, divisor: int) -> Any:
+        group, buffer = self.model.process_group, bucket.buffer()
+        if not (codec := _codec_for_buffer(_DDP, group, buffer)):
+            return group.allreduce([buffer.div_(divisor)])
+        op = dist.ReduceOp.AVG  # saves a pass over the bucket
+        if divisor != group.size() or buffer.dtype is torch.float16:  # whose sums may overflow
+            buffer.div_(divisor)
+            op = dist.ReduceOp.SUM
+        if registered := getattr(_backend_for(group, _CPU), "_buckets", None):
+            registered.see(buffer)
+        layout = [(p, p.numel() * (1 + p.is_complex())) for p in bucket.parameters()]
+        return _reduce(_DDP, group, codec, buffer, buffer, layout, op)
+
+    def run(self, bucket: Any) -> Any:
+        if self.own is not None:
+            return self.own(bucket)
+        is_in_backward = torch._C._current_graph_task_id() >= 0  # a joined rank is not
+        work = self._start(bucket, self._divisor(bucket, is_in_backward))
+        if is_in_backward and bucket.is_last():
+            # DDP waits next, but `then` would turn an error such as PeerLost into RuntimeError.
+            torch.autograd.Variable._execution_engine.queue_callback(work.wait)
+        return work.get_future().then(lambda done: done.value()[0])
+
+
+def _with_hook(original: Callable[..., None], _name: str) -> Callable[..., None]:
+    def _ddp_init_helper(model: Any, parameters: list[Tensor], *more: Any, **keywords: Any) -> None:
+        original(model, parameters, *more, **keywords)
+        if getattr(model, "_use_python_reducer", False):
+            _decline(_DDP, "torch.compile's python_reducer has no buckets")
+        elif _codec(_DDP, model.process_group, parameters[0]):
+            dist._register_comm_hook(model.reducer, hook := _Hook(model), _Hook.run)
+            _hooks.add(model.reducer, weakref.ref(hook))  # the program's hook may hold the model
+
+    return _ddp_init_helper
+
+
+def _with_precedence(original: Callable[..., None], name: str) -> Callable[..., None]:
+    def _register_comm_hook(reducer: Any, state: Any, comm_hook: Any) -> None:
+        if reducer not in _hooks:
+            return original(reducer, state, comm_hook)
+        _hooks.get(reducer)().own = functools.partial(comm_hook, state)
+        _hooks.discard(reducer)  # so that PyTorch refuses a further one
+        _decline(_DDP, _OWN_HOOK)
+
+    def _register_builtin_comm_hook(reducer: Any, comm_hook_type: Any) -> None:
+        if reducer not in _hooks:
+            return original(reducer, comm_hook_type)
+        from torch.distributed.algorithms.ddp_comm_hooks import default_hooks
+
+        equivalent = getattr(default_hooks, f"{comm_hook_type.name.lower()}_hook")
+        dist._register_comm_hook(reducer, _hooks.get(reducer)().model.process_group, equivalent)
+
+    return _register_builtin_comm_hook if "builtin" in name else _register_comm_hook
+
+
+# ---- FSDP2 and HSDP
+
+
+def _start_sharded(what: str, output: Tensor, source: Tensor, op: Any, group: Any) -> Any:
+    """Returns the Work, or None if PyTorch's own function is to reduce these gradients."""
+    if torch.compiler.is_compiling() or type(source) is not Tensor:
+        return None
+    if not (found := _patches.locals_of("fsdp_gradients")):
+        return None
+    package = type(found["reduce_scatter_comm"]).__module__.partition(".")[0]
+    if found["all_reduce_hook"] is not None or package not in ("torch", "hocket"):
+        _decline(what, _OWN_HOOK)
+        return None
+    if not len(output) or not (codec := _codec_for_buffer(what, group, source)):
+        return None
+    counts = [size.numel() for size in found["padded_unsharded_sizes"]]
+    shards = sum(counts) // len(output)
+    layout = [(p.sharded_param, n // shards) for p, n in zip(found["fsdp_params"], counts)]
+    return _reduce(what, group, codec, output, source, layout, op)
+
+
+def _finish(work: Any, async_op: bool) -> Any:
+    if async_op:
+        return work
+    work.wait()
+    return None
+
+
+class _FsdpDistributed(ModuleType):
+    """torch.distributed for the module of FSDP2's collectives, which reduces only gradients."""
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(dist, name)
+        is_wrapped = name in ("reduce_scatter_single", "reduce_scatter_tensor")
+        return functools.partial(self._reduce_scatter, found) if is_wrapped else found
+
+    @staticmethod
+    def _reduce_scatter(
+        original: Any, output: Tensor, input: Tensor, op: Any, group: Any, async_op: bool = False
+    ) -> Any:
+        if work := _start_sharded("FSDP2's reduce_scatter", output, input, op, group):
+            return _finish(work, async_op)
+        return original(output=output, input=input, op=op, group=group, async_op=async_op)
+
+    @staticmethod
+    def all_reduce(tensor: Tensor, op: Any, group: Any, async_op: bool = False) -> Any:
+        if work := _start_sharded("HSDP's all_reduce", tensor, tensor, op, group):
+            return _finish(work, async_op)
+        return dist.all_reduce(tensor, op=op, group=group, async_op=async_op)
+
+
+# ---- Installation
+
+
+def _report_if_unused(why_no_fsdp: str | None) -> None:
+    if not _reported:
+        cause = "neither DDP nor FSDP2 has reduced large parameters on this rank"
+        if why_no_fsdp:
+            cause = f"DDP has reduced no large parameters on this rank, and for FSDP2 {why_no_fsdp}"
+        _say(f"has compressed nothing, because {cause}")
+
+
+@functools.cache
+def _install() -> None:
+    _patches.apply("ddp_reducer", _with_hook)
+    _patches.apply("ddp_hooks", _with_precedence)
+    if not (missing := _patches.why_missing(_FSDP_NEEDS)):
+        _patches.apply("fsdp_reductions", lambda *_: _FsdpDistributed(__name__))
+    atexit.register(_report_if_unused, missing)
+
+
+def _start(rank: int) -> None:
+    global _wire, _reporting_pid
+    if (choice := _values.choice(VARIABLE)) is None:
+        text = os.environ[VARIABLE]
+        raise Invalid(f"rank {rank}: {VARIABLE}={text}: use int8, bf16, auto or off")
+    # A respawned process is rank 0 until it has joined.
+    is_silent = rank or choice == "off" or any(map(_values.is_on, ("HOCKET_QUIET", "HOCKET_JOIN")))
+    _wire, _reporting_pid = choice, 0 if is_silent else os.getpid()
+    if choice != "off":
+        _install()
+
+
+def _with_start(original: Callable[[Any], None], _name: str) -> Callable[[Any], None]:
+    def _update_default_pg(group: Any) -> None:
+        if group is not None:
+            _start(group.rank())
+        original(group)  # now, or modules that _start() imports would keep it as a default argument
+
+    return _update_default_pg
+
+
+@functools.cache
+def _watch_default_group() -> None:
+    _patches.apply("default_group", _with_start)
+
+
+def compress_by_variable() -> None:
+    """Launchers and workers import torch too, so nothing else happens before a group exists."""
+    if os.environ.get(VARIABLE) and _values.choice(VARIABLE) != "off":
+        _watch_default_group()
