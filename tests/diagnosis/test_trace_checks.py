@@ -143,7 +143,7 @@ def test_late_calls(trace: Trace) -> None:
 
 def test_slow_link(trace: Trace) -> None:
     checks = doctor(trace(TWO_HOSTS, "kib=512 forward_ms=40 backward_ms=8"))
-    expect(checks, "compression", "problem", "as f32", "HOCKET_WIRE=int8\\.", "numerics")
+    expect(checks, "compression", "problem", "as f32", "HOCKET_GRADIENT_WIRE=int8\\.", "numerics")
     expect(checks, "topology", "skipped", "one rank")
 
 

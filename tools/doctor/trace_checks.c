@@ -429,10 +429,11 @@ static void check_compression(trace_checker *c, const char *name)
         snprintf(alternative, sizeof alternative, "; bf16 is more exact, with a speedup of %.2f",
                  half.speedup);
     checklist_remedy(item,
-                     "set HOCKET_WIRE=%s%s. If the program also averages weights, use "
-                     "hocket.torch.wire_hook or hk_buckets_config.wire instead. This changes the "
-                     "numerics, so compare the loss (docs/guides/slow-networks.md)%s",
-                     wire, forced ? " and unset HOCKET_ALGO" : "", alternative);
+                     "set HOCKET_GRADIENT_WIRE=%s%s. Without DDP or FSDP2 on CPUs, use "
+                     "hk_buckets_config.wire, or HOCKET_WIRE=%s if the program does not average "
+                     "weights. This changes the numerics, so compare the loss "
+                     "(docs/guides/slow-networks.md)%s",
+                     wire, forced ? " and unset HOCKET_ALGO" : "", wire, alternative);
 }
 
 static void check_accumulation(trace_checker *c, const char *name)
