@@ -43,7 +43,7 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
 	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects torch-versions \
-	latency-check
+	latency-check gradient-wire
 
 all: setup
 	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -127,6 +127,12 @@ lab-check: all
 wire: all
 	@scripts/setup lab
 	@bench/training/wire --build $(BUILD_DIR) $(ARGS)
+
+# make gradient-wire [ARGS="--only frameworks text images"]: Lightning, Transformers' Trainer and
+# two pretrained models train with HOCKET_GRADIENT_WIRE=int8. Needs root and Hugging Face.
+gradient-wire: all
+	@scripts/setup lab
+	@scripts/with_torch $(BUILD_DIR) tests/training/gradient_wire.py $(BUILD_DIR) $(ARGS)
 
 # make faults [ARGS=--quick]: kills, stops and cuts off ranks of running jobs, and checks what the
 # others report.

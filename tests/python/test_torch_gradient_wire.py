@@ -221,7 +221,7 @@ def test_types(tmp_path: Path, capfd: Any) -> None:
     assert "not compress DDP's all_reduce of torch.float64" in double and "of sparse" in sparse
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.full
 @pytest.mark.parametrize("scope", ["module", "wrapper", "step"])
 def test_compile(tmp_path: Path, scope: str) -> None:
     def body(rank: int) -> None:

@@ -1,0 +1,100 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Trains unchanged scripts with HOCKET_GRADIENT_WIRE=int8.
+
+Each fine-tuning runs uncompressed with three seeds. With int8, the seed of the median loss must
+stay between the other two. Another seed would leave that range by any change in one direction.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+import sysconfig
+from pathlib import Path
+from unittest import mock
+
+HERE = Path(__file__).resolve().parent
+sys.path[:0] = [f"{HERE.parent}/support", f"{HERE.parent}/python/clients"]
+
+import clients  # noqa: E402
+import job  # noqa: E402
+import testbed  # noqa: E402
+
+HOSTS = {"text": 2, "images": 4}
+PARTS = ["frameworks", *HOSTS]
+NOTICE = "compresses the gradients in DDP's all_reduce"
+LIMIT_S = 900
+
+
+def check_framework(client: clients.Client) -> None:
+    client.install()
+    with mock.patch.dict(os.environ, HOCKET_GRADIENT_WIRE="int8", HOCKET_TRANSPORT="tcp"):
+        result = clients.run(client, "int8", "hocket", *client.run.values())
+    log = clients.log_of(client, "int8", "hocket").read_text()
+    assert result.passed and log.count(NOTICE) == 1, log
+    print(f"{client.program}: trains with int8", flush=True)
+
+
+def word_after(label: str, output: str) -> str:
+    return output.rpartition(f"{label} ")[2].split()[0]
+
+
+def fine_tune(command: list[object], hosts: int, seed: int, wire: str) -> tuple[float, int]:
+    """Returns the held-out loss, and the bytes that the last host has sent."""
+    variables = {
+        **clients.NO_TELEMETRY,
+        "HF_HUB_OFFLINE": 1,
+        "HOCKET_REPLACE": "gloo",
+        "HOCKET_OPTIMIZE": "allocator",  # saves time, and changes no result
+        "HOCKET_GRADIENT_WIRE": wire,
+        "HOCKET_TORCH_CACHE": f"{sysconfig.get_path('data')}/share/hocket/torch",
+        "GLOO_SOCKET_IFNAME": "eth0",
+        "MASTER_ADDR": testbed.address(0),
+        "MASTER_PORT": 29500,
+        "WORLD_SIZE": hosts,
+    }
+    before = testbed.sent_bytes(hosts - 1)
+    with job.Job(variables) as ranks:
+        for rank in range(hosts):
+            ranks.start([*command, seed], {"RANK": rank}, job.emulated(rank))
+        codes = ranks.wait(LIMIT_S)
+        outputs = [process.output for process in ranks.processes]
+    assert not any(codes) and (NOTICE in outputs[0]) == (wire != "off"), "\n".join(outputs)
+    assert len({word_after("weights", output) for output in outputs}) == 1, "replicas differ"
+    loss, sent = float(word_after("held-out", outputs[0])), testbed.sent_bytes(hosts - 1) - before
+    print(f"  seed {seed}, {wire}: {loss:.4f}, {sent / 1e6:.0f} MB sent by a host", flush=True)
+    return loss, sent
+
+
+def check_loss(client: clients.Client, task: str) -> None:
+    client.install()
+    command: list[object] = [client.place / "venv/bin/python", HERE / "fine_tune.py", task]
+    done = job.run(command, clients.NO_TELEMETRY, timeout_s=LIMIT_S)
+    assert done.returncode == 0, done.stdout
+    initial = float(word_after("held-out", done.stdout))
+    print(f"{task} on {HOSTS[task]} hosts: held-out loss {initial:.4f} at first", flush=True)
+    exact = sorted((*fine_tune(command, HOSTS[task], seed, "off"), seed) for seed in range(3))
+    (lowest, *_), (_, exact_bytes, seed), (highest, *_) = exact
+    loss, sent = fine_tune(command, HOSTS[task], seed, "int8")
+    assert highest - lowest < initial - highest, "training has gained less than the seeds differ"
+    assert lowest <= loss <= highest and sent < exact_bytes / 2
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("build", type=Path)
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
+    args = parser.parse_args()
+    known = clients.find(args.build.resolve())
+    if "frameworks" in args.only:
+        for name in "lightning_digits", "transformers_trainer":
+            check_framework(known[name])
+    if tasks := [task for task in HOSTS if task in args.only]:
+        testbed.create(max(HOSTS.values()))
+    for task in tasks:
+        check_loss(known["transformers_trainer"], task)
+
+
+if __name__ == "__main__":
+    main()
