@@ -321,6 +321,7 @@ def test_gloo_stays_exact(tmp_path: Path, capfd: Any) -> None:
     assert "set HOCKET_REPLACE=gloo" in notices(capfd)[0]
 
 
+@pytest.mark.full
 def test_the_variable_alone_suffices_for_a_notice() -> None:
     program = "import torch.distributed as d\n"
     program += "import hocket.torch\n" * (torch.__version__ < (2, 5))
