@@ -59,7 +59,7 @@ static inline uint32_t match_plain(const uint8_t *p, uint8_t a, uint8_t b)
     uint8_t equal[32];
     uint32_t bits = 0;
     for (int k = 0; k < 32; k++)
-        equal[k] = (p[k] == a) | (p[k] == b);
+        equal[k] = (p[k] == a) | (p[k] == b); /* NOLINT: the analyzer misses that p is padded */
     for (int k = 0; k < 32; k += 8)
         bits |= (uint32_t)(hki_get64(equal + k) * 0x0102040810204080U >> 56) << k;
     return bits;
@@ -216,7 +216,7 @@ static HKI_INLINED bool has_pairs(const half *h, size_t words)
     int votes = 0;
     for (size_t i = 0; i < words; i += words / 32 | 1) {
         const int a = h[2 * i] >> 7 & 255, b = h[2 * i + 1] >> 7 & 255;
-        if (a && b) votes += (a - b < 8) & (b - a < 8) & !!(h[2 * i] & 255) ? 1 : -1;
+        if (a && b) votes += ((a - b < 8) & (b - a < 8) & !!(h[2 * i] & 255)) ? 1 : -1;
     }
     return votes > 0;
 }
