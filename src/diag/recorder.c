@@ -282,6 +282,13 @@ void hki_recorder_update(hki_recorder *r, uint64_t now_ns)
     h->checkpoint_cpu_ns[0] = hki_clock_ns(CLOCK_PROCESS_CPUTIME_ID);
 }
 
+int64_t hki_recorder_idle_ns(hki_recorder *r, uint64_t now_ns)
+{
+    hki_recorder_update(r, now_ns);
+    const uint64_t busy_ns = r->progress_clock ? hki_clock_ns(r->progress_clock) : 0;
+    return (int64_t)(r->record->header.now.blocked_ns - busy_ns);
+}
+
 void hki_recorder_begin_wait(hki_recorder *r, bool is_issuer, uint64_t now_ns)
 {
     hki_recorder_update(r, now_ns);

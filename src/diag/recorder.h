@@ -44,6 +44,7 @@ typedef struct hki_recorder {
     uint32_t issuer_waits;
     uint64_t issuer_cpu_ns; /* at the last update, while only other threads wait */
     uint64_t long_waits_ns;
+    clockid_t progress_clock; /* of the progress thread; 0: there is none */
 
     pthread_t user_thread; /* the last one to make a call from a line of the user */
     int user_thread_id;
@@ -123,6 +124,10 @@ void hki_recorder_begin_wait(hki_recorder *, bool is_issuer, uint64_t now_ns);
 void hki_recorder_end_wait(hki_recorder *, bool is_issuer, uint64_t now_ns);
 /* Brings the counters and their checkpoints up to date. */
 void hki_recorder_update(hki_recorder *, uint64_t now_ns);
+
+/* Returns the time in which the program was blocked, less the progress thread's CPU time, which
+ * blocks it on a shared core. So it can fall. */
+int64_t hki_recorder_idle_ns(hki_recorder *, uint64_t now_ns);
 
 /* Passes a copy of the record with at most `calls` calls to `write`, in pieces. */
 void hki_recorder_export(hki_recorder *, uint32_t calls,

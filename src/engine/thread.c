@@ -100,6 +100,7 @@ bool hki_progress_start(hki_engine *e)
     HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
     if (e->thread.started) return true;
     e->thread.started = hki_thread_start(&e->thread.id, body, e) == 0;
+    if (e->thread.started) pthread_getcpuclockid(e->thread.id, &e->recorder.progress_clock);
     return e->thread.started;
 }
 
@@ -108,6 +109,7 @@ void hki_progress_stop(hki_engine *e)
     if (!e->thread.started) return;
     hki_lock_take(&e->lock);
     e->thread.stop = true;
+    e->recorder.progress_clock = 0;
     hki_lock_give(&e->lock);
     hki_progress_poke(e);
     pthread_join(e->thread.id, NULL);

@@ -89,8 +89,10 @@ struct hki_tcp_comm {
 typedef struct hki_lossless_state {
     double codec_ns;            /* per byte */
     uint32_t messages;          /* until the last calibration */
-    double link_ns, exposed_ns; /* that recent messages took, and the part in which it blocked */
-    uint64_t blocked_ns;        /* the flight recorder's counter at the last message */
+    double link_ns, exposed_ns; /* that recent messages took, and the part that was idle */
+    uint64_t at_ns;             /* of the last message */
+    int64_t idle_ns;            /* hki_recorder_idle_ns at that time */
+    double backlog_ns;          /* and how long the link had yet to send */
     bool last_paid;             /* so the next message is compressed without a sample */
 } hki_lossless_state;
 

@@ -12,6 +12,8 @@
 
 #define CHECKSUM_BYTES 16
 #define LEAST_SAVING (1.0 / 32)
+#define MOSTLY_ZEROS (7.0 / 8) /* with this saving, compressing takes less CPU time than sending   \
+                                */
 #define SAMPLE_BYTES 4096
 #define SAMPLE_STRIDE ((size_t)128 << 10)
 /* The codec must be this much faster than the link, because data with many codes takes over twice
@@ -56,20 +58,28 @@ static uint64_t link_rate(const hki_link *l)
     return rate && c->tcp->rate ? hki_min(rate, c->tcp->rate) : rate + c->tcp->rate;
 }
 
-/* Returns the recent share of the time on the link in which the program was blocked. */
+static double clamp(double x, double low, double high)
+{
+    return x < low ? low : x > high ? high : x;
+}
+
+/* Returns the recent share of the time on the link in which the rank had nothing to do. A wait that
+ * outlasts the backlog is for something else, such as a straggler. */
 static double exposure(hki_tcp *t, double byte_ns)
 {
     hki_lossless_state *s = &t->lossless;
-    hki_recorder_update(t->end.recorder, hki_now_ns());
-    const uint64_t blocked_ns = t->end.recorder->record->header.now.blocked_ns;
-    s->exposed_ns += (double)(blocked_ns - s->blocked_ns);
-    s->blocked_ns = blocked_ns;
-    if (s->exposed_ns > s->link_ns) s->exposed_ns = s->link_ns; /* it waited for something else */
+    const uint64_t now_ns = hki_now_ns();
+    const int64_t idle_ns = hki_recorder_idle_ns(t->end.recorder, now_ns);
+    const double buffered_ns = BUFFERED_BYTES * byte_ns;
+    s->exposed_ns += clamp((double)(idle_ns - s->idle_ns), -s->exposed_ns, s->backlog_ns);
+    s->backlog_ns = clamp(s->backlog_ns - (double)(now_ns - s->at_ns), 0, buffered_ns);
+    s->idle_ns = idle_ns;
+    s->at_ns = now_ns;
     if (s->link_ns > 2 * HALF_LIFE_NS) {
         s->link_ns /= 2;
         s->exposed_ns /= 2;
     }
-    return (s->exposed_ns + BUFFERED_BYTES * byte_ns) / (s->link_ns + BUFFERED_BYTES * byte_ns);
+    return (s->exposed_ns + buffered_ns) / (s->link_ns + buffered_ns);
 }
 
 /* Returns the share of a message that `auto` must save. */
@@ -83,15 +93,16 @@ static double needed_saving(hki_tcp *t, double byte_ns)
     }
     const double saving = s->codec_ns / byte_ns;
     if (saving * LEAST_SPEED > 1) return 1;
-    /* A link that is exposed half of the time has a backlog, which every saved byte shortens. */
+    /* With half of the link's time exposed, every saved byte shortens the wait. Below that the gain
+     * falls quickly (measured with DDP at 1 Gbit/s). */
     const double weight = 2 * exposure(t, byte_ns);
-    return weight < 1 ? saving / weight : saving;
+    return clamp(saving / (weight * weight), saving, MOSTLY_ZEROS);
 }
 
 static bool saves(size_t compressed, size_t bytes, double share)
 {
-    return compressed && (double)(bytes - compressed) >=
-                             (double)bytes * (share > LEAST_SAVING ? share : LEAST_SAVING);
+    return compressed &&
+           (double)(bytes - compressed) >= (double)bytes * clamp(share, LEAST_SAVING, 1);
 }
 
 static bool samples_save(uint8_t *scratch, const uint8_t *payload, size_t bytes, double share)
@@ -144,7 +155,9 @@ size_t hki_tcp_compress(const hki_link *l, const uint8_t *payload, size_t bytes,
         n = hki_lossless_compress(c->compressed, payload, bytes);
     s->last_paid = saves(n, bytes, share);
     if (!saves(n, bytes, share / 2)) n = 0; /* only the receiver's half of the cost remains */
-    s->link_ns += byte_ns * copies * (double)(n ? n : bytes);
+    const double link_ns = byte_ns * copies * (double)(n ? n : bytes);
+    s->link_ns += link_ns;
+    s->backlog_ns += link_ns;
     if (!n) return 0;
     put_checksum(c->compressed + n, c->compressed, n);
     return n + CHECKSUM_BYTES;

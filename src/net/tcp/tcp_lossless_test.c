@@ -81,7 +81,8 @@ static bool compresses(int kind, uint32_t mb_per_s, uint32_t local_ranks, double
     c->shape.has_link_rates = mb_per_s > 0;
     w.peer[0].link = w.peer[1].link = mb_per_s;
     c->shape.local_ranks = local_ranks;
-    c->tcp->lossless = (hki_lossless_state){.codec_ns = 0.5, .messages = 1, .link_ns = 10e9};
+    c->tcp->lossless =
+        (hki_lossless_state){.codec_ns = 0.5, .messages = 1, .link_ns = 10e9, .backlog_ns = 10e9};
     c->tcp->end.recorder->record->header.now.blocked_ns = (uint64_t)(1e9 * blocked_s);
     fill_compressible(data, SLOT, kind, 1);
     return transfer((hki_outgoing){.bytes = SLOT});
@@ -96,8 +97,12 @@ static void auto_needs_a_slow_link_that_the_program_waits_for(void **state)
     w.peer[1].host_key = 1;
     assert_true(compresses(DENSE, 125, 1, 10));
     assert_true(compresses(DENSE, 125, 1, 5));
-    assert_false(compresses(DENSE, 125, 1, 1.5));
-    assert_false(compresses(ZEROS, 125, 1, 0));
+    assert_false(compresses(DENSE, 125, 1, 2));
+    assert_true(compresses(ZEROS, 125, 1, 0));
+    assert_false(compresses(AUTOCAST, 125, 1, 0));
+    recorder.record->header.now.blocked_ns += UINT64_C(60000000000); /* for a straggler */
+    fill_compressible(data, SLOT, DENSE, 1);
+    assert_int_equal(transfer((hki_outgoing){.bytes = SLOT}), 0);
     assert_false(compresses(DENSE, 400, 1, 10));
     assert_true(compresses(AUTOCAST, 400, 1, 10));
     assert_false(compresses(ZEROS, 1250, 1, 10));
