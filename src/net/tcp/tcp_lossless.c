@@ -12,8 +12,8 @@
 
 #define CHECKSUM_BYTES 16
 #define LEAST_SAVING (1.0 / 32)
-#define MOSTLY_ZEROS (7.0 / 8) /* with this saving, compressing takes less CPU time than sending   \
-                                */
+/* With this saving, compressing takes less CPU time than sending. */
+#define MOSTLY_ZEROS (7.0 / 8)
 #define SAMPLE_BYTES 4096
 #define SAMPLE_STRIDE ((size_t)128 << 10)
 /* The codec must be this much faster than the link, because data with many codes takes over twice
