@@ -235,7 +235,7 @@ def test_compile(tmp_path: Path, scope: str) -> None:
     launch(tmp_path, body)
 
 
-@pytest.mark.skipif(torch.__version__ < (2, 9), reason="FSDP2 is compressed from torch 2.9")
+@pytest.mark.skipif(torch.__version__ < (2, 9), reason="FSDP2 is compressed from torch 2.9 on")
 @pytest.mark.sampled(1)
 @both_backends
 @pytest.mark.parametrize("wire", ["int8", "bf16"])
