@@ -86,13 +86,15 @@ static bool encodes(hki_wish wish, hki_op op)
 
 const char *hki_wire_objection(const hk_comm *comm, hki_op op, hki_wire *wire)
 {
+    if (comm->routes.shape.ranks < 2) return "the group has one rank";
     if (comm->layout->hosts < 2) return "the group's ranks share one host";
     if (comm->settings.strict) return "strict determinism excludes it";
     if (!encodes(comm->settings.forced.by_op[op], op)) return "the forced algorithm excludes it";
     if (wire->automatic) wire->codec = automatic_codec(comm);
     if (wire->codec) return NULL;
     if (!wire->automatic) return "it is off";
-    return comm->tasks.cache.link ? "the links are fast" : "the links were not measured";
+    if (comm->tasks.cache.link) return "the links are fast";
+    return "the links were not measured, as with --ranks-per-host or HOCKET_TUNE=off: use int8";
 }
 
 /* Is it worth it, if nobody asked for this call? Of short vectors the latency counts, and with a

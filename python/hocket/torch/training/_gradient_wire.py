@@ -276,7 +276,8 @@ def _start(rank: int) -> None:
     global _wire, _reporting_pid
     if (choice := _values.choice(VARIABLE)) is None:
         text = os.environ[VARIABLE]
-        raise Invalid(f"rank {rank}: {VARIABLE}={text}: use int8, bf16, auto or off")
+        remedy = "use int8, bf16, auto or off. Other codecs need hocket.torch.wire_hook"
+        raise Invalid(f"rank {rank}: {VARIABLE}={text}: {remedy}")
     # A respawned process is rank 0 until it has joined.
     is_silent = rank or choice == "off" or any(map(_values.is_on, ("HOCKET_QUIET", "HOCKET_JOIN")))
     _wire, _reporting_pid = choice, 0 if is_silent else os.getpid()
