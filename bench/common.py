@@ -22,7 +22,8 @@ Key = TypeVar("Key")
 Result = TypeVar("Result")
 
 # Artificial data would compress far better than real data. Benchmarks of the latter undo this.
-os.environ["HOCKET_LOSSLESS"] = "off"
+if ROOT / "bench" in Path(sys.argv[0]).resolve().parents:  # tests import this module too
+    os.environ["HOCKET_LOSSLESS"] = "off"
 
 
 def output(command: Iterable[object], **env: str) -> str:

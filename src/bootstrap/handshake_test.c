@@ -122,10 +122,10 @@ static void settings_that_differ(void **state)
     h[0].version = h[1].version = h[3].version = 10200;
     h[2].version = 10207; /* patch releases may differ */
     h[3].wire = 9;
-    expect_refused(h, "hocket version differs: 1.2.0 (wire 4) on rank 0 (host-a), 1.2.0 (wire 9) "
+    expect_refused(h, "hocket version differs: 1.2.0 (wire 5) on rank 0 (host-a), 1.2.0 (wire 9) "
                       "on rank 3 (host-b): install one release everywhere");
     h[2].version = 10301;
-    expect_refused(h, "hocket version differs: 1.2.0 (wire 4) on rank 0 (host-a), 1.3.1 (wire 4) "
+    expect_refused(h, "hocket version differs: 1.2.0 (wire 5) on rank 0 (host-a), 1.3.1 (wire 5) "
                       "on rank 2 (host-b): install one release everywhere");
     h[1].slots = 4;
     expect_refused(h, "HOCKET_SLOTS differs: 8 on rank 0 (host-a), 4 on rank 1 (host-a)");
@@ -142,7 +142,7 @@ static void hostile_bytes(void **state)
     memcpy(table + ME * ROW, mine, ROW);
     assert_int_equal(hki_handshake_read_hellos(table, sizeof table, RANKS, ME, mine, got, reason),
                      HK_BOOT);
-    assert_non_null(strstr(reason, "version differs: 429496.72.95 (wire 4294967295) on rank 0 ("));
+    assert_non_null(strstr(reason, "version differs: 429496.72.95 (wire 5294967295) on rank 0 ("));
 }
 
 /* Whoever answers as the host sends a table in which this rank does not find itself. */

@@ -309,13 +309,13 @@ static HKI_INLINED size_t compress(uint8_t *to, const uint8_t *from, size_t byte
 
 /* ---- Decompression */
 
-typedef struct reader {
+typedef struct unread {
     const uint8_t *at;
     size_t left;
-} reader;
+} unread;
 
 /* Returns NULL beyond the end. */
-static HKI_INLINED const uint8_t *take(reader *r, size_t n)
+static HKI_INLINED const uint8_t *take(unread *r, size_t n)
 {
     if (n > r->left) return NULL;
     r->left -= n;
@@ -323,7 +323,7 @@ static HKI_INLINED const uint8_t *take(reader *r, size_t n)
     return r->at - n;
 }
 
-static HKI_INLINED bool get_plane(reader *r, uint8_t *p, size_t n, bool vectors)
+static HKI_INLINED bool get_plane(unread *r, uint8_t *p, size_t n, bool vectors)
 {
     level levels[LEVELS];
     size_t depth = 0;
@@ -355,7 +355,7 @@ static HKI_INLINED void join(half *restrict h, uint8_t (*restrict planes)[PLANE]
     }
 }
 
-static HKI_INLINED bool get_tile(reader *r, uint8_t *to, size_t words, bool vectors)
+static HKI_INLINED bool get_tile(unread *r, uint8_t *to, size_t words, bool vectors)
 {
     _Alignas(HKI_LINE) uint8_t planes[4][PLANE], zeros[WORDS / 8 + 32];
     const uint8_t *flags = take(r, 1);
@@ -374,7 +374,7 @@ static HKI_INLINED bool get_tile(reader *r, uint8_t *to, size_t words, bool vect
     return true;
 }
 
-static HKI_INLINED size_t decompress(uint8_t *to, size_t capacity, reader r, bool vectors)
+static HKI_INLINED size_t decompress(uint8_t *to, size_t capacity, unread r, bool vectors)
 {
     const uint8_t *length = take(&r, LENGTH);
     size_t bytes, at = 0;
@@ -393,7 +393,7 @@ VECTORS static size_t compress_vectors(void *to, const void *from, size_t bytes)
     return compress(to, from, bytes, true);
 }
 
-VECTORS static size_t decompress_vectors(void *to, size_t capacity, reader r)
+VECTORS static size_t decompress_vectors(void *to, size_t capacity, unread r)
 {
     return decompress(to, capacity, r, true);
 }
@@ -406,7 +406,7 @@ size_t hki_lossless_compress(void *to, const void *from, size_t bytes)
 
 size_t hki_lossless_decompress(void *to, size_t capacity, const void *from, size_t bytes)
 {
-    const reader r = {from, bytes};
+    const unread r = {from, bytes};
     return hki_kern_has_vectors() ? decompress_vectors(to, capacity, r)
                                   : decompress(to, capacity, r, false);
 }
