@@ -142,7 +142,7 @@ static void hostile_bytes(void **state)
     memcpy(table + ME * ROW, mine, ROW);
     assert_int_equal(hki_handshake_read_hellos(table, sizeof table, RANKS, ME, mine, got, reason),
                      HK_BOOT);
-    assert_non_null(strstr(reason, "version differs: 429496.72.95 (wire 5294967295) on rank 0 ("));
+    assert_non_null(strstr(reason, "version differs: 429496.72.95 (wire 4294967295) on rank 0 ("));
 }
 
 /* Whoever answers as the host sends a table in which this rank does not find itself. */
