@@ -268,7 +268,7 @@ def missing(rank, ranks, place):
 
 def interrupted(rank, ranks, place):
     start(rank, ranks, place)
-    x = torch.full((4,), float(rank))
+    x = torch.full((1 << 22,), float(rank))  # so large that a barrier could overtake it
     if rank == 0:
         when_blocked(pending, ctrl_c)
         with pytest.raises(KeyboardInterrupt):
@@ -276,7 +276,7 @@ def interrupted(rank, ranks, place):
         say(place)
     else:
         wait_until(place)
-        dist.all_reduce(x)
+        dist.all_reduce(x, async_op=True)
     dist.barrier()
     assert (x == 1).all()
     dist.destroy_process_group()

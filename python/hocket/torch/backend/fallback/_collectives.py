@@ -709,6 +709,7 @@ class Collectives:
         _uncaught.note_current()
         with self._in_flight_lock:
             earlier = [request for request in self._in_flight if not request.done]
+        earlier += self._handle.pending_collectives()  # such as those that Ctrl-C has left
 
         def complete_earlier() -> None:
             # Every rank has called these by now, so only their data is outstanding.
