@@ -22,7 +22,8 @@ Key = TypeVar("Key")
 Result = TypeVar("Result")
 
 # Artificial data would compress far better than real data. Benchmarks of the latter undo this.
-if ROOT / "bench" in Path(sys.argv[0]).resolve().parents:  # tests import this module too
+# Tests load this module too, also with runpy, which changes sys.argv[0].
+if ROOT / "bench" in Path(getattr(sys.modules["__main__"], "__file__", "")).resolve().parents:
     os.environ["HOCKET_LOSSLESS"] = "off"
 
 
