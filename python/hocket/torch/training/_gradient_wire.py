@@ -216,9 +216,7 @@ def _start_sharded(what: str, output: Tensor, source: Tensor, op: Any, group: An
         return None
     if not len(output) or not (codec := _codec_for_buffer(what, group, source)):
         return None
-    counts = [size.numel() for size in found["padded_unsharded_sizes"]]
-    shards = sum(counts) // len(output)
-    layout = [(p.sharded_param, n // shards) for p, n in zip(found["fsdp_params"], counts)]
+    layout = [(p.sharded_param, p.padded_sharded_param_size.numel()) for p in found["fsdp_params"]]
     return _reduce(what, group, codec, output, source, layout, op)
 
 
