@@ -98,6 +98,17 @@ class Id(ctypes.Structure):
     _fields_ = [("bytes", ctypes.c_char * 128)]
 
 
+class Routes(ctypes.Structure):
+    """hk_tool_routes."""
+
+    _fields_ = [
+        ("shared_ranks", ctypes.c_uint32),
+        ("link_mb_per_s", ctypes.c_uint32),
+        ("address", ctypes.c_char * 64),
+        ("round_trip_us", ctypes.c_uint32),
+    ]
+
+
 _P, _N, _I = c_void_p, c_size_t, c_int
 _TAIL = [_P, _P, _P]  # comm, options, request
 _OP = _N  # hk_redop
@@ -111,6 +122,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_time": (_I, [c_char_p, _P]),
     "hk_tool_setting_choice": (c_char_p, [c_char_p, c_char_p]),
     "hk_tool_wire_name": (c_char_p, [c_char_p]),
+    "hk_tool_routes_read": (None, [_P, _P]),
     "hk_tool_codec": (c_char_p, [_P, c_char_p, c_char_p, _P]),
     "hk_last_error": (c_char_p, [_P]),
     "hk_op_premul_sum": (_I, [ctypes.c_double, _P]),

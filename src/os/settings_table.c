@@ -185,7 +185,8 @@ static const hki_setting table[] = {
     {"HOCKET_QUIET", HKI_SETTING_SWITCH, .default_value = "off",
      .help = "Omits the lines with which rank 0 confirms HOCKET_REPLACE, HOCKET_OPTIMIZE and "
              "HOCKET_GRADIENT_WIRE."},
-    {"HOCKET_OPTIMIZE", TEXT("on (1), off (0), or a list of allocator, fused-adam and zero-copy"),
+    {"HOCKET_OPTIMIZE",
+     TEXT("on (1), off (0), or a list of allocator, fused-adam, zero-copy and overlap"),
      .default_value = "off", .on = "on", .off = "off", .must_agree = true,
      .help = "Speeds up PyTorch's training steps on CPUs. Results change only by rounding."},
     {"HOCKET_GRADIENT_WIRE", CHOICE("off", "auto", "int8", "bf16"), .default_value = "off",

@@ -38,8 +38,9 @@ RELEASES = {
     "2.15": (0, "3.12", None),
     "2.16": (0, "3.14", None),
 }
+ALL_ITEMS = "on: allocator, fused-adam, zero-copy, overlap"
 TESTS = {
-    "native": "contract_* why_lines patches optimize cuda_registration gradient_wire",
+    "native": "contract_* why_lines patches optimize cuda_registration gradient_wire overlap",
     "python": "contract_lifetimes contract_messages contract_waiting why_lines "
     "ddp ends fallback gradient_wire launcher replace textbook upper",
 }
@@ -71,7 +72,7 @@ def run_readme(python, backend, variables):
     done = job.run([*command, "--check"], variables | switches, timeout_s=900)
     assert done.returncode == 0 and "held-out accuracy" in done.stdout, done.stdout
     assert "hocket.torch build" not in done.stdout, done.stdout
-    expected = "on: allocator, fused-adam, zero-copy" if backend == "native" else "because torch 2."
+    expected = ALL_ITEMS if backend == "native" else "because torch 2."
     assert "in gloo's place" in done.stdout and expected in done.stdout, done.stdout
 
 

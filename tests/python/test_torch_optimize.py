@@ -31,7 +31,7 @@ from hocket import _memory  # noqa: E402
 from hocket.torch import _patches  # noqa: E402
 from hocket.torch.optimization import _switch  # noqa: E402
 
-ALL = "on: allocator, fused-adam, zero-copy\n"
+ALL = "on: allocator, fused-adam, zero-copy, overlap\n"
 
 
 def preload_allocator(place):
@@ -47,7 +47,7 @@ REPORTS = [
     ("", "hocket", lambda _: hocket.torch.optimize(["zero-copy"]), "on: zero-copy\n"),
     ("true", "gloo", None, "zero-copy is not available, because the backend is not hocket"),
     ("1", "hocket", lambda _: os.environ.update(HOCKET_QUIET="1"), ""),
-    ("1", "hocket", lambda _: select("hocket", "python"), "on: fused-adam; allocator is not"),
+    ("1", "hocket", lambda _: select("hocket", "python"), "on: fused-adam, overlap; allocator is"),
     ("1", "hocket", preload_allocator, "allocator is not available, because jemalloc is preloaded"),
     ("1", "hocket", lambda _: resource.setrlimit(resource.RLIMIT_FSIZE, (2**30, -1)), "ulimit -f"),
 ]

@@ -17,7 +17,7 @@ torch = pytest.importorskip("torch")
 from contract import require_native, run, start  # noqa: E402
 
 from hocket.torch import _patches  # noqa: E402
-from hocket.torch.optimization import _fused_adam, _switch, _zero_copy  # noqa: E402
+from hocket.torch.optimization import _fused_adam, _overlap, _switch, _zero_copy  # noqa: E402
 
 NAMES = [name for patch in _patches.PATCHES.values() for name in patch.names]
 REMOVED_IN = {"ProcessGroup._set_sequence_number_for_group": (2, 14), "_shutdown_backend": (2, 7)}
@@ -70,7 +70,7 @@ def test_a_frame_has_its_variables(frame):
     assert set(frame.variables) <= {*code.co_varnames, *code.co_cellvars}
 
 
-@pytest.mark.parametrize("item, module", [("fused-adam", _fused_adam), ("zero-copy", _zero_copy)])
+@pytest.mark.parametrize("item, module", [("fused-adam", _fused_adam), ("zero-copy", _zero_copy), ("overlap", _overlap)])
 def test_an_item_is_unavailable_without_any_of_its_names(tmp_path, item, module):
     def expect_missing(text):
         _switch.optimize(item)

@@ -41,7 +41,7 @@ HK_API hk_status hk_tool_bootstrap_comm(hk_tool_bootstrap *, hk_comm **, const h
 /* NULL is allowed. */
 HK_API void hk_tool_bootstrap_close(hk_tool_bootstrap *);
 
-/* How this rank reaches the others. */
+/* How this rank reaches the others. The Python binding has a copy of this type. */
 typedef struct hk_tool_routes {
     uint32_t shared_ranks;  /* that share memory with it, itself included */
     uint32_t link_mb_per_s; /* of its host: probed with TCP, nominal with RDMA; 0: unknown */

@@ -18,6 +18,8 @@ _C10D = "torch.distributed.distributed_c10d"
 _BINDINGS = "torch._C._distributed_c10d"
 _DDP = "torch.nn.parallel:DistributedDataParallel"
 _FSDP = "torch.distributed.fsdp._fully_shard._fsdp_collectives"
+_FSDP_LAYER = "torch.distributed.fsdp._fully_shard._fsdp_param_group:FSDPParamGroup"
+_FSDP_STATE = "torch.distributed.fsdp._fully_shard._fsdp_state:FSDPState"
 Needs = dict[str, tuple[str, ...]]  # "MODULE:ATTRIBUTE", and for a function some of its variables
 
 
@@ -126,6 +128,26 @@ PATCHES = {
         (f"{_FSDP}:DefaultAllocMixin.allocate",),
         "FSDP2's own setting is made for each module, and puts the gradients in shared memory too.",
     ),
+    "fsdp_root": Patch(
+        (f"{_FSDP_STATE}._root_pre_forward",), "Nothing else shows a model whose set-up is complete."
+    ),
+    # With `overlap`, from the first FSDP2 model that spans hosts. It needs "fsdp_reductions" too.
+    "fsdp_passes": Patch(
+        (
+            f"{_FSDP_LAYER}.pre_forward",
+            f"{_FSDP_LAYER}._prefetch_unshard",
+            f"{_FSDP_LAYER}.post_backward",
+            f"{_FSDP_STATE}._register_pre_backward_hook",
+            f"{_FSDP_STATE}._root_post_backward_final_callback",
+        ),
+        "FSDP2's own prefetch blocks on CPUs, and an unused one outlives an update. FSDP2 uses "
+        "the result of a custom reduce_scatter without waiting for its Work.",
+    ),
+    # With `overlap`, while a reduction is in flight.
+    "local_tensor": Patch(
+        ("torch.distributed.tensor:DTensor._local_tensor",),
+        "Any hook or exception handler may read a gradient.",
+    ),
     # With HOCKET_GRADIENT_WIRE, which needs "default_group" too.
     "ddp_reducer": Patch((f"{_DDP}._ddp_init_helper",), "Nothing else shows a new reducer."),
     "ddp_hooks": Patch(
@@ -195,7 +217,7 @@ FRAMES = {
     ),
     "fsdp_gradients": Frame(
         f"{_FSDP}:foreach_reduce",
-        ("fsdp_params", "padded_unsharded_sizes", "reduce_scatter_comm", "all_reduce_hook"),
+        ("fsdp_params", "reduce_scatter_comm", "all_reduce_hook"),
         "A collective is not told which parameters its buffer holds.",
     ),
     "backward": Frame(

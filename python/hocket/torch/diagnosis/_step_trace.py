@@ -27,7 +27,7 @@ from torch.optim.optimizer import (
 from ... import _threads
 from ..._library import library
 from ..._weak import WeakTable
-from ..optimization import _fused_adam, _switch
+from ..optimization import _fused_adam, _overlap, _switch
 from ..replacement._behavior import recovery_loops
 from ._divergence import replicated_parameters
 
@@ -74,6 +74,7 @@ def _host_counters(optimizers: list[Any]) -> dict[str, int]:
     return {
         "gc frozen": gc.get_freeze_count() > FROZEN_BY_PYTHON,
         "default malloc": "allocator" not in _switch.installed and not _switch.why_no_allocator(),
+        "could overlap": "overlap" not in _switch.installed and not _overlap.why_untested(),
     }
 
 

@@ -38,10 +38,10 @@ def _warn(differences: dict[str, str], can_turn_off: bool) -> None:
 
 def compare(
     handle: Handle, items: Collection[str], own: set[str], has_other_peers: bool, seconds: float
-) -> bool | None:
-    """Collective. Returns whether the ranks agree on fused-adam, or None if they must not change.
+) -> dict[str, bool]:
+    """Collective. Returns whether the ranks agree on each item.
 
-    That is if one of them has other peers, whose replicas would then differ from its own.
+    It omits fused-adam if a rank has other peers, since a change would make their replicas differ.
     """
     facts = {f"{has} {item}": (item in own) == has for item in items for has in (True, False)}
     facts["bound"] = has_other_peers and "fused-adam" in own
@@ -53,7 +53,10 @@ def compare(
     }
     if handle.rank == 0:
         _warn(differences, "bound" not in first)
-    return None if has_other_peers or "bound" in first else "fused-adam" not in differences
+    agrees = {item: item not in differences for item in items}
+    if has_other_peers or "bound" in first:
+        del agrees["fused-adam"]
+    return agrees
 
 
 class StoreComparison:
@@ -82,12 +85,12 @@ class StoreComparison:
     def cancel(self) -> None:
         self._items = set()
 
-    def finish(self) -> bool | None:
-        """Returns whether the ranks agree on fused-adam, or None if that was not compared."""
+    def finish(self) -> dict[str, bool]:
+        """Returns whether the ranks agree on each item that is new since the last call."""
         items, self._items = self._items, set()
         if not items or self._pid != os.getpid() or not dist.is_initialized():
-            return None
-        deadline, agrees, differences = time.monotonic() + PUBLISH_SECONDS, None, {}
+            return {}
+        deadline, agrees, differences = time.monotonic() + PUBLISH_SECONDS, {}, {}
         with contextlib.suppress(RuntimeError):
             for item in sorted(items):
                 # The first result holds for all, whatever is published later.
@@ -95,8 +98,7 @@ class StoreComparison:
                 result = self._store().compare_set(item, "", own).decode()
                 if result == own != "equal":
                     differences[item] = own
-                if item == "fused-adam":
-                    agrees = result == "equal"
+                agrees[item] = result == "equal"
         _warn(differences, can_turn_off=True)
         return agrees
 

@@ -24,7 +24,7 @@ from .._errors import Invalid
 from ..backend._group import backend_of
 from ..extension import _build, _selection
 from ..extension._build_lock import report
-from . import _agreement, _fused_adam, _zero_copy
+from . import _agreement, _fused_adam, _overlap, _zero_copy
 
 VARIABLE = "HOCKET_OPTIMIZE"
 _MALLOC_SYMBOLS = {"tcmalloc": "tc_malloc", "jemalloc": "mallctl", "mimalloc": "mi_malloc"}
@@ -69,11 +69,15 @@ def _install_allocator(_backend: str) -> str | None:
     )
 
 
-def _install_zero_copy(backend: str) -> str | None:
-    if backend == "none":
-        return "there is no process group"
+def _why_no_backend(backend: str) -> str | None:
     if backend == "other":
         return _build.why_too_old() or "the backend is not hocket: set HOCKET_REPLACE=gloo"
+    return "there is no process group" if backend == "none" else None
+
+
+def _install_zero_copy(backend: str) -> str | None:
+    if reason := _why_no_backend(backend):
+        return reason
     if backend == "python":
         return _why_no_extension() or "another rank lacks the C++ extension"
     for flag, limit in ("-v", resource.RLIMIT_AS), ("-f", resource.RLIMIT_FSIZE):
@@ -89,6 +93,7 @@ _ITEMS: dict[str, Callable[[str], str | None]] = {
     "allocator": _install_allocator,
     "fused-adam": lambda _backend: _fused_adam.install(),
     "zero-copy": _install_zero_copy,
+    "overlap": lambda backend: _why_no_backend(backend) or _overlap.install(_finish_comparison),
 }
 
 
@@ -136,7 +141,8 @@ def _install(backend: str) -> str:
                 installed.add(name)
     if installed - _active():
         reasons += "; fused-adam is not available, because another rank lacks it"
-    return f"optimizations on: {', '.join(sorted(_active())) or 'none'}{reasons}"
+    names = ", ".join(name for name in _ITEMS if name in _active())
+    return f"optimizations on: {names or 'none'}{reasons}"
 
 
 def _start(backend: str, rank: int) -> None:
@@ -155,6 +161,17 @@ def start(backend: Any, rank: int) -> None:
     _start("other" if backend is None else "native" if backend.is_native else "python", rank)
 
 
+def _follow(agrees: dict[str, bool], handle: Handle | None) -> None:
+    _fused_adam.is_allowed = agrees.get("fused-adam", _fused_adam.is_allowed)
+    if handle is not None and agrees.get("overlap") and "overlap" in installed:
+        _overlap.agreed.add(handle)
+
+
+def _finish_comparison() -> None:
+    if agrees := _comparison.finish():
+        _follow(agrees, getattr(backend_of(dist.group.WORLD), "_handle", None))
+
+
 def install_together(handle: Handle, is_native: bool, is_default: bool, seconds: float) -> None:
     """Collective, on a new communicator of which any rank wants an optimization."""
     _read_variable(handle.rank)
@@ -164,8 +181,7 @@ def install_together(handle: Handle, is_native: bool, is_default: bool, seconds:
         or any(other.at and other.ranks > 1 for other in list(_handles) if other is not handle)
     )
     own = _active() if has_other_peers else installed
-    if (agrees := _agreement.compare(handle, _ITEMS, own, has_other_peers, seconds)) is not None:
-        _fused_adam.is_allowed = agrees
+    _follow(_agreement.compare(handle, _ITEMS, own, has_other_peers, seconds), handle)
 
 
 def follow_job(is_fused: bool) -> None:
@@ -217,8 +233,7 @@ def _before_step(*_: object) -> None:
             _start_at_first_step()
         except Invalid as error:  # only init_process_group and optimize raise it
             report(str(error))
-    if (agrees := _comparison.finish()) is not None:
-        _fused_adam.is_allowed = agrees
+    _finish_comparison()
 
 
 @functools.cache
@@ -236,9 +251,9 @@ def optimize_by_variable() -> None:
 def optimize(*names: str | list[str]) -> None:
     """Speeds up training steps on CPUs, as HOCKET_OPTIMIZE=1 does.
 
-    ``names`` selects among "allocator", "fused-adam" and "zero-copy"; the default is all. Every
-    rank calls it, before or after init_process_group. It lasts until the process ends. Raises
-    Invalid for an unknown name. See docs/guides/cpu-training.md.
+    ``names`` selects among "allocator", "fused-adam", "zero-copy" and "overlap"; the default is
+    all. Every rank calls it, before or after init_process_group. It lasts until the process ends.
+    Raises Invalid for an unknown name. See docs/guides/cpu-training.md.
     """
     words = [
         w for name in names for w in (name if isinstance(name, (list, tuple, set)) else [name])

@@ -1,0 +1,197 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Overlaps FSDP2's collectives between hosts with computation, as CUDA streams do on GPUs."""
+
+from __future__ import annotations
+
+import ctypes
+import functools
+from collections.abc import Callable
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch.profiler import record_function
+
+from ..._library import Routes
+from ..._weak import WeakTable
+from .. import _patches
+from ..backend._group import _backend_for
+from ._deferred_reduction import DeferringDistributed, Reduction, can_defer
+from ._prefetch import Prefetcher, can_gather
+
+RELEASES = [f"2.{minor}" for minor in range(9, 17)]  # `make torch-versions` tests these
+MAX_REDUCTIONS = 2  # in flight; each holds a layer's unsharded gradients
+NEEDS: _patches.Needs = {
+    name: ()
+    for patch in ("fsdp_root", "fsdp_passes", "fsdp_reductions", "local_tensor")
+    for name in _patches.PATCHES[patch].names
+}
+
+agreed = WeakTable()  # the communicators of which every rank has this optimization
+
+
+def _handle(group: Any) -> Any:
+    backend = None if group is None else _backend_for(group, torch.device("cpu"))
+    return None if backend is None else backend._handle
+
+
+def _uses_network(group: Any) -> bool:
+    if (handle := _handle(group)) is None or not handle.at:
+        return False
+    handle.lib.hold.hk_tool_routes_read(handle.at, ctypes.byref(routes := Routes()))
+    return bool(routes.shared_ranks < handle.ranks)
+
+
+def _is_builtin(layer: Any, collective: str) -> bool:
+    comm = getattr(layer, f"_{collective}_comm", None)
+    return comm is None or type(comm).__module__.startswith("torch.")
+
+
+class _Model:
+    """The state of one FSDP2 root and its layers, which share an FSDPCommContext."""
+
+    def __init__(self, states: list[Any]) -> None:
+        self.prefetches = False
+        self.prefetchers: dict[Any, Prefetcher] = {}  # of the layers that gather over the network
+        self.reducing: set[Any] = set()  # the layers that reduce over it
+        self.reductions: dict[Any, Reduction] = {}  # by layer, the oldest first
+        by_group: dict[Any, Prefetcher] = {}
+        for state in states:
+            for layer in getattr(state, "_fsdp_param_groups", None) or [state._fsdp_param_group]:
+                if layer is None or layer.device.type != "cpu":
+                    continue
+                shards = getattr(layer.mesh_info, "shard_process_group", None)
+                replicas = getattr(layer.mesh_info, "replicate_process_group", None)
+                if _uses_network(shards):
+                    self.prefetchers[layer] = by_group.setdefault(shards, Prefetcher(shards))
+                if _uses_network(shards) or _uses_network(replicas):
+                    self.reducing.add(layer)
+
+    def end_forward(self) -> None:
+        for prefetcher in set(self.prefetchers.values()):
+            prefetcher.end_pass()
+
+    def finish_oldest(self) -> None:
+        layer = next(iter(self.reductions))
+        with record_function("FSDP::post_backward_wait"):
+            self.reductions[layer].finish()
+        del self.reductions[layer]
+
+
+def _is_in_backward() -> bool:
+    """Activation checkpointing runs forward passes there."""
+    return torch._C._current_graph_task_id() >= 0
+
+
+def _pre_forward(model: _Model, layer: Any, original: Callable[[], Any]) -> Any:
+    if (
+        model.prefetches
+        and layer in model.prefetchers
+        and not _is_in_backward()
+        and _is_builtin(layer, "all_gather")
+        and can_gather(layer)
+    ):
+        with record_function("FSDP::forward_prefetch"), torch._C._DisableFuncTorch():
+            model.prefetchers[layer].gather(layer)
+    return original()
+
+
+def _after_forward(model: _Model, state: Any, original: Callable[[], Any]) -> Any:
+    if state._state_ctx.iter_forward_root is state:
+        model.end_forward()
+    return original()
+
+
+def _prefetch_unshard(model: _Model, layer: Any, original: Callable[[], Any]) -> None:
+    """FSDP2 prefetches in backward, and where the program tells it to, but with blocking calls."""
+    was_async = layer.unshard_async_op
+    try:
+        layer.unshard_async_op |= layer in model.prefetchers and _is_builtin(layer, "all_gather")
+        original()
+    finally:
+        layer.unshard_async_op = was_async
+
+
+def _post_backward(model: _Model, layer: Any, original: Callable[[], Any]) -> None:
+    while layer in model.reductions or len(model.reductions) >= MAX_REDUCTIONS:
+        model.finish_oldest()
+    is_builtin = _is_builtin(layer, "reduce_scatter") and _is_builtin(layer, "all_reduce")
+    if not (layer in model.reducing and is_builtin and can_defer(layer)):
+        original()
+        return
+    reduction = model.reductions[layer] = Reduction()
+    with reduction.deferring(layer):
+        original()
+    if reduction.work is None:  # the layer had no gradients
+        del model.reductions[layer]
+
+
+def _after_backward(model: _Model, _state: Any, original: Callable[[], Any]) -> None:
+    original()
+    model.end_forward()  # of a layer that the program has called outside the root
+    while model.reductions:
+        model.finish_oldest()
+
+
+_WRAPPERS = {
+    "pre_forward": _pre_forward,
+    "_register_pre_backward_hook": _after_forward,
+    "_prefetch_unshard": _prefetch_unshard,
+    "post_backward": _post_backward,
+    "_root_post_backward_final_callback": _after_backward,
+}
+
+
+def _with_overlap(original: Callable[..., Any], name: str) -> Any:
+    def method(owner: Any, *args: Any, **kwargs: Any) -> Any:
+        if not torch.compiler.is_compiling():
+            context = getattr(owner, "comm_ctx", None) or owner._comm_ctx
+            if model := getattr(context, "_hocket_model", None):
+                return _WRAPPERS[name](model, owner, lambda: original(owner, *args, **kwargs))
+        return original(owner, *args, **kwargs)
+
+    return staticmethod(method) if name == "_prefetch_unshard" else method
+
+
+@functools.cache
+def _patch_passes() -> None:
+    _patches.apply("fsdp_passes", _with_overlap)
+    _patches.apply("fsdp_reductions", DeferringDistributed)
+
+
+def _begin_forward(root: Any, compare_ranks: Callable[[], None]) -> None:
+    context, states = root._comm_ctx, root._state_ctx.all_states
+    if not hasattr(context, "_hocket_model"):
+        model = _Model(states)
+        context._hocket_model = model if model.reducing else None
+    if not (model := context._hocket_model):
+        return
+    _patch_passes()
+    model.end_forward()  # an exception may have ended the last pass
+    compare_ranks()
+    groups = {layer.mesh_info.shard_process_group for layer in model.prefetchers}
+    is_agreed = _handle(dist.group.WORLD) in agreed or all(_handle(g) in agreed for g in groups)
+    model.prefetches = is_agreed and not any(s._states_to_forward_prefetch for s in states)
+
+
+def why_untested() -> str | None:
+    if ".".join(torch.__version__.split(".")[:2]) in RELEASES:
+        return None
+    return f"torch {torch.__version__} is not tested with it: use {RELEASES[0]} to {RELEASES[-1]}"
+
+
+def install(compare_ranks: Callable[[], None]) -> str | None:
+    """Returns why it is not available. ``compare_ranks`` brings ``agreed`` up to date."""
+
+    def with_begin(original: Callable[..., Any], _name: str) -> Callable[..., Any]:
+        def _root_pre_forward(state: Any, *args: Any) -> Any:
+            result = original(state, *args)
+            if not torch.compiler.is_compiling() and state._state_ctx.iter_forward_root is state:
+                _begin_forward(state, compare_ranks)
+            return result
+
+        return _root_pre_forward
+
+    if not (reason := why_untested() or _patches.why_missing(NEEDS)):
+        _patches.apply("fsdp_root", with_begin)
+    return reason
