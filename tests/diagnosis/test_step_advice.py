@@ -147,3 +147,30 @@ def test_advice(arguments, advice, tmp_path):
 def test_overlapping_gains_count_once(tmp_path):
     combined = problems_of(trace(tmp_path, **CASES["default"][0]))["combined"]
     assert combined["speedup"] == pytest.approx(133 / (133 - 12 - 6 - 10 - 0.73 * 30), abs=0.01)
+
+
+@pytest.mark.parametrize(
+    "clocks, layers, could_overlap, is_advised",
+    [((1, 2), 4, 1, True), ((1, 2), 4, 0, False), ((1, 2), 1, 1, False), ((1, 1), 4, 1, False)],
+    ids=["two hosts", "already on", "only a root", "one host"],
+)
+def test_overlap_is_advised_if_fsdp_waits_for_the_network(
+    tmp_path, clocks, layers, could_overlap, is_advised
+):
+    ranks = [Rank(clock=clock) for clock in clocks]
+    for rank in ranks:
+        now = 0
+        for step in range(25):
+            for name in ["FSDP forward all_gather", COMPUTE, "FSDP reduce_scatter"] * layers:
+                rank.event(PHASE, name.encode(), (now, now + 20))
+                if name != COMPUTE:
+                    rank.operation("all_reduce", now, now + 20, size=MB)
+                now += 20
+            for name, value in (COUNTERS | {"could overlap": could_overlap, "step": step}).items():
+                rank.event(COUNTER, name.encode(), (now, now), size=value)
+    write(tmp_path / "t", ranks, now)
+    problems = problems_of(tmp_path / "t")
+    assert ("fsdp-overlap" in problems) == is_advised, problems
+    if is_advised:
+        assert SWITCH in problems["fsdp-overlap"]["remedy"] and "sharding" not in problems
+        assert problems["fsdp-overlap"]["speedup"] == pytest.approx(1.5, abs=0.01)

@@ -239,6 +239,20 @@ def test_why_gives_the_line_of_the_program(tmp_path, hook):
 
 
 @pytest.mark.sampled(1)
+@pytest.mark.parametrize("items", ["", "overlap"])
+def test_a_trace_tells_doctor_whether_to_advise_it(tmp_path, items):
+    def body(_):
+        optimizer = torch.optim.SGD((model := new_model()).parameters(), 1e-3)
+        for _ in range(4):
+            step(model)
+            optimizer.step()
+
+    launch(tmp_path, body, OPTIMIZE=items, TRACE=tmp_path / "trace")
+    trace = next(tmp_path.glob("trace/*")).read_bytes()
+    assert trace[trace.index(b"could overlap") - 8] == (not items)  # the value precedes the name
+
+
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("shape", [(2,), (2, 1)], ids=["fsdp", "hsdp"])
 @pytest.mark.parametrize("dtype", [None, torch.bfloat16], ids=str)
 def test_peak_memory_grows_by_at_most_three_layers(tmp_path, shape, dtype):

@@ -17,13 +17,26 @@
 #define BROADCAST_NS 60e3        /* ZeroRedundancyOptimizer's cost for each parameter */
 #define INPUT_SHARE 0.2          /* of a step, from which the DataLoader counts as the bottleneck */
 #define DDP_MODEL_COPIES 6       /* parameters, gradients, buckets, Adam's state, and a margin */
+#define TCP_CPU_NS 1.0           /* to send and receive a byte, on a Skylake Xeon */
 
-enum { THREADS, FUSED, ALLOCATOR, GC, RESHARDING, SHARDING, BUCKETS, ZERO, INPUT, REMEDIES };
+enum {
+    THREADS,
+    FUSED,
+    ALLOCATOR,
+    GC,
+    RESHARDING,
+    SHARDING,
+    BUCKETS,
+    ZERO,
+    INPUT,
+    OVERLAP,
+    REMEDIES
+};
 #define HAS(set, remedy) ((set) >> (remedy)&1U)
 
-static const char *const names[REMEDIES] = {"threads",    "fused-adam",     "allocator",
-                                            "gc",         "resharding",     "sharding",
-                                            "ddp-copies", "zero-optimizer", "input"};
+static const char *const names[REMEDIES] = {
+    "threads",  "fused-adam", "allocator",      "gc",    "resharding",
+    "sharding", "ddp-copies", "zero-optimizer", "input", "fsdp-overlap"};
 
 typedef struct step_model {
     const trace_training *t; /* the mean of the ranks */
@@ -100,6 +113,7 @@ static unsigned possible_remedies(const step_model *m)
                                   (prefers_one_bucket(m) && m->t->buckets > 2.5)),
         [ZERO] = m->is_ddp && m->ranks > 1 && counters[COUNTER_SHARDABLE],
         [INPUT] = hideable_input_ns(m) >= INPUT_SHARE * m->t->step_ns,
+        [OVERLAP] = m->is_fsdp && !m->is_one_host && counters[COUNTER_COULD_OVERLAP],
     };
     unsigned set = 0;
     for (int remedy = 0; remedy < REMEDIES; remedy++)
@@ -176,6 +190,20 @@ static void shard_optimizer(const step_model *m, step_phase *p)
                                                                     : m->transfer_ns;
 }
 
+/* Nothing hides the root's collectives, which are usually the largest. Nor does computation hide
+ * the CPU time of a transfer, unless a core is spare. */
+static double hideable_fsdp_ns(const step_model *m, const step_phase *p)
+{
+    double ns = 0;
+    for (int k = PHASE_FSDP_FORWARD; k <= PHASE_FSDP_REDUCE; k++) {
+        const double bytes = p[k].operation_bytes;
+        const double cpu_ns = has_spare_core(m) ? 0 : TCP_CPU_NS * bytes * (1 - 1 / m->ranks);
+        if (bytes > p[k].largest_bytes)
+            ns += fmax(0, p[k].transfer_ns - cpu_ns) * (1 - p[k].largest_bytes / bytes);
+    }
+    return fmin(ns, p[PHASE_COMPUTE].own_ns);
+}
+
 static double predict_ns(const step_model *m, unsigned set)
 {
     const trace_training *t = m->t;
@@ -198,6 +226,7 @@ static double predict_ns(const step_model *m, unsigned set)
         ns += busy_ns(&p[k]) - busy_ns(&t->phases[k]);
     if (HAS(set, SHARDING)) /* the ranks wait for each other once, instead of in each block */
         ns -= (t->phases[PHASE_FSDP_BACKWARD].wait_ns + t->phases[PHASE_FSDP_REDUCE].wait_ns) / 2;
+    if (HAS(set, OVERLAP)) ns -= hideable_fsdp_ns(m, p);
     if (HAS(set, GC))
         ns -= t->full_gc_ns + fmin(t->part_ns[PART_WAIT], (m->ranks - 1) * t->full_gc_ns);
     if (HAS(set, INPUT)) ns = fmax(ns - hideable_input_ns(m), t->part_ns[PART_INPUT] / 2);
@@ -216,8 +245,11 @@ static double speedup_within(const step_model *m, unsigned set, int remedy)
 
 static unsigned choose_remedies(const step_model *m)
 {
-    const unsigned possible = possible_remedies(m);
-    unsigned best = 0;
+    unsigned possible = possible_remedies(m), best = 0;
+    /* These two exclude each other. Overlap comes first, since it needs no change of the script. */
+    const bool overlaps = HAS(possible, OVERLAP) &&
+                          speedup_within(m, 1U << OVERLAP, OVERLAP) >= WORTHWHILE;
+    possible &= ~(1U << (overlaps ? SHARDING : OVERLAP));
     for (unsigned set = possible; set; set = (set - 1) & possible) {
         bool is_better = predict_ns(m, set) < predict_ns(m, best);
         for (int remedy = 0; remedy < REMEDIES; remedy++)
@@ -251,6 +283,8 @@ static checklist_item *add_evidence(const step_model *m, int remedy, checklist *
         [RESHARDING] = {m->is_fsdp, "gathering parameters again for backward takes",
                         busy_ns(&t->phases[PHASE_FSDP_BACKWARD])},
         [SHARDING] = {m->is_fsdp, "FSDP2's copies and transfers take", fsdp_ns(t->phases)},
+        [OVERLAP] = {m->is_fsdp && !m->is_one_host, "FSDP2 waits for the network for",
+                     t->part_ns[PART_TRANSFER]},
         [BUCKETS] = {m->is_ddp && t->part_ns[PART_COMPUTE] > 0, "DDP's copies and transfers take",
                      t->part_ns[PART_COPIES] + t->part_ns[PART_TRANSFER]},
         [ZERO] = {HAS(possible_remedies(m), ZERO) && optimizer_ns > 0,
@@ -282,6 +316,7 @@ static void add_remedy(const step_model *m, int remedy, checklist_item *item)
 {
     static const char *const lines[REMEDIES] = {
         [ALLOCATOR] = "export HOCKET_OPTIMIZE=1  # before the launch",
+        [OVERLAP] = "export HOCKET_OPTIMIZE=1  # before the launch, on all hosts",
         [GC] = "import gc; gc.collect(); gc.freeze()  # just before the training loop; call "
                "gc.unfreeze() after it if the program goes on with another model",
         [RESHARDING] = "fully_shard(module, reshard_after_forward=False)  # in each call; ranks "

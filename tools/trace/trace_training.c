@@ -49,6 +49,7 @@ static const char *const counter_names[STEP_COUNTERS] = {
     [COUNTER_UNFUSED_BYTES] = "unfused Adam bytes",
     [COUNTER_SHARDABLE] = "shardable optimizer",
     [COUNTER_NOT_FULLY_SHARDED] = "not fully sharded",
+    [COUNTER_COULD_OVERLAP] = "could overlap",
 };
 
 void trace_training_find(const trace_job *job, uint32_t owner, trace_training *t)
@@ -107,7 +108,10 @@ static void sum_phases(const trace_use *events, size_t n, trace_rank *rank)
     for (size_t i = 0; i < n && events[i].event->begin_ns < t->to_ns; i++) {
         const hk_tool_event *e = events[i].event;
         if (e->end_ns <= t->from_ns) continue;
-        if (trace_is_collective(e)) t->phases[k].operation_bytes += (double)e->bytes / steps;
+        if (trace_is_collective(e)) {
+            t->phases[k].operation_bytes += (double)e->bytes / steps;
+            t->phases[k].largest_bytes = fmax(t->phases[k].largest_bytes, (double)e->bytes);
+        }
         if (k == PHASE_COMPUTE && trace_is_collective(e) && e->bytes >= BUCKET_BYTES)
             t->buckets += !strcmp(trace_op_name(e->op), "all_reduce") / steps;
         if (e->kind != HK_EVENT_PHASE) continue;
@@ -168,6 +172,7 @@ static void add_share(trace_training *mean, const trace_training *t, double shar
         sum->cpu_ns += share * p->cpu_ns;
         sum->fault_ns += share * p->fault_ns;
         sum->operation_bytes += share * p->operation_bytes;
+        sum->largest_bytes += share * p->largest_bytes;
     }
 }
 

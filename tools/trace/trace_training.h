@@ -52,6 +52,7 @@ enum {
     COUNTER_UNFUSED_BYTES,
     COUNTER_SHARDABLE,
     COUNTER_NOT_FULLY_SHARDED, /* FSDP2 does not shard every parameter over all ranks */
+    COUNTER_COULD_OVERLAP,     /* HOCKET_OPTIMIZE=overlap is available, but off */
     STEP_COUNTERS
 };
 
@@ -59,7 +60,7 @@ typedef struct step_phase {
     double own_ns, transfer_ns, wait_ns; /* they add up to its time */
     double cpu_ns;                       /* of the program's thread */
     double fault_ns;                     /* part of own_ns and transfer_ns */
-    double operation_bytes;              /* of the collectives that it issued */
+    double operation_bytes, largest_bytes; /* of the collectives that it issued */
 } step_phase;
 
 /* Of one rank, or the mean of the ranks that have steps. All doubles are means per step. */
