@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import ctypes
 import functools
+import os
 from collections.abc import Callable
 from typing import Any
 
@@ -21,6 +22,8 @@ from ._prefetch import Prefetcher, can_gather
 
 RELEASES = [f"2.{minor}" for minor in range(9, 17)]  # `make torch-versions` tests these
 MAX_REDUCTIONS = 2  # in flight; each holds a layer's unsharded gradients
+CPU_BOUND_MB_PER_S = 500  # in both directions, this takes most of a Skylake Xeon's core
+LAN_ROUND_TRIP_US = 1000
 NEEDS: _patches.Needs = {
     name: ()
     for patch in ("fsdp_root", "fsdp_passes", "fsdp_reductions", "local_tensor")
@@ -35,11 +38,21 @@ def _handle(group: Any) -> Any:
     return None if backend is None else backend._handle
 
 
-def _uses_network(group: Any) -> bool:
+def _network_routes(group: Any) -> Routes | None:
+    """Returns None unless the group is hocket's, and uses the network."""
     if (handle := _handle(group)) is None or not handle.at:
-        return False
+        return None
     handle.lib.hold.hk_tool_routes_read(handle.at, ctypes.byref(routes := Routes()))
-    return bool(routes.shared_ranks < handle.ranks)
+    return routes if routes.shared_ranks < handle.ranks else None
+
+
+def _leaves_cpu_idle(routes: Routes | None) -> bool:
+    """Returns whether a blocking transfer does. Otherwise overlap would only add its own cost."""
+    return routes is not None and (
+        len(os.sched_getaffinity(0)) > 1
+        or routes.link_mb_per_s < CPU_BOUND_MB_PER_S * routes.shared_ranks
+        or routes.round_trip_us > LAN_ROUND_TRIP_US
+    )
 
 
 def _is_builtin(layer: Any, collective: str) -> bool:
@@ -53,7 +66,7 @@ class _Model:
     def __init__(self, states: list[Any]) -> None:
         self.prefetches = False
         self.prefetchers: dict[Any, Prefetcher] = {}  # of the layers that gather over the network
-        self.reducing: set[Any] = set()  # the layers that reduce over it
+        self.reducing: set[Any] = set()  # the layers whose reductions are deferred
         self.reductions: dict[Any, Reduction] = {}  # by layer, the oldest first
         by_group: dict[Any, Prefetcher] = {}
         for state in states:
@@ -62,9 +75,10 @@ class _Model:
                     continue
                 shards = getattr(layer.mesh_info, "shard_process_group", None)
                 replicas = getattr(layer.mesh_info, "replicate_process_group", None)
-                if _uses_network(shards):
-                    self.prefetchers[layer] = by_group.setdefault(shards, Prefetcher(shards))
-                if _uses_network(shards) or _uses_network(replicas):
+                pays = _leaves_cpu_idle(routes := _network_routes(shards))
+                if routes:
+                    self.prefetchers[layer] = by_group.setdefault(shards, Prefetcher(shards, pays))
+                if pays or _leaves_cpu_idle(_network_routes(replicas)):
                     self.reducing.add(layer)
 
     def end_forward(self) -> None:
@@ -105,8 +119,9 @@ def _after_forward(model: _Model, state: Any, original: Callable[[], Any]) -> An
 def _prefetch_unshard(model: _Model, layer: Any, original: Callable[[], Any]) -> None:
     """FSDP2 prefetches in backward, and where the program tells it to, but with blocking calls."""
     was_async = layer.unshard_async_op
+    pays = layer in model.prefetchers and model.prefetchers[layer].pays
     try:
-        layer.unshard_async_op |= layer in model.prefetchers and _is_builtin(layer, "all_gather")
+        layer.unshard_async_op |= pays and _is_builtin(layer, "all_gather")
         original()
     finally:
         layer.unshard_async_op = was_async
@@ -163,7 +178,7 @@ def _begin_forward(root: Any, compare_ranks: Callable[[], None]) -> None:
     context, states = root._comm_ctx, root._state_ctx.all_states
     if not hasattr(context, "_hocket_model"):
         model = _Model(states)
-        context._hocket_model = model if model.reducing else None
+        context._hocket_model = model if model.reducing or model.prefetchers else None
     if not (model := context._hocket_model):
         return
     _patch_passes()

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import ctypes
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -75,8 +76,10 @@ class _Prediction:
 class Prefetcher:
     """Serves the layers of one model on one process group."""
 
-    def __init__(self, group: Any) -> None:
+    def __init__(self, group: Any, pays: bool) -> None:
         self._group = group
+        self.pays = pays  # on this rank, and after the first gather on any rank
+        self._has_compared = False
         self._calls: Counter[Any] = Counter()  # of each layer in this pass
         self._successors: dict[tuple[Any, int], _Prediction] = {}  # by layer and call
         self._next = _Prediction()
@@ -97,15 +100,24 @@ class Prefetcher:
         if self._next.layer and not self._next.backoff and can_gather(self._next.layer):
             self._prefetched = _start(self._next.layer)
 
+    def _on_any_rank(self, holds: bool) -> Callable[[], bool]:
+        """Starts an all_reduce, and returns a function that waits for the answer."""
+        flag = torch.tensor([holds], dtype=torch.uint8, device="cpu")
+        work: Any = dist.all_reduce(flag, dist.ReduceOp.MAX, self._group, async_op=True)
+
+        def answer() -> bool:
+            work.wait()
+            return bool(flag.item())
+
+        return answer
+
     def _confirm(self, layer: Any, result: Any) -> Any:
         """Returns the result, or a new one if any rank has changed its shard."""
         prediction, group = self._next, self._group
         sent = result.all_gather_output.view(group.size(), -1)[group.rank()]
-        changed = torch.tensor([_has_changed(layer, sent)], dtype=torch.uint8, device="cpu")
-        work: Any = dist.all_reduce(changed, dist.ReduceOp.MAX, group, async_op=True)
+        has_changed = self._on_any_rank(_has_changed(layer, sent))
         self._prefetch_after(layer)
-        work.wait()
-        if not changed.item():
+        if not has_changed():
             return result
         prediction.backoff = BACKOFF_AFTER_UPDATE
         result.all_gather_work.wait()
@@ -113,6 +125,10 @@ class Prefetcher:
 
     def gather(self, layer: Any) -> None:
         """Collective. Gives the layer a complete all_gather, and starts that of its successor."""
+        if not self._has_compared:
+            self.pays, self._has_compared = self._on_any_rank(self.pays)(), True
+        if not self.pays:
+            return
         if result := self._take(layer):
             result = self._confirm(layer, result)
         else:
