@@ -8,6 +8,7 @@ import os
 import random
 import re
 import subprocess
+import warnings
 import weakref
 
 import pytest
@@ -189,6 +190,16 @@ def test_a_wrong_prediction_pauses_the_prefetch(tmp_path):
         assert [forward_gathers(model) for _ in range(5)][-1] == PREFETCHED
 
     launch(tmp_path, body)
+
+
+def test_warnings_keep_their_origin(tmp_path):
+    def body(_):
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always")
+            new_model()(torch.ones(2, 3, WIDTH))  # the output is a view
+        return {warning.filename for warning in caught if "FSDP" in str(warning.message)}
+
+    assert launch(tmp_path, body) == launch(tmp_path, body, OPTIMIZE="")
 
 
 def test_the_settings_of_the_program_win(tmp_path):

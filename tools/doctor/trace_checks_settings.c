@@ -316,7 +316,8 @@ static void add_remedy(const step_model *m, int remedy, checklist_item *item)
 {
     static const char *const lines[REMEDIES] = {
         [ALLOCATOR] = "export HOCKET_OPTIMIZE=1  # before the launch",
-        [OVERLAP] = "export HOCKET_OPTIMIZE=1  # before the launch, on all hosts",
+        [OVERLAP] = "export HOCKET_OPTIMIZE=1  # before the launch, on all hosts; the value "
+                    "overlap selects only this item, which changes no result",
         [GC] = "import gc; gc.collect(); gc.freeze()  # just before the training loop; call "
                "gc.unfreeze() after it if the program goes on with another model",
         [RESHARDING] = "fully_shard(module, reshard_after_forward=False)  # in each call; ranks "

@@ -7,6 +7,7 @@ import ctypes
 import functools
 import os
 from collections.abc import Callable
+from types import MethodType
 from typing import Any
 
 import torch
@@ -158,6 +159,14 @@ _WRAPPERS = {
 
 
 def _with_overlap(original: Callable[..., Any], name: str) -> Any:
+    # This one issues warnings for its caller, which must remain PyTorch. So its lookup is wrapped.
+    if name == "_register_pre_backward_hook":
+        return property(_wrap(lambda state: MethodType(original, state), name))
+    method = _wrap(original, name)
+    return staticmethod(method) if name == "_prefetch_unshard" else method
+
+
+def _wrap(original: Callable[..., Any], name: str) -> Callable[..., Any]:
     def method(owner: Any, *args: Any, **kwargs: Any) -> Any:
         if not torch.compiler.is_compiling():
             context = getattr(owner, "comm_ctx", None) or owner._comm_ctx
@@ -165,7 +174,7 @@ def _with_overlap(original: Callable[..., Any], name: str) -> Any:
                 return _WRAPPERS[name](model, owner, lambda: original(owner, *args, **kwargs))
         return original(owner, *args, **kwargs)
 
-    return staticmethod(method) if name == "_prefetch_unshard" else method
+    return method
 
 
 @functools.cache
