@@ -42,7 +42,7 @@ void hki_history_add_wait(hki_flight_record *r, const hk_flight_comm *wait)
 {
     const uint64_t now_ns = wait->checked_ns, calls = r->header.now.calls;
     const bool holds_up = hki_op_is_collective(wait->call.signature.op) ||
-                          (wait->awaited && calls <= wait->calls + HKI_FEW_CALLS);
+                          (wait->awaited && calls <= wait->calls + HK_FLIGHT_FEW_CALLS);
     if (!holds_up || now_ns < wait->call.begin_ns + HK_FLIGHT_LONG_WAIT_NS) return;
     hk_flight_comm *entry = r->history.waits;
     bool is_same = false;

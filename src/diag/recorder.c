@@ -154,9 +154,9 @@ void hki_recorder_peer_exit(hki_recorder *r, hk_flight_exit seen)
 {
     hk_flight_header *h = &r->record->header;
     const bool is_consequence = (h->first_exit.token &&
-                                 h->now.calls <= r->first_exit_calls + HKI_FEW_CALLS) ||
+                                 h->now.calls <= r->first_exit_calls + HK_FLIGHT_FEW_CALLS) ||
                                 (h->failure.status && h->failure.culprit.token != seen.token &&
-                                 h->now.calls <= h->failure.calls + HKI_FEW_CALLS);
+                                 h->now.calls <= h->failure.calls + HK_FLIGHT_FEW_CALLS);
     if (is_consequence && h->first_exit.token != seen.token) return;
     if (h->first_exit.token != seen.token) r->record->history.first_exit_ns = hki_now_ns();
     h->first_exit = seen.end == -1 ? (hk_flight_exit){0} : seen;

@@ -17,7 +17,6 @@
 
 #define HKI_STATUS_SET(to, field, value) __atomic_store_n(&(to)->field, value, __ATOMIC_RELAXED)
 #define HKI_RECORDER_TIMED_BYTES (16 << 10) /* calls from this size on are always timed */
-#define HKI_FEW_CALLS 3 /* more show that the program has continued after an error */
 
 typedef struct hki_flight_record {
     hk_flight_header header;

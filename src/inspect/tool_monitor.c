@@ -9,9 +9,9 @@
 
 #include <hocket/unstable/call_site.h>
 
-#define LONG_WAIT_NS 500000000ULL
+#define LONG_WAIT_NS (HK_FLIGHT_LONG_WAIT_NS / 2) /* so that a copy exists before it is needed */
 /* A signal may be noticed this long after the wait that it has ended. */
-#define SIGNAL_DELAY_NS 750000000ULL
+#define SIGNAL_DELAY_NS (3 * HK_FLIGHT_MONITOR_NS)
 #define MAX_COPY_AGE_NS 10000000000ULL
 #define MAX_CHAIN 8
 #define PUT_TEXT(field, text) hki_put_text((uint8_t *)(field), text, sizeof(field))
@@ -91,7 +91,8 @@ static void remove_copies(const char *record_path)
 /* The program's clean-up must not replace the evidence. */
 static bool is_ending(const hk_flight_header *h)
 {
-    return h->interrupted || (h->failure.status && h->now.calls < h->failure.calls + HKI_FEW_CALLS);
+    return h->interrupted ||
+           (h->failure.status && h->now.calls < h->failure.calls + HK_FLIGHT_FEW_CALLS);
 }
 
 HK_API int hk_tool_monitor_start(void)

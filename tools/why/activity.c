@@ -3,10 +3,6 @@
 
 #include <string.h>
 
-#define FEW_CALLS 3     /* more show that a program has continued after a failure or a wait */
-#define RECENT_CALLS 32 /* in which a rank may have deviated before it blocked */
-#define LEAST_EVIDENCE 3
-
 hk_tool_op flight_op(const hk_flight_signature *call)
 {
     hk_tool_op op;
@@ -103,7 +99,7 @@ const hk_flight_failure *flight_rank_failure(const flight_rank *r)
     uint32_t succeeded = 0;
     for (uint32_t i = calls_until(f, f->header.failure.calls); i < f->ncalls; i++)
         succeeded += f->calls[i].status == HK_OK && !flight_is_destroy(&f->calls[i].signature);
-    return succeeded < FEW_CALLS ? &f->header.failure : NULL;
+    return succeeded < HK_FLIGHT_FEW_CALLS ? &f->header.failure : NULL;
 }
 
 uint64_t flight_waited_ns(const flight_rank *r, const hk_flight_comm *comm)
@@ -120,7 +116,7 @@ bool flight_is_awaited(const flight_rank *r, const hk_flight_comm *comm)
 {
     if (!comm->awaited || !flight_waited_ns(r, comm)) return false;
     return flight_op(&comm->call.signature).collective || comm->failed ||
-           r->record->header.now.calls <= comm->calls + FEW_CALLS ||
+           r->record->header.now.calls <= comm->calls + HK_FLIGHT_FEW_CALLS ||
            flight_rank_rates(r).calls_per_s <= 0;
 }
 

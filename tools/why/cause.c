@@ -66,7 +66,7 @@ static bool was_interrupted(const cause *c)
     size_t handled = 0; /* ranks that have exited as a handler of SIGTERM does */
     for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
         if (!r->record) continue;
-        handled += r->record->header.end == -1 - (TOOL_SIGNAL + SIGTERM);
+        handled += flight_end_handled_signal(r->record->header.end) == SIGTERM;
         if (!f && flight_rank_exception(r) && r->record->exception == HK_FLIGHT_INTERRUPT)
             return true;
     }

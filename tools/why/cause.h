@@ -5,7 +5,6 @@
 
 #include "why/activity.h"
 
-#define CAUSE_HANG_NS HK_FLIGHT_LONG_WAIT_NS /* a shorter wait is no hang */
 #define CAUSE_TEXT 2048
 #define CAUSE_HOPS 4 /* of a wait cycle, that are named */
 

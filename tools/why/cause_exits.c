@@ -8,11 +8,12 @@
 
 static bool blame_end(cause *c, const flight_rank *r, int32_t end)
 {
-    if (end == 0 || end == -1) return false;
-    c->number = end > 0 ? end : -1 - end;
+    const int killed_by = flight_end_signal(end), code = flight_end_code(end);
+    if (!killed_by && !code) return false;
+    c->number = killed_by ? killed_by : code;
     const char *exception = flight_rank_exception(r);
     c->text = exception ? exception : "";
-    cause_blame(c, end > 0 ? FOUND_SIGNAL : *c->text ? FOUND_EXCEPTION : FOUND_EXIT_CODE, r);
+    cause_blame(c, killed_by ? FOUND_SIGNAL : *c->text ? FOUND_EXCEPTION : FOUND_EXIT_CODE, r);
     return true;
 }
 
@@ -114,7 +115,7 @@ static bool explain_by_sigterm(cause *c)
 
 static bool is_termination(int32_t end)
 {
-    const int32_t number = end > 0 ? end : -1 - end - TOOL_SIGNAL;
+    const int32_t number = flight_end_signal(end) + flight_end_handled_signal(end);
     return number == SIGTERM || number == SIGINT || number == SIGHUP;
 }
 

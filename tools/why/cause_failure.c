@@ -4,8 +4,6 @@
 
 #include <string.h>
 
-#define SHORT_HANG_NS 100000000U /* a wait that a rank was last seen in before a timeout */
-
 /* A failure spreads: ranks that see it exit or destroy their communicators, and others report that.
  * So the kind decides which one came first, and clocks only break ties. */
 static int precedence(const flight_job *job, const hk_flight *failed)

@@ -9,12 +9,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#define SLACK_NS 500000000U    /* two turns of a monitor thread */
-#define EXIT_NS 10000000000ULL /* that an interpreter may take to exit */
-/* Without a known signal, a wait counts if the job does no more than this after it. */
-#define SOON_NS 30000000000ULL
-#define SOON_CALLS 4
-
 typedef struct time_span {
     uint64_t begin_ns, end_ns;
 } time_span;

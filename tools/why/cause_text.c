@@ -218,7 +218,8 @@ static void say_fact(const cause *c, char *text, const char *name)
     if (IS("first"))
         cause_say(text, "%u (host %s, pid %d)", c->first->rank, c->first->host, c->first->pid);
     if (IS("status") && c->number > 0) cause_say(text, ", by signal %d", c->number);
-    if (IS("status") && c->number < 0) cause_say(text, ", with exit code %d", -1 - c->number);
+    if (IS("status") && c->number < 0)
+        cause_say(text, ", with exit code %d", flight_end_code(c->number));
     if (IS("exception") && *c->text) cause_say(text, ", after %s", c->text);
     if (IS("text")) cause_say(text, "%s", c->text);
     if (IS("reason") && *c->text) cause_say(text, ": it %s", c->text);

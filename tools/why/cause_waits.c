@@ -6,8 +6,6 @@
 
 #include <stdlib.h>
 
-#define BLOCKED_NS 250000000U /* a rank that has waited for less may be about to continue */
-
 typedef enum wait_edge {
     EDGE_NONE,
     EDGE_TRANSFER, /* the peer has made the matching call */

@@ -7,8 +7,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#define STAGE_NS 250000000U /* between two calls of hk_announce_startup */
-
 flight_rank *flight_job_append(flight_job *job)
 {
     job->ranks = tool_grow(job->ranks, job->n, sizeof *job->ranks);

@@ -5,6 +5,7 @@
 #define HOCKET_FLIGHT_JOB_H
 
 #include "common/tool.h"
+#include "why/thresholds.h"
 
 #include <hocket/unstable/flight.h>
 
@@ -70,6 +71,15 @@ static inline uint64_t flight_unix_ns(const hk_flight *f, uint64_t ns)
     const hk_flight_header *h = &f->header;
     return ns + (h->copied_unix_ns ? h->copied_unix_ns - h->now.at_ns
                                    : h->created_unix_ns - h->created_ns);
+}
+
+/* These three decode hk_flight_header.end, and return 0 if the process has not ended that way. */
+static inline int flight_end_signal(int32_t end) { return end > 0 ? end : 0; }
+static inline int flight_end_code(int32_t end) { return end < 0 ? -1 - end : 0; }
+/* By convention, a handler exits with 128 plus the number of its signal. */
+static inline int flight_end_handled_signal(int32_t end)
+{
+    return flight_end_code(end) > TOOL_SIGNAL ? flight_end_code(end) - TOOL_SIGNAL : 0;
 }
 
 static inline bool flight_rank_lives(const flight_rank *r)

@@ -7,7 +7,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define GIL_NS 1500000000U /* without a turn of the monitor thread */
 #define SHOWN_PLACES 8
 #define SHOWN_STACKS 2
 

@@ -12,7 +12,6 @@
 #include <time.h>
 
 #define HOST_COLUMNS 20
-#define STRAGGLER_SHARE 0.2 /* of the time, by which each other rank is blocked longer */
 
 static const char *state_name(const flight_job *job, const flight_rank *r, bool waits)
 {

@@ -16,7 +16,7 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-#define TURN_US 250000
+#define TURN_US (HK_FLIGHT_MONITOR_NS / 1000)
 #define MAX_PEERS 64
 #define STOP_EVENT MAX_PEERS /* the other events are indices of peers */
 
