@@ -17,6 +17,8 @@ job cannot show that much, these rules apply:
 7. SIGKILL looks like the start of a termination if the launcher ends the others at once. The answer
    may then blame nobody, but must say that the victim ended first.
 
+An answer that needs rule 1, 6 or 7 counts as only partly right.
+
 In a PyTorch job, the answer must also give the line of the script at which the victim is late,
 raises or differs. For an omitted call, that is where another rank makes its counterpart, or where
 the victim has gone on. A rank that is killed, stopped or cut off has no faulty line.

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from why_faults import Fault
 
+NOBODY, BOTH, EXIT = "blames nobody", "names both ranks", "first takes an exit for a missing call"
 PHRASES = {
     "died": r"\bdied\b",
     "stopped": r"\bstopped\b",
@@ -26,6 +27,7 @@ class Verdict(NamedTuple):
     names_innocent: bool = False
     answers: int = 1
     has_line: bool | None = None  # None: the fault has none
+    partial: str = ""  # how an answer that is not wrong falls short
 
 
 def read_sentence(sentence: str) -> tuple[str, set[int]]:
@@ -78,11 +80,12 @@ def _judge_last(fault: Fault, text: str, json_text: str) -> Verdict:
     cause = jobs[0]["cause"]
     is_killed = fault.variant in ("sigkill", "killed_running") and not fault.grace_s
     if is_killed and re.match(rf".* rank {fault.victim} \(.*\) ended first", text):
-        return Verdict(cause, "blames a rank" if jobs[0]["culprits"] else "")
+        return Verdict(cause, "blames a rank" if jobs[0]["culprits"] else "", partial=NOBODY)
     if complaint := _complaint(fault, cause, set(jobs[0]["culprits"])):
         return Verdict(cause, complaint)
     complaint = _complaint(fault, *read_sentence(text.partition("\n")[0]))
-    return Verdict(cause, complaint and f"the first line {complaint}")
+    names_both = cause in ("different_call", "missing_call") and len(jobs[0]["culprits"]) > 1
+    return Verdict(cause, complaint and f"the first line {complaint}", partial=BOTH * names_both)
 
 
 def judge(fault: Fault, text: str, json_text: str, earlier: list[str]) -> Verdict:
@@ -96,11 +99,14 @@ def judge(fault: Fault, text: str, json_text: str, earlier: list[str]) -> Verdic
         for found in json.loads(answer)["jobs"] if answer.startswith("{") else []:
             cause, culprits = found["cause"], set(found["culprits"])
             if is_sys_exit and cause == "missing_call" and len(fault.hosts) == len(culprits) == 2:
-                continue  # rules 1 and 6
+                verdict = verdict._replace(partial=BOTH)  # rules 1 and 6
+                continue
             if culprits - implicated:
                 complaint = f"names an innocent rank: {found['summary']}"
                 return verdict._replace(complaint=complaint, names_innocent=True)
             is_early = not culprits or (cause in early_causes and culprits <= fault.victims)
+            if is_sys_exit and cause == "missing_call":
+                verdict = verdict._replace(partial=verdict.partial or EXIT)
             if not is_early and not verdict.complaint and _complaint(fault, cause, culprits):
                 verdict = verdict._replace(complaint=f"said earlier: {found['summary']}")
     return verdict
