@@ -4,6 +4,7 @@
 
 #include "common/output.h"
 #include "why/lines.h"
+#include "why/loader_workers.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -180,6 +181,7 @@ static int run(int argc, char **argv)
         if (!is_selected(&jobs, i, found_cause)) continue;
         flight_job_query(&jobs.at[i], HK_FLIGHT_CALLS, QUERY_TIMEOUT_US);
         cause_find(&causes[n], &jobs.at[i]);
+        if (!given.list) loader_workers_advise(&causes[n]);
         found_cause |= causes[n++].kind != CAUSE_NONE;
     }
     if (!n) fail_without_job(&jobs);
