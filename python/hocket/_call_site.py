@@ -16,6 +16,7 @@ from typing import Any
 from ._library import library
 
 _MAX_SITES = 512
+_ENTRY_POINT = rb"from ([\w.]+) import \w+\s+(?:if __name__|sys\.exit\()"
 _sites: dict[int, tuple[Any, object]] = {}  # with their code, whose addresses are in the key
 _last: object = None
 
@@ -36,11 +37,11 @@ def _file_of(module: str) -> bytes:
 
 @functools.cache
 def _installed_program() -> bytes:
-    """Returns "app/" under `python -m app.train`, or under pip's script for that package."""
+    """Returns "app/" under `python -m app.train`, or under a console script of that package."""
     path = _file_of("__main__")
-    if os.path.dirname(path).endswith(b"/bin") and not path.endswith(b".py"):
+    if not path.endswith(b".py"):
         with contextlib.suppress(OSError), open(path, "rb") as file:
-            if found := re.search(rb"from ([\w.]+) import \w+\s+if __name__", file.read(1024)):
+            if found := re.search(_ENTRY_POINT, file.read(1024)):
                 path = _file_of(found[1].decode())
     return found[1] if (found := re.match(rb".*-packages/([^/]+/?)", path)) else b""
 

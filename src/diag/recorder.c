@@ -4,10 +4,12 @@
 #include "base/wire.h"
 #include "diag/history.h"
 #include "os/os.h"
+#include "os/process.h"
 #include "os/thread.h"
 #include "plan/call.h"
 
 #include <inttypes.h>
+#include <signal.h>
 #include <unistd.h>
 
 #define MAX_STRIDE 1021  /* prime, so that the samples do not lock onto a loop of the program */
@@ -122,6 +124,7 @@ bool hki_recorder_open(hki_recorder *r, uint64_t token)
     r->next = r->record->ring;
     write_header(&r->record->header, token);
     if (token) r->record->history.parent_pid = getppid();
+    r->record->history.is_spawned = token && hki_parent_death_signal() == SIGINT;
     set_issuer(r);
     return true;
 }
@@ -142,12 +145,16 @@ void hki_recorder_exiting(hki_recorder *r) { HKI_STATUS_SET(&r->record->header, 
 void hki_recorder_exception(hki_recorder *r, const char *text)
 {
     hk_flight_header *h = &r->record->header;
-    /* The error of a barrier in `finally` must not replace the exception that led there. */
+    const uint64_t calls = h->now.calls - h->exception_calls;
+    /* What ends a barrier in `finally` must not replace the exception that led there. */
+    if (*h->exception && calls == 1 && hki_history_is_interrupted(r->record)) return;
     if (*h->exception && h->failure.status && h->failure.calls - h->exception_calls == 1) return;
-    h->raised_first = !h->failure.status;
+    if (calls > 1 || strcmp(h->exception, text) != 0) {
+        h->exception_ns = hki_now_ns();
+        h->raised_first = !h->failure.status;
+    }
     hki_put_text((uint8_t *)h->exception, text, sizeof h->exception);
     h->exception_calls = h->now.calls;
-    h->exception_ns = hki_now_ns();
 }
 
 void hki_recorder_peer_exit(hki_recorder *r, hk_flight_exit seen)

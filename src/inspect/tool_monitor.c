@@ -4,6 +4,7 @@
 
 #include "base/wire.h"
 #include "inspect/peer_records.h"
+#include "net/control/remote.h"
 #include "os/os.h"
 #include "os/thread_activity.h"
 
@@ -25,7 +26,7 @@ typedef struct wait_chain {
 static _Thread_local wait_chain saved;
 static _Atomic uint64_t saved_tokens[MAX_CHAIN]; /* the same, for the thread that exits */
 static _Thread_local char *own_path;
-static _Thread_local uint64_t last_calls, last_wait_ns;
+static _Thread_local uint64_t own_token, last_calls, last_wait_ns;
 
 hki_engine *hki_monitor_lock(void)
 {
@@ -60,6 +61,25 @@ static void add_waits(wait_chain *chain, const hk_flight_comm *comms, uint32_t n
     }
 }
 
+/* A late rank's own record does not show the hang. So it adds a remote rank that keeps sending it
+ * heartbeats, as only waiting ranks do. `longest_ns` is then the time since the first of them. */
+static void add_waiter(wait_chain *chain, const hki_engine *e, bool is_idle, uint64_t now_ns)
+{
+    static _Thread_local uint64_t since_ns;
+    uint64_t token = 0;
+    for (const hki_end *end = is_idle ? e->ends : NULL; end; end = end->next) {
+        const hki_tcp_comm *c = end->ops == &hki_control_plane ? ((const hki_tcp *)end)->comms
+                                                               : NULL;
+        for (; c; c = c->next)
+            for (uint32_t rank = 0; !token && rank < c->shape.ranks; rank++)
+                if (now_ns / 1000 < hki_tcp_remote(c)->others[rank].requested_us + HKI_REST_US)
+                    token = c->peers[rank]->token;
+    }
+    if (!token || !since_ns) since_ns = token ? now_ns : 0;
+    if (token && now_ns >= since_ns + HK_FLIGHT_LONG_WAIT_NS)
+        *chain = (wait_chain){{token}, now_ns - since_ns, 1};
+}
+
 static void save_copies(wait_chain chain)
 {
     const uint64_t max_age_ns = hki_min(chain.longest_ns / 3, MAX_COPY_AGE_NS);
@@ -70,7 +90,8 @@ static void save_copies(wait_chain chain)
         saved_tokens[i] = chain.tokens[i];
         hk_flight *f = hki_peer_record(own_path, chain.tokens[i], max_age_ns);
         if (f && f->header.copied_unix_ns) add_waits(&chain, f->comms, f->ncomms);
-        if (f && !f->header.copied_unix_ns) hki_peer_record_keep(own_path, chain.tokens[i]);
+        if (f && !f->header.copied_unix_ns && chain.tokens[i] != own_token)
+            hki_peer_record_keep(own_path, chain.tokens[i]);
         hk_tool_flight_free(f);
     }
     for (uint32_t i = 0; i < saved.n; i++)
@@ -153,8 +174,10 @@ HK_API int hk_tool_monitor(void)
     const int thread = r->user_thread_id ? r->user_thread_id : h->pid;
     const bool is_idle = h->now.calls == last_calls;
     last_calls = h->now.calls;
+    own_token = h->token;
     wait_chain chain = {0};
     add_waits(&chain, r->record->comms, HK_FLIGHT_COMMS);
+    add_waiter(&chain, e, is_idle && !chain.n, now_ns);
     if (is_active) snprintf(own_path, PATH_MAX, "%s", r->file->path);
     hki_monitor_unlock(e);
     if (chain.n) last_wait_ns = now_ns;

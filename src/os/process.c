@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/ioctl.h>
+#include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
 #include <sys/wait.h>
@@ -66,6 +67,12 @@ bool hki_process_ended(int pid)
     const bool ended = hki_poll_fd(fd, false, 0);
     close(fd);
     return ended;
+}
+
+int hki_parent_death_signal(void)
+{
+    int number = 0;
+    return prctl(PR_GET_PDEATHSIG, &number) ? 0 : number;
 }
 
 int hki_pidfd_open(int pid)

@@ -15,5 +15,7 @@ int hki_process_read(int pid, uint64_t at, void *to, size_t bytes, uint64_t mark
 int hki_pidfd_open(int pid);
 /* Like hki_exit_status. From Linux 6.15 on, it also knows a process that has been reaped. */
 int32_t hki_pidfd_exit_status(int pidfd, int pid);
+/* Returns the signal that this thread gets when its parent ends, or 0. */
+int hki_parent_death_signal(void);
 
 #endif

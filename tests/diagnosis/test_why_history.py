@@ -85,6 +85,21 @@ def test_a_hang_outlasts_the_clean_up(ending, clean_up, hosts):
         assert "rank 0: called at job.py:11" in answer
 
 
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("seconds", [3, 7])
+@pytest.mark.parametrize("clean_up", ["finally: pass", "except KeyboardInterrupt: flush(1)"])
+@pytest.mark.parametrize("ending", ["SIGINT", "SIGTERM"])
+def test_the_host_of_the_late_rank_remembers_the_hang(ending, clean_up, seconds):
+    with Job() as job:
+        late, _ = start(job, HANG.format(clean_up=clean_up).replace("if comm", "if not comm"), 2)
+        await_text(job, "is late")
+        wait_until(lambda: verdict(job)["ranks"][1]["waited_seconds"] > seconds, interval_s=0.1)
+        late.signal(signal.Signals[ending])
+        job.wait()
+        answer = ask(job, "why")
+        assert re.match(r"Rank 0 .* was late.*\n.*job.py:5 in read_batch", answer), answer
+
+
 HANDLED = """class Handler:
     def __call__(self, *_):
         {action}
@@ -235,13 +250,15 @@ def test_the_callers_of_a_common_function(size, depth):
         assert "via main (job.py:12) > validate (job.py:6)" in head, head
 
 
-@pytest.mark.parametrize("arguments", ["-m app.train", "bin/train"])
+@pytest.mark.parametrize("arguments", ["-m app.train", "bin/train", "train-cli"])
 def test_an_installed_program(arguments):
     with Job() as job:
         for folder in "site-packages/app", "bin":
             (job.folder / folder).mkdir(parents=True)
         (job.folder / "site-packages/trainer.py").write_text("def wait(comm): comm.barrier()")
         (job.folder / "bin/train").write_text("from app.train import main\nif __name__: main()")
+        script = "import sys\nfrom app.train import main\nsys.exit(main())"
+        (job.folder / "train-cli").write_text(script)
         program = "def main(): import trainer; comm.rank or trainer.wait(comm)\n"
         (job.folder / "site-packages/app/train.py").write_text(
             PROLOGUE + program + "if __name__ == '__main__': main()"

@@ -209,6 +209,7 @@ def test_a_remote_rank_that_passes_on_a_failure_is_not_blamed():
         job.wait()
         (answer,) = json.loads(ask(job, "why", "--json"))["jobs"]
         assert not answer["culprits"] and "rank 7 died" in answer["error"], answer
+        assert f"`hocket why` on {answer['ranks'][1]['host']}," in answer["advice"], answer
 
 
 @pytest.mark.sampled(1)

@@ -110,7 +110,7 @@ def test_endings(launcher, ending):
                 parent.signal(number)
         parent.wait(150)
         answer = answer_when(ranks, lambda a: not a["running"])
-        if is_crash and launcher != "hocket run" and answer["cause"] == "none":
+        if is_crash and launcher == "torchrun" and answer["cause"] == "none":
             # The launcher has ended rank 0 at once, which may look like a termination of both.
             assert not answer["culprits"] and "rank 1 (" in answer["summary"], answer
             assert "signal 11" not in answer["summary"]
@@ -177,3 +177,64 @@ def test_workers_of_multiprocessing(name, backend, method, fault, code, words):
         ranks.start([sys.executable, script], variables).wait(150)
         head = "\n".join(job.run([hocket_command(), "why", ranks.folder]).stdout.splitlines()[:10])
         assert words in head and "train.py, ended" in head, head
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_an_exception_after_which_the_parent_ends_the_others(method):
+    with job.Job() as ranks:
+        program = SPAWNED.format(name="hocket", method=method, fault="1 / 0", code=1)
+        (script := ranks.folder / "train.py").write_text(program.replace("2, False", "2, True"))
+        ranks.start([sys.executable, script], {"HOCKET_FLIGHT_RECORDER": ranks.folder}).wait(150)
+        answer = answer_when(ranks, lambda a: not a["running"])
+        assert answer["culprits"] == [1] and "by zero (train.py:11)" in answer["summary"], answer
+
+
+UNWINDING = """import os, signal, torch, torch.distributed as dist, hocket.torch
+signal.signal(signal.SIGINT, signal.default_int_handler)
+rank, x = int(os.environ["RANK"]), torch.ones(4)
+dist.init_process_group("hocket", f"file://{__file__}.store", rank=rank, world_size=2)
+try:
+    for step in range(9):
+        if (rank, step) == (1, 5): {}["label"]
+        dist.send(x, 0) if rank else dist.recv(x, 1)
+finally:
+    dist.barrier()
+"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("end", ["", "    dist.destroy_process_group()"])
+@pytest.mark.parametrize(("ending", "order"), [(2, [0, 1]), (2, [1]), (2, [0]), (15, [0, 1])])
+def test_an_exception_behind_a_barrier_outlasts_the_job(ending, order, end):
+    with job.Job() as ranks:
+        (script := ranks.folder / "train.py").write_text(UNWINDING + end)
+        ranks.variables["HOCKET_FLIGHT_RECORDER"] = ranks.folder
+        processes = [ranks.start([sys.executable, script], {"RANK": rank}) for rank in range(2)]
+        answer_when(ranks, lambda a: a["cause"] == "died" and a["ranks"][0]["waited_seconds"] > 2)
+        for rank in order:
+            processes[rank].signal(ending)
+        ranks.wait()
+        answer = answer_when(ranks, lambda a: not a["running"])
+        assert "KeyError: 'label' (train.py:7)" in answer["summary"], answer
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("method", ["fork", "forkserver"])
+def test_a_stuck_dataloader_worker(method):
+    loading = LOADING.replace("=1,", f"=2, multiprocessing_context={method!r},")
+    with job.Job() as ranks:
+
+        def await_advice(path, pattern):
+            def ask():
+                return job.run([hocket_command(), "why", ranks.folder], {"PATH": path}).stdout
+
+            text = job.wait_until(ask, re.compile(pattern).search, timeout_s=150, interval_s=0.5)
+            return re.search(pattern, text)
+
+        launch(ranks, "hocket run", loading)
+        both = await_advice(ranks.folder, r"`py-spy dump --pid (\d+)`, and likewise for (\d+)\.")
+        if os.getuid():
+            pytest.skip("py-spy needs root")
+        line = r"in work\. Its worker with pid (\d+) is at train.py:\d in hang\.\n"
+        assert await_advice(os.path.dirname(sys.executable), line)[1] in both.groups()

@@ -72,7 +72,7 @@ bool flight_rank_unwinds(const flight_rank *r)
     const hk_flight *f = r->record;
     if (!f || !*f->header.exception || !f->header.raised_first) return false;
     const hk_flight_call *next = f->calls + calls_until(f, f->header.exception_calls);
-    return next == flight_rank_last_call(r) && next->status != HK_OK;
+    return next == flight_rank_last_call(r) && (next->status != HK_OK || flight_rank_wait(r));
 }
 
 uint64_t flight_rank_idle_ns(const flight_rank *r)

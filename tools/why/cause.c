@@ -202,6 +202,7 @@ void cause_find(cause *c, flight_job *job)
     const bool was_killed = !c->failure && !job->has_processes && !was_interrupted(c) &&
                             !was_ended(c);
     prefer_history(c);
+    if (c->rewound && c->finding != FOUND_LATE) prefer_exception(c);
     if (c->finding == FOUND_LATE || c->finding == FOUND_TIMEOUT) require_evidence(c);
     c->was_killed = was_killed && job->header->now.calls;
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
@@ -212,7 +213,7 @@ void cause_find(cause *c, flight_job *job)
     cause_describe(c);
     const bool is_mismatch = c->failure && !c->rewound &&
                              (c->kind == CAUSE_DIFFERENT_CALL || c->kind == CAUSE_MISSING_CALL);
-    if (is_mismatch || (c->kind == CAUSE_DIED && c->finding != FOUND_SLOW_EXIT))
+    if (is_mismatch || (c->kind == CAUSE_DIED && c->finding != FOUND_SLOW_EXIT && !c->rewound))
         add_earlier_hang(c);
 }
 

@@ -63,6 +63,13 @@ static bool have_all_exited_like(const flight_job *job, const hk_flight *f)
     return alike > 1 && alike == job->size;
 }
 
+/* A forked worker ends with os._exit, so its exception is all that its record says of its end. */
+static bool has_raised(const flight_rank *r)
+{
+    return r->state == HK_FLIGHT_DEAD && r->record->history.is_spawned &&
+           flight_rank_exception(r) && r->record->exception == HK_FLIGHT_OWN_ERROR;
+}
+
 /* `hocket run` marks only the ranks that died first. Several ranks may exit with an error. One that
  * has destroyed its communicators in `finally` has its exception, but no exit code. */
 bool cause_from_first_end(cause *c, bool only_killed)
@@ -71,9 +78,12 @@ bool cause_from_first_end(cause *c, bool only_killed)
     for (flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
         const hk_flight_header *h = r->record ? &r->record->header : NULL;
         if (!h || flight_rank_failure(r)) continue;
-        if (!h->end && (r->state != HK_FLIGHT_EXITED || !flight_rank_exception(r))) continue;
+        if (!h->end && !has_raised(r) &&
+            (r->state != HK_FLIGHT_EXITED || !flight_rank_exception(r)))
+            continue;
         const flight_rank *earlier = flight_job_find(c->job, h->first_exit.token);
-        if (h->exited && (only_killed || first_exit_of(c->job, earlier).token)) continue;
+        if ((h->exited || !h->end) && (only_killed || first_exit_of(c->job, earlier).token))
+            continue;
         if (!first || h->now.at_ns < first->record->header.now.at_ns) first = r;
     }
     if (!first) return false;
@@ -119,11 +129,14 @@ static bool is_termination(int32_t end)
     return number == SIGTERM || number == SIGINT || number == SIGHUP;
 }
 
-/* SIGKILL or an exit code may also be how all ranks were ended, one after another. */
-static bool is_crash(hk_flight_exit seen)
+/* SIGKILL or an exit code may also be how all ranks were ended, one after another. But
+ * torch.multiprocessing begins with SIGTERM, and sends that before any rank has outlived a crash.
+ */
+static bool is_crash(const flight_rank *r, hk_flight_exit seen)
 {
     const int32_t end = seen.end;
     return end == SIGSEGV || end == SIGABRT || end == SIGBUS || end == SIGFPE || end == SIGILL ||
+           (end == SIGKILL && r->record->history.is_spawned) || has_raised(r) ||
            (end && seen.outlived && !is_termination(end));
 }
 
@@ -192,7 +205,7 @@ bool cause_from_exit_order(cause *c)
         if (lost && r == lost &&
             (job->running || !is_termination(seen.end) || lost->record->header.end))
             return false;
-        if (cause_from_end(c, r) || (is_crash(seen) && blame_end(c, r, seen.end))) return true;
+        if (cause_from_end(c, r) || (is_crash(r, seen) && blame_end(c, r, seen.end))) return true;
         first = r;
     }
     if (!f || !first) return false;

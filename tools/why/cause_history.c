@@ -94,6 +94,22 @@ static bool had_resumed(const flight_job *job, time_span wait)
     return has_evidence;
 }
 
+/* A copy can be seconds old. Its wait went on if the awaited rank made no call until the signal. */
+static bool outlasts_copy(const flight_job *job, const flight_rank *r, const hk_flight_comm *wait)
+{
+    const hk_flight_header *h = &r->record->header;
+    const flight_rank *peer = flight_job_find(job, wait->peer.token);
+    const hk_flight *f = peer ? peer->record : NULL;
+    if (!h->copied_unix_ns || wait->checked_ns + SLACK_NS < h->now.at_ns) return false;
+    for (size_t i = 0; f && f->history.interrupt_ns && i < HK_FLIGHT_SAMPLES; i++) {
+        const hk_flight_sample *s = &f->history.samples[i];
+        if (s->last_ns && flight_unix_ns(f, s->first_ns) < h->copied_unix_ns &&
+            s->calls == f->history.calls_before_interrupt)
+            return true;
+    }
+    return false;
+}
+
 /* Finds a long wait that a signal has ended, or after which the job has done little. */
 static time_span find_hang(const cause *c, bool takes_latest)
 {
@@ -108,7 +124,8 @@ static time_span find_hang(const cause *c, bool takes_latest)
             const bool has_continued = r->record->header.now.calls > wait->calls + SOON_CALLS;
             if (has_continued && (!c->interrupt_ns || had_resumed(c->job, s))) continue;
             const bool is_recent = takes_latest || s.end_ns + SOON_NS >= c->job->updated_unix_ns;
-            const bool is_last = c->interrupt_ns ? s.end_ns + SLACK_NS >= c->interrupt_ns
+            const bool is_last = c->interrupt_ns ? s.end_ns + SLACK_NS >= c->interrupt_ns ||
+                                                       outlasts_copy(c->job, r, wait)
                                                  : is_recent;
             const bool is_later = takes_latest && s.end_ns > best.end_ns + SLACK_NS,
                        is_earlier = takes_latest && best.end_ns > s.end_ns + SLACK_NS;
@@ -163,11 +180,16 @@ static hk_flight *rewind_record(const cause *c, const hk_flight *latest, time_sp
     hk_flight *f = memcpy(tool_alloc(sizeof *f + comms_bytes), latest, sizeof *f);
     f->comms = memcpy(f + 1, latest->comms, comms_bytes);
     f->header.failure.status = HK_OK;
-    *f->header.exception = 0;
+    if (f->exception != HK_FLIGHT_OWN_ERROR || !f->header.exception_ns ||
+        flight_unix_ns(f, f->header.exception_ns) > hang.end_ns - SLACK_NS)
+        *f->header.exception = 0;
     f->now_ns = MIN(f->now_ns, hang.end_ns - flight_unix_ns(f, 0));
     if (f->header.copied_unix_ns && f->header.copied_unix_ns < hang.end_ns) return f;
     const uint64_t at_ns = hang.end_ns - SLACK_NS;
     drop_later_calls(f, at_ns);
+    /* The clean-up may have recorded the same exception again. */
+    if (f->header.exception_calls >= f->header.now.calls)
+        f->header.exception_calls = f->header.now.calls - 1;
     for (hk_flight_comm *comm = f->comms; comm < f->comms + f->ncomms; comm++) {
         const uint64_t entered = comm->entered;
         for (const hk_flight_comm *w = f->history.waits; w < f->history.waits + HK_FLIGHT_WAITS;

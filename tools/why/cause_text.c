@@ -306,6 +306,11 @@ static void advise(cause *c, const flight_rank *r)
     if (c->finding == FOUND_CYCLE && c->instead && *c->instead->line)
         cause_say(c->advice, "It did so at %s. ", c->instead->line);
     expand(c, c->advice, advice_of(c, r));
+    for (const flight_rank *peer = c->job->ranks; peer < c->job->ranks + c->job->n; peer++)
+        if (c->finding == FOUND_UNEXPLAINED && peer->rank == c->ranks[1] && !peer->record &&
+            !*c->advice)
+            cause_say(c->advice, "Run `hocket why` on %s, the host of rank %u.", peer->host,
+                      peer->rank);
     if (c->rewound && !c->was_killed && (!c->failure || c->failure->status != HK_TIMEOUT))
         cause_say(c->advice, "%sThe job was %s.", *c->advice ? " " : "",
                   c->interrupt_ns ? "interrupted in that state"

@@ -63,6 +63,9 @@ typedef struct hk_flight_history {
     hk_flight_stack stacks[HK_FLIGHT_STACKS]; /* of the latest sites */
     /* hk_flight_counters.calls when it was first seen handling that signal */
     uint64_t calls_before_interrupt;
+    /* It gets SIGINT when its parent ends, which marks a worker of torch.multiprocessing. Releases
+     * before 0.7 leave it 0. */
+    uint64_t is_spawned;
 } hk_flight_history;
 
 #endif
