@@ -120,10 +120,10 @@ def test_a_rank_computes_before_its_peer_joins_the_collectives(tmp_path, backend
             return output
 
         model = new_model()
+        if rank == 1:
+            model.layers[-1][0].register_full_backward_hook(lambda *_: wait_until(place))
         for accumulated in range(3):
             place = str(tmp_path / f"step{accumulated}")
-            if rank == 1 and not accumulated:
-                model.layers[-1][0].register_full_backward_hook(lambda *_: wait_until(place))
             step(model, call=call)
         assert type(vars(dist.tensor.DTensor)["_local_tensor"]).__name__ == "member_descriptor"
         model = weakref.ref(model)

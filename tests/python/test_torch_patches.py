@@ -70,7 +70,9 @@ def test_a_frame_has_its_variables(frame):
     assert set(frame.variables) <= {*code.co_varnames, *code.co_cellvars}
 
 
-@pytest.mark.parametrize("item, module", [("fused-adam", _fused_adam), ("zero-copy", _zero_copy), ("overlap", _overlap)])
+@pytest.mark.parametrize(
+    "item, module", [("fused-adam", _fused_adam), ("zero-copy", _zero_copy), ("overlap", _overlap)]
+)
 def test_an_item_is_unavailable_without_any_of_its_names(tmp_path, item, module):
     def expect_missing(text):
         _switch.optimize(item)

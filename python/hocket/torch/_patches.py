@@ -129,7 +129,8 @@ PATCHES = {
         "FSDP2's own setting is made for each module, and puts the gradients in shared memory too.",
     ),
     "fsdp_root": Patch(
-        (f"{_FSDP_STATE}._root_pre_forward",), "Nothing else shows a model whose set-up is complete."
+        (f"{_FSDP_STATE}._root_pre_forward",),
+        "Nothing else shows a model whose set-up is complete.",
     ),
     # With `overlap`, from the first FSDP2 model that spans hosts. It needs "fsdp_reductions" too.
     "fsdp_passes": Patch(

@@ -81,7 +81,7 @@ def can_defer(layer: Any) -> bool:
     )
 
 
-class Reduction(TorchDispatchMode):
+class Reduction(TorchDispatchMode):  # type: ignore[misc]
     """The collective of one layer, and the operators that need its result."""
 
     def __init__(self) -> None:

@@ -95,7 +95,7 @@ class _Model:
 
 def _is_in_backward() -> bool:
     """Activation checkpointing runs forward passes there."""
-    return torch._C._current_graph_task_id() >= 0
+    return bool(torch._C._current_graph_task_id() >= 0)
 
 
 def _pre_forward(model: _Model, layer: Any, original: Callable[[], Any]) -> Any:

@@ -58,7 +58,7 @@ def _has_changed(layer: Any, sent: Tensor) -> bool:
         if at + shard.nbytes > end or _memcmp(at, shard.data_ptr(), shard.nbytes):
             return True
         at += shard.nbytes
-    return at != end
+    return bool(at != end)
 
 
 @dataclass
