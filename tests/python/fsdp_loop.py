@@ -170,6 +170,8 @@ class Loop:
         self.error = self.random.choice(errors) if errors and is_due else None
         with contextlib.suppress(Interruption):
             self.accumulate()
+        if self.error and self.rank == 0:  # from torch 2.16, the reset discards them
+            self.see("gradients after the error", *(p.grad for p in self.parameters))
         for model in self.models if self.error and can_reset else ():
             model.reset_iter_state()
         if self.has("evaluation") and not self.error:
