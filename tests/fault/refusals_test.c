@@ -87,6 +87,7 @@ static const fallible_call fallible[] = {
     CALL(newfstatat, EACCES, ENOMEM),
     CALL(openat, EMFILE, ENOENT, EACCES),
     CALL(ppoll, EINTR, ENOMEM),
+    CALL(prctl, EPERM),
     CALL(prlimit64, EPERM),
     CALL(read, EINTR, EIO),
     CALL(readlinkat, EACCES),
