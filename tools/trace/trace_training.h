@@ -57,9 +57,9 @@ enum {
 };
 
 typedef struct step_phase {
-    double own_ns, transfer_ns, wait_ns; /* they add up to its time */
-    double cpu_ns;                       /* of the program's thread */
-    double fault_ns;                     /* part of own_ns and transfer_ns */
+    double own_ns, transfer_ns, wait_ns;   /* they add up to its time */
+    double cpu_ns;                         /* of the program's thread */
+    double fault_ns;                       /* part of own_ns and transfer_ns */
     double operation_bytes, largest_bytes; /* of the collectives that it issued */
 } step_phase;
 

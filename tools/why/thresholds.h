@@ -18,8 +18,7 @@
 
 /* ---- The monitor thread */
 #define SLACK_NS (2 * HK_FLIGHT_MONITOR_NS) /* by which its observations may be late */
-#define GIL_NS (6 * HK_FLIGHT_MONITOR_NS) /* without a turn, from which the program holds the GIL  \
-                                           */
+#define GIL_NS (6 * HK_FLIGHT_MONITOR_NS)   /* without a turn: the program holds the GIL */
 
 /* ---- The start and end of a job */
 #define STAGE_NS 250000000U    /* between two calls of hk_announce_startup */

@@ -14,8 +14,7 @@
 #define HK_FLIGHT_STACKS 14
 #define HK_FLIGHT_LONG_WAIT_NS 1000000000U
 #define HK_FLIGHT_MONITOR_NS 250000000ULL /* between two turns of a binding's monitor thread */
-#define HK_FLIGHT_FEW_CALLS 3 /* more show that a program has continued after a failure or a wait  \
-                               */
+#define HK_FLIGHT_FEW_CALLS 3 /* more show that a program went on after a failure or wait */
 /* A program that does more than this after handling a signal has continued. */
 #define HK_FLIGHT_CLEAN_UP_CALLS 16
 #define HK_FLIGHT_CLEAN_UP_NS 60000000000ULL
