@@ -195,6 +195,21 @@ def unmatched(where):
     compiled(lambda x: (lax.pmax if jax.process_index() else lax.pmin)(x, "x"))()
 
 
+def closures():
+    def scaled(factor):
+        return compiled(lambda x: psum(x * factor))
+
+    calls = scaled(2), scaled(5)
+
+    def evaluate(i):
+        time.sleep(8 * (i == jax.process_index()))
+        return calls[i]()
+
+    with ThreadPoolExecutor(2) as threads:
+        assert list(threads.map(evaluate, (0, 1))) == [6, 15]
+    say("right")
+
+
 def out_of_order():
     step, batch = compiled(psum), np.ones((jax.device_count(), 1))
     with ThreadPoolExecutor(1) as thread:

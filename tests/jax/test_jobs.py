@@ -135,13 +135,21 @@ def test_a_step_beside_a_prefetch_thread_may_differ(processes):
 @pytest.mark.parametrize(
     ("scenario", "devices", "text"),
     [
-        ("unmatched worker", 1, "only from the main thread"),
         ("unmatched main", 1, "rank 1 called all-reduce f32[1] in jit_"),
         ("out_of_order", 2, "XLA runs one function at a time"),
     ],
 )
 def test_a_mismatch_with_threads_is_no_timeout(scenario, devices, text):
     assert text in launch([*SCENARIO, *scenario.split()], 2, devices, succeeds=False)
+
+
+def test_a_workers_function_that_differs_is_named_before_the_timeout():
+    output = launch([*SCENARIO, "unmatched", "worker"], HOCKET_TIMEOUT=15, succeeds=False)
+    assert output.index("only from the main thread") < output.index("time limit passed")
+
+
+def test_workers_may_start_two_closures_in_different_orders():
+    assert launch([*SCENARIO, "closures"], PJRT_NPROC=4).count(": right") == 2
 
 
 def test_too_few_threads_of_xla_are_named():

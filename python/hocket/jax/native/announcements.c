@@ -64,15 +64,23 @@ static bool matches(const announcement *a, const call_id *call)
            (a->run_id == call->run_id || !(a->is_tag_in_worker || is_in_worker(call->tag)));
 }
 
-/* Returns whether calls that do not match were meant for each other: both are of main threads, or
- * of two variants of a worker's function. Others may just wait for a slow thread. */
+/* Returns whether calls that do not match were meant for each other, as both are of main threads. */
 static bool conflicts(const announcement *a, const call_id *call)
 {
-    const bool own = is_in_worker(call->module);
-    if (own != (a->is_module_in_worker || is_in_worker(a->module))) return false;
-    return !own || (a->call.tag == call->tag &&
-                    a->run_id - call->run_id + RUN_ID_DISTANCE > 2 * RUN_ID_DISTANCE);
+    return !is_in_worker(call->module) && !a->is_module_in_worker && !is_in_worker(a->module);
 }
+
+/* The function may differ between processes. But it may also be one of two closures that all
+ * processes have, and a slow thread has yet to call it. */
+static bool is_variant(const announcement *a, const call_id *call)
+{
+    return a->call.tag == call->tag &&
+           a->run_id - call->run_id + RUN_ID_DISTANCE > 2 * RUN_ID_DISTANCE;
+}
+
+static const char variant_remedy[] = "The function differs between processes, and a worker thread "
+                                     "calls one of this name. Make it the same, as by printing "
+                                     "outside of it, or call it only from the main thread";
 
 static bool is_serial(const announcement *a, const call_id *unused) { return a->is_serial; }
 
@@ -121,9 +129,7 @@ static hk_status report_mismatch(group *g, int member, announcement *a, const ca
         remedy = "With several devices in a process, XLA runs one function at a time. So threads "
                  "must start functions, and device_put, in the same order in all processes";
     else if (a->call.tag == call->tag)
-        remedy = "The function differs between processes, and a worker thread calls one of this "
-                 "name. Make it the same, as by printing outside of it, or call it only from the "
-                 "main thread";
+        remedy = variant_remedy;
     matching_check_name(&a->call);
     snprintf(g->mismatch, sizeof g->mismatch, "different operations: rank %d called %s. %s", member,
              a->call.name, remedy);
@@ -134,16 +140,25 @@ static hk_status wait_for_match(group *g, int member, const call_id *call, recei
 {
     hk_status status = HK_OK;
     time_t deadline = 0;
+    bool has_warned = false;
     while (!status && !(*match = find(g, member, UNMATCHED, call, matches))) {
         if (g->state == FAILED) return HK_ABORTED;
         received *other = find(g, member, UNMATCHED, call, conflicts);
         if (!other && g->is_serial) other = find(g, member, UNMATCHED, call, is_serial);
+        const bool is_certain = other;
+        if (!other && !has_warned) other = find(g, member, UNMATCHED, call, is_variant);
         struct timespec now;
         clock_gettime(CLOCK_MONOTONIC, &now);
         if (!other || !deadline) deadline = other ? now.tv_sec + MISMATCH_SECONDS : 0;
-        status = other && now.tv_sec > deadline
-                     ? report_mismatch(g, member, &other->announcement, call)
-                     : receive(g, member, call);
+        if (other && now.tv_sec > deadline) {
+            if (is_certain) return report_mismatch(g, member, &other->announcement, call);
+            fprintf(stderr,
+                    "hocket: %s still waits for rank %d. Unless a thread there is only slow, this "
+                    "will time out. %s\n",
+                    call->name, member, variant_remedy);
+            has_warned = true;
+        }
+        status = receive(g, member, call);
     }
     return status;
 }
