@@ -146,6 +146,8 @@ def _changed(rng: Random, loop: Loop, call: Line, variant: str) -> Line:
 def _gloo_allows(call: Line, changed: Line) -> bool:
     """Gloo compares only bytes, and a message may be shorter than its receive."""
     before, after = (line.size * script.DTYPE_BYTES[line.dtype] for line in (call, changed))
+    if call.name == changed.name == "all_to_all":
+        return before == after
     if call.name not in script.POINT_TO_POINT or call.tag != changed.tag:
         return False
     return after <= before if call.name == "send" else after >= before

@@ -188,9 +188,30 @@ static void name_first(cause *c, const flight_rank *r)
     c->number = first_exit_of(c->job, r).end;
 }
 
+/* The one rank that was not killed has exited with a code, although neither an error nor SIGTERM
+ * had reached its program. So it may have killed the others, as Lightning does on Ctrl-C. */
+static bool explain_unprompted_exit(cause *c)
+{
+    const flight_rank *survivor = NULL;
+    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
+        if (!r->record || (r->state != HK_FLIGHT_DEAD && survivor)) return false;
+        if (r->state != HK_FLIGHT_DEAD) survivor = r;
+    }
+    const hk_flight *f = survivor ? survivor->record : NULL;
+    if (!f || !has_exited_by_itself(survivor) || !f->header.end || is_termination(f->header.end) ||
+        f->history.interrupt_ns || f->history.is_spawned ||
+        (f->header.failure.status && !f->header.failure.exiting))
+        return false;
+    const hk_flight_exit seen = f->header.first_exit;
+    const flight_rank *killed = flight_job_find(c->job, seen.token);
+    if (!killed || killed->record->header.end || seen.end != SIGKILL) return false;
+    name_first(c, killed);
+    return true;
+}
+
 bool cause_from_exit_order(cause *c)
 {
-    if (explain_by_sigterm(c)) return true;
+    if (explain_by_sigterm(c) || explain_unprompted_exit(c)) return true;
     const flight_job *job = c->job;
     const hk_flight_failure *f = c->failure;
     const flight_rank *lost = f ? flight_job_find(job, f->culprit.token) : NULL;

@@ -170,12 +170,15 @@ static void prefer_slow_exit(cause *c)
     const flight_rank *const ranks = c->job->ranks, *const end = ranks + c->job->n;
     const uint64_t timeout_ns = flight_unix_ns(c->failed, c->failure->at_ns);
     for (const flight_rank *r = ranks; c->finding == FOUND_LATE && r < end; r++) {
-        if (!c->is_culprit[r - ranks] || flight_rank_lives(r) || !flight_rank_exception(r))
-            continue;
-        const uint64_t exit_ns = r->record->header.exception_ns;
+        if (!c->is_culprit[r - ranks] || flight_rank_lives(r) || !r->record) continue;
+        const char *exception = flight_rank_exception(r);
+        if (!exception && !flight_end_code(r->record->header.end)) continue;
+        const uint64_t exit_ns = exception ? r->record->header.exception_ns
+                                           : r->record->history.exit_ns;
         if (!exit_ns || flight_unix_ns(r->record, exit_ns) + c->ns / 2 > timeout_ns) continue;
         memset(c->is_culprit, 0, c->job->n);
-        c->text = flight_rank_exception(r);
+        if (!exception && cause_from_end(c, r)) return;
+        c->text = exception;
         cause_blame(c, FOUND_SLOW_EXIT, r);
     }
 }
