@@ -19,7 +19,7 @@ install(FILES python/hocket_jax.pth DESTINATION .)
 install(FILES include/hocket/hocket.h DESTINATION hocket/include/hocket)
 install(FILES include/hocket/unstable/call_site.h include/hocket/unstable/python.h
   include/hocket/unstable/flight_history.h include/hocket/unstable/flight_record.h
-  include/hocket/unstable/status.h
+  include/hocket/unstable/flight_path.h include/hocket/unstable/status.h
         DESTINATION hocket/include/hocket/unstable)
 install(PROGRAMS $<TARGET_FILE:hocket_command> DESTINATION hocket/bin RENAME hocket)
 

@@ -99,6 +99,9 @@ static void add_with_history(flight_job *job, const small_record *start, uint32_
     for (size_t i = RANKS + 3 * rank; i + 3 <= size; i += 3 * (size_t)RANKS)
         ((uint8_t *)h)[(data[i] | (size_t)data[i + 1] << 8) %
                        (offsetof(hk_flight_history, samples[0].stack) + STACK_BYTES)] = data[i + 2];
+    memset(h->paths, 0, sizeof h->paths);
+    memcpy(h->paths, data, size < sizeof h->paths ? size : sizeof h->paths);
+    h->paths[0].first_ns = h->paths[0].last_ns = start->header.now.at_ns;
     h->stacks[0] = h->samples[0].stack;
     h->site_stacks[0] = h->stacks[0].key;
     add(job, &r, sizeof r - data[rank], data[rank]);

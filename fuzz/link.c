@@ -3,6 +3,7 @@
  * Nobody who does not know the key gets beyond the door. A rank may say anything, and does no more
  * than end the communicator. Checksums are put right, which chance would not find. */
 #include "base/wire.h"
+#include "diag/path_verdict.h"
 #include "net/control/board.h"
 #include "net/tcp/tcp_door.h"
 #include "os/os.h"
@@ -42,6 +43,8 @@ static void serve(const uint8_t *bytes, size_t n, const hki_sodium *sodium)
     hki_end *end = hki_control_plane.open(epoll, PROCESS, 0, true, error);
     MUST(job && end);
     end->jobs = job;
+    hki_recorder recorder;
+    MUST(hki_recorder_open(end->recorder = &recorder, 0));
     memset(&bulletin, 0, sizeof bulletin);
     hki_bulletin_open(&bulletin, COMM);
     const hki_joining with = {.job = job, .shape = &shape, .peers = peers};
@@ -64,6 +67,8 @@ static void serve(const uint8_t *bytes, size_t n, const hki_sodium *sodium)
     hki_close(fd); /* so nobody waits for it when the communicator is left */
     board->ops->leave(board);
     end->ops->close(end);
+    hki_path_verdict(&recorder, &(hk_path_verdict){0});
+    hki_recorder_close(&recorder);
     hki_job_free(job);
     hki_close(epoll);
 }

@@ -182,7 +182,7 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, bool check, char text[
     bool measures = !status && !nominal && has_links(comm);
     for (uint32_t r = 0; r < h->ranks; r++)
         measures = measures && all[r] != OFF;
-    if (!status && (check || measures)) status = hki_link_check(comm, h, measures, text);
+    if (!status) status = hki_link_check(comm, h, check || measures, measures, text);
     if (!status && nominal) status = exchange_nominal(comm, h, all, text);
     if (!status && h->rank == 0 && hki_layout_has_high_latency(comm->layout))
         HKI_LOG(INFO, TUNING, 0, "high latency: the round trip is %.1f ms",

@@ -13,7 +13,7 @@
 /* The last step of creation, for all ranks: returns once every rank is ready to be sent to. If they
  * are on several machines, the peers then know the rates of their hosts' links, unless
  * HOCKET_TUNE=off or the measurement fails. On one host they have the same tuned choices, or none.
- * `check` runs hki_link_check. HK_BOOT, HK_NO_MEMORY, with text. */
+ * Without `check`, the hosts need not connect. HK_BOOT, HK_NO_MEMORY, with text. */
 hk_status hki_links_find(hk_comm *, hki_handshake *, bool check, char text[HKI_LINKS_TEXT]);
 
 #endif

@@ -4,6 +4,7 @@
 #include "failure/failure.h"
 
 #include "diag/call_sites.h"
+#include "diag/path_verdict.h"
 #include "os/os.h"
 
 #include <stdio.h>
@@ -110,13 +111,14 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
         *late = 0;
     }
     const uint32_t steps = t->entry ? t->entry->program.chunks * t->entry->plan.nsteps : 1;
-    char detail[sizeof site->line + 48];
+    char detail[HKI_TEXT];
     if (site && *site->line) /* a training script would take the plan's steps for its own */
         snprintf(detail, sizeof detail, ". This rank called it at %s. Run `hocket why`",
                  site->line);
     else
         snprintf(detail, sizeof detail, ", %u of %u steps done", t->started ? t->run.steps_done : 0,
                  steps);
+    if (tasks->routes->remote) hki_path_append(&tasks->engine->recorder, detail, sizeof detail);
     hki_failure_warn(tasks->routes, "rank %u: %s has waited %.0f s for %s%s%s",
                      hki_routes_job_rank(tasks->routes, tasks->routes->shape.rank), what,
                      (double)(now_us - t->issued_us) / 1e6, who, late, detail);

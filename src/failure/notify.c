@@ -5,6 +5,7 @@
 
 #include "base/escape.h"
 #include "diag/log.h"
+#include "diag/path_verdict.h"
 #include "os/os.h"
 
 #include <stdio.h>
@@ -87,6 +88,8 @@ static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report 
     hki_failure_text(n, tasks->routes, text);
     append_wait_reason(tasks, n, text);
     hki_append_group(tasks->routes, text);
+    if (tasks->routes->remote && (n->status == HK_TIMEOUT || is_silent(f, n)))
+        hki_path_append(&tasks->engine->recorder, text, sizeof text);
     const uint32_t rank = hki_routes_job_rank(tasks->routes, tasks->routes->shape.rank);
     const int prefix = snprintf(f->text, sizeof f->text, "rank %u: ", rank);
     hki_escape(f->text + prefix, sizeof f->text - (size_t)prefix, text);

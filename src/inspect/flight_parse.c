@@ -2,6 +2,7 @@
  * Checks and copies a flight record. Accepts any bytes. */
 #include "base/wire.h"
 #include "comm/comm.h"
+#include "diag/path_verdict.h"
 
 #include <hocket/unstable/flight.h>
 
@@ -114,6 +115,8 @@ static void read_history(hk_flight *f, const uint8_t *bytes, size_t len, const u
         wait->call.signature.op = ops[wait->call.signature.op];
         check_peer(&wait->peer);
     }
+    for (size_t i = 0; i < HK_FLIGHT_PATHS; i++)
+        hki_path_sanitize(&h->paths[i]);
 }
 
 /* Records and failure reports have only the text of an exception. So these words, which releases

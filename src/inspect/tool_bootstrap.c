@@ -3,6 +3,7 @@
 #include "bootstrap/launchers/launch.h"
 #include "bootstrap/stream.h"
 #include "comm/lifecycle.h"
+#include "diag/path_verdict.h"
 #include "net/control/remote.h"
 
 #include <hocket/unstable/bootstrap.h>
@@ -129,4 +130,16 @@ void hk_tool_failed_dial(hk_comm *comm, char text[HK_TOOL_DIAL_BYTES])
         if (routes->remote->ops->explain_unconnected(routes->remote, r, why))
             snprintf(text, HK_TOOL_DIAL_BYTES, "rank %u at %s", r, why);
     hki_lock_give(&comm->engine->lock);
+}
+
+uint32_t hk_tool_network_fault(hk_comm *comm, hk_path_verdict *verdict)
+{
+    uint32_t retransmissions = 0;
+    hki_lock_take(&comm->engine->lock);
+    hki_comm_check(comm, hki_now_us());
+    hki_path_verdict(&comm->engine->recorder, verdict);
+    for (size_t i = 0; i < HK_FLIGHT_OWN_PATHS; i++)
+        retransmissions += comm->engine->recorder.record->history.paths[i].retransmissions;
+    hki_lock_give(&comm->engine->lock);
+    return retransmissions;
 }

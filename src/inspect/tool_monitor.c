@@ -67,14 +67,9 @@ static void add_waiter(wait_chain *chain, const hki_engine *e, bool is_idle, uin
 {
     static _Thread_local uint64_t since_ns;
     uint64_t token = 0;
-    for (const hki_end *end = is_idle ? e->ends : NULL; end; end = end->next) {
-        const hki_tcp_comm *c = end->ops == &hki_control_plane ? ((const hki_tcp *)end)->comms
-                                                               : NULL;
-        for (; c; c = c->next)
-            for (uint32_t rank = 0; !token && rank < c->shape.ranks; rank++)
-                if (now_ns / 1000 < hki_tcp_remote(c)->others[rank].requested_us + HKI_REST_US)
-                    token = c->peers[rank]->token;
-    }
+    for (const hki_end *end = e->ends; is_idle && end && !token; end = end->next)
+        if (end->ops == &hki_control_plane)
+            token = hki_remote_waiter((const hki_control *)end, hki_now_us());
     if (!token || !since_ns) since_ns = token ? now_ns : 0;
     if (token && now_ns >= since_ns + HK_FLIGHT_LONG_WAIT_NS)
         *chain = (wait_chain){{token}, now_ns - since_ns, 1};

@@ -179,7 +179,7 @@ bool hki_bell_clear(int fd); /* had it rung? */
 /* Listens on addr ("" = any) and *port (0 = any, or within HOCKET_PORT_RANGE); *port becomes the
  * port. */
 int hki_tcp_listen(const char *addr, uint16_t *port, int backlog);
-/* Does the same from the top of HOCKET_PORT_RANGE, for a port that will be needed again. */
+/* The same for a bootstrap: with small packets, and from the top of HOCKET_PORT_RANGE. */
 int hki_tcp_listen_high(const char *addr, uint16_t *port, int backlog);
 /* Starts to connect; finished when writable (hki_tcp_connected). */
 int hki_tcp_dial(const char *addr, uint16_t port);

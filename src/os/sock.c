@@ -253,7 +253,10 @@ int hki_tcp_listen(const char *addr, uint16_t *port, int backlog)
 
 int hki_tcp_listen_high(const char *addr, uint16_t *port, int backlog)
 {
-    return listen_in_range(addr, port, backlog, true);
+    const int fd = listen_in_range(addr, port, backlog, true);
+    /* Its packets fit any path. So a wrong MTU shows on data connections, which diagnose it. */
+    if (fd >= 0) setsockopt(fd, IPPROTO_TCP, TCP_MAXSEG, &(int){536}, sizeof(int));
+    return fd;
 }
 
 int hki_tcp_dial(const char *addr, uint16_t port)

@@ -4,6 +4,7 @@
 
 #include "os/os.h"
 
+#include <errno.h>
 #include <linux/tcp.h>
 #include <netinet/in.h>
 #include <stdio.h>
@@ -16,6 +17,40 @@ static struct tcp_info info_of(int fd)
     (void)getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &(socklen_t){sizeof info});
     if (info.tcpi_min_rtt == UINT32_MAX) info.tcpi_min_rtt = 0;
     return info;
+}
+
+bool hki_tcp_read_sample(int fd, hki_tcp_sample *out)
+{
+    const struct tcp_info info = info_of(fd);
+    if (!info.tcpi_snd_mss || !info.tcpi_segs_in) return false;
+    const size_t queued = info.tcpi_unacked ? hki_tcp_unsent(fd) : 0;
+    *out = (hki_tcp_sample){
+        .acked_bytes = info.tcpi_bytes_acked,
+        .busy_us = info.tcpi_busy_time - info.tcpi_rwnd_limited,
+        .segments = info.tcpi_data_segs_out,
+        .retransmissions = info.tcpi_total_retrans,
+        .duplicates = info.tcpi_dsack_dups,
+        .in_flight_bytes = (uint32_t)(queued - hki_min(queued, info.tcpi_notsent_bytes)),
+        .unsent_bytes = info.tcpi_notsent_bytes,
+        .window_bytes = info.tcpi_snd_wnd,
+        .mss = info.tcpi_snd_mss,
+        .mtu = info.tcpi_pmtu,
+        .rtt_us = info.tcpi_rtt,
+        .min_rtt_us = info.tcpi_min_rtt,
+        .last_sent_ms = info.tcpi_last_data_sent,
+        .idle_ms = (uint32_t)hki_min(info.tcpi_last_data_sent, info.tcpi_last_data_recv),
+        .delivery_rate = info.tcpi_delivery_rate};
+    return true;
+}
+
+bool hki_tcp_has_received(int fd) { return info_of(fd).tcpi_data_segs_in; }
+
+int hki_tcp_peek(int fd)
+{
+    uint8_t byte;
+    const ssize_t n = recv(fd, &byte, 1, MSG_DONTWAIT | MSG_PEEK);
+    if (n >= 0) return n ? 1 : -EPIPE;
+    return errno == EAGAIN || errno == EINTR ? 0 : -errno;
 }
 
 uint32_t hki_tcp_least_rtt_us(int fd) { return info_of(fd).tcpi_min_rtt; }

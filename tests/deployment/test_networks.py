@@ -8,7 +8,7 @@ import time
 import job
 import pytest
 import testbed
-from isolation import block, hosts, isolated, second_network, shell
+from isolation import block, block_reverse_connections, hosts, isolated, second_network, shell
 
 SUM = ["hocket", "perf", "all_reduce", "-b", "64K", "-e", "64K"]
 RANGE = {"HOCKET_PORT_RANGE": "5000-5009"}
@@ -47,6 +47,7 @@ def with_speed(folder, interface, mbit, command):
 def test_every_rank_names_a_blocked_port(action, error, tune):
     hosts(2)
     block(1, f"-p tcp --dport 5001 -j {action}")
+    block_reverse_connections(0)
     variables = {**RANGE, "HOCKET_TUNE": tune, "HOCKET_INIT_TIMEOUT": 4}
     for line in last_lines(run([0, 1, 1], variables, succeeds=False)):
         assert re.search(rf"rank 0 .* at 10.77.0.2 port 5001 \({error}\).*{REMEDY}", line), line
@@ -56,6 +57,7 @@ def test_every_rank_names_a_blocked_port(action, error, tune):
 def test_blocked_pair_of_hosts():
     hosts(4)
     block(3, "-s 10.77.0.2 -p tcp --syn -j REJECT --reject-with tcp-reset")
+    block_reverse_connections(1)
     for line in last_lines(run(range(4), {}, succeeds=False)):
         assert "rank 1 (host host1) cannot connect to rank 3 (host host3)" in line
 
@@ -64,6 +66,7 @@ def test_blocked_pair_of_hosts():
 def test_firewall_that_opens_late():
     hosts(2)
     block(1, "-p tcp --dport 5000 -j DROP")
+    block_reverse_connections(0)
     with job.Job({**job.bootstrap_on(0), **RANGE}) as ranks:
         first, _ = ranks.start_ranks(SUM, [job.emulated(0), job.emulated(1)])
         job.wait_until(lambda: re.search("still trying: .* port 5000", first.output))

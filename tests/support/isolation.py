@@ -96,3 +96,9 @@ def hosts(n: int, rate: str | None = None) -> None:
 def block(host: int, rule: str) -> None:
     need("command -v iptables", "iptables")
     subprocess.run(testbed.on(host, "iptables", "-A", "INPUT", *rule.split()), check=True)
+
+
+def block_reverse_connections(host: int) -> None:
+    """Drops their hellos, by the ranks, channel and index in them."""
+    fields = "00" * 8 + "feffffff" + "00" * 4
+    block(host, f"-p tcp -m string --algo kmp --hex-string |{fields}| -j DROP")

@@ -96,6 +96,7 @@ static hk_status start(const script_line *l, void *in, void *out, hk_request **r
     if (is(l, "all_to_all")) return hk_all_to_all(in, out, n, type, comm, &o, request);
     if (is(l, "broadcast")) return hk_broadcast(in, out, n, type, l->peer, comm, &o, request);
     if (is(l, "reduce")) return hk_reduce(in, out, n, type, op, l->peer, comm, &o, request);
+    if (is(l, "gather")) return hk_gather(in, out, n, type, l->peer, comm, &o, request);
     if (is(l, "scan")) return hk_scan(in, out, n, type, op, comm, &o, request);
     if (is(l, "barrier")) return hk_barrier(comm, &o, request);
     if (is(l, "send")) return hk_send(in, n, type, l->peer, comm, &o, request);
@@ -107,7 +108,7 @@ static hk_status start(const script_line *l, void *in, void *out, hk_request **r
 static void communicate(const script_line *l)
 {
     hk_comm *comm = comms[l->comm];
-    const int has_blocks = is(l, "all_gather") || is(l, "reduce_scatter") || is(l, "all_to_all");
+    const int has_blocks = strstr(l->name, "gather") || is(l, "reduce_scatter") || is(l, "all_to_all");
     const size_t n = (size_t)l->size * (size_t)(has_blocks ? hk_comm_ranks(comm) : 1) + 1;
     double *buffer = calloc(2 * n, sizeof *buffer);
     if (!buffer || npending == MAX_PENDING) abort();

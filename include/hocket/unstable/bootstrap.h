@@ -52,6 +52,10 @@ HK_API void hk_tool_routes_read(hk_comm *, hk_tool_routes *);
 /* Writes "rank N at ADDRESS port P (ERROR). REMEDY" of a failed dial, or "". Not exported. */
 #define HK_TOOL_DIAL_BYTES 328
 void hk_tool_failed_dial(hk_comm *, char text[HK_TOOL_DIAL_BYTES]);
+/* Writes the network fault that this process knows of, if any. Returns how many segments it has
+ * retransmitted to other hosts. Not exported. */
+struct hk_path_verdict;
+uint32_t hk_tool_network_fault(hk_comm *, struct hk_path_verdict *);
 
 #ifdef __cplusplus
 }

@@ -6,6 +6,7 @@
 #ifndef HOCKET_UNSTABLE_FLIGHT_HISTORY_H
 #define HOCKET_UNSTABLE_FLIGHT_HISTORY_H
 
+#include <hocket/unstable/flight_path.h>
 #include <hocket/unstable/flight_record.h>
 
 #define HK_FLIGHT_FRAMES 120
@@ -65,6 +66,7 @@ typedef struct hk_flight_history {
     /* It gets SIGINT when its parent ends, which marks a worker of torch.multiprocessing. Releases
      * before 0.7 leave it 0. */
     uint64_t is_spawned;
+    hk_flight_path paths[HK_FLIGHT_PATHS];
 } hk_flight_history;
 
 #endif

@@ -13,6 +13,8 @@
 #define ASK_AGAIN_US 1000000
 #define DELAYED_ACK_US 400000 /* longer than a host delays an acknowledgement */
 #define REFUSALS_US 3000000   /* the longest that refusals delay the report of a broken link */
+#define REOPEN_US 3000000     /* for a host to accept a control link again */
+#define SETUP_US 3000000      /* in which a setup message may still be unread */
 
 hki_silence *hki_silence_of(hki_control *t, uint64_t token, uint64_t now_us)
 {
@@ -69,6 +71,15 @@ void hki_remote_on_heartbeat(hki_link *l, const hki_frame *f)
     hki_remote_record_reply(l, f->seq, f->fingerprint);
 }
 
+uint64_t hki_remote_waiter(const hki_control *t, uint64_t now_us)
+{
+    for (const hki_tcp_comm *c = t->tcp.comms; c; c = c->next)
+        for (uint32_t rank = 0; rank < c->shape.ranks; rank++)
+            if (now_us < hki_tcp_remote(c)->others[rank].requested_us + HKI_REST_US)
+                return c->peers[rank]->token;
+    return 0;
+}
+
 /* Who asks for a communicator that does not exist here yet learns that this process lives. */
 void hki_remote_greet_parked(hki_control *t, uint64_t now_us)
 {
@@ -102,7 +113,12 @@ void hki_remote_record_break(const hki_link *l)
     hki_control *t = hki_link_control(l);
     hki_remote_peer *peer = &hki_link_remote(l)->others[l->peer];
     if (peer->left) return;
-    if ((l->out || l->used) && !peer->lost_us) peer->lost_us = hki_now_us();
+    /* A middlebox may reset an idle link. All control frames but setup messages are repeated. */
+    const uint64_t now_us = hki_now_us();
+    const bool reopens = l->channel == hki_tcp_control(l->comm) && !l->comm->failed &&
+                         !l->comm->peers[l->peer]->exits && now_us > peer->setup_us + SETUP_US;
+    uint64_t *since_us = reopens ? &peer->reset_us : &peer->lost_us;
+    if ((l->out || l->used) && l->state != HKI_DIALING && !*since_us) *since_us = now_us;
     t->broken[t->nbroken++ % HKI_ENDED] = l->comm->peers[l->peer]->token;
 }
 
@@ -131,8 +147,13 @@ hki_link *hki_remote_link(hki_remote *c, uint32_t rank)
 /* Is the process still there with which a link broke? */
 void hki_remote_probe_broken(hki_remote *c)
 {
-    for (uint32_t r = 0; c->control->nbroken && r < c->tcp.shape.ranks; r++)
-        if (!c->others[r].left && (c->others[r].lost_us || has_broken(c, r))) hki_remote_link(c, r);
+    for (uint32_t r = 0; c->control->nbroken && r < c->tcp.shape.ranks; r++) {
+        hki_remote_peer *k = &c->others[r];
+        if (k->left || !(k->lost_us || k->reset_us || has_broken(c, r))) continue;
+        const hki_link *l = hki_remote_link(c, r);
+        if (!k->reset_us || k->lost_us || (l && l->state != HKI_DIALING)) continue;
+        if (hki_now_us() > k->reset_us + REOPEN_US) k->lost_us = k->reset_us;
+    }
 }
 
 static void count_monitored(hki_remote *c, const hki_remote_peer *k, uint64_t now_us)

@@ -246,6 +246,10 @@ void hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, ui
             advance(&c, ready[n]);
     }
     for (peer_query *q = c.queries; q < c.queries + c.n; q++) {
+        /* A query or reply that is stuck in the network does not show a stopped process. */
+        const query_socket *s = q->sockets;
+        if (s->connected && (s->received || hki_tcp_has_received(s->fd) || hki_tcp_unsent(s->fd)))
+            note_state(q, s, HK_FLIGHT_UNKNOWN);
         for (size_t k = 0; k < HKI_QUERY_ADDRESSES; k++)
             if (q->sockets[k].received) finish(&c, q, &q->sockets[k]);
         report(&c, q, NULL, 0);

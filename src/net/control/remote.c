@@ -3,6 +3,8 @@
 #include "net/control/remote.h"
 
 #include "net/control/query.h"
+#include "net/tcp/tcp_address.h"
+#include "net/tcp/tcp_reverse.h"
 #include "os/os.h"
 #include "os/tcp_info.h"
 
@@ -22,6 +24,9 @@ static void on_event(hki_link *l, hki_link_event event)
     switch (event) {
     case HKI_LINK_GREETED:
         t->round_trip_us = hki_max(t->round_trip_us, hki_tcp_least_rtt_us(l->fd));
+        if (l->is_reverse) peer_of(l)->refused_us = 0;
+        if (l->out && l->state == HKI_UP && l->channel == hki_tcp_control(l->comm))
+            peer_of(l)->reset_us = 0;
         hki_remote_send_end(l);
         break;
     case HKI_LINK_ANSWERED:
@@ -35,6 +40,7 @@ static void on_event(hki_link *l, hki_link_event event)
         break;
     case HKI_LINK_REFUSED:
         if (!peer_of(l)->refused_us) peer_of(l)->refused_us = hki_now_us();
+        if (!peer_of(l)->lost_us) peer_of(l)->lost_us = peer_of(l)->reset_us;
         break;
     case HKI_LINK_EOF:
         if (!peer_of(l)->left) hki_remote_record_exit(l, false, 0);
@@ -69,6 +75,9 @@ static void on_frame(hki_link *l, const hki_frame *f, const void *payload)
         break;
     case HKI_FRAME_SETUP:
         on_setup(l, payload);
+        break;
+    case HKI_FRAME_PATH:
+        hki_remote_on_path(c->control, payload);
         break;
     case HKI_FRAME_ALIVE:
         hki_remote_on_heartbeat(l, f);
@@ -194,6 +203,7 @@ static bool send_setup(hki_board *b, uint32_t rank, const uint8_t message[HKI_SE
     hki_tcp_comm *c = &hki_remote_of(b)->tcp;
     hki_link *l = hki_tcp_dial_rank(c, rank, hki_tcp_control(c), 0);
     if (l && hki_no_descriptor(l->fd)) hki_tcp_starved(c);
+    hki_remote_of(b)->others[rank].setup_us = hki_now_us();
     return l && l->state == HKI_UP &&
            hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_SETUP}, message);
 }
@@ -251,6 +261,19 @@ void hki_control_dial(hki_board *remote, uint32_t rank, uint32_t channel, uint32
     hki_tcp_comm *c = &hki_remote_of(remote)->tcp;
     for (uint32_t k = 0; k < streams && (!k || c->tcp->streams_left); k++)
         hki_tcp_dial_rank(c, rank, channel, k);
+}
+
+bool hki_control_cannot_connect(hki_board *remote, uint32_t rank)
+{
+    const hki_link *l = hki_remote_link(hki_remote_of(remote), rank);
+    return l && l->attempts > hki_link_addresses(l);
+}
+
+void hki_control_offer_connections(hki_board *remote)
+{
+    hki_tcp_comm *c = &hki_remote_of(remote)->tcp;
+    for (uint32_t r = 0; r < c->shape.ranks; r++)
+        if (c->peers[r]->machine != c->peers[c->shape.rank]->machine) hki_reverse_offer(c, r);
 }
 
 hki_board *hki_control_join_remote(const hki_joining *j, hki_end *control, hki_bulletin *own)

@@ -7,6 +7,7 @@
 #define HKI_CONTROL_REMOTE_H
 
 #include "net/control/board.h"
+#include "net/control/path_health.h"
 #include "net/tcp/tcp_link.h"
 
 #define HKI_ENDED 64
@@ -18,6 +19,8 @@
 typedef struct hki_remote_peer {
     bool left;           /* it said goodbye */
     uint64_t lost_us;    /* a link to it broke, or it left */
+    uint64_t reset_us;   /* the control link to it broke, and is not up again yet */
+    uint64_t setup_us;   /* the transport last sent it a setup message */
     uint64_t refused_us; /* nobody listens there any more. It has died or left, and only matters to
                             who needs it */
     uint64_t waits_us;   /* its last WAIT came, which named this rank: */
@@ -60,6 +63,9 @@ typedef struct hki_control {
     uint64_t broken[HKI_ENDED];
     uint32_t nbroken;
     hki_silence silent[HKI_SILENT];
+    hki_path_health paths[HK_FLIGHT_OWN_PATHS]; /* as in the flight record */
+    uint64_t sampled_us, sampled_ns;            /* by the timeout clock, and the monotonic one */
+    uint32_t next_path;                         /* to report */
 } hki_control;
 
 /* Per communicator. */
@@ -110,6 +116,8 @@ uint64_t hki_remote_waits(hki_board *, uint32_t rank, uint64_t now_us, uint32_t 
 hki_silence *hki_silence_of(hki_control *, uint64_t token, uint64_t now_us);
 void hki_silence_end(hki_control *, uint64_t token);
 void hki_remote_record_reply(const hki_link *, uint64_t entered, uint64_t finished);
+/* Returns the token of a process that has just requested a heartbeat, or 0. */
+uint64_t hki_remote_waiter(const hki_control *, uint64_t now_us);
 void hki_remote_on_heartbeat(hki_link *, const hki_frame *);
 void hki_remote_greet_parked(hki_control *, uint64_t now_us);
 bool hki_remote_keep_listening(hki_link *);
@@ -122,6 +130,11 @@ uint64_t hki_remote_last_inbound_us(hki_remote *, uint32_t rank, uint64_t now_us
 hk_status hki_remote_gone(hki_board *, uint32_t rank, uint64_t now_us);
 uint64_t hki_remote_lost_since(const hki_remote *, uint32_t rank);
 hki_presence hki_remote_presence(hki_board *, uint32_t rank, uint64_t now_us, uint64_t *since_us);
+
+/* ---- paths.c */
+/* Does nothing until a period has passed. */
+void hki_remote_sample_paths(hki_control *, uint64_t now_us);
+void hki_remote_on_path(hki_control *, const void *payload);
 
 /* ---- reports.c */
 /* Once: why the communicator broke here, if it did. Also announces the exit of this process. */

@@ -87,6 +87,7 @@ bool hki_remote_failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
     if (now_us) {
         hki_tcp_sweep(&c->control->tcp, now_us);
         hki_remote_probe_broken(c);
+        hki_remote_sample_paths(c->control, now_us);
     }
     if (c->heard && hki_failure_report_valid(&c->failure_report, c->tcp.shape.ranks)) {
         *n = c->failure_report;

@@ -11,10 +11,14 @@
 
 #include "net/net.h"
 
+#include <hocket/unstable/flight_path.h>
+
 #define HKI_FRAME_HEAD 64
 #define HKI_HELLO 64
 /* hki_hello.channel of a status query (net/control/query.h); `index` is the number of calls. */
 #define HKI_QUERY_CHANNEL UINT32_MAX
+/* That of a reverse connection (tcp_reverse.h); `uid` is the token of the process that dials. */
+#define HKI_REVERSE_CHANNEL (UINT32_MAX - 1)
 
 typedef enum hki_frame_kind {
     HKI_FRAME_DATA = 1,
@@ -23,7 +27,8 @@ typedef enum hki_frame_kind {
     HKI_FRAME_GOODBYE,
     HKI_FRAME_WAIT,
     HKI_FRAME_ALIVE,
-    HKI_FRAME_SETUP
+    HKI_FRAME_SETUP,
+    HKI_FRAME_PATH
 } hki_frame_kind;
 
 enum { HKI_FRAGMENT_MORE = 1, HKI_FRAGMENT_LAST };
@@ -54,6 +59,7 @@ typedef struct hki_hello {
 static inline uint32_t hki_frame_payload_bytes(uint8_t kind)
 {
     if (kind == HKI_FRAME_FAIL) return sizeof(hki_failure_report);
+    if (kind == HKI_FRAME_PATH) return sizeof(hk_flight_path);
     return kind == HKI_FRAME_SETUP ? HKI_SETUP_BYTES : 0;
 }
 

@@ -3,6 +3,7 @@
 
 #include "diag/log.h"
 #include "net/tcp/tcp_address.h"
+#include "net/tcp/tcp_reverse.h"
 #include "os/os.h"
 
 #include <errno.h>
@@ -83,6 +84,7 @@ void hki_tcp_forked(hki_tcp *t)
     hki_close(t->spare);
     hki_close(t->listener);
     hki_door_close(t, true);
+    hki_reverse_forked(t);
     for (const hki_link *l = t->links; l; l = l->next)
         hki_close(l->fd);
 }
@@ -120,6 +122,7 @@ static bool is_overdue(const hki_link *l, uint64_t now)
 void hki_tcp_sweep(hki_tcp *t, uint64_t now)
 {
     hki_tcp_listen_on(t);
+    hki_reverse_sweep(t, now);
     for (hki_link *l = t->links, *next; l; l = next) {
         next = l->next;
         if (!l->comm && (l->state == HKI_CLOSED ||
@@ -154,6 +157,7 @@ bool hki_tcp_progress(hki_tcp *t)
         hki_link *l = what;
         if (kind == HKI_READY_LISTENER) moved |= hki_door_accept(what);
         if (kind == HKI_READY_GUEST && ((hki_guest *)what)->fd >= 0) hki_door_hear(what);
+        if (kind == HKI_READY_REVERSE) hki_reverse_on_ready(what);
         if (kind || !l || l->fd < 0) continue; /* closed by what was handled before */
         moved |= move(l);
     }
@@ -204,6 +208,7 @@ void hki_tcp_leave(hki_tcp_comm *c, bool (*keep)(hki_link *))
         }
         hki_link_free(l);
     }
+    hki_reverse_prune(t);
     hki_free(c->out);
     hki_free(c->in);
     for (size_t i = 0; c->assemblies && i < (size_t)c->shape.channels * c->shape.ranks; i++)

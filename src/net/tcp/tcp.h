@@ -16,6 +16,8 @@ typedef struct hki_tcp hki_tcp;           /* of a process */
 typedef struct hki_tcp_comm hki_tcp_comm; /* of a communicator */
 typedef struct hki_door hki_door;         /* tcp_door.h */
 
+typedef struct hki_reverse_pool hki_reverse_pool; /* tcp_reverse.c */
+
 /* A striped or compressed message that is being received. */
 typedef struct hki_assembly {
     uint8_t *data; /* a slot, and one for compressed fragments; NULL until the peer connects */
@@ -107,6 +109,7 @@ struct hki_tcp {
     uint64_t token; /* of this process's segment: who is meant by a hello */
     hki_tcp_comm *comms;
     hki_link *links;
+    hki_reverse_pool *reverse_pools;
     uint32_t parked;
     uint32_t streams_left; /* links with an index above 0 that may still be opened or accepted */
     /* A token bucket for all that leaves: rate 0 = no limit. */
@@ -114,8 +117,8 @@ struct hki_tcp {
     hki_lossless_state lossless;
 };
 
-/* What epoll says is ready: a link, the listener of an end, or a guest, by the lowest bits. */
-enum { HKI_READY_LINK, HKI_READY_LISTENER, HKI_READY_GUEST, HKI_READY_MASK };
+/* What epoll says is ready: one of these, by the lowest bits. */
+enum { HKI_READY_LINK, HKI_READY_LISTENER, HKI_READY_GUEST, HKI_READY_REVERSE, HKI_READY_MASK = 3 };
 
 /* These four do what hki_end_ops says, on zeroed memory of the caller with `callbacks` set. */
 bool hki_tcp_open(hki_tcp *, int epoll, uint64_t token, bool here, char error[160]);

@@ -8,9 +8,9 @@
 #include <stdio.h>
 #include <string.h>
 
-/* Addresses that have worked where a machine's preferred one has not, as a direct-mapped cache of
- * hashes. It outlives all communicators. */
-static _Atomic uint64_t fallbacks[4096];
+/* The address by which each machine was last reached, as a direct-mapped cache of hashes. It
+ * outlives all communicators. */
+static _Atomic uint64_t known_addresses[4096];
 
 static const hki_peer *peer_of(const hki_link *l) { return l->comm->peers[l->peer]; }
 
@@ -19,19 +19,29 @@ static bool is_same_machine(const hki_link *l)
     return peer_of(l)->machine == l->comm->peers[l->comm->shape.rank]->machine;
 }
 
-static uint64_t fallback_key(const hki_peer *p, uint32_t index)
+static uint64_t address_key(const hki_peer *p, uint32_t index)
 {
     const uint64_t preferred = hki_hash_bytes(p->machine, p->address[0], sizeof *p->address);
     return hki_hash_bytes(preferred, p->address[index], sizeof *p->address);
 }
 
-uint32_t hki_link_addresses(const hki_link *l)
+static _Atomic uint64_t *known_entry(const hki_peer *p)
+{
+    return &known_addresses[address_key(p, 0) % HKI_COUNT(known_addresses)];
+}
+
+uint32_t hki_peer_addresses(const hki_peer *p)
 {
     static const uint8_t none[16];
     uint32_t n = 0;
-    while (n < HKI_ADDRESSES && memcmp(peer_of(l)->address[n], none, sizeof none) != 0)
+    while (n < HKI_ADDRESSES && memcmp(p->address[n], none, sizeof none) != 0)
         n++;
-    return (uint32_t)hki_max(n + is_same_machine(l), 1);
+    return n;
+}
+
+uint32_t hki_link_addresses(const hki_link *l)
+{
+    return (uint32_t)hki_max(hki_peer_addresses(peer_of(l)) + is_same_machine(l), 1);
 }
 
 void hki_link_address(const hki_link *l, uint32_t index, char out[64])
@@ -43,12 +53,10 @@ void hki_link_address(const hki_link *l, uint32_t index, char out[64])
         hki_address_unpack(peer_of(l)->address[index - is_same_machine(l)], out);
 }
 
-uint32_t hki_link_first_address(const hki_link *l)
+uint32_t hki_peer_known_address(const hki_peer *p)
 {
-    for (uint32_t k = 1; !is_same_machine(l) && k < hki_link_addresses(l); k++) {
-        const uint64_t key = fallback_key(peer_of(l), k);
-        if (atomic_load(&fallbacks[key % HKI_COUNT(fallbacks)]) == key) return k;
-    }
+    for (uint32_t k = 0; k < hki_peer_addresses(p); k++)
+        if (atomic_load(known_entry(p)) == address_key(p, k)) return k + 1;
     return 0;
 }
 
@@ -73,14 +81,12 @@ void hki_link_record_success(hki_link *l)
 {
     static atomic_bool warned;
     const hki_peer *peer = peer_of(l);
-    const bool is_first = !l->comm->others[l->peer].address;
-    l->comm->others[l->peer].address = l->address;
+    l->comm->others[l->peer].address = l->is_reverse ? 1 : l->address;
+    if (l->is_reverse || is_same_machine(l)) return;
     /* If all addresses have failed once, that was an outage. */
-    if (!is_first || is_same_machine(l) || l->address < 2 || l->address > hki_link_addresses(l))
-        return;
-    const uint64_t key = fallback_key(peer, current_address(l));
-    atomic_store(&fallbacks[key % HKI_COUNT(fallbacks)], key);
-    if (atomic_exchange(&warned, true)) return;
+    if (!current_address(l) || l->address <= hki_link_addresses(l))
+        atomic_store(known_entry(peer), address_key(peer, current_address(l)));
+    if (!current_address(l) || atomic_exchange(&warned, true)) return;
     char preferred[64], used[64];
     hki_link_address(l, 0, preferred);
     hki_link_address(l, current_address(l), used);

@@ -11,8 +11,9 @@
 uint32_t hki_link_addresses(const hki_link *);
 /* Writes address number `index`, modulo their count. */
 void hki_link_address(const hki_link *, uint32_t index, char out[64]);
-/* Returns the number of the address to try first. */
-uint32_t hki_link_first_address(const hki_link *);
+uint32_t hki_peer_addresses(const hki_peer *);
+/* Returns 1 plus the number of the address by which another machine was last reached, or 0. */
+uint32_t hki_peer_known_address(const hki_peer *);
 /* Record the result of the attempt in progress. `error` is an errno. */
 void hki_link_record_failure(hki_link *, int error);
 void hki_link_record_success(hki_link *);

@@ -3,23 +3,26 @@
  * up. */
 #include "net/tcp/tcp_address.h"
 
+#include "net/tcp/tcp_reverse.h"
 #include "os/os.h"
 
 #include <errno.h>
 
 #define REFUSALS 5 /* in a row, until this rank believes them */
+/* An address that has worked is retried for this long, because a connection never moves back. */
+#define OUTAGE_US 60000000
 
-/* Sends message 1, which begins with the hello. false: no memory, or the socket has failed. */
-static bool prove(hki_link *l, const hki_job *job)
+bool hki_tcp_begin_handshake(int fd, const hki_hello *h, const hki_job *job, hki_key_proof **state)
 {
     uint8_t hello[HKI_HELLO], secret[HKI_KEY], one[HKI_NOISE_1];
-    if (!l->proof && !(l->proof = hki_map_keys(sizeof *l->proof))) return false;
-    l->proof->got = 0;
-    hki_hello_pack(&l->hello, hello);
+    if (!*state) *state = hki_map_keys(sizeof **state);
+    if (!*state) return false;
+    (*state)->got = 0;
+    hki_hello_pack(h, hello);
     hki_random(secret, sizeof secret);
-    hki_noise_dial(&l->proof->noise, job->sodium, job->key, secret, hello, one);
+    hki_noise_dial(&(*state)->noise, job->sodium, job->key, secret, hello, one);
     explicit_bzero(secret, sizeof secret);
-    return hki_sock_write(l->fd, one, sizeof one) == sizeof one;
+    return hki_sock_write(fd, one, sizeof one) == sizeof one;
 }
 
 static void begin(hki_link *l)
@@ -29,7 +32,7 @@ static void begin(hki_link *l)
     l->hello.waiting = l->q_used;
     if (job && job->sodium) {
         l->state = HKI_PROVING;
-        if (!prove(l, job)) hki_link_broke(l);
+        if (!hki_tcp_begin_handshake(l->fd, &l->hello, job, &l->proof)) hki_link_broke(l);
     } else {
         l->state = HKI_GREETING;
         hki_link_greet(l, 0);
@@ -75,16 +78,33 @@ static bool dial_known(hki_link *l)
 /* Tries the next of the peer's addresses, in turn, for as long as somebody waits, and first the one
  * by which a link has reached it before. On one machine loopback is enough. Who answers tells
  * whether it is the one. */
-void hki_tcp_dial_next(hki_link *l)
+static void dial_address(hki_link *l)
 {
-    HKI_ASSERT(l->out && l->comm && l->fd < 0);
     const hki_peer *p = l->comm->peers[l->peer];
+    const uint32_t known = hki_peer_known_address(p);
+    const bool stays = known && !l->refused && hki_now_us() < l->created_us + OUTAGE_US;
     if (l->state == HKI_CLOSED) dial_known(l);
-    for (uint32_t tries = 0; tries < hki_link_addresses(l) && l->fd < 0; tries++) {
+    if (stays) l->address = known - 1;
+    for (uint32_t left = stays ? 1 : hki_link_addresses(l); left && l->fd < 0; left--) {
+        l->attempts++;
         char address[64];
         hki_link_address(l, l->address++, address);
         l->fd = hki_tcp_dial(address, p->port);
         if (l->fd < 0) hki_link_record_failure(l, -l->fd);
+    }
+}
+
+void hki_tcp_dial_next(hki_link *l)
+{
+    HKI_ASSERT(l->out && l->comm && l->fd < 0);
+    l->is_reverse = hki_reverse_is_offered(l->tcp, l->hello.token);
+    if (l->is_reverse)
+        l->fd = hki_reverse_take(l->tcp, l->hello.token);
+    else
+        dial_address(l);
+    if (l->is_reverse && l->fd == -ECONNREFUSED) {
+        l->state = HKI_CLOSED;
+        return hki_link_notify(l, HKI_LINK_REFUSED);
     }
     if (l->q_used && hki_no_descriptor(l->fd)) hki_tcp_starved(l->comm);
     l->since_us = hki_now_us();
@@ -93,6 +113,7 @@ void hki_tcp_dial_next(hki_link *l)
     l->want_out = true;
     l->inbox_first = l->inbox_bytes = l->notes_bytes = l->notes_sent = 0;
     l->told_end = false;
+    l->told = 0;
     if (l->fd >= 0 && hki_epoll_add(l->tcp->epoll, l->fd, false, true, (uint64_t)(uintptr_t)l))
         hki_link_broke(l);
 }
@@ -125,7 +146,7 @@ hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, ui
         *at = NULL;
         return *at;
     }
-    if (!dial_known(l)) l->address = hki_link_first_address(l);
+    dial_known(l);
     hki_tcp_dial_next(l);
     return l;
 }

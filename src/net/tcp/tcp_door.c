@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "net/tcp/tcp_door.h"
 
+#include "net/tcp/tcp_reverse.h"
 #include "os/os.h"
 
 #define PATIENCE_US 5000000 /* for a connection to say and prove who it is */
@@ -79,21 +80,23 @@ static hki_guest *place(hki_tcp *t)
     return first;
 }
 
+void hki_door_add(hki_tcp *t, int fd)
+{
+    hki_guest *g = place(t);
+    if (hki_epoll_add(t->epoll, fd, true, false, (uintptr_t)g | HKI_READY_GUEST))
+        return hki_close(fd);
+    g->fd = fd;
+    g->spared = t->spare < 0;
+    g->since_us = hki_now_us();
+    t->door->n++;
+    hki_door_hear(g); /* it has spoken, if it is one of us */
+}
+
 bool hki_door_accept(hki_tcp *t)
 {
     bool any = false;
-    for (int fd, k = 0; k < HKI_GUESTS && (fd = accept_next(t)) >= 0; k++, any = true) {
-        hki_guest *g = place(t);
-        if (hki_epoll_add(t->epoll, fd, true, false, (uintptr_t)g | HKI_READY_GUEST)) {
-            hki_close(fd);
-            continue;
-        }
-        g->fd = fd;
-        g->spared = t->spare < 0;
-        g->since_us = hki_now_us();
-        t->door->n++;
-        hki_door_hear(g); /* it has spoken, if it is one of us */
-    }
+    for (int fd, k = 0; k < HKI_GUESTS && (fd = accept_next(t)) >= 0; k++, any = true)
+        hki_door_add(t, fd);
     return any;
 }
 
@@ -152,6 +155,12 @@ static void let_in(hki_guest *g)
     const int fd = g->fd;
     const bool spared = g->spared;
     const hki_job *job = job_of(g);
+    hki_hello said;
+    if (hki_hello_parse(g->first, &said) && said.channel == HKI_REVERSE_CHANNEL) {
+        leave(g, !spared);
+        if (!spared) hki_reverse_accept(t, fd, &said);
+        return;
+    }
     const bool sealed = job && job->cipher;
     hki_seal *seal = sealed ? hki_seal_new(job->sodium, job->cipher, &g->proof->keys) : NULL;
     memcpy(hello, g->first, sizeof hello);

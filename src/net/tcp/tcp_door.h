@@ -41,6 +41,8 @@ struct hki_door {
 hki_door *hki_door_open(hki_tcp *);
 /* Closes all descriptors that wait there. forked: those of the parent, whose epoll set stays. */
 void hki_door_close(hki_tcp *, bool forked);
+/* Takes over a connection as if it had just been accepted. */
+void hki_door_add(hki_tcp *, int fd);
 /* Lets in all who have connected; true: there are some. */
 bool hki_door_accept(hki_tcp *);
 /* Who waits there has said something, or is gone. */

@@ -16,6 +16,7 @@
 #define JOINED 32768 /* bytes of small messages that leave by one write */
 /* Without descriptors for longer than this, a communicator waits for them anew. */
 #define FORGET_US 5000000
+#define IDLE_MS 1000 /* without data, after which a proxy holds none either */
 #define PACED_US 750 /* round trip from which the bulk channel is paced */
 
 void hki_tcp_listen_on(hki_tcp *t)
@@ -68,6 +69,7 @@ static void close_socket(hki_link *l)
     l->fd = -1;
     hki_seal_free(l->seal);
     l->seal = NULL;
+    l->sample = (hki_tcp_sample){0};
     if (l->spared) hki_tcp_listen_on(l->tcp);
 }
 
@@ -105,15 +107,30 @@ void hki_link_watch(hki_link *l)
     hki_epoll_mod(l->tcp->epoll, l->fd, in, out, (uint64_t)(uintptr_t)l);
 }
 
+/* Returns whether a new socket can take the place of this one without losing a message. */
+static bool is_idle(const hki_link *l)
+{
+    hki_tcp_sample s;
+    return !(l->out ? l->sent : l->q_used) && !l->complete && !l->reading && !l->inbox_bytes &&
+           !(l->seal && (hki_seal_unsent(l->seal) || hki_seal_unread(l->seal))) &&
+           hki_tcp_read_sample(l->fd, &s) && s.idle_ms >= IDLE_MS && !hki_tcp_unsent(l->fd) &&
+           hki_tcp_peek(l->fd) <= 0;
+}
+
 /* Before it is up an outgoing link is only an attempt: it is made again (tcp.c, sweep). Who
  * accepted it cannot tell until a message has come. So its end alone does not mean a lost rank. */
 void hki_link_broke(hki_link *l)
 {
     if (l->state == HKI_CLOSED || l->fd < 0) return;
+    if (l->reset && l->state == HKI_UP && is_idle(l)) l->has_sent = l->used = false;
     close_socket(l);
     unpark(l);
     const bool attempt = l->out && l->comm && l->state != HKI_UP;
-    l->state = attempt ? HKI_DIALING : HKI_CLOSED;
+    /* So is a data link that was opened ahead of its use, or reset while it was idle. */
+    const bool is_unused = l->out && l->comm && l->channel < hki_tcp_control(l->comm) &&
+                           !l->has_sent && !l->used && !l->goodbye && !l->comm->failed;
+    if (!attempt) l->created_us = hki_now_us();
+    l->state = attempt || is_unused ? HKI_DIALING : HKI_CLOSED;
     l->write_failed = l->reset = false;
     if (!attempt) hki_link_notify(l, HKI_LINK_BROKEN);
 }
@@ -275,6 +292,7 @@ static size_t join_messages(const hki_link *l, uint8_t *to, size_t room)
 static void take_off(hki_link *l, size_t bytes)
 {
     l->sent += bytes;
+    l->has_sent = true;
     while (l->q_used && l->sent >= HKI_FRAME_HEAD + l->parcels[l->q_first].bytes) {
         const hki_parcel *c = &l->parcels[l->q_first];
         HKI_DEBUG_ASSERT(!c->unsent || *c->unsent);
@@ -340,6 +358,10 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
     const bool sane = h->key == key && h->from < c->shape.ranks && h->from != c->shape.rank &&
                       h->channel <= hki_tcp_control(c) && h->index < HKI_SOCKETS;
     hki_link **at = sane ? &c->in[hki_tcp_at(c, h->channel, h->from, h->index)] : NULL;
+    if (sane && *at && (*at)->used && (*at)->state == HKI_UP) {
+        (*at)->reset = true; /* which has reached only the dialer */
+        hki_link_broke(*at);
+    }
     const bool good = sane && (!*at || !(*at)->used);
     if (good && *at) give_up(at); /* whoever dials again has given up the attempt before */
     l->peer = h->from;
@@ -617,6 +639,7 @@ bool hki_link_read(hki_link *l)
         }
         if (n == -EBADMSG) corrupt(l);
         if (n == -EPIPE && !l->reset && l->state == HKI_UP) hki_link_notify(l, HKI_LINK_EOF);
+        l->reset |= n == -ECONNRESET || n == -ECONNABORTED;
         if (n < 0) hki_link_broke(l);
         if (n <= 0) break;
         moved = true;

@@ -26,6 +26,7 @@
 
 #include "net/tcp/tcp.h"
 #include "net/tcp/tcp_seal.h"
+#include "os/tcp_info.h"
 #include "secure/noise.h"
 
 #define HKI_INBOX 32768
@@ -76,12 +77,15 @@ struct hki_link {
     bool told_end;                 /* our failure report went out on it */
     uint32_t refused;              /* out: attempts in a row that were refused */
     bool goodbye;                  /* the peer said it; what follows is no failure */
-    bool reset;                    /* a write took the error, so reads see a plain end of file */
+    bool reset;                    /* once a write has taken that error, reads see an end of file */
     bool write_failed;             /* it stays UP until all that has arrived is read */
     uint32_t peer, channel, index; /* index: which of the sockets of its direction */
     uint64_t since_us;             /* of the current state */
     uint32_t address;              /* out: which of the peer's addresses is tried next */
-    uint64_t created_us;           /* out */
+    uint32_t attempts;             /* out: to connect */
+    bool is_reverse;               /* out: its socket is from hki_reverse_take */
+    bool has_sent;                 /* the socket has taken a part of a message */
+    uint64_t created_us;           /* out: when it was created, or last broke while UP */
     int error; /* out: errno of the preferred address; EPROTO: it accepted, but gave no welcome */
     hki_hello hello;               /* in: what was said */
     hki_seal *seal;                /* encrypts what it sends; NULL: nothing does */
@@ -113,6 +117,8 @@ struct hki_link {
     uint64_t told; /* sequence of the last call told by CALL */
     uint64_t
         asked; /* the other end wants to hear of this call once it is entered here; 0: of none */
+
+    hki_tcp_sample sample; /* the control plane's last one of this socket */
 };
 
 static inline bool hki_link_writable(const hki_link *l)
@@ -180,6 +186,9 @@ void hki_tcp_dial_next(hki_link *);
 /* The socket of a link that is DIALING can be written to, or has failed: says hello, tries the
  * next address, or takes the peer for lost. false: neither yet. */
 bool hki_tcp_dialed(hki_link *);
+/* Sends message 1, which begins with the hello, and allocates `*state` if it is NULL. Returns false
+ * without memory, or if the socket has failed. */
+bool hki_tcp_begin_handshake(int fd, const hki_hello *, const hki_job *, hki_key_proof **state);
 /* The socket of a link that is PROVING can be read. */
 bool hki_tcp_proven(hki_link *);
 

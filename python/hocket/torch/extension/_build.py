@@ -34,7 +34,7 @@ from ._build_lock import BuildLock, report
 CACHE_VARIABLE = "HOCKET_TORCH_CACHE"
 OLDEST_TORCH = (2, 9)
 _NEWEST_TESTED_TORCH = (2, 14)
-_UNSTABLE = ("call_site", "flight_history", "flight_record", "python", "status")
+_UNSTABLE = ("call_site", "flight_history", "flight_path", "flight_record", "python", "status")
 _HEADERS = ("hocket/hocket.h", *(f"hocket/unstable/{name}.h" for name in _UNSTABLE))
 # Stands in for ATen/ATen.h, which c10d includes: its 4000 other headers take a fifth of the build.
 _SHORT_ATEN = (

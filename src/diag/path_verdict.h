@@ -1,0 +1,15 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Words the network faults of flight records. */
+#ifndef HKI_PATH_VERDICT_H
+#define HKI_PATH_VERDICT_H
+
+#include "diag/recorder.h"
+
+/* Makes a path from a file or a peer safe to use. */
+void hki_path_sanitize(hk_flight_path *);
+/* Returns false if this process knows of no current fault. The engine's lock is held. */
+bool hki_path_verdict(const hki_recorder *, hk_path_verdict *);
+/* Appends ". SUMMARY. REMEDY" of that fault to a message. */
+void hki_path_append(const hki_recorder *, char *text, size_t capacity);
+
+#endif

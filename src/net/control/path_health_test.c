@@ -1,0 +1,84 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * The verdicts on a path with one data and one control connection, from constructed samples. */
+#include "net/control/path_health.h"
+
+#include "test.h"
+
+enum { MSS = 1448, RATE = 125000000, FULL = RATE / 4, PERIODS = 30 };
+
+static struct {
+    hki_path_health health;
+    hki_tcp_sample data, control, last[2];
+    hk_flight_path path;
+    uint64_t now_us;
+} w;
+
+/* Each period acknowledges so many bytes, and retransmits so many segments. */
+static hk_path_fault run(uint32_t data_bytes, uint32_t control_bytes, uint32_t retransmissions)
+{
+    for (int i = 0; i < PERIODS; i++) {
+        w.now_us += HKI_PATH_PERIOD_US;
+        w.data.acked_bytes += data_bytes;
+        w.data.segments += data_bytes / MSS + retransmissions;
+        w.data.retransmissions += retransmissions;
+        w.data.busy_us += HKI_PATH_PERIOD_US;
+        w.data.delivery_rate = 4ULL * data_bytes;
+        w.data.last_sent_ms = data_bytes || retransmissions ? 400 : w.data.last_sent_ms + 250;
+        w.control.acked_bytes += control_bytes;
+        hki_path_add(&w.health, &w.last[0], w.data, true, w.now_us);
+        hki_path_add(&w.health, &w.last[1], w.control, false, w.now_us);
+        hki_path_classify(&w.health, HKI_PATH_PERIOD_US, w.now_us, &w.path);
+    }
+    return w.health.fault;
+}
+
+static int start_healthy(void **state)
+{
+    memset(&w, 0, sizeof w);
+    w.health = (hki_path_health){.probed_rate = RATE, .senders = 1};
+    w.control = (hki_tcp_sample){.window_bytes = 1 << 20, .mss = MSS, .rtt_us = 99, .min_rtt_us = 50};
+    w.data = w.control;
+    w.data.in_flight_bytes = w.data.unsent_bytes = 100000;
+    return run(FULL, 0, 0) != HK_PATH_HEALTHY;
+}
+
+static void a_peer_that_does_not_read_is_no_fault(void **state)
+{
+    w.data.window_bytes = w.data.in_flight_bytes = 0;
+    assert_int_equal(run(FULL / 100, 64, 0), HK_PATH_HEALTHY);
+    assert_int_equal(run(0, 0, 1), HK_PATH_HEALTHY);
+}
+
+static void loss_counts_only_below_saturation(void **state)
+{
+    assert_int_equal(run(FULL, 0, 400), HK_PATH_HEALTHY);
+    assert_int_equal(run(FULL / 2, 0, 200), HK_PATH_LOSSY);
+    w.data.rtt_us = 30000;
+    assert_int_equal(run(FULL / 2, 0, 200), HK_PATH_HEALTHY);
+}
+
+static void a_slow_link_recovers(void **state)
+{
+    assert_int_equal(run(FULL / 10, 0, 0), HK_PATH_SLOW);
+    assert_in_range(w.path.delivery_rate, RATE / 11, RATE / 9);
+    assert_int_equal(run(FULL, 0, 0), HK_PATH_HEALTHY);
+}
+
+static void backoff_after_an_outage_is_no_mtu_fault(void **state)
+{
+    assert_int_equal(run(0, 0, 1), HK_PATH_SILENT);
+    assert_int_equal(run(0, 64, 0), HK_PATH_SILENT);
+    assert_int_equal(run(0, 64, 1), HK_PATH_MTU);
+    assert_int_equal(run(FULL, 0, 0), HK_PATH_HEALTHY);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup(a_peer_that_does_not_read_is_no_fault, start_healthy),
+        cmocka_unit_test_setup(loss_counts_only_below_saturation, start_healthy),
+        cmocka_unit_test_setup(a_slow_link_recovers, start_healthy),
+        cmocka_unit_test_setup(backoff_after_an_outage_is_no_mtu_fault, start_healthy),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,183 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Samples the connections to other hosts, and keeps their paths in the flight record. Only a sender
+ * sees a fault, and a status query may not cross the faulty link. So ranks pass faults on over the
+ * control connections, and every host's records have them. */
+#include "net/control/remote.h"
+
+#include "base/wire.h"
+#include "diag/log.h"
+#include "diag/path_verdict.h"
+#include "net/tcp/tcp_address.h"
+#include "os/os.h"
+
+#include <errno.h>
+
+#define UNUSED_US 10000000 /* after which a path may give up its entry */
+#define PROBED_HOSTS 4     /* that tell a faulty host from a faulty pair */
+
+_Static_assert(sizeof(hk_flight_path) == 192, "a frame's payload, and part of a flight record");
+
+static hk_flight_path *paths_of(const hki_control *t)
+{
+    return t->tcp.end.recorder->record->history.paths;
+}
+
+static const hki_peer *own_peer(const hki_tcp_comm *c) { return c->peers[c->shape.rank]; }
+
+static bool is_monitored(const hki_tcp_comm *c, uint32_t rank)
+{
+    if (!c || c->failed || c->peers[rank]->machine == own_peer(c)->machine) return false;
+    const hki_remote_peer *k = &hki_tcp_remote(c)->others[rank];
+    return !c->peers[rank]->exits && !k->left && !k->lost_us && !k->refused_us;
+}
+
+static hk_path_end end_of(const hki_peer *peer)
+{
+    hk_path_end end = {peer->machine, peer->bootstrap_rank, ""};
+    hki_put_text((uint8_t *)end.host, peer->host, sizeof end.host);
+    return end;
+}
+
+/* Returns NULL if all entries are taken. A connection in trouble displaces a healthy path. */
+static hki_path_health *health_of(hki_control *t, const hki_link *l, bool is_urgent,
+                                  uint64_t now_us)
+{
+    const hki_peer *peer = l->comm->peers[l->peer];
+    hk_flight_path *paths = paths_of(t);
+    hki_path_health *oldest = NULL;
+    for (size_t i = 0; i < HK_FLIGHT_OWN_PATHS; i++) {
+        hki_path_health *h = &t->paths[i];
+        if (paths[i].to.machine == peer->machine) return h;
+        if (!h->fault && (!oldest || h->active_us < oldest->active_us)) oldest = h;
+    }
+    if (!oldest || (oldest->active_us && !is_urgent && now_us < oldest->active_us + UNUSED_US))
+        return NULL;
+    paths[oldest - t->paths] = (hk_flight_path){.from = end_of(own_peer(l->comm)),
+                                                .to = end_of(peer)};
+    *oldest = (hki_path_health){.active_us = now_us};
+    return oldest;
+}
+
+static void sample_link(hki_control *t, hki_link *l, uint64_t now_us)
+{
+    const hki_tcp_comm *c = l->comm;
+    const hki_peer *peer = c->peers[l->peer];
+    const uint32_t known = hki_peer_known_address(peer);
+    /* Unanswered SYNs count only at an address that has worked. */
+    const bool is_dialing = l->state == HKI_DIALING && known && !l->refused && !l->is_reverse &&
+                            l->error != EPROTO && !hki_no_descriptor(l->fd);
+    hki_tcp_sample now = {0};
+    if (!is_dialing && (l->fd < 0 || l->state == HKI_DIALING || !hki_tcp_read_sample(l->fd, &now)))
+        return;
+    hki_path_health *h = health_of(t, l, now.retransmissions != l->sample.retransmissions, now_us);
+    if (!h) {
+        l->sample = now;
+        return;
+    }
+    memcpy(paths_of(t)[h - t->paths].address, peer->address[known - (known > 0)],
+           sizeof *peer->address);
+    h->senders = (uint32_t)hki_max(h->senders, c->shape.ranks - 1);
+    if (c->shape.has_link_rates) h->probed_rate = hki_max(peer->link, own_peer(c)->link) * 1000000;
+    if (is_dialing) now = (hki_tcp_sample){.unsent_bytes = 1};
+    if (is_dialing) l->sample = (hki_tcp_sample){.stalled_since_us = hki_min(l->created_us, now_us)};
+    hki_path_add(h, &l->sample, now, !is_dialing && l->channel < hki_tcp_control(c), now_us);
+    if (l->sample.stalled_since_us && l->sample.stalled_since_us < now_us)
+        hki_remote_link(hki_link_remote(l), l->peer);
+}
+
+static void note_fault(hk_flight_path *p, hk_path_fault fault, uint64_t now_ns)
+{
+    if (!hk_flight_path_is_faulty(p, now_ns)) p->first_ns = now_ns;
+    p->last_ns = now_ns;
+    p->fault = (uint16_t)fault;
+}
+
+void hki_remote_on_path(hki_control *t, const void *payload)
+{
+    hk_flight_path heard;
+    memcpy(&heard, payload, sizeof heard);
+    hki_path_sanitize(&heard);
+    if (!t->tcp.end.recorder || !heard.fault) return;
+    hk_flight_path *entry = paths_of(t) + HK_FLIGHT_OWN_PATHS;
+    bool is_same = false;
+    for (hk_flight_path *p = entry; !is_same && p < paths_of(t) + HK_FLIGHT_PATHS; p++) {
+        is_same = p->from.machine == heard.from.machine && p->to.machine == heard.to.machine;
+        if (is_same || p->last_ns < entry->last_ns) entry = p;
+    }
+    /* A report that has come back, or whose entry was displaced, must not circulate for ever. */
+    const uint64_t now_ns = hki_now_ns();
+    if (is_same ? heard.sampled_unix_ns <= entry->sampled_unix_ns
+                : entry->fault && now_ns < entry->last_ns + 4 * HK_FLIGHT_FAULT_NS)
+        return;
+    heard.first_ns = entry->first_ns;
+    heard.last_ns = entry->last_ns;
+    note_fault(&heard, heard.fault, now_ns);
+    *entry = heard;
+}
+
+static void connect_to_next_hosts(const hki_control *t)
+{
+    const hki_tcp_comm *largest = NULL;
+    for (const hki_tcp_comm *c = t->tcp.comms; c; c = c->next)
+        if (!c->failed && (!largest || c->shape.ranks >= largest->shape.ranks)) largest = c;
+    uint64_t machine = 0;
+    for (uint32_t k = 1, hosts = 0; largest && k < largest->shape.ranks && hosts < PROBED_HOSTS;
+         k++) {
+        const uint32_t rank = (largest->shape.rank + k) % largest->shape.ranks;
+        if (!is_monitored(largest, rank) || largest->peers[rank]->machine == machine) continue;
+        machine = largest->peers[rank]->machine;
+        hki_remote_link(hki_tcp_remote(largest), rank);
+        hosts++;
+    }
+}
+
+/* Sends the faults in turn, so that each packet stays small. During a stall, an empty report tests
+ * whether small packets pass. */
+static void send_report(hki_control *t, bool has_stall, uint64_t now_ns)
+{
+    hk_flight_path report = {0};
+    for (size_t i = 0; i < HK_FLIGHT_PATHS && !report.fault; i++) {
+        const hk_flight_path *p = &paths_of(t)[t->next_path++ % HK_FLIGHT_PATHS];
+        if (p->fault && now_ns < p->last_ns + HK_FLIGHT_FAULT_NS / 3) report = *p;
+    }
+    if (!report.fault && !has_stall) return;
+    connect_to_next_hosts(t);
+    for (hki_link *l = t->tcp.links; l; l = l->next)
+        if (is_monitored(l->comm, l->peer) && l->channel == hki_tcp_control(l->comm) &&
+            l->state == HKI_UP && !l->notes_bytes && l->sample.in_flight_bytes + l->sample.unsent_bytes < 2 * sizeof report)
+            hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_PATH}, &report);
+}
+
+/* Nothing else shows this fault before the timeout, since heartbeats pass. */
+static void warn_of_mtu(const hk_flight_path *p)
+{
+    hk_path_verdict v;
+    hk_tool_path_verdict(&p, 1, false, &v);
+    HKI_LOG(WARN, NET, p->from.rank, "%s. %s", v.summary, v.remedy);
+}
+
+void hki_remote_sample_paths(hki_control *t, uint64_t now_us)
+{
+    if (!t->tcp.end.recorder || now_us < t->sampled_us + HKI_PATH_PERIOD_US) return;
+    const uint64_t now_ns = hki_now_ns();
+    for (hki_link *l = t->tcp.links; l; l = l->next)
+        if (is_monitored(l->comm, l->peer)) sample_link(t, l, now_us);
+    bool has_stall = false;
+    for (size_t i = 0; i < HK_FLIGHT_OWN_PATHS; i++) {
+        hki_path_health *h = &t->paths[i];
+        hk_flight_path *p = &paths_of(t)[i];
+        if (!h->sample.connections) h->fault = HK_PATH_HEALTHY;
+        if (!h->sample.connections) continue;
+        has_stall |= h->sample.stalled_us > 0;
+        hki_path_classify(h, hki_max((now_ns - t->sampled_ns) / 1000, 1), now_us, p);
+        if (!h->fault) continue;
+        const bool is_new = h->fault != p->fault;
+        p->sampled_unix_ns = hki_unix_ns();
+        note_fault(p, h->fault, now_ns);
+        if (is_new && h->fault == HK_PATH_MTU) warn_of_mtu(p);
+    }
+    t->sampled_us = now_us;
+    t->sampled_ns = now_ns;
+    send_report(t, has_stall, now_ns);
+}

@@ -1,0 +1,246 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "net/tcp/tcp_reverse.h"
+
+#include "net/tcp/tcp_address.h"
+#include "net/tcp/tcp_door.h"
+#include "os/os.h"
+
+#include <errno.h>
+
+#define POOL_SOCKETS 4 /* one for each channel, so that a new communicator need not wait */
+#define RETRY_US 200000
+#define CONNECT_US 2000000
+
+struct hki_reverse_socket {
+    hki_reverse_pool *pool;
+    int fd;
+    hki_link_state state; /* DIALING, PROVING or UP */
+    uint64_t since_us;
+    uint32_t address;
+    bool was_taken; /* so the address is right */
+    hki_key_proof *handshake;
+};
+
+struct hki_reverse_pool {
+    hki_reverse_pool *next;
+    hki_tcp *tcp;
+    uint64_t token;
+    bool dials;
+    bool is_closed; /* by the peer, with an end of file. A middlebox sends a reset instead */
+    hki_reverse_socket sockets[POOL_SOCKETS];
+};
+
+/* Returns the first communicator from `c` on that has the process, or NULL. */
+static hki_tcp_comm *find_peer(hki_tcp_comm *c, uint64_t token, uint32_t *peer)
+{
+    for (; c; c = c->next)
+        for (*peer = 0; *peer < c->shape.ranks; ++*peer)
+            if (c->peers[*peer]->token == token) return c;
+    return NULL;
+}
+
+static hki_reverse_pool *find_pool(const hki_tcp *t, uint64_t token, bool dials)
+{
+    hki_reverse_pool *p = t->reverse_pools;
+    while (p && (p->token != token || p->dials != dials))
+        p = p->next;
+    return p;
+}
+
+static hki_reverse_pool *add_pool(hki_tcp *t, uint64_t token, bool dials)
+{
+    hki_reverse_pool *p = hki_alloc(sizeof *p);
+    if (!p) return NULL;
+    *p = (hki_reverse_pool){.next = t->reverse_pools, .tcp = t, .token = token, .dials = dials};
+    for (size_t i = 0; i < POOL_SOCKETS; i++)
+        p->sockets[i] = (hki_reverse_socket){.pool = p, .fd = -1};
+    return t->reverse_pools = p;
+}
+
+/* Returns the descriptor, which becomes the caller's. */
+static int detach(hki_reverse_socket *s)
+{
+    const int fd = s->fd;
+    if (fd >= 0) hki_epoll_del(s->pool->tcp->epoll, fd);
+    hki_unmap_keys(s->handshake, sizeof *s->handshake);
+    s->handshake = NULL;
+    s->fd = -1;
+    return fd;
+}
+
+static void drop(hki_reverse_socket *s)
+{
+    hki_close(detach(s));
+    s->address += !s->was_taken;
+}
+
+static void attach(hki_reverse_socket *s, int fd, hki_link_state state)
+{
+    s->fd = fd;
+    s->state = state;
+    s->since_us = hki_now_us();
+    if (fd < 0 || hki_epoll_add(s->pool->tcp->epoll, fd, state != HKI_DIALING, state == HKI_DIALING,
+                                (uintptr_t)s | HKI_READY_REVERSE))
+        drop(s);
+}
+
+/* ---- The process that dials */
+
+static void dial(hki_reverse_socket *s)
+{
+    uint32_t rank;
+    const hki_tcp_comm *c = find_peer(s->pool->tcp->comms, s->pool->token, &rank);
+    if (!c) return;
+    const hki_peer *peer = c->peers[rank];
+    char address[64];
+    hki_address_unpack(peer->address[s->address % hki_max(hki_peer_addresses(peer), 1)], address);
+    attach(s, hki_tcp_dial(address, peer->port), HKI_DIALING);
+}
+
+void hki_reverse_offer(hki_tcp_comm *c, uint32_t peer)
+{
+    if (find_pool(c->tcp, c->peers[peer]->token, true)) return;
+    hki_reverse_pool *p = add_pool(c->tcp, c->peers[peer]->token, true);
+    for (size_t i = 0; p && i < POOL_SOCKETS; i++) {
+        p->sockets[i].address = hki_peer_known_address(c->peers[peer]);
+        p->sockets[i].address -= p->sockets[i].address > 0;
+        dial(&p->sockets[i]);
+    }
+}
+
+static bool send_hello(hki_reverse_socket *s)
+{
+    const hki_tcp *t = s->pool->tcp;
+    const hki_tcp_comm *c = find_peer(t->comms, s->pool->token, &(uint32_t){0});
+    const hki_job *job = c ? c->job : NULL;
+    const hki_hello hello = {.uid = t->token,
+                             .token = s->pool->token,
+                             .channel = HKI_REVERSE_CHANNEL,
+                             .key = job ? job->name : 0};
+    if (hki_epoll_mod(t->epoll, s->fd, true, false, (uintptr_t)s | HKI_READY_REVERSE)) return false;
+    s->state = job && job->sodium ? HKI_PROVING : HKI_UP;
+    if (s->state == HKI_PROVING) return hki_tcp_begin_handshake(s->fd, &hello, job, &s->handshake);
+    uint8_t packed[HKI_HELLO];
+    hki_hello_pack(&hello, packed);
+    return hki_sock_write(s->fd, packed, sizeof packed) == sizeof packed;
+}
+
+static bool finish_handshake(hki_reverse_socket *s)
+{
+    hki_key_proof *h = s->handshake;
+    uint8_t version[HKI_NOISE_ANSWER], three[HKI_NOISE_3];
+    const ssize_t n = hki_sock_read(s->fd, h->answer + h->got, sizeof h->answer - h->got);
+    if (n < 0) return false;
+    h->got += (size_t)n;
+    if (h->got < sizeof h->answer) return true;
+    s->state = HKI_UP;
+    return hki_noise_finish(&h->noise, h->answer, version, three, &h->keys) &&
+           hki_sock_write(s->fd, three, sizeof three) == sizeof three;
+}
+
+void hki_reverse_sweep(hki_tcp *t, uint64_t now_us)
+{
+    for (hki_reverse_pool *p = t->reverse_pools; p; p = p->next)
+        for (hki_reverse_socket *s = p->sockets; p->dials && s < p->sockets + POOL_SOCKETS; s++) {
+            if (s->fd >= 0 && s->state == HKI_DIALING && now_us > s->since_us + CONNECT_US) drop(s);
+            if (s->fd < 0 && now_us > s->since_us + RETRY_US) dial(s);
+        }
+}
+
+/* ---- Its peer */
+
+/* Restarts the links that wait for a connection, or whose own attempts were refused. */
+static void redial_links(const hki_reverse_pool *p, bool is_new)
+{
+    for (hki_link *l = p->tcp->links; l; l = l->next) {
+        if (!l->out || !l->comm || l->hello.token != p->token) continue;
+        if (is_new && l->state == HKI_CLOSED && l->refused) l->state = HKI_DIALING;
+        if (is_new && l->state == HKI_DIALING) hki_link_broke(l);
+        if (l->state == HKI_DIALING && l->fd < 0) hki_tcp_dial_next(l);
+    }
+}
+
+void hki_reverse_accept(hki_tcp *t, int fd, const hki_hello *hello)
+{
+    const hki_tcp_comm *c = find_peer(t->comms, hello->uid, &(uint32_t){0});
+    while (c && hello->key != (c->job ? c->job->name : 0))
+        c = find_peer(c->next, hello->uid, &(uint32_t){0});
+    if (!c) return hki_close(fd); /* that process is in no job with that key */
+    hki_reverse_pool *p = find_pool(t, hello->uid, false);
+    const bool is_new = !p;
+    if (is_new) p = add_pool(t, hello->uid, false);
+    if (!p) return hki_close(fd);
+    hki_reverse_socket *s = p->sockets; /* if none is free, one has broken unnoticed */
+    for (hki_reverse_socket *other = s; other < p->sockets + POOL_SOCKETS; other++)
+        if (s->fd >= 0 && (other->fd < 0 || other->since_us < s->since_us)) s = other;
+    drop(s);
+    hki_tcp_tune(fd, 0);
+    attach(s, fd, HKI_UP);
+    p->is_closed = false;
+    redial_links(p, is_new);
+}
+
+bool hki_reverse_is_offered(const hki_tcp *t, uint64_t token) { return find_pool(t, token, false); }
+
+/* Closes it otherwise, because a reset looks like an end of file from the second read on. */
+static bool is_open(hki_reverse_socket *s)
+{
+    const int n = hki_tcp_peek(s->fd);
+    s->pool->is_closed |= n == -EPIPE;
+    if (n) drop(s);
+    return !n;
+}
+
+int hki_reverse_take(hki_tcp *t, uint64_t token)
+{
+    hki_reverse_pool *p = find_pool(t, token, false);
+    for (hki_reverse_socket *s = p->sockets; s < p->sockets + POOL_SOCKETS; s++)
+        if (s->fd >= 0 && is_open(s)) return detach(s);
+    return p->is_closed ? -ECONNREFUSED : -EAGAIN;
+}
+
+/* ---- Both */
+
+static void on_input(hki_reverse_socket *s)
+{
+    hki_reverse_pool *p = s->pool;
+    if (!p->dials && !is_open(s)) redial_links(p, false);
+    const int n = p->dials ? hki_tcp_peek(s->fd) : 0;
+    if (n > 0) {
+        s->was_taken = true;
+        hki_door_add(p->tcp, detach(s));
+        dial(s);
+    } else if (n) {
+        drop(s);
+    }
+}
+
+void hki_reverse_on_ready(hki_reverse_socket *s)
+{
+    if (s->fd < 0) return;
+    if (s->state == HKI_UP) return on_input(s);
+    const int error = s->state == HKI_DIALING ? hki_tcp_connected(s->fd) : 0;
+    if (error == -EINPROGRESS) return;
+    if (error || !(s->state == HKI_DIALING ? send_hello(s) : finish_handshake(s))) drop(s);
+}
+
+void hki_reverse_prune(hki_tcp *t)
+{
+    for (hki_reverse_pool **at = &t->reverse_pools, *p; (p = *at);) {
+        if (find_peer(t->comms, p->token, &(uint32_t){0})) {
+            at = &p->next;
+            continue;
+        }
+        for (size_t i = 0; i < POOL_SOCKETS; i++)
+            drop(&p->sockets[i]);
+        *at = p->next;
+        hki_free(p);
+    }
+}
+
+void hki_reverse_forked(hki_tcp *t)
+{
+    for (const hki_reverse_pool *p = t->reverse_pools; p; p = p->next)
+        for (size_t i = 0; i < POOL_SOCKETS; i++)
+            hki_close(p->sockets[i].fd);
+}

@@ -1,0 +1,154 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Jobs with a host that accepts no connections, with resets of idle ones, and with outages."""
+
+import json
+import re
+import signal
+import time
+
+import job
+import pytest
+import testbed
+from isolation import block, hosts, isolated, second_network, shell
+
+REFUSE = "REJECT --reject-with tcp-reset"
+LARGE = "all_reduce size=262144"
+
+
+def start(ranks, build, placement, *script, is_awaited=True):
+    """Returns the ranks, once they have reached the line "print ready"."""
+    started = ranks.start_ranks(
+        [build / "tests/scripted_rank", *script],
+        [job.emulated(host) for host in placement],
+        lambda rank: {"HOCKET_FLIGHT_RECORDER": ranks.folder / f"host{placement[rank]}"},
+    )
+    if is_awaited:
+        job.wait_until(lambda: all("ready" in rank.output or rank.code for rank in started))
+    return started
+
+
+def why(ranks, host):
+    variables = {"HOCKET_FLIGHT_RECORDER": ranks.folder / f"host{host}"}
+    output = job.run(["hocket", "why", "--json"], variables, job.emulated(host)).stdout
+    return json.loads(output)["jobs"][0]
+
+
+def resume(ranks):
+    for rank in ranks.processes:
+        rank.signal(signal.SIGUSR1)
+
+
+def reset_connections(host):
+    if not job.run("ss -KtnH state established".split(), host=job.emulated(host)).stdout:
+        pytest.skip("needs a kernel that can destroy sockets")
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("action", ["DROP", REFUSE])
+@pytest.mark.parametrize(
+    "setting", ["SECURITY=private", "LIBSODIUM=off", "SOCKETS=8", "TUNE=off", "LOSSLESS=on"]
+)
+@isolated
+def test_a_host_that_accepts_no_connections(action, setting, build, tmp_path):
+    hosts(3)
+    block(1, f"-i eth0 -p tcp --syn -j {action}")
+    variables = dict([f"HOCKET_{setting}".split("=")])
+    if "private" in setting:
+        variables["HOCKET_SECRET_FILE"] = secret = tmp_path / "secret"
+        secret.touch(0o600)
+        secret.write_text("0123456789abcdef" * 4)
+    with job.Job({**job.bootstrap_on(0), **variables}) as ranks:
+        group = ["group comm=1 size=15", "all_to_all size=65536 comm=1"]
+        message = ["3:send size=99999 peer=2", "2:recv size=99999 peer=3"]
+        start(ranks, build, [0, 1, 1, 2], LARGE, *group, *message, "print ready")
+        assert ranks.wait() == [0] * 4
+
+
+@isolated
+def test_a_rank_on_such_a_host_is_late_and_then_dies(build):
+    hosts(2)
+    block(1, f"-i eth0 -p tcp --syn -j {REFUSE}")
+    with job.Job(job.bootstrap_on(0)) as ranks:
+        first, second = start(ranks, build, [0, 1], LARGE, "print ready", "1:sleep", LARGE)
+        for host, cause in (0, "other"), (1, "late"):
+            answer = job.wait_until(lambda h=host: why(ranks, h), lambda a: a["cause"] != "none")
+            assert (answer["cause"], "network" in answer) == (cause, False)
+            assert "on host1" in answer["advice"]
+        second.signal(signal.SIGKILL)
+        assert first.wait() == 3 and re.search(r"rank 1 \(.*\) died", first.output)
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("one_way", [False, True])
+@pytest.mark.parametrize("heartbeat_timeout", ["off", 5])
+@isolated
+def test_idle_connections_are_reopened(one_way, heartbeat_timeout, build):
+    hosts(2)
+    if one_way:
+        block(1, f"-i eth0 -p tcp --syn -j {REFUSE}")
+    with job.Job({**job.bootstrap_on(0), "HOCKET_HEARTBEAT_TIMEOUT": heartbeat_timeout}) as ranks:
+        late = ["0:compute size=1000", LARGE, "1:compute size=1000", LARGE]
+        start(ranks, build, [0, 1], LARGE, LARGE, "print ready", "await_signal", "barrier", *late)
+        time.sleep(1.5)  # from when on a connection counts as idle
+        reset_connections(1)
+        job.wait_until(lambda: job.run("ss -tH".split(), host=job.emulated(1)).stdout)
+        resume(ranks)
+        assert ranks.wait() == [0, 0]
+
+
+@isolated
+def test_a_reset_that_loses_data_is_an_error(build):
+    hosts(2)
+    with job.Job(job.bootstrap_on(0)) as ranks:
+        start(ranks, build, [0, 1], LARGE, LARGE, "print ready", "await_signal", *["barrier"] * 2)
+        testbed.cut(0, "to it")
+        resume(ranks)
+        time.sleep(5)  # so that its retransmissions are over a second apart
+        reset_connections(1)
+        testbed.restore(0)
+        assert ranks.wait() == [3, 3]
+
+
+@isolated
+def test_a_short_outage_does_not_change_the_network(build):
+    hosts(2)
+    second_network()
+    with job.Job(job.bootstrap_on(0)) as ranks:
+        script = "group comm=1 size=3", "print ready", "await_signal", f"{LARGE} comm=1"
+        start(ranks, build, [0, 1], *script)
+        testbed.cut(1)
+        resume(ranks)
+        time.sleep(3)  # longer than one address is tried
+        testbed.restore(1)
+        assert ranks.wait() == [0, 0]
+        assert testbed.sent_bytes(0, "eth1") < 10_000
+
+
+@isolated
+def test_the_timeout_names_a_link_that_drops_large_packets(build):
+    """Only rank 1 can see this fault. All others hear of it."""
+    hosts(3)
+    with job.Job({**job.bootstrap_on(0), "HOCKET_LOSSLESS": "off"}) as ranks:
+        script = "print ready", "await_signal", "timeout size=9000", "all_to_all size=9999"
+        start(ranks, build, range(3), *script, "barrier")
+        block(2, f"-s {testbed.address(1)} -m length --length 1300: -j DROP")
+        resume(ranks)
+        assert ranks.wait() == [3] * 3
+        for host, rank in enumerate(ranks.processes):
+            text = "time limit passed.*between host1 and host2 drops.*-s 1472 10.77.0.3` on host1"
+            assert re.search(text, rank.output)
+            answer = why(ranks, host)
+            assert (answer["cause"], answer["culprits"]) == ("network", [])
+            assert answer["network"] == {"fault": "mtu", "hosts": ["host1", "host2"]}
+
+
+@isolated
+def test_a_wrong_mtu_is_named_during_the_start(build):
+    hosts(2)
+    shell("for h in 0 1; do ip -n host$h link set eth0 gso_max_segs 1; done")
+    block(1, "-m length --length 1300: -j DROP")
+    with job.Job(job.bootstrap_on(0)) as ranks:
+        first, _ = start(ranks, build, [0, 1], LARGE, is_awaited=False)
+        job.wait_until(lambda: "wrong MTU" in first.output)
+        for host in 0, 1:
+            job.wait_until(lambda h=host: why(ranks, h)["cause"] == "network")
