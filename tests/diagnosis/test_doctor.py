@@ -24,7 +24,7 @@ import job
 import pytest
 import testbed
 from flight_jobs import BUILD, HOCKET
-from isolation import block, hosts, isolated, need, second_network, shell
+from isolation import block, block_reverse_connections, hosts, isolated, need, second_network, shell
 
 CHECKS = (
     "versions cpu_quota cpu_binding numa open_files shared_memory locked_memory reachability "
@@ -416,11 +416,28 @@ def test_pair_blocked() -> None:
 def test_data_ports_refused() -> None:
     hosts(2)
     block(1, "-i eth0 -p tcp --syn -j REJECT --reject-with tcp-reset")
+    block_reverse_connections(0)
     with tempfile.TemporaryDirectory() as folder:
         report = on_hosts([0, 1], f"export HOCKET_INIT_TIMEOUT=2 HOCKET_FLIGHT_RECORDER={folder}")
         assert not os.listdir(folder), "doctor has left a flight record"
     report.expect(reachability=r"rank 1 \(host host1.*HOCKET_PORT_RANGE")
     report.says(reachability=r"rank 1 at 10.77.0.2 port \d+ \(Connection refused\)")
+
+
+@slow
+@isolated
+def test_one_direction_suffices() -> None:
+    hosts(2)
+    block(1, "-i eth0 -p tcp --syn -j DROP")
+    on_hosts([0, 1]).expect()
+
+
+@slow
+@isolated
+def test_lossy_link() -> None:
+    hosts(3)
+    block(2, "-i eth0 -m statistic --mode random --probability 0.02 -j DROP")
+    on_hosts([0, 1, 2]).expect(reachability="link .*host2 is lossy.*ping")
 
 
 @slow

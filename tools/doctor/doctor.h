@@ -10,6 +10,7 @@
 #include "common/tool.h"
 
 #include <hocket/unstable/bootstrap.h>
+#include <hocket/unstable/flight_path.h>
 
 #include <sched.h>
 
@@ -52,6 +53,8 @@ typedef struct doctor_result {
     uint32_t cpu_wait_percent; /* of the time in which it was runnable */
     hk_tool_routes routes;
     char failed_dial[HK_TOOL_DIAL_BYTES];
+    hk_path_verdict network;
+    uint32_t continues; /* the test for packet loss */
 } doctor_result;
 
 typedef struct doctor_host {

@@ -42,6 +42,8 @@ void doctor_accept_results(const doctor_job *job, doctor_result *results)
         TERMINATE(result->error);
         TERMINATE(result->routes.address);
         TERMINATE(result->failed_dial);
+        TERMINATE(result->network.summary);
+        TERMINATE(result->network.remedy);
         for (int i = 0; i < DOCTOR_NAMED; i++)
             result->unreachable_ranks[i] %= job->self.ranks;
     }

@@ -38,6 +38,12 @@ static void report_pairs(const doctor_job *job, checklist *list)
 
 void doctor_check_reachability(const doctor_job *job, checklist *list)
 {
+    const hk_path_fault telling = doctor_failed(job, job->results) ? HK_PATH_MTU : HK_PATH_LOSSY;
+    for (const doctor_result *r = job->results; r < job->results + job->self.ranks; r++) {
+        if (r->network.fault != telling) continue;
+        checklist_add(list, "reachability", CHECKLIST_PROBLEM, "%s", r->network.summary);
+        return checklist_remedy(&list->items[list->n - 1], "%s", r->network.remedy);
+    }
     if (!doctor_failed(job, job->results)) {
         char latency[64] = "";
         if (job->round_trip_us)

@@ -11,6 +11,10 @@ enum {
     MESSAGE_BYTES = 16 << 10, /* above any MTU, and too large for the peer's own connection */
     CONNECT_US = 10000000,    /* the library tries each address of a peer for 2 s */
     OTHER_CONNECT_US = 2000000,
+    LOSS_ROUNDS = 16,     /* of messages, between two exchanges of results */
+    LOSS_TEST_MS = 600,   /* at least, and so many rounds, if nothing is retransmitted */
+    LOSS_TEST_ROUNDS = 160,
+    MAX_LOSS_TEST_MS = 8000,
     OTHER_NETWORKS = 3,
     CONFIRMATIONS = 2, /* of a low rate, each within 10 % */
     FIRST_PROBES = 4,
@@ -137,6 +141,26 @@ static bool leads_host(const doctor_job *job)
     return false;
 }
 
+/* One small message at a time overflows no queue, so a retransmission is the network's fault. */
+static bool test_loss(doctor_job *job, hk_comm *comm, uint8_t *buffers, doctor_result *own,
+                      doctor_result *all)
+{
+    const uint64_t begin_ns = tool_now_ns();
+    for (int rounds = LOSS_ROUNDS, continues = true; continues; rounds += LOSS_ROUNDS) {
+        for (int i = 0; i < LOSS_ROUNDS && leads_host(job) && !own->unreachable; i++)
+            exchange(job, comm, buffers, CONNECT_US, own);
+        const uint64_t ms = (tool_now_ns() - begin_ns) / 1000000;
+        const bool has_loss = hk_tool_network_fault(comm, &own->network);
+        own->continues = ms < MAX_LOSS_TEST_MS &&
+                         (has_loss || ms < LOSS_TEST_MS || rounds < LOSS_TEST_ROUNDS);
+        if (!agree(job, own, all)) return false;
+        continues = false;
+        for (uint32_t r = 0; r < job->self.ranks; r++)
+            continues |= all[r].continues != 0;
+    }
+    return true;
+}
+
 static bool connects(doctor_job *job, uint64_t wait_us, doctor_result *all)
 {
     doctor_result own = {0};
@@ -149,10 +173,13 @@ static bool connects(doctor_job *job, uint64_t wait_us, doctor_result *all)
     if (ok && doctor_barrier(job) && leads_host(job)) {
         hk_tool_routes_read(comm, &own.routes);
         hk_tool_failed_dial(comm, own.failed_dial);
+        hk_tool_network_fault(comm, &own.network);
     }
     ok = ok && agree(job, &own, all);
     if (ok) reduce(job, comm, &own);
     ok = ok && agree(job, &own, all);
+    if (ok && all == job->results && job->nhosts > 1 && !job->facts->process.rdma)
+        ok = test_loss(job, comm, buffers, &own, all);
     destroy(comm, ok);
     free(buffers);
     return ok;

@@ -144,7 +144,7 @@ static void require_evidence(cause *c)
     for (size_t i = 0; i < c->job->n; i++) {
         const flight_rank *r = &c->job->ranks[i];
         if (c->is_culprit[i]) c->ranks[1] = r->rank;
-        c->is_culprit[i] &= r->record && (c->finding == FOUND_LATE || !flight_rank_wait(r));
+        c->is_culprit[i] &= r->record && (r->record->ncomms || !r->record->truncated) && (c->finding == FOUND_LATE || !flight_rank_wait(r));
     }
     if (!memchr(c->is_culprit, true, c->job->n)) c->finding = FOUND_UNEXPLAINED;
 }
@@ -204,6 +204,7 @@ void cause_find(cause *c, flight_job *job)
     prefer_history(c);
     if (c->rewound && c->finding != FOUND_LATE) prefer_exception(c);
     if (c->finding == FOUND_LATE || c->finding == FOUND_TIMEOUT) require_evidence(c);
+    cause_from_network(c);
     c->was_killed = was_killed && job->header->now.calls;
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
         const uint32_t why = r->record ? r->record->header.no_quorum : HK_FLIGHT_HAS_QUORUM;

@@ -17,6 +17,7 @@ typedef enum cause_kind {
     CAUSE_DIFFERENT_CALL,
     CAUSE_MISSING_CALL,
     CAUSE_WAIT_CYCLE,
+    CAUSE_NETWORK,
     CAUSE_OTHER /* an abort, or invalid data */
 } cause_kind;
 
@@ -52,6 +53,7 @@ typedef enum cause_finding {
     FOUND_EXTRA,
     FOUND_EXTRA_OR_MISSING,
     FOUND_CYCLE,
+    FOUND_NETWORK,
     FOUND_UNEXPLAINED,
     FOUND_ERROR,
     FOUND_UNCLEAN_EXIT
@@ -74,6 +76,7 @@ typedef struct cause {
     const char *text;
     bool was_killed;                   /* the job, while it hung */
     const hk_flight_header *no_quorum; /* of a rank that has got HK_NO_QUORUM, or NULL */
+    hk_path_verdict network;           /* also if it is not the cause */
 
     cause_kind kind;
     char sentence[CAUSE_TEXT];
@@ -119,6 +122,10 @@ bool cause_from_termination(cause *);
 bool cause_is_shutdown(const cause *);
 /* Returns whether SIGTERM is known to have ended the rank, which may be NULL. */
 bool cause_got_sigterm(const flight_job *, const flight_rank *);
+
+/* ---- cause_network.c */
+/* Sets `network`, and replaces a finding that it explains. */
+void cause_from_network(cause *);
 
 /* ---- cause_states.c */
 /* Adds the ranks that a start-up waits for, and that have no record. */

@@ -104,6 +104,7 @@ static const struct {
     [FOUND_CYCLE] = {CAUSE_WAIT_CYCLE, "$who [is|are] in a wait cycle$cycle.",
                      "Reorder these calls so that each meets its counterpart, or issue all of them "
                      "before waiting for any."},
+    [FOUND_NETWORK] = {CAUSE_NETWORK, "", NULL},
     [FOUND_UNEXPLAINED] = {CAUSE_OTHER,
                            "There is too little data for a verdict: $call0 <waits|waited> for rank "
                            "$rank1, which may have been held up itself.",
@@ -117,7 +118,7 @@ const char *cause_name(cause_kind kind)
 {
     static const char *const names[] = {"none",         "died",       "stopped",
                                         "unreachable",  "late",       "different_call",
-                                        "missing_call", "wait_cycle", "other"};
+                                        "missing_call", "wait_cycle", "network", "other"};
     return names[kind];
 }
 
@@ -342,6 +343,15 @@ static void say_quorum(cause *c, const hk_flight_header *h)
               *c->advice ? " " : "");
 }
 
+static void say_network(cause *c)
+{
+    const bool is_cause = c->kind == CAUSE_NETWORK || c->kind == CAUSE_UNREACHABLE;
+    char *text = is_cause ? c->sentence : c->advice;
+    if (is_cause) *c->advice = 0;
+    cause_say(text, "%s%s.", *text ? " " : "", c->network.summary);
+    cause_say(c->advice, "%s%s.", *c->advice ? " " : "", c->network.remedy);
+}
+
 static void note_gaps(cause *c)
 {
     const flight_job *job = c->job;
@@ -378,7 +388,8 @@ void cause_describe(cause *c)
         expand(c, who, "$who");
         c->subject_bytes = strlen(who);
     }
-    advise(c, subject(c));
+    if (c->finding != FOUND_NETWORK) advise(c, subject(c));
+    if (c->network.fault) say_network(c);
     if (c->no_quorum) say_quorum(c, c->no_quorum);
     note_gaps(c);
 }

@@ -319,6 +319,34 @@ static void json_number(FILE *to, const char *key, double value)
     fprintf(to, value < 0 ? ", \"%s\": null" : ", \"%s\": %.10g", key, value);
 }
 
+static void json_links(const hk_flight *f, FILE *to)
+{
+    size_t n = 0;
+    for (size_t i = 0; f && i < HK_FLIGHT_OWN_PATHS; i++) {
+        const hk_flight_path *p = &f->history.paths[i];
+        if (!p->rtt_us) continue;
+        fputs(n++ ? ", {\"host\": " : ", \"links\": [{\"host\": ", to);
+        output_json(to, p->to.host);
+        json_number(to, "round_trip_seconds", p->rtt_us / 1e6);
+        json_number(to, "retransmissions", p->retransmissions);
+        json_number(to, "delivered_bytes_per_second", (double)p->delivery_rate);
+        json_number(to, "unacknowledged_bytes", p->unacknowledged_bytes);
+        fputc('}', to);
+    }
+    if (n) fputc(']', to);
+}
+
+static void json_network(const hk_path_verdict *v, FILE *to)
+{
+    static const char *const names[HK_PATH_FAULTS] = {"", "slow", "lossy", "mtu", "silent"};
+    fprintf(to, ", \"network\": {\"fault\": \"%s\", \"hosts\": [", names[v->fault]);
+    for (size_t i = 0; i < 2 && v->ends[i].machine; i++) {
+        if (i) fputs(", ", to);
+        output_json(to, v->ends[i].host);
+    }
+    fputs("]}", to);
+}
+
 static void json_rank(const cause *c, size_t index, uint64_t link, size_t calls, FILE *to)
 {
     const flight_job *job = c->job;
@@ -344,6 +372,7 @@ static void json_rank(const cause *c, size_t index, uint64_t link, size_t calls,
     json_number(to, "latency_seconds", row.rates.latency_s);
     json_number(to, "computing", row.rates.computing);
     if (row.rates.cpus >= 0) json_number(to, "cpus", row.rates.cpus);
+    json_links(r->record, to);
     json_text(to, "record", r->path);
     if (calls) fputs(", \"calls\": [", to);
     r = &c->latest->ranks[index];
@@ -381,6 +410,7 @@ void view_json(const cause *c, uint64_t link, size_t calls, FILE *to)
     const flight_rank *straggler = find_straggler(c);
     if (straggler) json_number(to, "straggler", straggler->rank);
     fprintf(to, ", \"no_quorum\": %s", c->no_quorum ? "true" : "false");
+    if (c->network.fault) json_network(&c->network, to);
     json_text(to, "summary", c->sentence);
     json_text(to, "advice", c->advice);
     json_text(to, "partial", c->partial);
