@@ -29,7 +29,7 @@ typedef struct link_check {
     bool measures, is_required;
     bool *is_blocked;                /* by host */
     uint32_t rounds, reverse_rounds; /* the latter since the last host was found to be blocked */
-    uint32_t unconnected; /* a rank, or UINT32_MAX */
+    uint32_t unconnected;            /* a rank, or UINT32_MAX */
     bool refused;
     hki_link_report report;
 } link_check;
@@ -157,7 +157,8 @@ static uint32_t reporter_of(const hki_handshake *h, const hki_link_report *state
     return reporter;
 }
 
-hk_status hki_link_check(hk_comm *comm, hki_handshake *h, bool is_required, bool measures, char text[HKI_LINKS_TEXT])
+hk_status hki_link_check(hk_comm *comm, hki_handshake *h, bool is_required, bool measures,
+                         char text[HKI_LINKS_TEXT])
 {
     if (comm->peer_block->job->here) return HK_OK;
     hki_link_report *states = hki_alloc(h->ranks * sizeof *states);

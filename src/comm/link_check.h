@@ -7,7 +7,9 @@
 
 /* All ranks call this once they all have the communicator, without the lock. If a connection is
  * refused, or not up shortly before any rank's deadline, all return HK_BOOT with its address,
- * provided that it `is_required`. With `measures`, the peers also learn the round trips (latency.h). */
-hk_status hki_link_check(hk_comm *, hki_handshake *, bool is_required, bool measures, char text[HKI_LINKS_TEXT]);
+ * provided that it `is_required`. With `measures`, the peers also learn the round trips
+ * (latency.h). */
+hk_status hki_link_check(hk_comm *, hki_handshake *, bool is_required, bool measures,
+                         char text[HKI_LINKS_TEXT]);
 
 #endif

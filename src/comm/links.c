@@ -6,6 +6,7 @@
 #include "comm/link_probe.h"
 #include "comm/tuned.h"
 #include "diag/log.h"
+#include "diag/path_verdict.h"
 
 #define MIN_PROBE_US 10000000 /* timeout of the probe, if the init timeout allows it */
 #define MAX_GRACE_US 500000   /* for the other hosts' probes to time out too */
@@ -159,6 +160,10 @@ static hk_status probe_links(hk_comm *comm, hki_handshake *h, uint32_t *all,
                  "connect. Check that all interfaces on the path have the same MTU, or run `hocket "
                  "doctor`. On a very slow link, raise HOCKET_INIT_TIMEOUT or set HOCKET_TUNE=off",
                  r, comm->routes.peers[r]->host);
+        hk_path_verdict v;
+        if (hki_path_verdict(&comm->engine->recorder, &v) && v.fault == HK_PATH_MTU)
+            hki_append(&(hki_writer){text, HKI_LINKS_TEXT, 0}, "the link probe timed out. %s. %s",
+                       v.summary, v.remedy);
     }
     hki_lock_give(&comm->engine->lock);
     hki_free(results);

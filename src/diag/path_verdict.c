@@ -57,7 +57,7 @@ static void append_remedy(hki_writer *out, const hk_flight_path *p)
                    p->to.host, to, from);
     else if (p->fault == HK_PATH_LOSSY)
         hki_append(out,
-                   "To confirm, run `ping -q -c 300 -i 0.2 -s 1200 %s` on %s. Look for errors and "
+                   "To confirm, run `ping -c 300 -i 0.2 -s 1200 %s` on %s. Look for errors and "
                    "drops in `ip -s link` and on the switches",
                    to, from);
     else if (p->fault == HK_PATH_MTU)

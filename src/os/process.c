@@ -101,3 +101,17 @@ int32_t hki_pidfd_exit_status(int pidfd, int pid)
     if (!status) status = hki_exit_status(pid);
     return status ? status : reaped_status(pidfd); /* it may have been reaped meanwhile */
 }
+
+void hki_shorten_time_slice(void)
+{
+    struct { /* the first version of sched_attr, which older C libraries lack */
+        uint32_t size, policy;
+        uint64_t flags;
+        int32_t nice;
+        uint32_t priority;
+        uint64_t runtime_ns, deadline_ns, period_ns;
+    } attr = {0};
+    if (syscall(SYS_sched_getattr, 0, &attr, sizeof attr, 0) || attr.policy != SCHED_OTHER) return;
+    attr.runtime_ns = 100000; /* the least */
+    syscall(SYS_sched_setattr, 0, &attr, 0);
+}

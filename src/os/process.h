@@ -17,5 +17,8 @@ int hki_pidfd_open(int pid);
 int32_t hki_pidfd_exit_status(int pidfd, int pid);
 /* Returns the signal that this thread gets when its parent ends, or 0. */
 int hki_parent_death_signal(void);
+/* Makes the calling thread run sooner after a wakeup, with the same share of the CPU. It needs no
+ * privilege, and has no effect before Linux 6.12. */
+void hki_shorten_time_slice(void);
 
 #endif

@@ -108,7 +108,8 @@ static hk_status start(const script_line *l, void *in, void *out, hk_request **r
 static void communicate(const script_line *l)
 {
     hk_comm *comm = comms[l->comm];
-    const int has_blocks = strstr(l->name, "gather") || is(l, "reduce_scatter") || is(l, "all_to_all");
+    const int has_blocks = strstr(l->name, "gather") || is(l, "reduce_scatter") ||
+                           is(l, "all_to_all");
     const size_t n = (size_t)l->size * (size_t)(has_blocks ? hk_comm_ranks(comm) : 1) + 1;
     double *buffer = calloc(2 * n, sizeof *buffer);
     if (!buffer || npending == MAX_PENDING) abort();

@@ -11,8 +11,8 @@ enum {
     MESSAGE_BYTES = 16 << 10, /* above any MTU, and too large for the peer's own connection */
     CONNECT_US = 10000000,    /* the library tries each address of a peer for 2 s */
     OTHER_CONNECT_US = 2000000,
-    LOSS_ROUNDS = 16,     /* of messages, between two exchanges of results */
-    LOSS_TEST_MS = 600,   /* at least, and so many rounds, if nothing is retransmitted */
+    LOSS_ROUNDS = 16,   /* of messages, between two exchanges of results */
+    LOSS_TEST_MS = 600, /* at least, and so many rounds, if nothing is retransmitted */
     LOSS_TEST_ROUNDS = 160,
     MAX_LOSS_TEST_MS = 8000,
     OTHER_NETWORKS = 3,

@@ -5,7 +5,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#define MONITORED_TAGS (INT32_MIN + (2 << 20)) /* see hocket/torch/backend/_messages.py */
+#define MONITORED_TAGS (INT32_MIN + (2 << 20)) /* see hocket/torch/base/_messages.py */
 
 static const char *tag_name(const flight_job *job, int32_t tag)
 {

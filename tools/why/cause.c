@@ -144,7 +144,8 @@ static void require_evidence(cause *c)
     for (size_t i = 0; i < c->job->n; i++) {
         const flight_rank *r = &c->job->ranks[i];
         if (c->is_culprit[i]) c->ranks[1] = r->rank;
-        c->is_culprit[i] &= r->record && (r->record->ncomms || !r->record->truncated) && (c->finding == FOUND_LATE || !flight_rank_wait(r));
+        c->is_culprit[i] &= r->record && (r->record->ncomms || !r->record->truncated) &&
+                            (c->finding == FOUND_LATE || !flight_rank_wait(r));
     }
     if (!memchr(c->is_culprit, true, c->job->n)) c->finding = FOUND_UNEXPLAINED;
 }

@@ -19,7 +19,7 @@ static void find_fault(cause *c)
 {
     const flight_job *job = c->latest;
     const hk_flight_path **faulty = (const hk_flight_path **)tool_alloc(job->n * HK_FLIGHT_PATHS *
-                                                                        sizeof *faulty);
+                                                                        sizeof(void *));
     size_t n = 0;
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
         if (!r->record || (job->running && !c->failure && !flight_rank_lives(r))) continue;
@@ -59,7 +59,8 @@ static bool explains_finding(const cause *c)
     uint64_t waited_ns = 0;
     for (size_t i = 0; i < c->job->n; i++) {
         const flight_rank *r = &c->job->ranks[i];
-        if (flight_rank_wait(r)) waited_ns = MAX(waited_ns, flight_waited_ns(r, flight_rank_wait(r)));
+        if (flight_rank_wait(r))
+            waited_ns = MAX(waited_ns, flight_waited_ns(r, flight_rank_wait(r)));
         if (!c->is_culprit[i] || !r->record) continue;
         is_stopped |= r->record->state == HK_FLIGHT_STOPPED;
         is_idle |= flight_rank_idle_ns(r) >= CAUSE_HANG_NS;

@@ -116,9 +116,9 @@ static const struct {
 
 const char *cause_name(cause_kind kind)
 {
-    static const char *const names[] = {"none",         "died",       "stopped",
-                                        "unreachable",  "late",       "different_call",
-                                        "missing_call", "wait_cycle", "network", "other"};
+    static const char *const names[] = {"none",    "died",           "stopped",      "unreachable",
+                                        "late",    "different_call", "missing_call", "wait_cycle",
+                                        "network", "other"};
     return names[kind];
 }
 
@@ -293,6 +293,22 @@ static const char *advice_of(const cause *c, const flight_rank *r)
                : "To see where it is, run `py-spy dump --pid $pid` on $host.";
 }
 
+/* On a busy host, mp.spawn can end the survivors of a crash before any has recorded it. */
+static void say_last_to_call(cause *c)
+{
+    const flight_rank *behind = NULL;
+    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
+        const hk_flight_call *call = flight_rank_last_call(r);
+        if (!call || !r->record->history.is_spawned) return;
+        if (call->status == HK_FLIGHT_PENDING) continue;
+        if (behind) return;
+        behind = r;
+    }
+    if (behind && c->job->n > 1)
+        cause_say(c->advice, "Only rank %u (host %s, pid %d) was not in a call. ", behind->rank,
+                  behind->host, behind->pid);
+}
+
 static void advise(cause *c, const flight_rank *r)
 {
     const hk_flight_call *call = c->kind == CAUSE_LATE ? flight_rank_last_call(r) : NULL;
@@ -306,6 +322,7 @@ static void advise(cause *c, const flight_rank *r)
                   c->ranks[0], flight_call_text(c->job, call->comm, &call->signature, 0, name));
     if (c->finding == FOUND_CYCLE && c->instead && *c->instead->line)
         cause_say(c->advice, "It did so at %s. ", c->instead->line);
+    if (c->finding == FOUND_TERMINATED) say_last_to_call(c);
     expand(c, c->advice, advice_of(c, r));
     for (const flight_rank *peer = c->job->ranks; peer < c->job->ranks + c->job->n; peer++)
         if (c->finding == FOUND_UNEXPLAINED && peer->rank == c->ranks[1] && !peer->record &&
@@ -350,6 +367,7 @@ static void say_network(cause *c)
     if (is_cause) *c->advice = 0;
     cause_say(text, "%s%s.", *text ? " " : "", c->network.summary);
     cause_say(c->advice, "%s%s.", *c->advice ? " " : "", c->network.remedy);
+    if (is_cause && c->interrupt_ns) cause_say(c->sentence, " Then the job was interrupted.");
 }
 
 static void note_gaps(cause *c)

@@ -8,10 +8,10 @@
 
 /* ---- Waits */
 #define CAUSE_HANG_NS HK_FLIGHT_LONG_WAIT_NS /* a shorter wait is no hang */
-#define SHORT_HANG_NS 100000000U /* a wait that a rank was last seen in before a timeout */
-#define BLOCKED_NS 250000000U    /* a rank that has waited for less may be about to continue */
+#define SHORT_HANG_NS 100000000U    /* a wait that a rank was last seen in before a timeout */
+#define BLOCKED_NS 250000000U       /* a rank that has waited for less may be about to continue */
 #define LOSSY_WAIT_NS 5000000000ULL /* that a slow or lossy link may delay a small message */
-#define STRAGGLER_SHARE 0.2      /* of the time, by which each other rank is blocked longer */
+#define STRAGGLER_SHARE 0.2         /* of the time, by which each other rank is blocked longer */
 
 /* ---- Patterns of calls */
 #define RECENT_CALLS 32  /* in which a rank may have deviated before it blocked */

@@ -92,6 +92,7 @@ static void *run(void *unused)
     const hki_cpython *py = monitor.takes_stacks ? hki_python() : NULL;
     const int gil_state = py ? py->PyGILState_Ensure() : 0;
     void *state = py ? py->PyEval_SaveThread() : NULL;
+    hki_shorten_time_slice(); /* it races with the launcher to see a rank end */
     monitor.is_ready = 1;
     hki_futex_wake(&monitor.is_ready, true);
     while (wait_for_turn()) {

@@ -17,12 +17,13 @@
 #define FULL_QUEUE_US 12000 /* delayed acknowledgements alone add almost as much */
 #define BURST_LOSS 0.05     /* of a period in which a queue overflows */
 #define PROBE_ERROR 4       /* by which the link probe can be too high on a busy host */
-#define SHORT_RTT_US 1000 /* on a longer link, slow start holds data up too */
+#define SHORT_RTT_US 1000   /* on a longer link, slow start holds data up too */
 #define SLOWER 3
 #define RECENT_PERIODS 0xffffffU
 #define LOSSY_PERIODS 6
 #define SLOW_PERIODS 6
 #define LEAST_LOSS 0.002
+#define MISSING_LOSSES 150 /* segments; an offloaded packet of 45 may be lost as one */
 #define DECAY 0.9
 #define IDLE_US 60000000 /* a verdict lasts through a long step without communication */
 
@@ -107,6 +108,9 @@ static void add_period(hki_path_health *h, uint64_t period_us, hk_flight_path *o
     const bool is_fast = 2 * s->acked_bytes * 1000000 / period_us > share;
     h->slow = is_fast ? 0 : h->slow << 1 | is_slow;
     h->lossy = h->lossy << 1 | (has_loss && !is_saturated(h, period_us));
+    /* Random loss spares no long run of segments, unlike a queue that overflows now and then. */
+    h->clean_segments = has_loss ? 0 : h->clean_segments + s->segments;
+    if ((double)h->clean_segments * h->losses > MISSING_LOSSES * h->segments) h->lossy = 0;
     h->recovered = h->recovered << 1 | (has_loss && s->has_large_ack);
     h->segments = DECAY * h->segments + s->segments;
     h->losses = DECAY * h->losses + s->retransmissions - s->duplicates;
@@ -137,7 +141,8 @@ void hki_path_classify(hki_path_health *h, uint64_t period_us, uint64_t now_us, 
     if (s->acked_bytes) h->acked_us = now_us;
     if (s->has_data) h->active_us = now_us;
     if (s->has_large_ack) h->large_acked_us = now_us;
-    if (s->has_large_ack || (s->has_data && s->stalled_us < 2ULL * HKI_PATH_PERIOD_US)) add_period(h, period_us, out);
+    if (s->has_large_ack || (s->has_data && s->stalled_us < 2ULL * HKI_PATH_PERIOD_US))
+        add_period(h, period_us, out);
     if (h->fault >= HK_PATH_MTU || now_us > h->active_us + IDLE_US) h->lossy = h->slow = 0;
     /* Where packets get lost anyway, so may several in a row. */
     const uint64_t limit_us = (__builtin_popcount(h->recovered & RECENT_PERIODS) > 1 ? 3 : 1) *

@@ -31,6 +31,7 @@ typedef struct hki_path_health {
     uint32_t senders;     /* processes that may share a link of the path */
     uint64_t best_rate;   /* while it had data to send */
     uint64_t large_acked_us;
+    uint64_t clean_segments;            /* since the last loss */
     uint64_t active_us;                 /* the last period with data */
     uint64_t acked_us, acking_since_us; /* the last acknowledgement, and the first without a gap */
     uint32_t lossy, slow, recovered;    /* a bit for each period with data, the latest lowest */

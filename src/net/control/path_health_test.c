@@ -14,9 +14,10 @@ static struct {
 } w;
 
 /* Each period acknowledges so many bytes, and retransmits so many segments. */
-static hk_path_fault run(uint32_t data_bytes, uint32_t control_bytes, uint32_t retransmissions)
+static hk_path_fault run_for(int periods, uint32_t data_bytes, uint32_t control_bytes,
+                             uint32_t retransmissions)
 {
-    for (int i = 0; i < PERIODS; i++) {
+    for (int i = 0; i < periods; i++) {
         w.now_us += HKI_PATH_PERIOD_US;
         w.data.acked_bytes += data_bytes;
         w.data.segments += data_bytes / MSS + retransmissions;
@@ -32,11 +33,14 @@ static hk_path_fault run(uint32_t data_bytes, uint32_t control_bytes, uint32_t r
     return w.health.fault;
 }
 
+#define run(...) run_for(PERIODS, __VA_ARGS__)
+
 static int start_healthy(void **state)
 {
     memset(&w, 0, sizeof w);
     w.health = (hki_path_health){.probed_rate = RATE, .senders = 1};
-    w.control = (hki_tcp_sample){.window_bytes = 1 << 20, .mss = MSS, .rtt_us = 99, .min_rtt_us = 50};
+    w.control =
+        (hki_tcp_sample){.window_bytes = 1 << 20, .mss = MSS, .rtt_us = 99, .min_rtt_us = 50};
     w.data = w.control;
     w.data.in_flight_bytes = w.data.unsent_bytes = 100000;
     return run(FULL, 0, 0) != HK_PATH_HEALTHY;
@@ -55,6 +59,12 @@ static void loss_counts_only_below_saturation(void **state)
     assert_int_equal(run(FULL / 2, 0, 200), HK_PATH_LOSSY);
     w.data.rtt_us = 30000;
     assert_int_equal(run(FULL / 2, 0, 200), HK_PATH_HEALTHY);
+}
+
+static void bursts_of_loss_are_no_fault(void **state)
+{
+    for (int i = 0; i < PERIODS; i++)
+        assert_int_equal(run_for(1, FULL / 2, 0, i % 2 * 600), HK_PATH_HEALTHY);
 }
 
 static void a_slow_link_recovers(void **state)
@@ -77,6 +87,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup(a_peer_that_does_not_read_is_no_fault, start_healthy),
         cmocka_unit_test_setup(loss_counts_only_below_saturation, start_healthy),
+        cmocka_unit_test_setup(bursts_of_loss_are_no_fault, start_healthy),
         cmocka_unit_test_setup(a_slow_link_recovers, start_healthy),
         cmocka_unit_test_setup(backoff_after_an_outage_is_no_mtu_fault, start_healthy),
     };

@@ -80,7 +80,8 @@ static void sample_link(hki_control *t, hki_link *l, uint64_t now_us)
     h->senders = (uint32_t)hki_max(h->senders, c->shape.ranks - 1);
     if (c->shape.has_link_rates) h->probed_rate = hki_max(peer->link, own_peer(c)->link) * 1000000;
     if (is_dialing) now = (hki_tcp_sample){.unsent_bytes = 1};
-    if (is_dialing) l->sample = (hki_tcp_sample){.stalled_since_us = hki_min(l->created_us, now_us)};
+    if (is_dialing)
+        l->sample = (hki_tcp_sample){.stalled_since_us = hki_min(l->created_us, now_us)};
     hki_path_add(h, &l->sample, now, !is_dialing && l->channel < hki_tcp_control(c), now_us);
     if (l->sample.stalled_since_us && l->sample.stalled_since_us < now_us)
         hki_remote_link(hki_link_remote(l), l->peer);
@@ -145,7 +146,8 @@ static void send_report(hki_control *t, bool has_stall, uint64_t now_ns)
     connect_to_next_hosts(t);
     for (hki_link *l = t->tcp.links; l; l = l->next)
         if (is_monitored(l->comm, l->peer) && l->channel == hki_tcp_control(l->comm) &&
-            l->state == HKI_UP && !l->notes_bytes && l->sample.in_flight_bytes + l->sample.unsent_bytes < 2 * sizeof report)
+            l->state == HKI_UP && !l->notes_bytes &&
+            l->sample.in_flight_bytes + l->sample.unsent_bytes < 2 * sizeof report)
             hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_PATH}, &report);
 }
 

@@ -40,7 +40,8 @@ hki_flight_file *hki_query_publish(const hki_recorder *recorder, const hki_route
     hki_peer_file_header *header = file->at;
     hki_peer_file_entry *entry = (hki_peer_file_entry *)(header + 1);
     for (uint32_t r = 0; r < routes->shape.ranks; r++)
-        if (routes->peers[r]->machine != machine) describe_peer(hki_remote_of(routes->remote)->tcp.tcp, routes->peers[r], entry++);
+        if (routes->peers[r]->machine != machine)
+            describe_peer(hki_remote_of(routes->remote)->tcp.tcp, routes->peers[r], entry++);
     header->key_name = job->name;
     memcpy(header->key, job->query_key, sizeof header->key);
     __atomic_signal_fence(__ATOMIC_RELEASE);

@@ -157,9 +157,15 @@ bool hki_tcp_progress(hki_tcp *t)
         hki_link *l = what;
         if (kind == HKI_READY_LISTENER) moved |= hki_door_accept(what);
         if (kind == HKI_READY_GUEST && ((hki_guest *)what)->fd >= 0) hki_door_hear(what);
-        if (kind == HKI_READY_REVERSE) hki_reverse_on_ready(what);
+        const int taken = kind == HKI_READY_REVERSE ? hki_reverse_on_ready(what) : -1;
+        if (taken >= 0) hki_door_add(hki_reverse_owner(what), taken);
         if (kind || !l || l->fd < 0) continue; /* closed by what was handled before */
         moved |= move(l);
+    }
+    if (HKI_UNLIKELY(t->pools_changed)) {
+        t->pools_changed = false;
+        for (hki_link *l = t->links; l; l = l->next)
+            if (l->is_reverse && l->state == HKI_DIALING && l->fd < 0) hki_tcp_dial_next(l);
     }
     if (t->end.paced) {
         t->end.paced = false;

@@ -110,6 +110,7 @@ struct hki_tcp {
     hki_tcp_comm *comms;
     hki_link *links;
     hki_reverse_pool *reverse_pools;
+    bool pools_changed; /* so a link that waits for a reverse connection should try again */
     uint32_t parked;
     uint32_t streams_left; /* links with an index above 0 that may still be opened or accepted */
     /* A token bucket for all that leaves: rate 0 = no limit. */

@@ -12,19 +12,6 @@
 /* An address that has worked is retried for this long, because a connection never moves back. */
 #define OUTAGE_US 60000000
 
-bool hki_tcp_begin_handshake(int fd, const hki_hello *h, const hki_job *job, hki_key_proof **state)
-{
-    uint8_t hello[HKI_HELLO], secret[HKI_KEY], one[HKI_NOISE_1];
-    if (!*state) *state = hki_map_keys(sizeof **state);
-    if (!*state) return false;
-    (*state)->got = 0;
-    hki_hello_pack(h, hello);
-    hki_random(secret, sizeof secret);
-    hki_noise_dial(&(*state)->noise, job->sodium, job->key, secret, hello, one);
-    explicit_bzero(secret, sizeof secret);
-    return hki_sock_write(fd, one, sizeof one) == sizeof one;
-}
-
 static void begin(hki_link *l)
 {
     const hki_job *job = l->comm->job;

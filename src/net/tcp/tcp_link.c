@@ -176,6 +176,19 @@ bool hki_link_attach(hki_link *l, hki_tcp_comm *c)
     return true;
 }
 
+bool hki_tcp_begin_handshake(int fd, const hki_hello *h, const hki_job *job, hki_key_proof **state)
+{
+    uint8_t hello[HKI_HELLO], secret[HKI_KEY], one[HKI_NOISE_1];
+    if (!*state) *state = hki_map_keys(sizeof **state);
+    if (!*state) return false;
+    (*state)->got = 0;
+    hki_hello_pack(h, hello);
+    hki_random(secret, sizeof secret);
+    hki_noise_dial(&(*state)->noise, job->sodium, job->key, secret, hello, one);
+    explicit_bzero(secret, sizeof secret);
+    return hki_sock_write(fd, one, sizeof one) == sizeof one;
+}
+
 void hki_link_greet(hki_link *l, uint32_t welcome)
 {
     hki_hello h = l->hello;

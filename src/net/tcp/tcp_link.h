@@ -164,6 +164,9 @@ bool hki_link_note(hki_link *, const hki_frame *, const void *payload);
 void hki_link_watch(hki_link *);
 /* Closes the socket. An outgoing link that was not up yet is DIALING again, without a socket. */
 void hki_link_broke(hki_link *);
+/* Sends message 1, which begins with the hello, and allocates `*state` if it is NULL. Returns false
+ * without memory, or if the socket has failed. */
+bool hki_tcp_begin_handshake(int fd, const hki_hello *, const hki_job *, hki_key_proof **state);
 /* Sends our hello (0), or answers one: see hki_hello.welcome. */
 void hki_link_greet(hki_link *, uint32_t welcome);
 /* Makes the link one of the communicator's. false: no memory or too many streams, and it still
@@ -186,9 +189,6 @@ void hki_tcp_dial_next(hki_link *);
 /* The socket of a link that is DIALING can be written to, or has failed: says hello, tries the
  * next address, or takes the peer for lost. false: neither yet. */
 bool hki_tcp_dialed(hki_link *);
-/* Sends message 1, which begins with the hello, and allocates `*state` if it is NULL. Returns false
- * without memory, or if the socket has failed. */
-bool hki_tcp_begin_handshake(int fd, const hki_hello *, const hki_job *, hki_key_proof **state);
 /* The socket of a link that is PROVING can be read. */
 bool hki_tcp_proven(hki_link *);
 

@@ -2,7 +2,6 @@
 #include "net/tcp/tcp_reverse.h"
 
 #include "net/tcp/tcp_address.h"
-#include "net/tcp/tcp_door.h"
 #include "os/os.h"
 
 #include <errno.h>
@@ -149,14 +148,15 @@ void hki_reverse_sweep(hki_tcp *t, uint64_t now_us)
 
 /* ---- Its peer */
 
-/* Restarts the links that wait for a connection, or whose own attempts were refused. */
-static void redial_links(const hki_reverse_pool *p, bool is_new)
+/* Makes the links that have failed to connect wait for a reverse connection. */
+static void restart_links(const hki_reverse_pool *p)
 {
     for (hki_link *l = p->tcp->links; l; l = l->next) {
         if (!l->out || !l->comm || l->hello.token != p->token) continue;
-        if (is_new && l->state == HKI_CLOSED && l->refused) l->state = HKI_DIALING;
-        if (is_new && l->state == HKI_DIALING) hki_link_broke(l);
-        if (l->state == HKI_DIALING && l->fd < 0) hki_tcp_dial_next(l);
+        if (l->state == HKI_CLOSED && l->refused) l->state = HKI_DIALING;
+        if (l->state != HKI_DIALING) continue;
+        hki_link_broke(l);
+        l->is_reverse = true;
     }
 }
 
@@ -177,7 +177,8 @@ void hki_reverse_accept(hki_tcp *t, int fd, const hki_hello *hello)
     hki_tcp_tune(fd, 0);
     attach(s, fd, HKI_UP);
     p->is_closed = false;
-    redial_links(p, is_new);
+    t->pools_changed = true;
+    if (is_new) restart_links(p);
 }
 
 bool hki_reverse_is_offered(const hki_tcp *t, uint64_t token) { return find_pool(t, token, false); }
@@ -201,28 +202,32 @@ int hki_reverse_take(hki_tcp *t, uint64_t token)
 
 /* ---- Both */
 
-static void on_input(hki_reverse_socket *s)
+static int on_input(hki_reverse_socket *s)
 {
-    hki_reverse_pool *p = s->pool;
-    if (!p->dials && !is_open(s)) redial_links(p, false);
-    const int n = p->dials ? hki_tcp_peek(s->fd) : 0;
-    if (n > 0) {
-        s->was_taken = true;
-        hki_door_add(p->tcp, detach(s));
-        dial(s);
-    } else if (n) {
-        drop(s);
-    }
+    const int n = hki_tcp_peek(s->fd);
+    if (n < 0) drop(s);
+    if (n <= 0) return -1;
+    const int fd = detach(s);
+    s->was_taken = true;
+    dial(s);
+    return fd;
 }
 
-void hki_reverse_on_ready(hki_reverse_socket *s)
+int hki_reverse_on_ready(hki_reverse_socket *s)
 {
-    if (s->fd < 0) return;
+    if (s->fd < 0) return -1;
+    if (!s->pool->dials) {
+        s->pool->tcp->pools_changed |= !is_open(s);
+        return -1;
+    }
     if (s->state == HKI_UP) return on_input(s);
     const int error = s->state == HKI_DIALING ? hki_tcp_connected(s->fd) : 0;
-    if (error == -EINPROGRESS) return;
+    if (error == -EINPROGRESS) return -1;
     if (error || !(s->state == HKI_DIALING ? send_hello(s) : finish_handshake(s))) drop(s);
+    return -1;
 }
+
+hki_tcp *hki_reverse_owner(const hki_reverse_socket *s) { return s->pool->tcp; }
 
 void hki_reverse_prune(hki_tcp *t)
 {

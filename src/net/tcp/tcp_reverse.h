@@ -21,7 +21,10 @@ bool hki_reverse_is_offered(const hki_tcp *, uint64_t token);
 /* Returns one of them, -ECONNREFUSED if the process has closed them, or else -EAGAIN. */
 int hki_reverse_take(hki_tcp *, uint64_t token);
 
-void hki_reverse_on_ready(hki_reverse_socket *);
+/* Returns a connection that the peer has taken, to be treated as accepted, or -1. */
+int hki_reverse_on_ready(hki_reverse_socket *);
+/* Several transport contexts can share an epoll set. */
+hki_tcp *hki_reverse_owner(const hki_reverse_socket *);
 /* Replaces the connections that have failed. */
 void hki_reverse_sweep(hki_tcp *, uint64_t now_us);
 /* Closes those to processes that no communicator has any more. */

@@ -64,7 +64,8 @@ static bool matches(const announcement *a, const call_id *call)
            (a->run_id == call->run_id || !(a->is_tag_in_worker || is_in_worker(call->tag)));
 }
 
-/* Returns whether calls that do not match were meant for each other, as both are of main threads. */
+/* Returns whether calls that do not match were meant for each other, as both are of main threads.
+ */
 static bool conflicts(const announcement *a, const call_id *call)
 {
     return !is_in_worker(call->module) && !a->is_module_in_worker && !is_in_worker(a->module);
