@@ -267,6 +267,7 @@ clients: all
 
 tidy: all
 	@scripts/tidy $(BUILD_DIR)
+	@scripts/lint --layers
 
 # Checks every file that is not in .lint-exempt, then that each linter rejects a planted fault.
 lint:

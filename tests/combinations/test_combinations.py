@@ -95,7 +95,7 @@ def switches():
     torch = SOURCE / "python/hocket/torch"
     header = re.sub(r"(?s)/\*.*?\*/", "", (SOURCE / "include/hocket/hocket.h").read_text())
     found = re.findall(r'{"(HOCKET_\w+)"', (SOURCE / "src/os/settings_table.c").read_text())
-    found += re.findall(r'"(\w*GLOO_\w+)"', (torch / "replacement/_gloo_settings.py").read_text())
+    found += re.findall(r'"(\w*GLOO_\w+)"', (torch / "base/_gloo_settings.py").read_text())
     found += re.findall(r"hk_comm_set_\w+", header)
     for name, body in re.findall(r"struct (hk_config|hk_options) {([^}]*)", header):
         found += [f"{name}.{field}" for field in re.findall(r"(\w+)(?:\)\(.*\))?;", body)]

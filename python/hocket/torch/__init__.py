@@ -19,9 +19,9 @@ import torch.distributed as dist
 
 from . import _pickle_paths
 from ._compile import leave_alone
-from .backend._create import create
+from ._create import create
 from .backend._group import Options, backend_of
-from .backend._launcher import extend_rendezvous
+from ._launcher import extend_rendezvous
 from .backend._registry import register
 from .diagnosis._divergence import apply_variable, check_replicas
 from .optimization._switch import optimize, optimize_by_variable

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Process groups: their creation, operations and teardown. Internal."""
+"""Process groups: their connection, operations and teardown. Internal."""

@@ -20,12 +20,11 @@ from ... import _bootstrap, _identity
 from ..._errors import BootFailed, Invalid, Unsupported
 from ..._library import Config
 from .._errors import BY_STATUS
-from ..diagnosis import _startup
+from ..base import _gloo_settings, _startup, _tree
+from ..base._behavior import Behavior, recovery_loops
 from ..extension import _selection
 from ..optimization import _switch
-from ..replacement import _gloo_settings
-from ..replacement._behavior import Behavior, recovery_loops
-from . import _group, _rendezvous, _tree
+from . import _group, _rendezvous
 from ._group import Group, Joined, Options
 
 _encrypted: set[str] = set()  # the names of rendezvous, which subgroups share

@@ -18,7 +18,7 @@ from ..._handle import Handle
 from ..._memory import Memory
 from . import _callbacks, _monitored, _shared_storage
 from .. import _patches
-from ..replacement._behavior import Behavior, recovery_loops
+from ..base._behavior import Behavior, recovery_loops
 from .._errors import Invalid, PeerLeft, PeerLost
 from ._lifetime import Lifetime, sweep_after
 from ._registry import device_types

@@ -17,7 +17,7 @@ from torch import Tensor
 from ... import _clock
 from ..._errors import Error
 from ..._handle import Handle, Request
-from ._messages import ANY_SOURCE, MONITORED_BARRIER, MONITORED_PRESENCE, NO_TIMEOUT, Messages
+from ..base._messages import ANY_SOURCE, MONITORED_BARRIER, MONITORED_PRESENCE, NO_TIMEOUT, Messages
 
 _REPLY_SECONDS = 10.0  # for a reply between two ranks that have both arrived
 _PRESENCE_SECONDS = 2.0  # for the ranks that wait to tell each other, once rank 0 is missing

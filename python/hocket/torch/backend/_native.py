@@ -18,13 +18,13 @@ from ... import _compat, _errors, _threads, _uncaught
 from ... import _handle as _handles
 from .._compile import leave_alone
 from .._errors import BY_STATUS, Invalid
-from ..diagnosis import _flight_recorder
+from ..base import _flight_recorder
+from ..base._behavior import Behavior
 from ..extension import _build
-from ..optimization._zero_copy import PrivateBuckets, is_private_bucket
-from ..replacement._behavior import Behavior
 from . import _connect, _lifetime, _process_group, _reconfigure, _shrink, _sparse
 from ._background import THREAD_NAME, BackgroundRequest
 from ._group import Group, Joined, coalescing_block
+from ._private_buckets import PrivateBuckets, is_private_bucket
 
 extension: Any = _build.load_cached()
 

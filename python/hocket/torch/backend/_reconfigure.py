@@ -15,7 +15,7 @@ from torch._C import _distributed_c10d as _c10d
 from ... import _errors
 from ..._handle import Handle, _handles
 from .._errors import BY_STATUS, Invalid
-from ..replacement._behavior import Behavior
+from ..base._behavior import Behavior
 from . import _connect
 from ._group import Group, Joined
 

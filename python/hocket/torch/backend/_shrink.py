@@ -19,7 +19,7 @@ from ..._comm import Comm
 from ..._handle import Handle
 from .. import _patches
 from .._errors import Invalid, Timeout
-from ..replacement._behavior import Behavior
+from ..base._behavior import Behavior
 from . import _connect
 from ._group import Group, Joined, Options, abort_all_groups, backend_of, process_group_of
 

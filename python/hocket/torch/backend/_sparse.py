@@ -16,7 +16,7 @@ from torch import Tensor
 
 from ..._handle import Handle
 from .._errors import Invalid, Unsupported
-from ._messages import SPARSE_ALL_REDUCE, Messages
+from ..base._messages import SPARSE_ALL_REDUCE, Messages
 
 _DIMENSIONS = 64  # so many at most
 _calls = itertools.count()  # all ranks use rank 0's number

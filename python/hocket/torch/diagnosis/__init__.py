@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `hocket why`, traces and the check of replicas need from PyTorch. Internal."""
+"""What traces and the check of replicas need from PyTorch. Internal."""

@@ -32,7 +32,7 @@ from ... import _errors, _values
 from ..._weak import WeakTable
 from .. import _patches
 from .._errors import BY_STATUS, Invalid
-from ..replacement._behavior import recovery_loops
+from ..base._behavior import recovery_loops
 from ._checksums import INTERVAL_STEPS, Difference, Ranks, checksum, is_plain, part_of
 
 VARIABLE = "HOCKET_CHECK_REPLICAS"

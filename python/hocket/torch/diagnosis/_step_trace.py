@@ -27,8 +27,8 @@ from torch.optim.optimizer import (
 from ... import _threads
 from ..._library import library
 from ..._weak import WeakTable
+from ..base._behavior import recovery_loops
 from ..optimization import _fused_adam, _overlap, _switch
-from ..replacement._behavior import recovery_loops
 from ._divergence import replicated_parameters
 
 WARM_UP_STEPS = 3  # they create the optimizer's state, and rebuild and register DDP's buckets

@@ -14,9 +14,8 @@ from collections.abc import Callable
 from ... import _values
 from ..._handle import Handle
 from .._errors import Invalid, Unsupported
-from ..backend import _tree
-from ..backend._messages import NO_TIMEOUT
-from ..diagnosis import _startup
+from ..base import _startup, _tree
+from ..base._messages import NO_TIMEOUT
 from . import _build
 
 VARIABLE = "HOCKET_TORCH_BACKEND"

@@ -13,7 +13,7 @@ from typing import Any
 import torch.distributed as dist
 
 from ..._handle import Handle
-from ..backend import _tree
+from ..base import _tree
 
 INSTALL_SECONDS = 60  # ranks import parts of PyTorch for the items, which the others wait for
 PUBLISH_SECONDS = 2.0  # for a straggler, if no collective precedes the first step

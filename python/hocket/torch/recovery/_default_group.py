@@ -19,8 +19,8 @@ from ..._library import library
 from .._errors import BY_STATUS, Unsupported
 from ..backend._connect import Connected, settings_of
 from ..backend._group import Group, all_backends, backend_of
-from ..replacement import _gloo_settings
-from ..replacement._behavior import recovery_loops
+from ..base import _gloo_settings
+from ..base._behavior import recovery_loops
 
 _has_joined = False
 

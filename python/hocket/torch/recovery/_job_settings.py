@@ -12,7 +12,7 @@ import torch.distributed as dist
 from torch import Tensor
 
 from ..._handle import Request
-from ..backend._messages import HYPERPARAMETERS, Messages
+from ..base._messages import HYPERPARAMETERS, Messages
 from ..diagnosis._checksums import Ranks
 from ..diagnosis._divergence import Mismatch, trains
 from ._default_group import default_backend

@@ -25,8 +25,8 @@ from ... import _values
 from . import _standalone
 from .. import _patches
 from ..backend import _gpu
-from ._behavior import GLOO
-from ..backend._create import create, is_idle_nccl
+from ..base._behavior import GLOO
+from .._create import create, is_idle_nccl
 from .._errors import Invalid
 from ..backend._registry import is_cuda_build, register
 

@@ -12,12 +12,12 @@ from typing import Any
 
 import torch.distributed as dist
 
-from .. import _patches
+from .. import _create, _patches
 from .._errors import Invalid
-from ..backend import _connect, _create, _gpu
+from ..backend import _connect, _gpu
 from ..backend._group import Options, process_group_of
+from ..base._behavior import GLOO, HOCKET, Behavior
 from ..optimization import _switch
-from ._behavior import GLOO, HOCKET, Behavior
 
 DEFAULT_TIMEOUT = timedelta(minutes=30)  # as Gloo's
 # They construct Gloo where it is meant to stay: inside original(), for GPUs, and for DETAIL.

@@ -29,11 +29,11 @@ from ...._tables import CODES
 from .. import _callbacks, _sparse
 from ... import _patches
 from .._background import BackgroundRequest
-from ...replacement._behavior import Behavior
+from ...base._behavior import Behavior
 from ..._errors import Invalid
 from .._group import coalescing_block
 from ._guards import Form, guarded, unsupported
-from .._messages import ANY_SOURCE
+from ...base._messages import ANY_SOURCE
 from ._tensors import (
     MAX,
     NUMBERS,

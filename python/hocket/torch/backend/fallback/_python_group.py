@@ -22,7 +22,7 @@ from torch._C import _distributed_c10d as _c10d
 from .... import _library
 from ...._handle import exit_hooks
 from ... import _patches
-from ...replacement._behavior import Behavior
+from ...base._behavior import Behavior
 from .. import _reconfigure, _shrink
 from .._group import Group, Joined
 from . import _work

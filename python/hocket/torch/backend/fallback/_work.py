@@ -29,7 +29,7 @@ from torch.futures import Future
 from .... import _threads
 from ...._handle import Request
 from ... import _patches
-from ...replacement._behavior import HOCKET, Behavior
+from ...base._behavior import HOCKET, Behavior
 from ...extension._build import torch_version
 
 _ZERO = timedelta(0)

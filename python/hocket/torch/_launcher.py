@@ -19,14 +19,14 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
-from ... import _bootstrap
-from ..._comm import Comm
-from ..._library import library
-from .. import _patches
-from .._errors import BY_STATUS
-from ..diagnosis import _startup
-from ..recovery._default_group import must_join
-from ..replacement._replace import _wanted
+from .. import _bootstrap
+from .._comm import Comm
+from .._library import library
+from . import _patches
+from ._errors import BY_STATUS
+from .base import _startup
+from .recovery._default_group import must_join
+from .replacement._replace import _wanted
 
 _TORCH_VARIABLES = ("RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT")
 _LAUNCHER_VARIABLES = ("SLURM_PROCID", "OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK")

@@ -7,15 +7,16 @@ from typing import Any
 
 import torch.distributed as dist
 
-from .. import _patches
-from ..diagnosis import _startup, _step_trace
-from ..optimization._switch import optimize_by_variable
-from ..replacement._behavior import HOCKET, Behavior
-from ..training._gradient_wire import compress_by_variable
-from . import _gpu, _lifetime, _reconfigure
-from ._connect import connect
-from ._group import Group, Joined
-from .fallback import _python_group
+from . import _patches
+from .backend import _gpu, _lifetime, _reconfigure
+from .backend._connect import connect
+from .backend._group import Group, Joined
+from .backend.fallback import _python_group
+from .base import _startup
+from .base._behavior import HOCKET, Behavior
+from .diagnosis import _step_trace
+from .optimization._switch import optimize_by_variable
+from .training._gradient_wire import compress_by_variable
 
 
 def is_idle_nccl(backend: str) -> bool:
@@ -60,7 +61,7 @@ def new_backend(o: Any, joined: Joined, is_native: bool, behavior: Behavior, is_
     optimize_by_variable()  # the program may have set it after importing torch
     compress_by_variable()
     if is_native:
-        from ._native import NativeBackend
+        from .backend._native import NativeBackend
 
         return NativeBackend(o, joined, behavior)
     if is_mixed and _python_group._Beside is not None:
