@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 FILE = ".ci/stages"
 KEYS = {"command", "full", "paths", "seconds", "flags"}
-FLAGS = {"always", "alone", "no-build", "release"}
+FLAGS = {"always", "alone", "no-build", "release", "full-release"}
 BUILD = "build"  # the stage that the others need
 
 

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from config import Job
 
 FULL_VERDICTS = ".ci/verdicts"
+RELEASE_VERDICTS = ".ci/release-verdicts"
 HEADER = "# Written by .ci/run: name, hash of its command and paths, result, seconds, UTC\n"
 CODE = [".", ":!docs", ":!*.md", ":!.ci", ":!.github"]
 RECENT_HOURS = 4
@@ -31,7 +32,7 @@ def files(command: list[str], paths: list[str]) -> list[str]:
     """Leaves out the verdicts. Naming them to git keeps the paths from having a common prefix,
     with which git 2.39 misapplies exclusions."""
     names = git(*command, "-z", "--", *paths, FULL_VERDICTS).split("\0")[:-1]
-    return [name for name in names if name != FULL_VERDICTS]
+    return [name for name in names if name not in (FULL_VERDICTS, RELEASE_VERDICTS)]
 
 
 def changed_files(base: str, paths: list[str]) -> list[str]:
@@ -69,11 +70,17 @@ class Verdict(NamedTuple):
     date: str
 
 
+def text_of(verdicts: dict[str, Verdict]) -> str:
+    rows = sorted(verdicts.items())
+    return HEADER + "".join("{:20} {} {} {:>5} {}\n".format(name, *fields) for name, fields in rows)
+
+
 class Verdicts:
     """The last verdict of each job, compared with its inputs at the start of this run.
 
     Those of the full tier are in the repository, so that another machine can resume. Those of the
-    sampled tier are in the user's cache, so that they outlast a clone.
+    sampled tier are in the user's cache, so that they outlast a clone. A release copies them
+    into the repository.
     """
 
     def __init__(self, jobs: list[Job], full: bool) -> None:
@@ -85,7 +92,8 @@ class Verdicts:
 
     def _read(self) -> dict[str, Verdict]:
         """Ignores damaged lines. Where a merge has left two verdicts, the newer one counts."""
-        text = self.file.read_text("utf-8", "replace") if self.file.exists() else ""
+        sources = [Path(RELEASE_VERDICTS), self.file] if self.code else [self.file]
+        text = "\n".join(file.read_text("utf-8", "replace") for file in sources if file.exists())
         rows = re.findall(r"^(\S+) +(\w+) +(passed|failed) +(\d+) +(\S+)$", text, re.M)
         rows.sort(key=lambda row: row[-1])
         return {name: Verdict(*fields) for name, *fields in rows if name in self.inputs}
@@ -101,6 +109,9 @@ class Verdicts:
         is_current = inputs == self.inputs[job.name] and (code == self.code or not on_all_code)
         return "" if is_current else "changed since it passed"
 
+    def save_for_release(self) -> None:
+        Path(RELEASE_VERDICTS).write_text(text_of(self._read()))
+
     def store(self, job: Job, passed: bool, seconds: int) -> None:
         inputs = self.inputs[job.name]
         if passed and inputs != input_hash(job.paths, job.command):
@@ -110,12 +121,10 @@ class Verdicts:
             inputs += f"_{self.code}"
         date = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime())
         new = Verdict(inputs, "passed" if passed else "failed", str(seconds), date)
-        rows = sorted((self._read() | {job.name: new}).items())
-        text = "".join("{:20} {} {} {:>5} {}\n".format(name, *fields) for name, fields in rows)
         partial = self.file.with_suffix(f".{os.getpid()}")
         try:
             self.file.parent.mkdir(parents=True, exist_ok=True)
-            partial.write_text(HEADER + text)
+            partial.write_text(text_of(self._read() | {job.name: new}))
             partial.replace(self.file)
         except OSError as error:
             print(f"=== {job.name}: the verdict is not stored: {error}")

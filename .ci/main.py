@@ -38,7 +38,7 @@ def parse_arguments() -> argparse.Namespace:
     if args.again and (args.pending or not args.full):
         parser.error("--again goes only with --full")
     if args.full and args.release:
-        parser.error("--release runs the sampled tier: omit --full")
+        parser.error("--release chooses the tiers itself: omit --full")
     args.full |= args.pending and not args.release
     args.rotates = not (args.full or args.release or args.names)
     if not args.rotates and (args.since or args.minutes is not None):
@@ -103,8 +103,7 @@ def report(jobs: list[Job], reasons: dict[str, str], scheduler: Scheduler, summa
     return 130 if scheduler.is_interrupted else int(bool(failed))
 
 
-def main() -> int:
-    args = parse_arguments()
+def run_tier(args: argparse.Namespace) -> int:
     build, *others = read_jobs(args.full)
     jobs = named_jobs([build, *others], args.names)
     if args.list:
@@ -147,10 +146,24 @@ def main() -> int:
         return 0
 
     os.environ["HOCKET_TEST_SAMPLE"] = seed
-    lock_logs()
     scheduler = Scheduler(verdicts, args.full, 60 * minutes)
     scheduler.run(required, optional)
+    if args.release:
+        verdicts.save_for_release()
     return report(jobs, reasons, scheduler, summary)
+
+
+def main() -> int:
+    args = parse_arguments()
+    if not (args.list or args.pending or args.dry_run):
+        lock_logs()
+    code = run_tier(args)
+    whole = [job.name for job in read_jobs(False) if "full-release" in job.flags]
+    whole = [name for name in whole if args.release and name in (args.names or whole)]
+    if not whole or code > 1:
+        return code
+    args.full, args.release, args.names = True, False, whole
+    return max(code, run_tier(args))
 
 
 if __name__ == "__main__":

@@ -57,14 +57,16 @@ def required(*arguments):
 
 def pending(*arguments):
     done = ci("--pending", *arguments)
-    names = [line.split()[0] for line in done.stdout.splitlines()[:-1]]
+    names = [line.split()[0] for line in done.stdout.splitlines() if "are pending" not in line]
     assert done.returncode == bool(names) and "are pending" in done.stdout
     return names
 
 
 @pytest.fixture(autouse=True)
 def repository(tmp_path, monkeypatch):
-    shutil.copytree(ROOT / ".ci", tmp_path / "a tree/.ci", ignore=lambda *_: ["verdicts"])
+    shutil.copytree(
+        ROOT / ".ci", tmp_path / "a tree/.ci", ignore=shutil.ignore_patterns("*verdicts")
+    )
     monkeypatch.chdir(tmp_path / "a tree")
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=":")
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
@@ -193,6 +195,15 @@ def test_a_release_needs_each_stage_on_the_final_code():
     change("src/in_the_paths_of_no_stage.c")
     assert pending("--release") == ["a", "b", "docs"] and required() == {"b"}
     assert pending("--release") == ["a", "docs"]
+
+
+def test_a_release_runs_marked_shards_and_keeps_its_verdicts(tmp_path):
+    whole = stage("a", full="test $HOCKET_TEST_SAMPLE = all # {1..2}", flags="full-release")
+    define(whole, stage("b", full="false", paths="."))
+    assert pending("--release") == ["a", "b", "a.1", "a.2"]
+    assert ci("--release").returncode == 0
+    shutil.rmtree(tmp_path / "cache")
+    assert pending("--release") == []
 
 
 def test_a_stage_can_be_kept_for_releases():
