@@ -3,15 +3,24 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterator
 from statistics import median
 from typing import NamedTuple
 
 from common import ROOT, new_figure, table
-from pages import ORIGINS, cells_of, write_block
+from pages import BENCHMARKS, cells_of, write_block
 
+VERDICTS = "faster", "undecided", "slower"
+# The README's columns, and their names in the manual's tables.
+SETTINGS = {
+    "hocket": ("hocket", "hocket vs. Gloo"),
+    "with `HOCKET_OPTIMIZE=1`": ("OPTIMIZE=1", "switch vs. Gloo"),
+    "and int8 (lossy)": ("OPTIMIZE=1 GRADIENT_WIRE=int8",),
+}
+ONE_HOST = "one host"
+PLACES = ONE_HOST, "1 Gbit/s", "10 Gbit/s"
+STEP_SECTIONS = "steps", "host-steps", "host-steps-10gbit", "host-steps-fsdp"
 PLAIN_WORDS = {
     r", \w+ vs\. .*": "",
     r"(ping_pong|shift)_eager": r"buffered \1",
@@ -24,17 +33,13 @@ PLAIN_WORDS = {
     "one_request": "nonblocking all_reduce",
     "eight_requests": "eight all_reduces",
     r", (\d+ \w*B)": r" of \1",
-    "Transformer, 3M": "small transformer",
-    "batch x 8, DDP": "large batches",
-    ", (DDP|FSDP2)": r" with \1",
-    ", Trainer": " in Transformers' Trainer",
 }
 
 
 class Case(NamedTuple):
     speedup: float
     name: str
-    is_slower: bool  # beyond noise
+    verdict: str  # one of VERDICTS
 
 
 class Row(NamedTuple):
@@ -48,25 +53,21 @@ class Row(NamedTuple):
                 name = row if column == "speedup" else f"{row}, {column}"
                 is_speedup = name == row or caption.startswith("Speedup") or " vs. " in column
                 if is_speedup and re.match(self.pattern, name):
-                    yield Case(
-                        value(text), plain(name) + " over TCP" * ("tcp" in section), "*" in text
-                    )
+                    verdict = VERDICTS[("~" in text) + 2 * ("*" in text)]
+                    yield Case(value(text), plain(name) + " over TCP" * ("tcp" in section), verdict)
 
     def median(self) -> str:
         return two_digits(median(case.speedup for case in self.cases()))
 
 
 P2P = "ping_pong|shift"
-STEPS = Row("Training steps, vs. Gloo", "steps", "(?!MLP).*hocket vs. Gloo")
-SWITCH = Row("With `HOCKET_OPTIMIZE`, vs. Gloo", "steps", "(?!MLP).*switch vs. Gloo")
-TUNED = Row("The same, vs. hand-tuned Gloo", "steps", "(?!MLP).*switch vs. tuned")
-CALLS = Row("PyTorch's collectives, vs. Gloo", "pytorch", "(?!ddp|fsdp)")
-COLLECTIVES = Row("Collectives in C, vs. MPI", "collectives patterns", f"(?!{P2P})")
-ROWS = [
-    *(STEPS, SWITCH, TUNED, CALLS),
+README_ROWS = [
+    Row("PyTorch's collectives, vs. Gloo", "pytorch"),
     Row("JAX calls and steps, vs. Gloo", "jax"),
-    COLLECTIVES,
-    Row("The same over TCP", "tcp patterns-tcp", f"(?!{P2P})"),
+    Row("Collectives in C, vs. MPI", "collectives patterns", f"(?!{P2P})"),
+]
+OTHER_ROWS = [
+    Row("Collectives over TCP, vs. MPI", "tcp patterns-tcp", f"(?!{P2P})"),
     Row("Send and receive in C, vs. MPI", "patterns patterns-tcp", P2P),
     Row("More ranks than CPUs, vs. MPI", "oversubscribed patterns-oversubscribed"),
 ]
@@ -87,63 +88,71 @@ def plain(name: str) -> str:
     return name
 
 
-def machines() -> tuple[str, str]:
-    """Returns the CPU models behind the table, and their numbers of CPUs."""
-    recorded = json.loads(ORIGINS.read_text())
-    found = (recorded[name][1].rsplit(", ", 1) for row in ROWS for name in row.sections.split())
-    models, counts = (" or ".join(sorted(set(names))) for names in zip(*found))
-    return models, re.sub(r"\b2\b", "two", counts)
+def step_speedups() -> dict[str, dict[str, list[float]]]:
+    """Returns those of all models, by wrapper and place, and then by setting."""
+    jobs = [f"{wrapper}, {place}" for wrapper in ("DDP", "FSDP2") for place in PLACES]
+    found: dict[str, dict[str, list[float]]] = {job: {s: [] for s in SETTINGS} for job in jobs}
+    for section in STEP_SECTIONS:
+        place = ONE_HOST
+        for _, row, column, text in cells_of(section):
+            place = text if column == "link" else place
+            job = f"{'FSDP2' if 'FSDP2' in row else 'DDP'}, {place}"
+            is_speedup = place != ONE_HOST or " vs. " in column
+            for setting, names in SETTINGS.items():
+                if is_speedup and column in names and job in found and "MLP" not in row:
+                    found[job][setting].append(value(text))
+    return found
+
+
+def range_text(speedups: list[float]) -> str:
+    ends = [f"{end(speedups):.1f}" for end in (min, max) if speedups]
+    return "-".join(dict.fromkeys(ends))
 
 
 def figures() -> str:
-    steps, switch, calls, collectives = (
-        f"**{row.median()} times**" for row in (STEPS, SWITCH, CALLS, COLLECTIVES)
-    )
-    return (
-        f"With two ranks on {machines()[1]}, in the median ([worst cases](#performance)):\n\n"
-        f"- Training steps of four models are {steps} as fast as on Gloo, and {switch} with\n"
-        "  `HOCKET_OPTIMIZE=1`.\n"
-        f"- PyTorch's collectives are {calls} as fast as on Gloo.\n"
-        f"- Collectives in C are {collectives} as fast as in the fastest MPI.\n"
-    )
+    rows = [[job, *map(range_text, of.values())] for job, of in step_speedups().items()]
+    caption = "Speedup of a training step over Gloo, from the worst model to the best"
+    return table(caption, ["", *SETTINGS], rows)
 
 
-def speedup_table() -> str:
+def speedup_table(summarized: list[Row]) -> str:
     rows = []
-    for row in ROWS:
+    for row in summarized:
         worst, *_ = cases = sorted(row.cases())
-        slower = f"{sum(case.is_slower for case in cases)} of {len(cases)}"
-        rows.append([row.label, row.median(), two_digits(worst.speedup), worst.name, slower])
-    caption = "Speedups on one host with {1}, {0}".format(*machines())
-    return table(caption, ["", "median", "worst", "worst case", "slower"], rows)
+        counts = ", ".join(str(sum(case.verdict == v for case in cases)) for v in VERDICTS)
+        rows.append([row.label, row.median(), f"{two_digits(worst.speedup)}: {worst.name}", counts])
+    return table("Speedups on one host", ["", "median", "worst", ", ".join(VERDICTS)], rows)
+
+
+def worst_against_mpi() -> str:
+    worst = min(case for row in OTHER_ROWS for case in row.cases() if case.verdict == "slower")
+    return f"The largest clear loss to MPI is {two_digits(worst.speedup)}: a {worst.name}.\n"
 
 
 def draw_steps() -> None:
-    """Derives the bars from the speedups, because only those compare times of one run."""
-    models: dict[str, dict[str, float]] = {}
-    for _, row, column, text in cells_of("steps"):
-        if re.match(STEPS.pattern, f"{row}, hocket vs. Gloo"):
-            models.setdefault(row, {})[column] = value(text)
-    figure = new_figure(10.5, 3.8)
-    panel = figure.add_subplot(ylabel="Step time, % of Gloo's (lower is better)")
-    names = "Gloo", "Hand-tuned Gloo", "hocket", "hocket with HOCKET_OPTIMIZE=1"
-    colors = "#555555", "#b3b3b3", "#8fc1ea", "#0b5cad"
-    labels = []
-    for i, (model, of) in enumerate(models.items()):
-        switch = 100 / of["switch vs. Gloo"]
-        percents = 100, switch * of["switch vs. tuned"], 100 / of["hocket vs. Gloo"], switch
-        bars = panel.bar([i + 0.21 * (k - 1.5) for k in range(4)], percents, 0.21, color=colors)
-        panel.bar_label(bars, fmt="%.0f", fontsize=7)
-        name = "\n".join(model.replace(", 3M", "").split(", ", 1))
-        labels.append(f"{name}\nGloo: {of['Gloo']:.0f} ms")
-    panel.set_xticks(range(len(labels)), labels, fontsize=8)
-    panel.margins(x=0.01)
+    """A line is a range of the table, and a dot one model."""
+    figure, jobs = new_figure(10.5, 3.4), step_speedups()
+    panel = figure.add_subplot(ylabel="Speedup over Gloo")
+    panel.axhline(1, color="#555555", linewidth=0.8)
+    lines = {}
+    for i, of in enumerate(jobs.values()):
+        for k, (setting, color) in enumerate(zip(SETTINGS, ("#8fc1ea", "#0b5cad", "#e08a1e"))):
+            if values := sorted(of[setting]):
+                x = i + 0.28 * (k - 1)
+                (lines[setting],) = panel.plot([x] * len(values), values, "o-", color=color)
+                panel.text(x, values[-1] + 0.1, range_text(values), ha="center", fontsize=8)
+    panel.set_xticks(range(len(jobs)), list(jobs))
+    panel.set_ylim(bottom=0)
     panel.spines[["top", "right"]].set_visible(False)
-    figure.legend(bars, names, loc="outside upper center", ncols=4, frameon=False)
+    names = [name.replace("`", "") for name in lines]
+    figure.legend(lines.values(), names, loc="outside upper center", ncols=3, frameon=False)
     figure.savefig(ROOT / "docs/pictures/steps.svg", metadata={"Date": None})
 
 
 if __name__ == "__main__":
     write_block(ROOT / "README.md", "figures", figures())
-    write_block(ROOT / "README.md", "headline", speedup_table())
+    write_block(
+        ROOT / "README.md", "headline", f"{speedup_table(README_ROWS)}\n{worst_against_mpi()}"
+    )
+    write_block(BENCHMARKS, "summary", speedup_table(OTHER_ROWS))
     draw_steps()

@@ -14,6 +14,8 @@ install(PROGRAMS $<TARGET_FILE:hocket> DESTINATION hocket/lib RENAME libhocket.s
 # A linked C program asks for the soname, and a wheel cannot hold a symbolic link.
 install(PROGRAMS $<TARGET_FILE:hocket> DESTINATION hocket/lib RENAME libhocket.so.0)
 install(PROGRAMS $<TARGET_FILE:hocket_xla> DESTINATION hocket/lib)
+# Messages and --help cite these pages.
+install(DIRECTORY docs DESTINATION hocket FILES_MATCHING PATTERN *.md PATTERN pictures EXCLUDE)
 install(FILES python/hocket_jax.pth DESTINATION .)
 # The native PyTorch backend is compiled against this header when it is first used.
 install(FILES include/hocket/hocket.h DESTINATION hocket/include/hocket)
