@@ -107,6 +107,8 @@ void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t no
     hki_failure_detail detail = {.late.entered = UINT64_MAX};
     if (cause < routes->shape.ranks && cause != routes->shape.rank)
         hki_failure_describe_delay(tasks, cause, now_us, &detail);
+    /* A process that is dying still accepts a connection. */
+    if (detail.late.presence == HKI_DISCONNECTED) detail.late.presence = HKI_PRESENT;
 
     hk_flight_comm *entry = tasks->record.entry;
     if (tasks->record.waiter != t || (awaited && !entry->awaited))

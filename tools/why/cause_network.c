@@ -98,7 +98,7 @@ static bool is_too_early(const cause *c)
             flight_rank_idle_ns(r) < BLOCKED_NS && flight_rank_rates(r).computing < 0.5)
             return true;
     }
-    return c->finding == FOUND_UNREACHABLE;
+    return c->finding == FOUND_UNREACHABLE && c->ns < HK_FLIGHT_FAULT_NS;
 }
 
 void cause_from_network(cause *c)
