@@ -205,6 +205,7 @@ static bool explain_unprompted_exit(cause *c)
     const hk_flight_exit seen = f->header.first_exit;
     const flight_rank *killed = flight_job_find(c->job, seen.token);
     if (!killed || killed->record->header.end || seen.end != SIGKILL) return false;
+    if (seen.outlived && f->history.exit_ns > f->history.first_exit_ns) return false;
     name_first(c, killed);
     return true;
 }
