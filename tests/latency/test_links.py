@@ -176,7 +176,8 @@ def test_probe_reports_lost_large_packets():
     create([FAR] * 2)
     block(1, "-p tcp ! --sport 20000:20999 -m length --length 1400: -j DROP")
     os.environ["HOCKET_INIT_TIMEOUT"] = "5"
-    assert "same MTU" in command([0, 1], "hocket perf barrier")
+    output = command([0, 1], "hocket perf barrier")
+    assert re.search("link probe timed out.*(same|wrong) MTU", output), output
 
 
 @pytest.mark.sampled(3)
