@@ -11,7 +11,7 @@
 
 #define STALL_US 1500000 /* three retransmission timeouts on a short link */
 #define STALL_ROUND_TRIPS 8
-#define ACK_GAP_US 1000000 /* small frames are sent in each period of a stall */
+#define ACK_GAP_US 1000000 /* during a stall, small frames are sent more often */
 #define SMALL_BYTES 536    /* fit any path's MTU (RFC 9293 section 3.7.1) */
 #define QUEUE_US 2000
 #define FULL_QUEUE_US 12000 /* delayed acknowledgements alone add almost as much */

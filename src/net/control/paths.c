@@ -15,6 +15,7 @@
 
 #define UNUSED_US 10000000 /* after which a path may give up its entry */
 #define PROBED_HOSTS 4     /* that tell a faulty host from a faulty pair */
+#define QUIET_MS 400       /* until then, the frames of a waiting rank test the path */
 
 _Static_assert(sizeof(hk_flight_path) == 192, "a frame's payload, and part of a flight record");
 
@@ -133,7 +134,7 @@ static void connect_to_next_hosts(const hki_control *t)
     }
 }
 
-/* Sends the faults in turn, so that each packet stays small. During a stall, an empty report tests
+/* Sends the faults in turn, so that each packet stays small. During a stall, an empty frame tests
  * whether small packets pass. */
 static void send_report(hki_control *t, bool has_stall, uint64_t now_ns)
 {
@@ -144,11 +145,16 @@ static void send_report(hki_control *t, bool has_stall, uint64_t now_ns)
     }
     if (!report.fault && !has_stall) return;
     connect_to_next_hosts(t);
-    for (hki_link *l = t->tcp.links; l; l = l->next)
-        if (is_monitored(l->comm, l->peer) && l->channel == hki_tcp_control(l->comm) &&
-            l->state == HKI_UP && !l->notes_bytes &&
-            l->sample.in_flight_bytes + l->sample.unsent_bytes < 2 * sizeof report)
+    for (hki_link *l = t->tcp.links; l; l = l->next) {
+        if (!is_monitored(l->comm, l->peer) || l->channel != hki_tcp_control(l->comm) ||
+            l->state != HKI_UP || l->notes_bytes)
+            continue;
+        const size_t pending = (size_t)l->sample.in_flight_bytes + l->sample.unsent_bytes;
+        if (report.fault && pending < 2 * sizeof report)
             hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_PATH}, &report);
+        else if (!pending && l->sample.last_sent_ms > QUIET_MS)
+            hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_CALL}, NULL);
+    }
 }
 
 /* Nothing else shows this fault before the timeout, since heartbeats pass. */
