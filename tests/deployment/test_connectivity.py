@@ -140,6 +140,9 @@ def test_the_timeout_names_a_link_that_drops_large_packets(build):
             answer = why(ranks, host)
             assert (answer["cause"], answer["culprits"]) == ("network", [])
             assert answer["network"] == {"fault": "mtu", "hosts": ["host1", "host2"]}
+        (sender,) = (rank for rank in why(ranks, 1)["ranks"] if rank["rank"] == 1)
+        links = {link["host"]: link for link in sender["links"]}
+        assert links["host2"]["retransmissions"] > 0
 
 
 @isolated

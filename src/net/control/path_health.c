@@ -25,6 +25,7 @@
 #define LEAST_LOSS 0.002
 #define MISSING_LOSSES 150 /* segments; an offloaded packet of 45 may be lost as one */
 #define DECAY 0.9
+#define UNUSED_US 10000000
 #define IDLE_US 60000000 /* a verdict lasts through a long step without communication */
 
 static bool has_queue(uint32_t rtt_us, uint32_t min_rtt_us)
@@ -49,7 +50,7 @@ void hki_path_add(hki_path_health *h, hki_tcp_sample *last, hki_tcp_sample now, 
     s->connections++;
     s->acked_bytes += acked;
     s->unacknowledged_bytes += now.in_flight_bytes;
-    s->mtu = now.mtu;
+    if (now.mtu) s->mtu = now.mtu;
     const uint32_t segments = now.segments - last->segments;
     if (carries_data && (segments || waits)) {
         s->has_data = true;
@@ -69,6 +70,7 @@ void hki_path_add(hki_path_health *h, hki_tcp_sample *last, hki_tcp_sample now, 
     }
     s->segments += segments;
     if (is_open) s->retransmissions += now.retransmissions - last->retransmissions;
+    if (s->retransmissions) h->retransmitted_us = now_us;
     s->duplicates += now.duplicates - last->duplicates;
     *last = now;
 }
@@ -154,4 +156,10 @@ void hki_path_classify(hki_path_health *h, uint64_t period_us, uint64_t now_us, 
     out->unacknowledged_bytes = (uint32_t)hki_min(s->unacknowledged_bytes, UINT32_MAX);
     if (s->mtu) out->mtu = (uint16_t)hki_min(s->mtu, UINT16_MAX);
     h->sample = (hki_path_sample){0};
+}
+
+bool hki_path_is_evictable(const hki_path_health *h, bool is_urgent, uint64_t now_us)
+{
+    const uint64_t used_us = is_urgent ? h->retransmitted_us : h->active_us;
+    return !h->fault && (!used_us || now_us >= used_us + UNUSED_US);
 }

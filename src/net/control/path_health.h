@@ -30,7 +30,7 @@ typedef struct hki_path_health {
     uint64_t probed_rate; /* 0: not known */
     uint32_t senders;     /* processes that may share a link of the path */
     uint64_t best_rate;   /* while it had data to send */
-    uint64_t large_acked_us;
+    uint64_t large_acked_us, retransmitted_us;
     uint64_t clean_segments;            /* since the last loss */
     uint64_t active_us;                 /* the last period with data */
     uint64_t acked_us, acking_since_us; /* the last acknowledgement, and the first without a gap */
@@ -44,5 +44,8 @@ void hki_path_add(hki_path_health *, hki_tcp_sample *last, hki_tcp_sample now, b
                   uint64_t now_us);
 /* Ends the period. Sets `fault`, and the measurements in `out`. */
 void hki_path_classify(hki_path_health *, uint64_t period_us, uint64_t now_us, hk_flight_path *out);
+/* Whether another path may take this one's entry. One that retransmits (`is_urgent`) also evicts an
+ * active path, but not its like, or none would stay long enough for a verdict. */
+bool hki_path_is_evictable(const hki_path_health *, bool is_urgent, uint64_t now_us);
 
 #endif

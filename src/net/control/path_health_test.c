@@ -82,6 +82,23 @@ static void backoff_after_an_outage_is_no_mtu_fault(void **state)
     assert_int_equal(run(FULL, 0, 0), HK_PATH_HEALTHY);
 }
 
+static void a_connection_without_an_mtu_does_not_hide_it(void **state)
+{
+    w.data.mtu = 9000;
+    run(FULL, 0, 0);
+    assert_int_equal(w.path.mtu, 9000);
+}
+
+static void a_path_that_retransmits_keeps_its_entry(void **state)
+{
+    assert_false(hki_path_is_evictable(&w.health, false, w.now_us));
+    assert_true(hki_path_is_evictable(&w.health, true, w.now_us));
+    assert_int_equal(run_for(1, FULL / 2, 0, 200), HK_PATH_HEALTHY);
+    assert_false(hki_path_is_evictable(&w.health, true, w.now_us));
+    run_for(2 * PERIODS, FULL, 0, 0);
+    assert_true(hki_path_is_evictable(&w.health, true, w.now_us));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -90,6 +107,8 @@ int main(void)
         cmocka_unit_test_setup(bursts_of_loss_are_no_fault, start_healthy),
         cmocka_unit_test_setup(a_slow_link_recovers, start_healthy),
         cmocka_unit_test_setup(backoff_after_an_outage_is_no_mtu_fault, start_healthy),
+        cmocka_unit_test_setup(a_connection_without_an_mtu_does_not_hide_it, start_healthy),
+        cmocka_unit_test_setup(a_path_that_retransmits_keeps_its_entry, start_healthy),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -13,9 +13,8 @@
 
 #include <errno.h>
 
-#define UNUSED_US 10000000 /* after which a path may give up its entry */
-#define PROBED_HOSTS 4     /* that tell a faulty host from a faulty pair */
-#define QUIET_MS 400       /* until then, the frames of a waiting rank test the path */
+#define PROBED_HOSTS 4 /* that tell a faulty host from a faulty pair */
+#define QUIET_MS 400   /* until then, the frames of a waiting rank test the path */
 
 _Static_assert(sizeof(hk_flight_path) == 192, "a frame's payload, and part of a flight record");
 
@@ -40,7 +39,7 @@ static hk_path_end end_of(const hki_peer *peer)
     return end;
 }
 
-/* Returns NULL if all entries are taken. A connection in trouble displaces a healthy path. */
+/* Returns NULL if all entries are taken. */
 static hki_path_health *health_of(hki_control *t, const hki_link *l, bool is_urgent,
                                   uint64_t now_us)
 {
@@ -50,10 +49,10 @@ static hki_path_health *health_of(hki_control *t, const hki_link *l, bool is_urg
     for (size_t i = 0; i < HK_FLIGHT_OWN_PATHS; i++) {
         hki_path_health *h = &t->paths[i];
         if (paths[i].to.machine == peer->machine) return h;
-        if (!h->fault && (!oldest || h->active_us < oldest->active_us)) oldest = h;
+        if (!hki_path_is_evictable(h, is_urgent, now_us)) continue;
+        if (!oldest || h->active_us < oldest->active_us) oldest = h;
     }
-    if (!oldest || (oldest->active_us && !is_urgent && now_us < oldest->active_us + UNUSED_US))
-        return NULL;
+    if (!oldest) return NULL;
     paths[oldest - t->paths] = (hk_flight_path){.from = end_of(own_peer(l->comm)),
                                                 .to = end_of(peer)};
     *oldest = (hki_path_health){.active_us = now_us};
