@@ -22,6 +22,20 @@ bool flight_same_call(const hk_flight_signature *a, const hk_flight_signature *b
     return memcmp(&anywhere, b, sizeof *b) == 0;
 }
 
+/* Returns -1 if not known. Checkpoints end with a rank's calls, so the last one precedes a hang.
+ * The CPU time in between is left out, as estimated from the window before. */
+static double cpus_since(const hk_flight_header *h, size_t checkpoint, uint64_t now_ns)
+{
+    const uint64_t *cpu_ns = h->checkpoint_cpu_ns, from_ns = h->checkpoints[checkpoint].at_ns;
+    if (!cpu_ns[checkpoint] || h->cpu_ns < cpu_ns[checkpoint] || now_ns <= from_ns) return -1;
+    const double used_ns = (double)(h->cpu_ns - cpu_ns[checkpoint]);
+    const uint64_t window_ns = from_ns - h->checkpoints[1].at_ns, hang_ns = now_ns - h->now.at_ns;
+    if (!window_ns || hang_ns < HK_FLIGHT_WINDOW_NS) return used_ns / (double)(now_ns - from_ns);
+    const double earlier_cpus = (double)(cpu_ns[0] - cpu_ns[1]) / (double)window_ns;
+    const double earlier_ns = earlier_cpus * (double)(h->now.at_ns - from_ns);
+    return used_ns > earlier_ns ? (used_ns - earlier_ns) / (double)hang_ns : 0;
+}
+
 flight_rates flight_rank_rates(const flight_rank *r)
 {
     flight_rates rates = {-1, -1, -1, -1, -1, -1, 0};
@@ -30,9 +44,7 @@ flight_rates flight_rank_rates(const flight_rank *r)
     const uint64_t now_ns = r->record->now_ns;
     const hk_flight_counters *to = &h->now, *from = &h->checkpoints[1];
     if (now_ns - h->checkpoints[0].at_ns >= HK_FLIGHT_WINDOW_NS) from = &h->checkpoints[0];
-    const uint64_t cpu_ns = h->checkpoint_cpu_ns[from - h->checkpoints];
-    if (cpu_ns && h->cpu_ns >= cpu_ns && now_ns > from->at_ns)
-        rates.cpus = (double)(h->cpu_ns - cpu_ns) / (double)(now_ns - from->at_ns);
+    rates.cpus = cpus_since(h, (size_t)(from - h->checkpoints), now_ns);
     if (now_ns - to->at_ns >= HK_FLIGHT_WINDOW_NS) from = to;
     if (now_ns <= from->at_ns) return rates;
     const double seconds = (double)(now_ns - from->at_ns) / 1e9;
