@@ -13,6 +13,7 @@ enum { OVERLAPPED, BLOCKING, AFTER_BACKWARD };
 
 static long steps = 12, layers = 8, kib = 64, forward_ms = 30, backward_ms = 48, mode = OVERLAPPED;
 static long floats, slow_from, slow_to = LONG_MAX, slow_ms, grows, sharded, spans, regular;
+static long used_map;
 
 static const struct {
     const char *name;
@@ -28,10 +29,11 @@ static const struct {
     {"slow_from", &slow_from}, /* this rank and those up to slow_to take slow_ms more per step */
     {"slow_to", &slow_to},
     {"slow_ms", &slow_ms},
-    {"grows", &grows},     /* the layers are larger in each step */
-    {"sharded", &sharded}, /* an all_gather precedes each reduction, as in FSDP */
-    {"spans", &spans},     /* each pass is a span */
-    {"regular", &regular}, /* ranks start together, and reduce no loss */
+    {"grows", &grows},       /* the layers are larger in each step */
+    {"sharded", &sharded},   /* an all_gather precedes each reduction, as in FSDP */
+    {"spans", &spans},       /* each pass is a span */
+    {"regular", &regular},   /* ranks start together, and reduce no loss */
+    {"used_map", &used_map}, /* as DDP with find_unused_parameters=True */
 };
 
 static hk_comm *comm;
@@ -63,7 +65,11 @@ static void backward(float *gradients, size_t count, hk_request **requests)
                            mode == BLOCKING ? NULL : &requests[layer]));
     }
     if (spans) must(hk_span_end(comm));
+    int32_t used[40] = {0};
+    hk_request *map = NULL;
+    if (used_map) must(hk_all_reduce(used, used, 40, HK_I32, HK_SUM, comm, NULL, &map));
     must(hk_wait_all(requests, (size_t)layers));
+    if (map) must(hk_wait_all(&map, 1));
 }
 
 static int take_setting(const char *text)

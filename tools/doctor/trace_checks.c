@@ -433,7 +433,7 @@ static void check_compression(trace_checker *c, const char *name)
                      "hk_buckets_config.wire, or HOCKET_WIRE=%s if the program does not average "
                      "weights. This changes the numerics, so compare the loss "
                      "(docs/guides/slow-networks.md)%s",
-                     wire, forced ? " and unset HOCKET_ALGO" : "", wire, alternative);
+                     wire, forced ? " and unset HOCKET_ALGO, if it is set" : "", wire, alternative);
 }
 
 static void check_accumulation(trace_checker *c, const char *name)

@@ -54,7 +54,7 @@ static void record(const trace_step *step, uint32_t ranks, const bool *straggler
                                     .slack_ns = c->waits ? c->slack_ns : 0,
                                     .waits = c->waits,
                                     .gradient = c->gradient};
-        resume_ns = trace_resume_ns(c, entry_ns);
+        resume_ns = fmax(resume_ns, trace_resume_ns(c, entry_ns));
         if (c->gradient && i < s->gradients) s->gradients = i;
     }
 }

@@ -12,6 +12,7 @@
 
 enum {
     MARKER_BYTES = 1024,
+    MUCH_SMALLER = 8,
     SAMPLED_STEPS = 200,
     SAMPLED_COLLECTIVES = 50000,
     MAX_CYCLES_PER_STEP = 1024,
@@ -90,27 +91,6 @@ static void list_collectives(const trace_job *job, trace_steps *s)
     }
 }
 
-/* A program waits for a collective that ends in its exposed time, before the next is issued. */
-static void find_waits(trace_steps *s, const trace_intervals *exposed)
-{
-    const trace_interval *in = exposed->at;
-    for (size_t i = 0, k = 0; i < s->ncollectives; i++) {
-        trace_collective *c = &s->collectives[i];
-        const hk_tool_event *e = c->uses->event;
-        if (i + 1 < s->ncollectives && c[1].uses->event->begin_ns < e->end_ns) continue;
-        while (k < exposed->n && in[k].to < e->begin_ns)
-            k++;
-        uint64_t blocked_ns = 0;
-        for (size_t m = k; m < exposed->n && in[m].from <= e->end_ns; m++) {
-            const uint64_t from = in[m].from > e->begin_ns ? in[m].from : e->begin_ns;
-            /* It may end between two waits of one hk_wait_all. */
-            c->waits = in[m].to + (e->end_ns - e->begin_ns) / 50 >= e->end_ns;
-            blocked_ns += (in[m].to < e->end_ns ? in[m].to : e->end_ns) - from;
-        }
-        c->slack_ns = (double)(e->end_ns - e->begin_ns) - (double)blocked_ns;
-    }
-}
-
 static bool reduces_floats(const trace_collective *c)
 {
     hk_tool_op op;
@@ -123,6 +103,37 @@ static bool reduces_floats(const trace_collective *c)
 static bool is_large_reduction(const trace_collective *c)
 {
     return c->uses->event->bytes >= MARKER_BYTES && reduces_floats(c);
+}
+
+/* Ignores much smaller collectives, such as DDP's map of the used parameters. It follows the last
+ * bucket at once, and the program then waits for both. */
+static bool overlaps_next(const trace_steps *s, const trace_collective *c)
+{
+    const hk_tool_event *e = c->uses->event;
+    while (++c < s->collectives + s->ncollectives && c->uses->event->begin_ns < e->end_ns)
+        if (is_large_reduction(c) || c->uses->event->bytes >= e->bytes / MUCH_SMALLER) return true;
+    return false;
+}
+
+/* A program waits for a collective that ends in its exposed time, before the next is issued. */
+static void find_waits(trace_steps *s, const trace_intervals *exposed)
+{
+    const trace_interval *in = exposed->at;
+    for (size_t i = 0, k = 0; i < s->ncollectives; i++) {
+        trace_collective *c = &s->collectives[i];
+        const hk_tool_event *e = c->uses->event;
+        if (overlaps_next(s, c)) continue;
+        while (k < exposed->n && in[k].to < e->begin_ns)
+            k++;
+        uint64_t blocked_ns = 0;
+        for (size_t m = k; m < exposed->n && in[m].from <= e->end_ns; m++) {
+            const uint64_t from = in[m].from > e->begin_ns ? in[m].from : e->begin_ns;
+            /* It may end between two waits of one hk_wait_all. */
+            c->waits = in[m].to + (e->end_ns - e->begin_ns) / 50 >= e->end_ns;
+            blocked_ns += (in[m].to < e->end_ns ? in[m].to : e->end_ns) - from;
+        }
+        c->slack_ns = (double)(e->end_ns - e->begin_ns) - (double)blocked_ns;
+    }
 }
 
 /* ---- The cycle */
