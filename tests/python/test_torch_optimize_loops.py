@@ -151,7 +151,7 @@ def train(rank, ranks, place, seed, label, settings=None, other=None):
 @pytest.mark.parametrize("seed", range(200))
 def test_loop(tmp_path, seed):
     tmp_path.chmod(0o700)
-    given = "optimize=on compression=off name=hocket,gloo"
+    given = "optimize=on compression=off gradients=off name=hocket,gloo"
     given += " transport=shm backend=native" * bool(seed % 3)
     print(settings := SPACE.draw(random.Random(seed), given))
     is_resumed, _ = run(2, tmp_path, train, seed, "gloo")

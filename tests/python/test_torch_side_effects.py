@@ -159,6 +159,8 @@ def with_pending_signal(function):
 
 
 def traced(rank, ranks, place, name, backend):
+    # After any property test, Hypothesis has a Python callback there, which loses signals.
+    gc.callbacks[:] = [f for f in gc.callbacks if not f.__module__.startswith("hypothesis")]
     os.environ["HOCKET_TRACE"] = place + ".trace"
     start(rank, ranks, place, name, backend)
     signal.signal(signal.SIGINT, preempt)
