@@ -30,6 +30,7 @@ static void list(FILE *to)
         "  hocket sim OP --ranks 65536            simulates them on large clusters\n"
         "Find out why a job is slow\n"
         "  hocket top                             shows calls, waits and rates of running jobs\n"
+        "  hocket why                             names a slow or lossy link of a running job\n"
         "  hocket doctor [DIR]                    checks the hosts or a trace, with remedies\n"
         "  HOCKET_STATS=1                         prints a table for each rank: operations, waits, "
         "bytes\n"
@@ -52,6 +53,8 @@ static void list(FILE *to)
     for (const tool_command *const *c = tool_commands; *c; c++)
         fprintf(to, "  %-8s %s\n", (*c)->name, (*c)->summary);
     fputs(
+        "\n"
+        "The manual is the folder docs, in the source tree or in site-packages/hocket.\n"
         "\n"
         "Exit codes of all commands:\n"
         "  0 success · 1 wrong data, or doctor found a problem · 2 wrong command line\n"

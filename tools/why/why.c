@@ -48,7 +48,8 @@ static const tool_option options[] = {
 
 static const char doc[] =
     "Names the cause of a hang or a failure, and the rank: died, stopped, unreachable, late, "
-    "different call, missing call or wait cycle. It needs no setting, and works under any launcher."
+    "different call, missing call or wait cycle. It also names a faulty link. "
+    "It needs no setting, and works under any launcher."
     "\vWithout arguments it explains your running jobs, or else the one that ended last. JOB is "
     "a name from --list, a value of HOCKET_JOB, or the pid of a rank. Each DIR is a folder of "
     "flight records, such as "
