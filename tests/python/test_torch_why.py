@@ -84,7 +84,7 @@ def test_a_straggler_and_then_a_hang(job, tmp_path):
 @pytest.mark.parametrize(
     ("job", "reason"),
     [
-        ("exit", r"ended with exit code 4 \(train.py:22\)"),
+        ("exit", "it exited with code 4"),
         ("finally", r"ended with ValueError: a long .*\(train.py:\d+\)"),
         ("raise", r"ended with ValueError: a long .*\(train.py:\d+\)"),
     ],
