@@ -12,8 +12,14 @@ from collections.abc import Iterable
 from ._library import library
 
 
+def unquote(text: str) -> str:
+    """Removes surrounding white space and quotes, as hki_env does."""
+    text = text.strip()
+    return text[1:-1].strip() if len(text) > 1 and text[0] + text[-1] in ('""', "''") else text
+
+
 def _encode(text: str) -> bytes:
-    return text.replace("\0", "?").encode(errors="replace")
+    return unquote(text).replace("\0", "?").encode(errors="replace")
 
 
 def name_among(text: str, names: Iterable[str]) -> str:
@@ -54,7 +60,7 @@ def seconds(variable: str) -> float | None:
 def choice(variable: str, text: str | None = None) -> str | None:
     """Returns the choice that ``text``, or else the environment, makes; None if it is invalid."""
     if text is None:
-        text = os.environ.get(variable, "").strip() or "default"
+        text = unquote(os.environ.get(variable, "")) or "default"
     found: bytes | None = library().hold.hk_tool_setting_choice(variable.encode(), _encode(text))
     return found.decode() if found else None
 

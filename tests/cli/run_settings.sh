@@ -26,8 +26,11 @@ mapfile -t defaults < <(hocket info env \
 [ "${#defaults[@]}" -gt 20 ] || fail 'hocket info env lists no defaults'
 job "${defaults[@]}"
 [[ $log != *WARN* && -z $(ls) ]] || fail "defaults: $log $(ls)"
+mapfile -t quoted < <(printf '%s\n' "${defaults[@]}" | sed 's/=\(.*\)\r/="\1"/')
+job "${quoted[@]}"
+[[ $log != *WARN* && -z $(ls) ]] || fail "defaults in quotes: $log $(ls)"
 
-for word in off 0 False $'no\r'; do
+for word in off 0 False $'no\r' "'off'"; do
     job HOCKET_{TRACE,TUNE,DEBUG,DEBUG_FILE,STATS,WIRE,ALGO,PACE,SECRET_FILE}="$word"
     [[ $log != *hocket* && -z $(ls) ]] || fail "$word: $log $(ls)"
     HOCKET_TUNE=$word hocket info tune | grep -q 'equally fast' || fail "HOCKET_TUNE=$word"

@@ -32,6 +32,7 @@ from hocket.torch import _patches  # noqa: E402
 from hocket.torch.optimization import _switch  # noqa: E402
 
 ALL = "on: allocator, fused-adam, zero-copy, overlap\n"
+QUOTED = {"HOCKET_REPLACE": '"gloo"', "HOCKET_TORCH_BACKEND": '""', "HOCKET_TIMEOUT": '"60"'}
 
 
 def preload_allocator(place):
@@ -43,6 +44,9 @@ def preload_allocator(place):
 REPORTS = [
     ("1", "hocket", None, ALL),
     ("0", "hocket", None, ""),
+    ('"1"', "hocket", None, ALL),
+    ("'off'\r", "hocket", None, ""),
+    ('"1"', "gloo", lambda _: (hocket.torch.replace("gloo"), os.environ.update(QUOTED)), ALL),
     (" Fused_Adam, ALLOCATOR,\r", "hocket", None, "on: allocator, fused-adam\n"),
     ("", "hocket", lambda _: hocket.torch.optimize(["zero-copy"]), "on: zero-copy\n"),
     ("true", "gloo", None, "zero-copy is not available, because the backend is not hocket"),
