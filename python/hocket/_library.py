@@ -160,6 +160,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_python_monitor_stop": (None, [_I]),
     "hk_tool_python_gc_callback": (None, [ctypes.py_object, ctypes.py_object]),
     "hk_tool_python_gc_trace": (None, []),
+    "hk_tool_python_print_on_success": (None, [c_char_p]),
     "hk_tool_trace_phase": (None, [c_char_p]),
     "hk_tool_trace_counter": (None, [c_char_p, ctypes.c_uint64]),
     "hk_tool_flight_exiting": (None, []),

@@ -9,21 +9,23 @@ import os
 import sys
 
 from . import _values
+from ._library import library
 
 _VARIABLE = "HOCKET_OPTIMIZE"
 _LAUNCHER_SECONDS = 0.2  # a launcher's children take more CPU time, and tools such as ldconfig less
 
 
 def _report(was_set: bool, pid: int, earlier_children_seconds: float) -> None:
-    """Launchers, workers, PyTorch's own tools and programs that have failed stay silent."""
+    """Launchers, workers, PyTorch's own tools, --help and programs that fail stay silent."""
     package = getattr(sys.modules.get("__main__"), "__package__", None) or ""
     if (
-        not (text := os.environ.get(_VARIABLE))
+        not (text := _values.unquote(os.environ.get(_VARIABLE, "")))
         or pid != os.getpid()
         or multiprocessing.parent_process()
         or package.partition(".")[0] in ("torch", "hocket")
         or os.times().children_user - earlier_children_seconds > _LAUNCHER_SECONDS
         or hasattr(sys, "last_value")
+        or any(word in ("-h", "--version") or word.startswith("--help") for word in sys.argv[1:])
         or _values.switch(text) is False
         or _values.is_on("HOCKET_QUIET")
     ):
@@ -32,7 +34,8 @@ def _report(was_set: bool, pid: int, earlier_children_seconds: float) -> None:
     if was_set:
         cause = "this process had no process group and no uncompiled optimizer step"
     remedy = "call hocket.torch.optimize() instead"
-    print(f"hocket: {_VARIABLE} had no effect, because {cause}: {remedy}", file=sys.stderr)
+    line = f"hocket: {_VARIABLE} had no effect, because {cause}: {remedy}\n"
+    library().hold.hk_tool_python_print_on_success(line.encode())
 
 
 def schedule() -> None:

@@ -5,14 +5,14 @@
 
 #ifdef __SANITIZE_THREAD__
 /* ThreadSanitizer's __cxa_atexit drops the status. */
-static void (*registered)(void *, int);
-
-static void call_registered(int status, void *unused) { registered(NULL, status); }
+static void call_handler(int status, void *handler)
+{
+    ((void (*)(void *, int))handler)(NULL, status);
+}
 
 void hki_at_exit(void (*handler)(void *unused, int status))
 {
-    registered = handler;
-    on_exit(call_registered, NULL);
+    on_exit(call_handler, (void *)handler);
 }
 #else
 /* glibc passes the status to these handlers. on_exit does so too, but its handlers are not removed

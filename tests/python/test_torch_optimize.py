@@ -135,6 +135,18 @@ def test_an_unused_variable_is_reported_but_not_by_the_launcher(value, cause):
     assert done.returncode == 0 and done.stdout.count("HOCKET_OPTIMIZE had no effect") == 1
 
 
+@pytest.mark.parametrize("flag, code", [("--fast", 0), ("--help", 0), ("-h", 0), ("--wrong", 2)])
+def test_help_and_usage_errors_get_no_advice(flag, code):
+    script = """import argparse, sys, hocket._optimize_notice
+hocket._optimize_notice.schedule()
+parser = argparse.ArgumentParser()
+parser.add_argument("--fast", action="store_true")
+parser.parse_args()
+sys.exit(0)"""
+    done = job.run([sys.executable, "-c", script, flag], {"HOCKET_OPTIMIZE": 1})
+    assert (done.returncode, "had no effect" in done.stdout) == (code, flag == "--fast")
+
+
 def updates(weight=lambda t: t, gradient=torch.randn_like, copies=1, **options):
     """Returns whether the fused kernel ran, and all that the program can see."""
     torch.manual_seed(0)

@@ -48,6 +48,10 @@ HK_API void hk_tool_python_gc_callback(void *phase, void *info);
 /* Traces the time of the collections since its last call. */
 HK_API void hk_tool_python_gc_trace(void);
 
+/* Prints a copy of `line` to stderr if the process exits with code 0. Python's own exit handlers
+ * cannot see that code. Call it at most once. */
+HK_API void hk_tool_python_print_on_success(const char *line);
+
 #ifdef __cplusplus
 }
 #endif
