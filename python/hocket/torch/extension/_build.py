@@ -33,7 +33,7 @@ from ._build_lock import BuildLock, report
 
 CACHE_VARIABLE = "HOCKET_TORCH_CACHE"
 OLDEST_TORCH = (2, 9)
-_NEWEST_TESTED_TORCH = (2, 14)
+_NEWEST_TESTED_TORCH = (2, 16)
 _UNSTABLE = ("call_site", "flight_history", "flight_path", "flight_record", "python", "status")
 _HEADERS = ("hocket/hocket.h", *(f"hocket/unstable/{name}.h" for name in _UNSTABLE))
 # Stands in for ATen/ATen.h, which c10d includes: its 4000 other headers take a fifth of the build.
@@ -76,7 +76,8 @@ def _key() -> str:
 
 def _flags() -> list[str]:
     return [
-        *("-std=c++20", "-O2", "-fPIC", "-fvisibility=hidden", "-pthread"),
+        *("-std=c++20", "-fPIC", "-fvisibility=hidden", "-pthread"),
+        *("-O1", "-DAT_PER_OPERATOR_HEADERS"),  # for a short build; libhocket moves the data
         "-UNDEBUG" if torch.version.debug else "-DNDEBUG",
         f"-D_GLIBCXX_USE_CXX11_ABI={int(torch.compiled_with_cxx11_abi())}",
     ]
