@@ -14,6 +14,7 @@ import contextlib
 import errno
 import fcntl
 import io
+import multiprocessing
 import os
 import pickle
 import runpy
@@ -37,6 +38,7 @@ import hocket
 import hocket.torch
 from hocket.torch.backend._group import backend_of
 from hocket.torch.extension import _build, _build_lock, _build_worker, _selection
+from hocket.torch.optimization import _switch
 
 BACKEND, CACHE = "HOCKET_TORCH_BACKEND", "HOCKET_TORCH_CACHE"
 COMPILING = "hocket: compiling the PyTorch backend"
@@ -284,7 +286,6 @@ def test_ctrl_c_ends_a_build_and_the_next_one_works(machine):
     machine.assert_printed(COMPILING, COMPILING)
 
 
-@pytest.mark.sampled(1)
 @pytest.mark.parametrize("damage", ["empty", "truncated", "overwritten"])
 def test_a_damaged_extension_is_rebuilt(machine, damage):
     machine.run(job, {})
@@ -300,7 +301,6 @@ def test_a_damaged_extension_is_rebuilt(machine, damage):
     assert machine.compiles == 2 and file.read_bytes() == good
 
 
-@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "environment, cache",
     [
@@ -327,7 +327,6 @@ def test_without_a_writable_cache_the_fallback_runs(machine, environment):
     assert machine.compiles == 0
 
 
-@pytest.mark.sampled(1)
 @pytest.mark.parametrize("flaw", ["writable by all", "a link", "of another user"])
 def test_an_untrusted_temporary_cache_is_neither_read_nor_written(machine, flaw):
     if flaw == "of another user" and os.geteuid():
@@ -422,7 +421,6 @@ def test_a_rank_that_dies_during_its_build_is_reported(machine, transport):
 # ---- The fallback
 
 
-@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "environment, cause",
     [
@@ -463,7 +461,6 @@ def job_with_a_straggler(rank, ranks, place):
     return two_jobs(rank, ranks, place)
 
 
-@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "commands, logged",
     [
@@ -482,6 +479,31 @@ def test_a_failing_build_is_tried_once_per_job(machine, commands, logged):
     assert machine.compiles == 1
     machine.compiler_does("")
     assert machine.run(job, {}, {}) == ["native"] * 2
+
+
+def step_without_a_group(*_):
+    multiprocessing.parent_process = lambda: None  # a worker would not build
+    _switch._before_step()
+
+
+@pytest.mark.parametrize("body", [job, step_without_a_group])
+@pytest.mark.parametrize(
+    "commands, cause",
+    [
+        ("echo g++: fatal error: Killed signal terminated program cc1plus", "out of memory"),
+        ("echo clang: error: unable to execute command: Killed", "out of memory"),
+        ("echo virtual memory exhausted: Cannot allocate memory", "out of memory"),
+        ("kill -KILL $$", "out of memory"),
+        ("echo a.s: Fatal error: No space left on device", "free some space"),
+        ("echo In file a.h:; echo a.h:1:2: error: no such type", "): no such type. Correct"),
+    ],
+)
+def test_a_failed_build_says_why(machine, body, commands, cause):
+    machine.compiler_does(f"{commands}; exit 1")
+    machine.run(body, {"HOCKET_OPTIMIZE": "allocator", "HOCKET_QUIET": "1"})
+    (log,), (_, warning) = machine.cache.glob("*.log"), machine.lines
+    assert str(log) in warning and cause in warning
+    assert ("another compiler" in warning) == ("Correct" in cause)
 
 
 @pytest.mark.parametrize("warm", [False, True])
@@ -562,7 +584,6 @@ def command(rank, ranks, place):
     return ended.value.code, output.getvalue().strip()
 
 
-@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "environment, cache",
     [

@@ -29,7 +29,9 @@ from types import ModuleType
 import torch
 
 from ..._library import library
+from ..._values import unquote
 from ._build_lock import BuildLock, report
+from ._build_worker import write_log
 
 CACHE_VARIABLE = "HOCKET_TORCH_CACHE"
 OLDEST_TORCH = (2, 9)
@@ -45,6 +47,13 @@ _MODULE = "hocket_torch_native"
 _SOURCES = Path(__file__).parent / "native"
 _WORKER = Path(__file__).with_name("_build_worker.py")
 _POLL_SECONDS = 0.1
+# What g++, clang++ and the linker print under the OOM killer or `ulimit -v`.
+_OUT_OF_MEMORY = (
+    r"\bKilled\b|exit code (-9|137)$|out of memory|memory exhausted|Cannot allocate memory"
+)
+_MEMORY_REMEDY = (
+    "It needs 1.5 GB: raise the memory limit, or run `python -m hocket.torch build` before the job"
+)
 _loaded: ModuleType | None = None
 BuildResults = dict[Path, int]
 
@@ -160,7 +169,7 @@ def _temporary_cache() -> Path:
 
 def _caches(*, with_environment: bool = True) -> list[Path]:
     """Returns the cache folders in the order of preference."""
-    if given := os.environ.get(CACHE_VARIABLE, "").strip():
+    if given := unquote(os.environ.get(CACHE_VARIABLE, "")):
         return [Path(os.path.expanduser(given)).absolute()]
     user = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"))
     return [
@@ -256,8 +265,7 @@ def _compile(folder: Path, target: Path, log: Path) -> None:
             raise
         if worker.returncode:
             output.seek(0)
-            ending = f"{shlex.join(command)}\nexit code {worker.returncode}\n"
-            log.write_bytes(output.read() + os.fsencode(ending))
+            write_log(log, command, f"{os.fsdecode(output.read())}exit code {worker.returncode}")
             _end(worker, folder)
 
 
@@ -279,6 +287,19 @@ def build_results() -> BuildResults:
     return results
 
 
+def _explain_failure(output: str) -> str:
+    """Returns the cause and the remedy, from a log without its command line."""
+    if re.search(_OUT_OF_MEMORY, output, re.M):
+        return f"the compiler was killed or ran out of memory. {_MEMORY_REMEDY}"
+    if full := re.search("No space left on device|Disk quota exceeded", output):
+        return f"{full[0]}: free some space, or set {CACHE_VARIABLE} to another folder"
+    errors = re.findall(r"\berror: (.+)", output) or output.strip().splitlines() or ["no output"]
+    return (
+        f"{errors[0][:300]}. Correct that, or set CXX to another compiler (g++ 11 and 12 and "
+        "clang++ 14 are known to work)"
+    )
+
+
 def _new_result(target: Path, log: Path, earlier: BuildResults) -> ModuleType | None:
     """Returns the extension if a build has ended since ``earlier``. Raises BuildError if badly."""
     new = dict(build_results().items() - earlier.items())
@@ -286,13 +307,11 @@ def _new_result(target: Path, log: Path, earlier: BuildResults) -> ModuleType | 
         try:
             return _loaded or _import(target)
         except ImportError as error:
-            log.write_text(f"{error}\n", "utf-8", errors="replace")
+            write_log(log, ["import", str(target)], str(error).removeprefix(f"{target}: "))
     elif log not in new:
         return None
-    raise BuildError(
-        f"the build for torch {torch.__version__} failed: see {log}, or set CXX to another "
-        "compiler (g++ 11 and 12 and clang++ 14 are known to work)"
-    )
+    cause = _explain_failure(log.read_text("utf-8", "replace").partition("\n")[2])
+    raise BuildError(f"the build for torch {torch.__version__} failed (see {log}): {cause}")
 
 
 def _build_once(cache: Path, earlier: BuildResults, job: str) -> ModuleType:

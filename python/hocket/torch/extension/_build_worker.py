@@ -23,10 +23,20 @@ from pathlib import Path
 HEARTBEAT_SECONDS = 0.25
 
 
+def write_log(log: Path, command: list[str], output: str) -> None:
+    """Writes it atomically, since waiting ranks read the cause as soon as it appears."""
+    draft = log.with_suffix(f".{os.urandom(4).hex()}")
+    try:
+        draft.write_text(f"{shlex.join(command)}\n{output}\n", "utf-8", errors="replace")
+        draft.replace(log)
+    finally:
+        draft.unlink(missing_ok=True)
+
+
 def compile_with_heartbeat(folder: Path, command: list[str]) -> None:
     """Raises OSError if the compiler fails, or if another process has removed the folder."""
     output = folder / "output"
-    environment = {**os.environ, "TMPDIR": str(folder)}
+    environment = {**os.environ, "TMPDIR": str(folder), "LC_ALL": "C"}  # its errors are parsed
     with output.open("wb") as file:
         compiler = subprocess.Popen(command, stdout=file, stderr=file, env=environment)
     try:
@@ -51,7 +61,7 @@ def main(folder: Path, target: Path, log: Path, command: list[str]) -> None:
         binary.replace(target)
     except OSError as error:
         if folder.exists():  # else another process has taken over
-            log.write_text(f"{shlex.join(command)}\n{error}\n", "utf-8", errors="replace")
+            write_log(log, command, str(error))
     if folder.exists():  # renamed first, so that no waiter sees a lock that is half removed
         shutil.rmtree(folder.rename(f"{folder}.{os.getpid()}"), ignore_errors=True)
 

@@ -59,9 +59,10 @@ def _warn_once(text: str) -> None:
 
 
 def build_alone() -> None:
-    """Builds the extension for a process without peers, if it can."""
-    if requested() != "python":
-        _state(_build.build)
+    """Builds the extension for a process without peers, or says why it cannot."""
+    if requested() != "python" and not _build.why_too_old():
+        if _state(_build.build) == "unavailable" and not _warned:
+            logging.getLogger("hocket").warning("hocket: there is no C++ extension: %s", _failure)
 
 
 def select(handle: Handle, job: str, optimizes: bool) -> tuple[bool, bool]:
