@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import fcntl
+import json
 import math
 import os
 import re
@@ -37,22 +39,61 @@ def output(command: Iterable[object], **env: str) -> str:
     return done.stdout
 
 
-def virtualenv(folder: Path, *packages: str, conda: bool = False) -> Path:
-    """Installs the packages from PyPI or conda-forge into their own environment, once."""
-    if not (folder / "complete").exists():
+def pinned(package: str) -> list[str]:
+    """Returns it with its lines of scripts/constraints.txt, unless it has a version."""
+    lines = (ROOT / "scripts/constraints.txt").read_text().splitlines()
+    name = re.sub(r"\[.*\]", "", package)
+    return [package, *(line for line in lines if line.startswith(f"{name}=="))]
+
+
+def conda_tool() -> str | None:
+    return next(filter(shutil.which, ("micromamba", "mamba", "conda")), None)
+
+
+def site_packages(folder: Path) -> Path:
+    return next(folder.glob("lib/python*/site-packages"))
+
+
+def virtualenv(
+    folder: Path, *packages: str, conda: bool = False, shared: Sequence[object] = ()
+) -> Path:
+    """Creates an environment, and adds the packages that it lacks from PyPI or conda-forge.
+
+    Options for pip may stand among them. A new environment also imports from the folders in
+    `shared`, one of which must have pip. Exits on a failure, or if NO_INSTALL forbids the work.
+    """
+    options = [word for word in packages if word.startswith("-")]
+    wanted = {
+        re.split("[<=>]", word)[0]: [word] if conda else pinned(word)
+        for word in packages
+        if word not in options
+    }
+    record, python = folder / "installed.json", folder / "bin/python"
+    folder.parent.mkdir(parents=True, exist_ok=True)
+    with open(f"{folder}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        exists = record.exists() and (conda or python.exists())
+        installed = json.loads(record.read_text()) if exists else {}
+        if exists and installed == installed | wanted:
+            return folder
         if os.environ.get("NO_INSTALL"):
-            sys.exit(f"bench: needs {' '.join(packages)}: run once without NO_INSTALL")
-        print(f"bench: installing {' '.join(packages)} in {folder}", file=sys.stderr)
-        shutil.rmtree(folder, ignore_errors=True)
-        if not conda:
-            output([sys.executable, "-m", "venv", folder])
-            output([folder / "bin/pip", "install", "-q", *packages])
-        elif tool := shutil.which("micromamba") or shutil.which("conda"):
-            channel = ["--override-channels", "-c", "conda-forge"]
+            sys.exit(f"hocket: {folder} needs {' '.join(wanted)}: run once without NO_INSTALL")
+        print(f"hocket: installing {' '.join(wanted)} in {folder}", file=sys.stderr)
+        if conda:
+            if not (tool := conda_tool()):
+                sys.exit(f"hocket: installing {' '.join(packages)} needs micromamba or conda")
+            shutil.rmtree(folder, ignore_errors=True)
+            installed, channel = {}, ["--override-channels", "-c", "conda-forge"]
             output([tool, "create", "-q", "-y", "-p", folder, *channel, *packages])
         else:
-            sys.exit("needs micromamba or conda")
-        (folder / "complete").touch()
+            if not exists:
+                flags = ["--clear"] * (folder / "pyvenv.cfg").exists()
+                flags += ["--without-pip"] * bool(shared)
+                output([sys.executable, "-m", "venv", *flags, folder])
+                (site_packages(folder) / "shared.pth").write_text("\n".join(map(str, shared)))
+            pip = [python, "-m", "pip", "install", "-q", "--disable-pip-version-check", *options]
+            output([*pip, *(line for lines in wanted.values() for line in lines)])
+        record.write_text(json.dumps(installed | wanted))
     return folder
 
 

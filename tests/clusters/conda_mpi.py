@@ -4,11 +4,10 @@
 from __future__ import annotations
 
 import os
-import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
+from common import conda_tool, virtualenv
 from launch_common import compile_rank
 from nodes import Nodes
 
@@ -21,15 +20,9 @@ def install(build: Path, major: int) -> Path:
     if os.environ.get(variable):
         return Path(os.environ[variable])
     prefix = build / f"openmpi-{version}"
-    if not (prefix / "installed").exists():
-        conda = next(filter(shutil.which, ("micromamba", "mamba", "conda")), "")
-        if not conda or os.environ.get("NO_INSTALL"):
-            pytest.skip(f"needs {variable}, or micromamba or conda to install Open MPI {version}")
-        shutil.rmtree(prefix, ignore_errors=True)
-        options = ["-q", "-y", "-p", str(prefix), "--override-channels", "-c", "conda-forge"]
-        subprocess.run([conda, "create", *options, f"openmpi={version}"], check=True)
-        (prefix / "installed").touch()
-    return prefix
+    if not prefix.exists() and (not conda_tool() or os.environ.get("NO_INSTALL")):
+        pytest.skip(f"needs {variable}, or micromamba or conda to install Open MPI {version}")
+    return virtualenv(prefix, f"openmpi={version}", conda=True)
 
 
 def prepare(nodes: Nodes, build: Path, major: int) -> Path:

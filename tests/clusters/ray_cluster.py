@@ -1,22 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 """Installs Ray and starts it on two nodes, with all of its outbound requests turned off.
 
-Before changing REQUIREMENT, check in the new version's source that OFFLINE still covers them.
+Before changing its version, check in the new source that OFFLINE still covers them.
 """
 
 from __future__ import annotations
 
-import shutil
-import subprocess
 import sys
 from importlib.metadata import version
 from pathlib import Path
 
 import testbed
+from common import site_packages, virtualenv
 from nodes import Nodes
 
 ROOT = Path(__file__).resolve().parents[2]
-REQUIREMENT = "ray[train]==2.61.0"
 HEAD = f"{testbed.address(0)}:6379"
 OFFLINE = {
     # Otherwise a process finds its own address by connecting to a public name server.
@@ -48,14 +46,8 @@ UNROUTED_NAMES = "10.77.255.1 usage-stats.ray.io metadata.google.internal\n"
 
 def install(build: Path) -> Path:
     """Returns a folder with Ray, for the PYTHONPATH of this interpreter, which has PyTorch."""
-    folder, wanted = build / "ray", [REQUIREMENT, f"numpy=={version('numpy')}"]
-    stamp, content = folder / "installed.txt", "\n".join([sys.version, *wanted])
-    if not stamp.exists() or stamp.read_text() != content:
-        shutil.rmtree(folder, ignore_errors=True)
-        pip = [sys.executable, "-m", "pip", "-qq", "--disable-pip-version-check", "install"]
-        subprocess.run([*pip, "--no-compile", "--target", folder, *wanted], check=True)
-        stamp.write_text(content)
-    return folder
+    packages = "ray[train]", f"numpy=={version('numpy')}"
+    return site_packages(virtualenv(build / "ray", "--no-compile", *packages))
 
 
 def start(nodes: Nodes, build: Path, packages: Path) -> None:

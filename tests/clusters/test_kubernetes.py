@@ -17,7 +17,6 @@ from kubernetes_pods import Pods
 from nodes import Nodes
 
 MANIFEST = ROOT / "examples/kubernetes.yaml"
-VALIDATOR_VERSION = "1.37.0"
 SECRET, OTHER_SECRET = os.urandom(32).hex(), os.urandom(32).hex()
 TO_JSON = "import json, sys, yaml; print(json.dumps([*yaml.safe_load_all(open(sys.argv[1]))]))"
 # A rank that uses hocket's own bootstrap. With an argument it dies before its all_reduce.
@@ -36,8 +35,7 @@ SMALL = ["python", "-c", RANK]
 
 @pytest.fixture(scope="module")
 def validator(build: Path) -> Path:
-    folder = build / f"kubernetes-validate-{VALIDATOR_VERSION}"
-    return virtualenv(folder, f"kubernetes-validate=={VALIDATOR_VERSION}")
+    return virtualenv(build / "kubernetes-validate", "kubernetes-validate")
 
 
 @pytest.fixture(scope="module")

@@ -5,16 +5,14 @@ from __future__ import annotations
 
 import os
 import re
-import subprocess
-import sys
 import sysconfig
 from pathlib import Path
 
 import pytest
+from common import site_packages, virtualenv
 from launch_common import HERE, MPIRUN_OPTIONS, SOURCE
 from nodes import Nodes
 
-MPI4PY = "mpi4py==4.1.2"
 BUILD = Path(os.environ["HOCKET_LIBRARY"]).parent
 FLAGS = f"-I{SOURCE}/include -L{BUILD} -Wl,-rpath,{BUILD} -lhocket"
 WARNINGS = "-Wall -Wextra -Wpedantic -Werror"
@@ -29,13 +27,7 @@ RECIPES = {
 
 def install_mpi4py() -> Path:
     """Returns its folder. The wheel has a module for each MPI."""
-    folder = BUILD / MPI4PY.replace("==", "-")
-    if not (folder / "mpi4py").exists():
-        if os.environ.get("NO_INSTALL"):
-            pytest.fail(f"needs {MPI4PY}: run once without NO_INSTALL")
-        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-        subprocess.run([*pip, "--only-binary=:all:", f"--target={folder}", MPI4PY], check=True)
-    return folder
+    return site_packages(virtualenv(BUILD / "mpi4py", "--only-binary=:all:", "mpi4py"))
 
 
 class Mpi:

@@ -11,6 +11,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 LINT_FILES = ["scripts/lint", "scripts/setup", ".clang-format", ".clang-tidy", "pyproject.toml"]
+LINT_FILES += ["scripts/virtualenv", "scripts/constraints.txt", "bench/common.py"]
 NULL_READ = "static inline int first(void)\n{\n    int *p = 0;\n    return *p;\n}\n"
 UNTYPED = "def twice(value):\n    return 2 * value\n"
 
@@ -24,8 +25,8 @@ def lint(files, exempt="", tier="all"):
     with tempfile.TemporaryDirectory(prefix="lint test ") as folder:
         tree = Path(folder)
         subprocess.run(["git", "clone", "-q", "--shared", "--no-checkout", ROOT, tree], check=True)
-        (tree / "scripts").mkdir()
         for name in LINT_FILES:
+            (tree / name).parent.mkdir(exist_ok=True)
             shutil.copy(ROOT / name, tree / name)
         files = {**files, ".lint-exempt": exempt, ".gitignore": "\n".join(LINT_FILES)}
         for name, text in files.items():

@@ -6,7 +6,6 @@ The sampled tier takes one of conda-forge's builds, since those of PyPI have 5 G
 """
 
 import argparse
-import fcntl
 import os
 import shutil
 import subprocess
@@ -58,8 +57,8 @@ def install(build, release, wheel):
     packages = [f"python={python}", "pip", "numpy", "pytest", "importlib_metadata"]
     packages += [f"pytorch={release}.{patch}=cpu_{variant}*"] if variant else []
     python = virtualenv(build / "torch" / release, *packages, conda=True) / "bin/python"
-    if not variant and not any(python.parents[1].glob(f"lib/*/*/torch-{release}.{patch}.*")):
-        pip(python, "install", f"torch=={release}.{patch}")
+    if not variant:
+        virtualenv(python.parents[1], f"torch=={release}.{patch}")
     pip(python, "install", "--force-reinstall", wheel)
     return python
 
@@ -107,8 +106,7 @@ def main():
         parser.error(f"there is no release {min(unknown)}: use {', '.join(RELEASES)}")
     releases = args.releases or sample([r for r in RELEASES if FULL or RELEASES[r][2]], 1, "torch")
     build, failures = args.build.resolve(), 0
-    with tempfile.TemporaryDirectory() as folder, open(__file__) as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # two stages of CI share the environments
+    with tempfile.TemporaryDirectory() as folder:
         pip(build / "venv/bin/python", "wheel", "--no-build-isolation", "-w", folder, ROOT)
         for release in releases[args.shard]:
             begin, (patch, python, variant) = time.monotonic(), RELEASES[release]

@@ -35,7 +35,6 @@ import subprocess
 import sys
 import sysconfig
 import tomllib
-import venv
 from collections import Counter
 from importlib.metadata import version
 from pathlib import Path
@@ -44,8 +43,9 @@ from xml.etree import ElementTree
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
-sys.path.append(str(HERE.parents[1] / "support"))
+sys.path += [f"{ROOT}/tests/support", f"{ROOT}/bench"]
 
+from common import virtualenv  # noqa: E402
 from sample import sample, shard  # noqa: E402
 
 SAMPLED_CLIENTS = 2  # with --quick
@@ -89,22 +89,16 @@ class Client:
         if done.exists() and done.read_text() == wanted:
             return
         shutil.rmtree(self.place, ignore_errors=True)
-        env = self.place / "venv"
-        venv.create(env, symlinks=True)
-        site = next(env.glob("lib/python*/site-packages"))
         shared = ROOT / "python", ROOT / "examples", sysconfig.get_path("purelib")
-        (site / "shared.pth").write_text("\n".join(map(str, shared)))
+        resolved = [package for package in self.packages if package not in self.no_deps]
+        env = virtualenv(self.place / "venv", TORCH, *resolved, shared=shared)
+        virtualenv(env, "--no-deps", *self.no_deps)
         for command, module in ("torchrun", "torch.distributed.run"), ("pytest", "pytest"):
             script = env / "bin" / command
             script.write_text(f'#!/bin/sh\nexec {env}/bin/python -m {module} "$@"\n')
             script.chmod(0o755)
-        pip = [sys.executable, "-m", "pip", "-qq", "--disable-pip-version-check"]
-        install = [*pip, "--python", env, "install"]
-        resolved = [package for package in self.packages if package not in self.no_deps]
-        subprocess.run([*install, TORCH, *resolved], check=True)
-        if self.no_deps:
-            subprocess.run([*install, "--no-deps", *self.no_deps], check=True)
         if self.source:
+            pip = [sys.executable, "-m", "pip", "-qq", "--disable-pip-version-check"]
             as_source = ["--no-deps", "--no-binary", ":all:", "--dest", self.place, self.source]
             subprocess.run([*pip, "download", *as_source], check=True)
             shutil.unpack_archive(next(self.place.glob("*.tar.gz")), self.place / "source")
