@@ -232,11 +232,15 @@ _lock = _threads.Lock()
 
 
 def find() -> Path:
-    """Where the library is: ``HOCKET_LIBRARY`` if set, else beside this file. It need not exist."""
+    """Where the library is: ``HOCKET_LIBRARY`` if set, else in the package. It need not exist."""
     given = os.environ.get("HOCKET_LIBRARY", "")
     if not os.path.exists(given):
         given = given.strip()
-    return Path(given) if given else Path(__file__).parent / "lib" / "libhocket.so"
+    if given:
+        return Path(given)
+    # An editable installation has two folders: the sources, and what was compiled.
+    paths = [Path(folder, "lib", "libhocket.so") for folder in sys.modules[__package__].__path__]
+    return next(filter(os.path.exists, paths), paths[0])
 
 
 def library() -> Library:
