@@ -178,6 +178,8 @@ add_dependencies(placement_test mock_host_hocket)
 target_link_libraries(membarrier_test PRIVATE mock_host)
 target_link_options(membarrier_test PRIVATE LINKER:--wrap=hki_fence_all)
 target_link_options(shrink_test PRIVATE LINKER:--wrap=hki_comm_break)
+target_link_options(tcp_reconnect_test PRIVATE
+                    LINKER:--wrap=hki_tcp_read_sample,--wrap=hki_tcp_unsent)
 
 # Only this test's own copy of the handshake reads HOCKET_WIRE_VERSION.
 target_sources(process_test PRIVATE ${PROJECT_SOURCE_DIR}/src/bootstrap/peers.c)
