@@ -16,26 +16,28 @@ MORE = $(filter-out all install demo,$(MAKECMDGOALS))
 DEMO = $(filter demo,$(MAKECMDGOALS))
 SETUP = $(if $(MORE)$(DEMO),scripts/setup $(if $(MORE),,demo),NO_INSTALL=1 scripts/setup build)
 # After the first `make check` every `make` builds the tests too.
-NEED_TESTS = check check-full test-programs bless rdma-check gpu-check show-check pictures \
-	doctor-check benchmarks recovery why-check jax-check latency-check
-TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON \
-	-DCMAKE_C_COMPILER_LAUNCHER="$$(command -v ccache)")
+NEED_TESTS = check check-slow check-full test-programs bless rdma-check gpu-check show-check \
+	pictures doctor-check benchmarks recovery why-check jax-check latency-check
+TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
+# CMake reads this only for a new build folder. A later change would compile everything again.
+LAUNCHER = CMAKE_C_COMPILER_LAUNCHER="$${CMAKE_C_COMPILER_LAUNCHER-$$(command -v ccache)}"
 # So that builds in different folders share their objects.
 export CCACHE_NOHASHDIR = 1
 
 # These goals, and any with ARGS=--quick, run a sample of the large sweeps. HOCKET_TEST_SAMPLE=N
-# repeats a sample, and HOCKET_TEST_SAMPLE=all runs every combination.
-SAMPLED = $(filter check asan ubsan tsan asan-extension aarch64 --quick,$(MAKECMDGOALS) $(ARGS))
+# selects another sample, and HOCKET_TEST_SAMPLE=all runs every combination.
+SAMPLED = $(filter check check-slow asan ubsan tsan asan-extension aarch64 --quick, \
+	$(MAKECMDGOALS) $(ARGS))
 ifneq ($(filter check-full,$(MAKECMDGOALS)),)
 override HOCKET_TEST_SAMPLE := all
 else ifndef HOCKET_TEST_SAMPLE
-HOCKET_TEST_SAMPLE := $(if $(SAMPLED),$(shell scripts/seed),all)
+HOCKET_TEST_SAMPLE := $(if $(SAMPLED),0,all)
 else ifeq ($(shell echo $(call quote,$(HOCKET_TEST_SAMPLE)) | grep -xE 'all|[0-9]+'),)
 $(error HOCKET_TEST_SAMPLE=$(HOCKET_TEST_SAMPLE): give a number, or all)
 endif
 export HOCKET_TEST_SAMPLE
 # Many tests mostly wait.
-TEST_JOBS ?= $(shell echo $$((2 * $(JOBS))))
+TEST_JOBS ?= $(shell echo $$((2 * $(JOBS) + 1)))
 PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR)
 
 .PHONY: all setup demo check check-full python wheel torch-suite clients asan ubsan tsan sanitized \
@@ -43,10 +45,10 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
 	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects torch-versions \
-	latency-check gradient-wire
+	latency-check gradient-wire check-slow
 
 all: setup
-	@cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
+	@$(LAUNCHER) cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
 		|| { cat $(BUILD_DIR).log; exit 1; }
 	@rm -f $(BUILD_DIR).log
 	@cmake --build $(BUILD_DIR) -j $(JOBS) --target $(CMAKE_TARGET)
@@ -60,9 +62,12 @@ demo: setup
 		else output=$$($(MAKE) -s -o setup all) || { echo "$$output"; exit 1; }; fi
 	@examples/demo $(BUILD_DIR)
 
-# The timeout only guards against hangs.
-check check-full: test-setup
-	@tests/run $(BUILD_DIR) -j $(TEST_JOBS) --timeout 1800 $(CTEST_FLAGS)
+# check-slow runs the expensive tests that CI adds to check. check-full runs both, and every case of
+# their sweeps. The timeout only guards against hangs.
+check check-slow check-full: test-setup
+	@tests/run $(BUILD_DIR) -j $(TEST_JOBS) \
+		--timeout $(if $(filter all,$(HOCKET_TEST_SAMPLE)),5400,900) \
+		$(if $(filter check-slow,$@),-L slow) $(CTEST_FLAGS)
 
 # The Python environment is set up during the build, since most of that uses one CPU.
 test-setup: setup

@@ -3,15 +3,17 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import re
+from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from sample import FULL, sample, shard
 
 SKIPPED = 77  # the exit code that CTest takes for a skip
-TIMED_FOLDER = Path(__file__).parent / "tests/diagnosis"  # see cmake/tests.cmake
 _is_all_left_out = False
 
 
@@ -25,6 +27,14 @@ def build() -> Path:
     return Path(os.environ["HOCKET_LIBRARY"]).parent
 
 
+@pytest.hookimpl(hookwrapper=True)  # type: ignore[untyped-decorator]
+def pytest_collection() -> Iterator[None]:
+    gc.disable()  # it would scan PyTorch's objects over and over during their import
+    yield
+    gc.freeze()
+    gc.enable()
+
+
 def is_sanitized() -> bool:
     cache = Path(os.environ.get("HOCKET_LIBRARY", "")).parent / "CMakeCache.txt"
     return cache.exists() and bool(re.search(r"^HOCKET_SANITIZE:\w+=.", cache.read_text(), re.M))
@@ -32,6 +42,16 @@ def is_sanitized() -> bool:
 
 def named_exactly(config: pytest.Config) -> bool:
     return bool(config.getoption("keyword")) or any("::" in path for path in config.args)
+
+
+def unmark_first_cases(items: list[pytest.Item], name: str) -> None:
+    """Applies `after=N`: the marker does not hold for the first N cases of its test."""
+    seen: Counter[str] = Counter()
+    for item in items:
+        seen[test := item.nodeid.partition("[")[0]] += 1
+        marker = item.get_closest_marker(name)
+        if marker and seen[test] <= marker.kwargs.get("after", 0):
+            item.own_markers.remove(marker)
 
 
 def outside_sample(items: list[pytest.Item]) -> set[pytest.Item]:
@@ -49,20 +69,28 @@ def outside_sample(items: list[pytest.Item]) -> set[pytest.Item]:
     return dropped
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    global _is_all_left_out
-    for item in items:
-        if item.get_closest_marker("timed") and TIMED_FOLDER not in item.path.parents:
-            raise pytest.UsageError(f"{item.nodeid}: move a `timed` test to tests/diagnosis")
-    dropped = set() if FULL or named_exactly(config) else outside_sample(items)
-    if is_sanitized():
-        dropped |= {item for item in items if item.get_closest_marker("unsanitized")}
-    # By name, since the order of parameters from a set differs between processes.
-    by_name = sorted(items, key=lambda item: item.nodeid)
-    dropped |= set(items) - set(by_name[config.getoption("shard")])
+def deselect(config: pytest.Config, items: list[pytest.Item], dropped: set[pytest.Item]) -> None:
     config.hook.pytest_deselected(items=[item for item in items if item in dropped])
     items[:] = [item for item in items if item not in dropped]
-    _is_all_left_out = bool(dropped) and not items
+
+
+@pytest.hookimpl(hookwrapper=True)  # type: ignore[untyped-decorator]
+def pytest_collection_modifyitems(
+    config: pytest.Config, items: list[pytest.Item]
+) -> Iterator[None]:
+    global _is_all_left_out
+    had_items = bool(items)
+    unmark_first_cases(items, "full")
+    if not (FULL or named_exactly(config)):
+        deselect(config, items, outside_sample(items))
+    if is_sanitized():
+        deselect(config, items, {item for item in items if item.get_closest_marker("unsanitized")})
+    unmark_first_cases(items, "slow")
+    yield  # pytest applies -m and -k
+    # By name, since the order of parameters from a set differs between processes.
+    by_name = sorted(items, key=lambda item: item.nodeid)
+    deselect(config, items, set(items) - set(by_name[config.getoption("shard")]))
+    _is_all_left_out = had_items and not items
 
 
 def pytest_collectreport(report: pytest.CollectReport) -> None:

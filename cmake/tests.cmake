@@ -9,6 +9,12 @@ endif()
 # Not in bin, which users put on their PATH.
 set(CMAKE_RUNTIME_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/tests)
 
+# The C and script tests that `make check-slow` runs instead of `make check`.
+set(SLOW_TESTS scale_test run_bench_patterns run_tour)
+foreach(name ${SLOW_TESTS})
+  set(${name}_tier CONFIGURATIONS slow full)
+endforeach()
+
 # Adds tests/PATH.sh under its base name, with a folder as first argument. Exit code 77: skipped.
 # Further arguments are options of add_test.
 function(hocket_script_test path folder)
@@ -17,7 +23,7 @@ function(hocket_script_test path folder)
   if(NOT EXISTS ${script})
     message(FATAL_ERROR "The test script ${script} is missing: update cmake/tests.cmake")
   endif()
-  add_test(NAME ${name} COMMAND ${script} ${folder} ${ARGN})
+  add_test(NAME ${name} COMMAND ${script} ${folder} ${ARGN} ${${name}_tier})
   set_tests_properties(${name} PROPERTIES SKIP_RETURN_CODE 77)
 endfunction()
 
@@ -26,6 +32,38 @@ function(hocket_pytest name)
   add_test(NAME ${name}
            COMMAND ${PROJECT_SOURCE_DIR}/tests/run_python.sh ${PROJECT_BINARY_DIR} ${ARGN})
   set_tests_properties(${name} PROPERTIES SKIP_RETURN_CODE 77)
+endfunction()
+
+# Adds the tests NAME, NAME_slow and NAME_timed: the cases of these files by their markers.
+# With several SHARDS, the first two become NAME_1, NAME_slow_1 and so on.
+function(hocket_pytest_tiers name)
+  cmake_parse_arguments(PARSE_ARGV 1 arg "" "SHARDS;LABEL" "FILES")
+  foreach(f ${arg_FILES})
+    foreach(marker slow timed)
+      file(STRINGS ${f} uses REGEX "pytest\\.mark\\.${marker}")
+      if(uses)
+        list(APPEND ${marker}_files ${f})
+      endif()
+    endforeach()
+  endforeach()
+  foreach(k RANGE 1 ${arg_SHARDS})
+    if(arg_SHARDS GREATER 1)
+      set(suffix _${k})
+    endif()
+    set(shard --shard=${k}/${arg_SHARDS})
+    hocket_pytest(${name}${suffix} ${arg_FILES} ${shard} -m "not slow and not timed")
+    set_property(TEST ${name}${suffix} PROPERTY LABELS ${arg_LABEL})
+    if(slow_files)
+      hocket_pytest(${name}_slow${suffix} ${slow_files} ${shard} -m "slow and not timed"
+                    CONFIGURATIONS slow full)
+      set_property(TEST ${name}_slow${suffix} PROPERTY LABELS slow ${arg_LABEL})
+    endif()
+  endforeach()
+  if(timed_files)
+    hocket_pytest(${name}_timed ${timed_files} -m timed CONFIGURATIONS full)
+    set_tests_properties(${name}_timed PROPERTIES RUN_SERIAL ON LABELS "timed;${arg_LABEL}"
+                         ENVIRONMENT HOCKET_TEST_SAMPLE=all)
+  endif()
 endfunction()
 
 # Reports the tests that cannot be built as one skip, so that they do not vanish.
@@ -66,7 +104,7 @@ function(hocket_unit_test f)
   target_compile_definitions(${stem} PRIVATE SOURCE_DIR="${PROJECT_SOURCE_DIR}"
                              BINARY_DIR="${PROJECT_BINARY_DIR}")
   target_link_libraries(${stem} PRIVATE test_support)
-  add_test(NAME ${stem} COMMAND ${stem})
+  add_test(NAME ${stem} COMMAND ${stem} ${${stem}_tier})
   # cmocka exits with 0 even if it skipped every case. It would list failures after the skips.
   set_tests_properties(${stem} PROPERTIES
                        SKIP_REGULAR_EXPRESSION "PASSED  . 0 test.* SKIPPED TEST.S.\n$")
@@ -238,13 +276,19 @@ hocket_script_test(diagnosis/run_stats_summary ${PROJECT_BINARY_DIR}/bin)
 file(GLOB PYTEST_FILES CONFIGURE_DEPENDS tests/deployment/test_*.py tests/diagnosis/test_*.py
      tests/combinations/test_*.py tests/topo/test_*.py)
 list(FILTER PYTEST_FILES EXCLUDE REGEX "/test_monitor.py$") # `make side-effects` runs it
+# The files that import PyTorch share a few processes, see below.
+set(imports_torch
+    "/test_(torch[^/]*|advice_safety|job_identity|liveness|ray|trace_ddp|trace_steps)\\.py$")
+set(torch_files ${PYTEST_FILES})
+list(FILTER PYTEST_FILES EXCLUDE REGEX ${imports_torch})
 foreach(f ${PYTEST_FILES})
   string(REGEX REPLACE ".*/test_(.*)\\.py$" "run_\\1" name ${f})
-  hocket_pytest(${name} ${f} -m "not timed")
+  set(label "")
+  if(name MATCHES "^run_(why_history|why_lines)$")
+    set(label unsanitized) # Python cannot load a sanitized library
+  endif()
+  hocket_pytest_tiers(${name} FILES ${f} SHARDS 1 LABEL ${label})
 endforeach()
-hocket_pytest(run_diagnosis_timed tests/diagnosis -m timed CONFIGURATIONS full)
-set_tests_properties(run_diagnosis_timed PROPERTIES RUN_SERIAL ON
-                     ENVIRONMENT HOCKET_TEST_SAMPLE=all)
 # `make ladder` works, and its rungs agree.
 add_test(NAME ladder
          COMMAND ${PROJECT_SOURCE_DIR}/bench/training/ladder --quick --build ${PROJECT_BINARY_DIR})
@@ -256,39 +300,41 @@ hocket_script_test(cli/run_bench_patterns ${PROJECT_BINARY_DIR}/bin)
 set_tests_properties(bench run_bench_patterns PROPERTIES LABELS unsanitized)
 # The seconds in docs/tour.md are those of an ordinary build.
 set_tests_properties(run_tour PROPERTIES LABELS unsanitized)
-# Python cannot load a sanitized library.
-set_tests_properties(run_advice_safety run_trace_ddp run_trace_steps run_why_history run_why_lines
-                     PROPERTIES LABELS unsanitized)
 # Sanitizers need more address space, and more system calls, than they leave.
 set_tests_properties(run_limits run_containers PROPERTIES LABELS unsanitized)
 if(NOT HOCKET_SANITIZE)
-  # They compile the library again, so only the full tier and a stage of CI run them.
+  # They compile the library again, so only the full tier runs them.
   hocket_script_test(packaging/run_consumers ${PROJECT_BINARY_DIR} CONFIGURATIONS full)
   hocket_script_test(packaging/run_make ${PROJECT_BINARY_DIR} CONFIGURATIONS full)
-  hocket_pytest(run_ci tests/packaging/test_ci.py)
+  hocket_pytest(run_install tests/packaging/test_install.py CONFIGURATIONS full)
+  hocket_pytest_tiers(run_ci FILES tests/packaging/test_ci.py SHARDS 1)
 endif()
 
-# The tests of the Python package, in a few processes, since each must import PyTorch. A file goes
-# to the first test whose pattern it matches.
+# The tests of the Python package. Those of PyTorch run in a few shards, since each must import it.
 file(GLOB python_files CONFIGURE_DEPENDS tests/python/test_*.py)
 list(FILTER python_files EXCLUDE REGEX "/test_torch_gpu[^/]*$") # `make gpu-check` runs them
 list(FILTER python_files EXCLUDE REGEX "_side_effects.py$") # `make side-effects` runs it
-function(hocket_python_tests name pattern)
-  set(files ${python_files})
-  list(FILTER files INCLUDE REGEX "/test_${pattern}[^/]*$")
-  list(REMOVE_ITEM python_files ${files})
-  set(python_files ${python_files} PARENT_SCOPE)
-  hocket_pytest(${name} ${files})
-  set_tests_properties(${name} PROPERTIES COST 100 LABELS unsanitized)
-endfunction()
-hocket_python_tests(run_python_torch_contract "torch_(build|contract)")
-hocket_python_tests(run_python_torch_a_h "torch(\\.|_[a-h])")
-hocket_python_tests(run_python_torch "torch")
-hocket_python_tests(run_python "")
+list(PREPEND torch_files ${python_files})
+list(FILTER torch_files INCLUDE REGEX ${imports_torch})
+list(REMOVE_ITEM python_files ${torch_files})
+include(ProcessorCount)
+ProcessorCount(shards)
+if(shards LESS 3)
+  set(shards 3)
+elseif(shards GREATER 12)
+  set(shards 12)
+endif()
+hocket_pytest_tiers(run_python_torch FILES ${torch_files} SHARDS ${shards} LABEL unsanitized)
+hocket_pytest_tiers(run_python FILES ${python_files} SHARDS 1 LABEL unsanitized)
+
+set_property(TEST ${SLOW_TESTS} APPEND PROPERTY LABELS slow)
 
 # Long tests start first, so that no CPU is idle at the end. A new build has no times to go by.
-set_tests_properties(fault_test run_networks run_single_copy run_why run_why_multihost
-                     PROPERTIES COST 50)
+get_property(long DIRECTORY PROPERTY TESTS)
+list(FILTER long INCLUDE REGEX "^run_(python|doctor|networks|why)|^(death|eager|grow|process)_t")
+set_tests_properties(${long} PROPERTIES COST 50)
+list(FILTER long INCLUDE REGEX "^run_python")
+set_tests_properties(${long} PROPERTIES COST 100)
 
 # No test chooses by what was tuned on this machine.
 get_property(tests DIRECTORY PROPERTY TESTS)

@@ -2,7 +2,8 @@
 # Sourced with $source and $build set: how a Python program finds the package and the library of
 # this build.
 export HOCKET_LIBRARY=$build/libhocket.so PYTHONPATH=$source/python
-export PYTHONDONTWRITEBYTECODE=1 OMP_NUM_THREADS=1
+export OMP_NUM_THREADS=1
+unset PYTHONDONTWRITEBYTECODE # each of many short processes would compile the package again
 
 # torch's store looks up the name of each process that connects, and answers nobody meanwhile. By
 # default the system asks a name server that is silent for up to 40 s.

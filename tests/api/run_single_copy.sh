@@ -24,11 +24,12 @@ elif [ $code != 0 ] || [[ $out != *"$fallback"* ]]; then
     exit 1
 fi
 
+sizes=(-b 1200000 -e 1200000) # perf repeats a smaller call hundreds of times
+[ "${HOCKET_TEST_SAMPLE:-}" != all ] || sizes=(-b 12000 -e 1200000 -f 10)
 mapfile -t all < <(hocket info algos |
     awk '/^[a-z_]+$/ {op = $1} /^  [a-z]/ && op != "barrier" {print op, $1}')
 while read -r op algo; do
-    out=$(timeout 60 hocket perf "$op" -n 3 --algo "$algo" -b 12000 -e 1200000 -f 10 2>&1 \
-        < /dev/null)
+    out=$(timeout 60 hocket perf "$op" -n 3 --algo "$algo" "${sizes[@]}" 2>&1 < /dev/null)
     code=$?
     runs=$((runs + 1))
     [ $code = 0 ] && [[ $out != *"$fallback"* ]] && continue

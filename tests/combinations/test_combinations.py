@@ -39,6 +39,7 @@ def test_every_pair(build, tmp_path, seed):
     assert run(build, tmp_path, seed, COVERING[seed % len(COVERING)]).returncode == 0
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.sampled(6)
 @pytest.mark.parametrize("seed", range(500))
 def test_peer_scope_loses_nothing(build, tmp_path, seed):
@@ -56,6 +57,7 @@ def test_copy_profiles(build, tmp_path, seed, profile):
     assert run(build, tmp_path, seed, configuration, "size=least").returncode == 0
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.sampled(4)
 @pytest.mark.parametrize("more", ["streams=4", "security=private", "recovery=shrink ending=kill"])
 @pytest.mark.parametrize("seed", range(40))

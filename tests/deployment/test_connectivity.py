@@ -78,7 +78,7 @@ def test_a_rank_on_such_a_host_is_late_and_then_dies(build):
         assert first.wait() == 3 and re.search(r"rank 1 \(.*\) died", first.output)
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.timed
 @pytest.mark.parametrize("one_way", [False, True])
 @pytest.mark.parametrize("heartbeat_timeout", ["off", 5])
 @isolated
@@ -96,6 +96,7 @@ def test_idle_connections_are_reopened(one_way, heartbeat_timeout, build):
         assert ranks.wait() == [0, 0]
 
 
+@pytest.mark.timed
 @isolated
 def test_a_reset_that_loses_data_is_an_error(build):
     hosts(2)
@@ -109,6 +110,7 @@ def test_a_reset_that_loses_data_is_an_error(build):
         assert ranks.wait() == [3, 3]
 
 
+@pytest.mark.timed
 @isolated
 def test_a_short_outage_does_not_change_the_network(build):
     hosts(2)
@@ -124,6 +126,7 @@ def test_a_short_outage_does_not_change_the_network(build):
         assert testbed.sent_bytes(0, "eth1") < 10_000
 
 
+@pytest.mark.slow
 @isolated
 def test_the_timeout_names_a_link_that_drops_large_packets(build):
     """Only rank 1 can see this fault. All others hear of it."""

@@ -33,6 +33,7 @@ def with_speed(folder, interface, mbit, command):
     return ["sh", "-c", f'{mount} && exec "$@"', "sh", *command]
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("tune", ["on", "off"])
 @pytest.mark.parametrize(
@@ -53,6 +54,7 @@ def test_every_rank_names_a_blocked_port(action, error, tune):
         assert re.search(rf"rank 0 .* at 10.77.0.2 port 5001 \({error}\).*{REMEDY}", line), line
 
 
+@pytest.mark.slow
 @isolated
 def test_blocked_pair_of_hosts():
     hosts(4)
@@ -62,6 +64,7 @@ def test_blocked_pair_of_hosts():
         assert "rank 1 (host host1) cannot connect to rank 3 (host host3)" in line
 
 
+@pytest.mark.slow
 @isolated
 def test_firewall_that_opens_late():
     hosts(2)
@@ -89,6 +92,7 @@ def start_stalled_probe(ranks):
     return started
 
 
+@pytest.mark.slow
 @isolated
 def test_path_that_drops_large_packets():
     hosts(2)
@@ -97,6 +101,7 @@ def test_path_that_drops_large_packets():
         assert re.search("link probe timed out.*MTU", line), line
 
 
+@pytest.mark.slow
 @isolated
 def test_probe_replaces_a_stalled_connection():
     """After an outage, TCP's backoff stalls the old connections, while new ones work."""
@@ -110,6 +115,7 @@ def test_probe_replaces_a_stalled_connection():
         assert "time limit passed" in first.output
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize("how", ["to it", "both directions"])
 @isolated
 def test_host_that_is_cut_off_during_the_probe(how):
@@ -163,6 +169,7 @@ def test_nat(bootstrap, build, tmp_path):
     assert "cannot" not in "".join(outputs)
 
 
+@pytest.mark.slow
 @isolated
 def test_nat_without_advertised_address():
     containers()
@@ -224,19 +231,15 @@ def test_local_ranks_use_both_equal_networks():
     assert fewer > more / 2
 
 
+@pytest.mark.timed
 @isolated
 def test_probe_adds_streams_where_flows_are_limited(tmp_path):
     hosts(2)
     for host in 0, 1:
         testbed.limit_flows(host, "8mbit", "1gbit")
     variables = {"HOCKET_DEBUG": "INFO", "HOCKET_DEBUG_SUBSYS": "TUNING"}
-
-    def probe():
-        (tmp_path / "tune").unlink(missing_ok=True)
-        output, _ = run([0, 1], {**variables, "HOCKET_TUNE": tmp_path / "tune"}, ["all_reduce"])
-        return int(re.search(r"streams per peer: (\d+)", output)[1])
-
-    job.wait_until(probe, lambda streams: streams >= 4, what="a probe that load does not disturb")
+    output, _ = run([0, 1], {**variables, "HOCKET_TUNE": tmp_path / "tune"}, ["all_reduce"])
+    assert int(re.search(r"streams per peer: (\d+)", output)[1]) >= 4, output
     assert not (tmp_path / "tune").exists(), "a later job would use the rate with one stream"
 
 

@@ -39,6 +39,7 @@ def steps(torch, forward, optimizer, context=contextlib.nullcontext):
         optimizer.zero_grad()
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     "program", ["plain", "local head", "head on rank 1", "ignored", "subgroup", "no_sync", "hook"]
 )
@@ -89,6 +90,7 @@ def test_the_switch_is_not_advised_twice(torch, is_on, tmp_path):
         assert (counter(tmp_path, name) == {0}) == is_on
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     "case, name", [("default", "ddp-copies"), ("FSDP", "sharding"), ("not Adam", "zero-optimizer")]
 )

@@ -31,8 +31,6 @@ CHECKS = (
     "bandwidth network rdma placement cpu_load"
 ).split()
 PORT = 29500  # only on emulated hosts
-# The cases on emulated hosts that mostly wait for a timeout or measure a link.
-slow = pytest.mark.sampled(5, group="doctor on emulated hosts")
 
 
 def two_cpus() -> list[int]:
@@ -159,6 +157,7 @@ def test_healthy_on_one_host(rounds: int) -> None:
         by_hand(":", ":").expect().says(cpu_binding="2 ranks on 2 CPUs")
 
 
+@pytest.mark.slow
 @isolated
 def test_healthy_on_two_hosts(rounds: int) -> None:
     two_cpus()
@@ -261,7 +260,7 @@ def test_another_release() -> None:
     report.says(reachability="^skipped the versions differ")
 
 
-@slow
+@pytest.mark.full
 @isolated
 def test_refused_by_bootstrap() -> None:
     """Mock: the first frame of a rank of release 0.2, whose bootstrap protocol has version 2."""
@@ -390,7 +389,7 @@ def test_wrong_settings() -> None:
 # ---- Reachability
 
 
-@slow
+@pytest.mark.full
 @isolated
 def test_bootstrap_blocked() -> None:
     hosts(2)
@@ -400,7 +399,7 @@ def test_bootstrap_blocked() -> None:
     assert re.search(rf"rank 1 \(host host1\).*{testbed.address(0)}", report.errors), report
 
 
-@slow
+@pytest.mark.full
 @isolated
 def test_pair_blocked() -> None:
     """Both hosts reach rank 0, so bootstrap succeeds."""
@@ -411,7 +410,6 @@ def test_pair_blocked() -> None:
     report.says(reachability=r"rank 2 at 10.77.0.3 port \d+ .*HOCKET_ADVERTISE_ADDR")
 
 
-@slow
 @isolated
 def test_data_ports_refused() -> None:
     hosts(2)
@@ -424,7 +422,7 @@ def test_data_ports_refused() -> None:
     report.says(reachability=r"rank 1 at 10.77.0.2 port \d+ \(Connection refused\)")
 
 
-@slow
+@pytest.mark.slow
 @isolated
 def test_one_direction_suffices() -> None:
     hosts(2)
@@ -432,7 +430,7 @@ def test_one_direction_suffices() -> None:
     on_hosts([0, 1]).expect()
 
 
-@slow
+@pytest.mark.full
 @isolated
 def test_lossy_link() -> None:
     hosts(3)
@@ -440,7 +438,7 @@ def test_lossy_link() -> None:
     on_hosts([0, 1, 2]).expect(reachability="link .*host2 is lossy.*ping")
 
 
-@slow
+@pytest.mark.full
 @isolated
 def test_rank_dies_during_probe() -> None:
     """The blocked port keeps both ranks in the probe."""
@@ -452,7 +450,7 @@ def test_rank_dies_during_probe() -> None:
     report.expect(reachability=r"rank 1 left.*rank 1 \(host host1\)")
 
 
-@slow
+@pytest.mark.full
 @isolated
 def test_different_mtu() -> None:
     """The hosts use jumbo frames and the switch does not, so only small packets pass."""
@@ -464,6 +462,7 @@ def test_different_mtu() -> None:
 # ---- Rates
 
 
+@pytest.mark.slow
 @isolated
 def test_below_given_rate() -> None:
     hosts(2, "200mbit")
@@ -504,7 +503,7 @@ def test_one_slow_host() -> None:
     on_hosts([0, 1, 2]).expect(bandwidth=r"^problem eth0 of rank 2 \(host host2\) achieves")
 
 
-@slow
+@pytest.mark.full
 @isolated
 def test_nic_speed_and_node() -> None:
     """Mock: the speeds and NUMA nodes of NICs."""
@@ -527,7 +526,7 @@ def test_faster_network() -> None:
     on_hosts([0, 1], f"export {remedy}").expect().says(network=r"uses 10.88.0.0/24 \(eth1\)")
 
 
-@slow
+@pytest.mark.slow
 @isolated
 def test_blocked_second_network() -> None:
     hosts(2)
@@ -536,7 +535,7 @@ def test_blocked_second_network() -> None:
     on_hosts([0, 1]).expect().says(network="^ok .* 10.77.0.0/24 .* do not connect")
 
 
-@slow
+@pytest.mark.slow
 @isolated
 def test_unused_rdma_port() -> None:
     """Mock: libibverbs."""
@@ -577,7 +576,7 @@ def test_rdma_settings() -> None:
     )
 
 
-@slow
+@pytest.mark.slow
 @isolated
 def test_uneven_placement() -> None:
     two_cpus()

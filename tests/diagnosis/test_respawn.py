@@ -181,6 +181,7 @@ def test_several_join_and_bad_requests_are_skipped() -> None:
         assert [path.name for path in c.join_dir.iterdir()] == ["request-of-nobody"]
 
 
+@pytest.mark.slow
 def test_a_stalled_join_is_retried() -> None:
     with Case() as c:
         stopped = c.join(*ENDLESS)

@@ -55,6 +55,7 @@ def train(folder, ranks, model, pause_s):
     return doctor(folder)
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("model", MODELS)
 @pytest.mark.parametrize("loader", LOADERS)
@@ -66,7 +67,7 @@ def test_healthy_job_with_bursty_loader(loader, model, tmp_path):
     expect(checks, "bucket-size", checks["bucket-size"]["verdict"], f" in {MODELS[model][2]} all_")
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("model", MODELS)
 def test_straggler_among_bursty_loaders(model, tmp_path):
     def pause_s(rank, step):

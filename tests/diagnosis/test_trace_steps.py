@@ -62,6 +62,7 @@ def profiled_parts(events):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("name", ["hocket", "gloo"])
 @pytest.mark.parametrize("wrapper", ["ddp", "fsdp"])
@@ -97,6 +98,7 @@ def test_parts_agree_with_the_profiler(torch, wrapper, name, tmp_path):
     assert ("sharding" in checks, "ddp-copies" in checks) == (wrapper == "fsdp", wrapper == "ddp")
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("loop", ["closure", "accumulation", "two optimizers", "zero"])
 @pytest.mark.parametrize("backend", ["native", "python"])

@@ -52,6 +52,7 @@ def await_recorded_hang(job, fault):
     )
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("fault", HANGS)
 def test_hang(fault):
     with Job(fault) as job:
@@ -62,7 +63,8 @@ def test_hang(fault):
         expect(job, *HANGS[fault], job.records())
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.slow
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("fault", ["late", "stop", "order"])
 def test_timeout(fault):
     """The pending receive must outlast the healthy steps, also on a busy machine."""

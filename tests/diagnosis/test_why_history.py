@@ -49,7 +49,8 @@ try:
 """
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.slow(after=1)
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize(
     ("ending", "clean_up", "hosts"),
     [
@@ -85,6 +86,7 @@ def test_a_hang_outlasts_the_clean_up(ending, clean_up, hosts):
         assert "rank 0: called at job.py:11" in answer
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("seconds", [3, 7])
 @pytest.mark.parametrize("clean_up", ["finally: pass", "except KeyboardInterrupt: flush(1)"])
@@ -111,6 +113,7 @@ comm.destroy()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("ending", ["SIGINT", "SIGTERM"])
 @pytest.mark.parametrize(
@@ -141,6 +144,7 @@ comm.barrier()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("delay_s", [0, 0.3, 0.6])
 @pytest.mark.parametrize("end", ["comm.destroy()", "pass", "comm.rank or time.sleep(2)"])
@@ -169,7 +173,8 @@ except KeyboardInterrupt:
 """
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.slow
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(("ending", "seconds"), [("SIGINT", 0), ("SIGINT", 3), ("SIGTERM", 0)])
 def test_a_handled_signal_is_no_death(ending, seconds):
     with Job() as job:
@@ -194,6 +199,7 @@ comm.barrier()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("seconds", [0, 0.3])
 @pytest.mark.parametrize(
@@ -209,6 +215,7 @@ def test_a_wait_that_ended_just_before_the_signal(wait, ending, targets, seconds
         assert verdict(job)["cause"] == "none", ask(job, "why")
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     "program",
     [

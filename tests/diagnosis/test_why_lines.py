@@ -69,7 +69,7 @@ def await_text(job, text):
     return wait_until(lambda: ask(job, "why"), lambda answer: text in answer, interval_s=0.1)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     ("fault", "advice"),
     [
@@ -109,7 +109,8 @@ def test_one_host_answers_after_the_end(ending, hosts):
         assert "`hocket why`" in ask(job, "top", "--once")
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.slow
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     ("fault", "place"),
     [
@@ -131,6 +132,7 @@ def first_exits(job):
     return [struct.unpack_from("QiI", file.read_bytes(), 4096 - 16) for file in records(job)]
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     ("first", "is_outlived", "verdict"),
     [
@@ -177,7 +179,7 @@ finally:
 """
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize(
     ("first", "handler", "clean_up", "culprits", "words"),
     [
@@ -223,7 +225,7 @@ def test_a_wait_that_ends_leaves_no_copy(hosts, end):
         assert job.wait() == [0] * 3 and not list(job.folder.glob("host?/*"))
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("hosts", [1, 2])
 def test_a_mismatch_gives_both_lines(hosts):
     with Job() as job:

@@ -27,6 +27,7 @@ def answer_from_copy(job):
     return job.ask("why", copy)
 
 
+@pytest.mark.slow
 def test_a_stopped_rank_behind_a_slow_link():
     """A heartbeat that is still in flight must not make it look unreachable."""
     with Job("late", victim=1, hosts=[10, 11]) as job:

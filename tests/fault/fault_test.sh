@@ -9,7 +9,7 @@ examples=$(dirname "$0")/../../examples
 bad=0
 unset HOCKET_FAULT
 # The faults are placed by call number, so the conformance suite must always run the same sample.
-[ "${HOCKET_TEST_SAMPLE:-}" = all ] || export HOCKET_TEST_SAMPLE=0
+export HOCKET_TEST_SAMPLE=0
 
 # detects FAULT TEXT COMMAND...: the command passes without the fault. With it, the command exits
 # with code 1 and reports wrong values (TEXT, a basic regex). A crash is no detection.
@@ -34,9 +34,14 @@ for op in all_gather_v reduce_scatter_v all_to_all_v; do
     detects flip:rank=1,op=1,byte=17 "$wrong" "$faulty/bin/hocket" perf $op -n 2 -b 64 -e 64
 done
 detects flip:rank=1,op=3,byte=17 "$wrong" "$faulty/bin/hocket" perf all_reduce -n 2 -b 64 -e 4K -f 4
-detects flip:rank=1,op=3,byte=17 'wrong result' "$faulty/bin/conformance_test" plain
-# An exponent bit of a gradient that is not zero, so that the losses change.
-detects flip:rank=1,op=3,byte=9003 'NOT THE SAME' "$examples/demo" "$faulty"
+detects flip:rank=1,op=3,byte=17 'wrong result' "$faulty/bin/conformance_test" plain --light
+# An exponent bit of a gradient that is not zero, so that the losses change. The demo's jobs of one
+# rank have no fault, and `make demo` runs all of it without one.
+log=$(HOCKET_FAULT=flip:rank=1,op=3,byte=9003 "$examples/demo" "$faulty" 2>&1)
+if [ $? != 1 ] || ! grep -q -- '-n 1: .* ok$' <<< "$log" || [[ $log != *'NOT THE SAME'* ]]; then
+    echo "FAIL: the demo: expected exit code 1, and other losses only for several ranks: $log"
+    bad=1
+fi
 
 detects nan:rank=1,op=3 "$wrong" "$faulty/bin/hocket" perf all_reduce -n 2 -b 64 -e 4K -f 4
 

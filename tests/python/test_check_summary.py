@@ -41,7 +41,8 @@ PYTEST_FILES = {
     "empty": "def check_a(): assert False",
     "skipped": "pytest.skip('needs torch', allow_module_level=True)",
     "full": "@pytest.mark.full\ndef test_a(): pass",
-    "timed": "@pytest.mark.timed\ndef test_a(): pass",
+    "after": "@pytest.mark.slow(after=1)\n@pytest.mark.full(after=3)\n"
+    "@pytest.mark.parametrize('n', range(5))\ndef test_a(n): assert n == 1",
     "zero": "@pytest.mark.sampled(0)\ndef test_a(): pass",
 }
 PROJECT = """
@@ -61,11 +62,12 @@ add_test(pytest ${PYTHON} -m pytest -q -ra --color=no test_sample.py)
 set_tests_properties(pytest PROPERTIES ENVIRONMENT PYTEST_ADDOPTS=)
 add_test(cmocka_none unit none)
 add_test(cmocka_teardown unit teardown)
-foreach(name quits empty skipped full timed zero)
+foreach(name quits empty skipped full after zero)
   add_test(file_${name} ${PYTHON} -m pytest -q -ra --color=no test_${name}.py)
   set_tests_properties(file_${name} PROPERTIES SKIP_RETURN_CODE 77
                        ENVIRONMENT "HOCKET_TEST_SAMPLE=0;PYTEST_DISABLE_PLUGIN_AUTOLOAD=1")
 endforeach()
+set_property(TEST file_after APPEND PROPERTY ENVIRONMENT PYTEST_ADDOPTS=-mslow)
 add_test(script_section sh -c "seq 5000 && echo SKIP: quota: needs cgroups")
 add_test(script_skip sh -c "echo SKIP: needs iproute2 && exit 77")
 set_tests_properties(script_skip PROPERTIES SKIP_RETURN_CODE 77)
@@ -95,6 +97,7 @@ def check(build, name):
     return subprocess.run(command, capture_output=True, text=True)
 
 
+@pytest.mark.slow(after=4)
 @pytest.mark.parametrize(
     "name, passed, failed, skipped, line",
     [
@@ -108,7 +111,7 @@ def check(build, name):
         ("file_empty", 0, 1, 0, ""),
         ("file_skipped", 0, 0, 1, "test_skipped.py:2: needs torch"),
         ("file_full", 0, 0, 1, "no case of this file is in this tier"),
-        ("file_timed", 0, 1, 0, ""),
+        ("file_after", 1, 1, 0, "test_after.py::test_a[2]"),
         ("file_zero", 0, 1, 0, ""),
         ("pytest", 3, 1, 2, "test_sample.py:6: needs torch (2 cases)"),
         ("script_section", 1, 0, 1, "quota: needs cgroups"),

@@ -119,6 +119,7 @@ def read_in_c(path):
     return text[text.index("parameters") : text.index("%")]
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("language", ["C", "Python"])
 def test_digits_csv(tmp_path, language):
     reader = read_in_c

@@ -59,14 +59,14 @@ def waiting(rank, peer, operation=ALL_REDUCE):
     return rf" +{rank} +\d+ +waiting +{operation} +\d+ of \d+ +{peer} +(\S+) s"
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("scenario", ["from_env", "from_id", "recreated", "forked"])
 def test_straggler_delay_is_the_wait_for_it(launch, scenario):
     delay, wait = launch("-n 2", *RANK, scenario).expect(idle(1), waiting(0, "rank 1")).groups()
     assert delay == wait
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("wrapper", WRAPPERS)
 def test_wrapped_ranks(launch, wrapper):
     launch("-n 2", *WRAPPERS[wrapper], *RANK, "from_id").expect(idle(1), waiting(0, "rank 1"))

@@ -7,7 +7,7 @@ import argparse
 
 import pytest
 from ranks import run
-from sample import sample
+from sample import FULL
 
 torch = pytest.importorskip("torch")
 
@@ -26,7 +26,7 @@ def test_train(tmp_path, capsys):
         if not k.startswith("fsdp")
         or tuple(int(v) for v in torch.__version__.split(".")[:2]) >= (2, 8)
     ]
-    kinds = sample(kinds, 1, "bench")
+    kinds = kinds if FULL else kinds[:1]
     settings = {
         "n": 2,
         "train": kinds,

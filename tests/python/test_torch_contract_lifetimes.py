@@ -90,6 +90,7 @@ def retries(rank, ranks, place):
     assert held.size() == ranks
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(ON_GLOO, reason="Gloo hangs")
 def test_a_retry_releases_the_ranks_in_the_old_group(tmp_path):
     run(2, tmp_path, retries)
@@ -158,6 +159,7 @@ print(int(weights[-1]))
 """
 
 
+@pytest.mark.slow
 def test_a_group_works_while_the_interpreter_ends(tmp_path):
     for output in run_program(AT_EXIT, tmp_path):
         assert sorted(output.splitlines()) == [
@@ -168,6 +170,7 @@ def test_a_group_works_while_the_interpreter_ends(tmp_path):
         ]
 
 
+@pytest.mark.slow
 def test_exit_delivers_the_last_collective(tmp_path):
     assert run_program(LAST_BROADCAST, tmp_path) == ["2\n", "2\n"]
 
@@ -185,5 +188,6 @@ time.sleep(rank)
 """
 
 
+@pytest.mark.slow
 def test_exit_ends_a_sparse_all_reduce_whose_peer_has_left(tmp_path):
     assert run_program(UNMATCHED_SPARSE, tmp_path) == ["", ""]

@@ -197,6 +197,7 @@ def setters(rank, ranks, place, name):
     after_rank_0(rank, place)
 
 
+@pytest.mark.slow(after=1)
 @both_names
 def test_setters_raise_and_lower_the_timeout(tmp_path, name):
     run(2, tmp_path, setters, name)

@@ -30,6 +30,7 @@ def compare_sample(campaign):
         campaign.compare(program)
 
 
+@pytest.mark.slow
 def test_random_programs_give_the_results_of_gloo():
     reason = "the Python backend lacks some overloads and tensor subclasses"
     if os.environ.get("HOCKET_TORCH_BACKEND") == "python":

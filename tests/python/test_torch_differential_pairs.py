@@ -72,6 +72,7 @@ def programs_for(settings, seed):
     return programs
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed", range(len(COVERING)))
 def test_every_pair_gives_the_results_of_gloo(seed):

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 from ranks import LIMIT_S, hocket_command, reserved_port, run, say, start, wait_until
-from sample import FULL, sample
+from sample import FULL
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -217,7 +217,7 @@ def test_exits(tmp_path):
     """Without destroy: exit codes stay, nothing crashes, and nobody says anything but what the
     program or its threads raised.
     """
-    forms = sample(CODES, 2, "exits")
+    forms = list(CODES) if FULL else ["model", "fork"]
     done = subprocess.run(
         [sys.executable, "-c", FORMS, str(tmp_path), *forms],
         capture_output=True,

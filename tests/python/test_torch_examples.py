@@ -44,6 +44,7 @@ def as_program(rank, ranks, place, module, arguments, port):
     return module.main()
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("ranks", [2, 4])
 @pytest.mark.parametrize("name", ALL)

@@ -190,7 +190,7 @@ def test_an_own_hook_wins(tmp_path: Path, capfd: Any) -> None:
     assert ["its own communication hook" in line for line in notices(capfd)] == [False, True]
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.full(after=1)
 @both_backends
 def test_join_and_subgroups(tmp_path: Path, backend: str) -> None:
     def body(rank: int) -> None:
@@ -281,7 +281,6 @@ def test_fsdp(tmp_path: Path, capfd: Any, backend: str, wire: str, name: str, mo
     assert text.count("gradients in HSDP's") == text.count("gradients in FSDP2's") == 1
 
 
-@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "variables, wire, text",
     [
@@ -363,7 +362,7 @@ def test_ranks_that_differ_fail(tmp_path: Path, name: str, values: str, width: i
     launch(tmp_path, body, f"GRADIENT_WIRE={values}", name=name, breaks=True)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.full(after=1)
 @both_backends
 def test_recovery(tmp_path: Path, backend: str) -> None:
     def body(rank: int) -> None:

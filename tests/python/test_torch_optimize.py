@@ -89,6 +89,7 @@ def test_an_unknown_name_is_refused(tmp_path):
     run(1, tmp_path, body)
 
 
+@pytest.mark.slow
 def test_the_variable_needs_no_import_and_torchscript_still_compiles_adam():
     require_native()
     program = """import torch, torch.distributed as dist
@@ -125,7 +126,8 @@ def test_without_a_group_the_first_step_applies_the_variable(tmp_path, capfd, va
     assert capfd.readouterr().err.count(line) == 1
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.slow
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("value, cause", [("1", "no process group"), ("", "after `import torch`")])
 def test_an_unused_variable_is_reported_but_not_by_the_launcher(value, cause):
     script = "import os, torch; os.environ['HOCKET_OPTIMIZE'] = '1'"
@@ -345,6 +347,7 @@ DIFFERENCES = [
 ]
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.sampled(6)
 @pytest.mark.parametrize("name", ["hocket", "gloo", "real gloo"])
 @pytest.mark.parametrize("values, callers, warning, is_fused", DIFFERENCES)
@@ -376,6 +379,7 @@ def test_a_group_with_an_outsider_does_not_change_a_job(tmp_path, caplog):
     assert run(3, tmp_path, body) == [(True, False), (True, True), (False, False)]
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("values", ["110", "001", "101"])
 def test_a_respawned_rank_rounds_as_its_job(tmp_path, caplog, values):
     def body(rank, _processes, place, port):
@@ -426,6 +430,7 @@ def test_only_buckets_that_the_program_cannot_see_are_shared(tmp_path, name):
     run(2, tmp_path, body)
 
 
+@pytest.mark.slow(after=1)
 @both_names
 def test_fsdp_reuses_shared_buffers_and_keeps_gradients_private(tmp_path, name):
     def body(rank, ranks, place):
@@ -451,6 +456,7 @@ def test_fsdp_reuses_shared_buffers_and_keeps_gradients_private(tmp_path, name):
     run(2, tmp_path, body)
 
 
+@pytest.mark.slow
 @both_names
 def test_buckets_are_shared_again_after_a_recovery(tmp_path, name):
     def body(rank, ranks, place, port):

@@ -63,6 +63,7 @@ def compare(folder, seed, features, others="", plant=lambda: None, **options):
     assert launch(folder, body, OPTIMIZE=f"{others},overlap", **options) == expected
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(200))
 def test_a_random_loop_gives_the_same_bits(tmp_path, seed):
@@ -98,7 +99,8 @@ MISSING_WAITS = {
 }
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.slow
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("feature", MISSING_WAITS)
 def test_a_missing_wait_fails_the_comparison(tmp_path, feature):
     hosts = "abcd" if feature == "hsdp" else "ab"
@@ -150,7 +152,7 @@ def forward_gathers(model, order=range(LAYERS)):
 ON_DEMAND, PREFETCHED = [1, 2, 3, 4, 5], [2, 3, 4, 5, 5]
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.full(after=3)
 @pytest.mark.parametrize(
     "hosts, values, late, expected",
     [
@@ -240,7 +242,7 @@ def test_a_dead_peer_is_an_error(tmp_path, backend, name, hook):
     launch(tmp_path, body, backend=backend, name=name, lost=(1,))
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("hook", ["register_forward_hook", "register_full_backward_hook"])
 def test_why_gives_the_line_of_the_program(tmp_path, hook):
     def is_answered():
@@ -260,7 +262,7 @@ def test_why_gives_the_line_of_the_program(tmp_path, hook):
     launch(tmp_path, body, FLIGHT_RECORDER=tmp_path)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("items", ["", "overlap"])
 def test_a_trace_tells_doctor_whether_to_advise_it(tmp_path, items):
     def body(_):
@@ -274,6 +276,7 @@ def test_a_trace_tells_doctor_whether_to_advise_it(tmp_path, items):
     assert trace[trace.index(b"could overlap") - 8] == (not items)  # the value precedes the name
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("shape", [(2,), (2, 1)], ids=["fsdp", "hsdp"])
 @pytest.mark.parametrize("dtype", [None, torch.bfloat16], ids=str)

@@ -103,6 +103,7 @@ def test_an_item_is_unavailable_without_any_of_its_names(tmp_path, item, module)
     run(1, tmp_path, body)
 
 
+@pytest.mark.slow
 def test_nothing_else_is_patched():
     require_native()
     environment = {**os.environ, "TORCH_DEVICE_BACKEND_AUTOLOAD": "0"}

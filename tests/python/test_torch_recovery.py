@@ -203,6 +203,7 @@ CASES = {
 }
 
 
+@pytest.mark.slow(after=3)
 @pytest.mark.sampled(8)
 @pytest.mark.parametrize("backend", BACKENDS)
 @pytest.mark.parametrize("name", CASES)

@@ -84,6 +84,7 @@ def disturbed(rank, processes, place, port, settings, recipe, victim, fatal_poin
     return result
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.sampled(10)
 @pytest.mark.parametrize("seed", range(300))
 def test_loop(tmp_path, seed):
@@ -135,6 +136,7 @@ def careless(rank, processes, place, port, settings, recipe, death, bad_step):
     return result, [str(w.message) for w in caught if "FaultTolerant" in str(w.message)]
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(300))
 def test_careless_loop_ends_equal_or_raises(tmp_path, seed):
@@ -174,6 +176,7 @@ def refusal(rank, ranks, place, port, settings):
     return str(raised.value)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("text", SPACE.refused())
 def test_a_refused_pair_is_named(tmp_path, text):
     require_native()

@@ -251,7 +251,8 @@ def loading(rank, processes, place, port, persistent):
     return sizes, Counter(round(count, 3) for count in weights(model))
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.slow
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("persistent", [False, True])
 def test_each_sample_once_per_epoch(tmp_path, persistent):
     tmp_path.chmod(0o700)
@@ -392,7 +393,7 @@ def special(rank, ranks, place, kind):
     return weights(model)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("kind", ["lbfgs", "sparse", "script"])
 def test_special_models_and_optimizers(tmp_path, kind):
     (tmp_path / "alone").mkdir()

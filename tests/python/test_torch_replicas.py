@@ -147,6 +147,7 @@ def by_design(rank, ranks, place, name, backend):
     assert b"hocket" not in pickle.dumps(plain.net)
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @both_names
 @both_backends
@@ -259,6 +260,7 @@ def unusual_loops(rank, ranks, place, name, backend):
         train(t, weight_noise, 8)
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @both_names
 @both_backends
@@ -296,7 +298,8 @@ for _ in range(20):
 """
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.slow
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("wrapped", ["model", "torch.compile(model, backend='aot_eager')"])
 def test_the_variable_checks_an_unchanged_program_on_gloo(wrapped):
     program = [sys.executable, "-c", UNCHANGED.format(wrapped=wrapped)]

@@ -26,7 +26,7 @@ backends = pytest.mark.parametrize("backend", ["native", "python"])
 names = pytest.mark.parametrize("name", ["hocket", "gloo"])
 flags = pytest.mark.parametrize("flag", [DEFAULT, ABORT])
 transports = pytest.mark.parametrize("transport", ["auto", "tcp"])
-pytestmark = pytest.mark.sampled(8, group="shrink_group")
+pytestmark = pytest.mark.sampled(1)
 
 
 def check_world(old_rank, kept, name="hocket"):

@@ -154,6 +154,7 @@ if __name__ == "__main__":
 CTRL_C = "time.sleep({}); os.kill(pids[0], 2); os.kill(pids[1], 2)"
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @both_names
 @both_backends

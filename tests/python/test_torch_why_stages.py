@@ -49,7 +49,7 @@ def expect(cause, culprits, words):
     wait_until(ask, accept, interval_s=0.1)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("present", [[0], [1, 2]])
 def test_ranks_never_reach_the_store(job, present):
     start(job, present, url=f"tcp://127.0.0.1:{job.reserve_port()}")
@@ -80,14 +80,14 @@ def test_a_rank_that_may_run_elsewhere_is_not_blamed(job):
     expect("none", [], "has been in init_process_group")
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("late", [0, 2])
 def test_a_monitored_barrier(job, late):
     start(job, range(3), lambda rank: rank == late or hocket.torch.monitored_barrier())
     expect("late", [late], "in monitored_barrier")
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("call", [dist.all_reduce, functools.partial(dist.recv, src=1)])
 def test_an_exception_before_a_barrier(job, call):
     def body(rank):

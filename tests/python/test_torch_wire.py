@@ -102,6 +102,7 @@ def defaults(rank, ranks, place):
     stop()
 
 
+@pytest.mark.slow
 def test_defaults(tmp_path):
     run(RANKS, tmp_path, defaults)
 
@@ -135,6 +136,7 @@ def resumed(rank, ranks, place):
     stop()
 
 
+@pytest.mark.slow
 def test_resumed(tmp_path):
     run(RANKS, tmp_path, resumed)
 
@@ -197,6 +199,7 @@ def conserved(rank, ranks, place):
     stop()
 
 
+@pytest.mark.slow
 def test_conserved(tmp_path):
     run(RANKS, tmp_path, conserved)
 
