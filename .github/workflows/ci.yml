@@ -15,30 +15,24 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120 # a change to many components runs all their stages
+    timeout-minutes: 60
     container:
       image: debian:12 # has the versions of the linters and launchers that the tests expect
       # The tests create network namespaces, and need an init process that reaps orphans.
       options: --privileged --init --shm-size 2g
     steps:
       # Without git, the checkout would have no history.
-      - run: apt-get update && apt-get install -y bzip2 ca-certificates git
+      - run: apt-get update && apt-get install -y ca-certificates git make
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # `make compat` builds earlier releases
+          fetch-depth: 0 # `make lint` compares exempt files with earlier releases
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-      - name: Run the stages that the change affects
+      - name: Run CI
         env:
-          BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
           PIP_EXTRA_INDEX_URL: ${{ vars.PIP_EXTRA_INDEX_URL }} # PyTorch's index of CPU builds
         run: |
           git config --global --add safe.directory "$PWD"
-          # A first or forced push has no base in the clone, so every file counts as changed.
-          git cat-file -e "$BASE" || BASE=$(git hash-object -t tree /dev/null)
-          .ci/run --since "$BASE"
+          .ci/run
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

@@ -5,7 +5,7 @@
 It takes all of README.md, which installs hocket, then each guide up to its first section.
 A block that starts with a file name in a comment is saved, and a later command must use it.
 Each line of a shell block must succeed, and print TEXT if it ends in "# prints TEXT". A make
-command is not run again, but must be a stage in .ci/stages. A `text` block shows output.
+command is not run again, but must be a stage in .ci/run. A `text` block shows output.
 Any other block is an error.
 
 usage: readme.py BUILD [PAGE...]
@@ -31,9 +31,9 @@ def run(line: str, work: Path) -> None:
     print(f"$ {line}", flush=True)
     command, _, comment = (part.strip() for part in line.partition(" #"))
     if command.split()[0] == "make":
-        stages = (ROOT / ".ci/stages").read_text()
-        if command not in re.findall(r"^command = (?:.* && )?(.*)", stages, re.M):
-            sys.exit("FAIL: no stage in .ci/stages has this command")
+        stages = (ROOT / ".ci/run").read_text()
+        if command not in re.findall(r"^stage \w+ '(.*)'$", stages, re.M):
+            sys.exit("FAIL: no stage in .ci/run has this command")
         return
     result = subprocess.run(
         ["bash", "-eo", "pipefail", "-c", command], cwd=work, stdout=subprocess.PIPE, text=True
