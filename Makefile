@@ -37,7 +37,7 @@ $(error HOCKET_TEST_SAMPLE=$(HOCKET_TEST_SAMPLE): give a number, or all)
 endif
 export HOCKET_TEST_SAMPLE
 # Many tests mostly wait.
-TEST_JOBS ?= $(shell echo $$((2 * $(JOBS) + 1)))
+TEST_JOBS ?= $(shell echo $$((2 * $(JOBS))))
 PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR)
 
 .PHONY: all setup demo check check-full python wheel torch-suite clients asan ubsan tsan sanitized \

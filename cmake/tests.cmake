@@ -10,7 +10,7 @@ endif()
 set(CMAKE_RUNTIME_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/tests)
 
 # The C and script tests that `make check-slow` runs instead of `make check`.
-set(SLOW_TESTS scale_test run_bench_patterns run_tour)
+set(SLOW_TESTS fault_test scale_test torture_test run_bench_patterns run_tour)
 foreach(name ${SLOW_TESTS})
   set(${name}_tier CONFIGURATIONS slow full)
 endforeach()
@@ -166,8 +166,8 @@ if(TARGET rdma_test)
   set_tests_properties(conformance_test rdma_test PROPERTIES ENVIRONMENT ${on_mock})
   set(mismatch_test_arguments 1 threads)
   foreach(stem async_test mismatch_test semantics_test shrink_test wire_test)
-    add_test(NAME ${stem}_on_rdma COMMAND ${stem} ${${stem}_arguments})
-    set_tests_properties(${stem}_on_rdma PROPERTIES LABELS threads
+    add_test(NAME ${stem}_on_rdma COMMAND ${stem} ${${stem}_arguments} CONFIGURATIONS slow full)
+    set_tests_properties(${stem}_on_rdma PROPERTIES LABELS "slow;threads"
                          ENVIRONMENT "${on_mock};HOCKET_TEST_NETWORK=ib")
   endforeach()
   set(profile_table ${PROJECT_SOURCE_DIR}/tests/rdma/mock_verbs.h)
@@ -331,7 +331,8 @@ set_property(TEST ${SLOW_TESTS} APPEND PROPERTY LABELS slow)
 
 # Long tests start first, so that no CPU is idle at the end. A new build has no times to go by.
 get_property(long DIRECTORY PROPERTY TESTS)
-list(FILTER long INCLUDE REGEX "^run_(python|doctor|networks|why)|^(death|eager|grow|process)_t")
+list(FILTER long INCLUDE REGEX
+     "^run_(python|doctor|networks|places|test|why)|^(conformance|death|eager|grow|process)_test$")
 set_tests_properties(${long} PROPERTIES COST 50)
 list(FILTER long INCLUDE REGEX "^run_python")
 set_tests_properties(${long} PROPERTIES COST 100)

@@ -64,6 +64,7 @@ def test_zero_needs_equal_replicas(torch, program, tmp_path):
     assert ("zero-optimizer" in checks_of(tmp_path)) == (program == "plain")
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("program", ["plain", "local head", "subgroup"])
 def test_ddp_replaces_only_fsdp_over_all_ranks(torch, program, tmp_path):
     def train(net, _rank):
@@ -129,6 +130,7 @@ def test_workers_get_no_copies_of_the_buckets(tmp_path):
     assert "gradient_as_bucket_view" in line and "register_ddp_buckets" not in line
 
 
+@pytest.mark.slow
 def test_evaluation_before_an_update_needs_reshard(torch, tmp_path):
     line = remedy(tmp_path, "FSDP, some memory", "resharding")
 

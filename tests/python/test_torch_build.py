@@ -286,6 +286,7 @@ def test_ctrl_c_ends_a_build_and_the_next_one_works(machine):
     machine.assert_printed(COMPILING, COMPILING)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("damage", ["empty", "truncated", "overwritten"])
 def test_a_damaged_extension_is_rebuilt(machine, damage):
     machine.run(job, {})
@@ -301,6 +302,7 @@ def test_a_damaged_extension_is_rebuilt(machine, damage):
     assert machine.compiles == 2 and file.read_bytes() == good
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     "environment, cache",
     [
@@ -461,6 +463,7 @@ def job_with_a_straggler(rank, ranks, place):
     return two_jobs(rank, ranks, place)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     "commands, logged",
     [
@@ -584,6 +587,7 @@ def command(rank, ranks, place):
     return ended.value.code, output.getvalue().strip()
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     "environment, cache",
     [

@@ -34,6 +34,7 @@ def in_order(rank, ranks, place, name, backend, orders):
     return None
 
 
+@pytest.mark.slow(after=4)
 @both_names
 @both_backends
 @pytest.mark.parametrize("orders", [("abp", "bap"), ("abp", "apb"), ("pab", "bap")])
@@ -81,6 +82,7 @@ def power_sgd(rank, ranks, place, backend):
     return torch.nn.utils.parameters_to_vector(model.parameters()).tolist()
 
 
+@pytest.mark.slow(after=1)
 @both_backends
 def test_power_sgd_with_several_buckets(tmp_path, backend):
     first, second = run(2, tmp_path, power_sgd, backend)

@@ -66,6 +66,7 @@ def checked(rank, ranks, place, wrong_by):
     return common.finish(a, losses, [0.0])
 
 
+@pytest.mark.slow
 def test_check_notices(tmp_path):
     for wrong_by, code in ((0.0, 0), (1e-4, 1), (float("nan"), 1)):
         place = tmp_path / str(wrong_by)

@@ -183,6 +183,7 @@ def features(rank, ranks, place):
     stop()
 
 
+@pytest.mark.slow
 def test_ddp_features_and_overlap(tmp_path):
     run(RANKS, tmp_path, features)
 

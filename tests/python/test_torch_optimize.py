@@ -401,6 +401,7 @@ def test_a_respawned_rank_rounds_as_its_job(tmp_path, caplog, values):
     run(3, tmp_path, body, reserved_port(), lost=(1,))
 
 
+@pytest.mark.slow(after=1)
 @both_names
 def test_only_buckets_that_the_program_cannot_see_are_shared(tmp_path, name):
     def body(rank, ranks, place):

@@ -147,7 +147,7 @@ def train(rank, ranks, place, seed, label, settings=None, other=None):
     return loop.has("resumed")
 
 
-@pytest.mark.slow(after=1)
+@pytest.mark.slow
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(200))
 def test_loop(tmp_path, seed):

@@ -63,7 +63,7 @@ def compare(folder, seed, features, others="", plant=lambda: None, **options):
     assert launch(folder, body, OPTIMIZE=f"{others},overlap", **options) == expected
 
 
-@pytest.mark.slow(after=1)
+@pytest.mark.slow
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(200))
 def test_a_random_loop_gives_the_same_bits(tmp_path, seed):

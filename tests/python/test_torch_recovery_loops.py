@@ -136,7 +136,7 @@ def careless(rank, processes, place, port, settings, recipe, death, bad_step):
     return result, [str(w.message) for w in caught if "FaultTolerant" in str(w.message)]
 
 
-@pytest.mark.slow(after=1)
+@pytest.mark.slow
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(300))
 def test_careless_loop_ends_equal_or_raises(tmp_path, seed):
