@@ -65,6 +65,11 @@ def test_launchers(old: Release, new: Release) -> None:
     new.launch(binary, LD_LIBRARY_PATH=old.build)
 
 
+def versions(release: Release) -> tuple[str, list[str]]:
+    header = (release.source / "src/net/net.h").read_text()
+    return release.hocket("--version"), re.findall(r"#define HKI_WIRE_VERSION (\d+)", header)
+
+
 @pytest.mark.parametrize("new_rank", [0, 1])
 def test_mixed_job_is_refused(old: Release, new: Release, new_rank: int) -> None:
     binary = old.compile("binary", old.source / "examples/all_reduce.c")
@@ -76,6 +81,9 @@ def test_mixed_job_is_refused(old: Release, new: Release, new_rank: int) -> None
         ranks.append(subprocess.Popen([binary], env=env, stderr=subprocess.PIPE, text=True))
     errors = [process.communicate(timeout=60)[1] for process in ranks]
     codes = [process.returncode for process in ranks]
+    if old.version == new.version and versions(old) == versions(new):  # until either is raised
+        assert codes == [0, 0], errors
+        return
     assert codes == [3, 3] and "version" in errors[new_rank], errors
     if old.version not in ("0.1", "0.2", "0.3"):  # whose bootstrap root words the error itself
         assert re.search(
