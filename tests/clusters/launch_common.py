@@ -35,7 +35,7 @@ def compile_rank(output: Path, build: Path, compiler: str, *flags: str) -> None:
 def create_nodes(build: Path) -> Nodes:
     """Returns two hosts with this build, and ./rank, ./rank.mpich and ./rank.openmpi."""
     nodes = Nodes(2)
-    for name in ("PYTHONPATH", "PYTHONDONTWRITEBYTECODE", "HOCKET_LIBRARY", "OMP_NUM_THREADS"):
+    for name in ("PYTHONPATH", "HOCKET_LIBRARY", "OMP_NUM_THREADS"):
         nodes.environment[name] = os.environ[name]
     nodes.environment["PATH"] = f"{build}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}"
     nodes.environment["XDG_CACHE_HOME"] = os.environ.get("XDG_CACHE_HOME", f"{Path.home()}/.cache")

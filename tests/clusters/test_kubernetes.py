@@ -53,7 +53,7 @@ def nodes(manifest: dict[str, Any]) -> Iterator[Nodes]:
 
 @pytest.fixture
 def pods(nodes: Nodes, manifest: dict[str, Any]) -> Iterator[Pods]:
-    names = "PYTHONPATH", "PYTHONDONTWRITEBYTECODE", "HOCKET_LIBRARY", "OMP_NUM_THREADS"
+    names = "PYTHONPATH", "HOCKET_LIBRARY", "OMP_NUM_THREADS"
     # The pods' user cannot write to the cache of the native extension.
     image = {name: os.environ[name] for name in names} | {"HOCKET_TORCH_BACKEND": "python"}
     with Job() as job:
