@@ -15,7 +15,7 @@ try:
     from ray.util.collective import register_collective_backend
 except ImportError as error:
     raise ImportError(
-        f"hocket.ray needs Ray 2.61 or later: pip install 'hocket[ray]' ({error})"
+        f"hocket.ray needs Ray 2.61+ and Python 3.11+: pip install 'hocket[ray]' ({error})"
     ) from error
 
 from ._collective import BACKEND, Group, set_group_options
