@@ -29,7 +29,7 @@ set(CMAKE_C_STANDARD 11)
 set(CMAKE_C_EXTENSIONS ON)
 set(CMAKE_POSITION_INDEPENDENT_CODE ON)
 set(CMAKE_C_VISIBILITY_PRESET hidden)
-set(CMAKE_C_FLAGS_RELWITHDEBINFO "-O2 -g")
+string(REPLACE " -DNDEBUG" "" CMAKE_C_FLAGS_RELWITHDEBINFO "${CMAKE_C_FLAGS_RELWITHDEBINFO}")
 add_compile_options(-fno-math-errno -ffp-contract=off)
 add_compile_options(-UHK_API_VERSION) # a parent project may define it for its own sources
 if(top_level)
