@@ -231,11 +231,17 @@ _loaded: Library | None = None
 _lock = _threads.Lock()
 
 
+def unquote(text: str) -> str:
+    """Removes surrounding white space and quotes, as hki_env does."""
+    text = text.strip()
+    return text[1:-1].strip() if len(text) > 1 and text[0] + text[-1] in ('""', "''") else text
+
+
 def find() -> Path:
     """Where the library is: ``HOCKET_LIBRARY`` if set, else in the package. It need not exist."""
     given = os.environ.get("HOCKET_LIBRARY", "")
     if not os.path.exists(given):
-        given = given.strip()
+        given = unquote(given)
     if given:
         return Path(given)
     # An editable installation has two folders: the sources, and what was compiled.

@@ -6,6 +6,7 @@ from __future__ import annotations
 import atexit
 import multiprocessing
 import os
+import re
 import sys
 
 from . import _values
@@ -19,13 +20,13 @@ def _report(was_set: bool, pid: int, earlier_children_seconds: float) -> None:
     """Launchers, workers, PyTorch's own tools, --help and programs that fail stay silent."""
     package = getattr(sys.modules.get("__main__"), "__package__", None) or ""
     if (
-        not (text := _values.unquote(os.environ.get(_VARIABLE, "")))
+        not (text := _values.getenv(_VARIABLE))
         or pid != os.getpid()
         or multiprocessing.parent_process()
         or package.partition(".")[0] in ("torch", "hocket")
         or os.times().children_user - earlier_children_seconds > _LAUNCHER_SECONDS
         or hasattr(sys, "last_value")
-        or any(word in ("-h", "--version") or word.startswith("--help") for word in sys.argv[1:])
+        or any(re.fullmatch("-h|--h(e|el|elp.*)?|--version", word) for word in sys.argv[1:])
         or _values.switch(text) is False
         or _values.is_on("HOCKET_QUIET")
     ):

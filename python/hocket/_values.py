@@ -9,13 +9,12 @@ import math
 import os
 from collections.abc import Iterable
 
-from ._library import library
+from ._library import library, unquote
 
 
-def unquote(text: str) -> str:
-    """Removes surrounding white space and quotes, as hki_env does."""
-    text = text.strip()
-    return text[1:-1].strip() if len(text) > 1 and text[0] + text[-1] in ('""', "''") else text
+def getenv(variable: str) -> str:
+    """Returns the value that the library sees, or "" if the variable is unset."""
+    return unquote(os.environ.get(variable, ""))
 
 
 def _encode(text: str) -> bytes:
@@ -60,7 +59,7 @@ def seconds(variable: str) -> float | None:
 def choice(variable: str, text: str | None = None) -> str | None:
     """Returns the choice that ``text``, or else the environment, makes; None if it is invalid."""
     if text is None:
-        text = unquote(os.environ.get(variable, "")) or "default"
+        text = getenv(variable) or "default"
     found: bytes | None = library().hold.hk_tool_setting_choice(variable.encode(), _encode(text))
     return found.decode() if found else None
 

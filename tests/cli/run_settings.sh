@@ -29,6 +29,9 @@ job "${defaults[@]}"
 mapfile -t quoted < <(printf '%s\n' "${defaults[@]}" | sed 's/=\(.*\)\r/="\1"/')
 job "${quoted[@]}"
 [[ $log != *WARN* && -z $(ls) ]] || fail "defaults in quotes: $log $(ls)"
+echo 'echo it ran' > "$work/script.py"
+HOCKET_PYTHON='"sh"' expect 0 'it ran' 'a program in quotes' hocket run -n 1 script.py
+rm script.py out
 
 for word in off 0 False $'no\r' "'off'"; do
     job HOCKET_{TRACE,TUNE,DEBUG,DEBUG_FILE,STATS,WIRE,ALGO,PACE,SECRET_FILE}="$word"

@@ -496,8 +496,8 @@ def step_without_a_group(*_):
         ("echo g++: fatal error: Killed signal terminated program cc1plus", "out of memory"),
         ("echo clang: error: unable to execute command: Killed", "out of memory"),
         ("echo virtual memory exhausted: Cannot allocate memory", "out of memory"),
-        ("kill -KILL $$", "out of memory"),
-        ("echo a.s: Fatal error: No space left on device", "free some space"),
+        ("while echo; do sleep 0.1; done & kill -KILL $$", "out of memory"),
+        ("ulimit -f 0; echo a.s: Fatal error: No space left on device", "free some space"),
         ("echo In file a.h:; echo a.h:1:2: error: no such type", "): no such type. Correct"),
     ],
 )

@@ -302,3 +302,11 @@ int tool_ascending(const void *a, const void *b)
     const double x = *(const double *)a, y = *(const double *)b;
     return (x > y) - (x < y);
 }
+
+const char *tool_getenv(const char *name)
+{
+    hk_tool_setting setting;
+    for (size_t i = 0; hk_tool_setting_at(i, &setting); i++)
+        if (!strcmp(setting.name, name)) return setting.value;
+    return NULL;
+}

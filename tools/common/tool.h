@@ -90,6 +90,8 @@ double tool_gb_per_s(struct argp_state *, const char *option, const char *text);
 /* Parses a rate with a unit, or in bytes per second. Returns bytes per second. */
 uint64_t tool_rate(struct argp_state *, const char *option, const char *text);
 bool tool_is_off(const char *text);
+/* Returns one of hocket's variables as the library reads it, or NULL if it is unset or empty. */
+const char *tool_getenv(const char *name);
 /* Index of text in words[0..n). */
 size_t tool_word(struct argp_state *, const char *option, const char *text,
                  const char *const *words, size_t n);

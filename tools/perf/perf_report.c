@@ -15,7 +15,7 @@ static bool is_init(const perf_run *r) { return !strcmp(r->o->name, "init"); }
 
 static const char *transport_of(const perf_options *o)
 {
-    const char *name = o->transport ? o->transport : getenv("HOCKET_TRANSPORT");
+    const char *name = o->transport ? o->transport : tool_getenv("HOCKET_TRANSPORT");
     hk_tool_transport t;
     for (size_t i = 0; name && hk_tool_transport_at(i, &t); i++)
         if (hk_tool_name_is(name, t.name)) return t.name;

@@ -28,7 +28,7 @@ static void set_rendezvous_address(const launch_job *j)
         setenv("HOCKET_ADDR", j->o->addr, 1);
         setenv("HOCKET_PORT", j->o->port, 1);
     } else {
-        const char *name = getenv("HOCKET_JOB");
+        const char *name = tool_getenv("HOCKET_JOB");
         char job[100];
         snprintf(job, sizeof job, "%s%.63s", j->id, name ? name : "");
         setenv("HOCKET_JOB", job, 1);
@@ -102,7 +102,7 @@ static void set_streams(int i, const int out[2])
 /* As execvp, but a Python file that is no program by itself gets an interpreter, as in torchrun. */
 static void execute(char *const *argv)
 {
-    const char *chosen = getenv("HOCKET_PYTHON"), *suffix = strrchr(argv[0], '.');
+    const char *chosen = tool_getenv("HOCKET_PYTHON"), *suffix = strrchr(argv[0], '.');
     char python[PATH_MAX];
     snprintf(python, sizeof python, "%s", chosen && *chosen ? chosen : "python3");
     unsetenv("HOCKET_PYTHON"); /* a rank may start the command of another environment */
@@ -119,7 +119,7 @@ static void execute(char *const *argv)
     words[1] = (char[]){"-u"};
     memcpy(words + 2, argv, n * sizeof *words);
     execvp(python, words);
-    dprintf(STDERR_FILENO, "hocket run: cannot start Python: %s; set HOCKET_PYTHON\n",
+    dprintf(STDERR_FILENO, "hocket run: cannot start Python (%s): %s; set HOCKET_PYTHON\n", python,
             strerror(errno));
     _exit(TOOL_NOT_FOUND);
 }

@@ -147,7 +147,7 @@ def _wrap_factory() -> None:
 
 
 def _mode() -> str | None:
-    return _values.choice("HOCKET_JAX") if os.getenv("HOCKET_JAX", "").strip() else "off"
+    return _values.choice("HOCKET_JAX") if _values.getenv("HOCKET_JAX") else "off"
 
 
 def enable(force: bool) -> None:

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from .. import _bootstrap, _errors, _exit, _handle, _uncaught
+from .. import _bootstrap, _errors, _exit, _handle, _uncaught, _values
 from .._library import Config, library
 from . import _private
 
@@ -39,7 +39,7 @@ def has_threads() -> ctypes.c_bool:
 def _config() -> Config:
     flags = re.findall(r"xla_cpu_collective_timeout_seconds=(\d+)", os.getenv("XLA_FLAGS", ""))
     seconds = int(flags[-1]) if flags else _XLA_TIMEOUT_S
-    given = os.getenv("HOCKET_TIMEOUT", "").strip()
+    given = _values.getenv("HOCKET_TIMEOUT")
     return _bootstrap.config(None if given else seconds, None, None, None, None)
 
 

@@ -62,7 +62,7 @@ def _variable(name: str, value: str) -> Iterator[None]:
 @contextlib.contextmanager
 def _interfaces(rank: int) -> Iterator[None]:
     names = os.environ.get(_GLOO_IFNAME, "").strip()
-    if len(names) < 2 or os.environ.get(_IFNAME):  # Gloo ignores short ones
+    if len(names) < 2 or _values.getenv(_IFNAME):  # Gloo ignores short ones
         yield
         return
     known = [name for _, name in socket.if_nameindex()]
@@ -87,7 +87,7 @@ def _encryption(rank: int) -> Iterator[None]:
     if not wants_tls() or is_private():
         yield
         return
-    if given := os.environ.get(_SECURITY, "").strip():
+    if given := _values.getenv(_SECURITY):
         raise Invalid(
             f"rank {rank}: {_TLS} asks for encryption, but {_SECURITY}={given} has none: "
             f"set {_SECURITY}=private, or unset one of them"

@@ -29,7 +29,7 @@ from types import ModuleType
 import torch
 
 from ..._library import library
-from ..._values import unquote
+from ..._values import getenv
 from ._build_lock import BuildLock, report
 from ._build_worker import write_log
 
@@ -52,7 +52,7 @@ _OUT_OF_MEMORY = (
     r"\bKilled\b|exit code (-9|137)$|out of memory|memory exhausted|Cannot allocate memory"
 )
 _MEMORY_REMEDY = (
-    "It needs 1.5 GB: raise the memory limit, or run `python -m hocket.torch build` before the job"
+    "It needs 1.5 GB: raise the limit, or run `python -m hocket.torch build` where that is free"
 )
 _loaded: ModuleType | None = None
 BuildResults = dict[Path, int]
@@ -169,7 +169,7 @@ def _temporary_cache() -> Path:
 
 def _caches(*, with_environment: bool = True) -> list[Path]:
     """Returns the cache folders in the order of preference."""
-    if given := unquote(os.environ.get(CACHE_VARIABLE, "")):
+    if given := getenv(CACHE_VARIABLE):
         return [Path(os.path.expanduser(given)).absolute()]
     user = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"))
     return [
@@ -250,7 +250,8 @@ def _compile(folder: Path, target: Path, log: Path) -> None:
         f"-isystem{folder}",
         *compile_flags(),
         *(f"-iquote{_SOURCES}", "-shared", str(source), "-o", str(folder / "all.so")),
-        *(library().path, *(f"-L{libraries}" for libraries in _library_folders())),
+        *("-Xlinker", library().path),  # after a crash, clang++ would preprocess a plain input
+        *(f"-L{libraries}" for libraries in _library_folders()),
         *("-lc10", "-ltorch_cpu", "-ltorch_python"),
     ]
     # It gets no pipe of the job, whose readers would wait for it.

@@ -10,7 +10,6 @@ script, and imports only the standard library.
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import itertools
 import os
@@ -35,20 +34,26 @@ def write_log(log: Path, command: list[str], output: str) -> None:
 
 def compile_with_heartbeat(folder: Path, command: list[str]) -> None:
     """Raises OSError if the compiler fails, or if another process has removed the folder."""
-    output = folder / "output"
     environment = {**os.environ, "TMPDIR": str(folder), "LC_ALL": "C"}  # its errors are parsed
-    with output.open("wb") as file:
-        compiler = subprocess.Popen(command, stdout=file, stderr=file, env=environment)
+    # On a full disk, a file would lose the message that says so.
+    compiler = subprocess.Popen(
+        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env=environment
+    )
     try:
         for count in itertools.count():
             (folder / "heartbeat").write_text(f"pid {os.getpid()} on {os.uname()[1]}\n{count}\n")
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                compiler.wait(HEARTBEAT_SECONDS)
+            has_ended = compiler.poll() is not None
+            try:
+                output = compiler.communicate(timeout=HEARTBEAT_SECONDS)[0]
                 break
+            except subprocess.TimeoutExpired as expired:
+                if has_ended:  # a child of the compiler still holds the pipe
+                    output = expired.output or b""
+                    break
     finally:
         compiler.kill()
     if compiler.returncode:
-        raise OSError(f"{output.read_text('utf-8', 'replace')}exit code {compiler.returncode}")
+        raise OSError(f"{output.decode(errors='replace')}exit code {compiler.returncode}")
 
 
 def main(folder: Path, target: Path, log: Path, command: list[str]) -> None:
