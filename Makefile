@@ -270,6 +270,7 @@ torch-differential: all
 clients: all
 	@scripts/with_torch $(BUILD_DIR) tests/python/clients/clients.py $(BUILD_DIR) $(ARGS)
 
+# Checks the layers, names and lengths that CONTRIBUTING.md asks for.
 tidy: all
 	@scripts/tidy $(BUILD_DIR)
 	@scripts/lint --layers
@@ -279,10 +280,12 @@ lint:
 	@scripts/lint
 	@$(PYTEST) tests/packaging/test_lint.py
 
+# Runs clang-tidy on the PyTorch extension.
 lint-extension: all
 	@scripts/setup lint
 	@scripts/with_torch $(BUILD_DIR) scripts/lint_extension.py
 
+# Formats what differs from HEAD.
 fmt:
 	@scripts/format
 
@@ -300,6 +303,7 @@ fuzz-check:
 	@scripts/setup fuzz
 	@fuzz/run all $(or $(SECONDS),10)
 
+# Regenerates the reference pages.
 docs: all
 	@scripts/docs $(BUILD_DIR)/bin/hocket
 
