@@ -147,6 +147,7 @@ WAYS = {
     "f32": Way(),
     "bf16": Way("bf16"),
     "f16": Way("f16"),
+    "fp8": Way("fp8"),
     "int8": Way("int8"),
     "int4": Way("int4"),
     "onebit": Way("onebit"),

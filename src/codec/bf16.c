@@ -30,6 +30,7 @@ HKI_CONVERSION(decode, float, void, decode_all, decode_all)
 
 const hki_codec hki_codec_bf16 = {
     .name = "bf16",
+    .number = 1,
     .summary = "16 bits a value: the range of f32, 3 digits",
     .block = 1,
     .error = 0.0023,

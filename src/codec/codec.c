@@ -11,18 +11,10 @@ const hki_codec *hki_codec_find(const char *name)
     return NULL;
 }
 
-uint8_t hki_codec_number(const hki_codec *codec)
-{
-    uint8_t n = 1;
-    while (hki_codecs[n - 1] != codec)
-        n++;
-    return n;
-}
-
 const char *hki_codec_name(uint8_t number)
 {
-    for (uint8_t n = 1; hki_codecs[n - 1]; n++)
-        if (n == number) return hki_codecs[n - 1]->name;
+    for (const hki_codec *const *c = hki_codecs; *c; c++)
+        if ((*c)->number == number) return (*c)->name;
     return "?";
 }
 

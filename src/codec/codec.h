@@ -21,6 +21,7 @@ enum { HKI_CODEC_PIECE = 1024 };
 typedef struct hki_codec {
     const char *name;    /* "int8": a value of HOCKET_WIRE */
     const char *summary; /* one line for `hocket info` */
+    uint8_t number;      /* from 1 on. It never changes, because flight records store it */
     uint32_t block;
     bool feedback; /* what it loses has to be added to the next values, or sums drift */
     double error;  /* relative error of a sum of many normal values, each encoded once, and the sum
@@ -34,8 +35,7 @@ typedef struct hki_codec {
 extern const hki_codec *const hki_codecs[]; /* NULL-terminated, generated */
 
 const hki_codec *hki_codec_find(const char *name); /* NULL: there is none */
-/* By which ranks compare codecs: from 1 on. A number that another rank sent may be none: "?". */
-uint8_t hki_codec_number(const hki_codec *);
+/* A number that another rank sent may be none: "?". */
 const char *hki_codec_name(uint8_t number);
 
 /* A wire format as settings name it. */

@@ -44,13 +44,17 @@ static void pass(const hki_codec *c, float *to, const float *from, size_t count)
 
 static void names_are_found(void **state)
 {
-    static const char *const all[] = {"bf16", "f16", "int8", "int4", "onebit"};
+    static const char *const all[] = {"bf16", "f16", "int4", "int8", "onebit", "fp8"};
     for (size_t i = 0; i < HKI_COUNT(all); i++) {
         assert_non_null(hki_codec_find(all[i]));
         assert_string_equal(hki_codec_find(all[i])->name, all[i]);
+        assert_string_equal(hki_codec_name((uint8_t)(i + 1)), all[i]); /* in stored records */
     }
-    for (uint8_t n = 1; hki_codecs[n - 1]; n++)
-        assert_int_equal(hki_codec_number(hki_codecs[n - 1]), n);
+    FOR_CODECS(c)
+    {
+        assert_true((*c)->number > 0);
+        assert_string_equal(hki_codec_name((*c)->number), (*c)->name);
+    }
     assert_null(hki_codec_find("int"));
     assert_null(hki_codec_find(""));
 }
@@ -60,7 +64,8 @@ static void sizes(void **state)
     static const struct {
         const char *name;
         size_t bytes; /* of 1024 values */
-    } facts[] = {{"bf16", 2048}, {"f16", 2048}, {"int8", 1040}, {"int4", 576}, {"onebit", 130}};
+    } facts[] = {{"bf16", 2048}, {"f16", 2048}, {"fp8", 1040},
+                 {"int8", 1040}, {"int4", 576}, {"onebit", 130}};
     for (size_t i = 0; i < HKI_COUNT(facts); i++)
         assert_int_equal(hki_codec_find(facts[i].name)->bytes(1024), facts[i].bytes);
     FOR_CODECS(c)

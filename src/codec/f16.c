@@ -99,6 +99,7 @@ HKI_CONVERSION(decode, float, void, decode_all, decode_by_hand)
 
 const hki_codec hki_codec_f16 = {
     .name = "f16",
+    .number = 2,
     .summary = "16 bits a value: magnitudes to 65504, 3 to 4 digits",
     .block = 1,
     .error = 0.0003,

@@ -52,6 +52,7 @@ HKI_IN_BLOCKS(encode_block, decode_block, BLOCK, BLOCK_BYTES)
 
 const hki_codec hki_codec_int4 = {
     .name = "int4",
+    .number = 3,
     .summary = "4.5 bits a value: 15 levels in each block of 32",
     .block = BLOCK,
     .error = 0.137,

@@ -38,6 +38,7 @@ HKI_IN_BLOCKS(encode_block, decode_block, BLOCK, BLOCK_BYTES)
 
 const hki_codec hki_codec_int8 = {
     .name = "int8",
+    .number = 4,
     .summary = "8.1 bits a value: 255 levels in each block of 128",
     .block = BLOCK,
     .error = 0.0092,

@@ -61,6 +61,7 @@ HKI_IN_BLOCKS(encode_block, decode_block, BLOCK, BLOCK_BYTES)
 
 const hki_codec hki_codec_onebit = {
     .name = "onebit",
+    .number = 5,
     .summary = "1 bit a value: signs, and the mean magnitude of each block of 1024",
     .block = BLOCK,
     .feedback = true,

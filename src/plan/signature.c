@@ -24,7 +24,7 @@ void hki_signature_of(const hki_call *c, int tag, uint64_t count, uint64_t reduc
                                   : number < HK_REDOPS    ? (uint8_t)number
                                   : c->red.op == HKI_USER ? HKI_USER_OP
                                                           : HKI_PREMUL_SUM,
-                         .wire = c->codec ? hki_codec_number(c->codec) : 0,
+                         .wire = c->codec ? c->codec->number : 0,
                          .root = (int32_t)c->root,
                          .count = count,
                          .tag = tag,

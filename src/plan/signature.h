@@ -15,7 +15,7 @@ enum { HKI_PREMUL_SUM = 0xfd, HKI_USER_OP, HKI_NO_REDUCTION };
 
 /* A call as shown to others. */
 typedef struct hki_signature {
-    uint8_t op, dtype, redop, wire; /* wire: hki_codec_number; 0: none */
+    uint8_t op, dtype, redop, wire; /* wire: hki_codec.number; 0: none */
     int32_t root;   /* or peer, for send and recv */
     uint64_t count; /* vector variants: a hash of the counts that must agree */
     int32_t tag;

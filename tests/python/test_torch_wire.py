@@ -25,6 +25,7 @@ RANKS = 3
 STEPS = 20
 # By how much 20 steps move the parameters elsewhere than plain DDP does, of all they move.
 FORMATS = {"off": 1e-5, "f16": 1e-4, "bf16": 1e-3, "int8": 5e-3, "int4": 0.05, "onebit": 0.4}
+FORMATS["fp8"] = 0.02
 
 
 # ---- Training

@@ -19,7 +19,7 @@ static const hk_param params[N] = {{3001, HK_F32, "w1"},
 static const struct {
     const char *name;
     double error; /* relative, of what STEPS steps apply */
-} formats[] = {{"off", 1e-6},  {"f16", 3e-5},  {"bf16", 3e-4},
+} formats[] = {{"off", 1e-6},  {"f16", 3e-5},  {"bf16", 3e-4}, {"fp8", 4e-3},
                {"int8", 1e-3}, {"int4", 0.01}, {"onebit", 0.3}};
 
 static float value(int rank, size_t i, size_t e, int step)
