@@ -101,13 +101,8 @@ static void connect_early(hk_comm *comm)
     hki_lock_give(&comm->engine->lock);
 }
 
-static bool uses_stream_probe(const hk_comm *comm)
-{
-    return comm->layout->latency_ns >= HKI_STREAM_PROBE_NS;
-}
-
 /* Probes the links, and gathers the results of all ranks. */
-static hk_status probe_once(hk_comm *comm, hki_handshake *h, uint32_t attempt,
+static hk_status probe_once(hk_comm *comm, hki_handshake *h, bool streams, uint32_t attempt,
                             hki_link_result *results, bool *timed_out, char text[HKI_LINKS_TEXT])
 {
     const uint64_t begin_us = hki_now_us();
@@ -115,9 +110,8 @@ static hk_status probe_once(hk_comm *comm, hki_handshake *h, uint32_t attempt,
                              begin_us + hki_min(comm->settings.init_timeout_us, MIN_PROBE_US));
     /* It must time out before the ranks that wait for its result do. */
     const uint64_t quarter_us = (h->deadline_us - begin_us) / 4;
-    const hki_link_result own = uses_stream_probe(comm)
-                                    ? hki_stream_probe(comm, 3 * quarter_us)
-                                    : hki_link_probe(comm, attempt, 3 * quarter_us);
+    const hki_link_result own = streams ? hki_stream_probe(comm, 3 * quarter_us)
+                                        : hki_link_probe(comm, attempt, 3 * quarter_us);
     if (own.mb_per_s) h->deadline_us += hki_now_us() - begin_us;
     /* The grace period is short, because the ranks that do not probe keep their deadline. */
     const uint64_t grace_us = hki_min(quarter_us, MAX_GRACE_US);
@@ -133,26 +127,26 @@ static hk_status probe_once(hk_comm *comm, hki_handshake *h, uint32_t attempt,
 }
 
 /* Probes the links, and fills in the rates of all[] that are unknown. */
-static hk_status probe_links(hk_comm *comm, hki_handshake *h, uint32_t *all,
+static hk_status probe_links(hk_comm *comm, hki_handshake *h, bool streams, uint32_t *all,
                              char text[HKI_LINKS_TEXT])
 {
     hki_link_result *results = hki_alloc(h->ranks * sizeof *results);
     if (!results) return hki_no_memory(text);
     bool timed_out;
-    if (uses_stream_probe(comm)) connect_early(comm);
-    hk_status status = probe_once(comm, h, 0, results, &timed_out, text);
+    if (streams) connect_early(comm);
+    hk_status status = probe_once(comm, h, streams, 0, results, &timed_out, text);
     /* TCP's backoff can stall a connection for long after an outage, so try new connections. */
-    if (!status && timed_out && !uses_stream_probe(comm))
-        status = probe_once(comm, h, 1, results, &timed_out, text);
+    if (!status && timed_out && !streams)
+        status = probe_once(comm, h, streams, 1, results, &timed_out, text);
     hki_lock_take(&comm->engine->lock);
     for (uint32_t r = 0; !status && r < h->ranks; r++) {
         const hki_layout *l = comm->layout;
         const uint32_t next = l->member[l->first[(l->host[r] + 1) % l->hosts]];
         if (all[r] == UNKNOWN) all[r] = results[r].mb_per_s;
         /* The rates that releases up to 0.6 have stored for such links are wrong. */
-        if (uses_stream_probe(comm)) all[r] = hki_stream_probe_rate(l, results, l->host[r]);
-        comm->routes.peers[r]->streams = (uint32_t)hki_min(
-            results[uses_stream_probe(comm) ? next : 0].streams, HKI_SOCKETS);
+        if (streams) all[r] = hki_stream_probe_rate(l, results, l->host[r]);
+        comm->routes.peers[r]->streams = (uint32_t)hki_min(results[streams ? next : 0].streams,
+                                                           HKI_SOCKETS);
         if (!results[r].timed_out) continue;
         status = HK_BOOT;
         snprintf(text, HKI_LINKS_TEXT,
@@ -192,8 +186,9 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, bool check, char text[
     if (!status && h->rank == 0 && hki_layout_has_high_latency(comm->layout))
         HKI_LOG(INFO, TUNING, 0, "high latency: the round trip is %.1f ms",
                 comm->layout->latency_ns / 5e5);
-    if (!status && measures && (uses_stream_probe(comm) || !take_rates(comm, all))) {
-        status = probe_links(comm, h, all, text);
+    const bool is_distant = comm->layout->latency_ns >= HKI_STREAM_PROBE_NS;
+    if (!status && measures && (is_distant || !take_rates(comm, all))) {
+        status = probe_links(comm, h, is_distant, all, text);
         /* The file has no place for streams, so such links are probed every time. */
         if (!status && take_rates(comm, all) && tune && h->rank == 0 &&
             comm->routes.peers[0]->streams == 1)
