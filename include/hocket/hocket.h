@@ -43,7 +43,7 @@ extern "C" {
 #define HK_API __attribute__((visibility("default")))
 
 #define HK_VERSION_MAJOR 0
-#define HK_VERSION_MINOR 7
+#define HK_VERSION_MINOR 8
 #define HK_VERSION_PATCH 0
 #define HK_VERSION (HK_VERSION_MAJOR * 10000 + HK_VERSION_MINOR * 100 + HK_VERSION_PATCH)
 
@@ -169,8 +169,9 @@ typedef struct hk_config {
     const char *algorithm; /* forced algorithm, "ring" or "all_reduce:ring,broadcast:binomial";
                               HOCKET_ALGO */
     const char *executor;  /* "auto", "inline", "event"; HOCKET_EXECUTOR */
-    const char *determinism; /* "run" (default: same calls, same bits) or "strict" (independent of
-                                algorithm and transport) */
+    const char *determinism; /* "run" (default: same calls, same bits), "strict" (independent of
+                                algorithm and transport) or "relaxed" (measured rates and round
+                                trips may change the bits) */
     const char *wire; /* how sums of 64 KiB and more travel between hosts: "off" (default: as they
                          are), "auto" or a wire format (docs/guides/slow-networks.md); HOCKET_WIRE.
                          It also quantizes averaged weights, which can stop learning */

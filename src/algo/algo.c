@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "algo/hosts.h"
+#include "algo/order.h"
 #include "base/value.h"
 #include "compat/compat.h"
 
@@ -40,7 +41,7 @@ const char *hki_algo_objection(const hki_algo *a, const hki_call *c)
 static uint32_t largest_share(const hki_layout *l)
 {
     uint32_t most = 1;
-    for (uint32_t h = 0; l && l->rate && h < l->hosts; h++)
+    for (uint32_t h = 0; h < l->hosts; h++)
         most = (uint32_t)hki_max(most, l->share[h + 1] - l->share[h]);
     return most;
 }
@@ -49,6 +50,7 @@ uint32_t hki_algo_span(const hki_algo *a, const hki_call *c)
 {
     switch (a->span) {
     case HKI_SPAN_VECTOR:
+        return (uint32_t)hki_max(hki_order_parts(c), 1);
     case HKI_SPAN_ONE:
         return 1;
     case HKI_SPAN_HALF:
@@ -58,7 +60,7 @@ uint32_t hki_algo_span(const hki_algo *a, const hki_call *c)
     case HKI_SPAN_ROWS:
         return hki_hosts_rows(c).n;
     case HKI_SPAN_SHARE:
-        return largest_share(c->layout);
+        return hki_hosts_share_by_rate(c) ? largest_share(c->layout) : 1;
     default:
         return c->ranks;
     }
@@ -79,7 +81,10 @@ hk_status hki_algo_plan(const hki_algo *a, const hki_call *c, hki_plan *p)
     HKI_ASSERT(a->name && a->emit);
     hki_call cut = *c;
     if (a->parts && c->ranks > 1) cut.parts = a->parts(c);
-    if (a->span == HKI_SPAN_VECTOR) cut.parts = 1;
+    if (a->span == HKI_SPAN_VECTOR) cut.parts = hki_algo_span(a, c);
+    if (a->order != HKI_ORDER_ANY) cut.reference = NULL;
+    const uint32_t ordered_parts = hki_order_parts(&cut);
+    cut.subparts = ordered_parts ? cut.parts / ordered_parts : 0;
     hki_plan_begin(p, &cut, a->name, hki_algo_span(a, c));
     if (p->status) return p->status; /* algorithms count on the blocks being there */
     if (c->ranks == 1)

@@ -41,6 +41,19 @@ enum {
                          result, and nobody passes it on: so it can be encoded */
 };
 
+/* How a reduction associates its operands, so that others can give its bits: see order.h. */
+typedef enum hki_order {
+    HKI_ORDER_UNKNOWN,
+    HKI_ORDER_ANY, /* it calls hki_order_reduce, which by default reduces from left to right */
+    HKI_ORDER_RING,
+    HKI_ORDER_CIRCULANT,
+    HKI_ORDER_DOUBLING,
+    HKI_ORDER_PREFIX, /* recursive doubling of a scan */
+    HKI_ORDER_BINOMIAL,
+    HKI_ORDER_ROWS,
+    HKI_ORDER_CHAIN
+} hki_order;
+
 /* What the plan costs, in elements, when all blocks are equally long. rounds: messages on the
  * longest chain of dependent ones; messages, busiest: sent by the rank that sends most (messages
  * over all ranks' maximum, elements likewise); total: elements over all ranks. */
@@ -61,6 +74,7 @@ typedef struct hki_algo {
     uint32_t ops;        /* HKI_OP_BIT(...) of the operations it can do */
     hki_span span;
     uint32_t traits;
+    hki_order order;
     void (*emit)(hki_plan *, const hki_call *);
     uint32_t (*parts)(const hki_call *); /* in how many it wants a vector cut; NULL: as many as
                                             there are ranks */

@@ -24,6 +24,7 @@ const hki_algo hki_algo_all_reduce_circulant = {
     .summary = "halving skips around a ring: fewest rounds and least bytes for any number of ranks",
     .ops = HKI_OP_BIT(HKI_ALL_REDUCE),
     .span = HKI_SPAN_HALF,
+    .order = HKI_ORDER_CIRCULANT,
     .emit = emit,
     .cost = cost,
 };

@@ -27,6 +27,7 @@ const hki_algo hki_algo_all_reduce_direct = {
     .ops = HKI_OP_BIT(HKI_ALL_REDUCE),
     .span = HKI_SPAN_ONE,
     .traits = HKI_RANK_ORDER | HKI_REDUCES_ONCE | HKI_ENCODES,
+    .order = HKI_ORDER_ANY,
     .emit = emit,
     .cost = cost,
     .fan_in = hki_hosts_fan_in_flat,

@@ -30,6 +30,7 @@ const hki_algo hki_algo_all_reduce_grid = {
     .ops = HKI_OP_BIT(HKI_ALL_REDUCE),
     .span = HKI_SPAN_ROWS,
     .traits = HKI_RANK_ORDER | HKI_REDUCES_TWICE,
+    .order = HKI_ORDER_ROWS,
     .emit = emit,
     .parts = hki_hosts_parts_of_rows,
     .cost = cost,

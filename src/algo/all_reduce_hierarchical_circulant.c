@@ -85,6 +85,7 @@ const hki_algo hki_algo_all_reduce_hierarchical_circulant = {
     .ops = HKI_OP_BIT(HKI_ALL_REDUCE),
     .span = HKI_SPAN_HOSTS,
     .traits = HKI_BY_HOST,
+    .order = HKI_ORDER_CIRCULANT,
     .emit = emit,
     .parts = hki_hosts_parts,
     .fan_in = hki_hosts_fan_in_levels,

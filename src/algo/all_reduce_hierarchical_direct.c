@@ -30,6 +30,7 @@ const hki_algo hki_algo_all_reduce_hierarchical_direct = {
     .ops = HKI_OP_BIT(HKI_ALL_REDUCE),
     .span = HKI_SPAN_SHARE,
     .traits = HKI_RANK_ORDER | HKI_BY_HOST | HKI_REDUCES_TWICE | HKI_ENCODES,
+    .order = HKI_ORDER_ANY,
     .emit = emit,
     .parts = hki_hosts_parts_by_rate,
     .cost = cost,

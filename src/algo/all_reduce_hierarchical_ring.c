@@ -25,6 +25,7 @@ const hki_algo hki_algo_all_reduce_hierarchical_ring = {
     .ops = HKI_OP_BIT(HKI_ALL_REDUCE),
     .span = HKI_SPAN_ONE,
     .traits = HKI_BY_HOST,
+    .order = HKI_ORDER_RING,
     .emit = emit,
     .parts = hki_hosts_parts_of_long,
     .cost = cost,

@@ -5,6 +5,7 @@
  * is one round between hosts, where other algorithms need two, or a host sends a message for each
  * rank elsewhere. */
 #include "algo/hosts.h"
+#include "algo/order.h"
 
 static void follow(hki_plan *p, const hki_call *c, uint32_t leader)
 {
@@ -39,7 +40,7 @@ static void emit(hki_plan *p, const hki_call *c)
         hki_plan_multicast(p, leaders, k.n - 1, sum);
         for (uint32_t h = 0; h < k.n; h++)
             src[h] = h == k.me ? sum : hki_from(hki_hosts_rank(&k, h, 0));
-        hki_plan_reduce(p, hki_out(c), src, k.n);
+        hki_order_reduce(p, hki_out(c), src, k.n);
     }
     hki_plan_end_round(p);
     hki_plan_multicast(p, here, k.size - 1, hki_out(c));
@@ -62,6 +63,7 @@ const hki_algo hki_algo_all_reduce_leaders = {
     .ops = HKI_OP_BIT(HKI_ALL_REDUCE),
     .span = HKI_SPAN_VECTOR,
     .traits = HKI_RANK_ORDER | HKI_BY_HOST | HKI_REDUCES_TWICE,
+    .order = HKI_ORDER_ANY,
     .emit = emit,
     .cost = cost,
 };

@@ -42,6 +42,7 @@ const hki_algo hki_algo_all_reduce_recursive_doubling = {
     .ops = HKI_OP_BIT(HKI_ALL_REDUCE),
     .span = HKI_SPAN_VECTOR,
     .traits = HKI_RANK_ORDER,
+    .order = HKI_ORDER_DOUBLING,
     .emit = emit,
     .cost = cost,
 };

@@ -3,7 +3,7 @@
  * Flat all-reduce: every rank sends its vector to rank 0, which reduces all of them at once, in
  * rank order, and sends the result to all. 2 rounds; T = 2a + 2(P-1) n b at rank 0. This is the
  * simplest algorithm, and the reference for the others. */
-#include "algo/phases.h"
+#include "algo/order.h"
 
 static void emit(hki_plan *p, const hki_call *c)
 {
@@ -30,6 +30,7 @@ const hki_algo hki_algo_all_reduce_reduce_broadcast = {
     .ops = HKI_OP_BIT(HKI_ALL_REDUCE),
     .span = HKI_SPAN_VECTOR,
     .traits = HKI_RANK_ORDER | HKI_REDUCES_ONCE,
+    .order = HKI_ORDER_ANY,
     .emit = emit,
     .cost = cost,
 };

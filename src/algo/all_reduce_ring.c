@@ -22,6 +22,7 @@ const hki_algo hki_algo_all_reduce_ring = {
     .summary = "twice around a ring: least bytes, latency grows with the ranks",
     .ops = HKI_OP_BIT(HKI_ALL_REDUCE),
     .span = HKI_SPAN_ONE,
+    .order = HKI_ORDER_RING,
     .emit = emit,
     .cost = cost,
 };

@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "algo/hosts.h"
 
+#include "algo/order.h"
+#include "algo/phases.h"
+
 #define LONG_SHARE 131072 /* bytes of a host's share: its halves are worth a message each */
 
 /* ---- Who is where */
@@ -65,18 +68,9 @@ hki_hosts hki_hosts_flat(const hki_call *c)
     return remote && c->ranks > hki_max(c->slots, 2) ? hki_hosts_apart(c) : hki_hosts_together(c);
 }
 
-/* About as many as each has ranks. */
-static uint32_t rows_in(uint32_t ranks)
-{
-    uint32_t length = 1;
-    while (length * length < ranks)
-        length++;
-    return (ranks + length - 1) / length;
-}
-
 hki_hosts hki_hosts_rows(const hki_call *c)
 {
-    const uint64_t n = rows_in(c->ranks);
+    const uint64_t n = hki_grid_rows(c->ranks);
     hki_hosts k = {.call = c, .n = (uint32_t)n, .whole_rails = true};
     k.me = (uint32_t)(((c->rank + 1) * n - 1) / c->ranks);
     k.size = size_of(&k, k.me);
@@ -87,7 +81,7 @@ hki_hosts hki_hosts_rows(const hki_call *c)
 
 uint32_t hki_hosts_parts_of_rows(const hki_call *c)
 {
-    const uint32_t n = rows_in(c->ranks);
+    const uint32_t n = hki_grid_rows(c->ranks);
     return (c->ranks + n - 1) / n * n;
 }
 
@@ -115,10 +109,18 @@ hki_hosts hki_hosts_of(const hki_call *c)
     return k;
 }
 
+bool hki_hosts_share_by_rate(const hki_call *c)
+{
+    if (!c->layout || !c->layout->rate) return false;
+    return !c->reference || !(c->codec || hki_order_is_nested(c));
+}
+
 hki_hosts hki_hosts_by_rate(const hki_call *c)
 {
     hki_hosts k = hki_hosts_of(c);
-    if (!c->layout || !c->layout->rate) return k;
+    /* A nested order differs between rails, so each block must be in the reference's rail. */
+    if (hki_order_is_nested(c) && c->reference->order == HKI_ORDER_CIRCULANT) k.by_rank = false;
+    if (!hki_hosts_share_by_rate(c)) return k;
     k.by_rate = true;
     k.by_rank = false;
     k.rails = c->parts / c->layout->share[k.n];
@@ -129,14 +131,17 @@ uint32_t hki_hosts_halves(const hki_call *c)
 {
     const hki_layout *l = c->layout;
     const size_t bytes = c->count * hk_dtype_size(c->dtype);
-    return l && l->hosts > 1 && !l->rate && bytes / l->hosts >= LONG_SHARE ? 2 : 1;
+    if (hki_hosts_share_by_rate(c)) return 1;
+    return l && l->hosts > 1 && bytes / l->hosts >= LONG_SHARE ? 2 : 1;
 }
 
 uint32_t hki_hosts_parts_by_rate(const hki_call *c)
 {
     const hki_layout *l = c->layout;
-    return l && l->rate ? rails_of(l) * l->share[l->hosts]
-                        : hki_hosts_halves(c) * hki_hosts_parts(c);
+    const uint32_t ordered = hki_order_parts(c);
+    if (hki_hosts_share_by_rate(c))
+        return (ordered ? ordered / l->hosts : rails_of(l)) * l->share[l->hosts];
+    return ordered ? ordered : hki_hosts_halves(c) * hki_hosts_parts(c);
 }
 
 uint32_t hki_hosts_parts(const hki_call *c)
@@ -167,7 +172,7 @@ uint32_t hki_hosts_fan_in_flat(const hki_call *c)
 
 uint32_t hki_hosts_fan_in_rows(const hki_call *c)
 {
-    const uint32_t n = rows_in(c->ranks);
+    const uint32_t n = hki_grid_rows(c->ranks);
     return (hki_hosts_fan_in_flat(c) + n - 1) / n;
 }
 
@@ -258,7 +263,7 @@ static void reduce_here(hki_plan *p, const hki_hosts *k, uint32_t row, uint32_t 
         src[i] = i == k->place ? in_row(k, HKI_IN, row, rail)
                                : hki_from(hki_hosts_rank(k, k->me, i));
     const hki_slice dst = k->room ? sum_at(k, row, rail, k->n == 1) : in_row(k, HKI_OUT, row, rail);
-    hki_plan_reduce(p, dst, src, k->size);
+    (k->n == 1 ? hki_order_reduce : hki_plan_reduce)(p, dst, src, k->size);
 }
 
 static void sum_turn(hki_plan *p, const hki_hosts *k, uint32_t row, uint32_t rail)
@@ -282,6 +287,10 @@ static void sum_turn(hki_plan *p, const hki_hosts *k, uint32_t row, uint32_t rai
 
 void hki_hosts_sum(hki_plan *p, const hki_hosts *k)
 {
+    if (hki_order_is_nested(k->call)) {
+        hki_hosts_sum_by_levels(p, k);
+        return;
+    }
     for (uint32_t row = 0; k->size > 1 && row < rows(k); row++)
         for (uint32_t rail = 0; rail < rails_in(k, row); rail += k->size)
             sum_turn(p, k, row, rail);
@@ -463,7 +472,7 @@ void hki_hosts_reduce_directly(hki_plan *p, const hki_hosts *k)
                             : hki_blocks_of(HKI_TEMP, kept + (i - 1) * blocks + at, src[me].n);
         }
         at += src[me].n;
-        hki_plan_reduce(p, sum_at(k, me, rail, true), src, n);
+        hki_order_reduce(p, sum_at(k, me, rail, true), src, n);
     }
     end_round(p, k);
 }

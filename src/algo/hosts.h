@@ -49,6 +49,8 @@ hki_hosts hki_hosts_of(const hki_call *);
 /* The same, but where links differ, hosts own shares of a vector that make all links finish at the
  * same time. For phases in which hosts send directly to each other. */
 hki_hosts hki_hosts_by_rate(const hki_call *);
+/* Returns whether it does so. It does not if that would change the bits of the call's reference. */
+bool hki_hosts_share_by_rate(const hki_call *);
 hki_hosts hki_hosts_together(const hki_call *); /* all ranks on one host */
 hki_hosts hki_hosts_apart(const hki_call *);    /* each rank on a host of its own */
 /* For direct algorithms: together, or apart if ranks are on several hosts and more than there are

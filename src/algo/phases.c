@@ -12,14 +12,6 @@ void hki_reduce_by_rank(hki_plan *p, const hki_call *c, uint32_t peer, hki_slice
         hki_plan_reduce_recv(p, peer, dst, local);
 }
 
-void hki_reduce_all(hki_plan *p, const hki_call *c, hki_slice dst, hki_slice own)
-{
-    hki_slice src[c->ranks];
-    for (uint32_t r = 0; r < c->ranks; r++)
-        src[r] = r == c->rank ? own : hki_from(r);
-    hki_plan_reduce(p, dst, src, c->ranks);
-}
-
 /* ---- Circulant graph */
 
 /* Blocks i .. i + n - 1 of a slice that may wrap. */

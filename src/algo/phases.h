@@ -16,9 +16,6 @@
 /* dst = reduction of a message and a local slice, the lower rank's operand first. */
 void hki_reduce_by_rank(hki_plan *, const hki_call *, uint32_t peer, hki_slice dst,
                         hki_slice local);
-/* dst = one reduction over all ranks: a message from every other one, `own` in this rank's
- * place. */
-void hki_reduce_all(hki_plan *, const hki_call *, hki_slice dst, hki_slice own);
 
 /* ---- Circulant graph. work: ceil(P / 2) blocks, the i-th for part (rank + i) mod P. */
 void hki_circulant_reduce_scatter(hki_plan *, const hki_call *, hki_slice work, hki_slice result);
@@ -74,6 +71,15 @@ hki_range hki_core_range(hki_core, uint32_t v, uint32_t steps);
 /* Reduce-scatter within the core: member v ends with the parts hki_core_range(v, bits) complete in
  * work (P blocks by part). */
 void hki_core_halve(hki_plan *, const hki_call *, hki_core, hki_slice work);
+
+/* ---- Grid: the number of rows, about as many as each has ranks. */
+static inline uint32_t hki_grid_rows(uint32_t ranks)
+{
+    uint32_t length = 1;
+    while (length * length < ranks)
+        length++;
+    return (ranks + length - 1) / length;
+}
 
 /* ---- Binomial tree over v = 0 .. P-1, root 0: the parent of v clears its lowest set bit, so the
  * subtree of a child v + 2^i is the range of 2^i from it on, cut off at P, and v with its

@@ -43,6 +43,7 @@ const hki_algo hki_algo_reduce_binomial = {
     .ops = HKI_OP_BIT(HKI_REDUCE),
     .span = HKI_SPAN_VECTOR,
     .traits = HKI_RANK_ORDER,
+    .order = HKI_ORDER_BINOMIAL,
     .emit = emit,
     .cost = cost,
 };

@@ -3,7 +3,7 @@
  * Direct reduce: every rank sends its vector to the root, which reduces all P at once in rank
  * order. 1 round, (P-1) n bytes into the root: T = a + (P-2) o + (P-1) n (b + g). It is for sums
  * that must be rounded once, which a tree cannot do. */
-#include "algo/phases.h"
+#include "algo/order.h"
 
 static void emit(hki_plan *p, const hki_call *c)
 {
@@ -27,6 +27,7 @@ const hki_algo hki_algo_reduce_direct = {
     .ops = HKI_OP_BIT(HKI_REDUCE),
     .span = HKI_SPAN_VECTOR,
     .traits = HKI_RANK_ORDER | HKI_REDUCES_ONCE | HKI_ENCODES,
+    .order = HKI_ORDER_ANY,
     .emit = emit,
     .cost = cost,
 };

@@ -51,6 +51,7 @@ const hki_algo hki_algo_reduce_hierarchical_chain = {
     .ops = HKI_OP_BIT(HKI_REDUCE),
     .span = HKI_SPAN_ONE,
     .traits = HKI_BY_HOST,
+    .order = HKI_ORDER_CHAIN,
     .emit = emit,
     .parts = hki_hosts_rails,
 };

@@ -22,6 +22,7 @@ const hki_algo hki_algo_reduce_scatter_circulant = {
     .summary = "halving skips around a ring: fewest rounds and least bytes for any number of ranks",
     .ops = HKI_OP_BIT(HKI_REDUCE_SCATTER) | HKI_OP_BIT(HKI_REDUCE_SCATTER_V),
     .span = HKI_SPAN_HALF,
+    .order = HKI_ORDER_CIRCULANT,
     .emit = emit,
     .cost = cost,
 };

@@ -20,6 +20,7 @@ const hki_algo hki_algo_reduce_scatter_direct = {
     .ops = HKI_OP_BIT(HKI_REDUCE_SCATTER) | HKI_OP_BIT(HKI_REDUCE_SCATTER_V),
     .span = HKI_SPAN_ONE,
     .traits = HKI_RANK_ORDER | HKI_REDUCES_ONCE | HKI_ENCODES,
+    .order = HKI_ORDER_ANY,
     .emit = emit,
     .cost = hki_cost_direct,
     .fan_in = hki_hosts_fan_in_flat,

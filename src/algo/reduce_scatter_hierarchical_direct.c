@@ -21,6 +21,7 @@ const hki_algo hki_algo_reduce_scatter_hierarchical_direct = {
     .ops = HKI_OP_BIT(HKI_REDUCE_SCATTER) | HKI_OP_BIT(HKI_REDUCE_SCATTER_V),
     .span = HKI_SPAN_ONE,
     .traits = HKI_RANK_ORDER | HKI_BY_HOST | HKI_REDUCES_TWICE | HKI_ENCODES,
+    .order = HKI_ORDER_ANY,
     .emit = emit,
     .cost = cost,
     .fan_in = hki_hosts_fan_in,

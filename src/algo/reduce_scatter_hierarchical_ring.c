@@ -21,6 +21,7 @@ const hki_algo hki_algo_reduce_scatter_hierarchical_ring = {
     .ops = HKI_OP_BIT(HKI_REDUCE_SCATTER) | HKI_OP_BIT(HKI_REDUCE_SCATTER_V),
     .span = HKI_SPAN_ONE,
     .traits = HKI_BY_HOST,
+    .order = HKI_ORDER_RING,
     .emit = emit,
     .cost = cost,
     .fan_in = hki_hosts_fan_in_levels,

@@ -57,6 +57,7 @@ const hki_algo hki_algo_reduce_scatter_recursive_halving = {
     .ops = HKI_OP_BIT(HKI_REDUCE_SCATTER) | HKI_OP_BIT(HKI_REDUCE_SCATTER_V),
     .span = HKI_SPAN_ALL,
     .traits = HKI_RANK_ORDER,
+    .order = HKI_ORDER_DOUBLING,
     .emit = emit,
     .cost = cost,
 };

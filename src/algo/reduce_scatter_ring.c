@@ -20,6 +20,7 @@ const hki_algo hki_algo_reduce_scatter_ring = {
     .summary = "once around a ring: least bytes, each rank sends to one other",
     .ops = HKI_OP_BIT(HKI_REDUCE_SCATTER) | HKI_OP_BIT(HKI_REDUCE_SCATTER_V),
     .span = HKI_SPAN_ONE,
+    .order = HKI_ORDER_RING,
     .emit = emit,
     .cost = cost,
 };

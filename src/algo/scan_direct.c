@@ -4,7 +4,7 @@
  * at once, in rank order. 1 round, T = a + (P-2) o + (P-1) n (b + g). It rounds once, as strict
  * determinism requires. This is the definition of MPI_Scan and MPI_Exscan (MPI 4.1, section 6.11).
  */
-#include "algo/algo.h"
+#include "algo/order.h"
 
 static void emit(hki_plan *p, const hki_call *c)
 {
@@ -17,7 +17,7 @@ static void emit(hki_plan *p, const hki_call *c)
     for (uint32_t r = 0; r < terms; r++)
         sources[r] = r == me ? hki_in(c) : hki_from(r);
     if (terms > 1)
-        hki_plan_reduce(p, hki_out(c), sources, terms);
+        hki_order_reduce(p, hki_out(c), sources, terms);
     else if (me > 0)
         hki_plan_recv(p, 0, hki_out(c));
     else if (terms == 1)
@@ -37,6 +37,7 @@ const hki_algo hki_algo_scan_direct = {
     .ops = HKI_OP_BIT(HKI_SCAN) | HKI_OP_BIT(HKI_EXSCAN),
     .span = HKI_SPAN_VECTOR,
     .traits = HKI_RANK_ORDER | HKI_REDUCES_ONCE,
+    .order = HKI_ORDER_ANY,
     .emit = emit,
     .cost = cost,
 };

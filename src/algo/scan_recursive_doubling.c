@@ -45,6 +45,7 @@ const hki_algo hki_algo_scan_recursive_doubling = {
     .ops = HKI_OP_BIT(HKI_SCAN) | HKI_OP_BIT(HKI_EXSCAN),
     .span = HKI_SPAN_VECTOR,
     .traits = HKI_RANK_ORDER,
+    .order = HKI_ORDER_PREFIX,
     .emit = emit,
     .cost = cost,
 };

@@ -154,6 +154,11 @@ static void unpack(const uint8_t p[HKI_HANDSHAKE_HELLO], hki_handshake_hello *h)
     h->heads = hki_get64(p + 672);
 }
 
+static const char *determinism_name(uint16_t strict)
+{
+    return strict == HKI_RELAXED ? "relaxed" : strict ? "strict" : "run";
+}
+
 /* The other rank may be of a build that has more transports. */
 static const char *transport_name(uint32_t wanted)
 {
@@ -193,8 +198,8 @@ static const char *difference(const hki_handshake_hello *x, const hki_handshake_
         return "transport";
     }
     if (x->strict != y->strict) {
-        snprintf(a, 40, "%s", x->strict ? "strict" : "run");
-        snprintf(b, 40, "%s", y->strict ? "strict" : "run");
+        snprintf(a, 40, "%s", determinism_name(x->strict));
+        snprintf(b, 40, "%s", determinism_name(y->strict));
         return "determinism";
     }
     if (x->slot_bytes != y->slot_bytes) {

@@ -44,6 +44,8 @@ enum {
     HKI_CAN_FILE = 4   /* it has a secret file, so the user wants proofs */
 };
 
+enum { HKI_RELAXED = 2 }; /* a value of `strict`, besides 0 and 1 */
+
 typedef struct hki_handshake_hello {
     uint32_t version, wire;
     int32_t pid;

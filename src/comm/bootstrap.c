@@ -17,7 +17,7 @@ static hki_handshake_hello hello_of(const hki_settings *s, const hk_config *conf
 {
     const char *algo = config && config->algorithm ? config->algorithm : hki_env("HOCKET_ALGO");
     hki_handshake_hello hello = {.transport = s->transport,
-                                 .strict = s->strict,
+                                 .strict = s->relaxed ? HKI_RELAXED : s->strict,
                                  .device_pool_log2 = (uint16_t)s->device_pool_log2,
                                  .slots = s->slots,
                                  .copy_profile = hki_copy_profile_index,

@@ -181,6 +181,7 @@ static bool open_tasks(hk_comm *comm, bool leaves_host)
     tasks->cache.where = hki_where_of(leaves_host, comm->routes.shape.oversubscribed);
     tasks->cache.tuned = comm->peer_block->tuned;
     tasks->cache.strict = comm->settings.strict;
+    tasks->cache.relaxed = comm->settings.relaxed;
     tasks->cache.ranks_are_threads = comm->engine->thread_group != NULL;
     return hki_tasks_open(tasks);
 }

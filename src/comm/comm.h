@@ -25,7 +25,7 @@ typedef struct hki_settings {
     uint64_t silence_us; /* 0: none */
     uint32_t transport; /* see hki_transport_name */
     hki_executor executor;
-    bool strict, stats;
+    bool strict, relaxed, stats;
     hki_copy_mode copies;
     hki_forced forced;
     hki_wire wire;

@@ -121,6 +121,7 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
     s->copies = (hki_copy_mode)copies;
     s->executor = (hki_executor)executor;
     s->strict = level == 1;
+    s->relaxed = level == 2;
     s->stats = stats == 1;
     s->slot_bytes = slot_bytes / HKI_LINE * HKI_LINE;
     s->slots = (uint32_t)slots;

@@ -94,7 +94,7 @@ const char *hki_wire_objection(const hk_comm *comm, hki_op op, hki_wire *wire)
     if (wire->codec) return NULL;
     if (!wire->automatic) return "it is off";
     if (comm->tasks.cache.link) return "the links are fast";
-    return "the links were not measured, as with --ranks-per-host or HOCKET_TUNE=off: use int8";
+    return "the links were not measured, as with --ranks-per-host or HOCKET_TUNE=off: use fp8";
 }
 
 /* Is it worth it, if nobody asked for this call? Of short vectors the latency counts, and with a

@@ -159,6 +159,11 @@ static void run_pieces(hki_run *r, const hki_step *s, const operand *src, uint32
         for (q.from = 0; q.from < elems; q.from += q.n) {
             q.n = hki_min(elems - q.from, PIECE);
             const float *v = compute(r, s, src, nsrc, &q, chunk, sum, room);
+            if (encodes && g->element && s->kind == HKI_STEP_REDUCE) {
+                /* Rounds as if the send were a step of its own, as it is on high-latency links. */
+                store(g, mine + q.from * g->elem_bytes, v, q.n);
+                v = plain(g, mine, q.from, q.n, sum);
+            }
             if (encodes) v = encode(r, s, &q, chunk, v, to + q.encoded_at, sum, room);
             if (s->kind != HKI_STEP_SEND) store(g, mine + q.from * g->elem_bytes, v, q.n);
             if (to && !encodes)

@@ -153,8 +153,7 @@ static const hki_algo *algorithm_of(hk_comm *comm, const char *op, size_t count,
     if (hki_op_reduces(c->op) && !hki_redop_resolve(redop, c->ranks, &c->red)) return NULL;
     const hki_wish wish = comm->settings.forced.by_op[c->op];
     if (hki_wire_choose(comm, wire, wish, c)) return NULL;
-    hki_choose(c, comm->tasks.cache.where, comm->tasks.cache.tuned, wish, comm->settings.strict,
-               &algo, error);
+    hki_cache_choose(&comm->tasks.cache, c, wish, &algo, error);
     return algo;
 }
 

@@ -59,9 +59,11 @@ static const hki_setting table[] = {
      .field = "executor",
      .help = "Runs the steps of a plan in order (inline) or as they become ready (event). "
              "High-latency links always use event."},
-    {"HOCKET_DETERMINISM", CHOICE("run", "strict"), .default_value = "run", .on = "strict",
-     .off = "run", .field = "determinism", .must_agree = true,
-     .help = "With strict, results do not depend on algorithm, chunking or transport."},
+    {"HOCKET_DETERMINISM", CHOICE("run", "strict", "relaxed"), .default_value = "run",
+     .on = "strict", .off = "run", .field = "determinism", .must_agree = true,
+     .help = "With run, the same calls, placement and settings give the same bits. With strict, "
+             "placement, algorithm and transport do not matter either. With relaxed, measured "
+             "rates and round trips may change them, which can be faster on unequal links."},
     {"HOCKET_ISA", TEXT("auto, or a name from `hocket info kernels`"), .default_value = "auto",
      .help = "Instruction set of the reduction kernels. auto is the best that this CPU has."},
     {"HOCKET_COPY_PROFILE", TEXT("auto, or a name from `hocket info kernels`"),
@@ -189,10 +191,10 @@ static const hki_setting table[] = {
      TEXT("on (1), off (0), or a list of allocator, fused-adam, zero-copy and overlap"),
      .default_value = "off", .on = "on", .off = "off", .must_agree = true,
      .help = "Speeds up PyTorch's training steps on CPUs. Results change only by rounding."},
-    {"HOCKET_GRADIENT_WIRE", CHOICE("off", "auto", "int8", "bf16"), .default_value = "off",
+    {"HOCKET_GRADIENT_WIRE", CHOICE("off", "auto", "fp8", "int8", "bf16"), .default_value = "off",
      .off = "off", .must_agree = true,
      .help = "Lossy compression of the gradients of DDP, FSDP2 and HSDP between hosts. auto is "
-             "int8 on slow links."},
+             "fp8 on slow links."},
     {"HOCKET_JAX", CHOICE("off", "on", "force"), .default_value = "off", .on = "on", .off = "off",
      .must_agree = true,
      .help = "JAX's collectives between CPU devices use hocket. force skips the self-test "

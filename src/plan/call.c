@@ -96,6 +96,15 @@ void hki_part(size_t count, uint32_t P, size_t elem_bytes, uint32_t i, size_t *o
     *len = i + 1 < P ? (each + (i < more)) * unit : count - *off;
 }
 
+static void subpart(const hki_call *c, uint32_t i, size_t *off, size_t *len)
+{
+    const size_t elem_bytes = hki_dtype_size(c->dtype);
+    size_t first, count;
+    hki_part(c->count, c->parts / c->subparts, elem_bytes, i / c->subparts, &first, &count);
+    hki_part(count, c->subparts, elem_bytes, i % c->subparts, off, len);
+    *off += first;
+}
+
 static inline size_t layout(const hki_call *c, hki_side side, const size_t *counts,
                             const size_t *displs, uint32_t n, size_t *off, size_t *len)
 {
@@ -106,7 +115,9 @@ static inline size_t layout(const hki_call *c, hki_side side, const size_t *coun
         return len[0] = agreed ? agreed[c->rank] : c->count;
     }
     for (uint32_t b = 0; b < n; b++) {
-        if (side.is == HKI_VECTOR) {
+        if (side.is == HKI_VECTOR && HKI_UNLIKELY(c->subparts > 1)) {
+            subpart(c, b, &off[b], &len[b]);
+        } else if (side.is == HKI_VECTOR) {
             hki_part(c->count, n, hki_dtype_size(c->dtype), b, &off[b], &len[b]);
         } else {
             len[b] = counts ? counts[b] : side.counted ? 0 : c->count; /* 0: only the root knows */

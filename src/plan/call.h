@@ -117,11 +117,14 @@ typedef struct hki_call {
     bool in_place;
     bool synchronous; /* a rooted collective under HK_SYNC_ROOTED */
     hki_phase phase;
+    uint32_t subparts; /* if above 1, so many parts together form one part of the reference */
     const hki_layout *layout; /* who is on which host; NULL: not known */
     const hki_codec *codec;   /* how values travel between hosts; NULL: as they are */
     uint32_t parts;           /* of a vector, as the algorithm wants it; 0: as many as ranks */
     uint32_t slots; /* messages that a rank can send before any is read, the same on all ranks; less
                        than 2 counts as 2 */
+    /* The algorithm whose bits the result must have (algo/order.h); NULL: any. */
+    const struct hki_algo *reference;
 } hki_call;
 
 /* Is a message between this rank and `peer` encoded? Only between hosts: if a layout is not known,

@@ -34,6 +34,7 @@ static bool is_short(const hki_plan *p, size_t count)
 
 bool hki_plan_resizable(const hki_plan *p, const hki_call *c)
 {
+    if (p->call.subparts > 1) return false;
     if (c->phase == HKI_COUNTS_ONLY) return false; /* no step would compare its own blocks */
     if (!p->call.count != !c->count || is_short(p, p->call.count) || is_short(p, c->count))
         return false;

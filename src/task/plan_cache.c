@@ -21,6 +21,13 @@ static size_t message_bytes(const hki_cache *cache, const hki_entry *e, const hk
         c, cache->link, hki_window_slot_bytes(e->plan.call.slots, c->slots, cache->slot_bytes));
 }
 
+hk_status hki_cache_choose(const hki_cache *cache, hki_call *c, hki_wish wish,
+                           const hki_algo **algo, char error[160])
+{
+    if (!cache->relaxed) c->reference = hki_choose_reference(c, cache->where, wish, cache->strict);
+    return hki_choose(c, cache->where, cache->tuned, wish, cache->strict, algo, error);
+}
+
 static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const hki_call *c,
                        char error[160])
 {
@@ -29,12 +36,11 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
     /* Until the entry is complete, nobody may take it for the old one. */
     e->used = e->built = 0;
     const hki_algo *algo;
-    hk_status status = hki_choose(c, cache->where, cache->tuned, key->wish, cache->strict, &algo,
-                                  error);
+    hki_call planned = *c;
+    hk_status status = hki_cache_choose(cache, &planned, key->wish, &algo, error);
     if (status) return status;
     HKI_ASSERT(!hki_algo_objection(algo, c));
-    hki_call planned = *c;
-    planned.slots = hki_window_slots(algo, c, cache->where, cache->slot_bytes);
+    planned.slots = hki_window_slots(algo, &planned, cache->where, cache->slot_bytes);
     status = hki_algo_plan(algo, &planned, &e->plan);
     if (!status) status = hki_plan_hazards(&e->plan);
     if (status) {
@@ -45,7 +51,7 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
     if (!hki_program_init(&e->program, &e->plan, message_bytes(cache, e, c))) return HK_NO_MEMORY;
     e->key = *key;
     e->algo = algo;
-    e->sizes = hki_choice_range(c, cache->where, cache->tuned);
+    e->sizes = hki_choice_range(&planned, cache->where, cache->tuned);
     e->built = e->first_built = ++cache->builds + cache->resizes;
     return HK_OK;
 }
@@ -68,11 +74,18 @@ static void describe(hki_cache *cache, hki_entry *e, const hki_call *c, int tag)
     describe_counts(e, c);
 }
 
+static bool has_same_parts(const hki_entry *e, const hki_call *c)
+{
+    hki_call planned = *c;
+    planned.reference = e->plan.call.reference;
+    return e->algo->parts(&planned) == e->plan.call.parts;
+}
+
 bool hki_cache_resize(hki_cache *cache, hki_entry *e, const hki_call *c)
 {
     const size_t bytes = hki_choice_bytes(c);
     if (e->pins || bytes < e->sizes.first || bytes > e->sizes.last ||
-        (e->algo->parts && c->ranks > 1 && e->algo->parts(c) != e->plan.call.parts) ||
+        (e->algo->parts && c->ranks > 1 && !has_same_parts(e, c)) ||
         !hki_plan_resizable(&e->plan, c))
         return false;
     if (e->plan.blocks[HKI_TEMP].n || e->program.pipeline.lag) e->prepared = false;

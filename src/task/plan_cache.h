@@ -54,11 +54,15 @@ typedef struct hki_cache {
     hki_where where;
     const hki_tuned *tuned; /* what was measured on this machine; NULL: nothing */
     bool strict; /* results must not depend on the choice of an algorithm */
+    bool relaxed; /* they may depend on measured rates and round trips */
     bool ranks_are_threads;
     hki_entry *entries[HKI_CACHE_SETS][HKI_CACHE_WAYS];
     uint64_t clock, builds, resizes;
 } hki_cache;
 
+/* Sets the call's reference, and calls hki_choose with the communicator's settings. */
+hk_status hki_cache_choose(const hki_cache *, hki_call *, hki_wish, const hki_algo **,
+                           char error[160]);
 /* The plan for a call, by an algorithm that is wished. It is pinned: it stays
  * until hki_cache_unpin. NULL with status and text: HK_NO_MEMORY or HK_UNSUPPORTED. */
 hki_entry *hki_cache_get(hki_cache *, const hki_call *, hki_wish wish, int tag, hk_status *,

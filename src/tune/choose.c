@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "tune/choose.h"
 
+#include "algo/order.h"
 #include "tune/predict.h"
 #include "tune/window.h"
 
@@ -54,10 +55,9 @@ enum {
  * rounds for short parts (simulated, from 256 hosts on). For long parts it is as good as others on
  * one switch, and better where few links leave a switch. */
 static const rule rules[] = {
-    /* High latency. Measured values vary between runs, so a SCALED reduction gives the same bits
-     * as the rule after it. Large vectors take a ring: it crosses an uplink least often, and does
-     * not wait for the slowest of many competing TCP flows. Tuned on emulated links of 100 Mbit/s
-     * and 1 Gbit/s with CUBIC. */
+    /* High latency. Large vectors take a ring: it crosses an uplink least often, and does not wait
+     * for the slowest of many competing TCP flows. Tuned on emulated links of 100 Mbit/s and
+     * 1 Gbit/s with CUBIC. */
     {HKI_ALL_REDUCE, FAR | HOSTS | SCALED | PER_LINK, HKI_DIRECT_PEERS, 100, "leaders"},
     {HKI_ALL_REDUCE, FAR | HOSTS | PER_HOST, HKI_DIRECT_PEERS, KIB(128), "hierarchical_direct"},
     {HKI_ALL_REDUCE, FAR | HOSTS | PER_HOST | DISTANT, HKI_DIRECT_PEERS, MIB(1),
@@ -217,8 +217,7 @@ size_t hki_usual_slot_bytes(hki_where where)
     return where & LOCAL ? KIB(64) : where == HKI_REMOTE ? KIB(512) : KIB(256);
 }
 
-/* Returns whether every round is expensive. This changes the order of summation, so it depends only
- * on what the bootstrap measures precisely. */
+/* Returns whether every round is expensive. */
 static bool is_distant(const hki_layout *l) { return l->latency_ns >= DISTANT_NS && !l->has_sites; }
 
 /* Returns rate times latency of high-latency links. The limits keep each SCALED reduction within
@@ -385,9 +384,11 @@ static const hki_algo *by_rules(const hki_call *c, hki_where where, hki_wish wis
         const rule *r = &rules[i];
         if (hki_max(bytes, 1) > limit_of(r, c, where)) continue;
         const hki_algo *a = hki_algo_find(c->op, r->name);
-        if (a && suits(a, c, wish, strict)) return a;
+        if (!a || !suits(a, c, wish, strict)) continue;
+        if (hki_order_matches(a, c)) return a;
+        if (!(r->where & LATENCY)) break;
     }
-    return NULL;
+    return c->reference;
 }
 
 static const hki_algo *first_able(const hki_call *c, hki_wish wish, bool strict)
@@ -411,7 +412,7 @@ static const hki_algo *by_time(const hki_call *c, hki_where where, const hki_alg
     if (least == UINT64_MAX) return NULL; /* ranks must not choose differently */
     least -= least / 10; /* a better one must be faster by more than predictions are wrong */
     for (const hki_algo *const *a = hki_algos; *a; a++) {
-        if (*a == usual || !suits(*a, c, wish, strict)) continue;
+        if (*a == usual || !suits(*a, c, wish, strict) || !hki_order_matches(*a, c)) continue;
         const uint64_t t = hki_predict_call(*a, c, slot_bytes, &rates);
         if (t == UINT64_MAX) return NULL;
         if (t < least) best = *a;
@@ -447,6 +448,38 @@ hk_status hki_choose(const hki_call *c, hki_where where, const hki_tuned *tuned,
     return HK_UNSUPPORTED;
 }
 
+/* Returns the call as if nothing were known about its links. `copy` becomes its layout. */
+static hki_call without_links(const hki_call *c, hki_layout *copy)
+{
+    hki_call plain = *c;
+    *copy = *c->layout;
+    copy->rate = NULL;
+    copy->slowest_rate = copy->latency_ns = 0;
+    plain.layout = copy;
+    plain.reference = NULL;
+    return plain;
+}
+
+static bool bits_depend_on_algorithm(const hki_call *c)
+{
+    if (c->codec) return true;
+    if (!hki_op_reduces(c->op) || c->ranks <= 2) return false;
+    if (c->red.op == HKI_USER) return true;
+    return hki_dtype_is_float(c->dtype) && c->red.op != HKI_MIN && c->red.op != HKI_MAX;
+}
+
+const hki_algo *hki_choose_reference(const hki_call *c, hki_where where, hki_wish wish, bool strict)
+{
+    const hki_layout *l = c->layout;
+    if (!l || l->hosts < 2 || !(l->latency_ns || l->rate) || !bits_depend_on_algorithm(c))
+        return NULL;
+    hki_layout copy;
+    const hki_call plain = without_links(c, &copy);
+    const hki_algo *a;
+    hki_choose(&plain, where, NULL, wish, strict, &a, (char[160]){0});
+    return a;
+}
+
 /* Narrows the range around `bytes` to one side of the boundary after `last`. */
 static void split_at(hki_size_range *range, size_t bytes, size_t last)
 {
@@ -464,6 +497,12 @@ hki_size_range hki_choice_range(const hki_call *c, hki_where where, const hki_tu
     for (size_t i = 0; i < HKI_COUNT(rules); i++) {
         const size_t limit = limit_of(&rules[i], c, where);
         if (limit) split_at(&range, bytes, limit);
+    }
+    if (c->reference) {
+        hki_layout copy;
+        const hki_call plain = without_links(c, &copy);
+        const hki_size_range same = hki_choice_range(&plain, where, NULL);
+        range = (hki_size_range){hki_max(range.first, same.first), hki_min(range.last, same.last)};
     }
     for (uint32_t i = 0; tuned && i < tuned->n; i++) {
         const hk_tool_tuned *k = &tuned->choice[i];

@@ -1,0 +1,24 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Lets a direct algorithm sum in the order of another one, the call's reference. One rank gets all
+ * operands of an element, so it can repeat the reductions that the reference spreads over the
+ * ranks. The operands are the ranks' inputs, or the hosts' sums if both algorithms are by host. */
+#ifndef HKI_ORDER_H
+#define HKI_ORDER_H
+
+#include "algo/algo.h"
+
+/* Returns whether the algorithm gives the bits of the call's reference, or there is none. */
+bool hki_order_matches(const hki_algo *, const hki_call *);
+/* Returns the reference's number of parts if their orders differ, and else 0. A vector must then be
+ * cut at the same elements. */
+uint32_t hki_order_parts(const hki_call *);
+/* Returns whether the reference may sum by NUMA node or L3 group within a host. */
+bool hki_order_is_nested(const hki_call *);
+/* Does what hki_plan_reduce does, but in the reference's order. `src` has all operands, in the
+ * order of their ranks or hosts. It may overwrite those in TEMP. */
+void hki_order_reduce(hki_plan *, hki_slice dst, const hki_slice *src, uint32_t n);
+/* Calls it with a message from every other rank, and `own` in this rank's place. */
+void hki_reduce_all(hki_plan *, const hki_call *, hki_slice dst, hki_slice own);
+
+#endif

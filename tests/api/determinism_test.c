@@ -1,0 +1,247 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Rates and round trips change no bit of a reduction. Each seed draws a call and a placement. The
+ * plan cache and the executors run it in the simulator, first without measurements and then with
+ * several. */
+#include "kern/elem.h"
+#include "plan/check.h"
+#include "plan/reduction.h"
+#include "sample.h"
+#include "sim/sim.h"
+#include "task/plan_cache.h"
+#include "test.h"
+
+#include <malloc.h>
+
+enum { MAX_RANKS = 72, SLOTS = 4, MAX_TOTAL_BYTES = INSTRUMENTED ? 8 << 20 : 96 << 20 };
+
+/* On both sides of the thresholds for RDMA, high latency, the stream probe and distant hosts. */
+static const uint32_t latencies_ns[] = {0,       2000,    374999,  375000,
+                                        1000000, 6999999, 7000000, 1 << 27};
+
+typedef struct job {
+    uint64_t seed;
+    hki_call call;
+    hki_where where;
+    hki_wish wish;
+    bool relaxed;
+    uint32_t host[MAX_RANKS], node[MAX_RANKS];
+    size_t counts[MAX_RANKS];
+} job;
+
+typedef struct outcome {
+    uint64_t hash;
+    const hki_algo *algo;
+} outcome;
+
+static uint32_t pick(hki_prng *g, uint64_t n) { return (uint32_t)(hki_prng_next(g) % n); }
+
+static void draw_placement(job *j, hki_prng *g)
+{
+    const uint32_t kind = pick(g, 8), hosts = 2 + pick(g, kind ? 8 : 32);
+    uint32_t ranks = 0;
+    for (uint32_t h = 0; h < hosts; h++) {
+        const uint32_t sizes[] = {1, 1, 1, 1, 2, 1 + pick(g, 3), 8, 1 + pick(g, 8)};
+        for (uint32_t i = 0; i < sizes[kind]; i++, ranks++) {
+            j->host[ranks] = h;
+            j->node[ranks] = i < 4 ? 0 : i / 2;
+        }
+    }
+    for (uint32_t r = pick(g, 3) ? ranks : 1; r < ranks; r++) {
+        const uint32_t other = pick(g, r), host = j->host[r];
+        j->host[r] = j->host[other];
+        j->host[other] = host;
+    }
+    j->call.ranks = ranks;
+    j->where = pick(g, 4) ? HKI_REMOTE : HKI_REMOTE_OVERSUBSCRIBED;
+}
+
+static void draw_call(job *j, hki_prng *g)
+{
+    static const hki_op ops[] = {HKI_REDUCE_SCATTER,   HKI_REDUCE_SCATTER, HKI_REDUCE, HKI_REDUCE,
+                                 HKI_REDUCE_SCATTER_V, HKI_SCAN,           HKI_EXSCAN};
+    static const hk_dtype types[] = {HK_F32, HK_F32, HK_F64, HK_BF16, HK_F16};
+    hki_call *c = &j->call;
+    c->op = pick(g, 2) ? HKI_ALL_REDUCE : ops[pick(g, HKI_COUNT(ops))];
+    c->dtype = types[pick(g, HKI_COUNT(types))];
+    c->redop = (hk_redop[]){
+        HK_SUM, HK_SUM, HK_PROD, HK_MAX, HK_AVG, HK_AVG}[pick(g, hki_op_scans(c->op) ? 4 : 6)];
+    assert_true(hki_redop_resolve(c->redop, c->ranks, &c->red));
+    c->red.commutes = pick(g, 10);
+    c->root = hki_op_rooted(c->op) ? pick(g, c->ranks) : 0;
+    c->in_place = c->op == HKI_ALL_REDUCE && pick(g, 2);
+    c->slots = SLOTS;
+    const hki_codec *codec = hki_codec_find(hki_codec_name((uint8_t)pick(g, 20)));
+    if (codec && !hki_call_codec_objection(c, codec)) c->codec = codec;
+
+    const size_t least = (size_t)1 << (pick(g, 8) ? 12 + pick(g, 12) : 3 + pick(g, 9)),
+                 bytes = hki_min(least + pick(g, least), MAX_TOTAL_BYTES / c->ranks);
+    c->count = bytes / hk_dtype_size(c->dtype);
+    if (hki_ops[c->op].in.is != HKI_VECTOR) c->count = c->count / c->ranks + 1;
+    if (hki_op_has_counts(c->op)) {
+        for (uint32_t r = 0; r < c->ranks; r++)
+            j->counts[r] = pick(g, c->count + 1);
+        c->in_counts = j->counts;
+        c->count = 0;
+    }
+    hki_forced forced;
+    if (pick(g, 10) || !c->red.commutes) return;
+    assert_true(hki_forced_parse("all_reduce:hierarchical_direct", &forced, (char[160]){0}));
+    j->wish = forced.by_op[c->op];
+}
+
+/* Rates span every size at which a rule of rate times latency can apply. */
+static void draw_links(hki_layout *l, uint32_t latency_ns, hki_prng *g)
+{
+    uint32_t rate[MAX_RANKS];
+    l->latency_ns = latency_ns;
+    l->slowest_rate = (1U << pick(g, 16)) - 1;
+    l->has_sites = !pick(g, 4);
+    if (latency_ns && pick(g, 4)) return;
+    l->slowest_rate = 10 << pick(g, 8);
+    for (uint32_t h = 0; h < l->hosts; h++)
+        rate[h] = l->slowest_rate * (pick(g, 3) ? 10 : 1 + pick(g, 7));
+    hki_layout_set_rates(l, rate);
+}
+
+/* Returns random values of that type. Each rank reads them from another offset. */
+static const uint8_t *input_of(hk_dtype dtype, uint32_t rank)
+{
+    static uint8_t *inputs[HK_DTYPES];
+    const size_t size = hk_dtype_size(dtype), bytes = hki_min(MAX_TOTAL_BYTES, 17 << 20);
+    if (!inputs[dtype]) {
+        hki_prng g = {.state = 1};
+        assert_non_null(inputs[dtype] = malloc(bytes));
+        for (size_t at = 0; at < bytes; at += size) {
+            const double wide = (double)(int64_t)hki_prng_next(&g) * 0x1.6p-62;
+            const float single = (float)wide;
+            const uint16_t half = dtype == HK_F16 ? f16_round(single) : bf16_round(single);
+            memcpy(inputs[dtype] + at, (const void *[]){&half, &single, &wide}[size / 4], size);
+        }
+    }
+    return inputs[dtype] + (size_t)rank * 1024;
+}
+
+/* The cache may resize the plan of a slightly shorter call. */
+static hki_entry *plan_of(hki_cache *cache, const job *j, const hki_call *c, bool is_second)
+{
+    hk_status status;
+    char error[160];
+    if (is_second) {
+        hki_call shorter = *c;
+        shorter.count -= c->count / 4;
+        hki_cache_unpin(plan_of(cache, j, &shorter, false));
+    }
+    hki_entry *e = hki_cache_get(cache, c, j->wish, 0, &status, error);
+    if (!e) fail_msg("seed %llu: %s", (unsigned long long)j->seed, error);
+    HKI_ASSERT(e);
+    return e;
+}
+
+static outcome run(const job *j, const hki_layout *l)
+{
+    static hki_cache caches[MAX_RANKS];
+    hki_entry *entries[MAX_RANKS];
+    hki_plan *plans[MAX_RANKS];
+    uint8_t *out[MAX_RANKS];
+    const size_t slot_bytes = hki_usual_slot_bytes(j->where);
+    hki_call c = j->call;
+    HKI_ASSERT(c.ranks > 1);
+    c.layout = l;
+    uint32_t slots = SLOTS;
+    outcome result = {0};
+    for (c.rank = 0; c.rank < c.ranks; c.rank++) {
+        caches[c.rank] = (hki_cache){.slot_bytes = slot_bytes,
+                                     .link = l->slowest_rate,
+                                     .where = j->where,
+                                     .relaxed = j->relaxed};
+        hki_entry *e = entries[c.rank] = plan_of(&caches[c.rank], j, &c, l->latency_ns && !l->rate);
+        plans[c.rank] = &e->plan;
+        slots = e->plan.call.slots;
+        result.algo = e->algo;
+    }
+    hki_check_report report;
+    if (hki_check(plans, c.ranks, slots, &report))
+        fail_msg("seed %llu: %s: %s", (unsigned long long)j->seed, result.algo->name, report.text);
+    hki_sim *sim = hki_sim_create(&(hki_sim_params){.ranks = c.ranks,
+                                                    .slots = slots,
+                                                    .slot_bytes = slot_bytes,
+                                                    .seed = j->seed,
+                                                    .jitter_us = 10,
+                                                    .executor = HKI_SIM_MIXED,
+                                                    .lends = j->seed % 2});
+    assert_non_null(sim);
+    for (c.rank = 0; c.rank < c.ranks; c.rank++) {
+        const uint8_t *in = input_of(c.dtype, c.rank);
+        uint8_t *to = out[c.rank] = calloc(hki_out_bytes(&c) + 1, 1);
+        assert_non_null(to);
+        if (c.in_place) in = memcpy(to, in, hki_out_bytes(&c));
+        assert_int_equal(hki_sim_load(sim, c.rank, &entries[c.rank]->program, in, to, 1), HK_OK);
+    }
+    hki_sim_run(sim, HKI_SIM_NEVER);
+    for (c.rank = 0; c.rank < c.ranks; c.rank++) {
+        assert_int_equal(hki_sim_verdict_of(sim, c.rank).state, HKI_SIM_DONE);
+        if (c.op == HKI_ALL_REDUCE && c.rank)
+            assert_false(memcmp(out[0], out[c.rank], hki_out_bytes(&c)));
+        else
+            result.hash = hki_hash_bytes(result.hash, out[c.rank], hki_out_bytes(&c));
+    }
+    hki_sim_destroy(sim);
+    for (uint32_t r = 0; r < c.ranks; r++) {
+        free(out[r]);
+        hki_cache_unpin(entries[r]);
+        hki_cache_free(&caches[r]);
+    }
+    return result;
+}
+
+/* Returns whether some link changed the bits, and counts those that changed the algorithm. */
+static bool bits_differ(uint64_t seed, bool relaxed, uint64_t *other_algorithms)
+{
+    hki_prng g = {.state = hki_mix(seed, 1)};
+    job j = {.seed = seed, .relaxed = relaxed};
+    draw_placement(&j, &g);
+    draw_call(&j, &g);
+    outcome first = {0};
+    for (size_t i = 0; i <= HKI_COUNT(latencies_ns); i++) {
+        hki_layout *l = hki_layout_new(j.call.ranks, j.host);
+        assert_non_null(l);
+        hki_layout_set_locality(l, j.node, NULL);
+        if (i) draw_links(l, latencies_ns[i - 1], &g);
+        const outcome next = run(&j, l);
+        hki_free(l);
+        if (!i) first = next;
+        *other_algorithms += next.algo != first.algo;
+        if (next.hash == first.hash) continue;
+        print_message("seed %llu: %s by %s and by %s differ\n", (unsigned long long)seed,
+                      hki_op_name(j.call.op), first.algo->name, next.algo->name);
+        return true;
+    }
+    return false;
+}
+
+static void test_links_change_the_algorithm_but_no_bit(void **state)
+{
+    const sample_range seeds = sample_of(1500, INSTRUMENTED ? 8 : 40);
+    uint64_t other_algorithms = 0;
+    for (uint64_t seed = seeds.first; seed < seeds.end; seed++)
+        assert_false(bits_differ(seed, false, &other_algorithms));
+    print_message("%llu runs took another algorithm\n", (unsigned long long)other_algorithms);
+    assert_true(other_algorithms > 0);
+}
+
+static void test_relaxed_determinism_changes_bits(void **state)
+{
+    for (uint64_t seed = 0; !bits_differ(seed, true, &(uint64_t){0}); seed++)
+        assert_true(seed < 20);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_links_change_the_algorithm_but_no_bit),
+                                       cmocka_unit_test(test_relaxed_determinism_changes_bits)};
+    hki_kern_init(NULL);
+    mallopt(M_MMAP_MAX, 0); /* page faults would take half of the time */
+    mallopt(M_TRIM_THRESHOLD, -1);
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
