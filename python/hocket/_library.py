@@ -123,6 +123,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_setting_choice": (c_char_p, [c_char_p, c_char_p]),
     "hk_tool_wire_name": (c_char_p, [c_char_p]),
     "hk_tool_routes_read": (None, [_P, _P]),
+    "hk_tool_host_of": (c_int, [_P, c_int]),
     "hk_tool_codec": (c_char_p, [_P, c_char_p, c_char_p, _P]),
     "hk_last_error": (c_char_p, [_P]),
     "hk_op_premul_sum": (_I, [ctypes.c_double, _P]),

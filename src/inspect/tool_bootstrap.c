@@ -103,6 +103,11 @@ HK_API void hk_tool_bootstrap_close(hk_tool_bootstrap *b)
     hki_free(b);
 }
 
+HK_API int hk_tool_host_of(hk_comm *comm, int rank)
+{
+    return (uint32_t)rank < comm->layout->ranks ? (int)comm->layout->host[rank] : -1;
+}
+
 HK_API void hk_tool_routes_read(hk_comm *comm, hk_tool_routes *out)
 {
     const hki_routes *routes = &comm->routes;

@@ -36,7 +36,7 @@ BACKEND = os.environ.get("HOCKET_TORCH_BACKEND", "native")
 SCALES = {(151, 131): 8, (1500,): 1e-3, (67, 33): 1e-3, (99, 101): 8, (41, 53): 1e-3, (3, 5): 1e-3}
 SMALL = (1500,), (3, 5)
 # The least and the greatest error, relative to a gradient's largest element.
-ERRORS = {"off": (0, 1e-6), "bf16": (3e-4, 0.01), "int8": (2e-3, 0.03)}
+ERRORS = {"off": (0, 1e-6), "bf16": (3e-4, 0.01), "int8": (2e-3, 0.03), "fp8": (0.02, 0.12)}
 
 
 def gradients(rank: int) -> list[Tensor]:
@@ -127,7 +127,7 @@ def check_own_calls(group: Any = None) -> None:
 @pytest.mark.sampled(2)
 @both_names
 @both_backends
-@pytest.mark.parametrize("wire", ["int8", "bf16"])
+@pytest.mark.parametrize("wire", ["fp8", "int8", "bf16"])
 @pytest.mark.parametrize("more", ["", "OPTIMIZE=1", "WIRE=onebit"])
 def test_ddp(tmp_path: Path, capfd: Any, name: str, backend: str, wire: str, more: str) -> None:
     def body(rank: int) -> None:
@@ -207,6 +207,102 @@ def test_join_and_subgroups(tmp_path: Path, backend: str) -> None:
     launch(tmp_path, body, hosts="aab", backend=backend)
 
 
+@pytest.mark.skipif(torch.__version__ < (2, 8), reason="DDP skips buckets from torch 2.8 on")
+def test_a_skipped_first_bucket(tmp_path: Path) -> None:
+    def body(rank: int) -> None:
+        options = {"find_unused_parameters": True, "skip_all_reduce_unused_params": True}
+        model = DDP(Given(), bucket_cap_mb=0.001, **options)
+        with model.join(divide_by_initial_world_size=False):
+            model(gradients(rank)[:2]).backward()
+        assert model.module.weights[1].grad.allclose((gradients(0)[1] + gradients(1)[1]) / 2)
+
+    launch(tmp_path, body)
+
+
+@pytest.mark.parametrize(
+    "wire, outlier, warnings", [("int8", 2e3, 1), ("int8", 9, 0), ("fp8", 2e3, 0)]
+)
+def test_a_large_feature(tmp_path: Path, capfd: Any, wire: str, outlier: float, warnings: int):
+    def body(_rank: int) -> None:
+        model, x = DDP(nn.Linear(40, 64)), torch.tensor([outlier] + [1.0] * 9 + [0] * 30)
+        for _ in range(3):
+            model(x).sum().backward()
+        assert model.module.weight.grad[:, :10].all() == (not warnings)
+
+    launch(tmp_path, body, f"GRADIENT_WIRE={wire} QUIET=1")
+    assert capfd.readouterr().err.count("of a parameter of shape [64, 40] to zero") == warnings
+
+
+def test_fp8_rounds_as_pytorch_does(tmp_path: Path) -> None:
+    def rounded(blocks: Tensor) -> Tensor:
+        scale = blocks.abs().amax(1, keepdim=True).bfloat16().float()
+        codes = (blocks * torch.tensor(448.0).div(scale)).to(torch.float8_e4m3fn)
+        return codes.float() * torch.tensor(1 / 448) * scale
+
+    def body(rank: int) -> None:
+        torch.manual_seed(0)
+        every = torch.arange(-(1 << 15), 1 << 15).short().view(torch.bfloat16).float()
+        every = every[every.abs() <= 448]  # with each tie
+        every = torch.cat([every, every.nextafter(2 * every), every.nextafter(0 * every)])
+        unscaled = nn.functional.pad(every, (0, -len(every) % 254)).view(-1, 127)
+        scaled = torch.randn(500, 128) ** 5 * torch.logspace(-30, 30, 500)[:, None]
+        blocks = torch.cat([nn.functional.pad(unscaled, (0, 1), value=448), scaled])
+        given = torch.cat([blocks * rank, blocks * (1 - rank)])  # a rank's own part is not encoded
+        dist.reduce_scatter_tensor(found := torch.empty_like(blocks), given)
+        assert found.equal(rounded(blocks))
+
+    launch(tmp_path, body, "GRADIENT_WIRE=off WIRE=fp8 ISA=auto,ref")
+
+
+@pytest.mark.skipif(torch.__version__ < (2, 9), reason="FSDP2 is compressed from torch 2.9 on")
+@pytest.mark.full(after=2)
+@pytest.mark.parametrize(
+    "hosts, wire, name, backend, more",
+    [
+        ("aabb", "int8", "gloo", BACKEND, ""),
+        ("aaabbb", "off", "hocket", BACKEND, "GRADIENT_WIRE=fp8"),
+        ("aaab", "off", "gloo", "python", "GRADIENT_WIRE=bf16"),
+        ("aaaaab", "off", "hocket", "python", ""),
+        ("aabbcc", "fp8", "gloo", BACKEND, "GRADIENT_WIRE=fp8 OPTIMIZE=1"),
+        ("abcdef", "fp8", "hocket", "python", "GRADIENT_WIRE=fp8"),
+        ("aaaabbbb", "fp8", "hocket", BACKEND, "GRADIENT_WIRE=fp8 OPTIMIZE=1"),
+        ("abab", "off", "hocket", BACKEND, ""),
+    ],
+)
+def test_tensor_parallel_replicas_stay_equal(tmp_path, hosts, wire, name, backend, more) -> None:
+    from torch.distributed.tensor import Shard, distribute_tensor
+
+    class Parallel(nn.Module):
+        def __init__(self, shard: Callable[[], Tensor]) -> None:
+            super().__init__()
+            self.before = nn.ParameterList([shard()])
+            self.replicated = Given()
+            self.after = nn.ParameterList([shard()])
+
+        def forward(self, given: list[Tensor]) -> Any:
+            shards = [getattr(p, "to_local", p.clone)() for p in (*self.before, *self.after)]
+            return self.replicated(given) + sum(shard.sum() for shard in shards)
+
+    def body(rank: int) -> None:
+        mesh = init_device_mesh("cpu", (len(hosts) // 2, 2), mesh_dim_names=("dp", "tp"))
+        group, odd = mesh["dp"].get_group(), torch.zeros(1009, 33)
+        models = [DDP(Parallel(odd.chunk(2)[rank % 2].clone), process_group=group) for _ in "12"]
+        state = hocket.torch.WireState(os.environ["HOCKET_GRADIENT_WIRE"], group=group)
+        models[1].register_comm_hook(state, hocket.torch.wire_hook)
+        if len(hosts) == 8:
+            mesh = init_device_mesh("cpu", (2, 2, 2), mesh_dim_names=("replicate", "shard", "tp"))
+        model = Parallel(lambda: distribute_tensor(odd, mesh["tp"], [Shard(0)]))
+        models.append(fsdp.fully_shard(model, mesh=mesh[mesh.mesh_dim_names[:-1]]))
+        for model in 2 * models:
+            model.zero_grad()
+            model(gradients(rank // 2)).backward()
+            replicated = getattr(model, "module", model).replicated
+            assert all([same_everywhere(whole(p.grad)) for p in replicated.parameters()])
+            check(replicated, wire, range(group.size()))
+
+    launch(tmp_path, body, more, hosts, name, backend)
+
+
 def test_types(tmp_path: Path, capfd: Any) -> None:
     def body(rank: int) -> None:
         check(backward(DDP(Given().double())), "off")
@@ -238,7 +334,7 @@ def test_compile(tmp_path: Path, scope: str) -> None:
 @pytest.mark.skipif(torch.__version__ < (2, 9), reason="FSDP2 is compressed from torch 2.9 on")
 @pytest.mark.sampled(1)
 @both_backends
-@pytest.mark.parametrize("wire", ["int8", "bf16"])
+@pytest.mark.parametrize("wire", ["fp8", "int8", "bf16"])
 @pytest.mark.parametrize("name, more", [("hocket", ""), ("gloo", "OPTIMIZE=1")])
 def test_fsdp(tmp_path: Path, capfd: Any, backend: str, wire: str, name: str, more: str) -> None:
     from torch.distributed.fsdp._fully_shard._fsdp_collectives import DefaultReduceScatter
@@ -299,7 +395,7 @@ def test_rank_0_says_why(tmp_path: Path, capfd: Any, variables: str, wire: str, 
 def test_auto_on_a_slow_link(tmp_path: Path) -> None:
     def body(_rank: int) -> None:
         for group in None, dist.new_group([0, 1]):
-            check(backward(DDP(Given(), process_group=group)), "int8")
+            check(backward(DDP(Given(), process_group=group)), "fp8")
 
     def on_hosts() -> None:
         testbed.create(2, "1gbit")

@@ -74,7 +74,7 @@ def test_a_random_loop_gives_the_same_bits(tmp_path, seed):
         "name": draw.choice(["hocket", "gloo"]),
         "backend": draw.choice([BACKEND, BACKEND, "python"]),
         "others": draw.choice(["", OTHER_ITEMS]),
-        "GRADIENT_WIRE": draw.choice(["off", "off", "int8"]),
+        "GRADIENT_WIRE": draw.choice(["off", "off", "int8", "fp8"]),
     }
     if len(options["hosts"]) == 4 and draw.random() < 0.5:
         features.add("hsdp")
@@ -192,6 +192,28 @@ def test_a_wrong_prediction_pauses_the_prefetch(tmp_path):
         assert [forward_gathers(model) for _ in range(5)][-1] == PREFETCHED
 
     launch(tmp_path, body)
+
+
+@pytest.mark.full(after=1)
+@pytest.mark.parametrize("name, backend, steps", [("gloo", BACKEND, 1), ("hocket", "python", 0)])
+def test_a_rank_that_only_unshards_is_told_the_remedy(tmp_path, name, backend, steps):
+    def evaluate(model, rank):
+        if rank == 0:
+            model(torch.ones(2, WIDTH), [0, 2])
+            return
+        for module in model, model.layers[0], model.layers[2]:
+            module.unshard()
+
+    def body(rank):
+        model = new_model()
+        for _ in range(steps):
+            step(model)
+        with pytest.raises(hocket.Mismatch, match=f"`overlap`.*=({OTHER_ITEMS})$"):
+            evaluate(model, rank)
+        if rank == 0:
+            die()
+
+    launch(tmp_path, body, name=name, backend=backend, lost=(0,))
 
 
 def test_warnings_keep_their_origin(tmp_path):

@@ -69,8 +69,8 @@ SETTINGS: dict[str, dict[str, Value]] = {
     "scope": {"comm": Value("", C), "peer": Value("", C)},
     "flags": {"none": Value("", C), "gloo": Value("", C)},
     "heartbeat": {"off": Value(), "on": Value("HOCKET_HEARTBEAT_TIMEOUT=15")},
-    "determinism": {"run": Value(), "strict": Value("HOCKET_DETERMINISM=strict")},
-    "compression": {"off": Value(), **{n: Value(f"HOCKET_WIRE={n}") for n in ("bf16", "int8")}},
+    "determinism": {n: Value(f"HOCKET_DETERMINISM={n}") for n in ("run", "strict", "relaxed")},
+    "compression": {n: Value(f"HOCKET_WIRE={n}") for n in ("off", "bf16", "fp8", "int8")},
     "lossless": {n: Value(f"HOCKET_LOSSLESS={n}") for n in ("auto", "on", "off")},
     "algorithm": {
         "auto": Value(),
@@ -95,7 +95,7 @@ SETTINGS: dict[str, dict[str, Value]] = {
     },
     "replicas": {n: Value(f"HOCKET_CHECK_REPLICAS={n}", LOOPS) for n in ("auto", "on", "off")},
     "optimize": {n: Value(f"HOCKET_OPTIMIZE={n}", TORCH) for n in ("off", "on")},
-    "gradients": {n: Value(f"HOCKET_GRADIENT_WIRE={n}", LOOPS) for n in ("off", "int8")},
+    "gradients": {n: Value(f"HOCKET_GRADIENT_WIRE={n}", LOOPS) for n in ("off", "fp8", "int8")},
     "buffers": {"plain": Value(), "registered": Value()},
     "subgroups": {"off": Value(), "on": Value()},
     "recovery": {
@@ -129,9 +129,9 @@ NEEDS = {
 # Pairs that cannot work, and the two names in the error with which they are refused at once.
 # A forced algorithm is refused in the first call that it cannot serve.
 REFUSED = {
-    "determinism=strict compression=bf16,int8": ("HOCKET_DETERMINISM", "HOCKET_WIRE"),
+    "determinism=strict compression=bf16,fp8,int8": ("HOCKET_DETERMINISM", "HOCKET_WIRE"),
     "algorithm=ring determinism=strict": ("forced algorithm", "strict determinism"),
-    "algorithm=ring compression=bf16,int8": ("forced algorithm", "wire format"),
+    "algorithm=ring compression=bf16,fp8,int8": ("forced algorithm", "wire format"),
     "transport=ib sockets=paced": ("RDMA", "HOCKET_PACE"),
     "tls=on security=secret": ("GLOO_DEVICE_TRANSPORT", "HOCKET_SECURITY"),
     "transport=ib security=private": ("RDMA", "HOCKET_SECURITY"),

@@ -49,6 +49,8 @@ typedef struct hk_tool_routes {
     uint32_t round_trip_us; /* the longest that was measured for its host; 0: none */
 } hk_tool_routes;
 HK_API void hk_tool_routes_read(hk_comm *, hk_tool_routes *);
+/* Returns the number of a rank's host, or -1 if there is no such rank. */
+HK_API int hk_tool_host_of(hk_comm *, int rank);
 /* Writes "rank N at ADDRESS port P (ERROR). REMEDY" of a failed dial, or "". Not exported. */
 #define HK_TOOL_DIAL_BYTES 328
 void hk_tool_failed_dial(hk_comm *, char text[HK_TOOL_DIAL_BYTES]);

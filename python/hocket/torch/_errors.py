@@ -8,6 +8,8 @@ TimeoutError`` all work.
 
 from __future__ import annotations
 
+import re
+
 import torch.distributed as dist
 
 from .. import _errors as base
@@ -35,6 +37,19 @@ class WaitExpired(base.WaitExpired, dist.DistBackendError):
         super().__init__(_prefixed("Wait Timed out - ", text))
 
 
+mismatch_hints: dict[str, str] = {}  # by a pattern for a call that hocket adds to a program
+
+
+class Mismatch(base.Mismatch, dist.DistBackendError):
+    """Ranks called different operations; the text has both calls."""
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*args)
+        for pattern, hint in mismatch_hints.items():
+            if re.search(pattern, text := str(self)) and hint not in text:
+                self.args = (f"{text}. {hint}",)
+
+
 class PeerLost(base.PeerLost, dist.DistBackendError, _Network):  # type: ignore[misc]
     """A rank died, or was silent beyond the heartbeat timeout."""
 
@@ -57,7 +72,7 @@ def _joined(cls: type[base.Error]) -> type[base.Error]:
 BY_STATUS: dict[int, type[base.Error]] = {
     status: _joined(cls) for status, cls in base.BY_STATUS.items()
 }
-for _cls in (Timeout, WaitExpired, PeerLost, PeerLeft, BootFailed):
+for _cls in (Timeout, WaitExpired, Mismatch, PeerLost, PeerLeft, BootFailed):
     BY_STATUS[_cls.status] = _cls
 # pickle finds a class by its module and name.
 globals().update({cls.__name__: cls for cls in BY_STATUS.values()})

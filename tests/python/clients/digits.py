@@ -13,7 +13,7 @@ from torch_digits import digits
 RANKS = 2
 BATCH = 50  # digits of a step and rank
 STEPS = 17
-NEAR = 1e-2 if os.environ.get("HOCKET_GRADIENT_WIRE") == "int8" else 1e-4
+NEAR = 1e-2 if os.environ.get("HOCKET_GRADIENT_WIRE") in ("int8", "fp8") else 1e-4
 
 
 def dataset() -> TensorDataset:

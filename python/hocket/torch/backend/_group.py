@@ -6,9 +6,10 @@ from __future__ import annotations
 import itertools
 import os
 import sys
+from collections.abc import Sequence
 from datetime import timedelta
 from types import GeneratorType
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 import torch.distributed as dist
@@ -43,6 +44,17 @@ class Options:
         self._timeout: timedelta | None = None
 
 
+class Part(NamedTuple):
+    """One of the reductions that ``_reduce_parts`` starts behind one Work."""
+
+    output: torch.Tensor
+    input: torch.Tensor
+    wire: str = "off"
+    algorithm: str | None = None
+    residual: torch.Tensor | None = None  # for error feedback, unless it is empty
+    targets: Sequence[torch.Tensor] = ()  # get consecutive elements of the output at the end
+
+
 class Group:
     """Life and properties, common to all backends."""
 
@@ -50,6 +62,13 @@ class Group:
     _timeout: timedelta
     _pg_options: Any = None
     _is_shut_down = False
+
+    def all_reduce_encoded(
+        self: Any, parts: Sequence[tuple[torch.Tensor, str, torch.Tensor]], result: torch.Tensor
+    ) -> Any:
+        """Sums each (tensor, wire format, residual) in place, behind one Work."""
+        sums = [Part(tensor, tensor, wire, residual=residual) for tensor, wire, residual in parts]
+        return self._reduce_parts(sums, result, result, dist.AllreduceOptions())
 
     def _settle(self, o: Any, joined: Joined, behavior: Behavior) -> None:
         self._behavior = behavior

@@ -94,11 +94,6 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
         elif self._size > 1 and is_private_bucket():
             self._private_buckets.see(tensor)
 
-    def all_reduce_encoded(
-        self, parts: Sequence[tuple[Tensor, str, Tensor]], result: Tensor
-    ) -> Any:
-        return self._allreduce_encoded(parts, result)
-
     # ---- Sparse tensors
 
     def all_gather_single(self, output: Tensor, tensor: Tensor, opts: Any = None) -> Any:

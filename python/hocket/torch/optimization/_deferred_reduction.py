@@ -14,7 +14,6 @@ import sys
 import threading
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
-from types import ModuleType
 from typing import Any
 
 import torch
@@ -143,17 +142,6 @@ class Reduction(TorchDispatchMode):  # type: ignore[misc]
                     _patches.apply("local_tensor", _with_wait_if_needed)
 
 
-class DeferringDistributed(ModuleType):
-    """torch.distributed for the module of FSDP2's collectives."""
-
-    def __init__(self, original: Any, _name: str) -> None:
-        super().__init__(__name__)
-        self._original = original
-
-    def __getattr__(self, name: str) -> Any:
-        found = getattr(self._original, name)
-        if not name.startswith(("reduce_scatter", "all_reduce")) or torch.compiler.is_compiling():
-            return found
-        if (reduction := getattr(_thread, "reduction", None)) is None:
-            return found
-        return lambda *args, **kwargs: reduction.start(functools.partial(found, *args, **kwargs))
+def current_reduction() -> Reduction | None:
+    """Returns the one that this thread is deferring."""
+    return getattr(_thread, "reduction", None)

@@ -17,9 +17,11 @@ from torch.profiler import record_function
 from ..._library import Routes
 from ..._weak import WeakTable
 from .. import _patches
+from .._errors import mismatch_hints
 from ..backend._group import _backend_for
-from ._deferred_reduction import DeferringDistributed, Reduction, can_defer
-from ._prefetch import Prefetcher, can_gather
+from . import _fsdp_distributed
+from ._deferred_reduction import Reduction, can_defer
+from ._prefetch import MISMATCH_HINTS, Prefetcher, can_gather
 
 RELEASES = [f"2.{minor}" for minor in range(9, 17)]  # `make torch-versions` tests these
 MAX_REDUCTIONS = 2  # in flight; each holds a layer's unsharded gradients
@@ -180,7 +182,7 @@ def _wrap(original: Callable[..., Any], name: str) -> Callable[..., Any]:
 @functools.cache
 def _patch_passes() -> None:
     _patches.apply("fsdp_passes", _with_overlap)
-    _patches.apply("fsdp_reductions", DeferringDistributed)
+    _fsdp_distributed.install()
 
 
 def _begin_forward(root: Any, compare_ranks: Callable[[], None]) -> None:
@@ -218,4 +220,5 @@ def install(compare_ranks: Callable[[], None]) -> str | None:
 
     if not (reason := why_untested() or _patches.why_missing(NEEDS)):
         _patches.apply("fsdp_root", with_begin)
+        mismatch_hints.update(MISMATCH_HINTS)
     return reason

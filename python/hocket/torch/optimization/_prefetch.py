@@ -24,6 +24,12 @@ from torch import Tensor
 BACKOFF_AFTER_MISS = 3
 BACKOFF_AFTER_UPDATE = 100
 
+MISMATCH_HINTS = {
+    r"all_reduce #\d+ u\w*8\[1\] max": "The item `overlap` of HOCKET_OPTIMIZE makes such an "
+    "all_reduce in FSDP2's forward pass, which all ranks must therefore run. If some only call "
+    "unshard(), turn it off: HOCKET_OPTIMIZE=allocator,fused-adam,zero-copy"
+}
+
 _memcmp = ctypes.CDLL(None).memcmp
 _memcmp.argtypes = ctypes.c_void_p, ctypes.c_void_p, ctypes.c_size_t
 
@@ -94,10 +100,13 @@ class Prefetcher:
             result.all_gather_work.wait()
         return result if is_right else None
 
-    def _prefetch_after(self, layer: Any) -> None:
+    def _prefetch_after(self, layer: Any, follows_all_reduce: bool) -> None:
         self._calls[layer] += 1
         self._next = self._successors.setdefault((layer, self._calls[layer]), _Prediction())
         if self._next.layer and not self._next.backoff and can_gather(self._next.layer):
+            if not follows_all_reduce:
+                # A rank outside the forward pass would take the prefetch for its own next layer.
+                self._on_any_rank(False)
             self._prefetched = _start(self._next.layer)
 
     def _on_any_rank(self, holds: bool) -> Callable[[], bool]:
@@ -116,7 +125,7 @@ class Prefetcher:
         prediction, group = self._next, self._group
         sent = result.all_gather_output.view(group.size(), -1)[group.rank()]
         has_changed = self._on_any_rank(_has_changed(layer, sent))
-        self._prefetch_after(layer)
+        self._prefetch_after(layer, follows_all_reduce=True)
         if not has_changed():
             return result
         prediction.backoff = BACKOFF_AFTER_UPDATE
@@ -133,7 +142,7 @@ class Prefetcher:
             result = self._confirm(layer, result)
         else:
             result = _start(layer)
-            self._prefetch_after(layer)
+            self._prefetch_after(layer, follows_all_reduce=False)
         result.all_gather_work.wait()
         layer._all_gather_result = result
 

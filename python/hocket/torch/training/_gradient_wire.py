@@ -11,10 +11,10 @@ from __future__ import annotations
 import atexit
 import ctypes
 import functools
+import math
 import os
 import weakref
 from collections.abc import Callable, Sequence
-from types import ModuleType
 from typing import Any
 
 import torch
@@ -27,10 +27,12 @@ from .. import _patches
 from .._errors import Invalid
 from ..backend._group import _backend_for
 from ..extension._build_lock import report
-from ._wire import is_small, shortens
+from ..optimization import _fsdp_distributed
+from ._gradient_parts import Gradient, by_parameter, fused, int8_underflow
+from ._sibling_groups import UNLIKE, are_placed_differently, has_siblings
+from ._wire import shortens
 
 VARIABLE = "HOCKET_GRADIENT_WIRE"
-BLOCKS = {"int8": 128, "bf16": 1}  # consecutive elements that share a scale
 _CPU = torch.device("cpu")
 _OWN_HOOK = "the program has its own communication hook"
 _FSDP_NEEDS: _patches.Needs = dict(
@@ -39,6 +41,7 @@ _FSDP_NEEDS: _patches.Needs = dict(
 
 _wire = "off"
 _reporting_pid = 0  # of rank 0, whose forked children stay silent
+_checks_underflow = False  # on rank 0, until it has warned
 _reported: set[str] = set()
 _hooks = WeakTable()  # by reducer
 
@@ -53,23 +56,35 @@ def _decline(what: str, reason: str) -> None:
     _say(f"does not compress {what}, because {reason}")
 
 
-def _codec(what: str, group: Any, tensor: Tensor) -> str | None:
+def _has_siblings(group: Any) -> bool:
+    return has_siblings(_backend_for(group, _CPU))
+
+
+def _select(what: str, group: Any, wire: str) -> str | None:
     """Returns the codec, or says why there is none. ``what`` ends in the name of the collective."""
-    backend = _backend_for(group, _CPU)
-    if not tensor.is_cpu:
-        _decline(what, "the gradients are not on the CPU")
-    elif backend is None:
+    if (backend := _backend_for(group, _CPU)) is None:
         _decline(what, "the backend is not hocket: set HOCKET_REPLACE=gloo")
     elif (handle := backend._handle).at:
         op, why = what.split()[-1].encode(), ctypes.c_char_p()
-        if name := handle.lib.hold.hk_tool_codec(handle.at, op, _wire.encode(), ctypes.byref(why)):
-            return str(name.decode())
+        if handle.lib.hold.hk_tool_codec(handle.at, op, wire.encode(), ctypes.byref(why)):
+            return "fp8" if wire == "auto" else wire
         _decline(what, (why.value or b"").decode())
     return None
 
 
-def _codec_for_buffer(what: str, group: Any, buffer: Tensor) -> str | None:
-    codec = _codec(what, group, buffer)
+def _codec(what: str, group: Any, tensor: Tensor, has_replicas: bool) -> str | None:
+    """With replicas, all sibling groups get the same answer, whatever their own links are."""
+    if not tensor.is_cpu:
+        _decline(what, "the gradients are not on the CPU")
+        return None
+    codec = _select(what, dist.group.WORLD if has_replicas else group, _wire)
+    if codec and has_replicas and not are_placed_differently(_backend_for(group, _CPU)):
+        return _select(what, group, codec)
+    return codec
+
+
+def _codec_for_buffer(what: str, group: Any, buffer: Tensor, has_replicas: bool) -> str | None:
+    codec = _codec(what, group, buffer, has_replicas)
     if codec and (buffer.is_sparse or not shortens(codec, buffer.dtype)):
         kind = "sparse tensors" if buffer.is_sparse else buffer.dtype
         _decline(f"{what} of {kind}", f"{codec} does not apply to that type")
@@ -77,18 +92,14 @@ def _codec_for_buffer(what: str, group: Any, buffer: Tensor) -> str | None:
     return codec
 
 
-def _exact_ranges(layout: Sequence[tuple[Tensor, int]], block: int) -> list[slice]:
-    """Returns the small parameters, and the first elements of each large one that follows another.
-
-    So two parameters never share a scale, wherever the algorithm starts its blocks.
-    """
-    ranges, start, at, free = [], 0, 0, 0  # a block from `free` on has no earlier parameter
-    for parameter, count in layout:
-        first, at = max(at, free), at + count
-        if first < at and not is_small(parameter):
-            ranges.append(slice(start, first))
-            start, free = at, at + block - 1
-    return [part for part in (*ranges, slice(start, at)) if part.start < part.stop]
+def _warn_of_underflow(output: Tensor, source: Tensor, layout: Sequence[Gradient]) -> None:
+    global _checks_underflow
+    if _checks_underflow and (parameter := int8_underflow(output, source, layout)) is not None:
+        _checks_underflow = False
+        report(
+            f"warning: {VARIABLE}=int8 rounds most nonzero gradients of a parameter of shape "
+            f"{list(parameter.shape)} to zero, which can stop it from learning: use fp8"
+        )
 
 
 def _reduce(
@@ -97,30 +108,24 @@ def _reduce(
     codec: str,
     output: Tensor,
     source: Tensor,
-    layout: Sequence[tuple[Tensor, int]],
+    layout: Sequence[Gradient],
     op: Any,
 ) -> Any:
-    """Starts a reduce_scatter that overwrites ``source``, or an all_reduce if that is ``output``.
-
-    ``layout`` has each parameter and its number of elements in ``output``. Returns the Work.
-    """
-    ranges = _exact_ranges(layout, BLOCKS[codec])
-    if 2 * sum(part.stop - part.start for part in ranges) >= len(output):
-        codec, ranges = "off", []  # the zeros in their place would cost what the codec saves
+    """Starts a reduce_scatter that overwrites ``source``, or an all_reduce if it is ``output``."""
+    backend: Any = _backend_for(group, _CPU)
+    if any(gradient.has_replicas for gradient in layout):
+        if is_unlike := are_placed_differently(backend):
+            _decline(f"unsharded gradients in {what}", UNLIKE)
+        own = _select(what, group, codec)
+        parts = by_parameter(output, source, layout, own, group.rank(), exact_replicas=is_unlike)
     else:
+        parts = fused(output, source, layout, codec, group.rank())
+    if parts[0].wire == codec:
         _say(f"compresses the gradients in {what} between hosts to {codec}, which is lossy")
-    parts: list[Any] = [(output, source, codec, [])]
-    if ranges:
-        shards = source.view(-1, len(output))
-        pieces = [shards[:, part] for part in ranges]
-        exact = torch.cat(pieces, dim=1)
-        torch._foreach_zero_(pieces)
-        own = exact[0 if source is output else group.rank()]
-        parts.append((own, exact.view(-1), "off", [output[part] for part in ranges]))
+        _warn_of_underflow(output, source, layout)
     options = dist.AllreduceOptions()
     options.reduceOp = op
-    backend: Any = _backend_for(group, _CPU)
-    return backend._reduce_parts(parts, options)
+    return backend._reduce_parts(parts, output, source, options)
 
 
 # ---- DDP
@@ -135,20 +140,23 @@ class _Hook:
         self.model: Any = weakref.proxy(model)
         self.own: Callable[[Any], Any] | None = None  # the program's hook
         self._active_ranks = 0
+        self._last_index = math.inf
 
     def _divisor(self, bucket: Any, is_in_backward: bool) -> int:
         """DDP does not tell a hook how many ranks have not joined yet."""
         group = self.model.process_group
         if getattr(self.model, "_divide_by_initial_world_size", True):
             return int(group.size())
-        if bucket.index() == 0:
+        if bucket.index() <= self._last_index:  # a new pass, in which DDP may skip bucket 0
             dist.all_reduce(active := torch.tensor([int(is_in_backward)], device=_CPU), group=group)
             self._active_ranks = int(active)
+        self._last_index = bucket.index()
         return self._active_ranks
 
     def _start(self, bucket: Any, divisor: int) -> Any:
         group, buffer = self.model.process_group, bucket.buffer()
-        if not (codec := _codec_for_buffer(_DDP, group, buffer)):
+        shared = _has_siblings(group)
+        if not (codec := _codec_for_buffer(_DDP, group, buffer, shared)):
             return group.allreduce([buffer.div_(divisor)])
         op = dist.ReduceOp.AVG  # saves a pass over the bucket
         if divisor != group.size() or buffer.dtype is torch.float16:  # whose sums may overflow
@@ -156,7 +164,9 @@ class _Hook:
             op = dist.ReduceOp.SUM
         if registered := getattr(_backend_for(group, _CPU), "_buckets", None):
             registered.see(buffer)
-        layout = [(p, p.numel() * (1 + p.is_complex())) for p in bucket.parameters()]
+        layout = [
+            Gradient(p, p.numel() * (1 + p.is_complex()), shared) for p in bucket.parameters()
+        ]
         return _reduce(_DDP, group, codec, buffer, buffer, layout, op)
 
     def run(self, bucket: Any) -> Any:
@@ -175,7 +185,7 @@ def _with_hook(original: Callable[..., None], _name: str) -> Callable[..., None]
         original(model, parameters, *more, **keywords)
         if getattr(model, "_use_python_reducer", False):
             _decline(_DDP, "torch.compile's python_reducer has no buckets")
-        elif _codec(_DDP, model.process_group, parameters[0]):
+        elif _codec(_DDP, model.process_group, parameters[0], _has_siblings(model.process_group)):
             dist._register_comm_hook(model.reducer, hook := _Hook(model), _Hook.run)
             _hooks.add(model.reducer, weakref.ref(hook))  # the program's hook may hold the model
 
@@ -204,9 +214,18 @@ def _with_precedence(original: Callable[..., None], name: str) -> Callable[..., 
 # ---- FSDP2 and HSDP
 
 
+def _has_replicas(parameter: Any) -> bool:
+    """Returns whether other ranks may have the same shard, apart from HSDP's replicas."""
+    sharded = parameter.sharded_param
+    dimensions = zip(sharded.device_mesh.shape, sharded.placements)
+    shards = math.prod(size for size, placement in dimensions if not placement.is_replicate())
+    replicas = getattr(parameter.mesh_info, "replicate_mesh_size", 1)
+    return bool(2 * shards * replicas <= dist.get_world_size())
+
+
 def _start_sharded(what: str, output: Tensor, source: Tensor, op: Any, group: Any) -> Any:
     """Returns the Work, or None if PyTorch's own function is to reduce these gradients."""
-    if torch.compiler.is_compiling() or type(source) is not Tensor:
+    if type(source) is not Tensor or not len(output):
         return None
     if not (found := _patches.locals_of("fsdp_gradients")):
         return None
@@ -214,9 +233,13 @@ def _start_sharded(what: str, output: Tensor, source: Tensor, op: Any, group: An
     if found["all_reduce_hook"] is not None or package not in ("torch", "hocket"):
         _decline(what, _OWN_HOOK)
         return None
-    if not len(output) or not (codec := _codec_for_buffer(what, group, source)):
+    shared = _has_siblings(group)
+    layout = [
+        Gradient(p.sharded_param, p.padded_sharded_param_size.numel(), shared and _has_replicas(p))
+        for p in found["fsdp_params"]
+    ]
+    if not (codec := _codec_for_buffer(what, group, source, any(g.has_replicas for g in layout))):
         return None
-    layout = [(p.sharded_param, p.padded_sharded_param_size.numel()) for p in found["fsdp_params"]]
     return _reduce(what, group, codec, output, source, layout, op)
 
 
@@ -227,27 +250,18 @@ def _finish(work: Any, async_op: bool) -> Any:
     return None
 
 
-class _FsdpDistributed(ModuleType):
-    """torch.distributed for the module of FSDP2's collectives, which reduces only gradients."""
+def _reduce_scatter(
+    original: Any, output: Tensor, input: Tensor, op: Any, group: Any, async_op: bool = False
+) -> Any:
+    if work := _start_sharded("FSDP2's reduce_scatter", output, input, op, group):
+        return _finish(work, async_op)
+    return original(output=output, input=input, op=op, group=group, async_op=async_op)
 
-    def __getattr__(self, name: str) -> Any:
-        found = getattr(dist, name)
-        is_wrapped = name in ("reduce_scatter_single", "reduce_scatter_tensor")
-        return functools.partial(self._reduce_scatter, found) if is_wrapped else found
 
-    @staticmethod
-    def _reduce_scatter(
-        original: Any, output: Tensor, input: Tensor, op: Any, group: Any, async_op: bool = False
-    ) -> Any:
-        if work := _start_sharded("FSDP2's reduce_scatter", output, input, op, group):
-            return _finish(work, async_op)
-        return original(output=output, input=input, op=op, group=group, async_op=async_op)
-
-    @staticmethod
-    def all_reduce(tensor: Tensor, op: Any, group: Any, async_op: bool = False) -> Any:
-        if work := _start_sharded("HSDP's all_reduce", tensor, tensor, op, group):
-            return _finish(work, async_op)
-        return dist.all_reduce(tensor, op=op, group=group, async_op=async_op)
+def _all_reduce(original: Any, tensor: Tensor, op: Any, group: Any, async_op: bool = False) -> Any:
+    if work := _start_sharded("HSDP's all_reduce", tensor, tensor, op, group):
+        return _finish(work, async_op)
+    return original(tensor, op=op, group=group, async_op=async_op)
 
 
 # ---- Installation
@@ -266,19 +280,24 @@ def _install() -> None:
     _patches.apply("ddp_reducer", _with_hook)
     _patches.apply("ddp_hooks", _with_precedence)
     if not (missing := _patches.why_missing(_FSDP_NEEDS)):
-        _patches.apply("fsdp_reductions", lambda *_: _FsdpDistributed(__name__))
+        _fsdp_distributed.install(
+            all_reduce=_all_reduce,
+            reduce_scatter_single=_reduce_scatter,
+            reduce_scatter_tensor=_reduce_scatter,
+        )
     atexit.register(_report_if_unused, missing)
 
 
 def _start(rank: int) -> None:
-    global _wire, _reporting_pid
+    global _wire, _reporting_pid, _checks_underflow
     if (choice := _values.choice(VARIABLE)) is None:
         text = os.environ[VARIABLE]
-        remedy = "use int8, bf16, auto or off. Other codecs need hocket.torch.wire_hook"
+        remedy = "use fp8, int8, bf16, auto or off. Other codecs need hocket.torch.wire_hook"
         raise Invalid(f"rank {rank}: {VARIABLE}={text}: {remedy}")
     # A respawned process is rank 0 until it has joined.
     is_silent = rank or choice == "off" or any(map(_values.is_on, ("HOCKET_QUIET", "HOCKET_JOIN")))
     _wire, _reporting_pid = choice, 0 if is_silent else os.getpid()
+    _checks_underflow = choice == "int8" and not rank
     if choice != "off":
         _install()
 

@@ -26,7 +26,9 @@ from ..._state_version import check_version
 from ..._values import wire_name
 from . import _memory
 from .._errors import Invalid
+from ..backend._group import Part
 from ._saved_group import resolve_group, save_group
+from ._sibling_groups import RANK_ORDER, UNLIKE, are_placed_differently, has_siblings
 from ._usage import Usage
 from ._wire_state_dict import WireStateDict, rank_key, residuals
 
@@ -92,9 +94,9 @@ class WireState:
         state = hocket.torch.WireState(wire="int8")
         model.register_comm_hook(state, hocket.torch.wire_hook)
 
-    ``wire``: "int8", "int4", "onebit", "bf16", "f16", "auto" or "off". ``feedback``: keep what
-    rounding loses for the next step, in 4 bytes for each parameter; "int4" and "onebit" need it.
-    ``group``: the model's process group, if it is not the default one. ``optimizer``: warns if
+    ``wire``: "fp8", "int8", "int4", "onebit", "bf16", "f16", "auto" or "off". ``feedback``: keep
+    what rounding loses for the next step, in 4 bytes for each parameter; "int4" and "onebit" need
+    it. ``group``: the model's process group, if it is not the default one. ``optimizer``: warns if
     feedback does not suit it. Feedback is made for SGD, with momentum or without.
     """
 
@@ -106,7 +108,7 @@ class WireState:
         if feedback and any("betas" in g for g in getattr(optimizer, "param_groups", ())):
             warnings.warn(
                 f"WireState: {type(optimizer).__name__} divides by the size of earlier gradients, "
-                "which feedback distorts: use SGD, or bf16 or int8 with feedback=False",
+                "which feedback distorts: use SGD, or bf16 or fp8 with feedback=False",
                 stacklevel=2,
             )
 
@@ -238,6 +240,16 @@ def wire_hook(state: WireState, bucket: dist.GradBucket) -> torch.futures.Future
     return work.get_future().then(result)
 
 
+def _large_parts(group: Any, wire: str, bucket: _Bucket, buffer: Tensor) -> list[Part]:
+    if not has_siblings(group) or len(buffer) != bucket.count:  # or it has complex parameters
+        return [Part(buffer, buffer, wire, residual=bucket.residual)]
+    if are_placed_differently(group):
+        warnings.warn(f"wire_hook does not compress the gradients, because {UNLIKE}", stacklevel=1)
+        return [Part(buffer, buffer, algorithm=RANK_ORDER)]
+    # A replica may be at another offset in a sibling's bucket.
+    return [Part(buffer[p], buffer[p], wire, residual=bucket.residual[p]) for _, p in bucket.large]
+
+
 def _reduce(
     group: Any, state: WireState, bucket: _Bucket, buffer: Tensor
 ) -> tuple[Any, Callable[[], None]]:
@@ -271,7 +283,7 @@ def _reduce(
         if group._buckets is not None and buffer.is_cpu:
             group._buckets.see(buffer)
         buffer.index_fill_(0, small, 0)
-        parts.append((buffer, state.wire, bucket.residual))
+        parts += _large_parts(group, state.wire, bucket, buffer)
     if len(exact):
-        parts.append((exact, "off", _nothing(torch.float32)))
-    return group.all_reduce_encoded(parts, buffer), put_back
+        parts.append(Part(exact, exact, algorithm=RANK_ORDER if has_siblings(group) else None))
+    return group._reduce_parts(parts, buffer, buffer, dist.AllreduceOptions()), put_back

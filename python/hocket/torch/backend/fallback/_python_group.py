@@ -24,10 +24,10 @@ from ...._handle import exit_hooks
 from ... import _patches
 from ...base._behavior import Behavior
 from .. import _reconfigure, _shrink
-from .._group import Group, Joined
+from .._group import Group, Joined, Part
 from . import _work
 from ._collectives import Collectives
-from ._tensors import NUMBERS, OPS, SUM, check
+from ._tensors import check
 
 exit_hooks.append(_work.stop)  # after the groups have been closed
 
@@ -76,36 +76,25 @@ class PythonGroup(Group, Collectives):
     ) -> ProcessGroup:
         return _shrink.shrink(self, ProcessGroup, ranks_to_exclude, shrink_flags, opts_override)
 
-    def all_reduce_encoded(
-        self, parts: Sequence[tuple[torch.Tensor, str, torch.Tensor]], result: torch.Tensor
+    def _reduce_parts(
+        self, parts: Sequence[Part], result: torch.Tensor, whole: torch.Tensor, opts: Any
     ) -> Any:
-        """Sums each (tensor, wire format, residual) in place, behind one Work."""
-        batch = []
-        for t, wire, residual in parts:
-            check(t, "all_reduce")
-            options = _library.Options(ctypes.sizeof(_library.Options))
-            options.wire = wire.encode()
-            options.residual = residual.data_ptr() or None
-            at = t.data_ptr()
-            call = (self._all_reduce, at, at, t.numel(), NUMBERS[t.dtype], OPS[SUM])
-            batch.append(((*call, ctypes.addressof(options)), (t, residual, options), None))
-        return self._together(None, batch, [result], [result], "hk_all_reduce")
-
-    def _reduce_parts(self, parts: Sequence[Any], opts: Any) -> Any:
         """See reduce_parts in extension/native/backend.hpp. All tensors are contiguous."""
-        result, whole = parts[0][:2]
         name = "hk_reduce_scatter" if whole.numel() > result.numel() else "hk_all_reduce"
         code, _, op = self._reduction(opts, result, name, result.numel())
         batch = []
-        for out, in_, wire, targets in parts:
+        for out, in_, wire, algorithm, residual, targets in parts:
+            check(out, name.removeprefix("hk_"))
             options = _library.Options(ctypes.sizeof(_library.Options))
             options.wire = wire.encode()
+            options.algorithm = algorithm and algorithm.encode()
+            options.residual = None if residual is None else residual.data_ptr()
             call = self._call(name), in_.data_ptr(), out.data_ptr(), out.numel(), code, op
             post = None
             if targets:
                 pieces = out.split([t.numel() for t in targets])
                 post = functools.partial(torch._foreach_copy_, targets, pieces)
-            batch.append(((*call, ctypes.addressof(options)), (out, in_, options), post))
+            batch.append(((*call, ctypes.addressof(options)), (out, in_, residual, options), post))
         return self._together(opts, batch, [result], [whole], name)
 
     def _set_sequence_number_for_group(self) -> None:

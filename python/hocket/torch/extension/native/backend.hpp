@@ -16,11 +16,9 @@ uint64_t to_timeout_us(std::chrono::milliseconds);
 
 class Backend : public c10d::Backend {
   public:
-    // One part of allreduce_encoded(). An empty residual turns error feedback off.
-    using EncodedPart = std::tuple<at::Tensor, std::string, at::Tensor>;
-    // One part of reduce_parts(): output, input, wire format, and the tensors that receive
-    // consecutive elements of the output when all parts are complete.
-    using Part = std::tuple<at::Tensor, at::Tensor, std::string, std::vector<at::Tensor>>;
+    // See Part in backend/_group.py.
+    using Part = std::tuple<at::Tensor, at::Tensor, std::string, std::optional<std::string>,
+                            std::optional<at::Tensor>, std::vector<at::Tensor>>;
 
     Backend(hk_comm *, int rank, int size, Behavior, std::chrono::milliseconds timeout);
 
@@ -63,10 +61,9 @@ class Backend : public c10d::Backend {
 
     BaseWorkPtr allreduce(Tensors &, const c10d::AllreduceOptions &) override;
     BaseWorkPtr allreduce_coalesced(Tensors &, const c10d::AllreduceCoalescedOptions &) override;
-    // Sums each part in place, in its own wire format.
-    BaseWorkPtr allreduce_encoded(const std::vector<EncodedPart> &, const at::Tensor &result);
-    // An all_reduce of each part, in place, or a reduce_scatter if the inputs are longer.
-    BaseWorkPtr reduce_parts(const std::vector<Part> &, const c10d::AllreduceOptions &);
+    // An all_reduce of each part, in place, or a reduce_scatter if `whole` is longer than `result`.
+    BaseWorkPtr reduce_parts(const std::vector<Part> &, const at::Tensor &result,
+                             const at::Tensor &whole, const c10d::AllreduceOptions &);
     BaseWorkPtr reduce(Tensors &, const c10d::ReduceOptions &) override;
     BaseWorkPtr reduce_scatter(Tensors &, TensorLists &,
                                const c10d::ReduceScatterOptions &) override;

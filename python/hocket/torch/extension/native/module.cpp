@@ -289,8 +289,7 @@ void bind_backend(py::module_ &module)
         .def("_watch_buckets", [](Self &self) { self.watches_buckets = true; })
         .def("_join", &Self::join)
         .def("_defer", &Self::defer)
-        .def("_reduce_parts", &Self::reduce_parts, WithoutGil())
-        .def("_allreduce_encoded", &Self::allreduce_encoded, WithoutGil());
+        .def("_reduce_parts", &Self::reduce_parts, WithoutGil());
 }
 
 } // namespace

@@ -110,32 +110,19 @@ BaseWorkPtr Backend::allreduce_coalesced(Tensors &tensors,
     return issue_all(op, calls);
 }
 
-BaseWorkPtr Backend::allreduce_encoded(const std::vector<EncodedPart> &parts,
-                                       const at::Tensor &result)
+BaseWorkPtr Backend::reduce_parts(const std::vector<Part> &parts, const at::Tensor &result,
+                                  const at::Tensor &whole, const c10d::AllreduceOptions &common)
 {
-    Operation op(*this, "all_reduce", c10d::OpType::ALLREDUCE, result, result, {});
-    EncodedCalls calls;
-    for (const auto &[tensor, wire, residual] : parts) {
-        hk_options options = HK_OPTIONS_INIT;
-        options.wire = wire.c_str();
-        if (residual.numel()) options.residual = op.buffers().residual(op, residual);
-        calls.emplace_back(all_reduce_call(op, tensor, c10d::ReduceOp::SUM), options);
-    }
-    return issue_encoded(op, calls);
-}
-
-BaseWorkPtr Backend::reduce_parts(const std::vector<Part> &parts,
-                                  const c10d::AllreduceOptions &common)
-{
-    const at::Tensor &result = std::get<0>(parts.at(0)), &whole = std::get<1>(parts[0]);
     const bool scatters = whole.numel() > result.numel();
     Operation op(*this, scatters ? "reduce_scatter" : "all_reduce",
                  scatters ? c10d::OpType::_REDUCE_SCATTER_BASE : c10d::OpType::ALLREDUCE, whole,
                  result, common);
     EncodedCalls calls;
-    for (const auto &[output, input, wire, targets] : parts) {
+    for (const auto &[output, input, wire, algorithm, residual, targets] : parts) {
         hk_options options = HK_OPTIONS_INIT;
         options.wire = wire.c_str();
+        if (algorithm) options.algorithm = algorithm->c_str();
+        if (residual && residual->numel()) options.residual = op.buffers().residual(op, *residual);
         calls.emplace_back(scatters ? reduce_scatter_call(op, output, input, size_, common.reduceOp)
                                     : all_reduce_call(op, output, common.reduceOp),
                            options);

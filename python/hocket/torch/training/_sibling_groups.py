@@ -1,0 +1,55 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells whether other process groups may reduce the same gradients, and would round them alike.
+
+Under tensor parallelism, several data-parallel groups each reduce their own replica of a parameter.
+The replicas stay equal only if all of these siblings get the same bits. Nothing here communicates,
+because siblings may also run different programs, as pipeline stages do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from ..._weak import WeakTable
+from ..backend._group import _backend_for, all_backends
+
+RANK_ORDER = "direct"  # an algorithm whose bits depend on neither placement nor offset
+UNLIKE = "other groups may have replicas of them, and are placed differently on the hosts"
+
+_is_unlike = WeakTable()  # by communicator
+
+
+def has_siblings(backend: Any) -> bool:
+    if backend is None or not dist.is_initialized():
+        return False
+    return 2 * backend.size() <= dist.get_world_size() and backend in all_backends()
+
+
+def _placements_differ(ranks: list[int], hosts: Sequence[int]) -> bool:
+    """Siblings are taken to be shifted copies of ``ranks``, as in a device mesh."""
+    if len(set(hosts)) in (1, len(hosts)):
+        return False
+    free, lowest, siblings = set(range(len(hosts))), min(ranks), []
+    while len(free) >= len(ranks):
+        shift = min(free) - lowest
+        siblings.append([rank + shift for rank in ranks])
+        if not free.issuperset(siblings[-1]):
+            return True
+        free.difference_update(siblings[-1])
+    placements = [[hosts[rank] for rank in sibling] for sibling in siblings]
+    return ranks not in siblings or len({tuple(map(p.index, p)) for p in placements}) > 1
+
+
+def are_placed_differently(backend: Any) -> bool:
+    """Returns false if the default group is not hocket's, because the hosts are then unknown."""
+    if (world := _backend_for(dist.group.WORLD, torch.device("cpu"))) is None:
+        return False
+    if backend._handle not in _is_unlike and (handle := world._handle).at:
+        hosts = [handle.lib.hold.hk_tool_host_of(handle.at, rank) for rank in range(handle.ranks)]
+        ranks = backend._members or list(range(backend.size()))
+        _is_unlike.add(backend._handle, _placements_differ(ranks, hosts))
+    return bool(_is_unlike.get(backend._handle))
