@@ -134,7 +134,7 @@ wire: all
 	@bench/training/wire --build $(BUILD_DIR) $(ARGS)
 
 # make gradient-wire [ARGS="--only frameworks text images"]: Lightning, Transformers' Trainer and
-# two pretrained models train with HOCKET_GRADIENT_WIRE=int8. Needs root and Hugging Face.
+# two pretrained models train with HOCKET_GRADIENT_WIRE=fp8. Needs root and Hugging Face.
 gradient-wire: all
 	@scripts/setup lab
 	@scripts/with_torch $(BUILD_DIR) tests/training/gradient_wire.py $(BUILD_DIR) $(ARGS)

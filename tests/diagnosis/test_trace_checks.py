@@ -144,13 +144,13 @@ def test_late_calls(trace: Trace) -> None:
 
 def test_small_call_after_the_last_bucket(trace: Trace) -> None:
     checks = doctor(trace(TWO_HOSTS, "layers=2 kib=2048 forward_ms=40 backward_ms=8 used_map=1"))
-    expect(checks, "compression", "problem", "HOCKET_GRADIENT_WIRE=int8")
+    expect(checks, "compression", "problem", "HOCKET_GRADIENT_WIRE=fp8")
     assert checks["compression"]["speedup"] > 2
 
 
 def test_slow_link(trace: Trace) -> None:
     checks = doctor(trace(TWO_HOSTS, "kib=512 forward_ms=40 backward_ms=8"))
-    expect(checks, "compression", "problem", "as f32", "HOCKET_GRADIENT_WIRE=int8\\.", "numerics")
+    expect(checks, "compression", "problem", "as f32", "HOCKET_GRADIENT_WIRE=fp8\\.", "numerics")
     expect(checks, "topology", "skipped", "one rank")
 
 

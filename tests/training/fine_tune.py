@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A DDP script without hocket. Fine-tunes a pretrained model, and prints the held-out loss.
 
-Usage: fine_tune.py text|images [SEED]. Without a seed it downloads the model and does not train.
+Usage: fine_tune.py text|images [AdamW|SGD SEED]. Without a seed it only downloads and evaluates.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Task(NamedTuple):
     held_out: int  # the first samples
     batch: int  # per rank
     steps: int
-    rate: float
+    rates: tuple[float, float]  # of AdamW and of SGD
 
 
 def text() -> Task:
@@ -37,7 +37,7 @@ def text() -> Task:
     tokens = transformers.AutoTokenizer.from_pretrained(name)(plays, verbose=False).input_ids
     rows = torch.tensor(tokens[: 512 * 64]).view(-1, 64)
     model = transformers.AutoModelForCausalLM.from_pretrained(name)
-    return Task(model, rows, rows, held_out=32, batch=2, steps=24, rate=1e-4)
+    return Task(model, rows, rows, held_out=32, batch=2, steps=24, rates=(1e-4, 1e-3))
 
 
 def images() -> Task:
@@ -48,13 +48,16 @@ def images() -> Task:
     digits = torch.tensor(numpy.loadtxt(DATA / "digits.csv.gz", delimiter=",")).float()
     x = nn.functional.interpolate(digits[:, :64].view(-1, 1, 8, 8) / 8 - 1, 42, mode="bilinear")
     x, labels = x.expand(-1, 3, -1, -1), digits[:, 64].long()
-    return Task(model, x, labels, held_out=320, batch=8, steps=30, rate=2e-5)
+    return Task(model, x, labels, held_out=320, batch=8, steps=30, rates=(2e-5, 5e-5))
 
 
-def train(task: Task, seed: int) -> None:
+def train(task: Task, optimizer_name: str, seed: int) -> None:
     torch.manual_seed(100 * seed + dist.get_rank())
     model = nn.parallel.DistributedDataParallel(task.model.train(), gradient_as_bucket_view=True)
-    optimizer = torch.optim.AdamW(model.parameters(), task.rate, fused=True)
+    optimizer = {
+        "AdamW": torch.optim.AdamW(model.parameters(), task.rates[0], fused=True),
+        "SGD": torch.optim.SGD(model.parameters(), task.rates[1], momentum=0.9),
+    }[optimizer_name]
     schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, task.steps)
     for rows in torch.randint(task.held_out, len(task.inputs), (task.steps, task.batch)):
         optimizer.zero_grad()
@@ -67,13 +70,13 @@ def train(task: Task, seed: int) -> None:
     print("weights", digest.hexdigest())
 
 
-def main(name: str, seed: str = "") -> None:
+def main(name: str, optimizer: str = "", seed: str = "") -> None:
     torch.manual_seed(0)
     task, rank = {"text": text, "images": images}[name](), 0
     if seed:
         dist.init_process_group("gloo")
         rank = dist.get_rank()
-        train(task, int(seed))
+        train(task, optimizer, int(seed))
         dist.destroy_process_group()
     if rank == 0:
         with torch.no_grad():

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Trains unchanged scripts with HOCKET_GRADIENT_WIRE=int8.
+"""Trains unchanged scripts with HOCKET_GRADIENT_WIRE.
 
-Each fine-tuning runs uncompressed with three seeds. With int8, the seed of the median loss must
+Each fine-tuning runs uncompressed with three seeds. With a codec, the seed of the median loss must
 stay between the other two. Another seed would leave that range by any change in one direction.
 """
 
@@ -23,17 +23,18 @@ import testbed  # noqa: E402
 
 HOSTS = {"text": 2, "images": 4}
 PARTS = ["frameworks", *HOSTS]
+OPTIMIZERS = ["AdamW", "SGD"]
 NOTICE = "compresses the gradients in DDP's all_reduce"
 LIMIT_S = 900
 
 
-def check_framework(client: clients.Client) -> None:
+def check_framework(client: clients.Client, wire: str) -> None:
     client.install()
-    with mock.patch.dict(os.environ, HOCKET_GRADIENT_WIRE="int8", HOCKET_TRANSPORT="tcp"):
-        result = clients.run(client, "int8", "hocket", *client.run.values())
-    log = clients.log_of(client, "int8", "hocket").read_text()
+    with mock.patch.dict(os.environ, HOCKET_GRADIENT_WIRE=wire, HOCKET_TRANSPORT="tcp"):
+        result = clients.run(client, wire, "hocket", *client.run.values())
+    log = clients.log_of(client, wire, "hocket").read_text()
     assert result.passed and log.count(NOTICE) == 1, log
-    print(f"{client.program}: trains with int8", flush=True)
+    print(f"{client.program}: trains with {wire}", flush=True)
 
 
 def word_after(label: str, output: str) -> str:
@@ -67,33 +68,39 @@ def fine_tune(command: list[object], hosts: int, seed: int, wire: str) -> tuple[
     return loss, sent
 
 
-def check_loss(client: clients.Client, task: str) -> None:
+def check_loss(client: clients.Client, task: str, optimizer: str, wires: list[str]) -> None:
     client.install()
     command: list[object] = [client.place / "venv/bin/python", HERE / "fine_tune.py", task]
     done = job.run(command, clients.NO_TELEMETRY, timeout_s=LIMIT_S)
     assert done.returncode == 0, done.stdout
     initial = float(word_after("held-out", done.stdout))
-    print(f"{task} on {HOSTS[task]} hosts: held-out loss {initial:.4f} at first", flush=True)
+    print(f"{task}, {optimizer}, {HOSTS[task]} hosts: initial loss {initial:.4f}", flush=True)
+    command.append(optimizer)
     exact = sorted((*fine_tune(command, HOSTS[task], seed, "off"), seed) for seed in range(3))
     (lowest, *_), (_, exact_bytes, seed), (highest, *_) = exact
-    loss, sent = fine_tune(command, HOSTS[task], seed, "int8")
     assert highest - lowest < initial - highest, "training has gained less than the seeds differ"
-    assert lowest <= loss <= highest and sent < exact_bytes / 2
+    for wire in wires:
+        loss, sent = fine_tune(command, HOSTS[task], seed, wire)
+        assert lowest <= loss <= highest and sent < exact_bytes / 2
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("build", type=Path)
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
+    parser.add_argument("--optimizers", nargs="+", choices=OPTIMIZERS, default=OPTIMIZERS)
+    parser.add_argument("--wires", nargs="+", default=["fp8", "int8"])
     args = parser.parse_args()
     known = clients.find(args.build.resolve())
     if "frameworks" in args.only:
         for name in "lightning_digits", "transformers_trainer":
-            check_framework(known[name])
+            for wire in args.wires:
+                check_framework(known[name], wire)
     if tasks := [task for task in HOSTS if task in args.only]:
         testbed.create(max(HOSTS.values()))
     for task in tasks:
-        check_loss(known["transformers_trainer"], task)
+        for optimizer in args.optimizers:
+            check_loss(known["transformers_trainer"], task, optimizer, args.wires)
 
 
 if __name__ == "__main__":

@@ -412,13 +412,13 @@ static void check_compression(trace_checker *c, const char *name)
                                          "gradients are sent as %s, at %.3g Gbit/s per host",
                                          codec ? codec : type.name, 8 / c->network.byte_ns);
     if (codec || (e->dtype != HK_F32 && e->dtype != HK_F16 && e->dtype != HK_BF16)) return;
-    const trace_gain int8 = gain_of(c, (trace_change){.wire = "int8"});
+    const trace_gain fp8 = gain_of(c, (trace_change){.wire = "fp8"});
     const trace_gain half = e->dtype == HK_F32 ? gain_of(c, (trace_change){.wire = "bf16"})
                                                : (trace_gain){1, 1};
     const bool half_suffices = worthwhile(half, WORTHWHILE_LOSSY) &&
-                               int8.speedup < WORTHWHILE * half.speedup;
-    if (!judge(item, half_suffices ? half : int8, WORTHWHILE_LOSSY)) return;
-    const char *wire = c->advised.wire = half_suffices ? "bf16" : "int8";
+                               fp8.speedup < WORTHWHILE * half.speedup;
+    if (!judge(item, half_suffices ? half : fp8, WORTHWHILE_LOSSY)) return;
+    const char *wire = c->advised.wire = half_suffices ? "bf16" : "fp8";
     const trace_route ran = *trace_network_route(&c->network, e, false, NULL);
     const bool forced = strcmp(ran.algorithm,
                                trace_network_route(&c->network, e, true, NULL)->algorithm) &&
