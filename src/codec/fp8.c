@@ -64,7 +64,7 @@ HKI_IN_BLOCKS(encode_block, decode_block, BLOCK, BLOCK_BYTES)
 const hki_codec hki_codec_fp8 = {
     .name = "fp8",
     .number = 6,
-    .summary = "8.1 bits a value: E4M3, with a scale for each block of 128",
+    .summary = "8.1 bits a value: E4M3, keeps small values beside large ones",
     .block = BLOCK,
     .error = 0.036,
     .bytes = bytes,

@@ -106,6 +106,7 @@ const char *hki_tool_call(const hk_tool_call *t, uint32_t most, hki_call *c, hki
         return wrong;
     if (t->wire && !(c->codec = hki_codec_find(t->wire))) return "no such wire format";
     if (c->codec && (wrong = hki_call_codec_objection(c, c->codec))) return wrong;
+    if (c->codec && t->algorithm) c->reference = hki_algo_find(c->op, t->algorithm);
     hki_tool_set_latency(*layout, t->latency_us, t->link_gb_per_s);
     c->layout = *layout;
     c->count = hki_op_moves(c->op) ? t->count : 0;

@@ -61,9 +61,9 @@ static const hki_setting table[] = {
              "High-latency links always use event."},
     {"HOCKET_DETERMINISM", CHOICE("run", "strict", "relaxed"), .default_value = "run",
      .on = "strict", .off = "run", .field = "determinism", .must_agree = true,
-     .help = "With run, the same calls, placement and settings give the same bits. With strict, "
-             "placement, algorithm and transport do not matter either. With relaxed, measured "
-             "rates and round trips may change them, which can be faster on unequal links."},
+     .help = "By default, the same calls, placement and settings give the same bits. With "
+             "strict, placement, algorithm and transport do not matter. With relaxed, measured "
+             "rates and round trips may change the bits, which can be faster on unequal links."},
     {"HOCKET_ISA", TEXT("auto, or a name from `hocket info kernels`"), .default_value = "auto",
      .help = "Instruction set of the reduction kernels. auto is the best that this CPU has."},
     {"HOCKET_COPY_PROFILE", TEXT("auto, or a name from `hocket info kernels`"),

@@ -262,6 +262,7 @@ def test_fp8_rounds_as_pytorch_does(tmp_path: Path) -> None:
         ("aabb", "int8", "gloo", BACKEND, ""),
         ("aaabbb", "off", "hocket", BACKEND, "GRADIENT_WIRE=fp8"),
         ("aaab", "off", "gloo", "python", "GRADIENT_WIRE=bf16"),
+        ("aaabbb", "off", "gloo", BACKEND, "GRADIENT_WIRE=auto"),
         ("aaaaab", "off", "hocket", "python", ""),
         ("aabbcc", "fp8", "gloo", BACKEND, "GRADIENT_WIRE=fp8 OPTIMIZE=1"),
         ("abcdef", "fp8", "hocket", "python", "GRADIENT_WIRE=fp8"),

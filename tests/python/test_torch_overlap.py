@@ -10,6 +10,7 @@ import re
 import subprocess
 import warnings
 import weakref
+from datetime import timedelta
 
 import pytest
 from ranks import die, hocket_command, run, say, stop, wait_for, wait_until
@@ -25,6 +26,7 @@ from hocket.torch.optimization import _deferred_reduction, _overlap, _prefetch  
 
 BACKEND = os.environ.get("HOCKET_TORCH_BACKEND", "native")
 OTHER_ITEMS = "allocator,fused-adam,zero-copy"
+SHORT = timedelta(seconds=0.2)
 launches = itertools.count()
 
 
@@ -214,6 +216,25 @@ def test_a_rank_that_only_unshards_is_told_the_remedy(tmp_path, name, backend, s
             die()
 
     launch(tmp_path, body, name=name, backend=backend, lost=(0,))
+
+
+@pytest.mark.parametrize("error", [hocket.Mismatch, hocket.Timeout])
+def test_the_extra_all_reduce_matches_no_call_of_the_program(tmp_path, error):
+    def body(rank):
+        model, place = new_model(), str(tmp_path / "failed")
+        if rank == 0:
+            if error is hocket.Timeout:
+                _overlap._backend_for(dist.group.WORLD, torch.device("cpu")).set_timeout(SHORT)
+            with pytest.raises(error, match="`overlap`"):
+                step(model)
+            say(place)
+            die()
+        if error is hocket.Mismatch:
+            with pytest.raises(error, match="`overlap`"):
+                dist.all_reduce(torch.ones(1, dtype=torch.uint8), dist.ReduceOp.MAX)
+        wait_until(place)
+
+    launch(tmp_path, body, lost=(0,))
 
 
 def test_warnings_keep_their_origin(tmp_path):

@@ -8,13 +8,17 @@ TimeoutError`` all work.
 
 from __future__ import annotations
 
-import re
-
 import torch.distributed as dist
 
 from .. import _errors as base
 
 _Network = getattr(dist, "DistNetworkError", dist.DistBackendError)
+
+hints: dict[str, str] = {}  # by the text of a call that hocket adds to a program
+
+
+def _with_hints(text: str) -> str:
+    return ". ".join([text, *(h for call, h in hints.items() if call in text and h not in text)])
 
 
 def _prefixed(prefix: str, text: str) -> str:
@@ -27,7 +31,7 @@ class Timeout(base.Timeout, dist.DistBackendError):
 
     def __init__(self, text: str) -> None:
         # Callers of other backends look for these words.
-        super().__init__(_prefixed("Operation Timed out - ", text))
+        super().__init__(_with_hints(_prefixed("Operation Timed out - ", text)))
 
 
 class WaitExpired(base.WaitExpired, dist.DistBackendError):
@@ -37,17 +41,11 @@ class WaitExpired(base.WaitExpired, dist.DistBackendError):
         super().__init__(_prefixed("Wait Timed out - ", text))
 
 
-mismatch_hints: dict[str, str] = {}  # by a pattern for a call that hocket adds to a program
-
-
 class Mismatch(base.Mismatch, dist.DistBackendError):
     """Ranks called different operations; the text has both calls."""
 
     def __init__(self, *args: object) -> None:
-        super().__init__(*args)
-        for pattern, hint in mismatch_hints.items():
-            if re.search(pattern, text := str(self)) and hint not in text:
-                self.args = (f"{text}. {hint}",)
+        super().__init__(*(_with_hints(a) if isinstance(a, str) else a for a in args))
 
 
 class PeerLost(base.PeerLost, dist.DistBackendError, _Network):  # type: ignore[misc]

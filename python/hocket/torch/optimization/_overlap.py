@@ -17,11 +17,11 @@ from torch.profiler import record_function
 from ..._library import Routes
 from ..._weak import WeakTable
 from .. import _patches
-from .._errors import mismatch_hints
+from .._errors import hints
 from ..backend._group import _backend_for
 from . import _fsdp_distributed
 from ._deferred_reduction import Reduction, can_defer
-from ._prefetch import MISMATCH_HINTS, Prefetcher, can_gather
+from ._prefetch import ERROR_HINTS, Prefetcher, can_gather
 
 RELEASES = [f"2.{minor}" for minor in range(9, 17)]  # `make torch-versions` tests these
 MAX_REDUCTIONS = 2  # in flight; each holds a layer's unsharded gradients
@@ -220,5 +220,5 @@ def install(compare_ranks: Callable[[], None]) -> str | None:
 
     if not (reason := why_untested() or _patches.why_missing(NEEDS)):
         _patches.apply("fsdp_root", with_begin)
-        mismatch_hints.update(MISMATCH_HINTS)
+        hints.update(ERROR_HINTS)
     return reason

@@ -24,10 +24,11 @@ from torch import Tensor
 BACKOFF_AFTER_MISS = 3
 BACKOFF_AFTER_UPDATE = 100
 
-MISMATCH_HINTS = {
-    r"all_reduce #\d+ u\w*8\[1\] max": "The item `overlap` of HOCKET_OPTIMIZE makes such an "
-    "all_reduce in FSDP2's forward pass, which all ranks must therefore run. If some only call "
-    "unshard(), turn it off: HOCKET_OPTIMIZE=allocator,fused-adam,zero-copy"
+FLAG_BYTES = 13  # with BOR, this is unlike any call of the program, and so matches none
+ERROR_HINTS = {
+    f"u8[{FLAG_BYTES}] bor": f"The all_reduce of {FLAG_BYTES} bytes is from the item `overlap` of "
+    "HOCKET_OPTIMIZE, in FSDP2's forward pass. If the ranks gather their layers through different "
+    "code, such as unshard(), turn it off: HOCKET_OPTIMIZE=allocator,fused-adam,zero-copy"
 }
 
 _memcmp = ctypes.CDLL(None).memcmp
@@ -111,12 +112,12 @@ class Prefetcher:
 
     def _on_any_rank(self, holds: bool) -> Callable[[], bool]:
         """Starts an all_reduce, and returns a function that waits for the answer."""
-        flag = torch.tensor([holds], dtype=torch.uint8, device="cpu")
-        work: Any = dist.all_reduce(flag, dist.ReduceOp.MAX, self._group, async_op=True)
+        flag = torch.tensor([holds] * FLAG_BYTES, dtype=torch.uint8, device="cpu")
+        work: Any = dist.all_reduce(flag, dist.ReduceOp.BOR, self._group, async_op=True)
 
         def answer() -> bool:
             work.wait()
-            return bool(flag.item())
+            return bool(flag[0])
 
         return answer
 

@@ -60,6 +60,10 @@ def _has_siblings(group: Any) -> bool:
     return has_siblings(_backend_for(group, _CPU))
 
 
+def _name(wire: str) -> str:
+    return "fp8" if wire == "auto" else wire
+
+
 def _select(what: str, group: Any, wire: str) -> str | None:
     """Returns the codec, or says why there is none. ``what`` ends in the name of the collective."""
     if (backend := _backend_for(group, _CPU)) is None:
@@ -67,7 +71,7 @@ def _select(what: str, group: Any, wire: str) -> str | None:
     elif (handle := backend._handle).at:
         op, why = what.split()[-1].encode(), ctypes.c_char_p()
         if handle.lib.hold.hk_tool_codec(handle.at, op, wire.encode(), ctypes.byref(why)):
-            return "fp8" if wire == "auto" else wire
+            return _name(wire)
         _decline(what, (why.value or b"").decode())
     return None
 
@@ -77,10 +81,12 @@ def _codec(what: str, group: Any, tensor: Tensor, has_replicas: bool) -> str | N
     if not tensor.is_cpu:
         _decline(what, "the gradients are not on the CPU")
         return None
-    codec = _select(what, dist.group.WORLD if has_replicas else group, _wire)
-    if codec and has_replicas and not are_placed_differently(_backend_for(group, _CPU)):
-        return _select(what, group, codec)
-    return codec
+    if not has_replicas:
+        return _select(what, group, _wire)
+    if are_placed_differently(_backend_for(group, _CPU)):
+        return _name(_wire)  # even uncompressed, they need the same order of summation
+    codec = _select(what, dist.group.WORLD, _wire)
+    return codec and _select(what, group, codec)
 
 
 def _codec_for_buffer(what: str, group: Any, buffer: Tensor, has_replicas: bool) -> str | None:
@@ -115,8 +121,8 @@ def _reduce(
     backend: Any = _backend_for(group, _CPU)
     if any(gradient.has_replicas for gradient in layout):
         if is_unlike := are_placed_differently(backend):
-            _decline(f"unsharded gradients in {what}", UNLIKE)
-        own = _select(what, group, codec)
+            _decline(f"some gradients in {what}", UNLIKE)
+        own = _select(what, group, _wire) if is_unlike else codec
         parts = by_parameter(output, source, layout, own, group.rank(), exact_replicas=is_unlike)
     else:
         parts = fused(output, source, layout, codec, group.rank())
