@@ -88,7 +88,9 @@ static const rule rules[] = {
     {HKI_BARRIER, ALL, ANY, SIZE_MAX, "dissemination"},
 
     {HKI_ALL_REDUCE, REMOTE | HOSTS | PER_LINK, ANY, KIB(64), "leaders"},
-    {HKI_ALL_REDUCE, REMOTE | HOSTS, 8, SIZE_MAX, "hierarchical_circulant"},
+    {HKI_ALL_REDUCE, REMOTE | HOSTS, 3, SIZE_MAX, "hierarchical_circulant"},
+    /* More hosts may form sites. A ring is faster between these, so it must define the bits. */
+    {HKI_ALL_REDUCE, REMOTE | HOSTS | PER_HOST, 8, KIB(192), "hierarchical_circulant"},
     {HKI_ALL_REDUCE, REMOTE | HOSTS | PER_HOST, ANY, KIB(64), "hierarchical_circulant"},
     {HKI_ALL_REDUCE, REMOTE | HOSTS, ANY, SIZE_MAX, "hierarchical_ring"},
     {HKI_ALL_REDUCE, REMOTE | HOSTS, ANY, SIZE_MAX, "hierarchical_direct"},

@@ -167,6 +167,7 @@ static void test_hosts(void **state)
     } want[] = {{HKI_ALL_REDUCE, "3+3", HK_F32, 16 << 20, "hierarchical_circulant"},
                 {HKI_ALL_REDUCE, "3+2+1", HK_F32, 16 << 20, "hierarchical_circulant"},
                 {HKI_ALL_REDUCE, "0 1 0 2 1 0", HK_F32, 16 << 20, "hierarchical_circulant"},
+                {HKI_ALL_REDUCE, "2+2+2+2", HK_F32, 1 << 20, "hierarchical_ring"},
                 {HKI_ALL_REDUCE, "1+1+1+1+1+1", HK_F32, 16 << 20, "ring"},
                 {HKI_ALL_REDUCE, "3+3", HK_F32, 128 << 10, "hierarchical_circulant"},
                 {HKI_ALL_REDUCE, "3+3", HK_F32, 64 << 10, "leaders"},
