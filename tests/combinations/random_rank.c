@@ -51,7 +51,7 @@ static random_program program;
 static random_rank ranks[MAX_RANKS];
 static program_results *results;
 static char **settings;
-static bool is_lossy;
+static bool is_lossy, is_fp8;
 
 #define CHECK(condition, ...)                                                                      \
     ((condition)                                                                                   \
@@ -96,7 +96,8 @@ static bool matches(float value, float wanted, bool rounds)
         float values[2];
         uint32_t bits[2];
     } both = {{value, wanted}};
-    return rounds ? fabsf(value - wanted) <= 80 : both.bits[0] == both.bits[1];
+    const float bound = is_fp8 ? wanted / 8 : 80; /* E4M3 rounds twice, by at most 1/17 */
+    return rounds ? fabsf(value - wanted) <= bound : both.bits[0] == both.bits[1];
 }
 
 static float expected(int k, size_t own, size_t block, size_t i)
@@ -373,7 +374,9 @@ int main(int argc, char **argv)
 {
     CHECK(argc > 1, "usage: random_rank SEED [SETTING=VALUE...]");
     settings = argv + 2;
-    is_lossy = getenv("HOCKET_WIRE");
+    const char *wire = getenv("HOCKET_WIRE");
+    is_lossy = wire;
+    is_fp8 = wire && !strcmp(wire, "fp8");
     const char *eager = getenv("HOCKET_EAGER_LIMIT");
     const program_limits limits = {.eager_bytes = eager ? strtoul(eager, NULL, 10) : 0,
                                    .has_fewest_ranks = has("size=least"),

@@ -126,9 +126,10 @@ def test_sums_do_not_depend_on_the_measured_link(placement):
 
     create([Link(delay_ms=5, mbit=30)] * 3)
     slow = re.findall("sum .*", run(placement, work))
-    testbed.set_links([Link(delay_ms=15)] * 3)
     assert len(slow) == 4
-    assert re.findall("sum .*", run(placement, work)) == slow
+    for links in [Link(delay_ms=15)] * 3, [Link(delay_ms=1)] * 3, [Link(mbit=50), Link(), Link()]:
+        testbed.set_links(links)
+        assert re.findall("sum .*", run(placement, work)) == slow
 
 
 @pytest.mark.sampled(3)

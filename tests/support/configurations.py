@@ -70,7 +70,10 @@ SETTINGS: dict[str, dict[str, Value]] = {
     "flags": {"none": Value("", C), "gloo": Value("", C)},
     "heartbeat": {"off": Value(), "on": Value("HOCKET_HEARTBEAT_TIMEOUT=15")},
     "determinism": {n: Value(f"HOCKET_DETERMINISM={n}") for n in ("run", "strict", "relaxed")},
-    "compression": {n: Value(f"HOCKET_WIRE={n}") for n in ("off", "bf16", "fp8", "int8")},
+    "compression": {
+        "off": Value(),
+        **{n: Value(f"HOCKET_WIRE={n}") for n in ("bf16", "fp8", "int8")},
+    },
     "lossless": {n: Value(f"HOCKET_LOSSLESS={n}") for n in ("auto", "on", "off")},
     "algorithm": {
         "auto": Value(),
