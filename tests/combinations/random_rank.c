@@ -242,6 +242,7 @@ static hk_status receive_nothing(hk_comm *comm, uint64_t timeout_us)
 
 static void end_early(random_rank *me)
 {
+    results->finished++;
     if (has("ending=kill")) (void)raise(SIGKILL);
     if (has("ending=exit")) exit(0);
     if (has("ending=fail")) hk_fail("a test");
@@ -260,7 +261,7 @@ static void shrink(random_rank *me)
     const int survivors = program.ranks[0] - program.victims;
     hk_comm *next;
     int32_t sum = 1;
-    barrier(&results->finished, survivors);
+    barrier(&results->finished, program.ranks[0]); /* or it would abort a slow victim's calls */
     MUST(hk_comm_shrink(me->comms[0], 0, &next, NULL), NULL);
     hk_comm_destroy(me->comms[0]);
     me->comms[0] = next;
