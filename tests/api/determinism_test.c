@@ -196,12 +196,11 @@ static outcome run(const job *j, const hki_layout *l)
 }
 
 /* Returns whether some link changed the bits, and counts those that changed the algorithm. */
-static bool bits_differ(uint64_t seed, bool relaxed, uint64_t *other_algorithms)
+static bool bits_differ(job j, uint64_t *other_algorithms)
 {
-    hki_prng g = {.state = hki_mix(seed, 1)};
-    job j = {.seed = seed, .relaxed = relaxed};
+    hki_prng g = {.state = hki_mix(j.seed, 1)};
     draw_placement(&j, &g);
-    draw_call(&j, &g);
+    if (!j.call.count) draw_call(&j, &g);
     outcome first = {0};
     for (size_t i = 0; i <= HKI_COUNT(latencies_ns); i++) {
         hki_layout *l = hki_layout_new(j.call.ranks, j.host);
@@ -213,7 +212,7 @@ static bool bits_differ(uint64_t seed, bool relaxed, uint64_t *other_algorithms)
         if (!i) first = next;
         *other_algorithms += next.algo != first.algo;
         if (next.hash == first.hash) continue;
-        print_message("seed %llu: %s by %s and by %s differ\n", (unsigned long long)seed,
+        print_message("seed %llu: %s by %s and by %s differ\n", (unsigned long long)j.seed,
                       hki_op_name(j.call.op), first.algo->name, next.algo->name);
         return true;
     }
@@ -225,20 +224,36 @@ static void test_links_change_the_algorithm_but_no_bit(void **state)
     const sample_range seeds = sample_of(1500, INSTRUMENTED ? 8 : 40);
     uint64_t other_algorithms = 0;
     for (uint64_t seed = seeds.first; seed < seeds.end; seed++)
-        assert_false(bits_differ(seed, false, &other_algorithms));
+        assert_false(bits_differ((job){.seed = seed}, &other_algorithms));
     print_message("%llu runs took another algorithm\n", (unsigned long long)other_algorithms);
     assert_true(other_algorithms > 0);
 }
 
+/* A sum and its send are one step only at a low latency. */
+static void test_compressed_16_bit_sums(void **state)
+{
+    const hki_call call = {.op = HKI_ALL_REDUCE,
+                           .dtype = HK_BF16,
+                           .red = {.op = HKI_SUM, .commutes = true},
+                           .redop = HK_SUM,
+                           .count = 5000,
+                           .codec = hki_codec_find("int8"),
+                           .slots = SLOTS};
+    for (uint64_t seed = 0; seed < 4; seed++)
+        assert_false(bits_differ((job){.seed = seed, .call = call}, &(uint64_t){0}));
+}
+
 static void test_relaxed_determinism_changes_bits(void **state)
 {
-    for (uint64_t seed = 0; !bits_differ(seed, true, &(uint64_t){0}); seed++)
+    for (uint64_t seed = 0; !bits_differ((job){.seed = seed, .relaxed = true}, &(uint64_t){0});
+         seed++)
         assert_true(seed < 20);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_links_change_the_algorithm_but_no_bit),
+                                       cmocka_unit_test(test_compressed_16_bit_sums),
                                        cmocka_unit_test(test_relaxed_determinism_changes_bits)};
     hki_kern_init(NULL);
     mallopt(M_MMAP_MAX, 0); /* page faults would take half of the time */
