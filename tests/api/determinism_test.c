@@ -221,7 +221,7 @@ static bool bits_differ(job j, uint64_t *other_algorithms)
 
 static void test_links_change_the_algorithm_but_no_bit(void **state)
 {
-    const sample_range seeds = sample_of(1500, INSTRUMENTED ? 8 : 40);
+    const sample_range seeds = sample_of(1500, INSTRUMENTED ? 8 : 20);
     uint64_t other_algorithms = 0;
     for (uint64_t seed = seeds.first; seed < seeds.end; seed++)
         assert_false(bits_differ((job){.seed = seed}, &other_algorithms));

@@ -186,7 +186,7 @@ expect 0 ' hierarchical_circulant .* chosen; the link of host 0 is busy' 'explai
     "$hocket" explain all_reduce 16M --hosts 3+2+1
 expect 0 ' hierarchical_direct .* chosen; the link of host 3 is busy' 'explain: a slow link' \
     "$hocket" explain all_reduce 16M --hosts 1+1+1+1 --links 1gbit,1gbit,1gbit,100mbit
-expect 0 ' hierarchical_direct  *1[01][0-9]\.' 'explain: with a codec, a slow host has a full share' \
+expect 0 ' hierarchical_direct  *1[01][0-9]\.' 'explain: a codec on a slow link' \
     "$hocket" explain all_reduce 4M --hosts 1+1+1 --links 1gbit,1gbit,100mbit --wire fp8
 expect 0 'hierarchical_ring  *0  *2097152  *6291456$' 'explain: levels' \
     "$hocket" explain all_reduce 1M --ranks 16 --ranks-per-numa 8 --ranks-per-l3 4

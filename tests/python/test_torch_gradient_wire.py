@@ -255,6 +255,7 @@ def test_fp8_rounds_as_pytorch_does(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(torch.__version__ < (2, 9), reason="FSDP2 is compressed from torch 2.9 on")
+@pytest.mark.slow(after=1)
 @pytest.mark.full(after=2)
 @pytest.mark.parametrize(
     "hosts, wire, name, backend, more",
