@@ -82,7 +82,7 @@ void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSH
 {
     const uint32_t halves = h->strict | (uint32_t)h->device_pool_log2 << 16;
     const uint32_t words[] = {h->version,   h->wire, (uint32_t)h->pid, h->quota_cpus,
-                              h->transport, halves,  h->slots};
+                              h->transport, halves};
     const uint64_t longs[] = {h->host_key, h->token, h->nonce};
     _Static_assert(232 + sizeof h->address == 488, "the mask follows the addresses");
     memset(p, 0, HKI_HANDSHAKE_HELLO);
@@ -90,6 +90,10 @@ void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSH
         hki_put32(p + 4 * i, words[i]);
     for (size_t i = 0; i < HKI_COUNT(longs); i++)
         hki_put64(p + 32 + 8 * i, longs[i]);
+    p[24] = h->slots;
+    p[25] = h->threads.count;
+    p[26] = h->threads.bytes_log2;
+    p[27] = h->threads.is_auto;
     hki_put16(p + 28, h->shares);
     hki_put16(p + 30, h->copy_profile);
     hki_put32(p + 56, h->slot_bytes);
@@ -122,8 +126,7 @@ static void unpack(const uint8_t p[HKI_HANDSHAKE_HELLO], hki_handshake_hello *h)
 {
     uint32_t halves;
     uint32_t *const words[] = {&h->version,    &h->wire,      (uint32_t *)&h->pid,
-                               &h->quota_cpus, &h->transport, &halves,
-                               &h->slots};
+                               &h->quota_cpus, &h->transport, &halves};
     uint64_t *const longs[] = {&h->host_key, &h->token, &h->nonce};
     for (size_t i = 0; i < HKI_COUNT(words); i++)
         *words[i] = hki_get32(p + 4 * i);
@@ -131,6 +134,8 @@ static void unpack(const uint8_t p[HKI_HANDSHAKE_HELLO], hki_handshake_hello *h)
         *longs[i] = hki_get64(p + 32 + 8 * i);
     h->strict = (uint16_t)halves;
     h->device_pool_log2 = (uint16_t)(halves >> 16);
+    h->slots = p[24];
+    h->threads = (hki_threads){p[25], p[26], p[27]};
     h->shares = hki_get16(p + 28);
     h->copy_profile = hki_get16(p + 30);
     h->slot_bytes = hki_get32(p + 56);
@@ -309,6 +314,32 @@ bool hki_handshake_oversubscribed(const hki_handshake_hello *hellos, uint32_t ra
             oversubscribed_at(hellos, ranks, r))
             return true;
     return false;
+}
+
+uint32_t hki_handshake_cpus(const hki_handshake_hello *hellos, uint32_t ranks, uint32_t rank)
+{
+    const hki_handshake_hello *own = &hellos[rank];
+    uint32_t cpus = 0, sharing = 1, in_cgroup = 1;
+    for (size_t i = 0; i < HKI_COUNT(own->mask); i++)
+        cpus += (uint32_t)__builtin_popcountll(own->mask[i]);
+    for (uint32_t r = 0; r < ranks && sharing < cpus; r++) {
+        if (r == rank || hellos[r].machine != own->machine) continue;
+        uint64_t common = 0;
+        for (size_t i = 0; i < HKI_COUNT(own->mask); i++)
+            common |= own->mask[i] & hellos[r].mask[i];
+        sharing += common != 0;
+        in_cgroup += hellos[r].cgroup == own->cgroup;
+    }
+    return (uint32_t)hki_min(cpus / sharing, own->quota_cpus ? own->quota_cpus / in_cgroup : cpus);
+}
+
+/* The other half of the CPUs is left to the computation that a call overlaps. */
+hki_threads hki_threads_for(hki_threads setting, uint32_t cpus)
+{
+    const size_t automatic = setting.is_auto ? hki_min(hki_max(cpus / 2, 1), 4) : 0;
+    setting.count = (uint8_t)hki_min(setting.count + automatic, HKI_MAX_THREADS);
+    setting.bytes_log2 %= 32;
+    return setting;
 }
 
 bool hki_handshake_shares_memory(const hki_handshake_hello *hellos, uint32_t ranks)

@@ -52,7 +52,8 @@ typedef struct hki_handshake_hello {
     uint32_t quota_cpus; /* of its cgroup; 0: none */
     uint32_t transport;
     uint16_t strict, device_pool_log2;
-    uint32_t slots;
+    uint8_t slots;
+    hki_threads threads; /* of hki_threads_read */
     uint16_t shares; /* has a memory file that others can map */
     uint16_t copy_profile;
     uint32_t slot_bytes, eager_limit;
@@ -88,6 +89,10 @@ uint32_t hki_handshake_can(const hki_handshake_hello *, uint32_t ranks);
 bool hki_handshake_shares_memory(const hki_handshake_hello *, uint32_t ranks);
 /* Do ranks outnumber CPUs on any machine? */
 bool hki_handshake_oversubscribed(const hki_handshake_hello *, uint32_t ranks);
+/* Returns a rank's share of the CPUs, by affinity and cgroup quota. */
+uint32_t hki_handshake_cpus(const hki_handshake_hello *, uint32_t ranks, uint32_t rank);
+/* Resolves `auto` for that share, and limits what a peer has sent. */
+hki_threads hki_threads_for(hki_threads setting, uint32_t cpus);
 
 /* ---- The outcome: how far a rank has come, as it is sent */
 typedef struct hki_handshake_outcome {

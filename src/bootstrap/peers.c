@@ -225,8 +225,11 @@ static hk_status exchange_hellos(hki_handshake *h, hki_handshake_hello *mine,
     explicit_bzero(mine->key, sizeof mine->key);
     explicit_bzero(packed, sizeof packed);
     if (!status && !h->job->here) order_addresses(h, there);
-    for (uint32_t r = 0; !status && r < h->ranks; r++)
+    for (uint32_t r = 0; !status && r < h->ranks; r++) {
         fill_peer(&h->hellos[r], &h->peers[r]);
+        h->peers[r].threads = hki_threads_for(h->hellos[r].threads,
+                                              hki_handshake_cpus(h->hellos, h->ranks, r));
+    }
     return status;
 }
 

@@ -6,6 +6,7 @@
 #include "comm/link_probe.h"
 #include "bootstrap/launchers/launch.h"
 #include "comm/recovery/membership.h"
+#include "comm/threads.h"
 #include "diag/log.h"
 #include "engine/fence.h"
 #include "os/tcp_info.h"
@@ -158,6 +159,7 @@ bool hki_comm_know_hosts(hk_comm *comm)
             l, comm->routes.peers[comm->routes.shape.rank]->streams);
     comm->routes.shape.has_link_rates = l->slowest_rate && l->latency_ns < HKI_STREAM_PROBE_NS;
     comm->routes.shape.local_ranks = comm->tasks.local_ranks;
+    hki_threads_apply(comm);
     if (comm->routes.remote) hki_control_set_shape(comm->routes.remote, &comm->routes.shape);
     comm->tasks.cache.slot_bytes = comm->routes.shape.slot_bytes;
     return true;

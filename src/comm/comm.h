@@ -32,8 +32,8 @@ typedef struct hki_settings {
     uint64_t forced_hash;
     size_t slot_bytes;  /* 0: chosen */
     size_t eager_limit; /* 0: off */
-    uint32_t device_pool_log2;
-    uint32_t slots, sockets;
+    uint32_t device_pool_log2, slots, sockets;
+    hki_threads threads;
     hki_security security;
     hki_lossless lossless;
     bool unrecorded; /* for the library's own use: without statistics and traces */

@@ -3,6 +3,7 @@
  * each other's memory directly. */
 #include "comm/lifecycle.h"
 
+#include "bootstrap/handshake.h"
 #include "os/os.h"
 
 #include <stdio.h>
@@ -41,8 +42,11 @@ static hk_status make_one(hk_comm **comm, hki_engine **engines, uint32_t n, uint
         (hki_peers){.users = 1, .n = peer ? n : 0, .peer = peer, .oversubscribed = n > hki_cpus()};
     const bool apart = !hki_transport_allowed(HKI_WITHIN_HOST, s->transport);
     bool ok = peer != NULL;
-    for (uint32_t r = 0; ok && r < n; r++)
+    const hki_threads threads = hki_threads_for(s->threads, hki_cpus() / n);
+    for (uint32_t r = 0; ok && r < n; r++) {
         ok = introduce(&peer[r], e, engines[r], r, apart);
+        peer[r].threads = threads;
+    }
     hk_status status = HK_NO_MEMORY;
     const hki_members all = {.block = block, .ranks = n, .rank = rank, .uid = uid};
     if (ok)

@@ -3,6 +3,7 @@
  * defaults. */
 #include "comm/comm.h"
 
+#include "comm/threads.h"
 #include "kern/kern.h"
 #include "os/network.h"
 #include "os/os.h"
@@ -91,6 +92,7 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
         !hki_env_value("HOCKET_DEVICE_POOL", NULL, &device_pool, error) ||
         !hki_env_value("HOCKET_SOCKETS", NULL, &sockets, error) ||
         !hki_env_value("HOCKET_SOCKBUF", NULL, &sockbuf, error) ||
+        !hki_threads_read(&s->threads, error) ||
         !hki_advertised_address((char[64]){0}, error) ||
         !hki_env_value("HOCKET_PACE", NULL, &s->pace, error))
         return HK_INVALID;

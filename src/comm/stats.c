@@ -55,7 +55,8 @@ void hki_comm_stats(const hk_comm *comm, hk_stats_t *out)
     out->encoding_error = e->values > 0 ? sqrt(e->losses / e->values) : 0;
     if (!comm->tasks.stats) return;
     hki_stats_read(comm->tasks.stats, out);
-    out->progress_cpu_ns = hki_progress_cpu_ns(comm->engine);
+    out->progress_cpu_ns = hki_progress_cpu_ns(comm->engine) +
+                           hki_workers_cpu_ns(&comm->engine->workers);
 }
 
 static void warn_of_losses(const hk_comm *comm, const hki_trace *t)

@@ -81,6 +81,7 @@ static void thread_group_free(hki_thread_group *w)
 static void engine_free(hki_engine *e)
 {
     hki_progress_stop(e);
+    hki_workers_stop(&e->workers);
     /* Until here the progress thread may sleep. */
     HKI_ASSERT(!e->pollers && !e->unfinished && !e->called && !e->calling && !e->sleepers);
     hki_engine_free_retired(e, true);

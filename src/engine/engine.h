@@ -5,7 +5,7 @@
  * engine. The first communicator creates it, and the last one frees it. If ranks are threads, each
  * has its own.
  *
- * One lock guards an engine and all its pollers. No thread sleeps while it holds the lock. A
+ * One lock guards an engine and all its pollers. Its holder sleeps only for workers. A
  * waiting thread makes progress on all pollers, so a wait for one never holds up another. */
 #ifndef HKI_ENGINE_H
 #define HKI_ENGINE_H
@@ -15,6 +15,7 @@
 #include "engine/launcher.h"
 #include "engine/poll.h"
 #include "engine/thread.h"
+#include "engine/workers.h"
 #include "net/control/board.h"
 #include "os/lock.h"
 
@@ -119,6 +120,8 @@ typedef struct hki_engine {
     hki_recorder recorder;
     bool is_starting; /* hk_announce_startup holds a reference */
     hki_poll_backoff poll;
+    bool paused_region; /* the last parallel region ended with work left */
+    hki_workers workers;
 } hki_engine;
 
 /* The process-wide engine, counted; NULL with status and text. No engine's lock is held in these

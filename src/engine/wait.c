@@ -231,7 +231,9 @@ static bool drive(hki_engine *e, const policy most, bool (*done)(void *), void *
             if (e->ends || e->oversubscribed) p.yield_us = 0;
             seen = e->progress;
             idle = 0;
-            if (HKI_UNLIKELY(hki_lock_wanted(&e->lock))) yield_cpu(e);
+            /* A yield is too short for a thread on another CPU to wake and take the lock. */
+            if (HKI_UNLIKELY(hki_lock_wanted(&e->lock)))
+                (e->paused_region ? sleep_on_futex : yield_cpu)(e);
             if (++busy % CHECK_EVERY == 0) hki_engine_check(e, hki_now_us());
             if (give_up_us != UINT64_MAX && hki_now_us() >= give_up_us + GRACE_US) return false;
         }

@@ -203,7 +203,9 @@ hki_go hki_step_encoded(hki_run *r, const hki_step *s, uint32_t chunk)
     if (go != HKI_GO) return go;
 
     const uint64_t begin = r->coding.now_ns ? r->coding.now_ns() : 0;
+    const uint64_t fp = hki_fp_reset(); /* otherwise the bits would depend on the thread */
     run_pieces(r, s, src, nsrc, chunk, places.n ? places.at[0] : NULL);
+    hki_fp_restore(fp);
     for (uint32_t k = 1; k < places.n; k++)
         hki_copy(places.at[k], places.at[0], o.bytes);
     if (r->coding.now_ns) r->coding.ns += r->coding.now_ns() - begin;

@@ -33,6 +33,25 @@ void hki_run_hand_over(hki_run *r)
         memcpy(r->base[HKI_TEMP] + k * temp, r->base[HKI_TEMP], temp);
 }
 
+void hki_run_start_part(hki_run *r, const hki_run *whole, const hki_program *g, uint32_t first,
+                        hki_port *port)
+{
+    hki_run_start(r, g, port, whole->base[HKI_IN], whole->base[HKI_OUT], r->base[HKI_TEMP], r->lent,
+                  whole->fingerprint);
+    port->streams = whole->port->streams;
+    r->streams_from = whole->streams_from;
+    r->lends = whole->lends;
+    r->fetched = whole->fetched;
+    r->residual = whole->residual;
+    r->coding = whole->coding;
+    r->event = true;
+    r->fast_path = false;
+    r->chunk = first;
+    r->steps_done = first * g->plan->nsteps;
+    for (uint32_t i = 0; i < g->plan->nsteps; i++)
+        r->done[i] = first;
+}
+
 static bool hazards_done(const hki_run *r, uint32_t chunk, uint32_t i)
 {
     const hki_hazards *h = &r->program->plan->hazards;
@@ -127,7 +146,7 @@ static bool scan(hki_run *r, uint32_t *iteration, passed *p)
     return true;
 }
 
-hki_run_state hki_run_event(hki_run *r)
+static hki_run_state run_until(hki_run *r, uint32_t end_iteration)
 {
     const uint32_t chunks = r->program->chunks;
     uint32_t before;
@@ -136,8 +155,15 @@ hki_run_state hki_run_event(hki_run *r)
         before = r->steps_done;
         r->waiting_for = UINT32_MAX;
         passed p = new_scan(r);
-        for (uint32_t iteration = r->chunk; iteration != NO_ITERATION;)
+        for (uint32_t iteration = r->chunk; iteration < end_iteration;)
             if (!scan(r, &iteration, &p)) return HKI_RUN_FAILED;
     } while (r->steps_done != before && r->chunk < chunks);
     return r->chunk >= chunks ? hki_run_end(r) : HKI_RUN_BLOCKED;
+}
+
+hki_run_state hki_run_event(hki_run *r) { return run_until(r, NO_ITERATION); }
+
+hki_run_state hki_run_event_bounded(hki_run *r, uint32_t chunks)
+{
+    return run_until(r, r->chunk + r->program->pipeline.depth + chunks);
 }

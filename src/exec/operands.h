@@ -112,7 +112,7 @@ static inline uint8_t *here(const hki_run *r, uint8_t buf, size_t at, uint32_t c
 
 static inline size_t elems_of(const hki_program *g, size_t elems, uint32_t chunk)
 {
-    if (g->chunks == 1) return elems;
+    if (g->one_piece) return elems;
     const size_t from = chunk * g->w;
     return elems <= from ? 0 : hki_min(elems - from, g->w);
 }

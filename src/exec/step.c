@@ -68,8 +68,8 @@ static inline hki_go gather(hki_run *r, const hki_step *s, size_t bytes, uint32_
  * several blocks that lie one behind the other. */
 static size_t rest_of(const hki_program *g, const hki_ready *y, uint32_t chunk)
 {
-    const size_t done = (chunk + (size_t)1) * g->w;
-    return g->chunks > 1 && y->elems > done ? (y->elems - done) * g->elem_bytes : 0;
+    const size_t done = (chunk + (size_t)1) * g->w, end = hki_min(y->elems, g->chunks * g->w);
+    return end > done ? (end - done) * g->elem_bytes : 0;
 }
 
 static inline bool lends(const hki_run *r, uint8_t buf) { return r->lends >> buf & 1; }

@@ -86,6 +86,15 @@ static inline bool fp_differs(__typeof__(fp_get()) fp)
     return (fp & ~(__typeof__(fp))FP_STICKY) != FP_DEFAULT;
 }
 
+uint64_t hki_fp_reset(void)
+{
+    const uint64_t previous = fp_get();
+    fp_set(FP_DEFAULT);
+    return previous;
+}
+
+void hki_fp_restore(uint64_t previous) { fp_set((__typeof__(fp_get()))previous); }
+
 bool hki_fold_supported(hk_dtype dtype, const hki_reduction *r)
 {
     if ((unsigned)dtype >= HK_DTYPES || (unsigned)r->op >= HKI_ROPS) return false;

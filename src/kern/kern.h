@@ -91,6 +91,10 @@ static inline bool hki_fp_plain(void)
 #endif
 }
 
+/* Sets that environment, and returns the previous one. */
+uint64_t hki_fp_reset(void);
+void hki_fp_restore(uint64_t);
+
 /* hki_fold_supported must be true. */
 hki_folder hki_fold_find(hk_dtype dtype, const hki_reduction *r);
 void hki_fold_by(hki_folder, void *const *dst, unsigned ndst, const void *const *src, unsigned nsrc,

@@ -126,6 +126,11 @@ typedef struct hki_port_ops {
     /* Returns whether all messages to peer have left this host, or never will. NULL: the end of
      * this process discards none, or the transport has no `drop`. */
     bool (*transmitted)(hki_port *, uint32_t peer);
+    /* Only worker channels use these two. Their endpoints may run on different threads at once,
+     * for the peers for which `connect` has given HKI_GO. Its HKI_BROKEN breaks nothing. */
+    hki_go (*connect)(hki_port *, uint32_t peer);
+    /* Reads and writes this endpoint's sockets. Returns whether anything moved. Optional. */
+    bool (*progress)(hki_port *);
 } hki_port_ops;
 
 struct hki_port {

@@ -139,6 +139,12 @@ static void hold(hki_port *port, bool more)
     if (remote->ops->hold) remote->ops->hold(remote, more);
 }
 
+static bool progress(hki_port *port)
+{
+    hki_port *remote = ((mux_port *)port)->remote;
+    return remote->ops->progress(remote);
+}
+
 static void close_port(hki_port *port)
 {
     mux_port *m = (mux_port *)port;
@@ -147,8 +153,17 @@ static void close_port(hki_port *port)
     hki_free(m);
 }
 
-static const hki_port_ops ops = {reserve, NULL,   commit,     settled, lendable, peek, NULL, expect,
-                                 release, unread, close_port, hold,    NULL,     NULL, NULL};
+static const hki_port_ops ops = {.reserve = reserve,
+                                 .commit = commit,
+                                 .settled = settled,
+                                 .lendable = lendable,
+                                 .peek = peek,
+                                 .expect = expect,
+                                 .release = release,
+                                 .unread = unread,
+                                 .close = close_port,
+                                 .hold = hold,
+                                 .progress = progress};
 
 hki_port *hki_mux_port(hki_port *local, hki_port *remote, hki_peer *const *peers)
 {

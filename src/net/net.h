@@ -13,10 +13,17 @@
 
 #define HKI_ADDRESSES 16
 #define HKI_SOCKETS 16    /* most TCP streams from one rank to another, for each channel */
+#define HKI_MAX_THREADS HKI_SOCKETS /* of one call; also the most worker channels */
 #define HKI_DIAL_TEXT 304 /* bytes that explain why a rank cannot be connected to */
 #define HKI_BULK_CHANNEL 0 /* on high-latency links it is paced, and has the large collectives */
 #define HKI_WIRE_VERSION 5
 #define HKI_SETUP_BYTES 64 /* of a message by which a transport sets up its connections */
+
+/* A rank's HOCKET_THREADS and HOCKET_THREAD_BYTES. */
+typedef struct hki_threads {
+    uint8_t count, bytes_log2;
+    bool is_auto;
+} hki_threads;
 
 /* What a rank tells the others of itself when they meet. */
 typedef struct hki_peer {
@@ -38,6 +45,7 @@ typedef struct hki_peer {
     uint32_t round_trip_us; /* the longest that was measured for its host; 0: none */
     uint32_t hop;           /* its host's index in hki_peers.hop_ns */
     uint32_t streams;    /* that it takes to fill that link; 0: not known */
+    hki_threads threads;
     hki_view *view; /* its segment as seen here; NULL: no shared memory with it */
     uint64_t suspected_us; /* start of a silence that has been logged; 0: none */
     int32_t exit_status;   /* as hki_exit_status, once known */
@@ -71,6 +79,7 @@ typedef struct hki_shape {
     bool oversubscribed; /* on some host ranks outnumber CPUs */
     uint32_t latency_ns; /* one way, between its most distant hosts; 0: short, or not known */
     bool has_link_rates; /* hki_peer.link is reliable between its hosts */
+    bool has_workers;    /* worker channels may follow the others */
     uint32_t local_ranks; /* on the host of `rank` */
 } hki_shape;
 

@@ -94,13 +94,37 @@ static void close_port(hki_port *p)
     if (p) p->ops->close(p);
 }
 
+static void close_channel(hki_routes *r, uint32_t c)
+{
+    if (r->port[c] != r->local_port[c]) close_port(r->port[c]);
+    close_port(r->local_port[c]);
+    close_port(r->remote_port[c]);
+    r->port[c] = r->local_port[c] = r->remote_port[c] = NULL;
+}
+
+hki_go hki_routes_connect_worker(hki_routes *r, uint32_t k, const uint32_t *peers, uint32_t n)
+{
+    const uint32_t c = r->shape.channels + k;
+    HKI_ASSERT(k <= r->workers && c < HKI_PORTS);
+    if (k == r->workers && !open_port(r, c)) {
+        close_channel(r, c);
+        return HKI_BROKEN;
+    }
+    r->workers += k == r->workers;
+    hki_port *local = r->local_port[c], *remote = r->remote_port[c];
+    size_t worst = HKI_GO;
+    for (uint32_t rank = 0; rank < r->shape.ranks; rank++)
+        if (hki_routes_local(r, rank)) worst = hki_max(worst, local->ops->connect(local, rank));
+    for (uint32_t i = 0; i < n && worst != HKI_BROKEN; i++)
+        if (!hki_routes_local(r, peers[i]))
+            worst = hki_max(worst, remote->ops->connect(remote, peers[i]));
+    return (hki_go)worst;
+}
+
 void hki_routes_close(hki_routes *r)
 {
-    for (uint32_t c = 0; c < HKI_PORTS; c++) {
-        if (r->port[c] != r->local_port[c]) close_port(r->port[c]);
-        close_port(r->local_port[c]);
-        close_port(r->remote_port[c]);
-    }
+    for (uint32_t c = 0; c < HKI_PORTS; c++)
+        close_channel(r, c);
     leave(r->remote);
     r->remote = NULL;
 }
@@ -154,7 +178,7 @@ uint32_t hki_routes_undelivered(const hki_routes *r)
 
 uint32_t hki_routes_queued_for(const hki_routes *r)
 {
-    for (uint32_t c = 0; r->remote && c < r->shape.channels && r->remote_port[c]; c++)
+    for (uint32_t c = 0; r->remote && c < HKI_PORTS && r->remote_port[c]; c++)
         for (uint32_t k = 0; k < r->shape.ranks; k++)
             if (r->remote_port[c]->ops->unread(r->remote_port[c], k)) return k;
     return UINT32_MAX;
@@ -176,7 +200,7 @@ void hki_routes_stats(const hki_routes *r, hk_stats_t *s)
     if (r->remote) s->links[1].transport = r->remote->transport->name;
     if (r->remote && r->remote->transport->zero_copy_bytes)
         s->zero_copy_bytes += r->remote->transport->zero_copy_bytes(r->remote->context);
-    for (uint32_t c = 0; c < r->shape.channels; c++) {
+    for (uint32_t c = 0; c < r->shape.channels + r->workers; c++) {
         add(&s->links[0], &r->local_port[c]->stats);
         s->zero_copy_bytes += r->local_port[c]->lent;
         if (!r->remote) continue;

@@ -61,8 +61,8 @@ typedef struct hki_view {
     bool exited;         /* the owner was seen to have ended after announcing a clean exit */
     uint32_t looks;      /* of the owner, as last seen */
     uint64_t stopped_us; /* since when the owner has been seen to be stopped; 0: it runs */
-    int pid;         /* of the owner, once it was read from */
-    bool unreadable; /* this process may not read the owner's memory */
+    _Atomic int pid;        /* of the owner, once it was read from */
+    atomic_bool unreadable; /* this process may not read the owner's memory */
     char bell[32];
     uint32_t users;
 } hki_view;

@@ -93,6 +93,7 @@ typedef struct hki_transport {
     hki_reach reach;
     int preference; /* the highest of a reach is used if HOCKET_TRANSPORT names none */
     bool keeps_shm; /* if it is named, the hosts of a multi-host job still use shared memory */
+    bool has_worker_channels; /* see hki_port_ops.connect; a transport within a host must */
     size_t slot_bytes; /* its default for HOCKET_SLOT_BYTES; 0: the general one */
 
     /* Returns this rank's endpoint of a channel, or NULL without memory. All below is optional. */

@@ -78,6 +78,13 @@ static const hki_setting table[] = {
      .must_agree = true,
      .help = "Messages in flight per channel. Reductions over more local ranks use more, shorter "
              "messages. For two ranks, the copy profile may lower the default."},
+    {"HOCKET_THREADS", INTEGER(1, 16), .syntax = "a number from 1 to 16, or auto",
+     .default_value = "auto", .on = "auto", .off = "1",
+     .help = "Threads that run a large collective. The bits do not depend on it. auto takes half "
+             "of the rank's share of the CPUs and at most 4, but 1 on a slow link."},
+    {"HOCKET_THREAD_BYTES", SIZE(4096, 1 << 30), .default_value = "4M",
+     .help = "Size from which a collective uses HOCKET_THREADS, rounded down to a power of two. "
+             "High-latency links multiply it by their round trip in tenths of a millisecond."},
     {"HOCKET_DEVICE_POOL", SIZE(64 << 10, 1 << 30), .default_value = "32M", .must_agree = true,
      .help = "Pinned host memory per communicator for staging GPU buffers, rounded down to a power "
              "of two. It is allocated at the first call on such buffers."},

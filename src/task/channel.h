@@ -20,6 +20,7 @@ typedef struct hki_channel {
     const void **sources;
     void **places;
     uint32_t *marks;
+    uint64_t next_vote_seq, missed_votes; /* of calls with their own counts: task/parallel.c */
 } hki_channel;
 
 /* Returns the channel of a numbered collective on high-latency links, the same on all ranks. */

@@ -7,6 +7,8 @@
 #include <stdio.h>
 #include <string.h>
 
+enum { SPLIT_CHUNKS = 8, SPLIT_MESSAGE_BYTES = 64 << 10 };
+
 static uint64_t hash_counts(uint64_t h, const hki_call *c)
 {
     const size_t *const vectors[] = {c->in_counts, c->in_displs, c->out_counts, c->out_displs};
@@ -15,10 +17,33 @@ static uint64_t hash_counts(uint64_t h, const hki_call *c)
     return hki_mix(h, c->count);
 }
 
+/* Returns the size of the largest buffer of any rank, if the call is large enough to be split. */
+static size_t splittable_bytes(const hki_cache *cache, const hki_call *c)
+{
+    const size_t least = cache->split_bytes[c->codec != NULL];
+    if (!least || !hki_op_moves(c->op) || (hki_op_reduces(c->op) && c->red.op == HKI_USER))
+        return 0;
+    /* A vote must not make ranks wait for each other in small calls where they need not. */
+    if (hki_op_own_counts(c->op)) return !hki_op_rooted(c->op) || c->synchronous ? SIZE_MAX : 0;
+    size_t count = c->count * (hki_ops[c->op].in.is == HKI_VECTOR ? 1 : c->ranks);
+    for (uint32_t r = 0; hki_op_has_counts(c->op) && r < c->ranks; r++)
+        count = (r ? count : 0) + hki_agreed_counts(c)[r];
+    const size_t bytes = count * hki_dtype_size(c->dtype);
+    return bytes >= least ? bytes : 0;
+}
+
 static size_t message_bytes(const hki_cache *cache, const hki_entry *e, const hki_call *c)
 {
-    return hki_message_bytes(
+    size_t bytes = hki_message_bytes(
         c, cache->link, hki_window_slot_bytes(e->plan.call.slots, c->slots, cache->slot_bytes));
+    const size_t block = c->layout && c->layout->hosts > 1 ? splittable_bytes(cache, c) / c->ranks
+                                                           : 0;
+    /* The blocks of many ranks would have too few chunks to be split. */
+    const size_t codec_bytes = c->codec ? sizeof(float) * HKI_CODEC_PIECE * e->plan.span : 0;
+    while (block && block / bytes < SPLIT_CHUNKS &&
+           bytes / 2 >= hki_max(SPLIT_MESSAGE_BYTES, codec_bytes))
+        bytes /= 2;
+    return bytes;
 }
 
 hk_status hki_cache_choose(const hki_cache *cache, hki_call *c, hki_wish wish,
@@ -56,8 +81,9 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
     return HK_OK;
 }
 
-static void describe_counts(hki_entry *e, const hki_call *c)
+static void describe_counts(const hki_cache *cache, hki_entry *e, const hki_call *c)
 {
+    e->may_split = splittable_bytes(cache, c);
     e->signature.count = hki_signature_count(c);
     e->fingerprint = hki_mix(e->seed, e->signature.count);
 }
@@ -71,7 +97,7 @@ static void describe(hki_cache *cache, hki_entry *e, const hki_call *c, int tag)
     hki_signature_of(c, tag, 0, reduction, (uint32_t)hki_hash_bytes(0, name, strlen(name)),
                      &e->signature);
     e->seed = hki_signature_seed(cache->uid, &e->signature);
-    describe_counts(e, c);
+    describe_counts(cache, e, c);
 }
 
 static bool has_same_parts(const hki_entry *e, const hki_call *c)
@@ -96,7 +122,7 @@ bool hki_cache_resize(hki_cache *cache, hki_entry *e, const hki_call *c)
         return false;
     }
     e->built = cache->builds + ++cache->resizes;
-    describe_counts(e, c);
+    describe_counts(cache, e, c);
     return true;
 }
 

@@ -40,6 +40,7 @@ typedef struct hki_entry {
     uint64_t built;
     uint64_t first_built; /* its value after the last build */
     bool prepared;  /* working memory for it was provided */
+    bool may_split; /* see hki_parallel_votes */
     bool stray;     /* not in the cache: freed after use */
 } hki_entry;
 
@@ -56,6 +57,7 @@ typedef struct hki_cache {
     bool strict; /* results must not depend on the choice of an algorithm */
     bool relaxed; /* they may depend on measured rates and round trips */
     bool ranks_are_threads;
+    size_t split_bytes[2]; /* of a large call, without and with a codec; 0: none is split */
     hki_entry *entries[HKI_CACHE_SETS][HKI_CACHE_WAYS];
     uint64_t clock, builds, resizes;
 } hki_cache;

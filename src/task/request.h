@@ -17,6 +17,14 @@ typedef enum hki_task_kind {
 } hki_task_kind;
 #define HKI_ANY_RANK UINT32_MAX /* the peer of a receive that takes a message from anybody */
 
+/* Whether a collective runs in parts (task/parallel.h). One without a vote stays undecided. */
+typedef enum __attribute__((packed)) hki_split {
+    HKI_UNDECIDED,
+    HKI_VOTING,
+    HKI_WHOLE,
+    HKI_SPLIT
+} hki_split;
+
 struct hk_request {
     struct hk_request *next,
         *prev;                  /* unfinished tasks of the communicator in issue order; free list */
@@ -28,6 +36,7 @@ struct hk_request {
     bool started, finished, held; /* held: the caller has a handle to it */
     bool sends_first;             /* it has begun to send before the channel was its own */
     bool calling;                 /* finished, and its callback has not returned */
+    hki_split split;
     hk_status status;
     const hki_signature *signature;
     hki_after_list after;

@@ -11,6 +11,7 @@
 
 #include "task/channel.h"
 #include "task/dependency.h"
+#include "task/parallel.h"
 #include "task/request.h"
 #include "task/ways.h"
 #include "diag/stats.h"
@@ -98,6 +99,7 @@ struct hki_tasks {
     size_t device_pool_bytes;
     const hk_request *blocked_on; /* what a thread waits for without a limit, or NULL */
     struct hki_staging *staging; /* NULL until a call has GPU buffers */
+    hki_parallel parallel;
 };
 
 /* To be called once `engine`, `routes`, `executor`, `timeout_us` and the cache's settings are set;

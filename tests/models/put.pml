@@ -41,7 +41,7 @@ active proctype reader()
         assert(payload == 1)
     :: /* src/net/control/local.c: atomic_store(&b->bulletin->state, (uint32_t)HKI_RANK_FAILED); */
         store(READER, FAILED, 1, KEPT(5, SEQ));
-        /* src/net/shm/shm.c: atomic_load(&its->putting) */
+        /* src/net/shm/shm.c: atomic_load(&its->putting[k]) */
         await(READER, PUTTING, 0, SEQ);
         store(READER, POSTED, 2, PLAIN);
         (cores[WRITER].used == 0 && cores[READER].used == 0 && memory[PUTTING] == 0);

@@ -66,7 +66,7 @@ static void sample_link(hki_control *t, hki_link *l, uint64_t now_us)
     const uint32_t known = hki_peer_known_address(peer);
     /* Unanswered SYNs count only at an address that has worked. */
     const bool is_dialing = l->state == HKI_DIALING && known && !l->refused && !l->is_reverse &&
-                            l->error != EPROTO && !hki_no_descriptor(l->fd);
+                            l->error != EPROTO && !hki_no_descriptor(l->fd) && !l->is_worker;
     hki_tcp_sample now = {0};
     if (!is_dialing && (l->fd < 0 || l->state == HKI_DIALING || !hki_tcp_read_sample(l->fd, &now)))
         return;
@@ -82,7 +82,7 @@ static void sample_link(hki_control *t, hki_link *l, uint64_t now_us)
     if (is_dialing) now = (hki_tcp_sample){.unsent_bytes = 1};
     if (is_dialing)
         l->sample = (hki_tcp_sample){.stalled_since_us = hki_min(l->created_us, now_us)};
-    hki_path_add(h, &l->sample, now, !is_dialing && l->channel < hki_tcp_control(c), now_us);
+    hki_path_add(h, &l->sample, now, !is_dialing && l->channel != hki_tcp_control(c), now_us);
     if (l->sample.stalled_since_us && l->sample.stalled_since_us < now_us)
         hki_remote_link(hki_link_remote(l), l->peer);
 }

@@ -12,7 +12,9 @@ static bool is_putting(const hki_shm_area *a, uint32_t rank)
 {
     const hki_bulletin *its = a->there[rank];
     hki_view *v = a->peers[rank]->view;
-    return its && atomic_load(&its->putting) && (!v || hki_view_lives(v));
+    for (size_t k = 0; its && k < HKI_COUNT(its->putting); k++)
+        if (atomic_load(&its->putting[k])) return !v || hki_view_lives(v);
+    return false;
 }
 
 static void await_puts(void *context, bool keeps_p2p)

@@ -49,7 +49,9 @@ static void lay_out(hki_shm_area *a)
     a->acks = hki_round_up(sizeof(hki_bulletin), HKI_LINE);
     a->lanes = hki_round_up(a->acks + lanes * sizeof(hki_shm_ack), sizeof(hki_shm_cell));
     a->overflow = a->lanes + cells * sizeof(hki_shm_cell);
-    a->slots = hki_round_up(a->overflow + cells * sizeof(hki_shm_overflow), hki_page());
+    a->slots = hki_round_up(a->overflow + cells * sizeof(hki_shm_overflow) +
+                                HKI_MAX_THREADS * sizeof(uint64_t),
+                            hki_page());
     a->bytes = a->slots + (s->channels - 1) * a->ring_bytes + locals * a->p2p_ring_bytes;
     HKI_ASSERT((a->acks | a->lanes | a->overflow | a->slots) % HKI_LINE == 0);
 }
@@ -71,6 +73,8 @@ static void free_memory(hki_shm_area *a)
 {
     if ((uint8_t *)a->bulletin != a->base) hki_segment_free_front(a->segment);
     hki_segment_free(a->segment, a->base);
+    for (uint32_t k = 0; k < HKI_MAX_THREADS && a->workers[k]; k++)
+        hki_segment_free(a->segment, a->workers[k]);
 }
 
 static void free_tables(hki_shm_area *a)
@@ -84,7 +88,7 @@ bool hki_shm_area_open(hki_shm_area *a, const hki_joining *j)
 {
     const hki_shape *s = j->shape;
     HKI_ASSERT(s->rank < s->ranks && s->channels && s->slots);
-    a->shape = *s;
+    *a = (hki_shm_area){.shape = *s};
     a->segment = j->segment;
     a->peers = j->peers;
     a->bell = j->bell;
@@ -144,6 +148,31 @@ uint8_t *hki_shm_area_all(const hki_shm_area *a, uint32_t rank)
     return rank == a->shape.rank
                ? a->base
                : hki_view_find(a->peers[rank]->view, key(&a->shape, rank), a->bytes, &left);
+}
+
+static _Atomic uint64_t *worker_offset(const hki_shm_area *a, uint8_t *base, uint32_t k)
+{
+    return (_Atomic uint64_t *)(base + a->slots) - 1 - k;
+}
+
+uint8_t *hki_shm_area_add_worker(hki_shm_area *a, uint32_t k)
+{
+    const size_t bytes = a->slots + a->ring_bytes;
+    /* The rest of a small segment is left to what cannot do without. */
+    if (!a->workers[k] && a->segment->used + bytes <= a->segment->bytes / 2)
+        a->workers[k] = hki_segment_alloc(a->segment, bytes);
+    if (a->workers[k])
+        atomic_store(worker_offset(a, a->base, k), (uint64_t)(a->workers[k] - a->segment->base));
+    return a->workers[k];
+}
+
+uint8_t *hki_shm_area_worker(const hki_shm_area *a, uint32_t rank, uint8_t *base, uint32_t k)
+{
+    if (rank == a->shape.rank) return a->workers[k];
+    const hki_view *v = a->peers[rank]->view;
+    const uint64_t at = atomic_load(worker_offset(a, base, k));
+    const bool fits = at <= v->bytes && a->slots + a->ring_bytes <= v->bytes - at;
+    return at && at % HKI_LINE == 0 && fits ? v->base + at : NULL;
 }
 
 bool hki_shm_area_left(hki_shm_area *a, uint32_t rank)

@@ -10,6 +10,9 @@
  *     slots     [channel]               a ring of payload, shared by the channel's destinations;
  *                                       the last channel, for point-to-point, has one for each
  *
+ * A worker channel is channel 0 of a further region with that layout, allocated at its first use.
+ * The words before `slots` have the offsets of these regions in the segment.
+ *
  * A cell describes one message. It holds up to 48 bytes of payload, or says where the payload is.
  * Its last field is one word {32-bit sequence | 32 bits of fingerprint}, which is stored last, with
  * release order. Up to 2 KiB for one reader goes to the overflow cell. The reader knows its address
@@ -103,6 +106,7 @@ typedef struct hki_shm_area {
     hki_peer *const *peers;                     /* by rank; view NULL: not by this transport */
     hki_bulletin **there;                       /* by rank: its bulletin, once found */
     bool *left; /* by rank: it had withdrawn its area before this rank looked */
+    uint8_t *workers[HKI_MAX_THREADS]; /* our regions of worker channels */
     int bell;   /* descriptor to ring others with */
 } hki_shm_area;
 
@@ -119,6 +123,10 @@ void hki_shm_area_close(hki_shm_area *, bool needed);
 hki_bulletin *hki_shm_area_of(hki_shm_area *, uint32_t rank);
 /* The whole area of a rank that has one. NULL: it is not published, or cannot be mapped. */
 uint8_t *hki_shm_area_all(const hki_shm_area *, uint32_t rank);
+/* Returns this rank's region of worker channel k, or NULL without memory. */
+uint8_t *hki_shm_area_add_worker(hki_shm_area *, uint32_t k);
+/* Returns that of the rank whose area is at `base`, or NULL if it has none. */
+uint8_t *hki_shm_area_worker(const hki_shm_area *, uint32_t rank, uint8_t *base, uint32_t k);
 /* Has that rank ended this communicator on its side? */
 bool hki_shm_area_left(hki_shm_area *, uint32_t rank);
 

@@ -63,7 +63,7 @@ static int read_from(shm_port *p, uint32_t peer, uint64_t at, void *place, size_
     if (v->fd >= 0) return hki_view_read(v, at, place, bytes);
     /* A thread of this process frees its buffer when it has failed: as for puts, it waits for who
      * says that he uses it, and he looks first whether it has. */
-    _Atomic uint32_t *using = &p->area->bulletin->putting;
+    _Atomic uint8_t *using = &p->area->bulletin->putting[p->worker];
     atomic_store(using, 1u);
     const hki_bulletin *its = hki_shm_area_of(p->area, peer);
     const bool live = its && atomic_load(&its->state) == HKI_RANK_LIVE;

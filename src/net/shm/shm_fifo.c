@@ -18,6 +18,7 @@ __attribute__((noinline)) bool hki_shm_find_peer_area(shm_port *p, uint32_t peer
     pair *q = &p->pairs[peer];
     if (!hki_shm_area_of(p->area, peer)) return false;
     uint8_t *base = hki_shm_area_all(p->area, peer);
+    if (base && p->worker) base = hki_shm_area_worker(p->area, peer, base, p->worker - 1);
     if (!base) {
         /* If the segment is mapped, the peer has yet to publish the area, or has left. */
         if (!q->view->base && !hki_shm_area_left(p->area, peer) &&

@@ -142,6 +142,15 @@ static void drop(hki_port *port, uint32_t peer)
     if (is_p2p(p)) q->ring_out->first = q->ring_out->last;
 }
 
+/* Finds and maps what all channels share, so that workers only read it. */
+static hki_go connect_peer(hki_port *port, uint32_t peer)
+{
+    const shm_port *p = (shm_port *)port;
+    return p->pairs[peer].in || (hki_shm_area_of(p->area, peer) && hki_shm_area_all(p->area, peer))
+               ? HKI_GO
+               : HKI_NOT_YET;
+}
+
 static void close_port(hki_port *port)
 {
     shm_port *p = (shm_port *)port;
@@ -167,10 +176,11 @@ static const hki_port_ops ops = {.reserve = reserve,
                                  .unread = unread,
                                  .close = close_port,
                                  .drop = drop,
-                                 .inject = hki_shm_inject};
+                                 .inject = hki_shm_inject,
+                                 .connect = connect_peer};
 
 /* Gives each pair its ring. Returns false without memory. */
-static bool open_rings(shm_port *p)
+static bool open_rings(shm_port *p, uint8_t *base)
 {
     const hki_shm_area *a = p->area;
     const uint32_t n = is_p2p(p) ? hki_shm_local_index(a, p->port.ranks) : 1;
@@ -183,7 +193,7 @@ static bool open_rings(shm_port *p)
     p->readers = hki_alloc_unset((size_t)n * PARCELS * p->max_readers * sizeof *p->readers);
     if (!p->rings || !p->readers) return false;
     for (uint32_t i = 0; i < n; i++) {
-        p->rings[i].base = ring_of(p, a->base, i);
+        p->rings[i].base = ring_of(p, base, i);
         p->rings[i].readers = p->readers + (size_t)i * PARCELS * p->max_readers;
     }
     for (uint32_t r = 0, i = 0; r < p->port.ranks; r++) {
@@ -196,14 +206,18 @@ static bool open_rings(shm_port *p)
 hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
 {
     const hki_shape *s = &a->shape;
-    HKI_ASSERT(a->base && channel < s->channels);
-    shm_port *p = hki_alloc(sizeof *p);
+    HKI_ASSERT(a->base && channel < s->channels + HKI_MAX_THREADS);
+    const uint32_t worker = channel < s->channels ? 0 : channel - s->channels + 1;
+    uint8_t *base = worker ? hki_shm_area_add_worker(a, worker - 1) : a->base;
+    if (worker) channel = 0;
+    shm_port *p = base ? hki_alloc(sizeof *p) : NULL;
     if (!p) return NULL;
     p->port =
         (hki_port){.ops = &ops, .ranks = s->ranks, .rank = s->rank, .slot_bytes = s->slot_bytes};
     p->port.small_bytes = hki_min(s->slot_bytes, HKI_SHM_SMALL);
     p->area = a;
     p->channel = channel;
+    p->worker = worker;
     p->port.per_peer_bytes = hki_min(s->slot_bytes, HKI_SHM_OVERFLOW);
     if (is_p2p(p)) {
         p->port.slot_bytes = hki_min(hki_max(s->slot_bytes, s->eager_bytes), HKI_SHM_P2P_RING / 2);
@@ -221,15 +235,15 @@ hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
     p->ours = p->theirs + POSTED * s->ranks;
     for (uint32_t r = 0; r < s->ranks; r++) {
         hki_view *v = a->peers[r]->view;
-        p->pairs[r] = (pair){.out = cells_of(a, a->base, channel, r),
-                             .overflow_out = overflow_of(a, a->base, channel, r),
-                             .ack = ack_at(a, a->base, channel, r),
+        p->pairs[r] = (pair){.out = cells_of(a, base, channel, r),
+                             .overflow_out = overflow_of(a, base, channel, r),
+                             .ack = ack_at(a, base, channel, r),
                              .view = v};
         /* Known before its area is: a rank may sleep before it has heard of this communicator, or
          * be sent to and never heard. */
         p->pairs[r].asleep = &(v ? v->head : hki_segment_head_of(a->segment->base))->asleep;
     }
-    if (open_rings(p)) return &p->port;
+    if (open_rings(p, base)) return &p->port;
     close_port(&p->port);
     return NULL;
 }

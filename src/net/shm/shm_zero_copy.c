@@ -43,7 +43,7 @@ static uint64_t posted_by(shm_port *p, uint32_t peer, const hki_outgoing *o, uin
 static uint32_t find_posted(shm_port *p, const hki_outgoing *o, void **at)
 {
     uint32_t n = 0;
-    _Atomic uint32_t *putting = &p->area->bulletin->putting;
+    _Atomic uint8_t *putting = &p->area->bulletin->putting[p->worker];
     for (uint32_t i = 0; i < o->n; i++) {
         p->put_at[i] = o->ordinal && o->bytes >= HKI_SHM_LENT
                            ? posted_by(p, o->peers[i], o, o->ordinal[i])
@@ -143,7 +143,7 @@ uint64_t hki_shm_commit_outside(shm_port *p, const hki_outgoing *o)
             r[readers++] = (reader){o->peers[i], seq};
         PUBLISH(p, q, &c->word, seq | o->fingerprint << 32);
     }
-    if (put) atomic_store_explicit(&p->area->bulletin->putting, 0u, memory_order_release);
+    if (put) atomic_store_explicit(&p->area->bulletin->putting[p->worker], 0, memory_order_release);
     p->port.lent += o->bytes * (p->lent_at ? o->n : put);
     if (!readers) return 0;
     HKI_DEBUG_ASSERT(ring->last - ring->first < PARCELS);

@@ -106,6 +106,10 @@ static bool move(hki_link *l)
     case HKI_PARKED: hki_link_broke(l); return false; /* only an error wakes it */
     default: break;
     }
+    if (l->is_polled) { /* the next parallel region reads it; if there is none, the next turn */
+        l->is_polled = false;
+        return false;
+    }
     const bool wrote = l->want_out && hki_link_write(l);
     return hki_link_read(l) || wrote;
 }
@@ -217,12 +221,13 @@ void hki_tcp_leave(hki_tcp_comm *c, bool (*keep)(hki_link *))
     hki_reverse_prune(t);
     hki_free(c->out);
     hki_free(c->in);
-    for (size_t i = 0; c->assemblies && i < (size_t)c->shape.channels * c->shape.ranks; i++)
+    for (size_t i = 0; c->assemblies && i < hki_tcp_fifos(c); i++)
         hki_free(c->assemblies[i].data);
     hki_free(c->assemblies);
     hki_free(c->expected);
     hki_free(c->others);
-    hki_free(c->compressed);
+    for (size_t i = 0; i < HKI_COUNT(c->compressed); i++)
+        hki_free(c->compressed[i]);
 }
 
 bool hki_tcp_join(hki_tcp_comm *c, const hki_joining *j)
@@ -232,12 +237,12 @@ bool hki_tcp_join(hki_tcp_comm *c, const hki_joining *j)
     c->peers = j->peers;
     c->job = j->job;
     c->lossless = j->lossless;
-    const size_t lanes = (hki_tcp_control(c) + (size_t)1) * s->ranks;
+    const size_t lanes = (hki_tcp_workers(c) + (size_t)s->has_workers) * s->ranks;
     c->sockets = 1;
     c->out = hki_alloc(lanes * HKI_SOCKETS * sizeof *c->out);
     c->in = hki_alloc(lanes * HKI_SOCKETS * sizeof *c->in);
-    c->expected = hki_alloc(lanes * sizeof *c->expected);
-    c->assemblies = hki_alloc(lanes * sizeof *c->assemblies);
+    c->expected = hki_alloc(hki_tcp_fifos(c) * sizeof *c->expected);
+    c->assemblies = hki_alloc(hki_tcp_fifos(c) * sizeof *c->assemblies);
     c->others = hki_alloc(s->ranks * sizeof *c->others);
     c->next = t->comms;
     t->comms = c;
@@ -258,6 +263,7 @@ const hki_transport hki_transport_tcp = {
     .title = "TCP",
     .reach = HKI_BETWEEN_HOSTS,
     .preference = 1,
+    .has_worker_channels = true,
     .port = hki_tcp_port,
     .revoke = hki_tcp_let_go,
     .undelivered = hki_tcp_undelivered,

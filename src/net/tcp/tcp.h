@@ -3,12 +3,14 @@
  * Authenticated TCP connections, and the data path over them. The control plane (net/control) owns
  * the structs below and gets connection events and control frames through callbacks.
  *
- * The engine's lock guards all of it. */
+ * The engine's lock guards all of it. Within a parallel region, each thread has the links of one
+ * worker channel, and takes hki_tcp.shared for anything else that it changes. */
 #ifndef HKI_TCP_H
 #define HKI_TCP_H
 
 #include "net/tcp/frame.h"
 #include "net/transport.h"
+#include "os/lock.h"
 #include "secure/noise.h"
 
 typedef struct hki_link hki_link;         /* one socket: tcp_link.h */
@@ -37,7 +39,7 @@ typedef struct hki_expected {
 
 typedef struct hki_tcp_other {
     uint32_t address; /* hki_link.address of one that has reached it; 0: none has */
-    bool moved;       /* a message arrived or was released since the last hki_tcp_receiving */
+    atomic_bool moved; /* a message arrived or was released since the last hki_tcp_receiving */
     bool probed;      /* its idle links got keepalive probes */
     bool dropped;     /* see hki_port_ops.drop */
 } hki_tcp_other;
@@ -76,7 +78,7 @@ struct hki_tcp_comm {
     const hki_job *job;     /* by which its ranks know each other; NULL: they are threads */
     hki_link **out, **in;   /* by hki_tcp_at */
     uint32_t sockets;       /* above the index of every link */
-    hki_expected *expected; /* [channel * ranks + peer] */
+    hki_expected *expected; /* [(channel + worker) * ranks + peer]; see hki_tcp_workers */
     hki_assembly *assemblies; /* likewise */
     hki_tcp_other *others;  /* by peer */
     /* When no descriptor was left for a connection that messages wait for, and since when that
@@ -84,7 +86,7 @@ struct hki_tcp_comm {
     uint64_t starved_us, starving_us;
     bool failed; /* a failure report waits for links that come up */
     hki_lossless lossless;
-    uint8_t *compressed; /* the output of hki_tcp_compress */
+    uint8_t *compressed[1 + HKI_MAX_THREADS]; /* see hki_link_compressed */
 };
 
 /* Belongs to tcp_lossless.c. */
@@ -112,10 +114,11 @@ struct hki_tcp {
     hki_reverse_pool *reverse_pools;
     bool pools_changed; /* so a link that waits for a reverse connection should try again */
     uint32_t parked;
-    uint32_t streams_left; /* links with an index above 0 that may still be opened or accepted */
+    uint32_t streams_left; /* optional links that may still be opened or accepted */
     /* A token bucket for all that leaves: rate 0 = no limit. */
     uint64_t rate, bucket, filled_us;
     hki_lossless_state lossless;
+    hki_lock shared;
 };
 
 /* What epoll says is ready: one of these, by the lowest bits. */
@@ -145,11 +148,20 @@ extern const hki_transport hki_transport_tcp;
 /* The channel without messages. */
 static inline uint32_t hki_tcp_control(const hki_tcp_comm *c) { return c->shape.channels; }
 
+/* The channel whose stream k carries worker channel k. */
+static inline uint32_t hki_tcp_workers(const hki_tcp_comm *c) { return c->shape.channels + 1; }
+
+/* Returns the length of `expected` and `assemblies`. */
+static inline size_t hki_tcp_fifos(const hki_tcp_comm *c)
+{
+    return (hki_tcp_workers(c) + (size_t)c->shape.has_workers * HKI_MAX_THREADS) * c->shape.ranks;
+}
+
 /* Returns whether nobody will take the queued messages. Only the last channel, that of sends and
  * receives, can outlast a failure. */
 static inline bool hki_tcp_is_abandoned(const hki_tcp_comm *c, uint32_t channel, uint32_t peer)
 {
-    return c->failed && (channel + 1 < c->shape.channels || c->others[peer].dropped);
+    return c->failed && (channel + 1 != c->shape.channels || c->others[peer].dropped);
 }
 static inline size_t hki_tcp_at(const hki_tcp_comm *c, uint32_t channel, uint32_t peer,
                                 uint32_t index)

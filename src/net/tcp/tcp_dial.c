@@ -107,7 +107,7 @@ void hki_tcp_dial_next(hki_link *l)
 
 hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, uint32_t index)
 {
-    HKI_ASSERT(peer < c->shape.ranks && channel <= hki_tcp_control(c) && index < HKI_SOCKETS);
+    HKI_ASSERT(peer < c->shape.ranks && channel <= hki_tcp_workers(c) && index < HKI_SOCKETS);
     hki_link **at = &c->out[hki_tcp_at(c, channel, peer, index)];
     if (*at) return *at;
     hki_link *l = hki_alloc(sizeof *l);
@@ -160,6 +160,7 @@ bool hki_tcp_dialed(hki_link *l)
         return true;
     }
     l->state = HKI_CLOSED;
-    hki_link_notify(l, HKI_LINK_REFUSED);
+    /* A firewall that limits connections may refuse only the optional ones. */
+    if (!l->extra || l->q_used) hki_link_notify(l, HKI_LINK_REFUSED);
     return true;
 }

@@ -19,6 +19,36 @@
 #define IDLE_MS 1000 /* without data, after which a proxy holds none either */
 #define PACED_US 750 /* round trip from which the bulk channel is paced */
 
+/* Callbacks nest when one writes to its link. */
+static void begin_callback(hki_link *l)
+{
+    if (l->is_worker && !l->callbacks++) hki_lock_take(&l->tcp->shared);
+}
+
+static void end_callback(hki_link *l)
+{
+    if (l->is_worker && !--l->callbacks) hki_lock_give(&l->tcp->shared);
+}
+
+void hki_link_notify(hki_link *l, hki_link_event event)
+{
+    begin_callback(l);
+    l->tcp->callbacks.on_event(l, event);
+    end_callback(l);
+}
+
+static void pass_frame(hki_link *l, const hki_frame *f, const void *payload)
+{
+    begin_callback(l);
+    l->tcp->callbacks.on_frame(l, f, payload);
+    end_callback(l);
+}
+
+static size_t fifo_of(const hki_link *l, const hki_tcp_comm *c)
+{
+    return (size_t)(l->channel + (l->is_worker ? l->index : 0)) * c->shape.ranks + l->peer;
+}
+
 void hki_tcp_listen_on(hki_tcp *t)
 {
     if (t->spare >= 0) return;
@@ -127,7 +157,7 @@ void hki_link_broke(hki_link *l)
     unpark(l);
     const bool attempt = l->out && l->comm && l->state != HKI_UP;
     /* So is a data link that was opened ahead of its use, or reset while it was idle. */
-    const bool is_unused = l->out && l->comm && l->channel < hki_tcp_control(l->comm) &&
+    const bool is_unused = l->out && l->comm && l->channel != hki_tcp_control(l->comm) &&
                            !l->has_sent && !l->used && !l->goodbye && !l->comm->failed;
     if (!attempt) l->created_us = hki_now_us();
     l->state = attempt || is_unused ? HKI_DIALING : HKI_CLOSED;
@@ -135,13 +165,22 @@ void hki_link_broke(hki_link *l)
     if (!attempt) hki_link_notify(l, HKI_LINK_BROKEN);
 }
 
-/* Reserves what a stream with an index above 0 needs. */
+/* A new descriptor has the lowest free number. The last quarter is left to the program. */
+static bool has_spare_descriptors(void)
+{
+    const int fd = hki_epoll();
+    hki_close(fd);
+    return fd >= 0 && (uint64_t)fd < hki_descriptor_limit() / 4 * 3;
+}
+
+/* Reserves what an optional stream needs: one with an index above 0, or of a worker channel. */
 static bool reserve_stream(hki_link *l, hki_tcp_comm *c)
 {
-    if (!l->tcp->streams_left || l->channel >= c->shape.channels) return false;
+    if (!l->tcp->streams_left || l->channel == hki_tcp_control(c)) return false;
+    if (l->is_worker && !has_spare_descriptors()) return false;
     l->tcp->streams_left--;
     l->extra = true;
-    c->sockets = (uint32_t)hki_max(c->sockets, l->index + 1);
+    if (!l->is_worker) c->sockets = (uint32_t)hki_max(c->sockets, l->index + 1);
     return true;
 }
 
@@ -149,8 +188,7 @@ static bool reserve_stream(hki_link *l, hki_tcp_comm *c)
 static bool allocate_shared_buffers(const hki_link *l, hki_tcp_comm *c)
 {
     const size_t slot = c->shape.slot_bytes;
-    uint8_t **buffer = l->out ? &c->compressed
-                              : &c->assemblies[l->channel * c->shape.ranks + l->peer].data;
+    uint8_t **buffer = l->out ? hki_link_compressed(l, c) : &c->assemblies[fifo_of(l, c)].data;
     if (!*buffer) *buffer = hki_alloc_unset(slot + (l->out ? HKI_LOSSLESS_SLACK : slot));
     return *buffer;
 }
@@ -158,13 +196,14 @@ static bool allocate_shared_buffers(const hki_link *l, hki_tcp_comm *c)
 bool hki_link_attach(hki_link *l, hki_tcp_comm *c)
 {
     const hki_shape *s = &c->shape;
-    HKI_ASSERT(l->peer < s->ranks && l->channel <= hki_tcp_control(c) && l->index < HKI_SOCKETS);
+    HKI_ASSERT(l->peer < s->ranks && l->channel <= hki_tcp_workers(c) && l->index < HKI_SOCKETS);
     hki_link **at = &(l->out ? c->out : c->in)[hki_tcp_at(c, l->channel, l->peer, l->index)];
     HKI_ASSERT(!l->comm && !*at);
-    if (l->index && !reserve_stream(l, c)) return false;
-    if (l->channel < s->channels && !allocate_shared_buffers(l, c)) return false;
-    const size_t most = l->channel < s->channels ? s->slot_bytes : HKI_LINE,
-                 small = hki_min(most, HKI_BACKWARD);
+    const bool has_data = l->channel != hki_tcp_control(c);
+    l->is_worker = l->channel == hki_tcp_workers(c);
+    if ((l->index || l->is_worker) && !reserve_stream(l, c)) return false;
+    if (has_data && !allocate_shared_buffers(l, c)) return false;
+    const size_t most = has_data ? s->slot_bytes : HKI_LINE, small = hki_min(most, HKI_BACKWARD);
     l->queue_room = l->out ? most : small;
     l->ahead_room = l->out ? small : most;
     l->queue = hki_alloc_unset(s->slots * (HKI_FRAME_HEAD + l->queue_room));
@@ -217,7 +256,6 @@ bool hki_link_note(hki_link *l, const hki_frame *given, const void *payload)
 /* Bytes that may leave now, of `want`. The bucket holds 2 ms worth. */
 static size_t allowance(hki_tcp *t, size_t want)
 {
-    if (!t->rate) return want;
     const uint64_t now = hki_now_us(), room = hki_max(t->rate / 500, 65536);
     if (now > t->filled_us) {
         t->bucket = hki_min(room, t->bucket + (now - t->filled_us) * t->rate / 1000000);
@@ -319,6 +357,7 @@ static void take_off(hki_link *l, size_t bytes)
 bool hki_link_write(hki_link *l)
 {
     uint8_t joined[JOINED];
+    const bool is_limited = l->tcp->rate && !l->is_worker; /* calls are then not split */
     bool moved = false;
     if (l->state == HKI_GREETING || l->state == HKI_PARKED || l->state == HKI_UP) {
         if (l->seal) hki_seal_flush(l->seal, l->fd);
@@ -329,13 +368,13 @@ bool hki_link_write(hki_link *l)
             const hki_parcel *c = &l->parcels[l->q_first];
             const size_t several = join_messages(l, joined, sizeof joined),
                          total = several ? several : HKI_FRAME_HEAD + c->bytes - l->sent,
-                         allowed = allowance(l->tcp, total);
+                         allowed = is_limited ? allowance(l->tcp, total) : total;
             if (!allowed) break;
             const ssize_t n = several ? put(l, joined, allowed, NULL, 0)
                                       : write_some(l, c, allowed);
             if (n < 0) cannot_write(l, n);
             if (n <= 0) break;
-            if (l->tcp->rate) l->tcp->bucket -= (uint64_t)n;
+            if (is_limited) l->tcp->bucket -= (uint64_t)n;
             moved = true;
             take_off(l, (size_t)n);
         }
@@ -369,7 +408,8 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
     HKI_ASSERT(!l->out && !l->comm && (l->state == HKI_GREETING || l->state == HKI_PARKED));
     const uint64_t key = c->job ? c->job->name : 0;
     const bool sane = h->key == key && h->from < c->shape.ranks && h->from != c->shape.rank &&
-                      h->channel <= hki_tcp_control(c) && h->index < HKI_SOCKETS;
+                      h->channel <= hki_tcp_control(c) + c->shape.has_workers &&
+                      h->index < HKI_SOCKETS;
     hki_link **at = sane ? &c->in[hki_tcp_at(c, h->channel, h->from, h->index)] : NULL;
     if (sane && *at && (*at)->used && (*at)->state == HKI_UP) {
         (*at)->reset = true; /* which has reached only the dialer */
@@ -457,14 +497,15 @@ static bool answered(hki_link *l)
     }
     if (!meant || h.welcome != 1) {
         hki_link_broke(l);
-        if (meant && l->index) l->state = HKI_CLOSED; /* the peer has too many streams */
+        if (meant && l->extra) l->state = HKI_CLOSED; /* the peer has too many streams */
         return false;
     } /* somebody else: the next address is tried (tcp_dial.c) */
     l->state = HKI_UP;
     l->since_us = hki_now_us();
     /* Any limit makes the kernel spread a window over its round trip. Bursts would delay the
      * acknowledgements of the opposite direction, and so end its slow start early. */
-    if (l->channel == HKI_BULK_CHANNEL && hki_tcp_least_rtt_us(l->fd) >= PACED_US)
+    if ((l->channel == HKI_BULK_CHANNEL || l->is_worker) &&
+        hki_tcp_least_rtt_us(l->fd) >= PACED_US)
         hki_tcp_tune(l->fd, UINT64_MAX - 1);
     hki_link_record_success(l);
     hki_link_notify(l, HKI_LINK_GREETED);
@@ -478,7 +519,7 @@ static bool note(hki_link *l, const hki_frame *f)
     hki_failure_report payload; /* the longest */
     memcpy(&payload, news(l) + HKI_FRAME_HEAD, f->bytes);
     take_inbox(l, HKI_FRAME_HEAD + f->bytes); /* first: a failed reply reads the link again */
-    l->tcp->callbacks.on_frame(l, f, &payload);
+    pass_frame(l, f, &payload);
     return true;
 }
 
@@ -492,7 +533,7 @@ static void begin_message(hki_link *l, const hki_frame *f)
 {
     HKI_DEBUG_ASSERT(!l->reading && l->complete < HKI_READ_AHEAD);
     const uint32_t slot = (l->first + l->complete) % HKI_READ_AHEAD;
-    hki_expected *e = &l->comm->expected[l->channel * l->comm->shape.ranks + l->peer];
+    hki_expected *e = &l->comm->expected[fifo_of(l, l->comm)];
     const bool known = e->place && e->number == f->extra && e->bytes == f->bytes &&
                        e->fingerprint == f->fingerprint && !f->fragment && !f->compressed;
     l->frame[slot] = *f;
@@ -530,10 +571,11 @@ static void release_buffers(hki_link *l)
 void hki_tcp_let_go(void *context, bool keeps_p2p)
 {
     hki_tcp_comm *c = context;
-    const uint32_t channels = c->shape.channels - keeps_p2p;
-    memset(c->expected, 0, (size_t)channels * c->shape.ranks * sizeof *c->expected);
+    const uint32_t kept = c->shape.channels - keeps_p2p; /* the control channel has no buffers */
+    for (size_t i = 0; i < hki_tcp_fifos(c); i++)
+        if (i / c->shape.ranks != kept) c->expected[i] = (hki_expected){0};
     for (hki_link *l = c->tcp->links; l; l = l->next)
-        if (l->comm == c && l->channel < channels) release_buffers(l);
+        if (l->comm == c && l->channel != kept) release_buffers(l);
 }
 
 void hki_tcp_drop(hki_tcp_comm *c, uint32_t channel, uint32_t peer)
@@ -549,7 +591,7 @@ static void end_message(hki_link *l)
     l->reading = false;
     l->fresh = true;
     l->complete++;
-    l->comm->others[l->peer].moved = true;
+    atomic_store_explicit(&l->comm->others[l->peer].moved, true, memory_order_relaxed);
 }
 
 /* Moves what the inbox has of the message being read. */
@@ -597,7 +639,7 @@ static bool understand(hki_link *l)
     l->deferred = l->fresh && !l->seal && HKI_FRAME_HEAD + f.bytes > l->inbox_bytes &&
                   f.bytes > HKI_BACKWARD;
     if (l->deferred) return false;
-    l->tcp->callbacks.on_frame(l, &f, NULL);
+    pass_frame(l, &f, NULL);
     begin_message(l, &f);
     take_inbox(l, HKI_FRAME_HEAD);
     fill(l);

@@ -71,6 +71,9 @@ struct hki_link {
     bool out, want_in, want_out;   /* as registered with epoll */
     bool greeted;                  /* in: a hello has come; there is one */
     bool extra;                    /* counts against hki_tcp.streams_left */
+    bool is_worker;                /* it belongs to a worker channel */
+    bool is_polled;                /* by hki_port_ops.progress, since the engine last saw it */
+    uint8_t callbacks;             /* that are running for it */
     bool spared;                   /* in: has the descriptor that was kept back */
     bool used;                     /* in: a message has come */
     bool had_last;                 /* out: the last message from the peer came on it */
@@ -139,15 +142,17 @@ static inline void hki_link_enqueue(hki_link *l, const hki_frame *frame, hki_par
     l->parcels[(l->q_first + l->q_used++) % l->comm->shape.slots] = payload;
 }
 
-static inline void hki_link_notify(hki_link *l, hki_link_event event)
+/* Returns where hki_tcp_compress keeps its output for this link. */
+static inline uint8_t **hki_link_compressed(const hki_link *l, hki_tcp_comm *c)
 {
-    l->tcp->callbacks.on_event(l, event);
+    return &c->compressed[l->is_worker ? 1 + l->index : 0];
 }
 
 /* A link belongs to its process's end. Only
  * hki_link_free frees one: where it breaks it is closed, and a pointer to it stays good. */
 
 /* ---- tcp_link.c */
+void hki_link_notify(hki_link *, hki_link_event);
 /* Watches fd, which is the link's from here on. NULL without memory or if it cannot be watched: fd
  * is still the caller's. */
 hki_link *hki_link_new(hki_tcp *, int fd);

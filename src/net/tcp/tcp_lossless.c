@@ -143,22 +143,26 @@ size_t hki_tcp_compress(const hki_link *l, const uint8_t *payload, size_t bytes,
 {
     hki_tcp_comm *c = l->comm;
     hki_lossless_state *s = &c->tcp->lossless;
-    double byte_ns = 0, share = 0;
+    uint8_t *to = *hki_link_compressed(l, c);
+    const bool is_auto = c->lossless == HKI_LOSSLESS_AUTO;
+    const uint64_t rate = is_auto ? link_rate(l) : 0;
+    if (is_auto && !rate) return 0;
+    hki_lock_take(&c->tcp->shared);
+    const double byte_ns = is_auto ? 1e9 / (double)rate : 0,
+                 share = is_auto ? needed_saving(c->tcp, byte_ns) : 0;
+    const bool last_paid = s->last_paid;
+    hki_lock_give(&c->tcp->shared);
     size_t n = 0;
-    if (c->lossless == HKI_LOSSLESS_AUTO) {
-        const uint64_t rate = link_rate(l);
-        if (!rate) return 0;
-        byte_ns = 1e9 / (double)rate;
-        share = needed_saving(c->tcp, byte_ns);
-    }
-    if (share < 1 && (s->last_paid || samples_save(c->compressed, payload, bytes, share)))
-        n = hki_lossless_compress(c->compressed, payload, bytes);
+    if (share < 1 && (last_paid || samples_save(to, payload, bytes, share)))
+        n = hki_lossless_compress(to, payload, bytes);
+    hki_lock_take(&c->tcp->shared);
     s->last_paid = saves(n, bytes, share);
     if (!saves(n, bytes, share / 2)) n = 0; /* only the receiver's half of the cost remains */
     const double link_ns = byte_ns * copies * (double)(n ? n : bytes);
     s->link_ns += link_ns;
     s->backlog_ns += link_ns;
+    hki_lock_give(&c->tcp->shared);
     if (!n) return 0;
-    put_checksum(c->compressed + n, c->compressed, n);
+    put_checksum(to + n, to, n);
     return n + CHECKSUM_BYTES;
 }

@@ -9,7 +9,7 @@
 #define HKI_LOSSLESS_BYTES ((size_t)16 << 10) /* the shortest message that is compressed */
 _Static_assert(HKI_LOSSLESS_BYTES > HKI_BACKWARD, "only accepted links can decompress");
 
-/* Compresses a message for `copies` peers into hki_tcp_comm.compressed, if that saves time on the
+/* Compresses a message for `copies` peers into hki_link_compressed, if that saves time on the
  * link to one of them. Returns its new length, or 0. */
 size_t hki_tcp_compress(const hki_link *, const uint8_t *payload, size_t bytes, uint32_t copies);
 /* Returns the original length, or 0 if the message is damaged or that exceeds `capacity`. */

@@ -6,6 +6,7 @@
 #include "net/tcp/tcp_lossless.h"
 #include "os/os.h"
 
+#include <poll.h>
 #include <string.h>
 
 #define LENT 16384 /* bytes from which a payload is worth lending */
@@ -16,7 +17,9 @@
 typedef struct hki_tcp_port {
     hki_port port;
     hki_tcp_comm *comm;
-    uint32_t channel;
+    uint32_t channel, worker; /* see hki_tcp_workers */
+    uint32_t fifos;           /* its first entry of `expected` and `assemblies` */
+    bool is_worker;
     bool eager;             /* looks at the awaited socket itself, at each peek */
     bool held;              /* small messages wait for those that follow */
     uint32_t *sent, *taken; /* by rank: numbers of messages */
@@ -28,11 +31,18 @@ typedef struct hki_tcp_port {
 
 static hki_link *dialed(const hki_tcp_port_t *p, uint32_t peer, uint32_t k)
 {
-    return p->comm->out[hki_tcp_at(p->comm, p->channel, peer, k)];
+    return p->comm->out[hki_tcp_at(p->comm, p->channel, peer, p->worker + k)];
 }
 static hki_link *accepted(const hki_tcp_port_t *p, uint32_t peer, uint32_t k)
 {
-    return p->comm->in[hki_tcp_at(p->comm, p->channel, peer, k)];
+    return p->comm->in[hki_tcp_at(p->comm, p->channel, peer, p->worker + k)];
+}
+
+static uint32_t streams(const hki_tcp_port_t *p) { return p->is_worker ? 1 : p->comm->sockets; }
+
+static bool is_striped(const hki_tcp_port_t *p, size_t bytes)
+{
+    return hki_is_striped(p->comm, bytes) && !p->is_worker;
 }
 
 /* The link that a message goes out on. Until a message has come on an accepted link, its dialer may
@@ -42,7 +52,7 @@ static hki_link *route(hki_tcp_port_t *p, uint32_t peer, size_t bytes)
     hki_link *in = p->port.rank > peer && bytes <= HKI_BACKWARD ? accepted(p, peer, 0) : NULL;
     if (in && in->used && in->state == HKI_UP && bytes <= in->queue_room) return in;
     hki_link *out = dialed(p, peer, 0);
-    return out ? out : hki_tcp_dial_rank(p->comm, peer, p->channel, 0);
+    return out || p->is_worker ? out : hki_tcp_dial_rank(p->comm, peer, p->channel, 0);
 }
 
 static bool lends(const hki_tcp_port_t *p, const hki_outgoing *o)
@@ -72,7 +82,7 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
         hki_link *l = route(p, o->peers[i], o->bytes);
         if (p->held && l && l->q_used == p->comm->shape.slots) hki_link_write(l);
         if (!l || l->q_used == p->comm->shape.slots ||
-            (hki_is_striped(p->comm, o->bytes) && !hki_stripe_connect(l, o->bytes)) ||
+            (is_striped(p, o->bytes) && !hki_stripe_connect(l, o->bytes)) ||
             !hki_link_writable(l)) /* a broken link is reported by the check */
         {
             port->holder = o->peers[i];
@@ -92,7 +102,8 @@ static size_t compress(hki_tcp_port_t *p, const hki_outgoing *o)
     const void *payload = lends(p, o) ? o->lent : hki_link_next_payload(first);
     const size_t bytes = hki_tcp_compress(first, payload, o->bytes, o->n);
     for (uint32_t i = 0; bytes && i < o->n; i++) {
-        memcpy(hki_link_next_payload(dialed(p, o->peers[i], 0)), p->comm->compressed, bytes);
+        memcpy(hki_link_next_payload(dialed(p, o->peers[i], 0)),
+               *hki_link_compressed(first, p->comm), bytes);
         p->port.saved_bytes += o->bytes - bytes;
     }
     return bytes;
@@ -115,7 +126,7 @@ static uint64_t commit(hki_port *port, const hki_outgoing *o)
     for (uint32_t i = 0; i < o->n; i++) {
         hki_link *l = route(p, o->peers[i], o->bytes);
         HKI_DEBUG_ASSERT(l && l->q_used < p->comm->shape.slots); /* there was a reserve */
-        if (hki_is_striped(p->comm, f.bytes)) {
+        if (is_striped(p, f.bytes)) {
             hki_stripe_send(l, f, payload, &p->sent[o->peers[i]]);
             continue;
         }
@@ -139,7 +150,7 @@ static uint32_t unread(hki_port *port, uint32_t peer)
     const hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     if (HKI_UNLIKELY(hki_tcp_is_abandoned(p->comm, p->channel, peer))) return 0;
     uint32_t n = waiting_on(accepted(p, peer, 0));
-    for (uint32_t k = 0; k < p->comm->sockets; k++)
+    for (uint32_t k = 0; k < streams(p); k++)
         n += waiting_on(dialed(p, peer, k));
     return n;
 }
@@ -155,7 +166,7 @@ static bool transmitted(hki_port *port, uint32_t peer)
 {
     const hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     if (unread(port, peer) || (port->rank > peer && holds_data(accepted(p, peer, 0)))) return false;
-    for (uint32_t k = 0; k < p->comm->sockets; k++)
+    for (uint32_t k = 0; k < streams(p); k++)
         if (holds_data(dialed(p, peer, k))) return false;
     return true;
 }
@@ -189,7 +200,7 @@ static bool next_on(const hki_tcp_port_t *p, uint32_t peer, const hki_link *l)
 
 static hki_link *holding(const hki_tcp_port_t *p, uint32_t peer)
 {
-    for (uint32_t k = 0; k < p->comm->sockets; k++)
+    for (uint32_t k = 0; k < streams(p); k++)
         if (next_on(p, peer, accepted(p, peer, k))) return accepted(p, peer, k);
     return next_on(p, peer, dialed(p, peer, 0)) ? dialed(p, peer, 0) : NULL;
 }
@@ -229,7 +240,7 @@ static void take_frame(hki_tcp_port_t *p, hki_link *l)
 
 static hki_assembly *assembly_of(const hki_tcp_port_t *p, uint32_t peer)
 {
-    return &p->comm->assemblies[p->channel * p->port.ranks + peer];
+    return &p->comm->assemblies[p->fifos + peer];
 }
 
 static hki_go peek_assembled(hki_tcp_port_t *p, uint32_t peer, hki_msg *m)
@@ -270,7 +281,7 @@ static void expect(hki_port *port, uint32_t peer, void *place, size_t bytes, siz
                    uint64_t fingerprint)
 {
     hki_tcp_port_t *p = (hki_tcp_port_t *)port;
-    hki_expected *e = &p->comm->expected[p->channel * port->ranks + peer];
+    hki_expected *e = &p->comm->expected[p->fifos + peer];
     if (e->taken || assembly_of(p, peer)->bytes) return;
     *e = (hki_expected){place, bytes, fingerprint, p->taken[peer] + 1, false};
 }
@@ -281,8 +292,8 @@ static void release(hki_port *port, uint32_t peer)
     hki_assembly *a = assembly_of(p, peer);
     hki_link *l = a->complete ? NULL : holding(p, peer);
     HKI_DEBUG_ASSERT(l || a->complete); /* there was a peek */
-    hki_expected *e = &p->comm->expected[p->channel * port->ranks + peer];
-    p->comm->others[peer].moved = true;
+    hki_expected *e = &p->comm->expected[p->fifos + peer];
+    atomic_store_explicit(&p->comm->others[peer].moved, true, memory_order_relaxed);
     /* If this is not the message that is stored at its place, another one of the same number is.
      * The memory there will soon be its owner's again. */
     if (HKI_UNLIKELY(e->taken && (!l || !l->place[l->first])))
@@ -316,6 +327,40 @@ static void drop(hki_port *port, uint32_t peer)
     hki_tcp_drop(p->comm, p->channel, peer);
 }
 
+static hki_go connect_peer(hki_port *port, uint32_t peer)
+{
+    const hki_tcp_port_t *p = (hki_tcp_port_t *)port;
+    if (p->comm->tcp->rate) return HKI_BROKEN; /* the rate limit is not thread-safe */
+    const hki_link *l = hki_tcp_dial_rank(p->comm, peer, p->channel, p->worker);
+    if (!l || !hki_link_writable(l)) return HKI_BROKEN;
+    return l->state == HKI_UP ? HKI_GO : HKI_NOT_YET;
+}
+
+static bool progress(hki_port *port)
+{
+    hki_tcp_port_t *p = (hki_tcp_port_t *)port;
+    bool moved = false;
+    p->in_turn = 0;
+    for (uint32_t i = 0; i < 2 * port->ranks;) {
+        struct pollfd fds[64];
+        hki_link *links[HKI_COUNT(fds)];
+        nfds_t n = 0;
+        for (; i < 2 * port->ranks && n < HKI_COUNT(fds); i++) {
+            hki_link *l = (i % 2 ? accepted : dialed)(p, i / 2, 0);
+            if (!l || l->state != HKI_UP) continue;
+            l->is_polled = true;
+            links[n] = l;
+            fds[n++] = (struct pollfd){l->fd, l->want_in * POLLIN | l->want_out * POLLOUT, 0};
+        }
+        if (poll(fds, n, 0) <= 0) continue;
+        for (nfds_t k = 0; k < n; k++) {
+            if (fds[k].revents & ~POLLIN) moved |= hki_link_write(links[k]);
+            if (fds[k].revents & ~POLLOUT) moved |= hki_link_read(links[k]);
+        }
+    }
+    return moved;
+}
+
 static void close_port(hki_port *port)
 {
     hki_free(((hki_tcp_port_t *)port)->sent);
@@ -324,12 +369,13 @@ static void close_port(hki_port *port)
 
 static const hki_port_ops ops = {reserve,    NULL, commit, settled, lendable,
                                  peek,       NULL, expect, release, unread,
-                                 close_port, hold, drop,   NULL,    transmitted};
+                                 close_port, hold, drop,   NULL,    transmitted,
+                                 connect_peer, progress};
 
 hki_port *hki_tcp_port(void *context, uint32_t channel)
 {
     hki_tcp_comm *c = context;
-    HKI_ASSERT(channel < c->shape.channels);
+    HKI_ASSERT(channel < c->shape.channels + c->shape.has_workers * HKI_MAX_THREADS);
     hki_tcp_port_t *p = hki_alloc(sizeof *p);
     if (!p) return NULL;
     p->port = (hki_port){.ops = &ops,
@@ -338,8 +384,11 @@ hki_port *hki_tcp_port(void *context, uint32_t channel)
                          .slot_bytes = c->shape.slot_bytes,
                          .per_peer_bytes = c->shape.slot_bytes};
     p->comm = c;
-    p->channel = channel;
-    p->eager = c->shape.ranks <= 4 && !c->shape.oversubscribed;
+    p->is_worker = channel >= c->shape.channels;
+    p->channel = p->is_worker ? hki_tcp_workers(c) : channel;
+    p->worker = p->is_worker ? channel - c->shape.channels : 0;
+    p->fifos = (p->channel + p->worker) * c->shape.ranks;
+    p->eager = c->shape.ranks <= 4 && !c->shape.oversubscribed && !p->is_worker;
     p->sent = hki_alloc(2 * c->shape.ranks * sizeof *p->sent);
     if (!p->sent) {
         hki_free(p);

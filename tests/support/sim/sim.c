@@ -466,7 +466,8 @@ static uint32_t unread(hki_port *port, uint32_t peer)
 static void close_port(hki_port *port) {}
 
 static const hki_port_ops ops = {reserve, NULL,   commit,     settled, lendable, peek, NULL, expect,
-                                 release, unread, close_port, NULL,    NULL,     NULL, NULL};
+                                 release, unread, close_port, NULL,    NULL,     NULL, NULL,
+                                 NULL,    NULL};
 
 /* When something on its way reaches rank r next. Only the first untaken message of a lane can make
  * a difference. */
