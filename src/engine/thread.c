@@ -54,6 +54,10 @@ static void rest(hki_engine *e, uint64_t us, uint64_t interval_us)
         hki_futex_wait(&e->thread.work, seen, us);
         locked = hki_lock_try(&e->lock);
     }
+    while (!locked && hki_workers_are_busy(&e->workers)) { /* asking for the lock stops them */
+        hki_futex_wait(&e->thread.work, atomic_load(&e->thread.work), MAX_POLL_US);
+        locked = hki_lock_try(&e->lock);
+    }
     if (!locked) hki_lock_take(&e->lock);
     e->thread.resting = false;
 }

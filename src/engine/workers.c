@@ -8,7 +8,6 @@
 #include "os/thread.h"
 
 #define OPEN (1U << 31) /* in `inside` */
-#define ADVANCES 32     /* per thread and region; in between, the engine serves everything else */
 /* A thread wakes another after this long with work, and sleeps after this long without. It is about
  * the cost of a wakeup on a virtual Skylake Xeon. */
 #define WAKEUP_US 50
@@ -57,7 +56,7 @@ static void work(hki_workers *w, uint32_t thread)
             continue;
         }
         moved_at_us = hki_now_us();
-        if (atomic_fetch_add(&w->advances, 1) >= ADVANCES * r->threads ||
+        if (atomic_fetch_add(&w->advances, 1) >= r->advances * r->threads ||
             (r->yields_to && hki_lock_wanted(r->yields_to)))
             atomic_fetch_and(&w->inside, ~OPEN);
         else if (moved_at_us > idle_at_us + WAKEUP_US && !wake_caller(w) &&

@@ -16,6 +16,7 @@ typedef struct hki_region {
     bool (*advance)(void *arg, uint32_t item);
     void *arg;
     uint32_t items, threads; /* both at most HKI_MAX_THREADS; the caller counts as a thread */
+    uint32_t advances;       /* per thread, after which it ends */
     bool has_work;           /* so all workers wake at once */
     hki_lock *yields_to;     /* the region ends early if another thread wants this lock; or NULL */
 } hki_region;
@@ -44,8 +45,10 @@ typedef enum hki_region_end {
 
 /* Starts the workers that so many threads need, as far as the system allows. */
 void hki_workers_start(hki_workers *, uint32_t threads);
-/* Advances the items for at most a few milliseconds. No worker runs once it has returned. */
+/* Advances the items until none moves, or the region ends. No worker runs once it has returned. */
 hki_region_end hki_workers_run(hki_workers *, const hki_region *);
+/* Returns whether a region is running. It needs no lock. */
+static inline bool hki_workers_are_busy(hki_workers *w) { return atomic_load(&w->inside); }
 /* Returns the CPU time of all workers so far. */
 uint64_t hki_workers_cpu_ns(const hki_workers *);
 void hki_workers_stop(hki_workers *);

@@ -5,6 +5,9 @@
 #include "task/staging/staging.h"
 
 #define ADVANCE_BYTES ((size_t)512 << 10) /* of each block, after which a thread looks around */
+/* Of a thread in one region: about 15 ms, or 1 ms if other operations need the engine. */
+#define LONG_REGION 48
+#define SHORT_REGION 4
 #define MAX_RETRIES 64
 /* Calls with their own counts vote without knowing their size. After every MISSES small ones they
  * pause, for a growing number of calls. */
@@ -31,7 +34,8 @@ static uint32_t own_threads(const hki_tasks *tasks)
     return own->is_auto && !tasks->engine->thread.started ? 1 : own->count;
 }
 
-/* A worker channel has one TCP stream, so a link that needs more streams gets more parts. */
+/* A worker channel has one TCP stream, so a link that needs more streams gets more parts. Shared
+ * memory buffers little, so each thread gets a second part for when its peer is late. */
 static uint32_t wanted_parts(const hk_request *t)
 {
     const hki_routes *routes = t->tasks->routes;
@@ -39,7 +43,8 @@ static uint32_t wanted_parts(const hk_request *t)
     if (hki_op_own_counts(t->entry->plan.call.op) &&
         hki_max(t->in_bytes, t->out_bytes) < t->tasks->cache.split_bytes[0])
         return 1;
-    if (threads == 1 || !routes->remote) return threads;
+    if (threads == 1) return 1;
+    if (!routes->remote) return (uint32_t)hki_min(2ULL * threads, HKI_MAX_THREADS);
     return (uint32_t)hki_max(threads, hki_streams(&routes->shape, routes->peers));
 }
 
@@ -210,9 +215,16 @@ hki_run_state hki_parallel_run(hk_request *t)
 {
     hki_parallel *p = &t->tasks->parallel;
     hki_engine *e = t->tasks->engine;
-    /* A second waiting caller wants the lock all the time. */
-    const hki_region region = {advance,    p,           p->used,
-                               p->threads, p->has_work, e->waiting_callers < 2 ? &e->lock : NULL};
+    const bool is_alone = e->unfinished + t->tasks->p2p.open == t->tasks->unfinished;
+    /* The program may want to issue a call. A second waiting caller wants the lock all the time. */
+    const bool yields = !hki_recorder_is_issuer(&e->recorder) && e->waiting_callers < 2;
+    const hki_region region = {.advance = advance,
+                               .arg = p,
+                               .items = p->used,
+                               .threads = p->threads,
+                               .advances = is_alone ? LONG_REGION : SHORT_REGION,
+                               .has_work = p->has_work,
+                               .yields_to = yields ? &e->lock : NULL};
     const hki_region_end end = hki_workers_run(&e->workers, &region);
     p->has_work = end == HKI_REGION_PAUSED;
     e->progress += end != HKI_REGION_IDLE;
