@@ -606,7 +606,7 @@ typedef struct hk_stats_t {
     HK_ALIASES(uint64_t skew_ns, late_ns;); /* their durations until the last rank had called */
     uint64_t transfer_ns;                   /* and after that */
     uint64_t trace_events, trace_dropped; /* recorded; lost */
-    uint64_t progress_cpu_ns;             /* CPU time of the progress thread of this process */
+    uint64_t progress_cpu_ns;             /* CPU time of the progress thread and the workers */
 #if HK_API_VERSION >= 200
     /* Of operations with a wire format, also without HOCKET_STATS. */
     uint64_t plain_bytes, encoded_bytes; /* what was encoded for other hosts, before and after */

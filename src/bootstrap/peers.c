@@ -227,8 +227,8 @@ static hk_status exchange_hellos(hki_handshake *h, hki_handshake_hello *mine,
     if (!status && !h->job->here) order_addresses(h, there);
     for (uint32_t r = 0; !status && r < h->ranks; r++) {
         fill_peer(&h->hellos[r], &h->peers[r]);
-        h->peers[r].threads = hki_threads_for(h->hellos[r].threads,
-                                              hki_handshake_cpus(h->hellos, h->ranks, r));
+        h->peers[r].cpus = hki_handshake_cpus(h->hellos, h->ranks, r);
+        h->peers[r].threads = hki_threads_for(h->hellos[r].threads, h->peers[r].cpus);
     }
     return status;
 }

@@ -125,6 +125,13 @@ HK_API void hk_tool_routes_read(hk_comm *comm, hk_tool_routes *out)
     hki_lock_give(&comm->engine->lock);
 }
 
+uint32_t hk_tool_threads(const hk_comm *comm, uint32_t *cpus)
+{
+    const hki_peer *self = comm->routes.peers[comm->routes.shape.rank];
+    *cpus = self->cpus;
+    return comm->tasks.cache.split_bytes[0] ? self->threads.count : 1;
+}
+
 void hk_tool_failed_dial(hk_comm *comm, char text[HK_TOOL_DIAL_BYTES])
 {
     const hki_routes *routes = &comm->routes;

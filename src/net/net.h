@@ -45,6 +45,7 @@ typedef struct hki_peer {
     uint32_t round_trip_us; /* the longest that was measured for its host; 0: none */
     uint32_t hop;           /* its host's index in hki_peers.hop_ns */
     uint32_t streams;    /* that it takes to fill that link; 0: not known */
+    uint32_t cpus;       /* its share of its machine's */
     hki_threads threads;
     hki_view *view; /* its segment as seen here; NULL: no shared memory with it */
     uint64_t suspected_us; /* start of a silence that has been logged; 0: none */

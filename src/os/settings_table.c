@@ -79,7 +79,7 @@ static const hki_setting table[] = {
      .help = "Messages in flight per channel. Reductions over more local ranks use more, shorter "
              "messages. For two ranks, the copy profile may lower the default."},
     {"HOCKET_THREADS", INTEGER(1, 16), .syntax = "a number from 1 to 16, or auto",
-     .default_value = "auto", .on = "auto", .off = "1",
+     .default_value = "auto", .off = "1",
      .help = "Threads that run a large collective. The bits do not depend on it. auto takes half "
              "of the rank's share of the CPUs and at most 4, but 1 on a slow link."},
     {"HOCKET_THREAD_BYTES", SIZE(4096, 1 << 30), .default_value = "4M",

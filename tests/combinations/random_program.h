@@ -50,7 +50,7 @@ typedef struct random_program {
 typedef struct program_limits {
     size_t eager_bytes;
     bool has_subgroup, has_victims, keeps_majority;
-    bool has_fewest_ranks, has_large_vectors;
+    bool has_fewest_ranks, has_large_vectors, has_large_sum;
 } program_limits;
 
 static inline int draw(random_program *p, int below)
@@ -104,6 +104,10 @@ static inline void draw_op(random_program *p, random_op *op, int collectives,
     op->count = (size_t)draw(p, counts[draw(p, 8 + (op->kind <= ALL_REDUCE))]);
     if (limits->has_large_vectors && !draw(p, op->kind == ALL_REDUCE ? 2 : 20))
         op->count = (size_t)draw(p, op->kind <= REDUCE ? 2000000 : 500000);
+    if (limits->has_large_sum && (op - p->ops) % (OPERATIONS / 3) == 1) {
+        op->kind = ALL_REDUCE;
+        op->count = 300000 + (size_t)draw(p, 300000);
+    }
     for (int r = 0; r < MAX_RANKS; r++)
         op->start[r] = op->wait[r] = NEVER;
     if (op->kind == MESSAGE) return draw_message(p, op, tick, limits->eager_bytes);

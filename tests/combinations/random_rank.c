@@ -27,6 +27,7 @@ enum { HANG_SECONDS = 45, UNUSED_TAG = 1000 };
 /* Shared by all ranks. */
 typedef struct program_results {
     atomic_int ready, finished;
+    _Atomic uint64_t digest; /* of all outputs */
     struct {
         bool awaited;
         hk_status status;
@@ -52,6 +53,7 @@ static random_rank ranks[MAX_RANKS];
 static program_results *results;
 static char **settings;
 static bool is_lossy, is_fp8;
+static float scale = 1; /* with `sums=inexact`, their order shows in the digest */
 
 #define CHECK(condition, ...)                                                                      \
     ((condition)                                                                                   \
@@ -87,7 +89,7 @@ static float input(int k, int rank, size_t i)
     const uint32_t hash = (uint32_t)(i + 1000003 * (size_t)(k * MAX_RANKS + rank)) * 2654435761U;
     if (!is_lossy && hash % 101 == 0) return NAN;
     if (!is_lossy && i % 53 == 7) return -0.0F;
-    return i / 5000 % 7 == 3 ? 0 : (float)(1 + (hash >> 22));
+    return i / 5000 % 7 == 3 ? 0 : scale * (float)(1 + (hash >> 22));
 }
 
 static bool matches(float value, float wanted, bool rounds)
@@ -128,6 +130,10 @@ static void check_output(const random_rank *me, int k)
             CHECK(matches(p->out[b * op->count + i], expected(k, own, b, i), rounds),
                   "rank %d: operation %d of kind %d has a wrong element %zu", me->rank, k, op->kind,
                   i);
+    uint64_t digest = (uint64_t)k;
+    for (size_t i = 0; scale != 1 && i < 4 * op->count * blocks(op, false); i++)
+        digest = 1000003 * digest + ((const uint8_t *)p->out)[i];
+    results->digest += digest;
 }
 
 static hk_status call(const random_op *op, pending_op *p, hk_comm *comm, hk_request **request)
@@ -376,12 +382,14 @@ int main(int argc, char **argv)
     CHECK(argc > 1, "usage: random_rank SEED [SETTING=VALUE...]");
     settings = argv + 2;
     const char *wire = getenv("HOCKET_WIRE");
-    is_lossy = wire;
+    if (has("sums=inexact")) scale = 0.7F;
+    is_lossy = wire || scale != 1;
     is_fp8 = wire && !strcmp(wire, "fp8");
     const char *eager = getenv("HOCKET_EAGER_LIMIT");
     const program_limits limits = {.eager_bytes = eager ? strtoul(eager, NULL, 10) : 0,
                                    .has_fewest_ranks = has("size=least"),
                                    .has_large_vectors = has("vectors=large"),
+                                   .has_large_sum = has("sums=inexact"),
                                    .has_subgroup = has("subgroups=on"),
                                    .has_victims = !has("ending=none"),
                                    .keeps_majority = has("recovery=shrink")};
@@ -395,5 +403,6 @@ int main(int argc, char **argv)
     /* See "Failure scope" in docs/reference/failures.md. */
     const bool fails_all = has("transport=ib") || has("ending=abort");
     if (has("scope=peer") && !fails_all) check_messages();
+    if (scale != 1) printf("digest %llu\n", (unsigned long long)results->digest);
     return 0;
 }

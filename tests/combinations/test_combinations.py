@@ -3,6 +3,7 @@
 
 import ast
 import itertools
+import os
 import random
 import re
 import shlex
@@ -12,6 +13,7 @@ import configurations as table
 import job
 import pytest
 from configurations import Configuration, Space
+from isolation import block, hosts, isolated
 
 SOURCE = Path(__file__).parents[2]
 SPACE = Space(table.C)
@@ -67,6 +69,50 @@ def test_lossless_compression_changes_no_bit(build, tmp_path, seed, more):
     result = run(build, tmp_path, seed, configuration)
     assert result.returncode == 0
     assert "lossless compression: saved" in result.stdout or configuration["ending"] != "none"
+
+
+def compare_threads(build, folder, seed, given, *words):
+    given += " ending=none recovery=none sockets=default,small"
+    configuration = SPACE.draw(random.Random(seed), given)
+    os.environ["HOCKET_LIBRARY"] = str(build / "libhocket.so")
+    os.environ.update(HOCKET_DEBUG="INFO", HOCKET_DEBUG_SUBSYS="TUNING")
+    digests = set()
+    for threads in table.SETTINGS["threads"]:
+        configuration["threads"] = threads
+        result = run(build, folder, seed, configuration, "sums=inexact", *words)
+        assert result.returncode == 0
+        assert ("parts, threads" in result.stdout) == (threads != "1")
+        digests.add(re.search(r"digest (\d+)", result.stdout)[1])
+    assert len(digests) == 1
+
+
+@pytest.mark.slow(after=1)
+@pytest.mark.sampled(5)
+@pytest.mark.parametrize(
+    "given",
+    [
+        "transport=shm",
+        "transport=hosts compression=off",
+        "transport=tcp,hosts compression=fp8,int8",
+        "transport=tcp security=private",
+    ],
+)
+@pytest.mark.parametrize("seed", range(25))
+@isolated
+def test_threads_change_no_bit(build, tmp_path, seed, given):
+    compare_threads(build, tmp_path, seed, given)
+
+
+@pytest.mark.slow
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("seed", range(10))
+@isolated
+def test_threads_change_no_bit_if_a_host_accepts_no_connections(build, tmp_path, seed):
+    hosts(2)
+    block(1, "-i eth0 -p tcp --syn -j REJECT --reject-with tcp-reset")
+    os.environ.update(job.bootstrap_on(0))
+    given = "transport=hosts interface=any determinism=run"
+    compare_threads(build, tmp_path, seed, given, "testbed=on")
 
 
 def test_every_copy_profile_is_in_the_table(build):

@@ -28,7 +28,7 @@ from isolation import block, block_reverse_connections, hosts, isolated, need, s
 
 CHECKS = (
     "versions cpu_quota cpu_binding numa open_files shared_memory locked_memory reachability "
-    "bandwidth network rdma placement cpu_load"
+    "bandwidth network rdma placement cpu_load cpu_limit"
 ).split()
 PORT = 29500  # only on emulated hosts
 
@@ -169,6 +169,7 @@ def test_healthy_on_two_hosts(rounds: int) -> None:
             bandwidth="^skipped eth0 of .* achieves .*bit/s.*give --link-rate",
             network=r"^ok .*10.77.0.0/24 \(eth0\).*10.88.0.0/24 \(eth1\)",
             placement="^ok 2 ranks on each of 2 hosts, interleaved",
+            cpu_limit="^ok rank . .* sends .* with 1 thread at",
         )
 
 
@@ -190,6 +191,28 @@ def test_healthy_on_slow_links(rounds: int) -> None:
     for _ in range(rounds):
         report = run(*(f"exec ip netns exec host{h} {start} {h} {doctor}" for h in range(2)))
         report.expect().says(bandwidth="% of the nominal 400 Mbit/s")
+
+
+def mock_affinity(folder: Path) -> str:
+    """Returns a command after which programs see 8 CPUs."""
+    body = "{ __builtin_memset(set, 0, n); *set = -1; return 0; }"
+    source = f"int sched_getaffinity(int pid, unsigned long n, char *set) {body}"
+    shell(f"echo '{source}' | cc -shared -fPIC -xc -o {folder}/cpus.so -")
+    return f"export LD_PRELOAD={folder}/cpus.so"
+
+
+@pytest.mark.timed
+@isolated
+def test_a_core_or_the_link_is_the_limit(tmp_path: Path) -> None:
+    two_cpus()
+    hosts(2)
+    many = mock_affinity(tmp_path)
+    on_hosts([0, 1]).says(cpu_limit="^ok .* 1 thread .* CPU is the limit.* it has 2")
+    on_hosts([0, 1], f"{many} HOCKET_THREADS=1").says(cpu_limit="^problem .*HOCKET_THREADS=2")
+    on_hosts([0, 1], many).says(cpu_limit="with 4 threads")
+    for host in range(2):
+        testbed.shape(host, "2gbit")
+    on_hosts([0, 1], many).says(cpu_limit="^ok .* 1 thread .* CPU is not the limit")
 
 
 @isolated

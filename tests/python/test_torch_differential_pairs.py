@@ -12,8 +12,9 @@ torch = pytest.importorskip("torch")
 pytest.importorskip("hypothesis")
 
 from contract import require_native  # noqa: E402
+from differential import values  # noqa: E402
 from differential.campaign import Campaign  # noqa: E402
-from differential.cluster import Backend  # noqa: E402
+from differential.cluster import Backend, Cluster  # noqa: E402
 from differential.generator import generate  # noqa: E402
 from differential.operations import OPERATIONS  # noqa: E402
 from differential.program import Step  # noqa: E402
@@ -87,6 +88,40 @@ def test_lossless_compression_gives_the_results_of_gloo(seed, more, capfd):
     given += " tracing=stats ending=leave"  # a rank that leaves prints its statistics
     compare(table.Space(table.DIFFERENTIAL).draw(random.Random(seed), given), seed)
     assert "lossless compression: saved" in capfd.readouterr().err
+
+
+def use_inexact_operands():
+    exact = values._exact_operands
+    values._exact_operands = lambda *arguments: exact(*arguments) / 7
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    "more", ["transport=shm", "transport=tcp security=private", "transport=hosts compression=fp8"]
+)
+@pytest.mark.parametrize("seed", range(3))
+def test_threads_change_no_bit(seed, more, capfd, monkeypatch):
+    monkeypatch.setenv("HOCKET_DEBUG", "INFO")
+    monkeypatch.setenv("HOCKET_DEBUG_SUBSYS", "TUNING")
+    given = f"slots=few sockets=default ending=none {more}"
+    settings = table.Space(table.DIFFERENTIAL).draw(random.Random(seed), given)
+    by_name, programs, results = settings["name"] == "hocket", [], []
+
+    def take(program):
+        if program.ranks == 3 and program not in programs:
+            steps = (replace(s, shape=(120, 330)) if len(s.shape) == 2 else s for s in program.steps)
+            programs.append(replace(program, steps=tuple(steps)))
+        return len(programs) == 30
+
+    names = [n for n in OPERATIONS if n.startswith(("all_", "reduce", "broadcast"))]
+    generate([n for n in names if is_supported(n, settings)], seed, 1000, take, by_name, settings)
+    for settings["threads"] in table.SETTINGS["threads"]:
+        backend = Backend("hocket", True, use_inexact_operands, by_name=by_name)
+        cluster = Cluster(replace(backend, settings=str(settings)), 3)
+        results.append([cluster.run(program) for program in programs])
+        cluster.stop()
+    assert results[0] == results[1] == results[2]
+    assert "parts, threads: 4" in capfd.readouterr().err
 
 
 def compare(settings, seed):

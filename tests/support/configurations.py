@@ -87,6 +87,7 @@ SETTINGS: dict[str, dict[str, Value]] = {
         "mixed": Value("HOCKET_COPY_PROFILE={profile}", C | DIFFERENTIAL),
     },
     "slots": {"default": Value(), "few": Value("HOCKET_SLOTS=2 HOCKET_SLOT_BYTES=16K")},
+    "threads": {n: Value(f"HOCKET_THREADS={n} HOCKET_THREAD_BYTES=4K") for n in "124"},
     "tracing": {
         "off": Value(),
         "trace": Value("HOCKET_TRACE={folder}/trace"),

@@ -57,6 +57,13 @@ typedef struct doctor_result {
     uint32_t continues; /* the test for packet loss */
 } doctor_result;
 
+/* One rank's load during large all_reduces. */
+typedef struct doctor_thread_load {
+    uint32_t rank, threads, cpus;
+    uint32_t busy_percent; /* of the CPUs that its threads can use */
+    uint32_t mb_per_s;     /* that it sent to other hosts */
+} doctor_thread_load;
+
 typedef struct doctor_host {
     uint32_t leader, ranks; /* its lowest rank, and how many it has */
     /* The second best probe of its link, and the best; 0: none. A rank that is descheduled at the
@@ -78,6 +85,7 @@ typedef struct doctor_job {
     uint32_t other_networks;        /* that all hosts have, and that were probed */
     const hk_tool_network *fastest; /* of these; NULL: none connects all hosts */
     uint32_t fastest_mb_per_s;
+    doctor_thread_load busiest; /* without threads: not measured */
 } doctor_job;
 
 /* ---- doctor_facts.c */
@@ -111,6 +119,7 @@ doctor_text doctor_cpus_text(const cpu_set_t *);                 /* "0-3,8" */
 bool doctor_all_gather(doctor_job *, const void *own, void *all, size_t bytes);
 bool doctor_barrier(doctor_job *);
 void doctor_measure_load(doctor_job *, doctor_facts *); /* in doctor_load.c */
+void doctor_measure_threads(doctor_job *, hk_comm *);    /* in doctor_threads.c */
 void doctor_probe(doctor_job *);
 
 /* ---- The checks: each appends one item */
@@ -127,6 +136,7 @@ void doctor_check_bandwidth(const doctor_job *, checklist *);
 void doctor_check_network(const doctor_job *, checklist *);
 void doctor_check_rdma(const doctor_job *, checklist *);
 void doctor_check_placement(const doctor_job *, checklist *);
+void doctor_check_cpu_limit(const doctor_job *, checklist *);
 /* Appends all items. Those whose input is missing are skipped. */
 void doctor_checklist(const doctor_job *, checklist *);
 /* Returns whether `bandwidth` has a problem that no measurement can change. */

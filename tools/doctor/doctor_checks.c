@@ -124,6 +124,7 @@ void doctor_checklist(const doctor_job *job, checklist *list)
         {"rdma", doctor_check_rdma},
         {"placement", doctor_check_placement},
         {"cpu_load", doctor_check_cpu_load},
+        {"cpu_limit", doctor_check_cpu_limit},
     };
     const char *failed = doctor_version_refused(job) ? "versions" : "reachability";
     for (size_t i = 0; i < sizeof checks / sizeof *checks; i++) {

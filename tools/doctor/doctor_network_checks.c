@@ -299,3 +299,35 @@ void doctor_check_rdma(const doctor_job *job, checklist *list)
         checklist_remedy(item, "set HOCKET_TRANSPORT=ib and `ulimit -l unlimited` on all ranks, "
                                "and compare with `hocket perf all_reduce`");
 }
+
+/* ---- Threads */
+
+enum {
+    LIMITED_PERCENT = 75,
+    LEAST_CPUS = 4, /* below which HOCKET_THREADS=auto gives one thread */
+    MAX_THREADS = 16
+};
+
+void doctor_check_cpu_limit(const doctor_job *job, checklist *list)
+{
+    const doctor_thread_load *load = &job->busiest;
+    if (!load->threads) {
+        checklist_add(list, "cpu_limit", CHECKLIST_SKIPPED,
+                      "no TCP link was measured that is fast enough to keep a core busy");
+        return;
+    }
+    const bool is_limited = load->busy_percent >= LIMITED_PERCENT;
+    const bool has_cpus = load->cpus >= LEAST_CPUS && load->cpus / 2 >= load->threads &&
+                          load->threads <= MAX_THREADS / 2;
+    checklist_item *item = checklist_add(
+        list, "cpu_limit", is_limited && has_cpus ? CHECKLIST_PROBLEM : CHECKLIST_OK,
+        "%s sends %s in a large all_reduce, with %u thread%s at %u %% load: %s",
+        doctor_rank_text(job, load->rank).s, doctor_rate_text(load->mb_per_s).s, load->threads,
+        load->threads == 1 ? "" : "s", load->busy_percent,
+        is_limited ? "its CPU is the limit, not the link" : "its CPU is not the limit");
+    if (is_limited && has_cpus)
+        checklist_remedy(item, "set HOCKET_THREADS=%u: the rank has %u CPUs", 2 * load->threads,
+                         load->cpus);
+    else if (is_limited)
+        checklist_remedy(item, "more threads need more CPUs per rank: it has %u", load->cpus);
+}

@@ -205,7 +205,6 @@ static uint32_t measure(doctor_job *job, bool record)
     if (runnable_ns > 0) own.cpu_wait_percent = (uint32_t)(100 * waited_ns / runnable_ns);
     const bool ok = agree(job, &own, all);
     uint32_t slowest = ok ? UINT32_MAX : 0, busiest = 0;
-    destroy(comm, ok);
     for (uint32_t h = 0; ok && h < job->nhosts; h++) {
         const doctor_result *result = &all[job->hosts[h].leader];
         const uint32_t rate = result->routes.link_mb_per_s;
@@ -215,6 +214,8 @@ static uint32_t measure(doctor_job *job, bool record)
         if (record && result->routes.round_trip_us > job->round_trip_us)
             job->round_trip_us = result->routes.round_trip_us;
     }
+    if (ok && record && !job->busiest.threads) doctor_measure_threads(job, comm);
+    destroy(comm, ok);
     if (ok && record && busiest < job->cpu_wait_percent) job->cpu_wait_percent = busiest;
     free(all);
     return slowest;

@@ -48,6 +48,8 @@ typedef struct hk_tool_routes {
     char address[64];       /* its end of a TCP connection to another machine; "": none is open */
     uint32_t round_trip_us; /* the longest that was measured for its host; 0: none */
 } hk_tool_routes;
+/* Returns the threads of a large call without a codec, and sets the rank's share of the CPUs. */
+uint32_t hk_tool_threads(const hk_comm *, uint32_t *cpus);
 HK_API void hk_tool_routes_read(hk_comm *, hk_tool_routes *);
 /* Returns the number of a rank's host, or -1 if there is no such rank. */
 HK_API int hk_tool_host_of(hk_comm *, int rank);
