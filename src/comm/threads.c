@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "comm/threads.h"
 
+#include "diag/log.h"
 #include "os/os.h"
 
-/* A rank's share of a link that any core fills, without and with a codec. These are about a third
- * of the rates of a 2 GHz Skylake core. On faster links, workers wake only if there is work. */
-static const uint32_t filled_mb_per_s[] = {400, 150};
+/* The links that any core fills: a third of the rate of a 2 GHz Skylake core. On faster ones,
+ * workers wake only if there is work. A probe runs on one core, so it cannot tell more. */
+#define FILLED_MB_PER_S 400
+#define FILLED_ENCODED_MB_PER_S 150 /* with a codec or encryption */
 #define VOTE_NS 50000 /* the latency up to which a vote is short beside HOCKET_THREAD_BYTES */
 
 /* Counts the entries of a comma-separated list that equal a later one. */
@@ -52,11 +54,13 @@ void hki_threads_apply(hk_comm *comm)
     shape->has_workers = bytes != UINT64_MAX && shape->ranks > 1 &&
                          (l->hosts == 1 || t->has_worker_channels);
     if (!shape->has_workers) return;
-    const uint64_t rate = (uint64_t)l->slowest_rate * l->hosts / shape->ranks;
-    for (size_t codec = 0; codec < HKI_COUNT(filled_mb_per_s); codec++) {
-        const bool is_filled = is_auto && l->slowest_rate && rate <= filled_mb_per_s[codec];
-        comm->tasks.cache.split_bytes[codec] = is_filled
-                                                   ? 0
-                                                   : bytes * (1 + shape->latency_ns / VOTE_NS);
-    }
+    bytes *= 1 + shape->latency_ns / VOTE_NS;
+    const uint32_t rate = is_auto && l->slowest_rate ? l->slowest_rate : UINT32_MAX;
+    size_t *split_bytes = comm->tasks.cache.split_bytes;
+    split_bytes[1] = rate > FILLED_ENCODED_MB_PER_S ? bytes : 0;
+    split_bytes[0] = rate > FILLED_MB_PER_S || comm->settings.security == HKI_PRIVATE
+                         ? split_bytes[1]
+                         : 0;
+    if (!split_bytes[0] && shape->rank == 0)
+        HKI_LOG(INFO, TUNING, 0, "HOCKET_THREADS=auto: one thread fills a link of %u MB/s", rate);
 }

@@ -64,6 +64,19 @@ def test_a_host_that_accepts_no_connections(action, setting, build, tmp_path):
         assert ranks.wait() == [0] * 4
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("action", ["DROP", REFUSE])
+@isolated
+def test_worker_threads_under_a_connection_limit(action, build):
+    hosts(2)
+    block(0, f"-i eth0 -p tcp --syn -m connlimit --connlimit-above 8 -j {action}")
+    variables = {"HOCKET_THREADS": 12, "HOCKET_THREAD_BYTES": "64K", "HOCKET_TUNE": "off"}
+    with job.Job({**job.bootstrap_on(0), **variables}) as ranks:
+        message = ["1:send size=99999 peer=0", "0:recv size=99999 peer=1"]
+        start(ranks, build, [0, 1], LARGE, LARGE, *message, "print ready")
+        assert ranks.wait() == [0, 0]
+
+
 @isolated
 def test_a_rank_on_such_a_host_is_late_and_then_dies(build):
     hosts(2)

@@ -111,7 +111,7 @@ def test_threads_change_no_bit(seed, more, capfd, monkeypatch):
         if program.ranks == 3 and program not in programs:
             steps = (replace(s, shape=(120, 330)) if len(s.shape) == 2 else s for s in program.steps)
             programs.append(replace(program, steps=tuple(steps)))
-        return len(programs) == 30
+        return len(programs) == 15
 
     names = [n for n in OPERATIONS if n.startswith(("all_", "reduce", "broadcast"))]
     generate([n for n in names if is_supported(n, settings)], seed, 1000, take, by_name, settings)

@@ -159,7 +159,8 @@ uint8_t *hki_shm_area_add_worker(hki_shm_area *a, uint32_t k)
 {
     const size_t bytes = a->slots + a->ring_bytes;
     /* The rest of a small segment is left to what cannot do without. */
-    if (!a->workers[k] && a->segment->used + bytes <= a->segment->bytes / 2)
+    const size_t kept = hki_min(a->segment->bytes / 8 * 7, (size_t)512 << 20);
+    if (!a->workers[k] && a->segment->used + bytes + kept <= a->segment->bytes)
         a->workers[k] = hki_segment_alloc(a->segment, bytes);
     if (a->workers[k])
         atomic_store(worker_offset(a, a->base, k), (uint64_t)(a->workers[k] - a->segment->base));

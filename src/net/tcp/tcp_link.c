@@ -165,19 +165,19 @@ void hki_link_broke(hki_link *l)
     if (!attempt) hki_link_notify(l, HKI_LINK_BROKEN);
 }
 
-/* A new descriptor has the lowest free number. The last quarter is left to the program. */
-static bool has_spare_descriptors(void)
+/* A new descriptor has the lowest free number. */
+bool hki_tcp_has_spare_descriptors(void)
 {
     const int fd = hki_epoll();
     hki_close(fd);
-    return fd >= 0 && (uint64_t)fd < hki_descriptor_limit() / 4 * 3;
+    return fd >= 0 && (uint64_t)fd < hki_descriptor_limit() / 4;
 }
 
 /* Reserves what an optional stream needs: one with an index above 0, or of a worker channel. */
 static bool reserve_stream(hki_link *l, hki_tcp_comm *c)
 {
     if (!l->tcp->streams_left || l->channel == hki_tcp_control(c)) return false;
-    if (l->is_worker && !has_spare_descriptors()) return false;
+    if (l->is_worker && !hki_tcp_has_spare_descriptors()) return false;
     l->tcp->streams_left--;
     l->extra = true;
     if (!l->is_worker) c->sockets = (uint32_t)hki_max(c->sockets, l->index + 1);

@@ -179,6 +179,8 @@ void hki_link_greet(hki_link *, uint32_t welcome);
 bool hki_link_attach(hki_link *, hki_tcp_comm *);
 /* Answers the hello that came on an accepted link, which is UP after it or CLOSED. */
 void hki_link_welcome(hki_link *, hki_tcp_comm *);
+/* Returns whether the process uses less than a quarter of its descriptors. */
+bool hki_tcp_has_spare_descriptors(void);
 /* Watches the listener, if there is a descriptor to keep back. */
 void hki_tcp_listen_on(hki_tcp *);
 /* No descriptor was left for a connection that this communicator needs. It waits: some may come

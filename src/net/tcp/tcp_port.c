@@ -327,13 +327,23 @@ static void drop(hki_port *port, uint32_t peer)
     hki_tcp_drop(p->comm, p->channel, peer);
 }
 
+static hki_go dial(hki_tcp_comm *c, uint32_t peer, uint32_t channel, uint32_t index)
+{
+    const hki_link *l = c->out[hki_tcp_at(c, channel, peer, index)];
+    if (!l && hki_tcp_has_spare_descriptors()) l = hki_tcp_dial_rank(c, peer, channel, index);
+    if (!l || !hki_link_writable(l)) return HKI_BROKEN;
+    return l->state == HKI_UP ? HKI_GO : HKI_NOT_YET;
+}
+
+/* The usual channels connect first, in case a firewall limits the number of connections. */
 static hki_go connect_peer(hki_port *port, uint32_t peer)
 {
     const hki_tcp_port_t *p = (hki_tcp_port_t *)port;
+    size_t worst = HKI_GO;
     if (p->comm->tcp->rate) return HKI_BROKEN; /* the rate limit is not thread-safe */
-    const hki_link *l = hki_tcp_dial_rank(p->comm, peer, p->channel, p->worker);
-    if (!l || !hki_link_writable(l)) return HKI_BROKEN;
-    return l->state == HKI_UP ? HKI_GO : HKI_NOT_YET;
+    for (uint32_t channel = 0; channel < p->channel && !dialed(p, peer, 0); channel++)
+        worst = hki_max(worst, dial(p->comm, peer, channel, 0));
+    return worst ? (hki_go)worst : dial(p->comm, peer, p->channel, p->worker);
 }
 
 static bool progress(hki_port *port)

@@ -18,6 +18,7 @@ HK_API void *hocket_xla_call(xla_frame *);
 
 enum { FENCE, ALL_REDUCE, ALL_GATHER, REDUCE_SCATTER, ALL_TO_ALL, PERMUTE, RUN_ID };
 enum { CALL, GROUPS, PAIRS, TEXT };
+enum { LARGE_BYTES = 4 << 20 }; /* the default of HOCKET_THREAD_BYTES */
 
 typedef struct view {
     void *data;
@@ -74,16 +75,20 @@ static hk_status run(const xla_frame *f, const group *g)
     if (status) return status;
     for (int i = 0; i < f->results.count && !status; i++) {
         const view in = view_of(f->operands.at[i]), out = view_of(f->results.at[i]);
+        /* HOCKET_THREADS=auto gives no workers to a process that makes only blocking calls. */
+        hk_request *request = NULL;
+        hk_request **r = in.bytes >= LARGE_BYTES || out.bytes >= LARGE_BYTES ? &request : NULL;
         if (kind == ALL_REDUCE)
-            status = hk_all_reduce(in.data, out.data, in.count, in.dtype, op, comm, o, NULL);
+            status = hk_all_reduce(in.data, out.data, in.count, in.dtype, op, comm, o, r);
         else if (kind == ALL_GATHER)
-            status = hk_all_gather(in.data, out.data, in.count, in.dtype, comm, o, NULL);
+            status = hk_all_gather(in.data, out.data, in.count, in.dtype, comm, o, r);
         else if (kind == REDUCE_SCATTER)
-            status = hk_reduce_scatter(in.data, out.data, out.count, in.dtype, op, comm, o, NULL);
+            status = hk_reduce_scatter(in.data, out.data, out.count, in.dtype, op, comm, o, r);
         else if (kind == ALL_TO_ALL)
             status = exchange(in, out, i, i, comm, o);
         else
             status = permute(in, out, f->attributes.at[PAIRS], g, o);
+        if (request) status = hk_wait(&request);
     }
     const hk_status end = uses_p2p ? hk_group_end(comm, NULL) : HK_OK;
     return status ? status : end;
