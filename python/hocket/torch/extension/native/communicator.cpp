@@ -200,6 +200,7 @@ bool Communicator::finish(double seconds, double collective_seconds)
 bool Communicator::close()
 {
     closed_ = true;
+    if (!is_inherited()) trim_guard.release();
     for (Stopwatch stopwatch; users_ && stopwatch.seconds() < 5;)
         std::this_thread::sleep_for(std::chrono::microseconds(100));
     return !users_;

@@ -6,6 +6,7 @@
 #include "behavior.hpp"
 #include "error.hpp"
 #include "issue_order.hpp"
+#include "trim_guard.hpp"
 
 #include <c10/util/intrusive_ptr.h>
 
@@ -49,6 +50,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     std::atomic<uint64_t> timeout_us{0};
     std::mutex issue_mutex; // guards `order`, and is held until the collective is issued
     IssueOrder order;
+    TrimGuard trim_guard;
 
     bool is_inherited() const { return generation_ != fork_generation(); }
     void check_process() const;

@@ -258,6 +258,9 @@ c10::intrusive_ptr<c10::ivalue::Future> Work::getFuture()
             row_length ? c10::ListType::create(list) : list, gpus_of(outputs_));
         has_future_ = true;
     }
+    if (opType_ == c10d::OpType::ALLREDUCE && bytes >= TrimGuard::block_bytes &&
+        !communicator_->is_inherited())
+        communicator_->trim_guard.follow_heap(); // as for DDP's buckets
     if (done_ || spin()) {
         complete_future(); // it has no callbacks yet
     } else {
