@@ -27,6 +27,7 @@ static hki_go receive_words(hki_vote *v, hki_run *r, uint32_t peer)
     const void *data = NULL;
     const hki_go go = incoming(r, peer, sizeof v->words, r->fingerprint, &data, NULL);
     if (go != HKI_GO) return go;
+    HKI_ASSERT(data);
     for (size_t i = 0; i < HKI_VOTE_WORDS; i++)
         v->words[i] = (uint32_t)hki_max(v->words[i], hki_get32((const uint8_t *)data + 4 * i));
     r->port->ops->release(r->port, peer);

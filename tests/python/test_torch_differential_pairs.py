@@ -109,7 +109,9 @@ def test_threads_change_no_bit(seed, more, capfd, monkeypatch):
 
     def take(program):
         if program.ranks == 3 and program not in programs:
-            steps = (replace(s, shape=(120, 330)) if len(s.shape) == 2 else s for s in program.steps)
+            steps = (
+                replace(s, shape=(120, 330)) if len(s.shape) == 2 else s for s in program.steps
+            )
             programs.append(replace(program, steps=tuple(steps)))
         return len(programs) == 15
 

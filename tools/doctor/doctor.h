@@ -119,7 +119,7 @@ doctor_text doctor_cpus_text(const cpu_set_t *);                 /* "0-3,8" */
 bool doctor_all_gather(doctor_job *, const void *own, void *all, size_t bytes);
 bool doctor_barrier(doctor_job *);
 void doctor_measure_load(doctor_job *, doctor_facts *); /* in doctor_load.c */
-void doctor_measure_threads(doctor_job *, hk_comm *);    /* in doctor_threads.c */
+void doctor_measure_threads(doctor_job *, hk_comm *);   /* in doctor_threads.c */
 void doctor_probe(doctor_job *);
 
 /* ---- The checks: each appends one item */

@@ -67,8 +67,8 @@ typedef struct shm_port {
     hki_port port;
     hki_shm_area *area;
     uint32_t channel, worker; /* worker channel k has 0 and k + 1 */
-    uint32_t max_readers; /* of a message */
-    pair *pairs;          /* by rank */
+    uint32_t max_readers;     /* of a message */
+    pair *pairs;              /* by rank */
     /* Collectives share one ring, so that a message for several readers is written once. Sends have
      * one per local rank, so that an unread message delays none to another rank. */
     payload_ring *rings;
