@@ -31,7 +31,7 @@ static bool advance_any(hki_workers *w, uint32_t *item)
     const hki_region *r = &w->region;
     for (uint32_t k = 0; k < r->items; k++) {
         const uint32_t i = (*item + k) % r->items;
-        atomic_bool *is_taken = &w->items[i].is_taken;
+        atomic_bool *is_taken = &w->is_taken[i];
         if (atomic_load(is_taken) || atomic_exchange(is_taken, true)) continue;
         const bool moved = r->advance(r->arg, i);
         atomic_store(is_taken, false);

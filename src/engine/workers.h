@@ -32,9 +32,7 @@ typedef struct hki_workers {
     _Atomic uint32_t advances; /* in this region */
     _Atomic uint32_t wakeups, sleepers;
     atomic_bool caller_sleeps;
-    struct {
-        _Alignas(HKI_LINE) atomic_bool is_taken;
-    } items[HKI_MAX_THREADS];
+    atomic_bool is_taken[HKI_MAX_THREADS]; /* by item */
 } hki_workers;
 
 typedef enum hki_region_end {
