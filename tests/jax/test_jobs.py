@@ -69,6 +69,13 @@ def test_a_slow_link_is_compressed():
     assert output.count("hocket 3") == 2 and "lossless compression: saved" in output
 
 
+def test_auto_gives_workers_to_a_large_call_on_one_host():
+    """The repeated interface asks for threads even with few CPUs."""
+    variables = {"HOCKET_DEBUG": "INFO", "HOCKET_DEBUG_SUBSYS": "TUNING"}
+    output = launch([*SCENARIO, "total", 1 << 20], HOCKET_SOCKET_IFNAME="lo,lo", **variables)
+    assert output.count("hocket 3") == 2 and re.search(r"parts, threads: [3-6]", output)
+
+
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(("processes", "devices", "hosts"), LAYOUTS)
 def test_random_programs_match_gloo(processes, devices, hosts, on_two_hosts, tmp_path):
