@@ -117,9 +117,8 @@ hki_region_end hki_workers_run(hki_workers *w, const hki_region *region)
 uint64_t hki_workers_cpu_ns(const hki_workers *w)
 {
     uint64_t ns = 0;
-    clockid_t clock;
     for (uint32_t k = 0; k < w->started; k++)
-        if (!pthread_getcpuclockid(w->ids[k], &clock)) ns += hki_clock_ns(clock);
+        ns += hki_cpu_ns_of(w->ids[k]);
     return ns;
 }
 

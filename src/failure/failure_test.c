@@ -113,15 +113,13 @@ static hki_peer peer[RANKS] = {{.host = "a", .pid = 70, .token = 900},
                                {.host = "b", .pid = 71, .token = 901},
                                {.host = "c", .pid = 72, .token = 902}};
 static hki_peer *peers[RANKS] = {&peer[0], &peer[1], &peer[2]};
-static const hki_routes routes = {.shape = {.ranks = RANKS},
-                                  .peers = peers,
-                                  .local = &board,
-                                  .bulletin = &bulletin};
+static hki_routes routes = {
+    .shape = {.ranks = RANKS}, .peers = peers, .local = &board, .bulletin = &bulletin};
 static hki_tasks tasks;
 static hki_failure failure;
 static hk_request *receive; /* from rank 1 */
 
-static int start_with(const hki_routes *given)
+static int start_with(hki_routes *given)
 {
     hk_status status;
     char error[160];

@@ -73,13 +73,12 @@ static bool provide_memory(hki_call_part *part, const hki_program *g)
 /* Gets all that part k needs. HKI_BROKEN: something cannot be had. */
 static hki_go prepare(const hk_request *t, uint32_t k)
 {
-    hki_routes *routes = (hki_routes *)(uintptr_t)t->tasks->routes;
     hki_call_part **part = &t->tasks->parallel.parts[k];
     const hki_plan *plan = &t->entry->plan;
     if (t->staged && !t->staged->host_access) return HKI_BROKEN;
     if (!*part) *part = hki_alloc(sizeof **part);
     if (!*part || !provide_memory(*part, &t->entry->program)) return HKI_BROKEN;
-    return hki_routes_connect_worker(routes, k, plan->peers, plan->npeers);
+    return hki_routes_connect_worker(t->tasks->routes, k, plan->peers, plan->npeers);
 }
 
 static void begin_vote(const hk_request *t)

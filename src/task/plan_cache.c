@@ -25,10 +25,7 @@ static size_t splittable_bytes(const hki_cache *cache, const hki_call *c)
         return 0;
     /* A vote must not make ranks wait for each other in small calls where they need not. */
     if (hki_op_own_counts(c->op)) return !hki_op_rooted(c->op) || c->synchronous ? SIZE_MAX : 0;
-    size_t count = c->count * (hki_ops[c->op].in.is == HKI_VECTOR ? 1 : c->ranks);
-    for (uint32_t r = 0; hki_op_has_counts(c->op) && r < c->ranks; r++)
-        count = (r ? count : 0) + hki_agreed_counts(c)[r];
-    const size_t bytes = count * hki_dtype_size(c->dtype);
+    const size_t bytes = hki_choice_bytes(c);
     return bytes >= least ? bytes : 0;
 }
 

@@ -67,7 +67,7 @@ typedef enum __attribute__((packed)) hki_teardown {
 /* The operations of a communicator. */
 struct hki_tasks {
     hki_engine *engine;
-    const hki_routes *routes;
+    hki_routes *routes;
     hki_executor executor;
     uint64_t timeout_us;        /* of a task that has no limit of its own */
     hk_timeout_from timeout_from;

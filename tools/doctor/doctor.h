@@ -16,6 +16,7 @@
 
 enum { DOCTOR_NETWORKS = 16, DOCTOR_NAMED = 4 /* most entries of a list in a message */ };
 enum { DOCTOR_BUSY_PERCENT = 25 }; /* from here on, the load of other programs counts */
+enum { DOCTOR_LONG_ROUND_TRIP_US = 10000 }; /* from here on, a probe may not fill the link */
 
 /* The first exchange. All releases must keep this layout. */
 typedef struct doctor_version {

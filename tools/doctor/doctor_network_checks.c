@@ -5,10 +5,9 @@
 #include <string.h>
 
 enum {
-    FASTER = 2,                 /* the factor from which a difference in rate is a problem */
-    FASTER_THAN_PEER = 4,       /* the same between two measurements, which are both noisy */
-    LONG_ROUND_TRIP_US = 10000, /* from here on, TCP may not fill the link within a probe */
-    CPU_BOUND_MB_PER_S = 625    /* from here on, the one rank of a probe may be the limit */
+    FASTER = 2,              /* the factor from which a difference in rate is a problem */
+    FASTER_THAN_PEER = 4,    /* the same between two measurements, which are both noisy */
+    CPU_BOUND_MB_PER_S = 625 /* from here on, the one rank of a probe may be the limit */
 };
 
 /* ---- Reachability */
@@ -174,7 +173,7 @@ void doctor_check_bandwidth(const doctor_job *job, checklist *list)
         worst = host;
         share = capacity_of(job, host) / nominal;
     }
-    if (job->round_trip_us >= LONG_ROUND_TRIP_US && share * FASTER < 1) {
+    if (job->round_trip_us >= DOCTOR_LONG_ROUND_TRIP_US && share * FASTER < 1) {
         checklist_add(list, "bandwidth", CHECKLIST_SKIPPED,
                       "%s achieves at least %s. With this round trip, TCP may need longer than the "
                       "probe to fill it",

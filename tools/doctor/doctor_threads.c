@@ -10,8 +10,7 @@
 enum {
     BYTES = 16 << 20,
     CALLS = 6,
-    SLOW_MB_PER_S = 200, /* any core fills such a link, and the calls would take long */
-    LONG_ROUND_TRIP_US = 10000
+    SLOW_MB_PER_S = 200 /* any core fills such a link, and the calls would take long */
 };
 
 static void post(void *semaphore, hk_status status) { sem_post(semaphore); }
@@ -60,7 +59,8 @@ static doctor_thread_load measure(hk_comm *comm, void *data)
 
 void doctor_measure_threads(doctor_job *job, hk_comm *comm)
 {
-    if (doctor_slowest_mb_per_s(job) < SLOW_MB_PER_S || job->round_trip_us > LONG_ROUND_TRIP_US)
+    if (doctor_slowest_mb_per_s(job) < SLOW_MB_PER_S ||
+        job->round_trip_us >= DOCTOR_LONG_ROUND_TRIP_US)
         return;
     void *data = tool_alloc(BYTES);
     doctor_thread_load own = measure(comm, data), *all = tool_alloc(job->self.ranks * sizeof own);
