@@ -3,8 +3,8 @@
  * Point-to-point messages from a rank that may send anything, between the receiver's own calls. The
  * receiver stays within its buffers and its credit, leaks nothing, and at worst blames that rank.
  *
- * The first byte chooses the eager limit. Each step then has an action and an argument (see step),
- * and a message of records is followed by its bytes. */
+ * The first byte chooses the eager limit and the latency. Each step then has an action and an
+ * argument (see step), and a message of records is followed by its bytes. */
 #include "sim/world.h"
 #include "task/p2p/p2p.h"
 #include "target.h"
@@ -80,6 +80,8 @@ static void settle(void)
         port->ops->release(port, 0);
     MUST(victim->tasks.p2p.peers[FORGER].stored <= HKI_CREDIT_BYTES);
     MUST(victim->tasks.p2p.peers[FORGER].credit_used <= HKI_CREDIT_BYTES);
+    MUST(victim->tasks.p2p.peers[FORGER].known_receives <= HKI_MAX_POSTED);
+    MUST(victim->tasks.p2p.peers[FORGER].reported <= MAX_CALLS);
     if (!hki_is_broken(&victim->tasks)) return;
     MUST(report->culprit == FORGER);
     MUST(report->status == HK_CORRUPT || report->status == HK_MISMATCH);
@@ -98,6 +100,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     const uint64_t live = hki_alloc_live();
     MUST(hki_world_open(&world, &params));
     hki_world_set_eager_limit(&world, limits[data[0] % HKI_COUNT(limits)]);
+    if (data[0] & 0x80) MUST(hki_world_set_high_latency(&world, 0));
     hki_sim_act(world.sim, FORGER, ignore_all, NULL);
     atomic_store(&world.rank[FORGER].bulletin.sends, 1U);
     for (size_t at = 1; at + 2 <= size && !hki_is_broken(&world.rank[0].tasks); at += 2) {

@@ -160,6 +160,8 @@ bool hki_comm_know_hosts(hk_comm *comm)
     comm->routes.shape.has_link_rates = l->slowest_rate && l->latency_ns < HKI_STREAM_PROBE_NS;
     comm->routes.shape.local_ranks = comm->tasks.local_ranks;
     hki_threads_apply(comm);
+    comm->tasks.p2p.in_flight_bytes = hki_p2p_in_flight_bytes(l->slowest_rate,
+                                                              comm->routes.shape.latency_ns);
     if (comm->routes.remote) hki_control_set_shape(comm->routes.remote, &comm->routes.shape);
     comm->tasks.cache.slot_bytes = comm->routes.shape.slot_bytes;
     return true;

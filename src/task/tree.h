@@ -64,6 +64,16 @@ static inline hki_tree_node *hki_tree_find(hki_tree_node *root, uint64_t key)
     return found && found->key == key ? found : NULL;
 }
 
+/* Returns the node before this one, which is in the tree, or NULL. */
+static inline hki_tree_node *hki_tree_previous(hki_tree_node *root, const hki_tree_node *node)
+{
+    hki_tree_node *found = NULL;
+    for (; root; root = found == root ? root->right : root->left)
+        if (root->key < node->key || (root->key == node->key && root->order < node->order))
+            found = root;
+    return found;
+}
+
 /* Returns the struct that has `node` at this offset, or NULL for NULL. */
 static inline void *hki_tree_owner(hki_tree_node *node, size_t offset)
 {

@@ -34,9 +34,11 @@ static uint32_t usable_streams(hki_link *first, size_t bytes, hki_link *links[HK
     uint32_t n = 0;
     links[n++] = first;
     /* Sends are not paced, and the bursts of several streams overflow the queue of a high-latency
-     * link. So they are striped only while the first stream's socket buffer is the limit. */
-    const bool is_send = first->channel + 1 == c->shape.channels;
-    if (c->shape.latency_ns && is_send && first->q_used < c->shape.slots / 2) return n;
+     * link. So long ones are striped only while the first stream's socket buffer is the limit.
+     * Short ones gain an initial window from each stream, whenever TCP repeats its slow start. */
+    const bool is_long_send = first->channel + 1 == c->shape.channels &&
+                              bytes > c->shape.slot_bytes / 2;
+    if (c->shape.latency_ns && is_long_send && first->q_used < c->shape.slots / 2) return n;
     for (uint32_t k = 1; k < wanted_streams(c, bytes); k++) {
         hki_link *l = c->out[hki_tcp_at(c, first->channel, first->peer, k)];
         if (l && l->state == HKI_UP && !l->write_failed && l->q_used < c->shape.slots)

@@ -9,6 +9,7 @@
  *
  * A receive that is posted first can grant the peer's next announcement in advance. Both ranks
  * count announcements and compare the same envelopes, so they agree on whether that grant applies.
+ * On a link with a high latency, many receives do so at once (p2p_posted.c).
  *
  * A message is either up to a few records, of which an announcement comes last, or a piece of
  * payload without a header, which transports can move without a copy. Pieces are told by their
@@ -43,6 +44,16 @@ hki_p2p_state hki_p2p_put_eager(hki_tasks *, hki_p2p_peer *, const hki_signature
 hk_status hki_p2p_on_grant(hki_tasks *, hki_p2p_peer *, uint32_t ordinal);
 hk_status hki_p2p_on_advance(hki_tasks *, hki_p2p_peer *, const hki_record *);
 
+/* ---- p2p_posted.c */
+/* Returns whether the peer may now be told of this receive. */
+bool hki_p2p_may_report(const hki_p2p *, const hki_p2p_peer *, const hk_request *);
+/* Returns a later receive that the peer does not know of, or NULL if none follows soon. */
+hk_request *hki_p2p_next_to_report(const hki_p2p_peer *, const hk_request *after);
+/* Returns HK_CORRUPT for an impossible record, or HK_NO_MEMORY; nothing has changed then. */
+hk_status hki_p2p_on_posted(hki_tasks *, hki_p2p_peer *, const hki_record *);
+/* Uses up a stored record for the send that was just announced. */
+void hki_p2p_pair(hki_p2p_peer *, hk_request *send, hki_unexpected *posted);
+
 /* ---- p2p_resume.c */
 /* Queues the sends that lacked credit, as far as there now is some. */
 void hki_p2p_resume_sends(hki_tasks *, hki_p2p_peer *);
@@ -72,6 +83,7 @@ void hki_p2p_match_waiting(hki_tasks *, int32_t tag);
 bool hki_p2p_store(hki_p2p *, hki_p2p_peer *, const hki_record *, const uint8_t *payload, size_t n);
 /* Replaces a stored rendezvous announcement by one with space for its payload, likewise. */
 bool hki_p2p_store_as_buffered(hki_p2p *, hki_p2p_peer *, hki_unexpected *);
+hki_unexpected *hki_p2p_allocate(hki_p2p *, size_t payload_bytes); /* NULL without memory */
 void hki_p2p_recycle(hki_p2p *, hki_unexpected *);
 void hki_p2p_free_unexpected(hki_p2p *);
 
@@ -89,6 +101,18 @@ static inline hki_p2p_peer *hki_p2p_peer_of(const hki_tasks *tasks, uint32_t ran
     hki_p2p_peer *peer = &tasks->p2p.peers[rank];
     if (HKI_UNLIKELY(!peer->port)) hki_p2p_connect(tasks, peer, rank);
     return peer;
+}
+
+static inline bool hki_p2p_is_distant(const hki_tasks *tasks, const hki_p2p_peer *peer)
+{
+    return !peer->local && tasks->routes->shape.latency_ns;
+}
+
+/* Returns how many announcements have left from this ordinal on; UINT32_MAX if it is impossible. */
+static inline uint32_t hki_p2p_announced_since(const hki_p2p_peer *peer, uint32_t ordinal)
+{
+    const uint32_t count = (hki_next_ordinal(peer->announced) - ordinal) & HKI_ORDINAL_MASK;
+    return ordinal > HKI_ORDINAL_MASK || count > HKI_ORDINAL_MASK / 2 ? UINT32_MAX : count;
 }
 
 static inline void hki_p2p_mark_active(hki_p2p *p2p, const hki_p2p_peer *peer)

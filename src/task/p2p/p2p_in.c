@@ -37,6 +37,7 @@ static hk_status on_control(hki_tasks *tasks, hki_p2p_peer *peer, const hki_reco
 {
     if (r->kind == HKI_RECORD_GRANT) return hki_p2p_on_grant(tasks, peer, r->number);
     if (r->kind == HKI_RECORD_ADVANCE) return hki_p2p_on_advance(tasks, peer, r);
+    if (r->kind == HKI_RECORD_POSTED) return hki_p2p_on_posted(tasks, peer, r);
     if (r->kind == HKI_RECORD_RESUME) return hki_p2p_on_resume(tasks, peer, r);
     if (r->kind != HKI_RECORD_CREDIT || r->bytes > peer->credit_used) return HK_CORRUPT;
     peer->is_closing |= r->number != 0;

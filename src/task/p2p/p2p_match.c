@@ -28,6 +28,13 @@ hk_request *hki_p2p_receiver(const hki_p2p *p2p, uint32_t from, int32_t tag)
     return r && r->p2p == HKI_P2P_CLEAR ? r : NULL;
 }
 
+static hk_request *next_receive(const hk_request *matched, const hki_p2p_peer *peer)
+{
+    if (hki_p2p_is_distant(matched->tasks, peer)) return hki_p2p_next_to_report(peer, matched);
+    return hki_p2p_task(
+        hki_tree_find(matched->tasks->p2p.receives, hki_tag_key(matched->tag, peer->rank)));
+}
+
 void hki_p2p_match(hk_request *r, hki_p2p_peer *peer, const hki_record *a, uint32_t ordinal,
                    const uint8_t *payload, size_t n)
 {
@@ -45,15 +52,16 @@ void hki_p2p_match(hk_request *r, hki_p2p_peer *peer, const hki_record *a, uint3
     if (!hki_record_fits(a, r)) return refuse(tasks, HK_MISMATCH, r, peer->rank, a);
     hki_p2p_set_matched(r);
     hki_payload_store(r, 0, payload, n, false);
+    const bool was_granted = r == peer->advanced || r->transfer.is_paired;
+    peer->reported -= r->transfer.is_paired;
     r->transfer = (hki_transfer){.moved = n, .ordinal = ordinal, .kind = a->kind};
     if (n < r->out_bytes) hki_p2p_insert_by_ordinal(&p2p->granted, r);
     if (!peer->candidate || peer->candidate == r)
-        hki_p2p_set_candidate(
-            peer, hki_p2p_task(hki_tree_find(p2p->receives, hki_tag_key(r->tag, r->peer))));
+        hki_p2p_set_candidate(peer, next_receive(r, peer));
     tasks->engine->progress++;
     const bool buffered = a->kind == HKI_RECORD_BUFFERED;
     if (buffered) peer->credit_due += hki_p2p_cost(a->bytes);
-    if (!buffered && (r != peer->advanced || is_short)) {
+    if (!buffered && (!was_granted || is_short)) {
         r->p2p = HKI_P2P_MATCHED;
         return hki_queue_push(&peer->grants, r);
     }

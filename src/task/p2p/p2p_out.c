@@ -4,7 +4,7 @@
 #include "task/p2p/p2p.h"
 
 /* A send that waits for its match is eager up to this size, or this many of the transport's
- * messages, and while so much credit is in use. */
+ * messages, and while so much credit is in use. A high latency raises both: see in_flight_bytes. */
 #define EAGER_BYTES ((size_t)64 << 10)
 #define LOCAL_EAGER_BYTES ((size_t)8 << 10) /* where a rendezvous may need only one copy */
 #define PIECES 4
@@ -23,7 +23,9 @@ static size_t bytes_of(answers a) { return (a.grants + a.advance + a.credit) * H
 static bool can_advance(const hki_tasks *tasks, const hki_p2p_peer *peer)
 {
     const hk_request *r = peer->candidate;
-    return r && !peer->advanced && hki_p2p_receiver(&tasks->p2p, peer->rank, r->tag) == r;
+    if (!r || peer->advanced) return false;
+    if (hki_p2p_is_distant(tasks, peer)) return hki_p2p_may_report(&tasks->p2p, peer, r);
+    return hki_p2p_receiver(&tasks->p2p, peer->rank, r->tag) == r;
 }
 
 static answers pending_answers(const hki_tasks *tasks, const hki_p2p_peer *peer, size_t room)
@@ -45,6 +47,7 @@ static void write_answers(const hki_p2p_peer *peer, answers a, uint8_t *to)
     if (a.advance) {
         hki_record advance = hki_record_of(peer->candidate, HKI_RECORD_ADVANCE,
                                            hki_next_ordinal(peer->arrived));
+        if (hki_p2p_is_distant(peer->candidate->tasks, peer)) advance.kind = HKI_RECORD_POSTED;
         if (peer->candidate->max.enabled) advance.dtype = HKI_ANY_DTYPE;
         hki_record_put(to, advance);
         to += HKI_RECORD_BYTES;
@@ -71,7 +74,11 @@ static void answered(hki_tasks *tasks, hki_p2p_peer *peer, answers a)
         r->p2p = HKI_P2P_MOVING;
         if (r->transfer.moved == r->out_bytes) hki_p2p_finish(r, peer);
     }
-    if (a.advance) {
+    if (a.advance && hki_p2p_is_distant(tasks, peer)) {
+        peer->candidate->transfer.is_paired = true;
+        peer->reported++;
+        peer->candidate = hki_p2p_next_to_report(peer, peer->candidate);
+    } else if (a.advance) {
         peer->advanced = peer->candidate;
         peer->candidate = NULL;
     }
@@ -242,15 +249,16 @@ static HKI_INLINED uint8_t choose_protocol(const hki_tasks *tasks, hki_p2p_peer 
         return has_credit && !gone ? HKI_RECORD_BUFFERED : HKI_RECORD_ANNOUNCE;
     }
     const bool copies_once = tasks->engine->shares_memory || tasks->ways.mode == HKI_COPY_ONCE;
-    const size_t most = peer->local && copies_once ? LOCAL_EAGER_BYTES : EAGER_BYTES;
+    const size_t usual = peer->local && copies_once ? LOCAL_EAGER_BYTES : EAGER_BYTES,
+                 in_flight = peer->local || tasks->p2p.eager_limit ? 0 : tasks->p2p.in_flight_bytes,
+                 most = hki_max(hki_min(usual, PIECES * peer->port->per_peer_bytes), in_flight);
     /* Pinned buffers must not wait for a receiver that may not be reading. */
-    if (is_staged || a->bytes > hki_min(most, PIECES * peer->port->per_peer_bytes))
-        return HKI_RECORD_ANNOUNCE;
-    const bool eager = is_granted(peer, a)
-                           ? a->bytes <= peer->inline_bytes &&
-                                 !prefers_advance_grant(peer, a->bytes)
-                           : hki_p2p_has_credit(peer, a->bytes) &&
-                                 peer->eager_credit + hki_p2p_cost(a->bytes) <= EAGER_CREDIT_BYTES;
+    if (is_staged || a->bytes > most) return HKI_RECORD_ANNOUNCE;
+    const bool eager = is_granted(peer, a) ? a->bytes <= peer->inline_bytes &&
+                                                 !prefers_advance_grant(peer, a->bytes)
+                                           : hki_p2p_has_credit(peer, a->bytes) &&
+                                                 peer->eager_credit + hki_p2p_cost(a->bytes) <=
+                                                     EAGER_CREDIT_BYTES + 2 * in_flight;
     return eager ? HKI_RECORD_EAGER : HKI_RECORD_ANNOUNCE;
 }
 
@@ -297,11 +305,14 @@ static bool announce(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
                 : !peer->advance.kind && prefers_advance_grant(peer, a.bytes))
         hki_p2p_poll(tasks, peer, buffers);
     if (hki_stopped(tasks)) return false;
+    hki_unexpected *posted = hki_unexpected_of(
+        hki_tree_find(tasks->p2p.posted, hki_tag_key(t->tag, peer->rank)));
+    if (posted) peer->advance = posted->record;
     a.kind = choose_protocol(tasks, peer, &a, !direct);
     if (x->kind != a.kind)
         *x = (hki_transfer){.kind = a.kind, .ordinal = hki_next_ordinal(peer->announced)};
     const bool eager = a.kind != HKI_RECORD_ANNOUNCE;
-    if (!eager && direct && !buffers && is_granted(peer, &a)) {
+    if (!eager && direct && !buffers && !posted && is_granted(peer, &a)) {
         put_answers(tasks, peer); /* the peer's payload need not wait for this one */
         if (!put_piece(tasks, peer, t)) return false; /* it stands for the announcement */
     } else {
@@ -312,6 +323,7 @@ static bool announce(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
         x->mark = peer->mark;
     }
     t->p2p = count_sent(peer, &a);
+    if (posted) hki_p2p_pair(peer, t, posted);
     if (t->p2p == HKI_P2P_ANNOUNCED) hki_p2p_insert_by_ordinal(&tasks->p2p.announced, t);
     return true;
 }
@@ -397,8 +409,8 @@ hk_status hki_p2p_on_grant(hki_tasks *tasks, hki_p2p_peer *peer, uint32_t ordina
 
 hk_status hki_p2p_on_advance(hki_tasks *tasks, hki_p2p_peer *peer, const hki_record *r)
 {
-    const uint32_t behind = (hki_next_ordinal(peer->announced) - r->number) & HKI_ORDINAL_MASK;
-    if (r->number > HKI_ORDINAL_MASK || behind > HKI_ORDINAL_MASK / 2) return HK_CORRUPT;
+    const uint32_t behind = hki_p2p_announced_since(peer, r->number);
+    if (behind == UINT32_MAX) return HK_CORRUPT;
     if (!behind) peer->advance = *r;
     hk_request *t = announced_send(&tasks->p2p, peer, r->number);
     if (t && hki_record_fits(r, t)) grant(&tasks->p2p, peer, t);

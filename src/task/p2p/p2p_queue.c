@@ -80,9 +80,17 @@ bool hki_p2p_open(hki_tasks *tasks)
     return p2p->peers && p2p->active;
 }
 
+/* The rate times the round trip, within the credit that bounds the receiver's memory. A rate is
+ * unknown if TCP did not reach it in the probe. */
+size_t hki_p2p_in_flight_bytes(uint32_t mb_per_s, uint32_t latency_ns)
+{
+    const uint64_t rate = mb_per_s ? mb_per_s : UINT32_MAX;
+    return hki_min(rate * (latency_ns / 500), HKI_CREDIT_BYTES / 2);
+}
+
 void hki_p2p_forget_peer_tasks(hki_p2p_peer *peer)
 {
-    peer->open = 0;
+    peer->open = peer->reported = 0;
     peer->announcements.head = peer->data.head = peer->grants.head = NULL;
     peer->candidate = peer->advanced = peer->receiving = NULL;
 }

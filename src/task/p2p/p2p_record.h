@@ -14,7 +14,8 @@ enum {
     HKI_RECORD_BUFFERED, /* likewise, and no grant is wanted */
     HKI_RECORD_ADVANCE,  /* grants the announcement of this ordinal if it has this envelope */
     HKI_RECORD_CREDIT,   /* returns the credit of buffered messages; number 1: closing */
-    HKI_RECORD_RESUME    /* turns the announcement of this ordinal into a buffered one */
+    HKI_RECORD_RESUME,   /* turns the announcement of this ordinal into a buffered one */
+    HKI_RECORD_POSTED    /* a receive for the next unpaired announcement of its tag: p2p_posted.c */
 };
 
 #define HKI_RECORD_BYTES ((size_t)16)
@@ -23,6 +24,7 @@ enum {
 /* The most that a receiver stores for one sender's unmatched payloads, as hki_p2p_cost counts. */
 #define HKI_CREDIT_BYTES ((size_t)4 << 20)
 #define HKI_CREDIT_BATCH (HKI_CREDIT_BYTES / 4)
+#define HKI_MAX_POSTED 256       /* unmatched receives that a rank may report to one sender */
 #define HKI_MESSAGE_OVERHEAD 272 /* an hki_unexpected, and what the allocator adds to align it */
 
 typedef struct hki_record {

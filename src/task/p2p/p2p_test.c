@@ -5,6 +5,7 @@
 #include "sim/transcript.h"
 
 enum { SHORT = 2, PIECES = 30, LONG = 49, POLLED = 4096 }; /* elements, by protocol */
+enum { IN_FLIGHT = 2000 };
 enum { LIMIT = 4096, MOST = (1 << 20) / sizeof(float) };
 
 static float in[MOST];
@@ -29,6 +30,14 @@ static int buffered(void **state)
     hki_world_set_eager_limit(&world, LIMIT);
     return failed;
 }
+
+/* Rate times round trip is IN_FLIGHT elements. */
+static int distant(void **state)
+{
+    return unbuffered(state) || !hki_world_set_high_latency(&world, 4);
+}
+
+static int (*const setups[])(void **) = {unbuffered, buffered, distant};
 
 /* Issues a call without letting time pass. It sends from in[at], or receives into out[at]. */
 static const hki_world_call *post(uint32_t rank, hki_op op, int peer, int32_t tag, size_t at,
@@ -194,6 +203,67 @@ static void grants_travel_with_an_announcement(void **state)
     sends(0, 1, 0, in + 2, 1);
     receives(0, 1, 0, out + 3, 1);
     assert_received(4);
+}
+
+/* ---- High latency */
+
+static void sends_to_posted_receives_need_no_answer(void **state)
+{
+    enum { CALLS = 9 };
+    static const int32_t tags[CALLS] = {0, 0, 1, 2, 1, 0, 3, 4, 4};
+    static const size_t order[CALLS] = {7, 6, 2, 0, 3, 4, 8, 1, 5};
+    const hki_world_call *calls[2 * CALLS];
+    for (size_t i = 0; i < CALLS; i++)
+        calls[i] = post(1, HKI_RECV, 0, tags[i], i * LONG, LONG);
+    hki_world_run(&world, 100);
+    clear();
+    for (size_t i = 0; i < CALLS; i++)
+        calls[CALLS + i] = sends(0, 1, tags[order[i]], in + order[i] * LONG, LONG);
+    assert_not_said("1 -> 0");
+    for (size_t i = 0; i < HKI_COUNT(calls); i++)
+        assert_done(calls[i]);
+    assert_received((size_t)CALLS * LONG);
+    assert_false(sends(0, 1, 0, in, LONG)->over);
+}
+
+static void more_receives_are_reported_as_the_first_ones_match(void **state)
+{
+    for (size_t i = 0; i < HKI_MAX_POSTED + 5; i++)
+        post(1, HKI_RECV, 0, 0, i, 1);
+    listen_to_rank_1();
+    assert_int_equal(peer_state(0, 1)->known_receives, HKI_MAX_POSTED);
+    for (size_t i = 0; i < HKI_MAX_POSTED + 5; i++) {
+        assert_done(sends(0, 1, 0, in + i, 1));
+        assert_not_said("grant");
+        clear();
+    }
+    assert_received(HKI_MAX_POSTED + 5);
+}
+
+static void a_payload_within_the_round_trip_leaves_before_its_grant(void **state)
+{
+    const hki_world_call *eager = sends(0, 1, 0, in, IN_FLIGHT);
+    assert_said("data @1");
+    const hki_world_call *longer = sends(0, 1, 0, in + IN_FLIGHT, IN_FLIGHT + 1);
+    receives(1, 0, 99, out, 0); /* so that it reads */
+    assert_not_said("data @2");
+    assert_false(eager->over);
+    receives(1, 0, 0, out, IN_FLIGHT);
+    receives(1, 0, 0, out + IN_FLIGHT, IN_FLIGHT + 1);
+    assert_done(eager);
+    assert_done(longer);
+    assert_received(2 * IN_FLIGHT + 1);
+}
+
+static void the_credit_bounds_the_payload_of_a_fast_link(void **state)
+{
+    assert_true(hki_world_set_high_latency(&world, 100000));
+    receives(1, 0, 99, out, 0);
+    for (int i = 0; i < 5; i++)
+        post(0, HKI_SEND, 1, 0, 0, MOST);
+    hki_world_run(&world, 100000);
+    assert_int_equal(peer_state(1, 0)->arrived, 5);
+    assert_int_equal(peer_state(1, 0)->stored, 3 * hki_p2p_cost(sizeof in));
 }
 
 /* ---- Eager sends */
@@ -421,11 +491,11 @@ static void every_protocol_reports_a_mismatch(void **state)
 {
     static const size_t counts[] = {1, 8, PIECES, LONG, LIMIT / 4, LIMIT / 4 + 1, POLLED};
     for (size_t k = 0; k < HKI_COUNT(counts); k++)
-        for (int variant = 0; variant < 2 * 3 * 3; variant++) {
+        for (int variant = 0; variant < 3 * 3 * 3; variant++) {
             const size_t n = counts[k];
-            const int how = variant / 2 % 3;
-            assert_int_equal((variant % 2 ? buffered : unbuffered)(state), 0);
-            check_mismatch(n, how == 1 ? HK_I32 : HK_F32, n + how - 1, (post_order)(variant / 6));
+            const int how = variant / 3 % 3;
+            assert_int_equal(setups[variant % 3](state), 0);
+            check_mismatch(n, how == 1 ? HK_I32 : HK_F32, n + how - 1, (post_order)(variant / 9));
             end(state);
         }
 }
@@ -454,9 +524,9 @@ static void ordinals_wrap_around(void **state)
 {
     static const size_t counts[] = {SHORT, PIECES, LONG};
     for (size_t k = 0; k < HKI_COUNT(counts); k++)
-        for (int variant = 0; variant < 2 * 3 * 3; variant++) {
-            assert_int_equal((variant % 2 ? buffered : unbuffered)(state), 0);
-            exchange_around_the_wrap(variant / 2 % 3, counts[k], (post_order)(variant / 6));
+        for (int variant = 0; variant < 3 * 3 * 3; variant++) {
+            assert_int_equal(setups[variant % 3](state), 0);
+            exchange_around_the_wrap(variant / 3 % 3, counts[k], (post_order)(variant / 9));
             end(state);
         }
 }
@@ -526,6 +596,9 @@ static void forged_records_break_the_communicator(void **state)
         {nothing, record(HKI_RECORD_CREDIT, 1, 0, 0)},
         {nothing, record(HKI_RECORD_ADVANCE, 4, 3, 0)},
         {nothing, record(HKI_RECORD_ADVANCE, 4, HKI_ORDINAL_MASK + 2, 0)},
+        {nothing, record(HKI_RECORD_POSTED, 4, 3, 0)},
+        {nothing, record(HKI_RECORD_POSTED, 4, HKI_ORDINAL_MASK + 2, 0)},
+        {record(HKI_RECORD_POSTED, LONG * sizeof *in, 1, 0), grant},
         {nothing, record(HKI_RECORD_BUFFERED, 36, 1, 1)},
         {nothing, {.bytes = 24, .records = {{.kind = HKI_RECORD_CREDIT}}}},
         {nothing, {.bytes = 32, .records = {grant.records[0], grant.records[0]}}},
@@ -579,6 +652,17 @@ static void a_sender_that_exceeds_its_credit_breaks_the_communicator(void **stat
     }
 }
 
+static void too_many_posted_receives_break_the_communicator(void **state)
+{
+    const hki_world_call *receive = receives(0, 2, 0, out, 1);
+    for (int32_t i = 0; i < HKI_MAX_POSTED; i++)
+        forge(record(HKI_RECORD_POSTED, 4, 1, i));
+    assert_false(receive->over);
+    forge(record(HKI_RECORD_POSTED, 4, 1, 0));
+    assert_corrupt(receive, 0);
+}
+
+#define DISTANT(test) cmocka_unit_test_setup_teardown(test, distant, end)
 #define UNBUFFERED(test) cmocka_unit_test_setup_teardown(test, unbuffered, end)
 #define BUFFERED(test) cmocka_unit_test_setup_teardown(test, buffered, end)
 
@@ -593,6 +677,11 @@ int main(int argc, char **argv)
         UNBUFFERED(no_advance_grant_behind_a_receive_from_any_rank),
         UNBUFFERED(no_advance_grant_for_or_behind_a_blocked_receive),
         UNBUFFERED(grants_travel_with_an_announcement),
+        DISTANT(sends_to_posted_receives_need_no_answer),
+        DISTANT(more_receives_are_reported_as_the_first_ones_match),
+        DISTANT(a_payload_within_the_round_trip_leaves_before_its_grant),
+        UNBUFFERED(the_credit_bounds_the_payload_of_a_fast_link),
+        DISTANT(too_many_posted_receives_break_the_communicator),
         UNBUFFERED(an_eager_send_may_have_several_pieces),
         UNBUFFERED(a_half_arrived_eager_message_can_be_matched),
         BUFFERED(a_half_arrived_buffered_message_can_be_matched),

@@ -4,10 +4,10 @@
 
 static size_t eager_bytes(const hki_record *a)
 {
-    return a->kind == HKI_RECORD_ANNOUNCE ? 0 : a->bytes;
+    return a->kind == HKI_RECORD_ANNOUNCE || a->kind == HKI_RECORD_POSTED ? 0 : a->bytes;
 }
 
-static hki_unexpected *allocate(hki_p2p *p2p, size_t bytes)
+hki_unexpected *hki_p2p_allocate(hki_p2p *p2p, size_t bytes)
 {
     hki_unexpected **list = &p2p->free[hki_p2p_size_class(bytes)];
     hki_unexpected *u = *list;
@@ -38,7 +38,7 @@ static void insert(hki_p2p *p2p, hki_p2p_peer *peer, hki_unexpected *u, uint64_t
 bool hki_p2p_store(hki_p2p *p2p, hki_p2p_peer *peer, const hki_record *a, const uint8_t *payload,
                    size_t n)
 {
-    hki_unexpected *u = allocate(p2p, eager_bytes(a));
+    hki_unexpected *u = hki_p2p_allocate(p2p, eager_bytes(a));
     if (!u) return false;
     u->record = *a;
     u->from = peer->rank;
@@ -51,7 +51,7 @@ bool hki_p2p_store(hki_p2p *p2p, hki_p2p_peer *peer, const hki_record *a, const 
 
 bool hki_p2p_store_as_buffered(hki_p2p *p2p, hki_p2p_peer *peer, hki_unexpected *announced)
 {
-    hki_unexpected *u = allocate(p2p, announced->record.bytes);
+    hki_unexpected *u = hki_p2p_allocate(p2p, announced->record.bytes);
     if (!u) return false;
     *u = *announced;
     u->record.kind = HKI_RECORD_BUFFERED;
@@ -61,13 +61,19 @@ bool hki_p2p_store_as_buffered(hki_p2p *p2p, hki_p2p_peer *peer, hki_unexpected 
     return true;
 }
 
-void hki_p2p_free_unexpected(hki_p2p *p2p)
+static void free_tree(hki_tree_node **tree)
 {
-    while (p2p->waiting) {
-        hki_unexpected *u = hki_unexpected_of(p2p->waiting);
-        hki_tree_remove(&p2p->waiting, &u->node);
+    while (*tree) {
+        hki_unexpected *u = hki_unexpected_of(*tree);
+        hki_tree_remove(tree, &u->node);
         hki_free(u);
     }
+}
+
+void hki_p2p_free_unexpected(hki_p2p *p2p)
+{
+    free_tree(&p2p->waiting);
+    free_tree(&p2p->posted);
     for (size_t k = 0; k < HKI_P2P_SIZE_CLASSES; k++)
         while (p2p->free[k]) {
             hki_unexpected *u = p2p->free[k];

@@ -10,7 +10,7 @@
 typedef struct hki_tasks hki_tasks; /* task.h */
 
 #define HKI_P2P_MAX_BYTES ((UINT64_C(1) << 48) - 1) /* what an announcement can state */
-#define HKI_P2P_SIZE_CLASSES 21                     /* powers of two up to 1 MiB */
+#define HKI_P2P_SIZE_CLASSES 22                     /* powers of two up to 2 MiB */
 
 typedef enum hki_p2p_state {
     HKI_P2P_NEW,   /* waits for events or for its buffer */
@@ -28,6 +28,7 @@ typedef struct hki_transfer {
     uint8_t kind;     /* of that announcement */
     uint8_t way;      /* the copy protocol, an hki_way; 0: not chosen yet */
     bool zero_copy;
+    bool is_paired;    /* by an HKI_RECORD_POSTED */
     uint64_t timed_ns; /* when the payload began to move, if this send is timed */
 } hki_transfer;
 
@@ -41,6 +42,9 @@ typedef struct hki_recv_max {
 typedef struct hki_p2p {
     uint32_t ranks, next_id;
     size_t eager_limit; /* HOCKET_EAGER_LIMIT; 0: off */
+    /* With a high latency, a message up to this size leaves before its grant; otherwise 0. An eager
+     * limit turns that off, because its buffered sends need the credit. */
+    size_t in_flight_bytes;
     uint64_t fingerprint;
     /* A task's match_node is in at most one of these. */
     hki_tree_node *receives;  /* unmatched, by tag and peer */
@@ -49,7 +53,8 @@ typedef struct hki_p2p {
     hki_tree_node *granted;   /* matched receives that wait for data, by peer and ordinal */
     hki_tree_node *ready;     /* by ready_node: new tasks whose dependencies are to be checked */
     hki_tree_node *waiting;   /* unexpected messages, by tag and peer */
-    uint64_t arrivals;        /* their order */
+    hki_tree_node *posted;    /* receives of other ranks that no send is paired with, likewise */
+    uint64_t arrivals;        /* the order within both */
     struct hki_p2p_peer *peers;
     uint64_t *active;    /* a bit for each peer that may have unfinished tasks */
     uint64_t any_source; /* unmatched receives from any rank */
@@ -61,6 +66,8 @@ typedef struct hki_p2p {
 
 /* To be called with eager_limit set. Returns false without memory. */
 bool hki_p2p_open(hki_tasks *);
+/* Returns the value of that field for a link. A rate of 0 is unknown. */
+size_t hki_p2p_in_flight_bytes(uint32_t mb_per_s, uint32_t latency_ns);
 /* A task for a send of `in` or a receive into `out`, as the signature says. To be submitted. NULL
  * without memory. */
 struct hk_request *hki_p2p_new(hki_tasks *, const hki_signature *, const void *in, void *out);

@@ -309,14 +309,14 @@ static void a_false_message_breaks_the_communicator(void **state)
     const forgery forgeries[] = {
         {.bytes = 0},
         {.bytes = 16, .records = {{.kind = 0}}},
-        {.bytes = 16, .records = {{.kind = HKI_RECORD_RESUME + 1}}},
+        {.bytes = 16, .records = {{.kind = HKI_RECORD_POSTED + 1}}},
         {.bytes = 8, .records = {{.kind = ANNOUNCE}}},
         {.bytes = 16 + 8, .records = {{.kind = ANNOUNCE, .bytes = 8}}},
         {.bytes = 16, .records = {{.kind = ANNOUNCE, .bytes = 8, .dtype = 200}}},
         {.bytes = 16 + 4, .records = {{.kind = EAGER, .bytes = 8}}},
         {.bytes = 16 + 12, .records = {{.kind = EAGER, .bytes = 8}}},
         {.bytes = 16 + 24, .records = {{.kind = EAGER, .bytes = 100}}},
-        {.bytes = 16, .records = {{.kind = EAGER, .bytes = (1 << 20) + 1}}},
+        {.bytes = 16, .records = {{.kind = EAGER, .bytes = (2 << 20) + 1}}},
         {.bytes = 16 + 8, .records = {{.kind = EAGER, .bytes = 8, .dtype = 200}}},
         {.bytes = 16 + 8, .records = {{.kind = EAGER, .bytes = 8}}, .foreign = 2},
         {.bytes = 16 + 8, .records = {{.kind = HKI_RECORD_BUFFERED, .bytes = 8}}},
@@ -354,6 +354,7 @@ enum { CALLS = 120, TAGS = 3, MOST = 4200 };
 static const size_t sizes[] = {1, 6, 8, 9, 30, 48, 49, 100, 1100, MOST};
 static size_t counts[TAGS]; /* by tag: both ends must agree */
 static size_t eager_limit;
+static bool is_distant;
 
 /* The i-th call of a history. */
 typedef struct random_call {
@@ -388,6 +389,7 @@ static void choose_protocols(hki_prng *chance)
         counts[tag] = sizes[hki_prng_below(chance, HKI_COUNT(sizes))];
     eager_limit = limits[hki_prng_below(chance, HKI_COUNT(limits))];
     hki_world_set_eager_limit(&world, eager_limit);
+    if (is_distant) assert_true(hki_world_set_high_latency(&world, 1));
     if (!eager_limit || hki_prng_below(chance, 2)) return;
     for (uint32_t from = 0; from < world.ranks; from++)
         for (uint32_t to = 0; to < world.ranks; to++) {
@@ -544,6 +546,13 @@ static void check_seeds(bool dies, const char *(*check)(random_call *))
 
 static void random_calls_match_by_the_rules(void **state) { check_seeds(false, check_matches); }
 
+static void they_do_so_with_a_high_latency(void **state)
+{
+    is_distant = true;
+    check_seeds(false, check_matches);
+    is_distant = false;
+}
+
 static void a_death_ends_all_calls(void **state) { check_seeds(true, check_reports); }
 
 int main(int argc, char **argv)
@@ -569,6 +578,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_false_message_breaks_the_communicator),
         cmocka_unit_test(a_seed_is_one_history),
         cmocka_unit_test(random_calls_match_by_the_rules),
+        cmocka_unit_test(they_do_so_with_a_high_latency),
         cmocka_unit_test(a_death_ends_all_calls),
     };
     setenv("HOCKET_DEBUG", "VERSION", 0); /* no warnings: thousands of communicators break */

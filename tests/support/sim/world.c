@@ -56,7 +56,8 @@ static bool say_record(hki_world *w, const hki_record *r)
         say(w, "buffered #%u", r->number);
         break;
     case HKI_RECORD_ADVANCE:
-        say(w, "advance @%u", r->number);
+    case HKI_RECORD_POSTED:
+        say(w, "%s @%u", r->kind == HKI_RECORD_POSTED ? "posted" : "advance", r->number);
         say_envelope(w, r);
         return false;
     case HKI_RECORD_GRANT:
@@ -299,6 +300,18 @@ void hki_world_set_eager_limit(hki_world *w, size_t bytes)
 {
     for (uint32_t r = 0; r < w->ranks; r++)
         w->rank[r].tasks.p2p.eager_limit = bytes;
+}
+
+bool hki_world_set_high_latency(hki_world *w, uint32_t mb_per_s)
+{
+    const uint32_t latency_ns = 1000000;
+    uint32_t host[HKI_WORLD_RANKS];
+    for (uint32_t r = 0; r < w->ranks; r++) {
+        host[r] = r;
+        w->rank[r].routes.shape.latency_ns = latency_ns;
+        w->rank[r].tasks.p2p.in_flight_bytes = hki_p2p_in_flight_bytes(mb_per_s, latency_ns);
+    }
+    return hki_world_spread(w, host);
 }
 
 void hki_world_cut(hki_world *w, uint64_t island)

@@ -82,6 +82,9 @@ void hki_world_close(hki_world *);
 bool hki_world_spread(hki_world *, const uint32_t *host);
 /* Sets HOCKET_EAGER_LIMIT on all ranks, before their first call. */
 void hki_world_set_eager_limit(hki_world *, size_t bytes);
+/* Then gives each rank its own host, and sends and receives the protocols of a round trip of 2 ms.
+ * The simulated delay does not change. false without memory. */
+bool hki_world_set_high_latency(hki_world *, uint32_t mb_per_s);
 /* Cuts the network between those hosts, one bit for each of their ranks, and the others; once. */
 void hki_world_cut(hki_world *, uint64_t island);
 
