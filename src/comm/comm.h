@@ -6,7 +6,7 @@
  * Collectives go round robin to HKI_CHANNELS channels by their sequence number; in a channel one
  * runs at a time, in order. Point-to-point has a channel of its own. A task starts when it is first
  * in its channel and no earlier unfinished task uses overlapping memory. On high-latency links,
- * hki_channel_by_size chooses the channel. */
+ * hki_channel_choose chooses the channel. */
 #ifndef HKI_COMM_H
 #define HKI_COMM_H
 

@@ -130,6 +130,13 @@ void hki_populate(void *at, size_t bytes, bool write)
     madvise(at, bytes, write ? POPULATE_WRITE : POPULATE_READ);
 }
 
+void hki_advise_unused(void *at, size_t bytes)
+{
+    const size_t page = hki_page(), skipped = -(uintptr_t)at % page;
+    if (bytes > skipped)
+        madvise((uint8_t *)at + skipped, (bytes - skipped) / page * page, MADV_DONTNEED);
+}
+
 void hki_advise_huge(void *at, size_t bytes) { madvise(at, bytes, MADV_HUGEPAGE); }
 
 void hki_advise_dump(void *at, size_t bytes, bool include)

@@ -25,3 +25,16 @@ hki_pipeline hki_plan_pipeline(const hki_plan *p, size_t w)
     return hki_pipeline_of(p->call.layout, p->stage + 1U,
                            hki_plan_blocks(p) * w * hki_dtype_size(p->call.dtype));
 }
+
+void hki_plan_keep_round(hki_plan *p, bool first)
+{
+    HKI_ASSERT(!p->hazards.ready);
+    uint32_t kept = 0;
+    for (uint32_t i = 0; i < p->nsteps; i++) {
+        if (first != !p->steps[i].stage) continue;
+        p->steps[kept] = p->steps[i];
+        p->steps[kept++].stage = 0;
+    }
+    p->nsteps = kept;
+    p->stage = 0;
+}

@@ -22,6 +22,10 @@ hki_pipeline hki_pipeline_of(const hki_layout *, uint32_t stages, size_t chunk_b
 /* Returns the pipeline for chunks of w elements. */
 hki_pipeline hki_plan_pipeline(const hki_plan *, size_t w);
 
+/* Reduces a plan, whose hazards are not ready, to the steps of its first stage or to the others.
+ * These then form one stage. */
+void hki_plan_keep_round(hki_plan *, bool first);
+
 static inline uint32_t hki_plan_blocks(const hki_plan *p)
 {
     return (uint32_t)hki_max(p->blocks[HKI_IN].n, p->blocks[HKI_OUT].n);

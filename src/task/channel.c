@@ -3,50 +3,87 @@
 #include "task/task.h"
 
 #include "os/os.h"
+#include "task/staging/staging.h"
+#include "task/task_queue.h"
 
 /* For an unknown rate. It is low, since a burst without pacing can overflow a queue. */
 #define ASSUMED_MB_PER_S 12
 
-/* If calls alternated, each connection would be idle for long, and TCP would shrink its window
- * (RFC 5681, 4.1). So those that take a round trip or more share one channel. Shorter ones share
- * the other, since pacing would delay them. Only short calls of several rounds alternate: they
- * cannot send ahead. */
-uint8_t hki_channel_by_size(const hk_request *t)
+static bool takes_a_round_trip(const hk_request *t)
 {
     const hki_signature *s = t->signature;
     const hki_layout *l = t->entry->plan.call.layout;
+    const hki_codec *codec = t->entry->plan.call.codec;
     const hki_op op = (hki_op)s->op;
-    if (!hki_op_moves(op)) return !HKI_BULK_CHANNEL;
-    if (hki_op_has_counts(op)) return HKI_BULK_CHANNEL; /* the signature has no size */
-    const uint64_t blocks = hki_ops[op].in.is == HKI_VECTOR ? 1 : l->ranks - 1,
-                   bytes = s->count * blocks * hki_dtype_size((hk_dtype)s->dtype),
+    if (!hki_op_moves(op)) return false;
+    if (hki_op_has_counts(op)) return true; /* the signature has no size */
+    const uint64_t count = s->count * (hki_ops[op].in.is == HKI_VECTOR ? 1 : l->ranks - 1),
+                   bytes = codec ? codec->bytes(count) : count * hki_dtype_size((hk_dtype)s->dtype),
                    rate = l->slowest_rate ? l->slowest_rate : ASSUMED_MB_PER_S;
-    if (bytes >= rate * (l->latency_ns / 500)) return HKI_BULK_CHANNEL;
-    return op == HKI_ALL_REDUCE && t->entry->plan.stage ? t->channel : !HKI_BULK_CHANNEL;
+    return bytes >= rate * (l->latency_ns / 500);
+}
+
+/* If calls alternated, each connection would be idle for long, and TCP would shrink its window
+ * (RFC 5681, 4.1). So those that take a round trip or more share the bulk channel. Shorter ones
+ * share the other, since pacing would delay them.
+ *
+ * A call can send ahead only once the one before it has sent its last round. So a short all_reduce
+ * moves to the bulk channel for its second round, and the rounds of many calls overlap. Those whose
+ * rounds cannot be separated alternate. */
+void hki_channel_choose(hk_request *t)
+{
+    hki_tasks *tasks = t->tasks;
+    const hki_entry *e = t->entry;
+    t->channel = !HKI_BULK_CHANNEL;
+    if (takes_a_round_trip(t))
+        t->channel = HKI_BULK_CHANNEL;
+    else if (e->rounds && !e->may_split && (!t->staged || t->staged->host_access))
+        t->transit = HKI_FIRST_ROUND;
+    else if (t->signature->op == HKI_ALL_REDUCE && e->plan.stage)
+        t->channel = tasks->alternations++ % HKI_CHANNELS;
+    if (t->channel == HKI_BULK_CHANNEL && tasks->in_transit) {
+        t->channel = !HKI_BULK_CHANNEL;
+        t->transit = HKI_IN_TRANSIT;
+    }
+    tasks->in_transit += t->transit != HKI_ONE_CHANNEL;
+}
+
+void hki_channel_transfer(hk_request *t)
+{
+    t->tasks->in_transit--;
+    t->transit = t->transit == HKI_FIRST_ROUND ? HKI_SECOND_ROUND : HKI_ONE_CHANNEL;
+    t->channel = HKI_BULK_CHANNEL;
+    t->started = t->sends_first = false;
+    t->queue = NULL;
+    hki_task_enqueue(t->tasks, t);
 }
 
 static bool provide(const hki_store *have, hki_store *next, size_t want)
 {
     if (want <= have->bytes || want <= next->bytes) return true;
-    void *fresh = hki_alloc(want);
+    void *fresh = hki_alloc_unset(want);
     if (!fresh) return false;
     hki_free(next->at);
     *next = (hki_store){fresh, want};
     return true;
 }
 
-bool hki_task_prepare(hki_tasks *tasks, hki_entry *e)
+static bool provide_for(hki_tasks *tasks, const hki_program *g)
 {
-    HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
-    const hki_program *g = &e->program;
-    if (HKI_LIKELY(e->prepared)) return true;
-    for (uint32_t c = 0; c < HKI_CHANNELS; c++) {
-        hki_channel *ch = &tasks->channels[c];
+    for (hki_channel *ch = tasks->channels; ch < tasks->channels + HKI_CHANNELS; ch++)
         if (!provide(&ch->temp, &ch->next_temp, hki_program_temp_bytes(g)) ||
             !provide(&ch->done, &ch->next_done, hki_program_done_bytes(g)))
             return false;
-    }
-    e->prepared = true;
+    return true;
+}
+
+bool hki_task_prepare(hki_tasks *tasks, hki_entry *e)
+{
+    HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
+    if (HKI_LIKELY(e->prepared)) return true;
+    e->prepared = provide_for(tasks, &e->program) &&
+                  (!e->rounds || (provide_for(tasks, &e->rounds[0].program) &&
+                                  provide_for(tasks, &e->rounds[1].program)));
     return e->prepared; /* stores only grow */
 }
 
@@ -63,12 +100,18 @@ static void *take(hki_store *have, hki_store *next, size_t want)
     return have->at;
 }
 
+void hki_trim_temp(const hki_run *r, size_t kept)
+{
+    const size_t bytes = hki_program_temp_bytes(r->program);
+    if (bytes > kept) hki_advise_unused(r->base[HKI_TEMP] + kept, bytes - kept);
+}
+
 void hki_task_begin_run(hk_request *t, const void *in, void *out)
 {
     hki_tasks *tasks = t->tasks;
     HKI_DEBUG_ASSERT(t->kind == HKI_TASK_COLLECTIVE && t->entry->prepared && !t->finished);
     hki_channel *ch = &tasks->channels[t->channel];
-    const hki_program *g = &t->entry->program;
+    const hki_program *g = hki_task_program(t);
     void *temp = take(&ch->temp, &ch->next_temp, hki_program_temp_bytes(g));
     void *done = take(&ch->done, &ch->next_done, hki_program_done_bytes(g));
     hki_run_start(&t->run, g, tasks->routes->port[t->channel], in, out, temp, done, t->fingerprint);

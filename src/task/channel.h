@@ -12,6 +12,10 @@ typedef struct hki_store {
     size_t bytes;
 } hki_store;
 
+/* Of a call's temporary memory, so much stays resident. A long pipeline takes up to 128 MiB, and
+ * faulting the rest in again is short beside sending that much over a high-latency link. */
+#define HKI_KEPT_TEMP_BYTES ((size_t)8 << 20)
+
 typedef struct hki_channel {
     hk_request *head, *tail;
     hk_request *ahead;              /* the last one behind the head that has begun to send */
@@ -23,11 +27,16 @@ typedef struct hki_channel {
     uint64_t next_vote_seq, missed_votes; /* of calls with their own counts: task/parallel.c */
 } hki_channel;
 
-/* Returns the channel of a numbered collective on high-latency links, the same on all ranks. */
-uint8_t hki_channel_by_size(const hk_request *);
+/* Sets the first channel of the next collective on high-latency links. Each channel then carries
+ * the same messages in the same order on all ranks. */
+void hki_channel_choose(hk_request *);
+/* Moves a task in transit on to the bulk channel. It has left the other one. */
+void hki_channel_transfer(hk_request *);
 /* Makes sure that a task of that program finds its working memory on any channel: what can fail
  * fails before anything is submitted. false: no memory. */
 bool hki_task_prepare(struct hki_tasks *, hki_entry *);
+/* Returns the pages beyond the first `kept` bytes of a finished run's temporary memory. */
+void hki_trim_temp(const hki_run *, size_t kept);
 /* Starts the task's plan on these buffers, with its channel's working memory. */
 void hki_task_begin_run(hk_request *, const void *in, void *out);
 

@@ -236,6 +236,8 @@ hki_run_state hki_parallel_run(hk_request *t)
         const hki_call_part *part = p->parts[k];
         t->run.steps_done += part->run.steps_done - part->first_chunk * t->entry->plan.nsteps;
         add_coding(&t->run.coding, &part->run.coding);
+        if (deciding->state == HKI_RUN_DONE && part->program.pipeline.lag)
+            hki_trim_temp(&part->run, HKI_KEPT_TEMP_BYTES / p->used);
     }
     e->paused_region = p->has_work && deciding->state == HKI_RUN_BLOCKED;
     return deciding->state;

@@ -50,6 +50,35 @@ hk_status hki_cache_choose(const hki_cache *cache, hki_call *c, hki_wish wish,
     return hki_choose(c, cache->where, cache->tuned, wish, cache->strict, algo, error);
 }
 
+static void free_rounds(hki_entry *e)
+{
+    for (uint32_t k = 0; e->rounds && k < 2; k++) {
+        hki_program_fini(&e->rounds[k].program);
+        hki_plan_fini(&e->rounds[k].plan);
+    }
+    hki_free(e->rounds);
+    e->rounds = NULL;
+}
+
+/* An all_reduce that can encode has two rounds, and the second reads only the output. With several
+ * ranks on a host, neither round could send ahead. Returns false without memory. */
+static bool build_rounds(hki_entry *e, const hki_algo *algo, const hki_call *c)
+{
+    if (c->op != HKI_ALL_REDUCE || !(algo->traits & HKI_ENCODES) || !e->plan.stage ||
+        hki_layout_hierarchical(c->layout))
+        return true;
+    e->rounds = hki_alloc(2 * sizeof *e->rounds);
+    for (uint32_t k = 0; e->rounds && k < 2; k++) {
+        hki_round *r = &e->rounds[k];
+        if (hki_algo_plan(algo, c, &r->plan)) return false;
+        hki_plan_keep_round(&r->plan, !k);
+        if (hki_plan_hazards(&r->plan) ||
+            !hki_program_init(&r->program, &r->plan, e->program.slot_bytes))
+            return false;
+    }
+    return e->rounds != NULL;
+}
+
 static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const hki_call *c,
                        char error[160])
 {
@@ -57,6 +86,7 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
     e->prepared = false;
     /* Until the entry is complete, nobody may take it for the old one. */
     e->used = e->built = 0;
+    free_rounds(e);
     const hki_algo *algo;
     hki_call planned = *c;
     hk_status status = hki_cache_choose(cache, &planned, key->wish, &algo, error);
@@ -70,7 +100,9 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
                  e->plan.error ? e->plan.error : hk_status_string(status));
         return status == HK_NO_MEMORY ? status : HK_UNSUPPORTED;
     }
-    if (!hki_program_init(&e->program, &e->plan, message_bytes(cache, e, c))) return HK_NO_MEMORY;
+    if (!hki_program_init(&e->program, &e->plan, message_bytes(cache, e, c)) ||
+        !build_rounds(e, algo, &planned))
+        return HK_NO_MEMORY;
     e->key = *key;
     e->algo = algo;
     e->sizes = hki_choice_range(&planned, cache->where, cache->tuned);
@@ -107,7 +139,7 @@ static bool has_same_parts(const hki_entry *e, const hki_call *c)
 bool hki_cache_resize(hki_cache *cache, hki_entry *e, const hki_call *c)
 {
     const size_t bytes = hki_choice_bytes(c);
-    if (e->pins || bytes < e->sizes.first || bytes > e->sizes.last ||
+    if (e->pins || e->rounds || bytes < e->sizes.first || bytes > e->sizes.last ||
         (e->algo->parts && c->ranks > 1 && !has_same_parts(e, c)) ||
         !hki_plan_resizable(&e->plan, c))
         return false;
@@ -126,6 +158,7 @@ bool hki_cache_resize(hki_cache *cache, hki_entry *e, const hki_call *c)
 static void entry_free(hki_entry *e)
 {
     if (!e) return;
+    free_rounds(e);
     hki_program_fini(&e->program);
     hki_plan_fini(&e->plan);
     hki_free(e);

@@ -25,6 +25,12 @@ typedef struct hki_key {
     hki_wish wish; /* the choice is made when the plan is built */
 } hki_key;
 
+/* One of the two rounds of a plan, which can run on channels of their own: see channel.c. */
+typedef struct hki_round {
+    hki_plan plan;
+    hki_program program;
+} hki_round;
+
 typedef struct hki_entry {
     hki_key key;
     uint64_t used; /* clock of last use, 0 = empty */
@@ -33,6 +39,7 @@ typedef struct hki_entry {
     hki_size_range sizes; /* for which that algorithm is chosen */
     hki_plan plan;
     hki_program program;
+    hki_round *rounds; /* two, or NULL */
     hki_signature signature;
     uint64_t seed, fingerprint; /* of the signature; without sequence */
     /* Unique in the communicator, and new after each build or resize: tells a changed entry from

@@ -25,6 +25,14 @@ typedef enum __attribute__((packed)) hki_split {
     HKI_SPLIT
 } hki_split;
 
+/* How far a collective has come that changes its channel: see channel.c. */
+typedef enum __attribute__((packed)) hki_transit {
+    HKI_ONE_CHANNEL,
+    HKI_FIRST_ROUND,
+    HKI_SECOND_ROUND,
+    HKI_IN_TRANSIT /* it only keeps its place behind first rounds, and then runs whole */
+} hki_transit;
+
 struct hk_request {
     struct hk_request *next,
         *prev;                  /* unfinished tasks of the communicator in issue order; free list */
@@ -37,6 +45,7 @@ struct hk_request {
     bool sends_first;             /* it has begun to send before the channel was its own */
     bool calling;                 /* finished, and its callback has not returned */
     hki_split split;
+    hki_transit transit;
     hk_status status;
     const hki_signature *signature;
     hki_after_list after;
@@ -74,5 +83,12 @@ struct hk_request {
     hki_op_record record;
 };
 _Static_assert(sizeof(hk_request) <= 11 * HKI_LINE, "programs keep many thousands in flight");
+
+/* Returns what a collective runs on its present channel. */
+static inline const hki_program *hki_task_program(const hk_request *t)
+{
+    if (HKI_LIKELY(!t->transit)) return &t->entry->program;
+    return &t->entry->rounds[t->transit - HKI_FIRST_ROUND].program;
+}
 
 #endif

@@ -96,7 +96,7 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
                HKI_UNLIKELY(t->staged != NULL) && !t->staged->host_access
                    ? hki_signature_fingerprint(tasks->cache.uid, t->signature)
                    : t->entry->fingerprint);
-        if (HKI_UNLIKELY(tasks->routes->shape.latency_ns)) t->channel = hki_channel_by_size(t);
+        if (HKI_UNLIKELY(tasks->routes->shape.latency_ns)) hki_channel_choose(t);
     } else if (t->kind != HKI_TASK_GROUP) {
         hki_task_number_p2p(tasks, t);
     }
@@ -160,7 +160,8 @@ static uint32_t streams_from(const hki_tasks *tasks, const hk_request *t)
 static void begin_run(hki_tasks *tasks, hk_request *t)
 {
     hki_task_begin_run(t, t->in, t->out);
-    if (HKI_UNLIKELY(tasks->stats != NULL)) t->record.started_ns = hki_now_ns();
+    if (HKI_UNLIKELY(tasks->stats != NULL) && t->transit != HKI_SECOND_ROUND)
+        t->record.started_ns = hki_now_ns();
     t->run.streams_from = streams_from(tasks, t);
     if (!t->run.streams_from) t->run.fast_path = false;
 }
@@ -304,7 +305,8 @@ void hki_tasks_fail(hki_tasks *tasks, hk_status status)
  * memory for that, as the one that runs uses it. */
 static bool may_send_first(const hki_channel *ch, hk_request *t)
 {
-    const hki_program *g = &t->entry->program;
+    if (t->transit == HKI_IN_TRANSIT) return false;
+    const hki_program *g = hki_task_program(t);
     const size_t most = t->tasks->routes->port[t->channel]->ops->hold ? HKI_AHEAD : HKI_LEND - 1;
     return t->sends_first ||
            (g->first_sends && hki_payload_is_direct(t) && t->tasks->executor != HKI_EVENT &&
@@ -349,6 +351,7 @@ static void send_ahead(hki_tasks *tasks, hki_channel *ch)
 static inline hki_run_state run_head(hki_tasks *tasks, hki_channel *ch, bool is_issuing)
 {
     hk_request *t = ch->head;
+    if (HKI_UNLIKELY(t->transit == HKI_IN_TRANSIT)) return HKI_RUN_DONE;
     if (hki_parallel_votes(ch, t->entry, t->seq) && t->split < HKI_WHOLE) {
         const hki_run_state state = hki_parallel_vote(t);
         if (state != HKI_RUN_DONE) return state;
@@ -390,11 +393,19 @@ static void run_channel(hki_tasks *tasks, uint32_t channel, bool is_issuing)
             hki_record_fault(tasks, HK_ABORTED, tasks->routes->shape.rank, t);
             return;
         }
+        if (HKI_UNLIKELY(ch->temp.bytes > HKI_KEPT_TEMP_BYTES) && t->started && !t->staged &&
+            t->entry->program.pipeline.lag)
+            hki_trim_temp(&t->run, HKI_KEPT_TEMP_BYTES);
         ch->head = t->queue;
         if (!ch->head) ch->tail = NULL;
         if (ch->ahead == t) ch->ahead = NULL;
         tasks->engine->progress++;
-        hki_task_finish(t, HK_OK);
+        if (HKI_LIKELY(!t->transit) || t->transit == HKI_SECOND_ROUND) {
+            hki_task_finish(t, HK_OK);
+            continue;
+        }
+        if (t->started) count(tasks, t);
+        hki_channel_transfer(t);
     }
 }
 
@@ -404,8 +415,9 @@ void hki_task_post(hki_tasks *tasks, hk_request *t)
 {
     hki_channel *ch = &tasks->channels[t->channel];
     if (hki_stopped(tasks) || tasks->executor == HKI_EVENT || !hki_payload_is_direct(t) ||
-        t->seq - ch->head->seq > BATCH * HKI_CHANNELS || !t->entry->program.first_sends ||
-        hki_max(t->in_bytes, t->out_bytes) > HKI_AHEAD || hki_parallel_votes(ch, t->entry, t->seq))
+        t->transit || t->seq - ch->head->seq > BATCH * HKI_CHANNELS ||
+        !t->entry->program.first_sends || hki_max(t->in_bytes, t->out_bytes) > HKI_AHEAD ||
+        hki_parallel_votes(ch, t->entry, t->seq))
         return hki_task_run_channel(tasks, t->channel);
     if (ch->head != t || !hki_task_clear(t)) return;
     start(tasks, t);

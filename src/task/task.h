@@ -100,6 +100,8 @@ struct hki_tasks {
     const hk_request *blocked_on; /* what a thread waits for without a limit, or NULL */
     struct hki_staging *staging; /* NULL until a call has GPU buffers */
     hki_parallel parallel;
+    uint64_t in_transit;  /* tasks that have yet to move to the bulk channel */
+    uint8_t alternations; /* both: see hki_channel_choose */
 };
 
 /* To be called once `engine`, `routes`, `executor`, `timeout_us` and the cache's settings are set;

@@ -29,17 +29,21 @@ static inline void hki_task_number_p2p(hki_tasks *tasks, hk_request *t)
     tasks->p2p.open++;
 }
 
+/* Appends a collective to its channel. */
+static HKI_INLINED void hki_task_enqueue(hki_tasks *tasks, hk_request *t)
+{
+    hki_channel *ch = &tasks->channels[t->channel];
+    if (ch->tail)
+        ch->tail->queue = t;
+    else
+        ch->head = t;
+    ch->tail = t;
+}
+
 /* Into the queues. */
 static HKI_INLINED void hki_task_enlist(hki_tasks *tasks, hk_request *t)
 {
-    if (t->kind == HKI_TASK_COLLECTIVE) {
-        hki_channel *ch = &tasks->channels[t->channel];
-        if (ch->tail)
-            ch->tail->queue = t;
-        else
-            ch->head = t;
-        ch->tail = t;
-    }
+    if (t->kind == HKI_TASK_COLLECTIVE) hki_task_enqueue(tasks, t);
     t->order = ++tasks->dependencies.submitted;
     if (t->after.each && !tasks->dependencies.event_wait) tasks->dependencies.event_wait = t;
     t->prev = tasks->last;
