@@ -2,7 +2,8 @@
  *
  * In round k, all hosts h send to host h + 2^k at the same time, with sizes that double until a
  * transfer is long enough to time. A host's rate is the best of its rounds, so one slow partner
- * does not count against it. Round 0 also chooses the number of streams for the whole job.
+ * does not count against it. Round 0 also chooses the number of streams for the whole job. It is
+ * the only one if it finds equal rates.
  *
  * On a busy host, a scheduling delay is as long as a transfer. So rates that differ enough to
  * change the plans are measured again, with longer transfers. */
@@ -26,8 +27,8 @@ enum {
 typedef struct probe {
     hk_comm *comm;
     int distance; /* to the host that this one sends to */
-    uint8_t *buffer;
-    size_t capacity; /* of each half of the buffer */
+    uint8_t *buffer; /* zeros to send, then room to receive */
+    size_t capacity; /* of each half */
 } probe;
 
 /* All zeros after a failure. All but `own_us` are equal on all hosts. */
@@ -53,7 +54,7 @@ static uint64_t send_and_receive(const probe *p, size_t bytes)
     const uint64_t begin = hki_now_ns();
     hki_lock_take(&c->engine->lock);
     bool ok = !hki_issue_p2p(c, &send, p->buffer, NULL, NULL, NULL, NULL, &sent) &&
-              !hki_issue_p2p(c, &recv, NULL, p->buffer + bytes, NULL, NULL, NULL, NULL);
+              !hki_issue_p2p(c, &recv, NULL, p->buffer + p->capacity, NULL, NULL, NULL, NULL);
     const uint64_t ns = hki_now_ns() - begin; /* includes a round trip: the grant, and the data */
     const uint64_t us = (ns - hki_min(2 * (uint64_t)c->layout->latency_ns, ns / 2)) / 1000;
     if (sent) ok &= !hki_request_wait(&sent, UINT64_MAX);
@@ -65,8 +66,9 @@ static timing transfer(probe *p, size_t bytes)
 {
     if (bytes > p->capacity) {
         hki_free(p->buffer);
-        p->buffer = hki_alloc(2 * bytes);
+        p->buffer = hki_alloc_unaligned(2 * bytes); /* pages that are only read need no memory */
         p->capacity = p->buffer ? bytes : 0;
+        if (p->buffer) memset(p->buffer + bytes, 0, bytes);
     }
     uint64_t own[2] = {p->capacity}, least[2];
     /* This is also the barrier before the transfer. */
@@ -85,15 +87,22 @@ static bool is_long_enough(timing t)
     return t.shortest_us >= ENOUGH_US || t.longest_us >= TOO_LONG_US || t.bytes == MAX_BYTES;
 }
 
-/* The first transfer opens the connections. The last is repeated, because many links let a burst
- * pass above their rate. */
+/* Doubles the size, but aims only a little beyond the time that is enough. */
+static size_t next_bytes(timing t)
+{
+    const size_t enough = t.bytes / 4 * (5 * ENOUGH_US / t.shortest_us);
+    return hki_min(t.bytes < MIN_BYTES ? 2 * t.bytes : hki_min(2 * t.bytes, enough), MAX_BYTES);
+}
+
+/* The first transfer opens the connections. The last size is sent twice, because many links let a
+ * burst pass above their rate. */
 static timing measure(probe *p, size_t first_bytes)
 {
     timing t = transfer(p, first_bytes);
     if (t.bytes) t = transfer(p, first_bytes);
     while (t.bytes && !is_long_enough(t))
-        t = transfer(p, 2 * t.bytes);
-    return t.bytes ? transfer(p, t.bytes) : t;
+        t = transfer(p, next_bytes(t));
+    return t.bytes > first_bytes ? transfer(p, t.bytes) : t;
 }
 
 /* Returns the fastest host's rate in MB/s. That of another can be half its link's, if its grant has
@@ -178,21 +187,23 @@ static hki_link_result run_rounds(hk_comm *c)
 {
     const int hosts = (int)c->routes.shape.ranks;
     hki_link_result result = {0};
-    probe p = {.comm = c};
+    probe p = {.comm = c, .distance = 1};
     timing rounds[ROUNDS] = {0};
-    for (int k = 0; 1 << k < hosts && k < ROUNDS; k++) {
-        p.distance = 1 << k;
-        rounds[k] = measure(&p, FIRST_BYTES);
-        if (k == 0) result.streams = choose_streams(&p, &rounds[k]);
-        use_streams(&p, result.streams);
-    }
+    rounds[0] = measure(&p, FIRST_BYTES);
+    result.streams = choose_streams(&p, &rounds[0]);
+    use_streams(&p, result.streams);
     bool differ;
     hk_status status = exchange_rates(c, rounds, &result.mb_per_s, &differ);
+    for (int k = 1; differ && 1 << k < hosts && k < ROUNDS; k++) {
+        p.distance = 1 << k;
+        rounds[k] = measure(&p, FIRST_BYTES);
+    }
+    if (differ) status = exchange_rates(c, rounds, &result.mb_per_s, &differ);
     for (int k = 0; differ && k < ROUNDS; k++) {
         p.distance = 1 << k;
         for (timing *t = &rounds[k];
              t->bytes && t->bytes < MAX_BYTES && t->longest_us < CONFIRM_US;)
-            *t = transfer(&p, 2 * t->bytes);
+            *t = transfer(&p, hki_min(2 * t->bytes, MAX_BYTES));
     }
     if (differ) status = exchange_rates(c, rounds, &result.mb_per_s, &differ);
     hki_free(p.buffer);
@@ -218,6 +229,7 @@ hki_link_result hki_link_probe(hk_comm *comm, uint32_t attempt, uint64_t timeout
     const uint64_t uid = hki_mix(comm->routes.shape.uid, UINT64_MAX - attempt);
     if (first && !hki_comm_derive(comm, &settings, first, l->hosts, uid, &c)) {
         hki_comm_abort_with(c, comm->failure.parent_aborted);
+        c->tasks.p2p.in_flight_bytes = 0; /* no data may arrive before its receiver times it */
         result = run_rounds(c);
         if (result.mb_per_s)
             hki_comm_destroy(c);
