@@ -28,7 +28,7 @@ from isolation import block, block_reverse_connections, hosts, isolated, need, s
 
 CHECKS = (
     "versions cpu_quota cpu_binding numa open_files shared_memory locked_memory reachability "
-    "bandwidth network rdma placement cpu_load cpu_limit"
+    "bandwidth network rdma placement cpu_load cpu_limit slow_start"
 ).split()
 PORT = 29500  # only on emulated hosts
 

@@ -2,10 +2,13 @@
 """Jobs on emulated hosts whose links have a high latency."""
 
 import contextlib
+import functools
+import json
 import os
 import re
 import signal
 import subprocess
+from pathlib import Path
 
 import job
 import numpy as np
@@ -75,6 +78,27 @@ def test_doctor_shows_the_round_trip():
     assert float(re.search(r"longest round trip is ([\d.]+) ms", output)[1]) >= 40
 
 
+@isolated
+def test_doctor_names_slow_start_after_a_pause():
+    def configure(host, name, value):
+        setting = f"echo {value} > /proc/sys/net/ipv4/{name}"
+        subprocess.run(testbed.on(host, "sh", "-c", setting), check=True)
+
+    def finding():
+        checks = json.loads(re.search(r"(?s)\{.*", command([0, 1], "hocket doctor --json"))[0])
+        return next(check for check in checks["checks"] if check["name"] == "slow_start")
+
+    create([FAR] * 2)
+    configure(0, "tcp_slow_start_after_idle", 0)
+    configure(1, "tcp_slow_start_after_idle", 1)
+    configure(1, "tcp_congestion_control", "reno")
+    found = finding()
+    assert found["verdict"] == "problem" and "rank 1 " in found["measured"]
+    assert "net.ipv4.tcp_slow_start_after_idle=0" in found["remedy"]
+    configure(1, "tcp_slow_start_after_idle", 0)
+    assert finding()["verdict"] == "ok"
+
+
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("sites", "algorithm"), [("0000", "direct"), ("1110", "direct"), ("1122", "ring")]
@@ -114,6 +138,66 @@ def test_sends_do_not_wait_for_the_replies_to_earlier_chunks(placement, algorith
     run(placement, work, HOCKET_ALGO=algorithm)
 
 
+@isolated
+def test_queued_calls_with_a_codec_send_before_any_reply():
+    def work(comm):
+        x, before = np.random.default_rng(comm.rank).random((16, 1 << 12), np.float32), sent()
+        comm.barrier()
+        if comm.rank:
+            job.wait_until(lambda: sent() - before > x.size // 2, timeout_s=10)
+        requests = [comm.all_reduce(row, out=row, wire="int8", async_op=True) for row in x]
+        for request in requests:
+            request.wait()
+        assert (comm.all_reduce(x, op="max") == x).all() and abs(x.mean() - 1) < 0.01
+
+    create([Link(delay_ms=10)] * 2)
+    sent = functools.partial(testbed.sent_bytes, 0)
+    run([0, 1], work, HOCKET_LOSSLESS="off")
+
+
+@isolated
+def test_blocking_sends_finish_while_their_receiver_is_stopped():
+    def work(comm):
+        rows, pids = np.zeros((20, 100), np.int32), comm.all_gather(np.array([os.getpid()]))
+        if comm.rank:
+            requests = [comm.recv(row, 0, tag=i % 3, async_op=True) for i, row in enumerate(rows)]
+            comm.send(np.ones(1), 0, tag=9)
+            os.kill(os.getpid(), signal.SIGSTOP)
+            for request in requests:
+                request.wait()
+            assert (rows.T == np.arange(20)).all()
+            return
+        comm.recv(np.ones(1), 1, tag=9)
+        stat = Path(f"/proc/{pids.flat[1]}/stat")
+        job.wait_until(lambda: ") T " in stat.read_text())
+        for i in sorted(range(20), key=lambda i: -(i % 3)):
+            comm.send(rows[i] + i, 1, tag=i % 3, timeout=20)
+        os.kill(int(pids.flat[1]), signal.SIGCONT)
+
+    create([FAR] * 2)
+    run([0, 1], work)
+
+
+@pytest.mark.parametrize("threads", [1, 4])
+@isolated
+def test_a_long_pipeline_gives_its_memory_back(threads):
+    def anonymous_mib():
+        return int(re.search(r"RssAnon:\s*(\d+)", Path("/proc/self/status").read_text())[1]) >> 10
+
+    def work(comm):
+        x, out = np.ones(40 << 20, np.float32), np.full(10 << 20, -1, np.float32)
+        before = anonymous_mib()
+        for _ in range(2):
+            assert (comm.reduce_scatter(x, out=out) == 4).all()
+        os.write(1, b"grew by %d\n" % (anonymous_mib() - before))
+
+    create([Link(delay_ms=10)] * 2)
+    variables = {"HOCKET_THREADS": threads, "HOCKET_THREAD_BYTES": "4K", "HOCKET_SOCKETS": 2}
+    output = run([0, 0, 1, 1], work, **variables)
+    assert int(re.search(r"grew by (\d+)", output)[1]) < 30 + 5 * threads  # sockets have buffers
+    assert ("parts, threads" in output) == (threads > 1)
+
+
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("placement", [[0, 1, 2], [0, 0, 1, 2, 2]])
 @isolated
@@ -121,7 +205,8 @@ def test_sums_do_not_depend_on_the_measured_link(placement):
     def work(comm):
         for count in 100, 20_000, 60_000, 200_000:
             x = np.random.default_rng(comm.rank).standard_normal(count, np.float32)
-            comm.all_reduce(x, out=x)
+            comm.all_reduce(x, out=x, wire="fp8")
+            comm.all_reduce(x := x / (1 + comm.rank), out=x)
             os.write(1, b"sum %d\n" % hash(x.tobytes()))
 
     create([Link(delay_ms=5, mbit=30)] * 3)

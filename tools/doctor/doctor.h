@@ -42,6 +42,7 @@ typedef struct doctor_facts {
     uint64_t quota_millicpus, cgroup; /* see hk_tool_quota */
     uint64_t open_files, file_bytes, address_bytes, locked_bytes;
     uint64_t given_link; /* --link-rate, in bytes per second; 0: not given */
+    uint32_t slow_start_after_idle; /* TCP shrinks its window after a pause */
     doctor_rdma_port selected_port, fastest_port;
     hk_tool_network networks[DOCTOR_NETWORKS]; /* unused ones have no interface */
 } doctor_facts;
@@ -138,6 +139,7 @@ void doctor_check_network(const doctor_job *, checklist *);
 void doctor_check_rdma(const doctor_job *, checklist *);
 void doctor_check_placement(const doctor_job *, checklist *);
 void doctor_check_cpu_limit(const doctor_job *, checklist *);
+void doctor_check_slow_start(const doctor_job *, checklist *);
 /* Appends all items. Those whose input is missing are skipped. */
 void doctor_checklist(const doctor_job *, checklist *);
 /* Returns whether `bandwidth` has a problem that no measurement can change. */

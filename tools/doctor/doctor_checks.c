@@ -125,6 +125,7 @@ void doctor_checklist(const doctor_job *job, checklist *list)
         {"placement", doctor_check_placement},
         {"cpu_load", doctor_check_cpu_load},
         {"cpu_limit", doctor_check_cpu_limit},
+        {"slow_start", doctor_check_slow_start},
     };
     const char *failed = doctor_version_refused(job) ? "versions" : "reachability";
     for (size_t i = 0; i < sizeof checks / sizeof *checks; i++) {

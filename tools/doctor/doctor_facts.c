@@ -92,8 +92,23 @@ static void take_rdma_port(const hk_tool_rdma_port *port, void *arg)
         facts->fastest_port = own;
 }
 
+static bool file_starts_with(const char *path, const char *text)
+{
+    char line[32] = "";
+    FILE *file = fopen(path, "re");
+    if (!file) return false;
+    const bool has_line = fgets(line, sizeof line, file);
+    fclose(file);
+    return has_line && !strncmp(line, text, strlen(text));
+}
+
 void doctor_read_facts(doctor_facts *facts)
 {
+    /* BBR ignores that setting. */
+    facts->slow_start_after_idle = file_starts_with("/proc/sys/net/ipv4/tcp_slow_start_after_idle",
+                                                    "1") &&
+                                   !file_starts_with("/proc/sys/net/ipv4/tcp_congestion_control",
+                                                     "bbr");
     read_cpus(facts);
     facts->open_files = limit_of(RLIMIT_NOFILE, true); /* hocket raises the soft limit */
     facts->file_bytes = limit_of(RLIMIT_FSIZE, false);

@@ -239,6 +239,28 @@ void doctor_check_network(const doctor_job *job, checklist *list)
         checklist_remedy(item, "set HOCKET_SOCKET_IFNAME=%s on all ranks", job->fastest->subnet);
 }
 
+void doctor_check_slow_start(const doctor_job *job, checklist *list)
+{
+    if (job->round_trip_us < DOCTOR_LONG_ROUND_TRIP_US) {
+        checklist_add(list, "slow_start", CHECKLIST_SKIPPED,
+                      "no round trip of %d ms or more was measured",
+                      DOCTOR_LONG_ROUND_TRIP_US / 1000);
+        return;
+    }
+    for (const doctor_host *host = job->hosts; host < job->hosts + job->nhosts; host++) {
+        if (!job->facts[host->leader].slow_start_after_idle) continue;
+        checklist_item *item = checklist_add(
+            list, "slow_start", CHECKLIST_PROBLEM,
+            "on %s, TCP repeats its slow start after each pause of 0.2 s or more, which costs "
+            "several round trips of %.1f ms",
+            doctor_rank_text(job, host->leader).s, job->round_trip_us / 1e3);
+        checklist_remedy(item, "run `sysctl net.ipv4.tcp_slow_start_after_idle=0` on all hosts");
+        return;
+    }
+    checklist_add(list, "slow_start", CHECKLIST_OK,
+                  "on all hosts, TCP keeps its rate after a pause");
+}
+
 /* ---- RDMA */
 
 static void check_selected_ports(const doctor_job *job, checklist *list)
