@@ -25,8 +25,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from . import _call_site, _clock, _compat, _errors, _exit, _threads, _uncaught
-from ._library import FROM_START, WAIT_EXPIRED, Frame, Library, library
+from . import _call_site, _clock, _compat, _errors, _exit, _teardown, _threads, _uncaught
+from ._library import FROM_START, WAIT_EXPIRED, Frame, Library, Routes, library
 
 SLICE_US = 200_000
 _SEND_POLL_SECONDS = 0.02
@@ -62,6 +62,7 @@ def _finish_dropped() -> None:
     for handle in list(_handles):
         if handle._pending and handle.pid == os.getpid():
             handle.destroy(EXIT_SECONDS)
+    _teardown.wait()
     if _handles:
         library().free.hk_tool_python_monitor_stop(True)
     _threads.refuse_new()
@@ -149,6 +150,11 @@ class Handle:
         if self.at and len(job_ranks) == self.ranks:
             self.job_ranks, numbers = job_ranks, (ctypes.c_int * self.ranks)(*job_ranks)
             self.lib.hold.hk_tool_name_group(self.at, name.encode(errors="replace"), numbers)
+
+    def routes(self) -> Routes:
+        """The communicator must not be destroyed."""
+        self.lib.hold.hk_tool_routes_read(self.at, ctypes.byref(routes := Routes()))
+        return routes
 
     def error(self, status: int) -> _errors.Error:
         """The exception for a failed call on this communicator."""
@@ -423,9 +429,11 @@ class Handle:
         seconds: float,
         last: Callable[[], None] | None = None,
         deliver: bool = True,
+        overlaps: bool = False,
     ) -> None:
         """Waits like finish() for unfinished operations, aborts those that are left, runs ``last``
         and frees. Idempotent. With ``deliver``, data in flight has until its operation's timeout.
+        With ``overlaps``, it may leave the last barrier to a thread: see _teardown.
 
         Any state is accepted. Other threads that wait for operations get their ends.
         """
@@ -439,10 +447,14 @@ class Handle:
                 return
             if last is not None:
                 last()
+            overlaps = overlaps and bool(self.routes().has_high_latency)
             at, self.at, self.backend = self.at, 0, None
             _handles.discard(self)
-            _aside(lambda: self.lib.free.hk_comm_destroy(at))
+            (_teardown.start if overlaps else _teardown.run)(
+                lambda: self.lib.free.hk_comm_destroy(at)
+            )
         if not _handles:
+            _teardown.wait()
             self.lib.free.hk_tool_python_monitor_stop(exiting)
 
     def _finish_or_abort(self, seconds: float, deliver: bool) -> bool:
@@ -457,7 +469,7 @@ class Handle:
         if self.finish(0.0):
             return True
         if self.leaves:
-            _aside(lambda: self.lib.free.hk_comm_leave(self.at))
+            _teardown.run(lambda: self.lib.free.hk_comm_leave(self.at))
         else:
             self.abort()
         return self.finish(5.0)
@@ -473,18 +485,6 @@ class Handle:
         while len(self._frames) < len(self._all_frames) and _clock.now() < end:
             _threads.sleep(0)
         return len(self._frames) >= len(self._all_frames)
-
-
-def _aside(call: Callable[[], object]) -> None:
-    """Runs what may block for long, as long as a peer does not take what was sent, in a thread, so
-    that Ctrl-C works meanwhile.
-    """
-    try:
-        ended = _threads.start(call)
-    except RuntimeError:  # late in the end of an interpreter there are no more threads
-        call()
-        return
-    ended.wait()
 
 
 class Request:

@@ -106,6 +106,7 @@ class Routes(ctypes.Structure):
         ("link_mb_per_s", ctypes.c_uint32),
         ("address", ctypes.c_char * 64),
         ("round_trip_us", ctypes.c_uint32),
+        ("has_high_latency", ctypes.c_uint32),
     ]
 
 

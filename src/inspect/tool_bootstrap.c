@@ -112,7 +112,9 @@ HK_API void hk_tool_routes_read(hk_comm *comm, hk_tool_routes *out)
 {
     const hki_routes *routes = &comm->routes;
     const hki_peer *self = routes->peers[routes->shape.rank];
-    *out = (hk_tool_routes){.link_mb_per_s = self->link, .round_trip_us = self->round_trip_us};
+    *out = (hk_tool_routes){.link_mb_per_s = self->link,
+                            .round_trip_us = self->round_trip_us,
+                            .has_high_latency = routes->shape.latency_ns != 0};
     for (uint32_t r = 0; r < routes->shape.ranks; r++)
         out->shared_ranks += hki_routes_local(routes, r);
     if (!routes->remote) return;

@@ -47,6 +47,7 @@ typedef struct hk_tool_routes {
     uint32_t link_mb_per_s; /* of its host: probed with TCP, nominal with RDMA; 0: unknown */
     char address[64];       /* its end of a TCP connection to another machine; "": none is open */
     uint32_t round_trip_us; /* the longest that was measured for its host; 0: none */
+    uint32_t has_high_latency; /* of the communicator, so the same on all ranks */
 } hk_tool_routes;
 /* Returns the threads of a large call without a codec, and sets the rank's share of the CPUs. */
 uint32_t hk_tool_threads(const hk_comm *, uint32_t *cpus);

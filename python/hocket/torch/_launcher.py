@@ -35,21 +35,9 @@ _ENDPOINT_BYTES = 320
 Rendezvous = Iterator[tuple[Any, int, int]]
 
 
-class _Routes(ctypes.Structure):
-    """hk_tool_routes."""
-
-    _fields_ = (
-        ("shared_ranks", ctypes.c_uint32),
-        ("link_mb_per_s", ctypes.c_uint32),
-        ("address", ctypes.c_char * 64),
-        ("round_trip_us", ctypes.c_uint32),
-    )
-
-
 def _listen(comm: Comm) -> tuple[str, socket.socket]:
     """Returns a host name or address at which all ranks reach this one, and a listener there."""
-    routes = _Routes()
-    library().free.hk_tool_routes_read(ctypes.c_void_p(comm._handle.at), ctypes.byref(routes))
+    routes = comm._handle.routes()
     host = "127.0.0.1" if routes.shared_ranks == comm.ranks else routes.address.decode()
     if not host:
         return socket.gethostname(), socket.create_server(("", 0))

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import functools
 import os
 from collections.abc import Callable
@@ -45,7 +44,7 @@ def _network_routes(group: Any) -> Routes | None:
     """Returns None unless the group is hocket's, and uses the network."""
     if (handle := _handle(group)) is None or not handle.at:
         return None
-    handle.lib.hold.hk_tool_routes_read(handle.at, ctypes.byref(routes := Routes()))
+    routes = handle.routes()
     return routes if routes.shared_ranks < handle.ranks else None
 
 

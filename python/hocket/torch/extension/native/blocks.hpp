@@ -89,6 +89,14 @@ struct Transfer {
     }
 };
 
+inline Tensors subset(at::TensorList tensors, c10::ArrayRef<size_t> indices)
+{
+    Tensors selected;
+    for (const size_t i : indices)
+        selected.push_back(tensors[i]);
+    return selected;
+}
+
 // Issues one operation, or several as a group.
 inline BaseWorkPtr issue_all(Operation &op, c10::ArrayRef<hk_call> calls)
 {

@@ -213,9 +213,8 @@ void Buffers::keep(at::TensorList tensors)
 
 const void *Buffers::input(at::TensorList tensors)
 {
-    if (!are_adjacent(tensors)) return pack(tensors);
-    keep(tensors);
-    return tensors[0].const_data_ptr();
+    keep(tensors); // also if they are copied, since MemoryRanges identifies them by their storage
+    return are_adjacent(tensors) ? tensors[0].const_data_ptr() : pack(tensors);
 }
 
 void *Buffers::output(const Caller &caller, at::TensorList tensors)
@@ -232,14 +231,46 @@ void *Buffers::output(const Caller &caller, at::TensorList tensors)
     return staged;
 }
 
-void *Buffers::input_output(const Caller &caller, const at::Tensor &tensor)
+void *Buffers::input_output(const Caller &caller, at::TensorList tensors)
 {
-    if (is_plain(tensor)) {
-        keep(tensor);
-        return tensor.mutable_data_ptr();
+    if (tensors.size() == 1 && is_plain(tensors[0])) {
+        keep(tensors);
+        return tensors[0].mutable_data_ptr();
     }
-    void *staged = pack(tensor);
-    copy_later(caller, staged, tensor);
+    void *staged = pack(tensors);
+    copy_later(caller, staged, tensors);
+    return staged;
+}
+
+const void *Buffers::interleaved_input(at::TensorList tensors, size_t blocks)
+{
+    const size_t row_bytes = total_bytes(tensors) / blocks;
+    char *const staged = static_cast<char *>(stage_on_host(blocks * row_bytes));
+    char *column = staged;
+    for (const at::Tensor &tensor : tensors) {
+        const char *source = static_cast<const char *>(input(tensor));
+        const size_t bytes = tensor.nbytes() / blocks;
+        for (size_t k = 0; k < blocks; k++)
+            std::memcpy(column + k * row_bytes, source + k * bytes, bytes);
+        column += bytes;
+    }
+    return staged;
+}
+
+void *Buffers::interleaved_output(const Caller &caller, at::TensorList tensors, size_t blocks)
+{
+    const size_t row_bytes = total_bytes(tensors) / blocks;
+    char *const staged = static_cast<char *>(stage_on_host(blocks * row_bytes));
+    const char *column = staged;
+    for (const at::Tensor &tensor : tensors) {
+        const size_t bytes = tensor.nbytes() / blocks, first = copies_.size();
+        char *target = static_cast<char *>(output(caller, tensor));
+        // If the tensor is staged too, its own copy must come last.
+        copies_.insert(copies_.begin() + first, blocks, Copy{});
+        for (size_t k = 0; k < blocks; k++)
+            copies_[first + k] = {column + k * row_bytes, target + k * bytes, bytes, {}};
+        column += bytes;
+    }
     return staged;
 }
 

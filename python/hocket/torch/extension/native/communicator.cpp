@@ -21,6 +21,21 @@ constexpr int max_idle_polls = 50;
 // Never destroyed, since a Work's tensors cannot be freed after the interpreter.
 auto &kept = *new std::vector<std::shared_ptr<Communicator>>;
 
+hk_tool_routes routes_of(hk_comm *comm)
+{
+    hk_tool_routes routes{};
+    if (comm) hk_tool_routes_read(comm, &routes);
+    return routes;
+}
+
+void destroy(Communicator &communicator)
+{
+    const std::vector<WorkPtr> works = communicator.pending();
+    if (!std::all_of(works.begin(), works.end(), std::mem_fn(&Work::is_collective)))
+        hk_comm_leave(communicator.comm);
+    hk_comm_destroy(communicator.comm);
+}
+
 } // namespace
 
 unsigned fork_generation()
@@ -46,7 +61,7 @@ Communicator::Use::Use(Communicator &communicator) : communicator_(communicator)
 }
 
 Communicator::Communicator(hk_comm *comm, int rank, Behavior behavior)
-    : comm(comm), rank(rank), behavior(std::move(behavior))
+    : comm(comm), rank(rank), behavior(std::move(behavior)), routes(routes_of(comm))
 {}
 
 void Communicator::check_process() const
@@ -75,6 +90,7 @@ Communicator::Position Communicator::add(WorkPtr work)
     const std::lock_guard lock(mutex_);
     pending_count_++;
     copy_back_count_ += work->needs_copy_back();
+    packed_count_ += work->is_packed;
     return pending_.insert(pending_.end(), std::move(work));
 }
 
@@ -84,6 +100,7 @@ void Communicator::remove(Position position)
     const std::lock_guard lock(mutex_);
     pending_count_--;
     copy_back_count_ -= (*position)->needs_copy_back();
+    packed_count_ -= (*position)->is_packed;
     removed.splice(removed.end(), pending_, position);
 }
 
@@ -92,6 +109,14 @@ std::vector<WorkPtr> Communicator::pending()
     if (!pending_count_) return {};
     const std::lock_guard lock(mutex_);
     return {pending_.begin(), pending_.end()};
+}
+
+void Communicator::wait_for_conflicts(const MemoryRanges &ranges, bool is_packed)
+{
+    if ((!is_packed && !packed_count_) || is_inherited()) return;
+    for (const WorkPtr &work : pending())
+        if ((is_packed || work->is_packed) && work->ranges.conflict_with(ranges))
+            work->wait(kNoTimeout);
 }
 
 bool Communicator::has_referenced_works()
@@ -214,15 +239,23 @@ bool Communicator::keep_for_this_thread()
     return true;
 }
 
+// Each ends with a barrier. With a high latency, threads let those overlap.
 void Communicator::destroy_kept()
 {
+    std::vector<std::thread> threads;
     for (const std::shared_ptr<Communicator> &communicator : kept) {
         if (communicator->is_inherited()) continue;
-        const std::vector<WorkPtr> works = communicator->pending();
-        if (!std::all_of(works.begin(), works.end(), std::mem_fn(&Work::is_collective)))
-            hk_comm_leave(communicator->comm);
-        hk_comm_destroy(communicator->comm);
+        try {
+            if (communicator->routes.has_high_latency) {
+                threads.emplace_back(destroy, std::ref(*communicator));
+                continue;
+            }
+        } catch (const std::system_error &) { // no thread can start
+        }
+        destroy(*communicator);
     }
+    for (std::thread &thread : threads)
+        thread.join();
 }
 
 } // namespace hocket

@@ -6,9 +6,11 @@
 #include "behavior.hpp"
 #include "error.hpp"
 #include "issue_order.hpp"
+#include "memory_ranges.hpp"
 #include "trim_guard.hpp"
 
 #include <c10/util/intrusive_ptr.h>
+#include <hocket/unstable/bootstrap.h>
 
 #include <atomic>
 #include <chrono>
@@ -47,6 +49,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     hk_comm *const comm; // NULL in a group that waits for its first reconfigure
     const int rank;
     const Behavior behavior;
+    const hk_tool_routes routes; // zeros without `comm`
     std::atomic<uint64_t> timeout_us{0};
     std::mutex issue_mutex; // guards `order`, and is held until the collective is issued
     IssueOrder order;
@@ -62,6 +65,9 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     void remove(Position);
     std::vector<WorkPtr> pending();
     size_t pending_count() const { return pending_count_; }
+    // Waits for the pending operations that conflict with these ranges. Unless `is_packed`, only
+    // for packed ones, since the library orders the others.
+    void wait_for_conflicts(const MemoryRanges &, bool is_packed);
     // Returns whether the program, or a future, still refers to a pending operation.
     bool has_referenced_works();
     bool has_sends();
@@ -92,6 +98,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     std::atomic<std::thread::id> last_user_{}; // the thread that may call after close()
     std::atomic<size_t> pending_count_{0};
     std::atomic<size_t> copy_back_count_{0}; // of pending operations that need it
+    std::atomic<size_t> packed_count_{0};    // likewise
 
     std::mutex mutex_; // never held while a Work is destroyed, which may take the GIL
     std::list<WorkPtr> pending_;

@@ -5,8 +5,14 @@
 #include "device.hpp"
 #include "flight_recorder.hpp"
 
+#include <map>
+
 namespace hocket {
 namespace {
+
+// Above these, two copies of a tensor cost more than a collective of its own. They must not depend
+// on a measurement, because packing changes the order of summation.
+constexpr size_t max_packed_local_bytes = 16 << 10, max_packed_remote_bytes = 4 << 20;
 
 c10::Device device_of_first(at::TensorList inputs, at::TensorList outputs)
 {
@@ -25,6 +31,30 @@ Operation::Operation(Backend &backend, const char *name, c10d::OpType type, at::
       work_(c10::make_intrusive<Work>(communicator_, type, outputs.vec()))
 {
     if (!device.is_cpu()) work_->buffers = Buffers(device);
+    work_->ranges.add(inputs, false);
+    work_->ranges.add(outputs, true);
+    communicator_->wait_for_conflicts(work_->ranges, false);
+}
+
+std::vector<std::vector<size_t>> Operation::plan_packing(at::TensorList tensors, size_t copies)
+{
+    const bool spans_hosts = communicator_->routes.shared_ranks <
+                             static_cast<uint32_t>(backend_.getSize());
+    const size_t most = spans_hosts ? max_packed_remote_bytes : max_packed_local_bytes;
+    std::vector<std::vector<size_t>> calls;
+    std::map<at::ScalarType, size_t> call_of;
+    for (size_t i = 0; i < tensors.size(); i++) {
+        check_tensors(*this, tensors[i], tensors[i]);
+        const size_t bytes = copies * tensors[i].nbytes();
+        size_t call = calls.size();
+        if (device.is_cpu() && bytes && bytes <= most)
+            call = call_of.try_emplace(tensors[i].scalar_type(), call).first->second;
+        if (call == calls.size()) calls.emplace_back();
+        calls[call].push_back(i);
+    }
+    work_->is_packed = calls.size() < tensors.size();
+    if (work_->is_packed) communicator_->wait_for_conflicts(work_->ranges, true);
+    return calls;
 }
 
 void Operation::check_single(at::TensorList tensors, const char *argument) const

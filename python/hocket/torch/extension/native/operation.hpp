@@ -39,6 +39,9 @@ class Operation : public Caller {
     ElementType own_count_type(const at::Tensor &);
     // In Gloo's place, gives a call without data the same type on all ranks.
     void untype_if_empty(hk_call &) const;
+    // Divides the tensors of a coalesced call into collectives, and returns the indices for each.
+    // The small ones of a type share one. The whole vector of a tensor has `copies` times its size.
+    std::vector<std::vector<size_t>> plan_packing(at::TensorList, size_t copies = 1);
 
     BaseWorkPtr issue(Issue);
     // Issues one of hk_run's operations, which lets a repeated blocking call take the fast path.

@@ -8,14 +8,15 @@
 namespace hocket {
 namespace {
 
-hk_call all_reduce_call(Operation &op, const at::Tensor &tensor, const c10d::ReduceOp &reduce_op)
+// Reduces the tensors as one vector.
+hk_call all_reduce_call(Operation &op, at::TensorList tensors, const c10d::ReduceOp &reduce_op)
 {
-    check_tensors(op, tensor, tensor);
-    const Reduction type = reduction(op, tensor.scalar_type(), reduce_op);
-    void *data = op.buffers().input_output(op, tensor);
+    check_tensors(op, tensors, tensors[0]);
+    const Reduction type = reduction(op, tensors[0].scalar_type(), reduce_op);
+    void *data = op.buffers().input_output(op, tensors);
     return {.send = data,
             .recv = data,
-            .count = type.count(tensor),
+            .count = Blocks(tensors, type, 0).total,
             .dtype = type.dtype,
             .op = type.op,
             .operation = HK_ALL_REDUCE};
@@ -31,6 +32,22 @@ hk_call reduce_scatter_call(Operation &op, const at::Tensor &output, const at::T
     return {.send = send,
             .recv = recv,
             .count = type.count(output),
+            .dtype = type.dtype,
+            .op = type.op,
+            .operation = HK_REDUCE_SCATTER};
+}
+
+// The same for several pairs of one type.
+hk_call packed_reduce_scatter_call(Operation &op, at::TensorList outputs, at::TensorList inputs,
+                                   int ranks, const c10d::ReduceOp &reduce_op)
+{
+    if (inputs.size() == 1) return reduce_scatter_call(op, outputs[0], inputs[0], ranks, reduce_op);
+    for (size_t i = 0; i < inputs.size(); i++)
+        check_whole(op, inputs[i], "input", outputs[i], "output", ranks);
+    const Reduction type = reduction(op, inputs[0].scalar_type(), reduce_op);
+    return {.send = op.buffers().interleaved_input(inputs, ranks),
+            .recv = op.buffers().output(op, outputs),
+            .count = Blocks(outputs, type, 0).total,
             .dtype = type.dtype,
             .op = type.op,
             .operation = HK_REDUCE_SCATTER};
@@ -105,8 +122,8 @@ BaseWorkPtr Backend::allreduce_coalesced(Tensors &tensors,
 {
     Operation op(*this, "all_reduce", c10d::OpType::ALLREDUCE_COALESCED, tensors, tensors, options);
     c10::SmallVector<hk_call, 4> calls;
-    for (const at::Tensor &tensor : tensors)
-        calls.push_back(all_reduce_call(op, tensor, options.reduceOp));
+    for (const auto &indices : op.plan_packing(tensors))
+        calls.push_back(all_reduce_call(op, subset(tensors, indices), options.reduceOp));
     return issue_all(op, calls);
 }
 
@@ -190,8 +207,9 @@ BaseWorkPtr Backend::reduce_scatter_tensor_coalesced(Tensors &outputs, Tensors &
     Operation op(*this, "reduce_scatter", reduce_scatter_coalesced_type, inputs, outputs, options);
     check_pairs(op, outputs, inputs);
     c10::SmallVector<hk_call, 4> calls;
-    for (size_t i = 0; i < inputs.size(); i++)
-        calls.push_back(reduce_scatter_call(op, outputs[i], inputs[i], size_, options.reduceOp));
+    for (const auto &indices : op.plan_packing(inputs))
+        calls.push_back(packed_reduce_scatter_call(op, subset(outputs, indices),
+                                                   subset(inputs, indices), size_, options.reduceOp));
     return issue_all(op, calls);
 }
 

@@ -27,6 +27,20 @@ hk_call all_gather_call(Operation &op, at::TensorList outputs, at::TensorList in
             .operation = HK_ALL_GATHER};
 }
 
+// Gathers each of `inputs`, which have one type, into its own tensor of `outputs`.
+hk_call packed_all_gather_call(Operation &op, at::TensorList outputs, at::TensorList inputs,
+                               int ranks)
+{
+    if (inputs.size() == 1) return all_gather_call(op, outputs, inputs, ranks);
+    const ElementType type = element_type(inputs[0].scalar_type());
+    void *recv = op.buffers().interleaved_output(op, outputs, ranks);
+    return {.send = op.buffers().input(inputs),
+            .recv = recv,
+            .count = Blocks(inputs, type, 0).total,
+            .dtype = type.dtype,
+            .operation = HK_ALL_GATHER};
+}
+
 // Returns whether dimension 0 of each tensor splits evenly among the ranks, as Gloo requires.
 bool have_whole_rows(at::TensorList tensors, int ranks)
 {
@@ -160,14 +174,19 @@ BaseWorkPtr Backend::allgather_coalesced(TensorLists &output_lists, Tensors &inp
         check_pairs(op, list, inputs);
     if (behavior.results_by_rank && size_ > 1)
         op.work().row_length = static_cast<int64_t>(inputs.size());
-    c10::SmallVector<hk_call, 4> calls;
     for (size_t i = 0; i < inputs.size(); i++) {
         Tensors column;
         for (const Tensors &list : output_lists)
             column.push_back(list[i]);
         check_blocks(op, column, "output", inputs[i], "input");
         check_like(op, column, inputs[i]);
-        calls.push_back(all_gather_call(op, column, inputs[i], size_));
+    }
+    c10::SmallVector<hk_call, 4> calls;
+    for (const auto &indices : op.plan_packing(inputs, size_)) {
+        TensorLists rows;
+        for (const Tensors &list : output_lists)
+            rows.push_back(subset(list, indices));
+        calls.push_back(all_gather_call(op, flatten(rows), subset(inputs, indices), size_));
     }
     return issue_all(op, calls);
 }
@@ -190,11 +209,12 @@ BaseWorkPtr Backend::allgather_into_tensor_coalesced(Tensors &outputs, Tensors &
         op.work().chunks = size_;
         op.work().row_length = static_cast<int64_t>(outputs.size());
     }
-    c10::SmallVector<hk_call, 4> calls;
-    for (size_t i = 0; i < inputs.size(); i++) {
+    for (size_t i = 0; i < inputs.size(); i++)
         check_whole(op, outputs[i], "output", inputs[i], "input", size_);
-        calls.push_back(all_gather_call(op, outputs[i], inputs[i], size_));
-    }
+    c10::SmallVector<hk_call, 4> calls;
+    for (const auto &indices : op.plan_packing(outputs))
+        calls.push_back(
+            packed_all_gather_call(op, subset(outputs, indices), subset(inputs, indices), size_));
     return issue_all(op, calls);
 }
 

@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A coalesced call packs its small tensors into one collective per type."""
+
+import ctypes
+import os
+
+import pytest
+
+torch = pytest.importorskip("torch")
+
+import torch.distributed as dist  # noqa: E402
+from contract import CPU, run, start  # noqa: E402
+from ranks import say, stop, wait_until  # noqa: E402
+
+both_names = pytest.mark.parametrize("name", ["hocket", "gloo"])
+LARGE = 1 << 13  # elements; too many to be packed on one host
+SHAPES = [(3, 2), (6,), (LARGE * 3,), (3, 5), (0,), (9, 1), (3, 4)]
+TYPES = [torch.float32, torch.int64, torch.float32, torch.float32] + [torch.int64] * 3
+
+
+def tensors_of(rank):
+    """Returns tensors of two types, of which one is strided and one is empty."""
+    made = [
+        (torch.arange(torch.Size(shape).numel()) + 10 * rank + i).view(shape).to(dtype)
+        for i, (shape, dtype) in enumerate(zip(SHAPES, TYPES))
+    ]
+    made[3] = made[3].t().contiguous().t()
+    return made
+
+
+def collectives(group):
+    class Stats(ctypes.Structure):
+        _fields_ = [("size", ctypes.c_size_t), ("operations", ctypes.c_uint64)]
+
+    handle, stats = group._get_backend(CPU)._handle, Stats(ctypes.sizeof(Stats))
+    handle.lib.hold.hk_stats(ctypes.c_void_p(handle.at), ctypes.byref(stats))
+    return stats.operations
+
+
+def packed(rank, ranks, place, name, hosts):
+    os.environ["HOCKET_HOST_KEY"] = str(rank % hosts)
+    group, every = start(rank, ranks, place, name), [tensors_of(r) for r in range(ranks)]
+    sums = [sum(column) for column in zip(*every)]
+
+    def check(call, outputs, expected):
+        before = collectives(group)
+        call().wait()
+        assert all(map(torch.equal, outputs, expected))
+        several = 3 + (hosts == 1)  # two types, the empty tensor, and the large one
+        assert collectives(group) - before - several in (0, 1)  # with or without their group
+
+    own = tensors_of(rank)
+    check(lambda: group.allreduce_coalesced(own), own, sums)
+    shards = [x.view(ranks, len(x) // ranks, *x.shape[1:])[rank] for x in sums]
+    outputs = [torch.zeros_like(shard) for shard in shards]
+    check(lambda: group.reduce_scatter_tensor_coalesced(outputs, every[rank]), outputs, shards)
+    check(lambda: group.allgather_into_tensor_coalesced(own, [-x for x in shards]), own, [-x for x in sums])
+    lists = [[torch.zeros_like(x) for x in own] for _ in range(ranks)]
+    check(lambda: group.allgather_coalesced(lists, every[rank]), sum(lists, []), sum(every, []))
+    stop()
+
+
+@pytest.mark.parametrize("name, hosts", [("hocket", 1), ("gloo", 2)])
+def test_one_collective_per_type(tmp_path, name, hosts):
+    run(3, tmp_path, packed, name, hosts)
+
+
+def ordered(rank, ranks, place, name):
+    group, flat = start(rank, ranks, place, name), torch.ones(12)
+    a, b, other = flat.split(4)
+    if rank:  # so that the calls of rank 0 are pending
+        wait_until(place + ".issued")
+    unrelated = dist.isend(other, 0) if rank else dist.irecv(other, 1)
+    works = [dist.all_reduce(torch.ones(1), async_op=True), group.allreduce_coalesced([a, b])]
+    if rank == 0:
+        say(place + ".issued")
+    works += [dist.all_reduce(a, async_op=True), group.allreduce_coalesced([b, a])]
+    for work in (*works, unrelated):
+        work.wait()
+    assert flat.tolist() == [8] * 4 + [4] * 4 + [1] * 4
+    stop()
+
+
+@both_names
+def test_calls_on_the_same_memory_keep_their_order(tmp_path, name):
+    run(2, tmp_path, ordered, name)
