@@ -93,7 +93,7 @@ stage(campaigns recovery "make recovery ARGS='tests/recovery/test_ddp_campaign.p
 stage(campaigns torchft "make torchft ARGS=--shard={}/2" 2)
 stage(campaigns lab "make lab-check")
 stage(campaigns latency "PYTEST_ADDOPTS=--shard={}/2 make latency-check ARGS=programs" 2)
-stage(campaigns latency.3 "make latency-check ARGS='links failures why'")
+stage(campaigns latency.3 "make latency-check ARGS='links groups failures why'")
 stage(campaigns latency.4 "make latency-check ARGS=contract")
 # The losses and bytes do not depend on the rate of the links.
 stage(campaigns wire.digits "make wire ARGS='--rate 1gbit --tasks digits'")

@@ -157,6 +157,16 @@ static uint32_t reporter_of(const hki_handshake *h, const hki_link_report *state
     return reporter;
 }
 
+void hki_link_check_begin(hk_comm *comm)
+{
+    if (comm->peer_block->job->here) return;
+    link_check c = {.comm = comm, .is_blocked = hki_alloc(comm->layout->hosts)};
+    hki_lock_take(&comm->engine->lock);
+    if (c.is_blocked) dial_all(&c);
+    hki_lock_give(&comm->engine->lock);
+    hki_free(c.is_blocked);
+}
+
 hk_status hki_link_check(hk_comm *comm, hki_handshake *h, bool is_required, bool measures,
                          char text[HKI_LINKS_TEXT])
 {

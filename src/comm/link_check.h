@@ -11,5 +11,7 @@
  * (latency.h). */
 hk_status hki_link_check(hk_comm *, hki_handshake *, bool is_required, bool measures,
                          char text[HKI_LINKS_TEXT]);
+/* Opens the connections of the check, so that their handshakes overlap with the round before it. */
+void hki_link_check_begin(hk_comm *);
 
 #endif

@@ -172,6 +172,7 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, bool check, char text[
     if (!all) return hki_no_memory(text);
     hki_tuned *tuned = local && h->ranks > 1 ? hki_tuned_load(h->rank == 0) : NULL;
     uint32_t mine = local ? hki_tuned_mark(tuned) : own_rate(comm, tune);
+    hki_link_check_begin(comm);
     hk_status status = hki_peers_ready(h, mine, all, text);
     if (local && !status)
         take_choices(comm, tuned, all);

@@ -45,6 +45,17 @@ static bool is_striped(const hki_tcp_port_t *p, size_t bytes)
     return hki_is_striped(p->comm, bytes) && !p->is_worker;
 }
 
+/* A connection takes three round trips. So with a high latency, a peer's first message opens those
+ * of the other channels too, while there are descriptors to spare. */
+static hki_link *dial_first(const hki_tcp_port_t *p, uint32_t peer)
+{
+    hki_tcp_comm *c = p->comm;
+    hki_link *l = hki_tcp_dial_rank(c, peer, p->channel, 0);
+    for (uint32_t channel = 0; l && c->shape.latency_ns && channel < c->shape.channels; channel++)
+        if (hki_tcp_has_spare_descriptors()) hki_tcp_dial_rank(c, peer, channel, 0);
+    return l;
+}
+
 /* The link that a message goes out on. Until a message has come on an accepted link, its dialer may
  * still abandon it, with all that was written to it. */
 static hki_link *route(hki_tcp_port_t *p, uint32_t peer, size_t bytes)
@@ -52,7 +63,7 @@ static hki_link *route(hki_tcp_port_t *p, uint32_t peer, size_t bytes)
     hki_link *in = p->port.rank > peer && bytes <= HKI_BACKWARD ? accepted(p, peer, 0) : NULL;
     if (in && in->used && in->state == HKI_UP && bytes <= in->queue_room) return in;
     hki_link *out = dialed(p, peer, 0);
-    return out || p->is_worker ? out : hki_tcp_dial_rank(p->comm, peer, p->channel, 0);
+    return out || p->is_worker ? out : dial_first(p, peer);
 }
 
 static bool lends(const hki_tcp_port_t *p, const hki_outgoing *o)

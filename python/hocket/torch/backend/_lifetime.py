@@ -15,7 +15,7 @@ import weakref
 from collections.abc import Iterator
 from typing import Any
 
-from ... import _clock, _exit, _threads
+from ... import _clock, _exit, _teardown, _threads
 from ..._handle import EXIT_SECONDS, Handle, exit_hooks
 from ..._memory import Memory
 
@@ -77,7 +77,7 @@ class Lifetime:
                 self._deliver()
             if not self._outlives_shutdown:
                 self._handle.finish_sends(self._limit(SEND_SECONDS))
-            self._handle.destroy(self._limit(CLOSE_SECONDS), self._memory.close)
+            self._handle.destroy(self._limit(CLOSE_SECONDS), self._memory.close, overlaps=True)
         self._finalizer.detach()  # a reconfigured group outlives its communicators
         _open.discard(self)
 
@@ -90,7 +90,7 @@ class Lifetime:
             self._deliver()
             # Destructors that run after this may still communicate.
             if not (self._outlives_shutdown and self._handle.keep_until_exit()):
-                self._handle.destroy(EXIT_SECONDS)
+                self._handle.destroy(EXIT_SECONDS, overlaps=True)
         _open.discard(self)
 
 
@@ -179,6 +179,7 @@ def _close_shut_down() -> None:
     for lifetime in _open.copy():
         if lifetime.is_shut_down:
             lifetime.close()
+    _teardown.wait()
 
 
 def _await_woken_threads() -> None:

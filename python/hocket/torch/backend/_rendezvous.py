@@ -29,7 +29,7 @@ from .._errors import BY_STATUS
 
 _REQUESTS = "hocket/requests"  # the names of all requests, in order
 _ID = "hocket/id"  # in a basic store
-_DONE = b"done"  # replaces a request that needs no more replies
+_DONE = b"done"  # replaces a request that needs no more replies, and those replies
 _FINISH_SECONDS = 5.0
 _REFUSED_SECONDS = 2.0  # how long a refused rank waits for its own rank 0 to use the same store
 _used: set[tuple[bytes, int]] = set()  # ids that this process has used, and as which rank
@@ -80,14 +80,16 @@ def ask(store: Any, rank: int, limit: timedelta, identity: bytes = _identity.NON
         store.set(request, identity)
         store.append(_REQUESTS, f"{name} ")
         store.wait([reply], limit)
-        conflict = _identity.conflict(identity, bytes(store.get(reply)))
+        answer = bytes(store.get(reply))
+        made = answer[len(identity) :]
+        conflict = _identity.conflict(identity, answer[: len(identity)])
         if conflict and not _appears(store, place, min(_REFUSED_SECONDS, limit.total_seconds())):
             error = BY_STATUS[BootFailed.status]
             raise error(f"rank {rank}: torch's store is in use by {conflict}")
-        made = bytes(store.get(place))
-        store.set(request, _DONE)  # not deleted: reading a missing key would block rank 0
-        store.delete_key(reply)
-        store.delete_key(place)
+        made = made or bytes(store.get(place))
+        # Unlike a deletion, this waits for no round trip. A missing request would block rank 0.
+        for key in (reply, place, request):
+            store.set(key, _DONE)
         if (made, rank) not in _used:
             _used.add((made, rank))
             return made
@@ -116,7 +118,7 @@ class Answers:
         self._recent = 4 * ranks + 1024  # requests to read; older ones are of earlier rounds
         self._answered = 0
         self._peers = ranks - 1
-        self._given: list[str] = []  # the keys of ids, which their readers delete
+        self._given: list[str] = []  # the requests that got the id
         self._pause = 0.0005
         self.refused = ""  # the last other job that asked
 
@@ -126,12 +128,12 @@ class Answers:
             return
         conflict = _identity.conflict(self._identity, peer)
         if not conflict:
-            self._store.set(f"hocket/id/{name}", self._made)
-            self._given.append(f"hocket/id/{name}")
+            self._store.set(f"hocket/id/{name}", self._made)  # another job may replace the reply
+            self._given.append(f"hocket/request/{name}")
         elif conflict != self.refused:
             self.refused = conflict
             logging.getLogger("hocket").warning("hocket: rank 0 refused a rank of %s", conflict)
-        self._store.set(f"hocket/reply/{name}", self._identity)
+        self._store.set(f"hocket/reply/{name}", self._identity + (b"" if conflict else self._made))
 
     def __call__(self) -> float:
         """Answers those who have asked since. Returns the seconds to wait until the next call."""
@@ -147,6 +149,6 @@ class Answers:
         """Goes on for a moment after rank 0 has failed, until all ranks have read the id."""
         deadline = time.monotonic() + _FINISH_SECONDS
         while time.monotonic() < deadline and (
-            len(self._given) < self._peers or any(self._store.check([k]) for k in self._given)
+            len(self._given) < self._peers or any(self._store.get(k) != _DONE for k in self._given)
         ):
             _threads.sleep(self())

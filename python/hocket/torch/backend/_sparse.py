@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """all_reduce of sparse COO tensors, which DDP needs for embeddings with sparse gradients.
 
-An all_gather of the sizes takes the call's place among the group's collectives. The entries then
-go around a ring of sends and receives, which needs no place there, and each rank sums them.
+An all_gather of the sizes takes the call's place among the group's collectives. Each rank then
+sends its entries to all others in one round, which needs no place there, and sums those of all.
 """
 
 from __future__ import annotations
@@ -61,25 +61,30 @@ def _sum(handle: Handle, mine: Tensor, rows: list[list[int]]) -> Tensor:
             )
     counts = [row[1] for row in rows]
     messages = Messages(handle, SPARSE_ALL_REDUCE, rows[0][0])
-    indices = _gather(handle, messages, mine._indices().t(), counts)
-    values = _gather(handle, messages, mine._values(), counts)
+    indices, values = _gather(handle, messages, [mine._indices().t(), mine._values()], counts)
     # The indices come from other ranks, so they are checked.
     return torch.sparse_coo_tensor(
         indices.t(), values, mine.shape, device="cpu", check_invariants=True
     ).coalesce()
 
 
-def _gather(handle: Handle, messages: Messages, own: Tensor, counts: list[int]) -> Tensor:
-    """Returns the rows of all ranks, in their order."""
+def _gather(
+    handle: Handle, messages: Messages, parts: list[Tensor], counts: list[int]
+) -> list[Tensor]:
+    """Returns the rows of all ranks in their order, for each of this rank's parts."""
     rank, ranks = handle.rank, handle.ranks
-    whole = own.new_empty((sum(counts), *own.shape[1:]))
-    blocks = whole.split(counts)
-    blocks[rank].copy_(own)
-    for step in range(ranks - 1):
-        receiving = messages.receive(blocks[(rank - step - 1) % ranks], (rank - 1) % ranks)
-        messages.send(blocks[(rank - step) % ranks], (rank + 1) % ranks).wait()
-        receiving.wait()
-    return whole
+    wholes = [own.new_empty((sum(counts), *own.shape[1:])) for own in parts]
+    requests = []
+    for own, whole in zip(parts, wholes):
+        blocks = whole.split(counts)
+        blocks[rank].copy_(own)
+        for distance in range(1, ranks):
+            source = (rank - distance) % ranks
+            requests.append(messages.receive(blocks[source], source))
+            requests.append(messages.send(blocks[rank], (rank + distance) % ranks))
+    for request in requests:
+        request.wait()
+    return wholes
 
 
 def _shape(row: list[int]) -> str:
