@@ -56,7 +56,7 @@ def pipeline(c: Cluster, schedule: Any, in_flight: Callable[[int], int]) -> Work
     """`in_flight` gives the forward passes that a stage runs before its first backward pass."""
     size, compute_s, batches, last = 128 * KIB, 0.02, max(8, c.ranks), c.ranks - 1
 
-    class Layer(torch.nn.Module):
+    class Layer(torch.nn.Module):  # type: ignore[misc]
         def __init__(self) -> None:
             super().__init__()
             self.weight: Any = torch.nn.Parameter(data(size))
@@ -75,7 +75,9 @@ def pipeline(c: Cluster, schedule: Any, in_flight: Callable[[int], int]) -> Work
         begin = earliest_end(stage, *passes[place - 1]) if place else 0
         if 0 <= source <= last:
             is_remote = source // c.per_host != stage // c.per_host
-            begin = max(begin, earliest_end(source, direction, batch) + is_remote * c.bound(1, size))
+            begin = max(
+                begin, earliest_end(source, direction, batch) + is_remote * c.bound(1, size)
+            )
         return begin + compute_s
 
     stage = pipelining.PipelineStage(Layer(), c.rank, c.ranks, torch.device("cpu"))

@@ -26,7 +26,7 @@ enum {
 
 typedef struct probe {
     hk_comm *comm;
-    int distance; /* to the host that this one sends to */
+    int distance;    /* to the host that this one sends to */
     uint8_t *buffer; /* zeros to send, then room to receive */
     size_t capacity; /* of each half */
 } probe;

@@ -2,6 +2,7 @@
  * Maps the files that `hocket run` shares with its ranks: activity records and segment headers. */
 #include "engine/process.h"
 
+#include "os/advise.h"
 #include "os/os.h"
 
 #include <stdlib.h>

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "net/segment.h"
 
+#include "os/advise.h"
 #include "os/fork_memory.h"
 #include "os/os.h"
 #include "os/process.h"

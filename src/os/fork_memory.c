@@ -2,6 +2,7 @@
  * Copies registered memory for a forked child, and tracks which children are alive. */
 #include "os/fork_memory.h"
 
+#include "os/advise.h"
 #include "os/os.h"
 
 #include <fcntl.h>

@@ -2,6 +2,8 @@
  * Says what is mapped at an address, and puts other mappings in its place. */
 #include "os/os.h"
 
+#include "os/advise.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>

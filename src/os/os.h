@@ -148,12 +148,6 @@ bool hki_map_over(void *at, size_t bytes, int fd, uint64_t offset);
 bool hki_map_private_over(void *at, size_t bytes); /* a copy; other threads may read meanwhile */
 /* The pages of a shared mapping, which stays, in the place of whatever is mapped at `at`. */
 bool hki_map_again(void *at, void *shared, size_t bytes);
-void hki_advise_dump(void *at, size_t bytes, bool include); /* in core dumps */
-/* Returns the whole pages of a range of private memory to the kernel. Their content is lost. */
-void hki_advise_unused(void *at, size_t bytes);
-void hki_advise_huge(void *at, size_t bytes); /* where the system allows */
-/* Makes whole pages be there, to be written or only read, in one call instead of a fault each. */
-void hki_populate(void *at, size_t bytes, bool write);
 
 /* ---- Local sockets (abstract names: nothing in the file system) */
 struct sockaddr_un;

@@ -2,6 +2,7 @@
  * Provides a channel's working memory, and starts runs in it. */
 #include "task/task.h"
 
+#include "os/advise.h"
 #include "os/os.h"
 #include "task/staging/staging.h"
 #include "task/task_queue.h"

@@ -54,7 +54,11 @@ def packed(rank, ranks, place, name, hosts):
     shards = [x.view(ranks, len(x) // ranks, *x.shape[1:])[rank] for x in sums]
     outputs = [torch.zeros_like(shard) for shard in shards]
     check(lambda: group.reduce_scatter_tensor_coalesced(outputs, every[rank]), outputs, shards)
-    check(lambda: group.allgather_into_tensor_coalesced(own, [-x for x in shards]), own, [-x for x in sums])
+    check(
+        lambda: group.allgather_into_tensor_coalesced(own, [-x for x in shards]),
+        own,
+        [-x for x in sums],
+    )
     lists = [[torch.zeros_like(x) for x in own] for _ in range(ranks)]
     check(lambda: group.allgather_coalesced(lists, every[rank]), sum(lists, []), sum(every, []))
     stop()

@@ -15,7 +15,7 @@
 #include <sched.h>
 
 enum { DOCTOR_NETWORKS = 16, DOCTOR_NAMED = 4 /* most entries of a list in a message */ };
-enum { DOCTOR_BUSY_PERCENT = 25 }; /* from here on, the load of other programs counts */
+enum { DOCTOR_BUSY_PERCENT = 25 };          /* from here on, the load of other programs counts */
 enum { DOCTOR_LONG_ROUND_TRIP_US = 10000 }; /* from here on, a probe may not fill the link */
 
 /* The first exchange. All releases must keep this layout. */
@@ -41,7 +41,7 @@ typedef struct doctor_facts {
     uint32_t wait_percent;            /* of the time in which the rank then tried to compute */
     uint64_t quota_millicpus, cgroup; /* see hk_tool_quota */
     uint64_t open_files, file_bytes, address_bytes, locked_bytes;
-    uint64_t given_link; /* --link-rate, in bytes per second; 0: not given */
+    uint64_t given_link;            /* --link-rate, in bytes per second; 0: not given */
     uint32_t slow_start_after_idle; /* TCP shrinks its window after a pause */
     doctor_rdma_port selected_port, fastest_port;
     hk_tool_network networks[DOCTOR_NETWORKS]; /* unused ones have no interface */

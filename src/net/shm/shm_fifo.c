@@ -2,6 +2,8 @@
  * The copy-in/copy-out FIFO: flow control, the payload ring and the small-message fast path. */
 #include "net/shm/shm_port.h"
 
+#include "os/advise.h"
+
 #include <string.h>
 
 #define COPIES_BYTES 512 /* of all copies, up to which a message is written for each reader */

@@ -44,16 +44,6 @@ hki_p2p_state hki_p2p_put_eager(hki_tasks *, hki_p2p_peer *, const hki_signature
 hk_status hki_p2p_on_grant(hki_tasks *, hki_p2p_peer *, uint32_t ordinal);
 hk_status hki_p2p_on_advance(hki_tasks *, hki_p2p_peer *, const hki_record *);
 
-/* ---- p2p_posted.c */
-/* Returns whether the peer may now be told of this receive. */
-bool hki_p2p_may_report(const hki_p2p *, const hki_p2p_peer *, const hk_request *);
-/* Returns a later receive that the peer does not know of, or NULL if none follows soon. */
-hk_request *hki_p2p_next_to_report(const hki_p2p_peer *, const hk_request *after);
-/* Returns HK_CORRUPT for an impossible record, or HK_NO_MEMORY; nothing has changed then. */
-hk_status hki_p2p_on_posted(hki_tasks *, hki_p2p_peer *, const hki_record *);
-/* Uses up a stored record for the send that was just announced. */
-void hki_p2p_pair(hki_p2p_peer *, hk_request *send, hki_unexpected *posted);
-
 /* ---- p2p_resume.c */
 /* Queues the sends that lacked credit, as far as there now is some. */
 void hki_p2p_resume_sends(hki_tasks *, hki_p2p_peer *);
@@ -101,18 +91,6 @@ static inline hki_p2p_peer *hki_p2p_peer_of(const hki_tasks *tasks, uint32_t ran
     hki_p2p_peer *peer = &tasks->p2p.peers[rank];
     if (HKI_UNLIKELY(!peer->port)) hki_p2p_connect(tasks, peer, rank);
     return peer;
-}
-
-static inline bool hki_p2p_is_distant(const hki_tasks *tasks, const hki_p2p_peer *peer)
-{
-    return !peer->local && tasks->routes->shape.latency_ns;
-}
-
-/* Returns how many announcements have left from this ordinal on; UINT32_MAX if it is impossible. */
-static inline uint32_t hki_p2p_announced_since(const hki_p2p_peer *peer, uint32_t ordinal)
-{
-    const uint32_t count = (hki_next_ordinal(peer->announced) - ordinal) & HKI_ORDINAL_MASK;
-    return ordinal > HKI_ORDINAL_MASK || count > HKI_ORDINAL_MASK / 2 ? UINT32_MAX : count;
 }
 
 static inline void hki_p2p_mark_active(hki_p2p *p2p, const hki_p2p_peer *peer)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Validates and dispatches incoming point-to-point messages. */
-#include "task/p2p/p2p.h"
+#include "task/p2p/p2p_posted.h"
 
 #define EXPECT_BYTES 4096 /* from which a transport may store a piece in place */
 
@@ -33,11 +33,18 @@ static hk_status on_announcement(hki_tasks *tasks, hki_p2p_peer *peer, const hki
     return HK_OK;
 }
 
+static hk_status on_posted(hki_tasks *tasks, hki_p2p_peer *peer, const hki_record *r)
+{
+    hk_request *granted = NULL;
+    const hk_status status = hki_p2p_on_posted(&tasks->p2p, peer, r, &granted);
+    return granted ? hki_p2p_on_grant(tasks, peer, granted->transfer.ordinal) : status;
+}
+
 static hk_status on_control(hki_tasks *tasks, hki_p2p_peer *peer, const hki_record *r)
 {
     if (r->kind == HKI_RECORD_GRANT) return hki_p2p_on_grant(tasks, peer, r->number);
     if (r->kind == HKI_RECORD_ADVANCE) return hki_p2p_on_advance(tasks, peer, r);
-    if (r->kind == HKI_RECORD_POSTED) return hki_p2p_on_posted(tasks, peer, r);
+    if (r->kind == HKI_RECORD_POSTED) return on_posted(tasks, peer, r);
     if (r->kind == HKI_RECORD_RESUME) return hki_p2p_on_resume(tasks, peer, r);
     if (r->kind != HKI_RECORD_CREDIT || r->bytes > peer->credit_used) return HK_CORRUPT;
     peer->is_closing |= r->number != 0;

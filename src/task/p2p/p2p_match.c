@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Matches announcements with receives, by source and tag and in order. */
-#include "task/p2p/p2p.h"
+#include "task/p2p/p2p_posted.h"
 
 /* No receive of this rank takes that message as it is. */
 static void refuse(hki_tasks *tasks, hk_status status, const hk_request *r, uint32_t from,

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Sends point-to-point messages: chooses each send's protocol, and piggybacks grants and credits on
  * announcements. */
-#include "task/p2p/p2p.h"
+#include "task/p2p/p2p_posted.h"
 
 /* A send that waits for its match is eager up to this size, or this many of the transport's
  * messages, and while so much credit is in use. A high latency raises both: see in_flight_bytes. */

@@ -41,8 +41,8 @@ typedef struct hki_p2p_peer {
     /* As a sender. Separate queues keep grants from waiting behind data. */
     hki_task_queue announcements, data;
     uint32_t announced;               /* the ordinal of the last announcement to it */
-    hki_record advance;               /* its grant for the next one; kind 0: none */
     uint32_t known_receives;          /* its entries in hki_p2p.posted */
+    hki_record advance;               /* its grant for the next one; kind 0: none */
     size_t credit_used, eager_credit; /* the latter: its part for sends that wait for a grant */
     bool lacks_credit;                /* an announced send may be waiting for it */
     bool is_closing;                  /* it has called hk_comm_closing */
@@ -54,12 +54,12 @@ typedef struct hki_p2p_peer {
     hki_task_queue grants;
     uint32_t arrived;        /* the ordinal of the last announcement from it */
     uint32_t parsed;         /* bytes of its oldest message that were handled */
-    uint32_t reported;       /* unmatched receives whose HKI_RECORD_POSTED has left */
     hk_request *candidate;   /* the receive to grant in advance */
     hk_request *advanced;    /* the receive that was granted in advance */
     hk_request *receiving;   /* the receive that got the last piece */
     hki_unexpected *filling; /* an unexpected message whose payload is still arriving */
     size_t stored, credit_due;
+    uint32_t reported; /* unmatched receives whose HKI_RECORD_POSTED has left */
     bool told_closing;
 } hki_p2p_peer;
 

@@ -6,12 +6,11 @@
  * A receiver reports the receives of each source and tag in the order in which they match, with the
  * ordinal of the next announcement. The sender pairs these records with its announcements of that
  * tag from that ordinal on, in order. So both ranks know which receive a send will get. */
-#include "task/p2p/p2p.h"
+#include "task/p2p/p2p_posted.h"
 
 /* ---- The receiver */
 
-/* A buffered send leaves no trace at its sender, which could not tell that it has taken a receive.
- */
+/* A sender forgets a buffered send, and so could not tell that one has taken the receive. */
 static bool is_reportable(const hk_request *r, const hki_p2p_peer *peer)
 {
     return r->kind == HKI_TASK_RECV && r->peer == peer->rank && r->p2p == HKI_P2P_CLEAR &&
@@ -53,15 +52,16 @@ static hk_request *crossed_send(const hki_p2p *p2p, const hki_p2p_peer *peer, co
     return NULL;
 }
 
-hk_status hki_p2p_on_posted(hki_tasks *tasks, hki_p2p_peer *peer, const hki_record *r)
+hk_status hki_p2p_on_posted(hki_p2p *p2p, hki_p2p_peer *peer, const hki_record *r,
+                            hk_request **granted)
 {
-    hki_p2p *p2p = &tasks->p2p;
     const uint32_t crossed = hki_p2p_announced_since(peer, r->number);
     if (crossed == UINT32_MAX || peer->known_receives == HKI_MAX_POSTED) return HK_CORRUPT;
     hk_request *t = crossed_send(p2p, peer, r, crossed);
     if (t) {
         t->transfer.is_paired = true;
-        return hki_record_fits(r, t) ? hki_p2p_on_grant(tasks, peer, t->transfer.ordinal) : HK_OK;
+        if (hki_record_fits(r, t)) *granted = t;
+        return HK_OK;
     }
     hki_unexpected *u = hki_p2p_allocate(p2p, 0);
     if (!u) return HK_NO_MEMORY;

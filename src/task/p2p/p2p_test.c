@@ -220,7 +220,7 @@ static void sends_to_posted_receives_need_no_answer(void **state)
     for (size_t i = 0; i < CALLS; i++)
         calls[CALLS + i] = sends(0, 1, tags[order[i]], in + order[i] * LONG, LONG);
     assert_not_said("1 -> 0");
-    for (size_t i = 0; i < HKI_COUNT(calls); i++)
+    for (int i = 0; i < 2 * CALLS; i++)
         assert_done(calls[i]);
     assert_received((size_t)CALLS * LONG);
     assert_false(sends(0, 1, 0, in, LONG)->over);

@@ -208,8 +208,8 @@ BaseWorkPtr Backend::reduce_scatter_tensor_coalesced(Tensors &outputs, Tensors &
     check_pairs(op, outputs, inputs);
     c10::SmallVector<hk_call, 4> calls;
     for (const auto &indices : op.plan_packing(inputs))
-        calls.push_back(packed_reduce_scatter_call(op, subset(outputs, indices),
-                                                   subset(inputs, indices), size_, options.reduceOp));
+        calls.push_back(packed_reduce_scatter_call(
+            op, subset(outputs, indices), subset(inputs, indices), size_, options.reduceOp));
     return issue_all(op, calls);
 }
 
