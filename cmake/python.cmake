@@ -17,12 +17,9 @@ install(PROGRAMS $<TARGET_FILE:hocket_xla> DESTINATION hocket/lib)
 # Messages and --help cite these pages.
 install(DIRECTORY docs DESTINATION hocket FILES_MATCHING PATTERN *.md PATTERN pictures EXCLUDE)
 install(FILES python/hocket_jax.pth DESTINATION .)
-# The native PyTorch backend is compiled against this header when it is first used.
+# The native PyTorch backend is compiled against these headers when it is first used.
 install(FILES include/hocket/hocket.h DESTINATION hocket/include/hocket)
-install(FILES include/hocket/unstable/call_site.h include/hocket/unstable/python.h
-  include/hocket/unstable/flight_history.h include/hocket/unstable/flight_record.h
-  include/hocket/unstable/flight_path.h include/hocket/unstable/status.h
-        DESTINATION hocket/include/hocket/unstable)
+install(DIRECTORY include/hocket/unstable DESTINATION hocket/include/hocket)
 install(PROGRAMS $<TARGET_FILE:hocket_command> DESTINATION hocket/bin RENAME hocket)
 
 # NVTX is compiled in, so the wheel has its notice: the header's first comment, and the text of the

@@ -36,8 +36,6 @@ from ._build_worker import write_log
 CACHE_VARIABLE = "HOCKET_TORCH_CACHE"
 OLDEST_TORCH = (2, 9)
 _NEWEST_TESTED_TORCH = (2, 16)
-_UNSTABLE = ("call_site", "flight_history", "flight_path", "flight_record", "python", "status")
-_HEADERS = ("hocket/hocket.h", *(f"hocket/unstable/{name}.h" for name in _UNSTABLE))
 # Stands in for ATen/ATen.h, which c10d includes: its 4000 other headers take a fifth of the build.
 _SHORT_ATEN = (
     *("Context", "DeviceGuard", "core/Tensor", "core/ivalue"),
@@ -72,7 +70,8 @@ def _include_folder() -> Path:
 @functools.cache
 def _key() -> str:
     """Names everything that the binary depends on. A compiler need not exist to use it."""
-    files = [*sorted(_SOURCES.iterdir()), *(_include_folder() / name for name in _HEADERS)]
+    headers = _include_folder() / "hocket"
+    files = [*sorted(_SOURCES.iterdir()), headers / "hocket.h", *sorted(headers.glob("unstable/*"))]
     versions = (torch.version.git_version, _flags(), os.confstr("CS_GNU_LIBC_VERSION"))
     digest = hashlib.sha256(repr(versions).encode())
     for file in files:
