@@ -12,6 +12,8 @@ import torch.distributed as dist  # noqa: E402
 from contract import CPU, run, start  # noqa: E402
 from ranks import say, stop, wait_until  # noqa: E402
 
+import hocket  # noqa: E402
+
 both_names = pytest.mark.parametrize("name", ["hocket", "gloo"])
 LARGE = 1 << 13  # elements; too many to be packed on one host
 SHAPES = [(3, 2), (6,), (LARGE * 3,), (3, 5), (0,), (9, 1), (3, 4)]
@@ -88,3 +90,14 @@ def ordered(rank, ranks, place, name):
 @both_names
 def test_calls_on_the_same_memory_keep_their_order(tmp_path, name):
     run(2, tmp_path, ordered, name)
+
+
+def swapped(rank, ranks, place, name):
+    group, tensors = start(rank, ranks, place, name), [torch.ones(3), torch.ones(5)]
+    with pytest.raises(hocket.Mismatch, match="pass the same sizes on all ranks"):
+        group.allreduce_coalesced(tensors[::-1] if rank else tensors).wait()
+
+
+@both_names
+def test_different_sizes_with_the_same_total_are_a_mismatch(tmp_path, name):
+    run(2, tmp_path, swapped, name)

@@ -53,6 +53,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     std::atomic<uint64_t> timeout_us{0};
     std::mutex issue_mutex; // guards `order`, and is held until the collective is issued
     IssueOrder order;
+    std::atomic<bool> has_packed{false}; // see Operation::plan_packing
     TrimGuard trim_guard;
 
     bool is_inherited() const { return generation_ != fork_generation(); }

@@ -5,6 +5,8 @@
 #include "device.hpp"
 #include "flight_recorder.hpp"
 
+#include <c10/util/hash.h>
+
 #include <map>
 
 namespace hocket {
@@ -18,6 +20,16 @@ c10::Device device_of_first(at::TensorList inputs, at::TensorList outputs)
 {
     const at::TensorList tensors = inputs.empty() ? outputs : inputs;
     return tensors.empty() || tensors[0].is_cpu() ? c10::Device(c10::kCPU) : tensors[0].device();
+}
+
+// Packed tensors of different sizes can have the same total, so the ranks also compare this hash.
+// IssueOrder uses the low 9 bits of a tag, and the library reserves the high 3.
+int tag_of_sizes(at::TensorList tensors)
+{
+    uint64_t hash = 0;
+    for (const at::Tensor &tensor : tensors)
+        hash = c10::twang_mix64(hash + tensor.nbytes());
+    return static_cast<int>(hash >> 44 << 9);
 }
 
 } // namespace
@@ -53,7 +65,10 @@ std::vector<std::vector<size_t>> Operation::plan_packing(at::TensorList tensors,
         calls[call].push_back(i);
     }
     work_->is_packed = calls.size() < tensors.size();
-    if (work_->is_packed) communicator_->wait_for_conflicts(work_->ranges, true);
+    if (!work_->is_packed) return calls;
+    sizes_tag_ = tag_of_sizes(tensors);
+    communicator_->has_packed = true;
+    communicator_->wait_for_conflicts(work_->ranges, true);
     return calls;
 }
 
@@ -115,7 +130,7 @@ BaseWorkPtr Operation::issue(Issue call)
         std::unique_lock lock(communicator.issue_mutex, std::defer_lock);
         if (!work.is_point_to_point()) {
             lock.lock();
-            options.tag = communicator.order.next_tag();
+            options.tag = communicator.order.next_tag() | sizes_tag_;
         }
         record_call_site(communicator.comm, inputs_);
         const bool has_options = options.timeout_us || options.stream || options.tag;

@@ -57,6 +57,7 @@ class Operation : public Caller {
     const bool is_coalesced_;
     const ProfilerEvent event_;
     WorkPtr work_;
+    int sizes_tag_ = 0;
 };
 
 // Returns a copy of the options that an Operation::Issue function receives.
