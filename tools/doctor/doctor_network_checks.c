@@ -258,7 +258,7 @@ void doctor_check_slow_start(const doctor_job *job, checklist *list)
         return;
     }
     checklist_add(list, "slow_start", CHECKLIST_OK,
-                  "on all hosts, TCP keeps its rate after a pause");
+                  "all hosts have slow start after a pause turned off, or default to BBR");
 }
 
 /* ---- RDMA */

@@ -16,7 +16,7 @@ from ..._handle import Handle
 from ..._library import Options
 from ..._tables import CODES
 
-_MAX_DIRECT_RANKS = 32
+_MAX_DIRECT_RANKS = 16  # each peer costs file descriptors in each group
 
 
 def _minimum_directly(handle: Handle, own: Any, options: Options) -> list[int]:
