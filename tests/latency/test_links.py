@@ -80,22 +80,18 @@ def test_doctor_shows_the_round_trip():
 
 @isolated
 def test_doctor_names_slow_start_after_a_pause():
-    def configure(host, name, value):
-        setting = f"echo {value} > /proc/sys/net/ipv4/{name}"
-        subprocess.run(testbed.on(host, "sh", "-c", setting), check=True)
-
     def finding():
         checks = json.loads(re.search(r"(?s)\{.*", command([0, 1], "hocket doctor --json"))[0])
         return next(check for check in checks["checks"] if check["name"] == "slow_start")
 
     create([FAR] * 2)
-    configure(0, "tcp_slow_start_after_idle", 0)
-    configure(1, "tcp_slow_start_after_idle", 1)
-    configure(1, "tcp_congestion_control", "reno")
+    testbed.set_sysctl(0, "tcp_slow_start_after_idle", 0)
+    testbed.set_sysctl(1, "tcp_slow_start_after_idle", 1)
+    testbed.set_sysctl(1, "tcp_congestion_control", "reno")
     found = finding()
     assert found["verdict"] == "problem" and "rank 1 " in found["measured"]
     assert "net.ipv4.tcp_slow_start_after_idle=0" in found["remedy"]
-    configure(1, "tcp_slow_start_after_idle", 0)
+    testbed.set_sysctl(1, "tcp_slow_start_after_idle", 0)
     assert finding()["verdict"] == "ok"
 
 
@@ -120,8 +116,7 @@ def test_sends_do_not_wait_for_the_replies_to_earlier_chunks(placement, algorith
     """The other hosts call only after the first has sent 6 MiB, far more than two chunks."""
     create([Link(delay_ms=10)] * (max(placement) + 1))
     for host in set(placement):  # the kernel takes the data, although nobody reads it
-        setting = "echo 4096 16777216 16777216 > /proc/sys/net/ipv4/tcp_rmem"
-        subprocess.run(testbed.on(host, "sh", "-c", setting), check=True)
+        testbed.set_sysctl(host, "tcp_rmem", "4096 16777216 16777216")
 
     def work(comm):
         x = np.random.default_rng(0).integers(1 << 63, size=mib << 17)

@@ -97,12 +97,16 @@ def set_links(links: Sequence[Link]) -> None:
     for host, link in enumerate(links):
         # TCP sends small packets while its window is small, more than the switch can forward.
         segments = int(min(max(link.mbit / 25, 2), 40))
-        setting = f"echo {segments} > /proc/sys/net/ipv4/tcp_min_tso_segs"
-        subprocess.run(on(host, "sh", "-c", setting), check=True)
+        set_sysctl(host, "tcp_min_tso_segs", segments)
     switch = _switches[-1]
     print(json.dumps(links), file=switch.stdin, flush=True)
     if not (switch.stdout and switch.stdout.readline()):
         raise RuntimeError("the testbed's switch has exited")
+
+
+def set_sysctl(host: int, name: str, value: int | str) -> None:
+    """Sets net.ipv4.NAME on a host."""
+    subprocess.run(on(host, "sh", "-c", f"echo {value} > /proc/sys/net/ipv4/{name}"), check=True)
 
 
 def use_congestion_control(hosts: int, name: str) -> None:
