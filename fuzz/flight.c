@@ -102,6 +102,8 @@ static void add_with_history(flight_job *job, const small_record *start, uint32_
     memset(h->paths, 0, sizeof h->paths);
     memcpy(h->paths, data, size < sizeof h->paths ? size : sizeof h->paths);
     h->paths[0].first_ns = h->paths[0].last_ns = start->header.now.at_ns;
+    memset(&h->bootstrap, 0, sizeof h->bootstrap);
+    memcpy(&h->bootstrap, data, size < sizeof h->bootstrap ? size : sizeof h->bootstrap);
     h->stacks[0] = h->samples[0].stack;
     h->site_stacks[0] = h->stacks[0].key;
     add(job, &r, sizeof r - data[rank], data[rank]);

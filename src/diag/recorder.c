@@ -233,12 +233,23 @@ void hki_recorder_begin_bootstrap(hki_recorder *r, uint64_t name, uint32_t rank,
     h->missing_rank = HK_STATUS_NO_RANK;
     h->bootstrap_ranks = ranks;
     h->bootstrap_ns = hki_now_ns();
+    hki_recorder_note_bootstrap(r, "", "", "");
+}
+
+void hki_recorder_note_bootstrap(hki_recorder *r, const char *listens, const char *dials,
+                                 const char *error)
+{
+    hk_flight_bootstrap *b = &r->record->history.bootstrap;
+    if (listens) hki_put_text((uint8_t *)b->listens, listens, sizeof b->listens);
+    if (dials) hki_put_text((uint8_t *)b->dials, dials, sizeof b->dials);
+    if (error) hki_put_text((uint8_t *)b->error, error, sizeof b->error);
 }
 
 void hki_recorder_end_bootstrap(hki_recorder *r, bool succeeded, uint32_t link_mb_per_s)
 {
     hk_flight_header *h = &r->record->header;
     h->bootstrap_ns = 0;
+    if (succeeded) hki_recorder_note_bootstrap(r, "", "", "");
     if (link_mb_per_s) h->link_mb_per_s = link_mb_per_s;
     /* A program that has destroyed all broken communicators and made a new one has recovered. */
     for (size_t i = 0; i < HK_FLIGHT_COMMS; i++)

@@ -70,6 +70,10 @@ void hki_recorder_no_quorum(hki_recorder *, hk_flight_no_quorum, uint32_t reache
 /* Brackets a bootstrap. `name` is equal on its ranks. */
 void hki_recorder_begin_bootstrap(hki_recorder *, uint64_t name, uint32_t rank, uint32_t ranks);
 void hki_recorder_end_bootstrap(hki_recorder *, bool succeeded, uint32_t link_mb_per_s);
+/* Notes the addresses and the last error of a bootstrap. NULL keeps a text, and a long one is cut.
+ * They stay until a bootstrap begins or succeeds. */
+void hki_recorder_note_bootstrap(hki_recorder *, const char *listens, const char *dials,
+                                 const char *error);
 /* Notes that the program is ending by its own decision. */
 void hki_recorder_exiting(hki_recorder *);
 void hki_recorder_exception(hki_recorder *, const char *text);

@@ -117,6 +117,9 @@ static void read_history(hk_flight *f, const uint8_t *bytes, size_t len, const u
     }
     for (size_t i = 0; i < HK_FLIGHT_PATHS; i++)
         hki_path_sanitize(&h->paths[i]);
+    SANITIZE(h->bootstrap.listens);
+    SANITIZE(h->bootstrap.dials);
+    SANITIZE(h->bootstrap.error);
 }
 
 /* Records and failure reports have only the text of an exception. So these words, which releases

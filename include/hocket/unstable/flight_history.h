@@ -47,6 +47,12 @@ typedef enum hk_flight_error {
     HK_FLIGHT_DROPPED /* the program exited at once, as it may if a signal was pending */
 } hk_flight_error;
 
+/* A bootstrap that is in progress or has failed. An empty text is not known. */
+typedef struct hk_flight_bootstrap {
+    char listens[96], dials[96]; /* "10.0.0.1:41234", or a list of such addresses */
+    char error[256];             /* the last one */
+} hk_flight_bootstrap;
+
 typedef struct hk_flight_history {
     /* When the program began to handle SIGINT or SIGTERM; 0: never. Then the time and
      * hk_flight_counters.calls when it was last seen doing so. */
@@ -67,6 +73,7 @@ typedef struct hk_flight_history {
      * before 0.7 leave it 0. */
     uint64_t is_spawned;
     hk_flight_path paths[HK_FLIGHT_PATHS];
+    hk_flight_bootstrap bootstrap; /* releases before 0.8 leave it 0 */
 } hk_flight_history;
 
 #endif
