@@ -40,6 +40,15 @@ static void record_missing(void *arg, uint32_t rank)
     hki_lock_give(&e->lock);
 }
 
+void hki_peers_note(void *handshake, const char *listens, const char *dials, const char *error)
+{
+    hki_engine *e = ((const hki_handshake *)handshake)->engine;
+    hki_lock_take(&e->lock);
+    hki_recorder_note_bootstrap(&e->recorder, listens, dials, error);
+    hki_recorder_update(&e->recorder, hki_now_ns());
+    hki_lock_give(&e->lock);
+}
+
 static bool is_cancelled(void *arg)
 {
     const hki_handshake *h = arg;
@@ -48,7 +57,7 @@ static bool is_cancelled(void *arg)
 
 static hki_idle idle_of(hki_handshake *h)
 {
-    return (hki_idle){make_progress, h, record_missing, is_cancelled};
+    return (hki_idle){make_progress, h, record_missing, is_cancelled, hki_peers_note};
 }
 
 static hk_status open_rendezvous(hki_handshake *h, hki_rendezvous_address *address, bool host,
@@ -65,12 +74,14 @@ static hk_status open_rendezvous(hki_handshake *h, hki_rendezvous_address *addre
         if (listening[0] < 0 && listening[1] < 0 &&
             hki_rendezvous_acquire(address, idle, h->deadline_us, listening, text) < 0)
             return HK_BOOT;
+        hki_peers_note(h, address->shown, NULL, "");
         h->rendezvous = hki_rendezvous_host(listening, address, h->ranks, h->rank, idle);
         return h->rendezvous ? HK_OK : hki_no_memory(text);
     }
     int error;
     h->rendezvous = hki_rendezvous_join(address, h->ranks, h->rank, idle, h->deadline_us, &error,
                                         text);
+    if (!error) hki_peers_note(h, NULL, NULL, "");
     if (error == -ENOMEM) return hki_no_memory(text);
     return !error ? HK_OK : error == -ESRCH ? HK_PEER_LOST : HK_BOOT;
 }

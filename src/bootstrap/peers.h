@@ -52,6 +52,8 @@ hk_status hki_peers_ready(hki_handshake *, uint32_t says, uint32_t *all,
 /* Runs a round with a body of any size. */
 hk_status hki_peers_all_gather(hki_handshake *, const void *mine, void *all, size_t bytes,
                                char text[HKI_RENDEZVOUS_TEXT]);
+/* Writes the facts of hki_recorder_note_bootstrap to the flight record. */
+void hki_peers_note(void *handshake, const char *listens, const char *dials, const char *error);
 /* Also after a failure. */
 void hki_peers_free(hki_handshake *);
 

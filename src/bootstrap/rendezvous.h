@@ -58,7 +58,14 @@ typedef struct hki_idle {
     void (*missing)(void *, uint32_t rank);
     /* Returns true to end the wait with a failure. Optional. */
     bool (*cancelled)(void *);
+    /* Gets the arguments of hki_recorder_note_bootstrap. Optional. */
+    void (*note)(void *, const char *listens, const char *dials, const char *error);
 } hki_idle;
+static inline void hki_idle_note(hki_idle idle, const char *listens, const char *dials,
+                                 const char *error)
+{
+    if (idle.note) idle.note(idle.arg, listens, dials, error);
+}
 static inline bool hki_idle_cancelled(hki_idle idle)
 {
     return idle.cancelled && idle.cancelled(idle.arg);
@@ -94,6 +101,9 @@ int hki_rendezvous_connect(hki_rendezvous_address *, uint32_t rank, hki_idle idl
  * the old stream if it succeeds. */
 bool hki_rendezvous_reconnect(const hki_rendezvous_address *, uint32_t rank, hki_idle idle,
                               uint64_t deadline_us, hki_stream *);
+/* Does the same with a connection that the root makes within a few seconds (connect_back.h). */
+bool hki_rendezvous_await_root(const hki_rendezvous_address *, uint32_t rank, hki_idle idle,
+                               uint64_t deadline_us, hki_stream *);
 
 /* ---- id.c: an address that the user passes on */
 /* Makes an id, and listens for those who will have it. -errno on failure. */
@@ -104,9 +114,12 @@ int hki_id_create_for(hk_id *, bool all_here);
 void hki_id_write(const hki_rendezvous_address *, hk_id *);
 /* Its address; false: these bytes are no id. */
 bool hki_id_read(const hk_id *, hki_rendezvous_address *);
+uint64_t hki_id_job(const hk_id *);
 /* Hands over the sockets of an id that this process has made; false: it has not, or the id was
  * used. Any thread may call these functions. */
 bool hki_id_claim(uint64_t job, int listening[2]);
+/* Returns whether this process has made the id, and not used it yet. */
+bool hki_id_is_own(const hk_id *);
 /* Closes them instead, if no bootstrap has taken them. */
 void hki_id_close(const hk_id *);
 

@@ -14,7 +14,7 @@ enum { HKI_NEXT_HOSTS = 5 };
 typedef struct hki_link_report {
     uint32_t state;
     uint32_t us[HKI_NEXT_HOSTS]; /* round trips to the hosts after the rank's own; 0: unknown */
-    uint32_t blocked;            /* 1 plus a rank that should open reverse connections; 0: none */
+    uint32_t asks;               /* 1: another host should connect back */
 } hki_link_report;
 
 /* Stores the round trips of all ranks in the peer block. Returns false without memory. */

@@ -3,7 +3,8 @@
  * Ranks alternate between waiting for their connections and exchanging their states over the
  * bootstrap connections. So a rank that is stopped or has exited is reported as such.
  *
- * If a rank cannot connect to a host, the ranks of that host open reverse connections. */
+ * Each host dials every rank of the other hosts. If one cannot be reached, the ranks of its host
+ * are asked to open reverse connections to the ranks of the dialing host. */
 #include "comm/link_check.h"
 
 #include "base/wire.h"
@@ -16,10 +17,9 @@
 enum {
     ROUND_US = 200000,
     /* Counted in rounds, because an outage also stops those. */
-    DIRECT_ROUNDS = 11,  /* before a silent host is asked for reverse connections */
-    REVERSE_ROUNDS = 15, /* for them to come up, where the check need not wait for its deadline */
-    /* That a rank dials beyond the next, which bounds a large job's connections. */
-    MORE_HOSTS = HKI_NEXT_HOSTS - 1
+    DIRECT_ROUNDS = 2,   /* before a silent host is asked to connect back */
+    REVERSE_ROUNDS = 24, /* for that, where the check need not wait for its deadline */
+    ROUND_DIALS = 32     /* unfinished at a time, and more in each round: half an accept queue */
 };
 
 enum { CONNECTED = 0, PENDING = 1, GIVES_UP = 2 }; /* bits of a rank's state */
@@ -27,66 +27,77 @@ enum { CONNECTED = 0, PENDING = 1, GIVES_UP = 2 }; /* bits of a rank's state */
 typedef struct link_check {
     hk_comm *comm;
     bool measures, is_required;
-    bool *is_blocked;                /* by host */
-    uint32_t rounds, reverse_rounds; /* the latter since the last host was found to be blocked */
+    uint8_t *blocked;                /* a bit for each host that this one has asked, or will */
+    uint32_t rounds, reverse_rounds; /* the latter since a rank last asked */
+    uint32_t pending;                /* connections */
     uint32_t unconnected;            /* a rank, or UINT32_MAX */
     bool refused;
     hki_link_report report;
 } link_check;
 
+static size_t set_bytes(const hki_layout *l) { return (l->hosts + 7) / 8; }
+static bool has_host(const uint8_t *set, uint32_t host) { return set[host / 8] >> host % 8 & 1; }
+
 /* The kernel times the connection, regardless of how busy the ranks are. */
-static void note_round_trip(link_check *c, uint32_t rank)
+static void note_round_trip(link_check *c, uint32_t rank, uint32_t step)
 {
-    const hki_layout *l = c->comm->layout;
     hki_board *control = c->comm->routes.remote;
-    const uint32_t k = (l->host[rank] + l->hosts - l->host[c->comm->routes.shape.rank]) % l->hosts;
-    if (!k || k > HKI_NEXT_HOSTS) return;
-    c->report.us[k - 1] = control->ops->round_trip_us(control, rank);
-    if (k > 1 || c->report.us[0] < HKI_STREAM_PROBE_NS / 500) return;
+    c->report.us[step - 1] = control->ops->round_trip_us(control, rank);
+    if (step > 1 || c->report.us[0] < HKI_STREAM_PROBE_NS / 500) return;
     /* The handshakes of the stream probe's connections overlap with this check. */
     hki_control_dial(control, rank, HKI_BULK_CHANNEL, HKI_HOST_STREAMS);
 }
 
-static void dial(link_check *c, uint32_t rank)
+/* Only the connections that are timed stay open, which bounds those of a large job. `step` counts
+ * the hosts from this one. */
+static void dial(link_check *c, uint32_t rank, uint32_t step, bool is_timed)
 {
     const hki_routes *routes = &c->comm->routes;
+    const uint32_t host = c->comm->layout->host[rank];
     hki_board *control = routes->remote;
     if (routes->peers[rank]->machine == routes->peers[routes->shape.rank]->machine) return;
-    if (c->measures) note_round_trip(c, rank);
-    if (control->ops->connect(control, rank)) return;
+    if (c->pending >= ROUND_DIALS * (c->rounds + 1)) return;
+    if (c->measures && is_timed) note_round_trip(c, rank, step);
+    if (control->ops->connect(control, rank)) {
+        if (!is_timed) hki_control_close(control, rank);
+        return;
+    }
+    c->pending++;
     const bool refused = control->ops->has_ended(control, rank);
-    if (!c->is_blocked[c->comm->layout->host[rank]] &&
-        (refused || (c->rounds >= DIRECT_ROUNDS && hki_control_cannot_connect(control, rank))))
-        c->report.blocked = rank + 1;
+    if (!has_host(c->blocked, host) &&
+        (refused || (c->rounds >= DIRECT_ROUNDS && hki_control_cannot_connect(control, rank)))) {
+        c->blocked[host / 8] |= (uint8_t)(1 << host % 8);
+        c->report.asks = true;
+    }
     if (c->refused) return;
     c->refused = refused;
     if (c->refused || c->unconnected == UINT32_MAX) c->unconnected = rank;
 }
 
-/* The ranks of a host together dial every rank of the next host, and one of each further host.
- * Returns whether there is nothing more to wait for. */
+/* The ranks of a host divide the other hosts' ranks among them, but each tries its own reverse
+ * connections. Returns whether there is nothing more to wait for. */
 static bool dial_all(void *arg)
 {
     link_check *c = arg;
     const hki_layout *l = c->comm->layout;
     const uint32_t rank = c->comm->routes.shape.rank, host = l->host[rank];
-    const uint32_t local_ranks = l->first[host + 1] - l->first[host], next = (host + 1) % l->hosts;
+    const uint32_t local_ranks = l->first[host + 1] - l->first[host];
     uint32_t local = 0;
     while (l->member[l->first[host] + local] != rank)
         local++;
     c->unconnected = UINT32_MAX;
     c->refused = false;
-    c->report.blocked = 0;
-    for (uint32_t i = l->first[next] + local; i < l->first[next + 1]; i += local_ranks)
-        dial(c, l->member[i]);
-    for (uint32_t k = 0, step = 2 + local; k < MORE_HOSTS && step < l->hosts; k++) {
-        const uint32_t other = (host + step) % l->hosts;
-        dial(c, l->member[l->first[other] + local % (l->first[other + 1] - l->first[other])]);
-        step += local_ranks;
+    c->pending = 0;
+    for (uint32_t step = 1; step < l->hosts; step++) {
+        const uint32_t other = (host + step) % l->hosts, n = l->first[other + 1] - l->first[other];
+        const bool is_blocked = has_host(c->blocked, other);
+        for (uint32_t i = is_blocked ? 0 : local; i < n; i += is_blocked ? 1 : local_ranks) {
+            const bool is_timed = step == 1 ? i % local_ranks == local
+                                            : step <= HKI_NEXT_HOSTS && i == local;
+            dial(c, l->member[l->first[other] + i], step, is_timed);
+        }
     }
-    for (uint32_t r = 0; c->reverse_rounds && r < l->ranks; r++)
-        if (c->is_blocked[l->host[r]]) dial(c, r);
-    return c->report.blocked || c->unconnected == UINT32_MAX;
+    return c->report.asks || c->unconnected == UINT32_MAX;
 }
 
 /* Returns this rank's state, and writes a text if it is PENDING. */
@@ -96,6 +107,7 @@ static hki_link_report wait_for_links(link_check *c, uint64_t deadline_us,
     hk_comm *comm = c->comm;
     const hki_routes *routes = &comm->routes;
     char why[HKI_DIAL_TEXT] = "its port (out of memory)";
+    c->report.asks = false;
     hki_lock_take(&comm->engine->lock);
     hki_engine_wait(comm->engine, dial_all, c, hki_now_us() + ROUND_US);
     dial_all(c);
@@ -114,20 +126,33 @@ static hki_link_report wait_for_links(link_check *c, uint64_t deadline_us,
     return c->report;
 }
 
-static void note_blocked_hosts(link_check *c, const hki_link_report *states)
+/* If a rank asks, all exchange their sets of blocked hosts, and connect back as asked. */
+static hk_status serve_requests(link_check *c, hki_handshake *h, const hki_link_report *states,
+                                char text[HKI_LINKS_TEXT])
 {
     const hki_layout *l = c->comm->layout;
+    const size_t bytes = set_bytes(l);
+    bool asks = false;
+    for (uint32_t r = 0; r < l->ranks; r++)
+        asks |= states[r].asks != 0;
     c->rounds++;
-    c->reverse_rounds += c->reverse_rounds > 0;
-    for (const hki_link_report *s = states; s < states + l->ranks; s++) {
-        if (!s->blocked || s->blocked > l->ranks) continue;
-        c->is_blocked[l->host[s->blocked - 1]] = true;
-        c->reverse_rounds = 1;
-    }
-    if (!c->is_blocked[l->host[c->comm->routes.shape.rank]]) return;
+    c->reverse_rounds = asks ? 1 : c->reverse_rounds + (c->reverse_rounds > 0);
+    if (!asks) return HK_OK;
+    uint8_t *sets = hki_alloc(l->ranks * bytes);
+    if (!sets) return hki_no_memory(text);
+    const hk_status status = hki_peers_all_gather(h, c->blocked, sets, bytes, text);
     hki_lock_take(&c->comm->engine->lock);
-    hki_control_offer_connections(c->comm->routes.remote);
+    for (uint32_t r = 0; !status && r < l->ranks; r++) {
+        const uint32_t host = l->host[r], own = l->host[h->rank];
+        for (size_t i = 0; host == own && i < bytes; i++)
+            c->blocked[i] |= sets[r * bytes + i];
+        if (host == own || !has_host(sets + r * bytes, own)) continue;
+        for (uint32_t i = l->first[host]; i < l->first[host + 1]; i++)
+            hki_control_connect_back(c->comm->routes.remote, l->member[i]);
+    }
     hki_lock_give(&c->comm->engine->lock);
+    hki_free(sets);
+    return status;
 }
 
 /* Gives every rank the text of `reporter`. */
@@ -160,11 +185,11 @@ static uint32_t reporter_of(const hki_handshake *h, const hki_link_report *state
 void hki_link_check_begin(hk_comm *comm)
 {
     if (comm->peer_block->job->here) return;
-    link_check c = {.comm = comm, .is_blocked = hki_alloc(comm->layout->hosts)};
+    link_check c = {.comm = comm, .blocked = hki_alloc(set_bytes(comm->layout))};
     hki_lock_take(&comm->engine->lock);
-    if (c.is_blocked) dial_all(&c);
+    if (c.blocked) dial_all(&c);
     hki_lock_give(&comm->engine->lock);
-    hki_free(c.is_blocked);
+    hki_free(c.blocked);
 }
 
 hk_status hki_link_check(hk_comm *comm, hki_handshake *h, bool is_required, bool measures,
@@ -173,8 +198,8 @@ hk_status hki_link_check(hk_comm *comm, hki_handshake *h, bool is_required, bool
     if (comm->peer_block->job->here) return HK_OK;
     hki_link_report *states = hki_alloc(h->ranks * sizeof *states);
     link_check c = {.comm = comm, .measures = measures, .is_required = is_required};
-    c.is_blocked = hki_alloc(comm->layout->hosts);
-    hk_status status = states && c.is_blocked ? HK_OK : hki_no_memory(text);
+    c.blocked = hki_alloc(set_bytes(comm->layout));
+    hk_status status = states && c.blocked ? HK_OK : hki_no_memory(text);
     for (uint64_t warn_us = hki_now_us() + HKI_RENDEZVOUS_TELL_US; !status;) {
         char own[HKI_LINKS_TEXT] = "";
         bool gives_up = false;
@@ -185,10 +210,10 @@ hk_status hki_link_check(hk_comm *comm, hki_handshake *h, bool is_required, bool
         status = hki_peers_all_gather(h, &report, states, sizeof report, text);
         const uint32_t reporter = status ? h->ranks : reporter_of(h, states, &gives_up);
         if (reporter == h->ranks || (gives_up && !is_required)) break;
-        note_blocked_hosts(&c, states);
-        if (gives_up) {
-            status = share_error(h, reporter, own, text);
-        } else if (*own && is_required && hki_now_us() > warn_us) {
+        status = gives_up ? share_error(h, reporter, own, text)
+                          : serve_requests(&c, h, states, text);
+        if (*own && is_required && !status && hki_now_us() > warn_us) {
+            hki_peers_note(h, NULL, NULL, own);
             HKI_LOG(WARN, BOOTSTRAP, h->rank, "still trying: %s", own);
             warn_us = UINT64_MAX;
         }
@@ -197,7 +222,7 @@ hk_status hki_link_check(hk_comm *comm, hki_handshake *h, bool is_required, bool
     if (!status && measures && !(hki_latency_learn(comm, states) && hki_comm_know_hosts(comm)))
         status = hki_no_memory(text);
     hki_lock_give(&comm->engine->lock);
-    hki_free(c.is_blocked);
+    hki_free(c.blocked);
     hki_free(states);
     return status;
 }

@@ -181,6 +181,7 @@ int hki_tcp_listen_high(const char *addr, uint16_t *port, int backlog);
 int hki_tcp_dial(const char *addr, uint16_t port);
 int hki_tcp_connected(int fd); /* 0, -EINPROGRESS or the error */
 int hki_accept(int fd);
+bool hki_sock_has_ended(int fd); /* Returns whether a FIN or a reset has come, even behind input. */
 /* Bytes that the other host has not taken yet; it does so for a process that stands still, too. */
 size_t hki_tcp_unsent(int fd);
 bool hki_tcp_untransmitted(int fd); /* Returns whether any of them has yet to be sent once. */

@@ -293,6 +293,11 @@ int hki_accept(int fd)
     return s < 0 ? -errno : s;
 }
 
+bool hki_sock_has_ended(int fd)
+{
+    return poll(&(struct pollfd){.fd = fd, .events = POLLRDHUP}, 1, 0) > 0;
+}
+
 size_t hki_tcp_unsent(int fd)
 {
     int n = 0;

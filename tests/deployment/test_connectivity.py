@@ -77,6 +77,29 @@ def test_worker_threads_under_a_connection_limit(action, build):
         assert ranks.wait() == [0, 0]
 
 
+@pytest.mark.slow
+@isolated
+def test_a_site_behind_a_firewall(build):
+    """The pairs are beyond the next five hosts, and the bootstrap has relays."""
+    hosts(9)
+    for host in range(1, 9):
+        block(host, f"-s {testbed.address(0)} -p tcp --syn -j DROP")
+    with job.Job(job.bootstrap_on(0)) as ranks:
+        start(ranks, build, [*range(9)] * 4, "all_to_all size=999", "print ready")
+        assert ranks.wait() == [0] * 36
+
+
+@isolated
+def test_only_the_connections_to_the_next_hosts_stay_open(build):
+    hosts(9)
+    with job.Job({**job.bootstrap_on(0), "HOCKET_TUNE": "off"}) as ranks:
+        start(ranks, build, range(9), "print ready", "await_signal", "all_to_all size=9")
+        connections = job.run("ss -tH state established".split(), host=job.emulated(4)).stdout
+        assert len(connections.splitlines()) == 2 * 5
+        resume(ranks)
+        assert ranks.wait() == [0] * 9
+
+
 @isolated
 def test_a_rank_on_such_a_host_is_late_and_then_dies(build):
     hosts(2)

@@ -94,10 +94,12 @@ uint64_t hki_control_round_trip_us(hki_board *remote);
 void hki_control_set_shape(hki_board *remote, const hki_shape *);
 /* Dials the first `streams` TCP connections of a channel to rank, ahead of their use. */
 void hki_control_dial(hki_board *remote, uint32_t rank, uint32_t channel, uint32_t streams);
-/* Returns whether all addresses of a rank that is not connected have failed. */
+/* Closes the control link to a rank, which opens again on demand. */
+void hki_control_close(hki_board *remote, uint32_t rank);
+/* Returns whether a rank that is not connected should be asked to connect back. */
 bool hki_control_cannot_connect(hki_board *remote, uint32_t rank);
-/* Opens reverse connections to the ranks on other machines (net/tcp/tcp_reverse.h). */
-void hki_control_offer_connections(hki_board *remote);
+/* Opens reverse connections to a rank (net/tcp/tcp_reverse.h). */
+void hki_control_connect_back(hki_board *remote, uint32_t rank);
 
 static inline void hki_board_revoke(const hki_board *b)
 {

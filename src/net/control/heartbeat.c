@@ -113,12 +113,16 @@ void hki_remote_record_break(const hki_link *l)
     hki_control *t = hki_link_control(l);
     hki_remote_peer *peer = &hki_link_remote(l)->others[l->peer];
     if (peer->left) return;
-    /* A middlebox may reset an idle link. All control frames but setup messages are repeated. */
+    /* All control frames but setup messages are repeated. */
     const uint64_t now_us = hki_now_us();
-    const bool reopens = l->channel == hki_tcp_control(l->comm) && !l->comm->failed &&
-                         !l->comm->peers[l->peer]->exits && now_us > peer->setup_us + SETUP_US;
-    uint64_t *since_us = reopens ? &peer->reset_us : &peer->lost_us;
-    if ((l->out || l->used) && l->state != HKI_DIALING && !*since_us) *since_us = now_us;
+    const bool is_control = l->channel == hki_tcp_control(l->comm);
+    const bool reopens = is_control ? !l->comm->failed && !l->comm->peers[l->peer]->exits &&
+                                          now_us > peer->setup_us + SETUP_US
+                                    : l->state == HKI_DIALING;
+    const bool matters = l->used || l->written || (l->out && l->state == HKI_CLOSED);
+    if (matters && !reopens && !peer->lost_us) peer->lost_us = now_us;
+    if (matters && reopens && now_us > peer->reset_us + HKI_GRACE_US) peer->reset_us = now_us;
+    if (matters) peer->redialed_us = 0;
     t->broken[t->nbroken++ % HKI_ENDED] = l->comm->peers[l->peer]->token;
 }
 
@@ -144,15 +148,32 @@ hki_link *hki_remote_link(hki_remote *c, uint32_t rank)
     return l;
 }
 
+static uint64_t grace_us(const hki_remote *c) { return HKI_GRACE_US + c->control->round_trip_us; }
+
+/* Returns whether a rank's host has not accepted a control link in time, after a link broke. Only
+ * a break that an idle timeout can explain may take long. */
+static bool fails_to_reopen(hki_remote *c, uint32_t rank)
+{
+    const hki_remote_peer *k = &c->others[rank];
+    const hki_link *l = c->tcp.out[hki_tcp_at(&c->tcp, hki_tcp_control(&c->tcp), rank, 0)];
+    if (!k->reset_us || !k->redialed_us || (l && l->state != HKI_DIALING)) return false;
+    const bool is_suspect = c->tcp.others[rank].cut_us + HKI_GRACE_US > k->reset_us ||
+                            (l && l->refused);
+    if (hki_now_us() <= (is_suspect ? k->redialed_us + grace_us(c) : k->reset_us + REOPEN_US))
+        return false;
+    c->control->tcp.end.ops->progress(&c->control->tcp.end);
+    return k->reset_us && (!l || l->state == HKI_DIALING);
+}
+
 /* Is the process still there with which a link broke? */
 void hki_remote_probe_broken(hki_remote *c)
 {
     for (uint32_t r = 0; c->control->nbroken && r < c->tcp.shape.ranks; r++) {
         hki_remote_peer *k = &c->others[r];
         if (k->left || !(k->lost_us || k->reset_us || has_broken(c, r))) continue;
-        const hki_link *l = hki_remote_link(c, r);
-        if (!k->reset_us || k->lost_us || (l && l->state != HKI_DIALING)) continue;
-        if (hki_now_us() > k->reset_us + REOPEN_US) k->lost_us = k->reset_us;
+        if (!k->lost_us && fails_to_reopen(c, r)) k->lost_us = k->reset_us;
+        hki_remote_link(c, r);
+        if (!k->redialed_us) k->redialed_us = hki_now_us();
     }
 }
 
@@ -212,8 +233,6 @@ uint64_t hki_remote_last_inbound_us(hki_remote *c, uint32_t rank, uint64_t now_u
     if (receiving || !peer->draining_us) peer->draining_us = now_us;
     return peer->draining_us;
 }
-
-static uint64_t grace_us(const hki_remote *c) { return HKI_GRACE_US + c->control->round_trip_us; }
 
 /* Returns whether the peer's host is refusing connections, but not often enough yet to show a
  * death. On a busy machine or a long link that outlasts the grace period, and would look like an

@@ -10,6 +10,8 @@
 
 #include <stdio.h>
 
+#define SILENT_US 500000 /* longer than a connection takes between continents */
+
 static void record_report(hki_remote *c, const hki_failure_report *report)
 {
     if (!c->heard) c->failure_report = *report;
@@ -27,6 +29,7 @@ static void on_event(hki_link *l, hki_link_event event)
         if (l->is_reverse) peer_of(l)->refused_us = 0;
         if (l->out && l->state == HKI_UP && l->channel == hki_tcp_control(l->comm))
             peer_of(l)->reset_us = 0;
+        l->comm->peers[l->peer]->unannounced = false;
         hki_remote_send_end(l);
         break;
     case HKI_LINK_ANSWERED:
@@ -43,7 +46,7 @@ static void on_event(hki_link *l, hki_link_event event)
         if (!peer_of(l)->lost_us) peer_of(l)->lost_us = peer_of(l)->reset_us;
         break;
     case HKI_LINK_EOF:
-        if (!peer_of(l)->left) hki_remote_record_exit(l, false, 0);
+        if (!peer_of(l)->left && !l->goodbye) hki_remote_record_exit(l, false, 0);
         break;
     case HKI_LINK_CORRUPT:
         record_report(hki_link_remote(l), &(hki_failure_report){HK_CORRUPT, l->peer, {0}});
@@ -89,6 +92,12 @@ static void on_frame(hki_link *l, const hki_frame *f, const void *payload)
         break;
     case HKI_FRAME_WAIT:
         hki_remote_record_wait(c, l->peer, f->extra);
+        break;
+    case HKI_FRAME_CONNECT_BACK:
+        hki_reverse_offer(l->comm, l->peer);
+        break;
+    case HKI_FRAME_CLOSE:
+        l->goodbye = !l->out;
         break;
     case HKI_FRAME_GOODBYE:
         if (f->extra) {
@@ -210,8 +219,9 @@ static bool send_setup(hki_board *b, uint32_t rank, const uint8_t message[HKI_SE
 
 static bool connect_to(hki_board *b, uint32_t rank)
 {
-    hki_remote_link(hki_remote_of(b), rank);
-    return hki_remote_of(b)->tcp.others[rank].address != 0;
+    hki_remote *c = hki_remote_of(b);
+    if (!c->tcp.others[rank].address) hki_remote_link(c, rank);
+    return c->tcp.others[rank].address != 0;
 }
 
 static uint32_t round_trip_us(hki_board *b, uint32_t rank)
@@ -263,17 +273,26 @@ void hki_control_dial(hki_board *remote, uint32_t rank, uint32_t channel, uint32
         hki_tcp_dial_rank(c, rank, channel, k);
 }
 
+void hki_control_close(hki_board *remote, uint32_t rank)
+{
+    hki_tcp_comm *c = &hki_remote_of(remote)->tcp;
+    hki_link **at = &c->out[hki_tcp_at(c, hki_tcp_control(c), rank, 0)];
+    if (!*at || (*at)->state != HKI_UP) return;
+    hki_link_note(*at, &(hki_frame){.kind = HKI_FRAME_CLOSE}, NULL);
+    hki_link_free(*at);
+    *at = NULL;
+}
+
 bool hki_control_cannot_connect(hki_board *remote, uint32_t rank)
 {
     const hki_link *l = hki_remote_link(hki_remote_of(remote), rank);
-    return l && l->attempts > hki_link_addresses(l);
+    if (!l || hki_now_us() < l->created_us + SILENT_US) return false;
+    return l->state == HKI_DIALING || l->attempts > hki_link_addresses(l);
 }
 
-void hki_control_offer_connections(hki_board *remote)
+void hki_control_connect_back(hki_board *remote, uint32_t rank)
 {
-    hki_tcp_comm *c = &hki_remote_of(remote)->tcp;
-    for (uint32_t r = 0; r < c->shape.ranks; r++)
-        if (c->peers[r]->machine != c->peers[c->shape.rank]->machine) hki_reverse_offer(c, r);
+    hki_reverse_offer(&hki_remote_of(remote)->tcp, rank);
 }
 
 hki_board *hki_control_join_remote(const hki_joining *j, hki_end *control, hki_bulletin *own)

@@ -19,7 +19,8 @@
 typedef struct hki_remote_peer {
     bool left;           /* it said goodbye */
     uint64_t lost_us;    /* a link to it broke, or it left */
-    uint64_t reset_us;   /* the control link to it broke, and is not up again yet */
+    uint64_t reset_us;   /* a link to it broke that can reopen; a new control link clears it */
+    uint64_t redialed_us; /* the control link was first checked after that */
     uint64_t setup_us;   /* the transport last sent it a setup message */
     uint64_t refused_us; /* nobody listens there any more. It has died or left, and only matters to
                             who needs it */

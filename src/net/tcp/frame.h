@@ -28,7 +28,9 @@ typedef enum hki_frame_kind {
     HKI_FRAME_WAIT,
     HKI_FRAME_ALIVE,
     HKI_FRAME_SETUP,
-    HKI_FRAME_PATH
+    HKI_FRAME_PATH,
+    HKI_FRAME_CONNECT_BACK,
+    HKI_FRAME_CLOSE
 } hki_frame_kind;
 
 enum { HKI_FRAGMENT_MORE = 1, HKI_FRAGMENT_LAST };
@@ -53,6 +55,7 @@ typedef struct hki_hello {
                          communicator does not exist here yet */
     uint32_t waiting; /* hello: messages that wait for this connection */
     uint64_t key; /* hello: names the key that the dialler proves to know; 0: it proves nothing */
+    uint32_t sent, received; /* hello: messages on the link's earlier sockets (tcp_reopen.h) */
 } hki_hello;
 
 /* Returns the length of a control frame's payload. */

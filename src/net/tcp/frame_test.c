@@ -99,7 +99,8 @@ static void each_kind_has_its_length(void **state)
 static void a_hello_comes_back_as_it_was(void **state)
 {
     for (uint32_t welcome = 0; welcome < 5; welcome++) {
-        const hki_hello said = {0x1122334455667788, 0x99aabbccddeeff00, 7, 8, 2, 3, welcome, 4, 5};
+        const hki_hello said = {
+            0x1122334455667788, 0x99aabbccddeeff00, 7, 8, 2, 3, welcome, 4, 5, 6, 9};
         uint8_t bytes[HKI_HELLO];
         hki_hello h;
         hki_hello_pack(&said, bytes);

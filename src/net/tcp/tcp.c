@@ -136,12 +136,14 @@ void hki_tcp_sweep(hki_tcp *t, uint64_t now)
             hki_link_free(l);
             continue;
         }
+        l->may_have_ended = true;
         if (!l->out || !l->comm || l->state == HKI_UP || l->state == HKI_CLOSED) continue;
         if (is_overdue(l, now)) move(l); /* the answer may have come while this rank computed */
         if (l->state == HKI_UP || l->state == HKI_CLOSED) continue;
         if (is_overdue(l, now)) {
             l->refused = 0; /* in an outage, only the addresses that lead elsewhere refuse */
             hki_link_record_failure(l, ETIMEDOUT);
+            if (l->state == HKI_DIALING) hki_tcp_ask_to_connect_back(l);
             hki_link_broke(l);
         }
         if (l->fd < 0 && (l->q_used || l->comm->failed || now > l->since_us + REDIAL_US))
@@ -185,7 +187,7 @@ bool hki_tcp_progress(hki_tcp *t)
 static bool unsent(const hki_tcp_comm *c)
 {
     for (const hki_link *l = c->tcp->links; l; l = l->next)
-        if (l->comm == c && (l->state == HKI_UP || l->state == HKI_GREETING) && !l->write_failed &&
+        if (l->comm == c && (l->state == HKI_UP || l->state == HKI_GREETING) &&
             (l->q_used || l->notes_bytes || (l->seal && hki_seal_unsent(l->seal))))
             return true;
     return false;

@@ -39,6 +39,7 @@ typedef struct hki_expected {
 
 typedef struct hki_tcp_other {
     uint32_t address; /* hki_link.address of one that has reached it; 0: none has */
+    _Atomic uint64_t cut_us; /* when a link to it last ended that was not idle */
     atomic_bool moved; /* a message arrived or was released since the last hki_tcp_receiving */
     bool probed;      /* its idle links got keepalive probes */
     bool dropped;     /* see hki_port_ops.drop */

@@ -17,6 +17,8 @@ static void begin(hki_link *l)
     const hki_job *job = l->comm->job;
     l->since_us = hki_now_us();
     l->hello.waiting = l->q_used;
+    l->hello.sent = l->written;
+    l->hello.received = l->arrived;
     if (job && job->sodium) {
         l->state = HKI_PROVING;
         if (!hki_tcp_begin_handshake(l->fd, &l->hello, job, &l->proof)) hki_link_broke(l);
@@ -86,7 +88,7 @@ void hki_tcp_dial_next(hki_link *l)
     HKI_ASSERT(l->out && l->comm && l->fd < 0);
     l->is_reverse = hki_reverse_is_offered(l->tcp, l->hello.token);
     if (l->is_reverse)
-        l->fd = hki_reverse_take(l->tcp, l->hello.token);
+        l->fd = hki_reverse_take(l->tcp, l->hello.token, l->comm->others[l->peer].cut_us);
     else
         dial_address(l);
     if (l->is_reverse && l->fd == -ECONNREFUSED) {
@@ -98,7 +100,8 @@ void hki_tcp_dial_next(hki_link *l)
     l->state = HKI_DIALING;
     l->want_in = false;
     l->want_out = true;
-    l->inbox_first = l->inbox_bytes = l->notes_bytes = l->notes_sent = 0;
+    l->reply_bytes = l->notes_bytes = l->notes_sent = 0;
+    if (l->channel == hki_tcp_control(l->comm)) l->inbox_first = l->inbox_bytes = 0;
     l->told_end = false;
     l->told = 0;
     if (l->fd >= 0 && hki_epoll_add(l->tcp->epoll, l->fd, false, true, (uint64_t)(uintptr_t)l))
@@ -114,6 +117,7 @@ hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, ui
     if (!l) return NULL;
     l->tcp = c->tcp;
     l->fd = -1;
+    l->inbox = l->own_inbox;
     l->out = true;
     l->created_us = hki_now_us();
     l->peer = peer;
@@ -136,6 +140,15 @@ hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, ui
     dial_known(l);
     hki_tcp_dial_next(l);
     return l;
+}
+
+void hki_tcp_ask_to_connect_back(const hki_link *l)
+{
+    if (l->attempts < hki_link_addresses(l) || l->is_reverse) return;
+    for (hki_link *o = l->tcp->links; o; o = o->next)
+        if (o->comm && o->state == HKI_UP && o->channel == hki_tcp_control(o->comm) &&
+            o->comm->peers[o->peer]->token == l->hello.token)
+            hki_link_note(o, &(hki_frame){.kind = HKI_FRAME_CONNECT_BACK}, NULL);
 }
 
 /* A refused connection means that nobody listens there any more: the process has gone, or has left.

@@ -2,6 +2,7 @@
  * Who is let in by the port of a process whose job has a key. The test holds the other ends. */
 #include "net/control/board.h"
 #include "net/tcp/tcp_door.h"
+#include "net/tcp/tcp_reverse.h"
 #include "test.h"
 
 #include "os/os.h"
@@ -93,13 +94,15 @@ typedef struct greeting {
     size_t change; /* this byte is another one; SENT: none */
     size_t most;   /* he hangs up after so many */
     uint64_t token;
+    uint32_t channel;
     bool job_ends; /* between messages 2 and 3 */
 } greeting;
 
 /* Somebody who has that key says hello as a rank does. true: let in. */
 static bool try(greeting *a, const uint8_t key[HKI_KEY])
 {
-    const hki_hello hello = {.uid = 5, .token = a->token, .from = 1, .key = w.job->name};
+    const hki_hello hello = {
+        .uid = 5, .token = a->token, .from = 1, .channel = a->channel, .key = w.job->name};
     uint8_t packed[HKI_HELLO], secret[HKI_KEY], two[HKI_NOISE_2], version[HKI_NOISE_ANSWER];
     hki_noise noise;
     hki_noise_keys keys;
@@ -139,6 +142,23 @@ static void who_knows_the_key_comes_in(void **state)
     assert_null(w.tcp->links);
     assert_true(prove(w.job->key));
     assert_int_equal(w.tcp->links->state, HKI_PARKED); /* its communicator may yet come to be */
+}
+
+static void a_reverse_connection_needs_the_key_and_a_known_peer(void **state)
+{
+    SKIP_IF(!w.job->sodium, "needs libsodium");
+    hki_peer peer = {.token = 5}, *peers[] = {&peer};
+    hki_tcp_comm comm = {.shape.ranks = 1, .peers = peers, .job = w.job};
+    greeting a = whole();
+    a.channel = HKI_REVERSE_CHANNEL;
+    try(&a, w.job->key);
+    w.tcp->comms = &comm;
+    try(&a, (uint8_t[HKI_KEY]){8});
+    assert_false(hki_reverse_is_offered(w.tcp, peer.token));
+    try(&a, w.job->key);
+    assert_true(hki_reverse_is_offered(w.tcp, peer.token));
+    w.tcp->comms = NULL;
+    hki_reverse_prune(w.tcp);
 }
 
 static void each_byte_counts(void **state)
@@ -321,6 +341,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(who_knows_the_key_comes_in),
+        TEST(a_reverse_connection_needs_the_key_and_a_known_peer),
         TEST(each_byte_counts),
         TEST(a_repetition_stays_out),
         TEST(who_means_another_rank_is_sent_away),

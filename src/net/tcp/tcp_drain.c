@@ -17,8 +17,7 @@ static bool any_data_link(const hki_tcp_comm *c, uint32_t rank, bool (*holds)(co
 
 static bool unacknowledged(const hki_link *l)
 {
-    return l->state == HKI_UP && !l->write_failed &&
-           !hki_tcp_is_abandoned(l->comm, l->channel, l->peer) &&
+    return l->state == HKI_UP && !hki_tcp_is_abandoned(l->comm, l->channel, l->peer) &&
            (l->q_used || (l->seal && hki_seal_unsent(l->seal)) || hki_tcp_unsent(l->fd));
 }
 

@@ -4,6 +4,7 @@
 #include "base/wire.h"
 #include "kern/lossless.h"
 #include "net/tcp/tcp_address.h"
+#include "net/tcp/tcp_reopen.h"
 #include "os/os.h"
 #include "os/tcp_info.h"
 
@@ -16,7 +17,7 @@
 #define JOINED 32768 /* bytes of small messages that leave by one write */
 /* Without descriptors for longer than this, a communicator waits for them anew. */
 #define FORGET_US 5000000
-#define IDLE_MS 1000 /* without data, after which a proxy holds none either */
+#define IDLE_MS 1000 /* no proxy's idle timeout is shorter */
 #define PACED_US 750 /* round trip from which the bulk channel is paced */
 
 /* Callbacks nest when one writes to its link. */
@@ -71,6 +72,7 @@ hki_link *hki_link_new(hki_tcp *t, int fd)
     if (!l) return NULL;
     l->tcp = t;
     l->fd = fd;
+    l->inbox = l->own_inbox;
     l->state = HKI_GREETING;
     l->since_us = hki_now_us();
     l->want_in = true;
@@ -114,6 +116,7 @@ void hki_link_free(hki_link *l)
     unpark(l);
     close_socket(l);
     hki_unmap_keys(l->proof, sizeof *l->proof);
+    if (l->inbox != l->own_inbox) hki_free(l->inbox);
     hki_free(l->read_ahead);
     hki_free(l->queue);
     hki_free(l->parcels);
@@ -126,44 +129,45 @@ void hki_link_watch(hki_link *l)
 {
     if (l->fd < 0 || l->state == HKI_PARKED) return;
     const bool full = l->complete == HKI_READ_AHEAD;
-    const bool in = l->state != HKI_DIALING && !full;
+    const bool in = l->state != HKI_DIALING && (!full || l->state != HKI_UP);
     const bool pending =
         ((l->q_used || l->notes_bytes) && !l->tcp->end.paced && l->state == HKI_UP) ||
         (l->notes_bytes && l->state == HKI_GREETING) || (l->seal && hki_seal_unsent(l->seal));
-    const bool out = l->state == HKI_DIALING || (pending && !l->write_failed);
+    const bool out = l->state == HKI_DIALING || pending;
     if (in == l->want_in && out == l->want_out) return;
     l->want_in = in;
     l->want_out = out;
     hki_epoll_mod(l->tcp->epoll, l->fd, in, out, (uint64_t)(uintptr_t)l);
 }
 
-/* Returns whether a new socket can take the place of this one without losing a message. */
-static bool is_idle(const hki_link *l)
+/* Returns whether an idle timeout cannot explain the end of the link. A reset of a control link is
+ * no sign of a death either, since a middlebox resets those of a waiting rank with the others. */
+static bool was_busy(const hki_link *l, bool has_data)
 {
     hki_tcp_sample s;
-    return !(l->out ? l->sent : l->q_used) && !l->complete && !l->reading && !l->inbox_bytes &&
-           !(l->seal && (hki_seal_unsent(l->seal) || hki_seal_unread(l->seal))) &&
-           hki_tcp_read_sample(l->fd, &s) && s.idle_ms >= IDLE_MS && !hki_tcp_unsent(l->fd) &&
-           hki_tcp_peek(l->fd) <= 0;
+    if (has_data ? !l->written && !l->used : l->reset || !l->out) return false;
+    return !hki_tcp_read_sample(l->fd, &s) || s.idle_ms < IDLE_MS;
 }
 
 /* Before it is up an outgoing link is only an attempt: it is made again (tcp.c, sweep). Who
  * accepted it cannot tell until a message has come. So its end alone does not mean a lost rank. */
-void hki_link_broke(hki_link *l)
+static void end_link(hki_link *l, bool is_final)
 {
     if (l->state == HKI_CLOSED || l->fd < 0) return;
-    if (l->reset && l->state == HKI_UP && is_idle(l)) l->has_sent = l->used = false;
+    const bool was_up = l->comm && l->state == HKI_UP;
+    const bool has_data = l->comm && l->channel != hki_tcp_control(l->comm);
+    const bool attempt = l->comm && !was_up && (l->out || l->arrived);
+    const bool reopens = was_up && has_data && !is_final && hki_reopen_drain(l);
+    if (was_up && was_busy(l, has_data)) l->comm->others[l->peer].cut_us = hki_now_us();
     close_socket(l);
     unpark(l);
-    const bool attempt = l->out && l->comm && l->state != HKI_UP;
-    /* So is a data link that was opened ahead of its use, or reset while it was idle. */
-    const bool is_unused = l->out && l->comm && l->channel != hki_tcp_control(l->comm) &&
-                           !l->has_sent && !l->used && !l->goodbye && !l->comm->failed;
     if (!attempt) l->created_us = hki_now_us();
-    l->state = attempt || is_unused ? HKI_DIALING : HKI_CLOSED;
-    l->write_failed = l->reset = false;
+    l->state = attempt || reopens ? HKI_DIALING : HKI_CLOSED;
+    l->reset = false;
     if (!attempt) hki_link_notify(l, HKI_LINK_BROKEN);
 }
+
+void hki_link_broke(hki_link *l) { end_link(l, false); }
 
 /* A new descriptor has the lowest free number. */
 bool hki_tcp_has_spare_descriptors(void)
@@ -275,7 +279,7 @@ static ssize_t put(hki_link *l, const void *a, size_t an, const void *b, size_t 
                    : hki_sock_write2(l->fd, a, an, b, bn);
 }
 
-static ssize_t get(hki_link *l, void *bytes, size_t n)
+ssize_t hki_link_get(hki_link *l, void *bytes, size_t n)
 {
     return l->seal ? hki_seal_read(l->seal, l->fd, bytes, n) : hki_sock_read(l->fd, bytes, n);
 }
@@ -287,11 +291,7 @@ static void cannot_write(hki_link *l, ssize_t error)
     do
         hki_link_read(l);
     while (l->deferred);
-    l->write_failed = l->state == HKI_UP && l->complete == HKI_READ_AHEAD;
-    if (l->write_failed)
-        hki_link_notify(l, HKI_LINK_BROKEN); /* more messages may wait in the socket */
-    else
-        hki_link_broke(l);
+    hki_link_broke(l);
 }
 
 static bool write_notes(hki_link *l, bool *moved)
@@ -343,7 +343,6 @@ static size_t join_messages(const hki_link *l, uint8_t *to, size_t room)
 static void take_off(hki_link *l, size_t bytes)
 {
     l->sent += bytes;
-    l->has_sent = true;
     while (l->q_used && l->sent >= HKI_FRAME_HEAD + l->parcels[l->q_first].bytes) {
         const hki_parcel *c = &l->parcels[l->q_first];
         HKI_DEBUG_ASSERT(!c->unsent || *c->unsent);
@@ -351,6 +350,7 @@ static void take_off(hki_link *l, size_t bytes)
         l->sent -= HKI_FRAME_HEAD + c->bytes;
         l->q_first = (l->q_first + 1) % l->comm->shape.slots;
         l->q_used--;
+        l->written++;
     }
 }
 
@@ -359,9 +359,14 @@ bool hki_link_write(hki_link *l)
     uint8_t joined[JOINED];
     const bool is_limited = l->tcp->rate && !l->is_worker; /* calls are then not split */
     bool moved = false;
+    /* A socket that has got a FIN still takes a message, and loses it. */
+    if (HKI_UNLIKELY(l->may_have_ended) && l->q_used) {
+        l->may_have_ended = false;
+        if (l->state == HKI_UP && hki_sock_has_ended(l->fd)) cannot_write(l, -EPIPE);
+    }
     if (l->state == HKI_GREETING || l->state == HKI_PARKED || l->state == HKI_UP) {
         if (l->seal) hki_seal_flush(l->seal, l->fd);
-        while (l->fd >= 0 && !l->write_failed) {
+        while (l->fd >= 0) {
             if (l->sent == 0 && !write_notes(l, &moved))
                 break; /* notes go between messages, never into one */
             if (l->state != HKI_UP || !l->q_used) break;
@@ -400,6 +405,7 @@ static void give_up(hki_link **at)
     *at = NULL;
     l->comm = NULL;
     hki_link_broke(l);
+    l->state = HKI_CLOSED;
 }
 
 void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
@@ -411,26 +417,24 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
                       h->channel <= hki_tcp_control(c) + c->shape.has_workers &&
                       h->index < HKI_SOCKETS;
     hki_link **at = sane ? &c->in[hki_tcp_at(c, h->channel, h->from, h->index)] : NULL;
-    if (sane && *at && (*at)->used && (*at)->state == HKI_UP) {
-        (*at)->reset = true; /* which has reached only the dialer */
-        hki_link_broke(*at);
-    }
-    const bool good = sane && (!*at || !(*at)->used);
-    if (good && *at) give_up(at); /* whoever dials again has given up the attempt before */
+    const bool reopens = sane && *at && ((*at)->used || h->sent || h->received);
+    if (sane && *at && !reopens) give_up(at); /* its dialer has given up the attempt before */
     l->peer = h->from;
     l->channel = h->channel;
     l->index = h->index;
     unpark(l);
     l->state = HKI_GREETING;
-    if (!good || !hki_link_attach(l, c)) {
+    if (reopens ? !hki_reopen_accept(*at, l) : !sane || !hki_link_attach(l, c)) {
         hki_link_greet(l, 2);
         hki_link_broke(l);
         return;
     }
+    l = *at;
     hki_tcp_tune(l->fd, 0);
     hki_link_greet(l, 1);
-    if (l->state == HKI_CLOSED) return;
+    if (l->fd < 0) return;
     l->state = HKI_UP;
+    hki_link_watch(l);
     hki_link_notify(l, HKI_LINK_GREETED);
 }
 
@@ -469,7 +473,8 @@ static void greeted(hki_link *l)
 static void corrupt(hki_link *l)
 {
     if (l->comm) hki_link_notify(l, HKI_LINK_CORRUPT);
-    hki_link_broke(l);
+    end_link(l, true);
+    l->inbox_first = l->inbox_bytes = 0;
 }
 
 static const uint8_t *news(const hki_link *l) { return l->inbox + l->inbox_first; }
@@ -481,14 +486,18 @@ static void take_inbox(hki_link *l, size_t n)
     l->inbox_first = l->inbox_bytes ? l->inbox_first + n : 0;
 }
 
-/* The answer to our hello. */
+/* Reads the answer to our hello. The inbox may still hold messages of an earlier socket. */
 static bool answered(hki_link *l)
 {
     hki_hello h;
-    if (l->inbox_bytes < HKI_HELLO) return false;
-    const bool meant = hki_hello_parse(news(l), &h) && h.uid == l->hello.uid &&
+    const ssize_t n = hki_link_get(l, l->reply + l->reply_bytes, HKI_HELLO - l->reply_bytes);
+    if (n == -EBADMSG) corrupt(l);
+    if (n < 0) hki_link_broke(l);
+    if (n <= 0) return false;
+    l->reply_bytes = (l->reply_bytes + (size_t)n) % HKI_HELLO;
+    if (l->reply_bytes) return true;
+    const bool meant = hki_hello_parse(l->reply, &h) && h.uid == l->hello.uid &&
                        h.from == l->hello.from && h.to == l->hello.to;
-    take_inbox(l, HKI_HELLO);
     /* also if it refuses: no other process answers (tcp_door.c) */
     if (meant && l->channel == hki_tcp_control(l->comm)) hki_link_notify(l, HKI_LINK_ANSWERED);
     if (meant && h.welcome == 3) {
@@ -497,7 +506,7 @@ static bool answered(hki_link *l)
     }
     if (!meant || h.welcome != 1) {
         hki_link_broke(l);
-        if (meant && l->extra) l->state = HKI_CLOSED; /* the peer has too many streams */
+        if (meant && l->extra && !l->written) l->state = HKI_CLOSED; /* too many streams */
         return false;
     } /* somebody else: the next address is tried (tcp_dial.c) */
     l->state = HKI_UP;
@@ -544,6 +553,7 @@ static void begin_message(hki_link *l, const hki_frame *f)
     }
     l->got = 0;
     l->reading = l->used = true;
+    l->received++;
     if (l->inbox_bytes > HKI_FRAME_HEAD + f->bytes) l->crowded = true; /* the next one is there */
     if (f->bytes > HKI_INBOX / 4) l->crowded = false;
 }
@@ -609,8 +619,7 @@ static void fill(hki_link *l)
 static bool understand(hki_link *l)
 {
     hki_frame f;
-    if (l->state == HKI_GREETING && l->out) return answered(l);
-    if (l->state == HKI_GREETING) {
+    if (l->state == HKI_GREETING && !l->comm) {
         if (l->inbox_bytes < HKI_HELLO) return false;
         if (l->greeted || !hki_hello_parse(news(l), &l->hello) || l->hello.welcome) {
             hki_link_broke(l);
@@ -622,7 +631,7 @@ static bool understand(hki_link *l)
         return l->comm != NULL;
     }
     /* A dialler that is gone already may have left its failure report right behind its hello. */
-    if (l->state != HKI_UP && !(l->state == HKI_CLOSED && l->comm)) return false;
+    if (!l->comm) return false;
     if (l->reading) {
         fill(l);
         return !l->reading;
@@ -661,7 +670,8 @@ static ssize_t read_payload(hki_link *l, size_t *want)
     const uint32_t slot = (l->first + l->complete) % HKI_READ_AHEAD;
     const size_t rest = l->frame[slot].bytes - l->got, beyond = l->seal ? 0 : 4 * HKI_FRAME_HEAD;
     uint8_t *to = payload_at(l, slot) + l->got;
-    const ssize_t n = beyond ? hki_sock_read2(l->fd, to, rest, l->inbox, beyond) : get(l, to, rest);
+    const ssize_t n = beyond ? hki_sock_read2(l->fd, to, rest, l->inbox, beyond)
+                             : hki_link_get(l, to, rest);
     *want = rest + beyond;
     if (n <= 0) return n;
     l->got += hki_min((size_t)n, rest);
@@ -674,10 +684,12 @@ bool hki_link_read(hki_link *l)
 {
     bool moved = false;
     l->fresh = l->deferred = false;
-    while (l->state == HKI_GREETING || l->state == HKI_UP) {
+    while (l->out && l->state == HKI_GREETING && answered(l))
+        moved = true;
+    for (;;) {
         while (l->inbox_bytes && understand(l))
             moved = true;
-        if ((l->state != HKI_GREETING && l->state != HKI_UP) || l->deferred ||
+        if ((l->state != HKI_UP && (l->state != HKI_GREETING || l->comm)) || l->deferred ||
             (l->inbox_bytes && !l->reading && l->complete == HKI_READ_AHEAD))
             break;
         ssize_t n;
@@ -685,11 +697,11 @@ bool hki_link_read(hki_link *l)
         if (l->reading && l->inbox_bytes == 0 && !l->crowded) {
             n = read_payload(l, &want);
         } else {
-            if (l->inbox_bytes == HKI_INBOX) break;
+            if (l->inbox_bytes >= HKI_INBOX) break;
             memmove(l->inbox, news(l), l->inbox_bytes);
             l->inbox_first = 0;
             want = room_for_more(l);
-            n = get(l, l->inbox + l->inbox_bytes, want);
+            n = hki_link_get(l, l->inbox + l->inbox_bytes, want);
             if (n > 0) l->inbox_bytes += (size_t)n;
         }
         if (n == -EBADMSG) corrupt(l);

@@ -20,7 +20,8 @@
  * The states are DIALING -> PROVING (if the job has a key) -> GREETING -> UP -> CLOSED. An accepted
  * socket waits at the door (tcp_door.h) and starts in GREETING. It is PARKED while its communicator
  * does not exist here yet. One that has asked whether a process is alive outlives its communicator:
- * it is LISTENING until the process says anything. */
+ * it is LISTENING until the process says anything. Both ends of a data link are DIALING again while
+ * it is reopened (tcp_reopen.h). */
 #ifndef HKI_TCP_LINK_H
 #define HKI_TCP_LINK_H
 
@@ -81,20 +82,24 @@ struct hki_link {
     uint32_t refused;              /* out: attempts in a row that were refused */
     bool goodbye;                  /* the peer said it; what follows is no failure */
     bool reset;                    /* once a write has taken that error, reads see an end of file */
-    bool write_failed;             /* it stays UP until all that has arrived is read */
+    bool may_have_ended;           /* set by each sweep, so that the next write checks first */
     uint32_t peer, channel, index; /* index: which of the sockets of its direction */
     uint64_t since_us;             /* of the current state */
     uint32_t address;              /* out: which of the peer's addresses is tried next */
     uint32_t attempts;             /* out: to connect */
     bool is_reverse;               /* out: its socket is from hki_reverse_take */
-    bool has_sent;                 /* the socket has taken a part of a message */
+    uint32_t written, received;    /* messages that its sockets took whole, and that have begun */
+    uint32_t arrived;              /* messages on its earlier sockets */
     uint64_t created_us;           /* out: when it was created, or last broke while UP */
     int error; /* out: errno of the preferred address; EPROTO: it accepted, but gave no welcome */
     hki_hello hello;               /* in: what was said */
     hki_seal *seal;                /* encrypts what it sends; NULL: nothing does */
     struct hki_key_proof *proof;   /* out: while PROVING */
+    uint8_t reply[HKI_HELLO];      /* out: to the hello */
+    size_t reply_bytes;
     /* Bytes read and not understood yet. */
-    uint8_t inbox[HKI_INBOX];
+    uint8_t own_inbox[HKI_INBOX];
+    uint8_t *inbox;                  /* that one, or a larger one of hki_reopen_drain */
     size_t inbox_first, inbox_bytes; /* where they begin, and how many there are */
     bool crowded;                    /* small messages come one behind the other */
     /* A ring of messages read ahead, ahead_room each. */
@@ -126,7 +131,7 @@ struct hki_link {
 
 static inline bool hki_link_writable(const hki_link *l)
 {
-    return l->state != HKI_CLOSED && !l->write_failed;
+    return l->state != HKI_CLOSED;
 }
 
 /* Returns where the payload of the next message belongs. The queue must have room. */
@@ -167,7 +172,10 @@ bool hki_link_write(hki_link *);
 bool hki_link_note(hki_link *, const hki_frame *, const void *payload);
 /* To be called when what the link waits for may have changed. */
 void hki_link_watch(hki_link *);
-/* Closes the socket. An outgoing link that was not up yet is DIALING again, without a socket. */
+/* Reads from the socket, through the seal if there is one. */
+ssize_t hki_link_get(hki_link *, void *bytes, size_t n);
+/* Closes the socket. An outgoing link that was not up yet, and one that can be reopened, are
+ * DIALING without a socket. */
 void hki_link_broke(hki_link *);
 /* Sends message 1, which begins with the hello, and allocates `*state` if it is NULL. Returns false
  * without memory, or if the socket has failed. */
@@ -193,6 +201,8 @@ void hki_tcp_starved(hki_tcp_comm *);
 hki_link *hki_tcp_dial_rank(hki_tcp_comm *, uint32_t peer, uint32_t channel, uint32_t index);
 /* Tries the peer's next address on a link without a socket. */
 void hki_tcp_dial_next(hki_link *);
+/* Asks the peer for reverse connections on the control links that exist, if no address works. */
+void hki_tcp_ask_to_connect_back(const hki_link *);
 /* The socket of a link that is DIALING can be written to, or has failed: says hello, tries the
  * next address, or takes the peer for lost. false: neither yet. */
 bool hki_tcp_dialed(hki_link *);

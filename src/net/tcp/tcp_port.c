@@ -23,6 +23,7 @@ typedef struct hki_tcp_port {
     bool eager;             /* looks at the awaited socket itself, at each peek */
     bool held;              /* small messages wait for those that follow */
     uint32_t *sent, *taken; /* by rank: numbers of messages */
+    hki_link **reserved;    /* by rank: the link that has the payload. It may break meanwhile */
     uint64_t mark;          /* of the last message that lent its payload */
     uint32_t unsent[LENDS]; /* by mark % LENDS: links on which it has not left yet */
     uint64_t turn;          /* hki_tcp.turns, and what this port has moved since */
@@ -99,6 +100,7 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
             port->holder = o->peers[i];
             return HKI_NOT_YET;
         }
+        p->reserved[o->peers[i]] = l;
         if (!lent) places->at[i] = hki_link_next_payload(l);
     }
     places->n = places->cached = lent ? 0 : o->n;
@@ -135,7 +137,7 @@ static uint64_t commit(hki_port *port, const hki_outgoing *o)
     p->comm->tcp->callbacks.describe(p->comm, &f);
     const hki_parcel payload = {f.bytes, lent && !compressed ? o->lent : NULL, unsent};
     for (uint32_t i = 0; i < o->n; i++) {
-        hki_link *l = route(p, o->peers[i], o->bytes);
+        hki_link *l = p->reserved[o->peers[i]];
         HKI_DEBUG_ASSERT(l && l->q_used < p->comm->shape.slots); /* there was a reserve */
         if (is_striped(p, f.bytes)) {
             hki_stripe_send(l, f, payload, &p->sent[o->peers[i]]);
@@ -168,7 +170,7 @@ static uint32_t unread(hki_port *port, uint32_t peer)
 
 static bool holds_data(const hki_link *l)
 {
-    return l && l->state == HKI_UP && !l->write_failed &&
+    return l && l->state == HKI_UP &&
            ((l->seal && hki_seal_unsent(l->seal)) || hki_tcp_untransmitted(l->fd));
 }
 
@@ -384,7 +386,7 @@ static bool progress(hki_port *port)
 
 static void close_port(hki_port *port)
 {
-    hki_free(((hki_tcp_port_t *)port)->sent);
+    hki_free(((hki_tcp_port_t *)port)->reserved);
     hki_free(port);
 }
 
@@ -410,11 +412,12 @@ hki_port *hki_tcp_port(void *context, uint32_t channel)
     p->worker = p->is_worker ? channel - c->shape.channels : 0;
     p->fifos = (p->channel + p->worker) * c->shape.ranks;
     p->eager = c->shape.ranks <= 4 && !c->shape.oversubscribed && !p->is_worker;
-    p->sent = hki_alloc(2 * c->shape.ranks * sizeof *p->sent);
-    if (!p->sent) {
+    p->reserved = hki_alloc(c->shape.ranks * (sizeof *p->reserved + 2 * sizeof *p->sent));
+    if (!p->reserved) {
         hki_free(p);
         return NULL;
     }
+    p->sent = (uint32_t *)(p->reserved + c->shape.ranks);
     p->taken = p->sent + c->shape.ranks;
     return &p->port;
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * When a connection is reopened, and to which address. Idle times and outages are constructed. */
+ * When a connection is reopened, and to which address. Losses and outages are constructed. */
 #include "net/tcp/pair_test.h"
 #include "net/tcp/tcp_address.h"
 #include "os/tcp_info.h"
@@ -14,6 +14,7 @@ static size_t unsent_bytes;
 
 bool __wrap_hki_tcp_read_sample(int fd, hki_tcp_sample *sample);
 size_t __wrap_hki_tcp_unsent(int fd);
+size_t __real_hki_tcp_unsent(int fd);
 
 bool __wrap_hki_tcp_read_sample(int fd, hki_tcp_sample *sample)
 {
@@ -23,40 +24,111 @@ bool __wrap_hki_tcp_read_sample(int fd, hki_tcp_sample *sample)
 
 size_t __wrap_hki_tcp_unsent(int fd) { return unsent_bytes; }
 
-/* Resets a connection that has carried a message. Returns whether its dialer opens it again. */
-static bool is_reopened(uint32_t after_ms, size_t unacknowledged_bytes)
+static hki_link *dialed(void) { return comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)]; }
+static hki_link *accepted(void) { return comm(1)->in[hki_tcp_at(comm(1), 0, 0, 0)]; }
+
+/* Both ends then see a reset, or both an end of file. */
+static void close_connection(bool resets)
+{
+    const struct sockaddr none = {.sa_family = AF_UNSPEC};
+    if (resets) return assert_int_equal(connect(dialed()->fd, &none, sizeof none), 0);
+    shutdown(dialed()->fd, SHUT_WR);
+    shutdown(accepted()->fd, SHUT_WR);
+}
+
+/* Returns whether a rank has failed. A waiting rank checks for that, which also dials again. */
+static bool step(void)
+{
+    hki_failure_report report;
+    move();
+    return hears(0, &report, hki_now_us()) || hears(1, &report, hki_now_us());
+}
+
+static void expect_message(uint32_t from, uint32_t number, size_t bytes)
+{
+    while (take_message(w.port[!from], from, number, bytes) != HKI_GO)
+        assert_false(step());
+}
+
+/* Each direction has more unread messages than are read ahead. Neither end has seen the close when
+ * it sends again. */
+static void test_a_connection_reopens_with_all_that_has_arrived(void **state)
+{
+    enum { UNREAD = HKI_READ_AHEAD + 3, SMALL = 4000 };
+    idle_ms = 5000;
+    deliver(0, BYTES);
+    for (uint32_t round = 0, k = 0; round < 4; round++, k += UNREAD + 1) {
+        for (uint32_t i = k; i < k + UNREAD; i++)
+            for (uint32_t r = 0; r < 2; r++)
+                assert_int_equal(send_message(w.port[r], !r, i + !r, SMALL), HKI_GO);
+        do
+            assert_false(step());
+        while (__real_hki_tcp_unsent(dialed()->fd) || __real_hki_tcp_unsent(accepted()->fd));
+        close_connection(round % 2);
+        for (uint32_t r = 0; r < 2; r++)
+            assert_int_equal(send_message(w.port[r], !r, k + UNREAD + !r, SMALL), HKI_GO);
+        for (uint32_t i = k; i <= k + UNREAD; i++)
+            for (uint32_t r = 0; r < 2; r++)
+                expect_message(r, i + !r, SMALL);
+    }
+    assert_null(comm(1)->out[hki_tcp_at(comm(1), 0, 0, 0)]);
+}
+
+static void test_a_busy_connection_reopens(void **state)
+{
+    idle_ms = 0;
+    deliver(0, BYTES);
+    close_connection(true);
+    assert_int_equal(send_message(w.port[0], 1, 1, BYTES), HKI_GO);
+    expect_message(0, 1, BYTES);
+}
+
+/* The payload is where `reserve` has put it, although a new message would take another link. */
+static void test_a_reset_between_reserve_and_commit(void **state)
+{
+    const uint32_t peer = 0;
+    const hki_outgoing message = {.peers = &peer, .n = 1, .bytes = 8};
+    void *at;
+    hki_places places = {.at = &at};
+    hki_msg got;
+    deliver(0, BYTES);
+    assert_int_equal(w.port[1]->ops->reserve(w.port[1], &message, &places), HKI_GO);
+    memcpy(at, "payload", 8);
+    close_connection(true);
+    hki_link_read(accepted());
+    w.port[1]->ops->commit(w.port[1], &message);
+    while (w.port[0]->ops->peek(w.port[0], 1, &got) != HKI_GO)
+        assert_false(step());
+    assert_memory_equal(got.data, "payload", 8);
+}
+
+static void test_unacknowledged_data_is_an_error(void **state)
 {
     deliver(0, BYTES);
-    const hki_link *l = comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)];
-    idle_ms = after_ms;
-    unsent_bytes = unacknowledged_bytes;
-    const struct sockaddr none = {.sa_family = AF_UNSPEC}; /* both ends then see a reset */
-    assert_int_equal(connect(l->fd, &none, sizeof none), 0);
-    UNTIL(l->state != HKI_UP);
+    unsent_bytes = 1;
+    close_connection(true);
+    UNTIL(dialed()->state != HKI_UP);
     unsent_bytes = 0;
-    return l->state != HKI_CLOSED;
+    assert_int_equal(dialed()->state, HKI_CLOSED);
 }
 
-static void test_an_idle_connection_is_reopened(void **state)
+/* As if a proxy had acknowledged the message, and then dropped it. */
+static void lose_message(uint32_t from)
 {
-    assert_true(is_reopened(1000, 0));
-    assert_int_equal(send_message(w.port[0], 1, 1, BYTES), HKI_GO);
-    while (take_message(w.port[1], 0, 1, BYTES) != HKI_GO) {
-        move();
-        hki_failure_report report; /* a waiting rank checks for failures, which also dials again */
-        assert_false(hears(0, &report, hki_now_us()));
-    }
+    uint8_t lost[HKI_FRAME_HEAD + 8];
+    idle_ms = 5000;
+    deliver(0, BYTES);
+    assert_int_equal(send_message(w.port[from], !from, !from, 8), HKI_GO);
+    assert_int_equal(
+        hki_read_full((from ? dialed : accepted)()->fd, lost, sizeof lost, UINT64_MAX), 0);
+    close_connection(false);
+    while (!step())
+        continue;
+    assert_int_equal(accepted()->state, HKI_CLOSED);
 }
 
-static void test_a_reset_soon_after_data_is_final(void **state)
-{
-    assert_false(is_reopened(999, 0));
-}
-
-static void test_a_reset_that_loses_data_is_final(void **state)
-{
-    assert_false(is_reopened(5000, 1));
-}
+static void test_a_lost_message_of_the_dialer_is_an_error(void **state) { lose_message(0); }
+static void test_a_lost_message_to_the_dialer_is_an_error(void **state) { lose_message(1); }
 
 /* Fails the attempt to connect, and returns the index of the address of the next one. */
 static uint32_t next_address(hki_link *l, uint64_t outage_s)
@@ -80,12 +152,17 @@ static void test_only_a_long_outage_changes_the_address(void **state)
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, open_two, close_two)
+#define PRIVATE(name) {#name "_encrypted", name, open_private, close_two, NULL}
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {TEST(test_an_idle_connection_is_reopened),
-                                       TEST(test_a_reset_soon_after_data_is_final),
-                                       TEST(test_a_reset_that_loses_data_is_final),
+    const struct CMUnitTest tests[] = {TEST(test_a_connection_reopens_with_all_that_has_arrived),
+                                       PRIVATE(test_a_connection_reopens_with_all_that_has_arrived),
+                                       TEST(test_a_busy_connection_reopens),
+                                       TEST(test_a_reset_between_reserve_and_commit),
+                                       TEST(test_unacknowledged_data_is_an_error),
+                                       TEST(test_a_lost_message_of_the_dialer_is_an_error),
+                                       TEST(test_a_lost_message_to_the_dialer_is_an_error),
                                        TEST(test_only_a_long_outage_changes_the_address)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

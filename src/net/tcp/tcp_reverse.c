@@ -9,6 +9,7 @@
 #define POOL_SOCKETS 4 /* one for each channel, so that a new communicator need not wait */
 #define RETRY_US 200000
 #define CONNECT_US 2000000
+#define REFILL_US 2000000 /* for a living peer to replace the connections that a proxy has closed */
 
 struct hki_reverse_socket {
     hki_reverse_pool *pool;
@@ -16,7 +17,6 @@ struct hki_reverse_socket {
     hki_link_state state; /* DIALING, PROVING or UP */
     uint64_t since_us;
     uint32_t address;
-    bool was_taken; /* so the address is right */
     hki_key_proof *handshake;
 };
 
@@ -25,7 +25,9 @@ struct hki_reverse_pool {
     hki_tcp *tcp;
     uint64_t token;
     bool dials;
-    bool is_closed; /* by the peer, with an end of file. A middlebox sends a reset instead */
+    uint32_t known;     /* 1 plus the address that has worked, or 0 */
+    uint32_t failures;  /* which select the next address until then */
+    uint64_t closed_us; /* when the first one ended without a reset, since the last has arrived */
     hki_reverse_socket sockets[POOL_SOCKETS];
 };
 
@@ -67,11 +69,7 @@ static int detach(hki_reverse_socket *s)
     return fd;
 }
 
-static void drop(hki_reverse_socket *s)
-{
-    hki_close(detach(s));
-    s->address += !s->was_taken;
-}
+static void drop(hki_reverse_socket *s) { hki_close(detach(s)); }
 
 static void attach(hki_reverse_socket *s, int fd, hki_link_state state)
 {
@@ -92,7 +90,11 @@ static void dial(hki_reverse_socket *s)
     if (!c) return;
     const hki_peer *peer = c->peers[rank];
     char address[64];
-    hki_address_unpack(peer->address[s->address % hki_max(hki_peer_addresses(peer), 1)], address);
+    hki_reverse_pool *p = s->pool;
+    if (!p->known) p->known = hki_peer_known_address(peer);
+    s->address = p->known ? p->known - 1 : s->since_us ? ++p->failures : 0;
+    s->address %= (uint32_t)hki_max(hki_peer_addresses(peer), 1);
+    hki_address_unpack(peer->address[s->address], address);
     attach(s, hki_tcp_dial(address, peer->port), HKI_DIALING);
 }
 
@@ -100,11 +102,8 @@ void hki_reverse_offer(hki_tcp_comm *c, uint32_t peer)
 {
     if (find_pool(c->tcp, c->peers[peer]->token, true)) return;
     hki_reverse_pool *p = add_pool(c->tcp, c->peers[peer]->token, true);
-    for (size_t i = 0; p && i < POOL_SOCKETS; i++) {
-        p->sockets[i].address = hki_peer_known_address(c->peers[peer]);
-        p->sockets[i].address -= p->sockets[i].address > 0;
+    for (size_t i = 0; p && i < POOL_SOCKETS; i++)
         dial(&p->sockets[i]);
-    }
 }
 
 static bool send_hello(hki_reverse_socket *s)
@@ -176,7 +175,7 @@ void hki_reverse_accept(hki_tcp *t, int fd, const hki_hello *hello)
     drop(s);
     hki_tcp_tune(fd, 0);
     attach(s, fd, HKI_UP);
-    p->is_closed = false;
+    p->closed_us = 0;
     t->pools_changed = true;
     if (is_new) restart_links(p);
 }
@@ -187,17 +186,19 @@ bool hki_reverse_is_offered(const hki_tcp *t, uint64_t token) { return find_pool
 static bool is_open(hki_reverse_socket *s)
 {
     const int n = hki_tcp_peek(s->fd);
-    s->pool->is_closed |= n == -EPIPE;
+    if (n == -EPIPE && !s->pool->closed_us) s->pool->closed_us = hki_now_us();
     if (n) drop(s);
     return !n;
 }
 
-int hki_reverse_take(hki_tcp *t, uint64_t token)
+int hki_reverse_take(hki_tcp *t, uint64_t token, uint64_t cut_us)
 {
     hki_reverse_pool *p = find_pool(t, token, false);
     for (hki_reverse_socket *s = p->sockets; s < p->sockets + POOL_SOCKETS; s++)
         if (s->fd >= 0 && is_open(s)) return detach(s);
-    return p->is_closed ? -ECONNREFUSED : -EAGAIN;
+    if (!p->closed_us) return -EAGAIN;
+    const bool was_cut = cut_us && p->closed_us < cut_us + RETRY_US;
+    return was_cut || hki_now_us() > p->closed_us + REFILL_US ? -ECONNREFUSED : -EAGAIN;
 }
 
 /* ---- Both */
@@ -208,7 +209,7 @@ static int on_input(hki_reverse_socket *s)
     if (n < 0) drop(s);
     if (n <= 0) return -1;
     const int fd = detach(s);
-    s->was_taken = true;
+    s->pool->known = s->address + 1;
     dial(s);
     return fd;
 }

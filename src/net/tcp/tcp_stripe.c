@@ -41,8 +41,7 @@ static uint32_t usable_streams(hki_link *first, size_t bytes, hki_link *links[HK
     if (c->shape.latency_ns && is_long_send && first->q_used < c->shape.slots / 2) return n;
     for (uint32_t k = 1; k < wanted_streams(c, bytes); k++) {
         hki_link *l = c->out[hki_tcp_at(c, first->channel, first->peer, k)];
-        if (l && l->state == HKI_UP && !l->write_failed && l->q_used < c->shape.slots)
-            links[n++] = l;
+        if (l && l->state == HKI_UP && l->q_used < c->shape.slots) links[n++] = l;
     }
     return n;
 }

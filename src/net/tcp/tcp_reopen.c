@@ -1,0 +1,76 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "net/tcp/tcp_reopen.h"
+
+#include "os/os.h"
+
+#include <errno.h>
+
+#define MAX_INBOX_BYTES ((size_t)256 << 20) /* more than any socket buffer */
+
+static bool read_rest(hki_link *l)
+{
+    memmove(l->inbox, l->inbox + l->inbox_first, l->inbox_bytes);
+    l->inbox_first = 0;
+    for (size_t room = hki_max(l->inbox_bytes, HKI_INBOX);;) {
+        if (l->inbox_bytes == room) {
+            uint8_t *larger = room < MAX_INBOX_BYTES ? hki_alloc_unset(2 * room) : NULL;
+            if (!larger) return false;
+            memcpy(larger, l->inbox, room);
+            if (l->inbox != l->own_inbox) hki_free(l->inbox);
+            l->inbox = larger;
+            room *= 2;
+        }
+        const ssize_t n = hki_link_get(l, l->inbox + l->inbox_bytes, room - l->inbox_bytes);
+        if (n <= 0) return n != -EBADMSG;
+        l->inbox_bytes += (size_t)n;
+    }
+}
+
+/* Sets `arrived`. Returns whether the inbox ends with a whole frame. */
+static bool count_arrived(hki_link *l)
+{
+    size_t at = l->reading ? l->frame[(l->first + l->complete) % HKI_READ_AHEAD].bytes - l->got : 0;
+    l->arrived = l->received;
+    for (hki_frame f; at + HKI_FRAME_HEAD <= l->inbox_bytes; at += HKI_FRAME_HEAD + f.bytes) {
+        if (!hki_frame_parse(l->inbox + at, l->ahead_room, &f)) return false;
+        l->arrived += f.kind == HKI_FRAME_DATA;
+    }
+    return at == l->inbox_bytes;
+}
+
+static bool has_delivered_all(const hki_link *l)
+{
+    if (l->sent) return false;
+    return !l->written || !((l->seal && hki_seal_unsent(l->seal)) || hki_tcp_unsent(l->fd));
+}
+
+bool hki_reopen_drain(hki_link *l)
+{
+    return read_rest(l) && count_arrived(l) && has_delivered_all(l) && !l->goodbye &&
+           !l->comm->failed && !l->comm->peers[l->peer]->exits;
+}
+
+bool hki_reopen_accept(hki_link *old, hki_link *accepted)
+{
+    const hki_hello *h = &accepted->hello;
+    old->reset = true; /* if it is still up, the end has reached only the dialer */
+    hki_link_broke(old);
+    if (old->state == HKI_CLOSED || h->sent != old->arrived || h->received != old->written ||
+        hki_epoll_mod(old->tcp->epoll, accepted->fd, true, false, (uint64_t)(uintptr_t)old)) {
+        old->state = HKI_CLOSED;
+        old->used = true;
+        hki_link_notify(old, HKI_LINK_BROKEN);
+        return false;
+    }
+    old->state = HKI_GREETING;
+    old->hello = *h;
+    old->fd = accepted->fd;
+    old->seal = accepted->seal;
+    old->want_in = true;
+    old->want_out = old->reset = false;
+    old->notes_bytes = old->notes_sent = 0;
+    accepted->state = HKI_CLOSED;
+    accepted->fd = -1;
+    accepted->seal = NULL;
+    return true;
+}

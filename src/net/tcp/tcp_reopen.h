@@ -1,0 +1,20 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Continues a data link on a new socket, after a middlebox has closed or reset the old one.
+ *
+ * Nothing is resent. The link keeps its queue and all that has arrived. Its dialer's next hello
+ * says how many messages it has sent and received, and the other end compares that with its own
+ * counts. The engine's lock is held. */
+#ifndef HKI_TCP_REOPEN_H
+#define HKI_TCP_REOPEN_H
+
+#include "net/tcp/tcp_link.h"
+
+/* Moves the rest of an ended socket into the inbox. Returns whether the link can continue, as far
+ * as this end knows. */
+bool hki_reopen_drain(hki_link *);
+/* Gives `old` the socket of an accepted link, which is closed. If a message was lost, returns false
+ * and closes `old` instead. */
+bool hki_reopen_accept(hki_link *old, hki_link *accepted);
+
+#endif
