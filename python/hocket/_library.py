@@ -130,6 +130,8 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_op_premul_sum": (_I, [ctypes.c_double, _P]),
     "hk_op_free": (_I, [_OP]),
     "hk_id_create": (_I, [_P]),
+    "hk_tool_connect_back_listen": (_I, [c_char_p, ctypes.c_uint32, _P]),
+    "hk_tool_connect_back_add": (None, [c_char_p, ctypes.c_uint32, c_char_p]),
     "hk_tool_identity_read": (None, [ctypes.c_uint32, ctypes.c_uint32, _P]),
     "hk_tool_identity_conflict": (_I, [_P, _P, _P]),
     "hk_comm_create": (_I, [_P, _I, _I, _P, _P]),

@@ -71,6 +71,8 @@ bool hki_id_read(const hk_id *id, hki_rendezvous_address *p)
     return true;
 }
 
+uint64_t hki_id_job(const hk_id *id) { return hki_get64((const uint8_t *)id->bytes + 8); }
+
 int hki_id_create(hk_id *id) { return hki_id_create_for(id, hki_launch_on_one_host()); }
 
 int hki_id_create_for(hk_id *id, bool all_here)
@@ -105,6 +107,16 @@ bool hki_id_claim(uint64_t job, int listening[2])
     memcpy(listening, n->listening, sizeof n->listening);
     hki_free(n);
     return true;
+}
+
+bool hki_id_is_own(const hk_id *id)
+{
+    pthread_mutex_lock(&made.lock);
+    const unused_id *n = made.list;
+    while (n && n->job != hki_id_job(id))
+        n = n->next;
+    pthread_mutex_unlock(&made.lock);
+    return n;
 }
 
 void hki_id_close(const hk_id *id)

@@ -8,6 +8,7 @@
 #include <stdio.h>
 
 #define FANOUT HKI_RELAY_FANOUT
+#define BUILD_US 3000000 /* for the tree to connect; the job uses the star otherwise */
 #define GRACE_US 1000000 /* for the root to name a dead rank, before a relay is reported */
 
 /* The root's reply to the relays' ids. */
@@ -27,6 +28,7 @@ struct hki_relay {
     hki_proof up_proof, down_proof;
     assignment assigned;
     hk_id *ids;         /* root, while the tree is built: by rank */
+    uint8_t *failed;    /* likewise */
     size_t table_bytes; /* of the current round */
 };
 
@@ -160,18 +162,17 @@ static void listen_for_children(hki_relay *t, hk_id *id)
     explicit_bzero(address.random, sizeof address.random);
 }
 
-static hk_status join_parent(hki_relay *t, uint64_t deadline_us, char *text)
+static bool join_parent(hki_relay *t, uint64_t deadline_us, char *text)
 {
     const uint32_t parent = parent_of(t, t->rank);
     hki_rendezvous_address address;
     int error;
-    snprintf(text, HKI_RENDEZVOUS_TEXT, "its id is invalid, or this rank is out of memory");
     if (hki_id_read(&t->assigned.parent, &address) && !set_proof(t, &address, &t->up_proof, text))
         t->up = hki_rendezvous_join(&address, 1 + children_of(t, parent),
                                     1 + (position(t, t->rank) - 1) % FANOUT, tree_idle(t),
                                     deadline_us, &error, text);
     explicit_bzero(address.random, sizeof address.random);
-    return t->up ? HK_OK : fail(t, parent, deadline_us, text);
+    return t->up;
 }
 
 static void prepare_decision(hki_reply *reply, uint32_t rank)
@@ -205,6 +206,29 @@ static hk_status exchange_ids(hki_relay *t, uint64_t deadline_us, char *text)
     return status;
 }
 
+static void prepare_outcome(hki_reply *reply, uint32_t rank)
+{
+    hki_relay *t = reply->arg;
+    if (rank == t->root) t->assigned.relaying = !memchr(t->failed, true, t->ranks);
+}
+
+/* A first, empty table makes the relays accept their children and close their listeners. A firewall
+ * may prevent that, so the ranks then agree whether all have got it. */
+static hk_status connect_tree(hki_relay *t, uint64_t deadline_us, char *text)
+{
+    const uint64_t now_us = hki_now_us();
+    const uint64_t until_us = now_us + hki_min(BUILD_US, (hki_max(deadline_us, now_us) - now_us) / 4);
+    const uint8_t failed = (has_relay(t, t->rank) &&
+                            (!join_parent(t, until_us, text) || barrier(t->up, until_us, text))) ||
+                           (t->down && barrier(t->down, until_us, text));
+    hki_reply outcome = {&t->assigned.relaying, 1, prepare_outcome, t};
+    if (t->rank == t->root && !(t->failed = hki_alloc(t->ranks))) return hki_no_memory(text);
+    const hk_status status = hki_rendezvous_round(t->star, &failed, t->failed, 1, &outcome,
+                                                  deadline_us, text);
+    hki_free(t->failed);
+    return status;
+}
+
 static hk_status build_tree(hki_relay *t, uint64_t deadline_us, char *text)
 {
     hki_reply decision = {&t->assigned.relaying, 1, prepare_decision, t};
@@ -212,11 +236,7 @@ static hk_status build_tree(hki_relay *t, uint64_t deadline_us, char *text)
     if (status || !t->assigned.relaying) return status;
     t->root = hki_rendezvous_host_rank(t->star);
     status = exchange_ids(t, deadline_us, text);
-    if (status || !t->assigned.relaying) return status;
-    if (has_relay(t, t->rank)) status = join_parent(t, deadline_us, text);
-    /* A first, empty table makes the relays accept their children and close their listeners. */
-    uint8_t none = 0;
-    return status ? status : pass_down(t, &none, 0, deadline_us, text);
+    return status || !t->assigned.relaying ? status : connect_tree(t, deadline_us, text);
 }
 
 hk_status hki_relay_open(hki_relay **out, hki_rendezvous *star, uint32_t ranks, uint32_t rank,

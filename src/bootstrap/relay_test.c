@@ -161,7 +161,7 @@ static void expect_failure(fault f, const char *suffix)
     run_job((job){.ranks = RANKS, .fault = f});
     for (uint32_t rank = 0; rank < RANKS; rank++) {
         const struct result *r = &results[rank];
-        if (rank == RELAY && f != UNREACHABLE) continue;
+        if (rank == RELAY) continue;
         assert_int_equal(r->status, HK_BOOT);
         if (!strstr(r->text, expected)) fail_msg("rank %u: %s", rank, r->text);
     }
@@ -201,9 +201,9 @@ static void all_ranks_name_a_dead_relay(void **state)
     expect_failure(DIES_WITH_TABLE, " left");
 }
 
-static void all_ranks_name_an_unreachable_relay(void **state)
+static void an_unreachable_relay_selects_the_star(void **state)
 {
-    expect_failure(UNREACHABLE, ", which relays");
+    expect_tables((job){.ranks = RANKS, .fault = UNREACHABLE}, false);
 }
 
 int main(void)
@@ -214,7 +214,7 @@ int main(void)
         cmocka_unit_test(small_and_local_jobs_use_the_star),
         cmocka_unit_test(a_relay_that_cannot_listen_selects_the_star),
         cmocka_unit_test(all_ranks_name_a_dead_relay),
-        cmocka_unit_test(all_ranks_name_an_unreachable_relay),
+        cmocka_unit_test(an_unreachable_relay_selects_the_star),
     };
     results = map_shared(RANKS * sizeof *results);
     setenv("HOCKET_SOCKET_IFNAME", "lo", 1);

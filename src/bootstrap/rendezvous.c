@@ -2,6 +2,7 @@
 #include "bootstrap/rendezvous.h"
 
 #include "base/wire.h"
+#include "bootstrap/connect_back.h"
 #include "bootstrap/stream.h"
 #include "bootstrap/handshake.h"
 #include "bootstrap/launchers/identity_exchange.h"
@@ -221,6 +222,7 @@ static void missing_text(const hki_rendezvous *rdzv, const char *late,
     hki_append(&w, "%s (%u of %u are here)", named > 8 ? " ..." : "", rdzv->ranks - absent,
                rdzv->ranks);
     if (absent && *rdzv->turned_away) hki_append(&w, ". Refused: %s", rdzv->turned_away);
+    if (absent) hki_connect_back_explain(rdzv->address.job, &w);
 }
 
 /* Checks the complete head of a new connection. false: refused, so close the connection. `fatal`
@@ -383,6 +385,8 @@ static int accept_one(hki_rendezvous *rdzv, int listener)
  * limit. */
 static void accept_all(hki_rendezvous *rdzv, char *fatal)
 {
+    for (int fd; !rdzv->round && (fd = hki_connect_back_dial(rdzv->address.job, present, rdzv)) >= 0;)
+        take(rdzv, fd, false);
     for (int k = 0; k < 2; k++) {
         int fd = 0;
         for (int i = 0; rdzv->listening[k] >= 0 && i < IN_A_ROW; i++) {
@@ -443,6 +447,11 @@ static void report_missing(const hki_rendezvous *rdzv)
         rank++;
     if (rdzv->idle.missing)
         rdzv->idle.missing(rdzv->idle.arg, rank < rdzv->ranks ? rank : UINT32_MAX);
+    char text[HKI_RENDEZVOUS_TEXT] = "";
+    hki_writer w = {text, sizeof text, 0};
+    if (*rdzv->turned_away) hki_append(&w, "Refused: %s", rdzv->turned_away);
+    hki_connect_back_explain(rdzv->address.job, &w);
+    if (!rdzv->round) hki_idle_note(rdzv->idle, NULL, NULL, text);
 }
 
 static hk_status collect(hki_rendezvous *rdzv, uint8_t *all, size_t bytes, uint64_t deadline_us,
@@ -674,19 +683,24 @@ static hk_status other_round(hki_rendezvous *rdzv, const void *mine, size_t byte
                  rdzv->address.shown);
         return HK_BOOT;
     }
-    rdzv->round++;
+    if (!rdzv->round++) hki_connect_back_end(rdzv->address.job, rdzv->rank, false);
     rdzv->host_rank = answer.rank;
     r = hki_stream_read_full(c, reply->body, reply->bytes, until);
     return r ? explain_silence(rdzv, 0, r, text) : HK_OK;
 }
 
 /* The root drops a connection that has not joined after PATIENCE_US, which happens to a rank that
- * was paused or cut off. A root that has died refuses the new connection at once. */
+ * was paused or cut off. A root that has died refuses the new connection at once. A proxy that
+ * cannot reach the root closes the connection too, which shows only now if there is no handshake. */
 static bool reconnect_if_dropped(hki_rendezvous *rdzv, uint64_t deadline_us)
 {
     const uint64_t now_ns = hki_now_ns(); /* includes time in which this rank was suspended */
     const uint64_t age_us = (now_ns - rdzv->dialed_ns) / 1000;
-    if (rdzv->round || !rdzv->unanswered || age_us < PATIENCE_US) return false;
+    if (rdzv->round || !rdzv->unanswered) return false;
+    if (hki_rendezvous_await_root(&rdzv->address, rdzv->rank, rdzv->idle, deadline_us,
+                                  &rdzv->stream))
+        return true;
+    if (age_us < PATIENCE_US) return false;
     rdzv->dialed_ns = now_ns;
     return hki_rendezvous_reconnect(&rdzv->address, rdzv->rank, rdzv->idle, deadline_us,
                                     &rdzv->stream);

@@ -2,6 +2,7 @@
  * Listens at a rendezvous address, or connects to it. */
 #include "bootstrap/rendezvous.h"
 
+#include "bootstrap/connect_back.h"
 #include "bootstrap/launchers/identity_exchange.h"
 #include "bootstrap/stream.h"
 #include "diag/log.h"
@@ -16,10 +17,10 @@
 #define FIRST_US 250000    /* for an address to accept a connection; doubled in each round */
 #define LONGEST_US 2000000 /* the same at most, and between two look-ups of a name */
 #define GONE_US 1000000    /* after refusals for this long, the creator of the id has ended */
+#define BACK_US 3000000    /* the same, if it may connect back */
 #define REFUSALS 3         /* in a row, until this rank believes them */
 #define NAMES 8            /* of a local socket: other users may have taken the first ones */
 #define BUSY_US 200000     /* between attempts while another job has the address */
-#define RELAY_US 10000000  /* to reach a relay, which is known to listen */
 
 void hki_rendezvous_at(hki_rendezvous_address *p, uint64_t job, const char *host, uint16_t port)
 {
@@ -226,6 +227,7 @@ static int reach(const char *address, uint16_t port, hki_idle idle, uint64_t unt
 }
 
 typedef struct dialing {
+    uint32_t rank;
     hki_idle idle;
     uint64_t each_us, deadline_us; /* each_us: for an address to accept a connection */
     uint32_t other;                /* user who listens at the local socket */
@@ -244,6 +246,13 @@ static int open_stream(const hki_rendezvous_address *p, dialing *d, int fd)
         *d->stream = (hki_stream){.fd = fd, .stage = HKI_OPEN};
     if (r) hki_close(fd);
     return r;
+}
+
+/* Opens the stream over a connection that the root has made. -EAGAIN: there is none. */
+static int accept_root(const hki_rendezvous_address *p, dialing *d)
+{
+    const int fd = hki_connect_back_accept(p->job, d->rank);
+    return fd < 0 ? -EAGAIN : open_stream(p, d, fd);
 }
 
 /* Tries the local socket, then each address in turn. 0 or an error: -ECONNREFUSED if nobody listens
@@ -269,17 +278,19 @@ static int attempt(const hki_rendezvous_address *p, dialing *d)
         if (fd >= 0) fd = open_stream(p, d, fd);
         if (!fd || fd == -EPROTO) return fd;
         if (fd != -ECONNREFUSED) error = fd;
+        if (!(fd = accept_root(p, d)) || fd == -EPROTO) return fd;
     }
-    return error;
+    const int back = accept_root(p, d);
+    return back == -EAGAIN ? error : back;
 }
 
 /* Keeps the new stream only if it leads to this job. Returns as hki_identity_exchange. */
-static int check_identity(const hki_rendezvous_address *p, dialing *d, uint32_t rank)
+static int check_identity(const hki_rendezvous_address *p, dialing *d)
 {
     const int r = hki_identity_exchange(d->stream, p, d->idle, d->deadline_us + GONE_US, d->text);
     if (r) hki_close(d->stream->fd);
     if (r != -EBUSY) return r;
-    if (!*d->conflict) HKI_LOG(WARN, BOOTSTRAP, rank, "waiting: %s", d->text);
+    if (!*d->conflict) HKI_LOG(WARN, BOOTSTRAP, d->rank, "waiting: %s", d->text);
     snprintf(d->conflict, sizeof d->conflict, "%s", d->text);
     return r;
 }
@@ -288,9 +299,9 @@ bool hki_rendezvous_reconnect(const hki_rendezvous_address *p, uint32_t rank, hk
                               uint64_t deadline_us, hki_stream *stream)
 {
     char ignored[HKI_RENDEZVOUS_TEXT];
-    dialing d = {idle, FIRST_US, deadline_us, UINT32_MAX, stream, ignored, ""};
+    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, stream, ignored, ""};
     const int old = stream->fd;
-    const bool connected = !attempt(p, &d) && !(p->identity && check_identity(p, &d, rank));
+    const bool connected = !attempt(p, &d) && !(p->identity && check_identity(p, &d));
     if (connected)
         hki_close(old);
     else
@@ -298,11 +309,30 @@ bool hki_rendezvous_reconnect(const hki_rendezvous_address *p, uint32_t rank, hk
     return connected;
 }
 
+bool hki_rendezvous_await_root(const hki_rendezvous_address *p, uint32_t rank, hki_idle idle,
+                               uint64_t deadline_us, hki_stream *stream)
+{
+    char ignored[HKI_RENDEZVOUS_TEXT];
+    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, stream, ignored, ""};
+    const uint64_t until_us = hki_min(deadline_us, hki_now_us() + BACK_US);
+    const int old = stream->fd;
+    while (hki_connect_back_listens(p->job, rank, ignored) && hki_now_us() < until_us &&
+           !hki_idle_cancelled(idle)) {
+        if (!accept_root(p, &d)) {
+            hki_close(old);
+            return true;
+        }
+        hki_idle_poll(idle, -1, false, hki_now_us() + BUSY_US / 4);
+    }
+    stream->fd = old;
+    return false;
+}
+
 /* Why nobody has been met. */
 static void explain(const hki_rendezvous_address *p, int error, uint32_t other,
                     char text[HKI_RENDEZVOUS_TEXT])
 {
-    char means[80] = "";
+    char means[80] = "", host[64];
     if (error == -EPERM) {
         snprintf(text, HKI_RENDEZVOUS_TEXT,
                  "at %.120s listens uid %d, and this rank runs as uid %d: start all ranks as one "
@@ -324,8 +354,10 @@ static void explain(const hki_rendezvous_address *p, int error, uint32_t other,
     if (*p->host && !hki_address_is_numeric(p->host))
         snprintf(means, sizeof means, "%.45s%s: ", p->ip[0],
                  hki_address_is_local(p->ip[0]) ? ", this host itself" : "");
-    snprintf(text, HKI_RENDEZVOUS_TEXT, "no answer from %.70s (%s%s): check the address, %s",
-             p->shown, means, strerror(-error),
+    hki_hostname(host);
+    snprintf(text, HKI_RENDEZVOUS_TEXT,
+             "host %.30s gets no answer from %.70s (%s%s): check the address, %s", host, p->shown,
+             means, strerror(-error),
              p->made ? "the firewall (HOCKET_PORT_RANGE) and NAT (HOCKET_ADVERTISE_ADDR)"
                      : "and whether rank 0 has started");
 }
@@ -348,10 +380,10 @@ static void look_up_host(hki_rendezvous_address *p, look_up *l)
 
 /* Has the host closed the connection again and again, without an answer to the proof? */
 static bool turned_away(const hki_rendezvous_address *p, int error, uint32_t *times,
-                        uint64_t begin_us, char text[HKI_RENDEZVOUS_TEXT])
+                        uint64_t from_us, char text[HKI_RENDEZVOUS_TEXT])
 {
     *times = error == -EACCES ? *times + 1 : 0;
-    if (*times < REFUSALS || hki_now_us() < begin_us + GONE_US) return false;
+    if (*times < REFUSALS || hki_now_us() < from_us) return false;
     snprintf(
         text, HKI_RENDEZVOUS_TEXT,
         "the rank at %.80s does not accept this one: %s. Put the same secret file on each host "
@@ -382,7 +414,7 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
                            uint64_t deadline_us, hki_stream *stream, char text[HKI_RENDEZVOUS_TEXT])
 {
     const uint64_t begin = hki_now_us();
-    dialing d = {idle, FIRST_US, deadline_us, UINT32_MAX, stream, text, ""};
+    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, stream, text, ""};
     uint64_t pause_us = 500;
     uint32_t refusals = 0;
     hki_prng chance = {.state = begin ^ (uint64_t)rank << 40};
@@ -390,28 +422,33 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
     hki_absence absence = {0};
     if (!check_scope(p, text)) return -EINVAL;
     if (!*p->host) near_ones_first(p);
+    char listens[HKI_RENDEZVOUS_TEXT] = "";
+    const uint64_t gone_us = hki_connect_back_listens(p->job, rank, listens) ? BACK_US : GONE_US;
+    hki_idle_note(idle, listens, p->shown, NULL);
     for (bool told = p->relay;;) {
         look_up_host(p, &names);
         int r = attempt(p, &d);
-        if (!r && p->identity) r = check_identity(p, &d, rank);
-        if (!r || r == -EPROTO || turned_away(p, r, &refusals, begin, text)) return r;
+        if (!r && p->identity) r = check_identity(p, &d);
+        if (!r || r == -EPROTO || turned_away(p, r, &refusals, begin + gone_us, text)) return r;
         const uint64_t now = hki_now_us();
         if (hki_absence_lasts(&absence, p, now, text)) return r;
         const bool gone = p->made && r == -ECONNREFUSED;
-        if (gone && now >= hki_min(deadline_us, begin + GONE_US)) {
+        if (gone && now >= hki_min(deadline_us, begin + gone_us)) {
+            char host[64];
+            hki_hostname(host);
             snprintf(text, HKI_RENDEZVOUS_TEXT,
-                     "no answer from %.80s: the rank that created the id has ended, or its host "
+                     "host %.20s gets no answer from %.60s: the rank that created the id has ended, or its host "
                      "cannot be reached: check the firewall (HOCKET_PORT_RANGE) and NAT "
                      "(HOCKET_ADVERTISE_ADDR)",
-                     p->shown);
+                     host, p->shown);
             return -ESRCH;
         }
-        const bool late = now >= deadline_us || hki_no_descriptor(r) || hki_idle_cancelled(idle) ||
-                          (p->relay && now >= begin + RELAY_US);
-        if (late || (!told && now > begin + HKI_RENDEZVOUS_TELL_US)) {
-            explain(p, r, d.other, text);
-            if (*d.conflict) snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", d.conflict);
-            if (late) return r;
+        const bool late = now >= deadline_us || hki_no_descriptor(r) || hki_idle_cancelled(idle);
+        explain(p, r, d.other, text);
+        if (*d.conflict) snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", d.conflict);
+        if (late) return r;
+        hki_idle_note(idle, NULL, NULL, text);
+        if (!told && now > begin + HKI_RENDEZVOUS_TELL_US) {
             HKI_LOG(WARN, BOOTSTRAP, rank, "still trying: %s", text);
             told = true;
         }

@@ -3,6 +3,7 @@
  * launcher gives. */
 #include "comm/lifecycle.h"
 
+#include "bootstrap/connect_back.h"
 #include "bootstrap/launchers/launch.h"
 #include "comm/links.h"
 #include "diag/log.h"
@@ -124,6 +125,7 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
         if (*comm) hki_comm_destroy(*comm);
         *comm = NULL;
         hki_error(NULL, status, "rank %u of %u: %s", rank, ranks, error);
+        if (h.engine) hki_peers_note(&h, NULL, NULL, error);
         if (h.rendezvous) HKI_LOG(WARN, BOOTSTRAP, rank, "%s", error);
     } else {
         hki_launcher_record *launcher = hki_launcher();
@@ -136,6 +138,7 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
         hki_close(listening[0]);
         hki_close(listening[1]);
     }
+    hki_connect_back_end(address->job, rank, host);
     hki_last_meeting_keep(address, status ? NULL : h.hellos, rank);
     hki_peers_free(&h);
     if (h.engine) record_end(&h, *comm);

@@ -24,6 +24,12 @@ typedef struct hk_tool_process {
     uint64_t segment_bytes; /* the most shared memory that it can export */
 } hk_tool_process;
 
+/* For bindings that distribute an id, so that its creator can connect to a rank that cannot reach
+ * it. Before hk_comm_create, that rank calls the first, and passes `address` on if it returns 1. The
+ * creator calls the second, also while its hk_comm_create runs in another thread. */
+HK_API int hk_tool_connect_back_listen(const hk_id *id, uint32_t rank, hk_id *address);
+HK_API void hk_tool_connect_back_add(const hk_id *id, uint32_t rank, const hk_id *address);
+
 typedef struct hk_tool_bootstrap hk_tool_bootstrap;
 
 /* Connects to rank 0 at the address that the launcher gives; rank 0 only listens. Returns NULL with

@@ -9,6 +9,7 @@
  *      it keeps the broken communicator, and hk_comm_shrink needs a quorum of both memberships. */
 #include "comm/recovery/membership.h"
 
+#include "bootstrap/connect_back.h"
 #include "comm/lifecycle.h"
 
 #include <stdio.h>
@@ -63,6 +64,22 @@ static hk_status exchange_id(grow_call *g, uint32_t ranks, const hk_id *given, h
     status = status ? failed(g, g->old, status) : find_id(g, all, id);
     hki_free(all);
     return status;
+}
+
+/* Tells the id's creator where it can connect to the members that cannot reach it. */
+static hk_status exchange_addresses(grow_call *g, const hk_id *id)
+{
+    const hki_shape *shape = &g->old->routes.shape;
+    hk_id mine, *all = hki_alloc(shape->ranks * sizeof *all);
+    if (!all) return hki_no_memory(g->error);
+    hki_connect_back_listen(id, shape->rank, &mine);
+    const hk_status status = hki_comm_collective(g->old, HKI_ALL_GATHER, &mine, all, sizeof mine,
+                                                 HK_U8, NULL);
+    for (uint32_t r = 0; !status && hki_id_is_own(id) && r < shape->ranks; r++)
+        hki_connect_back_add(id, r, &all[r]);
+    hki_free(all);
+    if (status) hki_connect_back_end(hki_id_job(id), shape->rank, false);
+    return status ? failed(g, g->old, status) : HK_OK;
 }
 
 static hk_status bootstrap(grow_call *g, const hk_id *id, uint32_t ranks, uint32_t rank,
@@ -197,6 +214,7 @@ hk_status hki_comm_grow(hk_comm *comm, uint32_t ranks, const hk_id *given, uint3
     hk_id id;
     const bool was_job = comm && is_job(comm);
     hk_status status = comm ? exchange_id(&g, ranks, given, &id) : HK_OK;
+    if (!status && comm && comm->layout->hosts > 1) status = exchange_addresses(&g, &id);
     if (!status) {
         status = bootstrap(&g, comm ? &id : given, ranks, rank, config);
         if (comm) status = decide(&g, status);

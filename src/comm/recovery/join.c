@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "comm/recovery/join.h"
 
+#include "bootstrap/connect_back.h"
+#include "bootstrap/launchers/launch.h"
 #include "comm/recovery/join_dir.h"
 #include "comm/lifecycle.h"
 #include "diag/log.h"
@@ -10,12 +12,14 @@
 #define FIRST_PAUSE_US 100000 /* after a failed attempt; it doubles */
 #define LAST_PAUSE_US 60000000
 #define BOOTSTRAP_ROUND_TRIPS 40
+#define FIREWALL_US 5000000   /* between hosts: to connect back, past addresses that are silent */
 #define ASSUMED_RTT_US 300000 /* by a new rank, which has no connection yet and delays nobody */
 
 /* The new ranks are already waiting, so a bootstrap that takes longer has stalled. */
-static uint64_t bootstrap_timeout_us(uint32_t ranks, uint64_t rtt_us)
+static uint64_t bootstrap_timeout_us(uint32_t ranks, uint64_t rtt_us, bool is_local)
 {
-    return 3000000 + 20000 * (uint64_t)ranks + BOOTSTRAP_ROUND_TRIPS * rtt_us;
+    return 3000000 + 20000 * (uint64_t)ranks + BOOTSTRAP_ROUND_TRIPS * rtt_us +
+           (is_local ? 0 : FIREWALL_US);
 }
 
 hk_status hki_join_settings(bool *joins)
@@ -40,10 +44,11 @@ static void pause_until(uint64_t until_us)
 }
 
 /* Returns HK_OK, HK_TIMEOUT, or HK_SYSTEM with text. */
-static hk_status await_offer(const char *dir, uint64_t deadline_us, hki_join_offer *offer)
+static hk_status poll_offer(const char *dir, const hk_id *address, uint64_t deadline_us,
+                            hki_join_offer *offer)
 {
     for (bool offered = false; !offered;) {
-        hki_join_request request;
+        hki_join_request request = {.address = *address};
         if (hki_now_us() >= deadline_us) return HK_TIMEOUT;
         void *lock = hki_join_request_create(dir, &request);
         if (!lock)
@@ -63,6 +68,19 @@ static hk_status await_offer(const char *dir, uint64_t deadline_us, hki_join_off
     return HK_OK;
 }
 
+/* A job on one host opens no port. But the launcher of a single process does not know the job's
+ * hosts, so a second attempt listens in any case. */
+static hk_status await_offer(const char *dir, bool is_first, uint64_t deadline_us,
+                             hki_join_offer *offer)
+{
+    hk_id address = {0};
+    if (!is_first || !hki_launch_on_one_host()) hki_id_create_for(&address, false);
+    const hk_status status = poll_offer(dir, &address, deadline_us, offer);
+    if (!status) hki_connect_back_add(&offer->id, offer->rank, &address);
+    hki_id_close(&address);
+    return status;
+}
+
 hk_status hki_comm_join(hk_comm **comm, const hk_config *given)
 {
     char error[HKI_TEXT];
@@ -79,9 +97,10 @@ hk_status hki_comm_join(hk_comm **comm, const hk_config *given)
     hki_launcher_record *launcher = hki_launcher();
     const uint64_t joined = launcher ? launcher->status.uid : 0;
     hk_status status;
-    for (uint64_t pause_us = FIRST_PAUSE_US; !(status = await_offer(dir, deadline_us, &offer));
+    for (uint64_t pause_us = FIRST_PAUSE_US;
+         !(status = await_offer(dir, pause_us == FIRST_PAUSE_US, deadline_us, &offer));
          pause_us = hki_min(2 * pause_us, LAST_PAUSE_US)) {
-        config.init_timeout_us = bootstrap_timeout_us(offer.ranks, ASSUMED_RTT_US);
+        config.init_timeout_us = bootstrap_timeout_us(offer.ranks, ASSUMED_RTT_US, false);
         status = hki_comm_grow(NULL, offer.ranks, &offer.id, offer.rank, comm, &config);
         if (status != HK_BOOT && !hk_breaks(status)) return status;
         snprintf(error, sizeof error, "%s", hki_last_error(NULL));
@@ -136,6 +155,7 @@ static uint32_t write_offers(const hk_comm *comm, admit_call *a, uint32_t most)
     if (r) warn_once("cannot listen on a port: ", strerror(-r));
     for (uint32_t i = 0; !r && i < a->n; i++) {
         const hki_join_offer offer = {a->id, members + i, members + a->n};
+        hki_connect_back_add(&a->id, offer.rank, &a->requests[i].address);
         r = hki_join_offer_write(a->dir, &a->requests[i], &offer);
         if (r) warn_once("cannot write to HOCKET_JOIN_DIR: ", strerror(-r));
     }
@@ -144,6 +164,7 @@ static uint32_t write_offers(const hk_comm *comm, admit_call *a, uint32_t most)
 
 static void clean_up(admit_call *a)
 {
+    if (a->n) hki_connect_back_end(hki_id_job(&a->id), 0, true);
     hki_id_close(&a->id);
     for (uint32_t i = 0; i < a->n; i++)
         hki_join_offer_remove(a->dir, &a->requests[i]);
@@ -159,7 +180,7 @@ static hk_status grow(hk_comm *comm, const admit_call *a, uint32_t ranks, hk_com
     hki_lock_take(&comm->engine->lock);
     const uint64_t rtt_us = hki_control_round_trip_us(comm->routes.remote);
     hki_lock_give(&comm->engine->lock);
-    config.init_timeout_us = bootstrap_timeout_us(ranks, rtt_us);
+    config.init_timeout_us = bootstrap_timeout_us(ranks, rtt_us, on_one_machine(comm, a));
     const hk_status status = hki_comm_grow(comm, ranks, rank ? NULL : &a->id, rank, out, &config);
     if (hk_breaks(status)) return status;
     if (!rank && status) HKI_LOG(WARN, BOOTSTRAP, 0, "nobody joined: %s", hki_last_error(NULL));

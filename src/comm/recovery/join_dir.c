@@ -9,6 +9,7 @@
 #include <inttypes.h>
 #include <limits.h>
 #include <stdlib.h>
+#include <sys/mman.h>
 #include <unistd.h>
 
 #define REQUEST "request"
@@ -49,7 +50,12 @@ void *hki_join_request_create(const char *dir, hki_join_request *r)
 {
     r->machine = hki_machine_key();
     hki_random(&r->token, sizeof r->token);
-    return hki_record_file_create(path_of(dir, REQUEST, r, (char[PATH_MAX]){0}), 1, NULL);
+    const char *path = path_of(dir, REQUEST, r, (char[PATH_MAX]){0});
+    hk_id *file = hki_record_file_create(path, sizeof *file, NULL);
+    if (!file) return NULL;
+    *file = r->address;
+    msync(file, sizeof *file, MS_SYNC); /* for readers on other hosts */
+    return file;
 }
 
 /* Unlike stat, open makes an NFS client ask the server. */
@@ -71,7 +77,7 @@ void hki_join_offer_remove(const char *dir, const hki_join_request *r)
 
 void hki_join_request_close(const char *dir, const hki_join_request *r, void *lock)
 {
-    hki_unmap(lock, 1);
+    hki_unmap(lock, sizeof r->address);
     hki_join_request_remove(dir, r);
     hki_join_offer_remove(dir, r);
 }
@@ -96,12 +102,13 @@ typedef struct request_list {
 static void add_request(const hki_record_file *file, void *arg)
 {
     request_list *list = arg;
-    hki_join_request r;
+    hki_join_request r = {0};
     if (!file->own || !hki_join_request_parse(strrchr(file->path, '/') + 1, &r)) return;
     if (!hki_record_file_in_use(file->path)) {
         hki_join_request_remove(list->dir, &r);
         hki_join_offer_remove(list->dir, &r);
     } else if (list->n < list->most) {
+        hki_file_read(file->path, &r.address, sizeof r.address, &(hki_file_facts){0});
         list->at[list->n++] = r;
     }
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The files in HOCKET_JOIN_DIR, through which a process asks to join a running job.
- *   1. The process creates an empty request file, and holds a lock on it.
+ *   1. The process creates a request file, and holds a lock on it. The file has an address at
+ *      which rank 0 can connect back (bootstrap/connect_back.h), or zeros.
  *   2. Rank 0 writes an offer for each locked request, and then removes the request.
  *   3. The process reads the offer once its request is gone. Without a valid one it asks again.
  * A request is therefore answered at most once, and either side may die at any point. */
@@ -15,6 +16,7 @@
 /* Both numbers are in the names of the request and its offer. */
 typedef struct hki_join_request {
     uint64_t machine, token;
+    hk_id address; /* unchecked */
 } hki_join_request;
 
 typedef struct hki_join_offer {
@@ -26,7 +28,7 @@ typedef struct hki_join_offer {
 bool hki_join_dir_check(const char *dir, char error[160]);
 
 /* ---- For the new process */
-/* Creates a request under a new name. Returns its lock, or NULL with errno. */
+/* Creates a request with its address, under a new name. Returns its lock, or NULL with errno. */
 void *hki_join_request_create(const char *dir, hki_join_request *);
 bool hki_join_request_pending(const char *dir, const hki_join_request *);
 /* Removes the request and its offer, and releases the lock. */

@@ -95,7 +95,9 @@ def _bootstrap_through_store(o: Any, pg_options: Any, behavior: Behavior) -> Joi
         nonlocal made
         if is_basic:
             made = _rendezvous.share(o.store, o.group_rank, o.timeout, made)
-        made = made or _rendezvous.ask(o.store, o.group_rank, o.timeout, identity)
+        elif not made:
+            made = _rendezvous.ask(o.store, o.group_rank, o.timeout, identity)
+            _rendezvous.listen(o.store, o.group_rank, made)
         return _bootstrap.create_at(at, o.group_rank, o.group_size, made, settings)
 
     answers = _rendezvous.Answers(o.store, o.group_size, made, identity)

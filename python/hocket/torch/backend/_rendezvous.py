@@ -9,14 +9,20 @@ Another job with the same MASTER_ADDR and MASTER_PORT reaches the same store. So
 the job identity, and rank 0 gives the id only to its own job. Requests are appended to a list:
 one of another job cannot overwrite them.
 
+A firewall may leave only the store's port open on rank 0's host. So a rank on another host listens
+too, and appends its address to a list that is named after the id. Rank 0 dials those that do not join.
+
 A program's own store may have only set, get and wait, which suffice for Gloo. There rank 0 sets one
 key, as Gloo's ranks do.
 """
 
 from __future__ import annotations
 
+import ctypes
+import hashlib
 import logging
 import os
+import struct
 import time
 from datetime import timedelta
 from typing import Any
@@ -25,11 +31,13 @@ import torch.distributed as dist
 
 from ... import _threads, _identity
 from ..._errors import BootFailed
+from ..._library import Id, library
 from .._errors import BY_STATUS
 
 _REQUESTS = "hocket/requests"  # the names of all requests, in order
 _ID = "hocket/id"  # in a basic store
 _DONE = b"done"  # replaces a request that needs no more replies, and those replies
+_ADDRESS = struct.Struct(f"<I{ctypes.sizeof(Id)}s")  # a rank, and where it listens
 _FINISH_SECONDS = 5.0
 _REFUSED_SECONDS = 2.0  # how long a refused rank waits for its own rank 0 to use the same store
 _used: set[tuple[bytes, int]] = set()  # ids that this process has used, and as which rank
@@ -68,6 +76,17 @@ def share(store: Any, rank: int, limit: timedelta, made: bytes) -> bytes:
         _threads.sleep(0.05)
     _used.add((made, rank))
     return made
+
+
+def _addresses_key(made: bytes) -> str:
+    return f"hocket/addresses/{hashlib.blake2b(made, digest_size=8).hexdigest()}"
+
+
+def listen(store: Any, rank: int, made: bytes) -> None:
+    """Lets rank 0 connect to this rank, which must join at once."""
+    address = Id()
+    if library().free.hk_tool_connect_back_listen(made, rank, ctypes.addressof(address)):
+        store.append(_addresses_key(made), _ADDRESS.pack(rank, bytes(address)))
 
 
 def ask(store: Any, rank: int, limit: timedelta, identity: bytes = _identity.NONE) -> bytes:
@@ -117,6 +136,7 @@ class Answers:
         self._store, self._made, self._identity = store, made, identity
         self._recent = 4 * ranks + 1024  # requests to read; older ones are of earlier rounds
         self._answered = 0
+        self._address_bytes = 0  # that were read
         self._peers = ranks - 1
         self._given: list[str] = []  # the requests that got the id
         self._pause = 0.0005
@@ -135,8 +155,20 @@ class Answers:
             logging.getLogger("hocket").warning("hocket: rank 0 refused a rank of %s", conflict)
         self._store.set(f"hocket/reply/{name}", self._identity + (b"" if conflict else self._made))
 
+    def _read_addresses(self) -> None:
+        key = _addresses_key(self._made)
+        if not self._given or not self._store.check([key]):
+            return
+        entries = bytes(self._store.get(key))
+        while self._address_bytes + _ADDRESS.size <= len(entries):
+            rank, address = _ADDRESS.unpack_from(entries, self._address_bytes)
+            self._address_bytes += _ADDRESS.size
+            if 0 < rank <= self._peers:
+                library().free.hk_tool_connect_back_add(self._made, rank, address)
+
     def __call__(self) -> float:
         """Answers those who have asked since. Returns the seconds to wait until the next call."""
+        self._read_addresses()
         if self._store.check([_REQUESTS]):
             names = bytes(self._store.get(_REQUESTS)).decode().split()
             for name in names[self._answered :][-self._recent :]:
