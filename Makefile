@@ -45,7 +45,7 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
 	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects torch-versions \
-	latency-check gradient-wire check-slow
+	latency-check gradient-wire check-slow firewalls
 
 all: setup
 	@$(LAUNCHER) cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -144,6 +144,13 @@ gradient-wire: all
 faults: all
 	@scripts/setup faults
 	@tests/campaigns/run --build $(BUILD_DIR) $(ARGS)
+
+# make firewalls [ARGS=--quick]: runs jobs on emulated hosts behind firewalls and proxies. Needs
+# root.
+firewalls: all test-python
+	@scripts/setup faults
+	@$(if $(filter --quick,$(ARGS)),,HOCKET_TEST_SAMPLE=all) \
+		tests/run_python.sh $(BUILD_DIR) tests/firewalls $(ARGS:--quick=)
 
 # make latency-check [ARGS="--quick contract why"]: runs tests between emulated hosts with a round
 # trip of 40 ms. Needs root.

@@ -95,6 +95,7 @@ stage(campaigns lab "make lab-check")
 stage(campaigns latency "PYTEST_ADDOPTS=--shard={}/2 make latency-check ARGS=programs" 2)
 stage(campaigns latency.3 "make latency-check ARGS='links groups failures why'")
 stage(campaigns latency.4 "make latency-check ARGS=contract")
+stage(campaigns firewalls "make firewalls")
 # The losses and bytes do not depend on the rate of the links.
 stage(campaigns wire.digits "make wire ARGS='--rate 1gbit --tasks digits'")
 stage(campaigns wire.text "make wire ARGS='--rate 1gbit --tasks text'")
