@@ -98,7 +98,7 @@ static const struct {
                      NULL},
     [FOUND_EXTRA_OR_MISSING] =
         {CAUSE_MISSING_CALL,
-         "$who have an extra or a missing call: rank $rank0 called $call0, and rank $rank1 $text.",
+         "$who have an extra or a missing call: rank $rank0 $made, and rank $rank1 $text.",
          "Either may be wrong. Look for a condition or a number of batches that differs between "
          "ranks. To run a DDP model on one rank alone, call model.module."},
     [FOUND_CYCLE] = {CAUSE_WAIT_CYCLE, "$who [is|are] in a wait cycle$cycle.",
@@ -214,6 +214,7 @@ static void say_fact(const cause *c, char *text, const char *name)
     if (IS("pid")) cause_say(text, "%d", subject(c)->pid);
     if (IS("rank")) cause_say(text, "%u", c->ranks[name[4] - '0']);
     if (IS("call")) say_call(c, text, "", &c->calls[name[4] - '0']);
+    if (IS("made")) expand(c, text, c->calls->comm ? "called $call0" : "made another call");
     if (IS("time")) cause_say(text, "%s", cause_duration((double)c->ns / 1e9, (char[24]){0}));
     if (IS("number")) cause_say(text, "%d", c->number);
     if (IS("first"))

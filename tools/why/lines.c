@@ -45,10 +45,29 @@ static const hk_flight_call *mismatched_call(const flight_rank *r, hk_flight_cal
     return is_culprit || f->reporter.token == r->token ? out : NULL;
 }
 
+/* A call on a broken communicator fails before it is recorded. Only its site is. */
+static const hk_flight_site *refused_site(const flight_rank *r)
+{
+    const hk_flight_failure *f = flight_rank_failure(r);
+    const hk_flight_context *c = &r->record->context;
+    if (!f || f->seq || f->reporter.token != r->token) return NULL;
+    for (uint64_t age = 1; age <= c->nsites && age <= HK_FLIGHT_SITES; age++) {
+        const hk_flight_site *site = &c->sites[(c->nsites - age) % HK_FLIGHT_SITES];
+        if (site->comm != f->comm || site->first_call > f->calls) continue;
+        /* One more turn of a loop adds no site. */
+        const bool is_refused = site->first_call == f->calls || f->status == HK_PEER_LEFT;
+        return is_refused && *site->line ? site : NULL;
+    }
+    return NULL;
+}
+
 rank_place lines_place(const flight_job *job, const flight_rank *r)
 {
     rank_place place = {"", "", .stack = stack_of_site(NULL, NULL)};
     if (!r->record) return place;
+    const hk_flight_site *refused = refused_site(r);
+    if (refused)
+        return (rank_place){refused->line, "", stack_of_site(r->record, refused), .is_call = true};
     const hk_flight_sample *s = &r->record->history.samples[r->record->sample];
     const hk_flight_comm *wait = flight_rank_wait(r);
     const hk_flight_call *last = flight_rank_last_call(r),
