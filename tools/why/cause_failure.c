@@ -155,6 +155,9 @@ static bool may_end_a_hang(const cause *c)
          f->culprit.state == HK_FLIGHT_EXITED))
         return true;
     const bool is_copy = culprit && culprit->record && culprit->record->header.copied_unix_ns;
+    /* The late rank has outlived a waiter, and is still in no call. */
+    const hk_flight_comm *wait = is_copy && !c->failed->reason ? flight_rank_wait(culprit) : NULL;
+    if (wait && !f->seq && wait->peer.token == f->reporter.token) return true;
     bool all_killed = is_copy ? !c->failed->reason
                               : culprit && culprit->record && flight_rank_wait(culprit) &&
                                     !culprit->record->header.end;

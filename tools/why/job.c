@@ -228,7 +228,18 @@ static bool are_peers(const hk_flight *a, const hk_flight *b)
            y->created_unix_ns <= x->created_unix_ns + (a->now_ns - x->created_ns) + STAGE_NS;
 }
 
-/* Copies of remote records count only once the ranks here have ended, and cannot ask any more. */
+static bool is_known_dead(const flight_job *job, uint64_t token)
+{
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
+        const hk_flight_failure *f = &r->record->header.failure;
+        if (f->status && f->culprit.token == token && f->culprit.state == HK_FLIGHT_DEAD)
+            return true;
+    }
+    return false;
+}
+
+/* A copy of a remote record counts only once its rank cannot be asked any more: it has died, or the
+ * ranks here have ended. */
 static void drop_unneeded_copies(flight_job *job)
 {
     size_t originals = 0, running = 0;
@@ -238,6 +249,7 @@ static void drop_unneeded_copies(flight_job *job)
     }
     for (size_t i = running || !originals ? job->n : 0; i-- > 0;) {
         if (!job->ranks[i].record->header.copied_unix_ns) continue;
+        if (originals && is_known_dead(job, job->ranks[i].token)) continue;
         free_rank(&job->ranks[i]);
         job->ranks[i] = job->ranks[--job->n];
     }

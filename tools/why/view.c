@@ -17,8 +17,9 @@ static const char *state_name(const flight_job *job, const flight_rank *r, bool 
 {
     static const char *const names[] = {"unknown",     "computing", "stopped",
                                         "unreachable", "dead",      "exited"};
-    if (!r->record && r->state == HK_FLIGHT_DEAD && job->running) return "gone";
-    if (r->record && r->record->header.copied_unix_ns && r->state == HK_FLIGHT_DEAD) return *names;
+    const bool is_copy = r->record && r->record->header.copied_unix_ns;
+    if ((!r->record || is_copy) && r->state == HK_FLIGHT_DEAD && job->running) return "gone";
+    if (is_copy && r->state == HK_FLIGHT_DEAD) return *names;
     if (r->record && r->record->outlives_job) return "running";
     if (!r->record || r->state != HK_FLIGHT_RUNNING) return names[r->state];
     if (flight_rank_failure(r)) return "failed";
