@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Announces ``os._exit(0)`` to the other ranks.
+"""Announces ``os._exit(0)`` to the other ranks, and records any other exit code.
 
 Forked workers of multiprocessing end that way. It runs no exit handler and raises no audit event,
 and on another host it would look like SIGKILL. So the function is wrapped.
@@ -39,6 +39,7 @@ class _Exit:
             else:
                 for hook in before_error_exit:
                     hook()
+                library().hold.hk_tool_flight_exit(status)
         finally:
             self._original(status)
 

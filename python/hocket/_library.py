@@ -167,6 +167,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_python_print_on_success": (None, [c_char_p]),
     "hk_tool_trace_phase": (None, [c_char_p]),
     "hk_tool_trace_counter": (None, [c_char_p, ctypes.c_uint64]),
+    "hk_tool_flight_exit": (None, [_I]),
     "hk_tool_flight_exiting": (None, []),
     "hk_comm_in_flight": (_I, [ctypes.c_void_p]),
     "hk_fail": (_I, [c_char_p]),

@@ -94,6 +94,8 @@ HK_API void hk_tool_flight_query(const char *path, uint32_t calls, uint64_t time
 
 HK_API void hk_tool_flight_exiting(void) { hki_flight_files_defer(); }
 
+HK_API void hk_tool_flight_exit(int code) { hki_flight_files_exit((uint8_t)code); }
+
 HK_API void hk_tool_name_tag(hk_comm *comm, int tag, const char *name)
 {
     hki_tag_name_set(&comm->engine->recorder, tag, name);
