@@ -104,6 +104,10 @@ static void add_with_history(flight_job *job, const small_record *start, uint32_
     h->paths[0].first_ns = h->paths[0].last_ns = start->header.now.at_ns;
     memset(&h->bootstrap, 0, sizeof h->bootstrap);
     memcpy(&h->bootstrap, data, size < sizeof h->bootstrap ? size : sizeof h->bootstrap);
+    if (data[rank] & 32) { /* it is still in its first bootstrap */
+        memset(r.start.comms, 0, sizeof r.start.comms);
+        r.start.header.bootstrap_ns = 1;
+    }
     h->stacks[0] = h->samples[0].stack;
     h->site_stacks[0] = h->stacks[0].key;
     add(job, &r, sizeof r - data[rank], data[rank]);
@@ -121,6 +125,7 @@ static void analyze(flight_job *job)
     cause_find(&c, job);
     fputs(view_title(job, (char[2 * HK_TOOL_TEXT]){0}), to);
     view_ranks(&c, &(view_table){.rates = true, .rows = 2, .columns = 120}, to);
+    view_startup(&c, RANKS, to);
     lines_print(&c, to);
     lines_print_stacks(&c, to);
     view_calls(job, job->ranks, RING, to);

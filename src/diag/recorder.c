@@ -243,6 +243,7 @@ void hki_recorder_note_bootstrap(hki_recorder *r, const char *listens, const cha
     if (listens) hki_put_text((uint8_t *)b->listens, listens, sizeof b->listens);
     if (dials) hki_put_text((uint8_t *)b->dials, dials, sizeof b->dials);
     if (error) hki_put_text((uint8_t *)b->error, error, sizeof b->error);
+    hki_recorder_update(r, hki_now_ns());
 }
 
 void hki_recorder_end_bootstrap(hki_recorder *r, bool succeeded, uint32_t link_mb_per_s)

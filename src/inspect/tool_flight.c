@@ -101,6 +101,14 @@ HK_API void hk_tool_name_tag(hk_comm *comm, int tag, const char *name)
     hki_tag_name_set(&comm->engine->recorder, tag, name);
 }
 
+HK_API void hk_tool_flight_store(const char *listens, const char *dials)
+{
+    hki_engine *e = hki_monitor_lock();
+    if (!e) return;
+    hki_recorder_note_bootstrap(&e->recorder, listens, dials, "");
+    hki_monitor_unlock(e);
+}
+
 HK_API void hk_tool_flight_exception(const char *text)
 {
     hki_engine *e = hki_monitor_lock();

@@ -18,7 +18,7 @@ typedef enum cause_kind {
     CAUSE_MISSING_CALL,
     CAUSE_WAIT_CYCLE,
     CAUSE_NETWORK,
-    CAUSE_OTHER /* an abort, or invalid data */
+    CAUSE_OTHER /* an abort, invalid data, or a start-up that cannot finish */
 } cause_kind;
 
 /* What the evidence shows. cause_text.c gives each its kind, sentence and advice. */
@@ -42,6 +42,10 @@ typedef enum cause_finding {
     FOUND_LATE,
     FOUND_TIMEOUT,
     FOUND_NOT_JOINED,
+    FOUND_NOT_HEARD,
+    FOUND_NOT_CONNECTED,
+    FOUND_PORTS,
+    FOUND_DUPLICATE,
     FOUND_DIFFERENT,
     FOUND_DISAGREEMENT,
     FOUND_UNKNOWN_DIFFERENCE,
@@ -70,7 +74,7 @@ typedef struct cause {
     hk_flight_call calls[CAUSE_HOPS];
     const hk_flight_call *expected; /* by the earlier calls of ranks[0]; may be NULL */
     const hk_flight_site *instead;  /* of the call in its place; may be NULL */
-    const flight_rank *first;       /* to end, but not blamed; may be NULL */
+    const flight_rank *first;       /* to end, or a second one to name; may be NULL */
     uint64_t ns;
     int number;
     const char *text;
@@ -127,10 +131,12 @@ bool cause_got_sigterm(const flight_job *, const flight_rank *);
 /* Sets `network`, and replaces a finding that it explains. */
 void cause_from_network(cause *);
 
-/* ---- cause_states.c */
+/* ---- cause_startup.c */
 /* Adds the ranks that a start-up waits for, and that have no record. */
 void cause_add_missing_ranks(flight_job *);
 bool cause_from_bootstrap(cause *);
+
+/* ---- cause_states.c */
 void cause_from_states(cause *);
 
 /* ---- cause_waits.c */

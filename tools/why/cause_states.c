@@ -2,8 +2,6 @@
  * Explains a job that has neither a recorded failure nor a long wait. */
 #include "why/cause.h"
 
-#define MAX_MISSING_RANK 8192
-
 /* Only its kernel's word counts here, because a busy rank may miss a query. */
 static bool blame_state(cause *c, hk_flight_state state, cause_finding finding)
 {
@@ -12,70 +10,6 @@ static bool blame_state(cause *c, hk_flight_state state, cause_finding finding)
             r->record->header.exited != HK_FLIGHT_CLOSED_CLEANLY)
             cause_blame(c, finding, r);
     return c->finding == finding;
-}
-
-static uint64_t starting_ns(const flight_rank *r)
-{
-    const hk_flight_header *h = r->record ? &r->record->header : NULL;
-    const uint64_t since_ns = !h ? 0 : h->bootstrap_ns ? h->bootstrap_ns : h->stage_ns;
-    return since_ns && r->record->now_ns > since_ns ? r->record->now_ns - since_ns : 0;
-}
-
-/* Returns the rank that has been starting for long, and rather one that knows who is missing. */
-static const flight_rank *starting_rank(const flight_job *job)
-{
-    const flight_rank *found = NULL;
-    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
-        if (starting_ns(r) >= CAUSE_HANG_NS &&
-            (!found || r->record->header.missing_rank != HK_STATUS_NO_RANK))
-            found = r;
-    return found;
-}
-
-/* A smaller communicator numbers its ranks differently from the job. */
-static bool is_missed(const hk_flight *f, uint32_t rank, bool has_record)
-{
-    const hk_flight_header *h = &f->header;
-    if (!has_record && !f->ncomms && rank - h->first_local_rank < h->local_ranks) return true;
-    return h->bootstrap_ns && h->missing_rank == rank && h->bootstrap_ranks >= h->ranks;
-}
-
-void cause_add_missing_ranks(flight_job *job)
-{
-    const flight_rank *waiter = starting_rank(job);
-    if (!waiter) return;
-    const hk_flight *f = waiter->record;
-    for (uint32_t rank = 0, i = 0, known = (uint32_t)job->n; rank < MAX_MISSING_RANK; rank++) {
-        while (i < known && job->ranks[i].rank < rank)
-            i++;
-        if ((i == known || job->ranks[i].rank != rank) && is_missed(f, rank, false))
-            *flight_job_append(job) = (flight_rank){~(uint64_t)rank, rank, .host = "?"};
-    }
-    flight_job_complete(job);
-}
-
-bool cause_from_bootstrap(cause *c)
-{
-    const flight_rank *waiter = starting_rank(c->job);
-    if (!waiter) return false;
-    const hk_flight_header *h = &waiter->record->header;
-    c->finding = FOUND_STARTING;
-    c->ranks[0] = waiter->rank;
-    c->ns = starting_ns(waiter);
-    c->number = (int)(h->bootstrap_ns ? h->bootstrap_ranks : h->ranks);
-    c->text = h->stage_ns ? h->stage : "the bootstrap";
-    /* A rank that has a record may only be waiting for one that has none. */
-    for (int has_record = 0; has_record < 2 && c->finding == FOUND_STARTING; has_record++)
-        for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
-            if (has_record == !!r->record && is_missed(waiter->record, r->rank, has_record))
-                cause_blame(c, FOUND_NOT_JOINED, r);
-    for (size_t i = 0; i < c->job->n; i++) { /* it has tried, but with a wrong secret, say */
-        const flight_rank *r = &c->job->ranks[i];
-        if (!c->is_culprit[i] || flight_rank_lives(r) || !flight_rank_exception(r)) continue;
-        c->finding = FOUND_EXCEPTION;
-        c->text = flight_rank_exception(r);
-    }
-    return true;
 }
 
 static void explain_healthy(cause *c)

@@ -32,7 +32,8 @@ static const struct {
          "No rank is missing from a call, but rank $rank0 has been in $call0 for $time.", if_slow},
     [FOUND_STARTING] =
         {CAUSE_NONE, "Rank $rank0 <has been|was> in $text for $time.",
-         "There is too little data here to name a rank. Ask on the job's other hosts too."},
+         "Another rank may not have got there, or a firewall may block a port. Run `hocket why` on "
+         "the job's other hosts too."},
     [FOUND_STILL_RUNNING] = {CAUSE_NONE,
                              "Rank $first is still running, but has destroyed its communicators.",
                              "If it should have ended, look for a thread or an exit handler: "
@@ -69,7 +70,21 @@ static const struct {
         {CAUSE_LATE,
          "$who $is late: rank $rank0 <has |>waited $time for [it|them] to join $text of $number "
          "ranks.",
-         "Check that [it was|they were] started, what runs before that call, and the network."},
+         "Check that [it was|they were] started, and what runs before that call."},
+    [FOUND_NOT_HEARD] =
+        {CAUSE_OTHER,
+         "Rank $rank0 <has |>waited $time in $text, and <has|had> not heard from rank $rank1$problem.",
+         "That rank may not have got there, or a firewall may block the port. `hocket why` on its "
+         "host tells which."},
+    [FOUND_NOT_CONNECTED] =
+        {CAUSE_OTHER, "Rank $rank0 <has |>tried for $time to connect to $dialed$problem.",
+         "Check that rank 0 has started, that all ranks were given the same address and port, and "
+         "that no firewall blocks the port."},
+    [FOUND_PORTS] = {CAUSE_OTHER, "$who <use|used> different ports: $addresses.",
+                     "If they belong to one job, give them the same MASTER_PORT or init_method."},
+    [FOUND_DUPLICATE] = {CAUSE_OTHER, "$who $is a duplicate of rank $first.",
+                         "Give each process its own rank, and each job its own address. Under "
+                         "torchrun, check --node-rank."},
     [FOUND_DIFFERENT] = {CAUSE_DIFFERENT_CALL,
                          "$who made a different call: $call1 instead of $call0.", NULL},
     [FOUND_DISAGREEMENT] =
@@ -202,6 +217,14 @@ static void say_cycle(const cause *c, char *text)
     if (c->number > CAUSE_HOPS) cause_say(text, ", and so on");
 }
 
+static void say_address(char *text, const flight_rank *r)
+{
+    const hk_flight_bootstrap *b = &r->record->history.bootstrap;
+    const bool listens = !r->rank && *b->listens;
+    cause_say(text, "rank %u %s %s", r->rank, listens ? "listens on" : "dials",
+              listens ? b->listens : b->dials);
+}
+
 static void expand(const cause *, char *text, const char *pattern);
 
 static void say_fact(const cause *c, char *text, const char *name)
@@ -230,6 +253,14 @@ static void say_fact(const cause *c, char *text, const char *name)
         const rank_place place = lines_place(c->job, subject(c));
         expand(c, text, "It <is|was> ");
         cause_say(text, "%s%sat %s.", place.activity, *place.activity ? " " : "", place.line);
+    }
+    if (IS("dialed")) cause_say(text, "%s", c->first->record->history.bootstrap.dials);
+    if (IS("problem") && *c->first->record->history.bootstrap.error)
+        cause_say(text, ". Its last error: %s", c->first->record->history.bootstrap.error);
+    if (IS("addresses")) {
+        say_address(text, subject(c));
+        cause_say(text, ", and ");
+        say_address(text, c->first);
     }
     if (IS("cycle")) say_cycle(c, text);
     if (IS("error"))

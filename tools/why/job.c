@@ -202,16 +202,48 @@ static void take_file(const char *path, hk_flight *record, const char *error, vo
             snprintf(loader->jobs->problem, sizeof loader->jobs->problem, "%s: %s", path, error);
         return;
     }
-    /* A bootstrap has the same name in each run. Of one that has ended, only the root is kept. */
+    /* A bootstrap has the same name in each run. Of one that has ended, only the ranks that know
+     * who was missing, or have an error, are kept. */
     hk_flight_header *h = &record->header;
     const bool is_past_bootstrap = !record->ncomms && !record->truncated &&
                                    (record->state == HK_FLIGHT_DEAD ||
                                     record->state == HK_FLIGHT_EXITED);
+    const bool has_facts = h->startup_key || h->missing_rank != HK_STATUS_NO_RANK ||
+                           *record->history.bootstrap.error;
+    if (!h->startup_key && !record->ncomms) h->startup_key = h->job;
     if (is_past_bootstrap) h->job = h->token;
-    if (!h->ranks || (is_past_bootstrap && !h->startup_key && h->missing_rank == HK_STATUS_NO_RANK))
+    if (!h->ranks || (is_past_bootstrap && !has_facts))
         hk_tool_flight_free(record);
     else
         flight_job_add(&loader->all, record, path);
+}
+
+uint64_t flight_starting_ns(const hk_flight *f)
+{
+    const uint64_t ns = !f ? 0 : f->header.bootstrap_ns ? f->header.bootstrap_ns : f->header.stage_ns;
+    return ns && f->now_ns > ns ? f->now_ns - ns : 0;
+}
+
+bool flight_overlap(const hk_flight *a, const hk_flight *b)
+{
+    const hk_flight_header *x = &a->header, *y = &b->header;
+    return x->created_unix_ns <= y->created_unix_ns + (b->now_ns - y->created_ns) + STAGE_NS &&
+           y->created_unix_ns <= x->created_unix_ns + (a->now_ns - x->created_ns) + STAGE_NS;
+}
+
+/* Under a framework, only its store has a port that the user has chosen. */
+static const char *master_port(const hk_flight *f)
+{
+    if (flight_starting_ns(f) < CAUSE_HANG_NS || f->ncomms) return NULL;
+    const hk_flight_bootstrap *b = &f->history.bootstrap;
+    if (*f->header.stage && (f->header.bootstrap_ns || *b->error)) return NULL;
+    return strrchr(f->header.rank || !*b->listens ? b->dials : b->listens, ':');
+}
+
+bool flight_ports_differ(const hk_flight *a, const hk_flight *b)
+{
+    const char *x = master_port(a), *y = master_port(b);
+    return x && y && strcmp(x, y) != 0 && a->header.startup_key != b->header.startup_key;
 }
 
 static bool are_peers(const hk_flight *a, const hk_flight *b)
@@ -223,9 +255,7 @@ static bool are_peers(const hk_flight *a, const hk_flight *b)
             if (a->comms[i].status.uid == b->comms[k].status.uid) return true;
     /* Other runs may start with the same key, but not at the same time. */
     return x->startup_key && x->startup_key == y->startup_key && x->rank != y->rank &&
-           (!a->ncomms || !b->ncomms) &&
-           x->created_unix_ns <= y->created_unix_ns + (b->now_ns - y->created_ns) + STAGE_NS &&
-           y->created_unix_ns <= x->created_unix_ns + (a->now_ns - x->created_ns) + STAGE_NS;
+           (!a->ncomms || !b->ncomms) && flight_overlap(a, b);
 }
 
 static bool is_known_dead(const flight_job *job, uint64_t token)
@@ -269,6 +299,34 @@ static void take_job(flight_job *job, flight_job *all)
     if (job->n) flight_job_complete(job);
 }
 
+/* Returns whether two jobs look like parts of one, whose ranks were given different ports. */
+static bool are_parts(const flight_job *a, const flight_job *b)
+{
+    const hk_flight_header *x = a->header, *y = b->header;
+    if (x->ranks != y->ranks || strcmp(x->program, y->program) != 0 ||
+        strcmp(x->name, y->name) != 0)
+        return false;
+    bool differ = false;
+    for (const flight_rank *r = a->ranks; r < a->ranks + a->n; r++)
+        for (const flight_rank *s = b->ranks; s < b->ranks + b->n; s++) {
+            if (r->rank == s->rank) return false;
+            differ |= flight_ports_differ(r->record, s->record) &&
+                      flight_overlap(r->record, s->record);
+        }
+    return differ;
+}
+
+/* Moves the ranks of `part` to an earlier job, if they belong there. */
+static void merge_part(flight_jobs *jobs, flight_job *part)
+{
+    for (flight_job *job = jobs->at; part->n && job < jobs->at + jobs->n; job++) {
+        if (!are_parts(job, part)) continue;
+        while (part->n)
+            *flight_job_append(job) = part->ranks[--part->n];
+        flight_job_complete(job);
+    }
+}
+
 /* A process that is killed after a clean end of its job cannot remove its record. */
 static bool has_ended_cleanly(const flight_job *job)
 {
@@ -299,6 +357,7 @@ void flight_jobs_load(flight_jobs *jobs, char *const *folders, size_t nfolders)
     while (loader.all.n) {
         flight_job job = {0};
         take_job(&job, &loader.all);
+        merge_part(jobs, &job);
         if (job.n && !has_ended_cleanly(&job))
             jobs->at[jobs->n++] = job;
         else

@@ -60,6 +60,13 @@ flight_rank *flight_job_find(const flight_job *, uint64_t token);
 /* Returns the rank's entry of a communicator, or NULL. `id` is the upper half of its uid. */
 const hk_flight_comm *flight_rank_comm(const flight_rank *, uint32_t id);
 
+/* Returns how long the process has been in a stage of its start-up, or 0. */
+uint64_t flight_starting_ns(const hk_flight *);
+/* Returns whether the two processes have run at the same time. */
+bool flight_overlap(const hk_flight *, const hk_flight *);
+/* Returns whether two starting ranks expect rank 0 at different ports. */
+bool flight_ports_differ(const hk_flight *, const hk_flight *);
+
 static inline uint32_t flight_comm_id(const hk_flight_comm *comm)
 {
     return (uint32_t)(comm->status.uid >> 32);

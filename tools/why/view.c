@@ -306,6 +306,27 @@ void view_calls(const flight_job *job, const flight_rank *r, size_t calls, FILE 
     }
 }
 
+/* Appends a fact, unless the sentence has it. */
+static void say_new(char *text, const cause *c, const char *label, const char *fact)
+{
+    if (*fact && !strstr(c->sentence, fact)) cause_say(text, "%s%s %s", *text ? "; " : "", label, fact);
+}
+
+void view_startup(const cause *c, size_t rows, FILE *to)
+{
+    size_t shown = 0;
+    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n && shown < rows; r++) {
+        if (!r->record) continue;
+        const hk_flight_bootstrap *b = &r->record->history.bootstrap;
+        char facts[CAUSE_TEXT] = "";
+        say_new(facts, c, "listens on", b->listens);
+        say_new(facts, c, "dials", b->dials);
+        say_new(facts, c, "last error:", b->error);
+        if (*facts && !shown++) fputs("\nStart-up:\n", to);
+        if (*facts) output_line(to, "  rank %u: %s", r->rank, facts);
+    }
+}
+
 static void json_text(FILE *to, const char *key, const char *text)
 {
     fprintf(to, ", \"%s\": ", key);
@@ -374,6 +395,10 @@ static void json_rank(const cause *c, size_t index, uint64_t link, size_t calls,
     json_number(to, "computing", row.rates.computing);
     if (row.rates.cpus >= 0) json_number(to, "cpus", row.rates.cpus);
     json_links(r->record, to);
+    const hk_flight_bootstrap *b = r->record ? &r->record->history.bootstrap : NULL;
+    if (b && *b->listens) json_text(to, "listens", b->listens);
+    if (b && *b->dials) json_text(to, "dials", b->dials);
+    if (b && *b->error) json_text(to, "bootstrap_error", b->error);
     json_text(to, "record", r->path);
     if (calls) fputs(", \"calls\": [", to);
     r = &c->latest->ranks[index];

@@ -34,6 +34,8 @@ typedef struct view_table {
 } view_table;
 
 void view_ranks(const cause *, const view_table *, FILE *to);
+/* Prints the addresses and errors of at most `rows` ranks whose start-up has not succeeded. */
+void view_startup(const cause *, size_t rows, FILE *to);
 /* Prints the rank's last calls. */
 void view_calls(const flight_job *, const flight_rank *, size_t calls, FILE *to);
 /* Writes the job as a JSON object, with at most `calls` calls per rank. */

@@ -15,6 +15,7 @@
 #define RECENT_S 600
 #define SHOWN_RANKS 32
 #define SHOWN_CALLS 5
+#define SHOWN_STARTING 4
 
 static struct {
     const char *job;
@@ -81,6 +82,7 @@ static void print_details(const cause *c)
     const flight_job *job = c->job;
     if (*c->advice) output_line(stdout, "%s", c->advice);
     if (*c->partial) output_line(stdout, "This answer is partial: %s.", c->partial);
+    view_startup(c, SHOWN_STARTING, stdout);
     lines_print(c, stdout);
     if (c->failure) putchar('\n');
     if (c->failure && (c->failure->comm == (uint32_t)(job->header->job >> 32) ||

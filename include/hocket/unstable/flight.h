@@ -61,6 +61,8 @@ HK_API void hk_tool_flight_query(const char *path, uint32_t calls, uint64_t time
 /* Tells the recorder that this process is exiting. For a runtime that destroys its communicators
  * before it calls exit(): the exit code then still decides whether the record stays. */
 HK_API void hk_tool_flight_exiting(void);
+/* Records the address of a framework's store, during a stage of hk_announce_startup. */
+HK_API void hk_tool_flight_store(const char *listens, const char *dials);
 /* Records an exit code just before _exit(), which runs no exit handler. */
 HK_API void hk_tool_flight_exit(int code);
 /* Records the exception because of which a communicator is about to be destroyed, and keeps the

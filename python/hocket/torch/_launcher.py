@@ -86,6 +86,7 @@ def _recorded(original: Callable[..., Rendezvous], url: str, options: dict[str, 
     with _startup.ending(on_success=False):
         results = original(url, **options)
         first = next(results)
+    _startup.note_store()
     yield first
     yield from results
 

@@ -55,6 +55,11 @@ def end() -> None:
         library().free.hk_announce_startup(None, None, 0, 0, 0, 0)
 
 
+def note_store(listens: str = "", dials: str = "") -> None:
+    """Without an address, it notes that the store is connected."""
+    library().free.hk_tool_flight_store(os.fsencode(listens), os.fsencode(dials))
+
+
 def begin_rendezvous(url: str) -> None:
     """Leaves it to torch to report a wrong URL or variable."""
     with contextlib.suppress(KeyError, ValueError):
@@ -65,6 +70,10 @@ def begin_rendezvous(url: str) -> None:
             job = f"{host}:{os.environ['MASTER_PORT']}"
         rank, size = (int(query.get(n) or os.environ[n.upper()]) for n in ("rank", "world_size"))
         begin(_INIT, job, host, rank, size)
+        if parts.scheme != "file":
+            address = job if parts.scheme == "env" else parts.netloc
+            serves = rank == 0 and os.environ.get("TORCHELASTIC_USE_AGENT_STORE") != "True"
+            note_store(*((address, "") if serves else ("", address)))
 
 
 def begin_with_store(store: Any, rank: int, size: int) -> None:
