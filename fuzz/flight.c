@@ -104,6 +104,8 @@ static void add_with_history(flight_job *job, const small_record *start, uint32_
     h->paths[0].first_ns = h->paths[0].last_ns = start->header.now.at_ns;
     memset(&h->bootstrap, 0, sizeof h->bootstrap);
     memcpy(&h->bootstrap, data, size < sizeof h->bootstrap ? size : sizeof h->bootstrap);
+    memset(h->message, 0, sizeof h->message);
+    memcpy(h->message, data, size < sizeof h->message ? size : sizeof h->message);
     if (data[rank] & 32) { /* it is still in its first bootstrap */
         memset(r.start.comms, 0, sizeof r.start.comms);
         r.start.header.bootstrap_ns = 1;

@@ -18,6 +18,7 @@ from . import _call_site, _exit
 from ._library import library
 
 _LONGEST = 104  # bytes that the library passes on, after "ended with "
+_LONGEST_RECORDED = 287  # hk_flight_history.message
 _watched_by = 0  # the process that called watch() last
 _previous_hook = sys.excepthook
 _from_runner: BaseException | None = None
@@ -64,10 +65,13 @@ def _line(exception: BaseException) -> bytes:
 
 
 def _with_place(what: str, frames: list[tuple[str, int]]) -> bytes:
-    """Takes the files and lines of a traceback, outermost first."""
+    """Takes the files and lines of a traceback, outermost first. Records what it cuts off."""
     line = _call_site.user_line(frames[::-1])
     where = _truncate(f" ({line})", _LONGEST // 2) if line else b""
-    return _truncate(what, _LONGEST - len(where)) + where
+    short, whole = _truncate(what, _LONGEST - len(where)), _truncate(what, _LONGEST_RECORDED)
+    if short != whole:
+        library().free.hk_tool_flight_message(whole)
+    return short + where
 
 
 def _truncate(text: str, limit: int) -> bytes:

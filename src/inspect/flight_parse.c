@@ -120,6 +120,7 @@ static void read_history(hk_flight *f, const uint8_t *bytes, size_t len, const u
     SANITIZE(h->bootstrap.listens);
     SANITIZE(h->bootstrap.dials);
     SANITIZE(h->bootstrap.error);
+    SANITIZE(h->message);
 }
 
 /* Records and failure reports have only the text of an exception. So these words, which releases

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Fetches flight records for tools: from files, and from ranks on other hosts. */
+#include "base/wire.h"
 #include "comm/comm.h"
 #include "diag/tag_names.h"
 #include "inspect/peer_records.h"
@@ -106,6 +107,15 @@ HK_API void hk_tool_flight_store(const char *listens, const char *dials)
     hki_engine *e = hki_monitor_lock();
     if (!e) return;
     hki_recorder_note_bootstrap(&e->recorder, listens, dials, "");
+    hki_monitor_unlock(e);
+}
+
+HK_API void hk_tool_flight_message(const char *text)
+{
+    hki_engine *e = hki_monitor_lock();
+    if (!e) return;
+    hk_flight_history *h = &e->recorder.record->history;
+    hki_put_text((uint8_t *)h->message, text, sizeof h->message);
     hki_monitor_unlock(e);
 }
 

@@ -217,6 +217,15 @@ static void say_cycle(const cause *c, char *text)
     if (c->number > CAUSE_HOPS) cause_say(text, ", and so on");
 }
 
+/* Says `c->text`. If that is an exception that was cut at "...", its rank has the whole message. */
+static void say_text(const cause *c, char *text)
+{
+    const char *whole = subject(c)->record ? subject(c)->record->history.message : "", *cut = NULL;
+    for (const char *at = c->text; (at = strstr(at, "...")); at++)
+        if (at > c->text && strncmp(c->text, whole, (size_t)(at - c->text)) == 0) cut = at;
+    cause_say(text, "%s%s", cut ? whole : "", cut ? cut + strlen("...") : c->text);
+}
+
 static void say_address(char *text, const flight_rank *r)
 {
     const hk_flight_bootstrap *b = &r->record->history.bootstrap;
@@ -245,9 +254,12 @@ static void say_fact(const cause *c, char *text, const char *name)
     if (IS("status") && c->number > 0) cause_say(text, ", by signal %d", c->number);
     if (IS("status") && c->number < 0)
         cause_say(text, ", with exit code %d", flight_end_code(c->number));
-    if (IS("exception") && *c->text) cause_say(text, ", after %s", c->text);
-    if (IS("text")) cause_say(text, "%s", c->text);
-    if (IS("reason") && *c->text) cause_say(text, ": it %s", c->text);
+    if (IS("exception") && *c->text) expand(c, text, ", after $text");
+    if (IS("text")) say_text(c, text);
+    if (IS("reason") && strstr(c->text, "died") == c->text)
+        cause_say(text, "%s", c->text + strlen("died"));
+    else if (IS("reason") && *c->text)
+        cause_say(text, ": it %s", c->text);
     if (IS("last") && last) say_call(c, text, last->status ? " in " : " after ", last);
     if (IS("place")) {
         const rank_place place = lines_place(c->job, subject(c));

@@ -68,6 +68,8 @@ HK_API void hk_tool_flight_exit(int code);
 /* Records the exception because of which a communicator is about to be destroyed, and keeps the
  * record. Another call, or a new communicator, shows that the program has continued. */
 HK_API void hk_tool_flight_exception(const char *text);
+/* Records the message of an exception, which that function or hk_fail gets only up to "...". */
+HK_API void hk_tool_flight_message(const char *text);
 
 /* Makes messages and `hocket why` show `name` in place of calls with this tag. Only the latest
  * names are kept, so repeat it before each call. NULL removes the name from the flight record. */

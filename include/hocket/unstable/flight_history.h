@@ -73,7 +73,9 @@ typedef struct hk_flight_history {
      * before 0.7 leave it 0. */
     uint64_t is_spawned;
     hk_flight_path paths[HK_FLIGHT_PATHS];
-    hk_flight_bootstrap bootstrap; /* releases before 0.8 leave it 0 */
+    /* Releases before 0.8 leave these 0. */
+    hk_flight_bootstrap bootstrap;
+    char message[288]; /* of the last exception that was cut to fit hk_flight_header.exception */
 } hk_flight_history;
 
 #endif
