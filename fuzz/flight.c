@@ -128,8 +128,10 @@ static void analyze(flight_job *job)
     fputs(view_title(job, (char[2 * HK_TOOL_TEXT]){0}), to);
     view_ranks(&c, &(view_table){.rates = true, .rows = 2, .columns = 120}, to);
     view_startup(&c, RANKS, to);
-    lines_print(&c, to);
-    lines_print_stacks(&c, to);
+    for (int all = 0; all < 2; all++) {
+        lines_print(&c, all, to);
+        lines_print_stacks(&c, all, to);
+    }
     view_calls(job, job->ranks, RING, to);
     view_json(&c, 0, RING, to);
     fclose(to);

@@ -84,9 +84,9 @@ typedef struct cause {
 
     cause_kind kind;
     char sentence[CAUSE_TEXT];
-    size_t subject_bytes;             /* of the ranks with which it begins */
     char advice[CAUSE_TEXT];          /* may be empty */
     char partial[CAUSE_TEXT];         /* what the analysis lacked; empty if nothing */
+    bool is_partial;                  /* that may have changed the answer */
     const hk_flight_failure *failure; /* the first one; may be NULL */
     const hk_flight *failed;          /* the record that has it */
 } cause;

@@ -377,6 +377,9 @@ static void advise(cause *c, const flight_rank *r)
         cause_say(c->advice, "%sThe job was %s.", *c->advice ? " " : "",
                   c->interrupt_ns ? "interrupted in that state"
                                   : "ended during that wait, or soon after it");
+    if (c->failure && c->failure->status == HK_TIMEOUT &&
+        (c->finding == FOUND_LATE || c->finding == FOUND_STOPPED))
+        cause_say(c->advice, "%sThe wait ended in a timeout.", *c->advice ? " " : "");
     if (c->was_killed && c->kind > CAUSE_DIED && *c->advice)
         cause_say(c->advice,
                   " The job was killed in that state. If its launcher says that one rank died "
@@ -438,6 +441,9 @@ static void note_gaps(cause *c)
     if (omitted)
         cause_say(c->partial, "%sa record holds only %d communicators", *c->partial ? "; " : "",
                   HK_FLIGHT_COMMS);
+    /* A verdict has its evidence, and the advice for a start-up points to the other hosts. */
+    const bool lacks_verdict = c->kind == CAUSE_NONE && c->finding != FOUND_STARTING;
+    c->is_partial = any || omitted || (*c->partial && lacks_verdict);
     free(truncated);
 }
 
@@ -445,11 +451,6 @@ void cause_describe(cause *c)
 {
     c->kind = findings[c->finding].kind;
     expand(c, c->sentence, findings[c->finding].sentence);
-    if (*findings[c->finding].sentence == '$') {
-        char who[CAUSE_TEXT] = "";
-        expand(c, who, "$who");
-        c->subject_bytes = strlen(who);
-    }
     if (c->finding != FOUND_NETWORK) advise(c, subject(c));
     if (c->network.fault) say_network(c);
     if (c->no_quorum) say_quorum(c, c->no_quorum);

@@ -9,6 +9,7 @@
 
 #define SHOWN_PLACES 8
 #define SHOWN_STACKS 2
+#define SHOWN_FRAMES 4
 
 /* Returns until when the rank is known to have run, on its clock. */
 static uint64_t running_until_ns(const flight_job *job, const flight_rank *r)
@@ -118,10 +119,10 @@ static void print_place(const flight_job *job, rank_place *places, size_t first,
     free(selected);
 }
 
-static void print_stack(const flight_rank *r, const char *stack, FILE *to)
+static void print_stack(const flight_rank *r, const char *stack, size_t frames, FILE *to)
 {
     fprintf(to, "\nStack of rank %u, innermost first:\n", r->rank);
-    for (const char *at = stack; *at; at += *at == '\n') {
+    for (const char *at = stack; *at && frames--; at += *at == '\n') {
         const int n = (int)strcspn(at, "\n");
         output_line(to, "  %.*s", n, at);
         at += n;
@@ -170,7 +171,17 @@ static void print_first_difference(const flight_job *job, const hk_flight_failur
     }
 }
 
-void lines_print(const cause *c, FILE *to)
+/* Returns whether the advice has all that there is to say of where rank i is. */
+static bool is_in_advice(const cause *c, const rank_place *places, size_t i, common_frames common)
+{
+    const rank_place p = places[i];
+    for (size_t k = 0; k < c->job->n; k++)
+        if (k != i && same_place(p, places[k])) return false;
+    return c->is_culprit[i] && p.is_sampled && !p.is_call && strstr(c->advice, p.line) &&
+           !stack_path(p.stack, common, p.line, (char[CAUSE_TEXT]){0});
+}
+
+void lines_print(const cause *c, bool all, FILE *to)
 {
     const flight_job *job = c->job;
     rank_place *places = tool_alloc(job->n * sizeof *places);
@@ -184,6 +195,7 @@ void lines_print(const cause *c, FILE *to)
     for (int others = 0; others < 2; others++)
         for (size_t i = 0; i < job->n && shown < SHOWN_PLACES; i++) {
             if (!*places[i].line || !(others || c->is_culprit[i])) continue;
+            if (!all && is_in_advice(c, places, i, common)) continue;
             if (!shown++) fputs("\nIn the program:\n", to);
             print_place(job, places, i, common, to);
         }
@@ -193,16 +205,25 @@ void lines_print(const cause *c, FILE *to)
     free(places);
 }
 
-void lines_print_stacks(const cause *c, FILE *to)
+/* The line of a rank is that of the user's code, which may not show what it waits for. */
+static bool is_held_up_in_library(const cause *c, rank_place place)
+{
+    const bool is_held_up = c->kind == CAUSE_LATE || c->finding == FOUND_IDLE;
+    return is_held_up && place.is_sampled && !place.is_call &&
+           place.stack->files[0] != HK_FLIGHT_USER_FILE;
+}
+
+void lines_print_stacks(const cause *c, bool all, FILE *to)
 {
     const flight_job *job = c->job;
     const char *previous = "";
     const bool has_culprit = memchr(c->is_culprit, true, job->n);
-    for (size_t i = 0, shown = 0; i < job->n && shown < SHOWN_STACKS && c->finding; i++) {
+    for (size_t i = 0, shown = 0; i < job->n && shown < (all ? SHOWN_STACKS : 1) && c->finding; i++) {
         const rank_place place = lines_place(job, &job->ranks[i]);
         const char *stack = place.is_past ? "" : place.stack->frames;
         if ((has_culprit && !c->is_culprit[i]) || !*stack || strcmp(stack, previous) == 0) continue;
-        print_stack(&job->ranks[i], previous = stack, to);
+        if (!all && !is_held_up_in_library(c, place)) continue;
+        print_stack(&job->ranks[i], previous = stack, all ? SIZE_MAX : SHOWN_FRAMES, to);
         shown++;
     }
 }

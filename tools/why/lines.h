@@ -18,9 +18,11 @@ typedef struct rank_place {
 } rank_place;
 
 rank_place lines_place(const flight_job *, const flight_rank *);
-/* Prints each place with its ranks, and where their stacks differ. */
-void lines_print(const cause *, FILE *to);
-/* Prints the whole stacks of the first culprits. */
-void lines_print_stacks(const cause *, FILE *to);
+/* Prints each place with its ranks, and where their stacks differ. Without `all`, it omits a place
+ * that the advice gives. */
+void lines_print(const cause *, bool all, FILE *to);
+/* Prints the whole stacks of the first culprits. Without `all`, it prints only the innermost frames
+ * of a rank that is held up in library code. */
+void lines_print_stacks(const cause *, bool all, FILE *to);
 
 #endif

@@ -13,7 +13,7 @@
 
 #define QUERY_TIMEOUT_US 1500000 /* long enough to tell a busy rank from a stopped one */
 #define RECENT_S 600
-#define SHOWN_RANKS 32
+#define SHOWN_RANKS 16
 #define SHOWN_CALLS 5
 #define SHOWN_STARTING 4
 
@@ -21,7 +21,7 @@ static struct {
     const char *job;
     char **folders;
     size_t nfolders;
-    bool json, list;
+    bool json, list, verbose;
     int calls;
 } given = {.calls = -1};
 
@@ -41,6 +41,8 @@ static void take_argument(struct argp_state *state, char *text)
 
 static const tool_option options[] = {
     {"list", NULL, 1, "list the running and ended jobs that have records", .flag = &given.list},
+    {"verbose", NULL, 1, "also show whole stacks, the first error, all ranks and the culprits' last calls",
+     .flag = &given.verbose},
     {"calls", "N", 1, "show the last N calls of every rank, up to 1024", .integer = &given.calls,
      .low = 0, .high = HK_FLIGHT_CALLS},
     {"json", NULL, 1, "print JSON", .flag = &given.json},
@@ -59,49 +61,69 @@ static const char doc[] =
     "  hocket why\n"
     "  hocket why 1a2b3c4d --calls 20";
 
-/* Names the job, unless it is running and the only one. A single answer begins with its ranks. */
-static void print_sentence(const cause *c, size_t shown_jobs, size_t all_jobs)
+/* Names the job, unless it is running and the only one. Returns whether it has. */
+static bool print_sentence(const cause *c, size_t shown_jobs, size_t all_jobs)
 {
     const flight_job *job = c->job;
-    if (job->has_processes && all_jobs == 1) return output_line(stdout, "%s", c->sentence);
+    const bool is_named = !job->has_processes || all_jobs > 1;
     char name[CAUSE_TEXT] = "";
     cause_say(name, "%s (%s, ", job->name, job->header->program);
     if (job->has_processes)
         cause_say(name, "running)");
     else
         cause_say(name, "ended %s ago)", view_age(job, (char[24]){0}));
-    if (shown_jobs > 1 || !c->subject_bytes)
-        output_line(stdout, "Job %s: %s", name, c->sentence);
+    if (shown_jobs > 1) output_line(stdout, "Job %s:", name);
+    if (shown_jobs == 1 && is_named)
+        output_line(stdout, "%s This is job %s.", c->sentence, name);
     else
-        output_line(stdout, "%.*s of job %s%s", (int)c->subject_bytes, c->sentence, name,
-                    c->sentence + c->subject_bytes);
+        output_line(stdout, "%s", c->sentence);
+    return is_named;
 }
 
-static void print_details(const cause *c)
+/* Returns whether the sentence says what the first error does. */
+static bool explains_error(const cause *c)
+{
+    if (c->interrupt_ns || c->finding == FOUND_UNKNOWN_DIFFERENCE) return false;
+    if (c->kind == CAUSE_DIFFERENT_CALL || c->kind == CAUSE_MISSING_CALL) return true;
+    const flight_rank *r = flight_job_find(c->job, c->failure->culprit.token);
+    return r && c->is_culprit[r - c->job->ranks] &&
+           (c->kind == CAUSE_DIED || c->kind == CAUSE_STOPPED || c->kind == CAUSE_LATE);
+}
+
+static void print_error(const cause *c)
+{
+    const hk_flight_failure *f = c->failure;
+    putchar('\n');
+    if (f->comm == (uint32_t)(c->job->header->job >> 32) || flight_group_name(c->job, f->comm))
+        output_line(stdout, "First error%s: %s", c->interrupt_ns ? ", after the signal" : "",
+                    f->text);
+    else
+        output_line(stdout, "First error, with the ranks of communicator %08x: %s", f->comm,
+                    f->text);
+}
+
+static void print_details(const cause *c, bool is_named)
 {
     const flight_job *job = c->job;
+    const bool all = given.verbose;
     if (*c->advice) output_line(stdout, "%s", c->advice);
-    if (*c->partial) output_line(stdout, "This answer is partial: %s.", c->partial);
-    view_startup(c, SHOWN_STARTING, stdout);
-    lines_print(c, stdout);
-    if (c->failure) putchar('\n');
-    if (c->failure && (c->failure->comm == (uint32_t)(job->header->job >> 32) ||
-                       flight_group_name(job, c->failure->comm)))
-        output_line(stdout, "First error%s: %s", c->interrupt_ns ? ", after the signal" : "",
-                    c->failure->text);
-    else if (c->failure)
-        output_line(stdout, "First error, with the ranks of communicator %08x: %s",
-                    c->failure->comm, c->failure->text);
-    lines_print_stacks(c, stdout);
+    if (all ? *c->partial != 0 : c->is_partial)
+        output_line(stdout, "This answer is partial: %s.", c->partial);
+    view_startup(c, all ? SIZE_MAX : SHOWN_STARTING, stdout);
+    lines_print(c, all, stdout);
+    if (c->failure && (all || !explains_error(c))) print_error(c);
+    lines_print_stacks(c, all, stdout);
     putchar('\n');
-    output_line(stdout, "%s", view_title(job, (char[2 * HK_TOOL_TEXT]){0}));
-    view_ranks(c, &(view_table){.rows = given.calls < 0 ? SHOWN_RANKS : SIZE_MAX}, stdout);
+    if (all || !is_named) output_line(stdout, "%s", view_title(job, (char[2 * HK_TOOL_TEXT]){0}));
+    view_ranks(c, &(view_table){.rows = all || given.calls >= 0 ? SIZE_MAX : SHOWN_RANKS}, stdout);
     for (size_t i = 0, shown = 0; i < job->n; i++) {
         if (given.calls >= 0)
             view_calls(c->latest, &c->latest->ranks[i], (size_t)given.calls, stdout);
-        else if (c->is_culprit[i] && shown++ < 2)
+        else if (all && c->is_culprit[i] && shown++ < 2)
             view_calls(job, &job->ranks[i], SHOWN_CALLS, stdout);
     }
+    if (!all && given.calls < 0 && job->header->now.calls && c->kind != CAUSE_NONE)
+        puts("--verbose adds stacks, errors and the last calls.");
 }
 
 /* A job that has just failed is of more interest than one that runs well. */
@@ -157,11 +179,11 @@ static void print_cause(const cause *c, int order, bool is_first, size_t shown_j
         output_line(stdout, "  %s", c->sentence);
     } else {
         if (!is_first) putchar('\n');
-        print_sentence(c, shown_jobs, all_jobs);
+        const bool is_named = print_sentence(c, shown_jobs, all_jobs);
         if (order == EARLIER && !given.job && given.calls < 0)
             printf("`hocket why %s` has the details of this earlier job.\n", c->job->name);
         else
-            print_details(c);
+            print_details(c, is_named);
     }
 }
 
