@@ -94,7 +94,9 @@ def test_formats():
         assert [r["pid"] for r in ranks] == [rank.pid for rank in job.processes]
         assert ranks[0]["call"] == "all_reduce #82 f32[100] sum"
         for arguments in ["--once"], [], [job.processes[0].pid]:
-            assert re.search(r"(?m)^ +3 .* waiting +2 .*#82", job.hocket("top", *arguments))
+            table = job.hocket("top", *arguments).partition("\nrank ")[2]
+            assert re.search(r"(?m)^ +3 .* waiting +2 .*\n +all_reduce #82", table), table
+            assert "net bit/s" in table and max(map(len, table.splitlines())) <= 110, table
 
         text = job.hocket("top", "--prometheus")
         samples = [line for line in text.splitlines() if not line.startswith("#")]

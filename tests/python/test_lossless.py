@@ -57,7 +57,7 @@ def test_top_and_trace_show_the_saving(tmp_path):
 
     folders = {"HOCKET_TRACE": str(tmp_path / "trace"), "HOCKET_FLIGHT_RECORDER": str(tmp_path)}
     (table, answer), _ = run(2, tmp_path, gather, SLOW | folders, inspect)
-    assert re.search(r"net B/s saved link(.*\n.* 58 ?%){2}", table), table
+    assert re.search(r"net bit/s saved link.*\n(.* 58 ?%.*\n.*\n){2}", table), table
     rank = json.loads(answer)["jobs"][0]["ranks"][0]
     sent, saved = rank["network_bytes_per_second"], rank["saved_bytes_per_second"]
     assert [saved, 1e6 * rank["link_utilization"]] == pytest.approx(

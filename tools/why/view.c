@@ -134,9 +134,9 @@ enum {
 static const struct {
     const char *title;
     int width; /* negative: aligned left */
-} columns[COLUMNS] = {{"rank", 4},    {"host", -4},  {"pid", 7},     {"state", -11},
-                      {"peer", 4},    {"waited", 7}, {"calls/s", 7}, {"B/s", 6},
-                      {"net B/s", 7}, {"saved", 5},  {"link", 4},    {"latency", 7},
+} columns[COLUMNS] = {{"rank", 4},    {"host", -4},  {"pid", 5},     {"state", -11},
+                      {"peer", 4},    {"waited", 7}, {"calls/s", 7}, {"bit/s", 5},
+                      {"net bit/s", 9}, {"saved", 5},  {"link", 4},    {"latency", 7},
                       {"compute", 7}, {"cpu", 5},    {"", 0},        {"call", -4}};
 
 typedef struct table_row {
@@ -169,18 +169,20 @@ static void choose_widths(const table_row *rows, size_t n, const view_table *tab
     }
 }
 
-static void print_row(const table_row *row, const int *widths, FILE *to)
+/* `before_call` separates the line and the call from the other columns. NULL omits them. */
+static void print_row(const table_row *row, const int *widths, const char *before_call, FILE *to)
 {
     if (row->color) fputs(row->color, to);
     for (int k = 0; k < LINE; k++) {
         char cell[sizeof *row->cells + 1];
-        snprintf(cell, sizeof cell, "%*s ", columns[k].width < 0 ? -widths[k] : widths[k],
-                 row->cells[k]);
+        snprintf(cell, sizeof cell, "%s%*s", k ? " " : "",
+                 columns[k].width < 0 ? -widths[k] : widths[k], row->cells[k]);
         if (widths[k]) output_text(to, cell, HK_TOOL_TERMINAL);
     }
-    const char *line = widths[LINE] ? row->cells[LINE] : "",
-               *call = widths[CALL] ? row->cells[CALL] : "";
-    output_line(to, "%s%s%s%s", *line || *call ? " " : "", line, *line && *call ? "; " : "", call);
+    const char *line = before_call && widths[LINE] ? row->cells[LINE] : "",
+               *call = before_call && widths[CALL] ? row->cells[CALL] : "";
+    if (*line || *call) fputs(before_call, to);
+    output_line(to, "%s%s%s", line, *line && *call ? "; " : "", call);
     if (row->color) fputs("\033[m", to);
 }
 
@@ -200,8 +202,8 @@ static void fill_row(table_row *out, const flight_rank *r, const view_row *row, 
         row->peer ? text[PEER] : "-",
         row->waited_s > 0 ? cause_duration(row->waited_s, text[WAITED]) : "-",
         scaled(rates->calls_per_s, text[CALLS]),
-        scaled(rates->bytes_per_s, text[BYTES]),
-        scaled(rates->sent_bytes_per_s, text[SENT]),
+        scaled(8 * rates->bytes_per_s, text[BYTES]),
+        scaled(8 * rates->sent_bytes_per_s, text[SENT]),
         rates->saved_bytes_per_s > 0
             ? percent(fmin(1, rates->saved_bytes_per_s / rates->sent_bytes_per_s), text[SAVED])
             : "-",
@@ -270,8 +272,10 @@ void view_ranks(const cause *c, const view_table *table, FILE *to)
     int widths[COLUMNS];
     choose_widths(rows, n + 1, table, widths);
     if (!widths[CALL]) snprintf(rows->cells[LINE], sizeof *rows->cells, "line");
-    for (const table_row *row = rows; row < next; row++)
-        print_row(row, widths, to);
+    const bool is_split = table->rates && !table->columns; /* all columns need two lines */
+    print_row(rows, widths, is_split ? NULL : "  ", to);
+    for (const table_row *row = rows + 1; row < next; row++)
+        print_row(row, widths, is_split ? "\n     " : "  ", to);
     if (shown < job->n) fprintf(to, "and %zu more ranks\n", job->n - shown);
     if (straggler) fprintf(to, "* straggler: the others wait for rank %u\n", straggler->rank);
     free(rows);
