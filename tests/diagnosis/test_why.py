@@ -39,7 +39,6 @@ FAILURES = {
 def expect(job, cause, culprits, words, *arguments):
     job.await_cause(cause, culprits, words, *arguments)
     first_line = job.hocket("why", *arguments).splitlines()[0]
-    first_line = re.sub(r" of job \w+ \(.*?\)", "", first_line)
     assert words in first_line and first_line.startswith("Rank"), first_line
 
 
@@ -120,7 +119,7 @@ def test_a_healthy_job():
         assert job.ask("why", answer["job"][:4].upper())["job"] == answer["job"]
         with Job("die", HOCKET_FLIGHT_RECORDER=str(job.records())) as crashed:
             crashed.wait()
-        both = r"Job .* ago\): Rank 2 .* died(.*\n)+Job .* running\): No rank is blocked"
+        both = r"Job .* ago\):\nRank 2 .* died(.*\n)+Job .* running\):\nNo rank is blocked"
         assert re.match(both, job.hocket("why"))
         assert "no job has the name" in job.hocket("why", "00000000", code=2)
         assert "is no folder" in job.hocket("why", "no/such", code=2)

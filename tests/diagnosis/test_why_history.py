@@ -2,6 +2,7 @@
 """`hocket why` shows where stacks differ, sees through a clean-up, and says which job it means."""
 
 import json
+import os
 import re
 import signal
 
@@ -81,7 +82,7 @@ def test_a_hang_outlasts_the_clean_up(ending, clean_up, hosts):
             rank.signal(signal.Signals[ending])
         job.wait()
         first, second, *_ = (answer := ask(job, "why")).splitlines()
-        assert re.match(r"Rank 1 .* \(python\S* job.py, ended .* ago\) was late", first), answer
+        assert re.match(r"Rank 1 .* was late.* \(python\S* job.py, ended .* ago\)", first), answer
         assert "sleeping at job.py:5 in read_batch" in second, answer
         assert "rank 0: called at job.py:11" in answer
 
@@ -100,6 +101,18 @@ def test_the_host_of_the_late_rank_remembers_the_hang(ending, clean_up, seconds)
         job.wait()
         answer = ask(job, "why")
         assert re.match(r"Rank 0 .* was late.*\n.*job.py:5 in read_batch", answer), answer
+
+
+@pytest.mark.slow
+@pytest.mark.full
+def test_the_late_rank_outlives_its_waiter():
+    with Job() as job:
+        _, waiter = start(job, HANG.format(clean_up="finally: pass").replace("if c", "if not c"), 2)
+        await_text(job, "is late")
+        wait_until(lambda: verdict(job)["ranks"][1]["waited_seconds"] > 3, interval_s=0.1)
+        waiter.signal(signal.SIGKILL)
+        answer = wait_until(lambda: verdict(job), lambda answer: answer["error"], interval_s=0.1)
+        assert (answer["cause"], answer["culprits"]) == ("late", [0]), ask(job, "why")
 
 
 HANDLED = """class Handler:
@@ -232,6 +245,23 @@ def test_a_death_is_no_interrupt(program):
         start(job, program)
         assert job.wait() == [1, 1]
         assert (verdict(job)["cause"], verdict(job)["culprits"]) == ("died", [1]), ask(job, "why")
+
+
+def test_an_exit_code_without_exit_handlers():
+    with Job() as job:
+        first, second = start(job, "comm.barrier(); comm.rank or signal.pause(); os._exit(3)")
+        second.wait()
+        first.signal(signal.SIGTERM)
+        job.wait()
+        os.remove(verdict(job)["ranks"][0]["record"])  # a launcher may leave no witness
+        assert "it exited with code 3" in verdict(job)["summary"]
+
+
+def test_a_long_exception_is_not_cut():
+    with Job() as job:
+        start(job, "assert not comm.rank, 'word ' * 40 + 'cause'\ncomm.barrier()")
+        job.wait()
+        assert verdict(job)["summary"].endswith(f"Error: {'word ' * 40}cause (job.py:3).")
 
 
 WRAPPED = """def average(n, depth={depth}):

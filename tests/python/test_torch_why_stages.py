@@ -71,7 +71,27 @@ def test_a_rank_that_fails_to_join_is_not_late(job, monkeypatch):
     start(job, [0, 2])
     job.fork(fail)
     expect("died", [1], "bad secret")
-    expect("died", [1], "!...")
+    expect("died", [1], "!" * 200)
+
+
+@pytest.mark.full
+def test_a_store_that_cannot_be_reached(job):
+    address = f"127.0.0.2:{job.reserve_port()}"  # not known to be this host
+    start(job, [1], url=f"tcp://{address}")
+    expect("other", [], f"to connect to {address}.")
+
+
+def test_different_master_ports(job):
+    first, second = (f"127.0.0.1:{job.reserve_port()}" for _ in range(2))
+    start(job, [0], url=f"tcp://{first}")
+    start(job, [1, 2], url=f"tcp://{second}")
+    expect("other", [0, 1], f"rank 0 listens on {first}, and rank 1 dials {second}.")
+
+
+@pytest.mark.full
+def test_a_duplicate_rank(job):
+    start(job, [1, 1], url=f"tcp://127.0.0.1:{job.reserve_port()}")
+    expect("other", [1], "is a duplicate of rank 1 (host")
 
 
 def test_a_rank_that_may_run_elsewhere_is_not_blamed(job):

@@ -99,9 +99,10 @@ static bool same_place(rank_place a, rank_place b)
            strcmp(a.activity, b.activity) == 0 && !stacks_differ(a.stack, b.stack);
 }
 
-/* Prints the ranks that are where rank `first` is, and clears their lines. */
+/* Prints the ranks that are where rank `first` is, and clears their lines. `previous` is the
+ * path that was printed last, which is not repeated. */
 static void print_place(const flight_job *job, rank_place *places, size_t first,
-                        common_frames common, FILE *to)
+                        common_frames common, char previous[CAUSE_TEXT], FILE *to)
 {
     const rank_place p = places[first];
     bool *selected = tool_alloc(job->n);
@@ -115,7 +116,9 @@ static void print_place(const flight_job *job, rank_place *places, size_t first,
                                          : "at";
     output_line(to, "%s: %s%s%s %s", ranks, p.activity, *p.activity ? " " : "", relation, p.line);
     char path[CAUSE_TEXT];
-    if (stack_path(p.stack, common, p.line, path)) output_line(to, "    via %s", path);
+    if (stack_path(p.stack, common, p.line, path) && strcmp(path, previous) != 0)
+        output_line(to, "    via %s", path);
+    memcpy(previous, path, sizeof path);
     free(selected);
 }
 
@@ -192,12 +195,13 @@ void lines_print(const cause *c, bool all, FILE *to)
     }
     const common_frames common = stacks_common(stacks, job->n);
     size_t shown = 0;
+    char path[CAUSE_TEXT] = "";
     for (int others = 0; others < 2; others++)
         for (size_t i = 0; i < job->n && shown < SHOWN_PLACES; i++) {
             if (!*places[i].line || !(others || c->is_culprit[i])) continue;
             if (!all && is_in_advice(c, places, i, common)) continue;
             if (!shown++) fputs("\nIn the program:\n", to);
-            print_place(job, places, i, common, to);
+            print_place(job, places, i, common, path, to);
         }
     if (c->failure && (c->kind == CAUSE_DIFFERENT_CALL || c->kind == CAUSE_MISSING_CALL))
         print_first_difference(job, c->failure, to);

@@ -83,7 +83,9 @@ static bool print_sentence(const cause *c, size_t shown_jobs, size_t all_jobs)
 /* Returns whether the sentence says what the first error does. */
 static bool explains_error(const cause *c)
 {
-    if (c->interrupt_ns || c->finding == FOUND_UNKNOWN_DIFFERENCE) return false;
+    if (c->interrupt_ns) /* ranks end on the signal one after another */
+        return c->failure->status == HK_PEER_LEFT || c->failure->status == HK_PEER_LOST;
+    if (c->finding == FOUND_UNKNOWN_DIFFERENCE) return false;
     if (c->kind == CAUSE_DIFFERENT_CALL || c->kind == CAUSE_MISSING_CALL) return true;
     const flight_rank *r = flight_job_find(c->job, c->failure->culprit.token);
     return r && c->is_culprit[r - c->job->ranks] &&
