@@ -6,7 +6,10 @@
 
 #define MAX_MISSING_RANK 8192
 
-static bool is_held_up(const flight_rank *r) { return flight_starting_ns(r->record) >= CAUSE_HANG_NS; }
+static bool is_held_up(const flight_rank *r)
+{
+    return r->record && flight_starting_ns(r->record) >= CAUSE_HANG_NS;
+}
 
 /* Returns the rank that has been starting for long, and rather one that knows who is missing. */
 static const flight_rank *starting_rank(const flight_job *job)
@@ -108,14 +111,15 @@ bool cause_from_bootstrap(cause *c)
     const flight_rank *const ranks = c->job->ranks, *const end = ranks + c->job->n;
     const flight_rank *waiter = starting_rank(c->job), *missed = NULL;
     if (!waiter) return false;
+    const hk_flight *f = waiter->record;
     take_waiter(c, FOUND_STARTING, waiter);
     if (explain_settings(c)) return true;
     /* A rank that has a record may only be waiting for one that has none. */
     for (int has_record = 0; has_record < 2 && c->finding == FOUND_STARTING; has_record++)
         for (const flight_rank *r = ranks; r < end; r++) {
             if (has_record != !!r->record) continue;
-            if (root_misses(&waiter->record->header, r->rank)) missed = r;
-            if (is_late(waiter->record, r)) cause_blame(c, FOUND_NOT_JOINED, r);
+            if (root_misses(&f->header, r->rank)) missed = r;
+            if (is_late(f, r)) cause_blame(c, FOUND_NOT_JOINED, r);
         }
     if (missed && !flight_rank_lives(missed) && flight_rank_exception(missed)) {
         c->text = flight_rank_exception(missed); /* it has tried, but with a wrong secret, say */

@@ -73,7 +73,8 @@ static const struct {
          "Check that [it was|they were] started, and what runs before that call."},
     [FOUND_NOT_HEARD] =
         {CAUSE_OTHER,
-         "Rank $rank0 <has |>waited $time in $text, and <has|had> not heard from rank $rank1$problem.",
+         "Rank $rank0 <has |>waited $time in $text, and <has|had> not heard from rank "
+         "$rank1$problem.",
          "That rank may not have got there, or a firewall may block the port. `hocket why` on its "
          "host tells which."},
     [FOUND_NOT_CONNECTED] =

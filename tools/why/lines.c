@@ -222,7 +222,8 @@ void lines_print_stacks(const cause *c, bool all, FILE *to)
     const flight_job *job = c->job;
     const char *previous = "";
     const bool has_culprit = memchr(c->is_culprit, true, job->n);
-    for (size_t i = 0, shown = 0; i < job->n && shown < (all ? SHOWN_STACKS : 1) && c->finding; i++) {
+    for (size_t i = 0, shown = 0; i < job->n && shown < (all ? SHOWN_STACKS : 1) && c->finding;
+         i++) {
         const rank_place place = lines_place(job, &job->ranks[i]);
         const char *stack = place.is_past ? "" : place.stack->frames;
         if ((has_culprit && !c->is_culprit[i]) || !*stack || strcmp(stack, previous) == 0) continue;

@@ -134,10 +134,10 @@ enum {
 static const struct {
     const char *title;
     int width; /* negative: aligned left */
-} columns[COLUMNS] = {{"rank", 4},    {"host", -4},  {"pid", 5},     {"state", -11},
-                      {"peer", 4},    {"waited", 7}, {"calls/s", 7}, {"bit/s", 5},
+} columns[COLUMNS] = {{"rank", 4},      {"host", -4},  {"pid", 5},     {"state", -11},
+                      {"peer", 4},      {"waited", 7}, {"calls/s", 7}, {"bit/s", 5},
                       {"net bit/s", 9}, {"saved", 5},  {"link", 4},    {"latency", 7},
-                      {"compute", 7}, {"cpu", 5},    {"", 0},        {"call", -4}};
+                      {"compute", 7},   {"cpu", 5},    {"", 0},        {"call", -4}};
 
 typedef struct table_row {
     char cells[COLUMNS][HK_TOOL_TEXT + 48];
@@ -313,7 +313,8 @@ void view_calls(const flight_job *job, const flight_rank *r, size_t calls, FILE 
 /* Appends a fact, unless the sentence has it. */
 static void say_new(char *text, const cause *c, const char *label, const char *fact)
 {
-    if (*fact && !strstr(c->sentence, fact)) cause_say(text, "%s%s %s", *text ? "; " : "", label, fact);
+    if (*fact && !strstr(c->sentence, fact))
+        cause_say(text, "%s%s %s", *text ? "; " : "", label, fact);
 }
 
 void view_startup(const cause *c, size_t rows, FILE *to)

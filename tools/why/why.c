@@ -41,7 +41,8 @@ static void take_argument(struct argp_state *state, char *text)
 
 static const tool_option options[] = {
     {"list", NULL, 1, "list the running and ended jobs that have records", .flag = &given.list},
-    {"verbose", NULL, 1, "also show whole stacks, the first error, all ranks and the culprits' last calls",
+    {"verbose", NULL, 1,
+     "also show whole stacks, the first error, all ranks and the culprits' last calls",
      .flag = &given.verbose},
     {"calls", "N", 1, "show the last N calls of every rank, up to 1024", .integer = &given.calls,
      .low = 0, .high = HK_FLIGHT_CALLS},
