@@ -70,6 +70,13 @@ static bool has_raised(const flight_rank *r)
            flight_rank_exception(r) && r->record->exception == HK_FLIGHT_OWN_ERROR;
 }
 
+/* A rank that has seen another one end came later, whatever the time of its last update. */
+static bool has_ended_before(const hk_flight_header *a, const hk_flight_header *b)
+{
+    if (!a->first_exit.token != !b->first_exit.token) return !a->first_exit.token;
+    return a->now.at_ns < b->now.at_ns;
+}
+
 /* `hocket run` marks only the ranks that died first. Several ranks may exit with an error. One that
  * has destroyed its communicators in `finally` has its exception, but no exit code. */
 bool cause_from_first_end(cause *c, bool only_killed)
@@ -84,7 +91,7 @@ bool cause_from_first_end(cause *c, bool only_killed)
         const flight_rank *earlier = flight_job_find(c->job, h->first_exit.token);
         if ((h->exited || !h->end) && (only_killed || first_exit_of(c->job, earlier).token))
             continue;
-        if (!first || h->now.at_ns < first->record->header.now.at_ns) first = r;
+        if (!first || has_ended_before(h, &first->record->header)) first = r;
     }
     if (!first) return false;
     const hk_flight_header *h = &first->record->header;
