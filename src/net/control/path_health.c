@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * A peer that does not read closes its window, so only an open window counts. A saturated link also
- * drops packets, but it delivers its rate, or has a queue.
+ * drops packets, but it delivers its rate, or has a queue. A policer has no queue, and lets the
+ * link probe pass as a burst. But it spares small packets between the bursts, which random loss
+ * does not.
  *
  * The thresholds were chosen with BBR and CUBIC on the emulated links of tests/campaigns/why_links.
  */
@@ -24,6 +26,8 @@
 #define SLOW_PERIODS 6
 #define LEAST_LOSS 0.002
 #define MISSING_LOSSES 150 /* segments; an offloaded packet of 45 may be lost as one */
+#define SPARED 4           /* expected losses for each real one; random loss has 2 % of such gaps */
+#define SPARED_DECAY 0.99
 #define DECAY 0.9
 #define UNUSED_US 10000000
 #define IDLE_US 60000000 /* a verdict lasts through a long step without communication */
@@ -68,10 +72,16 @@ void hki_path_add(hki_path_health *h, hki_tcp_sample *last, hki_tcp_sample now, 
         const bool has_room = now.window_bytes > now.in_flight_bytes + 2ULL * now.mss;
         if (is_held && has_room && acked) s->backlog_rate += now.delivery_rate;
     }
+    const uint32_t retransmissions = now.retransmissions - last->retransmissions;
+    const uint32_t duplicates = now.duplicates - last->duplicates;
+    if (!carries_data) {
+        s->control_segments += segments;
+        if (retransmissions > duplicates) s->control_losses += retransmissions - duplicates;
+    }
     s->segments += segments;
-    if (is_open) s->retransmissions += now.retransmissions - last->retransmissions;
+    if (is_open) s->retransmissions += retransmissions;
     if (s->retransmissions) h->retransmitted_us = now_us;
-    s->duplicates += now.duplicates - last->duplicates;
+    s->duplicates += duplicates;
     *last = now;
 }
 
@@ -96,6 +106,18 @@ static bool is_saturated(const hki_path_health *h, uint64_t period_us)
     return h->probed_rate && rate * h->senders > h->probed_rate * 2 / 3;
 }
 
+/* Bit errors spare small packets too, so only heavy loss is tested. It must have lasted, because
+ * the frames could coalesce, and get stuck behind an MTU that has just fallen. */
+static void test_small_packets(hki_path_health *h)
+{
+    const hki_path_sample *s = &h->sample;
+    const uint32_t periods = h->lossy & h->recovered & RECENT_PERIODS;
+    h->spared *= SPARED_DECAY;
+    if (h->losses <= BURST_LOSS * h->segments) return;
+    h->spared += s->control_segments * h->losses / (h->segments + 1) - SPARED * s->control_losses;
+    h->needs_test = periods & 1 && periods > 1;
+}
+
 static void add_period(hki_path_health *h, uint64_t period_us, hk_flight_path *out)
 {
     const hki_path_sample *s = &h->sample;
@@ -105,8 +127,9 @@ static void add_period(hki_path_health *h, uint64_t period_us, hk_flight_path *o
     out->expected_rate = h->probed_rate ? h->probed_rate : h->best_rate;
     const uint64_t fair = out->expected_rate / h->senders;
     const uint64_t share = hki_min(fair, hki_max(h->best_rate, fair / PROBE_ERROR));
-    const bool is_slow = s->backlog_rate && SLOWER * hki_max(s->backlog_rate, rate) < share;
     const bool has_loss = s->retransmissions > s->duplicates;
+    const bool is_held = s->backlog_rate || (has_loss && h->spared > SPARED);
+    const bool is_slow = is_held && SLOWER * hki_max(s->backlog_rate, rate) < share;
     const bool is_fast = 2 * s->acked_bytes * 1000000 / period_us > share;
     h->slow = is_fast ? 0 : h->slow << 1 | is_slow;
     h->lossy = h->lossy << 1 | (has_loss && !is_saturated(h, period_us));
@@ -117,6 +140,7 @@ static void add_period(hki_path_health *h, uint64_t period_us, hk_flight_path *o
     h->segments = DECAY * h->segments + s->segments;
     h->losses = DECAY * h->losses + s->retransmissions - s->duplicates;
     if (h->losses < 0) h->losses = 0;
+    test_small_packets(h);
     if (is_slow) {
         h->bytes = DECAY * h->bytes + (double)s->acked_bytes;
         h->busy_us = DECAY * h->busy_us + (double)hki_max(s->busy_us, 1000);
@@ -127,11 +151,17 @@ static void add_period(hki_path_health *h, uint64_t period_us, hk_flight_path *o
     out->loss_ppm = (uint32_t)(1e6 * h->losses / (h->segments + 1));
 }
 
+static bool keeps_losing(const hki_path_health *h)
+{
+    return __builtin_popcount(h->lossy & RECENT_PERIODS) >= LOSSY_PERIODS &&
+           h->losses >= LEAST_LOSS * h->segments;
+}
+
+bool hki_path_is_policed(const hki_path_health *h) { return keeps_losing(h) && h->spared > SPARED; }
+
 static hk_path_fault classify_transfers(const hki_path_health *h)
 {
-    if (__builtin_popcount(h->lossy & RECENT_PERIODS) >= LOSSY_PERIODS &&
-        h->losses >= LEAST_LOSS * h->segments)
-        return HK_PATH_LOSSY;
+    if (keeps_losing(h) && !hki_path_is_policed(h)) return HK_PATH_LOSSY;
     return __builtin_popcount(h->slow & RECENT_PERIODS) >= SLOW_PERIODS ? HK_PATH_SLOW
                                                                         : HK_PATH_HEALTHY;
 }

@@ -9,6 +9,7 @@
 #include <hocket/unstable/flight_path.h>
 
 #define HKI_PATH_PERIOD_US 250000
+#define HKI_PATH_TEST_FRAMES 16
 
 /* All connections of a path, in one period. */
 typedef struct hki_path_sample {
@@ -17,6 +18,7 @@ typedef struct hki_path_sample {
     uint64_t backlog_rate; /* the delivery rate of those that the network holds up */
     uint64_t delivery_rate, unacknowledged_bytes;
     uint32_t segments, retransmissions, duplicates;
+    uint32_t control_segments, control_losses;  /* among those */
     uint32_t rtt_us, min_rtt_us, most_segments; /* of the busiest one */
     uint32_t mtu;
     bool has_data, has_large_ack;
@@ -36,6 +38,8 @@ typedef struct hki_path_health {
     uint64_t acked_us, acking_since_us; /* the last acknowledgement, and the first without a gap */
     uint32_t lossy, slow, recovered;    /* a bit for each period with data, the latest lowest */
     double segments, losses, bytes, busy_us; /* moving sums over those periods */
+    double spared;   /* control segments that the data's loss rate would have cost, but did not */
+    bool needs_test; /* the caller then sends HKI_PATH_TEST_FRAMES control frames, and clears it */
     hk_path_fault fault;
 } hki_path_health;
 
@@ -44,6 +48,8 @@ void hki_path_add(hki_path_health *, hki_tcp_sample *last, hki_tcp_sample now, b
                   uint64_t now_us);
 /* Ends the period. Sets `fault`, and the measurements in `out`. */
 void hki_path_classify(hki_path_health *, uint64_t period_us, uint64_t now_us, hk_flight_path *out);
+/* Whether a rate limit drops packets below the probed rate, which was then that of a burst. */
+bool hki_path_is_policed(const hki_path_health *);
 /* Whether another path may take this one's entry. One that retransmits (`is_urgent`) also evicts an
  * active path, but not its like, or none would stay long enough for a verdict. */
 bool hki_path_is_evictable(const hki_path_health *, bool is_urgent, uint64_t now_us);

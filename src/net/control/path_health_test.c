@@ -11,6 +11,7 @@ static struct {
     hki_tcp_sample data, control, last[2];
     hk_flight_path path;
     uint64_t now_us;
+    uint32_t control_loss_interval; /* in segments; 0: none is lost */
 } w;
 
 /* Each period acknowledges so many bytes, and retransmits so many segments. */
@@ -26,6 +27,10 @@ static hk_path_fault run_for(int periods, uint32_t data_bytes, uint32_t control_
         w.data.delivery_rate = 4ULL * data_bytes;
         w.data.last_sent_ms = data_bytes || retransmissions ? 400 : w.data.last_sent_ms + 250;
         w.control.acked_bytes += control_bytes;
+        if (w.health.needs_test) w.control.segments += HKI_PATH_TEST_FRAMES;
+        w.health.needs_test = false;
+        if (w.control_loss_interval)
+            w.control.retransmissions = w.control.segments / w.control_loss_interval;
         hki_path_add(&w.health, &w.last[0], w.data, true, w.now_us);
         hki_path_add(&w.health, &w.last[1], w.control, false, w.now_us);
         hki_path_classify(&w.health, HKI_PATH_PERIOD_US, w.now_us, &w.path);
@@ -67,6 +72,28 @@ static void bursts_of_loss_are_no_fault(void **state)
         assert_int_equal(run_for(1, FULL / 2, 0, i % 2 * 600), HK_PATH_HEALTHY);
 }
 
+static void a_policer_spares_small_packets(void **state)
+{
+    w.control_loss_interval = 200;
+    run(FULL / 10, 0, 400);
+    for (int i = 0; i < 4 * PERIODS; i++)
+        assert_int_equal(run_for(1, FULL / 10, 0, 400), HK_PATH_SLOW);
+    assert_true(hki_path_is_policed(&w.health));
+}
+
+static void heavy_random_loss_does_not(void **state)
+{
+    w.control_loss_interval = 7;
+    assert_int_equal(run_for(5 * PERIODS, FULL / 10, 0, 400), HK_PATH_LOSSY);
+    assert_false(hki_path_is_policed(&w.health));
+}
+
+static void bit_errors_need_not_hit_small_packets(void **state)
+{
+    assert_int_equal(run_for(10 * PERIODS, FULL / 10, 0, 60), HK_PATH_LOSSY);
+    assert_int_equal(w.control.segments, 0);
+}
+
 static void a_slow_link_recovers(void **state)
 {
     assert_int_equal(run(FULL / 10, 0, 0), HK_PATH_SLOW);
@@ -105,6 +132,9 @@ int main(void)
         cmocka_unit_test_setup(a_peer_that_does_not_read_is_no_fault, start_healthy),
         cmocka_unit_test_setup(loss_counts_only_below_saturation, start_healthy),
         cmocka_unit_test_setup(bursts_of_loss_are_no_fault, start_healthy),
+        cmocka_unit_test_setup(a_policer_spares_small_packets, start_healthy),
+        cmocka_unit_test_setup(heavy_random_loss_does_not, start_healthy),
+        cmocka_unit_test_setup(bit_errors_need_not_hit_small_packets, start_healthy),
         cmocka_unit_test_setup(a_slow_link_recovers, start_healthy),
         cmocka_unit_test_setup(backoff_after_an_outage_is_no_mtu_fault, start_healthy),
         cmocka_unit_test_setup(a_connection_without_an_mtu_does_not_hide_it, start_healthy),

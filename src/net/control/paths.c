@@ -59,6 +59,15 @@ static hki_path_health *health_of(hki_control *t, const hki_link *l, bool is_urg
     return oldest;
 }
 
+/* Shows whether the path loses small packets too. */
+static void send_test_frames(hki_path_health *h, hki_link *l)
+{
+    if (l->state != HKI_UP || l->sample.in_flight_bytes || l->sample.unsent_bytes) return;
+    h->needs_test = false;
+    for (int i = 0; i < HKI_PATH_TEST_FRAMES && !l->notes_bytes; i++)
+        hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_CALL}, NULL);
+}
+
 static void sample_link(hki_control *t, hki_link *l, uint64_t now_us)
 {
     const hki_tcp_comm *c = l->comm;
@@ -85,6 +94,7 @@ static void sample_link(hki_control *t, hki_link *l, uint64_t now_us)
     hki_path_add(h, &l->sample, now, !is_dialing && l->channel != hki_tcp_control(c), now_us);
     if (l->sample.stalled_since_us && l->sample.stalled_since_us < now_us)
         hki_remote_link(hki_link_remote(l), l->peer);
+    if (h->needs_test && l->channel == hki_tcp_control(c)) send_test_frames(h, l);
 }
 
 static void note_fault(hk_flight_path *p, hk_path_fault fault, uint64_t now_ns)
@@ -178,6 +188,7 @@ void hki_remote_sample_paths(hki_control *t, uint64_t now_us)
         if (!h->sample.connections) continue;
         has_stall |= h->sample.stalled_us > 0;
         hki_path_classify(h, hki_max((now_ns - t->sampled_ns) / 1000, 1), now_us, p);
+        if (hki_path_is_policed(h)) t->tcp.end.recorder->record->header.link_mb_per_s = 0;
         if (!h->fault) continue;
         const bool is_new = h->fault != p->fault;
         p->sampled_unix_ns = hki_unix_ns();
