@@ -96,14 +96,26 @@ static hk_path_fault classify_stall(const hki_path_health *h, uint64_t limit_us,
     return is_between && now_us >= h->large_acked_us + limit_us ? HK_PATH_MTU : h->fault;
 }
 
+static bool fills(const hki_path_health *h, uint64_t link_rate, uint64_t period_us)
+{
+    const uint64_t rate = h->sample.acked_bytes * 1000000 / period_us;
+    return link_rate && rate * h->senders > link_rate * 2 / 3;
+}
+
+/* The probe has found one end slow, no transfer has disproved it, and the job fills that link. */
+static bool fills_slow_end(const hki_path_health *h, uint64_t period_us)
+{
+    return SLOWER * hki_max(h->slower_rate, h->best_rate) < h->probed_rate &&
+           fills(h, h->slower_rate, period_us);
+}
+
 static bool is_saturated(const hki_path_health *h, uint64_t period_us)
 {
     const hki_path_sample *s = &h->sample;
     /* BBR keeps a queue of about one round trip without overflowing it. */
     const bool is_burst = s->retransmissions > BURST_LOSS * s->segments;
     if (s->rtt_us > (is_burst ? 1 : 2.5) * s->min_rtt_us + FULL_QUEUE_US) return true;
-    const uint64_t rate = s->acked_bytes * 1000000 / period_us;
-    return h->probed_rate && rate * h->senders > h->probed_rate * 2 / 3;
+    return fills(h, h->probed_rate, period_us);
 }
 
 /* Bit errors spare small packets too, so only heavy loss is tested. It must have lasted, because
@@ -129,9 +141,10 @@ static void add_period(hki_path_health *h, uint64_t period_us, hk_flight_path *o
     const uint64_t share = hki_min(fair, hki_max(h->best_rate, fair / PROBE_ERROR));
     const bool has_loss = s->retransmissions > s->duplicates;
     const bool is_held = s->backlog_rate || (has_loss && h->spared > SPARED);
-    const bool is_slow = is_held && SLOWER * hki_max(s->backlog_rate, rate) < share;
+    const bool is_slow = (is_held && SLOWER * hki_max(s->backlog_rate, rate) < share) ||
+                         fills_slow_end(h, period_us);
     const bool is_fast = 2 * s->acked_bytes * 1000000 / period_us > share;
-    h->slow = is_fast ? 0 : h->slow << 1 | is_slow;
+    h->slow = is_fast && !is_slow ? 0 : h->slow << 1 | is_slow;
     h->lossy = h->lossy << 1 | (has_loss && !is_saturated(h, period_us));
     /* Random loss spares no long run of segments, unlike a queue that overflows now and then. */
     h->clean_segments = has_loss ? 0 : h->clean_segments + s->segments;

@@ -29,9 +29,9 @@ typedef struct hki_path_sample {
 /* Zero-initialized. */
 typedef struct hki_path_health {
     hki_path_sample sample;
-    uint64_t probed_rate; /* 0: not known */
-    uint32_t senders;     /* processes that may share a link of the path */
-    uint64_t best_rate;   /* while it had data to send */
+    uint64_t probed_rate, slower_rate; /* of its faster end and of the other; 0: not known */
+    uint32_t senders;                  /* processes that may share a link of the path */
+    uint64_t best_rate;                /* while it had data to send */
     uint64_t large_acked_us, retransmitted_us;
     uint64_t clean_segments;            /* since the last loss */
     uint64_t active_us;                 /* the last period with data */

@@ -101,6 +101,16 @@ static void a_slow_link_recovers(void **state)
     assert_int_equal(run(FULL, 0, 0), HK_PATH_HEALTHY);
 }
 
+static void a_host_that_was_slow_from_the_start_is_named_if_it_is_full(void **state)
+{
+    w.health = (hki_path_health){.probed_rate = RATE, .slower_rate = RATE / 10, .senders = 7};
+    w.data.unsent_bytes = 0;
+    assert_int_equal(run(FULL / 1000, 0, 0), HK_PATH_HEALTHY);
+    assert_int_equal(run(FULL / 10, 0, 0), HK_PATH_SLOW);
+    run_for(1, FULL / 2, 0, 0); /* the probe was wrong */
+    assert_int_equal(run(FULL / 10, 0, 0), HK_PATH_HEALTHY);
+}
+
 static void backoff_after_an_outage_is_no_mtu_fault(void **state)
 {
     assert_int_equal(run(0, 0, 1), HK_PATH_SILENT);
@@ -136,6 +146,8 @@ int main(void)
         cmocka_unit_test_setup(heavy_random_loss_does_not, start_healthy),
         cmocka_unit_test_setup(bit_errors_need_not_hit_small_packets, start_healthy),
         cmocka_unit_test_setup(a_slow_link_recovers, start_healthy),
+        cmocka_unit_test_setup(a_host_that_was_slow_from_the_start_is_named_if_it_is_full,
+                               start_healthy),
         cmocka_unit_test_setup(backoff_after_an_outage_is_no_mtu_fault, start_healthy),
         cmocka_unit_test_setup(a_connection_without_an_mtu_does_not_hide_it, start_healthy),
         cmocka_unit_test_setup(a_path_that_retransmits_keeps_its_entry, start_healthy),

@@ -87,7 +87,10 @@ static void sample_link(hki_control *t, hki_link *l, uint64_t now_us)
     memcpy(paths_of(t)[h - t->paths].address, peer->address[known - (known > 0)],
            sizeof *peer->address);
     h->senders = (uint32_t)hki_max(h->senders, c->shape.ranks - 1);
-    if (c->shape.has_link_rates) h->probed_rate = hki_max(peer->link, own_peer(c)->link) * 1000000;
+    if (c->shape.has_link_rates) {
+        h->probed_rate = hki_max(peer->link, own_peer(c)->link) * 1000000;
+        h->slower_rate = hki_min(peer->link, own_peer(c)->link) * 1000000;
+    }
     if (is_dialing) now = (hki_tcp_sample){.unsent_bytes = 1};
     if (is_dialing)
         l->sample = (hki_tcp_sample){.stalled_since_us = hki_min(l->created_us, now_us)};
