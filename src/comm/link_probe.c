@@ -223,6 +223,7 @@ hki_link_result hki_link_probe(hk_comm *comm, uint32_t attempt, uint64_t timeout
         first[h] = (int)l->member[l->first[h]];
     hki_settings settings = comm->settings;
     settings.unrecorded = true;
+    settings.stall_us = HKI_NO_LIMIT_US; /* a warning would name calls that the user never made */
     settings.lossless = HKI_LOSSLESS_OFF;
     settings.timeout_us = timeout_us;
     /* No split or group has this uid. */

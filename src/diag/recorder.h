@@ -34,7 +34,8 @@ typedef struct hki_recorder {
     hki_flight_file *file; /* NULL: the record is a memfd, or private memory */
     int fd;                /* by which the launcher and local peers find the record; may be -1 */
     uint64_t closed_comms;
-    uint32_t oldest_tag; /* belongs to tag_names.c */
+    uint32_t oldest_tag;    /* belongs to tag_names.c */
+    uint32_t logged_faults; /* a bit for each hk_path_fault; belongs to path_verdict.c */
 
     /* PyTorch's future threads wait while the program computes. So a wait in a thread other than
      * the one that issues calls counts only while that one uses no CPU. */
