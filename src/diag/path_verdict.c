@@ -115,6 +115,19 @@ bool hki_path_verdict(const hki_recorder *r, hk_path_verdict *v)
     return n;
 }
 
+bool hki_path_take_warning(hki_recorder *r)
+{
+    hk_path_verdict v;
+    if (!hki_path_verdict(r, &v) || r->logged_faults >> v.fault & 1) return false;
+    r->logged_faults |= 1U << v.fault;
+    return true;
+}
+
+void hki_path_rearm_warning(hki_recorder *r)
+{
+    if (r->logged_faults && !hki_path_verdict(r, &(hk_path_verdict){0})) r->logged_faults = 0;
+}
+
 void hki_path_append(const hki_recorder *r, char *text, size_t capacity)
 {
     hk_path_verdict v;

@@ -11,5 +11,10 @@ void hki_path_sanitize(hk_flight_path *);
 bool hki_path_verdict(const hki_recorder *, hk_path_verdict *);
 /* Appends ". SUMMARY. REMEDY" of that fault to a message. */
 void hki_path_append(const hki_recorder *, char *text, size_t capacity);
+/* Returns true once for each kind of fault, until the process knows of none. The caller then logs
+ * it. The engine's lock is held. */
+bool hki_path_take_warning(hki_recorder *);
+/* Ends that suppression if the faults are over. */
+void hki_path_rearm_warning(hki_recorder *);
 
 #endif

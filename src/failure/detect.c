@@ -118,7 +118,8 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
     else
         snprintf(detail, sizeof detail, ", %u of %u steps done", t->started ? t->run.steps_done : 0,
                  steps);
-    if (tasks->routes->remote) hki_path_append(&tasks->engine->recorder, detail, sizeof detail);
+    if (tasks->routes->remote && hki_path_take_warning(&tasks->engine->recorder))
+        hki_path_append(&tasks->engine->recorder, detail, sizeof detail);
     hki_failure_warn(tasks->routes, "rank %u: %s has waited %.0f s for %s%s%s",
                      hki_routes_job_rank(tasks->routes, tasks->routes->shape.rank), what,
                      (double)(now_us - t->issued_us) / 1e6, who, late, detail);

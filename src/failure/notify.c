@@ -88,11 +88,14 @@ static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report 
     hki_failure_text(n, tasks->routes, text);
     append_wait_reason(tasks, n, text);
     hki_append_group(tasks->routes, text);
+    const size_t without_path = strlen(text);
     if (tasks->routes->remote && (n->status == HK_TIMEOUT || is_silent(f, n)))
         hki_path_append(&tasks->engine->recorder, text, sizeof text);
     const uint32_t rank = hki_routes_job_rank(tasks->routes, tasks->routes->shape.rank);
     const int prefix = snprintf(f->text, sizeof f->text, "rank %u: ", rank);
     hki_escape(f->text + prefix, sizeof f->text - (size_t)prefix, text);
+    if (text[without_path] && !hki_path_take_warning(&tasks->engine->recorder))
+        text[without_path] = 0; /* the log has it already */
     const bool suffers = n->culprit != tasks->routes->shape.rank;
     const bool is_intended = f->has_left || hki_failure_reason(n, (char[HKI_REASON]){0});
     /* torchft aborts a healthy group for each new quorum. A later call would still say why. */

@@ -170,11 +170,11 @@ static void send_report(hki_control *t, bool has_stall, uint64_t now_ns)
 }
 
 /* Nothing else shows this fault before the timeout, since heartbeats pass. */
-static void warn_of_mtu(const hk_flight_path *p)
+static void warn_of_mtu(hki_recorder *r, uint32_t rank)
 {
     hk_path_verdict v;
-    hk_tool_path_verdict(&p, 1, false, &v);
-    HKI_LOG(WARN, NET, p->from.rank, "%s. %s", v.summary, v.remedy);
+    if (hki_path_verdict(r, &v) && v.fault == HK_PATH_MTU && hki_path_take_warning(r))
+        HKI_LOG(WARN, NET, rank, "%s. %s", v.summary, v.remedy);
 }
 
 void hki_remote_sample_paths(hki_control *t, uint64_t now_us)
@@ -193,11 +193,11 @@ void hki_remote_sample_paths(hki_control *t, uint64_t now_us)
         hki_path_classify(h, hki_max((now_ns - t->sampled_ns) / 1000, 1), now_us, p);
         if (hki_path_is_policed(h)) t->tcp.end.recorder->record->header.link_mb_per_s = 0;
         if (!h->fault) continue;
-        const bool is_new = h->fault != p->fault;
         p->sampled_unix_ns = hki_unix_ns();
         note_fault(p, h->fault, now_ns);
-        if (is_new && h->fault == HK_PATH_MTU) warn_of_mtu(p);
+        if (h->fault == HK_PATH_MTU) warn_of_mtu(t->tcp.end.recorder, p->from.rank);
     }
+    hki_path_rearm_warning(t->tcp.end.recorder);
     t->sampled_us = now_us;
     t->sampled_ns = now_ns;
     send_report(t, has_stall, now_ns);
