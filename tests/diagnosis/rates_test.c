@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The CPU use that `hocket top` shows, from constructed flight records. */
-#include "why/activity.h"
+ * The CPU use that `hocket top` shows, and which slowdown it names, from constructed flight
+ * records. */
+#include "why/cause.h"
 
 #include "test.h"
 
@@ -32,11 +33,41 @@ static void work_before_a_hang_does_not_count(void **state)
     assert_int_equal(cpu_percent(4, 8), 200);
 }
 
+/* Two ranks were blocked for so many percent of the last 3 s, and their link has the fault. */
+static cause_finding finding_of(hk_path_fault fault, uint64_t first, uint64_t second)
+{
+    static hk_flight records[2];
+    flight_rank ranks[2];
+    for (uint32_t i = 0; i < 2; i++) {
+        hk_flight *f = &records[i];
+        f->state = HK_FLIGHT_RUNNING;
+        f->now_ns = f->header.now.at_ns = 3 * SECOND_NS;
+        f->header.now.blocked_ns = (i ? second : first) * f->now_ns / 100;
+        f->history.paths[0] = (hk_flight_path){.fault = fault, .last_ns = f->now_ns};
+        ranks[i] = (flight_rank){.rank = i, .state = f->state, .record = f};
+    }
+    const flight_job job = {.ranks = ranks, .n = 2, .size = 2, .running = true};
+    cause c = {.job = &job, .latest = &job, .is_culprit = (bool[2]){0}, .is_waiter = (bool[2]){0}};
+    cause_from_network(&c);
+    assert_int_equal(c.network.fault, fault);
+    return c.finding;
+}
+
+static void a_link_is_the_cause_unless_a_straggler_costs_more(void **state)
+{
+    assert_int_equal(finding_of(HK_PATH_LOSSY, 96, 8), FOUND_NOTHING);
+    assert_int_equal(finding_of(HK_PATH_SLOW, 50, 10), FOUND_NOTHING);
+    assert_int_equal(finding_of(HK_PATH_LOSSY, 96, 70), FOUND_NETWORK);
+    assert_int_equal(finding_of(HK_PATH_LOSSY, 8, 8), FOUND_NETWORK);
+    assert_int_equal(finding_of(HK_PATH_MTU, 96, 8), FOUND_NETWORK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_running_rank_shows_its_last_window),
         cmocka_unit_test(work_before_a_hang_does_not_count),
+        cmocka_unit_test(a_link_is_the_cause_unless_a_straggler_costs_more),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

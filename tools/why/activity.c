@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "why/activity.h"
 
+#include <math.h>
 #include <string.h>
 
 hk_tool_op flight_op(const hk_flight_signature *call)
@@ -61,6 +62,23 @@ flight_rates flight_rank_rates(const flight_rank *r)
     const double blocked = (double)(to->blocked_ns - from->blocked_ns + open_ns) / 1e9 / seconds;
     if (r->state != HK_FLIGHT_STOPPED) rates.computing = blocked < 1 ? 1 - blocked : 0;
     return rates;
+}
+
+const flight_rank *flight_job_straggler(const flight_job *job, double *lead)
+{
+    const flight_rank *busiest = NULL;
+    double most = 0, second = 0;
+    if (!job->running || job->n < 2) return NULL;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
+        const double share = flight_rank_rates(r).computing;
+        if (share < 0) return NULL;
+        second = fmax(second, fmin(share, most));
+        if (share <= most) continue;
+        most = share;
+        busiest = r;
+    }
+    *lead = most - second;
+    return *lead >= STRAGGLER_SHARE ? busiest : NULL;
 }
 
 /* Returns how many of the record's calls had been made when its call counter was `calls`. */

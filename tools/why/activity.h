@@ -15,6 +15,9 @@ typedef struct flight_rates {
 } flight_rates;
 
 flight_rates flight_rank_rates(const flight_rank *);
+/* Returns the rank that all others of a running job wait for, or NULL. `lead` is by how much its
+ * share of computing exceeds theirs. */
+const flight_rank *flight_job_straggler(const flight_job *, double *lead);
 /* Returns how long the communicator's recorded wait has lasted, or 0 if it has none. */
 uint64_t flight_waited_ns(const flight_rank *, const hk_flight_comm *);
 /* Returns whether the program is blocked in that wait. */

@@ -51,6 +51,14 @@ static bool are_culprits_cut_off(const cause *c)
     return c->network.fault == HK_PATH_SILENT;
 }
 
+/* The network can cost at most the time in which even the straggler is blocked. */
+static bool straggler_costs_more(const flight_job *job)
+{
+    double lead;
+    const flight_rank *straggler = flight_job_straggler(job, &lead);
+    return straggler && lead > 1 - flight_rank_rates(straggler).computing;
+}
+
 /* Returns whether the fault can have caused what the finding describes. */
 static bool explains_finding(const cause *c)
 {
@@ -67,6 +75,7 @@ static bool explains_finding(const cause *c)
     }
     switch (c->finding) {
     case FOUND_NOTHING:
+        return is_blocked || !straggler_costs_more(c->job);
     case FOUND_IDLE:
     case FOUND_SLOW_CALL:
     case FOUND_STARTING:
