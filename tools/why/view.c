@@ -225,18 +225,8 @@ static void fill_row(table_row *out, const flight_rank *r, const view_row *row, 
 /* Returns the rank that slows down a job which still makes progress, or NULL. */
 static const flight_rank *find_straggler(const cause *c)
 {
-    const flight_rank *busiest = NULL;
-    double most = 0, second = 0;
-    if (c->kind != CAUSE_NONE || !c->job->running || c->job->n < 2) return NULL;
-    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
-        const double share = flight_rank_rates(r).computing;
-        if (share < 0) return NULL;
-        second = fmax(second, fmin(share, most));
-        if (share <= most) continue;
-        most = share;
-        busiest = r;
-    }
-    return most - second >= STRAGGLER_SHARE ? busiest : NULL;
+    const bool is_slowed = c->kind == CAUSE_NETWORK && c->network.fault < HK_PATH_MTU;
+    return c->kind == CAUSE_NONE || is_slowed ? flight_job_straggler(c->job, &(double){0}) : NULL;
 }
 
 /* Returns the order in which ranks get the available rows. */
