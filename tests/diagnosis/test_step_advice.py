@@ -125,6 +125,10 @@ CASES = {
         {"phases": SLOW_UPDATE | {"DataLoader workers": 200}, "counters": UNFUSED, "running": 0.1},
         {"input": "double its workers"},
     ),
+    "workers that start slowly": (
+        {"phases": {"DataLoader workers": 200}, "counters": {"new workers": 1}, "running": 0.1},
+        {"input": "persistent_workers"},
+    ),
     "collections": ({"counters": GC}, {"gc": "gc.freeze()"}),
     "frozen": ({"counters": GC | {"gc frozen": 1}}, {}),
     "pauses in turn": (
@@ -142,6 +146,17 @@ def test_advice(arguments, advice, tmp_path):
     assert list(problems) == [*advice, *["combined"] * (len(advice) > 1)], problems
     for name, line in advice.items():
         assert line in problems[name]["remedy"] and problems[name]["speedup"] >= 1.05, problems
+
+
+def test_the_combination_is_no_further_problem(tmp_path):
+    command = [HOCKET, "doctor", trace(tmp_path, **CASES["default"][0])]
+    assert subprocess.run(command, stdout=subprocess.PIPE).stdout.endswith(b"\n3 problems\n")
+
+
+def test_a_large_part_is_not_ok_without_a_reason(tmp_path):
+    checks = checks_of(trace(tmp_path, **CASES["loader that computes"][0]))
+    assert "no remedy" in checks["input"]["measured"] and checks["input"]["verdict"] == "ok"
+    assert "no remedy" not in checks["gc"]["measured"]
 
 
 def test_overlapping_gains_count_once(tmp_path):

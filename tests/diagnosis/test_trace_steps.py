@@ -150,3 +150,27 @@ def test_evaluation_and_logging_are_no_forward_pass(torch, tmp_path):
 
     parts = run(torch, tmp_path, train, HOCKET_TORCH_BACKEND="native")
     assert parts["input"] >= PAUSE_MS and parts["other"] >= PAUSE_MS / 2, parts
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_persistent", [False, True])
+def test_persistent_workers_are_advised_if_each_epoch_starts_new_ones(
+    torch, is_persistent, tmp_path
+):
+    def train(net, _rank):
+        net = torch.nn.parallel.DistributedDataParallel(net)
+        optimizer = torch.optim.SGD(net.parameters())
+        loader = torch.utils.data.DataLoader(
+            torch.ones(4, 600),
+            num_workers=1,
+            worker_init_fn=lambda _: time.sleep(0.5),
+            persistent_workers=is_persistent,
+        )
+        for _ in range(3):
+            for batch in loader:
+                net(batch).sum().backward()
+                optimizer.step()
+
+    run(torch, tmp_path, train, HOCKET_TORCH_BACKEND="native")
+    check = checks_of(tmp_path)["input"]
+    assert ("persistent_workers" in (check["remedy"] or "")) != is_persistent, check

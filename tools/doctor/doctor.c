@@ -70,10 +70,11 @@ static const char doc[] =
 
 static void print(const checklist *list)
 {
-    const size_t problems = checklist_problems(list);
-    size_t checked = 0;
-    for (size_t i = 0; i < list->n; i++)
+    size_t problems = checklist_problems(list), checked = 0;
+    for (size_t i = 0; i < list->n; i++) {
         checked += list->items[i].verdict != CHECKLIST_SKIPPED;
+        problems -= !strcmp(list->items[i].name, "combined"); /* it sums up the others */
+    }
     if (given.json) {
         printf("{\"problems\": %zu, \"checked\": %zu, \"checks\": ", problems, checked);
         checklist_json(list, stdout);

@@ -6,6 +6,7 @@
 #include "doctor/trace_checks_settings.h"
 
 #include <math.h>
+#include <stdlib.h>
 #include <string.h>
 
 #define MIB 1048576.0
@@ -16,6 +17,7 @@
 #define BUCKET_NS 200e3          /* of thread switches, at most */
 #define BROADCAST_NS 60e3        /* ZeroRedundancyOptimizer's cost for each parameter */
 #define INPUT_SHARE 0.2          /* of a step, from which the DataLoader counts as the bottleneck */
+#define LARGE_SHARE 0.2          /* of a step, from which "ok" needs a reason */
 #define DDP_MODEL_COPIES 6       /* parameters, gradients, buckets, Adam's state, and a margin */
 #define TCP_CPU_NS 1.0           /* to send and receive a byte, on a Skylake Xeon */
 
@@ -44,7 +46,8 @@ typedef struct step_model {
     double local_ranks;      /* on the first rank's machine */
     double sharing_ranks;    /* of those, with the same affinity */
     double threads, cpus, cores, parameter_bytes;
-    double transfer_ns; /* per step, hidden or not */
+    double transfer_ns;     /* per step, hidden or not */
+    double worker_start_ns; /* per step; part of the wait for DataLoader workers */
     bool is_ddp, is_fsdp, is_one_host;
 } step_model;
 
@@ -74,11 +77,22 @@ static bool has_spare_core(const step_model *m)
 }
 
 /* Without a spare core, workers can only hide the time in which loading uses no CPU. */
-static double hideable_input_ns(const step_model *m)
+static double hideable_loading_ns(const step_model *m)
 {
     const step_phase *loader = &m->t->phases[PHASE_LOADER], *workers = &m->t->phases[PHASE_WORKERS];
     return loader->own_ns - (has_spare_core(m) ? 0 : loader->cpu_ns) + workers->own_ns -
-           workers->cpu_ns;
+           workers->cpu_ns - m->worker_start_ns;
+}
+
+/* More workers start no faster, so the remedy is the one for the larger part. */
+static bool workers_start_slowly(const step_model *m)
+{
+    return m->worker_start_ns > fmax(0, hideable_loading_ns(m));
+}
+
+static double hideable_input_ns(const step_model *m)
+{
+    return workers_start_slowly(m) ? m->worker_start_ns : hideable_loading_ns(m);
 }
 
 /* Within a host, a reduction is CPU time, which overlap takes from the backward pass. */
@@ -229,9 +243,11 @@ static double predict_ns(const step_model *m, unsigned set)
     if (HAS(set, OVERLAP)) ns -= hideable_fsdp_ns(m, p);
     if (HAS(set, GC))
         ns -= t->full_gc_ns + fmin(t->part_ns[PART_WAIT], (m->ranks - 1) * t->full_gc_ns);
-    if (HAS(set, INPUT)) ns = fmax(ns - hideable_input_ns(m), t->part_ns[PART_INPUT] / 2);
+    if (HAS(set, INPUT)) ns -= hideable_input_ns(m);
+    if (HAS(set, INPUT) && !workers_start_slowly(m)) ns = fmax(ns, t->part_ns[PART_INPUT] / 2);
     /* Workers that cannot keep up set the rate of the steps. */
-    if (t->phases[PHASE_WORKERS].own_ns >= INPUT_SHARE * t->step_ns && !is_oversubscribed(m))
+    if (t->phases[PHASE_WORKERS].own_ns - m->worker_start_ns >= INPUT_SHARE * t->step_ns &&
+        !is_oversubscribed(m))
         ns = fmax(ns, t->step_ns / (1 + HAS(set, INPUT)));
     /* A faster backward pass hides less of the transfer. */
     if (m->is_ddp && !m->is_one_host) ns = fmax(ns, m->transfer_ns + p[PHASE_OPTIMIZER].own_ns);
@@ -262,7 +278,8 @@ static unsigned choose_remedies(const step_model *m)
 /* ---- Items */
 
 /* Returns NULL if the check does not apply to this program. */
-static checklist_item *add_evidence(const step_model *m, int remedy, checklist *list)
+static checklist_item *add_evidence(const step_model *m, int remedy, bool is_advised,
+                                    checklist *list)
 {
     const trace_training *t = m->t;
     if (remedy == THREADS)
@@ -285,15 +302,19 @@ static checklist_item *add_evidence(const step_model *m, int remedy, checklist *
         [SHARDING] = {m->is_fsdp, "FSDP2's copies and transfers take", fsdp_ns(t->phases)},
         [OVERLAP] = {m->is_fsdp && !m->is_one_host, "FSDP2 waits for the network for",
                      t->part_ns[PART_TRANSFER]},
-        [BUCKETS] = {m->is_ddp && t->part_ns[PART_COMPUTE] > 0, "DDP's copies and transfers take",
-                     t->part_ns[PART_COPIES] + t->part_ns[PART_TRANSFER]},
+        /* Other checks cover the transfers between hosts. */
+        [BUCKETS] = {m->is_ddp && t->part_ns[PART_COMPUTE] > 0,
+                     m->is_one_host ? "DDP's copies and transfers take" : "DDP's copies take",
+                     t->part_ns[PART_COPIES] + (m->is_one_host ? t->part_ns[PART_TRANSFER] : 0)},
         [ZERO] = {HAS(possible_remedies(m), ZERO) && optimizer_ns > 0,
                   "every rank repeats the same update, which takes", optimizer_ns},
     };
     if (!evidence[remedy].applies) return NULL;
-    return checklist_add(list, names[remedy], CHECKLIST_OK, "%s %.1f ms, %.0f %% of a step",
-                         evidence[remedy].subject, evidence[remedy].ns / 1e6,
-                         100 * evidence[remedy].ns / t->step_ns);
+    const double share = evidence[remedy].ns / t->step_ns;
+    return checklist_add(
+        list, names[remedy], CHECKLIST_OK, "%s %.1f ms, %.0f %% of a step%s",
+        evidence[remedy].subject, evidence[remedy].ns / 1e6, 100 * share,
+        is_advised || share < LARGE_SHARE ? "" : ", but this check has no remedy that would help");
 }
 
 /* Each DataLoader worker would get a copy of registered buckets. */
@@ -334,7 +355,11 @@ static void add_remedy(const step_model *m, int remedy, checklist_item *item)
                  "its creation, and only if all ranks keep the same parameters; all must call "
                  "consolidate_state_dict() before a checkpoint",
     };
-    if (lines[remedy])
+    if (remedy == INPUT && workers_start_slowly(m))
+        checklist_remedy(item, "persistent_workers=True  # in the DataLoader, whose workers start "
+                               "slowly in each epoch. They then keep their copy of the dataset, "
+                               "and miss later changes to it, such as by its set_epoch()");
+    else if (lines[remedy])
         checklist_remedy(item, "%s", lines[remedy]);
     else if (remedy == THREADS)
         checklist_remedy(item,
@@ -349,6 +374,24 @@ static void add_remedy(const step_model *m, int remedy, checklist_item *item)
         add_ddp_remedy(m, item,
                        "the present wrapper, and keep its other arguments. For trainers, see "
                        "docs/guides/cpu-training.md");
+}
+
+/* Sums the longest wait for workers in each step that has started new ones. */
+static double worker_start_ns(const trace_job *job, uint32_t owner, const trace_training *t)
+{
+    size_t n;
+    trace_use *events = trace_events(job, owner, HK_EVENT_PHASE, HK_EVENT_COUNTER, &n);
+    double sum_ns = 0, longest_ns = 0;
+    for (size_t i = 0; i < n; i++) {
+        const hk_tool_event *e = events[i].event;
+        if (e->begin_ns < t->from_ns || e->end_ns > t->to_ns) continue;
+        if (e->kind == HK_EVENT_PHASE && trace_phase_of(e) == PHASE_WORKERS)
+            longest_ns = fmax(longest_ns, (double)(e->end_ns - e->begin_ns));
+        if (!strcmp(e->name, "new workers")) sum_ns += longest_ns;
+        if (!strcmp(e->name, "step")) longest_ns = 0;
+    }
+    free(events);
+    return sum_ns / (double)t->steps;
 }
 
 static step_model model_of(const trace_job *job, const trace_analysis *a, const trace_network *net)
@@ -368,6 +411,8 @@ static step_model model_of(const trace_job *job, const trace_analysis *a, const 
                                    fmax(1, (double)t->counters[COUNTER_STEP] + 1),
                     .is_fsdp = t->phases[PHASE_FSDP_REDUCE].operation_bytes > 0,
                     .is_one_host = net->hosts <= 1};
+    m.worker_start_ns = fmin(worker_start_ns(job, (uint32_t)first, &a->ranks[first].training),
+                             t->phases[PHASE_WORKERS].own_ns);
     m.is_ddp = !m.is_fsdp &&
                (a->ranks[first].ddp_step_bytes || t->phases[PHASE_TO_BUCKET].own_ns > 0);
     for (size_t k = 0; k < a->nranks; k++) {
@@ -393,7 +438,7 @@ double trace_check_settings(const trace_job *job, const trace_analysis *analysis
     const step_model m = model_of(job, analysis, network);
     const unsigned advised = choose_remedies(&m);
     for (int remedy = 0; remedy < REMEDIES; remedy++) {
-        checklist_item *item = add_evidence(&m, remedy, list);
+        checklist_item *item = add_evidence(&m, remedy, HAS(advised, remedy), list);
         if (!item || !HAS(advised, remedy)) continue;
         item->verdict = CHECKLIST_PROBLEM;
         item->speedup = speedup_within(&m, advised, remedy);

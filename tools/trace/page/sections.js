@@ -54,7 +54,8 @@ function showSummary() {
     counted(data.communicators, 'communicator'), duration(data.end_ns),
     data.clock_error_ns && `clocks aligned within ${duration(data.clock_error_ns)}`,
   ].filter(Boolean).join(', ') + '. ';
-  const problems = data.checks.filter(check => check.verdict === 'problem');
+  const problems = data.checks.filter(
+    check => check.verdict === 'problem' && check.name !== 'combined');
   const found = `${counted(problems.length, 'problem')} in the checklist`;
   if (problems.length) $('about').append(element('a', {href: '#checklist'}, found));
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import gc
+import multiprocessing.process
 import os
 import sys
 import threading
@@ -146,6 +147,7 @@ class _Steps:
         self._updated = WeakTable()
         self._last: int | None = None  # the optimizer that has ended the last step
         self._is_traced = self._marks_phases = False
+        self._children: set[str] = set()
         self._ddp_models = WeakTable()  # whose replicas stay equal
 
     def on_submodule(self, parent: Any, *_: object) -> None:
@@ -187,8 +189,17 @@ class _Steps:
         if not self._steps & (self._steps + 1):  # in steps 3, 7, 15, ..., since settings can change
             counters = _collect(lambda: _optimizer_counters(optimizers, list(self._ddp_models)))
             self._write(counters | {"threads": torch.get_num_threads()})
+        self._trace_new_workers()
         self._library.hk_tool_python_gc_trace()
         self._write({"step": self._steps})
+
+    def _trace_new_workers(self) -> None:
+        """A DataLoader starts new ones for each epoch, unless they are persistent."""
+        # active_children() would also reap the program's processes.
+        children = {child.name for child in list(getattr(multiprocessing.process, "_children", ()))}
+        if started := len(children - self._children):
+            self._write({"new workers": started})
+        self._children = children
 
     def _start(self, optimizers: list[Any]) -> None:
         if not (counters := _collect(lambda: _host_counters(optimizers))):
