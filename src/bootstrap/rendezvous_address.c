@@ -278,7 +278,7 @@ static int attempt(const hki_rendezvous_address *p, dialing *d)
         if (fd >= 0) fd = open_stream(p, d, fd);
         if (!fd || fd == -EPROTO) return fd;
         if (fd != -ECONNREFUSED) error = fd;
-        if (!(fd = accept_root(p, d)) || fd == -EPROTO) return fd;
+        if (!(fd = accept_root(p, d)) || fd == -EPROTO || fd == -EACCES) return fd;
     }
     const int back = accept_root(p, d);
     return back == -EAGAIN ? error : back;
@@ -382,8 +382,7 @@ static void look_up_host(hki_rendezvous_address *p, look_up *l)
 static bool turned_away(const hki_rendezvous_address *p, int error, uint32_t *times,
                         uint64_t from_us, char text[HKI_RENDEZVOUS_TEXT])
 {
-    *times = error == -EACCES ? *times + 1 : 0;
-    if (*times < REFUSALS || hki_now_us() < from_us) return false;
+    if (error != -EACCES || ++*times < REFUSALS || hki_now_us() < from_us) return false;
     snprintf(
         text, HKI_RENDEZVOUS_TEXT,
         "the rank at %.80s does not accept this one: %s. Put the same secret file on each host "
@@ -429,6 +428,7 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
         look_up_host(p, &names);
         int r = attempt(p, &d);
         if (!r && p->identity) r = check_identity(p, &d);
+        if (r != -EACCES && !*listens) refusals = 0; /* else the root dials only now and then */
         if (!r || r == -EPROTO || turned_away(p, r, &refusals, begin + gone_us, text)) return r;
         const uint64_t now = hki_now_us();
         if (hki_absence_lasts(&absence, p, now, text)) return r;
@@ -437,9 +437,9 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
             char host[64];
             hki_hostname(host);
             snprintf(text, HKI_RENDEZVOUS_TEXT,
-                     "host %.20s gets no answer from %.60s: the rank that created the id has ended, or its host "
-                     "cannot be reached: check the firewall (HOCKET_PORT_RANGE) and NAT "
-                     "(HOCKET_ADVERTISE_ADDR)",
+                     "host %.20s gets no answer from %.60s: the rank that created the id has "
+                     "ended, or its host cannot be reached: check the firewall "
+                     "(HOCKET_PORT_RANGE) and NAT (HOCKET_ADVERTISE_ADDR)",
                      host, p->shown);
             return -ESRCH;
         }

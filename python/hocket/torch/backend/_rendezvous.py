@@ -10,7 +10,8 @@ the job identity, and rank 0 gives the id only to its own job. Requests are appe
 one of another job cannot overwrite them.
 
 A firewall may leave only the store's port open on rank 0's host. So a rank on another host listens
-too, and appends its address to a list that is named after the id. Rank 0 dials those that do not join.
+too, and appends its address to a list that is named after the id. Rank 0 dials those that do not
+join.
 
 A program's own store may have only set, get and wait, which suffice for Gloo. There rank 0 sets one
 key, as Gloo's ranks do.
