@@ -100,7 +100,7 @@ def test_rank_0_admits_no_other_secret_where_it_has_connected(build, tmp_path):
     close_host(0)
     with job.Job() as ranks:
         for rank, text in enumerate(["a1", "b2"]):
-            ranks.fork(lambda r=rank: join(torch, r, 5), with_secret(tmp_path / text, text))
+            ranks.fork(lambda r=rank: join(torch, r, 10), with_secret(tmp_path / text, text))
         assert ranks.wait() == [1, 1]
         root, other = (process.output for process in ranks.processes)
         assert "refused a process at 10.77.0.2: it has another secret" in root

@@ -221,7 +221,7 @@ class Job:
             function()
             code = 0
         except Exception:
-            traceback.print_exc()
+            os.write(2, traceback.format_exc().encode())  # pytest has replaced sys.stderr
         finally:
             sys.stdout.flush()
             os._exit(code)
