@@ -196,8 +196,9 @@ static const hki_setting table[] = {
              "HOCKET_GRADIENT_WIRE."},
     {"HOCKET_OPTIMIZE",
      TEXT("on (1), off (0), or a list of allocator, fused-adam, zero-copy and overlap"),
-     .default_value = "off", .on = "on", .off = "off", .must_agree = true,
-     .help = "Speeds up PyTorch's training steps on CPUs. Results change only by rounding."},
+     .default_value = "off", .on = "on", .off = "off",
+     .help = "Speeds up PyTorch's training steps on CPUs. Results change only by rounding. Ranks "
+             "that differ get a warning."},
     {"HOCKET_GRADIENT_WIRE", CHOICE("off", "auto", "fp8", "int8", "bf16"), .default_value = "off",
      .off = "off", .must_agree = true,
      .help = "Lossy compression of the gradients of DDP, FSDP2 and HSDP between hosts. auto is "

@@ -131,14 +131,12 @@ static const char doc[] =
     "exit code of that rank, unless --min-ranks lets the job continue "
     "(docs/guides/recovery-launch.md). "
     "It passes INT, TERM and HUP on to the ranks; a second one kills them. "
-    "Ctrl-\\ prints what each rank is doing. Ranks and their child processes never survive the "
-    "launcher. The first rank reads standard input, unless that is a terminal.\n\n"
+    "Ctrl-\\ prints what each rank is doing. No rank survives the launcher. "
+    "The first rank reads standard input, unless that is a terminal.\n\n"
     "Examples:\n"
     "  hocket run -n 4 -- ./train --epochs 3\n"
     "  hocket run -n 4 --ranks-per-host 2 --pace 1gbit -- ./train\n"
-    "  hocket run -n 8 --nodes 2 --node 0 --master 10.0.0.1:29500 -- ./train\n"
-    "The second example emulates two hosts with a slow network between them. The third runs on "
-    "two machines; give --node 1 on the other one.";
+    "  hocket run -n 8 --nodes 2 --node 0 --master 10.0.0.1:29500 -- ./train";
 
 static int run(int argc, char **argv)
 {
