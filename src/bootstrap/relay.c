@@ -217,7 +217,8 @@ static void prepare_outcome(hki_reply *reply, uint32_t rank)
 static hk_status connect_tree(hki_relay *t, uint64_t deadline_us, char *text)
 {
     const uint64_t now_us = hki_now_us();
-    const uint64_t until_us = now_us + hki_min(BUILD_US, (hki_max(deadline_us, now_us) - now_us) / 4);
+    const uint64_t until_us = now_us +
+                              hki_min(BUILD_US, (hki_max(deadline_us, now_us) - now_us) / 4);
     const uint8_t failed = (has_relay(t, t->rank) &&
                             (!join_parent(t, until_us, text) || barrier(t->up, until_us, text))) ||
                            (t->down && barrier(t->down, until_us, text));

@@ -385,7 +385,8 @@ static int accept_one(hki_rendezvous *rdzv, int listener)
  * limit. */
 static void accept_all(hki_rendezvous *rdzv, char *fatal)
 {
-    for (int fd; !rdzv->round && (fd = hki_connect_back_dial(rdzv->address.job, present, rdzv)) >= 0;)
+    for (int fd;
+         !rdzv->round && (fd = hki_connect_back_dial(rdzv->address.job, present, rdzv)) >= 0;)
         take(rdzv, fd, false);
     for (int k = 0; k < 2; k++) {
         int fd = 0;
@@ -691,7 +692,8 @@ static hk_status other_round(hki_rendezvous *rdzv, const void *mine, size_t byte
 
 /* The root drops a connection that has not joined after PATIENCE_US, which happens to a rank that
  * was paused or cut off. A root that has died refuses the new connection at once. A proxy that
- * cannot reach the root closes the connection too, which shows only now if there is no handshake. */
+ * cannot reach the root closes the connection too, which shows only now if there is no handshake.
+ */
 static bool reconnect_if_dropped(hki_rendezvous *rdzv, uint64_t deadline_us)
 {
     const uint64_t now_ns = hki_now_ns(); /* includes time in which this rank was suspended */

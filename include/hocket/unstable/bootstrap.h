@@ -25,8 +25,8 @@ typedef struct hk_tool_process {
 } hk_tool_process;
 
 /* For bindings that distribute an id, so that its creator can connect to a rank that cannot reach
- * it. Before hk_comm_create, that rank calls the first, and passes `address` on if it returns 1. The
- * creator calls the second, also while its hk_comm_create runs in another thread. */
+ * it. Before hk_comm_create, that rank calls the first, and passes `address` on if it returns 1.
+ * The creator calls the second, also while its hk_comm_create runs in another thread. */
 HK_API int hk_tool_connect_back_listen(const hk_id *id, uint32_t rank, hk_id *address);
 HK_API void hk_tool_connect_back_add(const hk_id *id, uint32_t rank, const hk_id *address);
 

@@ -101,8 +101,11 @@ typedef struct greeting {
 /* Somebody who has that key says hello as a rank does. true: let in. */
 static bool try(greeting *a, const uint8_t key[HKI_KEY])
 {
-    const hki_hello hello = {
-        .uid = 5, .token = a->token, .from = 1, .channel = a->channel, .key = w.job->name};
+    const hki_hello hello = {.uid = 5,
+                             .token = a->token,
+                             .from = 1,
+                             .channel = a->channel,
+                             .key = w.job->name};
     uint8_t packed[HKI_HELLO], secret[HKI_KEY], two[HKI_NOISE_2], version[HKI_NOISE_ANSWER];
     hki_noise noise;
     hki_noise_keys keys;

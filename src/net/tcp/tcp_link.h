@@ -129,10 +129,7 @@ struct hki_link {
     hki_tcp_sample sample; /* the control plane's last one of this socket */
 };
 
-static inline bool hki_link_writable(const hki_link *l)
-{
-    return l->state != HKI_CLOSED;
-}
+static inline bool hki_link_writable(const hki_link *l) { return l->state != HKI_CLOSED; }
 
 /* Returns where the payload of the next message belongs. The queue must have room. */
 static inline uint8_t *hki_link_next_payload(const hki_link *l)

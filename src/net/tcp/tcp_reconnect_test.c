@@ -119,8 +119,8 @@ static void lose_message(uint32_t from)
     idle_ms = 5000;
     deliver(0, BYTES);
     assert_int_equal(send_message(w.port[from], !from, !from, 8), HKI_GO);
-    assert_int_equal(
-        hki_read_full((from ? dialed : accepted)()->fd, lost, sizeof lost, UINT64_MAX), 0);
+    assert_int_equal(hki_read_full((from ? dialed : accepted)()->fd, lost, sizeof lost, UINT64_MAX),
+                     0);
     close_connection(false);
     while (!step())
         continue;
@@ -152,7 +152,10 @@ static void test_only_a_long_outage_changes_the_address(void **state)
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, open_two, close_two)
-#define PRIVATE(name) {#name "_encrypted", name, open_private, close_two, NULL}
+#define PRIVATE(name)                                                                              \
+    {                                                                                              \
+#name "_encrypted", name, open_private, close_two, NULL                                    \
+    }
 
 int main(void)
 {
