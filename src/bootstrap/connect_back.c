@@ -27,42 +27,21 @@ static struct {
     back_address *list;
 } known = {.lock = PTHREAD_MUTEX_INITIALIZER};
 
-static bool is_remote(const hk_id *id)
+void hki_connect_back_add(uint64_t job, uint32_t rank, const hki_rendezvous_address *address,
+                          int listener)
 {
-    hki_rendezvous_address root;
-    if (!hki_id_read(id, &root) || !root.port) return false;
-    for (int i = 0; i < root.ips; i++)
-        if (!hki_address_is_local(root.ip[i])) return true;
-    return false;
-}
-
-void hki_connect_back_add(const hk_id *id, uint32_t rank, const hk_id *address)
-{
-    int listening[2] = {-1, -1};
     back_address *b = hki_alloc(sizeof *b);
-    if (!b || !hki_id_read(address, &b->address) || !b->address.ips) {
-        hki_id_close(address);
-        return hki_free(b);
+    if (!b) {
+        hki_close(listener);
+        return;
     }
-    hki_id_claim(b->address.job, listening);
-    hki_close(listening[0]);
-    b->job = hki_id_job(id);
-    b->rank = rank;
-    b->listener = listening[1];
+    *b = (back_address){.job = job, .rank = rank, .address = *address, .listener = listener};
     b->fd = -1;
     b->next_us = hki_now_us() + FIRST_US;
     pthread_mutex_lock(&known.lock);
     b->next = known.list;
     known.list = b;
     pthread_mutex_unlock(&known.lock);
-}
-
-bool hki_connect_back_listen(const hk_id *id, uint32_t rank, hk_id *address)
-{
-    memset(address, 0, sizeof *address);
-    if (!is_remote(id) || hki_id_create_for(address, false)) return false;
-    hki_connect_back_add(id, rank, address);
-    return true;
 }
 
 static void remove_address(back_address **at)

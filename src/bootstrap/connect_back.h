@@ -12,12 +12,10 @@
 
 #include "bootstrap/rendezvous.h"
 
-/* Listens, and adds that address as the one of `rank`. Returns false, with zeros, if the id's
- * creator is on this host, or if there is no port. */
-bool hki_connect_back_listen(const hk_id *id, uint32_t rank, hk_id *address);
-/* Notes that `rank` listens at `address`, of hki_id_create_for. The process that has created the
- * address accepts there, and any other dials it. Ignores an invalid one, and lack of memory. */
-void hki_connect_back_add(const hk_id *id, uint32_t rank, const hk_id *address);
+/* Notes that `rank` listens at `address`. With a listener, which it takes, this process accepts
+ * there. With -1 it dials. Ignores lack of memory. */
+void hki_connect_back_add(uint64_t job, uint32_t rank, const hki_rendezvous_address *address,
+                          int listener);
 /* Forgets the address of `rank`, or on the root all, and closes their sockets. */
 void hki_connect_back_end(uint64_t job, uint32_t rank, bool is_root);
 

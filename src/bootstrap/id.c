@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Ids are rendezvous addresses that users pass on. The process that creates an id keeps its
  * listening sockets until its communicator is created. */
+#include "bootstrap/connect_back.h"
 #include "bootstrap/launchers/launch.h"
 #include "bootstrap/rendezvous.h"
 
@@ -126,4 +127,34 @@ void hki_id_close(const hk_id *id)
     if (!hki_id_read(id, &address) || !hki_id_claim(address.job, listening)) return;
     hki_close(listening[0]);
     hki_close(listening[1]);
+}
+
+static bool is_remote(const hk_id *id)
+{
+    hki_rendezvous_address root;
+    if (!hki_id_read(id, &root) || !root.port) return false;
+    for (int i = 0; i < root.ips; i++)
+        if (!hki_address_is_local(root.ip[i])) return true;
+    return false;
+}
+
+void hki_id_add_back(const hk_id *id, uint32_t rank, const hk_id *address)
+{
+    hki_rendezvous_address back;
+    int listening[2] = {-1, -1};
+    if (!hki_id_read(address, &back)) return;
+    hki_id_claim(back.job, listening);
+    hki_close(listening[0]);
+    if (back.ips)
+        hki_connect_back_add(hki_id_job(id), rank, &back, listening[1]);
+    else
+        hki_close(listening[1]);
+}
+
+bool hki_id_listen_back(const hk_id *id, uint32_t rank, hk_id *address)
+{
+    memset(address, 0, sizeof *address);
+    if (!is_remote(id) || hki_id_create_for(address, false)) return false;
+    hki_id_add_back(id, rank, address);
+    return true;
 }

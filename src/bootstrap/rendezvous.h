@@ -122,6 +122,11 @@ bool hki_id_claim(uint64_t job, int listening[2]);
 bool hki_id_is_own(const hk_id *);
 /* Closes them instead, if no bootstrap has taken them. */
 void hki_id_close(const hk_id *);
+/* Listens for the creator of `id` (connect_back.h), and adds that address as the one of `rank`.
+ * Returns false, with zeros, if the creator is on this host, or if there is no port. */
+bool hki_id_listen_back(const hk_id *id, uint32_t rank, hk_id *address);
+/* Calls hki_connect_back_add with an address of hki_id_create_for. Ignores an invalid one. */
+void hki_id_add_back(const hk_id *id, uint32_t rank, const hk_id *address);
 
 /* ---- last_meeting.c: who met at an address before. Any thread may call these functions */
 /* All ranks have met there. hellos NULL: they could not, so what was known is forgotten, as another

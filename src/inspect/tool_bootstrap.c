@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Exports the bootstrap connections and a communicator's routes to tools. */
-#include "bootstrap/connect_back.h"
+#include "bootstrap/rendezvous.h"
 #include "bootstrap/launchers/launch.h"
 #include "bootstrap/stream.h"
 #include "comm/lifecycle.h"
@@ -19,12 +19,12 @@ struct hk_tool_bootstrap {
 
 HK_API int hk_tool_connect_back_listen(const hk_id *id, uint32_t rank, hk_id *address)
 {
-    return hki_connect_back_listen(id, rank, address);
+    return hki_id_listen_back(id, rank, address);
 }
 
 HK_API void hk_tool_connect_back_add(const hk_id *id, uint32_t rank, const hk_id *address)
 {
-    hki_connect_back_add(id, rank, address);
+    hki_id_add_back(id, rank, address);
 }
 
 static bool never_busy(void *arg) { return false; }

@@ -72,11 +72,11 @@ static hk_status exchange_addresses(grow_call *g, const hk_id *id)
     const hki_shape *shape = &g->old->routes.shape;
     hk_id mine, *all = hki_alloc(shape->ranks * sizeof *all);
     if (!all) return hki_no_memory(g->error);
-    hki_connect_back_listen(id, shape->rank, &mine);
+    hki_id_listen_back(id, shape->rank, &mine);
     const hk_status status = hki_comm_collective(g->old, HKI_ALL_GATHER, &mine, all, sizeof mine,
                                                  HK_U8, NULL);
     for (uint32_t r = 0; !status && hki_id_is_own(id) && r < shape->ranks; r++)
-        hki_connect_back_add(id, r, &all[r]);
+        hki_id_add_back(id, r, &all[r]);
     hki_free(all);
     if (status) hki_connect_back_end(hki_id_job(id), shape->rank, false);
     return status ? failed(g, g->old, status) : HK_OK;

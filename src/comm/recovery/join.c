@@ -76,7 +76,7 @@ static hk_status await_offer(const char *dir, bool is_first, uint64_t deadline_u
     hk_id address = {0};
     if (!is_first || !hki_launch_on_one_host()) hki_id_create_for(&address, false);
     const hk_status status = poll_offer(dir, &address, deadline_us, offer);
-    if (!status) hki_connect_back_add(&offer->id, offer->rank, &address);
+    if (!status) hki_id_add_back(&offer->id, offer->rank, &address);
     hki_id_close(&address);
     return status;
 }
@@ -155,7 +155,7 @@ static uint32_t write_offers(const hk_comm *comm, admit_call *a, uint32_t most)
     if (r) warn_once("cannot listen on a port: ", strerror(-r));
     for (uint32_t i = 0; !r && i < a->n; i++) {
         const hki_join_offer offer = {a->id, members + i, members + a->n};
-        hki_connect_back_add(&a->id, offer.rank, &a->requests[i].address);
+        hki_id_add_back(&a->id, offer.rank, &a->requests[i].address);
         r = hki_join_offer_write(a->dir, &a->requests[i], &offer);
         if (r) warn_once("cannot write to HOCKET_JOIN_DIR: ", strerror(-r));
     }

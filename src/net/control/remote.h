@@ -17,14 +17,14 @@
 
 /* What this rank knows of another. Times are 0 if it never happened. */
 typedef struct hki_remote_peer {
-    bool left;           /* it said goodbye */
-    uint64_t lost_us;    /* a link to it broke, or it left */
-    uint64_t reset_us;   /* a link to it broke that can reopen; a new control link clears it */
+    bool left;            /* it said goodbye */
+    uint64_t lost_us;     /* a link to it broke, or it left */
+    uint64_t reset_us;    /* a link to it broke that can reopen; a new control link clears it */
     uint64_t redialed_us; /* the control link was first checked after that */
-    uint64_t setup_us;   /* the transport last sent it a setup message */
-    uint64_t refused_us; /* nobody listens there any more. It has died or left, and only matters to
-                            who needs it */
-    uint64_t waits_us;   /* its last WAIT came, which named this rank: */
+    uint64_t setup_us;    /* the transport last sent it a setup message */
+    uint64_t refused_us;  /* nobody listens there any more. It has died or left, and only matters to
+                             who needs it */
+    uint64_t waits_us;    /* its last WAIT came, which named this rank: */
     uint32_t waiting_for;
     uint64_t requested_us; /* its last heartbeat request came */
     uint64_t followed_us;  /* hki_remote_waits last found it waiting */

@@ -279,11 +279,6 @@ static ssize_t put(hki_link *l, const void *a, size_t an, const void *b, size_t 
                    : hki_sock_write2(l->fd, a, an, b, bn);
 }
 
-ssize_t hki_link_get(hki_link *l, void *bytes, size_t n)
-{
-    return l->seal ? hki_seal_read(l->seal, l->fd, bytes, n) : hki_sock_read(l->fd, bytes, n);
-}
-
 /* The peer has closed; what it said before, perhaps why, can still be read. */
 static void cannot_write(hki_link *l, ssize_t error)
 {
@@ -408,6 +403,15 @@ static void give_up(hki_link **at)
     l->state = HKI_CLOSED;
 }
 
+static bool reopen(hki_link *old, hki_link *accepted)
+{
+    old->reset = true; /* if it is still up, the end has reached only the dialer */
+    hki_link_broke(old);
+    if (hki_reopen_accept(old, accepted)) return true;
+    hki_link_notify(old, HKI_LINK_BROKEN);
+    return false;
+}
+
 void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
 {
     const hki_hello *h = &l->hello;
@@ -424,7 +428,7 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
     l->index = h->index;
     unpark(l);
     l->state = HKI_GREETING;
-    if (reopens ? !hki_reopen_accept(*at, l) : !sane || !hki_link_attach(l, c)) {
+    if (reopens ? !reopen(*at, l) : !sane || !hki_link_attach(l, c)) {
         hki_link_greet(l, 2);
         hki_link_broke(l);
         return;

@@ -27,6 +27,7 @@
 
 #include "net/tcp/tcp.h"
 #include "net/tcp/tcp_seal.h"
+#include "os/os.h"
 #include "os/tcp_info.h"
 #include "secure/noise.h"
 
@@ -131,6 +132,12 @@ struct hki_link {
 
 static inline bool hki_link_writable(const hki_link *l) { return l->state != HKI_CLOSED; }
 
+/* Reads from the socket, and decrypts if the link is encrypted. */
+static inline ssize_t hki_link_get(hki_link *l, void *bytes, size_t n)
+{
+    return l->seal ? hki_seal_read(l->seal, l->fd, bytes, n) : hki_sock_read(l->fd, bytes, n);
+}
+
 /* Returns where the payload of the next message belongs. The queue must have room. */
 static inline uint8_t *hki_link_next_payload(const hki_link *l)
 {
@@ -169,8 +176,6 @@ bool hki_link_write(hki_link *);
 bool hki_link_note(hki_link *, const hki_frame *, const void *payload);
 /* To be called when what the link waits for may have changed. */
 void hki_link_watch(hki_link *);
-/* Reads from the socket, through the seal if there is one. */
-ssize_t hki_link_get(hki_link *, void *bytes, size_t n);
 /* Closes the socket. An outgoing link that was not up yet, and one that can be reopened, are
  * DIALING without a socket. */
 void hki_link_broke(hki_link *);

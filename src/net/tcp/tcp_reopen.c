@@ -53,13 +53,10 @@ bool hki_reopen_drain(hki_link *l)
 bool hki_reopen_accept(hki_link *old, hki_link *accepted)
 {
     const hki_hello *h = &accepted->hello;
-    old->reset = true; /* if it is still up, the end has reached only the dialer */
-    hki_link_broke(old);
     if (old->state == HKI_CLOSED || h->sent != old->arrived || h->received != old->written ||
         hki_epoll_mod(old->tcp->epoll, accepted->fd, true, false, (uint64_t)(uintptr_t)old)) {
         old->state = HKI_CLOSED;
         old->used = true;
-        hki_link_notify(old, HKI_LINK_BROKEN);
         return false;
     }
     old->state = HKI_GREETING;

@@ -13,8 +13,8 @@
 /* Moves the rest of an ended socket into the inbox. Returns whether the link can continue, as far
  * as this end knows. */
 bool hki_reopen_drain(hki_link *);
-/* Gives `old` the socket of an accepted link, which is closed. If a message was lost, returns false
- * and closes `old` instead. */
+/* Gives `old`, which has no socket, that of an accepted link, which is closed. If a message was
+ * lost, returns false and closes `old` instead. */
 bool hki_reopen_accept(hki_link *old, hki_link *accepted);
 
 #endif
