@@ -16,27 +16,28 @@ import testbed
 PORT, SO_ORIGINAL_DST = 15001, 80
 IDLE_S = 1.2
 LISTENS, CLOSES, HAS_CLOSED = range(1, 4)
+Pair = tuple[socket.socket, socket.socket]
 
 
 class IdleProxy:
     """Relays the connections that a host opens to others, except those to `exempt_port`."""
 
-    def __init__(self, owner, host, resets, exempt_port):
+    def __init__(self, owner: job.Job, host: int, resets: bool, exempt_port: int) -> None:
         self._resets, self._state = resets, memoryview(mmap.mmap(-1, 8)).cast("i")
-        self._last_data = {}  # by pair of sockets
+        self._last_data: dict[Pair, float] = {}
         self._lock = threading.Lock()
         rule = f"-o eth0 -p tcp ! --dport {exempt_port} -m mark --mark 0 -j REDIRECT --to {PORT}"
         subprocess.run(testbed.on(host, *f"iptables -t nat -A OUTPUT {rule}".split()), check=True)
         owner.fork(lambda: self._serve(host))
         job.wait_until(lambda: self._state[0] == LISTENS)
 
-    def close_idle(self):
+    def close_idle(self) -> int:
         """Returns how many connections it has closed."""
         self._state[0] = CLOSES
         job.wait_until(lambda: self._state[0] == HAS_CLOSED, interval_s=0.001)
         return self._state[1]
 
-    def _serve(self, host):
+    def _serve(self, host: int) -> None:
         testbed.enter(host)
         listener = socket.create_server(("127.0.0.1", PORT), backlog=1024)
         self._state[0] = LISTENS
@@ -46,7 +47,7 @@ class IdleProxy:
             if self._state[0] == CLOSES:
                 self._close_idle()
 
-    def _close_idle(self):
+    def _close_idle(self) -> None:
         with self._lock:
             idle = [pair for pair, at in self._last_data.items() if time.monotonic() > at + IDLE_S]
             for end in (end for pair in idle for end in pair):
@@ -55,10 +56,10 @@ class IdleProxy:
         self._state[1], self._state[0] = len(idle), HAS_CLOSED
 
     @staticmethod
-    def _reset(end):
+    def _reset(end: socket.socket) -> None:
         testbed.libc.connect(end.fileno(), bytes(16), 16)  # to AF_UNSPEC: see connect(2)
 
-    def _relay(self, client):
+    def _relay(self, client: socket.socket) -> None:
         with client, socket.socket() as server, contextlib.suppress(OSError):
             original = client.getsockopt(socket.SOL_IP, SO_ORIGINAL_DST, 16)
             port, address = struct.unpack("!2xH4s8x", original)
@@ -73,7 +74,7 @@ class IdleProxy:
             self._copy(client, server, (client, server))
             back.join()
 
-    def _copy(self, source, target, pair):
+    def _copy(self, source: socket.socket, target: socket.socket, pair: Pair) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(1 << 16):
                 with self._lock:
