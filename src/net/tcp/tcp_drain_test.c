@@ -44,7 +44,7 @@ static void failed_write_keeps_received_data(void **state)
         assert_int_equal(send_message(w.port[0], 1, k, BYTES), HKI_GO);
     UNTIL(w.board[0]->ops->undelivered(w.board[0]) == UINT32_MAX);
     leave(0);
-    while (hki_link_writable(accepted()))
+    while (accepted()->state == HKI_UP)
         hki_link_note(accepted(), &(hki_frame){.kind = HKI_FRAME_WAIT}, NULL);
     for (uint32_t k = 1; k <= MESSAGES; k++)
         assert_int_equal(take_message(w.port[1], 0, k, BYTES), HKI_GO);
@@ -81,7 +81,7 @@ static void end_of_stream_proves_a_missing_goodbye(void **state)
 {
     deliver(0, 8);
     hki_link_broke(dialed());
-    UNTIL(accepted()->state == HKI_CLOSED);
+    UNTIL(accepted()->state != HKI_UP);
     assert_true(w.peer[0].unannounced);
 }
 
@@ -91,7 +91,7 @@ static void reset_may_have_discarded_the_goodbye(void **state)
     deliver(0, 8);
     setsockopt(dialed()->fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset);
     hki_link_broke(dialed());
-    while (accepted()->state != HKI_CLOSED)
+    while (accepted()->state == HKI_UP)
         hki_link_note(accepted(), &(hki_frame){.kind = HKI_FRAME_WAIT}, NULL);
     assert_false(w.peer[0].unannounced);
 }

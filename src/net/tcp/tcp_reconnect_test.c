@@ -27,7 +27,8 @@ size_t __wrap_hki_tcp_unsent(int fd) { return unsent_bytes; }
 static hki_link *dialed(void) { return comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)]; }
 static hki_link *accepted(void) { return comm(1)->in[hki_tcp_at(comm(1), 0, 0, 0)]; }
 
-/* Both ends then see a reset, or both an end of file. */
+/* Both ends then see a reset, or both an end of file. Unlike a reset from the network, this one
+ * discards what is in the dialer's socket. */
 static void close_connection(bool resets)
 {
     const struct sockaddr none = {.sa_family = AF_UNSPEC};
@@ -64,11 +65,14 @@ static void test_a_connection_reopens_with_all_that_has_arrived(void **state)
         do
             assert_false(step());
         while (__real_hki_tcp_unsent(dialed()->fd) || __real_hki_tcp_unsent(accepted()->fd));
-        close_connection(round % 2);
+        const bool resets = round % 2;
+        for (uint32_t i = k; resets && i < k + UNREAD; i++)
+            expect_message(1, i, SMALL);
+        close_connection(resets);
         for (uint32_t r = 0; r < 2; r++)
             assert_int_equal(send_message(w.port[r], !r, k + UNREAD + !r, SMALL), HKI_GO);
         for (uint32_t i = k; i <= k + UNREAD; i++)
-            for (uint32_t r = 0; r < 2; r++)
+            for (uint32_t r = 0; r < (resets && i < k + UNREAD ? 1 : 2); r++)
                 expect_message(r, i + !r, SMALL);
     }
     assert_null(comm(1)->out[hki_tcp_at(comm(1), 0, 0, 0)]);
@@ -152,16 +156,14 @@ static void test_only_a_long_outage_changes_the_address(void **state)
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, open_two, close_two)
-#define PRIVATE(name)                                                                              \
-    {                                                                                              \
-#name "_encrypted", name, open_private, close_two, NULL                                    \
-    }
+#define PRIVATE(name) ((struct CMUnitTest){#name "_encrypted", name, open_private, close_two, NULL})
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {TEST(test_a_connection_reopens_with_all_that_has_arrived),
                                        PRIVATE(test_a_connection_reopens_with_all_that_has_arrived),
                                        TEST(test_a_busy_connection_reopens),
+                                       PRIVATE(test_a_busy_connection_reopens),
                                        TEST(test_a_reset_between_reserve_and_commit),
                                        TEST(test_unacknowledged_data_is_an_error),
                                        TEST(test_a_lost_message_of_the_dialer_is_an_error),

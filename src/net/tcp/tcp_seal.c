@@ -102,8 +102,9 @@ ssize_t hki_seal_write2(hki_seal *s, int fd, const void *a, size_t an, const voi
         return -EIO;
     d->from = 0;
     d->to = LENGTH + n + s->cipher->tag_bytes;
-    hki_seal_flush(s, fd); /* what remains is sent later */
-    return (ssize_t)n;
+    const ssize_t r = hki_sock_write(fd, d->buffer, d->to); /* what remains is sent later */
+    d->from = r < 0 ? d->to : (size_t)r;
+    return r < 0 ? r : (ssize_t)n; /* after an error, a reopened link sends these bytes */
 }
 
 /* The bytes of the next record. 0: its length has not come; SIZE_MAX: it is none. */

@@ -337,11 +337,15 @@ static void goodbye_is_no_failure(void **state)
     assert_false(hears(1, &n, UINT64_MAX));
 }
 
-static void a_link_that_breaks_is_a_lost_peer(void **state)
+static void a_link_that_breaks_in_a_message_is_a_lost_peer(void **state)
 {
     hki_failure_report n;
     deliver(1, 100);
-    hki_link_broke(comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)]);
+    hki_link *l = comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)];
+    const ssize_t written = l->seal ? hki_seal_write2(l->seal, l->fd, "", 1, NULL, 0)
+                                    : hki_sock_write(l->fd, "", 1);
+    assert_int_equal(written, 1);
+    hki_link_broke(l);
     UNTIL(remote(1)->others[0].lost_us);
     assert_false(hears(1, &n, remote(1)->others[0].lost_us)); /* who knows why may say */
     assert_true(hears(1, &n, UINT64_MAX));
@@ -379,7 +383,7 @@ static void who_dials_again_is_not_lost(void **state)
 {
     hki_failure_report n;
     hki_link_broke(greet_one());
-    for (hki_link *in = comm(1)->in[hki_tcp_at(comm(1), 0, 0, 0)]; in->state != HKI_CLOSED;)
+    for (hki_link *in = comm(1)->in [hki_tcp_at(comm(1), 0, 0, 0)]; in->state == HKI_UP;)
         w.end[1]->ops->progress(w.end[1]);
     assert_false(hears(1, &n, UINT64_MAX));
     assert_false(hears(0, &n, hki_now_us())); /* dials */
@@ -752,7 +756,7 @@ int main(void)
         TEST(a_reset_after_the_end_is_no_answer),
         PRIVATE(another_process_does_not_answer_after_the_end),
         TEST(goodbye_is_no_failure),
-        TEST(a_link_that_breaks_is_a_lost_peer),
+        TEST(a_link_that_breaks_in_a_message_is_a_lost_peer),
         TEST(no_look_breaks_a_link_that_is_answered),
         TEST(who_dials_again_is_not_lost),
         TEST(nobody_listens_there_any_more),
@@ -773,7 +777,7 @@ int main(void)
         PRIVATE(an_expected_message_is_stored_in_place),
         PRIVATE(a_failure_report_reaches_the_other),
         PRIVATE(goodbye_is_no_failure),
-        PRIVATE(a_link_that_breaks_is_a_lost_peer),
+        PRIVATE(a_link_that_breaks_in_a_message_is_a_lost_peer),
         PRIVATE(a_changed_record_is_no_message),
         PRIVATE(who_asks_does_not_keep_the_last_descriptor),
     };
