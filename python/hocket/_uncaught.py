@@ -53,11 +53,17 @@ def _hook(kind: type[BaseException], exception: BaseException, trace: TracebackT
     _previous_hook(kind, exception, trace)
 
 
+def _summary(message: str) -> str:
+    """Returns the first line, or all if it only introduces the others."""
+    first = message.strip().partition("\n")[0]
+    return " ".join(message.split()) if first.rstrip().endswith(":") else first
+
+
 def _line(exception: BaseException) -> bytes:
     """``ValueError: bad batch (train.py:31)``, with the last place in the program itself."""
     kind, trace = type(exception), exception.__traceback__
     try:
-        text = str(exception).strip().partition("\n")[0]
+        text = _summary(str(exception))
     except Exception:  # of its __str__
         text = ""
     what = f"{kind.__name__}: {text}" if text else kind.__name__
@@ -75,10 +81,14 @@ def _with_place(what: str, frames: list[tuple[str, int]]) -> bytes:
 
 
 def _truncate(text: str, limit: int) -> bytes:
-    """Encodes text as a C string of at most ``limit`` bytes, and marks a cut."""
+    """Encodes text as a C string of at most ``limit`` bytes. Cuts out the middle, because the end
+    often has the cause.
+    """
     encoded = text.replace("\0", "\\x00").encode(errors="backslashreplace")
-    cut = encoded[: limit - 3].decode(errors="ignore").encode() + b"..."
-    return encoded if len(encoded) <= limit else cut
+    if len(encoded) <= limit:
+        return encoded
+    head, tail = encoded[: limit - 3 - limit // 3], encoded[-(limit // 3) :]
+    return f"{head.decode(errors='ignore')}...{tail.decode(errors='ignore')}".encode()
 
 
 def _note_spawned() -> None:
@@ -89,9 +99,9 @@ def _note_spawned() -> None:
         if os.fstat(file.fileno()).st_uid != os.geteuid():  # its folder is open to all users
             return
         text = re.split(r"(?:\A|\n\n)Traceback .*\n", pickle.load(file))[-1]
-        stack, kind, message, *_ = re.split(r"(?m)^([^\s:]+)(.*)", text)
+        stack, kind, message = re.split(r"(?m)^([^\s:]+)", text, maxsplit=1)
         frames = [(p, int(n)) for p, n in re.findall(r'(?m)^  File "(.*)", line (\d+)', stack)]
-        what = kind.rpartition(".")[2] + message
+        what = _summary(kind.rpartition(".")[2] + message)
         library().free.hk_tool_flight_exception(_with_place(what, frames))
 
 

@@ -264,6 +264,17 @@ def test_a_long_exception_is_not_cut():
         assert verdict(job)["summary"].endswith(f"Error: {'word ' * 40}cause (job.py:3).")
 
 
+def test_a_very_long_exception_keeps_its_start_and_its_end():
+    with Job() as job:
+        start(job, r"assert not comm.rank, 'keys:\n\t' + 'word ' * 99 + 'cause'" "\ncomm.barrier()")
+        job.wait()
+        answer = verdict(job)
+        for text in answer["summary"], answer["error"]:
+            assert re.search(r"Error: keys: word [^.]*\.\.\.[^.]*word cause \(job.py:3\)", text), (
+                text
+            )
+
+
 WRAPPED = """def average(n, depth={depth}):
     average(n, depth - 1) if depth else comm.all_reduce(x := bytearray(n), out=x)
 def validate():
