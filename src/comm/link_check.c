@@ -19,7 +19,8 @@ enum {
     /* Counted in rounds, because an outage also stops those. */
     DIRECT_ROUNDS = 2,   /* before a silent host is asked to connect back */
     REVERSE_ROUNDS = 24, /* for that, where the check need not wait for its deadline */
-    ROUND_DIALS = 32     /* unfinished at a time, and more in each round: half an accept queue */
+    WARN_ROUNDS = HKI_RENDEZVOUS_TELL_US / ROUND_US,
+    ROUND_DIALS = 32 /* unfinished at a time, and more in each round: half an accept queue */
 };
 
 enum { CONNECTED = 0, PENDING = 1, GIVES_UP = 2 }; /* bits of a rank's state */
@@ -155,7 +156,8 @@ static hk_status serve_requests(link_check *c, hki_handshake *h, const hki_link_
     return status;
 }
 
-/* Gives every rank the text of `reporter`. */
+/* Gives every rank the text of `reporter`, and records it. The bootstrap's addresses have worked.
+ */
 static hk_status share_error(hki_handshake *h, uint32_t reporter, const char *own,
                              char text[HKI_LINKS_TEXT])
 {
@@ -164,8 +166,9 @@ static hk_status share_error(hki_handshake *h, uint32_t reporter, const char *ow
     hki_put_text(packed, own, sizeof packed);
     const hk_status status = hki_peers_all_gather(h, packed, all, sizeof packed, text);
     if (!status) hki_get_text(all + reporter * sizeof packed, text, sizeof packed);
+    if (!status) hki_peers_note(h, "", "", text);
     hki_free(all);
-    return status ? status : HK_BOOT;
+    return status;
 }
 
 /* Returns the rank whose error to report, this one if it can, or h->ranks if all are connected. */
@@ -200,7 +203,7 @@ hk_status hki_link_check(hk_comm *comm, hki_handshake *h, bool is_required, bool
     link_check c = {.comm = comm, .measures = measures, .is_required = is_required};
     c.blocked = hki_alloc(set_bytes(comm->layout));
     hk_status status = states && c.blocked ? HK_OK : hki_no_memory(text);
-    for (uint64_t warn_us = hki_now_us() + HKI_RENDEZVOUS_TELL_US; !status;) {
+    while (!status) {
         char own[HKI_LINKS_TEXT] = "";
         bool gives_up = false;
         const hki_link_report report = wait_for_links(&c, h->deadline_us, own);
@@ -210,13 +213,11 @@ hk_status hki_link_check(hk_comm *comm, hki_handshake *h, bool is_required, bool
         status = hki_peers_all_gather(h, &report, states, sizeof report, text);
         const uint32_t reporter = status ? h->ranks : reporter_of(h, states, &gives_up);
         if (reporter == h->ranks || (gives_up && !is_required)) break;
-        status = gives_up ? share_error(h, reporter, own, text)
-                          : serve_requests(&c, h, states, text);
-        if (*own && is_required && !status && hki_now_us() > warn_us) {
-            hki_peers_note(h, NULL, NULL, own);
-            HKI_LOG(WARN, BOOTSTRAP, h->rank, "still trying: %s", own);
-            warn_us = UINT64_MAX;
-        }
+        const bool warns = is_required && c.rounds == WARN_ROUNDS;
+        if (gives_up || warns) status = share_error(h, reporter, own, text);
+        if (!status && !gives_up && warns && (*own || !h->rank))
+            HKI_LOG(WARN, BOOTSTRAP, h->rank, "still trying: %s", text);
+        if (!status) status = gives_up ? HK_BOOT : serve_requests(&c, h, states, text);
     }
     hki_lock_take(&comm->engine->lock);
     if (!status && measures && !(hki_latency_learn(comm, states) && hki_comm_know_hosts(comm)))

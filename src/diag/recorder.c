@@ -243,6 +243,10 @@ void hki_recorder_note_bootstrap(hki_recorder *r, const char *listens, const cha
     if (listens) hki_put_text((uint8_t *)b->listens, listens, sizeof b->listens);
     if (dials) hki_put_text((uint8_t *)b->dials, dials, sizeof b->dials);
     if (error) hki_put_text((uint8_t *)b->error, error, sizeof b->error);
+    char *last = NULL; /* of the sentences, which is incomplete if the text did not fit */
+    for (char *at = b->error; (at = strstr(at, ". ")); at++)
+        last = at;
+    if (last && error && strlen(error) >= sizeof b->error) *last = 0;
     hki_recorder_update(r, hki_now_ns());
 }
 

@@ -89,6 +89,27 @@ def test_a_site_behind_a_firewall(build):
         assert ranks.wait() == [0] * 36
 
 
+@pytest.mark.slow
+@isolated
+def test_each_host_names_a_pair_that_cannot_connect(build):
+    hosts(3)
+    for host, other in (1, 2), (2, 1):
+        block(host, f"-s {testbed.address(other)} -p tcp --syn -j DROP")
+    with job.Job(job.bootstrap_on(0)) as ranks:
+        first, *others = start(ranks, build, range(3), "barrier", is_awaited=False)
+        job.wait_until(lambda: all("still trying" in rank.output for rank in (first, *others)))
+        for host in range(3):
+            answer = why(ranks, host)
+            assert (answer["cause"], answer["culprits"]) == ("other", [])
+            pair = r"rank [12] \(host host[12]\) cannot connect to rank [12] .* port \d+"
+            assert re.fullmatch(
+                f"The job cannot start: {pair}.*_ADVERTISE_ADDR.", answer["summary"]
+            )
+        for host in 1, 2:
+            testbed.restore(host)
+        assert ranks.wait() == [0] * 3
+
+
 @isolated
 def test_only_the_connections_to_the_next_hosts_stay_open(build):
     hosts(9)

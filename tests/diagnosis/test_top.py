@@ -61,6 +61,7 @@ def test_straggler_is_marked_in_80_columns():
         wait_until(lambda: job.ask("top"), lambda answer: answer.get("straggler") == 1)
         wait_until(lambda: on_terminal(job), re.compile(r"\033\[33m +\*1 .*% +all_reduce").search)
         plain = on_terminal(job, NO_COLOR="1")
+        wait_until(lambda: job.ask("why"), lambda answer: "is a straggler" in answer["advice"])
     assert "\033" not in plain and max(map(len, plain.splitlines())) <= 80, plain
 
 

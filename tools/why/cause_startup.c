@@ -106,10 +106,27 @@ static bool cannot_connect(const flight_rank *r, const flight_rank *missed)
     return *b->dials && (missed || !r->record->header.bootstrap_ns == !*b->error);
 }
 
+/* Finds an error that needs no other fact. A rank without addresses has finished the bootstrap, and
+ * knows of two ranks that cannot connect. */
+static bool explain_error(cause *c, bool is_starting)
+{
+    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
+        if (!r->record || (r->record->header.now.calls && !flight_starting_ns(r->record))) continue;
+        const hk_flight_bootstrap *b = &r->record->history.bootstrap;
+        if (!*b->error || (!is_starting && (*b->dials || *b->listens))) continue;
+        c->finding = FOUND_START_ERROR;
+        c->first = r;
+        c->text = b->error;
+        return true;
+    }
+    return false;
+}
+
 bool cause_from_bootstrap(cause *c)
 {
     const flight_rank *const ranks = c->job->ranks, *const end = ranks + c->job->n;
     const flight_rank *waiter = starting_rank(c->job), *missed = NULL;
+    if (explain_error(c, false)) return true;
     if (!waiter) return false;
     const hk_flight *f = waiter->record;
     take_waiter(c, FOUND_STARTING, waiter);
@@ -129,5 +146,6 @@ bool cause_from_bootstrap(cause *c)
     if (missed) c->finding = FOUND_NOT_HEARD;
     for (const flight_rank *r = ranks; r < end && c->finding != FOUND_NOT_CONNECTED; r++)
         if (cannot_connect(r, missed)) take_waiter(c, FOUND_NOT_CONNECTED, r);
+    if (c->finding == FOUND_STARTING) explain_error(c, true);
     return true;
 }

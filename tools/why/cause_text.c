@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define NAMED_RANGES 8
 
@@ -75,12 +76,13 @@ static const struct {
         {CAUSE_OTHER,
          "Rank $rank0 <has |>waited $time in $text, and <has|had> not heard from rank "
          "$rank1$problem.",
-         "That rank may not have got there, or a firewall may block the port. `hocket why` on its "
-         "host tells which."},
+         "That rank may not have got there, it may have been given another rank, or a firewall may "
+         "block the port. Run `hocket why` on its host too."},
     [FOUND_NOT_CONNECTED] =
         {CAUSE_OTHER, "Rank $rank0 <has |>tried for $time to connect to $dialed$problem.",
          "Check that rank 0 has started, that all ranks were given the same address and port, and "
          "that no firewall blocks the port."},
+    [FOUND_START_ERROR] = {CAUSE_OTHER, "The job <cannot|could not> start: $text.", NULL},
     [FOUND_PORTS] = {CAUSE_OTHER, "$who <use|used> different ports: $addresses.",
                      "If they belong to one job, give them the same MASTER_PORT or init_method."},
     [FOUND_DUPLICATE] = {CAUSE_OTHER, "$who $is a duplicate of rank $first.",
@@ -218,13 +220,19 @@ static void say_cycle(const cause *c, char *text)
     if (c->number > CAUSE_HOPS) cause_say(text, ", and so on");
 }
 
-/* Says `c->text`. If that is an exception that was cut at "...", its rank has the whole message. */
+/* Says `c->text`. If "..." replaces the middle of an exception, its rank has more of the message.
+ */
 static void say_text(const cause *c, char *text)
 {
     const char *whole = subject(c)->record ? subject(c)->record->history.message : "", *cut = NULL;
     for (const char *at = c->text; (at = strstr(at, "...")); at++)
         if (at > c->text && strncmp(c->text, whole, (size_t)(at - c->text)) == 0) cut = at;
-    cause_say(text, "%s%s", cut ? whole : "", cut ? cut + strlen("...") : c->text);
+    if (!cut) return cause_say(text, "%s", c->text);
+    const char *rest = cut + strlen("..."), *end = whole + strlen(whole);
+    size_t shared = MIN(strlen(rest), strlen(whole));
+    while (strncmp(end - shared, rest, shared) != 0)
+        shared--;
+    cause_say(text, "%s%s", whole, rest + shared);
 }
 
 static void say_address(char *text, const flight_rank *r)
@@ -314,6 +322,13 @@ static const char *advice_of(const cause *c, const flight_rank *r)
         return "See the rules for threads and several meshes in docs/guides/jax.md.";
     if (c->finding == FOUND_COMMON_EXIT && r->record->exception == HK_FLIGHT_OWN_ERROR)
         return "See their output.";
+    if (c->finding == FOUND_NOT_HEARD && *c->first->record->history.bootstrap.error)
+        return "docs/troubleshooting/startup.md has the remedy for that error.";
+    if (c->finding == FOUND_NOT_CONNECTED && !c->job->ranks->rank && c->job->ranks->record)
+        return "Check that all ranks were given the same address and port, and that no firewall "
+               "blocks the port.";
+    if (c->finding == FOUND_UNREACHABLE && c->failure && strstr(c->failure->text, "process lives"))
+        return "Look for a firewall, NAT or proxy that ends connections.";
     if (findings[c->finding].advice && !crashed) return findings[c->finding].advice;
     if (c->kind == CAUSE_DIED) return "See its output.";
     if (c->kind == CAUSE_DIFFERENT_CALL || c->kind == CAUSE_MISSING_CALL) return if_differs;
@@ -368,6 +383,13 @@ static void advise(cause *c, const flight_rank *r)
     if (c->finding == FOUND_CYCLE && c->instead && *c->instead->line)
         cause_say(c->advice, "It did so at %s. ", c->instead->line);
     if (c->finding == FOUND_TERMINATED) say_last_to_call(c);
+    double lead;
+    const flight_rank *slowest = flight_job_straggler(c->job, &lead);
+    if (c->finding == FOUND_NOTHING && slowest)
+        cause_say(c->advice,
+                  "Rank %u (host %s, pid %d) is a straggler: the others wait for it %.0f %% of the "
+                  "time. ",
+                  slowest->rank, slowest->host, slowest->pid, 100 * lead);
     expand(c, c->advice, advice_of(c, r));
     for (const flight_rank *peer = c->job->ranks; peer < c->job->ranks + c->job->n; peer++)
         if (c->finding == FOUND_UNEXPLAINED && peer->rank == c->ranks[1] && !peer->record &&
@@ -414,6 +436,7 @@ static void say_network(cause *c)
     char *text = is_cause ? c->sentence : c->advice;
     if (is_cause) *c->advice = 0;
     cause_say(text, "%s%s.", *text ? " " : "", c->network.summary);
+    if (c->finding == FOUND_NOTHING) return; /* a straggler costs more */
     cause_say(c->advice, "%s%s.", *c->advice ? " " : "", c->network.remedy);
     if (is_cause && c->interrupt_ns) cause_say(c->sentence, " Then the job was interrupted.");
 }

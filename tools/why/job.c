@@ -256,7 +256,10 @@ static bool are_peers(const hk_flight *a, const hk_flight *b)
         for (uint32_t k = 0; k < b->ncomms; k++)
             if (a->comms[i].status.uid == b->comms[k].status.uid) return true;
     /* Other runs may start with the same key, but not at the same time. */
-    return x->startup_key && x->startup_key == y->startup_key && x->rank != y->rank &&
+    const bool are_held_up = flight_starting_ns(a) >= CAUSE_HANG_NS &&
+                             flight_starting_ns(b) >= CAUSE_HANG_NS;
+    const bool may_be_peers = x->rank != y->rank || (are_held_up && strcmp(x->host, y->host) != 0);
+    return x->startup_key && x->startup_key == y->startup_key && may_be_peers &&
            (!a->ncomms || !b->ncomms) && flight_overlap(a, b);
 }
 

@@ -81,6 +81,9 @@ const char *view_title(const flight_job *job, char out[2 * HK_TOOL_TEXT])
 {
     const time_t started = (time_t)(job->header->created_unix_ns / 1000000000);
     const size_t hosts = count_hosts(job);
+    size_t known = 0;
+    for (size_t i = 0; i < job->n; i++)
+        known += job->ranks[i].pid != 0;
     char date[32] = "?", state[48] = "running";
     if (!job->has_processes)
         snprintf(state, sizeof state, "ended, last active %s ago", view_age(job, (char[24]){0}));
@@ -89,7 +92,7 @@ const char *view_title(const flight_job *job, char out[2 * HK_TOOL_TEXT])
     snprintf(out, 2 * (size_t)HK_TOOL_TEXT,
              "job %s: %s, %u rank%s on %s%zu host%s, started %s, %s%s%s", job->name,
              job->header->program, job->size, job->size == 1 ? "" : "s",
-             job->n < job->size ? "at least " : "", hosts, hosts == 1 ? "" : "s", date, state,
+             known < job->size ? "at least " : "", hosts, hosts == 1 ? "" : "s", date, state,
              *job->header->name ? ", named " : "", job->header->name);
     return out;
 }
