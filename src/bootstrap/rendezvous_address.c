@@ -355,11 +355,11 @@ static void explain(const hki_rendezvous_address *p, int error, uint32_t other,
         snprintf(means, sizeof means, "%.45s%s: ", p->ip[0],
                  hki_address_is_local(p->ip[0]) ? ", this host itself" : "");
     hki_hostname(host);
-    snprintf(text, HKI_RENDEZVOUS_TEXT,
-             "host %.30s gets no answer from %.70s (%s%s): check the address, %s", host, p->shown,
-             means, strerror(-error),
-             p->made ? "the firewall (HOCKET_PORT_RANGE) and NAT (HOCKET_ADVERTISE_ADDR)"
-                     : "and whether rank 0 has started");
+    hki_append(&(hki_writer){text, HKI_RENDEZVOUS_TEXT, 0},
+               "host %.30s gets no answer from %.70s (%s%s): check the address, %s", host, p->shown,
+               means, strerror(-error),
+               p->made ? "the firewall (HOCKET_PORT_RANGE) and NAT (HOCKET_ADVERTISE_ADDR)"
+                       : "and whether rank 0 has started");
 }
 
 /* Names are resolved again in each round: they can appear late, or change, as in Kubernetes. */
