@@ -6,7 +6,6 @@ import pytest
 from isolation import block, hosts, isolated, shell
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("tune", [{}, {"HOCKET_TUNE": "off"}], ids=["probe", "program"])
 @isolated
 def test_a_wrong_mtu_is_logged_once(build, tune):
