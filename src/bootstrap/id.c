@@ -59,7 +59,7 @@ bool hki_id_read(const hk_id *id, hki_rendezvous_address *p)
     memset(p, 0, sizeof *p);
     if (hki_get32(b) != MAGIC || 4 * b[6] + 16 * b[7] > RANDOM - ADDRESSES) return false;
     p->port = hki_get16(b + 4);
-    p->job = hki_get64(b + 8);
+    p->job = hki_id_job(id);
     hki_address_pack("0.0.0.0", whole);
     for (int i = 0; i < b[6]; i++) {
         memcpy(whole + 12, b + ADDRESSES + 4 * i, 4);

@@ -45,7 +45,6 @@ void hki_peers_note(void *handshake, const char *listens, const char *dials, con
     hki_engine *e = ((const hki_handshake *)handshake)->engine;
     hki_lock_take(&e->lock);
     hki_recorder_note_bootstrap(&e->recorder, listens, dials, error);
-    hki_recorder_update(&e->recorder, hki_now_ns());
     hki_lock_give(&e->lock);
 }
 

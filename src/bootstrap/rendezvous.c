@@ -543,8 +543,8 @@ bool hki_rendezvous_interrupted(const hki_rendezvous *rdzv)
     struct pollfd p = {.fd = rdzv->stream.fd, .events = POLLIN};
     if (p.fd >= 0) return poll(&p, 1, 0) > 0;
     for (uint32_t i = 0; i < rdzv->nconnections; i++) {
-        p = (struct pollfd){.fd = rdzv->connections[i].stream.fd, .events = POLLRDHUP};
-        if (rdzv->connections[i].rank < rdzv->ranks && poll(&p, 1, 0) > 0) return true;
+        const int fd = rdzv->connections[i].stream.fd;
+        if (rdzv->connections[i].rank < rdzv->ranks && hki_sock_has_ended(fd)) return true;
     }
     return false;
 }

@@ -236,6 +236,14 @@ void hki_recorder_begin_bootstrap(hki_recorder *r, uint64_t name, uint32_t rank,
     hki_recorder_note_bootstrap(r, "", "", "");
 }
 
+static void drop_last_sentence(char *text)
+{
+    char *last = NULL;
+    for (char *at = text; (at = strstr(at, ". ")); at++)
+        last = at;
+    if (last) *last = 0;
+}
+
 void hki_recorder_note_bootstrap(hki_recorder *r, const char *listens, const char *dials,
                                  const char *error)
 {
@@ -243,10 +251,7 @@ void hki_recorder_note_bootstrap(hki_recorder *r, const char *listens, const cha
     if (listens) hki_put_text((uint8_t *)b->listens, listens, sizeof b->listens);
     if (dials) hki_put_text((uint8_t *)b->dials, dials, sizeof b->dials);
     if (error) hki_put_text((uint8_t *)b->error, error, sizeof b->error);
-    char *last = NULL; /* of the sentences, which is incomplete if the text did not fit */
-    for (char *at = b->error; (at = strstr(at, ". ")); at++)
-        last = at;
-    if (last && error && strlen(error) >= sizeof b->error) *last = 0;
+    if (error && strlen(error) >= sizeof b->error) drop_last_sentence(b->error);
     hki_recorder_update(r, hki_now_ns());
 }
 

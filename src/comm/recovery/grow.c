@@ -75,7 +75,8 @@ static hk_status exchange_addresses(grow_call *g, const hk_id *id)
     hki_id_listen_back(id, shape->rank, &mine);
     const hk_status status = hki_comm_collective(g->old, HKI_ALL_GATHER, &mine, all, sizeof mine,
                                                  HK_U8, NULL);
-    for (uint32_t r = 0; !status && hki_id_is_own(id) && r < shape->ranks; r++)
+    const bool dials = !status && hki_id_is_own(id);
+    for (uint32_t r = 0; dials && r < shape->ranks; r++)
         hki_id_add_back(id, r, &all[r]);
     hki_free(all);
     if (status) hki_connect_back_end(hki_id_job(id), shape->rank, false);

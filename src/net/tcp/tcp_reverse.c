@@ -9,9 +9,7 @@
 #define POOL_SOCKETS 4 /* one for each channel, so that a new communicator need not wait */
 #define RETRY_US 200000
 #define CONNECT_US 2000000
-#define REFILL_US                                                                                  \
-    2000000 /* for a living peer to replace the connections that a proxy has closed                \
-             */
+#define REFILL_US 2000000 /* for a living peer to replace connections that a proxy has closed */
 
 struct hki_reverse_socket {
     hki_reverse_pool *pool;
