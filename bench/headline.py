@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes the README's figures, table and chart. They quote the manual, so the two always agree."""
+"""Writes the README's figures and table. They quote the manual, so the two always agree."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from statistics import median
 from typing import NamedTuple
 
-from common import ROOT, new_figure, table
+from common import ROOT, table
 from pages import BENCHMARKS, cells_of, write_block
 
 VERDICTS = "faster", "undecided", "slower"
@@ -16,11 +16,11 @@ VERDICTS = "faster", "undecided", "slower"
 SETTINGS = {
     "hocket": ("hocket", "hocket vs. Gloo"),
     "with `HOCKET_OPTIMIZE=1`": ("OPTIMIZE=1", "switch vs. Gloo"),
-    "and int8 (lossy)": ("OPTIMIZE=1 GRADIENT_WIRE=int8",),
+    "and fp8 (lossy)": ("OPTIMIZE=1 GRADIENT_WIRE=fp8",),
 }
 ONE_HOST = "one host"
-PLACES = ONE_HOST, "1 Gbit/s", "10 Gbit/s"
-STEP_SECTIONS = "steps", "host-steps", "host-steps-10gbit", "host-steps-fsdp"
+PLACES = ONE_HOST, "10 Gbit/s", "1 Gbit/s", "1 Gbit/s, 40 ms"
+STEP_SECTIONS = "steps", "host-steps", "host-steps-fsdp"
 PLAIN_WORDS = {
     r", \w+ vs\. .*": "",
     r"(ping_pong|shift)_eager": r"buffered \1",
@@ -64,12 +64,12 @@ P2P = "ping_pong|shift"
 README_ROWS = [
     Row("PyTorch's collectives, vs. Gloo", "pytorch"),
     Row("JAX calls and steps, vs. Gloo", "jax"),
-    Row("Collectives in C, vs. MPI", "collectives patterns", f"(?!{P2P})"),
+    Row("C collectives in shared memory, vs. MPI", "collectives patterns", f"(?!{P2P})"),
 ]
 OTHER_ROWS = [
-    Row("Collectives over TCP, vs. MPI", "tcp patterns-tcp", f"(?!{P2P})"),
+    Row("Collectives over TCP, vs. MPI", "patterns-tcp", f"(?!{P2P})"),
     Row("Send and receive in C, vs. MPI", "patterns patterns-tcp", P2P),
-    Row("More ranks than CPUs, vs. MPI", "oversubscribed patterns-oversubscribed"),
+    Row("More ranks than CPUs, vs. MPI", "patterns-oversubscribed"),
 ]
 
 
@@ -99,9 +99,9 @@ def step_speedups() -> dict[str, dict[str, list[float]]]:
             job = f"{'FSDP2' if 'FSDP2' in row else 'DDP'}, {place}"
             is_speedup = place != ONE_HOST or " vs. " in column
             for setting, names in SETTINGS.items():
-                if is_speedup and column in names and job in found and "MLP" not in row:
+                if is_speedup and column in names:
                     found[job][setting].append(value(text))
-    return found
+    return {job: of for job, of in found.items() if any(of.values())}
 
 
 def range_text(speedups: list[float]) -> str:
@@ -126,27 +126,7 @@ def speedup_table(summarized: list[Row]) -> str:
 
 def worst_against_mpi() -> str:
     worst = min(case for row in OTHER_ROWS for case in row.cases() if case.verdict == "slower")
-    return f"The largest clear loss to MPI is {two_digits(worst.speedup)}: a {worst.name}.\n"
-
-
-def draw_steps() -> None:
-    """A line is a range of the table, and a dot one model."""
-    figure, jobs = new_figure(10.5, 3.4), step_speedups()
-    panel = figure.add_subplot(ylabel="Speedup over Gloo")
-    panel.axhline(1, color="#555555", linewidth=0.8)
-    lines = {}
-    for i, of in enumerate(jobs.values()):
-        for k, (setting, color) in enumerate(zip(SETTINGS, ("#8fc1ea", "#0b5cad", "#e08a1e"))):
-            if values := sorted(of[setting]):
-                x = i + 0.28 * (k - 1)
-                (lines[setting],) = panel.plot([x] * len(values), values, "o-", color=color)
-                panel.text(x, values[-1] + 0.1, range_text(values), ha="center", fontsize=8)
-    panel.set_xticks(range(len(jobs)), list(jobs))
-    panel.set_ylim(bottom=0)
-    panel.spines[["top", "right"]].set_visible(False)
-    names = [name.replace("`", "") for name in lines]
-    figure.legend(lines.values(), names, loc="outside upper center", ncols=3, frameon=False)
-    figure.savefig(ROOT / "docs/pictures/steps.svg", metadata={"Date": None})
+    return f"The largest other clear loss to MPI is {two_digits(worst.speedup)}: {worst.name}.\n"
 
 
 if __name__ == "__main__":
@@ -155,4 +135,3 @@ if __name__ == "__main__":
         ROOT / "README.md", "headline", f"{speedup_table(README_ROWS)}\n{worst_against_mpi()}"
     )
     write_block(BENCHMARKS, "summary", speedup_table(OTHER_ROWS))
-    draw_steps()
