@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Counts and predictions for many ranks on one host. docs/validation.md quotes the output. */
+ * Counts and predictions for many ranks on one host. */
 #include "inspect/tool_plans.h"
 #include "test.h"
 
