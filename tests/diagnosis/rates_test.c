@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The CPU use that `hocket top` shows, and which slowdown it names, from constructed flight
- * records. */
+ * The CPU use that `hocket top` shows, and which slowdown or straggler it names, from constructed
+ * flight records. */
 #include "why/cause.h"
 
 #include "test.h"
@@ -62,12 +62,43 @@ static void a_link_is_the_cause_unless_a_straggler_costs_more(void **state)
     assert_int_equal(finding_of(HK_PATH_MTU, 96, 8), FOUND_NETWORK);
 }
 
+/* Rank 0's record lacks the all_reduce in which that of rank 1 shows it waiting. */
+static cause_finding finding_after_reply(uint64_t waited_ms, uint64_t reply_ms)
+{
+    static hk_flight records[2];
+    hk_flight_comm comms[2];
+    flight_rank ranks[2];
+    for (uint32_t i = 0; i < 2; i++) {
+        comms[i] = (hk_flight_comm){.status = {.rank = i, .ranks = 2}, .entered = i, .awaited = i};
+        records[i].state = HK_FLIGHT_RUNNING;
+        records[i].comms = &comms[i];
+        records[i].ncomms = 1;
+        ranks[i] = (flight_rank){i + 1, i, .state = HK_FLIGHT_RUNNING, .record = &records[i]};
+    }
+    comms[1].status.state = HK_STATUS_WAITING;
+    comms[1].call = (hk_flight_call){.seq = 1, .signature.op = HK_ALL_REDUCE};
+    records[1].now_ns = waited_ms * 1000000;
+    ranks[1].reply_ns = reply_ms * 1000000;
+    const flight_job job = {.ranks = ranks, .n = 2, .size = 2, .running = true};
+    cause c = {.job = &job, .latest = &job, .is_culprit = (bool[2]){0}, .is_waiter = (bool[2]){0}};
+    cause_from_waits(&c, CAUSE_HANG_NS, false);
+    return c.finding;
+}
+
+static void a_record_from_before_the_wait_shows_no_straggler(void **state)
+{
+    assert_int_equal(finding_after_reply(1600, 1450), FOUND_NOTHING);
+    assert_int_equal(finding_after_reply(1600, 40), FOUND_LATE);
+    assert_int_equal(finding_after_reply(3000, 1450), FOUND_LATE);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_running_rank_shows_its_last_window),
         cmocka_unit_test(work_before_a_hang_does_not_count),
         cmocka_unit_test(a_link_is_the_cause_unless_a_straggler_costs_more),
+        cmocka_unit_test(a_record_from_before_the_wait_shows_no_straggler),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -150,6 +150,10 @@ static cause_finding verdict_of(const wait_graph *g, const flight_rank *waiter,
     if (r->state == HK_FLIGHT_DEAD && !ended_later) return FOUND_DEATH;
     if (flight_rank_waits_for_gpu(r) && waiter != r) return FOUND_LATE;
     if (g->nodes[i].blocked || edge != EDGE_ABSENT) return FOUND_NOTHING;
+    /* After a slow reply, the record of rank i may be older than the wait. */
+    if (waiter->reply_ns && !wait->failed && r->state == HK_FLIGHT_RUNNING &&
+        flight_waited_ns(waiter, wait) < waiter->reply_ns + BLOCKED_NS)
+        return FOUND_NOTHING;
     return r->state == HK_FLIGHT_EXITED && !ended_later ? FOUND_EXIT : FOUND_LATE;
 }
 

@@ -44,7 +44,7 @@ flight_rank *flight_job_add(flight_job *job, hk_flight *record, const char *path
     }
     hk_tool_flight_free(r->record);
     if (path) free(r->path);
-    *r = (flight_rank){h->token, h->rank, h->pid, "", record->state, record, r->path};
+    *r = (flight_rank){h->token, h->rank, h->pid, "", record->state, record, r->path, 0};
     if (path) r->path = strdup(path);
     memcpy(r->host, h->host, sizeof r->host);
     return r;
@@ -60,13 +60,19 @@ static flight_rank *add_peer(flight_job *job, const hk_flight_peer *peer)
     return r;
 }
 
+typedef struct job_query {
+    flight_job *job;
+    uint64_t begin_ns;
+} job_query;
+
 /* A file of this kernel is current, and one from a shared file system may not be. */
 static void take_reply(const hk_flight_peer *peer, hk_flight *record, void *arg)
 {
-    flight_rank *r = add_peer(arg, peer);
+    const job_query *query = arg;
+    flight_rank *r = add_peer(query->job, peer);
     const bool is_current = r && r->record && r->record->same_pids;
     if (record && !is_current) {
-        flight_job_add(arg, record, NULL);
+        flight_job_add(query->job, record, NULL)->reply_ns = tool_now_ns() - query->begin_ns;
         return;
     }
     hk_tool_flight_free(record);
@@ -85,8 +91,9 @@ void flight_job_query(flight_job *job, uint32_t calls, uint64_t timeout_us)
     const flight_rank *best = job->ranks;
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
         if (query_preference(r) > query_preference(best)) best = r;
+    job_query query = {job, tool_now_ns()};
     if (query_preference(best))
-        hk_tool_flight_query(best->path, calls, timeout_us, take_reply, job);
+        hk_tool_flight_query(best->path, calls, timeout_us, take_reply, &query);
     flight_job_complete(job);
 }
 

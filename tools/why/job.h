@@ -19,6 +19,7 @@ typedef struct flight_rank {
     hk_flight_state state;
     hk_flight *record; /* NULL: it is known only from other ranks */
     char *path;        /* of its file; may be NULL */
+    uint64_t reply_ns; /* that a query took to fetch the record: others may be so much older */
 } flight_rank;
 
 typedef struct flight_job {
