@@ -359,7 +359,7 @@ static void explain(const hki_rendezvous_address *p, int error, uint32_t other,
                "host %.30s gets no answer from %.70s (%s%s): check the address, %s", host, p->shown,
                means, strerror(-error),
                p->made ? "the firewall (HOCKET_PORT_RANGE) and NAT (HOCKET_ADVERTISE_ADDR)"
-                       : "and whether rank 0 has started");
+                       : "the firewall, and whether rank 0 has started");
 }
 
 /* Names are resolved again in each round: they can appear late, or change, as in Kubernetes. */

@@ -113,7 +113,7 @@ static void a_host_that_comes_late(void **state)
     const int r = connect_to(&p, 1200000, text);
     assert_int_equal(r, -ECONNREFUSED);
     assert_non_null(strstr(text, "no answer from this host"));
-    assert_non_null(strstr(text, "whether rank 0 has started"));
+    assert_non_null(strstr(text, "the firewall, and whether rank 0 has started"));
 }
 
 static void a_name_that_nobody_knows(void **state)

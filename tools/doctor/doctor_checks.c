@@ -90,9 +90,9 @@ static void report_bootstrap(const doctor_job *job, const char *name, checklist 
 {
     const uint32_t rank = job->versions ? blamed_rank(job) : 0;
     const char *remedy =
-        "check that every rank has started, with hocket 0.3 or later, and reaches "
-        "rank 0's address and port (docs/reference/launchers.md#bootstrap). A rank that cannot "
-        "connect prints its host on its standard error";
+        "check that every rank has started, with hocket 0.3 or later, and that no firewall blocks "
+        "rank 0's address and port (docs/reference/launchers.md#bootstrap). A PyTorch job may run "
+        "without that port. A rank that cannot connect prints its host on its standard error";
     if (job->versions)
         remedy = "all ranks had connected. Unless one has died or is stopped, large packets are "
                  "lost: check that all interfaces and switches have the same MTU";

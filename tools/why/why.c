@@ -166,9 +166,9 @@ static _Noreturn void fail_without_job(const flight_jobs *jobs)
         TOOL_USAGE,
         "no job of this user has a flight record here. Run it as the job's user on one of its "
         "hosts, in the same container and with the same HOCKET_FLIGHT_RECORDER, which must "
-        "not be off. A rank has no record before it starts to create a communicator, as while "
-        "torchrun waits for other nodes, or after it has ended well. A program on Gloo has none "
-        "either: restart it with HOCKET_REPLACE=gloo");
+        "not be off. A rank has no record before it starts to create a communicator, or after it "
+        "has ended well. If torchrun still waits for other nodes, check that no firewall blocks "
+        "the master port. A program on Gloo has no record: restart it with HOCKET_REPLACE=gloo");
 }
 
 static void print_cause(const cause *c, int order, bool is_first, size_t shown_jobs,
