@@ -6,7 +6,8 @@
  * the only one if it finds equal rates.
  *
  * On a busy host, a scheduling delay is as long as a transfer. So rates that differ enough to
- * change the plans are measured again, with longer transfers. */
+ * change the plans are measured again, with longer transfers. A round that does not finish by the
+ * probe's end counts as not measured. */
 #include "comm/link_probe.h"
 
 #include "comm/lifecycle.h"
@@ -26,12 +27,13 @@ enum {
 
 typedef struct probe {
     hk_comm *comm;
+    uint64_t end_us; /* no transfer starts after it */
     int distance;    /* to the host that this one sends to */
     uint8_t *buffer; /* zeros to send, then room to receive */
     size_t capacity; /* of each half */
 } probe;
 
-/* All zeros after a failure. All but `own_us` are equal on all hosts. */
+/* All zeros after a failure or the end. All but `own_us` are equal on all hosts. */
 typedef struct timing {
     size_t bytes;
     uint64_t own_us, shortest_us, longest_us;
@@ -70,7 +72,7 @@ static timing transfer(probe *p, size_t bytes)
         p->capacity = p->buffer ? bytes : 0;
         if (p->buffer) memset(p->buffer + bytes, 0, bytes);
     }
-    uint64_t own[2] = {p->capacity}, least[2];
+    uint64_t own[2] = {hki_now_us() < p->end_us ? p->capacity : 0}, least[2];
     /* This is also the barrier before the transfer. */
     if (hki_comm_collective(p->comm, HKI_ALL_REDUCE, own, least, 1, HK_U64, HK_MIN) || !least[0])
         return (timing){0};
@@ -138,6 +140,7 @@ static uint32_t choose_streams(probe *p, timing *best)
     uint32_t streams = FIRST_STREAMS;
     use_streams(p, streams);
     const timing several = best_of(p, measure(p, single.bytes), 1, goal);
+    if (!several.bytes) *best = several; /* one stream's rate must not get into the tune file */
     if (rate_of(several) < goal) return 1;
     use_streams(p, 1);
     /* The same size, because on a link with a long round trip the rate grows with the size. */
@@ -183,11 +186,11 @@ static hk_status exchange_rates(hk_comm *c, const timing rounds[ROUNDS], uint32_
     return status;
 }
 
-static hki_link_result run_rounds(hk_comm *c)
+static hki_link_result run_rounds(hk_comm *c, uint64_t end_us)
 {
     const int hosts = (int)c->routes.shape.ranks;
     hki_link_result result = {0};
-    probe p = {.comm = c, .distance = 1};
+    probe p = {.comm = c, .end_us = end_us, .distance = 1};
     timing rounds[ROUNDS] = {0};
     rounds[0] = measure(&p, FIRST_BYTES);
     result.streams = choose_streams(&p, &rounds[0]);
@@ -207,11 +210,13 @@ static hki_link_result run_rounds(hk_comm *c)
     }
     if (differ) status = exchange_rates(c, rounds, &result.mb_per_s, &differ);
     hki_free(p.buffer);
+    if (status) result.streams = 0;
     result.timed_out = status == HK_TIMEOUT;
     return result;
 }
 
-hki_link_result hki_link_probe(hk_comm *comm, uint32_t attempt, uint64_t timeout_us)
+hki_link_result hki_link_probe(hk_comm *comm, uint32_t attempt, uint64_t timeout_us,
+                               uint64_t end_us)
 {
     const hki_layout *l = comm->layout;
     const uint32_t me = comm->routes.shape.rank;
@@ -231,8 +236,8 @@ hki_link_result hki_link_probe(hk_comm *comm, uint32_t attempt, uint64_t timeout
     if (first && !hki_comm_derive(comm, &settings, first, l->hosts, uid, &c)) {
         hki_comm_abort_with(c, comm->failure.parent_aborted);
         c->tasks.p2p.in_flight_bytes = 0; /* no data may arrive before its receiver times it */
-        result = run_rounds(c);
-        if (result.mb_per_s)
+        result = run_rounds(c, end_us);
+        if (result.streams)
             hki_comm_destroy(c);
         else
             hki_comm_discard(c); /* does not wait for unreachable hosts */

@@ -14,8 +14,9 @@ typedef struct hki_link_result {
 } hki_link_result;
 
 /* All ranks call this without the lock, but only the first of each host takes part and gets a
- * result. Each `attempt` has its own connections. `timeout_us` is that of each transfer. */
-hki_link_result hki_link_probe(hk_comm *, uint32_t attempt, uint64_t timeout_us);
+ * result. Each `attempt` has its own connections. `timeout_us` is that of each transfer, and none
+ * starts after `end_us`. The streams are unknown only after a failure. */
+hki_link_result hki_link_probe(hk_comm *, uint32_t attempt, uint64_t timeout_us, uint64_t end_us);
 
 /* From this latency on, hki_stream_probe replaces it. */
 #define HKI_STREAM_PROBE_NS 1000000

@@ -41,7 +41,7 @@ static uint32_t streams_for(uint64_t flow_mb_per_s, uint64_t total_mb_per_s, int
     hk_comm comm = {.engine = &engine,
                     .layout = &layout,
                     .routes = {.peers = &peers, .shape.ranks = 2}};
-    probe p = {.comm = &comm, .distance = 1};
+    probe p = {.comm = &comm, .end_us = UINT64_MAX, .distance = 1};
     mock = (struct mock_link){flow_mb_per_s, total_mb_per_s, .delayed = delayed};
     timing best = measure(&p, FIRST_BYTES);
     const uint32_t streams = choose_streams(&p, &best);

@@ -106,13 +106,15 @@ static hk_status probe_once(hk_comm *comm, hki_handshake *h, bool streams, uint3
                             hki_link_result *results, bool *timed_out, char text[HKI_LINKS_TEXT])
 {
     const uint64_t begin_us = hki_now_us();
-    h->deadline_us = hki_max(h->deadline_us,
-                             begin_us + hki_min(comm->settings.init_timeout_us, MIN_PROBE_US));
+    const uint64_t least_us = hki_min(comm->settings.init_timeout_us, MIN_PROBE_US);
+    h->deadline_us = hki_max(h->deadline_us, begin_us + least_us);
     /* It must time out before the ranks that wait for its result do. */
     const uint64_t quarter_us = (h->deadline_us - begin_us) / 4;
+    /* And it must end before they do, however many transfers a busy host or a slow link needs. */
+    const uint64_t end_us = begin_us + least_us / 4 * 3;
     const hki_link_result own = streams ? hki_stream_probe(comm, 3 * quarter_us)
-                                        : hki_link_probe(comm, attempt, 3 * quarter_us);
-    if (own.mb_per_s) h->deadline_us += hki_now_us() - begin_us;
+                                        : hki_link_probe(comm, attempt, 3 * quarter_us, end_us);
+    if (streams ? own.mb_per_s : own.streams) h->deadline_us += hki_now_us() - begin_us;
     /* The grace period is short, because the ranks that do not probe keep their deadline. */
     const uint64_t grace_us = hki_min(quarter_us, MAX_GRACE_US);
     if (own.timed_out) h->deadline_us = hki_max(h->deadline_us, hki_now_us() + grace_us);

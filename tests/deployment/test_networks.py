@@ -243,6 +243,16 @@ def test_probe_adds_streams_where_flows_are_limited(tmp_path):
     assert not (tmp_path / "tune").exists(), "a later job would use the rate with one stream"
 
 
+@pytest.mark.timed
+@isolated
+def test_probe_ends_before_the_init_timeout():
+    """Choosing the streams would take longer here. Rank 1 only waits for the result."""
+    hosts(2)
+    for host in 0, 1:
+        testbed.limit_flows(host, "2mbit", "1gbit")
+    run([0, 0, 1], {"HOCKET_INIT_TIMEOUT": 3}, ["all_reduce"])
+
+
 @isolated
 def test_streams_leave_descriptors_for_other_connections():
     hosts(4)
