@@ -52,6 +52,9 @@ def rank_script(rank, ranks, fault, victim):
     if fault == "loop":  # rank r computes for (r + 1) * 10 ms per step
         loop = [f"compute size={(rank + 1) * 10}", f"all_reduce size={LOOP_BYTES // 4}"]
         return [*lines, *repeated(loop, 140), "print steady", *loop, "repeat size=2"]
+    if fault == "straggler":  # far more than a busy machine delays a call
+        loop = [*(["compute size=200"] if rank == victim else []), "all_reduce size=1"]
+        return [*lines, *loop, f"repeat size={len(loop)}"]
     if fault == "scan":  # the odd ranks are late; rank 2 needs rank 1, but not rank 3
         return [*lines, *([] if rank % 2 else ["scan size=5"]), "sleep"]
     lines += repeated(step(rank, ranks, fault if rank == victim else None), 100)

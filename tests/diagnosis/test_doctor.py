@@ -169,7 +169,6 @@ def test_healthy_on_two_hosts(rounds: int) -> None:
             bandwidth="^skipped eth0 of .* achieves .*bit/s.*give --link-rate",
             network=r"^ok .*10.77.0.0/24 \(eth0\).*10.88.0.0/24 \(eth1\)",
             placement="^ok 2 ranks on each of 2 hosts, interleaved",
-            cpu_limit="^ok rank . .* sends .* with 1 thread at",
         )
 
 
@@ -207,6 +206,7 @@ def test_a_core_or_the_link_is_the_limit(tmp_path: Path) -> None:
     two_cpus()
     hosts(2)
     many = mock_affinity(tmp_path)
+    on_hosts([0, 1, 0, 1]).says(cpu_limit="^ok rank . .* sends .* with 1 thread at")
     on_hosts([0, 1]).says(cpu_limit="^ok .* 1 thread .* CPU is the limit.* it has 2")
     on_hosts([0, 1], f"{many} HOCKET_THREADS=1").says(cpu_limit="^problem .*HOCKET_THREADS=2")
     on_hosts([0, 1], many).says(cpu_limit="with 4 threads")

@@ -56,8 +56,8 @@ def on_terminal(job, columns=0, **variables):
 
 
 def test_straggler_is_marked_in_80_columns():
-    with Job("loop", ranks=2) as job:
-        job.await_output("steady")
+    with Job("straggler", victim=1, ranks=2) as job:
+        job.await_output()
         wait_until(lambda: job.ask("top"), lambda answer: answer.get("straggler") == 1)
         wait_until(lambda: on_terminal(job), re.compile(r"\033\[33m +\*1 .*% +all_reduce").search)
         plain = on_terminal(job, NO_COLOR="1")

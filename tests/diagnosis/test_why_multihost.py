@@ -9,6 +9,7 @@ import time
 import pytest
 import testbed
 from flight_jobs import Job, await_cause
+from isolation import shell
 from job import wait_until
 
 
@@ -27,6 +28,15 @@ def answer_from_copy(job):
     return job.ask("why", copy)
 
 
+def delay_second_frames(host):
+    """By 10 ms. With so small a burst, testbed.shape would drop large packets like a wrong MTU."""
+    limit = "htb rate 80kbit burst 1 cburst 1 quantum 1500"
+    for space, device in (f"host{host}", "eth0"), ("switch", f"port{host}"):
+        shell(f"""
+            tc -n {space} qdisc replace dev {device} root handle 1: htb default 1
+            tc -n {space} class add dev {device} parent 1: classid 1:1 {limit}""")
+
+
 @pytest.mark.slow
 def test_a_stopped_rank_behind_a_slow_link():
     """A heartbeat that is still in flight must not make it look unreachable."""
@@ -35,7 +45,7 @@ def test_a_stopped_rank_behind_a_slow_link():
         job.await_cause("late", [1])
         # The copy lacks the record that shows that rank 1 is not blocked itself.
         await_cause(lambda: answer_from_copy(job), "other", [], "waited for rank 1")
-        testbed.shape(10, "80kbit", burst="150")  # a second frame waits for 10 ms
+        delay_second_frames(10)
         job.processes[1].signal(signal.SIGSTOP)
         await_cause(lambda: answer_from_copy(job), "stopped", [1], previous="other")
         for _ in range(40):
