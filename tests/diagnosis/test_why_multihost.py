@@ -31,7 +31,10 @@ def answer_from_copy(job):
 def delay_second_frames(host):
     """By 10 ms. With so small a burst, testbed.shape would drop large packets like a wrong MTU."""
     limit = "htb rate 80kbit burst 1 cburst 1 quantum 1500"
-    for space, device in (f"host{host}", "eth0"), ("switch", f"port{host}"):
+    devices = {f"host{host}": "eth0"}
+    if os.path.exists("/run/netns/switch"):  # links with emulated latency have none
+        devices["switch"] = f"port{host}"
+    for space, device in devices.items():
         shell(f"""
             tc -n {space} qdisc replace dev {device} root handle 1: htb default 1
             tc -n {space} class add dev {device} parent 1: classid 1:1 {limit}""")
