@@ -246,18 +246,26 @@ static bool is_being_refused(hki_remote *c, uint32_t rank, uint64_t now_us)
     return l && l->state == HKI_DIALING && l->refused && now_us < l->since_us + grace_us(c);
 }
 
+static bool is_gone(hki_remote *c, uint32_t rank, uint64_t now_us)
+{
+    const hki_remote_peer *k = &c->others[rank];
+    const uint64_t ended_us = k->lost_us ? k->lost_us : k->refused_us;
+    if (!ended_us) return false;
+    const uint64_t at = now_us ? now_us : hki_now_us();
+    /* If it answers after a link broke, its other links stay open, and data may be lost. */
+    if (!k->left && k->answered_us > ended_us + grace_us(c)) return true;
+    return at > hki_max(ended_us, hki_remote_last_inbound_us(c, rank, at)) + grace_us(c) &&
+           !(now_us && is_being_refused(c, rank, now_us));
+}
+
 hk_status hki_remote_gone(hki_board *b, uint32_t rank, uint64_t now_us)
 {
     hki_remote *c = hki_remote_of(b);
     const hki_remote_peer *k = &c->others[rank];
-    const uint64_t ended_us = k->lost_us ? k->lost_us : k->refused_us;
-    if (ended_us) {
-        const uint64_t at = now_us ? now_us : hki_now_us();
-        /* If it answers after a link broke, its other links stay open, and data may be lost. */
-        if (!k->left && k->answered_us > ended_us + grace_us(c)) return HK_PEER_LOST;
-        if (at > hki_max(ended_us, hki_remote_last_inbound_us(c, rank, at)) + grace_us(c) &&
-            !(now_us && is_being_refused(c, rank, now_us)))
-            return k->left ? HK_PEER_LEFT : HK_PEER_LOST;
+    if (is_gone(c, rank, now_us)) {
+        /* After mere refusals, a reverse connection may still come. */
+        c->tcp.others[rank].is_gone = k->lost_us;
+        return k->left ? HK_PEER_LEFT : HK_PEER_LOST;
     }
     hki_remote_probe_broken(c);
     look(c, rank, now_us);

@@ -137,6 +137,10 @@ void hki_tcp_sweep(hki_tcp *t, uint64_t now)
             continue;
         }
         l->may_have_ended = true;
+        if (l->q_used && l->comm && l->state != HKI_UP && l->comm->others[l->peer].is_gone) {
+            hki_link_broke(l);
+            l->state = HKI_CLOSED;
+        }
         if (!l->out || !l->comm || l->state == HKI_UP || l->state == HKI_CLOSED) continue;
         if (is_overdue(l, now)) move(l); /* the answer may have come while this rank computed */
         if (l->state == HKI_UP || l->state == HKI_CLOSED) continue;

@@ -43,6 +43,7 @@ typedef struct hki_tcp_other {
     atomic_bool moved; /* a message arrived or was released since the last hki_tcp_receiving */
     bool probed;      /* its idle links got keepalive probes */
     bool dropped;     /* see hki_port_ops.drop */
+    bool is_gone;     /* it was lost or has left, so no link with messages for it will come up */
 } hki_tcp_other;
 
 typedef enum hki_link_event {
@@ -130,7 +131,8 @@ bool hki_tcp_open(hki_tcp *, int epoll, uint64_t token, bool here, char error[16
 void hki_tcp_close(hki_tcp *);
 void hki_tcp_forked(hki_tcp *);
 bool hki_tcp_progress(hki_tcp *);
-/* Expires or redials connections that are not up. To be called periodically. */
+/* Expires or redials connections that are not up, and closes those that hold messages for a rank
+ * that is gone. To be called periodically. */
 void hki_tcp_sweep(hki_tcp *, uint64_t now);
 
 /* Accepts connections for a communicator whose `tcp` and `shape` are set. Returns false without

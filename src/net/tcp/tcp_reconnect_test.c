@@ -87,23 +87,45 @@ static void test_a_busy_connection_reopens(void **state)
     expect_message(0, 1, BYTES);
 }
 
-/* The payload is where `reserve` has put it, although a new message would take another link. */
-static void test_a_reset_between_reserve_and_commit(void **state)
+/* Queues a message of rank 1 on its accepted link, which then waits to be reopened. */
+static void reset_between_reserve_and_commit(void)
 {
     const uint32_t peer = 0;
     const hki_outgoing message = {.peers = &peer, .n = 1, .bytes = 8};
     void *at;
     hki_places places = {.at = &at};
-    hki_msg got;
     deliver(0, BYTES);
     assert_int_equal(w.port[1]->ops->reserve(w.port[1], &message, &places), HKI_GO);
     memcpy(at, "payload", 8);
     close_connection(true);
     hki_link_read(accepted());
     w.port[1]->ops->commit(w.port[1], &message);
+}
+
+/* The payload is where `reserve` has put it, although a new message would take another link. */
+static void test_a_reset_between_reserve_and_commit(void **state)
+{
+    hki_msg got;
+    reset_between_reserve_and_commit();
     while (w.port[0]->ops->peek(w.port[0], 1, &got) != HKI_GO)
         assert_false(step());
     assert_memory_equal(got.data, "payload", 8);
+}
+
+/* A call returns only once nothing is queued, and rank 0 will never dial again. */
+static void test_nothing_stays_queued_for_a_rank_that_is_gone(void **state)
+{
+    hki_board *b = w.board[1];
+    hki_failure_report report;
+    reset_between_reserve_and_commit();
+    leave(0);
+    w.end[0]->ops->close(w.end[0]);
+    w.end[0] = NULL;
+    assert_int_equal(w.port[1]->ops->unread(w.port[1], 0), 1);
+    UNTIL(b->ops->gone(b, 0, hki_now_us()));
+    hears(1, &report, hki_now_us());
+    assert_int_equal(w.port[1]->ops->unread(w.port[1], 0), 0);
+    assert_true(hki_tcp_dropped(comm(1), 0));
 }
 
 static void test_unacknowledged_data_is_an_error(void **state)
@@ -165,6 +187,7 @@ int main(void)
                                        TEST(test_a_busy_connection_reopens),
                                        PRIVATE(test_a_busy_connection_reopens),
                                        TEST(test_a_reset_between_reserve_and_commit),
+                                       TEST(test_nothing_stays_queued_for_a_rank_that_is_gone),
                                        TEST(test_unacknowledged_data_is_an_error),
                                        TEST(test_a_lost_message_of_the_dialer_is_an_error),
                                        TEST(test_a_lost_message_to_the_dialer_is_an_error),
