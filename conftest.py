@@ -48,7 +48,8 @@ def unmark_first_cases(items: list[pytest.Item], name: str) -> None:
     """Applies `after=N`: the marker does not hold for the first N cases of its test."""
     seen: Counter[str] = Counter()
     for item in items:
-        seen[test := item.nodeid.partition("[")[0]] += 1
+        test = item.nodeid.partition("[")[0]
+        seen[test] += 1
         marker = item.get_closest_marker(name)
         if marker and seen[test] <= marker.kwargs.get("after", 0):
             item.own_markers.remove(marker)
