@@ -25,19 +25,25 @@ typedef struct receiver {
     uint32_t rank;
 } receiver;
 
+static bool may_have_ended(const hki_routes *routes, uint32_t rank)
+{
+    hki_board *remote = routes->remote;
+    return routes->peers[rank]->exits || remote->ops->has_ended(remote, rank) ||
+           remote->ops->is_reconnecting(remote, rank);
+}
+
 static bool has_verdict(void *arg)
 {
     const receiver *r = arg;
-    return hki_has_failed(r->tasks) || hki_peer_gone(r->tasks->routes, r->rank, hki_now_us());
+    return hki_has_failed(r->tasks) || hki_peer_gone(r->tasks->routes, r->rank, hki_now_us()) ||
+           !may_have_ended(r->tasks->routes, r->rank);
 }
 
 /* A remote rank counts as gone only a moment after its connection has ended. */
 static hk_status receiver_gone(const hki_tasks *tasks, uint32_t rank)
 {
-    hki_board *remote = tasks->routes->remote;
-    if (remote && !hki_routes_local(tasks->routes, rank)) {
-        const bool ends = tasks->routes->peers[rank]->exits || remote->ops->has_ended(remote, rank);
-        if (!ends || hki_in_callback()) return HK_OK;
+    if (tasks->routes->remote && !hki_routes_local(tasks->routes, rank)) {
+        if (!may_have_ended(tasks->routes, rank) || hki_in_callback()) return HK_OK;
         hki_engine_wait(tasks->engine, has_verdict, &(receiver){tasks, rank},
                         hki_now_us() + VERDICT_US);
     }

@@ -352,7 +352,8 @@ static void a_collective_that_only_sends_fails_too(void **state)
     for (unsigned k = 0; k < 20; k++) {
         how = k / 2 % 2 ? EXITS : KILLED;
         sender_case = k / 4;
-        if (!in_sample(k, 4, sender_case)) continue;
+        /* Every sample has a kill over TCP, which at first looks like a proxy's reset. */
+        if (k != 1 && !in_sample(k, 4, sender_case)) continue;
         run_on(k % 2 ? "tcp" : "shm", only_sends, 2, 1);
     }
 }

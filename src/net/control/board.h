@@ -64,6 +64,9 @@ typedef struct hki_board_ops {
     bool (*send_setup)(hki_board *, uint32_t rank, const uint8_t message[HKI_SETUP_BYTES]);
     /* Returns whether rank has left or is lost. Unlike `gone`, it sends and awaits nothing. */
     bool (*has_ended)(hki_board *, uint32_t rank);
+    /* Returns whether a connection to rank has broken, and its host has yet to accept or refuse a
+     * new one. Until then, a dead rank looks like a connection that a proxy has closed. */
+    bool (*is_reconnecting)(hki_board *, uint32_t rank);
     /* Dials rank if necessary, and returns whether a connection to it has ever been up. */
     bool (*connect)(hki_board *, uint32_t rank);
     /* Returns the shortest round trip of that connection, or 0 if it is unknown. */

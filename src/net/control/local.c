@@ -184,9 +184,9 @@ static void leave(hki_board *b)
     hki_free(b);
 }
 
-static const hki_board_ops ops = {entered, calls,    waits, gone, presence, failed,
-                                  alarmed, bulletin, NULL,  fail, needed,   leave,
-                                  NULL,    NULL,     NULL,  NULL, NULL,     NULL};
+static const hki_board_ops ops = {entered,  calls, waits, gone,   presence, failed, alarmed,
+                                  bulletin, NULL,  fail,  needed, leave,    NULL,   NULL,
+                                  NULL,     NULL,  NULL,  NULL,   NULL};
 
 hki_board *hki_control_join_local(const hki_joining *j)
 {

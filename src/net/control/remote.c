@@ -199,6 +199,13 @@ static bool has_ended(hki_board *b, uint32_t rank)
     return peer->lost_us || peer->refused_us;
 }
 
+static bool is_reconnecting(hki_board *b, uint32_t rank)
+{
+    const hki_remote *c = hki_remote_of(b);
+    const hki_link *l = c->tcp.out[hki_tcp_at(&c->tcp, hki_tcp_control(&c->tcp), rank, 0)];
+    return c->others[rank].reset_us && (!l || l->state == HKI_DIALING || l->state == HKI_CLOSED);
+}
+
 static uint32_t undelivered(hki_board *b)
 {
     for (uint32_t r = 0; b->transport->undelivered && r < hki_remote_of(b)->tcp.shape.ranks; r++)
@@ -253,6 +260,7 @@ static const hki_board_ops ops = {.entered = hki_remote_entered,
                                   .send_setup = send_setup,
                                   .round_trip_us = round_trip_us,
                                   .has_ended = has_ended,
+                                  .is_reconnecting = is_reconnecting,
                                   .connect = connect_to,
                                   .explain_unconnected = explain_unconnected};
 

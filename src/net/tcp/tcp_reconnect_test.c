@@ -87,6 +87,19 @@ static void test_a_busy_connection_reopens(void **state)
     expect_message(0, 1, BYTES);
 }
 
+/* Under HK_SCOPE_PEER, the sender of a collective waits as long as this state lasts. */
+static void test_reconnecting_ends_if_the_peer_lives(void **state)
+{
+    hki_board *b = w.board[0];
+    deliver(0, BYTES);
+    assert_false(b->ops->is_reconnecting(b, 1));
+    close_connection(true);
+    hki_link_read(dialed());
+    assert_true(b->ops->is_reconnecting(b, 1));
+    UNTIL(b->ops->gone(b, 1, hki_now_us()) || !b->ops->is_reconnecting(b, 1));
+    assert_false(b->ops->has_ended(b, 1));
+}
+
 /* Queues a message of rank 1 on its accepted link, which then waits to be reopened. */
 static void reset_between_reserve_and_commit(void)
 {
@@ -186,6 +199,7 @@ int main(void)
                                        PRIVATE(test_a_connection_reopens_with_all_that_has_arrived),
                                        TEST(test_a_busy_connection_reopens),
                                        PRIVATE(test_a_busy_connection_reopens),
+                                       TEST(test_reconnecting_ends_if_the_peer_lives),
                                        TEST(test_a_reset_between_reserve_and_commit),
                                        TEST(test_nothing_stays_queued_for_a_rank_that_is_gone),
                                        TEST(test_unacknowledged_data_is_an_error),
