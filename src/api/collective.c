@@ -259,8 +259,7 @@ static HKI_INLINED hki_entry *repeated(hk_comm *comm, const call_args *g, hki_me
 static HKI_INLINED bool fast_path_ok(hk_comm *comm, const call_args *g, hki_entry *e,
                                      hk_request **request)
 {
-    const uint64_t seq = comm->tasks.seq + 1;
-    if (hki_parallel_votes(&comm->tasks.channels[seq % HKI_CHANNELS], e, seq)) return false;
+    if (HKI_UNLIKELY(e->may_split)) return false;
     return comm->fast_path && !comm->tasks.unfinished && !comm->groups && !comm->engine->calling &&
            comm->tasks.free && (e->prepared || hki_task_prepare(&comm->tasks, e)) &&
            (!request || (g->try_now && hki_progress_start(comm->engine)));

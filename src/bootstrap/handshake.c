@@ -93,7 +93,7 @@ void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSH
     p[24] = h->slots;
     p[25] = h->threads.count;
     p[26] = h->threads.bytes_log2;
-    p[27] = h->threads.is_auto;
+    p[27] = (uint8_t)(h->threads.is_auto | h->threads.sockets << 1);
     hki_put16(p + 28, h->shares);
     hki_put16(p + 30, h->copy_profile);
     hki_put32(p + 56, h->slot_bytes);
@@ -135,7 +135,7 @@ static void unpack(const uint8_t p[HKI_HANDSHAKE_HELLO], hki_handshake_hello *h)
     h->strict = (uint16_t)halves;
     h->device_pool_log2 = (uint16_t)(halves >> 16);
     h->slots = p[24];
-    h->threads = (hki_threads){p[25], p[26], p[27]};
+    h->threads = (hki_threads){p[25], p[26], p[27] & 1, p[27] >> 1};
     h->shares = hki_get16(p + 28);
     h->copy_profile = hki_get16(p + 30);
     h->slot_bytes = hki_get32(p + 56);

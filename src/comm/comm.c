@@ -130,6 +130,14 @@ static uint32_t streams_for_latency(const hki_layout *l, uint32_t probed)
     return (uint32_t)hki_min(hki_max(least, measured), HKI_SOCKETS);
 }
 
+static uint32_t most_streams(const hk_comm *comm, const hki_layout *l)
+{
+    uint32_t probed = 0;
+    for (uint32_t r = 0; r < l->ranks; r++)
+        probed = (uint32_t)hki_max(probed, comm->routes.peers[r]->streams);
+    return l->latency_ns >= HKI_STREAM_PROBE_NS ? streams_for_latency(l, probed) : probed;
+}
+
 bool hki_comm_know_hosts(hk_comm *comm)
 {
     const uint32_t ranks = comm->routes.shape.ranks;
@@ -159,7 +167,7 @@ bool hki_comm_know_hosts(hk_comm *comm)
             l, comm->routes.peers[comm->routes.shape.rank]->streams);
     comm->routes.shape.has_link_rates = l->slowest_rate && l->latency_ns < HKI_STREAM_PROBE_NS;
     comm->routes.shape.local_ranks = comm->tasks.local_ranks;
-    hki_threads_apply(comm);
+    hki_threads_apply(comm, most_streams(comm, l));
     comm->tasks.p2p.in_flight_bytes = hki_p2p_in_flight_bytes(l->slowest_rate,
                                                               comm->routes.shape.latency_ns);
     if (comm->routes.remote) hki_control_set_shape(comm->routes.remote, &comm->routes.shape);

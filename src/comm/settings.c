@@ -128,7 +128,7 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
     s->slot_bytes = slot_bytes / HKI_LINE * HKI_LINE;
     s->slots = (uint32_t)slots;
     s->device_pool_log2 = 63 - (uint32_t)__builtin_clzll(device_pool);
-    s->sockets = (uint32_t)sockets;
+    s->sockets = s->threads.sockets = (uint8_t)sockets;
     s->security = (hki_security)security;
     /* The lengths of compressed messages reveal something of their contents. */
     const bool hides_lengths = lossless == HKI_LOSSLESS_AUTO && s->security == HKI_PRIVATE;

@@ -8,7 +8,9 @@
  * workers wake only if there is work. A probe runs on one core, so it cannot tell more. */
 #define FILLED_MB_PER_S 400
 #define FILLED_ENCODED_MB_PER_S 150 /* with a codec or encryption */
-#define VOTE_NS 50000 /* the latency up to which a vote is short beside HOCKET_THREAD_BYTES */
+/* The latency that is short beside a call of HOCKET_THREAD_BYTES. A split call does not send ahead,
+ * and without worker channels each of its parts waits for the link. */
+#define SHORT_NS 50000
 
 /* Counts the entries of a comma-separated list that equal a later one. */
 static uint32_t count_repeats(const char *list)
@@ -38,15 +40,18 @@ bool hki_threads_read(hki_threads *out, char error[160])
     return true;
 }
 
-void hki_threads_apply(hk_comm *comm)
+void hki_threads_apply(hk_comm *comm, uint32_t auto_streams)
 {
     hki_shape *shape = &comm->routes.shape;
     const hki_layout *l = comm->layout;
     uint64_t bytes = UINT64_MAX;
+    size_t threads = 1, streams = 1;
     bool is_auto = true;
     for (uint32_t r = 0; r < shape->ranks; r++) {
         const hki_threads *of = &comm->routes.peers[r]->threads;
+        streams = hki_max(streams, of->sockets ? of->sockets : auto_streams);
         if (of->count < 2) continue;
+        threads = hki_max(threads, of->count);
         bytes = hki_min(bytes, 1ULL << of->bytes_log2);
         is_auto &= of->is_auto;
     }
@@ -54,7 +59,12 @@ void hki_threads_apply(hk_comm *comm)
     shape->has_workers = bytes != UINT64_MAX && shape->ranks > 1 &&
                          (l->hosts == 1 || t->has_worker_channels);
     if (!shape->has_workers) return;
-    bytes *= 1 + shape->latency_ns / VOTE_NS;
+    /* A worker channel has one TCP stream, so a link that needs more streams gets more parts.
+     * Shared memory buffers little, so each thread gets a second part for when its peer is late. */
+    const size_t parts = l->hosts > 1 ? hki_max(threads, streams) : 2 * threads;
+    comm->tasks.cache.split_parts = (uint32_t)hki_min(parts, HKI_WORKER_CHANNELS / HKI_CHANNELS);
+    comm->tasks.cache.split_streams = l->hosts > 1 ? (uint32_t)streams : 1;
+    bytes *= 1 + shape->latency_ns / SHORT_NS;
     const uint32_t rate = is_auto && l->slowest_rate ? l->slowest_rate : UINT32_MAX;
     size_t *split_bytes = comm->tasks.cache.split_bytes;
     split_bytes[1] = rate > FILLED_ENCODED_MB_PER_S ? bytes : 0;

@@ -7,7 +7,8 @@
 
 /* Returns false with a text. With `auto`, `count` has only the threads that interfaces add. */
 bool hki_threads_read(hki_threads *, char error[160]);
-/* Applies the settings of all ranks, once the layout is known. All ranks get the same result. */
-void hki_threads_apply(hk_comm *);
+/* Applies the settings of all ranks, once the layout is known. All ranks get the same result.
+ * `auto_streams` is the most that HOCKET_SOCKETS=auto gives any rank. */
+void hki_threads_apply(hk_comm *, uint32_t auto_streams);
 
 #endif

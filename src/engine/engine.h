@@ -120,7 +120,9 @@ typedef struct hki_engine {
     hki_recorder recorder;
     bool is_starting; /* hk_announce_startup holds a reference */
     hki_poll_backoff poll;
-    bool paused_region; /* the last parallel region ended with work left */
+    /* Since the pollers' current turn began: a parallel region has ended with work left; an
+     * operation has finished, so its caller may want to return. */
+    bool paused_region, has_finished;
     hki_workers workers;
 } hki_engine;
 

@@ -7,15 +7,22 @@
 #include "os/os.h"
 
 #define FORK_US 100000 /* for a thread to let go of the engine before a fork */
+#define REGION_US 5000000 /* and for workers to stop, unless a signal handler among them forks */
 
 hki_process_state hki_process = {.lock = PTHREAD_MUTEX_INITIALIZER};
 _Atomic uint64_t hki_forks;
 static bool still; /* before a fork: the engine's lock is taken for it */
 
+/* Asking for the lock ends a parallel region, but a preempted worker may take long to leave it. */
 bool hki_engine_try_lock(hki_engine *e)
 {
-    for (const uint64_t until = hki_now_us() + FORK_US; !hki_lock_try(&e->lock); hki_yield())
-        if (hki_now_us() >= until) return false;
+    const uint64_t begin_us = hki_now_us();
+    for (uint64_t until_us = begin_us + FORK_US; !hki_lock_try_or_ask(&e->lock); hki_yield()) {
+        const uint64_t now_us = hki_now_us();
+        if (hki_workers_are_busy(&e->workers) && now_us < begin_us + REGION_US)
+            until_us = now_us + FORK_US;
+        if (now_us >= until_us) return false;
+    }
     return true;
 }
 

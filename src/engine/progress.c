@@ -18,7 +18,7 @@
 void hki_engine_pump_pollers(hki_engine *e)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
-    e->polls = false;
+    e->polls = e->paused_region = e->has_finished = false;
     for (hki_poller *p = e->pollers; p; p = p->next)
         if (p->ops->progress(p)) e->progress++;
 }

@@ -15,7 +15,7 @@ typedef struct hki_region {
      * One thread at a time calls it for an item. */
     bool (*advance)(void *arg, uint32_t item);
     void *arg;
-    uint32_t items, threads; /* both at most HKI_MAX_THREADS; the caller counts as a thread */
+    uint32_t items, threads; /* the caller counts as a thread */
     uint32_t advances;       /* per thread, after which it ends */
     bool has_work;           /* so all workers wake at once */
     hki_lock *yields_to;     /* the region ends early if another thread wants this lock; or NULL */
@@ -32,7 +32,7 @@ typedef struct hki_workers {
     _Atomic uint32_t advances; /* in this region */
     _Atomic uint32_t wakeups, sleepers;
     atomic_bool caller_sleeps;
-    atomic_bool is_taken[HKI_MAX_THREADS]; /* by item */
+    atomic_bool is_taken[HKI_WORKER_CHANNELS]; /* by item */
 } hki_workers;
 
 typedef enum hki_region_end {

@@ -33,25 +33,6 @@ void hki_run_hand_over(hki_run *r)
         memcpy(r->base[HKI_TEMP] + k * temp, r->base[HKI_TEMP], temp);
 }
 
-void hki_run_start_part(hki_run *r, const hki_run *whole, const hki_program *g, uint32_t first,
-                        hki_port *port)
-{
-    hki_run_start(r, g, port, whole->base[HKI_IN], whole->base[HKI_OUT], r->base[HKI_TEMP], r->lent,
-                  whole->fingerprint);
-    port->streams = whole->port->streams;
-    r->streams_from = whole->streams_from;
-    r->lends = whole->lends;
-    r->fetched = whole->fetched;
-    r->residual = whole->residual;
-    r->coding = whole->coding;
-    r->event = true;
-    r->fast_path = false;
-    r->chunk = first;
-    r->steps_done = first * g->plan->nsteps;
-    for (uint32_t i = 0; i < g->plan->nsteps; i++)
-        r->done[i] = first;
-}
-
 static bool hazards_done(const hki_run *r, uint32_t chunk, uint32_t i)
 {
     const hki_hazards *h = &r->program->plan->hazards;

@@ -183,10 +183,6 @@ void hki_run_hand_over(hki_run *);
 hki_run_state hki_run_event(hki_run *);
 /* The same, but BLOCKED at the latest about `chunks` after those in flight. */
 hki_run_state hki_run_event_bounded(hki_run *, uint32_t chunks);
-/* Starts an event-driven run on the chunks of `whole` from `first` on. The program is a copy, whose
- * `chunks` is the end. The caller has set base[HKI_TEMP], a zeroed `lent`, and the three lists. */
-void hki_run_start_part(hki_run *, const hki_run *whole, const hki_program *, uint32_t first,
-                        hki_port *);
 /* Returns true if, in its chunks in flight, a blocked run has yet to send to `peer`, or to receive
  * from it while no message of it is there. */
 bool hki_run_needs(const hki_run *, uint32_t peer);

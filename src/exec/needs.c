@@ -6,7 +6,9 @@
 /* Steps on blocks that ended in an earlier chunk send and receive nothing. */
 static bool transfers(const hki_program *g, const hki_step *s, uint32_t chunk)
 {
+    const size_t elems = g->steps[s - g->plan->steps].elems;
     if (s->kind >= HKI_STEP_POST) return chunk == 0;
+    if (elems) return elems_of(g, elems, chunk);
     for (uint32_t k = 0; k < s->slice.n; k++)
         if (piece_elems(g, s->slice.buf, hki_slice_block(g->plan, s->slice, k), chunk)) return true;
     return false;

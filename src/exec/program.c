@@ -8,7 +8,11 @@
 size_t hki_program_done_bytes(const hki_program *g)
 {
     const size_t n = g->plan->nsteps;
-    return n * (g->pipeline.depth * sizeof(uint64_t) + sizeof(uint32_t)) + 1;
+    /* A part of such a call has its own `steps` and `src_at` behind `done`. */
+    const size_t copies = hki_op_own_counts(g->plan->call.op)
+                              ? n * sizeof *g->steps + g->plan->nsrcs * sizeof *g->src_at
+                              : 0;
+    return n * g->pipeline.depth * sizeof(uint64_t) + (n + 1) * sizeof(uint32_t) + copies;
 }
 
 static bool room(void *vector, uint32_t want, uint32_t *have, size_t entry)

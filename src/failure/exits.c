@@ -96,7 +96,8 @@ static bool collective_needs(const hki_tasks *tasks, uint32_t rank, bool ended, 
         if (!t) continue;
         if (ended && ended_before(tasks, rank, t->seq)) return true;
         const bool probe = ended || waits_long(t, now_us);
-        if (remote && probe && t->started && !hki_payload_is_pending(t) && hki_task_needs(t, rank))
+        if (remote && probe && t->started && !hki_payload_is_pending(t) &&
+            hki_run_needs(&t->run, rank))
             return true;
     }
     return false;

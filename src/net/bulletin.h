@@ -46,7 +46,7 @@ typedef struct hki_bulletin {
     _Atomic uint32_t sends; /* the owner has used hk_send or hk_recv: there may be messages */
     _Atomic uint64_t unreachable[6]; /* a packed rank set: peers that do not answer the owner */
     /* The owner is using memory of another: on its usual channels, and on each worker channel. */
-    _Alignas(HKI_LINE) _Atomic uint8_t putting[1 + HKI_MAX_THREADS];
+    _Alignas(HKI_LINE) _Atomic uint8_t putting[1 + HKI_WORKER_CHANNELS];
     _Atomic uint32_t keeps_p2p; /* its sends and receives outlast HKI_RANK_FAILED */
     _Alignas(HKI_LINE) hki_failure_report failure_report; /* valid once state is HKI_RANK_FAILED */
     _Alignas(HKI_LINE) hki_activity activity;

@@ -127,7 +127,8 @@ typedef struct hki_port_ops {
      * this process discards none, or the transport has no `drop`. */
     bool (*transmitted)(hki_port *, uint32_t peer);
     /* Only worker channels use these two. Their endpoints may run on different threads at once,
-     * for the peers for which `connect` has given HKI_GO. Its HKI_BROKEN breaks nothing. */
+     * for the peers for which `connect` has given HKI_GO. Its HKI_BROKEN breaks nothing. Local
+     * ranks can connect to this one once it has connected to itself. */
     hki_go (*connect)(hki_port *, uint32_t peer);
     /* Reads and writes this endpoint's sockets. Returns whether anything moved. Optional. */
     bool (*progress)(hki_port *);

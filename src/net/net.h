@@ -13,16 +13,18 @@
 
 #define HKI_ADDRESSES 16
 #define HKI_SOCKETS 16    /* most TCP streams from one rank to another, for each channel */
-#define HKI_MAX_THREADS HKI_SOCKETS /* of one call; also the most worker channels */
+#define HKI_MAX_THREADS HKI_SOCKETS /* of one call; also the most parts on worker channels */
+#define HKI_WORKER_CHANNELS HKI_MAX_THREADS
 #define HKI_DIAL_TEXT 304 /* bytes that explain why a rank cannot be connected to */
 #define HKI_BULK_CHANNEL 0 /* on high-latency links it is paced, and has the large collectives */
-#define HKI_WIRE_VERSION 5
+#define HKI_WIRE_VERSION 6
 #define HKI_SETUP_BYTES 64 /* of a message by which a transport sets up its connections */
 
-/* A rank's HOCKET_THREADS and HOCKET_THREAD_BYTES. */
+/* A rank's HOCKET_THREADS, HOCKET_THREAD_BYTES and HOCKET_SOCKETS. */
 typedef struct hki_threads {
     uint8_t count, bytes_log2;
-    bool is_auto;
+    bool is_auto : 1;
+    uint8_t sockets : 7;
 } hki_threads;
 
 /* What a rank tells the others of itself when they meet. */

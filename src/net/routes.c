@@ -26,14 +26,19 @@ static hki_port *new_port(hki_board *b, uint32_t channel)
     return p;
 }
 
-static bool open_port(hki_routes *r, uint32_t channel)
+bool hki_routes_open_remote(hki_routes *r, uint32_t c)
 {
-    hki_port *local = r->local_port[channel] = new_port(r->local, channel), *remote;
-    r->port[channel] = local;
-    if (!local || !r->remote) return local;
-    remote = r->remote_port[channel] = new_port(r->remote, channel);
-    r->port[channel] = remote ? hki_mux_port(local, remote, r->peers) : NULL;
-    return r->port[channel];
+    if (r->remote && !r->remote_port[c]) r->remote_port[c] = new_port(r->remote, c);
+    return !r->remote || r->remote_port[c];
+}
+
+bool hki_routes_open_channel(hki_routes *r, uint32_t c)
+{
+    if (!r->local_port[c]) r->local_port[c] = new_port(r->local, c);
+    hki_port *local = r->local_port[c];
+    if (local && !r->port[c] && hki_routes_open_remote(r, c))
+        r->port[c] = r->remote ? hki_mux_port(local, r->remote_port[c], r->peers) : local;
+    return r->port[c];
 }
 
 static bool join(hki_board *b, const hki_transport *t, const hki_joining *with)
@@ -72,7 +77,7 @@ bool hki_routes_open(hki_routes *r, hki_joining with, hki_end *control, uint32_t
             return false;
     }
     for (uint32_t c = 0; c < r->shape.channels; c++)
-        if (!open_port(r, c)) return false;
+        if (!hki_routes_open_channel(r, c)) return false;
     return true;
 }
 
@@ -102,23 +107,10 @@ static void close_channel(hki_routes *r, uint32_t c)
     r->port[c] = r->local_port[c] = r->remote_port[c] = NULL;
 }
 
-hki_go hki_routes_connect_worker(hki_routes *r, uint32_t k, const uint32_t *peers, uint32_t n)
+hki_go hki_routes_connect_worker(const hki_routes *r, uint32_t c, uint32_t rank)
 {
-    const uint32_t c = r->shape.channels + k;
-    HKI_ASSERT(k <= r->workers && c < HKI_PORTS);
-    if (k == r->workers && !open_port(r, c)) {
-        close_channel(r, c);
-        return HKI_BROKEN;
-    }
-    r->workers += k == r->workers;
-    hki_port *local = r->local_port[c], *remote = r->remote_port[c];
-    size_t worst = HKI_GO;
-    for (uint32_t rank = 0; rank < r->shape.ranks; rank++)
-        if (hki_routes_local(r, rank)) worst = hki_max(worst, local->ops->connect(local, rank));
-    for (uint32_t i = 0; i < n && worst != HKI_BROKEN; i++)
-        if (!hki_routes_local(r, peers[i]))
-            worst = hki_max(worst, remote->ops->connect(remote, peers[i]));
-    return (hki_go)worst;
+    hki_port *port = (hki_routes_local(r, rank) ? r->local_port : r->remote_port)[c];
+    return port->ops->connect(port, rank);
 }
 
 void hki_routes_close(hki_routes *r)
@@ -200,10 +192,12 @@ void hki_routes_stats(const hki_routes *r, hk_stats_t *s)
     if (r->remote) s->links[1].transport = r->remote->transport->name;
     if (r->remote && r->remote->transport->zero_copy_bytes)
         s->zero_copy_bytes += r->remote->transport->zero_copy_bytes(r->remote->context);
-    for (uint32_t c = 0; c < r->shape.channels + r->workers; c++) {
-        add(&s->links[0], &r->local_port[c]->stats);
-        s->zero_copy_bytes += r->local_port[c]->lent;
-        if (!r->remote) continue;
+    for (uint32_t c = 0; c < HKI_PORTS; c++) {
+        if (r->local_port[c]) {
+            add(&s->links[0], &r->local_port[c]->stats);
+            s->zero_copy_bytes += r->local_port[c]->lent;
+        }
+        if (!r->remote_port[c]) continue;
         add(&s->links[1], &r->remote_port[c]->stats);
         s->saved_bytes += r->remote_port[c]->saved_bytes;
     }

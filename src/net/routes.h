@@ -10,7 +10,7 @@
 
 #include "net/control/board.h"
 
-#define HKI_PORTS (3 + HKI_MAX_THREADS) /* the most channels of a communicator */
+#define HKI_PORTS (3 + HKI_WORKER_CHANNELS) /* the most channels of a communicator */
 
 typedef struct hki_routes {
     hki_shape shape;
@@ -20,7 +20,6 @@ typedef struct hki_routes {
     hki_bulletin *bulletin;    /* where this rank publishes what it does */
     hki_port *port[HKI_PORTS]; /* by channel, to all ranks */
     hki_port *local_port[HKI_PORTS], *remote_port[HKI_PORTS];
-    uint32_t workers;    /* channels that were opened after shape.channels */
     uint32_t *job_ranks; /* with the name, from hk_tool_name_group; may be NULL */
     char group_name[24];
 } hki_routes;
@@ -37,9 +36,12 @@ bool hki_routes_leave_host(const hki_routes *);
  * control plane, or NULL if all ranks are local. `wanted` is a transport id. false: `with` says
  * why; close and free them all the same. */
 bool hki_routes_open(hki_routes *, hki_joining with, hki_end *control, uint32_t wanted);
-/* Opens worker channel k, if it is the next one, and connects it to the local ranks and to `peers`.
- * Returns the worst result of hki_port_ops.connect, or HKI_BROKEN without memory. */
-hki_go hki_routes_connect_worker(hki_routes *, uint32_t k, const uint32_t *peers, uint32_t n);
+/* These two open a channel, or only its endpoint between hosts, unless that is open. They return
+ * false without memory, and may be repeated. */
+bool hki_routes_open_channel(hki_routes *, uint32_t channel);
+bool hki_routes_open_remote(hki_routes *, uint32_t channel);
+/* Does hki_port_ops.connect for an open worker channel. */
+hki_go hki_routes_connect_worker(const hki_routes *, uint32_t channel, uint32_t rank);
 /* The transports that reach others, in words: "shared memory and TCP". */
 void hki_routes_text(const hki_routes *, char out[64]);
 /* Closes the ports, and leaves the ranks on other hosts. May wait a moment for the goodbyes to

@@ -22,8 +22,7 @@ void hki_futex_wake(_Atomic uint32_t *word, bool all)
 /* The word is left as WANTED by whoever slept: it cannot know whether others still do. */
 void hki_lock_wait(hki_lock *l)
 {
-    while (atomic_exchange_explicit(&l->word, HKI_LOCK_WANTED, memory_order_acquire) !=
-           HKI_LOCK_FREE)
+    while (!hki_lock_try_or_ask(l))
         hki_futex_wait(&l->word, HKI_LOCK_WANTED, UINT64_MAX);
 }
 

@@ -31,6 +31,13 @@ static inline bool hki_lock_try(hki_lock *l)
                                                    memory_order_acquire, memory_order_relaxed);
 }
 
+/* The same, but if it fails the holder sees hki_lock_wanted. */
+static inline bool hki_lock_try_or_ask(hki_lock *l)
+{
+    return atomic_exchange_explicit(&l->word, HKI_LOCK_WANTED, memory_order_acquire) ==
+           HKI_LOCK_FREE;
+}
+
 static inline void hki_lock_take(hki_lock *l)
 {
     if (HKI_UNLIKELY(!hki_lock_try(l))) hki_lock_wait(l);

@@ -83,6 +83,7 @@ bool hki_task_prepare(hki_tasks *tasks, hki_entry *e)
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     if (HKI_LIKELY(e->prepared)) return true;
     e->prepared = provide_for(tasks, &e->program) &&
+                  (!e->may_split || hki_parallel_prepare(tasks)) &&
                   (!e->rounds || (provide_for(tasks, &e->rounds[0].program) &&
                                   provide_for(tasks, &e->rounds[1].program)));
     return e->prepared; /* stores only grow */

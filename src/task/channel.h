@@ -24,7 +24,6 @@ typedef struct hki_channel {
     const void **sources;
     void **places;
     uint32_t *marks;
-    uint64_t next_vote_seq, missed_votes; /* of calls with their own counts: task/parallel.c */
 } hki_channel;
 
 /* Sets the first channel of the next collective on high-latency links. Each channel then carries

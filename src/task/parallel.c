@@ -2,188 +2,258 @@
 #include "task/task.h"
 
 #include "diag/log.h"
-#include "task/staging/staging.h"
+#include "net/part_port.h"
 
 #define ADVANCE_BYTES ((size_t)512 << 10) /* of each block, after which a thread looks around */
 /* Of a thread in one region: about 15 ms, or 1 ms if other operations need the engine. */
 #define LONG_REGION 48
 #define SHORT_REGION 4
-#define MAX_RETRIES 64
-/* Calls with their own counts vote without knowing their size. After every MISSES small ones they
- * pause, for a growing number of calls. */
-#define MISSES 8
-#define MAX_PAUSE 1024
-
-/* The words of a vote. MISSING counts the worker channels that a rank cannot use now. */
-enum { WANTED, MISSING, CONNECTING, CHUNKS };
 
 typedef struct hki_call_part {
     hki_run run;
-    hki_program program; /* the task's, up to the part's last chunk */
+    hki_program program;
+    hki_part_port port;
     hki_run_state state;
-    uint32_t first_chunk;
+    uint32_t steps_before; /* run.steps_done at its start */
+    bool is_started;
+    bool is_moving; /* the last time that a region advanced it */
     hki_store memory;
+    void *lists[]; /* those of `run`, and port.in */
 } hki_call_part;
+
+static hki_split_call *call_of(const hk_request *t) { return t->tasks->parallel.calls[t->channel]; }
+
+/* The worker channels of the usual channels alternate. */
+static uint32_t worker_channel(const hki_tasks *tasks, uint32_t channel, uint32_t k)
+{
+    return tasks->routes->shape.channels + (k - 1) * HKI_CHANNELS + channel;
+}
+
+/* With `auto`, a program gets workers only if it has the progress thread. */
+static bool allows_workers(const hki_tasks *tasks)
+{
+    return !tasks->routes->peers[tasks->routes->shape.rank]->threads.is_auto ||
+           tasks->engine->thread.started;
+}
+
+static uint32_t own_threads(const hki_tasks *tasks)
+{
+    const hki_routes *routes = tasks->routes;
+    return allows_workers(tasks) ? routes->peers[routes->shape.rank]->threads.count : 1;
+}
 
 /* ---- Before the call */
 
-/* With `auto`, a program gets workers only if it has the progress thread. */
-static uint32_t own_threads(const hki_tasks *tasks)
+static hki_call_part *new_part(size_t ranks)
 {
-    const hki_threads *own = &tasks->routes->peers[tasks->routes->shape.rank]->threads;
-    return own->is_auto && !tasks->engine->thread.started ? 1 : own->count;
+    hki_call_part *part = hki_alloc(sizeof *part + (4 * ranks + 2) * sizeof(void *) + ranks);
+    if (!part) return NULL;
+    part->run.places = part->lists;
+    part->run.sources = (const void **)part->lists + ranks + 1;
+    part->run.marks = (uint32_t *)(part->lists + 3 * ranks + 1);
+    part->port.in = (hki_part_channel *)(part->lists + 4 * ranks + 2);
+    return part;
 }
 
-/* A worker channel has one TCP stream, so a link that needs more streams gets more parts. Shared
- * memory buffers little, so each thread gets a second part for when its peer is late. */
-static uint32_t wanted_parts(const hk_request *t)
+bool hki_parallel_prepare(hki_tasks *tasks)
 {
-    const hki_routes *routes = t->tasks->routes;
-    const uint32_t threads = own_threads(t->tasks);
-    if (hki_op_own_counts(t->entry->plan.call.op) &&
-        hki_max(t->in_bytes, t->out_bytes) < t->tasks->cache.split_bytes[0])
-        return 1;
-    if (threads == 1) return 1;
-    if (!routes->remote) return (uint32_t)hki_min(2ULL * threads, HKI_MAX_THREADS);
-    return (uint32_t)hki_max(threads, hki_streams(&routes->shape, routes->peers));
-}
-
-/* Sets the working memory of the part's run. Returns false if there is none. */
-static bool provide_memory(hki_call_part *part, const hki_program *g)
-{
-    const size_t ranks = g->plan->call.ranks, temp = hki_program_temp_bytes(g),
-                 done = hki_round_up(hki_program_done_bytes(g), HKI_LINE),
-                 lists = (4 * ranks + 2) * sizeof(void *);
-    hki_store *memory = &part->memory;
-    if (memory->bytes < temp + done + lists) {
-        hki_free(memory->at);
-        memory->at = hki_alloc_unset(temp + done + lists);
-        memory->bytes = memory->at ? temp + done + lists : 0;
+    for (uint32_t c = 0; c < HKI_CHANNELS; c++) {
+        hki_split_call **call = &tasks->parallel.calls[c];
+        if (!*call) *call = hki_alloc(sizeof **call);
+        if (!*call) return false;
+        for (uint32_t k = 0; k <= tasks->cache.split_parts; k++) {
+            hki_call_part **part = &(*call)->parts[k];
+            if (!*part) *part = new_part(tasks->routes->shape.ranks);
+            if (!*part) return false;
+            if (k && !hki_routes_open_remote(tasks->routes, worker_channel(tasks, c, k)))
+                return false;
+        }
     }
-    if (!memory->at) return false;
-    hki_run *r = &part->run;
-    r->base[HKI_TEMP] = memory->at;
-    r->lent = memset(r->base[HKI_TEMP] + temp, 0, done + lists);
-    r->places = (void **)(r->lent + done / sizeof *r->lent);
-    r->sources = (const void **)r->places + ranks + 1;
-    r->marks = (uint32_t *)(r->places + 3 * ranks + 1);
     return true;
 }
 
-/* Gets all that part k needs. HKI_BROKEN: something cannot be had. */
-static hki_go prepare(const hk_request *t, uint32_t k)
+static void start_part(const hk_request *t, uint32_t k, void *temp, void *done)
 {
-    hki_call_part **part = &t->tasks->parallel.parts[k];
-    const hki_plan *plan = &t->entry->plan;
-    if (t->staged && !t->staged->host_access) return HKI_BROKEN;
-    if (!*part) *part = hki_alloc(sizeof **part);
-    if (!*part || !provide_memory(*part, &t->entry->program)) return HKI_BROKEN;
-    return hki_routes_connect_worker(t->tasks->routes, k, plan->peers, plan->npeers);
+    const hki_split_call *call = call_of(t);
+    hki_call_part *part = call->parts[k];
+    part->run.port = k ? &part->port.port : call->whole.port;
+    part->run.base[HKI_TEMP] = temp;
+    part->run.lent = done;
+    hki_run_start_part(&part->run, &part->program, &call->whole, t->entry->split, k);
+    part->steps_before = part->run.steps_done;
+    part->is_started = true;
 }
 
-static void begin_vote(const hk_request *t)
+/* The oldest part has the usual channel, and its working memory if the part has none. */
+static void make_oldest(const hk_request *t, uint32_t k)
 {
-    hki_parallel *p = &t->tasks->parallel;
-    const uint32_t wanted = wanted_parts(t), parts = (uint32_t)hki_max(wanted, p->wanted);
-    uint32_t ready = 0;
-    bool connects = false;
-    for (uint32_t k = 0; parts > 1 && k < parts; k++) {
-        const hki_go go = prepare(t, k);
-        if (go == HKI_BROKEN) break;
-        connects |= go == HKI_NOT_YET;
-        ready += !connects;
-    }
-    p->vote = (hki_vote){.words = {[WANTED] = wanted,
-                                   [MISSING] = HKI_MAX_THREADS - ready,
-                                   [CONNECTING] = connects,
-                                   [CHUNKS] = t->entry->program.chunks}};
-}
-
-/* Takes the result of a vote. Returns false if another one may give more parts. */
-static bool end_vote(hki_parallel *p)
-{
-    const uint32_t *words = p->vote.words, before = p->wanted,
-                   ready = HKI_MAX_THREADS - (uint32_t)hki_min(words[MISSING], HKI_MAX_THREADS);
-    p->wanted = (uint32_t)hki_min(words[WANTED], HKI_MAX_THREADS);
-    const uint32_t useful = (uint32_t)hki_min(p->wanted, words[CHUNKS]);
-    p->used = (uint32_t)hki_min(useful, ready);
-    if (useful < 2) return true;
-    p->retries = words[CONNECTING] ? (uint32_t)hki_min(p->retries + 1, MAX_RETRIES) : 0;
-    return p->used == useful || (p->wanted <= before && p->retries % MAX_RETRIES == 0);
-}
-
-static void schedule_next_vote(hki_channel *ch, const hk_request *t)
-{
-    ch->missed_votes = t->split == HKI_SPLIT ? 0 : ch->missed_votes + 1;
-    if (ch->missed_votes % MISSES == 0)
-        ch->next_vote_seq = t->seq + hki_min(4 * ch->missed_votes, MAX_PAUSE);
-}
-
-hki_run_state hki_parallel_vote(hk_request *t)
-{
-    hki_tasks *tasks = t->tasks;
-    hki_parallel *p = &tasks->parallel;
-    if (t->split == HKI_UNDECIDED) {
-        if (hki_tasks_finished(tasks) + 1 < t->seq || !hki_task_clear(t)) return HKI_RUN_BLOCKED;
-        hki_task_begin_run(t, NULL, NULL);
-        t->split = HKI_VOTING;
-        t->started = true;
-        begin_vote(t);
-    }
-    const hki_run_state state = hki_vote_advance(&p->vote, &t->run);
-    if (state != HKI_RUN_DONE) return state;
-    tasks->engine->progress++;
-    if (!end_vote(p)) {
-        begin_vote(t);
-        hki_engine_wake(tasks->engine);
-        return HKI_RUN_BLOCKED; /* so that the engine looks after the connections */
-    }
-    t->split = p->used > 1 ? HKI_SPLIT : HKI_WHOLE;
-    t->started = false;
-    if (hki_op_own_counts(t->entry->plan.call.op))
-        schedule_next_vote(&tasks->channels[t->channel], t);
-    return state;
+    hki_split_call *call = call_of(t);
+    hki_call_part *part = call->parts[k];
+    call->oldest = k;
+    if (!part->port.out) part->port.out = HKI_USUAL_CHANNEL;
+    if (!part->is_started) start_part(t, k, call->whole.base[HKI_TEMP], call->whole.lent);
 }
 
 void hki_parallel_start(hk_request *t)
 {
     hki_tasks *tasks = t->tasks;
-    hki_parallel *p = &tasks->parallel;
-    hki_workers *workers = &tasks->engine->workers;
-    const hki_program *g = &t->entry->program;
-    const uint64_t chunks = p->vote.words[CHUNKS];
-    for (uint32_t k = 0; k < p->used; k++) {
-        hki_call_part *part = p->parts[k];
+    hki_routes *routes = tasks->routes;
+    hki_split_call *call = call_of(t);
+    const bool uses_workers = routes->remote || allows_workers(tasks);
+    /* Then no peer can use a worker channel, and a whole run has the same order of messages. */
+    if (!uses_workers && !hki_op_own_counts(t->entry->plan.call.op)) return;
+    t->is_split = true;
+    call->whole = t->run;
+    call->connected = uses_workers ? HKI_NOT_YET : HKI_BROKEN;
+    call->on_workers = 0;
+    for (uint32_t k = 0; k <= t->entry->split.parts; k++) {
+        hki_call_part *part = call->parts[k];
         part->state = HKI_RUN_BLOCKED;
-        part->first_chunk = (uint32_t)hki_min(chunks * k / p->used, g->chunks);
-        part->program = *g;
-        part->program.chunks = (uint32_t)hki_min(chunks * (k + 1) / p->used, g->chunks);
-        hki_run_start_part(&part->run, &t->run, &part->program, part->first_chunk,
-                           tasks->routes->port[tasks->routes->shape.channels + k]);
+        part->is_started = part->is_moving = false;
+        part->port = (hki_part_port){.port = {.ops = &hki_part_port_ops,
+                                              .ranks = routes->shape.ranks,
+                                              .rank = routes->shape.rank},
+                                     .in = memset(part->port.in, 0, routes->shape.ranks),
+                                     .fingerprint = t->fingerprint};
+        if (!k || !uses_workers) continue;
+        const uint32_t c = worker_channel(tasks, t->channel, k);
+        if (!hki_routes_open_channel(routes, c)) call->connected = HKI_BROKEN;
+        part->port.channel[HKI_WORKER_CHANNEL] = routes->port[c] ? routes->port[c]
+                                                                 : routes->remote_port[c];
     }
-    const uint32_t threads = (uint32_t)hki_min(own_threads(tasks), p->used);
-    hki_workers_start(workers, threads);
-    p->threads = (uint32_t)hki_min(threads, workers->started + 1);
-    p->has_work = true;
+    make_oldest(t, 0);
+}
+
+/* ---- Worker channels */
+
+/* Connects a worker channel to the ranks that its part sends to, and the local ones it reads. */
+static hki_go connect_channel(const hk_request *t, uint32_t c)
+{
+    const hki_routes *routes = t->tasks->routes;
+    const hki_plan *plan = &t->entry->plan;
+    size_t worst = hki_routes_connect_worker(routes, c, routes->shape.rank);
+    for (uint32_t i = 0; i < plan->nsteps && worst != HKI_BROKEN; i++) {
+        const hki_step *s = &plan->steps[i];
+        if (s->kind >= HKI_STEP_POST || !hki_split_has_step(&t->entry->program, t->entry->split, i))
+            continue;
+        for (uint32_t k = 0; k < s->nto; k++)
+            worst = hki_max(worst, hki_routes_connect_worker(routes, c, plan->peers[s->to + k]));
+        if (s->kind == HKI_STEP_RECV && hki_routes_local(routes, s->peer))
+            worst = hki_max(worst, hki_routes_connect_worker(routes, c, s->peer));
+        for (const hki_slice *src = plan->srcs + s->src; src < plan->srcs + s->src + s->nsrc; src++)
+            if (src->buf == HKI_MSG && hki_routes_local(routes, src->first))
+                worst = hki_max(worst, hki_routes_connect_worker(routes, c, src->first));
+    }
+    return (hki_go)worst;
+}
+
+static bool provide_memory(hki_store *memory, size_t bytes)
+{
+    if (memory->bytes >= bytes) return true;
+    hki_free(memory->at);
+    memory->at = hki_alloc_unset(bytes);
+    memory->bytes = memory->at ? bytes : 0;
+    return memory->at;
+}
+
+/* Moves all parts that have not begun to their worker channels, once all of these are connected. So
+ * the usual channel carries a prefix of a call's messages. */
+static void connect_parts(const hk_request *t)
+{
+    hki_tasks *tasks = t->tasks;
+    hki_split_call *call = call_of(t);
+    const uint32_t parts = t->entry->split.parts;
+    size_t worst = HKI_GO;
+    for (uint32_t k = 1; k <= parts && worst != HKI_BROKEN; k++)
+        worst = hki_max(worst, connect_channel(t, worker_channel(tasks, t->channel, k)));
+    call->connected = (hki_go)worst;
+    if (call->connected != HKI_GO) return;
+    const size_t temp = hki_program_temp_bytes(&t->entry->program),
+                 done = hki_program_done_bytes(&t->entry->program);
+    for (uint32_t k = call->oldest + 1; k <= parts; k++) {
+        hki_call_part *part = call->parts[k];
+        part->port.out = HKI_WORKER_CHANNEL;
+        if (provide_memory(&part->memory, temp + done))
+            start_part(t, k, part->memory.at, (uint8_t *)part->memory.at + temp);
+    }
+    call->unfinished = call->on_workers = parts - call->oldest;
+    tasks->parallel.has_work = true;
+    tasks->engine->progress++;
     hki_engine_wake(tasks->engine); /* an issuing call leaves the parts to whoever waits */
-    if (p->used <= p->logged) return;
-    p->logged = p->used;
+    hki_workers_start(&tasks->engine->workers, own_threads(tasks));
+    if (tasks->parallel.has_logged) return;
+    tasks->parallel.has_logged = true;
     HKI_LOG(INFO, TUNING, tasks->routes->shape.rank, "%s #%llu: %u parts, threads: %u",
-            hki_op_name(g->plan->call.op), (unsigned long long)t->seq, p->used, p->threads);
+            hki_op_name(t->entry->plan.call.op), (unsigned long long)t->seq, parts,
+            (uint32_t)hki_min(own_threads(tasks), tasks->engine->workers.started + 1));
 }
 
 /* ---- During the call */
 
-/* Runs on any thread. A part that is done may still have queued messages. */
-static bool advance(void *arg, uint32_t k)
+/* Returns whether anything has moved. */
+static bool advance_part(hki_call_part *part)
 {
-    hki_call_part *part = ((hki_parallel *)arg)->parts[k];
-    hki_run *r = &part->run;
-    const uint32_t before = r->steps_done;
-    const bool moved = r->port->ops->progress && r->port->ops->progress(r->port);
-    if (part->state != HKI_RUN_BLOCKED) return moved;
-    part->state = hki_run_event_bounded(r, (uint32_t)(ADVANCE_BYTES / part->program.slot_bytes));
-    return moved || r->steps_done != before;
+    if (part->state != HKI_RUN_BLOCKED) return false;
+    const uint32_t before = part->run.steps_done;
+    part->state = hki_run_event_bounded(&part->run,
+                                        (uint32_t)(ADVANCE_BYTES / part->program.slot_bytes));
+    return part->run.steps_done != before || part->state != HKI_RUN_BLOCKED;
+}
+
+/* Runs on any thread. A part that is done may still have queued messages. */
+static bool advance(void *arg, uint32_t item)
+{
+    hki_call_part *part = ((hki_call_part **)arg)[item];
+    hki_port *worker = part->port.channel[HKI_WORKER_CHANNEL];
+    const bool moved = worker->ops->progress && worker->ops->progress(worker);
+    part->is_moving = advance_part(part);
+    return moved || part->is_moving;
+}
+
+/* Appends the parts that workers may run, and takes the usual channel away from them. */
+static uint32_t list_parts(const hk_request *t, hki_call_part **parts)
+{
+    const hki_split_call *call = call_of(t);
+    uint32_t n = 0;
+    for (uint32_t k = 0; k < call->on_workers; k++) {
+        hki_call_part *part = call->parts[t->entry->split.parts + 1 - call->on_workers + k];
+        part->port.channel[HKI_USUAL_CHANNEL] = NULL;
+        if (part->is_started) parts[n++] = part;
+    }
+    return n;
+}
+
+bool hki_parallel_run_workers(hki_tasks *tasks)
+{
+    hki_engine *e = tasks->engine;
+    hki_call_part *parts[HKI_WORKER_CHANNELS];
+    const hk_request *heads[HKI_CHANNELS] = {tasks->channels[0].head, tasks->channels[1].head};
+    const bool is_reversed = heads[0] && heads[1] && heads[1]->seq < heads[0]->seq;
+    bool is_alone = e->unfinished + tasks->p2p.open == tasks->unfinished && e->waiting_callers < 2;
+    uint32_t n = 0;
+    for (uint32_t c = 0; c < HKI_CHANNELS; c++) {
+        const hk_request *t = heads[c ^ is_reversed]; /* threads begin with the first items */
+        const uint32_t listed = t && t->is_split ? list_parts(t, parts + n) : 0;
+        is_alone &= !t || listed;
+        n += listed;
+    }
+    if (!n) return false;
+    const hki_region region = {
+        .advance = advance,
+        .arg = parts,
+        .items = n,
+        .threads = (uint32_t)hki_min(hki_min(own_threads(tasks), e->workers.started + 1), n),
+        .advances = e->has_finished ? 0
+                    : is_alone      ? LONG_REGION
+                                    : SHORT_REGION,
+        .has_work = tasks->parallel.has_work && !e->has_finished,
+        /* A second waiting caller wants the lock all the time. */
+        .yields_to = e->waiting_callers < 2 ? &e->lock : NULL};
+    const hki_region_end end = hki_workers_run(&e->workers, &region);
+    tasks->parallel.has_work = end == HKI_REGION_PAUSED;
+    e->paused_region |= end == HKI_REGION_PAUSED;
+    e->progress += end != HKI_REGION_IDLE;
+    return true;
 }
 
 static void add_coding(hki_encoded *sum, const hki_encoded *part)
@@ -195,68 +265,53 @@ static void add_coding(hki_encoded *sum, const hki_encoded *part)
     sum->ns += part->ns;
 }
 
-/* Returns the first part that has failed, or else the first that is not done, or the last. */
-static const hki_call_part *deciding_part(const hki_parallel *p)
+/* Describes all parts by the first that has failed, or else by the oldest. */
+static hki_run_state summarize(hk_request *t)
 {
-    const hki_call_part *found = p->parts[0];
-    /* Only the messages of chunk 0 tell how the counts of two ranks differ. */
-    const bool compares = found->state == HKI_RUN_BLOCKED && !found->run.chunk;
-    for (uint32_t k = 1; k < p->used && found->state != HKI_RUN_FAILED; k++) {
-        const hki_call_part *part = p->parts[k];
-        if (found->state == HKI_RUN_DONE ||
-            (part->state == HKI_RUN_FAILED && !(compares && part->run.status == HK_MISMATCH)))
-            found = part;
+    const hki_split_call *call = call_of(t);
+    const hki_call_part *deciding = call->parts[call->oldest];
+    hki_encoded coding = {.now_ns = call->whole.coding.now_ns};
+    uint32_t steps = 0;
+    for (uint32_t k = 0; k <= t->entry->split.parts; k++) {
+        const hki_call_part *part = call->parts[k];
+        if (!part->is_started) continue;
+        steps += part->run.steps_done - part->steps_before;
+        add_coding(&coding, &part->run.coding);
+        /* Only the messages of part 0 tell how the counts of two ranks differ. */
+        if (part->state == HKI_RUN_FAILED && deciding->state != HKI_RUN_FAILED &&
+            (call->oldest || part->run.status != HK_MISMATCH))
+            deciding = part;
     }
-    return found;
+    t->run = deciding->run;
+    t->run.steps_done = steps;
+    t->run.coding = coding;
+    return deciding->state;
 }
 
 hki_run_state hki_parallel_run(hk_request *t)
 {
-    hki_parallel *p = &t->tasks->parallel;
-    hki_engine *e = t->tasks->engine;
-    const bool is_alone = e->unfinished + t->tasks->p2p.open == t->tasks->unfinished;
-    /* The program may want to issue a call. A second waiting caller wants the lock all the time. */
-    const bool yields = !hki_recorder_is_issuer(&e->recorder) && e->waiting_callers < 2;
-    const hki_region region = {.advance = advance,
-                               .arg = p,
-                               .items = p->used,
-                               .threads = p->threads,
-                               .advances = is_alone ? LONG_REGION : SHORT_REGION,
-                               .has_work = p->has_work,
-                               .yields_to = yields ? &e->lock : NULL};
-    const hki_region_end end = hki_workers_run(&e->workers, &region);
-    p->has_work = end == HKI_REGION_PAUSED;
-    e->progress += end != HKI_REGION_IDLE;
-
-    const hki_call_part *deciding = deciding_part(p);
-    t->run = deciding->run;
-    t->run.steps_done = 0;
-    t->run.coding = (hki_encoded){.now_ns = t->run.coding.now_ns};
-    for (uint32_t k = 0; k < p->used; k++) {
-        const hki_call_part *part = p->parts[k];
-        t->run.steps_done += part->run.steps_done - part->first_chunk * t->entry->plan.nsteps;
-        add_coding(&t->run.coding, &part->run.coding);
-        if (deciding->state == HKI_RUN_DONE && part->program.pipeline.lag)
-            hki_trim_temp(&part->run, HKI_KEPT_TEMP_BYTES / p->used);
+    hki_split_call *call = call_of(t);
+    const uint32_t parts = t->entry->split.parts;
+    if (call->connected == HKI_NOT_YET) connect_parts(t);
+    for (;;) {
+        hki_call_part *part = call->parts[call->oldest];
+        part->port.channel[HKI_USUAL_CHANNEL] = call->whole.port;
+        if (!part->is_moving && advance_part(part)) t->tasks->engine->progress++;
+        if (part->state != HKI_RUN_DONE) break;
+        if (part->program.pipeline.lag) hki_trim_temp(&part->run, HKI_KEPT_TEMP_BYTES / parts);
+        if (call->oldest == parts) break;
+        make_oldest(t, call->oldest + 1);
     }
-    e->paused_region = p->has_work && deciding->state == HKI_RUN_BLOCKED;
-    return deciding->state;
-}
-
-bool hki_task_needs(const hk_request *t, uint32_t peer)
-{
-    const hki_parallel *p = &t->tasks->parallel;
-    if (t->split == HKI_VOTING) return peer == t->run.waiting_for;
-    if (t->split != HKI_SPLIT) return hki_run_needs(&t->run, peer);
-    for (uint32_t k = 0; k < p->used; k++)
-        if (hki_run_needs(&p->parts[k]->run, peer)) return true;
-    return false;
+    return summarize(t);
 }
 
 void hki_parallel_free(hki_parallel *p)
 {
-    for (uint32_t k = 0; k < HKI_MAX_THREADS && p->parts[k]; k++) {
-        hki_free(p->parts[k]->memory.at);
-        hki_free(p->parts[k]);
+    for (uint32_t c = 0; c < HKI_CHANNELS && p->calls[c]; c++) {
+        for (uint32_t k = 0; k <= HKI_MAX_THREADS && p->calls[c]->parts[k]; k++) {
+            hki_free(p->calls[c]->parts[k]->memory.at);
+            hki_free(p->calls[c]->parts[k]);
+        }
+        hki_free(p->calls[c]);
     }
 }

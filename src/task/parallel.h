@@ -1,41 +1,40 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Splits a large collective into parts, which run on several threads (docs/internals/design.md).
- * A part is a range of the plan's chunks, and has a worker channel. One task of a communicator at a
- * time votes or is split. The engine's lock is held. */
+ * Runs the parts of a large collective (exec/part.h) on several threads. Each channel has its own
+ * parts and worker channels, so the channels stay independent. docs/internals/design.md explains
+ * how ranks do without an agreement. The engine's lock is held. */
 #ifndef HKI_PARALLEL_H
 #define HKI_PARALLEL_H
 
-#include "exec/vote.h"
-#include "task/channel.h"
 #include "task/request.h"
 
+/* The call that is split on one channel. */
+typedef struct hki_split_call {
+    struct hki_call_part *parts[1 + HKI_MAX_THREADS];
+    hki_run whole;               /* from which the parts start; it never runs */
+    uint32_t oldest;             /* the first part that is not done, or the last */
+    hki_go connected;            /* whether the worker channels reach all peers of the call */
+    uint32_t on_workers;         /* how many parts, the last ones, send on worker channels */
+    _Atomic uint32_t unfinished; /* of those */
+} hki_split_call;
+
 typedef struct hki_parallel {
-    struct hki_call_part *parts[HKI_MAX_THREADS]; /* allocated at their first use */
-    uint32_t used, threads;                       /* by the task that is split */
-    bool has_work;                                /* see hki_region */
-    hki_vote vote;
-    uint32_t logged;  /* the most parts so far */
-    uint32_t wanted;  /* parts, by the last vote */
-    uint32_t retries; /* votes in a row that were repeated for a connection */
+    hki_split_call *calls[HKI_CHANNELS]; /* NULL until a call may be split */
+    bool has_work;                       /* see hki_region */
+    bool has_logged;
 } hki_parallel;
 
-/* Returns whether collective `seq` of that channel begins with a vote. All ranks find the same,
- * once the channel's earlier calls have voted. */
-static inline bool hki_parallel_votes(const hki_channel *ch, const hki_entry *e, uint64_t seq)
-{
-    return HKI_UNLIKELY(e->may_split) &&
-           (!hki_op_own_counts(e->plan.call.op) || seq >= ch->next_vote_seq);
-}
-
-/* Advances the vote of a task that has its channel. After HKI_RUN_DONE, `split` has the result. */
-hki_run_state hki_parallel_vote(hk_request *);
-/* Divides the run of a task that is split, before its first step. */
+/* Allocates what a split call cannot do without. Returns false without memory. */
+bool hki_parallel_prepare(hki_tasks *);
+/* Splits a task whose entry has `may_split`, and sets `is_split`, unless it is better run whole.
+ * Its run has begun, and has done no step. */
 void hki_parallel_start(hk_request *);
-/* Advances all parts. The task's own run then describes their progress, wait or failure. */
+/* Advances what the workers cannot. The task's own run then describes the progress, wait or failure
+ * of all parts. */
 hki_run_state hki_parallel_run(hk_request *);
-/* Does hki_run_needs for any collective that has started. */
-bool hki_task_needs(const hk_request *, uint32_t peer);
+/* Runs one parallel region for all split calls. Returns false if there was nothing to run. If true,
+ * hki_parallel_run must follow for each. */
+bool hki_parallel_run_workers(hki_tasks *);
 void hki_parallel_free(hki_parallel *);
 
 #endif

@@ -53,7 +53,7 @@ static inline hk_request *hki_payload_poll(hki_tasks *tasks)
 static inline bool hki_payload_is_pending(const hk_request *t)
 {
     const hki_staged *s = t->staged;
-    if (HKI_LIKELY(!s) || t->split == HKI_VOTING) return false;
+    if (HKI_LIKELY(!s)) return false;
     return t->kind == HKI_TASK_COLLECTIVE ? !s->windows.running : !s->ready || s->transfer.received;
 }
 

@@ -7,7 +7,7 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { SPLIT_CHUNKS = 8, SPLIT_MESSAGE_BYTES = 64 << 10 };
+enum { MIN_CHUNKS = 3, CHUNKS_PER_STREAM = 4, SPLIT_CHUNKS = 8, SPLIT_MESSAGE_BYTES = 64 << 10 };
 
 static uint64_t hash_counts(uint64_t h, const hki_call *c)
 {
@@ -17,16 +17,38 @@ static uint64_t hash_counts(uint64_t h, const hki_call *c)
     return hki_mix(h, c->count);
 }
 
-/* Returns the size of the largest buffer of any rank, if the call is large enough to be split. */
+/* Returns the size from which such a call is split, or 0 for none. */
+static size_t least_split_bytes(const hki_cache *cache, const hki_call *c)
+{
+    if (!hki_op_moves(c->op) || (hki_op_reduces(c->op) && c->red.op == HKI_USER)) return 0;
+    /* Short blocks would be in the first parts only, and so use few of the streams. */
+    if (cache->split_streams > 1 && hki_agreed_counts(c)) return 0;
+    return cache->split_bytes[c->codec != NULL];
+}
+
+/* Returns the size of a large call that all ranks know, or else 0. */
 static size_t splittable_bytes(const hki_cache *cache, const hki_call *c)
 {
-    const size_t least = cache->split_bytes[c->codec != NULL];
-    if (!least || !hki_op_moves(c->op) || (hki_op_reduces(c->op) && c->red.op == HKI_USER))
-        return 0;
-    /* A vote must not make ranks wait for each other in small calls where they need not. */
-    if (hki_op_own_counts(c->op)) return !hki_op_rooted(c->op) || c->synchronous ? SIZE_MAX : 0;
-    const size_t bytes = hki_choice_bytes(c);
-    return bytes >= least ? bytes : 0;
+    const size_t least = least_split_bytes(cache, c);
+    if (!least || hki_op_own_counts(c->op)) return 0;
+    return hki_choice_bytes(c) >= least ? hki_choice_bytes(c) : 0;
+}
+
+/* A worker channel has one stream. So where a link needs several, uneven parts would lose to one
+ * thread, which stripes each message. */
+static size_t least_split_chunks(const hki_cache *cache)
+{
+    return cache->split_streams > 1 ? CHUNKS_PER_STREAM * cache->split_parts : MIN_CHUNKS;
+}
+
+static hki_split split_of(const hki_cache *cache, const hki_program *g, const hki_call *c)
+{
+    const size_t least = least_split_bytes(cache, c);
+    if (hki_op_own_counts(c->op) ? !least : !splittable_bytes(cache, c))
+        return (hki_split){0, SIZE_MAX};
+    const size_t share = hki_op_own_counts(c->op) ? least / c->ranks / g->elem_bytes : 0;
+    return (hki_split){cache->split_parts,
+                       hki_max(share, (least_split_chunks(cache) - 1) * g->w + 1)};
 }
 
 static size_t message_bytes(const hki_cache *cache, const hki_entry *e, const hki_call *c)
@@ -37,7 +59,7 @@ static size_t message_bytes(const hki_cache *cache, const hki_entry *e, const hk
                                                            : 0;
     /* The blocks of many ranks would have too few chunks to be split. */
     const size_t codec_bytes = c->codec ? sizeof(float) * HKI_CODEC_PIECE * e->plan.span : 0;
-    while (block && block / bytes < SPLIT_CHUNKS &&
+    while (block && block / bytes < hki_max(SPLIT_CHUNKS, least_split_chunks(cache)) &&
            bytes / 2 >= hki_max(SPLIT_MESSAGE_BYTES, codec_bytes))
         bytes /= 2;
     return bytes;
@@ -112,7 +134,9 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
 
 static void describe_counts(const hki_cache *cache, hki_entry *e, const hki_call *c)
 {
-    e->may_split = splittable_bytes(cache, c);
+    e->split = split_of(cache, &e->program, c);
+    e->may_split = e->plan.longest >= e->split.least_elems;
+    if (e->may_split) e->prepared = false;
     e->signature.count = hki_signature_count(c);
     e->fingerprint = hki_mix(e->seed, e->signature.count);
 }

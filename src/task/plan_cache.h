@@ -8,7 +8,7 @@
 #define HKI_PLAN_CACHE_H
 
 #include "algo/algo.h"
-#include "exec/exec.h"
+#include "exec/part.h"
 #include "plan/signature.h"
 #include "tune/choose.h"
 
@@ -39,6 +39,7 @@ typedef struct hki_entry {
     hki_size_range sizes; /* for which that algorithm is chosen */
     hki_plan plan;
     hki_program program;
+    hki_split split;
     hki_round *rounds; /* two, or NULL */
     hki_signature signature;
     uint64_t seed, fingerprint; /* of the signature; without sequence */
@@ -47,7 +48,7 @@ typedef struct hki_entry {
     uint64_t built;
     uint64_t first_built; /* its value after the last build */
     bool prepared;  /* working memory for it was provided */
-    bool may_split; /* see hki_parallel_votes */
+    bool may_split; /* it has a block that is split */
     bool stray;     /* not in the cache: freed after use */
 } hki_entry;
 
@@ -65,6 +66,7 @@ typedef struct hki_cache {
     bool relaxed; /* they may depend on measured rates and round trips */
     bool ranks_are_threads;
     size_t split_bytes[2]; /* of a large call, without and with a codec; 0: none is split */
+    uint32_t split_parts, split_streams; /* see hki_split; the most TCP streams of any rank */
     hki_entry *entries[HKI_CACHE_SETS][HKI_CACHE_WAYS];
     uint64_t clock, builds, resizes;
 } hki_cache;

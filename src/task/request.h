@@ -15,15 +15,8 @@ typedef enum hki_task_kind {
     HKI_TASK_RECV,
     HKI_TASK_GROUP
 } hki_task_kind;
+#define HKI_CHANNELS 2          /* of collectives */
 #define HKI_ANY_RANK UINT32_MAX /* the peer of a receive that takes a message from anybody */
-
-/* Whether a collective runs in parts (task/parallel.h). One without a vote stays undecided. */
-typedef enum __attribute__((packed)) hki_split {
-    HKI_UNDECIDED,
-    HKI_VOTING,
-    HKI_WHOLE,
-    HKI_SPLIT
-} hki_split;
 
 /* How far a collective has come that changes its channel: see channel.c. */
 typedef enum __attribute__((packed)) hki_transit {
@@ -44,7 +37,7 @@ struct hk_request {
     bool started, finished, held; /* held: the caller has a handle to it */
     bool sends_first;             /* it has begun to send before the channel was its own */
     bool calling;                 /* finished, and its callback has not returned */
-    hki_split split;
+    bool is_split;                /* it runs in parts: see task/parallel.h */
     hki_transit transit;
     hk_status status;
     const hki_signature *signature;

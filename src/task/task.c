@@ -272,6 +272,7 @@ void hki_task_finish(hk_request *t, hk_status status)
         tasks->last = t->prev;
     tasks->unfinished--;
     tasks->engine->unfinished--;
+    tasks->engine->has_finished = true;
     if (t->after.each) hki_after_forget(&t->after);
     if (tasks->engine->sleepers) hki_engine_wake(tasks->engine);
     if (t->kind == HKI_TASK_COLLECTIVE) {
@@ -310,8 +311,7 @@ static bool may_send_first(const hki_channel *ch, hk_request *t)
     const size_t most = t->tasks->routes->port[t->channel]->ops->hold ? HKI_AHEAD : HKI_LEND - 1;
     return t->sends_first ||
            (g->first_sends && hki_payload_is_direct(t) && t->tasks->executor != HKI_EVENT &&
-            !hki_parallel_votes(ch, t->entry, t->seq) &&
-            t->seq - ch->head->seq <= (uint64_t)AHEAD * HKI_CHANNELS &&
+            !t->entry->may_split && t->seq - ch->head->seq <= (uint64_t)AHEAD * HKI_CHANNELS &&
             (g->pipeline.lag || hki_max(t->in_bytes, t->out_bytes) <= most) &&
             hki_program_temp_bytes(g) <= ch->temp.bytes &&
             hki_program_done_bytes(g) <= ch->done.bytes && hki_task_clear(t));
@@ -348,14 +348,10 @@ static void send_ahead(hki_tasks *tasks, hki_channel *ch)
     if (port->ops->hold) port->ops->hold(port, false);
 }
 
-static inline hki_run_state run_head(hki_tasks *tasks, hki_channel *ch, bool is_issuing)
+static inline hki_run_state run_head(hki_tasks *tasks, hki_channel *ch)
 {
     hk_request *t = ch->head;
     if (HKI_UNLIKELY(t->transit == HKI_IN_TRANSIT)) return HKI_RUN_DONE;
-    if (hki_parallel_votes(ch, t->entry, t->seq) && t->split < HKI_WHOLE) {
-        const hki_run_state state = hki_parallel_vote(t);
-        if (state != HKI_RUN_DONE) return state;
-    }
     if (HKI_UNLIKELY(t->staged != NULL)) {
         if (!t->staged->host_access) return hki_staging_run(t);
         if (!hki_staging_poll_stream(t)) return HKI_RUN_BLOCKED;
@@ -363,11 +359,9 @@ static inline hki_run_state run_head(hki_tasks *tasks, hki_channel *ch, bool is_
     if (!t->started) {
         if (!t->sends_first && !hki_task_clear(t)) return HKI_RUN_BLOCKED;
         start(tasks, t);
-        if (HKI_UNLIKELY(t->split == HKI_SPLIT)) hki_parallel_start(t);
+        if (HKI_UNLIKELY(t->entry->may_split)) hki_parallel_start(t);
     }
-    /* A call with a request must return soon. */
-    if (HKI_UNLIKELY(t->split == HKI_SPLIT))
-        return is_issuing ? HKI_RUN_BLOCKED : hki_parallel_run(t);
+    if (HKI_UNLIKELY(t->is_split)) return hki_parallel_run(t);
     const uint32_t before = t->run.steps_done;
     if (t->queue) send_ahead(tasks, ch);
     const hki_run_state state = t->run.event ? hki_run_event(&t->run) : hki_run_inline(&t->run);
@@ -375,14 +369,13 @@ static inline hki_run_state run_head(hki_tasks *tasks, hki_channel *ch, bool is_
     return state;
 }
 
-/* Runs the tasks of a channel in order, as far as possible. */
-static void run_channel(hki_tasks *tasks, uint32_t channel, bool is_issuing)
+void hki_task_run_channel(hki_tasks *tasks, uint32_t channel)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     hki_channel *ch = &tasks->channels[channel];
     while (ch->head && !hki_stopped(tasks)) {
         hk_request *t = ch->head;
-        const hki_run_state state = run_head(tasks, ch, is_issuing);
+        const hki_run_state state = run_head(tasks, ch);
         if (state == HKI_RUN_BLOCKED) return;
         if (state == HKI_RUN_FAILED) {
             hki_record_fault(tasks, t->run.status, t->run.culprit, t);
@@ -409,15 +402,13 @@ static void run_channel(hki_tasks *tasks, uint32_t channel, bool is_issuing)
     }
 }
 
-void hki_task_run_channel(hki_tasks *tasks, uint32_t channel) { run_channel(tasks, channel, true); }
-
 void hki_task_post(hki_tasks *tasks, hk_request *t)
 {
     hki_channel *ch = &tasks->channels[t->channel];
     if (hki_stopped(tasks) || tasks->executor == HKI_EVENT || !hki_payload_is_direct(t) ||
         t->transit || t->seq - ch->head->seq > BATCH * HKI_CHANNELS ||
         !t->entry->program.first_sends || hki_max(t->in_bytes, t->out_bytes) > HKI_AHEAD ||
-        hki_parallel_votes(ch, t->entry, t->seq))
+        t->entry->may_split)
         return hki_task_run_channel(tasks, t->channel);
     if (ch->head != t || !hki_task_clear(t)) return;
     start(tasks, t);
@@ -505,12 +496,17 @@ void hki_task_pump(hki_tasks *tasks)
         if (!ch->head) continue;
         const hk_request *t = ch->head;
         const uint32_t done = t->run.steps_done;
-        const bool was_blocked = t->started && !t->run.event && t->split != HKI_VOTING;
-        run_channel(tasks, c, false);
+        const bool was_blocked = t->started && !t->run.event;
+        hki_task_run_channel(tasks, c);
         if (was_blocked && ch->head == t && t->run.steps_done == done && !hki_stopped(tasks) &&
             tasks->executor != HKI_INLINE && !hki_payload_is_pending(t) && !hki_run_ends(&t->run)) {
             hki_run_hand_over(&ch->head->run);
             tasks->engine->progress++; /* more may go now: no reason to sleep */
         }
     }
+    if (HKI_LIKELY(!tasks->parallel.calls[0]) || hki_stopped(tasks) ||
+        !hki_parallel_run_workers(tasks))
+        return;
+    for (uint32_t c = 0; c < HKI_CHANNELS; c++)
+        hki_task_run_channel(tasks, c);
 }

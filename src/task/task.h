@@ -22,7 +22,6 @@
 
 /* Longer limits count as this: sums with the time of day must not wrap. */
 #define HKI_NO_LIMIT_US (UINT64_MAX / 16)
-#define HKI_CHANNELS 2
 #define HKI_LEND 2048 /* bytes of a buffer from which it is worth asking whether it can be lent */
 #define HKI_AHEAD 8192 /* bytes up to which a task may send before its channel is free */
 #define HKI_P2P HKI_CHANNELS /* the channel of send and recv */

@@ -21,7 +21,13 @@ int sched_getaffinity(pid_t pid, size_t cpusetsize, cpu_set_t *cpuset)
 }
 
 static uint32_t workers(const hk_comm *comm) { return comm->engine->workers.started; }
-static uint32_t parts(const hk_comm *comm) { return comm->tasks.parallel.used; }
+
+/* Returns how many parts of the last call this rank has sent on worker channels. */
+static uint32_t parts(const hk_comm *comm)
+{
+    const hki_split_call *call = comm->tasks.parallel.calls[comm->tasks.seq % HKI_CHANNELS];
+    return call ? call->on_workers : 0;
+}
 
 /* Returns whether the result is right. */
 static bool sums(hk_comm *comm, int count)
@@ -36,12 +42,16 @@ static bool sums(hk_comm *comm, int count)
     return true;
 }
 
-/* The first calls do not wait long for their connections. */
+/* No call waits for its worker channels. An odd number of calls takes both usual channels. */
 static void sum_until_split(hk_comm *comm, uint32_t least)
 {
-    do
+    for (uint32_t fewest = 0; fewest < least;) {
         REQUIRE(sums(comm, COUNT));
-    while (parts(comm) < least);
+        fewest = parts(comm);
+        REQUIRE(sums(comm, COUNT));
+        fewest = (uint32_t)hki_min(fewest, parts(comm));
+        REQUIRE(!hk_all_reduce(&fewest, &fewest, 1, HK_U32, HK_MIN, comm, NULL, NULL));
+    }
 }
 
 static int finish_rank(hk_comm *comm) { return hk_comm_destroy(comm) ? FAILED : FINE; }
@@ -50,7 +60,7 @@ static int lifetime_body(int rank, int ranks, int out)
 {
     set("HOCKET_THREADS", 1 << rank);
     hk_comm *comm = join(out), *second;
-    REQUIRE(sums(comm, 1000) && !workers(comm) && !comm->routes.workers);
+    REQUIRE(sums(comm, 1000) && !workers(comm) && !comm->routes.port[comm->routes.shape.channels]);
     sum_until_split(comm, 4);
     REQUIRE(!hk_comm_split(comm, 0, rank, &second));
     sum_until_split(second, 4);
@@ -75,7 +85,7 @@ static int auto_body(int rank, int ranks, int out)
     hk_request *request;
     REQUIRE(sums(comm, COUNT) && !workers(comm) && !comm->engine->thread.started);
     REQUIRE(!hk_barrier(comm, NULL, &request) && !hk_wait(&request));
-    REQUIRE(sums(comm, COUNT));
+    sum_until_split(comm, 2);
     const uint32_t threads = comm->routes.peers[0]->threads.count; /* a quota may lower it */
     REQUIRE(workers(comm) + 1 == threads + 4 * (uint32_t)rank);
     return finish_rank(comm);
@@ -121,13 +131,17 @@ static int no_thread_body(int rank, int ranks, int out)
 
 static void runs_without_threads(void **state) { expect_survivors(2, no_thread_body, -1, NULL); }
 
-/* Opens the usual connections and builds the plan, but splits nothing. */
+/* Opens the usual connections and allocates what is essential, but splits nothing. */
 static void warm_up(hk_comm *comm)
 {
-    hki_threads *own = &comm->routes.peers[hk_comm_rank(comm)]->threads;
-    own->count = 1;
+    size_t *least = comm->tasks.cache.split_bytes;
+    const size_t bytes = *least;
+    *least = 0;
     REQUIRE(sums(comm, COUNT) && sums(comm, COUNT));
-    own->count = 4;
+    *least = bytes;
+    hki_lock_take(&comm->engine->lock);
+    REQUIRE(hki_parallel_prepare(&comm->tasks));
+    hki_lock_give(&comm->engine->lock);
 }
 
 static int no_socket_body(int rank, int ranks, int out)
@@ -137,7 +151,7 @@ static int no_socket_body(int rank, int ranks, int out)
     const rlim_t most = (rlim_t)dup(out) + 4;
     REQUIRE(!rank || !setrlimit(RLIMIT_NOFILE, &(struct rlimit){most, most}));
     for (int i = 0; i < 3; i++)
-        REQUIRE(sums(comm, COUNT) && (parts(comm) < 2 || !comm->routes.remote));
+        REQUIRE(sums(comm, COUNT - 16) && (!parts(comm) || !comm->routes.remote));
     return finish_rank(comm);
 }
 
@@ -150,7 +164,7 @@ static int no_memory_body(int rank, int ranks, int out)
         REQUIRE(!hk_comm_split(parent, 0, rank, &comm));
         warm_up(comm);
         hki_alloc_fail_at(rank ? n : 0);
-        REQUIRE(sums(comm, COUNT) && sums(comm, COUNT));
+        REQUIRE(sums(comm, COUNT - 16) && sums(comm, COUNT - 16));
         hki_alloc_fail_at(0);
         REQUIRE(!hk_comm_destroy(comm));
     }
@@ -158,6 +172,73 @@ static int no_memory_body(int rank, int ranks, int out)
 }
 
 static void runs_without_memory(void **state) { expect_survivors(2, no_memory_body, -1, NULL); }
+
+/* Any mix of short and long transfers, from ranks with and without worker channels. */
+static int uneven_body(int rank, int ranks, int out)
+{
+    static int32_t in[4 * COUNT], got[4 * COUNT];
+    unsigned seed = 55;
+    if (rank == 1) setenv("HOCKET_PACE", "20gbit", 1);
+    if (rank == 2) unsetenv("HOCKET_THREADS");
+    hk_comm *comm = join(out);
+    for (int call = 0; call < 40; call++) {
+        size_t counts[4][4], from[4], at = 0;
+        for (int i = 0; i < 16; i++)
+            counts[i / 4][i % 4] = (size_t)(rand_r(&seed) % COUNT) >> rand_r(&seed) % 3 * 7;
+        for (int peer = 0; peer < ranks; peer++) {
+            from[peer] = counts[peer][rank];
+            for (size_t i = 0; i < counts[rank][peer]; i++)
+                in[at++] = (int32_t)i * 999 + call * 16 + rank * 4 + peer;
+        }
+        REQUIRE(
+            !hk_all_to_all_v(in, counts[rank], NULL, got, from, NULL, HK_I32, comm, NULL, NULL));
+        at = 0;
+        for (int peer = 0; peer < ranks; peer++)
+            for (size_t i = 0; i < from[peer]; i++)
+                REQUIRE(got[at++] == (int32_t)i * 999 + call * 16 + peer * 4 + rank);
+        REQUIRE(call % 3 || sums(comm, COUNT));
+    }
+    return finish_rank(comm);
+}
+
+static void each_rank_chooses_its_channels(void **state)
+{
+    expect_survivors(4, uneven_body, -1, NULL);
+}
+
+/* ---- Whom a call waits for */
+
+static void pass_token(hk_comm *comm, int from, int to)
+{
+    char token = 0;
+    REQUIRE(hk_comm_rank(comm) != from || !hk_send(&token, 1, HK_U8, to, comm, NULL, NULL));
+    REQUIRE(hk_comm_rank(comm) != to || !hk_recv(&token, 1, HK_U8, from, comm, NULL, NULL));
+}
+
+/* Rank 2 enters neither call until rank 1 has finished both. The root is still in the first. */
+static int late_rank_body(int rank, int ranks, int out)
+{
+    static int32_t gathered[3 * COUNT], scattered[3 * COUNT], own[2][COUNT];
+    hk_comm *comm = join(out);
+    REQUIRE(!hk_comm_set_flags(comm, HK_SYNC_ROOTED));
+    for (size_t count = 1; count <= COUNT; count += COUNT - 1) {
+        const size_t to_root[] = {1, 1, count}, from_root[] = {1, count, 1};
+        hk_request *requests[2];
+        if (rank == 2) pass_token(comm, 1, 2);
+        REQUIRE(!hk_gather_v(own[0], to_root[rank], gathered, to_root, NULL, HK_I32, 0, comm, NULL,
+                             &requests[0]));
+        REQUIRE(!hk_scatter_v(scattered, from_root, NULL, own[1], from_root[rank], HK_I32, 0, comm,
+                              NULL, &requests[1]));
+        REQUIRE(!hk_wait(&requests[1]) && !hk_wait(&requests[0]));
+        if (rank == 1) pass_token(comm, 1, 2);
+    }
+    return finish_rank(comm);
+}
+
+static void a_late_rank_delays_only_its_peers(void **state)
+{
+    expect_survivors(3, late_rank_body, -1, NULL);
+}
 
 /* ---- Failures */
 
@@ -196,8 +277,12 @@ static int own_counts_body(int rank, int ranks, int out)
     hk_comm *comm = join(out);
     for (int i = 0; i < 100; i++)
         REQUIRE(!exchange(comm, 5, 5) && !workers(comm));
-    for (int split = 0; split<8; split += parts(comm)> 1)
+    for (uint32_t split = 0; split < 8;) {
         REQUIRE(!exchange(comm, COUNT, COUNT));
+        split += parts(comm) > 1;
+        REQUIRE(!hk_broadcast(&split, &split, 1, HK_U32, 0, comm, NULL, NULL));
+    }
+    REQUIRE(hk_comm_rank(comm) != 2 || !workers(comm));
     exchange(comm, COUNT, COUNT - 1);
     return say_status(comm, hk_barrier(comm, NULL, NULL), out);
 }
@@ -255,6 +340,38 @@ static int fork_body(int rank, int ranks, int out)
 
 static void forks_during_a_call(void **state) { expect_survivors(2, fork_body, -1, NULL); }
 
+static bool advance_slowly(void *arg, uint32_t item) { return !usleep(150000); }
+
+/* Its region ends only if another thread asks for the lock. */
+static void *run_endless_region(void *arg)
+{
+    hki_engine *e = arg;
+    const hki_region region = {advance_slowly, NULL, 1, 1, UINT32_MAX, false, &e->lock};
+    hki_lock_take(&e->lock);
+    hki_workers_run(&e->workers, &region);
+    hki_lock_give(&e->lock);
+    return NULL;
+}
+
+static int fork_in_region_body(int rank, int ranks, int out)
+{
+    hk_comm *comm = join(out);
+    const int listener = comm->engine->fd_listener;
+    pthread_t thread;
+    REQUIRE(listener >= 0 && !pthread_create(&thread, NULL, run_endless_region, comm->engine));
+    while (!hki_workers_are_busy(&comm->engine->workers))
+        sched_yield();
+    const pid_t child = fork();
+    if (!child) _exit(fcntl(listener, F_GETFD) < 0 ? FINE : FAILED);
+    REQUIRE(exit_code(child) == FINE && !pthread_join(thread, NULL));
+    return finish_rank(comm);
+}
+
+static void a_fork_stops_the_workers(void **state)
+{
+    expect_job(2, fork_in_region_body, FINE, NULL);
+}
+
 static int rounding_body(int rank, int ranks, int out)
 {
     static float in[COUNT];
@@ -289,10 +406,13 @@ int main(void)
         cmocka_unit_test(runs_without_threads),
         cmocka_unit_test(runs_without_sockets),
         cmocka_unit_test(runs_without_memory),
+        cmocka_unit_test(each_rank_chooses_its_channels),
+        cmocka_unit_test(a_late_rank_delays_only_its_peers),
         cmocka_unit_test(a_large_call_meets_a_small_one),
         cmocka_unit_test(ranks_with_their_own_counts),
         cmocka_unit_test(abort_returns_the_buffers),
         cmocka_unit_test(forks_during_a_call),
+        cmocka_unit_test(a_fork_stops_the_workers),
         cmocka_unit_test(codecs_ignore_the_rounding_mode_of_a_thread),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -50,7 +50,7 @@ static void lay_out(hki_shm_area *a)
     a->lanes = hki_round_up(a->acks + lanes * sizeof(hki_shm_ack), sizeof(hki_shm_cell));
     a->overflow = a->lanes + cells * sizeof(hki_shm_cell);
     a->slots = hki_round_up(a->overflow + cells * sizeof(hki_shm_overflow) +
-                                HKI_MAX_THREADS * sizeof(uint64_t),
+                                HKI_WORKER_CHANNELS * sizeof(uint64_t),
                             hki_page());
     a->bytes = a->slots + (s->channels - 1) * a->ring_bytes + locals * a->p2p_ring_bytes;
     HKI_ASSERT((a->acks | a->lanes | a->overflow | a->slots) % HKI_LINE == 0);
@@ -73,8 +73,8 @@ static void free_memory(hki_shm_area *a)
 {
     if ((uint8_t *)a->bulletin != a->base) hki_segment_free_front(a->segment);
     hki_segment_free(a->segment, a->base);
-    for (uint32_t k = 0; k < HKI_MAX_THREADS && a->workers[k]; k++)
-        hki_segment_free(a->segment, a->workers[k]);
+    for (uint32_t k = 0; k < HKI_WORKER_CHANNELS; k++)
+        if (a->workers[k]) hki_segment_free(a->segment, a->workers[k]);
 }
 
 static void free_tables(hki_shm_area *a)
@@ -162,9 +162,12 @@ uint8_t *hki_shm_area_add_worker(hki_shm_area *a, uint32_t k)
     const size_t kept = hki_min(a->segment->bytes / 8 * 7, (size_t)512 << 20);
     if (!a->workers[k] && a->segment->used + bytes + kept <= a->segment->bytes)
         a->workers[k] = hki_segment_alloc(a->segment, bytes);
-    if (a->workers[k])
-        atomic_store(worker_offset(a, a->base, k), (uint64_t)(a->workers[k] - a->segment->base));
     return a->workers[k];
+}
+
+void hki_shm_area_publish_worker(const hki_shm_area *a, uint32_t k)
+{
+    atomic_store(worker_offset(a, a->base, k), (uint64_t)(a->workers[k] - a->segment->base));
 }
 
 uint8_t *hki_shm_area_worker(const hki_shm_area *a, uint32_t rank, uint8_t *base, uint32_t k)

@@ -106,7 +106,7 @@ typedef struct hki_shm_area {
     hki_peer *const *peers;                     /* by rank; view NULL: not by this transport */
     hki_bulletin **there;                       /* by rank: its bulletin, once found */
     bool *left; /* by rank: it had withdrawn its area before this rank looked */
-    uint8_t *workers[HKI_MAX_THREADS]; /* our regions of worker channels */
+    uint8_t *workers[HKI_WORKER_CHANNELS]; /* our regions of worker channels */
     int bell;   /* descriptor to ring others with */
 } hki_shm_area;
 
@@ -125,7 +125,9 @@ hki_bulletin *hki_shm_area_of(hki_shm_area *, uint32_t rank);
 uint8_t *hki_shm_area_all(const hki_shm_area *, uint32_t rank);
 /* Returns this rank's region of worker channel k, or NULL without memory. */
 uint8_t *hki_shm_area_add_worker(hki_shm_area *, uint32_t k);
-/* Returns that of the rank whose area is at `base`, or NULL if it has none. */
+/* Lets other ranks send on that channel. */
+void hki_shm_area_publish_worker(const hki_shm_area *, uint32_t k);
+/* Returns the region of the rank whose area is at `base`, or NULL if it has published none. */
 uint8_t *hki_shm_area_worker(const hki_shm_area *, uint32_t rank, uint8_t *base, uint32_t k);
 /* Has that rank ended this communicator on its side? */
 bool hki_shm_area_left(hki_shm_area *, uint32_t rank);

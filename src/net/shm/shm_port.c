@@ -142,13 +142,12 @@ static void drop(hki_port *port, uint32_t peer)
     if (is_p2p(p)) q->ring_out->first = q->ring_out->last;
 }
 
-/* Finds and maps what all channels share, so that workers only read it. */
+/* Also maps what all channels share, so that workers only read it. */
 static hki_go connect_peer(hki_port *port, uint32_t peer)
 {
-    const shm_port *p = (shm_port *)port;
-    return p->pairs[peer].in || (hki_shm_area_of(p->area, peer) && hki_shm_area_all(p->area, peer))
-               ? HKI_GO
-               : HKI_NOT_YET;
+    shm_port *p = (shm_port *)port;
+    if (peer == port->rank) hki_shm_area_publish_worker(p->area, p->worker - 1);
+    return has_peer_area(p, peer) ? HKI_GO : HKI_NOT_YET;
 }
 
 static void close_port(hki_port *port)
@@ -206,7 +205,7 @@ static bool open_rings(shm_port *p, uint8_t *base)
 hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
 {
     const hki_shape *s = &a->shape;
-    HKI_ASSERT(a->base && channel < s->channels + HKI_MAX_THREADS);
+    HKI_ASSERT(a->base && channel < s->channels + HKI_WORKER_CHANNELS);
     const uint32_t worker = channel < s->channels ? 0 : channel - s->channels + 1;
     uint8_t *base = worker ? hki_shm_area_add_worker(a, worker - 1) : a->base;
     if (worker) channel = 0;

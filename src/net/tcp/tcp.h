@@ -88,7 +88,7 @@ struct hki_tcp_comm {
     uint64_t starved_us, starving_us;
     bool failed; /* a failure report waits for links that come up */
     hki_lossless lossless;
-    uint8_t *compressed[1 + HKI_MAX_THREADS]; /* see hki_link_compressed */
+    uint8_t *compressed[1 + HKI_WORKER_CHANNELS]; /* see hki_link_compressed */
 };
 
 /* Belongs to tcp_lossless.c. */
@@ -157,7 +157,8 @@ static inline uint32_t hki_tcp_workers(const hki_tcp_comm *c) { return c->shape.
 /* Returns the length of `expected` and `assemblies`. */
 static inline size_t hki_tcp_fifos(const hki_tcp_comm *c)
 {
-    return (hki_tcp_workers(c) + (size_t)c->shape.has_workers * HKI_MAX_THREADS) * c->shape.ranks;
+    return (hki_tcp_workers(c) + (size_t)c->shape.has_workers * HKI_WORKER_CHANNELS) *
+           c->shape.ranks;
 }
 
 /* Returns whether nobody will take the queued messages. Only the last channel, that of sends and

@@ -398,7 +398,7 @@ static const hki_port_ops ops = {reserve,    NULL, commit, settled, lendable,
 hki_port *hki_tcp_port(void *context, uint32_t channel)
 {
     hki_tcp_comm *c = context;
-    HKI_ASSERT(channel < c->shape.channels + c->shape.has_workers * HKI_MAX_THREADS);
+    HKI_ASSERT(channel < c->shape.channels + c->shape.has_workers * HKI_WORKER_CHANNELS);
     hki_tcp_port_t *p = hki_alloc(sizeof *p);
     if (!p) return NULL;
     p->port = (hki_port){.ops = &ops,

@@ -102,9 +102,9 @@ bool hki_p2p_may_be_received(const hki_tasks *tasks)
 uint32_t hki_p2p_undrained(const hki_tasks *tasks)
 {
     const hki_routes *routes = tasks->routes;
-    const uint32_t end = routes->shape.channels + (hki_has_failed(tasks) ? 0 : routes->workers);
+    const uint32_t end = hki_has_failed(tasks) ? routes->shape.channels : HKI_PORTS;
     for (uint32_t c = hki_has_failed(tasks) ? HKI_P2P : 0; c < end; c++)
-        for (uint32_t r = 0; r < routes->shape.ranks; r++) {
+        for (uint32_t r = 0; routes->port[c] && r < routes->shape.ranks; r++) {
             const uint32_t optional = c == HKI_P2P ? tasks->p2p.peers[r].optional_last : 0;
             hki_port *port = routes->port[c];
             if (r != routes->shape.rank && port->ops->unread(port, r) > optional) return r;
