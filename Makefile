@@ -2,7 +2,7 @@
 # a C compiler, CMake and Ninja, and installs nothing. What needs more, such as `make demo` and
 # `make check`, installs it (Debian, root or sudo); with NO_INSTALL=1 it names the packages instead.
 BUILD ?= build
-JOBS ?= $(shell nproc)
+JOBS ?= $(shell FAKE_CPUS=0 nproc)
 CMAKE_FLAGS ?=
 CMAKE_TARGET = all
 PREFIX ?= /usr/local
@@ -17,7 +17,8 @@ DEMO = $(filter demo,$(MAKECMDGOALS))
 SETUP = $(if $(MORE)$(DEMO),scripts/setup $(if $(MORE),,demo),NO_INSTALL=1 scripts/setup build)
 # After the first `make check` every `make` builds the tests too.
 NEED_TESTS = check check-slow check-full test-programs bless rdma-check gpu-check show-check \
-	pictures doctor-check benchmarks recovery why-check jax-check latency-check
+	pictures doctor-check benchmarks recovery why-check jax-check latency-check \
+	torch-differential recovery-loops asan-extension
 TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 # CMake reads this only for a new build folder. A later change would compile everything again.
 LAUNCHER = CMAKE_C_COMPILER_LAUNCHER="$${CMAKE_C_COMPILER_LAUNCHER-$$(command -v ccache)}"

@@ -264,6 +264,17 @@ foreach(f ${RANK_PROGRAMS} tests/cli/bad_calls.c tests/deployment/denied.c tests
 endforeach()
 target_include_directories(rdma_stream PRIVATE bench)
 
+# FAKE_CPUS. A sanitizer's runtime allows no preload, so the random C programs link it.
+target_sources(random_rank PRIVATE tests/support/many_cpus.c)
+target_link_libraries(random_rank PRIVATE ${CMAKE_DL_LIBS})
+if(NOT HOCKET_SANITIZE)
+  add_library(many_cpus SHARED tests/support/many_cpus.c)
+  set_target_properties(many_cpus PROPERTIES C_VISIBILITY_PRESET default
+                        LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/tests)
+  target_compile_definitions(many_cpus PRIVATE _GNU_SOURCE)
+  target_link_libraries(many_cpus PRIVATE ${CMAKE_DL_LIBS})
+endif()
+
 # Multi-process tests: scripts over the command and the examples.
 foreach(script api/run_single_copy security/run_secret
         cli/run_bad_input cli/run_examples cli/run_settings cli/run_test cli/run_tour cli/run_trace
@@ -318,6 +329,7 @@ list(PREPEND torch_files ${python_files})
 list(FILTER torch_files INCLUDE REGEX ${imports_torch})
 list(REMOVE_ITEM python_files ${torch_files})
 include(ProcessorCount)
+set(ENV{FAKE_CPUS} 0)
 ProcessorCount(shards)
 if(shards LESS 3)
   set(shards 3)

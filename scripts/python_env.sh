@@ -8,3 +8,7 @@ unset PYTHONDONTWRITEBYTECODE # each of many short processes would compile the p
 # torch's store looks up the name of each process that connects, and answers nobody meanwhile. By
 # default the system asks a name server that is silent for up to 40 s.
 export RES_OPTIONS="timeout:1 attempts:1"
+
+# Forked ranks draw their number of CPUs with FAKE_CPUS, which only this library reads.
+[ ! -e "$build/tests/libmany_cpus.so" ] ||
+    export LD_PRELOAD=${LD_PRELOAD:+$LD_PRELOAD:}$build/tests/libmany_cpus.so

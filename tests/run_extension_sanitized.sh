@@ -57,8 +57,8 @@ elif [ $# = 0 ]; then
 fi
 # Python's faulthandler would keep ASan from printing the stack of an abort.
 code=0
-LD_PRELOAD=$runtimes "$python" -m pytest -p no:cacheprovider -p no:faulthandler -ra --color=no \
-    -m 'not unsanitized' "$@" || code=$?
+LD_PRELOAD="$runtimes ${LD_PRELOAD:-}" "$python" -m pytest -p no:cacheprovider -p no:faulthandler \
+    -ra --color=no -m 'not unsanitized' "$@" || code=$?
 if grep -rahv 'WARNING: AddressSanitizer failed to allocate 0x10000000000000 ' "$reports"; then
     echo "FAILED: the sanitizers reported errors"
     exit 1

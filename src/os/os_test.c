@@ -419,6 +419,7 @@ static void a_machine_has_its_cpus(void **state)
 {
     char name[64], again[64];
     cpu_set_t all, one;
+    setenv("FAKE_CPUS", "0", 1); /* see tests/support/many_cpus.c */
     const uint32_t cpus = hki_cpu_model(name);
     assert_true(cpus >= hki_affinity(NULL) && *name);
     assert_int_equal(sched_getaffinity(0, sizeof all, &all), 0);

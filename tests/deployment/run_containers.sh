@@ -32,6 +32,7 @@ else
 fi
 
 # ---- CPUs
+export FAKE_CPUS=0 # these need the real ones: see many_cpus.c
 cpu=$(taskset -cp $$ | grep -oE '[0-9]+$')
 check "one CPU of several" "CPUs        1 usable" "taskset -c $cpu hocket info machine"
 group=/sys/fs/cgroup/cpu/hocket-test-$$

@@ -179,6 +179,7 @@ def test_prefetch_needs_a_network_and_all_ranks(tmp_path, hosts, values, late, e
 @pytest.mark.parametrize("rates, expected", [((1250, 1250), ON_DEMAND), ((1250, 125), PREFETCHED)])
 def test_one_cpu_on_a_fast_link_has_nothing_to_hide(tmp_path, rates, expected):
     def body(rank):
+        os.environ["FAKE_CPUS"] = "0"  # see many_cpus.c
         os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
         _overlap._network_routes = lambda group: group and _overlap.Routes(1, rates[rank])
         step(model := new_model())

@@ -87,7 +87,11 @@ SETTINGS: dict[str, dict[str, Value]] = {
         "mixed": Value("HOCKET_COPY_PROFILE={profile}", C | DIFFERENTIAL),
     },
     "slots": {"default": Value(), "few": Value("HOCKET_SLOTS=2 HOCKET_SLOT_BYTES=16K")},
-    "threads": {n: Value(f"HOCKET_THREADS={n} HOCKET_THREAD_BYTES=4K") for n in "124"},
+    "threads": {
+        **{n: Value(f"HOCKET_THREADS={n} HOCKET_THREAD_BYTES=4K") for n in ("1", "2", "4", "auto")},
+        "default": Value(),
+    },
+    "cpus": {n: Value(f"FAKE_CPUS={n}") for n in ("2", "16", "64")},  # see many_cpus.c
     "tracing": {
         "off": Value(),
         "trace": Value("HOCKET_TRACE={folder}/trace"),

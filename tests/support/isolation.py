@@ -37,6 +37,7 @@ def isolate() -> None:
             del os.environ[name]
     os.environ["PATH"] = f"{PROGRAMS}:{os.environ['PATH']}:/usr/sbin:/sbin"
     os.environ["HOCKET_LIBIBVERBS"] = "off"
+    os.environ["FAKE_CPUS"] = "0"  # see many_cpus.c
     become_root()
     if testbed.libc.unshare(testbed.CLONE_NEWNS) == 0:  # hides the load of other tests from doctor
         shell("mount --make-rprivate /; mount --bind /dev/null /proc/stat")
