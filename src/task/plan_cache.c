@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "task/plan_cache.h"
 
+#include "net/net.h"
 #include "plan/resize.h"
 #include "tune/window.h"
 
 #include <stdio.h>
 #include <string.h>
 
-enum { MIN_CHUNKS = 3, CHUNKS_PER_STREAM = 4, SPLIT_CHUNKS = 8, SPLIT_MESSAGE_BYTES = 64 << 10 };
+enum { MIN_CHUNKS = 3, CHUNKS_PER_STREAM = 3, SPLIT_CHUNKS = 8, SPLIT_MESSAGE_BYTES = 64 << 10 };
 
 static uint64_t hash_counts(uint64_t h, const hki_call *c)
 {
@@ -53,14 +54,17 @@ static hki_split split_of(const hki_cache *cache, const hki_program *g, const hk
 
 static size_t message_bytes(const hki_cache *cache, const hki_entry *e, const hki_call *c)
 {
-    size_t bytes = hki_message_bytes(
+    const size_t usual = hki_message_bytes(
         c, cache->link, hki_window_slot_bytes(e->plan.call.slots, c->slots, cache->slot_bytes));
     const size_t block = c->layout && c->layout->hosts > 1 ? splittable_bytes(cache, c) / c->ranks
                                                            : 0;
+    if (!block) return usual;
     /* The blocks of many ranks would have too few chunks to be split. */
-    const size_t codec_bytes = c->codec ? sizeof(float) * HKI_CODEC_PIECE * e->plan.span : 0;
-    while (block && block / bytes < hki_max(SPLIT_CHUNKS, least_split_chunks(cache)) &&
-           bytes / 2 >= hki_max(SPLIT_MESSAGE_BYTES, codec_bytes))
+    const size_t codec_bytes = c->codec ? sizeof(float) * HKI_CODEC_PIECE * e->plan.span : 0,
+                 striped_bytes = cache->split_streams * HKI_FRAGMENT_BYTES,
+                 least = hki_max(hki_max(SPLIT_MESSAGE_BYTES, codec_bytes), striped_bytes);
+    size_t bytes = usual;
+    while (block / bytes < hki_max(SPLIT_CHUNKS, least_split_chunks(cache)) && bytes / 2 >= least)
         bytes /= 2;
     return bytes;
 }

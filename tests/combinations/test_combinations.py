@@ -75,7 +75,9 @@ def compare_threads(build, folder, seed, given, *words):
     given += " ending=none recovery=none sockets=default,small"
     configuration = SPACE.draw(random.Random(seed), given)
     os.environ["HOCKET_LIBRARY"] = str(build / "libhocket.so")
-    os.environ.update(HOCKET_DEBUG="INFO", HOCKET_DEBUG_SUBSYS="TUNING")
+    os.environ.update(HOCKET_DEBUG="INFO", HOCKET_DEBUG_SUBSYS="TUNING", HOCKET_SOCKETS="1")
+    if configuration["streams"] != "auto":  # a call is split only if it has chunks for each stream
+        configuration["slots"] = "few"
     digests = set()
     for threads in "124":
         configuration["threads"] = threads

@@ -8,8 +8,6 @@
 
 #include "net/tcp/tcp_link.h"
 
-#define HKI_FRAGMENT_BYTES ((size_t)16 << 10) /* at least */
-
 static inline bool hki_is_striped(const hki_tcp_comm *c, size_t bytes)
 {
     return bytes >= 2 * HKI_FRAGMENT_BYTES && hki_streams(&c->shape, c->peers) > 1;
