@@ -223,13 +223,20 @@ static uint32_t list_parts(const hk_request *t, hki_call_part **parts)
     return n;
 }
 
+/* A caller that only polls wants to return. */
+static bool is_only_waiter(const hki_engine *e)
+{
+    if (e->waiting_callers) return e->waiting_callers == 1;
+    return e->thread.started && pthread_equal(pthread_self(), e->thread.id);
+}
+
 bool hki_parallel_run_workers(hki_tasks *tasks)
 {
     hki_engine *e = tasks->engine;
     hki_call_part *parts[HKI_WORKER_CHANNELS];
     const hk_request *heads[HKI_CHANNELS] = {tasks->channels[0].head, tasks->channels[1].head};
     const bool is_reversed = heads[0] && heads[1] && heads[1]->seq < heads[0]->seq;
-    bool is_alone = e->unfinished + tasks->p2p.open == tasks->unfinished && e->waiting_callers < 2;
+    bool is_alone = e->unfinished + tasks->p2p.open == tasks->unfinished && is_only_waiter(e);
     uint32_t n = 0;
     for (uint32_t c = 0; c < HKI_CHANNELS; c++) {
         const hk_request *t = heads[c ^ is_reversed]; /* threads begin with the first items */
