@@ -504,6 +504,7 @@ class Request:
         "_status",
         "sends",
         "is_collective",
+        "accesses",
         "done",
     )
 
@@ -521,6 +522,7 @@ class Request:
         self._post = post
         self.sends = sends
         self.is_collective = False
+        self.accesses: Sequence[Any] = ()  # see torch/backend/fallback/_accesses.py
         self._lock = _threads.Lock()
         self._failure: BaseException | None = None
         self._status = [0]  # of the latest call

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A coalesced call packs its small tensors into one collective per type."""
+"""A coalesced call packs its small tensors into one collective per type, and orders aliases."""
 
 import ctypes
 import os
@@ -9,7 +9,7 @@ import pytest
 torch = pytest.importorskip("torch")
 
 import torch.distributed as dist  # noqa: E402
-from contract import CPU, run, start  # noqa: E402
+from contract import CPU, ON_GLOO, both_backends, run, run_on_backend, start  # noqa: E402
 from ranks import say, stop, wait_until  # noqa: E402
 
 import hocket  # noqa: E402
@@ -90,6 +90,96 @@ def ordered(rank, ranks, place, name):
 @both_names
 def test_calls_on_the_same_memory_keep_their_order(tmp_path, name):
     run(2, tmp_path, ordered, name)
+
+
+def aliased(rank, n):
+    """Checks that a call reads all inputs first, and then writes the outputs in their order."""
+    group = dist.group.WORLD
+
+    def fresh(r=rank):
+        return torch.arange(4.0 * n) + 100 * r
+
+    x, total = fresh(), fresh(0) + fresh(1)
+    twin = torch.from_numpy(x.numpy())
+    group.allreduce_coalesced([x[: 2 * n], twin[n:], x[:2], x.view(4, n).t(), x[: 2 * n]]).wait()
+    assert torch.equal(x, total)
+
+    x, y = fresh(), fresh()  # only rank 0 has aliases
+    group.allreduce_coalesced([x, y if rank else x]).wait()
+    assert torch.equal(x, total)
+
+    x, mine = fresh(), total.view(2, 2, n)[:, rank]
+    outputs = [x[2 * n + 1 : 3 * n + 1], x[:n], x[:1]]  # each is in another one's input
+    group.reduce_scatter_tensor_coalesced(outputs, [*x.chunk(2), x[-2:]]).wait()
+    assert torch.equal(outputs[0], mine[0]) and torch.equal(outputs[1][1:], mine[1][1:])
+    assert x[0] == total[rank - 2]
+
+    for lists in (False, True):
+        x = fresh()
+        outputs, inputs = [x[: 2 * n], x[n : 3 * n]], [x[3 * n :], x[:n]]
+        if lists:
+            rows = [[y.chunk(2)[r] for y in outputs] for r in (0, 1)]
+            group.allgather_coalesced(rows, inputs).wait()
+        else:
+            group.allgather_into_tensor_coalesced(outputs, inputs).wait()
+        assert torch.equal(x[: 3 * n], torch.cat([fresh(0)[-n:], fresh(1)[-n:], fresh(1)[:n]]))
+
+    x = fresh()
+    group.allgather_into_tensor_coalesced([x[: 2 * n]], [x[1 : n + 1]]).wait()
+    assert torch.equal(x[: 2 * n], torch.cat([fresh(r)[1 : n + 1] for r in (0, 1)]))
+
+
+def independent(rank, n, signal):
+    """Rank 0 must issue all calls alone, since none writes what another one still uses."""
+    group, x, y = dist.group.WORLD, torch.ones(6, n), torch.ones(2 * n)
+    a, b = x[::2, ::2], x[::2, 1::2]  # interleaved with each other and with x[1] and x[3]
+    if rank:
+        wait_until(signal)
+    works = [] if rank else [dist.isend(x[1], 1), dist.irecv(x[3], 1)]
+    works += [group.allreduce_coalesced([t, torch.ones(1)]) for t in (a, b)]
+    works.append(dist.all_gather([torch.ones(n) for _ in range(2)], x[1], async_op=True))
+    works.append(group.allgather_into_tensor_coalesced([y, torch.ones(2)], [x[1], x[1, :1]]))
+    say(signal)
+    if rank:
+        works[-1].wait()
+        works += [dist.irecv(torch.ones(n), 0), dist.isend(x[3], 0)]
+    for work in works:
+        work.wait()
+    assert x.mean(1).tolist() == [2, 1, 2, 1, 2, 1]
+
+
+def dependent(n):
+    """Each call doubles all elements. A call that overtakes another loses a factor."""
+    group, x = dist.group.WORLD, torch.ones(2, 2, n, 2)
+    twin, strided = torch.from_numpy(x.numpy()), x.permute(0, 3, 1, 2)
+    works = [
+        group.allreduce([strided]),
+        group.allreduce_coalesced([twin]),
+        group.allreduce_coalesced([strided]),
+        group.allreduce([twin]),
+        group.allreduce_coalesced([x[..., 0], x[..., 1]]),
+        group.allreduce_coalesced(list(twin)),
+        group.allreduce([strided]),
+    ]
+    for work in works:
+        work.wait()
+    assert x.unique().tolist() == [2 ** len(works)]
+
+
+def shared_memory(rank, ranks, place, backend, name):
+    start(rank, ranks, place, name, backend)
+    for n in (4, LARGE):
+        aliased(rank, n)
+        independent(rank, n, f"{place}.{n}")
+        if not ON_GLOO:  # its threads race
+            dependent(n)
+    stop()
+
+
+@both_names
+@both_backends
+def test_tensors_that_share_memory(tmp_path, backend, name):
+    run_on_backend(2, tmp_path, shared_memory, backend, name)
 
 
 def swapped(rank, ranks, place, name):

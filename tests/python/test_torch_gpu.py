@@ -154,6 +154,9 @@ def coalesced(rank, ranks, t):
         [ys[i : i + 2] for i in range(0, len(ys), 2)], [a, b]
     ).wait()
     t.check(ys, [values(r, n) for r in range(ranks) for n in (2, 6)])
+    (x,) = t.late(values(rank))
+    dist.group.WORLD.allreduce_coalesced([x, x[1:]]).wait()
+    t.check([x], [total(ranks)])
     xs = t.late(values(rank), values(rank))
     dist.group.WORLD.allreduce(xs).wait()
     t.check(xs, [2 * total(ranks)] * 2)

@@ -32,6 +32,7 @@ from .._background import BackgroundRequest
 from ...base._behavior import Behavior
 from ..._errors import Invalid
 from .._group import coalescing_block
+from . import _accesses
 from ._guards import Form, guarded, unsupported
 from ...base._messages import ANY_SOURCE
 from ._tensors import (
@@ -50,6 +51,8 @@ from ._tensors import (
     spread,
     storages,
     target,
+    without_aliases,
+    without_overlap,
     writable,
 )
 from ._work import (
@@ -123,6 +126,7 @@ class Collectives:
         self._local = threading.local()
         self._collecting = 0  # threads between start_coalescing and end_coalescing
         self._in_flight: deque[Request] = deque()  # asynchronous collectives, for barrier
+        self._coalesced_calls: list[Request] = []  # some of those
         self._in_flight_lock = _threads.Lock()
         hold = handle.lib.hold
         self._point_to_point = (hold.hk_send, hold.hk_recv, hold.hk_recv_max)
@@ -183,6 +187,7 @@ class Collectives:
         collected = self._collected() if self._collecting else None
         if collected is not None:
             collected.append(((function, *call, options), storages(keep), post, result))
+            self._collect_accesses()
             return work(None, result, source)
         is_async = getattr(opts, "asyncOp", True)
         if is_async or _callbacks.program_key:
@@ -206,6 +211,7 @@ class Collectives:
     def _track(self, request: Request, result: LT, collective: bool) -> None:
         """Makes an asynchronous operation known to wait_tensor, and a collective to barrier."""
         register_in_flight(request, result)
+        request.accesses = _accesses.current.accesses
         if request.needs_post():
             finish_in_background(request)
         if collective:
@@ -214,6 +220,21 @@ class Collectives:
                 while self._in_flight and self._in_flight[0].done:
                     self._in_flight.popleft()
                 self._in_flight.append(request)
+                if _accesses.current.is_coalesced:
+                    self._coalesced_calls = [*self._coalesced_calls, request]
+
+    def _pending_coalesced_calls(self) -> list[Request]:
+        if self._coalesced_calls:
+            with self._in_flight_lock:
+                self._coalesced_calls = [call for call in self._coalesced_calls if not call.done]
+        return self._coalesced_calls
+
+    def _begin_coalesced(
+        self, outs: LT, ins: LT, what: str, chunks: int = 1
+    ) -> tuple[LT, Post | None]:
+        """Returns what without_aliases() does. Call it before taking any memory."""
+        _accesses.begin(list(self._handle._pending.copy().values()), is_coalesced=True)
+        return without_aliases(outs, ins, what, chunks)
 
     def _call(self, name: str) -> Callable[..., int]:
         return getattr(self._handle.lib.hold, name)
@@ -283,7 +304,9 @@ class Collectives:
             return self._allreduce_any(tensors, opts)
         at = t.data_ptr()
         is_async = getattr(opts, "asyncOp", True)
-        if self._collecting or is_async or _callbacks.program_key or _profiled():
+        is_ordered = is_async or self._coalesced_calls or _callbacks.program_key
+        if self._collecting or is_ordered or _profiled():
+            _accesses.report(tensors, is_write=True, is_staged=False)
             if self._buckets is not None and is_async:
                 self._buckets.see(t)
             count = t.numel()
@@ -334,15 +357,16 @@ class Collectives:
     def allreduce_coalesced(self, tensors: LT, opts: Any = None) -> HocketWork:
         """Each in place, all at once."""
         opts = opts if opts is not None else _c10d.AllreduceCoalescedOptions()
-        issued = [self._reduced(t, opts, "all_reduce") for t in tensors]
-        return self._coalesced("hk_all_reduce", issued, tensors, tensors, opts)
+        targets, last = self._begin_coalesced(tensors, tensors, "all_reduce")
+        issued = [self._reduced(t, opts, "all_reduce") for t in targets]
+        return self._coalesced("hk_all_reduce", issued, tensors, tensors, opts, last)
 
     def _coalesced(
-        self, name: str, issued: list[Prepared], outs: LT, ins: LT, opts: Any
+        self, name: str, issued: list[Prepared], outs: LT, ins: LT, opts: Any, last: Post | None
     ) -> HocketWork:
         options, function = self._options(opts), self._call(name)
         batch = [((function, *call, options), keep, post) for call, keep, post in issued]
-        return self._together(opts, batch, outs, ins, name)
+        return self._together(opts, batch, outs, ins, name, last)
 
     def _together(
         self,
@@ -351,13 +375,14 @@ class Collectives:
         result: LT,
         inputs: LT,
         name: str = "",
+        last: Post | None = None,
     ) -> HocketWork:
-        """Several operations behind one Work.
+        """Several operations behind one Work. ``last`` follows their own posts.
 
         Without a ``name`` a profiler has seen each of them already.
         """
         calls, keep = [call for call, _, _ in batch], [k for _, k, _ in batch]
-        some = [p for _, _, p in batch if p is not None]
+        some = [p for p in (*(post for _, _, post in batch), last) if p is not None]
 
         def after() -> None:
             for p in some:
@@ -368,6 +393,7 @@ class Collectives:
         if collected is not None:
             collected.extend((call, None, None, []) for call in calls[1:])
             collected.append((calls[0], storages((keep, result)), after if some else None, result))
+            self._collect_accesses()
             return work(None, result)
         with (
             event(f"{self._title}:{name.removeprefix('hk_')}", inputs)
@@ -439,8 +465,10 @@ class Collectives:
         alike([out, in_], "reduce_scatter_tensor")
         self._whole(in_, out, "reduce_scatter_tensor", "input", "output")
         code, of, op = self._reduction(opts, out, "reduce_scatter_tensor", out.numel())
-        x = source(in_)
         y, post = target(out, False, "reduce_scatter_tensor")
+        x = without_overlap(
+            source(in_), y.data_ptr(), y.nbytes, y.data_ptr() - self._rank * y.nbytes
+        )
         return (x.data_ptr(), y.data_ptr(), y.numel() * of, code, op), (x, y), post
 
     @guarded("reduce_scatter_tensor", outputs=Form.LIST, inputs=Form.LIST)
@@ -448,30 +476,27 @@ class Collectives:
         """Pairwise."""
         opts = opts if opts is not None else _c10d.ReduceScatterOptions()
         return self._pairs(
-            "hk_reduce_scatter",
-            [self._reduce_scattered(o, i, opts) for o, i in zip(outs, ins)],
-            outs,
-            ins,
-            opts,
+            "hk_reduce_scatter", lambda o, i: self._reduce_scattered(o, i, opts), outs, ins, opts
         )
 
     def _pairs(
         self,
         name: str,
-        issued: list[Prepared],
+        prepare: Callable[[Tensor, Tensor], Prepared],
         outs: LT,
         ins: LT,
         opts: Any,
+        chunks: int = 1,
     ) -> HocketWork:
+        what = name.removeprefix("hk_")
         if len(outs) != len(ins):
-            raise Invalid(
-                f"rank {self._rank}: {name.removeprefix('hk_')}: "
-                f"{len(outs)} outputs for {len(ins)} inputs"
-            )
+            raise Invalid(f"rank {self._rank}: {what}: {len(outs)} outputs for {len(ins)} inputs")
+        targets, last = self._begin_coalesced(outs, ins, what, chunks)
+        issued = list(map(prepare, targets, ins))
         if len(issued) == 1:
             call, keep, post = issued[0]
             return self._go(opts, self._call(name), call, outs, keep, post, inputs=ins)
-        return self._coalesced(name, issued, outs, ins, opts)
+        return self._coalesced(name, issued, outs, ins, opts, last)
 
     # ---- Movement
 
@@ -524,8 +549,9 @@ class Collectives:
         self._own_size(t, into, "all_gather", "input", "output")
         counts = [o.numel() for o in into]
         code, parts = movable(t) if any(counts) else self._type(t)
-        x = source(t)
         at, held, post = spread(into, "all_gather")
+        size, before = t.element_size(), sum(counts[: self._rank])
+        x = without_overlap(source(t), at, sum(counts) * size, at + before * size)
         function, blocks, array = self._by_blocks("hk_all_gather", counts, parts)
         call = (x.data_ptr(), at, *blocks, code)
         return self._go(opts, function, call, into, (x, held, array), post, inputs=ins)
@@ -533,10 +559,11 @@ class Collectives:
     @guarded("all_gather_coalesced", output_lists=Form.LISTS, input_list=Form.LIST)
     def allgather_coalesced(self, outs: LLT, ins: LT, opts: Any = None) -> HocketWork:
         """outs[r][i] becomes rank r's ins[i]."""
-        flat = [t for of_rank in outs for t in of_rank]
+        flat = [of_rank[i] for of_rank in outs for i in range(len(ins))]
+        targets, last = self._begin_coalesced(flat, ins, "all_gather_coalesced")
         issued: list[Prepared] = []
         for i, t in enumerate(ins):
-            into = [of_rank[i] for of_rank in outs]
+            into = targets[i :: len(ins)]
             self._parts(into, "all_gather_coalesced")
             alike([t, *into], "all_gather_coalesced")
             if any(o.numel() != t.numel() for o in into):
@@ -545,10 +572,10 @@ class Collectives:
                     f"outputs of another size than input {i}"
                 )
             code, parts = self._type(t)
-            x = source(t)
             at, held, post = spread(into, "all_gather_coalesced")
+            x = without_overlap(source(t), at, self._size * t.nbytes, at + self._rank * t.nbytes)
             issued.append(((x.data_ptr(), at, t.numel() * parts, code), (x, held), post))
-        w = self._coalesced("hk_all_gather", issued, flat, ins, opts)
+        w = self._coalesced("hk_all_gather", issued, flat, ins, opts, last)
         return self._by_rank(w, 0, len(ins))
 
     def _by_rank(self, w: HocketWork, chunks: int, row_length: int) -> HocketWork:
@@ -569,16 +596,17 @@ class Collectives:
         alike([out, in_], "all_gather_into_tensor")
         self._whole(out, in_, "all_gather_into_tensor", "output", "input")
         code, parts = self._type(in_)
-        x = source(in_)
         y, post = target(out, False, "all_gather_into_tensor")
+        x = without_overlap(
+            source(in_), y.data_ptr(), y.nbytes, y.data_ptr() + self._rank * in_.nbytes
+        )
         return (x.data_ptr(), y.data_ptr(), x.numel() * parts, code), (x, y), post
 
     @guarded("all_gather_into_tensor", outputs=Form.LIST, inputs=Form.LIST)
     def all_gather_single_coalesced(self, outs: LT, ins: LT, opts: Any = None) -> HocketWork:
         """Pairwise."""
-        w = self._pairs(
-            "hk_all_gather", [self._gathered(o, i) for o, i in zip(outs, ins)], outs, ins, opts
-        )
+        chunks = self._size if all(t.dim() and t.size(0) % self._size == 0 for t in outs) else 1
+        w = self._pairs("hk_all_gather", self._gathered, outs, ins, opts, chunks)
         return self._by_rank(w, self._size, len(outs))
 
     @guarded("gather", output_tensors=Form.ONE_LIST, input_tensors=Form.LIST_OF_ONE)
@@ -802,6 +830,10 @@ class Collectives:
             return None
         return collected
 
+    def _collect_accesses(self) -> None:
+        self._local.accesses += _accesses.current.accesses
+        self._local.is_coalesced |= _accesses.current.is_coalesced
+
     def _collect_no_more(self) -> None:
         self._local.collected = self._local.block = None
         self._collecting -= 1
@@ -811,6 +843,7 @@ class Collectives:
         if self._collected() is None:
             self._collecting += 1
         self._local.collected, self._local.block = [], coalescing_block()
+        self._local.accesses, self._local.is_coalesced = [], False
 
     def end_coalescing(self, device: Any = None) -> HocketWork:
         """Issues what was collected, together; the Work stands for all."""
@@ -821,6 +854,8 @@ class Collectives:
         if not collected:  # as when torch aborts the group
             return work(None, [])
         result = [t for *_, tensors in collected for t in tensors]
+        _accesses.begin((), self._local.is_coalesced)
+        _accesses.current.accesses += self._local.accesses
         return self._together(None, [entry[:3] for entry in collected], result, [])
 
     # ---- Methods that would crash in torch's base class, which has no store and no backends

@@ -25,7 +25,7 @@ from ... import _patches
 from ...base._behavior import Behavior
 from .. import _reconfigure, _shrink
 from .._group import Group, Joined, Part
-from . import _work
+from . import _accesses, _work
 from ._collectives import Collectives
 from ._tensors import check
 
@@ -83,8 +83,12 @@ class PythonGroup(Group, Collectives):
         name = "hk_reduce_scatter" if whole.numel() > result.numel() else "hk_all_reduce"
         code, _, op = self._reduction(opts, result, name, result.numel())
         batch = []
+        _accesses.begin(self._pending_coalesced_calls())
         for out, in_, wire, algorithm, residual, targets in parts:
             check(out, name.removeprefix("hk_"))
+            _accesses.report([in_], is_write=False, is_staged=False)
+            _accesses.report([out], is_write=True, is_staged=False)
+            _accesses.report(targets, is_write=True, is_staged=True)
             options = _library.Options(ctypes.sizeof(_library.Options))
             options.wire = wire.encode()
             options.algorithm = algorithm and algorithm.encode()

@@ -18,6 +18,7 @@ from .... import _threads
 from ...._library import library
 from ...._tables import BOOLEAN_OPS, CODES, SIZES, Op
 from ..._errors import BY_STATUS, Invalid, Unsupported
+from ._accesses import find_aliases, report
 from ._guards import USE_NATIVE
 
 Post = Callable[[], None]
@@ -140,11 +141,49 @@ def _premul(reduce_op: Any) -> int:
     return made
 
 
+def _in_order(t: Tensor) -> bool:
+    return t.is_contiguous() and not t.is_conj() and not t.is_neg()
+
+
 def source(t: Tensor) -> Tensor:
     """``t`` or a contiguous copy: memory to be read."""
-    if t.is_conj() or t.is_neg():
-        t = t.resolve_conj().resolve_neg()
-    return t if t.is_contiguous() else t.detach().contiguous()
+    is_staged = not _in_order(t)
+    report([t], is_write=False, is_staged=is_staged)
+    return t.detach().resolve_conj().resolve_neg().contiguous() if is_staged else t
+
+
+def without_overlap(x: Tensor, recv: int, recv_bytes: int, in_place: int) -> Tensor:
+    """Returns a source, or a copy if it overlaps ``recv`` other than by being at ``in_place``."""
+    send = x.data_ptr()
+    if send == in_place or not recv - x.nbytes < send < recv + recv_bytes:
+        return x
+    report([x], is_write=False, is_staged=True)
+    return x.detach().clone()
+
+
+def without_aliases(
+    outputs: Sequence[Tensor], inputs: Sequence[Tensor], what: str, chunks: int = 1
+) -> tuple[list[Tensor], Post | None]:
+    """See Buffers::without_aliases. The second result must run after all other copies."""
+    for t in outputs if inputs is outputs else (*outputs, *inputs):
+        check(t, what)
+    targets, pairs = list(outputs), []
+    for i in sorted(find_aliases(outputs, inputs)):
+        t = outputs[i]
+        writable(t, what)
+        report([t], is_write=True, is_staged=True)
+        targets[i] = torch.empty(t.shape, dtype=t.dtype)
+        if inputs is outputs:
+            targets[i].copy_(t.detach())
+        pairs.append((t, targets[i]))
+
+    def back() -> None:
+        for k in range(chunks):
+            for pair in pairs:
+                t, fresh = (x.chunk(chunks)[k] for x in pair) if chunks > 1 else pair
+                t.detach().copy_(fresh)
+
+    return targets, back if pairs else None
 
 
 def writable(t: Tensor, what: str) -> None:
@@ -165,7 +204,9 @@ def target(t: Tensor, filled: bool, what: str) -> tuple[Tensor, Post | None]:
 
     Raises Invalid.
     """
-    if t.is_contiguous() and not t.is_conj() and not t.is_neg():
+    is_staged = not _in_order(t)
+    report([t], is_write=True, is_staged=is_staged)
+    if not is_staged:
         return t, None
     writable(t, what)
     fresh = (
@@ -195,7 +236,7 @@ def _adjacent(tensors: Sequence[Tensor]) -> bool:
     """Do these lie one after another, each contiguous?"""
     at = tensors[0].data_ptr()
     for t in tensors:
-        if t.data_ptr() != at or not t.is_contiguous() or t.is_conj() or t.is_neg():
+        if t.data_ptr() != at or not _in_order(t):
             return False
         at += t.numel() * t.element_size()
     return True
@@ -211,7 +252,9 @@ def alike(tensors: Sequence[Tensor], what: str) -> None:
 
 def joined(tensors: Sequence[Tensor]) -> tuple[int, Any]:
     """Address of the elements of all, one after another, to be read; and what keeps them."""
-    if _adjacent(tensors):
+    is_staged = not _adjacent(tensors)
+    report(tensors, is_write=False, is_staged=is_staged)
+    if not is_staged:
         return tensors[0].data_ptr(), tensors
     with torch.no_grad():
         flat = torch.cat([t.detach().reshape(-1) for t in tensors]).resolve_conj().resolve_neg()
@@ -223,7 +266,9 @@ def spread(tensors: Sequence[Tensor], what: str) -> tuple[int, Any, Post | None]
     them to their places. Raises Invalid.
     """
     tensors = tuple(tensors)  # the program may reuse its list before the operation ends
-    if _adjacent(tensors):
+    is_staged = not _adjacent(tensors)
+    report(tensors, is_write=True, is_staged=is_staged)
+    if not is_staged:
         return tensors[0].data_ptr(), tensors, None
     for t in tensors:
         writable(t, what)

@@ -2,6 +2,7 @@
 #include "buffers.hpp"
 
 #include "device.hpp"
+#include "operation.hpp"
 #include "torch_versions.hpp"
 #include "types.hpp"
 
@@ -102,6 +103,40 @@ at::Tensor stable_view(const at::Tensor &tensor)
     return view;
 }
 
+// Returns for each output whether a chain of overlapping extents links it to another input than its
+// own, or to such an input's output. A false positive, as for interleaved views, only costs a copy.
+std::vector<bool> find_aliases(at::TensorList outputs, at::TensorList inputs)
+{
+    struct Extent {
+        uintptr_t begin, end;
+        size_t index; // among the outputs, followed by the inputs
+    };
+    const size_t count = outputs.size() + (inputs.data() == outputs.data() ? 0 : inputs.size());
+    std::vector<Extent> extents;
+    extents.reserve(count);
+    for (size_t i = 0; i < count; i++) {
+        const bool is_output = i < outputs.size();
+        const at::Tensor &tensor = is_output ? outputs[i] : inputs[i - outputs.size()];
+        if (!tensor.numel() || is_wrapper(tensor)) continue;
+        const auto begin = reinterpret_cast<uintptr_t>(is_output ? tensor.mutable_data_ptr()
+                                                                 : tensor.const_data_ptr());
+        extents.push_back({begin, begin + extent_bytes(tensor), i});
+    }
+    std::sort(extents.begin(), extents.end(),
+              [](const Extent &a, const Extent &b) { return a.begin < b.begin; });
+    std::vector<bool> is_aliased(count);
+    for (auto first = extents.begin(), next = first; first != extents.end(); first = next) {
+        bool is_shared = false;
+        for (uintptr_t end = first->end; ++next != extents.end() && next->begin < end;) {
+            end = std::max(end, next->end);
+            is_shared |= next->index % inputs.size() != first->index % inputs.size();
+        }
+        for (; is_shared && first != next; ++first)
+            is_aliased[first->index] = true;
+    }
+    return is_aliased;
+}
+
 [[noreturn]] void refuse_device(const Caller &caller, c10::Device device)
 {
     caller.fail(HK_INVALID, "a tensor on ", device,
@@ -163,6 +198,19 @@ void check_writable(const Caller &caller, const at::Tensor &tensor)
                         tensor.strides(), "), so its elements share memory: clone it");
 }
 
+void Buffers::begin(Operation &operation)
+{
+    operation_ = &operation;
+    device_ = operation.device;
+}
+
+void Buffers::report(at::TensorList tensors, Access access)
+{
+    if (!operation_->needs_order(access)) return;
+    for (const at::Tensor &tensor : tensors)
+        if (tensor.numel() && !is_wrapper(tensor)) operation_->order({tensor, access});
+}
+
 void *Buffers::stage_on_host(size_t bytes)
 {
     return staging_.emplace_back(c10::GetDefaultCPUAllocator()->allocate(bytes)).get();
@@ -192,6 +240,7 @@ void Buffers::copy_bytes(void *target, const void *source, size_t bytes) const
 
 void *Buffers::pack(at::TensorList tensors)
 {
+    report(tensors, Access::staged_read);
     char *const packed = static_cast<char *>(stage(total_bytes(tensors)));
     char *next = packed;
     for (const at::Tensor &tensor : tensors) {
@@ -211,10 +260,19 @@ void Buffers::keep(at::TensorList tensors)
         if (tensor.numel() && !is_wrapper(tensor)) storages_.push_back(tensor.storage());
 }
 
+// Gives the library the memory of adjacent tensors, which begins at `data`.
+template <class T> T *Buffers::use_directly(at::TensorList tensors, T *data, Access access)
+{
+    keep(tensors);
+    if (operation_->needs_order(access))
+        if (const size_t bytes = total_bytes(tensors)) operation_->order({data, bytes, access});
+    return data;
+}
+
 const void *Buffers::input(at::TensorList tensors)
 {
-    keep(tensors); // also if they are copied, since MemoryRanges identifies them by their storage
-    return are_adjacent(tensors) ? tensors[0].const_data_ptr() : pack(tensors);
+    if (!are_adjacent(tensors)) return pack(tensors);
+    return use_directly(tensors, tensors[0].const_data_ptr(), Access::read);
 }
 
 void *Buffers::output(const Caller &caller, at::TensorList tensors)
@@ -222,10 +280,8 @@ void *Buffers::output(const Caller &caller, at::TensorList tensors)
     // Asking for a mutable pointer makes a copy-on-write storage private, which may move it.
     for (const at::Tensor &tensor : tensors)
         if (!is_wrapper(tensor)) tensor.mutable_data_ptr();
-    if (are_adjacent(tensors)) {
-        keep(tensors);
-        return tensors[0].mutable_data_ptr();
-    }
+    if (are_adjacent(tensors))
+        return use_directly(tensors, tensors[0].mutable_data_ptr(), Access::write);
     void *staged = stage(total_bytes(tensors));
     copy_later(caller, staged, tensors);
     return staged;
@@ -233,10 +289,8 @@ void *Buffers::output(const Caller &caller, at::TensorList tensors)
 
 void *Buffers::input_output(const Caller &caller, at::TensorList tensors)
 {
-    if (tensors.size() == 1 && is_plain(tensors[0])) {
-        keep(tensors);
-        return tensors[0].mutable_data_ptr();
-    }
+    if (tensors.size() == 1 && is_plain(tensors[0]))
+        return use_directly(tensors, tensors[0].mutable_data_ptr(), Access::write);
     void *staged = pack(tensors);
     copy_later(caller, staged, tensors);
     return staged;
@@ -247,8 +301,10 @@ const void *Buffers::interleaved_input(at::TensorList tensors, size_t blocks)
     const size_t row_bytes = total_bytes(tensors) / blocks;
     char *const staged = static_cast<char *>(stage_on_host(blocks * row_bytes));
     char *column = staged;
+    report(tensors, Access::staged_read);
     for (const at::Tensor &tensor : tensors) {
-        const char *source = static_cast<const char *>(input(tensor));
+        const char *source = static_cast<const char *>(is_in_order(tensor) ? tensor.const_data_ptr()
+                                                                           : pack(tensor));
         const size_t bytes = tensor.nbytes() / blocks;
         for (size_t k = 0; k < blocks; k++)
             std::memcpy(column + k * row_bytes, source + k * bytes, bytes);
@@ -271,6 +327,7 @@ void *Buffers::interleaved_output(const Caller &caller, at::TensorList tensors, 
             copies_[first + k] = {column + k * row_bytes, target + k * bytes, bytes, {}};
         column += bytes;
     }
+    report(tensors, Access::staged_write);
     return staged;
 }
 
@@ -288,6 +345,7 @@ void Buffers::copy_later(const Caller &caller, const void *source, at::TensorLis
             entry.tensor = is_wrapper(tensor) ? tensor : stable_view(tensor);
         next += entry.bytes;
     }
+    report(tensors, Access::staged_write);
 }
 
 const void *Buffers::without_overlap(const void *send, size_t send_bytes, const void *recv,
@@ -295,9 +353,34 @@ const void *Buffers::without_overlap(const void *send, size_t send_bytes, const 
 {
     if (!send_bytes || send == in_place || !overlap(send, send_bytes, recv, recv_bytes))
         return send;
+    operation_->order({send, send_bytes, Access::staged_read});
     void *staged = stage(send_bytes);
     copy_bytes(staged, send, send_bytes);
     return staged;
+}
+
+std::vector<at::Tensor> Buffers::without_aliases(const Caller &caller, at::TensorList outputs,
+                                                 at::TensorList inputs, int chunks)
+{
+    const std::vector<bool> is_aliased = find_aliases(outputs, inputs);
+    std::vector<at::Tensor> targets = outputs.vec();
+    for (int k = 0; k < chunks; k++) {
+        for (size_t i = 0; i < outputs.size(); i++) {
+            if (!is_aliased[i]) continue;
+            const at::Tensor &output = outputs[i];
+            if (k == 0) {
+                check_writable(caller, output);
+                const bool is_input = inputs.data() == outputs.data();
+                targets[i] = view_like(is_input ? pack(output) : stage(output.nbytes()), output);
+            }
+            const InternalDispatch guard;
+            const at::Tensor chunk = chunks > 1 ? output.chunk(chunks)[k] : output;
+            const char *temporary = static_cast<const char *>(targets[i].const_data_ptr());
+            copy_later(caller, temporary + k * chunk.nbytes(), chunk);
+        }
+    }
+    alias_copies_ = copies_.size();
+    return targets;
 }
 
 float *Buffers::residual(const Caller &caller, const at::Tensor &tensor)
@@ -310,7 +393,9 @@ float *Buffers::residual(const Caller &caller, const at::Tensor &tensor)
 
 void Buffers::copy_back()
 {
-    if (device_.is_cpu() || copies_.empty()) return run_copies();
+    if (copies_.empty()) return;
+    if (alias_copies_) std::rotate(copies_.begin(), copies_.begin() + alias_copies_, copies_.end());
+    if (device_.is_cpu()) return run_copies();
     // The operation has followed the earlier work of the caller's stream. The result must not wait
     // for what that stream has been given since.
     const c10::Stream stream = side_stream(device_);

@@ -4,10 +4,13 @@
 #pragma once
 
 #include "error.hpp"
+#include "memory_access.hpp"
 
 #include <ATen/core/Tensor.h>
 
 namespace hocket {
+
+class Operation;
 
 // Throws unless all are dense tensors with the element type of `like`, on the caller's device, and
 // in host or CUDA memory.
@@ -33,8 +36,8 @@ class InternalDispatch {
 // and the returned pointers must not be dereferenced.
 class Buffers {
   public:
-    Buffers() = default;
-    explicit Buffers(c10::Device device) : device_(device) {}
+    // Call it first. The functions that take tensors report their accesses to the operation.
+    void begin(Operation &);
 
     // Returns the elements of all tensors, one after another.
     const void *input(at::TensorList);
@@ -51,6 +54,14 @@ class Buffers {
     // Returns `send`, or a copy if it overlaps `recv` other than by being equal to `in_place`.
     const void *without_overlap(const void *send, size_t send_bytes, const void *recv,
                                 size_t recv_bytes, const void *in_place);
+    // Returns the outputs of a coalesced call, where output i belongs to input i % inputs.size().
+    // Temporaries replace those that may share memory with another input or its outputs. As in
+    // Gloo, all inputs are then read first, and the outputs written in order: the first of their
+    // `chunks`, then the second, and so on. Call it before taking any other memory.
+    std::vector<at::Tensor> without_aliases(const Caller &, at::TensorList outputs,
+                                            at::TensorList inputs, int chunks = 1);
+    // Reports an access that the caller makes itself.
+    void report(at::TensorList, Access);
     // Returns the memory of an error feedback residual, which is on the CPU for every device.
     float *residual(const Caller &, const at::Tensor &);
     // Returns an uninitialized array in host memory that lives as long as the operation.
@@ -75,8 +86,11 @@ class Buffers {
     void run_copies() const;
     void *pack(at::TensorList);
     void keep(at::TensorList);
+    template <class T> T *use_directly(at::TensorList, T *data, Access);
 
+    Operation *operation_ = nullptr; // valid until it is issued
     c10::Device device_ = c10::kCPU;
+    uint32_t alias_copies_ = 0; // the first entries of copies_, which must run last
     c10::SmallVector<c10::Storage, 4> storages_;
     c10::SmallVector<c10::DataPtr, 2> staging_;
     c10::SmallVector<Copy, 2> copies_;

@@ -93,7 +93,7 @@ Communicator::Position Communicator::add(WorkPtr work)
     const std::lock_guard lock(mutex_);
     pending_count_++;
     copy_back_count_ += work->needs_copy_back();
-    packed_count_ += work->is_packed;
+    coalesced_count_ += work->is_coalesced_call;
     return pending_.insert(pending_.end(), std::move(work));
 }
 
@@ -103,7 +103,7 @@ void Communicator::remove(Position position)
     const std::lock_guard lock(mutex_);
     pending_count_--;
     copy_back_count_ -= (*position)->needs_copy_back();
-    packed_count_ -= (*position)->is_packed;
+    coalesced_count_ -= (*position)->is_coalesced_call;
     removed.splice(removed.end(), pending_, position);
 }
 
@@ -112,14 +112,6 @@ std::vector<WorkPtr> Communicator::pending()
     if (!pending_count_) return {};
     const std::lock_guard lock(mutex_);
     return {pending_.begin(), pending_.end()};
-}
-
-void Communicator::wait_for_conflicts(const MemoryRanges &ranges, bool is_packed)
-{
-    if ((!is_packed && !packed_count_) || is_inherited()) return;
-    for (const WorkPtr &work : pending())
-        if ((is_packed || work->is_packed) && work->ranges.conflict_with(ranges))
-            work->wait(kNoTimeout);
 }
 
 bool Communicator::has_referenced_works()

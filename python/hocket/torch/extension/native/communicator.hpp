@@ -6,7 +6,6 @@
 #include "behavior.hpp"
 #include "error.hpp"
 #include "issue_order.hpp"
-#include "memory_ranges.hpp"
 #include "trim_guard.hpp"
 
 #include <c10/util/intrusive_ptr.h>
@@ -66,9 +65,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     void remove(Position);
     std::vector<WorkPtr> pending();
     size_t pending_count() const { return pending_count_; }
-    // Waits for the pending operations that conflict with these ranges. Unless `is_packed`, only
-    // for packed ones, since the library orders the others.
-    void wait_for_conflicts(const MemoryRanges &, bool is_packed);
+    bool has_coalesced_calls() const { return coalesced_count_; } // among the pending ones
     // Returns whether the program, or a future, still refers to a pending operation.
     bool has_referenced_works();
     bool has_sends();
@@ -99,7 +96,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     std::atomic<std::thread::id> last_user_{}; // the thread that may call after close()
     std::atomic<size_t> pending_count_{0};
     std::atomic<size_t> copy_back_count_{0}; // of pending operations that need it
-    std::atomic<size_t> packed_count_{0};    // likewise
+    std::atomic<size_t> coalesced_count_{0}; // of pending coalesced calls
 
     std::mutex mutex_; // never held while a Work is destroyed, which may take the GIL
     std::list<WorkPtr> pending_;

@@ -42,10 +42,20 @@ Operation::Operation(Backend &backend, const char *name, c10d::OpType type, at::
       event_(backend.behavior.name, name, inputs),
       work_(c10::make_intrusive<Work>(communicator_, type, outputs.vec()))
 {
-    if (!device.is_cpu()) work_->buffers = Buffers(device);
-    work_->ranges.add(inputs, false);
-    work_->ranges.add(outputs, true);
-    communicator_->wait_for_conflicts(work_->ranges, false);
+    work_->buffers.begin(*this);
+    if (!communicator_->has_coalesced_calls() || communicator_->is_inherited()) return;
+    earlier_ = communicator_->pending();
+    std::erase_if(earlier_, [](const WorkPtr &work) { return !work->is_coalesced_call; });
+}
+
+void Operation::order(MemoryAccess access)
+{
+    for (const WorkPtr &work : earlier_)
+        if (std::any_of(work->accesses.begin(), work->accesses.end(),
+                        [&](const MemoryAccess &other) { return access.conflicts_with(other); }))
+            work->wait(kNoTimeout);
+    // A staged read has ended when this call returns.
+    if (!access.is_staged_read()) work_->accesses.push_back(std::move(access));
 }
 
 std::vector<std::vector<size_t>> Operation::plan_packing(at::TensorList tensors, size_t copies)
@@ -64,11 +74,12 @@ std::vector<std::vector<size_t>> Operation::plan_packing(at::TensorList tensors,
         if (call == calls.size()) calls.emplace_back();
         calls[call].push_back(i);
     }
-    work_->is_packed = calls.size() < tensors.size();
-    if (!work_->is_packed) return calls;
+    work_->is_coalesced_call = true;
+    work_->accesses.reserve(outputs_.size());
+    if (!communicator_->is_inherited()) earlier_ = communicator_->pending();
+    if (calls.size() == tensors.size()) return calls;
     sizes_tag_ = tag_of_sizes(tensors);
     communicator_->has_packed = true;
-    communicator_->wait_for_conflicts(work_->ranges, true);
     return calls;
 }
 
@@ -110,6 +121,7 @@ BaseWorkPtr Operation::issue(Issue call)
 {
     Communicator &communicator = *communicator_;
     Work &work = *work_;
+    earlier_.clear();
     {
         const Communicator::Use use(communicator);
         communicator.release_finished();

@@ -41,7 +41,17 @@ class Operation : public Caller {
     void untype_if_empty(hk_call &) const;
     // Divides the tensors of a coalesced call into collectives, and returns the indices for each.
     // The small ones of a type share one. The whole vector of a tensor has `copies` times its size.
+    // Call it before taking any memory.
     std::vector<std::vector<size_t>> plan_packing(at::TensorList, size_t copies = 1);
+    // Returns false if order() would have no effect.
+    bool needs_order(Access access) const
+    {
+        return !earlier_.empty() ||
+               (access != Access::staged_read && (mode_.async || is_coalesced_));
+    }
+    // Waits for the pending operations that conflict with the access, and makes later ones wait for
+    // this one. One of the two must be a coalesced call.
+    void order(MemoryAccess);
 
     BaseWorkPtr issue(Issue);
     // Issues one of hk_run's operations, which lets a repeated blocking call take the fast path.
@@ -57,6 +67,7 @@ class Operation : public Caller {
     const bool is_coalesced_;
     const ProfilerEvent event_;
     WorkPtr work_;
+    std::vector<WorkPtr> earlier_; // what order() may have to wait for
     int sizes_tag_ = 0;
 };
 

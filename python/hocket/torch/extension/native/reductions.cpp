@@ -42,8 +42,6 @@ hk_call packed_reduce_scatter_call(Operation &op, at::TensorList outputs, at::Te
                                    int ranks, const c10d::ReduceOp &reduce_op)
 {
     if (inputs.size() == 1) return reduce_scatter_call(op, outputs[0], inputs[0], ranks, reduce_op);
-    for (size_t i = 0; i < inputs.size(); i++)
-        check_whole(op, inputs[i], "input", outputs[i], "output", ranks);
     const Reduction type = reduction(op, inputs[0].scalar_type(), reduce_op);
     return {.send = op.buffers().interleaved_input(inputs, ranks),
             .recv = op.buffers().output(op, outputs),
@@ -110,6 +108,7 @@ BaseWorkPtr Backend::allreduce(Tensors &tensors, const c10d::AllreduceOptions &o
     // As in Gloo, each tensor receives the reduction of all tensors of all ranks.
     check_tensors(op, tensors, tensors[0]);
     reduction(op, tensors[0].scalar_type(), options.reduceOp);
+    op.buffers().report(tensors, Access::staged_read);
     const at::Tensor local = reduce_locally(tensors, options.reduceOp);
     const hk_call call = all_reduce_call(op, local, options.reduceOp);
     for (const at::Tensor &tensor : tensors)
@@ -122,8 +121,12 @@ BaseWorkPtr Backend::allreduce_coalesced(Tensors &tensors,
 {
     Operation op(*this, "all_reduce", c10d::OpType::ALLREDUCE_COALESCED, tensors, tensors, options);
     c10::SmallVector<hk_call, 4> calls;
-    for (const auto &indices : op.plan_packing(tensors))
-        calls.push_back(all_reduce_call(op, subset(tensors, indices), options.reduceOp));
+    const auto plan = op.plan_packing(tensors);
+    // A single collective already reads all tensors first, and writes them in order.
+    const Tensors targets = plan.size() > 1 ? op.buffers().without_aliases(op, tensors, tensors)
+                                            : tensors;
+    for (const auto &indices : plan)
+        calls.push_back(all_reduce_call(op, subset(targets, indices), options.reduceOp));
     return issue_all(op, calls);
 }
 
@@ -206,10 +209,14 @@ BaseWorkPtr Backend::reduce_scatter_tensor_coalesced(Tensors &outputs, Tensors &
 {
     Operation op(*this, "reduce_scatter", reduce_scatter_coalesced_type, inputs, outputs, options);
     check_pairs(op, outputs, inputs);
+    for (size_t i = 0; i < inputs.size(); i++)
+        check_whole(op, inputs[i], "input", outputs[i], "output", size_);
     c10::SmallVector<hk_call, 4> calls;
-    for (const auto &indices : op.plan_packing(inputs))
+    const auto plan = op.plan_packing(inputs);
+    const Tensors targets = op.buffers().without_aliases(op, outputs, inputs);
+    for (const auto &indices : plan)
         calls.push_back(packed_reduce_scatter_call(
-            op, subset(outputs, indices), subset(inputs, indices), size_, options.reduceOp));
+            op, subset(targets, indices), subset(inputs, indices), size_, options.reduceOp));
     return issue_all(op, calls);
 }
 

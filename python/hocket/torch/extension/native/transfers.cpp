@@ -182,10 +182,12 @@ BaseWorkPtr Backend::allgather_coalesced(TensorLists &output_lists, Tensors &inp
         check_like(op, column, inputs[i]);
     }
     c10::SmallVector<hk_call, 4> calls;
-    for (const auto &indices : op.plan_packing(inputs, size_)) {
+    const auto plan = op.plan_packing(inputs, size_);
+    const Tensors targets = op.buffers().without_aliases(op, outputs, inputs);
+    for (const auto &indices : plan) {
         TensorLists rows;
-        for (const Tensors &list : output_lists)
-            rows.push_back(subset(list, indices));
+        for (int r = 0; r < size_; r++)
+            rows.push_back(subset(at::TensorList(targets).slice(r * inputs.size()), indices));
         calls.push_back(all_gather_call(op, flatten(rows), subset(inputs, indices), size_));
     }
     return issue_all(op, calls);
@@ -205,16 +207,19 @@ BaseWorkPtr Backend::allgather_into_tensor_coalesced(Tensors &outputs, Tensors &
 {
     Operation op(*this, "all_gather", c10d::OpType::ALLGATHER_COALESCED, inputs, outputs, options);
     check_pairs(op, outputs, inputs);
-    if (behavior.results_by_rank && size_ > 1 && have_whole_rows(outputs, size_)) {
+    const int chunks = have_whole_rows(outputs, size_) ? size_ : 1;
+    if (behavior.results_by_rank && chunks > 1) {
         op.work().chunks = size_;
         op.work().row_length = static_cast<int64_t>(outputs.size());
     }
     for (size_t i = 0; i < inputs.size(); i++)
         check_whole(op, outputs[i], "output", inputs[i], "input", size_);
     c10::SmallVector<hk_call, 4> calls;
-    for (const auto &indices : op.plan_packing(outputs))
+    const auto plan = op.plan_packing(outputs);
+    const Tensors targets = op.buffers().without_aliases(op, outputs, inputs, chunks);
+    for (const auto &indices : plan)
         calls.push_back(
-            packed_all_gather_call(op, subset(outputs, indices), subset(inputs, indices), size_));
+            packed_all_gather_call(op, subset(targets, indices), subset(inputs, indices), size_));
     return issue_all(op, calls);
 }
 

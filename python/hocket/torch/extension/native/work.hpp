@@ -29,8 +29,8 @@ class Work final : public c10d::Work {
 
     // The issuing thread fills these in before start().
     Buffers buffers;
-    MemoryRanges ranges;
-    bool is_packed = false; // see Operation::plan_packing
+    c10::SmallVector<MemoryAccess, 2> accesses; // those that later calls may have to wait for
+    bool is_coalesced_call = false;
     hk_request *request = nullptr;
     int source = -1; // of a receive
     // The form of the future's value. Gloo's differs from a plain list of the outputs.

@@ -1,0 +1,90 @@
+// SPDX-License-Identifier: Apache-2.0
+// An operation's use of a tensor's memory. The library orders operations that use the same memory,
+// but sees only the copy of a staged tensor. These keep that order for coalesced calls.
+#pragma once
+
+#include <ATen/core/Tensor.h>
+
+#include <algorithm>
+#include <map>
+
+namespace hocket {
+
+// A staged access is a copy: a read during the call, or a write after the library has finished.
+enum class Access : uint8_t { read, write, staged_read, staged_write };
+
+// Returns the bytes from the first element of a tensor to the end of its last. It is not empty.
+inline size_t extent_bytes(const at::Tensor &tensor)
+{
+    if (tensor.is_contiguous()) return tensor.nbytes();
+    int64_t last = 0;
+    for (int64_t d = 0; d < tensor.dim(); d++)
+        last += tensor.stride(d) * (tensor.size(d) - 1);
+    return (last + 1) * tensor.element_size();
+}
+
+class MemoryAccess {
+  public:
+    MemoryAccess(const void *data, size_t bytes, Access access)
+        : begin_(reinterpret_cast<intptr_t>(data)), end_(begin_ + static_cast<intptr_t>(bytes)),
+          access_(access)
+    {}
+
+    // The tensor is not empty, and has its own memory.
+    MemoryAccess(const at::Tensor &tensor, Access access)
+        : MemoryAccess(tensor.const_data_ptr(), extent_bytes(tensor), access)
+    {
+        if (tensor.is_non_overlapping_and_dense()) return;
+        for (int64_t d = 0; d < tensor.dim(); d++)
+            if (tensor.stride(d))
+                dimensions_.emplace_back(tensor.stride(d) * tensor.element_size(),
+                                         tensor.size(d) - 1);
+    }
+
+    bool is_staged_read() const { return access_ == Access::staged_read; }
+
+    // Returns whether the two must run in order, and the library cannot see that.
+    bool conflicts_with(const MemoryAccess &other) const
+    {
+        return begin_ < other.end_ && other.begin_ < end_ && (is_write() || other.is_write()) &&
+               (is_staged() || other.is_staged()) && shares_byte_with(other);
+    }
+
+  private:
+    using Terms = std::map<int64_t, int64_t, std::greater<>>; // stride in bytes: highest index
+
+    bool is_write() const { return access_ == Access::write || access_ == Access::staged_write; }
+    bool is_staged() const { return access_ >= Access::staged_read; }
+
+    // Exact, because waiting for an interleaved view could deadlock. A common byte exists if steps
+    // up from this one's first byte and down from the other's last add up to their distance.
+    bool shares_byte_with(const MemoryAccess &other) const
+    {
+        const int64_t total = (end_ - begin_ - 1) + (other.end_ - other.begin_ - 1);
+        Terms terms{{1, total}};
+        for (const MemoryAccess *access : {this, &other}) {
+            for (const auto &[stride, last] : access->dimensions_) {
+                terms[stride] += last;
+                terms[1] -= stride * last;
+            }
+        }
+        return has_sum(terms.begin(), other.end_ - 1 - begin_, total);
+    }
+
+    // Returns whether multiples of the strides from `term` on give `sum`, which is in [0, most].
+    static bool has_sum(Terms::const_iterator term, int64_t sum, int64_t most)
+    {
+        const auto [stride, last] = *term;
+        if (stride == 1) return true;
+        const int64_t rest = most - stride * last;
+        for (int64_t i = std::min(last, sum / stride); i >= 0 && sum - i * stride <= rest; i--)
+            if (has_sum(std::next(term), sum - i * stride, rest)) return true;
+        return false;
+    }
+
+    intptr_t begin_, end_;
+    Access access_;
+    std::vector<std::pair<int64_t, int64_t>> dimensions_; // as in Terms; empty without gaps
+};
+
+} // namespace hocket
