@@ -42,6 +42,7 @@ void copy_values(const at::Tensor &target, const at::Tensor &source)
 
 bool are_adjacent(at::TensorList tensors)
 {
+    if (tensors.size() == 1) return is_plain(tensors[0]);
     const char *next = nullptr;
     for (const at::Tensor &tensor : tensors) {
         if (!is_plain(tensor) || (&tensor != tensors.begin() && tensor.const_data_ptr() != next))
@@ -402,6 +403,13 @@ void Buffers::copy_back()
     const c10::StreamGuard guard(stream);
     run_copies();
     stream.synchronize();
+}
+
+void Buffers::release()
+{
+    copies_.clear();
+    staging_.clear();
+    storages_.clear();
 }
 
 void Buffers::leak_if_gpu_busy(hk_comm *comm)

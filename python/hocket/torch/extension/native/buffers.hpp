@@ -69,6 +69,8 @@ class Buffers {
     bool needs_copy_back() const { return !copies_.empty(); }
     // Call it once, in any thread, after the operation has succeeded. It waits for its copies.
     void copy_back();
+    // Frees all memory, which may take the GIL.
+    void release();
     // Call it after a failure. Memory that a queued copy may write must not go to another tensor.
     void leak_if_gpu_busy(hk_comm *);
 

@@ -12,15 +12,18 @@ class ProfilerEvent {
   public:
     ProfilerEvent(std::string_view backend, const char *operation, at::TensorList inputs)
     {
-        if (!record_.isActive()) return;
+        // Even an inactive RecordFunction takes hundreds of instructions.
+        auto callbacks = at::getStepCallbacksUnlessEmpty(at::RecordScope::USER_SCOPE);
+        if (!callbacks) return;
+        record_ = std::make_unique<at::RecordFunction>(std::move(*callbacks));
         const std::vector<c10::IValue> values(inputs.begin(), inputs.end());
-        record_._setAsync(); // as Gloo's events are
-        record_.before(c10::str(backend, ":", operation),
-                       c10::ArrayRef<const c10::IValue>(values.data(), values.size()));
+        record_->_setAsync(); // as Gloo's events are
+        record_->before(c10::str(backend, ":", operation),
+                        c10::ArrayRef<const c10::IValue>(values.data(), values.size()));
     }
 
   private:
-    at::RecordFunction record_{at::RecordScope::USER_SCOPE};
+    std::unique_ptr<at::RecordFunction> record_;
 };
 
 } // namespace hocket

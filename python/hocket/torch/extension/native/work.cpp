@@ -62,7 +62,7 @@ void Work::start()
 {
     if (!request && !has_predecessors_) {
         settle(HK_OK);
-        buffers = {};
+        buffers.release();
         return;
     }
     needs_copy_back_ = buffers.needs_copy_back();
@@ -138,7 +138,7 @@ bool Work::advance(int64_t wait_us)
     settle(status);
     lock.unlock();
     // Dropping a storage may take the GIL.
-    buffers = {};
+    buffers.release();
     communicator_->remove(*position_);
     return true;
 }
