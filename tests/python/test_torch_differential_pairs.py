@@ -48,7 +48,8 @@ def may_be_rounded(step):
     size = 16 * math.prod(step.shape) * getattr(torch, step.dtype).itemsize
     is_sum = OPERATIONS[step.operation].reduces and step.op in ("SUM", "AVG")
     has_codec = step.dtype in ("float32", "float16", "bfloat16", "complex64")
-    return is_sum and has_codec and size >= COMPRESSED_BYTES
+    is_large = size >= COMPRESSED_BYTES or step.form in ("aliased", "pending")  # these add rows
+    return is_sum and has_codec and is_large
 
 
 def programs_for(settings, seed):

@@ -30,6 +30,7 @@ class Call:
         self.step = step
         self.index = index
         self.group = group
+        self.reference = reference
         self.form = step.form
         self.rank: int = group.rank()
         self.size: int = group.size()

@@ -210,6 +210,8 @@ def is_deterministic(step: Step, world: World) -> bool:
         return True
     if step.kind == "objects" or step.kind.startswith("functional") or not all(step.shape):
         return False
+    if step.form == "pending":
+        return False
     if step.kind in ("gather", "scatter") and step.root not in survivors:
         return bool(survivors)
     return len(survivors) == 1

@@ -25,7 +25,7 @@ class Buffer:
     view: torch.Tensor  # the elements that the operation may access
 
 
-def _strides(shape: Sequence[int], layout: str) -> list[int]:
+def strides_of(shape: Sequence[int], layout: str) -> list[int]:
     order = list(reversed(range(len(shape))))  # innermost dimension first
     if layout == "transposed":
         order.reverse()
@@ -41,14 +41,17 @@ def _strides(shape: Sequence[int], layout: str) -> list[int]:
     return strides
 
 
+def extent(shape: Sequence[int], strides: Sequence[int]) -> int:
+    return 1 + sum(max(0, shape[dim] - 1) * strides[dim] for dim in range(len(shape)))
+
+
 def allocate(content: torch.Tensor, layout: str, rng: random.Random) -> Buffer:
     """Copies `content` into a new tensor. An expanded tensor repeats the first row."""
     if layout == "contiguous":
         base = to_memory(content)
         return Buffer(base, base)
-    shape, strides = content.shape, _strides(content.shape, layout)
-    extent = 1 + sum(max(0, shape[dim] - 1) * strides[dim] for dim in range(len(shape)))
-    base = values.random_bits([extent + 2 * GUARD_ELEMENTS], content.dtype, rng)
+    shape, strides = content.shape, strides_of(content.shape, layout)
+    base = values.random_bits([extent(shape, strides) + 2 * GUARD_ELEMENTS], content.dtype, rng)
     view = base.as_strided(shape, strides, GUARD_ELEMENTS)
     if layout == "expanded" and shape:
         view[:1].copy_(content[:1])

@@ -2,6 +2,7 @@
 """The operations of test programs. Importing this package registers all of them."""
 
 from differential.operations import (
+    aliases,
     functional,
     lifecycle,
     movement,
@@ -13,6 +14,7 @@ from differential.registry import OPERATIONS
 
 __all__ = [
     "OPERATIONS",
+    "aliases",
     "functional",
     "lifecycle",
     "movement",
