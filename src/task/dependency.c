@@ -14,12 +14,19 @@ bool hki_tasks_use(const hki_tasks *tasks, const void *memory, size_t bytes)
     return false;
 }
 
+/* The root of a broadcast in place changes nothing. */
+static size_t written_bytes(const hk_request *t)
+{
+    return t->in == t->out && t->in_bytes && t->signature->op == HKI_BROADCAST ? 0 : t->out_bytes;
+}
+
 /* Two reads may overlap, but a write may not overlap anything. */
 static bool conflict(const hk_request *a, const hk_request *b)
 {
-    return hki_ranges_overlap(a->out, a->out_bytes, b->out, b->out_bytes) ||
-           hki_ranges_overlap(a->out, a->out_bytes, b->in, b->in_bytes) ||
-           hki_ranges_overlap(a->in, a->in_bytes, b->out, b->out_bytes);
+    const size_t a_bytes = written_bytes(a), b_bytes = written_bytes(b);
+    return hki_ranges_overlap(a->out, a_bytes, b->out, b_bytes) ||
+           hki_ranges_overlap(a->out, a_bytes, b->in, b->in_bytes) ||
+           hki_ranges_overlap(a->in, a->in_bytes, b->out, b_bytes);
 }
 
 bool hki_dependency_events_done(hk_request *t)
@@ -45,7 +52,7 @@ static void index_tasks_before(hki_dependencies *d, const hk_request *t)
     for (; e && e->order < t->order; e = e->next) {
         if (e->in_bytes)
             hki_tree_insert(&d->reads, &e->in_node, (uintptr_t)e->in, e->order, e->in_bytes);
-        if (e->out_bytes)
+        if (written_bytes(e))
             hki_tree_insert(&d->writes, &e->out_node, (uintptr_t)e->out, e->order, e->out_bytes);
         d->last_indexed = e;
     }
@@ -60,10 +67,10 @@ static hk_request *indexed_blocker(const hk_request *t)
 {
     hki_dependencies *d = &t->tasks->dependencies;
     index_tasks_before(d, t);
-    hki_tree_node *writer = overlap(d->writes, t->out, t->out_bytes, t->order);
+    hki_tree_node *writer = overlap(d->writes, t->out, written_bytes(t), t->order);
     if (!writer) writer = overlap(d->writes, t->in, t->in_bytes, t->order);
     if (writer) return hki_tree_owner(writer, offsetof(hk_request, out_node));
-    hki_tree_node *reader = overlap(d->reads, t->out, t->out_bytes, t->order);
+    hki_tree_node *reader = overlap(d->reads, t->out, written_bytes(t), t->order);
     return hki_tree_owner(reader, offsetof(hk_request, in_node));
 }
 
@@ -88,7 +95,7 @@ void hki_dependency_remove(const hk_request *t)
     if (d->event_wait == t) d->event_wait = t->next;
     if (!is_indexed(d, t)) return;
     if (t->in_bytes) hki_tree_remove(&d->reads, &t->in_node);
-    if (t->out_bytes) hki_tree_remove(&d->writes, &t->out_node);
+    if (written_bytes(t)) hki_tree_remove(&d->writes, &t->out_node);
     if (d->last_indexed == t) d->last_indexed = t->prev;
 }
 

@@ -87,6 +87,23 @@ static void overlaps(member *s)
     }
 }
 
+/* The receives follow the broadcast. A long queue of sends is indexed, and a short one scanned. */
+static void broadcast_beside_sends(member *s)
+{
+    for (size_t sends = 1; sends < 100; sends += 98) {
+        int32_t x = s->rank ? 0 : 55, y = 0;
+        hk_request *requests[100];
+        for (size_t i = 0; i < sends && s->rank == 0; i++)
+            OK(s, hk_send(&x, 1, HK_I32, 1, s->comm, NULL, &requests[i]));
+        OK(s, hk_broadcast(&x, &x, 1, HK_I32, 0, s->comm, NULL, NULL));
+        for (size_t i = 0; i < sends; i++)
+            OK(s, s->rank ? hk_recv(&y, 1, HK_I32, 0, s->comm, NULL, NULL) : hk_wait(&requests[i]));
+        CHECK(s, x == 55 && y == 55 * s->rank);
+    }
+}
+
+CASE(a_root_only_reads, broadcast_beside_sends, 2)
+
 /* One rank's call is refused, and it gives up: the others hear of it. Over TCP they may find that
  * nobody is there. */
 static void refused_on_one(member *s)
@@ -220,6 +237,7 @@ int main(int argc, char **argv)
     setenv("HOCKET_DEBUG", "VERSION", 1);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(nothing_needs_no_buffer), cmocka_unit_test(addresses),
-        cmocka_unit_test(overlapping_buffers), cmocka_unit_test(more_than_32_bits)};
+        cmocka_unit_test(overlapping_buffers), cmocka_unit_test(a_root_only_reads),
+        cmocka_unit_test(more_than_32_bits)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
