@@ -22,7 +22,7 @@ from typing import Any
 import torch
 import torch._dynamo  # functional collectives import it, which would take each rank seconds
 import torch.distributed as dist
-from configurations import Configuration
+from configurations import SETTINGS, Configuration
 from ranks import LIMIT_S, Ranks  # type: ignore[import-not-found, unused-ignore]
 
 import hocket.torch
@@ -66,7 +66,9 @@ def _registered(tensor: torch.Tensor) -> torch.Tensor:
 def _serve(
     pipe: Connection, backend: Backend, rank: int, ranks: int, store: str, checkpoints: Checkpoints
 ) -> None:
-    settings = Configuration.parse(backend.settings or "interface=gloo")
+    # Programs draw their number of ranks, and with it that of the CPUs.
+    cpus = list(SETTINGS["cpus"])[ranks % len(SETTINGS["cpus"])]
+    settings = Configuration.parse(backend.settings or f"interface=gloo cpus={cpus}")
     os.environ.update(settings.variables(Path(store).parent, rank))
     if settings.get("buffers") == "registered":
         tensors.to_memory = _registered
