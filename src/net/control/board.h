@@ -22,8 +22,8 @@ typedef enum hki_presence {
     HKI_NO_DATA_PATH  /* only in reports: the transport cannot reach it */
 } hki_presence;
 
-/* Only the local side has `needed`, and only the remote one `tell_wait` and the last six. The
- * engine's lock is held in all but `bulletin`. None waits, but `fail` and `leave` for a moment.
+/* Only the local side has `needed`, and only the remote one `tell_wait` and all after `leave`.
+ * The engine's lock is held in all but `bulletin`. None waits, but `fail` and `leave` for a moment.
  * Calls and whom a rank waits for are what it said: they are not validated. */
 typedef struct hki_board hki_board;
 typedef struct hki_board_ops {
@@ -67,6 +67,8 @@ typedef struct hki_board_ops {
     /* Returns whether a connection to rank has broken, and its host has yet to accept or refuse a
      * new one. Until then, a dead rank looks like a connection that a proxy has closed. */
     bool (*is_reconnecting)(hki_board *, uint32_t rank);
+    /* Returns whether rank itself has confirmed that a connection cannot be reopened. */
+    bool (*is_disconnected)(hki_board *, uint32_t rank);
     /* Dials rank if necessary, and returns whether a connection to it has ever been up. */
     bool (*connect)(hki_board *, uint32_t rank);
     /* Returns the shortest round trip of that connection, or 0 if it is unknown. */

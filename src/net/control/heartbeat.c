@@ -116,9 +116,11 @@ void hki_remote_record_break(const hki_link *l)
     /* All control frames but setup messages are repeated. */
     const uint64_t now_us = hki_now_us();
     const bool is_control = l->channel == hki_tcp_control(l->comm);
-    const bool reopens = is_control ? !l->comm->failed && !l->comm->peers[l->peer]->exits &&
-                                          now_us > peer->setup_us + SETUP_US
-                                    : l->state == HKI_DIALING;
+    const bool is_broken = l->comm->failed &&
+                           !atomic_load(&hki_link_remote(l)->board.bulletin->keeps_p2p);
+    const bool reopens = !is_broken && !l->comm->peers[l->peer]->exits &&
+                         (is_control ? now_us > peer->setup_us + SETUP_US
+                                     : l->state == HKI_DIALING);
     const bool matters = l->used || l->written || (l->out && l->state == HKI_CLOSED);
     if (matters && !reopens && !peer->lost_us) peer->lost_us = now_us;
     if (matters && reopens && now_us > peer->reset_us + HKI_GRACE_US) peer->reset_us = now_us;
@@ -151,14 +153,15 @@ hki_link *hki_remote_link(hki_remote *c, uint32_t rank)
 static uint64_t grace_us(const hki_remote *c) { return HKI_GRACE_US + c->control->round_trip_us; }
 
 /* Returns whether a rank's host has not accepted a control link in time, after a link broke. Only
- * a break that an idle timeout can explain may take long. */
+ * a break that an idle timeout can explain may take long, or a reverse connection: not the host
+ * opens it, but the process. */
 static bool fails_to_reopen(hki_remote *c, uint32_t rank)
 {
     const hki_remote_peer *k = &c->others[rank];
     const hki_link *l = c->tcp.out[hki_tcp_at(&c->tcp, hki_tcp_control(&c->tcp), rank, 0)];
     if (!k->reset_us || !k->redialed_us || (l && l->state != HKI_DIALING)) return false;
-    const bool is_suspect = c->tcp.others[rank].cut_us + HKI_GRACE_US > k->reset_us ||
-                            (l && l->refused);
+    const bool was_busy = c->tcp.others[rank].cut_us + HKI_GRACE_US > k->reset_us;
+    const bool is_suspect = l ? !l->is_reverse && (was_busy || l->refused) : was_busy;
     if (hki_now_us() <= (is_suspect ? k->redialed_us + grace_us(c) : k->reset_us + REOPEN_US))
         return false;
     c->control->tcp.end.ops->progress(&c->control->tcp.end);
@@ -253,7 +256,7 @@ static bool is_gone(hki_remote *c, uint32_t rank, uint64_t now_us)
     if (!ended_us) return false;
     const uint64_t at = now_us ? now_us : hki_now_us();
     /* If it answers after a link broke, its other links stay open, and data may be lost. */
-    if (!k->left && k->answered_us > ended_us + grace_us(c)) return true;
+    if (!k->left && (k->disconnected || k->answered_us > ended_us + grace_us(c))) return true;
     return at > hki_max(ended_us, hki_remote_last_inbound_us(c, rank, at)) + grace_us(c) &&
            !(now_us && is_being_refused(c, rank, now_us));
 }
@@ -300,6 +303,7 @@ hki_presence hki_remote_presence(hki_board *b, uint32_t rank, uint64_t now_us, u
     if (c->others[rank].left || !l) return HKI_PRESENT;
     *since_us = hki_remote_lost_since(c, rank);
     if (*since_us && c->tcp.peers[rank]->exits) return HKI_EXITED;
+    if (c->others[rank].disconnected) return HKI_DISCONNECTED;
     if (*since_us && c->others[rank].refused_us) return HKI_REFUSES;
     if (*since_us) return l->state == HKI_DIALING ? HKI_UNREACHABLE : HKI_DISCONNECTED;
     /* A peer that was never connected and now refuses has died or left. It is not stopped. */

@@ -99,6 +99,9 @@ static void on_frame(hki_link *l, const hki_frame *f, const void *payload)
     case HKI_FRAME_CLOSE:
         l->goodbye = !l->out;
         break;
+    case HKI_FRAME_RESET:
+        if (!hki_remote_on_reset(l, f)) on_event(l, HKI_LINK_CORRUPT);
+        break;
     case HKI_FRAME_GOODBYE:
         if (f->extra) {
             hki_remote_record_exit(l, true, (uint8_t)f->seq);
@@ -206,6 +209,11 @@ static bool is_reconnecting(hki_board *b, uint32_t rank)
     return c->others[rank].reset_us && (!l || l->state == HKI_DIALING || l->state == HKI_CLOSED);
 }
 
+static bool is_disconnected(hki_board *b, uint32_t rank)
+{
+    return hki_remote_of(b)->others[rank].disconnected;
+}
+
 static uint32_t undelivered(hki_board *b)
 {
     for (uint32_t r = 0; b->transport->undelivered && r < hki_remote_of(b)->tcp.shape.ranks; r++)
@@ -261,6 +269,7 @@ static const hki_board_ops ops = {.entered = hki_remote_entered,
                                   .round_trip_us = round_trip_us,
                                   .has_ended = has_ended,
                                   .is_reconnecting = is_reconnecting,
+                                  .is_disconnected = is_disconnected,
                                   .connect = connect_to,
                                   .explain_unconnected = explain_unconnected};
 

@@ -19,6 +19,8 @@
 typedef struct hki_remote_peer {
     bool left;            /* it said goodbye */
     uint64_t lost_us;     /* a link to it broke, or it left */
+    bool disconnected;    /* it has sent a final RESET: it lives, but the pair cannot continue */
+    uint64_t notified_us; /* it was last sent a final RESET */
     uint64_t reset_us;    /* a link to it broke that can reopen; a new control link clears it */
     uint64_t redialed_us; /* the control link was first checked after that */
     uint64_t setup_us;    /* the transport last sent it a setup message */
@@ -142,6 +144,8 @@ void hki_remote_on_path(hki_control *, const void *payload);
 void hki_remote_send_end(hki_link *);
 bool hki_remote_reply_ended(hki_link *, const hki_tcp_comm *failed);
 void hki_remote_record_exit(const hki_link *, bool announced, uint8_t code);
+/* Returns false if the frame is invalid. */
+bool hki_remote_on_reset(const hki_link *, const hki_frame *);
 bool hki_remote_fail(hki_board *, const hki_failure_report *);
 bool hki_remote_failed(hki_board *, hki_failure_report *, uint64_t now_us);
 

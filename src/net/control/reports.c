@@ -6,6 +6,8 @@
 
 /* For descriptors to come free. */
 #define STARVED_US 1000000
+/* Between two RESET frames, and for the end of a connection to reach its dialer without one. */
+#define RESET_US 250000
 
 void hki_remote_send_end(hki_link *l)
 {
@@ -45,6 +47,53 @@ void hki_remote_record_exit(const hki_link *l, bool announced, uint8_t code)
             if (announced) c->peers[r]->exit_code = code;
             c->peers[r]->unannounced |= !announced;
         }
+}
+
+static bool send_reset(hki_remote *c, uint32_t rank, hki_frame frame)
+{
+    if (c->others[rank].left || c->tcp.peers[rank]->exits) return false;
+    hki_link *control = hki_remote_link(c, rank);
+    frame.kind = HKI_FRAME_RESET;
+    return control && control->state == HKI_UP && hki_link_note(control, &frame, NULL);
+}
+
+/* The end of a connection may reach only one rank, and only one may know that a message is lost.
+ * So this rank asks for each accepted link to be reopened, and tells the peers that it has lost. */
+static void send_resets(hki_remote *c, uint64_t now_us)
+{
+    const uint64_t wait_us = RESET_US + c->control->round_trip_us;
+    for (hki_link *l = c->control->tcp.links; l; l = l->next) {
+        if (l->comm != &c->tcp || l->out || l->fd >= 0 || l->goodbye ||
+            now_us < hki_max(l->created_us, l->since_us) + wait_us)
+            continue;
+        const hki_frame which = {.seq = l->channel * HKI_SOCKETS + l->index,
+                                 .fingerprint = l->hello.serial};
+        if (send_reset(c, l->peer, which)) l->since_us = now_us;
+    }
+    for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {
+        hki_remote_peer *k = &c->others[r];
+        if ((k->lost_us || c->tcp.others[r].dropped) && now_us > k->notified_us + wait_us &&
+            send_reset(c, r, (hki_frame){.extra = 1}))
+            k->notified_us = now_us;
+    }
+}
+
+bool hki_remote_on_reset(const hki_link *l, const hki_frame *f)
+{
+    const hki_tcp_comm *c = l->comm;
+    hki_remote_peer *k = &hki_link_remote(l)->others[l->peer];
+    const uint64_t channel = f->seq / HKI_SOCKETS;
+    if (l->channel != hki_tcp_control(c) || channel > hki_tcp_control(c) + c->shape.has_workers)
+        return false;
+    hki_link *ended = c->out[hki_tcp_at(c, (uint32_t)channel, l->peer, f->seq % HKI_SOCKETS)];
+    if (f->extra) {
+        k->disconnected = true;
+        if (!k->lost_us) k->lost_us = hki_now_us();
+    } else if (ended && ended != l && ended->state != HKI_DIALING &&
+               ended->hello.serial == f->fingerprint) {
+        hki_link_reset(ended);
+    }
+    return true;
 }
 
 /* The failure report has left for rank on some link. */
@@ -87,6 +136,7 @@ bool hki_remote_failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
     if (now_us) {
         hki_tcp_sweep(&c->control->tcp, now_us);
         hki_remote_probe_broken(c);
+        send_resets(c, now_us);
         hki_remote_sample_paths(c->control, now_us);
     }
     if (c->heard && hki_failure_report_valid(&c->failure_report, c->tcp.shape.ranks)) {

@@ -74,12 +74,12 @@ bool hki_frame_parse(const uint8_t i[HKI_FRAME_HEAD], size_t max_bytes, hki_fram
         (f->kind != HKI_FRAME_DATA || f->fragment > HKI_FRAGMENT_LAST || !f->bytes))
         return false;
     if (f->kind == HKI_FRAME_DATA) return f->bytes <= max_bytes;
-    return f->kind > HKI_FRAME_DATA && f->kind <= HKI_FRAME_CLOSE &&
+    return f->kind > HKI_FRAME_DATA && f->kind <= HKI_FRAME_RESET &&
            f->bytes == hki_frame_payload_bytes(f->kind);
 }
 
 /* magic u32 | version u16 | welcome u16 | uid u64 | token u64 | from u32 | to u32 | channel u32 |
- * index u32 | waiting u32 | key u64 | sent u32 | received u32 | crc u32 */
+ * index u32 | waiting u16 | serial u16 | key u64 | sent u32 | received u32 | crc u32 */
 void hki_hello_pack(const hki_hello *h, uint8_t o[HKI_HELLO])
 {
     memset(o, 0, HKI_HELLO);
@@ -92,7 +92,8 @@ void hki_hello_pack(const hki_hello *h, uint8_t o[HKI_HELLO])
     hki_put32(o + 28, h->to);
     hki_put32(o + 32, h->channel);
     hki_put32(o + 36, h->index);
-    hki_put32(o + 40, h->waiting);
+    hki_put16(o + 40, (uint16_t)h->waiting);
+    hki_put16(o + 42, h->serial);
     hki_put64(o + 44, h->key);
     hki_put32(o + 52, h->sent);
     hki_put32(o + 56, h->received);
@@ -111,7 +112,8 @@ bool hki_hello_parse(const uint8_t i[HKI_HELLO], hki_hello *h)
     h->to = hki_get32(i + 28);
     h->channel = hki_get32(i + 32);
     h->index = hki_get32(i + 36);
-    h->waiting = hki_get32(i + 40);
+    h->waiting = hki_get16(i + 40);
+    h->serial = hki_get16(i + 42);
     h->key = hki_get64(i + 44);
     h->sent = hki_get32(i + 52);
     h->received = hki_get32(i + 56);

@@ -30,7 +30,8 @@ typedef enum hki_frame_kind {
     HKI_FRAME_SETUP,
     HKI_FRAME_PATH,
     HKI_FRAME_CONNECT_BACK,
-    HKI_FRAME_CLOSE
+    HKI_FRAME_CLOSE,
+    HKI_FRAME_RESET
 } hki_frame_kind;
 
 enum { HKI_FRAGMENT_MORE = 1, HKI_FRAGMENT_LAST };
@@ -56,6 +57,7 @@ typedef struct hki_hello {
     uint32_t waiting; /* hello: messages that wait for this connection */
     uint64_t key; /* hello: names the key that the dialler proves to know; 0: it proves nothing */
     uint32_t sent, received; /* hello: messages on the link's earlier sockets (tcp_reopen.h) */
+    uint16_t serial;         /* hello: counts the link's sockets */
 } hki_hello;
 
 /* Returns the length of a control frame's payload. */

@@ -19,6 +19,7 @@ static void begin(hki_link *l)
     l->hello.waiting = l->q_used;
     l->hello.sent = l->written;
     l->hello.received = l->arrived;
+    l->hello.serial++;
     if (job && job->sodium) {
         l->state = HKI_PROVING;
         if (!hki_tcp_begin_handshake(l->fd, &l->hello, job, &l->proof)) hki_link_broke(l);
@@ -93,6 +94,7 @@ void hki_tcp_dial_next(hki_link *l)
         dial_address(l);
     if (l->is_reverse && l->fd == -ECONNREFUSED) {
         l->state = HKI_CLOSED;
+        l->refused = REFUSALS;
         return hki_link_notify(l, HKI_LINK_REFUSED);
     }
     if (l->q_used && hki_no_descriptor(l->fd)) hki_tcp_starved(l->comm);
@@ -174,6 +176,6 @@ bool hki_tcp_dialed(hki_link *l)
     }
     l->state = HKI_CLOSED;
     /* A firewall that limits connections may refuse only the optional ones. */
-    if (!l->extra || l->q_used) hki_link_notify(l, HKI_LINK_REFUSED);
+    if (!l->extra || l->q_used || l->written) hki_link_notify(l, HKI_LINK_REFUSED);
     return true;
 }

@@ -4,6 +4,8 @@
 
 #include "os/os.h"
 
+#define REOPEN_US 2000000 /* for which a rank that finalizes waits for a link to reopen */
+
 static bool any_data_link(const hki_tcp_comm *c, uint32_t rank, bool (*holds)(const hki_link *))
 {
     const uint32_t usual = c->shape.channels * c->sockets;
@@ -15,9 +17,12 @@ static bool any_data_link(const hki_tcp_comm *c, uint32_t rank, bool (*holds)(co
     return false;
 }
 
+/* Until a link has reopened, its peer may not know that a message is missing. */
 static bool unacknowledged(const hki_link *l)
 {
-    return l->state == HKI_UP && !hki_tcp_is_abandoned(l->comm, l->channel, l->peer) &&
+    if (hki_tcp_is_abandoned(l->comm, l->channel, l->peer)) return false;
+    if (l->state < HKI_UP) return l->written && hki_now_us() < l->created_us + REOPEN_US;
+    return l->state == HKI_UP &&
            (l->q_used || (l->seal && hki_seal_unsent(l->seal)) || hki_tcp_unsent(l->fd));
 }
 

@@ -169,6 +169,13 @@ static void end_link(hki_link *l, bool is_final)
 
 void hki_link_broke(hki_link *l) { end_link(l, false); }
 
+void hki_link_reset(hki_link *l)
+{
+    l->reset = l->fd >= 0;
+    hki_link_broke(l);
+    hki_link_read(l); /* no event announces what has moved from the socket into the inbox */
+}
+
 /* A new descriptor has the lowest free number. */
 bool hki_tcp_has_spare_descriptors(void)
 {
@@ -405,8 +412,7 @@ static void give_up(hki_link **at)
 
 static bool reopen(hki_link *old, hki_link *accepted)
 {
-    old->reset = true; /* if it is still up, the end has reached only the dialer */
-    hki_link_broke(old);
+    hki_link_reset(old); /* if it is still up, the end has reached only the dialer */
     if (hki_reopen_accept(old, accepted)) return true;
     hki_link_notify(old, HKI_LINK_BROKEN);
     return false;
@@ -510,7 +516,9 @@ static bool answered(hki_link *l)
     }
     if (!meant || h.welcome != 1) {
         hki_link_broke(l);
-        if (meant && l->extra && !l->written) l->state = HKI_CLOSED; /* too many streams */
+        /* The peer has too many streams or, if this link has had messages, other counts. */
+        if (meant && (l->extra || l->written)) l->state = HKI_CLOSED;
+        if (meant && l->written) hki_link_notify(l, HKI_LINK_BROKEN);
         return false;
     } /* somebody else: the next address is tried (tcp_dial.c) */
     l->state = HKI_UP;

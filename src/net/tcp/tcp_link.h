@@ -91,7 +91,7 @@ struct hki_link {
     bool is_reverse;               /* out: its socket is from hki_reverse_take */
     uint32_t written, received;    /* messages that its sockets took whole, and that have begun */
     uint32_t arrived;              /* messages on its earlier sockets */
-    uint64_t created_us;           /* out: when it was created, or last broke while UP */
+    uint64_t created_us;           /* when it last broke while UP, or else was dialed first */
     int error; /* out: errno of the preferred address; EPROTO: it accepted, but gave no welcome */
     hki_hello hello;               /* in: what was said */
     hki_seal *seal;                /* encrypts what it sends; NULL: nothing does */
@@ -179,6 +179,8 @@ void hki_link_watch(hki_link *);
 /* Closes the socket. An outgoing link that was not up yet, and one that can be reopened, are
  * DIALING without a socket. */
 void hki_link_broke(hki_link *);
+/* The same for a socket whose end only the peer has seen. */
+void hki_link_reset(hki_link *);
 /* Sends message 1, which begins with the hello, and allocates `*state` if it is NULL. Returns false
  * without memory, or if the socket has failed. */
 bool hki_tcp_begin_handshake(int fd, const hki_hello *, const hki_job *, hki_key_proof **state);

@@ -6,6 +6,7 @@
 #include "test.h"
 
 #include <sys/socket.h>
+#include <unistd.h>
 
 enum { BYTES = 100000 };
 
@@ -43,6 +44,14 @@ static bool step(void)
     hki_failure_report report;
     move();
     return hears(0, &report, hki_now_us()) || hears(1, &report, hki_now_us());
+}
+
+/* The same without the delays before a link is dialed again, or a RESET frame is sent. */
+static void step_ahead(void)
+{
+    move();
+    for (uint32_t r = 0; r < 2; r++)
+        hears(r, &(hki_failure_report){0}, hki_now_us() + 1100000);
 }
 
 static void expect_message(uint32_t from, uint32_t number, size_t bytes)
@@ -141,33 +150,111 @@ static void test_nothing_stays_queued_for_a_rank_that_is_gone(void **state)
     assert_true(hki_tcp_dropped(comm(1), 0));
 }
 
-static void test_unacknowledged_data_is_an_error(void **state)
+/* The kernel delays its acknowledgements. */
+static void test_unacknowledged_data_may_have_arrived(void **state)
 {
     deliver(0, BYTES);
     unsent_bytes = 1;
     close_connection(true);
     UNTIL(dialed()->state != HKI_UP);
     unsent_bytes = 0;
-    assert_int_equal(dialed()->state, HKI_CLOSED);
+    assert_int_equal(send_message(w.port[0], 1, 1, BYTES), HKI_GO);
+    expect_message(0, 1, BYTES);
 }
 
-/* As if a proxy had acknowledged the message, and then dropped it. */
-static void lose_message(uint32_t from)
+/* As a proxy that closes one side: the link's socket ends, and that of its peer stays open. Returns
+ * the descriptor that keeps it open. */
+static int close_one_end(hki_link *l)
+{
+    const int kept = dup(l->fd);
+    hki_link_broke(l);
+    return kept;
+}
+
+/* Rank 1 reads only when a socket is ready, as it does in a larger job. */
+static void test_a_message_behind_the_hello_is_read(void **state)
+{
+    deliver(0, BYTES);
+    assert_int_equal(send_message(w.port[0], 1, 1, 8), HKI_GO);
+    const int kept = close_one_end(dialed());
+    hki_tcp_dial_next(dialed());
+    while (dialed()->state != HKI_UP) {
+        accepted()->is_polled = accepted()->hello.serial == 1; /* its old socket is not read */
+        move();
+    }
+    assert_int_equal(accepted()->complete, 1);
+    hki_close(kept);
+}
+
+static void test_the_acceptor_asks_for_a_new_connection(void **state)
+{
+    deliver(0, BYTES);
+    const int kept = close_one_end(accepted());
+    while (accepted()->state != HKI_UP)
+        step_ahead();
+    hki_close(kept);
+    assert_int_equal(send_message(w.port[0], 1, 1, BYTES), HKI_GO);
+    expect_message(0, 1, BYTES);
+}
+
+static void test_a_reset_frame_is_checked(void **state)
+{
+    deliver(0, BYTES);
+    const hki_link *control = hki_remote_link(remote(0), 1);
+    hki_frame f = {.kind = HKI_FRAME_RESET, .fingerprint = dialed()->hello.serial - 1};
+    assert_false(hki_remote_on_reset(dialed(), &f));
+    assert_true(hki_remote_on_reset(control, &f)); /* of an earlier socket */
+    assert_int_equal(dialed()->state, HKI_UP);
+    f.seq = hki_tcp_workers(comm(0)) * (uint64_t)HKI_SOCKETS;
+    assert_false(hki_remote_on_reset(control, &f));
+}
+
+static void test_a_rank_that_finalizes_waits_for_the_comparison(void **state)
+{
+    deliver(0, BYTES);
+    close_connection(true);
+    hki_link_read(dialed());
+    dialed()->created_us = UINT64_MAX / 2; /* the wait has a limit */
+    assert_true(hki_tcp_undelivered(comm(0), 1));
+    dialed()->created_us = 0;
+    assert_false(hki_tcp_undelivered(comm(0), 1));
+}
+
+enum { BOTH_ENDS, SENDER, RECEIVER };
+
+/* A proxy drops a message, or its last byte, and closes the connection. No rank waits. */
+static void lose_message(uint32_t from, int closed, bool is_partial)
 {
     uint8_t lost[HKI_FRAME_HEAD + 8];
-    idle_ms = 5000;
     deliver(0, BYTES);
+    hki_link *sender = from ? accepted() : dialed(), *receiver = from ? dialed() : accepted();
     assert_int_equal(send_message(w.port[from], !from, !from, 8), HKI_GO);
-    assert_int_equal(hki_read_full((from ? dialed : accepted)()->fd, lost, sizeof lost, UINT64_MAX),
-                     0);
-    close_connection(false);
-    while (!step())
-        continue;
-    assert_int_equal(accepted()->state, HKI_CLOSED);
+    assert_int_equal(hki_read_full(receiver->fd, lost, sizeof lost, UINT64_MAX), 0);
+    if (is_partial) {
+        assert_int_equal(hki_write_full(sender->fd, lost, sizeof lost - 1, UINT64_MAX), 0);
+        UNTIL(receiver->reading);
+    }
+    const int kept = closed == BOTH_ENDS ? -1 : close_one_end(closed == SENDER ? sender : receiver);
+    if (closed == BOTH_ENDS) close_connection(false);
+    for (uint32_t r = 0; r < 2; r++)
+        while (!w.board[r]->ops->is_disconnected(w.board[r], !r))
+            step_ahead();
+    for (uint32_t r = 0; r < 2; r++) {
+        uint64_t since_us;
+        assert_int_equal(w.board[r]->ops->gone(w.board[r], !r, hki_now_us()), HK_PEER_LOST);
+        assert_int_equal(w.board[r]->ops->presence(w.board[r], !r, hki_now_us(), &since_us),
+                         HKI_DISCONNECTED);
+    }
+    hki_close(kept);
 }
 
-static void test_a_lost_message_of_the_dialer_is_an_error(void **state) { lose_message(0); }
-static void test_a_lost_message_to_the_dialer_is_an_error(void **state) { lose_message(1); }
+static void test_both_ends_learn_of_a_lost_message(void **state)
+{
+    for (uint32_t k = 0; k < 2 * 3 * 2; k++) {
+        if (k) assert_int_equal(close_two(state) || open_two(state), 0);
+        lose_message(k % 2, (int)(k / 2 % 3), k / 6);
+    }
+}
 
 /* Fails the attempt to connect, and returns the index of the address of the next one. */
 static uint32_t next_address(hki_link *l, uint64_t outage_s)
@@ -202,9 +289,12 @@ int main(void)
                                        TEST(test_reconnecting_ends_if_the_peer_lives),
                                        TEST(test_a_reset_between_reserve_and_commit),
                                        TEST(test_nothing_stays_queued_for_a_rank_that_is_gone),
-                                       TEST(test_unacknowledged_data_is_an_error),
-                                       TEST(test_a_lost_message_of_the_dialer_is_an_error),
-                                       TEST(test_a_lost_message_to_the_dialer_is_an_error),
+                                       TEST(test_unacknowledged_data_may_have_arrived),
+                                       TEST(test_a_message_behind_the_hello_is_read),
+                                       TEST(test_the_acceptor_asks_for_a_new_connection),
+                                       TEST(test_a_reset_frame_is_checked),
+                                       TEST(test_a_rank_that_finalizes_waits_for_the_comparison),
+                                       TEST(test_both_ends_learn_of_a_lost_message),
                                        TEST(test_only_a_long_outage_changes_the_address)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -38,16 +38,10 @@ static bool count_arrived(hki_link *l)
     return at == l->inbox_bytes;
 }
 
-static bool has_delivered_all(const hki_link *l)
-{
-    if (l->sent) return false;
-    return !l->written || !((l->seal && hki_seal_unsent(l->seal)) || hki_tcp_unsent(l->fd));
-}
-
 bool hki_reopen_drain(hki_link *l)
 {
-    return read_rest(l) && count_arrived(l) && has_delivered_all(l) && !l->goodbye &&
-           !l->comm->failed && !l->comm->peers[l->peer]->exits;
+    l->sent = 0; /* if a part of that message has arrived, the other end does not continue */
+    return read_rest(l) && count_arrived(l) && !l->goodbye && !l->comm->peers[l->peer]->exits;
 }
 
 bool hki_reopen_accept(hki_link *old, hki_link *accepted)
@@ -64,7 +58,7 @@ bool hki_reopen_accept(hki_link *old, hki_link *accepted)
     old->fd = accepted->fd;
     old->seal = accepted->seal;
     old->want_in = true;
-    old->want_out = old->reset = false;
+    old->want_out = old->reset = old->told_end = false;
     old->notes_bytes = old->notes_sent = 0;
     accepted->state = HKI_CLOSED;
     accepted->fd = -1;

@@ -4,7 +4,8 @@
  *
  * Nothing is resent. The link keeps its queue and all that has arrived. Its dialer's next hello
  * says how many messages it has sent and received, and the other end compares that with its own
- * counts. The engine's lock is held. */
+ * counts. An end that is not reopened, or cannot be, says so in a RESET frame (net/control).
+ * The engine's lock is held. */
 #ifndef HKI_TCP_REOPEN_H
 #define HKI_TCP_REOPEN_H
 

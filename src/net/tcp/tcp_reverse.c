@@ -175,9 +175,9 @@ void hki_reverse_accept(hki_tcp *t, int fd, const hki_hello *hello)
     drop(s);
     hki_tcp_tune(fd, 0);
     attach(s, fd, HKI_UP);
+    if (is_new || p->closed_us) restart_links(p);
     p->closed_us = 0;
     t->pools_changed = true;
-    if (is_new) restart_links(p);
 }
 
 bool hki_reverse_is_offered(const hki_tcp *t, uint64_t token) { return find_pool(t, token, false); }
