@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Decides which operations fail when a peer's process ends without hk_comm_destroy:
- *   - crash: all of them;
+ *   - crash: all of them, as after a lost message;
  *   - clean exit (announced, or status 0): those that need the peer;
  *   - unknown: those that need the peer, and receives from any source. */
 #include "failure/failure.h"
@@ -53,6 +53,9 @@ static exit_kind classify(const hki_failure *f, const hki_tasks *tasks, uint32_t
     if (status) return status == -1 ? CLEAN : CRASH;
     if (tasks->teardown >= HKI_PARTING) return UNKNOWN; /* its goodbye may have been lost */
     if (f->silence_us) return CRASH;                    /* fail-fast */
+    hki_board *remote = tasks->routes->remote;
+    if (state == HKI_DISCONNECTED && remote && remote->ops->is_disconnected(remote, rank))
+        return CRASH;
     /* Another machine sees no exit status. There a process has crashed if a stream ends without
      * an announcement. A reset proves nothing: after an outage it discards the announcement. */
     const bool unannounced = state == HKI_REFUSES && tasks->routes->peers[rank]->unannounced &&

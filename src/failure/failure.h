@@ -139,6 +139,9 @@ void hki_failure_break(hki_failure *, hki_tasks *, hk_status, uint32_t culprit,
                        const hk_request *task, uint64_t now_us);
 /* Returns the one rank that a report ends under HK_SCOPE_PEER, or UINT32_MAX if it ends all. */
 uint32_t hki_failure_ended_rank(const hki_failure_report *);
+/* If the report is about a broken connection of `rank`, which lives, returns the peer, or the
+ * number of ranks for one outside the communicator. Else returns UINT32_MAX. */
+uint32_t hki_failure_other_end(const hki_failure_report *, uint32_t rank);
 /* Sets c->lost: what has become of a lost rank. */
 void hki_failure_describe_loss(const hki_failure *, const hki_tasks *, uint32_t culprit,
                                uint64_t now_us, hki_failure_detail *c);

@@ -130,13 +130,22 @@ uint32_t hki_failure_ended_rank(const hki_failure_report *n)
     return is_own ? c.reporter : UINT32_MAX;
 }
 
+uint32_t hki_failure_other_end(const hki_failure_report *n, uint32_t rank)
+{
+    const hki_failure_detail c = hki_failure_detail_of(n);
+    if (n->status != HK_PEER_LOST || c.reporter == n->culprit) return UINT32_MAX;
+    if (rank == n->culprit) return c.reporter;
+    return rank == c.reporter && c.lost.presence == HKI_DISCONNECTED ? n->culprit : UINT32_MAX;
+}
+
 /* Returns whether this report, the first one, leaves sends and receives running. */
 static bool spares_p2p(const hki_failure *f, const hki_tasks *tasks, const hki_failure_report *n)
 {
     const hki_routes *routes = tasks->routes;
-    const uint32_t ended = hki_failure_ended_rank(n);
+    const uint32_t ended = hki_failure_ended_rank(n), rank = routes->shape.rank;
+    const bool goes_on = ended != rank || hki_failure_other_end(n, rank) != UINT32_MAX;
     return atomic_load(&routes->bulletin->keeps_p2p) && !f->isolated && !hki_has_failed(tasks) &&
-           ended < routes->shape.ranks && ended != routes->shape.rank && !is_silent(f, n) &&
+           ended < routes->shape.ranks && goes_on && !is_silent(f, n) &&
            hki_tasks_can_fail(tasks, HKI_ALL_COLLECTIVES);
 }
 

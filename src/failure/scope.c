@@ -100,6 +100,7 @@ static hk_status peer_gone(const hki_failure *f, const hki_tasks *tasks, uint32_
 {
     const hki_routes *routes = tasks->routes;
     if (rank == routes->shape.rank) return HK_OK;
+    if (rank == hki_failure_other_end(&f->report, routes->shape.rank)) return HK_PEER_LOST;
     hk_status status = hki_p2p_lost(&tasks->p2p, rank);
     if (!status) status = hki_peer_gone(routes, rank, now_us);
     const hki_bulletin *its = broken_peer(routes, rank);
@@ -166,7 +167,8 @@ hk_status hki_failure_peer_text(const hki_failure *f, const hki_tasks *tasks,
 {
     const hki_routes *routes = tasks->routes;
     hki_failure_report n = f->report;
-    if (peer != HKI_ANY_RANK && peer != hki_failure_ended_rank(&n)) {
+    if (peer != HKI_ANY_RANK && peer != hki_failure_ended_rank(&n) &&
+        peer != hki_failure_other_end(&n, routes->shape.rank)) {
         hki_failure_detail c = {.reporter = routes->shape.rank, .seq = seq, .mine = *call};
         n = (hki_failure_report){.status = hki_p2p_lost(&tasks->p2p, peer), .culprit = peer};
         if (n.status == HK_PEER_LOST) hki_failure_describe_loss(f, tasks, peer, hki_now_us(), &c);

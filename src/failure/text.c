@@ -364,6 +364,8 @@ static void lost_text(const hki_failure_detail *c, const char *who, const char *
     hki_append(out, "; noticed by %s%s%s", reporter, c->seq ? " in " : "", c->seq ? what : "");
     if (group_text(c, HKI_SET_LOST, UINT32_MAX, routes, others))
         hki_append(out, ". Lost in the same way: %s", others);
+    if (c->lost.presence == HKI_DISCONNECTED)
+        hki_append(out, ". Look for a firewall, NAT or proxy that ends connections");
 }
 
 void hki_late_text(const hki_failure_detail *c, char *out, size_t cap)
