@@ -255,3 +255,22 @@ def test_a_reset_right_after_a_message_is_survived(closed_host, build, tmp_path)
     cuts = [[Cut(MARKER, 1, True, "all")] for _ in range(2)]
     case = Case([0, 1], [[0, 1]], [], cuts, [False] * 2, closed_host, {})
     run(case, pause_after_the_cut, build, tmp_path)
+
+
+def wait_for_a_rank_that_has_ended(torch, case, rank, groups):
+    """The ranks have no connection in that group, and the proxy accepts any."""
+    listeners = ["ss", "-tlH", "not", "src", "127.0.0.1"]
+    if rank == 1 and case.goes_on[rank]:
+        os._exit(0)
+    if rank == 0:
+        job.wait_until(lambda: not job.run(listeners, host=job.emulated(1)).stdout)
+        with pytest.raises(RuntimeError, match=r"^rank 0: (the connection to )?rank 1 \("):
+            torch.distributed.recv(torch.zeros(1), 1, groups[0])
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_abrupt", [False, True])
+@isolated
+def test_an_exit_behind_a_proxy_is_noticed(is_abrupt, build, tmp_path):
+    case = Case([0, 1], [[0, 1]], [], [[], []], [False, is_abrupt], None, {})
+    run(case, wait_for_a_rank_that_has_ended, build, tmp_path)

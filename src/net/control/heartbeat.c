@@ -3,8 +3,11 @@
  * so it keeps counting when one communicator ends and the next waits for the same process. */
 #include "net/control/remote.h"
 
+#include "net/tcp/tcp_address.h"
 #include "os/os.h"
 #include "os/tcp_info.h"
+
+#include <errno.h>
 
 /* Who has waited for another rank for LOOK_US connects to it, and asks every HKI_HEARTBEAT_US
  * whether it is alive, or every ASK_AGAIN_US while there is no answer. After a pause of HKI_REST_US
@@ -14,6 +17,8 @@
 #define DELAYED_ACK_US 400000 /* longer than a host delays an acknowledgement */
 #define REFUSALS_US 3000000   /* the longest that refusals delay the report of a broken link */
 #define REOPEN_US 3000000     /* for a host to accept a control link again */
+#define PROXY_US 2000000      /* without a reply, until closed connections count as refused */
+#define AT_ONCE_US 500000     /* less than a proxy's timeouts */
 #define SETUP_US 3000000      /* in which a setup message may still be unread */
 
 hki_silence *hki_silence_of(hki_control *t, uint64_t token, uint64_t now_us)
@@ -137,6 +142,29 @@ static bool has_broken(const hki_remote *c, uint32_t rank)
     return false;
 }
 
+/* Has the process of that rank left another communicator? */
+static bool has_left_another(const hki_remote *c, uint32_t rank)
+{
+    for (const hki_tcp_comm *o = c->control->tcp.comms; o; o = o->next)
+        for (uint32_t r = 0; r < o->shape.ranks; r++)
+            if (o->peers[r]->token == c->tcp.peers[rank]->token &&
+                hki_tcp_remote(o)->others[r].left)
+                return true;
+    return false;
+}
+
+/* A proxy accepts a connection to a closed port, and closes it at once. So does a process that has
+ * too many unauthenticated ones, which is why this needs another sign of its end. */
+static bool is_refused_by_proxy(hki_remote *c, const hki_link *l)
+{
+    const hki_peer *peer = c->tcp.peers[l->peer];
+    const uint64_t now_us = hki_now_us();
+    const hki_silence *s = hki_silence_of(c->control, peer->token, now_us);
+    return s && now_us > s->asked_us + PROXY_US && l->state == HKI_DIALING && !l->is_reverse &&
+           l->error == EPROTO && l->attempts > 1 && now_us < l->since_us + AT_ONCE_US &&
+           hki_peer_known_address(peer) && (has_broken(c, l->peer) || has_left_another(c, l->peer));
+}
+
 /* The link without messages; dialed again if it broke, unless nobody listens there any more. An
  * attempt to connect that failed is repeated after a while (sweep), and at once if its process may
  * have died. No sweep runs after a failure, so its report repeats the attempt here. NULL without
@@ -145,6 +173,10 @@ hki_link *hki_remote_link(hki_remote *c, uint32_t rank)
 {
     hki_link *l = hki_tcp_dial_rank(&c->tcp, rank, hki_tcp_control(&c->tcp), 0);
     if (!l || l->fd >= 0 || l->goodbye || c->others[rank].refused_us) return l;
+    if (is_refused_by_proxy(c, l)) {
+        hki_link_notify(l, HKI_LINK_REFUSED);
+        return l;
+    }
     const bool report_is_due = c->tcp.failed && hki_now_us() > l->since_us + LOOK_US;
     if (l->state == HKI_CLOSED || has_broken(c, rank) || report_is_due) hki_tcp_dial_next(l);
     return l;
