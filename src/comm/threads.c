@@ -62,7 +62,7 @@ void hki_threads_apply(hk_comm *comm, uint32_t auto_streams)
     /* A worker channel has one TCP stream, so a link that needs more streams gets more parts.
      * Shared memory buffers little, so each thread gets a second part for when its peer is late. */
     const size_t parts = l->hosts > 1 ? hki_max(threads, streams) : 2 * threads;
-    comm->tasks.cache.split_parts = (uint32_t)hki_min(parts, HKI_WORKER_CHANNELS / HKI_CHANNELS);
+    comm->tasks.cache.split_parts = (uint32_t)hki_min(parts, HKI_MAX_THREADS);
     comm->tasks.cache.split_streams = l->hosts > 1 ? (uint32_t)streams : 1;
     bytes *= 1 + shape->latency_ns / SHORT_NS;
     const uint32_t rate = is_auto && l->slowest_rate ? l->slowest_rate : UINT32_MAX;

@@ -66,7 +66,7 @@ static void send_resets(hki_remote *c, uint64_t now_us)
         if (l->comm != &c->tcp || l->out || l->fd >= 0 || l->goodbye ||
             now_us < hki_max(l->created_us, l->since_us) + wait_us)
             continue;
-        const hki_frame which = {.seq = l->channel * HKI_SOCKETS + l->index,
+        const hki_frame which = {.seq = l->channel * HKI_LINK_INDEXES + l->index,
                                  .fingerprint = l->hello.serial};
         if (send_reset(c, l->peer, which)) l->since_us = now_us;
     }
@@ -82,10 +82,10 @@ bool hki_remote_on_reset(const hki_link *l, const hki_frame *f)
 {
     const hki_tcp_comm *c = l->comm;
     hki_remote_peer *k = &hki_link_remote(l)->others[l->peer];
-    const uint64_t channel = f->seq / HKI_SOCKETS;
+    const uint64_t channel = f->seq / HKI_LINK_INDEXES;
     if (l->channel != hki_tcp_control(c) || channel > hki_tcp_control(c) + c->shape.has_workers)
         return false;
-    hki_link *ended = c->out[hki_tcp_at(c, (uint32_t)channel, l->peer, f->seq % HKI_SOCKETS)];
+    hki_link *ended = c->out[hki_tcp_at(c, (uint32_t)channel, l->peer, f->seq % HKI_LINK_INDEXES)];
     if (f->extra) {
         k->disconnected = true;
         if (!k->lost_us) k->lost_us = hki_now_us();

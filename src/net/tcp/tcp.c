@@ -245,8 +245,8 @@ bool hki_tcp_join(hki_tcp_comm *c, const hki_joining *j)
     c->lossless = j->lossless;
     const size_t lanes = (hki_tcp_workers(c) + (size_t)s->has_workers) * s->ranks;
     c->sockets = 1;
-    c->out = hki_alloc(lanes * HKI_SOCKETS * sizeof *c->out);
-    c->in = hki_alloc(lanes * HKI_SOCKETS * sizeof *c->in);
+    c->out = hki_alloc(lanes * HKI_LINK_INDEXES * sizeof *c->out);
+    c->in = hki_alloc(lanes * HKI_LINK_INDEXES * sizeof *c->in);
     c->expected = hki_alloc(hki_tcp_fifos(c) * sizeof *c->expected);
     c->assemblies = hki_alloc(hki_tcp_fifos(c) * sizeof *c->assemblies);
     c->others = hki_alloc(s->ranks * sizeof *c->others);

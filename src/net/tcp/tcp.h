@@ -13,6 +13,8 @@
 #include "os/lock.h"
 #include "secure/noise.h"
 
+#define HKI_LINK_INDEXES HKI_WORKER_CHANNELS /* of the links of one channel to one peer */
+
 typedef struct hki_link hki_link;         /* one socket: tcp_link.h */
 typedef struct hki_tcp hki_tcp;           /* of a process */
 typedef struct hki_tcp_comm hki_tcp_comm; /* of a communicator */
@@ -170,7 +172,7 @@ static inline bool hki_tcp_is_abandoned(const hki_tcp_comm *c, uint32_t channel,
 static inline size_t hki_tcp_at(const hki_tcp_comm *c, uint32_t channel, uint32_t peer,
                                 uint32_t index)
 {
-    return ((size_t)channel * c->shape.ranks + peer) * HKI_SOCKETS + index;
+    return ((size_t)channel * c->shape.ranks + peer) * HKI_LINK_INDEXES + index;
 }
 
 #endif

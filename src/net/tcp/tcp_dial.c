@@ -112,7 +112,7 @@ void hki_tcp_dial_next(hki_link *l)
 
 hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, uint32_t index)
 {
-    HKI_ASSERT(peer < c->shape.ranks && channel <= hki_tcp_workers(c) && index < HKI_SOCKETS);
+    HKI_ASSERT(peer < c->shape.ranks && channel <= hki_tcp_workers(c) && index < HKI_LINK_INDEXES);
     hki_link **at = &c->out[hki_tcp_at(c, channel, peer, index)];
     if (*at) return *at;
     hki_link *l = hki_alloc(sizeof *l);

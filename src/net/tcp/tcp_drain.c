@@ -9,7 +9,7 @@
 static bool any_data_link(const hki_tcp_comm *c, uint32_t rank, bool (*holds)(const hki_link *))
 {
     const uint32_t usual = c->shape.channels * c->sockets;
-    for (uint32_t k = 0; k < usual + c->shape.has_workers * HKI_MAX_THREADS; k++) {
+    for (uint32_t k = 0; k < usual + c->shape.has_workers * HKI_WORKER_CHANNELS; k++) {
         const size_t at = k < usual ? hki_tcp_at(c, k / c->sockets, rank, k % c->sockets)
                                     : hki_tcp_at(c, hki_tcp_workers(c), rank, k - usual);
         if ((c->in[at] && holds(c->in[at])) || (c->out[at] && holds(c->out[at]))) return true;

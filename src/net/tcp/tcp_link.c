@@ -207,7 +207,8 @@ static bool allocate_shared_buffers(const hki_link *l, hki_tcp_comm *c)
 bool hki_link_attach(hki_link *l, hki_tcp_comm *c)
 {
     const hki_shape *s = &c->shape;
-    HKI_ASSERT(l->peer < s->ranks && l->channel <= hki_tcp_workers(c) && l->index < HKI_SOCKETS);
+    HKI_ASSERT(l->peer < s->ranks && l->channel <= hki_tcp_workers(c) &&
+               l->index < HKI_LINK_INDEXES);
     hki_link **at = &(l->out ? c->out : c->in)[hki_tcp_at(c, l->channel, l->peer, l->index)];
     HKI_ASSERT(!l->comm && !*at);
     const bool has_data = l->channel != hki_tcp_control(c);
@@ -425,7 +426,7 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
     const uint64_t key = c->job ? c->job->name : 0;
     const bool sane = h->key == key && h->from < c->shape.ranks && h->from != c->shape.rank &&
                       h->channel <= hki_tcp_control(c) + c->shape.has_workers &&
-                      h->index < HKI_SOCKETS;
+                      h->index < HKI_LINK_INDEXES;
     hki_link **at = sane ? &c->in[hki_tcp_at(c, h->channel, h->from, h->index)] : NULL;
     const bool reopens = sane && *at && ((*at)->used || h->sent || h->received);
     if (sane && *at && !reopens) give_up(at); /* its dialer has given up the attempt before */

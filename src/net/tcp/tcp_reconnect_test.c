@@ -205,7 +205,7 @@ static void test_a_reset_frame_is_checked(void **state)
     assert_false(hki_remote_on_reset(dialed(), &f));
     assert_true(hki_remote_on_reset(control, &f)); /* of an earlier socket */
     assert_int_equal(dialed()->state, HKI_UP);
-    f.seq = hki_tcp_workers(comm(0)) * (uint64_t)HKI_SOCKETS;
+    f.seq = hki_tcp_workers(comm(0)) * (uint64_t)HKI_LINK_INDEXES;
     assert_false(hki_remote_on_reset(control, &f));
 }
 
