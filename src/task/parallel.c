@@ -176,7 +176,7 @@ static void connect_parts(const hk_request *t)
         if (provide_memory(&part->memory, temp + done))
             start_part(t, k, part->memory.at, (uint8_t *)part->memory.at + temp);
     }
-    call->unfinished = call->on_workers = parts - call->oldest;
+    call->on_workers = parts - call->oldest;
     tasks->parallel.has_work = true;
     tasks->engine->progress++;
     hki_engine_wake(tasks->engine); /* an issuing call leaves the parts to whoever waits */

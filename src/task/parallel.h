@@ -15,7 +15,6 @@ typedef struct hki_split_call {
     uint32_t oldest;             /* the first part that is not done, or the last */
     hki_go connected;            /* whether the worker channels reach all peers of the call */
     uint32_t on_workers;         /* how many parts, the last ones, send on worker channels */
-    _Atomic uint32_t unfinished; /* of those */
 } hki_split_call;
 
 typedef struct hki_parallel {
