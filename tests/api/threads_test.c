@@ -359,11 +359,12 @@ static int fork_in_region_body(int rank, int ranks, int out)
     const int listener = comm->engine->fd_listener;
     pthread_t thread;
     REQUIRE(listener >= 0 && !pthread_create(&thread, NULL, run_endless_region, comm->engine));
+    REQUIRE(!pthread_detach(thread)); /* or ThreadSanitizer reports it as leaked by the child */
     while (!hki_workers_are_busy(&comm->engine->workers))
         sched_yield();
     const pid_t child = fork();
     if (!child) _exit(fcntl(listener, F_GETFD) < 0 ? FINE : FAILED);
-    REQUIRE(exit_code(child) == FINE && !pthread_join(thread, NULL));
+    REQUIRE(exit_code(child) == FINE);
     return finish_rank(comm);
 }
 
