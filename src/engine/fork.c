@@ -6,7 +6,7 @@
 #include "os/fork_memory.h"
 #include "os/os.h"
 
-#define FORK_US 100000 /* for a thread to let go of the engine before a fork */
+#define FORK_US 100000    /* for a thread to let go of the engine before a fork */
 #define REGION_US 5000000 /* and for workers to stop, unless a signal handler among them forks */
 
 hki_process_state hki_process = {.lock = PTHREAD_MUTEX_INITIALIZER};

@@ -15,7 +15,7 @@
 #define HKI_SOCKETS 16    /* most TCP streams from one rank to another, for each channel */
 #define HKI_MAX_THREADS HKI_SOCKETS /* of one call; also the most parts on worker channels */
 #define HKI_WORKER_CHANNELS (2 * HKI_MAX_THREADS) /* as many for each channel of collectives */
-#define HKI_FRAGMENT_BYTES ((size_t)16 << 10) /* of a message on each stream, at least */
+#define HKI_FRAGMENT_BYTES ((size_t)16 << 10)     /* of a message on each stream, at least */
 #define HKI_DIAL_TEXT 304 /* bytes that explain why a rank cannot be connected to */
 #define HKI_BULK_CHANNEL 0 /* on high-latency links it is paced, and has the large collectives */
 #define HKI_WIRE_VERSION 6

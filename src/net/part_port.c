@@ -46,7 +46,7 @@ static bool settled(hki_port *port, uint64_t mark, bool up_to)
 static hki_go peek(hki_port *port, uint32_t peer, hki_msg *m)
 {
     hki_part_port *p = (hki_part_port *)port;
-    for (hki_part_channel c = HKI_USUAL_CHANNEL; c <= HKI_WORKER_CHANNEL; c++) {
+    for (int c = HKI_USUAL_CHANNEL; c <= HKI_WORKER_CHANNEL; c++) {
         hki_port *in = p->channel[c];
         if (!in || (p->in[peer] && p->in[peer] != c)) continue;
         const hki_go go = pass_on(port, in, in->ops->peek(in, peer, m));

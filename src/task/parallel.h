@@ -11,10 +11,10 @@
 /* The call that is split on one channel. */
 typedef struct hki_split_call {
     struct hki_call_part *parts[1 + HKI_MAX_THREADS];
-    hki_run whole;               /* from which the parts start; it never runs */
-    uint32_t oldest;             /* the first part that is not done, or the last */
-    hki_go connected;            /* whether the worker channels reach all peers of the call */
-    uint32_t on_workers;         /* how many parts, the last ones, send on worker channels */
+    hki_run whole;       /* from which the parts start; it never runs */
+    uint32_t oldest;     /* the first part that is not done, or the last */
+    hki_go connected;    /* whether the worker channels reach all peers of the call */
+    uint32_t on_workers; /* how many parts, the last ones, send on worker channels */
 } hki_split_call;
 
 typedef struct hki_parallel {
