@@ -445,7 +445,7 @@ def test_data_ports_refused() -> None:
     report.says(reachability=r"rank 1 at 10.77.0.2 port \d+ \(Connection refused\)")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @isolated
 def test_one_direction_suffices() -> None:
     hosts(2)
@@ -549,7 +549,7 @@ def test_faster_network() -> None:
     on_hosts([0, 1], f"export {remedy}").expect().says(network=r"uses 10.88.0.0/24 \(eth1\)")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @isolated
 def test_blocked_second_network() -> None:
     hosts(2)
@@ -558,7 +558,7 @@ def test_blocked_second_network() -> None:
     on_hosts([0, 1]).expect().says(network="^ok .* 10.77.0.0/24 .* do not connect")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @isolated
 def test_unused_rdma_port() -> None:
     """Mock: libibverbs."""
@@ -599,7 +599,7 @@ def test_rdma_settings() -> None:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @isolated
 def test_uneven_placement() -> None:
     two_cpus()

@@ -79,7 +79,7 @@ def test_nothing_runs_after_a_failed_build(script):
     assert run(script) == (False, [], set())
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("fault", ["false", "echo SKIP: needs root", KILL_CTEST], ids=range(3))
 def test_a_release_resumes_with_its_seed(fault):
     table = Path(".ci/CMakeLists.txt")

@@ -96,7 +96,7 @@ def slow_steps(size):
         filled(size)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @in_process
 def test_a_slow_step_keeps_its_cache(_):
     slow_steps(100 * MIB)
@@ -104,7 +104,7 @@ def test_a_slow_step_keeps_its_cache(_):
     assert is_cached(100 * MIB)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.unsanitized
 @in_process
 def test_the_cache_yields_to_other_memory(_):
@@ -257,7 +257,7 @@ def test_a_child_does_not_keep_the_cache(_):
         assert os.waitpid(pid, 0)[1] == 0
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.unsanitized
 @pytest.mark.parametrize("trains", [False, True])
 def test_an_idle_child_keeps_its_cache_only_if_it_trains(tmp_path, trains):

@@ -89,7 +89,7 @@ def test_an_unknown_name_is_refused(tmp_path):
     run(1, tmp_path, body)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_the_variable_needs_no_import_and_torchscript_still_compiles_adam():
     require_native()
     program = """import torch, torch.distributed as dist
@@ -126,8 +126,7 @@ def test_without_a_group_the_first_step_applies_the_variable(tmp_path, capfd, va
     assert capfd.readouterr().err.count(line) == 1
 
 
-@pytest.mark.slow
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("value, cause", [("1", "no process group"), ("", "after `import torch`")])
 def test_an_unused_variable_is_reported_but_not_by_the_launcher(value, cause):
     script = "import os, torch; os.environ['HOCKET_OPTIMIZE'] = '1'"

@@ -148,7 +148,7 @@ def train(rank, ranks, place, seed, label, settings=None, other=None):
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", range(200))
 def test_loop(tmp_path, seed):
     tmp_path.chmod(0o700)

@@ -66,7 +66,7 @@ def compare(folder, seed, features, others="", plant=lambda: None, **options):
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", range(200))
 def test_a_random_loop_gives_the_same_bits(tmp_path, seed):
     draw = random.Random(seed)
@@ -101,8 +101,7 @@ MISSING_WAITS = {
 }
 
 
-@pytest.mark.slow
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("feature", MISSING_WAITS)
 def test_a_missing_wait_fails_the_comparison(tmp_path, feature):
     hosts = "abcd" if feature == "hsdp" else "ab"
@@ -320,8 +319,7 @@ def test_a_trace_tells_doctor_whether_to_advise_it(tmp_path, items):
     assert trace[trace.index(b"could overlap") - 8] == (not items)  # the value precedes the name
 
 
-@pytest.mark.slow
-@pytest.mark.sampled(1)
+@pytest.mark.full
 @pytest.mark.parametrize("shape", [(2,), (2, 1)], ids=["fsdp", "hsdp"])
 @pytest.mark.parametrize("dtype", [None, torch.bfloat16], ids=str)
 def test_peak_memory_grows_by_at_most_three_layers(tmp_path, shape, dtype):

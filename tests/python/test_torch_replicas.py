@@ -298,8 +298,7 @@ for _ in range(20):
 """
 
 
-@pytest.mark.slow
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("wrapped", ["model", "torch.compile(model, backend='aot_eager')"])
 def test_the_variable_checks_an_unchanged_program_on_gloo(wrapped):
     program = [sys.executable, "-c", UNCHANGED.format(wrapped=wrapped)]

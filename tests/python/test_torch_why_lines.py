@@ -154,8 +154,7 @@ if __name__ == "__main__":
 CTRL_C = "time.sleep({}); os.kill(pids[0], 2); os.kill(pids[1], 2)"
 
 
-@pytest.mark.slow
-@pytest.mark.sampled(1)
+@pytest.mark.full
 @both_names
 @both_backends
 @pytest.mark.parametrize(
