@@ -64,9 +64,10 @@ demo: setup
 	@examples/demo $(BUILD_DIR)
 
 # check-slow runs the expensive tests that CI adds to check. check-full runs both, and every case of
-# their sweeps. The timeout only guards against hangs.
+# their sweeps. The timeout only guards against hangs. With FAKE_CPUS=N, each process sees N CPUs.
 check check-slow check-full: test-setup
-	@tests/run $(BUILD_DIR) -j $(TEST_JOBS) \
+	@$(if $(FAKE_CPUS),preload=$$(realpath -e $(BUILD_DIR)/tests/libmany_cpus.so) && \
+		LD_PRELOAD=$$preload) tests/run $(BUILD_DIR) -j $(TEST_JOBS) \
 		--timeout $(if $(filter all,$(HOCKET_TEST_SAMPLE)),5400,900) \
 		$(if $(filter check-slow,$@),-L slow) $(CTEST_FLAGS)
 

@@ -42,6 +42,7 @@ stage(release aarch64 "make aarch64")
 stage(release check "make check-full CTEST_FLAGS='-E run_python -I {},,3'" 3)
 stage(release python "${all} tests/run_python.sh build --shard={}/5 tests/python \
     tests/diagnosis/{test_advice_safety,test_trace_ddp,test_trace_steps}.py" 5)
+stage(release cpus "make check FAKE_CPUS=16")
 stage(release fallback "tests/run_fallback.sh build")
 stage(release asan "make asan CTEST_FLAGS='-C slow'")
 stage(release tsan "make tsan")
