@@ -58,7 +58,8 @@ static size_t message_bytes(const hki_cache *cache, const hki_entry *e, const hk
         c, cache->link, hki_window_slot_bytes(e->plan.call.slots, c->slots, cache->slot_bytes));
     const size_t block = c->layout && c->layout->hosts > 1 ? splittable_bytes(cache, c) / c->ranks
                                                            : 0;
-    if (!block) return usual;
+    /* Shorter messages buffer less, so a sender of a rooted call could wait for more ranks. */
+    if (!block || hki_op_rooted(c->op)) return usual;
     /* The blocks of many ranks would have too few chunks to be split. */
     const size_t codec_bytes = c->codec ? sizeof(float) * HKI_CODEC_PIECE * e->plan.span : 0,
                  striped_bytes = cache->split_streams * HKI_FRAGMENT_BYTES,

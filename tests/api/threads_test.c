@@ -240,6 +240,25 @@ static void a_late_rank_delays_only_its_peers(void **state)
     expect_survivors(3, late_rank_body, -1, NULL);
 }
 
+/* In Gloo's tree, root 1 does not wait for rank 0. With one thread, its slots hold this call. */
+static int late_receiver_body(int rank, int ranks, int out)
+{
+    static int32_t data[1 << 20];
+    unsetenv("HOCKET_SLOT_BYTES");
+    set("HOCKET_HOST_KEY", rank / 2);
+    hk_comm *comm = join(out);
+    REQUIRE(!hk_comm_set_flags(comm, HK_SYNC_ROOTED));
+    if (rank == 0) pass_token(comm, 1, 0);
+    REQUIRE(!hk_broadcast(data, data, HKI_COUNT(data), HK_I32, 1, comm, NULL, NULL));
+    if (rank == 1) pass_token(comm, 1, 0);
+    return finish_rank(comm);
+}
+
+static void a_split_broadcast_buffers_as_much(void **state)
+{
+    expect_job(4, late_receiver_body, FINE, NULL);
+}
+
 /* ---- Failures */
 
 static int mismatch_body(int rank, int ranks, int out)
@@ -409,6 +428,7 @@ int main(void)
         cmocka_unit_test(runs_without_memory),
         cmocka_unit_test(each_rank_chooses_its_channels),
         cmocka_unit_test(a_late_rank_delays_only_its_peers),
+        cmocka_unit_test(a_split_broadcast_buffers_as_much),
         cmocka_unit_test(a_large_call_meets_a_small_one),
         cmocka_unit_test(ranks_with_their_own_counts),
         cmocka_unit_test(abort_returns_the_buffers),
