@@ -147,6 +147,8 @@ static void forked(hki_end *end) { hki_tcp_forked((hki_tcp *)end); }
 static void announce_exit(hki_end *end, uint8_t code)
 {
     hki_control *t = (hki_control *)end;
+    for (hki_tcp_comm *c = t->tcp.comms; c; c = c->next)
+        hki_remote_send_resets(hki_tcp_remote(c), UINT64_MAX);
     t->exits = true;
     t->exit_code = code;
     for (hki_link *l = t->tcp.links; l; l = l->next)
@@ -174,6 +176,7 @@ static void leave(hki_board *b)
 {
     hki_remote *c = hki_remote_of(b);
     hki_control *t = c->control;
+    hki_remote_send_resets(c, UINT64_MAX);
     for (hki_link *l = t->tcp.links; l; l = l->next) {
         if (l->comm != &c->tcp || !hki_link_takes_notes(l)) continue;
         hki_remote_send_calls(l, false); /* a straggler learns which call was the last */

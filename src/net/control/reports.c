@@ -2,11 +2,12 @@
  * Exchanges failure reports and exit notices with ranks on other hosts. */
 #include "net/control/remote.h"
 
+#include "net/tcp/tcp_reopen.h"
 #include "os/os.h"
 
 /* For descriptors to come free. */
 #define STARVED_US 1000000
-/* Between two RESET frames, and for the end of a connection to reach its dialer without one. */
+/* Between two RESET frames, and for the end of a connection to reach both ends without one. */
 #define RESET_US 250000
 
 void hki_remote_send_end(hki_link *l)
@@ -49,31 +50,51 @@ void hki_remote_record_exit(const hki_link *l, bool announced, uint8_t code)
         }
 }
 
+/* The frames with counts close links, which must not happen while a data link is read. */
+static bool carries_reset(const hki_link *l, const hki_frame *f)
+{
+    return l->channel == hki_tcp_control(l->comm) || f->extra == HKI_RESET_FINAL;
+}
+
+/* Takes every link that can carry it if this rank's control link is not up. */
 static bool send_reset(hki_remote *c, uint32_t rank, hki_frame frame)
 {
     if (c->others[rank].left || c->tcp.peers[rank]->exits) return false;
     hki_link *control = hki_remote_link(c, rank);
     frame.kind = HKI_FRAME_RESET;
-    return control && control->state == HKI_UP && hki_link_note(control, &frame, NULL);
+    if (control && control->state == HKI_UP) return hki_link_note(control, &frame, NULL);
+    bool is_sent = false;
+    for (hki_link *l = c->control->tcp.links; l; l = l->next)
+        if (l->comm == &c->tcp && l->peer == rank && l->state == HKI_UP && carries_reset(l, &frame))
+            is_sent |= hki_link_note(l, &frame, NULL);
+    return is_sent;
 }
 
-/* The end of a connection may reach only one rank, and only one may know that a message is lost.
- * So this rank asks for each accepted link to be reopened, and tells the peers that it has lost. */
-static void send_resets(hki_remote *c, uint64_t now_us)
+static bool has_lost_its_socket(const hki_link *l)
+{
+    if (l->goodbye) return false;
+    return l->out ? l->state < HKI_UP && (l->written || l->arrived) : l->fd < 0;
+}
+
+/* The end of a connection may reach only one rank, and a new one may never open. So each end tells
+ * the other its counts of messages. A rank also tells the peers that it has lost. */
+void hki_remote_send_resets(hki_remote *c, uint64_t now_us)
 {
     const uint64_t wait_us = RESET_US + c->control->round_trip_us;
     for (hki_link *l = c->control->tcp.links; l; l = l->next) {
-        if (l->comm != &c->tcp || l->out || l->fd >= 0 || l->goodbye ||
-            now_us < hki_max(l->created_us, l->since_us) + wait_us)
+        if (l->comm != &c->tcp || !has_lost_its_socket(l) ||
+            now_us < hki_max(l->created_us, l->notified_us) + wait_us)
             continue;
-        const hki_frame which = {.seq = l->channel * HKI_LINK_INDEXES + l->index,
-                                 .fingerprint = l->hello.serial};
-        if (send_reset(c, l->peer, which)) l->since_us = now_us;
+        const uint64_t serial = l->out ? l->up_serial : l->hello.serial;
+        const hki_frame counts = {.seq = serial << 32 | (l->channel * HKI_LINK_INDEXES + l->index),
+                                  .fingerprint = (uint64_t)l->written << 32 | l->arrived,
+                                  .extra = l->out ? HKI_RESET_BY_DIALER : HKI_RESET_BY_LISTENER};
+        if (send_reset(c, l->peer, counts)) l->notified_us = now_us;
     }
     for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {
         hki_remote_peer *k = &c->others[r];
         if ((k->lost_us || c->tcp.others[r].dropped) && now_us > k->notified_us + wait_us &&
-            send_reset(c, r, (hki_frame){.extra = 1}))
+            send_reset(c, r, (hki_frame){.extra = HKI_RESET_FINAL}))
             k->notified_us = now_us;
     }
 }
@@ -82,17 +103,21 @@ bool hki_remote_on_reset(const hki_link *l, const hki_frame *f)
 {
     const hki_tcp_comm *c = l->comm;
     hki_remote_peer *k = &hki_link_remote(l)->others[l->peer];
-    const uint64_t channel = f->seq / HKI_LINK_INDEXES;
-    if (l->channel != hki_tcp_control(c) || channel > hki_tcp_control(c) + c->shape.has_workers)
+    const uint32_t channel = (uint32_t)f->seq / HKI_LINK_INDEXES, serial = (uint32_t)(f->seq >> 32);
+    if (!carries_reset(l, f) || channel > hki_tcp_control(c) + c->shape.has_workers ||
+        f->extra > HKI_RESET_FINAL)
         return false;
-    hki_link *ended = c->out[hki_tcp_at(c, (uint32_t)channel, l->peer, f->seq % HKI_LINK_INDEXES)];
-    if (f->extra) {
+    if (f->extra == HKI_RESET_FINAL) {
         k->disconnected = true;
         if (!k->lost_us) k->lost_us = hki_now_us();
-    } else if (ended && ended != l && ended->state != HKI_DIALING &&
-               ended->hello.serial == f->fingerprint) {
-        hki_link_reset(ended);
+        return true;
     }
+    hki_link *const *links = f->extra == HKI_RESET_BY_DIALER ? c->in : c->out;
+    hki_link *ended = links[hki_tcp_at(c, channel, l->peer, f->seq % HKI_LINK_INDEXES)];
+    if (!ended || ended == l) return true;
+    if (ended->state != HKI_DIALING && ended->hello.serial == serial) hki_link_reset(ended);
+    if (ended->state < HKI_UP && ended->up_serial == serial)
+        hki_reopen_compare(ended, (uint32_t)(f->fingerprint >> 32), (uint32_t)f->fingerprint);
     return true;
 }
 
@@ -136,7 +161,7 @@ bool hki_remote_failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
     if (now_us) {
         hki_tcp_sweep(&c->control->tcp, now_us);
         hki_remote_probe_broken(c);
-        send_resets(c, now_us);
+        hki_remote_send_resets(c, now_us);
         hki_remote_sample_paths(c->control, now_us);
     }
     if (c->heard && hki_failure_report_valid(&c->failure_report, c->tcp.shape.ranks)) {

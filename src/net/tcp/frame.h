@@ -34,6 +34,8 @@ typedef enum hki_frame_kind {
     HKI_FRAME_RESET
 } hki_frame_kind;
 
+enum { HKI_RESET_BY_LISTENER, HKI_RESET_BY_DIALER, HKI_RESET_FINAL }; /* its `extra` */
+
 enum { HKI_FRAGMENT_MORE = 1, HKI_FRAGMENT_LAST };
 
 typedef struct hki_frame {

@@ -411,14 +411,6 @@ static void give_up(hki_link **at)
     l->state = HKI_CLOSED;
 }
 
-static bool reopen(hki_link *old, hki_link *accepted)
-{
-    hki_link_reset(old); /* if it is still up, the end has reached only the dialer */
-    if (hki_reopen_accept(old, accepted)) return true;
-    hki_link_notify(old, HKI_LINK_BROKEN);
-    return false;
-}
-
 void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
 {
     const hki_hello *h = &l->hello;
@@ -435,7 +427,7 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
     l->index = h->index;
     unpark(l);
     l->state = HKI_GREETING;
-    if (reopens ? !reopen(*at, l) : !sane || !hki_link_attach(l, c)) {
+    if (reopens ? !hki_reopen_accept(*at, l) : !sane || !hki_link_attach(l, c)) {
         hki_link_greet(l, 2);
         hki_link_broke(l);
         return;
@@ -445,6 +437,7 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
     hki_link_greet(l, 1);
     if (l->fd < 0) return;
     l->state = HKI_UP;
+    l->up_serial = l->hello.serial;
     hki_link_watch(l);
     hki_link_notify(l, HKI_LINK_GREETED);
 }
@@ -523,6 +516,7 @@ static bool answered(hki_link *l)
         return false;
     } /* somebody else: the next address is tried (tcp_dial.c) */
     l->state = HKI_UP;
+    l->up_serial = l->hello.serial;
     l->since_us = hki_now_us();
     /* Any limit makes the kernel spread a window over its round trip. Bursts would delay the
      * acknowledgements of the opposite direction, and so end its slow start early. */

@@ -91,6 +91,8 @@ struct hki_link {
     bool is_reverse;               /* out: its socket is from hki_reverse_take */
     uint32_t written, received;    /* messages that its sockets took whole, and that have begun */
     uint32_t arrived;              /* messages on its earlier sockets */
+    uint16_t up_serial;            /* hello.serial when it was last UP */
+    uint64_t notified_us;          /* when a RESET frame last gave the peer its counts */
     uint64_t created_us;           /* when it last broke while UP, or else was dialed first */
     int error; /* out: errno of the preferred address; EPROTO: it accepted, but gave no welcome */
     hki_hello hello;               /* in: what was said */

@@ -201,7 +201,7 @@ static void test_a_reset_frame_is_checked(void **state)
 {
     deliver(0, BYTES);
     const hki_link *control = hki_remote_link(remote(0), 1);
-    hki_frame f = {.kind = HKI_FRAME_RESET, .fingerprint = dialed()->hello.serial - 1};
+    hki_frame f = {.kind = HKI_FRAME_RESET, .seq = (dialed()->hello.serial - 1ULL) << 32};
     assert_false(hki_remote_on_reset(dialed(), &f));
     assert_true(hki_remote_on_reset(control, &f)); /* of an earlier socket */
     assert_int_equal(dialed()->state, HKI_UP);
@@ -222,11 +222,20 @@ static void test_a_rank_that_finalizes_waits_for_the_comparison(void **state)
 
 enum { BOTH_ENDS, SENDER, RECEIVER };
 
+/* Leaves one control link or none. No new connection gets a reply. */
+static void stall_new_connections(bool has_control_link)
+{
+    UNTIL(!has_control_link || hki_remote_link(remote(1), 0)->state == HKI_UP);
+    for (uint32_t r = 0; r < 2; r++)
+        hki_epoll_del(comm(r)->tcp->epoll, comm(r)->tcp->listener);
+}
+
 /* A proxy drops a message, or its last byte, and closes the connection. No rank waits. */
-static void lose_message(uint32_t from, int closed, bool is_partial)
+static void lose_message(uint32_t from, int closed, bool is_partial, bool stalls)
 {
     uint8_t lost[HKI_FRAME_HEAD + 8];
     deliver(0, BYTES);
+    if (stalls) stall_new_connections(true);
     hki_link *sender = from ? accepted() : dialed(), *receiver = from ? dialed() : accepted();
     assert_int_equal(send_message(w.port[from], !from, !from, 8), HKI_GO);
     assert_int_equal(hki_read_full(receiver->fd, lost, sizeof lost, UINT64_MAX), 0);
@@ -250,10 +259,33 @@ static void lose_message(uint32_t from, int closed, bool is_partial)
 
 static void test_both_ends_learn_of_a_lost_message(void **state)
 {
-    for (uint32_t k = 0; k < 2 * 3 * 2; k++) {
+    for (uint32_t k = 0; k < 2 * 3 * 2 * 2; k++) {
         if (k) assert_int_equal(close_two(state) || open_two(state), 0);
-        lose_message(k % 2, (int)(k / 2 % 3), k / 6);
+        lose_message(k % 2, (int)(k / 2 % 3), k / 6 % 2, k / 12);
     }
+}
+
+static void test_a_data_link_tells_of_a_loss_without_a_control_link(void **state)
+{
+    deliver(0, BYTES);
+    stall_new_connections(false);
+    remote(0)->others[1].lost_us = hki_now_us();
+    for (uint32_t r = 0; r < 2; r++)
+        while (!w.board[r]->ops->is_disconnected(w.board[r], !r))
+            step_ahead();
+}
+
+static void test_equal_counts_keep_a_link_that_cannot_reopen(void **state)
+{
+    deliver(0, BYTES);
+    stall_new_connections(true);
+    const int kept = close_one_end(dialed());
+    while (!accepted()->notified_us)
+        step_ahead();
+    for (int k = 0; k < 100; k++)
+        step_ahead();
+    assert_true(dialed()->state < HKI_UP && accepted()->state < HKI_UP);
+    hki_close(kept);
 }
 
 /* Fails the attempt to connect, and returns the index of the address of the next one. */
@@ -282,19 +314,22 @@ static void test_only_a_long_outage_changes_the_address(void **state)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {TEST(test_a_connection_reopens_with_all_that_has_arrived),
-                                       PRIVATE(test_a_connection_reopens_with_all_that_has_arrived),
-                                       TEST(test_a_busy_connection_reopens),
-                                       PRIVATE(test_a_busy_connection_reopens),
-                                       TEST(test_reconnecting_ends_if_the_peer_lives),
-                                       TEST(test_a_reset_between_reserve_and_commit),
-                                       TEST(test_nothing_stays_queued_for_a_rank_that_is_gone),
-                                       TEST(test_unacknowledged_data_may_have_arrived),
-                                       TEST(test_a_message_behind_the_hello_is_read),
-                                       TEST(test_the_acceptor_asks_for_a_new_connection),
-                                       TEST(test_a_reset_frame_is_checked),
-                                       TEST(test_a_rank_that_finalizes_waits_for_the_comparison),
-                                       TEST(test_both_ends_learn_of_a_lost_message),
-                                       TEST(test_only_a_long_outage_changes_the_address)};
+    const struct CMUnitTest tests[] = {
+        TEST(test_a_connection_reopens_with_all_that_has_arrived),
+        PRIVATE(test_a_connection_reopens_with_all_that_has_arrived),
+        TEST(test_a_busy_connection_reopens),
+        PRIVATE(test_a_busy_connection_reopens),
+        TEST(test_reconnecting_ends_if_the_peer_lives),
+        TEST(test_a_reset_between_reserve_and_commit),
+        TEST(test_nothing_stays_queued_for_a_rank_that_is_gone),
+        TEST(test_unacknowledged_data_may_have_arrived),
+        TEST(test_a_message_behind_the_hello_is_read),
+        TEST(test_the_acceptor_asks_for_a_new_connection),
+        TEST(test_a_reset_frame_is_checked),
+        TEST(test_a_rank_that_finalizes_waits_for_the_comparison),
+        TEST(test_both_ends_learn_of_a_lost_message),
+        TEST(test_a_data_link_tells_of_a_loss_without_a_control_link),
+        TEST(test_equal_counts_keep_a_link_that_cannot_reopen),
+        TEST(test_only_a_long_outage_changes_the_address)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

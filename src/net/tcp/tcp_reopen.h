@@ -4,7 +4,7 @@
  *
  * Nothing is resent. The link keeps its queue and all that has arrived. Its dialer's next hello
  * says how many messages it has sent and received, and the other end compares that with its own
- * counts. An end that is not reopened, or cannot be, says so in a RESET frame (net/control).
+ * counts. If that takes long, both ends send their counts in RESET frames (net/control).
  * The engine's lock is held. */
 #ifndef HKI_TCP_REOPEN_H
 #define HKI_TCP_REOPEN_H
@@ -14,8 +14,11 @@
 /* Moves the rest of an ended socket into the inbox. Returns whether the link can continue, as far
  * as this end knows. */
 bool hki_reopen_drain(hki_link *);
-/* Gives `old`, which has no socket, that of an accepted link, which is closed. If a message was
- * lost, returns false and closes `old` instead. */
+/* Compares the other end's counts with those of a link that is not up. If a message was lost,
+ * closes the link and returns false. */
+bool hki_reopen_compare(hki_link *, uint32_t sent, uint32_t received);
+/* Gives `old` the socket of an accepted link, which is closed. If a message was lost, returns false
+ * and closes `old` instead. */
 bool hki_reopen_accept(hki_link *old, hki_link *accepted);
 
 #endif
