@@ -20,13 +20,24 @@ static size_t written_bytes(const hk_request *t)
     return t->in == t->out && t->in_bytes && t->signature->op == HKI_BROADCAST ? 0 : t->out_bytes;
 }
 
+/* A gather in place changes all of its output but this rank's block. */
+static bool writes_to(const hk_request *t, const void *at, size_t bytes)
+{
+    if (!hki_ranges_overlap(t->out, written_bytes(t), at, bytes)) return false;
+    if (!hki_ranges_overlap(t->in, t->in_bytes, t->out, t->out_bytes)) return true;
+    const hki_op op = t->signature->op;
+    if (op != HKI_ALL_GATHER && op != HKI_ALL_GATHER_V && op != HKI_GATHER && op != HKI_GATHER_V)
+        return true;
+    const size_t before = (uintptr_t)t->in - (uintptr_t)t->out, end = before + t->in_bytes;
+    return hki_ranges_overlap(t->out, before, at, bytes) ||
+           hki_ranges_overlap((const uint8_t *)t->out + end, t->out_bytes - end, at, bytes);
+}
+
 /* Two reads may overlap, but a write may not overlap anything. */
 static bool conflict(const hk_request *a, const hk_request *b)
 {
-    const size_t a_bytes = written_bytes(a), b_bytes = written_bytes(b);
-    return hki_ranges_overlap(a->out, a_bytes, b->out, b_bytes) ||
-           hki_ranges_overlap(a->out, a_bytes, b->in, b->in_bytes) ||
-           hki_ranges_overlap(a->in, a->in_bytes, b->out, b_bytes);
+    return writes_to(a, b->out, b->out_bytes) || writes_to(a, b->in, b->in_bytes) ||
+           writes_to(b, a->in, a->in_bytes);
 }
 
 bool hki_dependency_events_done(hk_request *t)
@@ -79,7 +90,9 @@ hk_request *hki_dependency_blocker(const hk_request *t)
     uint32_t scanned = 0;
     for (hk_request *e = t->prev; e; e = e->prev) {
         if (conflict(e, t)) return e;
-        if (++scanned > SCAN_LIMIT) return indexed_blocker(t);
+        if (scanned++ != SCAN_LIMIT) continue;
+        hk_request *found = indexed_blocker(t); /* which takes a gather's whole output as written */
+        if (!found || conflict(found, t)) return found;
     }
     return NULL;
 }

@@ -104,6 +104,32 @@ static void broadcast_beside_sends(member *s)
 
 CASE(a_root_only_reads, broadcast_beside_sends, 2)
 
+/* Rank 0 sends its own block before and during the all_gather, and then a gathered one. */
+static void all_gather_beside_sends(member *s)
+{
+    for (size_t sends = 2; sends < 100; sends += 96) {
+        int32_t x[2] = {0}, y = 0;
+        hk_request *requests[100];
+        x[s->rank] = 5 + s->rank;
+        for (size_t i = 0; i < sends && s->rank == 0; i++)
+            OK(s, hk_send(x, 1, HK_I32, 1, s->comm, NULL, &requests[i]));
+        OK(s, hk_all_gather(x + s->rank, x, 1, HK_I32, s->comm, NULL, NULL));
+        for (size_t i = 0; i < sends; i++)
+            OK(s, s->rank ? hk_recv(&y, 1, HK_I32, 0, s->comm, NULL, NULL) : hk_wait(&requests[i]));
+
+        x[!s->rank] = 0;
+        if (s->rank) OK(s, hk_recv(&y, 1, HK_I32, 0, s->comm, NULL, NULL));
+        OK(s, hk_all_gather(x + s->rank, x, 1, HK_I32, s->comm, NULL, requests));
+        for (int k = 0; k < 2 && s->rank == 0; k++)
+            OK(s, hk_send(x + k, 1, HK_I32, 1, s->comm, NULL, NULL));
+        if (s->rank) OK(s, hk_recv(&y, 1, HK_I32, 0, s->comm, NULL, NULL));
+        OK(s, hk_wait(requests));
+        CHECK(s, x[0] == 5 && x[1] == 6 && y == 6 * s->rank);
+    }
+}
+
+CASE(a_gather_only_reads_its_own_block, all_gather_beside_sends, 2)
+
 /* One rank's call is refused, and it gives up: the others hear of it. Over TCP they may find that
  * nobody is there. */
 static void refused_on_one(member *s)
@@ -235,9 +261,11 @@ int main(int argc, char **argv)
 {
     if (argc > 1) cmocka_set_test_filter(argv[1]);
     setenv("HOCKET_DEBUG", "VERSION", 1);
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(nothing_needs_no_buffer), cmocka_unit_test(addresses),
-        cmocka_unit_test(overlapping_buffers), cmocka_unit_test(a_root_only_reads),
-        cmocka_unit_test(more_than_32_bits)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(nothing_needs_no_buffer),
+                                       cmocka_unit_test(addresses),
+                                       cmocka_unit_test(overlapping_buffers),
+                                       cmocka_unit_test(a_root_only_reads),
+                                       cmocka_unit_test(a_gather_only_reads_its_own_block),
+                                       cmocka_unit_test(more_than_32_bits)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

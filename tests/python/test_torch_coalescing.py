@@ -139,12 +139,17 @@ def independent(rank, n, signal):
     works += [group.allreduce_coalesced([t, torch.ones(1)]) for t in (a, b)]
     works.append(dist.all_gather([torch.ones(n) for _ in range(2)], x[1], async_op=True))
     works.append(group.allgather_into_tensor_coalesced([y, torch.ones(2)], [x[1], x[1, :1]]))
+    whole = torch.full([2 * n], float(rank))
+    own = whole.chunk(2)[rank]
+    works += [] if rank else [dist.isend(own, 1)]
+    works.append(group.allgather_into_tensor_coalesced([whole, torch.ones(2)], [own, own[:1] + 0]))
     say(signal)
     if rank:
         works[-1].wait()
-        works += [dist.irecv(torch.ones(n), 0), dist.isend(x[3], 0)]
+        works += [dist.irecv(torch.ones(n), 0) for _ in range(2)] + [dist.isend(x[3], 0)]
     for work in works:
         work.wait()
+    assert whole.view(2, n).mean(1).tolist() == [0, 1]
     assert x.mean(1).tolist() == [2, 1, 2, 1, 2, 1]
 
 

@@ -314,21 +314,32 @@ const void *Buffers::interleaved_input(at::TensorList tensors, size_t blocks)
     return staged;
 }
 
-void *Buffers::interleaved_output(const Caller &caller, at::TensorList tensors, size_t blocks)
+void *Buffers::interleaved_output(const Caller &caller, at::TensorList tensors,
+                                  at::TensorList inputs, size_t blocks)
 {
-    const size_t row_bytes = total_bytes(tensors) / blocks;
+    const size_t row_bytes = total_bytes(tensors) / blocks, rank = operation_->rank;
     char *const staged = static_cast<char *>(stage_on_host(blocks * row_bytes));
     const char *column = staged;
-    for (const at::Tensor &tensor : tensors) {
+    keep(tensors);
+    for (size_t i = 0; i < tensors.size(); i++) {
+        const at::Tensor &tensor = tensors[i];
         const size_t bytes = tensor.nbytes() / blocks, first = copies_.size();
-        char *target = static_cast<char *>(output(caller, tensor));
+        const bool is_direct = is_plain(tensor);
+        char *target = static_cast<char *>(is_direct ? tensor.mutable_data_ptr()
+                                                     : output(caller, tensor));
+        const bool in_place = is_in_order(inputs[i]) &&
+                              inputs[i].const_data_ptr() == target + rank * bytes;
         // If the tensor is staged too, its own copy must come last.
         copies_.insert(copies_.begin() + first, blocks, Copy{});
         for (size_t k = 0; k < blocks; k++)
-            copies_[first + k] = {column + k * row_bytes, target + k * bytes, bytes, {}};
+            copies_[first + k] = {column + k * row_bytes, target + k * bytes,
+                                  in_place && k == rank ? 0 : bytes, {}};
+        const size_t before = in_place ? rank : blocks, after = in_place ? blocks - rank - 1 : 0;
+        if (is_direct && before) operation_->order({target, before * bytes, Access::staged_write});
+        if (after)
+            operation_->order({target + (rank + 1) * bytes, after * bytes, Access::staged_write});
         column += bytes;
     }
-    report(tensors, Access::staged_write);
     return staged;
 }
 

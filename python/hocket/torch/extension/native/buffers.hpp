@@ -48,7 +48,8 @@ class Buffers {
     // Like input() and output() for CPU tensors that each consist of so many equal blocks. The
     // memory has the first blocks of all tensors, then the second ones, and so on.
     const void *interleaved_input(at::TensorList, size_t blocks);
-    void *interleaved_output(const Caller &, at::TensorList, size_t blocks);
+    // An input that is this rank's block of its output is not written.
+    void *interleaved_output(const Caller &, at::TensorList, at::TensorList inputs, size_t blocks);
     // Lets copy_back() fill these tensors too, from the consecutive elements at `source`.
     void copy_later(const Caller &, const void *source, at::TensorList);
     // Returns `send`, or a copy if it overlaps `recv` other than by being equal to `in_place`.

@@ -33,7 +33,7 @@ hk_call packed_all_gather_call(Operation &op, at::TensorList outputs, at::Tensor
 {
     if (inputs.size() == 1) return all_gather_call(op, outputs, inputs, ranks);
     const ElementType type = element_type(inputs[0].scalar_type());
-    void *recv = op.buffers().interleaved_output(op, outputs, ranks);
+    void *recv = op.buffers().interleaved_output(op, outputs, inputs, ranks);
     return {.send = op.buffers().input(inputs),
             .recv = recv,
             .count = Blocks(inputs, type, 0).total,
