@@ -148,7 +148,7 @@ static void announce_exit(hki_end *end, uint8_t code)
 {
     hki_control *t = (hki_control *)end;
     for (hki_tcp_comm *c = t->tcp.comms; c; c = c->next)
-        hki_remote_send_resets(hki_tcp_remote(c), UINT64_MAX);
+        hki_remote_send_counts(hki_tcp_remote(c), UINT64_MAX);
     t->exits = true;
     t->exit_code = code;
     for (hki_link *l = t->tcp.links; l; l = l->next)
@@ -176,7 +176,7 @@ static void leave(hki_board *b)
 {
     hki_remote *c = hki_remote_of(b);
     hki_control *t = c->control;
-    hki_remote_send_resets(c, UINT64_MAX);
+    hki_remote_send_counts(c, UINT64_MAX);
     for (hki_link *l = t->tcp.links; l; l = l->next) {
         if (l->comm != &c->tcp || !hki_link_takes_notes(l)) continue;
         hki_remote_send_calls(l, false); /* a straggler learns which call was the last */

@@ -144,8 +144,8 @@ void hki_remote_on_path(hki_control *, const void *payload);
 void hki_remote_send_end(hki_link *);
 bool hki_remote_reply_ended(hki_link *, const hki_tcp_comm *failed);
 void hki_remote_record_exit(const hki_link *, bool announced, uint8_t code);
-/* Sends those that are due by `now_us`, which is UINT64_MAX for the last ones. */
-void hki_remote_send_resets(hki_remote *, uint64_t now_us);
+/* Sends the RESET frames of ended links that are due by `now_us`; all if that is UINT64_MAX. */
+void hki_remote_send_counts(hki_remote *, uint64_t now_us);
 /* Returns false if the frame is invalid. */
 bool hki_remote_on_reset(const hki_link *, const hki_frame *);
 bool hki_remote_fail(hki_board *, const hki_failure_report *);

@@ -9,6 +9,7 @@
 #define STARVED_US 1000000
 /* Between two RESET frames, and for the end of a connection to reach both ends without one. */
 #define RESET_US 250000
+#define IDLE_MS 1000 /* after which a data link is taken to have delivered everything */
 
 void hki_remote_send_end(hki_link *l)
 {
@@ -56,6 +57,15 @@ static bool carries_reset(const hki_link *l, const hki_frame *f)
     return l->channel == hki_tcp_control(l->comm) || f->extra == HKI_RESET_FINAL;
 }
 
+/* A process that has ended may still deliver on a data link, which any byte would then reset. */
+static bool is_safe_to_write(const hki_remote *c, const hki_link *l)
+{
+    hki_tcp_sample s;
+    if (l->channel == hki_tcp_control(l->comm)) return true;
+    return !c->others[l->peer].refused_us && !c->tcp.peers[l->peer]->unannounced &&
+           hki_tcp_read_sample(l->fd, &s) && s.idle_ms >= IDLE_MS;
+}
+
 /* Takes every link that can carry it if this rank's control link is not up. */
 static bool send_reset(hki_remote *c, uint32_t rank, hki_frame frame)
 {
@@ -65,7 +75,8 @@ static bool send_reset(hki_remote *c, uint32_t rank, hki_frame frame)
     if (control && control->state == HKI_UP) return hki_link_note(control, &frame, NULL);
     bool is_sent = false;
     for (hki_link *l = c->control->tcp.links; l; l = l->next)
-        if (l->comm == &c->tcp && l->peer == rank && l->state == HKI_UP && carries_reset(l, &frame))
+        if (l->comm == &c->tcp && l->peer == rank && l->state == HKI_UP &&
+            carries_reset(l, &frame) && is_safe_to_write(c, l))
             is_sent |= hki_link_note(l, &frame, NULL);
     return is_sent;
 }
@@ -77,8 +88,8 @@ static bool has_lost_its_socket(const hki_link *l)
 }
 
 /* The end of a connection may reach only one rank, and a new one may never open. So each end tells
- * the other its counts of messages. A rank also tells the peers that it has lost. */
-void hki_remote_send_resets(hki_remote *c, uint64_t now_us)
+ * the other its counts of messages. */
+void hki_remote_send_counts(hki_remote *c, uint64_t now_us)
 {
     const uint64_t wait_us = RESET_US + c->control->round_trip_us;
     for (hki_link *l = c->control->tcp.links; l; l = l->next) {
@@ -91,6 +102,11 @@ void hki_remote_send_resets(hki_remote *c, uint64_t now_us)
                                   .extra = l->out ? HKI_RESET_BY_DIALER : HKI_RESET_BY_LISTENER};
         if (send_reset(c, l->peer, counts)) l->notified_us = now_us;
     }
+}
+
+static void notify_lost_peers(hki_remote *c, uint64_t now_us)
+{
+    const uint64_t wait_us = RESET_US + c->control->round_trip_us;
     for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {
         hki_remote_peer *k = &c->others[r];
         if ((k->lost_us || c->tcp.others[r].dropped) && now_us > k->notified_us + wait_us &&
@@ -116,8 +132,9 @@ bool hki_remote_on_reset(const hki_link *l, const hki_frame *f)
     hki_link *ended = links[hki_tcp_at(c, channel, l->peer, f->seq % HKI_LINK_INDEXES)];
     if (!ended || ended == l) return true;
     if (ended->state != HKI_DIALING && ended->hello.serial == serial) hki_link_reset(ended);
-    if (ended->state < HKI_UP && ended->up_serial == serial)
-        hki_reopen_compare(ended, (uint32_t)(f->fingerprint >> 32), (uint32_t)f->fingerprint);
+    if (ended->state < HKI_UP && ended->up_serial == serial &&
+        !hki_reopen_counts_match(ended, (uint32_t)(f->fingerprint >> 32), (uint32_t)f->fingerprint))
+        hki_link_fail(ended);
     return true;
 }
 
@@ -161,7 +178,8 @@ bool hki_remote_failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
     if (now_us) {
         hki_tcp_sweep(&c->control->tcp, now_us);
         hki_remote_probe_broken(c);
-        hki_remote_send_resets(c, now_us);
+        hki_remote_send_counts(c, now_us);
+        notify_lost_peers(c, now_us);
         hki_remote_sample_paths(c->control, now_us);
     }
     if (c->heard && hki_failure_report_valid(&c->failure_report, c->tcp.shape.ranks)) {

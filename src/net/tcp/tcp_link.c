@@ -176,6 +176,14 @@ void hki_link_reset(hki_link *l)
     hki_link_read(l); /* no event announces what has moved from the socket into the inbox */
 }
 
+void hki_link_fail(hki_link *l)
+{
+    hki_link_broke(l);
+    l->state = HKI_CLOSED;
+    l->used = true;
+    hki_link_notify(l, HKI_LINK_BROKEN);
+}
+
 /* A new descriptor has the lowest free number. */
 bool hki_tcp_has_spare_descriptors(void)
 {
@@ -411,6 +419,14 @@ static void give_up(hki_link **at)
     l->state = HKI_CLOSED;
 }
 
+static bool reopen(hki_link *old, hki_link *accepted)
+{
+    hki_link_reset(old); /* if it is still up, the end has reached only the dialer */
+    if (hki_reopen_accept(old, accepted)) return true;
+    hki_link_fail(old);
+    return false;
+}
+
 void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
 {
     const hki_hello *h = &l->hello;
@@ -427,7 +443,7 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
     l->index = h->index;
     unpark(l);
     l->state = HKI_GREETING;
-    if (reopens ? !hki_reopen_accept(*at, l) : !sane || !hki_link_attach(l, c)) {
+    if (reopens ? !reopen(*at, l) : !sane || !hki_link_attach(l, c)) {
         hki_link_greet(l, 2);
         hki_link_broke(l);
         return;

@@ -183,6 +183,8 @@ void hki_link_watch(hki_link *);
 void hki_link_broke(hki_link *);
 /* The same for a socket whose end only the peer has seen. */
 void hki_link_reset(hki_link *);
+/* Closes a link that is not up for good, because it has lost a message. */
+void hki_link_fail(hki_link *);
 /* Sends message 1, which begins with the hello, and allocates `*state` if it is NULL. Returns false
  * without memory, or if the socket has failed. */
 bool hki_tcp_begin_handshake(int fd, const hki_hello *, const hki_job *, hki_key_proof **state);

@@ -270,6 +270,10 @@ static void test_a_data_link_tells_of_a_loss_without_a_control_link(void **state
     deliver(0, BYTES);
     stall_new_connections(false);
     remote(0)->others[1].lost_us = hki_now_us();
+    idle_ms = 0; /* the peer may have ended, and still deliver */
+    step_ahead();
+    assert_int_equal(remote(0)->others[1].notified_us, 0);
+    idle_ms = 1000;
     for (uint32_t r = 0; r < 2; r++)
         while (!w.board[r]->ops->is_disconnected(w.board[r], !r))
             step_ahead();

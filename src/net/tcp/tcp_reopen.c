@@ -44,29 +44,17 @@ bool hki_reopen_drain(hki_link *l)
     return read_rest(l) && count_arrived(l) && !l->goodbye && !l->comm->peers[l->peer]->exits;
 }
 
-/* Returns false. */
-static bool close_for_good(hki_link *l)
+bool hki_reopen_counts_match(const hki_link *l, uint32_t sent, uint32_t received)
 {
-    hki_link_broke(l);
-    l->state = HKI_CLOSED;
-    l->used = true;
-    hki_link_notify(l, HKI_LINK_BROKEN);
-    return false;
-}
-
-bool hki_reopen_compare(hki_link *l, uint32_t sent, uint32_t received)
-{
-    return (l->state != HKI_CLOSED && sent == l->arrived && received == l->written) ||
-           close_for_good(l);
+    return sent == l->arrived && received == l->written;
 }
 
 bool hki_reopen_accept(hki_link *old, hki_link *accepted)
 {
     const hki_hello *h = &accepted->hello;
-    hki_link_reset(old); /* if it is still up, the end has reached only the dialer */
-    if (!hki_reopen_compare(old, h->sent, h->received)) return false;
-    if (hki_epoll_mod(old->tcp->epoll, accepted->fd, true, false, (uint64_t)(uintptr_t)old))
-        return close_for_good(old);
+    if (old->state == HKI_CLOSED || !hki_reopen_counts_match(old, h->sent, h->received) ||
+        hki_epoll_mod(old->tcp->epoll, accepted->fd, true, false, (uint64_t)(uintptr_t)old))
+        return false;
     old->state = HKI_GREETING;
     old->hello = *h;
     old->fd = accepted->fd;

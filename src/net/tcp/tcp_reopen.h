@@ -14,11 +14,10 @@
 /* Moves the rest of an ended socket into the inbox. Returns whether the link can continue, as far
  * as this end knows. */
 bool hki_reopen_drain(hki_link *);
-/* Compares the other end's counts with those of a link that is not up. If a message was lost,
- * closes the link and returns false. */
-bool hki_reopen_compare(hki_link *, uint32_t sent, uint32_t received);
-/* Gives `old` the socket of an accepted link, which is closed. If a message was lost, returns false
- * and closes `old` instead. */
+/* Compares the other end's counts with those of a link that is not up. */
+bool hki_reopen_counts_match(const hki_link *, uint32_t sent, uint32_t received);
+/* Gives `old`, which has no socket, that of an accepted link, which is closed. Returns false if a
+ * message was lost. */
 bool hki_reopen_accept(hki_link *old, hki_link *accepted);
 
 #endif
