@@ -332,8 +332,10 @@ void *Buffers::interleaved_output(const Caller &caller, at::TensorList tensors,
         // If the tensor is staged too, its own copy must come last.
         copies_.insert(copies_.begin() + first, blocks, Copy{});
         for (size_t k = 0; k < blocks; k++)
-            copies_[first + k] = {column + k * row_bytes, target + k * bytes,
-                                  in_place && k == rank ? 0 : bytes, {}};
+            copies_[first + k] = {column + k * row_bytes,
+                                  target + k * bytes,
+                                  in_place && k == rank ? 0 : bytes,
+                                  {}};
         const size_t before = in_place ? rank : blocks, after = in_place ? blocks - rank - 1 : 0;
         if (is_direct && before) operation_->order({target, before * bytes, Access::staged_write});
         if (after)
