@@ -170,11 +170,12 @@ static void connect_parts(const hk_request *t)
     if (call->connected != HKI_GO) return;
     const size_t temp = hki_program_temp_bytes(&t->entry->program),
                  done = hki_program_done_bytes(&t->entry->program);
-    for (uint32_t k = call->oldest + 1; k <= parts; k++) {
+    for (uint32_t k = 1; k <= parts; k++) {
         hki_call_part *part = call->parts[k];
+        const bool has_memory = provide_memory(&part->memory, temp + done); /* or for later calls */
+        if (k <= call->oldest) continue;
         part->port.out = HKI_WORKER_CHANNEL;
-        if (provide_memory(&part->memory, temp + done))
-            start_part(t, k, part->memory.at, (uint8_t *)part->memory.at + temp);
+        if (has_memory) start_part(t, k, part->memory.at, (uint8_t *)part->memory.at + temp);
     }
     call->on_workers = parts - call->oldest;
     tasks->parallel.has_work = true;
