@@ -365,6 +365,10 @@ bool hki_handshake_group(const hki_handshake_hello *hellos, const hki_handshake_
     }
     for (uint32_t r = 0; r < ranks; r++)
         apart |= peers[r].group != peers[0].group;
+    for (uint32_t r = 0; r < ranks; r++) {
+        peers[r].root_round_trip_us = hki_get32(outcomes[r].round_trip_us);
+        peers[r].flags = hki_get32(outcomes[r].flags);
+    }
     return apart;
 }
 
@@ -374,7 +378,7 @@ hk_status hki_handshake_ports(const hki_handshake_outcome *outcomes, uint32_t ra
     for (uint32_t r = 0; r < ranks; r++) {
         peers[r].port = hki_get16(outcomes[r].port);
         if (outcomes[r].ok && peers[r].port) continue;
-        char why[124];
+        char why[sizeof outcomes->error];
         hki_get_text((const uint8_t *)outcomes[r].error, why, sizeof why);
         snprintf(reason, 160, "rank %u cannot use %s: %.120s", r, network, why);
         return HK_BOOT;

@@ -99,7 +99,8 @@ typedef struct hki_handshake_outcome {
     uint8_t shares; /* has mapped the memory of all ranks on its host */
     uint8_t ok;     /* 0: the error says why it cannot be reached from other hosts */
     uint8_t port[2];
-    char error[124];
+    uint8_t round_trip_us[4], flags[4]; /* as in hki_peer */
+    char error[116];
 } hki_handshake_outcome;
 _Static_assert(sizeof(hki_handshake_outcome) == 128, "these are the bytes on the wire");
 

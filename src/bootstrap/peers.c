@@ -405,6 +405,8 @@ hk_status hki_peers_meet(hki_handshake *h, hki_rendezvous_address *address, bool
                                                             : hki_no_memory(text);
     if (!status) {
         warn_open(h, address);
+        hki_put32(outcome.round_trip_us, hki_rendezvous_round_trip_us(h->rendezvous));
+        hki_put32(outcome.flags, h->flags);
         outcome.shares = hki_share_memory(h);
         status = h->is_other_user ? refuse_user(h, text)
                                   : exchange_outcomes(h, &outcome, all, text);

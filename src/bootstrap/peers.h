@@ -28,6 +28,7 @@ typedef struct hki_handshake {
     uint64_t deadline_us;
     bool (*cancelled)(void *); /* optional: returns true to end the handshake with HK_BOOT */
     void *cancelled_arg;
+    uint32_t flags; /* become hki_peer.flags on all ranks */
     /* filled by hki_peers_meet, freed by hki_peers_free */
     hki_rendezvous *rendezvous;  /* NULL: this rank has not met the others */
     hki_relay *relay;            /* NULL: the bootstrap root sends every table itself */

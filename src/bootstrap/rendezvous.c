@@ -8,6 +8,7 @@
 #include "bootstrap/launchers/identity_exchange.h"
 #include "diag/log.h"
 #include "os/os.h"
+#include "os/tcp_info.h"
 
 #include <errno.h>
 #include <poll.h>
@@ -124,6 +125,11 @@ void hki_rendezvous_ends(const hki_rendezvous *rdzv, char here[64], char there[6
 {
     hki_tcp_ends(rdzv->stream.fd, here, there);
     if (!*there) snprintf(here, 64, "%.63s", rdzv->address.host); /* the host is here */
+}
+
+uint32_t hki_rendezvous_round_trip_us(const hki_rendezvous *rdzv)
+{
+    return hki_tcp_least_rtt_us(rdzv->stream.fd);
 }
 
 uint32_t hki_rendezvous_host_rank(const hki_rendezvous *rdzv) { return rdzv->host_rank; }

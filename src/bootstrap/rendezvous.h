@@ -165,6 +165,8 @@ bool hki_rendezvous_uses_tcp(const hki_rendezvous *);
 /* IP addresses that are known to work, as the ranks have met over them: this rank's and the host's;
  * "" where none is. */
 void hki_rendezvous_ends(const hki_rendezvous *, char here[64], char there[64]);
+/* Returns the kernel's shortest round trip to the root, or 0 without a TCP connection to it. */
+uint32_t hki_rendezvous_round_trip_us(const hki_rendezvous *);
 /* The host's rank, known after a round. */
 uint32_t hki_rendezvous_host_rank(const hki_rendezvous *);
 

@@ -13,6 +13,10 @@
 #include <stdio.h>
 #include <string.h>
 
+static _Thread_local uint32_t next_flags;
+
+void hki_comm_set_bootstrap_flags(uint32_t flags) { next_flags = flags; }
+
 /* What other ranks must know of the settings. */
 static hki_handshake_hello hello_of(const hki_settings *s, const hk_config *config)
 {
@@ -106,7 +110,9 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
     hki_handshake h = {.ranks = ranks,
                        .rank = rank,
                        .cancelled = parent ? has_failed : NULL,
-                       .cancelled_arg = parent};
+                       .cancelled_arg = parent,
+                       .flags = next_flags};
+    next_flags = 0;
     address->ranks = ranks;
     hk_status status = hki_settings_read(&s, config, error);
     if (!status && parent) inherit_settings(&s, parent, config);

@@ -119,6 +119,13 @@ HK_API int hk_tool_host_of(hk_comm *comm, int rank)
     return (uint32_t)rank < comm->layout->ranks ? (int)comm->layout->host[rank] : -1;
 }
 
+HK_API void hk_tool_bootstrap_set_flags(uint32_t flags) { hki_comm_set_bootstrap_flags(flags); }
+
+HK_API uint32_t hk_tool_flags_of(hk_comm *comm, int rank)
+{
+    return (uint32_t)rank < comm->layout->ranks ? comm->routes.peers[rank]->flags : 0;
+}
+
 HK_API void hk_tool_routes_read(hk_comm *comm, hk_tool_routes *out)
 {
     const hki_routes *routes = &comm->routes;

@@ -46,6 +46,8 @@ typedef struct hki_peer {
     uint32_t link;  /* of its host to others, in MB/s; 0: not known */
     uint32_t latency_ns; /* of that link; 0: not known */
     uint32_t round_trip_us; /* the longest that was measured for its host; 0: none */
+    uint32_t root_round_trip_us; /* of its TCP connection to the bootstrap root; 0: it had none */
+    uint32_t flags;         /* of hk_tool_bootstrap_set_flags */
     uint32_t hop;           /* its host's index in hki_peers.hop_ns */
     uint32_t streams;    /* that it takes to fill that link; 0: not known */
     uint32_t cpus;       /* its share of its machine's */

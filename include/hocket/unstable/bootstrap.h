@@ -47,6 +47,11 @@ HK_API hk_status hk_tool_bootstrap_comm(hk_tool_bootstrap *, hk_comm **, const h
 /* NULL is allowed. */
 HK_API void hk_tool_bootstrap_close(hk_tool_bootstrap *);
 
+/* Attaches flags to the next bootstrap of the calling thread, which saves a collective after it.
+ * hk_tool_flags_of returns those of a rank, or 0 if there is no such rank. */
+HK_API void hk_tool_bootstrap_set_flags(uint32_t flags);
+HK_API uint32_t hk_tool_flags_of(hk_comm *, int rank);
+
 /* How this rank reaches the others. The Python binding has a copy of this type. */
 typedef struct hk_tool_routes {
     uint32_t shared_ranks;  /* that share memory with it, itself included */

@@ -29,7 +29,7 @@ typedef struct hki_peer_file_header {
     uint8_t key[HKI_KEY];
 } hki_peer_file_header;
 
-/* ---- query_server.c; the engine's lock is held */
+/* ---- peer_file.c and query_server.c; the engine's lock is held */
 /* Writes the peer file of a bootstrapped communicator. Returns NULL if it needs none, or on
  * failure. Close it before the job is freed. */
 hki_flight_file *hki_query_publish(const hki_recorder *, const hki_routes *, const hki_job *);
