@@ -307,7 +307,7 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
     for (uint32_t r = 0; r < ranks; r++)
         peers[r] = &block->peer[members->list ? members->list[r] : r];
     for (uint32_t r = 0; r < ranks && !members->list && !block->origin; r++)
-        peers[r]->bootstrap_rank = r;
+        peers[r]->bootstrap_rank = peers[r]->process = r;
     atomic_fetch_add(&block->users, 1);
     comm->magic = HKI_COMM_MAGIC;
     comm->engine = e;

@@ -34,6 +34,7 @@ typedef struct hki_peer {
     int32_t pid;
     uint32_t job_rank;       /* its hki_launcher_rank */
     uint32_t bootstrap_rank; /* in the communicator from which the others derive */
+    uint32_t process;        /* its rank at the bootstrap, which a shrink does not change */
     uint64_t host_key,
         token;        /* token: names the process's segment, proves that it is the one meant */
     uint64_t machine; /* as host_key, which may pretend */
