@@ -126,7 +126,7 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
     }
     if (!status) status = make_comm(comm, &h, &s, error);
     if (!status && parent) hki_comm_abort_with(*comm, &parent->tasks.aborted);
-    if (!status) status = hki_links_find(*comm, &h, !address->skips_link_check, error);
+    if (!status) status = hki_links_find(*comm, &h, error);
     if (status) {
         if (*comm) hki_comm_destroy(*comm);
         *comm = NULL;
@@ -186,7 +186,6 @@ hk_status hki_comm_create_env(hk_comm **comm, const hk_config *config, bool chec
     if (!status)
         status = hki_launch_exchange(&l, listening, hki_now_us() + s.init_timeout_us, text);
     if (status) return hki_error(NULL, status, "rank %u of %u: %s", l.rank, l.ranks, text);
-    l.address.skips_link_check = !check_links;
     status = create_at(comm, &l.address, l.root, listening, l.ranks, l.rank, config, NULL);
     tell_launcher(*comm);
     return status;

@@ -8,6 +8,7 @@
 
 #define UNREACHED UINT32_MAX
 #define MAX_ROUND_TRIP_US 4000000 /* so that the latency fits 32 bits */
+#define DIAL_SLACK_US 10000       /* for ARP and scheduling */
 
 typedef struct vertex {
     uint32_t next_us[HKI_NEXT_HOSTS];
@@ -41,6 +42,52 @@ static uint32_t span_hosts(vertex *v, uint32_t hosts, uint32_t *hop_ns)
         }
     }
     return longest_ns;
+}
+
+typedef struct dialer {
+    hk_comm *comm;
+    uint32_t n, rank[HKI_NEXT_HOSTS];
+    uint32_t *us;
+} dialer;
+
+/* The kernel has timed a connection once its SYN is answered, however busy the peer is. */
+static bool all_timed(void *arg)
+{
+    const dialer *d = arg;
+    hki_board *control = d->comm->routes.remote;
+    bool timed = true;
+    for (uint32_t k = 0; k < d->n; k++) {
+        control->ops->connect(control, d->rank[k]);
+        const uint32_t us = control->ops->round_trip_us(control, d->rank[k]);
+        if (us && us != UINT32_MAX) d->us[k] = us;
+        timed &= d->us[k] != 0;
+    }
+    return timed;
+}
+
+void hki_latency_measure(hk_comm *comm, hki_link_report *report)
+{
+    const hki_layout *l = comm->layout;
+    hki_peer *const *peers = comm->routes.peers;
+    const uint32_t me = comm->routes.shape.rank;
+    dialer d = {.comm = comm,
+                .n = (uint32_t)hki_min(l->hosts - 1, HKI_NEXT_HOSTS),
+                .us = report->us};
+    for (uint32_t k = 0; k < d.n; k++)
+        d.rank[k] = l->member[l->first[(l->host[me] + k + 1) % l->hosts]];
+    uint64_t longest_us = 0;
+    for (uint32_t h = 0; h < l->hosts; h++)
+        longest_us = hki_max(longest_us, peers[l->member[l->first[h]]]->root_round_trip_us);
+    if (longest_us >= HKI_HIGH_LATENCY_NS / 500) {
+        const uint64_t wait_us = 2 * hki_min(longest_us, MAX_ROUND_TRIP_US) + DIAL_SLACK_US;
+        hki_lock_take(&comm->engine->lock);
+        hki_engine_wait(comm->engine, all_timed, &d, hki_now_us() + wait_us);
+        hki_lock_give(&comm->engine->lock);
+    }
+    for (uint32_t k = 0; k < d.n; k++)
+        if (!d.us[k])
+            d.us[k] = (uint32_t)hki_max(peers[me]->root_round_trip_us,
+                                        peers[d.rank[k]]->root_round_trip_us);
 }
 
 bool hki_latency_learn(hk_comm *comm, const hki_link_report *all)

@@ -10,13 +10,20 @@
 
 enum { HKI_NEXT_HOSTS = 5 };
 
-/* Ranks exchange this in the link check. */
+enum { HKI_TUNE_OFF = 1, HKI_WIRE_AUTO = 2 }; /* hki_link_report.flags */
+
+/* Ranks exchange this in the last round of creation. 0 means unknown. */
 typedef struct hki_link_report {
-    uint32_t state;
-    uint32_t us[HKI_NEXT_HOSTS]; /* round trips to the hosts after the rank's own; 0: unknown */
-    uint32_t asks;               /* 1: another host should connect back */
+    uint32_t flags;
+    uint32_t tuned_mark;         /* on one host: hki_tuned_mark */
+    uint32_t mb_per_s, streams;  /* of its host's link */
+    uint32_t latency_ns;         /* that its RDMA device states */
+    uint32_t us[HKI_NEXT_HOSTS]; /* round trips to the hosts after its own */
 } hki_link_report;
 
+/* Fills us[] for the first rank of a host. Unless the bootstrap's connections show a LAN, it dials
+ * those hosts, and waits for at most two round trips. The lock is not held. */
+void hki_latency_measure(hk_comm *, hki_link_report *);
 /* Stores the round trips of all ranks in the peer block. Returns false without memory. */
 bool hki_latency_learn(hk_comm *, const hki_link_report *all);
 /* Sets `latency_ns` and `has_sites` in the layout of any communicator of that job. Returns the

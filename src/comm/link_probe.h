@@ -21,10 +21,6 @@ hki_link_result hki_link_probe(hk_comm *, uint32_t attempt, uint64_t timeout_us,
 /* From this latency on, hki_stream_probe replaces it. */
 #define HKI_STREAM_PROBE_NS 1000000
 #define HKI_HOST_STREAMS 4 /* that a host then uses at least, to all others together */
-/* Is called like hki_link_probe, but only once. The rate is that from the previous host. */
-hki_link_result hki_stream_probe(hk_comm *, uint64_t timeout_us);
-/* Returns the rate of a host from the results of all ranks, or 0. */
-uint32_t hki_stream_probe_rate(const hki_layout *, const hki_link_result *all, uint32_t host);
 
 /* Returns whether plans treat a link of this rate as slower than the best. */
 static inline bool hki_link_is_slower(uint32_t rate, uint32_t best) { return rate < best / 4 * 3; }

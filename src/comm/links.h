@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Finds out what ranks that have met can know of their machines: how fast the links between hosts
- * are, or, on one host, which algorithms were measured to be the fastest. */
+ * The last round of creation. Ranks exchange what they already know of their machines: round trips
+ * and stored link rates, or, on one host, which algorithms were measured to be the fastest. */
 #ifndef HKI_LINKS_H
 #define HKI_LINKS_H
 
@@ -10,10 +10,8 @@
 
 #define HKI_LINKS_TEXT 448
 
-/* The last step of creation, for all ranks: returns once every rank is ready to be sent to. If they
- * are on several machines, the peers then know the rates of their hosts' links, unless
- * HOCKET_TUNE=off or the measurement fails. On one host they have the same tuned choices, or none.
- * Without `check`, the hosts need not connect. HK_BOOT, HK_NO_MEMORY, with text. */
-hk_status hki_links_find(hk_comm *, hki_handshake *, bool check, char text[HKI_LINKS_TEXT]);
+/* All ranks call this without the lock. It returns once every rank is ready to be sent to, and all
+ * have the same model of the links. HK_BOOT, HK_NO_MEMORY, with text. */
+hk_status hki_links_find(hk_comm *, hki_handshake *, char text[HKI_LINKS_TEXT]);
 
 #endif
