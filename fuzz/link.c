@@ -18,11 +18,7 @@ static int connect_to(hki_tcp *t)
 {
     int fd[2];
     MUST(!socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd));
-    hki_guest *g = &t->door->guests[0];
-    MUST(g->fd < 0 && !hki_epoll_add(t->epoll, fd[0], true, false, (uintptr_t)g | HKI_READY_GUEST));
-    g->fd = fd[0];
-    g->since_us = hki_now_us();
-    t->door->n++;
+    hki_door_add(t, fd[0]);
     return fd[1];
 }
 

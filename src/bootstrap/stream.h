@@ -10,7 +10,7 @@
 #define HKI_STREAM_H
 
 #include "bootstrap/rendezvous.h"
-#include "secure/noise.h"
+#include "net/tcp/tcp_acceptor.h"
 #include "secure/secret.h"
 
 /* What this rank can prove to ranks on other hosts, and wants to have proven. */
@@ -44,8 +44,6 @@ struct hki_stream {
     uint8_t tag[HKI_TAG];
     uint8_t first[HKI_NOISE_1]; /* the message that it begins with */
 };
-
-typedef enum hki_reading { HKI_READ_MORE, HKI_READ_ALL, HKI_READ_GONE } hki_reading;
 
 /* ---- The host's end; none of these functions waits. */
 /* Reads the beginning of a connection that has been accepted by TCP. ALL: the stream is open. If

@@ -65,7 +65,7 @@ static size_t ask(uint32_t channel, uint32_t calls, uint64_t token, const uint8_
     size_t received = 0;
     for (ssize_t n; (n = hki_sock_read(fd, w.reply + received, sizeof w.reply - received)) >= 0;) {
         received += (size_t)n;
-        if (((hki_tcp *)w.end)->door->guests[0].ignored) break;
+        if (((hki_tcp *)w.end)->door->pending[0].is_ignored) break;
         w.end->ops->progress(w.end);
         assert_true(hki_now_us() < deadline_us);
     }

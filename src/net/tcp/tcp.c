@@ -101,8 +101,9 @@ static bool move(hki_link *l)
         hki_link_broke(l);
         return false;
     }
-    case HKI_PROVING: return hki_tcp_proven(l);
-    case HKI_DIALING: return hki_tcp_dialed(l);
+    case HKI_DIALING:
+    case HKI_PROVING:
+        return hki_tcp_advance_dial(l);
     case HKI_PARKED: hki_link_broke(l); return false; /* only an error wakes it */
     default: break;
     }
@@ -166,7 +167,7 @@ bool hki_tcp_progress(hki_tcp *t)
         void *what = (void *)(uintptr_t)(ready[i] - kind);
         hki_link *l = what;
         if (kind == HKI_READY_LISTENER) moved |= hki_door_accept(what);
-        if (kind == HKI_READY_GUEST && ((hki_guest *)what)->fd >= 0) hki_door_hear(what);
+        if (kind == HKI_READY_GUEST && ((hki_pending *)what)->fd >= 0) hki_door_hear(what);
         const int taken = kind == HKI_READY_REVERSE ? hki_reverse_on_ready(what) : -1;
         if (taken >= 0) hki_door_add(hki_reverse_owner(what), taken);
         if (kind || !l || l->fd < 0) continue; /* closed by what was handled before */
@@ -182,7 +183,7 @@ bool hki_tcp_progress(hki_tcp *t)
         for (hki_link *l = t->links; l && !t->end.paced; l = l->next)
             if (l->q_used) moved |= hki_link_write(l);
     }
-    if (HKI_UNLIKELY(t->door->n)) hki_door_sweep(t, hki_now_us());
+    if (HKI_UNLIKELY(t->door->n)) hki_acceptor_expire(t->door, hki_now_us());
     return moved;
 }
 

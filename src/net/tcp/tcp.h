@@ -18,7 +18,6 @@
 typedef struct hki_link hki_link;         /* one socket: tcp_link.h */
 typedef struct hki_tcp hki_tcp;           /* of a process */
 typedef struct hki_tcp_comm hki_tcp_comm; /* of a communicator */
-typedef struct hki_door hki_door;         /* tcp_door.h */
 
 typedef struct hki_reverse_pool hki_reverse_pool; /* tcp_reverse.c */
 
@@ -111,7 +110,7 @@ struct hki_tcp {
     uint64_t turns; /* how often it has looked at all its connections */
     int spare; /* a descriptor kept back, to learn who connects when no other is left; -1: in use,
                   and the listener is not watched */
-    hki_door *door;
+    struct hki_acceptor *door; /* tcp_door.h */
     uint64_t token; /* of this process's segment: who is meant by a hello */
     hki_tcp_comm *comms;
     hki_link *links;

@@ -12,51 +12,6 @@
 /* An address that has worked is retried for this long, because a connection never moves back. */
 #define OUTAGE_US 60000000
 
-static void begin(hki_link *l)
-{
-    const hki_job *job = l->comm->job;
-    l->since_us = hki_now_us();
-    l->hello.waiting = l->q_used;
-    l->hello.sent = l->written;
-    l->hello.received = l->arrived;
-    l->hello.serial++;
-    if (job && job->sodium) {
-        l->state = HKI_PROVING;
-        if (!hki_tcp_begin_handshake(l->fd, &l->hello, job, &l->proof)) hki_link_broke(l);
-    } else {
-        l->state = HKI_GREETING;
-        hki_link_greet(l, 0);
-        hki_link_notify(l, HKI_LINK_GREETED);
-    }
-    hki_link_watch(l);
-}
-
-bool hki_tcp_proven(hki_link *l)
-{
-    hki_key_proof *p = l->proof;
-    uint8_t version[HKI_NOISE_ANSWER], three[HKI_NOISE_3];
-    const ssize_t n = hki_sock_read(l->fd, p->answer + p->got, sizeof p->answer - p->got);
-    if (n > 0) p->got += (size_t)n;
-    if (n >= 0 && p->got < sizeof p->answer) return n > 0;
-    const bool meant = n >= 0 && hki_noise_finish(&p->noise, p->answer, version, three, &p->keys);
-    if (meant) hki_link_notify(l, HKI_LINK_ANSWERED);
-    if (!meant || hki_sock_write(l->fd, three, sizeof three) != sizeof three) {
-        hki_link_broke(l); /* somebody else, or it had no time: it is dialed again */
-        return true;
-    }
-    const hki_job *job = l->comm->job;
-    if (job->cipher && !(l->seal = hki_seal_new(job->sodium, job->cipher, &p->keys))) {
-        hki_link_broke(l);
-        return true;
-    }
-    hki_unmap_keys(p, sizeof *p);
-    l->proof = NULL;
-    l->state = HKI_GREETING;
-    hki_link_notify(l, HKI_LINK_GREETED);
-    hki_link_watch(l);
-    return true;
-}
-
 /* Has a link reached the peer before? Then the next address is the same one. */
 static bool dial_known(hki_link *l)
 {
@@ -155,27 +110,49 @@ void hki_tcp_ask_to_connect_back(const hki_link *l)
 
 /* A refused connection means that nobody listens there any more: the process has gone, or has left.
  * Unless it was reached there before, all its addresses must say so. */
-bool hki_tcp_dialed(hki_link *l)
+static void on_unreachable(hki_link *l, int error)
 {
-    HKI_ASSERT(l->state == HKI_DIALING);
-    const int r = hki_tcp_connected(l->fd);
-    if (r != -EINPROGRESS) hki_link_record_failure(l, r ? -r : EPROTO);
-    if (r == 0) {
-        l->refused = 0; /* it may have no time, or no descriptor, to answer */
-        begin(l);
-        return true;
-    }
-    if (r == -EINPROGRESS) return false;
+    hki_link_record_failure(l, error);
     hki_link_broke(l);
-    const bool refused = r == -ECONNREFUSED, known = refused && dial_known(l);
+    const bool refused = error == ECONNREFUSED, known = refused && dial_known(l);
     const uint32_t all = known ? 0 : 1 + hki_link_addresses(l);
     if (!refused) l->refused = 0;
-    if (!refused || ++l->refused < hki_max(REFUSALS, all)) {
-        hki_tcp_dial_next(l);
-        return true;
-    }
+    if (!refused || ++l->refused < hki_max(REFUSALS, all)) return hki_tcp_dial_next(l);
     l->state = HKI_CLOSED;
     /* A firewall that limits connections may refuse only the optional ones. */
     if (!l->extra || l->q_used || l->written) hki_link_notify(l, HKI_LINK_REFUSED);
+}
+
+bool hki_tcp_advance_dial(hki_link *l)
+{
+    HKI_ASSERT(l->state == HKI_DIALING || l->state == HKI_PROVING);
+    hki_hello hello = l->hello;
+    hello.waiting = l->q_used;
+    hello.sent = l->written;
+    hello.received = l->arrived;
+    hello.serial++;
+    const hki_connect_state state = hki_connector_advance_to_rank(&l->connector, l->fd, &hello,
+                                                                  l->comm->job, &l->seal);
+    if (state == HKI_CONNECT_PENDING) return false;
+    if (state == HKI_CONNECT_AUTHENTICATING && l->state == HKI_PROVING) return false;
+    if (state == HKI_CONNECT_UNREACHABLE) {
+        on_unreachable(l, l->connector.error);
+        return true;
+    }
+    if (l->state == HKI_DIALING) {
+        hki_link_record_failure(l, EPROTO); /* until the welcome */
+        l->refused = 0;                     /* it may have no time, or no descriptor, to answer */
+        l->hello = hello;
+        l->since_us = hki_now_us();
+        l->state = HKI_PROVING;
+    }
+    if (l->connector.answered) hki_link_notify(l, HKI_LINK_ANSWERED);
+    /* Somebody else, or it had no time: it is dialed again. */
+    if (state == HKI_CONNECT_REJECTED) hki_link_broke(l);
+    if (state == HKI_CONNECT_DONE) {
+        l->state = HKI_GREETING;
+        hki_link_notify(l, HKI_LINK_GREETED);
+    }
+    hki_link_watch(l);
     return true;
 }

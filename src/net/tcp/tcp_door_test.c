@@ -220,10 +220,10 @@ static void who_proves_nothing_hears_nothing(void **state)
     uint8_t byte;
     SKIP_IF(!w.job->sodium, "needs libsodium");
     const int fd = dial_with_hello(TOKEN);
-    while (!w.tcp->door->guests[0].ignored)
+    while (!w.tcp->door->pending[0].is_ignored)
         w.end->ops->progress(w.end);
     assert_int_equal(hki_sock_read(fd, &byte, 1), 0);
-    hki_door_sweep(w.tcp, hki_now_us() + LIMIT_US);
+    hki_acceptor_expire(w.tcp->door, hki_now_us() + LIMIT_US);
     assert_false(hear(fd, &byte, 1));
     assert_null(w.tcp->links);
     hki_close(fd);
@@ -234,7 +234,7 @@ static void who_comes_after_the_job_is_not_let_in(void **state)
 {
     w.end->jobs = NULL;
     const int fd = dial_with_hello(TOKEN);
-    while (!w.tcp->links && !w.tcp->door->guests[0].ignored)
+    while (!w.tcp->links && !w.tcp->door->pending[0].is_ignored)
         w.end->ops->progress(w.end);
     assert_null(w.tcp->links);
     hki_close(fd);
@@ -293,7 +293,7 @@ static void who_knows_the_key_keeps_its_place(void **state)
     }
     uint32_t heard = 0;
     for (int i = 0; i < HKI_GUESTS; i++)
-        heard += w.tcp->door->guests[i].heard;
+        heard += w.tcp->door->pending[i].is_credible;
     assert_int_equal(heard, 1);
     for (size_t i = 0; i < HKI_COUNT(fd); i++)
         hki_close(fd[i]);
@@ -332,7 +332,7 @@ static void a_forked_child_closes_its_copies(void **state)
     if (child == 0) {
         w.end->ops->forked(w.end);
         const bool has_input = fcntl(STDIN_FILENO, F_GETFD) >= 0;
-        _exit(has_input != had_input || fcntl(w.tcp->door->guests[0].fd, F_GETFD) >= 0);
+        _exit(has_input != had_input || fcntl(w.tcp->door->pending[0].fd, F_GETFD) >= 0);
     }
     assert_int_equal(exit_code(child), 0);
     hki_close(fd);

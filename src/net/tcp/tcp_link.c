@@ -99,6 +99,7 @@ static void close_socket(hki_link *l)
     hki_epoll_del(l->tcp->epoll, l->fd);
     hki_close(l->fd);
     l->fd = -1;
+    hki_connector_cancel(&l->connector);
     hki_seal_free(l->seal);
     l->seal = NULL;
     l->sample = (hki_tcp_sample){0};
@@ -115,7 +116,6 @@ void hki_link_free(hki_link *l)
     l->tcp->streams_left += l->extra;
     unpark(l);
     close_socket(l);
-    hki_unmap_keys(l->proof, sizeof *l->proof);
     if (l->inbox != l->own_inbox) hki_free(l->inbox);
     hki_free(l->read_ahead);
     hki_free(l->queue);
@@ -233,19 +233,6 @@ bool hki_link_attach(hki_link *l, hki_tcp_comm *c)
     l->comm = c;
     *at = l;
     return true;
-}
-
-bool hki_tcp_begin_handshake(int fd, const hki_hello *h, const hki_job *job, hki_key_proof **state)
-{
-    uint8_t hello[HKI_HELLO], secret[HKI_KEY], one[HKI_NOISE_1];
-    if (!*state) *state = hki_map_keys(sizeof **state);
-    if (!*state) return false;
-    (*state)->got = 0;
-    hki_hello_pack(h, hello);
-    hki_random(secret, sizeof secret);
-    hki_noise_dial(&(*state)->noise, job->sodium, job->key, secret, hello, one);
-    explicit_bzero(secret, sizeof secret);
-    return hki_sock_write(fd, one, sizeof one) == sizeof one;
 }
 
 void hki_link_greet(hki_link *l, uint32_t welcome)

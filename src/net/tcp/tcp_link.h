@@ -26,10 +26,9 @@
 #define HKI_TCP_LINK_H
 
 #include "net/tcp/tcp.h"
-#include "net/tcp/tcp_seal.h"
+#include "net/tcp/tcp_connector.h"
 #include "os/os.h"
 #include "os/tcp_info.h"
-#include "secure/noise.h"
 
 #define HKI_INBOX 32768
 #define HKI_NOTES 2560
@@ -55,14 +54,6 @@ typedef struct hki_parcel {
     const void *lent;
     uint32_t *unsent;
 } hki_parcel;
-
-/* What a link needs while it proves that it belongs to the job. In a mapping for keys. */
-typedef struct hki_key_proof {
-    hki_noise noise;
-    hki_noise_keys keys;
-    size_t got;
-    uint8_t answer[HKI_NOISE_2];
-} hki_key_proof;
 
 struct hki_link {
     struct hki_link *next; /* of the process */
@@ -97,7 +88,7 @@ struct hki_link {
     int error; /* out: errno of the preferred address; EPROTO: it accepted, but gave no welcome */
     hki_hello hello;               /* in: what was said */
     hki_seal *seal;                /* encrypts what it sends; NULL: nothing does */
-    struct hki_key_proof *proof;   /* out: while PROVING */
+    hki_connector connector;       /* out: while DIALING or PROVING */
     uint8_t reply[HKI_HELLO];      /* out: to the hello */
     size_t reply_bytes;
     /* Bytes read and not understood yet. */
@@ -185,10 +176,7 @@ void hki_link_broke(hki_link *);
 void hki_link_reset(hki_link *);
 /* Closes a link that is not up for good, because it has lost a message. */
 void hki_link_fail(hki_link *);
-/* Sends message 1, which begins with the hello, and allocates `*state` if it is NULL. Returns false
- * without memory, or if the socket has failed. */
-bool hki_tcp_begin_handshake(int fd, const hki_hello *, const hki_job *, hki_key_proof **state);
-/* Sends our hello (0), or answers one: see hki_hello.welcome. */
+/* Answers a hello: see hki_hello.welcome. */
 void hki_link_greet(hki_link *, uint32_t welcome);
 /* Makes the link one of the communicator's. false: no memory or too many streams, and it still
  * belongs to none. */
@@ -211,11 +199,9 @@ hki_link *hki_tcp_dial_rank(hki_tcp_comm *, uint32_t peer, uint32_t channel, uin
 void hki_tcp_dial_next(hki_link *);
 /* Asks the peer for reverse connections on the control links that exist, if no address works. */
 void hki_tcp_ask_to_connect_back(const hki_link *);
-/* The socket of a link that is DIALING can be written to, or has failed: says hello, tries the
- * next address, or takes the peer for lost. false: neither yet. */
-bool hki_tcp_dialed(hki_link *);
-/* The socket of a link that is PROVING can be read. */
-bool hki_tcp_proven(hki_link *);
+/* Continues with a link that is DIALING or PROVING: authenticates, tries the next address, or takes
+ * the peer for lost. Returns false if nothing has changed. */
+bool hki_tcp_advance_dial(hki_link *);
 
 /* ---- The functions of hki_transport; the context is an hki_tcp_comm */
 hki_port *hki_tcp_port(void *, uint32_t channel);

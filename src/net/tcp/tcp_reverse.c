@@ -17,7 +17,7 @@ struct hki_reverse_socket {
     hki_link_state state; /* DIALING, PROVING or UP */
     uint64_t since_us;
     uint32_t address;
-    hki_key_proof *handshake;
+    hki_connector connector;
 };
 
 struct hki_reverse_pool {
@@ -63,8 +63,7 @@ static int detach(hki_reverse_socket *s)
 {
     const int fd = s->fd;
     if (fd >= 0) hki_epoll_del(s->pool->tcp->epoll, fd);
-    hki_unmap_keys(s->handshake, sizeof *s->handshake);
-    s->handshake = NULL;
+    hki_connector_cancel(&s->connector);
     s->fd = -1;
     return fd;
 }
@@ -106,7 +105,7 @@ void hki_reverse_offer(hki_tcp_comm *c, uint32_t peer)
         dial(&p->sockets[i]);
 }
 
-static bool send_hello(hki_reverse_socket *s)
+static void advance(hki_reverse_socket *s)
 {
     const hki_tcp *t = s->pool->tcp;
     const hki_tcp_comm *c = find_peer(t->comms, s->pool->token, &(uint32_t){0});
@@ -115,25 +114,13 @@ static bool send_hello(hki_reverse_socket *s)
                              .token = s->pool->token,
                              .channel = HKI_REVERSE_CHANNEL,
                              .key = job ? job->name : 0};
-    if (hki_epoll_mod(t->epoll, s->fd, true, false, (uintptr_t)s | HKI_READY_REVERSE)) return false;
-    s->state = job && job->sodium ? HKI_PROVING : HKI_UP;
-    if (s->state == HKI_PROVING) return hki_tcp_begin_handshake(s->fd, &hello, job, &s->handshake);
-    uint8_t packed[HKI_HELLO];
-    hki_hello_pack(&hello, packed);
-    return hki_sock_write(s->fd, packed, sizeof packed) == sizeof packed;
-}
-
-static bool finish_handshake(hki_reverse_socket *s)
-{
-    hki_key_proof *h = s->handshake;
-    uint8_t version[HKI_NOISE_ANSWER], three[HKI_NOISE_3];
-    const ssize_t n = hki_sock_read(s->fd, h->answer + h->got, sizeof h->answer - h->got);
-    if (n < 0) return false;
-    h->got += (size_t)n;
-    if (h->got < sizeof h->answer) return true;
-    s->state = HKI_UP;
-    return hki_noise_finish(&h->noise, h->answer, version, three, &h->keys) &&
-           hki_sock_write(s->fd, three, sizeof three) == sizeof three;
+    const hki_connect_state state = hki_connector_advance_to_rank(&s->connector, s->fd, &hello, job,
+                                                                  NULL);
+    if (state == HKI_CONNECT_PENDING) return;
+    if (state == HKI_CONNECT_UNREACHABLE || state == HKI_CONNECT_REJECTED ||
+        hki_epoll_mod(t->epoll, s->fd, true, false, (uintptr_t)s | HKI_READY_REVERSE))
+        return drop(s);
+    s->state = state == HKI_CONNECT_DONE ? HKI_UP : HKI_PROVING;
 }
 
 void hki_reverse_sweep(hki_tcp *t, uint64_t now_us)
@@ -222,9 +209,7 @@ int hki_reverse_on_ready(hki_reverse_socket *s)
         return -1;
     }
     if (s->state == HKI_UP) return on_input(s);
-    const int error = s->state == HKI_DIALING ? hki_tcp_connected(s->fd) : 0;
-    if (error == -EINPROGRESS) return -1;
-    if (error || !(s->state == HKI_DIALING ? send_hello(s) : finish_handshake(s))) drop(s);
+    advance(s);
     return -1;
 }
 

@@ -520,7 +520,7 @@ static void who_asks_does_not_keep_the_last_descriptor(void **state)
 static void a_stranger_has_the_last_descriptor(void **state)
 {
     uint64_t ready[64];
-    const hki_door *door = ((const hki_tcp *)w.end[1])->door;
+    const hki_acceptor *door = ((const hki_tcp *)w.end[1])->door;
     int stranger[2];
     for (int k = 0; k < 2; k++) {
         assert_true((stranger[k] = hki_tcp_dial("127.0.0.1", w.end[1]->port)) >= 0);
@@ -528,13 +528,13 @@ static void a_stranger_has_the_last_descriptor(void **state)
     }
     const struct rlimit usual = use_up_descriptors();
     UNTIL(door->n);
-    const uint64_t first_us = door->guests[0].since_us;
+    const uint64_t first_us = door->pending[0].since_us;
     move();
     assert_int_equal(door->n, 1);
-    assert_int_equal(door->guests[0].since_us, first_us);
+    assert_int_equal(door->pending[0].since_us, first_us);
     assert_int_equal(hki_epoll_wait(w.epoll[1], ready, HKI_COUNT(ready), 0), 0);
     hki_close(stranger[0]);
-    UNTIL(door->n && door->guests[0].since_us != first_us);
+    UNTIL(door->n && door->pending[0].since_us != first_us);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &usual), 0);
     hki_close(stranger[1]);
 }
