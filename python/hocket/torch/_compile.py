@@ -18,9 +18,11 @@ import torch
 def leave_alone(package: str) -> None:
     """Tells it so of all functions in the loaded modules of a package."""
     skip = _skip()
-    for name, module in list(sys.modules.items()):
-        if name == package or name.startswith(package + "."):
-            _each(module, skip)
+    _each(sys.modules[package], skip)
+    if hasattr(sys.modules[package], "__path__"):
+        for name, module in list(sys.modules.items()):
+            if name.startswith(package + "."):
+                _each(module, skip)
 
 
 def _skip() -> Callable[[CodeType], Any]:

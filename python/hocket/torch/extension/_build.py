@@ -67,16 +67,22 @@ def _include_folder() -> Path:
     return installed if installed.is_dir() else package.parents[1] / "include"
 
 
+def _sources_in(folder: Path) -> list[str]:
+    """Avoids pathlib, which would take milliseconds of each start."""
+    names = sorted(os.listdir(folder))
+    return [f"{folder}/{name}" for name in names if name.endswith((".cpp", ".hpp", ".h"))]
+
+
 @functools.cache
 def _key() -> str:
     """Names everything that the binary depends on. A compiler need not exist to use it."""
     headers = _include_folder() / "hocket"
-    files = [*sorted(_SOURCES.iterdir()), headers / "hocket.h", *sorted(headers.glob("unstable/*"))]
+    files = [*_sources_in(_SOURCES), f"{headers}/hocket.h", *_sources_in(headers / "unstable")]
     versions = (torch.version.git_version, _flags(), os.confstr("CS_GNU_LIBC_VERSION"))
     digest = hashlib.sha256(repr(versions).encode())
     for file in files:
-        if file.suffix in (".cpp", ".hpp", ".h"):
-            digest.update(file.read_bytes())
+        with open(file, "rb", buffering=0) as source:
+            digest.update(source.readall())
     return (
         f"torch-{torch.__version__}-{sysconfig.get_config_var('SOABI')}-{digest.hexdigest()[:16]}"
     )
@@ -200,7 +206,7 @@ def _import(path: Path) -> ModuleType:
 def _is_intact(path: Path) -> bool:
     """Checks the digest at the end of a binary. Loading a truncated one would crash."""
     content = path.read_bytes()
-    return hashlib.sha256(content[:-32]).digest() == content[-32:]
+    return hashlib.sha256(memoryview(content)[:-32]).digest() == content[-32:]
 
 
 def _load_from(cache: Path) -> ModuleType | None:
