@@ -52,12 +52,13 @@ def config(
     )
 
 
-def create_id() -> bytes:
+def create_id(is_local: bool = False) -> bytes:
     """128 bytes that one rank makes, gives to the others by any means, and uses itself: the others
-    meet at it, once.
+    meet at it, once. With ``is_local`` it opens no port, so all must be on this host.
     """
     made, lib = Id(), library()
-    status = lib.hold.hk_id_create(ctypes.addressof(made))
+    create = lib.hold.hk_tool_id_create_local if is_local else lib.hold.hk_id_create
+    status = create(ctypes.addressof(made))
     if status:
         raise _errors.BY_STATUS.get(status, _errors.Error)(lib.last_error())
     return ctypes.string_at(ctypes.addressof(made), 128)

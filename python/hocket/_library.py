@@ -107,6 +107,7 @@ class Routes(ctypes.Structure):
         ("address", ctypes.c_char * 64),
         ("round_trip_us", ctypes.c_uint32),
         ("has_high_latency", ctypes.c_uint32),
+        ("is_loopback", ctypes.c_uint32),
     ]
 
 
@@ -130,6 +131,9 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_op_premul_sum": (_I, [ctypes.c_double, _P]),
     "hk_op_free": (_I, [_OP]),
     "hk_id_create": (_I, [_P]),
+    "hk_tool_id_create_local": (_I, [_P]),
+    "hk_tool_bootstrap_set_flags": (None, [ctypes.c_uint32]),
+    "hk_tool_flags_of": (ctypes.c_uint32, [_P, _I]),
     "hk_tool_connect_back_listen": (_I, [c_char_p, ctypes.c_uint32, _P]),
     "hk_tool_connect_back_add": (None, [c_char_p, ctypes.c_uint32, c_char_p]),
     "hk_tool_identity_read": (None, [ctypes.c_uint32, ctypes.c_uint32, _P]),

@@ -7,6 +7,7 @@
 #include "diag/path_verdict.h"
 #include "net/control/remote.h"
 
+#include <errno.h>
 #include <hocket/unstable/bootstrap.h>
 
 struct hk_tool_bootstrap {
@@ -25,6 +26,14 @@ HK_API int hk_tool_connect_back_listen(const hk_id *id, uint32_t rank, hk_id *ad
 HK_API void hk_tool_connect_back_add(const hk_id *id, uint32_t rank, const hk_id *address)
 {
     hki_id_add_back(id, rank, address);
+}
+
+HK_API hk_status hk_tool_id_create_local(hk_id *id)
+{
+    const int r = hki_id_create_for(id, true);
+    if (r >= 0) return HK_OK;
+    return hki_error(NULL, r == -ENOMEM ? HK_NO_MEMORY : HK_SYSTEM,
+                     "cannot listen on a local socket: %s", strerror(-r));
 }
 
 static bool never_busy(void *arg) { return false; }
@@ -130,16 +139,18 @@ HK_API void hk_tool_routes_read(hk_comm *comm, hk_tool_routes *out)
 {
     const hki_routes *routes = &comm->routes;
     const hki_peer *self = routes->peers[routes->shape.rank];
+    const hki_job *job = comm->peer_block->job;
     *out = (hk_tool_routes){.link_mb_per_s = self->link,
                             .round_trip_us = self->round_trip_us,
-                            .has_high_latency = routes->shape.latency_ns != 0};
+                            .has_high_latency = routes->shape.latency_ns != 0,
+                            .is_loopback = !job || job->here};
     for (uint32_t r = 0; r < routes->shape.ranks; r++)
         out->shared_ranks += hki_routes_local(routes, r);
     if (!routes->remote) return;
     hki_lock_take(&comm->engine->lock);
     const hki_tcp_comm *tcp = &hki_remote_of(routes->remote)->tcp;
     for (const hki_link *l = tcp->tcp->links; l && !*out->address; l = l->next)
-        if (l->comm == tcp && l->out && l->state == HKI_UP &&
+        if (l->comm == tcp && l->state == HKI_UP &&
             routes->peers[l->peer]->machine != self->machine)
             hki_tcp_ends(l->fd, out->address, (char[64]){0});
     hki_lock_give(&comm->engine->lock);

@@ -30,6 +30,9 @@ typedef struct hk_tool_process {
 HK_API int hk_tool_connect_back_listen(const hk_id *id, uint32_t rank, hk_id *address);
 HK_API void hk_tool_connect_back_add(const hk_id *id, uint32_t rank, const hk_id *address);
 
+/* Works as hk_id_create, but opens no port: all ranks must be in this network namespace. */
+HK_API hk_status hk_tool_id_create_local(hk_id *);
+
 typedef struct hk_tool_bootstrap hk_tool_bootstrap;
 
 /* Connects to rank 0 at the address that the launcher gives; rank 0 only listens. Returns NULL with
@@ -59,6 +62,7 @@ typedef struct hk_tool_routes {
     char address[64];       /* its end of a TCP connection to another machine; "": none is open */
     uint32_t round_trip_us; /* the longest that was measured for its host; 0: none */
     uint32_t has_high_latency; /* of the communicator, so the same on all ranks */
+    uint32_t is_loopback;      /* all ranks of the bootstrap reach each other over loopback */
 } hk_tool_routes;
 /* Returns the threads of a large call without a codec, and sets the rank's share of the CPUs. */
 uint32_t hk_tool_threads(const hk_comm *, uint32_t *cpus);

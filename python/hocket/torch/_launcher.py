@@ -2,13 +2,12 @@
 """Lets init_process_group("hocket") start under srun and mpirun, which set none of torch's
 variables.
 
-Where torch's env:// rendezvous would fail for lack of them, the ranks create a temporary
-communicator, over which rank 0 broadcasts the address of a new TCPStore.
+Where torch's env:// rendezvous would fail for lack of them, the ranks first create the default
+group's communicator, over which rank 0 sends the address of a new TCPStore.
 """
 
 from __future__ import annotations
 
-import ctypes
 import functools
 import os
 import socket
@@ -19,12 +18,11 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
-from .. import _bootstrap
-from .._comm import Comm
-from .._library import library
+from .._handle import Handle
 from . import _patches
-from ._errors import BY_STATUS
-from .base import _startup
+from .backend import _connect
+from .base import _startup, _tree
+from .recovery import _respawned
 from .recovery._default_group import must_join
 from .replacement._replace import _wanted
 
@@ -35,35 +33,47 @@ _ENDPOINT_BYTES = 320
 Rendezvous = Iterator[tuple[Any, int, int]]
 
 
-def _listen(comm: Comm) -> tuple[str, socket.socket]:
+def _listen(handle: Handle) -> tuple[str, socket.socket]:
     """Returns a host name or address at which all ranks reach this one, and a listener there."""
-    routes = comm._handle.routes()
-    host = "127.0.0.1" if routes.shared_ranks == comm.ranks else routes.address.decode()
+    routes = handle.routes()
+    host = "127.0.0.1" if routes.is_loopback else routes.address.decode().removeprefix("::ffff:")
     if not host:
         return socket.gethostname(), socket.create_server(("", 0))
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     return host, socket.create_server((host, 0), family=family)
 
 
-def _rendezvous(timeout: timedelta) -> Rendezvous:
-    seconds = timeout.total_seconds()
-    settings = _bootstrap.config(seconds, seconds, None, None, None)
-    create = library().free.hk_comm_create_env
-    endpoint = bytearray(_ENDPOINT_BYTES)
-    with Comm(_bootstrap.meet(lambda at: create(at, ctypes.byref(settings)), BY_STATUS)) as comm:
-        comm.barrier()  # opens the connections whose address _listen reads
-        listener = None
-        if comm.rank == 0:
-            host, listener = _listen(comm)
-            endpoint[:] = f"{host} {listener.getsockname()[1]}".encode().ljust(_ENDPOINT_BYTES)
-        host, port = comm.broadcast(endpoint).decode().split()
-    descriptor = listener.detach() if listener else None
-    arguments = host, int(port), comm.ranks, comm.rank == 0, timeout
+def _start_store(handle: Handle, timeout: timedelta) -> tuple[Any, str]:
+    """Returns the store, and a name that is the same on all ranks and new for each store."""
+    descriptor = None
+
+    def listen(_requests: list[bytes]) -> bytes:
+        """The requests have opened the connections whose address _listen reads."""
+        nonlocal descriptor
+        host, listener = _listen(handle)
+        endpoint = f"{host} {listener.getsockname()[1]} {os.urandom(8).hex()}"
+        descriptor = listener.detach()
+        return endpoint.encode().ljust(_ENDPOINT_BYTES)
+
+    host, port, name = _tree.ask_root(handle, bytes(_ENDPOINT_BYTES), listen).decode().split()
+    arguments = host, int(port), handle.ranks, handle.rank == 0, timeout
     try:
-        store = dist.TCPStore(*arguments, master_listen_fd=descriptor)
+        return dist.TCPStore(*arguments, master_listen_fd=descriptor), name
     except NotImplementedError:  # in older releases, the default server takes no descriptor
-        store = dist.TCPStore(*arguments, master_listen_fd=descriptor, use_libuv=False)
-    yield store, comm.rank, comm.ranks
+        return dist.TCPStore(*arguments, master_listen_fd=descriptor, use_libuv=False), name
+
+
+def _rendezvous(timeout: timedelta) -> Rendezvous:
+    """init_process_group holds this generator until it returns."""
+    pg_options = _patches.locals_of("init").get("pg_options")
+    handle, facts = _connect.bootstrap_from_launcher(timeout, pg_options)
+    try:
+        store, name = _start_store(handle, timeout)
+    except BaseException:
+        handle.destroy(0.0)
+        raise
+    with _connect.offering(store, (handle, name), facts):
+        yield store, handle.rank, handle.ranks
 
 
 def _is_for_hocket() -> bool:
@@ -91,31 +101,9 @@ def _recorded(original: Callable[..., Rendezvous], url: str, options: dict[str, 
     yield from results
 
 
-def _with_one_rank(original: Callable[..., Any], name: str) -> Callable[..., Any]:
-    keyword, alone = ("group_size", 1) if name == "new_subgroups" else ("ranks", [0])
-
-    @functools.wraps(original)
-    def create(*arguments: Any, **keywords: Any) -> Any:
-        if not must_join():
-            return original(*arguments, **keywords)
-        keywords.pop(keyword, None)
-        return original(alone, *arguments[1:], **keywords)
-
-    return create
-
-
-@functools.cache
-def _allow_any_subgroup() -> None:
-    """Until this process has joined, it is the only member of every group that it creates."""
-    _patches.apply("subgroups", _with_one_rank)
-
-
 def _handle(original: Callable[..., Rendezvous], url: str, **options: Any) -> Rendezvous:
-    # A respawned process starts in a group of one rank. The running ranks are past the collectives
-    # of the program's set-up, such as DDP's constructor.
     if must_join():
-        _allow_any_subgroup()
-        return iter([(dist.HashStore(), 0, 1)])
+        return _respawned.rendezvous()
     if (
         url in ("env://", "env:")  # an explicit rank or size is in the query
         and not all(map(os.environ.get, _TORCH_VARIABLES))

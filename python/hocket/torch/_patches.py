@@ -195,7 +195,7 @@ FRAMES = {
     ),
     "init": Frame(
         f"{_C10D}:init_process_group",
-        ("backend",),
+        ("backend", "pg_options"),
         "A rendezvous handler is not told the backend.",
     ),
     "spawn": Frame(  # hocket/_uncaught.py reads it, since a worker may use only the binding

@@ -2,14 +2,18 @@
 """Creates the communicator of a new process group.
 
 A subgroup of a default group that is hocket's derives from it. That takes no message and no order
-between groups, except in Gloo's place. Any other group bootstraps through torch's store.
+between groups, except in Gloo's place. Under srun and mpirun, the default group takes the
+communicator that has distributed the store's address. Any other group bootstraps through the store.
 """
 
 from __future__ import annotations
 
+import contextlib
+import ctypes
 import hashlib
 import os
 import time
+from collections.abc import Iterator
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -18,7 +22,8 @@ import torch.distributed as dist
 
 from ... import _bootstrap, _identity
 from ..._errors import BootFailed, Invalid, Unsupported
-from ..._library import Config
+from ..._handle import Handle
+from ..._library import Config, library
 from .._errors import BY_STATUS
 from ..base import _gloo_settings, _startup, _tree
 from ..base._behavior import Behavior, recovery_loops
@@ -28,6 +33,7 @@ from . import _group, _rendezvous
 from ._group import Group, Joined, Options
 
 _encrypted: set[str] = set()  # the names of rendezvous, which subgroups share
+_offered: dict[int, tuple[Joined, _selection.Facts]] = {}  # by the id() of a store
 
 
 class Connected(NamedTuple):
@@ -84,12 +90,17 @@ def settings_of(timeout: timedelta, pg_options: Any) -> Config:
     )
 
 
-def _bootstrap_through_store(o: Any, pg_options: Any, behavior: Behavior) -> Joined:
+def _bootstrap_through_store(o: Any, pg_options: Any, behavior: Behavior, flags: int) -> Joined:
     settings = settings_of(o.timeout, pg_options)
-    made = _bootstrap.create_id() if o.group_rank == 0 else b""
     identity = _job_identity(o)
     deadline = time.monotonic() + o.timeout.total_seconds()
     is_basic = _rendezvous.is_basic(o.store)
+    made = b""
+    if o.group_rank == 0:
+        is_local = o.group_size == 1 or (
+            not is_basic and _rendezvous.are_all_local(o.store, o.group_size, o.timeout, identity)
+        )
+        made = _bootstrap.create_id(is_local)
 
     def join(at: int) -> int:
         nonlocal made
@@ -98,6 +109,7 @@ def _bootstrap_through_store(o: Any, pg_options: Any, behavior: Behavior) -> Joi
         elif not made:
             made = _rendezvous.ask(o.store, o.group_rank, o.timeout, identity)
             _rendezvous.listen(o.store, o.group_rank, made)
+        library().hold.hk_tool_bootstrap_set_flags(flags)
         return _bootstrap.create_at(at, o.group_rank, o.group_size, made, settings)
 
     answers = _rendezvous.Answers(o.store, o.group_size, made, identity)
@@ -122,13 +134,37 @@ def digest(value: object) -> str:
     return hashlib.blake2b(repr(value).encode(), digest_size=8).hexdigest()
 
 
-def bootstrap(o: Any, pg_options: Any, behavior: Behavior) -> Joined:
+def bootstrap(o: Any, pg_options: Any, behavior: Behavior, flags: int = 0) -> Joined:
     """Returns a communicator that shares nothing with earlier ones."""
     with _gloo_settings.applied(behavior, o.group_rank):
-        handle, name = _bootstrap_through_store(o, pg_options, behavior)
+        handle, name = _bootstrap_through_store(o, pg_options, behavior, flags)
         if _gloo_settings.is_private():
             _encrypted.add(name)
     return handle, name
+
+
+def bootstrap_from_launcher(timeout: timedelta, pg_options: Any) -> tuple[Handle, _selection.Facts]:
+    """Returns a communicator of all ranks that the launcher has started, for offering()."""
+    facts, settings = _selection.own_facts(_switch.is_requested()), settings_of(timeout, pg_options)
+
+    def create(at: int) -> int:
+        library().hold.hk_tool_bootstrap_set_flags(facts.flags)
+        return int(library().free.hk_comm_create_env(at, ctypes.byref(settings)))
+
+    return _bootstrap.meet(create, BY_STATUS), facts
+
+
+@contextlib.contextmanager
+def offering(store: Any, joined: Joined, facts: _selection.Facts) -> Iterator[None]:
+    """Gives the communicator to the default group that uses ``store``, or else destroys it."""
+    _offered[id(store)] = joined, facts
+    if _gloo_settings.is_private():
+        _encrypted.add(joined[1])
+    try:
+        yield
+    finally:
+        if _offered.pop(id(store), None):
+            joined[0].destroy(0.0)
 
 
 def derive(parent: Group, ranks: list[int], timeout: timedelta, behavior: Behavior) -> Joined:
@@ -160,14 +196,17 @@ def connect(o: Any, pg_options: Any, behavior: Behavior) -> tuple[Joined, bool]:
     parent = _parent(members)
     if parent is not None and pg_options is None:
         return derive(parent, members, o.timeout, behavior), parent.is_native
-    _selection.requested()  # a wrong value fails before any rank waits
-    handle, name = bootstrap(o, pg_options, behavior)
+    if _is_default(o) and (offer := _offered.pop(id(_rendezvous.innermost(o.store)), None)):
+        (handle, name), facts = offer
+    else:
+        facts = _selection.own_facts(_switch.is_requested())
+        handle, name = bootstrap(o, pg_options, behavior, facts.flags)
     try:
         _startup.end()
         handle.set_timeout(o.timeout.total_seconds())
         if parent:
             return (handle, name), parent.is_native
-        is_native, optimizes = _selection.select(handle, name, _switch.is_requested())
+        is_native, optimizes = _selection.select(handle, name, facts)
         if optimizes:
             _switch.install_together(handle, is_native, _is_default(o), o.timeout.total_seconds())
         return (handle, name), is_native

@@ -13,18 +13,24 @@ A firewall may leave only the store's port open on rank 0's host. So a rank on a
 too, and appends its address to a list that is named after the id. Rank 0 dials those that do not
 join.
 
+Rank 0 opens no port if all ranks are on its host. The store's address cannot tell: rank 0 of any
+job may call it localhost. So each rank holds an abstract socket while it asks, for rank 0 to find.
+
 A program's own store may have only set, get and wait, which suffice for Gloo. There rank 0 sets one
 key, as Gloo's ranks do.
 """
 
 from __future__ import annotations
 
+import _socket  # gevent does not patch it
+import contextlib
 import ctypes
 import hashlib
 import logging
 import os
 import struct
 import time
+from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any
 
@@ -39,17 +45,104 @@ _REQUESTS = "hocket/requests"  # the names of all requests, in order
 _ID = "hocket/id"  # in a basic store
 _DONE = b"done"  # replaces a request that needs no more replies, and those replies
 _ADDRESS = struct.Struct(f"<I{ctypes.sizeof(Id)}s")  # a rank, and where it listens
+_ABSENT = b"absent"  # no key has this value
 _FINISH_SECONDS = 5.0
+_LOCAL_SECONDS = 1.0  # how long rank 0 waits to learn whether all ranks are on its host
 _REFUSED_SECONDS = 2.0  # how long a refused rank waits for its own rank 0 to use the same store
 _used: set[tuple[bytes, int]] = set()  # ids that this process has used, and as which rank
 
 
+def innermost(store: Any) -> Any:
+    while isinstance(store, dist.PrefixStore):
+        store = store.underlying_store
+    return store
+
+
+def _is_builtin(store: Any) -> bool:
+    return type(innermost(store)) in (dist.TCPStore, dist.FileStore, dist.HashStore)
+
+
+def _read(store: Any, key: str) -> bytes:
+    """Returns the value, or b"" if there is none. A TCPStore's get alone takes two round trips."""
+    if not _is_builtin(store):
+        return bytes(store.get(key)) if store.check([key]) else b""
+    value = bytes(store.compare_set(key, _ABSENT, _ABSENT))
+    return b"" if value == _ABSENT else value
+
+
+def _write(store: Any, values: dict[str, bytes]) -> None:
+    if values and _is_builtin(store):
+        store.multi_set(list(values), list(values.values()))
+        return
+    for key, value in values.items():
+        store.set(key, value)
+
+
+class _Requests:
+    """Reads the list of requests, and each request once."""
+
+    def __init__(self, store: Any, ranks: int) -> None:
+        self._store, self._bytes_read = store, 0
+        self._recent = 4 * ranks + 1024  # requests to read; older ones are of earlier rounds
+
+    def new(self) -> dict[str, bytes]:
+        """Returns the job identity of each new request that needs a reply, by name."""
+        listed = _read(self._store, _REQUESTS)
+        names = listed[self._bytes_read :].decode().split()[-self._recent :]
+        self._bytes_read = len(listed)
+        keys = [f"hocket/request/{name}" for name in names]
+        in_one = keys and _is_builtin(self._store)
+        peers = map(bytes, self._store.multi_get(keys) if in_one else map(self._store.get, keys))
+        return {name: peer for name, peer in zip(names, peers) if peer != _DONE}
+
+
+def _pauses() -> Iterator[float]:
+    """Yields the seconds between rank 0's polls."""
+    pause = 0.0005
+    while True:
+        yield (pause := min(pause * 1.25, 0.05))
+
+
+def _socket_name(request: str) -> str:
+    return f"\0hocket-request-{request}"
+
+
+@contextlib.contextmanager
+def _marked_local(request: str) -> Iterator[None]:
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError):  # then rank 0 opens a port
+            marker = _socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)
+            stack.callback(marker.close)
+            marker.bind(_socket_name(request))
+        yield
+
+
+def _is_local(request: str) -> bool:
+    """Returns whether the process that asks is alive, and in this network namespace."""
+    with contextlib.suppress(OSError):
+        with contextlib.closing(_socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)) as probe:
+            probe.connect(_socket_name(request))
+            return True
+    return False
+
+
+def are_all_local(store: Any, ranks: int, limit: timedelta, identity: bytes) -> bool:
+    """Returns, on rank 0, whether all other ranks soon ask from this host."""
+    deadline = time.monotonic() + min(_LOCAL_SECONDS, limit.total_seconds() / 10)
+    requests, missing, pauses = _Requests(store, ranks), ranks - 1, _pauses()
+    while True:
+        own = [n for n, peer in requests.new().items() if not _identity.conflict(identity, peer)]
+        if not all(map(_is_local, own)):
+            return False
+        missing -= len(own)
+        if missing <= 0 or time.monotonic() >= deadline:
+            return missing <= 0
+        _threads.sleep(next(pauses))
+
+
 def is_basic(store: Any) -> bool:
     """Returns whether the store lacks a method that ask() and Answers need."""
-    inner = store
-    while isinstance(inner, dist.PrefixStore):
-        inner = inner.underlying_store
-    if type(inner) in (dist.TCPStore, dist.FileStore, dist.HashStore):
+    if _is_builtin(store):
         return False
     key = f"hocket/probe/{os.urandom(8).hex()}"
     try:
@@ -97,10 +190,11 @@ def ask(store: Any, rank: int, limit: timedelta, identity: bytes = _identity.NON
     while True:
         name = os.urandom(8).hex()
         request, reply, place = (f"hocket/{kind}/{name}" for kind in ("request", "reply", "id"))
-        store.set(request, identity)
-        store.append(_REQUESTS, f"{name} ")
-        store.wait([reply], limit)
-        answer = bytes(store.get(reply))
+        with _marked_local(name):
+            store.set(request, identity)
+            store.append(_REQUESTS, f"{name} ")
+            store.wait([reply], limit)
+        answer = _read(store, reply)
         made = answer[len(identity) :]
         conflict = _identity.conflict(identity, answer[: len(identity)])
         if conflict and not _appears(store, place, min(_REFUSED_SECONDS, limit.total_seconds())):
@@ -108,8 +202,7 @@ def ask(store: Any, rank: int, limit: timedelta, identity: bytes = _identity.NON
             raise error(f"rank {rank}: torch's store is in use by {conflict}")
         made = made or bytes(store.get(place))
         # Unlike a deletion, this waits for no round trip. A missing request would block rank 0.
-        for key in (reply, place, request):
-            store.set(key, _DONE)
+        _write(store, dict.fromkeys((reply, place, request), _DONE))
         if (made, rank) not in _used:
             _used.add((made, rank))
             return made
@@ -135,32 +228,25 @@ class Answers:
         self, store: Any, ranks: int, made: bytes, identity: bytes = _identity.NONE
     ) -> None:
         self._store, self._made, self._identity = store, made, identity
-        self._recent = 4 * ranks + 1024  # requests to read; older ones are of earlier rounds
-        self._answered = 0
+        self._requests = _Requests(store, ranks)
         self._address_bytes = 0  # that were read
         self._peers = ranks - 1
         self._given: list[str] = []  # the requests that got the id
-        self._pause = 0.0005
+        self._pauses = _pauses()
         self.refused = ""  # the last other job that asked
 
-    def _answer(self, name: str) -> None:
-        peer = bytes(self._store.get(f"hocket/request/{name}"))
-        if peer == _DONE:
-            return
+    def _answer(self, name: str, peer: bytes, replies: dict[str, bytes]) -> None:
         conflict = _identity.conflict(self._identity, peer)
         if not conflict:
-            self._store.set(f"hocket/id/{name}", self._made)  # another job may replace the reply
+            replies[f"hocket/id/{name}"] = self._made  # another job may replace the reply
             self._given.append(f"hocket/request/{name}")
         elif conflict != self.refused:
             self.refused = conflict
             logging.getLogger("hocket").warning("hocket: rank 0 refused a rank of %s", conflict)
-        self._store.set(f"hocket/reply/{name}", self._identity + (b"" if conflict else self._made))
+        replies[f"hocket/reply/{name}"] = self._identity + (b"" if conflict else self._made)
 
     def _read_addresses(self) -> None:
-        key = _addresses_key(self._made)
-        if not self._given or not self._store.check([key]):
-            return
-        entries = bytes(self._store.get(key))
+        entries = _read(self._store, _addresses_key(self._made)) if self._given else b""
         while self._address_bytes + _ADDRESS.size <= len(entries):
             rank, address = _ADDRESS.unpack_from(entries, self._address_bytes)
             self._address_bytes += _ADDRESS.size
@@ -170,13 +256,11 @@ class Answers:
     def __call__(self) -> float:
         """Answers those who have asked since. Returns the seconds to wait until the next call."""
         self._read_addresses()
-        if self._store.check([_REQUESTS]):
-            names = bytes(self._store.get(_REQUESTS)).decode().split()
-            for name in names[self._answered :][-self._recent :]:
-                self._answer(name)
-            self._answered = len(names)
-        self._pause = min(self._pause * 1.5, 0.05)
-        return self._pause
+        replies: dict[str, bytes] = {}
+        for name, peer in self._requests.new().items():
+            self._answer(name, peer, replies)
+        _write(self._store, replies)
+        return next(self._pauses)
 
     def finish(self) -> None:
         """Goes on for a moment after rank 0 has failed, until all ranks have read the id."""

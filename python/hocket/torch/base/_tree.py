@@ -1,15 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Collectives for a group's creation.
 
-They use sends and receives in a binary tree, so that the program's first collective is number 1.
-A small group with a high latency sends directly instead: each level of a tree would wait for its
-own connections.
+They use sends and receives, so that the program's first collective is number 1. All but barrier()
+use only pairs with rank 0, since a firewall may separate ranks that never communicate.
 """
 
 from __future__ import annotations
 
 import ctypes
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from ..._handle import Handle
@@ -19,41 +18,50 @@ from ..._tables import CODES
 _MAX_DIRECT_RANKS = 16  # each peer costs file descriptors in each group
 
 
-def _minimum_directly(handle: Handle, own: Any, options: Options) -> list[int]:
-    rows = {r: type(own)() for r in range(handle.ranks) if r != handle.rank}
-    hold, count, at = handle.lib.hold, len(own), ctypes.addressof(options)
+def _transfer(
+    handle: Handle,
+    sources: Iterable[int] = (),
+    targets: Iterable[int] = (),
+    data: bytes = b"\0",
+    timeout_us: int = 0,
+) -> list[bytes]:
+    """Sends ``data`` to each target, and returns as many bytes from each source."""
+    hold, options = handle.lib.hold, Options(ctypes.sizeof(Options), timeout_us)
+    array = ctypes.c_char * len(data)
+    own, rows = array.from_buffer_copy(data), {peer: array() for peer in sources}
+    moves: list[tuple[Any, Any, int]] = [(hold.hk_recv, row, peer) for peer, row in rows.items()]
+    moves += [(hold.hk_send, own, peer) for peer in targets]
     calls = [
-        (function, ctypes.addressof(data), count, CODES["i32"], peer, at)
-        for peer, row in rows.items()
-        for function, data in ((hold.hk_recv, row), (hold.hk_send, own))
+        (move, ctypes.addressof(buffer), len(data), CODES["u8"], peer, ctypes.addressof(options))
+        for move, buffer, peer in moves
     ]
-    handle.submit_group(calls, keep=(rows, own)).wait()
-    return [min(column) for column in zip(own, *rows.values())]
+    if len(calls) == 1:
+        handle.call(*calls[0][:-1], options=calls[0][-1], keep=moves)
+    elif calls:
+        handle.submit_group(calls, keep=moves).wait()
+    return [row.raw for row in rows.values()]
+
+
+def ask_root(
+    handle: Handle, own: bytes, answer: Callable[[list[bytes]], bytes], timeout_us: int = 0
+) -> bytes:
+    """Returns what ``answer`` makes of the bytes of all ranks, on rank 0. All lengths are equal."""
+    if handle.rank:
+        return _transfer(handle, [0], [0], own, timeout_us)[0]
+    others = range(1, handle.ranks)
+    result = answer([own, *_transfer(handle, others, (), own, timeout_us)])
+    _transfer(handle, (), others, result, timeout_us)
+    return result
 
 
 def minimum(handle: Handle, values: Sequence[int], timeout_us: int = 0) -> list[int]:
     """Returns the minimum over all ranks of each value. Timeout 0 is the communicator's."""
     array = ctypes.c_int32 * len(values)
-    least = array(*values)
-    options = Options(ctypes.sizeof(Options), timeout_us)
-    if handle.ranks <= _MAX_DIRECT_RANKS and handle.routes().has_high_latency:
-        return _minimum_directly(handle, least, options)
 
-    def transfer(function: Any, data: Any, peer: int) -> None:
-        arguments = ctypes.addressof(data), len(data), CODES["i32"], peer
-        handle.call(function, *arguments, options=ctypes.addressof(options), keep=data)
+    def reduce(rows: list[bytes]) -> bytes:
+        return bytes(array(*map(min, zip(*map(array.from_buffer_copy, rows)))))
 
-    send, recv = handle.lib.hold.hk_send, handle.lib.hold.hk_recv
-    children = range(2 * handle.rank + 1, min(2 * handle.rank + 3, handle.ranks))
-    for child in children:
-        transfer(recv, theirs := array(), child)
-        least = array(*map(min, least, theirs))
-    if handle.rank:
-        transfer(send, least, (handle.rank - 1) // 2)
-        transfer(recv, least, (handle.rank - 1) // 2)
-    for child in children:
-        transfer(send, least, child)
-    return list(least)
+    return list(array.from_buffer_copy(ask_root(handle, bytes(array(*values)), reduce, timeout_us)))
 
 
 def first_ranks(handle: Handle, facts: dict[str, bool], timeout_us: int = 0) -> dict[str, int]:
@@ -64,4 +72,16 @@ def first_ranks(handle: Handle, facts: dict[str, bool], timeout_us: int = 0) -> 
 
 
 def barrier(handle: Handle) -> None:
-    minimum(handle, [0])
+    """Uses pairs that the library's barrier and small all_reduce connect anyway."""
+    rank, ranks = handle.rank, handle.ranks
+    # With a high latency, each level of a tree would wait for its own connections.
+    if ranks <= _MAX_DIRECT_RANKS and handle.routes().has_high_latency:
+        others = [peer for peer in range(ranks) if peer != rank]
+        _transfer(handle, others, others)
+        return
+    span = rank & -rank or ranks  # of this rank's subtree in a binomial tree
+    children = [rank + (1 << i) for i in range((min(span, ranks - rank) - 1).bit_length())]
+    parent = [rank - span] if rank else []
+    _transfer(handle, sources=children)
+    _transfer(handle, parent, parent)
+    _transfer(handle, targets=children)

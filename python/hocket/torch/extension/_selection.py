@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Chooses the native or the Python backend, the same one on all ranks of a group.
 
-It runs on the new communicator, after the bootstrap. So a build counts toward no timeout, and a
-rank that dies during one is still reported.
+The bootstrap carries each rank's facts as flags, so the usual start needs no collective. A build
+follows the bootstrap. So it counts toward no timeout, and a rank that dies during one is reported.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable
+from typing import NamedTuple
 
 from ... import _values
 from ..._handle import Handle
@@ -25,16 +26,19 @@ _failure = ""  # why this process has no native backend; it does not try twice
 _warned = False
 
 
+class Facts(NamedTuple):
+    """What a rank knows before the bootstrap."""
+
+    flags: int  # one bit for each of _FACTS
+    earlier: _build.BuildResults
+
+
 def requested() -> str:
     """Returns this process's choice. Raises Invalid for an unknown one."""
     choice = _values.choice(VARIABLE)
     if choice is None:
         raise Invalid(f"{VARIABLE}={os.environ[VARIABLE]}: use {', '.join(_CHOICES)}, or unset it")
     return choice
-
-
-def _first_ranks(handle: Handle, facts: set[str], timeout_us: int = 0) -> dict[str, int]:
-    return _tree.first_ranks(handle, {fact: fact in facts for fact in _FACTS}, timeout_us)
 
 
 def _state(build: Callable[[], object] = lambda: None) -> str:
@@ -65,18 +69,31 @@ def build_alone() -> None:
             logging.getLogger("hocket").warning("hocket: there is no C++ extension: %s", _failure)
 
 
-def select(handle: Handle, job: str, optimizes: bool) -> tuple[bool, bool]:
-    """Collective. Builds the native backend if all ranks want it and can.
-
-    Returns whether the ranks use it, and whether any ``optimizes``, which saves a second exchange.
-    Raises on all ranks if it is required but unavailable, or if ranks require different backends.
-    """
+def own_facts(optimizes: bool) -> Facts:
+    """Loads the extension if it is cached. Raises Invalid for an unknown choice."""
     choice = requested()
+    state = "" if choice == "python" else _state()
+    holding = choice, state, "optimizes" if optimizes else ""
+    flags = sum(1 << bit for bit, fact in enumerate(_FACTS) if fact in holding)
     # Read before any rank can build, so that a straggler does not repeat a build that failed.
-    earlier = _build.build_results()
-    own = {choice} if choice == "python" else {choice, _state()}
-    first = _first_ranks(handle, own | {"optimizes"} if optimizes else own)
-    return _use_native(handle, job, first, earlier), "optimizes" in first
+    return Facts(flags, _build.build_results() if state == "unbuilt" else {})
+
+
+def select(handle: Handle, job: str, own: Facts) -> tuple[bool, bool]:
+    """Collective, after a bootstrap with ``own.flags``. Builds the native backend if all ranks want
+    it and can.
+
+    Returns whether the ranks use it, and whether any optimizes. Raises on all ranks if it is
+    required but unavailable, or if ranks require different backends.
+    """
+    flags_of = handle.lib.hold.hk_tool_flags_of
+    lowest = {flags_of(handle.at, rank): rank for rank in reversed(range(handle.ranks))}
+    first = {
+        fact: min(ranks)
+        for bit, fact in enumerate(_FACTS)
+        if (ranks := [rank for flags, rank in lowest.items() if flags >> bit & 1])
+    }
+    return _use_native(handle, job, first, own.earlier), "optimizes" in first
 
 
 def _use_native(
@@ -98,7 +115,7 @@ def _use_native(
         _startup.begin("the first-use build of the PyTorch backend")
         with _startup.ending():
             state = _state(lambda: _build.build(earlier=earlier, job=job))
-        first.update(_first_ranks(handle, {state}, NO_TIMEOUT))
+        first.update(_tree.first_ranks(handle, {"unavailable": state == "unavailable"}, NO_TIMEOUT))
     if "unavailable" not in first:
         return True
     rank = first["unavailable"]
