@@ -27,7 +27,7 @@ static void serve(const uint8_t *bytes, size_t n, const hki_sodium *sodium)
 {
     char error[160];
     hki_bulletin bulletin;
-    hki_peer peer[2] = {{.token = PROCESS}, {.token = PROCESS + 1, .group = 1}};
+    hki_peer peer[2] = {{.token = PROCESS}, {.token = PROCESS + 1, .group = 1, .process = 1}};
     hki_peer *peers[2] = {&peer[0], &peer[1]};
     const hki_shape shape = {.uid = COMM,
                              .ranks = 2,

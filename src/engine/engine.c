@@ -302,6 +302,8 @@ void hki_engine_know_job(hki_end *end, hki_job *job)
 void hki_engine_forget_job(hki_engine *e, hki_job *job)
 {
     for (hki_end *end = e->ends; end && job; end = end->next)
+        if (end->ops->forget_job) end->ops->forget_job(end, job);
+    for (hki_end *end = e->ends; end && job; end = end->next)
         for (hki_job **at = &end->jobs; *at; at = &(*at)->next)
             if (*at == job) {
                 *at = job->next;

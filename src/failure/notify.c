@@ -61,6 +61,20 @@ static void append_wait_reason(const hki_tasks *tasks, const hki_failure_report 
                    hki_wait_reason_text(hki_payload_wait_reason(t)));
 }
 
+static void append_failed_dial(const hki_tasks *tasks, char text[HKI_TEXT])
+{
+    const hki_routes *routes = tasks->routes;
+    const uint32_t rank = tasks->first ? hki_failure_waited_for(tasks->first) : UINT32_MAX;
+    char why[HKI_DIAL_TEXT], who[160], self[160];
+    if (rank >= routes->shape.ranks || hki_routes_local(routes, rank) ||
+        !routes->remote->ops->explain_unconnected(routes->remote, rank, why))
+        return;
+    hki_rank_text(routes, rank, who, sizeof who);
+    hki_rank_text(routes, routes->shape.rank, self, sizeof self);
+    hki_append(&(hki_writer){text, HKI_TEXT, strlen(text)}, ". Also, %s cannot connect to %s at %s",
+               self, who, why);
+}
+
 /* Returns whether a rank was lost to the heartbeat timeout. It may resume, and read buffers that
  * were reused. */
 static bool is_silent(const hki_failure *f, const hki_failure_report *n)
@@ -88,6 +102,7 @@ static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report 
     hki_failure_text(n, tasks->routes, text);
     append_wait_reason(tasks, n, text);
     hki_append_group(tasks->routes, text);
+    if (n->status == HK_TIMEOUT || is_silent(f, n)) append_failed_dial(tasks, text);
     const size_t without_path = strlen(text);
     if (tasks->routes->remote && (n->status == HK_TIMEOUT || is_silent(f, n)))
         hki_path_append(&tasks->engine->recorder, text, sizeof text);
@@ -149,6 +164,12 @@ static bool spares_p2p(const hki_failure *f, const hki_tasks *tasks, const hki_f
            hki_tasks_can_fail(tasks, HKI_ALL_COLLECTIVES);
 }
 
+/* Both ranks may live, and serve other communicators. */
+static bool is_blocked_pair(const hki_failure_report *n)
+{
+    return hki_failure_presence(n) == HKI_NO_DATA_PATH && hki_failure_detail_of(n).lost.is_blocked;
+}
+
 static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report *n)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
@@ -167,7 +188,7 @@ static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report
     (keeps_p2p ? hki_tasks_fail_collectives : hki_tasks_fail)(tasks, (hk_status)f->report.status);
     tasks->engine->progress++;
     hki_engine_wake(tasks->engine);
-    if (n->status != HK_PEER_LOST || f->isolated) return;
+    if (n->status != HK_PEER_LOST || f->isolated || is_blocked_pair(n)) return;
     /* The other communicators of this process have lost that rank too, even if it is this one. They
      * say so now: the program may end after the call that fails, and would be blamed. */
     const hki_loss loss = loss_of(tasks->routes, n);
@@ -201,7 +222,9 @@ void hki_failure_learn(hki_failure *f, hki_tasks *tasks, const hki_loss *loss)
 void hki_failure_inherit(hki_failure *f, hki_tasks *tasks, const hki_failure *its,
                          const hki_tasks *parent)
 {
-    if (!hki_has_failed(parent) || its->report.status != HK_PEER_LOST) return;
+    if (!hki_has_failed(parent) || its->report.status != HK_PEER_LOST ||
+        is_blocked_pair(&its->report))
+        return;
     const hki_loss loss = loss_of(parent->routes, &its->report);
     hki_failure_learn(f, tasks, &loss);
 }
@@ -235,6 +258,12 @@ void hki_failure_describe_loss(const hki_failure *f, const hki_tasks *tasks, uin
                                uint64_t now_us, hki_failure_detail *c)
 {
     const hki_routes *routes = tasks->routes;
+    if (hki_peer_is_blocked(routes, culprit, now_us, &(bool){false}) &&
+        routes->remote->ops->explain_unconnected(routes->remote, culprit, c->cause)) {
+        c->lost.presence = HKI_NO_DATA_PATH;
+        c->lost.is_blocked = true;
+        return;
+    }
     const hki_presence presence = presence_of_lost(f, tasks, culprit, now_us);
     const uint64_t moment_us = least_silence_us(f);
     c->lost.presence = presence;

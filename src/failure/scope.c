@@ -103,6 +103,9 @@ static hk_status peer_gone(const hki_failure *f, const hki_tasks *tasks, uint32_
     if (rank == hki_failure_other_end(&f->report, routes->shape.rank)) return HK_PEER_LOST;
     hk_status status = hki_p2p_lost(&tasks->p2p, rank);
     if (!status) status = hki_peer_gone(routes, rank, now_us);
+    bool is_final;
+    if (!status && hki_peer_is_blocked(routes, rank, now_us, &is_final) && is_final)
+        status = HK_PEER_LOST;
     const hki_bulletin *its = broken_peer(routes, rank);
     const hk_status first = (hk_status)f->report.status;
     if (hki_failure_ended_rank(&f->report) == rank) {

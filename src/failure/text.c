@@ -350,7 +350,10 @@ static void data_path_text(const hki_failure_detail *c, const char *who, const h
     char from[160] = "a rank of another communicator", cause[sizeof c->cause];
     if (c->reporter < routes->shape.ranks) hki_rank_text(routes, c->reporter, from, sizeof from);
     hki_get_text((const uint8_t *)c->cause, cause, sizeof cause);
-    hki_append(out, "%s is not reachable from %s: %s", who, from, cause);
+    if (c->lost.is_blocked)
+        hki_append(out, "%s cannot connect to %s at %s", from, who, cause);
+    else
+        hki_append(out, "%s is not reachable from %s: %s", who, from, cause);
 }
 
 static void lost_text(const hki_failure_detail *c, const char *who, const char *what,

@@ -41,6 +41,7 @@ typedef struct hki_failure_detail {
         struct {               /* HK_PEER_LOST */
             int32_t end;       /* of its process: see hk_tool_activity */
             uint8_t presence;  /* hki_presence */
+            uint8_t is_blocked; /* HKI_NO_DATA_PATH: the two have never been connected */
             uint64_t finished; /* see hki_failure_defers. Also in HK_PEER_LEFT */
         } lost;
         struct { /* HK_TIMEOUT: what the culprit was doing */

@@ -44,6 +44,8 @@ typedef struct hki_end_ops {
     /* In a forked child: closes its copies of the descriptors, which would hide the parent's death
      * from others. The end is not used any more. */
     void (*forked)(hki_end *);
+    /* Is called before a job is freed, whose communicators have left. Optional. */
+    void (*forget_job)(hki_end *, const hki_job *);
     /* Tells connected peers that this process is about to exit cleanly. Optional; never waits. */
     void (*announce_exit)(hki_end *, uint8_t exit_code);
     /* Does what is possible now; true if anything moved. */

@@ -69,6 +69,9 @@ typedef struct hki_board_ops {
     bool (*is_reconnecting)(hki_board *, uint32_t rank);
     /* Returns whether rank itself has confirmed that a connection cannot be reopened. */
     bool (*is_disconnected)(hki_board *, uint32_t rank);
+    /* Returns whether rank could never be dialed, and has not connected back although it was asked
+     * to. Sets `*is_final` if its port refuses, and it has had enough time. */
+    bool (*is_blocked)(hki_board *, uint32_t rank, uint64_t now_us, bool *is_final);
     /* Dials rank if necessary, and returns whether a connection to it has ever been up. */
     bool (*connect)(hki_board *, uint32_t rank);
     /* Returns the shortest round trip of that connection, or 0 if it is unknown. */
@@ -97,14 +100,6 @@ hki_board *hki_control_join_remote(const hki_joining *, hki_end *control, hki_bu
 uint64_t hki_control_round_trip_us(hki_board *remote);
 /* Passes on the latency and the streams that the bootstrap has found. */
 void hki_control_set_shape(hki_board *remote, const hki_shape *);
-/* Dials the first `streams` TCP connections of a channel to rank, ahead of their use. */
-void hki_control_dial(hki_board *remote, uint32_t rank, uint32_t channel, uint32_t streams);
-/* Closes the control link to a rank, which opens again on demand. */
-void hki_control_close(hki_board *remote, uint32_t rank);
-/* Returns whether a rank that is not connected should be asked to connect back. */
-bool hki_control_cannot_connect(hki_board *remote, uint32_t rank);
-/* Opens reverse connections to a rank (net/tcp/tcp_reverse.h). */
-void hki_control_connect_back(hki_board *remote, uint32_t rank);
 
 static inline void hki_board_revoke(const hki_board *b)
 {

@@ -4,39 +4,56 @@
 
 #include "os/os.h"
 
-/* Tells the other end of a link which calls this rank has entered since it was last told. ask: it
- * shall tell its own, once it has entered the same. */
-void hki_remote_send_calls(hki_link *l, bool ask)
+/* ask: the peer shall tell its own calls, once it has entered the same. */
+uint64_t hki_remote_send_calls(hki_remote *c, uint32_t rank, hki_link *l, uint64_t told, bool ask)
 {
-    hki_bulletin *own = hki_link_remote(l)->board.bulletin;
+    hki_bulletin *own = c->board.bulletin;
     const uint64_t entered = atomic_load(&own->entered);
-    HKI_DEBUG_ASSERT(l->told <= entered);
-    if (entered - l->told > HKI_KNOWN) l->told = entered - HKI_KNOWN;
-    while (l->told < entered) {
+    HKI_DEBUG_ASSERT(told <= entered);
+    if (entered - told > HKI_KNOWN) told = entered - HKI_KNOWN;
+    while (told < entered) {
         hki_call_record r;
-        if (!hki_bulletin_entered(own, l->comm->shape.uid, ++l->told, &r)) continue;
+        if (!hki_bulletin_entered(own, c->tcp.shape.uid, ++told, &r)) continue;
         hki_frame f = {.kind = HKI_FRAME_CALL,
                        .seq = r.seq,
                        .fingerprint = r.fingerprint,
                        .extra = ask};
         memcpy(f.signature, r.body, sizeof f.signature);
-        hki_link_note(l, &f, NULL);
+        hki_remote_note(c, rank, l, &f, NULL);
     }
+    return told;
+}
+
+/* Returns a control link to rank that is up. A note on a data link would reset it if the rank has
+ * exited, and discard what its kernel has yet to deliver. */
+static hki_link *up(const hki_remote *c, uint32_t rank)
+{
+    hki_link *l = hki_remote_link(c, rank);
+    return l && l->state == HKI_UP ? l : NULL;
 }
 
 /* Who asks hears at once what it has not been told yet, and again until this rank has entered the
  * call in question. */
+static void answer_calls(hki_remote *c)
+{
+    c->asked = false;
+    for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {
+        hki_remote_peer *k = &c->others[r];
+        hki_link *l = k->asked ? up(c, r) : NULL;
+        if (l) k->told = hki_remote_send_calls(c, r, l, k->told, false);
+        if (!l || k->told >= k->asked) k->asked = 0;
+        c->asked |= k->asked != 0;
+    }
+}
+
 void hki_remote_answer_calls(hki_control *t)
 {
     t->asked = false;
-    for (hki_link *l = t->tcp.links; l; l = l->next) {
-        if (!l->asked || !l->comm || l->state != HKI_UP) continue;
-        hki_remote_send_calls(l, false);
-        if (l->told >= l->asked)
-            l->asked = 0;
-        else
-            t->asked = true;
-    }
+    for (hki_remote_job *job = t->jobs; job; job = job->next)
+        for (hki_remote *c = job->groups; c; c = c->next) {
+            if (c->asked) answer_calls(c);
+            t->asked |= c->asked;
+        }
 }
 
 /* The call a message belongs to, for reports at the other end. */
@@ -78,21 +95,9 @@ bool hki_remote_calls(hki_board *b, uint32_t rank, uint64_t *entered, uint64_t *
     for (uint32_t i = 0; i < HKI_KNOWN; i++)
         *entered = hki_max(*entered, c->others[rank].known[i].seq);
     /* The last answer of a rank that has ended is stale, unless it has missed a message. */
-    if (k->lost_us || k->refused_us)
+    if (k->lost_us || hki_remote_refused_us(c, rank))
         return b->transport->dropped && b->transport->dropped(b->context, rank);
     return k->answered_us > k->since_us;
-}
-
-/* Returns a control link to rank that is up. A note on a data link would reset it if the rank has
- * exited, and discard what its kernel has yet to deliver. */
-static hki_link *up(const hki_remote *c, uint32_t rank)
-{
-    const size_t at = hki_tcp_at(&c->tcp, hki_tcp_control(&c->tcp), rank, 0);
-    for (uint32_t k = 0; k < 2; k++) {
-        hki_link *l = k % 2 ? c->tcp.in[at] : c->tcp.out[at];
-        if (l && l->state == HKI_UP) return l;
-    }
-    return NULL;
 }
 
 void hki_remote_send_wait(hki_board *b, uint32_t waiting_for, uint64_t now_us)
@@ -109,8 +114,8 @@ void hki_remote_send_wait(hki_board *b, uint32_t waiting_for, uint64_t now_us)
          */
         const bool wanted = c->tcp.shape.ranks <= HKI_FULL_RATE_PEERS ||
                             now_us < c->others[r].requested_us + HKI_REST_US;
-        hki_link *l = wanted ? up(c, r) : NULL;
-        if (l) hki_link_note(l, &f, NULL);
+        hki_link *l = wanted && c->others[r].joined ? up(c, r) : NULL;
+        if (l) hki_remote_note(c, r, l, &f, NULL);
     }
 }
 

@@ -3,11 +3,8 @@
  * so it keeps counting when one communicator ends and the next waits for the same process. */
 #include "net/control/remote.h"
 
-#include "net/tcp/tcp_address.h"
 #include "os/os.h"
 #include "os/tcp_info.h"
-
-#include <errno.h>
 
 /* Who has waited for another rank for LOOK_US connects to it, and asks every HKI_HEARTBEAT_US
  * whether it is alive, or every ASK_AGAIN_US while there is no answer. After a pause of HKI_REST_US
@@ -17,169 +14,55 @@
 #define DELAYED_ACK_US 400000 /* longer than a host delays an acknowledgement */
 #define REFUSALS_US 3000000   /* the longest that refusals delay the report of a broken link */
 #define REOPEN_US 3000000     /* for a host to accept a control link again */
-#define PROXY_US 2000000      /* without a reply, until closed connections count as refused */
-#define AT_ONCE_US 500000     /* less than a proxy's timeouts */
-#define SETUP_US 3000000      /* in which a setup message may still be unread */
-
-hki_silence *hki_silence_of(hki_control *t, uint64_t token, uint64_t now_us)
-{
-    for (uint32_t i = 0; i < HKI_SILENT; i++) {
-        hki_silence *s = &t->silent[i];
-        if (s->token != token) continue;
-        if (now_us <= s->looked_us + HKI_REST_US) return s;
-        s->token = 0;
-    }
-    return NULL;
-}
-
-/* It is asked now, and was not before. NULL: too many others are silent already. */
-static hki_silence *hki_silence_begin(hki_control *t, uint64_t token, uint64_t now_us)
-{
-    HKI_ASSERT(token && !hki_silence_of(t, token, now_us));
-    for (uint32_t i = 0; i < HKI_SILENT; i++) {
-        hki_silence *s = &t->silent[i];
-        if (s->token && now_us <= s->looked_us + HKI_REST_US) continue;
-        *s = (hki_silence){.token = token, .asked_us = now_us, .looked_us = now_us};
-        return s;
-    }
-    return NULL;
-}
-
-void hki_silence_end(hki_control *t, uint64_t token)
-{
-    for (uint32_t i = 0; i < HKI_SILENT; i++)
-        if (t->silent[i].token == token) t->silent[i].token = 0;
-}
 
 /* The other rank has answered. */
-void hki_remote_record_reply(const hki_link *l, uint64_t entered, uint64_t finished)
+void hki_remote_record_reply(hki_remote *c, uint32_t rank, uint64_t entered, uint64_t finished)
 {
-    hki_remote_peer *k = &hki_link_remote(l)->others[l->peer];
+    hki_remote_peer *k = &c->others[rank];
     k->entered = entered;
     k->finished = finished;
     k->answered_us = hki_now_us();
 }
 
+void hki_remote_request_heartbeat(hki_remote *c, uint32_t rank, hki_link *l, uint64_t now_us)
+{
+    const hki_frame request = {.kind = HKI_FRAME_ALIVE, .extra = HKI_ALIVE_REQUEST};
+    c->others[rank].sent_us = now_us;
+    hki_remote_note(c, rank, l, &request, NULL);
+}
+
 /* The peer asks whether this rank is alive, or answers. If our answer meets a broken socket, what
  * is left there is read at once: the question must have left the inbox. */
-void hki_remote_on_heartbeat(hki_link *l, const hki_frame *f)
+void hki_remote_on_heartbeat(hki_remote *c, uint32_t rank, hki_link *l, const hki_frame *f)
 {
-    hki_bulletin *own = hki_link_remote(l)->board.bulletin;
-    if (f->extra) {
-        hki_link_remote(l)->others[l->peer].requested_us = hki_now_us();
-        const hki_frame answer = {.kind = HKI_FRAME_ALIVE,
-                                  .seq = atomic_load(&own->entered),
-                                  .fingerprint = atomic_load(&own->activity.finished)};
-        hki_link_note(l, &answer, NULL);
-        return;
-    }
-    hki_remote_record_reply(l, f->seq, f->fingerprint);
+    const hki_bulletin *own = c->board.bulletin;
+    if (f->extra != HKI_ALIVE_REQUEST)
+        return hki_remote_record_reply(c, rank, f->seq, f->fingerprint);
+    c->others[rank].requested_us = hki_now_us();
+    const hki_frame answer = {.kind = HKI_FRAME_ALIVE,
+                              .seq = atomic_load(&own->entered),
+                              .fingerprint = atomic_load(&own->activity.finished)};
+    hki_remote_note(c, rank, l, &answer, NULL);
 }
 
 uint64_t hki_remote_waiter(const hki_control *t, uint64_t now_us)
 {
-    for (const hki_tcp_comm *c = t->tcp.comms; c; c = c->next)
-        for (uint32_t rank = 0; rank < c->shape.ranks; rank++)
-            if (now_us < hki_tcp_remote(c)->others[rank].requested_us + HKI_REST_US)
-                return c->peers[rank]->token;
+    for (const hki_remote_job *job = t->jobs; job; job = job->next)
+        for (const hki_remote *c = job->groups; c; c = c->next)
+            for (uint32_t rank = 0; rank < c->tcp.shape.ranks; rank++)
+                if (now_us < c->others[rank].requested_us + HKI_REST_US)
+                    return c->tcp.peers[rank]->token;
     return 0;
 }
 
-/* Who asks for a communicator that does not exist here yet learns that this process lives. */
-void hki_remote_greet_parked(hki_control *t, uint64_t now_us)
+static hki_remote_process *silent(const hki_remote *c, uint32_t rank, uint64_t now_us)
 {
-    if (now_us < t->reassured_us + HKI_HEARTBEAT_US / 2) return;
-    t->reassured_us = now_us;
-    for (hki_link *l = t->tcp.links; l; l = l->next)
-        if (l->state == HKI_PARKED) hki_link_greet(l, 3);
+    return hki_job_silent(c->job, c->tcp.peers[rank]->process, now_us);
 }
 
-/* The answer to a question is a sign of life for every communicator, also after the end of the one
- * that has asked. One link to a process is enough for that. false: nobody needs this one. */
-bool hki_remote_keep_listening(hki_link *l)
+static void progress(const hki_remote *c)
 {
-    hki_control *t = hki_link_control(l);
-    const uint64_t token = l->hello.token, now_us = hki_now_us();
-    const bool asks = l->out && l->channel == hki_tcp_control(l->comm);
-    if (!asks || l->fd < 0 || l->state == HKI_DIALING || !hki_silence_of(t, token, now_us))
-        return false;
-    for (const hki_link *o = t->tcp.links; o; o = o->next)
-        if (o->state == HKI_LISTENING && o->hello.token == token) return false;
-    l->comm = NULL;
-    l->state = HKI_LISTENING;
-    l->since_us = now_us;
-    hki_epoll_mod(t->tcp.epoll, l->fd, true, false, (uint64_t)(uintptr_t)l);
-    return true;
-}
-
-void hki_remote_record_break(const hki_link *l)
-{
-    if (!l->comm || l->goodbye) return;
-    hki_control *t = hki_link_control(l);
-    hki_remote_peer *peer = &hki_link_remote(l)->others[l->peer];
-    if (peer->left) return;
-    /* All control frames but setup messages are repeated. */
-    const uint64_t now_us = hki_now_us();
-    const bool is_control = l->channel == hki_tcp_control(l->comm);
-    const bool is_broken = l->comm->failed &&
-                           !atomic_load(&hki_link_remote(l)->board.bulletin->keeps_p2p);
-    const bool reopens = !is_broken && !l->comm->peers[l->peer]->exits &&
-                         (is_control ? now_us > peer->setup_us + SETUP_US
-                                     : l->state == HKI_DIALING);
-    const bool matters = l->used || l->written || (l->out && l->state == HKI_CLOSED);
-    if (matters && !reopens && !peer->lost_us) peer->lost_us = now_us;
-    if (matters && reopens && now_us > peer->reset_us + HKI_GRACE_US) peer->reset_us = now_us;
-    if (matters) peer->redialed_us = 0;
-    t->broken[t->nbroken++ % HKI_ENDED] = l->comm->peers[l->peer]->token;
-}
-
-/* Has a link to the process of that rank broken, of this or another communicator? */
-static bool has_broken(const hki_remote *c, uint32_t rank)
-{
-    const hki_control *t = c->control;
-    for (uint32_t i = 0; i < t->nbroken && i < HKI_ENDED; i++)
-        if (t->broken[i] == c->tcp.peers[rank]->token) return true;
-    return false;
-}
-
-/* Has the process of that rank left another communicator? */
-static bool has_left_another(const hki_remote *c, uint32_t rank)
-{
-    for (const hki_tcp_comm *o = c->control->tcp.comms; o; o = o->next)
-        for (uint32_t r = 0; r < o->shape.ranks; r++)
-            if (o->peers[r]->token == c->tcp.peers[rank]->token &&
-                hki_tcp_remote(o)->others[r].left)
-                return true;
-    return false;
-}
-
-/* A proxy accepts a connection to a closed port, and closes it at once. So does a process that has
- * too many unauthenticated ones, which is why this needs another sign of its end. */
-static bool is_refused_by_proxy(hki_remote *c, const hki_link *l)
-{
-    const hki_peer *peer = c->tcp.peers[l->peer];
-    const uint64_t now_us = hki_now_us();
-    const hki_silence *s = hki_silence_of(c->control, peer->token, now_us);
-    return s && now_us > s->asked_us + PROXY_US && l->state == HKI_DIALING && !l->is_reverse &&
-           l->error == EPROTO && l->attempts > 1 && now_us < l->since_us + AT_ONCE_US &&
-           hki_peer_known_address(peer) && (has_broken(c, l->peer) || has_left_another(c, l->peer));
-}
-
-/* The link without messages; dialed again if it broke, unless nobody listens there any more. An
- * attempt to connect that failed is repeated after a while (sweep), and at once if its process may
- * have died. No sweep runs after a failure, so its report repeats the attempt here. NULL without
- * memory. */
-hki_link *hki_remote_link(hki_remote *c, uint32_t rank)
-{
-    hki_link *l = hki_tcp_dial_rank(&c->tcp, rank, hki_tcp_control(&c->tcp), 0);
-    if (!l || l->fd >= 0 || l->goodbye || c->others[rank].refused_us) return l;
-    if (is_refused_by_proxy(c, l)) {
-        hki_link_notify(l, HKI_LINK_REFUSED);
-        return l;
-    }
-    const bool report_is_due = c->tcp.failed && hki_now_us() > l->since_us + LOOK_US;
-    if (l->state == HKI_CLOSED || has_broken(c, rank) || report_is_due) hki_tcp_dial_next(l);
-    return l;
+    c->control->tcp.end.ops->progress(&c->control->tcp.end);
 }
 
 static uint64_t grace_us(const hki_remote *c) { return HKI_GRACE_US + c->control->round_trip_us; }
@@ -189,26 +72,35 @@ static uint64_t grace_us(const hki_remote *c) { return HKI_GRACE_US + c->control
  * opens it, but the process. */
 static bool fails_to_reopen(hki_remote *c, uint32_t rank)
 {
-    const hki_remote_peer *k = &c->others[rank];
-    const hki_link *l = c->tcp.out[hki_tcp_at(&c->tcp, hki_tcp_control(&c->tcp), rank, 0)];
-    if (!k->reset_us || !k->redialed_us || (l && l->state != HKI_DIALING)) return false;
-    const bool was_busy = c->tcp.others[rank].cut_us + HKI_GRACE_US > k->reset_us;
-    const bool is_suspect = l ? !l->is_reverse && (was_busy || l->refused) : was_busy;
-    if (hki_now_us() <= (is_suspect ? k->redialed_us + grace_us(c) : k->reset_us + REOPEN_US))
+    const hki_remote_process *p = hki_remote_process_of(c, rank);
+    const hki_link *l = hki_remote_link(c, rank);
+    if (!p->reset_us || !p->redialed_us || p->state != HKI_PROCESS_OPEN ||
+        (l && l->state != HKI_DIALING))
         return false;
-    c->control->tcp.end.ops->progress(&c->control->tcp.end);
-    return k->reset_us && (!l || l->state == HKI_DIALING);
+    const hki_tcp_other *other = hki_tcp_process(&c->tcp, rank);
+    const bool was_busy = other->cut_us + HKI_GRACE_US > p->reset_us;
+    const bool is_suspect = l ? !l->is_reverse && other->refusals_are_final &&
+                                    (was_busy || l->refused)
+                              : was_busy;
+    if (hki_now_us() <= (is_suspect ? p->redialed_us + grace_us(c) : p->reset_us + REOPEN_US))
+        return false;
+    progress(c);
+    l = hki_remote_link(c, rank);
+    return p->reset_us && (!l || l->state == HKI_DIALING);
 }
 
 /* Is the process still there with which a link broke? */
 void hki_remote_probe_broken(hki_remote *c)
 {
-    for (uint32_t r = 0; c->control->nbroken && r < c->tcp.shape.ranks; r++) {
-        hki_remote_peer *k = &c->others[r];
-        if (k->left || !(k->lost_us || k->reset_us || has_broken(c, r))) continue;
-        if (!k->lost_us && fails_to_reopen(c, r)) k->lost_us = k->reset_us;
-        hki_remote_link(c, r);
-        if (!k->redialed_us) k->redialed_us = hki_now_us();
+    for (uint32_t r = 0; c->job->has_broken && r < c->tcp.shape.ranks; r++) {
+        hki_remote_process *p = hki_remote_process_of(c, r);
+        if (c->others[r].left || !(c->others[r].lost_us || p->has_broken)) continue;
+        if (fails_to_reopen(c, r)) {
+            hki_job_lose(c->job, c->tcp.peers[r]->process, p->reset_us);
+            p->reset_us = 0; /* a later communicator may reach it */
+        }
+        hki_remote_dial(c, r);
+        if (!p->redialed_us) p->redialed_us = hki_now_us();
     }
 }
 
@@ -235,29 +127,38 @@ static uint64_t interval_us(const hki_remote *c, uint32_t rank, uint64_t now_us)
     return hki_max(HKI_HEARTBEAT_US, HKI_HEARTBEAT_US * sharing / HKI_FULL_RATE_PEERS);
 }
 
+/* Any link carries heartbeats. But a death shows soonest at a port that this rank has dialed, so it
+ * dials the rank for which it waits. */
+static hki_link *heartbeat_link(const hki_remote *c, uint32_t rank)
+{
+    hki_link *l = hki_remote_link(c, rank);
+    return l && l->state == HKI_UP && rank != c->told_wait_for ? l : hki_remote_dial(c, rank);
+}
+
 /* Tells rank which calls this one has entered, and asks for its own; asks whether it is alive. */
 static void look(hki_remote *c, uint32_t rank, uint64_t now_us)
 {
     hki_remote_peer *k = &c->others[rank];
-    const uint64_t call = atomic_load(&c->board.bulletin->entered),
-                   token = c->tcp.peers[rank]->token;
-    hki_silence *s = hki_silence_of(c->control, token, now_us);
+    const uint64_t call = atomic_load(&c->board.bulletin->entered);
+    hki_remote_process *s = silent(c, rank, now_us);
     if (s) s->looked_us = now_us;
     if (now_us > k->looked_us + HKI_REST_US || call != k->call) k->since_us = now_us;
     count_monitored(c, k, now_us);
     k->call = call;
     k->looked_us = now_us;
     if (!s && now_us < k->since_us + LOOK_US) return;
-    hki_link *l = hki_remote_link(c, rank);
+    hki_link *l = heartbeat_link(c, rank);
     if (!l) return;
     const uint64_t every_us = interval_us(c, rank, now_us);
-    const bool due = !k->answered_us || now_us >= k->answered_us + every_us;
-    if (!s && due) s = hki_silence_begin(c->control, token, now_us);
+    if (!s && (!k->answered_us || now_us >= k->answered_us + every_us)) {
+        s = hki_remote_process_of(c, rank);
+        s->asked_us = s->looked_us = now_us;
+        s->acknowledged_us = 0;
+    }
     if (l->state != HKI_UP || (!s && every_us > HKI_HEARTBEAT_US)) return;
-    hki_remote_send_calls(l, true);
-    if (!s || (k->sent_us >= s->asked_us && now_us < k->sent_us + ASK_AGAIN_US)) return;
-    k->sent_us = now_us;
-    hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_ALIVE, .extra = 1}, NULL);
+    if (k->joined) k->told = hki_remote_send_calls(c, rank, l, k->told, true);
+    if (s && (k->sent_us < s->asked_us || now_us >= k->sent_us + ASK_AGAIN_US))
+        hki_remote_request_heartbeat(c, rank, l, now_us);
 }
 
 uint64_t hki_remote_last_inbound_us(hki_remote *c, uint32_t rank, uint64_t now_us)
@@ -275,16 +176,17 @@ uint64_t hki_remote_last_inbound_us(hki_remote *c, uint32_t rank, uint64_t now_u
 static bool is_being_refused(hki_remote *c, uint32_t rank, uint64_t now_us)
 {
     const hki_remote_peer *k = &c->others[rank];
-    if (k->left || k->refused_us || now_us > k->lost_us + REFUSALS_US) return false;
-    c->control->tcp.end.ops->progress(&c->control->tcp.end);
-    const hki_link *l = c->tcp.out[hki_tcp_at(&c->tcp, hki_tcp_control(&c->tcp), rank, 0)];
+    if (k->left || hki_remote_refused_us(c, rank) || now_us > k->lost_us + REFUSALS_US)
+        return false;
+    progress(c);
+    const hki_link *l = hki_remote_link(c, rank);
     return l && l->state == HKI_DIALING && l->refused && now_us < l->since_us + grace_us(c);
 }
 
 static bool is_gone(hki_remote *c, uint32_t rank, uint64_t now_us)
 {
     const hki_remote_peer *k = &c->others[rank];
-    const uint64_t ended_us = k->lost_us ? k->lost_us : k->refused_us;
+    const uint64_t ended_us = k->lost_us ? k->lost_us : hki_remote_refused_us(c, rank);
     if (!ended_us) return false;
     const uint64_t at = now_us ? now_us : hki_now_us();
     /* If it answers after a link broke, its other links stay open, and data may be lost. */
@@ -312,17 +214,8 @@ hk_status hki_remote_gone(hki_board *b, uint32_t rank, uint64_t now_us)
 uint64_t hki_remote_lost_since(const hki_remote *c, uint32_t rank)
 {
     if (c->others[rank].left) return 0;
-    if (c->others[rank].lost_us || !c->others[rank].refused_us) return c->others[rank].lost_us;
-    return has_broken(c, rank) ? c->others[rank].refused_us : 0;
-}
-
-/* Since when a process does not answer. The answer may have come while this one had no CPU, and any
- * silence may be too long for the caller. */
-static hki_silence *silence_of(hki_control *t, uint64_t token, uint64_t now_us)
-{
-    if (!hki_silence_of(t, token, now_us)) return NULL;
-    t->tcp.end.ops->progress(&t->tcp.end);
-    return hki_silence_of(t, token, now_us);
+    if (c->others[rank].lost_us) return c->others[rank].lost_us;
+    return hki_remote_process_of(c, rank)->has_broken ? hki_remote_refused_us(c, rank) : 0;
 }
 
 /* Who asks for a rank and gets no answer sees whether its host has taken the question: the kernel
@@ -330,17 +223,20 @@ static hki_silence *silence_of(hki_control *t, uint64_t token, uint64_t now_us)
 hki_presence hki_remote_presence(hki_board *b, uint32_t rank, uint64_t now_us, uint64_t *since_us)
 {
     const hki_remote *c = hki_remote_of(b);
-    hki_silence *s = silence_of(c->control, c->tcp.peers[rank]->token, now_us);
-    const hki_link *l = c->tcp.out[hki_tcp_at(&c->tcp, hki_tcp_control(&c->tcp), rank, 0)];
-    if (c->others[rank].left || !l) return HKI_PRESENT;
+    const hki_remote_peer *k = &c->others[rank];
+    /* The answer may have come while this process had no CPU. */
+    if (silent(c, rank, now_us)) progress(c);
+    hki_remote_process *s = silent(c, rank, now_us);
+    const hki_link *l = hki_remote_link(c, rank);
+    const uint64_t refused_us = hki_remote_refused_us(c, rank);
+    if (k->left || !l) return HKI_PRESENT;
     *since_us = hki_remote_lost_since(c, rank);
     if (*since_us && c->tcp.peers[rank]->exits) return HKI_EXITED;
-    if (c->others[rank].disconnected) return HKI_DISCONNECTED;
-    if (*since_us && c->others[rank].refused_us) return HKI_REFUSES;
+    if (k->disconnected) return HKI_DISCONNECTED;
+    if (*since_us && refused_us) return HKI_REFUSES;
     if (*since_us) return l->state == HKI_DIALING ? HKI_UNREACHABLE : HKI_DISCONNECTED;
     /* A peer that was never connected and now refuses has died or left. It is not stopped. */
-    const hki_remote_peer *k = &c->others[rank];
-    if (k->refused_us && now_us > hki_max(k->refused_us, k->draining_us) + grace_us(c))
+    if (refused_us && now_us > hki_max(refused_us, k->draining_us) + grace_us(c))
         return HKI_PRESENT;
     if (!s || hki_no_descriptor(l->fd)) return HKI_PRESENT;
     *since_us = s->asked_us;

@@ -30,7 +30,7 @@ static int open_ranks(void **state)
         w.end[r] = hki_control_plane.open(w.epoll[r], 1000 + r, r, true, error);
         if (!w.end[r]) return print_error("%s\n", error), 1;
         w.end[r]->threads = true;
-        w.peer[r] = (hki_peer){.token = 1000 + r, .group = r, .port = w.end[r]->port};
+        w.peer[r] = (hki_peer){.token = 1000 + r, .group = r, .process = r, .port = w.end[r]->port};
         w.peers[r] = &w.peer[r];
     }
     for (uint32_t r = 0; r < RANKS; r++) {
@@ -118,7 +118,7 @@ static void a_report_redials_a_peer_that_has_exited(void **state)
     hki_remote *remote = hki_remote_of(w.board[0]);
     for (uint32_t r = 2; r < RANKS; r++)
         remote->others[r].left = true;
-    const hki_link *link = hki_remote_link(remote, 1);
+    const hki_link *link = hki_remote_dial(remote, 1);
     while (link->state == HKI_DIALING)
         w.end[0]->ops->progress(w.end[0]);
     close_rank(1);
@@ -128,7 +128,7 @@ static void a_report_redials_a_peer_that_has_exited(void **state)
         assert_in_range(turns, 0, 5000);
         w.end[0]->ops->progress(w.end[0]);
     }
-    assert_true(remote->others[1].refused_us);
+    assert_true(hki_remote_refused_us(remote, 1));
 }
 
 int main(void)

@@ -186,7 +186,7 @@ static void leave(hki_board *b)
 
 static const hki_board_ops ops = {entered,  calls, waits, gone,   presence, failed, alarmed,
                                   bulletin, NULL,  fail,  needed, leave,    NULL,   NULL,
-                                  NULL,     NULL,  NULL,  NULL,   NULL,     NULL};
+                                  NULL,     NULL,  NULL,  NULL,   NULL,     NULL,   NULL};
 
 hki_board *hki_control_join_local(const hki_joining *j)
 {

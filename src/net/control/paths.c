@@ -27,9 +27,10 @@ static const hki_peer *own_peer(const hki_tcp_comm *c) { return c->peers[c->shap
 
 static bool is_monitored(const hki_tcp_comm *c, uint32_t rank)
 {
-    if (!c || c->failed || c->peers[rank]->machine == own_peer(c)->machine) return false;
-    const hki_remote_peer *k = &hki_tcp_remote(c)->others[rank];
-    return !c->peers[rank]->exits && !k->left && !k->lost_us && !k->refused_us;
+    if (!c || c->peers[rank]->machine == own_peer(c)->machine || c->peers[rank]->exits ||
+        hki_tcp_job(c)->processes[c->peers[rank]->process].state != HKI_PROCESS_OPEN)
+        return false;
+    return c == c->control || (!c->failed && !hki_tcp_remote(c)->others[rank].lost_us);
 }
 
 static hk_path_end end_of(const hki_peer *peer)
@@ -94,10 +95,10 @@ static void sample_link(hki_control *t, hki_link *l, uint64_t now_us)
     if (is_dialing) now = (hki_tcp_sample){.unsent_bytes = 1};
     if (is_dialing)
         l->sample = (hki_tcp_sample){.stalled_since_us = hki_min(l->created_us, now_us)};
-    hki_path_add(h, &l->sample, now, !is_dialing && l->channel != hki_tcp_control(c), now_us);
+    hki_path_add(h, &l->sample, now, !is_dialing && !hki_link_is_control(l), now_us);
     if (l->sample.stalled_since_us && l->sample.stalled_since_us < now_us)
-        hki_remote_link(hki_link_remote(l), l->peer);
-    if (h->needs_test && l->channel == hki_tcp_control(c)) send_test_frames(h, l);
+        hki_job_dial(hki_tcp_job(c), peer->process);
+    if (h->needs_test && hki_link_is_control(l)) send_test_frames(h, l);
 }
 
 static void note_fault(hk_flight_path *p, hk_path_fault fault, uint64_t now_ns)
@@ -133,15 +134,15 @@ void hki_remote_on_path(hki_control *t, const void *payload)
 static void connect_to_next_hosts(const hki_control *t)
 {
     const hki_tcp_comm *largest = NULL;
-    for (const hki_tcp_comm *c = t->tcp.comms; c; c = c->next)
-        if (!c->failed && (!largest || c->shape.ranks >= largest->shape.ranks)) largest = c;
+    for (const hki_remote_job *job = t->jobs; job; job = job->next)
+        if (!largest || job->tcp.shape.ranks >= largest->shape.ranks) largest = &job->tcp;
     uint64_t machine = 0;
     for (uint32_t k = 1, hosts = 0; largest && k < largest->shape.ranks && hosts < PROBED_HOSTS;
          k++) {
         const uint32_t rank = (largest->shape.rank + k) % largest->shape.ranks;
         if (!is_monitored(largest, rank) || largest->peers[rank]->machine == machine) continue;
         machine = largest->peers[rank]->machine;
-        hki_remote_link(hki_tcp_remote(largest), rank);
+        hki_job_dial(hki_tcp_job(largest), rank);
         hosts++;
     }
 }
@@ -158,8 +159,8 @@ static void send_report(hki_control *t, bool has_stall, uint64_t now_ns)
     if (!report.fault && !has_stall) return;
     connect_to_next_hosts(t);
     for (hki_link *l = t->tcp.links; l; l = l->next) {
-        if (!is_monitored(l->comm, l->peer) || l->channel != hki_tcp_control(l->comm) ||
-            l->state != HKI_UP || l->notes_bytes)
+        if (!is_monitored(l->comm, l->peer) || !hki_link_is_control(l) || l->state != HKI_UP ||
+            l->notes_bytes)
             continue;
         const size_t pending = (size_t)l->sample.in_flight_bytes + l->sample.unsent_bytes;
         if (report.fault && pending < 2 * sizeof report)

@@ -4,113 +4,173 @@
 
 #include "net/control/query.h"
 #include "net/tcp/tcp_address.h"
-#include "net/tcp/tcp_reverse.h"
 #include "os/os.h"
 #include "os/tcp_info.h"
 
 #include <stdio.h>
 
-#define SILENT_US 500000 /* longer than a connection takes between continents */
+#define SETUP_RETRY_US 1000 /* between two questions whether a peer has the communicator */
 
-static void record_report(hki_remote *c, const hki_failure_report *report)
+static void on_greeted(hki_link *l)
 {
-    if (!c->heard) c->failure_report = *report;
-    c->heard = true;
+    hki_control *t = hki_link_control(l);
+    hki_remote_job *job = hki_tcp_job(l->comm);
+    const uint32_t process = hki_link_process(l);
+    hki_remote_process *p = &job->processes[process];
+    const bool is_control = hki_link_is_control(l);
+    t->round_trip_us = hki_max(t->round_trip_us, hki_tcp_least_rtt_us(l->fd));
+    const bool is_back = is_control && p->state == HKI_PROCESS_REFUSED;
+    if (is_back) job->tcp.others[process].refusals_are_final = !hki_job_is_remote(job, process);
+    if (l->out || is_back) hki_job_set_state(job, process, HKI_PROCESS_OPEN);
+    if (l->is_reverse) hki_query_hide(job, process);
+    if (is_control && l->state == HKI_UP && l->out) p->reset_us = 0;
+    l->comm->peers[l->peer]->unannounced = false;
+    /* What an earlier connection took may be lost. */
+    for (hki_remote *c = job->groups; c && is_control && p->has_broken; c = c->next) {
+        const uint32_t rank = hki_remote_rank_of(c, process);
+        if (rank == c->tcp.shape.ranks) continue;
+        c->tcp.peers[rank]->unannounced = c->others[rank].told_end = false;
+        c->others[rank].told = 0;
+    }
+    hki_remote_send_end(l);
 }
 
-static hki_remote_peer *peer_of(const hki_link *l) { return &hki_link_remote(l)->others[l->peer]; }
+/* A control link belongs to every communicator that has its peer. */
+static void on_corrupt(const hki_link *l)
+{
+    for (hki_remote *c = hki_tcp_job(l->comm)->groups; c; c = c->next) {
+        const uint32_t rank = hki_remote_rank_of(c, hki_link_process(l));
+        if (rank < c->tcp.shape.ranks && (hki_link_is_control(l) || l->comm == &c->tcp))
+            hki_remote_record_report(c, &(hki_failure_report){HK_CORRUPT, rank, {0}});
+    }
+}
 
 static void on_event(hki_link *l, hki_link_event event)
 {
-    hki_control *t = hki_link_control(l);
+    if (!l->comm) return;
+    hki_remote_job *job = hki_tcp_job(l->comm);
+    hki_remote *c = hki_link_is_control(l) ? NULL : hki_tcp_remote(l->comm);
     switch (event) {
     case HKI_LINK_GREETED:
-        t->round_trip_us = hki_max(t->round_trip_us, hki_tcp_least_rtt_us(l->fd));
-        if (l->is_reverse) peer_of(l)->refused_us = 0;
-        if (l->out && l->state == HKI_UP && l->channel == hki_tcp_control(l->comm))
-            peer_of(l)->reset_us = 0;
-        l->comm->peers[l->peer]->unannounced = false;
-        hki_remote_send_end(l);
+        on_greeted(l);
         break;
     case HKI_LINK_ANSWERED:
-        hki_silence_end(t, l->hello.token);
+        job->processes[hki_link_process(l)].asked_us = 0;
         break;
     case HKI_LINK_DEFERRED:
-        hki_remote_record_reply(l, 0, 0);
+        if (c) hki_remote_record_reply(c, l->peer, 0, 0);
         break;
     case HKI_LINK_BROKEN:
         hki_remote_record_break(l);
         break;
     case HKI_LINK_REFUSED:
-        if (!peer_of(l)->refused_us) peer_of(l)->refused_us = hki_now_us();
-        if (!peer_of(l)->lost_us) peer_of(l)->lost_us = peer_of(l)->reset_us;
+        hki_job_set_state(job, hki_link_process(l), HKI_PROCESS_REFUSED);
+        break;
+    case HKI_LINK_REJECTED:
+    case HKI_LINK_UNANSWERED:
+        hki_hub_on_blocked(l, event == HKI_LINK_REJECTED);
         break;
     case HKI_LINK_EOF:
-        if (!peer_of(l)->left && !l->goodbye) hki_remote_record_exit(l, false, 0);
+        if (!l->goodbye && !(c && c->others[l->peer].left)) hki_remote_record_exit(l, false, 0);
         break;
     case HKI_LINK_CORRUPT:
-        record_report(hki_link_remote(l), &(hki_failure_report){HK_CORRUPT, l->peer, {0}});
+        on_corrupt(l);
         break;
     }
 }
 
-static void on_setup(hki_link *l, const uint8_t message[HKI_SETUP_BYTES])
+static bool on_setup(const hki_board *b, uint32_t rank, const uint8_t message[HKI_SETUP_BYTES])
 {
-    const hki_board *b = &hki_link_remote(l)->board;
-    if (!b->context) return; /* the transport has left */
-    if (!b->transport->on_setup || !b->transport->on_setup(b->context, l->peer, message))
-        on_event(l, HKI_LINK_CORRUPT);
+    if (!b->context) return true; /* the transport has left */
+    return b->transport->on_setup && b->transport->on_setup(b->context, rank, message);
+}
+
+/* Returns false if the frame is invalid. */
+static bool on_group_frame(hki_remote *c, uint32_t rank, hki_link *l, const hki_frame *f,
+                           const void *payload)
+{
+    switch (f->kind) {
+    case HKI_FRAME_FAIL:
+        hki_remote_record_report(c, payload);
+        return true;
+    case HKI_FRAME_SETUP:
+        return on_setup(&c->board, rank, payload);
+    case HKI_FRAME_ALIVE:
+        hki_remote_on_heartbeat(c, rank, l, f);
+        return true;
+    case HKI_FRAME_CALL:
+        hki_remote_record_call(c, rank, f);
+        if (f->extra) c->others[rank].asked = f->seq;
+        if (f->extra) c->control->asked = c->asked = true;
+        return true;
+    case HKI_FRAME_WAIT:
+        hki_remote_record_wait(c, rank, f->extra);
+        return true;
+    case HKI_FRAME_RESET:
+        return hki_remote_on_reset(c, rank, l, f);
+    case HKI_FRAME_GOODBYE:
+        l->goodbye |= l->comm == &c->tcp;
+        hki_remote_record_leave(c, rank);
+        return true;
+    default:
+        return false;
+    }
+}
+
+/* Passes a frame to the communicator that the last GROUP frame has named. */
+static bool route_frame(hki_link *l, const hki_frame *f, const void *payload)
+{
+    const hki_group_address group = l->group;
+    hki_remote *c = hki_tcp_job(l->comm)->groups;
+    while (c && c->tcp.shape.uid != group.uid)
+        c = c->next;
+    if (!c) {
+        hki_remote_on_unknown(l, f, payload);
+        return true;
+    }
+    if (group.to != c->tcp.shape.rank || group.from != hki_remote_rank_of(c, l->peer) ||
+        group.from == c->tcp.shape.ranks)
+        return true; /* its sender is no member, so it cannot affect this one */
+    hki_remote_peer *k = &c->others[group.from];
+    const bool was_joined = k->joined;
+    k->joined |= f->kind != HKI_FRAME_ALIVE || f->extra != HKI_ALIVE_DEFERRED;
+    const bool is_valid = on_group_frame(c, group.from, l, f, payload);
+    if (k->joined && !was_joined && k->sent_us && l->state == HKI_UP)
+        k->told = hki_remote_send_calls(c, group.from, l, k->told, true);
+    return is_valid;
+}
+
+static bool on_control_frame(hki_link *l, const hki_frame *f, const void *payload)
+{
+    hki_remote_job *job = hki_tcp_job(l->comm);
+    job->processes[l->peer].asked_us = 0; /* this link is read at once, so its sender lives */
+    if (f->kind == HKI_FRAME_CONNECT_BACK || f->kind == HKI_FRAME_PROCESS)
+        return hki_hub_on_frame(l, f);
+    if (f->kind == HKI_FRAME_GROUP) {
+        l->group = (hki_group_address){f->seq, (uint32_t)f->fingerprint,
+                                       (uint32_t)(f->fingerprint >> 32)};
+    } else if (f->kind == HKI_FRAME_PATH) {
+        hki_remote_on_path(hki_link_control(l), payload);
+    } else if (f->kind == HKI_FRAME_GOODBYE && !l->group.uid) {
+        l->goodbye = true;
+        hki_job_set_state(job, l->peer, HKI_PROCESS_LEFT);
+    } else if (f->kind != HKI_FRAME_CALL || f->seq) { /* an empty one only tests the path */
+        return route_frame(l, f, payload);
+    }
+    return true;
 }
 
 static void on_frame(hki_link *l, const hki_frame *f, const void *payload)
 {
-    hki_remote *c = hki_link_remote(l);
-    /* What comes on the channel without messages is read at once, so its sender lives. */
-    if (l->channel == hki_tcp_control(l->comm))
-        hki_silence_end(c->control, l->comm->peers[l->peer]->token);
+    const bool is_control = hki_link_is_control(l);
+    if (f->kind == HKI_FRAME_DATA && !is_control)
+        return hki_remote_record_call(hki_tcp_remote(l->comm), l->peer, f);
     l->tcp->end.news |= f->kind == HKI_FRAME_FAIL || f->kind == HKI_FRAME_CALL;
-    switch ((hki_frame_kind)f->kind) {
-    case HKI_FRAME_DATA:
-        hki_remote_record_call(c, l->peer, f);
-        break;
-    case HKI_FRAME_FAIL:
-        record_report(c, payload);
-        break;
-    case HKI_FRAME_SETUP:
-        on_setup(l, payload);
-        break;
-    case HKI_FRAME_PATH:
-        hki_remote_on_path(c->control, payload);
-        break;
-    case HKI_FRAME_ALIVE:
-        hki_remote_on_heartbeat(l, f);
-        break;
-    case HKI_FRAME_CALL:
-        hki_remote_record_call(c, l->peer, f);
-        if (f->extra) l->asked = f->seq;
-        if (f->extra) c->control->asked = true;
-        break;
-    case HKI_FRAME_WAIT:
-        hki_remote_record_wait(c, l->peer, f->extra);
-        break;
-    case HKI_FRAME_CONNECT_BACK:
-        hki_reverse_offer(l->comm, l->peer);
-        break;
-    case HKI_FRAME_CLOSE:
-        l->goodbye = !l->out;
-        break;
-    case HKI_FRAME_RESET:
-        if (!hki_remote_on_reset(l, f)) on_event(l, HKI_LINK_CORRUPT);
-        break;
-    case HKI_FRAME_GOODBYE:
-        if (f->extra) {
-            hki_remote_record_exit(l, true, (uint8_t)f->seq);
-        } else {
-            l->goodbye = peer_of(l)->left = true;
-            peer_of(l)->lost_us = hki_now_us();
-        }
-        break;
-    }
+    if (f->kind == HKI_FRAME_GOODBYE && f->extra)
+        hki_remote_record_exit(l, true, (uint8_t)f->seq);
+    else if (is_control ? !on_control_frame(l, f, payload)
+                        : !on_group_frame(hki_tcp_remote(l->comm), l->peer, l, f, payload))
+        on_corrupt(l);
 }
 
 /* ---- Per process */
@@ -136,8 +196,18 @@ static hki_end *open_end(int epoll, uint64_t token, uint32_t rank, bool here, ch
     return NULL;
 }
 
+static void forget_job(hki_end *end, const hki_job *key)
+{
+    hki_remote_job *job = ((hki_control *)end)->jobs;
+    while (job && job->tcp.job != key)
+        job = job->next;
+    if (job) hki_job_leave(job);
+}
+
 static void close_end(hki_end *end)
 {
+    while (((hki_control *)end)->jobs)
+        hki_job_leave(((hki_control *)end)->jobs);
     hki_tcp_close((hki_tcp *)end);
     hki_free(end);
 }
@@ -148,7 +218,7 @@ static void announce_exit(hki_end *end, uint8_t code)
 {
     hki_control *t = (hki_control *)end;
     for (hki_tcp_comm *c = t->tcp.comms; c; c = c->next)
-        hki_remote_send_counts(hki_tcp_remote(c), UINT64_MAX);
+        if (c != c->control) hki_remote_send_counts(hki_tcp_remote(c), UINT64_MAX);
     t->exits = true;
     t->exit_code = code;
     for (hki_link *l = t->tcp.links; l; l = l->next)
@@ -160,34 +230,49 @@ static bool progress(hki_end *end)
     hki_control *t = (hki_control *)end;
     const bool moved = hki_tcp_progress(&t->tcp);
     if (HKI_UNLIKELY(t->asked)) hki_remote_answer_calls(t);
-    if (HKI_UNLIKELY(t->tcp.parked)) hki_remote_greet_parked(t, hki_now_us());
     return moved;
 }
 
 const hki_end_ops hki_control_plane = {.open = open_end,
                                        .close = close_end,
                                        .forked = forked,
+                                       .forget_job = forget_job,
                                        .announce_exit = announce_exit,
                                        .progress = progress};
 
 /* ---- Per communicator */
+
+static void say_goodbye(hki_remote *c, uint32_t rank, hki_link *l, uint64_t told)
+{
+    if (!hki_link_takes_notes(l)) return;
+    hki_remote_send_calls(c, rank, l, told, false); /* a straggler learns which call was the last */
+    hki_remote_note(c, rank, l, &(hki_frame){.kind = HKI_FRAME_GOODBYE}, NULL);
+}
 
 static void leave(hki_board *b)
 {
     hki_remote *c = hki_remote_of(b);
     hki_control *t = c->control;
     hki_remote_send_counts(c, UINT64_MAX);
-    for (hki_link *l = t->tcp.links; l; l = l->next) {
-        if (l->comm != &c->tcp || !hki_link_takes_notes(l)) continue;
-        hki_remote_send_calls(l, false); /* a straggler learns which call was the last */
-        hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_GOODBYE}, NULL);
+    for (hki_link *l = t->tcp.links; l; l = l->next)
+        if (l->comm == &c->tcp) say_goodbye(c, l->peer, l, 0);
+    for (uint32_t r = 0; c->others && r < c->tcp.shape.ranks; r++) {
+        const hki_remote_peer *k = &c->others[r];
+        if ((k->joined || k->sent_us) && !k->left)
+            say_goodbye(c, r, hki_remote_link(c, r), k->told);
     }
     hki_tcp_flush(&c->tcp);
-    const uint32_t e = t->nended++ % HKI_ENDED;
-    t->ended[e].uid = c->tcp.shape.uid;
-    t->ended[e].rank = c->tcp.shape.rank;
-    t->ended[e].failure_report = c->told;
-    hki_tcp_leave(&c->tcp, hki_remote_keep_listening);
+    t->ended[t->nended++ % HKI_ENDED] = (hki_stored_report){c->tcp.shape.uid, c->tcp.shape.rank,
+                                                            c->told};
+    c->job->tcp.failed = false;
+    for (hki_remote **at = &c->job->groups; *at;) {
+        c->job->tcp.failed |= *at != c && (*at)->tcp.failed;
+        if (*at == c)
+            *at = c->next;
+        else
+            at = &(*at)->next;
+    }
+    hki_tcp_leave(&c->tcp);
     hki_free(c->others);
     hki_free(c);
 }
@@ -201,15 +286,16 @@ static bool alarmed(hki_board *b)
 
 static bool has_ended(hki_board *b, uint32_t rank)
 {
-    const hki_remote_peer *peer = &hki_remote_of(b)->others[rank];
-    return peer->lost_us || peer->refused_us;
+    const hki_remote *c = hki_remote_of(b);
+    return c->others[rank].lost_us || hki_remote_refused_us(c, rank);
 }
 
 static bool is_reconnecting(hki_board *b, uint32_t rank)
 {
     const hki_remote *c = hki_remote_of(b);
-    const hki_link *l = c->tcp.out[hki_tcp_at(&c->tcp, hki_tcp_control(&c->tcp), rank, 0)];
-    return c->others[rank].reset_us && (!l || l->state == HKI_DIALING || l->state == HKI_CLOSED);
+    const hki_link *l = hki_remote_link(c, rank);
+    return hki_remote_process_of(c, rank)->reset_us &&
+           (!l || l->state == HKI_DIALING || l->state == HKI_CLOSED);
 }
 
 static bool is_disconnected(hki_board *b, uint32_t rank)
@@ -224,28 +310,35 @@ static uint32_t undelivered(hki_board *b)
     return UINT32_MAX;
 }
 
-/* Only a link that this rank has dialed is reliable: the peer may abandon one of its own. */
+/* Only a link that this rank has dialed is reliable: the peer may abandon one of its own. And the
+ * peer must have the communicator, since the message is not repeated. */
 static bool send_setup(hki_board *b, uint32_t rank, const uint8_t message[HKI_SETUP_BYTES])
 {
-    hki_tcp_comm *c = &hki_remote_of(b)->tcp;
-    hki_link *l = hki_tcp_dial_rank(c, rank, hki_tcp_control(c), 0);
-    if (l && hki_no_descriptor(l->fd)) hki_tcp_starved(c);
-    hki_remote_of(b)->others[rank].setup_us = hki_now_us();
-    return l && l->state == HKI_UP &&
-           hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_SETUP}, message);
+    hki_remote *c = hki_remote_of(b);
+    hki_remote_peer *k = &c->others[rank];
+    hki_link *l = hki_remote_dial(c, rank);
+    const uint64_t now_us = hki_now_us();
+    if (l && hki_no_descriptor(l->fd)) hki_tcp_starved(&c->tcp);
+    if (!l || !l->out || l->state != HKI_UP) return false;
+    if (k->joined) {
+        k->setup_us = now_us;
+        return hki_remote_note(c, rank, l, &(hki_frame){.kind = HKI_FRAME_SETUP}, message);
+    }
+    if (now_us > k->sent_us + (k->answered_us >= k->sent_us ? SETUP_RETRY_US : HKI_REST_US))
+        hki_remote_request_heartbeat(c, rank, l, now_us);
+    return false;
 }
 
 static bool connect_to(hki_board *b, uint32_t rank)
 {
-    hki_remote *c = hki_remote_of(b);
-    if (!c->tcp.others[rank].address) hki_remote_link(c, rank);
-    return c->tcp.others[rank].address != 0;
+    const hki_remote *c = hki_remote_of(b);
+    if (!hki_tcp_process(&c->tcp, rank)->address) hki_remote_dial(c, rank);
+    return hki_tcp_process(&c->tcp, rank)->address != 0;
 }
 
 static uint32_t round_trip_us(hki_board *b, uint32_t rank)
 {
-    const hki_tcp_comm *c = &hki_remote_of(b)->tcp;
-    const hki_link *l = c->out[hki_tcp_at(c, hki_tcp_control(c), rank, 0)];
+    const hki_link *l = hki_remote_link(hki_remote_of(b), rank);
     return l && l->fd >= 0 ? hki_tcp_least_rtt_us(l->fd) : 0;
 }
 
@@ -273,6 +366,7 @@ static const hki_board_ops ops = {.entered = hki_remote_entered,
                                   .has_ended = has_ended,
                                   .is_reconnecting = is_reconnecting,
                                   .is_disconnected = is_disconnected,
+                                  .is_blocked = hki_remote_is_blocked,
                                   .connect = connect_to,
                                   .explain_unconnected = explain_unconnected};
 
@@ -286,44 +380,37 @@ void hki_control_set_shape(hki_board *remote, const hki_shape *shape)
     hki_remote_of(remote)->tcp.shape = *shape;
 }
 
-void hki_control_dial(hki_board *remote, uint32_t rank, uint32_t channel, uint32_t streams)
+/* Takes over what the job has learned before the communicator existed. */
+static void add_to_job(hki_remote *c)
 {
-    hki_tcp_comm *c = &hki_remote_of(remote)->tcp;
-    for (uint32_t k = 0; k < streams && (!k || c->tcp->streams_left); k++)
-        hki_tcp_dial_rank(c, rank, channel, k);
-}
-
-void hki_control_close(hki_board *remote, uint32_t rank)
-{
-    hki_tcp_comm *c = &hki_remote_of(remote)->tcp;
-    hki_link **at = &c->out[hki_tcp_at(c, hki_tcp_control(c), rank, 0)];
-    if (!*at || (*at)->state != HKI_UP) return;
-    hki_link_note(*at, &(hki_frame){.kind = HKI_FRAME_CLOSE}, NULL);
-    hki_link_free(*at);
-    *at = NULL;
-}
-
-bool hki_control_cannot_connect(hki_board *remote, uint32_t rank)
-{
-    const hki_link *l = hki_remote_link(hki_remote_of(remote), rank);
-    if (!l || hki_now_us() < l->created_us + SILENT_US) return false;
-    return l->state == HKI_DIALING || l->attempts > hki_link_addresses(l);
-}
-
-void hki_control_connect_back(hki_board *remote, uint32_t rank)
-{
-    hki_reverse_offer(&hki_remote_of(remote)->tcp, rank);
+    hki_remote_job *job = c->job;
+    c->next = job->groups;
+    job->groups = c;
+    for (uint32_t r = 0; r < c->tcp.shape.ranks; r++)
+        if (hki_remote_process_of(c, r)->state == HKI_PROCESS_LEFT) hki_remote_record_leave(c, r);
+    for (uint32_t i = 0; i < job->nearly && i < HKI_EARLY_REPORTS; i++)
+        if (job->early[i].uid == c->tcp.shape.uid &&
+            hki_remote_rank_of(c, job->early[i].rank) < c->tcp.shape.ranks)
+            hki_remote_record_report(c, &job->early[i].failure_report);
 }
 
 hki_board *hki_control_join_remote(const hki_joining *j, hki_end *control, hki_bulletin *own)
 {
-    hki_remote *c = hki_alloc(sizeof *c);
+    bool is_new;
+    hki_remote_job *job = hki_job_join((hki_control *)control, j, &is_new);
+    hki_remote *c = job ? hki_alloc(sizeof *c) : NULL;
     if (!c) return NULL;
     c->board = (hki_board){&ops, own, &hki_transport_tcp, &c->tcp};
     c->control = (hki_control *)control;
-    c->tcp = (hki_tcp_comm){.tcp = &c->control->tcp, .shape = *j->shape};
+    c->job = job;
+    c->tcp = (hki_tcp_comm){.tcp = &c->control->tcp, .control = &job->tcp, .shape = *j->shape};
+    c->tcp.peers = j->peers;
     c->others = hki_alloc(j->shape->ranks * sizeof *c->others);
-    if (c->others && hki_tcp_join(&c->tcp, j)) return &c->board;
-    leave(&c->board);
-    return NULL;
+    if (c->others) add_to_job(c);
+    if (!c->others || !hki_tcp_join(&c->tcp, j)) {
+        leave(&c->board);
+        return NULL;
+    }
+    if (is_new) hki_hub_open(job);
+    return &c->board;
 }

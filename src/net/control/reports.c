@@ -9,7 +9,16 @@
 #define STARVED_US 1000000
 /* Between two RESET frames, and for the end of a connection to reach both ends without one. */
 #define RESET_US 250000
-#define IDLE_MS 1000 /* after which a data link is taken to have delivered everything */
+
+static void send_report(hki_remote *c, uint32_t rank, hki_link *l)
+{
+    if (!c->tcp.failed || rank >= c->tcp.shape.ranks || !hki_link_takes_notes(l)) return;
+    bool *told = l->comm == &c->tcp ? &l->told_end : &c->others[rank].told_end;
+    if (*told) return;
+    *told = true;
+    /* The report of another communicator may fill a control link's buffer. */
+    if (!hki_remote_note(c, rank, l, &(hki_frame){.kind = HKI_FRAME_FAIL}, &c->told)) *told = false;
+}
 
 void hki_remote_send_end(hki_link *l)
 {
@@ -17,25 +26,65 @@ void hki_remote_send_end(hki_link *l)
     const hki_control *t = hki_link_control(l);
     const hki_frame goodbye = {.kind = HKI_FRAME_GOODBYE, .seq = t->exit_code, .extra = 1};
     if (t->exits) hki_link_note(l, &goodbye, NULL);
-    if (!l->comm->failed || l->told_end) return;
-    l->told_end = true;
-    hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_FAIL}, &hki_link_remote(l)->told);
+    if (!hki_link_is_control(l)) return send_report(hki_tcp_remote(l->comm), l->peer, l);
+    for (hki_remote *c = hki_tcp_job(l->comm)->groups; c; c = c->next)
+        send_report(c, hki_remote_rank_of(c, l->peer), l);
+}
+
+static const hki_failure_report *ended_with(const hki_control *t, uint64_t uid, uint32_t rank)
+{
+    for (uint32_t i = 0; i < t->nended && i < HKI_ENDED; i++)
+        if (t->ended[i].uid == uid && t->ended[i].rank == rank) return &t->ended[i].failure_report;
+    return NULL;
+}
+
+static void reply_end(hki_link *l, hki_group_address group, const hki_failure_report *report)
+{
+    const hki_frame f = {.kind = report->status ? HKI_FRAME_FAIL : HKI_FRAME_GOODBYE};
+    hki_group_note(l, group, &f, report->status ? report : NULL);
 }
 
 bool hki_remote_reply_ended(hki_link *l, const hki_tcp_comm *failed)
 {
-    const hki_control *t = hki_link_control(l);
-    const hki_failure_report *report = failed ? &hki_tcp_remote(failed)->told : NULL;
-    for (uint32_t i = 0; !report && i < t->nended && i < HKI_ENDED; i++)
-        if (t->ended[i].uid == l->hello.uid && t->ended[i].rank == l->hello.to)
-            report = &t->ended[i].failure_report;
+    if (failed && failed == failed->control) {
+        hki_link_greet(l, 1);
+        const bool is_member = failed->job ? l->hello.key == failed->job->name : !l->hello.key;
+        for (hki_remote *c = hki_tcp_job(failed)->groups; c && is_member; c = c->next) {
+            const hki_group_address group = {c->tcp.shape.uid, c->tcp.shape.rank,
+                                             hki_remote_rank_of(c, l->hello.from)};
+            if (c->tcp.failed && group.to < c->tcp.shape.ranks) reply_end(l, group, &c->told);
+        }
+        return true;
+    }
+    const hki_failure_report *report = failed ? &hki_tcp_remote(failed)->told
+                                              : ended_with(hki_link_control(l), l->hello.uid,
+                                                           l->hello.to);
     if (!report) return false;
     hki_link_greet(l, 1);
-    if (report->status)
-        hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_FAIL}, report);
-    else
-        hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_GOODBYE}, NULL);
+    reply_end(l, (hki_group_address){0}, report);
     return true; /* left in GREETING: swept, and closed by then at the other end */
+}
+
+void hki_remote_on_unknown(hki_link *l, const hki_frame *f, const void *payload)
+{
+    hki_remote_job *job = hki_tcp_job(l->comm);
+    const hki_group_address back = {l->group.uid, l->group.to, l->group.from};
+    const hki_failure_report *report = ended_with(hki_link_control(l), back.uid, back.from);
+    const hki_frame deferred = {.kind = HKI_FRAME_ALIVE, .extra = HKI_ALIVE_DEFERRED};
+    if (f->kind == HKI_FRAME_FAIL && !report)
+        job->early[job->nearly++ % HKI_EARLY_REPORTS] = (hki_stored_report){
+            back.uid, l->peer, *(const hki_failure_report *)payload};
+    if (f->kind != HKI_FRAME_ALIVE || f->extra != HKI_ALIVE_REQUEST) return;
+    if (report)
+        reply_end(l, back, report);
+    else
+        hki_group_note(l, back, &deferred, NULL);
+}
+
+void hki_remote_record_report(hki_remote *c, const hki_failure_report *report)
+{
+    if (!c->heard) c->failure_report = *report;
+    c->heard = true;
 }
 
 /* An exit also concerns the communicators that have no link to that process. */
@@ -54,31 +103,34 @@ void hki_remote_record_exit(const hki_link *l, bool announced, uint8_t code)
 /* The frames with counts close links, which must not happen while a data link is read. */
 static bool carries_reset(const hki_link *l, const hki_frame *f)
 {
-    return l->channel == hki_tcp_control(l->comm) || f->extra == HKI_RESET_FINAL;
+    return hki_link_is_control(l) || f->extra == HKI_RESET_FINAL;
 }
 
 /* A process that has ended may still deliver on a data link, which any byte would then reset. */
 static bool is_safe_to_write(const hki_remote *c, const hki_link *l)
 {
-    hki_tcp_sample s;
-    if (l->channel == hki_tcp_control(l->comm)) return true;
-    return !c->others[l->peer].refused_us && !c->tcp.peers[l->peer]->unannounced &&
-           hki_tcp_read_sample(l->fd, &s) && s.idle_ms >= IDLE_MS;
+    return !hki_remote_refused_us(c, l->peer) && !c->tcp.peers[l->peer]->unannounced &&
+           hki_link_is_idle(l);
 }
 
-/* Takes every link that can carry it if this rank's control link is not up. */
+/* Takes every link that can carry it if no control link is up. */
 static bool send_reset(hki_remote *c, uint32_t rank, hki_frame frame)
 {
     if (c->others[rank].left || c->tcp.peers[rank]->exits) return false;
-    hki_link *control = hki_remote_link(c, rank);
+    hki_link *control = hki_remote_dial(c, rank);
     frame.kind = HKI_FRAME_RESET;
-    if (control && control->state == HKI_UP) return hki_link_note(control, &frame, NULL);
+    if (control && control->state == HKI_UP) return hki_remote_note(c, rank, control, &frame, NULL);
     bool is_sent = false;
     for (hki_link *l = c->control->tcp.links; l; l = l->next)
         if (l->comm == &c->tcp && l->peer == rank && l->state == HKI_UP &&
             carries_reset(l, &frame) && is_safe_to_write(c, l))
             is_sent |= hki_link_note(l, &frame, NULL);
     return is_sent;
+}
+
+static uint64_t reset_interval_us(const hki_remote *c)
+{
+    return RESET_US + c->control->round_trip_us;
 }
 
 static bool has_lost_its_socket(const hki_link *l)
@@ -91,10 +143,9 @@ static bool has_lost_its_socket(const hki_link *l)
  * the other its counts of messages. */
 void hki_remote_send_counts(hki_remote *c, uint64_t now_us)
 {
-    const uint64_t wait_us = RESET_US + c->control->round_trip_us;
     for (hki_link *l = c->control->tcp.links; l; l = l->next) {
         if (l->comm != &c->tcp || !has_lost_its_socket(l) ||
-            now_us < hki_max(l->created_us, l->notified_us) + wait_us)
+            now_us < hki_max(l->created_us, l->notified_us) + reset_interval_us(c))
             continue;
         const uint64_t serial = l->out ? l->up_serial : l->hello.serial;
         const hki_frame counts = {.seq = serial << 32 | (l->channel * HKI_LINK_INDEXES + l->index),
@@ -106,21 +157,21 @@ void hki_remote_send_counts(hki_remote *c, uint64_t now_us)
 
 static void notify_lost_peers(hki_remote *c, uint64_t now_us)
 {
-    const uint64_t wait_us = RESET_US + c->control->round_trip_us;
     for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {
         hki_remote_peer *k = &c->others[r];
-        if ((k->lost_us || c->tcp.others[r].dropped) && now_us > k->notified_us + wait_us &&
+        if ((k->lost_us || c->tcp.others[r].dropped) &&
+            now_us > k->notified_us + reset_interval_us(c) &&
             send_reset(c, r, (hki_frame){.extra = HKI_RESET_FINAL}))
             k->notified_us = now_us;
     }
 }
 
-bool hki_remote_on_reset(const hki_link *l, const hki_frame *f)
+bool hki_remote_on_reset(hki_remote *remote, uint32_t rank, const hki_link *l, const hki_frame *f)
 {
-    const hki_tcp_comm *c = l->comm;
-    hki_remote_peer *k = &hki_link_remote(l)->others[l->peer];
+    const hki_tcp_comm *c = &remote->tcp;
+    hki_remote_peer *k = &remote->others[rank];
     const uint32_t channel = (uint32_t)f->seq / HKI_LINK_INDEXES, serial = (uint32_t)(f->seq >> 32);
-    if (!carries_reset(l, f) || channel > hki_tcp_control(c) + c->shape.has_workers ||
+    if (!carries_reset(l, f) || channel > hki_tcp_shared(c) + c->shape.has_workers ||
         f->extra > HKI_RESET_FINAL)
         return false;
     if (f->extra == HKI_RESET_FINAL) {
@@ -129,8 +180,8 @@ bool hki_remote_on_reset(const hki_link *l, const hki_frame *f)
         return true;
     }
     hki_link *const *links = f->extra == HKI_RESET_BY_DIALER ? c->in : c->out;
-    hki_link *ended = links[hki_tcp_at(c, channel, l->peer, f->seq % HKI_LINK_INDEXES)];
-    if (!ended || ended == l) return true;
+    hki_link *ended = links[hki_tcp_at(c, channel, rank, f->seq % HKI_LINK_INDEXES)];
+    if (!ended) return true;
     if (ended->state != HKI_DIALING && ended->hello.serial == serial) hki_link_reset(ended);
     if (ended->state < HKI_UP && ended->up_serial == serial &&
         !hki_reopen_counts_match(ended, (uint32_t)(f->fingerprint >> 32), (uint32_t)f->fingerprint))
@@ -141,7 +192,10 @@ bool hki_remote_on_reset(const hki_link *l, const hki_frame *f)
 /* The failure report has left for rank on some link. */
 static bool has_been_told(const hki_remote *c, uint32_t r)
 {
-    for (uint32_t k = 0; k <= hki_tcp_control(&c->tcp); k++) {
+    const hki_link *control = hki_remote_link(c, r);
+    if (c->others[r].told_end && hki_link_takes_notes(control) && !control->notes_bytes)
+        return true;
+    for (uint32_t k = 0; k <= hki_tcp_shared(&c->tcp); k++) {
         const hki_link *out = c->tcp.out[hki_tcp_at(&c->tcp, k, r, 0)],
                        *in = c->tcp.in[hki_tcp_at(&c->tcp, k, r, 0)];
         if ((out && out->told_end && !out->notes_bytes) || (in && in->told_end && !in->notes_bytes))
@@ -156,17 +210,19 @@ bool hki_remote_fail(hki_board *b, const hki_failure_report *n)
     const bool again = c->tcp.failed;
     bool all = true;
     if (!again) c->told = *n;
-    c->tcp.failed = true;
+    c->job->tcp.failed = c->tcp.failed = true;
     hki_board_revoke(b);
     for (hki_link *l = c->control->tcp.links; l; l = l->next)
         if (l->comm == &c->tcp) hki_remote_send_end(l);
     for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {
         /* a group's ranks see each other's memory */
         const bool sees = c->tcp.peers[r]->group == c->tcp.peers[c->tcp.shape.rank]->group;
-        if (sees || c->others[r].left || c->others[r].lost_us || c->others[r].refused_us ||
+        if (sees) continue;
+        send_report(c, r, hki_remote_link(c, r));
+        if (c->others[r].left || c->others[r].lost_us || hki_remote_refused_us(c, r) ||
             has_been_told(c, r))
             continue;
-        if (again) hki_remote_link(c, r); /* a link in the middle of a message may not carry it */
+        if (again) hki_remote_dial(c, r); /* a link in the middle of a message may not carry it */
         all = false;
     }
     return all;
@@ -177,6 +233,7 @@ bool hki_remote_failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
     hki_remote *c = hki_remote_of(b);
     if (now_us) {
         hki_tcp_sweep(&c->control->tcp, now_us);
+        hki_hub_check(c->job, now_us);
         hki_remote_probe_broken(c);
         hki_remote_send_counts(c, now_us);
         notify_lost_peers(c, now_us);

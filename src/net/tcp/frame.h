@@ -30,10 +30,15 @@ typedef enum hki_frame_kind {
     HKI_FRAME_SETUP,
     HKI_FRAME_PATH,
     HKI_FRAME_CONNECT_BACK,
-    HKI_FRAME_CLOSE,
-    HKI_FRAME_RESET
+    HKI_FRAME_PROCESS,
+    HKI_FRAME_RESET,
+    HKI_FRAME_GROUP,
+    HKI_FRAME_CREDIT,
+    HKI_FRAME_SHARED /* only on the wire: a DATA frame that `is_shared` */
 } hki_frame_kind;
 
+enum { HKI_ALIVE_REPLY, HKI_ALIVE_REQUEST, HKI_ALIVE_DEFERRED };            /* its `extra` */
+enum { HKI_PROCESS_IS_ALIVE, HKI_PROCESS_HAS_ENDED, HKI_PROCESS_HAS_LEFT }; /* its `extra` */
 enum { HKI_RESET_BY_LISTENER, HKI_RESET_BY_DIALER, HKI_RESET_FINAL }; /* its `extra` */
 
 enum { HKI_FRAGMENT_MORE = 1, HKI_FRAGMENT_LAST };
@@ -42,6 +47,8 @@ typedef struct hki_frame {
     uint8_t kind;
     uint8_t fragment;          /* DATA: which part of a striped message it is; 0: a whole message */
     bool compressed;           /* DATA: the whole message is, by kern/lossless.h */
+    bool is_shared;            /* DATA: it takes the shared link (tcp_shared.h), and then has: */
+    uint8_t channel, released; /* its own, and its sender's count of released messages */
     uint32_t bytes;            /* of payload: DATA any, else hki_frame_payload_bytes */
     uint64_t seq, fingerprint; /* DATA: of the operation it belongs to; CALL: of the operation
                                   entered; ALIVE: the last operation that the sender has finished */
@@ -49,6 +56,12 @@ typedef struct hki_frame {
     uint32_t extra; /* DATA: number of the message in its lane; WAIT: the rank that the sender waits
                        for; CALL, ALIVE: 1 asks for an answer; else 0 */
 } hki_frame;
+
+/* Whom the frames on a control link concern. Zeros: the whole job. */
+typedef struct hki_group_address {
+    uint64_t uid;
+    uint32_t from, to;
+} hki_group_address;
 
 typedef struct hki_hello {
     uint64_t uid, token; /* communicator; the process that is meant */

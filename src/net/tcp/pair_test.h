@@ -6,6 +6,7 @@
 #include "net/control/remote.h"
 #include "net/lanes_test.h"
 #include "net/tcp/tcp_door.h"
+#include "net/tcp/tcp_shared.h"
 
 #define SLOT ((size_t)256 << 10)
 
@@ -41,7 +42,7 @@ static inline int open_with(hki_job *job)
         char error[160];
         w.peers[r] = &w.peer[r];
         w.peer[r].token = TOKEN + r;
-        w.peer[r].group = r;
+        w.peer[r].group = w.peer[r].process = r;
         w.epoll[r] = hki_epoll();
         w.end[r] = hki_control_plane.open(w.epoll[r], TOKEN + r, 0, true, error);
         if (!w.end[r]) {
@@ -87,6 +88,16 @@ static inline int close_two(void **state)
 
 static inline hki_tcp_comm *comm(uint32_t r) { return w.board[r]->context; }
 static inline hki_remote *remote(uint32_t r) { return hki_remote_of(w.board[r]); }
+
+static inline hki_remote_process *process(uint32_t r) { return &remote(r)->job->processes[!r]; }
+static inline hki_link *control_link(uint32_t r) { return hki_remote_link(remote(r), !r); }
+
+/* Passes changes of w.peer on to the jobs, which have copies. */
+static inline void update_peers(void)
+{
+    for (uint32_t r = 0; r < 2; r++)
+        memcpy(remote(r)->job->peer, w.peer, sizeof w.peer);
+}
 
 static inline bool break_rank(uint32_t r, const hki_failure_report *why)
 {

@@ -13,6 +13,7 @@
 /* For a connection to say hello: its rank may be computing between dialing and the next call. */
 #define STRANGER_US 10000000
 #define PARKED_US 60000000 /* for its communicator to come into being */
+#define SILENT_US 500000   /* longer than a connection takes between continents */
 #define TRY_US 2000000     /* for one address of a peer to accept a connection */
 /* And to answer it: the peer accepts when it next is inside the library. */
 #define ANSWER_US 30000000
@@ -95,12 +96,6 @@ void hki_tcp_forked(hki_tcp *t)
 static bool move(hki_link *l)
 {
     switch (l->state) {
-    case HKI_LISTENING: {
-        uint8_t any; /* a reset, or an end, comes from the kernel */
-        if (hki_sock_read(l->fd, &any, 1) > 0) hki_link_notify(l, HKI_LINK_ANSWERED);
-        hki_link_broke(l);
-        return false;
-    }
     case HKI_DIALING:
     case HKI_PROVING:
         return hki_tcp_advance_dial(l);
@@ -122,6 +117,16 @@ static bool is_overdue(const hki_link *l, uint64_t now)
     return l->fd >= 0 && now > l->since_us + (l->state == HKI_DIALING ? TRY_US : ANSWER_US);
 }
 
+/* Returns whether the peer should connect back. One that was reached before has more time. */
+static bool is_unanswered(const hki_link *l, uint64_t now)
+{
+    const uint32_t addresses = hki_link_addresses(l);
+    if (l->is_reverse || hki_no_descriptor(l->fd)) return false;
+    if (hki_tcp_process(l->comm, l->peer)->address)
+        return l->state == HKI_DIALING && l->attempts >= addresses && is_overdue(l, now);
+    return now > l->created_us + SILENT_US && (l->state == HKI_DIALING || l->attempts > addresses);
+}
+
 /* Links that took too long: strangers, parked ones, addresses that do not answer. Those without a
  * communicator are freed. A link may be younger than `now`. */
 void hki_tcp_sweep(hki_tcp *t, uint64_t now)
@@ -132,8 +137,7 @@ void hki_tcp_sweep(hki_tcp *t, uint64_t now)
         next = l->next;
         if (!l->comm && (l->state == HKI_CLOSED ||
                          (l->state == HKI_GREETING && now > l->since_us + STRANGER_US) ||
-                         (l->state == HKI_PARKED && now > l->since_us + PARKED_US) ||
-                         (l->state == HKI_LISTENING && now > l->since_us + ANSWER_US))) {
+                         (l->state == HKI_PARKED && now > l->since_us + PARKED_US))) {
             hki_link_free(l);
             continue;
         }
@@ -145,10 +149,10 @@ void hki_tcp_sweep(hki_tcp *t, uint64_t now)
         if (!l->out || !l->comm || l->state == HKI_UP || l->state == HKI_CLOSED) continue;
         if (is_overdue(l, now)) move(l); /* the answer may have come while this rank computed */
         if (l->state == HKI_UP || l->state == HKI_CLOSED) continue;
+        if (is_unanswered(l, now)) hki_link_notify(l, HKI_LINK_UNANSWERED);
         if (is_overdue(l, now)) {
             l->refused = 0; /* in an outage, only the addresses that lead elsewhere refuse */
             hki_link_record_failure(l, ETIMEDOUT);
-            if (l->state == HKI_DIALING) hki_tcp_ask_to_connect_back(l);
             hki_link_broke(l);
         }
         if (l->fd < 0 && (l->q_used || l->comm->failed || now > l->since_us + REDIAL_US))
@@ -211,7 +215,7 @@ void hki_tcp_flush(hki_tcp_comm *c)
 }
 
 /* Closing over unread bytes would reset a connection, and could discard the goodbye. */
-void hki_tcp_leave(hki_tcp_comm *c, bool (*keep)(hki_link *))
+void hki_tcp_leave(hki_tcp_comm *c)
 {
     hki_tcp *t = c->tcp;
     hki_tcp_comm **at = &t->comms;
@@ -220,7 +224,7 @@ void hki_tcp_leave(hki_tcp_comm *c, bool (*keep)(hki_link *))
     if (*at) *at = c->next;
     for (hki_link *l = t->links, *next; l; l = next) {
         next = l->next;
-        if (l->comm != c || keep(l)) continue;
+        if (l->comm != c) continue;
         for (uint8_t junk[4096]; l->fd >= 0 && hki_sock_read(l->fd, junk, sizeof junk) > 0;) {
         }
         hki_link_free(l);

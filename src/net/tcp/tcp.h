@@ -39,8 +39,10 @@ typedef struct hki_expected {
 } hki_expected;
 
 typedef struct hki_tcp_other {
+    /* These three concern its process: see hki_tcp_process. */
     uint32_t address; /* hki_link.address of one that has reached it; 0: none has */
     _Atomic uint64_t cut_us; /* when a link to it last ended that was not idle */
+    bool refusals_are_final; /* no firewall explains them, since its port has accepted before */
     atomic_bool moved; /* a message arrived or was released since the last hki_tcp_receiving */
     bool probed;      /* its idle links got keepalive probes */
     bool dropped;     /* see hki_port_ops.drop */
@@ -48,11 +50,13 @@ typedef struct hki_tcp_other {
 } hki_tcp_other;
 
 typedef enum hki_link_event {
-    HKI_LINK_GREETED,  /* it can now carry control frames */
-    HKI_LINK_ANSWERED, /* the process that was dialed has sent something */
-    HKI_LINK_DEFERRED, /* that process cannot accept the link yet */
-    HKI_LINK_REFUSED,  /* nobody listens at its port */
-    HKI_LINK_EOF,      /* the stream has ended without a reset */
+    HKI_LINK_GREETED,    /* it can now carry control frames */
+    HKI_LINK_ANSWERED,   /* the process that was dialed has sent something */
+    HKI_LINK_DEFERRED,   /* that process cannot accept the link yet */
+    HKI_LINK_REFUSED,    /* nobody listens at its port */
+    HKI_LINK_REJECTED,   /* the same, or a firewall refuses; it is dialed again */
+    HKI_LINK_UNANSWERED, /* no address has accepted for a while; repeated */
+    HKI_LINK_EOF,        /* the stream has ended without a reset */
     HKI_LINK_CORRUPT,
     HKI_LINK_BROKEN
 } hki_link_event;
@@ -76,6 +80,8 @@ typedef struct hki_tcp_callbacks {
 struct hki_tcp_comm {
     hki_tcp_comm *next;
     hki_tcp *tcp;
+    /* Has the job's control links, as its channel 0, and no others. It points to itself. */
+    hki_tcp_comm *control;
     hki_shape shape;
     hki_peer *const *peers;
     const hki_job *job;     /* by which its ranks know each other; NULL: they are threads */
@@ -136,21 +142,26 @@ bool hki_tcp_progress(hki_tcp *);
  * that is gone. To be called periodically. */
 void hki_tcp_sweep(hki_tcp *, uint64_t now);
 
-/* Accepts connections for a communicator whose `tcp` and `shape` are set. Returns false without
- * memory; call hki_tcp_leave in either case. */
+/* Accepts connections for a communicator whose `tcp`, `control` and `shape` are set. Returns false
+ * without memory; call hki_tcp_leave in either case. */
 bool hki_tcp_join(hki_tcp_comm *, const hki_joining *);
 /* Waits briefly until all queued frames are in the kernel. */
 void hki_tcp_flush(hki_tcp_comm *);
-/* Closes its connections, except those that `keep` detaches and returns true for. */
-void hki_tcp_leave(hki_tcp_comm *, bool (*keep)(hki_link *));
+/* Closes its connections. */
+void hki_tcp_leave(hki_tcp_comm *);
 
 /* Implements hki_board_ops.explain_unconnected. */
 bool hki_tcp_explain_unconnected(const hki_tcp_comm *, uint32_t peer, char text[HKI_DIAL_TEXT]);
 
 extern const hki_transport hki_transport_tcp;
 
-/* The channel without messages. */
-static inline uint32_t hki_tcp_control(const hki_tcp_comm *c) { return c->shape.channels; }
+static inline hki_tcp_other *hki_tcp_process(const hki_tcp_comm *c, uint32_t peer)
+{
+    return &c->control->others[c->peers[peer]->process];
+}
+
+/* The channel of the shared links (tcp_shared.h). */
+static inline uint32_t hki_tcp_shared(const hki_tcp_comm *c) { return c->shape.channels; }
 
 /* The channel whose stream k carries worker channel k. */
 static inline uint32_t hki_tcp_workers(const hki_tcp_comm *c) { return c->shape.channels + 1; }
@@ -163,10 +174,11 @@ static inline size_t hki_tcp_fifos(const hki_tcp_comm *c)
 }
 
 /* Returns whether nobody will take the queued messages. Only the last channel, that of sends and
- * receives, can outlast a failure. */
+ * receives, can outlast a failure, and so can the shared link. */
 static inline bool hki_tcp_is_abandoned(const hki_tcp_comm *c, uint32_t channel, uint32_t peer)
 {
-    return c->failed && (channel + 1 != c->shape.channels || c->others[peer].dropped);
+    const bool has_p2p = channel + 1 == c->shape.channels || channel == hki_tcp_shared(c);
+    return c->failed && (!has_p2p || c->others[peer].dropped);
 }
 static inline size_t hki_tcp_at(const hki_tcp_comm *c, uint32_t channel, uint32_t peer,
                                 uint32_t index)

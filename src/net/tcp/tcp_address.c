@@ -81,7 +81,7 @@ void hki_link_record_success(hki_link *l)
 {
     static atomic_bool warned;
     const hki_peer *peer = peer_of(l);
-    l->comm->others[l->peer].address = l->is_reverse ? 1 : l->address;
+    hki_tcp_process(l->comm, l->peer)->address = l->is_reverse ? 1 : l->address;
     if (l->is_reverse || is_same_machine(l)) return;
     /* If all addresses have failed once, that was an outage. */
     if (!current_address(l) || l->address <= hki_link_addresses(l))
@@ -98,8 +98,8 @@ void hki_link_record_success(hki_link *l)
 
 bool hki_tcp_explain_unconnected(const hki_tcp_comm *c, uint32_t peer, char text[HKI_DIAL_TEXT])
 {
-    const hki_link *l = c->out[hki_tcp_at(c, hki_tcp_control(c), peer, 0)];
-    if (c->others[peer].address) return false;
+    const hki_link *l = c->control->out[hki_tcp_at(c->control, 0, c->peers[peer]->process, 0)];
+    if (hki_tcp_process(c, peer)->address) return false;
     for (const hki_link *data = c->tcp->links; data && !l; data = data->next)
         if (data->comm == c && data->out && data->peer == peer) l = data;
     if (!l) return false;

@@ -15,7 +15,7 @@
 /* Has a link reached the peer before? Then the next address is the same one. */
 static bool dial_known(hki_link *l)
 {
-    const uint32_t known = l->comm->others[l->peer].address;
+    const uint32_t known = hki_tcp_process(l->comm, l->peer)->address;
     if (known) l->address = known - 1;
     return known > 0;
 }
@@ -44,7 +44,7 @@ void hki_tcp_dial_next(hki_link *l)
     HKI_ASSERT(l->out && l->comm && l->fd < 0);
     l->is_reverse = hki_reverse_is_offered(l->tcp, l->hello.token);
     if (l->is_reverse)
-        l->fd = hki_reverse_take(l->tcp, l->hello.token, l->comm->others[l->peer].cut_us);
+        l->fd = hki_reverse_take(l->tcp, l->hello.token, hki_tcp_process(l->comm, l->peer)->cut_us);
     else
         dial_address(l);
     if (l->is_reverse && l->fd == -ECONNREFUSED) {
@@ -58,9 +58,10 @@ void hki_tcp_dial_next(hki_link *l)
     l->want_in = false;
     l->want_out = true;
     l->reply_bytes = l->notes_bytes = l->notes_sent = 0;
-    if (l->channel == hki_tcp_control(l->comm)) l->inbox_first = l->inbox_bytes = 0;
+    if (hki_link_is_control(l)) l->inbox_first = l->inbox_bytes = 0;
     l->told_end = false;
-    l->told = 0;
+    l->sent_uid = 0;
+    l->group = (hki_group_address){0};
     if (l->fd >= 0 && hki_epoll_add(l->tcp->epoll, l->fd, false, true, (uint64_t)(uintptr_t)l))
         hki_link_broke(l);
 }
@@ -99,15 +100,6 @@ hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, ui
     return l;
 }
 
-void hki_tcp_ask_to_connect_back(const hki_link *l)
-{
-    if (l->attempts < hki_link_addresses(l) || l->is_reverse) return;
-    for (hki_link *o = l->tcp->links; o; o = o->next)
-        if (o->comm && o->state == HKI_UP && o->channel == hki_tcp_control(o->comm) &&
-            o->comm->peers[o->peer]->token == l->hello.token)
-            hki_link_note(o, &(hki_frame){.kind = HKI_FRAME_CONNECT_BACK}, NULL);
-}
-
 /* A refused connection means that nobody listens there any more: the process has gone, or has left.
  * Unless it was reached there before, all its addresses must say so. */
 static void on_unreachable(hki_link *l, int error)
@@ -118,6 +110,9 @@ static void on_unreachable(hki_link *l, int error)
     const uint32_t all = known ? 0 : 1 + hki_link_addresses(l);
     if (!refused) l->refused = 0;
     if (!refused || ++l->refused < hki_max(REFUSALS, all)) return hki_tcp_dial_next(l);
+    if (!l->extra && !hki_tcp_process(l->comm, l->peer)->refusals_are_final &&
+        !l->comm->peers[l->peer]->exits)
+        return hki_link_notify(l, HKI_LINK_REJECTED);
     l->state = HKI_CLOSED;
     /* A firewall that limits connections may refuse only the optional ones. */
     if (!l->extra || l->q_used || l->written) hki_link_notify(l, HKI_LINK_REFUSED);
@@ -142,6 +137,7 @@ bool hki_tcp_advance_dial(hki_link *l)
     if (l->state == HKI_DIALING) {
         hki_link_record_failure(l, EPROTO); /* until the welcome */
         l->refused = 0;                     /* it may have no time, or no descriptor, to answer */
+        hki_tcp_process(l->comm, l->peer)->refusals_are_final |= !l->is_reverse;
         l->hello = hello;
         l->since_us = hki_now_us();
         l->state = HKI_PROVING;

@@ -8,7 +8,7 @@
 
 static bool any_data_link(const hki_tcp_comm *c, uint32_t rank, bool (*holds)(const hki_link *))
 {
-    const uint32_t usual = c->shape.channels * c->sockets;
+    const uint32_t usual = c->shape.channels * c->sockets + 1; /* the last is the shared link */
     for (uint32_t k = 0; k < usual + c->shape.has_workers * HKI_WORKER_CHANNELS; k++) {
         const size_t at = k < usual ? hki_tcp_at(c, k / c->sockets, rank, k % c->sockets)
                                     : hki_tcp_at(c, hki_tcp_workers(c), rank, k - usual);
@@ -35,7 +35,7 @@ bool hki_tcp_dropped(void *c, uint32_t rank) { return any_data_link(c, rank, dro
 /* A link with a full read-ahead ring makes no progress until its messages are consumed. */
 static bool receiving(const hki_link *l)
 {
-    return l->state == HKI_UP && !l->goodbye && l->complete < HKI_READ_AHEAD;
+    return l->state == HKI_UP && !l->goodbye && !hki_link_is_full(l);
 }
 
 /* After a reboot or a firewall's reset, an idle link looks open until something is sent on it.

@@ -8,8 +8,8 @@
 
 #define SECOND_US UINT64_C(1000000)
 
-static hki_link *dialed(void) { return comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)]; }
-static hki_link *accepted(void) { return comm(1)->in[hki_tcp_at(comm(1), 0, 0, 0)]; }
+static hki_link *dialed(void) { return hki_shared_link(comm(0), 1, true); }
+static hki_link *accepted(void) { return hki_shared_link(comm(1), 0, false); }
 
 static void kernel_outlasts_an_outage(void **state)
 {
@@ -38,14 +38,15 @@ static void abandoned_connection_carries_no_reply(void **state)
 
 static void failed_write_keeps_received_data(void **state)
 {
-    enum { MESSAGES = 2 * HKI_READ_AHEAD, BYTES = 2000 };
-    deliver(0, 8);
+    enum { MESSAGES = HKI_READ_AHEAD + 2, BYTES = HKI_BACKWARD + 1 };
+    deliver(0, BYTES);
+    hki_link *own = comm(1)->in[hki_tcp_at(comm(1), 0, 0, 0)];
     for (uint32_t k = 1; k <= MESSAGES; k++)
         assert_int_equal(send_message(w.port[0], 1, k, BYTES), HKI_GO);
     UNTIL(w.board[0]->ops->undelivered(w.board[0]) == UINT32_MAX);
     leave(0);
-    while (accepted()->state == HKI_UP)
-        hki_link_note(accepted(), &(hki_frame){.kind = HKI_FRAME_WAIT}, NULL);
+    while (own->state == HKI_UP)
+        hki_link_note(own, &(hki_frame){.kind = HKI_FRAME_WAIT}, NULL);
     for (uint32_t k = 1; k <= MESSAGES; k++)
         assert_int_equal(take_message(w.port[1], 0, k, BYTES), HKI_GO);
 }
@@ -55,9 +56,9 @@ static void peer_is_gone_only_after_its_data(void **state)
 {
     hki_board *b = w.board[0];
     deliver(0, 8);
-    hki_link *control = hki_tcp_dial_rank(comm(1), 0, hki_tcp_control(comm(1)), 0);
+    hki_link *control = hki_remote_dial(remote(1), 0);
     UNTIL(control->state == HKI_UP);
-    hki_link_note(control, &(hki_frame){.kind = HKI_FRAME_GOODBYE}, NULL);
+    hki_remote_note(remote(1), 0, control, &(hki_frame){.kind = HKI_FRAME_GOODBYE}, NULL);
     UNTIL(remote(0)->others[1].left);
     assert_int_equal(b->ops->gone(b, 1, hki_now_us() + SECOND_US), HK_OK);
     leave(1);

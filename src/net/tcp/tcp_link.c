@@ -75,6 +75,7 @@ hki_link *hki_link_new(hki_tcp *t, int fd)
     l->inbox = l->own_inbox;
     l->state = HKI_GREETING;
     l->since_us = hki_now_us();
+    l->depth = HKI_READ_AHEAD;
     l->want_in = true;
     if (hki_epoll_add(t->epoll, fd, l->want_in, l->want_out, (uint64_t)(uintptr_t)l)) {
         hki_free(l);
@@ -123,16 +124,19 @@ void hki_link_free(hki_link *l)
     hki_free(l);
 }
 
+/* Until a message has come on an accepted link, its dialer may still abandon the socket. */
+static bool has_message_to_write(const hki_link *l) { return l->q_used && (l->out || l->used); }
+
 /* Registers interest in what this link can use now: reading unless its ring is full, writing if
  * something waits to leave. */
 void hki_link_watch(hki_link *l)
 {
     if (l->fd < 0 || l->state == HKI_PARKED) return;
-    const bool full = l->complete == HKI_READ_AHEAD;
-    const bool in = l->state != HKI_DIALING && (!full || l->state != HKI_UP);
-    const bool pending =
-        ((l->q_used || l->notes_bytes) && !l->tcp->end.paced && l->state == HKI_UP) ||
-        (l->notes_bytes && l->state == HKI_GREETING) || (l->seal && hki_seal_unsent(l->seal));
+    const bool in = l->state != HKI_DIALING && (!hki_link_is_full(l) || l->state != HKI_UP);
+    const bool pending = ((has_message_to_write(l) || l->notes_bytes) && !l->tcp->end.paced &&
+                          l->state == HKI_UP) ||
+                         (l->notes_bytes && l->state == HKI_GREETING) ||
+                         (l->seal && hki_seal_unsent(l->seal));
     const bool out = l->state == HKI_DIALING || pending;
     if (in == l->want_in && out == l->want_out) return;
     l->want_in = in;
@@ -140,13 +144,17 @@ void hki_link_watch(hki_link *l)
     hki_epoll_mod(l->tcp->epoll, l->fd, in, out, (uint64_t)(uintptr_t)l);
 }
 
+bool hki_link_is_idle(const hki_link *l)
+{
+    hki_tcp_sample s;
+    return hki_tcp_read_sample(l->fd, &s) && s.idle_ms >= IDLE_MS;
+}
+
 /* Returns whether an idle timeout cannot explain the end of the link. A reset of a control link is
  * no sign of a death either, since a middlebox resets those of a waiting rank with the others. */
 static bool was_busy(const hki_link *l, bool has_data)
 {
-    hki_tcp_sample s;
-    if (has_data ? !l->written && !l->used : l->reset || !l->out) return false;
-    return !hki_tcp_read_sample(l->fd, &s) || s.idle_ms < IDLE_MS;
+    return (has_data ? l->written || l->used : !l->reset && l->out) && !hki_link_is_idle(l);
 }
 
 /* Before it is up an outgoing link is only an attempt: it is made again (tcp.c, sweep). Who
@@ -155,10 +163,10 @@ static void end_link(hki_link *l, bool is_final)
 {
     if (l->state == HKI_CLOSED || l->fd < 0) return;
     const bool was_up = l->comm && l->state == HKI_UP;
-    const bool has_data = l->comm && l->channel != hki_tcp_control(l->comm);
-    const bool attempt = l->comm && !was_up && (l->out || l->arrived);
+    const bool has_data = l->comm && !hki_link_is_control(l);
+    const bool attempt = l->comm && !was_up && (l->out || l->arrived || l->q_used);
     const bool reopens = was_up && has_data && !is_final && hki_reopen_drain(l);
-    if (was_up && was_busy(l, has_data)) l->comm->others[l->peer].cut_us = hki_now_us();
+    if (was_up && was_busy(l, has_data)) hki_tcp_process(l->comm, l->peer)->cut_us = hki_now_us();
     close_socket(l);
     unpark(l);
     if (!attempt) l->created_us = hki_now_us();
@@ -195,7 +203,7 @@ bool hki_tcp_has_spare_descriptors(void)
 /* Reserves what an optional stream needs: one with an index above 0, or of a worker channel. */
 static bool reserve_stream(hki_link *l, hki_tcp_comm *c)
 {
-    if (!l->tcp->streams_left || l->channel == hki_tcp_control(c)) return false;
+    if (!l->tcp->streams_left || l->channel == hki_tcp_shared(c)) return false;
     if (l->is_worker && !hki_tcp_has_spare_descriptors()) return false;
     l->tcp->streams_left--;
     l->extra = true;
@@ -219,16 +227,21 @@ bool hki_link_attach(hki_link *l, hki_tcp_comm *c)
                l->index < HKI_LINK_INDEXES);
     hki_link **at = &(l->out ? c->out : c->in)[hki_tcp_at(c, l->channel, l->peer, l->index)];
     HKI_ASSERT(!l->comm && !*at);
-    const bool has_data = l->channel != hki_tcp_control(c);
+    const bool is_own = l->channel != hki_tcp_shared(c);
     l->is_worker = l->channel == hki_tcp_workers(c);
+    l->is_shared = !is_own && c != c->control;
     if ((l->index || l->is_worker) && !reserve_stream(l, c)) return false;
-    if (has_data && !allocate_shared_buffers(l, c)) return false;
-    const size_t most = has_data ? s->slot_bytes : HKI_LINE, small = hki_min(most, HKI_BACKWARD);
-    l->queue_room = l->out ? most : small;
-    l->ahead_room = l->out ? small : most;
-    l->queue = hki_alloc_unset(s->slots * (HKI_FRAME_HEAD + l->queue_room));
-    l->parcels = hki_alloc(s->slots * sizeof *l->parcels);
-    l->read_ahead = hki_alloc_unset(HKI_READ_AHEAD * l->ahead_room);
+    if (is_own && !allocate_shared_buffers(l, c)) return false;
+    const size_t small = l->is_shared ? hki_min(s->slot_bytes, HKI_BACKWARD) : 0;
+    l->queue_room = is_own && l->out ? s->slot_bytes : small;
+    l->ahead_room = is_own && !l->out ? s->slot_bytes : small;
+    l->slots = l->is_shared ? HKI_SHARED_CREDITS : s->slots;
+    l->depth = l->is_shared ? HKI_SHARED_SLOTS : HKI_READ_AHEAD;
+    for (uint8_t slot = 0; slot < l->depth; slot++)
+        l->order[slot] = slot;
+    l->queue = hki_alloc_unset(l->slots * (HKI_FRAME_HEAD + l->queue_room));
+    l->parcels = hki_alloc(l->slots * sizeof *l->parcels);
+    l->read_ahead = hki_alloc_unset(l->depth * l->ahead_room + 1);
     if (!l->queue || !l->parcels || !l->read_ahead) return false;
     l->comm = c;
     *at = l;
@@ -328,7 +341,7 @@ static size_t join_messages(const hki_link *l, uint8_t *to, size_t room)
 {
     size_t bytes = 0;
     for (uint32_t k = 0; k < l->q_used && l->q_used > 1 && !l->sent; k++) {
-        const uint32_t slot = (l->q_first + k) % l->comm->shape.slots;
+        const uint32_t slot = (l->q_first + k) % l->slots;
         const size_t total = HKI_FRAME_HEAD + l->parcels[slot].bytes;
         if (l->parcels[slot].lent || total > room - bytes) break;
         memcpy(to + bytes, l->queue + slot * (HKI_FRAME_HEAD + l->queue_room), total);
@@ -346,7 +359,7 @@ static void take_off(hki_link *l, size_t bytes)
         HKI_DEBUG_ASSERT(!c->unsent || *c->unsent);
         if (c->unsent) --*c->unsent;
         l->sent -= HKI_FRAME_HEAD + c->bytes;
-        l->q_first = (l->q_first + 1) % l->comm->shape.slots;
+        l->q_first = (l->q_first + 1) % l->slots;
         l->q_used--;
         l->written++;
     }
@@ -367,7 +380,7 @@ bool hki_link_write(hki_link *l)
         while (l->fd >= 0) {
             if (l->sent == 0 && !write_notes(l, &moved))
                 break; /* notes go between messages, never into one */
-            if (l->state != HKI_UP || !l->q_used) break;
+            if (l->state != HKI_UP || !has_message_to_write(l)) break;
             const hki_parcel *c = &l->parcels[l->q_first];
             const size_t several = join_messages(l, joined, sizeof joined),
                          total = several ? several : HKI_FRAME_HEAD + c->bytes - l->sent,
@@ -420,10 +433,11 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
     HKI_ASSERT(!l->out && !l->comm && (l->state == HKI_GREETING || l->state == HKI_PARKED));
     const uint64_t key = c->job ? c->job->name : 0;
     const bool sane = h->key == key && h->from < c->shape.ranks && h->from != c->shape.rank &&
-                      h->channel <= hki_tcp_control(c) + c->shape.has_workers &&
+                      h->channel <= hki_tcp_shared(c) + c->shape.has_workers &&
                       h->index < HKI_LINK_INDEXES;
     hki_link **at = sane ? &c->in[hki_tcp_at(c, h->channel, h->from, h->index)] : NULL;
-    const bool reopens = sane && *at && ((*at)->used || h->sent || h->received);
+    const bool reopens = sane && *at && c != c->control &&
+                         (hki_link_has_messages(*at) || h->sent || h->received);
     if (sane && *at && !reopens) give_up(at); /* its dialer has given up the attempt before */
     l->peer = h->from;
     l->channel = h->channel;
@@ -506,16 +520,15 @@ static bool answered(hki_link *l)
     const bool meant = hki_hello_parse(l->reply, &h) && h.uid == l->hello.uid &&
                        h.from == l->hello.from && h.to == l->hello.to;
     /* also if it refuses: no other process answers (tcp_door.c) */
-    if (meant && l->channel == hki_tcp_control(l->comm)) hki_link_notify(l, HKI_LINK_ANSWERED);
+    if (meant && hki_link_is_control(l)) hki_link_notify(l, HKI_LINK_ANSWERED);
     if (meant && h.welcome == 3) {
         hki_link_notify(l, HKI_LINK_DEFERRED);
         return true;
     }
     if (!meant || h.welcome != 1) {
-        hki_link_broke(l);
-        /* The peer has too many streams or, if this link has had messages, other counts. */
-        if (meant && (l->extra || l->written)) l->state = HKI_CLOSED;
-        if (meant && l->written) hki_link_notify(l, HKI_LINK_BROKEN);
+        /* The peer has other counts, or too many streams. */
+        (meant && l->written ? hki_link_fail : hki_link_broke)(l);
+        if (meant && l->extra) l->state = HKI_CLOSED;
         return false;
     } /* somebody else: the next address is tried (tcp_dial.c) */
     l->state = HKI_UP;
@@ -531,6 +544,13 @@ static bool answered(hki_link *l)
     return true;
 }
 
+/* A CREDIT frame can overtake the lower counts in queued messages. */
+static void return_credits(hki_link *l, uint8_t released)
+{
+    if ((uint8_t)(released - l->credits.returned) <= hki_link_credits_used(l))
+        l->credits.returned = released;
+}
+
 /* A note is complete in the inbox, or not yet. */
 static bool note(hki_link *l, const hki_frame *f)
 {
@@ -538,21 +558,19 @@ static bool note(hki_link *l, const hki_frame *f)
     hki_failure_report payload; /* the longest */
     memcpy(&payload, news(l) + HKI_FRAME_HEAD, f->bytes);
     take_inbox(l, HKI_FRAME_HEAD + f->bytes); /* first: a failed reply reads the link again */
-    pass_frame(l, f, &payload);
+    if (f->kind == HKI_FRAME_CREDIT)
+        return_credits(l, (uint8_t)f->extra);
+    else
+        pass_frame(l, f, &payload);
     return true;
-}
-
-static uint8_t *payload_at(hki_link *l, uint32_t slot)
-{
-    return l->place[slot] ? l->place[slot] : l->read_ahead + slot * l->ahead_room;
 }
 
 /* A message begins: is it one whose place is known? */
 static void begin_message(hki_link *l, const hki_frame *f)
 {
-    HKI_DEBUG_ASSERT(!l->reading && l->complete < HKI_READ_AHEAD);
-    const uint32_t slot = (l->first + l->complete) % HKI_READ_AHEAD;
-    hki_expected *e = &l->comm->expected[fifo_of(l, l->comm)];
+    HKI_DEBUG_ASSERT(!l->reading && !hki_link_is_full(l));
+    const uint32_t slot = l->order[l->complete];
+    hki_expected *e = &l->comm->expected[fifo_of(l, l->comm)]; /* a shared link's has no place */
     const bool known = e->place && e->number == f->extra && e->bytes == f->bytes &&
                        e->fingerprint == f->fingerprint && !f->fragment && !f->compressed;
     l->frame[slot] = *f;
@@ -561,6 +579,7 @@ static void begin_message(hki_link *l, const hki_frame *f)
         e->place = NULL; /* whoever sends the same again cannot write there */
         e->taken = true;
     }
+    if (l->is_shared) return_credits(l, f->released);
     l->got = 0;
     l->reading = l->used = true;
     l->received++;
@@ -585,7 +604,7 @@ static void release_buffers(hki_link *l)
 {
     memset(l->place, 0, sizeof l->place);
     for (uint32_t k = 0; k < l->q_used; k++)
-        keep_lent(l, (l->q_first + k) % l->comm->shape.slots);
+        keep_lent(l, (l->q_first + k) % l->slots);
 }
 
 void hki_tcp_let_go(void *context, bool keeps_p2p)
@@ -617,12 +636,17 @@ static void end_message(hki_link *l)
 /* Moves what the inbox has of the message being read. */
 static void fill(hki_link *l)
 {
-    const uint32_t slot = (l->first + l->complete) % HKI_READ_AHEAD;
+    const uint32_t slot = l->order[l->complete];
     const size_t n = hki_min(l->inbox_bytes, l->frame[slot].bytes - l->got);
-    memcpy(payload_at(l, slot) + l->got, news(l), n);
+    memcpy(hki_link_payload(l, slot) + l->got, news(l), n);
     take_inbox(l, n);
     l->got += n;
     if (l->got == l->frame[slot].bytes) end_message(l);
+}
+
+static bool takes_message(const hki_link *l, const hki_frame *f)
+{
+    return l->ahead_room && f->is_shared == l->is_shared && f->channel < l->comm->shape.channels;
 }
 
 /* Understands as much of the inbox as it can; false when more bytes (or room) are needed first. */
@@ -647,12 +671,13 @@ static bool understand(hki_link *l)
         return !l->reading;
     }
     if (l->inbox_bytes < HKI_FRAME_HEAD) return false;
-    if (!hki_frame_parse(news(l), l->ahead_room, &f)) {
+    if (!hki_frame_parse(news(l), l->ahead_room, &f) ||
+        (f.kind == HKI_FRAME_DATA && !takes_message(l, &f))) {
         corrupt(l);
         return false;
     }
     if (f.kind != HKI_FRAME_DATA) return note(l, &f);
-    if (l->complete == HKI_READ_AHEAD) return false;
+    if (hki_link_is_full(l)) return false;
     /* Once its reader has taken the message before, it can say where this one belongs. The rest of
      * this one is still in the socket, so the link is read again. */
     l->deferred = l->fresh && !l->seal && HKI_FRAME_HEAD + f.bytes > l->inbox_bytes &&
@@ -677,9 +702,9 @@ static size_t room_for_more(const hki_link *l)
  * a further read, whether or not one follows. */
 static ssize_t read_payload(hki_link *l, size_t *want)
 {
-    const uint32_t slot = (l->first + l->complete) % HKI_READ_AHEAD;
+    const uint32_t slot = l->order[l->complete];
     const size_t rest = l->frame[slot].bytes - l->got, beyond = l->seal ? 0 : 4 * HKI_FRAME_HEAD;
-    uint8_t *to = payload_at(l, slot) + l->got;
+    uint8_t *to = hki_link_payload(l, slot) + l->got;
     const ssize_t n = beyond ? hki_sock_read2(l->fd, to, rest, l->inbox, beyond)
                              : hki_link_get(l, to, rest);
     *want = rest + beyond;
@@ -700,7 +725,7 @@ bool hki_link_read(hki_link *l)
         while (l->inbox_bytes && understand(l))
             moved = true;
         if ((l->state != HKI_UP && (l->state != HKI_GREETING || l->comm)) || l->deferred ||
-            (l->inbox_bytes && !l->reading && l->complete == HKI_READ_AHEAD))
+            (l->inbox_bytes && !l->reading && hki_link_is_full(l)))
             break;
         ssize_t n;
         size_t want;
@@ -729,4 +754,16 @@ bool hki_link_read(hki_link *l)
     }
     hki_link_watch(l);
     return moved;
+}
+
+/* The next message takes the same slot, which is still in the cache. */
+void hki_link_release(hki_link *l, uint32_t position)
+{
+    const bool was_full = hki_link_is_full(l);
+    const uint8_t slot = l->order[position];
+    const uint32_t last = --l->complete + l->reading;
+    for (uint32_t i = position; i < last; i++)
+        l->order[i] = l->order[i + 1];
+    l->order[last] = slot;
+    if (was_full) hki_link_read(l); /* what waited in the inbox or the socket */
 }

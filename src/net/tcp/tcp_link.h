@@ -2,26 +2,21 @@
  *
  * A link is one socket of a TCP lane, at either end.
  *
- * The sender of a lane connects a socket when it first needs one, and sends messages of any size on
- * it. Small messages also travel in the other direction, from the higher to the lower of the two
- * ranks. A small exchange on one socket carries its acknowledgements along, and takes about a third
- * less time than on two. Large exchanges are faster on two sockets (measured over loopback). The
- * numbers of messages keep the order of the lane. Failure reports travel on any socket, in both
- * directions. Large messages can be striped over several sockets (tcp_stripe.h).
+ * The sender of a lane connects a socket when it first needs one, and sends large messages on it.
+ * Small ones take a link that the lanes of both ranks share (tcp_shared.h). The numbers of messages
+ * keep the order of the lane. Failure reports travel on any socket, in both directions. Large
+ * messages can be striped over several sockets (tcp_stripe.h).
  *
- * One more channel has no messages. Who waits for a rank asks there whether it is alive. Messages
- * that nobody takes cannot block these questions, and not the failure reports either.
+ * A job's control links have no messages. Who waits for a rank asks there whether it is alive.
+ * Messages that nobody takes cannot block these questions, and not the failure reports either.
  *
  * TCP itself provides the back-pressure: a few complete messages are read ahead, and the rest stays
- * in the socket.
- *     out  connected here; sends DATA, CALL, FAIL, GOODBYE, WAIT and ALIVE; receives the last five
- *          and small DATA
- *     in   accepted here; the reverse
+ * in the socket. A link is `out` where it was connected, and `in` where it was accepted.
+ *
  * The states are DIALING -> PROVING (if the job has a key) -> GREETING -> UP -> CLOSED. An accepted
  * socket waits at the door (tcp_door.h) and starts in GREETING. It is PARKED while its communicator
- * does not exist here yet. One that has asked whether a process is alive outlives its communicator:
- * it is LISTENING until the process says anything. Both ends of a data link are DIALING again while
- * it is reopened (tcp_reopen.h). */
+ * does not exist here yet. Both ends of a data link are DIALING again while it is reopened
+ * (tcp_reopen.h). */
 #ifndef HKI_TCP_LINK_H
 #define HKI_TCP_LINK_H
 
@@ -33,6 +28,8 @@
 #define HKI_INBOX 32768
 #define HKI_NOTES 2560
 #define HKI_READ_AHEAD 4
+#define HKI_SHARED_CREDITS 16                     /* unreleased messages on a shared link */
+#define HKI_SHARED_SLOTS (HKI_SHARED_CREDITS + 1) /* so it is never full, and always read */
 
 typedef enum hki_link_state {
     HKI_DIALING,
@@ -40,11 +37,10 @@ typedef enum hki_link_state {
     HKI_GREETING,
     HKI_PARKED,
     HKI_UP,
-    HKI_LISTENING,
     HKI_CLOSED
 } hki_link_state;
 
-/* Bytes of the largest message that goes on a socket the other end has dialed. */
+/* Bytes of the largest message that goes on a shared link. */
 #define HKI_BACKWARD (8192 + 128)
 
 /* A message on its way out: payload copied, or lent by its sender until it has left for the kernel;
@@ -65,11 +61,12 @@ struct hki_link {
     bool greeted;                  /* in: a hello has come; there is one */
     bool extra;                    /* counts against hki_tcp.streams_left */
     bool is_worker;                /* it belongs to a worker channel */
+    bool is_shared;                /* see tcp_shared.h */
     bool is_polled;                /* by hki_port_ops.progress, since the engine last saw it */
     uint8_t callbacks;             /* that are running for it */
     bool spared;                   /* in: has the descriptor that was kept back */
-    bool used;                     /* in: a message has come */
-    bool had_last;                 /* out: the last message from the peer came on it */
+    bool used;                     /* a message has come */
+    bool had_last;                 /* in: the last message of its lane came on it */
     bool told_end;                 /* our failure report went out on it */
     uint32_t refused;              /* out: attempts in a row that were refused */
     bool goodbye;                  /* the peer said it; what follows is no failure */
@@ -96,14 +93,14 @@ struct hki_link {
     uint8_t *inbox;                  /* that one, or a larger one of hki_reopen_drain */
     size_t inbox_first, inbox_bytes; /* where they begin, and how many there are */
     bool crowded;                    /* small messages come one behind the other */
-    /* A ring of messages read ahead, ahead_room each. */
+    /* Slots for messages read ahead, ahead_room each. */
     uint8_t *read_ahead;
     size_t ahead_room;
-    hki_frame frame[HKI_READ_AHEAD];
-    uint8_t
-        *place[HKI_READ_AHEAD]; /* NULL: in the ring; else the payload goes, or has gone, there */
+    hki_frame frame[HKI_SHARED_SLOTS];
+    uint8_t *place[HKI_SHARED_SLOTS]; /* NULL: in the slot; else the payload goes there */
+    uint8_t order[HKI_SHARED_SLOTS];  /* the slots of complete messages by age, then free ones */
     size_t got;                 /* payload bytes of the message being read */
-    uint32_t first, complete;   /* oldest; complete ones */
+    uint32_t depth, complete;   /* slots; complete messages */
     bool reading;               /* the one after the complete ones has begun */
     bool fresh;                 /* the current hki_link_read has completed one */
     bool deferred;              /* the next one begins in a later hki_link_read */
@@ -112,18 +109,39 @@ struct hki_link {
     uint8_t *queue;
     hki_parcel *parcels;
     size_t queue_room, sent; /* sent: bytes of the oldest that have left */
-    uint32_t q_first, q_used;
+    uint32_t slots, q_first, q_used;
+    /* Counts of a shared link's messages, modulo 256. */
+    struct {
+        uint8_t taken, returned;    /* sent, and those that the peer has released */
+        uint8_t released, reported; /* here, and as the peer last heard */
+    } credits;
     /* Frames of our own (CALL, FAIL, GOODBYE): go out between messages. */
     uint8_t notes[HKI_NOTES];
     size_t notes_bytes, notes_sent;
-    uint64_t told; /* sequence of the last call told by CALL */
-    uint64_t
-        asked; /* the other end wants to hear of this call once it is entered here; 0: of none */
+    uint64_t sent_uid;       /* of the last GROUP frame that went out on it */
+    hki_group_address group; /* of the last one that came */
 
     hki_tcp_sample sample; /* the control plane's last one of this socket */
 };
 
 static inline bool hki_link_writable(const hki_link *l) { return l->state != HKI_CLOSED; }
+
+static inline bool hki_link_is_control(const hki_link *l) { return l->comm == l->comm->control; }
+static inline bool hki_link_has_messages(const hki_link *l)
+{
+    return l->used || l->written || (!l->out && l->q_used);
+}
+static inline bool hki_link_is_full(const hki_link *l) { return l->complete == l->depth; }
+
+static inline uint8_t *hki_link_payload(const hki_link *l, uint32_t slot)
+{
+    return l->place[slot] ? l->place[slot] : l->read_ahead + slot * l->ahead_room;
+}
+
+static inline uint32_t hki_link_credits_used(const hki_link *l)
+{
+    return (uint8_t)(l->credits.taken - l->credits.returned);
+}
 
 /* Reads from the socket, and decrypts if the link is encrypted. */
 static inline ssize_t hki_link_get(hki_link *l, void *bytes, size_t n)
@@ -134,14 +152,14 @@ static inline ssize_t hki_link_get(hki_link *l, void *bytes, size_t n)
 /* Returns where the payload of the next message belongs. The queue must have room. */
 static inline uint8_t *hki_link_next_payload(const hki_link *l)
 {
-    const uint32_t slot = (l->q_first + l->q_used) % l->comm->shape.slots;
+    const uint32_t slot = (l->q_first + l->q_used) % l->slots;
     return l->queue + slot * (HKI_FRAME_HEAD + l->queue_room) + HKI_FRAME_HEAD;
 }
 
 static inline void hki_link_enqueue(hki_link *l, const hki_frame *frame, hki_parcel payload)
 {
     hki_frame_pack(frame, hki_link_next_payload(l) - HKI_FRAME_HEAD);
-    l->parcels[(l->q_first + l->q_used++) % l->comm->shape.slots] = payload;
+    l->parcels[(l->q_first + l->q_used++) % l->slots] = payload;
 }
 
 /* Returns where hki_tcp_compress keeps its output for this link. */
@@ -164,6 +182,10 @@ void hki_link_free(hki_link *);
  * its communicator. A hello that is read on an accepted link is answered at once. */
 bool hki_link_read(hki_link *);
 bool hki_link_write(hki_link *);
+/* Frees the slot of the complete message at that position. */
+void hki_link_release(hki_link *, uint32_t position);
+/* Returns whether an idle timeout could explain the end of its socket. */
+bool hki_link_is_idle(const hki_link *);
 /* Sends a frame of our own between two messages; payload: that of its kind, or NULL. Dropped,
  * with false, if there is no room: notes repeat what the peer can ask again. */
 bool hki_link_note(hki_link *, const hki_frame *, const void *payload);
@@ -197,8 +219,6 @@ void hki_tcp_starved(hki_tcp_comm *);
 hki_link *hki_tcp_dial_rank(hki_tcp_comm *, uint32_t peer, uint32_t channel, uint32_t index);
 /* Tries the peer's next address on a link without a socket. */
 void hki_tcp_dial_next(hki_link *);
-/* Asks the peer for reverse connections on the control links that exist, if no address works. */
-void hki_tcp_ask_to_connect_back(const hki_link *);
 /* Continues with a link that is DIALING or PROVING: authenticates, tries the next address, or takes
  * the peer for lost. Returns false if nothing has changed. */
 bool hki_tcp_advance_dial(hki_link *);

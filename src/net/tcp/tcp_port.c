@@ -4,6 +4,7 @@
 #include "net/tcp/tcp_stripe.h"
 
 #include "net/tcp/tcp_lossless.h"
+#include "net/tcp/tcp_shared.h"
 #include "os/os.h"
 
 #include <poll.h>
@@ -46,8 +47,8 @@ static bool is_striped(const hki_tcp_port_t *p, size_t bytes)
     return hki_is_striped(p->comm, bytes) && !p->is_worker;
 }
 
-/* A connection takes three round trips. So with a high latency, a peer's first message opens those
- * of the other channels too, while there are descriptors to spare. */
+/* A connection takes three round trips. So with a high latency, the first link of a channel opens
+ * those of the others too, while there are descriptors to spare. */
 static hki_link *dial_first(const hki_tcp_port_t *p, uint32_t peer)
 {
     hki_tcp_comm *c = p->comm;
@@ -57,14 +58,18 @@ static hki_link *dial_first(const hki_tcp_port_t *p, uint32_t peer)
     return l;
 }
 
-/* The link that a message goes out on. Until a message has come on an accepted link, its dialer may
- * still abandon it, with all that was written to it. */
+static hki_link *shared(const hki_tcp_port_t *p, uint32_t peer, bool out)
+{
+    return p->is_worker ? NULL : hki_shared_link(p->comm, peer, out);
+}
+
+/* The link that a message goes out on. */
 static hki_link *route(hki_tcp_port_t *p, uint32_t peer, size_t bytes)
 {
-    hki_link *in = p->port.rank > peer && bytes <= HKI_BACKWARD ? accepted(p, peer, 0) : NULL;
-    if (in && in->used && in->state == HKI_UP && bytes <= in->queue_room) return in;
-    hki_link *out = dialed(p, peer, 0);
-    return out || p->is_worker ? out : dial_first(p, peer);
+    hki_link *own = dialed(p, peer, 0);
+    if (p->is_worker) return own;
+    hki_link *l = bytes <= HKI_BACKWARD ? hki_shared_route(p->comm, peer, own) : NULL;
+    return l ? l : own ? own : dial_first(p, peer);
 }
 
 static bool lends(const hki_tcp_port_t *p, const hki_outgoing *o)
@@ -92,8 +97,8 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
     if (is_others_turn(p)) return HKI_NOT_YET;
     for (uint32_t i = 0; i < o->n; i++) {
         hki_link *l = route(p, o->peers[i], o->bytes);
-        if (p->held && l && l->q_used == p->comm->shape.slots) hki_link_write(l);
-        if (!l || l->q_used == p->comm->shape.slots ||
+        if (p->held && l && l->q_used == l->slots) hki_link_write(l);
+        if (!l || l->q_used == l->slots ||
             (is_striped(p, o->bytes) && !hki_stripe_connect(l, o->bytes)) ||
             !hki_link_writable(l)) /* a broken link is reported by the check */
         {
@@ -138,13 +143,15 @@ static uint64_t commit(hki_port *port, const hki_outgoing *o)
     const hki_parcel payload = {f.bytes, lent && !compressed ? o->lent : NULL, unsent};
     for (uint32_t i = 0; i < o->n; i++) {
         hki_link *l = p->reserved[o->peers[i]];
-        HKI_DEBUG_ASSERT(l && l->q_used < p->comm->shape.slots); /* there was a reserve */
+        HKI_DEBUG_ASSERT(l && l->q_used < l->slots); /* there was a reserve */
         if (is_striped(p, f.bytes)) {
             hki_stripe_send(l, f, payload, &p->sent[o->peers[i]]);
             continue;
         }
-        f.extra = ++p->sent[o->peers[i]];
-        hki_link_enqueue(l, &f, payload);
+        hki_frame frame = f;
+        frame.extra = ++p->sent[o->peers[i]];
+        if (l->is_shared) hki_shared_prepare(l, &frame, p->channel);
+        hki_link_enqueue(l, &frame, payload);
         if (!p->held && (l->q_used == 1 || !l->want_out)) hki_link_write(l);
     }
     port->stats.messages_sent += o->n;
@@ -162,7 +169,7 @@ static uint32_t unread(hki_port *port, uint32_t peer)
 {
     const hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     if (HKI_UNLIKELY(hki_tcp_is_abandoned(p->comm, p->channel, peer))) return 0;
-    uint32_t n = waiting_on(accepted(p, peer, 0));
+    uint32_t n = waiting_on(shared(p, peer, false)) + waiting_on(shared(p, peer, true));
     for (uint32_t k = 0; k < streams(p); k++)
         n += waiting_on(dialed(p, peer, k));
     return n;
@@ -178,7 +185,9 @@ static bool holds_data(const hki_link *l)
 static bool transmitted(hki_port *port, uint32_t peer)
 {
     const hki_tcp_port_t *p = (hki_tcp_port_t *)port;
-    if (unread(port, peer) || (port->rank > peer && holds_data(accepted(p, peer, 0)))) return false;
+    if (unread(port, peer) || holds_data(shared(p, peer, false)) ||
+        holds_data(shared(p, peer, true)))
+        return false;
     for (uint32_t k = 0; k < streams(p); k++)
         if (holds_data(dialed(p, peer, k))) return false;
     return true;
@@ -205,50 +214,64 @@ static bool lendable(hki_port *port, const void *memory, size_t bytes, bool fetc
     return bytes >= LENT;
 }
 
-/* Is the next message of the lane the oldest complete one of this link? */
-static bool next_on(const hki_tcp_port_t *p, uint32_t peer, const hki_link *l)
+/* A complete frame on a link: its position among those, and its slot. */
+typedef struct held_frame {
+    hki_link *link; /* NULL: none */
+    uint32_t position, slot;
+} held_frame;
+
+/* Returns the next frame of the FIFO if this link has it. */
+static held_frame next_on(const hki_tcp_port_t *p, uint32_t peer, hki_link *l)
 {
-    return l && l->complete && l->frame[l->first].extra == p->taken[peer] + 1;
+    for (uint32_t i = 0; l && i < l->complete; i++) {
+        const hki_frame *f = &l->frame[l->order[i]];
+        if (f->extra == p->taken[peer] + 1 && (!l->is_shared || f->channel == p->channel))
+            return (held_frame){l, i, l->order[i]};
+        if (!l->is_shared) break;
+    }
+    return (held_frame){0};
 }
 
-static hki_link *holding(const hki_tcp_port_t *p, uint32_t peer)
+static held_frame holding(const hki_tcp_port_t *p, uint32_t peer)
 {
-    for (uint32_t k = 0; k < streams(p); k++)
-        if (next_on(p, peer, accepted(p, peer, k))) return accepted(p, peer, k);
-    return next_on(p, peer, dialed(p, peer, 0)) ? dialed(p, peer, 0) : NULL;
+    held_frame h = next_on(p, peer, shared(p, peer, p->port.rank < peer));
+    for (uint32_t k = 0; !h.link && k < streams(p); k++)
+        h = next_on(p, peer, accepted(p, peer, k));
+    return h.link ? h : next_on(p, peer, shared(p, peer, p->port.rank > peer));
 }
 
 static bool read_some(hki_link *l)
 {
-    return l && l->state == HKI_UP && l->complete < HKI_READ_AHEAD && hki_link_read(l);
+    return l && l->state == HKI_UP && !hki_link_is_full(l) && hki_link_read(l);
 }
 
-/* A higher rank's messages come on either socket: the one that had the last is read first. */
-static hki_link *look(const hki_tcp_port_t *p, uint32_t peer)
+/* Reads the sockets that the peer uses, first the one that had its last message. Every message
+ * begins on stream 0. */
+static held_frame look(const hki_tcp_port_t *p, uint32_t peer)
 {
-    hki_link *back = peer > p->port.rank ? dialed(p, peer, 0) : NULL;
-    const bool back_first = back && back->had_last;
-    if (back_first && read_some(back) && next_on(p, peer, back)) return back;
-    read_some(accepted(p, peer, 0)); /* every message begins on stream 0 */
-    if (next_on(p, peer, accepted(p, peer, 0))) return accepted(p, peer, 0);
-    if (!back_first) read_some(back);
-    return holding(p, peer);
+    hki_link *own = accepted(p, peer, 0), *small = shared(p, peer, p->port.rank < peer),
+             *other = shared(p, peer, p->port.rank > peer);
+    if (!small || (!small->used && other && other->used)) small = other;
+    const bool own_first = own && own->had_last;
+    held_frame h = {0};
+    if (read_some(own_first ? own : small)) h = holding(p, peer);
+    if (!h.link && read_some(own_first ? small : own)) h = holding(p, peer);
+    return h;
 }
 
-static hki_link *next_frame(const hki_tcp_port_t *p, uint32_t peer)
+static held_frame next_frame(const hki_tcp_port_t *p, uint32_t peer)
 {
-    hki_link *l = holding(p, peer);
-    return !l && p->eager ? look(p, peer) : l;
+    const held_frame h = holding(p, peer);
+    return !h.link && p->eager ? look(p, peer) : h;
 }
 
-static void take_frame(hki_tcp_port_t *p, hki_link *l)
+static void take_frame(hki_tcp_port_t *p, held_frame h)
 {
+    hki_link *l = h.link, *own = accepted(p, l->peer, 0);
     p->taken[l->peer]++;
-    if (dialed(p, l->peer, 0)) dialed(p, l->peer, 0)->had_last = l->out;
-    const bool was_full = l->complete == HKI_READ_AHEAD;
-    l->first = (l->first + 1) % HKI_READ_AHEAD;
-    l->complete--;
-    if (was_full) hki_link_read(l); /* what waited in the inbox or the socket */
+    if (own) own->had_last = !l->is_shared;
+    hki_link_release(l, h.position);
+    if (l->is_shared) hki_shared_release(l);
 }
 
 static hki_assembly *assembly_of(const hki_tcp_port_t *p, uint32_t peer)
@@ -260,14 +283,14 @@ static hki_go peek_assembled(hki_tcp_port_t *p, uint32_t peer, hki_msg *m)
 {
     hki_assembly *a = assembly_of(p, peer);
     while (!a->complete) {
-        hki_link *l = holding(p, peer);
-        if (!l) return HKI_NOT_YET;
-        if (!hki_stripe_append(a, &l->frame[l->first], l->read_ahead + l->first * l->ahead_room,
+        const held_frame h = holding(p, peer);
+        if (!h.link) return HKI_NOT_YET;
+        if (!hki_stripe_append(a, &h.link->frame[h.slot], hki_link_payload(h.link, h.slot),
                                p->port.slot_bytes)) {
             hki_port_break(&p->port, HK_CORRUPT, peer);
             return HKI_BROKEN;
         }
-        take_frame(p, l);
+        take_frame(p, h);
     }
     *m = (hki_msg){a->data, a->bytes, a->fingerprint, UINT64_MAX, false};
     return HKI_GO;
@@ -278,14 +301,14 @@ static hki_go peek(hki_port *port, uint32_t peer, hki_msg *m)
     hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     if (is_others_turn(p)) return HKI_NOT_YET;
     if (assembly_of(p, peer)->bytes) return peek_assembled(p, peer, m);
-    const hki_link *l = next_frame(p, peer);
-    if (!l) return HKI_NOT_YET;
-    if (l->frame[l->first].fragment || l->frame[l->first].compressed)
-        return peek_assembled(p, peer, m);
-    m->placed = l->place[l->first] != NULL;
-    m->data = m->placed ? l->place[l->first] : l->read_ahead + l->first * l->ahead_room;
-    m->bytes = l->frame[l->first].bytes;
-    m->fingerprint = l->frame[l->first].fingerprint;
+    const held_frame h = next_frame(p, peer);
+    if (!h.link) return HKI_NOT_YET;
+    const hki_frame *f = &h.link->frame[h.slot];
+    if (f->fragment || f->compressed) return peek_assembled(p, peer, m);
+    m->placed = h.link->place[h.slot] != NULL;
+    m->data = hki_link_payload(h.link, h.slot);
+    m->bytes = f->bytes;
+    m->fingerprint = f->fingerprint;
     m->mask = UINT64_MAX;
     return HKI_GO;
 }
@@ -303,22 +326,22 @@ static void release(hki_port *port, uint32_t peer)
 {
     hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     hki_assembly *a = assembly_of(p, peer);
-    hki_link *l = a->complete ? NULL : holding(p, peer);
+    const held_frame h = a->complete ? (held_frame){0} : holding(p, peer);
+    const hki_link *l = h.link;
     HKI_DEBUG_ASSERT(l || a->complete); /* there was a peek */
     hki_expected *e = &p->comm->expected[p->fifos + peer];
     atomic_store_explicit(&p->comm->others[peer].moved, true, memory_order_relaxed);
     /* If this is not the message that is stored at its place, another one of the same number is.
      * The memory there will soon be its owner's again. */
-    if (HKI_UNLIKELY(e->taken && (!l || !l->place[l->first])))
-        hki_port_break(port, HK_CORRUPT, peer);
+    if (HKI_UNLIKELY(e->taken && (!l || !l->place[h.slot]))) hki_port_break(port, HK_CORRUPT, peer);
     e->place = NULL;
     e->taken = false;
     port->stats.messages_received++;
-    const size_t bytes = l ? l->frame[l->first].bytes : a->bytes;
+    const size_t bytes = l ? l->frame[h.slot].bytes : a->bytes;
     port->stats.bytes_received += bytes;
     p->in_turn += bytes;
     if (l)
-        take_frame(p, l);
+        take_frame(p, h);
     else
         *a = (hki_assembly){.data = a->data};
 }
@@ -328,9 +351,9 @@ static void hold(hki_port *port, bool more)
     hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     p->held = more;
     for (uint32_t i = 0; !more && i < port->ranks; i++) {
-        hki_link *out = dialed(p, i, 0), *in = accepted(p, i, 0);
-        if (out && out->q_used) hki_link_write(out);
-        if (in && in->q_used) hki_link_write(in);
+        hki_link *const links[] = {shared(p, i, true), shared(p, i, false), dialed(p, i, 0)};
+        for (size_t k = 0; k < HKI_COUNT(links); k++)
+            if (links[k] && links[k]->q_used) hki_link_write(links[k]);
     }
 }
 
@@ -354,6 +377,7 @@ static hki_go connect_peer(hki_port *port, uint32_t peer)
     const hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     size_t worst = HKI_GO;
     if (p->comm->tcp->rate) return HKI_BROKEN; /* the rate limit is not thread-safe */
+    if (!dialed(p, peer, 0)) worst = dial(p->comm->control, p->comm->peers[peer]->process, 0, 0);
     for (uint32_t channel = 0; channel < p->channel && !dialed(p, peer, 0); channel++)
         worst = hki_max(worst, dial(p->comm, peer, channel, 0));
     return worst ? (hki_go)worst : dial(p->comm, peer, p->channel, p->worker);

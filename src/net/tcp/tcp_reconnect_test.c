@@ -25,8 +25,18 @@ bool __wrap_hki_tcp_read_sample(int fd, hki_tcp_sample *sample)
 
 size_t __wrap_hki_tcp_unsent(int fd) { return unsent_bytes; }
 
-static hki_link *dialed(void) { return comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)]; }
-static hki_link *accepted(void) { return comm(1)->in[hki_tcp_at(comm(1), 0, 0, 0)]; }
+/* The channel of the link under test: 0, or that of the shared one. */
+static uint32_t channel;
+
+static hki_link *dialed(void) { return comm(0)->out[hki_tcp_at(comm(0), channel, 1, 0)]; }
+static hki_link *accepted(void) { return comm(1)->in[hki_tcp_at(comm(1), channel, 0, 0)]; }
+
+/* Sends message 0, which opens the link under test. */
+static void open_link(bool is_shared)
+{
+    channel = is_shared ? hki_tcp_shared(comm(0)) : 0;
+    deliver(0, is_shared ? 8 : BYTES);
+}
 
 /* Both ends then see a reset, or both an end of file. Unlike a reset from the network, this one
  * discards what is in the dialer's socket. */
@@ -60,13 +70,30 @@ static void expect_message(uint32_t from, uint32_t number, size_t bytes)
         assert_false(step());
 }
 
-/* Each direction has more unread messages than are read ahead. Neither end has seen the close when
- * it sends again. */
+static void test_more_than_is_read_ahead_outlasts_a_connection(void **state)
+{
+    enum { UNREAD = HKI_READ_AHEAD + 2, LARGE = HKI_BACKWARD + 1 };
+    idle_ms = 5000;
+    open_link(false);
+    for (uint32_t k = 1; k <= UNREAD; k++)
+        assert_int_equal(send_message(w.port[0], 1, k, LARGE), HKI_GO);
+    do
+        assert_false(step());
+    while (__real_hki_tcp_unsent(dialed()->fd));
+    close_connection(false);
+    assert_int_equal(send_message(w.port[0], 1, UNREAD + 1, LARGE), HKI_GO);
+    while (dialed()->hello.serial == 1 || dialed()->q_used)
+        assert_false(step());
+    for (uint32_t k = 1; k <= UNREAD + 1; k++)
+        expect_message(0, k, LARGE);
+}
+
+/* Each direction has unread messages. Neither end has seen the close when it sends again. */
 static void test_a_connection_reopens_with_all_that_has_arrived(void **state)
 {
     enum { UNREAD = HKI_READ_AHEAD + 3, SMALL = 4000 };
     idle_ms = 5000;
-    deliver(0, BYTES);
+    open_link(true);
     for (uint32_t round = 0, k = 0; round < 4; round++, k += UNREAD + 1) {
         for (uint32_t i = k; i < k + UNREAD; i++)
             for (uint32_t r = 0; r < 2; r++)
@@ -84,13 +111,13 @@ static void test_a_connection_reopens_with_all_that_has_arrived(void **state)
             for (uint32_t r = 0; r < (resets && i < k + UNREAD ? 1 : 2); r++)
                 expect_message(r, i + !r, SMALL);
     }
-    assert_null(comm(1)->out[hki_tcp_at(comm(1), 0, 0, 0)]);
+    assert_null(hki_shared_link(comm(1), 0, true));
 }
 
 static void test_a_busy_connection_reopens(void **state)
 {
     idle_ms = 0;
-    deliver(0, BYTES);
+    open_link(false);
     close_connection(true);
     assert_int_equal(send_message(w.port[0], 1, 1, BYTES), HKI_GO);
     expect_message(0, 1, BYTES);
@@ -100,7 +127,7 @@ static void test_a_busy_connection_reopens(void **state)
 static void test_reconnecting_ends_if_the_peer_lives(void **state)
 {
     hki_board *b = w.board[0];
-    deliver(0, BYTES);
+    open_link(false);
     assert_false(b->ops->is_reconnecting(b, 1));
     close_connection(true);
     hki_link_read(dialed());
@@ -116,7 +143,7 @@ static void reset_between_reserve_and_commit(void)
     const hki_outgoing message = {.peers = &peer, .n = 1, .bytes = 8};
     void *at;
     hki_places places = {.at = &at};
-    deliver(0, BYTES);
+    open_link(true);
     assert_int_equal(w.port[1]->ops->reserve(w.port[1], &message, &places), HKI_GO);
     memcpy(at, "payload", 8);
     close_connection(true);
@@ -153,7 +180,7 @@ static void test_nothing_stays_queued_for_a_rank_that_is_gone(void **state)
 /* The kernel delays its acknowledgements. */
 static void test_unacknowledged_data_may_have_arrived(void **state)
 {
-    deliver(0, BYTES);
+    open_link(false);
     unsent_bytes = 1;
     close_connection(true);
     UNTIL(dialed()->state != HKI_UP);
@@ -174,7 +201,7 @@ static int close_one_end(hki_link *l)
 /* Rank 1 reads only when a socket is ready, as it does in a larger job. */
 static void test_a_message_behind_the_hello_is_read(void **state)
 {
-    deliver(0, BYTES);
+    open_link(true);
     assert_int_equal(send_message(w.port[0], 1, 1, 8), HKI_GO);
     const int kept = close_one_end(dialed());
     hki_tcp_dial_next(dialed());
@@ -188,7 +215,7 @@ static void test_a_message_behind_the_hello_is_read(void **state)
 
 static void test_the_acceptor_asks_for_a_new_connection(void **state)
 {
-    deliver(0, BYTES);
+    open_link(false);
     const int kept = close_one_end(accepted());
     while (accepted()->state != HKI_UP)
         step_ahead();
@@ -199,19 +226,19 @@ static void test_the_acceptor_asks_for_a_new_connection(void **state)
 
 static void test_a_reset_frame_is_checked(void **state)
 {
-    deliver(0, BYTES);
-    const hki_link *control = hki_remote_link(remote(0), 1);
+    open_link(false);
+    const hki_link *control = hki_remote_dial(remote(0), 1);
     hki_frame f = {.kind = HKI_FRAME_RESET, .seq = (dialed()->hello.serial - 1ULL) << 32};
-    assert_false(hki_remote_on_reset(dialed(), &f));
-    assert_true(hki_remote_on_reset(control, &f)); /* of an earlier socket */
+    assert_false(hki_remote_on_reset(remote(0), 1, dialed(), &f));
+    assert_true(hki_remote_on_reset(remote(0), 1, control, &f)); /* of an earlier socket */
     assert_int_equal(dialed()->state, HKI_UP);
     f.seq = hki_tcp_workers(comm(0)) * (uint64_t)HKI_LINK_INDEXES;
-    assert_false(hki_remote_on_reset(control, &f));
+    assert_false(hki_remote_on_reset(remote(0), 1, control, &f));
 }
 
 static void test_a_rank_that_finalizes_waits_for_the_comparison(void **state)
 {
-    deliver(0, BYTES);
+    open_link(false);
     close_connection(true);
     hki_link_read(dialed());
     dialed()->created_us = UINT64_MAX / 2; /* the wait has a limit */
@@ -225,7 +252,7 @@ enum { BOTH_ENDS, SENDER, RECEIVER };
 /* Leaves one control link or none. No new connection gets a reply. */
 static void stall_new_connections(bool has_control_link)
 {
-    UNTIL(!has_control_link || hki_remote_link(remote(1), 0)->state == HKI_UP);
+    UNTIL(!has_control_link || hki_remote_dial(remote(1), 0)->state == HKI_UP);
     for (uint32_t r = 0; r < 2; r++)
         hki_epoll_del(comm(r)->tcp->epoll, comm(r)->tcp->listener);
 }
@@ -234,7 +261,7 @@ static void stall_new_connections(bool has_control_link)
 static void lose_message(uint32_t from, int closed, bool is_partial, bool stalls)
 {
     uint8_t lost[HKI_FRAME_HEAD + 8];
-    deliver(0, BYTES);
+    open_link(true);
     if (stalls) stall_new_connections(true);
     hki_link *sender = from ? accepted() : dialed(), *receiver = from ? dialed() : accepted();
     assert_int_equal(send_message(w.port[from], !from, !from, 8), HKI_GO);
@@ -267,7 +294,7 @@ static void test_both_ends_learn_of_a_lost_message(void **state)
 
 static void test_a_data_link_tells_of_a_loss_without_a_control_link(void **state)
 {
-    deliver(0, BYTES);
+    open_link(false);
     stall_new_connections(false);
     remote(0)->others[1].lost_us = hki_now_us();
     idle_ms = 0; /* the peer may have ended, and still deliver */
@@ -281,7 +308,7 @@ static void test_a_data_link_tells_of_a_loss_without_a_control_link(void **state
 
 static void test_equal_counts_keep_a_link_that_cannot_reopen(void **state)
 {
-    deliver(0, BYTES);
+    open_link(false);
     stall_new_connections(true);
     const int kept = close_one_end(dialed());
     while (!accepted()->notified_us)
@@ -321,6 +348,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(test_a_connection_reopens_with_all_that_has_arrived),
         PRIVATE(test_a_connection_reopens_with_all_that_has_arrived),
+        TEST(test_more_than_is_read_ahead_outlasts_a_connection),
+        PRIVATE(test_more_than_is_read_ahead_outlasts_a_connection),
         TEST(test_a_busy_connection_reopens),
         PRIVATE(test_a_busy_connection_reopens),
         TEST(test_reconnecting_ends_if_the_peer_lives),

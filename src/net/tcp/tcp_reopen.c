@@ -29,7 +29,7 @@ static bool read_rest(hki_link *l)
 /* Sets `arrived`. Returns whether the inbox ends with a whole frame. */
 static bool count_arrived(hki_link *l)
 {
-    size_t at = l->reading ? l->frame[(l->first + l->complete) % HKI_READ_AHEAD].bytes - l->got : 0;
+    size_t at = l->reading ? l->frame[l->order[l->complete]].bytes - l->got : 0;
     l->arrived = l->received;
     for (hki_frame f; at + HKI_FRAME_HEAD <= l->inbox_bytes; at += HKI_FRAME_HEAD + f.bytes) {
         if (!hki_frame_parse(l->inbox + at, l->ahead_room, &f)) return false;

@@ -72,7 +72,7 @@ static void an_address_that_works_is_kept(void **state)
     hki_address_pack("127.0.0.9", w.peer[1].address[0]);
     hki_address_pack("127.0.0.1", w.peer[1].address[1]);
     deliver(0, 8);
-    assert_int_equal(comm(0)->others[1].address, 2);
+    assert_int_equal(hki_tcp_process(comm(0), 1)->address, 2);
     assert_int_equal(hki_tcp_dial_rank(comm(0), 1, 1, 0)->address, 2);
 }
 
@@ -204,7 +204,7 @@ static void who_asks_too_early_hears_that_the_process_lives(void **state)
     for (; !remote(0)->others[1].answered_us; move())
         b->ops->gone(b, 1, hki_now_us());
     assert_int_equal(b->ops->presence(b, 1, hki_now_us(), &since), HKI_PRESENT);
-    assert_int_equal(comm(0)->out[hki_tcp_at(comm(0), 2, 1, 0)]->state, HKI_GREETING);
+    assert_false(remote(0)->others[1].joined);
     comm(1)->shape.uid--;
 }
 
@@ -224,7 +224,7 @@ static uint64_t ask(const hki_link **l)
     const uint64_t begin = hki_now_us(), asked = begin + 50000;
     w.board[0]->ops->gone(w.board[0], 1, begin);
     assert_int_equal(silent_since(asked), asked);
-    *l = comm(0)->out[hki_tcp_at(comm(0), 2, 1, 0)];
+    *l = control_link(0);
     while ((*l)->state == HKI_DIALING)
         w.end[0]->ops->progress(w.end[0]);
     return asked;
@@ -251,9 +251,10 @@ static void a_refusal_is_read_before_a_host_is_unreachable(void **state)
     assert_int_equal(bind(reserved, (struct sockaddr *)&closed, size), 0);
     assert_int_equal(getsockname(reserved, (struct sockaddr *)&closed, &size), 0);
     w.peer[1].port = ntohs(closed.sin_port);
+    update_peers();
     hki_remote_peer *peer = &remote(0)->others[1];
     peer->lost_us = peer->draining_us = hki_now_us() - 2 * (uint64_t)HKI_GRACE_US;
-    const hki_link *l = hki_remote_link(remote(0), 1);
+    const hki_link *l = hki_remote_dial(remote(0), 1);
     assert_true(hki_poll_fd(l->fd, true, hki_now_us() + 20000000));
     hki_board *b = w.board[0];
     uint64_t since_us;
@@ -263,13 +264,18 @@ static void a_refusal_is_read_before_a_host_is_unreachable(void **state)
     close(reserved);
 }
 
+static hki_remote_job *job_of_0(void) { return ((hki_control *)w.end[0])->jobs; }
+static bool is_silent(uint64_t now_us) { return hki_job_silent(job_of_0(), 1, now_us); }
+
 /* At its address another process of the job answers: this is no sign of life. */
 static void another_process_does_not_answer_for_it(void **state)
 {
     const hki_link *l;
-    const uint64_t token = ++w.peer[1].token, asked = ask(&l);
+    w.peer[1].token++;
+    update_peers();
+    const uint64_t asked = ask(&l);
     UNTIL(l->fd < 0);
-    assert_non_null(hki_silence_of(remote(0)->control, token, asked));
+    assert_true(is_silent(asked));
 }
 
 /* Rank 0 asks rank 1, which does not answer, and leaves. Returns when it has asked. */
@@ -296,19 +302,19 @@ static void silence_goes_on_in_the_next_communicator(void **state)
 static void an_answer_may_come_after_the_end(void **state)
 {
     const uint64_t asked = ask_and_leave();
-    while (hki_silence_of((hki_control *)w.end[0], TOKEN + 1, asked))
+    while (is_silent(asked))
         move();
     join(0, UID + 1);
     w.board[0]->ops->gone(w.board[0], 1, asked + 100000);
     assert_int_equal(silent_since(asked + 500000), asked + 500000);
 }
 
-static void check_still_silent(uint64_t token, uint64_t asked)
+static void check_still_silent(uint64_t asked)
 {
-    hki_tcp *t = (hki_tcp *)w.end[0];
-    assert_int_equal(t->links->state, HKI_LISTENING);
-    UNTIL(t->links->state == HKI_CLOSED);
-    assert_non_null(hki_silence_of((hki_control *)t, token, asked));
+    const hki_link *l = hki_job_link(job_of_0(), 1);
+    assert_true(l->fd >= 0);
+    UNTIL(l->fd < 0);
+    assert_true(is_silent(asked));
 }
 
 static void a_reset_after_the_end_is_no_answer(void **state)
@@ -317,19 +323,20 @@ static void a_reset_after_the_end_is_no_answer(void **state)
     leave(1);
     w.end[1]->ops->close(w.end[1]);
     w.end[1] = NULL;
-    check_still_silent(TOKEN + 1, asked);
+    check_still_silent(asked);
 }
 
 static void another_process_does_not_answer_after_the_end(void **state)
 {
-    const uint64_t token = ++w.peer[1].token;
-    check_still_silent(token, ask_and_leave());
+    w.peer[1].token++;
+    update_peers();
+    check_still_silent(ask_and_leave());
 }
 
 static void goodbye_is_no_failure(void **state)
 {
     hki_failure_report n;
-    deliver(1, 100);
+    deliver(1, SLOT);
     assert_int_equal(send_message(w.port[0], 1, 2, SLOT), HKI_GO);
     leave(0);
     UNTIL(w.board[1]->ops->gone(w.board[1], 0, hki_now_us()) == HK_PEER_LEFT);
@@ -341,7 +348,7 @@ static void a_link_that_breaks_in_a_message_is_a_lost_peer(void **state)
 {
     hki_failure_report n;
     deliver(1, 100);
-    hki_link *l = comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)];
+    hki_link *l = hki_shared_link(comm(0), 1, true);
     const ssize_t written = l->seal ? hki_seal_write2(l->seal, l->fd, "", 1, NULL, 0)
                                     : hki_sock_write(l->fd, "", 1);
     assert_int_equal(written, 1);
@@ -357,10 +364,10 @@ static void a_link_that_breaks_in_a_message_is_a_lost_peer(void **state)
 static hki_link *greet_one(void)
 {
     assert_int_equal(send_message(w.port[0], 1, 1, 100), HKI_GO);
-    hki_link *l = comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)];
+    hki_link *l = hki_shared_link(comm(0), 1, true);
     while (l->state == HKI_DIALING)
         w.end[0]->ops->progress(w.end[0]);
-    while (!comm(1)->in[hki_tcp_at(comm(1), 0, 0, 0)])
+    while (!hki_shared_link(comm(1), 0, false))
         w.end[1]->ops->progress(w.end[1]);
     assert_int_equal(l->state, HKI_GREETING);
     return l;
@@ -383,7 +390,7 @@ static void who_dials_again_is_not_lost(void **state)
 {
     hki_failure_report n;
     hki_link_broke(greet_one());
-    for (hki_link *in = comm(1)->in [hki_tcp_at(comm(1), 0, 0, 0)]; in->state == HKI_UP;)
+    for (hki_link *in = hki_shared_link(comm(1), 0, false); in->state == HKI_UP;)
         w.end[1]->ops->progress(w.end[1]);
     assert_false(hears(1, &n, UINT64_MAX));
     assert_false(hears(0, &n, hki_now_us())); /* dials */
@@ -402,8 +409,7 @@ static void nobody_listens_there_any_more(void **state)
     while (b->ops->gone(b, 1, hki_now_us()) != HK_PEER_LOST)
         move();
     assert_false(hears(0, &n, UINT64_MAX));
-    hki_control *t = remote(0)->control;
-    t->broken[t->nbroken++] = w.peer[1].token; /* of another communicator */
+    process(0)->has_broken = true; /* a link of another communicator */
     assert_true(hears(0, &n, UINT64_MAX));
     assert_int_equal(n.culprit, 1);
 }
@@ -411,12 +417,11 @@ static void nobody_listens_there_any_more(void **state)
 /* It may have died just as this rank connected: that must show before long. */
 static void an_attempt_is_repeated_at_once_if_a_link_broke(void **state)
 {
-    hki_tcp_comm *c = comm(0);
-    hki_link *l = hki_tcp_dial_rank(c, 1, hki_tcp_control(c), 0);
+    hki_link *l = hki_remote_dial(remote(0), 1);
     hki_link_broke(l);
     assert_int_equal(w.board[0]->ops->gone(w.board[0], 1, hki_now_us()), HK_OK);
     assert_true(l->fd < 0);
-    remote(0)->control->broken[remote(0)->control->nbroken++] = w.peer[1].token;
+    remote(0)->job->has_broken = process(0)->has_broken = true;
     assert_int_equal(w.board[0]->ops->gone(w.board[0], 1, hki_now_us()), HK_OK);
     assert_true(l->fd >= 0);
 }
@@ -427,7 +432,7 @@ static void a_changed_record_is_no_message(void **state)
     hki_failure_report n;
     SKIP_IF(!w.job->sodium, "needs libsodium");
     deliver(0, 8);
-    const hki_link *l = comm(0)->out[hki_tcp_at(comm(0), 0, 1, 0)];
+    const hki_link *l = hki_shared_link(comm(0), 1, true);
     const uint8_t record[100] = {8};
     assert_int_equal(hki_write_full(l->fd, record, sizeof record, UINT64_MAX), 0);
     UNTIL(hears(1, &n, hki_now_us()));
@@ -502,7 +507,7 @@ static void who_asks_does_not_keep_the_last_descriptor(void **state)
     SKIP_IF(!w.job->sodium, "needs libsodium");
     w.board[0]->ops->gone(w.board[0], 1, begin);
     w.board[0]->ops->gone(w.board[0], 1, begin + 50000);
-    const hki_link *l = comm(0)->out[hki_tcp_at(comm(0), 2, 1, 0)];
+    const hki_link *l = control_link(0);
     const struct rlimit usual = use_up_descriptors();
     while (l->state == HKI_DIALING)
         w.end[0]->ops->progress(w.end[0]);
@@ -510,7 +515,7 @@ static void who_asks_does_not_keep_the_last_descriptor(void **state)
         w.end[1]->ops->progress(w.end[1]);
     assert_int_equal(asked->door->n, 0);
     assert_true(asked->spare >= 0);
-    while (hki_silence_of((hki_control *)w.end[0], TOKEN + 1, begin + 50000))
+    while (is_silent(begin + 50000))
         w.end[0]->ops->progress(w.end[0]);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &usual), 0);
 }

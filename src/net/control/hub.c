@@ -1,0 +1,142 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Handles processes that cannot be dialed. One process of a job, the hub, has a control link to
+ * each on another machine, in whichever direction works. It passes on requests to connect back. It
+ * also knows whether a port refuses because its process has ended, or because of a firewall. */
+#include "net/control/remote.h"
+
+#include "net/tcp/tcp_reverse.h"
+#include "os/os.h"
+
+/* For the hub's link to arrive, and before the next process replaces one that has ended. */
+#define HUB_US 1000000
+/* For a process that lives to open a control link, or reverse connections. An idle one takes each
+ * step of a handshake only every 200 ms. */
+#define LINK_US 3000000
+#define REVERSE_US 5000000
+#define ROUND_TRIPS 10 /* in addition to either */
+
+static hki_link *link_up(const hki_remote_job *job, uint32_t process)
+{
+    hki_link *l = hki_job_link(job, process);
+    return l && l->state == HKI_UP ? l : NULL;
+}
+
+void hki_hub_open(hki_remote_job *job)
+{
+    job->hub_us = hki_now_us();
+    for (uint32_t p = 1; job->tcp.shape.rank == 0 && p < job->tcp.shape.ranks; p++)
+        if (hki_job_is_remote(job, p) && hki_tcp_has_spare_descriptors()) hki_job_dial(job, p);
+}
+
+static bool is_alive(const hki_remote_job *job, uint32_t process, uint64_t now_us)
+{
+    const uint64_t confirmed_us = job->processes[process].confirmed_us;
+    return link_up(job, process) || (confirmed_us && now_us < confirmed_us + LINK_US);
+}
+
+void hki_hub_on_blocked(const hki_link *l, bool is_refused)
+{
+    hki_remote_job *job = hki_tcp_job(l->comm);
+    const uint32_t process = hki_link_process(l), self = job->tcp.shape.rank;
+    hki_remote_process *p = &job->processes[process];
+    const uint64_t now_us = hki_now_us();
+    if (is_refused && p->state == HKI_PROCESS_OPEN)
+        hki_job_set_state(job, process, HKI_PROCESS_REFUSING);
+    if (p->state >= HKI_PROCESS_REFUSED || now_us < p->requested_us + HKI_HEARTBEAT_US) return;
+    hki_link *way = link_up(job, process);
+    if (!way && job->hub != self && job->hub != process && !(way = link_up(job, job->hub)))
+        hki_job_dial(job, job->hub);
+    if (!way) return;
+    p->requested_us = now_us;
+    hki_link_note(way, &(hki_frame){.kind = HKI_FRAME_CONNECT_BACK, .seq = process, .extra = self},
+                  NULL);
+    if (is_alive(job, process, now_us)) hki_query_hide(job, process);
+}
+
+static void forward_request(hki_remote_job *job, hki_link *from, const hki_frame *f)
+{
+    const uint32_t process = (uint32_t)f->seq;
+    const hki_process_state state = job->processes[process].state;
+    hki_link *to = link_up(job, process);
+    hki_frame reply = {.kind = HKI_FRAME_PROCESS, .seq = process, .extra = HKI_PROCESS_IS_ALIVE};
+    if (state >= HKI_PROCESS_REFUSED)
+        reply.extra = state == HKI_PROCESS_LEFT ? HKI_PROCESS_HAS_LEFT : HKI_PROCESS_HAS_ENDED;
+    else if (to)
+        hki_link_note(to, f, NULL);
+    else
+        return (void)hki_job_dial(job, process);
+    hki_link_note(from, &reply, NULL);
+}
+
+static void record_reply(hki_remote_job *job, uint32_t process, uint32_t reply)
+{
+    hki_remote_process *p = &job->processes[process];
+    if (reply == HKI_PROCESS_IS_ALIVE) {
+        p->confirmed_us = hki_now_us();
+        hki_query_hide(job, process);
+    } else if (p->state != HKI_PROCESS_OPEN && !link_up(job, process)) {
+        hki_job_set_state(job, process,
+                          reply == HKI_PROCESS_HAS_LEFT ? HKI_PROCESS_LEFT : HKI_PROCESS_REFUSED);
+    }
+}
+
+bool hki_hub_on_frame(hki_link *l, const hki_frame *f)
+{
+    hki_remote_job *job = hki_tcp_job(l->comm);
+    const uint32_t self = job->tcp.shape.rank, n = job->tcp.shape.ranks;
+    if (f->seq >= n || f->seq == l->peer) return false;
+    if (f->kind == HKI_FRAME_PROCESS) {
+        if (f->seq == self || f->extra > HKI_PROCESS_HAS_LEFT) return false;
+        record_reply(job, (uint32_t)f->seq, f->extra);
+    } else if (f->seq == self) {
+        if (f->extra >= n || f->extra == self) return false;
+        hki_reverse_offer(&job->tcp, f->extra);
+    } else {
+        if (f->extra != l->peer) return false;
+        forward_request(job, l, f);
+    }
+    return true;
+}
+
+static uint64_t with_round_trips(const hki_remote_job *job, uint64_t us)
+{
+    return us + ROUND_TRIPS * hki_job_control(job)->round_trip_us;
+}
+
+/* A process whose own link has ended would open another, if it lived. No idle timeout explains the
+ * end of a busy link, so that needs no wait. */
+static void decide(hki_remote_job *job, uint32_t process, uint64_t now_us)
+{
+    const hki_remote_process *p = &job->processes[process];
+    const bool lives = is_alive(job, process, now_us);
+    const uint64_t cut_us = job->tcp.others[process].cut_us;
+    const bool is_late = now_us > p->since_us + with_round_trips(job, lives ? REVERSE_US : LINK_US);
+    if (!lives && p->has_broken && (is_late || (cut_us && cut_us + HUB_US > p->since_us)))
+        hki_job_set_state(job, process, HKI_PROCESS_REFUSED);
+    else if (is_late)
+        hki_job_set_state(job, process, HKI_PROCESS_BLOCKED);
+}
+
+void hki_hub_check(hki_remote_job *job, uint64_t now_us)
+{
+    for (uint32_t p = 0; p < job->tcp.shape.ranks; p++)
+        if (job->processes[p].state == HKI_PROCESS_REFUSING) decide(job, p, now_us);
+    const hki_remote_process *hub = &job->processes[job->hub];
+    if (hub->state >= HKI_PROCESS_REFUSED) {
+        if (now_us > hub->since_us + HUB_US) job->hub++; /* at most up to this process */
+    } else if (now_us > job->hub_us + HUB_US && hki_job_is_remote(job, job->hub) &&
+               !link_up(job, job->hub) && hki_tcp_has_spare_descriptors()) {
+        hki_job_dial(job, job->hub);
+    }
+}
+
+bool hki_remote_is_blocked(hki_board *b, uint32_t rank, uint64_t now_us, bool *is_final)
+{
+    const hki_remote *c = hki_remote_of(b);
+    const uint32_t process = c->tcp.peers[rank]->process;
+    const hki_remote_process *p = &c->job->processes[process];
+    *is_final = p->state == HKI_PROCESS_BLOCKED;
+    return *is_final || (!c->job->tcp.others[process].address && p->state < HKI_PROCESS_REFUSED &&
+                         now_us < p->requested_us + LINK_US && is_alive(c->job, process, now_us));
+}

@@ -1,0 +1,47 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "net/tcp/tcp_shared.h"
+
+#include "os/os.h"
+
+#define CREDITS_DUE (HKI_SHARED_CREDITS / 2)
+
+/* If both ranks have dialed at once, they settle on the link of the lower one. */
+static hki_link *select_link(hki_tcp_comm *c, uint32_t peer)
+{
+    hki_link *in = hki_shared_link(c, peer, false), *out = hki_shared_link(c, peer, true);
+    const bool is_usable = in && in->state == HKI_UP && (in->used || in->hello.waiting);
+    if (is_usable && (!out || peer < c->shape.rank)) return in;
+    return out ? out : hki_tcp_dial_rank(c, peer, hki_tcp_shared(c), 0);
+}
+
+hki_link *hki_shared_route(hki_tcp_comm *c, uint32_t peer, const hki_link *own)
+{
+    hki_link *l = select_link(c, peer);
+    if (!l) return NULL;
+    /* Traffic in one direction is cheaper without CREDIT frames. */
+    const bool is_one_way = !l->used && l->written >= CREDITS_DUE;
+    if (own && own->state == HKI_UP && (l->state != HKI_UP || is_one_way)) return NULL;
+    if (HKI_LIKELY(hki_link_credits_used(l) < CREDITS_DUE)) return l;
+    if (l->state == HKI_UP && !own && hki_link_credits_used(l) == HKI_SHARED_CREDITS)
+        hki_link_read(l);
+    /* If this process ends, a CREDIT frame resets its socket, which discards what is still there.
+     */
+    if (l->state == HKI_UP && hki_tcp_untransmitted(l->fd)) return NULL;
+    return hki_link_credits_used(l) < HKI_SHARED_CREDITS ? l : NULL;
+}
+
+void hki_shared_prepare(hki_link *l, hki_frame *f, uint32_t channel)
+{
+    f->is_shared = true;
+    f->channel = (uint8_t)channel;
+    f->released = l->credits.reported = l->credits.released;
+    l->credits.taken++;
+}
+
+void hki_shared_release(hki_link *l)
+{
+    if ((uint8_t)(++l->credits.released - l->credits.reported) < CREDITS_DUE) return;
+    if (l->state != HKI_UP || l->goodbye || l->comm->peers[l->peer]->exits) return;
+    l->credits.reported = l->credits.released;
+    hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_CREDIT, .extra = l->credits.released}, NULL);
+}

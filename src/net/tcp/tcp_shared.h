@@ -1,0 +1,28 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * One link carries a communicator's small messages between two ranks, of all channels and in both
+ * directions. That saves connections, and an exchange on one socket takes about a third less time
+ * than on two, since its messages carry the acknowledgements (measured over loopback).
+ *
+ * The receiver always has room for them, so an unread message blocks no other. A sender without
+ * credit takes the channel's own link instead. The engine's lock is held. */
+#ifndef HKI_TCP_SHARED_H
+#define HKI_TCP_SHARED_H
+
+#include "net/tcp/tcp_link.h"
+
+/* Returns the shared link that this rank has dialed, or the one that it has accepted, or NULL. */
+static inline hki_link *hki_shared_link(const hki_tcp_comm *c, uint32_t peer, bool out)
+{
+    return (out ? c->out : c->in)[hki_tcp_at(c, hki_tcp_shared(c), peer, 0)];
+}
+
+/* Returns the shared link for a small message, or NULL if it should take its channel's link `own`,
+ * which may not exist yet. */
+hki_link *hki_shared_route(hki_tcp_comm *, uint32_t peer, const hki_link *own);
+/* Takes a credit for an outgoing DATA frame, and completes its header. */
+void hki_shared_prepare(hki_link *, hki_frame *, uint32_t channel);
+/* Returns the credit of a message that was released. */
+void hki_shared_release(hki_link *);
+
+#endif
