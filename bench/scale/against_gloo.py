@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import functools
+import gc
 import json
 import multiprocessing
 import os
@@ -185,6 +186,7 @@ def cells(gloo: list[Cost], ours: list[Cost]) -> list[str]:
 def compare(args: argparse.Namespace, secret: str) -> None:
     os.environ.update(GLOO_SOCKET_IFNAME="eth0", HOCKET_SECRET_FILE=secret, HOCKET_QUIET="1")
     create_hosts(max(args.hosts), args.ms)
+    gc.freeze()  # a collection in a rank would copy each page that holds an inherited object
     rows = []
     for hosts in args.hosts:
         jobs = interleave(BACKENDS, args.rounds, functools.partial(run_job, args, hosts))
