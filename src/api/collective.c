@@ -3,6 +3,7 @@
  * issues a task. Nothing is sent until the task is submitted. So an error before that leaves the
  * communicator and the other ranks as they were. */
 #include "api/check.h"
+#include "comm/link_update.h"
 #include "plan/reduction.h"
 #include "plan/resize.h"
 
@@ -288,6 +289,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
     char error[160];
     hki_wish wish;
     hki_location where;
+    if (HKI_UNLIKELY(comm->link_update != NULL)) hki_link_update_apply(comm);
     hk_status status = check(comm, g, &c, &in, &out);
     if (!status)
         status = hki_locate_buffers(comm, g->op, in ? g->send : NULL, out ? g->recv : NULL, &o,
@@ -298,13 +300,15 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
     if (!status) status = wished_algorithm(comm, c.op, &o, &wish);
     if (!status) status = hki_wire_choose(comm, o.wire, wish, &c);
     if (status) return status;
+    const bool may_repeat = comm->fast_path || hki_link_update_note(comm, &c, &o);
     if (where.gpu != HKI_HOST && !where.host_access)
         return launch_on_gpu(comm, g, &c, wish, &where, &o, request);
     hki_entry *e = (request && !g->try_now ? hki_cache_get_exact : hki_cache_get)(
         &comm->tasks.cache, &c, wish, o.tag, &status, error);
     if (!e) return hki_error(comm, status, "%s", error);
     if (where.gpu != HKI_HOST) return launch(comm, g, e, in, out, &where, &o, request);
-    if (!options && !e->stray && (!g->redop || hki_redop_number(g->redop) < HK_REDOPS)) {
+    if (may_repeat && !options && !e->stray &&
+        (!g->redop || hki_redop_number(g->redop) < HK_REDOPS)) {
         hki_memo *m = &comm->memo[g->op];
         *m = (hki_memo){.entry = e,
                         .built = e->built,

@@ -2,14 +2,12 @@
  * Creates and frees communicators. The constructors of lifecycle.h determine their members. */
 #include "comm/comm.h"
 
-#include "comm/latency.h"
-#include "comm/link_probe.h"
+#include "comm/link_update.h"
+#include "comm/links.h"
 #include "bootstrap/launchers/launch.h"
 #include "comm/recovery/membership.h"
-#include "comm/threads.h"
 #include "diag/log.h"
 #include "engine/fence.h"
-#include "os/tcp_info.h"
 
 #include <stdio.h>
 
@@ -88,93 +86,6 @@ static void choose_slots(hk_comm *comm, bool leaves_host, bool oversubscribed)
     s->slot_bytes = hki_max(s->slot_bytes, (size_t)s->ranks * HKI_LINE);
 }
 
-/* In MB/s; 0: it is not known of all. */
-static uint32_t slowest_link(const hk_comm *comm, const hki_layout *l)
-{
-    uint32_t least = UINT32_MAX;
-    for (uint32_t h = 0; h < l->hosts; h++)
-        least = (uint32_t)hki_min(least, comm->routes.peers[l->member[l->first[h]]]->link);
-    return least;
-}
-
-/* Fills rate[] by host. true: they are known, and differ by more than a quarter. Less may be
- * chance, and what is within that of the best counts as equal to it; so runs that are repeated
- * choose alike. */
-static bool links_differ(const hk_comm *comm, const hki_layout *l, uint32_t *rate)
-{
-    const uint32_t least = slowest_link(comm, l);
-    uint32_t best = 0;
-    for (uint32_t h = 0; h < l->hosts; h++) {
-        rate[h] = comm->routes.peers[l->member[l->first[h]]]->link;
-        best = (uint32_t)hki_max(best, rate[h]);
-    }
-    for (uint32_t h = 0; h < l->hosts; h++)
-        if (!hki_link_is_slower(rate[h], best)) rate[h] = best;
-    /* The stream probe varies too much for that. */
-    return least && hki_link_is_slower(least, best) && l->latency_ns < HKI_STREAM_PROBE_NS;
-}
-
-static uint64_t streams_at(const hki_layout *l, uint64_t mb_per_s)
-{
-    return mb_per_s * (l->latency_ns / 500) / hki_tcp_window_bytes() + 1;
-}
-
-/* Returns enough streams for rate times round trip. A host has several in any case: they shorten
- * slow start, and a lost packet slows only one of them. More take a measurement, because their
- * handshakes would congest a slow link. */
-static uint32_t streams_for_latency(const hki_layout *l, uint32_t probed)
-{
-    const uint64_t gigabit = hki_min(streams_at(l, 125), HKI_HOST_STREAMS),
-                   least = hki_max(gigabit, HKI_HOST_STREAMS / (l->hosts - 1)),
-                   measured = hki_max(streams_at(l, l->slowest_rate), probed);
-    return (uint32_t)hki_min(hki_max(least, measured), HKI_SOCKETS);
-}
-
-static uint32_t most_streams(const hk_comm *comm, const hki_layout *l)
-{
-    uint32_t probed = 0;
-    for (uint32_t r = 0; r < l->ranks; r++)
-        probed = (uint32_t)hki_max(probed, comm->routes.peers[r]->streams);
-    return l->latency_ns >= HKI_STREAM_PROBE_NS ? streams_for_latency(l, probed) : probed;
-}
-
-bool hki_comm_know_hosts(hk_comm *comm)
-{
-    const uint32_t ranks = comm->routes.shape.ranks;
-    uint32_t *of = hki_alloc(3 * sizeof *of * ranks); /* of a rank, then of a host */
-    if (!of) return false;
-    uint32_t *node = of + ranks, *l3 = node + ranks;
-    for (uint32_t r = 0; r < ranks; r++) {
-        of[r] = comm->routes.peers[r]->group;
-        node[r] = comm->routes.peers[r]->numa_node;
-        l3[r] = comm->routes.peers[r]->l3;
-    }
-    hki_layout *l = hki_layout_new(ranks, of);
-    if (l) hki_layout_set_locality(l, node, l3);
-    /* Rates between distant hosts say nothing of a group within one site. */
-    const bool has_rates = l && (hki_latency_apply(comm, l, of) < HKI_STREAM_PROBE_NS ||
-                                 l->latency_ns >= HKI_STREAM_PROBE_NS);
-    if (has_rates && links_differ(comm, l, of)) hki_layout_set_rates(l, of);
-    hki_free(of);
-    if (!l) return false;
-    hki_free(comm->layout);
-    comm->layout = l;
-    comm->tasks.cache.link = l->slowest_rate = has_rates && l->hosts > 1 ? slowest_link(comm, l)
-                                                                         : 0;
-    if (hki_layout_has_high_latency(l)) comm->routes.shape.latency_ns = l->latency_ns;
-    if (l->latency_ns >= HKI_STREAM_PROBE_NS && !comm->settings.sockets)
-        comm->routes.shape.sockets = streams_for_latency(
-            l, comm->routes.peers[comm->routes.shape.rank]->streams);
-    comm->routes.shape.has_link_rates = l->slowest_rate && l->latency_ns < HKI_STREAM_PROBE_NS;
-    comm->routes.shape.local_ranks = comm->tasks.local_ranks;
-    hki_threads_apply(comm, most_streams(comm, l));
-    comm->tasks.p2p.in_flight_bytes = hki_p2p_in_flight_bytes(l->slowest_rate,
-                                                              comm->routes.shape.latency_ns);
-    if (comm->routes.remote) hki_control_set_shape(comm->routes.remote, &comm->routes.shape);
-    comm->tasks.cache.slot_bytes = comm->routes.shape.slot_bytes;
-    return true;
-}
-
 /* Tells the tasks what they need to know about this communicator. false: no memory. */
 static bool open_tasks(hk_comm *comm, bool leaves_host)
 {
@@ -205,6 +116,7 @@ static void free_last(hk_comm *comm)
     hki_free(comm->routes.job_ranks);
     hki_peer_block_put(comm->engine, comm->peer_block);
     hki_free(comm->layout);
+    hki_free(comm->old_layout);
     hki_free(comm);
 }
 
@@ -227,7 +139,14 @@ bool hki_comm_pump(hk_comm *comm)
     return comm->engine->progress != before;
 }
 
-static bool progress(hki_poller *p) { return hki_comm_pump(hki_comm_of(p)); }
+static bool progress(hki_poller *p)
+{
+    hk_comm *comm = hki_comm_of(p);
+    const bool moved = hki_comm_pump(comm);
+    if (HKI_UNLIKELY(comm->link_update != NULL)) hki_link_update_poll(comm);
+    return moved;
+}
+
 static void check(hki_poller *p, uint64_t now_us) { hki_comm_check(hki_comm_of(p), now_us); }
 static bool unsent(hki_poller *p) { return hki_comm_unsent(hki_comm_of(p)); }
 static bool needed(hki_poller *p) { return hki_routes_needed(&hki_comm_of(p)->routes); }
@@ -250,7 +169,7 @@ static void free_retired(hki_poller *p) { free_last(hki_comm_of(p)); }
 static uint64_t linger_us(hki_poller *p)
 {
     const hk_comm *comm = hki_comm_of(p);
-    if (hki_is_broken(&comm->tasks)) return 0;
+    if (hki_is_broken(&comm->tasks) || comm->tasks.is_unobserved) return 0;
     const bool in_flight = unsent(p) || hki_routes_undelivered(&comm->routes) != UINT32_MAX;
     return in_flight ? comm->settings.timeout_us : 0;
 }
@@ -332,7 +251,7 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
     hki_fence_choose(e, (uint32_t)hki_max(ranks, hki_launch_ranks()), leaves_host);
     if (rank == 0 && !e->pollers) warn_ignored_settings(); /* once in a process */
     hk_status status = HK_NO_MEMORY;
-    if (!hki_comm_know_hosts(comm) || !open_tasks(comm, leaves_host) ||
+    if (!hki_comm_set_links(comm, NULL) || !open_tasks(comm, leaves_host) ||
         !open_routes(comm, leaves_host, &status, error) || !start_thread(comm, error)) {
         hki_comm_free(comm);
         hki_lock_give(&e->lock);

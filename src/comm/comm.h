@@ -56,6 +56,7 @@ typedef struct hki_memo {
 } hki_memo;
 
 typedef struct hki_membership hki_membership;
+typedef struct hki_link_update hki_link_update;
 
 struct hk_comm {
     uint64_t magic;
@@ -66,6 +67,7 @@ struct hk_comm {
     struct hki_peers *peer_block; /* counts the communicators that share routes.peers */
     bool fast_path; /* possible: memory alone, and nobody insists on the event-driven executor */
     hki_layout *layout; /* of the ranks that reach each other through memory */
+    hki_link_update *link_update; /* NULL until the rates of its links are needed */
     hki_tasks tasks;
     hki_failure failure;
     hki_group *groups;
@@ -78,6 +80,7 @@ struct hk_comm {
         struct hki_use *next;
         uint64_t key, uses;
     } * uses;
+    hki_layout *old_layout;     /* of the calls before a link update, or NULL */
     hki_membership *membership; /* NULL until the first shrink or grow */
     bool replaced, recovered;   /* it may not be shrunk or grown again; it has a successor */
 };
@@ -110,9 +113,6 @@ hk_status hki_settings_read(hki_settings *, const hk_config *, char error[160]);
  * The lock is not held. */
 hk_status hki_comm_create(hk_comm **, hki_engine *, const hki_settings *, const hki_members *,
                           char error[160]);
-/* Learns which ranks share a host, that is, reach each other through memory, and what the peers say
- * of links. Nothing has been called yet. false: no memory, and it is as before. */
-bool hki_comm_know_hosts(hk_comm *);
 /* The lock is held, and the communicator is no poller of its engine any more. Its use of the
  * engine is the caller's again. */
 void hki_comm_free(hk_comm *);
@@ -233,7 +233,9 @@ hk_status hki_issue_p2p(hk_comm *, const hki_signature *, const void *in, void *
 hk_status hki_group_start(hk_comm *);
 hk_status hki_group_end(hk_comm *, hk_request **);
 
-/* Runs a blocking, unrooted, out-of-place collective for the library itself. Takes the lock. */
+/* Issues an unrooted, out-of-place collective for the library. The second locks, and blocks. */
+hk_status hki_comm_issue(hk_comm *, hki_op, const void *in, void *out, size_t count, hk_dtype,
+                         hk_redop, hk_request **);
 hk_status hki_comm_collective(hk_comm *, hki_op, const void *in, void *out, size_t count, hk_dtype,
                               hk_redop);
 

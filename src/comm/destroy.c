@@ -3,6 +3,7 @@
 #include "comm/lifecycle.h"
 
 #include "base/escape.h"
+#include "comm/link_update.h"
 
 #ifndef LEAVE_US                /* mismatch_test sets both */
 #define LEAVE_US 500000u        /* for the other ranks to leave too; less if they often do not */
@@ -112,6 +113,7 @@ static void leave_together(hk_comm *comm)
 static void drain(hk_comm *comm)
 {
     hki_advance_teardown(&comm->tasks, HKI_DRAINING);
+    hki_link_update_cancel(comm);
     for (hk_request *t = comm->tasks.first; t; t = t->next)
         t->record.awaited_us = HKI_AWAITED_NOW;
     do {
@@ -152,6 +154,7 @@ hk_status hki_comm_destroy(hk_comm *comm)
     e->draining++;
     drain(comm);
     e->draining--;
+    hki_link_update_end(comm);
     const bool isolated = comm->failure.isolated, recovered = comm->recovered;
     if (!isolated) remember_who_was_lost(&comm->routes);
     const hk_status status = hki_comm_status(comm);
@@ -210,6 +213,7 @@ void hki_comm_leave(hk_comm *comm)
     hki_lock_take(&e->lock);
     const uint64_t deadline_us = hki_now_us() + comm->settings.timeout_us;
     const bool waits = can_drain(comm);
+    hki_link_update_cancel(comm);
     if (waits) hki_engine_wait(e, collectives_drained, comm, deadline_us);
     /* RDMA closes its connections next, which discards what is in flight. */
     const hki_port *remote = comm->routes.remote_port[HKI_P2P];

@@ -3,6 +3,7 @@
  * it is submitted, and a blocking call waits for it. */
 #include "comm/comm.h"
 
+#include "comm/link_update.h"
 #include "plan/reduction.h"
 #include "task/staging/staging.h"
 
@@ -145,8 +146,17 @@ hk_status hki_issue_p2p(hk_comm *comm, const hki_signature *call, const void *in
     return status ? status : hki_issue(comm, t, request);
 }
 
-static hk_status run_collective(hk_comm *comm, const hki_call *c, const void *in, void *out)
+hk_status hki_comm_issue(hk_comm *comm, hki_op op, const void *in, void *out, size_t count,
+                         hk_dtype dtype, hk_redop redop, hk_request **request)
 {
+    hki_link_update_apply(comm);
+    hki_call call = hki_comm_call(comm), *c = &call;
+    c->op = op;
+    c->count = count;
+    c->dtype = dtype;
+    c->redop = redop;
+    c->red.commutes = true;
+    if (hki_op_reduces(op)) hki_redop_resolve(redop, c->ranks, &c->red);
     char error[160];
     if (!hki_is_broken(&comm->tasks) && hki_failure_alarmed(&comm->tasks))
         hki_comm_check(comm, hki_now_us());
@@ -157,22 +167,15 @@ static hk_status run_collective(hk_comm *comm, const hki_call *c, const void *in
     if (!e) return hki_error(comm, status, "%s", error);
     hk_request *t = hki_collective_new(&comm->tasks, e, in, out, hki_in_bytes(c), hki_out_bytes(c));
     if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
-    return hki_issue(comm, t, NULL);
+    return hki_issue(comm, t, request);
 }
 
 hk_status hki_comm_collective(hk_comm *comm, hki_op op, const void *in, void *out, size_t count,
                               hk_dtype dtype, hk_redop redop)
 {
-    hki_call c = hki_comm_call(comm);
-    c.op = op;
-    c.count = count;
-    c.dtype = dtype;
-    c.redop = redop;
-    c.red.commutes = true;
-    if (hki_op_reduces(op)) hki_redop_resolve(redop, c.ranks, &c.red);
     const uint64_t since = HKI_STATS_ENTER(comm->tasks.stats);
     hki_lock_take(&comm->engine->lock);
-    const hk_status status = run_collective(comm, &c, in, out);
+    const hk_status status = hki_comm_issue(comm, op, in, out, count, dtype, redop, NULL);
     HKI_STATS_LEAVE(comm->tasks.stats, since, hki_op_name(op), comm->tasks.seq, true);
     hki_lock_give(&comm->engine->lock);
     return status;

@@ -121,14 +121,14 @@ static int ascending(const void *a, const void *b)
     return (x > y) - (x < y);
 }
 
-uint32_t hki_latency_apply(const hk_comm *comm, hki_layout *l, uint32_t *scratch)
+void hki_latency_apply(const hk_comm *comm, hki_layout *l, uint32_t *scratch)
 {
     hki_peer *const *peers = comm->routes.peers;
     const uint32_t *hop_ns = comm->peer_block->hop_ns;
     if (!hop_ns) { /* RDMA devices state theirs */
         for (uint32_t r = 0; l->hosts > 1 && r < l->ranks; r++)
             l->latency_ns = (uint32_t)hki_max(l->latency_ns, peers[r]->latency_ns);
-        return 0;
+        return;
     }
     for (uint32_t h = 0; h < l->hosts; h++)
         scratch[h] = peers[l->member[l->first[h]]]->hop;
@@ -143,5 +143,4 @@ uint32_t hki_latency_apply(const hk_comm *comm, hki_layout *l, uint32_t *scratch
         largest_site = (uint32_t)hki_max(largest_site, site);
     }
     l->has_sites = largest_site > 1 && largest_site + 1 < l->hosts;
-    return peers[0]->latency_ns;
 }

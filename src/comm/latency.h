@@ -26,8 +26,8 @@ typedef struct hki_link_report {
 void hki_latency_measure(hk_comm *, hki_link_report *);
 /* Stores the round trips of all ranks in the peer block. Returns false without memory. */
 bool hki_latency_learn(hk_comm *, const hki_link_report *all);
-/* Sets `latency_ns` and `has_sites` in the layout of any communicator of that job. Returns the
- * latency of the whole job if it is high, and else 0. `scratch` has an entry for each host. */
-uint32_t hki_latency_apply(const hk_comm *, hki_layout *, uint32_t *scratch);
+/* Sets `latency_ns` and `has_sites` in the layout of any communicator of that job. `scratch` has an
+ * entry for each host. */
+void hki_latency_apply(const hk_comm *, hki_layout *, uint32_t *scratch);
 
 #endif

@@ -7,16 +7,20 @@
  *
  * On a busy host, a scheduling delay is as long as a transfer. So rates that differ enough to
  * change the plans are measured again, with longer transfers. A round that does not finish by the
- * probe's end counts as not measured. */
+ * probe's end counts as not measured.
+ *
+ * Only the first rank of each host transfers. The others join its collectives. */
 #include "comm/link_probe.h"
 
-#include "comm/lifecycle.h"
+#include "os/interface_counter.h"
 
 enum {
     ROUNDS = 12,
     FIRST_BYTES = 4 << 10, /* on a very slow link, MIN_BYTES take seconds */
     MIN_BYTES = 64 << 10,
-    MAX_BYTES = 64 << 20,
+    MAX_BYTES = 8 << 20,
+    CONFIRM_BYTES = 32 << 20,
+    PROBE_US = 5000000,
     VERY_SLOW_US = 300000,
     ENOUGH_US = 10000,    /* for the fastest host */
     TOO_LONG_US = 100000, /* for the slowest */
@@ -28,7 +32,7 @@ enum {
 typedef struct probe {
     hk_comm *comm;
     uint64_t end_us; /* no transfer starts after it */
-    int distance;    /* to the host that this one sends to */
+    uint32_t distance; /* to the host that this one sends to */
     uint8_t *buffer; /* zeros to send, then room to receive */
     size_t capacity; /* of each half */
 } probe;
@@ -39,26 +43,49 @@ typedef struct timing {
     uint64_t own_us, shortest_us, longest_us;
 } timing;
 
-/* Returns the time until the data has arrived here, or 0 after a failure. */
-static uint64_t send_and_receive(const probe *p, size_t bytes)
+static int first_rank(const hki_layout *l, uint32_t host)
+{
+    return (int)l->member[l->first[host % l->hosts]];
+}
+
+static bool transfers(const hk_comm *c)
+{
+    const uint32_t rank = c->routes.shape.rank;
+    return first_rank(c->layout, c->layout->host[rank]) == (int)rank;
+}
+
+/* Returns the time until the data has arrived here, or 0 after a failure. Other groups may use the
+ * link meanwhile, so `*alone_us` is what the interface's own rate would have taken. */
+static uint64_t send_and_receive(const probe *p, size_t bytes, uint64_t *alone_us)
 {
     hk_comm *c = p->comm;
-    const int hosts = (int)c->routes.shape.ranks, me = (int)c->routes.shape.rank;
+    const hki_layout *l = c->layout;
+    const uint32_t host = l->host[c->routes.shape.rank];
+    const uint8_t *address = c->routes.peers[c->routes.shape.rank]->address[0];
     hk_request *sent = NULL;
     hki_signature send = {.op = HKI_SEND,
                           .dtype = HK_U8,
                           .redop = HKI_NO_REDUCTION,
-                          .root = (me + p->distance) % hosts,
+                          .root = first_rank(l, host + p->distance),
                           .count = bytes};
     hki_signature recv = send;
     recv.op = HKI_RECV;
-    recv.root = (me + hosts - p->distance) % hosts;
-    const uint64_t begin = hki_now_ns();
+    recv.root = first_rank(l, host + l->hosts - p->distance);
+    const uint64_t counted_ns = hki_now_ns();
+    const uint32_t before = hki_interface_received_bytes(address);
     hki_lock_take(&c->engine->lock);
+    const uint64_t begin = hki_now_ns();
     bool ok = !hki_issue_p2p(c, &send, p->buffer, NULL, NULL, NULL, NULL, &sent) &&
               !hki_issue_p2p(c, &recv, NULL, p->buffer + p->capacity, NULL, NULL, NULL, NULL);
     const uint64_t ns = hki_now_ns() - begin; /* includes a round trip: the grant, and the data */
-    const uint64_t us = (ns - hki_min(2 * (uint64_t)c->layout->latency_ns, ns / 2)) / 1000;
+    const uint64_t us = (ns - hki_min(2 * (uint64_t)l->latency_ns, ns / 2)) / 1000;
+    hki_lock_give(&c->engine->lock);
+    const uint32_t after = hki_interface_received_bytes(address);
+    const uint64_t payload = before && after ? (after - before) / 20 * 19 : 0; /* less headers */
+    const uint64_t counted_us = (hki_now_ns() - counted_ns) / 1000;
+    *alone_us = hki_max(payload > bytes / 4 * 5 ? hki_min(us, counted_us * bytes / payload) : us,
+                        1);
+    hki_lock_take(&c->engine->lock);
     if (sent) ok &= !hki_request_wait(&sent, UINT64_MAX);
     hki_lock_give(&c->engine->lock);
     return ok ? hki_max(us, 1) : 0;
@@ -66,21 +93,23 @@ static uint64_t send_and_receive(const probe *p, size_t bytes)
 
 static timing transfer(probe *p, size_t bytes)
 {
-    if (bytes > p->capacity) {
+    const bool is_active = transfers(p->comm);
+    if (is_active && bytes > p->capacity) {
         hki_free(p->buffer);
         p->buffer = hki_alloc_unaligned(2 * bytes); /* pages that are only read need no memory */
         p->capacity = p->buffer ? bytes : 0;
         if (p->buffer) memset(p->buffer + bytes, 0, bytes);
     }
-    uint64_t own[2] = {hki_now_us() < p->end_us ? p->capacity : 0}, least[2];
+    uint64_t own[2] = {hki_now_us() < p->end_us && (p->capacity || !is_active)}, least[2],
+             own_us = 0;
     /* This is also the barrier before the transfer. */
     if (hki_comm_collective(p->comm, HKI_ALL_REDUCE, own, least, 1, HK_U64, HK_MIN) || !least[0])
         return (timing){0};
-    own[0] = send_and_receive(p, bytes);
-    own[1] = UINT64_MAX - own[0];
+    own[0] = is_active ? send_and_receive(p, bytes, &own_us) : UINT64_MAX;
+    own[1] = UINT64_MAX - (is_active ? own[0] : 0);
     if (hki_comm_collective(p->comm, HKI_ALL_REDUCE, own, least, 2, HK_U64, HK_MIN) || !least[0])
         return (timing){0};
-    return (timing){bytes, own[0], least[0], UINT64_MAX - least[1]};
+    return (timing){bytes, own_us, least[0], UINT64_MAX - least[1]};
 }
 
 static bool is_long_enough(timing t)
@@ -89,11 +118,13 @@ static bool is_long_enough(timing t)
     return t.shortest_us >= ENOUGH_US || t.longest_us >= TOO_LONG_US || t.bytes == MAX_BYTES;
 }
 
-/* Doubles the size, but aims only a little beyond the time that is enough. */
+/* Quadruples the size, but aims only a little beyond the time that is enough. */
 static size_t next_bytes(timing t)
 {
     const size_t enough = t.bytes / 4 * (5 * ENOUGH_US / t.shortest_us);
-    return hki_min(t.bytes < MIN_BYTES ? 2 * t.bytes : hki_min(2 * t.bytes, enough), MAX_BYTES);
+    const size_t most = (t.longest_us < TOO_LONG_US / 4 ? 4 : 2) * t.bytes;
+    return hki_min(t.bytes < MIN_BYTES ? hki_min(most, MIN_BYTES) : hki_min(most, enough),
+                   MAX_BYTES);
 }
 
 /* The first transfer opens the connections. The last size is sent twice, because many links let a
@@ -122,8 +153,11 @@ static timing best_of(probe *p, timing best, int more_samples, double enough_mb_
 
 static void use_streams(const probe *p, uint32_t streams)
 {
+    hki_routes *routes = &p->comm->routes;
+    if (p->comm->settings.sockets) return;
     hki_lock_take(&p->comm->engine->lock);
-    p->comm->routes.peers[p->comm->routes.shape.rank]->streams = streams;
+    routes->shape.sockets = streams;
+    hki_control_set_shape(routes->remote, &routes->shape);
     hki_lock_give(&p->comm->engine->lock);
 }
 
@@ -158,90 +192,95 @@ static uint32_t choose_streams(probe *p, timing *best)
     return streams;
 }
 
-/* Sets this host's rate from the rounds of all hosts, and whether the hosts' rates differ. */
+/* Between distant hosts, a transfer must last for several round trips and outgrow slow start. */
+static timing measure_distant(probe *p)
+{
+    const uint64_t enough_us = hki_max(4 * (p->comm->layout->latency_ns / 500), TOO_LONG_US);
+    timing best = {0};
+    for (size_t bytes = MIN_BYTES;;) {
+        const timing t = transfer(p, bytes);
+        const bool grows = rate_of(t) > 1.15 * rate_of(best);
+        if (rate_of(t) > rate_of(best)) best = t;
+        const bool is_long = t.longest_us >= enough_us || bytes == CONFIRM_BYTES;
+        if (!t.bytes || (is_long && !grows)) return best;
+        if (!is_long) bytes = hki_min(4 * bytes, CONFIRM_BYTES);
+    }
+}
+
+/* Sets this host's rate from the rounds of all hosts, and whether the hosts' rates differ. Between
+ * distant hosts the lower direction counts, since the other may stay within a site. */
 static hk_status exchange_rates(hk_comm *c, const timing rounds[ROUNDS], uint32_t *own,
                                 bool *differ)
 {
-    const int hosts = (int)c->routes.shape.ranks;
-    uint32_t received[ROUNDS] = {0}, least = UINT32_MAX, best = 0;
-    for (int k = 0; k < ROUNDS; k++)
-        if (rounds[k].bytes) received[k] = (uint32_t)hki_max(rounds[k].bytes / rounds[k].own_us, 1);
-    uint32_t *all = hki_alloc((size_t)hosts * sizeof received);
-    const hk_status status = all ? hki_comm_collective(c, HKI_ALL_GATHER, received, all, ROUNDS,
-                                                       HK_U32, NULL)
+    const uint32_t hosts = c->layout->hosts, own_host = c->layout->host[c->routes.shape.rank];
+    const size_t count = (size_t)hosts * ROUNDS;
+    const bool is_distant = c->layout->latency_ns >= HKI_DISTANT_NS;
+    uint32_t *all = hki_alloc(2 * count * sizeof *all), least = UINT32_MAX, best = 0;
+    for (size_t k = 0; all && k < ROUNDS; k++)
+        if (rounds[k].own_us)
+            all[count + (size_t)own_host * ROUNDS + k] = (uint32_t)hki_max(
+                rounds[k].bytes / rounds[k].own_us, 1);
+    const hk_status status = all ? hki_comm_collective(c, HKI_ALL_REDUCE, all + count, all, count,
+                                                       HK_U32, HK_MAX)
                                  : HK_NO_MEMORY;
-    *own = 0;
-    for (int host = 0; !status && host < hosts; host++) {
+    for (uint32_t host = 0; !status && host < hosts; host++) {
         uint32_t rate = 0;
-        for (int k = 0; 1 << k < hosts && k < ROUNDS; k++) {
-            const uint32_t sent = all[(host + (1 << k)) % hosts * ROUNDS + k];
-            rate = (uint32_t)hki_max(rate, hki_max(all[host * ROUNDS + k], sent));
+        for (uint32_t k = 0; 1U << k < hosts && k < ROUNDS; k++) {
+            const uint32_t sent = all[(host + (1U << k)) % hosts * ROUNDS + k],
+                           received = all[host * ROUNDS + k];
+            rate = (uint32_t)hki_max(rate, is_distant ? hki_min(sent, received)
+                                                      : hki_max(sent, received));
         }
-        if (host == (int)c->routes.shape.rank) *own = rate;
+        if (host == own_host) *own = rate;
         least = (uint32_t)hki_min(least, rate);
         best = (uint32_t)hki_max(best, rate);
     }
     hki_free(all);
-    *differ = hki_link_is_slower(least, best);
+    *differ = !status && !is_distant && hki_link_is_slower(least, best);
     return status;
 }
 
-static hki_link_result run_rounds(hk_comm *c, uint64_t end_us)
+hki_link_facts hki_link_probe(hk_comm *c)
 {
-    const int hosts = (int)c->routes.shape.ranks;
-    hki_link_result result = {0};
-    probe p = {.comm = c, .end_us = end_us, .distance = 1};
+    hki_link_facts result = {0};
+    probe p = {.comm = c, .end_us = hki_now_us() + PROBE_US, .distance = 1};
     timing rounds[ROUNDS] = {0};
-    rounds[0] = measure(&p, FIRST_BYTES);
-    result.streams = choose_streams(&p, &rounds[0]);
-    use_streams(&p, result.streams);
+    if (c->layout->latency_ns >= HKI_DISTANT_NS) {
+        rounds[0] = measure_distant(&p);
+    } else {
+        use_streams(&p, 1);
+        rounds[0] = measure(&p, FIRST_BYTES);
+        result.streams = choose_streams(&p, &rounds[0]);
+        use_streams(&p, result.streams);
+    }
     bool differ;
     hk_status status = exchange_rates(c, rounds, &result.mb_per_s, &differ);
-    for (int k = 1; differ && 1 << k < hosts && k < ROUNDS; k++) {
-        p.distance = 1 << k;
+    for (int k = 1; differ && 1U << k < c->layout->hosts && k < ROUNDS; k++) {
+        p.distance = 1U << k;
         rounds[k] = measure(&p, FIRST_BYTES);
     }
     if (differ) status = exchange_rates(c, rounds, &result.mb_per_s, &differ);
     for (int k = 0; differ && k < ROUNDS; k++) {
-        p.distance = 1 << k;
+        p.distance = 1U << k;
         for (timing *t = &rounds[k];
-             t->bytes && t->bytes < MAX_BYTES && t->longest_us < CONFIRM_US;)
-            *t = transfer(&p, hki_min(2 * t->bytes, MAX_BYTES));
+             t->bytes && t->bytes < CONFIRM_BYTES && t->longest_us < CONFIRM_US;)
+            *t = transfer(&p, hki_min(2 * t->bytes, CONFIRM_BYTES));
     }
     if (differ) status = exchange_rates(c, rounds, &result.mb_per_s, &differ);
     hki_free(p.buffer);
-    if (status) result.streams = 0;
-    result.timed_out = status == HK_TIMEOUT;
-    return result;
+    return status ? (hki_link_facts){0} : result;
 }
 
-hki_link_result hki_link_probe(hk_comm *comm, uint32_t attempt, uint64_t timeout_us,
-                               uint64_t end_us)
+bool hki_link_share(hk_comm *c, hki_link_facts own, hki_link_facts *of_host)
 {
-    const hki_layout *l = comm->layout;
-    const uint32_t me = comm->routes.shape.rank;
-    hki_link_result result = {0};
-    hk_comm *c = NULL;
-    if (l->member[l->first[l->host[me]]] != me) return result;
-    int *first = hki_alloc(l->hosts * sizeof *first);
-    for (uint32_t h = 0; first && h < l->hosts; h++)
-        first[h] = (int)l->member[l->first[h]];
-    hki_settings settings = comm->settings;
-    settings.unrecorded = true;
-    settings.stall_us = HKI_NO_LIMIT_US; /* a warning would name calls that the user never made */
-    settings.lossless = HKI_LOSSLESS_OFF;
-    settings.timeout_us = timeout_us;
-    /* No split or group has this uid. */
-    const uint64_t uid = hki_mix(comm->routes.shape.uid, UINT64_MAX - attempt);
-    if (first && !hki_comm_derive(comm, &settings, first, l->hosts, uid, &c)) {
-        hki_comm_abort_with(c, comm->failure.parent_aborted);
-        c->tasks.p2p.in_flight_bytes = 0; /* no data may arrive before its receiver times it */
-        result = run_rounds(c, end_us);
-        if (result.streams)
-            hki_comm_destroy(c);
-        else
-            hki_comm_discard(c); /* does not wait for unreachable hosts */
-    }
-    hki_free(first);
-    return result;
+    const uint32_t hosts = c->layout->hosts;
+    hki_link_facts *mine = hki_alloc(hosts * sizeof *mine);
+    if (!mine) return false;
+    mine[c->layout->host[c->routes.shape.rank]] = own;
+    const hk_status status = hki_comm_collective(c, HKI_ALL_REDUCE, mine, of_host,
+                                                 2 * (size_t)hosts, HK_U32, HK_MAX);
+    hki_free(mine);
+    for (uint32_t h = 0; h < hosts; h++)
+        of_host[h].streams = (uint32_t)hki_min(of_host[h].streams, HKI_SOCKETS);
+    return !status;
 }

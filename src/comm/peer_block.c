@@ -15,6 +15,7 @@ hki_peers *hki_peer_block_new(hki_peers *from, uint32_t capacity)
                      .tuned = from->tuned,
                      .hop_ns = from->hop_ns,
                      .oversubscribed = from->oversubscribed,
+                     .may_probe = from->may_probe,
                      .origin = from->origin ? from->origin : from};
     b->origin->copies++;
     return b;

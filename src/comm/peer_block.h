@@ -16,6 +16,7 @@ typedef struct hki_peers {
     uint32_t *hop_ns;           /* see comm/latency.c; NULL: not measured */
     bool oversubscribed; /* on some host ranks outnumber CPUs: agreed, since slot sizes depend on
                             it */
+    bool may_probe;      /* the hosts have TCP links, and no rank has HOCKET_TUNE=off */
     struct hki_peers *origin; /* of a copy: the block that owns `job`, `tuned` and `hop_ns` */
     uint32_t copies;
 } hki_peers;

@@ -73,25 +73,30 @@ uint32_t hki_tuned_load_rate(const char *path, const char *host)
     return rate;
 }
 
+typedef struct host_rates {
+    const hk_comm *comm;
+    const hki_link_facts *of_host;
+} host_rates;
+
 static int merge_links(const char *old, void *arg, char **text)
 {
-    const hk_comm *comm = arg;
-    const hki_layout *l = comm->layout;
+    const host_rates *rates = arg;
+    const hki_layout *l = rates->comm->layout;
     hki_host_rate *links = hki_alloc(l->hosts * sizeof *links);
     if (!links) return -ENOMEM;
     for (uint32_t h = 0; h < l->hosts; h++) {
-        const hki_peer *p = comm->routes.peers[l->member[l->first[h]]];
+        const hki_peer *p = rates->comm->routes.peers[l->member[l->first[h]]];
         snprintf(links[h].host, sizeof links[h].host, "%s", p->host);
-        links[h].mb_per_s = p->link;
+        links[h].mb_per_s = rates->of_host[h].mb_per_s;
     }
     *text = hki_tuned_merge_links(old, links, l->hosts);
     hki_free(links);
     return *text ? 0 : -ENOMEM;
 }
 
-void hki_tuned_save_rates(const char *path, hk_comm *comm)
+void hki_tuned_save_rates(const char *path, const hk_comm *comm, const hki_link_facts *of_host)
 {
-    const int error = hki_text_file_update(path, merge_links, comm);
+    const int error = hki_text_file_update(path, merge_links, &(host_rates){comm, of_host});
     if (error)
         HKI_LOG(WARN, TUNING, 0, "HOCKET_TUNE=%s: cannot write the rates of links there (%s)", path,
                 hki_text_file_error(error));

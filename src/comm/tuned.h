@@ -19,6 +19,6 @@ uint32_t hki_tuned_mark(const hki_tuned *);
 /* Returns a host's link rate in MB/s, or 0. Warns of each line that is not understood. */
 uint32_t hki_tuned_load_rate(const char *path, const char *host);
 /* Adds the link rates of the hosts that the file lacks, or warns. */
-void hki_tuned_save_rates(const char *path, hk_comm *);
+void hki_tuned_save_rates(const char *path, const hk_comm *, const hki_link_facts *of_host);
 
 #endif

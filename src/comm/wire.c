@@ -31,9 +31,8 @@ static const hki_codec *codec_for_link(uint32_t mb_per_s)
 /* The probe's rate on a distant link is only a lower bound, and must not decide the results. */
 static const hki_codec *automatic_codec(const hk_comm *comm)
 {
-    return comm->layout->latency_ns >= HKI_STREAM_PROBE_NS
-               ? hki_codec_find(AUTOMATIC)
-               : codec_for_link(comm->tasks.cache.link);
+    return comm->layout->latency_ns >= HKI_DISTANT_NS ? hki_codec_find(AUTOMATIC)
+                                                      : codec_for_link(comm->tasks.cache.link);
 }
 
 /* The variable changes the results of a program that knows nothing of it, so each process that is
@@ -62,7 +61,7 @@ void hki_wire_log(const hk_comm *comm)
     if (!comm->settings.wire.automatic || comm->routes.shape.rank) return;
     if (comm->layout->hosts < 2)
         HKI_LOG(INFO, TUNING, 0, "wire format auto: off, since all ranks share memory");
-    else if (comm->layout->latency_ns >= HKI_STREAM_PROBE_NS)
+    else if (comm->layout->latency_ns >= HKI_DISTANT_NS)
         HKI_LOG(INFO, TUNING, 0, "wire format auto: " AUTOMATIC ", since the hosts are distant");
     else if (!comm->tasks.cache.link)
         HKI_LOG(INFO, TUNING, 0, "wire format auto: off, since the links were not measured");

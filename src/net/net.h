@@ -13,6 +13,7 @@
 
 #define HKI_ADDRESSES 16
 #define HKI_SOCKETS 16    /* most TCP streams from one rank to another, for each channel */
+#define HKI_HOST_STREAMS 4 /* with which a distant host starts, to all others together */
 #define HKI_MAX_THREADS HKI_SOCKETS /* of one call; also the most parts on worker channels */
 #define HKI_WORKER_CHANNELS (2 * HKI_MAX_THREADS) /* as many for each channel of collectives */
 #define HKI_FRAGMENT_BYTES ((size_t)16 << 10)     /* of a message on each stream, at least */
@@ -27,6 +28,12 @@ typedef struct hki_threads {
     bool is_auto : 1;
     uint8_t sockets : 7;
 } hki_threads;
+
+/* A host's link to the others. 0: not known. */
+typedef struct hki_link_facts {
+    uint32_t mb_per_s;
+    uint32_t streams; /* of TCP, that it takes to fill it */
+} hki_link_facts;
 
 /* What a rank tells the others of itself when they meet. */
 typedef struct hki_peer {
@@ -51,6 +58,7 @@ typedef struct hki_peer {
     uint32_t flags;         /* of hk_tool_bootstrap_set_flags */
     uint32_t hop;           /* its host's index in hki_peers.hop_ns */
     uint32_t streams;    /* that it takes to fill that link; 0: not known */
+    hki_link_facts initial; /* these two at creation, which is equal on all ranks */
     uint32_t cpus;       /* its share of its machine's */
     hki_threads threads;
     hki_view *view; /* its segment as seen here; NULL: no shared memory with it */
@@ -85,7 +93,7 @@ typedef struct hki_shape {
     uint32_t sockets;    /* each way between two ranks on different hosts; 0: hki_peer.streams */
     bool oversubscribed; /* on some host ranks outnumber CPUs */
     uint32_t latency_ns; /* one way, between its most distant hosts; 0: short, or not known */
-    bool has_link_rates; /* hki_peer.link is reliable between its hosts */
+    bool has_link_rates; /* hki_peer.link, once known, is reliable between its hosts */
     bool has_workers;    /* worker channels may follow the others */
     uint32_t local_ranks; /* on the host of `rank` */
 } hki_shape;

@@ -121,5 +121,5 @@ void hki_dependency_shorten_output(hk_request *t, size_t bytes)
 
 bool hki_task_clear(hk_request *t)
 {
-    return hki_dependency_events_done(t) && !hki_dependency_blocker(t);
+    return hki_dependency_events_done(t) && !hki_dependency_blocker(t) && !hki_task_is_paused(t);
 }

@@ -305,6 +305,13 @@ void hki_cache_unpin(hki_entry *e)
     if (--e->pins == 0 && e->stray) entry_free(e);
 }
 
+void hki_cache_invalidate(hki_cache *cache)
+{
+    for (unsigned s = 0; s < HKI_CACHE_SETS; s++)
+        for (unsigned w = 0; w < HKI_CACHE_WAYS; w++)
+            if (cache->entries[s][w]) cache->entries[s][w]->used = 0;
+}
+
 void hki_cache_free(hki_cache *cache)
 {
     for (unsigned s = 0; s < HKI_CACHE_SETS; s++)

@@ -87,6 +87,8 @@ hki_entry *hki_cache_get_exact(hki_cache *, const hki_call *, hki_wish wish, int
 bool hki_cache_resize(hki_cache *, hki_entry *, const hki_call *);
 /* Gives up one pin. The entry may be gone after this, or another call's. */
 void hki_cache_unpin(hki_entry *);
+/* Makes later calls build new plans. Pinned entries stay valid for their tasks. */
+void hki_cache_invalidate(hki_cache *);
 void hki_cache_free(hki_cache *); /* nothing is pinned */
 
 #endif

@@ -101,7 +101,7 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
         hki_task_number_p2p(tasks, t);
     }
     const size_t bytes = hki_max(t->in_bytes, t->out_bytes);
-    if (t->kind != HKI_TASK_GROUP)
+    if (t->kind != HKI_TASK_GROUP && HKI_LIKELY(!tasks->is_unobserved))
         hki_observe_begin(tasks, &t->record, t->signature, t->channel == HKI_P2P ? t->id : t->seq,
                           bytes, hki_observe_is_timed(tasks, bytes), t->record.awaited_us != 0, 0);
     if (t->kind == HKI_TASK_COLLECTIVE) publish(tasks, t);
@@ -255,7 +255,7 @@ void hki_task_finish(hk_request *t, hk_status status)
     HKI_DEBUG_ASSERT(t->kind != HKI_TASK_GROUP || !t->pending);
     t->finished = true;
     t->status = status;
-    if (t->kind != HKI_TASK_GROUP)
+    if (t->kind != HKI_TASK_GROUP && HKI_LIKELY(!tasks->is_unobserved))
         hki_observe_end(tasks, &t->record, hki_max(t->in_bytes, t->out_bytes), status, false);
     if (HKI_UNLIKELY(tasks->record.waiter == t || tasks->shown == t))
         hki_task_record_end_wait(t, status);

@@ -99,6 +99,8 @@ struct hki_tasks {
     const hk_request *blocked_on; /* what a thread waits for without a limit, or NULL */
     struct hki_staging *staging; /* NULL until a call has GPU buffers */
     hki_parallel parallel;
+    uint64_t paused_seq;  /* collectives from this one on do not start; 0: none */
+    bool is_unobserved;   /* the link probe's: no flight record or profiler sees its calls */
     uint64_t in_transit;  /* tasks that have yet to move to the bulk channel */
     uint8_t alternations; /* both: see hki_channel_choose */
 };
@@ -176,6 +178,11 @@ bool hki_tasks_use(const hki_tasks *, const void *memory,
                    size_t bytes);  /* Does any unfinished task? */
 bool hki_task_clear(hk_request *); /* its events and those of earlier tasks have come, and none of
                                       these uses overlapping memory */
+static inline bool hki_task_is_paused(const hk_request *t)
+{
+    return HKI_UNLIKELY(t->tasks->paused_seq) && t->kind == HKI_TASK_COLLECTIVE &&
+           t->seq >= t->tasks->paused_seq;
+}
 /* Runs all channels. A run that stays blocked in line is handed over: from then on any of its steps
  * may go. */
 void hki_task_pump(hki_tasks *);

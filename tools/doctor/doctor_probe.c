@@ -72,8 +72,8 @@ static hk_comm *create(doctor_job *job, bool measure, doctor_result *own)
     setenv("HOCKET_TUNE", measure ? "" : "off", 1); /* never the rates of a tune file */
     if (hk_tool_bootstrap_comm(job->bootstrap, &comm, &config))
         note_error(own, hk_last_error(NULL), begin_ns);
-    else
-        hk_tool_routes_read(comm, &own->routes);
+    if (comm && measure) hk_tool_links_measure(comm, true);
+    if (comm) hk_tool_routes_read(comm, &own->routes);
     return comm;
 }
 

@@ -219,13 +219,6 @@ static void one_size(perf_run *r, size_t bytes)
     for (int b = 0; b < r->ranks; b++)
         c.counts[b] = length(&c, r->rank, b);
     place(&c);
-    /* A call on GPU memory runs in chunks, to which neither answer for the whole size applies. */
-    if (!r->o->cuda) {
-        result.algorithm = hk_tool_algorithm(r->comm, op->name, c.count, r->o->dtype, r->o->redop,
-                                             r->o->options.wire);
-        result.predicted_us = hk_tool_predicted(r->comm, op->name, c.count, r->o->dtype,
-                                                r->o->redop, r->o->options.wire);
-    }
     uint64_t wrong = 0;
     for (int k = 0; k < VERIFIED_CALLS; k++)
         wrong += verify(&c);
@@ -234,6 +227,14 @@ static void one_size(perf_run *r, size_t bytes)
     if (!r->o->in_place) wrong += wrong_here(&c); /* the timed calls gave that */
     result.wrong = perf_sum(r, wrong + verify(&c));
     result.calls += VERIFIED_CALLS + 1;
+    /* The first calls may have changed both answers, by a link probe. A call on GPU memory runs in
+     * chunks, to which neither answer for the whole size applies. */
+    if (!r->o->cuda) {
+        result.algorithm = hk_tool_algorithm(r->comm, op->name, c.count, r->o->dtype, r->o->redop,
+                                             r->o->options.wire);
+        result.predicted_us = hk_tool_predicted(r->comm, op->name, c.count, r->o->dtype,
+                                                r->o->redop, r->o->options.wire);
+    }
     for (int k = 0; k < 2; k++)
         perf_memory_free(r, &c.memory[k]);
     free(c.counts);

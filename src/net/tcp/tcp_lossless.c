@@ -42,7 +42,7 @@ __attribute__((noinline)) static double calibrate_ns(void)
 }
 
 /* Returns the bytes per second that this rank can send, or 0 if that is not known. Between distant
- * hosts the probe gives only a lower bound, so the congestion window tells. */
+ * hosts there is no probe, so the congestion window tells. */
 static uint64_t link_rate(const hki_link *l)
 {
     const hki_tcp_comm *c = l->comm;
@@ -50,7 +50,7 @@ static uint64_t link_rate(const hki_link *l)
     const hki_peer *me = c->peers[s->rank], *peer = c->peers[l->peer];
     uint64_t rate = 0;
     if (me->host_key == peer->host_key) return c->tcp->rate;
-    if (s->has_link_rates)
+    if (s->has_link_rates && me->link && peer->link)
         rate = hki_min(me->link, peer->link) * 1000000 / s->local_ranks;
     else if (s->latency_ns)
         rate = hki_tcp_window_rate(l->fd) * hki_max(hki_streams(s, c->peers), 1) *

@@ -3,6 +3,7 @@
 
 #include "net/tcp/tcp_lossless.h"
 #include "os/os.h"
+#include "os/tcp_info.h"
 
 #include <string.h>
 
@@ -15,6 +16,25 @@ static uint32_t wanted_streams(const hki_tcp_comm *c, size_t bytes)
     return (uint32_t)hki_min(hki_streams(&c->shape, c->peers), bytes / HKI_FRAGMENT_BYTES);
 }
 
+/* Between distant hosts, no probe chooses the number of streams. */
+static bool adds_streams(const hki_tcp_comm *c)
+{
+    return c->shape.latency_ns && !c->shape.has_link_rates &&
+           !c->peers[c->shape.rank]->threads.sockets;
+}
+
+/* Doubles the streams once the socket buffers limit the newest of them. Rate times the shortest
+ * round trip leaves out what only waits in a queue. */
+static void add_streams(hki_tcp_comm *c, const hki_link *newest)
+{
+    static size_t window_bytes; /* the engine's lock guards it */
+    hki_tcp_sample s;
+    if (!window_bytes) window_bytes = hki_tcp_window_bytes();
+    if (newest->fd >= 0 && hki_tcp_read_sample(newest->fd, &s) &&
+        s.in_flight_bytes >= window_bytes && s.delivery_rate * s.min_rtt_us / 1000000 >= window_bytes)
+        c->shape.sockets = (uint32_t)hki_min(2 * (uint64_t)c->shape.sockets, HKI_SOCKETS);
+}
+
 bool hki_stripe_connect(const hki_link *first, size_t bytes)
 {
     hki_tcp_comm *c = first->comm;
@@ -23,6 +43,7 @@ bool hki_stripe_connect(const hki_link *first, size_t bytes)
     for (uint32_t k = 1; k < wanted_streams(c, bytes); k++) {
         const hki_link *l = c->out[hki_tcp_at(c, first->channel, first->peer, k)];
         if (!l && c->tcp->streams_left) l = hki_tcp_dial_rank(c, first->peer, first->channel, k);
+        if (k >= HKI_HOST_STREAMS && adds_streams(c)) continue; /* the others carry it meanwhile */
         if (l && l->state < HKI_UP && hki_now_us() < l->created_us + wait_us) ready = false;
     }
     return ready;
@@ -50,6 +71,8 @@ void hki_stripe_send(hki_link *first, hki_frame frame, hki_parcel message, uint3
 {
     hki_link *links[HKI_SOCKETS];
     const uint32_t n = usable_streams(first, message.bytes, links);
+    if (n == first->comm->shape.sockets && n < HKI_SOCKETS && adds_streams(first->comm))
+        add_streams(first->comm, links[n - 1]);
     const uint8_t *payload = message.lent ? message.lent : hki_link_next_payload(first);
     if (message.unsent) *message.unsent += n - 1;
     for (uint32_t k = 0; k < n; k++) {
