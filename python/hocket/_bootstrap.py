@@ -52,16 +52,24 @@ def config(
     )
 
 
-def create_id(is_local: bool = False) -> bytes:
-    """128 bytes that one rank makes, gives to the others by any means, and uses itself: the others
-    meet at it, once. With ``is_local`` it opens no port, so all must be on this host.
-    """
-    made, lib = Id(), library()
-    create = lib.hold.hk_tool_id_create_local if is_local else lib.hold.hk_id_create
+def _new_id(create: Callable[[int], int]) -> bytes:
+    made = Id()
     status = create(ctypes.addressof(made))
     if status:
-        raise _errors.BY_STATUS.get(status, _errors.Error)(lib.last_error())
+        raise _errors.BY_STATUS.get(status, _errors.Error)(library().last_error())
     return ctypes.string_at(ctypes.addressof(made), 128)
+
+
+def create_id() -> bytes:
+    """128 bytes that one rank makes, gives to the others by any means, and uses itself: the others
+    meet at it, once.
+    """
+    return _new_id(library().hold.hk_id_create)
+
+
+def create_local_id() -> bytes:
+    """Like create_id, but opens no port: all ranks must be on this host."""
+    return _new_id(library().hold.hk_tool_id_create_local)
 
 
 def meet(

@@ -100,7 +100,7 @@ def _bootstrap_through_store(o: Any, pg_options: Any, behavior: Behavior, flags:
         is_local = o.group_size == 1 or (
             not is_basic and _rendezvous.are_all_local(o.store, o.group_size, o.timeout, identity)
         )
-        made = _bootstrap.create_id(is_local)
+        made = _bootstrap.create_local_id() if is_local else _bootstrap.create_id()
 
     def join(at: int) -> int:
         nonlocal made
