@@ -25,12 +25,6 @@ static void parse_peer_file(const uint8_t *data, size_t size)
         hki_peer_file_entry_at(data, n, &entry);
         MUST(memchr(entry.peer.host, 0, sizeof entry.peer.host));
     }
-    uint8_t *reply = malloc(size + 1);
-    MUST(reply);
-    if (size) memcpy(reply, data, size);
-    if (hki_sodium_get())
-        MUST(!hki_query_decrypt(hki_sodium_get(), (uint8_t[HKI_KEY]){0}, reply, size));
-    free(reply);
 }
 
 /* Each rank has waited for the next one for some seconds, rank 0 on another communicator. */

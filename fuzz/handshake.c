@@ -4,6 +4,7 @@
  * which chance would not find. */
 #include "base/wire.h"
 #include "bootstrap/handshake.h"
+#include "bootstrap/table_codec.h"
 #include "target.h"
 
 enum { MOST_RANKS = 6, ROW = HKI_HANDSHAKE_HELLO };
@@ -66,6 +67,17 @@ static void read_head(const uint8_t bytes[HKI_HANDSHAKE_HEAD])
     MUST(status || (join.rank < host.ranks && join.bytes == host.bytes));
 }
 
+/* The input as an encoding, and as a table. */
+static void check_codec(const uint8_t *data, size_t size)
+{
+    static uint8_t encoded[2 * MOST_RANKS * ROW], decoded[MOST_RANKS * ROW];
+    const size_t row_bytes = 1 + (size_t)data[0], bytes = hki_min(size, sizeof decoded);
+    hki_table_decode(data, size, decoded, sizeof decoded, row_bytes);
+    const size_t n = hki_table_encode(data, bytes, row_bytes, encoded);
+    MUST(n <= hki_table_bound(bytes) && hki_table_decode(encoded, n, decoded, bytes, row_bytes));
+    MUST(!memcmp(decoded, data, bytes));
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static const struct {
@@ -73,6 +85,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     } settings[] = {{4, 4}, {16, 12}, {56, 8}, {616, 8}}; /* docs/internals/protocol.md */
     uint8_t table[MOST_RANKS * ROW];
     const uint32_t ranks = (uint32_t)hki_min(size / ROW, MOST_RANKS);
+    if (size) check_codec(data, size);
     if (size >= HKI_HANDSHAKE_HEAD) read_head(data);
     if (!ranks) return 0;
     read_table(data, size, ranks);

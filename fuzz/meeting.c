@@ -4,6 +4,7 @@
 #include "bootstrap/handshake.h"
 #include "bootstrap/launchers/identity_exchange.h"
 #include "bootstrap/stream.h"
+#include "bootstrap/table_codec.h"
 #include "os/os.h"
 #include "target.h"
 
@@ -15,9 +16,9 @@ static bool nothing_else(void *arg) { return false; }
 
 static const hki_idle idle = {.call = nothing_else};
 
-static void put_table_head(uint8_t out[HKI_HANDSHAKE_HEAD])
+static void put_table_head(uint8_t out[HKI_HANDSHAKE_HEAD], uint32_t bytes)
 {
-    const hki_handshake_head head = {HKI_HANDSHAKE_VERSION, HKI_TABLE, 0, 0, MEMBERS, WHOLE, 0};
+    const hki_handshake_head head = {HKI_HANDSHAKE_VERSION, HKI_TABLE, 0, 0, MEMBERS, bytes, 0};
     hki_handshake_pack_head(&head, out);
 }
 
@@ -25,7 +26,7 @@ static void meet(const uint8_t *data, size_t size, bool good_head)
 {
     static int listening[2] = {-1, -1};
     static hki_rendezvous_address address;
-    uint8_t head[HKI_HANDSHAKE_HEAD], mine[BLOB] = {0}, table[WHOLE];
+    uint8_t head[HKI_HANDSHAKE_HEAD], mine[BLOB] = {0}, table[WHOLE], expected[WHOLE];
     char text[HKI_RENDEZVOUS_TEXT] = "";
     int error;
     if (listening[0] < 0) {
@@ -36,15 +37,17 @@ static void meet(const uint8_t *data, size_t size, bool good_head)
     MUST(r != NULL);
     const int host = hki_accept(listening[0]);
     MUST(host >= 0);
-    put_table_head(head);
+    put_table_head(head, (uint32_t)size);
     if (good_head) hki_sock_write(host, head, sizeof head);
     hki_sock_write(host, data, size);
     shutdown(host, SHUT_WR);
     const hk_status status = hki_rendezvous_all_gather(r, mine, table, BLOB, UINT64_MAX / 2, text);
     MUST(!status == !*text && memchr(text, 0, sizeof text));
     MUST(status || hki_rendezvous_host_rank(r) < MEMBERS);
-    MUST(!good_head || !status == (size >= WHOLE));
-    if (good_head && !status) MUST(!memcmp(table, data, WHOLE));
+    const bool is_table = size <= hki_table_bound(WHOLE) &&
+                          hki_table_decode(data, size, expected, WHOLE, BLOB);
+    MUST(!good_head || !status == is_table);
+    if (good_head && !status) MUST(!memcmp(table, expected, WHOLE));
     hki_rendezvous_close(r);
     hki_close(host);
 }
@@ -60,11 +63,12 @@ static void prove(const uint8_t *data, size_t size, const hki_sodium *sodium, bo
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd)) return;
     hki_sock_write(fd[1], data, size);
     shutdown(fd[1], SHUT_WR);
-    const int r = hki_stream_dial(&stream, fd[0], &proof, idle, UINT64_MAX, text);
+    const hki_dial_limits limits = {idle, UINT64_MAX, UINT64_MAX};
+    const int r = hki_stream_dial(&stream, fd[0], &proof, &limits, text);
     MUST(memchr(text, 0, sizeof text) && (r != -EPROTO || *text));
     MUST(!needed || r);
-    if (!r) hki_stream_read_full(&stream, part, sizeof part, UINT64_MAX);
-    hki_close(fd[0]);
+    if (!r) hki_stream_read_full(&stream, part, sizeof part, idle, UINT64_MAX);
+    hki_stream_close(&stream);
     hki_close(fd[1]);
 }
 
@@ -77,11 +81,11 @@ static void identify(const uint8_t *data, size_t size, bool good_head)
     int fd[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd)) return;
     memcpy(peer, data, hki_min(size, sizeof peer));
-    if (good_head) MUST(!hki_identity_send(&(hki_stream){.fd = fd[1]}, peer, UINT64_MAX));
+    if (good_head) MUST(!hki_identity_send(&(hki_stream){.fd = fd[1]}, peer));
     hki_sock_write(fd[1], data, size);
     shutdown(fd[1], SHUT_WR);
     hki_stream stream = {.fd = fd[0]};
-    const int r = hki_identity_exchange(&stream, &address, idle, UINT64_MAX, text);
+    const int r = hki_identity_check(&stream, &address, idle, UINT64_MAX, text);
     MUST((r == -EBUSY || r == -EPROTO) == (*text != 0));
     for (const char *c = text; *c; c++)
         MUST((uint8_t)*c >= ' ');

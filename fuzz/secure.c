@@ -31,6 +31,8 @@ static void exchange(const hki_sodium *sodium, const uint8_t *data, size_t size)
     MUST(!memcmp(answer, one, sizeof answer) && hki_noise_admit(sodium, &theirs, proof));
 }
 
+static void keep_socket(hki_pending *p, bool keeps_fd) {}
+
 /* The input arrives on a socket: where ranks meet, and as records of a link that is encrypted. */
 static void arrive(const hki_sodium *sodium, const uint8_t *data, size_t size)
 {
@@ -39,10 +41,16 @@ static void arrive(const hki_sodium *sodium, const uint8_t *data, size_t size)
     uint8_t text[256];
     int fd[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd)) return;
+    char refusal[HKI_RENDEZVOUS_TEXT];
     hki_stream stream = {.fd = fd[0]};
+    hki_acceptor *acceptor = hki_acceptor_new(1, keep_socket, NULL);
+    MUST(acceptor);
+    hki_pending *pending = hki_acceptor_add(acceptor, fd[0]);
     hki_sock_write(fd[1], data, size);
-    MUST(hki_stream_let_in(&stream, &proof) != HKI_READ_ALL);
-    stream = (hki_stream){.fd = fd[0], .stage = HKI_OPEN, .sodium = sodium, .keys = keys};
+    MUST(hki_stream_accept(&stream, pending, &proof, refusal) != HKI_READ_ALL);
+    hki_acceptor_free(acceptor);
+    stream = (hki_stream){.fd = fd[0], .seal = hki_seal_new_small(sodium, &keys)};
+    MUST(stream.seal);
     hki_sock_write(fd[1], data, size);
     MUST(hki_stream_read(&stream, text, sizeof text) != HKI_READ_ALL);
     while (hki_sock_read(fd[0], text, sizeof text) > 0) {
@@ -51,7 +59,7 @@ static void arrive(const hki_sodium *sodium, const uint8_t *data, size_t size)
     hki_sock_write(fd[1], data, size);
     MUST(!seal || hki_seal_read(seal, fd[0], text, sizeof text) <= 0);
     hki_seal_free(seal);
-    hki_close(fd[0]);
+    hki_stream_close(&stream);
     hki_close(fd[1]);
 }
 

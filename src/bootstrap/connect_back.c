@@ -2,6 +2,7 @@
 #include "bootstrap/connect_back.h"
 
 #include "base/wire.h"
+#include "net/tcp/tcp_connector.h"
 #include "os/os.h"
 
 #include <errno.h>
@@ -128,15 +129,19 @@ static void begin_attempt(back_address *b, uint64_t now_us)
 /* Attempts go on after a success too, until the rank joins: the address may lead elsewhere. */
 static int advance(back_address *b, uint64_t now_us)
 {
-    const int r = b->fd < 0 ? -EINPROGRESS : hki_tcp_connected(b->fd), fd = b->fd;
-    uint8_t job[8];
-    hki_put64(job, b->address.job);
-    if (!r && hki_sock_write(fd, job, sizeof job) == sizeof job) {
+    const int fd = b->fd;
+    hki_connector connector = {0};
+    hki_connect_request request = {.plain_bytes = sizeof b->address.job};
+    hki_put64(request.hello, b->address.job);
+    const hki_connect_state state = fd < 0 ? HKI_CONNECT_PENDING
+                                           : hki_connector_advance(&connector, fd, &request, NULL);
+    if (state == HKI_CONNECT_DONE) {
         b->fd = -1;
         b->error = 0;
         return fd;
     }
-    if (r != -EINPROGRESS) end_attempt(b, r ? -r : ECONNRESET);
+    if (state != HKI_CONNECT_PENDING)
+        end_attempt(b, connector.error ? connector.error : ECONNRESET);
     if (now_us < b->next_us) return -1;
     if (b->fd >= 0) end_attempt(b, ETIMEDOUT);
     begin_attempt(b, now_us);

@@ -40,7 +40,8 @@ bool hki_handshake_read_head(const uint8_t p[HKI_HANDSHAKE_HEAD], hki_handshake_
 
 static const char *releases_with(unsigned version)
 {
-    static const char *const releases[] = {"unknown", "0.1", "0.2", "0.3", "0.4 or later"};
+    static const char *const releases[] = {"unknown", "0.1",        "0.2",
+                                           "0.3",     "0.4 to 0.8", "0.9 or later"};
     _Static_assert(HKI_COUNT(releases) == HKI_HANDSHAKE_VERSION + 1, "one for each version");
     return releases[version < HKI_COUNT(releases) ? version : 0];
 }

@@ -12,9 +12,9 @@
 
 /* ---- The head of each frame */
 #define HKI_HANDSHAKE_HEAD 32
-#define HKI_HANDSHAKE_VERSION 4
+#define HKI_HANDSHAKE_VERSION 5
 /* PROVE and PLAIN: before the first frame (bootstrap/stream.h) */
-enum { HKI_JOIN = 1, HKI_TABLE, HKI_REFUSAL, HKI_PROVE, HKI_PLAIN, HKI_RELAY_FAILED };
+enum { HKI_JOIN = 1, HKI_TABLE, HKI_REFUSAL, HKI_PROVE, HKI_PLAIN };
 
 typedef struct hki_handshake_head {
     uint16_t version, kind;
@@ -63,7 +63,7 @@ typedef struct hki_handshake_hello {
     uint64_t cgroup;        /* that has the quota */
     uint8_t address[HKI_ADDRESSES][16];
     uint64_t mask[16]; /* CPUs it may run on */
-    uint8_t key[32];   /* random; that of rank 0 becomes the job's */
+    uint8_t key[32];   /* the job's, from rank 0, which alone also sends a nonce */
     uint16_t can;      /* HKI_CAN_ */
     uint16_t security; /* HOCKET_SECURITY, see hki_security */
     uint32_t job_rank; /* hki_launcher_rank */

@@ -88,7 +88,6 @@ static hk_status open_rendezvous(hki_handshake *h, hki_rendezvous_address *addre
 hk_status hki_peers_all_gather(hki_handshake *h, const void *mine, void *all, size_t bytes,
                                char text[HKI_RENDEZVOUS_TEXT])
 {
-    if (h->relay) return hki_relay_all_gather(h->relay, mine, all, bytes, h->deadline_us, text);
     return hki_rendezvous_all_gather(h->rendezvous, mine, all, bytes, h->deadline_us, text);
 }
 
@@ -151,8 +150,10 @@ static void fill_hello(const hki_handshake *h, const char *address, hki_handshak
     mine->pids = hki_pid_namespace();
     mine->token = e->segment->token;
     mine->heads = hki_engine_heads(e);
-    hki_random(&mine->nonce, sizeof mine->nonce);
-    hki_random(mine->key, sizeof mine->key);
+    if (h->rank == 0) {
+        hki_random(&mine->nonce, sizeof mine->nonce);
+        hki_random(mine->key, sizeof mine->key);
+    }
     if (h->proof->sodium) mine->can |= HKI_CAN_PROVE;
     if (h->proof->sodium && h->proof->sodium->aegis.seal) mine->can |= HKI_CAN_AEGIS;
     if (h->proof->file) mine->can |= HKI_CAN_FILE;
@@ -328,10 +329,46 @@ static void unmap_peer(hki_handshake *h, hki_peer *peer)
     hki_lock_give(&h->engine->lock);
 }
 
+/* Checks that the job may use a transport between hosts. All ranks get the same result. */
+static hk_status check_network(const hki_handshake *h, char text[HKI_RENDEZVOUS_TEXT])
+{
+    const uint32_t wanted = h->hellos[h->rank].transport;
+    if (!hki_transport_allowed(HKI_BETWEEN_HOSTS, wanted)) {
+        snprintf(text, HKI_RENDEZVOUS_TEXT,
+                 "transport is %s, but some ranks cannot share memory: they are on other hosts, "
+                 "or the kernel refuses memory files",
+                 hki_transport_name(wanted));
+        return HK_UNSUPPORTED;
+    }
+    /* Who wants proofs gets them on every connection, or none is made. */
+    const uint32_t can = hki_handshake_can(h->hellos, h->ranks);
+    for (uint32_t r = 0; r < h->ranks; r++)
+        if (((can & HKI_CAN_FILE) || h->hellos[r].security) &&
+            !(h->hellos[r].can & HKI_CAN_PROVE)) {
+            snprintf(text, HKI_RENDEZVOUS_TEXT,
+                     "rank %u (host %.60s) has no libsodium, by which ranks prove that they belong "
+                     "to the job: install it (Debian and Ubuntu: libsodium23)",
+                     r, h->hellos[r].host);
+            return HK_UNSUPPORTED;
+        }
+    return HK_OK;
+}
+
+/* Returns whether the hellos already show that some ranks cannot share memory. */
+static bool needs_network(const hki_handshake *h)
+{
+    const bool shares = hki_handshake_shares_memory(h->hellos, h->ranks);
+    for (uint32_t r = 1; r < h->ranks; r++)
+        if (!shares || h->hellos[r].host_key != h->hellos[0].host_key) return true;
+    return false;
+}
+
 static hk_status exchange_outcomes(hki_handshake *h, hki_handshake_outcome *mine,
                                    hki_handshake_outcome *all, char text[HKI_RENDEZVOUS_TEXT])
 {
     const uint32_t wanted = h->hellos[h->rank].transport;
+    const bool has_port = needs_network(h) && !check_network(h, text);
+    if (has_port) open_port(h, mine);
     hk_status status = hki_peers_all_gather(h, mine, all, sizeof *mine, text);
     if (status) return status;
     const bool apart = hki_handshake_group(h->hellos, all, h->ranks, h->peers);
@@ -346,30 +383,15 @@ static hk_status exchange_outcomes(hki_handshake *h, hki_handshake_outcome *mine
         }
     }
     if (!apart) return HK_OK;
-    if (!hki_transport_allowed(HKI_BETWEEN_HOSTS, wanted)) {
-        snprintf(text, HKI_RENDEZVOUS_TEXT,
-                 "transport is %s, but some ranks cannot share memory: they are on other hosts, "
-                 "or the kernel refuses memory files",
-                 hki_transport_name(wanted));
-        return HK_UNSUPPORTED;
-    }
+    if ((status = check_network(h, text))) return status;
     const char *network = hki_transport_of(HKI_BETWEEN_HOSTS, wanted)->title;
     if (!mine->shares)
         HKI_LOG(INFO, SHM, h->rank, "the ranks of this host cannot share memory, so they use %s",
                 network);
-    /* Who wants proofs gets them on every connection, or none is made. */
-    const uint32_t can = hki_handshake_can(h->hellos, h->ranks);
-    for (uint32_t r = 0; r < h->ranks; r++)
-        if (((can & HKI_CAN_FILE) || h->hellos[r].security) &&
-            !(h->hellos[r].can & HKI_CAN_PROVE)) {
-            snprintf(text, HKI_RENDEZVOUS_TEXT,
-                     "rank %u (host %.60s) has no libsodium, by which ranks prove that they belong "
-                     "to the job: install it (Debian and Ubuntu: libsodium23)",
-                     r, h->hellos[r].host);
-            return HK_UNSUPPORTED;
-        }
-    open_port(h, mine);
-    status = hki_peers_all_gather(h, mine, all, sizeof *mine, text);
+    if (!has_port) {
+        open_port(h, mine);
+        status = hki_peers_all_gather(h, mine, all, sizeof *mine, text);
+    }
     if (!status) status = hki_handshake_ports(all, h->ranks, network, h->peers, text);
     if (status || !h->transport_end || !h->transport_end->ops->offer) return status;
     status = select_network(h, mine, all, text);
@@ -393,9 +415,6 @@ hk_status hki_peers_meet(hki_handshake *h, hki_rendezvous_address *address, bool
     HKI_ASSERT(h->rank < h->ranks && !h->rendezvous && !h->hellos && !h->peers);
     hk_status status = open_rendezvous(h, address, host, listening, (hki_security)mine->security,
                                        text);
-    if (!status)
-        status = hki_relay_open(&h->relay, h->rendezvous, h->ranks, h->rank, h->proof->security,
-                                idle_of(h), h->deadline_us, text);
     if (status) return status;
     h->hellos = hki_alloc_unset(h->ranks * sizeof *h->hellos);
     h->peers = hki_alloc(h->ranks * sizeof *h->peers);
@@ -434,7 +453,6 @@ void hki_peers_free(hki_handshake *h)
     hki_free(h->peers);
     hki_free(h->hellos);
     hki_free(h->descriptors);
-    hki_relay_close(h->relay);
     if (h->rendezvous) hki_rendezvous_close(h->rendezvous);
     hki_unmap_keys(h->proof, sizeof *h->proof);
 }

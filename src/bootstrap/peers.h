@@ -3,18 +3,16 @@
  * Turns a rendezvous into peers that can be reached. All ranks go through the same rounds:
  *   1. All ranks exchange their hellos, and compare settings.
  *   2. Ranks of one host map each other's memory (share_memory.c).
- *   3. All ranks say whether this succeeded. If one rank of a host could not do it, the ranks of
- *      that host reach each other as if they were on different hosts. If any two ranks need a
- *      transport between hosts, all ranks say their ports, and then select its network.
- * A rank that fails says so in round 3, and then all ranks fail together. In large jobs the
- * tables are relayed (relay.h).
+ *   3. All ranks say whether this succeeded, and give their ports if the hellos show that they
+ *      need a transport between hosts. If one rank of a host could not map the others, the ranks of
+ *      that host use that transport too, and the ports may take another round.
+ * A rank that fails says so in round 3, and then all ranks fail together.
  *
  * These functions wait. They take the engine's lock where they need it, so it is not held. */
 #ifndef HKI_PEERS_H
 #define HKI_PEERS_H
 
 #include "bootstrap/handshake.h"
-#include "bootstrap/relay.h"
 #include "bootstrap/rendezvous.h"
 #include "engine/engine.h"
 #include "os/network.h"
@@ -31,7 +29,6 @@ typedef struct hki_handshake {
     uint32_t flags; /* become hki_peer.flags on all ranks */
     /* filled by hki_peers_meet, freed by hki_peers_free */
     hki_rendezvous *rendezvous;  /* NULL: this rank has not met the others */
-    hki_relay *relay;            /* NULL: the bootstrap root sends every table itself */
     hki_proof *proof;            /* what it can prove to ranks on other hosts */
     hki_handshake_hello *hellos; /* by rank, as are the peers */
     hki_job *job;                /* who takes over the peers takes it too */

@@ -4,7 +4,7 @@
 #include "base/wire.h"
 #include "bootstrap/connect_back.h"
 #include "bootstrap/stream.h"
-#include "bootstrap/handshake.h"
+#include "bootstrap/table_codec.h"
 #include "bootstrap/launchers/identity_exchange.h"
 #include "diag/log.h"
 #include "os/os.h"
@@ -17,33 +17,35 @@
 
 #define HEAD HKI_HANDSHAKE_HEAD
 
-#define REPORT_US 500000 /* between two calls of hki_idle.missing */
-#define PATIENCE_US 5000000 /* for a connection to say and prove who it is */
+#define REPORT_US 500000    /* between two calls of hki_idle.missing */
 #define LATE_US 400000      /* how long rank 0 stays to say why the ranks cannot meet */
-#define STRANGERS 64        /* see places */
+#define STRANGERS 64        /* pending connections besides those of all ranks */
 #define IN_A_ROW 64         /* accepted at once, before the ranks are looked after again */
 
 typedef struct connection {
     hki_stream stream;
-    uint32_t rank; /* ranks: not known yet */
-    bool local;    /* the kernel has said who it is */
+    bool local; /* the kernel has said who it is */
     bool other_user;
+    bool is_open;  /* the handshake is over, or there is none */
+    bool is_ready; /* it may have input */
     uint8_t head[HEAD];
     bool has_head, complete; /* in this round */
     bool closed;             /* by the other end, after its blob had come */
-    uint64_t since_us;
     uint8_t identity[HK_TOOL_IDENTITY_BYTES];
     bool identified; /* job identities have been exchanged */
 } connection;
 
-/* With the keys of its streams, so it is in a mapping for such. */
+/* With the random bytes of its id, so it is in a mapping for keys. */
 struct hki_rendezvous {
     uint32_t ranks, rank, round;
-    uint32_t host_rank;      /* others: after a round */
+    uint32_t host_rank; /* others: after a round */
     hki_rendezvous_address address;
-    int listening[2];        /* host */
-    connection *connections; /* host: room for ranks and twice the places of strangers */
-    uint32_t nconnections;
+    int listening[2];       /* host */
+    hki_acceptor *acceptor; /* host: connections that have not joined */
+    /* Host: one for each rank, without a socket until it joins; then one for each entry of the
+     * acceptor. */
+    connection *connections;
+    struct pollfd *polled;                 /* host: room for those and the listeners */
     hki_stream stream;                     /* others */
     bool warned;                           /* host: has said for whom it waits */
     bool objected;                         /* host: has said whom it refuses */
@@ -52,7 +54,6 @@ struct hki_rendezvous {
     bool unanswered;                       /* others: it was closed without an answer */
     uint32_t gone;                         /* host: ranks that have left, or will not come */
     char turned_away[HKI_RENDEZVOUS_TEXT]; /* host: why somebody is not a rank, for the last word */
-    char reported[HKI_RENDEZVOUS_TEXT];    /* root: the first failure of a relay */
     hki_idle idle;
 };
 
@@ -67,36 +68,50 @@ static hki_handshake_head head_of(const hki_rendezvous *rdzv, uint16_t kind, siz
                                 .round = rdzv->round};
 }
 
-static void put_head(uint8_t out[HEAD], const hki_rendezvous *rdzv, uint16_t kind, size_t bytes)
+static connection *connection_of(const hki_pending *p)
 {
-    const hki_handshake_head head = head_of(rdzv, kind, bytes);
-    hki_handshake_pack_head(&head, out);
+    const hki_rendezvous *rdzv = p->acceptor->owner;
+    return &rdzv->connections[rdzv->ranks + (p - p->acceptor->pending)];
 }
 
-/* For connections that have not said yet which rank they are. All ranks may come at once. */
-static uint32_t places(uint32_t ranks) { return ranks + STRANGERS; }
-static uint32_t most_connections(uint32_t ranks) { return ranks + 2 * places(ranks); }
-static size_t room_for(uint32_t ranks) { return most_connections(ranks) * sizeof(connection); }
+/* Closing over unread bytes could cut off the last answer. */
+static void drop(connection *c)
+{
+    uint8_t junk[4096];
+    for (int k = 0; k < 64 && hki_sock_read(c->stream.fd, junk, sizeof junk) > 0; k++) {
+    }
+    hki_stream_close(&c->stream);
+}
+
+static void release(hki_pending *p, bool keeps_fd)
+{
+    if (!keeps_fd) drop(connection_of(p));
+    *connection_of(p) = (connection){.stream.fd = -1};
+}
 
 hki_rendezvous *hki_rendezvous_host(const int listening[2], const hki_rendezvous_address *p,
                                     uint32_t ranks, uint32_t rank, hki_idle idle)
 {
     HKI_ASSERT(rank < ranks && (ranks == 1 || listening[0] >= 0 || listening[1] >= 0));
+    const size_t connections = 2 * (size_t)ranks + STRANGERS;
     hki_rendezvous *rdzv = hki_map_keys(sizeof *rdzv);
-    connection *connections = hki_map_keys(room_for(ranks));
-    if (!rdzv || !connections) {
-        hki_unmap_keys(rdzv, sizeof *rdzv);
-        hki_unmap_keys(connections, room_for(ranks));
-        return NULL;
-    }
+    if (!rdzv) return NULL;
     *rdzv = (hki_rendezvous){.ranks = ranks,
                              .rank = rank,
                              .host_rank = rank,
                              .address = *p,
-                             .warned = p->relay,
+                             .listening = {-1, -1},
+                             .acceptor = hki_acceptor_new(ranks + STRANGERS, release, rdzv),
+                             .connections = hki_alloc(connections * sizeof *rdzv->connections),
+                             .polled = hki_alloc((connections + 2) * sizeof *rdzv->polled),
+                             .stream.fd = -1,
                              .idle = idle};
-    rdzv->stream.fd = -1;
-    rdzv->connections = connections;
+    for (uint32_t r = 0; rdzv->connections && r < ranks; r++)
+        rdzv->connections[r].stream.fd = -1;
+    if (!rdzv->acceptor || !rdzv->connections || !rdzv->polled) {
+        hki_rendezvous_close(rdzv);
+        return NULL;
+    }
     memcpy(rdzv->listening, listening, sizeof rdzv->listening);
     return rdzv;
 }
@@ -110,10 +125,11 @@ hki_rendezvous *hki_rendezvous_join(hki_rendezvous_address *p, uint32_t ranks, u
     *error = -ENOMEM;
     if (!rdzv) return NULL;
     rdzv->dialed_ns = hki_now_ns();
-    *error = hki_rendezvous_connect(p, rank, idle, deadline_us, &rdzv->stream, text);
+    rdzv->address = *p;
+    rdzv->address.defers_identity = p->identity;
+    *error = hki_rendezvous_connect(&rdzv->address, rank, idle, deadline_us, &rdzv->stream, text);
     rdzv->ranks = ranks;
     rdzv->rank = rank;
-    rdzv->address = *p;
     rdzv->idle = idle;
     rdzv->listening[0] = rdzv->listening[1] = -1;
     if (!*error) return rdzv;
@@ -136,67 +152,53 @@ uint32_t hki_rendezvous_host_rank(const hki_rendezvous *rdzv) { return rdzv->hos
 
 void hki_rendezvous_close(hki_rendezvous *rdzv)
 {
-    for (uint32_t i = 0; i < rdzv->nconnections; i++)
-        hki_close(rdzv->connections[i].stream.fd);
+    hki_acceptor_free(rdzv->acceptor);
+    for (uint32_t r = 0; rdzv->connections && r < rdzv->ranks; r++)
+        hki_stream_close(&rdzv->connections[r].stream);
     hki_close(rdzv->listening[0]);
     hki_close(rdzv->listening[1]);
-    hki_close(rdzv->stream.fd);
-    hki_unmap_keys(rdzv->connections, room_for(rdzv->ranks));
+    hki_stream_close(&rdzv->stream);
+    hki_free(rdzv->connections);
+    hki_free(rdzv->polled);
     hki_unmap_keys(rdzv, sizeof *rdzv);
 }
 
 /* ---- The host */
 
-/* Must this connection prove that it knows the secret? */
-static bool needs_proof(const hki_rendezvous *rdzv, const connection *c)
-{
-    return !c->local && rdzv->address.proof && hki_proof_needed(rdzv->address.proof);
-}
-
 /* Has it come by a way that only ranks of the job know? */
 static bool proven(const hki_rendezvous *rdzv, const connection *c)
 {
-    return c->local || (c->stream.sodium && rdzv->address.proof->known);
+    return c->local || (c->stream.seal && rdzv->address.proof->known);
 }
 
-/* Must it prove first who it is? Until then it is told nothing. */
-static bool owes_proof(const hki_rendezvous *rdzv, const connection *c)
-{
-    return c->stream.stage != HKI_OPEN && needs_proof(rdzv, c);
-}
-
+/* Tells an open connection why it cannot join, or why the bootstrap has failed. */
 static void refuse(hki_rendezvous *rdzv, connection *c, const char *why)
 {
-    uint8_t head[HEAD], text[HKI_RENDEZVOUS_TEXT];
-    const uint64_t until = hki_now_us() + 200000;
-    if (c->other_user || owes_proof(rdzv, c)) return;
+    const hki_handshake_head head = head_of(rdzv, HKI_REFUSAL, HKI_RENDEZVOUS_TEXT);
+    uint8_t text[HKI_RENDEZVOUS_TEXT];
     /* The identity comes first, so that a rank of another job ignores this job's failure. */
     if (rdzv->address.identity && !c->identified && (!c->has_head || hki_identity_follows(c->head)))
-        hki_identity_send(&c->stream, rdzv->address.identity, until);
-    put_head(head, rdzv, HKI_REFUSAL, HKI_RENDEZVOUS_TEXT);
+        hki_identity_send(&c->stream, rdzv->address.identity);
     hki_put_text(text, why, HKI_RENDEZVOUS_TEXT);
-    if (!hki_stream_write(&c->stream, head, HEAD, until))
-        hki_stream_write(&c->stream, text, sizeof text, until);
+    hki_stream_send(&c->stream, &head, text, (hki_idle){0}, hki_now_us() + 200000);
 }
 
-/* Closing over unread bytes could cut off the last answer. */
-static void drop(hki_rendezvous *rdzv, uint32_t i)
+static bool is_connected(const hki_rendezvous *rdzv, uint32_t rank)
 {
-    HKI_ASSERT(i < rdzv->nconnections);
-    connection *c = &rdzv->connections[i], *last = &rdzv->connections[--rdzv->nconnections];
-    uint8_t junk[4096];
-    for (int k = 0; k < 64 && hki_sock_read(c->stream.fd, junk, sizeof junk) > 0; k++) {
-    }
-    hki_close(c->stream.fd);
-    *c = *last;
-    explicit_bzero(last, sizeof *last);
+    return rdzv->connections[rank].stream.fd >= 0;
 }
 
 static bool present(const hki_rendezvous *rdzv, uint32_t rank)
 {
-    for (uint32_t i = 0; i < rdzv->nconnections; i++)
-        if (rdzv->connections[i].rank == rank) return true;
-    return rank == rdzv->rank;
+    return rank == rdzv->rank || (rank < rdzv->ranks && is_connected(rdzv, rank));
+}
+
+static uint32_t count_present(const hki_rendezvous *rdzv)
+{
+    uint32_t n = 0;
+    for (uint32_t r = 0; r < rdzv->ranks; r++)
+        n += present(rdzv, r);
+    return n;
 }
 
 static bool is_stopped(const connection *c)
@@ -211,31 +213,30 @@ static bool is_stopped(const connection *c)
 static void missing_text(const hki_rendezvous *rdzv, const char *late,
                          char text[HKI_RENDEZVOUS_TEXT])
 {
-    uint32_t absent = 0, named = 0, stopped = 0;
+    const uint32_t absent = rdzv->ranks - count_present(rdzv);
+    uint32_t named = 0, stopped = 0;
     for (uint32_t r = 0; r < rdzv->ranks; r++)
-        absent += !present(rdzv, r);
-    for (uint32_t i = 0; i < rdzv->nconnections; i++)
-        stopped += is_stopped(&rdzv->connections[i]);
+        stopped += is_connected(rdzv, r) && is_stopped(&rdzv->connections[r]);
     hki_writer w = {text, HKI_RENDEZVOUS_TEXT, 0};
     hki_append(&w, "at %.80s: %s: rank", rdzv->address.shown,
                absent ? late : "arrived, but does not respond (stopped?)");
-    for (uint32_t r = 0; r < rdzv->ranks && absent; r++)
-        if (!present(rdzv, r) && ++named <= 8) hki_append(&w, " %u", r);
-    for (uint32_t i = 0; i < rdzv->nconnections && !absent; i++)
-        if (!rdzv->connections[i].complete && (!stopped || is_stopped(&rdzv->connections[i])) &&
-            ++named <= 8)
-            hki_append(&w, " %u", rdzv->connections[i].rank);
+    for (uint32_t r = 0; r < rdzv->ranks; r++) {
+        const connection *c = &rdzv->connections[r];
+        const bool is_silent = r != rdzv->rank && !c->complete && (!stopped || is_stopped(c));
+        if ((absent ? !present(rdzv, r) : is_silent) && ++named <= 8) hki_append(&w, " %u", r);
+    }
     hki_append(&w, "%s (%u of %u are here)", named > 8 ? " ..." : "", rdzv->ranks - absent,
                rdzv->ranks);
     if (absent && *rdzv->turned_away) hki_append(&w, ". Refused: %s", rdzv->turned_away);
     if (absent) hki_connect_back_explain(rdzv->address.job, &w);
 }
 
-/* Checks the complete head of a new connection. false: refused, so close the connection. `fatal`
- * has a text if the whole rendezvous fails. */
-static bool admit(hki_rendezvous *rdzv, connection *c, size_t bytes, char *fatal)
+/* Checks the complete head of a pending connection, which becomes that of its rank. false: refused,
+ * so close the connection. `fatal` has a text if the whole rendezvous fails. */
+static bool admit(hki_rendezvous *rdzv, hki_pending *p, size_t bytes, char *fatal)
 {
     const hki_handshake_head host = head_of(rdzv, HKI_JOIN, bytes);
+    connection *c = connection_of(p);
     hki_handshake_head join;
     char why[160];
     if (!hki_handshake_read_head(c->head, &join) || join.kind != HKI_JOIN)
@@ -249,7 +250,9 @@ static bool admit(hki_rendezvous *rdzv, connection *c, size_t bytes, char *fatal
         status = HK_INVALID;
     }
     if (!status) {
-        c->rank = join.rank;
+        c->is_ready = true;
+        rdzv->connections[join.rank] = *c;
+        hki_pending_remove(p, true);
         return true;
     }
     /* Only a rank of this job can end the rendezvous for all. A second one of the same number does
@@ -275,115 +278,95 @@ static void object(hki_rendezvous *rdzv, const connection *c)
     rdzv->objected = true;
 }
 
-/* Reads and answers an identity frame. Returns GONE for a rank of another job, else MORE. */
+/* Reads and answers an identity frame. Returns GONE for a rank of another job. */
 static hki_reading read_identity(hki_rendezvous *rdzv, connection *c)
 {
     const uint8_t *own = rdzv->address.identity;
     const hki_reading r = hki_stream_read(&c->stream, c->identity, sizeof c->identity);
     if (r != HKI_READ_ALL) return r;
-    if (!own || c->identified || hki_identity_send(&c->stream, own, 0)) return HKI_READ_GONE;
+    if (!own || c->identified || hki_identity_send(&c->stream, own)) return HKI_READ_GONE;
     c->identified = true;
     c->has_head = false;
-    if (!hki_identity_conflict(own, c->identity, rdzv->turned_away)) return HKI_READ_MORE;
+    if (!hki_identity_conflict(own, c->identity, rdzv->turned_away)) return HKI_READ_ALL;
     if (!rdzv->warned_other_job)
         HKI_LOG(WARN, BOOTSTRAP, rdzv->rank, "refused a rank of %s", rdzv->turned_away);
     rdzv->warned_other_job = true;
     return HKI_READ_GONE;
 }
 
-/* Returns whether a rank's frame reports a failed relay, and records the first such report. */
-static bool reports_relay(hki_rendezvous *rdzv, const connection *c)
+/* Continues the handshake of a pending connection. */
+static hki_reading open_stream(hki_rendezvous *rdzv, hki_pending *p)
 {
-    hki_handshake_head head;
-    if (!hki_handshake_read_head(c->head, &head) || head.kind != HKI_RELAY_FAILED ||
-        head.rank >= rdzv->ranks)
-        return false;
-    if (!*rdzv->reported)
-        snprintf(rdzv->reported, sizeof rdzv->reported,
-                 "rank %u, which relays the bootstrap, failed or cannot be reached: see the "
-                 "warning of rank %u, and check firewalls, HOCKET_SOCKET_IFNAME and "
-                 "HOCKET_PORT_RANGE",
-                 head.rank, c->rank);
-    return true;
+    connection *c = connection_of(p);
+    if (c->other_user) return hki_poll_fd(p->fd, false, 0) ? HKI_READ_GONE : HKI_READ_MORE;
+    if (c->is_open) return HKI_READ_ALL;
+    const hki_reading r = hki_stream_accept(&c->stream, p, rdzv->address.proof, rdzv->turned_away);
+    if (r == HKI_READ_GONE) object(rdzv, c);
+    c->is_open = r == HKI_READ_ALL;
+    c->has_head = c->is_open && !c->stream.seal;
+    if (c->has_head) memcpy(c->head, p->first, HEAD);
+    return r;
 }
 
-/* Opens the stream, and reads what has arrived of a connection's frame of this round. */
-static hki_reading read_blob(hki_rendezvous *rdzv, connection *c, uint8_t *all, size_t bytes,
-                             char *fatal)
+static hki_reading read_head(connection *c)
 {
-    hki_stream *ch = &c->stream;
+    const hki_reading r = c->has_head ? HKI_READ_ALL : hki_stream_read(&c->stream, c->head, HEAD);
+    c->has_head = r == HKI_READ_ALL;
+    return r;
+}
+
+/* Reads what a pending connection has sent, up to the head of its join. */
+static void read_join(hki_rendezvous *rdzv, hki_pending *p, size_t bytes, char *fatal)
+{
+    connection *c = connection_of(p);
+    c->is_ready = false;
+    hki_reading r = open_stream(rdzv, p);
+    while (r == HKI_READ_ALL && (r = read_head(c)) == HKI_READ_ALL && hki_identity_follows(c->head))
+        r = read_identity(rdzv, c);
+    if (r == HKI_READ_GONE || (r == HKI_READ_ALL && !admit(rdzv, p, bytes, fatal)))
+        hki_pending_remove(p, false);
+}
+
+/* Reads what has arrived of a rank's frame of this round. */
+static hki_reading read_blob(const hki_rendezvous *rdzv, connection *c, uint8_t *row, size_t bytes)
+{
     hki_handshake_head head;
-    hki_reading r = HKI_READ_ALL;
-    if (c->other_user) return hki_poll_fd(ch->fd, false, 0) ? HKI_READ_GONE : HKI_READ_MORE;
     if (c->closed || c->complete) return c->closed ? HKI_READ_GONE : HKI_READ_ALL;
-    if (ch->stage != HKI_OPEN) {
-        if ((r = hki_stream_let_in(ch, rdzv->address.proof)) == HKI_READ_GONE) object(rdzv, c);
-        if (r != HKI_READ_ALL) return r;
-        c->has_head = !ch->sodium;
-        memcpy(c->head, ch->first, HEAD);
-    }
-    if (!c->has_head && (r = hki_stream_read(ch, c->head, HEAD)) != HKI_READ_ALL) return r;
-    c->has_head = true;
-    if (c->rank >= rdzv->ranks && hki_identity_follows(c->head)) return read_identity(rdzv, c);
-    if (c->rank >= rdzv->ranks && !admit(rdzv, c, bytes, fatal)) return HKI_READ_GONE;
-    HKI_ASSERT(c->rank < rdzv->ranks); /* else it writes beyond `all` */
-    if (reports_relay(rdzv, c)) return HKI_READ_MORE;
-    if ((r = hki_stream_read(ch, all + c->rank * bytes, bytes)) != HKI_READ_ALL) return r;
+    hki_reading r = c->is_ready ? read_head(c) : HKI_READ_MORE;
+    c->is_ready = false;
+    if (r != HKI_READ_ALL || (r = hki_stream_read(&c->stream, row, bytes)) != HKI_READ_ALL)
+        return r;
     c->complete = hki_handshake_read_head(c->head, &head) && head.round == rdzv->round &&
                   head.bytes == bytes;
     return c->complete ? HKI_READ_ALL : HKI_READ_GONE;
 }
 
-/* Has it shown that it may be a rank? It knows the key, or is of this user. */
-static bool credible(const connection *c) { return c->stream.stage != HKI_CAME && !c->other_user; }
-
-/* Counts those that have not said yet which rank they are. Credible ones are counted for
- * themselves, so a flood takes no place from a rank whose last word is on its way. */
-static uint32_t count_strangers(const hki_rendezvous *rdzv, bool credible_ones, uint32_t *oldest)
-{
-    uint32_t strangers = 0;
-    for (uint32_t i = 0; i < rdzv->nconnections; i++) {
-        const connection *c = &rdzv->connections[i];
-        if (c->rank < rdzv->ranks || credible(c) != credible_ones) continue;
-        if (!strangers++ || c->since_us < rdzv->connections[*oldest].since_us) *oldest = i;
-    }
-    return strangers;
-}
-
-/* Makes room for a new connection. The oldest one goes if all places for strangers are taken. */
-static void drop_strangers(hki_rendezvous *rdzv, bool credible_ones)
-{
-    uint32_t oldest;
-    if (count_strangers(rdzv, credible_ones, &oldest) >= places(rdzv->ranks)) drop(rdzv, oldest);
-}
-
 static void take(hki_rendezvous *rdzv, int fd, bool local)
 {
     uint32_t uid;
-    drop_strangers(rdzv, false);
-    drop_strangers(rdzv, true);
-    HKI_ASSERT(rdzv->nconnections < most_connections(rdzv->ranks));
-    connection *c = &rdzv->connections[rdzv->nconnections++];
-    *c = (connection){.rank = rdzv->ranks, .local = local, .since_us = hki_now_us()};
-    c->stream.fd = fd;
+    hki_pending *p = hki_acceptor_add(rdzv->acceptor, fd);
+    connection *c = connection_of(p);
+    *c = (connection){.stream.fd = fd, .local = local, .is_ready = true};
     /* With Nagle's algorithm, a refusal's text could still be unsent when the socket is reset. */
     if (!local) hki_tcp_tune(fd, 0);
-    if (local || !rdzv->address.proof) c->stream.stage = HKI_OPEN;
     /* Another user is not heard: the connection ends as soon as it says something. */
     c->other_user = local && !hki_same_user(fd, &uid);
     if (c->other_user)
         snprintf(rdzv->turned_away, sizeof rdzv->turned_away,
                  "uid %d, as all ranks must run as one user", (int)uid);
+    p->is_credible = c->is_open = local ? !c->other_user : !rdzv->address.proof;
+    /* A rank's message 1 is there already, and protects it from the next connection of a flood. */
+    if (open_stream(rdzv, p) == HKI_READ_GONE) hki_pending_remove(p, false);
 }
 
 /* Accepts a connection. If no descriptor is left, one that has shown nothing gives its own. */
 static int accept_one(hki_rendezvous *rdzv, int listener)
 {
-    uint32_t oldest;
     const int fd = hki_accept(listener);
-    if (!hki_no_descriptor(fd) || !count_strangers(rdzv, false, &oldest)) return fd;
+    hki_pending *oldest = hki_no_descriptor(fd) ? hki_acceptor_oldest(rdzv->acceptor) : NULL;
+    if (!oldest || oldest->is_credible) return fd;
     if (!hki_poll_fd(listener, false, 0)) return -EAGAIN; /* the kernel says so before it looks */
-    drop(rdzv, oldest);
+    hki_pending_remove(oldest, false);
     return hki_accept(listener);
 }
 
@@ -410,19 +393,23 @@ static void accept_all(hki_rendezvous *rdzv, char *fatal)
 }
 
 /* A rank whose blob has come says nothing until it is answered: it can only go. */
-static void wait_for_any(hki_rendezvous *rdzv, struct pollfd *p, int ms)
+static void wait_for_any(hki_rendezvous *rdzv, int ms)
 {
-    nfds_t n = 0;
+    connection *const end = rdzv->connections + rdzv->ranks + rdzv->acceptor->used;
+    struct pollfd *p = rdzv->polled;
+    for (const connection *c = rdzv->connections; c < end; c++)
+        if (c->stream.fd >= 0)
+            *p++ = (struct pollfd){.fd = c->stream.fd, .events = c->complete ? POLLRDHUP : POLLIN};
     for (int k = 0; k < 2; k++)
         if (rdzv->listening[k] >= 0)
-            p[n++] = (struct pollfd){.fd = rdzv->listening[k], .events = POLLIN};
-    const nfds_t first = n;
-    for (uint32_t i = 0; i < rdzv->nconnections; i++)
-        p[n++] = (struct pollfd){.fd = rdzv->connections[i].stream.fd,
-                                 .events = rdzv->connections[i].complete ? POLLRDHUP : POLLIN};
-    if (poll(p, n, ms) <= 0) return;
-    for (uint32_t i = 0; i < rdzv->nconnections; i++)
-        rdzv->connections[i].closed = rdzv->connections[i].complete && p[first + i].revents;
+            *p++ = (struct pollfd){.fd = rdzv->listening[k], .events = POLLIN};
+    if (poll(rdzv->polled, (nfds_t)(p - rdzv->polled), ms) <= 0) return;
+    p = rdzv->polled;
+    for (connection *c = rdzv->connections; c < end; c++) {
+        if (c->stream.fd < 0 || !(p++)->revents) continue;
+        c->is_ready = true;
+        c->closed = c->complete;
+    }
 }
 
 /* Prints once, long before the time limit, which ranks are missing, and whether they may be looking
@@ -461,38 +448,35 @@ static void report_missing(const hki_rendezvous *rdzv)
     if (!rdzv->round) hki_idle_note(rdzv->idle, NULL, NULL, text);
 }
 
+/* Reads all that has arrived. Returns whether the round is complete, or has failed with `text`. */
+static bool read_all(hki_rendezvous *rdzv, uint8_t *all, size_t bytes, char *text)
+{
+    hki_acceptor *a = rdzv->acceptor;
+    uint32_t complete = 1;
+    accept_all(rdzv, text);
+    for (hki_pending *p = a->pending; p < a->pending + a->used && !*text; p++)
+        if (p->fd >= 0 && connection_of(p)->is_ready) read_join(rdzv, p, bytes, text);
+    for (uint32_t r = 0; r < rdzv->ranks && !*text; r++) {
+        if (!is_connected(rdzv, r)) continue;
+        const hki_reading got = read_blob(rdzv, &rdzv->connections[r], all + r * bytes, bytes);
+        complete += got == HKI_READ_ALL;
+        if (got != HKI_READ_GONE) continue;
+        snprintf(text, HKI_RENDEZVOUS_TEXT, "rank %u left while the ranks were meeting", r);
+        rdzv->gone++;
+        drop(&rdzv->connections[r]);
+    }
+    hki_acceptor_expire(a, hki_now_us());
+    return *text || complete == rdzv->ranks;
+}
+
 static hk_status collect(hki_rendezvous *rdzv, uint8_t *all, size_t bytes, uint64_t deadline_us,
                          char *text)
 {
-    struct pollfd *p = hki_alloc((most_connections(rdzv->ranks) + 2) * sizeof *p);
-    if (!p) return hki_no_memory(text);
     hki_absence absence = {0};
     const uint64_t tell_us = hki_now_us() + HKI_RENDEZVOUS_TELL_US;
     uint64_t report_us = hki_now_us() + REPORT_US;
     *text = 0;
-    for (;;) {
-        uint32_t complete = 1;
-        accept_all(rdzv, text);
-        for (uint32_t i = 0; i < rdzv->nconnections && !*text;) {
-            connection *c = &rdzv->connections[i];
-            const uint32_t rank = c->rank;
-            const hki_reading got = read_blob(rdzv, c, all, bytes, text);
-            const bool stranger = c->rank >= rdzv->ranks &&
-                                  hki_now_us() - c->since_us > PATIENCE_US;
-            complete += got == HKI_READ_ALL;
-            if (got == HKI_READ_GONE && rank < rdzv->ranks) {
-                snprintf(text, HKI_RENDEZVOUS_TEXT, "rank %u left while the ranks were meeting",
-                         rank);
-                rdzv->gone++;
-            }
-            if (got == HKI_READ_GONE || stranger)
-                drop(rdzv, i);
-            else
-                i++;
-        }
-        /* A rank that has left takes precedence: its exit may have caused the report. */
-        if (!*text) snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", rdzv->reported);
-        if (*text || complete == rdzv->ranks || is_abandoned(rdzv, &absence, text)) break;
+    while (!read_all(rdzv, all, bytes, text) && !is_abandoned(rdzv, &absence, text)) {
         const bool is_late = hki_now_us() >= deadline_us;
         if (is_late || hki_idle_cancelled(rdzv->idle)) {
             missing_text(rdzv, is_late ? "did not arrive in time" : "cancelled, still missing",
@@ -504,64 +488,52 @@ static hk_status collect(hki_rendezvous *rdzv, uint8_t *all, size_t bytes, uint6
             report_missing(rdzv);
             report_us = hki_now_us() + REPORT_US;
         }
-        wait_for_any(rdzv, p,
-                     (int)hki_min(rdzv->idle.call(rdzv->idle.arg) ? 2 : 100,
-                                  (deadline_us - hki_now_us()) / 1000 + 1));
+        const uint64_t left_ms = (deadline_us - hki_min(hki_now_us(), deadline_us)) / 1000 + 1;
+        wait_for_any(rdzv, (int)hki_min(hki_idle_call(rdzv->idle) ? 2 : 100, left_ms));
     }
-    hki_free(p);
     return *text ? HK_BOOT : HK_OK;
 }
 
-/* The rendezvous has failed early. Ranks that arrive soon are told the reason, and so are those
- * that are still proving who they are. Connections of ranks that know it are closed, to make room.
- */
-static void refuse_late_comers(hki_rendezvous *rdzv, const char *why)
+/* Refuses and closes the pending connections whose handshake is over. Returns their number. */
+static uint32_t refuse_pending(hki_rendezvous *rdzv, const char *why)
 {
-    const uint64_t until = hki_now_us() + LATE_US;
-    struct pollfd *p = hki_alloc((most_connections(rdzv->ranks) + 2) * sizeof *p);
-    char ignored[HKI_RENDEZVOUS_TEXT];
+    hki_acceptor *a = rdzv->acceptor;
     uint32_t told = 0;
-    for (uint32_t i = rdzv->nconnections; i-- > 0;) {
-        const connection *c = &rdzv->connections[i];
-        if (owes_proof(rdzv, c)) continue;
-        told += c->stream.stage == HKI_OPEN && !c->other_user;
-        drop(rdzv, i);
+    for (hki_pending *p = a->pending; p < a->pending + a->used; p++) {
+        const hki_reading r = p->fd < 0 ? HKI_READ_MORE : open_stream(rdzv, p);
+        if (r == HKI_READ_ALL) refuse(rdzv, connection_of(p), why);
+        if (r != HKI_READ_MORE) hki_pending_remove(p, false);
+        told += r == HKI_READ_ALL;
     }
-    while (p && told + 1 < rdzv->ranks && hki_now_us() < until) {
-        wait_for_any(rdzv, p, 100);
+    return told;
+}
+
+/* Tells all ranks why the round has failed. Until `until_us`, that includes those that are yet to
+ * arrive or to authenticate. The connections of the others are then closed, to make room. */
+static void refuse_all(hki_rendezvous *rdzv, const char *why, uint64_t until_us)
+{
+    char ignored[HKI_RENDEZVOUS_TEXT];
+    uint32_t told = count_present(rdzv);
+    for (uint32_t r = 0; r < rdzv->ranks; r++) {
+        if (!is_connected(rdzv, r)) continue;
+        refuse(rdzv, &rdzv->connections[r], why);
+        if (until_us) drop(&rdzv->connections[r]);
+    }
+    while ((told += refuse_pending(rdzv, why)) < rdzv->ranks && hki_now_us() < until_us) {
+        wait_for_any(rdzv, 100);
         accept_all(rdzv, ignored);
-        for (uint32_t i = rdzv->nconnections; i-- > 0;) {
-            connection *c = &rdzv->connections[i];
-            if (c->stream.stage != HKI_OPEN &&
-                hki_stream_let_in(&c->stream, rdzv->address.proof) == HKI_READ_MORE)
-                continue;
-            refuse(rdzv, c, why);
-            told += c->stream.stage == HKI_OPEN && !c->other_user;
-            drop(rdzv, i);
-        }
     }
-    hki_free(p);
 }
 
 bool hki_rendezvous_interrupted(const hki_rendezvous *rdzv)
 {
     if (hki_idle_cancelled(rdzv->idle)) return true;
     struct pollfd p = {.fd = rdzv->stream.fd, .events = POLLIN};
-    if (p.fd >= 0) return poll(&p, 1, 0) > 0;
-    for (uint32_t i = 0; i < rdzv->nconnections; i++) {
-        const int fd = rdzv->connections[i].stream.fd;
-        if (rdzv->connections[i].rank < rdzv->ranks && hki_sock_has_ended(fd)) return true;
-    }
+    if (!rdzv->acceptor) return poll(&p, 1, 0) > 0;
+    for (uint32_t r = 0; r < rdzv->ranks; r++)
+        if (is_connected(rdzv, r) && hki_sock_has_ended(rdzv->connections[r].stream.fd))
+            return true;
     return false;
-}
-
-/* Has every rank come, or is it known not to? */
-static bool knows_all(const hki_rendezvous *rdzv)
-{
-    uint32_t known = 1 + rdzv->gone;
-    for (uint32_t i = 0; i < rdzv->nconnections; i++)
-        known += rdzv->connections[i].rank < rdzv->ranks;
-    return known >= rdzv->ranks;
 }
 
 /* Nobody else will come, and no rank is let go before this. So a rank that soon creates another
@@ -577,66 +549,49 @@ static void stop_listening(hki_rendezvous *rdzv)
     }
 }
 
-static void send_reply(hki_rendezvous *rdzv, connection *c, hki_reply *reply, uint64_t deadline_us)
-{
-    uint8_t head[HEAD];
-    if (reply->prepare) reply->prepare(reply, c->rank);
-    put_head(head, rdzv, HKI_TABLE, reply->bytes);
-    if (!hki_stream_write(&c->stream, head, HEAD, deadline_us))
-        hki_stream_write(&c->stream, reply->body, reply->bytes, deadline_us);
-}
+typedef struct round_buffers {
+    const void *mine;
+    uint8_t *all, *encoded;
+    size_t bytes, encoded_bytes; /* of a row; of what has been written to `encoded` */
+} round_buffers;
 
-static hk_status host_round(hki_rendezvous *rdzv, const void *mine, uint8_t *all, size_t bytes,
-                            hki_reply *reply, uint64_t deadline_us, char *text)
+static hk_status host_round(hki_rendezvous *rdzv, round_buffers *b, uint64_t deadline_us,
+                            char *text)
 {
-    memcpy(all + rdzv->rank * bytes, mine, bytes);
-    for (uint32_t i = 0; i < rdzv->nconnections; i++)
-        if (rdzv->connections[i].rank < rdzv->ranks) /* others may be in the middle of a frame */
-            rdzv->connections[i].has_head = rdzv->connections[i].complete = false;
-    const hk_status status = collect(rdzv, all, bytes, deadline_us, text);
-    if (rdzv->round == 0 && knows_all(rdzv)) stop_listening(rdzv);
-    if (!status && reply->prepare) reply->prepare(reply, rdzv->rank);
+    memcpy(b->all + rdzv->rank * b->bytes, b->mine, b->bytes);
+    for (connection *c = rdzv->connections; c < rdzv->connections + rdzv->ranks; c++) {
+        c->has_head = c->complete = false;
+        c->is_ready = true;
+    }
+    const hk_status status = collect(rdzv, b->all, b->bytes, deadline_us, text);
+    const bool awaits_ranks = !rdzv->round && count_present(rdzv) + rdzv->gone < rdzv->ranks;
+    if (!rdzv->round && !awaits_ranks) stop_listening(rdzv);
+    if (status) {
+        const uint64_t now_us = hki_now_us();
+        refuse_all(rdzv, text, awaits_ranks && now_us < deadline_us ? now_us + LATE_US : 0);
+        return status;
+    }
+    b->encoded_bytes = hki_table_encode(b->all, rdzv->ranks * b->bytes, b->bytes, b->encoded);
+    const hki_handshake_head head = head_of(rdzv, HKI_TABLE, b->encoded_bytes);
     /* Who cannot be answered any more is missed in the next round, or in the first call. Others
      * have their answer already, so this rank must not fail alone. */
-    for (uint32_t i = 0; i < rdzv->nconnections; i++) {
-        connection *c = &rdzv->connections[i];
-        rdzv->idle.call(rdzv->idle.arg); /* who has its answer may ask whether this rank is alive */
-        if (status)
-            refuse(rdzv, c, text);
-        else if (c->rank < rdzv->ranks)
-            send_reply(rdzv, c, reply, deadline_us);
+    for (uint32_t r = 0; r < rdzv->ranks; r++) {
+        if (!is_connected(rdzv, r)) continue;
+        hki_idle_call(rdzv->idle); /* who has its answer may ask whether this rank is alive */
+        hki_stream_send(&rdzv->connections[r].stream, &head, b->encoded, rdzv->idle, deadline_us);
     }
-    if (status && rdzv->round == 0 && !knows_all(rdzv) && hki_now_us() < deadline_us)
-        refuse_late_comers(rdzv, text);
     rdzv->round++;
-    return status;
+    return HK_OK;
 }
 
 bool hki_rendezvous_is_open(const hki_rendezvous *rdzv)
 {
-    for (uint32_t i = 0; i < rdzv->nconnections; i++)
-        if (rdzv->connections[i].rank < rdzv->ranks && !proven(rdzv, &rdzv->connections[i]))
-            return true;
-    return false;
-}
-
-bool hki_rendezvous_uses_tcp(const hki_rendezvous *rdzv)
-{
-    for (uint32_t i = 0; i < rdzv->nconnections; i++)
-        if (rdzv->connections[i].rank < rdzv->ranks && !rdzv->connections[i].local) return true;
+    for (uint32_t r = 0; rdzv->connections && r < rdzv->ranks; r++)
+        if (is_connected(rdzv, r) && !proven(rdzv, &rdzv->connections[r])) return true;
     return false;
 }
 
 /* ---- The others */
-
-void hki_rendezvous_report_relay(hki_rendezvous *rdzv, uint32_t relay, uint64_t deadline_us)
-{
-    uint8_t packed[HEAD];
-    hki_handshake_head head = head_of(rdzv, HKI_RELAY_FAILED, 0);
-    head.rank = relay;
-    hki_handshake_pack_head(&head, packed);
-    hki_stream_write(&rdzv->stream, packed, HEAD, deadline_us);
-}
 
 /* Rank 0 has not answered. sent, received: the errors of both directions. */
 static hk_status explain_silence(const hki_rendezvous *rdzv, int sent, int received,
@@ -653,50 +608,79 @@ static hk_status explain_silence(const hki_rendezvous *rdzv, int sent, int recei
     return HK_BOOT;
 }
 
-static hk_status other_round(hki_rendezvous *rdzv, const void *mine, size_t bytes,
-                             const hki_reply *reply, uint64_t deadline_us, char *text)
+static hk_status explain_protocol(const hki_rendezvous *rdzv, char text[HKI_RENDEZVOUS_TEXT])
+{
+    snprintf(text, HKI_RENDEZVOUS_TEXT,
+             "another program, or another version of hocket, answers at %.80s",
+             rdzv->address.shown);
+    return HK_BOOT;
+}
+
+/* `sent` is the result of sending the join. */
+static hk_status read_table(hki_rendezvous *rdzv, round_buffers *b, int sent, uint64_t until,
+                            char *text)
 {
     hki_stream *c = &rdzv->stream;
     uint8_t head[HEAD];
-    put_head(head, rdzv, HKI_JOIN, bytes);
-    /* The host checks the time limit and says which ranks are missing. This rank waits a little
-     * longer, to get that message. */
-    uint64_t until = deadline_us + 1000000;
-    int r = hki_stream_write(c, head, HEAD, until);
-    if (!r) r = hki_stream_write(c, mine, bytes, until);
-    const int sent = r;
     /* A refusal may be waiting even if writing failed, but nothing else will come. */
     if (sent) until = hki_min(until, hki_now_us() + LATE_US);
-    r = -ETIMEDOUT;
-    if (hki_idle_poll(rdzv->idle, c->fd, false, until))
-        r = hki_stream_read_full(c, head, HEAD, until);
+    int r = hki_stream_read_full(c, head, HEAD, rdzv->idle, until);
     rdzv->unanswered = r == -EPIPE;
     if (r) return explain_silence(rdzv, sent, r, text);
     hki_handshake_head answer;
     const bool valid = hki_handshake_read_head(head, &answer);
     if (valid && answer.kind == HKI_REFUSAL && answer.bytes == HKI_RENDEZVOUS_TEXT) {
         uint8_t why[HKI_RENDEZVOUS_TEXT];
-        if (hki_stream_read_full(c, why, sizeof why, until) || !*why)
+        if (hki_stream_read_full(c, why, sizeof why, rdzv->idle, until) || !*why)
             snprintf(text, HKI_RENDEZVOUS_TEXT, "refused at %.80s", rdzv->address.shown);
         else
             hki_get_text(why, text, HKI_RENDEZVOUS_TEXT);
         return HK_BOOT;
     }
+    const size_t table_bytes = rdzv->ranks * b->bytes;
     if (sent || !valid || answer.version != HKI_HANDSHAKE_VERSION || answer.kind != HKI_TABLE ||
-        answer.bytes != reply->bytes || answer.round != rdzv->round ||
-        answer.rank >= rdzv->ranks) {
-        snprintf(text, HKI_RENDEZVOUS_TEXT,
-                 "another program, or another version of hocket, answers at %.80s",
-                 rdzv->address.shown);
-        return HK_BOOT;
-    }
+        answer.bytes > hki_table_bound(table_bytes) || answer.round != rdzv->round ||
+        answer.rank >= rdzv->ranks)
+        return explain_protocol(rdzv, text);
     if (!rdzv->round++) hki_connect_back_end(rdzv->address.job, rdzv->rank, false);
     rdzv->host_rank = answer.rank;
-    r = hki_stream_read_full(c, reply->body, reply->bytes, until);
-    return r ? explain_silence(rdzv, 0, r, text) : HK_OK;
+    b->encoded_bytes = answer.bytes;
+    r = hki_stream_read_full(c, b->encoded, answer.bytes, rdzv->idle, until);
+    if (r) return explain_silence(rdzv, 0, r, text);
+    return hki_table_decode(b->encoded, answer.bytes, b->all, table_bytes, b->bytes)
+               ? HK_OK
+               : explain_protocol(rdzv, text);
 }
 
-/* The root drops a connection that has not joined after PATIENCE_US, which happens to a rank that
+/* The first join follows the identity without waiting for the root's, which saves a round trip. If
+ * the root is of another job or has gone, the rank connects again, and then does wait. */
+static hk_status other_round(hki_rendezvous *rdzv, round_buffers *b, uint64_t deadline_us,
+                             char *text)
+{
+    const hki_handshake_head head = head_of(rdzv, HKI_JOIN, b->bytes);
+    hki_rendezvous_address *address = &rdzv->address;
+    hki_stream *c = &rdzv->stream;
+    /* The host checks the time limit and says which ranks are missing. This rank waits a little
+     * longer, to get that message. */
+    const uint64_t until = deadline_us + 1000000;
+    if (address->defers_identity) {
+        address->defers_identity = false;
+        hki_identity_send(c, address->identity);
+        const int sent = hki_stream_send(c, &head, b->mine, rdzv->idle, until);
+        int r = hki_identity_check(c, address, rdzv->idle, until, text);
+        if (!r) return read_table(rdzv, b, sent, until, text);
+        if (r == -ETIMEDOUT) return explain_silence(rdzv, sent, r, text);
+        if (r == -EPROTO) return HK_BOOT;
+        hki_stream_close(c);
+        rdzv->dialed_ns = hki_now_ns();
+        r = hki_rendezvous_connect(address, rdzv->rank, rdzv->idle, deadline_us, c, text);
+        if (r) return r == -ENOMEM ? hki_no_memory(text) : HK_BOOT;
+        hki_idle_note(rdzv->idle, NULL, NULL, "");
+    }
+    return read_table(rdzv, b, hki_stream_send(c, &head, b->mine, rdzv->idle, until), until, text);
+}
+
+/* The root drops a connection that has not joined after 5 s, which happens to a rank that
  * was paused or cut off. A root that has died refuses the new connection at once. A proxy that
  * cannot reach the root closes the connection too, which shows only now if there is no handshake.
  */
@@ -708,26 +692,25 @@ static bool reconnect_if_dropped(hki_rendezvous *rdzv, uint64_t deadline_us)
     if (hki_rendezvous_await_root(&rdzv->address, rdzv->rank, rdzv->idle, deadline_us,
                                   &rdzv->stream))
         return true;
-    if (age_us < PATIENCE_US) return false;
+    if (age_us < HKI_PENDING_US) return false;
     rdzv->dialed_ns = now_ns;
     return hki_rendezvous_reconnect(&rdzv->address, rdzv->rank, rdzv->idle, deadline_us,
                                     &rdzv->stream);
 }
 
-hk_status hki_rendezvous_round(hki_rendezvous *rdzv, const void *mine, void *all, size_t bytes,
-                               hki_reply *reply, uint64_t deadline_us,
-                               char text[HKI_RENDEZVOUS_TEXT])
-{
-    if (rdzv->stream.fd < 0) return host_round(rdzv, mine, all, bytes, reply, deadline_us, text);
-    for (;;) {
-        const hk_status status = other_round(rdzv, mine, bytes, reply, deadline_us, text);
-        if (!status || !reconnect_if_dropped(rdzv, deadline_us)) return status;
-    }
-}
-
 hk_status hki_rendezvous_all_gather(hki_rendezvous *rdzv, const void *mine, void *all, size_t bytes,
                                     uint64_t deadline_us, char text[HKI_RENDEZVOUS_TEXT])
 {
-    hki_reply table = {.body = all, .bytes = rdzv->ranks * bytes};
-    return hki_rendezvous_round(rdzv, mine, all, bytes, &table, deadline_us, text);
+    round_buffers b = {.mine = mine,
+                       .all = all,
+                       .encoded = hki_alloc_unset(hki_table_bound(rdzv->ranks * bytes)),
+                       .bytes = bytes};
+    if (!b.encoded) return hki_no_memory(text);
+    hk_status status = (rdzv->acceptor ? host_round : other_round)(rdzv, &b, deadline_us, text);
+    while (status && reconnect_if_dropped(rdzv, deadline_us))
+        status = other_round(rdzv, &b, deadline_us, text);
+    if (!status) *text = 0;
+    explicit_bzero(b.encoded, b.encoded_bytes); /* the hellos contain the job's key */
+    hki_free(b.encoded);
+    return status;
 }

@@ -2,11 +2,11 @@
  *
  * How ranks that know only an address find each other. One of them, the host, listens there, and
  * the others connect. Then they exchange blobs of fixed size in rounds, and every rank gets all
- * blobs, or another reply. The connections are closed when the communicator has been created.
+ * blobs. The connections are closed when the communicator has been created.
  *
  * Strangers can do no harm. Over a local socket only this user is heard. Over TCP a connection must
  * prove within 5 s that it knows the secret of the job, if there is one (bootstrap/stream.h). No
- * allocation has a size that a peer sent, and at most 64 connections wait for their proof.
+ * allocation has a size that a peer sent, and at most ranks + 64 connections wait to join.
  * docs/internals/protocol.md is the standard for the bytes.
  *
  * Most of these functions wait for others, so no lock is held. Addresses are copied. */
@@ -44,7 +44,7 @@ typedef struct hki_rendezvous_address {
     const hki_proof *proof; /* for TCP; NULL: nobody proves anything */
     const uint8_t *identity; /* job identity; NULL: no other job can have this address */
     bool tcp_optional;       /* ranks of one host meet even if `host` and `port` are unusable */
-    bool relay;              /* of a relay (bootstrap/relay.h): rank numbers are not the job's */
+    bool defers_identity;    /* hki_rendezvous_connect leaves that exchange to its caller */
     bool skips_link_check;   /* the caller tests the connections between hosts itself */
     bool from_program;       /* the program has distributed the id, over a channel of its choice */
 } hki_rendezvous_address;
@@ -52,7 +52,7 @@ typedef struct hki_rendezvous_address {
 /* Called again and again while a rendezvous waits; true: there is something to keep moving, call
  * again within milliseconds. */
 typedef struct hki_idle {
-    bool (*call)(void *);
+    bool (*call)(void *); /* optional */
     void *arg;
     /* Tells, on the bootstrap root, the first rank that has not joined, or UINT32_MAX. Optional. */
     void (*missing)(void *, uint32_t rank);
@@ -66,6 +66,7 @@ static inline void hki_idle_note(hki_idle idle, const char *listens, const char 
 {
     if (idle.note) idle.note(idle.arg, listens, dials, error);
 }
+static inline bool hki_idle_call(hki_idle idle) { return idle.call && idle.call(idle.arg); }
 static inline bool hki_idle_cancelled(hki_idle idle)
 {
     return idle.cancelled && idle.cancelled(idle.arg);
@@ -160,8 +161,6 @@ hki_rendezvous *hki_rendezvous_join(hki_rendezvous_address *, uint32_t ranks, ui
 
 /* On the host, after a round: has anybody come by TCP who did not have to prove anything? */
 bool hki_rendezvous_is_open(const hki_rendezvous *);
-/* Returns, on the bootstrap root after a round, whether any rank has connected over TCP. */
-bool hki_rendezvous_uses_tcp(const hki_rendezvous *);
 /* IP addresses that are known to work, as the ranks have met over them: this rank's and the host's;
  * "" where none is. */
 void hki_rendezvous_ends(const hki_rendezvous *, char here[64], char there[64]);
@@ -175,20 +174,6 @@ uint32_t hki_rendezvous_host_rank(const hki_rendezvous *);
 hk_status hki_rendezvous_all_gather(hki_rendezvous *, const void *mine, void *all, size_t bytes,
                                     uint64_t deadline_us, char text[HKI_RENDEZVOUS_TEXT]);
 
-/* The bootstrap root's reply in a round. */
-typedef struct hki_reply {
-    void *body; /* the root sends it; the others receive exactly `bytes` into it */
-    size_t bytes;
-    /* Updates the two fields for the reply to `rank`. Optional. The root calls it once it has all
-     * blobs, first for its own rank. */
-    void (*prepare)(struct hki_reply *, uint32_t rank);
-    void *arg;
-} hki_reply;
-/* Runs a round with any reply. Only the root gathers the blobs in `all`. Fails as above. */
-hk_status hki_rendezvous_round(hki_rendezvous *, const void *mine, void *all, size_t bytes,
-                               hki_reply *, uint64_t deadline_us, char text[HKI_RENDEZVOUS_TEXT]);
-/* Tells the root that rank `relay` has not passed a table on, which fails the next round. */
-void hki_rendezvous_report_relay(hki_rendezvous *, uint32_t relay, uint64_t deadline_us);
 /* Between two rounds: is the wait cancelled, or has a rank gone, as far as can be seen here? The
  * next round says which. */
 bool hki_rendezvous_interrupted(const hki_rendezvous *);

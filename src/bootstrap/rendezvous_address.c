@@ -159,15 +159,16 @@ int hki_rendezvous_listen(hki_rendezvous_address *p, int out[2], char text[HKI_R
     return r;
 }
 
-/* Exchanges identities with the owner of the local socket. Returns as hki_identity_exchange. */
+/* Exchanges identities with the owner of the local socket. Returns as hki_identity_check. */
 static int query_owner(hki_rendezvous_address *p, hki_idle idle, uint64_t deadline_us,
                        char text[HKI_RENDEZVOUS_TEXT])
 {
     uint32_t other;
     p->here = true;
-    hki_stream stream = {.fd = connect_local(p, &other), .stage = HKI_OPEN};
+    hki_stream stream = {.fd = connect_local(p, &other)};
     if (stream.fd < 0) return stream.fd;
-    const int r = hki_identity_exchange(&stream, p, idle, deadline_us, text);
+    hki_identity_send(&stream, p->identity);
+    const int r = hki_identity_check(&stream, p, idle, deadline_us, text);
     hki_close(stream.fd);
     return r;
 }
@@ -215,17 +216,6 @@ bool hki_rendezvous_elsewhere(const hki_rendezvous_address *p, char text[HKI_REN
 
 /* ---- The way there */
 
-/* Connects to one address. Returns the descriptor or the error. */
-static int reach(const char *address, uint16_t port, hki_idle idle, uint64_t until_us)
-{
-    const int fd = hki_tcp_dial(address, port);
-    if (fd < 0) return fd;
-    const int r = hki_idle_poll(idle, fd, true, until_us) ? hki_tcp_connected(fd) : -ETIMEDOUT;
-    if (r == 0) return fd;
-    hki_close(fd);
-    return r;
-}
-
 typedef struct dialing {
     uint32_t rank;
     hki_idle idle;
@@ -236,16 +226,12 @@ typedef struct dialing {
     char conflict[HKI_RENDEZVOUS_TEXT]; /* the last other job seen at the address, or "" */
 } dialing;
 
-/* Opens the stream over a new TCP connection. */
+/* Opens the stream over a new TCP socket, or returns the error that `fd` is. */
 static int open_stream(const hki_rendezvous_address *p, dialing *d, int fd)
 {
-    int r = 0;
-    if (p->proof)
-        r = hki_stream_dial(d->stream, fd, p->proof, d->idle, d->deadline_us, d->text);
-    else
-        *d->stream = (hki_stream){.fd = fd, .stage = HKI_OPEN};
-    if (r) hki_close(fd);
-    return r;
+    const hki_dial_limits limits = {d->idle, hki_min(d->deadline_us, hki_now_us() + d->each_us),
+                                    d->deadline_us};
+    return fd < 0 ? fd : hki_stream_dial(d->stream, fd, p->proof, &limits, d->text);
 }
 
 /* Opens the stream over a connection that the root has made. -EAGAIN: there is none. */
@@ -262,7 +248,7 @@ static int attempt(const hki_rendezvous_address *p, dialing *d)
     const int local = connect_local(p, &d->other);
     int error = local;
     if (local >= 0) {
-        *d->stream = (hki_stream){.fd = local, .stage = HKI_OPEN};
+        *d->stream = (hki_stream){.fd = local};
         return 0;
     }
     /* If the id's local socket does not exist here, the id was created on another host. An address
@@ -273,10 +259,8 @@ static int attempt(const hki_rendezvous_address *p, dialing *d)
         /* Here ranks meet by the local socket. Who listens at this port instead can be another
          * user, or the end of a tunnel to another host, which can prove it. */
         if (p->proof && !p->proof->known && hki_address_is_loopback(p->ip[i])) continue;
-        int fd = reach(p->ip[i], p->port, d->idle,
-                       hki_min(d->deadline_us, hki_now_us() + d->each_us));
-        if (fd >= 0) fd = open_stream(p, d, fd);
-        if (!fd || fd == -EPROTO) return fd;
+        int fd = open_stream(p, d, hki_tcp_dial(p->ip[i], p->port));
+        if (!fd || fd == -EPROTO || fd == -ENOMEM) return fd;
         if (fd != -ECONNREFUSED) error = fd;
         if (!(fd = accept_root(p, d)) || fd == -EPROTO || fd == -EACCES) return fd;
     }
@@ -284,47 +268,47 @@ static int attempt(const hki_rendezvous_address *p, dialing *d)
     return back == -EAGAIN ? error : back;
 }
 
-/* Keeps the new stream only if it leads to this job. Returns as hki_identity_exchange. */
+/* Keeps the new stream only if it leads to this job. Returns as hki_identity_check. */
 static int check_identity(const hki_rendezvous_address *p, dialing *d)
 {
-    const int r = hki_identity_exchange(d->stream, p, d->idle, d->deadline_us + GONE_US, d->text);
-    if (r) hki_close(d->stream->fd);
+    hki_identity_send(d->stream, p->identity);
+    const int r = hki_identity_check(d->stream, p, d->idle, d->deadline_us + GONE_US, d->text);
+    if (r) hki_stream_close(d->stream);
     if (r != -EBUSY) return r;
     if (!*d->conflict) HKI_LOG(WARN, BOOTSTRAP, d->rank, "waiting: %s", d->text);
     snprintf(d->conflict, sizeof d->conflict, "%s", d->text);
     return r;
 }
 
+static bool replace_stream(hki_stream *old, const hki_stream *opened)
+{
+    hki_stream_close(old);
+    *old = *opened;
+    return true;
+}
+
 bool hki_rendezvous_reconnect(const hki_rendezvous_address *p, uint32_t rank, hki_idle idle,
                               uint64_t deadline_us, hki_stream *stream)
 {
     char ignored[HKI_RENDEZVOUS_TEXT];
-    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, stream, ignored, ""};
-    const int old = stream->fd;
-    const bool connected = !attempt(p, &d) && !(p->identity && check_identity(p, &d));
-    if (connected)
-        hki_close(old);
-    else
-        stream->fd = old;
-    return connected;
+    hki_stream opened;
+    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, &opened, ignored, ""};
+    return !attempt(p, &d) && !(p->identity && check_identity(p, &d)) &&
+           replace_stream(stream, &opened);
 }
 
 bool hki_rendezvous_await_root(const hki_rendezvous_address *p, uint32_t rank, hki_idle idle,
                                uint64_t deadline_us, hki_stream *stream)
 {
     char ignored[HKI_RENDEZVOUS_TEXT];
-    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, stream, ignored, ""};
+    hki_stream opened;
+    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, &opened, ignored, ""};
     const uint64_t until_us = hki_min(deadline_us, hki_now_us() + BACK_US);
-    const int old = stream->fd;
     while (hki_connect_back_listens(p->job, rank, ignored) && hki_now_us() < until_us &&
            !hki_idle_cancelled(idle)) {
-        if (!accept_root(p, &d)) {
-            hki_close(old);
-            return true;
-        }
+        if (!accept_root(p, &d)) return replace_stream(stream, &opened);
         hki_idle_poll(idle, -1, false, hki_now_us() + BUSY_US / 4);
     }
-    stream->fd = old;
     return false;
 }
 
@@ -424,12 +408,14 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
     char listens[HKI_RENDEZVOUS_TEXT] = "";
     const uint64_t gone_us = hki_connect_back_listens(p->job, rank, listens) ? BACK_US : GONE_US;
     hki_idle_note(idle, listens, p->shown, NULL);
-    for (bool told = p->relay;;) {
+    for (bool told = false;;) {
         look_up_host(p, &names);
         int r = attempt(p, &d);
-        if (!r && p->identity) r = check_identity(p, &d);
+        if (!r && p->identity && !p->defers_identity) r = check_identity(p, &d);
         if (r != -EACCES && !*listens) refusals = 0; /* else the root dials only now and then */
-        if (!r || r == -EPROTO || turned_away(p, r, &refusals, begin + gone_us, text)) return r;
+        if (!r || r == -EPROTO || r == -ENOMEM ||
+            turned_away(p, r, &refusals, begin + gone_us, text))
+            return r;
         const uint64_t now = hki_now_us();
         if (hki_absence_lasts(&absence, p, now, text)) return r;
         const bool gone = p->made && r == -ECONNREFUSED;

@@ -2,13 +2,13 @@
 #include "bootstrap/stream.h"
 
 #include "base/wire.h"
-#include "bootstrap/handshake.h"
+#include "net/tcp/tcp_connector.h"
 #include "os/os.h"
 
 #include <errno.h>
 #include <stdio.h>
 
-#define PIECE 4096 /* bytes that are sealed together */
+#define HEAD HKI_HANDSHAKE_HEAD
 
 hk_status hki_proof_read(hki_proof *p, const hki_rendezvous_address *address, hki_security security,
                          char text[HKI_RENDEZVOUS_TEXT])
@@ -34,30 +34,36 @@ hk_status hki_proof_read(hki_proof *p, const hki_rendezvous_address *address, hk
 bool hki_idle_poll(hki_idle idle, int fd, bool write, uint64_t until_us)
 {
     for (;;) {
-        const uint64_t now = hki_now_us(), slice = idle.call(idle.arg) ? 2000 : 100000;
+        const uint64_t now = hki_now_us(), slice = hki_idle_call(idle) ? 2000 : 100000;
         if (hki_poll_fd(fd, write, hki_min(until_us, now + slice))) return true;
         if (now >= until_us || hki_idle_cancelled(idle)) return false;
     }
 }
 
-/* ---- Parts */
+/* ---- Frames */
 
-/* Piece number n of one direction. Message 3 of the proof has used number 0. */
-static void number(uint64_t n, uint8_t nonce[16]) { hki_noise_count(n + 1, nonce); }
-
-int hki_stream_write(hki_stream *c, const void *part, size_t n, uint64_t deadline_us)
+void hki_stream_close(hki_stream *c)
 {
-    uint8_t sealed[PIECE + HKI_TAG], nonce[16];
-    const uint8_t *text = part;
-    if (!c->sodium) return hki_write_full(c->fd, part, n, deadline_us);
-    for (int r; n;) {
-        const size_t piece = hki_min(n, PIECE);
-        number(c->sent++, nonce);
-        c->sodium->chacha.seal(sealed, sealed + piece, NULL, text, piece, NULL, 0, NULL, nonce,
-                               c->keys.out);
-        if ((r = hki_write_full(c->fd, sealed, piece + HKI_TAG, deadline_us))) return r;
-        text += piece;
-        n -= piece;
+    hki_close(c->fd);
+    hki_seal_free(c->seal);
+    *c = (hki_stream){.fd = -1};
+}
+
+int hki_stream_send(hki_stream *c, const hki_handshake_head *head, const void *body, hki_idle idle,
+                    uint64_t deadline_us)
+{
+    uint8_t packed[HEAD];
+    hki_handshake_pack_head(head, packed);
+    const size_t total = HEAD + (size_t)head->bytes;
+    for (size_t sent = 0; sent < total || (c->seal && !hki_seal_flush(c->seal, c->fd));) {
+        const bool in_head = sent < HEAD;
+        const uint8_t *a = in_head ? packed + sent : (const uint8_t *)body + (sent - HEAD);
+        const size_t an = (in_head ? HEAD : total) - sent, bn = in_head ? head->bytes : 0;
+        const ssize_t n = c->seal ? hki_seal_write2(c->seal, c->fd, a, an, body, bn)
+                                  : hki_sock_write2(c->fd, a, an, body, bn);
+        if (n < 0) return (int)n;
+        if (!n && !hki_idle_poll(idle, c->fd, true, deadline_us)) return -ETIMEDOUT;
+        sent += (size_t)n;
     }
     return 0;
 }
@@ -65,158 +71,162 @@ int hki_stream_write(hki_stream *c, const void *part, size_t n, uint64_t deadlin
 hki_reading hki_stream_read(hki_stream *c, void *part, size_t n)
 {
     while (c->done < n) {
-        const size_t piece = c->sodium ? hki_min(n - c->done, PIECE) : n - c->done;
-        uint8_t *text = (uint8_t *)part + c->done, nonce[16];
-        const bool in_tag = c->got >= piece;
-        const ssize_t r = in_tag ? hki_sock_read(c->fd, c->tag + (c->got - piece),
-                                                 HKI_TAG - (c->got - piece))
-                                 : hki_sock_read(c->fd, text + c->got, piece - c->got);
-        if (r < 0) return HKI_READ_GONE;
-        if (r == 0) return HKI_READ_MORE;
-        c->got += (size_t)r;
-        if (c->got < piece + (c->sodium ? HKI_TAG : 0)) continue;
-        c->got = 0;
-        c->done += piece;
-        if (!c->sodium) continue;
-        number(c->received++, nonce);
-        if (c->sodium->chacha.open(text, NULL, text, piece, c->tag, NULL, 0, nonce, c->keys.in))
-            return HKI_READ_GONE;
+        const ssize_t r = hki_seal_read_any(c->seal, c->fd, (uint8_t *)part + c->done, n - c->done);
+        if (r <= 0) return r ? HKI_READ_GONE : HKI_READ_MORE;
+        c->done += (size_t)r;
     }
     c->done = 0;
     return HKI_READ_ALL;
 }
 
-int hki_stream_read_full(hki_stream *c, void *part, size_t n, uint64_t deadline_us)
+int hki_stream_read_full(hki_stream *c, void *part, size_t n, hki_idle idle, uint64_t deadline_us)
 {
     for (;;) {
         const hki_reading r = hki_stream_read(c, part, n);
         if (r != HKI_READ_MORE) return r == HKI_READ_ALL ? 0 : -EPIPE;
-        if (!hki_poll_fd(c->fd, false, deadline_us)) return -ETIMEDOUT;
+        if (!hki_idle_poll(idle, c->fd, false, deadline_us)) return -ETIMEDOUT;
     }
 }
 
-/* ---- The proof */
+/* ---- The handshake */
 
-/* A head without job, ranks and body. */
-static void put_head(uint8_t out[HKI_HANDSHAKE_HEAD], uint16_t kind)
+/* A head without job and ranks. */
+static void put_head(uint8_t out[HEAD], uint16_t kind, uint32_t bytes)
 {
-    const hki_handshake_head head = {.version = HKI_HANDSHAKE_VERSION, .kind = kind};
+    const hki_handshake_head head = {.version = HKI_HANDSHAKE_VERSION,
+                                     .kind = kind,
+                                     .bytes = bytes};
     hki_handshake_pack_head(&head, out);
 }
 
-/* Message 1 is complete. Byte 32 of its hello says whether a secret file is behind it. */
-static bool hear(hki_stream *c, const hki_proof *p)
+/* Lets an authenticated peer of another version report the mismatch. Versions 2 to 4 expect a head
+ * and a body that are encrypted separately, with nonces 1 and 2. `text` may be NULL. */
+static void send_version(int fd, const hki_sodium *sodium, const uint8_t key[HKI_KEY],
+                         const char *text)
 {
-    const uint8_t answer[HKI_NOISE_ANSWER] = {HKI_HANDSHAKE_VERSION};
-    uint8_t secret[HKI_KEY], two[HKI_NOISE_2];
-    const bool file = c->first[HKI_HANDSHAKE_HEAD];
-    c->got = 0;
-    if (!p->sodium) {
-        const bool told = c->objection;
-        c->objection = "this host has no libsodium";
-        put_head(two, HKI_PLAIN); /* it may begin again without, once */
-        return !told && !hki_proof_needed(p) && !hki_write_full(c->fd, two, HKI_HANDSHAKE_HEAD, 0);
+    uint8_t frame[HEAD + HKI_TAG + HKI_RENDEZVOUS_TEXT + HKI_TAG], nonce[16];
+    const size_t bytes[2] = {HEAD, text ? HKI_RENDEZVOUS_TEXT : 0};
+    put_head(frame, text ? HKI_REFUSAL : HKI_JOIN, (uint32_t)bytes[1]);
+    if (text) hki_put_text(frame + HEAD + HKI_TAG, text, HKI_RENDEZVOUS_TEXT);
+    uint8_t *at = frame;
+    for (size_t k = 0; k < 2 && bytes[k]; at += bytes[k++] + HKI_TAG) {
+        hki_noise_count(k + 1, nonce);
+        sodium->chacha.seal(at, at + bytes[k], NULL, at, bytes[k], NULL, 0, NULL, nonce, key);
     }
-    if (!hki_noise_hear(&c->noise, p->sodium, p->key, c->first)) {
-        c->objection = file == p->file ? file ? "it has another secret" : "it is of another job"
-                       : file          ? "it has a secret file, and this host has none"
-                                       : "it has no secret file";
-        if (hki_get16(c->first + 4) != HKI_HANDSHAKE_VERSION)
-            c->objection = "it uses another version of hocket";
-        return false;
-    }
-    hki_random(secret, sizeof secret);
-    const bool good = hki_noise_answer(&c->noise, secret, answer, two, &c->keys);
-    explicit_bzero(secret, sizeof secret);
-    c->stage = HKI_HEARD;
-    return good && !hki_write_full(c->fd, two, sizeof two, 0);
+    hki_sock_write(fd, frame, (size_t)(at - frame));
 }
 
-/* The head of a first message is complete. false: the frames that it begins need a proof. */
-static bool begins_well(hki_stream *c, const hki_proof *p, bool *proves)
+/* Message 1 is complete. Byte 32 of its hello says whether a secret file is behind it. */
+static bool answer(hki_stream *c, hki_pending *pending, uint16_t version, const hki_proof *p)
 {
-    hki_handshake_head head;
-    if (!hki_handshake_read_head(c->first, &head)) return false;
-    *proves = head.kind == HKI_PROVE;
-    if (*proves || !hki_proof_needed(p)) return true;
-    c->objection = "it proves nothing: it has no libsodium, or another version of hocket";
+    const bool file = pending->first[HEAD];
+    if (!p->sodium) {
+        uint8_t plain[HEAD];
+        const bool told = c->objection;
+        c->objection = "this host has no libsodium";
+        put_head(plain, HKI_PLAIN, 0); /* it may begin again without, once */
+        pending->first_bytes = 0;
+        return !told && !hki_proof_needed(p) && hki_sock_write(c->fd, plain, HEAD) == HEAD;
+    }
+    if (hki_pending_answer(pending, p->sodium, p->key, HKI_HANDSHAKE_VERSION)) return true;
+    if (pending->is_credible) return false;
+    c->objection = file == p->file ? file ? "it has another secret" : "it is of another job"
+                   : file          ? "it has a secret file, and this host has none"
+                                   : "it has no secret file";
+    if (version != HKI_HANDSHAKE_VERSION) c->objection = "it uses another version of hocket";
     return false;
 }
 
-hki_reading hki_stream_let_in(hki_stream *c, const hki_proof *p)
+hki_reading hki_stream_accept(hki_stream *c, hki_pending *pending, const hki_proof *p,
+                              char refusal[HKI_RENDEZVOUS_TEXT])
 {
-    while (c->stage != HKI_OPEN) {
-        const size_t begin = c->stage == HKI_HEARD ? HKI_NOISE_3 : HKI_HANDSHAKE_HEAD;
-        bool proves = false;
-        if (c->stage == HKI_CAME && c->got >= begin && !begins_well(c, p, &proves))
-            return HKI_READ_GONE;
-        const size_t whole = proves ? HKI_NOISE_1 : begin;
-        if (c->got < whole) {
-            const ssize_t n = hki_sock_read(c->fd, c->first + c->got, whole - c->got);
-            if (n <= 0) return n ? HKI_READ_GONE : HKI_READ_MORE;
-            c->got += (size_t)n;
-        } else if (proves) {
-            if (!hear(c, p)) return HKI_READ_GONE;
-        } else {
-            if (c->stage == HKI_HEARD && !hki_noise_admit(p->sodium, &c->keys, c->first))
-                return HKI_READ_GONE;
-            c->sodium = c->stage == HKI_HEARD ? p->sodium : NULL;
-            c->stage = HKI_OPEN;
-            c->got = 0;
-        }
+    hki_handshake_head head;
+    hki_reading r = hki_pending_read(pending, HEAD);
+    if (r != HKI_READ_ALL) return r;
+    if (!hki_handshake_read_head(pending->first, &head)) return HKI_READ_GONE;
+    if (head.kind != HKI_PROVE) {
+        c->objection = "it proves nothing: it has no libsodium, or another version of hocket";
+        pending->is_credible = !hki_proof_needed(p);
+        return pending->is_credible ? HKI_READ_ALL : HKI_READ_GONE;
     }
-    return HKI_READ_ALL;
+    if ((r = hki_pending_read(pending, HKI_NOISE_1)) != HKI_READ_ALL) return r;
+    if (!pending->is_credible)
+        return answer(c, pending, head.version, p) ? HKI_READ_MORE : HKI_READ_GONE;
+    if ((r = hki_pending_confirm(pending, p->sodium)) != HKI_READ_ALL) return r;
+    if (head.version == HKI_HANDSHAKE_VERSION) {
+        c->seal = hki_seal_new_small(p->sodium, pending->keys);
+    } else {
+        hki_handshake_version_text(head.version, HKI_HANDSHAKE_VERSION, refusal);
+        send_version(c->fd, p->sodium, pending->keys->out, refusal);
+    }
+    return c->seal ? HKI_READ_ALL : HKI_READ_GONE;
 }
 
-/* The host has answered in the clear: it has no libsodium, or refuses. */
-static int answered_plainly(hki_stream *c, const hki_handshake_head *head, uint64_t until_us,
-                            char text[HKI_RENDEZVOUS_TEXT])
+/* Without a secret, the root may answer in the clear: it has no libsodium, or refuses. */
+static bool is_plain_reply(const hki_connector *connector, const hki_proof *p,
+                           hki_handshake_head *head)
 {
-    uint8_t why[HKI_RENDEZVOUS_TEXT];
-    if (head->kind == HKI_PLAIN) return 0;
-    if (head->kind != HKI_REFUSAL || hki_read_full(c->fd, why, sizeof why, until_us) || !*why)
-        return -EACCES;
-    hki_get_text(why, text, HKI_RENDEZVOUS_TEXT);
+    return connector->reply_bytes >= HEAD && !hki_proof_needed(p) &&
+           hki_handshake_read_head(connector->reply, head);
+}
+
+static int other_version(unsigned root, char text[HKI_RENDEZVOUS_TEXT])
+{
+    hki_handshake_version_text(HKI_HANDSHAKE_VERSION, root, text);
     return -EPROTO;
 }
 
-/* Proves that this rank knows the key, and that the host does. */
-static int prove(hki_stream *c, const hki_proof *p, hki_idle idle, uint64_t deadline_us,
-                 char text[HKI_RENDEZVOUS_TEXT])
+/* Runs the connector until it ends, or the root answers in the clear. */
+static hki_connect_state run_connector(hki_connector *connector, int fd, const hki_proof *p,
+                                       const hki_dial_limits *limits, hki_noise_keys *keys)
 {
-    uint8_t hello[HKI_NOISE_HELLO] = {0}, secret[HKI_KEY], one[HKI_NOISE_1], two[HKI_NOISE_2];
-    uint8_t three[HKI_NOISE_3], answer[HKI_NOISE_ANSWER];
-    hki_handshake_head head;
-    put_head(hello, HKI_PROVE);
-    hello[HKI_HANDSHAKE_HEAD] = p->file;
-    hki_random(secret, sizeof secret);
-    hki_noise_dial(&c->noise, p->sodium, p->key, secret, hello, one);
-    explicit_bzero(secret, sizeof secret);
-    if (hki_write_full(c->fd, one, sizeof one, deadline_us)) return -EACCES;
-    if (!hki_idle_poll(idle, c->fd, false, deadline_us)) return -ETIMEDOUT;
-    if (hki_read_full(c->fd, two, HKI_HANDSHAKE_HEAD, deadline_us)) return -EACCES;
-    if (!hki_proof_needed(p) && hki_handshake_read_head(two, &head))
-        return answered_plainly(c, &head, deadline_us, text);
-    if (hki_read_full(c->fd, two + HKI_HANDSHAKE_HEAD, sizeof two - HKI_HANDSHAKE_HEAD,
-                      deadline_us) ||
-        !hki_noise_finish(&c->noise, two, answer, three, &c->keys) ||
-        hki_write_full(c->fd, three, sizeof three, deadline_us))
-        return -EACCES;
-    c->sodium = p->sodium;
-    return 0;
+    hki_connect_request request = {.sodium = p->sodium, .key = p->key};
+    hki_connect_state state = HKI_CONNECT_PENDING;
+    put_head(request.hello, HKI_PROVE, 0);
+    request.hello[HEAD] = p->file;
+    while (state == HKI_CONNECT_PENDING || state == HKI_CONNECT_AUTHENTICATING) {
+        const bool connects = state == HKI_CONNECT_PENDING;
+        if (is_plain_reply(connector, p, &(hki_handshake_head){0}) ||
+            !hki_idle_poll(limits->idle, fd, connects,
+                           connects ? limits->connect_us : limits->deadline_us))
+            break;
+        state = hki_connector_advance(connector, fd, &request, keys);
+    }
+    hki_connector_cancel(connector);
+    return state;
 }
 
-int hki_stream_dial(hki_stream *c, int fd, const hki_proof *p, hki_idle idle, uint64_t deadline_us,
+int hki_stream_dial(hki_stream *c, int fd, const hki_proof *p, const hki_dial_limits *limits,
                     char text[HKI_RENDEZVOUS_TEXT])
 {
+    static const hki_proof none;
+    hki_connector connector = {0};
+    hki_handshake_head head;
+    hki_noise_keys keys;
+    int r = 0;
     *c = (hki_stream){.fd = fd};
-    if (!p->sodium && hki_proof_needed(p)) {
+    if (!p) p = &none;
+    const hki_connect_state state = run_connector(&connector, fd, p, limits, &keys);
+    if (is_plain_reply(&connector, p, &head) && !connector.answered) {
+        if (head.kind != HKI_PLAIN)
+            r = head.version == HKI_HANDSHAKE_VERSION ? -EACCES : other_version(head.version, text);
+    } else if (state == HKI_CONNECT_UNREACHABLE) {
+        r = -connector.error;
+    } else if (state != HKI_CONNECT_DONE) {
+        r = state == HKI_CONNECT_REJECTED ? -EACCES : -ETIMEDOUT;
+    } else if (p->sodium && *connector.payload != HKI_HANDSHAKE_VERSION) {
+        send_version(fd, p->sodium, keys.out, NULL);
+        r = other_version(*connector.payload, text);
+    } else if (p->sodium) {
+        c->seal = hki_seal_new_small(p->sodium, &keys);
+        r = c->seal ? 0 : -ENOMEM;
+    } else if (hki_proof_needed(p)) {
         snprintf(text, HKI_RENDEZVOUS_TEXT,
                  "this host has no libsodium, by which ranks on several hosts prove that they know "
                  "the secret: install it (Debian and Ubuntu: libsodium23)");
-        return -EPROTO;
+        r = -EPROTO;
     }
-    const int r = p->sodium ? prove(c, p, idle, deadline_us, text) : 0;
-    if (!r) c->stage = HKI_OPEN;
+    explicit_bzero(&keys, sizeof keys);
+    if (r) hki_stream_close(c);
     return r;
 }

@@ -4,13 +4,15 @@
  * end, frames travel as they are. Over TCP both ends first prove that they know the key of the
  * meeting (secure/noise.h), and seal everything that they send after it.
  *
- * Streams and proofs contain keys: allocate them by hki_map_keys. docs/internals/protocol.md is the
- * standard for the bytes. */
+ * Proofs contain keys: allocate them by hki_map_keys. docs/internals/protocol.md is the standard
+ * for the bytes. */
 #ifndef HKI_STREAM_H
 #define HKI_STREAM_H
 
+#include "bootstrap/handshake.h"
 #include "bootstrap/rendezvous.h"
 #include "net/tcp/tcp_acceptor.h"
+#include "net/tcp/tcp_seal.h"
 #include "secure/secret.h"
 
 /* What this rank can prove to ranks on other hosts, and wants to have proven. */
@@ -34,37 +36,35 @@ static inline bool hki_proof_needed(const hki_proof *p)
 
 struct hki_stream {
     int fd;
-    enum { HKI_CAME, HKI_HEARD, HKI_OPEN } stage; /* HEARD: its first message was right */
-    const char *objection;    /* why it is GONE, if it is a rank that could not prove anything */
-    const hki_sodium *sodium; /* seals the frames; NULL: they travel as they are */
-    hki_noise noise;
-    hki_noise_keys keys;
-    uint64_t sent, received; /* sealed pieces */
-    size_t done, got;        /* of the part being read: whole pieces, and of the next one */
-    uint8_t tag[HKI_TAG];
-    uint8_t first[HKI_NOISE_1]; /* the message that it begins with */
+    hki_seal *seal;        /* NULL: the frames are not encrypted */
+    size_t done;           /* of the part being read */
+    const char *objection; /* why it is GONE, if it is a rank that could not prove anything */
 };
 
-/* ---- The host's end; none of these functions waits. */
-/* Reads the beginning of a connection that has been accepted by TCP. ALL: the stream is open. If
- * it does not seal its frames, first[] is the head of the first one. GONE: close it without an
- * answer. */
-hki_reading hki_stream_let_in(hki_stream *, const hki_proof *);
-/* Reads what has come of a part of n bytes: a head or a body. ALL: it is complete, and unchanged.
- */
-hki_reading hki_stream_read(hki_stream *, void *part, size_t n);
+typedef struct hki_dial_limits {
+    hki_idle idle;
+    uint64_t connect_us, deadline_us; /* deadlines for connect() and for the handshake */
+} hki_dial_limits;
 
-/* ---- Both ends */
-/* 0, or -errno. */
-int hki_stream_write(hki_stream *, const void *part, size_t n, uint64_t deadline_us);
-
-/* ---- The other end */
-/* Opens a stream over the TCP connection fd, which stays the caller's on failure. 0; -EACCES: the
- * host does not accept the proof; -EPROTO with text: there can be none, or the host says why it
- * refuses; or another error. */
-int hki_stream_dial(hki_stream *, int fd, const hki_proof *, hki_idle, uint64_t deadline_us,
+/* Opens a stream over a socket of hki_tcp_dial, which is closed on failure. The proof may be NULL.
+ * Returns 0; -EACCES if the root does not accept the key; -EPROTO with text if retrying is
+ * pointless; or another -errno. */
+int hki_stream_dial(hki_stream *, int fd, const hki_proof *, const hki_dial_limits *,
                     char text[HKI_RENDEZVOUS_TEXT]);
-/* Reads a whole part. 0, -ETIMEDOUT, -EPIPE or another error. */
-int hki_stream_read_full(hki_stream *, void *part, size_t n, uint64_t deadline_us);
+/* Continues the root's handshake on the stream of a pending TCP connection, without waiting. ALL:
+ * the stream is open; if it is not encrypted, `first` has the head of its first frame. GONE: close
+ * it without an answer. `refusal` is written only for an authenticated rank of another version. */
+hki_reading hki_stream_accept(hki_stream *, hki_pending *, const hki_proof *,
+                              char refusal[HKI_RENDEZVOUS_TEXT]);
+void hki_stream_close(hki_stream *);
+
+/* Sends a frame, with one system call if it is small. Returns 0 or -errno. */
+int hki_stream_send(hki_stream *, const hki_handshake_head *, const void *body, hki_idle,
+                    uint64_t deadline_us);
+/* Reads what has come of a part of n bytes: a head or a body. ALL: it is complete, and unchanged.
+ * Only after MORE does poll() announce further bytes. */
+hki_reading hki_stream_read(hki_stream *, void *part, size_t n);
+/* Reads a whole part. Returns 0, -EPIPE, or -ETIMEDOUT also if the wait is cancelled. */
+int hki_stream_read_full(hki_stream *, void *part, size_t n, hki_idle, uint64_t deadline_us);
 
 #endif

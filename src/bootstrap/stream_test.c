@@ -161,14 +161,41 @@ typedef struct passage {
     size_t most;        /* then the connection is cut */
 } passage;
 
+typedef struct root_end {
+    hki_acceptor *acceptor;
+    hki_stream stream;
+} root_end;
+
+static void keep_socket(hki_pending *p, bool keeps_fd) {}
+
+static root_end open_root(int fd)
+{
+    const root_end root = {hki_acceptor_new(1, keep_socket, NULL), {.fd = fd}};
+    hki_acceptor_add(root.acceptor, fd);
+    return root;
+}
+
+static void close_root(root_end *root, int fd[2])
+{
+    hki_acceptor_free(root->acceptor);
+    hki_stream_close(&root->stream);
+    hki_close(fd[0]);
+}
+
+static hki_reading let_in(root_end *root, const hki_proof *proof)
+{
+    char refusal[HKI_RENDEZVOUS_TEXT];
+    return hki_stream_accept(&root->stream, root->acceptor->pending, proof, refusal);
+}
+
 /* Carries bytes from..to of it to the host, as far as they come. */
-static hki_reading carry(const passage *a, int fd, hki_stream *host, const hki_proof *proof,
+static hki_reading carry(const passage *a, int fd, root_end *host, const hki_proof *proof,
                          size_t from, size_t to)
 {
     to = hki_min(to, a->most);
     if (from < to) assert_int_equal(hki_sock_write(fd, a->wire + from, to - from), to - from);
     if (to == a->most) shutdown(fd, SHUT_WR);
-    return hki_stream_let_in(host, proof);
+    return let_in(host, proof);
 }
 
 /* A rank proves itself to the host; true: it is let in. */
@@ -181,7 +208,7 @@ static bool prove(passage *a)
     hki_noise_keys keys;
     int fd[2];
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd), 0);
-    hki_stream host = {.fd = fd[1]};
+    root_end host = open_root(fd[1]);
     hki_handshake_pack_head(&head, hello);
     hello[HKI_HANDSHAKE_HEAD] = true;
     hki_random(secret, sizeof secret);
@@ -193,7 +220,7 @@ static bool prove(passage *a)
     in = in && hki_noise_finish(&noise, a->wire + ONE, answer, a->wire + ONE + TWO, &keys);
     if (a->change >= ONE + TWO && a->change < SENT) a->wire[a->change] ^= 1;
     if (in) r = carry(a, fd[0], &host, &proof, ONE + TWO, SENT);
-    close_pair(fd);
+    close_root(&host, fd);
     return in && r == HKI_READ_ALL;
 }
 
@@ -219,12 +246,12 @@ static void a_repetition_stays_out(void **state)
         int fd[2];
         uint8_t two[TWO];
         assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd), 0);
-        hki_stream host = {.fd = fd[1]};
+        root_end host = open_root(fd[1]);
         assert_int_equal(carry(&a, fd[0], &host, &proof, 0, ONE), HKI_READ_MORE);
         assert_int_equal(hki_sock_read(fd[0], two, TWO), TWO);
         if (reflect) memcpy(a.wire + ONE + TWO, two + TWO - HKI_NOISE_3, HKI_NOISE_3);
         assert_int_equal(carry(&a, fd[0], &host, &proof, ONE + TWO, SENT), HKI_READ_GONE);
-        close_pair(fd);
+        close_root(&host, fd);
     }
 }
 
@@ -237,14 +264,14 @@ static void who_does_not_listen_is_sent_away(void **state)
     uint8_t one[ONE] = {0}, answer[HKI_HANDSHAKE_HEAD];
     int fd[2];
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd), 0);
-    hki_stream host = {.fd = fd[1]};
+    root_end host = open_root(fd[1]);
     hki_handshake_pack_head(&head, one);
     assert_int_equal(hki_sock_write(fd[0], one, sizeof one), sizeof one);
-    assert_int_equal(hki_stream_let_in(&host, &proof), HKI_READ_MORE);
+    assert_int_equal(let_in(&host, &proof), HKI_READ_MORE);
     assert_int_equal(hki_sock_read(fd[0], answer, sizeof answer), sizeof answer);
     assert_int_equal(hki_sock_write(fd[0], one, sizeof one), sizeof one);
-    assert_int_equal(hki_stream_let_in(&host, &proof), HKI_READ_GONE);
-    close_pair(fd);
+    assert_int_equal(let_in(&host, &proof), HKI_READ_GONE);
+    close_root(&host, fd);
 }
 
 /* ---- The tests */

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from releases import HERE, Release, run
+from releases import HERE, ROOT, Release, run
 
 
 def test_c_examples(old: Release, new: Release) -> None:
@@ -86,9 +86,32 @@ def test_mixed_job_is_refused(old: Release, new: Release, new_rank: int) -> None
         return
     assert codes == [3, 3] and "version" in errors[new_rank], errors
     if old.version not in ("0.1", "0.2", "0.3"):  # whose bootstrap root words the error itself
-        assert re.search(
-            rf"{old.version}\.\d+ \(wire \d+\) on rank {1 - new_rank}", errors[new_rank]
-        )
+        assert all(re.search(r"4 \((release )?0\.4 ", error) for error in errors), errors
+
+
+@pytest.mark.parametrize("new_rank", [0, 1])
+@pytest.mark.parametrize("security", ["default", "secret", "old lacks libsodium", "new lacks it"])
+def test_mixed_job_is_refused_over_tcp(
+    since_0_2: Release, new: Release, new_rank: int, security: str
+) -> None:
+    binary = since_0_2.compile("binary", since_0_2.source / "examples/all_reduce.c")
+    job = "HOCKET_RANKS=2 HOCKET_ADDR=10.77.0.1 HOCKET_PORT=29500 HOCKET_INIT_TIMEOUT=2"
+    if security == "secret":
+        Path("secret").write_text(os.urandom(32).hex() + "\n")
+        Path("secret").chmod(0o600)
+        job += " HOCKET_SECRET_FILE=secret"
+    script = ""
+    for rank in range(2):
+        name, release = ("new", new) if rank == new_rank else ("old", since_0_2)
+        env = f"{job} HOCKET_RANK={rank} LD_LIBRARY_PATH={release.build}"
+        env += " HOCKET_LIBSODIUM=/nowhere" if security.startswith(name) else ""
+        script += f"(ip netns exec host{rank} env {env} {binary}; echo exit $?) > {name} 2>&1 & "
+    testbed = [sys.executable, ROOT / "tests/support/testbed.py", "run", "2"]
+    if subprocess.run([*testbed, "sh", "-c", script + "wait"], check=False).returncode == 77:
+        pytest.skip("needs root and iproute2")
+    errors = {name: Path(name).read_text() for name in ("new", "old")}
+    assert all(error.endswith("exit 3\n") for error in errors.values()), errors
+    assert all("version" in error for error in errors.values()), errors
 
 
 def test_python_api(old: Release, new: Release) -> None:

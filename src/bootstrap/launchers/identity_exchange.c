@@ -6,27 +6,20 @@
 
 /* The frame is a join with a reserved round, so that older releases refuse it by its version. They
  * would drop a new kind of frame without an answer. */
-static void pack_header(uint8_t out[HKI_HANDSHAKE_HEAD])
-{
-    const hki_handshake_head header = {.version = HKI_HANDSHAKE_VERSION,
-                                       .kind = HKI_JOIN,
-                                       .bytes = HK_TOOL_IDENTITY_BYTES,
-                                       .round = UINT32_MAX};
-    hki_handshake_pack_head(&header, out);
-}
+static const hki_handshake_head identity_header = {.version = HKI_HANDSHAKE_VERSION,
+                                                   .kind = HKI_JOIN,
+                                                   .bytes = HK_TOOL_IDENTITY_BYTES,
+                                                   .round = UINT32_MAX};
 
-int hki_identity_send(hki_stream *stream, const uint8_t *identity, uint64_t deadline_us)
+int hki_identity_send(hki_stream *stream, const uint8_t *identity)
 {
-    uint8_t header[HKI_HANDSHAKE_HEAD];
-    pack_header(header);
-    const int error = hki_stream_write(stream, header, sizeof header, deadline_us);
-    return error ? error : hki_stream_write(stream, identity, HK_TOOL_IDENTITY_BYTES, deadline_us);
+    return hki_stream_send(stream, &identity_header, identity, (hki_idle){0}, 0);
 }
 
 bool hki_identity_follows(const uint8_t header[HKI_HANDSHAKE_HEAD])
 {
     uint8_t expected[HKI_HANDSHAKE_HEAD];
-    pack_header(expected);
+    hki_handshake_pack_head(&identity_header, expected);
     return !memcmp(header, expected, sizeof expected);
 }
 
@@ -42,19 +35,15 @@ static int explain_other_protocol(const uint8_t bytes[HKI_HANDSHAKE_HEAD], const
     return -EPROTO;
 }
 
-int hki_identity_exchange(hki_stream *stream, const hki_rendezvous_address *address, hki_idle idle,
-                          uint64_t deadline_us, char text[HKI_RENDEZVOUS_TEXT])
+int hki_identity_check(hki_stream *stream, const hki_rendezvous_address *address, hki_idle idle,
+                       uint64_t deadline_us, char text[HKI_RENDEZVOUS_TEXT])
 {
     uint8_t header[HKI_HANDSHAKE_HEAD], peer[HK_TOOL_IDENTITY_BYTES];
     char conflict[HK_TOOL_CONFLICT_BYTES];
-    /* A root that has closed the connection may have answered first. */
-    int error = hki_identity_send(stream, address->identity, deadline_us);
-    if (!hki_idle_poll(idle, stream->fd, false, error ? 0 : deadline_us))
-        return error ? error : -ETIMEDOUT;
-    error = hki_stream_read_full(stream, header, sizeof header, deadline_us);
+    int error = hki_stream_read_full(stream, header, sizeof header, idle, deadline_us);
     if (error) return error;
     if (!hki_identity_follows(header)) return explain_other_protocol(header, address->shown, text);
-    error = hki_stream_read_full(stream, peer, sizeof peer, deadline_us);
+    error = hki_stream_read_full(stream, peer, sizeof peer, idle, deadline_us);
     if (error || !hki_identity_conflict(address->identity, peer, conflict)) return error;
     snprintf(text, HKI_RENDEZVOUS_TEXT, "%.50s is in use by %s", address->shown, conflict);
     return -EBUSY;

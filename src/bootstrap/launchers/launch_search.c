@@ -12,8 +12,6 @@
 
 enum { PROBE_US = 500000, MAX_PAUSE_MS = 50, NODES_PER_ROUND = 4 };
 
-static bool never_busy(void *unused) { return false; }
-
 /* Points `address` at a node of the step. Returns false after the last one. */
 static bool resolve_node(hki_rendezvous_address *address, uint32_t node)
 {
@@ -38,10 +36,11 @@ static bool accepts(const hki_rendezvous_address *address)
 {
     bool connected = false;
     for (int i = 0; i < address->ips && !connected; i++) {
+        const hki_dial_limits limits = {.connect_us = hki_now_us() + PROBE_US};
         const int fd = hki_tcp_dial(address->ip[i], address->port);
-        connected = fd >= 0 && hki_poll_fd(fd, true, hki_now_us() + PROBE_US) &&
-                    !hki_tcp_connected(fd);
-        hki_close(fd);
+        hki_stream stream;
+        connected = fd >= 0 && !hki_stream_dial(&stream, fd, NULL, &limits, NULL);
+        if (connected) hki_stream_close(&stream);
     }
     return connected;
 }
@@ -49,10 +48,9 @@ static bool accepts(const hki_rendezvous_address *address)
 static bool serves_this_job(const hki_rendezvous_address *address, uint32_t rank)
 {
     hki_stream stream = {.fd = -1};
-    const bool found = hki_rendezvous_reconnect(address, rank, (hki_idle){.call = never_busy},
+    const bool found = hki_rendezvous_reconnect(address, rank, (hki_idle){0},
                                                 hki_now_us() + PROBE_US, &stream);
-    hki_close(stream.fd);
-    explicit_bzero(&stream, sizeof stream);
+    hki_stream_close(&stream);
     return found;
 }
 

@@ -13,7 +13,6 @@
 #include "secure/noise.h"
 
 #define HKI_QUERY_ADDRESSES 4
-#define HKI_QUERY_PIECE 4096 /* bytes of a reply that are encrypted together */
 #define HKI_PEER_FILE_MAGIC "hkpeers1"
 
 typedef struct hki_peer_file_entry {
@@ -42,9 +41,6 @@ void hki_query_reply(hki_recorder *, int fd, uint32_t calls, const hki_sodium *,
 /* Returns the number of entries in a peer file, or 0 if the bytes are none. */
 size_t hki_peer_file_parse(const void *bytes, size_t len, hki_peer_file_header *);
 void hki_peer_file_entry_at(const void *bytes, size_t i, hki_peer_file_entry *);
-/* Decrypts a reply in place. Returns the length of what is authentic. */
-size_t hki_query_decrypt(const hki_sodium *, const uint8_t key[HKI_KEY], uint8_t *reply,
-                         size_t len);
 
 typedef void hki_query_reply_fn(const hk_flight_peer *, const void *reply, size_t len, void *arg);
 /* Implements hk_tool_flight_query. A reply is not parsed, and may be empty. `token` selects

@@ -3,19 +3,20 @@
 #include "net/control/query.h"
 
 #include "base/wire.h"
-#include "net/tcp/frame.h"
+#include "net/tcp/tcp_connector.h"
 #include "os/os.h"
 #include "os/record_file.h"
 #include "os/tcp_info.h"
 
 #define ROUND_TRIPS 6 /* beyond the timeout: to connect, to ask, and for slow start */
 #define MAX_PEER_FILE_BYTES (16 << 20)
-#define MAX_REPLY_BYTES (sizeof(hki_flight_record) / HKI_QUERY_PIECE * (HKI_QUERY_PIECE + 512))
+#define MAX_REPLY_BYTES (sizeof(hki_flight_record) + sizeof(hki_flight_record) / 8)
 
 typedef struct query_socket {
     int fd;
-    bool connected;
-    hki_noise noise;
+    hki_connect_state state;
+    hki_connector connector;
+    hki_seal *seal;
     uint8_t *reply;
     uint32_t received, capacity;
 } query_socket;
@@ -56,24 +57,6 @@ void hki_peer_file_entry_at(const void *bytes, size_t i, hki_peer_file_entry *en
     entry->peer.state = HK_FLIGHT_UNKNOWN;
 }
 
-size_t hki_query_decrypt(const hki_sodium *sodium, const uint8_t key[HKI_KEY], uint8_t *reply,
-                         size_t len)
-{
-    size_t plain = 0;
-    for (size_t at = 0; len - at > HKI_TAG;) {
-        const size_t n = hki_min(len - at - HKI_TAG, HKI_QUERY_PIECE);
-        uint8_t nonce[16];
-        hki_noise_count(plain / HKI_QUERY_PIECE, nonce);
-        if (sodium->chacha.open(reply + at, NULL, reply + at, n, reply + at + n, NULL, 0, nonce,
-                                key))
-            break;
-        memmove(reply + plain, reply + at, n);
-        plain += n;
-        at += n + HKI_TAG;
-    }
-    return plain;
-}
-
 static bool is_listed(const query_client *c, uint32_t n, uint64_t token)
 {
     for (uint32_t i = 0; i < n; i++)
@@ -105,6 +88,8 @@ static void close_socket(peer_query *q, query_socket *s)
 {
     if (s->fd < 0) return;
     hki_close(s->fd);
+    hki_connector_cancel(&s->connector);
+    hki_seal_free(s->seal);
     hki_free(s->reply);
     *s = (query_socket){.fd = -1};
     q->open--;
@@ -147,46 +132,53 @@ static void dial(query_client *c, uint32_t i)
     if (!q->open) report(c, q, NULL, 0);
 }
 
-static bool send_query(query_client *c, peer_query *q, query_socket *s)
+/* Returns false if the socket is of no further use. */
+static bool send_query(query_client *c, peer_query *q, query_socket *s, uint64_t which)
 {
-    uint8_t hello[HKI_HELLO], secret[HKI_KEY], one[HKI_NOISE_1];
+    hki_connect_request request = {.sodium = q->header.key_name ? c->sodium : NULL,
+                                   .plain_bytes = HKI_HELLO,
+                                   .key = q->header.key,
+                                   .omits_confirmation = true};
     hki_hello_pack(&(hki_hello){.token = q->entry.peer.token,
                                 .channel = HKI_QUERY_CHANNEL,
                                 .index = c->calls,
                                 .key = q->header.key_name},
-                   hello);
-    if (!q->header.key_name) return hki_sock_write(s->fd, hello, sizeof hello) == sizeof hello;
-    hki_random(secret, sizeof secret);
-    hki_noise_dial(&s->noise, c->sodium, q->header.key, secret, hello, one);
-    return hki_sock_write(s->fd, one, sizeof one) == sizeof one;
+                   request.hello);
+    hki_noise_keys keys;
+    s->state = hki_connector_advance(&s->connector, s->fd, &request, &keys);
+    if (s->state == HKI_CONNECT_DONE && request.sodium) {
+        s->seal = hki_seal_new_small(c->sodium, &keys);
+        if (!s->seal) s->state = HKI_CONNECT_REJECTED;
+    }
+    explicit_bzero(&keys, sizeof keys);
+    if (s->state == HKI_CONNECT_PENDING) return true;
+    if (s->state == HKI_CONNECT_UNREACHABLE) {
+        if (s->connector.error == ECONNREFUSED) note_state(q, s, HK_FLIGHT_DEAD);
+        return false;
+    }
+    const bool is_open = s->state != HKI_CONNECT_REJECTED;
+    note_state(q, s, is_open ? HK_FLIGHT_STOPPED : HK_FLIGHT_UNKNOWN); /* until it answers */
+    c->extra_us = hki_max(c->extra_us, (uint64_t)ROUND_TRIPS * hki_tcp_least_rtt_us(s->fd));
+    return is_open && !hki_epoll_mod(c->epoll, s->fd, true, false, which);
 }
 
 /* Reports the reply if it has any authentic bytes, and closes the socket. */
 static void finish(query_client *c, peer_query *q, query_socket *s)
 {
-    uint8_t *reply = s->reply, version[HKI_NOISE_ANSWER], three[HKI_NOISE_3];
-    size_t len = s->received;
-    hki_noise_keys keys;
-    if (q->header.key_name && len > HKI_NOISE_2 &&
-        hki_noise_finish(&s->noise, reply, version, three, &keys)) {
-        reply += HKI_NOISE_2;
-        len = hki_query_decrypt(c->sodium, keys.in, reply, len - HKI_NOISE_2);
-    } else if (q->header.key_name) {
-        len = 0;
-    }
-    if (len) {
+    if (s->received) {
         q->entry.peer.state = HK_FLIGHT_RUNNING;
-        report(c, q, reply, len);
+        report(c, q, s->reply, s->received);
     }
     close_socket(q, s);
 }
 
-/* Returns false at the end of the reply. */
+/* Returns false at the end of the reply, or before a record that was modified. */
 static bool receive(query_socket *s)
 {
     while (s->received < MAX_REPLY_BYTES &&
-           HKI_RESERVE(s->reply, s->received, HKI_QUERY_PIECE, s->capacity)) {
-        const ssize_t n = hki_sock_read(s->fd, s->reply + s->received, s->capacity - s->received);
+           HKI_RESERVE(s->reply, s->received, HKI_SMALL_RECORD, s->capacity)) {
+        const ssize_t n = hki_seal_read_any(s->seal, s->fd, s->reply + s->received,
+                                            s->capacity - s->received);
         if (n <= 0) return n == 0;
         s->received += (uint32_t)n;
     }
@@ -198,19 +190,11 @@ static void advance(query_client *c, uint64_t which)
     peer_query *q = &c->queries[which / HKI_QUERY_ADDRESSES];
     query_socket *s = &q->sockets[which % HKI_QUERY_ADDRESSES];
     if (s->fd < 0) return;
-    if (s->connected) {
-        if (receive(s)) return;
+    if (s->state != HKI_CONNECT_DONE) {
+        if (!send_query(c, q, s, which)) close_socket(q, s);
+    } else if (!receive(s)) {
         note_state(q, s, HK_FLIGHT_UNKNOWN); /* it runs, but may have no recorder */
         finish(c, q, s);
-    } else {
-        const int error = hki_tcp_connected(s->fd);
-        if (error == -EINPROGRESS) return;
-        if (error == -ECONNREFUSED) note_state(q, s, HK_FLIGHT_DEAD);
-        if (!error) note_state(q, s, HK_FLIGHT_STOPPED); /* until it answers */
-        c->extra_us = hki_max(c->extra_us, (uint64_t)ROUND_TRIPS * hki_tcp_least_rtt_us(s->fd));
-        s->connected = !error && send_query(c, q, s) &&
-                       !hki_epoll_mod(c->epoll, s->fd, true, false, which);
-        if (!s->connected) close_socket(q, s);
     }
     if (!q->open) report(c, q, NULL, 0);
 }
@@ -248,7 +232,9 @@ void hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, ui
     for (peer_query *q = c.queries; q < c.queries + c.n; q++) {
         /* A query or reply that is stuck in the network does not show a stopped process. */
         const query_socket *s = q->sockets;
-        if (s->connected && (s->received || hki_tcp_has_received(s->fd) || hki_tcp_unsent(s->fd)))
+        if (s->state != HKI_CONNECT_PENDING &&
+            (s->received || s->connector.reply_bytes || hki_tcp_has_received(s->fd) ||
+             hki_tcp_unsent(s->fd)))
             note_state(q, s, HK_FLIGHT_UNKNOWN);
         for (size_t k = 0; k < HKI_QUERY_ADDRESSES; k++)
             if (q->sockets[k].received) finish(&c, q, &q->sockets[k]);

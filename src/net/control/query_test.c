@@ -79,7 +79,18 @@ static size_t decrypt(size_t received)
     uint8_t version[HKI_NOISE_ANSWER], three[HKI_NOISE_3];
     hki_noise_keys keys;
     assert_true(hki_noise_finish(&w.noise, w.reply, version, three, &keys));
-    return hki_query_decrypt(w.job->sodium, keys.in, w.reply + HKI_NOISE_2, received - HKI_NOISE_2);
+    int fd[2];
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd), 0);
+    hki_seal *seal = hki_seal_new_small(w.job->sodium, &keys);
+    uint8_t *text = w.reply + HKI_NOISE_2; /* overwrites only what has been sent */
+    size_t sent = HKI_NOISE_2, len = 0;
+    for (ssize_t n = 0; n > 0 || (!n && sent < received); len += n > 0 ? (size_t)n : 0) {
+        if (sent < received) sent += (size_t)hki_sock_write(fd[0], w.reply + sent, received - sent);
+        n = hki_seal_read(seal, fd[1], text + len, HKI_SMALL_RECORD);
+    }
+    hki_seal_free(seal);
+    close_pair(fd);
+    return len;
 }
 
 static void expect_calls(const uint8_t *bytes, size_t len, uint32_t calls)
@@ -110,8 +121,8 @@ static void a_changed_reply_ends_before_the_change(void **state)
 {
     SKIP_IF(!w.job->sodium, "needs libsodium");
     const size_t received = ask(HKI_QUERY_CHANNEL, HK_FLIGHT_CALLS, TOKEN, w.job->query_key);
-    w.reply[HKI_NOISE_2 + 2 * (HKI_QUERY_PIECE + HKI_TAG) + 5] ^= 1;
-    assert_int_equal(decrypt(received), 2 * HKI_QUERY_PIECE);
+    w.reply[HKI_NOISE_2 + 2 * (4 + HKI_SMALL_RECORD + HKI_TAG) + 5] ^= 1;
+    assert_int_equal(decrypt(received), 2 * HKI_SMALL_RECORD);
 }
 
 static void other_keys_get_nothing(void **state)

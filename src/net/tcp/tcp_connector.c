@@ -44,7 +44,7 @@ void hki_connector_cancel(hki_connector *c)
 /* The buffer of a new socket takes any handshake message whole. */
 static bool send_message(int fd, const uint8_t *message, size_t bytes)
 {
-    return hki_sock_write(fd, message, bytes) == (ssize_t)bytes;
+    return !bytes || hki_sock_write(fd, message, bytes) == (ssize_t)bytes;
 }
 
 static hki_connect_state send_hello(hki_connector *c, int fd, const hki_connect_request *request)
@@ -53,8 +53,8 @@ static hki_connect_state send_hello(hki_connector *c, int fd, const hki_connect_
     *c = (hki_connector){.error = -hki_tcp_connected(fd)};
     if (c->error) return c->error == EINPROGRESS ? HKI_CONNECT_PENDING : HKI_CONNECT_UNREACHABLE;
     if (!request->sodium)
-        return send_message(fd, request->hello, HKI_HELLO) ? HKI_CONNECT_DONE
-                                                           : HKI_CONNECT_REJECTED;
+        return send_message(fd, request->hello, request->plain_bytes) ? HKI_CONNECT_DONE
+                                                                      : HKI_CONNECT_REJECTED;
     c->slot = take_slot();
     if (!c->slot) return HKI_CONNECT_REJECTED;
     hki_random(secret, sizeof secret);
@@ -89,6 +89,7 @@ hki_connect_state hki_connector_advance_to_rank(hki_connector *c, int fd, const 
                                                 const hki_job *job, hki_seal **seal)
 {
     hki_connect_request request = {.sodium = job ? job->sodium : NULL,
+                                   .plain_bytes = HKI_HELLO,
                                    .key = job ? job->key : NULL};
     hki_noise_keys keys;
     hki_hello_pack(hello, request.hello);

@@ -9,23 +9,7 @@
 /* A record: the bytes of its text, which are proven but not hidden; the sealed text; its tag. */
 #define LENGTH 4
 #define TEXT 131072
-#define RECORD (LENGTH + TEXT + HKI_TAG_MOST)
 #define AHEAD 4096 /* bytes that are read before the length of a record is known */
-
-typedef struct direction {
-    uint8_t key[HKI_KEY];
-    uint64_t records;
-    void *context;   /* of the cipher */
-    size_t from, to; /* bytes of the buffer: sealed ones that wait */
-    uint8_t buffer[RECORD + LENGTH]; /* and the length of the next one */
-} direction;
-
-/* In a mapping for keys. */
-struct hki_seal {
-    const hki_cipher *cipher;
-    direction out, in;
-    size_t text, text_end; /* in.buffer: what was opened and not read yet */
-};
 
 /* Keys are used for one cipher only. */
 static void derive(const hki_sodium *sodium, const hki_cipher *cipher, const uint8_t key[HKI_KEY],
@@ -41,15 +25,33 @@ extern void add_leak_roots(const void *, size_t) __asm__("__lsan_register_root_r
 extern void remove_leak_roots(const void *, size_t) __asm__("__lsan_unregister_root_region")
     __attribute__((weak));
 
-hki_seal *hki_seal_new(const hki_sodium *sodium, const hki_cipher *cipher,
-                       const hki_noise_keys *keys)
+static size_t mapping_bytes(size_t max_text_bytes)
 {
-    hki_seal *s = hki_map_keys(sizeof *s);
-    if (!s) return NULL;
-    if (add_leak_roots) add_leak_roots(s, sizeof *s);
-    s->cipher = cipher;
+    return sizeof(hki_seal) + 2 * HKI_SEAL_BUFFER(max_text_bytes);
+}
+
+static void init(hki_seal *s, uint8_t *buffers, size_t max_text_bytes, const hki_sodium *sodium,
+                 const hki_cipher *cipher, const hki_noise_keys *keys)
+{
+    *s = (hki_seal){.cipher = cipher, .max_text_bytes = max_text_bytes};
+    s->out.buffer = buffers;
+    s->in.buffer = buffers + HKI_SEAL_BUFFER(max_text_bytes);
     derive(sodium, cipher, keys->out, s->out.key);
     derive(sodium, cipher, keys->in, s->in.key);
+}
+
+void hki_seal_init_small(hki_small_seal *s, const hki_sodium *sodium, const hki_noise_keys *keys)
+{
+    init(&s->seal, s->buffers, HKI_SMALL_RECORD, sodium, &sodium->chacha, keys);
+}
+
+static hki_seal *create(size_t max_text_bytes, const hki_sodium *sodium, const hki_cipher *cipher,
+                        const hki_noise_keys *keys)
+{
+    hki_seal *s = hki_map_keys(mapping_bytes(max_text_bytes));
+    if (!s) return NULL;
+    if (add_leak_roots) add_leak_roots(s, sizeof *s);
+    init(s, (uint8_t *)(s + 1), max_text_bytes, sodium, cipher, keys);
     if (!cipher->context_new) return s;
     s->out.context = cipher->context_new();
     s->in.context = cipher->context_new();
@@ -58,14 +60,26 @@ hki_seal *hki_seal_new(const hki_sodium *sodium, const hki_cipher *cipher,
     return NULL;
 }
 
+hki_seal *hki_seal_new(const hki_sodium *sodium, const hki_cipher *cipher,
+                       const hki_noise_keys *keys)
+{
+    return create(TEXT, sodium, cipher, keys);
+}
+
+hki_seal *hki_seal_new_small(const hki_sodium *sodium, const hki_noise_keys *keys)
+{
+    return create(HKI_SMALL_RECORD, sodium, &sodium->chacha, keys);
+}
+
 void hki_seal_free(hki_seal *s)
 {
-    if (s && s->cipher->context_free) {
+    if (!s) return;
+    if (s->cipher->context_free) {
         s->cipher->context_free(s->out.context);
         s->cipher->context_free(s->in.context);
     }
-    if (s && remove_leak_roots) remove_leak_roots(s, sizeof *s);
-    hki_unmap_keys(s, sizeof *s);
+    if (remove_leak_roots) remove_leak_roots(s, sizeof *s);
+    hki_unmap_keys(s, mapping_bytes(s->max_text_bytes));
 }
 
 bool hki_seal_unsent(const hki_seal *s) { return s->out.from < s->out.to; }
@@ -82,14 +96,15 @@ bool hki_seal_flush(hki_seal *s, int fd)
 
 ssize_t hki_seal_write2(hki_seal *s, int fd, const void *a, size_t an, const void *b, size_t bn)
 {
-    direction *d = &s->out;
+    hki_seal_direction *d = &s->out;
     uint8_t nonce[16], *text = d->buffer + LENGTH;
-    const size_t first = hki_min(an, TEXT), n = hki_min(an + bn, TEXT);
+    const size_t first = hki_min(an, s->max_text_bytes), n = hki_min(an + bn, s->max_text_bytes);
     if (!hki_seal_flush(s, fd)) {
         const ssize_t r = hki_sock_write(fd, d->buffer + d->from, d->to - d->from);
         if (r > 0) d->from += (size_t)r;
         return r < 0 ? r : 0;
     }
+    if (!n) return 0;
     /* One piece is sealed on its way into the buffer, two are copied there first. */
     if (n > first) {
         memcpy(text, a, first);
@@ -110,10 +125,10 @@ ssize_t hki_seal_write2(hki_seal *s, int fd, const void *a, size_t an, const voi
 /* The bytes of the next record. 0: its length has not come; SIZE_MAX: it is none. */
 static size_t next_record(const hki_seal *s)
 {
-    const direction *d = &s->in;
+    const hki_seal_direction *d = &s->in;
     if (d->to - d->from < LENGTH) return 0;
     const uint32_t text = hki_get32(d->buffer + d->from);
-    return text && text <= TEXT ? LENGTH + text + s->cipher->tag_bytes : SIZE_MAX;
+    return text && text <= s->max_text_bytes ? LENGTH + text + s->cipher->tag_bytes : SIZE_MAX;
 }
 
 static bool is_there(const hki_seal *s, size_t record)
@@ -130,7 +145,7 @@ bool hki_seal_unread(const hki_seal *s)
  * no more than that, and the next length, so that little has to be moved to the front. */
 static ssize_t receive(hki_seal *s, int fd)
 {
-    direction *d = &s->in;
+    hki_seal_direction *d = &s->in;
     for (;;) {
         const size_t record = next_record(s);
         if (record == SIZE_MAX) return -EBADMSG;
@@ -149,7 +164,7 @@ static ssize_t receive(hki_seal *s, int fd)
 
 ssize_t hki_seal_read(hki_seal *s, int fd, void *bytes, size_t n)
 {
-    direction *d = &s->in;
+    hki_seal_direction *d = &s->in;
     if (s->text == s->text_end) {
         uint8_t nonce[16];
         const ssize_t r = receive(s, fd);
@@ -171,4 +186,9 @@ ssize_t hki_seal_read(hki_seal *s, int fd, void *bytes, size_t n)
     memcpy(bytes, d->buffer + s->text, n);
     s->text += n;
     return (ssize_t)n;
+}
+
+ssize_t hki_seal_read_any(hki_seal *s, int fd, void *bytes, size_t n)
+{
+    return s ? hki_seal_read(s, fd, bytes, n) : hki_sock_read(fd, bytes, n);
 }
