@@ -45,7 +45,8 @@ static uint32_t set_rates(const hk_comm *comm, hki_layout *l, const hki_link_fac
 static uint32_t streams_for_latency(const hki_layout *l)
 {
     const uint64_t gigabit = 125 * (uint64_t)(l->latency_ns / 500) / hki_tcp_window_bytes() + 1;
-    return (uint32_t)hki_max(hki_min(gigabit, HKI_HOST_STREAMS), HKI_HOST_STREAMS / (l->hosts - 1));
+    return (uint32_t)hki_max(hki_min(hki_max(gigabit, 2), HKI_HOST_STREAMS),
+                             HKI_HOST_STREAMS / (l->hosts - 1));
 }
 
 static hki_layout *new_layout(const hk_comm *comm, const hki_link_facts *of_host, uint32_t *streams)
@@ -108,8 +109,9 @@ void hki_links_publish(hk_comm *comm, const hki_link_facts *of_host)
     for (uint32_t r = 0; r < l->ranks; r++) {
         hki_peer *p = comm->routes.peers[r];
         const hki_link_facts link = facts_of(comm, l, of_host, l->host[r]);
-        p->link = link.mb_per_s;
-        p->streams = link.streams;
+        /* Another group may have had faster hosts. And sends in flight rely on their streams. */
+        p->link = (uint32_t)hki_max(p->link, link.mb_per_s);
+        p->streams = (uint32_t)hki_max(p->streams, link.streams);
         if (rank == 0)
             HKI_LOG(INFO, TUNING, 0, "rank %u is on %s, whose link has %u MB/s", r, p->host,
                     p->link);
