@@ -45,7 +45,6 @@ typedef struct hki_rendezvous_address {
     const uint8_t *identity; /* job identity; NULL: no other job can have this address */
     bool tcp_optional;       /* ranks of one host meet even if `host` and `port` are unusable */
     bool defers_identity;    /* hki_rendezvous_connect leaves that exchange to its caller */
-    bool skips_link_check;   /* the caller tests the connections between hosts itself */
     bool from_program;       /* the program has distributed the id, over a channel of its choice */
 } hki_rendezvous_address;
 

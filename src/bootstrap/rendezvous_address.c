@@ -369,8 +369,8 @@ static bool turned_away(const hki_rendezvous_address *p, int error, uint32_t *ti
     if (error != -EACCES || ++*times < REFUSALS || hki_now_us() < from_us) return false;
     snprintf(
         text, HKI_RENDEZVOUS_TEXT,
-        "the rank at %.80s does not accept this one: %s. Put the same secret file on each host "
-        "(docs/reference/launchers.md#secret)",
+        "the rank at %.60s does not accept this one: %s. Put the same secret file on each host "
+        "(docs/reference/launchers.md#secret), and use the same version of hocket",
         p->shown,
         p->proof->file ? "it has another secret, or none" : "it has a secret, this one has none");
     return true;

@@ -276,6 +276,26 @@ static void who_does_not_listen_is_sent_away(void **state)
 
 /* ---- The tests */
 
+static void a_frame_may_exceed_the_socket_buffer(void **state)
+{
+    static uint8_t body[1 << 20], received[HKI_HANDSHAKE_HEAD + sizeof body];
+    const hki_sodium *sodium = hki_sodium_get();
+    const hki_handshake_head head = {.bytes = sizeof body};
+    const hki_noise_keys keys = {{1}, {1}};
+    int fd[2];
+    SKIP_IF(!sodium, "needs libsodium");
+    hki_random(body, sizeof body);
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd), 0);
+    const pid_t child = fork();
+    hki_stream stream = {.fd = fd[!child], .seal = hki_seal_new_small(sodium, &keys)};
+    if (!child) _exit(hki_stream_send(&stream, &head, body, idle, soon()) != 0);
+    hki_close(fd[1]);
+    assert_int_equal(hki_stream_read_full(&stream, received, sizeof received, idle, soon()), 0);
+    assert_memory_equal(received + HKI_HANDSHAKE_HEAD, body, sizeof body);
+    assert_int_equal(exit_code(child), 0);
+    hki_stream_close(&stream);
+}
+
 static void a_wrong_number_of_ranks(void **state) { meet_in_spite_of(claim_99_ranks, false); }
 static void many_slow_connections(void **state) { meet_in_spite_of(hold_many, true); }
 static void many_without_a_secret(void **state) { meet_in_spite_of(hold_many, false); }
@@ -292,6 +312,7 @@ int main(void)
         cmocka_unit_test(each_byte_counts),
         cmocka_unit_test(a_repetition_stays_out),
         cmocka_unit_test(who_does_not_listen_is_sent_away),
+        cmocka_unit_test(a_frame_may_exceed_the_socket_buffer),
         TEST(a_wrong_number_of_ranks),
         TEST(many_slow_connections),
         TEST(many_without_a_secret),

@@ -92,9 +92,9 @@ def test_mixed_job_is_refused(old: Release, new: Release, new_rank: int) -> None
 @pytest.mark.parametrize("new_rank", [0, 1])
 @pytest.mark.parametrize("security", ["default", "secret", "old lacks libsodium", "new lacks it"])
 def test_mixed_job_is_refused_over_tcp(
-    since_0_2: Release, new: Release, new_rank: int, security: str
+    old: Release, new: Release, new_rank: int, security: str
 ) -> None:
-    binary = since_0_2.compile("binary", since_0_2.source / "examples/all_reduce.c")
+    binary = old.compile("binary", old.source / "examples/all_reduce.c")
     job = "HOCKET_RANKS=2 HOCKET_ADDR=10.77.0.1 HOCKET_PORT=29500 HOCKET_INIT_TIMEOUT=2"
     if security == "secret":
         Path("secret").write_text(os.urandom(32).hex() + "\n")
@@ -102,7 +102,7 @@ def test_mixed_job_is_refused_over_tcp(
         job += " HOCKET_SECRET_FILE=secret"
     script = ""
     for rank in range(2):
-        name, release = ("new", new) if rank == new_rank else ("old", since_0_2)
+        name, release = ("new", new) if rank == new_rank else ("old", old)
         env = f"{job} HOCKET_RANK={rank} LD_LIBRARY_PATH={release.build}"
         env += " HOCKET_LIBSODIUM=/nowhere" if security.startswith(name) else ""
         script += f"(ip netns exec host{rank} env {env} {binary}; echo exit $?) > {name} 2>&1 & "
@@ -111,7 +111,8 @@ def test_mixed_job_is_refused_over_tcp(
         pytest.skip("needs root and iproute2")
     errors = {name: Path(name).read_text() for name in ("new", "old")}
     assert all(error.endswith("exit 3\n") for error in errors.values()), errors
-    assert all("version" in error for error in errors.values()), errors
+    assert "version" in errors["new"], errors
+    assert "version" in errors["old"] or old.version == "0.1", errors  # which has no handshake
 
 
 def test_python_api(old: Release, new: Release) -> None:
