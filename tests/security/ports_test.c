@@ -150,6 +150,7 @@ static void pose_twice(const void *more, size_t n)
     hki_hello hello;
     const uint16_t port = overhear(said, &hello);
     memcpy(other, said, sizeof other);
+    hello.channel = 0;
     hello.index = 3;
     hki_hello_pack(&hello, other);
     pose(port, other, more, n);
