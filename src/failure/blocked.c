@@ -2,7 +2,10 @@
  * Fails the calls that need a pair of ranks between which no connection opens. */
 #include "failure/failure.h"
 
+#include <stdio.h>
+
 #define MAX_LEAD_US 2000000
+#define WARN_US 5000000
 
 static bool has_queued_for(const hki_routes *routes, uint32_t rank)
 {
@@ -19,20 +22,43 @@ static bool times_out_soon(const hk_request *t, uint64_t now_us)
            now_us - t->issued_us >= t->timeout_us - hki_min(t->timeout_us / 4, MAX_LEAD_US);
 }
 
+/* Returns whether a task waits for the rank, which is then `*task`, or a message does. */
+static bool is_needed(const hki_tasks *tasks, uint32_t rank, const hk_request **task)
+{
+    const hk_request *t = tasks->first;
+    while (t && (t->kind == HKI_TASK_GROUP || hki_failure_waited_for(t) != rank))
+        t = t->next;
+    *task = t ? t : tasks->first;
+    return t || has_queued_for(tasks->routes, rank);
+}
+
+/* Warns, and tells `hocket why`. An empty text says that the wait is over. */
+static void record_wait(hki_failure *f, hki_tasks *tasks, const char *text)
+{
+    f->is_blocked = *text;
+    hki_recorder_note_bootstrap(&tasks->engine->recorder, "", "", text);
+    if (*text) hki_failure_warn(tasks->routes, "still trying: %s", text);
+}
+
 bool hki_failure_check_blocked(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
 {
     const hki_routes *routes = tasks->routes;
+    bool is_waiting = false;
     for (uint32_t r = 0; routes->remote && !hki_has_failed(tasks) && r < routes->shape.ranks; r++) {
+        const hk_request *t;
+        char text[HKI_TEXT];
         bool is_final;
-        if (!hki_peer_is_blocked(routes, r, now_us, &is_final)) continue;
-        const hk_request *t = tasks->first;
-        while (t && (t->kind == HKI_TASK_GROUP || hki_failure_waited_for(t) != r))
-            t = t->next;
-        if (!t && !has_queued_for(routes, r)) continue;
-        if (!t) t = tasks->first;
-        if (!is_final && !times_out_soon(t, now_us)) continue;
-        hki_failure_break(f, tasks, HK_PEER_LOST, r, t, now_us);
-        return true;
+        if (!hki_peer_is_blocked(routes, r, now_us, &is_final) || !is_needed(tasks, r, &t))
+            continue;
+        if (is_final || times_out_soon(t, now_us)) {
+            hki_failure_break(f, tasks, HK_PEER_LOST, r, t, now_us);
+            return true;
+        }
+        is_waiting = true;
+        if (!f->is_blocked && !f->isolated && t && t->issued_us &&
+            now_us > t->issued_us + WARN_US && hki_dial_text(routes, r, text))
+            record_wait(f, tasks, text);
     }
+    if (f->is_blocked && !is_waiting) record_wait(f, tasks, "");
     return false;
 }

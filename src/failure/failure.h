@@ -22,6 +22,7 @@ typedef struct hki_failure {
     uint64_t scan_us;  /* when hki_failure_missing_peer scans next */
     uint64_t receivers_us; /* when hki_failure_check_receivers looks next */
     bool settling;     /* the last check saw a lost rank */
+    bool is_blocked;   /* the flight record names a rank to which this one cannot connect */
     bool isolated;     /* used by a recovery: fails at once, alone and without a message */
     bool has_left;     /* hk_comm_leave broke it, and no other rank is notified */
     const atomic_bool *parent_aborted; /* while a grow creates it: acts as tasks->aborted */

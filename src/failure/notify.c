@@ -63,16 +63,9 @@ static void append_wait_reason(const hki_tasks *tasks, const hki_failure_report 
 
 static void append_failed_dial(const hki_tasks *tasks, char text[HKI_TEXT])
 {
-    const hki_routes *routes = tasks->routes;
-    const uint32_t rank = tasks->first ? hki_failure_waited_for(tasks->first) : UINT32_MAX;
-    char why[HKI_DIAL_TEXT], who[160], self[160];
-    if (rank >= routes->shape.ranks || hki_routes_local(routes, rank) ||
-        !routes->remote->ops->explain_unconnected(routes->remote, rank, why))
-        return;
-    hki_rank_text(routes, rank, who, sizeof who);
-    hki_rank_text(routes, routes->shape.rank, self, sizeof self);
-    hki_append(&(hki_writer){text, HKI_TEXT, strlen(text)}, ". Also, %s cannot connect to %s at %s",
-               self, who, why);
+    char why[HKI_TEXT];
+    if (tasks->first && hki_dial_text(tasks->routes, hki_failure_waited_for(tasks->first), why))
+        hki_append(&(hki_writer){text, HKI_TEXT, strlen(text)}, ". Also, %s", why);
 }
 
 /* Returns whether a rank was lost to the heartbeat timeout. It may resume, and read buffers that
@@ -124,6 +117,7 @@ static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report 
         (n->culprit >= tasks->routes->shape.ranks ||
          peers[n->culprit]->token != peers[tasks->routes->shape.rank]->token))
         atomic_store(&launcher->suffers, process_here(tasks->routes, n->culprit));
+    if (f->is_blocked) hki_recorder_note_bootstrap(&tasks->engine->recorder, "", "", "");
     hki_failure_record(f, tasks);
 }
 

@@ -344,23 +344,41 @@ static void loss_text(const hki_failure_detail *c, const char *who, const hki_ro
     }
 }
 
-static void data_path_text(const hki_failure_detail *c, const char *who, const hki_routes *routes,
-                           hki_writer *out)
+static void blocked_text(const hki_routes *routes, uint32_t from, uint32_t to, const char *why,
+                         hki_writer *out)
+{
+    hki_append(out, "rank %u (host %.40s) cannot connect to rank %u (host %.40s) at %s",
+               hki_routes_job_rank(routes, from), routes->peers[from]->host,
+               hki_routes_job_rank(routes, to), routes->peers[to]->host, why);
+}
+
+bool hki_dial_text(const hki_routes *routes, uint32_t rank, char text[HKI_TEXT])
+{
+    char why[HKI_DIAL_TEXT];
+    if (rank >= routes->shape.ranks || hki_routes_local(routes, rank) ||
+        !routes->remote->ops->explain_unconnected(routes->remote, rank, why))
+        return false;
+    blocked_text(routes, routes->shape.rank, rank, why, &(hki_writer){text, HKI_TEXT, 0});
+    return true;
+}
+
+static void data_path_text(const hki_failure_detail *c, uint32_t culprit, const char *who,
+                           const hki_routes *routes, hki_writer *out)
 {
     char from[160] = "a rank of another communicator", cause[sizeof c->cause];
     if (c->reporter < routes->shape.ranks) hki_rank_text(routes, c->reporter, from, sizeof from);
     hki_get_text((const uint8_t *)c->cause, cause, sizeof cause);
-    if (c->lost.is_blocked)
-        hki_append(out, "%s cannot connect to %s at %s", from, who, cause);
+    if (c->lost.is_blocked && hki_max(c->reporter, culprit) < routes->shape.ranks)
+        blocked_text(routes, c->reporter, culprit, cause, out);
     else
         hki_append(out, "%s is not reachable from %s: %s", who, from, cause);
 }
 
-static void lost_text(const hki_failure_detail *c, const char *who, const char *what,
-                      const hki_routes *routes, hki_writer *out)
+static void lost_text(const hki_failure_detail *c, uint32_t culprit, const char *who,
+                      const char *what, const hki_routes *routes, hki_writer *out)
 {
     char others[200], reporter[32] = "another communicator";
-    if (c->lost.presence == HKI_NO_DATA_PATH) return data_path_text(c, who, routes, out);
+    if (c->lost.presence == HKI_NO_DATA_PATH) return data_path_text(c, culprit, who, routes, out);
     loss_text(c, who, routes, out);
     if (c->reporter < routes->shape.ranks)
         snprintf(reporter, sizeof reporter, "rank %u", hki_routes_job_rank(routes, c->reporter));
@@ -439,7 +457,7 @@ void hki_failure_text(const hki_failure_report *n, const hki_routes *routes, cha
         if (hki_failure_reason(n, reason))
             snprintf(out, HKI_TEXT, "%s %s", who, reason);
         else
-            lost_text(&c, who, what, routes, &text);
+            lost_text(&c, n->culprit, who, what, routes, &text);
         break;
     case HK_PEER_LEFT:
         left_text(&c, n->culprit, routes, &text);

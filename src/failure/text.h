@@ -98,6 +98,8 @@ void hki_call_text(const hki_signature *, uint64_t seq, const hk_flight_site *si
 hki_signature hki_with_job_rank(const hki_routes *, const hki_signature *);
 /* "rank 2 (host b, pid 77)" */
 void hki_rank_text(const hki_routes *, uint32_t rank, char *out, size_t cap);
+/* Writes why this rank has never reached another, and returns true, if it has tried. */
+bool hki_dial_text(const hki_routes *, uint32_t rank, char text[HKI_TEXT]);
 /* What holds up a rank for which others wait in that call: ", which is alive, but has not called
  * it: it finished #811"; "" if it has called it. */
 void hki_late_text(const hki_failure_detail *, char *out, size_t cap);

@@ -38,6 +38,20 @@ def resume(ranks):
         rank.signal(signal.SIGUSR1)
 
 
+def separate(a, b, action):
+    for host, other in (a, b), (b, a):
+        block(host, f"-s {testbed.address(other)} -p tcp --syn -j {action}")
+
+
+def exchange(a, b):
+    return [(a, "send", b), (b, "recv", a), (b, "send", a), (a, "recv", b)]
+
+
+def connections(host):
+    listed = job.run("ss -tH state established".split(), host=job.emulated(host)).stdout
+    return len(listed.splitlines())
+
+
 def reset_connections(host):
     if not job.run("ss -KtnH state established".split(), host=job.emulated(host)).stdout:
         pytest.skip("needs a kernel that can destroy sockets")
@@ -80,7 +94,7 @@ def test_worker_threads_under_a_connection_limit(action, build):
 @pytest.mark.slow
 @isolated
 def test_a_site_behind_a_firewall(build):
-    """The pairs are beyond the next five hosts, and the bootstrap has relays."""
+    """Rank 0, which passes on the requests to connect back, can dial no other host."""
     hosts(9)
     for host in range(1, 9):
         block(host, f"-s {testbed.address(0)} -p tcp --syn -j DROP")
@@ -93,32 +107,98 @@ def test_a_site_behind_a_firewall(build):
 @isolated
 def test_each_host_names_a_pair_that_cannot_connect(build):
     hosts(3)
-    for host, other in (1, 2), (2, 1):
-        block(host, f"-s {testbed.address(other)} -p tcp --syn -j DROP")
+    separate(1, 2, "DROP")
     with job.Job(job.bootstrap_on(0)) as ranks:
-        first, *others = start(ranks, build, range(3), "barrier", is_awaited=False)
-        job.wait_until(lambda: all("still trying" in rank.output for rank in (first, *others)))
+        _, *others = start(ranks, build, range(3), "barrier", is_awaited=False)
+        job.wait_until(lambda: all("still trying" in rank.output for rank in others))
         for host in range(3):
             answer = why(ranks, host)
             assert (answer["cause"], answer["culprits"]) == ("other", [])
             pair = r"rank [12] \(host host[12]\) cannot connect to rank [12] .* port \d+"
             assert re.fullmatch(
-                f"The job cannot start: {pair}.*_ADVERTISE_ADDR.", answer["summary"]
+                f"The job cannot continue: {pair}.*_ADVERTISE_ADDR.", answer["summary"]
             )
         for host in 1, 2:
             testbed.restore(host)
         assert ranks.wait() == [0] * 3
 
 
+@pytest.mark.parametrize("action", ["DROP", REFUSE])
 @isolated
-def test_only_the_connections_to_the_next_hosts_stay_open(build):
-    hosts(9)
-    with job.Job({**job.bootstrap_on(0), "HOCKET_TUNE": "off"}) as ranks:
-        start(ranks, build, range(9), "print ready", "await_signal", "all_to_all size=9")
-        connections = job.run("ss -tH state established".split(), host=job.emulated(4)).stdout
-        assert len(connections.splitlines()) == 2 * 5
+def test_a_pair_that_cannot_connect_need_not(action, build):
+    hosts(3)
+    separate(1, 2, action)
+    script = [f"{a}:{op} size=99999 peer={b}" for c in (1, 2) for a, op, b in exchange(0, c)]
+    with job.Job(job.bootstrap_on(0)) as ranks:
+        started = start(ranks, build, range(3), *script, "print ready")
+        assert ranks.wait() == [0] * 3
+        assert [rank.output for rank in started] == ["ready\n"] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("action", ["DROP", REFUSE])
+@isolated
+def test_every_rank_of_a_call_names_a_pair_that_cannot_connect(action, build):
+    hosts(4)
+    separate(1, 3, action)
+    with job.Job(job.bootstrap_on(0)) as ranks:
+        script = "timeout size=8000", "all_to_all size=9999", "barrier"
+        started = start(ranks, build, range(4), *script)
+        assert ranks.wait() == [3] * 4
+        for rank in started:
+            pair = r"rank [13] \(host host[13]\) cannot connect to rank [13] .* port \d+"
+            assert re.search(f"{pair}.*HOCKET_PORT_RANGE", rank.output.splitlines()[-1])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first_leaves", [False, True])
+@isolated
+def test_a_late_rank_that_refuses_connections_has_not_died(first_leaves, build):
+    """It is asked to connect back through rank 0, or the next rank if that has left."""
+    hosts(4)
+    block(3, f"-i eth0 -p tcp --syn -j {REFUSE}")
+    script = ["0:destroy", "0:return", "compute size=3500"] * first_leaves
+    script += ["3:compute size=7000", "2:send size=9 peer=3", "3:recv size=9 peer=2"]
+    with job.Job(job.bootstrap_on(0)) as ranks:
+        script += "0:await_signal", "1:await_signal", "2:print ready"
+        started = start(ranks, build, range(4), *script, is_awaited=False)
+        job.wait_until(lambda: "ready" in started[2].output or started[2].code)
+        for rank in started[first_leaves:2]:
+            rank.signal(signal.SIGUSR1)
+        assert ranks.wait() == [0] * 4
+
+
+@isolated
+def test_rank_0_tells_a_death_from_a_firewall(build):
+    hosts(3)
+    with job.Job(job.bootstrap_on(0)) as ranks:
+        script = "print ready", "await_signal", "1:send size=9 peer=2"
+        _, sender, victim = start(ranks, build, range(3), *script)
+        victim.signal(signal.SIGKILL)
+        victim.wait()
+        sender.signal(signal.SIGUSR1)
+        assert sender.wait() == 3 and re.search(r"rank 2 \(.*\) died", sender.output)
+
+
+@isolated
+def test_groups_share_the_connections_that_need_no_data(build):
+    """Each group takes one connection for sends, and collectives on both channels."""
+    hosts(4)
+    script = ["print ready", "await_signal"]
+    for comm in 1, 2, 3:
+        script += [f"group comm={comm} size=12"]
+        script += [f"{a}:{op} size=9 peer={b - 2} comm={comm}" for a, op, b in exchange(2, 3)]
+        script += [f"{rank}:all_reduce size=9 comm={comm}" for rank in (2, 3)] * 2
+    with job.Job(job.bootstrap_on(0)) as ranks:
+        started = start(ranks, build, range(4), *script, "print done", "await_signal")
+        assert connections(3) == 1
         resume(ranks)
-        assert ranks.wait() == [0] * 9
+        job.wait_until(lambda: all("done" in rank.output for rank in started))
+        to_peer = f"ss -tH state established dst {testbed.address(2)}"
+        listed = job.run(to_peer.split(), host=job.emulated(3)).stdout
+        assert 3 <= len(listed.splitlines()) <= 3 + 2  # either may open a control connection
+        resume(ranks)
+        assert ranks.wait() == [0] * 4
 
 
 @isolated
