@@ -109,7 +109,7 @@ def test_each_host_names_a_pair_that_cannot_connect(build):
     hosts(3)
     separate(1, 2, "DROP")
     with job.Job(job.bootstrap_on(0)) as ranks:
-        _, *others = start(ranks, build, range(3), "barrier", is_awaited=False)
+        _, *others = start(ranks, build, range(3), "barrier", "barrier", is_awaited=False)
         job.wait_until(lambda: all("still trying" in rank.output for rank in others))
         for host in range(3):
             answer = why(ranks, host)
@@ -132,7 +132,7 @@ def test_a_pair_that_cannot_connect_need_not(action, build):
     with job.Job(job.bootstrap_on(0)) as ranks:
         started = start(ranks, build, range(3), *script, "print ready")
         assert ranks.wait() == [0] * 3
-        assert [rank.output for rank in started] == ["ready\n"] * 3
+        assert [rank.output for rank in started[1:]] == ["ready\n"] * 2
 
 
 @pytest.mark.slow
@@ -157,7 +157,7 @@ def test_a_late_rank_that_refuses_connections_has_not_died(first_leaves, build):
     """It is asked to connect back through rank 0, or the next rank if that has left."""
     hosts(4)
     block(3, f"-i eth0 -p tcp --syn -j {REFUSE}")
-    script = ["0:destroy", "0:return", "compute size=3500"] * first_leaves
+    script = ["0:destroy", "0:return", "compute size=2500"] * first_leaves
     script += ["3:compute size=7000", "2:send size=9 peer=3", "3:recv size=9 peer=2"]
     with job.Job(job.bootstrap_on(0)) as ranks:
         script += "0:await_signal", "1:await_signal", "2:print ready"

@@ -77,6 +77,7 @@ static bool was_interrupted(const cause *c)
 static void explain(cause *c)
 {
     if (!c->job->header->now.calls && !c->job->running && cause_from_bootstrap(c)) return;
+    if (cause_from_blocked_pair(c)) return;
     if (was_interrupted(c)) {
         if (!c->interrupt_ns && cause_from_waits(c, CAUSE_HANG_NS, false) &&
             !cause_is_exit_delay(c))

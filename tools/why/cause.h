@@ -45,6 +45,7 @@ typedef enum cause_finding {
     FOUND_NOT_HEARD,
     FOUND_NOT_CONNECTED,
     FOUND_START_ERROR,
+    FOUND_BLOCKED_PAIR,
     FOUND_PORTS,
     FOUND_DUPLICATE,
     FOUND_DIFFERENT,
@@ -136,6 +137,8 @@ void cause_from_network(cause *);
 /* Adds the ranks that a start-up waits for, and that have no record. */
 void cause_add_missing_ranks(flight_job *);
 bool cause_from_bootstrap(cause *);
+/* Finds two ranks that cannot open their first connection. */
+bool cause_from_blocked_pair(cause *);
 
 /* ---- cause_states.c */
 void cause_from_states(cause *);

@@ -122,6 +122,29 @@ static bool explain_error(cause *c, bool is_starting)
     return false;
 }
 
+/* Returns where a message begins to name such a pair, or NULL. */
+static const char *pair_in(const char *message)
+{
+    const char *at = strstr(message, ") cannot connect to rank ");
+    while (at && at > message && strncmp(at, "rank ", strlen("rank ")) != 0)
+        at--;
+    return at;
+}
+
+bool cause_from_blocked_pair(cause *c)
+{
+    const char *text = c->failure && c->failure->status == HK_PEER_LOST &&
+                               !strstr(c->failure->text, ". Also, ")
+                           ? pair_in(c->failure->text)
+                           : NULL;
+    for (const flight_rank *r = c->job->ranks; !c->failure && r < c->job->ranks + c->job->n; r++)
+        if (!text && r->record && r->record->header.now.calls)
+            text = pair_in(r->record->history.bootstrap.error);
+    if (text) c->finding = FOUND_BLOCKED_PAIR;
+    if (text) c->text = text;
+    return text;
+}
+
 bool cause_from_bootstrap(cause *c)
 {
     const flight_rank *const ranks = c->job->ranks, *const end = ranks + c->job->n;

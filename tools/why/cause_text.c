@@ -83,6 +83,7 @@ static const struct {
          "Check that rank 0 has started, that all ranks were given the same address and port, and "
          "that no firewall blocks the port."},
     [FOUND_START_ERROR] = {CAUSE_OTHER, "The job <cannot|could not> start: $text.", NULL},
+    [FOUND_BLOCKED_PAIR] = {CAUSE_OTHER, "The job <cannot|could not> continue: $text.", NULL},
     [FOUND_PORTS] = {CAUSE_OTHER, "$who <use|used> different ports: $addresses.",
                      "If they belong to one job, give them the same MASTER_PORT or init_method."},
     [FOUND_DUPLICATE] = {CAUSE_OTHER, "$who $is a duplicate of rank $first.",

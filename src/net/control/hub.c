@@ -24,7 +24,7 @@ static hki_link *link_up(const hki_remote_job *job, uint32_t process)
 
 void hki_hub_open(hki_remote_job *job)
 {
-    job->hub_us = hki_now_us();
+    job->created_us = hki_now_us();
     for (uint32_t p = 1; job->tcp.shape.rank == 0 && p < job->tcp.shape.ranks; p++)
         if (hki_job_is_remote(job, p) && hki_tcp_has_spare_descriptors()) hki_job_dial(job, p);
 }
@@ -118,17 +118,24 @@ static void decide(hki_remote_job *job, uint32_t process, uint64_t now_us)
         hki_job_set_state(job, process, HKI_PROCESS_BLOCKED);
 }
 
+/* The delay keeps a job that ends from dialing one process after another. */
+static bool can_be_hub(const hki_remote_job *job, uint32_t process, uint64_t now_us)
+{
+    const hki_remote_process *p = &job->processes[process];
+    return p->state == HKI_PROCESS_OPEN || link_up(job, process) ||
+           (p->state != HKI_PROCESS_BLOCKED && now_us < p->since_us + HUB_US);
+}
+
 void hki_hub_check(hki_remote_job *job, uint64_t now_us)
 {
     for (uint32_t p = 0; p < job->tcp.shape.ranks; p++)
         if (job->processes[p].state == HKI_PROCESS_REFUSING) decide(job, p, now_us);
-    const hki_remote_process *hub = &job->processes[job->hub];
-    if (hub->state >= HKI_PROCESS_REFUSED) {
-        if (now_us > hub->since_us + HUB_US) job->hub++; /* at most up to this process */
-    } else if (now_us > job->hub_us + HUB_US && hki_job_is_remote(job, job->hub) &&
-               !link_up(job, job->hub) && hki_tcp_has_spare_descriptors()) {
+    for (job->hub = 0; !can_be_hub(job, job->hub, now_us);)
+        job->hub++; /* at most up to this process */
+    if (now_us > job->created_us + HUB_US && hki_job_is_remote(job, job->hub) &&
+        job->processes[job->hub].state == HKI_PROCESS_OPEN && !link_up(job, job->hub) &&
+        hki_tcp_has_spare_descriptors())
         hki_job_dial(job, job->hub);
-    }
 }
 
 bool hki_remote_is_blocked(hki_board *b, uint32_t rank, uint64_t now_us, bool *is_final)

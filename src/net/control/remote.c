@@ -344,7 +344,12 @@ static uint32_t round_trip_us(hki_board *b, uint32_t rank)
 
 static bool explain_unconnected(hki_board *b, uint32_t rank, char text[HKI_DIAL_TEXT])
 {
-    return hki_tcp_explain_unconnected(&hki_remote_of(b)->tcp, rank, text);
+    const hki_remote *c = hki_remote_of(b);
+    const hki_remote_process *p = hki_remote_process_of(c, rank);
+    if (!hki_tcp_explain_unconnected(&c->tcp, rank, text)) return false;
+    if (p->state == HKI_PROCESS_BLOCKED && !p->confirmed_us && !p->is_hidden)
+        hki_append(&(hki_writer){text, HKI_DIAL_TEXT, strlen(text)}, ". Or that rank has ended");
+    return true;
 }
 
 static const hki_bulletin *bulletin(const hki_board *b, uint32_t rank) { return NULL; }

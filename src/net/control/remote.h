@@ -81,7 +81,7 @@ typedef struct hki_remote_job {
     hki_peer *peer, **peers;
     bool has_broken; /* of any process */
     uint32_t hub;    /* see hub.c */
-    uint64_t hub_us; /* since when it is */
+    uint64_t created_us;
     /* Reports that have overtaken the creation of their communicator; `rank` is the process. */
     hki_stored_report early[HKI_EARLY_REPORTS];
     uint32_t nearly;

@@ -147,6 +147,7 @@ bool hki_tcp_advance_dial(hki_link *l)
     if (state == HKI_CONNECT_REJECTED) hki_link_broke(l);
     if (state == HKI_CONNECT_DONE) {
         l->state = HKI_GREETING;
+        l->was_offered = true;
         hki_link_notify(l, HKI_LINK_GREETED);
     }
     hki_link_watch(l);

@@ -8,8 +8,8 @@
 
 #define SECOND_US UINT64_C(1000000)
 
-static hki_link *dialed(void) { return hki_shared_link(comm(0), 1, true); }
-static hki_link *accepted(void) { return hki_shared_link(comm(1), 0, false); }
+static hki_link *dialed(void) { return hki_shared_link(comm(0), 1); }
+static hki_link *accepted(void) { return hki_shared_link(comm(1), 0); }
 
 static void kernel_outlasts_an_outage(void **state)
 {

@@ -124,8 +124,7 @@ void hki_link_free(hki_link *l)
     hki_free(l);
 }
 
-/* Until a message has come on an accepted link, its dialer may still abandon the socket. */
-static bool has_message_to_write(const hki_link *l) { return l->q_used && (l->out || l->used); }
+static bool has_message_to_write(const hki_link *l) { return l->q_used && !l->is_tentative; }
 
 /* Registers interest in what this link can use now: reading unless its ring is full, writing if
  * something waits to leave. */
@@ -427,6 +426,31 @@ static bool reopen(hki_link *old, hki_link *accepted)
     return false;
 }
 
+/* Two ranks may dial their shared link at once. The lower rank's stays, unless it is too late. */
+static bool is_redundant(const hki_link *accepted, const hki_tcp_comm *c)
+{
+    if (c == c->control || accepted->channel != hki_tcp_shared(c)) return false;
+    const hki_link *own = c->out[hki_tcp_at(c, accepted->channel, accepted->peer, 0)];
+    return own && (own->up_serial || (own->was_offered && c->shape.rank < accepted->peer));
+}
+
+/* Moves the queue of a dialed link that has never been up to the accepted one. */
+static void replace_dialed(hki_link *l)
+{
+    hki_link **at = &l->comm->out[hki_tcp_at(l->comm, l->channel, l->peer, 0)], *own = *at;
+    if (!own) return;
+    uint8_t *queue = l->queue;
+    hki_parcel *parcels = l->parcels;
+    l->queue = own->queue;
+    l->parcels = own->parcels;
+    l->q_used = own->q_used;
+    l->credits = own->credits;
+    own->queue = queue;
+    own->parcels = parcels;
+    own->q_used = 0;
+    give_up(at);
+}
+
 void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
 {
     const hki_hello *h = &l->hello;
@@ -444,19 +468,21 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
     l->index = h->index;
     unpark(l);
     l->state = HKI_GREETING;
-    if (reopens ? !reopen(*at, l) : !sane || !hki_link_attach(l, c)) {
+    if (reopens ? !reopen(*at, l) : !sane || is_redundant(l, c) || !hki_link_attach(l, c)) {
         hki_link_greet(l, 2);
         hki_link_broke(l);
         return;
     }
     l = *at;
+    if (l->is_shared) replace_dialed(l);
+    l->is_tentative = !l->used && !(c->job && c->job->sodium); /* see is_overdue */
     hki_tcp_tune(l->fd, 0);
     hki_link_greet(l, 1);
     if (l->fd < 0) return;
     l->state = HKI_UP;
     l->up_serial = l->hello.serial;
-    hki_link_watch(l);
     hki_link_notify(l, HKI_LINK_GREETED);
+    hki_link_write(l);
 }
 
 /* The next one that connects needs the descriptor of this link. Its rank hears that this process
@@ -540,6 +566,9 @@ static bool answered(hki_link *l)
         hki_tcp_least_rtt_us(l->fd) >= PACED_US)
         hki_tcp_tune(l->fd, UINT64_MAX - 1);
     hki_link_record_success(l);
+    if (l->is_shared && !l->q_used) /* any frame lets the peer use it */
+        hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_CREDIT, .extra = l->credits.released},
+                      NULL);
     hki_link_notify(l, HKI_LINK_GREETED);
     return true;
 }
@@ -676,6 +705,7 @@ static bool understand(hki_link *l)
         corrupt(l);
         return false;
     }
+    l->is_tentative = false;
     if (f.kind != HKI_FRAME_DATA) return note(l, &f);
     if (hki_link_is_full(l)) return false;
     /* Once its reader has taken the message before, it can say where this one belongs. The rest of

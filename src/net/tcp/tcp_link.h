@@ -62,6 +62,8 @@ struct hki_link {
     bool extra;                    /* counts against hki_tcp.streams_left */
     bool is_worker;                /* it belongs to a worker channel */
     bool is_shared;                /* see tcp_shared.h */
+    bool was_offered;              /* out: its peer may have accepted it */
+    bool is_tentative;             /* in: its dialer may still abandon the socket */
     bool is_polled;                /* by hki_port_ops.progress, since the engine last saw it */
     uint8_t callbacks;             /* that are running for it */
     bool spared;                   /* in: has the descriptor that was kept back */

@@ -58,9 +58,9 @@ static hki_link *dial_first(const hki_tcp_port_t *p, uint32_t peer)
     return l;
 }
 
-static hki_link *shared(const hki_tcp_port_t *p, uint32_t peer, bool out)
+static hki_link *shared(const hki_tcp_port_t *p, uint32_t peer)
 {
-    return p->is_worker ? NULL : hki_shared_link(p->comm, peer, out);
+    return p->is_worker ? NULL : hki_shared_link(p->comm, peer);
 }
 
 /* The link that a message goes out on. */
@@ -169,7 +169,7 @@ static uint32_t unread(hki_port *port, uint32_t peer)
 {
     const hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     if (HKI_UNLIKELY(hki_tcp_is_abandoned(p->comm, p->channel, peer))) return 0;
-    uint32_t n = waiting_on(shared(p, peer, false)) + waiting_on(shared(p, peer, true));
+    uint32_t n = waiting_on(shared(p, peer));
     for (uint32_t k = 0; k < streams(p); k++)
         n += waiting_on(dialed(p, peer, k));
     return n;
@@ -185,9 +185,7 @@ static bool holds_data(const hki_link *l)
 static bool transmitted(hki_port *port, uint32_t peer)
 {
     const hki_tcp_port_t *p = (hki_tcp_port_t *)port;
-    if (unread(port, peer) || holds_data(shared(p, peer, false)) ||
-        holds_data(shared(p, peer, true)))
-        return false;
+    if (unread(port, peer) || holds_data(shared(p, peer))) return false;
     for (uint32_t k = 0; k < streams(p); k++)
         if (holds_data(dialed(p, peer, k))) return false;
     return true;
@@ -234,10 +232,10 @@ static held_frame next_on(const hki_tcp_port_t *p, uint32_t peer, hki_link *l)
 
 static held_frame holding(const hki_tcp_port_t *p, uint32_t peer)
 {
-    held_frame h = next_on(p, peer, shared(p, peer, p->port.rank < peer));
+    held_frame h = next_on(p, peer, shared(p, peer));
     for (uint32_t k = 0; !h.link && k < streams(p); k++)
         h = next_on(p, peer, accepted(p, peer, k));
-    return h.link ? h : next_on(p, peer, shared(p, peer, p->port.rank > peer));
+    return h;
 }
 
 static bool read_some(hki_link *l)
@@ -249,9 +247,7 @@ static bool read_some(hki_link *l)
  * begins on stream 0. */
 static held_frame look(const hki_tcp_port_t *p, uint32_t peer)
 {
-    hki_link *own = accepted(p, peer, 0), *small = shared(p, peer, p->port.rank < peer),
-             *other = shared(p, peer, p->port.rank > peer);
-    if (!small || (!small->used && other && other->used)) small = other;
+    hki_link *own = accepted(p, peer, 0), *small = shared(p, peer);
     const bool own_first = own && own->had_last;
     held_frame h = {0};
     if (read_some(own_first ? own : small)) h = holding(p, peer);
@@ -351,9 +347,9 @@ static void hold(hki_port *port, bool more)
     hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     p->held = more;
     for (uint32_t i = 0; !more && i < port->ranks; i++) {
-        hki_link *const links[] = {shared(p, i, true), shared(p, i, false), dialed(p, i, 0)};
-        for (size_t k = 0; k < HKI_COUNT(links); k++)
-            if (links[k] && links[k]->q_used) hki_link_write(links[k]);
+        hki_link *small = shared(p, i), *own = dialed(p, i, 0);
+        if (small && small->q_used) hki_link_write(small);
+        if (own && own->q_used) hki_link_write(own);
     }
 }
 
@@ -377,8 +373,9 @@ static hki_go connect_peer(hki_port *port, uint32_t peer)
     const hki_tcp_port_t *p = (hki_tcp_port_t *)port;
     size_t worst = HKI_GO;
     if (p->comm->tcp->rate) return HKI_BROKEN; /* the rate limit is not thread-safe */
+    if (!hki_shared_link(p->comm, peer)) dial(p->comm, peer, hki_tcp_shared(p->comm), 0);
     if (!dialed(p, peer, 0)) worst = dial(p->comm->control, p->comm->peers[peer]->process, 0, 0);
-    for (uint32_t channel = 0; channel < p->channel && !dialed(p, peer, 0); channel++)
+    for (uint32_t channel = 0; channel < p->comm->shape.channels && !dialed(p, peer, 0); channel++)
         worst = hki_max(worst, dial(p->comm, peer, channel, 0));
     return worst ? (hki_go)worst : dial(p->comm, peer, p->channel, p->worker);
 }

@@ -111,7 +111,7 @@ static void test_a_connection_reopens_with_all_that_has_arrived(void **state)
             for (uint32_t r = 0; r < (resets && i < k + UNREAD ? 1 : 2); r++)
                 expect_message(r, i + !r, SMALL);
     }
-    assert_null(hki_shared_link(comm(1), 0, true));
+    assert_false(hki_shared_link(comm(1), 0)->out);
 }
 
 static void test_a_busy_connection_reopens(void **state)

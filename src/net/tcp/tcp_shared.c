@@ -5,19 +5,11 @@
 
 #define CREDITS_DUE (HKI_SHARED_CREDITS / 2)
 
-/* If both ranks have dialed at once, they settle on the link of the lower one. */
-static hki_link *select_link(hki_tcp_comm *c, uint32_t peer)
-{
-    hki_link *in = hki_shared_link(c, peer, false), *out = hki_shared_link(c, peer, true);
-    const bool is_usable = in && in->state == HKI_UP && (in->used || in->hello.waiting);
-    if (is_usable && (!out || peer < c->shape.rank)) return in;
-    return out ? out : hki_tcp_dial_rank(c, peer, hki_tcp_shared(c), 0);
-}
-
 hki_link *hki_shared_route(hki_tcp_comm *c, uint32_t peer, const hki_link *own)
 {
-    hki_link *l = select_link(c, peer);
-    if (!l) return NULL;
+    hki_link *l = hki_shared_link(c, peer);
+    if (HKI_UNLIKELY(!l)) l = hki_tcp_dial_rank(c, peer, hki_tcp_shared(c), 0);
+    if (!l || (!l->out && l->state != HKI_UP)) return NULL; /* only its dialer can reopen it */
     /* Traffic in one direction is cheaper without CREDIT frames. */
     const bool is_one_way = !l->used && l->written >= CREDITS_DUE;
     if (own && own->state == HKI_UP && (l->state != HKI_UP || is_one_way)) return NULL;

@@ -11,10 +11,11 @@
 
 #include "net/tcp/tcp_link.h"
 
-/* Returns the shared link that this rank has dialed, or the one that it has accepted, or NULL. */
-static inline hki_link *hki_shared_link(const hki_tcp_comm *c, uint32_t peer, bool out)
+/* Returns the shared link with a peer, whichever rank has dialed it, or NULL. */
+static inline hki_link *hki_shared_link(const hki_tcp_comm *c, uint32_t peer)
 {
-    return (out ? c->out : c->in)[hki_tcp_at(c, hki_tcp_shared(c), peer, 0)];
+    const size_t at = hki_tcp_at(c, hki_tcp_shared(c), peer, 0);
+    return c->in[at] ? c->in[at] : c->out[at];
 }
 
 /* Returns the shared link for a small message, or NULL if it should take its channel's link `own`,

@@ -89,13 +89,35 @@ static void test_random_traffic_keeps_each_order(void **state)
     port[3]->ops->close(port[3]);
 }
 
+/* The ranks take the steps of their handshakes in a random order. */
+static void test_ranks_that_dial_at_once_keep_one_link(void **state)
+{
+    for (uint64_t seed = 0; seed < 100; seed++) {
+        hki_failure_report report;
+        assert_int_equal(close_two(state) || (seed % 2 ? open_two : open_private)(state), 0);
+        for (uint32_t r = 0; r < 2; r++)
+            assert_int_equal(send_message(w.port[r], !r, 0, 8), HKI_GO);
+        for (hki_prng chance = {.state = seed}; hki_prng_below(&chance, 9);) {
+            const uint64_t r = hki_prng_below(&chance, 2);
+            w.end[r]->ops->progress(w.end[r]);
+        }
+        for (uint32_t r = 0; r < 2; r++)
+            UNTIL(take_message(w.port[r], !r, 0, 8) == HKI_GO);
+        for (uint32_t r = 0; r < 2; r++) {
+            assert_false(hears(r, &report, hki_now_us()));
+            assert_int_equal(data_links(r), 1);
+            assert_false(process(r)->has_broken);
+        }
+    }
+}
+
 static void test_a_message_for_no_channel_is_corrupt(void **state)
 {
     uint8_t header[HKI_FRAME_HEAD];
     hki_failure_report report;
     deliver(0, 8);
     hki_frame_pack(&(hki_frame){.kind = HKI_FRAME_DATA, .is_shared = true, .channel = 2}, header);
-    const int fd = hki_shared_link(comm(0), 1, true)->fd;
+    const int fd = hki_shared_link(comm(0), 1)->fd;
     assert_int_equal(hki_write_full(fd, header, sizeof header, UINT64_MAX), 0);
     UNTIL(hears(1, &report, hki_now_us()));
     assert_int_equal(report.status, HK_CORRUPT);
@@ -111,6 +133,7 @@ int main(void)
                                        TEST(test_one_unread_message_takes_one_credit),
                                        TEST(test_random_traffic_keeps_each_order),
                                        PRIVATE(test_random_traffic_keeps_each_order),
+                                       TEST(test_ranks_that_dial_at_once_keep_one_link),
                                        TEST(test_a_message_for_no_channel_is_corrupt)};
     alarm(60); /* a blocked message would be awaited forever */
     return cmocka_run_group_tests(tests, NULL, NULL);

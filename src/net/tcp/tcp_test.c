@@ -348,7 +348,7 @@ static void a_link_that_breaks_in_a_message_is_a_lost_peer(void **state)
 {
     hki_failure_report n;
     deliver(1, 100);
-    hki_link *l = hki_shared_link(comm(0), 1, true);
+    hki_link *l = hki_shared_link(comm(0), 1);
     const ssize_t written = l->seal ? hki_seal_write2(l->seal, l->fd, "", 1, NULL, 0)
                                     : hki_sock_write(l->fd, "", 1);
     assert_int_equal(written, 1);
@@ -364,10 +364,10 @@ static void a_link_that_breaks_in_a_message_is_a_lost_peer(void **state)
 static hki_link *greet_one(void)
 {
     assert_int_equal(send_message(w.port[0], 1, 1, 100), HKI_GO);
-    hki_link *l = hki_shared_link(comm(0), 1, true);
+    hki_link *l = hki_shared_link(comm(0), 1);
     while (l->state == HKI_DIALING)
         w.end[0]->ops->progress(w.end[0]);
-    while (!hki_shared_link(comm(1), 0, false))
+    while (!hki_shared_link(comm(1), 0))
         w.end[1]->ops->progress(w.end[1]);
     assert_int_equal(l->state, HKI_GREETING);
     return l;
@@ -390,7 +390,7 @@ static void who_dials_again_is_not_lost(void **state)
 {
     hki_failure_report n;
     hki_link_broke(greet_one());
-    for (hki_link *in = hki_shared_link(comm(1), 0, false); in->state == HKI_UP;)
+    for (hki_link *in = hki_shared_link(comm(1), 0); in->state == HKI_UP;)
         w.end[1]->ops->progress(w.end[1]);
     assert_false(hears(1, &n, UINT64_MAX));
     assert_false(hears(0, &n, hki_now_us())); /* dials */
@@ -432,7 +432,7 @@ static void a_changed_record_is_no_message(void **state)
     hki_failure_report n;
     SKIP_IF(!w.job->sodium, "needs libsodium");
     deliver(0, 8);
-    const hki_link *l = hki_shared_link(comm(0), 1, true);
+    const hki_link *l = hki_shared_link(comm(0), 1);
     const uint8_t record[100] = {8};
     assert_int_equal(hki_write_full(l->fd, record, sizeof record, UINT64_MAX), 0);
     UNTIL(hears(1, &n, hki_now_us()));
