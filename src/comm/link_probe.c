@@ -35,6 +35,7 @@ typedef struct probe {
     uint32_t distance; /* to the host that this one sends to */
     uint8_t *buffer; /* zeros to send, then room to receive */
     size_t capacity; /* of each half */
+    uint64_t shared_mb_per_s; /* of this host, at most, beside other traffic; 0: none */
 } probe;
 
 /* All zeros after a failure or the end. All but `own_us` are equal on all hosts. */
@@ -54,9 +55,16 @@ static bool transfers(const hk_comm *c)
     return first_rank(c->layout, c->layout->host[rank]) == (int)rank;
 }
 
-/* Returns the time until the data has arrived here, or 0 after a failure. Other groups may use the
- * link meanwhile, so `*alone_us` is what the interface's own rate would have taken. */
-static uint64_t send_and_receive(const probe *p, size_t bytes, uint64_t *alone_us)
+/* Other groups may use the link meanwhile. The interface's counter then shows its rate. */
+static void note_other_traffic(probe *p, size_t own_bytes, uint32_t received_bytes, uint64_t us)
+{
+    const uint64_t payload = (uint64_t)received_bytes / 20 * 19; /* without headers */
+    if (us >= ENOUGH_US && payload > own_bytes / 4 * 5)
+        p->shared_mb_per_s = hki_max(p->shared_mb_per_s, payload / us);
+}
+
+/* Returns the time until the data has arrived here, or 0 after a failure. */
+static uint64_t send_and_receive(probe *p, size_t bytes)
 {
     hk_comm *c = p->comm;
     const hki_layout *l = c->layout;
@@ -71,7 +79,7 @@ static uint64_t send_and_receive(const probe *p, size_t bytes, uint64_t *alone_u
     hki_signature recv = send;
     recv.op = HKI_RECV;
     recv.root = first_rank(l, host + l->hosts - p->distance);
-    const uint64_t counted_ns = hki_now_ns();
+    const uint64_t counted_us = hki_now_us();
     const uint32_t before = hki_interface_received_bytes(address);
     hki_lock_take(&c->engine->lock);
     const uint64_t begin = hki_now_ns();
@@ -81,10 +89,7 @@ static uint64_t send_and_receive(const probe *p, size_t bytes, uint64_t *alone_u
     const uint64_t us = (ns - hki_min(2 * (uint64_t)l->latency_ns, ns / 2)) / 1000;
     hki_lock_give(&c->engine->lock);
     const uint32_t after = hki_interface_received_bytes(address);
-    const uint64_t payload = before && after ? (after - before) / 20 * 19 : 0; /* less headers */
-    const uint64_t counted_us = (hki_now_ns() - counted_ns) / 1000;
-    *alone_us = hki_max(payload > bytes / 4 * 5 ? hki_min(us, counted_us * bytes / payload) : us,
-                        1);
+    if (before && after) note_other_traffic(p, bytes, after - before, hki_now_us() - counted_us);
     hki_lock_take(&c->engine->lock);
     if (sent) ok &= !hki_request_wait(&sent, UINT64_MAX);
     hki_lock_give(&c->engine->lock);
@@ -100,16 +105,15 @@ static timing transfer(probe *p, size_t bytes)
         p->capacity = p->buffer ? bytes : 0;
         if (p->buffer) memset(p->buffer + bytes, 0, bytes);
     }
-    uint64_t own[2] = {hki_now_us() < p->end_us && (p->capacity || !is_active)}, least[2],
-             own_us = 0;
+    uint64_t own[2] = {hki_now_us() < p->end_us && (p->capacity || !is_active)}, least[2];
     /* This is also the barrier before the transfer. */
     if (hki_comm_collective(p->comm, HKI_ALL_REDUCE, own, least, 1, HK_U64, HK_MIN) || !least[0])
         return (timing){0};
-    own[0] = is_active ? send_and_receive(p, bytes, &own_us) : UINT64_MAX;
+    own[0] = is_active ? send_and_receive(p, bytes) : UINT64_MAX;
     own[1] = UINT64_MAX - (is_active ? own[0] : 0);
     if (hki_comm_collective(p->comm, HKI_ALL_REDUCE, own, least, 2, HK_U64, HK_MIN) || !least[0])
         return (timing){0};
-    return (timing){bytes, own_us, least[0], UINT64_MAX - least[1]};
+    return (timing){bytes, own[0], least[0], UINT64_MAX - least[1]};
 }
 
 static bool is_long_enough(timing t)
@@ -209,17 +213,19 @@ static timing measure_distant(probe *p)
 
 /* Sets this host's rate from the rounds of all hosts, and whether the hosts' rates differ. Between
  * distant hosts the lower direction counts, since the other may stay within a site. */
-static hk_status exchange_rates(hk_comm *c, const timing rounds[ROUNDS], uint32_t *own,
+static hk_status exchange_rates(const probe *p, const timing rounds[ROUNDS], uint32_t *own,
                                 bool *differ)
 {
+    hk_comm *c = p->comm;
     const uint32_t hosts = c->layout->hosts, own_host = c->layout->host[c->routes.shape.rank];
     const size_t count = (size_t)hosts * ROUNDS;
     const bool is_distant = c->layout->latency_ns >= HKI_DISTANT_NS;
     uint32_t *all = hki_alloc(2 * count * sizeof *all), least = UINT32_MAX, best = 0;
-    for (size_t k = 0; all && k < ROUNDS; k++)
-        if (rounds[k].own_us)
-            all[count + (size_t)own_host * ROUNDS + k] = (uint32_t)hki_max(
-                rounds[k].bytes / rounds[k].own_us, 1);
+    for (size_t k = 0; all && transfers(c) && k < ROUNDS; k++) {
+        if (!rounds[k].bytes) continue;
+        const uint64_t rate = hki_max(rounds[k].bytes / rounds[k].own_us, p->shared_mb_per_s);
+        all[count + (size_t)own_host * ROUNDS + k] = (uint32_t)hki_max(rate, 1);
+    }
     const hk_status status = all ? hki_comm_collective(c, HKI_ALL_REDUCE, all + count, all, count,
                                                        HK_U32, HK_MAX)
                                  : HK_NO_MEMORY;
@@ -254,19 +260,20 @@ hki_link_facts hki_link_probe(hk_comm *c)
         use_streams(&p, result.streams);
     }
     bool differ;
-    hk_status status = exchange_rates(c, rounds, &result.mb_per_s, &differ);
+    hk_status status = exchange_rates(&p, rounds, &result.mb_per_s, &differ);
     for (int k = 1; differ && 1U << k < c->layout->hosts && k < ROUNDS; k++) {
         p.distance = 1U << k;
         rounds[k] = measure(&p, FIRST_BYTES);
     }
-    if (differ) status = exchange_rates(c, rounds, &result.mb_per_s, &differ);
+    if (differ) status = exchange_rates(&p, rounds, &result.mb_per_s, &differ);
+    p.shared_mb_per_s = 0; /* some drivers update their counters in steps */
     for (int k = 0; differ && k < ROUNDS; k++) {
         p.distance = 1U << k;
         for (timing *t = &rounds[k];
              t->bytes && t->bytes < CONFIRM_BYTES && t->longest_us < CONFIRM_US;)
             *t = transfer(&p, hki_min(2 * t->bytes, CONFIRM_BYTES));
     }
-    if (differ) status = exchange_rates(c, rounds, &result.mb_per_s, &differ);
+    if (differ) status = exchange_rates(&p, rounds, &result.mb_per_s, &differ);
     hki_free(p.buffer);
     return status ? (hki_link_facts){0} : result;
 }

@@ -2,8 +2,6 @@
 """Jobs on emulated hosts with firewalls, NAT, tunnels, several networks and per-flow limits."""
 
 import re
-import subprocess
-import time
 
 import job
 import pytest
@@ -11,6 +9,7 @@ import testbed
 from isolation import block, block_reverse_connections, hosts, isolated, second_network, shell
 
 SUM = ["hocket", "perf", "all_reduce", "-b", "64K", "-e", "64K"]
+LARGE_SUM = [*SUM[:3], "-b", "256K", "-e", "256K"]
 RANGE = {"HOCKET_PORT_RANGE": "5000-5009"}
 REMEDY = "HOCKET_PORT_RANGE.*HOCKET_ADVERTISE_ADDR.*HOCKET_SOCKET_IFNAME"
 
@@ -21,6 +20,11 @@ def run(placement, variables, command=SUM, each=lambda rank: {}, succeeds=True):
         processes = ranks.start_ranks(command, [job.emulated(h) for h in placement], each)
         assert [code == 0 for code in ranks.wait()] == [succeeds] * len(placement)
         return [process.output for process in processes]
+
+
+def large_calls(build):
+    """The link probe runs between these two."""
+    return [build / "tests/scripted_rank", *["all_reduce size=65536"] * 2]
 
 
 def last_lines(outputs):
@@ -77,59 +81,13 @@ def test_firewall_that_opens_late():
         assert ranks.wait() == [0, 0]
 
 
-def iptables(arguments):
-    return subprocess.check_output(testbed.on(1, "iptables", *arguments.split()), text=True)
-
-
-def large_packets(ports="5000:5009"):
-    return f"-p tcp -m multiport --ports {ports} -m length --length 1400:"
-
-
-def start_stalled_probe(ranks):
-    block(1, f"{large_packets()} -j DROP")
-    started = ranks.start_ranks(["all_reduce"], [job.emulated(h) for h in (0, 0, 1)])
-    job.wait_until(lambda: "-c 0 0" not in iptables("-v -S INPUT 1"))
-    return started
-
-
 @pytest.mark.slow
 @isolated
 def test_path_that_drops_large_packets():
     hosts(2)
-    block(1, f"{large_packets()} -j DROP")
-    for line in last_lines(run([0, 0, 1], {**RANGE, "HOCKET_INIT_TIMEOUT": 4}, succeeds=False)):
-        assert re.search("link probe timed out.*MTU", line), line
-
-
-@pytest.mark.slow
-@isolated
-def test_probe_replaces_a_stalled_connection():
-    """After an outage, TCP's backoff stalls the old connections, while new ones work."""
-    hosts(2)
-    with job.Job({**job.bootstrap_on(0), **RANGE, "HOCKET_INIT_TIMEOUT": 8}) as ranks:
-        first, *_ = start_stalled_probe(ranks)
-        sockets = subprocess.check_output(testbed.on(1, "ss", "-Htn"), text=True)
-        ephemeral = ",".join(set(re.findall(r":(\d{5})\b", sockets)))
-        iptables(f"-R INPUT 1 {large_packets(ephemeral)} -j DROP")
-        assert ranks.wait() == [0, 0, 0]
-        assert "time limit passed" in first.output
-
-
-@pytest.mark.timed
-@pytest.mark.parametrize("how", ["to it", "both directions"])
-@isolated
-def test_host_that_is_cut_off_during_the_probe(how):
-    hosts(2)
-    with job.Job({**job.bootstrap_on(0), **RANGE, "HOCKET_INIT_TIMEOUT": 12}) as ranks:
-        *healthy, _ = start_stalled_probe(ranks)
-        time.sleep(1)  # makes the probe's first transfer slow; a later one never ends
-        iptables(f"-I INPUT {large_packets()} -m quota --quota 20000 -j ACCEPT")
-        iptables("-Z INPUT 2")
-        job.wait_until(lambda: "-c 0 0" not in iptables("-v -S INPUT 2"))
-        testbed.cut(1, how)
-        assert all(ranks.wait())
-        for rank in healthy:
-            assert re.search("does not respond.*: rank 2 ", rank.output), rank.output
+    block(1, "-p tcp -m multiport --ports 5000:5009 -m length --length 1400: -j DROP")
+    outputs = run([0, 0, 1], {**RANGE, "HOCKET_TIMEOUT": 6}, LARGE_SUM, succeeds=False)
+    assert "MTU" in outputs[0], outputs
 
 
 def containers():
@@ -233,24 +191,25 @@ def test_local_ranks_use_both_equal_networks():
 
 @pytest.mark.timed
 @isolated
-def test_probe_adds_streams_where_flows_are_limited(tmp_path):
+def test_probe_adds_streams_where_flows_are_limited(tmp_path, build):
     hosts(2)
     for host in 0, 1:
         testbed.limit_flows(host, "8mbit", "1gbit")
     variables = {"HOCKET_DEBUG": "INFO", "HOCKET_DEBUG_SUBSYS": "TUNING"}
-    output, _ = run([0, 1], {**variables, "HOCKET_TUNE": tmp_path / "tune"}, ["all_reduce"])
+    output, _ = run([0, 1], {**variables, "HOCKET_TUNE": tmp_path / "tune"}, large_calls(build))
     assert int(re.search(r"streams per peer: (\d+)", output)[1]) >= 4, output
     assert not (tmp_path / "tune").exists(), "a later job would use the rate with one stream"
 
 
 @pytest.mark.timed
 @isolated
-def test_probe_ends_before_the_init_timeout():
-    """Choosing the streams would take longer here. Rank 1 only waits for the result."""
+def test_a_long_probe_uses_up_no_timeout(build):
+    """Choosing the streams takes longer than a call may."""
     hosts(2)
     for host in 0, 1:
         testbed.limit_flows(host, "2mbit", "1gbit")
-    run([0, 0, 1], {"HOCKET_INIT_TIMEOUT": 3}, ["all_reduce"])
+    outputs = run([0, 0, 1], {"HOCKET_TIMEOUT": 4, "HOCKET_LOSSLESS": "off"}, large_calls(build))
+    assert "time limit" not in "".join(outputs)
 
 
 @isolated

@@ -6,7 +6,7 @@ import pytest
 from isolation import block, hosts, isolated, shell
 
 
-@pytest.mark.parametrize("tune", [{}, {"HOCKET_TUNE": "off"}], ids=["probe", "program"])
+@pytest.mark.parametrize("tune", [{}, {"HOCKET_TUNE": "off"}], ids=["default", "tune off"])
 @isolated
 def test_a_wrong_mtu_is_logged_once(build, tune):
     hosts(2)
@@ -18,8 +18,7 @@ def test_a_wrong_mtu_is_logged_once(build, tune):
             [job.emulated(0), job.emulated(1)],
         )
         job.wait_until(lambda: "wrong MTU" in first.output)
-        if tune:
-            ranks.wait()
+        ranks.wait()
         warnings = [line for line in first.output.splitlines() if " WARN " in line]
         assert sum("wrong MTU" in line for line in warnings) == 1, warnings
-        assert any("has waited" in line for line in warnings) == bool(tune), warnings
+        assert any("has waited" in line for line in warnings), warnings

@@ -154,6 +154,8 @@ def test_queued_calls_with_a_codec_send_before_any_reply():
 def test_blocking_sends_finish_while_their_receiver_is_stopped():
     def work(comm):
         rows, pids = np.zeros((20, 100), np.int32), comm.all_gather(np.array([os.getpid()]))
+        for move in (comm.send, comm.recv)[:: -1 if comm.rank else 1]:  # opens the connections
+            move(np.ones(1 << 14), 1 - comm.rank)
         if comm.rank:
             requests = [comm.recv(row, 0, tag=i % 3, async_op=True) for i, row in enumerate(rows)]
             comm.send(np.ones(1), 0, tag=9)
@@ -198,6 +200,8 @@ def test_a_long_pipeline_gives_its_memory_back(threads):
 @isolated
 def test_sums_do_not_depend_on_the_measured_link(placement):
     def work(comm):
+        for _ in range(2):  # a LAN is probed between these
+            comm.all_reduce(np.ones(1 << 16, np.float32))
         for count in 100, 20_000, 60_000, 200_000:
             x = np.random.default_rng(comm.rank).standard_normal(count, np.float32)
             comm.all_reduce(x, out=x, wire="fp8")
@@ -223,14 +227,17 @@ def test_a_slow_distant_link_gets_few_streams():
 @isolated
 def test_data_is_compressed_but_not_the_probe(delay_ms):
     def work(comm):
+        for _ in range(2):
+            comm.all_reduce(np.ones(1 << 16, np.float32))
         before = testbed.sent_bytes(0)
         assert (comm.all_reduce(np.ones(1 << 22, np.float32)) == 2).all()
         assert testbed.sent_bytes(0) - before < 8 << 20
 
     create([Link(delay_ms=delay_ms, mbit=100)] * 2)
-    assert "saved" not in run([0, 1], HOCKET_LOSSLESS="on", HOCKET_STATS=1)
-    assert 200_000 < testbed.sent_bytes(0)
-    rates = re.findall(r"(\d+) MB/s", run([0, 1], HOCKET_LOSSLESS="on") + run([0, 1], work))
+    output = run([0, 1], HOCKET_LOSSLESS="on", HOCKET_WIRE="auto", HOCKET_STATS=1)
+    assert "saved" not in output
+    assert (testbed.sent_bytes(0) > 200_000) == (not delay_ms), "only a LAN is probed"
+    rates = re.findall(r"(\d+) MB/s", output + run([0, 1], work))
     assert (rates or delay_ms) and all(int(rate) < 50 for rate in rates)
 
 
@@ -253,21 +260,39 @@ def test_sizes_on_different_channels_are_a_mismatch():
 
 @pytest.mark.sampled(3)
 @isolated
-def test_probe_reports_lost_large_packets():
+def test_first_large_call_reports_lost_large_packets():
     create([FAR] * 2)
     block(1, "-p tcp ! --sport 20000:20999 -m length --length 1400: -j DROP")
-    os.environ["HOCKET_INIT_TIMEOUT"] = "5"
-    output = command([0, 1], "hocket perf barrier")
-    assert re.search("link probe timed out.*(same|wrong) MTU", output), output
+    os.environ["HOCKET_TIMEOUT"] = "6"
+    output = command([0, 1], "hocket perf all_reduce -b 256K -e 256K")
+    assert re.search("(same|wrong) MTU", output), output
 
 
 @pytest.mark.sampled(3)
 @isolated
-def test_rank_that_dies_during_the_probe_is_named():
+def test_a_sender_adds_streams_when_its_buffers_are_the_limit():
+    def work(comm):
+        for _ in range(3):
+            comm.all_reduce(np.ones(1 << 20, np.float32))
+        sockets = subprocess.check_output(["ss", "-Htni"], text=True)
+        os.write(1, b"%d streams\n" % len(re.findall(r"bytes_sent:\d{5}", sockets)))
+
+    create([Link(delay_ms=10)] * 2)
+    for variables, added in ({}, True), ({"HOCKET_SOCKETS": 4}, False):
+        output = run([0, 1], work, HOCKET_SOCKBUF="64K", HOCKET_LOSSLESS="off", **variables)
+        assert (int(re.search(r"(\d+) streams", output)[1]) > 4) == added, output
+
+
+@pytest.mark.sampled(3)
+@isolated
+def test_rank_that_dies_before_its_first_call_is_named():
+    def work(comm):
+        if comm.rank == 2:
+            os.kill(os.getpid(), signal.SIGKILL)
+        comm.barrier()
+
     create([Link(delay_ms=25, mbit=100)] * 3)
     with job.Job({**job.bootstrap_on(0), **VARIABLES}) as ranks:
-        first, second, third = start(ranks, range(3), lambda comm: comm.barrier())
-        job.wait_until(lambda: "high latency" in first.output)
-        third.signal(signal.SIGKILL)
+        first, second, _ = start(ranks, range(3), work)
         assert all(ranks.wait())
         assert all("rank 2" in rank.output.splitlines()[-1] for rank in (first, second))

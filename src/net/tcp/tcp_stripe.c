@@ -31,7 +31,7 @@ static void add_streams(hki_tcp_comm *c, const hki_link *newest)
     hki_tcp_sample s;
     if (!window_bytes) window_bytes = hki_tcp_window_bytes();
     if (newest->fd >= 0 && hki_tcp_read_sample(newest->fd, &s) &&
-        s.in_flight_bytes >= window_bytes && s.delivery_rate * s.min_rtt_us / 1000000 >= window_bytes)
+        s.delivery_rate * s.min_rtt_us / 1000000 >= window_bytes / 4 * 3)
         c->shape.sockets = (uint32_t)hki_min(2 * (uint64_t)c->shape.sockets, HKI_SOCKETS);
 }
 
