@@ -173,7 +173,7 @@ static const hki_setting table[] = {
      .help = "The libibverbs to load. on is the system's."},
     {"HOCKET_TUNE", PATH("a file name, on or off"), .default_value = "on",
      .help = "File with the choices of `hocket tune` and the link rates of hosts. on reads choices "
-             "from hocket/tune in the cache folder and measures links in each job. off uses the "
+             "from hocket/tune in the cache folder and probes links on demand. off uses the "
              "built-in choices and treats all links as equally fast, with a low latency."},
     {"HOCKET_SINGLE_COPY", CHOICE("auto", "off", "on"), .default_value = "auto", .on = "on",
      .off = "off",

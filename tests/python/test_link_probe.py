@@ -224,7 +224,7 @@ def test_a_host_that_is_cut_off_during_the_probe_is_named(how, tmp_path):
             with pytest.raises(hocket.Error) as error:
                 large_sum(comm, timeout=5)
             (tmp_path / "done").touch()
-            error.match("rank 1 .*(unreachable|does not answer)")
+            error.match("all_reduce #2 .* rank 1 .* not reachable")
         job.wait_until((tmp_path / "done").exists)
         os._exit(3)
 

@@ -93,7 +93,7 @@ static bool skip_unmeasured(const doctor_job *job, const char *name, checklist *
     else if (job->facts->process.rdma)
         why = "RDMA links are not probed: see `hocket perf send_recv --matrix`";
     else if (!doctor_slowest_mb_per_s(job) && job->round_trip_us)
-        why = "the probe saw no steady rate: measure with `hocket perf all_reduce -b 64M -e 64M`";
+        why = "the probe gave no rate: measure with `hocket perf all_reduce -b 64M -e 64M`";
     else if (!doctor_slowest_mb_per_s(job))
         why = "no link was measured: hosts share a machine, or the probe failed";
     if (why) checklist_add(list, name, CHECKLIST_SKIPPED, "%s", why);
