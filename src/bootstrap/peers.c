@@ -434,13 +434,6 @@ hk_status hki_peers_meet(hki_handshake *h, hki_rendezvous_address *address, bool
     return status;
 }
 
-hk_status hki_peers_ready(hki_handshake *h, uint32_t says, uint32_t *all,
-                          char text[HKI_RENDEZVOUS_TEXT])
-{
-    HKI_ASSERT(h->rendezvous);
-    return hki_peers_all_gather(h, &says, all, sizeof says, text);
-}
-
 void hki_peers_free(hki_handshake *h)
 {
     for (uint32_t r = 0; h->peers && r < h->ranks; r++)

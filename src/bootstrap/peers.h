@@ -44,9 +44,6 @@ typedef struct hki_handshake {
  * (the maker of the address has ended), HK_UNSUPPORTED, HK_NO_MEMORY. */
 hk_status hki_peers_meet(hki_handshake *, hki_rendezvous_address *, bool host, int listening[2],
                          hki_handshake_hello *mine, char text[HKI_RENDEZVOUS_TEXT]);
-/* A round after which every rank is ready to be sent to, and all[r] is what rank r says. */
-hk_status hki_peers_ready(hki_handshake *, uint32_t says, uint32_t *all,
-                          char text[HKI_RENDEZVOUS_TEXT]);
 /* Runs a round with a body of any size. */
 hk_status hki_peers_all_gather(hki_handshake *, const void *mine, void *all, size_t bytes,
                                char text[HKI_RENDEZVOUS_TEXT]);

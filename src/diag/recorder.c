@@ -352,8 +352,10 @@ void hki_recorder_export(hki_recorder *r, uint32_t calls,
         write(arg, exists ? &record->ring[(h.now.calls - age) % HK_FLIGHT_RING] : &none,
               sizeof none);
     }
-    if (!record->context.nsites && !record->context.monitored_ns) return;
+    const bool has_error = *record->history.bootstrap.error;
+    if (!record->context.nsites && !record->context.monitored_ns && !has_error) return;
     write(arg, &record->context, sizeof record->context);
+    if (has_error) return write(arg, &record->history, sizeof record->history);
     size_t stacks = 0;
     while (calls >= HK_FLIGHT_CALLS && stacks < HK_FLIGHT_STACKS && r->stack_sites[stacks])
         stacks++;

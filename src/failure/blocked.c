@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Fails the calls that need a pair of ranks between which no connection opens. */
+ * Finds the calls that need a pair of ranks between which no connection opens. */
 #include "failure/failure.h"
 
 #include <stdio.h>
@@ -40,25 +40,23 @@ static void record_wait(hki_failure *f, hki_tasks *tasks, const char *text)
     if (*text) hki_failure_warn(tasks->routes, "still trying: %s", text);
 }
 
-bool hki_failure_check_blocked(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
+uint32_t hki_failure_blocked_peer(hki_failure *f, hki_tasks *tasks, uint64_t now_us,
+                                  const hk_request **task)
 {
     const hki_routes *routes = tasks->routes;
     bool is_waiting = false;
     for (uint32_t r = 0; routes->remote && !hki_has_failed(tasks) && r < routes->shape.ranks; r++) {
-        const hk_request *t;
         char text[HKI_TEXT];
         bool is_final;
-        if (!hki_peer_is_blocked(routes, r, now_us, &is_final) || !is_needed(tasks, r, &t))
+        if (!hki_peer_is_blocked(routes, r, now_us, &is_final) || !is_needed(tasks, r, task))
             continue;
-        if (is_final || times_out_soon(t, now_us)) {
-            hki_failure_break(f, tasks, HK_PEER_LOST, r, t, now_us);
-            return true;
-        }
+        const hk_request *t = *task;
+        if (is_final || times_out_soon(t, now_us)) return r;
         is_waiting = true;
         if (!f->is_blocked && !f->isolated && t && t->issued_us &&
             now_us > t->issued_us + WARN_US && hki_dial_text(routes, r, text))
             record_wait(f, tasks, text);
     }
     if (f->is_blocked && !is_waiting) record_wait(f, tasks, "");
-    return false;
+    return UINT32_MAX;
 }

@@ -304,7 +304,9 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
     }
     const uint32_t undrained = leaving ? hki_p2p_undrained(tasks) : UINT32_MAX;
     if (leaving && holds_up(f, tasks, undrained, now_us)) return;
-    if (hki_failure_check_blocked(f, tasks, now_us)) return;
+    const hk_request *t;
+    const uint32_t blocked = hki_failure_blocked_peer(f, tasks, now_us, &t);
+    if (blocked != UINT32_MAX) return hki_failure_break(f, tasks, HK_PEER_LOST, blocked, t, now_us);
     if (!tasks->first) {
         const uint32_t reader = leaving ? undrained : hki_routes_queued_for(tasks->routes);
         await_delivery(f, tasks, reader, now_us);

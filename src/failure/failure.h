@@ -67,8 +67,10 @@ void hki_failure_describe_delay(const hki_tasks *, uint32_t culprit, uint64_t no
 uint32_t hki_failure_root_of(hki_tasks *, uint64_t seq, uint32_t rank, uint64_t now_us);
 
 /* ---- blocked.c */
-/* Breaks the communicator, and returns true, if it needs a rank to which it cannot connect. */
-bool hki_failure_check_blocked(hki_failure *, hki_tasks *, uint64_t now_us);
+/* Returns a rank that a task or message needs, and to which no connection will open in time; or
+ * UINT32_MAX. `*task` may become NULL. */
+uint32_t hki_failure_blocked_peer(hki_failure *, hki_tasks *, uint64_t now_us,
+                                  const hk_request **task);
 
 /* ---- record.c and record_wait.c */
 hk_flight_state hki_flight_state_of(hki_presence);

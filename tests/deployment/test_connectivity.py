@@ -286,7 +286,7 @@ def test_the_timeout_names_a_link_that_drops_large_packets(build):
 
 
 @isolated
-def test_a_wrong_mtu_is_named_during_the_start(build):
+def test_a_wrong_mtu_is_named_in_the_first_call(build):
     hosts(2)
     shell("for h in 0 1; do ip -n host$h link set eth0 gso_max_segs 1; done")
     block(1, "-m length --length 1300: -j DROP")

@@ -138,7 +138,7 @@ bool cause_from_blocked_pair(cause *c)
                            ? pair_in(c->failure->text)
                            : NULL;
     for (const flight_rank *r = c->job->ranks; !c->failure && r < c->job->ranks + c->job->n; r++)
-        if (!text && r->record && r->record->header.now.calls)
+        if (!text && r->record && !flight_starting_ns(r->record))
             text = pair_in(r->record->history.bootstrap.error);
     if (text) c->finding = FOUND_BLOCKED_PAIR;
     if (text) c->text = text;

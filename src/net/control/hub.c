@@ -57,7 +57,7 @@ void hki_hub_on_blocked(const hki_link *l, bool is_refused)
 static void forward_request(hki_remote_job *job, hki_link *from, const hki_frame *f)
 {
     const uint32_t process = (uint32_t)f->seq;
-    const hki_process_state state = job->processes[process].state;
+    const hki_reachability state = job->processes[process].state;
     hki_link *to = link_up(job, process);
     hki_frame reply = {.kind = HKI_FRAME_PROCESS, .seq = process, .extra = HKI_PROCESS_IS_ALIVE};
     if (state >= HKI_PROCESS_REFUSED)

@@ -175,7 +175,7 @@ void hki_remote_record_leave(hki_remote *c, uint32_t rank)
     c->others[rank].lost_us = hki_now_us();
 }
 
-void hki_job_set_state(hki_remote_job *job, uint32_t process, hki_process_state state)
+void hki_job_set_state(hki_remote_job *job, uint32_t process, hki_reachability state)
 {
     hki_remote_process *p = &job->processes[process];
     if (p->state == HKI_PROCESS_LEFT) return;

@@ -7,13 +7,13 @@
 
 static const hki_failure_report aborted = {.status = HK_ABORTED, .body = "by rank 0"};
 
-typedef struct group {
+typedef struct test_group {
     hki_bulletin bulletin[2];
     hki_board *board[2];
-} group;
+} test_group;
 
 /* Its ranks are in reverse order. */
-static void join_group(group *g, uint32_t r, uint64_t uid)
+static void join_group(test_group *g, uint32_t r, uint64_t uid)
 {
     static hki_peer *peers[2];
     peers[0] = &w.peer[1];
@@ -26,20 +26,20 @@ static void join_group(group *g, uint32_t r, uint64_t uid)
     assert_non_null(g->board[r]);
 }
 
-static void leave_group(group *g)
+static void leave_group(test_group *g)
 {
     for (uint32_t r = 0; r < 2; r++)
         if (g->board[r]) g->board[r]->ops->leave(g->board[r]);
 }
 
-static bool has_failed(const group *g, uint32_t r, hki_failure_report *report)
+static bool has_failed(const test_group *g, uint32_t r, hki_failure_report *report)
 {
     return g->board[r]->ops->failed(g->board[r], report, hki_now_us());
 }
 
 static void test_groups_share_one_link(void **state)
 {
-    static group groups[5];
+    static test_group groups[5];
     for (uint32_t k = 0; k < HKI_COUNT(groups); k++) {
         join_group(&groups[k], 0, UID + 1 + k);
         join_group(&groups[k], 1, UID + 1 + k);
@@ -59,7 +59,7 @@ static void test_groups_share_one_link(void **state)
 
 static void test_an_abort_fails_one_group(void **state)
 {
-    static group g;
+    static test_group g;
     hki_failure_report report;
     join_group(&g, 0, UID + 1);
     join_group(&g, 1, UID + 1);
@@ -76,7 +76,7 @@ static void test_an_abort_fails_one_group(void **state)
 
 static void test_a_report_may_overtake_the_creation_of_its_group(void **state)
 {
-    static group g;
+    static test_group g;
     hki_failure_report report;
     join_group(&g, 0, UID + 1);
     UNTIL((g.board[0]->ops->fail)(g.board[0], &aborted));
@@ -89,7 +89,7 @@ static void test_a_report_may_overtake_the_creation_of_its_group(void **state)
 
 static void test_a_late_rank_hears_that_the_group_has_ended(void **state)
 {
-    static group g;
+    static test_group g;
     join_group(&g, 0, UID + 1);
     leave_group(&g);
     g.board[0] = NULL;

@@ -8,38 +8,12 @@
 #define HKI_CONTROL_REMOTE_H
 
 #include "net/control/board.h"
+#include "net/control/job.h"
 #include "net/control/path_health.h"
-#include "net/tcp/tcp_link.h"
 
 #define HKI_ENDED 64
-#define HKI_EARLY_REPORTS 8
 /* Peers that get heartbeats at the full rate. More of them share the traffic of so many. */
 #define HKI_FULL_RATE_PEERS 8
-
-typedef struct hki_remote hki_remote;
-
-typedef enum hki_process_state {
-    HKI_PROCESS_OPEN,     /* it is connected, or may be dialed */
-    HKI_PROCESS_REFUSING, /* its port has never accepted: it has ended, or is behind a firewall */
-    HKI_PROCESS_BLOCKED,  /* the same, and it has not connected back in time */
-    HKI_PROCESS_REFUSED,  /* nobody listens there any more. That only matters to who needs it */
-    HKI_PROCESS_LEFT      /* it has destroyed all communicators of the job */
-} hki_process_state;
-
-/* What this process knows of another in the job. Times are 0 if it never happened. */
-typedef struct hki_remote_process {
-    hki_process_state state;
-    uint64_t since_us;    /* of that state */
-    bool has_broken;      /* a link to it broke without a goodbye */
-    bool is_hidden;       /* from status queries, which cannot reach it */
-    uint64_t reset_us;    /* a link to it broke that can reopen; a new control link clears it */
-    uint64_t redialed_us; /* the control link was first checked after that */
-    /* It owes the reply to a heartbeat since `asked_us`. Somebody here last waited for it at
-     * `looked_us`, and its host had last acknowledged everything at `acknowledged_us`. */
-    uint64_t asked_us, looked_us, acknowledged_us;
-    uint64_t requested_us; /* it was last asked to connect back */
-    uint64_t confirmed_us; /* the hub last had a connection to it */
-} hki_remote_process;
 
 /* What this rank knows of another in one communicator. Times are 0 if it never happened. */
 typedef struct hki_remote_peer {
@@ -64,29 +38,6 @@ typedef struct hki_remote_peer {
     uint64_t told, asked; /* the last call that it was told of, and one that it wants to hear of */
     hki_call_record known[HKI_KNOWN]; /* by seq % HKI_KNOWN */
 } hki_remote_peer;
-
-/* A failure report, or none, of a communicator that does not exist here. */
-typedef struct hki_stored_report {
-    uint64_t uid;
-    uint32_t rank;
-    hki_failure_report failure_report;
-} hki_stored_report;
-
-/* Per job. Its "ranks" are the processes, by hki_peer.process. */
-typedef struct hki_remote_job {
-    hki_tcp_comm tcp; /* first; has the control links */
-    struct hki_remote_job *next;
-    hki_remote *groups;
-    hki_remote_process *processes;
-    hki_peer *peer, **peers;
-    bool has_broken; /* of any process */
-    uint32_t hub;    /* see hub.c */
-    uint64_t created_us;
-    /* Reports that have overtaken the creation of their communicator; `rank` is the process. */
-    hki_stored_report early[HKI_EARLY_REPORTS];
-    uint32_t nearly;
-    struct hki_flight_file *peer_file; /* may be NULL */
-} hki_remote_job;
 
 /* Per process. */
 typedef struct hki_control {
@@ -129,23 +80,11 @@ static inline hki_remote *hki_tcp_remote(const hki_tcp_comm *c)
 {
     return (hki_remote *)((uintptr_t)c - offsetof(hki_remote, tcp));
 }
-static inline hki_remote_job *hki_tcp_job(const hki_tcp_comm *c)
-{
-    return (hki_remote_job *)c->control;
-}
 static inline hki_control *hki_job_control(const hki_remote_job *job)
 {
     return (hki_control *)job->tcp.tcp;
 }
-static inline bool hki_job_is_remote(const hki_remote_job *job, uint32_t process)
-{
-    return job->peer[process].machine != job->peer[job->tcp.shape.rank].machine;
-}
 static inline hki_control *hki_link_control(const hki_link *l) { return (hki_control *)l->tcp; }
-static inline uint32_t hki_link_process(const hki_link *l)
-{
-    return l->comm->peers[l->peer]->process;
-}
 static inline hki_remote_process *hki_remote_process_of(const hki_remote *c, uint32_t rank)
 {
     return &c->job->processes[c->tcp.peers[rank]->process];
@@ -188,7 +127,7 @@ bool hki_remote_note(const hki_remote *, uint32_t rank, hki_link *, const hki_fr
                      const void *payload);
 /* Returns the process if it owes the reply to a heartbeat and is still awaited, or NULL. */
 hki_remote_process *hki_job_silent(const hki_remote_job *, uint32_t process, uint64_t now_us);
-void hki_job_set_state(hki_remote_job *, uint32_t process, hki_process_state);
+void hki_job_set_state(hki_remote_job *, uint32_t process, hki_reachability);
 /* Marks a process as lost in every communicator that has it now. */
 void hki_job_lose(hki_remote_job *, uint32_t process, uint64_t since_us);
 void hki_remote_record_leave(hki_remote *, uint32_t rank);
