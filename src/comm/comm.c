@@ -2,8 +2,8 @@
  * Creates and frees communicators. The constructors of lifecycle.h determine their members. */
 #include "comm/comm.h"
 
+#include "comm/link_model.h"
 #include "comm/link_update.h"
-#include "comm/links.h"
 #include "bootstrap/launchers/launch.h"
 #include "comm/recovery/membership.h"
 #include "diag/log.h"

@@ -56,7 +56,6 @@ typedef struct hki_memo {
 } hki_memo;
 
 typedef struct hki_membership hki_membership;
-typedef struct hki_link_update hki_link_update;
 
 struct hk_comm {
     uint64_t magic;
@@ -66,8 +65,8 @@ struct hk_comm {
     hki_routes routes;
     struct hki_peers *peer_block; /* counts the communicators that share routes.peers */
     bool fast_path; /* possible: memory alone, and nobody insists on the event-driven executor */
-    hki_layout *layout; /* of the ranks that reach each other through memory */
-    hki_link_update *link_update; /* NULL until the rates of its links are needed */
+    hki_layout *layout, *old_layout;     /* the second is NULL, or that before a link update */
+    struct hki_link_update *link_update; /* NULL until the rates of its links are needed */
     hki_tasks tasks;
     hki_failure failure;
     hki_group *groups;
@@ -80,7 +79,6 @@ struct hk_comm {
         struct hki_use *next;
         uint64_t key, uses;
     } * uses;
-    hki_layout *old_layout;     /* of the calls before a link update, or NULL */
     hki_membership *membership; /* NULL until the first shrink or grow */
     bool replaced, recovered;   /* it may not be shrunk or grown again; it has a successor */
 };

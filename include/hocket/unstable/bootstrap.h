@@ -69,8 +69,9 @@ uint32_t hk_tool_threads(const hk_comm *, uint32_t *cpus);
 HK_API void hk_tool_routes_read(hk_comm *, hk_tool_routes *);
 /* Learns the rates of the links now, instead of after the first large collective. All ranks call it
  * between the same collectives. With `again`, which must precede all collectives, it probes even if
- * they are known or the hosts are distant. If the probe fails, they stay as they were. */
-HK_API void hk_tool_links_measure(hk_comm *, int again);
+ * they are known or the hosts are distant. If the probe fails, they stay as they were. Not
+ * exported. */
+void hk_tool_links_measure(hk_comm *, int again);
 /* Returns the number of a rank's host, or -1 if there is no such rank. */
 HK_API int hk_tool_host_of(hk_comm *, int rank);
 /* Writes "rank N at ADDRESS port P (ERROR). REMEDY" of a failed dial, or "". Not exported. */

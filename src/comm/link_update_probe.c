@@ -1,0 +1,178 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Decides when a link update begins, and has the thread that runs its probe. */
+#include "comm/lifecycle.h"
+#include "comm/link_model.h"
+#include "comm/link_probe.h"
+#include "comm/link_update.h"
+#include "comm/tuned.h"
+
+#define LARGE_BYTES ((size_t)256 << 10)
+#define CODEC_BYTES ((size_t)64 << 10) /* from which `auto` can choose a codec */
+#define MAX_PAUSE_US 10000000
+
+/* ---- The thread */
+
+static hk_comm *create_probe(const hki_link_update *u)
+{
+    const hk_comm *comm = u->comm;
+    const hki_shape *shape = &comm->routes.shape;
+    hki_settings settings = comm->settings;
+    settings.unrecorded = true;
+    settings.stall_us = HKI_NO_LIMIT_US;
+    settings.timeout_us = u->timeout_us;
+    settings.timeout_from = HK_FROM_CALL;
+    settings.lossless = HKI_LOSSLESS_OFF;
+    settings.eager_limit = 0;
+    settings.forced = (hki_forced){0};
+    uint32_t *list = hki_alloc(shape->ranks * sizeof *list);
+    for (uint32_t r = 0; list && r < shape->ranks; r++)
+        list[r] = (uint32_t)(comm->routes.peers[r] - comm->peer_block->peer);
+    const hki_members members = {.block = comm->peer_block,
+                                 .list = list,
+                                 .ranks = shape->ranks,
+                                 .rank = shape->rank,
+                                 /* No split or group has this uid. */
+                                 .uid = hki_mix(shape->uid, UINT64_MAX - u->attempt),
+                                 .isolated = true};
+    hk_comm *probe = NULL;
+    if (list) hki_comm_create(&probe, comm->engine, &settings, &members, (char[160]){0});
+    hki_free(list);
+    return probe;
+}
+
+/* Fills of_host[] with what the ranks have stored, or else by a probe. The tune file overrides it.
+ * Returns whether every host has a rate. */
+static bool learn(hki_link_update *u, hki_link_facts known)
+{
+    hk_comm *c = u->probe;
+    const hki_layout *l = c->layout;
+    const uint32_t rank = c->routes.shape.rank, host = l->host[rank];
+    const char *tune = u->probes_again ? NULL : hki_env_path("HOCKET_TUNE");
+    const uint32_t from_file = tune && l->member[l->first[host]] == rank
+                                   ? hki_tuned_load_rate(tune, c->routes.peers[rank]->host)
+                                   : 0;
+    if (!hki_link_share(c, known, u->of_host)) return false;
+    bool is_complete = true;
+    for (uint32_t h = 0; h < l->hosts; h++)
+        is_complete &= u->of_host[h].mb_per_s != 0;
+    if (is_complete) return true;
+    hki_link_facts own = hki_link_probe(c);
+    if (l->member[l->first[host]] != rank) own.mb_per_s = 0;
+    if (from_file) own.mb_per_s = from_file;
+    if (!hki_link_share(c, own, u->of_host)) return false;
+    for (uint32_t h = 0; h < l->hosts; h++)
+        if (!u->of_host[h].mb_per_s) return false;
+    /* The file has no place for streams, so such links are probed by every job. */
+    if (tune && rank == 0 && own.streams == 1) hki_tuned_save_rates(tune, c, u->of_host);
+    return true;
+}
+
+/* Whichever thread sees the all_reduce finish concludes it, since this one may be in a callback. */
+static void agree(hki_link_update *u)
+{
+    hk_comm *comm = u->comm;
+    hki_links_publish(comm, u->of_host);
+    if (!u->probes_again)
+        hki_link_store(comm, u->of_host[comm->layout->host[comm->routes.shape.rank]]);
+    u->proposed = hki_planned_calls(comm);
+    if (hki_comm_issue(u->probe, HKI_ALL_REDUCE, &u->proposed, &u->last_seq, 1, HK_U64, HK_MAX,
+                       &u->agreement))
+        return;
+    u->state = HKI_UPDATE_AGREEING;
+    memset(comm->memo, 0, sizeof comm->memo);
+    hki_link_update_await(u);
+}
+
+static void *run(void *arg)
+{
+    hki_link_update *u = arg;
+    hki_lock *lock = &u->comm->engine->lock;
+    hk_comm *probe = create_probe(u);
+    hki_lock_take(lock);
+    u->probe = probe;
+    if (probe) {
+        probe->tasks.is_unobserved = true;
+        probe->failure.parent_aborted = &u->is_cancelled;
+        probe->tasks.p2p.in_flight_bytes = 0; /* no data may arrive before its receiver times it */
+    }
+    const bool starts = probe && !u->is_cancelled;
+    const hki_link_facts known = u->probes_again ? (hki_link_facts){0} : hki_link_stored(u->comm);
+    hki_lock_give(lock);
+    const bool has_rates = starts && learn(u, known);
+    hki_lock_take(lock);
+    if (has_rates) agree(u);
+    if (u->state < HKI_UPDATE_AGREED) {
+        if (probe) hki_comm_break(probe); /* tells the other ranks */
+        hki_link_update_advance(u, HKI_UPDATE_ENDED);
+    }
+    u->probe = NULL;
+    hki_lock_give(lock);
+    if (probe) hki_comm_destroy(probe);
+    return NULL;
+}
+
+/* ---- The communicator's side */
+
+static bool lacks_rates(const hk_comm *comm)
+{
+    const hki_layout *l = comm->layout;
+    return comm->peer_block->may_probe && l->hosts > 1 && !l->slowest_rate &&
+           l->latency_ns < HKI_DISTANT_NS;
+}
+
+/* Without memory, the other ranks' probes stall and change nothing. */
+static void begin(hk_comm *comm, uint64_t first_seq, uint64_t timeout_us)
+{
+    hki_link_update *u = hki_alloc(sizeof *u + comm->layout->hosts * sizeof *u->of_host);
+    if (u)
+        *u = (hki_link_update){.comm = comm,
+                               .run = run,
+                               .first_seq = first_seq,
+                               .timeout_us = timeout_us};
+    comm->link_update = u;
+}
+
+bool hki_link_update_note(hk_comm *comm, const hki_call *c, const hk_options *o)
+{
+    hki_link_update *u = comm->link_update;
+    if (u ? u->state == HKI_UPDATE_ENDED : !lacks_rates(comm)) return true;
+    hki_wire wire;
+    const bool needs_rate = o->wire && hki_wire_parse(o->wire, &wire) && wire.automatic;
+    const bool is_large = !hki_op_own_counts(c->op) &&
+                          hki_choice_bytes(c) >= (needs_rate ? CODEC_BYTES : LARGE_BYTES);
+    if (!u) {
+        if (is_large) begin(comm, hki_planned_calls(comm) + 1, comm->settings.timeout_us);
+        return !is_large;
+    }
+    if (is_large && !u->has_paused && u->state < HKI_UPDATE_AGREEING && !u->is_cancelled) {
+        u->has_paused = true;
+        u->pause_end_us = hki_now_us() + MAX_PAUSE_US;
+        comm->tasks.paused_seq = hki_planned_calls(comm) + 1;
+    }
+    const uint64_t timeout_us = o->timeout_us ? o->timeout_us : comm->tasks.timeout_us;
+    if (comm->tasks.paused_seq)
+        u->pause_end_us = hki_min(u->pause_end_us, hki_now_us() + timeout_us / 4);
+    return false;
+}
+
+static bool is_decided(void *arg)
+{
+    return ((const hki_link_update *)arg)->state >= HKI_UPDATE_AGREED;
+}
+
+void hki_link_update_now(hk_comm *comm, uint64_t timeout_us, bool again)
+{
+    hki_lock_take(&comm->engine->lock);
+    const uint32_t attempt = comm->link_update ? comm->link_update->attempt + 1 : 0;
+    if (again) hki_link_update_end(comm);
+    if (again ? comm->peer_block->may_probe : !comm->link_update && lacks_rates(comm))
+        begin(comm, 0, timeout_us);
+    hki_link_update *u = comm->link_update;
+    if (u && again) {
+        u->probes_again = true;
+        u->attempt = attempt;
+    }
+    if (u) hki_engine_wait(comm->engine, is_decided, u, UINT64_MAX);
+    hki_link_update_apply(comm);
+    hki_lock_give(&comm->engine->lock);
+}
