@@ -44,7 +44,7 @@ static uint32_t streams_for_latency(const hki_layout *l)
 {
     const uint64_t gigabit = 125 * (uint64_t)(l->latency_ns / 500) / hki_tcp_window_bytes() + 1;
     return (uint32_t)hki_max(hki_min(hki_max(gigabit, 2), HKI_HOST_STREAMS),
-                             HKI_HOST_STREAMS / (l->hosts - 1));
+                             HKI_HOST_STREAMS / hki_max(l->hosts - 1, 1));
 }
 
 static hki_layout *new_layout(const hk_comm *comm, const hki_link_facts *of_host, uint32_t *streams)

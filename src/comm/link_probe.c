@@ -31,10 +31,10 @@ enum {
 
 typedef struct probe {
     hk_comm *comm;
-    uint64_t end_us; /* no transfer starts after it */
-    uint32_t distance; /* to the host that this one sends to */
-    uint8_t *buffer; /* zeros to send, then room to receive */
-    size_t capacity; /* of each half */
+    uint64_t end_us;          /* no transfer starts after it */
+    uint32_t distance;        /* to the host that this one sends to */
+    uint8_t *buffer;          /* zeros to send, then room to receive */
+    size_t capacity;          /* of each half */
     uint64_t shared_mb_per_s; /* of this host, at most, beside other traffic; 0: none */
 } probe;
 
@@ -218,19 +218,19 @@ static hk_status exchange_rates(const probe *p, const timing rounds[ROUNDS], uin
 {
     hk_comm *c = p->comm;
     const uint32_t hosts = c->layout->hosts, own_host = c->layout->host[c->routes.shape.rank];
-    const size_t count = (size_t)hosts * ROUNDS;
+    const size_t shared = (size_t)hosts * ROUNDS, count = shared + hosts;
     const bool is_distant = c->layout->latency_ns >= HKI_DISTANT_NS;
     uint32_t *all = hki_alloc(2 * count * sizeof *all), least = UINT32_MAX, best = 0;
-    for (size_t k = 0; all && transfers(c) && k < ROUNDS; k++) {
-        if (!rounds[k].bytes) continue;
-        const uint64_t rate = hki_max(rounds[k].bytes / rounds[k].own_us, p->shared_mb_per_s);
-        all[count + (size_t)own_host * ROUNDS + k] = (uint32_t)hki_max(rate, 1);
-    }
+    for (size_t k = 0; all && transfers(c) && k < ROUNDS; k++)
+        if (rounds[k].bytes)
+            all[count + (size_t)own_host * ROUNDS + k] = (uint32_t)hki_max(
+                rounds[k].bytes / rounds[k].own_us, 1);
+    if (all) all[count + shared + own_host] = (uint32_t)p->shared_mb_per_s;
     const hk_status status = all ? hki_comm_collective(c, HKI_ALL_REDUCE, all + count, all, count,
                                                        HK_U32, HK_MAX)
                                  : HK_NO_MEMORY;
     for (uint32_t host = 0; !status && host < hosts; host++) {
-        uint32_t rate = 0;
+        uint32_t rate = all[shared + host];
         for (uint32_t k = 0; 1U << k < hosts && k < ROUNDS; k++) {
             const uint32_t sent = all[(host + (1U << k)) % hosts * ROUNDS + k],
                            received = all[host * ROUNDS + k];
@@ -266,7 +266,7 @@ hki_link_facts hki_link_probe(hk_comm *c)
         rounds[k] = measure(&p, FIRST_BYTES);
     }
     if (differ) status = exchange_rates(&p, rounds, &result.mb_per_s, &differ);
-    p.shared_mb_per_s = 0; /* some drivers update their counters in steps */
+    if (differ) p.shared_mb_per_s = 0; /* some drivers update their counters in steps */
     for (int k = 0; differ && k < ROUNDS; k++) {
         p.distance = 1U << k;
         for (timing *t = &rounds[k];

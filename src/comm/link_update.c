@@ -67,7 +67,11 @@ void hki_link_update_cancel(hk_comm *comm)
 void hki_link_update_poll(hk_comm *comm)
 {
     hki_link_update *u = comm->link_update;
-    if (u->state >= HKI_UPDATE_AGREED) return;
+    if (u->state >= HKI_UPDATE_AGREED) {
+        /* Frees the stack. After a cancellation, hki_link_update_end may be joining it. */
+        if (u->has_thread && !u->is_cancelled) u->has_thread = pthread_tryjoin_np(u->thread, NULL);
+        return;
+    }
     if (hki_has_failed(&comm->tasks)) return hki_link_update_cancel(comm);
     if (u->state == HKI_UPDATE_AWAITING_CALL && hki_tasks_finished(&comm->tasks) >= u->first_seq) {
         u->state = HKI_UPDATE_PROBING;
