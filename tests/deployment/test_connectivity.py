@@ -250,6 +250,7 @@ def test_a_reset_that_loses_data_is_an_error(build):
 @pytest.mark.timed
 @isolated
 def test_a_short_outage_does_not_change_the_network(build):
+    """One of the two ranks has only accepted connections before the outage."""
     hosts(2)
     second_network()
     with job.Job(job.bootstrap_on(0)) as ranks:
@@ -260,7 +261,7 @@ def test_a_short_outage_does_not_change_the_network(build):
         time.sleep(3)  # longer than one address is tried
         testbed.restore(1)
         assert ranks.wait() == [0, 0]
-        assert testbed.sent_bytes(0, "eth1") < 10_000
+        assert testbed.sent_bytes(0, "eth1") + testbed.sent_bytes(1, "eth1") < 10_000
 
 
 @pytest.mark.slow

@@ -39,10 +39,11 @@ typedef struct hki_expected {
 } hki_expected;
 
 typedef struct hki_tcp_other {
-    /* These three concern its process: see hki_tcp_process. */
+    /* These four concern its process: see hki_tcp_process. */
     uint32_t address; /* hki_link.address of one that has reached it; 0: none has */
     _Atomic uint64_t cut_us; /* when a link to it last ended that was not idle */
     bool refusals_are_final; /* no firewall explains them, since its port has accepted before */
+    bool dials_from_preferred; /* a link has come from its preferred address */
     atomic_bool moved; /* a message arrived or was released since the last hki_tcp_receiving */
     bool probed;      /* its idle links got keepalive probes */
     bool dropped;     /* see hki_port_ops.drop */

@@ -96,6 +96,23 @@ void hki_link_record_success(hki_link *l)
             peer->host, preferred, peer->port, error_text(l), used);
 }
 
+void hki_link_record_source(const hki_link *l)
+{
+    char here[64], source[64];
+    uint8_t packed[16];
+    if (is_same_machine(l) || hki_link_working_address(l)) return;
+    hki_tcp_ends(l->fd, here, source);
+    hki_address_pack(source, packed);
+    hki_tcp_process(l->comm, l->peer)->dials_from_preferred = !memcmp(
+        packed, peer_of(l)->address[0], sizeof packed);
+}
+
+uint32_t hki_link_working_address(const hki_link *l)
+{
+    const uint32_t known = hki_peer_known_address(peer_of(l));
+    return known ? known : hki_tcp_process(l->comm, l->peer)->dials_from_preferred;
+}
+
 bool hki_tcp_explain_unconnected(const hki_tcp_comm *c, uint32_t peer, char text[HKI_DIAL_TEXT])
 {
     const hki_link *l = c->control->out[hki_tcp_at(c->control, 0, c->peers[peer]->process, 0)];

@@ -17,5 +17,9 @@ uint32_t hki_peer_known_address(const hki_peer *);
 /* Record the result of the attempt in progress. `error` is an errno. */
 void hki_link_record_failure(hki_link *, int error);
 void hki_link_record_success(hki_link *);
+/* Records from which address an accepted link comes. */
+void hki_link_record_source(const hki_link *);
+/* Returns 1 plus the number of an address whose network has worked for that link's peer, or 0. */
+uint32_t hki_link_working_address(const hki_link *);
 
 #endif

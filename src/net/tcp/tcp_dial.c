@@ -26,7 +26,7 @@ static bool dial_known(hki_link *l)
 static void dial_address(hki_link *l)
 {
     const hki_peer *p = l->comm->peers[l->peer];
-    const uint32_t known = hki_peer_known_address(p);
+    const uint32_t known = hki_link_working_address(l);
     const bool stays = known && !l->refused && hki_now_us() < l->created_us + OUTAGE_US;
     if (l->state == HKI_CLOSED) dial_known(l);
     if (stays) l->address = known - 1;

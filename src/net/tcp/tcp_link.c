@@ -481,6 +481,7 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
     if (l->fd < 0) return;
     l->state = HKI_UP;
     l->up_serial = l->hello.serial;
+    hki_link_record_source(l);
     hki_link_notify(l, HKI_LINK_GREETED);
     hki_link_write(l);
 }
