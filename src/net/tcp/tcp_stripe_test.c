@@ -24,7 +24,7 @@ static uint32_t used_streams(void)
 {
     uint32_t n = 0;
     for (const hki_link *l = comm(1)->tcp->links; l; l = l->next)
-        n += l->used;
+        n += l->used && !l->is_shared;
     return n;
 }
 
