@@ -27,6 +27,7 @@ typedef struct rule {
 #define DISTANT_NS 7000000
 /* If the rate is unknown. It is low, since too many bytes cost more than one more round. */
 #define ASSUMED_MB_PER_S 25
+#define ASSUMED_GATHER_MB_PER_S 125 /* an all_gather in one round sends no more bytes */
 #define FEW_RANKS 8 /* local rules for more ranks come from the predictor, not from measurements */
 enum {
     /* Whether or not there is a CPU for each rank. */
@@ -224,9 +225,10 @@ static bool is_distant(const hki_layout *l) { return l->latency_ns >= DISTANT_NS
 
 /* Returns rate times latency of high-latency links. The limits keep each SCALED reduction within
  * the sizes of the rules after it. */
-static size_t bytes_in_flight(const hki_layout *l)
+static size_t bytes_in_flight(const hki_layout *l, hki_op op)
 {
-    const uint64_t rate = l->slowest_rate ? l->slowest_rate : ASSUMED_MB_PER_S;
+    const uint64_t assumed = op == HKI_ALL_GATHER ? ASSUMED_GATHER_MB_PER_S : ASSUMED_MB_PER_S,
+                   rate = l->slowest_rate ? l->slowest_rate : assumed;
     return hki_min(rate * (l->latency_ns / 1000), is_distant(l) ? MIB(1) : KIB(256));
 }
 
@@ -355,8 +357,9 @@ static size_t limit_of(const rule *r, const hki_call *c, hki_where where)
     if ((r->where & POWERS) && (c->ranks & (c->ranks - 1))) return 0;
     if ((r->where & HOSTS ? hosts : c->ranks) > r->max_ranks) return 0;
     if ((r->where & LATENCY) && !fits_high_latency(r->where, c)) return 0;
-    const size_t max_bytes = l && (r->where & SCALED) ? bytes_in_flight(l) * r->max_bytes / 100
-                                                      : scale_to_link(r->max_bytes, l);
+    const size_t max_bytes = l && (r->where & SCALED)
+                                 ? bytes_in_flight(l, c->op) * r->max_bytes / 100
+                                 : scale_to_link(r->max_bytes, l);
     if (r->where & SUMMED) return max_bytes / c->ranks;
     if (r->where & PER_RANK) return max_bytes * c->ranks;
     if (r->where & PER_HOST) return (max_bytes + 1) * hosts - 1;
