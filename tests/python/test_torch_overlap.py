@@ -187,6 +187,23 @@ def test_one_cpu_on_a_fast_link_has_nothing_to_hide(tmp_path, rates, expected):
     launch(tmp_path, body)
 
 
+def test_a_rate_that_is_measured_later_ends_the_overlap(tmp_path):
+    def body(_):
+        os.environ["FAKE_CPUS"] = "0"
+        os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
+        routes = _overlap.Routes(1, 0)
+        _overlap._network_routes = lambda group: group and routes
+        step(model := new_model())
+        assert forward_gathers(model) == PREFETCHED
+        routes.link_mb_per_s = 1250
+        _overlap.Reduction = None
+        for _ in range(_prefetch.GATHERS_UNTIL_RATE // LAYERS):
+            step(model)
+        assert forward_gathers(model) == ON_DEMAND
+
+    launch(tmp_path, body, PACE="10gbit")
+
+
 def test_a_wrong_prediction_pauses_the_prefetch(tmp_path):
     def body(_):
         step(model := new_model())

@@ -48,8 +48,9 @@ def _network_routes(group: Any) -> Routes | None:
     return routes if routes.shared_ranks < handle.ranks else None
 
 
-def _leaves_cpu_idle(routes: Routes | None) -> bool:
+def _leaves_cpu_idle(group: Any) -> bool:
     """Returns whether a blocking transfer does. Otherwise overlap would only add its own cost."""
+    routes = _network_routes(group)
     return routes is not None and (
         len(os.sched_getaffinity(0)) > 1
         or routes.link_mb_per_s < CPU_BOUND_MB_PER_S * routes.shared_ranks
@@ -68,7 +69,7 @@ class _Model:
     def __init__(self, states: list[Any]) -> None:
         self.prefetches = False
         self.prefetchers: dict[Any, Prefetcher] = {}  # of the layers that gather over the network
-        self.reducing: set[Any] = set()  # the layers whose reductions are deferred
+        self.reducing: dict[Any, list[Any]] = {}  # the groups of layers that may defer reductions
         self.reductions: dict[Any, Reduction] = {}  # by layer, the oldest first
         by_group: dict[Any, Prefetcher] = {}
         for state in states:
@@ -77,11 +78,11 @@ class _Model:
                     continue
                 shards = getattr(layer.mesh_info, "shard_process_group", None)
                 replicas = getattr(layer.mesh_info, "replicate_process_group", None)
-                pays = _leaves_cpu_idle(routes := _network_routes(shards))
-                if routes:
-                    self.prefetchers[layer] = by_group.setdefault(shards, Prefetcher(shards, pays))
-                if pays or _leaves_cpu_idle(_network_routes(replicas)):
-                    self.reducing.add(layer)
+                if _network_routes(shards):
+                    prefetcher = Prefetcher(shards, functools.partial(_leaves_cpu_idle, shards))
+                    self.prefetchers[layer] = by_group.setdefault(shards, prefetcher)
+                if groups := [group for group in (shards, replicas) if _leaves_cpu_idle(group)]:
+                    self.reducing[layer] = groups
 
     def end_forward(self) -> None:
         for prefetcher in set(self.prefetchers.values()):
@@ -133,7 +134,8 @@ def _post_backward(model: _Model, layer: Any, original: Callable[[], Any]) -> No
     while layer in model.reductions or len(model.reductions) >= MAX_REDUCTIONS:
         model.finish_oldest()
     is_builtin = _is_builtin(layer, "reduce_scatter") and _is_builtin(layer, "all_reduce")
-    if not (layer in model.reducing and is_builtin and can_defer(layer)):
+    pays = any(map(_leaves_cpu_idle, model.reducing.get(layer, ())))  # a rate may be known by now
+    if not (pays and is_builtin and can_defer(layer)):
         original()
         return
     reduction = model.reductions[layer] = Reduction()

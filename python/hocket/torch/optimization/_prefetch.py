@@ -24,6 +24,7 @@ from torch import Tensor
 BACKOFF_AFTER_MISS = 3
 BACKOFF_AFTER_UPDATE = 100
 
+GATHERS_UNTIL_RATE = 64  # the link probe follows the first large collective
 FLAG_BYTES = 13  # with BOR, this is unlike any call of the program, and so matches none
 ERROR_HINTS = {
     f"u8[{FLAG_BYTES}] bor": f"The all_reduce of {FLAG_BYTES} bytes is from the item `overlap` of "
@@ -83,10 +84,10 @@ class _Prediction:
 class Prefetcher:
     """Serves the layers of one model on one process group."""
 
-    def __init__(self, group: Any, pays: bool) -> None:
-        self._group = group
-        self.pays = pays  # on this rank, and after the first gather on any rank
-        self._has_compared = False
+    def __init__(self, group: Any, pays_here: Callable[[], bool]) -> None:
+        self._group, self._pays_here = group, pays_here
+        self.pays = pays_here()  # on this rank, and after the first gather on any rank
+        self._gathers = 0
         self._calls: Counter[Any] = Counter()  # of each layer in this pass
         self._successors: dict[tuple[Any, int], _Prediction] = {}  # by layer and call
         self._next = _Prediction()
@@ -135,9 +136,11 @@ class Prefetcher:
 
     def gather(self, layer: Any) -> None:
         """Collective. Gives the layer a complete all_gather, and starts that of its successor."""
-        if not self._has_compared:
-            self.pays, self._has_compared = self._on_any_rank(self.pays)(), True
+        if not self._gathers or (self.pays and self._gathers == GATHERS_UNTIL_RATE):
+            self.pays = self._on_any_rank(self._pays_here())()
+        self._gathers += 1
         if not self.pays:
+            self._take(None)
             return
         if result := self._take(layer):
             result = self._confirm(layer, result)
