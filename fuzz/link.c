@@ -9,7 +9,7 @@
 #include "os/os.h"
 #include "target.h"
 
-enum { COMM = 5, PROCESS = 1000, SLOT_BYTES = 4096, ROOM = 8192 };
+enum { COMM = 5, RANKS = 3, PROCESS = 1000, SLOT_BYTES = 4096, ROOM = 8192 };
 
 static const uint8_t job_key[HKI_KEY] = {7};
 
@@ -22,15 +22,18 @@ static int connect_to(hki_tcp *t)
     return fd[1];
 }
 
-/* The end of a process whose communicator has two ranks; this one is rank 0. */
+/* The end of a process whose communicator has three ranks; this one is rank 0. */
 static void serve(const uint8_t *bytes, size_t n, const hki_sodium *sodium)
 {
     char error[160];
     hki_bulletin bulletin;
-    hki_peer peer[2] = {{.token = PROCESS}, {.token = PROCESS + 1, .group = 1, .process = 1}};
-    hki_peer *peers[2] = {&peer[0], &peer[1]};
+    hki_peer peer[RANKS], *peers[RANKS];
+    for (uint32_t r = 0; r < RANKS; r++) {
+        peer[r] = (hki_peer){.token = PROCESS + r, .group = r, .process = r};
+        peers[r] = &peer[r];
+    }
     const hki_shape shape = {.uid = COMM,
-                             .ranks = 2,
+                             .ranks = RANKS,
                              .channels = 1,
                              .slots = 2,
                              .slot_bytes = SLOT_BYTES};
@@ -73,19 +76,27 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static uint8_t bytes[HKI_HELLO + ROOM];
     uint8_t usual[HKI_FRAME_HEAD];
-    const hki_hello hello = {.uid = COMM, .token = PROCESS, .from = 1, .index = size % 2};
+    /* Two streams of a channel, the shared link and the control link. */
+    const hki_hello hellos[] = {{.uid = COMM, .token = PROCESS, .from = 1},
+                                {.uid = COMM, .token = PROCESS, .from = 1, .index = 1},
+                                {.uid = COMM, .token = PROCESS, .from = 1, .channel = 1},
+                                {.uid = ~(uint64_t)COMM, .token = PROCESS, .from = 1}};
     const size_t n = hki_min(size, ROOM);
     if (!n) return 0;
     memcpy(bytes + HKI_HELLO, data, n);
     if (hki_sodium_get()) serve(data, n, hki_sodium_get());
-    hki_hello_pack(&hello, bytes);
     hki_frame_pack(&(hki_frame){0}, usual);
     for (size_t at = HKI_HELLO; at + HKI_FRAME_HEAD <= HKI_HELLO + n;) {
         uint8_t *head = bytes + at;
         memcpy(head, usual, 3); /* magic and version */
         hki_put32(head + 60, hki_crc32c(head, 60));
-        at += HKI_FRAME_HEAD + hki_min(hki_get32(head + 4), ROOM);
+        const size_t payload = head[3] == HKI_FRAME_SHARED ? hki_get16(head + 4)
+                                                           : hki_get32(head + 4);
+        at += HKI_FRAME_HEAD + hki_min(payload, ROOM);
     }
-    serve(bytes, HKI_HELLO + n, NULL);
+    for (size_t i = 0; i < HKI_COUNT(hellos); i++) {
+        hki_hello_pack(&hellos[i], bytes);
+        serve(bytes, HKI_HELLO + n, NULL);
+    }
     return 0;
 }
