@@ -42,7 +42,7 @@ HK_API hk_status hk_comm_create_env(hk_comm **comm, const hk_config *config)
     bool joins = false;
     const hk_status status = hki_join_settings(&joins);
     if (status) return status;
-    return joins ? hki_comm_join(comm, config) : hki_comm_create_env(comm, config, true);
+    return joins ? hki_comm_join(comm, config) : hki_comm_create_env(comm, config);
 }
 
 HK_API hk_status hk_comm_create_local_config(hk_comm **comms, int n, const hk_config *config)

@@ -269,9 +269,8 @@ static void object(hki_rendezvous *rdzv, const connection *c)
     char here[64], there[64];
     if (!c->stream.objection) return;
     hki_tcp_ends(c->stream.fd, here, there);
-    const bool v4 = !strncmp(there, "::ffff:", 7);
-    snprintf(rdzv->turned_away, sizeof rdzv->turned_away, "a process at %s: %s",
-             there + (v4 ? 7 : 0), c->stream.objection);
+    snprintf(rdzv->turned_away, sizeof rdzv->turned_away, "a process at %s: %s", there,
+             c->stream.objection);
     if (!rdzv->objected)
         HKI_LOG(WARN, BOOTSTRAP, rdzv->rank, "refused %s (docs/reference/launchers.md#secret)",
                 rdzv->turned_away);

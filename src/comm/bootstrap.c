@@ -175,7 +175,7 @@ hk_status hki_comm_create_id(hk_comm **comm, hki_rendezvous_address *address, ui
     return status;
 }
 
-hk_status hki_comm_create_env(hk_comm **comm, const hk_config *config, bool check_links)
+hk_status hki_comm_create_env(hk_comm **comm, const hk_config *config)
 {
     char text[512];
     hki_launch l;

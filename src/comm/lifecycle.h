@@ -31,7 +31,7 @@ void hki_comm_discard(hk_comm *);
 void hki_comm_set_bootstrap_flags(uint32_t);
 
 /* These implement the public functions of the same names. */
-hk_status hki_comm_create_env(hk_comm **, const hk_config *, bool check_links);
+hk_status hki_comm_create_env(hk_comm **, const hk_config *);
 hk_status hki_comm_create_local(hk_comm **, uint32_t n, const hk_config *);
 hk_status hki_comm_split(hk_comm *parent, int color, int key, hk_comm **);
 hk_status hki_comm_create_group(hk_comm *parent, const int *ranks, uint32_t n, int tag, hk_comm **);

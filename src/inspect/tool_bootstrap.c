@@ -109,7 +109,7 @@ HK_API hk_status hk_tool_bootstrap_comm(hk_tool_bootstrap *b, hk_comm **comm,
 {
     hk_status ignored;
     *comm = NULL;
-    const hk_status status = hki_comm_create_env(comm, config, false);
+    const hk_status status = hki_comm_create_env(comm, config);
     if (!status && !b->engine) b->engine = hki_engine_get(&ignored, (char[160]){0});
     return status;
 }

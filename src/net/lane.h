@@ -141,7 +141,6 @@ struct hki_port {
     size_t per_peer_bytes; /* the longest message that, unread, delays none to another rank */
     bool streams; /* its user has found that streaming stores suit payload for which this rank has
                      the memory; what is put besides is then stored likewise */
-    bool probes;  /* its messages measure the link, and must not be compressed */
     hk_status status; /* after HKI_BROKEN */
     uint32_t culprit; /* the rank whose link broke or whose bytes are wrong */
     uint32_t holder;  /* after HKI_NOT_YET from reserve, or settled: the rank that has to take a

@@ -366,14 +366,20 @@ int hki_resolve(const char *host, char out[][64], int max)
     return n;
 }
 
+/* A dual-stack listener gives IPv4 addresses as IPv4-mapped ones. */
+static void unmapped_text(const struct sockaddr *a, char out[64])
+{
+    if (numeric_text(a, out) && !strncmp(out, "::ffff:", 7)) memmove(out, out + 7, strlen(out) - 6);
+}
+
 void hki_tcp_ends(int fd, char here[64], char there[64])
 {
     struct sockaddr_storage a;
     socklen_t n = sizeof a;
     *here = *there = 0;
-    if (!getsockname(fd, (struct sockaddr *)&a, &n)) numeric_text((struct sockaddr *)&a, here);
+    if (!getsockname(fd, (struct sockaddr *)&a, &n)) unmapped_text((struct sockaddr *)&a, here);
     n = sizeof a;
-    if (!getpeername(fd, (struct sockaddr *)&a, &n)) numeric_text((struct sockaddr *)&a, there);
+    if (!getpeername(fd, (struct sockaddr *)&a, &n)) unmapped_text((struct sockaddr *)&a, there);
 }
 
 bool hki_address_is_numeric(const char *addr)

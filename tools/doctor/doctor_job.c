@@ -60,7 +60,6 @@ const hk_tool_network *doctor_used_network(const doctor_job *job, const doctor_h
 {
     const hk_tool_network *networks = job->facts[host->leader].networks;
     const char *address = job->results[host->leader].routes.address;
-    if (!strncmp(address, "::ffff:", 7)) address += 7; /* an accepted IPv4 connection */
     for (int i = 0; *address && i < DOCTOR_NETWORKS; i++)
         if (!strcmp(networks[i].address, address)) return &networks[i];
     return NULL;

@@ -98,13 +98,11 @@ void hki_link_record_success(hki_link *l)
 
 void hki_link_record_source(const hki_link *l)
 {
-    char here[64], source[64];
-    uint8_t packed[16];
+    char here[64], source[64], preferred[64];
     if (is_same_machine(l) || hki_link_working_address(l)) return;
     hki_tcp_ends(l->fd, here, source);
-    hki_address_pack(source, packed);
-    hki_tcp_process(l->comm, l->peer)->dials_from_preferred = !memcmp(
-        packed, peer_of(l)->address[0], sizeof packed);
+    hki_link_address(l, 0, preferred);
+    hki_tcp_process(l->comm, l->peer)->dials_from_preferred = !strcmp(source, preferred);
 }
 
 uint32_t hki_link_working_address(const hki_link *l)

@@ -41,9 +41,6 @@ static void messages_arrive_unchanged(void **state)
         const bool saved = transfer((hki_outgoing){.bytes = bytes, .lent = seed < 60 ? data : 0});
         if (kind != MIXED) assert_int_equal(saved, kind != NOISE && bytes >= HKI_LOSSLESS_BYTES);
     }
-    memset(data, 0, SLOT);
-    w.port[0]->probes = true;
-    assert_int_equal(transfer((hki_outgoing){.bytes = SLOT}), 0);
 }
 
 /* Each message has 8 bytes: a length and four tiles, of which 0 means zeros. So both sums of its

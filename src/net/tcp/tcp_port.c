@@ -115,7 +115,7 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
 /* Compresses the message once for all its peers. Returns its new length, or 0. */
 static size_t compress(hki_tcp_port_t *p, const hki_outgoing *o)
 {
-    if (o->bytes < HKI_LOSSLESS_BYTES || !p->comm->lossless || p->port.probes) return 0;
+    if (o->bytes < HKI_LOSSLESS_BYTES || !p->comm->lossless) return 0;
     const hki_link *first = dialed(p, o->peers[0], 0);
     const void *payload = lends(p, o) ? o->lent : hki_link_next_payload(first);
     const size_t bytes = hki_tcp_compress(first, payload, o->bytes, o->n);
