@@ -61,6 +61,12 @@ static void append_wait_reason(const hki_tasks *tasks, const hki_failure_report 
                    hki_wait_reason_text(hki_payload_wait_reason(t)));
 }
 
+/* Both ranks may live, and serve other communicators. */
+static bool is_blocked_pair(const hki_failure_report *n)
+{
+    return hki_failure_presence(n) == HKI_NO_DATA_PATH && hki_failure_detail_of(n).lost.is_blocked;
+}
+
 static void append_failed_dial(const hki_tasks *tasks, char text[HKI_TEXT])
 {
     char why[HKI_TEXT];
@@ -95,7 +101,8 @@ static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report 
     hki_failure_text(n, tasks->routes, text);
     append_wait_reason(tasks, n, text);
     hki_append_group(tasks->routes, text);
-    if (n->status == HK_TIMEOUT || is_silent(f, n)) append_failed_dial(tasks, text);
+    if (n->status == HK_TIMEOUT || (is_silent(f, n) && !is_blocked_pair(n)))
+        append_failed_dial(tasks, text);
     const size_t without_path = strlen(text);
     if (tasks->routes->remote && (n->status == HK_TIMEOUT || is_silent(f, n)))
         hki_path_append(&tasks->engine->recorder, text, sizeof text);
@@ -156,12 +163,6 @@ static bool spares_p2p(const hki_failure *f, const hki_tasks *tasks, const hki_f
     return atomic_load(&routes->bulletin->keeps_p2p) && !f->isolated && !hki_has_failed(tasks) &&
            ended < routes->shape.ranks && goes_on && !is_silent(f, n) &&
            hki_tasks_can_fail(tasks, HKI_ALL_COLLECTIVES);
-}
-
-/* Both ranks may live, and serve other communicators. */
-static bool is_blocked_pair(const hki_failure_report *n)
-{
-    return hki_failure_presence(n) == HKI_NO_DATA_PATH && hki_failure_detail_of(n).lost.is_blocked;
 }
 
 static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report *n)

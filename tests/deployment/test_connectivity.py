@@ -266,6 +266,21 @@ def test_a_short_outage_does_not_change_the_network(build):
 
 @pytest.mark.slow
 @isolated
+def test_an_outage_is_no_blocked_pair(build):
+    """Ranks 1 and 2 have never talked, and rank 0's connections to both stay open."""
+    hosts(3)
+    with job.Job({**job.bootstrap_on(0), "HOCKET_HEARTBEAT_TIMEOUT": 2}) as ranks:
+        script = "print ready", "await_signal", "all_to_all size=3"
+        started = start(ranks, build, range(3), *script)
+        job.wait_until(lambda: connections(0) >= 2)
+        testbed.cut(2)
+        resume(ranks)
+        assert ranks.wait() == [3] * 3
+        assert re.search(r"rank 1: rank 2 \(host host2, pid \d+\) is not reach", started[1].output)
+
+
+@pytest.mark.slow
+@isolated
 def test_the_timeout_names_a_link_that_drops_large_packets(build):
     """Only rank 1 can see this fault. All others hear of it."""
     hosts(3)

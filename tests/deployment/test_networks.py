@@ -10,6 +10,7 @@ from isolation import block, block_reverse_connections, hosts, isolated, second_
 
 SUM = ["hocket", "perf", "all_reduce", "-b", "64K", "-e", "64K"]
 LARGE_SUM = [*SUM[:3], "-b", "256K", "-e", "256K"]
+ALL_PAIRS = ["hocket", "perf", "all_to_all", *SUM[3:]]
 RANGE = {"HOCKET_PORT_RANGE": "5000-5009"}
 REMEDY = "HOCKET_PORT_RANGE.*HOCKET_ADVERTISE_ADDR.*HOCKET_SOCKET_IFNAME"
 
@@ -53,8 +54,8 @@ def test_every_rank_names_a_blocked_port(action, error, tune):
     hosts(2)
     block(1, f"-p tcp --dport 5001 -j {action}")
     block_reverse_connections(0)
-    variables = {**RANGE, "HOCKET_TUNE": tune, "HOCKET_INIT_TIMEOUT": 4}
-    for line in last_lines(run([0, 1, 1], variables, succeeds=False)):
+    variables = {**RANGE, "HOCKET_TUNE": tune, "HOCKET_TIMEOUT": 4}
+    for line in last_lines(run([0, 1, 1], variables, ALL_PAIRS, succeeds=False)):
         assert re.search(rf"rank 0 .* at 10.77.0.2 port 5001 \({error}\).*{REMEDY}", line), line
 
 
@@ -135,7 +136,7 @@ def test_nat_without_advertised_address():
     def root(rank):
         return {} if rank else {"HOCKET_ADDR": "0.0.0.0"}
 
-    variables = {**RANGE, "HOCKET_PORT": 5010, "HOCKET_INIT_TIMEOUT": 4}
+    variables = {**RANGE, "HOCKET_PORT": 5010, "HOCKET_TIMEOUT": 4}
     for line in last_lines(run([2, 3], variables, each=root, succeeds=False)):
         assert re.search(f"172.17.0.2 port 5000 .*does not answer there.*{REMEDY}", line), line
 
@@ -177,7 +178,8 @@ def test_blocked_network_is_tried_once(build, tmp_path):
     output, _ = run([0, 1], {}, command)
     assert len(re.findall("10.88.0.2 port .*refused.*so 10.77.0.2 is used", output)) == 1
     rules = job.run(["iptables-save", "--counters"], host=job.emulated(1)).stdout
-    assert re.search(r"\[1:\d+\] -A INPUT", rules), rules
+    # The control connection and the first data connection are dialed together.
+    assert re.search(r"\[[12]:\d+\] -A INPUT", rules), rules
 
 
 @isolated

@@ -241,7 +241,8 @@ hki_presence hki_remote_presence(hki_board *b, uint32_t rank, uint64_t now_us, u
     if (!s || hki_no_descriptor(l->fd)) return HKI_PRESENT;
     *since_us = s->asked_us;
     /* On a long link, the next note is sent before the last one is acknowledged. */
-    if (l->state != HKI_DIALING && (!hki_tcp_unsent(l->fd) || hki_tcp_acknowledging(l->fd)))
+    if (l->state != HKI_DIALING && !l->was_rejected &&
+        (!hki_tcp_unsent(l->fd) || hki_tcp_acknowledging(l->fd)))
         s->acknowledged_us = now_us;
     const bool acknowledges = s->acknowledged_us && now_us < s->acknowledged_us + DELAYED_ACK_US;
     return acknowledges ? HKI_STOPPED : HKI_UNREACHABLE;

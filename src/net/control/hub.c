@@ -14,7 +14,8 @@
  * step of a handshake only every 200 ms. */
 #define LINK_US 3000000
 #define REVERSE_US 5000000
-#define ROUND_TRIPS 10 /* in addition to either */
+#define REPLY_US 1500000 /* between two replies to the repeated request to connect back */
+#define ROUND_TRIPS 10   /* in addition to each */
 
 static hki_link *link_up(const hki_remote_job *job, uint32_t process)
 {
@@ -81,17 +82,36 @@ static void record_reply(hki_remote_job *job, uint32_t process, uint32_t reply)
     }
 }
 
+/* Only this reply shows that the network works, since a link stays open during an outage. */
+static bool on_request_received(hki_remote_job *job, const hki_link *from, const hki_frame *f)
+{
+    const uint32_t self = job->tcp.shape.rank;
+    if (f->seq == self || f->fingerprint >= job->tcp.shape.ranks) return false;
+    if (f->fingerprint == self) job->processes[f->seq].replied_us = hki_now_us();
+    hki_link *to = f->seq == from->peer ? link_up(job, (uint32_t)f->fingerprint) : NULL;
+    if (to) hki_link_note(to, f, NULL);
+    return true;
+}
+
 bool hki_hub_on_frame(hki_link *l, const hki_frame *f)
 {
     hki_remote_job *job = hki_tcp_job(l->comm);
     const uint32_t self = job->tcp.shape.rank, n = job->tcp.shape.ranks;
-    if (f->seq >= n || f->seq == l->peer) return false;
+    if (f->seq >= n) return false;
+    if (f->kind == HKI_FRAME_PROCESS && f->extra == HKI_PROCESS_HAS_REQUEST)
+        return on_request_received(job, l, f);
+    if (f->seq == l->peer) return false;
     if (f->kind == HKI_FRAME_PROCESS) {
         if (f->seq == self || f->extra > HKI_PROCESS_HAS_LEFT) return false;
         record_reply(job, (uint32_t)f->seq, f->extra);
     } else if (f->seq == self) {
         if (f->extra >= n || f->extra == self) return false;
         hki_reverse_offer(&job->tcp, f->extra);
+        const hki_frame reply = {.kind = HKI_FRAME_PROCESS,
+                                 .seq = self,
+                                 .fingerprint = f->extra,
+                                 .extra = HKI_PROCESS_HAS_REQUEST};
+        hki_link_note(l, &reply, NULL);
     } else {
         if (f->extra != l->peer) return false;
         forward_request(job, l, f);
@@ -144,6 +164,7 @@ bool hki_remote_is_blocked(hki_board *b, uint32_t rank, uint64_t now_us, bool *i
     const uint32_t process = c->tcp.peers[rank]->process;
     const hki_remote_process *p = &c->job->processes[process];
     *is_final = p->state == HKI_PROCESS_BLOCKED;
-    return *is_final || (!c->job->tcp.others[process].address && p->state < HKI_PROCESS_REFUSED &&
-                         now_us < p->requested_us + LINK_US && is_alive(c->job, process, now_us));
+    return *is_final ||
+           (!c->job->tcp.others[process].address && p->state < HKI_PROCESS_REFUSED &&
+            p->replied_us && now_us < p->replied_us + with_round_trips(c->job, REPLY_US));
 }

@@ -29,6 +29,7 @@ typedef struct hki_remote_process {
      * `looked_us`, and its host had last acknowledged everything at `acknowledged_us`. */
     uint64_t asked_us, looked_us, acknowledged_us;
     uint64_t requested_us; /* it was last asked to connect back */
+    uint64_t replied_us;   /* it last replied to that */
     uint64_t confirmed_us; /* the hub last had a connection to it */
 } hki_remote_process;
 

@@ -113,10 +113,12 @@ static void test_a_frame_counts_only_for_the_rank_that_sent_it(void **state)
 
 static void test_a_request_to_connect_back_is_checked(void **state)
 {
-    static const hki_frame wrong[] = {{.kind = HKI_FRAME_CONNECT_BACK, .seq = 2},
-                                      {.kind = HKI_FRAME_CONNECT_BACK, .extra = 2},
-                                      {.kind = HKI_FRAME_CONNECT_BACK, .extra = 0},
-                                      {.kind = HKI_FRAME_PROCESS, .seq = 1}};
+    static const hki_frame wrong[] = {
+        {.kind = HKI_FRAME_CONNECT_BACK, .seq = 2},
+        {.kind = HKI_FRAME_CONNECT_BACK, .extra = 2},
+        {.kind = HKI_FRAME_CONNECT_BACK, .extra = 0},
+        {.kind = HKI_FRAME_PROCESS, .seq = 1},
+        {.kind = HKI_FRAME_PROCESS, .fingerprint = 2, .extra = HKI_PROCESS_HAS_REQUEST}};
     hki_link *l = hki_remote_dial(remote(0), 1);
     for (size_t k = 0; k < HKI_COUNT(wrong); k++)
         assert_false(hki_hub_on_frame(l, &wrong[k]));

@@ -38,7 +38,12 @@ typedef enum hki_frame_kind {
 } hki_frame_kind;
 
 enum { HKI_ALIVE_REPLY, HKI_ALIVE_REQUEST, HKI_ALIVE_DEFERRED };            /* its `extra` */
-enum { HKI_PROCESS_IS_ALIVE, HKI_PROCESS_HAS_ENDED, HKI_PROCESS_HAS_LEFT }; /* its `extra` */
+enum {
+    HKI_PROCESS_IS_ALIVE,
+    HKI_PROCESS_HAS_ENDED,
+    HKI_PROCESS_HAS_LEFT,
+    HKI_PROCESS_HAS_REQUEST
+};                                                                    /* its `extra` */
 enum { HKI_RESET_BY_LISTENER, HKI_RESET_BY_DIALER, HKI_RESET_FINAL }; /* its `extra` */
 
 enum { HKI_FRAGMENT_MORE = 1, HKI_FRAGMENT_LAST };

@@ -143,6 +143,7 @@ bool hki_tcp_advance_dial(hki_link *l)
         l->state = HKI_PROVING;
     }
     if (l->connector.answered) hki_link_notify(l, HKI_LINK_ANSWERED);
+    if (state != HKI_CONNECT_AUTHENTICATING) l->was_rejected = state == HKI_CONNECT_REJECTED;
     /* Somebody else, or it had no time: it is dialed again. */
     if (state == HKI_CONNECT_REJECTED) hki_link_broke(l);
     if (state == HKI_CONNECT_DONE) {

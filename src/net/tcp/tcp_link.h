@@ -71,6 +71,7 @@ struct hki_link {
     bool had_last;                 /* in: the last message of its lane came on it */
     bool told_end;                 /* our failure report went out on it */
     uint32_t refused;              /* out: attempts in a row that were refused */
+    bool was_rejected;             /* out: the last handshake was ended by whoever listens there */
     bool goodbye;                  /* the peer said it; what follows is no failure */
     bool reset;                    /* once a write has taken that error, reads see an end of file */
     bool may_have_ended;           /* set by each sweep, so that the next write checks first */
