@@ -204,6 +204,13 @@ static bool has_been_told(const hki_remote *c, uint32_t r)
     return false;
 }
 
+/* The communicators of a job share the link, so only the first waits for one that does not open. */
+static bool is_unreachable(const hki_remote *c, uint32_t rank)
+{
+    const hki_link *l = hki_remote_link(c, rank);
+    return l && l->state == HKI_DIALING && hki_now_us() > l->created_us + HKI_REPORT_US;
+}
+
 bool hki_remote_fail(hki_board *b, const hki_failure_report *n)
 {
     hki_remote *c = hki_remote_of(b);
@@ -223,7 +230,7 @@ bool hki_remote_fail(hki_board *b, const hki_failure_report *n)
             has_been_told(c, r))
             continue;
         if (again) hki_remote_dial(c, r); /* a link in the middle of a message may not carry it */
-        all = false;
+        all &= is_unreachable(c, r);
     }
     return all;
 }
