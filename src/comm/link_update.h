@@ -28,7 +28,7 @@ typedef struct hki_link_update {
     pthread_t thread;
     void *(*run)(void *);
     atomic_bool is_cancelled;
-    bool has_thread, probes_again, has_paused;
+    bool has_thread, probes_again, has_paused, has_short_timeout;
     uint32_t attempt;
     uint64_t timeout_us;
     uint64_t first_seq;          /* the large call after which the probe starts */

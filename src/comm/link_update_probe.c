@@ -9,6 +9,11 @@
 #define LARGE_BYTES ((size_t)256 << 10)
 #define CODEC_BYTES ((size_t)64 << 10) /* from which `auto` can choose a codec */
 #define MAX_PAUSE_US 10000000
+#define MIN_TIMEOUT_US 10000000 /* a probe on a slow link could make a shorter one expire */
+#define RETRY_US 10000          /* and up to twice that, while another group probes */
+#define RETRIES 100
+
+typedef enum probe_vote { VOTE_PROBE, VOTE_WAIT, VOTE_SKIP } probe_vote;
 
 /* ---- The thread */
 
@@ -40,9 +45,45 @@ static hk_comm *create_probe(const hki_link_update *u)
     return probe;
 }
 
+static bool has_all_rates(const hki_link_update *u)
+{
+    for (uint32_t h = 0; h < u->probe->layout->hosts; h++)
+        if (!u->of_host[h].mb_per_s) return false;
+    return true;
+}
+
+/* Returns false after a failure. */
+static bool share_stored(hki_link_update *u)
+{
+    hki_lock_take(&u->comm->engine->lock);
+    const hki_link_facts known = u->probes_again ? (hki_link_facts){0} : hki_link_stored(u->comm);
+    hki_lock_give(&u->comm->engine->lock);
+    return hki_link_share(u->probe, known, u->of_host);
+}
+
+/* A process runs one probe at a time, since its other groups can then use the result. Returns the
+ * highest vote of all ranks. */
+static probe_vote vote(hki_link_update *u)
+{
+    hki_engine *engine = u->comm->engine;
+    hki_lock_take(&engine->lock);
+    if (!engine->prober) engine->prober = u;
+    const uint32_t own = u->has_short_timeout  ? VOTE_SKIP
+                         : engine->prober == u ? VOTE_PROBE
+                                               : VOTE_WAIT;
+    hki_lock_give(&engine->lock);
+    uint32_t all;
+    if (hki_comm_collective(u->probe, HKI_ALL_REDUCE, &own, &all, 1, HK_U32, HK_MAX))
+        all = VOTE_SKIP;
+    hki_lock_take(&engine->lock);
+    if (all != VOTE_PROBE && engine->prober == u) engine->prober = NULL;
+    hki_lock_give(&engine->lock);
+    return (probe_vote)hki_min(all, VOTE_SKIP);
+}
+
 /* Fills of_host[] with what the ranks have stored, or else by a probe. The tune file overrides it.
  * Returns whether every host has a rate. */
-static bool learn(hki_link_update *u, hki_link_facts known)
+static bool learn(hki_link_update *u)
 {
     hk_comm *c = u->probe;
     const hki_layout *l = c->layout;
@@ -51,17 +92,18 @@ static bool learn(hki_link_update *u, hki_link_facts known)
     const uint32_t from_file = tune && l->member[l->first[host]] == rank
                                    ? hki_tuned_load_rate(tune, c->routes.peers[rank]->host)
                                    : 0;
-    if (!hki_link_share(c, known, u->of_host)) return false;
-    bool is_complete = true;
-    for (uint32_t h = 0; h < l->hosts; h++)
-        is_complete &= u->of_host[h].mb_per_s != 0;
-    if (is_complete) return true;
+    for (uint32_t attempt = 0; attempt < RETRIES; attempt++) {
+        if (!share_stored(u)) return false;
+        if (has_all_rates(u)) return true;
+        const probe_vote result = vote(u);
+        if (result == VOTE_SKIP) return false;
+        if (result == VOTE_PROBE) break;
+        hki_sleep_us(-1, RETRY_US + (uint32_t)(hki_mix(c->routes.shape.uid, attempt) % RETRY_US));
+    }
     hki_link_facts own = hki_link_probe(c);
     if (l->member[l->first[host]] != rank) own.mb_per_s = 0;
     if (from_file) own.mb_per_s = from_file;
-    if (!hki_link_share(c, own, u->of_host)) return false;
-    for (uint32_t h = 0; h < l->hosts; h++)
-        if (!u->of_host[h].mb_per_s) return false;
+    if (!hki_link_share(c, own, u->of_host) || !has_all_rates(u)) return false;
     /* The file has no place for streams, so such links are probed by every job. */
     if (tune && rank == 0 && own.streams == 1) hki_tuned_save_rates(tune, c, u->of_host);
     return true;
@@ -96,10 +138,10 @@ static void *run(void *arg)
         probe->tasks.p2p.in_flight_bytes = 0; /* no data may arrive before its receiver times it */
     }
     const bool starts = probe && !u->is_cancelled;
-    const hki_link_facts known = u->probes_again ? (hki_link_facts){0} : hki_link_stored(u->comm);
     hki_lock_give(lock);
-    const bool has_rates = starts && learn(u, known);
+    const bool has_rates = starts && learn(u);
     hki_lock_take(lock);
+    if (u->comm->engine->prober == u) u->comm->engine->prober = NULL;
     if (has_rates) agree(u);
     if (u->state < HKI_UPDATE_AGREED) {
         if (probe) hki_comm_break(probe); /* tells the other ranks */
@@ -140,8 +182,11 @@ bool hki_link_update_note(hk_comm *comm, const hki_call *c, const hk_options *o)
     const bool needs_rate = o->wire && hki_wire_parse(o->wire, &wire) && wire.automatic;
     const bool is_large = !hki_op_own_counts(c->op) &&
                           hki_choice_bytes(c) >= (needs_rate ? CODEC_BYTES : LARGE_BYTES);
+    const uint64_t timeout_us = hki_min(o->timeout_us ? o->timeout_us : UINT64_MAX,
+                                        comm->tasks.timeout_us);
     if (!u) {
         if (is_large) begin(comm, hki_planned_calls(comm) + 1, comm->settings.timeout_us);
+        if (comm->link_update) comm->link_update->has_short_timeout = timeout_us < MIN_TIMEOUT_US;
         return !is_large;
     }
     if (is_large && !u->has_paused && u->state < HKI_UPDATE_AGREEING && !u->is_cancelled) {
@@ -149,7 +194,6 @@ bool hki_link_update_note(hk_comm *comm, const hki_call *c, const hk_options *o)
         u->pause_end_us = hki_now_us() + MAX_PAUSE_US;
         comm->tasks.paused_seq = hki_planned_calls(comm) + 1;
     }
-    const uint64_t timeout_us = o->timeout_us ? o->timeout_us : comm->tasks.timeout_us;
     if (comm->tasks.paused_seq)
         u->pause_end_us = hki_min(u->pause_end_us, hki_now_us() + timeout_us / 4);
     return false;

@@ -81,6 +81,7 @@ typedef struct hki_engine {
     char bell_name[32];
     hki_end *ends;       /* of the control plane and transports, once a peer is remote */
     uint32_t draining;   /* communicators that are being destroyed */
+    const void *prober;  /* the link update that probes (comm/link_update.h), or NULL */
     bool paced;          /* something waits for the rate limit */
     bool polls;          /* a GPU event or a transmission is awaited, which wakes nobody */
     bool recheck;        /* a peer is silent: check again when the wait ends, to log its return */

@@ -204,8 +204,8 @@ def drop_probes(host):
 @isolated
 def test_calls_resume_beside_a_stalled_probe():
     def work(comm):
-        for _ in range(3):
-            assert (large_sum(comm, timeout=2) == 2).all()
+        for timeout in 10, 2, 2:
+            assert (large_sum(comm, timeout=timeout) == 2).all()
         assert not rate(comm)
 
     hosts(2)
@@ -242,6 +242,34 @@ def test_groups_that_probe_together_find_the_whole_rate():
 
     hosts(2, "400mbit")
     run([0, 0, 0, 1, 1, 1], work)
+
+
+@isolated
+def test_groups_of_one_process_share_a_probe():
+    def work(comm):
+        groups = [comm.split(0) for _ in range(8)]
+        x = np.ones((len(groups), LARGE), np.float32)
+        for request in [group.all_reduce(row, async_op=True) for group, row in zip(groups, x)]:
+            request.wait()
+        for group in groups:
+            learn(group)
+            group.destroy()
+
+    hosts(2, "100mbit")
+    run([0, 1], work)
+    assert testbed.sent_bytes(0) < 8 * 3 * 4 * LARGE + 3_500_000
+
+
+@isolated
+def test_a_short_timeout_on_one_rank_prevents_the_probe():
+    def work(comm):
+        for _ in range(4):
+            large_sum(comm, timeout=9 if comm.rank else 60)
+        assert not rate(comm)
+
+    hosts(2)
+    run([0, 1], work)
+    assert testbed.sent_bytes(0) < 5 * 4 * LARGE
 
 
 @isolated
