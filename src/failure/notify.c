@@ -151,7 +151,8 @@ uint32_t hki_failure_other_end(const hki_failure_report *n, uint32_t rank)
     const hki_failure_detail c = hki_failure_detail_of(n);
     if (n->status != HK_PEER_LOST || c.reporter == n->culprit) return UINT32_MAX;
     if (rank == n->culprit) return c.reporter;
-    return rank == c.reporter && c.lost.presence == HKI_DISCONNECTED ? n->culprit : UINT32_MAX;
+    const bool both_live = c.lost.presence == HKI_DISCONNECTED || is_blocked_pair(n);
+    return rank == c.reporter && both_live ? n->culprit : UINT32_MAX;
 }
 
 /* Returns whether this report, the first one, leaves sends and receives running. */

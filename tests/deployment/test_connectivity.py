@@ -138,6 +138,19 @@ def test_a_pair_that_cannot_connect_need_not(action, build):
 @pytest.mark.slow
 @pytest.mark.parametrize("action", ["DROP", REFUSE])
 @isolated
+def test_a_long_wait_for_another_rank_ignores_such_a_pair(action, build):
+    hosts(3)
+    separate(1, 2, action)
+    with job.Job({**job.bootstrap_on(0), "HOCKET_HEARTBEAT_TIMEOUT": 3}) as ranks:
+        script = "0:compute size=5000", "broadcast size=9 peer=0", "print ready"
+        started = start(ranks, build, range(3), *script)
+        assert ranks.wait() == [0] * 3
+        assert [rank.output for rank in started[1:]] == ["ready\n"] * 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("action", ["DROP", REFUSE])
+@isolated
 def test_every_rank_of_a_call_names_a_pair_that_cannot_connect(action, build):
     hosts(4)
     separate(1, 3, action)

@@ -87,7 +87,10 @@ static bool on_request_received(hki_remote_job *job, const hki_link *from, const
 {
     const uint32_t self = job->tcp.shape.rank;
     if (f->seq == self || f->fingerprint >= job->tcp.shape.ranks) return false;
-    if (f->fingerprint == self) job->processes[f->seq].replied_us = hki_now_us();
+    hki_remote_process *p = &job->processes[f->seq];
+    if (f->fingerprint == self) p->replied_us = hki_now_us();
+    /* It counts as a heartbeat: a blocked pair concerns only the calls that need it. */
+    if (f->fingerprint == self && !job->tcp.others[f->seq].address) p->asked_us = 0;
     hki_link *to = f->seq == from->peer ? link_up(job, (uint32_t)f->fingerprint) : NULL;
     if (to) hki_link_note(to, f, NULL);
     return true;

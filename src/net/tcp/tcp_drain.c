@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Tracks the data that is still in flight when this rank or a peer finalizes. */
-#include "net/tcp/tcp_link.h"
+#include "net/tcp/tcp_shared.h"
 
 #include "os/os.h"
 
@@ -17,13 +17,18 @@ static bool any_data_link(const hki_tcp_comm *c, uint32_t rank, bool (*holds)(co
     return false;
 }
 
+bool hki_link_is_unacknowledged(const hki_link *l)
+{
+    return l->q_used || (l->seal && hki_seal_unsent(l->seal)) || hki_tcp_unsent(l->fd);
+}
+
 /* Until a link has reopened, its peer may not know that a message is missing. */
 static bool unacknowledged(const hki_link *l)
 {
-    if (hki_tcp_is_abandoned(l->comm, l->channel, l->peer)) return false;
+    if (hki_tcp_is_abandoned(l->comm, l->channel, l->peer) || hki_shared_is_abandoned(l))
+        return false;
     if (l->state < HKI_UP) return l->written && hki_now_us() < l->created_us + REOPEN_US;
-    return l->state == HKI_UP &&
-           (l->q_used || (l->seal && hki_seal_unsent(l->seal)) || hki_tcp_unsent(l->fd));
+    return l->state == HKI_UP && hki_link_is_unacknowledged(l);
 }
 
 bool hki_tcp_undelivered(void *c, uint32_t rank) { return any_data_link(c, rank, unacknowledged); }

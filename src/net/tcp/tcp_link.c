@@ -445,6 +445,7 @@ static void replace_dialed(hki_link *l)
     l->parcels = own->parcels;
     l->q_used = own->q_used;
     l->credits = own->credits;
+    l->holds_p2p = own->holds_p2p;
     own->queue = queue;
     own->parcels = parcels;
     own->q_used = 0;

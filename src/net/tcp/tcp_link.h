@@ -71,6 +71,7 @@ struct hki_link {
     bool had_last;                 /* in: the last message of its lane came on it */
     bool told_end;                 /* our failure report went out on it */
     uint32_t refused;              /* out: attempts in a row that were refused */
+    bool holds_p2p;                /* shared: a send's message may still be unacknowledged */
     bool was_rejected;             /* out: the last handshake was ended by whoever listens there */
     bool goodbye;                  /* the peer said it; what follows is no failure */
     bool reset;                    /* once a write has taken that error, reads see an end of file */
@@ -231,6 +232,8 @@ hki_port *hki_tcp_port(void *, uint32_t channel);
 void hki_tcp_let_go(void *, bool keeps_p2p);
 /* Implements hki_port_ops.drop. */
 void hki_tcp_drop(hki_tcp_comm *, uint32_t channel, uint32_t peer);
+/* Returns whether the peer's host lacks bytes of a link that is up. */
+bool hki_link_is_unacknowledged(const hki_link *);
 bool hki_tcp_undelivered(void *, uint32_t rank);
 bool hki_tcp_dropped(void *, uint32_t rank);
 bool hki_tcp_receiving(void *, uint32_t rank);

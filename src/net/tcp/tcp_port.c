@@ -162,7 +162,7 @@ static uint64_t commit(hki_port *port, const hki_outgoing *o)
 
 static uint32_t waiting_on(const hki_link *l)
 {
-    return l && hki_link_writable(l) ? l->q_used : 0;
+    return l && hki_link_writable(l) && !hki_shared_is_abandoned(l) ? l->q_used : 0;
 }
 
 static uint32_t unread(hki_port *port, uint32_t peer)
@@ -177,7 +177,7 @@ static uint32_t unread(hki_port *port, uint32_t peer)
 
 static bool holds_data(const hki_link *l)
 {
-    return l && l->state == HKI_UP &&
+    return l && l->state == HKI_UP && !hki_shared_is_abandoned(l) &&
            ((l->seal && hki_seal_unsent(l->seal)) || hki_tcp_untransmitted(l->fd));
 }
 

@@ -28,6 +28,10 @@ void hki_shared_prepare(hki_link *l, hki_frame *f, uint32_t channel)
     f->channel = (uint8_t)channel;
     f->released = l->credits.reported = l->credits.released;
     l->credits.taken++;
+    if (channel + 1 == l->comm->shape.channels)
+        l->holds_p2p = true;
+    else if (l->holds_p2p && l->state == HKI_UP && !hki_link_is_unacknowledged(l))
+        l->holds_p2p = false;
 }
 
 void hki_shared_release(hki_link *l)

@@ -26,4 +26,10 @@ void hki_shared_prepare(hki_link *, hki_frame *, uint32_t channel);
 /* Returns the credit of a message that was released. */
 void hki_shared_release(hki_link *);
 
+/* After a failure, nobody takes the messages of collectives. */
+static inline bool hki_shared_is_abandoned(const hki_link *l)
+{
+    return l->is_shared && l->comm->failed && !l->holds_p2p;
+}
+
 #endif

@@ -123,6 +123,19 @@ static void test_a_message_for_no_channel_is_corrupt(void **state)
     assert_int_equal(report.status, HK_CORRUPT);
 }
 
+/* Rank 1 never answers, so the messages stay queued. */
+static void test_after_a_failure_only_sends_are_awaited(void **state)
+{
+    hki_port *p2p = hki_tcp_port(comm(0), 1);
+    assert_int_equal(send_message(w.port[0], 1, 0, 8), HKI_GO);
+    atomic_store(&w.bulletin[0].keeps_p2p, true);
+    break_rank(0, &(hki_failure_report){.status = HK_TIMEOUT});
+    assert_int_equal(p2p->ops->unread(p2p, 1), 0);
+    assert_int_equal(send_message(p2p, 1, 0, 8), HKI_GO);
+    assert_int_not_equal(p2p->ops->unread(p2p, 1), 0);
+    p2p->ops->close(p2p);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, open_two, close_two)
 #define PRIVATE(name) ((struct CMUnitTest){#name "_encrypted", name, open_private, close_two, NULL})
 
@@ -134,6 +147,7 @@ int main(void)
                                        TEST(test_random_traffic_keeps_each_order),
                                        PRIVATE(test_random_traffic_keeps_each_order),
                                        TEST(test_ranks_that_dial_at_once_keep_one_link),
+                                       TEST(test_after_a_failure_only_sends_are_awaited),
                                        TEST(test_a_message_for_no_channel_is_corrupt)};
     alarm(60); /* a blocked message would be awaited forever */
     return cmocka_run_group_tests(tests, NULL, NULL);
