@@ -356,6 +356,7 @@ bool hki_dial_text(const hki_routes *routes, uint32_t rank, char text[HKI_TEXT])
 {
     char why[HKI_DIAL_TEXT];
     if (rank >= routes->shape.ranks || hki_routes_local(routes, rank) ||
+        !routes->remote->ops->explain_unconnected ||
         !routes->remote->ops->explain_unconnected(routes->remote, rank, why))
         return false;
     blocked_text(routes, routes->shape.rank, rank, why, &(hki_writer){text, HKI_TEXT, 0});
