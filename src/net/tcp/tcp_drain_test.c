@@ -38,7 +38,7 @@ static void abandoned_connection_carries_no_reply(void **state)
 
 static void failed_write_keeps_received_data(void **state)
 {
-    enum { MESSAGES = HKI_READ_AHEAD + 2, BYTES = HKI_BACKWARD + 1 };
+    enum { MESSAGES = HKI_READ_AHEAD + 2, BYTES = HKI_SHARED_BYTES + 1 };
     deliver(0, BYTES);
     hki_link *own = comm(1)->in[hki_tcp_at(comm(1), 0, 0, 0)];
     for (uint32_t k = 1; k <= MESSAGES; k++)

@@ -13,7 +13,7 @@
 /* Links that wait for their communicator to come into being. */
 #define PARKED 1024
 /* A small message, and a sign of the next one. Copying it costs less than a second read. */
-#define FIRST (2 * HKI_FRAME_HEAD + HKI_BACKWARD)
+#define FIRST (2 * HKI_FRAME_HEAD + HKI_SHARED_BYTES)
 #define JOINED 32768 /* bytes of small messages that leave by one write */
 /* Without descriptors for longer than this, a communicator waits for them anew. */
 #define FORGET_US 5000000
@@ -231,7 +231,7 @@ bool hki_link_attach(hki_link *l, hki_tcp_comm *c)
     l->is_shared = !is_own && c != c->control;
     if ((l->index || l->is_worker) && !reserve_stream(l, c)) return false;
     if (is_own && !allocate_shared_buffers(l, c)) return false;
-    const size_t small = l->is_shared ? hki_min(s->slot_bytes, HKI_BACKWARD) : 0;
+    const size_t small = l->is_shared ? hki_min(s->slot_bytes, HKI_SHARED_BYTES) : 0;
     l->queue_room = is_own && l->out ? s->slot_bytes : small;
     l->ahead_room = is_own && !l->out ? s->slot_bytes : small;
     l->slots = l->is_shared ? HKI_SHARED_CREDITS : s->slots;
@@ -325,7 +325,7 @@ static ssize_t write_some(hki_link *l, const hki_parcel *c, size_t most)
 {
     const uint8_t *head = l->queue + l->q_first * (HKI_FRAME_HEAD + l->queue_room);
     /* A head alone in its record lets the payload be opened where it belongs. */
-    if (l->seal && l->sent < HKI_FRAME_HEAD && c->bytes > HKI_BACKWARD)
+    if (l->seal && l->sent < HKI_FRAME_HEAD && c->bytes > HKI_SHARED_BYTES)
         return put(l, head + l->sent, hki_min(most, HKI_FRAME_HEAD - l->sent), NULL, 0);
     if (!c->lent) return put(l, head + l->sent, most, NULL, 0);
     const uint8_t *lent = c->lent;
@@ -713,7 +713,7 @@ static bool understand(hki_link *l)
     /* Once its reader has taken the message before, it can say where this one belongs. The rest of
      * this one is still in the socket, so the link is read again. */
     l->deferred = l->fresh && !l->seal && HKI_FRAME_HEAD + f.bytes > l->inbox_bytes &&
-                  f.bytes > HKI_BACKWARD;
+                  f.bytes > HKI_SHARED_BYTES;
     if (l->deferred) return false;
     pass_frame(l, &f, NULL);
     begin_message(l, &f);

@@ -40,9 +40,6 @@ typedef enum hki_link_state {
     HKI_CLOSED
 } hki_link_state;
 
-/* Bytes of the largest message that goes on a shared link. */
-#define HKI_BACKWARD (8192 + 128)
-
 /* A message on its way out: payload copied, or lent by its sender until it has left for the kernel;
  * *unsent counts such. */
 typedef struct hki_parcel {

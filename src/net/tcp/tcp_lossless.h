@@ -4,10 +4,10 @@
 #ifndef HKI_TCP_LOSSLESS_H
 #define HKI_TCP_LOSSLESS_H
 
-#include "net/tcp/tcp_link.h"
+#include "net/tcp/tcp_shared.h"
 
 #define HKI_LOSSLESS_BYTES ((size_t)16 << 10) /* the shortest message that is compressed */
-_Static_assert(HKI_LOSSLESS_BYTES > HKI_BACKWARD, "only accepted links can decompress");
+_Static_assert(HKI_LOSSLESS_BYTES > HKI_SHARED_BYTES, "only accepted links can decompress");
 
 /* Compresses a message for `copies` peers into hki_link_compressed, if that saves time on the
  * link to one of them. Returns its new length, or 0. */

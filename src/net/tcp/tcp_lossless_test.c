@@ -58,7 +58,7 @@ static void malformed_messages_are_corrupt(void **state)
                              .bytes = 24 - cases[k].cut,
                              .extra = 2};
         assert_int_equal(open_two(state), 0);
-        deliver(0, HKI_BACKWARD + 8); /* opens the link of the channel */
+        deliver(0, HKI_SHARED_BYTES + 8); /* opens the link of the channel */
         hki_frame_pack(&f, bytes);
         for (size_t at = HKI_FRAME_HEAD; at < sizeof bytes; at += 8)
             hki_put64(bytes + at, cases[k].length | (uint64_t)cases[k].tiles << 32);

@@ -68,7 +68,7 @@ static hki_link *route(hki_tcp_port_t *p, uint32_t peer, size_t bytes)
 {
     hki_link *own = dialed(p, peer, 0);
     if (p->is_worker) return own;
-    hki_link *l = bytes <= HKI_BACKWARD ? hki_shared_route(p->comm, peer, own) : NULL;
+    hki_link *l = bytes <= HKI_SHARED_BYTES ? hki_shared_route(p->comm, peer, own) : NULL;
     return l ? l : own ? own : dial_first(p, peer);
 }
 

@@ -72,7 +72,7 @@ static void expect_message(uint32_t from, uint32_t number, size_t bytes)
 
 static void test_more_than_is_read_ahead_outlasts_a_connection(void **state)
 {
-    enum { UNREAD = HKI_READ_AHEAD + 2, LARGE = HKI_BACKWARD + 1 };
+    enum { UNREAD = HKI_READ_AHEAD + 2, LARGE = HKI_SHARED_BYTES + 1 };
     idle_ms = 5000;
     open_link(false);
     for (uint32_t k = 1; k <= UNREAD; k++)

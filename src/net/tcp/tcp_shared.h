@@ -11,6 +11,9 @@
 
 #include "net/tcp/tcp_link.h"
 
+/* Bytes of the largest message that goes on a shared link. */
+#define HKI_SHARED_BYTES (8192 + 128)
+
 /* Returns the shared link with a peer, whichever rank has dialed it, or NULL. */
 static inline hki_link *hki_shared_link(const hki_tcp_comm *c, uint32_t peer)
 {

@@ -23,7 +23,7 @@ static void test_all_channels_and_directions_take_one_connection(void **state)
 {
     hki_port *other[] = {hki_tcp_port(comm(0), 1), hki_tcp_port(comm(1), 1)};
     for (uint32_t k = 0; k < 600; k++) /* one way, so the credits return in frames of their own */
-        pass(w.port[1], w.port[0], k, k % 2 ? HKI_BACKWARD : 0);
+        pass(w.port[1], w.port[0], k, k % 2 ? HKI_SHARED_BYTES : 0);
     for (uint32_t k = 0; k < 600; k++)
         pass(other[k % 2], other[!(k % 2)], k, 100);
     for (uint32_t r = 0; r < 2; r++) {
@@ -38,7 +38,7 @@ static void test_unread_messages_block_no_other_channel(void **state)
     hki_port *from = hki_tcp_port(comm(0), 1), *to = hki_tcp_port(comm(1), 1);
     uint32_t sent = 0;
     for (uint32_t refused = 0; refused < 100; move()) {
-        const bool went = send_message(w.port[0], 1, sent, HKI_BACKWARD) == HKI_GO;
+        const bool went = send_message(w.port[0], 1, sent, HKI_SHARED_BYTES) == HKI_GO;
         sent += went;
         refused = went ? 0 : refused + 1;
     }
@@ -48,7 +48,7 @@ static void test_unread_messages_block_no_other_channel(void **state)
         pass(to, from, k, 8);
     }
     for (uint32_t k = 0; k < sent; k++)
-        UNTIL(take_message(w.port[1], 0, k, HKI_BACKWARD) == HKI_GO);
+        UNTIL(take_message(w.port[1], 0, k, HKI_SHARED_BYTES) == HKI_GO);
     from->ops->close(from);
     to->ops->close(to);
 }
@@ -68,7 +68,7 @@ static void test_one_unread_message_takes_one_credit(void **state)
 /* Both ranks may dial at once, and each FIFO changes its link with the size and the credits. */
 static void test_random_traffic_keeps_each_order(void **state)
 {
-    static const size_t sizes[] = {0, 8, 8, 8, 4000, HKI_BACKWARD, HKI_BACKWARD + 1};
+    static const size_t sizes[] = {0, 8, 8, 8, 4000, HKI_SHARED_BYTES, HKI_SHARED_BYTES + 1};
     hki_port *port[] = {w.port[0], w.port[1], hki_tcp_port(comm(0), 1), hki_tcp_port(comm(1), 1)};
     uint32_t sent[4] = {0}, taken[4] = {0};
     hki_prng chance = {.state = 56};

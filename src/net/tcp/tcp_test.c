@@ -17,7 +17,8 @@
 /* Small and large messages go on different sockets. */
 static void the_order_is_kept(void **state)
 {
-    static const size_t sizes[] = {8, SLOT, HKI_BACKWARD, HKI_BACKWARD + 1, 0, 100000, 1, SLOT};
+    static const size_t sizes[] = {8, SLOT, HKI_SHARED_BYTES, HKI_SHARED_BYTES + 1, 0, 100000,
+                                   1, SLOT};
     for (uint32_t k = 0; k < HKI_COUNT(sizes); k++)
         for (uint32_t r = 0; r < 2; r++)
             assert_int_equal(send_message(w.port[r], 1 - r, k, sizes[k]), HKI_GO);
