@@ -35,7 +35,7 @@ hki_remote_job *hki_job_join(hki_control *t, const hki_joining *j, bool *is_new)
         (hki_shape){.uid = ~j->shape->uid, .ranks = n, .rank = j->shape->rank, .slots = 1};
     job->processes = hki_alloc(n * sizeof *job->processes);
     job->peer = hki_alloc_unset(n * sizeof *job->peer);
-    job->peers = hki_alloc(n * sizeof *job->peers);
+    job->peers = hki_alloc(n * sizeof(hki_peer *));
     const bool has_memory = job->processes && job->peer && job->peers;
     for (uint32_t p = 0; has_memory && p < n; p++) {
         HKI_ASSERT(j->peers[p]->process == p);

@@ -32,9 +32,9 @@ typedef struct hki_remote_peer {
         delegated_us; /* a rank that is closer to it in ring order last reported waiting for it */
     /* This rank waits for it since `since_us`, in its own call number `call`. */
     uint64_t call, since_us, looked_us;
-    uint64_t sent_us, answered_us;    /* it was asked whether it is alive, and has answered */
-    uint64_t entered, finished;       /* its last calls, by its last answer */
-    uint64_t draining_us;             /* see hki_remote_last_inbound_us */
+    uint64_t sent_us, answered_us; /* it was asked whether it is alive, and has answered */
+    uint64_t entered, finished;    /* its last calls, by its last answer */
+    uint64_t draining_us;          /* see hki_remote_last_inbound_us */
     uint64_t told, asked; /* the last call that it was told of, and one that it wants to hear of */
     hki_call_record known[HKI_KNOWN]; /* by seq % HKI_KNOWN */
 } hki_remote_peer;

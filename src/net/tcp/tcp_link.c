@@ -5,6 +5,7 @@
 #include "kern/lossless.h"
 #include "net/tcp/tcp_address.h"
 #include "net/tcp/tcp_reopen.h"
+#include "net/tcp/tcp_shared.h"
 #include "os/os.h"
 #include "os/tcp_info.h"
 
