@@ -103,6 +103,8 @@ bool hki_hub_on_frame(hki_link *l, const hki_frame *f)
     if (f->seq >= n) return false;
     if (f->kind == HKI_FRAME_PROCESS && f->extra == HKI_PROCESS_HAS_REQUEST)
         return on_request_received(job, l, f);
+    if (f->kind == HKI_FRAME_PROCESS && f->extra == HKI_PROCESS_HAS_LOST_LINK)
+        return hki_job_on_lost_link(l, f);
     if (f->seq == l->peer) return false;
     if (f->kind == HKI_FRAME_PROCESS) {
         if (f->seq == self || f->extra > HKI_PROCESS_HAS_LEFT) return false;

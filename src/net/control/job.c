@@ -130,6 +130,29 @@ hki_link *hki_job_dial(hki_remote_job *job, uint32_t process)
     return hki_job_link(job, process);
 }
 
+/* A proxy may close only the accepted end, and then discard all that the dialer sends. */
+void hki_job_notify_dialers(hki_remote_job *job, uint64_t now_us)
+{
+    for (uint32_t p = 0; job->has_broken && p < job->tcp.shape.ranks; p++) {
+        hki_link *in = job->tcp.in[hki_tcp_at(&job->tcp, 0, p, 0)];
+        if (!in || in->fd >= 0 || in->goodbye || in->notified_us) continue;
+        hki_link *out = hki_job_link(job, p);
+        const hki_frame f = {.kind = HKI_FRAME_PROCESS,
+                             .seq = job->tcp.shape.rank,
+                             .fingerprint = in->hello.serial,
+                             .extra = HKI_PROCESS_HAS_LOST_LINK};
+        if (out && out->state == HKI_UP && hki_link_note(out, &f, NULL)) in->notified_us = now_us;
+    }
+}
+
+bool hki_job_on_lost_link(const hki_link *from, const hki_frame *f)
+{
+    hki_link *out = from->comm->out[hki_tcp_at(from->comm, 0, from->peer, 0)];
+    if (out && out != from && out->state == HKI_UP && out->hello.serial == f->fingerprint)
+        hki_link_reset(out);
+    return f->seq == from->peer;
+}
+
 bool hki_group_note(hki_link *l, hki_group_address group, const hki_frame *f, const void *payload)
 {
     const hki_frame select = {.kind = HKI_FRAME_GROUP,

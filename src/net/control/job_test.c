@@ -124,6 +124,21 @@ static void test_a_request_to_connect_back_is_checked(void **state)
         assert_false(hki_hub_on_frame(l, &wrong[k]));
 }
 
+static void test_a_dialer_hears_that_its_link_has_ended(void **state)
+{
+    hki_failure_report report;
+    hki_link *out[2] = {hki_remote_dial(remote(0), 1), hki_remote_dial(remote(1), 0)};
+    UNTIL(out[0]->state == HKI_UP && out[1]->state == HKI_UP);
+    const hki_tcp_comm *job = &remote(1)->job->tcp;
+    hki_link *in = job->in[hki_tcp_at(job, 0, 0, 0)];
+    const int kept_open = dup(in->fd);
+    hki_link_reset(in);
+    assert_false(hears(1, &report, hki_now_us()));
+    for (const uint64_t end_us = hki_now_us() + 5000000; out[0]->state == HKI_UP; move())
+        assert_true(hki_now_us() < end_us);
+    close(kept_open);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, open_private, close_two)
 
 int main(void)
@@ -133,6 +148,7 @@ int main(void)
                                        TEST(test_a_report_may_overtake_the_creation_of_its_group),
                                        TEST(test_a_late_rank_hears_that_the_group_has_ended),
                                        TEST(test_a_frame_counts_only_for_the_rank_that_sent_it),
+                                       TEST(test_a_dialer_hears_that_its_link_has_ended),
                                        TEST(test_a_request_to_connect_back_is_checked)};
     alarm(60);
     return cmocka_run_group_tests(tests, NULL, NULL);

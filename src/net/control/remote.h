@@ -113,6 +113,9 @@ uint32_t hki_remote_rank_of(const hki_remote *, uint32_t process);
 hki_link *hki_job_link(const hki_remote_job *, uint32_t process);
 /* The same, but dials this side's link first, or again if that is due. */
 hki_link *hki_job_dial(hki_remote_job *, uint32_t process);
+/* Tells each process whose control link has ended here, and handles that frame. */
+void hki_job_notify_dialers(hki_remote_job *, uint64_t now_us);
+bool hki_job_on_lost_link(const hki_link *, const hki_frame *);
 static inline hki_link *hki_remote_link(const hki_remote *c, uint32_t rank)
 {
     return hki_job_link(c->job, c->tcp.peers[rank]->process);

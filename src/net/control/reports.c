@@ -242,6 +242,7 @@ bool hki_remote_failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
         hki_tcp_sweep(&c->control->tcp, now_us);
         hki_hub_check(c->job, now_us);
         hki_remote_probe_broken(c);
+        hki_job_notify_dialers(c->job, now_us);
         hki_remote_send_counts(c, now_us);
         notify_lost_peers(c, now_us);
         hki_remote_sample_paths(c->control, now_us);
