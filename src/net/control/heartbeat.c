@@ -149,6 +149,8 @@ static void look(hki_remote *c, uint32_t rank, uint64_t now_us)
     if (!s && now_us < k->since_us + LOOK_US) return;
     hki_link *l = heartbeat_link(c, rank);
     if (!l) return;
+    /* Setup messages are not repeated on a new link. */
+    if (s && !c->board.transport->on_setup) hki_hub_replace_silent(c->job, l, now_us);
     const uint64_t every_us = interval_us(c, rank, now_us);
     if (!s && (!k->answered_us || now_us >= k->answered_us + every_us)) {
         s = hki_remote_process_of(c, rank);

@@ -15,6 +15,7 @@
 #define LINK_US 3000000
 #define REVERSE_US 5000000
 #define REPLY_US 1500000 /* between two replies to the repeated request to connect back */
+#define SILENT_US 2000000 /* without a heartbeat, until the link is replaced */
 #define ROUND_TRIPS 10   /* in addition to each */
 
 static hki_link *link_up(const hki_remote_job *job, uint32_t process)
@@ -161,6 +162,24 @@ void hki_hub_check(hki_remote_job *job, uint64_t now_us)
         job->processes[job->hub].state == HKI_PROCESS_OPEN && !link_up(job, job->hub) &&
         hki_tcp_has_spare_descriptors())
         hki_job_dial(job, job->hub);
+}
+
+/* A proxy may have closed only the other end. If that process cannot dial, it has no way to say so.
+ * One that is only stopped finds the new link when it resumes. */
+void hki_hub_replace_silent(hki_remote_job *job, hki_link *l, uint64_t now_us)
+{
+    hki_remote_process *p = &job->processes[l->peer];
+    const hki_link *in = job->tcp.in[hki_tcp_at(&job->tcp, 0, l->peer, 0)];
+    if ((job->hub != l->peer && job->hub != job->tcp.shape.rank) || !l->out || l->state != HKI_UP ||
+        (in && in->state == HKI_UP) || !hki_job_is_remote(job, l->peer) ||
+        now_us < hki_max(p->asked_us, l->since_us) + with_round_trips(job, SILENT_US) ||
+        hki_link_is_unacknowledged(l))
+        return;
+    job->has_broken = p->has_broken = true;
+    l->state = HKI_DIALING; /* so its end counts as a failed attempt */
+    hki_link_broke(l);
+    l->created_us = now_us;
+    hki_tcp_dial_next(l);
 }
 
 bool hki_remote_is_blocked(hki_board *b, uint32_t rank, uint64_t now_us, bool *is_final)

@@ -139,6 +139,23 @@ static void test_a_dialer_hears_that_its_link_has_ended(void **state)
     close(kept_open);
 }
 
+static void test_the_hub_replaces_a_silent_link(void **state)
+{
+    hki_link *l = hki_remote_dial(remote(0), 1);
+    UNTIL(l->state == HKI_UP);
+    w.peer[1].machine = 1;
+    hki_address_pack("127.0.0.1", w.peer[1].address[0]);
+    update_peers();
+    const uint64_t begin_us = hki_now_us();
+    for (uint64_t ms = 0; l->state == HKI_UP; ms += 20) { /* in which rank 1 reads nothing */
+        assert_in_range(ms, 0, 60000);
+        assert_int_equal(w.board[0]->ops->gone(w.board[0], 1, begin_us + 1000 * ms), HK_OK);
+        hki_sleep_us(-1, 1000);
+    }
+    UNTIL(l->state == HKI_UP);
+    assert_false(hki_remote_lost_since(remote(0), 1) || hki_remote_lost_since(remote(1), 0));
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, open_private, close_two)
 
 int main(void)
@@ -149,6 +166,7 @@ int main(void)
                                        TEST(test_a_late_rank_hears_that_the_group_has_ended),
                                        TEST(test_a_frame_counts_only_for_the_rank_that_sent_it),
                                        TEST(test_a_dialer_hears_that_its_link_has_ended),
+                                       TEST(test_the_hub_replaces_a_silent_link),
                                        TEST(test_a_request_to_connect_back_is_checked)};
     alarm(60);
     return cmocka_run_group_tests(tests, NULL, NULL);

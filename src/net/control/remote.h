@@ -138,6 +138,8 @@ void hki_remote_record_break(const hki_link *);
 
 /* ---- hub.c */
 void hki_hub_open(hki_remote_job *);
+/* Dials anew if a process has not replied for long on that link, the only one with the hub. */
+void hki_hub_replace_silent(hki_remote_job *, hki_link *, uint64_t now_us);
 /* Keeps the link to the hub, and decides about processes that refuse. Called periodically. */
 void hki_hub_check(hki_remote_job *, uint64_t now_us);
 /* A link is refused, or does not connect. */
