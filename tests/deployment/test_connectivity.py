@@ -52,6 +52,12 @@ def connections(host):
     return len(listed.splitlines())
 
 
+def finished_handshakes(host):
+    """Counts the connections that have received more than message 2 of a handshake."""
+    listed = job.run("ss -tiH state established".split(), host=job.emulated(host)).stdout
+    return sum(int(n) > 56 for n in re.findall(r"bytes_received:(\d+)", listed))
+
+
 def reset_connections(host):
     if not job.run("ss -KtnH state established".split(), host=job.emulated(host)).stdout:
         pytest.skip("needs a kernel that can destroy sockets")
@@ -285,7 +291,7 @@ def test_an_outage_is_no_blocked_pair(build):
     with job.Job({**job.bootstrap_on(0), "HOCKET_HEARTBEAT_TIMEOUT": 2}) as ranks:
         script = "print ready", "await_signal", "all_to_all size=3"
         started = start(ranks, build, range(3), *script)
-        job.wait_until(lambda: connections(0) >= 2)
+        job.wait_until(lambda: finished_handshakes(0) == 2)
         testbed.cut(2)
         resume(ranks)
         assert ranks.wait() == [3] * 3

@@ -78,13 +78,13 @@ def test_only_private_hides_the_data(way, security, build, tmp_path):
 
     variables = {**with_secret(tmp_path / "secret", "a1"), "HOCKET_SECURITY": security}
     with job.Job() as owner, job.Job(variables) as ranks:
-        proxy = IdleProxy(owner, 1, False, STORE_PORT) if way == "reopened" else None
+        proxies = [IdleProxy(owner, h, False, STORE_PORT) for h in range(2) if way == "reopened"]
         for rank in range(2):
             ranks.fork(lambda r=rank: exchange(r))
         job.wait_until(lambda: all(paused[:]))
-        if proxy:
+        if proxies:  # either rank may have dialed the shared connection
             time.sleep(IDLE_S + 0.3)
-            assert proxy.close_idle()
+            assert sum(proxy.close_idle() for proxy in proxies)
         if way == "closed_later":
             close_host(1)
         paused[:] = bytes(2)

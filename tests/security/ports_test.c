@@ -178,6 +178,8 @@ static void babble(void)
         hki_random(&f, sizeof f);
         f.kind = (uint8_t)(HKI_FRAME_DATA + f.kind % HKI_FRAME_ALIVE);
         f.compressed = f.seq & 1; /* a random byte is no valid bool */
+        f.is_shared = false;
+        f.channel = f.released = 0;
         f.bytes = f.kind == HKI_FRAME_DATA || f.kind == HKI_FRAME_FAIL ? 128 : 0;
         hki_frame_pack(&f, bytes + n);
         hki_random(bytes + n + HKI_FRAME_HEAD, f.bytes);

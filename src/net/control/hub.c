@@ -14,9 +14,9 @@
  * step of a handshake only every 200 ms. */
 #define LINK_US 3000000
 #define REVERSE_US 5000000
-#define REPLY_US 1500000 /* between two replies to the repeated request to connect back */
+#define REPLY_US 1500000  /* between two replies to the repeated request to connect back */
 #define SILENT_US 2000000 /* without a heartbeat, until the link is replaced */
-#define ROUND_TRIPS 10   /* in addition to each */
+#define ROUND_TRIPS 10    /* in addition to each */
 
 static hki_link *link_up(const hki_remote_job *job, uint32_t process)
 {
