@@ -38,6 +38,7 @@ bool hki_tcp_read_sample(int fd, hki_tcp_sample *out)
         .rtt_us = info.tcpi_rtt,
         .min_rtt_us = info.tcpi_min_rtt,
         .last_sent_ms = info.tcpi_last_data_sent,
+        .last_received_ms = info.tcpi_last_data_recv,
         .idle_ms = (uint32_t)hki_min(info.tcpi_last_data_sent, info.tcpi_last_data_recv),
         .delivery_rate = info.tcpi_delivery_rate};
     return true;

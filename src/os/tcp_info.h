@@ -12,7 +12,7 @@ typedef struct hki_tcp_sample {
     uint64_t acked_bytes, busy_us; /* totals; the time omits waits for the peer's window */
     uint32_t segments, retransmissions, duplicates; /* totals; the last had arrived after all */
     uint32_t in_flight_bytes, unsent_bytes, window_bytes, mss, mtu;
-    uint32_t rtt_us, min_rtt_us, last_sent_ms;
+    uint32_t rtt_us, min_rtt_us, last_sent_ms, last_received_ms;
     uint32_t idle_ms; /* without data in either direction */
     uint64_t delivery_rate;
     uint64_t stalled_since_us; /* the caller's */

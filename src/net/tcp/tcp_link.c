@@ -151,10 +151,13 @@ bool hki_link_is_idle(const hki_link *l)
 }
 
 /* Returns whether an idle timeout cannot explain the end of the link. A reset of a control link is
- * no sign of a death either, since a middlebox resets those of a waiting rank with the others. */
+ * no sign of a death either, since a middlebox resets those of a waiting rank with the others. Nor
+ * are its own frames, which the end of another idle link may just have caused. */
 static bool was_busy(const hki_link *l, bool has_data)
 {
-    return (has_data ? l->written || l->used : !l->reset && l->out) && !hki_link_is_idle(l);
+    hki_tcp_sample s;
+    if (has_data) return (l->written || l->used) && !hki_link_is_idle(l);
+    return !l->reset && l->out && (!hki_tcp_read_sample(l->fd, &s) || s.last_received_ms < IDLE_MS);
 }
 
 /* Before it is up an outgoing link is only an attempt: it is made again (tcp.c, sweep). Who
@@ -565,8 +568,7 @@ static bool answered(hki_link *l)
     l->since_us = hki_now_us();
     /* Any limit makes the kernel spread a window over its round trip. Bursts would delay the
      * acknowledgements of the opposite direction, and so end its slow start early. */
-    if ((l->channel == HKI_BULK_CHANNEL || l->is_worker) &&
-        hki_tcp_least_rtt_us(l->fd) >= PACED_US)
+    if ((l->channel == HKI_BULK_CHANNEL || l->is_worker) && hki_tcp_least_rtt_us(l->fd) >= PACED_US)
         hki_tcp_tune(l->fd, UINT64_MAX - 1);
     hki_link_record_success(l);
     if (l->is_shared && !l->q_used) /* any frame lets the peer use it */
