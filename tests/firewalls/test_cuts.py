@@ -235,7 +235,8 @@ def wait_in_another_group(torch, case, rank, groups):
 @pytest.mark.parametrize("reaches", ["source", "target", "both"])
 @isolated
 def test_a_lost_message_fails_both_ends(variables, reaches, build, tmp_path):
-    cuts = [[Cut(MARKER, 0, True, reaches)], [], []]
+    cut = Cut(MARKER, 0, True, reaches)
+    cuts = [[cut], [cut], []]  # either rank may have dialed the shared connection
     case = Case([0, 1, 2], [[0, 1]], [], cuts, [True] * 3, None, variables)
     run(case, wait_in_another_group, build, tmp_path)
 
