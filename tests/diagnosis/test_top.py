@@ -138,7 +138,7 @@ def test_terminal():
         try:
             for key in "q", "C-c":
                 tmux("send-keys", f"clear; {HOCKET} top --interval 0.2", "Enter")
-                await_screen(r"^hocket top: 1 running job(.*\n)+ +3 .* all_reduce")
+                await_screen(r"^hocket top: 1 running job(.*\n)+ +\*?3 .* all_reduce")
                 tmux("send-keys", key)
                 await_screen(r"(?s)\A(?!.*running job)")
                 tmux("send-keys", "stty -a | grep -o ' icanon'", "Enter")
