@@ -181,10 +181,13 @@ typedef struct hk_config {
     /* A send of up to this many bytes (at most 1 MiB) completes once it is buffered: see hk_send.
      * The same on all ranks. Default off, HOCKET_EAGER_LIMIT. */
     size_t eager_limit;
+    /* The name of this host's rack or zone, "auto" or "off". With it, sums cross the links between
+     * sites once, and their bits depend on the sites. All ranks set it, or none. HOCKET_SITE. */
+    const char *site;
 } hk_config;
 #define HK_CONFIG_INIT                                                                             \
     {                                                                                              \
-        sizeof(hk_config), 0, 0, NULL, NULL, NULL, NULL, NULL, 0, 0                                \
+        sizeof(hk_config), 0, 0, NULL, NULL, NULL, NULL, NULL, 0, 0, NULL                          \
     }
 
 /* Creates an id. One rank calls it and sends the id to the others by any means. Then all ranks call

@@ -39,6 +39,8 @@ enum {
                          of each host are consecutive */
     HKI_ENCODES = 16, /* what a host sends to another one is an input, the sum of a host, or a
                          result, and nobody passes it on: so it can be encoded */
+    HKI_REDUCES_PER_LEVEL = 32, /* rounds once on a host, once in a site and once between sites */
+    HKI_BY_SITE = 64,           /* it is meant for layouts with sites */
 };
 
 /* How a reduction associates its operands, so that others can give its bits: see order.h. */

@@ -30,7 +30,7 @@ static void compare_cost(const hki_algo *a, const world_call *w, const hki_check
         (parts && c->count % c->ranks))
         return;
     const hki_cost k = a->cost(c);
-    if (!k.rounds) return; /* not stated for this layout */
+    if (!k.rounds || (c->layout && c->layout->sites)) return; /* not stated for this layout */
     char text[256];
     snprintf(
         text, sizeof text,
@@ -78,7 +78,7 @@ static void check_placed(const hki_algo *a, world_call *w)
             w->call.slots = (w->call.ranks + placed) % 2 ? SLOTS : 0;
             if (!root_matters(w->call.op, root, w->call.ranks)) continue;
             check_call(a, w);
-            if (!(a->traits & HKI_ENCODES)) continue;
+            if (!(a->traits & HKI_ENCODES) || !hki_op_reduces(w->call.op)) continue;
             w->call.codec = hki_codecs[0];
             check_call(a, w);
             w->call.codec = NULL;
@@ -157,15 +157,16 @@ static void check_levels(const hki_algo *a, hki_op op, const hki_layout *l, uint
     hki_check_report m;
     w.shape = 1 + x % 4;
     w.call.layout = l;
-    w.call.in_place = x >> 2 & 1;
+    w.call.in_place = hki_op_in_place(op) && x >> 2 & 1;
     w.call.red.commutes = !(a->traits & HKI_RANK_ORDER) || x >> 3 & 1;
     w.call.root = hki_op_rooted(op) ? (x >> 8) % P : 0;
     w.call.slots = a->fan_in && x >> 4 & 1 ? (uint32_t)hki_max(a->fan_in(&w.call), 2) : 2;
-    if ((a->traits & HKI_ENCODES) && x >> 5 & 1) w.call.codec = hki_codecs[0];
+    if ((a->traits & HKI_ENCODES) && hki_op_reduces(op) && x >> 5 & 1) w.call.codec = hki_codecs[0];
     if (hki_algo_objection(a, &w.call)) return;
     if (world_plans_build(&plans, a, &w)) complain(a, &w, "a plan could not be built");
     if (hki_check(plans.at, P, w.call.slots, &m)) complain(a, &w, m.text);
     if ((a->traits & HKI_REDUCES_TWICE) && m.roundings > 2) complain(a, &w, "rounds too often");
+    if ((a->traits & HKI_REDUCES_PER_LEVEL) && m.roundings > 3) complain(a, &w, "rounds too often");
     compare_cost(a, &w, &m);
 }
 
@@ -192,9 +193,65 @@ static void test_numa_nodes_and_l3_groups(void **state)
     }
 }
 
+/* Returns the elements that leave all sites. */
+static uint64_t crossing_elems(const hki_layout *l)
+{
+    uint64_t elems = 0;
+    for (uint32_t r = 0; r < l->ranks; r++) {
+        const hki_plan *p = plans.at[r];
+        for (const hki_step *s = p->steps; s < p->steps + p->nsteps; s++)
+            for (uint32_t k = 0; s->kind < HKI_STEP_POST && k < s->nto; k++)
+                if (hki_layout_separates_sites(l, r, p->peers[s->to + k]))
+                    elems += hki_slice_elems(p, s->slice);
+    }
+    return elems;
+}
+
+static void check_crossings(const hki_algo *a, hki_op op, const hki_layout *l, uint64_t x)
+{
+    world_call w = f32_call(op, l->ranks, hki_op_has_counts(op) ? 0 : 100003, HKI_SCALE_NONE);
+    w.shape = 1 + x % 4;
+    w.call.layout = l;
+    w.call.root = hki_op_rooted(op) ? (x >> 8) % l->ranks : 0;
+    if (world_plans_build(&plans, a, &w)) complain(a, &w, "a plan could not be built");
+    const hki_plan *p = plans.at[w.call.root];
+    const hki_slice all = hki_op_reduces(op) ? hki_in(&p->call) : hki_out(&p->call);
+    const uint64_t phases = op == HKI_ALL_REDUCE ? 2 : 1, sites = l->sites->hosts;
+    const bool exchanges = op == HKI_ALL_REDUCE && all.n == 1; /* a short vector */
+    if (crossing_elems(l) != (exchanges ? sites : phases) * (sites - 1) * hki_slice_elems(p, all))
+        complain(a, &w, "does not cross each uplink once per phase");
+}
+
+static void test_sites(void **state)
+{
+    const sample_range seeds = sample_of(600, THOROUGH ? 40 : 8);
+    for (uint64_t i = seeds.first; i < seeds.end; i++) {
+        uint64_t seed = i;
+        const uint32_t P = 3 + i * 17 % (i % 3 ? 22 : MOST_RANKS - 2);
+        uint32_t host[MOST_RANKS], site[MOST_RANKS];
+        draw_groups(&seed, P, 2 * P, host);
+        hki_layout *l = hki_layout_new(P, host);
+        assert_non_null(l);
+        draw_groups(&seed, l->hosts, 5, site);
+        hki_layout_set_sites(l, site, i % 4);
+        if (i % 5 < 2) l->latency_ns = HKI_HIGH_LATENCY_NS;
+        for (const hki_algo *const *a = hki_algos; l->sites && *a; a++)
+            HKI_EACH_COLLECTIVE (op) {
+                const bool by_site = ((*a)->traits & HKI_BY_SITE) ||
+                                     !strcmp((*a)->name, "hierarchical_chain");
+                if (!((*a)->ops & HKI_OP_BIT(op)) || hki_op_scans(op)) continue;
+                check_levels(*a, (hki_op)op, l, (seed = hki_mix(seed, op)) >> 8);
+                if (by_site && op != HKI_BARRIER && (l->declares_sites || !hki_op_reduces(op)))
+                    check_crossings(*a, (hki_op)op, l, seed);
+            }
+        hki_free(l);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_every_algorithm),
-                                       cmocka_unit_test(test_numa_nodes_and_l3_groups)};
+                                       cmocka_unit_test(test_numa_nodes_and_l3_groups),
+                                       cmocka_unit_test(test_sites)};
     return cmocka_run_group_tests(tests, open_plans, close_plans);
 }

@@ -13,8 +13,7 @@ static void emit(hki_plan *p, const hki_call *c)
     hki_hosts_reduce_directly(p, &k);
     /* Only now: told in the owner's turn, a part would stand in its lanes before those that are
      * still to be reduced. */
-    hki_hosts_gather_directly(p, &k);
-    hki_hosts_spread(p, &k);
+    hki_hosts_share_results(p, &k, false);
     hki_plan_lend_safe(p); /* an owner sends its part after reducing it */
 }
 

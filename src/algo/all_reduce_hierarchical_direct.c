@@ -11,8 +11,7 @@ static void emit(hki_plan *p, const hki_call *c)
     const hki_hosts k = hki_hosts_by_rate(c);
     hki_hosts_sum(p, &k);
     hki_hosts_reduce_directly(p, &k);
-    hki_hosts_gather_directly(p, &k);
-    hki_hosts_spread(p, &k);
+    hki_hosts_share_results(p, &k, false);
     hki_plan_lend_safe(p); /* an agent sends a block after reducing it */
 }
 

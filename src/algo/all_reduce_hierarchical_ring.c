@@ -11,8 +11,7 @@ static void emit(hki_plan *p, const hki_call *c)
     const hki_hosts k = hki_hosts_of(c);
     hki_hosts_sum_by_levels(p, &k);
     hki_hosts_reduce_by_ring(p, &k);
-    hki_hosts_gather_by_ring(p, &k);
-    hki_hosts_spread(p, &k);
+    hki_hosts_share_results(p, &k, true);
     hki_plan_lend_safe(p); /* an agent sends a block after reducing it */
 }
 

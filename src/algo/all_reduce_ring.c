@@ -10,7 +10,7 @@ static void emit(hki_plan *p, const hki_call *c)
     const hki_hosts k = hki_hosts_apart(c);
     hki_plan_lend_safe(p); /* a result needs every contribution */
     hki_hosts_reduce_by_ring(p, &k);
-    hki_hosts_gather_by_ring(p, &k);
+    hki_hosts_share_results(p, &k, true);
 }
 
 static hki_cost cost(const hki_call *c)

@@ -3,6 +3,7 @@
 
 #include "algo/order.h"
 #include "algo/phases.h"
+#include "algo/sites.h"
 
 #define LONG_SHARE 131072 /* bytes of a host's share: its halves are worth a message each */
 
@@ -29,6 +30,15 @@ uint32_t hki_hosts_rank(const hki_hosts *k, uint32_t h, uint32_t i)
 uint32_t hki_hosts_agent(const hki_hosts *k, uint32_t h, uint32_t rail)
 {
     return hki_hosts_rank(k, h, rail % size_of(k, h));
+}
+
+void hki_hosts_neighbors(const hki_hosts *k, uint32_t first, uint32_t *before, uint32_t *after)
+{
+    uint32_t position = 0;
+    while (hki_sites_chain(k->call, k->n, first, position) != k->me)
+        position++;
+    *before = hki_sites_chain(k->call, k->n, first, position + k->n - 1);
+    *after = hki_sites_chain(k->call, k->n, first, position + 1);
 }
 
 /* Which rank of this rank's host is `rank`? */
@@ -492,4 +502,22 @@ void hki_hosts_gather_directly(hki_plan *p, const hki_hosts *k)
             hki_plan_recv(p, hki_hosts_agent(k, (me + n - i) % n, rail),
                           share(k, HKI_OUT, (me + n - i) % n, rail));
     end_round(p, k);
+}
+
+void hki_hosts_share_results(hki_plan *p, const hki_hosts *k, bool by_ring)
+{
+    const hki_call *c = k->call;
+    if (!c->layout || !c->layout->sites || c->codec) { /* a relay would encode a result again */
+        (by_ring ? hki_hosts_gather_by_ring : hki_hosts_gather_directly)(p, k);
+        hki_hosts_spread(p, k);
+        return;
+    }
+    uint32_t owner[hki_out_blocks(c)];
+    for (uint32_t h = 0; h < k->n; h++)
+        for (uint32_t rail = 0; rail < k->rails; rail++) {
+            const hki_slice s = share(k, HKI_OUT, h, rail);
+            for (uint32_t i = 0; i < s.n; i++)
+                owner[s.first + i] = hki_hosts_agent(k, h, rail);
+        }
+    hki_sites_gather(p, c, owner, by_ring ? HKI_CHAIN : HKI_STAR);
 }

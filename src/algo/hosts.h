@@ -84,6 +84,8 @@ uint32_t hki_hosts_fan_in_levels(const hki_call *);
 /* The i-th rank of host h, and the one that is the agent of a rail there. */
 uint32_t hki_hosts_rank(const hki_hosts *, uint32_t h, uint32_t i);
 uint32_t hki_hosts_agent(const hki_hosts *, uint32_t h, uint32_t rail);
+/* Finds the hosts before and after this one in a chain that begins at `first`, and ends there. */
+void hki_hosts_neighbors(const hki_hosts *, uint32_t first, uint32_t *before, uint32_t *after);
 
 /* What the phases cost if all hosts have as many ranks and all blocks are equally long; otherwise
  * it has no rounds. passes: 2 of all_reduce, whose vector has a block for each rank, else 1. */
@@ -99,6 +101,8 @@ void hki_hosts_reduce_directly(hki_plan *, const hki_hosts *);
 void hki_hosts_gather_by_ring(hki_plan *, const hki_hosts *);
 void hki_hosts_gather_directly(hki_plan *, const hki_hosts *);
 void hki_hosts_spread(hki_plan *, const hki_hosts *);
+/* Gives all ranks the results of an all_reduce: by a gather and hki_hosts_spread, or by sites. */
+void hki_hosts_share_results(hki_plan *, const hki_hosts *, bool by_ring);
 /* Sends a slice from `source` to the other ranks of its host, once into each group. */
 void hki_hosts_broadcast(hki_plan *, const hki_hosts *, uint32_t source, hki_slice);
 

@@ -2,6 +2,7 @@
 #include "algo/order.h"
 
 #include "algo/phases.h"
+#include "algo/sites.h"
 
 enum { MAX_SPAN = 64 }; /* the smallest slot holds a cache line of so many blocks */
 
@@ -144,7 +145,8 @@ static void by_chain(summation *s)
     const hki_layout *l = s->plan->call.layout;
     hki_slice terms[l->most + 1], sum = {0};
     for (uint32_t i = l->hosts; i-- > 0;) {
-        const uint32_t h = (l->host[s->plan->call.root] + i) % l->hosts;
+        const uint32_t h = hki_sites_chain(&s->plan->call, l->hosts, l->host[s->plan->call.root],
+                                           i);
         uint32_t n = 0;
         for (uint32_t m = l->first[h]; m < l->first[h + 1]; m++)
             terms[n++] = s->src[l->member[m]];

@@ -9,7 +9,8 @@
 static void reduce_rail(hki_plan *p, const hki_hosts *k, uint32_t rail, uint32_t last)
 {
     const hki_call *c = k->call;
-    const uint32_t before = (k->me + 1) % k->n, after = (k->me + k->n - 1) % k->n;
+    uint32_t before, after;
+    hki_hosts_neighbors(k, last, &after, &before); /* the sums travel backwards */
     const hki_slice in = hki_blocks_of(HKI_IN, rail, 1), out = hki_blocks_of(HKI_OUT, rail, 1);
     hki_slice src[k->size + 1], sum = in;
     uint32_t n = 0;

@@ -35,7 +35,8 @@ void hki_emit_synchronous(const hki_algo *a, hki_plan *p, const hki_call *c)
 {
     if (c->op == HKI_REDUCE) { /* Gloo reduces around a ring, in which all ranks wait for all */
         const bool direct = hki_layout_has_high_latency(c->layout) && c->ranks <= HKI_DIRECT_PEERS;
-        const hki_algo *barrier = hki_algo_find(HKI_BARRIER, direct ? "direct" : "dissemination");
+        const char *other = c->layout && c->layout->sites ? "site_direct" : "dissemination";
+        const hki_algo *barrier = hki_algo_find(HKI_BARRIER, direct ? "direct" : other);
         if (c->count) barrier->emit(p, c);
         return a->emit(p, c);
     }

@@ -36,6 +36,7 @@ typedef struct hki_settings {
     hki_threads threads;
     hki_security security;
     hki_lossless lossless;
+    char site[HKI_SITE_BYTES]; /* as given; empty: unset */
     bool unrecorded; /* for the library's own use: without statistics and traces */
 } hki_settings;
 

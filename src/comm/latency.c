@@ -4,21 +4,21 @@
  * between two hosts is the longest by which a host between them was added. */
 #include "comm/latency.h"
 
-#include <stdlib.h>
-
 #define UNREACHED UINT32_MAX
 #define MAX_ROUND_TRIP_US 4000000 /* so that the latency fits 32 bits */
 #define DIAL_SLACK_US 10000       /* for ARP and scheduling */
+#define SITE_US 250 /* the shortest round trip between sites; cloud zones start at about 300 */
+#define SITE_GAP 3  /* times longer than any hop within a site */
 
 typedef struct vertex {
     uint32_t next_us[HKI_NEXT_HOSTS];
-    uint32_t hop_us, longest_us, order;
+    uint32_t hop_us, longest_us, order, site;
     bool added;
 } vertex;
 
 static void relax(vertex *v, uint32_t us)
 {
-    if (us) v->hop_us = (uint32_t)hki_min(v->hop_us, us);
+    if (us && !v->added) v->hop_us = (uint32_t)hki_min(v->hop_us, us);
     v->longest_us = (uint32_t)hki_max(v->longest_us, us);
 }
 
@@ -42,6 +42,47 @@ static uint32_t span_hosts(vertex *v, uint32_t hosts, uint32_t *hop_ns)
         }
     }
     return longest_ns;
+}
+
+/* Returns the shortest hop above the widest gap in the hops' round trips. Without a gap, all hosts
+ * are one site, or each is one if they are distant. */
+static uint32_t find_gap_us(const vertex *v, uint32_t hosts)
+{
+    uint32_t gap_us = UNREACHED, shortest_us = UNREACHED;
+    double widest = SITE_GAP;
+    for (const vertex *above = v; above < v + hosts; above++) {
+        if (above->hop_us == UNREACHED) continue;
+        shortest_us = (uint32_t)hki_min(shortest_us, above->hop_us);
+        uint32_t below_us = 0;
+        for (uint32_t h = 0; h < hosts && above->hop_us >= SITE_US; h++)
+            if (v[h].hop_us < above->hop_us) below_us = (uint32_t)hki_max(below_us, v[h].hop_us);
+        if (!below_us || above->hop_us < widest * below_us) continue;
+        widest = (double)above->hop_us / below_us;
+        gap_us = above->hop_us;
+    }
+    return gap_us == UNREACHED && shortest_us >= HKI_HIGH_LATENCY_NS / 500 ? 0 : gap_us;
+}
+
+/* A site is a run in Prim's order, and is named by its lowest host. `by_order` is scratch memory.
+ */
+static void find_sites(vertex *v, uint32_t hosts, uint32_t *by_order)
+{
+    const uint32_t gap_us = find_gap_us(v, hosts);
+    bool has_single_host = false;
+    for (uint32_t h = 0; h < hosts; h++)
+        by_order[v[h].order] = h;
+    for (uint32_t begin = 0, end; begin < hosts; begin = end) {
+        uint32_t lowest = by_order[begin];
+        for (end = begin + 1; end < hosts && v[by_order[end]].hop_us < gap_us; end++)
+            lowest = (uint32_t)hki_min(lowest, by_order[end]);
+        for (uint32_t i = begin; i < end; i++)
+            v[by_order[i]].site = lowest;
+        has_single_host |= end == begin + 1;
+    }
+    /* On a LAN, one host's round trips can be long only because its CPU has slept. */
+    for (uint32_t h = 0;
+         has_single_host && gap_us && gap_us < HKI_HIGH_LATENCY_NS / 500 && h < hosts; h++)
+        v[h].site = 0;
 }
 
 typedef struct dialer {
@@ -78,7 +119,7 @@ void hki_latency_measure(hk_comm *comm, hki_link_report *report)
     uint64_t longest_us = 0;
     for (uint32_t h = 0; h < l->hosts; h++)
         longest_us = hki_max(longest_us, peers[l->member[l->first[h]]]->root_round_trip_us);
-    if (longest_us >= HKI_HIGH_LATENCY_NS / 500) {
+    if (longest_us >= SITE_US) {
         const uint64_t wait_us = 2 * hki_min(longest_us, MAX_ROUND_TRIP_US) + DIAL_SLACK_US;
         hki_lock_take(&comm->engine->lock);
         hki_engine_wait(comm->engine, all_timed, &d, hki_now_us() + wait_us);
@@ -94,7 +135,7 @@ bool hki_latency_learn(hk_comm *comm, const hki_link_report *all)
 {
     const hki_layout *l = comm->layout;
     vertex *v = hki_alloc(l->hosts * sizeof *v);
-    uint32_t *hop_ns = v ? hki_alloc(l->hosts * sizeof *hop_ns) : NULL;
+    uint32_t *hop_ns = v ? hki_alloc(2 * sizeof *hop_ns * l->hosts) : NULL;
     for (uint32_t r = 0; hop_ns && r < l->ranks; r++) {
         v[l->host[r]].hop_us = UNREACHED;
         for (uint32_t k = 0; k < HKI_NEXT_HOSTS; k++) {
@@ -104,24 +145,20 @@ bool hki_latency_learn(hk_comm *comm, const hki_link_report *all)
         }
     }
     const uint32_t longest_ns = hop_ns ? span_hosts(v, l->hosts, hop_ns) : 0;
+    if (hop_ns) find_sites(v, l->hosts, hop_ns + l->hosts);
     for (uint32_t r = 0; hop_ns && r < l->ranks; r++) {
         hki_peer *p = comm->routes.peers[r];
         p->latency_ns = longest_ns;
         p->round_trip_us = v[l->host[r]].longest_us;
         p->hop = v[l->host[r]].order;
+        p->site = v[l->host[r]].site;
     }
     hki_free(v);
     comm->peer_block->hop_ns = hop_ns;
     return hop_ns != NULL;
 }
 
-static int ascending(const void *a, const void *b)
-{
-    const uint32_t x = *(const uint32_t *)a, y = *(const uint32_t *)b;
-    return (x > y) - (x < y);
-}
-
-void hki_latency_apply(const hk_comm *comm, hki_layout *l, uint32_t *scratch)
+void hki_latency_apply(const hk_comm *comm, hki_layout *l)
 {
     hki_peer *const *peers = comm->routes.peers;
     const uint32_t *hop_ns = comm->peer_block->hop_ns;
@@ -130,17 +167,11 @@ void hki_latency_apply(const hk_comm *comm, hki_layout *l, uint32_t *scratch)
             l->latency_ns = (uint32_t)hki_max(l->latency_ns, peers[r]->latency_ns);
         return;
     }
-    for (uint32_t h = 0; h < l->hosts; h++)
-        scratch[h] = peers[l->member[l->first[h]]]->hop;
-    qsort(scratch, l->hosts, sizeof *scratch, ascending);
-    uint32_t site = 1, largest_site = 1;
-    for (uint32_t h = 1; h < l->hosts; h++) {
-        uint32_t ns = 0;
-        for (uint32_t hop = scratch[h - 1] + 1; hop <= scratch[h]; hop++)
-            ns = (uint32_t)hki_max(ns, hop_ns[hop]);
-        l->latency_ns = (uint32_t)hki_max(l->latency_ns, ns);
-        site = ns ? 1 : site + 1;
-        largest_site = (uint32_t)hki_max(largest_site, site);
+    uint32_t first = UINT32_MAX, last = 0;
+    for (uint32_t r = 0; r < l->ranks; r++) {
+        first = (uint32_t)hki_min(first, peers[r]->hop);
+        last = (uint32_t)hki_max(last, peers[r]->hop);
     }
-    l->has_sites = largest_site > 1 && largest_site + 1 < l->hosts;
+    for (uint32_t hop = first + 1; hop <= last; hop++)
+        l->latency_ns = (uint32_t)hki_max(l->latency_ns, hop_ns[hop]);
 }

@@ -10,7 +10,15 @@
 
 enum { HKI_NEXT_HOSTS = 5 };
 
-enum { HKI_TUNE_OFF = 1, HKI_WIRE_AUTO = 2 }; /* hki_link_report.flags */
+/* hki_link_report.flags */
+enum {
+    HKI_TUNE_OFF = 1,
+    HKI_WIRE_AUTO = 2,
+    HKI_SITE_NAMED = 4,
+    HKI_SITE_AUTO = 8,
+    HKI_SITE_OFF = 16,
+    HKI_SITE_SLURM = 32 /* it has an address in Slurm's topology */
+};
 
 /* Ranks exchange this in the last round of creation. 0 means unknown. */
 typedef struct hki_link_report {
@@ -24,10 +32,10 @@ typedef struct hki_link_report {
 /* Fills us[] for the first rank of a host. Unless the bootstrap's connections show a LAN, it dials
  * those hosts, and waits for at most two round trips. The lock is not held. */
 void hki_latency_measure(hk_comm *, hki_link_report *);
-/* Stores the round trips of all ranks in the peer block. Returns false without memory. */
+/* Stores the round trips of all ranks in the peer block, and the sites that a gap in them shows.
+ * Returns false without memory. */
 bool hki_latency_learn(hk_comm *, const hki_link_report *all);
-/* Sets `latency_ns` and `has_sites` in the layout of any communicator of that job. `scratch` has an
- * entry for each host. */
-void hki_latency_apply(const hk_comm *, hki_layout *, uint32_t *scratch);
+/* Sets `latency_ns` in the layout of any communicator of that job. */
+void hki_latency_apply(const hk_comm *, hki_layout *);
 
 #endif

@@ -31,7 +31,8 @@ static uint32_t set_rates(const hk_comm *comm, hki_layout *l, const hki_link_fac
     }
     for (uint32_t h = 0; h < l->hosts; h++)
         if (!hki_link_is_slower(rate[h], best)) rate[h] = best;
-    if (least && hki_link_is_slower(least, best) && l->latency_ns < HKI_DISTANT_NS)
+    /* Plans by rate assume one switch. */
+    if (least && hki_link_is_slower(least, best) && l->latency_ns < HKI_DISTANT_NS && !l->sites)
         hki_layout_set_rates(l, rate);
     l->slowest_rate = l->hosts > 1 ? least : 0;
     return streams;
@@ -61,7 +62,10 @@ static hki_layout *new_layout(const hk_comm *comm, const hki_link_facts *of_host
     hki_layout *l = hki_layout_new(ranks, of);
     if (l) {
         hki_layout_set_locality(l, node, l3);
-        hki_latency_apply(comm, l, of);
+        hki_latency_apply(comm, l);
+        for (uint32_t h = 0; h < l->hosts; h++)
+            of[h] = comm->routes.peers[l->member[l->first[h]]]->site;
+        hki_layout_set_sites(l, of, comm->peer_block->declares_sites);
         *streams = set_rates(comm, l, of_host, of);
     }
     hki_free(of);

@@ -9,6 +9,8 @@
  * change the plans are measured again, with longer transfers. A round that does not finish by the
  * probe's end counts as not measured.
  *
+ * With sites, each host sends to the next one of its site, so that no uplink counts against it.
+ *
  * Only the first rank of each host transfers. The others join its collectives. */
 #include "comm/link_probe.h"
 
@@ -44,15 +46,30 @@ typedef struct timing {
     uint64_t own_us, shortest_us, longest_us;
 } timing;
 
-static int first_rank(const hki_layout *l, uint32_t host)
+static int first_rank(const hki_layout *l, uint32_t host) { return (int)l->member[l->first[host]]; }
+
+/* Returns the host that is so far after `host`, in the job or in its site. */
+static uint32_t partner(const hki_layout *l, uint32_t host, int distance)
 {
-    return (int)l->member[l->first[host % l->hosts]];
+    const hki_layout *sites = l->sites;
+    if (!sites) return (host + l->hosts + (uint32_t)distance) % l->hosts;
+    const uint32_t site = sites->host[host], *member = sites->member + sites->first[site],
+                   n = sites->first[site + 1] - sites->first[site];
+    uint32_t i = 0;
+    while (member[i] != host)
+        i++;
+    return member[(i + n + (uint32_t)distance) % n];
+}
+
+static uint32_t rounds_of(const hki_layout *l)
+{
+    return l->sites ? 1 : (uint32_t)hki_min(hki_log2_ceil(l->hosts), ROUNDS);
 }
 
 static bool transfers(const hk_comm *c)
 {
-    const uint32_t rank = c->routes.shape.rank;
-    return first_rank(c->layout, c->layout->host[rank]) == (int)rank;
+    const uint32_t rank = c->routes.shape.rank, host = c->layout->host[rank];
+    return first_rank(c->layout, host) == (int)rank && partner(c->layout, host, 1) != host;
 }
 
 /* Other groups may use the link meanwhile. The interface's counter then shows its rate. */
@@ -74,11 +91,11 @@ static uint64_t send_and_receive(probe *p, size_t bytes)
     hki_signature send = {.op = HKI_SEND,
                           .dtype = HK_U8,
                           .redop = HKI_NO_REDUCTION,
-                          .root = first_rank(l, host + p->distance),
+                          .root = first_rank(l, partner(l, host, (int)p->distance)),
                           .count = bytes};
     hki_signature recv = send;
     recv.op = HKI_RECV;
-    recv.root = first_rank(l, host + l->hosts - p->distance);
+    recv.root = first_rank(l, partner(l, host, -(int)p->distance));
     const uint64_t counted_us = hki_now_us();
     const uint32_t before = hki_interface_received_bytes(address);
     hki_lock_take(&c->engine->lock);
@@ -231,8 +248,8 @@ static hk_status exchange_rates(const probe *p, const timing rounds[ROUNDS], uin
                                  : HK_NO_MEMORY;
     for (uint32_t host = 0; !status && host < hosts; host++) {
         uint32_t rate = all[shared + host];
-        for (uint32_t k = 0; 1U << k < hosts && k < ROUNDS; k++) {
-            const uint32_t sent = all[(host + (1U << k)) % hosts * ROUNDS + k],
+        for (uint32_t k = 0; k < rounds_of(c->layout); k++) {
+            const uint32_t sent = all[partner(c->layout, host, 1 << k) * ROUNDS + k],
                            received = all[host * ROUNDS + k];
             rate = (uint32_t)hki_max(rate, is_distant ? hki_min(sent, received)
                                                       : hki_max(sent, received));
@@ -242,7 +259,8 @@ static hk_status exchange_rates(const probe *p, const timing rounds[ROUNDS], uin
         best = (uint32_t)hki_max(best, rate);
     }
     hki_free(all);
-    *differ = !status && !is_distant && hki_link_is_slower(least, best);
+    if (!*own && c->layout->sites) *own = best; /* it is alone in its site */
+    *differ = !status && !is_distant && !c->layout->sites && hki_link_is_slower(least, best);
     return status;
 }
 
@@ -261,7 +279,7 @@ hki_link_facts hki_link_probe(hk_comm *c)
     }
     bool differ;
     hk_status status = exchange_rates(&p, rounds, &result.mb_per_s, &differ);
-    for (int k = 1; differ && 1U << k < c->layout->hosts && k < ROUNDS; k++) {
+    for (uint32_t k = 1; differ && k < rounds_of(c->layout); k++) {
         p.distance = 1U << k;
         rounds[k] = measure(&p, FIRST_BYTES);
     }

@@ -5,6 +5,7 @@
 #include "comm/link_model.h"
 #include "comm/link_probe.h"
 #include "comm/link_update.h"
+#include "comm/sites.h"
 #include "comm/tuned.h"
 #include "diag/log.h"
 
@@ -48,11 +49,11 @@ static hki_link_report own_report(hk_comm *comm, const hki_handshake *h)
 }
 
 /* Takes the rates over, if there is one for each host. */
-static bool take_rates(hk_comm *comm, const hki_link_report *all)
+static void take_rates(hk_comm *comm, const hki_link_report *all)
 {
     const hki_layout *l = comm->layout;
     for (uint32_t h = 0; h < l->hosts; h++)
-        if (!all[l->member[l->first[h]]].mb_per_s) return false;
+        if (!all[l->member[l->first[h]]].mb_per_s) return;
     for (uint32_t r = 0; r < l->ranks; r++) {
         hki_peer *p = comm->routes.peers[r];
         const hki_link_report *first = &all[l->member[l->first[l->host[r]]]];
@@ -60,7 +61,6 @@ static bool take_rates(hk_comm *comm, const hki_link_report *all)
         if (all[r].latency_ns) p->latency_ns = all[r].latency_ns;
     }
     hki_links_publish(comm, NULL);
-    return true;
 }
 
 /* Takes the choices over if every rank has the same, or frees them: ranks must not choose
@@ -88,14 +88,25 @@ static bool take_links(hk_comm *comm, const hki_link_report *all)
 {
     for (uint32_t r = 0; r < comm->layout->ranks; r++)
         if (all[r].flags & HKI_TUNE_OFF) return true;
-    if (all[0].latency_ns) return !take_rates(comm, all) || hki_comm_set_links(comm, NULL);
-    if (!has_links(comm)) return true;
+    if (all[0].latency_ns) take_rates(comm, all);
+    if (all[0].latency_ns || !has_links(comm)) return true;
     comm->peer_block->may_probe = true;
     if (!hki_latency_learn(comm, all)) return false;
     /* The rates that releases up to 0.6 have stored for distant hosts are wrong. */
-    const uint32_t latency_ns = comm->routes.peers[0]->latency_ns;
-    const bool has_rates = latency_ns < HKI_DISTANT_NS && take_rates(comm, all);
-    return !(has_rates || latency_ns) || hki_comm_set_links(comm, NULL);
+    if (comm->routes.peers[0]->latency_ns < HKI_DISTANT_NS) take_rates(comm, all);
+    return true;
+}
+
+static void log_sites(const hk_comm *comm)
+{
+    const hki_layout *l = comm->layout;
+    for (uint32_t site = 0; l->sites && site < l->sites->hosts; site++) {
+        const uint32_t first = l->sites->first[site];
+        const hki_peer *p = comm->routes.peers[l->member[l->first[l->sites->member[first]]]];
+        HKI_LOG(INFO, INIT, 0, "%s site %s%shas %u hosts, among them %s",
+                l->declares_sites ? "declared" : "detected", p->site_name, *p->site_name ? " " : "",
+                l->sites->first[site + 1] - first, p->host);
+    }
 }
 
 /* The codec `auto` decides the results, so it gets its rate before the first call. Groups that
@@ -121,8 +132,9 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_LINKS_TE
     hki_link_report *all = hki_alloc(h->ranks * sizeof *all);
     if (!all) return hki_no_memory(text);
     hki_tuned *tuned = local && h->ranks > 1 ? hki_tuned_load(h->rank == 0) : NULL;
-    const hki_link_report own = local ? (hki_link_report){.tuned_mark = hki_tuned_mark(tuned)}
-                                      : own_report(comm, h);
+    hki_link_report own = local ? (hki_link_report){.tuned_mark = hki_tuned_mark(tuned)}
+                                : own_report(comm, h);
+    own.flags |= hki_site_flags(&comm->settings);
     hk_status status = hki_peers_all_gather(h, &own, all, sizeof own, text);
     if (local && !status)
         take_choices(comm, tuned, all);
@@ -130,6 +142,10 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_LINKS_TE
         hki_free(tuned);
     hki_lock_take(&comm->engine->lock);
     if (!status && !local && !take_links(comm, all)) status = hki_no_memory(text);
+    hki_lock_give(&comm->engine->lock);
+    if (!status) status = hki_sites_find(comm, h, all, text);
+    hki_lock_take(&comm->engine->lock);
+    if (!status && !local && !hki_comm_set_links(comm, NULL)) status = hki_no_memory(text);
     if (!status && !comm->routes.shape.has_link_rates) hki_links_log_streams(comm);
     hki_lock_give(&comm->engine->lock);
     if (!status) probe_for_codec(comm, all);
@@ -137,6 +153,7 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_LINKS_TE
     if (!status && h->rank == 0 && hki_layout_has_high_latency(comm->layout))
         HKI_LOG(INFO, TUNING, 0, "high latency: the round trip is %.1f ms",
                 comm->layout->latency_ns / 5e5);
+    if (!status && h->rank == 0) log_sites(comm);
     if (!status) hki_wire_log(comm);
     return status;
 }

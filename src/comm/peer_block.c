@@ -16,6 +16,7 @@ hki_peers *hki_peer_block_new(hki_peers *from, uint32_t capacity)
                      .hop_ns = from->hop_ns,
                      .oversubscribed = from->oversubscribed,
                      .may_probe = from->may_probe,
+                     .declares_sites = from->declares_sites,
                      .origin = from->origin ? from->origin : from};
     b->origin->copies++;
     return b;

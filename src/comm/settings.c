@@ -44,6 +44,14 @@ static bool transport_setting(const char *given, uint32_t *out, char error[160])
     return false;
 }
 
+static bool site_setting(const char *given, char site[HKI_SITE_BYTES], char error[160])
+{
+    const char *text = hki_env_text("HOCKET_SITE", given);
+    if (!text || snprintf(site, HKI_SITE_BYTES, "%s", text) < HKI_SITE_BYTES) return true;
+    return hki_reject(error, 160, "site '%.40s...' (HOCKET_SITE) is too long: use at most %d bytes",
+                      text, HKI_SITE_BYTES - 1);
+}
+
 /* What the choice of the library gives way to: algorithms and a wire format. */
 static bool forced_settings(hki_settings *s, const hk_config *c, bool strict, char error[160])
 {
@@ -81,6 +89,7 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
         !time_setting("HOCKET_HEARTBEAT_TIMEOUT", c.heartbeat_timeout_us, &s->silence_us, error) ||
         !eager_setting(c.eager_limit, &s->eager_limit, error) ||
         !transport_setting(c.transport, &s->transport, error) ||
+        !site_setting(c.site, s->site, error) ||
         !hki_env_value("HOCKET_EXECUTOR", c.executor, &executor, error) ||
         !hki_env_value("HOCKET_DETERMINISM", c.determinism, &level, error) ||
         !hki_env_value("HOCKET_SECURITY", NULL, &security, error) ||
@@ -92,8 +101,7 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
         !hki_env_value("HOCKET_DEVICE_POOL", NULL, &device_pool, error) ||
         !hki_env_value("HOCKET_SOCKETS", NULL, &sockets, error) ||
         !hki_env_value("HOCKET_SOCKBUF", NULL, &sockbuf, error) ||
-        !hki_threads_read(&s->threads, error) ||
-        !hki_advertised_address((char[64]){0}, error) ||
+        !hki_threads_read(&s->threads, error) || !hki_advertised_address((char[64]){0}, error) ||
         !hki_env_value("HOCKET_PACE", NULL, &s->pace, error))
         return HK_INVALID;
     const char *isa = hki_env_text("HOCKET_ISA", NULL);

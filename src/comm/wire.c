@@ -43,7 +43,7 @@ static void warn_if_lossy(const hk_comm *comm, const hki_codec *automatic)
     const hki_wire wire = comm->settings.wire;
     const hki_codec *codec = wire.automatic ? automatic : wire.codec;
     hki_wire variable;
-    if (!codec || comm->layout->hosts < 2 || comm->routes.shape.rank ||
+    if (!codec || !hki_layout_encodes(comm->layout) || comm->routes.shape.rank ||
         !hki_wire_parse(hki_env("HOCKET_WIRE"), &variable) || variable.codec != wire.codec ||
         variable.automatic != wire.automatic || atomic_flag_test_and_set(&warned))
         return;
@@ -61,6 +61,8 @@ void hki_wire_log(const hk_comm *comm)
     if (!comm->settings.wire.automatic || comm->routes.shape.rank) return;
     if (comm->layout->hosts < 2)
         HKI_LOG(INFO, TUNING, 0, "wire format auto: off, since all ranks share memory");
+    else if (!hki_layout_encodes(comm->layout))
+        HKI_LOG(INFO, TUNING, 0, "wire format auto: off, since all hosts are in one site");
     else if (comm->layout->latency_ns >= HKI_DISTANT_NS)
         HKI_LOG(INFO, TUNING, 0, "wire format auto: " AUTOMATIC ", since the hosts are distant");
     else if (!comm->tasks.cache.link)
@@ -87,6 +89,7 @@ const char *hki_wire_objection(const hk_comm *comm, hki_op op, hki_wire *wire)
 {
     if (comm->routes.shape.ranks < 2) return "the group has one rank";
     if (comm->layout->hosts < 2) return "the group's ranks share one host";
+    if (!hki_layout_encodes(comm->layout)) return "the group's hosts are in one site (HOCKET_SITE)";
     if (comm->settings.strict) return "strict determinism excludes it";
     if (!encodes(comm->settings.forced.by_op[op], op)) return "the forced algorithm excludes it";
     if (wire->automatic) wire->codec = automatic_codec(comm);
@@ -120,7 +123,7 @@ hk_status hki_wire_choose(hk_comm *comm, const char *asked, hki_wish wish, hki_c
     if (why && asked && !wire.automatic)
         return hki_error(comm, HK_UNSUPPORTED, "%s: options.wire '%.40s': %s", name, asked, why);
     const bool used = (asked && !wire.automatic) || worthwhile(comm, c);
-    if (why || !used || comm->layout->hosts < 2) return HK_OK;
+    if (why || !used || !hki_layout_encodes(comm->layout)) return HK_OK;
     if (!wire.automatic || encodes(wish, c->op)) c->codec = codec;
     return HK_OK;
 }

@@ -20,6 +20,7 @@
 #define HKI_DIAL_TEXT 304 /* bytes that explain why a rank cannot be connected to */
 #define HKI_BULK_CHANNEL 0 /* on high-latency links it is paced, and has the large collectives */
 #define HKI_WIRE_VERSION 6
+#define HKI_SITE_BYTES 64
 #define HKI_SETUP_BYTES 64 /* of a message by which a transport sets up its connections */
 
 /* A rank's HOCKET_THREADS, HOCKET_THREAD_BYTES and HOCKET_SOCKETS. */
@@ -57,6 +58,8 @@ typedef struct hki_peer {
     uint32_t root_round_trip_us; /* of its TCP connection to the bootstrap root; 0: it had none */
     uint32_t flags;         /* of hk_tool_bootstrap_set_flags */
     uint32_t hop;           /* its host's index in hki_peers.hop_ns */
+    uint32_t site;          /* equal for the hosts that share an uplink */
+    char site_name[HKI_SITE_BYTES]; /* empty unless HOCKET_SITE or Slurm gives one */
     uint32_t streams;    /* that it takes to fill that link; 0: not known */
     hki_link_facts initial; /* these two at creation, which is equal on all ranks */
     uint32_t cpus;       /* its share of its machine's */

@@ -115,6 +115,11 @@ static const hki_setting table[] = {
      TEXT("a list of name prefixes or CIDR networks; ^ excludes, = matches whole names"),
      .help = "Network interfaces to use. Unset: all, or those of GLOO_SOCKET_IFNAME when hocket "
              "replaces Gloo."},
+    {"HOCKET_SITE", TEXT("a name of up to 63 bytes, auto or off"), .field = "site",
+     .help = "The rack or zone of this host. Sums then cross each uplink once, their bits depend "
+             "on the sites, and codecs apply only between sites. auto reads Slurm's topology, or "
+             "else finds a gap in the round trips. All ranks set it, or none. Unset: detected "
+             "sites speed up what they can without changing a bit. off: none are detected."},
     {"HOCKET_HOST_KEY", TEXT("any text"),
      .help = "Ranks with equal keys count as one host. Set by `hocket run --ranks-per-host`. "
              "Unset: each machine is one host."},

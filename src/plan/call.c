@@ -149,3 +149,11 @@ const char *hki_call_codec_objection(const hki_call *c, const hki_codec *codec)
         return "it takes as many bytes as the elements themselves";
     return NULL;
 }
+
+bool hki_call_depends_on_order(const hki_call *c)
+{
+    if (c->codec) return true;
+    if (!hki_op_reduces(c->op) || c->ranks <= 2) return false;
+    if (c->red.op == HKI_USER) return true;
+    return hki_dtype_is_float(c->dtype) && c->red.op != HKI_MIN && c->red.op != HKI_MAX;
+}

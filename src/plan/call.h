@@ -127,12 +127,18 @@ typedef struct hki_call {
     const struct hki_algo *reference;
 } hki_call;
 
-/* Is a message between this rank and `peer` encoded? Only between hosts: if a layout is not known,
- * each rank counts as one. */
+/* Is a message between this rank and `peer` encoded? Only between declared sites, or else between
+ * hosts: if a layout is not known, each rank counts as one. */
 static inline bool hki_call_encodes(const hki_call *c, uint32_t peer)
 {
-    return c->codec && (!c->layout || c->layout->host[peer] != c->layout->host[c->rank]);
+    const hki_layout *l = c->layout;
+    if (!c->codec || !l) return c->codec;
+    return l->declares_sites ? hki_layout_separates_sites(l, peer, c->rank)
+                             : hki_layout_separates(l, peer, c->rank);
 }
+
+/* Returns whether the algorithm can change the bits of the result. */
+bool hki_call_depends_on_order(const hki_call *);
 
 /* Why the values of this call cannot be encoded so, as a static text; NULL: they can. */
 const char *hki_call_codec_objection(const hki_call *, const hki_codec *);

@@ -51,15 +51,17 @@ static void list_members(hki_layout *l)
     l->first[0] = 0;
 }
 
-/* A layout and its levels are one allocation. Each has host, member, first, rate and share. */
+/* A layout, its levels and its sites are one allocation. Each has host, member, first, rate and
+ * share. */
+enum { SITES_AT = 1 + HKI_LEVELS, LAYOUTS };
 static size_t entries_of(uint32_t ranks) { return 5 * (size_t)ranks + 2; }
 
 hki_layout *hki_layout_new(uint32_t ranks, const uint32_t *key)
 {
     HKI_ASSERT(ranks);
-    hki_layout *l = hki_alloc((1 + HKI_LEVELS) * (sizeof *l + entries_of(ranks) * sizeof *l->host));
+    hki_layout *l = hki_alloc(LAYOUTS * (sizeof *l + entries_of(ranks) * sizeof *l->host));
     if (!l) return NULL;
-    init(l, ranks, (uint32_t *)(l + 1 + HKI_LEVELS));
+    init(l, ranks, (uint32_t *)(l + LAYOUTS));
     l->hosts = number_hosts(ranks, key, l->member, l->host);
     list_members(l);
     l->level[HKI_NUMA] = l->level[HKI_L3] = l;
@@ -100,6 +102,36 @@ void hki_layout_group_ids(const hki_layout *l, uint32_t size, uint32_t *id)
 {
     for (uint32_t i = 0; i < l->ranks; i++)
         id[l->member[i]] = size ? (i - l->first[l->host[l->member[i]]]) / size : 0;
+}
+
+/* ---- Sites */
+
+void hki_layout_set_sites(hki_layout *l, const uint32_t *id, bool is_declared)
+{
+    hki_layout *sites = l + SITES_AT;
+    init(sites, l->hosts, l->host + SITES_AT * entries_of(l->ranks));
+    uint32_t *lowest = sites->member; /* host of each site, until the members are listed */
+    sites->hosts = number_hosts(l->hosts, id, lowest, sites->host);
+    for (uint32_t h = 0; h < l->hosts; h++) {
+        sites->host[h] = 0;
+        for (uint32_t site = 0; site < sites->hosts; site++)
+            sites->host[h] += id[lowest[site]] < id[h];
+    }
+    list_members(sites);
+    l->declares_sites = is_declared && sites->hosts < l->hosts;
+    l->sites = sites->hosts > 1 && sites->hosts < l->hosts ? sites : NULL;
+}
+
+double hki_layout_crossings(const hki_layout *l, bool by_ring)
+{
+    const hki_layout *sites = l->sites;
+    const uint32_t n = l->hosts;
+    uint64_t parts = 0;
+    for (uint32_t h = 0; h < n; h++) {
+        const uint32_t site = sites->host[h], size = sites->first[site + 1] - sites->first[site];
+        parts += !by_ring ? n - size : hki_layout_separates(sites, h, (h + 1) % n) ? n - 1 : 0;
+    }
+    return (double)parts / n;
 }
 
 /* ---- Rates */
@@ -192,22 +224,41 @@ static uint32_t read_groups(const char *text, size_t len, size_t *at,
 
 static const char *const level_names[HKI_LEVELS] = {"numa", "l3"};
 
-/* "numa 4+2 l3 2" */
+static bool take_word(const char *text, size_t len, size_t *at, const char *word)
+{
+    const size_t n = strlen(word);
+    if (len - *at < n || strncasecmp(text + *at, word, n)) return false;
+    for (*at += n; *at < len && isblank((unsigned char)text[*at]);)
+        ++*at;
+    return true;
+}
+
+/* Reads the groups of n members. `*size` is set instead, if they are given as one number. */
+static bool read_level(const char *text, size_t len, size_t *at, uint32_t n,
+                       uint32_t id[HKI_LAYOUT_RANKS], uint32_t *size)
+{
+    size_t end = *at;
+    const uint32_t members = read_groups(text, len, at, id);
+    if (!number(text, *at, &end, HKI_LAYOUT_RANKS, size) || end != *at) *size = 0;
+    return *size || members == n;
+}
+
+/* "numa 4+2 l3 2 sites 2+2 detected" */
 static bool read_levels(const char *text, size_t len, size_t at, hki_layout *l)
 {
-    uint32_t id[HKI_LEVELS][HKI_LAYOUT_RANKS] = {0};
+    uint32_t id[HKI_LEVELS][HKI_LAYOUT_RANKS] = {0}, size;
     for (hki_level i = 0; i < HKI_LEVELS; i++) {
-        const size_t n = strlen(level_names[i]);
-        if (len - at <= n || strncasecmp(text + at, level_names[i], n)) continue;
-        size_t end = at += n;
-        uint32_t size;
-        const uint32_t ranks = read_groups(text, len, &at, id[i]);
-        if (number(text, at, &end, HKI_LAYOUT_RANKS, &size) && size && end == at)
-            hki_layout_group_ids(l, size, id[i]);
-        else if (ranks != l->ranks)
-            return false;
+        if (!take_word(text, len, &at, level_names[i])) continue;
+        if (!read_level(text, len, &at, l->ranks, id[i], &size)) return false;
+        if (size) hki_layout_group_ids(l, size, id[i]);
     }
     hki_layout_set_locality(l, id[HKI_NUMA], id[HKI_L3]);
+    if (!take_word(text, len, &at, "sites")) return at == len;
+    uint32_t *site = id[0];
+    if (!read_level(text, len, &at, l->hosts, site, &size)) return false;
+    for (uint32_t h = 0; size && h < l->hosts; h++)
+        site[h] = h / size;
+    hki_layout_set_sites(l, site, !take_word(text, len, &at, "detected"));
     return at == len;
 }
 
@@ -222,7 +273,8 @@ hk_status hki_layout_read(const char *text, size_t len, hki_layout **l, const ch
     *l = hki_layout_new(ranks, key);
     if (!*l) return HK_NO_MEMORY;
     if (at == len || read_levels(text, len, at, *l)) return HK_OK;
-    *error = "hosts are written 3+2+1, or with groups of all their ranks: 6 numa 4+2 l3 2";
+    *error = "hosts are written 3+2+1, or with groups of all ranks and hosts: 6 numa 4+2 l3 2, "
+             "2+2+2 sites 2+1";
     hki_free(*l);
     *l = NULL;
     return HK_INVALID;
@@ -282,6 +334,11 @@ void hki_layout_print(const hki_layout *l, hki_writer *w)
         hki_append(w, " %s ", level_names[i]);
         print_groups(l->level[i], w);
     }
+    if (l->declares_sites && !l->sites) hki_append(w, " sites %u", l->hosts);
+    if (!l->sites) return;
+    hki_append(w, " sites ");
+    print_groups(l->sites, w);
+    if (!l->declares_sites) hki_append(w, " detected");
 }
 
 void hki_layout_print_rates(const hki_layout *l, hki_writer *w)
@@ -298,7 +355,10 @@ void hki_layout_print_rates(const hki_layout *l, hki_writer *w)
 bool hki_layout_same(const hki_layout *a, const hki_layout *b)
 {
     if (!a || !b) return a == b;
-    if (a->ranks != b->ranks || !a->rate != !b->rate) return false;
+    if (a->ranks != b->ranks || a->hosts != b->hosts || !a->rate != !b->rate) return false;
+    if (a->declares_sites != b->declares_sites || !a->sites != !b->sites) return false;
+    if (a->sites && memcmp(a->sites->host, b->sites->host, a->hosts * sizeof *a->host))
+        return false;
     for (hki_level i = 0; i < HKI_LEVELS; i++)
         if (memcmp(a->level[i]->host, b->level[i]->host, a->ranks * sizeof *a->host)) return false;
     return !memcmp(a->host, b->host, a->ranks * sizeof *a->host) &&

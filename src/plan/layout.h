@@ -7,7 +7,8 @@
  * As text it is either "3+2+1", the ranks of each host if they are consecutive, or "0 1 0 2 1 0",
  * the host of each rank. Rates are "1 1 0.1", one for each host, in GB/s; what matters most is how
  * they compare. The hosts may be followed by "numa GROUPS" and by "l3 GROUPS". GROUPS are written
- * like hosts, or as one number: so many consecutive ranks of a host form a group. */
+ * like hosts, or as one number: so many consecutive ranks of a host form a group. Last
+ * come "sites GROUPS", whose members are hosts, and "detected" unless they are declared. */
 #ifndef HKI_LAYOUT_H
 #define HKI_LAYOUT_H
 
@@ -39,7 +40,10 @@ typedef struct hki_layout {
     /* Of the slowest link, in MB/s, and the longest latency; 0: not known. They are no part of the
      * text, and only select and pipeline algorithms. */
     uint32_t slowest_rate, latency_ns;
-    bool has_sites; /* several hosts are close to each other, and far from several others */
+    /* A layout whose "ranks" are the hosts, and whose "hosts" are the sites, in the order of their
+     * ids. NULL if there is one site, or one for each host. */
+    const struct hki_layout *sites;
+    bool declares_sites; /* they may change results, and only messages between them are encoded */
     /* Layouts whose "hosts" are the NUMA nodes and the L3 groups; they have no levels themselves.
      * Groups within one outer group have consecutive numbers. A level that divides nothing points
      * to the one above it, or to this layout. */
@@ -54,6 +58,11 @@ void hki_layout_set_rates(hki_layout *, const uint32_t *rate);
 /* Sets each rank's NUMA node and L3 cache. Ids are compared within a host, and ranks with
  * HKI_LOCALITY_UNKNOWN form one group there. An array may be NULL: unknown for all ranks. */
 void hki_layout_set_locality(hki_layout *, const uint32_t *node, const uint32_t *l3);
+/* Sets each host's site. */
+void hki_layout_set_sites(hki_layout *, const uint32_t *id, bool is_declared);
+/* Returns how many vectors cross the uplinks, if one is summed around a ring of the hosts, or if
+ * each host sends each other one a part. The layout has sites. */
+double hki_layout_crossings(const hki_layout *, bool by_ring);
 /* Fills id[] by rank, such that each group has `size` consecutive ranks of a host; 0: all. */
 void hki_layout_group_ids(const hki_layout *, uint32_t size, uint32_t *id);
 /* Reads text[0 .. len). HK_INVALID or HK_NO_MEMORY: *error is a static text. */
@@ -81,6 +90,17 @@ static inline bool hki_layout_has_high_latency(const hki_layout *l)
 static inline bool hki_layout_separates(const hki_layout *l, uint32_t a, uint32_t b)
 {
     return l->host[a] != l->host[b];
+}
+
+static inline bool hki_layout_separates_sites(const hki_layout *l, uint32_t a, uint32_t b)
+{
+    return l->sites && hki_layout_separates(l->sites, l->host[a], l->host[b]);
+}
+
+/* Returns whether a codec would apply to any message. */
+static inline bool hki_layout_encodes(const hki_layout *l)
+{
+    return l->declares_sites ? l->sites != NULL : l->hosts > 1;
 }
 
 /* Returns whether a level has more groups than the one above it. */

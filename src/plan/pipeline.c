@@ -13,7 +13,7 @@ enum {
 
 hki_pipeline hki_pipeline_of(const hki_layout *l, uint32_t stages, size_t chunk_bytes)
 {
-    if (!hki_layout_has_high_latency(l)) return (hki_pipeline){0, MIN_DEPTH};
+    if (!hki_layout_has_high_latency(l) && stages < 2) return (hki_pipeline){0, MIN_DEPTH};
     const uint64_t per_round_trip = hki_max(l->slowest_rate, MIN_MB_PER_S) * (l->latency_ns / 500),
                    bytes = hki_min(ROUND_TRIPS * per_round_trip, MAX_BYTES / stages),
                    lag = hki_max(hki_min(bytes / hki_max(chunk_bytes, 1), MAX_DEPTH / stages), 1);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Software pipelining of a plan's chunks, for high-latency links (docs/internals/plan.md).
+ * Software pipelining of a plan's chunks, for high-latency links and sites
+ * (docs/internals/plan.md).
  *
  * In iteration t, a step of stage s works on chunk t - s * lag. So a send that needs the messages
  * of the stage before does not delay that stage's next `lag` chunks. Both ends of a message have

@@ -129,11 +129,14 @@ static hki_step *push(hki_plan *p, hki_step_kind kind, hki_slice slice)
 }
 
 /* No data returns to the sources of a rooted collective, so they run ahead anyway. */
+void hki_plan_end_stage(hki_plan *p)
+{
+    if (!hki_op_rooted(p->call.op) && p->stage < UINT16_MAX) p->stage++;
+}
+
 void hki_plan_end_round(hki_plan *p)
 {
-    if (hki_layout_has_high_latency(p->call.layout) && !hki_op_rooted(p->call.op) &&
-        p->stage < UINT16_MAX)
-        p->stage++;
+    if (hki_layout_has_high_latency(p->call.layout)) hki_plan_end_stage(p);
 }
 
 static bool good_peer(hki_plan *p, uint32_t peer)

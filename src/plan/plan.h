@@ -178,6 +178,8 @@ void hki_plan_lend_safe(hki_plan *);
 /* Ends a round of messages between hosts. On high-latency links, later steps form the next stage of
  * the pipeline. All ranks call it equally often, and never between the two ends of a message. */
 void hki_plan_end_round(hki_plan *);
+/* Does the same at any latency, for a round that takes much longer than the others. */
+void hki_plan_end_stage(hki_plan *);
 /* Tokens move no bytes and take part in hazards: post reads token t, await writes it. */
 void hki_plan_post(hki_plan *, uint32_t token, uint32_t peer);
 void hki_plan_await(hki_plan *, uint32_t token, uint32_t peer);

@@ -2,6 +2,7 @@
 #include "tune/choose.h"
 
 #include "algo/order.h"
+#include "algo/sites.h"
 #include "tune/predict.h"
 #include "tune/window.h"
 
@@ -20,6 +21,12 @@ typedef struct rule {
 #define LONG_CHAIN 32 /* hosts along which 16-bit sums are not passed on */
 #define KIB(n) ((size_t)(n) << 10)
 #define MIB(n) ((size_t)(n) << 20)
+#define SITE_CHUNKS 8
+#define SMALL_SITE_BYTES KIB(64) /* up to which rounds cost more than bytes on an uplink */
+/* Above this size, up to so many hosts sum around a ring. That costs them little on one switch, and
+ * other orders cross an undetected uplink several times as often. */
+#define RING_BYTES KIB(768)
+#define RING_HOSTS 16
 #define PREDICTED_BYTES KIB(256) /* from which unequal links choose by predicted time */
 /* Rate times latency of the TCP links on which the rules were tuned. */
 #define TUNED_IN_FLIGHT_BYTES KIB(32)
@@ -91,7 +98,8 @@ static const rule rules[] = {
     {HKI_ALL_REDUCE, REMOTE | HOSTS | PER_LINK, ANY, KIB(64), "leaders"},
     {HKI_ALL_REDUCE, REMOTE | HOSTS, 3, SIZE_MAX, "hierarchical_circulant"},
     /* More hosts may form sites. A ring is faster between these, so it must define the bits. */
-    {HKI_ALL_REDUCE, REMOTE | HOSTS | PER_HOST, 8, KIB(192), "hierarchical_circulant"},
+    {HKI_ALL_REDUCE, REMOTE | HOSTS, RING_HOSTS, RING_BYTES, "hierarchical_circulant"},
+    {HKI_ALL_REDUCE, REMOTE | HOSTS, RING_HOSTS, SIZE_MAX, "hierarchical_ring"},
     {HKI_ALL_REDUCE, REMOTE | HOSTS | PER_HOST, ANY, KIB(64), "hierarchical_circulant"},
     {HKI_ALL_REDUCE, REMOTE | HOSTS, ANY, SIZE_MAX, "hierarchical_ring"},
     {HKI_ALL_REDUCE, REMOTE | HOSTS, ANY, SIZE_MAX, "hierarchical_direct"},
@@ -117,6 +125,8 @@ static const rule rules[] = {
     {HKI_ALL_REDUCE, HKI_REMOTE, 2, KIB(512), "one_shot"},
     {HKI_ALL_REDUCE, HKI_REMOTE, ANY, KIB(16), "recursive_doubling"},
     {HKI_ALL_REDUCE, HKI_REMOTE | POWERS, ANY, KIB(256), "halving_doubling"},
+    {HKI_ALL_REDUCE, REMOTE, RING_HOSTS, RING_BYTES, "circulant"},
+    {HKI_ALL_REDUCE, REMOTE, RING_HOSTS, SIZE_MAX, "ring"},
     {HKI_ALL_REDUCE, REMOTE, ANY, MIB(1), "circulant"},
     {HKI_ALL_REDUCE, REMOTE | PER_HOST, ANY, KIB(64), "circulant"},
     {HKI_ALL_REDUCE, REMOTE, ANY, SIZE_MAX, "ring"},
@@ -161,7 +171,9 @@ static const rule rules[] = {
     {HKI_REDUCE_SCATTER, REMOTE | HOSTS, ANY, SIZE_MAX, "hierarchical_direct"},
     {HKI_REDUCE_SCATTER, HKI_REMOTE_OVERSUBSCRIBED, 3, KIB(128), "recursive_halving"},
     {HKI_REDUCE_SCATTER, HKI_REMOTE_OVERSUBSCRIBED, ANY, KIB(512), "circulant"},
-    {HKI_REDUCE_SCATTER, HKI_REMOTE, 8, MIB(1), "direct"},
+    {HKI_REDUCE_SCATTER, HKI_REMOTE, 8, RING_BYTES, "direct"},
+    {HKI_REDUCE_SCATTER, REMOTE, RING_HOSTS, RING_BYTES, "circulant"},
+    {HKI_REDUCE_SCATTER, REMOTE, RING_HOSTS, SIZE_MAX, "ring"},
     {HKI_REDUCE_SCATTER, REMOTE | PER_HOST, ANY, KIB(64), "circulant"},
     {HKI_REDUCE_SCATTER, REMOTE, ANY, SIZE_MAX, "ring"},
     {HKI_REDUCE_SCATTER, REMOTE, ANY, SIZE_MAX, "direct"},
@@ -221,7 +233,7 @@ size_t hki_usual_slot_bytes(hki_where where)
 }
 
 /* Returns whether every round is expensive. */
-static bool is_distant(const hki_layout *l) { return l->latency_ns >= DISTANT_NS && !l->has_sites; }
+static bool is_distant(const hki_layout *l) { return l->latency_ns >= DISTANT_NS && !l->sites; }
 
 /* Returns rate times latency of high-latency links. The limits keep each SCALED reduction within
  * the sizes of the rules after it. */
@@ -257,12 +269,23 @@ static size_t suits_chains(const hki_call *c, size_t bytes)
     return bytes;
 }
 
+/* The uplinks are idle while the first chunk is summed within the sites, and the last one spread.
+ * Tuned on uplinks of 100 Mbit/s with hosts of 1 Gbit/s. */
+static size_t suits_sites(const hki_call *c, size_t bytes)
+{
+    while (bytes > KIB(16) && SITE_CHUNKS * bytes > hki_choice_bytes(c) / c->ranks)
+        bytes /= 2;
+    return bytes;
+}
+
 size_t hki_message_bytes(const hki_call *c, uint32_t link, size_t slot_bytes)
 {
     size_t bytes = suits_links(c->layout, link);
     const bool chains = c->op == HKI_BROADCAST || c->op == HKI_REDUCE || hki_op_scans(c->op);
     if (chains && c->layout && c->layout->hosts > 1 && c->ranks > 2)
         bytes = suits_chains(c, bytes ? bytes : slot_bytes);
+    if ((HKI_OP_BIT(c->op) & HKI_SITE_OPS) && hki_sites_of(c))
+        bytes = suits_sites(c, bytes ? bytes : slot_bytes);
     if (!bytes) return slot_bytes;
     /* An encoded message may stand for more elements. But where hosts have several ranks, these
      * also travel as they are. */
@@ -294,7 +317,7 @@ static bool rounds_too_often(const hki_algo *a, const hki_call *c)
     if (c->dtype == HK_F16 && c->red.scaling) return !(a->traits & HKI_REDUCES_ONCE);
     if (hki_op_scans(c->op)) return !strcmp(a->name, "chain") && c->ranks > LONG_CHAIN;
     if (chain) return (c->layout ? c->layout->hosts : c->ranks) > LONG_CHAIN;
-    return shared && !(a->traits & (HKI_REDUCES_ONCE | HKI_REDUCES_TWICE));
+    return shared && !(a->traits & (HKI_REDUCES_ONCE | HKI_REDUCES_TWICE | HKI_REDUCES_PER_LEVEL));
 }
 
 /* Reductions that all associate in rank order give the same bits whatever the algorithm, chunk or
@@ -382,6 +405,40 @@ static const hki_algo *by_measurement(const hki_tuned *t, const hki_call *c, hki
     return NULL;
 }
 
+static const hki_algo *if_it_suits(const char *name, const hki_call *c, hki_wish wish, bool strict)
+{
+    const hki_algo *a = hki_algo_find(c->op, name);
+    return a && suits(a, c, wish, strict) && hki_order_matches(a, c) ? a : NULL;
+}
+
+/* For a sum whose bits must not depend on the sites. Its results still cross each uplink once. */
+static const hki_algo *by_crossings(const hki_call *c, hki_wish wish, bool strict)
+{
+    const hki_layout *l = c->layout;
+    const bool by_host = hki_layout_hierarchical(l);
+    const hki_algo *ring = if_it_suits(by_host ? "hierarchical_ring" : "ring", c, wish, strict);
+    if (ring && hki_layout_crossings(l, true) <= hki_layout_crossings(l, false)) return ring;
+    const hki_algo *direct = if_it_suits(by_host ? "hierarchical_direct" : "direct", c, wish,
+                                         strict);
+    return direct && l->hosts <= HKI_DIRECT_PEERS ? direct : ring;
+}
+
+/* With declared sites, the choice does not depend on the links, so neither do the bits. */
+static const hki_algo *by_sites(const hki_call *c, hki_wish wish, bool strict)
+{
+    const hki_layout *l = c->layout;
+    if (!l || !l->sites || !hki_algo_find(c->op, "site_direct")) return NULL;
+    if (c->op == HKI_BARRIER && hki_layout_has_high_latency(l) && c->ranks <= HKI_DIRECT_PEERS)
+        return NULL; /* `direct` pays the delay only once */
+    const bool is_large = hki_choice_bytes(c) > SMALL_SITE_BYTES, uses_sites = hki_sites_of(c);
+    const hki_algo *a = NULL;
+    if (is_large && hki_op_rooted(c->op)) a = if_it_suits("hierarchical_chain", c, wish, strict);
+    if (!a && is_large && uses_sites) a = if_it_suits("site_ring", c, wish, strict);
+    if (!a && uses_sites && (is_large || l->declares_sites || hki_layout_has_high_latency(l)))
+        a = if_it_suits("site_direct", c, wish, strict);
+    return !a && is_large && !hki_op_rooted(c->op) ? by_crossings(c, wish, strict) : a;
+}
+
 static const hki_algo *by_rules(const hki_call *c, hki_where where, hki_wish wish, bool strict)
 {
     const size_t bytes = hki_choice_bytes(c);
@@ -417,7 +474,9 @@ static const hki_algo *by_time(const hki_call *c, hki_where where, const hki_alg
     if (least == UINT64_MAX) return NULL; /* ranks must not choose differently */
     least -= least / 10; /* a better one must be faster by more than predictions are wrong */
     for (const hki_algo *const *a = hki_algos; *a; a++) {
-        if (*a == usual || !suits(*a, c, wish, strict) || !hki_order_matches(*a, c)) continue;
+        if (*a == usual || ((*a)->traits & HKI_BY_SITE) || !suits(*a, c, wish, strict) ||
+            !hki_order_matches(*a, c))
+            continue;
         const uint64_t t = hki_predict_call(*a, c, slot_bytes, &rates);
         if (t == UINT64_MAX) return NULL;
         if (t < least) best = *a;
@@ -434,6 +493,7 @@ hk_status hki_choose(const hki_call *c, hki_where where, const hki_tuned *tuned,
     for (unsigned k = 0; forced && (*algo = hki_wish_at(wish, k)); k++)
         if (able(*algo, c, strict)) return HK_OK;
     const hki_algo *a = by_measurement(tuned, c, where, wish, strict);
+    if (!a) a = by_sites(c, wish, strict);
     if (!a) a = by_rules(c, where, wish, strict);
     if (!a) a = first_able(c, wish, strict);
     *algo = forced ? NULL : a;
@@ -459,24 +519,18 @@ static hki_call without_links(const hki_call *c, hki_layout *copy)
     hki_call plain = *c;
     *copy = *c->layout;
     copy->rate = NULL;
+    if (!copy->declares_sites) copy->sites = NULL;
     copy->slowest_rate = copy->latency_ns = 0;
     plain.layout = copy;
     plain.reference = NULL;
     return plain;
 }
 
-static bool bits_depend_on_algorithm(const hki_call *c)
-{
-    if (c->codec) return true;
-    if (!hki_op_reduces(c->op) || c->ranks <= 2) return false;
-    if (c->red.op == HKI_USER) return true;
-    return hki_dtype_is_float(c->dtype) && c->red.op != HKI_MIN && c->red.op != HKI_MAX;
-}
-
 const hki_algo *hki_choose_reference(const hki_call *c, hki_where where, hki_wish wish, bool strict)
 {
     const hki_layout *l = c->layout;
-    if (!l || l->hosts < 2 || !(l->latency_ns || l->rate) || !bits_depend_on_algorithm(c))
+    if (!l || l->hosts < 2 || !(l->latency_ns || l->rate || l->sites) ||
+        !hki_call_depends_on_order(c))
         return NULL;
     hki_layout copy;
     const hki_call plain = without_links(c, &copy);
@@ -503,6 +557,7 @@ hki_size_range hki_choice_range(const hki_call *c, hki_where where, const hki_tu
         const size_t limit = limit_of(&rules[i], c, where);
         if (limit) split_at(&range, bytes, limit);
     }
+    if (c->layout && c->layout->sites) split_at(&range, bytes, SMALL_SITE_BYTES);
     if (c->reference) {
         hki_layout copy;
         const hki_call plain = without_links(c, &copy);

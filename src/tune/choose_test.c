@@ -88,7 +88,6 @@ static void test_measured_values_do_not_change_the_order_of_summation(void **sta
         const uint32_t ranks = 4 + x % 30;
         hki_layout *l = hosts_of(ranks, 1 + (x >> 8) % 2);
         const char *order[2];
-        l->has_sites = x >> 9 & 1;
         for (uint32_t run = 0; run < 2; run++) {
             const uint64_t y = hki_mix(x, run);
             l->latency_ns = (x >> 15 & 1 ? HKI_HIGH_LATENCY_NS : 8000000) << y % 5;

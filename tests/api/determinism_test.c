@@ -96,7 +96,10 @@ static void draw_links(hki_layout *l, uint32_t latency_ns, hki_prng *g)
     uint32_t rate[MAX_RANKS];
     l->latency_ns = latency_ns;
     l->slowest_rate = (1U << pick(g, 16)) - 1;
-    l->has_sites = !pick(g, 4);
+    for (uint32_t h = 0, sites = pick(g, 2) ? 1 : 2 + pick(g, 2); h < l->hosts; h++)
+        rate[h] = pick(g, sites);
+    hki_layout_set_sites(l, rate, false);
+    if (l->sites) return;
     if (latency_ns && pick(g, 4)) return;
     l->slowest_rate = 10 << pick(g, 8);
     for (uint32_t h = 0; h < l->hosts; h++)

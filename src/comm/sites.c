@@ -1,0 +1,195 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "comm/sites.h"
+
+#include "base/rank_set.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+enum { ADDRESS_BYTES = 160, RANKS_TEXT = 120 };
+
+/* The name of a rank's site, or its address in Slurm's topology: the switches from the top down,
+ * and then the node, separated by dots. */
+typedef struct site_address {
+    char text[ADDRESS_BYTES];
+    uint8_t switches;
+} site_address;
+
+typedef struct host_site {
+    char name[ADDRESS_BYTES];
+    uint32_t host;
+} host_site;
+
+/* A node's name may have dots, so the pattern tells how many switches there are. */
+static site_address slurm_address(void)
+{
+    const char *text = hki_env("SLURM_TOPOLOGY_ADDR"),
+               *pattern = hki_env("SLURM_TOPOLOGY_ADDR_PATTERN");
+    site_address a = {0};
+    if (!text || !pattern || strlen(text) >= sizeof a.text) return a;
+    snprintf(a.text, sizeof a.text, "%s", text);
+    for (; (pattern = strchr(pattern, '.')) && (text = strchr(text, '.')); pattern++, text++)
+        a.switches++;
+    return text ? a : (site_address){0};
+}
+
+uint32_t hki_site_flags(const hki_settings *s)
+{
+    if (*s->site && hki_is_off(s->site)) return HKI_SITE_OFF;
+    if (*s->site && !hki_name_is(s->site, "auto")) return HKI_SITE_NAMED;
+    return (*s->site ? HKI_SITE_AUTO : 0) | (slurm_address().switches ? HKI_SITE_SLURM : 0);
+}
+
+static void list_ranks(const hki_link_report *all, uint32_t ranks, uint32_t flag, bool has_flag,
+                       char text[RANKS_TEXT])
+{
+    hki_rank_set set = {0};
+    for (uint32_t r = 0; r < ranks; r++)
+        if (has_flag == ((all[r].flags & flag) != 0)) hki_rank_set_add(&set, r);
+    hki_writer out = {text, RANKS_TEXT, 0};
+    hki_append(&out, "rank%s ", set.count > 1 ? "s" : "");
+    hki_rank_set_text(&set, &out);
+}
+
+static hk_status reject_mixed(const hki_link_report *all, uint32_t ranks, uint32_t flag,
+                              char text[HKI_LINKS_TEXT])
+{
+    char with[RANKS_TEXT], without[RANKS_TEXT];
+    list_ranks(all, ranks, flag, true, with);
+    list_ranks(all, ranks, flag, false, without);
+    snprintf(text, HKI_LINKS_TEXT,
+             "HOCKET_SITE is %s on %s, but not on %s: name a site on all ranks, set auto on all, "
+             "or unset it on all",
+             flag == HKI_SITE_AUTO ? "auto" : "a site's name", with, without);
+    return HK_BOOT;
+}
+
+static uint32_t first_rank(const hki_layout *l, uint32_t host) { return l->member[l->first[host]]; }
+
+static int by_name(const void *a, const void *b)
+{
+    const host_site *x = a, *y = b;
+    const int order = strverscmp(x->name, y->name);
+    return order ? order : (x->host > y->host) - (x->host < y->host);
+}
+
+/* Sorts the hosts by the first `levels` parts of their addresses. Returns how many names differ. */
+static uint32_t sort_hosts(const hki_layout *l, const site_address *address, uint32_t levels,
+                           host_site *sorted)
+{
+    for (uint32_t h = 0; h < l->hosts; h++) {
+        const char *text = address[first_rank(l, h)].text;
+        int n = 0;
+        for (uint32_t dots = 0; text[n] && (dots += text[n] == '.') < levels;)
+            n++;
+        snprintf(sorted[h].name, ADDRESS_BYTES, "%.*s", n, text);
+        sorted[h].host = h;
+    }
+    qsort(sorted, l->hosts, sizeof *sorted, by_name);
+    uint32_t names = 1;
+    for (uint32_t i = 1; i < l->hosts; i++)
+        names += strcmp(sorted[i].name, sorted[i - 1].name) != 0;
+    return names;
+}
+
+/* Slurm's sites are in the order of their addresses, so that a ring crosses the higher switches
+ * least often. Others are in rank order, so that no bit depends on their names. */
+static void assign(hk_comm *comm, const host_site *sorted, bool in_sorted_order)
+{
+    const hki_layout *l = comm->layout;
+    for (uint32_t i = 0, first = 0; i < l->hosts; i++) {
+        if (strcmp(sorted[i].name, sorted[first].name) != 0) first = i;
+        const char *name = sorted[i].name;
+        name += strlen(name) - hki_min(strlen(name), HKI_SITE_BYTES - 1); /* the lowest levels */
+        for (uint32_t m = l->first[sorted[i].host]; m < l->first[sorted[i].host + 1]; m++) {
+            hki_peer *p = comm->routes.peers[l->member[m]];
+            p->site = in_sorted_order ? first : sorted[first].host;
+            snprintf(p->site_name, sizeof p->site_name, "%.63s", name);
+        }
+    }
+}
+
+/* A launcher that copies its environment gives all machines the address of one node. */
+static bool is_copied(const hk_comm *comm, const host_site *sorted)
+{
+    const hki_layout *l = comm->layout;
+    for (uint32_t i = 1; i < l->hosts; i++)
+        if (!strcmp(sorted[i].name, sorted[i - 1].name) &&
+            comm->routes.peers[first_rank(l, sorted[i].host)]->machine !=
+                comm->routes.peers[first_rank(l, sorted[i - 1].host)]->machine)
+            return true;
+    return false;
+}
+
+/* Takes the lowest level that puts several hosts together, unless it puts all together. */
+static void assign_by_topology(hk_comm *comm, const site_address *address, host_site *sorted)
+{
+    const hki_layout *l = comm->layout;
+    uint32_t levels = UINT8_MAX, sites = l->hosts;
+    for (uint32_t r = 0; r < l->ranks; r++)
+        levels = (uint32_t)hki_min(levels, address[r].switches);
+    sort_hosts(l, address, UINT32_MAX, sorted);
+    if (is_copied(comm, sorted)) return;
+    while (levels && (sites = sort_hosts(l, address, levels, sorted)) == l->hosts)
+        levels--;
+    if (sites > 1) assign(comm, sorted, true);
+}
+
+static hk_status assign_by_name(hk_comm *comm, const site_address *address, host_site *sorted,
+                                char text[HKI_LINKS_TEXT])
+{
+    const hki_layout *l = comm->layout;
+    for (uint32_t r = 0; r < l->ranks; r++) {
+        const uint32_t first = first_rank(l, l->host[r]);
+        if (!strcmp(address[r].text, address[first].text)) continue;
+        snprintf(text, HKI_LINKS_TEXT,
+                 "ranks %u and %u share a host, but HOCKET_SITE is '%.63s' and '%.63s': give all "
+                 "ranks of a host the same name",
+                 first, r, address[first].text, address[r].text);
+        return HK_BOOT;
+    }
+    sort_hosts(l, address, UINT32_MAX, sorted);
+    assign(comm, sorted, false);
+    return HK_OK;
+}
+
+static hk_status exchange_addresses(hk_comm *comm, hki_handshake *h, bool is_named,
+                                    char text[HKI_LINKS_TEXT])
+{
+    site_address own = is_named ? (site_address){0} : slurm_address();
+    if (is_named) snprintf(own.text, sizeof own.text, "%s", comm->settings.site);
+    site_address *all = hki_alloc(h->ranks * sizeof *all);
+    host_site *sorted = all ? hki_alloc(comm->layout->hosts * sizeof *sorted) : NULL;
+    hk_status status = sorted ? hki_peers_all_gather(h, &own, all, sizeof own, text)
+                              : hki_no_memory(text);
+    for (uint32_t r = 0; !status && r < h->ranks; r++)
+        all[r].text[ADDRESS_BYTES - 1] = 0;
+    if (!status && is_named) status = assign_by_name(comm, all, sorted, text);
+    if (!status && !is_named) assign_by_topology(comm, all, sorted);
+    hki_free(all);
+    hki_free(sorted);
+    return status;
+}
+
+hk_status hki_sites_find(hk_comm *comm, hki_handshake *h, const hki_link_report *all,
+                         char text[HKI_LINKS_TEXT])
+{
+    uint32_t any = 0, each = UINT32_MAX;
+    for (uint32_t r = 0; r < h->ranks; r++) {
+        any |= all[r].flags;
+        each &= all[r].flags;
+    }
+    if (any & ~each & HKI_SITE_NAMED) return reject_mixed(all, h->ranks, HKI_SITE_NAMED, text);
+    if (any & ~each & HKI_SITE_AUTO) return reject_mixed(all, h->ranks, HKI_SITE_AUTO, text);
+    const bool is_declared = each & (HKI_SITE_NAMED | HKI_SITE_AUTO),
+               is_off = !is_declared && (any & (HKI_SITE_OFF | HKI_TUNE_OFF));
+    comm->peer_block->declares_sites = is_declared;
+    /* Without round trips, only a name tells that two hosts are close to each other. */
+    for (uint32_t r = 0; (is_off || !comm->peer_block->hop_ns) && r < h->ranks; r++) {
+        comm->routes.peers[r]->site = comm->layout->host[r];
+        comm->routes.peers[r]->site_name[0] = 0;
+    }
+    const bool has_topology = (each & HKI_SITE_SLURM) && !is_off && comm->layout->hosts > 2;
+    if (!(each & HKI_SITE_NAMED) && !has_topology) return HK_OK;
+    return exchange_addresses(comm, h, each & HKI_SITE_NAMED, text);
+}
