@@ -160,6 +160,7 @@ static void check_levels(const hki_algo *a, hki_op op, const hki_layout *l, uint
     w.call.in_place = hki_op_in_place(op) && x >> 2 & 1;
     w.call.red.commutes = !(a->traits & HKI_RANK_ORDER) || x >> 3 & 1;
     w.call.root = hki_op_rooted(op) ? (x >> 8) % P : 0;
+    w.call.synchronous = hki_op_rooted(op) && !hki_op_has_counts(op) && x >> 6 & 1;
     w.call.slots = a->fan_in && x >> 4 & 1 ? (uint32_t)hki_max(a->fan_in(&w.call), 2) : 2;
     if ((a->traits & HKI_ENCODES) && hki_op_reduces(op) && x >> 5 & 1) w.call.codec = hki_codecs[0];
     if (hki_algo_objection(a, &w.call)) return;
@@ -167,7 +168,7 @@ static void check_levels(const hki_algo *a, hki_op op, const hki_layout *l, uint
     if (hki_check(plans.at, P, w.call.slots, &m)) complain(a, &w, m.text);
     if ((a->traits & HKI_REDUCES_TWICE) && m.roundings > 2) complain(a, &w, "rounds too often");
     if ((a->traits & HKI_REDUCES_PER_LEVEL) && m.roundings > 3) complain(a, &w, "rounds too often");
-    compare_cost(a, &w, &m);
+    if (!w.call.synchronous) compare_cost(a, &w, &m);
 }
 
 static void test_numa_nodes_and_l3_groups(void **state)

@@ -37,7 +37,9 @@ void hki_emit_synchronous(const hki_algo *a, hki_plan *p, const hki_call *c)
         const bool direct = hki_layout_has_high_latency(c->layout) && c->ranks <= HKI_DIRECT_PEERS;
         const char *other = c->layout && c->layout->sites ? "site_direct" : "dissemination";
         const hki_algo *barrier = hki_algo_find(HKI_BARRIER, direct ? "direct" : other);
-        if (c->count) barrier->emit(p, c);
+        hki_call entry = *c;
+        entry.op = HKI_BARRIER;
+        if (c->count) barrier->emit(p, &entry);
         return a->emit(p, c);
     }
     for (uint32_t r = 0; r < c->ranks; r++)
