@@ -132,6 +132,7 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
         return HK_NO_MEMORY;
     e->key = *key;
     e->algo = algo;
+    e->site_gain = c->rank ? 0 : hki_site_gain(algo, c, key->wish, cache->strict);
     e->sizes = hki_choice_range(&planned, cache->where, cache->tuned);
     e->built = e->first_built = ++cache->builds + cache->resizes;
     return HK_OK;

@@ -40,6 +40,7 @@ typedef struct hki_entry {
     hki_plan plan;
     hki_program program;
     hki_split split;
+    double site_gain;  /* hki_site_gain, on rank 0 */
     hki_round *rounds; /* two, or NULL */
     hki_signature signature;
     uint64_t seed, fingerprint; /* of the signature; without sequence */

@@ -276,6 +276,8 @@ void hki_task_finish(hk_request *t, hk_status status)
     if (t->after.each) hki_after_forget(&t->after);
     if (tasks->engine->sleepers) hki_engine_wake(tasks->engine);
     if (t->kind == HKI_TASK_COLLECTIVE) {
+        if (HKI_UNLIKELY(t->entry->site_gain > 0) && !status)
+            hki_site_hint_count(&tasks->site_hint, t);
         hki_cache_unpin(t->entry);
         show_finished(tasks, hki_tasks_finished(tasks));
     }

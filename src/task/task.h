@@ -13,6 +13,7 @@
 #include "task/dependency.h"
 #include "task/parallel.h"
 #include "task/request.h"
+#include "task/site_hint.h"
 #include "task/ways.h"
 #include "diag/stats.h"
 #include "engine/engine.h"
@@ -88,6 +89,7 @@ struct hki_tasks {
     hki_encoded encoded; /* of all operations; the sample is that of the last one */
     hki_cache cache;
     hki_ways ways;
+    hki_site_hint site_hint;
     hki_p2p p2p;
     hki_dependencies dependencies;
     _Atomic bool aborted;

@@ -439,6 +439,18 @@ static const hki_algo *by_sites(const hki_call *c, hki_wish wish, bool strict)
     return !a && is_large && !hki_op_rooted(c->op) ? by_crossings(c, wish, strict) : a;
 }
 
+double hki_site_gain(const hki_algo *a, const hki_call *c, hki_wish wish, bool strict)
+{
+    const hki_layout *l = c->layout;
+    if (!l || !l->sites || l->declares_sites || hki_choice_bytes(c) <= SMALL_SITE_BYTES) return 0;
+    if (hki_sites_of(c) || (wish < HKI_WISH_NOT && hki_wish_at(wish, 0)) ||
+        !if_it_suits("site_direct", c, wish, strict))
+        return 1;
+    const bool by_ring = a->order == HKI_ORDER_RING || a->order == HKI_ORDER_CHAIN;
+    const double gain = hki_layout_crossings(l, by_ring) / (l->sites->hosts - 1);
+    return c->op == HKI_ALL_REDUCE && !c->codec ? (gain + 1) / 2 : gain;
+}
+
 static const hki_algo *by_rules(const hki_call *c, hki_where where, hki_wish wish, bool strict)
 {
     const size_t bytes = hki_choice_bytes(c);

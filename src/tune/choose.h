@@ -35,6 +35,10 @@ const hki_algo *hki_choose_reference(const hki_call *, hki_where, hki_wish, bool
 hk_status hki_choose(const hki_call *, hki_where, const hki_tuned *tuned, hki_wish, bool strict,
                      const hki_algo **, char error[160]);
 
+/* Returns how many times more bytes the algorithm sends between detected sites than the call would
+ * if they were declared. 0: there are no such sites, or the call is small. */
+double hki_site_gain(const hki_algo *, const hki_call *, hki_wish, bool strict);
+
 /* Returns the size by which hki_choose decides: that of the full vector. */
 size_t hki_choice_bytes(const hki_call *);
 typedef struct hki_size_range {

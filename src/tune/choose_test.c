@@ -60,6 +60,53 @@ static const char *chosen_on_link(uint32_t mb_per_s, uint32_t latency_ns, size_t
     return a->name;
 }
 
+/* As a communicator chooses it. */
+static const char *chosen_for(const char *hosts, uint32_t latency_ns, hki_op op, hk_dtype dtype,
+                              size_t bytes)
+{
+    hki_layout *l;
+    assert_int_equal(hki_layout_read(hosts, strlen(hosts), &l, &(const char *){0}), HK_OK);
+    l->latency_ns = latency_ns;
+    hki_call c = {.op = op, .ranks = l->ranks, .layout = l, .dtype = dtype};
+    c.count = bytes / hk_dtype_size(dtype) / (hki_ops[op].in.is == HKI_VECTOR ? 1 : l->ranks);
+    c.red = (hki_reduction){.op = HKI_SUM, .commutes = true};
+    c.reference = hki_choose_reference(&c, HKI_REMOTE, 0, false);
+    const hki_algo *a;
+    assert_int_equal(hki_choose(&c, HKI_REMOTE, NULL, 0, false, &a, (char[160]){0}), HK_OK);
+    hki_free(l);
+    return a->name;
+}
+
+#define EIGHT "1+1+1+1+1+1+1+1"
+
+static void test_small_calls_go_directly_between_sites(void **state)
+{
+    static const hki_op ops[] = {HKI_ALL_REDUCE, HKI_ALL_GATHER, HKI_REDUCE_SCATTER,
+                                 HKI_BROADCAST,  HKI_REDUCE,     HKI_BARRIER};
+    for (size_t i = 0; i < HKI_COUNT(ops); i++) {
+        const char *hosts = "8+8+8+8+8+8 sites 0 1 2 0 1 2";
+        assert_string_equal(chosen_for(hosts, 0, ops[i], HK_F32, 1024), "site_direct");
+        assert_string_equal(chosen_for(hosts, 10000000, ops[i], HK_F32, 1024), "site_direct");
+        /* Racks add no delay, and a tree of two levels has more messages in a row. */
+        assert_string_equal(chosen_for(EIGHT " sites 4 detected", 0, ops[i], HK_F32, 1024),
+                            chosen_for(EIGHT, 0, ops[i], HK_F32, 1024));
+    }
+}
+
+static void test_sums_cross_undeclared_uplinks_as_seldom_as_their_order_allows(void **state)
+{
+    static const hki_op ops[] = {HKI_ALL_REDUCE, HKI_REDUCE_SCATTER};
+    const char *consecutive = EIGHT " sites 4 detected",
+               *interleaved = EIGHT " sites 0 1 0 1 0 1 0 1 detected";
+    for (size_t i = 0; i < HKI_COUNT(ops); i++) {
+        assert_string_equal(chosen_for(EIGHT, 0, ops[i], HK_F32, 1 << 20), "ring");
+        assert_string_equal(chosen_for(EIGHT "+" EIGHT, 0, ops[i], HK_F32, 1 << 20), "ring");
+        assert_string_equal(chosen_for(consecutive, 1000000, ops[i], HK_F32, 1 << 20), "ring");
+        assert_string_equal(chosen_for(interleaved, 0, ops[i], HK_F32, 8 << 20), "direct");
+        assert_string_equal(chosen_for(interleaved, 0, ops[i], HK_I32, 8 << 20), "site_ring");
+    }
+}
+
 static void test_limits_follow_rate_and_latency(void **state)
 {
     assert_string_equal(chosen_on_link(50000, 0, 32 << 10), "circulant");
@@ -268,6 +315,8 @@ int main(void)
         cmocka_unit_test(test_limits_follow_rate_and_latency),
         cmocka_unit_test(test_averages_of_halves),
         cmocka_unit_test(test_hosts),
+        cmocka_unit_test(test_small_calls_go_directly_between_sites),
+        cmocka_unit_test(test_sums_cross_undeclared_uplinks_as_seldom_as_their_order_allows),
         cmocka_unit_test(test_many_hosts),
         cmocka_unit_test(test_messages_along_a_chain),
         cmocka_unit_test(test_hosts_that_do_not_matter)};
