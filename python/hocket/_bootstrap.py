@@ -27,6 +27,7 @@ def config(
     wire: str | None = None,
     heartbeat_timeout: float | None = None,
     eager_limit: int | None = None,
+    site: str | None = None,
 ) -> Config:
     """hk_config; times in seconds, None: the default."""
 
@@ -49,6 +50,7 @@ def config(
         text(wire),
         us(math.inf if heartbeat_timeout == 0 else heartbeat_timeout),
         eager_limit or 0,
+        text(site),
     )
 
 
@@ -186,6 +188,7 @@ def init(
     wire: str | None = None,
     heartbeat_timeout: float | None = None,
     eager_limit: int | None = None,
+    site: str | None = None,
 ) -> Comm:
     """Meets the other ranks and returns when all are there.
 
@@ -208,6 +211,7 @@ def init(
         wire,
         heartbeat_timeout,
         eager_limit,
+        site,
     )
     if rank is None and ranks is None and store is None:
         lib = library()

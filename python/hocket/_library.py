@@ -37,6 +37,7 @@ class Config(ctypes.Structure):
         ("wire", c_char_p),
         ("heartbeat_timeout_us", c_uint64),
         ("eager_limit", c_size_t),
+        ("site", c_char_p),
     ]
 
 
