@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Rates and round trips change no bit of a reduction. Each seed draws a call and a placement. The
- * plan cache and the executors run it in the simulator, first without measurements and then with
- * several. */
+ * Rates, round trips and detected sites change no bit of a reduction. Each seed draws a call and a
+ * placement. The plan cache and the executors run it in the simulator, first without measurements
+ * and then with several. */
 #include "kern/elem.h"
 #include "plan/check.h"
 #include "plan/reduction.h"
@@ -24,7 +24,7 @@ typedef struct job {
     hki_call call;
     hki_where where;
     hki_wish wish;
-    bool relaxed;
+    bool relaxed, declares_sites;
     uint32_t host[MAX_RANKS], node[MAX_RANKS];
     size_t counts[MAX_RANKS];
 } job;
@@ -90,17 +90,23 @@ static void draw_call(job *j, hki_prng *g)
     j->wish = forced.by_op[c->op];
 }
 
+static void draw_sites(hki_layout *l, bool is_declared, uint64_t seed)
+{
+    hki_prng g = {.state = seed};
+    uint32_t site[MAX_RANKS];
+    const uint32_t sites = 2 + pick(&g, 3), is_consecutive = pick(&g, 2);
+    for (uint32_t h = 0; h < l->hosts; h++)
+        site[h] = is_consecutive ? h * sites / l->hosts : pick(&g, sites);
+    hki_layout_set_sites(l, site, is_declared);
+}
+
 /* Rates span every size at which a rule of rate times latency can apply. */
 static void draw_links(hki_layout *l, uint32_t latency_ns, hki_prng *g)
 {
     uint32_t rate[MAX_RANKS];
     l->latency_ns = latency_ns;
     l->slowest_rate = (1U << pick(g, 16)) - 1;
-    for (uint32_t h = 0, sites = pick(g, 2) ? 1 : 2 + pick(g, 2); h < l->hosts; h++)
-        rate[h] = pick(g, sites);
-    hki_layout_set_sites(l, rate, false);
-    if (l->sites) return;
-    if (latency_ns && pick(g, 4)) return;
+    if (l->sites || (latency_ns && pick(g, 4))) return;
     l->slowest_rate = 10 << pick(g, 8);
     for (uint32_t h = 0; h < l->hosts; h++)
         rate[h] = l->slowest_rate * (pick(g, 3) ? 10 : 1 + pick(g, 7));
@@ -209,6 +215,9 @@ static bool bits_differ(job j, uint64_t *other_algorithms)
         hki_layout *l = hki_layout_new(j.call.ranks, j.host);
         assert_non_null(l);
         hki_layout_set_locality(l, j.node, NULL);
+        if (j.declares_sites) draw_sites(l, true, j.seed);
+        if (!j.declares_sites && i && pick(&g, 2)) draw_sites(l, false, hki_prng_next(&g));
+        if (!hki_layout_encodes(l)) j.call.codec = NULL;
         if (i) draw_links(l, latencies_ns[i - 1], &g);
         const outcome next = run(&j, l);
         hki_free(l);
@@ -230,6 +239,13 @@ static void test_links_change_the_algorithm_but_no_bit(void **state)
         assert_false(bits_differ((job){.seed = seed}, &other_algorithms));
     print_message("%llu runs took another algorithm\n", (unsigned long long)other_algorithms);
     assert_true(other_algorithms > 0);
+}
+
+static void test_declared_sites_alone_decide_the_bits(void **state)
+{
+    const sample_range seeds = sample_of(500, INSTRUMENTED ? 3 : 8);
+    for (uint64_t seed = seeds.first; seed < seeds.end; seed++)
+        assert_false(bits_differ((job){.seed = seed, .declares_sites = true}, &(uint64_t){0}));
 }
 
 /* A sum and its send are one step only at a low latency. */
@@ -256,6 +272,7 @@ static void test_relaxed_determinism_changes_bits(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_links_change_the_algorithm_but_no_bit),
+                                       cmocka_unit_test(test_declared_sites_alone_decide_the_bits),
                                        cmocka_unit_test(test_compressed_16_bit_sums),
                                        cmocka_unit_test(test_relaxed_determinism_changes_bits)};
     hki_kern_init(NULL);

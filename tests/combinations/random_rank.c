@@ -320,7 +320,18 @@ static void enter_host(int host)
           "cannot enter %s", name);
 }
 
-static void run_processes(void)
+/* Draws the site of a host. The variables of the configuration say how it is given. */
+static void set_site(uint64_t seed, int host)
+{
+    const uint64_t draw = (seed + 1) * 0x9e3779b97f4a7c15U >> (8 * host + 16);
+    const int site = (int)(draw % (2 + seed % 2));
+    char text[32];
+    (void)snprintf(text, sizeof text, "rack%d.node%d", site, host);
+    if (getenv("SLURM_TOPOLOGY_ADDR")) setenv("SLURM_TOPOLOGY_ADDR", text, 1);
+    if (has("sites=named")) set_number("HOCKET_SITE", has("names=other") ? 20 - site : 10 + site);
+}
+
+static void run_processes(uint64_t seed)
 {
     set_number("HOCKET_JOB", getpid());
     set_number("HOCKET_RANKS", program.ranks[0]);
@@ -328,8 +339,10 @@ static void run_processes(void)
         if (fork()) continue;
         prctl(PR_SET_PDEATHSIG, SIGKILL);
         set_number("HOCKET_RANK", ranks[r].rank = r);
-        if (has("transport=hosts")) set_number("HOCKET_HOST_KEY", r % 2);
-        if (has("testbed=on")) enter_host(has("transport=hosts") ? r % 2 : r);
+        const int host = has("transport=hosts") ? r % (has("hosts=3") ? 3 : 2) : r;
+        if (has("transport=hosts")) set_number("HOCKET_HOST_KEY", host);
+        if (has("testbed=on")) enter_host(host);
+        set_site(seed, has("transport=hosts") || has("transport=tcp") ? host : 0);
         if (has("copy_profile=mixed") && r)
             setenv("HOCKET_COPY_PROFILE", r % 2 ? "generic" : "zen5", 1);
         MUST(hk_comm_create_env(&ranks[r].comms[0], NULL), NULL);
@@ -393,13 +406,14 @@ int main(int argc, char **argv)
                                    .has_subgroup = has("subgroups=on"),
                                    .has_victims = !has("ending=none"),
                                    .keeps_majority = has("recovery=shrink")};
-    draw_program(&program, strtoull(argv[1], NULL, 10), &limits);
+    const uint64_t seed = strtoull(argv[1], NULL, 10);
+    draw_program(&program, seed, &limits);
     results = mmap(NULL, sizeof *results, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1,
                    0);
     CHECK(results != MAP_FAILED, "out of memory");
     (void)signal(SIGALRM, on_alarm);
     alarm(HANG_SECONDS * (has("testbed=on") ? 4 : 1));
-    (has("ranks=threads") ? run_threads : run_processes)();
+    has("ranks=threads") ? run_threads() : run_processes(seed);
     /* See "Failure scope" in docs/reference/failures.md. */
     const bool fails_all = has("transport=ib") || has("ending=abort");
     if (has("scope=peer") && !fails_all) check_messages();

@@ -117,6 +117,19 @@ def test_threads_change_no_bit_if_a_host_accepts_no_connections(build, tmp_path,
     compare_threads(build, tmp_path, seed, given, "testbed=on")
 
 
+@pytest.mark.sampled(6)
+@pytest.mark.parametrize("seed", range(150))
+def test_sites_change_bits_only_if_declared(build, tmp_path, seed):
+    given = "transport=tcp,hosts ranks=processes determinism=run,strict ending=none recovery=none"
+    configuration, digests = SPACE.draw(random.Random(seed), given), {}
+    for sites, *words in ["off"], ["detected"], ["named"], ["named", "names=other"]:
+        configuration["sites"] = sites
+        result = run(build, tmp_path, seed, configuration, "sums=inexact", "hosts=3", *words)
+        assert result.returncode == 0
+        digests.setdefault(sites == "named", set()).add(re.search(r"digest (.*)", result.stdout)[1])
+    assert [len(digests[declared]) for declared in (False, True)] == [1, 1]
+
+
 def test_every_copy_profile_is_in_the_table(build):
     listing = job.run([build / "bin/hocket", "info", "kernels"]).stdout
     assert set(re.findall(r"(\w+) .*measured on", listing)) == set(table.COPY_PROFILES)
@@ -164,4 +177,5 @@ def test_every_switch_is_in_the_table_or_excused():
     values = [value for setting in table.SETTINGS.values() for value in setting.values()]
     drawn = Configuration.parse(" ".join(value.variables for value in values))
     listed = {*drawn, *" ".join([table.COVERED, *table.EXCUSED.values()]).split()}
-    assert switches() == listed - {"FAKE_CPUS"}, "update tests/support/configurations.py"
+    foreign = {"FAKE_CPUS", *Configuration.parse(table.SLURM)}
+    assert switches() == listed - foreign, "update tests/support/configurations.py"

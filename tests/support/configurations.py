@@ -29,6 +29,7 @@ class Value(NamedTuple):
 
 
 SECRET = "HOCKET_SECRET_FILE={folder}/secret"
+SLURM = "SLURM_TOPOLOGY_ADDR={site}.node{rank} SLURM_TOPOLOGY_ADDR_PATTERN=switch.node"
 COPY_PROFILES = "skylake", "generic", "zen5"
 SETTINGS: dict[str, dict[str, Value]] = {
     "name": {
@@ -47,6 +48,12 @@ SETTINGS: dict[str, dict[str, Value]] = {
         "tcp": Value("HOCKET_TRANSPORT=tcp"),
         "hosts": Value("HOCKET_HOST_KEY={host}"),
         "ib": Value("HOCKET_TRANSPORT=ib HOCKET_LIBIBVERBS={build}/mock_verbs/libibverbs.so.1", C),
+    },
+    "sites": {
+        "off": Value(),
+        "named": Value("HOCKET_SITE={site}"),
+        "auto": Value(f"HOCKET_SITE=auto {SLURM}"),
+        "detected": Value(SLURM),
     },
     "streams": {"auto": Value(), "4": Value("HOCKET_SOCKETS=4")},
     "sockets": {
@@ -129,6 +136,7 @@ NEEDS = {
     **dict.fromkeys(("streams", "sockets", "interface", "security"), "transport=tcp,hosts"),
     **dict.fromkeys(("tls", "lazy_init"), "name=gloo,gloo:cpu"),
     "lossless": "transport=tcp,hosts",
+    "sites": "transport=tcp",
     "compression": "transport=tcp,hosts,ib",
     "gradients": "transport=tcp,hosts",
     **dict.fromkeys(("single_copy", "copy_profile"), "transport=shm,hosts"),
@@ -165,9 +173,9 @@ COVERED = """
 EXCUSED = {
     "a variable in the table selects the same": """
         hk_config.transport hk_config.algorithm hk_config.executor hk_config.determinism
-        hk_config.wire hk_config.heartbeat_timeout_us hk_config.eager_limit hk_options.algorithm
-        hk_options.wire Options.transport Options.algorithm Options.determinism Options.wire
-        Options.heartbeat_timeout""",
+        hk_config.wire hk_config.heartbeat_timeout_us hk_config.eager_limit hk_config.site
+        hk_options.algorithm hk_options.wire Options.transport Options.algorithm
+        Options.determinism Options.wire Options.heartbeat_timeout""",
     "it only sets how long a wait may take": """
         HOCKET_TIMEOUT HOCKET_INIT_TIMEOUT HOCKET_STALL hk_config.timeout_us
         hk_config.init_timeout_us hk_comm_set_timeout""",
@@ -213,8 +221,10 @@ class Configuration(dict[str, str]):
         build = Path(os.environ["HOCKET_LIBRARY"]).parent
         words = " ".join(SETTINGS[name][value].variables for name, value in self.items())
         profile = COPY_PROFILES[rank % len(COPY_PROFILES)]
+        site = "abacb"[rank % 5] if self.get("transport") == "tcp" else "a"
+        place = {"rank": rank, "host": rank % 2, "site": site}
         return {
-            name: text.format(folder=folder, build=build, host=rank % 2, profile=profile)
+            name: text.format(folder=folder, build=build, profile=profile, **place)
             for name, text in self.parse(words).items()
         }
 

@@ -2,6 +2,7 @@
 """A user-space Ethernet switch with delay, jitter, loss and rate limits, for kernels without netem.
 
 usage: delay_switch.py TAP_DESCRIPTOR...
+There is one for each host. Hosts behind one uplink have the same, and its `Link` is their first's.
 Each line of standard input holds the `Link` of every host, in JSON. The switch ends with its input.
 Segmentation is offloaded, so a packet has up to 64 KiB, which are delayed or lost together.
 """
@@ -75,9 +76,9 @@ class Switch:
     def _read(self, source: int) -> None:
         packet = os.read(self._taps[source], 70000)
         is_multicast, target = packet[VIRTIO_HEADER_BYTES] & 1, packet[VIRTIO_HEADER_BYTES + 5] - 1
-        for host in range(len(self._taps)):
-            if host != source and (is_multicast or host == target):
-                self._send(source, host, packet)
+        for tap in set(self._taps if is_multicast else self._taps[target : target + 1]):
+            if tap != self._taps[source]:
+                self._send(source, self._taps.index(tap), packet)
 
     def _deliver(self) -> float | None:
         """Returns the seconds until the next packet is due."""
@@ -94,7 +95,7 @@ class Switch:
         return max(min(due) - time.monotonic(), 0) if due else None
 
     def run(self) -> None:
-        inputs = [0, *self._taps]
+        inputs = [0, *set(self._taps)]
         while line := sys.stdin.readline():
             self._links = [Link(*link) for link in json.loads(line)]
             print(flush=True)

@@ -69,27 +69,63 @@ def _connect_by_bridge(hosts: int) -> None:
         _run(f"ip -n switch link set port{host} master br0 up")
 
 
-def _open_tap(host: int) -> int:
-    with open("/proc/thread-self/ns/net") as own, open(f"/run/netns/host{host}") as other:
+def _open_tap(namespace: str, name: str) -> int:
+    with open("/proc/thread-self/ns/net") as own, open(f"/run/netns/{namespace}") as other:
         _check(libc.setns(other.fileno(), CLONE_NEWNET))
         try:
             tap = os.open("/dev/net/tun", os.O_RDWR)
         finally:
             _check(libc.setns(own.fileno(), CLONE_NEWNET))
-    fcntl.ioctl(tap, TUNSETIFF, struct.pack("16sH22x", b"eth0", TAP_WITH_VIRTIO_HEADER))
+    fcntl.ioctl(tap, TUNSETIFF, struct.pack("16sH22x", name.encode(), TAP_WITH_VIRTIO_HEADER))
     fcntl.ioctl(tap, TUNSETOFFLOAD, CHECKSUMS_AND_SEGMENTATION)
-    _run(f"ip -n host{host} link set eth0 address {_mac(host)} txqueuelen 10000 up")
     return tap
 
 
-def _connect_with_delay(links: Sequence[Link]) -> None:
-    taps = [_open_tap(host) for host in range(len(links))]
+def _start_switch(taps: Sequence[int], links: Sequence[Link]) -> None:
     python = ["env", f"MALLOC_TOP_PAD_={64 << 20}", sys.executable]  # no page faults for packets
     command, pipe = [*python, delay_switch.__file__, *map(str, taps)], subprocess.PIPE
     _switches.append(subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, pass_fds=taps))
-    for tap in taps:
+    for tap in set(taps):
         os.close(tap)
     set_links(links)
+
+
+def _connect_with_delay(links: Sequence[Link]) -> None:
+    taps = [_open_tap(f"host{host}", "eth0") for host in range(len(links))]
+    for host in range(len(links)):
+        _run(f"ip -n host{host} link set eth0 address {_mac(host)} txqueuelen 10000 up")
+    _start_switch(taps, links)
+
+
+def add_uplinks(site_of_host: Sequence[int], rate: str, round_trip_ms: float = 0) -> None:
+    """Gives each site a switch of its own, and an uplink with a queue of 100 ms.
+
+    The testbed was created without `links`. `rate` is in mbit, such as 100mbit.
+    """
+    taps = {}
+    for site in set(site_of_host):
+        _run(f"ip -n switch link add site{site} up type bridge")
+        if round_trip_ms:
+            taps[site] = _open_tap("switch", f"up{site}")
+        else:
+            _run(f"ip -n switch link add up{site} type veth peer name down{site}")
+            _run(f"ip -n switch link set down{site} master br0 up")
+            for end in f"up{site}", f"down{site}":
+                _run(
+                    f"tc -n switch qdisc add dev {end} root tbf rate {rate} burst 66k latency 100ms"
+                )
+        _run(f"ip -n switch link set up{site} master site{site} txqueuelen 10000 up")
+    for host, site in enumerate(site_of_host):
+        _run(f"ip -n switch link set port{host} master site{site}")
+    if round_trip_ms:
+        link = Link(delay_ms=round_trip_ms / 4, mbit=float(rate.removesuffix("mbit")), queue_ms=100)
+        _start_switch([taps[site] for site in site_of_host], [link] * len(site_of_host))
+
+
+def crossed_bytes() -> int:
+    """Returns the bytes that have left all sites."""
+    ports = json.loads(subprocess.check_output(["ip", "-n", "switch", "-s", "-j", "link"]))
+    return sum(p["stats64"]["tx"]["bytes"] for p in ports if p["ifname"].startswith("up"))
 
 
 def set_links(links: Sequence[Link]) -> None:
