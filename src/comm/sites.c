@@ -2,6 +2,7 @@
 #include "comm/sites.h"
 
 #include "base/rank_set.h"
+#include "bootstrap/launchers/launcher_env.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -23,8 +24,8 @@ typedef struct host_site {
 /* A node's name may have dots, so the pattern tells how many switches there are. */
 static site_address slurm_address(void)
 {
-    const char *text = hki_env("SLURM_TOPOLOGY_ADDR"),
-               *pattern = hki_env("SLURM_TOPOLOGY_ADDR_PATTERN");
+    const char *text = HKI_LAUNCHER_ENV("SLURM_TOPOLOGY_ADDR"),
+               *pattern = HKI_LAUNCHER_ENV("SLURM_TOPOLOGY_ADDR_PATTERN");
     site_address a = {0};
     if (!text || !pattern || strlen(text) >= sizeof a.text) return a;
     snprintf(a.text, sizeof a.text, "%s", text);
