@@ -27,6 +27,7 @@ enum {
     ENOUGH_US = 10000,    /* for the fastest host */
     TOO_LONG_US = 100000, /* for the slowest */
     CONFIRM_US = 200000,  /* for the slowest, if the rates differ */
+    UPLINK_FACTOR = 3,    /* a delayed grant can halve a rate */
     FIRST_STREAMS = 4,    /* the gain of two is too close to noise */
     SAMPLES = 3           /* of a rate that seems too low, since noise only lowers rates */
 };
@@ -228,6 +229,18 @@ static timing measure_distant(probe *p)
     }
 }
 
+/* Returns whether the slowest transfer of round 0 was between two hosts that are much faster. It
+ * has then crossed an uplink of sites that were not detected. */
+static bool has_crossed_uplink(const uint32_t *received, const uint32_t *rate, uint32_t hosts)
+{
+    size_t slowest = 0;
+    for (size_t host = 1; host < hosts; host++)
+        if (received[host * ROUNDS] < received[slowest * ROUNDS]) slowest = host;
+    return received[slowest * ROUNDS] &&
+           UPLINK_FACTOR * received[slowest * ROUNDS] <
+               hki_min(rate[slowest], rate[(slowest + hosts - 1) % hosts]);
+}
+
 /* Sets this host's rate from the rounds of all hosts, and whether the hosts' rates differ. Between
  * distant hosts the lower direction counts, since the other may stay within a site. */
 static hk_status exchange_rates(const probe *p, const timing rounds[ROUNDS], uint32_t *own,
@@ -254,13 +267,18 @@ static hk_status exchange_rates(const probe *p, const timing rounds[ROUNDS], uin
             rate = (uint32_t)hki_max(rate, is_distant ? hki_min(sent, received)
                                                       : hki_max(sent, received));
         }
-        if (host == own_host) *own = rate;
+        all[count + host] = rate;
         least = (uint32_t)hki_min(least, rate);
         best = (uint32_t)hki_max(best, rate);
     }
+    /* Plans by rate assume one switch, and would send more over an uplink. */
+    const bool has_uplinks = !status && !c->layout->sites && !is_distant &&
+                             has_crossed_uplink(all, all + count, hosts);
+    if (!status) *own = all[count + own_host];
+    if (has_uplinks || (!*own && c->layout->sites)) *own = best; /* or it is alone in its site */
     hki_free(all);
-    if (!*own && c->layout->sites) *own = best; /* it is alone in its site */
-    *differ = !status && !is_distant && !c->layout->sites && hki_link_is_slower(least, best);
+    *differ = !status && !is_distant && !c->layout->sites && !has_uplinks &&
+              hki_link_is_slower(least, best);
     return status;
 }
 

@@ -161,6 +161,23 @@ def test_subgroups_and_recovery_keep_the_sites():
         assert spare.wait() == [0]
 
 
+@pytest.mark.slow
+@isolated
+def test_the_probe_does_not_take_an_undetected_uplink_for_slow_hosts():
+    """Plans for unequal links would send four times as much over it."""
+
+    def work(comm):
+        x = data(comm.rank, size=BYTES // 3)
+        for _ in range(3):
+            comm.all_reduce(x)
+        assert 3 * crossings(comm, lambda: comm.all_reduce(x)) < 2 * 1.75 * 1.1
+
+    create("aaaabbbb", "50mbit")
+    for host in range(8):
+        testbed.shape(host, "1000mbit" if host % 4 else "500mbit", burst="32k")
+    output_of(variables_of("aaaabbbb", "unset"), work, emulated=True)
+
+
 def print_sums(comm):
     for dtype in np.float32, np.float16:
         for size in 1 << 10, 300 << 10, 1 << 20:
