@@ -90,6 +90,7 @@ bool hki_comm_set_links(hk_comm *comm, const hki_link_facts *of_host)
     shape->has_link_rates = l->latency_ns < HKI_DISTANT_NS;
     if (!shape->has_link_rates) streams = streams_for_latency(l);
     if (!shape->has_link_rates && !comm->settings.sockets) shape->sockets = streams;
+    shape->has_sites = l->sites != NULL;
     shape->local_ranks = comm->tasks.local_ranks;
     hki_threads_apply(comm, streams);
     comm->tasks.p2p.in_flight_bytes = hki_p2p_in_flight_bytes(l->slowest_rate, shape->latency_ns);

@@ -5,6 +5,8 @@
 
 #include "diag/recorder.h"
 
+/* Cuts a host name that is too long, and omits a site name that does not fit after it. */
+void hki_path_set_names(hk_path_end *, const char *host, const char *site);
 /* Makes a path from a file or a peer safe to use. */
 void hki_path_sanitize(hk_flight_path *);
 /* Returns false if this process knows of no current fault. The engine's lock is held. */

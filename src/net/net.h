@@ -97,6 +97,7 @@ typedef struct hki_shape {
     bool oversubscribed; /* on some host ranks outnumber CPUs */
     uint32_t latency_ns; /* one way, between its most distant hosts; 0: short, or not known */
     bool has_link_rates; /* hki_peer.link, once known, is reliable between its hosts */
+    bool has_sites;      /* hki_peer.site divides its hosts into groups that share an uplink */
     bool has_workers;    /* worker channels may follow the others */
     uint32_t local_ranks; /* on the host of `rank` */
 } hki_shape;

@@ -48,7 +48,7 @@ static bool are_culprits_cut_off(const cause *c)
             if (other && other != ends[0].machine && other != ends[1].machine) return false;
         }
     }
-    return c->network.fault == HK_PATH_SILENT;
+    return c->network.fault == HK_PATH_SILENT && !c->network.sites;
 }
 
 /* The network can cost at most the time in which even the straggler is blocked. */

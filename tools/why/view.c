@@ -364,6 +364,10 @@ static void json_network(const hk_path_verdict *v, FILE *to)
         if (i) fputs(", ", to);
         output_json(to, v->ends[i].host);
     }
+    for (size_t i = 0; i < v->sites; i++) {
+        fputs(i ? ", " : "], \"sites\": [", to);
+        output_json(to, hk_path_site_name(&v->ends[i]));
+    }
     fputs("]}", to);
 }
 

@@ -5,6 +5,7 @@
 
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 
 #define HK_FLIGHT_PATHS 32
 #define HK_FLIGHT_OWN_PATHS 20 /* the first ones; the rest are faults that peers have reported */
@@ -23,8 +24,20 @@ typedef enum hk_path_fault {
 typedef struct hk_path_end {
     uint64_t machine;
     uint32_t rank; /* one of that host, as in hk_flight_peer */
-    char host[44];
+    char host[42]; /* after its terminator comes the name of its site, if that has one and fits */
+    /* HK_PATH_HAS_SITE and an id that is equal for the hosts that share an uplink, or 0. Earlier
+     * releases have the end of `host` here, whose terminator leaves that bit clear. */
+    uint16_t site;
 } hk_path_end;
+
+#define HK_PATH_HAS_SITE 0x8000
+
+/* Returns "" if it is not known. */
+static inline const char *hk_path_site_name(const hk_path_end *end)
+{
+    const size_t length = strlen(end->host);
+    return end->host + length + (length + 1 < sizeof end->host);
+}
 
 /* The TCP connections of one process to one host, by TCP_INFO. Rates are in bytes per second. */
 typedef struct hk_flight_path {
@@ -48,12 +61,14 @@ static inline int hk_flight_path_is_faulty(const hk_flight_path *p, uint64_t at_
 
 typedef struct hk_path_verdict {
     hk_path_fault fault;
+    uint32_t sites; /* 1 or 2: the fault is in the uplink of the sites of the first so many ends */
     hk_path_end ends[2]; /* the second has no machine if the link of one host explains all paths */
     char summary[320];   /* a sentence without its period */
     char remedy[320];    /* likewise, with a command that confirms the fault */
 } hk_path_verdict;
 
-/* Names the host or the pair of hosts behind `n` faulty paths, at least one. Not exported. */
+/* Names the host, the pair of hosts or the uplink behind `n` faulty paths, at least one. Not
+ * exported. */
 void hk_tool_path_verdict(const hk_flight_path *const *, size_t n, int is_past, hk_path_verdict *);
 
 #endif

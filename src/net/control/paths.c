@@ -35,8 +35,8 @@ static bool is_monitored(const hki_tcp_comm *c, uint32_t rank)
 
 static hk_path_end end_of(const hki_peer *peer)
 {
-    hk_path_end end = {peer->machine, peer->bootstrap_rank, ""};
-    hki_put_text((uint8_t *)end.host, peer->host, sizeof end.host);
+    hk_path_end end = {.machine = peer->machine, .rank = peer->bootstrap_rank};
+    hki_path_set_names(&end, peer->host, "");
     return end;
 }
 
@@ -101,6 +101,27 @@ static void sample_link(hki_control *t, hki_link *l, uint64_t now_us)
     if (h->needs_test && hki_link_is_control(l)) send_test_frames(h, l);
 }
 
+/* Returns the largest group with sites, or NULL. A job's own copy of the peers predates them. */
+static const hki_tcp_comm *group_with_sites(const hki_control *t)
+{
+    const hki_tcp_comm *largest = NULL;
+    for (const hki_remote_job *job = t->jobs; job; job = job->next)
+        for (const hki_remote *c = job->groups; c; c = c->next)
+            if (c->tcp.shape.has_sites && (!largest || c->tcp.shape.ranks > largest->shape.ranks))
+                largest = &c->tcp;
+    return largest;
+}
+
+static void note_site(const hki_tcp_comm *c, hk_path_end *end)
+{
+    for (uint32_t r = 0; c && r < c->shape.ranks; r++) {
+        const hki_peer *peer = c->peers[r];
+        if (peer->machine != end->machine) continue;
+        end->site = (uint16_t)(HK_PATH_HAS_SITE | peer->site);
+        return hki_path_set_names(end, peer->host, peer->site_name);
+    }
+}
+
 static void note_fault(hk_flight_path *p, hk_path_fault fault, uint64_t now_ns)
 {
     if (!hk_flight_path_is_faulty(p, now_ns)) p->first_ns = now_ns;
@@ -131,6 +152,16 @@ void hki_remote_on_path(hki_control *t, const void *payload)
     *entry = heard;
 }
 
+/* A path within the site tells a faulty host from a faulty uplink. */
+static void connect_within_site(const hki_tcp_comm *c)
+{
+    for (uint32_t k = 1; c && k < c->shape.ranks; k++) {
+        const uint32_t rank = (c->shape.rank + k) % c->shape.ranks;
+        if (c->peers[rank]->site == own_peer(c)->site && is_monitored(c, rank))
+            return (void)hki_job_dial(hki_tcp_job(c), c->peers[rank]->process);
+    }
+}
+
 static void connect_to_next_hosts(const hki_control *t)
 {
     const hki_tcp_comm *largest = NULL;
@@ -158,6 +189,7 @@ static void send_report(hki_control *t, bool has_stall, uint64_t now_ns)
     }
     if (!report.fault && !has_stall) return;
     connect_to_next_hosts(t);
+    connect_within_site(group_with_sites(t));
     for (hki_link *l = t->tcp.links; l; l = l->next) {
         if (!is_monitored(l->comm, l->peer) || !hki_link_is_control(l) || l->state != HKI_UP ||
             l->notes_bytes)
@@ -195,6 +227,8 @@ void hki_remote_sample_paths(hki_control *t, uint64_t now_us)
         if (hki_path_is_policed(h)) t->tcp.end.recorder->record->header.link_mb_per_s = 0;
         if (!h->fault) continue;
         p->sampled_unix_ns = hki_unix_ns();
+        note_site(group_with_sites(t), &p->from);
+        note_site(group_with_sites(t), &p->to);
         note_fault(p, h->fault, now_ns);
         if (h->fault == HK_PATH_MTU) warn_of_mtu(t->tcp.end.recorder, p->from.rank);
     }
