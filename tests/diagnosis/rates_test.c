@@ -62,6 +62,37 @@ static void a_link_is_the_cause_unless_a_straggler_costs_more(void **state)
     assert_int_equal(finding_of(HK_PATH_MTU, 96, 8), FOUND_NETWORK);
 }
 
+/* Rank 0 has waited 6 s in collective 9 for rank 1, which is in an earlier one. */
+static cause_finding finding_behind(uint32_t comm, uint64_t blocked_percent)
+{
+    static hk_flight record;
+    hk_flight_call call = {.comm = comm, .seq = 4};
+    record.state = HK_FLIGHT_RUNNING;
+    record.calls = &call;
+    record.ncalls = record.header.waiting = 1;
+    record.now_ns = record.header.now.at_ns = 3 * SECOND_NS;
+    record.header.now.blocked_ns = blocked_percent * record.now_ns / 100;
+    flight_rank ranks[2] = {{0}, {.rank = 1, .state = record.state, .record = &record}};
+    const flight_job job = {.ranks = ranks, .n = 2, .size = 2, .running = true};
+    cause c = {.job = &job,
+               .latest = &job,
+               .finding = FOUND_LATE,
+               .is_culprit = (bool[2]){false, true},
+               .is_waiter = (bool[2]){true, false},
+               .calls = {{.comm = 1, .seq = 9}},
+               .ns = 6 * SECOND_NS};
+    cause_from_network(&c);
+    record.calls = NULL;
+    return c.finding;
+}
+
+static void a_rank_that_is_blocked_in_earlier_calls_is_not_late(void **state)
+{
+    assert_int_equal(finding_behind(1, 98), FOUND_SLOW_CALL);
+    assert_int_equal(finding_behind(1, 10), FOUND_LATE);
+    assert_int_equal(finding_behind(2, 98), FOUND_LATE);
+}
+
 /* Rank 0's record lacks the all_reduce in which that of rank 1 shows it waiting. */
 static cause_finding finding_after_reply(uint64_t waited_ms, uint64_t reply_ms)
 {
@@ -98,6 +129,7 @@ int main(void)
         cmocka_unit_test(a_running_rank_shows_its_last_window),
         cmocka_unit_test(work_before_a_hang_does_not_count),
         cmocka_unit_test(a_link_is_the_cause_unless_a_straggler_costs_more),
+        cmocka_unit_test(a_rank_that_is_blocked_in_earlier_calls_is_not_late),
         cmocka_unit_test(a_record_from_before_the_wait_shows_no_straggler),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -96,11 +96,26 @@ static bool explains_finding(const cause *c)
     }
 }
 
+/* Behind a slow link, a rank can be many broadcasts behind their root, and still be blocked most of
+ * the time. */
+static bool is_catching_up(const cause *c, const flight_rank *r)
+{
+    const hk_flight_call *last = flight_rank_last_call(r);
+    const double computing = flight_rank_rates(r).computing;
+    return last && last->comm == c->calls[0].comm && last->seq < c->calls[0].seq &&
+           flight_op(&last->signature).collective && r->record->header.waiting && computing >= 0 &&
+           computing < 0.5 && !flight_rank_waits_for_gpu(r);
+}
+
 /* One lost packet fails a query, and the samples take a moment to tell which host is silent. A rank
  * that has just finished a long transfer is not late by its own fault. */
 static bool is_too_early(const cause *c)
 {
-    if (!c->job->running || c->failure || c->ns >= LOSSY_WAIT_NS) return false;
+    if (!c->job->running || c->failure) return false;
+    bool all_catch_up = c->finding == FOUND_LATE;
+    for (size_t i = 0; i < c->job->n; i++)
+        all_catch_up = all_catch_up && (!c->is_culprit[i] || is_catching_up(c, &c->job->ranks[i]));
+    if (all_catch_up || c->ns >= LOSSY_WAIT_NS) return all_catch_up;
     for (size_t i = 0; c->finding == FOUND_LATE && i < c->job->n; i++) {
         const flight_rank *r = &c->job->ranks[i];
         if (c->is_culprit[i] && r->record->header.now.sent_bytes &&
