@@ -66,12 +66,22 @@ static void record_begin(const hki_handshake *h, const hki_rendezvous_address *a
     hki_lock_give(&h->engine->lock);
 }
 
+static void trace_site(const hk_comm *comm, uint32_t rank)
+{
+    const hki_layout *l = comm->layout;
+    if (!comm->tasks.stats || !(l->sites || l->declares_sites)) return;
+    hki_stats_counter(comm->tasks.stats,
+                      l->declares_sites ? HK_COUNTER_DECLARED_SITE : HK_COUNTER_DETECTED_SITE,
+                      comm->routes.peers[rank]->site);
+}
+
 /* `comm` is NULL if the bootstrap has failed. */
 static void record_end(const hki_handshake *h, const hk_comm *comm)
 {
     hki_lock_take(&h->engine->lock);
     hki_recorder_end_bootstrap(&h->engine->recorder, comm != NULL,
                                comm ? comm->routes.peers[h->rank]->link : 0);
+    if (comm) trace_site(comm, h->rank);
     if (comm) hki_recorder_no_quorum(&h->engine->recorder, HK_FLIGHT_HAS_QUORUM, 0, 0);
     if (comm)
         comm->peer_block->peer_file = hki_query_publish(&h->engine->recorder, &comm->routes,

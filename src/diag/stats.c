@@ -64,6 +64,16 @@ void hki_stats_operation(hki_stats *s, const hk_tool_event *e, bool timed, uint6
     hki_lock_give(&s->lock);
 }
 
+void hki_stats_counter(hki_stats *s, const char *name, uint64_t value)
+{
+    hk_tool_event e = {.kind = HK_EVENT_COUNTER, .bytes = value};
+    e.begin_ns = e.started_ns = e.end_ns = hki_now_ns();
+    snprintf(e.name, sizeof e.name, "%s", name);
+    hki_lock_take(&s->lock);
+    tell(s, &e);
+    hki_lock_give(&s->lock);
+}
+
 /* ---- Calls and waits */
 
 uint64_t hki_stats_entered(hki_stats *s)

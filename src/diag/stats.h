@@ -72,6 +72,9 @@ void hki_stats_print(const hki_stats *, const hk_stats_t *, const char *who, uin
  * apart. */
 void hki_stats_operation(hki_stats *, const hk_tool_event *, bool timed, uint64_t last_entry_ns);
 
+/* Adds a counter event to the trace, if there is one. */
+void hki_stats_counter(hki_stats *, const char *name, uint64_t value);
+
 /* ---- Calls, of a thread that may have to wait: what they are is a name of static storage */
 uint64_t hki_stats_entered(hki_stats *);
 void hki_stats_left(hki_stats *, uint64_t since_ns, const char *what, uint64_t seq, bool blocks);

@@ -5,6 +5,7 @@
  *     events  96 bytes each: checksum
  *     end     an event of its own kind: the time, the number of events before it, the number lost,
  *             and the link rate
+ * The head is written before the sites are known, so a rank's site is a counter event.
  * Nothing follows the end. If a file has no end, its rank was killed or is still writing. A reader
  * trusts nothing: it checks the sizes, then the checksums, then the range of every field. */
 #ifndef HKI_TRACE_FORM_H

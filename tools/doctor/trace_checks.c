@@ -34,6 +34,7 @@ typedef struct trace_checker {
     checklist settings; /* follow the other checks, whose places scripts may rely on */
     const trace_analysis *analysis;
     trace_steps steps;
+    trace_sites sites;
     trace_network network;
     trace_gradients gradients;
     bool *stragglers;     /* by rank */
@@ -318,6 +319,7 @@ static const hk_tool_event *largest_collective(const trace_step *step)
 
 static const char *without_topology(const trace_checker *c)
 {
+    if (c->network.is_uplink_bound) return NULL;
     if (c->network.hosts == c->network.ranks) return "each host has one rank";
     if (c->network.ranks > TRACE_PLANNED_RANKS) return "too many ranks to compare the plans";
     if (c->network.unequal_links)
@@ -329,20 +331,40 @@ static void check_topology(trace_checker *c, const char *name)
 {
     if (skip(c, name, without_topology(c))) return;
     const hk_tool_event *e = largest_collective(&c->steps.sample[c->steps.nsample / 2]);
-    const trace_route ran = *trace_network_route(&c->network, e, false, NULL);
-    const trace_route best = *trace_network_route(&c->network, e, true, NULL);
+    const trace_route ran = *trace_network_route(&c->network, e, TRACE_RECORDED, NULL);
+    const trace_route best = *trace_network_route(&c->network, e, TRACE_DEFAULT, NULL);
     checklist_item *item = checklist_add(
         c->list, name, CHECKLIST_OK,
-        "%s ran as %s on %u hosts, with %.2f times the link traffic of the default, %s",
+        "%s ran as %s on %u hosts, with %.2f times the %slink traffic of the default, %s",
         trace_op_name(e->op), ran.algorithm, c->network.hosts,
-        best.traffic > 0 ? ran.traffic / best.traffic : 1, best.algorithm);
-    if (!judge(item, gain_of(c, (trace_change){.automatic = true}), WORTHWHILE)) return;
-    c->advised.automatic = true;
+        best.traffic > 0 ? ran.traffic / best.traffic : 1, c->network.is_uplink_bound ? "up" : "",
+        best.algorithm);
+    if (!judge(item, gain_of(c, (trace_change){.choice = TRACE_DEFAULT}), WORTHWHILE)) return;
+    if (!c->advised.choice) c->advised.choice = TRACE_DEFAULT;
     checklist_remedy(item,
                      "unset HOCKET_ALGO, or the algorithm option of the group or call. "
                      "HOCKET_DETERMINISM=strict and HOCKET_TRANSPORT=tcp also rule out %s. Sums "
                      "may change in their last bits",
                      best.algorithm);
+}
+
+/* Without HOCKET_SITE, the order of a sum does not follow the sites. */
+static void check_sites(trace_checker *c)
+{
+    if (!c->network.is_uplink_bound || c->sites.are_declared) return;
+    const hk_tool_event *e = largest_collective(&c->steps.sample[c->steps.nsample / 2]);
+    const double detected = trace_network_route(&c->network, e, TRACE_DEFAULT, NULL)->traffic;
+    const double declared = trace_network_route(&c->network, e, TRACE_DECLARED, NULL)->traffic;
+    checklist_item *item = checklist_add(
+        &c->settings, "sites", CHECKLIST_OK,
+        "%u sites were detected but not declared, so %s has %.2f times the uplink traffic",
+        c->network.sites, trace_op_name(e->op), declared > 0 ? detected / declared : 1);
+    const trace_gain gain = gain_of(c, (trace_change){.choice = TRACE_DECLARED});
+    const trace_gain base = gain_of(c, (trace_change){.choice = TRACE_DEFAULT});
+    if (!judge(item, gain_over(gain, base), WORTHWHILE)) return;
+    c->advised.choice = TRACE_DECLARED;
+    checklist_remedy(item, "set HOCKET_SITE=auto on all ranks, or to the name of each host's rack "
+                           "or zone. Sums then depend on the sites in their last bits");
 }
 
 static void check_bucket_size(trace_checker *c, const char *name)
@@ -404,13 +426,17 @@ static void check_overlap(trace_checker *c, const char *name)
 static void check_compression(trace_checker *c, const char *name)
 {
     if (skip(c, name, without_links(c)) || skip(c, name, without_gradients(c))) return;
+    if (c->sites.are_declared && c->network.sites == 1 &&
+        skip(c, name, "the hosts are in one site (HOCKET_SITE), where no codec applies"))
+        return;
     const hk_tool_event *e = c->gradients.largest;
     const char *codec = trace_codec(e);
     hk_tool_type type;
     hk_tool_type_at(e->dtype, &type);
     checklist_item *item = checklist_add(c->list, name, CHECKLIST_OK,
-                                         "gradients are sent as %s, at %.3g Gbit/s per host",
-                                         codec ? codec : type.name, 8 / c->network.byte_ns);
+                                         "gradients are sent as %s, at %.3g Gbit/s per %s",
+                                         codec ? codec : type.name, 8 / c->network.byte_ns,
+                                         c->network.is_uplink_bound ? "uplink" : "host");
     if (codec || (e->dtype != HK_F32 && e->dtype != HK_F16 && e->dtype != HK_BF16)) return;
     const trace_gain fp8 = gain_of(c, (trace_change){.wire = "fp8"});
     const trace_gain half = e->dtype == HK_F32 ? gain_of(c, (trace_change){.wire = "bf16"})
@@ -419,11 +445,11 @@ static void check_compression(trace_checker *c, const char *name)
                                fp8.speedup < WORTHWHILE * half.speedup;
     if (!judge(item, half_suffices ? half : fp8, WORTHWHILE_LOSSY)) return;
     const char *wire = c->advised.wire = half_suffices ? "bf16" : "fp8";
-    const trace_route ran = *trace_network_route(&c->network, e, false, NULL);
-    const bool forced = strcmp(ran.algorithm,
-                               trace_network_route(&c->network, e, true, NULL)->algorithm) &&
-                        strcmp(ran.algorithm,
-                               trace_network_route(&c->network, e, false, wire)->algorithm);
+    const trace_route ran = *trace_network_route(&c->network, e, TRACE_RECORDED, NULL);
+    const bool forced =
+        strcmp(ran.algorithm,
+               trace_network_route(&c->network, e, TRACE_DEFAULT, NULL)->algorithm) &&
+        strcmp(ran.algorithm, trace_network_route(&c->network, e, TRACE_RECORDED, wire)->algorithm);
     char alternative[64] = "";
     if (!half_suffices && half.speedup > 1)
         snprintf(alternative, sizeof alternative, "; bf16 is more exact, with a speedup of %.2f",
@@ -517,13 +543,16 @@ void trace_checklist(const trace_job *job, const trace_analysis *analysis,
     c->job = job;
     c->list = list;
     c->analysis = analysis;
+    c->sites = trace_sites_find(job);
     const char *without_steps = trace_steps_find(job, analysis, &c->steps);
     if (!without_steps) {
         c->stragglers = tool_alloc(c->steps.ranks * sizeof *c->stragglers);
-        trace_network_fit(job, &c->steps, options, &c->network);
+        trace_network_fit(job, &c->steps, options, &c->sites, &c->network);
         find_gradients(c);
     }
     double local = trace_check_settings(job, analysis, &c->network, &c->settings);
+    local = combine(local, trace_check_placement(job, analysis, options, &c->sites, &c->settings));
+    check_sites(c);
     for (size_t i = 0; i < sizeof checks / sizeof *checks; i++)
         if (!skip(c, checks[i].name, without_steps)) checks[i].run(c, checks[i].name);
     const bool pauses_have_cause = has_verdict(&c->settings, "gc", CHECKLIST_PROBLEM) ||
@@ -535,6 +564,7 @@ void trace_checklist(const trace_job *job, const trace_analysis *analysis,
         list->items[list->n++] = c->settings.items[i];
     if (checklist_problems(list) > 1) add_combination(c, local);
     free(c->stragglers);
+    free(c->sites.of);
     trace_network_free(&c->network);
     trace_steps_free(&c->steps);
     free(c);

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "doctor/trace_checks_network.h"
 
+#include <hocket/unstable/locality.h>
+
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
@@ -17,6 +19,7 @@
 #define CALL_CPU_NS 150e3
 /* Within a host a byte takes only CPU time, but more than this is a scheduling delay. */
 #define SHARED_MEMORY_NS 2.0
+#define UPLINK_BOUND 0.5 /* of its link's rate: below that, a host waits for its site's uplink */
 
 const char *trace_codec(const hk_tool_event *e)
 {
@@ -26,10 +29,30 @@ const char *trace_codec(const hk_tool_event *e)
 
 /* ---- Hosts */
 
-static void find_hosts(const trace_job *job, const trace_use *uses, trace_network *net)
+/* Completes the layouts, whose hosts end at `end`. */
+static void add_sites(const trace_sites *sites, const uint32_t *site_of_host, char *end,
+                      trace_network *net)
 {
+    const bool has_sites = sites->n && net->hosts > 1;
+    if (has_sites) end = stpcpy(end, " sites");
+    for (uint32_t host = 0; has_sites && host < net->hosts; host++) {
+        uint32_t first = 0;
+        while (site_of_host[first] != site_of_host[host])
+            first++;
+        net->sites += first == host;
+        end += snprintf(end, 10, " %u", first);
+    }
+    net->declared_layout = tool_alloc(strlen(net->layout) + 1);
+    stpcpy(net->declared_layout, net->layout);
+    if (has_sites && !sites->are_declared) stpcpy(end, " detected");
+}
+
+static void find_hosts(const trace_job *job, const trace_use *uses, const trace_sites *sites,
+                       trace_network *net)
+{
+    uint32_t *site_of_host = tool_alloc(net->ranks * sizeof *site_of_host);
     uint64_t *keys = tool_alloc(net->ranks * sizeof *keys);
-    char *end = net->layout = tool_alloc(8 * (size_t)net->ranks + 1);
+    char *end = net->layout = tool_alloc(16 * (size_t)net->ranks + sizeof " sites detected");
     net->layout_recorded = job->files[uses->file].head.host_id;
     for (uint32_t rank = 0; rank < net->ranks; rank++) {
         const hk_tool_trace *head = &job->files[uses[rank].file].head;
@@ -37,9 +60,12 @@ static void find_hosts(const trace_job *job, const trace_use *uses, trace_networ
         keys[net->hosts] = net->layout_recorded ? head->host_id : head->clock;
         while (keys[host] != keys[net->hosts])
             host++;
+        site_of_host[host] = sites->of[job->files[uses[rank].file].owner];
         net->hosts += host == net->hosts;
         end += snprintf(end, 9, "%s%u", rank ? " " : "", host);
     }
+    add_sites(sites, site_of_host, end, net);
+    free(site_of_host);
     free(keys);
 }
 
@@ -87,10 +113,13 @@ static bool measure_plans(const trace_network *net, const hk_tool_call *call, si
     hk_tool_plans *plans = hk_tool_plans_build(call, HK_TOOL_ALL_RANKS, error);
     if (!plans) return false;
     hk_tool_plans_check(plans, &report);
+    const double uplink_bytes = hk_tool_plans_uplink_bytes(plans);
     hk_tool_plans_free(plans);
     if (report.status) return false;
     const hk_tool_cost *cost = &report.cost;
     route->traffic = (double)(net->hosts > 1 ? cost->remote : cost->busiest) / (double)elements;
+    if (net->is_uplink_bound)
+        route->traffic = uplink_bytes / (double)(elements * hk_dtype_size(call->dtype));
     route->rounds = (double)(net->hosts > 1 ? cost->remote_rounds : cost->rounds);
     snprintf(route->algorithm, sizeof route->algorithm, "%s", call->algorithm);
     return true;
@@ -107,7 +136,8 @@ static void plan_route(const trace_network *net, trace_route *route)
                          .ranks = net->ranks,
                          .dtype = (hk_dtype)e->dtype,
                          .redop = HK_SUM,
-                         .hosts = net->layout,
+                         .hosts = route->choice == TRACE_DECLARED ? net->declared_layout
+                                                                  : net->layout,
                          .wire = route->wire ? route->wire : trace_codec(e)};
     route->shrink = shrink_of(call.wire, call.dtype);
     route->rounds = 2 * log2(net->ranks);
@@ -119,7 +149,8 @@ static void plan_route(const trace_network *net, trace_route *route)
     call.op = op.name;
     call.count = bytes / hk_dtype_size(call.dtype) / blocks;
     if (!call.count) call.count = 1;
-    if (!route->automatic && measure_plans(net, &call, call.count * blocks, route)) return;
+    if (route->choice == TRACE_RECORDED && measure_plans(net, &call, call.count * blocks, route))
+        return;
     call.algorithm = hk_tool_choice(&call, 0);
     if (call.algorithm) measure_plans(net, &call, call.count * blocks, route);
 }
@@ -130,15 +161,15 @@ static bool alike(const hk_tool_event *a, const hk_tool_event *b)
            a->dtype == b->dtype && !strcmp(a->name, b->name);
 }
 
-const trace_route *trace_network_route(trace_network *net, const hk_tool_event *e, bool automatic,
-                                       const char *wire)
+const trace_route *trace_network_route(trace_network *net, const hk_tool_event *e,
+                                       trace_algorithm choice, const char *wire)
 {
     if (e->bytes < CODEC_BYTES) wire = NULL;
     for (const trace_route *r = net->routes; r < net->routes + net->nroutes; r++)
-        if (r->automatic == automatic && r->wire == wire && alike(&r->like, e)) return r;
+        if (r->choice == choice && r->wire == wire && alike(&r->like, e)) return r;
     const bool full = net->nroutes == TRACE_ROUTES;
     trace_route *route = &net->routes[full ? TRACE_ROUTES - 1 : net->nroutes++];
-    *route = (trace_route){.like = *e, .wire = wire, .automatic = automatic};
+    *route = (trace_route){.like = *e, .wire = wire, .choice = choice};
     plan_route(net, route);
     return route;
 }
@@ -193,7 +224,7 @@ static void add_position(const trace_steps *s, size_t back, trace_network *net, 
         if (back >= step->n) continue;
         const trace_collective *c = &step->first[step->n - 1 - back];
         const double bytes = (double)c->uses->event->bytes;
-        const trace_route *route = trace_network_route(net, c->uses->event, false, NULL);
+        const trace_route *route = trace_network_route(net, c->uses->event, TRACE_RECORDED, NULL);
         x += link_bytes(net, route, bytes);
         rounds = route->rounds;
         times[n++] = c->transfer_ns;
@@ -244,14 +275,8 @@ static void solve(const trace_fit *fit, double link, trace_network *net)
     net->byte_ns = x > 0 && y > 0 ? (y - net->latency_ns) / x : least_byte_ns;
 }
 
-void trace_network_fit(const trace_job *job, const trace_steps *s, const trace_options *options,
-                       trace_network *net)
+static void fit_steps(const trace_steps *s, double link, trace_network *net)
 {
-    *net = (trace_network){.ranks = s->ranks, .lossless_shrink = recorded_lossless_shrink(job)};
-    find_hosts(job, s->collectives->uses, net);
-    double link = recorded_link(job, s->collectives->uses, net);
-    if (options->link) link = (double)options->link * net->ranks / net->hosts;
-    if (options->host_link) link = (double)options->host_link;
     double *times = tool_alloc(s->nsample * sizeof *times);
     trace_fit fit = {.least_x = INFINITY};
     for (size_t back = 0; back < s->longest; back++)
@@ -261,4 +286,25 @@ void trace_network_fit(const trace_job *job, const trace_steps *s, const trace_o
     solve(&fit, link, net);
 }
 
-void trace_network_free(trace_network *net) { free(net->layout); }
+void trace_network_fit(const trace_job *job, const trace_steps *s, const trace_options *options,
+                       const trace_sites *sites, trace_network *net)
+{
+    *net = (trace_network){.ranks = s->ranks, .lossless_shrink = recorded_lossless_shrink(job)};
+    find_hosts(job, s->collectives->uses, sites, net);
+    double link = recorded_link(job, s->collectives->uses, net);
+    if (options->link) link = (double)options->link * net->ranks / net->hosts;
+    if (options->host_link) link = (double)options->host_link;
+    fit_steps(s, link, net);
+    net->is_uplink_bound = net->sites > 1 && net->sites < net->hosts &&
+                           net->ranks <= TRACE_PLANNED_RANKS &&
+                           (link <= 0 || 1e9 / net->byte_ns < UPLINK_BOUND * link);
+    if (!net->is_uplink_bound) return;
+    net->nroutes = 0;
+    fit_steps(s, link, net);
+}
+
+void trace_network_free(trace_network *net)
+{
+    free(net->layout);
+    free(net->declared_layout);
+}

@@ -137,7 +137,7 @@ static double price(trace_schedule *s, trace_network *net, const trace_change *c
     for (trace_transfer *t = s->at; t < s->at + s->n; t++) {
         hk_tool_event sized = *t->event;
         sized.bytes = (uint64_t)t->bytes;
-        const trace_route *route = trace_network_route(net, &sized, change->automatic,
+        const trace_route *route = trace_network_route(net, &sized, change->choice,
                                                        t->gradient ? change->wire : NULL);
         t->ns = trace_network_ns(net, route, t->bytes);
         t->cpu_ns = trace_network_cpu_ns(net, route, t->bytes);

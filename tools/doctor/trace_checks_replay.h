@@ -8,7 +8,7 @@
 /* All zero: no change. */
 typedef struct trace_change {
     const bool *stragglers; /* by rank: these keep up with the others from now on */
-    bool automatic;         /* hocket chooses the algorithms */
+    trace_algorithm choice; /* of the algorithms */
     const char *wire;       /* the codec of the gradients */
     bool overlapped;        /* gradients are reduced during backward, without blocking */
     double bucket_bytes;    /* needs steps whose gradient reductions are consecutive */

@@ -35,6 +35,9 @@ hk_status hk_tool_simulate_locality(const hk_tool_call *call, const hk_tool_clus
                                     const hk_tool_locality *locality, hk_tool_simulation *result,
                                     hk_tool_traffic *traffic, char error[HK_TOOL_TEXT]);
 
+/* Returns the uncompressed bytes that the busiest site sends to other sites, or 0 without sites. */
+double hk_tool_plans_uplink_bytes(const hk_tool_plans *plans);
+
 #ifdef __cplusplus
 }
 #endif

@@ -50,6 +50,10 @@ enum {
     HK_EVENT_COUNTER /* bytes: the value */
 };
 #define HK_COUNTER_SAVED_BYTES "saved bytes" /* hk_stats_t.saved_bytes at the end, unless 0 */
+/* The rank's site, once in a communicator that was bootstrapped with sites. Values are comparable
+ * only within that communicator. */
+#define HK_COUNTER_DECLARED_SITE "declared site"
+#define HK_COUNTER_DETECTED_SITE "detected site"
 typedef struct hk_tool_event {
     uint32_t kind; /* HK_EVENT_*: an operation, a user's span, a call that blocked, a call that did
                       not, a wait in a call, a link's total */
