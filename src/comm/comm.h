@@ -30,8 +30,7 @@ typedef struct hki_settings {
     hki_forced forced;
     hki_wire wire;
     uint64_t forced_hash;
-    size_t slot_bytes;  /* 0: chosen */
-    size_t eager_limit; /* 0: off */
+    size_t slot_bytes, eager_limit; /* 0: chosen; off */
     uint32_t device_pool_log2, slots, sockets;
     hki_threads threads;
     hki_security security;

@@ -10,20 +10,6 @@ from flight_jobs import SCRIPTED_RANK, Job
 from isolation import hosts, isolated, shell
 
 
-def add_uplinks(site_of_host, rate):
-    for site in set(site_of_host):
-        shell(f"""
-            ip -n switch link add site{site} up type bridge
-            ip -n switch link add up{site} type veth peer name down{site}
-            ip -n switch link set up{site} master site{site} up
-            ip -n switch link set down{site} master br0 up
-            for device in up{site} down{site}; do
-                tc -n switch qdisc add dev $device root tbf rate {rate} burst 32k latency 50ms
-            done""")
-    for host, site in enumerate(site_of_host):
-        shell(f"ip -n switch link set port{host} master site{site}")
-
-
 def by_name(host, site):
     return {"HOCKET_SITE": site}
 
@@ -39,7 +25,7 @@ def by_slurm(host, site):
 def summing(sites, source, uplink_rate):
     """Yields a job in a loop of large sums. `sites` has a letter for each host."""
     hosts(len(sites), "400mbit")
-    add_uplinks([ord(site) - ord("a") for site in sites], uplink_rate)
+    testbed.add_uplinks([ord(site) - ord("a") for site in sites], uplink_rate)
     call = "all_reduce size=524288"
     with Job(hosts=list(range(len(sites))), HOCKET_LOSSLESS="off", HOCKET_STALL="4s") as ranks:
         ranks.start_ranks(
